@@ -174,8 +174,8 @@ fn embed(descriptors: &prost_types::FileDescriptorSet) -> Result<(), Box<dyn std
     for file in &mut bare.file {
         file.source_code_info = None;
     }
-    let folder = std::env::var("OUT_DIR")?;
-    let file = std::path::Path::new(&folder).join("descriptors.bin");
+    let directory = std::env::var("OUT_DIR")?;
+    let file = std::path::Path::new(&directory).join("descriptors.bin");
     std::fs::write(file, prost::Message::encode_to_vec(&bare))?;
     Ok(())
 }

@@ -24,8 +24,8 @@ use std::time::{Duration, Instant};
 
 use allotment_proto::convert::is_terminal;
 use allotment_types::Random;
-use support::apart::Apart;
-use support::{Mode, modes, program, shell};
+use support::apart::AgentSubprocess;
+use support::{TestIsolation, modes, program, shell};
 
 /// The same allocator as in `allot`, so that the benchmark matches the shipped binary.
 #[global_allocator]
@@ -39,14 +39,14 @@ const WINDOW: usize = 64;
 
 #[tokio::main]
 async fn main() {
-    let wish = std::env::args().skip(1).find(|arg| !arg.starts_with('-'));
+    let selected = std::env::args().skip(1).find(|arg| !arg.starts_with('-'));
     let load = fs::read_to_string("/proc/loadavg").unwrap();
     println!("load {}", load.trim());
     let mode = *modes().last().unwrap();
-    if wish.as_deref() != Some("kills") {
+    if selected.as_deref() != Some("kills") {
         thousand(mode).await;
     }
-    if wish.as_deref() != Some("tasks") {
+    if selected.as_deref() != Some("tasks") {
         kills(mode).await;
     }
 }
@@ -55,8 +55,8 @@ fn line(what: &str, measured: &str, target: &str) {
     println!("{what:<52} {measured:>22}   target {target}");
 }
 
-async fn thousand(mode: Mode) {
-    let mut c = Apart::start(mode).await;
+async fn thousand(mode: TestIsolation) {
+    let mut c = AgentSubprocess::start(mode).await;
     let ids: Vec<String> = (0..N_TASKS).map(|i| format!("t{i}")).collect();
     let before = private_kib(c.pid().as_raw()) + private_kib(c.launcher_pid().as_raw());
     let begun = Instant::now();
@@ -149,11 +149,11 @@ fn recovering(url: &str) -> f64 {
     line.unwrap().parse().unwrap()
 }
 
-async fn kills(mode: Mode) {
-    let mut c = Apart::start(mode).await;
+async fn kills(mode: TestIsolation) {
+    let mut c = AgentSubprocess::start(mode).await;
     let task = |i: usize| shell(&format!("t{i}"), &format!("exit {}", i % 100));
     let mut ends: BTreeMap<String, i32> = BTreeMap::new();
-    let mut heard_of: BTreeSet<String> = BTreeSet::new();
+    let mut reported: BTreeSet<String> = BTreeSet::new();
     let (mut launched, mut n_kills, mut n_repeated, mut n_unheard) = (0, 0, 0, 0);
     let mut random = Random::new(7);
     let begun = Instant::now();
@@ -184,7 +184,7 @@ async fn kills(mode: Mode) {
             for (_, id) in &missing {
                 // A launch that was lost on its way to the agent left no trace there.
                 assert!(
-                    !heard_of.contains(id) && !c.sandbox(id).exists(),
+                    !reported.contains(id) && !c.sandbox(id).exists(),
                     "{id} is forgotten"
                 );
             }
@@ -194,7 +194,7 @@ async fn kills(mode: Mode) {
         }
         for status in c.master.updates().await {
             let id = status.task_id.value.clone();
-            heard_of.insert(id.clone());
+            reported.insert(id.clone());
             if is_terminal(status.state()) {
                 let code = status.exit.and_then(|exit| exit.code);
                 let code = code.unwrap_or_else(|| panic!("no exit code: {status:?}"));

@@ -11,12 +11,12 @@
 mod support;
 
 use criterion::{Criterion, criterion_group, criterion_main};
-use support::{Cluster, modes, program};
+use support::{AgentTestCluster, modes, program};
 
 fn launches(criterion: &mut Criterion) {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     for mode in modes() {
-        let mut cluster = runtime.block_on(Cluster::start(mode));
+        let mut cluster = runtime.block_on(AgentTestCluster::start(mode));
         let mut n = 0;
         criterion.bench_function(&format!("true, {mode:?}"), |bencher| {
             bencher.iter(|| {

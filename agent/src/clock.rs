@@ -11,11 +11,11 @@ use nix::time::{ClockId, clock_gettime};
     reason = "the edge tells the core the time"
 )]
 pub(crate) fn now() -> Timestamp {
-    of(SystemTime::now())
+    to_timestamp(SystemTime::now())
 }
 
 /// Converts a system time to the core's timestamp.
-pub(crate) fn of(time: SystemTime) -> Timestamp {
+pub(crate) fn to_timestamp(time: SystemTime) -> Timestamp {
     Timestamp::ZERO + time.duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO)
 }
 

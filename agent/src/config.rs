@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use allotment_images::Unpacker;
+use allotment_images::LayerUnpacker;
 use allotment_images::unpacker::UnpackerError;
 use allotment_security::Credentials;
 use allotment_types::FaultDomain;
@@ -14,17 +14,17 @@ use super::attributes::Attributes;
 use super::core::logs::LogSizeError;
 use super::core::{ExecutorSettings, Oversubscription};
 pub use super::fetcher::{FetcherSettings, Proxies};
-pub use super::isolation::{Capabilities, Isolation, Isolator, IsolatorSettings};
-use super::lifecycle::{Lifecycle, RelayMode};
+pub use super::isolation::{Isolation, Isolator, IsolatorSettings, LinuxCapabilities};
+use super::lifecycle::{AgentLifecycle, RelayMode};
 use super::offered::UnusableDiskError;
 use super::provisioning::ProvisionSettings;
 
 /// The settings of one agent.
 ///
-/// [`Config::default`] serves on 127.0.0.1:5051, looks for a master on 127.0.0.1:5050, offers the
-/// machine's resources and stores everything in `./allot-agent`.
+/// [`AgentConfig::default`] serves on 127.0.0.1:5051, looks for a master on 127.0.0.1:5050, offers
+/// the machine's resources and stores everything in `./allot-agent`.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Config {
+pub struct AgentConfig {
     /// The address and port to serve on; port 0 takes a free one.
     pub listen: SocketAddr,
     /// The name of this machine in offers; `None`: the machine's own host name.
@@ -39,7 +39,7 @@ pub struct Config {
     pub work_dir: PathBuf,
     /// The resources to offer. Omitted kinds default to the machine's cores, memory and disk, and
     /// ports 31000 to 32000.
-    pub resources: crate::Declared,
+    pub resources: crate::DeclaredResources,
     /// Offer allocated but unused CPU as revocable; `None`: off.
     pub oversubscription: Option<Oversubscription>,
     /// The attributes by which frameworks can select agents, such as `rack:r7; gpu:a100`.
@@ -87,7 +87,7 @@ pub struct Config {
     /// agent.
     pub tasks_outlive_agent: bool,
     /// When the agent leaves the cluster by itself.
-    pub lifecycle: Lifecycle,
+    pub lifecycle: AgentLifecycle,
     /// Whether clients reach the agent through the master; `None`: `Never` on loopback, otherwise
     /// `Auto`.
     pub relay: Option<RelayMode>,
@@ -131,18 +131,18 @@ impl LauncherCommand {
     ///
     /// # Errors
     /// The reason why it cannot, as a clause.
-    pub fn gives_images(&self) -> Result<(), UnpackerError> {
+    pub fn check_image_support(&self) -> Result<(), UnpackerError> {
         self.unpacker().is_ready()
     }
 
     /// The image unpacker for this process.
-    pub(crate) fn unpacker(&self) -> Unpacker {
+    pub(crate) fn unpacker(&self) -> LayerUnpacker {
         if nix::unistd::geteuid().is_root() {
-            return Unpacker::Own;
+            return LayerUnpacker::InProcess;
         }
         let first = self.args.iter().map(OsString::from);
         let words = std::iter::once(self.program.clone().into()).chain(first);
-        Unpacker::Program(words.chain(["--unpack".into()]).collect())
+        LayerUnpacker::Program(words.chain(["--unpack".into()]).collect())
     }
 }
 
@@ -157,7 +157,7 @@ impl Default for LauncherCommand {
 
 /// An invalid setting or combination of settings.
 #[derive(Debug, thiserror::Error)]
-pub enum ConfigError {
+pub enum AgentConfigError {
     /// A setting that must not be zero is zero.
     #[error("{name} is 0; give it a value such as {example}")]
     Zero {
@@ -207,7 +207,7 @@ pub enum ConfigError {
     Disk(UnusableDiskError),
     /// The work directory is an empty path.
     #[error("work_dir is empty; specify a directory, or omit it")]
-    Folder,
+    EmptyWorkDir,
     /// A master's address is invalid.
     #[error(
         "master address {address:?} is not of the form http://host:port; write for example \
@@ -225,7 +225,7 @@ pub enum ConfigError {
     },
 }
 
-impl Default for Config {
+impl Default for AgentConfig {
     fn default() -> Self {
         let executors = ExecutorSettings::default();
         Self {
@@ -234,7 +234,7 @@ impl Default for Config {
             advertise: None,
             masters: vec!["http://127.0.0.1:5050".to_owned()],
             work_dir: PathBuf::from("allot-agent"),
-            resources: crate::Declared::default(),
+            resources: crate::DeclaredResources::default(),
             oversubscription: None,
             attributes: Attributes::default(),
             domain: None,
@@ -254,7 +254,7 @@ impl Default for Config {
             reconnect_min: Duration::from_millis(100),
             reconnect_max: Duration::from_secs(10),
             tasks_outlive_agent: true,
-            lifecycle: Lifecycle::default(),
+            lifecycle: AgentLifecycle::default(),
             relay: None,
             log_size_max: None,
             log_files_max: 9,
@@ -268,7 +268,7 @@ impl Default for Config {
     }
 }
 
-impl Config {
+impl AgentConfig {
     /// The attribute that reports how tasks are isolated.
     pub const ISOLATION_ATTRIBUTE: &'static str = "isolation";
 
@@ -286,9 +286,9 @@ impl Config {
     /// Checks that the settings make sense together.
     ///
     /// # Errors
-    /// [`ConfigError`] with the names and values of the settings that do not.
-    pub fn validate(&self) -> Result<(), ConfigError> {
-        let zero = |name, example| Err(ConfigError::Zero { name, example });
+    /// [`AgentConfigError`] with the names and values of the settings that do not.
+    pub fn validate(&self) -> Result<(), AgentConfigError> {
+        let zero = |name, example| Err(AgentConfigError::Zero { name, example });
         if self.reconnect_min.is_zero() {
             return zero("reconnect_min", "100ms");
         }
@@ -297,7 +297,7 @@ impl Config {
             return zero("executor_registration_timeout", "1m");
         }
         if self.executor_reregistration_timeout > recovery {
-            return Err(ConfigError::Exceeds {
+            return Err(AgentConfigError::Exceeds {
                 smaller_name: "executor_reregistration_timeout",
                 smaller: self.executor_reregistration_timeout,
                 larger_name: "recovery_timeout",
@@ -318,7 +318,7 @@ impl Config {
         }
         if !(0.0..=1.0).contains(&self.gc_disk_headroom) {
             let value = self.gc_disk_headroom;
-            return Err(ConfigError::Headroom { value });
+            return Err(AgentConfigError::Headroom { value });
         }
         if self.disk_watch_interval.is_zero() {
             return zero("disk_watch_interval", "1min");
@@ -330,7 +330,7 @@ impl Config {
             return zero("fetches_max", "8");
         }
         if self.reconnect_min > self.reconnect_max {
-            return Err(ConfigError::Exceeds {
+            return Err(AgentConfigError::Exceeds {
                 smaller_name: "reconnect_min",
                 smaller: self.reconnect_min,
                 larger_name: "reconnect_max",
@@ -339,19 +339,19 @@ impl Config {
         }
         self.lifecycle.validate()?;
         self.validate_names()?;
-        (self.resources.check_disks(&self.work_dir)).map_err(ConfigError::Disk)?;
+        (self.resources.check_disks(&self.work_dir)).map_err(AgentConfigError::Disk)?;
         if self.masters.is_empty() {
-            return Err(ConfigError::NoMaster);
+            return Err(AgentConfigError::NoMaster);
         }
         for address in &self.masters {
             let uri = address.parse::<http::Uri>().ok();
-            let good = uri.is_some_and(|uri| {
+            let is_valid = uri.is_some_and(|uri| {
                 uri.scheme_str() == Some("http")
                     && uri.host().is_some_and(|host| !host.is_empty())
                     && uri.port_u16().is_some_and(|port| port != 0)
             });
-            if !good {
-                return Err(ConfigError::MasterAddress {
+            if !is_valid {
+                return Err(AgentConfigError::MasterAddress {
                     address: address.clone(),
                 });
             }
@@ -363,35 +363,35 @@ impl Config {
         ] {
             if self.attributes.has(name) {
                 let name = name.to_owned();
-                return Err(ConfigError::ReservedAttribute { name });
+                return Err(AgentConfigError::ReservedAttribute { name });
             }
         }
         Ok(())
     }
 
-    fn validate_names(&self) -> Result<(), ConfigError> {
+    fn validate_names(&self) -> Result<(), AgentConfigError> {
         if self.work_dir.as_os_str().is_empty() {
-            return Err(ConfigError::Folder);
+            return Err(AgentConfigError::EmptyWorkDir);
         }
-        let refuse = |name, given: &str, example| {
-            Err(ConfigError::Host {
+        let reject = |name, given: &str, example| {
+            Err(AgentConfigError::Host {
                 name,
                 given: given.to_owned(),
                 example,
             })
         };
-        let odd = |c: char| c.is_whitespace() || c.is_control() || c == '/';
+        let is_invalid = |c: char| c.is_whitespace() || c.is_control() || c == '/';
         match self.hostname.as_deref() {
-            Some(name) if name.is_empty() || name.contains(odd) => {
-                return refuse("hostname", name, "node7");
+            Some(name) if name.is_empty() || name.contains(is_invalid) => {
+                return reject("hostname", name, "node7");
             }
             _ => {}
         }
-        let odd = |c: char| !c.is_alphanumeric() && !['.', '-', '_'].contains(&c);
+        let is_invalid = |c: char| !c.is_alphanumeric() && !['.', '-', '_'].contains(&c);
         match self.advertise.as_deref() {
             Some(name) if address_v6(name).is_some() => Ok(()),
-            Some(name) if name.is_empty() || name.contains(odd) => {
-                refuse("advertise", name, "10.0.0.7, without scheme and port")
+            Some(name) if name.is_empty() || name.contains(is_invalid) => {
+                reject("advertise", name, "10.0.0.7, without scheme and port")
             }
             _ => Ok(()),
         }
@@ -409,7 +409,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_master_that_is_no_address_is_refused_by_name() {
+    fn invalid_master_address_is_rejected_and_named() {
         for address in [
             "",
             "localhost:5050",
@@ -418,22 +418,22 @@ mod tests {
             "https://a:1",
             "x y",
         ] {
-            let config = Config {
+            let config = AgentConfig {
                 masters: vec![address.to_owned()],
-                ..Config::default()
+                ..AgentConfig::default()
             };
             let error = config.validate().unwrap_err().to_string();
             assert!(error.contains(&format!("{address:?}")), "{error}");
         }
-        Config::default().validate().unwrap();
+        AgentConfig::default().validate().unwrap();
     }
 
     #[test]
-    fn names_that_reach_nobody_are_refused_with_a_better_one() {
-        let with = |hostname: &str, advertise: &str| Config {
+    fn invalid_host_names_are_rejected_with_an_example() {
+        let with = |hostname: &str, advertise: &str| AgentConfig {
             hostname: Some(hostname.to_owned()),
             advertise: Some(advertise.to_owned()),
-            ..Config::default()
+            ..AgentConfig::default()
         };
         for name in ["", " ", "node 7", "a/b"] {
             let error = with(name, "a").validate().unwrap_err().to_string();
@@ -446,18 +446,21 @@ mod tests {
         for name in ["node-7.example", "10.0.0.7", "::1", "[::1]"] {
             assert!(with("a", name).validate().is_ok(), "{name}");
         }
-        let config = Config {
+        let config = AgentConfig {
             work_dir: PathBuf::new(),
-            ..Config::default()
+            ..AgentConfig::default()
         };
-        assert!(matches!(config.validate(), Err(ConfigError::Folder)));
+        assert!(matches!(
+            config.validate(),
+            Err(AgentConfigError::EmptyWorkDir)
+        ));
     }
 
     #[test]
     fn contradicting_settings_are_refused_with_both_values() {
-        let config = Config {
+        let config = AgentConfig {
             reconnect_min: Duration::from_secs(20),
-            ..Config::default()
+            ..AgentConfig::default()
         };
         assert_eq!(
             config.validate().unwrap_err().to_string(),

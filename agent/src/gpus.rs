@@ -6,7 +6,7 @@
 use std::path::Path;
 
 /// Replaces `gpus:auto` in a resource text with the detected number.
-pub(crate) fn counted(text: &str, dev: &Path) -> String {
+pub(crate) fn resolve_auto_gpus(text: &str, dev: &Path) -> String {
     let parts = text.split(';').map(|part| match part.split_once(':') {
         Some((name, value))
             if name.trim() == "gpus" && value.trim().eq_ignore_ascii_case("auto") =>
@@ -42,7 +42,7 @@ mod tests {
             std::fs::write(dev.path().join(name), "").unwrap();
         }
         assert_eq!(
-            super::counted("cpus:4; gpus: auto", dev.path()),
+            super::resolve_auto_gpus("cpus:4; gpus: auto", dev.path()),
             "cpus:4;gpus:2"
         );
     }

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
-pub use allotment_images::capabilities::Capabilities;
+pub use allotment_images::capabilities::LinuxCapabilities;
 pub(crate) use allotment_images::capabilities::capability_names;
 
 /// One isolator.
@@ -159,9 +159,9 @@ impl Isolator {
     }
 
     /// The error message for a task that requests a feature of this isolator while it is inactive.
-    pub(crate) fn lacks(self, wish: &str) -> String {
+    pub(crate) fn inactive_message(self, feature: &str) -> String {
         format!(
-            "the task asks for {wish}, but this agent runs without the isolator {self}; choose \
+            "the task asks for {feature}, but this agent runs without the isolator {self}; choose \
              another agent, or add it to --isolation"
         )
     }
@@ -258,7 +258,7 @@ impl Isolation {
     }
 
     /// Whether the agent must not start without `isolator`.
-    pub fn insists_on(&self, isolator: Isolator) -> bool {
+    pub fn requires(&self, isolator: Isolator) -> bool {
         match self {
             Self::Auto | Self::None => false,
             Self::Only(list) | Self::Adjusted { more: list, .. } => list.contains(&isolator),
@@ -329,10 +329,10 @@ pub struct IsolatorSettings {
     pub host_path_volumes: Vec<String>,
     /// `linux/capabilities`: the most capabilities that tasks may gain (Mesos'
     /// `--bounding_capabilities`).
-    pub bounding_capabilities: Capabilities,
+    pub bounding_capabilities: LinuxCapabilities,
     /// `linux/capabilities`: the initial capabilities of a root task that requests none (Mesos'
     /// `--effective_capabilities`).
-    pub effective_capabilities: Capabilities,
+    pub effective_capabilities: LinuxCapabilities,
     /// `linux/nnp`: let set-user-id programs and file capabilities work in images.
     pub allow_privilege_escalation: bool,
     /// `namespaces/pid`: let containers share the host's PID namespace.
@@ -355,8 +355,8 @@ impl Default for IsolatorSettings {
             job_gpus: Vec::new(),
             cgroups_enable_cfs: false,
             host_path_volumes: Vec::new(),
-            bounding_capabilities: Capabilities::DEFAULT,
-            effective_capabilities: Capabilities::DEFAULT,
+            bounding_capabilities: LinuxCapabilities::DEFAULT,
+            effective_capabilities: LinuxCapabilities::DEFAULT,
             allow_privilege_escalation: false,
             allow_host_pid: false,
             allowed_devices: Vec::new(),
@@ -373,7 +373,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn isolation_reads_what_it_writes() {
+    fn isolation_round_trips_through_text() {
         for text in [
             "auto",
             "none",
@@ -391,7 +391,7 @@ mod tests {
     #[test]
     fn capabilities_are_read_by_name() {
         let read = |text: &str| {
-            text.parse::<Capabilities>()
+            text.parse::<LinuxCapabilities>()
                 .map(|set| capability_names(set.bits()))
         };
         assert_eq!(read("cap_net_raw, MKNOD").unwrap(), "NET_RAW, MKNOD");
@@ -405,14 +405,14 @@ mod tests {
     }
 
     #[test]
-    fn a_list_is_insisted_on_and_auto_is_not() {
+    fn listed_isolators_are_required_and_auto_ones_are_not() {
         let auto: Isolation = "auto,cgroups/cpuset,-linux/devices".parse().unwrap();
-        assert!(auto.insists_on(Isolator::CgroupsCpuset));
-        assert!(!auto.insists_on(Isolator::CgroupsMem));
+        assert!(auto.requires(Isolator::CgroupsCpuset));
+        assert!(!auto.requires(Isolator::CgroupsMem));
         assert!(auto.wanted().contains(&Isolator::CgroupsMem));
         assert!(!auto.wanted().contains(&Isolator::LinuxDevices));
         let only: Isolation = "cgroups,-cgroups/pids".parse().unwrap();
-        assert!(only.insists_on(Isolator::CgroupsMem));
+        assert!(only.requires(Isolator::CgroupsMem));
         assert_eq!(only.wanted().len(), 2);
     }
 }

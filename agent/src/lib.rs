@@ -9,7 +9,7 @@
 //! - [`core`]: the decision logic, without sockets, clocks or processes.
 //! - [`containerizer`]: the launcher process and the containers; [`launcher_main`],
 //!   [`unpack_main`].
-//! - [`edge`]: sockets, disk and clock around the core; [`start`] and [`Running`].
+//! - [`edge`]: sockets, disk and clock around the core; [`start`] and [`RunningAgent`].
 
 mod clock;
 pub mod config;
@@ -26,14 +26,16 @@ mod provisioning;
 
 pub use allotment_network::{Subnet, firewall_advice, standby_main};
 pub use allotment_proto::attributes::{self, Attributes};
-pub use config::{Config, ConfigError, Isolation, Isolator, LauncherCommand};
+pub use config::{AgentConfig, AgentConfigError, Isolation, Isolator, LauncherCommand};
 pub use containerizer::{launcher_main, restore_wrapped_task, unpack_main};
 pub use edge::{
-    CopyMarkerError, EphemeralDir, EventLoopError, RunError, Running, StartError,
+    AgentRunError, AgentStartError, CopyMarkerError, EphemeralDir, EventLoopError, RunningAgent,
     assumed_attributes, cgroup_name, start, within_allocation,
 };
 pub use fetcher::{FetcherSettings, Proxies};
-pub use isolation::{Capabilities, IsolatorSettings};
-pub use lifecycle::{Lifecycle, RelayMode};
-pub use offered::{Declared, DiskRootError, ResourcesFlagError, UnusableDiskError, resources};
-pub use provisioning::{PluginPlaces, ProvisionSettings};
+pub use isolation::{IsolatorSettings, LinuxCapabilities};
+pub use lifecycle::{AgentLifecycle, RelayMode};
+pub use offered::{
+    DeclaredResources, DiskRootError, ResourcesFlagError, UnusableDiskError, resources,
+};
+pub use provisioning::{ProvisionSettings, VolumePluginPaths};

@@ -3,11 +3,11 @@
 use std::str::FromStr;
 use std::time::Duration;
 
-use crate::config::{Config, ConfigError};
+use crate::config::{AgentConfig, AgentConfigError};
 
 /// When an agent leaves the cluster by itself. By default it never does.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Lifecycle {
+pub struct AgentLifecycle {
     /// Leave this long after the start.
     pub lifetime: Option<Duration>,
     /// Leave after this long without work.
@@ -21,8 +21,8 @@ pub struct Lifecycle {
     pub follows_batch_job: bool,
 }
 
-impl Lifecycle {
-    pub(crate) fn validate(&self) -> Result<(), ConfigError> {
+impl AgentLifecycle {
+    pub(crate) fn validate(&self) -> Result<(), AgentConfigError> {
         let durations = [
             ("lifetime", self.lifetime, "8h"),
             ("exit_when_idle", self.exit_when_idle, "5m"),
@@ -30,7 +30,7 @@ impl Lifecycle {
         ];
         for (name, duration, example) in durations {
             if duration == Some(Duration::ZERO) {
-                return Err(ConfigError::Zero { name, example });
+                return Err(AgentConfigError::Zero { name, example });
             }
         }
         Ok(())
@@ -61,7 +61,7 @@ impl FromStr for RelayMode {
     }
 }
 
-impl Config {
+impl AgentConfig {
     /// The attribute with the end of the agent's lifetime, in UTC by the agent's clock.
     pub const ENDS_AT_ATTRIBUTE: &'static str = allotment_proto::pools::ENDS_AT;
 

@@ -10,23 +10,28 @@ use std::path::Path;
 
 use allotment_proto::convert::resources_from_wire;
 use allotment_proto::{json, mesos};
-use allotment_types::{Name, Resources, text};
+use allotment_types::{ResourceName, Resources, text};
 use serde_json::Value;
 
 pub use error::{DiskRootError, ResourcesFlagError, UnusableDiskError};
 
 /// The kinds that an agent can detect.
-const DETECTED: [Name; 4] = [Name::CPUS, Name::MEM, Name::DISK, Name::PORTS];
+const DETECTED: [ResourceName; 4] = [
+    ResourceName::CPUS,
+    ResourceName::MEM,
+    ResourceName::DISK,
+    ResourceName::PORTS,
+];
 
 /// The resources that an operator declared. The default declares nothing.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Declared {
+pub struct DeclaredResources {
     resources: Resources,
     /// The kinds that were named, including those with an amount of zero.
-    kinds: BTreeSet<Name>,
+    kinds: BTreeSet<ResourceName>,
 }
 
-impl Declared {
+impl DeclaredResources {
     /// These resources, and nothing that is detected.
     pub fn exactly(resources: Resources) -> Self {
         let kinds = resources.iter().map(|(name, ..)| name.clone());
@@ -52,7 +57,7 @@ impl Declared {
     ///
     /// Data that tasks wrote reduces the detected free disk. If tasks, reservations or volumes
     /// would no longer fit, the omitted kinds keep their earlier amounts.
-    pub(crate) fn resumed(
+    pub(crate) fn total_after_restart(
         &self,
         detected: &Resources,
         before: &Resources,
@@ -66,7 +71,7 @@ impl Declared {
         }
         // A custom kind that was dropped from the flag is removed. Recovery reports anything that
         // still uses it.
-        let is_kept = |name: &Name| self.kinds.is_empty() || DETECTED.contains(name);
+        let is_kept = |name: &ResourceName| self.kinds.is_empty() || DETECTED.contains(name);
         let kept = before.declared().filter(|name, _| is_kept(name));
         let new = detected.filter(|name, _| kept.iter().all(|(known, ..)| known != name));
         self.completed(&kept.plus(&new))
@@ -77,7 +82,7 @@ impl Declared {
 ///
 /// # Errors
 /// A sentence that describes the mistake and suggests a correction.
-pub fn resources(setting: &str) -> Result<Declared, ResourcesFlagError> {
+pub fn resources(setting: &str) -> Result<DeclaredResources, ResourcesFlagError> {
     let Some(path) = setting.trim().strip_prefix("file://") else {
         return read(setting);
     };
@@ -95,17 +100,19 @@ pub fn resources(setting: &str) -> Result<Declared, ResourcesFlagError> {
     })
 }
 
-fn read(text: &str) -> Result<Declared, ResourcesFlagError> {
+fn read(text: &str) -> Result<DeclaredResources, ResourcesFlagError> {
     let text = text.trim();
     if !text.starts_with(['[', '{']) {
         // In a file there may be one kind a line.
-        let line = crate::gpus::counted(&text.replace('\n', ";"), "/dev".as_ref());
+        let line = crate::gpus::resolve_auto_gpus(&text.replace('\n', ";"), "/dev".as_ref());
         let resources = line.parse()?;
         let kinds = line
             .split(';')
             .filter_map(|part| part.split_once([':', '(']));
-        let kinds = kinds.map(|(name, _)| Name::from(name.trim())).collect();
-        return Ok(Declared { resources, kinds });
+        let kinds = kinds
+            .map(|(name, _)| ResourceName::from(name.trim()))
+            .collect();
+        return Ok(DeclaredResources { resources, kinds });
     }
     let value: Value =
         serde_json::from_str(text).map_err(|error| ResourcesFlagError::JsonSyntax { error })?;
@@ -124,9 +131,9 @@ fn read(text: &str) -> Result<Declared, ResourcesFlagError> {
         .check()
         .map_err(|reason| ResourcesFlagError::Implausible { reason })?;
     disks::check_declared(&wire)?;
-    let kinds = wire.iter().map(|one| Name::from(one.name.as_str()));
+    let kinds = wire.iter().map(|one| ResourceName::from(one.name.as_str()));
     let kinds = kinds.collect();
-    Ok(Declared { resources, kinds })
+    Ok(DeclaredResources { resources, kinds })
 }
 
 #[cfg(test)]
@@ -140,10 +147,10 @@ mod tests {
     ]"#;
 
     #[test]
-    fn text_json_and_files_of_both_say_the_same() {
-        let folder = tempfile::tempdir().unwrap();
+    fn text_json_and_files_parse_to_the_same_resources() {
+        let directory = tempfile::tempdir().unwrap();
         let file = |name: &str, text: &str| {
-            let path = folder.path().join(name);
+            let path = directory.path().join(name);
             std::fs::write(&path, text).unwrap();
             format!("file://{}", path.display())
         };
@@ -160,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_meant_is_refused_in_each_form() {
+    fn invalid_resources_are_rejected_in_each_form() {
         for (setting, told) in [
             ("cpu:4;memory:512", "`cpus`"),
             (&*JSON.replace("cpus", "cpu"), "`cpus`"),
@@ -193,7 +200,7 @@ mod tests {
             let completed = resources(setting).unwrap().completed(&parsed(MACHINE));
             assert_eq!(completed, parsed(total), "{setting}");
         }
-        let exact = Declared::exactly(parsed("cpus:1"));
+        let exact = DeclaredResources::exactly(parsed("cpus:1"));
         assert_eq!(exact.completed(&parsed(MACHINE)), parsed("cpus:1"));
     }
 
@@ -223,7 +230,8 @@ mod tests {
             ),
         ] {
             let declared = resources(setting).unwrap();
-            let resumed = declared.resumed(&parsed(MACHINE), &parsed(before), &parsed(held));
+            let resumed =
+                declared.total_after_restart(&parsed(MACHINE), &parsed(before), &parsed(held));
             assert_eq!(resumed, parsed(total), "{setting}");
         }
     }

@@ -5,15 +5,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// How often one kind of work succeeded and failed. Clones share the counts.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Outcomes(Arc<Counts>);
+pub(crate) struct OutcomeCounters(Arc<AtomicOutcomeCounts>);
 
 #[derive(Debug, Default)]
-struct Counts {
+struct AtomicOutcomeCounts {
     succeeded: AtomicU64,
     failed: AtomicU64,
 }
 
-impl Outcomes {
+impl OutcomeCounters {
     pub(crate) fn count<T, E>(&self, outcome: &Result<T, E>) {
         let counter = match outcome {
             Ok(_) => &self.0.succeeded,

@@ -6,10 +6,10 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 
 use allotment_images::login::Logins;
-use allotment_images::{Registries, Tags};
+use allotment_images::{RegistrySettings, TagResolver};
 use allotment_network::{ClusterSettings, Subnet};
 
-use crate::config::Config;
+use crate::config::AgentConfig;
 use crate::fetcher::{self, FetcherSettings};
 
 /// Settings of images and networks.
@@ -36,12 +36,12 @@ pub struct ProvisionSettings {
     /// The directories of CNI plugins (Mesos' `--network_cni_plugins_dir`).
     pub cni_plugin_dirs: Vec<PathBuf>,
     /// The locations of Docker's volume plugins.
-    pub volume_plugins: PluginPlaces,
+    pub volume_plugins: VolumePluginPaths,
 }
 
 /// Where to look for Docker's volume plugins.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PluginPlaces {
+pub struct VolumePluginPaths {
     /// Directories with sockets, `.spec` and `.json` files; empty: no external volumes.
     pub dirs: Vec<PathBuf>,
     /// Docker's data root, which holds the mounts of managed plugins.
@@ -59,7 +59,7 @@ impl Default for ProvisionSettings {
             cluster_network: true,
             network_address: None,
             cni_config_dir: None,
-            volume_plugins: PluginPlaces {
+            volume_plugins: VolumePluginPaths {
                 dirs: Vec::new(),
                 docker_root: "/var/lib/docker".into(),
             },
@@ -70,15 +70,15 @@ impl Default for ProvisionSettings {
 
 impl ProvisionSettings {
     /// A resolver that looks up image tags in registries as an agent with these settings would.
-    pub fn tags(&self, web: FetcherSettings) -> Tags {
-        Tags::new(
+    pub fn tags(&self, web: FetcherSettings) -> TagResolver {
+        TagResolver::new(
             fetcher::web(web, allotment_security::Credentials::none()),
             self.registries(),
         )
     }
 
-    pub(crate) fn registries(&self) -> Registries {
-        Registries {
+    pub(crate) fn registries(&self) -> RegistrySettings {
+        RegistrySettings {
             plain_http: self.plain_http.clone(),
             mirrors: self.mirrors.clone(),
             logins: self
@@ -90,11 +90,11 @@ impl ProvisionSettings {
 
     pub(crate) fn networks(
         &self,
-        folder: &Path,
+        directory: &Path,
         cluster: Option<ClusterSettings>,
-    ) -> allotment_network::Settings {
-        allotment_network::Settings {
-            folder: folder.to_owned(),
+    ) -> allotment_network::AgentNetworkSettings {
+        allotment_network::AgentNetworkSettings {
+            directory: directory.to_owned(),
             pool: self.network_pool,
             cni_config_dir: self.cni_config_dir.clone(),
             cni_plugin_dirs: self.cni_plugin_dirs.clone(),
@@ -103,7 +103,7 @@ impl ProvisionSettings {
     }
 }
 
-impl Config {
+impl AgentConfig {
     /// How an agent with the advertised address `ip` takes part in the cluster network.
     pub(crate) fn cluster_network(&self, ip: Option<IpAddr>) -> Option<ClusterSettings> {
         let advertised = match ip {

@@ -29,14 +29,14 @@ use std::process::Command;
 use anyhow::Context;
 use clap::ValueEnum;
 
-use crate::report::{Number, heading, table};
+use crate::report::{BenchFigure, heading, table};
 
 /// Arguments.
 #[derive(Debug, Clone, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct AllocatorBenchArgs {
     /// One workload; all of them when none is named
     #[arg(value_enum)]
-    workload: Option<Workload>,
+    workload: Option<AllocatorWorkload>,
     /// Where the plot of growth goes
     #[arg(
         long,
@@ -49,7 +49,7 @@ pub(crate) struct Args {
     here: bool,
 }
 
-impl Default for Args {
+impl Default for AllocatorBenchArgs {
     fn default() -> Self {
         Self {
             workload: None,
@@ -61,7 +61,7 @@ impl Default for Args {
 
 /// What can be measured.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Workload {
+enum AllocatorWorkload {
     /// W-EMPTY, 10,000 agents x 1,000 frameworks, one role
     Empty10k,
     /// W-EMPTY, 10,000 x 1,000, a role per framework
@@ -91,11 +91,11 @@ enum Workload {
 }
 
 /// Runs the benchmark.
-pub(crate) fn measure(args: &Args) -> anyhow::Result<()> {
+pub(crate) fn measure(args: &AllocatorBenchArgs) -> anyhow::Result<()> {
     if args.here {
         let workload = args.workload.context("--here needs a workload")?;
         for number in run(workload, args)? {
-            let Number {
+            let BenchFigure {
                 what,
                 measured,
                 target,
@@ -109,7 +109,7 @@ pub(crate) fn measure(args: &Args) -> anyhow::Result<()> {
     println!("allocation module `drf`, one thread; per number: smallest / median [CPU], wall\n");
     let workloads = match args.workload {
         Some(one) => vec![one],
-        None => Workload::value_variants().to_vec(),
+        None => AllocatorWorkload::value_variants().to_vec(),
     };
     let mut numbers = Vec::new();
     for workload in workloads {
@@ -119,22 +119,24 @@ pub(crate) fn measure(args: &Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn run(workload: Workload, args: &Args) -> anyhow::Result<Vec<Number>> {
-    use cluster::Roles::{Own, Single};
+fn run(workload: AllocatorWorkload, args: &AllocatorBenchArgs) -> anyhow::Result<Vec<BenchFigure>> {
+    use cluster::RoleLayout::{Own, Single};
     match workload {
-        Workload::Empty10k => cycles::empty(10_000, 1000, Single, ["≤ 8 ms", "≤ 60 MB"]),
-        Workload::Empty10kRoles => cycles::empty(10_000, 1000, Own, ["≤ 10 ms", "≤ 60 MB"]),
-        Workload::Empty30kRoles => cycles::empty(30_000, 1000, Own, ["≤ 30 ms", ""]),
-        Workload::Empty50k => cycles::largest(50_000, 6000),
-        Workload::Used10k => cycles::used(10_000, 1000),
-        Workload::Decline5k => declines::saturated(5000, 200, ["≤ 5 ms", ""]),
-        Workload::Decline10k => declines::saturated(10_000, 1000, ["≤ 20 ms", "≤ 700 MB"]),
-        Workload::Bound => bound::in_vain(50_000, 6000),
-        Workload::Quota => others::large_and_small_quota(2500, 500),
-        Workload::Multi => others::finishing_frameworks(),
-        Workload::Explain => others::explanation(50_000),
-        Workload::Memory => others::memory(50_000, 1000, 20),
-        Workload::Growth => growth::grid(&args.svg),
+        AllocatorWorkload::Empty10k => cycles::empty(10_000, 1000, Single, ["≤ 8 ms", "≤ 60 MB"]),
+        AllocatorWorkload::Empty10kRoles => {
+            cycles::empty(10_000, 1000, Own, ["≤ 10 ms", "≤ 60 MB"])
+        }
+        AllocatorWorkload::Empty30kRoles => cycles::empty(30_000, 1000, Own, ["≤ 30 ms", ""]),
+        AllocatorWorkload::Empty50k => cycles::largest(50_000, 6000),
+        AllocatorWorkload::Used10k => cycles::used(10_000, 1000),
+        AllocatorWorkload::Decline5k => declines::saturated(5000, 200, ["≤ 5 ms", ""]),
+        AllocatorWorkload::Decline10k => declines::saturated(10_000, 1000, ["≤ 20 ms", "≤ 700 MB"]),
+        AllocatorWorkload::Bound => bound::fruitless_round(50_000, 6000),
+        AllocatorWorkload::Quota => others::large_and_small_quota(2500, 500),
+        AllocatorWorkload::Multi => others::finishing_frameworks(),
+        AllocatorWorkload::Explain => others::explanation(50_000),
+        AllocatorWorkload::Memory => others::memory(50_000, 1000, 20),
+        AllocatorWorkload::Growth => growth::grid(&args.svg),
     }
 }
 
@@ -144,7 +146,10 @@ fn progress(line: &str) {
 }
 
 /// Runs a workload in a child process, to measure its memory separately.
-fn in_own_process(workload: Workload, args: &Args) -> anyhow::Result<Vec<Number>> {
+fn in_own_process(
+    workload: AllocatorWorkload,
+    args: &AllocatorBenchArgs,
+) -> anyhow::Result<Vec<BenchFigure>> {
     let name = workload
         .to_possible_value()
         .context("every workload has a name")?;
@@ -166,7 +171,7 @@ fn in_own_process(workload: Workload, args: &Args) -> anyhow::Result<Vec<Number>
         .map(|line| {
             let mut parts = line.split('\t');
             let mut part = || parts.next().map(str::to_owned).context("four columns");
-            Ok(Number {
+            Ok(BenchFigure {
                 what: part()?,
                 measured: part()?,
                 target: part()?,

@@ -9,41 +9,41 @@ use allotment_client::apps::AppsRequest;
 use anyhow::{Context as _, bail, ensure};
 use serde_json::{Value, json};
 
-use crate::cluster::Cluster;
+use crate::cluster::BenchCluster;
 use crate::jobs;
-use crate::report::{Number, clock, ms, percentile, table};
+use crate::report::{BenchFigure, clock, ms, percentile, table};
 
 /// Arguments.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct AppBenchArgs {
     /// How many apps, one after the other
     #[arg(long, default_value_t = Self::default().times)]
     times: usize,
 }
 
 /// The interval at which the API is polled, which bounds the measurement error.
-const POLL: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// An app that is not running after this time is considered failed.
-const PATIENCE: Duration = Duration::from_secs(30);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The longest that [`poll`] waits.
-const POLL_PATIENCE: Duration = Duration::from_secs(120);
+const POLL_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The command of an instance that does nothing.
 pub(crate) const SLEEP: [&str; 2] = ["/bin/sleep", "1000"];
 
-impl Default for Args {
+impl Default for AppBenchArgs {
     fn default() -> Self {
         Self { times: 50 }
     }
 }
 
 /// Runs the benchmark.
-pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
+pub(crate) fn measure(allot: &Path, args: &AppBenchArgs) -> anyhow::Result<()> {
     let mut numbers = Vec::new();
     for isolation in ["none", "auto"] {
-        let cluster = Cluster::start(
+        let cluster = BenchCluster::start(
             allot,
             "cpus:2;mem:2048;disk:4096;ports:[31000-31999]",
             isolation,
@@ -64,10 +64,10 @@ pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
                 if body["app"]["tasksRunning"] == 1 {
                     break;
                 }
-                if start.elapsed() > PATIENCE {
-                    bail!("{id} is not running after {PATIENCE:?}: {body}");
+                if start.elapsed() > START_TIMEOUT {
+                    bail!("{id} is not running after {START_TIMEOUT:?}: {body}");
                 }
-                std::thread::sleep(POLL);
+                std::thread::sleep(POLL_INTERVAL);
             }
             if i > 0 {
                 samples.push(start.elapsed());
@@ -75,23 +75,23 @@ pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
             send(&address, &AppsRequest::delete(&id), None)?;
             let gone = clock();
             while http(&address, "GET", "/v2/tasks", None)?.1["tasks"] != json!([]) {
-                if gone.elapsed() > PATIENCE {
-                    bail!("{id} was deleted but its task is still there after {PATIENCE:?}");
+                if gone.elapsed() > START_TIMEOUT {
+                    bail!("{id} was deleted but its task is still there after {START_TIMEOUT:?}");
                 }
-                std::thread::sleep(POLL);
+                std::thread::sleep(POLL_INTERVAL);
             }
         }
         let what = format!(
             "POST to TASK_RUNNING, isolation {isolation}, {} apps",
             args.times
         );
-        numbers.push(Number::new(
+        numbers.push(BenchFigure::new(
             &format!("{what}, p50"),
             ms(percentile(&mut samples, 50)),
             "50 ms",
             "",
         ));
-        numbers.push(Number::new(
+        numbers.push(BenchFigure::new(
             &format!("{what}, p99"),
             ms(percentile(&mut samples, 99)),
             "",
@@ -102,7 +102,7 @@ pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn address(cluster: &Cluster) -> anyhow::Result<String> {
+fn address(cluster: &BenchCluster) -> anyhow::Result<String> {
     let url = cluster.services_url()?;
     Ok(url
         .trim_start_matches("http://")
@@ -112,7 +112,7 @@ fn address(cluster: &Cluster) -> anyhow::Result<String> {
 
 /// Starts an app of `count` sleeping instances, and returns the time from the request until all of
 /// them run.
-pub(crate) fn start_sleepers(cluster: &Cluster, count: usize) -> anyhow::Result<Duration> {
+pub(crate) fn start_sleepers(cluster: &BenchCluster, count: usize) -> anyhow::Result<Duration> {
     let address = address(cluster)?;
     let app = json!({
         "id": "/sleepers", "args": SLEEP, "cpus": 0.01, "mem": 16, "instances": count,
@@ -130,7 +130,7 @@ pub(crate) fn start_sleepers(cluster: &Cluster, count: usize) -> anyhow::Result<
 }
 
 /// Deletes that app, and waits until the agent has none of its containers left.
-pub(crate) fn stop_sleepers(cluster: &Cluster) -> anyhow::Result<()> {
+pub(crate) fn stop_sleepers(cluster: &BenchCluster) -> anyhow::Result<()> {
     let address = address(cluster)?;
     send(&address, &AppsRequest::delete("sleepers").force(true), None)?;
     poll("the instances to stop", || {
@@ -152,10 +152,10 @@ pub(crate) fn poll(
     while !is_done()? {
         let waited = start.elapsed();
         ensure!(
-            waited < POLL_PATIENCE,
-            "timed out after {POLL_PATIENCE:?} waiting for {what}"
+            waited < POLL_TIMEOUT,
+            "timed out after {POLL_TIMEOUT:?} waiting for {what}"
         );
-        std::thread::sleep(POLL.max(waited / 50));
+        std::thread::sleep(POLL_INTERVAL.max(waited / 50));
     }
     Ok(())
 }

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use crate::clock;
 
 /// Only a failing wait takes this long.
-const PATIENCE: Duration = Duration::from_secs(90);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The browser, which is killed when this is dropped.
 #[derive(Debug)]
@@ -25,7 +25,7 @@ pub struct Browser {
     session: Value,
     calls: u64,
     /// Exceptions and Content-Security-Policy violations.
-    pub complaints: Vec<String>,
+    pub errors: Vec<String>,
     /// The URL of every request.
     pub requests: Vec<String>,
     /// The total size of the responses on the wire.
@@ -41,7 +41,7 @@ impl Browser {
     pub fn start() -> anyhow::Result<Self> {
         let profile = tempfile::tempdir()?;
         let (ours, theirs) = UnixStream::pair()?;
-        ours.set_read_timeout(Some(PATIENCE))?;
+        ours.set_read_timeout(Some(WAIT_TIMEOUT))?;
         let process = Command::new("sh")
             .args(["-c", r#"exec "${CHROMIUM:-chromium}" "$@" 3<&0 4<&0 </dev/null"#, "sh"])
             .args(["--headless", "--remote-debugging-pipe", "--disable-gpu", "--no-first-run"])
@@ -62,7 +62,7 @@ impl Browser {
             pipe: BufReader::new(ours),
             session: Value::Null,
             calls: 0,
-            complaints: Vec::new(),
+            errors: Vec::new(),
             requests: Vec::new(),
             bytes: 0.0,
             _profile: profile,
@@ -103,28 +103,29 @@ impl Browser {
                 ensure!(heard["error"].is_null(), "{method}: {}", heard["error"]);
                 return Ok(heard["result"].take());
             }
-            self.note(
+            self.on_event(
                 heard["method"].as_str().unwrap_or_default(),
                 &heard["params"],
             );
         }
     }
 
-    fn note(&mut self, event: &str, said: &Value) {
+    fn on_event(&mut self, event: &str, params: &Value) {
         match event {
-            "Runtime.exceptionThrown" => self.complaints.push(said.to_string()),
+            "Runtime.exceptionThrown" => self.errors.push(params.to_string()),
             // An HTTP error status is an ordinary response.
             "Log.entryAdded"
-                if said["entry"]["level"] == "error" && said["entry"]["source"] != "network" =>
+                if params["entry"]["level"] == "error"
+                    && params["entry"]["source"] != "network" =>
             {
-                self.complaints.push(said.to_string());
+                self.errors.push(params.to_string());
             }
             "Network.requestWillBeSent" => {
                 self.requests
-                    .extend(said["request"]["url"].as_str().map(str::to_owned));
+                    .extend(params["request"]["url"].as_str().map(str::to_owned));
             }
             "Network.loadingFinished" => {
-                self.bytes += said["encodedDataLength"].as_f64().unwrap_or(0.0)
+                self.bytes += params["encodedDataLength"].as_f64().unwrap_or(0.0)
             }
             _ => {}
         }
@@ -143,9 +144,9 @@ impl Browser {
     /// # Errors
     /// Fails if the expression throws.
     pub fn evaluate(&mut self, expression: &str) -> anyhow::Result<Value> {
-        let asked =
+        let params =
             json!({ "expression": expression, "returnByValue": true, "awaitPromise": true });
-        let mut answer = self.call("Runtime.evaluate", asked)?;
+        let mut answer = self.call("Runtime.evaluate", params)?;
         ensure!(answer["exceptionDetails"].is_null(), "{}", answer["result"]);
         Ok(answer["result"]["value"].take())
     }
@@ -155,19 +156,19 @@ impl Browser {
     /// # Errors
     /// Fails on timeout, with the page's text.
     pub fn until(&mut self, expression: &str) -> anyhow::Result<Value> {
-        let begun = clock();
+        let started_at = clock();
         loop {
             // Evaluation fails during navigation.
             let value = self.evaluate(expression).unwrap_or_default();
             if !value.is_null() && value != false {
                 return Ok(value);
             }
-            if begun.elapsed() > PATIENCE {
+            if started_at.elapsed() > WAIT_TIMEOUT {
                 let shown = self.evaluate("document.body.innerText")?;
                 let shown = shown.as_str().unwrap_or_default();
                 anyhow::bail!(
                     "timed out waiting for: {expression}\n{shown}\n{:?}",
-                    self.complaints
+                    self.errors
                 );
             }
             std::thread::sleep(Duration::from_millis(50));

@@ -13,13 +13,13 @@ use crate::report::clock;
 
 /// One component's process, which is stopped when this is dropped.
 #[derive(Debug)]
-pub(crate) struct Role {
+pub(crate) struct BenchProcess {
     child: Child,
     /// The ready lines that it printed, as (component, URL).
     pub(crate) ready: Vec<(String, String)>,
 }
 
-impl Role {
+impl BenchProcess {
     /// Starts `allot ARGS…` and waits for `n_ready` ready lines.
     pub(crate) fn start(allot: &Path, args: &[&str], n_ready: usize) -> anyhow::Result<Self> {
         let mut child = Command::new(allot)
@@ -75,7 +75,7 @@ impl Role {
     }
 }
 
-impl Drop for Role {
+impl Drop for BenchProcess {
     fn drop(&mut self) {
         if let (Ok(None), Ok(pid)) = (self.child.try_wait(), i32::try_from(self.child.id())) {
             let _ = kill(Pid::from_raw(pid), Signal::SIGTERM);
@@ -86,26 +86,27 @@ impl Drop for Role {
 
 /// Master, one agent and both frameworks as separate processes.
 #[derive(Debug)]
-pub(crate) struct Cluster {
+pub(crate) struct BenchCluster {
     // Dropped in this order: frameworks before the agent before the master.
-    services: Role,
-    batch: Role,
-    agent: Role,
-    master: Role,
+    services: BenchProcess,
+    batch: BenchProcess,
+    agent: BenchProcess,
+    master: BenchProcess,
     folder: tempfile::TempDir,
     allot: PathBuf,
 }
 
-impl Cluster {
+impl BenchCluster {
     /// Starts a cluster. `resources` is in Mesos' text form, and `isolation` is as for
     /// `allot agent`.
     pub(crate) fn start(allot: &Path, resources: &str, isolation: &str) -> anyhow::Result<Self> {
-        let folder = tempfile::tempdir()?;
-        let path = |name: &str| folder.path().join(name).display().to_string();
+        let directory = tempfile::tempdir()?;
+        let path = |name: &str| directory.path().join(name).display().to_string();
         let (master_dir, agent_dir, batch_dir) = (path("master"), path("agent"), path("batch"));
-        let master = Role::start(allot, &["master", "--port", "0", "--data", &master_dir], 1)?;
+        let master =
+            BenchProcess::start(allot, &["master", "--port", "0", "--data", &master_dir], 1)?;
         let url = master.url("master")?.to_owned();
-        let agent = Role::start(
+        let agent = BenchProcess::start(
             allot,
             &[
                 "agent",
@@ -124,26 +125,27 @@ impl Cluster {
             ],
             1,
         )?;
-        let batch = Role::start(
+        let batch = BenchProcess::start(
             allot,
             &[
                 "batch", "--master", &url, "--port", "0", "--data", &batch_dir,
             ],
             1,
         )?;
-        let services = Role::start(allot, &["services", "--master", &url, "--port", "0"], 1)?;
+        let services =
+            BenchProcess::start(allot, &["services", "--master", &url, "--port", "0"], 1)?;
         Ok(Self {
             services,
             batch,
             agent,
             master,
-            folder,
+            folder: directory,
             allot: allot.to_owned(),
         })
     }
 
     /// A directory that lives as long as the cluster.
-    pub(crate) fn folder(&self) -> &Path {
+    pub(crate) fn directory(&self) -> &Path {
         self.folder.path()
     }
 
@@ -177,18 +179,18 @@ impl Cluster {
 
 /// Runs a command to completion and returns its stdout. After the timeout, kills it and returns an
 /// error.
-pub(crate) fn output_within(mut command: Command, patience: Duration) -> anyhow::Result<String> {
+pub(crate) fn output_within(mut command: Command, timeout: Duration) -> anyhow::Result<String> {
     let mut child = command
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()?;
     let start = clock();
     while child.try_wait()?.is_none() {
-        if start.elapsed() > patience {
+        if start.elapsed() > timeout {
             child.kill()?;
             let said = child.wait_with_output()?;
             bail!(
-                "{command:?} did not exit within {patience:?}; it printed {:?}",
+                "{command:?} did not exit within {timeout:?}; it printed {:?}",
                 String::from_utf8_lossy(&said.stdout)
             );
         }

@@ -7,14 +7,14 @@ use anyhow::Context as _;
 
 /// The CPU time that a process has used so far.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Times {
+pub(crate) struct ProcessCpuTimes {
     /// The user and system time of all its own threads.
     pub(crate) own: Duration,
     /// The time of the children that it has reaped, including their descendants.
     pub(crate) reaped: Duration,
 }
 
-impl Times {
+impl ProcessCpuTimes {
     /// The time used since an earlier sample.
     pub(crate) fn since(self, earlier: Self) -> Self {
         Self {
@@ -28,7 +28,7 @@ impl Times {
 ///
 /// # Errors
 /// Fails if the process has exited.
-pub(crate) fn times(pid: u32) -> anyhow::Result<Times> {
+pub(crate) fn times(pid: u32) -> anyhow::Result<ProcessCpuTimes> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))
         .with_context(|| format!("process {pid} has exited"))?;
     let after_name = stat.rsplit_once(')').context("a /proc stat line")?.1;
@@ -39,7 +39,7 @@ pub(crate) fn times(pid: u32) -> anyhow::Result<Times> {
         Duration::from_millis(ticks.unwrap_or(0) * 10)
     };
     // utime, stime, cutime, cstime: fields 14 to 17 of the line.
-    Ok(Times {
+    Ok(ProcessCpuTimes {
         own: ticks(11) + ticks(12),
         reaped: ticks(13) + ticks(14),
     })

@@ -6,13 +6,15 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use allotment_allocator::Settings;
-use allotment_sim::fairness::{MIXES, MixReport, Speech, fairness_experiment, mix_experiment};
-use allotment_sim::lab::{LabScenario, SizeReport, compare_with_parts};
+use allotment_allocator::AllocatorSettings;
+use allotment_sim::fairness::{
+    DemandReporting, MIXES, MixReport, fairness_experiment, mix_experiment,
+};
+use allotment_sim::lab::{LabScenario, SizeReport, compare_with_partitions};
 
 /// Arguments.
 #[derive(Debug, Clone, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct FairnessBenchArgs {
     /// Machines
     #[arg(long, default_value_t = Self::default().agents)]
     agents: usize,
@@ -30,7 +32,7 @@ pub(crate) struct Args {
     svg: PathBuf,
 }
 
-impl Default for Args {
+impl Default for FairnessBenchArgs {
     fn default() -> Self {
         Self {
             agents: 50,
@@ -43,24 +45,36 @@ impl Default for Args {
 }
 
 /// Runs the benchmark.
-pub(crate) fn measure(args: &Args) -> anyhow::Result<()> {
+pub(crate) fn measure(args: &FairnessBenchArgs) -> anyhow::Result<()> {
     if args.mixes {
         return mixes(args);
     }
     let lasting = Duration::from_secs(args.hours * 3600);
-    let never_aside = Settings {
+    let never_aside = AllocatorSettings {
         decline_patience: u32::MAX,
-        ..Settings::default()
+        ..AllocatorSettings::default()
     };
     let ways = [
         (
             "frameworks declare their demand",
-            Speech::Pending,
-            Settings::default(),
+            DemandReporting::Pending,
+            AllocatorSettings::default(),
         ),
-        ("demands", Speech::Demands, Settings::default()),
-        ("only declines", Speech::Declines, Settings::default()),
-        ("declines only, no yielding", Speech::Declines, never_aside),
+        (
+            "demands",
+            DemandReporting::Demands,
+            AllocatorSettings::default(),
+        ),
+        (
+            "only declines",
+            DemandReporting::Declines,
+            AllocatorSettings::default(),
+        ),
+        (
+            "declines only, no yielding",
+            DemandReporting::Declines,
+            never_aside,
+        ),
     ];
     for (n, (words, speech, settings)) in ways.into_iter().enumerate() {
         println!(
@@ -71,20 +85,20 @@ pub(crate) fn measure(args: &Args) -> anyhow::Result<()> {
             .map_err(anyhow::Error::msg)?;
         println!("{}{} rounds\n", report.table(), report.rounds);
         if n == 0 {
-            if let Some(folder) = args.svg.parent() {
-                std::fs::create_dir_all(folder)?;
+            if let Some(directory) = args.svg.parent() {
+                std::fs::create_dir_all(directory)?;
             }
             std::fs::write(&args.svg, report.svg())?;
             println!("plot: {}\n", args.svg.display());
         }
     }
     mixes(args)?;
-    parts(args)
+    partitions(args)
 }
 
 /// Four frameworks with Facebook's jobs of 2009 on machines that they share, and each alone on a
 /// quarter of them.
-fn parts(args: &Args) -> anyhow::Result<()> {
+fn partitions(args: &FairnessBenchArgs) -> anyhow::Result<()> {
     const SCENARIO: &str = r#"
         time = "30m"
         [[agents]]
@@ -109,7 +123,7 @@ fn parts(args: &Args) -> anyhow::Result<()> {
     );
     let seeds = args.seed..args.seed + SEEDS;
     let reports: Result<Vec<Vec<SizeReport>>, _> = seeds
-        .map(|seed| compare_with_parts(&scenario, seed))
+        .map(|seed| compare_with_partitions(&scenario, seed))
         .collect();
     let reports = reports.map_err(anyhow::Error::msg)?;
     let sizes = reports.first().map_or(0, Vec::len);
@@ -143,21 +157,25 @@ fn parts(args: &Args) -> anyhow::Result<()> {
 const SEEDS: u64 = 5;
 
 /// Prints the means over all seeds, except for the longest wait, which is the maximum.
-fn mixes(args: &Args) -> anyhow::Result<()> {
-    let nothing_kept = Settings {
+fn mixes(args: &FairnessBenchArgs) -> anyhow::Result<()> {
+    let nothing_kept = AllocatorSettings {
         kept_percent: 0,
-        ..Settings::default()
+        ..AllocatorSettings::default()
     };
     let ways = [
         (
             "frameworks declare their demand",
-            Speech::Pending,
-            Settings::default(),
+            DemandReporting::Pending,
+            AllocatorSettings::default(),
         ),
-        ("only declines", Speech::Declines, Settings::default()),
+        (
+            "only declines",
+            DemandReporting::Declines,
+            AllocatorSettings::default(),
+        ),
         (
             "declines only, nothing is held back",
-            Speech::Declines,
+            DemandReporting::Declines,
             nothing_kept,
         ),
     ];
@@ -198,11 +216,11 @@ fn line(name: &str, reports: &[MixReport]) -> String {
             format!("{share:.0} ({fair:.0})")
         })
         .collect();
-    let waited = reports.iter().map(|report| report.waited_most).max();
+    let waited = reports.iter().map(|report| report.longest_wait).max();
     format!(
         "{name:22} {:>24} {:>8.1} {:>7.1} {:>6.1} {:>7.0} s",
         shares.join(", "),
-        mean(&|report| report.off),
+        mean(&|report| report.max_deviation),
         mean(&|report| report.used.0),
         mean(&|report| report.used.1),
         waited.unwrap_or_default().as_secs_f64()

@@ -4,13 +4,13 @@
 use std::path::Path;
 use std::time::Duration;
 
-use crate::cluster::{Cluster, Role};
-use crate::report::{Number, clock, table};
+use crate::cluster::{BenchCluster, BenchProcess};
+use crate::report::{BenchFigure, clock, table};
 use crate::{app, cpu};
 
 /// Arguments.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct IdleBenchArgs {
     /// Seconds to watch, after five to settle
     #[arg(long, default_value_t = Self::default().seconds)]
     seconds: u64,
@@ -19,7 +19,7 @@ pub(crate) struct Args {
     tasks: u16,
 }
 
-impl Default for Args {
+impl Default for IdleBenchArgs {
     fn default() -> Self {
         Self {
             seconds: 30,
@@ -29,11 +29,11 @@ impl Default for Args {
 }
 
 /// Runs the benchmark.
-pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
-    let folder = tempfile::tempdir()?;
-    let data = folder.path().join("data").display().to_string();
+pub(crate) fn measure(allot: &Path, args: &IdleBenchArgs) -> anyhow::Result<()> {
+    let directory = tempfile::tempdir()?;
+    let data = directory.path().join("data").display().to_string();
     // Ready lines: one master, three agents, services, batch.
-    let local = Role::start(
+    let local = BenchProcess::start(
         allot,
         &["local", "--agents", "3", "--data", &data, "--port", "0"],
         6,
@@ -47,19 +47,19 @@ pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
     let mib = |kib: u64| format!("{:.1} MiB", kib as f64 / 1024.0);
     let of = format!("idle, 3 agents, {} processes", after.processes);
     table(&[
-        Number::new(
+        BenchFigure::new(
             &format!("{of}: resident, summed (shared pages counted again)"),
             mib(after.rss_kib),
             "60 MiB",
             "",
         ),
-        Number::new(
+        BenchFigure::new(
             &format!("{of}: proportional set size"),
             mib(after.pss_kib),
             "60 MiB",
             "",
         ),
-        Number::new(
+        BenchFigure::new(
             &format!("{of}: CPU over {} s", args.seconds),
             format!("{cpu:.2} % of a core"),
             "1 %",
@@ -72,8 +72,8 @@ pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
 }
 
 /// The growth of each component's private memory, without the tasks' own processes.
-fn per_task(allot: &Path, n_tasks: u16) -> anyhow::Result<Vec<Number>> {
-    let cluster = Cluster::start(allot, "cpus:128;mem:65536;disk:1000000", "auto")?;
+fn per_task(allot: &Path, n_tasks: u16) -> anyhow::Result<Vec<BenchFigure>> {
+    let cluster = BenchCluster::start(allot, "cpus:128;mem:65536;disk:1000000", "auto")?;
     let private = || -> anyhow::Result<Vec<u64>> {
         std::thread::sleep(Duration::from_secs(2));
         let pids = cluster.pids().into_iter();
@@ -95,13 +95,13 @@ fn per_task(allot: &Path, n_tasks: u16) -> anyhow::Result<Vec<Number>> {
             name => (name, ""),
         };
         let what = format!("{n_tasks} sleeping tasks: private memory each, {name}");
-        Number::new(&what, format!("{each:.0} KiB"), target, "")
+        BenchFigure::new(&what, format!("{each:.0} KiB"), target, "")
     });
     Ok(numbers.collect())
 }
 
 #[derive(Debug, Default)]
-struct Usage {
+struct IdleClusterUsage {
     processes: usize,
     rss_kib: u64,
     pss_kib: u64,
@@ -111,8 +111,8 @@ struct Usage {
 }
 
 /// Sums over the process and all its descendants.
-fn usage(root: u32) -> anyhow::Result<Usage> {
-    let mut sum = Usage::default();
+fn usage(root: u32) -> anyhow::Result<IdleClusterUsage> {
+    let mut sum = IdleClusterUsage::default();
     let mut todo = vec![root];
     while let Some(pid) = todo.pop() {
         let dir = format!("/proc/{pid}");

@@ -8,19 +8,19 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use allotment_client::apps::AppsRequest;
-use allotment_images::Process;
-use allotment_images::made::Builder;
+use allotment_images::ImageProcess;
+use allotment_images::made::LocalImageBuilder;
 use anyhow::{Context as _, bail};
 use nix::sched::{CloneFlags, unshare};
 use serde_json::json;
 
 use crate::app::{http, send};
-use crate::cluster::{Cluster, output};
-use crate::report::{Number, clock, ms, note, percentile, table};
+use crate::cluster::{BenchCluster, output};
+use crate::report::{BenchFigure, clock, ms, note, percentile, table};
 
 /// Arguments.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct ImagesBenchArgs {
     /// How many runs of one command
     #[arg(long, default_value_t = Self::default().times)]
     times: usize,
@@ -32,7 +32,7 @@ pub(crate) struct Args {
     mib: usize,
 }
 
-impl Default for Args {
+impl Default for ImagesBenchArgs {
     fn default() -> Self {
         Self {
             times: 50,
@@ -43,10 +43,10 @@ impl Default for Args {
 }
 
 /// A timeout longer than any step takes.
-const PATIENCE: Duration = Duration::from_secs(120);
+const STEP_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Runs the benchmark. Requires root.
-pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
+pub(crate) fn measure(allot: &Path, args: &ImagesBenchArgs) -> anyhow::Result<()> {
     // Unshare before starting any thread, so that later threads inherit the namespace.
     unshare(CloneFlags::CLONE_NEWNET).context("images and their networks need root")?;
     run("ip", &["link", "set", "lo", "up"])?;
@@ -57,12 +57,12 @@ pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
     let small = serve(&runtime, 0)?;
     let large = serve(&runtime, args.mib)?;
     let resources = "cpus:64;mem:16384;disk:16384;ports:[31000-31999]";
-    let cluster = Cluster::start(allot, resources, "auto")?;
+    let cluster = BenchCluster::start(allot, resources, "auto")?;
     let mut numbers = Vec::new();
-    let docker = Docker::start(cluster.folder(), &small)?;
-    one_command(&cluster, docker.as_ref(), &small, args, &mut numbers)?;
-    an_app(&cluster, &small, args, &mut numbers)?;
-    a_pull(&cluster, &large, args, &mut numbers)?;
+    let docker = BenchDockerDaemon::start(cluster.directory(), &small)?;
+    measure_command(&cluster, docker.as_ref(), &small, args, &mut numbers)?;
+    measure_app(&cluster, &small, args, &mut numbers)?;
+    measure_pull(&cluster, &large, args, &mut numbers)?;
     table(&numbers);
     Ok(())
 }
@@ -70,7 +70,7 @@ pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
 /// Serves an image with a shell, `true`, `sleep` and `mib` MiB of incompressible data, and returns
 /// its name.
 fn serve(runtime: &tokio::runtime::Runtime, mib: usize) -> anyhow::Result<String> {
-    let mut image = Builder::default();
+    let mut image = LocalImageBuilder::default();
     for program in ["/bin/sh", "/bin/true", "/bin/sleep"] {
         image.program(Path::new(program), program)?;
     }
@@ -81,19 +81,19 @@ fn serve(runtime: &tokio::runtime::Runtime, mib: usize) -> anyhow::Result<String
             .collect();
         image.file(&format!("/data/{part}"), 0o644, &bytes)?;
     }
-    let made = image.finish(&Process::default())?;
+    let made = image.finish(&ImageProcess::default())?;
     let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0"))?;
     let name = format!("{}/bench:{mib}", listener.local_addr()?);
     runtime.spawn(made.serve(listener));
     Ok(name)
 }
 
-fn one_command(
-    cluster: &Cluster,
-    docker: Option<&Docker>,
+fn measure_command(
+    cluster: &BenchCluster,
+    docker: Option<&BenchDockerDaemon>,
     image: &str,
-    args: &Args,
-    numbers: &mut Vec<Number>,
+    args: &ImagesBenchArgs,
+    numbers: &mut Vec<BenchFigure>,
 ) -> anyhow::Result<()> {
     let plain = ["run", "--cpus", "0.5", "--mem", "64"];
     let with =
@@ -125,7 +125,7 @@ fn one_command(
             _ => String::new(),
         };
         let what = format!("`allot run`, `true`, {what}, p50 of {}", args.times);
-        numbers.push(Number::new(&what, ms(ours), target, &peer));
+        numbers.push(BenchFigure::new(&what, ms(ours), target, &peer));
     }
     Ok(())
 }
@@ -143,11 +143,11 @@ fn timed(times: usize, command: impl Fn() -> anyhow::Result<Command>) -> anyhow:
     Ok(percentile(&mut samples, 50))
 }
 
-fn an_app(
-    cluster: &Cluster,
+fn measure_app(
+    cluster: &BenchCluster,
     image: &str,
-    args: &Args,
-    numbers: &mut Vec<Number>,
+    args: &ImagesBenchArgs,
+    numbers: &mut Vec<BenchFigure>,
 ) -> anyhow::Result<()> {
     let url = cluster.services_url()?;
     let address = url.trim_start_matches("http://").trim_end_matches('/');
@@ -163,8 +163,8 @@ fn an_app(
     let until = |what: &str, is_so: &dyn Fn() -> anyhow::Result<bool>| {
         let start = clock();
         while !is_so()? {
-            if start.elapsed() > PATIENCE {
-                bail!("timed out after {PATIENCE:?} waiting for {what}");
+            if start.elapsed() > STEP_TIMEOUT {
+                bail!("timed out after {STEP_TIMEOUT:?} waiting for {what}");
             }
             std::thread::sleep(Duration::from_millis(5));
         }
@@ -185,22 +185,22 @@ fn an_app(
     let what = format!("an app of {} from an image, own networks", args.instances);
     for (end, took, target) in [("all running", up, "1.0 s"), ("gone again", down, "1.0 s")] {
         let what = format!("{what}, {end}");
-        numbers.push(Number::new(&what, ms(took), target, ""));
+        numbers.push(BenchFigure::new(&what, ms(took), target, ""));
     }
     Ok(())
 }
 
-fn a_pull(
-    cluster: &Cluster,
+fn measure_pull(
+    cluster: &BenchCluster,
     image: &str,
-    args: &Args,
-    numbers: &mut Vec<Number>,
+    args: &ImagesBenchArgs,
+    numbers: &mut Vec<BenchFigure>,
 ) -> anyhow::Result<()> {
     let start = clock();
     output(cluster.allot(&["image", "pull", image])?)?;
     let ours = start.elapsed();
-    let folder = cluster.folder().join("peer");
-    std::fs::create_dir(&folder)?;
+    let directory = cluster.directory().join("peer");
+    std::fs::create_dir(&directory)?;
     let peer = || -> anyhow::Result<Duration> {
         let start = clock();
         let from = format!("docker://{image}");
@@ -213,7 +213,7 @@ fn a_pull(
         ];
         for (program, words) in commands {
             let mut command = Command::new(program);
-            command.args(words).current_dir(&folder);
+            command.args(words).current_dir(&directory);
             output(command)?;
         }
         Ok(start.elapsed())
@@ -228,20 +228,20 @@ fn a_pull(
         }
     };
     let what = format!("an image of {} MiB pulled and unpacked", args.mib);
-    numbers.push(Number::new(&what, ms(ours), "1.2 × the peer", &peer));
+    numbers.push(BenchFigure::new(&what, ms(ours), "1.2 × the peer", &peer));
     Ok(())
 }
 
 /// A private Docker daemon with its own directories.
-struct Docker {
+struct BenchDockerDaemon {
     daemon: Child,
     socket: String,
 }
 
-impl Docker {
+impl BenchDockerDaemon {
     /// Returns `None` if Docker is not installed.
-    fn start(folder: &Path, image: &str) -> anyhow::Result<Option<Self>> {
-        let path = |name: &str| folder.join(name).display().to_string();
+    fn start(directory: &Path, image: &str) -> anyhow::Result<Option<Self>> {
+        let path = |name: &str| directory.join(name).display().to_string();
         let socket = format!("unix://{}", path("docker.sock"));
         let started = Command::new("dockerd")
             .args(["--host", &socket, "--data-root", &path("docker")])
@@ -262,7 +262,7 @@ impl Docker {
         let docker = Self { daemon, socket };
         let start = clock();
         while output(docker.command(&["info"])).is_err() {
-            if start.elapsed() > PATIENCE {
+            if start.elapsed() > STEP_TIMEOUT {
                 bail!("dockerd does not respond");
             }
             std::thread::sleep(Duration::from_millis(100));
@@ -278,7 +278,7 @@ impl Docker {
     }
 }
 
-impl Drop for Docker {
+impl Drop for BenchDockerDaemon {
     fn drop(&mut self) {
         if let Ok(pid) = i32::try_from(self.daemon.id()) {
             let pid = nix::unistd::Pid::from_raw(pid);

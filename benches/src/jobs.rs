@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 
-use crate::cluster::{Cluster, output, output_within};
-use crate::cpu::{self, Times};
-use crate::report::{Number, clock, note, table};
+use crate::cluster::{BenchCluster, output, output_within};
+use crate::cpu::{self, ProcessCpuTimes};
+use crate::report::{BenchFigure, clock, note, table};
 
 /// Arguments.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct JobsBenchArgs {
     /// How many jobs
     #[arg(long, default_value_t = Self::default().jobs)]
     jobs: usize,
@@ -30,7 +30,7 @@ pub(crate) struct Args {
     isolation: Option<String>,
 }
 
-impl Default for Args {
+impl Default for JobsBenchArgs {
     fn default() -> Self {
         Self {
             jobs: 10_000,
@@ -42,20 +42,20 @@ impl Default for Args {
 }
 
 /// Runs the benchmark.
-pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
+pub(crate) fn measure(allot: &Path, args: &JobsBenchArgs) -> anyhow::Result<()> {
     let rate = |took: Duration| format!("{:.0} jobs/s", args.jobs as f64 / took.as_secs_f64());
     let mut numbers = Vec::new();
-    let mut take = |number: Number| {
+    let mut take = |number: BenchFigure| {
         note(&format!("{}: {}", number.what, number.measured));
         numbers.push(number);
     };
-    take(Number::new(
+    take(BenchFigure::new(
         &format!("baseline: xargs -P2, {} times true", args.jobs),
         rate(xargs(args.jobs)?),
         "",
         "",
     ));
-    take(Number::new(
+    take(BenchFigure::new(
         &format!("baseline: spawn and wait in 2 threads, {} times", args.jobs),
         rate(bare(args.jobs)?),
         "",
@@ -73,17 +73,17 @@ pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
             continue;
         }
         let resources = format!("cpus:{};mem:65536;disk:1000000", args.slots);
-        let cluster = Cluster::start(allot, &resources, isolation)?;
-        take(Number::new(
+        let cluster = BenchCluster::start(allot, &resources, isolation)?;
+        take(BenchFigure::new(
             &format!("baseline: make a directory with a file, before isolation {isolation}"),
-            format!("{:.0} us", inodes(cluster.folder())?.as_secs_f64() * 1e6),
+            format!("{:.0} us", inodes(cluster.directory())?.as_secs_f64() * 1e6),
             "",
             "",
         ));
         let run = through_the_queue(&cluster, args)?;
         clusters.push(cluster);
         let what = format!("{} times true, isolation {isolation}", args.jobs);
-        take(Number::new(
+        take(BenchFigure::new(
             &format!(
                 "{what}, {} at once (submit {:.2} s)",
                 args.slots,
@@ -95,7 +95,7 @@ pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
         ));
         for (process, used) in run.used {
             let per_job = used.as_secs_f64() / args.jobs as f64 * 1e6;
-            take(Number::new(
+            take(BenchFigure::new(
                 &format!("{what}: CPU per job, {process}"),
                 format!("{per_job:.0} us"),
                 "",
@@ -108,23 +108,26 @@ pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
 }
 
 /// The time from submission until all of `jobs` jobs that run `true` are complete.
-pub(crate) fn time(cluster: &Cluster, jobs: usize) -> anyhow::Result<Duration> {
-    let args = Args {
+pub(crate) fn time(cluster: &BenchCluster, jobs: usize) -> anyhow::Result<Duration> {
+    let args = JobsBenchArgs {
         jobs,
-        ..Args::default()
+        ..JobsBenchArgs::default()
     };
     Ok(through_the_queue(cluster, &args)?.took)
 }
 
-struct Run {
+struct QueueRunTimes {
     submitted: Duration,
     took: Duration,
     /// CPU time, user and system, by process.
     used: Vec<(String, Duration)>,
 }
 
-fn through_the_queue(cluster: &Cluster, args: &Args) -> anyhow::Result<Run> {
-    let file = cluster.folder().join("true.sub");
+fn through_the_queue(
+    cluster: &BenchCluster,
+    args: &JobsBenchArgs,
+) -> anyhow::Result<QueueRunTimes> {
+    let file = cluster.directory().join("true.sub");
     std::fs::write(
         &file,
         format!(
@@ -161,7 +164,7 @@ fn through_the_queue(cluster: &Cluster, args: &Args) -> anyhow::Result<Run> {
         }
         used.push((process, times.own));
     }
-    Ok(Run {
+    Ok(QueueRunTimes {
         submitted,
         took,
         used,
@@ -169,7 +172,7 @@ fn through_the_queue(cluster: &Cluster, args: &Args) -> anyhow::Result<Run> {
 }
 
 /// Waits up to 5 s for the launcher's idle container inits to exit.
-pub(crate) fn await_idle_launcher(cluster: &Cluster) {
+pub(crate) fn await_idle_launcher(cluster: &BenchCluster) {
     for _ in 0..100 {
         if launchers(cluster).all(|launcher| cpu::children(launcher).is_empty()) {
             break;
@@ -178,7 +181,7 @@ pub(crate) fn await_idle_launcher(cluster: &Cluster) {
     }
 }
 
-fn launchers(cluster: &Cluster) -> impl Iterator<Item = u32> {
+fn launchers(cluster: &BenchCluster) -> impl Iterator<Item = u32> {
     let agents = cluster
         .pids()
         .into_iter()
@@ -187,7 +190,7 @@ fn launchers(cluster: &Cluster) -> impl Iterator<Item = u32> {
 }
 
 /// The CPU time of each component and of the agent's launcher.
-fn used(cluster: &Cluster) -> anyhow::Result<Vec<(String, Times)>> {
+fn used(cluster: &BenchCluster) -> anyhow::Result<Vec<(String, ProcessCpuTimes)>> {
     let mut all = Vec::new();
     for (name, pid) in cluster.pids() {
         all.push((name.to_owned(), cpu::times(pid)?));
@@ -207,13 +210,13 @@ fn used(cluster: &Cluster) -> anyhow::Result<Vec<(String, Times)>> {
 /// re-examines every such inode before it allocates one (`recently_deleted`), which takes a
 /// millisecond after 10,000 sandboxes were deleted. The benchmark then measures the disk instead of
 /// the queue, so wait five minutes or choose another location with TMPDIR.
-pub(crate) fn inodes(folder: &Path) -> anyhow::Result<Duration> {
+pub(crate) fn inodes(directory: &Path) -> anyhow::Result<Duration> {
     const TIMES: u32 = 200;
-    let folder = folder.join("inodes");
-    std::fs::create_dir(&folder)?;
+    let directory = directory.join("inodes");
+    std::fs::create_dir(&directory)?;
     let start = clock();
     for i in 0..TIMES {
-        let one = folder.join(i.to_string());
+        let one = directory.join(i.to_string());
         std::fs::create_dir(&one)?;
         std::fs::write(one.join("file"), "")?;
     }

@@ -1,9 +1,9 @@
 //! Checks the guarantees given to a framework, with one account for every task that it launched.
 //!
 //! The ledger is pure: its inputs are launches, updates and the tasks' own records, and its outputs
-//! are [`Wrong`]s. The rules are those of `docs/design/status-updates.md`: a launch ends in a
-//! terminal status, the statuses of a task arrive in order, and a task runs once. Reconciliation
-//! and acknowledgement are left to [`crate::load`].
+//! are [`LedgerViolation`]s. The rules are those of `docs/design/status-updates.md`: a launch ends
+//! in a terminal status, the statuses of a task arrive in order, and a task runs once.
+//! Reconciliation and acknowledgement are left to [`crate::load`].
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,23 +14,23 @@ use allotment_types::TaskId;
 
 /// All accounts.
 #[derive(Debug, Default)]
-pub struct Ledger {
-    accounts: BTreeMap<TaskId, Account>,
-    wrongs: Vec<Wrong>,
+pub struct TaskLedger {
+    accounts: BTreeMap<TaskId, TaskLedgerAccount>,
+    violations: Vec<LedgerViolation>,
     n_ended: usize,
 }
 
 /// One task.
 #[derive(Debug, Default)]
-struct Account {
+struct TaskLedgerAccount {
     /// The statuses that required acknowledgement, with their UUIDs and without duplicates.
-    heard: Vec<(TaskState, Vec<u8>)>,
+    received: Vec<(TaskState, Vec<u8>)>,
     end: Option<TaskState>,
 }
 
 /// A violation of the guarantees.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Wrong {
+pub enum LedgerViolation {
     /// A status of a task that was never launched.
     Unknown {
         /// The task.
@@ -48,7 +48,7 @@ pub enum Wrong {
         then: TaskState,
     },
     /// A terminal task was reported as live, or with a different terminal state.
-    AfterTheEnd {
+    AfterTerminal {
         /// The task.
         task: TaskId,
         /// Its terminal state.
@@ -57,7 +57,7 @@ pub enum Wrong {
         then: TaskState,
     },
     /// No terminal status was ever received.
-    Silence {
+    NoTerminalStatus {
         /// The task.
         task: TaskId,
         /// The last status received.
@@ -75,10 +75,10 @@ pub enum Wrong {
         /// The task.
         task: TaskId,
         /// How many starts and ends it recorded.
-        wrote: Wrote,
+        wrote: TaskRunCounts,
     },
     /// The task was reported as never started, but it ran.
-    RanAlthough {
+    RanButReportedUnstarted {
         /// The task.
         task: TaskId,
         /// The reported state.
@@ -86,7 +86,7 @@ pub enum Wrong {
     },
 }
 
-impl fmt::Display for Wrong {
+impl fmt::Display for LedgerViolation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = |state: &TaskState| state.as_str_name();
         match self {
@@ -96,7 +96,7 @@ impl fmt::Display for Wrong {
             Self::OutOfOrder { task, before, then } => {
                 write!(f, "{task} was {} and then {}", name(before), name(then))
             }
-            Self::AfterTheEnd { task, end, then } => {
+            Self::AfterTerminal { task, end, then } => {
                 write!(
                     f,
                     "{task} had ended as {} and then was {}",
@@ -104,7 +104,7 @@ impl fmt::Display for Wrong {
                     name(then)
                 )
             }
-            Self::Silence { task, last } => {
+            Self::NoTerminalStatus { task, last } => {
                 let last = last.as_ref().map_or("nothing at all", name);
                 write!(
                     f,
@@ -117,7 +117,7 @@ impl fmt::Display for Wrong {
                 "{task} is TASK_FINISHED but started {} and exited {} times",
                 wrote.began, wrote.ended
             ),
-            Self::RanAlthough { task, end } => {
+            Self::RanButReportedUnstarted { task, end } => {
                 write!(
                     f,
                     "{task} ran although it is {}, which means never started",
@@ -130,7 +130,7 @@ impl fmt::Display for Wrong {
 
 /// The starts and ends that a task recorded itself.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Wrote {
+pub struct TaskRunCounts {
     /// How many times it started.
     pub began: usize,
     /// How many times it reached its end.
@@ -138,8 +138,8 @@ pub struct Wrote {
 }
 
 /// Parses the tasks' own records: one line `begin ID` and one line `end ID` each.
-pub fn read_proofs(text: &str) -> BTreeMap<TaskId, Wrote> {
-    let mut all: BTreeMap<TaskId, Wrote> = BTreeMap::new();
+pub fn read_proofs(text: &str) -> BTreeMap<TaskId, TaskRunCounts> {
+    let mut all: BTreeMap<TaskId, TaskRunCounts> = BTreeMap::new();
     for line in text.lines() {
         let Some((what, id)) = line.split_once(' ') else {
             continue;
@@ -159,7 +159,7 @@ pub fn read_proofs(text: &str) -> BTreeMap<TaskId, Wrote> {
 
 /// The rank of a state in a task's lifecycle, which never decreases. `None` for states outside that
 /// order.
-fn station(state: TaskState) -> Option<u8> {
+fn lifecycle_rank(state: TaskState) -> Option<u8> {
     match state {
         TaskState::TaskStaging => Some(0),
         TaskState::TaskStarting => Some(1),
@@ -171,7 +171,7 @@ fn station(state: TaskState) -> Option<u8> {
     }
 }
 
-impl Ledger {
+impl TaskLedger {
     /// Records that the framework accepted an offer with this task.
     pub fn on_launch(&mut self, task: TaskId) {
         self.accounts.entry(task).or_default();
@@ -181,35 +181,38 @@ impl Ledger {
     pub fn on_update(&mut self, update: &Update) {
         let (task, then) = (update.task.clone(), update.state);
         let Some(account) = self.accounts.get_mut(&task) else {
-            self.wrongs.push(Wrong::Unknown { task, state: then });
+            self.violations
+                .push(LedgerViolation::Unknown { task, state: then });
             return;
         };
         if let Some(end) = account.end {
             // The master's reconciliation responses repeat a terminal state, or report the task as
             // unknown.
             let repeats = match &update.uuid {
-                Some(uuid) => account.heard.iter().any(|(_, known)| known == uuid),
-                None => update.is_terminal() || station(then).is_none(),
+                Some(uuid) => account.received.iter().any(|(_, known)| known == uuid),
+                None => update.is_terminal() || lifecycle_rank(then).is_none(),
             };
             if !repeats {
-                self.wrongs.push(Wrong::AfterTheEnd { task, end, then });
+                self.violations
+                    .push(LedgerViolation::AfterTerminal { task, end, then });
             }
             return;
         }
         if let Some(uuid) = &update.uuid {
-            if account.heard.iter().any(|(_, known)| known == uuid) {
+            if account.received.iter().any(|(_, known)| known == uuid) {
                 return;
             }
-            if let Some((before, _)) = account.heard.last()
-                && station(*before) >= station(then)
-                && station(then).is_some()
+            if let Some((before, _)) = account.received.last()
+                && lifecycle_rank(*before) >= lifecycle_rank(then)
+                && lifecycle_rank(then).is_some()
             {
                 let before = *before;
-                self.wrongs.push(Wrong::OutOfOrder { task, before, then });
+                self.violations
+                    .push(LedgerViolation::OutOfOrder { task, before, then });
                 return;
             }
-            if station(then).is_some() {
-                account.heard.push((then, uuid.to_vec()));
+            if lifecycle_rank(then).is_some() {
+                account.received.push((then, uuid.to_vec()));
             }
         }
         if update.is_terminal() {
@@ -244,26 +247,28 @@ impl Ledger {
     }
 
     /// All violations, once no more updates are expected.
-    pub fn close(&self, proofs: &BTreeMap<TaskId, Wrote>) -> Vec<Wrong> {
-        let mut wrongs = self.wrongs.clone();
+    pub fn close(&self, proofs: &BTreeMap<TaskId, TaskRunCounts>) -> Vec<LedgerViolation> {
+        let mut violations = self.violations.clone();
         for (task, account) in &self.accounts {
             let wrote = proofs.get(task).copied().unwrap_or_default();
             let task = task.clone();
             if wrote.began > 1 {
                 let times = wrote.began;
-                wrongs.push(Wrong::RanTwice { task, times });
+                violations.push(LedgerViolation::RanTwice { task, times });
                 continue;
             }
             match account.end {
                 None => {
-                    let last = account.heard.last().map(|(state, _)| *state);
-                    wrongs.push(Wrong::Silence { task, last });
+                    let last = account.received.last().map(|(state, _)| *state);
+                    violations.push(LedgerViolation::NoTerminalStatus { task, last });
                 }
-                Some(TaskState::TaskFinished) if wrote != (Wrote { began: 1, ended: 1 }) => {
-                    wrongs.push(Wrong::NotFinished { task, wrote });
+                Some(TaskState::TaskFinished)
+                    if wrote != (TaskRunCounts { began: 1, ended: 1 }) =>
+                {
+                    violations.push(LedgerViolation::NotFinished { task, wrote });
                 }
                 Some(end @ (TaskState::TaskDropped | TaskState::TaskError)) if wrote.began > 0 => {
-                    wrongs.push(Wrong::RanAlthough { task, end });
+                    violations.push(LedgerViolation::RanButReportedUnstarted { task, end });
                 }
                 Some(_) => {}
             }
@@ -271,10 +276,10 @@ impl Ledger {
         for (task, wrote) in proofs {
             if !self.accounts.contains_key(task) && wrote.began > 0 {
                 let (task, state) = (task.clone(), TaskState::TaskRunning);
-                wrongs.push(Wrong::Unknown { task, state });
+                violations.push(LedgerViolation::Unknown { task, state });
             }
         }
-        wrongs
+        violations
     }
 }
 
@@ -288,7 +293,7 @@ mod tests {
         TaskId::parse(text).unwrap()
     }
 
-    fn said(task: &str, state: TaskState, uuid: Option<&'static str>) -> Update {
+    fn update(task: &str, state: TaskState, uuid: Option<&'static str>) -> Update {
         Update {
             task: id(task),
             agent: None,
@@ -304,8 +309,8 @@ mod tests {
         }
     }
 
-    fn ledger(updates: &[Update]) -> Ledger {
-        let mut ledger = Ledger::default();
+    fn ledger(updates: &[Update]) -> TaskLedger {
+        let mut ledger = TaskLedger::default();
         ledger.on_launch(id("t"));
         for update in updates {
             ledger.on_update(update);
@@ -314,16 +319,16 @@ mod tests {
     }
 
     #[test]
-    fn a_task_that_ran_once_and_told_it_in_order_balances() {
+    fn a_task_that_ran_once_with_ordered_updates_balances() {
         let ledger = ledger(&[
-            said("t", TaskStarting, Some("1")),
-            said("t", TaskRunning, Some("2")),
-            said("t", TaskRunning, Some("2")),
-            said("t", TaskUnreachable, None),
-            said("t", TaskRunning, None),
-            said("t", TaskFinished, Some("3")),
-            said("t", TaskFinished, Some("3")),
-            said("t", TaskGone, None),
+            update("t", TaskStarting, Some("1")),
+            update("t", TaskRunning, Some("2")),
+            update("t", TaskRunning, Some("2")),
+            update("t", TaskUnreachable, None),
+            update("t", TaskRunning, None),
+            update("t", TaskFinished, Some("3")),
+            update("t", TaskFinished, Some("3")),
+            update("t", TaskGone, None),
         ]);
         assert_eq!(ledger.close(&read_proofs("begin t\nend t\n")), []);
         assert_eq!((ledger.n_launched(), ledger.n_ended()), (1, 1));
@@ -331,44 +336,44 @@ mod tests {
     }
 
     #[test]
-    fn silence_is_wrong_and_so_is_a_task_that_nobody_launched() {
-        let quiet = ledger(&[said("t", TaskRunning, Some("1"))]);
+    fn missing_terminal_statuses_and_unknown_tasks_are_violations() {
+        let quiet = ledger(&[update("t", TaskRunning, Some("1"))]);
         let last = Some(TaskRunning);
         let task = id("t");
         assert_eq!(
             quiet.close(&BTreeMap::new()),
-            [Wrong::Silence { task, last }]
+            [LedgerViolation::NoTerminalStatus { task, last }]
         );
         assert_eq!(quiet.open().count(), 1);
-        let mut strange = ledger(&[said("t", TaskFailed, Some("1"))]);
-        strange.on_update(&said("x", TaskRunning, Some("1")));
+        let mut strange = ledger(&[update("t", TaskFailed, Some("1"))]);
+        strange.on_update(&update("x", TaskRunning, Some("1")));
         assert_eq!(strange.close(&read_proofs("begin y\n")).len(), 2);
     }
 
     #[test]
-    fn statuses_out_of_order_or_after_the_end_are_wrong() {
+    fn statuses_out_of_order_or_after_the_end_are_violations() {
         let back = ledger(&[
-            said("t", TaskRunning, Some("1")),
-            said("t", TaskStarting, Some("2")),
-            said("t", TaskFailed, Some("3")),
+            update("t", TaskRunning, Some("1")),
+            update("t", TaskStarting, Some("2")),
+            update("t", TaskFailed, Some("3")),
         ]);
-        let order = |w: &Wrong| matches!(w, Wrong::OutOfOrder { .. });
+        let order = |w: &LedgerViolation| matches!(w, LedgerViolation::OutOfOrder { .. });
         assert!(back.close(&BTreeMap::new()).iter().all(order));
         for then in [
-            said("t", TaskRunning, Some("2")),
-            said("t", TaskRunning, None),
+            update("t", TaskRunning, Some("2")),
+            update("t", TaskRunning, None),
         ] {
-            let ghost = ledger(&[said("t", TaskGone, None), then]);
-            let wrongs = ghost.close(&BTreeMap::new());
+            let ghost = ledger(&[update("t", TaskGone, None), then]);
+            let violations = ghost.close(&BTreeMap::new());
             assert!(
-                matches!(&wrongs[..], [Wrong::AfterTheEnd { .. }]),
-                "{wrongs:?}"
+                matches!(&violations[..], [LedgerViolation::AfterTerminal { .. }]),
+                "{violations:?}"
             );
         }
     }
 
     #[test]
-    fn what_tasks_wrote_must_agree_with_what_was_said_of_them() {
+    fn task_records_must_agree_with_reported_states() {
         for (state, proof, n) in [
             (TaskFinished, "begin t\nend t\nbegin t\n", 1),
             (TaskFinished, "begin t\n", 1),
@@ -376,9 +381,9 @@ mod tests {
             (TaskGone, "begin t\n", 0),
             (TaskDropped, "", 0),
         ] {
-            let ledger = ledger(&[said("t", state, Some("1"))]);
-            let wrongs = ledger.close(&read_proofs(proof));
-            assert_eq!(wrongs.len(), n, "{state:?} {proof:?}: {wrongs:?}");
+            let ledger = ledger(&[update("t", state, Some("1"))]);
+            let violations = ledger.close(&read_proofs(proof));
+            assert_eq!(violations.len(), n, "{state:?} {proof:?}: {violations:?}");
         }
     }
 }

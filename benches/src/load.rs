@@ -14,14 +14,14 @@ use allotment_types::{AgentId, FrameworkId, Resources, TaskId};
 use tokio::sync::watch;
 
 use crate::clock;
-use crate::ledger::Ledger;
+use crate::ledger::TaskLedger;
 
 /// How long the unused part of an offer is filtered.
 const REFUSE_FOR: Duration = Duration::from_millis(100);
 
 /// What to launch, and where.
 #[derive(Debug, Clone)]
-pub struct Plan {
+pub struct TaskLoadPlan {
     /// The masters, `host:port` each.
     pub masters: Vec<String>,
     /// The load's name, which prefixes its task IDs.
@@ -29,7 +29,7 @@ pub struct Plan {
     /// The resources of each task.
     pub resources: Resources,
     /// How long each task sleeps.
-    pub lasts: Duration,
+    pub task_duration: Duration,
     /// The maximum number of launches per second.
     pub rate: f64,
     /// The maximum number of non-terminal tasks.
@@ -46,27 +46,27 @@ pub enum OfferMode {
     /// Stop launching, but keep receiving updates.
     Drain,
     /// Disconnect without stopping the tasks, like a framework that is restarted.
-    Away,
+    Disconnect,
     /// Leave permanently.
     End,
 }
 
 /// A shared handle to the ledger of a running load.
 #[derive(Debug, Clone, Default)]
-pub struct Books(Arc<Mutex<Ledger>>);
+pub struct SharedTaskLedger(Arc<Mutex<TaskLedger>>);
 
-impl Books {
+impl SharedTaskLedger {
     /// Locks the ledger.
-    pub fn look(&self) -> MutexGuard<'_, Ledger> {
+    pub fn lock(&self) -> MutexGuard<'_, TaskLedger> {
         // Nothing panics while it holds the lock.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// The framework's state across all its subscriptions.
-struct Load {
-    plan: Plan,
-    books: Books,
+struct TaskLoad {
+    plan: TaskLoadPlan,
+    ledger: SharedTaskLedger,
     next: u64,
     /// Where each task was launched.
     agents: BTreeMap<TaskId, AgentId>,
@@ -79,13 +79,13 @@ struct Load {
 /// # Errors
 /// Fails if the SDK rejects the plan, or the masters end the subscription.
 pub async fn run(
-    plan: Plan,
-    books: Books,
+    plan: TaskLoadPlan,
+    ledger: SharedTaskLedger,
     mut mode: watch::Receiver<OfferMode>,
 ) -> anyhow::Result<()> {
-    let mut load = Load {
+    let mut load = TaskLoad {
         plan,
-        books,
+        ledger,
         next: 0,
         agents: BTreeMap::new(),
         started: clock(),
@@ -95,7 +95,7 @@ pub async fn run(
         let now = *mode.borrow_and_update();
         match now {
             OfferMode::End => return Ok(()),
-            OfferMode::Away => mode.changed().await?,
+            OfferMode::Disconnect => mode.changed().await?,
             OfferMode::Launch | OfferMode::Drain => {
                 id = load.subscribe(id, &mut mode).await?;
             }
@@ -103,7 +103,7 @@ pub async fn run(
     }
 }
 
-impl Load {
+impl TaskLoad {
     /// Runs one subscription, until the mode requests a disconnection or the end.
     async fn subscribe(
         &mut self,
@@ -133,7 +133,7 @@ impl Load {
             let now = *mode.borrow();
             match now {
                 OfferMode::Launch | OfferMode::Drain => {}
-                OfferMode::Away => {
+                OfferMode::Disconnect => {
                     let id = scheduler.framework().cloned();
                     scheduler.stop().await;
                     return Ok(id);
@@ -150,8 +150,8 @@ impl Load {
         match event {
             Event::Subscribed { .. } => {
                 let open: Vec<_> = {
-                    let books = self.books.look();
-                    let open = books.open();
+                    let ledger = self.ledger.lock();
+                    let open = ledger.open();
                     open.map(|task| (task.clone(), self.agents.get(task).cloned()))
                         .collect()
                 };
@@ -167,7 +167,7 @@ impl Load {
                 .map(|offer| self.answer(offer, launches))
                 .collect(),
             Event::Update(update) => {
-                self.books.look().on_update(&update);
+                self.ledger.lock().on_update(&update);
                 Ok(update.acknowledgement().into_iter().collect())
             }
             Event::Error(reason) => anyhow::bail!("{}: {reason}", self.plan.name),
@@ -200,17 +200,17 @@ impl Load {
 
     fn may_launch(&self) -> bool {
         let due = self.started.elapsed().as_secs_f64() * self.plan.rate;
-        let books = self.books.look();
-        let n_open = books.n_launched() - books.n_ended();
+        let ledger = self.ledger.lock();
+        let n_open = ledger.n_launched() - ledger.n_ended();
         (self.next as f64) < due && n_open < self.plan.open_max
     }
 
     fn task(&mut self) -> anyhow::Result<Task> {
         let id = TaskId::parse(&format!("{}-{}", self.plan.name, self.next))?;
         self.next += 1;
-        self.books.look().on_launch(id.clone());
+        self.ledger.lock().on_launch(id.clone());
         let proof = self.plan.proof.display();
-        let lasts = self.plan.lasts.as_secs_f64();
+        let lasts = self.plan.task_duration.as_secs_f64();
         let line = format!("echo begin {id} >> {proof}; sleep {lasts}; echo end {id} >> {proof}");
         let resources = self.plan.resources.clone();
         Ok(Task::new(id, resources, Command::Shell(line)))

@@ -57,7 +57,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// Whole-system benchmarks of Allotment with real processes.
 #[derive(Debug, Parser)]
 #[command(name = "allot-bench")]
-struct Cli {
+struct BenchCli {
     /// The `allot` binary to measure
     #[arg(
         long,
@@ -68,73 +68,73 @@ struct Cli {
     allot: PathBuf,
 
     #[command(subcommand)]
-    what: What,
+    what: BenchCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum What {
+enum BenchCommand {
     /// All of them with their defaults, one after the other
     All,
     /// The allocation module alone: cycles, filters, quota, memory, growth
-    Allocator(allocator::Args),
+    Allocator(allocator::AllocatorBenchArgs),
     /// Who gets what over hours, and how long anybody waits, simulated
-    Fairness(fairness::Args),
+    Fairness(fairness::FairnessBenchArgs),
     /// POST /v2/apps to TASK_RUNNING, one instance, idle cluster
-    App(app::Args),
+    App(app::AppBenchArgs),
     /// `allot run -- true`, submit to exit
-    Run(run::Args),
+    Run(run::RunBenchArgs),
     /// Short jobs through the batch queue, plain and isolated, beside `xargs -P2`
-    Jobs(jobs::Args),
+    Jobs(jobs::JobsBenchArgs),
     /// Compare jobs and instances with `xargs -P2`, HyperQueue and Nomad in one run; needs root
-    Peers(peers::Args),
+    Peers(peers::PeersBenchArgs),
     /// The batch queue at size: a million jobs, `condor_q`, matching, short jobs, a DAG
-    Queue(queue::Args),
+    Queue(queue::QueueBenchArgs),
     /// Measure autoscaling: how soon a pool grows, or many jobs under failures
     #[command(subcommand)]
-    Pools(pools::Mode),
+    Pools(pools::PoolsBenchCommand),
     /// Containers from images, with networks of their own, beside Docker; needs root
-    Images(images::Args),
+    Images(images::ImagesBenchArgs),
     /// Measure load balancing, and count failed requests during updates and drains; needs root
-    Network(network::Args),
+    Network(network::NetworkBenchArgs),
     /// Memory and CPU of an idle local cluster with three agents, and memory per task
-    Idle(idle::Args),
+    Idle(idle::IdleBenchArgs),
     /// Two elastic frameworks on one shared cluster against a static half-half split
-    Sharing(sharing::Args),
+    Sharing(sharing::SharingBenchArgs),
     /// Replay a trace of mixed-width jobs beside Slurm with backfill; needs root
-    Backfill(contention::backfill::Args),
+    Backfill(contention::backfill::BackfillBenchArgs),
     /// Measure the waits of a wide job, an app and `allot run` on a cluster full of 1-core jobs
-    FullCluster(contention::full_cluster::Args),
+    FullCluster(contention::full_cluster::FullClusterBenchArgs),
     /// Measure a service's latency alone and beside revocable jobs; needs root
-    Oversubscription(contention::oversubscription::Args),
+    Oversubscription(contention::oversubscription::OversubscriptionBenchArgs),
     /// The programs that `oversubscription` runs as tasks
     #[command(subcommand, hide = true)]
-    ServiceTask(contention::service::Program),
+    ServiceTask(contention::service::ServiceTaskCommand),
     /// Apache Spark from its wheel: how soon executors come and go, beside Spark standalone
-    Spark(spark::Args),
+    Spark(spark::SparkBenchArgs),
     /// Services, batch and Apache Spark on one shared cluster against three fixed parts
-    Tenants(spark::tenants::Args),
+    Tenants(spark::tenants::SparkTenantsArgs),
     /// The same question in the simulator, at 1,000 machines
-    Simulated(simulated::Args),
+    Simulated(simulated::SimulatedBenchArgs),
     /// Three masters: writes, failover, and how much passes through the leader
-    Masters(masters::Args),
+    Masters(masters::MastersBenchArgs),
     /// The services framework with 5,000 apps, large deployments and 1,000 listeners
-    Services(masters::services::Args),
+    Services(masters::services::ServicesBenchArgs),
     /// A cluster under load while masters, agents, links and disks fail; needs root
-    Faults(allotment_benches::faults::Args),
+    Faults(allotment_benches::faults::FaultsBenchArgs),
     /// Apply random operator actions and failures to three hosts, and check that no data is lost (needs root)
-    Site(allotment_benches::site_test::Args),
+    Site(allotment_benches::site_test::SiteTestArgs),
 }
 
 fn main() -> anyhow::Result<()> {
-    let cli = Cli::parse();
-    if let What::Allocator(args) = &cli.what {
+    let cli = BenchCli::parse();
+    if let BenchCommand::Allocator(args) = &cli.what {
         return allocator::measure(args);
     }
-    if let What::Fairness(args) = &cli.what {
+    if let BenchCommand::Fairness(args) = &cli.what {
         report::heading();
         return fairness::measure(args);
     }
-    if let What::ServiceTask(program) = &cli.what {
+    if let BenchCommand::ServiceTask(program) = &cli.what {
         return contention::service::run(program);
     }
     let allot = cli.allot.canonicalize().map_err(|e| {
@@ -146,42 +146,44 @@ fn main() -> anyhow::Result<()> {
     report::measured_build(&allot)?;
     report::heading();
     match cli.what {
-        What::Allocator(args) => allocator::measure(&args),
-        What::Fairness(args) => fairness::measure(&args),
-        What::All => {
-            allocator::measure(&allocator::Args::default())?;
-            fairness::measure(&fairness::Args::default())?;
-            app::measure(&allot, &app::Args::default())?;
-            run::measure(&allot, &run::Args::default())?;
-            jobs::measure(&allot, &jobs::Args::default())?;
-            idle::measure(&allot, &idle::Args::default())?;
-            sharing::measure(&allot, &sharing::Args::default())?;
-            simulated::measure(&simulated::Args::default())?;
-            masters::measure(&allot, &masters::Args::default())
+        BenchCommand::Allocator(args) => allocator::measure(&args),
+        BenchCommand::Fairness(args) => fairness::measure(&args),
+        BenchCommand::All => {
+            allocator::measure(&allocator::AllocatorBenchArgs::default())?;
+            fairness::measure(&fairness::FairnessBenchArgs::default())?;
+            app::measure(&allot, &app::AppBenchArgs::default())?;
+            run::measure(&allot, &run::RunBenchArgs::default())?;
+            jobs::measure(&allot, &jobs::JobsBenchArgs::default())?;
+            idle::measure(&allot, &idle::IdleBenchArgs::default())?;
+            sharing::measure(&allot, &sharing::SharingBenchArgs::default())?;
+            simulated::measure(&simulated::SimulatedBenchArgs::default())?;
+            masters::measure(&allot, &masters::MastersBenchArgs::default())
         }
-        What::App(args) => app::measure(&allot, &args),
-        What::Run(args) => run::measure(&allot, &args),
-        What::Images(args) => images::measure(&allot, &args),
-        What::Network(args) => network::measure(&allot, &args),
-        What::Jobs(args) => jobs::measure(&allot, &args),
-        What::Peers(args) => peers::measure(&allot, &args),
-        What::Queue(args) => queue::measure(&allot, &args),
-        What::Pools(mode) => pools::measure(&allot, &mode),
-        What::Idle(args) => idle::measure(&allot, &args),
-        What::Sharing(args) => sharing::measure(&allot, &args),
-        What::Backfill(args) => contention::backfill::measure(&allot, &args),
-        What::FullCluster(args) => contention::full_cluster::measure(&allot, &args),
-        What::Oversubscription(args) => contention::oversubscription::measure(&allot, &args),
-        What::ServiceTask(program) => contention::service::run(&program),
-        What::Spark(args) => spark::measure(&allot, &args),
-        What::Tenants(args) => spark::tenants::measure(&allot, &args),
-        What::Simulated(args) => simulated::measure(&args),
-        What::Services(args) => masters::services::measure(&allot, &args),
-        What::Masters(args) => masters::measure(&allot, &args),
-        What::Site(args) => {
+        BenchCommand::App(args) => app::measure(&allot, &args),
+        BenchCommand::Run(args) => run::measure(&allot, &args),
+        BenchCommand::Images(args) => images::measure(&allot, &args),
+        BenchCommand::Network(args) => network::measure(&allot, &args),
+        BenchCommand::Jobs(args) => jobs::measure(&allot, &args),
+        BenchCommand::Peers(args) => peers::measure(&allot, &args),
+        BenchCommand::Queue(args) => queue::measure(&allot, &args),
+        BenchCommand::Pools(mode) => pools::measure(&allot, &mode),
+        BenchCommand::Idle(args) => idle::measure(&allot, &args),
+        BenchCommand::Sharing(args) => sharing::measure(&allot, &args),
+        BenchCommand::Backfill(args) => contention::backfill::measure(&allot, &args),
+        BenchCommand::FullCluster(args) => contention::full_cluster::measure(&allot, &args),
+        BenchCommand::Oversubscription(args) => {
+            contention::oversubscription::measure(&allot, &args)
+        }
+        BenchCommand::ServiceTask(program) => contention::service::run(&program),
+        BenchCommand::Spark(args) => spark::measure(&allot, &args),
+        BenchCommand::Tenants(args) => spark::tenants::measure(&allot, &args),
+        BenchCommand::Simulated(args) => simulated::measure(&args),
+        BenchCommand::Services(args) => masters::services::measure(&allot, &args),
+        BenchCommand::Masters(args) => masters::measure(&allot, &args),
+        BenchCommand::Site(args) => {
             allotment_benches::site_test::run(&allot, &args, &|line| println!("{line}"))
         }
-        What::Faults(args) => {
+        BenchCommand::Faults(args) => {
             let survived =
                 allotment_benches::faults::run(&allot, &args, &|line| println!("{line}"))?;
             println!("{survived}");

@@ -64,7 +64,7 @@ pub(crate) fn note(text: &str) {
 
 /// One measured number beside its target.
 #[derive(Debug)]
-pub(crate) struct Number {
+pub(crate) struct BenchFigure {
     /// What was measured.
     pub(crate) what: String,
     /// The value with its unit.
@@ -75,7 +75,7 @@ pub(crate) struct Number {
     pub(crate) peer: String,
 }
 
-impl Number {
+impl BenchFigure {
     /// A number with target and peer.
     pub(crate) fn new(what: &str, measured: String, target: &str, peer: &str) -> Self {
         Self {
@@ -88,8 +88,8 @@ impl Number {
 }
 
 /// Prints numbers as a table.
-pub(crate) fn table(numbers: &[Number]) {
-    let width = |f: fn(&Number) -> &str, head: &str| {
+pub(crate) fn table(numbers: &[BenchFigure]) {
+    let width = |f: fn(&BenchFigure) -> &str, head: &str| {
         numbers
             .iter()
             .map(|n| f(n).chars().count())

@@ -2,28 +2,28 @@
 
 use std::path::Path;
 
-use crate::cluster::{Cluster, output};
-use crate::report::{Number, clock, ms, percentile, table};
+use crate::cluster::{BenchCluster, output};
+use crate::report::{BenchFigure, clock, ms, percentile, table};
 
 /// Arguments.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct RunBenchArgs {
     /// How many times
     #[arg(long, default_value_t = Self::default().times)]
     times: usize,
 }
 
-impl Default for Args {
+impl Default for RunBenchArgs {
     fn default() -> Self {
         Self { times: 100 }
     }
 }
 
 /// Runs the benchmark.
-pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
+pub(crate) fn measure(allot: &Path, args: &RunBenchArgs) -> anyhow::Result<()> {
     let mut numbers = Vec::new();
     for isolation in ["none", "auto"] {
-        let cluster = Cluster::start(allot, "cpus:2;mem:2048;disk:4096", isolation)?;
+        let cluster = BenchCluster::start(allot, "cpus:2;mem:2048;disk:4096", isolation)?;
         let mut samples = Vec::with_capacity(args.times);
         // The first run connects and warms caches, and is not counted.
         for i in 0..=args.times {
@@ -38,13 +38,13 @@ pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
             "allot run -- true, isolation {isolation}, {} runs",
             args.times
         );
-        numbers.push(Number::new(
+        numbers.push(BenchFigure::new(
             &format!("{what}, p50"),
             ms(percentile(&mut samples, 50)),
             "30 ms",
             "HyperQueue 64 ms, Dask 11 ms",
         ));
-        numbers.push(Number::new(
+        numbers.push(BenchFigure::new(
             &format!("{what}, p99"),
             ms(percentile(&mut samples, 99)),
             "",

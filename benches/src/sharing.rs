@@ -16,13 +16,13 @@ use allotment_framework_sdk::{Call, Command, Config, Event, Offer, Scheduler, Ta
 use allotment_types::{Fixed, OfferId, Resources, TaskId};
 use anyhow::bail;
 
-use crate::cluster::Role;
+use crate::cluster::BenchProcess;
 use crate::report::clock;
 use crate::svg;
 
 /// Arguments.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct SharingBenchArgs {
     /// Slots of one CPU on each of the two agents
     #[arg(long, default_value_t = Self::default().slots)]
     slots: usize,
@@ -37,7 +37,7 @@ pub(crate) struct Args {
     svg: std::path::PathBuf,
 }
 
-impl Default for Args {
+impl Default for SharingBenchArgs {
     fn default() -> Self {
         Self {
             slots: 8,
@@ -55,14 +55,14 @@ fn slot() -> Resources {
 
 /// One unit of work: arrives, waits for a slot, holds it for a while.
 #[derive(Debug, Clone, Copy)]
-struct Unit {
+struct WorkUnit {
     at: Duration,
-    lasts: Duration,
+    duration: Duration,
 }
 
 /// When a unit arrived, ran and ended, since the start of the experiment.
 #[derive(Debug, Clone, Copy)]
-struct Record {
+struct WorkUnitTimes {
     arrived: Duration,
     started: Duration,
     ended: Duration,
@@ -70,25 +70,25 @@ struct Record {
 
 /// The two loads. Together they request 85 % of all slots. At its peak, each alone requests 1.4
 /// times one half of them, and in its trough a third of that.
-fn loads(args: &Args) -> (Vec<Unit>, Vec<Unit>) {
+fn loads(args: &SharingBenchArgs) -> (Vec<WorkUnit>, Vec<WorkUnit>) {
     let period = Duration::from_secs(args.period.into());
-    let lasts = Duration::from_millis(500);
+    let duration = Duration::from_millis(500);
     let (mut steady, mut bursty) = (Vec::new(), Vec::new());
     // Peak and trough demand in slots, out of 2 x `slots`.
     let (peak, trough) = (args.slots * 14 / 10, args.slots * 5 / 10);
     for n in 0..args.periods {
         let start = period * n;
-        let beats = u32::try_from(period.as_millis() / lasts.as_millis()).unwrap_or(1);
+        let beats = u32::try_from(period.as_millis() / duration.as_millis()).unwrap_or(1);
         for beat in 0..beats {
             let demand = if beat < beats / 2 { peak } else { trough };
-            let at = start + lasts * beat;
-            steady.extend(std::iter::repeat_n(Unit { at, lasts }, demand));
+            let at = start + duration * beat;
+            steady.extend(std::iter::repeat_n(WorkUnit { at, duration }, demand));
         }
         let burst = (peak * (beats / 2) as usize) + trough * (beats / 2) as usize / 2;
         bursty.extend(std::iter::repeat_n(
-            Unit {
+            WorkUnit {
                 at: start + period / 2,
-                lasts,
+                duration,
             },
             burst,
         ));
@@ -97,7 +97,7 @@ fn loads(args: &Args) -> (Vec<Unit>, Vec<Unit>) {
 }
 
 /// Runs the benchmark.
-pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
+pub(crate) fn measure(allot: &Path, args: &SharingBenchArgs) -> anyhow::Result<()> {
     let (steady, bursty) = loads(args);
     println!(
         "2 agents x {} slots; steady: {} units, bursty: {} units in {} bursts; 0.5 s each\n",
@@ -110,25 +110,28 @@ pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
         .enable_all()
         .build()?;
     let shared = {
-        let cluster = Half::start(allot, args.slots, 2)?;
+        let cluster = SharingBenchCluster::start(allot, args.slots, 2)?;
         let url = cluster.url()?;
-        runtime.block_on(Outcome::of([&url, &url], [&steady, &bursty]))?
+        runtime.block_on(SharingBenchOutcome::of([&url, &url], [&steady, &bursty]))?
     };
     let split = {
         let (one, two) = (
-            Half::start(allot, args.slots, 1)?,
-            Half::start(allot, args.slots, 1)?,
+            SharingBenchCluster::start(allot, args.slots, 1)?,
+            SharingBenchCluster::start(allot, args.slots, 1)?,
         );
         let (first, second) = (one.url()?, two.url()?);
-        runtime.block_on(Outcome::of([&first, &second], [&steady, &bursty]))?
+        runtime.block_on(SharingBenchOutcome::of(
+            [&first, &second],
+            [&steady, &bursty],
+        ))?
     };
     compare(&shared, &split, 2 * args.slots);
     let panels = [
         shared.panel("shared: both on 2 agents"),
         split.panel("split: one agent each"),
     ];
-    if let Some(folder) = args.svg.parent() {
-        std::fs::create_dir_all(folder)?;
+    if let Some(directory) = args.svg.parent() {
+        std::fs::create_dir_all(directory)?;
     }
     std::fs::write(&args.svg, svg::plot(&panels, 2 * args.slots))?;
     println!("plot: {}\n", args.svg.display());
@@ -136,7 +139,7 @@ pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
 }
 
 /// Prints both settings side by side.
-fn compare(shared: &Outcome, split: &Outcome, slots: usize) {
+fn compare(shared: &SharingBenchOutcome, split: &SharingBenchOutcome, slots: usize) {
     let line = |what: &str, shared: f64, split: f64, unit: &str| {
         let change = (shared / split - 1.0) * 100.0;
         println!("{what:44}  {shared:>8.2} {unit:2}  {split:>8.2} {unit:2}  {change:>+6.1} %");
@@ -145,7 +148,7 @@ fn compare(shared: &Outcome, split: &Outcome, slots: usize) {
         "{:44}  {:>11}  {:>11}  {:>8}",
         "what", "shared", "split", "change"
     );
-    let utilisation = |outcome: &Outcome| outcome.utilisation(slots);
+    let utilisation = |outcome: &SharingBenchOutcome| outcome.utilisation(slots);
     line(
         "slots used until all is done",
         utilisation(shared),
@@ -153,7 +156,10 @@ fn compare(shared: &Outcome, split: &Outcome, slots: usize) {
         "%",
     );
     for (name, pick) in [
-        ("bursty", (|o| &o.bursty) as fn(&Outcome) -> &[Record]),
+        (
+            "bursty",
+            (|o| &o.bursty) as fn(&SharingBenchOutcome) -> &[WorkUnitTimes],
+        ),
         ("steady", |o| &o.steady),
     ] {
         let (shared, split) = (pick(shared), pick(split));
@@ -180,14 +186,14 @@ fn compare(shared: &Outcome, split: &Outcome, slots: usize) {
 }
 
 /// The results of the two loads in one setting.
-struct Outcome {
-    steady: Vec<Record>,
-    bursty: Vec<Record>,
+struct SharingBenchOutcome {
+    steady: Vec<WorkUnitTimes>,
+    bursty: Vec<WorkUnitTimes>,
 }
 
-impl Outcome {
+impl SharingBenchOutcome {
     /// Runs both loads at the same time, each against its master.
-    async fn of(masters: [&str; 2], loads: [&[Unit]; 2]) -> anyhow::Result<Self> {
+    async fn of(masters: [&str; 2], loads: [&[WorkUnit]; 2]) -> anyhow::Result<Self> {
         let start = clock();
         let (steady, bursty) = tokio::join!(
             drive("steady", masters[0], loads[0], start),
@@ -200,12 +206,12 @@ impl Outcome {
     }
 
     /// The slots in use over time, for the plot.
-    fn panel(&self, title: &str) -> svg::Panel {
-        let spans = |records: &[Record]| {
-            let span = |r: &Record| (r.started.as_secs_f64(), r.ended.as_secs_f64());
+    fn panel(&self, title: &str) -> svg::SlotUsagePanel {
+        let spans = |records: &[WorkUnitTimes]| {
+            let span = |r: &WorkUnitTimes| (r.started.as_secs_f64(), r.ended.as_secs_f64());
             records.iter().map(span).collect()
         };
-        svg::Panel {
+        svg::SlotUsagePanel {
             title: title.to_owned(),
             series: vec![
                 ("steady".to_owned(), spans(&self.steady)),
@@ -226,7 +232,7 @@ impl Outcome {
 }
 
 /// Seconds until the last unit ended.
-fn completion(records: &[Record]) -> f64 {
+fn completion(records: &[WorkUnitTimes]) -> f64 {
     records
         .iter()
         .map(|r| r.ended)
@@ -236,7 +242,7 @@ fn completion(records: &[Record]) -> f64 {
 }
 
 /// The mean seconds from the arrival of a burst of units until its last one ended.
-fn burst(records: &[Record]) -> f64 {
+fn burst(records: &[WorkUnitTimes]) -> f64 {
     let mut bursts: BTreeMap<Duration, Duration> = BTreeMap::new();
     for record in records {
         let end = bursts.entry(record.arrived).or_default();
@@ -250,7 +256,7 @@ fn burst(records: &[Record]) -> f64 {
 }
 
 /// Mean seconds from arrival to end.
-fn response(records: &[Record]) -> f64 {
+fn response(records: &[WorkUnitTimes]) -> f64 {
     let sum: f64 = records
         .iter()
         .map(|r| r.ended.saturating_sub(r.arrived).as_secs_f64())
@@ -259,18 +265,18 @@ fn response(records: &[Record]) -> f64 {
 }
 
 /// A master with `n` agents.
-struct Half {
-    _agents: Vec<Role>,
-    master: Role,
-    _folder: tempfile::TempDir,
+struct SharingBenchCluster {
+    _agents: Vec<BenchProcess>,
+    master: BenchProcess,
+    _directory: tempfile::TempDir,
 }
 
-impl Half {
+impl SharingBenchCluster {
     fn start(allot: &Path, slots: usize, n_agents: usize) -> anyhow::Result<Self> {
-        let folder = tempfile::tempdir()?;
-        let path = |name: String| folder.path().join(name).display().to_string();
+        let directory = tempfile::tempdir()?;
+        let path = |name: String| directory.path().join(name).display().to_string();
         let data = path("master".to_owned());
-        let master = Role::start(allot, &["master", "--port", "0", "--data", &data], 1)?;
+        let master = BenchProcess::start(allot, &["master", "--port", "0", "--data", &data], 1)?;
         let url = master.url("master")?.to_owned();
         let resources = format!("cpus:{slots};mem:{};disk:0;ports:[]", slots * 32);
         let agents = (0..n_agents).map(|i| {
@@ -288,13 +294,13 @@ impl Half {
                 "--isolation",
                 "none",
             ];
-            Role::start(allot, &args, 1)
+            BenchProcess::start(allot, &args, 1)
         });
         let agents = agents.collect::<anyhow::Result<Vec<_>>>()?;
         Ok(Self {
             _agents: agents,
             master,
-            _folder: folder,
+            _directory: directory,
         })
     }
 
@@ -308,9 +314,9 @@ impl Half {
 async fn drive(
     name: &str,
     master: &str,
-    units: &[Unit],
+    units: &[WorkUnit],
     start: Instant,
-) -> anyhow::Result<Vec<Record>> {
+) -> anyhow::Result<Vec<WorkUnitTimes>> {
     let config = Config {
         masters: vec![master.to_owned()],
         name: name.to_owned(),
@@ -319,7 +325,7 @@ async fn drive(
     };
     let mut scheduler = Scheduler::connect(config)?;
     let mut records = vec![
-        Record {
+        WorkUnitTimes {
             arrived: Duration::ZERO,
             started: Duration::ZERO,
             ended: Duration::ZERO
@@ -349,7 +355,7 @@ async fn drive(
                     let mut tasks = Vec::new();
                     while next < arrived && left.contains(&slot()) {
                         left.subtract(&slot());
-                        let seconds = units[next].lasts.as_secs_f64().to_string();
+                        let seconds = units[next].duration.as_secs_f64().to_string();
                         let command = Command::Exec {
                             program: "sleep".to_owned(),
                             arguments: vec![seconds],

@@ -8,7 +8,7 @@ use crate::report::clock;
 
 /// Arguments.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct SimulatedBenchArgs {
     /// Machines
     #[arg(long, default_value_t = Self::default().agents)]
     agents: usize,
@@ -24,7 +24,7 @@ pub(crate) struct Args {
     svg: PathBuf,
 }
 
-impl Default for Args {
+impl Default for SimulatedBenchArgs {
     fn default() -> Self {
         Self {
             agents: 1000,
@@ -35,15 +35,15 @@ impl Default for Args {
 }
 
 /// Runs the benchmark.
-pub(crate) fn measure(args: &Args) -> anyhow::Result<()> {
+pub(crate) fn measure(args: &SimulatedBenchArgs) -> anyhow::Result<()> {
     println!("fine-grained sharing, simulated, seed {}", args.seed);
     let start = clock();
     let report = allotment_sim::sharing::sharing_experiment(args.seed, args.agents)
         .map_err(anyhow::Error::msg)?;
     let took = start.elapsed().as_secs_f64();
     println!("{}", report.table());
-    if let Some(folder) = args.svg.parent() {
-        std::fs::create_dir_all(folder)?;
+    if let Some(directory) = args.svg.parent() {
+        std::fs::create_dir_all(directory)?;
     }
     std::fs::write(&args.svg, report.svg())?;
     println!("plot: {} (simulated in {took:.0} s)\n", args.svg.display());

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 /// One setting.
 #[derive(Debug)]
-pub(crate) struct Panel {
+pub(crate) struct SlotUsagePanel {
     pub(crate) title: String,
     /// What each framework ran, as (start, end) in seconds.
     pub(crate) series: Vec<(String, Vec<(f64, f64)>)>,
@@ -21,7 +21,7 @@ const GAP: f64 = 50.0;
 const STEPS: u32 = 380;
 
 /// Draws the panels under each other; `slots` is the height of each.
-pub(crate) fn plot(panels: &[Panel], slots: usize) -> String {
+pub(crate) fn plot(panels: &[SlotUsagePanel], slots: usize) -> String {
     let ends = panels.iter().flat_map(|panel| &panel.series);
     let ends = ends.flat_map(|(_, spans)| spans.iter().map(|(_, end)| *end));
     let end = ends.fold(1.0, f64::max).ceil();
@@ -40,7 +40,7 @@ pub(crate) fn plot(panels: &[Panel], slots: usize) -> String {
     out
 }
 
-fn draw(out: &mut String, panel: &Panel, top: f64, slots: f64, end: f64) {
+fn draw(out: &mut String, panel: &SlotUsagePanel, top: f64, slots: f64, end: f64) {
     let x = |time: f64| LEFT + time / end * WIDTH;
     let y = |used: f64| top + HEIGHT - used / slots * HEIGHT;
     text(out, LEFT, top - 10.0, "start", &panel.title);
@@ -105,7 +105,7 @@ mod tests {
 
     #[test]
     fn stacked_areas_reach_the_sum_of_what_runs() {
-        let panel = Panel {
+        let panel = SlotUsagePanel {
             title: "one".to_owned(),
             series: vec![
                 ("a".to_owned(), vec![(0.0, 10.0)]),

@@ -21,19 +21,19 @@ use allotment_proto::allot::change_access_request::Change;
 use allotment_proto::allot::{ChangeAccessResponse, WhoAmIRequest};
 use allotment_security::Invitation;
 
-use crate::context::Context;
-use crate::exit::Failure;
+use crate::context::CliContext;
+use crate::exit::CliError;
 use crate::{credentials, output};
 
-pub(crate) use authority::Args as Authority;
-pub(crate) use secure::Args as Secure;
-pub(crate) use token::Args as Token;
-pub(crate) use user::Args as User;
+pub(crate) use authority::CaArgs as Authority;
+pub(crate) use secure::SecureArgs as Secure;
+pub(crate) use token::TokenArgs as Token;
+pub(crate) use user::UserArgs as User;
 
 /// Arguments of `allot login`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  allot login token.txt")]
-pub(crate) struct Login {
+pub(crate) struct LoginArgs {
     /// The token that `allot user add` or `allot token add` printed, or a file that holds it
     #[arg(value_name = "TOKEN|FILE", value_parser = credentials::token, required_unless_present = "oidc")]
     token: Option<Invitation>,
@@ -47,36 +47,36 @@ pub(crate) struct Login {
 }
 
 /// Runs `allot login`.
-pub(crate) async fn login(ctx: &Context, args: Login) -> anyhow::Result<ExitCode> {
-    let file = credentials::file_of_person(ctx.credentials.as_deref())?;
+pub(crate) async fn login(ctx: &CliContext, args: LoginArgs) -> anyhow::Result<ExitCode> {
+    let file = credentials::user_file(ctx.credentials.as_deref())?;
     let Some(token) = &args.token else {
         return oidc::login(&file, &args.oidc.unwrap_or_default(), args.issuer).await;
     };
     let enrolled = enroll(token, EnrollmentRequest::default()).await;
-    let material = enrolled.map_err(Failure::Usage)?.material;
-    credentials::set_aside(&file)?;
+    let material = enrolled.map_err(CliError::Usage)?.material;
+    credentials::back_up(&file)?;
     material.write(&file)?;
-    let who = material.identity();
-    let who = who.map_or_else(String::new, |who| {
-        format!("{who} of cluster {}", who.cluster)
+    let identity = material.identity();
+    let identity = identity.map_or_else(String::new, |identity| {
+        format!("{identity} of cluster {}", identity.cluster)
     });
-    output::line(&format!("logged in as {who}"))?;
+    output::line(&format!("logged in as {identity}"))?;
     output::note(&format!(
-        "keep {} private: it authenticates as {who}; `allot whoami` shows your permissions",
+        "keep {} private: it authenticates as {identity}; `allot whoami` shows your permissions",
         file.display()
     ));
     Ok(ExitCode::SUCCESS)
 }
 
 /// Runs `allot whoami`.
-pub(crate) async fn whoami(ctx: &Context) -> anyhow::Result<ExitCode> {
+pub(crate) async fn whoami(ctx: &CliContext) -> anyhow::Result<ExitCode> {
     let answer = client(ctx).await?.who_am_i(WhoAmIRequest {}).await;
     let caller = answer.map_err(|status| ctx.refused(&status))?.into_inner();
-    let who = match (&caller.kind, &caller.name) {
+    let identity = match (&caller.kind, &caller.name) {
         (Some(kind), Some(name)) => format!("{kind} {name}"),
         _ => "anonymous".to_owned(),
     };
-    let may = match caller.rights.as_slice() {
+    let permissions = match caller.rights.as_slice() {
         _ if caller.unlimited() => "all: this cluster is not secured".to_owned(),
         [] => "none".to_owned(),
         rights => rights.join(", "),
@@ -84,20 +84,23 @@ pub(crate) async fn whoami(ctx: &Context) -> anyhow::Result<ExitCode> {
     output::one(
         ctx.output,
         &caller,
-        &[("identity", who.into()), ("permissions", may.into())],
+        &[
+            ("identity", identity.into()),
+            ("permissions", permissions.into()),
+        ],
     )?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// Applies a change and prints the master's message.
-async fn change_and_tell(ctx: &Context, asked: Change) -> anyhow::Result<ExitCode> {
-    let done = change(ctx, asked).await?;
-    output::line(&output::readable(&done.message))?;
+async fn change_and_print(ctx: &CliContext, requested: Change) -> anyhow::Result<ExitCode> {
+    let done = change(ctx, requested).await?;
+    output::line(&output::sanitize(&done.message))?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// Prints a newly created secret on stdout, and instructions for it on stderr.
-fn hand_over(done: &ChangeAccessResponse, advice: &str) -> anyhow::Result<ExitCode> {
+fn print_secret(done: &ChangeAccessResponse, advice: &str) -> anyhow::Result<ExitCode> {
     allotment_security::private::restrict_stdout();
     output::line(done.token().trim_end())?;
     output::note(&format!("{}; {advice}", done.message));

@@ -8,8 +8,8 @@ pub(crate) fn cores(text: &str) -> Result<Fixed, String> {
     let text = text.trim();
     let number: f64 = text.parse().map_err(|_| {
         let thousandths = text.strip_suffix('m').and_then(|n| n.parse::<u32>().ok());
-        let said = thousandths.map_or(0.5, |n| f64::from(n) / 1000.0);
-        format!("not a valid number of cores; use a number such as {said}")
+        let suggestion = thousandths.map_or(0.5, |n| f64::from(n) / 1000.0);
+        format!("not a valid number of cores; use a number such as {suggestion}")
     })?;
     positive(number)
 }
@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn thousandths_of_cores_are_told_how_to_be_written() {
+    fn millicores_are_rejected_with_a_hint() {
         assert_eq!(cores("2.0").map(Fixed::as_f64), Ok(2.0));
         assert!(cores("500m").unwrap_err().ends_with("such as 0.5"));
         assert!(cores("250m").unwrap_err().ends_with("such as 0.25"));

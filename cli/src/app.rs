@@ -28,27 +28,27 @@ use anyhow::Context as _;
 use hyper::Method;
 use serde_json::{Value, json};
 
-use crate::context::Context;
-use crate::exit::Failure;
-use crate::http::Reply;
-use crate::output::{self, Format, Watch};
+use crate::context::CliContext;
+use crate::exit::CliError;
+use crate::http::RestResponse;
+use crate::output::{self, OutputFormat, WatchArgs};
 use crate::values::shutdown_delay;
-use api::{Api, checked_id, force_query, group_path, path};
+use api::{ServicesApiClient, checked_id, force_query, group_path, path};
 use logs::logs;
 use pods::{is_pod, pod_path};
 use versions::{rollback, versions};
-use view::{App, show};
+use view::{AppDetails, show};
 
 /// Arguments of `allot app`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct AppArgs {
     #[command(subcommand)]
-    command: Command,
+    command: AppCommand,
 }
 
 /// How a change is made.
 #[derive(Debug, Clone, Copy, clap::Args)]
-struct Change {
+struct AppChangeFlags {
     /// Override a deployment that is already changing the app
     #[arg(long)]
     force: bool,
@@ -58,7 +58,7 @@ struct Change {
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Command {
+enum AppCommand {
     /// Create an app, pod or group from Marathon JSON; an array creates or updates each app in it
     ///
     /// Example: `allot app add web.json --wait`
@@ -69,12 +69,12 @@ enum Command {
         #[arg(long, conflicts_with = "wait")]
         dry_run: bool,
         #[command(flatten)]
-        change: Change,
+        change: AppChangeFlags,
     },
     /// Create an app from an image, and wait until its instances are ready
     ///
     /// Example: `allot app run --name web --replicas 3 -p 8082:80 nginx`
-    Run(Box<run::Args>),
+    Run(Box<run::AppRunArgs>),
     /// Show how a definition would change an app and each of its instances
     ///
     /// Example: `allot app diff web.json`
@@ -95,7 +95,7 @@ enum Command {
         #[arg(long, conflicts_with_all = ["wait", "force"])]
         print: bool,
         #[command(flatten)]
-        change: Change,
+        change: AppChangeFlags,
     },
     /// List apps and pods
     ///
@@ -103,7 +103,7 @@ enum Command {
     #[command(visible_alias = "ls")]
     List {
         #[command(flatten)]
-        watch: Watch,
+        watch: WatchArgs,
     },
     /// Show an app and its tasks
     ///
@@ -122,7 +122,7 @@ enum Command {
         #[arg(allow_negative_numbers = true)]
         instances: u32,
         #[command(flatten)]
-        change: Change,
+        change: AppChangeFlags,
     },
     /// Replace all instances of an app in a rolling restart
     ///
@@ -131,7 +131,7 @@ enum Command {
         /// App id
         app: String,
         #[command(flatten)]
-        change: Change,
+        change: AppChangeFlags,
     },
     /// Update an app's image, variables or the fields in a JSON file, and keep the rest
     ///
@@ -150,7 +150,7 @@ enum Command {
         #[arg(long, short, value_parser = run::pair, value_name = "NAME=VALUE")]
         env: Vec<(String, String)>,
         #[command(flatten)]
-        change: Change,
+        change: AppChangeFlags,
     },
     /// Block connections from other teams' containers to a group, with a rolling update
     ///
@@ -159,7 +159,7 @@ enum Command {
         /// Group id; its subgroups are closed too
         group: String,
         #[command(flatten)]
-        change: Change,
+        change: AppChangeFlags,
     },
     /// Allow connections from other teams' containers to a closed group again
     ///
@@ -168,7 +168,7 @@ enum Command {
         /// Group id
         group: String,
         #[command(flatten)]
-        change: Change,
+        change: AppChangeFlags,
     },
     /// Delete an app and kill its tasks
     ///
@@ -200,7 +200,7 @@ enum Command {
         /// Version from `allot app versions` [default: the previous version]
         version: Option<String>,
         #[command(flatten)]
-        change: Change,
+        change: AppChangeFlags,
     },
     /// Print the output of an app's instances
     ///
@@ -218,8 +218,8 @@ enum Command {
 }
 
 /// Runs the command.
-pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
-    if let Command::Import {
+pub(crate) async fn run(ctx: &CliContext, args: AppArgs) -> anyhow::Result<ExitCode> {
+    if let AppCommand::Import {
         file,
         name,
         print: true,
@@ -229,34 +229,34 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
         import::print(ctx, &import::read(file, name.as_deref())?)?;
         return Ok(ExitCode::SUCCESS);
     }
-    let api = Api {
+    let api = ServicesApiClient {
         url: ctx.services_url().await?,
     };
     match args.command {
-        Command::Add {
+        AppCommand::Add {
             file,
             dry_run,
             change,
         } => add(ctx, &api, read(&file)?, dry_run, change).await?,
-        Command::Run(args) => run::run(ctx, &api, &args).await?,
-        Command::Close { group, change } => {
+        AppCommand::Run(args) => run::run(ctx, &api, &args).await?,
+        AppCommand::Close { group, change } => {
             network::set_closed(ctx, &api, &group, true, change).await?
         }
-        Command::Open { group, change } => {
+        AppCommand::Open { group, change } => {
             network::set_closed(ctx, &api, &group, false, change).await?
         }
-        Command::Diff { file } => diff::diff(ctx, &api, read(&file)?).await?,
-        Command::Import {
+        AppCommand::Diff { file } => diff::diff(ctx, &api, read(&file)?).await?,
+        AppCommand::Import {
             file, name, change, ..
         } => {
             let imported = import::read(&file, name.as_deref())?;
             import::apply(ctx, &api, &file, imported, change).await?;
         }
-        Command::List { watch } => {
+        AppCommand::List { watch } => {
             output::listing(ctx.output, watch, async || api.apps().await).await?;
         }
-        Command::Show { app } => show(ctx, &api, &app).await?,
-        Command::Scale {
+        AppCommand::Show { app } => show(ctx, &api, &app).await?,
+        AppCommand::Scale {
             app,
             instances,
             change,
@@ -270,9 +270,9 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
                 (api.send(request, Some(body)).await?, "app")
             };
             let what = format!("{kind} {} scaled to {instances}", path(&app));
-            done(ctx, &api, &what, &reply, change.wait).await?;
+            report_deployment(ctx, &api, &what, &reply, change.wait).await?;
         }
-        Command::Restart { app, change } => {
+        AppCommand::Restart { app, change } => {
             let ((method, target), kind) = match api.pod(&app).await? {
                 Some(_) => (
                     (Method::POST, pod_path(&app, "::restart", change.force)?),
@@ -283,11 +283,11 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
                     (request.into_parts(), "app")
                 }
             };
-            let reply = api.ask(method, &target, None).await?;
+            let reply = api.request(method, &target, None).await?;
             let what = format!("{kind} {} restarted", path(&app));
-            done(ctx, &api, &what, &reply, change.wait).await?;
+            report_deployment(ctx, &api, &what, &reply, change.wait).await?;
         }
-        Command::Update {
+        AppCommand::Update {
             app,
             file,
             image,
@@ -307,11 +307,11 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
                 let (method, target) = request.into_parts();
                 (method, target, "app")
             };
-            let reply = api.ask(method, &target, Some(body)).await?;
+            let reply = api.request(method, &target, Some(body)).await?;
             let what = format!("{kind} {} updated", path(&app));
-            done(ctx, &api, &what, &reply, change.wait).await?;
+            report_deployment(ctx, &api, &what, &reply, change.wait).await?;
         }
-        Command::Rm { app, group, wait } => {
+        AppCommand::Rm { app, group, wait } => {
             let (target, kind) = if group {
                 (group_path(&app, true)?, "group")
             } else if api.pod(&app).await?.is_some() {
@@ -320,17 +320,17 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
                 let request = AppsRequest::delete(checked_id(&app)?).force(true);
                 (request.target().to_owned(), "app")
             };
-            let reply = api.ask(Method::DELETE, &target, None).await?;
+            let reply = api.request(Method::DELETE, &target, None).await?;
             let what = format!("{kind} {} removed", path(&app));
-            done(ctx, &api, &what, &reply, wait).await?;
+            report_deployment(ctx, &api, &what, &reply, wait).await?;
         }
-        Command::Versions { app } => versions(ctx, &api, &app).await?,
-        Command::Rollback {
+        AppCommand::Versions { app } => versions(ctx, &api, &app).await?,
+        AppCommand::Rollback {
             app,
             version,
             change,
         } => rollback(ctx, &api, &app, version, change).await?,
-        Command::Logs {
+        AppCommand::Logs {
             app,
             follow,
             stderr,
@@ -344,13 +344,13 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
 
 /// The fields that `--image` and `--env` change. Each replaces the whole field.
 fn changes(
-    mut app: App,
+    mut app: AppDetails,
     image: Option<String>,
     env: Vec<(String, String)>,
-) -> Result<Value, Failure> {
+) -> Result<Value, CliError> {
     let id = &app.id;
     if app.rest.contains_key("pod") {
-        return Err(Failure::Usage(format!(
+        return Err(CliError::Usage(format!(
             "{id} is a pod; update it with `allot app update {id} FILE`"
         )));
     }
@@ -361,7 +361,7 @@ fn changes(
     if let Some(image) = image {
         body["container"] = app.rest.remove("container").unwrap_or_default();
         let Some(slot) = body.pointer_mut("/container/docker/image") else {
-            return Err(Failure::Usage(format!(
+            return Err(CliError::Usage(format!(
                 "{id} has no image; add a container with `allot app update {id} FILE`"
             )));
         };
@@ -375,7 +375,7 @@ fn changes(
 fn read(file: &str) -> anyhow::Result<Value> {
     json::parse(&bytes_of(file)?).map_err(|error| {
         let from = if file == "-" { "stdin" } else { file };
-        Failure::Usage(format!("{from} is not valid JSON: {error}")).into()
+        CliError::Usage(format!("{from} is not valid JSON: {error}")).into()
     })
 }
 
@@ -387,17 +387,17 @@ fn bytes_of(file: &str) -> anyhow::Result<Vec<u8>> {
             .context("cannot read the definition from stdin")?;
     } else {
         bytes = std::fs::read(file)
-            .map_err(|error| Failure::Usage(format!("cannot read {file:?}: {error}")))?;
+            .map_err(|error| CliError::Usage(format!("cannot read {file:?}: {error}")))?;
     }
     Ok(bytes)
 }
 
 async fn add(
-    ctx: &Context,
-    api: &Api,
+    ctx: &CliContext,
+    api: &ServicesApiClient,
     body: Value,
     dry_run: bool,
-    change: Change,
+    change: AppChangeFlags,
 ) -> anyhow::Result<()> {
     if dry_run {
         let (method, target) = match &body {
@@ -409,27 +409,27 @@ async fn add(
             pod if is_pod(pod) => (Method::POST, "/v2/pods?dryRun=true".to_owned()),
             _ => AppsRequest::create().dry_run().into_parts(),
         };
-        let reply = api.ask(method, &target, Some(body)).await?;
-        return diff::tell(ctx, &reply.json()?);
+        let reply = api.request(method, &target, Some(body)).await?;
+        return diff::print_changes(ctx, &reply.json()?);
     }
     if body.is_array() {
         let request = AppsRequest::put_all().force_if(change.force);
         let reply = api.send(request, Some(body)).await?;
-        return done(ctx, api, "apps deployed", &reply, change.wait).await;
+        return report_deployment(ctx, api, "apps deployed", &reply, change.wait).await;
     }
     if is_group(&body) || is_pod(&body) {
         let kind = if is_pod(&body) { "pod" } else { "group" };
         let id = body.get("id").and_then(Value::as_str).unwrap_or_default();
         let what = format!("{kind} {} added", path(id));
         let target = format!("/v2/{kind}s{}", force_query(change.force));
-        let reply = api.ask(Method::POST, &target, Some(body)).await?;
-        return done(ctx, api, &what, &reply, change.wait).await;
+        let reply = api.request(Method::POST, &target, Some(body)).await?;
+        return report_deployment(ctx, api, &what, &reply, change.wait).await;
     }
     let request = AppsRequest::create().force_if(change.force);
     let reply = api.send(request, Some(body)).await?;
-    let made: App = reply.json()?;
-    let what = format!("app {} added", made.id);
-    done(ctx, api, &what, &reply, change.wait).await
+    let created: AppDetails = reply.json()?;
+    let what = format!("app {} added", created.id);
+    report_deployment(ctx, api, &what, &reply, change.wait).await
 }
 
 /// Whether a definition is a group. Only groups contain apps, groups or pods.
@@ -440,11 +440,11 @@ fn is_group(body: &Value) -> bool {
 }
 
 /// Reports the deployment that a change started, and waits for it if `wait` is set.
-async fn done(
-    ctx: &Context,
-    api: &Api,
+async fn report_deployment(
+    ctx: &CliContext,
+    api: &ServicesApiClient,
     what: &str,
-    reply: &Reply,
+    reply: &RestResponse,
     wait: bool,
 ) -> anyhow::Result<()> {
     let answer: Value = if reply.body.is_empty() {
@@ -461,7 +461,7 @@ async fn done(
 }
 
 fn report(
-    ctx: &Context,
+    ctx: &CliContext,
     what: &str,
     answer: &Value,
     id: &str,
@@ -472,7 +472,7 @@ fn report(
     } else {
         "has started"
     };
-    if ctx.output == Format::Table {
+    if ctx.output == OutputFormat::Table {
         return output::line(&format!("{what}: deployment {id} {state}"));
     }
     output::one(ctx.output, answer, &[])

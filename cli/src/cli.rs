@@ -7,7 +7,7 @@ use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use futures_util::FutureExt as _;
 
 use crate::components::shipped;
-use crate::context::{self, COMMON, Connection, Context};
+use crate::context::{self, COMMON_HEADING, CliContext, ConnectionArgs};
 use crate::{
     access, app, completions, components, condor, demo, doctor, events, framework, function, help,
     image, job, kubernetes, local, manual, map, network, node, output, pool, role, run, serve,
@@ -20,19 +20,19 @@ pub(crate) const VERSION: &str = env!("ALLOT_VERSION");
 /// A cluster manager in the two-level style of Apache Mesos.
 #[derive(Debug, Parser)]
 #[command(name = "allot", version = VERSION)]
-pub(crate) struct Cli {
+pub(crate) struct AllotCli {
     #[command(flatten)]
-    pub(crate) connection: Connection,
+    pub(crate) connection: ConnectionArgs,
 
     /// Print tables in full, even if they are wider than the terminal
-    #[arg(long, global = true, help_heading = COMMON)]
+    #[arg(long, global = true, help_heading = COMMON_HEADING)]
     wide: bool,
 
     /// Set the log level on stderr: error, warn, info, debug, trace, or a filter list
     #[arg(
         long,
         global = true,
-        help_heading = COMMON,
+        help_heading = COMMON_HEADING,
         env = "ALLOT_LOG",
         default_value = "warn",
         value_name = "LEVEL"
@@ -40,91 +40,91 @@ pub(crate) struct Cli {
     pub(crate) log_level: String,
 
     #[command(subcommand)]
-    command: Command,
+    command: AllotCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Command {
+enum AllotCommand {
     /// Run a master, or manage the cluster's masters
     ///
     /// Example: `allot master --bootstrap --data /var/lib/allot/master`
-    Master(Box<components::master::Args>),
+    Master(Box<components::master::MasterComponentArgs>),
     /// Run an agent, which executes tasks in containers
     ///
     /// Example: `allot agent --master http://master1:5050 --resources 'cpus:4;mem:16g'`
-    Agent(Box<components::agent::Args>),
+    Agent(Box<components::agent::AgentArgs>),
     #[command(flatten)]
-    Shipped(shipped::Invocation),
+    Shipped(shipped::FrameworkInvocation),
     /// Run a complete local cluster in one process
     ///
     /// Example: `allot local --agents 3`
-    Local(local::Args),
+    Local(local::LocalArgs),
     /// Run a demonstration on a local cluster
     ///
     /// Example: `allot demo --exit`
-    Demo(demo::Args),
+    Demo(demo::DemoArgs),
     /// Run one task, stream its output and exit with its code
-    Run(run::Args),
+    Run(run::RunArgs),
     /// Deploy and manage long-running apps
-    App(app::Args),
+    App(app::AppArgs),
     /// Submit and manage batch jobs
-    Job(job::Args),
+    Job(job::JobArgs),
     /// Deploy and call functions (AWS Lambda handlers)
-    Function(function::Args),
+    Function(function::FunctionArgs),
     /// Run a command or function over many inputs, and print the results in order
     ///
     /// Example: `allot map --input 'parts/*.txt' -- ./count {}`
-    Map(Box<map::Args>),
+    Map(Box<map::MapArgs>),
     /// Run Kubernetes workloads with kubectl and helm
-    Kubernetes(Box<kubernetes::Args>),
+    Kubernetes(Box<kubernetes::KubernetesArgs>),
     /// Deploy a whole site from a TOSCA or CloudFormation template
-    Stack(Box<stack::Args>),
+    Stack(Box<stack::StackArgs>),
     /// List, drain and manage nodes (agents)
-    Node(node::Args),
+    Node(node::NodeArgs),
     /// Manage pools of agents that grow with demand (autoscaling)
-    Pool(pool::Args),
+    Pool(pool::PoolArgs),
     /// Show subnets, service names, virtual IPs, published ports and network problems
     ///
     /// Example: `allot network --output json`
-    Network(network::Args),
+    Network(network::NetworkArgs),
     /// Manage the container images cached on nodes
-    Image(image::Args),
+    Image(image::ImageArgs),
     /// List, back up, move and delete volumes
-    Volume(volume::Args),
+    Volume(volume::VolumeArgs),
     /// List and remove frameworks
-    Framework(framework::Args),
+    Framework(framework::FrameworkArgs),
     /// List, read and delete the records that frameworks keep in the masters' store
-    Store(store::Args),
+    Store(store::StoreArgs),
     /// Inspect, attach to and kill the tasks of any framework
-    Task(task::Args),
+    Task(task::TaskArgs),
     /// Manage components, weights, quotas and preemption
-    Role(role::Args),
+    Role(role::RoleArgs),
     /// Open an interactive view of the cluster, with task logs and shells
     Top,
     /// Show allocated and used core, memory and GPU hours by role, user and framework
-    Usage(usage::Args),
+    Usage(usage::UsageArgs),
     /// Show cluster events
     ///
     /// Example: `allot events --follow`
-    Events(events::Args),
+    Events(events::EventsArgs),
     /// Set up this machine to join a secured cluster, or to start a new one
     ///
     /// Example: `allot setup --join token.txt --name node1.example --roles agent`
-    Setup(setup::Args),
+    Setup(setup::SetupArgs),
     /// Log in to a secured cluster
-    Login(access::Login),
+    Login(access::LoginArgs),
     /// Show your identity and permissions
     Whoami,
     /// Manage users and their permissions (access control)
     User(access::User),
     /// Create teams and manage their members
-    Team(access::team::Args),
+    Team(access::team::TeamArgs),
     /// Store passwords and keys for apps
-    Secret(access::secret::Args),
+    Secret(access::secret::SecretArgs),
     /// Manage access keys for boto3 and the aws CLI
-    AccessKey(access::key::Args),
+    AccessKey(access::key::AccessKeyArgs),
     /// Show who changed what, and which requests were denied
-    Audit(access::audit::Args),
+    Audit(access::audit::AuditArgs),
     /// Manage join tokens for machines, service accounts and users
     Token(access::Token),
     /// Manage and rotate the cluster's certificate authority (CA)
@@ -134,40 +134,40 @@ enum Command {
     /// Explain why an app, job or task is pending or failing
     ///
     /// Example: `allot why /web`
-    Why(why::Args),
+    Why(why::WhyArgs),
     /// Check this host and the cluster, and print a fix for each problem
     #[command(after_help = doctor::HELP)]
     Doctor,
     /// Simulate clusters in virtual time
-    Sim(sim::Args),
+    Sim(sim::SimArgs),
     /// Install HTCondor-compatible commands, such as `condor_submit`, for the batch queue
     ///
     /// Example: `allot install-condor ~/.local/bin`
-    InstallCondor(condor::Install),
+    InstallCondor(condor::InstallCondorArgs),
     /// Serve the files of a directory over HTTP
     ///
     /// Example: `allot serve --dir public --port 8000`
-    Serve(serve::Args),
+    Serve(serve::ServeArgs),
     /// Print the man page, or write the reference as man pages or Markdown
     ///
     /// Example: `allot manual --all man1`
-    Manual(manual::Args),
+    Manual(manual::ManualArgs),
     /// Print a shell completion script
     ///
     /// Example: `allot completions bash`
-    Completions(completions::Args),
+    Completions(completions::CompletionsArgs),
 }
 
-impl Cli {
+impl AllotCli {
     /// Whether the command is a server.
-    pub(crate) fn serves(&self) -> bool {
-        self.command.serves()
+    pub(crate) fn is_server(&self) -> bool {
+        self.command.is_server()
     }
 }
 
-impl Command {
+impl AllotCommand {
     /// Whether the command contacts a cluster with the user's credentials.
-    fn asks(&self) -> bool {
+    fn uses_user_credentials(&self) -> bool {
         let needs_none = matches!(
             self,
             Self::Login(_)
@@ -177,22 +177,25 @@ impl Command {
                 | Self::Manual(_)
                 | Self::Completions(_)
         );
-        !needs_none && !self.serves()
+        !needs_none && !self.is_server()
     }
 
-    fn serves(&self) -> bool {
+    fn is_server(&self) -> bool {
         if let Self::Master(args) = self {
             return args.serves();
         }
         if let Self::Kubernetes(args) = self {
-            return args.serves();
+            return args.is_server();
         }
         if let Self::Shipped(args) = self {
-            return args.serves();
+            return args.is_server();
         }
         matches!(
             self,
-            Command::Agent(_) | Command::Local(_) | Command::Demo(_) | Command::Serve(_)
+            AllotCommand::Agent(_)
+                | AllotCommand::Local(_)
+                | AllotCommand::Demo(_)
+                | AllotCommand::Serve(_)
         )
     }
 }
@@ -206,12 +209,12 @@ pub(crate) fn launcher_socket(mut args: impl Iterator<Item = String>) -> Option<
 /// The remaining arguments of `allot launcher --unpack ...`, an internal command that agents start.
 pub(crate) fn layer_to_unpack(args: impl Iterator<Item = OsString>) -> Option<Vec<OsString>> {
     let mut args = args.skip(1);
-    let is_it = args.next()? == "launcher" && args.next()? == "--unpack";
-    is_it.then(|| args.collect())
+    let is_match = args.next()? == "launcher" && args.next()? == "--unpack";
+    is_match.then(|| args.collect())
 }
 
 /// The directory of `allot launcher --standby-dns FOLDER`, an internal command that agents start.
-pub(crate) fn standby_dns_folder(args: impl Iterator<Item = OsString>) -> Option<OsString> {
+pub(crate) fn standby_dns_directory(args: impl Iterator<Item = OsString>) -> Option<OsString> {
     let mut args = args.skip(1);
     (args.next()? == "launcher" && args.next()? == "--standby-dns").then(|| args.next())?
 }
@@ -220,94 +223,94 @@ pub(crate) fn standby_dns_folder(args: impl Iterator<Item = OsString>) -> Option
 /// task.
 pub(crate) fn worker_runtime(args: impl Iterator<Item = OsString>) -> Option<Vec<OsString>> {
     let mut args = args.skip(1);
-    let is_it = args.next()? == allotment_functions::worker::COMMAND && args.next()? == "--";
-    is_it.then(|| args.collect())
+    let is_match = args.next()? == allotment_functions::worker::COMMAND && args.next()? == "--";
+    is_match.then(|| args.collect())
 }
 
 /// Parses the command line. On a usage error, prints it and exits with 2.
-pub(crate) fn parse() -> Cli {
+pub(crate) fn parse() -> AllotCli {
     let mut command = help::grouped(command());
     let mut matches = command.get_matches_mut();
     context::keep_to_one_cluster(&mut matches);
-    let parsed = Cli::from_arg_matches_mut(&mut matches);
+    let parsed = AllotCli::from_arg_matches_mut(&mut matches);
     parsed.unwrap_or_else(|error| error.format(&mut command).exit())
 }
 
 /// The tree of commands, with the settings that apply to the arguments of all of them.
 pub(crate) fn command() -> clap::Command {
-    adapted(Cli::command())
+    apply_common_settings(AllotCli::command())
 }
 
-fn adapted(command: clap::Command) -> clap::Command {
+fn apply_common_settings(command: clap::Command) -> clap::Command {
     // `--watch 5` means five seconds, except in commands with positional arguments, where 5 could
     // be a job.
-    let things_are_named = command.get_positionals().next().is_some();
+    let has_positionals = command.get_positionals().next().is_some();
     command
         .mut_args(|arg| {
-            let arg = completions::completed(arg);
+            let arg = completions::with_completer(arg);
             match arg.get_id().as_str() {
-                "watch" => arg.require_equals(things_are_named),
+                "watch" => arg.require_equals(has_positionals),
                 _ => arg,
             }
         })
-        .mut_subcommands(adapted)
+        .mut_subcommands(apply_common_settings)
 }
 
 /// Runs the command.
-pub(crate) async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(cli: AllotCli) -> anyhow::Result<ExitCode> {
     if cli.wide {
-        output::shorten_nothing();
+        output::disable_truncation();
     }
-    let ctx = if cli.command.asks() {
-        Context::of_person(cli.connection)?
+    let ctx = if cli.command.uses_user_credentials() {
+        CliContext::for_user(cli.connection)?
     } else {
-        Context::new(cli.connection)
+        CliContext::new(cli.connection)
     };
     // The futures are boxed, because otherwise all commands become one function that is slow to
     // optimise.
     let command = match cli.command {
-        Command::Master(args) => components::master::run(&ctx, *args).boxed_local(),
-        Command::Agent(args) => components::agent::run(&ctx, *args).boxed_local(),
-        Command::Local(args) => local::run(args).boxed_local(),
-        Command::Demo(args) => demo::run(args).boxed_local(),
-        Command::Shipped(invocation) => invocation.run(&ctx).boxed_local(),
-        Command::Run(args) => run::run(&ctx, args).boxed_local(),
-        Command::App(args) => app::run(&ctx, args).boxed_local(),
-        Command::Job(args) => job::run(&ctx, args).boxed_local(),
-        Command::Function(args) => function::run(&ctx, args).boxed_local(),
-        Command::Map(args) => map::run(&ctx, *args).boxed_local(),
-        Command::Kubernetes(args) => kubernetes::run(&ctx, *args).boxed_local(),
-        Command::Stack(args) => stack::run(&ctx, *args).boxed_local(),
-        Command::Node(args) => node::run(&ctx, args).boxed_local(),
-        Command::Pool(args) => pool::run(&ctx, args).boxed_local(),
-        Command::Network(args) => network::run(&ctx, args).boxed_local(),
-        Command::Image(args) => image::run(&ctx, args).boxed_local(),
-        Command::Volume(args) => volume::run(&ctx, args).boxed_local(),
-        Command::Framework(args) => framework::run(&ctx, args).boxed_local(),
-        Command::Task(args) => task::run(&ctx, args).boxed_local(),
-        Command::Store(args) => store::run(&ctx, args).boxed_local(),
-        Command::Role(args) => role::run(&ctx, args).boxed_local(),
-        Command::Top => top::run(&ctx).boxed_local(),
-        Command::Usage(args) => usage::run(&ctx, args).boxed_local(),
-        Command::Events(ref args) => events::run(&ctx, args).boxed_local(),
-        Command::Setup(args) => setup::run(args).boxed_local(),
-        Command::Login(args) => access::login(&ctx, args).boxed_local(),
-        Command::Whoami => access::whoami(&ctx).boxed_local(),
-        Command::User(args) => access::user::run(&ctx, args).boxed_local(),
-        Command::Team(args) => access::team::run(&ctx, args).boxed_local(),
-        Command::Secret(args) => access::secret::run(&ctx, args).boxed_local(),
-        Command::AccessKey(args) => access::key::run(&ctx, args).boxed_local(),
-        Command::Audit(args) => access::audit::run(&ctx, args).boxed_local(),
-        Command::Token(args) => access::token::run(&ctx, args).boxed_local(),
-        Command::Ca(args) => access::authority::run(&ctx, args).boxed_local(),
-        Command::Secure(args) => access::secure::run(&ctx, args).boxed_local(),
-        Command::Why(ref args) => why::run(&ctx, args).boxed_local(),
-        Command::Doctor => doctor::run(&ctx).boxed_local(),
-        Command::Sim(args) => return sim::run(&ctx, &args),
-        Command::InstallCondor(args) => return condor::install(&args),
-        Command::Serve(ref args) => serve::run(args).boxed_local(),
-        Command::Manual(args) => return manual::run(&args),
-        Command::Completions(args) => return completions::run(&args),
+        AllotCommand::Master(args) => components::master::run(&ctx, *args).boxed_local(),
+        AllotCommand::Agent(args) => components::agent::run(&ctx, *args).boxed_local(),
+        AllotCommand::Local(args) => local::run(args).boxed_local(),
+        AllotCommand::Demo(args) => demo::run(args).boxed_local(),
+        AllotCommand::Shipped(invocation) => invocation.run(&ctx).boxed_local(),
+        AllotCommand::Run(args) => run::run(&ctx, args).boxed_local(),
+        AllotCommand::App(args) => app::run(&ctx, args).boxed_local(),
+        AllotCommand::Job(args) => job::run(&ctx, args).boxed_local(),
+        AllotCommand::Function(args) => function::run(&ctx, args).boxed_local(),
+        AllotCommand::Map(args) => map::run(&ctx, *args).boxed_local(),
+        AllotCommand::Kubernetes(args) => kubernetes::run(&ctx, *args).boxed_local(),
+        AllotCommand::Stack(args) => stack::run(&ctx, *args).boxed_local(),
+        AllotCommand::Node(args) => node::run(&ctx, args).boxed_local(),
+        AllotCommand::Pool(args) => pool::run(&ctx, args).boxed_local(),
+        AllotCommand::Network(args) => network::run(&ctx, args).boxed_local(),
+        AllotCommand::Image(args) => image::run(&ctx, args).boxed_local(),
+        AllotCommand::Volume(args) => volume::run(&ctx, args).boxed_local(),
+        AllotCommand::Framework(args) => framework::run(&ctx, args).boxed_local(),
+        AllotCommand::Task(args) => task::run(&ctx, args).boxed_local(),
+        AllotCommand::Store(args) => store::run(&ctx, args).boxed_local(),
+        AllotCommand::Role(args) => role::run(&ctx, args).boxed_local(),
+        AllotCommand::Top => top::run(&ctx).boxed_local(),
+        AllotCommand::Usage(args) => usage::run(&ctx, args).boxed_local(),
+        AllotCommand::Events(ref args) => events::run(&ctx, args).boxed_local(),
+        AllotCommand::Setup(args) => setup::run(args).boxed_local(),
+        AllotCommand::Login(args) => access::login(&ctx, args).boxed_local(),
+        AllotCommand::Whoami => access::whoami(&ctx).boxed_local(),
+        AllotCommand::User(args) => access::user::run(&ctx, args).boxed_local(),
+        AllotCommand::Team(args) => access::team::run(&ctx, args).boxed_local(),
+        AllotCommand::Secret(args) => access::secret::run(&ctx, args).boxed_local(),
+        AllotCommand::AccessKey(args) => access::key::run(&ctx, args).boxed_local(),
+        AllotCommand::Audit(args) => access::audit::run(&ctx, args).boxed_local(),
+        AllotCommand::Token(args) => access::token::run(&ctx, args).boxed_local(),
+        AllotCommand::Ca(args) => access::authority::run(&ctx, args).boxed_local(),
+        AllotCommand::Secure(args) => access::secure::run(&ctx, args).boxed_local(),
+        AllotCommand::Why(ref args) => why::run(&ctx, args).boxed_local(),
+        AllotCommand::Doctor => doctor::run(&ctx).boxed_local(),
+        AllotCommand::Sim(args) => return sim::run(&ctx, &args),
+        AllotCommand::InstallCondor(args) => return condor::install(&args),
+        AllotCommand::Serve(ref args) => serve::run(args).boxed_local(),
+        AllotCommand::Manual(args) => return manual::run(&args),
+        AllotCommand::Completions(args) => return completions::run(&args),
     };
     command.await
 }
@@ -324,10 +327,10 @@ mod tests {
     }
 
     /// The parsed form of `allot LINE`, or the first line of its error.
-    fn understood(line: &str) -> Result<String, String> {
+    fn parse_line(line: &str) -> Result<String, String> {
         let words = std::iter::once("allot").chain(line.split(' '));
         let matches = command().try_get_matches_from(words);
-        let cli = matches.and_then(|matches| Cli::from_arg_matches(&matches));
+        let cli = matches.and_then(|matches| AllotCli::from_arg_matches(&matches));
         cli.map(|cli| format!("{:?}", cli.command))
             .map_err(|error| {
                 error
@@ -340,25 +343,25 @@ mod tests {
     }
 
     #[test]
-    fn seconds_of_watch_may_stand_apart_and_never_swallow_a_job() {
+    fn watch_takes_a_separate_value_unless_it_could_be_a_job() {
         for listing in ["node", "framework", "task", "role", "app", "master"] {
             for flag in ["--watch 1", "--watch=1", "-w 1", "-w1", "-w=1"] {
-                let understood = understood(&format!("{listing} list {flag}")).unwrap();
+                let understood = parse_line(&format!("{listing} list {flag}")).unwrap();
                 assert!(understood.contains("watch: Some(1)"), "{listing} {flag}");
             }
-            let understood = understood(&format!("{listing} list --watch -o json")).unwrap();
+            let understood = parse_line(&format!("{listing} list --watch -o json")).unwrap();
             assert!(understood.contains("watch: Some(2)"), "{understood}");
-            assert!(super::tests::understood(&format!("{listing} list --watch soon")).is_err());
+            assert!(super::tests::parse_line(&format!("{listing} list --watch soon")).is_err());
         }
         for listing in ["job list", "job history"] {
-            let understood = understood(&format!("{listing} 12 -w 13")).unwrap();
+            let understood = parse_line(&format!("{listing} 12 -w 13")).unwrap();
             assert!(understood.contains(r#"jobs: ["12", "13"]"#), "{understood}");
             assert!(understood.contains("watch: Some(2)"), "{understood}");
         }
     }
 
     #[test]
-    fn no_command_takes_an_unknown_flag_for_a_program() {
+    fn no_command_mistakes_an_unknown_flag_for_a_program() {
         let mut commands = vec![super::command()];
         while let Some(command) = commands.pop() {
             let mut positionals = command.get_positionals();
@@ -368,12 +371,12 @@ mod tests {
             );
             commands.extend(command.get_subcommands().cloned());
         }
-        assert!(understood("job run --disk 1 -- prog").is_err());
-        assert!(understood("job run prog --disk 1").is_ok());
+        assert!(parse_line("job run --disk 1 -- prog").is_err());
+        assert!(parse_line("job run prog --disk 1").is_ok());
     }
 
     #[test]
-    fn no_argument_takes_the_place_of_a_flag_that_all_commands_have() {
+    fn no_argument_shadows_a_global_flag() {
         fn walk(command: &clap::Command, globals: &[clap::Id]) {
             for below in command.get_subcommands() {
                 for argument in below.get_arguments() {
@@ -383,7 +386,7 @@ mod tests {
                 walk(below, globals);
             }
         }
-        let command = super::Cli::command();
+        let command = super::AllotCli::command();
         let globals = command.get_arguments().filter(|a| a.is_global_set());
         let globals: Vec<_> = globals.map(|a| a.get_id().clone()).collect();
         assert!(globals.len() > 3);

@@ -13,13 +13,13 @@ use clap_complete::engine::ArgValueCompleter;
 use clap_complete::env::Shells;
 use clap_complete::{CompleteEnv, Shell};
 
-use crate::exit::Failure;
+use crate::exit::CliError;
 use crate::output;
-use names::Kind;
+use names::CompletionKind;
 
 /// Arguments of `allot completions`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct CompletionsArgs {
     /// Shell to print the script for
     shell: Shell,
 }
@@ -29,49 +29,49 @@ pub(crate) struct Args {
 const VARIABLE: &str = "ALLOT_COMPLETE";
 
 /// The placeholder in the script for the command that locates this binary.
-const PLACE: &str = "ALLOT_BINARY";
+const BINARY_PLACEHOLDER: &str = "ALLOT_BINARY";
 
 /// Handles a shell's completion request. Returns `false` if this is an ordinary command.
-pub(crate) fn answer(command: fn() -> Command) -> bool {
-    let asked = CompleteEnv::with_factory(|| {
+pub(crate) fn try_complete(command: fn() -> Command) -> bool {
+    let completer = CompleteEnv::with_factory(|| {
         let mut command = command();
         // Adds `--help`.
         command.build();
-        names_first(command)
+        hide_flags(command)
     });
-    let asked = asked.var(VARIABLE);
-    let folder = std::env::current_dir().ok();
+    let completer = completer.var(VARIABLE);
+    let directory = std::env::current_dir().ok();
     // Errors are ignored, because a message would only disturb a user who is typing.
-    asked
-        .try_complete(std::env::args_os(), folder.as_deref())
+    completer
+        .try_complete(std::env::args_os(), directory.as_deref())
         .unwrap_or(true)
 }
 
 /// Hides flags, so that they are offered only where nothing else fits or once a dash is typed.
-fn names_first(command: Command) -> Command {
+fn hide_flags(command: Command) -> Command {
     let quiet = |arg: Arg| {
         let is_flag = !arg.is_positional();
         arg.hide(is_flag)
     };
-    command.mut_args(quiet).mut_subcommands(names_first)
+    command.mut_args(quiet).mut_subcommands(hide_flags)
 }
 
 /// Prints the script on stdout.
-pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(args: &CompletionsArgs) -> anyhow::Result<ExitCode> {
     let shell = args.shell.to_string();
     let shells = Shells::builtins();
     let completer = shells.completer(&shell).ok_or_else(|| {
         let known: Vec<_> = shells.names().collect();
-        Failure::Usage(format!(
+        CliError::Usage(format!(
             "{shell} is not supported; use one of {}",
             known.join(", ")
         ))
     })?;
     let mut script = Vec::new();
-    completer.write_registration(VARIABLE, "allot", "allot", PLACE, &mut script)?;
+    completer.write_registration(VARIABLE, "allot", "allot", BINARY_PLACEHOLDER, &mut script)?;
     let script = String::from_utf8(script)?;
     let binary = binary(&shell, std::env::args().next().as_deref());
-    output::text(&script.replace(PLACE, &binary))?;
+    output::text(&script.replace(BINARY_PLACEHOLDER, &binary))?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -97,16 +97,16 @@ fn binary(shell: &str, called: Option<&str>) -> String {
 }
 
 /// Adds a completer to `arg`, chosen by the argument's name.
-pub(crate) fn completed(arg: Arg) -> Arg {
+pub(crate) fn with_completer(arg: Arg) -> Arg {
     let kind = match arg.get_id().as_str() {
-        "node" => Kind::Node,
-        "framework" => Kind::Framework,
-        "task" => Kind::Task,
-        "role" => Kind::Role,
-        "app" => Kind::App,
-        "job" | "jobs" => Kind::Job,
-        "member" => Kind::Master,
-        "subject" => Kind::Any,
+        "node" => CompletionKind::Node,
+        "framework" => CompletionKind::Framework,
+        "task" => CompletionKind::Task,
+        "role" => CompletionKind::Role,
+        "app" => CompletionKind::App,
+        "job" | "jobs" => CompletionKind::Job,
+        "member" => CompletionKind::Master,
+        "subject" => CompletionKind::Any,
         "file" => return arg.value_hint(ValueHint::FilePath),
         "command" => return arg.value_hint(ValueHint::AnyPath),
         _ => return arg,
@@ -114,8 +114,8 @@ pub(crate) fn completed(arg: Arg) -> Arg {
     if !arg.get_action().takes_values() {
         return arg;
     }
-    arg.add(ArgValueCompleter::new(move |begun: &std::ffi::OsStr| {
-        names::complete(kind, begun)
+    arg.add(ArgValueCompleter::new(move |prefix: &std::ffi::OsStr| {
+        names::complete(kind, prefix)
     }))
 }
 
@@ -124,7 +124,7 @@ mod tests {
     use super::binary;
 
     #[test]
-    fn a_script_finds_the_binary_that_is_installed_or_the_one_that_made_it() {
+    fn a_script_uses_the_installed_binary_or_the_one_that_generated_it() {
         assert_eq!(binary("bash", Some("allot")), "allot");
         assert_eq!(
             binary("bash", Some("/opt/x/allot")),

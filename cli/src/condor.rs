@@ -8,7 +8,7 @@ use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use allotment_batch::condor::{self, Addresses, Connector, Pool, TOOLS, Tool};
+use allotment_batch::condor::{self, Addresses, CondorPool, PoolConnector, TOOLS, Tool};
 use allotment_proto::allot::AgentView;
 use allotment_security::Credentials;
 use anyhow::Context as _;
@@ -16,14 +16,14 @@ use futures_util::FutureExt as _;
 use futures_util::future::LocalBoxFuture;
 use tonic::transport::Channel;
 
-use crate::context::{Connection, Context};
-use crate::exit::Failure;
+use crate::context::{CliContext, ConnectionArgs};
+use crate::exit::CliError;
 use crate::output;
-use crate::queue::Terminal;
-use crate::rpc::{self, Peer};
+use crate::queue::StdioOutput;
+use crate::rpc::{self, PeerComponent};
 
 /// The command that this process was started as.
-pub(crate) fn called(program: Option<OsString>) -> Option<Tool> {
+pub(crate) fn invoked_tool(program: Option<OsString>) -> Option<Tool> {
     let program = PathBuf::from(program?);
     let name = program.file_name()?.to_str()?;
     let found = TOOLS.iter().find(|(known, _)| *known == name);
@@ -32,16 +32,16 @@ pub(crate) fn called(program: Option<OsString>) -> Option<Tool> {
 
 /// Arguments of `allot install-condor`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Install {
+pub(crate) struct InstallCondorArgs {
     /// Install the commands in this directory, which should be in your PATH
     dir: PathBuf,
 }
 
 /// Runs `allot install-condor`.
-pub(crate) fn install(args: &Install) -> anyhow::Result<ExitCode> {
+pub(crate) fn install(args: &InstallCondorArgs) -> anyhow::Result<ExitCode> {
     let program =
         std::env::current_exe().context("cannot determine the path of this executable")?;
-    allotment_operator::host::make_folder(&args.dir)?;
+    allotment_operator::host::create_directory(&args.dir)?;
     let dir = std::fs::canonicalize(&args.dir)?;
     for (name, _) in TOOLS {
         let link = dir.join(name);
@@ -52,7 +52,7 @@ pub(crate) fn install(args: &Install) -> anyhow::Result<ExitCode> {
                  remove it",
                 link.display()
             );
-            return Err(Failure::Usage(text).into());
+            return Err(CliError::Usage(text).into());
         }
         if is_ours {
             std::fs::remove_file(&link)?;
@@ -72,7 +72,7 @@ pub(crate) fn install(args: &Install) -> anyhow::Result<ExitCode> {
 /// Runs the command that this process was started as.
 pub(crate) async fn run(tool: Tool) -> ExitCode {
     let arguments = std::env::args().skip(1).collect();
-    match condor::run(tool, arguments, &Environment, &Terminal).await {
+    match condor::run(tool, arguments, &Environment, &StdioOutput).await {
         Ok(code) => code,
         Err(error) if crate::exit::is_closed_pipe(&error) => ExitCode::SUCCESS,
         Err(error) => {
@@ -87,15 +87,15 @@ pub(crate) async fn run(tool: Tool) -> ExitCode {
 /// Uses environment variables for the settings that a command's options omit.
 struct Environment;
 
-impl Connector for Environment {
-    fn pool(&self, addresses: Addresses) -> anyhow::Result<Box<dyn Pool>> {
+impl PoolConnector for Environment {
+    fn pool(&self, addresses: Addresses) -> anyhow::Result<Box<dyn CondorPool>> {
         let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
-        Ok(Box::new(Context::of_person(Connection {
+        Ok(Box::new(CliContext::for_user(ConnectionArgs {
             master: addresses.master.or_else(|| variable("ALLOT_MASTER")),
             services: None,
             batch: addresses.batch.or_else(|| variable("ALLOT_BATCH")),
             credentials: std::env::var_os("ALLOT_CREDENTIALS"),
-            output: output::Format::Table,
+            output: output::OutputFormat::Table,
         })?))
     }
 
@@ -105,11 +105,11 @@ impl Connector for Environment {
         credentials: Credentials,
     ) -> LocalBoxFuture<'a, anyhow::Result<Channel>> {
         credentials.use_for_process();
-        async move { Ok(rpc::connect(Peer::Batch, url).await?) }.boxed_local()
+        async move { Ok(rpc::connect(PeerComponent::Batch, url).await?) }.boxed_local()
     }
 }
 
-impl Pool for Context {
+impl CondorPool for CliContext {
     fn masters(&self) -> &[String] {
         &self.masters
     }

@@ -12,36 +12,36 @@ use clap::ArgMatches;
 use clap::parser::ValueSource;
 
 use crate::credentials;
-use crate::exit::Failure;
-use crate::output::Format;
+use crate::exit::CliError;
+use crate::output::OutputFormat;
 
 /// The help heading of the options that all commands share.
-pub(crate) const COMMON: &str = "Common options";
+pub(crate) const COMMON_HEADING: &str = "Common options";
 
 /// The master's address if none is given.
 const DEFAULT_MASTER: &str = "http://127.0.0.1:5050";
 
 /// Flags that every command takes.
 #[derive(Debug, Clone, clap::Args)]
-pub(crate) struct Connection {
+pub(crate) struct ConnectionArgs {
     /// Connect to these masters, separated by commas; one is enough to discover the others
     /// [default: http://127.0.0.1:5050]
-    #[arg(long, global = true, help_heading = COMMON, env = "ALLOT_MASTER", value_name = "URL")]
+    #[arg(long, global = true, help_heading = COMMON_HEADING, env = "ALLOT_MASTER", value_name = "URL")]
     pub(crate) master: Option<String>,
 
     /// Connect to the services framework at this address [default: discovered through the master;
     /// http://127.0.0.1:8080 if that fails and no master is named]
-    #[arg(long, global = true, help_heading = COMMON, env = "ALLOT_SERVICES", value_name = "URL")]
+    #[arg(long, global = true, help_heading = COMMON_HEADING, env = "ALLOT_SERVICES", value_name = "URL")]
     pub(crate) services: Option<String>,
 
     /// Connect to the batch framework at this address [default: discovered through the master;
     /// http://127.0.0.1:9618 if that fails and no master is named]
-    #[arg(long, global = true, help_heading = COMMON, env = "ALLOT_BATCH", value_name = "URL")]
+    #[arg(long, global = true, help_heading = COMMON_HEADING, env = "ALLOT_BATCH", value_name = "URL")]
     pub(crate) batch: Option<String>,
 
     /// Authenticate with this credentials file, which `allot login` creates [default:
     /// allot/credentials.pem in $XDG_CONFIG_HOME, or in ~/.config]
-    #[arg(long, global = true, help_heading = COMMON, env = "ALLOT_CREDENTIALS", value_name = "FILE")]
+    #[arg(long, global = true, help_heading = COMMON_HEADING, env = "ALLOT_CREDENTIALS", value_name = "FILE")]
     pub(crate) credentials: Option<OsString>,
 
     /// Set the output format
@@ -49,12 +49,12 @@ pub(crate) struct Connection {
         long,
         short,
         global = true,
-        help_heading = COMMON,
+        help_heading = COMMON_HEADING,
         value_enum,
         default_value_t,
         value_name = "FORMAT"
     )]
-    pub(crate) output: Format,
+    pub(crate) output: OutputFormat,
 }
 
 /// Makes a master on the command line select its whole cluster: framework addresses from the
@@ -72,15 +72,15 @@ pub(crate) fn keep_to_one_cluster(matches: &mut ArgMatches) {
 
 /// The settings that a command needs in addition to its own arguments.
 #[derive(Debug, Clone)]
-pub(crate) struct Context {
+pub(crate) struct CliContext {
     cluster: ClusterClient,
     /// The output format for lists and single objects.
-    pub(crate) output: Format,
+    pub(crate) output: OutputFormat,
     /// The credentials file, if one was specified.
     pub(crate) credentials: Option<PathBuf>,
 }
 
-impl Deref for Context {
+impl Deref for CliContext {
     type Target = ClusterClient;
 
     fn deref(&self) -> &ClusterClient {
@@ -88,17 +88,17 @@ impl Deref for Context {
     }
 }
 
-impl Context {
+impl CliContext {
     /// The context of a user's command. It loads the user's credentials, which also identify the
     /// cluster.
     ///
     /// # Errors
-    /// [`Failure::Usage`] if the credentials cannot be used.
-    pub(crate) fn of_person(mut connection: Connection) -> Result<Self, Failure> {
+    /// [`CliError::Usage`] if the credentials cannot be used.
+    pub(crate) fn for_user(mut connection: ConnectionArgs) -> Result<Self, CliError> {
         credentials::remember_masters();
         let file = file_named(connection.credentials.as_deref());
         let masters = connection.master.as_deref();
-        if let Some(found) = credentials::of_person(file.as_deref(), masters)? {
+        if let Some(found) = credentials::of_user(file.as_deref(), masters)? {
             let known = found
                 .material()
                 .map(|held| held.masters)
@@ -115,7 +115,7 @@ impl Context {
     }
 
     /// The context of a component, which has its own credentials.
-    pub(crate) fn new(connection: Connection) -> Self {
+    pub(crate) fn new(connection: ConnectionArgs) -> Self {
         let given = connection.master.as_deref().unwrap_or(DEFAULT_MASTER);
         let given = given.split(',').map(str::trim);
         let masters: Vec<String> = given.filter(|m| !m.is_empty()).map(base_url).collect();

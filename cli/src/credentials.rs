@@ -14,51 +14,54 @@ use allotment_security::credentials::Material;
 use allotment_security::verify::fingerprint;
 use allotment_security::{Credentials, Invitation};
 
-use crate::context::{Context, base_url};
-use crate::exit::Failure;
+use crate::context::{CliContext, base_url};
+use crate::exit::CliError;
 use crate::{files, output};
 
 const FILE: &str = "credentials.pem";
 /// Lists the masters of clusters, for processes whose credentials do not.
 const MASTERS_FILE: &str = "masters";
 /// The administrator's credentials on a master that was set up.
-pub(crate) const ADMIN: &str = "/var/lib/allot/master/admin.pem";
+pub(crate) const ADMIN_CREDENTIALS: &str = "/var/lib/allot/master/admin.pem";
 
 /// The path of the user's credentials file, which may not exist yet.
 ///
 /// # Errors
 /// There is no home directory.
-pub(crate) fn file_of_person(named: Option<&Path>) -> Result<PathBuf, Failure> {
+pub(crate) fn user_file(named: Option<&Path>) -> Result<PathBuf, CliError> {
     if let Some(named) = named {
         return Ok(named.to_owned());
     }
-    let folder = |name: &str| {
+    let directory = |name: &str| {
         std::env::var_os(name)
             .map(PathBuf::from)
             .filter(|p| p.is_absolute())
     };
-    let settings = folder("XDG_CONFIG_HOME").or_else(|| Some(folder("HOME")?.join(".config")));
+    let settings =
+        directory("XDG_CONFIG_HOME").or_else(|| Some(directory("HOME")?.join(".config")));
     let settings = settings.ok_or_else(|| {
-        Failure::Usage("HOME is not set; specify a file with --credentials".to_owned())
+        CliError::Usage("HOME is not set; specify a file with --credentials".to_owned())
     })?;
     Ok(settings.join("allot").join(FILE))
 }
 
 /// Remembers the masters of each cluster from one command to the next, in the user's cache.
 pub(crate) fn remember_masters() {
-    let folder = |name: &str| {
+    let directory = |name: &str| {
         std::env::var_os(name)
             .map(PathBuf::from)
             .filter(|p| p.is_absolute())
     };
-    if let Some(cache) = folder("XDG_CACHE_HOME").or_else(|| Some(folder("HOME")?.join(".cache"))) {
+    if let Some(cache) =
+        directory("XDG_CACHE_HOME").or_else(|| Some(directory("HOME")?.join(".cache")))
+    {
         members::persist_in(&cache.join("allot").join(MASTERS_FILE));
     }
 }
 
 /// Renames an existing credentials file instead of overwriting it, because it may belong to another
 /// cluster.
-pub(crate) fn set_aside(file: &Path) -> std::io::Result<()> {
+pub(crate) fn back_up(file: &Path) -> std::io::Result<()> {
     match std::fs::rename(file, file.with_extension("old.pem")) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
@@ -68,48 +71,49 @@ pub(crate) fn set_aside(file: &Path) -> std::io::Result<()> {
 /// The user's credentials for these masters. `None` if the user has none for them.
 ///
 /// # Errors
-/// [`Failure::Usage`] if a specified file cannot be used, or if TLS is requested without
+/// [`CliError::Usage`] if a specified file cannot be used, or if TLS is requested without
 /// credentials.
-pub(crate) fn of_person(
+pub(crate) fn of_user(
     named: Option<&Path>,
     masters: Option<&str>,
-) -> Result<Option<Credentials>, Failure> {
-    let read = |file: &Path| Credentials::read(file).map_err(|e| Failure::Usage(e.to_string()));
+) -> Result<Option<Credentials>, CliError> {
+    let read = |file: &Path| Credentials::read(file).map_err(|e| CliError::Usage(e.to_string()));
     if let Some(named) = named {
         return read(named).map(Some);
     }
-    let file = file_of_person(None).ok().filter(|file| file.exists());
+    let file = user_file(None).ok().filter(|file| file.exists());
     // A user who can read a master's directory already controls its cluster.
-    let file = file.or_else(|| Some(PathBuf::from(ADMIN)).filter(|file| File::open(file).is_ok()));
-    let place = |master: &str| {
+    let file = file
+        .or_else(|| Some(PathBuf::from(ADMIN_CREDENTIALS)).filter(|file| File::open(file).is_ok()));
+    let endpoint = |master: &str| {
         let master = base_url(master.trim());
         master
             .split_once("://")
-            .map_or_else(|| master.clone(), |(_, place)| place.to_owned())
+            .map_or_else(|| master.clone(), |(_, endpoint)| endpoint.to_owned())
     };
-    let asks_tls = masters.is_some_and(|masters| masters.contains("https://"));
+    let wants_tls = masters.is_some_and(|masters| masters.contains("https://"));
     if let Some(file) = file {
         let found = read(&file)?;
         let known = found
             .material()
-            .map(|held| held.masters)
+            .map(|material| material.masters)
             .unwrap_or_default();
         // A master that was removed may still be named in the environment.
-        let led_to_them = |master: &str| {
-            let cluster = members::of(master).filter(|c| !c.masters().contains(&place(master)));
+        let redirects_to_known = |master: &str| {
+            let cluster = members::of(master).filter(|c| !c.masters().contains(&endpoint(master)));
             cluster.is_some_and(|cluster| cluster.masters().iter().any(|m| known.contains(m)))
         };
-        let is_theirs = |masters: &str| {
+        let is_same_cluster = |masters: &str| {
             masters
                 .split(',')
-                .any(|m| known.contains(&place(m)) || led_to_them(m))
+                .any(|m| known.contains(&endpoint(m)) || redirects_to_known(m))
         };
-        if asks_tls || masters.is_none_or(is_theirs) {
+        if wants_tls || masters.is_none_or(is_same_cluster) {
             return Ok(Some(found));
         }
     }
-    if asks_tls {
-        return Err(Failure::Usage(
+    if wants_tls {
+        return Err(CliError::Usage(
             "https needs credentials; log in with `allot login TOKEN`, or specify a file with \
              --credentials"
                 .to_owned(),
@@ -125,13 +129,13 @@ pub(crate) fn token(given: &str) -> Result<Invitation, String> {
     if Invitation::is_meant(given) || !file.exists() {
         return given.parse();
     }
-    let text = files::text("the token", file).map_err(|error| error.to_string())?;
+    let text = files::read_text("the token", file).map_err(|error| error.to_string())?;
     text.parse()
 }
 
 /// How a role joins a secured cluster.
 #[derive(Debug, Clone, clap::Args)]
-pub(crate) struct Joining {
+pub(crate) struct JoinArgs {
     /// Join a secured cluster with a token from `allot token add`, or a file that contains it;
     /// needed once, and again if `allot ca retire` locked the component out
     #[arg(long, value_name = "TOKEN|FILE", value_parser = token)]
@@ -140,13 +144,13 @@ pub(crate) struct Joining {
 
 /// A component's credentials and the addresses of its masters.
 #[derive(Debug)]
-pub(crate) struct Joined {
+pub(crate) struct ComponentCredentials {
     pub(crate) credentials: Credentials,
     pub(crate) masters: Vec<String>,
 }
 
-impl Joining {
-    /// Loads the credentials of a component that stores them in `folder` and serves under these
+impl JoinArgs {
+    /// Loads the credentials of a component that stores them in `directory` and serves under these
     /// host names.
     ///
     /// If there are none, it enrolls with the token. The credentials are renewed for as long as the
@@ -156,11 +160,11 @@ impl Joining {
     /// The token is rejected, or the file cannot be used.
     pub(crate) async fn join(
         self,
-        ctx: &Context,
-        folder: &Path,
+        ctx: &CliContext,
+        directory: &Path,
         hosts: Vec<String>,
-    ) -> anyhow::Result<Joined> {
-        let joined = self.open(ctx, folder, hosts).await?;
+    ) -> anyhow::Result<ComponentCredentials> {
+        let joined = self.open(ctx, directory, hosts).await?;
         let (credentials, masters) = (joined.credentials.clone(), joined.masters.clone());
         if credentials.are_there() {
             tokio::spawn(keep(credentials, Vec::new()));
@@ -176,11 +180,11 @@ impl Joining {
     /// As [`Self::join`].
     pub(crate) async fn join_as_agent(
         self,
-        ctx: &Context,
-        folder: &Path,
+        ctx: &CliContext,
+        directory: &Path,
         hosts: Vec<String>,
-    ) -> anyhow::Result<Joined> {
-        let joined = self.open(ctx, folder, hosts).await?;
+    ) -> anyhow::Result<ComponentCredentials> {
+        let joined = self.open(ctx, directory, hosts).await?;
         if joined.credentials.are_there() {
             tokio::spawn(keep_hourly(joined.credentials.clone()));
         }
@@ -189,28 +193,31 @@ impl Joining {
 
     async fn open(
         self,
-        ctx: &Context,
-        folder: &Path,
+        ctx: &CliContext,
+        directory: &Path,
         hosts: Vec<String>,
-    ) -> anyhow::Result<Joined> {
-        let file = ctx.credentials.clone().unwrap_or_else(|| folder.join(FILE));
+    ) -> anyhow::Result<ComponentCredentials> {
+        let file = ctx
+            .credentials
+            .clone()
+            .unwrap_or_else(|| directory.join(FILE));
         if let Some(invitation) = &self.join {
-            let newcomer = EnrollmentRequest {
+            let enrollment = EnrollmentRequest {
                 name: hosts.first().cloned(),
                 hosts: hosts.clone(),
             };
             if file.exists() {
-                rejoin(&file, invitation, newcomer).await?;
+                rejoin(&file, invitation, enrollment).await?;
             } else {
-                let enrolled = try_enroll(invitation, newcomer).await?;
+                let enrolled = try_enroll(invitation, enrollment).await?;
                 enrolled.material.write(&file)?;
             }
         }
         if !file.exists() {
-            if !folder.as_os_str().is_empty() {
-                members::persist_in(&folder.join(MASTERS_FILE));
+            if !directory.as_os_str().is_empty() {
+                members::persist_in(&directory.join(MASTERS_FILE));
             }
-            return Ok(Joined {
+            return Ok(ComponentCredentials {
                 credentials: Credentials::none(),
                 masters: ctx.masters.clone(),
             });
@@ -219,7 +226,7 @@ impl Joining {
         credentials.set_hosts(hosts);
         let known = credentials
             .material()
-            .map(|held| held.masters)
+            .map(|material| material.masters)
             .unwrap_or_default();
         let masters = if ctx.is_named {
             ctx.masters.clone()
@@ -227,7 +234,7 @@ impl Joining {
             known.iter().map(|master| base_url(master)).collect()
         };
         members::link(&masters, &known);
-        Ok(Joined {
+        Ok(ComponentCredentials {
             credentials,
             masters,
         })
@@ -239,17 +246,17 @@ impl Joining {
 async fn rejoin(
     file: &Path,
     invitation: &Invitation,
-    newcomer: EnrollmentRequest,
+    enrollment: EnrollmentRequest,
 ) -> anyhow::Result<()> {
     let old = Material::read(file)?;
     let mut known = old.roots.iter().filter_map(fingerprint);
-    let Some(who) = old
+    let Some(identity) = old
         .identity()
         .filter(|_| !known.any(|ca| ca == invitation.fingerprint))
     else {
         return Ok(());
     };
-    let new = match enroll(invitation, newcomer).await {
+    let new = match enroll(invitation, enrollment).await {
         Ok(enrolled) => enrolled.material,
         Err(reason) => {
             output::note(&format!(
@@ -261,19 +268,20 @@ async fn rejoin(
     };
     let is_same_cluster = |new: &allotment_security::Identity| {
         // A restored cluster has a new id.
-        new.cluster == who.cluster || old.masters.iter().any(|m| invitation.masters.contains(m))
+        new.cluster == identity.cluster
+            || old.masters.iter().any(|m| invitation.masters.contains(m))
     };
     if !new
         .identity()
-        .is_some_and(|new| new.name == who.name && is_same_cluster(&new))
+        .is_some_and(|new| new.name == identity.name && is_same_cluster(&new))
     {
-        return Err(Failure::Usage(format!(
-            "{} belongs to {who} of cluster {}, but the token does not; create a token in that \
+        return Err(CliError::Usage(format!(
+            "{} belongs to {identity} of cluster {}, but the token does not; create a token in that \
              cluster with `allot token add {} {}`",
             file.display(),
-            who.cluster,
-            who.kind,
-            who.name
+            identity.cluster,
+            identity.kind,
+            identity.name
         ))
         .into());
     }
@@ -286,7 +294,9 @@ pub(crate) fn hosts(names: &[Option<&str>], ip: std::net::IpAddr) -> Vec<String>
     let mut hosts: Vec<String> = Vec::new();
     let own = allotment_operator::host::hostname();
     let named = names.iter().flatten().map(|name| {
-        let name = name.split_once("://").map_or(*name, |(_, place)| place);
+        let name = name
+            .split_once("://")
+            .map_or(*name, |(_, endpoint)| endpoint);
         let name = name.trim_end_matches('/');
         name.rsplit_once(':')
             .filter(|(host, _)| !host.contains(':') || host.ends_with(']'))
@@ -304,17 +314,22 @@ pub(crate) fn hosts(names: &[Option<&str>], ip: std::net::IpAddr) -> Vec<String>
 
 /// Warns that a plaintext component is open to anyone who can reach it, unless it listens only on
 /// loopback.
-pub(crate) fn note_clear(role: &str, ip: std::net::IpAddr, port: u16, credentials: &Credentials) {
+pub(crate) fn warn_if_plaintext(
+    role: &str,
+    ip: std::net::IpAddr,
+    port: u16,
+    credentials: &Credentials,
+) {
     if ip.is_loopback() || credentials.are_there() {
         return;
     }
-    let place = if ip.is_unspecified() {
+    let endpoint = if ip.is_unspecified() {
         format!("port {port} of this machine")
     } else {
         format!("{ip}:{port}")
     };
     output::note(&format!(
-        "anyone who can reach {place} has full access to this {role}, and its traffic is \
+        "anyone who can reach {endpoint} has full access to this {role}, and its traffic is \
          plaintext; run `allot secure begin` to secure the cluster"
     ));
 }
@@ -324,7 +339,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_role_serves_under_the_names_that_others_use() {
+    fn a_component_serves_under_the_names_that_others_use() {
         let any = "0.0.0.0".parse().unwrap();
         let found = hosts(&[Some("http://node7.lab:8080/"), None], any);
         assert_eq!(found[0], "node7.lab");

@@ -16,7 +16,7 @@ use std::process::ExitCode;
 
 use allotment_batch::client;
 use allotment_client::enroll::EnrollmentError;
-pub(crate) use allotment_operator::failure::{Failure, is_closed_pipe, usage};
+pub(crate) use allotment_operator::failure::{CliError, is_closed_pipe, usage};
 
 use crate::output;
 
@@ -39,31 +39,31 @@ pub(crate) fn of_command(ended: anyhow::Result<u8>) -> ExitCode {
         Err(error) if is_closed_pipe(&error) => return ExitCode::from(PIPE_CLOSED),
         Err(error) => error,
     };
-    output::complain(&format!("{error:#}"));
+    output::print_error(&format!("{error:#}"));
     ExitCode::from(OWN_FAILURE + code_of(&error))
 }
 
-fn of_batch_failure(failure: client::Failure) -> Failure {
+fn of_batch_failure(failure: client::BatchClientError) -> CliError {
     match failure {
-        client::Failure::Usage(text) => Failure::Usage(text),
-        client::Failure::NotFound(text) => Failure::NotFound(text),
+        client::BatchClientError::Usage(text) => CliError::Usage(text),
+        client::BatchClientError::NotFound(text) => CliError::NotFound(text),
     }
 }
 
 fn code_of(error: &anyhow::Error) -> u8 {
     if let Some(enrollment) = error.downcast_ref::<EnrollmentError>() {
-        return Failure::Usage(enrollment.to_string()).code();
+        return CliError::Usage(enrollment.to_string()).code();
     }
     let failure = error.chain().find_map(|cause| {
         let of_batch = || {
             cause
-                .downcast_ref::<client::Failure>()
+                .downcast_ref::<client::BatchClientError>()
                 .cloned()
                 .map(of_batch_failure)
         };
-        cause.downcast_ref::<Failure>().cloned().or_else(of_batch)
+        cause.downcast_ref::<CliError>().cloned().or_else(of_batch)
     });
-    failure.as_ref().map_or(1, Failure::code)
+    failure.as_ref().map_or(1, CliError::code)
 }
 
 /// Prints the error chain as one line on stderr and returns the exit code.
@@ -73,6 +73,6 @@ pub(crate) fn report(error: &anyhow::Error) -> ExitCode {
     if is_closed_pipe(error) {
         return ExitCode::SUCCESS;
     }
-    output::complain(&format!("{error:#}"));
+    output::print_error(&format!("{error:#}"));
     ExitCode::from(code_of(error))
 }

@@ -8,10 +8,10 @@ use futures_util::{StreamExt as _, stream};
 use hyper::Method;
 use serde::Serialize;
 
-use crate::context::{Context, base_url};
+use crate::context::{CliContext, base_url};
 use crate::http;
-use crate::output::{self, Format};
-use crate::rpc::Peer;
+use crate::output::{self, OutputFormat};
+use crate::rpc::PeerComponent;
 
 /// The timeout for a framework that the user did not name explicitly.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -22,7 +22,7 @@ const LISTED_MAX: usize = 10;
 
 /// A framework with a URL.
 #[derive(Debug, Clone)]
-pub(crate) struct Serving {
+pub(crate) struct FrameworkEndpoint {
     pub(crate) id: String,
     pub(crate) name: String,
     pub(crate) url: String,
@@ -30,7 +30,7 @@ pub(crate) struct Serving {
 }
 
 /// All frameworks with a URL, the connected ones first.
-pub(crate) async fn list(ctx: &Context) -> anyhow::Result<Vec<Serving>> {
+pub(crate) async fn list(ctx: &CliContext) -> anyhow::Result<Vec<FrameworkEndpoint>> {
     let listed = ctx
         .operator()
         .await?
@@ -41,24 +41,24 @@ pub(crate) async fn list(ctx: &Context) -> anyhow::Result<Vec<Serving>> {
         .into_inner()
         .frameworks;
     let serving = views.into_iter().filter_map(|view| {
-        Some(Serving {
+        Some(FrameworkEndpoint {
             url: base_url(view.webui_url.as_deref()?),
             is_connected: view.state == "connected",
             id: view.id,
             name: view.name,
         })
     });
-    let mut serving: Vec<Serving> = serving.collect();
+    let mut serving: Vec<FrameworkEndpoint> = serving.collect();
     serving.sort_by_key(|framework| !framework.is_connected);
     Ok(serving)
 }
 
-impl Serving {
+impl FrameworkEndpoint {
     /// Explains `subject`, or everything that waits or fails.
     pub(crate) async fn explain(&self, subject: Option<&str>) -> anyhow::Result<Vec<Explanation>> {
         let query = subject.map(|subject| format!("?subject={}", allotment_page::escaped(subject)));
         let url = format!("{}/v1/why{}", self.url, query.unwrap_or_default());
-        let reply = http::request(Peer::Framework, Method::GET, &url, None).await?;
+        let reply = http::request(PeerComponent::Framework, Method::GET, &url, None).await?;
         Ok(reply.ok()?.json::<Report>()?.items)
     }
 
@@ -73,7 +73,7 @@ impl Serving {
     }
 
     /// One line for each unit of work that waits or fails.
-    pub(crate) async fn troubles(&self) -> Vec<String> {
+    pub(crate) async fn problem_lines(&self) -> Vec<String> {
         let items = self.try_explain(None).await;
         let line = |item: &Explanation| format!("{}: {}", title(item), item.headline);
         let mut lines: Vec<String> = items.iter().take(LISTED_MAX).map(line).collect();
@@ -88,7 +88,7 @@ impl Serving {
 }
 
 /// Collects every framework's explanations for this name.
-pub(crate) async fn search(all: &[Serving], subject: &str) -> Vec<Explanation> {
+pub(crate) async fn search(all: &[FrameworkEndpoint], subject: &str) -> Vec<Explanation> {
     let requests = stream::iter(all).map(|framework| framework.try_explain(Some(subject)));
     requests.buffered(PARALLEL).concat().await
 }
@@ -101,8 +101,11 @@ fn title(item: &Explanation) -> String {
 }
 
 /// Prints explanations. As JSON or YAML, one is an object and several are a list.
-pub(crate) fn tell_all(format: Format, items: &[Explanation]) -> anyhow::Result<()> {
-    if format != Format::Table {
+pub(crate) fn print_explanations(
+    format: OutputFormat,
+    items: &[Explanation],
+) -> anyhow::Result<()> {
+    if format != OutputFormat::Table {
         let value = |item: &Explanation| {
             item.details
                 .clone()
@@ -121,24 +124,24 @@ pub(crate) fn tell_all(format: Format, items: &[Explanation]) -> anyhow::Result<
             [] => brief.cloned().collect(),
             lines => lines.to_vec(),
         };
-        let title = output::Cell::from(title(item)).painted(false);
-        tell(format, &title, item, &lines)
+        let title = output::TableCell::from(title(item)).painted(false);
+        print_explanation(format, &title, item, &lines)
     })
 }
 
 /// Prints one explanation.
-pub(crate) fn tell<T: Serialize>(
-    format: Format,
+pub(crate) fn print_explanation<T: Serialize>(
+    format: OutputFormat,
     title: &str,
     answer: &T,
     lines: &[String],
 ) -> anyhow::Result<()> {
-    if format != Format::Table {
+    if format != OutputFormat::Table {
         return output::one(format, answer, &[]);
     }
     output::line(title)?;
     lines.iter().try_for_each(|line| {
-        let line = output::Cell::from(line.as_str()).painted(false);
+        let line = output::TableCell::from(line.as_str()).painted(false);
         output::line(&format!("  {line}"))
     })
 }

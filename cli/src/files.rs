@@ -4,16 +4,16 @@ use std::path::Path;
 
 use allotment_types::text;
 
-use crate::exit::Failure;
+use crate::exit::CliError;
 
 /// Reads a text file in any encoding that editors commonly use. `what` names the file in errors,
 /// for example "the scenario".
 ///
 /// # Errors
-/// [`Failure::Usage`] with the path and the cause.
-pub(crate) fn text(what: &str, file: &Path) -> Result<String, Failure> {
+/// [`CliError::Usage`] with the path and the cause.
+pub(crate) fn read_text(what: &str, file: &Path) -> Result<String, CliError> {
     let refused =
-        |why: String| Failure::Usage(format!("cannot read {what} {}: {why}", file.display()));
+        |why: String| CliError::Usage(format!("cannot read {what} {}: {why}", file.display()));
     let bytes = std::fs::read(file).map_err(|error| refused(error.to_string()))?;
     let text = text::decode(&bytes).map_err(|error| refused(error.to_string()))?;
     Ok(text.into_owned())
@@ -33,14 +33,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_is_read_as_it_was_saved_or_refused_with_its_name() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("settings");
+    fn a_file_is_decoded_or_rejected_with_its_name() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("settings");
         std::fs::write(&file, b"\xEF\xBB\xBF{\r\n}").unwrap();
-        assert_eq!(text("the settings", &file).unwrap(), "{\n}");
+        assert_eq!(read_text("the settings", &file).unwrap(), "{\n}");
         std::fs::write(&file, b"a\n\xE9").unwrap();
-        for (file, part) in [(&file, "line 2"), (&folder.path().join("gone"), "No such")] {
-            let error = text("the settings", file).unwrap_err().to_string();
+        for (file, part) in [
+            (&file, "line 2"),
+            (&directory.path().join("gone"), "No such"),
+        ] {
+            let error = read_text("the settings", file).unwrap_err().to_string();
             assert!(error.contains("cannot read the settings /"), "{error}");
             assert!(error.contains(part), "{error}");
         }

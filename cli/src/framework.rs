@@ -5,26 +5,26 @@ use std::process::ExitCode;
 use allotment_operator::framework::{find, frameworks};
 use allotment_proto::allot::{FrameworkView, RemoveFrameworkRequest};
 
-use crate::context::Context;
-use crate::output::{self, Cell, Row, Watch};
+use crate::context::CliContext;
+use crate::output::{self, TableCell, TableRow, WatchArgs};
 use crate::view;
 
 /// Arguments of `allot framework`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct FrameworkArgs {
     #[command(subcommand)]
-    command: Command,
+    command: FrameworkCommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Command {
+enum FrameworkCommand {
     /// List frameworks
     ///
     /// Example: `allot framework list --watch`
     #[command(visible_alias = "ls")]
     List {
         #[command(flatten)]
-        watch: Watch,
+        watch: WatchArgs,
     },
     /// Remove a framework permanently and kill its tasks
     ///
@@ -36,12 +36,12 @@ enum Command {
 }
 
 /// Runs the command.
-pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(ctx: &CliContext, args: FrameworkArgs) -> anyhow::Result<ExitCode> {
     match args.command {
-        Command::List { watch } => {
+        FrameworkCommand::List { watch } => {
             output::listing(ctx.output, watch, async || frameworks(ctx).await).await?;
         }
-        Command::Rm { framework } => {
+        FrameworkCommand::Rm { framework } => {
             let found = find(ctx, &framework).await?;
             let request = RemoveFrameworkRequest {
                 framework_id: found.id.clone(),
@@ -57,13 +57,13 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-impl Row for FrameworkView {
+impl TableRow for FrameworkView {
     const COLUMNS: &'static [&'static str] = &[
         "ID", "NAME", "ROLES", "STATE", ">FOR", ">TASKS", ">OFFERS", ">CPUS", ">MEM", ">SHARE",
         "URL",
     ];
 
-    fn cells(&self) -> Vec<Cell> {
+    fn cells(&self) -> Vec<TableCell> {
         vec![
             self.id.as_str().into(),
             self.name.as_str().into(),

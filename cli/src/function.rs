@@ -12,36 +12,36 @@ use std::process::ExitCode;
 use allotment_functions::definition::FunctionView;
 use hyper::Method;
 
-use crate::context::Context;
-use crate::function_client::api::Api;
-use crate::output::{self, Watch};
+use crate::context::CliContext;
+use crate::function_client::api::FunctionsApi;
+use crate::output::{self, WatchArgs};
 use crate::values::name;
 
 /// Arguments of `allot function`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct FunctionArgs {
     #[command(subcommand)]
-    command: Command,
+    command: FunctionCommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Command {
+enum FunctionCommand {
     /// Create or update a function from a file, directory, zip archive or image
     ///
     /// An update keeps the settings that you omit. Any trigger flag replaces all triggers.
     ///
     /// Example: `allot function deploy hello.py --timeout 30s --http`
-    Deploy(Box<deploy::Args>),
+    Deploy(Box<deploy::FunctionDeployArgs>),
     /// Call a function and print its result; exits with 1 if the function fails
     ///
     /// Example: `allot function invoke hello '{"name": "world"}'`
-    Invoke(invoke::Args),
+    Invoke(invoke::FunctionInvokeArgs),
     /// Print the recent output of a function's workers
     ///
     /// Example: `allot function logs hello --follow`
     Logs {
         #[command(flatten)]
-        named: Named,
+        named: FunctionNameArg,
         /// Keep printing new output
         #[arg(long, short)]
         follow: bool,
@@ -52,18 +52,18 @@ enum Command {
     #[command(visible_alias = "ls")]
     List {
         #[command(flatten)]
-        watch: Watch,
+        watch: WatchArgs,
     },
     /// Show a function's settings, triggers and state
     ///
     /// Example: `allot function show hello`
-    Show(Named),
+    Show(FunctionNameArg),
     /// List, retry or delete the asynchronous events that have exhausted their retries
     ///
     /// Example: `allot function failed hello --retry`
     Failed {
         #[command(flatten)]
-        named: Named,
+        named: FunctionNameArg,
         /// Queue them again
         #[arg(long)]
         retry: bool,
@@ -74,35 +74,44 @@ enum Command {
     /// Delete a function, with its workers and its queued and failed events
     ///
     /// Example: `allot function rm hello`
-    Rm(Named),
+    Rm(FunctionNameArg),
 }
 
 #[derive(Debug, clap::Args)]
-struct Named {
+struct FunctionNameArg {
     /// Name of the function
     #[arg(value_parser = name)]
     function: String,
 }
 
 /// Runs the command.
-pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
-    let api = Api::find(ctx).await?;
+pub(crate) async fn run(ctx: &CliContext, args: FunctionArgs) -> anyhow::Result<ExitCode> {
+    let api = FunctionsApi::find(ctx).await?;
     match args.command {
-        Command::Deploy(args) => deploy::run(ctx, &api, *args).await?,
-        Command::Invoke(args) => invoke::run(&api, args).await?,
-        Command::Logs { named, follow } => view::logs(&api, &named.function, follow).await?,
-        Command::List { watch } => {
-            let all = async || Api::find(ctx).await?.get::<Vec<FunctionView>>("").await;
+        FunctionCommand::Deploy(args) => deploy::run(ctx, &api, *args).await?,
+        FunctionCommand::Invoke(args) => invoke::run(&api, args).await?,
+        FunctionCommand::Logs { named, follow } => {
+            view::logs(&api, &named.function, follow).await?
+        }
+        FunctionCommand::List { watch } => {
+            let all = async || {
+                FunctionsApi::find(ctx)
+                    .await?
+                    .get::<Vec<FunctionView>>("")
+                    .await
+            };
             output::listing(ctx.output, watch, all).await?;
         }
-        Command::Show(Named { function }) => view::show(ctx.output, &api.get(&function).await?)?,
-        Command::Failed {
+        FunctionCommand::Show(FunctionNameArg { function }) => {
+            view::show(ctx.output, &api.get(&function).await?)?
+        }
+        FunctionCommand::Failed {
             named,
             retry: false,
             delete: false,
         } => view::failed(ctx.output, &api, &named.function).await?,
-        Command::Failed {
-            named: Named { function },
+        FunctionCommand::Failed {
+            named: FunctionNameArg { function },
             retry,
             ..
         } => {
@@ -110,15 +119,15 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
                 true => (Method::POST, "queued again"),
                 false => (Method::DELETE, "deleted"),
             };
-            api.ask(method, &format!("{function}/failed"), None)
+            api.request(method, &format!("{function}/failed"), None)
                 .await?
                 .ok()?;
             output::line(&format!(
                 "the failed events of function {function} are {done}"
             ))?;
         }
-        Command::Rm(Named { function }) => {
-            api.ask(Method::DELETE, &function, None).await?.ok()?;
+        FunctionCommand::Rm(FunctionNameArg { function }) => {
+            api.request(Method::DELETE, &function, None).await?.ok()?;
             output::line(&format!("function {function} removed"))?;
         }
     }

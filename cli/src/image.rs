@@ -10,20 +10,20 @@ use anyhow::bail;
 use serde::Serialize;
 use tonic::transport::Channel;
 
-use crate::context::Context;
-use crate::output::{self, Cell, Row, Watch};
-use crate::rpc::{self, Peer};
+use crate::context::CliContext;
+use crate::output::{self, TableCell, TableRow, WatchArgs};
+use crate::rpc::{self, PeerComponent};
 use crate::view;
 
 /// Arguments of `allot image`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct ImageArgs {
     #[command(subcommand)]
-    command: Command,
+    command: ImageCommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Command {
+enum ImageCommand {
     /// List the images cached on nodes
     ///
     /// Example: `allot image list --node node1`
@@ -34,7 +34,7 @@ enum Command {
         #[arg(long = "node", value_name = "NODE")]
         nodes: Vec<String>,
         #[command(flatten)]
-        watch: Watch,
+        watch: WatchArgs,
     },
     /// Pull an image to nodes before a task needs it
     ///
@@ -65,15 +65,15 @@ enum Command {
 
 /// An image on a node.
 #[derive(Debug, Serialize)]
-struct Held {
+struct NodeImageRow {
     node: String,
     image: ImageView,
 }
 
-impl Row for Held {
+impl TableRow for NodeImageRow {
     const COLUMNS: &'static [&'static str] = &["IMAGE", "ID", ">SIZE", "USED", "NODE"];
 
-    fn cells(&self) -> Vec<Cell> {
+    fn cells(&self) -> Vec<TableCell> {
         let id = self.image.id.trim_start_matches("sha256:");
         let mib = u32::try_from(self.image.size_bytes >> 20).unwrap_or(u32::MAX);
         vec![
@@ -87,42 +87,44 @@ impl Row for Held {
 }
 
 /// Runs the command.
-pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(ctx: &CliContext, args: ImageArgs) -> anyhow::Result<ExitCode> {
     match args.command {
-        Command::List { nodes, watch } => {
+        ImageCommand::List { nodes, watch } => {
             output::listing(ctx.output, watch, async || list(ctx, &nodes).await).await?;
         }
-        Command::Pull { image, nodes, anew } => {
-            let nodes = chosen(ctx, &nodes).await?;
+        ImageCommand::Pull { image, nodes, anew } => {
+            let nodes = select_nodes(ctx, &nodes).await?;
             let pulls = nodes.iter().map(|node| pull(node, &image, anew));
-            return told(futures_util::future::join_all(pulls).await);
+            return print_results(futures_util::future::join_all(pulls).await);
         }
-        Command::Remove { image, nodes } => {
+        ImageCommand::Remove { image, nodes } => {
             let named = !nodes.is_empty();
-            let nodes = chosen(ctx, &nodes).await?;
+            let nodes = select_nodes(ctx, &nodes).await?;
             let removals = nodes.iter().map(|node| remove(node, &image));
-            let mut said = futures_util::future::join_all(removals).await;
-            if !named && said.iter().any(Result::is_ok) {
+            let mut results = futures_util::future::join_all(removals).await;
+            if !named && results.iter().any(Result::is_ok) {
                 // Not every node has every image.
-                said.retain(|said| !matches!(said, Err((true, _))));
+                results.retain(|results| !matches!(results, Err((true, _))));
             }
-            let said = said.into_iter().map(|said| said.map_err(|(_, why)| why));
-            return told(said.collect());
+            let results = results
+                .into_iter()
+                .map(|results| results.map_err(|(_, why)| why));
+            return print_results(results.collect());
         }
     }
     Ok(ExitCode::SUCCESS)
 }
 
 /// The specified nodes, or all registered nodes.
-async fn chosen(ctx: &Context, names: &[String]) -> anyhow::Result<Vec<AgentView>> {
+async fn select_nodes(ctx: &CliContext, names: &[String]) -> anyhow::Result<Vec<AgentView>> {
     let all = allotment_operator::node::agents(ctx).await?;
     if names.is_empty() {
-        let answering = all.into_iter().filter(|node| node.state == "registered");
-        let answering: Vec<AgentView> = answering.collect();
-        if answering.is_empty() {
+        let registered = all.into_iter().filter(|node| node.state == "registered");
+        let registered: Vec<AgentView> = registered.collect();
+        if registered.is_empty() {
             bail!("no node is registered; see `allot node list`");
         }
-        return Ok(answering);
+        return Ok(registered);
     }
     let find = |name: &String| {
         let found = view::pick("node", name, &all, |a| (&a.id, &a.hostname))?;
@@ -132,21 +134,28 @@ async fn chosen(ctx: &Context, names: &[String]) -> anyhow::Result<Vec<AgentView
 }
 
 async fn client(node: &AgentView) -> anyhow::Result<ImagesClient<Channel>> {
-    let channel = rpc::connect(Peer::Agent, &node.url).await?;
+    let channel = rpc::connect(PeerComponent::Agent, &node.url).await?;
     Ok(ImagesClient::new(channel))
 }
 
-async fn list(ctx: &Context, nodes: &[String]) -> anyhow::Result<Vec<Held>> {
-    let mut held = Vec::new();
-    for node in chosen(ctx, nodes).await? {
+async fn list(ctx: &CliContext, nodes: &[String]) -> anyhow::Result<Vec<NodeImageRow>> {
+    let mut rows = Vec::new();
+    for node in select_nodes(ctx, nodes).await? {
         let listed = client(&node).await?.list(ListImagesRequest {}).await;
-        let listed = listed.map_err(|status| rpc::refused(Peer::Agent, &node.url, &status))?;
-        held.extend(listed.into_inner().images.into_iter().map(|image| Held {
-            node: node.hostname.clone(),
-            image,
-        }));
+        let listed =
+            listed.map_err(|status| rpc::call_error(PeerComponent::Agent, &node.url, &status))?;
+        rows.extend(
+            listed
+                .into_inner()
+                .images
+                .into_iter()
+                .map(|image| NodeImageRow {
+                    node: node.hostname.clone(),
+                    image,
+                }),
+        );
     }
-    Ok(held)
+    Ok(rows)
 }
 
 async fn pull(node: &AgentView, image: &str, anew: bool) -> Result<String, String> {
@@ -203,10 +212,10 @@ async fn remove(node: &AgentView, image: &str) -> Result<String, (bool, String)>
 }
 
 /// Prints the result for each node, and fails if any node failed.
-fn told(said: Vec<Result<String, String>>) -> anyhow::Result<ExitCode> {
+fn print_results(results: Vec<Result<String, String>>) -> anyhow::Result<ExitCode> {
     let mut failed = Vec::new();
-    for said in said {
-        match said {
+    for results in results {
+        match results {
             Ok(line) => output::line(&line)?,
             Err(why) => failed.push(why),
         }

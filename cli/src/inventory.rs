@@ -14,12 +14,12 @@ use hyper::Method;
 use serde::Serialize;
 use tokio::time::timeout;
 
-use self::node::Node;
-use crate::context::Context;
-use crate::exit::Failure;
+use self::node::AgentVolumeClient;
+use crate::context::CliContext;
+use crate::exit::CliError;
 use crate::exit::usage;
-use crate::explanations::{self, Serving};
-use crate::rpc::Peer;
+use crate::explanations::{self, FrameworkEndpoint};
+use crate::rpc::PeerComponent;
 use crate::{http, output};
 
 const REQUESTS_AT_ONCE: usize = 64;
@@ -28,7 +28,7 @@ const AGENT_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum Kind {
+pub(crate) enum ListedVolumeKind {
     #[default]
     Persistent,
     Named,
@@ -37,7 +37,7 @@ pub(crate) enum Kind {
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum State {
+pub(crate) enum ListedVolumeState {
     InUse,
     Unused,
     Leaving,
@@ -51,10 +51,10 @@ pub(crate) enum State {
 
 /// A volume on one agent.
 #[derive(Debug, Clone, Default, Serialize)]
-pub(crate) struct Volume {
+pub(crate) struct ListedVolume {
     pub(crate) id: String,
-    pub(crate) kind: Kind,
-    pub(crate) state: State,
+    pub(crate) kind: ListedVolumeKind,
+    pub(crate) state: ListedVolumeState,
     pub(crate) owner: Option<String>,
     pub(crate) framework: Option<String>,
     /// The framework that created it has responded, and does not claim it.
@@ -74,7 +74,7 @@ pub(crate) struct Volume {
     pub(crate) claims: Vec<(String, VolumeClaim)>,
 }
 
-impl Volume {
+impl ListedVolume {
     fn on(agent: &AgentView, status: VolumeStatus) -> Self {
         let (data, resources) = (&status.volume, status.volume.resources());
         let role = resources.volumes().find_map(|(lot, _)| lot.reserved_for());
@@ -82,15 +82,15 @@ impl Volume {
         Self {
             id: data.id().to_owned(),
             kind: match (&data.persistent, &data.named) {
-                (Some(_), _) => Kind::Persistent,
-                (_, Some(_)) => Kind::Named,
-                _ => Kind::External,
+                (Some(_), _) => ListedVolumeKind::Persistent,
+                (_, Some(_)) => ListedVolumeKind::Named,
+                _ => ListedVolumeKind::External,
             },
             state: match status.seal() {
-                VolumeSeal::None if status.holders.is_empty() => State::Unused,
-                VolumeSeal::None => State::InUse,
-                VolumeSeal::Leaving => State::Leaving,
-                _ => State::Incomplete,
+                VolumeSeal::None if status.holders.is_empty() => ListedVolumeState::Unused,
+                VolumeSeal::None => ListedVolumeState::InUse,
+                VolumeSeal::Leaving => ListedVolumeState::Leaving,
+                _ => ListedVolumeState::Incomplete,
             },
             owner: (data.named().split_once('/')).map(|(uid, _)| format!("uid {uid}")),
             role: role.map(ToString::to_string),
@@ -109,11 +109,11 @@ impl Volume {
     pub(crate) fn files(&self) -> anyhow::Result<&VolumeRef> {
         let (id, node) = (&self.id, &self.node);
         match (&self.data, self.state) {
-            _ if self.kind == Kind::External => Err(usage(format!(
+            _ if self.kind == ListedVolumeKind::External => Err(usage(format!(
                 "{id} is an external volume, which follows its task; use its plugin's tools to copy or delete it"
             ))),
             (Some(data), _) => Ok(data),
-            (None, State::Unreachable) => bail!(
+            (None, ListedVolumeState::Unreachable) => bail!(
                 "node {node}, which has the volume {id}, does not respond; bring it back, or run `allot node remove {node}` if it is lost"
             ),
             (None, _) => bail!(
@@ -135,7 +135,7 @@ impl Volume {
                 dry_run,
             );
             let (url, body) = (format!("{url}{PATH}"), serde_json::to_vec(&request)?.into());
-            http::request(Peer::Framework, Method::POST, &url, Some(body))
+            http::request(PeerComponent::Framework, Method::POST, &url, Some(body))
                 .await?
                 .ok()?;
         }
@@ -144,16 +144,16 @@ impl Volume {
 }
 
 #[derive(Debug)]
-pub(crate) struct Inventory {
-    pub(crate) volumes: Vec<Volume>,
+pub(crate) struct VolumeInventory {
+    pub(crate) volumes: Vec<ListedVolume>,
     /// A warning for each agent that did not respond.
-    pub(crate) gaps: Vec<String>,
+    pub(crate) warnings: Vec<String>,
     agents: Vec<AgentView>,
 }
 
-async fn claims_of(framework: Serving) -> Option<(Serving, VolumeClaims)> {
+async fn claims_of(framework: FrameworkEndpoint) -> Option<(FrameworkEndpoint, VolumeClaims)> {
     let url = format!("{}{PATH}", framework.url);
-    let request = http::request(Peer::Framework, Method::GET, &url, None);
+    let request = http::request(PeerComponent::Framework, Method::GET, &url, None);
     let reply = timeout(FRAMEWORK_TIMEOUT, request).await.ok()?;
     let claims = reply.and_then(|reply| reply.ok()?.json()).ok()?;
     Some((framework, claims))
@@ -161,17 +161,17 @@ async fn claims_of(framework: Serving) -> Option<(Serving, VolumeClaims)> {
 
 async fn volumes_of(agent: &AgentView, measure: bool) -> anyhow::Result<Vec<VolumeStatus>> {
     anyhow::ensure!(agent.state == "registered", "it is {}", agent.state);
-    let listed = async { Node::connect(agent).await?.list(measure).await };
+    let listed = async { AgentVolumeClient::connect(agent).await?.list(measure).await };
     Ok(timeout(AGENT_TIMEOUT, listed)
         .await
         .context("it does not respond")??
         .volumes)
 }
 
-impl Inventory {
+impl VolumeInventory {
     /// Lists the volumes of all agents, or of the agent `only`.
     pub(crate) async fn gather(
-        ctx: &Context,
+        ctx: &CliContext,
         only: Option<&str>,
         measure: bool,
     ) -> anyhow::Result<Self> {
@@ -182,17 +182,21 @@ impl Inventory {
         // volume never looks like an orphan.
         let listings = stream::iter(&agents).map(|agent| volumes_of(agent, measure));
         let listings: Vec<_> = listings.buffered(REQUESTS_AT_ONCE).collect().await;
-        let (mut volumes, mut gaps, mut silent) = (BTreeMap::new(), Vec::new(), BTreeSet::new());
+        let (mut volumes, mut warnings, mut unresponsive) =
+            (BTreeMap::new(), Vec::new(), BTreeSet::new());
         for (agent, listing) in agents.iter().zip(listings) {
             let listed = listing.unwrap_or_else(|error| {
-                gaps.push(format!(
+                warnings.push(format!(
                     "cannot list the volumes of node {}: {error}",
                     agent.hostname
                 ));
-                silent.insert(&agent.id);
+                unresponsive.insert(&agent.id);
                 Vec::new()
             });
-            for volume in listed.into_iter().map(|status| Volume::on(agent, status)) {
+            for volume in listed
+                .into_iter()
+                .map(|status| ListedVolume::on(agent, status))
+            {
                 // Ids are unique only within a role.
                 let key = (volume.id.clone(), agent.id.clone());
                 volumes.entry(key).or_insert_with(Vec::new).push(volume);
@@ -216,12 +220,12 @@ impl Inventory {
                 .filter(|it| is_wanted(&it.agent))
             {
                 let absent = || {
-                    vec![Volume {
+                    vec![ListedVolume {
                         id: claim.id.clone(),
-                        state: if silent.contains(&claim.agent) {
-                            State::Unreachable
+                        state: if unresponsive.contains(&claim.agent) {
+                            ListedVolumeState::Unreachable
                         } else {
-                            State::Missing
+                            ListedVolumeState::Missing
                         },
                         role: Some(claim.role.clone()),
                         size_mib: Some(claim.size_mib),
@@ -231,7 +235,7 @@ impl Inventory {
                             .unwrap_or(&claim.agent)
                             .clone(),
                         agent_id: claim.agent.clone(),
-                        ..Volume::default()
+                        ..ListedVolume::default()
                     }]
                 };
                 for volume in volumes
@@ -245,44 +249,49 @@ impl Inventory {
             }
             prefixes.push(response.id_prefix);
         }
-        let mut volumes: Vec<Volume> = volumes.into_values().flatten().collect();
-        for volume in volumes.iter_mut().filter(|it| it.kind == Kind::Persistent) {
+        let mut volumes: Vec<ListedVolume> = volumes.into_values().flatten().collect();
+        for volume in volumes
+            .iter_mut()
+            .filter(|it| it.kind == ListedVolumeKind::Persistent)
+        {
             volume.is_orphan =
                 volume.claims.is_empty() && prefixes.iter().any(|it| volume.id.starts_with(it));
         }
         volumes.sort_by(|a, b| a.owner.cmp(&b.owner));
         Ok(Self {
             volumes,
-            gaps,
+            warnings,
             agents,
         })
     }
 
-    pub(crate) fn select(&self, selector: &Selector) -> Result<&Volume, Failure> {
-        let (asked, node) = (&selector.volume, selector.node.as_ref());
+    pub(crate) fn select(&self, selector: &VolumeSelector) -> Result<&ListedVolume, CliError> {
+        let (requested, node) = (&selector.volume, selector.node.as_ref());
         let there = self
             .volumes
             .iter()
             .filter(|it| node.is_none_or(|node| [&it.node, &it.agent_id].contains(&node)));
-        let is_owner = |owner: &String| owner == asked || owner.strip_prefix('/') == Some(asked);
-        let is_named = |it: &&Volume| it.id == *asked || it.owner.as_ref().is_some_and(is_owner);
-        let mut found: Vec<&Volume> = there.clone().filter(is_named).collect();
+        let is_owner =
+            |owner: &String| owner == requested || owner.strip_prefix('/') == Some(requested);
+        let is_named =
+            |it: &&ListedVolume| it.id == *requested || it.owner.as_ref().is_some_and(is_owner);
+        let mut found: Vec<&ListedVolume> = there.clone().filter(is_named).collect();
         // Match substrings only for long names: a short one, such as `db`, may occur in a random
         // ID.
-        if found.is_empty() && asked.len() >= 8 {
-            found.extend(there.filter(|it| it.id.contains(asked)));
+        if found.is_empty() && requested.len() >= 8 {
+            found.extend(there.filter(|it| it.id.contains(requested)));
         }
         match found[..] {
-            [] => Err(Failure::NotFound(format!(
-                "volume {asked:?} not found; see `allot volume list`"
+            [] => Err(CliError::NotFound(format!(
+                "volume {requested:?} not found; see `allot volume list`"
             ))),
-            [one] if one.claims.len() > 1 => Err(Failure::Usage(format!(
+            [one] if one.claims.len() > 1 => Err(CliError::Usage(format!(
                 "the frameworks at {} and {} both claim the volume {}; remove the wrong one",
                 one.claims[0].0, one.claims[1].0, one.id
             ))),
             [one] => Ok(one),
-            [a, b, ..] => Err(Failure::Usage(format!(
-                "{asked:?} matches {} volumes, such as {} on {} and {} on {}; use the id, or add --node",
+            [a, b, ..] => Err(CliError::Usage(format!(
+                "{requested:?} matches {} volumes, such as {} on {} and {} on {}; use the id, or add --node",
                 found.len(),
                 a.id,
                 a.node,
@@ -293,8 +302,8 @@ impl Inventory {
     }
 
     /// All volumes of the instance that `volume` belongs to.
-    pub(crate) fn with_siblings<'a>(&'a self, volume: &'a Volume) -> Vec<&'a Volume> {
-        let instance = |it: &'a Volume| match &it.claims[..] {
+    pub(crate) fn with_siblings<'a>(&'a self, volume: &'a ListedVolume) -> Vec<&'a ListedVolume> {
+        let instance = |it: &'a ListedVolume| match &it.claims[..] {
             [(url, claim)] => Some((url, &claim.instance, &claim.agent)),
             _ => None,
         };
@@ -309,14 +318,14 @@ impl Inventory {
     }
 
     /// The volume with the same id and role on another agent.
-    pub(crate) fn copy_on(&self, agent: &AgentView, of: &Volume) -> Option<&Volume> {
+    pub(crate) fn copy_on(&self, agent: &AgentView, of: &ListedVolume) -> Option<&ListedVolume> {
         let mut stored = self.volumes.iter().filter(|it| it.data.is_some());
         stored.find(|it| it.agent_id == agent.id && it.id == of.id && it.role == of.role)
     }
 
     /// Connects to a node, given by id or host name.
-    pub(crate) async fn node(&self, name: &str) -> anyhow::Result<Node> {
-        Node::connect(crate::view::pick("node", name, &self.agents, |it| {
+    pub(crate) async fn node(&self, name: &str) -> anyhow::Result<AgentVolumeClient> {
+        AgentVolumeClient::connect(crate::view::pick("node", name, &self.agents, |it| {
             (&it.id, &it.hostname)
         })?)
         .await
@@ -324,7 +333,7 @@ impl Inventory {
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Selector {
+pub(crate) struct VolumeSelector {
     /// Volume id, eight or more of its characters, or its owner, such as /db or default/data-db-0
     pub(crate) volume: String,
     /// Look for the volume only on this node (id or host name) [default: all nodes]
@@ -336,20 +345,21 @@ pub(crate) struct Selector {
 const NAMED_MAX: usize = 10;
 
 /// Whether `owner` has a volume whose data is gone.
-pub(crate) async fn is_missing(ctx: &Context, owner: &str) -> anyhow::Result<bool> {
-    let mut all = Inventory::gather(ctx, None, false)
+pub(crate) async fn is_missing(ctx: &CliContext, owner: &str) -> anyhow::Result<bool> {
+    let mut all = VolumeInventory::gather(ctx, None, false)
         .await?
         .volumes
         .into_iter();
-    Ok(all.any(|it| it.owner.as_deref() == Some(owner) && it.state == State::Missing))
+    Ok(all.any(|it| it.owner.as_deref() == Some(owner) && it.state == ListedVolumeState::Missing))
 }
 
 /// Warns that a node which is drained or removed has data.
-pub(crate) async fn warn_of_data(ctx: &Context, agent: &AgentView) {
-    let Ok(mut all) = Inventory::gather(ctx, Some(&agent.id), false).await else {
+pub(crate) async fn warn_of_data(ctx: &CliContext, agent: &AgentView) {
+    let Ok(mut all) = VolumeInventory::gather(ctx, Some(&agent.id), false).await else {
         return;
     };
-    all.volumes.retain(|it| it.kind != Kind::External);
+    all.volumes
+        .retain(|it| it.kind != ListedVolumeKind::External);
     if all.volumes.is_empty() {
         return;
     }

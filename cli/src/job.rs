@@ -17,37 +17,37 @@ use std::process::ExitCode;
 use allotment_batch::client::parse;
 use allotment_proto::allot::{EditJobsRequest, JobActionRequest, JobId, JobSelection};
 
-use crate::context::Context;
-use crate::exit::Failure;
-use crate::output::{self, Watch};
-use crate::queue::{Terminal, connect};
+use crate::context::CliContext;
+use crate::exit::CliError;
+use crate::output::{self, WatchArgs};
+use crate::queue::{StdioOutput, connect};
 
 /// Arguments of `allot job`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct JobArgs {
     #[command(subcommand)]
-    command: Command,
+    command: JobCommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Command {
+enum JobCommand {
     /// Submit jobs from an HTCondor submit file
     ///
     /// Example: `allot job submit wordcount.sub --wait`
-    Submit(submit::Submit),
+    Submit(submit::JobSubmitArgs),
     /// Submit a command as a job or job array
     ///
     /// Example: `allot job run --mem 256 --stdout date.txt --wait -- /bin/date`
-    Run(submit::Run),
+    Run(submit::JobRunArgs),
     /// Run a DAG workflow in the foreground; use `condor_submit_dag` to run it in the background
     ///
     /// Example: `allot job dag pipeline.dag --max-jobs 50`
-    Dag(dag::Args),
+    Dag(dag::JobDagArgs),
     /// List job clusters, or the jobs in them
     ///
     /// Example: `allot job list 12 --state held`
     #[command(visible_alias = "ls")]
-    List(list::List),
+    List(list::JobListArgs),
     /// Show a job
     ///
     /// Example: `allot job show 12.3`
@@ -58,15 +58,15 @@ enum Command {
     /// Remove jobs permanently
     ///
     /// Example: `allot job rm 12.3 13`
-    Rm(Act),
+    Rm(JobActionArgs),
     /// Hold jobs: stop them and keep them in the queue until they are released
     ///
     /// Example: `allot job hold 12 --reason "wrong input"`
-    Hold(Act),
+    Hold(JobActionArgs),
     /// Release held jobs so that they can run again
     ///
     /// Example: `allot job release 12`
-    Release(Act),
+    Release(JobActionArgs),
     /// Change the resource requests or priority of jobs, starting with their next run
     ///
     /// Example: `allot job edit 12.3 request_memory=2G`
@@ -100,7 +100,7 @@ enum Command {
     /// List fair-share accounts, or change an account's priority factor or quota
     ///
     /// Example: `allot job account physics --quota 100 --surplus true`
-    Account(account::Args),
+    Account(account::JobAccountArgs),
     /// List finished jobs, newest first
     ///
     /// Example: `allot job history 12 --limit 50`
@@ -111,12 +111,12 @@ enum Command {
         #[arg(long, short = 'n', default_value_t = 20, value_name = "N")]
         limit: u32,
         #[command(flatten)]
-        watch: Watch,
+        watch: WatchArgs,
     },
 }
 
 #[derive(Debug, clap::Args)]
-struct Act {
+struct JobActionArgs {
     /// Job ids, as CLUSTER or CLUSTER.PROC
     #[arg(required_unless_present = "all")]
     jobs: Vec<String>,
@@ -129,36 +129,40 @@ struct Act {
 }
 
 /// Runs the command.
-pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(ctx: &CliContext, args: JobArgs) -> anyhow::Result<ExitCode> {
     match args.command {
-        Command::Submit(args) => submit::submit(ctx, args).await,
-        Command::Run(args) => submit::run(ctx, args).await,
-        Command::Dag(args) => dag::run(ctx, args).await,
-        Command::List(args) => list::list(ctx, args).await,
-        Command::Show { job } => list::show(ctx, &job).await,
-        Command::Rm(act) => change(ctx, Change::Remove, act).await,
-        Command::Hold(act) => change(ctx, Change::Hold, act).await,
-        Command::Release(act) => change(ctx, Change::Release, act).await,
-        Command::Edit { words } => edit(ctx, words).await,
-        Command::Wait { jobs } => follow::wait(ctx, &jobs).await,
-        Command::Logs {
+        JobCommand::Submit(args) => submit::submit(ctx, args).await,
+        JobCommand::Run(args) => submit::run(ctx, args).await,
+        JobCommand::Dag(args) => dag::run(ctx, args).await,
+        JobCommand::List(args) => list::list(ctx, args).await,
+        JobCommand::Show { job } => list::show(ctx, &job).await,
+        JobCommand::Rm(act) => change(ctx, JobStateChange::Remove, act).await,
+        JobCommand::Hold(act) => change(ctx, JobStateChange::Hold, act).await,
+        JobCommand::Release(act) => change(ctx, JobStateChange::Release, act).await,
+        JobCommand::Edit { words } => edit(ctx, words).await,
+        JobCommand::Wait { jobs } => follow::wait(ctx, &jobs).await,
+        JobCommand::Logs {
             job,
             follow,
             stderr,
         } => follow::logs(ctx, &job, follow, stderr).await,
-        Command::Account(args) => account::run(ctx, args).await,
-        Command::History { jobs, limit, watch } => list::history(ctx, &jobs, limit, watch).await,
+        JobCommand::Account(args) => account::run(ctx, args).await,
+        JobCommand::History { jobs, limit, watch } => list::history(ctx, &jobs, limit, watch).await,
     }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Change {
+enum JobStateChange {
     Remove,
     Hold,
     Release,
 }
 
-async fn change(ctx: &Context, change: Change, act: Act) -> anyhow::Result<ExitCode> {
+async fn change(
+    ctx: &CliContext,
+    change: JobStateChange,
+    act: JobActionArgs,
+) -> anyhow::Result<ExitCode> {
     let mut selection = selection(&act.jobs)?;
     if act.all {
         selection.all = Some(true);
@@ -170,19 +174,19 @@ async fn change(ctx: &Context, change: Change, act: Act) -> anyhow::Result<ExitC
     };
     let mut batch = connect(ctx).await?;
     let (answer, done, otherwise) = match change {
-        Change::Remove => (batch.client.remove_jobs(request).await, "removed", ""),
-        Change::Hold => (
+        JobStateChange::Remove => (batch.client.remove_jobs(request).await, "removed", ""),
+        JobStateChange::Hold => (
             batch.client.hold_jobs(request).await,
             "held",
             "were already held",
         ),
-        Change::Release => (
+        JobStateChange::Release => (
             batch.client.release_jobs(request).await,
             "released",
             "were not held",
         ),
     };
-    let answer = answer.map_err(|s| batch.refused(&s))?.into_inner();
+    let answer = answer.map_err(|s| batch.call_error(&s))?.into_inner();
     let mut line = format!("{} job(s) {done}", answer.changed);
     if answer.unchanged > 0 {
         line += &format!(", {} {otherwise}", answer.unchanged);
@@ -191,22 +195,22 @@ async fn change(ctx: &Context, change: Change, act: Act) -> anyhow::Result<ExitC
     Ok(ExitCode::SUCCESS)
 }
 
-async fn edit(ctx: &Context, words: Vec<String>) -> anyhow::Result<ExitCode> {
+async fn edit(ctx: &CliContext, words: Vec<String>) -> anyhow::Result<ExitCode> {
     let (settings, jobs): (Vec<String>, Vec<String>) =
         words.into_iter().partition(|word| word.contains('='));
     if settings.is_empty() || jobs.is_empty() {
         let text =
             "specify the jobs and the settings to change: allot job edit 12.3 request_memory=2G";
-        return Err(Failure::Usage(text.to_owned()).into());
+        return Err(CliError::Usage(text.to_owned()).into());
     }
     let changes = allotment_batch::submit::edit::changes(settings.iter().map(String::as_str));
     let request = EditJobsRequest {
         selection: selection(&jobs)?,
-        changes: changes.map_err(|error| Failure::Usage(error.to_string()))?,
+        changes: changes.map_err(|error| CliError::Usage(error.to_string()))?,
     };
     let mut batch = connect(ctx).await?;
     let answer = batch.client.edit_jobs(request).await;
-    let answer = answer.map_err(|s| batch.refused(&s))?.into_inner();
+    let answer = answer.map_err(|s| batch.call_error(&s))?.into_inner();
     let mut line = format!("{} job(s) changed", answer.changed);
     if answer.unchanged > 0 {
         line += &format!(", {} already had these settings", answer.unchanged);

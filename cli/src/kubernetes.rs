@@ -9,11 +9,11 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use allotment_framework_sdk::runtime::{Descriptor, StartError};
-use allotment_kubernetes::{Config, NAME};
+use allotment_kubernetes::{KubernetesConfig, NAME};
 
-use crate::components::framework::Flags;
-use crate::components::{self, Role};
-use crate::context::Context;
+use crate::components::framework::FrameworkFlags;
+use crate::components::{self, RunningComponent};
+use crate::context::CliContext;
 
 /// Only for the defaults of the common flags: `allot local` and `allot setup` do not run it.
 const DESCRIPTOR: Descriptor = Descriptor {
@@ -33,25 +33,25 @@ const DESCRIPTOR: Descriptor = Descriptor {
 
 /// Arguments of `allot kubernetes`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct KubernetesArgs {
     #[command(subcommand)]
-    command: Command,
+    command: KubernetesCommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Command {
+enum KubernetesCommand {
     /// Start or update the control plane, and write an administrator's kubeconfig
     ///
     /// Example: `allot kubernetes up --binaries /opt/kubernetes/bin`
-    Up(up::Args),
+    Up(up::KubernetesUpArgs),
     /// Stop the control plane and all pods; objects and volumes remain
     ///
     /// Example: `allot kubernetes down`
-    Down(down::Args),
+    Down(down::KubernetesDownArgs),
     /// Write a kubeconfig that uses your Allotment login and permissions
     ///
     /// Example: `allot kubernetes config --kubeconfig team.conf`
-    Config(config::Target),
+    Config(config::KubeconfigArgs),
     /// Print a token for kubectl, which runs this command by itself
     ///
     /// Example: `allot kubernetes token`
@@ -75,11 +75,11 @@ enum Command {
     /// Example: `allot kubernetes serve --config framework.json --data data`
     #[command(mut_arg("port", |arg| arg.help("Listen on this port [default: 6447]")))]
     #[command(mut_arg("role", |arg| arg.help("Subscribe in this role [default: kubernetes]")))]
-    Serve(Box<Serve>),
+    Serve(Box<KubernetesServeArgs>),
 }
 
 #[derive(Debug, clap::Args)]
-struct Serve {
+struct KubernetesServeArgs {
     /// Read the control plane's keys and addresses from this file
     #[arg(long, value_name = "FILE")]
     config: PathBuf,
@@ -87,35 +87,35 @@ struct Serve {
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
     #[command(flatten)]
-    flags: Flags,
+    flags: FrameworkFlags,
 }
 
-impl Args {
+impl KubernetesArgs {
     /// Whether the command is a server.
-    pub(crate) const fn serves(&self) -> bool {
-        matches!(self.command, Command::Serve(_))
+    pub(crate) const fn is_server(&self) -> bool {
+        matches!(self.command, KubernetesCommand::Serve(_))
     }
 }
 
 /// Runs the command.
-pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(ctx: &CliContext, args: KubernetesArgs) -> anyhow::Result<ExitCode> {
     match args.command {
-        Command::Up(args) => up::run(ctx, args).await?,
-        Command::Down(args) => down::run(ctx, &args).await?,
-        Command::Config(target) => config::for_user(ctx, &target).await?,
-        Command::Token => config::token(ctx).await?,
-        Command::Backup { file } => backup::save(ctx, &file).await?,
-        Command::Restore { file } => backup::restore(ctx, &file).await?,
-        Command::Serve(args) => {
+        KubernetesCommand::Up(args) => up::run(ctx, args).await?,
+        KubernetesCommand::Down(args) => down::run(ctx, &args).await?,
+        KubernetesCommand::Config(target) => config::for_user(ctx, &target).await?,
+        KubernetesCommand::Token => config::token(ctx).await?,
+        KubernetesCommand::Backup { file } => backup::save(ctx, &file).await?,
+        KubernetesCommand::Restore { file } => backup::restore(ctx, &file).await?,
+        KubernetesCommand::Serve(args) => {
             let (launch, common) = args.flags.launch(ctx, &DESCRIPTOR, args.data).await?;
-            let config = Config {
+            let config = KubernetesConfig {
                 launch,
                 file: args.config,
             };
             let start = async |config| {
                 allotment_kubernetes::start(config)
                     .await
-                    .map(Role::Framework)
+                    .map(RunningComponent::Framework)
             };
             return components::serve(&common, config, start).await;
         }

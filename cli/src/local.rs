@@ -4,20 +4,22 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use allotment_agent::{Attributes, Declared};
+use allotment_agent::{Attributes, DeclaredResources};
 use allotment_batch::core::sharing::FILE_SYSTEM_DOMAIN;
-use allotment_operator::host::make_folder;
+use allotment_operator::host::create_directory;
 use allotment_types::{FaultDomain, Resources};
 use anyhow::Context as _;
 
-use crate::components::cluster::{AgentSettings, Cluster, Settings, machine, plan};
+use crate::components::cluster::{
+    AgentSettings, LocalCluster, LocalClusterSettings, machine, plan,
+};
 use crate::components::shipped;
-use crate::components::{self, Role};
+use crate::components::{self, RunningComponent};
 use crate::signals;
 
 /// Arguments of `allot local`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct LocalArgs {
     /// Start this many agents; with 0, only pools provide them
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(0..=100))]
     agents: u16,
@@ -30,7 +32,7 @@ pub(crate) struct Args {
     #[arg(long, default_value_t = 5050)]
     port: u16,
     #[command(flatten)]
-    ports: shipped::Ports,
+    ports: shipped::FrameworkPortArgs,
     /// Run the services framework in this role, whose reservations its apps may use
     /// [default: services; `*` if the framework already ran in `*`]
     #[arg(long, value_name = "ROLE")]
@@ -43,7 +45,7 @@ pub(crate) struct Args {
     /// all agents or once per agent [default for each omitted resource: an equal share of this
     /// machine]
     #[arg(long, value_name = "RESOURCES", value_parser = allotment_agent::resources)]
-    resources: Vec<Declared>,
+    resources: Vec<DeclaredResources>,
     #[command(flatten)]
     oversubscription: components::oversubscription::OversubscriptionFlags,
     /// Set the fault domain; pass it once for all agents or once per agent. The master uses the
@@ -56,17 +58,17 @@ pub(crate) struct Args {
     #[command(flatten)]
     network: components::network::MasterFlags,
     #[command(flatten)]
-    allocator: components::allocator::Flags,
+    allocator: components::allocator::AllocatorFlags,
 }
 
 /// Runs the cluster until SIGINT, SIGTERM or the failure of a component.
-pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let mut ended = std::pin::pin!(signals::ended()?);
+pub(crate) async fn run(args: LocalArgs) -> anyhow::Result<ExitCode> {
+    let mut ended = std::pin::pin!(signals::shutdown_requested()?);
     let settings = settings(args)?;
     // All agents share the machine, so the note is printed only for the first.
     let mut noted = false;
     let mut is_past_batch = false;
-    let on_ready = |role: &Role| {
+    let on_ready = |role: &RunningComponent| {
         if role.name() == "agent" && !std::mem::replace(&mut noted, true) {
             components::note_missing_isolators(role);
         }
@@ -78,33 +80,33 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         announced
     };
     let mut cluster = tokio::select! {
-        cluster = Cluster::start(&settings, on_ready) => cluster?,
+        cluster = LocalCluster::start(&settings, on_ready) => cluster?,
         () = &mut ended => return Ok(ExitCode::SUCCESS),
     };
     let died = tokio::select! {
-        error = cluster.died() => Some(error),
+        error = cluster.wait_for_failure() => Some(error),
         () = &mut ended => None,
     };
     cluster.stop().await;
     died.map_or(Ok(ExitCode::SUCCESS), Err)
 }
 
-fn settings(args: Args) -> anyhow::Result<Settings> {
-    let folder = match args.data {
-        Some(folder) => folder,
-        None => allotment_operator::host::state_folder("local")?,
+fn settings(args: LocalArgs) -> anyhow::Result<LocalClusterSettings> {
+    let directory = match args.data {
+        Some(directory) => directory,
+        None => allotment_operator::host::state_directory("local")?,
     };
-    make_folder(&folder)?;
-    let folder = folder
+    create_directory(&directory)?;
+    let directory = directory
         .canonicalize()
-        .with_context(|| format!("cannot find the directory {}", folder.display()))?;
+        .with_context(|| format!("cannot find the directory {}", directory.display()))?;
     let frameworks = shipped::SHIPPED.iter();
     let frameworks =
         frameworks.map(|shipped| (shipped, args.ports.of(shipped.descriptor, args.port)));
     let n_agents = usize::from(args.agents);
-    let shares = plan::share(machine::measure(&folder), args.agents.into());
-    let nothing = Declared::default();
-    let given: Vec<&Declared> = match args.resources.as_slice() {
+    let shares = plan::share(machine::measure(&directory), args.agents.into());
+    let nothing = DeclaredResources::default();
+    let given: Vec<&DeclaredResources> = match args.resources.as_slice() {
         [] => vec![&nothing; n_agents],
         [same] if n_agents > 1 && !same.completed(&Resources::EMPTY).ports().is_empty() => {
             return Err(crate::exit::usage(format!(
@@ -157,8 +159,8 @@ fn settings(args: Args) -> anyhow::Result<Settings> {
             domain,
         })
         });
-    Ok(Settings {
-        folder,
+    Ok(LocalClusterSettings {
+        directory,
         allocator: args.allocator.choice_in(master_domain.as_ref())?,
         domain: master_domain,
         offer_timeout: args.offer_timeout,

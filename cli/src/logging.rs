@@ -7,13 +7,13 @@ use anyhow::Context as _;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 
-use crate::exit::Failure;
+use crate::exit::CliError;
 use crate::output;
 
 /// Starts logging with a level (`warn`) or filter (`warn,allotment_master=debug`).
 pub(crate) fn start(filter: &str) -> anyhow::Result<()> {
     let wrong = || {
-        Failure::Usage(format!(
+        CliError::Usage(format!(
             "--log-level {filter:?} is not a valid level or filter; use off, error, warn, info, \
              debug, trace, or a list such as warn,allotment_master=debug"
         ))

@@ -88,12 +88,12 @@ fn main() -> ExitCode {
     if let Some(words) = cli::layer_to_unpack(std::env::args_os()) {
         return exit::status(allotment_agent::unpack_main(&words));
     }
-    if let Some(folder) = cli::standby_dns_folder(std::env::args_os()) {
+    if let Some(directory) = cli::standby_dns_directory(std::env::args_os()) {
         // Its standard streams are sockets, so it cannot print an error.
-        return exit::status(allotment_agent::standby_main(folder.as_ref()).map_or(1, |()| 0));
+        return exit::status(allotment_agent::standby_main(directory.as_ref()).map_or(1, |()| 0));
     }
     // When invoked under the name of an HTCondor command, act as that command.
-    if let Some(tool) = condor::called(std::env::args_os().next()) {
+    if let Some(tool) = condor::invoked_tool(std::env::args_os().next()) {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build();
@@ -102,7 +102,7 @@ fn main() -> ExitCode {
             Err(error) => exit::report(&error.into()),
         };
     }
-    if completions::answer(cli::command) {
+    if completions::try_complete(cli::command) {
         return ExitCode::SUCCESS;
     }
     let cli = cli::parse();
@@ -110,7 +110,7 @@ fn main() -> ExitCode {
         return exit::report(&error);
     }
     // A client command makes only a few requests, so extra threads would cost more than they gain.
-    let mut runtime = if cli.serves() {
+    let mut runtime = if cli.is_server() {
         tokio::runtime::Builder::new_multi_thread()
     } else {
         tokio::runtime::Builder::new_current_thread()

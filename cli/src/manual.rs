@@ -9,7 +9,7 @@ use crate::{cli, output, reference};
 
 /// Arguments of `allot manual`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct ManualArgs {
     /// Write one man page per command to this directory [default: print the main page]
     #[arg(long, value_name = "DIR")]
     all: Option<PathBuf>,
@@ -19,22 +19,22 @@ pub(crate) struct Args {
 }
 
 /// Prints the man page of `allot` itself for `man --local-file -`, or writes all pages.
-pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(args: &ManualArgs) -> anyhow::Result<ExitCode> {
     let command = cli::command();
-    let Some(folder) = args.all.as_ref().or(args.markdown.as_ref()) else {
+    let Some(directory) = args.all.as_ref().or(args.markdown.as_ref()) else {
         let mut page = Vec::new();
         clap_mangen::Man::new(command).render(&mut page)?;
         output::bytes(&page)?;
         return Ok(ExitCode::SUCCESS);
     };
-    let cannot = || format!("cannot write manual pages to {}", folder.display());
-    std::fs::create_dir_all(folder).with_context(cannot)?;
+    let cannot = || format!("cannot write manual pages to {}", directory.display());
+    std::fs::create_dir_all(directory).with_context(cannot)?;
     if args.markdown.is_some() {
         for (name, page) in reference::pages(command)? {
-            std::fs::write(folder.join(name), page).with_context(cannot)?;
+            std::fs::write(directory.join(name), page).with_context(cannot)?;
         }
     } else {
-        clap_mangen::generate_to(command, folder).with_context(cannot)?;
+        clap_mangen::generate_to(command, directory).with_context(cannot)?;
     }
     Ok(ExitCode::SUCCESS)
 }

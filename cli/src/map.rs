@@ -13,21 +13,21 @@ use std::time::Duration;
 use allotment_functions::archive::{self, Packer, enclosed};
 use allotment_functions::definition::{COMMAND_RUNTIME, Code, Definition};
 use allotment_functions::link::LinkError;
-use allotment_functions::map::Map;
+use allotment_functions::map::MapRun;
 use allotment_functions::replacement;
 use allotment_functions::worker::MAP_DIRECTORY;
 use allotment_security::Credentials;
 use anyhow::Context as _;
 use hyper::{Method, StatusCode};
 
-use self::inputs::{Inputs, Mode};
-use self::results::Printer;
-use crate::context::Context;
-use crate::exit::Failure;
+use self::inputs::{MapInputs, MapMode};
+use self::results::MapResultPrinter;
+use crate::context::CliContext;
+use crate::exit::CliError;
 use crate::exit::usage;
-use crate::function_client::api::Api;
-use crate::function_client::settings::Settings;
-use crate::output::{self, Format};
+use crate::function_client::api::FunctionsApi;
+use crate::function_client::settings::FunctionSettingsArgs;
+use crate::output::{self, OutputFormat};
 use crate::signals;
 
 /// The exit code that a shell reports after Ctrl-C.
@@ -38,12 +38,12 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Arguments of `allot map`.
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("work").required(true))]
-pub(crate) struct Args {
+pub(crate) struct MapArgs {
     /// Take the files that match these patterns as inputs [default: the lines of stdin]
     #[arg(long, short, value_name = "PATTERN", num_args = 1..)]
     input: Vec<PathBuf>,
     /// Call this deployed function, with its own settings
-    #[arg(long, value_name = "NAME", value_parser = crate::values::name, group = "work", conflicts_with = "Settings")]
+    #[arg(long, value_name = "NAME", value_parser = crate::values::name, group = "work", conflicts_with = "FunctionSettingsArgs")]
     function: Option<String>,
     /// Call the handler in this file, directory or zip archive, without deploying it first
     #[arg(long, value_name = "PATH", group = "work")]
@@ -58,13 +58,13 @@ pub(crate) struct Args {
     #[arg(long, value_name = "COUNT", default_value_t = 2)]
     retries: u32,
     #[command(flatten)]
-    settings: Settings,
+    settings: FunctionSettingsArgs,
     /// Command to run for each input, which replaces `{}` or is appended
     #[arg(last = true, value_name = "CMD", group = "work", conflicts_with_all = ["handler", "runtime"])]
     command: Vec<String>,
 }
 
-impl Args {
+impl MapArgs {
     /// Packs the files that the command names, and those of `--send`.
     fn pack_command(&self) -> anyhow::Result<Vec<u8>> {
         let mut packer = Packer::default();
@@ -125,8 +125,8 @@ impl Args {
 async fn drive(
     function: String,
     retries: u32,
-    inputs: Inputs,
-    mut printer: Printer,
+    inputs: MapInputs,
+    mut printer: MapResultPrinter,
 ) -> anyhow::Result<()> {
     let (sender, done) = tokio::sync::oneshot::channel();
     let credentials = Credentials::of_process()?;
@@ -134,28 +134,28 @@ async fn drive(
         .enable_all()
         .build()?;
     std::thread::spawn(move || {
-        let map = Map {
+        let map = MapRun {
             credentials,
             function: &function,
             retries,
         };
         let ran = runtime.block_on(map.run(inputs.start(printer.bar.clone()), &mut printer));
-        let _interrupted = sender.send(ran.and_then(|()| printer.verdict()));
+        let _interrupted = sender.send(ran.and_then(|()| printer.check_success()));
     });
     done.await?.map_err(|error| match error.downcast_ref() {
         Some(LinkError::Rejected {
             status: StatusCode::NOT_FOUND,
             message: why,
-        }) => Failure::NotFound(why.clone()).into(),
+        }) => CliError::NotFound(why.clone()).into(),
         Some(LinkError::Rejected { message: why, .. }) => usage(why),
-        Some(LinkError::Unavailable { .. }) => Failure::Unreachable(error.to_string()).into(),
+        Some(LinkError::Unavailable { .. }) => CliError::Unreachable(error.to_string()).into(),
         None => error,
     })
 }
 
 /// Runs the command.
-pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
-    if ctx.output == Format::Yaml {
+pub(crate) async fn run(ctx: &CliContext, args: MapArgs) -> anyhow::Result<ExitCode> {
+    if ctx.output == OutputFormat::Yaml {
         return Err(usage(
             "a map cannot print YAML; use --output json for JSON lines",
         ));
@@ -170,25 +170,25 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
         )));
     }
     let mode = match (args.command.is_empty(), args.shared) {
-        (true, _) => Mode::Function,
-        (false, true) => Mode::SharedCommand,
-        (false, false) => Mode::Command,
+        (true, _) => MapMode::Function,
+        (false, true) => MapMode::SharedCommand,
+        (false, false) => MapMode::Command,
     };
-    let inputs = Inputs::find(&args.input, mode).map_err(|error| usage(format!("{error:#}")))?;
+    let inputs = MapInputs::find(&args.input, mode).map_err(|error| usage(format!("{error:#}")))?;
     let name = match &args.function {
         Some(name) => name.clone(),
         None => {
             let (definition, archive) = args.temporary()?;
             let name = format!("map-{}", allotment_security::authority::random_hex(6)?);
-            Api::find(ctx)
+            FunctionsApi::find(ctx)
                 .await?
                 .define(&name, &definition, Some(archive))
                 .await?
                 .name
         }
     };
-    let interrupted = signals::ended()?;
-    let printer = Printer::new(ctx.clone(), mode, inputs.count);
+    let interrupted = signals::shutdown_requested()?;
+    let printer = MapResultPrinter::new(ctx.clone(), mode, inputs.count);
     let bar = printer.bar.clone();
     let ended = tokio::select! {
         ran = drive(name.clone(), args.retries, inputs, printer) => ran.map(|()| ExitCode::SUCCESS),
@@ -196,7 +196,12 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
     };
     bar.finish_and_clear();
     if args.function.is_none() {
-        let remove = async { Api::find(ctx).await?.ask(Method::DELETE, &name, None).await };
+        let remove = async {
+            FunctionsApi::find(ctx)
+                .await?
+                .request(Method::DELETE, &name, None)
+                .await
+        };
         if !matches!(
             tokio::time::timeout(CLEANUP_TIMEOUT, remove).await,
             Ok(Ok(_))

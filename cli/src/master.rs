@@ -10,19 +10,19 @@ use allotment_proto::allot::{AddMaster, BackupRequest, ChangeMastersRequest, Mas
 use allotment_security::private;
 use anyhow::Context as _;
 
-use crate::context::Context;
-use crate::output::{self, Cell, Row, Tone, Watch};
+use crate::context::CliContext;
+use crate::output::{self, CellTone, TableCell, TableRow, WatchArgs};
 
 /// Commands about masters.
 #[derive(Debug, clap::Subcommand)]
-pub(crate) enum Command {
+pub(crate) enum MasterCommand {
     /// List masters
     ///
     /// Example: `allot master list --watch`
     #[command(visible_alias = "ls")]
     List {
         #[command(flatten)]
-        watch: Watch,
+        watch: WatchArgs,
     },
     /// Register a master that will join, initially as a learner (non-voting member)
     ///
@@ -75,23 +75,23 @@ pub(crate) enum Command {
 }
 
 /// Runs the command.
-pub(crate) async fn run(ctx: &Context, command: Command) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(ctx: &CliContext, command: MasterCommand) -> anyhow::Result<ExitCode> {
     match command {
-        Command::List { watch } => {
+        MasterCommand::List { watch } => {
             output::listing(ctx.output, watch, async || masters(ctx).await).await?;
         }
-        Command::Add { address, learner } => {
+        MasterCommand::Add { address, learner } => {
             let add = AddMaster {
                 address,
                 keep_learner: learner,
             };
             change(ctx, Change::Add(add)).await?;
         }
-        Command::Remove { master } => change(ctx, Change::Remove(bare(&master))).await?,
-        Command::Promote { master } => change(ctx, Change::Promote(bare(&master))).await?,
-        Command::Check => return check(ctx).await,
-        Command::Backup { file } => backup(ctx, file).await?,
-        Command::Restore { file, data } => restore(file, data).await?,
+        MasterCommand::Remove { master } => change(ctx, Change::Remove(bare(&master))).await?,
+        MasterCommand::Promote { master } => change(ctx, Change::Promote(bare(&master))).await?,
+        MasterCommand::Check => return check(ctx).await,
+        MasterCommand::Backup { file } => backup(ctx, file).await?,
+        MasterCommand::Restore { file, data } => restore(file, data).await?,
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -102,7 +102,7 @@ fn bare(master: &str) -> String {
     master.strip_prefix("http://").unwrap_or(master).to_owned()
 }
 
-async fn change(ctx: &Context, change: Change) -> anyhow::Result<()> {
+async fn change(ctx: &CliContext, change: Change) -> anyhow::Result<()> {
     let mut client = ctx.leading_master().await?;
     let request = ChangeMastersRequest {
         change: Some(change),
@@ -117,9 +117,9 @@ async fn change(ctx: &Context, change: Change) -> anyhow::Result<()> {
     output::line(&answer.into_inner().message)
 }
 
-async fn check(ctx: &Context) -> anyhow::Result<ExitCode> {
+async fn check(ctx: &CliContext) -> anyhow::Result<ExitCode> {
     let (first, answers) = statuses(ctx).await?;
-    let verdict = check::verdict(&first, &answers);
+    let verdict = check::assess_health(&first, &answers);
     if verdict.has_quorum {
         // Like every command, this learns the masters and renews the user's certificate.
         let _ = tokio::time::timeout(STATUS_TIMEOUT, ctx.leader()).await;
@@ -134,7 +134,7 @@ async fn check(ctx: &Context) -> anyhow::Result<ExitCode> {
     })
 }
 
-async fn backup(ctx: &Context, file: PathBuf) -> anyhow::Result<()> {
+async fn backup(ctx: &CliContext, file: PathBuf) -> anyhow::Result<()> {
     let mut client = ctx.leading_master().await?;
     let answer = client.backup(BackupRequest {}).await;
     let mut chunks = answer.map_err(|status| ctx.refused(&status))?.into_inner();
@@ -169,12 +169,12 @@ async fn backup(ctx: &Context, file: PathBuf) -> anyhow::Result<()> {
 }
 
 async fn restore(file: PathBuf, data: Option<PathBuf>) -> anyhow::Result<()> {
-    let data = data.map_or_else(|| allotment_operator::host::state_folder("master"), Ok)?;
+    let data = data.map_or_else(|| allotment_operator::host::state_directory("master"), Ok)?;
     let bytes = std::fs::read(&file).with_context(|| format!("cannot read {}", file.display()))?;
-    let folder = data.clone();
+    let directory = data.clone();
     let restored = tokio::task::spawn_blocking(move || {
         // The address is a placeholder. The master records its real address as soon as it starts.
-        allotment_master::restore(&folder, bytes, "127.0.0.1:5050")
+        allotment_master::restore(&directory, bytes, "127.0.0.1:5050")
     });
     restored.await??;
     output::line(&format!(
@@ -185,15 +185,15 @@ async fn restore(file: PathBuf, data: Option<PathBuf>) -> anyhow::Result<()> {
     ))
 }
 
-impl Row for MasterView {
+impl TableRow for MasterView {
     const COLUMNS: &'static [&'static str] = &["ID", "ADDRESS", "ROLE", "STATE", ">ENTRY"];
 
-    fn cells(&self) -> Vec<Cell> {
+    fn cells(&self) -> Vec<TableCell> {
         let state = match (self.leader, self.active) {
-            (true, _) => Cell::new("leader", Tone::Good),
-            (false, Some(true)) => Cell::new("follower", Tone::Plain),
-            (false, Some(false)) => Cell::new("unreachable", Tone::Bad),
-            (false, None) => Cell::new("-", Tone::Plain),
+            (true, _) => TableCell::new("leader", CellTone::Good),
+            (false, Some(true)) => TableCell::new("follower", CellTone::Plain),
+            (false, Some(false)) => TableCell::new("unreachable", CellTone::Bad),
+            (false, None) => TableCell::new("-", CellTone::Plain),
         };
         let entry = self
             .matched

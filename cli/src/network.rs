@@ -7,19 +7,19 @@ use allotment_proto::allot::{
     NetworkAgentView, NetworkEndpointView, NetworkProblem, NetworkServiceView, NetworkView,
 };
 
-use crate::context::Context;
-use crate::exit::Failure;
-use crate::output::{self, Cell, Format, Row, Tone};
+use crate::context::CliContext;
+use crate::exit::CliError;
+use crate::output::{self, CellTone, OutputFormat, TableCell, TableRow};
 
 /// Arguments of `allot network`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct NetworkArgs {
     #[command(subcommand)]
-    command: Option<Command>,
+    command: Option<NetworkCommand>,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Command {
+enum NetworkCommand {
     /// Show a service with its endpoints, and why they are not ready
     ///
     /// Example: `allot network show web.shop`
@@ -30,21 +30,21 @@ enum Command {
 }
 
 /// Runs the command.
-pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(ctx: &CliContext, args: NetworkArgs) -> anyhow::Result<ExitCode> {
     match args.command {
         None => overview(ctx, &fetch(ctx, None).await?)?,
-        Some(Command::Show { name }) => show(ctx, &name).await?,
+        Some(NetworkCommand::Show { name }) => show(ctx, &name).await?,
     }
     Ok(ExitCode::SUCCESS)
 }
 
-fn overview(ctx: &Context, view: &NetworkView) -> anyhow::Result<()> {
+fn overview(ctx: &CliContext, view: &NetworkView) -> anyhow::Result<()> {
     let settings = [
         ("virtual IPs", listed(&view.vip_ranges)),
         ("tunnel port", format!("{}/udp", view.tunnel_port).into()),
     ];
     output::one(ctx.output, view, &settings)?;
-    if ctx.output == Format::Table {
+    if ctx.output == OutputFormat::Table {
         section(&view.agents)?;
         section(&view.services)?;
         problems(&view.problems)?;
@@ -52,7 +52,7 @@ fn overview(ctx: &Context, view: &NetworkView) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn show(ctx: &Context, name: &str) -> anyhow::Result<()> {
+async fn show(ctx: &CliContext, name: &str) -> anyhow::Result<()> {
     // An app's id is its name with the segments reversed.
     let wanted = Vec::from_iter(name.rsplit('/').filter(|part| !part.is_empty())).join(".");
     let mut view = fetch(ctx, Some(wanted.clone())).await?;
@@ -73,7 +73,7 @@ async fn show(ctx: &Context, name: &str) -> anyhow::Result<()> {
         ("ready", ready(service)),
     ];
     output::one(ctx.output, &whole, &fields)?;
-    if ctx.output == Format::Table {
+    if ctx.output == OutputFormat::Table {
         section(&service.endpoints)?;
         problems(&view.problems)?;
     }
@@ -85,7 +85,7 @@ async fn show(ctx: &Context, name: &str) -> anyhow::Result<()> {
 fn pick<'a>(
     name: &str,
     found: &'a [NetworkServiceView],
-) -> Result<&'a NetworkServiceView, Failure> {
+) -> Result<&'a NetworkServiceView, CliError> {
     let rank = |service: &NetworkServiceView| {
         (
             service.unused_since.is_some() && service.name != name,
@@ -97,10 +97,10 @@ fn pick<'a>(
     let best = Vec::from_iter(found.iter().filter(|service| Some(rank(service)) == best));
     match (exact, best.as_slice()) {
         (Some(service), _) | (None, &[service]) => Ok(service),
-        (None, []) => Err(Failure::NotFound(format!(
+        (None, []) => Err(CliError::NotFound(format!(
             "service {name:?} not found; see `allot network`"
         ))),
-        (None, several) => Err(Failure::Usage(format!(
+        (None, several) => Err(CliError::Usage(format!(
             "{name:?} matches {} services, such as {} and {}; use the full name",
             several.len(),
             several[0].name,
@@ -109,12 +109,12 @@ fn pick<'a>(
     }
 }
 
-fn section<R: Row>(rows: &[R]) -> anyhow::Result<()> {
+fn section<R: TableRow>(rows: &[R]) -> anyhow::Result<()> {
     if rows.is_empty() {
         return Ok(());
     }
     output::line("")?;
-    output::rows(Format::Table, rows)
+    output::rows(OutputFormat::Table, rows)
 }
 
 /// Prints the problems below the tables, where their fixes are not truncated to the terminal's
@@ -124,20 +124,20 @@ fn problems(problems: &[NetworkProblem]) -> anyhow::Result<()> {
         return output::line("\nno problems");
     }
     output::line("")?;
-    let mark = output::paint("problem:", Tone::Bad, output::colours_on_stdout());
+    let mark = output::paint("problem:", CellTone::Bad, output::colours_on_stdout());
     for NetworkProblem {
         subject, message, ..
     } in problems
     {
         output::line(&format!(
             "{mark} {}",
-            output::readable(&format!("{subject}: {message}"))
+            output::sanitize(&format!("{subject}: {message}"))
         ))?;
     }
     Ok(())
 }
 
-fn listed(items: &[String]) -> Cell {
+fn listed(items: &[String]) -> TableCell {
     or_dash(
         Some(items.join(", "))
             .filter(|text| !text.is_empty())
@@ -145,27 +145,27 @@ fn listed(items: &[String]) -> Cell {
     )
 }
 
-fn or_dash(text: Option<&str>) -> Cell {
+fn or_dash(text: Option<&str>) -> TableCell {
     text.unwrap_or("-").into()
 }
 
-fn ready(service: &NetworkServiceView) -> Cell {
+fn ready(service: &NetworkServiceView) -> TableCell {
     let tone = match (service.backends_ready, service.backends) {
-        (_, 0) => Tone::Dim,
-        (0, _) => Tone::Bad,
-        (ready, all) if ready < all => Tone::Busy,
-        _ => Tone::Good,
+        (_, 0) => CellTone::Dim,
+        (0, _) => CellTone::Bad,
+        (ready, all) if ready < all => CellTone::Busy,
+        _ => CellTone::Good,
     };
-    Cell::new(
+    TableCell::new(
         format!("{}/{}", service.backends_ready, service.backends),
         tone,
     )
 }
 
-impl Row for NetworkAgentView {
+impl TableRow for NetworkAgentView {
     const COLUMNS: &'static [&'static str] = &["NODE", "ADDRESS", "SUBNET", "TUNNEL", "TABLE"];
 
-    fn cells(&self) -> Vec<Cell> {
+    fn cells(&self) -> Vec<TableCell> {
         vec![
             self.hostname.as_str().into(),
             or_dash(self.address.as_deref()),
@@ -176,7 +176,7 @@ impl Row for NetworkAgentView {
     }
 }
 
-impl Row for NetworkServiceView {
+impl TableRow for NetworkServiceView {
     const COLUMNS: &'static [&'static str] = &[
         "SERVICE",
         "VIP",
@@ -187,7 +187,7 @@ impl Row for NetworkServiceView {
         "ALIASES",
     ];
 
-    fn cells(&self) -> Vec<Cell> {
+    fn cells(&self) -> Vec<TableCell> {
         let aliases = self.names.iter().filter(|name| **name != self.name);
         vec![
             self.name.as_str().into(),
@@ -201,13 +201,13 @@ impl Row for NetworkServiceView {
     }
 }
 
-impl Row for NetworkEndpointView {
+impl TableRow for NetworkEndpointView {
     const COLUMNS: &'static [&'static str] = &["TASK", "NODE", "ADDRESS", "STATE", "PORTS"];
 
-    fn cells(&self) -> Vec<Cell> {
+    fn cells(&self) -> Vec<TableCell> {
         let state = (self.reason.as_deref()).map_or_else(
-            || Cell::new("ready", Tone::Good),
-            |why| Cell::new(why, Tone::Busy),
+            || TableCell::new("ready", CellTone::Good),
+            |why| TableCell::new(why, CellTone::Busy),
         );
         vec![
             self.task_id.as_str().into(),

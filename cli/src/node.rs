@@ -14,27 +14,27 @@ use allotment_proto::convert;
 use allotment_types::{Resources, Role};
 
 use crate::components::duration;
-use crate::context::Context;
+use crate::context::CliContext;
 use crate::exit::usage;
-use crate::output::{self, Cell, Row, Watch};
+use crate::output::{self, TableCell, TableRow, WatchArgs};
 use crate::view;
 
 /// Arguments of `allot node`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct NodeArgs {
     #[command(subcommand)]
-    command: Command,
+    command: NodeCommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Command {
+enum NodeCommand {
     /// List nodes
     ///
     /// Example: `allot node list --watch`
     #[command(visible_alias = "ls")]
     List {
         #[command(flatten)]
-        watch: Watch,
+        watch: WatchArgs,
     },
     /// Show a node
     ///
@@ -63,7 +63,7 @@ enum Command {
     /// deadline. `allot node activate` cancels the drain.
     ///
     /// Example: `allot node drain node1 --deadline 5m --wait`
-    Drain(drain::Args),
+    Drain(drain::NodeDrainArgs),
     /// Remove a lost node; if it returns, its remaining tasks are killed
     ///
     /// Example: `allot node remove node1`
@@ -94,16 +94,16 @@ enum Command {
     /// Reserve unused resources of a node for a role
     ///
     /// Example: `allot node reserve node1 'cpus:2;mem:512' --role eng`
-    Reserve(Reserved),
+    Reserve(NodeReservationArgs),
     /// Release a reservation made by `allot node reserve` or a framework
     ///
     /// Example: `allot node unreserve node1 'cpus:2;mem:512' --role eng`
-    Unreserve(Reserved),
+    Unreserve(NodeReservationArgs),
 }
 
 /// What is reserved where, and for whom.
 #[derive(Debug, clap::Args)]
-struct Reserved {
+struct NodeReservationArgs {
     /// Node id, id prefix or host name
     node: String,
     /// Resources, such as 'cpus:2; mem:512'
@@ -117,18 +117,18 @@ struct Reserved {
 }
 
 /// Runs the command.
-pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(ctx: &CliContext, args: NodeArgs) -> anyhow::Result<ExitCode> {
     match args.command {
-        Command::List { watch } => {
+        NodeCommand::List { watch } => {
             output::listing(ctx.output, watch, async || agents(ctx).await).await?;
         }
-        Command::Show { node } => show(ctx, &find(ctx, &node).await?)?,
-        Command::Deactivate { node } => {
+        NodeCommand::Show { node } => show(ctx, &find(ctx, &node).await?)?,
+        NodeCommand::Deactivate { node } => {
             set(ctx, &node, Activity::Deactivated).await?;
         }
-        Command::Activate { node } => set(ctx, &node, Activity::Active).await?,
-        Command::Drain(args) => show(ctx, &drain::run(ctx, args).await?)?,
-        Command::Remove { node } => {
+        NodeCommand::Activate { node } => set(ctx, &node, Activity::Active).await?,
+        NodeCommand::Drain(args) => show(ctx, &drain::run(ctx, args).await?)?,
+        NodeCommand::Remove { node } => {
             let agent = find(ctx, &node).await?;
             crate::inventory::warn_of_data(ctx, &agent).await;
             let request = RemoveAgentRequest {
@@ -138,7 +138,7 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
             answer.map_err(|status| ctx.refused(&status))?;
             output::line(&format!("agent {} ({}) removed", agent.id, agent.hostname))?;
         }
-        Command::Maintenance {
+        NodeCommand::Maintenance {
             node,
             after,
             at,
@@ -154,12 +154,12 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
             let answer = ctx.operator().await?.set_maintenance(request).await;
             show(ctx, &answer.map_err(|s| ctx.refused(&s))?.into_inner())?;
         }
-        Command::Reserve(reserved) => {
+        NodeCommand::Reserve(reserved) => {
             let request = request(ctx, reserved).await?;
             let answer = ctx.operator().await?.reserve(request).await;
             show(ctx, &answer.map_err(|s| ctx.refused(&s))?.into_inner())?;
         }
-        Command::Unreserve(reserved) => {
+        NodeCommand::Unreserve(reserved) => {
             let request = request(ctx, reserved).await?;
             let answer = ctx.operator().await?.unreserve(request).await;
             show(ctx, &answer.map_err(|s| ctx.refused(&s))?.into_inner())?;
@@ -168,7 +168,7 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn set(ctx: &Context, node: &str, activity: Activity) -> anyhow::Result<()> {
+async fn set(ctx: &CliContext, node: &str, activity: Activity) -> anyhow::Result<()> {
     let request = SetAgentRequest {
         agent: find(ctx, node).await?.id,
         activity: activity.into(),
@@ -185,8 +185,11 @@ fn start(after: Option<Duration>, at: Option<jiff::Timestamp>) -> f64 {
     at.as_duration().as_secs_f64() + after.unwrap_or_default().as_secs_f64()
 }
 
-async fn request(ctx: &Context, reserved: Reserved) -> anyhow::Result<ReserveRequest> {
-    let Reserved {
+async fn request(
+    ctx: &CliContext,
+    reserved: NodeReservationArgs,
+) -> anyhow::Result<ReserveRequest> {
+    let NodeReservationArgs {
         node,
         resources,
         role: roles,
@@ -198,21 +201,21 @@ async fn request(ctx: &Context, reserved: Reserved) -> anyhow::Result<ReserveReq
              mem:512', and the role in --role"
         )));
     }
-    let held = roles.iter().fold(resources, |held, role| {
-        held.reserved(role, principal.as_deref())
+    let reserved_resources = roles.iter().fold(resources, |reserved_resources, role| {
+        reserved_resources.reserved(role, principal.as_deref())
     });
     Ok(ReserveRequest {
         agent: find(ctx, &node).await?.id,
-        resources: convert::resources_to_wire(&held, None),
+        resources: convert::resources_to_wire(&reserved_resources, None),
     })
 }
 
-fn show(ctx: &Context, agent: &AgentView) -> anyhow::Result<()> {
+fn show(ctx: &CliContext, agent: &AgentView) -> anyhow::Result<()> {
     let listed = |items: &[String]| match items {
         [] => "-".to_owned(),
         items => items.join(", "),
     };
-    let away = agent.unavailable_from.map_or_else(
+    let maintenance = agent.unavailable_from.map_or_else(
         || "-".to_owned(),
         |from| match agent.unavailable_seconds {
             Some(seconds) => {
@@ -223,7 +226,7 @@ fn show(ctx: &Context, agent: &AgentView) -> anyhow::Result<()> {
         },
     );
     let mut attributes = agent.attributes.iter().filter_map(|it| it.split_once(':'));
-    let end = attributes.find(|(name, _)| *name == allotment_agent::Config::ENDS_AT_ATTRIBUTE);
+    let end = attributes.find(|(name, _)| *name == allotment_agent::AgentConfig::ENDS_AT_ATTRIBUTE);
     let lifetime = end.map_or_else(|| "-".to_owned(), |(_, at)| format!("until {at}"));
     let answers: Vec<String> = agent
         .answers
@@ -248,7 +251,7 @@ fn show(ctx: &Context, agent: &AgentView) -> anyhow::Result<()> {
             ("activity", view::state(agent.activity())),
             ("drain", drain::progress(agent).into()),
             ("lifetime", lifetime.into()),
-            ("maintenance", away.into()),
+            ("maintenance", maintenance.into()),
             ("inverse offers", listed(&answers).into()),
             ("version", agent.version.as_str().into()),
             ("domain", agent.domain.as_deref().unwrap_or("-").into()),
@@ -276,12 +279,12 @@ fn state(agent: &AgentView) -> &str {
     }
 }
 
-impl Row for AgentView {
+impl TableRow for AgentView {
     const COLUMNS: &'static [&'static str] = &[
         "ID", "HOST", "STATE", "ACTIVITY", ">FOR", ">CPUS", ">MEM", ">TASKS", "URL", "REASON",
     ];
 
-    fn cells(&self) -> Vec<Cell> {
+    fn cells(&self) -> Vec<TableCell> {
         vec![
             self.id.as_str().into(),
             self.hostname.as_str().into(),

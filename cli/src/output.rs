@@ -18,12 +18,12 @@ use anyhow::Context as _;
 use console::{Style, Term};
 use serde::Serialize;
 
-pub(crate) use progress::Progress;
+pub(crate) use progress::LaunchProgress;
 pub(crate) use time::{age, duration};
 
 /// How to print an answer: aligned columns for people, JSON and YAML with every field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
-pub(crate) enum Format {
+pub(crate) enum OutputFormat {
     #[default]
     Table,
     Json,
@@ -31,17 +31,17 @@ pub(crate) enum Format {
 }
 
 /// One row of a listing: fully serialized for programs, and as cells for humans.
-pub(crate) trait Row: Serialize {
+pub(crate) trait TableRow: Serialize {
     /// The header. A name that starts with `>` marks a column of right-aligned numbers.
     const COLUMNS: &'static [&'static str];
 
     /// One cell per column.
-    fn cells(&self) -> Vec<Cell>;
+    fn cells(&self) -> Vec<TableCell>;
 }
 
 /// The status that a cell reports, which determines its colour.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Tone {
+pub(crate) enum CellTone {
     Plain,
     Good,
     Busy,
@@ -51,15 +51,15 @@ pub(crate) enum Tone {
 
 /// One cell of a table.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Cell {
+pub(crate) struct TableCell {
     text: String,
-    tone: Tone,
+    tone: CellTone,
 }
 
-impl Cell {
+impl TableCell {
     /// A cell with a tone.
-    pub(crate) fn new(text: impl Into<String>, tone: Tone) -> Self {
-        let text = readable(&text.into());
+    pub(crate) fn new(text: impl Into<String>, tone: CellTone) -> Self {
+        let text = sanitize(&text.into());
         Self { text, tone }
     }
 
@@ -69,32 +69,32 @@ impl Cell {
     }
 }
 
-impl<T: Into<String>> From<T> for Cell {
+impl<T: Into<String>> From<T> for TableCell {
     fn from(text: T) -> Self {
-        Self::new(text, Tone::Plain)
+        Self::new(text, CellTone::Plain)
     }
 }
 
 /// Sanitizes external text into one line for display: instants become local times, and terminal
 /// control characters become spaces.
-pub(crate) fn readable(text: &str) -> String {
-    time::with_local_times(&text.replace(is_command, " "))
+pub(crate) fn sanitize(text: &str) -> String {
+    time::with_local_times(&text.replace(is_terminal_control, " "))
 }
 
-/// As [`readable`], for text of several lines.
+/// As [`sanitize`], for text of several lines.
 pub(crate) fn lines(text: &str) -> String {
-    let lines: Vec<_> = text.split('\n').map(readable).collect();
+    let lines: Vec<_> = text.split('\n').map(sanitize).collect();
     lines.join("\n")
 }
 
 /// Whether `c` is a control character, a line separator or a bidirectional text control.
-pub(crate) fn is_command(c: char) -> bool {
+pub(crate) fn is_terminal_control(c: char) -> bool {
     c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 /// `--watch` of listings.
 #[derive(Debug, Clone, Copy, Default, clap::Args)]
-pub(crate) struct Watch {
+pub(crate) struct WatchArgs {
     /// Refresh every SECONDS until interrupted; without a value, every 2 seconds
     #[arg(
         long,
@@ -103,13 +103,13 @@ pub(crate) struct Watch {
         num_args = 0..=1,
         default_missing_value = "2",
         require_equals = true,
-        value_parser = pace
+        value_parser = parse_interval
     )]
     watch: Option<u32>,
 }
 
 /// Whole seconds: `5`, `5s` or `5.0`.
-fn pace(text: &str) -> Result<u32, String> {
+fn parse_interval(text: &str) -> Result<u32, String> {
     let number = text.strip_suffix('s').unwrap_or(text);
     let number = number.strip_suffix(".0").unwrap_or(number);
     let seconds: u32 = number
@@ -123,17 +123,17 @@ fn pace(text: &str) -> Result<u32, String> {
 }
 
 /// Prints a listing, repeatedly with `--watch`.
-pub(crate) async fn listing<R: Row>(
-    format: Format,
-    watch: Watch,
+pub(crate) async fn listing<R: TableRow>(
+    format: OutputFormat,
+    watch: WatchArgs,
     mut fetch: impl AsyncFnMut() -> anyhow::Result<Vec<R>>,
 ) -> anyhow::Result<()> {
     let Some(seconds) = watch.watch else {
         return rows(format, &fetch().await?);
     };
-    let clear = std::io::stdout().is_terminal() && format == Format::Table;
+    let clear = std::io::stdout().is_terminal() && format == OutputFormat::Table;
     let pace = format!("every {seconds} s; --watch=SECONDS changes the interval");
-    let pace = paint(&pace, Tone::Dim, colours_on_stdout());
+    let pace = paint(&pace, CellTone::Dim, colours_on_stdout());
     loop {
         let fetched = fetch().await?;
         if clear {
@@ -145,36 +145,39 @@ pub(crate) async fn listing<R: Row>(
 }
 
 /// Prints rows once.
-pub(crate) fn rows<R: Row>(format: Format, rows: &[R]) -> anyhow::Result<()> {
+pub(crate) fn rows<R: TableRow>(format: OutputFormat, rows: &[R]) -> anyhow::Result<()> {
     match format {
-        Format::Table => cells(R::COLUMNS, &rows.iter().map(Row::cells).collect::<Vec<_>>()),
-        Format::Json | Format::Yaml => structured(format, &rows),
+        OutputFormat::Table => cells(
+            R::COLUMNS,
+            &rows.iter().map(TableRow::cells).collect::<Vec<_>>(),
+        ),
+        OutputFormat::Json | OutputFormat::Yaml => structured(format, &rows),
     }
 }
 
-/// Prints a table; `columns` are as in [`Row::COLUMNS`].
-pub(crate) fn cells(columns: &[&str], rows: &[Vec<Cell>]) -> anyhow::Result<()> {
+/// Prints a table; `columns` are as in [`TableRow::COLUMNS`].
+pub(crate) fn cells(columns: &[&str], rows: &[Vec<TableCell>]) -> anyhow::Result<()> {
     let colours = colours_on_stdout();
-    let table = table::table(columns, rows, colours, room());
+    let table = table::table(columns, rows, colours, terminal_width());
     text(&table.text)?;
     if table.left_out.is_empty() {
         return Ok(());
     }
     let more = format!("not shown: {}; --wide shows all", table.left_out.join(", "));
-    line(&paint(&more, Tone::Dim, colours))
+    line(&paint(&more, CellTone::Dim, colours))
 }
 
 /// Whether the user asked for untruncated tables.
 static WIDE: AtomicBool = AtomicBool::new(false);
 
 /// Disables the truncation of tables from now on.
-pub(crate) fn shorten_nothing() {
+pub(crate) fn disable_truncation() {
     WIDE.store(true, Ordering::Relaxed);
 }
 
 /// The terminal's width in characters. `None` if there is no limit, as when stdout is not a
 /// terminal.
-fn room() -> Option<usize> {
+fn terminal_width() -> Option<usize> {
     if WIDE.load(Ordering::Relaxed) || !std::io::stdout().is_terminal() {
         return None;
     }
@@ -185,18 +188,18 @@ fn room() -> Option<usize> {
 
 /// Prints one object: as aligned `name  value` lines for humans, or fully serialized for programs.
 pub(crate) fn one<T: Serialize>(
-    format: Format,
-    thing: &T,
-    fields: &[(&str, Cell)],
+    format: OutputFormat,
+    object: &T,
+    fields: &[(&str, TableCell)],
 ) -> anyhow::Result<()> {
-    if format != Format::Table {
-        return structured(format, thing);
+    if format != OutputFormat::Table {
+        return structured(format, object);
     }
     let colours = colours_on_stdout();
     let width = fields.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
     let mut out = String::new();
     for (name, cell) in fields {
-        out += &paint(&format!("{name:width$}"), Tone::Dim, colours);
+        out += &paint(&format!("{name:width$}"), CellTone::Dim, colours);
         out += "  ";
         out += &paint(&cell.text, cell.tone, colours);
         out += "\n";
@@ -204,10 +207,10 @@ pub(crate) fn one<T: Serialize>(
     text(&out)
 }
 
-fn structured<T: Serialize + ?Sized>(format: Format, thing: &T) -> anyhow::Result<()> {
+fn structured<T: Serialize + ?Sized>(format: OutputFormat, object: &T) -> anyhow::Result<()> {
     match format {
-        Format::Table | Format::Json => line(&serde_json::to_string_pretty(thing)?),
-        Format::Yaml => text(&serde_yaml_ng::to_string(thing)?),
+        OutputFormat::Table | OutputFormat::Json => line(&serde_json::to_string_pretty(object)?),
+        OutputFormat::Yaml => text(&serde_yaml_ng::to_string(object)?),
     }
 }
 
@@ -238,14 +241,14 @@ pub(crate) fn error_bytes(what: &[u8]) {
 /// Prints `note: …` on stderr.
 pub(crate) fn note(what: &str) {
     let colours = std::io::stderr().is_terminal() && colours_wanted();
-    let mark = paint("note:", Tone::Busy, colours);
+    let mark = paint("note:", CellTone::Busy, colours);
     error_bytes(format!("{mark} {}\n", lines(what)).as_bytes());
 }
 
 /// Prints `error: …` on stderr.
-pub(crate) fn complain(what: &str) {
+pub(crate) fn print_error(what: &str) {
     let colours = std::io::stderr().is_terminal() && colours_wanted();
-    let mark = paint("error:", Tone::Bad, colours);
+    let mark = paint("error:", CellTone::Bad, colours);
     error_bytes(format!("{mark} {}\n", lines(what)).as_bytes());
 }
 
@@ -261,14 +264,14 @@ pub(crate) fn colours_on_stdout() -> bool {
 }
 
 /// `text` in the colour of `tone`.
-pub(crate) fn paint(text: &str, tone: Tone, colours: bool) -> String {
+pub(crate) fn paint(text: &str, tone: CellTone, colours: bool) -> String {
     let style = Style::new().force_styling(colours);
     match tone {
-        Tone::Plain => return text.to_owned(),
-        Tone::Good => style.green(),
-        Tone::Busy => style.yellow(),
-        Tone::Bad => style.red().bold(),
-        Tone::Dim => style.dim(),
+        CellTone::Plain => return text.to_owned(),
+        CellTone::Good => style.green(),
+        CellTone::Busy => style.yellow(),
+        CellTone::Bad => style.red().bold(),
+        CellTone::Dim => style.dim(),
     }
     .apply_to(text)
     .to_string()
@@ -285,17 +288,17 @@ mod tests {
 
     #[test]
     fn a_message_cannot_send_escapes_to_the_terminal() {
-        assert_eq!(Cell::from("\x1b[2Jgone").text, " [2Jgone");
-        assert_eq!(Cell::from("a\u{202e}b\n\u{9b}c").text, "a b  c");
+        assert_eq!(TableCell::from("\x1b[2Jgone").text, " [2Jgone");
+        assert_eq!(TableCell::from("a\u{202e}b\n\u{9b}c").text, "a b  c");
     }
 
     #[test]
-    fn the_pace_of_watching_is_in_whole_seconds() {
+    fn the_watch_interval_is_in_whole_seconds() {
         for text in ["5", "5s", "5.0"] {
-            assert_eq!(pace(text), Ok(5));
+            assert_eq!(parse_interval(text), Ok(5));
         }
         for wrong in ["", "0", "-1", "1.5", "soon", "86401"] {
-            assert!(pace(wrong).is_err(), "{wrong}");
+            assert!(parse_interval(wrong).is_err(), "{wrong}");
         }
     }
 

@@ -7,40 +7,40 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use allotment_pools::core::view::PoolView;
-use allotment_pools::core::{Phase, check_name};
+use allotment_pools::core::{PoolMachinePhase, check_name};
 use bytes::Bytes;
 use hyper::{Method, StatusCode};
 
-use crate::context::Context;
+use crate::context::CliContext;
 use crate::discover;
 use crate::exit::usage;
-use crate::http::{self, Reply};
-use crate::output::{self, Format, Watch};
-use crate::rpc::Peer;
+use crate::http::{self, RestResponse};
+use crate::output::{self, OutputFormat, WatchArgs};
+use crate::rpc::PeerComponent;
 
 /// The poll interval for a pool that is being removed.
-const PAUSE: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Arguments of `allot pool`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct PoolArgs {
     #[command(subcommand)]
-    command: Command,
+    command: PoolCommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Command {
+enum PoolCommand {
     /// Add a pool, which starts agents for waiting work and stops them when idle
     ///
     /// Example: `allot pool add hpc --provider slurm --resources 'cpus:8;mem:32g' --max 20 --lifetime 8h`
-    Add(Box<add::Args>),
+    Add(Box<add::PoolAddArgs>),
     /// List pools
     ///
     /// Example: `allot pool list --watch`
     #[command(visible_alias = "ls")]
     List {
         #[command(flatten)]
-        watch: Watch,
+        watch: WatchArgs,
     },
     /// Show a pool's settings, machines, decisions and latest actions
     ///
@@ -68,35 +68,35 @@ enum Command {
 }
 
 /// Runs the command.
-pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(ctx: &CliContext, args: PoolArgs) -> anyhow::Result<ExitCode> {
     match args.command {
-        Command::Add(args) => {
+        PoolCommand::Add(args) => {
             let (path, query) = (path(&args.name)?, format!("?replace={}", args.replace));
             let body = serde_json::to_vec(&args.spec()?)?.into();
-            let reply = ask(ctx, Method::PUT, &(path + &query), Some(body)).await?;
+            let reply = request(ctx, Method::PUT, &(path + &query), Some(body)).await?;
             let pool: PoolView = reply.ok()?.json()?;
             match ctx.output {
-                Format::Table => output::line(&format!(
+                OutputFormat::Table => output::line(&format!(
                     "pool {} keeps {} to {} agents on {}; see `allot pool show {0}`",
                     pool.name, pool.spec.min, pool.spec.max, pool.spec.provider
                 ))?,
                 format => output::one(format, &pool, &[])?,
             }
         }
-        Command::List { watch } => {
+        PoolCommand::List { watch } => {
             let pools = async || {
-                ask(ctx, Method::GET, "", None)
+                request(ctx, Method::GET, "", None)
                     .await?
                     .ok()?
                     .json::<Vec<PoolView>>()
             };
             output::listing(ctx.output, watch, pools).await?;
         }
-        Command::Show { pool } => {
-            let reply = ask(ctx, Method::GET, &path(&pool)?, None).await?;
+        PoolCommand::Show { pool } => {
+            let reply = request(ctx, Method::GET, &path(&pool)?, None).await?;
             view::show(ctx.output, &reply.ok()?.json()?)?;
         }
-        Command::Rm {
+        PoolCommand::Rm {
             pool,
             force,
             forget,
@@ -108,7 +108,7 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
                 _ => "graceful",
             };
             let path = format!("{}?mode={mode}", path(&pool)?);
-            ask(ctx, Method::DELETE, &path, None).await?.ok()?;
+            request(ctx, Method::DELETE, &path, None).await?.ok()?;
             if no_wait {
                 output::line(&format!(
                     "pool {pool} is being removed; see `allot pool show {pool}`"
@@ -127,32 +127,40 @@ fn path(pool: &str) -> anyhow::Result<String> {
     Ok(format!("/{pool}"))
 }
 
-async fn ask(
-    ctx: &Context,
+async fn request(
+    ctx: &CliContext,
     method: Method,
     path: &str,
     body: Option<Bytes>,
-) -> anyhow::Result<Reply> {
-    let url = discover::framework(ctx, Peer::Pools, "pools", allotment_pools::PORT).await?;
-    http::request(Peer::Pools, method, &format!("{url}/v1/pools{path}"), body).await
+) -> anyhow::Result<RestResponse> {
+    let url =
+        discover::framework(ctx, PeerComponent::Pools, "pools", allotment_pools::PORT).await?;
+    http::request(
+        PeerComponent::Pools,
+        method,
+        &format!("{url}/v1/pools{path}"),
+        body,
+    )
+    .await
 }
 
 /// Waits until the pool is gone, and reports the cause of any delay on stderr.
-async fn await_removal(ctx: &Context, name: &str) -> anyhow::Result<()> {
-    const QUIET_LOOKS: u64 = 10;
-    let (mut said, mut n_looks) = (String::new(), 0);
+async fn await_removal(ctx: &CliContext, name: &str) -> anyhow::Result<()> {
+    const QUIET_POLLS: u64 = 10;
+    let (mut last_note, mut n_polls) = (String::new(), 0);
     loop {
-        tokio::time::sleep(PAUSE).await;
-        let reply = ask(ctx, Method::GET, &path(name)?, None).await?;
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let reply = request(ctx, Method::GET, &path(name)?, None).await?;
         if reply.status == StatusCode::NOT_FOUND {
             return Ok(());
         }
         let pool: PoolView = reply.ok()?.json()?;
         // An empty agent is also briefly in the retiring state.
-        let is_slow = n_looks > QUIET_LOOKS;
-        n_looks += 1;
+        let is_slow = n_polls > QUIET_POLLS;
+        n_polls += 1;
         let mut machines = pool.machines.iter();
-        let busy = machines.find(|it| it.state == Phase::Retiring && (it.tasks > 0 || is_slow));
+        let busy =
+            machines.find(|it| it.state == PoolMachinePhase::Retiring && (it.tasks > 0 || is_slow));
         let delay = match busy {
             _ if pool.state == "failing" => {
                 format!("{}; it keeps trying, and --forget gives up", pool.summary)
@@ -160,9 +168,9 @@ async fn await_removal(ctx: &Context, name: &str) -> anyhow::Result<()> {
             Some(machine) => format!("{}: {}; --force stops it now", machine.name, machine.reason),
             None => continue,
         };
-        if delay != said {
-            output::note(&output::readable(&delay));
-            said = delay;
+        if delay != last_note {
+            output::note(&output::sanitize(&delay));
+            last_note = delay;
         }
     }
 }

@@ -2,34 +2,34 @@
 
 use std::io::IsTerminal as _;
 
-use allotment_batch::client::{self, Batch, Connect, Output};
+use allotment_batch::client::{self, BatchConnection, CommandOutput, Connect};
 use futures_util::FutureExt as _;
 use futures_util::future::LocalBoxFuture;
 
-use crate::context::Context;
-use crate::output::{self, Tone};
-use crate::rpc::{self, Peer};
+use crate::context::CliContext;
+use crate::output::{self, CellTone};
+use crate::rpc::{self, PeerComponent};
 
 /// Finds the queue and connects to it.
-pub(crate) async fn connect(ctx: &Context) -> anyhow::Result<Batch> {
+pub(crate) async fn connect(ctx: &CliContext) -> anyhow::Result<BatchConnection> {
     let url = ctx.batch_url().await?;
-    let channel = rpc::connect(Peer::Batch, &url).await?;
-    Ok(Batch::new(channel, url, |url, status| {
-        rpc::refused(Peer::Batch, url, status)
+    let channel = rpc::connect(PeerComponent::Batch, &url).await?;
+    Ok(BatchConnection::new(channel, url, |url, status| {
+        rpc::call_error(PeerComponent::Batch, url, status)
     }))
 }
 
-impl Connect for Context {
-    fn connect(&self) -> LocalBoxFuture<'_, anyhow::Result<Batch>> {
+impl Connect for CliContext {
+    fn connect(&self) -> LocalBoxFuture<'_, anyhow::Result<BatchConnection>> {
         connect(self).boxed_local()
     }
 }
 
 /// This process's stdout and stderr.
 #[derive(Debug)]
-pub(crate) struct Terminal;
+pub(crate) struct StdioOutput;
 
-impl Output for Terminal {
+impl CommandOutput for StdioOutput {
     fn bytes(&self, what: &[u8]) -> anyhow::Result<()> {
         output::bytes(what)
     }
@@ -42,20 +42,20 @@ impl Output for Terminal {
         output::note(what);
     }
 
-    fn complain(&self, what: &str) {
-        output::complain(what);
+    fn print_error(&self, what: &str) {
+        output::print_error(what);
     }
 
-    fn readable(&self, text: &str) -> String {
-        output::readable(text)
+    fn sanitize(&self, text: &str) -> String {
+        output::sanitize(text)
     }
 
-    fn paint(&self, text: &str, tone: client::Tone, colours: bool) -> String {
+    fn paint(&self, text: &str, tone: client::OutputTone, colours: bool) -> String {
         let tone = match tone {
-            client::Tone::Plain => Tone::Plain,
-            client::Tone::Good => Tone::Good,
-            client::Tone::Busy => Tone::Busy,
-            client::Tone::Bad => Tone::Bad,
+            client::OutputTone::Plain => CellTone::Plain,
+            client::OutputTone::Good => CellTone::Good,
+            client::OutputTone::Busy => CellTone::Busy,
+            client::OutputTone::Bad => CellTone::Bad,
         };
         output::paint(text, tone, colours)
     }

@@ -36,7 +36,7 @@ fn commands(root: &Command) -> Result<String, fmt::Error> {
     for (heading, names) in groups() {
         writeln!(page, "\n## {heading}")?;
         for command in names.iter().filter_map(|name| root.find_subcommand(name)) {
-            introduce(&mut page, command)?;
+            write_command_header(&mut page, command)?;
             if heading == COMPONENTS {
                 let name = command.get_name();
                 writeln!(
@@ -76,7 +76,7 @@ fn configuration(root: &Command) -> Result<String, fmt::Error> {
 fn subcommands(page: &mut String, parent: &Command) -> fmt::Result {
     let listed = |command: &&Command| !command.is_hide_set() && command.get_name() != "help";
     for command in parent.get_subcommands().filter(listed) {
-        introduce(page, command)?;
+        write_command_header(page, command)?;
         table(page, own_arguments(command, parent))?;
         subcommands(page, command)?;
     }
@@ -84,7 +84,7 @@ fn subcommands(page: &mut String, parent: &Command) -> fmt::Result {
 }
 
 /// The heading, description, usage and examples of a command.
-fn introduce(page: &mut String, command: &Command) -> fmt::Result {
+fn write_command_header(page: &mut String, command: &Command) -> fmt::Result {
     let name = command.get_bin_name().unwrap_or_else(|| command.get_name());
     let level = if name.split(' ').count() > 2 {
         "####"

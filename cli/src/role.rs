@@ -8,28 +8,28 @@ use std::process::ExitCode;
 use allotment_operator::role::roles;
 use allotment_proto::allot::{RoleView, SetQuotaRequest, SetWeightRequest};
 
-use crate::context::Context;
-use crate::exit::Failure;
-use crate::output::{self, Cell, Row, Watch};
-use crate::values::{Amounts, amounts};
+use crate::context::CliContext;
+use crate::exit::CliError;
+use crate::output::{self, TableCell, TableRow, WatchArgs};
+use crate::values::{QuotaAmounts, amounts};
 use crate::view;
 
 /// Arguments of `allot role`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct RoleArgs {
     #[command(subcommand)]
-    command: Command,
+    command: RoleCommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Command {
+enum RoleCommand {
     /// List roles
     ///
     /// Example: `allot role list --watch`
     #[command(visible_alias = "ls")]
     List {
         #[command(flatten)]
-        watch: Watch,
+        watch: WatchArgs,
     },
     /// Show a role
     ///
@@ -52,24 +52,24 @@ enum Command {
     /// Example: `allot role demand --watch`
     Demand {
         #[command(flatten)]
-        watch: Watch,
+        watch: WatchArgs,
     },
     /// Show, enable or disable preemption for quota guarantees
     ///
     /// Example: `allot role preemption off`
     Preemption {
         #[command(subcommand)]
-        change: Option<demand::Preemption>,
+        change: Option<demand::PreemptionCommand>,
     },
     /// Manage the resource limits and guarantees of roles
     Quota {
         #[command(subcommand)]
-        command: Quota,
+        command: QuotaCommand,
     },
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Quota {
+enum QuotaCommand {
     /// Show a role's quota, or all quotas
     ///
     /// Example: `allot role quota show eng`
@@ -86,10 +86,10 @@ enum Quota {
         /// Limit the role and its subroles to these amounts, such as cpus=8,mem=16384 [default: no
         /// limit]
         #[arg(long, value_parser = amounts, value_name = "AMOUNTS")]
-        limit: Option<Amounts>,
+        limit: Option<QuotaAmounts>,
         /// Guarantee these amounts to the role, such as cpus=2 [default: no guarantee]
         #[arg(long, value_parser = amounts, value_name = "AMOUNTS")]
-        guarantee: Option<Amounts>,
+        guarantee: Option<QuotaAmounts>,
         /// Set the limit even if the role uses more; it gets nothing new until it is below the
         /// limit
         #[arg(long)]
@@ -105,42 +105,42 @@ enum Quota {
 }
 
 /// Runs the command.
-pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(ctx: &CliContext, args: RoleArgs) -> anyhow::Result<ExitCode> {
     match args.command {
-        Command::List { watch } => {
+        RoleCommand::List { watch } => {
             output::listing(ctx.output, watch, async || roles(ctx).await).await?;
         }
-        Command::Show { role } => show(ctx, &find(ctx, &role).await?)?,
-        Command::Weight { role, weight } => {
+        RoleCommand::Show { role } => show(ctx, &find(ctx, &role).await?)?,
+        RoleCommand::Weight { role, weight } => {
             let request = SetWeightRequest { role, weight };
             let answer = ctx.operator().await?.set_weight(request).await;
             let set = answer.map_err(|status| ctx.refused(&status))?;
             show(ctx, &set.into_inner())?;
         }
-        Command::Demand { watch } => demand::list(ctx, watch).await?,
-        Command::Preemption { change } => demand::preemption(ctx, change).await?,
-        Command::Quota { command } => quota(ctx, command).await?,
+        RoleCommand::Demand { watch } => demand::list(ctx, watch).await?,
+        RoleCommand::Preemption { change } => demand::preemption(ctx, change).await?,
+        RoleCommand::Quota { command } => quota(ctx, command).await?,
     }
     Ok(ExitCode::SUCCESS)
 }
 
-async fn quota(ctx: &Context, command: Quota) -> anyhow::Result<()> {
+async fn quota(ctx: &CliContext, command: QuotaCommand) -> anyhow::Result<()> {
     let request = match command {
-        Quota::Show { role: Some(role) } => return show(ctx, &find(ctx, &role).await?),
-        Quota::Show { role: None } => {
+        QuotaCommand::Show { role: Some(role) } => return show(ctx, &find(ctx, &role).await?),
+        QuotaCommand::Show { role: None } => {
             let mut roles = roles(ctx).await?;
             roles.retain(|role| !role.guarantees.is_empty() || !role.limits.is_empty());
             let quotas: Vec<QuotaRow> = roles.into_iter().map(QuotaRow).collect();
             return output::rows(ctx.output, &quotas);
         }
-        Quota::Set {
+        QuotaCommand::Set {
             role,
             limit,
             guarantee,
             force,
         } => {
             if limit.is_none() && guarantee.is_none() {
-                return Err(Failure::Usage(format!(
+                return Err(CliError::Usage(format!(
                     "the quota of role {role} would be empty; pass --limit or --guarantee, or \
                      remove it with `allot role quota rm {role}`"
                 ))
@@ -153,10 +153,10 @@ async fn quota(ctx: &Context, command: Quota) -> anyhow::Result<()> {
                 force: Some(force),
             }
         }
-        Quota::Rm { role } => {
+        QuotaCommand::Rm { role } => {
             let known = find(ctx, &role).await?;
             if known.guarantees.is_empty() && known.limits.is_empty() {
-                return Err(Failure::NotFound(format!(
+                return Err(CliError::NotFound(format!(
                     "role {role} has no quota; see `allot role quota show`"
                 ))
                 .into());
@@ -175,11 +175,11 @@ async fn quota(ctx: &Context, command: Quota) -> anyhow::Result<()> {
     show(ctx, &set.role)
 }
 
-async fn find(ctx: &Context, name: &str) -> anyhow::Result<RoleView> {
+async fn find(ctx: &CliContext, name: &str) -> anyhow::Result<RoleView> {
     let roles = roles(ctx).await?.into_iter();
     let found = roles.into_iter().find(|role| role.name == name);
     found.ok_or_else(|| {
-        Failure::NotFound(format!(
+        CliError::NotFound(format!(
             "role {name:?} not found: no framework, reservation, weight or quota refers to it; \
              see `allot role list`"
         ))
@@ -187,7 +187,7 @@ async fn find(ctx: &Context, name: &str) -> anyhow::Result<RoleView> {
     })
 }
 
-fn show(ctx: &Context, role: &RoleView) -> anyhow::Result<()> {
+fn show(ctx: &CliContext, role: &RoleView) -> anyhow::Result<()> {
     let frameworks = if role.frameworks.is_empty() {
         "-".to_owned()
     } else {
@@ -210,7 +210,7 @@ fn show(ctx: &Context, role: &RoleView) -> anyhow::Result<()> {
     )
 }
 
-impl Row for RoleView {
+impl TableRow for RoleView {
     const COLUMNS: &'static [&'static str] = &[
         "ROLE",
         ">WEIGHT",
@@ -223,7 +223,7 @@ impl Row for RoleView {
         "LIMIT",
     ];
 
-    fn cells(&self) -> Vec<Cell> {
+    fn cells(&self) -> Vec<TableCell> {
         vec![
             self.name.as_str().into(),
             output::short(self.weight).into(),
@@ -243,10 +243,10 @@ impl Row for RoleView {
 #[serde(transparent)]
 struct QuotaRow(RoleView);
 
-impl Row for QuotaRow {
+impl TableRow for QuotaRow {
     const COLUMNS: &'static [&'static str] = &["ROLE", "GUARANTEE", "LIMIT", "CONSUMED"];
 
-    fn cells(&self) -> Vec<Cell> {
+    fn cells(&self) -> Vec<TableCell> {
         vec![
             self.0.name.as_str().into(),
             view::scalars(&self.0.guarantees).into(),

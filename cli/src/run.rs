@@ -19,26 +19,26 @@ use allotment_framework_sdk::{Config, Event, Sandboxes, Scheduler, Update, runti
 use allotment_operator::message::split_detail;
 use allotment_proto::allot::AttachStart;
 use allotment_run::defaults;
-use allotment_run::once::{Once, Stage};
+use allotment_run::once::{RunStage, SingleTaskScheduler};
 use allotment_run::queries::{locate, reasons};
 use allotment_types::{Fixed, Role};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::Instant;
 
 use crate::amount;
-use crate::context::Context;
-use crate::exit::{self, Failure};
-use crate::output::{self, Progress, status_line as note};
-use streams::Streams;
-use terminal::Typing;
+use crate::context::CliContext;
+use crate::exit::{self, CliError};
+use crate::output::{self, LaunchProgress, status_line as note};
+use streams::OutputCopier;
+use terminal::TerminalAttachment;
 
 /// The exit codes that a shell reports after Ctrl-C and SIGTERM.
 const INTERRUPTED: u8 = 128 + 2;
 const TERMINATED: u8 = 128 + 15;
 
 /// The delay before the first explanation of a wait. A wait of half a second needs none.
-const FIRST_NOTICE: Duration = Duration::from_secs(1);
-const NEXT_NOTICE: Duration = Duration::from_secs(5);
+const FIRST_NOTICE_DELAY: Duration = Duration::from_secs(1);
+const NOTICE_INTERVAL: Duration = Duration::from_secs(5);
 /// The grace period between SIGTERM and SIGKILL after Ctrl-C. A second Ctrl-C ends it.
 const KILL_GRACE: Duration = Duration::from_secs(5);
 /// Long enough for a master to restart under a running task, and short so that a killed `allot run`
@@ -46,7 +46,7 @@ const KILL_GRACE: Duration = Duration::from_secs(5);
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(10);
 const TEARDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait for the terminal output that a command writes just before it exits.
-const LAST_WORDS: Duration = Duration::from_secs(5);
+const FINAL_OUTPUT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Arguments of `allot run`.
 ///
@@ -69,7 +69,7 @@ Examples:
   allot run --cpus 0.5 -- /bin/echo hello
   allot run --image nginx:1.27 -p 8080:80
   allot run -it --image debian -- bash")]
-pub(crate) struct Args {
+pub(crate) struct RunArgs {
     /// Request this many CPU cores
     #[arg(long, default_value = "1", value_name = "CORES", value_parser = amount::cores, allow_negative_numbers = true)]
     cpus: Fixed,
@@ -124,15 +124,15 @@ pub(crate) struct Args {
     command: Vec<String>,
 
     #[command(flatten)]
-    container: container::Flags,
+    container: container::ContainerFlags,
 }
 
 /// Runs the command.
-pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(ctx: &CliContext, args: RunArgs) -> anyhow::Result<ExitCode> {
     Ok(exit::of_command(try_run(ctx, args).await))
 }
 
-async fn try_run(ctx: &Context, args: Args) -> anyhow::Result<u8> {
+async fn try_run(ctx: &CliContext, args: RunArgs) -> anyhow::Result<u8> {
     let (role, interactive) = (args.role.clone(), args.interactive);
     let (host_user, has_image) = (args.host_user.clone(), args.container.image.is_some());
     let run_time = args.run_time.map_or(RunTime::Unknown, RunTime::AtMost);
@@ -148,22 +148,22 @@ async fn try_run(ctx: &Context, args: Args) -> anyhow::Result<u8> {
         masters: ctx.masters.clone(),
         ..Config::new(&ctx.master, format!("run {}", task.name))
     };
-    let mut signals = Signals::listen()?;
+    let mut signals = RunSignals::listen()?;
     let scheduler =
-        Scheduler::connect(config).map_err(|error| Failure::Usage(error.to_string()))?;
-    let mut job = Job {
+        Scheduler::connect(config).map_err(|error| CliError::Usage(error.to_string()))?;
+    let mut job = RunSession {
         ctx,
         scheduler,
-        once: Once::new((task, host_user), ports, run_time, role),
-        typing: Typing::new(interactive),
-        progress: Progress::default(),
+        once: SingleTaskScheduler::new((task, host_user), ports, run_time, role),
+        typing: TerminalAttachment::new(interactive),
+        progress: LaunchProgress::default(),
         streams: None,
         signalled: None,
         n_signals: 0,
-        n_unreached: 0,
-        told: String::new(),
+        n_failed_masters: 0,
+        last_notice: String::new(),
     };
-    let ended = job.until_ended(&mut signals).await;
+    let ended = job.run_until_ended(&mut signals).await;
     let code = match ended {
         Ok(()) => job.finish().await,
         Err(error) => Err(error),
@@ -172,7 +172,7 @@ async fn try_run(ctx: &Context, args: Args) -> anyhow::Result<u8> {
     if job.scheduler.framework().is_some() {
         let teardown = tokio::time::timeout(TEARDOWN_TIMEOUT, job.scheduler.teardown());
         if teardown.await.is_err() {
-            output::complain(&format!(
+            output::print_error(&format!(
                 "the master did not confirm the teardown of this framework; it will remove the \
                  framework and its task within {} s",
                 FAILOVER_TIMEOUT.as_secs()
@@ -182,12 +182,12 @@ async fn try_run(ctx: &Context, args: Args) -> anyhow::Result<u8> {
     code
 }
 
-struct Signals {
+struct RunSignals {
     interrupt: Signal,
     terminate: Signal,
 }
 
-impl Signals {
+impl RunSignals {
     fn listen() -> anyhow::Result<Self> {
         Ok(Self {
             interrupt: signal(SignalKind::interrupt())?,
@@ -204,35 +204,35 @@ impl Signals {
     }
 }
 
-struct Job<'a> {
-    ctx: &'a Context,
+struct RunSession<'a> {
+    ctx: &'a CliContext,
     scheduler: Scheduler,
-    once: Once,
-    typing: Typing,
-    progress: Progress,
-    streams: Option<Streams>,
+    once: SingleTaskScheduler,
+    typing: TerminalAttachment,
+    progress: LaunchProgress,
+    streams: Option<OutputCopier>,
     /// The exit code for the last signal that was received.
     signalled: Option<u8>,
     n_signals: u32,
     /// The number of masters at which the subscription failed.
-    n_unreached: usize,
+    n_failed_masters: usize,
     /// The last notice, so that it is not printed twice.
-    told: String,
+    last_notice: String,
 }
 
-impl Job<'_> {
+impl RunSession<'_> {
     /// Runs until the task has ended, or was cancelled before it started.
-    async fn until_ended(&mut self, signals: &mut Signals) -> anyhow::Result<()> {
-        let mut notice = Instant::now() + FIRST_NOTICE;
+    async fn run_until_ended(&mut self, signals: &mut RunSignals) -> anyhow::Result<()> {
+        let mut notice = Instant::now() + FIRST_NOTICE_DELAY;
         let mut events = Vec::new();
         loop {
             match self.once.stage() {
-                Stage::Ended { .. } => return Ok(()),
-                Stage::Waiting if self.signalled.is_some() => return Ok(()),
+                RunStage::Ended { .. } => return Ok(()),
+                RunStage::Waiting if self.signalled.is_some() => return Ok(()),
                 // Neither the graceful nor the forced kill worked. The teardown reaches the agent
                 // when it reconnects.
                 _ if self.n_signals > 2 => return Ok(()),
-                Stage::Running { agent_url } if self.typing.shows() => {
+                RunStage::Running { agent_url } if self.typing.shows_output() => {
                     if let Some(framework) = self.scheduler.framework() {
                         let start = AttachStart {
                             framework_id: framework.to_string(),
@@ -244,16 +244,16 @@ impl Job<'_> {
                             false => None,
                         };
                         self.typing
-                            .begin(moved.as_ref().unwrap_or(agent_url), start);
+                            .attach(moved.as_ref().unwrap_or(agent_url), start);
                     }
                 }
-                Stage::Running { agent_url } if self.streams.is_none() => {
+                RunStage::Running { agent_url } if self.streams.is_none() => {
                     let agent_url = agent_url.clone();
                     self.start_streams(agent_url);
                 }
-                Stage::Waiting | Stage::Launched { .. } | Stage::Running { .. } => {}
+                RunStage::Waiting | RunStage::Launched { .. } | RunStage::Running { .. } => {}
             }
-            let waiting = *self.once.stage() == Stage::Waiting;
+            let waiting = *self.once.stage() == RunStage::Waiting;
             let deadline = self.once.scheduler().next_deadline();
             let pause = deadline.map(|at| at.since(runtime::now()));
             tokio::select! {
@@ -270,18 +270,18 @@ impl Job<'_> {
                     self.send_calls().await?;
                 }
                 code = signals.next() => self.on_signal(code).await?,
-                left = self.typing.left() => match left {
+                left = self.typing.wait_detached() => match left {
                     Ok(None) => {}
                     Ok(Some(code)) => self.on_signal(code).await?,
-                    Err(error) => return self.unread(error).await,
+                    Err(error) => return self.abort_on_output_error(error).await,
                 },
                 () = tokio::time::sleep_until(notice), if waiting => {
                     self.explain().await;
-                    notice = Instant::now() + NEXT_NOTICE;
+                    notice = Instant::now() + NOTICE_INTERVAL;
                 }
                 error = failed(self.streams.as_mut()) => {
                     self.streams = None;
-                    return self.unread(error).await;
+                    return self.abort_on_output_error(error).await;
                 }
             }
         }
@@ -289,7 +289,7 @@ impl Job<'_> {
 
     /// Kills the task after its output could not be delivered, since there is no reason to
     /// continue.
-    async fn unread(&mut self, error: anyhow::Error) -> anyhow::Result<()> {
+    async fn abort_on_output_error(&mut self, error: anyhow::Error) -> anyhow::Result<()> {
         self.once.kill(Duration::ZERO);
         self.send_calls().await?;
         Err(error)
@@ -301,13 +301,13 @@ impl Job<'_> {
                 // The scheduler's error covers only one master. This call reports on all of them,
                 // as other commands do.
                 self.ctx.operator().await?;
-                self.n_unreached += 1;
-                if self.n_unreached < self.ctx.masters.len() {
+                self.n_failed_masters += 1;
+                if self.n_failed_masters < self.ctx.masters.len() {
                     // The scheduler tries the next master.
                     return Ok(());
                 }
                 let advice = "or select another with --master or ALLOT_MASTER";
-                return Err(Failure::Unreachable(format!("{reason}, {advice}")).into());
+                return Err(CliError::Unreachable(format!("{reason}, {advice}")).into());
             }
             Event::Disconnected { reason } => {
                 // A framework waits for new credentials, but a command gets none.
@@ -326,10 +326,10 @@ impl Job<'_> {
             Event::Update(update) if update.state == TaskState::TaskStarting => {
                 // For example, its image is being pulled.
                 if let Some(message) = &update.message {
-                    self.progress.tell(message);
+                    self.progress.show(message);
                 }
             }
-            Event::Update(_) => self.progress.end(),
+            Event::Update(_) => self.progress.finish(),
             Event::Subscribed { .. } | Event::Offers(_) => {
                 self.once.receive_plan(self.scheduler.plan());
             }
@@ -341,8 +341,8 @@ impl Job<'_> {
             | Event::Rejected { .. } => {}
         }
         self.once.receive(runtime::now(), event);
-        for place in self.once.reached() {
-            note(&place);
+        for address in self.once.port_messages() {
+            note(&address);
         }
         Ok(())
     }
@@ -371,7 +371,12 @@ impl Job<'_> {
             let task = self.once.task().id.clone();
             let sandboxes = Sandboxes::new(&self.ctx.masters).ok();
             let lookup = sandboxes.zip(self.once.agent().cloned());
-            self.streams = Some(Streams::start(agent_url, lookup, framework.clone(), task));
+            self.streams = Some(OutputCopier::start(
+                agent_url,
+                lookup,
+                framework.clone(),
+                task,
+            ));
         }
     }
 
@@ -382,25 +387,25 @@ impl Job<'_> {
             // Not fatal: the task keeps waiting, only without an explanation.
             Err(error) => format!("waiting for an offer; cannot determine why: {error:#}"),
         };
-        if text != self.told {
+        if text != self.last_notice {
             note(&text);
-            self.told = text;
+            self.last_notice = text;
         }
     }
 
     /// Copies the remaining output and returns the exit code.
     async fn finish(&mut self) -> anyhow::Result<u8> {
-        let Stage::Ended { agent_url, update } = self.once.stage() else {
+        let RunStage::Ended { agent_url, update } = self.once.stage() else {
             return Ok(self.signalled.unwrap_or(INTERRUPTED));
         };
         let (agent_url, update) = (agent_url.clone(), update.clone());
-        self.typing.finish(LAST_WORDS).await?;
+        self.typing.finish(FINAL_OUTPUT_TIMEOUT).await?;
         let summary = update.sandbox.as_ref();
         let silent = summary.is_some_and(|s| s.stdout_bytes == 0 && s.stderr_bytes == 0);
         let ran = update.exit.is_some() || summary.is_some();
         if let Some(agent_url) = agent_url
             && self.streams.is_none()
-            && !self.typing.shows()
+            && !self.typing.shows_output()
             && ran
             && !silent
         {
@@ -419,7 +424,7 @@ impl Job<'_> {
 }
 
 /// Waits until copying the output fails. Never returns if nothing is being copied.
-async fn failed(streams: Option<&mut Streams>) -> anyhow::Error {
+async fn failed(streams: Option<&mut OutputCopier>) -> anyhow::Error {
     match streams {
         Some(streams) => streams.failed().await,
         None => std::future::pending().await,
@@ -440,12 +445,12 @@ fn exit_code(update: &Update, signalled: Option<u8>) -> anyhow::Result<u8> {
         (Some(code), _) => {
             // The exit code needs no message, unless the agent adds a remark such as a full disk.
             if split_detail(message).is_some() {
-                output::complain(message);
+                output::print_error(message);
             }
             Ok(u8::try_from(code).unwrap_or(1))
         }
         (None, Some(signal)) => {
-            output::complain(message);
+            output::print_error(message);
             Ok(u8::try_from(signal).map_or(255, |signal| signal.saturating_add(128)))
         }
         (None, None) => anyhow::bail!("the task did not complete: {message} ({state})"),
@@ -479,7 +484,7 @@ mod tests {
     }
 
     #[test]
-    fn the_exit_code_is_the_commands_or_tells_that_there_is_none() {
+    fn the_exit_code_is_the_commands_or_an_error_if_it_has_none() {
         let code = |update| exit_code(&update, None).ok();
         assert_eq!(code(ended(TaskState::TaskFinished, Some(0), None)), Some(0));
         assert_eq!(code(ended(TaskState::TaskFailed, Some(3), None)), Some(3));

@@ -21,7 +21,7 @@ use http::{Method, StatusCode, header};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::io::AsyncReadExt as _;
 
-use crate::exit::Failure;
+use crate::exit::CliError;
 use crate::output;
 use crate::signals;
 
@@ -34,7 +34,7 @@ const ESCAPED_IN_LINKS: &AsciiSet = &NON_ALPHANUMERIC
 
 /// Arguments of `allot serve`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct ServeArgs {
     /// Listen on this port; 0 picks a free one
     #[arg(long, default_value_t = 8000)]
     port: u16,
@@ -47,10 +47,10 @@ pub(crate) struct Args {
 }
 
 /// Serves until SIGINT or SIGTERM.
-pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitCode> {
-    let ended = signals::ended()?;
+pub(crate) async fn run(args: &ServeArgs) -> anyhow::Result<ExitCode> {
+    let ended = signals::shutdown_requested()?;
     let root = args.dir.canonicalize().map_err(|error| {
-        Failure::Usage(format!(
+        CliError::Usage(format!(
             "cannot serve --dir {}: {error}; specify an existing directory",
             args.dir.display()
         ))
@@ -72,40 +72,42 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<ExitCode> {
 }
 
 fn router(root: PathBuf) -> Router {
-    Router::new().fallback(answer).with_state(Arc::new(root))
+    Router::new()
+        .fallback(handle_request)
+        .with_state(Arc::new(root))
 }
 
-async fn answer(State(root): State<Arc<PathBuf>>, request: Request) -> Response {
+async fn handle_request(State(root): State<Arc<PathBuf>>, request: Request) -> Response {
     if request.method() != Method::GET && request.method() != Method::HEAD {
         return plain(
             StatusCode::METHOD_NOT_ALLOWED,
             "only GET and HEAD are allowed",
         );
     }
-    let asked = request.uri().path();
-    let Some(path) = resolve(&root, asked).await else {
+    let request_path = request.uri().path();
+    let Some(path) = resolve(&root, request_path).await else {
         return plain(StatusCode::NOT_FOUND, "no such file");
     };
     if !path.is_dir() {
         return file(&path).await;
     }
-    if !asked.ends_with('/') {
+    if !request_path.ends_with('/') {
         // The relative links of a listing only work if the path ends with a slash.
-        let location = format!("{asked}/");
+        let location = format!("{request_path}/");
         return respond(StatusCode::MOVED_PERMANENTLY, "text/plain", Body::empty())
             .map(|response| with_header(response, header::LOCATION, &location))
             .unwrap_or_default();
     }
-    match resolve(&root, &format!("{asked}index.html")).await {
+    match resolve(&root, &format!("{request_path}index.html")).await {
         Some(index) if index.is_file() => file(&index).await,
-        _ => listing(asked, &path).await,
+        _ => listing(request_path, &path).await,
     }
 }
 
 /// The file or directory that a request path names, with all symlinks resolved. `None` if it does
 /// not exist or is outside `root`.
-async fn resolve(root: &Path, asked: &str) -> Option<PathBuf> {
-    let decoded = percent_decode(asked)?;
+async fn resolve(root: &Path, request_path: &str) -> Option<PathBuf> {
+    let decoded = percent_decode(request_path)?;
     let mut path = root.to_owned();
     for part in decoded.split('/').filter(|part| !part.is_empty()) {
         if part == "." || part == ".." || part.contains('\0') {
@@ -150,7 +152,7 @@ async fn file(path: &Path) -> Response {
     .unwrap_or_default()
 }
 
-async fn listing(asked: &str, directory: &Path) -> Response {
+async fn listing(request_path: &str, directory: &Path) -> Response {
     let Ok(mut entries) = tokio::fs::read_dir(directory).await else {
         return plain(StatusCode::FORBIDDEN, "this directory cannot be read");
     };
@@ -163,7 +165,7 @@ async fn listing(asked: &str, directory: &Path) -> Response {
         names.push(name);
     }
     names.sort();
-    let title = escape(&percent_decode(asked).unwrap_or_default());
+    let title = escape(&percent_decode(request_path).unwrap_or_default());
     let mut html = format!("<!doctype html><title>{title}</title><h1>{title}</h1><ul>");
     for name in names {
         let shown = escape(&name);
@@ -230,7 +232,7 @@ mod tests {
         std::fs::write(root.join("a b"), "x").unwrap();
         std::os::unix::fs::symlink(outside.path(), root.join("link")).unwrap();
         assert_eq!(resolve(&root, "/a%20b").await, Some(root.join("a b")));
-        for asked in [
+        for request_path in [
             "/../secret",
             "/%2e%2e/secret",
             "/..%2fsecret",
@@ -240,7 +242,7 @@ mod tests {
             "/%zz",
             "//etc/passwd",
         ] {
-            assert_eq!(resolve(&root, asked).await, None, "{asked}");
+            assert_eq!(resolve(&root, request_path).await, None, "{request_path}");
         }
     }
 

@@ -19,22 +19,22 @@ use allotment_operator::host::hostname;
 use allotment_proto::allot::access_client::AccessClient;
 use allotment_proto::allot::change_access_request::Change;
 use allotment_proto::allot::{ChangeAccessRequest, MakeToken};
-use allotment_security::{Credentials, Invitation, Kind};
+use allotment_security::{Credentials, Invitation, PrincipalKind};
 use anyhow::Context as _;
 
 use self::environment::EnvironmentFile;
 use crate::components::shipped::SHIPPED;
 use crate::context::base_url;
-use crate::credentials::ADMIN;
-use crate::exit::Failure;
+use crate::credentials::ADMIN_CREDENTIALS;
+use crate::exit::CliError;
 use crate::{clock, credentials, output, rpc};
 
 /// The environment file that the units read.
-const ENVIRONMENT: &str = "/etc/allot/env";
+const ENVIRONMENT_FILE: &str = "/etc/allot/env";
 /// The shared secret with which masters authenticate to each other.
-const SECRET: &str = "/etc/allot/secret";
+const SECRET_FILE: &str = "/etc/allot/secret";
 /// The certificates of components that have no private directory of their own.
-const KEYS: &str = "/etc/allot/keys";
+const KEYS_DIR: &str = "/etc/allot/keys";
 /// The user of all components except agents.
 const USER: &str = "allot";
 /// The user of tasks that specify none.
@@ -45,7 +45,7 @@ const MASTER_PORT: u16 = 5050;
 
 /// Arguments of `allot setup`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct SetupArgs {
     /// Join a cluster with this token, or a file that contains it. A token from `allot token add
     /// master` admits all components of this machine; one from `allot token add agent` admits an
     /// agent [default: prompt; an empty answer starts a new cluster]
@@ -56,27 +56,27 @@ pub(crate) struct Args {
     name: Option<String>,
     /// Run these components [default: prompt]
     #[arg(long, value_name = "ROLE,...", value_delimiter = ',')]
-    roles: Vec<Unit>,
+    roles: Vec<SetupUnit>,
 }
 
 /// A component that has a systemd unit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Unit {
+enum SetupUnit {
     Master,
     Agent,
     /// By its index in [`SHIPPED`].
     Framework(usize),
 }
 
-static UNITS: LazyLock<Vec<Unit>> = LazyLock::new(|| {
-    let frameworks = (0..SHIPPED.len()).map(Unit::Framework);
-    [Unit::Master, Unit::Agent]
+static UNITS: LazyLock<Vec<SetupUnit>> = LazyLock::new(|| {
+    let frameworks = (0..SHIPPED.len()).map(SetupUnit::Framework);
+    [SetupUnit::Master, SetupUnit::Agent]
         .into_iter()
         .chain(frameworks)
         .collect()
 });
 
-impl clap::ValueEnum for Unit {
+impl clap::ValueEnum for SetupUnit {
     fn value_variants<'a>() -> &'a [Self] {
         &UNITS
     }
@@ -86,7 +86,7 @@ impl clap::ValueEnum for Unit {
     }
 }
 
-impl Unit {
+impl SetupUnit {
     fn name(self) -> &'static str {
         match self {
             Self::Master => "master",
@@ -95,11 +95,11 @@ impl Unit {
         }
     }
 
-    const fn kind(self) -> Kind {
+    const fn kind(self) -> PrincipalKind {
         match self {
-            Self::Master => Kind::Master,
-            Self::Agent => Kind::Agent,
-            Self::Framework(_) => Kind::Program,
+            Self::Master => PrincipalKind::Master,
+            Self::Agent => PrincipalKind::Agent,
+            Self::Framework(_) => PrincipalKind::Program,
         }
     }
 
@@ -112,15 +112,15 @@ impl Unit {
     }
 
     /// The path of its credentials file, and the file's owner.
-    fn key(self) -> (String, &'static str) {
+    fn credentials_file(self) -> (String, &'static str) {
         match self {
             Self::Agent => ("/var/lib/allot/agent/credentials.pem".to_owned(), "root"),
-            other => (format!("{KEYS}/{}.pem", other.name()), USER),
+            other => (format!("{KEYS_DIR}/{}.pem", other.name()), USER),
         }
     }
 }
 
-impl fmt::Display for Unit {
+impl fmt::Display for SetupUnit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name())
     }
@@ -128,14 +128,14 @@ impl fmt::Display for Unit {
 
 /// The cluster, name and components to set up.
 #[derive(Debug)]
-struct Plan {
+struct SetupPlan {
     join: Option<Invitation>,
     name: String,
-    roles: Vec<Unit>,
+    roles: Vec<SetupUnit>,
 }
 
 /// Asks a question on the terminal. An empty answer selects the default.
-fn ask(question: &str, default: &str) -> anyhow::Result<String> {
+fn prompt(question: &str, default: &str) -> anyhow::Result<String> {
     let mut terminal = std::io::stderr();
     write!(terminal, "{question} [{default}]: ")?;
     let mut answer = String::new();
@@ -144,32 +144,34 @@ fn ask(question: &str, default: &str) -> anyhow::Result<String> {
     Ok(if answer.is_empty() { default } else { answer }.to_owned())
 }
 
-fn plan(args: Args) -> anyhow::Result<Plan> {
-    let asks = std::io::stdin().is_terminal() && std::io::stderr().is_terminal();
+fn plan(args: SetupArgs) -> anyhow::Result<SetupPlan> {
+    let is_interactive = std::io::stdin().is_terminal() && std::io::stderr().is_terminal();
     let is_given = !args.roles.is_empty() || args.name.is_some() || args.join.is_some();
     let join = match args.join {
-        None if asks && !is_given => {
-            let answer = ask(
+        None if is_interactive && !is_given => {
+            let answer = prompt(
                 "Token of the cluster to join, or leave empty to create a new cluster",
                 "new",
             )?;
             let joins = answer != "new";
             joins
-                .then(|| answer.parse().map_err(Failure::Usage))
+                .then(|| answer.parse().map_err(CliError::Usage))
                 .transpose()?
         }
         join => join,
     };
-    let earlier = EnvironmentFile::read(ENVIRONMENT)?.hostname();
-    let has_joined = UNITS.iter().any(|unit| Path::new(&unit.key().0).exists());
-    if join.is_none() && has_joined && !Path::new(ADMIN).exists() {
+    let earlier = EnvironmentFile::read(ENVIRONMENT_FILE)?.hostname();
+    let has_joined = UNITS
+        .iter()
+        .any(|unit| Path::new(&unit.credentials_file().0).exists());
+    if join.is_none() && has_joined && !Path::new(ADMIN_CREDENTIALS).exists() {
         let why = "this machine already belongs to a cluster; to add components, pass --join with a new token";
-        return Err(Failure::Usage(why.to_owned()).into());
+        return Err(CliError::Usage(why.to_owned()).into());
     }
     let default_name = earlier.unwrap_or_else(hostname);
     let name = match args.name {
         Some(name) => name,
-        None if asks => ask(
+        None if is_interactive => prompt(
             "Name or address by which other machines reach this one",
             &default_name,
         )?,
@@ -179,7 +181,7 @@ fn plan(args: Args) -> anyhow::Result<Plan> {
     let (all, choices) = (names.join(","), names.join(", "));
     let all = if join.is_some() { "agent" } else { &all };
     let roles = match args.roles.as_slice() {
-        [] if asks => ask(
+        [] if is_interactive => prompt(
             &format!("Components to run on this machine ({choices})"),
             all,
         )?,
@@ -194,7 +196,7 @@ fn plan(args: Args) -> anyhow::Result<Plan> {
         let mut all = UNITS.iter().copied();
         let found = all.find(|unit| unit.name() == role.trim());
         found.ok_or_else(|| {
-            Failure::Usage(format!(
+            CliError::Usage(format!(
                 "{role:?} is not a component; choose from {choices}"
             ))
         })
@@ -202,33 +204,33 @@ fn plan(args: Args) -> anyhow::Result<Plan> {
     let mut roles = roles.collect::<Result<Vec<_>, _>>()?;
     roles.sort_unstable();
     roles.dedup();
-    if join.is_none() && !roles.contains(&Unit::Master) {
-        return Err(Failure::Usage(
+    if join.is_none() && !roles.contains(&SetupUnit::Master) {
+        return Err(CliError::Usage(
             "a new cluster needs a master; add it to --roles, or join a cluster with --join"
                 .to_owned(),
         )
         .into());
     }
-    Ok(Plan { join, name, roles })
+    Ok(SetupPlan { join, name, roles })
 }
 
 /// Runs the command.
-pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(args: SetupArgs) -> anyhow::Result<ExitCode> {
     if !nix::unistd::geteuid().is_root() {
         let why = "setup writes to /etc/allot and starts units; run it as root";
-        return Err(Failure::Usage(why.to_owned()).into());
+        return Err(CliError::Usage(why.to_owned()).into());
     }
     let plan = plan(args)?;
     prepare(&plan)?;
     let mut masters = vec![format!("{}:{MASTER_PORT}", plan.name)];
     match &plan.join {
-        None => begin(&plan, &masters).await?,
+        None => create_cluster(&plan, &masters).await?,
         Some(invitation) => {
             for unit in &plan.roles {
                 masters = join(&plan, *unit, invitation).await?;
             }
             let mut all = masters.clone();
-            if plan.roles.contains(&Unit::Master) {
+            if plan.roles.contains(&SetupUnit::Master) {
                 all.push(format!("{}:{MASTER_PORT}", plan.name));
             }
             write_environment(&plan, &all, &[])?;
@@ -250,36 +252,36 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
 }
 
 /// Creates the users, directories and units that a package has not already installed.
-fn prepare(plan: &Plan) -> anyhow::Result<()> {
+fn prepare(plan: &SetupPlan) -> anyhow::Result<()> {
     for user in [USER, TASK_USER] {
         if allotment_security::accounts::by_name(user)?.is_none() {
             call("useradd", &["--system", "--no-create-home", user])?;
         }
     }
-    for folder in [KEYS, "/var/lib/allot/agent"] {
-        std::fs::create_dir_all(folder).with_context(|| format!("cannot create {folder}"))?;
+    for directory in [KEYS_DIR, "/var/lib/allot/agent"] {
+        std::fs::create_dir_all(directory).with_context(|| format!("cannot create {directory}"))?;
     }
-    give(KEYS, USER, 0o700)?;
+    set_owner_and_mode(KEYS_DIR, USER, 0o700)?;
     let program = std::env::current_exe()?;
     let mut is_new = false;
     for unit in &plan.roles {
         let file = format!("allot-{unit}.service");
-        let folders = [
+        let directories = [
             "/etc/systemd/system",
             "/usr/lib/systemd/system",
             "/lib/systemd/system",
         ];
-        if folders
+        if directories
             .iter()
-            .any(|folder| Path::new(folder).join(&file).exists())
+            .any(|directory| Path::new(directory).join(&file).exists())
         {
             continue;
         }
         let text = unit
             .text()
             .replace("/usr/bin/allot", &program.to_string_lossy());
-        std::fs::create_dir_all(folders[0])?;
-        std::fs::write(Path::new(folders[0]).join(&file), text)?;
+        std::fs::create_dir_all(directories[0])?;
+        std::fs::write(Path::new(directories[0]).join(&file), text)?;
         is_new = true;
     }
     if is_new {
@@ -288,26 +290,31 @@ fn prepare(plan: &Plan) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn write_environment(plan: &Plan, masters: &[String], master_flags: &[&str]) -> anyhow::Result<()> {
-    let mut file = EnvironmentFile::read(ENVIRONMENT)?;
+fn write_environment(
+    plan: &SetupPlan,
+    masters: &[String],
+    master_flags: &[&str],
+) -> anyhow::Result<()> {
+    let mut file = EnvironmentFile::read(ENVIRONMENT_FILE)?;
     file.configure(&plan.name, masters, master_flags);
-    std::fs::write(ENVIRONMENT, file.text()).with_context(|| format!("cannot write {ENVIRONMENT}"))
+    std::fs::write(ENVIRONMENT_FILE, file.text())
+        .with_context(|| format!("cannot write {ENVIRONMENT_FILE}"))
 }
 
 /// Sets up the first machine: its master creates the CA, and the other local components enroll with
 /// it.
-async fn begin(plan: &Plan, masters: &[String]) -> anyhow::Result<()> {
-    if !Path::new(SECRET).exists() {
+async fn create_cluster(plan: &SetupPlan, masters: &[String]) -> anyhow::Result<()> {
+    if !Path::new(SECRET_FILE).exists() {
         let secret = allotment_security::authority::random_hex(32)?;
         write_secret(&secret)?;
     }
     write_environment(plan, masters, &["--secure"])?;
-    start(Unit::Master)?;
-    let begun = clock::now();
+    start(SetupUnit::Master)?;
+    let started_at = clock::now();
     let admin = loop {
-        match Credentials::read(Path::new(ADMIN)) {
+        match Credentials::read(Path::new(ADMIN_CREDENTIALS)) {
             Ok(admin) => break admin,
-            Err(error) if begun.elapsed() > START_TIMEOUT => {
+            Err(error) if started_at.elapsed() > START_TIMEOUT => {
                 return Err(anyhow::anyhow!(error).context(
                     "the master has not created its CA yet; see `journalctl --unit allot-master`",
                 ));
@@ -315,11 +322,11 @@ async fn begin(plan: &Plan, masters: &[String]) -> anyhow::Result<()> {
             Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
         }
     };
-    let own = credentials::file_of_person(None)?;
-    credentials::set_aside(&own)?;
+    let own = credentials::user_file(None)?;
+    credentials::back_up(&own)?;
     admin.material().unwrap_or_default().write(&own)?;
     admin.use_for_process();
-    for unit in plan.roles.iter().filter(|unit| **unit != Unit::Master) {
+    for unit in plan.roles.iter().filter(|unit| **unit != SetupUnit::Master) {
         let invitation = invite(masters, *unit).await?;
         join(plan, *unit, &invitation).await?;
         start(*unit)?;
@@ -328,27 +335,27 @@ async fn begin(plan: &Plan, masters: &[String]) -> anyhow::Result<()> {
 }
 
 /// Creates a join token for a component on this machine.
-async fn invite(masters: &[String], unit: Unit) -> anyhow::Result<Invitation> {
+async fn invite(masters: &[String], unit: SetupUnit) -> anyhow::Result<Invitation> {
     let urls: Vec<String> = masters.iter().map(|master| base_url(master)).collect();
     let mut access = AccessClient::new(rpc::leader(&urls).await?);
-    let is_program = unit.kind() == Kind::Program;
+    let is_program = unit.kind() == PrincipalKind::Program;
     let make = MakeToken {
         kind: unit.kind().to_string(),
         name: is_program.then(|| unit.to_string()),
-        rights: rights(unit),
+        rights: permissions(unit),
         uses: Some(1),
         ..MakeToken::default()
     };
     let change = Some(Change::MakeToken(make));
-    let made = access.change(ChangeAccessRequest { change }).await;
-    let made = made.map_err(|status| anyhow::anyhow!(status.message().to_owned()))?;
-    let token = made.into_inner().token.unwrap_or_default();
-    Ok(token.parse().map_err(Failure::Usage)?)
+    let response = access.change(ChangeAccessRequest { change }).await;
+    let response = response.map_err(|status| anyhow::anyhow!(status.message().to_owned()))?;
+    let token = response.into_inner().token.unwrap_or_default();
+    Ok(token.parse().map_err(CliError::Usage)?)
 }
 
 /// The permissions of a shipped framework.
-fn rights(unit: Unit) -> Vec<String> {
-    if unit.kind() == Kind::Program {
+fn permissions(unit: SetupUnit) -> Vec<String> {
+    if unit.kind() == PrincipalKind::Program {
         vec!["run".to_owned(), "as:*".to_owned()]
     } else {
         Vec::new()
@@ -357,19 +364,23 @@ fn rights(unit: Unit) -> Vec<String> {
 
 /// Obtains a certificate for a component and stores it where its unit expects it. Returns the
 /// masters.
-async fn join(plan: &Plan, unit: Unit, invitation: &Invitation) -> anyhow::Result<Vec<String>> {
-    let (file, owner) = unit.key();
-    let newcomer = EnrollmentRequest {
+async fn join(
+    plan: &SetupPlan,
+    unit: SetupUnit,
+    invitation: &Invitation,
+) -> anyhow::Result<Vec<String>> {
+    let (file, owner) = unit.credentials_file();
+    let enrollment = EnrollmentRequest {
         name: Some(match unit.kind() {
-            Kind::Program => unit.to_string(),
+            PrincipalKind::Program => unit.to_string(),
             _ => plan.name.clone(),
         }),
         hosts: credentials::hosts(&[Some(&plan.name)], std::net::Ipv4Addr::UNSPECIFIED.into()),
     };
-    let enrolled = enroll_as(unit.kind(), invitation, newcomer).await;
-    let enrolled = enrolled.map_err(Failure::Usage)?;
+    let enrolled = enroll_as(unit.kind(), invitation, enrollment).await;
+    let enrolled = enrolled.map_err(CliError::Usage)?;
     enrolled.material.write(Path::new(&file))?;
-    give(&file, owner, 0o600)?;
+    set_owner_and_mode(&file, owner, 0o600)?;
     if let Some(secret) = enrolled.secret {
         write_secret(&secret)?;
     }
@@ -378,12 +389,13 @@ async fn join(plan: &Plan, unit: Unit, invitation: &Invitation) -> anyhow::Resul
 
 fn write_secret(secret: &str) -> anyhow::Result<()> {
     // Restrict the empty file first, so that the secret is never readable by others.
-    let written = std::fs::write(SECRET, "").map(|()| give(SECRET, USER, 0o600));
-    written.with_context(|| format!("cannot write {SECRET}"))??;
-    Ok(std::fs::write(SECRET, format!("{secret}\n"))?)
+    let written =
+        std::fs::write(SECRET_FILE, "").map(|()| set_owner_and_mode(SECRET_FILE, USER, 0o600));
+    written.with_context(|| format!("cannot write {SECRET_FILE}"))??;
+    Ok(std::fs::write(SECRET_FILE, format!("{secret}\n"))?)
 }
 
-fn give(path: &str, user: &str, mode: u32) -> anyhow::Result<()> {
+fn set_owner_and_mode(path: &str, user: &str, mode: u32) -> anyhow::Result<()> {
     use std::os::unix::fs::PermissionsExt as _;
     let known = allotment_security::accounts::by_name(user)?;
     let known = known.with_context(|| format!("user {user} not found"))?;
@@ -392,7 +404,7 @@ fn give(path: &str, user: &str, mode: u32) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn start(unit: Unit) -> anyhow::Result<()> {
+fn start(unit: SetupUnit) -> anyhow::Result<()> {
     call("systemctl", &["enable", "--now", &format!("allot-{unit}")])
 }
 

@@ -10,19 +10,19 @@ use hyper::Method;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use crate::context::Context;
-use crate::exit::Failure;
-use crate::output::{self, Cell, Format, Row, Tone, Watch};
-use crate::rpc::Peer;
+use crate::context::CliContext;
+use crate::exit::CliError;
+use crate::output::{self, CellTone, OutputFormat, TableCell, TableRow, WatchArgs};
+use crate::rpc::PeerComponent;
 use crate::{discover, exit, http, task_io};
 
 /// What follows `allot spark`.
 #[derive(Debug, clap::Subcommand)]
-pub(crate) enum Command {
+pub(crate) enum SparkCommand {
     /// Write a Spark configuration for this cluster and print its directory
     ///
     /// Example: `export SPARK_CONF_DIR=$(allot spark conf --role eng)`
-    Conf(conf::Args),
+    Conf(conf::SparkConfArgs),
     /// List Spark applications
     ///
     /// Example: `allot spark list --all`
@@ -32,19 +32,19 @@ pub(crate) enum Command {
         #[arg(long, short)]
         all: bool,
         #[command(flatten)]
-        watch: Watch,
+        watch: WatchArgs,
     },
     /// Show an application and its executors
     ///
     /// Example: `allot spark show word-count`
-    Show(Named),
+    Show(SparkApplicationArg),
     /// Print the output of an application's driver, or of its latest executor if the driver runs
     /// outside the cluster
     ///
     /// Example: `allot spark logs word-count --executor 2`
     Logs {
         #[command(flatten)]
-        named: Named,
+        named: SparkApplicationArg,
         /// Print the output of the executor with this number
         #[arg(long, short, value_name = "NUMBER")]
         executor: Option<String>,
@@ -59,24 +59,24 @@ pub(crate) enum Command {
         stdout: bool,
     },
     /// Wait for an application to finish, and exit with its exit code
-    Wait(wait::Args),
+    Wait(wait::SparkWaitArgs),
     /// Kill an application's executors, and its driver if it runs in the cluster
     ///
     /// Example: `allot spark rm word-count`
-    Rm(Named),
+    Rm(SparkApplicationArg),
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Named {
+pub(crate) struct SparkApplicationArg {
     /// Application id, id prefix or name
     application: String,
 }
 
 /// Runs the command.
-pub(crate) async fn run(ctx: &Context, command: Command) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(ctx: &CliContext, command: SparkCommand) -> anyhow::Result<ExitCode> {
     match command {
-        Command::Conf(args) => conf::run(ctx, &args).await?,
-        Command::List { all, watch } => {
+        SparkCommand::Conf(args) => conf::run(ctx, &args).await?,
+        SparkCommand::List { all, watch } => {
             let chosen = async || {
                 let mut apps = list(&url(ctx).await?).await?;
                 apps.retain(|app| all || app.ended.is_none());
@@ -84,8 +84,8 @@ pub(crate) async fn run(ctx: &Context, command: Command) -> anyhow::Result<ExitC
             };
             output::listing(ctx.output, watch, chosen).await?;
         }
-        Command::Show(named) => show(ctx.output, &find(ctx, &named.application).await?)?,
-        Command::Logs {
+        SparkCommand::Show(named) => show(ctx.output, &find(ctx, &named.application).await?)?,
+        SparkCommand::Logs {
             named,
             executor,
             follow,
@@ -93,7 +93,7 @@ pub(crate) async fn run(ctx: &Context, command: Command) -> anyhow::Result<ExitC
             stdout,
         } => {
             let app = find(ctx, &named.application).await?;
-            let (pod, id) = writer(&app, executor.as_deref())?;
+            let (pod, id) = log_source(&app, executor.as_deref())?;
             let file = if stdout || (pod.id == "driver" && !stderr) {
                 "stdout"
             } else {
@@ -106,9 +106,9 @@ pub(crate) async fn run(ctx: &Context, command: Command) -> anyhow::Result<ExitC
             )
             .await?;
         }
-        Command::Wait(args) => return Ok(exit::of_command(wait::run(ctx, &args).await)),
-        Command::Rm(named) => {
-            let app = about(ctx, Method::DELETE, &named.application).await?;
+        SparkCommand::Wait(args) => return Ok(exit::of_command(wait::run(ctx, &args).await)),
+        SparkCommand::Rm(named) => {
+            let app = request_application(ctx, Method::DELETE, &named.application).await?;
             output::line(&match (app.state.as_str(), app.mode.as_str()) {
                 ("removed", "client") => format!(
                     "application {} removed; it gets no more executors, so stop its driver where \
@@ -123,12 +123,12 @@ pub(crate) async fn run(ctx: &Context, command: Command) -> anyhow::Result<ExitC
     Ok(ExitCode::SUCCESS)
 }
 
-async fn url(ctx: &Context) -> Result<String, Failure> {
-    discover::framework(ctx, Peer::Spark, "spark", allotment_spark::PORT).await
+async fn url(ctx: &CliContext) -> Result<String, CliError> {
+    discover::framework(ctx, PeerComponent::Spark, "spark", allotment_spark::PORT).await
 }
 
 async fn ask<T: DeserializeOwned>(method: Method, url: &str) -> anyhow::Result<T> {
-    http::request(Peer::Spark, method, url, None)
+    http::request(PeerComponent::Spark, method, url, None)
         .await?
         .ok()?
         .json()
@@ -136,59 +136,66 @@ async fn ask<T: DeserializeOwned>(method: Method, url: &str) -> anyhow::Result<T
 
 async fn list(url: &str) -> anyhow::Result<Vec<AppView>> {
     #[derive(Deserialize)]
-    struct Listing {
+    struct SparkApplicationList {
         applications: Vec<AppView>,
     }
-    let listing: Listing = ask(Method::GET, &format!("{url}/v1/applications")).await?;
+    let listing: SparkApplicationList = ask(Method::GET, &format!("{url}/v1/applications")).await?;
     Ok(listing.applications)
 }
 
-/// The application that `asked` names, with its pods and reasons.
-async fn find(ctx: &Context, asked: &str) -> anyhow::Result<AppView> {
-    about(ctx, Method::GET, asked).await
+/// The application that `query` names, with its pods and reasons.
+async fn find(ctx: &CliContext, query: &str) -> anyhow::Result<AppView> {
+    request_application(ctx, Method::GET, query).await
 }
 
-async fn about(ctx: &Context, method: Method, asked: &str) -> anyhow::Result<AppView> {
+async fn request_application(
+    ctx: &CliContext,
+    method: Method,
+    query: &str,
+) -> anyhow::Result<AppView> {
     let url = url(ctx).await?;
-    let id = pick(list(&url).await?, asked)?;
+    let id = pick(list(&url).await?, query)?;
     ask(method, &format!("{url}/v1/applications/{id}")).await
 }
 
 /// Resolves an id or a name to an id. Names repeat across runs, so a name means the active run, or
 /// else the last one.
-fn pick(apps: Vec<AppView>, asked: &str) -> Result<String, Failure> {
-    let asked = asked.strip_prefix("spark/").unwrap_or(asked);
-    match select(apps, asked).as_slice() {
+fn pick(apps: Vec<AppView>, query: &str) -> Result<String, CliError> {
+    let query = query.strip_prefix("spark/").unwrap_or(query);
+    match select(apps, query).as_slice() {
         [only] => Ok(only.id.clone()),
-        [] => Err(Failure::NotFound(format!(
-            "Spark application {asked:?} not found; see `allot spark list --all`"
+        [] => Err(CliError::NotFound(format!(
+            "Spark application {query:?} not found; see `allot spark list --all`"
         ))),
-        several => Err(Failure::Usage(format!(
-            "{asked:?} matches {} applications; use an id from `allot spark list --all`",
+        several => Err(CliError::Usage(format!(
+            "{query:?} matches {} applications; use an id from `allot spark list --all`",
             several.len()
         ))),
     }
 }
 
 /// The pod whose log is requested, and its task.
-fn writer<'a>(app: &'a AppView, executor: Option<&str>) -> Result<(&'a PodView, &'a str), Failure> {
+fn log_source<'a>(
+    app: &'a AppView,
+    executor: Option<&str>,
+) -> Result<(&'a PodView, &'a str), CliError> {
     let launched = app
         .pods
         .iter()
         .filter_map(|pod| Some((pod, pod.task.as_deref()?)));
-    let meant = launched.filter(|(pod, _)| executor.is_none_or(|id| pod.id == id));
-    meant
+    let candidates = launched.filter(|(pod, _)| executor.is_none_or(|id| pod.id == id));
+    candidates
         .max_by_key(|(pod, _)| pod.id == "driver")
         .ok_or_else(|| {
             let which = executor.map_or_else(String::new, |id| format!(" {id}"));
-            Failure::NotFound(format!(
+            CliError::NotFound(format!(
                 "no executor{which} of {0} ran recently; see `allot spark show {0}`",
                 app.id
             ))
         })
 }
 
-fn show(format: Format, app: &AppView) -> anyhow::Result<()> {
+fn show(format: OutputFormat, app: &AppView) -> anyhow::Result<()> {
     let mut fields = vec![
         ("id", app.id.as_str().into()),
         ("name", app.name.as_str().into()),
@@ -213,24 +220,24 @@ fn show(format: Format, app: &AppView) -> anyhow::Result<()> {
             .filter_map(|(name, text)| Some((name, text?.as_str().into()))),
     );
     output::one(format, app, &fields)?;
-    if format == Format::Table && !app.pods.is_empty() {
+    if format == OutputFormat::Table && !app.pods.is_empty() {
         output::line("")?;
         output::rows(format, &app.pods)?;
     }
     Ok(())
 }
 
-fn state(state: &str) -> Cell {
+fn state(state: &str) -> TableCell {
     let tone = match state {
-        "running" => Tone::Good,
-        "waiting" | "starting" | "leaving" => Tone::Busy,
-        "failed" | "lost" => Tone::Bad,
-        _ => Tone::Dim,
+        "running" => CellTone::Good,
+        "waiting" | "starting" | "leaving" => CellTone::Busy,
+        "failed" | "lost" => CellTone::Bad,
+        _ => CellTone::Dim,
     };
-    Cell::new(state, tone)
+    TableCell::new(state, tone)
 }
 
-impl Row for AppView {
+impl TableRow for AppView {
     const COLUMNS: &'static [&'static str] = &[
         "ID",
         "NAME",
@@ -243,7 +250,7 @@ impl Row for AppView {
         "WHY",
     ];
 
-    fn cells(&self) -> Vec<Cell> {
+    fn cells(&self) -> Vec<TableCell> {
         vec![
             self.id.as_str().into(),
             self.name.as_str().into(),
@@ -258,10 +265,10 @@ impl Row for AppView {
     }
 }
 
-impl Row for PodView {
+impl TableRow for PodView {
     const COLUMNS: &'static [&'static str] = &["EXECUTOR", "STATE", ">FOR", "NODE", "TASK", "WHY"];
 
-    fn cells(&self) -> Vec<Cell> {
+    fn cells(&self) -> Vec<TableCell> {
         vec![
             self.id.as_str().into(),
             state(&self.state),

@@ -14,24 +14,24 @@ use std::time::Duration;
 use allotment_stacks::StackName;
 
 use crate::components::duration;
-use crate::context::Context;
-use crate::output::Watch;
+use crate::context::CliContext;
+use crate::output::WatchArgs;
 
 /// Arguments of `allot stack`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct StackArgs {
     #[command(subcommand)]
-    command: Command,
+    command: StackCommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Command {
+enum StackCommand {
     /// Show what applying a TOSCA or CloudFormation template would change
     ///
     /// Example: `allot stack plan site.yaml --input team=physics`
     Plan {
         #[command(flatten)]
-        template: template::Args,
+        template: template::StackTemplateArgs,
         /// Plan for an empty cluster, without connecting to one; missing inputs are listed, and are
         /// not an error
         #[arg(long)]
@@ -44,12 +44,12 @@ enum Command {
     /// Example: `allot stack apply site.yaml --input team=physics`
     Apply {
         #[command(flatten)]
-        template: template::Args,
+        template: template::StackTemplateArgs,
         /// Leave the resources as they are after a failure, so that you can inspect them
         #[arg(long)]
         no_rollback: bool,
         #[command(flatten)]
-        pace: Pace,
+        pace: StackChangeFlags,
     },
     /// List stacks
     ///
@@ -59,7 +59,7 @@ enum Command {
         /// List only this team's stacks [default: all that you may change]
         team: Option<String>,
         #[command(flatten)]
-        watch: Watch,
+        watch: WatchArgs,
     },
     /// Show a stack's status, resources, drift, outputs and revisions
     ///
@@ -73,7 +73,7 @@ enum Command {
     /// Example: `allot stack rollback site --to 3`
     Rollback {
         #[command(flatten)]
-        stored: Stored,
+        stored: StoredStackArgs,
         /// Return to this revision [default: the previous one; the latest after an unfinished apply]
         #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(u32).range(1..))]
         to: Option<u32>,
@@ -83,13 +83,13 @@ enum Command {
     /// Example: `allot stack rm site`
     Rm {
         #[command(flatten)]
-        stored: Stored,
+        stored: StoredStackArgs,
     },
 }
 
 /// The flags of the commands that need no template.
 #[derive(Debug, clap::Args)]
-struct Stored {
+struct StoredStackArgs {
     /// Name of the stack, as NAME or TEAM/NAME
     stack: StackName,
     /// Show the plan, and change nothing
@@ -99,11 +99,11 @@ struct Stored {
     #[arg(long)]
     delete_volumes: bool,
     #[command(flatten)]
-    pace: Pace,
+    pace: StackChangeFlags,
 }
 
 #[derive(Debug, clap::Args)]
-struct Pace {
+struct StackChangeFlags {
     /// Wait this long for the resources of one stage to become healthy, finish or stop
     #[arg(long, value_parser = duration, default_value = "10m", value_name = "DURATION")]
     timeout: Duration,
@@ -113,24 +113,26 @@ struct Pace {
 }
 
 /// Runs the command.
-pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(ctx: &CliContext, args: StackArgs) -> anyhow::Result<ExitCode> {
     use futures_util::FutureExt as _;
     let command = match &args.command {
-        Command::Plan { template, offline } => {
+        StackCommand::Plan { template, offline } => {
             template::plan(ctx, template, *offline).boxed_local()
         }
-        Command::Apply {
+        StackCommand::Apply {
             template,
             no_rollback,
             pace,
         } => change::apply(ctx, template, !no_rollback, pace).boxed_local(),
-        Command::List { team, watch } => view::list(ctx, team.as_deref(), *watch).boxed_local(),
-        Command::Show { stack } => view::show(ctx, stack).boxed_local(),
-        Command::Rollback { stored, to } => {
-            change::restore(ctx, stored, change::Target::Revision(*to)).boxed_local()
+        StackCommand::List { team, watch } => {
+            view::list(ctx, team.as_deref(), *watch).boxed_local()
         }
-        Command::Rm { stored } => {
-            change::restore(ctx, stored, change::Target::Nothing).boxed_local()
+        StackCommand::Show { stack } => view::show(ctx, stack).boxed_local(),
+        StackCommand::Rollback { stored, to } => {
+            change::restore(ctx, stored, change::RestoreTarget::Revision(*to)).boxed_local()
+        }
+        StackCommand::Rm { stored } => {
+            change::restore(ctx, stored, change::RestoreTarget::Nothing).boxed_local()
         }
     };
     command.await.map(|()| ExitCode::SUCCESS)

@@ -4,30 +4,30 @@ use std::io::IsTerminal as _;
 use std::process::ExitCode;
 
 use allotment_framework_sdk::store::fence::{EPOCH, LEADER, reload_ops};
-use allotment_framework_sdk::{Entry, default_role};
+use allotment_framework_sdk::{StoreKeyEntry, default_role};
 use allotment_proto::allot::store_client::StoreClient;
 use allotment_proto::allot::{StoreCommitRequest, StoreListRequest, StoreOperation};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde::Serialize;
 
-use crate::context::Context;
-use crate::exit::Failure;
-use crate::leader::Leader;
-use crate::output::{self, Cell, Format, Row, Tone};
+use crate::context::CliContext;
+use crate::exit::CliError;
+use crate::leader::LeaderChannel;
+use crate::output::{self, CellTone, OutputFormat, TableCell, TableRow};
 
 /// Frameworks keep confidential values under this key or below it, as Spark does its signing key.
 const SECRET_KEY: &str = "secret";
 
 /// Arguments of `allot store`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct StoreArgs {
     #[command(subcommand)]
-    command: Command,
+    command: StoreCommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Command {
+enum StoreCommand {
     /// List the namespaces, or the keys of one with their sizes
     ///
     /// Example: `allot store list services app/`
@@ -79,10 +79,10 @@ struct NamespaceRow {
     bytes: usize,
 }
 
-impl Row for NamespaceRow {
+impl TableRow for NamespaceRow {
     const COLUMNS: &'static [&'static str] = &["NAMESPACE", ">KEYS", ">BYTES"];
 
-    fn cells(&self) -> Vec<Cell> {
+    fn cells(&self) -> Vec<TableCell> {
         let (keys, bytes) = (self.keys.to_string(), self.bytes.to_string());
         vec![one_line(&self.namespace).into(), keys.into(), bytes.into()]
     }
@@ -95,8 +95,8 @@ struct KeyRow {
     version: u64,
 }
 
-impl From<&Entry> for KeyRow {
-    fn from(entry: &Entry) -> Self {
+impl From<&StoreKeyEntry> for KeyRow {
+    fn from(entry: &StoreKeyEntry) -> Self {
         Self {
             key: entry.key.clone(),
             bytes: entry.value.len(),
@@ -105,15 +105,19 @@ impl From<&Entry> for KeyRow {
     }
 }
 
-impl Row for KeyRow {
+impl TableRow for KeyRow {
     const COLUMNS: &'static [&'static str] = &["KEY", ">BYTES", ">VERSION"];
 
-    fn cells(&self) -> Vec<Cell> {
+    fn cells(&self) -> Vec<TableCell> {
         let is_runtimes = [EPOCH, LEADER, default_role::KEY].contains(&self.key.as_str());
-        let tone = if is_runtimes { Tone::Dim } else { Tone::Plain };
+        let tone = if is_runtimes {
+            CellTone::Dim
+        } else {
+            CellTone::Plain
+        };
         let (bytes, version) = (self.bytes.to_string(), self.version.to_string());
         vec![
-            Cell::new(one_line(&self.key), tone),
+            TableCell::new(one_line(&self.key), tone),
             bytes.into(),
             version.into(),
         ]
@@ -121,7 +125,7 @@ impl Row for KeyRow {
 }
 
 #[derive(Serialize)]
-struct Record {
+struct StoreValueOutput {
     #[serde(flatten)]
     row: KeyRow,
     /// `utf-8` or `base64`.
@@ -135,32 +139,32 @@ struct Deleted<'a> {
     deleted: &'a [String],
 }
 
-pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(ctx: &CliContext, args: StoreArgs) -> anyhow::Result<ExitCode> {
     let client = StoreClient::new(ctx.leader().await?);
-    let mut store = Client { ctx, client };
+    let mut store = StoreCommandClient { ctx, client };
     match args.command {
-        Command::List {
+        StoreCommand::List {
             namespace: None, ..
         } => store.list_namespaces().await?,
-        Command::List {
+        StoreCommand::List {
             namespace: Some(namespace),
             prefix,
         } => store.list_keys(&namespace, prefix.as_deref()).await?,
-        Command::Get { namespace, key } => store.get(&namespace, &key).await?,
-        Command::Rm { namespace, keys } => store.remove(&namespace, keys).await?,
+        StoreCommand::Get { namespace, key } => store.get(&namespace, &key).await?,
+        StoreCommand::Rm { namespace, keys } => store.remove(&namespace, keys).await?,
     }
     Ok(ExitCode::SUCCESS)
 }
 
-struct Client<'a> {
-    ctx: &'a Context,
-    client: StoreClient<Leader>,
+struct StoreCommandClient<'a> {
+    ctx: &'a CliContext,
+    client: StoreClient<LeaderChannel>,
 }
 
-impl Client<'_> {
+impl StoreCommandClient<'_> {
     async fn list_namespaces(&mut self) -> anyhow::Result<()> {
         let mut rows = Vec::new();
-        for Entry { key: namespace, .. } in self.entries("", "").await? {
+        for StoreKeyEntry { key: namespace, .. } in self.entries("", "").await? {
             let entries = self.entries(&namespace, "").await?;
             rows.push(NamespaceRow {
                 namespace,
@@ -175,7 +179,7 @@ impl Client<'_> {
         let entries = self.entries(namespace, prefix.unwrap_or_default()).await?;
         if entries.is_empty() && prefix.is_none() {
             let text = format!("namespace {namespace:?} not found; see `allot store list`");
-            return Err(Failure::NotFound(text).into());
+            return Err(CliError::NotFound(text).into());
         }
         let rows: Vec<_> = entries.iter().map(KeyRow::from).collect();
         output::rows(self.ctx.output, &rows)
@@ -190,11 +194,13 @@ impl Client<'_> {
             );
         }
         match self.ctx.output {
-            Format::Table if std::io::stdout().is_terminal() => {
+            OutputFormat::Table if std::io::stdout().is_terminal() => {
                 output::line(escaped(&entry.value).trim_end_matches('\n'))
             }
-            Format::Table => output::bytes(&entry.value),
-            format @ (Format::Json | Format::Yaml) => output::one(format, &record(&entry), &[]),
+            OutputFormat::Table => output::bytes(&entry.value),
+            format @ (OutputFormat::Json | OutputFormat::Yaml) => {
+                output::one(format, &record(&entry), &[])
+            }
         }
     }
 
@@ -228,7 +234,7 @@ impl Client<'_> {
         };
         let committed = self.client.commit(request).await;
         committed.map_err(|status| self.ctx.refused(&status))?;
-        if self.ctx.output != Format::Table {
+        if self.ctx.output != OutputFormat::Table {
             let deleted = &keys;
             return output::one(self.ctx.output, &Deleted { namespace, deleted }, &[]);
         }
@@ -238,18 +244,22 @@ impl Client<'_> {
         output::text(&lines.collect::<String>())
     }
 
-    async fn entry(&mut self, namespace: &str, key: &str) -> anyhow::Result<Entry> {
+    async fn entry(&mut self, namespace: &str, key: &str) -> anyhow::Result<StoreKeyEntry> {
         let entries = self.entries(namespace, key).await?;
         let found = entries.into_iter().find(|entry| entry.key == key);
         Ok(found.ok_or_else(|| {
-            Failure::NotFound(format!(
+            CliError::NotFound(format!(
                 "key {key:?} not found in namespace {namespace:?}; see `allot store list {}`",
                 one_line(namespace)
             ))
         })?)
     }
 
-    async fn entries(&mut self, namespace: &str, prefix: &str) -> anyhow::Result<Vec<Entry>> {
+    async fn entries(
+        &mut self,
+        namespace: &str,
+        prefix: &str,
+    ) -> anyhow::Result<Vec<StoreKeyEntry>> {
         let request = StoreListRequest {
             namespace: namespace.to_owned(),
             prefix: prefix.to_owned(),
@@ -264,13 +274,13 @@ impl Client<'_> {
     }
 }
 
-fn record(entry: &Entry) -> Record {
+fn record(entry: &StoreKeyEntry) -> StoreValueOutput {
     let is_plain = |text: &&str| !text.contains(needs_escape);
     let (encoding, value) = match str::from_utf8(&entry.value).ok().filter(is_plain) {
         Some(text) => ("utf-8", text.to_owned()),
         None => ("base64", BASE64.encode(&entry.value)),
     };
-    Record {
+    StoreValueOutput {
         row: entry.into(),
         encoding,
         value,
@@ -278,7 +288,7 @@ fn record(entry: &Entry) -> Record {
 }
 
 fn needs_escape(c: char) -> bool {
-    output::is_command(c) && !matches!(c, '\n' | '\t')
+    output::is_terminal_control(c) && !matches!(c, '\n' | '\t')
 }
 
 /// Text that cannot control a terminal. Invalid UTF-8 becomes `\xNN`.

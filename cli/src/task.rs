@@ -5,21 +5,21 @@ use std::process::ExitCode;
 use allotment_operator::task::{find, list};
 use allotment_proto::allot::{KillTaskRequest, TaskView};
 
-use crate::context::Context;
+use crate::context::CliContext;
 use crate::exit;
-use crate::output::{self, Cell, Row, Watch};
+use crate::output::{self, TableCell, TableRow, WatchArgs};
 use crate::task_io::{attach, exec, logs};
 use crate::view;
 
 /// Arguments of `allot task`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct TaskArgs {
     #[command(subcommand)]
-    command: Command,
+    command: TaskCommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Command {
+enum TaskCommand {
     /// List tasks
     ///
     /// Example: `allot task list --framework services --all`
@@ -35,7 +35,7 @@ enum Command {
         #[arg(long)]
         node: Option<String>,
         #[command(flatten)]
-        watch: Watch,
+        watch: WatchArgs,
     },
     /// Show a task
     ///
@@ -60,11 +60,11 @@ enum Command {
     /// Run a command in a task's container
     ///
     /// Example: `allot task exec -it web.3f2a -- sh`
-    Exec(exec::Args),
+    Exec(exec::TaskExecArgs),
     /// Attach to a task's output, and to its terminal if it has one, and exit with its exit code
     ///
     /// Example: `allot task attach web.3f2a`
-    Attach(attach::Args),
+    Attach(attach::TaskAttachArgs),
     /// Kill a task on behalf of its framework
     ///
     /// Example: `allot task kill web.3f2a`
@@ -75,9 +75,9 @@ enum Command {
 }
 
 /// Runs the command.
-pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(ctx: &CliContext, args: TaskArgs) -> anyhow::Result<ExitCode> {
     match args.command {
-        Command::List {
+        TaskCommand::List {
             all,
             framework,
             node,
@@ -86,28 +86,28 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
             let chosen = async || {
                 let mut tasks = list(ctx, None, all).await?;
                 tasks.retain(|task| {
-                    is_of(
+                    matches_filter(
                         framework.as_deref(),
                         &task.framework_id,
                         &task.framework_name,
-                    ) && is_of(node.as_deref(), &task.agent_id, &task.hostname)
+                    ) && matches_filter(node.as_deref(), &task.agent_id, &task.hostname)
                 });
                 Ok(tasks)
             };
-            let some_place = framework.is_some() || node.is_some();
-            if some_place && chosen().await?.is_empty() {
+            let has_filter = framework.is_some() || node.is_some();
+            if has_filter && chosen().await?.is_empty() {
                 // Distinguish an empty result from an unknown framework or node.
-                if let Some(asked) = &framework {
-                    allotment_operator::framework::find(ctx, asked).await?;
+                if let Some(query) = &framework {
+                    allotment_operator::framework::find(ctx, query).await?;
                 }
-                if let Some(asked) = &node {
-                    allotment_operator::node::find(ctx, asked).await?;
+                if let Some(query) = &node {
+                    allotment_operator::node::find(ctx, query).await?;
                 }
             }
             output::listing(ctx.output, watch, chosen).await?;
         }
-        Command::Show { task } => show(ctx, &find(ctx, &task).await?)?,
-        Command::Logs {
+        TaskCommand::Show { task } => show(ctx, &find(ctx, &task).await?)?,
+        TaskCommand::Logs {
             task,
             follow,
             stderr,
@@ -115,21 +115,21 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
             let task = find(ctx, &task).await?;
             logs(&task, if stderr { "stderr" } else { "stdout" }, follow).await?;
         }
-        Command::Exec(args) => {
+        TaskCommand::Exec(args) => {
             let ended = async {
                 let task = find(ctx, &args.task).await?;
                 exec::run(&task, args).await
             };
             return Ok(exit::of_command(ended.await));
         }
-        Command::Attach(args) => {
+        TaskCommand::Attach(args) => {
             let ended = async {
                 let task = find(ctx, &args.task).await?;
                 attach::run(ctx, &task).await
             };
             return Ok(exit::of_command(ended.await));
         }
-        Command::Kill { task } => {
+        TaskCommand::Kill { task } => {
             let task = find(ctx, &task).await?;
             let request = KillTaskRequest {
                 task_id: task.id.clone(),
@@ -144,11 +144,11 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
 }
 
 /// Whether a framework or node matches the filter, by id, id prefix or name.
-fn is_of(asked: Option<&str>, id: &str, name: &str) -> bool {
-    asked.is_none_or(|asked| id.starts_with(asked) || name == asked)
+fn matches_filter(query: Option<&str>, id: &str, name: &str) -> bool {
+    query.is_none_or(|query| id.starts_with(query) || name == query)
 }
 
-fn show(ctx: &Context, task: &TaskView) -> anyhow::Result<()> {
+fn show(ctx: &CliContext, task: &TaskView) -> anyhow::Result<()> {
     output::one(
         ctx.output,
         task,
@@ -174,7 +174,7 @@ fn show(ctx: &Context, task: &TaskView) -> anyhow::Result<()> {
             ("resources", view::resources(&task.resources).into()),
             (
                 "exit status",
-                end(task).unwrap_or_else(|| "-".to_owned()).into(),
+                exit_status(task).unwrap_or_else(|| "-".to_owned()).into(),
             ),
             ("reason", task.reason.as_deref().unwrap_or("-").into()),
             ("message", task.message.as_deref().unwrap_or("-").into()),
@@ -183,7 +183,7 @@ fn show(ctx: &Context, task: &TaskView) -> anyhow::Result<()> {
 }
 
 /// The exit status of the main process, if it has exited.
-fn end(task: &TaskView) -> Option<String> {
+fn exit_status(task: &TaskView) -> Option<String> {
     match (task.exit_code, task.exit_signal) {
         (Some(code), _) => Some(format!("exit {code}")),
         (None, Some(signal)) => Some(format!("signal {signal}")),
@@ -191,7 +191,7 @@ fn end(task: &TaskView) -> Option<String> {
     }
 }
 
-impl Row for TaskView {
+impl TableRow for TaskView {
     const COLUMNS: &'static [&'static str] = &[
         "ID",
         "FRAMEWORK",
@@ -204,7 +204,7 @@ impl Row for TaskView {
         "MESSAGE",
     ];
 
-    fn cells(&self) -> Vec<Cell> {
+    fn cells(&self) -> Vec<TableCell> {
         let message = self.message.clone().filter(|m| !m.is_empty());
         vec![
             self.id.as_str().into(),
@@ -215,7 +215,10 @@ impl Row for TaskView {
             self.executor_id.as_deref().unwrap_or("-").into(),
             output::short(view::scalar(&self.resources, "cpus")).into(),
             output::mib(view::scalar(&self.resources, "mem")).into(),
-            message.or_else(|| end(self)).unwrap_or_default().into(),
+            message
+                .or_else(|| exit_status(self))
+                .unwrap_or_default()
+                .into(),
         ]
     }
 }

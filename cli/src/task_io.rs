@@ -11,16 +11,17 @@ mod writer;
 use allotment_proto::allot::sandbox_client::SandboxClient;
 use allotment_proto::allot::{SandboxReadRequest, TaskView};
 
-pub(crate) use attach::{Left, at_terminal};
+pub(crate) use attach::{AttachEndReason, attach_terminal};
 pub(crate) use terminal::window;
 
 use crate::output;
-use crate::rpc::{self, Peer};
+use crate::rpc::{self, PeerComponent};
 
 /// Streams one file of the task's sandbox to stdout.
 pub(crate) async fn logs(task: &TaskView, file: &str, follow: bool) -> anyhow::Result<()> {
-    let channel = rpc::connect(Peer::Agent, &task.agent_url).await?;
-    let refused = |status: tonic::Status| rpc::refused(Peer::Agent, &task.agent_url, &status);
+    let channel = rpc::connect(PeerComponent::Agent, &task.agent_url).await?;
+    let refused =
+        |status: tonic::Status| rpc::call_error(PeerComponent::Agent, &task.agent_url, &status);
     let mut chunks = SandboxClient::new(channel)
         .max_decoding_message_size(allotment_proto::MESSAGE_LEN_MAX)
         .read(SandboxReadRequest {
@@ -37,7 +38,7 @@ pub(crate) async fn logs(task: &TaskView, file: &str, follow: bool) -> anyhow::R
         .into_inner();
     while let Some(chunk) = chunks.message().await.map_err(refused)? {
         if chunk.gap() {
-            output::complain(&format!(
+            output::print_error(&format!(
                 "earlier output may be missing: {file} was rotated and deleted faster than it \
                  could be read"
             ));

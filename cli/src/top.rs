@@ -18,21 +18,21 @@ use allotment_page::escaped;
 use hyper::Method;
 use serde_json::Value;
 
-use crate::context::{Context, base_url};
+use crate::context::{CliContext, base_url};
 use crate::http;
-use crate::output::{self, Format};
-use crate::rpc::Peer;
-use place::{Deed, Place, Screen, Task};
-use screens::Known;
+use crate::output::{self, OutputFormat};
+use crate::rpc::PeerComponent;
+use place::{TopAction, TopNavigation, TopScreen, TopTaskRef};
+use screens::TopData;
 use terminal::FullScreen;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Queries a route on the leading master.
-async fn ask(ctx: &Context, route: &str) -> anyhow::Result<Value> {
+async fn query(ctx: &CliContext, route: &str) -> anyhow::Result<Value> {
     let at = async |master: &str| {
         http::request(
-            Peer::Master,
+            PeerComponent::Master,
             Method::GET,
             &format!("{master}/ui/api/{route}"),
             None,
@@ -55,34 +55,34 @@ async fn ask(ctx: &Context, route: &str) -> anyhow::Result<Value> {
     }
 }
 
-async fn fetch(ctx: &Context, place: Place) -> anyhow::Result<Known> {
-    let mut known = Known {
-        cluster: ask(ctx, "cluster").await?,
-        ..Known::default()
+async fn fetch(ctx: &CliContext, place: TopNavigation) -> anyhow::Result<TopData> {
+    let mut known = TopData {
+        cluster: query(ctx, "cluster").await?,
+        ..TopData::default()
     };
     let filter = format!("text={}&skip={}", escaped(&place.search), place.skip);
     // A part that is unavailable is replaced with its error message.
     let part = async |route: String| {
-        ask(ctx, &route)
+        query(ctx, &route)
             .await
             .unwrap_or_else(|why| why.to_string().into())
     };
     match &place.screen {
-        Screen::Tasks => {
+        TopScreen::Tasks => {
             let state = if place.ended { "ended" } else { "" };
-            known.list = ask(ctx, &format!("tasks?{filter}&state={state}")).await?;
-            known.attention = ask(ctx, "attention").await?;
+            known.list = query(ctx, &format!("tasks?{filter}&state={state}")).await?;
+            known.attention = query(ctx, "attention").await?;
         }
-        Screen::Agents => known.list = ask(ctx, &format!("agents?{filter}")).await?,
-        Screen::Frameworks => {}
-        Screen::Why => known.attention = ask(ctx, "attention").await?,
-        Screen::Task(task, file) => {
+        TopScreen::Agents => known.list = query(ctx, &format!("agents?{filter}")).await?,
+        TopScreen::Frameworks => {}
+        TopScreen::Why => known.attention = query(ctx, "attention").await?,
+        TopScreen::Task(task, file) => {
             let named = format!(
                 "id={}&framework={}",
                 escaped(&task.id),
                 escaped(&task.framework)
             );
-            known.task = ask(ctx, &format!("task?{named}")).await?;
+            known.task = query(ctx, &format!("task?{named}")).await?;
             (known.usage, known.tail) = tokio::join!(
                 part(format!("usage?{named}")),
                 part(format!("tail?{named}&path={file}")),
@@ -94,7 +94,7 @@ async fn fetch(ctx: &Context, place: Place) -> anyhow::Result<Known> {
 
 /// Runs `allot task exec` as a child process, so that its keyboard reader ends with it. Returns its
 /// error output.
-async fn shell(ctx: &Context, task: &Task) -> anyhow::Result<String> {
+async fn shell(ctx: &CliContext, task: &TopTaskRef) -> anyhow::Result<String> {
     let mut exec = tokio::process::Command::new(std::env::current_exe()?);
     exec.env("ALLOT_MASTER", &ctx.master);
     exec.envs(
@@ -112,56 +112,63 @@ async fn shell(ctx: &Context, task: &Task) -> anyhow::Result<String> {
 }
 
 /// Runs the command. If it is not on a terminal, prints a single snapshot.
-pub(crate) async fn run(ctx: &Context) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(ctx: &CliContext) -> anyhow::Result<ExitCode> {
     // This reports unreachable masters as every other command does, and renews credentials.
     ctx.leader().await?;
-    let mut place = Place::default();
+    let mut place = TopNavigation::default();
     let known = fetch(ctx, place.clone()).await?;
-    if ctx.output != Format::Table {
-        output::one(ctx.output, &known.glance(), &[])?;
+    if ctx.output != OutputFormat::Table {
+        output::one(ctx.output, &known.overview(), &[])?;
     } else if stdin().is_terminal() && stdout().is_terminal() {
         tokio::select! {
             watched = watch(ctx, &mut place, known) => watched?,
             () = terminal::signalled()? => {}
         }
     } else {
-        output::line(&screens::whole(&place, &known, output::colours_on_stdout()).join("\n"))?;
+        output::line(
+            &screens::render_for_pipe(&place, &known, output::colours_on_stdout()).join("\n"),
+        )?;
     }
     Ok(ExitCode::SUCCESS)
 }
 
-async fn watch(ctx: &Context, place: &mut Place, mut known: Known) -> anyhow::Result<()> {
+async fn watch(
+    ctx: &CliContext,
+    place: &mut TopNavigation,
+    mut known: TopData,
+) -> anyhow::Result<()> {
     let fetch_in = async |pause, place| {
         tokio::time::sleep(pause).await;
         fetch(ctx, place).await
     };
-    let mut screen = FullScreen::begin()?;
+    let mut screen = FullScreen::enter()?;
     let mut fetching = Box::pin(fetch_in(INTERVAL, place.clone()));
     // The error of the last refresh, and the result of the last key press.
-    let (mut trouble, mut note) = (String::new(), String::new());
+    let (mut refresh_error, mut note) = (String::new(), String::new());
     loop {
-        screen.draw(|frame| draw::draw(frame, place, &known, &[&*trouble, &note].concat()))?;
+        screen
+            .draw(|frame| draw::draw(frame, place, &known, &[&*refresh_error, &note].concat()))?;
         tokio::select! {
             fetched = &mut fetching => {
                 match fetched {
-                    Ok(new) => (known, trouble) = (new, String::new()),
-                    Err(why) => trouble = why.to_string(),
+                    Ok(new) => (known, refresh_error) = (new, String::new()),
+                    Err(why) => refresh_error = why.to_string(),
                 }
                 fetching.set(fetch_in(INTERVAL, place.clone()));
             }
             keys = keys::next() => for key in keys? {
                 note.clear();
                 match place.on_key(key, &known) {
-                    Deed::Draw => {}
-                    Deed::Quit => return Ok(()),
-                    Deed::Fetch => {
-                        known = Known { cluster: known.cluster, attention: known.attention, ..Known::default() };
+                    TopAction::Draw => {}
+                    TopAction::Quit => return Ok(()),
+                    TopAction::Fetch => {
+                        known = TopData { cluster: known.cluster, attention: known.attention, ..TopData::default() };
                         fetching.set(fetch_in(Duration::ZERO, place.clone()));
                     }
-                    Deed::Shell(task) => {
+                    TopAction::Shell(task) => {
                         drop(screen);
                         note = shell(ctx, &task).await?;
-                        screen = FullScreen::begin()?;
+                        screen = FullScreen::enter()?;
                     }
                 }
             },

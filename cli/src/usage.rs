@@ -5,16 +5,16 @@ use std::process::ExitCode;
 use allotment_proto::allot::{GetUsageRequest, UsageRow, UsageView};
 use jiff::Timestamp;
 
-use crate::context::Context;
-use crate::exit::Failure;
-use crate::output::{self, Cell, Format, Tone};
+use crate::context::CliContext;
+use crate::exit::CliError;
+use crate::output::{self, CellTone, OutputFormat, TableCell};
 use crate::values::time;
 
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "Example:\n  allot usage --since 2026-11-01 --until 2026-12-01 --by user --csv"
 )]
-pub(crate) struct Args {
+pub(crate) struct UsageArgs {
     /// Start at this UTC date (2026-11-01), time (2026-11-01T08:00+01:00) or age (12h, 7d)
     /// [default: 30 days before the end]
     #[arg(long, value_name = "TIME", value_parser = |text: &str| time(text, Timestamp::now()))]
@@ -40,10 +40,10 @@ pub(crate) struct Args {
 }
 
 /// Runs the command.
-pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
-    if args.csv && ctx.output != Format::Table {
+pub(crate) async fn run(ctx: &CliContext, args: UsageArgs) -> anyhow::Result<ExitCode> {
+    if args.csv && ctx.output != OutputFormat::Table {
         return Err(
-            Failure::Usage("--csv conflicts with --output: use one of them".to_owned()).into(),
+            CliError::Usage("--csv conflicts with --output: use one of them".to_owned()).into(),
         );
     }
     let request = GetUsageRequest {
@@ -62,8 +62,8 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
         answer => answer.map_err(|status| ctx.refused(&status))?.into_inner(),
     };
     match ctx.output {
-        Format::Table if args.csv => output::text(&allotment_page::usage_csv(&view))?,
-        Format::Table => print_table(&view)?,
+        OutputFormat::Table if args.csv => output::text(&allotment_page::usage_csv(&view))?,
+        OutputFormat::Table => print_table(&view)?,
         format => output::one(format, &view, &[])?,
     }
     for warning in &view.warnings {
@@ -95,13 +95,13 @@ fn print_table(view: &UsageView) -> anyhow::Result<()> {
         ">GPU-USED",
     ]);
     let mut rows: Vec<_> = view.rows.iter().map(cells).collect();
-    let label =
-        (0..groups.len()).map(|i| Cell::new(if i == 0 { "(total)" } else { "" }, Tone::Dim));
+    let label = (0..groups.len())
+        .map(|i| TableCell::new(if i == 0 { "(total)" } else { "" }, CellTone::Dim));
     rows.push(label.chain(cells(&view.total)).collect());
     output::cells(&columns, &rows)
 }
 
-fn cells(row: &UsageRow) -> Vec<Cell> {
+fn cells(row: &UsageRow) -> Vec<TableCell> {
     let names = [&row.role, &row.user, &row.framework].into_iter().flatten();
     let hours = [
         Some(row.allocated_core_hours),
@@ -112,13 +112,13 @@ fn cells(row: &UsageRow) -> Vec<Cell> {
         row.used_gpu_hours,
     ];
     let hours = hours.map(|hours| match hours {
-        None => Cell::new("unknown", Tone::Dim),
+        None => TableCell::new("unknown", CellTone::Dim),
         Some(n) if n > 0.0 && n < 0.001 => "<0.001".into(),
         Some(n) => format!("{n:.3}").into(),
     });
     names
-        .map(Cell::from)
-        .chain([Cell::from(row.tasks_started.to_string())])
+        .map(TableCell::from)
+        .chain([TableCell::from(row.tasks_started.to_string())])
         .chain(hours)
         .collect()
 }

@@ -11,7 +11,7 @@ use jiff::tz::TimeZone;
 use jiff::{Span, Timestamp, civil};
 
 use crate::amount;
-use crate::exit::Failure;
+use crate::exit::CliError;
 
 /// Parses a date, a time or an age into seconds since the Unix epoch.
 pub(crate) fn time(text: &str, now: Timestamp) -> Result<u64, &'static str> {
@@ -35,7 +35,7 @@ pub(crate) fn time(text: &str, now: Timestamp) -> Result<u64, &'static str> {
     u64::try_from(time.as_second()).map_err(|_| "use a time in 1970 or later")
 }
 
-pub(crate) fn amounts(text: &str) -> Result<Amounts, String> {
+pub(crate) fn amounts(text: &str) -> Result<QuotaAmounts, String> {
     let wrong = || {
         "use name=amount pairs, separated by commas, such as cpus=8,mem=16g (MiB without a \
              unit)"
@@ -54,12 +54,12 @@ pub(crate) fn amounts(text: &str) -> Result<Amounts, String> {
         })
     };
     let parts: Option<Vec<_>> = text.split(',').map(one).collect();
-    parts.map(Amounts).ok_or_else(|| wrong().to_owned())
+    parts.map(QuotaAmounts).ok_or_else(|| wrong().to_owned())
 }
 
 /// `cpus=8,mem=16384`.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Amounts(pub(crate) Vec<ScalarView>);
+pub(crate) struct QuotaAmounts(pub(crate) Vec<ScalarView>);
 
 /// Reads a shutdown delay, which may be `0` without a unit.
 pub(crate) fn shutdown_delay(text: &str) -> Result<Duration, String> {
@@ -76,7 +76,7 @@ pub(crate) fn name(text: &str) -> Result<String, FunctionDefinitionError> {
 pub(crate) fn variables(
     files: &[PathBuf],
     given: &[String],
-) -> Result<BTreeMap<String, String>, Failure> {
+) -> Result<BTreeMap<String, String>, CliError> {
     let mut env = BTreeMap::new();
     for file in files {
         env.extend(variables_in(file)?);
@@ -89,12 +89,12 @@ pub(crate) fn variables(
 }
 
 /// Parses `K=V`, or `K` with its value from the local environment.
-fn variable(text: &str) -> Result<(String, String), Failure> {
+fn variable(text: &str) -> Result<(String, String), CliError> {
     let (key, value) = match text.split_once('=') {
         Some((key, value)) => (key.to_owned(), value.to_owned()),
         None => {
             let value = std::env::var(text).map_err(|error| {
-                Failure::Usage(format!(
+                CliError::Usage(format!(
                     "--env {text} copies a local variable, which cannot be read ({error}); use \
                      --env {text}=VALUE"
                 ))
@@ -103,7 +103,7 @@ fn variable(text: &str) -> Result<(String, String), Failure> {
         }
     };
     if key.is_empty() || key.contains('\0') || value.contains('\0') {
-        return Err(Failure::Usage(format!(
+        return Err(CliError::Usage(format!(
             "--env {key:?} is not a valid variable name; use --env NAME=VALUE"
         )));
     }
@@ -112,10 +112,10 @@ fn variable(text: &str) -> Result<(String, String), Failure> {
 
 /// Reads an environment file as Docker does: values are literal, including quotes, and a bare name
 /// takes its value from the local environment if it is set there.
-fn variables_in(file: &Path) -> Result<Vec<(String, String)>, Failure> {
+fn variables_in(file: &Path) -> Result<Vec<(String, String)>, CliError> {
     let place = file.display();
     let text = std::fs::read_to_string(file)
-        .map_err(|error| Failure::Usage(format!("cannot read {place}: {error}")))?;
+        .map_err(|error| CliError::Usage(format!("cannot read {place}: {error}")))?;
     let mut variables = Vec::new();
     let text = text.trim_start_matches('\u{feff}');
     for (n, line) in text.lines().enumerate() {
@@ -128,7 +128,7 @@ fn variables_in(file: &Path) -> Result<Vec<(String, String)>, Failure> {
             None => (line, std::env::var(line).ok()),
         };
         if key.is_empty() || key.contains(char::is_whitespace) || line.contains('\0') {
-            return Err(Failure::Usage(format!(
+            return Err(CliError::Usage(format!(
                 "{place}, line {}: {key:?} is not a valid variable name; use NAME=VALUE",
                 n + 1
             )));

@@ -3,7 +3,7 @@
 pub(crate) use allotment_operator::view::{pick, scalar};
 use allotment_proto::allot::{ResourcesView, ScalarView};
 
-use crate::output::{self, Cell, Tone};
+use crate::output::{self, CellTone, TableCell};
 
 /// `1.5/4`: used and total cores.
 pub(crate) fn cpus_of(used: &ResourcesView, total: &ResourcesView) -> String {
@@ -22,7 +22,7 @@ pub(crate) fn resources(view: &ResourcesView) -> String {
     let scalars = view.scalars.iter().map(scalar_text);
     let ranges = view.ranges.iter().map(|range| {
         let lot = range.lot.as_deref().unwrap_or_default();
-        format!("{}{lot} {}", range.name, few(&range.value))
+        format!("{}{lot} {}", range.name, abbreviate_ranges(&range.value))
     });
     let parts: Vec<_> = scalars.chain(ranges).collect();
     if parts.is_empty() {
@@ -34,10 +34,10 @@ pub(crate) fn resources(view: &ResourcesView) -> String {
 
 /// Formats ranges such as `[31000-31001, 31005-31005]`. Many small tasks can leave hundreds, so
 /// only the first ones are shown. JSON has them all.
-fn few(ranges: &str) -> String {
-    const FEW: usize = 8;
+fn abbreviate_ranges(ranges: &str) -> String {
+    const RANGES_SHOWN: usize = 8;
     let all = ranges.trim_start_matches('[').trim_end_matches(']');
-    match all.match_indices(", ").nth(FEW - 1) {
+    match all.match_indices(", ").nth(RANGES_SHOWN - 1) {
         Some((end, _)) => {
             let (first, rest) = all.split_at(end);
             format!("{first} and {} more", rest.matches(", ").count())
@@ -70,28 +70,28 @@ pub(crate) fn percent(share: f64) -> String {
 }
 
 /// The state of an agent, framework or task in its colour.
-pub(crate) fn state(state: &str) -> Cell {
+pub(crate) fn state(state: &str) -> TableCell {
     let tone = match state {
-        "registered" | "connected" | "active" | "TASK_RUNNING" => Tone::Good,
-        "TASK_FINISHED" => Tone::Dim,
+        "registered" | "connected" | "active" | "TASK_RUNNING" => CellTone::Good,
+        "TASK_FINISHED" => CellTone::Dim,
         "TASK_STAGING" | "TASK_STARTING" | "TASK_KILLING" | "recovering" | "recovered"
-        | "draining" | "drained" | "deactivated" => Tone::Busy,
-        "TASK_KILLED" => Tone::Plain,
-        _ => Tone::Bad,
+        | "draining" | "drained" | "deactivated" => CellTone::Busy,
+        "TASK_KILLED" => CellTone::Plain,
+        _ => CellTone::Bad,
     };
-    Cell::new(state, tone)
+    TableCell::new(state, tone)
 }
 
 /// The colour of an event, from the last word of its kind.
-pub(crate) fn tone(kind: &str) -> Tone {
+pub(crate) fn tone(kind: &str) -> CellTone {
     match kind.rsplit('-').next().unwrap_or(kind) {
         "registered" | "reregistered" | "connected" | "subscribed" | "running" | "accepted" => {
-            Tone::Good
+            CellTone::Good
         }
         "failed" | "lost" | "error" | "unreachable" | "disconnected" | "dropped" | "gone"
-        | "silent" | "suspected" | "full" | "refused" => Tone::Bad,
-        "staging" | "starting" | "killing" | "sent" | "rescinded" | "expired" => Tone::Busy,
-        _ => Tone::Plain,
+        | "silent" | "suspected" | "full" | "refused" => CellTone::Bad,
+        "staging" | "starting" | "killing" | "sent" | "rescinded" | "expired" => CellTone::Busy,
+        _ => CellTone::Plain,
     }
 }
 
@@ -100,13 +100,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_hundreds_of_ranges_the_first_are_shown() {
+    fn only_the_first_of_many_ranges_are_shown() {
         let ranges = |n: u32| {
             let each: Vec<String> = (0..n).map(|i| format!("{i}-{i}")).collect();
             format!("[{}]", each.join(", "))
         };
-        assert_eq!(few("[31000-31999]"), "31000-31999");
-        assert!(few(&ranges(8)).ends_with(", 7-7"));
-        assert!(few(&ranges(300)).ends_with(", 7-7 and 292 more"));
+        assert_eq!(abbreviate_ranges("[31000-31999]"), "31000-31999");
+        assert!(abbreviate_ranges(&ranges(8)).ends_with(", 7-7"));
+        assert!(abbreviate_ranges(&ranges(300)).ends_with(", 7-7 and 292 more"));
     }
 }

@@ -9,19 +9,19 @@ mod relocate;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use crate::context::Context;
-use crate::inventory::{Inventory, Selector, State, Volume};
-use crate::output::{self, Cell, Format, Row, Tone, Watch};
+use crate::context::CliContext;
+use crate::inventory::{ListedVolume, ListedVolumeState, VolumeInventory, VolumeSelector};
+use crate::output::{self, CellTone, OutputFormat, TableCell, TableRow, WatchArgs};
 
 /// Arguments of `allot volume`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct VolumeArgs {
     #[command(subcommand)]
-    command: Command,
+    command: VolumeCommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Command {
+enum VolumeCommand {
     /// List volumes with their owners, sizes and nodes
     ///
     /// Example: `allot volume list --orphans`
@@ -34,18 +34,18 @@ enum Command {
         #[arg(long)]
         orphans: bool,
         #[command(flatten)]
-        watch: Watch,
+        watch: WatchArgs,
     },
     /// Show a volume
     ///
     /// Example: `allot volume show /db`
-    Show(Selector),
+    Show(VolumeSelector),
     /// Save the files of an unused volume as a tar archive
     ///
     /// Example: `allot volume export /db db.tar`
     Export {
         #[command(flatten)]
-        selector: Selector,
+        selector: VolumeSelector,
         /// The file to write, or - for standard output
         file: PathBuf,
     },
@@ -54,7 +54,7 @@ enum Command {
     /// Example: `allot volume import /db db.tar --replace`
     Import {
         #[command(flatten)]
-        selector: Selector,
+        selector: VolumeSelector,
         /// The file to read, or - for standard input
         file: PathBuf,
         /// Delete the files that the volume has now
@@ -69,7 +69,7 @@ enum Command {
     /// Example: `allot volume move /db --to node2`
     Move {
         #[command(flatten)]
-        selector: Selector,
+        selector: VolumeSelector,
         /// The new node
         #[arg(long, value_name = "NODE")]
         to: String,
@@ -82,7 +82,7 @@ enum Command {
     #[command(visible_alias = "remove")]
     Rm {
         #[command(flatten)]
-        selector: Selector,
+        selector: VolumeSelector,
         /// Also destroy a persistent volume that is not an orphan
         #[arg(long)]
         force: bool,
@@ -90,9 +90,9 @@ enum Command {
 }
 
 /// Runs the command.
-pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(ctx: &CliContext, args: VolumeArgs) -> anyhow::Result<ExitCode> {
     match args.command {
-        Command::List {
+        VolumeCommand::List {
             node,
             orphans,
             watch,
@@ -102,21 +102,21 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
                 None => None,
             };
             let list = async || {
-                let mut all = Inventory::gather(ctx, node.as_deref(), true).await?;
-                all.gaps.iter().for_each(|gap| output::note(gap));
+                let mut all = VolumeInventory::gather(ctx, node.as_deref(), true).await?;
+                all.warnings.iter().for_each(|gap| output::note(gap));
                 all.volumes.retain(|it| !orphans || it.is_orphan);
                 Ok(all.volumes)
             };
             output::listing(ctx.output, watch, list).await?;
         }
-        Command::Show(selector) => show(
+        VolumeCommand::Show(selector) => show(
             ctx,
-            Inventory::gather(ctx, None, true)
+            VolumeInventory::gather(ctx, None, true)
                 .await?
                 .select(&selector)?,
         )?,
-        Command::Export { selector, file } => archive::export(ctx, &selector, &file).await?,
-        Command::Import {
+        VolumeCommand::Export { selector, file } => archive::export(ctx, &selector, &file).await?,
+        VolumeCommand::Import {
             selector,
             file,
             replace,
@@ -124,48 +124,48 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
         } => {
             archive::import(ctx, &selector, &file, replace, to.as_deref()).await?;
         }
-        Command::Move { selector, to } => relocate::move_to(ctx, &selector, &to).await?,
-        Command::Rm { selector, force } => relocate::remove(ctx, &selector, force).await?,
+        VolumeCommand::Move { selector, to } => relocate::move_to(ctx, &selector, &to).await?,
+        VolumeCommand::Rm { selector, force } => relocate::remove(ctx, &selector, force).await?,
     }
     Ok(ExitCode::SUCCESS)
 }
 
 /// Prints the result of a change.
-fn report(ctx: &Context, result: &str, ids: &[&str], node: &str) -> anyhow::Result<()> {
-    if ctx.output == Format::Table {
+fn report(ctx: &CliContext, result: &str, ids: &[&str], node: &str) -> anyhow::Result<()> {
+    if ctx.output == OutputFormat::Table {
         let line = format!("{result} {} (node {node})", ids.join(", "));
-        return output::line(&output::readable(&line));
+        return output::line(&output::sanitize(&line));
     }
     let object = serde_json::json!({ "result": result, "volumes": ids, "node": node });
     output::one(ctx.output, &object, &[])
 }
 
-fn size(mib: Option<f64>) -> Cell {
+fn size(mib: Option<f64>) -> TableCell {
     mib.map_or_else(|| "-".to_owned(), output::mib).into()
 }
 
-impl Row for Volume {
+impl TableRow for ListedVolume {
     const COLUMNS: &'static [&'static str] =
         &["VOLUME", "KIND", "OWNER", "STATE", ">SIZE", ">USED", "NODE"];
 
-    fn cells(&self) -> Vec<Cell> {
+    fn cells(&self) -> Vec<TableCell> {
         let owner = match &self.owner {
             Some(owner) => owner.as_str().into(),
-            None if self.is_orphan => Cell::new("orphan", Tone::Busy),
+            None if self.is_orphan => TableCell::new("orphan", CellTone::Busy),
             None => "-".into(),
         };
         let tone = match self.state {
-            State::InUse => Tone::Good,
-            State::Unused => Tone::Dim,
-            State::Leaving | State::Incomplete => Tone::Busy,
-            State::Unreachable | State::Missing => Tone::Bad,
+            ListedVolumeState::InUse => CellTone::Good,
+            ListedVolumeState::Unused => CellTone::Dim,
+            ListedVolumeState::Leaving | ListedVolumeState::Incomplete => CellTone::Busy,
+            ListedVolumeState::Unreachable | ListedVolumeState::Missing => CellTone::Bad,
         };
         let word = |value: serde_json::Value| value.as_str().unwrap_or_default().to_owned();
         vec![
             self.id.as_str().into(),
             word(serde_json::json!(self.kind)).into(),
             owner,
-            Cell::new(word(serde_json::json!(self.state)), tone),
+            TableCell::new(word(serde_json::json!(self.state)), tone),
             size(self.size_mib),
             size(self.used_mib),
             self.node.as_str().into(),
@@ -173,9 +173,9 @@ impl Row for Volume {
     }
 }
 
-fn show(ctx: &Context, volume: &Volume) -> anyhow::Result<()> {
+fn show(ctx: &CliContext, volume: &ListedVolume) -> anyhow::Result<()> {
     let names = ["id", "kind", "owner", "state", "size", "used", "node"];
-    let mut fields: Vec<(&str, Cell)> = names.into_iter().zip(volume.cells()).collect();
+    let mut fields: Vec<(&str, TableCell)> = names.into_iter().zip(volume.cells()).collect();
     let tasks = Some(volume.tasks.join(", ")).filter(|it| !it.is_empty());
     for (name, value) in [
         ("framework", &volume.framework),

@@ -9,13 +9,13 @@ use std::process::ExitCode;
 use allotment_operator::why::{why_app, why_job};
 use allotment_proto::allot::{WhyRequest, WhyResponse};
 
-use crate::context::Context;
-use crate::exit::Failure;
-use crate::explanations::{self, tell};
+use crate::context::CliContext;
+use crate::exit::CliError;
+use crate::explanations::{self, print_explanation};
 
 /// Arguments of `allot why`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct WhyArgs {
     /// App (/web), job (12 or 12.3), work of any framework (NAME/ID, such as spark/word-count),
     /// task, framework, node or role. If the name is ambiguous, put the kind first: `allot why role web`
     #[arg(value_name = "[KIND] SUBJECT", num_args = 1..=2, required = true)]
@@ -32,34 +32,34 @@ const KINDS: [(&str, &str); 5] = [
 ];
 
 /// Runs the command.
-pub(crate) async fn run(ctx: &Context, args: &Args) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(ctx: &CliContext, args: &WhyArgs) -> anyhow::Result<ExitCode> {
     let (kind, subject) = match args.subject.as_slice() {
         [kind, subject] => {
             let known = KINDS.iter().find(|(name, _)| name == kind);
             let (_, kind) = known.ok_or_else(|| {
-                Failure::Usage(format!(
+                CliError::Usage(format!(
                     "{kind:?} is not a valid kind; use framework, node, task or role, or omit it"
                 ))
             })?;
             (Some((*kind).to_owned()), subject.as_str())
         }
         [subject] => (None, subject.as_str()),
-        _ => return Err(Failure::Usage("specify one subject".to_owned()).into()),
+        _ => return Err(CliError::Usage("specify one subject".to_owned()).into()),
     };
     if kind.is_some() {
         ask_master(ctx, subject, kind).await?;
     } else if subject.starts_with('/') {
         let answer = why_app(ctx, subject).await?;
-        tell(
+        print_explanation(
             ctx.output,
             &format!("app {subject}"),
             &answer,
             &answer.lines,
         )?;
-    } else if let Some(asked) = job(subject) {
-        let (asked, answer) = why_job(ctx, asked).await?;
-        let title = format!("job {}.{}", asked.cluster, asked.proc);
-        tell(ctx.output, &title, &answer, &answer.lines)?;
+    } else if let Some(job_id) = job(subject) {
+        let (job_id, answer) = why_job(ctx, job_id).await?;
+        let title = format!("job {}.{}", job_id.cluster, job_id.proc);
+        print_explanation(ctx.output, &title, &answer, &answer.lines)?;
     } else {
         why_anything(ctx, subject).await?;
     }
@@ -68,15 +68,17 @@ pub(crate) async fn run(ctx: &Context, args: &Args) -> anyhow::Result<ExitCode> 
 
 /// Explains a subject of unknown kind. The framework that it names is asked first, because a role
 /// can also be called `NAME/ID`.
-async fn why_anything(ctx: &Context, subject: &str) -> anyhow::Result<()> {
+async fn why_anything(ctx: &CliContext, subject: &str) -> anyhow::Result<()> {
     let all = explanations::list(ctx).await?;
     let named = subject
         .split_once('/')
         .and_then(|(name, id)| Some((all.iter().find(|framework| framework.name == name)?, id)));
     if let Some((framework, id)) = named {
         let error = match framework.explain(Some(id)).await {
-            Ok(items) if !items.is_empty() => return explanations::tell_all(ctx.output, &items),
-            Ok(_) => Failure::NotFound(format!(
+            Ok(items) if !items.is_empty() => {
+                return explanations::print_explanations(ctx.output, &items);
+            }
+            Ok(_) => CliError::NotFound(format!(
                 "framework {} has no workload named {id:?}; `allot why framework {0}` lists what \
                  is waiting or failing",
                 framework.name
@@ -87,17 +89,17 @@ async fn why_anything(ctx: &Context, subject: &str) -> anyhow::Result<()> {
         return ask_master(ctx, subject, None).await.map_err(|_| error);
     }
     match ask_master(ctx, subject, None).await {
-        Err(error) if matches!(error.downcast_ref(), Some(Failure::NotFound(_))) => {
+        Err(error) if matches!(error.downcast_ref(), Some(CliError::NotFound(_))) => {
             match explanations::search(&all, subject).await.as_slice() {
                 [] => Err(error),
-                items => explanations::tell_all(ctx.output, items),
+                items => explanations::print_explanations(ctx.output, items),
             }
         }
         answered => answered,
     }
 }
 
-async fn ask_master(ctx: &Context, subject: &str, kind: Option<String>) -> anyhow::Result<()> {
+async fn ask_master(ctx: &CliContext, subject: &str, kind: Option<String>) -> anyhow::Result<()> {
     let request = WhyRequest {
         subject: subject.to_owned(),
         kind,
@@ -107,11 +109,11 @@ async fn ask_master(ctx: &Context, subject: &str, kind: Option<String>) -> anyho
     if answer.kind == "framework" {
         let all = explanations::list(ctx).await?;
         if let Some(framework) = all.iter().find(|framework| framework.id == answer.id) {
-            answer.lines.extend(framework.troubles().await);
+            answer.lines.extend(framework.problem_lines().await);
         }
     }
     let title = format!("{} {}", answer.kind, answer.id);
-    tell(ctx.output, &title, &answer, &answer.lines)
+    print_explanation(ctx.output, &title, &answer, &answer.lines)
 }
 
 /// `12` is a cluster of jobs and `12.3` one job, as in HTCondor.

@@ -7,26 +7,26 @@ use allotment_proto::allot;
 use allotment_proto::allot::access_client::AccessClient;
 use allotment_security::credentials::{Key, Material};
 use allotment_security::dial::Dial;
-use allotment_security::{Credentials, Invitation, Kind};
+use allotment_security::{Credentials, Invitation, PrincipalKind};
 use allotment_types::Timestamp;
 use futures_util::future::BoxFuture;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use crate::channel::{endpoint, innermost};
-use crate::leader::{Found, NoAnswer, Seeker, find};
+use crate::leader::{FoundLeader, NoAnswer, Seeker, find};
 use crate::updates;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const KEEP_ALIVE: Duration = Duration::from_secs(20);
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a serving process checks whether its certificate is due for renewal. It is still valid
 /// for days then.
-const LOOK_INTERVAL: Duration = Duration::from_secs(3600);
+const CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// After this many checks the process reconnects. It gets a fresh TLS session ticket, with which
 /// another master recognizes it immediately and which is valid for a week.
-const LOOKS: u32 = 48;
+const CHECKS_PER_RECONNECT: u32 = 48;
 
 /// The former name of [`EnrollmentRequest`].
 pub use self::EnrollmentRequest as Newcomer;
@@ -68,24 +68,26 @@ impl From<EnrollmentError> for String {
 }
 
 /// A process that searches for the leader to get a certificate.
-enum Applicant<'a> {
-    Newcomer(Dial),
-    Known(&'a Credentials),
+enum EnrollmentSeeker<'a> {
+    Unenrolled(Dial),
+    Enrolled(&'a Credentials),
 }
 
-impl Seeker for Applicant<'_> {
+impl Seeker for EnrollmentSeeker<'_> {
     type Error = EnrollmentError;
 
     async fn connect(&self, url: &str) -> Result<Channel, EnrollmentError> {
-        let place = url.strip_prefix("http://").unwrap_or(url);
+        let address = url.strip_prefix("http://").unwrap_or(url);
         let cannot = |cause: String| {
-            EnrollmentError::NoLeader(format!("cannot reach master {place}: {cause}"))
+            EnrollmentError::NoLeader(format!("cannot reach master {address}: {cause}"))
         };
         let endpoint = endpoint(url, CONNECT_TIMEOUT, KEEP_ALIVE);
         let endpoint = endpoint.map_err(|error| cannot(innermost(&error)))?;
         let connected = match self {
-            Self::Newcomer(dial) => dial.clone().connect(&endpoint).await,
-            Self::Known(credentials) => credentials.connect(&endpoint, Kind::Master).await,
+            Self::Unenrolled(dial) => dial.clone().connect(&endpoint).await,
+            Self::Enrolled(credentials) => {
+                credentials.connect(&endpoint, PrincipalKind::Master).await
+            }
         };
         connected.map_err(|error| cannot(innermost(&error)))
     }
@@ -108,9 +110,9 @@ impl Seeker for Applicant<'_> {
 }
 
 async fn leader(
-    applicant: &mut Applicant<'_>,
+    applicant: &mut EnrollmentSeeker<'_>,
     masters: &[String],
-) -> Result<Found, EnrollmentError> {
+) -> Result<FoundLeader, EnrollmentError> {
     let mut reasons = Vec::new();
     for master in masters {
         let url = format!(
@@ -132,10 +134,10 @@ async fn leader(
     })
 }
 
-async fn answered<T>(
-    asked: impl Future<Output = Result<tonic::Response<T>, Status>>,
+async fn with_timeout<T>(
+    call: impl Future<Output = Result<tonic::Response<T>, Status>>,
 ) -> Result<T, EnrollmentError> {
-    match tokio::time::timeout(ANSWER_TIMEOUT, asked).await {
+    match tokio::time::timeout(RESPONSE_TIMEOUT, call).await {
         Ok(Ok(answer)) => Ok(answer.into_inner()),
         Ok(Err(status)) if status.code() == Code::Unimplemented => Err(EnrollmentError::Failed(
             "that master's version does not support certificates; upgrade all masters to this \
@@ -175,9 +177,9 @@ fn machine() -> Option<String> {
 /// A message with the reason and the fix.
 pub async fn enroll(
     invitation: &Invitation,
-    newcomer: EnrollmentRequest,
+    enrollment: EnrollmentRequest,
 ) -> Result<Enrolled, String> {
-    Ok(try_enroll(invitation, newcomer).await?)
+    Ok(try_enroll(invitation, enrollment).await?)
 }
 
 /// Like [`enroll`], for callers that retry.
@@ -197,34 +199,34 @@ pub async fn try_enroll(
 /// # Errors
 /// As [`enroll`].
 pub async fn enroll_as(
-    kind: Kind,
+    kind: PrincipalKind,
     invitation: &Invitation,
-    newcomer: EnrollmentRequest,
+    enrollment: EnrollmentRequest,
 ) -> Result<Enrolled, String> {
-    Ok(enroll_with(Some(kind), invitation, newcomer).await?)
+    Ok(enroll_with(Some(kind), invitation, enrollment).await?)
 }
 
 fn enroll_with(
-    kind: Option<Kind>,
+    kind: Option<PrincipalKind>,
     invitation: &Invitation,
-    newcomer: EnrollmentRequest,
+    enrollment: EnrollmentRequest,
 ) -> BoxFuture<'_, Result<Enrolled, EnrollmentError>> {
     Box::pin(async move {
         let dial = Dial::newcomer(&invitation.fingerprint)
             .map_err(|error| EnrollmentError::Failed(error.to_string()))?;
-        let found = leader(&mut Applicant::Newcomer(dial), &invitation.masters).await?;
+        let found = leader(&mut EnrollmentSeeker::Unenrolled(dial), &invitation.masters).await?;
         let channel = found.channel;
         let key = Key::make().map_err(|error| EnrollmentError::Failed(error.to_string()))?;
         let request = allot::EnrollRequest {
             id: invitation.id.clone(),
             secret: invitation.secret.clone(),
             public_key: key.public().to_vec().into(),
-            hosts: newcomer.hosts,
-            name: newcomer.name,
+            hosts: enrollment.hosts,
+            name: enrollment.name,
             kind: kind.map(|kind| kind.to_string()),
             machine: machine(),
         };
-        let mut enrolled = answered(AccessClient::new(channel).enroll(request)).await?;
+        let mut enrolled = with_timeout(AccessClient::new(channel).enroll(request)).await?;
         let secret = enrolled.secret.take();
         let mut material = material(key, enrolled);
         if material.masters.is_empty() {
@@ -256,7 +258,7 @@ pub fn renew(
             hosts,
             machine: machine(),
         };
-        let enrolled = answered(AccessClient::new(leader).renew(request)).await?;
+        let enrolled = with_timeout(AccessClient::new(leader).renew(request)).await?;
         let material = material(key, enrolled);
         let held = credentials.clone();
         tokio::task::spawn_blocking(move || held.renew(material))
@@ -289,7 +291,7 @@ pub async fn login(
 ) -> Result<(Material, String, Timestamp), String> {
     let dial = Dial::newcomer(fingerprint).map_err(|error| error.to_string())?;
     let mut client = AccessClient::new(
-        leader(&mut Applicant::Newcomer(dial), masters)
+        leader(&mut EnrollmentSeeker::Unenrolled(dial), masters)
             .await?
             .channel,
     );
@@ -298,7 +300,7 @@ pub async fn login(
         public_key: key.public().to_vec().into(),
         issuer,
     };
-    let mut steps = answered(client.login(request)).await?;
+    let mut steps = with_timeout(client.login(request)).await?;
     loop {
         let step = steps.message().await;
         let step = step.map_err(|status| status.message().to_owned())?;
@@ -314,8 +316,8 @@ pub async fn login(
 pub(crate) fn leader_among<'a>(
     credentials: &'a Credentials,
     masters: &'a [String],
-) -> BoxFuture<'a, Result<Found, EnrollmentError>> {
-    Box::pin(async move { leader(&mut Applicant::Known(credentials), masters).await })
+) -> BoxFuture<'a, Result<FoundLeader, EnrollmentError>> {
+    Box::pin(async move { leader(&mut EnrollmentSeeker::Enrolled(credentials), masters).await })
 }
 
 /// Renews a long-running process's certificate when it is due and after a CA rotation, for as long
@@ -335,8 +337,8 @@ pub async fn keep(credentials: Credentials, hosts: Vec<String>) {
 /// certificate has expired.
 pub fn keep_hourly(credentials: Credentials) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        for look in 1_u32.. {
-            if look.is_multiple_of(LOOKS) {
+        for check in 1_u32.. {
+            if check.is_multiple_of(CHECKS_PER_RECONNECT) {
                 // If no master responds, the next attempt will do.
                 let _ = leader_known_to(&credentials).await;
             }
@@ -350,7 +352,7 @@ pub fn keep_hourly(credentials: Credentials) -> BoxFuture<'static, ()> {
                 }
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
-            tokio::time::sleep(LOOK_INTERVAL).await;
+            tokio::time::sleep(CHECK_INTERVAL).await;
         }
     })
 }

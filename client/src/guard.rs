@@ -15,8 +15,8 @@ use allotment_proto::allot;
 use allotment_proto::allot::access_client::AccessClient;
 use allotment_security::teams::TaskScope;
 use allotment_security::{
-    Caller, Certified, Credentials, Denied, Grant, Identity, Kind, Object, Peer, Right, cutoff,
-    sealed,
+    Caller, Credentials, Denied, Grant, Identity, Object, Peer, PeerCertificate, PrincipalKind,
+    Right, cutoff, sealed,
 };
 use axum::response::Response;
 use bytes::Bytes;
@@ -30,21 +30,21 @@ use crate::enroll::leader_known_to;
 pub use signed::SignedRequest;
 
 /// How long an unused identity stays cached.
-const KEPT: Duration = Duration::from_secs(60);
+const CACHE_IDLE_TTL: Duration = Duration::from_secs(60);
 /// How long the masters may take to identify a caller.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The delay between two attempts to reach a master.
-const PAUSE: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// How often a request is retried because the leader changed, before the caller gets an error.
 const HANDOVER_RETRIES: u32 = 10;
 /// The maximum number of cached callers.
-const KNOWN_MAX: usize = 10_000;
+const CACHED_CALLERS_MAX: usize = 10_000;
 /// The prefix of the error while no master responds.
 const NO_MASTER: &str = "no master is available to authenticate the request";
 
 /// The masters' description of a caller.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Said {
+struct IdentifiedCaller {
     caller: Caller,
     /// The role of the task that the request concerns.
     role: Option<String>,
@@ -58,7 +58,7 @@ struct Said {
 
 /// The latest identity of a caller, or the reason why there is none. `None` before the first
 /// response.
-type News = Option<Result<Said, IdentifyError>>;
+type IdentityUpdate = Option<Result<IdentifiedCaller, IdentifyError>>;
 
 /// Why the masters did not identify a caller.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -73,7 +73,7 @@ enum IdentifyError {
 #[derive(Debug, Clone)]
 pub struct Guard {
     credentials: Credentials,
-    known: Arc<Mutex<BTreeMap<Vec<u8>, watch::Receiver<News>>>>,
+    known: Arc<Mutex<BTreeMap<Vec<u8>, watch::Receiver<IdentityUpdate>>>>,
     audit: Reporter,
 }
 
@@ -99,14 +99,14 @@ pub struct AuthContext {
     authorization: Option<String>,
     /// The access key whose signature was verified.
     signer: Option<Arc<allot::SigningScope>>,
-    noted: Arc<Noted>,
+    audit_info: Arc<RequestAuditInfo>,
 }
 
 /// The data collected while handling a request, for [`AuthContext::finish`].
 #[derive(Debug, Default)]
-struct Noted {
+struct RequestAuditInfo {
     /// The caller at the first check, and later updates of their identity.
-    caller: OnceLock<(Caller, watch::Receiver<News>)>,
+    caller: OnceLock<(Caller, watch::Receiver<IdentityUpdate>)>,
     object: OnceLock<String>,
 }
 
@@ -116,7 +116,7 @@ pub use self::AccessPermit as Pass;
 /// A permission that was granted to a caller. A long request uses it to notice revocation.
 #[derive(Debug, Clone)]
 pub struct AccessPermit {
-    said: Option<watch::Receiver<News>>,
+    updates: Option<watch::Receiver<IdentityUpdate>>,
     right: Right,
 }
 
@@ -138,7 +138,7 @@ impl Guard {
             peer: peer.cloned(),
             authorization: authorization.map(ToOwned::to_owned),
             signer: None,
-            noted: Arc::default(),
+            audit_info: Arc::default(),
         }
     }
 
@@ -146,20 +146,20 @@ impl Guard {
     /// the original caller in [`ASKED_BY`].
     pub fn of_headers(&self, peer: Option<&Peer>, headers: &HeaderMap) -> AuthContext {
         let text = |name: &str| headers.get(name)?.to_str().ok();
-        let mut door = self.door(peer, text("authorization"));
-        let Some(peer) = door
+        let mut auth = self.door(peer, text("authorization"));
+        let Some(peer) = auth
             .peer
             .as_mut()
             .filter(|_| headers.contains_key(ASKED_BY))
         else {
-            return door;
+            return auth;
         };
         // A process that forwards for another caller never uses its own permissions.
-        let shown = std::mem::replace(&mut peer.certified, Certified::Nobody);
+        let certified = std::mem::replace(&mut peer.certified, PeerCertificate::Nobody);
         let own = self.credentials.material().and_then(|held| held.identity());
-        if let (Some(own), Certified::Somebody(shown)) = (own, shown)
-            && own.kind == Kind::Program
-            && (own.kind, &own.name) == (shown.kind, &shown.name)
+        if let (Some(own), PeerCertificate::Somebody(certified)) = (own, certified)
+            && own.kind == PrincipalKind::Program
+            && (own.kind, &own.name) == (certified.kind, &certified.name)
             && let Some((kind, name)) = text(ASKED_BY).and_then(|asked| asked.split_once('/'))
             && let Ok(kind) = kind.parse()
         {
@@ -167,34 +167,41 @@ impl Guard {
                 peer.address = address.parse().unwrap_or(peer.address);
             } else {
                 let name = name.to_owned();
-                peer.certified = Certified::Somebody(Arc::new(Identity { kind, name, ..own }));
+                peer.certified =
+                    PeerCertificate::Somebody(Arc::new(Identity { kind, name, ..own }));
             }
         } else {
             // No other peer may act on behalf of a caller.
-            door.authorization = None;
+            auth.authorization = None;
         }
-        door
+        auth
     }
 
-    fn known(&self) -> MutexGuard<'_, BTreeMap<Vec<u8>, watch::Receiver<News>>> {
+    fn cache(&self) -> MutexGuard<'_, BTreeMap<Vec<u8>, watch::Receiver<IdentityUpdate>>> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Subscribes to the masters' description of a caller. If the request is new, also returns its
     /// cache key.
-    fn ask(&self, request: allot::IdentifyRequest) -> (watch::Receiver<News>, Option<Vec<u8>>) {
+    fn identify(
+        &self,
+        request: allot::IdentifyRequest,
+    ) -> (watch::Receiver<IdentityUpdate>, Option<Vec<u8>>) {
         let key = digest(&request);
-        let mut known = self.known();
-        if let Some(said) = known.get(&key).filter(|said| said.has_changed().is_ok()) {
-            return (said.clone(), None);
+        let mut known = self.cache();
+        if let Some(identified) = known
+            .get(&key)
+            .filter(|identified| identified.has_changed().is_ok())
+        {
+            return (identified.clone(), None);
         }
-        known.retain(|_, said| said.has_changed().is_ok());
-        let (news, said) = watch::channel(None);
-        if known.len() < KNOWN_MAX {
-            known.insert(key.clone(), said.clone());
+        known.retain(|_, identified| identified.has_changed().is_ok());
+        let (update, identified) = watch::channel(None);
+        if known.len() < CACHED_CALLERS_MAX {
+            known.insert(key.clone(), identified.clone());
         }
-        tokio::spawn(hear(self.credentials.clone(), request, news));
-        (said, Some(key))
+        tokio::spawn(stream_identity(self.credentials.clone(), request, update));
+        (identified, Some(key))
     }
 }
 
@@ -218,8 +225,8 @@ fn digest(request: &allot::IdentifyRequest) -> Vec<u8> {
 }
 
 /// Waits for the masters' first response.
-async fn answered(said: &mut watch::Receiver<News>) -> Result<(), Status> {
-    let answer = tokio::time::timeout(ANSWER_TIMEOUT, said.wait_for(Option::is_some));
+async fn first_response(identified: &mut watch::Receiver<IdentityUpdate>) -> Result<(), Status> {
+    let answer = tokio::time::timeout(IDENTIFY_TIMEOUT, identified.wait_for(Option::is_some));
     match answer.await {
         Ok(Ok(_)) => Ok(()),
         _ => Err(Status::unavailable(format!("{NO_MASTER}; try again"))),
@@ -227,43 +234,45 @@ async fn answered(said: &mut watch::Receiver<News>) -> Result<(), Status> {
 }
 
 /// Publishes the masters' updates for as long as they have a subscriber, and for a while after.
-async fn hear(
+async fn stream_identity(
     credentials: Credentials,
     request: allot::IdentifyRequest,
-    news: watch::Sender<News>,
+    update: watch::Sender<IdentityUpdate>,
 ) {
     // One receiver is held by the guard's cache.
     let unwanted = async {
         let mut idle = Duration::ZERO;
-        while idle < KEPT && !news.is_closed() {
-            tokio::time::sleep(PAUSE).await;
-            idle = if news.receiver_count() > 1 {
+        while idle < CACHE_IDLE_TTL && !update.is_closed() {
+            tokio::time::sleep(RETRY_DELAY).await;
+            idle = if update.receiver_count() > 1 {
                 Duration::ZERO
             } else {
-                idle + PAUSE
+                idle + RETRY_DELAY
             };
         }
     };
-    let hearing = async {
+    let streaming = async {
         let mut retries = HANDOVER_RETRIES;
         loop {
-            let heard = match leader_known_to(&credentials).await {
+            let response = match leader_known_to(&credentials).await {
                 Ok(leader) => match AccessClient::new(leader).identify(request.clone()).await {
                     Err(status) if retries > 0 && is_handover(&status) => {
                         retries -= 1;
-                        tokio::time::sleep(PAUSE).await;
+                        tokio::time::sleep(RETRY_DELAY).await;
                         continue;
                     }
-                    heard => heard,
+                    response => response,
                 },
                 Err(reason) => Err(Status::unavailable(reason)),
             };
-            let ended = match heard {
+            let ended = match response {
                 Ok(answer) => {
                     let mut answers = answer.into_inner();
                     loop {
                         match answers.message().await {
-                            Ok(Some(view)) => drop(news.send_replace(Some(Ok(said(view))))),
+                            Ok(Some(view)) => {
+                                drop(update.send_replace(Some(Ok(caller_from_view(view)))))
+                            }
                             Ok(None) => break None,
                             Err(status) => break Some(status),
                         }
@@ -271,7 +280,7 @@ async fn hear(
                 }
                 Err(status) => Some(status),
             };
-            let known = matches!(&*news.borrow(), Some(Ok(_)));
+            let known = matches!(&*update.borrow(), Some(Ok(_)));
             match ended {
                 Some(status)
                     if matches!(
@@ -280,22 +289,22 @@ async fn hear(
                     ) =>
                 {
                     let reason = IdentifyError::Denied(status.message().to_owned());
-                    news.send_replace(Some(Err(reason)));
+                    update.send_replace(Some(Err(reason)));
                     return;
                 }
                 // While no master responds, the last known identity stays valid.
                 Some(status) if !known => {
                     let reason = IdentifyError::NoMaster(status.message().to_owned());
-                    news.send_replace(Some(Err(reason)));
+                    update.send_replace(Some(Err(reason)));
                 }
                 _ => {}
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     };
     tokio::select! {
         () = unwanted => {}
-        () = hearing => {}
+        () = streaming => {}
     }
 }
 
@@ -308,19 +317,19 @@ fn is_handover(status: &Status) -> bool {
     )
 }
 
-fn said(view: allot::CallerView) -> Said {
+fn caller_from_view(view: allot::CallerView) -> IdentifiedCaller {
     let grants: Vec<Grant> = view
         .rights
         .iter()
         .filter_map(|right| right.parse().ok())
         .collect();
-    let kind: Option<Kind> = view.kind.and_then(|kind| kind.parse().ok());
+    let kind: Option<PrincipalKind> = view.kind.and_then(|kind| kind.parse().ok());
     let caller = match (kind, view.name) {
         _ if view.unlimited == Some(true) => Caller::anybody(),
         (Some(kind), Some(name)) => Caller::new(kind, name, grants),
         _ => Caller::anonymous(grants),
     };
-    Said {
+    IdentifiedCaller {
         caller,
         role: view.role,
         app: view.app,
@@ -330,15 +339,15 @@ fn said(view: allot::CallerView) -> Said {
     }
 }
 
-fn unknown(why: impl Into<String>) -> Status {
+fn unauthenticated(why: impl Into<String>) -> Status {
     Status::unauthenticated(why)
 }
 
 impl AuthContext {
-    fn said<'a>(
+    fn identity_updates<'a>(
         &'a self,
         task: Option<(&'a str, &'a str)>,
-    ) -> BoxFuture<'a, Result<Option<watch::Receiver<News>>, Status>> {
+    ) -> BoxFuture<'a, Result<Option<watch::Receiver<IdentityUpdate>>, Status>> {
         Box::pin(async move {
             if !self.guard.credentials.are_there() {
                 return Ok(None);
@@ -349,50 +358,52 @@ impl AuthContext {
                 ..allot::IdentifyRequest::default()
             };
             match self.peer.as_ref().map(|peer| &peer.certified) {
-                Some(Certified::Somebody(identity)) => {
+                Some(PeerCertificate::Somebody(identity)) => {
                     request.kind = Some(identity.kind.to_string());
                     request.name = Some(identity.name.clone());
                 }
-                Some(Certified::Worthless(why)) => return Err(unknown(why.to_string())),
+                Some(PeerCertificate::Worthless(why)) => {
+                    return Err(unauthenticated(why.to_string()));
+                }
                 _ if self.signer.is_some() => request.signing = self.signer.as_deref().cloned(),
-                Some(Certified::Nobody) | None => {
+                Some(PeerCertificate::Nobody) | None => {
                     request.authorization.clone_from(&self.authorization);
                     let peer = self.peer.as_ref().filter(|_| self.authorization.is_some());
                     request.address = peer.map(|peer| peer.address.ip().to_string());
                 }
             }
-            let (mut said, _) = self.guard.ask(request);
-            answered(&mut said).await?;
-            self.note(&said);
-            Ok(Some(said))
+            let (mut identified, _) = self.guard.identify(request);
+            first_response(&mut identified).await?;
+            self.record_caller(&identified);
+            Ok(Some(identified))
         })
     }
 
     /// Records an authenticated caller for [`Self::finish`]. The first one counts.
-    fn note(&self, said: &watch::Receiver<News>) {
-        if let Some(Ok(first)) = &*said.borrow() {
-            let first = || (first.caller.clone(), said.clone());
-            self.noted.caller.get_or_init(first);
+    fn record_caller(&self, identified: &watch::Receiver<IdentityUpdate>) {
+        if let Some(Ok(first)) = &*identified.borrow() {
+            let first = || (first.caller.clone(), identified.clone());
+            self.audit_info.caller.get_or_init(first);
         }
     }
 
     /// Whether the caller presented a certificate, here or to the standby that forwarded the request.
     pub fn is_certified(&self) -> bool {
-        let shown = self.peer.as_ref().map(|peer| &peer.certified);
-        matches!(shown, Some(Certified::Somebody(_)))
+        let certified = self.peer.as_ref().map(|peer| &peer.certified);
+        matches!(certified, Some(PeerCertificate::Somebody(_)))
     }
 
     /// The identity in that certificate.
     pub fn identity(&self) -> Option<&Identity> {
         match &self.peer.as_ref()?.certified {
-            Certified::Somebody(identity) => Some(identity),
-            Certified::Nobody | Certified::Worthless(_) => None,
+            PeerCertificate::Somebody(identity) => Some(identity),
+            PeerCertificate::Nobody | PeerCertificate::Worthless(_) => None,
         }
     }
 
     /// Names the object of the request for the audit log. The first call counts.
     pub fn about(&self, object: impl Into<String>) {
-        let _ = self.noted.object.set(object.into());
+        let _ = self.audit_info.object.set(object.into());
     }
 
     /// Completes a request that this process handled itself.
@@ -405,7 +416,7 @@ impl AuthContext {
         }
         let is_denial = audit::is_denial(&response);
         let (outcome, response) = audit::outcome(response).await;
-        let checked = self.noted.caller.get();
+        let checked = self.audit_info.caller.get();
         if is_change || is_denial {
             let who = checked.map(|(caller, _)| caller.to_string());
             let who = who.or_else(|| Some(self.identity()?.to_string()));
@@ -414,14 +425,14 @@ impl AuthContext {
                 who: who.unwrap_or_else(|| "anonymous".to_owned()),
                 from: from.unwrap_or_default(),
                 call: call.to_owned(),
-                object: self.noted.object.get().cloned().unwrap_or_default(),
+                object: self.audit_info.object.get().cloned().unwrap_or_default(),
                 outcome,
                 ..allot::AuditRecord::default()
             };
             self.guard.audit.report(record).await;
         }
         match checked.cloned() {
-            Some((first, news)) => cutoff::until(response, Box::pin(revoked(first, news))),
+            Some((first, update)) => cutoff::until(response, Box::pin(revoked(first, update))),
             None => response,
         }
     }
@@ -430,9 +441,9 @@ impl AuthContext {
     pub fn asked_by(&self) -> Option<HeaderValue> {
         let peer = self.peer.as_ref()?;
         let named = match &peer.certified {
-            Certified::Somebody(identity) => format!("{}/{}", identity.kind, identity.name),
-            Certified::Nobody | Certified::Worthless(_) => {
-                format!("{}/{UNCERTIFIED}{}", Kind::User, peer.address)
+            PeerCertificate::Somebody(identity) => format!("{}/{}", identity.kind, identity.name),
+            PeerCertificate::Nobody | PeerCertificate::Worthless(_) => {
+                format!("{}/{UNCERTIFIED}{}", PrincipalKind::User, peer.address)
             }
         };
         HeaderValue::try_from(named).ok()
@@ -443,14 +454,14 @@ impl AuthContext {
     /// # Errors
     /// The credentials are not valid, or no master answers.
     pub async fn caller(&self) -> Result<Caller, Status> {
-        let Some(said) = self.said(None).await? else {
+        let Some(identified) = self.identity_updates(None).await? else {
             return Ok(Caller::anybody());
         };
-        let news = said.borrow().clone();
-        match news {
-            Some(Ok(said)) => Ok(said.caller),
-            Some(Err(why)) => Err(unknown(why.to_string())),
-            None => Err(unknown(NO_MASTER)),
+        let update = identified.borrow().clone();
+        match update {
+            Some(Ok(identified)) => Ok(identified.caller),
+            Some(Err(why)) => Err(unauthenticated(why.to_string())),
+            None => Err(unauthenticated(NO_MASTER)),
         }
     }
 
@@ -465,10 +476,13 @@ impl AuthContext {
         task: &str,
     ) -> Result<AccessPermit, Status> {
         self.about(format!("task {task}"));
-        let said = self.said(Some((framework, task))).await?;
-        let pass = AccessPermit { said, right };
-        pass.check()?;
-        Ok(pass)
+        let identified = self.identity_updates(Some((framework, task))).await?;
+        let permit = AccessPermit {
+            updates: identified,
+            right,
+        };
+        permit.check()?;
+        Ok(permit)
     }
 
     /// Checks a permission on the cluster or on an object in it.
@@ -479,19 +493,21 @@ impl AuthContext {
         let caller = self.caller().await?;
         caller
             .may(right, object)
-            .map_err(|why| refused(&caller, &why))
+            .map_err(|why| denial_status(&caller, &why))
     }
 }
 
 /// Returns when the caller is no longer authenticated, or has fewer permissions than `first`.
-async fn revoked(first: Caller, mut news: watch::Receiver<News>) -> Status {
+async fn revoked(first: Caller, mut update: watch::Receiver<IdentityUpdate>) -> Status {
     loop {
-        match &*news.borrow_and_update() {
-            Some(Err(why)) => return unknown(why.to_string()),
-            Some(Ok(said)) if said.caller.has_less_than(&first) => return lost_permission(&first),
+        match &*update.borrow_and_update() {
+            Some(Err(why)) => return unauthenticated(why.to_string()),
+            Some(Ok(identified)) if identified.caller.has_less_than(&first) => {
+                return lost_permission(&first);
+            }
             Some(Ok(_)) | None => {}
         }
-        if news.changed().await.is_err() {
+        if update.changed().await.is_err() {
             return std::future::pending().await;
         }
     }
@@ -504,36 +520,36 @@ pub fn lost_permission(caller: &Caller) -> Status {
     ))
 }
 
-fn refused(caller: &Caller, why: &Denied) -> Status {
+fn denial_status(caller: &Caller, why: &Denied) -> Status {
     match caller.name() {
         Some(_) => Status::permission_denied(why.to_string()),
-        None => unknown(why.to_string()),
+        None => unauthenticated(why.to_string()),
     }
 }
 
 impl AccessPermit {
     fn check(&self) -> Result<(), Status> {
-        let Some(said) = &self.said else {
+        let Some(identified) = &self.updates else {
             return Ok(());
         };
-        let news = said.borrow().clone();
-        let said = match news {
-            Some(Ok(said)) => said,
-            Some(Err(why)) => return Err(unknown(why.to_string())),
+        let update = identified.borrow().clone();
+        let identified = match update {
+            Some(Ok(identified)) => identified,
+            Some(Err(why)) => return Err(unauthenticated(why.to_string())),
             None => {
-                return Err(unknown(NO_MASTER));
+                return Err(unauthenticated(NO_MASTER));
             }
         };
-        if said.own {
+        if identified.own {
             return Ok(());
         }
         let task = TaskScope {
-            role: said.role.as_deref(),
-            app: said.app.as_deref(),
-            owner: said.owner.as_deref(),
+            role: identified.role.as_deref(),
+            app: identified.app.as_deref(),
+            owner: identified.owner.as_deref(),
         };
-        let checked = said.caller.may_access(self.right, task);
-        checked.map_err(|why| refused(&said.caller, &why))
+        let checked = identified.caller.may_access(self.right, task);
+        checked.map_err(|why| denial_status(&identified.caller, &why))
     }
 
     /// Returns the reason once the permission is revoked.
@@ -542,10 +558,10 @@ impl AccessPermit {
             if let Err(status) = self.check() {
                 return status;
             }
-            let Some(said) = &mut self.said else {
+            let Some(identified) = &mut self.updates else {
                 return std::future::pending().await;
             };
-            if said.changed().await.is_err() {
+            if identified.changed().await.is_err() {
                 return std::future::pending().await;
             }
         }

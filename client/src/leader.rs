@@ -75,7 +75,7 @@ pub enum NoAnswer {
 
 /// A connection to the leader.
 #[derive(Debug)]
-pub struct Found {
+pub struct FoundLeader {
     /// `http://host:port`.
     pub url: String,
     /// The connection.
@@ -85,27 +85,33 @@ pub struct Found {
     pub answer: Option<GetLeaderResponse>,
 }
 
+/// The former name of [`FoundLeader`].
+pub use self::FoundLeader as Found;
+
 /// Finds the leader through the master at `url`, or through another master that is known to belong
 /// to the same cluster.
 ///
 /// # Errors
 /// The seeker's error.
-pub async fn find<S: Seeker>(seeker: &mut S, url: &str) -> Result<Found, S::Error> {
+pub async fn find<S: Seeker>(seeker: &mut S, url: &str) -> Result<FoundLeader, S::Error> {
     let others = members::of(url);
     let others = others.filter(|known| known.masters() != [members::bare(url)]);
     let (entry, channel) = match &others {
-        Some(known) => enter(seeker, url, known).await?,
+        Some(known) => connect_entry(seeker, url, known).await?,
         None => (url.to_owned(), seeker.connect(url).await?),
     };
     let found = match (find_through(seeker, &entry, channel).await, &others) {
         // That master stopped while it was being asked.
-        (Err(Missed::Unanswered(error)), Some(known)) => {
-            let (entry, channel) = enter_other(seeker, &entry, known).await.ok_or(error)?;
+        (Err(LeaderSearchMiss::Unanswered(error)), Some(known)) => {
+            let (entry, channel) = connect_other_entry(seeker, &entry, known)
+                .await
+                .ok_or(error)?;
             find_through(seeker, &entry, channel).await
         }
         (found, _) => found,
     };
-    let found = found.map_err(|(Missed::Unanswered(error) | Missed::Other(error))| error)?;
+    let found = found
+        .map_err(|(LeaderSearchMiss::Unanswered(error) | LeaderSearchMiss::Other(error))| error)?;
     if let Some(answer) = &found.answer {
         members::learn(url, answer);
     }
@@ -113,14 +119,14 @@ pub async fn find<S: Seeker>(seeker: &mut S, url: &str) -> Result<Found, S::Erro
 }
 
 /// Connects to `url` or, unless that promptly names a leader, to another master of its cluster.
-async fn enter<S: Seeker>(
+async fn connect_entry<S: Seeker>(
     seeker: &S,
     url: &str,
     known: &Members,
 ) -> Result<(String, Channel), S::Error> {
     let mut given = std::pin::pin!(async {
         let channel = seeker.connect(url).await?;
-        let answer = ask(&channel, Duration::ZERO, S::ANSWER_TIMEOUT, None).await;
+        let answer = get_leader(&channel, Duration::ZERO, S::ANSWER_TIMEOUT, None).await;
         let answer = answer.map_err(|why| seeker.unanswered(url, why))?;
         Ok::<_, S::Error>((channel, answer.is_none_or(|answer| answer.leader.is_some())))
     });
@@ -128,7 +134,7 @@ async fn enter<S: Seeker>(
         Ok(Ok((channel, true))) => return Ok((url.to_owned(), channel)),
         early => early.ok(),
     };
-    let mut other = std::pin::pin!(enter_other(seeker, url, known));
+    let mut other = std::pin::pin!(connect_other_entry(seeker, url, known));
     let own = match early {
         Some(own) => own,
         None => tokio::select! {
@@ -154,7 +160,7 @@ async fn enter<S: Seeker>(
 }
 
 /// The first master other than `url` that names a leader, or else one that responds.
-async fn enter_other<S: Seeker>(
+async fn connect_other_entry<S: Seeker>(
     seeker: &S,
     url: &str,
     known: &Members,
@@ -167,7 +173,7 @@ async fn enter_other<S: Seeker>(
         let url = format!("http://{master}");
         probes.push(tokio::time::timeout(REACH_TIMEOUT, async move {
             let channel = seeker.connect(&url).await.ok()?;
-            let answer = ask(&channel, HEAD_START, REACH_TIMEOUT, None)
+            let answer = get_leader(&channel, HEAD_START, REACH_TIMEOUT, None)
                 .await
                 .ok()??;
             known
@@ -177,12 +183,12 @@ async fn enter_other<S: Seeker>(
     }
     let mut leaderless = None;
     loop {
-        let patience = if leaderless.is_some() {
+        let timeout = if leaderless.is_some() {
             HEAD_START
         } else {
             2 * REACH_TIMEOUT
         };
-        match tokio::time::timeout(patience, probes.next()).await {
+        match tokio::time::timeout(timeout, probes.next()).await {
             Ok(Some(Ok(Some((entered, true))))) => return Some(entered),
             Ok(Some(Ok(Some((entered, false))))) => leaderless = Some(entered),
             Ok(Some(_)) => {}
@@ -192,7 +198,7 @@ async fn enter_other<S: Seeker>(
 }
 
 /// The reason why the leader was not found through one master.
-enum Missed<E> {
+enum LeaderSearchMiss<E> {
     Unanswered(E),
     Other(E),
 }
@@ -201,19 +207,23 @@ async fn find_through<S: Seeker>(
     seeker: &mut S,
     url: &str,
     channel: Channel,
-) -> Result<Found, Missed<S::Error>> {
+) -> Result<FoundLeader, LeaderSearchMiss<S::Error>> {
     let mut unlike = None;
     for _ in 0..S::ASKED_MAX {
-        let asked = ask(&channel, WAIT, S::ANSWER_TIMEOUT, unlike.clone()).await;
-        let answer = asked.map_err(|why| Missed::Unanswered(seeker.unanswered(url, why)))?;
+        let query = get_leader(&channel, WAIT, S::ANSWER_TIMEOUT, unlike.clone()).await;
+        let answer =
+            query.map_err(|why| LeaderSearchMiss::Unanswered(seeker.unanswered(url, why)))?;
         if let Some(answer) = &answer {
-            seeker.hear(url, answer).await.map_err(Missed::Other)?;
+            seeker
+                .hear(url, answer)
+                .await
+                .map_err(LeaderSearchMiss::Other)?;
         }
         let leader = match &answer {
             Some(answer) if !answer.here => answer.leader.clone(),
             _ => {
                 let url = url.to_owned();
-                return Ok(Found {
+                return Ok(FoundLeader {
                     url,
                     channel,
                     answer,
@@ -224,7 +234,7 @@ async fn find_through<S: Seeker>(
             Some(leader) if unlike.as_ref() != Some(&leader) => {
                 match reach(seeker, &leader).await {
                     Some((channel, answer)) if seeker.follows(&leader, &answer) => {
-                        return Ok(Found {
+                        return Ok(FoundLeader {
                             url: leader,
                             channel,
                             answer: Some(answer),
@@ -237,14 +247,14 @@ async fn find_through<S: Seeker>(
             _ => break,
         }
     }
-    Err(Missed::Other(seeker.nobody(url)))
+    Err(LeaderSearchMiss::Other(seeker.nobody(url)))
 }
 
 /// Connects to the master at `url`, if it responds and is the leader or about to be.
 pub async fn reach<S: Seeker>(seeker: &S, url: &str) -> Option<(Channel, GetLeaderResponse)> {
     let reached = tokio::time::timeout(REACH_TIMEOUT, async {
         let channel = seeker.connect(url).await.ok()?;
-        let answer = ask(&channel, REACH_TIMEOUT / 2, REACH_TIMEOUT, None).await;
+        let answer = get_leader(&channel, REACH_TIMEOUT / 2, REACH_TIMEOUT, None).await;
         let answer = answer.ok()??;
         answer.here.then_some((channel, answer))
     });
@@ -256,23 +266,23 @@ pub async fn reach<S: Seeker>(seeker: &S, url: &str) -> Option<(Channel, GetLead
 pub async fn clusters<'a, S: Seeker>(
     seeker: &S,
     masters: &'a [String],
-    patience: Duration,
+    timeout: Duration,
 ) -> Vec<(&'a str, String)> {
-    let asked = masters.iter().map(async |master| {
+    let query = masters.iter().map(async |master| {
         let channel = seeker.connect(master).await.ok()?;
-        let answer = ask(&channel, Duration::ZERO, patience, None).await;
+        let answer = get_leader(&channel, Duration::ZERO, timeout, None).await;
         Some((master.as_str(), answer.ok()??.cluster_id))
     });
-    let asked = asked.map(|asked| tokio::time::timeout(patience, asked));
-    let answers = join_all(asked).await.into_iter();
+    let query = query.map(|query| tokio::time::timeout(timeout, query));
+    let answers = join_all(query).await.into_iter();
     answers.filter_map(|answer| answer.ok()?).collect()
 }
 
 /// Calls `GetLeader`. Returns `None` if the master does not implement it.
-fn ask(
+fn get_leader(
     channel: &Channel,
     wait: Duration,
-    patience: Duration,
+    timeout: Duration,
     unlike: Option<String>,
 ) -> BoxFuture<'_, Result<Option<GetLeaderResponse>, NoAnswer>> {
     Box::pin(async move {
@@ -282,7 +292,7 @@ fn ask(
             revision: None,
         };
         let mut client = MastersClient::new(channel.clone());
-        match tokio::time::timeout(patience, client.get_leader(request)).await {
+        match tokio::time::timeout(timeout, client.get_leader(request)).await {
             Ok(Ok(answer)) => Ok(Some(answer.into_inner())),
             Ok(Err(status)) if status.code() == Code::Unimplemented => Ok(None),
             Ok(Err(status)) => Err(NoAnswer::Refused(status)),

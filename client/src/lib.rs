@@ -25,4 +25,6 @@ pub mod mesos;
 pub mod secrets;
 pub mod updates;
 
-pub use leader::{Found, NoAnswer, Seeker};
+/// The former name of [`FoundLeader`].
+pub use self::FoundLeader as Found;
+pub use leader::{FoundLeader, NoAnswer, Seeker};

@@ -47,9 +47,9 @@ impl Members {
 
 /// Clusters, the most recently changed first.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-struct Clusters(Vec<Members>);
+struct KnownClusters(Vec<Members>);
 
-impl Clusters {
+impl KnownClusters {
     fn at(&self, address: &str) -> Option<&Members> {
         let mut all = self.0.iter();
         all.find(|members| members.addresses().any(|known| known == address))
@@ -112,15 +112,15 @@ impl Clusters {
 }
 
 #[derive(Debug)]
-struct Known {
-    clusters: Clusters,
+struct KnownMastersCache {
+    clusters: KnownClusters,
     /// The file, and the text that it holds.
     stored: Option<(PathBuf, String)>,
 }
 
-fn known() -> MutexGuard<'static, Known> {
-    static KNOWN: Mutex<Known> = Mutex::new(Known {
-        clusters: Clusters(Vec::new()),
+fn known() -> MutexGuard<'static, KnownMastersCache> {
+    static KNOWN: Mutex<KnownMastersCache> = Mutex::new(KnownMastersCache {
+        clusters: KnownClusters(Vec::new()),
         stored: None,
     });
     KNOWN.lock().unwrap_or_else(PoisonError::into_inner)
@@ -136,7 +136,7 @@ pub(crate) fn bare(url: &str) -> &str {
 pub fn persist_in(file: &Path) {
     let text = std::fs::read_to_string(file).unwrap_or_default();
     let mut known = known();
-    known.clusters.0.extend(Clusters::from_text(&text).0);
+    known.clusters.0.extend(KnownClusters::from_text(&text).0);
     known.stored = Some((file.to_owned(), text));
 }
 
@@ -160,7 +160,7 @@ pub fn learn(url: &str, answer: &GetLeaderResponse) {
         return;
     }
     let mut known = known();
-    let Known { clusters, stored } = &mut *known;
+    let KnownMastersCache { clusters, stored } = &mut *known;
     let is_current = |m: &Members| m.cluster == answer.cluster_id && m.masters == answer.masters;
     if clusters.at(bare(url)).is_some_and(is_current) {
         return;
@@ -198,12 +198,12 @@ mod tests {
 
     #[test]
     fn a_removed_master_still_leads_to_its_cluster_after_a_restart() {
-        let mut clusters = Clusters::default();
+        let mut clusters = KnownClusters::default();
         clusters.record("c", &["a:1"], &list("a:1"));
         assert_eq!(clusters.to_text(), "");
         clusters.record("c", &["a:1"], &list("a:1,b:1"));
         clusters.record("c", &["b:1"], &list("b:1,d:1"));
-        let restarted = Clusters::from_text(&clusters.to_text());
+        let restarted = KnownClusters::from_text(&clusters.to_text());
         assert_eq!(restarted, clusters);
         assert_eq!(restarted.at("a:1").unwrap().masters, list("b:1,d:1"));
         assert_eq!(restarted.at("x:1"), None);
@@ -211,7 +211,7 @@ mod tests {
 
     #[test]
     fn a_reused_address_belongs_to_the_cluster_that_answered_last() {
-        let mut clusters = Clusters::default();
+        let mut clusters = KnownClusters::default();
         clusters.record("old", &["a:1"], &list("a:1,b:1"));
         clusters.record("new", &["a:1"], &list("a:1"));
         assert_eq!(clusters.at("a:1").unwrap().cluster, "new");

@@ -71,7 +71,7 @@ pub enum Event {
 /// The reason why a master ended a subscription permanently.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Ending {
+pub enum SubscriptionEnd {
     /// The framework was torn down, removed by an operator, or disconnected for longer than its
     /// failover timeout. Its tasks are killed. Subscribe without an id to start a new framework.
     Removed,
@@ -81,19 +81,22 @@ pub enum Ending {
     Refused,
 }
 
+/// The former name of [`SubscriptionEnd`].
+pub use self::SubscriptionEnd as Ending;
+
 impl Event {
     /// Classifies an [`Event::Error`]. Returns `None` for every other event.
-    pub fn ending(&self) -> Option<Ending> {
+    pub fn ending(&self) -> Option<SubscriptionEnd> {
         let Self::Error(message) = self else {
             return None;
         };
         // Mesos' event carries only a text, and these are the messages that Mesos defines.
         Some(if message.starts_with(session::REMOVED) {
-            Ending::Removed
+            SubscriptionEnd::Removed
         } else if message.starts_with(session::FAILED_OVER) {
-            Ending::FailedOver
+            SubscriptionEnd::FailedOver
         } else {
-            Ending::Refused
+            SubscriptionEnd::Refused
         })
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use allotment_client::channel::innermost;
 use allotment_client::enroll::keep;
-use allotment_security::{Credentials, Kind};
+use allotment_security::{Credentials, PrincipalKind};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
@@ -63,13 +63,13 @@ pub(crate) async fn connect(
     role: &str,
     command: &str,
 ) -> Result<Channel, PeerConnectError> {
-    let place = url.strip_prefix("http://").unwrap_or(url);
+    let address = url.strip_prefix("http://").unwrap_or(url);
     let credentials = Credentials::of_process()
         .map_err(|error| PeerConnectError::Credentials(error.to_string()))?;
     let kind = if role == "agent" {
-        Kind::Agent
+        PrincipalKind::Agent
     } else {
-        Kind::Master
+        PrincipalKind::Master
     };
     if credentials.are_there() {
         tokio::spawn(keep(credentials.clone(), Vec::new()));
@@ -77,7 +77,7 @@ pub(crate) async fn connect(
     let connected = credentials.connect(&endpoint(url)?, kind).await;
     connected.map_err(|error| PeerConnectError::Unreachable {
         role: role.to_owned(),
-        place: place.to_owned(),
+        place: address.to_owned(),
         cause: innermost(&error),
         command: command.to_owned(),
     })

@@ -5,12 +5,12 @@ use tokio::time::Instant;
 
 /// A source of [`Timestamp`]s that never go backwards.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Clock {
+pub(crate) struct SdkClock {
     start: Instant,
     start_at: Timestamp,
 }
 
-impl Clock {
+impl SdkClock {
     #[expect(
         clippy::disallowed_methods,
         reason = "the one clock function of this edge"

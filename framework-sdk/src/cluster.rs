@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use allotment_proto::allot::operator_client::OperatorClient;
 use allotment_proto::{ANSWER_LEN_MAX, allot};
-use allotment_types::{AgentId, FaultDomain, Fixed, Lot, Name, Resources, Role, Value};
+use allotment_types::{
+    AgentId, FaultDomain, Fixed, Lot, ResourceName, ResourceValue, Resources, Role,
+};
 use futures_util::future::BoxFuture;
 use tokio::sync::Mutex;
 use tonic::transport::Channel;
@@ -16,7 +18,7 @@ use tonic::{Code, Status};
 
 use crate::channel;
 use crate::config::{ConfigError, master_url};
-use crate::home::Home;
+use crate::home::ClusterBinding;
 use crate::leader;
 
 /// Longer than a master needs, but short enough not to stall a query about why work is waiting.
@@ -67,12 +69,12 @@ pub struct Share {
     /// Its quota guarantees.
     pub guarantees: Resources,
     /// Its quota limits. A resource that is not listed has no limit.
-    pub limits: Vec<(Name, Fixed)>,
+    pub limits: Vec<(ResourceName, Fixed)>,
 }
 
 /// Work of any framework that cannot start now.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Blocked {
+pub struct BlockedWork {
     /// The id of its framework.
     pub framework: String,
     /// Its role.
@@ -81,11 +83,14 @@ pub struct Blocked {
     pub kind: String,
 }
 
+/// The former name of [`BlockedWork`].
+pub use self::BlockedWork as Blocked;
+
 /// A view of the cluster; cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Cluster {
     masters: Arc<Vec<String>>,
-    home: Home,
+    home: ClusterBinding,
     channel: Arc<Mutex<Option<Channel>>>,
 }
 
@@ -101,7 +106,7 @@ impl Cluster {
         let masters: Result<Vec<_>, _> = masters.iter().map(|m| master_url(m)).collect();
         Ok(Self {
             masters: Arc::new(masters?),
-            home: Home::default(),
+            home: ClusterBinding::default(),
             channel: Arc::default(),
         })
     }
@@ -127,7 +132,7 @@ impl Cluster {
     /// A message if no master responds.
     pub fn details(&self) -> BoxFuture<'_, Result<Vec<AgentDetails>, String>> {
         Box::pin(async move {
-            let listed = self.ask_leader(|mut leader| async move {
+            let listed = self.call_operator(|mut leader| async move {
                 let answer = leader.list_agents(allot::ListAgentsRequest {}).await?;
                 Ok(answer.into_inner().agents)
             });
@@ -148,7 +153,7 @@ impl Cluster {
     /// A message if no master responds within two seconds.
     pub fn shares(&self) -> BoxFuture<'_, Result<Vec<Share>, String>> {
         Box::pin(async move {
-            let listed = self.ask_leader(|mut leader| async move {
+            let listed = self.call_operator(|mut leader| async move {
                 let answer = leader.list_roles(allot::ListRolesRequest {}).await?;
                 Ok(answer.into_inner().roles)
             });
@@ -165,14 +170,14 @@ impl Cluster {
     ///
     /// # Errors
     /// No master responds within two seconds.
-    pub fn blocked(&self) -> BoxFuture<'_, Result<Vec<Blocked>, String>> {
+    pub fn blocked(&self) -> BoxFuture<'_, Result<Vec<BlockedWork>, String>> {
         Box::pin(async move {
-            let listed = self.ask_leader(|mut leader| async move {
+            let listed = self.call_operator(|mut leader| async move {
                 let answer = leader.get_demand(allot::GetDemandRequest {}).await?;
                 Ok(answer.into_inner().waiting)
             });
             let blocked = |view: allot::WaitingView| {
-                Some(Blocked {
+                Some(BlockedWork {
                     framework: view.framework_id,
                     role: view.role,
                     kind: view.state?,
@@ -192,18 +197,18 @@ impl Cluster {
     ///
     /// # Errors
     /// A message if no master responds within two seconds.
-    pub(crate) fn place<'a>(
+    pub(crate) fn locate_agent<'a>(
         &'a self,
         agent: &'a AgentId,
-    ) -> BoxFuture<'a, Result<Option<Place>, MasterCallError>> {
+    ) -> BoxFuture<'a, Result<Option<AgentLocation>, MasterCallError>> {
         Box::pin(async move {
-            let found = self.ask_leader(|mut leader| {
+            let found = self.call_operator(|mut leader| {
                 let agent_id = agent.to_string();
                 async move {
-                    let asked = allot::GetAgentRequest {
+                    let query = allot::GetAgentRequest {
                         agent_id: agent_id.clone(),
                     };
-                    match leader.get_agent(asked).await {
+                    match leader.get_agent(query).await {
                         Ok(answer) => Ok(Some(answer.into_inner())),
                         Err(status) if status.code() == Code::NotFound => Ok(None),
                         // A master of an earlier version can only list all agents.
@@ -216,7 +221,7 @@ impl Cluster {
                     }
                 }
             });
-            Ok(found.await?.map(|view| Place {
+            Ok(found.await?.map(|view| AgentLocation {
                 is_registered: view.state == "registered",
                 url: view.url,
                 state: view.state,
@@ -226,50 +231,50 @@ impl Cluster {
 
     /// Calls the last known leader, and if that fails, the current one.
     // Not `AsyncFn`: the compiler could not prove that its future is `Send`.
-    async fn ask_leader<T, F>(
+    async fn call_operator<T, F>(
         &self,
-        question: impl Fn(OperatorClient<Channel>) -> F,
+        request: impl Fn(OperatorClient<Channel>) -> F,
     ) -> Result<T, MasterCallError>
     where
         F: Future<Output = Result<T, Status>>,
     {
         let client =
             |channel| OperatorClient::new(channel).max_decoding_message_size(ANSWER_LEN_MAX);
-        self.call(CALL_TIMEOUT, |channel| question(client(channel)))
+        self.call(CALL_TIMEOUT, |channel| request(client(channel)))
             .await
     }
 
-    /// Like `ask_leader`, for any service of the leader. The call may be repeated.
+    /// Like `call_operator`, for any service of the leader. The call may be repeated.
     pub(crate) async fn call<T, F>(
         &self,
         timeout: Duration,
-        question: impl Fn(Channel) -> F,
+        request: impl Fn(Channel) -> F,
     ) -> Result<T, MasterCallError>
     where
         F: Future<Output = Result<T, Status>>,
     {
         let mut reason = MasterCallError::NoMasters;
-        let held = self.channel.lock().await.clone();
-        if let Some(channel) = held {
-            match answered(timeout, question(channel)).await {
+        let cached = self.channel.lock().await.clone();
+        if let Some(channel) = cached {
+            match with_timeout(timeout, request(channel)).await {
                 Ok(answer) => return Ok(answer),
                 Err(error) => reason = error,
             }
             *self.channel.lock().await = None;
         }
         for master in self.masters.iter() {
-            let found = leader::enter(master, &self.masters, &self.home);
+            let found = leader::connect_in_cluster(master, &self.masters, &self.home);
             let found = tokio::time::timeout(CALL_TIMEOUT, found).await;
             let found = found.map(|found| found.map_err(MasterCallError::Search));
             let found = found.unwrap_or_else(|_| {
-                let place = master.strip_prefix("http://").unwrap_or(master);
+                let address = master.strip_prefix("http://").unwrap_or(master);
                 Err(MasterCallError::SearchTimeout {
-                    place: place.to_owned(),
+                    place: address.to_owned(),
                 })
             });
             match found {
                 Ok((leader, _)) => {
-                    match answered(timeout, question(leader.channel.clone())).await {
+                    match with_timeout(timeout, request(leader.channel.clone())).await {
                         Ok(answer) => {
                             *self.channel.lock().await = Some(leader.channel);
                             return Ok(answer);
@@ -302,7 +307,7 @@ pub(crate) enum MasterCallError {
 
 /// An agent's last known address.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct AgentLocation {
     /// `http://host:port`.
     pub(crate) url: String,
     /// The agent is connected to the master, so the address is current.
@@ -311,7 +316,7 @@ pub(crate) struct Place {
     pub(crate) state: String,
 }
 
-async fn answered<T>(
+async fn with_timeout<T>(
     timeout: Duration,
     answer: impl Future<Output = Result<T, Status>>,
 ) -> Result<T, MasterCallError> {
@@ -324,7 +329,7 @@ async fn answered<T>(
 fn share(view: allot::RoleView) -> Share {
     let amount = |scalar: &allot::ScalarView| {
         Some((
-            Name::from(scalar.name.as_str()),
+            ResourceName::from(scalar.name.as_str()),
             Fixed::from_f64(scalar.value).ok()?,
         ))
     };
@@ -382,8 +387,8 @@ fn in_lots(view: &allot::ResourcesView, lot_of: impl Fn(Option<&str>) -> Option<
         if let (Ok(amount), Some(lot)) =
             (Fixed::from_f64(scalar.value), lot_of(scalar.lot.as_deref()))
         {
-            let name = Name::from(scalar.name.as_str());
-            resources.add(&Resources::EMPTY.with(name, lot, Value::Scalar(amount)));
+            let name = ResourceName::from(scalar.name.as_str());
+            resources.add(&Resources::EMPTY.with(name, lot, ResourceValue::Scalar(amount)));
         }
     }
     for ranges in &view.ranges {
@@ -396,10 +401,14 @@ fn in_lots(view: &allot::ResourcesView, lot_of: impl Fn(Option<&str>) -> Option<
             _ => format!("x:[{text}]"),
         };
         let parsed = text.parse::<Resources>().ok();
-        let value: Option<Value> =
-            parsed.and_then(|parsed| parsed.get(&Name::from("x"), &Lot::PLAIN).cloned());
+        let value: Option<ResourceValue> =
+            parsed.and_then(|parsed| parsed.get(&ResourceName::from("x"), &Lot::PLAIN).cloned());
         if let Some(value) = value {
-            resources.add(&Resources::EMPTY.with(Name::from(ranges.name.as_str()), lot, value));
+            resources.add(&Resources::EMPTY.with(
+                ResourceName::from(ranges.name.as_str()),
+                lot,
+                value,
+            ));
         }
     }
     resources

@@ -288,13 +288,13 @@ mod tests {
     }
 
     #[test]
-    fn a_main_that_returns_the_error_prints_a_sentence() {
+    fn a_main_that_returns_the_error_prints_its_message() {
         let error = Config::new("localhost", "web").validate().unwrap_err();
         assert_eq!(format!("{error:?}"), error.to_string());
     }
 
     #[test]
-    fn master_addresses_that_cannot_work_are_refused_with_a_way_out() {
+    fn invalid_master_addresses_are_rejected_with_a_fix() {
         for bad in [
             "",
             "localhost",

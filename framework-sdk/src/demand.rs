@@ -24,7 +24,7 @@ use std::sync::Arc;
 
 pub use allotment_proto::policy::{RunTime, TaskPolicy};
 use allotment_proto::{allot, convert};
-use allotment_types::{AgentId, Name, Ranges, Resources, Role, TaskId};
+use allotment_types::{AgentId, Ranges, ResourceName, Resources, Role, TaskId};
 
 use crate::{Call, Extras, Pending};
 
@@ -243,7 +243,7 @@ impl Demands {
             tasks: Some(sizes(&current.0)),
         };
         self.stated.insert(role.clone(), current);
-        Some((call, Extras::stating(statement)))
+        Some((call, Extras::with_statement(statement)))
     }
 }
 
@@ -258,7 +258,7 @@ fn sizes(waiting: &[Waiting]) -> Vec<Pending> {
     {
         let n_ports = shape.resources.ports().count() + u64::from(shape.any_ports);
         let task = shape.resources.clone().with_ranges(
-            Name::PORTS,
+            ResourceName::PORTS,
             Ranges::new((n_ports > 0).then_some((1, n_ports))),
         );
         let count = entry.count.saturating_mul(shape.copies);

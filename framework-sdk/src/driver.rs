@@ -24,19 +24,19 @@ use tokio::task::JoinHandle;
 
 use crate::api::{Call, Event, Update};
 use crate::channel;
-use crate::clock::Clock;
+use crate::clock::SdkClock;
 use crate::config::{Config, ConfigError, master_url};
 use crate::executor_data::ExecutorData;
 use crate::extras::Extras;
-use crate::home::Home;
+use crate::home::ClusterBinding;
 use crate::plan::{Plan, SharedPlan};
 use crate::session::SuspectAgents;
 use crate::session::{Effect, Input, Session, Step};
 use crate::warning;
-use link::{Heard, Link, NotOpened};
+use link::{LinkOpenError, SchedulerLink, SchedulerLinkEvent};
 
 /// A call with its optional extras.
-type Said = (Call, Option<Box<Extras>>);
+type QueuedCall = (Call, Option<Box<Extras>>);
 
 /// The maximum number of messages handled in one iteration, in either direction.
 const BATCH: usize = 256;
@@ -46,7 +46,10 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 /// The subscription has ended, so no more calls reach a master.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the subscription has ended; the call was not sent")]
-pub struct Ended;
+pub struct SubscriptionEnded;
+
+/// The former name of [`SubscriptionEnded`].
+pub use self::SubscriptionEnded as Ended;
 
 /// A framework's subscription. Receive events here, and send calls here or through a [`Handle`].
 ///
@@ -69,10 +72,10 @@ pub struct Ended;
 pub struct Scheduler {
     events: mpsc::Receiver<Event>,
     /// Events taken from `events` in one batch, and not returned yet.
-    taken: VecDeque<Event>,
+    buffered: VecDeque<Event>,
     handle: Handle,
     framework: Arc<OnceLock<FrameworkId>>,
-    home: Home,
+    home: ClusterBinding,
     data: ExecutorData,
     plan: SharedPlan,
     suspects: watch::Receiver<SuspectAgents>,
@@ -84,38 +87,48 @@ pub struct Scheduler {
 /// Sends calls for a framework. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Handle {
-    calls: mpsc::Sender<Said>,
+    calls: mpsc::Sender<QueuedCall>,
 }
 
 impl Handle {
     /// Waits until the queue has room for a call, or the subscription has ended.
-    pub(crate) async fn room(&self) -> Result<(), Ended> {
-        self.calls.reserve().await.map(drop).map_err(|_| Ended)
+    pub(crate) async fn wait_for_capacity(&self) -> Result<(), SubscriptionEnded> {
+        self.calls
+            .reserve()
+            .await
+            .map(drop)
+            .map_err(|_| SubscriptionEnded)
     }
 
     /// Sends one call, in order. Waits while [`Config::calls_max`] calls are queued, so a framework
     /// that calls from the task that also reads events must keep reading them.
     ///
     /// # Errors
-    /// [`Ended`] if the subscription has ended.
-    pub async fn call(&self, call: Call) -> Result<(), Ended> {
-        self.calls.send((call, None)).await.map_err(|_| Ended)
+    /// [`SubscriptionEnded`] if the subscription has ended.
+    pub async fn call(&self, call: Call) -> Result<(), SubscriptionEnded> {
+        self.calls
+            .send((call, None))
+            .await
+            .map_err(|_| SubscriptionEnded)
     }
 
     /// Like [`Self::call`], with extra details about what the call launches.
     ///
     /// # Errors
-    /// [`Ended`] if the subscription has ended.
-    pub async fn call_with(&self, call: Call, extras: Extras) -> Result<(), Ended> {
+    /// [`SubscriptionEnded`] if the subscription has ended.
+    pub async fn call_with(&self, call: Call, extras: Extras) -> Result<(), SubscriptionEnded> {
         let extras = (!extras.is_empty()).then(|| Box::new(extras));
-        self.calls.send((call, extras)).await.map_err(|_| Ended)
+        self.calls
+            .send((call, extras))
+            .await
+            .map_err(|_| SubscriptionEnded)
     }
 
     /// Reports to the master whether a task may receive traffic. See [`Call::readiness`].
     ///
     /// # Errors
-    /// [`Ended`] if the subscription has ended.
-    pub async fn set_ready(&self, task: TaskId, is_ready: bool) -> Result<(), Ended> {
+    /// [`SubscriptionEnded`] if the subscription has ended.
+    pub async fn set_ready(&self, task: TaskId, is_ready: bool) -> Result<(), SubscriptionEnded> {
         let (call, extras) = Call::readiness([(task, is_ready)]);
         self.call_with(call, extras).await
     }
@@ -187,19 +200,19 @@ impl Scheduler {
         let session = Session::new(&config, seed)?.with_labels(labels);
         let (calls, calls_out) = mpsc::channel(config.calls_max);
         let (events_in, events) = mpsc::channel(config.events_max);
-        let home = Home::new(cluster);
+        let home = ClusterBinding::new(cluster);
         let masters: Result<Vec<_>, _> = config.masters.iter().map(|m| master_url(m)).collect();
-        let driver = Driver {
+        let driver = SchedulerDriver {
             session,
             masters: masters?.into(),
             home: home.clone(),
-            clock: Clock::start(),
+            clock: SdkClock::start(),
             calls: calls_out,
             events: events_in,
             undelivered: VecDeque::new(),
             undelivered_max: config.events_max.saturating_add(BATCH),
             unsent: VecDeque::new(),
-            link: Link::Closed,
+            link: SchedulerLink::Closed,
             framework: Arc::default(),
             ended: false,
             master_domain: watch::Sender::new(None),
@@ -207,7 +220,7 @@ impl Scheduler {
         };
         Ok(Self {
             events,
-            taken: VecDeque::new(),
+            buffered: VecDeque::new(),
             handle: Handle { calls },
             framework: driver.framework.clone(),
             home,
@@ -225,12 +238,12 @@ impl Scheduler {
     ///
     /// Cancel-safe: an event is never lost when the future is dropped.
     pub async fn next(&mut self) -> Option<Event> {
-        if self.taken.is_empty() {
+        if self.buffered.is_empty() {
             let mut batch = Vec::new();
             self.next_batch(&mut batch).await;
-            self.taken.extend(batch);
+            self.buffered.extend(batch);
         }
-        self.taken.pop_front()
+        self.buffered.pop_front()
     }
 
     /// Waits for an event, and appends all available ones. Returns their number, or 0 if the
@@ -238,9 +251,9 @@ impl Scheduler {
     ///
     /// Cancel-safe.
     pub async fn next_batch(&mut self, into: &mut Vec<Event>) -> usize {
-        if !self.taken.is_empty() {
-            let n = self.taken.len();
-            into.extend(self.taken.drain(..));
+        if !self.buffered.is_empty() {
+            let n = self.buffered.len();
+            into.extend(self.buffered.drain(..));
             return n;
         }
         self.events.recv_many(into, BATCH).await
@@ -275,10 +288,10 @@ impl Scheduler {
         self.data.check(update)
     }
 
-    /// The step at which a launch failed with [`Reason::ContainerLaunchFailed`]. Call this before
-    /// you acknowledge the update. Older agents do not report a step.
+    /// The step at which a launch failed with [`OfferDeclineReason::ContainerLaunchFailed`]. Call
+    /// this before you acknowledge the update. Older agents do not report a step.
     ///
-    /// [`Reason::ContainerLaunchFailed`]: crate::api::Reason::ContainerLaunchFailed
+    /// [`OfferDeclineReason::ContainerLaunchFailed`]: crate::api::Reason::ContainerLaunchFailed
     pub fn failed_step(&self, update: &Update) -> Option<LaunchStep> {
         self.data.failed_step(update)
     }
@@ -315,16 +328,19 @@ impl Scheduler {
     /// Sends one call. See [`Handle::call`].
     ///
     /// # Errors
-    /// [`Ended`] if the subscription has ended.
-    pub async fn call(&self, call: Call) -> Result<(), Ended> {
+    /// [`SubscriptionEnded`] if the subscription has ended.
+    pub async fn call(&self, call: Call) -> Result<(), SubscriptionEnded> {
         self.handle.call(call).await
     }
 
     /// Sends calls in order, as a framework's core returns them.
     ///
     /// # Errors
-    /// [`Ended`] if the subscription has ended.
-    pub async fn call_all(&self, calls: impl IntoIterator<Item = Call>) -> Result<(), Ended> {
+    /// [`SubscriptionEnded`] if the subscription has ended.
+    pub async fn call_all(
+        &self,
+        calls: impl IntoIterator<Item = Call>,
+    ) -> Result<(), SubscriptionEnded> {
         for call in calls {
             self.handle.call(call).await?;
         }
@@ -354,7 +370,7 @@ impl Scheduler {
             events,
             handle,
             task,
-            taken: _,
+            buffered: _,
             framework: _,
             home: _,
             data: _,
@@ -371,21 +387,21 @@ impl Scheduler {
 }
 
 /// The reason why the driver woke up.
-enum Turn {
+enum DriverWakeup {
     Calls(usize),
-    Heard(Heard),
+    Link(SchedulerLinkEvent),
     /// The framework dropped its [`Scheduler`].
     Abandoned,
     /// A queue has room, or a deadline has passed.
-    Again,
+    Retry,
 }
 
-struct Driver {
+struct SchedulerDriver {
     session: Session,
     masters: Arc<[String]>,
-    home: Home,
-    clock: Clock,
-    calls: mpsc::Receiver<Said>,
+    home: ClusterBinding,
+    clock: SdkClock,
+    calls: mpsc::Receiver<QueuedCall>,
     events: mpsc::Sender<Event>,
     /// Events that do not fit into the framework's queue yet. The stream is not read meanwhile, so
     /// this holds one batch plus the session's own events.
@@ -395,14 +411,14 @@ struct Driver {
     undelivered_max: usize,
     /// Messages that do not fit into the stream yet. No further calls are accepted meanwhile.
     unsent: VecDeque<scheduler::Call>,
-    link: Link,
+    link: SchedulerLink,
     framework: Arc<OnceLock<FrameworkId>>,
     ended: bool,
     master_domain: watch::Sender<Option<FaultDomain>>,
     is_denied: Arc<AtomicBool>,
 }
 
-impl Driver {
+impl SchedulerDriver {
     async fn run(mut self) {
         let mut calls = Vec::with_capacity(BATCH);
         while !self.ended {
@@ -427,25 +443,25 @@ impl Driver {
             let takes_calls =
                 self.unsent.is_empty() && self.undelivered.len() < self.undelivered_max;
             let turn = tokio::select! {
-                n = self.calls.recv_many(&mut calls, BATCH), if takes_calls => Turn::Calls(n),
-                heard = self.link.next(), if delivered => Turn::Heard(heard),
-                () = self.events.closed() => Turn::Abandoned,
+                n = self.calls.recv_many(&mut calls, BATCH), if takes_calls => DriverWakeup::Calls(n),
+                link_event = self.link.next(), if delivered => DriverWakeup::Link(link_event),
+                () = self.events.closed() => DriverWakeup::Abandoned,
                 // This task is the only sender, so the capacity is still available in `flush`.
-                _ = self.events.reserve(), if !delivered => Turn::Again,
-                () = room(full.as_ref()), if full.is_some() => Turn::Again,
-                () = sleep_until(wake), if delivered => Turn::Again,
+                _ = self.events.reserve(), if !delivered => DriverWakeup::Retry,
+                () = wait_for_capacity(full.as_ref()), if full.is_some() => DriverWakeup::Retry,
+                () = sleep_until(wake), if delivered => DriverWakeup::Retry,
             };
             match turn {
-                Turn::Calls(0) | Turn::Abandoned => break,
-                Turn::Calls(_) => self.take_calls(&mut calls),
-                Turn::Heard(heard) => self.on_heard(heard),
-                Turn::Again => {}
+                DriverWakeup::Calls(0) | DriverWakeup::Abandoned => break,
+                DriverWakeup::Calls(_) => self.take_calls(&mut calls),
+                DriverWakeup::Link(link_event) => self.on_link_event(link_event),
+                DriverWakeup::Retry => {}
             }
         }
-        self.leave(calls).await;
+        self.shut_down(calls).await;
     }
 
-    fn take_calls(&mut self, calls: &mut Vec<Said>) {
+    fn take_calls(&mut self, calls: &mut Vec<QueuedCall>) {
         let now = self.clock.now();
         for (call, extras) in calls.drain(..) {
             let step = match extras {
@@ -479,41 +495,43 @@ impl Driver {
     /// Processes any input that the link has ready, and returns whether there was any.
     fn take_ready(&mut self) -> bool {
         use futures_util::FutureExt;
-        let heard = self.link.next().now_or_never();
-        let any = heard.is_some();
-        if let Some(heard) = heard {
-            self.on_heard(heard);
+        let link_event = self.link.next().now_or_never();
+        let any = link_event.is_some();
+        if let Some(link_event) = link_event {
+            self.on_link_event(link_event);
         }
         any
     }
 
-    fn on_heard(&mut self, heard: Heard) {
-        match heard {
-            Heard::Opened(Ok(stream)) => {
-                if let Link::Opening {
+    fn on_link_event(&mut self, link_event: SchedulerLinkEvent) {
+        match link_event {
+            SchedulerLinkEvent::Opened(Ok(stream)) => {
+                if let SchedulerLink::Opening {
                     connection, out, ..
-                } = std::mem::replace(&mut self.link, Link::Closed)
+                } = std::mem::replace(&mut self.link, SchedulerLink::Closed)
                 {
-                    self.link = Link::Open {
+                    self.link = SchedulerLink::Open {
                         connection,
-                        place: self.session.master_name().to_owned(),
+                        address: self.session.master_name().to_owned(),
                         out,
                         stream,
                     };
                 }
             }
-            Heard::Opened(Err(NotOpened { reason, is_denied })) => {
+            SchedulerLinkEvent::Opened(Err(LinkOpenError { reason, is_denied })) => {
                 self.is_denied.fetch_or(is_denied, Ordering::Relaxed);
                 self.on_closed(reason, false);
             }
-            Heard::Batch(batch) => {
-                let Link::Open {
-                    connection, place, ..
+            SchedulerLinkEvent::Batch(batch) => {
+                let SchedulerLink::Open {
+                    connection,
+                    address,
+                    ..
                 } = &self.link
                 else {
                     return;
                 };
-                let (connection, place) = (*connection, place.clone());
+                let (connection, address) = (*connection, address.clone());
                 let now = self.clock.now();
                 for message in batch {
                     match message {
@@ -523,7 +541,7 @@ impl Driver {
                             let step = self.session.step(now, input);
                             self.perform(step);
                             if let Some(warning) = self.session.take_warning() {
-                                warning::tell(&warning);
+                                warning::emit(&warning);
                             }
                         }
                         Err(status) => {
@@ -531,17 +549,17 @@ impl Driver {
                             // With this code the master ends the stream deliberately, after
                             // handling all earlier calls on it.
                             let clean = status.code() == tonic::Code::FailedPrecondition;
-                            self.on_closed(format!("master {place}: {text}"), clean);
+                            self.on_closed(format!("master {address}: {text}"), clean);
                         }
                     }
                 }
             }
-            Heard::End => {
-                let place = match &self.link {
-                    Link::Open { place, .. } => place.clone(),
-                    Link::Closed | Link::Opening { .. } => String::new(),
+            SchedulerLinkEvent::End => {
+                let address = match &self.link {
+                    SchedulerLink::Open { address, .. } => address.clone(),
+                    SchedulerLink::Closed | SchedulerLink::Opening { .. } => String::new(),
                 };
-                let reason = format!("master {place} closed the stream; it may be stopping");
+                let reason = format!("master {address} closed the stream; it may be stopping");
                 self.on_closed(reason, true);
             }
         }
@@ -549,10 +567,12 @@ impl Driver {
 
     fn on_closed(&mut self, reason: String, clean: bool) {
         let connection = match &self.link {
-            Link::Closed => return,
-            Link::Opening { connection, .. } | Link::Open { connection, .. } => *connection,
+            SchedulerLink::Closed => return,
+            SchedulerLink::Opening { connection, .. } | SchedulerLink::Open { connection, .. } => {
+                *connection
+            }
         };
-        self.link = Link::Closed;
+        self.link = SchedulerLink::Closed;
         let input = Input::Closed {
             connection,
             reason,
@@ -570,8 +590,8 @@ impl Driver {
                     master,
                     subscribe,
                 } => self.open(connection, master, *subscribe),
-                Effect::Disconnect => self.link = Link::Closed,
-                Effect::Send(call) => self.say(*call),
+                Effect::Disconnect => self.link = SchedulerLink::Closed,
+                Effect::Send(call) => self.send_call(*call),
                 Effect::Deliver(event) => {
                     if let Event::Disconnected { reason } = &event {
                         // The framework receives the event, and logs it in its own way.
@@ -596,12 +616,14 @@ impl Driver {
 
     /// Sends a call. Tasks that would make it too large are not launched, and the framework is
     /// notified.
-    fn say(&mut self, mut call: scheduler::Call) {
+    fn send_call(&mut self, mut call: scheduler::Call) {
         let refused = size::shrink(&mut call);
         self.unsent.push_back(call);
         let connection = match &self.link {
-            Link::Closed => return,
-            Link::Opening { connection, .. } | Link::Open { connection, .. } => *connection,
+            SchedulerLink::Closed => return,
+            SchedulerLink::Opening { connection, .. } | SchedulerLink::Open { connection, .. } => {
+                *connection
+            }
         };
         let now = self.clock.now();
         for event in refused {
@@ -620,7 +642,7 @@ impl Driver {
         self.unsent.clear();
         let (masters, home) = (Arc::clone(&self.masters), self.home.clone());
         let opening = Box::pin(async move { link::open(&master, &masters, &home, calls).await });
-        self.link = Link::Opening {
+        self.link = SchedulerLink::Opening {
             connection,
             out,
             opening,
@@ -628,7 +650,7 @@ impl Driver {
     }
 
     /// Sends the calls that were made before the framework stopped, and closes the stream cleanly.
-    async fn leave(mut self, mut calls: Vec<Said>) {
+    async fn shut_down(mut self, mut calls: Vec<QueuedCall>) {
         if self.ended {
             self.deliver_last().await;
             return;
@@ -638,9 +660,9 @@ impl Driver {
             calls.push(call);
         }
         self.take_calls(&mut calls);
-        let Link::Open {
+        let SchedulerLink::Open {
             out, mut stream, ..
-        } = std::mem::replace(&mut self.link, Link::Closed)
+        } = std::mem::replace(&mut self.link, SchedulerLink::Closed)
         else {
             return;
         };
@@ -669,7 +691,7 @@ impl Driver {
     }
 }
 
-async fn room(out: Option<&mpsc::Sender<scheduler::Call>>) {
+async fn wait_for_capacity(out: Option<&mpsc::Sender<scheduler::Call>>) {
     match out {
         // A closed queue is noticed on the stream's other half.
         Some(out) if !out.is_closed() => drop(out.reserve().await),

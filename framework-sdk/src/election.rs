@@ -24,19 +24,19 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tracing::{debug, warn};
 
-use crate::clock::Clock;
-use crate::store::{Entry, Expected, Store, StoreError, StoreOp, WatchEvent};
+use crate::clock::SdkClock;
+use crate::store::{Expected, Store, StoreError, StoreKeyEntry, StoreOp, WatchEvent};
 
 /// The delays between attempts to reach a master.
 const RETRY: ExponentialBackoff =
     ExponentialBackoff::new(Duration::from_millis(50), Duration::from_secs(1));
 /// How often a leader on the same machine is checked, so that its death is detected long before its
 /// lease expires.
-const LOOK_INTERVAL: Duration = Duration::from_millis(250);
+const LIVENESS_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a process that stepped down waits before it competes again, so that others can win.
-const COURTESY: Duration = Duration::from_secs(1);
+const STEP_DOWN_PAUSE: Duration = Duration::from_secs(1);
 /// The timeout for deleting the key. After it, the key is left to expire with its lease.
-const FAREWELL_TIMEOUT: Duration = Duration::from_secs(2);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The shortest and the longest leader lease.
 const LEASE_MIN: Duration = Duration::from_millis(500);
@@ -106,7 +106,7 @@ pub enum LeaderState {
     Leads,
 }
 
-enum Order {
+enum ElectionCommand {
     /// Steps down. The response is whether this process was the leader.
     Abdicate(oneshot::Sender<bool>),
     /// Leaves the election.
@@ -140,31 +140,31 @@ enum Order {
 pub struct Election {
     standing: watch::Receiver<LeaderState>,
     is_stuck: Arc<AtomicBool>,
-    orders: mpsc::Sender<Order>,
+    commands: mpsc::Sender<ElectionCommand>,
     task: JoinHandle<()>,
 }
 
 impl Election {
     /// Starts competing for a key of `store`.
-    pub fn start(store: Store, terms: ElectionConfig) -> Self {
+    pub fn start(store: Store, config: ElectionConfig) -> Self {
         let unknown = LeaderState::Unknown("the masters have not been contacted yet".to_owned());
-        let (publish, standing) = watch::channel(unknown);
-        let (orders, received) = mpsc::channel(1);
-        let own = process::own(terms.url.clone());
-        let contest = Contest {
+        let (publish, state) = watch::channel(unknown);
+        let (commands, received) = mpsc::channel(1);
+        let own = process::own(config.url.clone());
+        let election_task = ElectionTask {
             store,
             value: own.encode_to_vec().into(),
             own,
-            terms,
-            clock: Clock::start(),
-            standing: publish,
+            config,
+            clock: SdkClock::start(),
+            state: publish,
             is_stuck: Arc::default(),
         };
         Self {
-            standing,
-            is_stuck: Arc::clone(&contest.is_stuck),
-            orders,
-            task: tokio::spawn(contest.run(received)),
+            standing: state,
+            is_stuck: Arc::clone(&election_task.is_stuck),
+            commands,
+            task: tokio::spawn(election_task.run(received)),
         }
     }
 
@@ -197,7 +197,7 @@ impl Election {
     /// it is not the leader now.
     pub async fn lost(&mut self) -> String {
         match self.standing.wait_for(|s| *s != LeaderState::Leads).await {
-            Ok(standing) => match &*standing {
+            Ok(state) => match &*state {
                 LeaderState::Unknown(reason) => reason.clone(),
                 LeaderState::Follows(leader) => {
                     format!("the process at {} is now the leader", leader.url)
@@ -226,14 +226,19 @@ impl Election {
     /// this process was not the leader.
     pub async fn abdicate(&self) -> bool {
         let (done, answer) = oneshot::channel();
-        let sent = self.orders.send(Order::Abdicate(done)).await;
+        let sent = self.commands.send(ElectionCommand::Abdicate(done)).await;
         sent.is_ok() && answer.await.unwrap_or(false)
     }
 
     /// Gives up any leadership immediately and leaves the election.
     pub async fn leave(self) {
         let (done, answer) = oneshot::channel();
-        if self.orders.send(Order::Leave(done)).await.is_ok() {
+        if self
+            .commands
+            .send(ElectionCommand::Leave(done))
+            .await
+            .is_ok()
+        {
             let _ = answer.await;
         }
     }
@@ -246,7 +251,7 @@ impl Drop for Election {
 }
 
 /// The lease on the key that this process wrote.
-struct Held {
+struct HeldLease {
     version: u64,
     /// The time at which this process stops leading, regardless of the masters' state.
     until: Timestamp,
@@ -255,12 +260,12 @@ struct Held {
 }
 
 /// The outcome of one attempt to become the leader.
-enum Attempt {
-    Won(Held),
+enum ElectionAttempt {
+    Won(HeldLease),
     /// Another process is the leader.
     Taken(allot::Candidate),
     /// Another process was faster, or a response was lost: read the key again.
-    Again,
+    Retry,
     /// No master answered, or one rejected the attempt.
     Failed(StoreError),
     /// The key's value is not a candidate record.
@@ -268,50 +273,50 @@ enum Attempt {
 }
 
 /// The reason why this process is no longer the leader.
-enum End {
+enum LeadershipEnd {
     Lost(String),
     Abdicated,
     Left(oneshot::Sender<()>),
 }
 
-struct Contest {
+struct ElectionTask {
     store: Store,
-    terms: ElectionConfig,
+    config: ElectionConfig,
     own: allot::Candidate,
     value: Bytes,
-    clock: Clock,
-    standing: watch::Sender<LeaderState>,
+    clock: SdkClock,
+    state: watch::Sender<LeaderState>,
     is_stuck: Arc<AtomicBool>,
 }
 
-type Orders = mpsc::Receiver<Order>;
+type ElectionCommands = mpsc::Receiver<ElectionCommand>;
 /// The sender that confirms a request to leave. `None` if the election was dropped.
-type Leaving = Option<oneshot::Sender<()>>;
+type LeaveConfirmation = Option<oneshot::Sender<()>>;
 
-impl Contest {
-    async fn run(self, mut orders: Orders) {
+impl ElectionTask {
+    async fn run(self, mut commands: ElectionCommands) {
         loop {
-            let held = match self.compete(&mut orders).await {
+            let held = match self.compete(&mut commands).await {
                 Ok(held) => held,
                 Err(done) => {
-                    self.give_up().await;
+                    self.release_key().await;
                     let _ = done.map(|done| done.send(()));
                     return;
                 }
             };
-            match self.lead(held, &mut orders).await {
-                End::Lost(reason) => {
+            match self.lead(held, &mut commands).await {
+                LeadershipEnd::Lost(reason) => {
                     warn!(reason, "leadership lost");
-                    self.standing.send_replace(LeaderState::Unknown(reason));
+                    self.state.send_replace(LeaderState::Unknown(reason));
                 }
-                End::Abdicated => {
-                    if let Err(done) = pause(COURTESY, &mut orders).await {
+                LeadershipEnd::Abdicated => {
+                    if let Err(done) = pause(STEP_DOWN_PAUSE, &mut commands).await {
                         let _ = done.map(|done| done.send(()));
                         return;
                     }
                 }
-                End::Left(done) => {
-                    self.give_up().await;
+                LeadershipEnd::Left(done) => {
+                    self.release_key().await;
                     let _ = done.send(());
                     return;
                 }
@@ -320,49 +325,54 @@ impl Contest {
     }
 
     /// Competes until this process is the leader or must leave.
-    async fn compete(&self, orders: &mut Orders) -> Result<Held, Leaving> {
+    async fn compete(
+        &self,
+        commands: &mut ElectionCommands,
+    ) -> Result<HeldLease, LeaveConfirmation> {
         let mut retry = RETRY.first;
         loop {
             let attempt = tokio::select! {
                 attempt = self.attempt() => attempt,
-                order = hear(orders) => return Err(order),
+                command = wait_for_leave(commands) => return Err(command),
             };
             let is_stuck = match &attempt {
-                Attempt::Failed(error) => !error.is_temporary(),
-                Attempt::InvalidRecord => true,
-                Attempt::Won(_) | Attempt::Taken(_) | Attempt::Again => false,
+                ElectionAttempt::Failed(error) => !error.is_temporary(),
+                ElectionAttempt::InvalidRecord => true,
+                ElectionAttempt::Won(_) | ElectionAttempt::Taken(_) | ElectionAttempt::Retry => {
+                    false
+                }
             };
             self.is_stuck.store(is_stuck, Ordering::Relaxed);
             match attempt {
-                Attempt::Won(held) => return Ok(held),
-                Attempt::Again => {}
-                Attempt::Taken(leader) => {
+                ElectionAttempt::Won(held) => return Ok(held),
+                ElectionAttempt::Retry => {}
+                ElectionAttempt::Taken(leader) => {
                     retry = RETRY.first;
                     self.follow(&leader);
                     let problem = tokio::select! {
                         problem = self.until_gone(&leader) => problem,
-                        order = hear(orders) => return Err(order),
+                        command = wait_for_leave(commands) => return Err(command),
                     };
                     if let Some(problem) = problem {
                         debug!(problem, "restarting the watch on the leader key");
-                        pause(retry, orders).await?;
+                        pause(retry, commands).await?;
                     }
                 }
-                Attempt::Failed(error) => {
+                ElectionAttempt::Failed(error) => {
                     // The last known leader is probably still the leader.
-                    if !matches!(*self.standing.borrow(), LeaderState::Follows(_)) {
+                    if !matches!(*self.state.borrow(), LeaderState::Follows(_)) {
                         self.publish(LeaderState::Unknown(error.to_string()));
                     }
-                    pause(retry, orders).await?;
+                    pause(retry, commands).await?;
                     retry = RETRY.after(retry);
                 }
-                Attempt::InvalidRecord => {
-                    let (namespace, key) = (self.store.namespace(), &self.terms.key);
+                ElectionAttempt::InvalidRecord => {
+                    let (namespace, key) = (self.store.namespace(), &self.config.key);
                     self.publish(LeaderState::Unknown(format!(
                         "the key {key:?} in the masters' store is not a valid leader record; \
                          delete it with `allot store rm {namespace} {key}`"
                     )));
-                    pause(RETRY.max, orders).await?;
+                    pause(RETRY.max, commands).await?;
                 }
             }
         }
@@ -376,77 +386,77 @@ impl Contest {
     }
 
     fn publish(&self, new: LeaderState) {
-        self.standing.send_if_modified(|standing| {
-            let news = *standing != new;
-            if news {
-                *standing = new;
+        self.state.send_if_modified(|state| {
+            let is_changed = *state != new;
+            if is_changed {
+                *state = new;
             }
-            news
+            is_changed
         });
     }
 
-    fn is_own(&self, entry: &Entry) -> bool {
+    fn is_own(&self, entry: &StoreKeyEntry) -> bool {
         allot::Candidate::decode(&*entry.value)
             .is_ok_and(|candidate| candidate.process == self.own.process)
     }
 
-    async fn read(&self) -> Result<Option<Entry>, StoreError> {
-        let entries = self.store.list(&self.terms.key).await?;
-        Ok(entries.into_iter().find(|e| e.key == self.terms.key))
+    async fn read(&self) -> Result<Option<StoreKeyEntry>, StoreError> {
+        let entries = self.store.list(&self.config.key).await?;
+        Ok(entries.into_iter().find(|e| e.key == self.config.key))
     }
 
-    async fn attempt(&self) -> Attempt {
+    async fn attempt(&self) -> ElectionAttempt {
         let seen = match self.read().await {
             Ok(seen) => seen,
-            Err(error) => return Attempt::Failed(error),
+            Err(error) => return ElectionAttempt::Failed(error),
         };
         let expected = match seen {
             None => Expected::Absent,
-            Some(entry) if self.terms.alone || self.is_own(&entry) => {
+            Some(entry) if self.config.alone || self.is_own(&entry) => {
                 Expected::Version(entry.version)
             }
             Some(entry) => match candidate(&entry) {
                 Some(other) if process::is_dead(&self.own, &other) => {
                     Expected::Version(entry.version)
                 }
-                Some(other) => return Attempt::Taken(other),
-                None => return Attempt::InvalidRecord,
+                Some(other) => return ElectionAttempt::Taken(other),
+                None => return ElectionAttempt::InvalidRecord,
             },
         };
         match self.put(expected).await {
-            Ok(held) => Attempt::Won(held),
-            Err(StoreError::Conflict { .. }) => Attempt::Again,
-            Err(error) => Attempt::Failed(error),
+            Ok(held) => ElectionAttempt::Won(held),
+            Err(StoreError::Conflict { .. }) => ElectionAttempt::Retry,
+            Err(error) => ElectionAttempt::Failed(error),
         }
     }
 
     /// Writes the key. The lease counts from before the request, and is shortened by a tenth for
     /// clock drift.
-    async fn put(&self, expected: Expected) -> Result<Held, StoreError> {
-        let asked = self.clock.now();
-        let op = StoreOp::put(self.terms.key.as_str(), self.value.clone())
+    async fn put(&self, expected: Expected) -> Result<HeldLease, StoreError> {
+        let requested_at = self.clock.now();
+        let op = StoreOp::put(self.config.key.as_str(), self.value.clone())
             .expecting(expected)
-            .leased(self.terms.lease);
+            .leased(self.config.lease);
         let version = self.store.commit(&[op]).await?;
-        Ok(Held {
+        Ok(HeldLease {
             version,
-            until: asked + self.terms.lease * 9 / 10,
-            renew_at: asked + self.terms.lease / 3,
+            until: requested_at + self.config.lease * 9 / 10,
+            renew_at: requested_at + self.config.lease / 3,
         })
     }
 
     /// Returns once `leader` is no longer the leader, or with an error message if the watch fails.
     async fn until_gone(&self, leader: &allot::Candidate) -> Option<String> {
-        let mut watch = match self.store.watch(&self.terms.key).await {
+        let mut watch = match self.store.watch(&self.config.key).await {
             Ok(watch) => watch,
             Err(error) => return Some(error.to_string()),
         };
-        let neighbour = process::is_neighbour(&self.own, leader);
+        let neighbour = process::shares_pid_space(&self.own, leader);
         let (mut found, mut caught_up) = (false, false);
         loop {
             let event = tokio::select! {
                 event = watch.next() => event,
-                () = tokio::time::sleep(LOOK_INTERVAL), if neighbour => {
+                () = tokio::time::sleep(LIVENESS_CHECK_INTERVAL), if neighbour => {
                     if process::is_dead(&self.own, leader) {
                         return None;
                     }
@@ -455,13 +465,13 @@ impl Contest {
             };
             match event {
                 Err(error) => return Some(error.to_string()),
-                Ok(WatchEvent::Put(entry)) if entry.key == self.terms.key => {
+                Ok(WatchEvent::Put(entry)) if entry.key == self.config.key => {
                     found = true;
                     if candidate(&entry).is_none_or(|now| now.process != leader.process) {
                         return None;
                     }
                 }
-                Ok(WatchEvent::Deleted { key, .. }) if key == self.terms.key => return None,
+                Ok(WatchEvent::Deleted { key, .. }) if key == self.config.key => return None,
                 Ok(WatchEvent::Put(_) | WatchEvent::Deleted { .. }) => {}
                 Ok(WatchEvent::CaughtUp) => caught_up = true,
             }
@@ -472,27 +482,27 @@ impl Contest {
     }
 
     /// Leads until the lease cannot be renewed in time or this process steps down.
-    async fn lead(&self, mut held: Held, orders: &mut Orders) -> End {
+    async fn lead(&self, mut held: HeldLease, commands: &mut ElectionCommands) -> LeadershipEnd {
         let mut problem = "the masters responded too late".to_owned();
         // A response that took as long as the lease grants no leadership.
         if self.clock.now() < held.until {
-            self.standing.send_replace(LeaderState::Leads);
+            self.state.send_replace(LeaderState::Leads);
         }
         loop {
             let renewed = tokio::select! {
                 biased;
                 () = tokio::time::sleep_until(self.clock.instant(held.until)) => {
-                    return End::Lost(format!("the lease could not be renewed in time: {problem}"));
+                    return LeadershipEnd::Lost(format!("the lease could not be renewed in time: {problem}"));
                 }
-                Some(order) = orders.recv() => match order {
-                    Order::Abdicate(done) => {
+                Some(command) = commands.recv() => match command {
+                    ElectionCommand::Abdicate(done) => {
                         let reason = "this process stepped down".to_owned();
-                        self.standing.send_replace(LeaderState::Unknown(reason));
-                        self.give_up().await;
+                        self.state.send_replace(LeaderState::Unknown(reason));
+                        self.release_key().await;
                         let _ = done.send(true);
-                        return End::Abdicated;
+                        return LeadershipEnd::Abdicated;
                     }
-                    Order::Leave(done) => return End::Left(done),
+                    ElectionCommand::Leave(done) => return LeadershipEnd::Left(done),
                 },
                 renewed = self.renew(&held) => renewed,
             };
@@ -500,7 +510,7 @@ impl Contest {
                 Ok(new) => held = new,
                 Err(StoreError::Conflict { .. }) => match self.after_conflict(&mut held).await {
                     Ok(()) => {}
-                    Err(reason) => return End::Lost(reason),
+                    Err(reason) => return LeadershipEnd::Lost(reason),
                 },
                 Err(error) => {
                     debug!(%error, "the lease was not renewed");
@@ -511,14 +521,14 @@ impl Contest {
         }
     }
 
-    async fn renew(&self, held: &Held) -> Result<Held, StoreError> {
+    async fn renew(&self, held: &HeldLease) -> Result<HeldLease, StoreError> {
         tokio::time::sleep_until(self.clock.instant(held.renew_at)).await;
         self.put(Expected::Version(held.version)).await
     }
 
     /// Handles an unexpected version of the key: either this process wrote it and missed the
     /// response, or it lost the key.
-    async fn after_conflict(&self, held: &mut Held) -> Result<(), String> {
+    async fn after_conflict(&self, held: &mut HeldLease) -> Result<(), String> {
         let left = held.until.since(self.clock.now());
         let seen = tokio::time::timeout(left, self.read()).await;
         match seen {
@@ -534,8 +544,8 @@ impl Contest {
 
     /// Deletes the key if this process holds it. On failure, the key is left to expire with its
     /// lease.
-    async fn give_up(&self) {
-        let farewell = async {
+    async fn release_key(&self) {
+        let release = async {
             loop {
                 let version = match self.read().await {
                     Ok(Some(entry)) if self.is_own(&entry) => entry.version,
@@ -545,7 +555,7 @@ impl Contest {
                         return;
                     }
                 };
-                let op = StoreOp::delete(self.terms.key.as_str());
+                let op = StoreOp::delete(self.config.key.as_str());
                 let op = op.expecting(Expected::Version(version));
                 match self.store.commit(&[op]).await {
                     Err(StoreError::Conflict { .. }) => {}
@@ -553,7 +563,7 @@ impl Contest {
                 }
             }
         };
-        if tokio::time::timeout(FAREWELL_TIMEOUT, farewell)
+        if tokio::time::timeout(RELEASE_TIMEOUT, release)
             .await
             .is_err()
         {
@@ -563,28 +573,28 @@ impl Contest {
 }
 
 /// Protobuf also decodes an empty value, and some text.
-fn candidate(entry: &Entry) -> Option<allot::Candidate> {
+fn candidate(entry: &StoreKeyEntry) -> Option<allot::Candidate> {
     let candidate = allot::Candidate::decode(&*entry.value).ok();
     candidate.filter(|candidate| !candidate.process.is_empty())
 }
 
 /// Sleeps, unless a command to leave arrives first.
-async fn pause(pause: Duration, orders: &mut Orders) -> Result<(), Leaving> {
+async fn pause(pause: Duration, commands: &mut ElectionCommands) -> Result<(), LeaveConfirmation> {
     tokio::select! {
         () = tokio::time::sleep(pause) => Ok(()),
-        order = hear(orders) => Err(order),
+        command = wait_for_leave(commands) => Err(command),
     }
 }
 
 /// Waits for a command to leave. Commands to step down fail, because this process is not the
 /// leader.
-async fn hear(orders: &mut Orders) -> Leaving {
+async fn wait_for_leave(commands: &mut ElectionCommands) -> LeaveConfirmation {
     loop {
-        match orders.recv().await? {
-            Order::Abdicate(done) => {
+        match commands.recv().await? {
+            ElectionCommand::Abdicate(done) => {
                 let _ = done.send(false);
             }
-            Order::Leave(done) => return Some(done),
+            ElectionCommand::Leave(done) => return Some(done),
         }
     }
 }

@@ -67,12 +67,12 @@ pub(crate) mod optional_message {
 pub(crate) mod limits {
     use std::collections::BTreeMap;
 
-    use allotment_types::Name;
+    use allotment_types::ResourceName;
 
     use super::*;
 
     pub(crate) fn serialize<S: Serializer>(
-        limits: &BTreeMap<Name, f64>,
+        limits: &BTreeMap<ResourceName, f64>,
         to: S,
     ) -> Result<S::Ok, S::Error> {
         let limits = limits.iter();
@@ -81,10 +81,10 @@ pub(crate) mod limits {
 
     pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
         from: D,
-    ) -> Result<BTreeMap<Name, f64>, D::Error> {
+    ) -> Result<BTreeMap<ResourceName, f64>, D::Error> {
         let read = |(name, amount): (String, String)| {
             Ok((
-                Name::from(&*name),
+                ResourceName::from(&*name),
                 amount.parse().map_err(D::Error::custom)?,
             ))
         };

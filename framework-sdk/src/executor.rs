@@ -47,20 +47,20 @@ use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::Endpoint;
 
 use crate::api::TaskState;
-use crate::clock::Clock;
+use crate::clock::SdkClock;
 
 /// The capacity of the queue of calls to the agent.
-const CALLS_WAITING: usize = 1024;
+const CALL_QUEUE_MAX: usize = 1024;
 /// The capacity of the queue of events for the executor. When it is full, the agent waits.
-const EVENTS_WAITING: usize = 256;
+const EVENT_QUEUE_MAX: usize = 256;
 /// The delay between two attempts to reach the agent.
-const RETRY: Duration = Duration::from_millis(100);
+const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 /// An unacknowledged update is sent again after this time.
-const REPEAT: Duration = Duration::from_secs(5);
+const UPDATE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// The maximum size of the unacknowledged updates in one SUBSCRIBE: half of what an agent accepts.
 const UPDATES_LEN_MAX: usize = MESSAGE_LEN_MAX / 2;
 /// How long [`Executor::close`] waits for the agent to acknowledge all updates.
-const CLOSING: Duration = Duration::from_secs(5);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An event that an executor receives.
 #[derive(Debug, Clone, PartialEq)]
@@ -129,14 +129,14 @@ impl std::fmt::Debug for ExecutorError {
 #[derive(Debug)]
 pub struct Executor {
     events: mpsc::Receiver<Event>,
-    said: mpsc::UnboundedSender<Said>,
+    commands: mpsc::UnboundedSender<ExecutorDriverCommand>,
     driver: JoinHandle<()>,
-    clock: Clock,
+    clock: SdkClock,
 }
 
 /// A command from the executor program to the driver.
 #[derive(Debug)]
-enum Said {
+enum ExecutorDriverCommand {
     Update(Box<TaskStatus>),
     Message(Bytes),
     Close,
@@ -148,16 +148,16 @@ impl Executor {
     /// # Errors
     /// [`ExecutorError`] when the environment is not that of an executor.
     pub fn connect() -> Result<Self, ExecutorError> {
-        let driver = Driver::from_environment(|name| std::env::var(name).ok())?;
-        let (events_in, events) = mpsc::channel(EVENTS_WAITING);
+        let driver = ExecutorDriver::from_environment(|name| std::env::var(name).ok())?;
+        let (events_in, events) = mpsc::channel(EVENT_QUEUE_MAX);
         // Unbounded: these are the program's own calls, so the program limits them.
-        let (said, said_queue) = mpsc::unbounded_channel();
-        let driver = tokio::spawn(driver.run(events_in, said_queue));
+        let (commands, command_queue) = mpsc::unbounded_channel();
+        let driver = tokio::spawn(driver.run(events_in, command_queue));
         Ok(Self {
             events,
-            said,
+            commands,
             driver,
-            clock: Clock::start(),
+            clock: SdkClock::start(),
         })
     }
 
@@ -178,26 +178,33 @@ impl Executor {
 
     /// Like `update`, with a full status. The uuid, source and timestamp are filled in.
     pub fn report(&self, status: TaskStatus) {
-        let _ = self.said.send(Said::Update(Box::new(TaskStatus {
-            uuid: Some(Bytes::copy_from_slice(uuid::Uuid::new_v4().as_bytes())),
-            source: Some(Source::Executor.into()),
-            timestamp: Some(self.clock.now().as_secs_f64()),
-            ..status
-        })));
+        let _ = self
+            .commands
+            .send(ExecutorDriverCommand::Update(Box::new(TaskStatus {
+                uuid: Some(Bytes::copy_from_slice(uuid::Uuid::new_v4().as_bytes())),
+                source: Some(Source::Executor.into()),
+                timestamp: Some(self.clock.now().as_secs_f64()),
+                ..status
+            })));
     }
 
     /// Sends a message to the framework. It may be lost.
     pub fn message(&self, data: Bytes) {
-        let _ = self.said.send(Said::Message(data));
+        let _ = self.commands.send(ExecutorDriverCommand::Message(data));
     }
 
     /// Waits, up to a timeout, until the agent has acknowledged every update. Call this last.
     pub async fn close(self) {
         let Self {
-            said, mut driver, ..
+            commands,
+            mut driver,
+            ..
         } = self;
-        let _ = said.send(Said::Close);
-        if tokio::time::timeout(CLOSING, &mut driver).await.is_err() {
+        let _ = commands.send(ExecutorDriverCommand::Close);
+        if tokio::time::timeout(CLOSE_TIMEOUT, &mut driver)
+            .await
+            .is_err()
+        {
             driver.abort();
         }
     }
@@ -205,7 +212,7 @@ impl Executor {
 
 /// Maintains the subscription.
 #[derive(Debug)]
-struct Driver {
+struct ExecutorDriver {
     framework: FrameworkId,
     executor: ExecutorId,
     endpoint: Endpoint,
@@ -217,7 +224,7 @@ struct Driver {
     closing: bool,
 }
 
-impl Driver {
+impl ExecutorDriver {
     fn from_environment(variable: impl Fn(&str) -> Option<String>) -> Result<Self, ExecutorError> {
         let needed = |name: &'static str| variable(name).ok_or(ExecutorError::Environment { name });
         fn malformed(name: &'static str, value: &str) -> impl FnOnce(String) -> ExecutorError {
@@ -250,15 +257,19 @@ impl Driver {
         })
     }
 
-    async fn run(mut self, events: mpsc::Sender<Event>, mut said: mpsc::UnboundedReceiver<Said>) {
+    async fn run(
+        mut self,
+        events: mpsc::Sender<Event>,
+        mut commands: mpsc::UnboundedReceiver<ExecutorDriverCommand>,
+    ) {
         while !self.is_done() {
-            match self.session(&events, &mut said).await {
-                Ended::Over => return,
-                Ended::Lost(reason) => {
+            match self.session(&events, &mut commands).await {
+                ExecutorConnectionEnd::Permanent => return,
+                ExecutorConnectionEnd::Lost(reason) => {
                     tracing::debug!(%reason, "not connected to the agent; retrying");
                 }
             }
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RECONNECT_DELAY).await;
         }
     }
 
@@ -300,15 +311,15 @@ impl Driver {
     async fn session(
         &mut self,
         events: &mpsc::Sender<Event>,
-        said: &mut mpsc::UnboundedReceiver<Said>,
-    ) -> Ended {
-        let lost = |error: &dyn std::fmt::Display| Ended::Lost(error.to_string());
+        commands: &mut mpsc::UnboundedReceiver<ExecutorDriverCommand>,
+    ) -> ExecutorConnectionEnd {
+        let lost = |error: &dyn std::fmt::Display| ExecutorConnectionEnd::Lost(error.to_string());
         let channel = match allotment_security::dial::connect_clear(&self.endpoint).await {
             Ok(channel) => channel,
             Err(error) => return lost(&error),
         };
         let mut client = ExecutorClient::new(channel).max_decoding_message_size(MESSAGE_LEN_MAX);
-        let (calls, queue) = mpsc::channel(CALLS_WAITING);
+        let (calls, queue) = mpsc::channel(CALL_QUEUE_MAX);
         let subscribe = Call {
             subscribe: Some(call::Subscribe {
                 unacknowledged_tasks: self.tasks.values().cloned().collect(),
@@ -323,46 +334,46 @@ impl Driver {
                 .metadata_mut()
                 .insert("authorization", token.clone());
         }
-        let mut heard = match client.connect(request).await {
+        let mut incoming = match client.connect(request).await {
             Ok(response) => response.into_inner(),
-            Err(status) => return self.refused(&status),
+            Err(status) => return self.on_error_status(&status),
         };
-        let mut repeat = tokio::time::interval(REPEAT);
+        let mut repeat = tokio::time::interval(UPDATE_RETRY_INTERVAL);
         repeat.reset();
         loop {
             tokio::select! {
-                event = heard.message() => match event {
+                event = incoming.message() => match event {
                     Ok(Some(event)) => {
                         if !self.on_event(event, events).await {
-                            return Ended::Over;
+                            return ExecutorConnectionEnd::Permanent;
                         }
                         if self.is_done() {
-                            return Ended::Over;
+                            return ExecutorConnectionEnd::Permanent;
                         }
                     }
                     Ok(None) => return lost(&"the agent closed the stream"),
-                    Err(status) => return self.refused(&status),
+                    Err(status) => return self.on_error_status(&status),
                 },
-                word = said.recv() => {
-                    let call = match word {
-                        Some(Said::Update(status)) => {
+                command = commands.recv() => {
+                    let call = match command {
+                        Some(ExecutorDriverCommand::Update(status)) => {
                             let call = self.update(&status);
                             let uuid = status.uuid.clone().unwrap_or_default();
                             self.updates.insert(uuid, *status);
                             call
                         }
-                        Some(Said::Message(data)) => Call {
+                        Some(ExecutorDriverCommand::Message(data)) => Call {
                             message: Some(call::Message { data }),
                             ..self.call(call::Type::Message)
                         },
                         // Even if the executor was dropped without `close`, its last updates are
                         // still delivered.
-                        Some(Said::Close) | None => {
+                        Some(ExecutorDriverCommand::Close) | None => {
                             self.closing = true;
                             if self.is_done() {
-                                return Ended::Over;
+                                return ExecutorConnectionEnd::Permanent;
                             }
-                            if word.is_none() {
+                            if command.is_none() {
                                 return lost(&"the program closed the executor");
                             }
                             continue;
@@ -384,29 +395,31 @@ impl Driver {
     }
 
     /// Handles an error from the agent. It is permanent if the agent no longer knows this executor.
-    fn refused(&self, status: &tonic::Status) -> Ended {
+    fn on_error_status(&self, status: &tonic::Status) -> ExecutorConnectionEnd {
         match status.code() {
             tonic::Code::InvalidArgument
             | tonic::Code::Unauthenticated
             | tonic::Code::PermissionDenied => {
                 tracing::warn!(%status, "the agent rejected this executor");
-                Ended::Over
+                ExecutorConnectionEnd::Permanent
             }
-            _ => Ended::Lost(status.to_string()),
+            _ => ExecutorConnectionEnd::Lost(status.to_string()),
         }
     }
 
     /// Forwards an event to the program. Returns false if the program no longer receives events.
     async fn on_event(&mut self, wire: Wire, events: &mpsc::Sender<Event>) -> bool {
         let kind = wire.r#type();
-        let mut heard = Vec::new();
+        let mut received = Vec::new();
         match kind {
-            event::Type::Subscribed => heard.push(Event::Subscribed),
-            event::Type::Launch => heard.extend(wire.launch.and_then(|l| self.launched(l.task))),
+            event::Type::Subscribed => received.push(Event::Subscribed),
+            event::Type::Launch => {
+                received.extend(wire.launch.and_then(|l| self.on_launch(l.task)))
+            }
             event::Type::LaunchGroup => {
                 let tasks = wire.launch_group.map(|group| group.task_group.tasks);
                 for task in tasks.into_iter().flatten() {
-                    heard.extend(self.launched(task));
+                    received.extend(self.on_launch(task));
                 }
             }
             event::Type::Kill => {
@@ -417,7 +430,7 @@ impl Driver {
                     let grace = grace.map(|grace| {
                         Duration::from_nanos(u64::try_from(grace.nanoseconds).unwrap_or(0))
                     });
-                    heard.push(Event::Kill { task, grace });
+                    received.push(Event::Kill { task, grace });
                 }
             }
             event::Type::Acknowledged => {
@@ -429,12 +442,12 @@ impl Driver {
                 }
             }
             event::Type::Message => {
-                heard.extend(wire.message.map(|message| Event::Message(message.data)));
+                received.extend(wire.message.map(|message| Event::Message(message.data)));
             }
-            event::Type::Shutdown => heard.push(Event::Shutdown),
+            event::Type::Shutdown => received.push(Event::Shutdown),
             event::Type::Error | event::Type::Heartbeat | event::Type::Unknown => {}
         }
-        for event in heard {
+        for event in received {
             if events.send(event).await.is_err() && !self.closing {
                 // The program dropped its receiver without closing.
                 return false;
@@ -443,7 +456,7 @@ impl Driver {
         true
     }
 
-    fn launched(&mut self, info: mesos::TaskInfo) -> Option<Event> {
+    fn on_launch(&mut self, info: mesos::TaskInfo) -> Option<Event> {
         let id = TaskId::try_from(&info.task_id).ok()?;
         let labels = info.labels.iter().flat_map(|labels| &labels.labels);
         let task = Task {
@@ -468,9 +481,9 @@ impl Driver {
 
 /// The way in which a connection ended.
 #[derive(Debug)]
-enum Ended {
+enum ExecutorConnectionEnd {
     /// The subscription has ended permanently.
-    Over,
+    Permanent,
     Lost(String),
 }
 
@@ -488,20 +501,24 @@ mod tests {
     }
 
     #[test]
-    fn a_program_that_no_agent_started_is_told_so() {
-        let error = Driver::from_environment(|_| None).unwrap_err().to_string();
+    fn a_program_that_no_agent_started_gets_an_error() {
+        let error = ExecutorDriver::from_environment(|_| None)
+            .unwrap_err()
+            .to_string();
         assert!(error.contains("MESOS_FRAMEWORK_ID is not set"), "{error}");
         let wrong = |name: &str| match name {
             "MESOS_EXECUTOR_ID" => Some("a/b".to_owned()),
             other => environment(other),
         };
-        let error = Driver::from_environment(wrong).unwrap_err().to_string();
+        let error = ExecutorDriver::from_environment(wrong)
+            .unwrap_err()
+            .to_string();
         assert!(error.contains("MESOS_EXECUTOR_ID"), "{error}");
     }
 
     #[tokio::test]
-    async fn what_was_acknowledged_is_not_told_again() {
-        let mut driver = Driver::from_environment(environment).unwrap();
+    async fn acknowledged_updates_are_not_resent() {
+        let mut driver = ExecutorDriver::from_environment(environment).unwrap();
         let (events, mut heard) = mpsc::channel(8);
         let info = mesos::TaskInfo {
             task_id: mesos::TaskId {

@@ -18,20 +18,20 @@ use crate::groups::Progress;
 /// The extra data of unacknowledged updates, keyed by uuid. Clones share it.
 #[derive(Debug, Clone, Default)]
 pub struct ExecutorData(
-    Arc<Mutex<BTreeMap<Bytes, Beside>>>,
-    Arc<Mutex<BTreeMap<TaskId, Tracked>>>,
+    Arc<Mutex<BTreeMap<Bytes, UpdateAttachments>>>,
+    Arc<Mutex<BTreeMap<TaskId, TrackedProgress>>>,
 );
 
 /// Keyed by task, because reconciliation updates have no uuid.
 #[derive(Debug)]
-struct Tracked {
+struct TrackedProgress {
     progress: Progress,
     /// The uuid of its terminal update.
     last_update: Option<Bytes>,
 }
 
 #[derive(Debug, Default)]
-struct Beside {
+struct UpdateAttachments {
     data: Option<Bytes>,
     addresses: Vec<IpAddr>,
     check: Option<CheckStatusInfo>,
@@ -42,25 +42,25 @@ impl ExecutorData {
     /// The data that the executor sent with this update, until it is acknowledged. `None` if it
     /// sent none, and for updates from the master.
     pub fn of(&self, update: &Update) -> Option<Bytes> {
-        self.kept().get(update.uuid.as_ref()?)?.data.clone()
+        self.attachments().get(update.uuid.as_ref()?)?.data.clone()
     }
 
     /// The task's IP addresses, as long as the update is not acknowledged. On the host's network,
     /// that is the agent's address. Updates that the master made have none.
     pub fn addresses(&self, update: &Update) -> Vec<IpAddr> {
-        let kept = self.kept();
-        let beside = update.uuid.as_ref().and_then(|uuid| kept.get(uuid));
-        beside.map_or_else(Vec::new, |beside| beside.addresses.clone())
+        let attachments = self.attachments();
+        let attached = update.uuid.as_ref().and_then(|uuid| attachments.get(uuid));
+        attached.map_or_else(Vec::new, |attached| attached.addresses.clone())
     }
 
     /// The latest result of the task's check, until the update is acknowledged.
     pub fn check(&self, update: &Update) -> Option<CheckStatusInfo> {
-        self.kept().get(update.uuid.as_ref()?)?.check
+        self.attachments().get(update.uuid.as_ref()?)?.check
     }
 
     /// The step at which the launch failed, as long as the update is not acknowledged.
     pub fn failed_step(&self, update: &Update) -> Option<LaunchStep> {
-        self.kept().get(update.uuid.as_ref()?)?.failed_step
+        self.attachments().get(update.uuid.as_ref()?)?.failed_step
     }
 
     /// The latest progress of a task with a lifecycle, until its terminal update is acknowledged.
@@ -85,14 +85,14 @@ impl ExecutorData {
         };
         let uuid = update.uuid.as_deref().filter(|_| update.is_terminal());
         let last_update = uuid.map(Bytes::copy_from_slice).or(last_update);
-        let entry = Tracked {
+        let entry = TrackedProgress {
             progress,
             last_update,
         };
         tracked.insert(update.task.clone(), entry);
     }
 
-    pub(crate) fn keep(
+    pub(crate) fn insert(
         &self,
         update: &Update,
         data: Option<Bytes>,
@@ -107,9 +107,9 @@ impl ExecutorData {
             // Copies: slices would keep the whole received message alive.
             let data = data.map(|data| Bytes::copy_from_slice(&data));
             let uuid = Bytes::copy_from_slice(uuid);
-            self.kept().insert(
+            self.attachments().insert(
                 uuid,
-                Beside {
+                UpdateAttachments {
                     data,
                     addresses,
                     check,
@@ -120,18 +120,18 @@ impl ExecutorData {
     }
 
     pub(crate) fn forget(&self, task: &TaskId, uuid: &Bytes) {
-        self.kept().remove(uuid);
+        self.attachments().remove(uuid);
         let mut tracked = self.tracked();
         if tracked.get(task).and_then(|it| it.last_update.as_ref()) == Some(uuid) {
             tracked.remove(task);
         }
     }
 
-    fn tracked(&self) -> MutexGuard<'_, BTreeMap<TaskId, Tracked>> {
+    fn tracked(&self) -> MutexGuard<'_, BTreeMap<TaskId, TrackedProgress>> {
         self.1.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn kept(&self) -> MutexGuard<'_, BTreeMap<Bytes, Beside>> {
+    fn attachments(&self) -> MutexGuard<'_, BTreeMap<Bytes, UpdateAttachments>> {
         // Each change is atomic, so the map is valid even after a panic.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use allotment_proto::{allot, mesos, scheduler};
-use allotment_types::{ExecutorId, Name, TaskId};
+use allotment_types::{ExecutorId, ResourceName, TaskId};
 use serde::{Deserialize, Serialize};
 
 use crate::{Call, Task};
@@ -29,7 +29,7 @@ pub struct TaskExtras {
     /// Its limits for cpus and mem (MiB), which it may use while its agent has spare capacity. They
     /// may be infinite.
     #[serde(with = "crate::encoding::limits")]
-    pub limits: BTreeMap<Name, f64>,
+    pub limits: BTreeMap<ResourceName, f64>,
     /// A check that the agent runs periodically without acting on the result. See
     /// [`crate::Scheduler::check`].
     #[serde(with = "crate::encoding::optional_message")]
@@ -86,7 +86,7 @@ impl Call {
             readiness: latest.into_iter().collect(),
             ..Extras::default()
         };
-        (Self::nothing(), extras)
+        (Self::noop(), extras)
     }
 
     /// Declares services with names, virtual IPs and endpoints of the framework's choice. Send it
@@ -97,11 +97,11 @@ impl Call {
             declaration: Some(Box::new(declaration)),
             ..Extras::default()
         };
-        (Self::nothing(), extras)
+        (Self::noop(), extras)
     }
 
     /// `Call` is matched exhaustively by existing programs, so it cannot get a new variant.
-    const fn nothing() -> Self {
+    const fn noop() -> Self {
         Self::Decline {
             offers: Vec::new(),
             refuse_for: None,
@@ -120,7 +120,7 @@ impl Extras {
         self.declaration.as_deref()
     }
 
-    pub(crate) fn stating(statement: allot::DemandStatement) -> Self {
+    pub(crate) fn with_statement(statement: allot::DemandStatement) -> Self {
         Self {
             statement: Some(Box::new(statement)),
             ..Self::default()

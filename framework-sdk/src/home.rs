@@ -29,9 +29,9 @@ pub(crate) enum ClusterMismatch {
 
 /// The cluster id, shared by all related connections of one process.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Home(Arc<Mutex<Option<String>>>);
+pub(crate) struct ClusterBinding(Arc<Mutex<Option<String>>>);
 
-impl Home {
+impl ClusterBinding {
     pub(crate) fn new(cluster: Option<String>) -> Self {
         Self(Arc::new(Mutex::new(cluster)))
     }
@@ -66,7 +66,7 @@ impl Home {
     }
 
     /// Binds to the cluster of a master that was reached.
-    pub(crate) fn settle(&self, cluster: String) {
+    pub(crate) fn bind(&self, cluster: String) {
         *self.known() = Some(cluster);
     }
 }
@@ -75,7 +75,7 @@ impl Home {
 ///
 /// # Errors
 /// If they do not: a message with each master's cluster and the fix.
-pub(crate) fn agree(answers: &[(&str, String)]) -> Result<(), ClusterMismatch> {
+pub(crate) fn check_same_cluster(answers: &[(&str, String)]) -> Result<(), ClusterMismatch> {
     let Some((_, first)) = answers.first() else {
         return Ok(());
     };
@@ -96,15 +96,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_framework_stays_in_its_cluster_and_goes_with_its_registry() {
+    fn a_framework_stays_in_its_cluster_and_follows_its_registry() {
         let of = |cluster: &str, succeeds: &[&str]| GetLeaderResponse {
             cluster_id: cluster.to_owned(),
             succeeds: succeeds.iter().map(|&id| id.to_owned()).collect(),
             ..Default::default()
         };
-        let home = Home::default();
+        let home = ClusterBinding::default();
         assert_eq!(home.admit("m:1", &of("a", &[])), Ok(()));
-        home.settle("a".to_owned());
+        home.bind("a".to_owned());
         let refused = home.admit("m:1", &of("b", &[])).unwrap_err().to_string();
         assert!(
             refused.contains("m:1 belongs to cluster b") && refused.contains("cluster a"),
@@ -117,10 +117,10 @@ mod tests {
     fn masters_of_two_clusters_in_one_list_are_named() {
         let (one, two) = ("http://one:1", "http://two:1");
         assert_eq!(
-            agree(&[(one, "a".to_owned()), (two, "a".to_owned())]),
+            check_same_cluster(&[(one, "a".to_owned()), (two, "a".to_owned())]),
             Ok(())
         );
-        let refused = agree(&[(one, "b".to_owned()), (two, "a".to_owned())])
+        let refused = check_same_cluster(&[(one, "b".to_owned()), (two, "a".to_owned())])
             .unwrap_err()
             .to_string();
         assert!(refused.contains("one:1 to b, two:1 to a"), "{refused}");

@@ -16,21 +16,21 @@ use allotment_types::{AgentId, TaskId, Timestamp};
 /// framework's own reconciliation.
 const LAUNCHED_MAX: usize = 65_536;
 /// The first delay before a reconciliation is retried. A connected agent responds well within it.
-pub(crate) const ASK_AGAIN_MIN: Duration = Duration::from_secs(5);
+pub(crate) const RECONCILE_RETRY_MIN: Duration = Duration::from_secs(5);
 /// The longest delay. A master gives up on agents that do not return after minutes.
-pub(crate) const ASK_AGAIN_MAX: Duration = Duration::from_secs(300);
+pub(crate) const RECONCILE_RETRY_MAX: Duration = Duration::from_secs(300);
 
 /// The tasks that were launched or reconciled, and have had no update since.
 #[derive(Debug, Default)]
-pub(crate) struct Launched {
+pub(crate) struct UnconfirmedTasks {
     tasks: BTreeMap<TaskId, Option<AgentId>>,
     /// The tasks among them whose reconciliation has had no response yet.
-    in_doubt: BTreeSet<TaskId>,
+    reconciling: BTreeSet<TaskId>,
     /// The time of the next retry, and the delay before it.
-    again: Option<(Timestamp, Duration)>,
+    next_retry: Option<(Timestamp, Duration)>,
 }
 
-impl Launched {
+impl UnconfirmedTasks {
     /// Records that this task was sent for launch on the agent.
     pub(crate) fn add(&mut self, task: &TaskId, agent: &AgentId) {
         if self.tasks.len() < LAUNCHED_MAX {
@@ -43,7 +43,7 @@ impl Launched {
     ///
     /// The master reports an unknown task as gone if its agent is registered without it. Without an
     /// agent id, it cannot give a definite state.
-    pub(crate) fn ask(&mut self, now: Timestamp, tasks: &mut [(TaskId, Option<AgentId>)]) {
+    pub(crate) fn on_reconcile(&mut self, now: Timestamp, tasks: &mut [(TaskId, Option<AgentId>)]) {
         for (task, agent) in tasks {
             let has_room = self.tasks.len() < LAUNCHED_MAX;
             match self.tasks.get_mut(task) {
@@ -54,49 +54,51 @@ impl Launched {
                 }
                 None => continue,
             }
-            self.in_doubt.insert(task.clone());
+            self.reconciling.insert(task.clone());
         }
-        if !self.in_doubt.is_empty() {
-            self.again = Some((now + ASK_AGAIN_MIN, ASK_AGAIN_MIN));
+        if !self.reconciling.is_empty() {
+            self.next_retry = Some((now + RECONCILE_RETRY_MIN, RECONCILE_RETRY_MIN));
         }
     }
 
     /// Records that an update with a definite state arrived for a task.
-    pub(crate) fn heard(&mut self, task: &TaskId) {
+    pub(crate) fn on_update(&mut self, task: &TaskId) {
         self.tasks.remove(task);
-        if self.in_doubt.remove(task) && self.in_doubt.is_empty() {
-            self.again = None;
+        if self.reconciling.remove(task) && self.reconciling.is_empty() {
+            self.next_retry = None;
         }
     }
 
     /// Marks all launches so far as possibly lost. Returns the tasks to reconcile, if any.
-    pub(crate) fn doubt_all(&mut self, now: Timestamp) -> Vec<(TaskId, Option<AgentId>)> {
-        self.in_doubt = self.tasks.keys().cloned().collect();
-        self.again = (!self.in_doubt.is_empty()).then(|| (now + ASK_AGAIN_MIN, ASK_AGAIN_MIN));
-        self.doubted()
+    pub(crate) fn reconcile_all(&mut self, now: Timestamp) -> Vec<(TaskId, Option<AgentId>)> {
+        self.reconciling = self.tasks.keys().cloned().collect();
+        self.next_retry = (!self.reconciling.is_empty())
+            .then(|| (now + RECONCILE_RETRY_MIN, RECONCILE_RETRY_MIN));
+        self.unreconciled()
     }
 
-    /// When [`Self::ask_again`] is due.
-    pub(crate) fn again_at(&self) -> Option<Timestamp> {
-        self.again.map(|(at, _)| at)
+    /// When [`Self::retry_due`] is due.
+    pub(crate) fn retry_at(&self) -> Option<Timestamp> {
+        self.next_retry.map(|(at, _)| at)
     }
 
     /// The tasks without a response, if it is time to retry.
-    pub(crate) fn ask_again(&mut self, now: Timestamp) -> Vec<(TaskId, Option<AgentId>)> {
-        match self.again {
+    pub(crate) fn retry_due(&mut self, now: Timestamp) -> Vec<(TaskId, Option<AgentId>)> {
+        match self.next_retry {
             Some((at, pause)) if at <= now => {
-                let pause = ExponentialBackoff::new(ASK_AGAIN_MIN, ASK_AGAIN_MAX).after(pause);
-                self.again = Some((now + pause, pause));
-                self.doubted()
+                let pause =
+                    ExponentialBackoff::new(RECONCILE_RETRY_MIN, RECONCILE_RETRY_MAX).after(pause);
+                self.next_retry = Some((now + pause, pause));
+                self.unreconciled()
             }
             Some(_) | None => Vec::new(),
         }
     }
 
-    fn doubted(&self) -> Vec<(TaskId, Option<AgentId>)> {
+    fn unreconciled(&self) -> Vec<(TaskId, Option<AgentId>)> {
         self.tasks
             .iter()
-            .filter(|(task, _)| self.in_doubt.contains(*task))
+            .filter(|(task, _)| self.reconciling.contains(*task))
             .map(|(task, agent)| (task.clone(), agent.clone()))
             .collect()
     }

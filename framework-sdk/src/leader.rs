@@ -11,10 +11,10 @@ use allotment_proto::allot::GetLeaderResponse;
 use tonic::transport::Channel;
 
 use crate::channel::{self, PeerConnectError};
-use crate::home::{ClusterMismatch, Home, agree};
+use crate::home::{ClusterBinding, ClusterMismatch, check_same_cluster};
 
 /// How long masters may take to report their cluster, when several are listed.
-const AGREE_TIMEOUT: Duration = Duration::from_secs(1);
+const CLUSTER_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The leading master, or the only master.
 #[derive(Debug, Clone)]
@@ -31,7 +31,7 @@ pub struct Leader {
 /// A message that names the unreachable master or reports that there is no leader, with a hint on
 /// what to check.
 pub async fn connect(url: &str) -> Result<Leader, String> {
-    let (leader, _) = connect_at(url, &Home::default())
+    let (leader, _) = connect_at(url, &ClusterBinding::default())
         .await
         .map_err(|error| error.to_string())?;
     Ok(leader)
@@ -56,36 +56,37 @@ pub(crate) enum LeaderSearchError {
 }
 
 /// A leader and its term. A master without a term is of a version that always runs alone.
-type Led = (Leader, Option<u64>);
+type LeaderWithTerm = (Leader, Option<u64>);
 
 /// Like `connect`, for a framework that belongs to one cluster and lists `masters`. If it has no
 /// cluster yet, all masters that respond must belong to the same one.
-pub(crate) async fn enter(
+pub(crate) async fn connect_in_cluster(
     url: &str,
     masters: &[String],
-    home: &Home,
-) -> Result<Led, LeaderSearchError> {
+    home: &ClusterBinding,
+) -> Result<LeaderWithTerm, LeaderSearchError> {
     if home.cluster().is_none() && masters.len() > 1 {
-        let clusters = search::clusters(&Framework(home), masters, AGREE_TIMEOUT).await;
-        agree(&clusters)?;
+        let clusters =
+            search::clusters(&FrameworkLeaderSeeker(home), masters, CLUSTER_CHECK_TIMEOUT).await;
+        check_same_cluster(&clusters)?;
     }
     connect_at(url, home).await
 }
 
-async fn connect_at(url: &str, home: &Home) -> Result<Led, LeaderSearchError> {
-    let found = search::find(&mut Framework(home), url).await?;
+async fn connect_at(url: &str, home: &ClusterBinding) -> Result<LeaderWithTerm, LeaderSearchError> {
+    let found = search::find(&mut FrameworkLeaderSeeker(home), url).await?;
     let term = found.answer.as_ref().map(|answer| answer.term);
     if let Some(answer) = found.answer {
-        home.settle(answer.cluster_id);
+        home.bind(answer.cluster_id);
     }
     let (url, channel) = (found.url, found.channel);
     Ok((Leader { url, channel }, term))
 }
 
 /// Searches for the leader of the framework's own cluster.
-struct Framework<'a>(&'a Home);
+struct FrameworkLeaderSeeker<'a>(&'a ClusterBinding);
 
-impl Seeker for Framework<'_> {
+impl Seeker for FrameworkLeaderSeeker<'_> {
     type Error = LeaderSearchError;
 
     const ASKED_MAX: usize = 3;
@@ -99,7 +100,7 @@ impl Seeker for Framework<'_> {
         url: &str,
         answer: &GetLeaderResponse,
     ) -> Result<(), LeaderSearchError> {
-        Ok(self.0.admit(place(url), answer)?)
+        Ok(self.0.admit(host_and_port(url), answer)?)
     }
 
     fn follows(&self, url: &str, answer: &GetLeaderResponse) -> bool {
@@ -107,7 +108,7 @@ impl Seeker for Framework<'_> {
     }
 
     fn unanswered(&self, url: &str, why: NoAnswer) -> LeaderSearchError {
-        let place = place(url).to_owned();
+        let place = host_and_port(url).to_owned();
         match why {
             NoAnswer::Refused(status) => LeaderSearchError::Rejected {
                 place,
@@ -121,12 +122,12 @@ impl Seeker for Framework<'_> {
     }
 
     fn nobody(&self, url: &str) -> LeaderSearchError {
-        let place = place(url).to_owned();
+        let place = host_and_port(url).to_owned();
         LeaderSearchError::NoLeader { place }
     }
 }
 
-fn place(url: &str) -> &str {
+fn host_and_port(url: &str) -> &str {
     url.strip_prefix("http://").unwrap_or(url)
 }
 

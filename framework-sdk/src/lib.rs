@@ -63,28 +63,38 @@ mod wire;
 pub use allotment_proto as proto;
 pub use allotment_types as types;
 
+/// The former name of [`ResourceName`].
+pub use self::ResourceName as Name;
+/// The former name of [`ResourceValue`].
+pub use self::ResourceValue as Value;
+/// The former name of [`StoreKeyEntry`].
+pub use self::StoreKeyEntry as Entry;
+/// The former name of [`SubscriptionEnd`].
+pub use self::SubscriptionEnd as Ending;
+/// The former name of [`SubscriptionEnded`].
+pub use self::SubscriptionEnded as Ended;
 pub use allotment_proto::allot::{LaunchStep, SandboxFile, SandboxSummary, TaskExit};
 pub use allotment_proto::mesos::{DiscoveryInfo, HealthCheck, TaskStatus};
 pub use allotment_types::resources::carve;
 pub use allotment_types::{
-    AgentId, ExecutorId, Fixed, FrameworkId, IdError, Lot, Name, OfferId, Ranges, Resources, Role,
-    TaskId, Timestamp, Value,
+    AgentId, ExecutorId, Fixed, FrameworkId, IdError, Lot, OfferId, Ranges, ResourceName,
+    ResourceValue, Resources, Role, TaskId, Timestamp,
 };
 pub use api::{
-    Attribute, AttributeValue, Call, Command, Ending, Event, Executor, ExecutorEvent, FaultDomain,
-    InverseOffer, Offer, Operation, Reason, Source, Task, TaskState, TerminalSize, Unavailability,
-    Update, Uri,
+    Attribute, AttributeValue, Call, Command, Event, Executor, ExecutorEvent, FaultDomain,
+    InverseOffer, Offer, Operation, Reason, Source, SubscriptionEnd, Task, TaskState, TerminalSize,
+    Unavailability, Update, Uri,
 };
 pub use bytes::Bytes;
 pub use cluster::Cluster;
 pub use config::{Config, ConfigError};
-pub use driver::{Ended, Handle, Scheduler};
+pub use driver::{Handle, Scheduler, SubscriptionEnded};
 pub use election::{Candidate, Election, ElectionConfig, LeaderState, LeaseError};
 pub use executor_data::ExecutorData;
 pub use extras::Extras;
 pub use plan::Plan;
 pub use sandbox::{Sandbox, SandboxEntry, SandboxError, Sandboxes, SandboxesError};
-pub use store::{Entry, Expected, Store, StoreError, StoreOp, Watch, WatchEvent};
+pub use store::{Expected, Store, StoreError, StoreKeyEntry, StoreOp, Watch, WatchEvent};
 pub use wants::{Capability, Demand, OfferRequirements, Pending};
 
 // Former names.

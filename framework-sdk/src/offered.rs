@@ -13,26 +13,26 @@ use crate::api::Offer;
 
 /// An offer counts as forgotten after this time without a response. Responses take milliseconds,
 /// and a framework that collects offers to choose among them needs only seconds.
-pub(crate) const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+pub(crate) const FORGOTTEN_AFTER: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
-struct Held {
+struct OutstandingOfferInfo {
     resources: Resources,
     hostname: String,
 }
 
 /// Outstanding offers.
 #[derive(Debug, Default)]
-pub(crate) struct Offered {
-    held: BTreeMap<OfferId, Held>,
+pub(crate) struct OutstandingOffers {
+    held: BTreeMap<OfferId, OutstandingOfferInfo>,
     /// The offers in order of arrival, without those at the front that were answered or warned
     /// about.
     order: VecDeque<(Timestamp, OfferId)>,
 }
 
-impl Offered {
+impl OutstandingOffers {
     pub(crate) fn add(&mut self, now: Timestamp, offer: &Offer) {
-        let held = Held {
+        let held = OutstandingOfferInfo {
             resources: offer.resources.clone(),
             hostname: offer.hostname.clone(),
         };
@@ -68,11 +68,11 @@ impl Offered {
         let mut first = None;
         let mut others = 0;
         while let Some((since, id)) = self.order.front()
-            && *since + ANSWER_WITHIN <= now
+            && *since + FORGOTTEN_AFTER <= now
         {
             match self.held.get(id) {
                 Some(held) if first.is_none() => {
-                    let Held {
+                    let OutstandingOfferInfo {
                         resources,
                         hostname,
                     } = held;
@@ -92,7 +92,7 @@ impl Offered {
             "this framework has not answered {which} for {} s, and no other framework can use \
              those resources until it does; accept or decline every offer, including those you \
              do not need, and do not block the loop that reads events",
-            ANSWER_WITHIN.as_secs()
+            FORGOTTEN_AFTER.as_secs()
         ))
     }
 }
@@ -117,7 +117,7 @@ mod tests {
 
     #[test]
     fn the_offer_that_nobody_answered_is_named_once() {
-        let mut offered = Offered::default();
+        let mut offered = OutstandingOffers::default();
         let then = Timestamp::from_secs(100);
         for id in ["O1", "O2", "O3"] {
             offered.add(then, &offer(id));
@@ -126,12 +126,12 @@ mod tests {
         assert!(!offered.remove(&"O1".parse().unwrap()));
         assert!(offered.remove(&"O3".parse().unwrap()));
         assert_eq!(offered.forgotten(then + Duration::from_secs(9)), None);
-        let told = offered.forgotten(then + ANSWER_WITHIN).unwrap();
+        let told = offered.forgotten(then + FORGOTTEN_AFTER).unwrap();
         for named in ["O2", "node7", "cpus:4", "10 s"] {
             assert!(told.contains(named), "{named}: {told}");
         }
         assert!(!told.contains("others"), "{told}");
-        assert_eq!(offered.forgotten(then + ANSWER_WITHIN * 9), None);
+        assert_eq!(offered.forgotten(then + FORGOTTEN_AFTER * 9), None);
         // The offer may still be used.
         assert!(offered.remove(&"O2".parse().unwrap()));
     }

@@ -41,7 +41,7 @@ pub enum SandboxError {
 /// Reads the sandboxes of one agent; cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Sandbox {
-    place: String,
+    address: String,
     client: SandboxClient<Channel>,
 }
 
@@ -90,7 +90,7 @@ impl Sandbox {
             .await
             .map_err(|error| SandboxError::Unavailable(error.to_string()))?;
         Ok(Self {
-            place: agent_url
+            address: agent_url
                 .strip_prefix("http://")
                 .unwrap_or(agent_url)
                 .to_owned(),
@@ -124,8 +124,8 @@ impl Sandbox {
             file: None,
             offset: window.offset,
         };
-        let pieces = self.pieces(request, from).await?;
-        Ok(pieces.map(|piece| piece.map(|piece| piece.bytes)))
+        let chunks = self.chunks(request, from).await?;
+        Ok(chunks.map(|chunk| chunk.map(|chunk| chunk.bytes)))
     }
 
     /// Streams the file `path` from a position until the task has ended. It follows the file as it
@@ -153,10 +153,10 @@ impl Sandbox {
             follow: true,
             file: from.file,
         };
-        self.pieces(request, from).await
+        self.chunks(request, from).await
     }
 
-    fn pieces(
+    fn chunks(
         &self,
         request: allot::SandboxReadRequest,
         from: Position,
@@ -169,26 +169,26 @@ impl Sandbox {
     > {
         Box::pin(async move {
             let mut client = self.client.clone();
-            let stream = answered(&self.place, client.read(request))
+            let stream = with_timeout(&self.address, client.read(request))
                 .await?
                 .into_inner();
-            let place = self.place.clone();
+            let address = self.address.clone();
             let mut at = from;
             Ok(stream.map(move |chunk| {
-                let chunk = chunk.map_err(|status| error(&place, &status))?;
+                let chunk = chunk.map_err(|status| error(&address, &status))?;
                 // A different file, or a truncated one, starts at offset 0.
-                let anew = chunk.gap() || at.file.is_some_and(|file| chunk.file != Some(file));
-                let due = if anew { 0 } else { at.offset };
-                if chunk.offset != due {
+                let restarts = chunk.gap() || at.file.is_some_and(|file| chunk.file != Some(file));
+                let expected = if restarts { 0 } else { at.offset };
+                if chunk.offset != expected {
                     return Err(SandboxError::Unavailable(format!(
-                        "agent {place} sent offset {} instead of the expected offset {due}; resume \
+                        "agent {address} sent offset {} instead of the expected offset {expected}; resume \
                          reading from there",
                         chunk.offset
                     )));
                 }
                 at = Position {
                     file: chunk.file,
-                    offset: due + chunk.data.len() as u64,
+                    offset: expected + chunk.data.len() as u64,
                 };
                 Ok(FileChunk {
                     gap: chunk.gap(),
@@ -215,7 +215,7 @@ impl Sandbox {
             path: path.to_owned(),
         };
         let mut client = self.client.clone();
-        let response = answered(&self.place, client.list(request)).await?;
+        let response = with_timeout(&self.address, client.list(request)).await?;
         Ok(response.into_inner().entries)
     }
 }
@@ -271,29 +271,29 @@ pub async fn read_text(
     text(read(agent_url, framework, task, path, window).await?).await
 }
 
-async fn text<E>(mut pieces: impl Stream<Item = Result<Bytes, E>> + Unpin) -> Result<String, E> {
+async fn text<E>(mut chunks: impl Stream<Item = Result<Bytes, E>> + Unpin) -> Result<String, E> {
     let mut text = Vec::new();
-    while let Some(piece) = pieces.next().await {
-        text.extend_from_slice(&piece?);
+    while let Some(chunk) = chunks.next().await {
+        text.extend_from_slice(&chunk?);
     }
     Ok(String::from_utf8_lossy(&text).into_owned())
 }
 
-async fn answered<T>(
-    place: &str,
+async fn with_timeout<T>(
+    address: &str,
     call: impl Future<Output = Result<tonic::Response<T>, Status>>,
 ) -> Result<tonic::Response<T>, SandboxError> {
     match tokio::time::timeout(CALL_TIMEOUT, call).await {
-        Ok(answer) => answer.map_err(|status| error(place, &status)),
+        Ok(answer) => answer.map_err(|status| error(address, &status)),
         Err(_) => Err(SandboxError::Unavailable(format!(
-            "agent {place} did not respond within {} s; check its log",
+            "agent {address} did not respond within {} s; check its log",
             CALL_TIMEOUT.as_secs()
         ))),
     }
 }
 
-fn error(place: &str, status: &Status) -> SandboxError {
-    let text = format!("agent {place}: {}", channel::status_text(status));
+fn error(address: &str, status: &Status) -> SandboxError {
+    let text = format!("agent {address}: {}", channel::status_text(status));
     match status.code() {
         Code::NotFound => SandboxError::NotFound(text),
         Code::InvalidArgument | Code::PermissionDenied | Code::Unimplemented => {

@@ -24,6 +24,10 @@
 
 use std::sync::Arc;
 
+/// The former name of [`PeerCertificate`].
+pub use self::PeerCertificate as Certified;
+/// The former name of [`PrincipalKind`].
+pub use self::PrincipalKind as Kind;
 pub use allotment_client::enroll::{Enrolled, EnrollmentRequest, Newcomer, enroll, keep};
 pub use allotment_client::guard::{ASKED_BY, AccessPermit, AuthContext, Door, Guard, Pass};
 pub use allotment_client::secrets::SecretReader;
@@ -32,8 +36,8 @@ pub use allotment_security::dial::Dial;
 pub use allotment_security::http::Pool;
 pub use allotment_security::origin::refuse_foreign_pages;
 pub use allotment_security::{
-    Caller, Certified, Credentials, Denied, Grant, Identity, Incoming, Invitation, Kind, Object,
-    Peer, Right,
+    Caller, Credentials, Denied, Grant, Identity, Incoming, Invitation, Object, Peer,
+    PeerCertificate, PrincipalKind, Right,
 };
 pub use allotment_security::{accounts, sigv4, teams};
 

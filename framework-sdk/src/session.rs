@@ -35,12 +35,12 @@ use crate::api::{Call, Event};
 use crate::config::{Config, ConfigError, master_url};
 use crate::executor_data::ExecutorData;
 use crate::extras::Extras;
-use crate::launched::Launched;
-use crate::offered::Offered;
+use crate::launched::UnconfirmedTasks;
+use crate::offered::OutstandingOffers;
 use crate::plan::{Plan, SharedPlan};
 use crate::wants::OfferRequirements;
 use acknowledged::Acknowledged;
-use connection::Link;
+use connection::SessionLink;
 
 /// The time allowed from opening a connection to SUBSCRIBED. A master that is recovering its
 /// registry takes longer, and is then tried again.
@@ -116,13 +116,13 @@ pub struct Session {
     roles: Vec<Role>,
     masters: Vec<String>,
     framework: Option<FrameworkId>,
-    link: Link,
+    link: SessionLink,
     /// The index in `masters` of the master that is in use or being tried.
     master: usize,
     /// The number of consecutive masters tried without a subscription.
     failures: u32,
     /// The number of broken subscriptions that still count towards the backoff.
-    broken: u32,
+    broken_subscriptions: u32,
     connections: u64,
     /// Identifies this session to masters.
     process: u64,
@@ -135,7 +135,7 @@ pub struct Session {
     tearing_down: bool,
     /// The framework's requirements for offers.
     wants: OfferRequirements,
-    offers: Offered,
+    offers: OutstandingOffers,
     /// A warning for the framework's author, until it is taken.
     warning: Option<String>,
     data: ExecutorData,
@@ -143,11 +143,11 @@ pub struct Session {
     pub(crate) suspects: tokio::sync::watch::Sender<SuspectAgents>,
     master_domain: Option<FaultDomain>,
     acknowledged: Acknowledged,
-    launched: Launched,
-    readiness: readiness::Decisions,
+    unconfirmed: UnconfirmedTasks,
+    readiness: readiness::ReadinessDecisions,
     /// The disconnection reasons reported since the last subscription, so that the same one is not
     /// reported every round.
-    told: BTreeSet<String>,
+    reported_reasons: BTreeSet<String>,
 }
 
 impl Session {
@@ -167,12 +167,12 @@ impl Session {
             roles: config.roles.clone(),
             masters: masters?,
             framework: config.framework_id.clone(),
-            link: Link::Waiting {
+            link: SessionLink::Waiting {
                 until: Timestamp::ZERO,
             },
             master: 0,
             failures: 0,
-            broken: 0,
+            broken_subscriptions: 0,
             connections: 0,
             process: seed,
             jitter: Random::new(seed),
@@ -180,16 +180,16 @@ impl Session {
             subscribed_suppressed: config.suppressed,
             tearing_down: false,
             wants: config.wants.clone(),
-            offers: Offered::default(),
+            offers: OutstandingOffers::default(),
             warning: None,
             data: ExecutorData::default(),
             plan: SharedPlan::default(),
             suspects: tokio::sync::watch::Sender::default(),
             master_domain: None,
             acknowledged: Acknowledged::default(),
-            launched: Launched::default(),
-            readiness: readiness::Decisions::new(),
-            told: BTreeSet::new(),
+            unconfirmed: UnconfirmedTasks::default(),
+            readiness: readiness::ReadinessDecisions::new(),
+            reported_reasons: BTreeSet::new(),
         })
     }
 
@@ -213,7 +213,7 @@ impl Session {
 
     /// Whether calls reach a master now.
     pub fn is_subscribed(&self) -> bool {
-        matches!(self.link, Link::Subscribed { .. })
+        matches!(self.link, SessionLink::Subscribed { .. })
     }
 
     /// Takes the pending warning for the framework's author, such as a forgotten offer. Each is
@@ -268,12 +268,12 @@ impl Session {
     /// When [`Input::Tick`] is due next; `None` once the session has ended.
     pub fn next_deadline(&self) -> Option<Timestamp> {
         match self.link {
-            Link::Waiting { until } | Link::Subscribing { until, .. } => Some(until),
-            Link::Subscribed { silent_at, .. } => {
-                let again = self.launched.again_at();
-                Some(again.map_or(silent_at, |again| again.min(silent_at)))
+            SessionLink::Waiting { until } | SessionLink::Subscribing { until, .. } => Some(until),
+            SessionLink::Subscribed { silent_at, .. } => {
+                let retry_at = self.unconfirmed.retry_at();
+                Some(retry_at.map_or(silent_at, |retry_at| retry_at.min(silent_at)))
             }
-            Link::Ended => None,
+            SessionLink::Ended => None,
         }
     }
 
@@ -315,10 +315,9 @@ impl Session {
 
     fn is_current(&self, number: u64) -> bool {
         match self.link {
-            Link::Subscribing { connection, .. } | Link::Subscribed { connection, .. } => {
-                connection == number
-            }
-            Link::Waiting { .. } | Link::Ended => false,
+            SessionLink::Subscribing { connection, .. }
+            | SessionLink::Subscribed { connection, .. } => connection == number,
+            SessionLink::Waiting { .. } | SessionLink::Ended => false,
         }
     }
 }

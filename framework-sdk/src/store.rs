@@ -20,7 +20,7 @@ use tonic::{Code, Status};
 
 use crate::channel;
 use crate::config::{ConfigError, master_url};
-use crate::home::Home;
+use crate::home::ClusterBinding;
 use crate::leader::{self, Leader};
 
 pub mod fence;
@@ -135,7 +135,7 @@ impl StoreOp {
 }
 
 /// Merges the operations of a commit so that each key appears once, as the masters require.
-fn once_each(ops: &[StoreOp]) -> Result<Vec<StoreOp>, StoreError> {
+fn merge_by_key(ops: &[StoreOp]) -> Result<Vec<StoreOp>, StoreError> {
     let mut each: IndexMap<&str, StoreOp> = IndexMap::with_capacity(ops.len());
     for op in ops {
         let Some(earlier) = each.get_mut(op.key.as_str()) else {
@@ -160,7 +160,7 @@ fn once_each(ops: &[StoreOp]) -> Result<Vec<StoreOp>, StoreError> {
 
 /// One key of the store.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Entry {
+pub struct StoreKeyEntry {
     /// The key.
     pub key: String,
     /// Its value.
@@ -169,7 +169,10 @@ pub struct Entry {
     pub version: u64,
 }
 
-impl From<allot::StoreEntry> for Entry {
+/// The former name of [`StoreKeyEntry`].
+pub use self::StoreKeyEntry as Entry;
+
+impl From<allot::StoreEntry> for StoreKeyEntry {
     fn from(entry: allot::StoreEntry) -> Self {
         Self {
             key: entry.key,
@@ -185,7 +188,7 @@ pub enum StoreError {
     /// Another client wrote the key. Read it again and retry.
     #[error(
         "key {key:?} was expected {} but {}; read it again and retry",
-        Version("at", *expected, "not to exist"), Version("is at", *found, "does not exist")
+        VersionText("at", *expected, "not to exist"), VersionText("is at", *found, "does not exist")
     )]
     Conflict {
         /// The key.
@@ -220,9 +223,9 @@ impl StoreError {
 }
 
 /// Formats a version after a prefix, or a separate text for version 0.
-struct Version(&'static str, u64, &'static str);
+struct VersionText(&'static str, u64, &'static str);
 
-impl std::fmt::Display for Version {
+impl std::fmt::Display for VersionText {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self.1 {
             0 => f.write_str(self.2),
@@ -250,18 +253,18 @@ impl std::fmt::Display for Version {
 pub struct Store {
     namespace: String,
     pub(crate) runtime_keys: keys::RuntimeKeys,
-    shared: Arc<Shared>,
+    shared: Arc<StoreConnection>,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct StoreConnection {
     masters: Vec<String>,
-    home: Home,
-    current: Mutex<Current>,
+    home: ClusterBinding,
+    current: Mutex<CurrentMaster>,
 }
 
 #[derive(Debug, Default)]
-struct Current {
+struct CurrentMaster {
     master: usize,
     channel: Option<Channel>,
 }
@@ -293,9 +296,9 @@ impl Store {
         Ok(Self {
             namespace: namespace.to_owned(),
             runtime_keys: keys::RuntimeKeys::default(),
-            shared: Arc::new(Shared {
+            shared: Arc::new(StoreConnection {
                 masters: masters?,
-                home: Home::new(cluster),
+                home: ClusterBinding::new(cluster),
                 current: Mutex::default(),
             }),
         })
@@ -341,9 +344,9 @@ impl Store {
             }
             let request = allot::StoreCommitRequest {
                 namespace: self.namespace.clone(),
-                operations: once_each(ops)?.iter().map(StoreOp::to_wire).collect(),
+                operations: merge_by_key(ops)?.iter().map(StoreOp::to_wire).collect(),
             };
-            self.on_some_master(false, |mut client| {
+            self.call_with_failover(false, |mut client| {
                 let request = request.clone();
                 async move {
                     let response = client.commit(request).await?;
@@ -358,9 +361,12 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreError`].
-    pub fn list<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<Vec<Entry>, StoreError>> {
+    pub fn list<'a>(
+        &'a self,
+        prefix: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<StoreKeyEntry>, StoreError>> {
         Box::pin(async move {
-            self.on_some_master(true, |client| {
+            self.call_with_failover(true, |client| {
                 let request = allot::StoreListRequest {
                     namespace: self.namespace.clone(),
                     prefix: prefix.to_owned(),
@@ -381,14 +387,14 @@ impl Store {
             namespace: self.namespace.clone(),
             prefix: prefix.to_owned(),
         };
-        self.on_some_master(true, |client| watch::open(client, request.clone()))
+        self.call_with_failover(true, |client| watch::open(client, request.clone()))
             .await
     }
 
     /// Performs `request` on the master used last. Tries the next ones as long as the request has
     /// certainly not been performed, or is `harmless` to repeat.
     // Not `AsyncFn`: the compiler could not prove that its future is `Send`.
-    async fn on_some_master<T, F>(
+    async fn call_with_failover<T, F>(
         &self,
         harmless: bool,
         request: impl Fn(StoreClient<Channel>) -> F,
@@ -418,11 +424,11 @@ impl Store {
                     CALL_TIMEOUT.as_secs()
                 )),
             };
-            let place = self.place(master);
-            match classify(&status, &place) {
+            let address = self.master_address(master);
+            match classify(&status, &address) {
                 // Not the leader, so the request was certainly not performed.
-                Outcome::Elsewhere(reason) => reasons.push(reason),
-                Outcome::Unclear(reason) => {
+                StoreFailureKind::NotLeader(reason) => reasons.push(reason),
+                StoreFailureKind::Indeterminate(reason) => {
                     self.next_master(master).await;
                     if !harmless {
                         return Err(StoreError::Unavailable {
@@ -433,7 +439,7 @@ impl Store {
                     reasons.push(reason);
                     continue;
                 }
-                Outcome::Failed(error) => return Err(error),
+                StoreFailureKind::Failed(error) => return Err(error),
             }
             self.next_master(master).await;
         }
@@ -444,7 +450,7 @@ impl Store {
         })
     }
 
-    fn place(&self, master: usize) -> String {
+    fn master_address(&self, master: usize) -> String {
         let url = self.shared.masters.get(master).map_or("", String::as_str);
         url.strip_prefix("http://").unwrap_or(url).to_owned()
     }
@@ -456,7 +462,7 @@ impl Store {
             return Ok((master, channel.clone()));
         }
         let url = self.shared.masters.get(master).map_or("", String::as_str);
-        let leader = leader::enter(url, &self.shared.masters, &self.shared.home).await;
+        let leader = leader::connect_in_cluster(url, &self.shared.masters, &self.shared.home).await;
         let (Leader { channel, .. }, _) = leader.map_err(|error| (master, error.to_string()))?;
         current.channel = Some(channel.clone());
         Ok((master, channel))
@@ -475,7 +481,7 @@ impl Store {
 async fn list(
     mut client: StoreClient<Channel>,
     request: allot::StoreListRequest,
-) -> Result<Vec<Entry>, Status> {
+) -> Result<Vec<StoreKeyEntry>, Status> {
     let namespace = request.namespace.clone();
     let mut stream = client.list(request).await?.into_inner();
     let (mut entries, mut len) = (Vec::new(), 0);
@@ -491,31 +497,33 @@ async fn list(
     Ok(entries)
 }
 
-enum Outcome {
-    Elsewhere(String),
-    Unclear(String),
+enum StoreFailureKind {
+    NotLeader(String),
+    Indeterminate(String),
     Failed(StoreError),
 }
 
-fn classify(status: &Status, place: &str) -> Outcome {
-    let text = || format!("master {place}: {}", channel::status_text(status));
+fn classify(status: &Status, address: &str) -> StoreFailureKind {
+    let text = || format!("master {address}: {}", channel::status_text(status));
     match status.code() {
-        Code::FailedPrecondition => Outcome::Elsewhere(text()),
-        Code::Aborted => Outcome::Failed(match allot::StoreConflict::decode(status.details()) {
-            Ok(conflict) if !status.details().is_empty() => StoreError::Conflict {
-                key: conflict.key,
-                expected: conflict.expected_version,
-                found: conflict.found_version,
-            },
-            _ => StoreError::Refused(text()),
-        }),
-        Code::ResourceExhausted => Outcome::Failed(StoreError::TooLarge(text())),
+        Code::FailedPrecondition => StoreFailureKind::NotLeader(text()),
+        Code::Aborted => {
+            StoreFailureKind::Failed(match allot::StoreConflict::decode(status.details()) {
+                Ok(conflict) if !status.details().is_empty() => StoreError::Conflict {
+                    key: conflict.key,
+                    expected: conflict.expected_version,
+                    found: conflict.found_version,
+                },
+                _ => StoreError::Refused(text()),
+            })
+        }
+        Code::ResourceExhausted => StoreFailureKind::Failed(StoreError::TooLarge(text())),
         Code::Unavailable
         | Code::DeadlineExceeded
         | Code::Cancelled
         | Code::Unknown
-        | Code::Internal => Outcome::Unclear(text()),
-        _ => Outcome::Failed(StoreError::Refused(text())),
+        | Code::Internal => StoreFailureKind::Indeterminate(text()),
+        _ => StoreFailureKind::Failed(StoreError::Refused(text())),
     }
 }
 
@@ -531,12 +539,14 @@ mod tests {
             StoreOp::put("b", "2"),
             StoreOp::put("a", "3"),
         ];
-        let merged = once_each(&ops).unwrap();
+        let merged = merge_by_key(&ops).unwrap();
         let last = StoreOp::put("a", "3").expecting(Expected::Absent);
         assert_eq!(merged, [last, StoreOp::put("b", "2")]);
 
         let contradiction = StoreOp::delete("a").expecting(Expected::Version(7));
-        let error = once_each(&[create, contradiction]).unwrap_err().to_string();
+        let error = merge_by_key(&[create, contradiction])
+            .unwrap_err()
+            .to_string();
         assert!(
             error.contains("\"a\" both not to exist and at version 7"),
             "{error}"
@@ -544,7 +554,7 @@ mod tests {
     }
 
     #[test]
-    fn a_conflict_tells_both_versions() {
+    fn a_conflict_reports_both_versions() {
         let conflict = allot::StoreConflict {
             key: "/app".to_owned(),
             expected_version: 0,
@@ -552,7 +562,7 @@ mod tests {
         };
         let details = conflict.encode_to_vec().into();
         let status = Status::with_details(Code::Aborted, "conflict", details);
-        let Outcome::Failed(error) = classify(&status, "m:1") else {
+        let StoreFailureKind::Failed(error) = classify(&status, "m:1") else {
             panic!("an ABORTED commit is a failure");
         };
         assert_eq!(
@@ -563,8 +573,11 @@ mod tests {
     }
 
     #[test]
-    fn a_commit_whose_answer_was_lost_says_that_it_may_have_happened() {
+    fn a_commit_with_a_lost_response_is_reported_as_maybe_applied() {
         let status = Status::unavailable("connection reset");
-        assert!(matches!(classify(&status, "m:1"), Outcome::Unclear(_)));
+        assert!(matches!(
+            classify(&status, "m:1"),
+            StoreFailureKind::Indeterminate(_)
+        ));
     }
 }

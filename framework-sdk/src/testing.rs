@@ -5,8 +5,8 @@
 //! offers, and ids are unique among live tasks. Unacknowledged updates are sent again. It offers in
 //! one role and has no filters: offers are made when the test requests them.
 //!
-//! To test a [`Framework`](crate::runtime::Framework) against the real master, with its plan,
-//! quotas, durable state and faults, use the crate `allotment-test-cluster`.
+//! To test a [`FrameworkLeaderSeeker`](crate::runtime::Framework) against the real master, with its
+//! plan, quotas, durable state and faults, use the crate `allotment-test-cluster`.
 //!
 //! ```
 //! use allotment_framework_sdk::testing::Harness;
@@ -52,10 +52,10 @@ mod launch;
 mod rules;
 mod updates;
 
-use executors::Executors;
-use held::Held;
-use launch::Launch;
-use updates::Updates;
+use executors::HarnessExecutors;
+use held::HarnessOffers;
+use launch::HarnessLaunchMode;
+use updates::HarnessUpdates;
 
 /// A cluster of fake agents around a framework. Its methods panic with an explanation if the
 /// framework breaks a rule or the test names something that does not exist.
@@ -65,30 +65,30 @@ pub struct Harness<F> {
     now: Timestamp,
     id: FrameworkId,
     role: Role,
-    agents: BTreeMap<AgentId, Agent>,
-    offers: Held,
-    tasks: BTreeMap<TaskId, Launched>,
-    executors: Executors,
-    updates: Updates,
+    agents: BTreeMap<AgentId, HarnessAgent>,
+    offers: HarnessOffers,
+    tasks: BTreeMap<TaskId, HarnessTask>,
+    executors: HarnessExecutors,
+    updates: HarnessUpdates,
     events: VecDeque<Event>,
     calls: Vec<Call>,
     suppressed: bool,
     demands: BTreeMap<Role, Demand>,
     pending: BTreeMap<Role, Vec<Pending>>,
     wants: OfferRequirements,
-    asked_to_leave: BTreeMap<OfferId, AgentId>,
+    inverse_offers: BTreeMap<OfferId, AgentId>,
     leaving: BTreeMap<AgentId, bool>,
     torn_down: bool,
     counter: u64,
 }
 
 #[derive(Debug)]
-struct Agent {
+struct HarnessAgent {
     free: Resources,
 }
 
 #[derive(Debug)]
-struct Launched {
+struct HarnessTask {
     agent: AgentId,
     task: Task,
     state: TaskState,
@@ -103,17 +103,17 @@ impl<F: FnMut(Timestamp, Event) -> Vec<Call>> Harness<F> {
             id: parse("F1"),
             role: Role::star(),
             agents: BTreeMap::new(),
-            offers: Held::default(),
+            offers: HarnessOffers::default(),
             tasks: BTreeMap::new(),
-            executors: Executors::default(),
-            updates: Updates::default(),
+            executors: HarnessExecutors::default(),
+            updates: HarnessUpdates::default(),
             events: VecDeque::new(),
             calls: Vec::new(),
             suppressed: false,
             demands: BTreeMap::new(),
             pending: BTreeMap::new(),
             wants: OfferRequirements::default(),
-            asked_to_leave: BTreeMap::new(),
+            inverse_offers: BTreeMap::new(),
             leaving: BTreeMap::new(),
             torn_down: false,
             counter: 0,
@@ -140,7 +140,7 @@ impl<F: FnMut(Timestamp, Event) -> Vec<Call>> Harness<F> {
     }
 
     fn repeat_updates(&mut self, all: bool) {
-        for update in self.updates.again(self.now, all) {
+        for update in self.updates.retries(self.now, all) {
             self.deliver(Event::Update(update));
         }
     }
@@ -148,7 +148,7 @@ impl<F: FnMut(Timestamp, Event) -> Vec<Call>> Harness<F> {
     /// Adds an agent that has `resources`, such as "cpus:4; mem:1024; ports:[31000-31009]".
     pub fn agent(&mut self, name: &str, resources: &str) {
         let free = parse(resources);
-        self.agents.insert(parse(name), Agent { free });
+        self.agents.insert(parse(name), HarnessAgent { free });
     }
 
     /// Delivers the subscription event, and then every unacknowledged update again.
@@ -161,7 +161,7 @@ impl<F: FnMut(Timestamp, Event) -> Vec<Call>> Harness<F> {
     /// Disconnects the framework from its master. Its offers become invalid.
     pub fn disconnected(&mut self) {
         for (_, (agent, resources)) in self.offers.take_all() {
-            self.give_back(&agent, &resources);
+            self.release(&agent, &resources);
         }
         let reason = "disconnected by the test".to_owned();
         self.deliver(Event::Disconnected { reason });
@@ -206,7 +206,7 @@ impl<F: FnMut(Timestamp, Event) -> Vec<Call>> Harness<F> {
         assert!(self.agents.contains_key(&agent), "agent {agent} not found");
         self.counter += 1;
         let id: OfferId = parse(&format!("O{}", self.counter));
-        self.asked_to_leave.insert(id.clone(), agent.clone());
+        self.inverse_offers.insert(id.clone(), agent.clone());
         let unavailability = Unavailability {
             start: self.now + after,
             duration: None,
@@ -242,7 +242,7 @@ impl<F: FnMut(Timestamp, Event) -> Vec<Call>> Harness<F> {
     /// Rescinds every outstanding offer.
     pub fn rescind(&mut self) {
         for (offer, (agent, resources)) in self.offers.take_all() {
-            self.give_back(&agent, &resources);
+            self.release(&agent, &resources);
             self.deliver(Event::Rescinded(offer));
         }
     }
@@ -298,9 +298,9 @@ impl<F: FnMut(Timestamp, Event) -> Vec<Call>> Harness<F> {
         if allotment_proto::convert::is_terminal(state)
             && let Some(launched) = self.tasks.remove(&task)
         {
-            self.give_back(&agent, &launched.task.resources);
-            if let Some(held) = self.executors.leave(&agent, &task) {
-                self.give_back(&agent, &held);
+            self.release(&agent, &launched.task.resources);
+            if let Some(held) = self.executors.remove_task(&agent, &task) {
+                self.release(&agent, &held);
             }
         }
         self.counter += 1;
@@ -353,8 +353,8 @@ impl<F: FnMut(Timestamp, Event) -> Vec<Call>> Harness<F> {
                     ..
                 } => {
                     let mut pool = self.pool(&agent, &offers);
-                    self.launch(&agent, &mut pool, tasks, Launch::Carved);
-                    self.give_back(&agent, &pool);
+                    self.launch(&agent, &mut pool, tasks, HarnessLaunchMode::Carved);
+                    self.release(&agent, &pool);
                 }
                 Call::Operate {
                     agent,
@@ -375,12 +375,14 @@ impl<F: FnMut(Timestamp, Event) -> Vec<Call>> Harness<F> {
                     };
                 }
                 Call::Update { wants, .. } => self.wants = wants,
-                Call::AcceptInverse { offers, .. } => self.answer(offers, true),
-                Call::DeclineInverse { offers, .. } => self.answer(offers, false),
+                Call::AcceptInverse { offers, .. } => self.on_inverse_offer_response(offers, true),
+                Call::DeclineInverse { offers, .. } => {
+                    self.on_inverse_offer_response(offers, false)
+                }
                 Call::Decline { offers, .. } => {
                     for offer in offers {
                         let (agent, resources) = self.offers.take(&offer);
-                        self.give_back(&agent, &resources);
+                        self.release(&agent, &resources);
                     }
                 }
                 Call::Acknowledge { uuid, task, .. } => {
@@ -395,7 +397,7 @@ impl<F: FnMut(Timestamp, Event) -> Vec<Call>> Harness<F> {
                 }
                 Call::ShutdownExecutor { agent, executor } => {
                     if let Some(held) = self.executors.shut_down(&agent, &executor) {
-                        self.give_back(&agent, &held);
+                        self.release(&agent, &held);
                     }
                 }
                 Call::Kill { .. } | Call::Message { .. } => {}
@@ -403,9 +405,9 @@ impl<F: FnMut(Timestamp, Event) -> Vec<Call>> Harness<F> {
         }
     }
 
-    fn answer(&mut self, offers: Vec<OfferId>, leaving: bool) {
+    fn on_inverse_offer_response(&mut self, offers: Vec<OfferId>, leaving: bool) {
         for offer in offers {
-            match self.asked_to_leave.remove(&offer) {
+            match self.inverse_offers.remove(&offer) {
                 Some(agent) => self.leaving.insert(agent, leaving),
                 None => panic!("inverse offer {offer} not found"),
             };
@@ -427,7 +429,7 @@ impl<F: FnMut(Timestamp, Event) -> Vec<Call>> Harness<F> {
         for operation in operations {
             let (from, to) = match operation {
                 Operation::Launch(tasks) => {
-                    self.launch(agent, &mut pool, tasks, Launch::AsAsked);
+                    self.launch(agent, &mut pool, tasks, HarnessLaunchMode::Exact);
                     continue;
                 }
                 Operation::LaunchGroup { executor, tasks } => {
@@ -435,7 +437,7 @@ impl<F: FnMut(Timestamp, Event) -> Vec<Call>> Harness<F> {
                         !tasks.is_empty(),
                         "a task group is empty; add at least one task"
                     );
-                    self.launch(agent, &mut pool, tasks, Launch::Group(&executor));
+                    self.launch(agent, &mut pool, tasks, HarnessLaunchMode::Group(&executor));
                     continue;
                 }
                 Operation::Reserve(to) => (unreserved(&to), to),
@@ -456,16 +458,19 @@ impl<F: FnMut(Timestamp, Event) -> Vec<Call>> Harness<F> {
             pool.subtract(&from);
             pool.add(&to);
         }
-        self.give_back(agent, &pool);
+        self.release(agent, &pool);
     }
 
-    fn reconcile(&mut self, asked: Vec<(TaskId, Option<AgentId>)>) {
-        let asked = if asked.is_empty() {
+    fn reconcile(&mut self, requested: Vec<(TaskId, Option<AgentId>)>) {
+        let requested = if requested.is_empty() {
             self.tasks.keys().cloned().collect()
         } else {
-            asked.into_iter().map(|(task, _)| task).collect::<Vec<_>>()
+            requested
+                .into_iter()
+                .map(|(task, _)| task)
+                .collect::<Vec<_>>()
         };
-        for task in asked {
+        for task in requested {
             let known = self.tasks.get(&task);
             self.events.push_back(Event::Update(Update {
                 agent: known.map(|launched| launched.agent.clone()),
@@ -483,7 +488,7 @@ impl<F: FnMut(Timestamp, Event) -> Vec<Call>> Harness<F> {
         }
     }
 
-    fn give_back(&mut self, agent: &AgentId, resources: &Resources) {
+    fn release(&mut self, agent: &AgentId, resources: &Resources) {
         if let Some(agent) = self.agents.get_mut(agent) {
             agent.free.add(resources);
         }

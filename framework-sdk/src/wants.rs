@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use allotment_types::{Fixed, Name, Resources, Role};
+use allotment_types::{Fixed, ResourceName, Resources, Role};
 use serde::{Deserialize, Serialize};
 
 /// The former name of [`OfferRequirements`].
@@ -15,7 +15,7 @@ pub struct OfferRequirements {
     pub constraints: BTreeMap<Role, Constraints>,
     /// The minimum offer sizes of each role. An offer must contain all amounts of at least one
     /// entry. A missing role uses the cluster's setting, and an empty list allows any size.
-    pub min_allocatable: BTreeMap<Role, Vec<BTreeMap<Name, Fixed>>>,
+    pub min_allocatable: BTreeMap<Role, Vec<BTreeMap<ResourceName, Fixed>>>,
 }
 
 /// Selects the agents that meet every constraint of at least one group. There must be a group, and

@@ -49,9 +49,9 @@ const CAPABILITIES: [&str; 41] = [
 
 /// A set of Linux capabilities.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Capabilities(u64);
+pub struct LinuxCapabilities(u64);
 
-impl Capabilities {
+impl LinuxCapabilities {
     /// The capabilities that programs in containers need: to change owners and users, bind low
     /// ports, signal and chroot. This is Docker's default without raw sockets and device nodes.
     pub const DEFAULT: Self = Self(
@@ -90,7 +90,7 @@ impl Capabilities {
 )]
 pub struct CapabilitiesError(String);
 
-impl FromStr for Capabilities {
+impl FromStr for LinuxCapabilities {
     type Err = CapabilitiesError;
 
     /// Parses `default`, `all`, `none` or a list of names, such as `default,NET_RAW`.

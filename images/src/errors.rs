@@ -7,7 +7,7 @@ use std::time::Duration;
 #[non_exhaustive]
 pub enum PullError {
     /// The registry has no such image, or hides it from us.
-    #[error("{registry} has no image {image}{}; check the name, and whether it is private", among(.tags))]
+    #[error("{registry} has no image {image}{}; check the name, and whether it is private", describe_tags(.tags))]
     Unknown {
         /// The image's name.
         image: String,
@@ -45,7 +45,7 @@ pub enum PullError {
          limit, or configure a mirror",
         wait.as_secs()
     )]
-    TooMany {
+    RateLimited {
         /// The image's name.
         image: String,
         /// The registry that was asked.
@@ -55,23 +55,23 @@ pub enum PullError {
     },
     /// The image's index has no entry for this machine's platform.
     #[error(
-        "{image} is available for {there}, but this machine is {ours}; use an image built for \
+        "{image} is available for {available}, but this machine is {host}; use an image built for \
          this platform"
     )]
     Platform {
         /// The image's name.
         image: String,
         /// The available platforms, separated by commas.
-        there: String,
+        available: String,
         /// This machine's platform, such as `linux/amd64`.
-        ours: String,
+        host: String,
     },
     /// The downloaded data is not what was requested.
     #[error(
         "{image} is corrupt or was modified: {why}; pull it again, or contact the registry's \
          operator"
     )]
-    Damaged {
+    Corrupt {
         /// The image's name.
         image: String,
         /// The mismatch.
@@ -90,11 +90,11 @@ pub enum PullError {
 impl PullError {
     /// Whether a retry may succeed.
     pub fn is_temporary(&self) -> bool {
-        matches!(self, Self::Unreachable { .. } | Self::TooMany { .. })
+        matches!(self, Self::Unreachable { .. } | Self::RateLimited { .. })
     }
 }
 
-fn among(tags: &[String]) -> String {
+fn describe_tags(tags: &[String]) -> String {
     if tags.is_empty() {
         return String::new();
     }

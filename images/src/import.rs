@@ -11,11 +11,11 @@ use std::time::{Duration, UNIX_EPOCH};
 use ring::digest::{Context, SHA256};
 use tokio::task::{JoinError, spawn_blocking};
 
-use crate::layer::Limits;
-use crate::process::Process;
-use crate::pull::{Pulled, Turns, digest_of, hex};
+use crate::layer::LayerLimits;
+use crate::process::ImageProcess;
+use crate::pull::{DigestLocks, PinnedImage, digest_of, hex};
 use crate::squashfs::{Extraction, SquashfsError, too_large};
-use crate::store::{Image, Store};
+use crate::store::{ImageStore, StoredImage};
 use crate::{SifError, clock, sif};
 
 /// Each transferred copy of a file adds a hash, so the cache is cleared at this size.
@@ -25,7 +25,7 @@ const HASHES_MAX: usize = 1024;
 const SETTLED: Duration = Duration::from_secs(2);
 
 /// A version of a file as one user sees it: uid, device, inode, length and time of change.
-type Version = (u32, u64, u64, u64, (i64, i64));
+type ImageFileVersion = (u32, u64, u64, u64, (i64, i64));
 
 /// Why an image file was not imported.
 #[derive(Debug, thiserror::Error)]
@@ -57,19 +57,19 @@ pub enum ImageImportError {
 /// Unpacks SIF and SquashFS files into a store; cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Importer {
-    store: Arc<Store>,
-    limits: Limits,
-    turns: Turns,
-    hashes: Arc<Mutex<BTreeMap<Version, String>>>,
+    store: Arc<ImageStore>,
+    limits: LayerLimits,
+    digest_locks: DigestLocks,
+    hashes: Arc<Mutex<BTreeMap<ImageFileVersion, String>>>,
 }
 
 impl Importer {
     /// An importer that rejects images beyond `limits`.
-    pub fn new(store: Arc<Store>, limits: Limits) -> Self {
+    pub fn new(store: Arc<ImageStore>, limits: LayerLimits) -> Self {
         Self {
             store,
             limits,
-            turns: Turns::default(),
+            digest_locks: DigestLocks::default(),
             hashes: Arc::default(),
         }
     }
@@ -83,11 +83,11 @@ impl Importer {
         file: File,
         uid: u32,
         name: &str,
-    ) -> Result<Pulled, ImageImportError> {
+    ) -> Result<PinnedImage, ImageImportError> {
         let this = self.clone();
         let hashed = spawn_blocking(move || this.hash(&file, uid).map(|found| (file, found)));
         let (file, (partition, hash)) = hashed.await??;
-        let turn = self.turns.take(&hash).await;
+        let turn = self.digest_locks.lock(&hash).await;
         let (this, name) = (self.clone(), format!("sif:{name}"));
         // The import continues for the other tasks if this one is killed.
         let kept = spawn_blocking(move || {
@@ -97,7 +97,7 @@ impl Importer {
         kept.await?
     }
 
-    fn hashes(&self) -> MutexGuard<'_, BTreeMap<Version, String>> {
+    fn hashes(&self) -> MutexGuard<'_, BTreeMap<ImageFileVersion, String>> {
         self.hashes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -130,7 +130,7 @@ impl Importer {
         source: (&File, Range<u64>),
         hash: &str,
         name: &str,
-    ) -> Result<Pulled, ImageImportError> {
+    ) -> Result<PinnedImage, ImageImportError> {
         // Every user can list ids, and a registry image can name any layer by its chain. So the id
         // does not reveal the chain.
         let chain = format!("sif {hash}");
@@ -142,7 +142,7 @@ impl Importer {
                 .layer(&chain)
                 .is_some_and(|(layer, _)| image.layers == [layer])
         {
-            return Ok(Pulled::new(image, pin));
+            return Ok(PinnedImage::new(image, pin));
         }
         let _pulling = self.store.pulling();
         let (layer, bytes) = match self.store.layer(&chain) {
@@ -154,21 +154,21 @@ impl Importer {
                 (layer, bytes)
             }
         };
-        let image = Image {
+        let image = StoredImage {
             digest: id.clone(),
             id,
             names: Vec::new(),
             layers: vec![layer],
-            process: Process::default(),
+            process: ImageProcess::default(),
             bytes,
             // No pull from a registry is served with it.
             pulled_with: Vec::new(),
         };
         let image = self
             .store
-            .keep_image(image, name)
+            .commit_image(image, name)
             .map_err(ImageImportError::Store)?;
-        Ok(Pulled::new(image, pin))
+        Ok(PinnedImage::new(image, pin))
     }
 
     fn unpack(
@@ -186,7 +186,7 @@ impl Importer {
         }
         let bytes = extraction.finish(&target, self.limits)?;
         self.store
-            .keep_layer(layer, chain, bytes)
+            .commit_layer(layer, chain, bytes)
             .map_err(ImageImportError::Store)?;
         Ok(bytes)
     }

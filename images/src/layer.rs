@@ -21,18 +21,18 @@ use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, XattrFlags, lsetxattr, utim
 use serde::{Deserialize, Serialize};
 use tar::EntryType;
 
-use crate::packing::{Packing, unpacked};
+use crate::packing::{ArchiveCompression, unpacked};
 
 /// The size limits of one layer.
 #[derive(Debug, Clone, Copy)]
-pub struct Limits {
+pub struct LayerLimits {
     /// The unpacked size in bytes.
     pub bytes: u64,
     /// The number of files, directories and links.
     pub entries: u64,
 }
 
-impl Default for Limits {
+impl Default for LayerLimits {
     fn default() -> Self {
         Self {
             bytes: 100 << 30,
@@ -43,7 +43,7 @@ impl Default for Limits {
 
 /// The privileges with which a layer is unpacked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Rights {
+pub enum UnpackPrivileges {
     /// Root.
     Root,
     /// Root of a user namespace, who owns every file. There are no other users, and no devices.
@@ -52,7 +52,7 @@ pub enum Rights {
 
 /// The result of unpacking a layer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Applied {
+pub struct AppliedLayer {
     /// The `sha256:…` digest of the uncompressed archive.
     pub diff_id: String,
     /// The total size of its files in bytes.
@@ -80,7 +80,7 @@ pub enum LayerError {
     /// The archive cannot be decoded.
     #[error("its archive is corrupt: {0}")]
     Corrupt(io::Error),
-    /// The archive exceeds [`Limits::entries`].
+    /// The archive exceeds [`LayerLimits::entries`].
     #[error("it has more than {max} files")]
     TooManyFiles {
         /// The limit.
@@ -120,11 +120,11 @@ pub fn apply(
     layers: &Path,
     below: &[String],
     name: &str,
-    (limits, rights): (Limits, Rights),
-) -> Result<Applied, LayerError> {
+    (limits, privileges): (LayerLimits, UnpackPrivileges),
+) -> Result<AppliedLayer, LayerError> {
     let unpack = || {
-        enter(layers, below, name, rights)?;
-        let mut unpacker = Unpacker::new(limits, rights);
+        enter(layers, below, name, privileges)?;
+        let mut unpacker = LayerExtractor::new(limits, privileges);
         unpacker.read(archive)
     };
     std::thread::scope(|scope| {
@@ -136,7 +136,12 @@ pub fn apply(
 }
 
 /// Permanently makes the image up to this layer the root of the calling thread.
-fn enter(layers: &Path, below: &[String], name: &str, rights: Rights) -> Result<(), LayerError> {
+fn enter(
+    layers: &Path,
+    below: &[String],
+    name: &str,
+    privileges: UnpackPrivileges,
+) -> Result<(), LayerError> {
     let failed = |action: &'static str| move |error| LayerError::Enter { action, error };
     let nothing: Option<&str> = None;
     unshare(CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_FS)
@@ -160,7 +165,7 @@ fn enter(layers: &Path, below: &[String], name: &str, rights: Rights) -> Result<
         let options = format!(
             "lowerdir={},upperdir={name},workdir={work}{}",
             below.join(":"),
-            rights.overlay_options()
+            privileges.overlay_options()
         );
         mount(
             Some("overlay"),
@@ -176,7 +181,7 @@ fn enter(layers: &Path, below: &[String], name: &str, rights: Rights) -> Result<
     nix::unistd::chdir("/").map_err(failed("entering the image"))
 }
 
-impl Rights {
+impl UnpackPrivileges {
     /// The overlay mount options that are needed in addition to the layers' names.
     pub const fn overlay_options(self) -> &'static str {
         match self {
@@ -187,24 +192,24 @@ impl Rights {
     }
 }
 
-struct Unpacker {
-    limits: Limits,
-    rights: Rights,
+struct LayerExtractor {
+    limits: LayerLimits,
+    rights: UnpackPrivileges,
     bytes: u64,
     n_entries: u64,
     /// The paths that this layer created. Its whiteouts apply only to lower layers.
-    own: BTreeSet<PathBuf>,
+    created: BTreeSet<PathBuf>,
     /// Directory times, which are set last because adding entries changes them.
-    folders: Vec<(PathBuf, u64)>,
+    directory_times: Vec<(PathBuf, u64)>,
 }
 
 /// A reader that hashes its data.
-struct Hashed<R> {
+struct HashingReader<R> {
     source: R,
     hash: Context,
 }
 
-impl<R: Read> Read for Hashed<R> {
+impl<R: Read> Read for HashingReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let n = self.source.read(buffer)?;
         self.hash.update(buffer.get(..n).unwrap_or_default());
@@ -212,22 +217,22 @@ impl<R: Read> Read for Hashed<R> {
     }
 }
 
-impl Unpacker {
-    fn new(limits: Limits, rights: Rights) -> Self {
+impl LayerExtractor {
+    fn new(limits: LayerLimits, privileges: UnpackPrivileges) -> Self {
         Self {
             limits,
-            rights,
+            rights: privileges,
             bytes: 0,
             n_entries: 0,
-            own: BTreeSet::new(),
-            folders: Vec::new(),
+            created: BTreeSet::new(),
+            directory_times: Vec::new(),
         }
     }
 
-    fn read(&mut self, mut archive: File) -> Result<Applied, LayerError> {
+    fn read(&mut self, mut archive: File) -> Result<AppliedLayer, LayerError> {
         let damaged = LayerError::Corrupt;
         let packing = packing_of(&mut archive).map_err(damaged)?;
-        let mut stream = Hashed {
+        let mut stream = HashingReader {
             source: unpacked(archive, packing),
             hash: Context::new(&SHA256),
         };
@@ -245,11 +250,11 @@ impl Unpacker {
             if entry.header().entry_type() == EntryType::XGlobalHeader {
                 continue;
             }
-            let path = place(&entry.path().map_err(damaged)?)?;
+            let path = image_path(&entry.path().map_err(damaged)?)?;
             self.put(&path, &mut entry)
                 .map_err(|error| LayerError::Entry { path, error })?;
         }
-        for (path, seconds) in std::mem::take(&mut self.folders).iter().rev() {
+        for (path, seconds) in std::mem::take(&mut self.directory_times).iter().rev() {
             // A later entry may have deleted the directory.
             let _ = set_time(path, *seconds);
         }
@@ -261,7 +266,7 @@ impl Unpacker {
             .iter()
             .map(|byte| format!("{byte:02x}"))
             .collect();
-        Ok(Applied {
+        Ok(AppliedLayer {
             diff_id: format!("sha256:{hex}"),
             bytes: self.bytes,
         })
@@ -270,36 +275,36 @@ impl Unpacker {
     fn put(&mut self, path: &Path, entry: &mut tar::Entry<'_, impl Read>) -> io::Result<()> {
         let name = path.file_name().unwrap_or_default().as_bytes();
         if let Some(hidden) = name.strip_prefix(b".wh.") {
-            let folder = path.parent().unwrap_or_else(|| Path::new("/"));
+            let directory = path.parent().unwrap_or_else(|| Path::new("/"));
             return match hidden {
-                b".wh..opq" => self.hide_below(folder),
+                b".wh..opq" => self.apply_opaque_whiteout(directory),
                 b"" => Err(io::Error::other("it is a whiteout without a name")),
                 // Metadata of an obsolete file system.
                 [b'.', b'w', b'h', b'.', ..] => Ok(()),
-                name => self.hide(&folder.join(OsStr::from_bytes(name))),
+                name => self.apply_whiteout(&directory.join(OsStr::from_bytes(name))),
             };
         }
-        if let Some(folder) = path.parent() {
-            fs::create_dir_all(folder)?;
+        if let Some(directory) = path.parent() {
+            fs::create_dir_all(directory)?;
         }
         let is_device = matches!(
             entry.header().entry_type(),
             EntryType::Char | EntryType::Block
         );
-        if is_device && self.rights == Rights::User {
+        if is_device && self.rights == UnpackPrivileges::User {
             // A container gets the devices that it needs in its own `/dev`.
             return Ok(());
         }
         self.make(path, entry)?;
-        self.own.insert(path.to_owned());
-        self.dress(path, entry)
+        self.created.insert(path.to_owned());
+        self.set_metadata(path, entry)
     }
 
     /// Creates the entry, replacing any existing file.
     fn make(&mut self, path: &Path, entry: &mut tar::Entry<'_, impl Read>) -> io::Result<()> {
         let kind = entry.header().entry_type();
-        let is_folder = fs::symlink_metadata(path).is_ok_and(|there| there.is_dir());
-        if kind == EntryType::Directory && is_folder {
+        let is_directory = fs::symlink_metadata(path).is_ok_and(|existing| existing.is_dir());
+        if kind == EntryType::Directory && is_directory {
             return Ok(());
         }
         if path != Path::new("/") {
@@ -316,7 +321,7 @@ impl Unpacker {
             EntryType::Directory => fs::create_dir(path),
             EntryType::Symlink => symlink(link()?, path),
             EntryType::Link => {
-                let to = place(&link()?).map_err(io::Error::other)?;
+                let to = image_path(&link()?).map_err(io::Error::other)?;
                 fs::hard_link(to, path)
             }
             EntryType::Char | EntryType::Block | EntryType::Fifo => {
@@ -367,7 +372,11 @@ impl Unpacker {
 
     /// Sets owner, permissions, attributes and time, in this order, because a change of owner
     /// clears setuid bits and capabilities.
-    fn dress(&mut self, path: &Path, entry: &mut tar::Entry<'_, impl Read>) -> io::Result<()> {
+    fn set_metadata(
+        &mut self,
+        path: &Path,
+        entry: &mut tar::Entry<'_, impl Read>,
+    ) -> io::Result<()> {
         let header = entry.header();
         let kind = header.entry_type();
         if kind == EntryType::Link {
@@ -376,7 +385,7 @@ impl Unpacker {
         let old = header.as_old();
         let owner = number(&old.uid, header.uid())?;
         let group = number(&old.gid, header.gid())?;
-        if self.rights == Rights::Root {
+        if self.rights == UnpackPrivileges::Root {
             lchown(path, Some(owner), Some(group))?;
         }
         let (mode, seconds) = (header.mode()? & 0o7777, header.mtime().unwrap_or(0));
@@ -394,36 +403,36 @@ impl Unpacker {
                 continue;
             };
             let set = lsetxattr(path, name, extension.value_bytes(), XattrFlags::empty());
-            if self.rights == Rights::Root {
+            if self.rights == UnpackPrivileges::Root {
                 set?;
             }
         }
         if kind == EntryType::Directory {
-            self.folders.push((path.to_owned(), seconds));
+            self.directory_times.push((path.to_owned(), seconds));
             return Ok(());
         }
         set_time(path, seconds)
     }
 
     /// Deletes the lower layers' contents at `path`.
-    fn hide(&self, path: &Path) -> io::Result<()> {
-        if self.own.contains(path) {
-            self.hide_below(path)
+    fn apply_whiteout(&self, path: &Path) -> io::Result<()> {
+        if self.created.contains(path) {
+            self.apply_opaque_whiteout(path)
         } else {
             remove(path)
         }
     }
 
     /// Deletes the lower layers' contents of a directory.
-    fn hide_below(&self, folder: &Path) -> io::Result<()> {
-        let entries = match fs::read_dir(folder) {
+    fn apply_opaque_whiteout(&self, directory: &Path) -> io::Result<()> {
+        let entries = match fs::read_dir(directory) {
             Ok(entries) => entries,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             Err(error) if error.kind() == io::ErrorKind::NotADirectory => return Ok(()),
             Err(error) => return Err(error),
         };
         for entry in entries {
-            self.hide(&entry?.path())?;
+            self.apply_whiteout(&entry?.path())?;
         }
         Ok(())
     }
@@ -442,16 +451,16 @@ fn is_of_user(name: &str) -> bool {
 }
 
 /// Detects the compression from the first bytes, and rewinds.
-fn packing_of(archive: &mut File) -> io::Result<Packing> {
+fn packing_of(archive: &mut File) -> io::Result<ArchiveCompression> {
     use std::io::Seek;
     let mut head = Vec::new();
     Read::by_ref(archive).take(8).read_to_end(&mut head)?;
     archive.rewind()?;
-    Ok(Packing::of(&head))
+    Ok(ArchiveCompression::of(&head))
 }
 
 /// The absolute path of an entry in the image.
-fn place(path: &Path) -> Result<PathBuf, LayerError> {
+fn image_path(path: &Path) -> Result<PathBuf, LayerError> {
     let mut place = PathBuf::from("/");
     for part in path.components() {
         match part {
@@ -469,7 +478,7 @@ fn place(path: &Path) -> Result<PathBuf, LayerError> {
 
 fn remove(path: &Path) -> io::Result<()> {
     let removed = match fs::symlink_metadata(path) {
-        Ok(there) if there.is_dir() => fs::remove_dir_all(path),
+        Ok(existing) if existing.is_dir() => fs::remove_dir_all(path),
         Ok(_) => fs::remove_file(path),
         Err(error) => Err(error),
     };

@@ -16,8 +16,8 @@
 //! - [`run_options`]: the options of `docker run`. [`capabilities`]: their names.
 //! - [`remove`]: deletes directories regardless of their permissions.
 //!
-//! HTTP goes through a function that the agent provides ([`web::Web`]), so all of its downloads use
-//! the same proxies and certificate authorities.
+//! HTTP goes through a function that the agent provides ([`web::DownloadClient`]), so all of its
+//! downloads use the same proxies and certificate authorities.
 
 pub mod apptainer;
 pub mod capabilities;
@@ -43,12 +43,12 @@ pub mod unpacker;
 pub mod web;
 
 pub use errors::PullError;
-pub use name::Name;
-pub use process::Process;
-pub use pull::{Images, Progress, Pulled};
-pub use registry::Registries;
+pub use name::ImageReference;
+pub use process::ImageProcess;
+pub use pull::{ImagePuller, PinnedImage, PullProgress};
+pub use registry::RegistrySettings;
 pub use sif::SifError;
-pub use store::{Image, Root};
-pub use tags::Tags;
-pub use unpacker::Unpacker;
-pub use web::Web;
+pub use store::{ImageRootLayers, StoredImage};
+pub use tags::TagResolver;
+pub use unpacker::LayerUnpacker;
+pub use web::DownloadClient;

@@ -19,7 +19,7 @@ const HELPER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Credentials for a registry.
 #[derive(Clone, PartialEq, Eq)]
-pub enum Login {
+pub enum RegistryLogin {
     /// User and password.
     Password {
         /// The user name.
@@ -31,7 +31,7 @@ pub enum Login {
     Identity(String),
 }
 
-impl std::fmt::Debug for Login {
+impl std::fmt::Debug for RegistryLogin {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             Self::Password { .. } => "Password(…)",
@@ -88,14 +88,14 @@ pub enum RegistryLoginError {
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct DockerConfig {
-    auths: BTreeMap<String, Entry>,
+    auths: BTreeMap<String, DockerAuthEntry>,
     cred_helpers: BTreeMap<String, String>,
     creds_store: Option<String>,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
-struct Entry {
+struct DockerAuthEntry {
     auth: Option<String>,
     username: Option<String>,
     password: Option<String>,
@@ -104,7 +104,7 @@ struct Entry {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Helped {
+struct CredentialHelperOutput {
     username: String,
     secret: String,
 }
@@ -138,13 +138,15 @@ impl DockerConfig {
 
     /// Whether the file itself has credentials for a registry.
     pub fn has_login_for(&self, registry: &str) -> bool {
-        find(&self.auths, registry).and_then(Entry::login).is_some()
+        find(&self.auths, registry)
+            .and_then(DockerAuthEntry::login)
+            .is_some()
     }
 
     /// A hash of the credentials that it contains.
     pub(crate) fn fingerprint(&self) -> String {
         let entries = self.auths.iter().map(|(registry, entry)| {
-            let Entry {
+            let DockerAuthEntry {
                 auth,
                 username,
                 password,
@@ -160,29 +162,29 @@ impl DockerConfig {
     ///
     /// # Errors
     /// A helper cannot be run. Missing credentials are not an error.
-    pub async fn login(&self, registry: &str) -> Result<Option<Login>, RegistryLoginError> {
+    pub async fn login(&self, registry: &str) -> Result<Option<RegistryLogin>, RegistryLoginError> {
         let keys = |map: &BTreeMap<String, String>| find(map, registry).cloned();
         if let Some(helper) = keys(&self.cred_helpers).or_else(|| self.creds_store.clone()) {
-            let found = ask(&helper, key_of(registry)).await?;
+            let found = run_helper(&helper, key_of(registry)).await?;
             if found.is_some() || self.auths.is_empty() {
                 return Ok(found);
             }
         }
-        Ok(find(&self.auths, registry).and_then(Entry::login))
+        Ok(find(&self.auths, registry).and_then(DockerAuthEntry::login))
     }
 }
 
-impl Entry {
-    fn login(&self) -> Option<Login> {
+impl DockerAuthEntry {
+    fn login(&self) -> Option<RegistryLogin> {
         if let Some(token) = self
             .identitytoken
             .as_ref()
             .filter(|token| !token.is_empty())
         {
-            return Some(Login::Identity(token.clone()));
+            return Some(RegistryLogin::Identity(token.clone()));
         }
         if let (Some(user), Some(password)) = (&self.username, &self.password) {
-            return Some(Login::Password {
+            return Some(RegistryLogin::Password {
                 user: user.clone(),
                 password: password.clone(),
             });
@@ -190,7 +192,7 @@ impl Entry {
         let decoded = BASE64_STANDARD.decode(self.auth.as_ref()?.trim()).ok()?;
         let text = String::from_utf8(decoded).ok()?;
         let (user, password) = text.trim_end_matches('\0').split_once(':')?;
-        Some(Login::Password {
+        Some(RegistryLogin::Password {
             user: user.to_owned(),
             password: password.to_owned(),
         })
@@ -219,7 +221,10 @@ fn find<'a, T>(map: &'a BTreeMap<String, T>, registry: &str) -> Option<&'a T> {
 }
 
 /// Runs `docker-credential-NAME get`.
-async fn ask(helper: &str, server: &str) -> Result<Option<Login>, RegistryLoginError> {
+async fn run_helper(
+    helper: &str,
+    server: &str,
+) -> Result<Option<RegistryLogin>, RegistryLoginError> {
     let program = format!("docker-credential-{helper}");
 
     let asked = async {
@@ -244,12 +249,12 @@ async fn ask(helper: &str, server: &str) -> Result<Option<Login>, RegistryLoginE
         // "credentials not found in native keychain" comes with exit code 1.
         return Ok(None);
     }
-    let found: Helped = serde_json::from_slice(&output.stdout)
+    let found: CredentialHelperOutput = serde_json::from_slice(&output.stdout)
         .map_err(|error| RegistryLoginError::HelperOutput { program, error })?;
     Ok(Some(if found.username == "<token>" {
-        Login::Identity(found.secret)
+        RegistryLogin::Identity(found.secret)
     } else {
-        Login::Password {
+        RegistryLogin::Password {
             user: found.username,
             password: found.secret,
         }
@@ -273,7 +278,7 @@ impl Logins {
     ///
     /// # Errors
     /// The file or a helper cannot be used.
-    pub async fn of(&self, registry: &str) -> Result<Option<Login>, RegistryLoginError> {
+    pub async fn of(&self, registry: &str) -> Result<Option<RegistryLogin>, RegistryLoginError> {
         match self {
             Self::None => Ok(None),
             Self::File(file) => read(file).await?.login(registry).await,
@@ -307,7 +312,7 @@ async fn read(file: &Path) -> Result<DockerConfig, RegistryLoginError> {
 mod tests {
     use super::*;
 
-    async fn login(text: &str, registry: &str) -> Option<Login> {
+    async fn login(text: &str, registry: &str) -> Option<RegistryLogin> {
         DockerConfig::parse(text)
             .unwrap()
             .login(registry)
@@ -318,7 +323,7 @@ mod tests {
     #[tokio::test]
     async fn every_form_of_credentials_is_read() {
         let password = |user: &str, password: &str| {
-            Some(Login::Password {
+            Some(RegistryLogin::Password {
                 user: user.to_owned(),
                 password: password.to_owned(),
             })
@@ -336,7 +341,7 @@ mod tests {
         assert_eq!(login(auths, "own:5000").await, password("a", "b"));
         assert_eq!(
             login(auths, "other").await,
-            Some(Login::Identity("t".to_owned()))
+            Some(RegistryLogin::Identity("t".to_owned()))
         );
         assert_eq!(login(auths, "unknown").await, None);
         let old = r#"{"own:5000": {"auth": "dXNlcjpwYXNzOndvcmQ=", "email": "e"}}"#;

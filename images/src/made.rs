@@ -18,59 +18,60 @@ use ring::digest::{SHA256, digest};
 use serde_json::json;
 use tokio::net::TcpListener;
 
-use crate::process::Process;
-use crate::pull::ours;
+use crate::process::ImageProcess;
+use crate::pull::host_platform;
 
 const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
 
 /// Builds an image with a single layer.
-pub struct Builder {
+pub struct LocalImageBuilder {
     archive: tar::Builder<Vec<u8>>,
-    there: BTreeSet<PathBuf>,
+    paths: BTreeSet<PathBuf>,
 }
 
-impl std::fmt::Debug for Builder {
+impl std::fmt::Debug for LocalImageBuilder {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Builder")
-            .field("there", &self.there)
+            .field("there", &self.paths)
             .finish_non_exhaustive()
     }
 }
 
-impl Default for Builder {
+impl Default for LocalImageBuilder {
     fn default() -> Self {
         Self {
             archive: tar::Builder::new(Vec::new()),
-            there: BTreeSet::new(),
+            paths: BTreeSet::new(),
         }
     }
 }
 
 /// An image, ready to be served.
 #[derive(Debug, Clone)]
-pub struct Made {
+pub struct LocalImage {
     /// The blobs by digest, including the manifest.
     blobs: Arc<BTreeMap<String, Bytes>>,
     manifest: String,
 }
 
-impl Builder {
+impl LocalImageBuilder {
     /// Adds a file to the image.
     ///
     /// # Errors
     /// The archive rejects the file, for example because of its limits on paths.
     pub fn file(&mut self, path: &str, mode: u32, bytes: &[u8]) -> io::Result<()> {
         let path = Path::new(path.trim_start_matches('/'));
-        for folder in path.ancestors().skip(1).collect::<Vec<_>>().iter().rev() {
-            if !folder.as_os_str().is_empty() && self.there.insert((*folder).to_owned()) {
+        for directory in path.ancestors().skip(1).collect::<Vec<_>>().iter().rev() {
+            if !directory.as_os_str().is_empty() && self.paths.insert((*directory).to_owned()) {
                 let mut header = tar::Header::new_gnu();
                 header.set_entry_type(tar::EntryType::Directory);
                 header.set_mode(0o755);
                 header.set_size(0);
-                self.archive.append_data(&mut header, folder, io::empty())?;
+                self.archive
+                    .append_data(&mut header, directory, io::empty())?;
             }
         }
-        if self.there.insert(path.to_owned()) {
+        if self.paths.insert(path.to_owned()) {
             let mut header = tar::Header::new_gnu();
             header.set_mode(mode);
             header.set_size(bytes.len() as u64);
@@ -103,14 +104,14 @@ impl Builder {
     ///
     /// # Errors
     /// The archive cannot be written.
-    pub fn finish(self, process: &Process) -> io::Result<Made> {
+    pub fn finish(self, process: &ImageProcess) -> io::Result<LocalImage> {
         let layer = Bytes::from(self.archive.into_inner()?);
         let env = process
             .env
             .iter()
             .map(|(name, value)| format!("{name}={value}"));
         let config = json!({
-            "architecture": ours().0,
+            "architecture": host_platform().0,
             "os": "linux",
             "config": {
                 "Entrypoint": process.entrypoint,
@@ -133,7 +134,7 @@ impl Builder {
         let manifest = Bytes::from(manifest.to_string());
         let name = name_of(&manifest);
         let blobs = [layer, config, manifest];
-        Ok(Made {
+        Ok(LocalImage {
             blobs: Arc::new(blobs.map(|bytes| (name_of(&bytes), bytes)).into()),
             manifest: name,
         })
@@ -150,7 +151,7 @@ fn name_of(bytes: &[u8]) -> String {
     format!("sha256:{hex}")
 }
 
-impl Made {
+impl LocalImage {
     /// Serves the image read-only under every name and tag, until the future is dropped.
     ///
     /// # Errors
@@ -162,7 +163,7 @@ impl Made {
     }
 }
 
-async fn answer(State(made): State<Made>, uri: Uri, headers: HeaderMap) -> Response {
+async fn answer(State(image): State<LocalImage>, uri: Uri, headers: HeaderMap) -> Response {
     let path = uri.path();
     if path.trim_end_matches('/') == "/v2" {
         return StatusCode::OK.into_response();
@@ -172,10 +173,10 @@ async fn answer(State(made): State<Made>, uri: Uri, headers: HeaderMap) -> Respo
     let wanted = match kind {
         Some("blobs") => version,
         Some("manifests") if version.starts_with("sha256:") => version,
-        Some("manifests") => &made.manifest,
+        Some("manifests") => &image.manifest,
         _ => "",
     };
-    let Some(bytes) = made.blobs.get(wanted) else {
+    let Some(bytes) = image.blobs.get(wanted) else {
         return StatusCode::NOT_FOUND.into_response();
     };
     let kind = match kind {

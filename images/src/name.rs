@@ -11,7 +11,7 @@ const DOCKER_HUB_HOST: &str = "registry-1.docker.io";
 
 /// The name of an image in its registry.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct Name(Reference);
+pub struct ImageReference(Reference);
 
 /// An invalid image name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -24,7 +24,7 @@ pub struct NameError {
     why: String,
 }
 
-impl FromStr for Name {
+impl FromStr for ImageReference {
     type Err = NameError;
 
     /// Parses a name as Docker does. A `docker://` prefix, as HTCondor uses it, is ignored.
@@ -43,13 +43,13 @@ impl FromStr for Name {
     }
 }
 
-impl fmt::Display for Name {
+impl fmt::Display for ImageReference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
     }
 }
 
-impl Name {
+impl ImageReference {
     /// The registry as credentials and settings name it: `docker.io`, `registry.example:5000`.
     pub fn registry(&self) -> &str {
         self.0.registry()
@@ -89,7 +89,7 @@ impl Name {
 mod tests {
     use super::*;
 
-    fn name(text: &str) -> Name {
+    fn name(text: &str) -> ImageReference {
         text.parse().unwrap()
     }
 
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_digest_decides_over_a_tag() {
+    fn a_digest_takes_precedence_over_a_tag() {
         let digest = format!("sha256:{}", "ab".repeat(32));
         let both = name(&format!("nginx:1.27@{digest}"));
         assert_eq!(both.version(), digest);
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_name_is_refused_with_an_example() {
+    fn an_invalid_name_is_rejected_with_an_example() {
         for text in [
             "",
             "Nginx",
@@ -133,7 +133,7 @@ mod tests {
             &"ab".repeat(32),
             "https://example.com/x",
         ] {
-            let error = text.parse::<Name>().unwrap_err().to_string();
+            let error = text.parse::<ImageReference>().unwrap_err().to_string();
             assert!(error.contains("nginx:1.27"), "{error}");
         }
     }

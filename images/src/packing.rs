@@ -11,7 +11,7 @@ use ruzstd::decoding::{BlockDecodingStrategy, FrameDecoder};
 
 /// How a stream is compressed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Packing {
+pub enum ArchiveCompression {
     /// Uncompressed.
     Plain,
     /// `gzip`.
@@ -24,7 +24,7 @@ pub enum Packing {
     Zstd,
 }
 
-impl Packing {
+impl ArchiveCompression {
     /// Detects the compression from the magic bytes, which are more reliable than a name or media
     /// type.
     pub fn of(head: &[u8]) -> Self {
@@ -42,29 +42,32 @@ impl Packing {
 const WINDOW_MAX_KIB: u32 = 128 * 1024;
 
 /// A reader of the file's decompressed contents, across all of its streams.
-pub fn unpacked(archive: File, packing: Packing) -> Box<dyn Read> {
+pub fn unpacked(archive: File, packing: ArchiveCompression) -> Box<dyn Read> {
     let archive = BufReader::with_capacity(64 * 1024, archive);
     match packing {
-        Packing::Plain => Box::new(archive),
-        Packing::Gzip => Box::new(flate2::bufread::MultiGzDecoder::new(archive)),
-        Packing::Bzip2 => Box::new(bzip2::bufread::MultiBzDecoder::new(archive)),
-        Packing::Xz => Box::new(lzma_rust2::XzReader::new_mem_limit(
+        ArchiveCompression::Plain => Box::new(archive),
+        ArchiveCompression::Gzip => Box::new(flate2::bufread::MultiGzDecoder::new(archive)),
+        ArchiveCompression::Bzip2 => Box::new(bzip2::bufread::MultiBzDecoder::new(archive)),
+        ArchiveCompression::Xz => Box::new(lzma_rust2::XzReader::new_mem_limit(
             archive,
             true,
             WINDOW_MAX_KIB,
         )),
-        Packing::Zstd => Box::new(Zstd::new(archive, u64::from(WINDOW_MAX_KIB) << 10)),
+        ArchiveCompression::Zstd => Box::new(MultiFrameZstdReader::new(
+            archive,
+            u64::from(WINDOW_MAX_KIB) << 10,
+        )),
     }
 }
 
 /// Reads every frame of a zstd file, ignoring skippable frames.
-struct Zstd<R> {
+struct MultiFrameZstdReader<R> {
     source: R,
     decoder: FrameDecoder,
-    begun: bool,
+    has_started: bool,
 }
 
-impl<R: BufRead> Zstd<R> {
+impl<R: BufRead> MultiFrameZstdReader<R> {
     /// Frames that need more than `window_max` bytes of memory are rejected.
     fn new(source: R, window_max: u64) -> Self {
         let mut decoder = FrameDecoder::new();
@@ -72,7 +75,7 @@ impl<R: BufRead> Zstd<R> {
         Self {
             source,
             decoder,
-            begun: false,
+            has_started: false,
         }
     }
 
@@ -81,7 +84,7 @@ impl<R: BufRead> Zstd<R> {
         while !self.source.fill_buf()?.is_empty() {
             match self.decoder.init(&mut self.source) {
                 Ok(()) => {
-                    self.begun = true;
+                    self.has_started = true;
                     return Ok(true);
                 }
                 Err(FrameDecoderError::ReadFrameHeaderError(ReadFrameHeaderError::SkipFrame {
@@ -100,19 +103,19 @@ impl<R: BufRead> Zstd<R> {
     }
 }
 
-impl<R: BufRead> Read for Zstd<R> {
+impl<R: BufRead> Read for MultiFrameZstdReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while !buffer.is_empty() {
-            if self.begun && self.decoder.can_collect() > 0 {
+            if self.has_started && self.decoder.can_collect() > 0 {
                 return self.decoder.read(buffer);
             }
-            if self.begun && !self.decoder.is_finished() {
+            if self.has_started && !self.decoder.is_finished() {
                 let one = BlockDecodingStrategy::UptoBlocks(1);
                 let decoded = self.decoder.decode_blocks(&mut self.source, one);
                 decoded.map_err(io::Error::other)?;
             } else if !self.next_frame()? {
                 // A file without any frame is truncated.
-                return match self.begun {
+                return match self.has_started {
                     true => Ok(0),
                     false => Err(io::ErrorKind::UnexpectedEof.into()),
                 };

@@ -10,7 +10,7 @@ const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 /// The process that an image describes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(default)]
-pub struct Process {
+pub struct ImageProcess {
     /// The program with its first arguments.
     pub entrypoint: Vec<String>,
     /// The default arguments, or the default command if there is no entrypoint.
@@ -31,7 +31,7 @@ pub struct Process {
 
 /// The command that a task specifies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Asked<'a> {
+pub enum RequestedCommand<'a> {
     /// A line for a shell.
     Shell(&'a str),
     /// A program with its arguments, the program's name not repeated.
@@ -67,7 +67,7 @@ pub enum ImageProcessError {
     },
 }
 
-impl Process {
+impl ImageProcess {
     /// Reads the process from the image's configuration.
     pub fn of(config: &ImageConfiguration) -> Self {
         let Some(config) = config.config() else {
@@ -91,22 +91,27 @@ impl Process {
         }
     }
 
-    /// The program and its arguments, by the rules of Mesos' `docker/runtime`, and [`Asked::Words`] by
-    /// Docker's.
+    /// The program and its arguments, by the rules of Mesos' `docker/runtime`, and
+    /// [`RequestedCommand::Words`] by Docker's.
     ///
     /// # Errors
     /// Neither the image nor the task names a program.
-    pub fn command(&self, asked: Asked<'_>) -> Result<Vec<String>, ImageProcessError> {
+    pub fn command(
+        &self,
+        requested: RequestedCommand<'_>,
+    ) -> Result<Vec<String>, ImageProcessError> {
         let own = |text: &str| text.to_owned();
-        let command = match asked {
-            Asked::Shell(line) => vec![own("/bin/sh"), own("-c"), own(line)],
-            Asked::Program(program, arguments) => [&[own(program)], arguments].concat(),
-            Asked::Arguments([]) | Asked::Words([]) => [&self.entrypoint[..], &self.cmd].concat(),
-            Asked::Arguments(arguments) if self.entrypoint.is_empty() => {
+        let command = match requested {
+            RequestedCommand::Shell(line) => vec![own("/bin/sh"), own("-c"), own(line)],
+            RequestedCommand::Program(program, arguments) => [&[own(program)], arguments].concat(),
+            RequestedCommand::Arguments([]) | RequestedCommand::Words([]) => {
+                [&self.entrypoint[..], &self.cmd].concat()
+            }
+            RequestedCommand::Arguments(arguments) if self.entrypoint.is_empty() => {
                 let program = self.cmd.get(..1).unwrap_or_default();
                 [program, arguments].concat()
             }
-            Asked::Arguments(arguments) | Asked::Words(arguments) => {
+            RequestedCommand::Arguments(arguments) | RequestedCommand::Words(arguments) => {
                 [&self.entrypoint[..], arguments].concat()
             }
         };
@@ -135,7 +140,7 @@ impl Process {
 
 /// A user as defined in the image.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Identity {
+pub struct ImageUser {
     /// The user id.
     pub uid: u32,
     /// The primary group id.
@@ -150,7 +155,7 @@ pub struct Identity {
 ///
 /// # Errors
 /// A name that the image does not know.
-pub fn identity(user: &str, passwd: &str, group: &str) -> Result<Identity, ImageProcessError> {
+pub fn identity(user: &str, passwd: &str, group: &str) -> Result<ImageUser, ImageProcessError> {
     let (user, wanted_group) = user.split_once(':').unwrap_or((user, ""));
     let user = if user.is_empty() { "0" } else { user };
     let number: Option<u32> = user.parse().ok();
@@ -176,7 +181,7 @@ pub fn identity(user: &str, passwd: &str, group: &str) -> Result<Identity, Image
     let gid_of = |row: &Vec<String>| row.get(2).and_then(|gid| gid.parse::<u32>().ok());
     if !wanted_group.is_empty() {
         let gid = group_id(wanted_group, group)?;
-        return Ok(Identity {
+        return Ok(ImageUser {
             uid,
             gid,
             groups: Vec::new(),
@@ -188,7 +193,7 @@ pub fn identity(user: &str, passwd: &str, group: &str) -> Result<Identity, Image
         let members = row.get(3).map(String::as_str).unwrap_or_default();
         members.split(',').any(|member| member == name)
     };
-    Ok(Identity {
+    Ok(ImageUser {
         uid,
         gid: field(3).and_then(|gid| gid.parse().ok()).unwrap_or(0),
         groups: groups.iter().filter(is_member).filter_map(gid_of).collect(),
@@ -222,55 +227,67 @@ mod tests {
 
     #[test]
     fn image_and_task_make_the_command_together() {
-        let both = Process {
+        let both = ImageProcess {
             entrypoint: words("/entry -x"),
             cmd: words("serve all"),
-            ..Process::default()
+            ..ImageProcess::default()
         };
-        let cmd_alone = Process {
+        let cmd_alone = ImageProcess {
             cmd: words("serve all"),
-            ..Process::default()
+            ..ImageProcess::default()
         };
         let arguments = words("a b");
         for (process, asked, expected) in [
             (
                 &both,
-                Asked::Shell("echo $A"),
+                RequestedCommand::Shell("echo $A"),
                 vec!["/bin/sh", "-c", "echo $A"],
             ),
             (
                 &both,
-                Asked::Program("ls", &arguments),
+                RequestedCommand::Program("ls", &arguments),
                 vec!["ls", "a", "b"],
             ),
             (
                 &both,
-                Asked::Arguments(&arguments),
+                RequestedCommand::Arguments(&arguments),
                 vec!["/entry", "-x", "a", "b"],
             ),
             (
                 &both,
-                Asked::Arguments(&[]),
+                RequestedCommand::Arguments(&[]),
                 vec!["/entry", "-x", "serve", "all"],
             ),
             (
                 &cmd_alone,
-                Asked::Arguments(&arguments),
+                RequestedCommand::Arguments(&arguments),
                 vec!["serve", "a", "b"],
             ),
-            (&cmd_alone, Asked::Arguments(&[]), vec!["serve", "all"]),
+            (
+                &cmd_alone,
+                RequestedCommand::Arguments(&[]),
+                vec!["serve", "all"],
+            ),
             (
                 &both,
-                Asked::Words(&arguments),
+                RequestedCommand::Words(&arguments),
                 vec!["/entry", "-x", "a", "b"],
             ),
-            (&cmd_alone, Asked::Words(&arguments), vec!["a", "b"]),
-            (&cmd_alone, Asked::Words(&[]), vec!["serve", "all"]),
+            (
+                &cmd_alone,
+                RequestedCommand::Words(&arguments),
+                vec!["a", "b"],
+            ),
+            (
+                &cmd_alone,
+                RequestedCommand::Words(&[]),
+                vec!["serve", "all"],
+            ),
         ] {
             assert_eq!(process.command(asked).unwrap(), expected, "{asked:?}");
         }
-        let error = Process::default()
-            .command(Asked::Arguments(&[]))
+        let error = ImageProcess::default()
+            .command(RequestedCommand::Arguments(&[]))
             .unwrap_err()
             .to_string();
         assert!(error.contains("ENTRYPOINT"), "{error}");
@@ -282,7 +299,7 @@ mod tests {
         let group = "root:x:0:\nweb:x:34:\nlogs:x:50:app,web\n";
         let of = |user: &str| identity(user, passwd, group);
         let is = |user: &str, uid, gid, groups: &[u32], home: &str| {
-            let expected = Identity {
+            let expected = ImageUser {
                 uid,
                 gid,
                 groups: groups.to_vec(),

@@ -17,38 +17,39 @@ use ring::digest::{Context, SHA256};
 use tokio::sync::{OnceCell, OwnedMutexGuard, watch};
 
 use crate::errors::PullError;
-use crate::layer::{LAYERS_MAX, Limits};
+use crate::layer::{LAYERS_MAX, LayerLimits};
 use crate::login::{DockerConfig, Logins};
-use crate::name::Name;
-use crate::process::Process;
-use crate::registry::{Client, DOCUMENT_LEN_MAX, Registries, STALL_TIMEOUT};
-use crate::store::{Image, Pin, Store};
-use crate::unpacker::Unpacker;
-use crate::web::Web;
+use crate::name::ImageReference;
+use crate::process::ImageProcess;
+use crate::registry::{DOCUMENT_LEN_MAX, RegistryClient, RegistrySettings, STALL_TIMEOUT};
+use crate::store::{ImagePin, ImageStore, StoredImage};
+use crate::unpacker::LayerUnpacker;
+use crate::web::DownloadClient;
 
 /// How many blobs of one image are downloaded concurrently.
-const AT_ONCE: usize = 3;
+const CONCURRENT_BLOBS: usize = 3;
 /// The maximum nesting depth of indexes.
 const INDEXES_MAX: usize = 3;
 
-/// In [`Image::pulled_with`]: the agent's own credentials, if any, which all its tasks may use.
+/// In [`StoredImage::pulled_with`]: the agent's own credentials, if any, which all its tasks may
+/// use.
 const AGENT: &str = "agent";
 
 /// The progress of a pull.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Progress {
+pub struct PullProgress {
     /// A description of the current step.
-    pub doing: String,
+    pub step: String,
     /// The bytes downloaded so far.
     pub bytes: u64,
     /// The total bytes to download, as far as known.
     pub total: u64,
 }
 
-impl fmt::Display for Progress {
+impl fmt::Display for PullProgress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mib = |bytes: u64| bytes.div_ceil(1 << 20);
-        f.write_str(&self.doing)?;
+        f.write_str(&self.step)?;
         if self.total > 0 {
             write!(f, ", {} of {} MiB", mib(self.bytes), mib(self.total))?;
         }
@@ -58,38 +59,38 @@ impl fmt::Display for Progress {
 
 /// An image that cannot be deleted until this value and its clones are dropped.
 #[derive(Debug, Clone)]
-pub struct Pulled {
-    image: Image,
-    _pin: Arc<Pin>,
+pub struct PinnedImage {
+    image: StoredImage,
+    _pin: Arc<ImagePin>,
 }
 
-impl Pulled {
-    pub(crate) fn new(image: Image, pin: Pin) -> Self {
+impl PinnedImage {
+    pub(crate) fn new(image: StoredImage, pin: ImagePin) -> Self {
         let _pin = Arc::new(pin);
         Self { image, _pin }
     }
 }
 
-impl std::ops::Deref for Pulled {
-    type Target = Image;
+impl std::ops::Deref for PinnedImage {
+    type Target = StoredImage;
 
-    fn deref(&self) -> &Image {
+    fn deref(&self) -> &StoredImage {
         &self.image
     }
 }
 
 #[derive(Debug, Default)]
 struct Pull {
-    image: OnceCell<Pulled>,
-    progress: watch::Sender<Progress>,
+    image: OnceCell<PinnedImage>,
+    progress: watch::Sender<PullProgress>,
 }
 
 /// One lock per digest. Images share blobs and layers, and only one pull at a time may download or
 /// unpack each.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Turns(Arc<Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>>);
+pub(crate) struct DigestLocks(Arc<Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>>);
 
-impl Turns {
+impl DigestLocks {
     fn of(&self, digest: &str) -> Arc<tokio::sync::Mutex<()>> {
         let mut turns = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         // Holders and waiters keep a reference, so only unused locks are dropped.
@@ -97,41 +98,46 @@ impl Turns {
         Arc::clone(turns.entry(digest.to_owned()).or_default())
     }
 
-    pub(crate) async fn take(&self, digest: &str) -> OwnedMutexGuard<()> {
+    pub(crate) async fn lock(&self, digest: &str) -> OwnedMutexGuard<()> {
         self.of(digest).lock_owned().await
     }
 }
 
 /// Pulls and stores images. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct Images {
-    client: Arc<Client>,
-    store: Arc<Store>,
-    limits: Limits,
-    unpacker: Unpacker,
-    under_way: Arc<Mutex<BTreeMap<String, Arc<Pull>>>>,
-    turns: Turns,
+pub struct ImagePuller {
+    client: Arc<RegistryClient>,
+    store: Arc<ImageStore>,
+    limits: LayerLimits,
+    unpacker: LayerUnpacker,
+    in_progress: Arc<Mutex<BTreeMap<String, Arc<Pull>>>>,
+    digest_locks: DigestLocks,
     /// The fingerprint of the client's credentials.
     credentials: String,
 }
 
-impl Images {
+impl ImagePuller {
     /// Pulls over `web` into `store`.
-    pub fn new(web: Web, registries: Registries, store: Arc<Store>, limits: Limits) -> Self {
+    pub fn new(
+        web: DownloadClient,
+        registries: RegistrySettings,
+        store: Arc<ImageStore>,
+        limits: LayerLimits,
+    ) -> Self {
         Self {
-            client: Arc::new(Client::new(web, registries)),
+            client: Arc::new(RegistryClient::new(web, registries)),
             store,
             limits,
-            unpacker: Unpacker::Own,
-            under_way: Arc::default(),
-            turns: Turns::default(),
+            unpacker: LayerUnpacker::InProcess,
+            in_progress: Arc::default(),
+            digest_locks: DigestLocks::default(),
             credentials: AGENT.to_owned(),
         }
     }
 
     /// Uses another unpacker.
     #[must_use]
-    pub fn unpacked_by(self, unpacker: Unpacker) -> Self {
+    pub fn unpacked_by(self, unpacker: LayerUnpacker) -> Self {
         Self { unpacker, ..self }
     }
 
@@ -147,26 +153,26 @@ impl Images {
     }
 
     /// The local image store.
-    pub fn store(&self) -> &Arc<Store> {
+    pub fn store(&self) -> &Arc<ImageStore> {
         &self.store
     }
 
     /// The progress of this image's pull, or `None` if it is not being pulled.
-    pub fn progress(&self, name: &Name) -> Option<Progress> {
-        let under_way = self
-            .under_way
+    pub fn progress(&self, name: &ImageReference) -> Option<PullProgress> {
+        let in_progress = self
+            .in_progress
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        let pull = under_way.get(&self.key(name))?;
+        let pull = in_progress.get(&self.key(name))?;
         Some(pull.progress.borrow().clone())
     }
 
     /// Only callers with the same credentials share a pull.
-    fn key(&self, name: &Name) -> String {
+    fn key(&self, name: &ImageReference) -> String {
         format!("{name} {}", self.credentials)
     }
 
-    fn may_use(&self, image: &Image) -> bool {
+    fn may_use(&self, image: &StoredImage) -> bool {
         let mut known = image.pulled_with.iter();
         known.any(|known| known == AGENT || *known == self.credentials)
     }
@@ -180,57 +186,57 @@ impl Images {
     /// [`PullError`].
     pub fn pull<'a>(
         &'a self,
-        name: &'a Name,
-        anew: bool,
-    ) -> BoxFuture<'a, Result<Pulled, PullError>> {
+        name: &'a ImageReference,
+        force: bool,
+    ) -> BoxFuture<'a, Result<PinnedImage, PullError>> {
         Box::pin(async move {
             let text = name.to_string();
-            if !anew
+            if !force
                 && let Some(image) = self.store.find(name.digest().unwrap_or(&text))
                 && self.may_use(&image)
                 && let Some((_, pin)) = self.store.pin(&image.id)
             {
-                return Ok(Pulled::new(image, pin));
+                return Ok(PinnedImage::new(image, pin));
             }
             let key = self.key(name);
             let pull = {
-                let mut under_way = self
-                    .under_way
+                let mut in_progress = self
+                    .in_progress
                     .lock()
                     .unwrap_or_else(PoisonError::into_inner);
-                Arc::clone(under_way.entry(key.clone()).or_default())
+                Arc::clone(in_progress.entry(key.clone()).or_default())
             };
             // The first caller pulls the image. If it is cancelled, the next one takes over.
             let image = pull
                 .image
-                .get_or_try_init(|| self.bring(name, &pull.progress));
+                .get_or_try_init(|| self.pull_from_registry(name, &pull.progress));
             let image = image.await.cloned();
-            let mut under_way = self
-                .under_way
+            let mut in_progress = self
+                .in_progress
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner);
-            if under_way
+            if in_progress
                 .get(&key)
                 .is_some_and(|there| Arc::ptr_eq(there, &pull))
             {
-                under_way.remove(&key);
+                in_progress.remove(&key);
             }
             image
         })
     }
 
-    async fn bring(
+    async fn pull_from_registry(
         &self,
-        name: &Name,
-        progress: &watch::Sender<Progress>,
-    ) -> Result<Pulled, PullError> {
-        let say = |doing: String| progress.send_modify(|progress| progress.doing = doing);
+        name: &ImageReference,
+        progress: &watch::Sender<PullProgress>,
+    ) -> Result<PinnedImage, PullError> {
+        let report = |step: String| progress.send_modify(|progress| progress.step = step);
         // Reset, because the bytes that a cancelled caller downloaded are counted again.
-        progress.send_replace(Progress::default());
-        say(format!("requesting the manifest from {}", name.registry()));
-        let (digest, manifest) = self.manifest(name, &say).await?;
+        progress.send_replace(PullProgress::default());
+        report(format!("requesting the manifest from {}", name.registry()));
+        let (digest, manifest) = self.manifest(name, &report).await?;
         let name = &name.clone();
-        let damaged = |why: String| PullError::Damaged {
+        let damaged = |why: String| PullError::Corrupt {
             image: name.to_string(),
             why,
         };
@@ -246,7 +252,7 @@ impl Images {
         let _pulling = self.store.pulling();
         let total = manifest.layers().iter().map(Descriptor::size).sum();
         progress.send_modify(|progress| progress.total = total);
-        let text = self.small_blob(name, config, &say).await?;
+        let text = self.small_blob(name, config, &report).await?;
         let read = ImageConfiguration::from_reader(&text[..]);
         let read =
             read.map_err(|error| damaged(format!("its image configuration is invalid: {error}")))?;
@@ -262,39 +268,44 @@ impl Images {
         let layers = self
             .layers(name, manifest.layers(), diffs, progress)
             .await?;
-        let image = Image {
+        let image = StoredImage {
             id: config.digest().to_string(),
             digest,
             names: Vec::new(),
             bytes: layers.iter().map(|(_, bytes)| bytes).sum(),
             layers: layers.into_iter().rev().map(|(layer, _)| layer).collect(),
-            process: Process::of(&read),
+            process: ImageProcess::of(&read),
             pulled_with: Vec::new(),
         };
         self.keep(name, image, pin)
     }
 
-    fn keep(&self, name: &Name, mut image: Image, pin: Pin) -> Result<Pulled, PullError> {
+    fn keep(
+        &self,
+        name: &ImageReference,
+        mut image: StoredImage,
+        pin: ImagePin,
+    ) -> Result<PinnedImage, PullError> {
         image.pulled_with = vec![self.credentials.clone()];
-        let kept = self.store.keep_image(image, &name.to_string());
+        let kept = self.store.commit_image(image, &name.to_string());
         let kept = kept.map_err(|error| local(name, &error.to_string()))?;
-        Ok(Pulled::new(kept, pin))
+        Ok(PinnedImage::new(kept, pin))
     }
 
     /// The manifest for this machine's platform, and the digest that the name resolves to.
     async fn manifest(
         &self,
-        name: &Name,
-        say: &(dyn Fn(String) + Send + Sync),
+        name: &ImageReference,
+        report: &(dyn Fn(String) + Send + Sync),
     ) -> Result<(String, ImageManifest), PullError> {
-        let damaged = |why: String| PullError::Damaged {
+        let damaged = |why: String| PullError::Corrupt {
             image: name.to_string(),
             why,
         };
         let mut version = name.version().to_owned();
         let mut first = None;
         for _ in 0..=INDEXES_MAX {
-            let text = self.client.manifest(name, &version, say).await?;
+            let text = self.client.manifest(name, &version, report).await?;
             let digest = digest_of(&text);
             if version.starts_with("sha256:") && version != digest {
                 return Err(damaged(format!(
@@ -322,19 +333,19 @@ impl Images {
 
     async fn small_blob(
         &self,
-        name: &Name,
+        name: &ImageReference,
         blob: &Descriptor,
-        say: &(dyn Fn(String) + Send + Sync),
+        report: &(dyn Fn(String) + Send + Sync),
     ) -> Result<Bytes, PullError> {
         let (digest, len) = (blob.digest().to_string(), blob.size());
         if len > DOCUMENT_LEN_MAX as u64 {
             let why = format!("its configuration is too large: {len} bytes");
-            return Err(PullError::Damaged {
+            return Err(PullError::Corrupt {
                 image: name.to_string(),
                 why,
             });
         }
-        let answer = self.client.blob(name, &digest, 0, say).await?;
+        let answer = self.client.blob(name, &digest, 0, report).await?;
         let collected = http_body_util::Limited::new(answer.into_body(), DOCUMENT_LEN_MAX)
             .collect()
             .await;
@@ -344,7 +355,7 @@ impl Images {
         let found = digest_of(&text);
         if found != digest {
             let why = format!("its configuration has the digest {found} instead of {digest}");
-            return Err(PullError::Damaged {
+            return Err(PullError::Corrupt {
                 image: name.to_string(),
                 why,
             });
@@ -356,10 +367,10 @@ impl Images {
     /// downloaded a few at a time and unpacked in order.
     async fn layers(
         &self,
-        name: &Name,
+        name: &ImageReference,
         blobs: &[Descriptor],
         diffs: &[String],
-        progress: &watch::Sender<Progress>,
+        progress: &watch::Sender<PullProgress>,
     ) -> Result<Vec<(String, u64)>, PullError> {
         let chains = chains(diffs);
         let mut layers: Vec<(String, u64)> = chains
@@ -370,8 +381,8 @@ impl Images {
         for blob in blobs.iter().skip(layers.len()) {
             missing.push(self.blob(name, blob, progress));
         }
-        let mut coming = stream::iter(missing).buffered(AT_ONCE);
-        while let Some(archive) = coming.try_next().await? {
+        let mut downloads = stream::iter(missing).buffered(CONCURRENT_BLOBS);
+        while let Some(archive) = downloads.try_next().await? {
             let (at, below) = (
                 layers.len(),
                 layers
@@ -381,13 +392,13 @@ impl Images {
                     .collect(),
             );
             progress.send_modify(|progress| {
-                progress.doing = format!("unpacking layer {} of {}", at + 1, diffs.len())
+                progress.step = format!("unpacking layer {} of {}", at + 1, diffs.len())
             });
             let (chain, diff) = (chains.get(at), diffs.get(at));
             let (Some(chain), Some(diff)) = (chain, diff) else {
                 break;
             };
-            let turn = self.turns.take(chain).await;
+            let turn = self.digest_locks.lock(chain).await;
             let layer = match self.store.layer(chain) {
                 // Another image shares this layer and unpacked it first.
                 Some(layer) => layer,
@@ -397,13 +408,13 @@ impl Images {
             // The blob is unpacked and can be deleted. If another pull holds its lock, that pull or
             // the next start deletes it. Waiting for the lock here could deadlock.
             if let Some(blob) = blobs.get(at)
-                && let Ok(_turn) = self.turns.of(blob.digest().as_ref()).try_lock()
+                && let Ok(_turn) = self.digest_locks.of(blob.digest().as_ref()).try_lock()
             {
                 let _ = std::fs::remove_file(self.store.part(blob.digest().as_ref()));
             }
             layers.push(layer);
             progress.send_modify(|progress| {
-                progress.doing = format!("downloading from {}", name.registry())
+                progress.step = format!("downloading from {}", name.registry())
             });
         }
         Ok(layers)
@@ -411,7 +422,7 @@ impl Images {
 
     async fn unpack(
         &self,
-        name: &Name,
+        name: &ImageReference,
         archive: File,
         below: Vec<String>,
         chain: &str,
@@ -432,7 +443,7 @@ impl Images {
                             applied.diff_id
                         ));
                     }
-                    let kept = store.keep_layer(&layer, &chain, applied.bytes);
+                    let kept = store.commit_layer(&layer, &chain, applied.bytes);
                     kept.map_err(|error| error.to_string())
                         .map(|()| applied.bytes)
                 });
@@ -450,25 +461,25 @@ impl Images {
     /// Downloads and verifies a blob, and returns it as an open file. A broken download is resumed.
     async fn blob(
         &self,
-        name: &Name,
+        name: &ImageReference,
         blob: &Descriptor,
-        progress: &watch::Sender<Progress>,
+        progress: &watch::Sender<PullProgress>,
     ) -> Result<File, PullError> {
         let (digest, size) = (blob.digest().to_string(), blob.size());
-        let _turn = self.turns.take(&digest).await;
+        let _turn = self.digest_locks.lock(&digest).await;
         let path = self.store.part(&digest);
-        let say = |doing: String| progress.send_modify(|progress| progress.doing = doing);
+        let report = |step: String| progress.send_modify(|progress| progress.step = step);
         let broken = |error: io::Error| local(name, &error.to_string());
-        let mut part = Part::open(&path).await.map_err(broken)?;
+        let mut part = PartialBlob::open(&path).await.map_err(broken)?;
         progress.send_modify(|progress| progress.bytes += part.len);
         let mut tries = 0;
         while part.len < size {
-            say(format!("downloading from {}", name.registry()));
+            report(format!("downloading from {}", name.registry()));
             let before = part.len;
-            let answer = self.client.blob(name, &digest, before, &say).await?;
+            let answer = self.client.blob(name, &digest, before, &report).await?;
             if before > 0 && answer.status() != StatusCode::PARTIAL_CONTENT {
                 // The registry sends the whole blob, or considers the range to be past its end.
-                part.begin_anew().map_err(broken)?;
+                part.restart().map_err(broken)?;
             }
             let mut body = answer.into_body();
             let stopped = loop {
@@ -480,7 +491,7 @@ impl Images {
                         if part.len + data.len() as u64 > size {
                             let why =
                                 format!("a layer is longer than the {size} bytes it should have");
-                            return Err(PullError::Damaged {
+                            return Err(PullError::Corrupt {
                                 image: name.to_string(),
                                 why,
                             });
@@ -505,7 +516,7 @@ impl Images {
         if found != digest {
             let _ = std::fs::remove_file(&path);
             let why = format!("a layer has the digest {found} instead of {digest}");
-            return Err(PullError::Damaged {
+            return Err(PullError::Corrupt {
                 image: name.to_string(),
                 why,
             });
@@ -515,13 +526,13 @@ impl Images {
 }
 
 /// A partially downloaded blob, hashed as it arrives.
-struct Part {
+struct PartialBlob {
     file: File,
     hash: Context,
     len: u64,
 }
 
-impl Part {
+impl PartialBlob {
     /// Opens the file, resuming from what an earlier attempt left.
     async fn open(path: &Path) -> io::Result<Self> {
         let path = path.to_owned();
@@ -553,7 +564,7 @@ impl Part {
         Ok(())
     }
 
-    fn begin_anew(&mut self) -> io::Result<()> {
+    fn restart(&mut self) -> io::Result<()> {
         self.file.set_len(0)?;
         self.hash = Context::new(&SHA256);
         self.len = 0;
@@ -595,7 +606,7 @@ fn chains(diffs: &[String]) -> Vec<String> {
     chains
 }
 
-fn local(name: &Name, why: &str) -> PullError {
+fn local(name: &ImageReference, why: &str) -> PullError {
     PullError::Local {
         image: name.to_string(),
         why: why.to_owned(),
@@ -603,7 +614,7 @@ fn local(name: &Name, why: &str) -> PullError {
 }
 
 /// This machine's architecture and variant, as image indexes name them.
-pub(crate) fn ours() -> (&'static str, &'static str) {
+pub(crate) fn host_platform() -> (&'static str, &'static str) {
     match std::env::consts::ARCH {
         "x86_64" => ("amd64", ""),
         "aarch64" => ("arm64", "v8"),
@@ -612,9 +623,9 @@ pub(crate) fn ours() -> (&'static str, &'static str) {
 }
 
 /// The digest of the index entry for this machine's platform.
-fn choose(name: &Name, index: &ImageIndex) -> Result<String, PullError> {
-    let (architecture, variant) = ours();
-    let mut there = Vec::new();
+fn choose(name: &ImageReference, index: &ImageIndex) -> Result<String, PullError> {
+    let (architecture, variant) = host_platform();
+    let mut available = Vec::new();
     for entry in index.manifests() {
         let Some(platform) = entry.platform() else {
             // Nested and single-entry indexes name no platform.
@@ -630,7 +641,7 @@ fn choose(name: &Name, index: &ImageIndex) -> Result<String, PullError> {
         }
         // Attestations are listed beside their images, with the OS `unknown`.
         if os != "unknown" {
-            there.push(format!(
+            available.push(format!(
                 "{os}/{arch}{}{own}",
                 if own.is_empty() { "" } else { "/" }
             ));
@@ -638,7 +649,7 @@ fn choose(name: &Name, index: &ImageIndex) -> Result<String, PullError> {
     }
     Err(PullError::Platform {
         image: name.to_string(),
-        there: there.join(", "),
-        ours: format!("linux/{architecture}"),
+        available: available.join(", "),
+        host: format!("linux/{architecture}"),
     })
 }

@@ -17,14 +17,14 @@ use http_body_util::{BodyExt, Full, Limited};
 
 use crate::clock;
 use crate::errors::PullError;
-use crate::login::{Login, Logins};
-use crate::name::Name;
-use crate::web::{Body, Web};
-use answers::{Challenge, Token, retry_after, tags_in};
+use crate::login::{Logins, RegistryLogin};
+use crate::name::ImageReference;
+use crate::web::{DownloadClient, HttpResponseBody};
+use answers::{Challenge, RegistryToken, retry_after, tags_in};
 
 /// The operator's registry settings.
 #[derive(Debug, Clone, Default)]
-pub struct Registries {
+pub struct RegistrySettings {
     /// Registries that use plaintext HTTP, in addition to those on this machine.
     pub plain_http: Vec<String>,
     /// The mirrors of each registry, as `host[:port]`. They are tried in order before the registry
@@ -47,7 +47,7 @@ const TRIES_MAX: u32 = 5;
 const WAIT_MAX: Duration = Duration::from_secs(600);
 const PAUSE: Duration = Duration::from_secs(1);
 /// The specification's default token lifetime.
-const TOKEN_LIVES: Duration = Duration::from_secs(60);
+const TOKEN_LIFETIME: Duration = Duration::from_secs(60);
 /// A request fails after this long without data.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -59,7 +59,7 @@ const MIRROR_DEMOTION: Duration = Duration::from_secs(60);
 
 /// A registry or mirror from which an image is requested.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Endpoint {
+struct RegistryEndpoint {
     /// `https://host[:port]`.
     base: String,
     /// For a mirror, the registry that it mirrors.
@@ -68,8 +68,8 @@ struct Endpoint {
 
 /// One request to a registry or its mirrors.
 #[derive(Clone, Copy)]
-struct Query<'a> {
-    name: &'a Name,
+struct RegistryRequest<'a> {
+    name: &'a ImageReference,
     /// Below the repository, such as `manifests/1.27`.
     path: &'a str,
     headers: &'a HeaderMap,
@@ -78,7 +78,7 @@ struct Query<'a> {
 }
 
 /// Why one try at one endpoint failed.
-enum Failure {
+enum RegistryAttemptError {
     /// Another try would fail the same way.
     Final(PullError),
     /// A plaintext request got 400, which is how TLS servers answer one.
@@ -93,8 +93,8 @@ struct Outage {
     retry_after: Option<Duration>,
 }
 
-impl Failure {
-    fn silence(why: String) -> Self {
+impl RegistryAttemptError {
+    fn no_response(why: String) -> Self {
         Self::Temporary(Outage {
             why,
             is_rate_limit: false,
@@ -103,7 +103,7 @@ impl Failure {
     }
 
     /// The failure for a 429 or 5xx response from `who`.
-    fn outage(who: &str, answer: &Response<Body>) -> Option<Self> {
+    fn outage(who: &str, answer: &Response<HttpResponseBody>) -> Option<Self> {
         let status = answer.status();
         let is_rate_limit = status == StatusCode::TOO_MANY_REQUESTS;
         (is_rate_limit || status.is_server_error()).then(|| {
@@ -118,19 +118,19 @@ impl Failure {
 
 /// A registry client that caches its tokens.
 #[derive(Debug)]
-pub(crate) struct Client {
-    web: Web,
-    settings: Registries,
+pub(crate) struct RegistryClient {
+    web: DownloadClient,
+    settings: RegistrySettings,
     tokens: Mutex<BTreeMap<(String, String), (HeaderValue, Instant)>>,
-    /// Mirrors that failed, by [`Endpoint::base`], and until when they are tried last.
+    /// Mirrors that failed, by [`RegistryEndpoint::base`], and until when they are tried last.
     demoted: Arc<Mutex<BTreeMap<String, Instant>>>,
 }
 
 /// A callback that receives progress messages.
-pub(crate) type Listener<'a> = &'a (dyn Fn(String) + Send + Sync);
+pub(crate) type PullProgressCallback<'a> = &'a (dyn Fn(String) + Send + Sync);
 
-impl Client {
-    pub(crate) fn new(web: Web, settings: Registries) -> Self {
+impl RegistryClient {
+    pub(crate) fn new(web: DownloadClient, settings: RegistrySettings) -> Self {
         Self {
             web,
             settings,
@@ -141,7 +141,7 @@ impl Client {
 
     /// A client with other credentials and its own token cache.
     pub(crate) fn with_logins(&self, logins: Logins) -> Self {
-        let settings = Registries {
+        let settings = RegistrySettings {
             logins,
             ..self.settings.clone()
         };
@@ -152,7 +152,7 @@ impl Client {
     }
 
     /// The mirrors, the registry itself, and then the mirrors that failed lately.
-    fn endpoints(&self, name: &Name) -> Vec<Endpoint> {
+    fn endpoints(&self, name: &ImageReference) -> Vec<RegistryEndpoint> {
         let registry = name.registry();
         let base = |host: &str| {
             let plain =
@@ -160,22 +160,22 @@ impl Client {
             format!("{}://{host}", if plain { "http" } else { "https" })
         };
         let mirrors = self.settings.mirrors.get(registry).into_iter().flatten();
-        let mirrors = mirrors.map(|host| Endpoint {
+        let mirrors = mirrors.map(|host| RegistryEndpoint {
             base: base(host),
             mirrors: Some(registry.to_owned()),
         });
-        let own = Endpoint {
+        let own = RegistryEndpoint {
             base: base(name.host()),
             mirrors: None,
         };
-        let mut endpoints: Vec<Endpoint> = mirrors.chain([own]).collect();
+        let mut endpoints: Vec<RegistryEndpoint> = mirrors.chain([own]).collect();
         let mut demoted = self.demoted.lock().unwrap_or_else(PoisonError::into_inner);
         demoted.retain(|_, until| *until > clock::now());
         endpoints.sort_by_key(|one| one.mirrors.is_some() && demoted.contains_key(&one.base));
         endpoints
     }
 
-    fn demote(&self, mirror: &Endpoint, why: &str) {
+    fn demote(&self, mirror: &RegistryEndpoint, why: &str) {
         let mut demoted = self.demoted.lock().unwrap_or_else(PoisonError::into_inner);
         let until = clock::now() + MIRROR_DEMOTION;
         if demoted.insert(mirror.base.clone(), until).is_none() {
@@ -190,14 +190,14 @@ impl Client {
     /// A manifest or index, as its exact bytes.
     pub(crate) async fn manifest(
         &self,
-        name: &Name,
+        name: &ImageReference,
         version: &str,
-        listener: Listener<'_>,
+        listener: PullProgressCallback<'_>,
     ) -> Result<Bytes, PullError> {
         let path = format!("manifests/{version}");
         let mut headers = HeaderMap::new();
         headers.insert(header::ACCEPT, HeaderValue::from_static(MANIFESTS));
-        let answer = match self.ask(name, &path, &headers, listener).await {
+        let answer = match self.request(name, &path, &headers, listener).await {
             Err(PullError::Unknown {
                 image, registry, ..
             }) => Err(PullError::Unknown {
@@ -216,37 +216,37 @@ impl Client {
     /// beginning.
     pub(crate) async fn blob(
         &self,
-        name: &Name,
+        name: &ImageReference,
         digest: &str,
         from: u64,
-        listener: Listener<'_>,
-    ) -> Result<Response<Body>, PullError> {
+        listener: PullProgressCallback<'_>,
+    ) -> Result<Response<HttpResponseBody>, PullError> {
         let mut headers = HeaderMap::new();
         if from > 0
             && let Ok(range) = HeaderValue::try_from(format!("bytes={from}-"))
         {
             headers.insert(header::RANGE, range);
         }
-        self.ask(name, &format!("blobs/{digest}"), &headers, listener)
+        self.request(name, &format!("blobs/{digest}"), &headers, listener)
             .await
     }
 
     /// Tries each endpoint once per round, and pauses only between rounds. The registry's own
     /// error is the one that is returned, and the rounds end once that is final.
-    async fn ask(
+    async fn request(
         &self,
-        name: &Name,
+        name: &ImageReference,
         path: &str,
         headers: &HeaderMap,
-        listener: Listener<'_>,
-    ) -> Result<Response<Body>, PullError> {
+        listener: PullProgressCallback<'_>,
+    ) -> Result<Response<HttpResponseBody>, PullError> {
         let (mut n_rounds, mut waited) = (0, Duration::ZERO);
         loop {
-            let mut own = Failure::WantsTls;
+            let mut own = RegistryAttemptError::WantsTls;
             for endpoint in self.endpoints(name) {
                 let is_mirror = endpoint.mirrors.is_some();
                 let is_probe = is_mirror && n_rounds == 0 && path.starts_with("manifests/");
-                let query = Query {
+                let query = RegistryRequest {
                     name,
                     path,
                     headers,
@@ -256,17 +256,19 @@ impl Client {
                         STALL_TIMEOUT
                     },
                 };
-                match self.ask_at(&endpoint, query).await {
+                match self.request_at(&endpoint, query).await {
                     Ok(answer) => return Ok(answer),
                     Err(failure) if !is_mirror => own = failure,
-                    Err(Failure::Temporary(outage)) => self.demote(&endpoint, &outage.why),
-                    Err(Failure::Final(_) | Failure::WantsTls) => {}
+                    Err(RegistryAttemptError::Temporary(outage)) => {
+                        self.demote(&endpoint, &outage.why)
+                    }
+                    Err(RegistryAttemptError::Final(_) | RegistryAttemptError::WantsTls) => {}
                 }
             }
             let outage = match own {
-                Failure::Temporary(outage) => outage,
-                Failure::Final(error) => return Err(error),
-                Failure::WantsTls => {
+                RegistryAttemptError::Temporary(outage) => outage,
+                RegistryAttemptError::Final(error) => return Err(error),
+                RegistryAttemptError::WantsTls => {
                     let why = format!("it returned {}", StatusCode::BAD_REQUEST);
                     return Err(self.unreachable(name, why));
                 }
@@ -276,7 +278,7 @@ impl Client {
             waited = waited.saturating_add(wait);
             n_rounds += 1;
             if waited > WAIT_MAX || n_rounds >= TRIES_MAX {
-                return Err(self.given_up(name, outage, wait));
+                return Err(self.exhausted_error(name, outage, wait));
             }
             let (registry, why, seconds) = (name.registry(), outage.why, wait.as_secs());
             listener(format!("{registry}: {why}; trying again in {seconds} s"));
@@ -285,32 +287,33 @@ impl Client {
     }
 
     /// One try, over TLS if the endpoint turns out not to accept plaintext.
-    async fn ask_at(
+    async fn request_at(
         &self,
-        endpoint: &Endpoint,
-        query: Query<'_>,
-    ) -> Result<Response<Body>, Failure> {
-        let answer = self.ask_logged_in(endpoint, query).await;
-        let (Err(Failure::WantsTls), Some(host)) = (&answer, endpoint.base.strip_prefix("http://"))
+        endpoint: &RegistryEndpoint,
+        query: RegistryRequest<'_>,
+    ) -> Result<Response<HttpResponseBody>, RegistryAttemptError> {
+        let answer = self.request_authenticated(endpoint, query).await;
+        let (Err(RegistryAttemptError::WantsTls), Some(host)) =
+            (&answer, endpoint.base.strip_prefix("http://"))
         else {
             return answer;
         };
-        let secure = Endpoint {
+        let secure = RegistryEndpoint {
             base: format!("https://{host}"),
             mirrors: endpoint.mirrors.clone(),
         };
-        self.ask_logged_in(&secure, query).await
+        self.request_authenticated(&secure, query).await
     }
 
     /// Sends the request, and once more after answering a challenge.
-    async fn ask_logged_in(
+    async fn request_authenticated(
         &self,
-        endpoint: &Endpoint,
-        query: Query<'_>,
-    ) -> Result<Response<Body>, Failure> {
-        let Query { name, path, .. } = query;
-        let whose = endpoint.mirrors.as_ref();
-        let ns = whose.map_or_else(String::new, |registry| format!("?ns={registry}"));
+        endpoint: &RegistryEndpoint,
+        query: RegistryRequest<'_>,
+    ) -> Result<Response<HttpResponseBody>, RegistryAttemptError> {
+        let RegistryRequest { name, path, .. } = query;
+        let mirrored = endpoint.mirrors.as_ref();
+        let ns = mirrored.map_or_else(String::new, |registry| format!("?ns={registry}"));
         let url = format!("{}/v2/{}/{path}{ns}", endpoint.base, name.repository());
         let mut has_logged_in = false;
         loop {
@@ -319,8 +322,9 @@ impl Client {
                 headers.insert(header::AUTHORIZATION, token);
             }
             let answer = self.web.get(&url, &headers, query.timeout).await;
-            let answer = answer.map_err(|error| Failure::silence(error.to_string()))?;
-            if let Some(outage) = Failure::outage("it", &answer) {
+            let answer =
+                answer.map_err(|error| RegistryAttemptError::no_response(error.to_string()))?;
+            if let Some(outage) = RegistryAttemptError::outage("it", &answer) {
                 return Err(outage);
             }
             let status = answer.status();
@@ -334,7 +338,7 @@ impl Client {
                     self.log_in(endpoint, query, answer.headers()).await?;
                     continue;
                 }
-                StatusCode::BAD_REQUEST => return Err(Failure::WantsTls),
+                StatusCode::BAD_REQUEST => return Err(RegistryAttemptError::WantsTls),
                 StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
                     self.refused(name, format!("it returned {status}"))
                 }
@@ -345,13 +349,13 @@ impl Client {
                 },
                 _ => self.unreachable(name, format!("it returned {status}")),
             };
-            return Err(Failure::Final(error));
+            return Err(RegistryAttemptError::Final(error));
         }
     }
 
-    fn given_up(&self, name: &Name, outage: Outage, wait: Duration) -> PullError {
+    fn exhausted_error(&self, name: &ImageReference, outage: Outage, wait: Duration) -> PullError {
         if outage.is_rate_limit {
-            return PullError::TooMany {
+            return PullError::RateLimited {
                 image: name.to_string(),
                 registry: name.registry().to_owned(),
                 wait,
@@ -360,7 +364,7 @@ impl Client {
         self.unreachable(name, outage.why)
     }
 
-    fn token(&self, endpoint: &Endpoint, name: &Name) -> Option<HeaderValue> {
+    fn token(&self, endpoint: &RegistryEndpoint, name: &ImageReference) -> Option<HeaderValue> {
         let tokens = self.tokens.lock().unwrap_or_else(PoisonError::into_inner);
         let key = (endpoint.base.clone(), name.repository().to_owned());
         let (token, until) = tokens.get(&key)?;
@@ -370,12 +374,12 @@ impl Client {
     /// Answers a challenge, so that the next request is authenticated.
     async fn log_in(
         &self,
-        endpoint: &Endpoint,
-        query: Query<'_>,
+        endpoint: &RegistryEndpoint,
+        query: RegistryRequest<'_>,
         headers: &HeaderMap,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), RegistryAttemptError> {
         let name = query.name;
-        let refused = |why: String| Failure::Final(self.refused(name, why));
+        let refused = |why: String| RegistryAttemptError::Final(self.refused(name, why));
         // A mirror is another host, so the original registry's credentials are not sent to it.
         let host = match &endpoint.mirrors {
             Some(_) => endpoint.base.split_once("://").map_or("", |(_, host)| host),
@@ -383,9 +387,9 @@ impl Client {
         };
         let login = self.settings.logins.of(host).await;
         let login = login.map_err(|error| refused(error.to_string()))?;
-        let (value, lives) = match Challenge::of(headers) {
+        let (value, lifetime) = match Challenge::of(headers) {
             Some(Challenge::Basic) => {
-                let Some(Login::Password { user, password }) = login else {
+                let Some(RegistryLogin::Password { user, password }) = login else {
                     return Err(refused("it requires a user name and password".to_owned()));
                 };
                 (basic(&user, &password), Duration::MAX)
@@ -397,11 +401,11 @@ impl Client {
             }) => {
                 let scope =
                     scope.unwrap_or_else(|| format!("repository:{}:pull", name.repository()));
-                let token = self.buy(query, &realm, service.as_deref(), &scope, login);
+                let token = self.fetch_token(query, &realm, service.as_deref(), &scope, login);
                 let token = token.await?;
                 (
                     format!("Bearer {}", token.value),
-                    token.lives.unwrap_or(TOKEN_LIVES),
+                    token.lifetime.unwrap_or(TOKEN_LIFETIME),
                 )
             }
             None => {
@@ -413,7 +417,7 @@ impl Client {
         let mut value = HeaderValue::try_from(value).map_err(|error| refused(error.to_string()))?;
         value.set_sensitive(true);
         // Treat a token as expired shortly before it really is.
-        let until = clock::now() + lives.min(Duration::from_secs(3600)) * 9 / 10;
+        let until = clock::now() + lifetime.min(Duration::from_secs(3600)) * 9 / 10;
         let key = (endpoint.base.clone(), name.repository().to_owned());
         let mut tokens = self.tokens.lock().unwrap_or_else(PoisonError::into_inner);
         tokens.retain(|_, (_, until)| *until > clock::now());
@@ -422,25 +426,25 @@ impl Client {
     }
 
     /// Gets a token from the token server that a registry named.
-    async fn buy(
+    async fn fetch_token(
         &self,
-        query: Query<'_>,
+        query: RegistryRequest<'_>,
         realm: &str,
         service: Option<&str>,
         scope: &str,
-        login: Option<Login>,
-    ) -> Result<Token, Failure> {
-        let refused = |why: String| Failure::Final(self.refused(query.name, why));
+        login: Option<RegistryLogin>,
+    ) -> Result<RegistryToken, RegistryAttemptError> {
+        let refused = |why: String| RegistryAttemptError::Final(self.refused(query.name, why));
         let invalid = |error: &dyn std::fmt::Display| {
             refused(format!("its token server {realm:?} is invalid: {error}"))
         };
-        let silence = |why: &dyn std::fmt::Display| {
-            Failure::silence(format!("its token server failed: {why}"))
+        let no_response = |why: &dyn std::fmt::Display| {
+            RegistryAttemptError::no_response(format!("its token server failed: {why}"))
         };
         let mut url = url::Url::parse(realm).map_err(|error| invalid(&error))?;
         let mut fields = vec![("scope", scope)];
         fields.extend(service.map(|service| ("service", service)));
-        let answer = if let Some(Login::Identity(token)) = &login {
+        let answer = if let Some(RegistryLogin::Identity(token)) = &login {
             fields.extend([("grant_type", "refresh_token"), ("client_id", "allotment")]);
             fields.push(("refresh_token", token));
             let request = Request::post(realm)
@@ -450,7 +454,7 @@ impl Client {
             self.web.send(request, query.timeout).await
         } else {
             let mut headers = HeaderMap::new();
-            if let Some(Login::Password { user, password }) = &login
+            if let Some(RegistryLogin::Password { user, password }) = &login
                 && let Ok(value) = HeaderValue::try_from(basic(user, password))
             {
                 headers.insert(header::AUTHORIZATION, value);
@@ -458,31 +462,31 @@ impl Client {
             url.query_pairs_mut().extend_pairs(&fields);
             self.web.get(url.as_str(), &headers, query.timeout).await
         };
-        let answer = answer.map_err(|error| silence(&error))?;
-        if let Some(outage) = Failure::outage("its token server", &answer) {
+        let answer = answer.map_err(|error| no_response(&error))?;
+        if let Some(outage) = RegistryAttemptError::outage("its token server", &answer) {
             return Err(outage);
         }
         let status = answer.status();
         if !status.is_success() {
             return Err(refused(format!("its token server returned {status}")));
         }
-        let text = document(answer).await.map_err(|why| silence(&why))?;
-        Token::read(&text).map_err(|error| refused(error.to_string()))
+        let text = document(answer).await.map_err(|why| no_response(&why))?;
+        RegistryToken::read(&text).map_err(|error| refused(error.to_string()))
     }
 
     /// The repository's tags, for the error message about an unknown tag.
-    async fn tags(&self, name: &Name) -> Vec<String> {
+    async fn tags(&self, name: &ImageReference) -> Vec<String> {
         let mut endpoints = self.endpoints(name).into_iter();
         let Some(own) = endpoints.find(|endpoint| endpoint.mirrors.is_none()) else {
             return Vec::new();
         };
-        let query = Query {
+        let query = RegistryRequest {
             name,
             path: "tags/list",
             headers: &HeaderMap::new(),
             timeout: STALL_TIMEOUT,
         };
-        let Ok(answer) = self.ask_at(&own, query).await else {
+        let Ok(answer) = self.request_at(&own, query).await else {
             return Vec::new();
         };
         document(answer)
@@ -490,7 +494,7 @@ impl Client {
             .map_or_else(|_| Vec::new(), |text| tags_in(&text))
     }
 
-    pub(crate) fn unreachable(&self, name: &Name, why: String) -> PullError {
+    pub(crate) fn unreachable(&self, name: &ImageReference, why: String) -> PullError {
         PullError::Unreachable {
             image: name.to_string(),
             registry: name.registry().to_owned(),
@@ -498,7 +502,7 @@ impl Client {
         }
     }
 
-    fn refused(&self, name: &Name, why: String) -> PullError {
+    fn refused(&self, name: &ImageReference, why: String) -> PullError {
         PullError::Refused {
             image: name.to_string(),
             registry: name.registry().to_owned(),
@@ -526,7 +530,7 @@ fn basic(user: &str, password: &str) -> String {
 }
 
 /// Reads a whole response that is a small document, not a layer.
-async fn document(answer: Response<Body>) -> Result<Bytes, String> {
+async fn document(answer: Response<HttpResponseBody>) -> Result<Bytes, String> {
     let body = Limited::new(answer.into_body(), DOCUMENT_LEN_MAX);
     let read = tokio::time::timeout(STALL_TIMEOUT, body.collect()).await;
     let read = read.map_err(|_| "its response stalled".to_owned())?;

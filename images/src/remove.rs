@@ -10,11 +10,11 @@ use std::path::Path;
 ///
 /// # Errors
 /// An I/O error.
-pub fn remove_all(folder: &Path) -> io::Result<()> {
-    let removed = match fs::remove_dir_all(folder) {
+pub fn remove_all(directory: &Path) -> io::Result<()> {
+    let removed = match fs::remove_dir_all(directory) {
         Err(error) if error.kind() == ErrorKind::PermissionDenied => {
-            open_up(folder);
-            fs::remove_dir_all(folder)
+            make_accessible(directory);
+            fs::remove_dir_all(directory)
         }
         other => other,
     };
@@ -25,15 +25,15 @@ pub fn remove_all(folder: &Path) -> io::Result<()> {
 }
 
 /// Makes every directory in the tree accessible to its owner, without following links.
-fn open_up(folder: &Path) {
-    let mut open = vec![folder.to_owned()];
-    while let Some(folder) = open.pop() {
-        let Ok(metadata) = fs::symlink_metadata(&folder) else {
+fn make_accessible(directory: &Path) {
+    let mut open = vec![directory.to_owned()];
+    while let Some(directory) = open.pop() {
+        let Ok(metadata) = fs::symlink_metadata(&directory) else {
             continue;
         };
         let mode = metadata.mode() | 0o700;
-        let _ = fs::set_permissions(&folder, Permissions::from_mode(mode));
-        let entries = fs::read_dir(&folder).into_iter().flatten().flatten();
+        let _ = fs::set_permissions(&directory, Permissions::from_mode(mode));
+        let entries = fs::read_dir(&directory).into_iter().flatten().flatten();
         open.extend(
             entries
                 .filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()))
@@ -47,12 +47,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn folders_that_their_owner_may_not_enter_go_too() {
-        let folder = tempfile::tempdir().unwrap();
-        let closed = folder.path().join("made/closed");
+    fn directories_without_owner_access_are_deleted() {
+        let directory = tempfile::tempdir().unwrap();
+        let closed = directory.path().join("made/closed");
         fs::create_dir_all(closed.join("inner")).unwrap();
         fs::set_permissions(&closed, Permissions::from_mode(0o0)).unwrap();
-        let made = folder.path().join("made");
+        let made = directory.path().join("made");
         remove_all(&made).unwrap();
         assert!(!made.exists());
         remove_all(&made).unwrap();

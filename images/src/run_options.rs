@@ -12,12 +12,12 @@ use std::net::IpAddr;
 
 use allotment_types::resources;
 
-use crate::capabilities::Capabilities;
+use crate::capabilities::LinuxCapabilities;
 pub use error::RunOptionError;
 pub use ignored::Ignored;
 use mounts::tmpfs;
-pub use mounts::{Volume, VolumeSource, absolute, mount_point};
-pub use publish::Publish;
+pub use mounts::{DockerVolumeOption, VolumeSource, absolute, mount_point};
+pub use publish::PublishOption;
 
 /// No limit, or all capabilities.
 pub const UNLIMITED: u64 = u64::MAX;
@@ -89,7 +89,7 @@ pub struct RunOptions {
     /// Names for `/etc/hosts`, each with an address or [`HOST_GATEWAY`].
     pub hosts: Vec<(String, String)>,
     /// Host addresses for the port mappings.
-    pub publish: Vec<Publish>,
+    pub publish: Vec<PublishOption>,
     /// Name servers.
     pub dns_servers: Vec<IpAddr>,
     /// Search domains.
@@ -97,7 +97,7 @@ pub struct RunOptions {
     /// Resolver options.
     pub dns_options: Vec<String>,
     /// Volumes.
-    pub volumes: Vec<Volume>,
+    pub volumes: Vec<DockerVolumeOption>,
     /// The plugin that provides the named volumes.
     pub volume_driver: Option<String>,
     /// The name, soft limit and hard limit of each `ulimit`.
@@ -163,7 +163,8 @@ impl RunOptions {
             "add-host" => self.hosts.push(host(value)?),
             "publish" | "p" => {
                 let invalid = RunOptionError::InvalidPublish;
-                self.publish.push(Publish::parse(value).ok_or(invalid)?);
+                self.publish
+                    .push(PublishOption::parse(value).ok_or(invalid)?);
             }
             "dns" => self.dns_servers.push(address(value)?),
             "dns-search" => self.dns_search.push(own()),
@@ -379,8 +380,8 @@ fn capabilities(value: &str) -> Result<u64, RunOptionError> {
     if value.eq_ignore_ascii_case("all") {
         return Ok(UNLIMITED);
     }
-    let read: Result<Capabilities, _> = value.parse();
-    read.map(Capabilities::bits)
+    let read: Result<LinuxCapabilities, _> = value.parse();
+    read.map(LinuxCapabilities::bits)
         .map_err(RunOptionError::UnknownCapability)
 }
 

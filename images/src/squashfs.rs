@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use nix::unistd::geteuid;
 
-use crate::layer::Limits;
+use crate::layer::LayerLimits;
 
 /// The program, which is looked for on the agent's `PATH`.
 pub const UNSQUASHFS: &str = "unsquashfs";
@@ -55,7 +55,7 @@ pub enum SquashfsError {
         /// The start of its standard error.
         stderr: String,
     },
-    /// The image exceeds [`Limits::bytes`].
+    /// The image exceeds [`LayerLimits::bytes`].
     #[error(
         "it unpacks to more than {max} bytes; raise the agent's --images-max, or use an unpacked \
          directory"
@@ -64,7 +64,7 @@ pub enum SquashfsError {
         /// The limit.
         max: u64,
     },
-    /// The image exceeds [`Limits::entries`].
+    /// The image exceeds [`LayerLimits::entries`].
     #[error("it has more than {max} files; use an unpacked directory")]
     TooManyFiles {
         /// The limit.
@@ -113,7 +113,7 @@ impl Extraction {
     ///
     /// # Errors
     /// The cause and the fix, as a clause.
-    pub(crate) fn finish(self, target: &Path, limits: Limits) -> Result<u64, SquashfsError> {
+    pub(crate) fn finish(self, target: &Path, limits: LayerLimits) -> Result<u64, SquashfsError> {
         self.run(&["-lls"], |listing| check_size(listing, limits))?;
         self.run(&["-no-progress", "-no-xattrs", "-d", ROOT], |mut output| {
             let drained = io::copy(&mut output, &mut io::sink());
@@ -175,7 +175,7 @@ impl Extraction {
 }
 
 /// Checks the limits against the lines `MODE OWNER SIZE …` of a listing, before anything is written.
-fn check_size(listing: impl Read, limits: Limits) -> Result<(), SquashfsError> {
+fn check_size(listing: impl Read, limits: LayerLimits) -> Result<(), SquashfsError> {
     let (mut bytes, mut n_entries) = (0_u64, 0);
     for line in BufReader::new(listing).split(b'\n') {
         let line = line.map_err(SquashfsError::Process)?;
@@ -201,7 +201,7 @@ fn check_size(listing: impl Read, limits: Limits) -> Result<(), SquashfsError> {
     Ok(())
 }
 
-pub(crate) fn too_large(limits: Limits) -> SquashfsError {
+pub(crate) fn too_large(limits: LayerLimits) -> SquashfsError {
     SquashfsError::TooLarge { max: limits.bytes }
 }
 
@@ -244,7 +244,7 @@ mod tests {
         let listing = "drwxr-xr-x root/root 4096 2026-01-01 00:00 squashfs-root\n\
                        -rw-r--r-- 7/domain users 60 2026-01-01 00:00 squashfs-root/a 5\n\
                        -rwxr-xr-x root/100 40 2026-01-01 00:00 squashfs-root/b\n";
-        let check = |bytes, entries| check_size(listing.as_bytes(), Limits { bytes, entries });
+        let check = |bytes, entries| check_size(listing.as_bytes(), LayerLimits { bytes, entries });
         check(100, 3).unwrap();
         assert!(
             check(99, 3)

@@ -24,8 +24,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::clock;
-use crate::places::{PLACES, make_places};
-use crate::process::Process;
+use crate::places::{MOUNT_POINTS_LAYER, create_mount_points};
+use crate::process::ImageProcess;
 use crate::remove::remove_all;
 
 /// The extension of the file that marks a layer as possibly not synced to disk.
@@ -39,7 +39,7 @@ const CREDENTIALS_MAX: usize = 64;
 
 /// A complete image in the store.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Image {
+pub struct StoredImage {
     /// The digest of its configuration, which identifies the image.
     pub id: String,
     /// The manifest digest by which registries serve it.
@@ -49,7 +49,7 @@ pub struct Image {
     /// The names of its layers, the topmost first.
     pub layers: Vec<String>,
     /// The image's process configuration.
-    pub process: Process,
+    pub process: ImageProcess,
     /// The size of its layers in bytes, including shared ones.
     pub bytes: u64,
     /// Fingerprints of the credentials with which a registry served it, oldest first. Only their
@@ -60,14 +60,14 @@ pub struct Image {
 
 /// The layers that a container mounts as its root file system.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Root {
+pub struct ImageRootLayers {
     /// The directory that contains the layers.
     pub layers_dir: PathBuf,
     /// The layers' names, topmost first, followed by the layer of mount points.
     pub layers: Vec<String>,
 }
 
-impl Root {
+impl ImageRootLayers {
     /// Reads a text file of the image by its path without the leading slash. Empty if the file does
     /// not exist. Blocks.
     pub fn text(&self, path: &str) -> String {
@@ -93,8 +93,8 @@ struct Layer {
 }
 
 #[derive(Debug, Default)]
-struct Index {
-    images: BTreeMap<String, (Image, SystemTime)>,
+struct ImageStoreIndex {
+    images: BTreeMap<String, (StoredImage, SystemTime)>,
     /// The name and size of each layer, by chain id.
     layers: BTreeMap<String, (String, u64)>,
     /// The number of pins of each image, by id.
@@ -106,7 +106,7 @@ struct Index {
     has_unneeded: bool,
 }
 
-impl Index {
+impl ImageStoreIndex {
     /// The size of the layers that belong to an image.
     fn needed_bytes(&self) -> u64 {
         let images = self.images.values();
@@ -119,23 +119,23 @@ impl Index {
 
 /// The images of one agent.
 #[derive(Debug)]
-pub struct Store {
-    folder: PathBuf,
-    index: Mutex<Index>,
+pub struct ImageStore {
+    directory: PathBuf,
+    index: Mutex<ImageStoreIndex>,
 }
 
 /// Keeps an image from being deleted while this value exists.
 #[derive(Debug)]
-pub struct Pin {
-    store: Arc<Store>,
+pub struct ImagePin {
+    store: Arc<ImageStore>,
     id: String,
 }
 
 /// Marks a pull in progress. No layer is deleted while this value exists.
 #[derive(Debug)]
-pub(crate) struct Pulling<'a>(&'a Store);
+pub(crate) struct PullGuard<'a>(&'a ImageStore);
 
-impl Drop for Pulling<'_> {
+impl Drop for PullGuard<'_> {
     fn drop(&mut self) {
         let mut index = self.0.index();
         index.pulls -= 1;
@@ -146,7 +146,7 @@ impl Drop for Pulling<'_> {
     }
 }
 
-impl Drop for Pin {
+impl Drop for ImagePin {
     fn drop(&mut self) {
         let mut index = self.store.index();
         if let Some(n) = index.pins.get_mut(&self.id) {
@@ -158,18 +158,18 @@ impl Drop for Pin {
     }
 }
 
-impl Store {
+impl ImageStore {
     /// Opens or creates the store's directory, and deletes incomplete entries. Blocks.
     ///
     /// # Errors
     /// An I/O error.
-    pub fn open(folder: &Path) -> io::Result<Self> {
+    pub fn open(directory: &Path) -> io::Result<Self> {
         for part in ["layers", "images", "parts", "trash"] {
-            fs::create_dir_all(folder.join(part))?;
+            fs::create_dir_all(directory.join(part))?;
         }
-        let mut index = Index::default();
-        let boot = boot();
-        for (path, layer) in records::<Layer>(&folder.join("layers"))? {
+        let mut index = ImageStoreIndex::default();
+        let boot = boot_id();
+        for (path, layer) in records::<Layer>(&directory.join("layers"))? {
             // Power may have failed before the layer was synced.
             let during = fs::read_to_string(path.with_extension(UNSYNCED));
             let is_doubtful = during.is_ok_and(|during| during != boot);
@@ -191,7 +191,7 @@ impl Store {
             .values()
             .map(|(name, _)| name.clone())
             .collect();
-        for (path, image) in records::<Image>(&folder.join("images"))? {
+        for (path, image) in records::<StoredImage>(&directory.join("images"))? {
             if image.layers.iter().all(|layer| known.contains(layer)) {
                 let used = fs::metadata(&path)?.modified()?;
                 index.images.insert(image.id.clone(), (image, used));
@@ -200,59 +200,59 @@ impl Store {
             }
         }
         let store = Self {
-            folder: folder.to_owned(),
+            directory: directory.to_owned(),
             index: Mutex::new(index),
         };
-        for entry in fs::read_dir(folder.join("layers"))? {
+        for entry in fs::read_dir(directory.join("layers"))? {
             let entry = entry?;
             let name = entry.file_name().to_string_lossy().into_owned();
             let is_known = known.contains(name.split('.').next().unwrap_or_default());
-            if !is_known && name != PLACES {
-                store.throw_away(&entry.path())?;
+            if !is_known && name != MOUNT_POINTS_LAYER {
+                store.move_to_trash(&entry.path())?;
             }
         }
         store.empty_trash();
         Ok(store)
     }
 
-    fn index(&self) -> MutexGuard<'_, Index> {
+    fn index(&self) -> MutexGuard<'_, ImageStoreIndex> {
         // Each change leaves the index consistent, so poisoning can be ignored.
         self.index.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The directory that contains the layers.
     pub fn layers_dir(&self) -> PathBuf {
-        self.folder.join("layers")
+        self.directory.join("layers")
     }
 
     /// A root without an image's layers, for a directory that is an image. Blocks.
     ///
     /// # Errors
     /// The store cannot be written.
-    pub fn bare_root(&self) -> io::Result<Root> {
-        make_places(&self.layers_dir().join(PLACES))?;
-        Ok(Root {
+    pub fn bare_root(&self) -> io::Result<ImageRootLayers> {
+        create_mount_points(&self.layers_dir().join(MOUNT_POINTS_LAYER))?;
+        Ok(ImageRootLayers {
             layers_dir: self.layers_dir(),
-            layers: vec![PLACES.to_owned()],
+            layers: vec![MOUNT_POINTS_LAYER.to_owned()],
         })
     }
 
     /// The path of a blob while it is being downloaded.
     pub(crate) fn part(&self, digest: &str) -> PathBuf {
-        self.folder.join("parts").join(digest.replace(':', "-"))
+        self.directory.join("parts").join(digest.replace(':', "-"))
     }
 
     /// All images, most recently used first.
-    pub fn list(&self) -> Vec<(Image, SystemTime)> {
+    pub fn list(&self) -> Vec<(StoredImage, SystemTime)> {
         let mut images: Vec<_> = self.index().images.values().cloned().collect();
         images.sort_by_key(|(_, used)| std::cmp::Reverse(*used));
         images
     }
 
     /// The image with this name, digest or id.
-    pub fn find(&self, name: &str) -> Option<Image> {
+    pub fn find(&self, name: &str) -> Option<StoredImage> {
         let index = self.index();
-        let is_it = |image: &Image| {
+        let is_it = |image: &StoredImage| {
             image.id == name
                 || image.digest == name
                 || image.names.iter().any(|known| known == name)
@@ -264,21 +264,21 @@ impl Store {
     }
 
     /// Keeps an image from being deleted, and updates its time of last use.
-    pub fn pin(self: &Arc<Self>, id: &str) -> Option<(Root, Pin)> {
+    pub fn pin(self: &Arc<Self>, id: &str) -> Option<(ImageRootLayers, ImagePin)> {
         let mut index = self.index();
         let (image, used) = index.images.get_mut(id)?;
         *used = clock::date();
         let mut layers = image.layers.clone();
-        layers.push(PLACES.to_owned());
+        layers.push(MOUNT_POINTS_LAYER.to_owned());
         *index.pins.entry(id.to_owned()).or_default() += 1;
         drop(index);
         // The time matters only to the next start, so a failure to write it is ignored.
         let _ = File::open(self.record_of(id)).and_then(|file| file.set_modified(clock::date()));
-        let root = Root {
+        let root = ImageRootLayers {
             layers_dir: self.layers_dir(),
             layers,
         };
-        let pin = Pin {
+        let pin = ImagePin {
             store: Arc::clone(self),
             id: id.to_owned(),
         };
@@ -286,9 +286,9 @@ impl Store {
     }
 
     /// Keeps the image with this id from being deleted, even if it is stored only later.
-    pub(crate) fn hold(self: &Arc<Self>, id: &str) -> Pin {
+    pub(crate) fn hold(self: &Arc<Self>, id: &str) -> ImagePin {
         *self.index().pins.entry(id.to_owned()).or_default() += 1;
-        Pin {
+        ImagePin {
             store: Arc::clone(self),
             id: id.to_owned(),
         }
@@ -296,7 +296,7 @@ impl Store {
 
     fn record_of(&self, id: &str) -> PathBuf {
         let name = id.replace(':', "-");
-        self.folder.join("images").join(format!("{name}.json"))
+        self.directory.join("images").join(format!("{name}.json"))
     }
 
     /// The layer with this chain id.
@@ -305,14 +305,14 @@ impl Store {
     }
 
     /// Keeps all layers while an image is being pulled.
-    pub(crate) fn pulling(&self) -> Pulling<'_> {
+    pub(crate) fn pulling(&self) -> PullGuard<'_> {
         self.index().pulls += 1;
-        Pulling(self)
+        PullGuard(self)
     }
 
     /// Creates the directories for a new layer.
     pub(crate) fn begin_layer(&self) -> io::Result<String> {
-        make_places(&self.layers_dir().join(PLACES))?;
+        create_mount_points(&self.layers_dir().join(MOUNT_POINTS_LAYER))?;
         let mut index = self.index();
         let name = base36(index.next);
         index.next += 1;
@@ -324,7 +324,7 @@ impl Store {
     }
 
     /// Commits a complete layer. Blocks.
-    pub(crate) fn keep_layer(&self, name: &str, chain: &str, bytes: u64) -> io::Result<()> {
+    pub(crate) fn commit_layer(&self, name: &str, chain: &str, bytes: u64) -> io::Result<()> {
         for end in [".work", ".all"] {
             remove_all(&self.layers_dir().join(format!("{name}{end}")))?;
         }
@@ -333,7 +333,7 @@ impl Store {
             bytes,
         };
         let record = self.layers_dir().join(format!("{name}.json"));
-        fs::write(record.with_extension(UNSYNCED), boot())?;
+        fs::write(record.with_extension(UNSYNCED), boot_id())?;
         write_record(&record, &layer)?;
         sync_later(self.layers_dir(), record.with_extension(UNSYNCED))?;
         let mut index = self.index();
@@ -346,13 +346,17 @@ impl Store {
     /// Discards an incomplete layer.
     pub(crate) fn drop_layer(&self, name: &str) {
         for end in ["", ".work", ".all"] {
-            let _ = self.throw_away(&self.layers_dir().join(format!("{name}{end}")));
+            let _ = self.move_to_trash(&self.layers_dir().join(format!("{name}{end}")));
         }
         self.empty_trash();
     }
 
     /// Commits a complete image. From now on, `name` refers to this image only.
-    pub(crate) fn keep_image(&self, mut image: Image, name: &str) -> io::Result<Image> {
+    pub(crate) fn commit_image(
+        &self,
+        mut image: StoredImage,
+        name: &str,
+    ) -> io::Result<StoredImage> {
         let mut index = self.index();
         if let Some((known, _)) = index.images.get(&image.id) {
             image.names.clone_from(&known.names);
@@ -382,7 +386,7 @@ impl Store {
 
     /// Deletes unpinned images, least recently used first, until the rest takes at most `bytes`.
     /// Returns the deleted images. Blocks.
-    pub fn sweep(&self, bytes: u64) -> Vec<Image> {
+    pub fn sweep(&self, bytes: u64) -> Vec<StoredImage> {
         let mut gone = Vec::new();
         let mut index = self.index();
         // Layers outlive their images while a pull runs, so only those that images need count.
@@ -434,7 +438,7 @@ impl Store {
     }
 
     /// Moves unused layers to the trash, unless a pull in progress may need them.
-    fn delete_unneeded(&self, index: &mut Index) -> io::Result<()> {
+    fn delete_unneeded(&self, index: &mut ImageStoreIndex) -> io::Result<()> {
         index.has_unneeded = index.pulls > 0;
         if index.has_unneeded {
             return Ok(());
@@ -452,15 +456,15 @@ impl Store {
             let record = self.layers_dir().join(format!("{name}.json"));
             let _ = fs::remove_file(record.with_extension(UNSYNCED));
             fs::remove_file(record)?;
-            self.throw_away(&self.layers_dir().join(name))?;
+            self.move_to_trash(&self.layers_dir().join(name))?;
         }
         Ok(())
     }
 
     /// Moves a path to the trash, which is emptied later.
-    fn throw_away(&self, path: &Path) -> io::Result<()> {
+    fn move_to_trash(&self, path: &Path) -> io::Result<()> {
         let name = path.file_name().unwrap_or_default();
-        let trash = self.folder.join("trash");
+        let trash = self.directory.join("trash");
         for n in 0_u32.. {
             let to = trash.join(format!("{}.{n}", name.to_string_lossy()));
             if !to.exists() {
@@ -471,7 +475,7 @@ impl Store {
     }
 
     fn empty_trash(&self) {
-        let entries = fs::read_dir(self.folder.join("trash"));
+        let entries = fs::read_dir(self.directory.join("trash"));
         for entry in entries.into_iter().flatten().flatten() {
             let path = entry.path();
             let removed = if path.is_dir() {
@@ -487,7 +491,7 @@ impl Store {
 }
 
 /// The kernel's boot id.
-fn boot() -> String {
+fn boot_id() -> String {
     let id = fs::read_to_string("/proc/sys/kernel/random/boot_id");
     id.unwrap_or_default().trim().to_owned()
 }
@@ -495,7 +499,7 @@ fn boot() -> String {
 /// Syncs in the background, because the disk may be busy with other work for seconds.
 fn sync_later(layers: PathBuf, mark: PathBuf) -> io::Result<()> {
     let sync = move || {
-        let synced = File::open(layers).and_then(|folder| Ok(nix::unistd::syncfs(folder)?));
+        let synced = File::open(layers).and_then(|directory| Ok(nix::unistd::syncfs(directory)?));
         if synced.is_ok() {
             // The mark is already gone if the layer was deleted.
             let _ = fs::remove_file(mark);
@@ -518,9 +522,9 @@ fn base36(mut number: u64) -> String {
 }
 
 /// All valid records in a directory. Invalid ones are ignored.
-fn records<T: DeserializeOwned>(folder: &Path) -> io::Result<Vec<(PathBuf, T)>> {
+fn records<T: DeserializeOwned>(directory: &Path) -> io::Result<Vec<(PathBuf, T)>> {
     let mut found = Vec::new();
-    for entry in fs::read_dir(folder)? {
+    for entry in fs::read_dir(directory)? {
         let path = entry?.path();
         if path.extension().is_some_and(|end| end == "json")
             && let Ok(record) = serde_json::from_slice(&fs::read(&path)?)
@@ -545,32 +549,32 @@ fn write_record(path: &Path, record: &impl Serialize) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    fn image(store: &Store, id: &str, chains: &[&str]) -> Image {
+    fn image(store: &ImageStore, id: &str, chains: &[&str]) -> StoredImage {
         let layers = chains.iter().map(|chain| {
             if let Some((name, _)) = store.layer(chain) {
                 return name;
             }
             let name = store.begin_layer().unwrap();
             fs::write(store.layers_dir().join(&name).join("file"), chain).unwrap();
-            store.keep_layer(&name, chain, 10).unwrap();
+            store.commit_layer(&name, chain, 10).unwrap();
             name
         });
-        let image = Image {
+        let image = StoredImage {
             id: id.to_owned(),
             digest: format!("digest-{id}"),
             names: Vec::new(),
             layers: layers.collect(),
-            process: Process::default(),
+            process: ImageProcess::default(),
             bytes: 10,
             pulled_with: Vec::new(),
         };
-        store.keep_image(image, &format!("name-{id}")).unwrap()
+        store.commit_image(image, &format!("name-{id}")).unwrap()
     }
 
     #[test]
-    fn layers_are_shared_and_go_with_their_last_image() {
-        let folder = tempfile::tempdir().unwrap();
-        let store = Arc::new(Store::open(folder.path()).unwrap());
+    fn layers_are_shared_and_deleted_with_their_last_image() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = Arc::new(ImageStore::open(directory.path()).unwrap());
         let first = image(&store, "a", &["1", "2"]);
         let second = image(&store, "b", &["1", "3"]);
         assert_eq!(first.layers[0], second.layers[0]);
@@ -593,41 +597,41 @@ mod tests {
     }
 
     #[test]
-    fn a_start_finds_what_is_whole_and_deletes_the_rest() {
-        let folder = tempfile::tempdir().unwrap();
-        let store = Store::open(folder.path()).unwrap();
+    fn opening_keeps_complete_images_and_deletes_the_rest() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = ImageStore::open(directory.path()).unwrap();
         let whole = image(&store, "a", &["1"]);
         let half = store.begin_layer().unwrap();
         drop(store);
-        let store = Store::open(folder.path()).unwrap();
+        let store = ImageStore::open(directory.path()).unwrap();
         assert_eq!(store.find("name-a"), Some(whole));
         assert!(!store.layers_dir().join(&half).exists());
         // An image record without its layer is discarded.
         let lost = store.layer("1").unwrap().0;
         fs::remove_file(store.layers_dir().join(format!("{lost}.json"))).unwrap();
-        let store = Store::open(folder.path()).unwrap();
+        let store = ImageStore::open(directory.path()).unwrap();
         assert_eq!((store.find("name-a"), store.used_bytes()), (None, 0));
     }
 
     #[test]
-    fn a_layer_that_power_may_have_cost_is_brought_again() {
-        let folder = tempfile::tempdir().unwrap();
-        let store = Store::open(folder.path()).unwrap();
+    fn an_unsynced_layer_is_pulled_again_after_a_reboot() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = ImageStore::open(directory.path()).unwrap();
         let layer = image(&store, "a", &["1"]).layers.remove(0);
         let mark = store.layers_dir().join(format!("{layer}.unsynced"));
         while mark.exists() {
             std::thread::yield_now();
         }
         fs::write(mark, "an earlier run").unwrap();
-        let store = Store::open(folder.path()).unwrap();
+        let store = ImageStore::open(directory.path()).unwrap();
         assert_eq!((store.find("name-a"), store.used_bytes()), (None, 0));
         assert!(!store.layers_dir().join(layer).exists());
     }
 
     #[test]
-    fn no_layer_goes_while_an_image_is_on_its_way() {
-        let folder = tempfile::tempdir().unwrap();
-        let store = Store::open(folder.path()).unwrap();
+    fn no_layer_is_deleted_during_a_pull() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = ImageStore::open(directory.path()).unwrap();
         image(&store, "a", &["1"]);
         let pulling = store.pulling();
         store.remove("a").unwrap();
@@ -638,8 +642,8 @@ mod tests {
 
     #[test]
     fn a_sweep_during_a_pull_deletes_no_more_images_than_necessary() {
-        let folder = tempfile::tempdir().unwrap();
-        let store = Store::open(folder.path()).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let store = ImageStore::open(directory.path()).unwrap();
         let oldest = image(&store, "a", &["1"]);
         image(&store, "b", &["2"]);
         let pulling = store.pulling();
@@ -650,11 +654,11 @@ mod tests {
 
     #[test]
     fn a_name_means_one_image() {
-        let folder = tempfile::tempdir().unwrap();
-        let store = Store::open(folder.path()).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let store = ImageStore::open(directory.path()).unwrap();
         let old = image(&store, "a", &["1"]);
         let new = image(&store, "b", &["2"]);
-        store.keep_image(new, "name-a").unwrap();
+        store.commit_image(new, "name-a").unwrap();
         assert_eq!(store.find("name-a").unwrap().id, "b");
         assert_eq!(store.find(&old.digest).unwrap().names, Vec::<String>::new());
     }

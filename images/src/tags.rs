@@ -2,19 +2,19 @@
 //! image.
 
 use crate::errors::PullError;
-use crate::name::Name;
+use crate::name::ImageReference;
 use crate::pull::digest_of;
-use crate::registry::{Client, Registries};
-use crate::web::Web;
+use crate::registry::{RegistryClient, RegistrySettings};
+use crate::web::DownloadClient;
 
 /// Resolves tags to digests without pulling images.
 #[derive(Debug)]
-pub struct Tags(Client);
+pub struct TagResolver(RegistryClient);
 
-impl Tags {
+impl TagResolver {
     /// A resolver that sends its requests over `web`.
-    pub fn new(web: Web, registries: Registries) -> Self {
-        Self(Client::new(web, registries))
+    pub fn new(web: DownloadClient, registries: RegistrySettings) -> Self {
+        Self(RegistryClient::new(web, registries))
     }
 
     /// The current digest of the image with this name. For a multi-platform image this is the
@@ -22,7 +22,7 @@ impl Tags {
     ///
     /// # Errors
     /// [`PullError`].
-    pub async fn digest(&self, name: &Name) -> Result<String, PullError> {
+    pub async fn digest(&self, name: &ImageReference) -> Result<String, PullError> {
         if let Some(digest) = name.digest() {
             return Ok(digest.to_owned());
         }
@@ -37,8 +37,8 @@ mod tests {
     use http::{Response, StatusCode};
     use http_body_util::{BodyExt, Full};
 
-    fn tags(status: StatusCode) -> Tags {
-        let web = Web::new(move |request| {
+    fn tags(status: StatusCode) -> TagResolver {
+        let web = DownloadClient::new(move |request| {
             let is_tag = request.uri().path().ends_with("/manifests/1.27");
             let status = if is_tag {
                 status
@@ -50,7 +50,7 @@ mod tests {
             *answer.status_mut() = status;
             Box::pin(async { Ok(answer) })
         });
-        Tags::new(web, Registries::default())
+        TagResolver::new(web, RegistrySettings::default())
     }
 
     #[tokio::test]

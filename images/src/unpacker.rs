@@ -12,19 +12,19 @@ use std::path::Path;
 use std::process::{Command, ExitStatus, Stdio};
 use std::sync::Arc;
 
-use crate::layer::{self, Applied, LayerError, Limits, Rights};
+use crate::layer::{self, AppliedLayer, LayerError, LayerLimits, UnpackPrivileges};
 
 /// The process that unpacks layers.
 #[derive(Debug, Clone)]
-pub enum Unpacker {
+pub enum LayerUnpacker {
     /// This process, which is root.
-    Own,
+    InProcess,
     /// A helper program with its leading arguments. It calls [`serve`] with the remaining ones once
     /// it is root of a user namespace.
     Program(Arc<[OsString]>),
 }
 
-/// Why an [`Unpacker`] is not ready, or did not unpack a layer.
+/// Why an [`LayerUnpacker`] is not ready, or did not unpack a layer.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum UnpackerError {
@@ -63,7 +63,7 @@ pub enum UnpackerError {
     Stdin(io::Error),
 }
 
-impl Unpacker {
+impl LayerUnpacker {
     /// As [`layer::apply`]. Blocks.
     pub(crate) fn apply(
         &self,
@@ -71,16 +71,16 @@ impl Unpacker {
         layers: &Path,
         below: &[String],
         name: &str,
-        limits: Limits,
-    ) -> Result<Applied, UnpackerError> {
+        limits: LayerLimits,
+    ) -> Result<AppliedLayer, UnpackerError> {
         let words = match self {
-            Self::Own => {
+            Self::InProcess => {
                 return Ok(layer::apply(
                     archive,
                     layers,
                     below,
                     name,
-                    (limits, Rights::Root),
+                    (limits, UnpackPrivileges::Root),
                 )?);
             }
             Self::Program(words) => words,
@@ -91,7 +91,7 @@ impl Unpacker {
         ];
         arguments.extend([layers.into(), name.into()]);
         arguments.extend(below.iter().map(OsString::from));
-        let applied = ask(words, &arguments, Stdio::from(archive))?;
+        let applied = run_helper(words, &arguments, Stdio::from(archive))?;
         applied.ok_or(UnpackerError::NothingUnpacked)
     }
 
@@ -101,18 +101,18 @@ impl Unpacker {
     /// The reason as a clause.
     pub fn is_ready(&self) -> Result<(), UnpackerError> {
         match self {
-            Self::Own => Ok(()),
-            Self::Program(words) => ask(words, &[], Stdio::null()).map(drop),
+            Self::InProcess => Ok(()),
+            Self::Program(words) => run_helper(words, &[], Stdio::null()).map(drop),
         }
     }
 }
 
 /// Runs the helper command `words` with these arguments, and returns its result.
-fn ask(
+fn run_helper(
     words: &[OsString],
     arguments: &[OsString],
     input: Stdio,
-) -> Result<Option<Applied>, UnpackerError> {
+) -> Result<Option<AppliedLayer>, UnpackerError> {
     let (program, first) = words.split_first().ok_or(UnpackerError::NoCommand)?;
     let done = Command::new(program)
         .args(first)
@@ -121,8 +121,8 @@ fn ask(
         .stderr(Stdio::inherit())
         .output();
     let done = done.map_err(UnpackerError::Spawn)?;
-    let answer: Result<Option<Applied>, String> =
-        serde_json::from_slice(&done.stdout).map_err(|_| UnpackerError::ExitedEarly {
+    let answer: Result<Option<AppliedLayer>, String> = serde_json::from_slice(&done.stdout)
+        .map_err(|_| UnpackerError::ExitedEarly {
             status: done.status,
         })?;
     answer.map_err(|message| UnpackerError::Reported { message })
@@ -156,21 +156,21 @@ fn serve_one(
     layers: &OsStr,
     name: &OsStr,
     below: &[OsString],
-) -> Result<Applied, UnpackerError> {
+) -> Result<AppliedLayer, UnpackerError> {
     let text = |word: &OsStr| String::from_utf8_lossy(word.as_bytes()).into_owned();
     let number = |word: &OsStr| {
         text(word)
             .parse::<u64>()
             .map_err(UnpackerError::InvalidLimit)
     };
-    let limits = Limits {
+    let limits = LayerLimits {
         bytes: number(bytes)?,
         entries: number(entries)?,
     };
     let archive = io::stdin().as_fd().try_clone_to_owned();
     let archive = File::from(archive.map_err(UnpackerError::Stdin)?);
     let below: Vec<String> = below.iter().map(|word| text(word)).collect();
-    let rights = (limits, Rights::User);
+    let rights = (limits, UnpackPrivileges::User);
     let applied = layer::apply(archive, Path::new(layers), &below, &text(name), rights);
     Ok(applied?)
 }

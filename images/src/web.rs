@@ -22,9 +22,10 @@ const REDIRECTS_MAX: usize = 20;
 const USER_AGENT: &str = concat!("allotment/", env!("CARGO_PKG_VERSION"));
 
 /// A streamed response body.
-pub type Body = BoxBody<Bytes, WebTransportError>;
+pub type HttpResponseBody = BoxBody<Bytes, WebTransportError>;
 
-/// An error of the function that was passed to [`Web::new`], or of a [`Body`] that it returned.
+/// An error of the function that was passed to [`DownloadClient::new`], or of a
+/// [`HttpResponseBody`] that it returned.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
 pub struct WebTransportError(Box<dyn std::error::Error + Send + Sync>);
@@ -90,24 +91,27 @@ pub enum WebRedirectError {
 
 /// Sends HTTP requests; cheap to clone.
 #[derive(Clone)]
-pub struct Web(Arc<Transport>);
+pub struct DownloadClient(Arc<Transport>);
 
-type Transport = dyn Fn(Request<Full<Bytes>>) -> BoxFuture<'static, Result<Response<Body>, WebTransportError>>
+type Transport = dyn Fn(
+        Request<Full<Bytes>>,
+    ) -> BoxFuture<'static, Result<Response<HttpResponseBody>, WebTransportError>>
     + Send
     + Sync;
 
-impl fmt::Debug for Web {
+impl fmt::Debug for DownloadClient {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Web")
     }
 }
 
-impl Web {
+impl DownloadClient {
     /// A client over a function that sends one request and follows no redirect.
     pub fn new(
         send: impl Fn(
             Request<Full<Bytes>>,
-        ) -> BoxFuture<'static, Result<Response<Body>, WebTransportError>>
+        )
+            -> BoxFuture<'static, Result<Response<HttpResponseBody>, WebTransportError>>
         + Send
         + Sync
         + 'static,
@@ -127,7 +131,7 @@ impl Web {
         url: &str,
         headers: &HeaderMap,
         timeout: Duration,
-    ) -> Result<Response<Body>, WebRequestError> {
+    ) -> Result<Response<HttpResponseBody>, WebRequestError> {
         let first = Url::parse(url).map_err(WebRequestError::InvalidUrl)?;
         let mut url = first.clone();
         for _ in 0..=REDIRECTS_MAX {
@@ -159,7 +163,7 @@ impl Web {
         &self,
         mut request: Request<Full<Bytes>>,
         timeout: Duration,
-    ) -> Result<Response<Body>, WebRequestError> {
+    ) -> Result<Response<HttpResponseBody>, WebRequestError> {
         let headers = request.headers_mut();
         headers.insert(header::USER_AGENT, HeaderValue::from_static(USER_AGENT));
         let anything = HeaderValue::from_static("*/*");
@@ -222,7 +226,7 @@ mod tests {
     ) -> Result<Vec<String>, WebRequestError> {
         let seen = Arc::new(Mutex::new(Vec::new()));
         let (log, locations) = (Arc::clone(&seen), locations.to_vec());
-        let web = Web::new(move |request| {
+        let web = DownloadClient::new(move |request| {
             assert_eq!(request.headers()[header::USER_AGENT], USER_AGENT);
             let mut log = log.lock().unwrap();
             let response = match locations.get(log.len()) {

@@ -11,10 +11,12 @@
 
 use std::time::{Duration, Instant};
 
-use allotment_allocator::{Drf, Settings};
-use allotment_master::Config;
-use allotment_master::core::registry::Registry;
-use allotment_master::core::{ConnId, Core, CoreConfig, Detection, Effect, Input};
+use allotment_allocator::{AllocatorSettings, Drf};
+use allotment_master::MasterConfig;
+use allotment_master::core::registry::MasterRegistry;
+use allotment_master::core::{
+    ConnId, CoreConfig, DetectionConfig, MasterCore, MasterEffect, MasterInput,
+};
 use allotment_proto::allot::agent_message::Message as Says;
 use allotment_proto::allot::master_message::Message;
 use allotment_proto::{allot, convert, details, json, mesos};
@@ -34,13 +36,13 @@ fn main() -> anyhow::Result<()> {
 }
 
 fn median(n_services: u64) -> anyhow::Result<Duration> {
-    let mut master = Master::new();
+    let mut master = NetworkBenchMaster::new();
     for agent in 0..AGENTS {
-        master.step(Input::AgentOpened {
+        master.step(MasterInput::AgentOpened {
             conn: ConnId(agent),
         });
-        master.hear(agent, Says::Register(registration(agent, n_services)?));
-        master.hear(agent, Says::Network(allot::NetworkReport::default()));
+        master.on_agent_message(agent, Says::Register(registration(agent, n_services)?));
+        master.on_agent_message(agent, Says::Network(allot::NetworkReport::default()));
     }
     while master.batch() > 0 {}
     let mut times = Vec::new();
@@ -52,7 +54,7 @@ fn median(n_services: u64) -> anyhow::Result<Duration> {
             latest_state: mesos::TaskState::TaskRunning.into(),
         };
         let start = Instant::now();
-        master.hear(task % AGENTS, Says::Update(update));
+        master.on_agent_message(task % AGENTS, Says::Update(update));
         let n_sent = master.batch();
         times.push(start.elapsed());
         ensure!(n_sent == AGENTS, "change {change} reached {n_sent} agents");
@@ -61,41 +63,44 @@ fn median(n_services: u64) -> anyhow::Result<Duration> {
     Ok(times[times.len() / 2])
 }
 
-struct Master {
-    core: Core,
+struct NetworkBenchMaster {
+    core: MasterCore,
     now: Timestamp,
 }
 
-impl Master {
+impl NetworkBenchMaster {
     fn new() -> Self {
-        let defaults = Config::default();
+        let defaults = MasterConfig::default();
         let config = CoreConfig {
             info: mesos::MasterInfo::default(),
             heartbeat_interval: defaults.heartbeat_interval,
             agent_ping_interval: defaults.agent_ping_interval,
             agent_ping_misses: defaults.agent_ping_misses,
             agent_timeout: defaults.agent_timeout,
-            detection: Detection::default(),
+            detection: DetectionConfig::default(),
             offer_timeout: defaults.offer_timeout,
             allocation_coalesce: defaults.allocation_coalesce,
             allocation_interval: defaults.allocation_interval,
             preempt_after: None,
             network: defaults.network,
         };
-        let (now, allocator) = (Timestamp::ZERO, Box::new(Drf::new(Settings::default())));
-        let core = Core::new(config, now, Registry::default(), allocator);
+        let (now, allocator) = (
+            Timestamp::ZERO,
+            Box::new(Drf::new(AllocatorSettings::default())),
+        );
+        let core = MasterCore::new(config, now, MasterRegistry::default(), allocator);
         Self { core, now }
     }
 
-    fn step(&mut self, input: Input) -> Vec<Effect> {
+    fn step(&mut self, input: MasterInput) -> Vec<MasterEffect> {
         self.core.step(self.now, input).then
     }
 
-    fn hear(&mut self, agent: u64, said: Says) {
+    fn on_agent_message(&mut self, agent: u64, payload: Says) {
         let message = allot::AgentMessage {
-            message: Some(said),
+            message: Some(payload),
         };
-        self.step(Input::AgentMessage {
+        self.step(MasterInput::AgentMessage {
             conn: ConnId(agent),
             message,
         });
@@ -105,12 +110,12 @@ impl Master {
     fn batch(&mut self) -> u64 {
         self.now = self.now + Duration::from_millis(10);
         let mut n_sent = 0;
-        for effect in self.step(Input::Tick) {
-            if let Effect::ToAgent { conn, message } = effect
+        for effect in self.step(MasterInput::Tick) {
+            if let MasterEffect::ToAgent { conn, message } = effect
                 && let Some(Message::Network(allot::NetworkUpdate { revision, .. })) =
                     message.message
             {
-                self.hear(
+                self.on_agent_message(
                     conn.0,
                     Says::NetworkApplied(allot::NetworkApplied { revision }),
                 );

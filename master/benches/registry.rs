@@ -16,12 +16,12 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use allotment_master::{Config, Running, start};
+use allotment_master::{MasterConfig, RunningMaster, start};
 use allotment_proto::allot;
 use allotment_proto::allot::masters_client::MastersClient;
 use allotment_proto::allot::store_client::StoreClient;
-use allotment_raft::store::{DiskFolder, First, Store};
-use allotment_raft::{Effect, Input, Member};
+use allotment_raft::store::{DiskDirectory, InitialRaftState, RaftStore};
+use allotment_raft::{RaftEffect, RaftMember, RaftMemberInput};
 use allotment_types::Timestamp;
 use anyhow::Context as _;
 use bytes::Bytes;
@@ -39,22 +39,22 @@ const FAILOVERS: usize = 10;
 fn main() -> anyhow::Result<()> {
     let load = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
     println!("load before: {}", load.trim());
-    let folder = tempfile::Builder::new().prefix("bench-").tempdir_in(".")?;
-    let mut ours = our_log(&folder.path().join("ours"))?;
+    let directory = tempfile::Builder::new().prefix("bench-").tempdir_in(".")?;
+    let mut ours = our_log(&directory.path().join("ours"))?;
     print_rate("log, blocks, 64 deep", &mut ours);
-    let mut redb = redb_log(&folder.path().join("redb"))?;
+    let mut redb = redb_log(&directory.path().join("redb"))?;
     print_rate("log, redb, 64 deep", &mut redb);
     let runtime = tokio::runtime::Runtime::new()?;
-    runtime.block_on(three_masters(folder.path()))
+    runtime.block_on(three_masters(directory.path()))
 }
 
 /// The durations of the individual writes, and the total.
-struct Samples {
+struct WriteLatencies {
     each: Vec<Duration>,
     all: Duration,
 }
 
-fn print_rate(what: &str, samples: &mut Samples) {
+fn print_rate(what: &str, samples: &mut WriteLatencies) {
     samples.each.sort_unstable();
     let at = |percent: usize| {
         let rank = samples.each.len() * percent / 100;
@@ -71,10 +71,11 @@ fn print_rate(what: &str, samples: &mut Samples) {
 }
 
 /// A single member: propose 64 records, write them as a group, apply them.
-fn our_log(folder: &Path) -> anyhow::Result<Samples> {
-    let first = First::alone(1, "bench:1", Bytes::new());
-    let (mut store, recovered) = Store::create(Box::new(DiskFolder::open(folder)?), Some(first))?;
-    let config = allotment_raft::Config {
+fn our_log(directory: &Path) -> anyhow::Result<WriteLatencies> {
+    let first = InitialRaftState::single_member(1, "bench:1", Bytes::new());
+    let (mut store, recovered) =
+        RaftStore::create(Box::new(DiskDirectory::open(directory)?), Some(first))?;
+    let config = allotment_raft::RaftMemberConfig {
         id: 1,
         tick: Duration::from_millis(50),
         election_ticks: 12,
@@ -82,7 +83,7 @@ fn our_log(folder: &Path) -> anyhow::Result<Samples> {
         compact_bytes: 16 * 1024 * 1024,
         keep_bytes: 4 * 1024 * 1024,
     };
-    let (mut member, effects) = Member::new(config, Timestamp::ZERO, recovered)?;
+    let (mut member, effects) = RaftMember::new(config, Timestamp::ZERO, recovered)?;
     perform(&mut member, &mut store, effects)?;
     let data = Bytes::from(vec![7; RECORD_LEN]);
     let mut each = Vec::new();
@@ -91,24 +92,28 @@ fn our_log(folder: &Path) -> anyhow::Result<Samples> {
         let group = Instant::now();
         let mut effects = Vec::new();
         for _ in 0..DEPTH {
-            effects.extend(member.step(Timestamp::ZERO, Input::Propose(data.clone())));
+            effects.extend(member.step(Timestamp::ZERO, RaftMemberInput::Propose(data.clone())));
         }
         perform(&mut member, &mut store, effects)?;
         each.extend(std::iter::repeat_n(group.elapsed(), DEPTH));
     }
     let all = begin.elapsed();
-    Ok(Samples { each, all })
+    Ok(WriteLatencies { each, all })
 }
 
-fn perform(member: &mut Member, store: &mut Store, mut effects: Vec<Effect>) -> anyhow::Result<()> {
+fn perform(
+    member: &mut RaftMember,
+    store: &mut RaftStore,
+    mut effects: Vec<RaftEffect>,
+) -> anyhow::Result<()> {
     while !effects.is_empty() {
         let mut writes = Vec::new();
         let mut next = Vec::new();
         for effect in effects {
             match effect {
-                Effect::Write(write) => writes.push(write),
-                Effect::MakeSnapshot => {
-                    let made = Input::SnapshotMade(Bytes::new());
+                RaftEffect::Write(write) => writes.push(write),
+                RaftEffect::MakeSnapshot => {
+                    let made = RaftMemberInput::SnapshotMade(Bytes::new());
                     next.extend(member.step(Timestamp::ZERO, made));
                 }
                 _ => {}
@@ -116,7 +121,7 @@ fn perform(member: &mut Member, store: &mut Store, mut effects: Vec<Effect>) -> 
         }
         if let Some(last) = writes.last() {
             store.write(&writes)?;
-            next.extend(member.step(Timestamp::ZERO, Input::Persisted(last.number)));
+            next.extend(member.step(Timestamp::ZERO, RaftMemberInput::Persisted(last.number)));
         }
         effects = next;
     }
@@ -124,7 +129,7 @@ fn perform(member: &mut Member, store: &mut Store, mut effects: Vec<Effect>) -> 
 }
 
 /// The same records as rows of a table, one transaction for 64.
-fn redb_log(file: &Path) -> anyhow::Result<Samples> {
+fn redb_log(file: &Path) -> anyhow::Result<WriteLatencies> {
     const TABLE: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("log");
     let database = Database::create(file)?;
     let data = vec![7; RECORD_LEN];
@@ -144,27 +149,31 @@ fn redb_log(file: &Path) -> anyhow::Result<Samples> {
         each.extend(std::iter::repeat_n(group.elapsed(), DEPTH));
     }
     let all = begin.elapsed();
-    Ok(Samples { each, all })
+    Ok(WriteLatencies { each, all })
 }
 
-struct Master {
-    config: Config,
-    running: Running,
+struct RegistryBenchMaster {
+    config: MasterConfig,
+    running: RunningMaster,
 }
 
-async fn begin(folder: &Path, n: usize, first: Option<&Running>) -> anyhow::Result<Master> {
+async fn start_master(
+    directory: &Path,
+    n: usize,
+    first: Option<&RunningMaster>,
+) -> anyhow::Result<RegistryBenchMaster> {
     let listen = std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?;
     let join = first.map(|first| first.url().trim_start_matches("http://").to_owned());
-    let config = Config {
+    let config = MasterConfig {
         listen,
-        data_dir: folder.join(format!("master-{n}")),
+        data_dir: directory.join(format!("master-{n}")),
         bootstrap: join.is_none(),
         join: join.into_iter().collect(),
         secret: Some("the-secret-of-a-benchmark".to_owned()),
-        ..Config::default()
+        ..MasterConfig::default()
     };
     let running = start(config.clone()).await?;
-    Ok(Master { config, running })
+    Ok(RegistryBenchMaster { config, running })
 }
 
 async fn channel(url: &str) -> anyhow::Result<Channel> {
@@ -172,7 +181,7 @@ async fn channel(url: &str) -> anyhow::Result<Channel> {
 }
 
 /// Polls all masters until one reports that it is the leader.
-async fn leader(masters: &[Master]) -> anyhow::Result<usize> {
+async fn leader(masters: &[RegistryBenchMaster]) -> anyhow::Result<usize> {
     loop {
         for (i, master) in masters.iter().enumerate() {
             let mut client = MastersClient::new(channel(master.running.url()).await?);
@@ -198,11 +207,11 @@ async fn commit(store: &mut StoreClient<Channel>, key: usize) -> Result<(), toni
     store.commit(request).await.map(drop)
 }
 
-async fn three_masters(folder: &Path) -> anyhow::Result<()> {
-    let first = begin(folder, 0, None).await?;
+async fn three_masters(directory: &Path) -> anyhow::Result<()> {
+    let first = start_master(directory, 0, None).await?;
     let mut masters = vec![first];
     for n in [1, 2] {
-        let joined = begin(folder, n, Some(&masters[0].running)).await?;
+        let joined = start_master(directory, n, Some(&masters[0].running)).await?;
         masters.push(joined);
         loop {
             let mut client = MastersClient::new(channel(masters[0].running.url()).await?);
@@ -226,7 +235,10 @@ async fn three_masters(folder: &Path) -> anyhow::Result<()> {
         each.extend(writer.await??);
     }
     let all = begin.elapsed();
-    print_rate("three masters, 64 in flight", &mut Samples { each, all });
+    print_rate(
+        "three masters, 64 in flight",
+        &mut WriteLatencies { each, all },
+    );
     failovers(masters).await
 }
 
@@ -244,10 +256,10 @@ async fn write(
     Ok(each)
 }
 
-async fn failovers(mut masters: Vec<Master>) -> anyhow::Result<()> {
+async fn failovers(mut masters: Vec<RegistryBenchMaster>) -> anyhow::Result<()> {
     let mut each = Vec::new();
     for _ in 0..FAILOVERS {
-        let Master { config, running } = masters.swap_remove(leader(&masters).await?);
+        let RegistryBenchMaster { config, running } = masters.swap_remove(leader(&masters).await?);
         let died = Instant::now();
         drop(running);
         loop {
@@ -260,7 +272,7 @@ async fn failovers(mut masters: Vec<Master>) -> anyhow::Result<()> {
         each.push(died.elapsed());
         // Its last write may still be in progress, with its directory locked.
         let mut tries = 0;
-        let config = Config {
+        let config = MasterConfig {
             bootstrap: false,
             join: Vec::new(),
             ..config
@@ -273,7 +285,7 @@ async fn failovers(mut masters: Vec<Master>) -> anyhow::Result<()> {
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         };
-        masters.push(Master { config, running });
+        masters.push(RegistryBenchMaster { config, running });
         // It votes again after one election timeout.
         tokio::time::sleep(Duration::from_secs(2)).await;
     }

@@ -11,10 +11,10 @@ use ipnet::IpNet;
 
 use crate::{NetworkConfig, RateLimits};
 
-/// Settings of one master. [`Config::default`] listens on 127.0.0.1:5050 and keeps its registry
-/// in `./allot-master`.
+/// Settings of one master. [`MasterConfig::default`] listens on 127.0.0.1:5050 and keeps its
+/// registry in `./allot-master`.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Config {
+pub struct MasterConfig {
     /// The address and port to serve on; port 0 takes a free one.
     pub listen: SocketAddr,
     /// The host name or address that others reach this master by; `None`: the listening address,
@@ -56,7 +56,7 @@ pub struct Config {
     /// How long an agent may be silent before it counts as unreachable (Mesos: 75 s). Also how
     /// long agents and frameworks have to come back after a restart of the master.
     pub agent_timeout: Duration,
-    /// Whether agent failures are detected quickly; see [`Config::detect_fast`].
+    /// Whether agent failures are detected quickly; see [`MasterConfig::detect_fast`].
     pub failure_detection: FailureDetection,
     /// How long a framework may hold an offer before it is rescinded. Mesos has no limit by
     /// default, which lets one framework hoard the cluster.
@@ -79,6 +79,9 @@ pub struct Config {
     pub relay_ports: Option<RangeInclusive<u16>>,
 }
 
+/// The former name of [`MasterConfig`].
+pub use self::MasterConfig as Config;
+
 /// How a master detects failed agents.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FailureDetection {
@@ -86,13 +89,14 @@ pub enum FailureDetection {
     Slow,
     /// The timeouts are short, and are suspended while many agents are missing.
     Fast,
-    /// [`Config::detect_fast`] if the cluster was created with this setting, and otherwise `Slow`.
+    /// [`MasterConfig::detect_fast`] if the cluster was created with this setting, and otherwise
+    /// `Slow`.
     OfCluster,
 }
 
 /// The reason why a configuration is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ConfigError {
+pub enum MasterConfigError {
     /// A duration that must not be zero.
     #[error("{name} is 0; set it to a duration such as {example}")]
     Zero {
@@ -144,7 +148,10 @@ pub enum ConfigError {
     },
 }
 
-impl Default for Config {
+/// The former name of [`MasterConfigError`].
+pub use self::MasterConfigError as ConfigError;
+
+impl Default for MasterConfig {
     fn default() -> Self {
         Self {
             listen: SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 5050),
@@ -176,7 +183,7 @@ impl Default for Config {
     }
 }
 
-impl Config {
+impl MasterConfig {
     /// Switches to fast failure detection: an agent is suspect after at most 4.5 s, loses its
     /// session after 12 s and is unreachable after 15 s.
     pub const fn detect_fast(&mut self) {
@@ -189,8 +196,8 @@ impl Config {
     /// Checks that the settings make sense together.
     ///
     /// # Errors
-    /// [`ConfigError`] with the names and values of the settings that do not.
-    pub fn validate(&self) -> Result<(), ConfigError> {
+    /// [`MasterConfigError`] with the names and values of the settings that do not.
+    pub fn validate(&self) -> Result<(), MasterConfigError> {
         let positive = [
             ("heartbeat_interval", self.heartbeat_interval, "15s"),
             ("election_timeout", self.election_timeout, "600ms"),
@@ -201,31 +208,31 @@ impl Config {
         ];
         for (name, value, example) in positive {
             if value.is_zero() {
-                return Err(ConfigError::Zero { name, example });
+                return Err(MasterConfigError::Zero { name, example });
             }
         }
         if let Some(given) = &self.succeeds
             && uuid::Uuid::parse_str(given).is_err()
         {
             let given = given.chars().take(100).collect();
-            return Err(ConfigError::Cluster { given });
+            return Err(MasterConfigError::Cluster { given });
         }
-        let beside_others =
+        let has_peers =
             self.bootstrap || self.secure || self.invitation.is_some() || !self.join.is_empty();
-        if beside_others && self.hostname.is_none() && self.listen.ip().is_unspecified() {
+        if has_peers && self.hostname.is_none() && self.listen.ip().is_unspecified() {
             let listen = self.listen;
-            return Err(ConfigError::Unreachable { listen });
+            return Err(MasterConfigError::Unreachable { listen });
         }
         for range in self.network.vip_ranges() {
             let is_small = range == self.network.vip_range && range.prefix_len() > 30;
             let is_unicast = !matches!(range.network().octets()[0], 0 | 127 | 224..);
             if range.prefix_len() < 8 || is_small || !is_unicast {
-                return Err(ConfigError::VipRange { range });
+                return Err(MasterConfigError::VipRange { range });
             }
         }
         if self.agent_ping_misses == 0 {
             let (name, example) = ("agent_ping_misses", "5 pings");
-            return Err(ConfigError::Zero { name, example });
+            return Err(MasterConfigError::Zero { name, example });
         }
         let shorter = [
             (
@@ -239,7 +246,7 @@ impl Config {
         ];
         for ((smaller_name, smaller), (larger_name, larger)) in shorter {
             if smaller >= larger {
-                return Err(ConfigError::NotShorter {
+                return Err(MasterConfigError::NotShorter {
                     smaller_name,
                     smaller,
                     larger_name,
@@ -257,19 +264,19 @@ mod tests {
 
     #[test]
     fn contradicting_settings_are_refused_with_both_values() {
-        let config = Config {
+        let config = MasterConfig {
             agent_timeout: Duration::from_secs(10),
-            ..Config::default()
+            ..MasterConfig::default()
         };
         assert_eq!(
             config.validate().unwrap_err().to_string(),
             "agent_ping_interval 15s must be shorter than agent_timeout 10s"
         );
-        assert_eq!(Config::default().validate(), Ok(()));
-        let config = Config {
+        assert_eq!(MasterConfig::default().validate(), Ok(()));
+        let config = MasterConfig {
             listen: SocketAddr::from(([0, 0, 0, 0], 5050)),
             bootstrap: true,
-            ..Config::default()
+            ..MasterConfig::default()
         };
         assert!(
             config

@@ -6,7 +6,7 @@
 //! - [`core`]: the master as a pure state machine.
 //! - [`rate_limits`]: call rate limits for each principal's frameworks; pure.
 //! - [`replica`]: one master's copy of the replicated registry, and its leadership state; pure.
-//! - [`edge`]: sockets, disk and clock around the core; [`start`] and [`Running`].
+//! - [`edge`]: sockets, disk and clock around the core; [`start`] and [`RunningMaster`].
 //!
 //! The allocation module (`allotment-allocator`) decides the offers. Your own program can link a
 //! different one; see [`start_with`] and `docs/allocator-modules.md`.
@@ -18,12 +18,26 @@ pub mod edge;
 pub mod rate_limits;
 pub mod replica;
 
+/// The former name of [`HttpVisitor`].
+pub use self::HttpVisitor as Visitor;
+/// The former name of [`MasterConfig`].
+pub use self::MasterConfig as Config;
+/// The former name of [`MasterConfigError`].
+pub use self::MasterConfigError as ConfigError;
+/// The former name of [`MasterRunError`].
+pub use self::MasterRunError as RunError;
+/// The former name of [`MasterStartError`].
+pub use self::MasterStartError as StartError;
+/// The former name of [`RunningMaster`].
+pub use self::RunningMaster as Running;
+/// The former name of [`WebUiMount`].
+pub use self::WebUiMount as Mount;
 pub use allotment_allocator::modules;
-pub use config::{Config, ConfigError, FailureDetection};
+pub use config::{FailureDetection, MasterConfig, MasterConfigError};
 pub use core::NetworkConfig;
 pub use edge::{
-    JoinError, Mount, RegistryError, RunError, Running, StartError, Visitor, restore, start,
-    start_with, start_with_page,
+    HttpVisitor, JoinError, MasterRunError, MasterStartError, RegistryError, RunningMaster,
+    WebUiMount, restore, start, start_with, start_with_page,
 };
 pub use ipnet::{IpNet, Ipv4Net};
 pub use rate_limits::RateLimits;

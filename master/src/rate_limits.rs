@@ -21,14 +21,14 @@ const QPS_MIN: f64 = 1e-5;
 #[serde(deny_unknown_fields)]
 pub struct RateLimits {
     #[serde(default)]
-    limits: Vec<Limit>,
+    limits: Vec<PrincipalRateLimit>,
     aggregate_default_qps: Option<f64>,
     aggregate_default_capacity: Option<u64>,
 }
 
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
-struct Limit {
+struct PrincipalRateLimit {
     principal: String,
     /// Absent: the principal is exempt from the default.
     qps: Option<f64>,
@@ -93,14 +93,14 @@ pub struct CapacityExceeded {
 }
 
 #[derive(Debug)]
-struct Queue {
+struct ThrottleQueue {
     interval: Duration,
     capacity: u64,
     /// When the next call may run.
     next: Timestamp,
 }
 
-impl Queue {
+impl ThrottleQueue {
     fn new(qps: Option<f64>, capacity: Option<u64>) -> Option<Self> {
         Some(Self {
             interval: Duration::from_secs_f64(1.0 / qps?),
@@ -113,17 +113,18 @@ impl Queue {
 /// Schedules calls according to the rate limits.
 #[derive(Debug)]
 pub struct Throttle {
-    by_principal: BTreeMap<String, Option<Queue>>,
-    default: Option<Queue>,
+    by_principal: BTreeMap<String, Option<ThrottleQueue>>,
+    default: Option<ThrottleQueue>,
 }
 
 impl Throttle {
     /// `None` if nothing is limited.
     pub fn new(limits: &RateLimits) -> Option<Self> {
-        let queue = |l: &Limit| (l.principal.clone(), Queue::new(l.qps, l.capacity));
+        let queue =
+            |l: &PrincipalRateLimit| (l.principal.clone(), ThrottleQueue::new(l.qps, l.capacity));
         (*limits != RateLimits::default()).then(|| Self {
             by_principal: limits.limits.iter().map(queue).collect(),
-            default: Queue::new(
+            default: ThrottleQueue::new(
                 limits.aggregate_default_qps,
                 limits.aggregate_default_capacity,
             ),
@@ -184,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_named() {
+    fn invalid_limits_are_rejected_with_a_reason() {
         for (json, expected) in [
             (r#"{"limit": []}"#, "unknown field `limit`"),
             (

@@ -10,7 +10,7 @@
 mod edge;
 mod model;
 
-pub use edge::{Settings, router, router_with_simulator};
+pub use edge::{WebUiSettings, router, router_with_simulator};
 pub use model::csv::usage_csv;
 pub use model::replay::Simulator;
 pub use model::words::escaped;

@@ -3,13 +3,13 @@
 use std::fmt;
 use std::str::FromStr;
 
-use allotment_types::{Fixed, Ranges, Resources, Value};
+use allotment_types::{Fixed, Ranges, ResourceValue, Resources};
 
 use crate::mesos;
 
 /// The value of an attribute.
 #[derive(Debug, Clone, PartialEq)]
-enum Said {
+enum ParsedAttributeValue {
     Scalar(Fixed),
     Ranges(Ranges),
     Text(String),
@@ -17,7 +17,7 @@ enum Said {
 
 /// A list of attributes. As in Mesos, names may repeat and the order is preserved.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub struct Attributes(Vec<(String, Said)>);
+pub struct Attributes(Vec<(String, ParsedAttributeValue)>);
 
 /// The error for text that is not a valid attribute list.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -35,24 +35,25 @@ impl Attributes {
 
     /// Appends a text attribute.
     pub fn push_text(&mut self, name: &str, text: &str) {
-        self.0.push((name.to_owned(), Said::Text(text.to_owned())));
+        self.0
+            .push((name.to_owned(), ParsedAttributeValue::Text(text.to_owned())));
     }
 
     /// Converts the attributes to their wire form.
     pub fn to_wire(&self) -> Vec<mesos::Attribute> {
-        let wire = |(name, said): &(String, Said)| {
+        let wire = |(name, parsed): &(String, ParsedAttributeValue)| {
             let mut attribute = mesos::Attribute {
                 name: name.clone(),
                 ..Default::default()
             };
-            match said {
-                Said::Scalar(amount) => {
+            match parsed {
+                ParsedAttributeValue::Scalar(amount) => {
                     attribute.set_type(mesos::value::Type::Scalar);
                     attribute.scalar = Some(mesos::value::Scalar {
                         value: amount.as_f64(),
                     });
                 }
-                Said::Ranges(ranges) => {
+                ParsedAttributeValue::Ranges(ranges) => {
                     attribute.set_type(mesos::value::Type::Ranges);
                     let range = ranges
                         .iter()
@@ -60,7 +61,7 @@ impl Attributes {
                         .collect();
                     attribute.ranges = Some(mesos::value::Ranges { range });
                 }
-                Said::Text(text) => {
+                ParsedAttributeValue::Text(text) => {
                     attribute.set_type(mesos::value::Type::Text);
                     attribute.text = Some(mesos::value::Text {
                         value: text.clone(),
@@ -81,33 +82,33 @@ impl FromStr for Attributes {
     fn from_str(text: &str) -> Result<Self, AttributesError> {
         let mut attributes = Vec::new();
         for part in text.split(';').map(str::trim).filter(|p| !p.is_empty()) {
-            let refuse = |reason| AttributesError {
+            let invalid = |reason| AttributesError {
                 part: part.to_owned(),
                 reason,
             };
             let (name, value) = part
                 .split_once(':')
-                .ok_or_else(|| refuse("the `:` is missing"))?;
+                .ok_or_else(|| invalid("the `:` is missing"))?;
             let (name, value) = (name.trim(), value.trim());
             if name.is_empty() {
-                return Err(refuse("the name is empty"));
+                return Err(invalid("the name is empty"));
             }
             if value.is_empty() {
-                return Err(refuse("the value is empty"));
+                return Err(invalid("the value is empty"));
             }
-            let said = if value.starts_with('[') {
+            let parsed = if value.starts_with('[') {
                 // Attribute ranges have the same syntax as resource ranges.
                 let ranges: Resources = format!("ports:{value}")
                     .parse()
-                    .map_err(|_| refuse("the ranges are invalid"))?;
-                Said::Ranges(ranges.ports())
+                    .map_err(|_| invalid("the ranges are invalid"))?;
+                ParsedAttributeValue::Ranges(ranges.ports())
             } else {
                 match value.parse().map(Fixed::from_f64) {
-                    Ok(Ok(amount)) => Said::Scalar(amount),
-                    Ok(Err(_)) | Err(_) => Said::Text(value.to_owned()),
+                    Ok(Ok(amount)) => ParsedAttributeValue::Scalar(amount),
+                    Ok(Err(_)) | Err(_) => ParsedAttributeValue::Text(value.to_owned()),
                 }
             };
-            attributes.push((name.to_owned(), said));
+            attributes.push((name.to_owned(), parsed));
         }
         Ok(Self(attributes))
     }
@@ -115,14 +116,14 @@ impl FromStr for Attributes {
 
 impl fmt::Display for Attributes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (i, (name, said)) in self.0.iter().enumerate() {
+        for (i, (name, parsed)) in self.0.iter().enumerate() {
             let semicolon = if i == 0 { "" } else { "; " };
-            let said = match said {
-                Said::Scalar(amount) => Value::Scalar(*amount).to_string(),
-                Said::Ranges(ranges) => ranges.to_string(),
-                Said::Text(text) => text.clone(),
+            let parsed = match parsed {
+                ParsedAttributeValue::Scalar(amount) => ResourceValue::Scalar(*amount).to_string(),
+                ParsedAttributeValue::Ranges(ranges) => ranges.to_string(),
+                ParsedAttributeValue::Text(text) => text.clone(),
             };
-            write!(f, "{semicolon}{name}:{said}")?;
+            write!(f, "{semicolon}{name}:{parsed}")?;
         }
         Ok(())
     }
@@ -143,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_attribute_is_named() {
+    fn error_names_the_invalid_attribute() {
         for text in ["rack", ":x", "rack:", "vlan:[4-1]"] {
             assert!(text.parse::<Attributes>().is_err(), "{text} was accepted");
         }

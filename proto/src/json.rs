@@ -20,7 +20,7 @@ use prost::{Message, Name};
 use prost_reflect::{DescriptorPool, MethodDescriptor};
 
 pub use object::{Object, Value, object};
-use schema::{Schema, Shape};
+use schema::{MessageSchema, Schema};
 
 /// The maximum number of values in one body. Decoded values are up to a hundred times larger than
 /// their encoding.
@@ -139,7 +139,7 @@ pub fn request_of(method: &str, json: &serde_json::Value) -> Option<Vec<u8>> {
     read::to_protobuf(shape, json.to_string().as_bytes()).ok()
 }
 
-fn shape_of<M: Name>() -> Result<&'static Shape, BodyError> {
+fn shape_of<M: Name>() -> Result<&'static MessageSchema, BodyError> {
     let name = M::full_name();
     SCHEMA.shape(&name).ok_or_else(|| BodyError::Protobuf {
         message: name,
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_named_with_its_place() {
+    fn errors_name_the_problem_and_the_field_path() {
         let read = |body: &str| {
             decode::<executor::Call>(body.as_bytes())
                 .unwrap_err()
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_survives_the_way_there_and_back() {
+    fn message_survives_a_round_trip() {
         let mut task = mesos::TaskInfo {
             name: "n".to_owned(),
             data: Some(bytes::Bytes::from_static(&[0, 159, 146, 150])),

@@ -31,27 +31,30 @@ pub enum RecordError {
 
 /// An incremental decoder that buffers received bytes and yields complete records.
 #[derive(Debug)]
-pub struct Reader {
+pub struct RecordIoReader {
     bytes: Vec<u8>,
     /// The number of buffered bytes already consumed. Removing each record immediately would take
     /// quadratic time.
-    taken: usize,
+    consumed: usize,
     max: usize,
 }
 
-impl Reader {
+/// The former name of [`RecordIoReader`].
+pub use self::RecordIoReader as Reader;
+
+impl RecordIoReader {
     /// A reader of records of at most `max` bytes.
     pub const fn new(max: usize) -> Self {
         Self {
             bytes: Vec::new(),
-            taken: 0,
+            consumed: 0,
             max,
         }
     }
 
     /// Appends received bytes.
     pub fn extend(&mut self, bytes: &[u8]) {
-        self.bytes.drain(..std::mem::take(&mut self.taken));
+        self.bytes.drain(..std::mem::take(&mut self.consumed));
         self.bytes.extend_from_slice(bytes);
     }
 
@@ -60,7 +63,7 @@ impl Reader {
     /// # Errors
     /// [`RecordError`] if the framing is invalid. The rest of the stream cannot be decoded.
     pub fn take(&mut self) -> Result<Option<Vec<u8>>, RecordError> {
-        let unread = self.bytes.get(self.taken..).unwrap_or_default();
+        let unread = self.bytes.get(self.consumed..).unwrap_or_default();
         let line = unread.iter().take(DIGITS_MAX + 1);
         let Some(end) = line.clone().position(|byte| *byte == b'\n') else {
             let valid = line.clone().all(u8::is_ascii_digit) && unread.len() <= DIGITS_MAX;
@@ -85,7 +88,7 @@ impl Reader {
         let Some(record) = unread.get(begin..end).map(<[u8]>::to_vec) else {
             return Ok(None);
         };
-        self.taken += end;
+        self.consumed += end;
         Ok(Some(record))
     }
 }
@@ -95,11 +98,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn records_come_out_whole_however_they_were_cut() {
+    fn records_are_reassembled_from_any_split() {
         let mut stream = frame(b"{}");
         stream.extend(frame(b""));
         stream.extend(frame("zwölf".as_bytes()));
-        let mut reader = Reader::new(100);
+        let mut reader = RecordIoReader::new(100);
         let mut records = Vec::new();
         for byte in stream {
             reader.extend(&[byte]);
@@ -119,11 +122,11 @@ mod tests {
             "99999999999999999999999",
             "\n",
         ] {
-            let mut reader = Reader::new(100);
+            let mut reader = RecordIoReader::new(100);
             reader.extend(garbage.as_bytes());
             assert_eq!(reader.take(), Err(RecordError::NoLength), "{garbage}");
         }
-        let mut reader = Reader::new(100);
+        let mut reader = RecordIoReader::new(100);
         reader.extend(b"101\n");
         let too_long = RecordError::TooLong { len: 101, max: 100 };
         assert_eq!(reader.take(), Err(too_long));

@@ -60,9 +60,9 @@ pub struct Leaf<'a> {
     pub hosts: &'a [String],
 }
 
-struct PublicKey<'a>(&'a [u8]);
+struct LeafPublicKey<'a>(&'a [u8]);
 
-impl PublicKeyData for PublicKey<'_> {
+impl PublicKeyData for LeafPublicKey<'_> {
     fn der_bytes(&self) -> &[u8] {
         self.0
     }
@@ -155,8 +155,8 @@ impl Authority {
             ExtendedKeyUsagePurpose::ClientAuth,
         ];
         params.use_authority_key_identifier_extension = true;
-        date(&mut params, now, life)?;
-        let signed = params.signed_by(&PublicKey(leaf.public_key), &self.issuer(now)?)?;
+        set_validity(&mut params, now, life)?;
+        let signed = params.signed_by(&LeafPublicKey(leaf.public_key), &self.issuer(now)?)?;
         Ok(signed.der().clone())
     }
 
@@ -165,7 +165,7 @@ impl Authority {
     /// # Errors
     /// The key cannot sign.
     pub fn request(&self) -> Result<String, AuthorityError> {
-        let request = names(&self.id, &self.key).serialize_request(&self.key)?;
+        let request = ca_params(&self.id, &self.key).serialize_request(&self.key)?;
         Ok(request.pem()?)
     }
 
@@ -191,7 +191,7 @@ impl Authority {
         let top = others.last().unwrap_or(first);
         let probe = Identity {
             cluster: "probe".to_owned(),
-            kind: crate::Kind::User,
+            kind: crate::PrincipalKind::User,
             name: "probe".to_owned(),
         };
         let leaf = Leaf {
@@ -200,7 +200,7 @@ impl Authority {
             hosts: &[],
         };
         let signed = self.sign(&leaf, now, LEAF_LIFE)?;
-        crate::verify::leads_to(&signed, chain, top, now).map_err(|why| {
+        crate::verify::verify_chain(&signed, chain, top, now).map_err(|why| {
             wrong(&format!(
                 "does not let this CA sign certificates ({why}); it must be a CA certificate \
                  (CA:TRUE), keep the name in the request, be valid today, and be followed by its \
@@ -226,12 +226,12 @@ impl Authority {
 }
 
 fn params(id: &str, key: &KeyPair, now: Timestamp) -> Result<CertificateParams, AuthorityError> {
-    let mut params = names(id, key);
-    date(&mut params, now, ROOT_LIFE)?;
+    let mut params = ca_params(id, key);
+    set_validity(&mut params, now, ROOT_LIFE)?;
     Ok(params)
 }
 
-fn names(id: &str, key: &KeyPair) -> CertificateParams {
+fn ca_params(id: &str, key: &KeyPair) -> CertificateParams {
     let mut params = CertificateParams::default();
     // The key identifier is computed as other CAs do, because clients compare it if one of them
     // signs this CA.
@@ -248,7 +248,7 @@ fn names(id: &str, key: &KeyPair) -> CertificateParams {
 
 /// Sets the validity period and a random serial number. The library would derive the serial from
 /// the key, which a renewal may keep.
-fn date(
+fn set_validity(
     params: &mut CertificateParams,
     now: Timestamp,
     life: Duration,

@@ -24,10 +24,10 @@ use webpki::EndEntityCert;
 
 use crate::authority::AuthorityError;
 use crate::clock;
-use crate::identity::{Identity, Kind};
+use crate::identity::{Identity, PrincipalKind};
 use crate::site;
 use crate::tickets::Tickets;
-use crate::verify::{Anybody, Servers, Trust, fingerprint};
+use crate::verify::{DeferredClientVerifier, ServerIdentityVerifier, ServerTrust, fingerprint};
 
 /// The environment variable that names the file, for programs that have no flag for it.
 pub const VARIABLE: &str = "ALLOT_CREDENTIALS";
@@ -216,13 +216,13 @@ impl Material {
     /// # Errors
     /// Any I/O error.
     pub fn write(&self, file: &Path) -> std::io::Result<()> {
-        let folder = file.parent().filter(|f| !f.as_os_str().is_empty());
-        let folder = folder.unwrap_or_else(|| Path::new("."));
-        std::fs::create_dir_all(folder)?;
+        let directory = file.parent().filter(|f| !f.as_os_str().is_empty());
+        let directory = directory.unwrap_or_else(|| Path::new("."));
+        std::fs::create_dir_all(directory)?;
         // Concurrent commands may write at the same time.
         let mut unfinished = tempfile::Builder::new()
             .prefix(".credentials-")
-            .tempfile_in(folder)?;
+            .tempfile_in(directory)?;
         unfinished.write_all(self.to_pem().as_bytes())?;
         if let Ok(old) = std::fs::metadata(file) {
             // Root may renew a component's file. Others cannot change the owner, and need not.
@@ -230,13 +230,13 @@ impl Material {
         }
         unfinished.as_file().sync_all()?;
         unfinished.persist(file)?;
-        File::open(folder)?.sync_all()
+        File::open(directory)?.sync_all()
     }
 }
 
 /// The credentials, with the TLS configurations built from them.
 #[derive(Debug, Clone)]
-struct Loaded {
+struct LoadedCredentials {
     material: Material,
     server: Option<Arc<ServerConfig>>,
     /// One for each kind of server.
@@ -257,9 +257,12 @@ pub(crate) fn provider() -> Arc<CryptoProvider> {
     Arc::clone(PROVIDER.get_or_init(make))
 }
 
-fn client(trust: Trust, shows: Option<&Material>) -> Result<Arc<ClientConfig>, rustls::Error> {
+fn client(
+    trust: ServerTrust,
+    presented: Option<&Material>,
+) -> Result<Arc<ClientConfig>, rustls::Error> {
     let provider = provider();
-    let verifier = Servers {
+    let verifier = ServerIdentityVerifier {
         trust,
         provider: Arc::clone(&provider),
     };
@@ -267,7 +270,7 @@ fn client(trust: Trust, shows: Option<&Material>) -> Result<Arc<ClientConfig>, r
         .with_safe_default_protocol_versions()?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier));
-    let mut config = match shows {
+    let mut config = match presented {
         Some(material) => config.with_client_auth_cert(material.chain.clone(), key(material))?,
         None => config.with_no_client_auth(),
     };
@@ -279,25 +282,27 @@ fn key(material: &Material) -> PrivateKeyDer<'static> {
     PrivateKeyDer::from(PrivatePkcs8KeyDer::from(material.key.clone()))
 }
 
-impl Loaded {
+impl LoadedCredentials {
     fn new(material: Material, tickets: &Tickets) -> Result<Self, CredentialsError> {
-        let shows = (!material.key.is_empty()).then_some(&material);
-        let server = shows.map(|material| {
+        let presented = (!material.key.is_empty()).then_some(&material);
+        let server = presented.map(|material| {
             // The chain includes the CA, because enrolling clients know only its fingerprint.
             let chain = material.chain.iter().chain(&material.roots).cloned();
             let own = CertifiedKey::from_der(chain.collect(), key(material), &provider())?;
             let mut config = ServerConfig::builder_with_provider(provider())
                 .with_safe_default_protocol_versions()?
-                .with_client_cert_verifier(Arc::new(Anybody(provider())))
-                .with_cert_resolver(Arc::new(site::Shown(Some(Arc::new(own)))));
+                .with_client_cert_verifier(Arc::new(DeferredClientVerifier(provider())))
+                .with_cert_resolver(Arc::new(site::ServerCertificateResolver(Some(Arc::new(
+                    own,
+                )))));
             config.alpn_protocols = site::PROTOCOLS.map(<[u8]>::to_vec).into();
             config.ticketer = Arc::new(tickets.clone());
             config.send_tls13_tickets = 1;
             Ok::<_, rustls::Error>(Arc::new(config))
         });
         let roots: Arc<[_]> = material.roots.clone().into();
-        let of = |kind| client(Trust::Roots(Arc::clone(&roots), kind), shows);
-        let [a, b, c, d] = Kind::ALL;
+        let of = |kind| client(ServerTrust::Roots(Arc::clone(&roots), kind), presented);
+        let [a, b, c, d] = PrincipalKind::ALL;
         Ok(Self {
             server: server.transpose()?,
             clients: [of(a)?, of(b)?, of(c)?, of(d)?],
@@ -309,11 +314,11 @@ impl Loaded {
 /// Holds a process' certificate and trusted CAs. Clones share them.
 #[derive(Debug, Clone, Default)]
 pub struct Credentials {
-    held: Arc<RwLock<Option<Arc<Loaded>>>>,
+    held: Arc<RwLock<Option<Arc<LoadedCredentials>>>>,
     /// The file to which renewed credentials are written.
     file: Option<Arc<PathBuf>>,
     /// A task is renewing them.
-    are_kept: Arc<AtomicBool>,
+    has_renewer: Arc<AtomicBool>,
     /// The host names to request in a renewal.
     hosts: Arc<RwLock<Vec<String>>>,
     /// Counts installations, so that open connections notice one without taking the lock.
@@ -323,9 +328,12 @@ pub struct Credentials {
 
 /// A guard whose holder is responsible for renewing the credentials.
 #[derive(Debug)]
-pub struct Keeping(Arc<AtomicBool>);
+pub struct RenewalGuard(Arc<AtomicBool>);
 
-impl Drop for Keeping {
+/// The former name of [`RenewalGuard`].
+pub use self::RenewalGuard as Keeping;
+
+impl Drop for RenewalGuard {
     fn drop(&mut self) {
         self.0.store(false, Ordering::Relaxed);
     }
@@ -400,7 +408,7 @@ impl Credentials {
     /// # Errors
     /// The material cannot be used. The previous credentials stay in use.
     pub fn install(&self, material: Material) -> Result<(), CredentialsError> {
-        let loaded = Arc::new(Loaded::new(material, &self.tickets)?);
+        let loaded = Arc::new(LoadedCredentials::new(material, &self.tickets)?);
         *self.held.write().unwrap_or_else(PoisonError::into_inner) = Some(loaded);
         self.installations.fetch_add(1, Ordering::Release);
         Ok(())
@@ -487,7 +495,7 @@ impl Credentials {
         self.installations.load(Ordering::Acquire)
     }
 
-    fn held(&self) -> Option<Arc<Loaded>> {
+    fn held(&self) -> Option<Arc<LoadedCredentials>> {
         self.held
             .read()
             .unwrap_or_else(PoisonError::into_inner)
@@ -496,9 +504,9 @@ impl Credentials {
 
     /// Claims the job of renewing the credentials until the guard is dropped. `None` if another
     /// task has it.
-    pub fn keeping(&self) -> Option<Keeping> {
-        let were_kept = self.are_kept.swap(true, Ordering::Relaxed);
-        (!were_kept).then(|| Keeping(Arc::clone(&self.are_kept)))
+    pub fn keeping(&self) -> Option<RenewalGuard> {
+        let were_kept = self.has_renewer.swap(true, Ordering::Relaxed);
+        (!were_kept).then(|| RenewalGuard(Arc::clone(&self.has_renewer)))
     }
 
     /// Shares TLS session tickets: servers with the same secret resume each other's sessions.
@@ -541,9 +549,9 @@ impl Credentials {
         Some((held.server.clone()?, held.material.roots.clone()))
     }
 
-    pub(crate) fn client(&self, kind: Kind) -> Option<Arc<ClientConfig>> {
+    pub(crate) fn client(&self, kind: PrincipalKind) -> Option<Arc<ClientConfig>> {
         let held = self.held()?;
-        let at = Kind::ALL.iter().position(|k| *k == kind)?;
+        let at = PrincipalKind::ALL.iter().position(|k| *k == kind)?;
         held.clients.get(at).cloned()
     }
 }
@@ -555,6 +563,6 @@ static OF_PROCESS: OnceLock<Result<Credentials, CredentialsError>> = OnceLock::n
 ///
 /// # Errors
 /// The TLS library rejects the configuration.
-pub(crate) fn newcomer(fingerprint: &str) -> Result<Arc<ClientConfig>, CredentialsError> {
-    Ok(client(Trust::Fingerprint(fingerprint.into()), None)?)
+pub(crate) fn enrollment_config(fingerprint: &str) -> Result<Arc<ClientConfig>, CredentialsError> {
+    Ok(client(ServerTrust::Fingerprint(fingerprint.into()), None)?)
 }

@@ -14,49 +14,49 @@ use tokio::sync::oneshot;
 /// Above the thousand listeners that *services* is measured with.
 const PER_ADDRESS_MAX: usize = 1024;
 /// If a process may open only few files, one address gets this fraction of them.
-const PART_OF_FILES: u64 = 8;
+const OPEN_FILES_DIVISOR: u64 = 8;
 
 /// The limiter for one kind of connection.
 #[derive(Debug, Clone)]
-pub(crate) struct Crowd {
+pub(crate) struct ConnectionLimiter {
     kind: &'static str,
     per_address_max: usize,
-    places: Arc<Mutex<Places>>,
+    places: Arc<Mutex<ConnectionSlots>>,
 }
 
 #[derive(Debug, Default)]
-struct Places {
-    n_given: u64,
-    by_address: BTreeMap<IpAddr, Held>,
+struct ConnectionSlots {
+    n_issued: u64,
+    by_address: BTreeMap<IpAddr, AddressSlots>,
 }
 
 #[derive(Debug, Default)]
-struct Held {
+struct AddressSlots {
     by_age: BTreeMap<u64, oneshot::Sender<()>>,
     was_logged: bool,
 }
 
 /// The connection that is closed when an address has reached its limit.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Yields {
+pub(crate) enum EvictionOrder {
     Oldest,
     Newest,
 }
 
 /// One connection's slot. It counts until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Place {
-    crowd: Crowd,
+pub(crate) struct ConnectionSlot {
+    limiter: ConnectionLimiter,
     address: IpAddr,
     number: u64,
-    kept: oneshot::Receiver<()>,
+    eviction: oneshot::Receiver<()>,
 }
 
-impl Crowd {
+impl ConnectionLimiter {
     /// `kind` is for the log.
     pub(crate) fn new(kind: &'static str) -> Self {
         let files = getrlimit(Resource::RLIMIT_NOFILE).map_or(u64::MAX, |(soft, _)| soft);
-        let part = usize::try_from(files / PART_OF_FILES).unwrap_or(usize::MAX);
+        let part = usize::try_from(files / OPEN_FILES_DIVISOR).unwrap_or(usize::MAX);
         Self {
             kind,
             per_address_max: part.clamp(1, PER_ADDRESS_MAX),
@@ -64,19 +64,19 @@ impl Crowd {
         }
     }
 
-    fn places(&self) -> MutexGuard<'_, Places> {
+    fn slots(&self) -> MutexGuard<'_, ConnectionSlots> {
         self.places.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Takes a slot. Returns `None` if there is no room and the newest connection is the one to
     /// close.
-    pub(crate) fn enter(&self, address: IpAddr, yields: Yields) -> Option<Place> {
+    pub(crate) fn acquire(&self, address: IpAddr, order: EvictionOrder) -> Option<ConnectionSlot> {
         let address = address.to_canonical();
         let is_local = address == Ipv4Addr::LOCALHOST || address == Ipv6Addr::LOCALHOST;
-        let mut places = self.places();
-        places.n_given += 1;
-        let number = places.n_given;
-        let held = places.by_address.entry(address).or_default();
+        let mut slots = self.slots();
+        slots.n_issued += 1;
+        let number = slots.n_issued;
+        let held = slots.by_address.entry(address).or_default();
         if held.by_age.len() >= self.per_address_max && !is_local {
             if !std::mem::replace(&mut held.was_logged, true) {
                 tracing::warn!(
@@ -87,36 +87,36 @@ impl Crowd {
                     self.kind,
                 );
             }
-            match yields {
-                Yields::Oldest => drop(held.by_age.pop_first()),
-                Yields::Newest => return None,
+            match order {
+                EvictionOrder::Oldest => drop(held.by_age.pop_first()),
+                EvictionOrder::Newest => return None,
             }
         }
-        let (keeps, kept) = oneshot::channel();
-        held.by_age.insert(number, keeps);
-        Some(Place {
-            crowd: self.clone(),
+        let (evict, eviction) = oneshot::channel();
+        held.by_age.insert(number, evict);
+        Some(ConnectionSlot {
+            limiter: self.clone(),
             address,
             number,
-            kept,
+            eviction,
         })
     }
 }
 
-impl Place {
+impl ConnectionSlot {
     /// Waits until a newer connection has taken this slot.
-    pub(crate) async fn lost(mut self) {
-        let _ = (&mut self.kept).await;
+    pub(crate) async fn evicted(mut self) {
+        let _ = (&mut self.eviction).await;
     }
 }
 
-impl Drop for Place {
+impl Drop for ConnectionSlot {
     fn drop(&mut self) {
-        let mut places = self.crowd.places();
-        if let Some(held) = places.by_address.get_mut(&self.address) {
+        let mut slots = self.limiter.slots();
+        if let Some(held) = slots.by_address.get_mut(&self.address) {
             held.by_age.remove(&self.number);
             if held.by_age.is_empty() {
-                places.by_address.remove(&self.address);
+                slots.by_address.remove(&self.address);
             }
         }
     }
@@ -129,10 +129,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_oldest_of_the_same_address_yields_and_nothing_stays_behind() {
-        let crowd = Crowd {
+    fn only_the_oldest_of_the_same_address_is_evicted_and_nothing_leaks() {
+        let crowd = ConnectionLimiter {
             per_address_max: 2,
-            ..Crowd::new("in a test")
+            ..ConnectionLimiter::new("in a test")
         };
         let addresses = [
             "10.0.0.2",
@@ -143,9 +143,13 @@ mod tests {
             "::1",
             "::1",
         ];
-        let places = addresses.map(|at| crowd.enter(at.parse().unwrap(), Yields::Oldest).unwrap());
-        let lost = places.map(|place| place.lost().now_or_never().is_some());
+        let slots = addresses.map(|at| {
+            crowd
+                .acquire(at.parse().unwrap(), EvictionOrder::Oldest)
+                .unwrap()
+        });
+        let lost = slots.map(|place| place.evicted().now_or_never().is_some());
         assert_eq!(lost, [false, true, false, false, false, false, false]);
-        assert!(crowd.places().by_address.is_empty());
+        assert!(crowd.slots().by_address.is_empty());
     }
 }

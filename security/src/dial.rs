@@ -21,8 +21,8 @@ use tokio_rustls::client::TlsStream;
 use tonic::codegen::{Service, http::Uri};
 use tonic::transport::{Channel, Endpoint};
 
-use crate::credentials::{Credentials, CredentialsError, newcomer};
-use crate::identity::Kind;
+use crate::credentials::{Credentials, CredentialsError, enrollment_config};
+use crate::identity::PrincipalKind;
 
 /// An established connection.
 #[derive(Debug)]
@@ -36,14 +36,14 @@ pub enum Stream {
 /// A connector to servers of one kind, for [`Endpoint`] and for hyper's client.
 #[derive(Debug, Clone)]
 pub struct Dial {
-    trust: Trust,
-    patience: Option<Duration>,
+    trust: DialTrust,
+    timeout: Option<Duration>,
 }
 
 #[derive(Debug, Clone)]
-enum Trust {
-    Held(Credentials, Kind),
-    Newcomer(Arc<ClientConfig>),
+enum DialTrust {
+    Credentials(Credentials, PrincipalKind),
+    Enrollment(Arc<ClientConfig>),
 }
 
 impl Credentials {
@@ -51,15 +51,15 @@ impl Credentials {
     ///
     /// # Errors
     /// An I/O or TLS error, or the reason why the server's identity was rejected.
-    pub async fn open(&self, kind: Kind, host: &str, port: u16) -> io::Result<Stream> {
-        open(self.client(kind), name_of(kind), host, port).await
+    pub async fn open(&self, kind: PrincipalKind, host: &str, port: u16) -> io::Result<Stream> {
+        open(self.client(kind), server_name(kind), host, port).await
     }
 
     /// A connector for clients that open their own connections.
-    pub fn dial(&self, kind: Kind) -> Dial {
+    pub fn dial(&self, kind: PrincipalKind) -> Dial {
         Dial {
-            trust: Trust::Held(self.clone(), kind),
-            patience: None,
+            trust: DialTrust::Credentials(self.clone(), kind),
+            timeout: None,
         }
     }
 
@@ -70,7 +70,7 @@ impl Credentials {
     pub fn connect<'a>(
         &self,
         endpoint: &'a Endpoint,
-        kind: Kind,
+        kind: PrincipalKind,
     ) -> BoxFuture<'a, Result<Channel, tonic::transport::Error>> {
         if self.are_there() {
             self.dial(kind).connect(endpoint)
@@ -94,8 +94,8 @@ impl Dial {
     /// The TLS library rejects the configuration.
     pub fn newcomer(fingerprint: &str) -> Result<Self, CredentialsError> {
         Ok(Self {
-            trust: Trust::Newcomer(newcomer(fingerprint)?),
-            patience: None,
+            trust: DialTrust::Enrollment(enrollment_config(fingerprint)?),
+            timeout: None,
         })
     }
 
@@ -109,8 +109,8 @@ impl Dial {
 
     /// Sets the connection timeout.
     #[must_use]
-    pub const fn within(mut self, patience: Duration) -> Self {
-        self.patience = Some(patience);
+    pub const fn within(mut self, timeout: Duration) -> Self {
+        self.timeout = Some(timeout);
         self
     }
 }
@@ -119,10 +119,10 @@ impl Dial {
 ///
 /// All masters share one name, because a session ticket is presented only to the name that issued
 /// it.
-const fn name_of(kind: Kind) -> Option<&'static str> {
+const fn server_name(kind: PrincipalKind) -> Option<&'static str> {
     match kind {
-        Kind::Master => Some("master"),
-        Kind::Agent | Kind::Program | Kind::User => None,
+        PrincipalKind::Master => Some("master"),
+        PrincipalKind::Agent | PrincipalKind::Program | PrincipalKind::User => None,
     }
 }
 
@@ -165,16 +165,18 @@ impl Service<Uri> for Dial {
 
     fn call(&mut self, uri: Uri) -> Self::Future {
         let (config, name) = match &self.trust {
-            Trust::Held(credentials, kind) => (credentials.client(*kind), name_of(*kind)),
-            Trust::Newcomer(config) => (Some(Arc::clone(config)), None),
+            DialTrust::Credentials(credentials, kind) => {
+                (credentials.client(*kind), server_name(*kind))
+            }
+            DialTrust::Enrollment(config) => (Some(Arc::clone(config)), None),
         };
-        let patience = self.patience.unwrap_or(Duration::MAX);
+        let timeout = self.timeout.unwrap_or(Duration::MAX);
         Box::pin(async move {
             let host = uri
                 .host()
                 .ok_or_else(|| io::Error::other("the address has no host"))?;
             let port = uri.port_u16().unwrap_or(80);
-            let opened = tokio::time::timeout(patience, open(config, name, host, port)).await;
+            let opened = tokio::time::timeout(timeout, open(config, name, host, port)).await;
             Ok(TokioIo::new(opened.map_err(|_| io::ErrorKind::TimedOut)??))
         })
     }

@@ -78,7 +78,7 @@ pub fn ask(
 
 /// A client with a connection pool.
 #[derive(Debug, Clone)]
-pub struct Pool(Client<Connector, Body>);
+pub struct Pool(Client<BoxedConnector, Body>);
 
 impl Pool {
     /// A client for members of the cluster, in HTTP/1.1.
@@ -88,7 +88,7 @@ impl Pool {
 
     /// A client for members of the cluster, with these `settings`.
     pub fn with(settings: &Builder, dial: Dial) -> Self {
-        Self(settings.build(Connector(Arc::new(move |uri| {
+        Self(settings.build(BoxedConnector(Arc::new(move |uri| {
             let connecting = dial.clone().call(uri);
             Box::pin(async { Ok(erased(connecting.await?.into_inner())) })
         }))))
@@ -101,7 +101,7 @@ impl Pool {
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
         let web = web.https_or_http().enable_http1().wrap_connector(tcp);
-        let connector = Connector(Arc::new(move |uri| {
+        let connector = BoxedConnector(Arc::new(move |uri| {
             let connecting = web.clone().call(uri);
             Box::pin(async { Ok(erased(TokioIo::new(connecting.await?))) })
         }));
@@ -121,9 +121,9 @@ fn erased(stream: impl Duplex + 'static) -> TokioIo<AnyStream> {
 type Connecting = BoxFuture<'static, Result<TokioIo<AnyStream>, BoxError>>;
 
 #[derive(Clone)]
-struct Connector(Arc<dyn Fn(Uri) -> Connecting + Send + Sync>);
+struct BoxedConnector(Arc<dyn Fn(Uri) -> Connecting + Send + Sync>);
 
-impl Service<Uri> for Connector {
+impl Service<Uri> for BoxedConnector {
     type Response = TokioIo<AnyStream>;
     type Error = BoxError;
     type Future = Connecting;

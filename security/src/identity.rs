@@ -8,7 +8,7 @@ pub const NAME_MAX: usize = 128;
 
 /// The kind of a principal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Kind {
+pub enum PrincipalKind {
     /// A master of the cluster.
     Master,
     /// An agent.
@@ -19,7 +19,10 @@ pub enum Kind {
     User,
 }
 
-impl Kind {
+/// The former name of [`PrincipalKind`].
+pub use self::PrincipalKind as Kind;
+
+impl PrincipalKind {
     /// All kinds.
     pub const ALL: [Self; 4] = [Self::Master, Self::Agent, Self::Program, Self::User];
 
@@ -34,13 +37,13 @@ impl Kind {
     }
 }
 
-impl fmt::Display for Kind {
+impl fmt::Display for PrincipalKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.as_str())
     }
 }
 
-impl FromStr for Kind {
+impl FromStr for PrincipalKind {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -55,7 +58,7 @@ pub struct Identity {
     /// The cluster whose CA issued the certificate.
     pub cluster: String,
     /// The kind of the principal.
-    pub kind: Kind,
+    pub kind: PrincipalKind,
     /// The name in the certificate. [`Self::principal`] is the name without its generation.
     pub name: String,
 }
@@ -135,10 +138,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_survives_its_certificate_and_nothing_else_does() {
+    fn only_valid_identities_round_trip_through_a_uri() {
         let alice = Identity {
             cluster: "c-1".to_owned(),
-            kind: Kind::User,
+            kind: PrincipalKind::User,
             name: "alice@lab.example".to_owned(),
         };
         assert_eq!(Identity::parse(&alice.to_uri()), Some(alice));

@@ -24,9 +24,9 @@ use tracing::debug;
 
 use crate::clock;
 use crate::credentials::Credentials;
-use crate::crowd::{Crowd, Place, Yields};
+use crate::crowd::{ConnectionLimiter, ConnectionSlot, EvictionOrder};
 use crate::identity::Identity;
-use crate::verify::{Worthless, identify};
+use crate::verify::{InvalidCertificate, identify};
 
 /// How long a client may take to send its first byte and complete the handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -36,18 +36,21 @@ const TLS_HANDSHAKE: u8 = 0x16;
 /// tasks.
 const READY_MAX: usize = 1024;
 /// After a failure to accept, such as too many open files.
-const PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The certificate that a client presented when it connected.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Certified {
+pub enum PeerCertificate {
     /// No certificate.
     Nobody,
     /// A certificate that was valid at that time.
     Somebody(Arc<Identity>),
     /// A certificate that was invalid.
-    Worthless(Arc<Worthless>),
+    Worthless(Arc<InvalidCertificate>),
 }
+
+/// The former name of [`PeerCertificate`].
+pub use self::PeerCertificate as Certified;
 
 /// The other end of a connection. It is attached to every request.
 #[derive(Debug, Clone)]
@@ -57,7 +60,7 @@ pub struct Peer {
     /// Whether the connection uses TLS.
     pub is_encrypted: bool,
     /// The client's certificate, if any.
-    pub certified: Certified,
+    pub certified: PeerCertificate,
 }
 
 /// A [`Peer`] and the server's socket of its connection.
@@ -72,17 +75,17 @@ pub struct PeerSocket {
 /// An accepted connection.
 #[derive(Debug)]
 pub struct Accepted {
-    stream: Either,
+    stream: AcceptedStream,
     peer: Peer,
     /// Its slot among the connections without a certificate.
-    place: Option<Place>,
+    slot: Option<ConnectionSlot>,
     /// For a peer with a certificate: this server's credentials, and which installation of them the
     /// certificate was last verified against.
     verified: Option<(Credentials, u64)>,
 }
 
 #[derive(Debug)]
-enum Either {
+enum AcceptedStream {
     Clear(TcpStream),
     Tls(Box<TlsStream<TcpStream>>),
 }
@@ -96,8 +99,8 @@ pub struct Incoming {
     sender: mpsc::Sender<Accepted>,
     /// Connections before their handshake. They are counted separately and the oldest is evicted,
     /// because otherwise a task could lock out the agent whose address it shares.
-    opening: Crowd,
-    uncertified: Crowd,
+    opening: ConnectionLimiter,
+    uncertified: ConnectionLimiter,
 }
 
 impl Incoming {
@@ -110,24 +113,24 @@ impl Incoming {
             credentials,
             ready,
             sender,
-            opening: Crowd::new("that have sent no data"),
-            uncertified: Crowd::new("without a certificate"),
+            opening: ConnectionLimiter::new("that have sent no data"),
+            uncertified: ConnectionLimiter::new("without a certificate"),
         }
     }
 
-    fn take(&self, stream: TcpStream, address: SocketAddr) -> Option<Accepted> {
+    fn start_accept(&self, stream: TcpStream, address: SocketAddr) -> Option<Accepted> {
         if let Err(error) = stream.set_nodelay(true) {
             debug!(%error, "a connection closed before it was set up");
             return None;
         }
         let clear = move |stream| Accepted {
-            stream: Either::Clear(stream),
-            place: None,
+            stream: AcceptedStream::Clear(stream),
+            slot: None,
             verified: None,
             peer: Peer {
                 address,
                 is_encrypted: false,
-                certified: Certified::Nobody,
+                certified: PeerCertificate::Nobody,
             },
         };
         let verified = (self.credentials.clone(), self.credentials.installations());
@@ -135,7 +138,7 @@ impl Incoming {
             return Some(clear(stream));
         };
         let (sender, uncertified) = (self.sender.clone(), self.uncertified.clone());
-        let place = self.opening.enter(address.ip(), Yields::Oldest)?;
+        let slot = self.opening.acquire(address.ip(), EvictionOrder::Oldest)?;
         tokio::spawn(async move {
             let opening = async {
                 let mut first = [0];
@@ -146,16 +149,16 @@ impl Incoming {
                     return Ok(clear(stream));
                 }
                 let stream = TlsAcceptor::from(config).accept(stream).await?;
-                let shown = stream.get_ref().1.peer_certificates();
-                let certified = match shown.map(|chain| identify(chain, &roots, clock::now())) {
-                    None => Certified::Nobody,
-                    Some(Ok(identity)) => Certified::Somebody(Arc::new(identity)),
-                    Some(Err(why)) => Certified::Worthless(Arc::new(why)),
+                let presented = stream.get_ref().1.peer_certificates();
+                let certified = match presented.map(|chain| identify(chain, &roots, clock::now())) {
+                    None => PeerCertificate::Nobody,
+                    Some(Ok(identity)) => PeerCertificate::Somebody(Arc::new(identity)),
+                    Some(Err(why)) => PeerCertificate::Worthless(Arc::new(why)),
                 };
                 Ok(Accepted {
-                    stream: Either::Tls(Box::new(stream)),
-                    verified: matches!(certified, Certified::Somebody(_)).then_some(verified),
-                    place: None,
+                    stream: AcceptedStream::Tls(Box::new(stream)),
+                    verified: matches!(certified, PeerCertificate::Somebody(_)).then_some(verified),
+                    slot: None,
                     peer: Peer {
                         address,
                         is_encrypted: true,
@@ -165,7 +168,7 @@ impl Incoming {
             };
             let opened = tokio::select! {
                 opened = tokio::time::timeout(HANDSHAKE_TIMEOUT, opening) => opened,
-                () = place.lost() => return,
+                () = slot.evicted() => return,
             };
             let mut accepted = match opened {
                 Ok(Ok(accepted)) => accepted,
@@ -174,9 +177,9 @@ impl Incoming {
                 }
                 Err(_) => return debug!(%address, "a connection's handshake timed out"),
             };
-            if !matches!(accepted.peer.certified, Certified::Somebody(_)) {
-                accepted.place = uncertified.enter(address.ip(), Yields::Newest);
-                if accepted.place.is_none() {
+            if !matches!(accepted.peer.certified, PeerCertificate::Somebody(_)) {
+                accepted.slot = uncertified.acquire(address.ip(), EvictionOrder::Newest);
+                if accepted.slot.is_none() {
                     return;
                 }
             }
@@ -193,7 +196,7 @@ impl Incoming {
         loop {
             match self.listener.poll_accept(context) {
                 Poll::Ready(Ok((stream, address))) => {
-                    if let Some(accepted) = self.take(stream, address) {
+                    if let Some(accepted) = self.start_accept(stream, address) {
                         return Poll::Ready(Ok(accepted));
                     }
                 }
@@ -225,7 +228,7 @@ impl axum::serve::Listener for Incoming {
                 }
                 Err(error) => {
                     debug!(%error, "cannot accept a connection");
-                    tokio::time::sleep(PAUSE).await;
+                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 }
             }
         }
@@ -240,7 +243,7 @@ impl Accepted {
     /// Fails once the CA of the peer's certificate has been retired. A peer that has renewed since
     /// it connected reconnects with its new certificate.
     fn check_authority(&mut self) -> io::Result<()> {
-        let (Some((credentials, checked)), Either::Tls(stream)) =
+        let (Some((credentials, checked)), AcceptedStream::Tls(stream)) =
             (&mut self.verified, &self.stream)
         else {
             return Ok(());
@@ -251,7 +254,7 @@ impl Accepted {
         }
         if let (Some(chain), Some((_, roots))) =
             (stream.get_ref().1.peer_certificates(), credentials.server())
-            && identify(chain, &roots, clock::now()) == Err(Worthless::Foreign)
+            && identify(chain, &roots, clock::now()) == Err(InvalidCertificate::Foreign)
         {
             let reason = "the CA of the peer's certificate was retired";
             return Err(io::Error::new(io::ErrorKind::ConnectionAborted, reason));
@@ -279,8 +282,8 @@ impl FromStream<IncomingStream<'_, Incoming>> for PeerSocket {
     fn connect_info(stream: IncomingStream<'_, Incoming>) -> Self {
         let accepted = stream.io();
         let socket = match &accepted.stream {
-            Either::Clear(socket) => socket,
-            Either::Tls(stream) => stream.get_ref().0,
+            AcceptedStream::Clear(socket) => socket,
+            AcceptedStream::Tls(stream) => stream.get_ref().0,
         };
         Self {
             peer: accepted.peer.clone(),
@@ -298,8 +301,8 @@ impl AsyncRead for Accepted {
         let this = self.get_mut();
         this.check_authority()?;
         match &mut this.stream {
-            Either::Clear(stream) => Pin::new(stream).poll_read(context, into),
-            Either::Tls(stream) => Pin::new(stream).poll_read(context, into),
+            AcceptedStream::Clear(stream) => Pin::new(stream).poll_read(context, into),
+            AcceptedStream::Tls(stream) => Pin::new(stream).poll_read(context, into),
         }
     }
 }
@@ -311,8 +314,8 @@ impl AsyncWrite for Accepted {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         match &mut self.get_mut().stream {
-            Either::Clear(stream) => Pin::new(stream).poll_write(context, bytes),
-            Either::Tls(stream) => Pin::new(stream).poll_write(context, bytes),
+            AcceptedStream::Clear(stream) => Pin::new(stream).poll_write(context, bytes),
+            AcceptedStream::Tls(stream) => Pin::new(stream).poll_write(context, bytes),
         }
     }
 
@@ -322,29 +325,29 @@ impl AsyncWrite for Accepted {
         bytes: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         match &mut self.get_mut().stream {
-            Either::Clear(stream) => Pin::new(stream).poll_write_vectored(context, bytes),
-            Either::Tls(stream) => Pin::new(stream).poll_write_vectored(context, bytes),
+            AcceptedStream::Clear(stream) => Pin::new(stream).poll_write_vectored(context, bytes),
+            AcceptedStream::Tls(stream) => Pin::new(stream).poll_write_vectored(context, bytes),
         }
     }
 
     fn is_write_vectored(&self) -> bool {
         match &self.stream {
-            Either::Clear(stream) => stream.is_write_vectored(),
-            Either::Tls(stream) => stream.is_write_vectored(),
+            AcceptedStream::Clear(stream) => stream.is_write_vectored(),
+            AcceptedStream::Tls(stream) => stream.is_write_vectored(),
         }
     }
 
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut self.get_mut().stream {
-            Either::Clear(stream) => Pin::new(stream).poll_flush(context),
-            Either::Tls(stream) => Pin::new(stream).poll_flush(context),
+            AcceptedStream::Clear(stream) => Pin::new(stream).poll_flush(context),
+            AcceptedStream::Tls(stream) => Pin::new(stream).poll_flush(context),
         }
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut self.get_mut().stream {
-            Either::Clear(stream) => Pin::new(stream).poll_shutdown(context),
-            Either::Tls(stream) => Pin::new(stream).poll_shutdown(context),
+            AcceptedStream::Clear(stream) => Pin::new(stream).poll_shutdown(context),
+            AcceptedStream::Tls(stream) => Pin::new(stream).poll_shutdown(context),
         }
     }
 }

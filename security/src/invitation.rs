@@ -10,7 +10,7 @@ use std::str::FromStr;
 use crate::authority::{AuthorityError, random_hex};
 
 /// The prefix of every token. The number is the format's version.
-const BEGIN: &str = "ALLOT-1-";
+const PREFIX: &str = "ALLOT-1-";
 const ID_LEN: usize = 8;
 const SECRET_LEN: usize = 32;
 const FINGERPRINT_LEN: usize = 64;
@@ -50,8 +50,8 @@ impl Invitation {
 
     /// Whether a text looks like a token, even a damaged one.
     pub fn is_meant(text: &str) -> bool {
-        let begin = text.trim().get(..BEGIN.len() - 2);
-        begin.is_some_and(|begin| begin.eq_ignore_ascii_case(&BEGIN[..BEGIN.len() - 2]))
+        let begin = text.trim().get(..PREFIX.len() - 2);
+        begin.is_some_and(|begin| begin.eq_ignore_ascii_case(&PREFIX[..PREFIX.len() - 2]))
     }
 }
 
@@ -64,7 +64,7 @@ impl fmt::Display for Invitation {
             masters,
         } = self;
         let masters = masters.join(",");
-        write!(f, "{BEGIN}{fingerprint}-{id}-{secret}@{masters}")
+        write!(f, "{PREFIX}{fingerprint}-{id}-{secret}@{masters}")
     }
 }
 
@@ -88,7 +88,7 @@ impl FromStr for Invitation {
             "the token is truncated or mistyped; copy the whole token, from ALLOT-1- to the port"
                 .to_owned()
         };
-        let Some(rest) = token.strip_prefix(&BEGIN.to_ascii_lowercase()) else {
+        let Some(rest) = token.strip_prefix(&PREFIX.to_ascii_lowercase()) else {
             return Err(
                 "the token is from a later version of Allotment; install that version".to_owned(),
             );
@@ -131,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_read_as_it_was_printed_and_damage_is_named() {
+    fn a_token_round_trips_and_damage_is_reported() {
         let masters = vec!["a:5050".to_owned(), "b:5050".to_owned()];
         let made = Invitation::make("ab".repeat(32), masters).unwrap();
         let text = made.to_string();

@@ -39,10 +39,14 @@ pub mod teams;
 mod tickets;
 pub mod verify;
 
+/// The former name of [`PeerCertificate`].
+pub use self::PeerCertificate as Certified;
+/// The former name of [`PrincipalKind`].
+pub use self::PrincipalKind as Kind;
 pub use authority::{Authority, Leaf};
 pub use credentials::Credentials;
-pub use identity::{Identity, Kind};
-pub use incoming::{Accepted, Certified, Incoming, Peer};
+pub use identity::{Identity, PrincipalKind};
+pub use incoming::{Accepted, Incoming, Peer, PeerCertificate};
 pub use invitation::Invitation;
 pub use rights::{Caller, Denied, Grant, Object, Right};
 pub use site::SiteCertificate;

@@ -8,7 +8,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use crate::identity::{Identity, Kind};
+use crate::identity::{Identity, PrincipalKind};
 
 /// The name of every unauthenticated caller.
 pub const ANONYMOUS: &str = "anonymous";
@@ -150,7 +150,7 @@ impl FromStr for Grant {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Caller {
     /// The caller's kind and name. `None` if the caller is anonymous.
-    identity: Option<(Kind, String)>,
+    identity: Option<(PrincipalKind, String)>,
     /// `None` if permissions are not checked.
     grants: Option<Vec<Grant>>,
 }
@@ -162,8 +162,8 @@ pub struct Denied(String);
 
 impl Denied {
     /// A denial for a reason other than a missing permission.
-    pub fn because(sentence: impl Into<String>) -> Self {
-        Self(sentence.into())
+    pub fn because(message: impl Into<String>) -> Self {
+        Self(message.into())
     }
 }
 
@@ -185,7 +185,7 @@ impl Caller {
     }
 
     /// An authenticated caller.
-    pub fn new(kind: Kind, name: impl Into<String>, grants: Vec<Grant>) -> Self {
+    pub fn new(kind: PrincipalKind, name: impl Into<String>, grants: Vec<Grant>) -> Self {
         Self {
             identity: Some((kind, name.into())),
             grants: Some(grants),
@@ -203,7 +203,7 @@ impl Caller {
     }
 
     /// The caller's kind, if authenticated.
-    pub fn kind(&self) -> Option<Kind> {
+    pub fn kind(&self) -> Option<PrincipalKind> {
         self.identity.as_ref().map(|(kind, _)| *kind)
     }
 
@@ -235,11 +235,11 @@ impl Caller {
         }
         let missing = match object {
             // A grant for `*` would be one for the whole cluster.
-            Object::Role("*") => return Err(self.lacks_default_role(right)),
+            Object::Role("*") => return Err(self.missing_default_role(right)),
             Object::Cluster | Object::Something => right.as_str().to_owned(),
             Object::Role(at) | Object::App(at) => format!("{}:{at}", right.as_str()),
         };
-        Err(self.lacks(&missing))
+        Err(self.missing_permission(&missing))
     }
 
     /// Whether the caller may run tasks as this Unix user. Their own name and their team's account
@@ -269,7 +269,7 @@ impl Caller {
                  your own Unix user instead"
             )));
         }
-        Err(self.lacks(&format!("as:{user}")))
+        Err(self.missing_permission(&format!("as:{user}")))
     }
 
     /// Whether the caller has lost a permission that `earlier` had.
@@ -286,9 +286,9 @@ impl Caller {
         })
     }
 
-    fn lacks_default_role(&self, right: Right) -> Denied {
+    fn missing_default_role(&self, right: Right) -> Denied {
         if self.identity.is_none() {
-            return self.lacks(right.as_str());
+            return self.missing_permission(right.as_str());
         }
         let roles: Vec<&str> = self.roles().collect();
         let fix = match roles.as_slice() {
@@ -304,7 +304,7 @@ impl Caller {
         ))
     }
 
-    fn lacks(&self, missing: &str) -> Denied {
+    fn missing_permission(&self, missing: &str) -> Denied {
         Denied(match &self.identity {
             Some((kind, name)) => format!(
                 "{kind} {name} lacks the permission {missing}; an administrator can grant it \
@@ -333,11 +333,11 @@ mod tests {
 
     fn alice(grants: &str) -> Caller {
         let grants = grants.split(' ').map(|grant| grant.parse().unwrap());
-        Caller::new(Kind::User, "alice", grants.collect())
+        Caller::new(PrincipalKind::User, "alice", grants.collect())
     }
 
     #[test]
-    fn a_right_holds_for_whole_segments_below_and_brings_those_before_it() {
+    fn a_permission_covers_whole_segments_below_and_includes_lower_levels() {
         let alice = alice("run:eng run:/shop view");
         assert!(alice.can(Right::Run, Object::Role("eng")));
         assert!(alice.can(Right::View, Object::Role("eng/web")));
@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_names_the_right_and_who_grants_it() {
+    fn a_denial_names_the_permission_and_who_grants_it() {
         let denied = alice("view").may(Right::Run, Object::Role("eng"));
         let denied = denied.unwrap_err().to_string();
         assert!(
@@ -375,7 +375,7 @@ mod tests {
 
     #[test]
     fn root_is_granted_by_name_or_with_everything() {
-        let mut root = Caller::new(Kind::User, "root", vec!["run".parse().unwrap()]);
+        let mut root = Caller::new(PrincipalKind::User, "root", vec!["run".parse().unwrap()]);
         assert!(root.may_run_as("root").is_err());
         assert_eq!(alice("run").may_run_as("alice"), Ok(()));
         assert!(alice("run").may_run_as("bob").is_err());
@@ -386,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn rights_are_read_as_they_are_shown() {
+    fn permissions_round_trip_through_text() {
         for text in [
             "view",
             "run:eng/web",

@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_sealed_opens_with_its_secret_and_name_alone() {
+    fn a_sealed_value_opens_only_with_its_secret_and_name() {
         let seal = Seal::of("a secret of the masters").unwrap();
         let sealed = seal.close("authority", b"key").unwrap();
         assert_eq!(seal.open("authority", &sealed).unwrap(), b"key");
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_is_known_by_its_hash() {
+    fn a_secret_is_verified_by_its_hash() {
         let kept = hash("word");
         assert!(is_of("word", &kept));
         assert!(!is_of("Word", &kept) && !is_of("word", &kept[1..]) && !is_of("word", &[]));

@@ -174,7 +174,7 @@ pub fn sign(
         region,
         service,
     };
-    let request = canonical::Request {
+    let request = canonical::CanonicalRequest {
         method: &head.method,
         uri: &head.uri,
         headers: &head.headers,
@@ -315,7 +315,7 @@ impl<'a> Signature<'a> {
         uri: &Uri,
         body: &[u8],
     ) -> Result<(), Rejected> {
-        let request = canonical::Request {
+        let request = canonical::CanonicalRequest {
             method,
             uri,
             headers: self.headers,

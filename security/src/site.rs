@@ -22,12 +22,15 @@ pub(crate) const PROTOCOL: &[u8] = b"allot";
 /// The protocols that all servers support.
 pub(crate) const PROTOCOLS: [&[u8]; 3] = [b"h2", b"http/1.1", PROTOCOL];
 /// How often the files are reloaded, because external tools renew them.
-const LOOK_INTERVAL: Duration = Duration::from_secs(60);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(60);
 
-static SHOWN: RwLock<Option<Arc<CertifiedKey>>> = RwLock::new(None);
+static SITE_CERTIFICATE: RwLock<Option<Arc<CertifiedKey>>> = RwLock::new(None);
 
-fn shown() -> Option<Arc<CertifiedKey>> {
-    SHOWN.read().unwrap_or_else(PoisonError::into_inner).clone()
+fn site_certificate() -> Option<Arc<CertifiedKey>> {
+    SITE_CERTIFICATE
+        .read()
+        .unwrap_or_else(PoisonError::into_inner)
+        .clone()
 }
 
 /// The certificates in a file, in PEM or a single one in DER.
@@ -82,13 +85,13 @@ impl SiteCertificate {
     /// # Errors
     /// The files do not contain a certificate with its key.
     pub async fn show(self) -> Result<(), CredentialsError> {
-        let looked = self.look().await?;
-        install(looked);
+        let loaded = self.load().await?;
+        install(loaded);
         tokio::spawn(async move {
             loop {
-                tokio::time::sleep(LOOK_INTERVAL).await;
-                match self.look().await {
-                    Ok(looked) => install(looked),
+                tokio::time::sleep(RELOAD_INTERVAL).await;
+                match self.load().await {
+                    Ok(loaded) => install(loaded),
                     Err(reason) => {
                         warn!(%reason, "cannot reload the certificate; still serving the previous one")
                     }
@@ -98,27 +101,29 @@ impl SiteCertificate {
         Ok(())
     }
 
-    async fn look(&self) -> Result<CertifiedKey, CredentialsError> {
-        let asked = self.clone();
-        let read = tokio::task::spawn_blocking(move || asked.read()).await;
+    async fn load(&self) -> Result<CertifiedKey, CredentialsError> {
+        let files = self.clone();
+        let read = tokio::task::spawn_blocking(move || files.read()).await;
         read.map_err(|died| CredentialsError::because(died.to_string()))?
     }
 }
 
 fn install(certified: CertifiedKey) {
-    *SHOWN.write().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(certified));
+    *SITE_CERTIFICATE
+        .write()
+        .unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(certified));
 }
 
 /// Presents the cluster's certificate to its processes, and the operator's, if there is one, to
 /// other clients.
 #[derive(Debug)]
-pub(crate) struct Shown(pub(crate) Option<Arc<CertifiedKey>>);
+pub(crate) struct ServerCertificateResolver(pub(crate) Option<Arc<CertifiedKey>>);
 
-impl ResolvesServerCert for Shown {
+impl ResolvesServerCert for ServerCertificateResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let mut offered = hello.alpn().into_iter().flatten();
         let is_of_a_cluster = offered.any(|protocol| protocol == PROTOCOL);
-        let site = shown().filter(|_| !is_of_a_cluster);
+        let site = site_certificate().filter(|_| !is_of_a_cluster);
         site.or_else(|| self.0.clone())
     }
 }
@@ -126,12 +131,12 @@ impl ResolvesServerCert for Shown {
 /// The TLS configuration of a process that belongs to no secured cluster. `None` if it serves no
 /// TLS.
 pub(crate) fn server() -> Option<Arc<ServerConfig>> {
-    shown()?;
+    site_certificate()?;
     let config = ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .ok()?
         .with_no_client_auth();
-    let mut config = config.with_cert_resolver(Arc::new(Shown(None)));
+    let mut config = config.with_cert_resolver(Arc::new(ServerCertificateResolver(None)));
     config.alpn_protocols = PROTOCOLS.map(<[u8]>::to_vec).into();
     Some(Arc::new(config))
 }

@@ -103,11 +103,11 @@ impl Caller {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Kind;
+    use crate::PrincipalKind;
 
     fn user(name: &str, grants: &str) -> Caller {
         let grants = grants.split(' ').map(|grant| grant.parse().unwrap());
-        Caller::new(Kind::User, name, grants.collect())
+        Caller::new(PrincipalKind::User, name, grants.collect())
     }
 
     #[test]

@@ -17,11 +17,11 @@ use webpki::{EndEntityCert, KeyUsage};
 
 use crate::authority::hex;
 use crate::clock;
-use crate::identity::{Identity, Kind};
+use crate::identity::{Identity, PrincipalKind};
 
 /// The reason why a certificate is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Worthless {
+pub enum InvalidCertificate {
     /// It has expired.
     #[error(
         "the certificate of {identity} expired at {} and the local time is {}; renew it, and \
@@ -68,17 +68,20 @@ pub enum Worthless {
     },
 }
 
+/// The former name of [`InvalidCertificate`].
+pub use self::InvalidCertificate as Worthless;
+
 /// Verifies a certificate chain and returns its identity.
 ///
 /// # Errors
-/// [`Worthless`], with both times if the reason is the validity period.
+/// [`InvalidCertificate`], with both times if the reason is the validity period.
 pub fn identify(
     chain: &[CertificateDer<'_>],
     roots: &[CertificateDer<'_>],
     now: Timestamp,
-) -> Result<Identity, Worthless> {
-    let strange = |error: webpki::Error| Worthless::Strange(error.to_string());
-    let (leaf, others) = chain.split_first().ok_or(Worthless::Foreign)?;
+) -> Result<Identity, InvalidCertificate> {
+    let strange = |error: webpki::Error| InvalidCertificate::Strange(error.to_string());
+    let (leaf, others) = chain.split_first().ok_or(InvalidCertificate::Foreign)?;
     let leaf = EndEntityCert::try_from(leaf).map_err(strange)?;
     let anchors: Result<Vec<_>, _> = roots.iter().map(webpki::anchor_from_trusted_cert).collect();
     let anchors = anchors.map_err(strange)?;
@@ -91,7 +94,7 @@ pub fn identify(
     let identity = || {
         let mut names = leaf.valid_uri_names();
         let identity = names.find_map(Identity::parse);
-        identity.ok_or_else(|| Worthless::Strange("it contains no identity".to_owned()))
+        identity.ok_or_else(|| InvalidCertificate::Strange("it contains no identity".to_owned()))
     };
     match check(UnixTime::since_unix_epoch(now.since(Timestamp::ZERO))) {
         Ok(()) => identity(),
@@ -100,14 +103,14 @@ pub fn identify(
             let before = UnixTime::since_unix_epoch(
                 std::time::Duration::from_secs(not_after.as_secs()).saturating_sub(SECOND),
             );
-            check(before).map_err(|_| Worthless::Foreign)?;
-            Err(Worthless::Expired {
+            check(before).map_err(|_| InvalidCertificate::Foreign)?;
+            Err(InvalidCertificate::Expired {
                 identity: identity()?,
                 ended: Timestamp::from_secs(not_after.as_secs()),
                 now,
             })
         }
-        Err(webpki::Error::CertNotValidYet { not_before, .. }) => Err(Worthless::NotYet {
+        Err(webpki::Error::CertNotValidYet { not_before, .. }) => Err(InvalidCertificate::NotYet {
             begins: Timestamp::from_secs(not_before.as_secs()),
             now,
         }),
@@ -115,7 +118,7 @@ pub fn identify(
             webpki::Error::UnknownIssuer
             | webpki::Error::InvalidSignatureForPublicKey
             | webpki::Error::UnsupportedSignatureAlgorithmForPublicKeyContext(_),
-        ) => Err(Worthless::Foreign),
+        ) => Err(InvalidCertificate::Foreign),
         Err(error) => Err(strange(error)),
     }
 }
@@ -123,7 +126,7 @@ pub fn identify(
 const SECOND: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// Checks whether a client that trusts only `top` accepts `leaf` with `chain`.
-pub(crate) fn leads_to(
+pub(crate) fn verify_chain(
     leaf: &CertificateDer<'_>,
     chain: &[CertificateDer<'_>],
     top: &CertificateDer<'_>,
@@ -157,44 +160,44 @@ pub fn fingerprint(certificate: &CertificateDer<'_>) -> Option<String> {
 
 /// The servers that a client trusts.
 #[derive(Debug, Clone)]
-pub(crate) enum Trust {
+pub(crate) enum ServerTrust {
     /// A server of this kind whose certificate one of these CAs signed.
-    Roots(Arc<[CertificateDer<'static>]>, Kind),
+    Roots(Arc<[CertificateDer<'static>]>, PrincipalKind),
     /// A master whose certificate the CA with this fingerprint signed.
     Fingerprint(Arc<str>),
 }
 
 /// Verifies servers by their identity, because addresses change and prove nothing.
 #[derive(Debug)]
-pub(crate) struct Servers {
-    pub(crate) trust: Trust,
+pub(crate) struct ServerIdentityVerifier {
+    pub(crate) trust: ServerTrust,
     pub(crate) provider: Arc<CryptoProvider>,
 }
 
-impl Trust {
-    fn check(&self, chain: &[CertificateDer<'_>]) -> Result<(), Worthless> {
+impl ServerTrust {
+    fn check(&self, chain: &[CertificateDer<'_>]) -> Result<(), InvalidCertificate> {
         let now = clock::now();
         let (identity, kind) = match self {
             Self::Roots(roots, kind) => (identify(chain, roots, now)?, *kind),
             Self::Fingerprint(wanted) => {
                 let mut known = chain.iter().skip(1);
                 let root = known.find(|c| fingerprint(c).as_deref() == Some(wanted));
-                let root = root.ok_or(Worthless::Foreign)?;
+                let root = root.ok_or(InvalidCertificate::Foreign)?;
                 let identity = identify(chain, std::slice::from_ref(root), now)?;
-                (identity, Kind::Master)
+                (identity, PrincipalKind::Master)
             }
         };
         if identity.kind == kind {
             return Ok(());
         }
-        Err(Worthless::Other {
+        Err(InvalidCertificate::Other {
             found: identity,
             expected: format!("a certificate of kind {kind}"),
         })
     }
 }
 
-impl ServerCertVerifier for Servers {
+impl ServerCertVerifier for ServerIdentityVerifier {
     fn verify_server_cert(
         &self,
         leaf: &CertificateDer<'_>,
@@ -206,7 +209,7 @@ impl ServerCertVerifier for Servers {
         let chain: Vec<CertificateDer<'_>> = std::iter::once(leaf).chain(others).cloned().collect();
         match self.trust.check(&chain) {
             Ok(()) => Ok(ServerCertVerified::assertion()),
-            Err(worthless) => Err(Error::General(worthless.to_string())),
+            Err(invalid) => Err(Error::General(invalid.to_string())),
         }
     }
 
@@ -238,9 +241,9 @@ impl ServerCertVerifier for Servers {
 
 /// Accepts any certificate whose key the client holds, and clients without a certificate.
 #[derive(Debug)]
-pub(crate) struct Anybody(pub(crate) Arc<CryptoProvider>);
+pub(crate) struct DeferredClientVerifier(pub(crate) Arc<CryptoProvider>);
 
-impl ClientCertVerifier for Anybody {
+impl ClientCertVerifier for DeferredClientVerifier {
     fn client_auth_mandatory(&self) -> bool {
         false
     }

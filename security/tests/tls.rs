@@ -11,9 +11,10 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use allotment_security::credentials::{Key, Material};
 use allotment_security::dial::{Dial, Stream};
-use allotment_security::verify::{Worthless, fingerprint};
+use allotment_security::verify::{InvalidCertificate, fingerprint};
 use allotment_security::{
-    Accepted, Authority, Certified, Credentials, Identity, Incoming, Kind, Leaf, Peer,
+    Accepted, Authority, Credentials, Identity, Incoming, Leaf, Peer, PeerCertificate,
+    PrincipalKind,
 };
 use allotment_types::Timestamp;
 use rustls::pki_types::CertificateDer;
@@ -32,7 +33,7 @@ fn now() -> Timestamp {
 
 fn signed(
     authority: &Authority,
-    kind: Kind,
+    kind: PrincipalKind,
     (begins, life): (Timestamp, Duration),
     between: Vec<CertificateDer<'static>>,
 ) -> Material {
@@ -57,7 +58,7 @@ fn signed(
     }
 }
 
-fn good(authority: &Authority, kind: Kind) -> Credentials {
+fn valid_credentials(authority: &Authority, kind: PrincipalKind) -> Credentials {
     let material = signed(authority, kind, (now(), DAY), Vec::new());
     Credentials::new(material).unwrap()
 }
@@ -93,53 +94,63 @@ async fn answers(stream: std::io::Result<Stream>) -> std::io::Result<()> {
 #[tokio::test]
 async fn both_sides_know_who_the_other_is() {
     let authority = Authority::make(now()).unwrap();
-    let (at, mut seen) = serve(good(&authority, Kind::Master)).await;
-    let agent = good(&authority, Kind::Agent);
-    answers(agent.open(Kind::Master, "127.0.0.1", at.port()).await)
-        .await
-        .unwrap();
+    let (at, mut seen) = serve(valid_credentials(&authority, PrincipalKind::Master)).await;
+    let agent = valid_credentials(&authority, PrincipalKind::Agent);
+    answers(
+        agent
+            .open(PrincipalKind::Master, "127.0.0.1", at.port())
+            .await,
+    )
+    .await
+    .unwrap();
     let peer = seen.recv().await.unwrap();
-    let Certified::Somebody(identity) = peer.certified else {
+    let PeerCertificate::Somebody(identity) = peer.certified else {
         panic!("{peer:?}")
     };
     assert_eq!(identity.to_string(), "agent somebody");
     assert!(peer.is_encrypted);
 
     // A server is accepted only if its certificate is of the expected kind.
-    let wrong = agent.open(Kind::Agent, "127.0.0.1", at.port()).await;
+    let wrong = agent
+        .open(PrincipalKind::Agent, "127.0.0.1", at.port())
+        .await;
     let wrong = wrong.unwrap_err().to_string();
     assert!(wrong.contains("identifies as master somebody"), "{wrong}");
 
     // A plaintext client connects anonymously, and gets the server's response.
     let clear = Credentials::none();
-    let stream = clear.open(Kind::Master, "127.0.0.1", at.port()).await;
+    let stream = clear
+        .open(PrincipalKind::Master, "127.0.0.1", at.port())
+        .await;
     let mut stream = stream.unwrap();
     stream.write_all(b"GET").await.unwrap();
     answers(Ok(stream)).await.unwrap();
     let peer = seen.recv().await.unwrap();
     assert_eq!(
         (peer.certified, peer.is_encrypted),
-        (Certified::Nobody, false)
+        (PeerCertificate::Nobody, false)
     );
 }
 
 #[tokio::test]
-async fn masters_of_one_secret_know_whom_another_one_knew() {
+async fn masters_with_one_secret_resume_each_others_sessions() {
     let authority = Authority::make(now()).unwrap();
-    let agent = good(&authority, Kind::Agent);
+    let agent = valid_credentials(&authority, PrincipalKind::Agent);
     let mut found = Vec::new();
     for secret in ["ours", "ours", "another one's"] {
-        let master = good(&authority, Kind::Master);
+        let master = valid_credentials(&authority, PrincipalKind::Master);
         master.share_tickets(secret);
         let (at, mut seen) = serve(master).await;
-        let opened = agent.open(Kind::Master, "127.0.0.1", at.port()).await;
+        let opened = agent
+            .open(PrincipalKind::Master, "127.0.0.1", at.port())
+            .await;
         let Stream::Tls(mut stream) = opened.unwrap() else {
             panic!("in the clear");
         };
         // The ticket arrives with the first byte.
         stream.read_exact(&mut [0]).await.unwrap();
         let who = seen.recv().await.unwrap().certified;
-        assert!(matches!(who, Certified::Somebody(who) if who.kind == Kind::Agent));
+        assert!(matches!(who, PeerCertificate::Somebody(who) if who.kind == PrincipalKind::Agent));
         found.push(stream.get_ref().1.handshake_kind().unwrap());
     }
     use rustls::HandshakeKind::{Full, Resumed};
@@ -147,10 +158,10 @@ async fn masters_of_one_secret_know_whom_another_one_knew() {
 }
 
 #[tokio::test]
-async fn a_newcomer_knows_the_authority_by_its_fingerprint_and_no_other() {
+async fn an_enrolling_client_accepts_only_the_ca_with_its_fingerprint() {
     let authority = Authority::make(now()).unwrap();
-    let (at, _seen) = serve(good(&authority, Kind::Master)).await;
-    let (agent, _) = serve(good(&authority, Kind::Agent)).await;
+    let (at, _seen) = serve(valid_credentials(&authority, PrincipalKind::Master)).await;
+    let (agent, _) = serve(valid_credentials(&authority, PrincipalKind::Agent)).await;
     let known = fingerprint(authority.certificate()).unwrap();
     let other = fingerprint(Authority::make(now()).unwrap().certificate()).unwrap();
     let mut reached = Vec::new();
@@ -170,9 +181,9 @@ async fn a_newcomer_knows_the_authority_by_its_fingerprint_and_no_other() {
 }
 
 #[tokio::test]
-async fn a_certificate_out_of_time_is_told_from_a_foreign_one() {
+async fn an_expired_certificate_is_distinguished_from_a_foreign_one() {
     let authority = Authority::make(now()).unwrap();
-    let (at, mut seen) = serve(good(&authority, Kind::Master)).await;
+    let (at, mut seen) = serve(valid_credentials(&authority, PrincipalKind::Master)).await;
     let expired = (now() - 3 * DAY, DAY);
     let future = (now() + DAY, DAY);
     let mut heard = Vec::new();
@@ -183,15 +194,17 @@ async fn a_certificate_out_of_time_is_told_from_a_foreign_one() {
         (&foreign, (now(), DAY)),
         (&foreign, expired),
     ] {
-        let mut material = signed(signer, Kind::Agent, valid, Vec::new());
+        let mut material = signed(signer, PrincipalKind::Agent, valid, Vec::new());
         material.roots = vec![authority.certificate().clone()];
         let credentials = Credentials::new(material).unwrap();
         // The second time the session is resumed.
         for _ in 0..2 {
-            let stream = credentials.open(Kind::Master, "localhost", at.port()).await;
+            let stream = credentials
+                .open(PrincipalKind::Master, "localhost", at.port())
+                .await;
             answers(stream).await.unwrap();
             match seen.recv().await.unwrap().certified {
-                Certified::Worthless(why) => heard.push(Worthless::clone(&why)),
+                PeerCertificate::Worthless(why) => heard.push(InvalidCertificate::clone(&why)),
                 other => panic!("{other:?}"),
             }
         }
@@ -199,49 +212,67 @@ async fn a_certificate_out_of_time_is_told_from_a_foreign_one() {
     let [a, b, c, d, rest @ ..] = heard.as_slice() else {
         panic!()
     };
-    assert!(matches!(a, Worthless::Expired { identity, .. } if identity.name == "somebody"));
-    assert!(matches!(b, Worthless::Expired { .. }), "{b}");
-    assert!(matches!(c, Worthless::NotYet { .. }) && matches!(d, Worthless::NotYet { .. }));
     assert!(
-        rest.iter().all(|why| *why == Worthless::Foreign),
+        matches!(a, InvalidCertificate::Expired { identity, .. } if identity.name == "somebody")
+    );
+    assert!(matches!(b, InvalidCertificate::Expired { .. }), "{b}");
+    assert!(
+        matches!(c, InvalidCertificate::NotYet { .. })
+            && matches!(d, InvalidCertificate::NotYet { .. })
+    );
+    assert!(
+        rest.iter().all(|why| *why == InvalidCertificate::Foreign),
         "{rest:?}"
     );
 }
 
 #[tokio::test]
-async fn old_and_new_authority_are_believed_by_those_who_know_either() {
+async fn clients_that_trust_either_ca_accept_both() {
     let old = Authority::make(now()).unwrap();
     let new = Authority::make(now()).unwrap();
     let vouched = old.vouch_for(&new, now()).unwrap();
-    let mut master = signed(&new, Kind::Master, (now(), DAY), vec![vouched]);
+    let mut master = signed(&new, PrincipalKind::Master, (now(), DAY), vec![vouched]);
     master.roots.push(old.certificate().clone());
     let (at, mut seen) = serve(Credentials::new(master).unwrap()).await;
     for authority in [&old, &new] {
-        let agent = good(authority, Kind::Agent);
-        answers(agent.open(Kind::Master, "localhost", at.port()).await)
-            .await
-            .unwrap();
+        let agent = valid_credentials(authority, PrincipalKind::Agent);
+        answers(
+            agent
+                .open(PrincipalKind::Master, "localhost", at.port())
+                .await,
+        )
+        .await
+        .unwrap();
         let certified = seen.recv().await.unwrap().certified;
-        assert!(matches!(certified, Certified::Somebody(_)), "{certified:?}");
+        assert!(
+            matches!(certified, PeerCertificate::Somebody(_)),
+            "{certified:?}"
+        );
     }
 }
 
 #[tokio::test]
-async fn credentials_are_exchanged_while_the_port_is_open() {
+async fn credentials_are_replaced_while_the_port_is_open() {
     let authority = Authority::make(now()).unwrap();
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("deep/credentials.pem");
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("deep/credentials.pem");
     let held = Credentials::kept_in(&file);
     let (at, mut seen) = serve(held.clone()).await;
-    let agent = good(&authority, Kind::Agent);
-    let early = agent.open(Kind::Master, "localhost", at.port()).await;
+    let agent = valid_credentials(&authority, PrincipalKind::Agent);
+    let early = agent
+        .open(PrincipalKind::Master, "localhost", at.port())
+        .await;
     assert!(early.unwrap_err().to_string().contains("does not use TLS"));
     seen.recv().await.unwrap();
-    let material = signed(&authority, Kind::Master, (now(), DAY), Vec::new());
+    let material = signed(&authority, PrincipalKind::Master, (now(), DAY), Vec::new());
     held.renew(material.clone()).unwrap();
-    answers(agent.open(Kind::Master, "localhost", at.port()).await)
-        .await
-        .unwrap();
+    answers(
+        agent
+            .open(PrincipalKind::Master, "localhost", at.port())
+            .await,
+    )
+    .await
+    .unwrap();
     // The next process reads the same credentials, and other users cannot read them.
     assert_eq!(Credentials::read(&file).unwrap().material(), Some(material));
     use std::os::unix::fs::PermissionsExt as _;
@@ -253,9 +284,9 @@ async fn credentials_are_exchanged_while_the_port_is_open() {
 }
 
 #[tokio::test]
-async fn who_connects_and_says_nothing_keeps_nobody_waiting() {
+async fn silent_clients_do_not_block_others() {
     let authority = Authority::make(now()).unwrap();
-    let (at, _seen) = serve(good(&authority, Kind::Master)).await;
+    let (at, _seen) = serve(valid_credentials(&authority, PrincipalKind::Master)).await;
     let mut silent = Vec::new();
     for n in 0..200 {
         let mut stream = TcpStream::connect(at).await.unwrap();
@@ -265,10 +296,14 @@ async fn who_connects_and_says_nothing_keeps_nobody_waiting() {
         }
         silent.push(stream);
     }
-    let agent = good(&authority, Kind::Agent);
-    answers(agent.open(Kind::Master, "localhost", at.port()).await)
-        .await
-        .unwrap();
+    let agent = valid_credentials(&authority, PrincipalKind::Agent);
+    answers(
+        agent
+            .open(PrincipalKind::Master, "localhost", at.port())
+            .await,
+    )
+    .await
+    .unwrap();
     // Silent connections are closed after a timeout.
     for stream in &mut silent {
         assert!(matches!(stream.read(&mut [0]).await, Ok(0) | Err(_)));
@@ -276,26 +311,29 @@ async fn who_connects_and_says_nothing_keeps_nobody_waiting() {
 }
 
 /// Connects from an address that has a connection limit.
-async fn from_afar(last: u8, at: SocketAddr) -> TcpStream {
+async fn connect_from(last: u8, at: SocketAddr) -> TcpStream {
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
     socket.bind(([127, 0, 0, last], 0).into()).unwrap();
     socket.connect(at).await.unwrap()
 }
 
 /// The connection, if the server accepts it.
-async fn stranger(last: u8, at: SocketAddr) -> Option<TcpStream> {
-    let mut stream = from_afar(last, at).await;
+async fn connect_uncertified(last: u8, at: SocketAddr) -> Option<TcpStream> {
+    let mut stream = connect_from(last, at).await;
     stream.write_all(b"G").await.ok()?;
     stream.read_exact(&mut [0]).await.ok()?;
     Some(stream)
 }
 
 #[tokio::test]
-async fn one_address_keeps_only_so_many_connections_without_a_certificate() {
+async fn connections_without_a_certificate_are_limited_per_address() {
     let authority = Authority::make(now()).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let at = listener.local_addr().unwrap();
-    let mut incoming = Incoming::new(listener, good(&authority, Kind::Master));
+    let mut incoming = Incoming::new(
+        listener,
+        valid_credentials(&authority, PrincipalKind::Master),
+    );
     tokio::spawn(async move {
         while let Some(Ok(mut accepted)) = incoming.next().await {
             tokio::spawn(async move {
@@ -305,22 +343,25 @@ async fn one_address_keeps_only_so_many_connections_without_a_certificate() {
         }
     });
     let mut held = Vec::new();
-    while let Some(stream) = stranger(2, at).await {
+    while let Some(stream) = connect_uncertified(2, at).await {
         held.push(stream);
         assert!(held.len() <= 1024);
     }
     assert!(held.len() >= 100, "{}", held.len());
-    assert!(stranger(3, at).await.is_some(), "another address");
+    assert!(
+        connect_uncertified(3, at).await.is_some(),
+        "another address"
+    );
 
     // An agent at the same address as the unauthenticated client still connects.
     let relay = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = relay.local_addr().unwrap().port();
     tokio::spawn(async move {
         let (mut near, _) = relay.accept().await.unwrap();
-        let _ = tokio::io::copy_bidirectional(&mut near, &mut from_afar(2, at).await).await;
+        let _ = tokio::io::copy_bidirectional(&mut near, &mut connect_from(2, at).await).await;
     });
-    let agent = good(&authority, Kind::Agent);
-    answers(agent.open(Kind::Master, "127.0.0.1", port).await)
+    let agent = valid_credentials(&authority, PrincipalKind::Agent);
+    answers(agent.open(PrincipalKind::Master, "127.0.0.1", port).await)
         .await
         .unwrap();
 
@@ -328,5 +369,5 @@ async fn one_address_keeps_only_so_many_connections_without_a_certificate() {
     let mut last = held.pop().unwrap();
     last.shutdown().await.unwrap();
     assert_eq!(last.read(&mut [0]).await.unwrap(), 0);
-    assert!(stranger(2, at).await.is_some());
+    assert!(connect_uncertified(2, at).await.is_some());
 }

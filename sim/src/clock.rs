@@ -13,13 +13,13 @@ const MILLION: u128 = 1_000_000;
 /// The clock of one process. As in the real drivers, it is set once at process start and then
 /// advances at a constant rate, slightly fast or slow.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Clock {
+pub(crate) struct SkewedClock {
     ahead: Duration,
     /// The microseconds that the clock advances per second.
     rate: u32,
 }
 
-impl Clock {
+impl SkewedClock {
     /// A clock with a skew of `seconds` and no drift.
     pub(crate) fn off_by(seconds: i32) -> Self {
         Self {
@@ -50,8 +50,8 @@ impl Clock {
 
     /// Converts simulation time to this clock's time.
     pub(crate) fn local(self, now: Timestamp) -> Timestamp {
-        let gone = u128::from(now.as_nanos()) * u128::from(self.rate) / MILLION;
-        nanos(gone) + self.ahead
+        let elapsed = u128::from(now.as_nanos()) * u128::from(self.rate) / MILLION;
+        nanos(elapsed) + self.ahead
     }
 
     /// The earliest simulation time at which this clock reads at least `local`. A time before the
@@ -60,8 +60,8 @@ impl Clock {
         if local == Timestamp::MAX {
             return local;
         }
-        let gone = u128::from((local - self.ahead).as_nanos()) * MILLION;
-        nanos(gone.div_ceil(u128::from(self.rate.max(1))))
+        let elapsed = u128::from((local - self.ahead).as_nanos()) * MILLION;
+        nanos(elapsed.div_ceil(u128::from(self.rate.max(1))))
     }
 }
 
@@ -74,19 +74,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_deadline_by_a_wrong_clock_comes_at_its_right_time() {
+    fn a_deadline_on_a_skewed_clock_fires_on_time() {
         let now = Timestamp::from_secs(100);
         for seconds in [-3600, 0, 250] {
-            let clock = Clock::off_by(seconds);
+            let clock = SkewedClock::off_by(seconds);
             let deadline = clock.local(now) + Duration::from_secs(5);
             assert_eq!(clock.global(deadline), Timestamp::from_secs(105));
         }
     }
 
     #[test]
-    fn a_deadline_by_a_clock_that_drifts_is_over_when_it_comes_and_not_before() {
+    fn a_deadline_on_a_drifting_clock_never_fires_early() {
         for millionths in [-20_000, -7, 3, 20_000] {
-            let clock = Clock::off_by(5).drifting(millionths);
+            let clock = SkewedClock::off_by(5).drifting(millionths);
             let deadline = clock.local(Timestamp::from_nanos(123_456_789_012_345)) + BASE;
             let at = clock.global(deadline);
             assert!(clock.local(at) >= deadline);

@@ -7,7 +7,8 @@
 //!
 //! - [`run_seed`]: runs one cluster with faults until it has settled. [`run_seeds`]: runs a range
 //!   of seeds.
-//! - [`Scenario`]: the cluster's size, load and faults. [`Report`], [`Violation`]: the results.
+//! - [`Scenario`]: the cluster's size, load and faults. [`SeedReport`], [`InvariantViolation`]: the
+//!   results.
 //! - [`fairness`]: measures allocations and waiting times over hours.
 //! - [`shrink`]: reduces a failing seed to the events that it needs. [`replay`]: repeats a run and
 //!   compares it line by line.
@@ -42,7 +43,7 @@ pub use faults::injected_bug::InjectedBug;
 /// The earlier name of [`InjectedBug`].
 pub use faults::injected_bug::InjectedBug as Plant;
 pub use faults::shrink::{Divergence, replay, shrink};
-pub use report::{Report, Violation};
-pub use run::{Summary, run_seed, run_seeds};
+pub use report::{InvariantViolation, SeedReport};
+pub use run::{SeedRangeSummary, run_seed, run_seeds};
 pub use scenario::Scenario;
 pub use trace::TraceDepth;

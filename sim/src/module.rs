@@ -3,7 +3,7 @@
 use std::fmt;
 
 use allotment_allocator::modules::DEFAULT;
-use allotment_allocator::{Allocator, Amounts, Drf, Make, Modules, Quota};
+use allotment_allocator::{Allocator, Amounts, Drf, ModuleConstructor, Modules, Quota};
 use allotment_types::{Resources, Role};
 use serde_json::Value;
 
@@ -19,13 +19,13 @@ pub(crate) struct RoleSetting {
 
 /// An allocation module and its settings. Every new master builds its own instance.
 #[derive(Clone, Default)]
-pub(crate) struct Module {
+pub(crate) struct AllocatorSetup {
     /// The module's factory, or `None` for the default module with default settings.
-    make: Option<Make>,
+    make: Option<ModuleConstructor>,
     roles: Vec<RoleSetting>,
 }
 
-impl fmt::Debug for Module {
+impl fmt::Debug for AllocatorSetup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = self.make.as_ref().map_or(DEFAULT, |_| "by name");
         f.debug_tuple("Module")
@@ -35,7 +35,7 @@ impl fmt::Debug for Module {
     }
 }
 
-impl Module {
+impl AllocatorSetup {
     /// Selects a module by its name and configuration.
     ///
     /// # Errors

@@ -6,9 +6,9 @@ use allotment_types::Timestamp;
 
 /// Identifies a scheduled event until it has occurred.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Ticket(Timestamp, u64);
+pub(crate) struct EventHandle(Timestamp, u64);
 
-impl Ticket {
+impl EventHandle {
     /// When the event is due.
     pub(crate) fn due(self) -> Timestamp {
         self.0
@@ -17,13 +17,13 @@ impl Ticket {
 
 /// The pending events. Time advances only when the next event is popped.
 #[derive(Debug)]
-pub(crate) struct Queue<E> {
+pub(crate) struct SimEventQueue<E> {
     now: Timestamp,
     sequence: u64,
-    events: BTreeMap<Ticket, E>,
+    events: BTreeMap<EventHandle, E>,
 }
 
-impl<E> Default for Queue<E> {
+impl<E> Default for SimEventQueue<E> {
     fn default() -> Self {
         Self {
             now: Timestamp::ZERO,
@@ -33,31 +33,31 @@ impl<E> Default for Queue<E> {
     }
 }
 
-impl<E> Queue<E> {
+impl<E> SimEventQueue<E> {
     /// The virtual time.
     pub(crate) fn now(&self) -> Timestamp {
         self.now
     }
 
     /// Schedules an event. A time in the past is treated as now.
-    pub(crate) fn at(&mut self, at: Timestamp, event: E) -> Ticket {
-        let ticket = Ticket(at.max(self.now), self.sequence);
+    pub(crate) fn at(&mut self, at: Timestamp, event: E) -> EventHandle {
+        let handle = EventHandle(at.max(self.now), self.sequence);
         self.sequence += 1;
-        self.events.insert(ticket, event);
-        ticket
+        self.events.insert(handle, event);
+        handle
     }
 
     /// Cancels an event.
-    pub(crate) fn cancel(&mut self, ticket: Ticket) {
-        self.events.remove(&ticket);
+    pub(crate) fn cancel(&mut self, handle: EventHandle) {
+        self.events.remove(&handle);
     }
 
     /// Pops the next event due by `end` and advances the clock to it. If there is none, advances
     /// the clock to `end`.
     pub(crate) fn pop_until(&mut self, end: Timestamp) -> Option<E> {
         match self.events.first_key_value() {
-            Some((ticket, _)) if ticket.0 <= end => {
-                self.now = ticket.0;
+            Some((handle, _)) if handle.0 <= end => {
+                self.now = handle.0;
                 self.events.pop_first().map(|(_, event)| event)
             }
             _ => {
@@ -73,8 +73,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn events_of_one_instant_keep_their_order_and_the_past_is_now() {
-        let mut queue = Queue::default();
+    fn simultaneous_events_keep_their_order_and_past_events_fire_now() {
+        let mut queue = SimEventQueue::default();
         let at = Timestamp::from_secs;
         queue.at(at(2), 'c');
         queue.at(at(1), 'a');

@@ -6,7 +6,7 @@ use allotment_types::Timestamp;
 
 /// An invariant that did not hold, with everything needed to reproduce the failure.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Violation {
+pub struct InvariantViolation {
     /// The root seed.
     pub seed: u64,
     /// The step at which the invariant failed.
@@ -25,7 +25,7 @@ pub struct Violation {
     pub shrunk: bool,
 }
 
-impl fmt::Display for Violation {
+impl fmt::Display for InvariantViolation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(
             f,
@@ -47,7 +47,7 @@ impl fmt::Display for Violation {
 
 /// The result of one seed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Report {
+pub struct SeedReport {
     /// The root seed.
     pub seed: u64,
     /// Events that were simulated.
@@ -68,12 +68,12 @@ pub struct Report {
     /// Faults that were injected.
     pub faults: u64,
     /// The first invariant that did not hold; the run stopped there.
-    pub violation: Option<Violation>,
+    pub violation: Option<InvariantViolation>,
 }
 
-impl Report {
+impl SeedReport {
     /// The report of a run that could not start.
-    pub(crate) fn not_begun(seed: u64, invariant: String) -> Self {
+    pub(crate) fn not_started(seed: u64, invariant: String) -> Self {
         Self {
             seed,
             steps: 0,
@@ -84,7 +84,7 @@ impl Report {
             tasks_ended: 0,
             tasks_per_framework: Vec::new(),
             faults: 0,
-            violation: Some(Violation {
+            violation: Some(InvariantViolation {
                 seed,
                 step: 0,
                 at: Timestamp::ZERO,

@@ -3,28 +3,28 @@
 use allotment_types::Timestamp;
 
 use super::cluster_setup;
-use super::faults::Fault;
-use super::faults::plan::Plan;
-use super::module::Module;
-use super::report::{Report, Violation};
+use super::faults::SimFault;
+use super::faults::plan::RunPlan;
+use super::module::AllocatorSetup;
+use super::report::{InvariantViolation, SeedReport};
 use super::scenario::Scenario;
-use super::world::{Setup, World};
+use super::world::{SimWorld, WorldSetup};
 
 /// Simulates one seed. The same seed and scenario give the same report, byte for byte.
-pub fn run_seed(seed: u64, scenario: &Scenario) -> Report {
-    play(seed, scenario, &Plan::drawn(seed, scenario))
+pub fn run_seed(seed: u64, scenario: &Scenario) -> SeedReport {
+    run_plan(seed, scenario, &RunPlan::drawn(seed, scenario))
 }
 
 /// Simulates the given plan.
-pub(crate) fn play(seed: u64, scenario: &Scenario, plan: &Plan) -> Report {
-    let world = cluster_setup::seats(seed, scenario, plan).and_then(|frameworks| {
-        World::new(Setup {
+pub(crate) fn run_plan(seed: u64, scenario: &Scenario, plan: &RunPlan) -> SeedReport {
+    let world = cluster_setup::framework_slots(seed, scenario, plan).and_then(|frameworks| {
+        SimWorld::new(WorldSetup {
             seed,
             masters: scenario.masters,
             election_timeout: cluster_setup::election_timeout(seed),
             machines: cluster_setup::machines(seed, plan),
             frameworks,
-            module: Module::default(),
+            module: AllocatorSetup::default(),
             offer_timeout: None,
             delay: scenario.delay,
             trace: scenario.trace,
@@ -35,17 +35,17 @@ pub(crate) fn play(seed: u64, scenario: &Scenario, plan: &Plan) -> Report {
     });
     let mut world = match world {
         Ok(world) => world,
-        Err(error) => return Report::not_begun(seed, error.to_string()),
+        Err(error) => return SeedReport::not_started(seed, error.to_string()),
     };
     for (at, fault) in &plan.faults {
-        if let Fault::Upgrade(node) = fault {
-            world.begin_older(*node);
+        if let SimFault::Upgrade(node) = fault {
+            world.start_on_older_version(*node);
         }
         world.schedule(*at, *fault);
     }
     let end = Timestamp::ZERO + scenario.busy + scenario.settle;
     let outcome = world.run_until(end).and_then(|()| world.check_settled());
-    let violation = outcome.err().map(|invariant| Violation {
+    let violation = outcome.err().map(|invariant| InvariantViolation {
         seed,
         step: world.trace.steps(),
         at: world.now(),
@@ -55,7 +55,7 @@ pub(crate) fn play(seed: u64, scenario: &Scenario, plan: &Plan) -> Report {
         tail: world.trace.tail(),
         shrunk: false,
     });
-    Report {
+    SeedReport {
         seed,
         steps: world.trace.steps(),
         ended_at: world.now(),
@@ -71,11 +71,11 @@ pub(crate) fn play(seed: u64, scenario: &Scenario, plan: &Plan) -> Report {
 
 /// The combined results of a range of seeds.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Summary {
+pub struct SeedRangeSummary {
     /// Seeds that were run.
     pub seeds: u64,
     /// Seeds that broke an invariant, in order; empty when all were clean.
-    pub broken: Vec<Violation>,
+    pub broken: Vec<InvariantViolation>,
     /// The total number of simulated events.
     pub steps: u64,
     /// The total number of started tasks.
@@ -88,12 +88,12 @@ pub struct Summary {
 pub fn run_seeds(
     seeds: std::ops::Range<u64>,
     scenario: &Scenario,
-    mut told: impl FnMut(&Report),
-) -> Summary {
-    let mut summary = Summary::default();
+    mut on_report: impl FnMut(&SeedReport),
+) -> SeedRangeSummary {
+    let mut summary = SeedRangeSummary::default();
     for seed in seeds {
         let report = run_seed(seed, scenario);
-        told(&report);
+        on_report(&report);
         summary.seeds += 1;
         summary.steps += report.steps;
         summary.tasks_started += report.tasks_started;

@@ -22,7 +22,7 @@ pub enum TraceDepth {
 
 /// The record of one run.
 #[derive(Debug)]
-pub(crate) struct Trace {
+pub(crate) struct RunTrace {
     depth: TraceDepth,
     tail: VecDeque<String>,
     full: String,
@@ -32,7 +32,7 @@ pub(crate) struct Trace {
     faults: Vec<String>,
 }
 
-impl Trace {
+impl RunTrace {
     pub(crate) fn new(depth: TraceDepth) -> Self {
         Self {
             depth,
@@ -55,19 +55,19 @@ impl Trace {
             return;
         }
         // Almost every step has a line, so reuse the buffer of the evicted one.
-        let mut kept = match self.tail.len() {
+        let mut buffer = match self.tail.len() {
             TAIL_LINES => self.tail.pop_front().unwrap_or_default(),
             _ => String::new(),
         };
-        kept.clear();
-        let _ = write!(kept, "{now} #{} {}", self.steps, line());
-        for byte in kept.bytes().chain([b'\n']) {
+        buffer.clear();
+        let _ = write!(buffer, "{now} #{} {}", self.steps, line());
+        for byte in buffer.bytes().chain([b'\n']) {
             self.digest = (self.digest ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
         }
         if self.depth == TraceDepth::Full {
-            let _ = writeln!(self.full, "{kept}");
+            let _ = writeln!(self.full, "{buffer}");
         }
-        self.tail.push_back(kept);
+        self.tail.push_back(buffer);
     }
 
     /// Records an injected fault.

@@ -3,30 +3,30 @@
 use allotment_proto::allot::{agent_message, master_message};
 use allotment_proto::{allot, scheduler};
 
-use super::network::streams::{Down, Peer, Up};
+use super::network::streams::{DownstreamMessage, SimPeer, UpstreamMessage};
 
-pub(crate) fn stream(number: u64, peer: Option<Peer>) -> String {
+pub(crate) fn stream(number: u64, peer: Option<SimPeer>) -> String {
     match peer {
-        Some(Peer::Agent(i)) => format!("machine {i} ({number})"),
-        Some(Peer::Framework(i)) => format!("framework {i} ({number})"),
+        Some(SimPeer::Agent(i)) => format!("machine {i} ({number})"),
+        Some(SimPeer::Framework(i)) => format!("framework {i} ({number})"),
         None => format!("gone ({number})"),
     }
 }
 
-pub(crate) fn up(up: &Up) -> String {
+pub(crate) fn up(up: &UpstreamMessage) -> String {
     match up {
-        Up::Opened => "opened".to_owned(),
-        Up::Call(call) => self::call(call),
-        Up::Message(message) => self::message(message),
-        Up::Closed => "closed".to_owned(),
+        UpstreamMessage::Opened => "opened".to_owned(),
+        UpstreamMessage::Call(call) => self::call(call),
+        UpstreamMessage::Message(message) => self::message(message),
+        UpstreamMessage::Closed => "closed".to_owned(),
     }
 }
 
-pub(crate) fn down(down: &Down) -> String {
+pub(crate) fn down(down: &DownstreamMessage) -> String {
     match down {
-        Down::Event(event) => self::event(event),
-        Down::Message(message) => order(message),
-        Down::Closed { reason, .. } => format!("closed: {reason}"),
+        DownstreamMessage::Event(event) => self::event(event),
+        DownstreamMessage::Message(message) => master_message_text(message),
+        DownstreamMessage::Closed { reason, .. } => format!("closed: {reason}"),
     }
 }
 
@@ -122,7 +122,7 @@ fn message(message: &allot::AgentMessage) -> String {
     }
 }
 
-fn order(message: &allot::MasterMessage) -> String {
+fn master_message_text(message: &allot::MasterMessage) -> String {
     match &message.message {
         Some(master_message::Message::Registered(r)) => format!("registered {}", r.agent_id.value),
         Some(master_message::Message::Rejected(r)) => format!("rejected: {}", r.message),

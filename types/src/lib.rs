@@ -25,12 +25,16 @@ pub mod shell;
 pub mod text;
 pub mod time;
 
+/// The former name of [`ResourceName`].
+pub use self::ResourceName as Name;
+/// The former name of [`ResourceValue`].
+pub use self::ResourceValue as Value;
 pub use attribute::{Attribute, AttributeValue, DomainError, FaultDomain};
 pub use backoff::ExponentialBackoff;
 pub use effects::Effects;
 pub use id::{AgentId, ExecutorId, FrameworkId, IdError, OfferId, TaskId};
 pub use lock::lock_soon;
 pub use random::Random;
-pub use resources::{Fixed, Lot, Name, Ranges, Resources, Shortfall, Value};
+pub use resources::{Fixed, Lot, Ranges, ResourceName, ResourceValue, Resources, Shortfall};
 pub use role::Role;
 pub use time::Timestamp;

@@ -5,17 +5,17 @@ use std::time::Duration;
 
 /// A killed process keeps its locks until the kernel has torn it down, which takes longer the more
 /// memory it has. Two seconds are enough for a large one on a busy machine.
-const LOOKS: u32 = 100;
-const PAUSE: Duration = Duration::from_millis(20);
+const ATTEMPTS_MAX: u32 = 100;
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// Locks `file`, and waits for a holder that is exiting. Blocks for two seconds at most.
 ///
 /// # Errors
 /// [`TryLockError::WouldBlock`] if the holder keeps the lock.
 pub fn lock_soon(file: &File) -> Result<(), TryLockError> {
-    for _ in 1..LOOKS {
+    for _ in 1..ATTEMPTS_MAX {
         match file.try_lock() {
-            Err(TryLockError::WouldBlock) => std::thread::sleep(PAUSE),
+            Err(TryLockError::WouldBlock) => std::thread::sleep(RETRY_DELAY),
             other => return other,
         }
     }

@@ -21,14 +21,18 @@ use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
+/// The former name of [`ResourceName`].
+pub use self::ResourceName as Name;
+/// The former name of [`ResourceValue`].
+pub use self::ResourceValue as Value;
 pub use carve::carve;
 pub use fixed::{AmountError, Fixed};
 pub use lot::{Disk, DiskSource, Lot, LotInfo, PersistentVolume, Reservation, ReservationKind};
-pub use name::Name;
+pub use name::ResourceName;
 pub use ranges::Ranges;
 pub use size::{SizeSyntax, bytes};
 pub use text::ParseError;
-pub use value::Value;
+pub use value::ResourceValue;
 
 /// A bundle of resources, with one value per name and lot. Empty values are absent.
 ///
@@ -40,19 +44,19 @@ pub use value::Value;
 #[derive(Clone, Default)]
 pub struct Resources(
     /// Sorted by name and lot, without duplicates. `None` instead of an empty list.
-    Option<Arc<Vec<Entry>>>,
+    Option<Arc<Vec<ResourceEntry>>>,
 );
 
 /// One value of a bundle.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-struct Entry {
-    name: Name,
+struct ResourceEntry {
+    name: ResourceName,
     lot: Lot,
-    value: Value,
+    value: ResourceValue,
 }
 
-impl Entry {
-    fn key(&self) -> (&Name, &Lot) {
+impl ResourceEntry {
+    fn key(&self) -> (&ResourceName, &Lot) {
         (&self.name, &self.lot)
     }
 }
@@ -61,13 +65,13 @@ impl Entry {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Shortfall {
     /// The resource's name.
-    pub name: Name,
+    pub name: ResourceName,
     /// Its lot.
     pub lot: Lot,
     /// The requested amount.
-    pub asked: Value,
+    pub asked: ResourceValue,
     /// The available amount, or `None` if there was none.
-    pub held: Option<Value>,
+    pub held: Option<ResourceValue>,
 }
 
 impl fmt::Display for Shortfall {
@@ -89,21 +93,21 @@ impl Resources {
     /// The empty bundle.
     pub const EMPTY: Self = Self(None);
 
-    fn entries(&self) -> &[Entry] {
+    fn entries(&self) -> &[ResourceEntry] {
         self.0.as_ref().map_or(&[], |entries| entries.as_slice())
     }
 
     /// Takes entries that are sorted and not empty.
-    fn from_sorted(entries: Vec<Entry>) -> Self {
+    fn from_sorted(entries: Vec<ResourceEntry>) -> Self {
         Self((!entries.is_empty()).then(|| Arc::new(entries)))
     }
 
-    fn find(&self, name: &Name, lot: &Lot) -> Result<usize, usize> {
+    fn find(&self, name: &ResourceName, lot: &Lot) -> Result<usize, usize> {
         self.entries()
             .binary_search_by(|entry| entry.key().cmp(&(name, lot)))
     }
 
-    fn value(&self, entry: &Entry) -> Option<&Value> {
+    fn value(&self, entry: &ResourceEntry) -> Option<&ResourceValue> {
         let at = self.find(&entry.name, &entry.lot).ok()?;
         self.entries().get(at).map(|found| &found.value)
     }
@@ -111,25 +115,25 @@ impl Resources {
     /// Cores and MiB of memory, the common pair.
     pub fn cpus_mem(cpus: Fixed, mem: Fixed) -> Self {
         Self::EMPTY
-            .with_scalar(Name::CPUS, cpus)
-            .with_scalar(Name::MEM, mem)
+            .with_scalar(ResourceName::CPUS, cpus)
+            .with_scalar(ResourceName::MEM, mem)
     }
 
     /// Sets the amount of plain `name`, replacing any previous value.
     #[must_use]
-    pub fn with_scalar(self, name: Name, amount: Fixed) -> Self {
-        self.with(name, Lot::PLAIN, Value::Scalar(amount))
+    pub fn with_scalar(self, name: ResourceName, amount: Fixed) -> Self {
+        self.with(name, Lot::PLAIN, ResourceValue::Scalar(amount))
     }
 
     /// Sets the ranges of plain `name`, replacing any previous value.
     #[must_use]
-    pub fn with_ranges(self, name: Name, ranges: Ranges) -> Self {
-        self.with(name, Lot::PLAIN, Value::Ranges(ranges))
+    pub fn with_ranges(self, name: ResourceName, ranges: Ranges) -> Self {
+        self.with(name, Lot::PLAIN, ResourceValue::Ranges(ranges))
     }
 
     /// Sets the value of `name` in `lot`, replacing any previous value.
     #[must_use]
-    pub fn with(mut self, name: Name, lot: Lot, value: Value) -> Self {
+    pub fn with(mut self, name: ResourceName, lot: Lot, value: ResourceValue) -> Self {
         match (self.find(&name, &lot), value.is_empty()) {
             (Err(_), true) => {}
             (Ok(at), true) => self.remove(at),
@@ -138,12 +142,14 @@ impl Resources {
                     entry.value = value;
                 }
             }
-            (Err(at), false) => self.entries_mut().insert(at, Entry { name, lot, value }),
+            (Err(at), false) => self
+                .entries_mut()
+                .insert(at, ResourceEntry { name, lot, value }),
         }
         self
     }
 
-    fn entries_mut(&mut self) -> &mut Vec<Entry> {
+    fn entries_mut(&mut self) -> &mut Vec<ResourceEntry> {
         Arc::make_mut(self.0.get_or_insert_with(Arc::default))
     }
 
@@ -156,13 +162,13 @@ impl Resources {
     }
 
     /// The value of `name` in `lot`.
-    pub fn get(&self, name: &Name, lot: &Lot) -> Option<&Value> {
+    pub fn get(&self, name: &ResourceName, lot: &Lot) -> Option<&ResourceValue> {
         let at = self.find(name, lot).ok()?;
         self.entries().get(at).map(|entry| &entry.value)
     }
 
     /// The amount of `name` over all lots. Zero if it is absent or not a scalar.
-    pub fn scalar(&self, name: &Name) -> Fixed {
+    pub fn scalar(&self, name: &ResourceName) -> Fixed {
         self.scalars()
             .filter(|(found, _)| *found == name)
             .fold(Fixed::ZERO, |sum, (_, amount)| sum.saturating_add(amount))
@@ -170,46 +176,46 @@ impl Resources {
 
     /// Cores, over all lots.
     pub fn cpus(&self) -> Fixed {
-        self.scalar(&Name::CPUS)
+        self.scalar(&ResourceName::CPUS)
     }
 
     /// MiB of memory, over all lots.
     pub fn mem(&self) -> Fixed {
-        self.scalar(&Name::MEM)
+        self.scalar(&ResourceName::MEM)
     }
 
     /// MiB of disk, over all lots.
     pub fn disk(&self) -> Fixed {
-        self.scalar(&Name::DISK)
+        self.scalar(&ResourceName::DISK)
     }
 
     /// Host ports, over all lots.
     pub fn ports(&self) -> Ranges {
         self.iter()
             .fold(Ranges::EMPTY, |sum, (name, _, value)| match value {
-                Value::Ranges(ranges) if *name == Name::PORTS => sum.union(ranges),
+                ResourceValue::Ranges(ranges) if *name == ResourceName::PORTS => sum.union(ranges),
                 _ => sum,
             })
     }
 
     /// Names, lots and values, by name and then by lot.
-    pub fn iter(&self) -> impl Iterator<Item = (&Name, &Lot, &Value)> {
+    pub fn iter(&self) -> impl Iterator<Item = (&ResourceName, &Lot, &ResourceValue)> {
         self.entries()
             .iter()
             .map(|entry| (&entry.name, &entry.lot, &entry.value))
     }
 
     /// The scalars, by name and then by lot. A name appears once per lot.
-    pub fn scalars(&self) -> impl Iterator<Item = (&Name, Fixed)> {
+    pub fn scalars(&self) -> impl Iterator<Item = (&ResourceName, Fixed)> {
         self.iter().filter_map(|(name, _, value)| match value {
-            Value::Scalar(amount) => Some((name, *amount)),
-            Value::Ranges(_) | Value::Set(_) => None,
+            ResourceValue::Scalar(amount) => Some((name, *amount)),
+            ResourceValue::Ranges(_) | ResourceValue::Set(_) => None,
         })
     }
 
     /// The part whose name and lot `keep` selects.
     #[must_use]
-    pub fn filter(&self, keep: impl Fn(&Name, &Lot) -> bool + Copy) -> Self {
+    pub fn filter(&self, keep: impl Fn(&ResourceName, &Lot) -> bool + Copy) -> Self {
         let kept = self.entries().iter().filter(|e| keep(&e.name, &e.lot));
         if kept.clone().count() == self.entries().len() {
             return self.clone();
@@ -250,7 +256,7 @@ impl Resources {
     /// Whether both share the same allocation in memory, which proves equality at no cost.
     pub fn is_same(&self, other: &Self) -> bool {
         match (&self.0, &other.0) {
-            (Some(mine), Some(theirs)) => Arc::ptr_eq(mine, theirs),
+            (Some(left), Some(right)) => Arc::ptr_eq(left, right),
             (None, None) => true,
             _ => false,
         }

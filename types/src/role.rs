@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_role_lies_below_its_ancestors_and_no_namesake() {
+    fn a_role_lies_below_its_ancestors_and_not_below_a_mere_prefix() {
         let role = |text| Role::parse(text).unwrap();
         assert!(role("eng").is_ancestor_of(&role("eng/web/api")));
         assert!(!role("eng").is_ancestor_of(&role("engine/web")));

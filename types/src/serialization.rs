@@ -9,8 +9,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::resources::LotInfo;
 use crate::{
-    AgentId, ExecutorId, Fixed, FrameworkId, Lot, Name, OfferId, Ranges, Resources, Role, TaskId,
-    Value,
+    AgentId, ExecutorId, Fixed, FrameworkId, Lot, OfferId, Ranges, ResourceName, ResourceValue,
+    Resources, Role, TaskId,
 };
 
 macro_rules! as_string {
@@ -66,7 +66,7 @@ impl<'de> Deserialize<'de> for Ranges {
 #[serde(deny_unknown_fields)]
 struct EncodedResource {
     name: String,
-    value: Value,
+    value: ResourceValue,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     lot: Option<LotInfo>,
 }
@@ -109,7 +109,10 @@ impl<'de> Visitor<'de> for ResourcesVisitor {
     fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Resources, A::Error> {
         let mut resources = Resources::EMPTY;
         while let Some(EncodedResource { name, value, lot }) = list.next_element()? {
-            let (name, lot) = (Name::from(&*name), Lot::new(lot.unwrap_or_default()));
+            let (name, lot) = (
+                ResourceName::from(&*name),
+                Lot::new(lot.unwrap_or_default()),
+            );
             if resources.get(&name, &lot).is_some() {
                 return Err(A::Error::custom(format_args!("{name}{lot} is given twice")));
             }

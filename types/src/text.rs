@@ -46,7 +46,7 @@ fn latin(byte: u8) -> String {
 /// # Errors
 /// [`TextError`] with the line and the fix.
 pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, TextError> {
-    decode_but(bytes, |_| false)
+    decode_except(bytes, |_| false)
 }
 
 /// As [`decode`], but lines that begin with `mark` (after blanks) may contain any bytes, so that a
@@ -55,12 +55,15 @@ pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, TextError> {
 /// # Errors
 /// [`TextError`] with the line and the fix.
 pub fn decode_with_comments<'a>(bytes: &'a [u8], mark: &str) -> Result<Cow<'a, str>, TextError> {
-    decode_but(bytes, |line| {
+    decode_except(bytes, |line| {
         line.trim_ascii_start().starts_with(mark.as_bytes())
     })
 }
 
-fn decode_but(bytes: &[u8], is_comment: impl Fn(&[u8]) -> bool) -> Result<Cow<'_, str>, TextError> {
+fn decode_except(
+    bytes: &[u8],
+    is_comment: impl Fn(&[u8]) -> bool,
+) -> Result<Cow<'_, str>, TextError> {
     if let Some((text, in_order)) = utf16(bytes) {
         return from_utf16(text, in_order).map(Cow::Owned);
     }
@@ -203,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn a_code_page_is_not_guessed_but_named_with_its_line() {
+    fn a_code_page_is_reported_with_its_line_and_not_guessed() {
         let error = decode(b"a = 1\r\nname = caf\xE9\n").unwrap_err();
         assert_eq!(
             error.to_string(),

@@ -110,12 +110,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn adding_an_endless_duration_saturates() {
+    fn adding_the_maximum_duration_saturates() {
         assert_eq!(Timestamp::from_secs(5) + Duration::MAX, Timestamp::MAX);
     }
 
     #[test]
-    fn instants_are_written_as_people_read_them() {
+    fn timestamps_are_formatted_readably() {
         for (seconds, text) in [
             (0, "1970-01-01T00:00:00Z"),
             (951_782_399, "2000-02-28T23:59:59Z"),

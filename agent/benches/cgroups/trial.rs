@@ -1,13 +1,13 @@
 //! The cgroup operations of the launch path by themselves, for `agent/benches/cgroups.rs`.
 
-use super::super::protocol::messages::{Launch, SetUp};
-use super::Isolators;
+use super::super::protocol::messages::{LaunchRequest, LauncherSetup};
+use super::ActiveIsolators;
 use crate::isolation::Isolator;
 
 /// The cpu, memory and pids isolators of an agent without tasks.
 #[doc(hidden)]
 #[derive(Debug)]
-pub struct CgroupTrial(Isolators);
+pub struct CgroupTrial(ActiveIsolators);
 
 impl CgroupTrial {
     /// Creates the groups of an agent called `agent`.
@@ -20,12 +20,12 @@ impl CgroupTrial {
             Isolator::CgroupsMem,
             Isolator::CgroupsPids,
         ];
-        let set_up = SetUp {
+        let set_up = LauncherSetup {
             agent: agent.to_owned(),
             isolators: wanted.map(|one| one.name().to_owned()).into(),
             ..Default::default()
         };
-        let (isolators, found) = Isolators::set_up(&set_up, &Default::default());
+        let (isolators, found) = ActiveIsolators::set_up(&set_up, &Default::default());
         let trial = Self(isolators);
         let missing = found.into_iter().find_map(|one| one.missing);
         missing.map_or(Ok(trial), Err)
@@ -37,7 +37,7 @@ impl CgroupTrial {
     /// # Errors
     /// The operation that the kernel rejected.
     pub fn run(&mut self, container: &str, reuse: bool) -> Result<(), String> {
-        let launch = Launch {
+        let launch = LaunchRequest {
             name: container.to_owned(),
             cpus_milli: 1000,
             memory_bytes: 64 << 20,
@@ -53,9 +53,13 @@ impl CgroupTrial {
         let group = self.0.host.cgroups.create(container, &spec, reuse);
         let group = group.map_err(|error| error.to_string())?;
         let group = group.ok_or("there is no cgroup hierarchy")?;
-        group.memory_verdict().ok_or("there is no memory cgroup")?;
+        group.memory_report().ok_or("there is no memory cgroup")?;
         self.0.cleanup(container);
-        match self.0.keep(group).is_none_or(|mut group| group.remove()) {
+        match self
+            .0
+            .keep_for_reuse(group)
+            .is_none_or(|mut group| group.remove())
+        {
             true => Ok(()),
             false => Err(format!("the cgroup {container} cannot be removed")),
         }

@@ -51,11 +51,11 @@ pub(crate) fn run_floor(times: usize) -> io::Result<()> {
             fs::create_dir(group)?;
             fs::write(group.join(file), value)?;
         }
-        let entrances: Vec<PathBuf> = groups.iter().map(|group| group.join("tasks")).collect();
+        let tasks_files: Vec<PathBuf> = groups.iter().map(|group| group.join("tasks")).collect();
         let child = Box::new(|| {
-            if entrances
+            if tasks_files
                 .iter()
-                .all(|entrance| fs::write(entrance, "0").is_ok())
+                .all(|tasks_file| fs::write(tasks_file, "0").is_ok())
             {
                 let _ = execv(&program, std::slice::from_ref(&program));
             }

@@ -22,8 +22,8 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use allotment_images::Process;
-use allotment_images::made::Builder;
+use allotment_images::ImageProcess;
+use allotment_images::made::LocalImageBuilder;
 use allotment_proto::convert::is_terminal;
 use allotment_proto::mesos::container_info::docker_info::Network;
 use allotment_proto::mesos::container_info::{DockerInfo, Type};
@@ -31,7 +31,7 @@ use allotment_proto::mesos::{ContainerInfo, TaskInfo};
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::time::{TimeVal, TimeValLike};
-use support::{Cluster, Mode, modes, program, until};
+use support::{AgentTestCluster, TestIsolation, modes, program, until};
 
 /// The same allocator as in `allot`, so that the benchmark matches the shipped binary.
 #[global_allocator]
@@ -42,25 +42,25 @@ const N_TASKS: usize = 3000;
 const WINDOW: usize = 64;
 const N_IDLE: usize = 100;
 const N_LATENCY: usize = 300;
-const N_FLOOR: usize = 750;
+const N_BASELINE: usize = 750;
 
 /// The kind of task that a measurement launches.
 #[derive(Clone)]
-struct Kind {
-    mode: Mode,
-    what: &'static str,
+struct LaunchScenario {
+    mode: TestIsolation,
+    description: &'static str,
     container: Option<Box<ContainerInfo>>,
 }
 
-impl Kind {
-    const fn plain(mode: Mode) -> Self {
-        let what = match mode {
-            Mode::Plain => "plain",
-            Mode::Isolated => "isolated",
+impl LaunchScenario {
+    const fn plain(mode: TestIsolation) -> Self {
+        let description = match mode {
+            TestIsolation::Plain => "plain",
+            TestIsolation::Isolated => "isolated",
         };
         Self {
             mode,
-            what,
+            description,
             container: None,
         }
     }
@@ -75,7 +75,7 @@ impl Kind {
 
 fn main() {
     if std::env::args().any(|arg| arg == "--floor") {
-        return floor::run_floor(N_FLOOR).unwrap();
+        return floor::run_floor(N_BASELINE).unwrap();
     }
     // Before any thread starts, so that containers' links and rules stay in a private network
     // namespace.
@@ -97,13 +97,13 @@ async fn measure() {
     let wanted = |part: &str| wish.as_deref().is_none_or(|wish| wish == part);
     for mode in modes() {
         if wanted("rate") {
-            rate_beside_floor(mode).await;
+            rate_against_baseline(mode).await;
         }
         if wanted("latency") {
-            latency(&Kind::plain(mode)).await;
+            latency(&LaunchScenario::plain(mode)).await;
         }
         if wanted("idle") {
-            idle(&Kind::plain(mode), N_IDLE).await;
+            idle(&LaunchScenario::plain(mode), N_IDLE).await;
         }
     }
     if wanted("images") && support::root() {
@@ -113,17 +113,17 @@ async fn measure() {
 
 /// Measures tasks with an image, between two measurements without one.
 async fn images() {
-    let mut image = Builder::default();
+    let mut image = LocalImageBuilder::default();
     for program in ["/bin/true", "/bin/sleep"] {
         image.program(Path::new(program), program).unwrap();
     }
-    let made = image.finish(&Process::default()).unwrap();
+    let made = image.finish(&ImageProcess::default()).unwrap();
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let name = format!("{}/made:1", listener.local_addr().unwrap());
     tokio::spawn(made.serve(listener));
-    let kind = |what, network: Network| Kind {
-        mode: Mode::Isolated,
-        what,
+    let kind = |description, network: Network| LaunchScenario {
+        mode: TestIsolation::Isolated,
+        description,
         container: Some(Box::new(ContainerInfo {
             r#type: Type::Docker.into(),
             docker: Some(DockerInfo {
@@ -136,15 +136,15 @@ async fn images() {
     };
     let own_files = kind("from an image", Network::Host);
     let own_network = kind("from an image, bridge", Network::Bridge);
-    let plain = Kind::plain(Mode::Isolated);
+    let plain = LaunchScenario::plain(TestIsolation::Isolated);
     for kind in [&plain, &own_files, &own_network, &plain] {
         latency(kind).await;
     }
     for kind in [&plain, &own_files, &own_network, &plain] {
-        let Pace { per_second, cpu_ms } = rate(kind).await;
+        let LaunchThroughput { per_second, cpu_ms } = rate(kind).await;
         println!(
             "{}: {N_TASKS} x true, {WINDOW} at a time: {per_second:.0}/s, {cpu_ms:.2} ms CPU each",
-            kind.what
+            kind.description
         );
     }
     idle(&own_network, 2 * N_IDLE).await;
@@ -152,19 +152,19 @@ async fn images() {
 
 /// Measures the rate and, with isolation, the kernel's baseline before and after, because other
 /// load on the machine varies. On a busy machine, CPU time per task is the more reliable figure.
-async fn rate_beside_floor(mode: Mode) {
-    if mode == Mode::Plain {
-        let Pace { per_second, cpu_ms } = rate(&Kind::plain(mode)).await;
+async fn rate_against_baseline(mode: TestIsolation) {
+    if mode == TestIsolation::Plain {
+        let LaunchThroughput { per_second, cpu_ms } = rate(&LaunchScenario::plain(mode)).await;
         println!(
             "{mode:?}: {N_TASKS} x true, {WINDOW} at a time: {per_second:.0}/s, {cpu_ms:.2} ms CPU \
              each"
         );
         return;
     }
-    let before = floor();
-    let own = rate(&Kind::plain(mode)).await;
-    let after = floor();
-    let floor = Pace {
+    let before = kernel_baseline();
+    let own = rate(&LaunchScenario::plain(mode)).await;
+    let after = kernel_baseline();
+    let floor = LaunchThroughput {
         per_second: f64::midpoint(before.per_second, after.per_second),
         cpu_ms: f64::midpoint(before.cpu_ms, after.cpu_ms),
     };
@@ -182,16 +182,16 @@ async fn rate_beside_floor(mode: Mode) {
 }
 
 /// A rate, and the CPU time per item across all processors.
-struct Pace {
+struct LaunchThroughput {
     per_second: f64,
     cpu_ms: f64,
 }
 
-impl Pace {
+impl LaunchThroughput {
     #[expect(clippy::cast_precision_loss, reason = "a rate")]
-    fn of(n: usize, begun: Instant, cpu_before: Duration) -> Self {
+    fn of(n: usize, started: Instant, cpu_before: Duration) -> Self {
         Self {
-            per_second: n as f64 / begun.elapsed().as_secs_f64(),
+            per_second: n as f64 / started.elapsed().as_secs_f64(),
             cpu_ms: (cpu() - cpu_before).as_secs_f64() * 1e3 / n as f64,
         }
     }
@@ -221,8 +221,8 @@ fn children(process: &str) -> Vec<String> {
 }
 
 /// The kernel's baseline rate, with two processes in parallel.
-fn floor() -> Pace {
-    let (begun, cpu_before) = (Instant::now(), cpu());
+fn kernel_baseline() -> LaunchThroughput {
+    let (started, cpu_before) = (Instant::now(), cpu());
     let loops: Vec<_> = (0..2)
         .map(|_| {
             Command::new("/proc/self/exe")
@@ -234,12 +234,12 @@ fn floor() -> Pace {
     for mut each in loops {
         assert!(each.wait().unwrap().success());
     }
-    Pace::of(2 * N_FLOOR, begun, cpu_before)
+    LaunchThroughput::of(2 * N_BASELINE, started, cpu_before)
 }
 
 /// The time from the master's launch message to the running update, one task at a time.
-async fn latency(kind: &Kind) {
-    let mut c = Cluster::start(kind.mode).await;
+async fn latency(kind: &LaunchScenario) {
+    let mut c = AgentTestCluster::start(kind.mode).await;
     // Pulls the image.
     c.master
         .launch(vec![kind.task("first", &["/bin/true"])])
@@ -248,30 +248,30 @@ async fn latency(kind: &Kind) {
     let mut took = Vec::new();
     for i in 0..N_LATENCY {
         let id = format!("t{i}");
-        let begun = Instant::now();
+        let started = Instant::now();
         c.master.launch(vec![kind.task(&id, &["/bin/true"])]).await;
         c.master.running(&id).await;
-        took.push(begun.elapsed());
+        took.push(started.elapsed());
         c.master.end(&id).await;
     }
     took.sort_unstable();
     println!(
         "{}: launch to TASK_RUNNING, both ways over the wire: p50 {:.1} ms, p99 {:.1} ms",
-        kind.what,
+        kind.description,
         took[N_LATENCY / 2].as_secs_f64() * 1e3,
         took[N_LATENCY * 99 / 100].as_secs_f64() * 1e3
     );
     c.agent.stop().await;
 }
 
-async fn rate(kind: &Kind) -> Pace {
-    let mut c = Cluster::start(kind.mode).await;
+async fn rate(kind: &LaunchScenario) -> LaunchThroughput {
+    let mut c = AgentTestCluster::start(kind.mode).await;
     c.master
         .launch(vec![kind.task("first", &["/bin/true"])])
         .await;
     c.master.end("first").await;
     let task = |i: usize| kind.task(&format!("t{i}"), &["/bin/true"]);
-    let (begun, cpu_before) = (Instant::now(), cpu());
+    let (started, cpu_before) = (Instant::now(), cpu());
     c.master.launch((0..WINDOW).map(task).collect()).await;
     let (mut launched, mut ended) = (WINDOW, 0);
     while ended < N_TASKS {
@@ -288,7 +288,7 @@ async fn rate(kind: &Kind) -> Pace {
             launched = until;
         }
     }
-    let per_second = Pace::of(N_TASKS, begun, cpu_before).per_second;
+    let per_second = LaunchThroughput::of(N_TASKS, started, cpu_before).per_second;
     // A task's CPU time is counted once its init is reaped, and an init briefly stays for reuse.
     // The launcher's is counted once it has exited.
     until("inits have gone", || {
@@ -298,27 +298,27 @@ async fn rate(kind: &Kind) -> Pace {
     })
     .await;
     c.agent.stop().await;
-    Pace {
+    LaunchThroughput {
         per_second,
-        ..Pace::of(N_TASKS, begun, cpu_before)
+        ..LaunchThroughput::of(N_TASKS, started, cpu_before)
     }
 }
 
-async fn idle(kind: &Kind, n: usize) {
-    let mut c = Cluster::start(kind.mode).await;
+async fn idle(kind: &LaunchScenario, n: usize) {
+    let mut c = AgentTestCluster::start(kind.mode).await;
     c.master
         .launch(vec![kind.task("first", &["/bin/true"])])
         .await;
     c.master.end("first").await;
     let tasks = (0..n).map(|i| kind.task(&format!("t{i}"), &["/bin/sleep", "1000"]));
-    let begun = Instant::now();
+    let started = Instant::now();
     c.master.launch(tasks.collect()).await;
     let (mut private, mut inits) = ((0, 0), Vec::new());
     for i in 0..n {
         let running = c.master.running(&format!("t{i}")).await;
         inits.push(running.container_status.unwrap().executor_pid.unwrap());
     }
-    let up = begun.elapsed();
+    let up = started.elapsed();
     for init in inits {
         let children = fs::read_to_string(format!("/proc/{init}/task/{init}/children")).unwrap();
         private.0 += private_kib(init);
@@ -328,7 +328,7 @@ async fn idle(kind: &Kind, n: usize) {
     }
     println!(
         "{}: {n} run after {:.1} s; an idle one holds {} KiB private: {} of its init, {} of `sleep`",
-        kind.what,
+        kind.description,
         up.as_secs_f64(),
         (private.0 + private.1) / n,
         private.0 / n,

@@ -13,24 +13,24 @@ mod support;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use allotment_network::{Network, Networks};
-use support::{Site, needs_root, request};
+use allotment_network::{Networks, RequestedNetwork};
+use support::{NetworkTestSite, needs_root, request};
 use tokio::task::JoinSet;
 
 const N_ATTACHED: usize = 1280;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum After {
+enum AfterDetach {
     Remove,
-    ServeAgain,
+    Reuse,
 }
 
 /// Attaches and detaches containers one after another, and returns the time that each took.
-async fn come_and_go(
+async fn attach_and_detach(
     networks: Arc<Networks>,
-    network: Network,
+    network: RequestedNetwork,
     (worker, n_each): (usize, usize),
-    after: After,
+    after: AfterDetach,
 ) -> Vec<Duration> {
     let mut took = Vec::new();
     for n in 0..n_each {
@@ -40,8 +40,8 @@ async fn come_and_go(
         took.push(began.elapsed());
         drop(attached.unwrap());
         match after {
-            After::Remove => networks.detach(&name).await,
-            After::ServeAgain => networks.detach_unchanged(&name).await,
+            AfterDetach::Remove => networks.detach(&name).await,
+            AfterDetach::Reuse => networks.detach_unchanged(&name).await,
         }
     }
     took
@@ -51,12 +51,16 @@ fn main() {
     needs_root();
     println!("network           at a time  p50        p99        a second");
     for (title, network, after) in [
-        ("none", Network::None, After::Remove),
-        ("bridge", Network::Bridge, After::Remove),
-        ("bridge, again", Network::Bridge, After::ServeAgain),
+        ("none", RequestedNetwork::None, AfterDetach::Remove),
+        ("bridge", RequestedNetwork::Bridge, AfterDetach::Remove),
+        (
+            "bridge, again",
+            RequestedNetwork::Bridge,
+            AfterDetach::Reuse,
+        ),
     ] {
         for n_workers in [1, 64] {
-            let site = Site::new();
+            let site = NetworkTestSite::new();
             let networks = Arc::new(site.open(&[]));
             let n_each = N_ATTACHED / n_workers;
             let began = Instant::now();
@@ -65,7 +69,7 @@ fn main() {
                 for worker in 0..n_workers {
                     let networks = networks.clone();
                     let part = (worker, n_each);
-                    workers.spawn(come_and_go(networks, network.clone(), part, after));
+                    workers.spawn(attach_and_detach(networks, network.clone(), part, after));
                 }
                 workers.join_all().await.concat()
             });

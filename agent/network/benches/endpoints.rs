@@ -13,7 +13,7 @@ use std::net::Ipv4Addr;
 use allotment_network::{ClusterSettings, Networks};
 use allotment_proto::allot::{NetworkEndpoint, NetworkPeer, NetworkUpdate};
 use criterion::{Criterion, criterion_group, criterion_main};
-use support::{Site, needs_root, rows, settings};
+use support::{NetworkTestSite, needs_root, rows, settings};
 
 fn vip(service: u32) -> Ipv4Addr {
     Ipv4Addr::from_bits(Ipv4Addr::new(10, 214, 0, 1).to_bits() + service)
@@ -32,8 +32,8 @@ fn instance(n: u32) -> NetworkEndpoint {
 fn one_change(criterion: &mut Criterion) {
     needs_root();
     for n_services in [50, 5000] {
-        let site = Site::new();
-        let mut settings = settings(site.folder.path());
+        let site = NetworkTestSite::new();
+        let mut settings = settings(site.directory.path());
         settings.cluster = Some(ClusterSettings {
             address: Some(Ipv4Addr::LOCALHOST),
             is_root: true,

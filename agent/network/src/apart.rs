@@ -12,27 +12,27 @@ use nix::errno::Errno;
 
 use crate::error::HostPortError;
 use crate::kernel;
-use crate::ports::{Bound, Purpose, take};
-use crate::request::PortMapping;
+use crate::ports::{BoundPort, ProxyTraffic, take};
+use crate::request::HostPortMapping;
 
 /// Prepares the calling process's new network namespace for use by programs.
 ///
 /// # Errors
 /// The kernel's error.
-pub fn furnish() -> Result<(), Errno> {
-    kernel::furnish()
+pub fn set_up_namespace() -> Result<(), Errno> {
+    kernel::set_up_namespace()
 }
 
 /// Host ports that are proxied into such a network.
 #[derive(Debug, Default)]
-pub struct PortProxies(Vec<(OwnedFd, PortMapping)>);
+pub struct PortProxies(Vec<(OwnedFd, HostPortMapping)>);
 
 impl PortProxies {
     /// Binds the ports.
     ///
     /// # Errors
     /// A message that names the current holder of a port.
-    pub fn take(ports: &[PortMapping]) -> Result<Self, HostPortError> {
+    pub fn bind(ports: &[HostPortMapping]) -> Result<Self, HostPortError> {
         let taken = ports.iter().map(|port| Ok((take(*port)?, *port)));
         taken.collect::<Result<_, _>>().map(Self)
     }
@@ -58,7 +58,7 @@ impl PortProxies {
             let mut served = Vec::new();
             for (socket, port) in self.0 {
                 let to = SocketAddr::from((Ipv4Addr::LOCALHOST, port.container_port));
-                served.push(Bound::ready(socket, port.protocol)?.serve(to, Purpose::Any));
+                served.push(BoundPort::ready(socket, port.protocol)?.serve(to, ProxyTraffic::Any));
             }
             std::future::pending().await
         })

@@ -7,45 +7,50 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
 
-use crate::books::{Books, By, Refusal};
+use crate::books::{NetworkAssignmentError, NetworkAssignments, NetworkProvider};
 use crate::cni::Attachment;
 use crate::error::{ContainerNetworkError, HostPortError};
-use crate::kernel::{self, Link};
-use crate::networks::{Agent, blocking, lock};
-use crate::ports::{Bound, Purpose};
-use crate::request::{Attached, Dns, PortMapping, Protocol, Request, Scope};
+use crate::kernel::{self, ContainerLink};
+use crate::networks::{NetworkManager, blocking, lock};
+use crate::ports::{BoundPort, ProxyTraffic};
+use crate::request::{
+    AttachedNetwork, Dns, HostPortMapping, NetworkAttachRequest, NetworkScope, Protocol,
+};
 use crate::resolver::Resolver;
 use crate::subnet::Subnet;
-use crate::table::Change;
+use crate::table::PortRulesChange;
 
 /// The DNS port.
-const NAMES: u16 = 53;
+const DNS_PORT: u16 = 53;
 
-impl Agent {
+impl NetworkManager {
     /// Gives a container an address of the agent's own range.
-    pub(crate) async fn bridge(
+    pub(crate) async fn attach_bridge(
         self: &Arc<Self>,
-        request: &Request,
-    ) -> Result<Attached, ContainerNetworkError> {
+        request: &NetworkAttachRequest,
+    ) -> Result<AttachedNetwork, ContainerNetworkError> {
         let container = request.container.as_str();
         let subnet = self.range().await?;
-        let assign = |books: &mut Books| {
-            let address = books.assign(container, &request.ports, subnet)?;
-            books.set_scope(container, &request.scope);
-            Ok((address, books.next()))
+        let assign = |assignments: &mut NetworkAssignments| {
+            let address = assignments.assign(container, &request.ports, subnet)?;
+            assignments.set_scope(container, &request.scope);
+            Ok((address, assignments.next()))
         };
         let (address, next) = self.reserve(assign).await?;
         self.store.write_next(next);
         let gateway = subnet.at(1);
-        let link = Link {
+        let link = ContainerLink {
             name: self.names.link(address),
             address,
             gateway,
-            mtu_max: self.cluster.as_ref().and_then(|own| own.offer().mtu),
+            mtu_max: self
+                .cluster
+                .as_ref()
+                .and_then(|own| own.container_defaults().mtu),
         };
         let make = async {
             let bound = bind(&request.ports)?;
-            self.note(container)?;
+            self.persist(container)?;
             if request.scope.closed_for.is_some() {
                 let closed = self
                     .with_cluster(|cluster, agent| cluster.close(agent))
@@ -61,9 +66,9 @@ impl Agent {
             };
             let (namespace, ()) = tokio::join!(connect, self.publish(container, subnet));
             let namespace = namespace?;
-            self.remember(container, &namespace)?;
+            self.keep_namespace(container, &namespace)?;
             self.serve(container, bound, address.into());
-            Ok(Attached {
+            Ok(AttachedNetwork {
                 namespace,
                 addresses: vec![address.into()],
                 gateway: Some(gateway.into()),
@@ -78,36 +83,36 @@ impl Agent {
     }
 
     /// Connects a container to one of the operator's networks.
-    pub(crate) async fn plug(
+    pub(crate) async fn attach_cni(
         self: &Arc<Self>,
-        request: &Request,
+        request: &NetworkAttachRequest,
         network: &str,
-    ) -> Result<Attached, ContainerNetworkError> {
+    ) -> Result<AttachedNetwork, ContainerNetworkError> {
         let container = request.container.as_str();
-        let config = self.brought().take(network)?;
-        let folders = &self.settings.cni_plugin_dirs;
-        let mut attachment = Attachment::plan(config, request, folders)?;
+        let config = self.cni_configs().take(network)?;
+        let plugin_dirs = &self.settings.cni_plugin_dirs;
+        let mut attachment = Attachment::plan(config, request, plugin_dirs)?;
         let subnet = self.range().await?;
-        let enter = |books: &mut Books, attachment: &Attachment| {
-            let by = By::Plugins(Box::new(attachment.clone()));
-            books.enter(container, by, request.ports.clone());
+        let enter = |assignments: &mut NetworkAssignments, attachment: &Attachment| {
+            let by = NetworkProvider::Plugins(Box::new(attachment.clone()));
+            assignments.insert(container, by, request.ports.clone());
         };
-        let reserve = |books: &mut Books| {
-            books.check(container, &request.ports)?;
-            enter(books, &attachment);
+        let reserve = |assignments: &mut NetworkAssignments| {
+            assignments.check(container, &request.ports)?;
+            enter(assignments, &attachment);
             Ok(())
         };
         self.reserve(reserve).await?;
         let make = async {
             let bound = bind(&request.ports)?;
-            self.note(container)?;
+            self.persist(container)?;
             let namespace = kernel::isolate(None).await?;
-            self.remember(container, &namespace)?;
+            self.keep_namespace(container, &namespace)?;
             attachment
-                .add(container, namespace.as_fd(), folders)
+                .add(container, namespace.as_fd(), plugin_dirs)
                 .await?;
-            enter(&mut lock(&self.books), &attachment);
-            self.note(container)?;
+            enter(&mut lock(&self.assignments), &attachment);
+            self.persist(container)?;
             let agent = self.clone();
             blocking(move || {
                 agent.forward();
@@ -122,7 +127,7 @@ impl Agent {
                 Some(dns) => dns,
                 None => self.resolver(subnet).await,
             };
-            Ok(Attached {
+            Ok(AttachedNetwork {
                 namespace,
                 addresses: attachment.addresses(),
                 gateway: attachment.gateway(),
@@ -139,18 +144,18 @@ impl Agent {
     /// they are released, so a conflicting request waits briefly.
     async fn reserve<T>(
         &self,
-        mut reserve: impl FnMut(&mut Books) -> Result<T, Refusal>,
+        mut reserve: impl FnMut(&mut NetworkAssignments) -> Result<T, NetworkAssignmentError>,
     ) -> Result<T, ContainerNetworkError> {
-        const PATIENCE: Duration = Duration::from_secs(2);
-        let deadline = Instant::now() + PATIENCE;
+        const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
+        let deadline = Instant::now() + RELEASE_TIMEOUT;
         loop {
-            let given_back = self.given_back.notified();
-            let conflict = match reserve(&mut lock(&self.books)) {
+            let released = self.released.notified();
+            let conflict = match reserve(&mut lock(&self.assignments)) {
                 Ok(reserved) => return Ok(reserved),
-                Err(Refusal::Wrong(error)) => return Err(error.into()),
-                Err(Refusal::Taken(conflict)) => conflict,
+                Err(NetworkAssignmentError::Invalid(error)) => return Err(error.into()),
+                Err(NetworkAssignmentError::Taken(conflict)) => conflict,
             };
-            if timeout_at(deadline, given_back).await.is_err() {
+            if timeout_at(deadline, released).await.is_err() {
                 return Err(conflict.into());
             }
         }
@@ -159,8 +164,8 @@ impl Agent {
     async fn or_undo(
         self: &Arc<Self>,
         container: &str,
-        made: Result<Attached, ContainerNetworkError>,
-    ) -> Result<Attached, ContainerNetworkError> {
+        made: Result<AttachedNetwork, ContainerNetworkError>,
+    ) -> Result<AttachedNetwork, ContainerNetworkError> {
         if made.is_err() {
             self.detach(container).await;
         }
@@ -168,12 +173,16 @@ impl Agent {
     }
 
     /// Persists a container's record.
-    fn note(&self, container: &str) -> Result<(), ContainerNetworkError> {
-        let record = lock(&self.books).get(container).cloned();
+    fn persist(&self, container: &str) -> Result<(), ContainerNetworkError> {
+        let record = lock(&self.assignments).get(container).cloned();
         Ok(record.map_or(Ok(()), |record| self.store.write(container, &record))?)
     }
 
-    fn remember(&self, container: &str, namespace: &OwnedFd) -> Result<(), ContainerNetworkError> {
+    fn keep_namespace(
+        &self,
+        container: &str,
+        namespace: &OwnedFd,
+    ) -> Result<(), ContainerNetworkError> {
         let kept = namespace.try_clone();
         let kept = kept.map_err(ContainerNetworkError::DuplicateNamespace)?;
         lock(&self.namespaces).insert(container.to_owned(), kept);
@@ -181,7 +190,7 @@ impl Agent {
     }
 
     async fn publish(self: &Arc<Self>, container: &str, subnet: Subnet) {
-        let published = lock(&self.books)
+        let published = lock(&self.assignments)
             .get(container)
             .map(|record| record.published());
         let Some(published) = published.filter(|published| !published.is_empty()) else {
@@ -189,7 +198,7 @@ impl Agent {
         };
         let agent = self.clone();
         let publish = move || {
-            agent.change_table(subnet, |_| Change::Published(published));
+            agent.change_table(subnet, |_| PortRulesChange::Published(published));
             Ok(())
         };
         let _ = blocking(publish).await;
@@ -199,20 +208,23 @@ impl Agent {
     pub(crate) fn serve(
         &self,
         container: &str,
-        bound: impl IntoIterator<Item = (PortMapping, Bound)>,
+        bound: impl IntoIterator<Item = (HostPortMapping, BoundPort)>,
         address: IpAddr,
     ) {
-        let serve = |(port, bound): (PortMapping, Bound)| {
-            bound.serve(SocketAddr::new(address, port.container_port), Purpose::Any)
+        let serve = |(port, bound): (HostPortMapping, BoundPort)| {
+            bound.serve(
+                SocketAddr::new(address, port.container_port),
+                ProxyTraffic::Any,
+            )
         };
         let served: Vec<_> = bound.into_iter().map(serve).collect();
-        let mut all = lock(&self.served);
+        let mut all = lock(&self.proxies);
         all.entry(container.to_owned()).or_default().extend(served);
     }
 
     /// The cluster's DNS server, with the scope's search domains before the machine's.
-    pub(crate) fn cluster_dns(&self, scope: &Scope) -> Option<Dns> {
-        let server = self.cluster.as_ref()?.offer().resolver?;
+    pub(crate) fn cluster_dns(&self, scope: &NetworkScope) -> Option<Dns> {
+        let server = self.cluster.as_ref()?.container_defaults().resolver?;
         let machine = Resolver::of_this_machine().dns;
         Some(Dns {
             servers: vec![server.into()],
@@ -223,16 +235,22 @@ impl Agent {
 
     /// The DNS configuration for containers: the host's servers, or the host itself.
     pub(crate) async fn resolver(&self, subnet: Subnet) -> Dns {
-        let Resolver { mut dns, behind } = Resolver::of_this_machine();
-        if let Some(server) = behind {
+        let Resolver {
+            mut dns,
+            host_only_server,
+        } = Resolver::of_this_machine();
+        if let Some(server) = host_only_server {
             let gateway = IpAddr::V4(subnet.at(1));
             let serve = async || {
                 // If a server already listens on this port on all addresses, it answers the queries
                 // itself.
-                let bind = |protocol| Bound::at(SocketAddr::new(gateway, NAMES), protocol).ok();
+                let bind =
+                    |protocol| BoundPort::at(SocketAddr::new(gateway, DNS_PORT), protocol).ok();
                 let bound = [Protocol::Tcp, Protocol::Udp].into_iter().filter_map(bind);
-                let to = SocketAddr::new(server, NAMES);
-                bound.map(|bound| bound.serve(to, Purpose::Names)).collect()
+                let to = SocketAddr::new(server, DNS_PORT);
+                bound
+                    .map(|bound| bound.serve(to, ProxyTraffic::Dns))
+                    .collect()
             };
             self.resolver.get_or_init(serve).await;
             dns.servers = vec![gateway];
@@ -241,7 +259,7 @@ impl Agent {
     }
 }
 
-fn bind(ports: &[PortMapping]) -> Result<Vec<(PortMapping, Bound)>, HostPortError> {
-    let bind = |port: &PortMapping| Ok((*port, Bound::publish(*port)?));
+fn bind(ports: &[HostPortMapping]) -> Result<Vec<(HostPortMapping, BoundPort)>, HostPortError> {
+    let bind = |port: &HostPortMapping| Ok((*port, BoundPort::publish(*port)?));
     ports.iter().map(bind).collect()
 }

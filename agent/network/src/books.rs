@@ -7,16 +7,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::cni::Attachment;
 use crate::error::{AttachConflictError, AttachRequestError};
-use crate::request::{PortMapping, Scope};
+use crate::request::{HostPortMapping, NetworkScope};
 use crate::subnet::Subnet;
 
 /// A container's network state, which survives an agent restart.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Record {
-    pub(crate) by: By,
-    pub(crate) ports: Vec<PortMapping>,
+pub(crate) struct ContainerNetworkRecord {
+    pub(crate) by: NetworkProvider,
+    pub(crate) ports: Vec<HostPortMapping>,
     #[serde(flatten)]
-    pub(crate) scope: Scope,
+    pub(crate) scope: NetworkScope,
     /// The container is being detached: its ports are no longer forwarded, but are still reserved.
     #[serde(skip)]
     pub(crate) ends: bool,
@@ -24,33 +24,33 @@ pub(crate) struct Record {
 
 /// The component that created a container's network.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) enum By {
+pub(crate) enum NetworkProvider {
     /// This crate, with this address from the agent's range.
     Agent(Ipv4Addr),
     /// CNI plugins.
     Plugins(Box<Attachment>),
 }
 
-impl Record {
+impl ContainerNetworkRecord {
     pub(crate) fn address(&self) -> Option<IpAddr> {
         match &self.by {
-            By::Agent(address) => Some(IpAddr::V4(*address)),
-            By::Plugins(attachment) => attachment.address(),
+            NetworkProvider::Agent(address) => Some(IpAddr::V4(*address)),
+            NetworkProvider::Plugins(attachment) => attachment.address(),
         }
     }
 
     /// The mappings from host ports to the container's address and ports that this agent's rules
     /// publish.
-    pub(crate) fn published(&self) -> Vec<Published> {
+    pub(crate) fn published(&self) -> Vec<PublishedHostPort> {
         let address = match &self.by {
             _ if self.ends => None,
-            By::Plugins(attachment) if attachment.publishes => None,
+            NetworkProvider::Plugins(attachment) if attachment.publishes => None,
             _ => self.address(),
         };
         let Some(IpAddr::V4(address)) = address else {
             return Vec::new();
         };
-        let published = self.ports.iter().map(|port| Published {
+        let published = self.ports.iter().map(|port| PublishedHostPort {
             port: *port,
             address,
         });
@@ -60,24 +60,24 @@ impl Record {
 
 /// A host port that is forwarded to a container's port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Published {
-    pub(crate) port: PortMapping,
+pub(crate) struct PublishedHostPort {
+    pub(crate) port: HostPortMapping,
     pub(crate) address: Ipv4Addr,
 }
 
 /// The reason why a container's request was rejected.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Refusal {
+pub(crate) enum NetworkAssignmentError {
     /// The request is invalid.
-    Wrong(AttachRequestError),
+    Invalid(AttachRequestError),
     /// Another container holds the port or address, and may be about to release it.
     Taken(AttachConflictError),
 }
 
 /// All containers of one agent that have a network of their own.
 #[derive(Debug, Default)]
-pub(crate) struct Books {
-    containers: BTreeMap<String, Record>,
+pub(crate) struct NetworkAssignments {
+    containers: BTreeMap<String, ContainerNetworkRecord>,
     /// The position at which the search for a free address continues. A released address is reused
     /// last, because others may still send to its previous holder.
     next: u8,
@@ -85,10 +85,10 @@ pub(crate) struct Books {
 
 /// The usable host numbers. The first address of a range is the network's, the second the
 /// gateway's, and the last is for broadcast.
-pub(crate) const PLACES: std::ops::RangeInclusive<u8> = 2..=254;
+pub(crate) const HOST_NUMBERS: std::ops::RangeInclusive<u8> = 2..=254;
 
-impl Books {
-    pub(crate) fn new(containers: BTreeMap<String, Record>, next: u8) -> Self {
+impl NetworkAssignments {
+    pub(crate) fn new(containers: BTreeMap<String, ContainerNetworkRecord>, next: u8) -> Self {
         Self { containers, next }
     }
 
@@ -96,48 +96,59 @@ impl Books {
         self.next
     }
 
-    pub(crate) fn get(&self, container: &str) -> Option<&Record> {
+    pub(crate) fn get(&self, container: &str) -> Option<&ContainerNetworkRecord> {
         self.containers.get(container)
     }
 
-    pub(crate) fn records(&self) -> impl Iterator<Item = (&String, &Record)> {
+    pub(crate) fn records(&self) -> impl Iterator<Item = (&String, &ContainerNetworkRecord)> {
         self.containers.iter()
     }
 
-    pub(crate) fn published(&self) -> Vec<Published> {
+    pub(crate) fn published(&self) -> Vec<PublishedHostPort> {
         let records = self.containers.values();
-        records.flat_map(Record::published).collect()
+        records
+            .flat_map(ContainerNetworkRecord::published)
+            .collect()
     }
 
     /// Checks that these host ports are valid and not held by another container.
-    pub(crate) fn check(&self, container: &str, ports: &[PortMapping]) -> Result<(), Refusal> {
+    pub(crate) fn check(
+        &self,
+        container: &str,
+        ports: &[HostPortMapping],
+    ) -> Result<(), NetworkAssignmentError> {
         if self.containers.contains_key(container) {
             let container = container.to_owned();
-            return Err(Refusal::Wrong(AttachRequestError::AlreadyAttached {
-                container,
-            }));
+            return Err(NetworkAssignmentError::Invalid(
+                AttachRequestError::AlreadyAttached { container },
+            ));
         }
         for (n, port) in ports.iter().enumerate() {
             if port.host_port == 0 || port.container_port == 0 {
-                return Err(Refusal::Wrong(AttachRequestError::PortZero));
+                return Err(NetworkAssignmentError::Invalid(
+                    AttachRequestError::PortZero,
+                ));
             }
             if ports[..n].iter().any(|other| other.overlaps(port)) {
-                return Err(Refusal::Wrong(AttachRequestError::DuplicatePort {
-                    port: *port,
-                }));
+                return Err(NetworkAssignmentError::Invalid(
+                    AttachRequestError::DuplicatePort { port: *port },
+                ));
             }
             if let Some(holder) = self.holder(port) {
-                return Err(Refusal::Taken(AttachConflictError::PortMapped {
-                    port: *port,
-                    holder: holder.to_owned(),
-                }));
+                return Err(NetworkAssignmentError::Taken(
+                    AttachConflictError::PortMapped {
+                        port: *port,
+                        holder: holder.to_owned(),
+                    },
+                ));
             }
         }
         Ok(())
     }
 
-    fn holder(&self, port: &PortMapping) -> Option<&str> {
-        let has = |record: &Record| record.ports.iter().any(|held| held.overlaps(port));
+    fn holder(&self, port: &HostPortMapping) -> Option<&str> {
+        let has =
+            |record: &ContainerNetworkRecord| record.ports.iter().any(|held| held.overlaps(port));
         let mut records = self.containers.iter();
         let (holder, _) = records.find(|(_, record)| has(record))?;
         Some(holder)
@@ -147,40 +158,47 @@ impl Books {
     pub(crate) fn assign(
         &mut self,
         container: &str,
-        ports: &[PortMapping],
+        ports: &[HostPortMapping],
         subnet: Subnet,
-    ) -> Result<Ipv4Addr, Refusal> {
+    ) -> Result<Ipv4Addr, NetworkAssignmentError> {
         self.check(container, ports)?;
-        let taken = |place: u8| {
-            let address = subnet.at(u32::from(place));
+        let taken = |host_number: u8| {
+            let address = subnet.at(u32::from(host_number));
             let mut records = self.containers.values();
-            records.any(|record| matches!(record.by, By::Agent(other) if other == address))
+            records.any(
+                |record| matches!(record.by, NetworkProvider::Agent(other) if other == address),
+            )
         };
-        let start = self.next.max(*PLACES.start());
-        let mut places = (start..=*PLACES.end()).chain(*PLACES.start()..start);
-        let Some(place) = places.find(|place| !taken(*place)) else {
-            return Err(Refusal::Taken(AttachConflictError::AddressesExhausted {
-                subnet,
-            }));
+        let start = self.next.max(*HOST_NUMBERS.start());
+        let mut host_numbers = (start..=*HOST_NUMBERS.end()).chain(*HOST_NUMBERS.start()..start);
+        let Some(host_number) = host_numbers.find(|host_number| !taken(*host_number)) else {
+            return Err(NetworkAssignmentError::Taken(
+                AttachConflictError::AddressesExhausted { subnet },
+            ));
         };
-        self.next = place.saturating_add(1);
-        let address = subnet.at(u32::from(place));
-        self.enter(container, By::Agent(address), ports.to_vec());
+        self.next = host_number.saturating_add(1);
+        let address = subnet.at(u32::from(host_number));
+        self.insert(container, NetworkProvider::Agent(address), ports.to_vec());
         Ok(address)
     }
 
     /// Records which component creates the container's network, replacing any existing record.
-    pub(crate) fn enter(&mut self, container: &str, by: By, ports: Vec<PortMapping>) {
-        let record = Record {
+    pub(crate) fn insert(
+        &mut self,
+        container: &str,
+        by: NetworkProvider,
+        ports: Vec<HostPortMapping>,
+    ) {
+        let record = ContainerNetworkRecord {
             by,
             ports,
-            scope: Scope::default(),
+            scope: NetworkScope::default(),
             ends: false,
         };
         self.containers.insert(container.to_owned(), record);
     }
 
-    pub(crate) fn set_scope(&mut self, container: &str, scope: &Scope) {
+    pub(crate) fn set_scope(&mut self, container: &str, scope: &NetworkScope) {
         if let Some(record) = self.containers.get_mut(container) {
             record.scope.clone_from(scope);
         }
@@ -197,7 +215,9 @@ impl Books {
     pub(crate) fn closed(&self) -> BTreeMap<String, BTreeSet<Ipv4Addr>> {
         let mut closed: BTreeMap<String, BTreeSet<Ipv4Addr>> = BTreeMap::new();
         for record in self.containers.values() {
-            if let (Some(team), By::Agent(address)) = (&record.scope.closed_for, &record.by) {
+            if let (Some(team), NetworkProvider::Agent(address)) =
+                (&record.scope.closed_for, &record.by)
+            {
                 closed.entry(team.clone()).or_default().insert(*address);
             }
         }
@@ -205,7 +225,7 @@ impl Books {
     }
 
     /// Stops publishing the container's ports, and returns the mappings that were published.
-    pub(crate) fn close(&mut self, container: &str) -> Vec<Published> {
+    pub(crate) fn withdraw_ports(&mut self, container: &str) -> Vec<PublishedHostPort> {
         let Some(record) = self.containers.get_mut(container) else {
             return Vec::new();
         };
@@ -214,7 +234,7 @@ impl Books {
         published
     }
 
-    pub(crate) fn release(&mut self, container: &str) -> Option<Record> {
+    pub(crate) fn release(&mut self, container: &str) -> Option<ContainerNetworkRecord> {
         self.containers.remove(container)
     }
 }
@@ -228,8 +248,8 @@ mod tests {
         "10.213.7.0/24".parse().unwrap()
     }
 
-    fn port(host_port: u16) -> PortMapping {
-        PortMapping {
+    fn port(host_port: u16) -> HostPortMapping {
+        HostPortMapping {
             host_port,
             container_port: 80,
             protocol: Protocol::Tcp,
@@ -239,7 +259,7 @@ mod tests {
 
     #[test]
     fn an_address_is_used_again_as_late_as_possible() {
-        let mut books = Books::default();
+        let mut books = NetworkAssignments::default();
         let first = books.assign("a", &[], subnet()).unwrap();
         assert_eq!(first, Ipv4Addr::new(10, 213, 7, 2));
         books.release("a");
@@ -253,13 +273,14 @@ mod tests {
     }
 
     #[test]
-    fn a_full_range_says_so() {
-        let mut books = Books::default();
+    fn a_full_range_is_reported() {
+        let mut books = NetworkAssignments::default();
         for n in 0..253 {
             let name = n.to_string();
             books.assign(&name, &[], subnet()).unwrap();
         }
-        let Err(Refusal::Taken(refusal)) = books.assign("late", &[], subnet()) else {
+        let Err(NetworkAssignmentError::Taken(refusal)) = books.assign("late", &[], subnet())
+        else {
             panic!("the subnet is full")
         };
         let refusal = refusal.to_string();
@@ -272,21 +293,25 @@ mod tests {
     }
 
     #[test]
-    fn a_port_of_the_machine_leads_to_one_container() {
-        let mut books = Books::default();
+    fn a_host_port_maps_to_one_container() {
+        let mut books = NetworkAssignments::default();
         books.assign("web", &[port(8080)], subnet()).unwrap();
-        let Err(Refusal::Taken(refusal)) = books.check("other", &[port(8080)]) else {
+        let Err(NetworkAssignmentError::Taken(refusal)) = books.check("other", &[port(8080)])
+        else {
             panic!("it may be given back")
         };
         let refusal = refusal.to_string();
         assert!(refusal.contains("8080/tcp") && refusal.contains("web"));
-        let udp = PortMapping {
+        let udp = HostPortMapping {
             protocol: Protocol::Udp,
             ..port(8080)
         };
         assert_eq!(books.check("other", &[port(8081), udp]), Ok(()));
-        let is_wrong = |name, ports: &[PortMapping]| {
-            matches!(books.check(name, ports), Err(Refusal::Wrong(_)))
+        let is_wrong = |name, ports: &[HostPortMapping]| {
+            matches!(
+                books.check(name, ports),
+                Err(NetworkAssignmentError::Invalid(_))
+            )
         };
         assert!(is_wrong("other", &[port(1), port(1)]));
         assert!(is_wrong("other", &[port(0)]));

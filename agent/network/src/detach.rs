@@ -6,35 +6,35 @@ use std::time::Duration;
 
 use tracing::warn;
 
-use crate::books::{Books, By};
+use crate::books::{NetworkAssignments, NetworkProvider};
 use crate::cni::Attachment;
 use crate::kernel;
-use crate::networks::{Agent, blocking, lock};
-use crate::table::Change;
+use crate::networks::{NetworkManager, blocking, lock};
+use crate::table::PortRulesChange;
 
-impl Agent {
+impl NetworkManager {
     /// Detaches a container, and keeps its network namespace for the next one if it can be reused.
     pub(crate) async fn recycle(self: &Arc<Self>, container: &str) {
-        const PATIENCE: Duration = Duration::from_secs(30);
-        let by = lock(&self.books)
+        const SPARE_AGING_INTERVAL: Duration = Duration::from_secs(30);
+        let by = lock(&self.assignments)
             .get(container)
             .map(|record| record.by.clone());
-        let Some(By::Agent(address)) = by else {
+        let Some(NetworkProvider::Agent(address)) = by else {
             return self.detach(container).await;
         };
         let namespace = lock(&self.namespaces).remove(container);
         let quiet = match namespace {
-            Some(namespace) => kernel::if_quiet(namespace).await,
+            Some(namespace) => kernel::if_reusable(namespace).await,
             None => None,
         };
         // Keep the namespace before the address is released to other containers.
-        let is_unwatched = quiet.is_some_and(|quiet| lock(&self.spares).keep(address, quiet));
+        let needs_aging_task = quiet.is_some_and(|quiet| lock(&self.spares).keep(address, quiet));
         self.detach(container).await;
-        if is_unwatched {
+        if needs_aging_task {
             let agent = Arc::downgrade(self);
             tokio::spawn(async move {
                 loop {
-                    tokio::time::sleep(PATIENCE).await;
+                    tokio::time::sleep(SPARE_AGING_INTERVAL).await;
                     match agent.upgrade() {
                         Some(agent) if lock(&agent.spares).age() => {}
                         _ => return,
@@ -46,34 +46,34 @@ impl Agent {
 
     /// Releases all network resources of a container.
     pub(crate) async fn detach(self: &Arc<Self>, container: &str) {
-        let Some(record) = lock(&self.books).get(container).cloned() else {
+        let Some(record) = lock(&self.assignments).get(container).cloned() else {
             return;
         };
         if !record.ports.is_empty() {
             self.withdraw(container).await;
         }
-        let served = lock(&self.served).remove(container);
+        let served = lock(&self.proxies).remove(container);
         for served in served.into_iter().flatten() {
-            served.end().await;
+            served.stop().await;
         }
         match record.by {
-            By::Agent(_) => {
+            NetworkProvider::Agent(_) => {
                 lock(&self.namespaces).remove(container);
                 self.store.remove(container);
             }
-            By::Plugins(attachment) => {
+            NetworkProvider::Plugins(attachment) => {
                 self.clone()
                     .clean_up(container.to_owned(), attachment)
                     .await
             }
         }
-        lock(&self.books).release(container);
+        lock(&self.assignments).release(container);
         if record.scope.closed_for.is_some() {
             // If it fails, the next change of the table removes the rule.
             self.with_cluster(|cluster, agent| cluster.close(agent))
                 .await;
         }
-        self.given_back.notify_waiters();
+        self.released.notify_waiters();
     }
 
     /// Stops forwarding a container's ports.
@@ -83,7 +83,9 @@ impl Agent {
         };
         let (agent, container) = (self.clone(), container.to_owned());
         let withdraw = move || {
-            let close = |books: &mut Books| Change::Withdrawn(books.close(&container));
+            let close = |assignments: &mut NetworkAssignments| {
+                PortRulesChange::Withdrawn(assignments.withdraw_ports(&container))
+            };
             agent.change_table(subnet, close);
             Ok(())
         };
@@ -102,10 +104,10 @@ impl Agent {
             Ok(())
         };
         let _ = blocking(withdraw).await;
-        let folders = self.settings.cni_plugin_dirs.clone();
+        let plugin_dirs = self.settings.cni_plugin_dirs.clone();
         let try_once = async move |agent: &Self| {
             let namespace = namespace.as_ref().map(AsFd::as_fd);
-            let removed = attachment.remove(&container, namespace, &folders).await;
+            let removed = attachment.remove(&container, namespace, &plugin_dirs).await;
             match &removed {
                 Ok(()) => agent.store.remove(&container),
                 Err(why) => {

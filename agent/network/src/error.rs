@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use nix::errno::Errno;
 use tokio::task::JoinError;
 
-use crate::books::PLACES;
-use crate::request::PortMapping;
+use crate::books::HOST_NUMBERS;
+use crate::request::HostPortMapping;
 use crate::subnet::Subnet;
 
 /// Why an agent's networks could not be opened, or a container could not be attached.
@@ -90,7 +90,7 @@ pub enum AttachRequestError {
     #[error("host port {port} is requested twice; publish one of them on another host port")]
     DuplicatePort {
         /// The mapping.
-        port: PortMapping,
+        port: HostPortMapping,
     },
 }
 
@@ -105,7 +105,7 @@ pub enum AttachConflictError {
     )]
     PortMapped {
         /// The mapping.
-        port: PortMapping,
+        port: HostPortMapping,
         /// The other container's id.
         holder: String,
     },
@@ -113,7 +113,7 @@ pub enum AttachConflictError {
     #[error(
         "all {} addresses of {subnet} are assigned to containers; wait for one to exit, or use \
          another machine or the host's network",
-        PLACES.count()
+        HOST_NUMBERS.count()
     )]
     AddressesExhausted {
         /// The agent's subnet.
@@ -132,7 +132,7 @@ pub enum HostPortError {
     )]
     InUse {
         /// The mapping.
-        port: PortMapping,
+        port: HostPortMapping,
         /// The process's name and id, if known.
         holder: String,
     },
@@ -143,19 +143,19 @@ pub enum HostPortError {
     )]
     AddressUnavailable {
         /// The mapping.
-        port: PortMapping,
+        port: HostPortMapping,
     },
     /// The agent has reached its limit on file descriptors.
     #[error("the agent has too many open files to bind port {port}; raise its limit (ulimit -n)")]
     TooManyOpenFiles {
         /// The mapping.
-        port: PortMapping,
+        port: HostPortMapping,
     },
     /// A system call failed for another reason.
     #[error("cannot bind host port {port}: {}", error.desc())]
     Bind {
         /// The mapping.
-        port: PortMapping,
+        port: HostPortMapping,
         /// The cause.
         error: Errno,
     },

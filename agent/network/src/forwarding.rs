@@ -1,20 +1,20 @@
 //! IP forwarding: enabled for containers, and for nothing else.
 //!
-//! A host that already forwards is left alone. Otherwise the agent installs a [`Guard`] first, and
-//! keeps a record of it, because a firewall reload can remove the table. The last agent to remove its
-//! links disables forwarding again. All functions block.
+//! A host that already forwards is left alone. Otherwise the agent installs a
+//! [`ForwardingGuardChange`] first, and keeps a record of it, because a firewall reload can remove
+//! the table. The last agent to remove its links disables forwarding again. All functions block.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 
 use tracing::warn;
 
-use crate::books::By;
+use crate::books::NetworkProvider;
 use crate::cni::Attachment;
-use crate::kernel::{self, Guard};
-use crate::networks::{Agent, lock};
+use crate::kernel::{self, ForwardingGuardChange};
+use crate::networks::{NetworkManager, lock};
 
-impl Agent {
+impl NetworkManager {
     /// Lets the host forward the packets of all current containers.
     pub(crate) fn forward(&self) {
         if let Err(error) = self.try_forward() {
@@ -23,24 +23,27 @@ impl Agent {
     }
 
     fn try_forward(&self) -> io::Result<()> {
-        let _alone = kernel::take_turns();
+        let _host_lock = kernel::lock_host();
         let mut firewall = lock(&self.firewall);
         let is_on = kernel::is_forwarding()?;
         let is_ours = !is_on || self.enabled_forwarding() || firewall.table.has_guard() == Ok(true);
         if !is_ours || firewall.has_left {
             return Ok(());
         }
-        let plugged: Vec<Ipv4Addr> = lock(&self.books)
+        let cni_addresses: Vec<Ipv4Addr> = lock(&self.assignments)
             .records()
             .flat_map(|(_, record)| match &record.by {
-                By::Plugins(attachment) => addresses(attachment),
-                By::Agent(_) => Vec::new(),
+                NetworkProvider::Plugins(attachment) => addresses(attachment),
+                NetworkProvider::Agent(_) => Vec::new(),
             })
             .collect();
         // Recorded first: after a kill, the next agent removes only a guard that it has a record of.
         let was_recorded = self.enabled_forwarding();
         self.store.write_forwarding(Some(&kernel::instance()?))?;
-        if let Err(error) = firewall.table.change_guard(&Guard::Install(&plugged)) {
+        if let Err(error) = firewall
+            .table
+            .change_guard(&ForwardingGuardChange::Install(&cni_addresses))
+        {
             if !was_recorded {
                 self.store.write_forwarding(None)?;
             }
@@ -53,7 +56,7 @@ impl Agent {
     }
 
     /// Restores the guard after a firewall reload.
-    pub(crate) fn mend_forwarding(&self) {
+    pub(crate) fn repair_forwarding(&self) {
         if self.enabled_forwarding() && lock(&self.firewall).table.has_guard() == Ok(false) {
             self.forward();
         }
@@ -65,21 +68,21 @@ impl Agent {
             // Fails if there is no guard.
             let _ = lock(&self.firewall)
                 .table
-                .change_guard(&Guard::Withdraw(address));
+                .change_guard(&ForwardingGuardChange::Withdraw(address));
         }
     }
 
     /// Disables forwarding after this agent's links were removed, unless another agent still has
     /// links.
     pub(crate) fn stop_forwarding(&self) -> io::Result<()> {
-        let _alone = kernel::take_turns();
+        let _host_lock = kernel::lock_host();
         let mut firewall = lock(&self.firewall);
         if !self.enabled_forwarding() || kernel::has_agent_links()? {
             return Ok(());
         }
         kernel::set_forwarding(false)?;
         // A firewall reload may have removed it.
-        let _ = firewall.table.change_guard(&Guard::Remove);
+        let _ = firewall.table.change_guard(&ForwardingGuardChange::Remove);
         self.store.write_forwarding(None)
     }
 

@@ -44,6 +44,7 @@ pub use error::{ContainerNetworkError, HostPortError};
 pub use kernel::firewall_advice;
 pub use networks::Networks;
 pub use request::{
-    Attached, ClusterSettings, Dns, Network, PortMapping, Protocol, Request, Scope, Settings,
+    AgentNetworkSettings, AttachedNetwork, ClusterSettings, Dns, HostPortMapping,
+    NetworkAttachRequest, NetworkScope, Protocol, RequestedNetwork,
 };
 pub use subnet::Subnet;

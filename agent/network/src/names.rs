@@ -6,18 +6,18 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 /// The prefix of all agents' link names.
-pub(crate) const EVERY: &str = "allot";
+pub(crate) const LINK_PREFIX: &str = "allot";
 
 /// The link and table names of one agent, derived from its directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Names(String);
+pub(crate) struct AgentNetworkNames(String);
 
-impl Names {
+impl AgentNetworkNames {
     /// The path must be canonical, or a restarted agent would not recognize its own names.
-    pub(crate) fn of(folder: &Path) -> Self {
+    pub(crate) fn of(directory: &Path) -> Self {
         // A link's name has at most 15 bytes, and the last four are for the container.
-        let mut rest = crc32fast::hash(folder.as_os_str().as_bytes());
-        let mut name = EVERY.to_owned();
+        let mut rest = crc32fast::hash(directory.as_os_str().as_bytes());
+        let mut name = LINK_PREFIX.to_owned();
         for _ in 0..6 {
             name.extend(char::from_digit(rest % 36, 36));
             rest /= 36;
@@ -66,8 +66,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_differ_by_folder_and_fit_into_a_link() {
-        let names = ["/a", "/b", "/var/lib/allot/agent"].map(|f| Names::of(Path::new(f)));
+    fn names_differ_by_directory_and_fit_a_link_name() {
+        let names =
+            ["/a", "/b", "/var/lib/allot/agent"].map(|f| AgentNetworkNames::of(Path::new(f)));
         assert!(names[0] != names[1] && names[1] != names[2]);
         for names in names {
             let link = names.link(Ipv4Addr::new(10, 213, 7, 254));

@@ -10,35 +10,38 @@ use futures_util::future::BoxFuture;
 use tokio::sync::{Notify, OnceCell, watch};
 use tracing::info;
 
-use crate::books::Books;
-use crate::cluster::Cluster;
+use crate::books::NetworkAssignments;
+use crate::cluster::ClusterNetworkState;
 use crate::cni;
 use crate::error::ContainerNetworkError;
 use crate::kernel::{self, Netfilter};
-use crate::names::Names;
-use crate::ports::Served;
-use crate::request::{Attached, Dns, Network, Request, Scope, Settings};
-use crate::spares::Spares;
-use crate::store::{Store, is_id};
+use crate::names::AgentNetworkNames;
+use crate::ports::AbortOnDropTask;
+use crate::request::{
+    AgentNetworkSettings, AttachedNetwork, Dns, NetworkAttachRequest, NetworkScope,
+    RequestedNetwork,
+};
+use crate::spares::SpareNamespaces;
+use crate::store::{NetworkStateStore, is_id};
 use crate::subnet::Subnet;
-use crate::table::{Change, Firewall};
+use crate::table::{Firewall, PortRulesChange};
 
 /// The networks of one agent. Dropping it stops the agent's proxies. Links and rules remain for the
 /// containers and for the next agent.
 #[derive(Debug)]
 pub struct Networks {
-    agent: Arc<Agent>,
+    agent: Arc<NetworkManager>,
 }
 
 /// Shared with tasks and threads. See also `attach`, `detach`, `resume` and `table`.
 #[derive(Debug)]
-pub(crate) struct Agent {
-    pub(crate) settings: Settings,
-    pub(crate) names: Names,
-    pub(crate) store: Store,
-    pub(crate) books: Mutex<Books>,
+pub(crate) struct NetworkManager {
+    pub(crate) settings: AgentNetworkSettings,
+    pub(crate) names: AgentNetworkNames,
+    pub(crate) store: NetworkStateStore,
+    pub(crate) assignments: Mutex<NetworkAssignments>,
     /// Wakes requests that wait for a port or an address to be released.
-    pub(crate) given_back: Notify,
+    pub(crate) released: Notify,
     /// The agent's subnet. It is set up, with everything else that containers need, for the first
     /// container that requests it.
     pub(crate) range: OnceCell<Subnet>,
@@ -47,14 +50,14 @@ pub(crate) struct Agent {
     pub(crate) firewall: Mutex<Firewall>,
     /// Separate from `firewall`, because scanning many connections is slow.
     pub(crate) connections: Mutex<Netfilter>,
-    pub(crate) served: Mutex<BTreeMap<String, Vec<Served>>>,
+    pub(crate) proxies: Mutex<BTreeMap<String, Vec<AbortOnDropTask>>>,
     /// The containers' namespaces. CNI plugins need theirs again for removal, and the others may be
     /// reused.
     pub(crate) namespaces: Mutex<BTreeMap<String, OwnedFd>>,
-    pub(crate) spares: Mutex<Spares>,
+    pub(crate) spares: Mutex<SpareNamespaces>,
     /// Forwards DNS queries to a server that containers cannot reach.
-    pub(crate) resolver: OnceCell<Vec<Served>>,
-    pub(crate) cluster: Option<Cluster>,
+    pub(crate) resolver: OnceCell<Vec<AbortOnDropTask>>,
+    pub(crate) cluster: Option<ClusterNetworkState>,
 }
 
 impl Networks {
@@ -64,7 +67,7 @@ impl Networks {
     /// # Errors
     /// The directory or the address range cannot be used.
     pub fn open(
-        settings: Settings,
+        settings: AgentNetworkSettings,
         live: &BTreeSet<String>,
     ) -> BoxFuture<'_, Result<Self, ContainerNetworkError>> {
         Box::pin(async move {
@@ -73,24 +76,25 @@ impl Networks {
                     pool: settings.pool,
                 });
             }
-            let store = Store::open(&settings.folder)?;
+            let store = NetworkStateStore::open(&settings.directory)?;
             let records = store.records()?;
             let has_tasks = !live.is_empty();
             let cluster = settings.cluster.clone();
-            let cluster = cluster.map(|cluster| Cluster::open(cluster, &store, settings.pool));
+            let cluster =
+                cluster.map(|cluster| ClusterNetworkState::open(cluster, &store, settings.pool));
             let (live, dead) = records
                 .into_iter()
                 .partition(|(name, _)| live.contains(name));
-            let agent = Arc::new(Agent {
-                names: Names::of(store.folder()),
-                books: Mutex::new(Books::new(live, store.next())),
-                given_back: Notify::new(),
+            let agent = Arc::new(NetworkManager {
+                names: AgentNetworkNames::of(store.directory()),
+                assignments: Mutex::new(NetworkAssignments::new(live, store.next())),
+                released: Notify::new(),
                 store,
                 settings,
                 range: OnceCell::new(),
                 firewall: Mutex::default(),
                 connections: Mutex::default(),
-                served: Mutex::default(),
+                proxies: Mutex::default(),
                 namespaces: Mutex::default(),
                 spares: Mutex::default(),
                 resolver: OnceCell::new(),
@@ -98,7 +102,7 @@ impl Networks {
             });
             agent.resume(dead, has_tasks).await;
             if agent.cluster.is_some() {
-                tokio::spawn(Agent::upkeep(Arc::downgrade(&agent)));
+                tokio::spawn(NetworkManager::upkeep(Arc::downgrade(&agent)));
             }
             Ok(Self { agent })
         })
@@ -112,8 +116,8 @@ impl Networks {
     /// A message that names the cause. Nothing is left behind in that case.
     pub fn attach(
         &self,
-        request: Request,
-    ) -> BoxFuture<'_, Result<Attached, ContainerNetworkError>> {
+        request: NetworkAttachRequest,
+    ) -> BoxFuture<'_, Result<AttachedNetwork, ContainerNetworkError>> {
         Box::pin(async move {
             if !is_id(&request.container) {
                 return Err(ContainerNetworkError::InvalidContainerName {
@@ -124,24 +128,24 @@ impl Networks {
                 if self.agent.cluster.is_none() {
                     return Err(ContainerNetworkError::ClosedWithoutCluster);
                 }
-                if let Network::Named(name) = &request.network {
+                if let RequestedNetwork::Named(name) = &request.network {
                     return Err(ContainerNetworkError::ClosedOnCniNetwork {
                         network: name.clone(),
                     });
                 }
             }
             match &request.network {
-                Network::None if !request.ports.is_empty() => {
+                RequestedNetwork::None if !request.ports.is_empty() => {
                     Err(ContainerNetworkError::PortsWithoutNetwork)
                 }
-                Network::None => Ok(Attached {
+                RequestedNetwork::None => Ok(AttachedNetwork {
                     namespace: kernel::isolate(None).await?,
                     addresses: Vec::new(),
                     gateway: None,
                     dns: Dns::default(),
                 }),
-                Network::Bridge => self.agent.bridge(&request).await,
-                Network::Named(name) => self.agent.plug(&request, name).await,
+                RequestedNetwork::Bridge => self.agent.attach_bridge(&request).await,
+                RequestedNetwork::Named(name) => self.agent.attach_cni(&request, name).await,
             }
         })
     }
@@ -156,9 +160,9 @@ impl Networks {
     /// As [`Networks::attach`].
     pub fn reattach<'a>(
         &'a self,
-        request: &'a Request,
+        request: &'a NetworkAttachRequest,
         namespace: Option<OwnedFd>,
-    ) -> BoxFuture<'a, Result<Option<Attached>, ContainerNetworkError>> {
+    ) -> BoxFuture<'a, Result<Option<AttachedNetwork>, ContainerNetworkError>> {
         Box::pin(async move { self.agent.reattach(request, namespace).await })
     }
 
@@ -184,7 +188,7 @@ impl Networks {
 
     /// A container's address.
     pub fn address(&self, container: &str) -> Option<IpAddr> {
-        lock(&self.agent.books).get(container)?.address()
+        lock(&self.agent.assignments).get(container)?.address()
     }
 
     /// The current report for the master, updated on each change. `None` outside the cluster
@@ -199,7 +203,7 @@ impl Networks {
     }
 
     /// The `resolv.conf` with which a task resolves the cluster's names, if this host serves them.
-    pub async fn cluster_dns(&self, scope: &Scope) -> Option<Dns> {
+    pub async fn cluster_dns(&self, scope: &NetworkScope) -> Option<Dns> {
         if let Some(cluster) = &self.agent.cluster {
             cluster.await_assignment().await;
             self.agent.join().await;
@@ -209,21 +213,25 @@ impl Networks {
 
     /// Whether [`Networks::cluster_dns`] can return a configuration.
     pub fn may_serve_names(&self) -> bool {
-        let serves = |own: &Cluster| own.is_eager() || own.offer().resolver.is_some();
+        let serves = |own: &ClusterNetworkState| {
+            own.is_eager() || own.container_defaults().resolver.is_some()
+        };
         self.agent.cluster.as_ref().is_some_and(serves)
     }
 
     /// The names of the available networks: the built-in ones and the operator's.
     pub fn names(&self) -> Vec<String> {
-        self.agent.brought().names()
+        self.agent.cni_configs().names()
     }
 }
 
-impl Agent {
+impl NetworkManager {
     /// The operator's networks.
-    pub(crate) fn brought(&self) -> cni::Folder {
-        let folder = self.settings.cni_config_dir.as_deref();
-        folder.map(cni::Folder::read).unwrap_or_default()
+    pub(crate) fn cni_configs(&self) -> cni::CniConfigDirectory {
+        let directory = self.settings.cni_config_dir.as_deref();
+        directory
+            .map(cni::CniConfigDirectory::read)
+            .unwrap_or_default()
     }
 
     pub(crate) async fn range(self: &Arc<Self>) -> Result<Subnet, ContainerNetworkError> {
@@ -240,7 +248,7 @@ impl Agent {
                 }
                 let maker = agent.clone();
                 let subnet = blocking(move || maker.make_range()).await?;
-                agent.keep_table(subnet).await;
+                agent.maintain_table(subnet).await;
                 Ok(subnet)
             };
             agent.range.get_or_try_init(make).await.copied()
@@ -250,13 +258,16 @@ impl Agent {
     }
 
     fn make_range(self: &Arc<Self>) -> Result<Subnet, ContainerNetworkError> {
-        let assigned = self.cluster.as_ref().and_then(Cluster::assigned);
-        let kept = assigned.or_else(|| self.store.subnet());
-        let start = start_of_search(self.store.folder());
-        let subnet = kernel::take_subnet(&self.names, self.settings.pool, kept, start)?;
+        let assigned = self
+            .cluster
+            .as_ref()
+            .and_then(ClusterNetworkState::assigned);
+        let preferred = assigned.or_else(|| self.store.subnet());
+        let start = start_of_search(self.store.directory());
+        let subnet = kernel::take_subnet(&self.names, self.settings.pool, preferred, start)?;
         self.store.write_subnet(subnet)?;
         self.forward();
-        self.change_table(subnet, |_| Change::Whole);
+        self.change_table(subnet, |_| PortRulesChange::Whole);
         if let Some(cluster) = &self.cluster {
             cluster.activate(self, Some(subnet));
         }
@@ -267,11 +278,11 @@ impl Agent {
 
 /// Differs between hosts, so that they tend to choose distinct subnets and a site could route to
 /// all of them.
-fn start_of_search(folder: &std::path::Path) -> u32 {
+fn start_of_search(directory: &std::path::Path) -> u32 {
     let machine = nix::unistd::gethostname().unwrap_or_default();
     let both = [
         machine.as_encoded_bytes(),
-        folder.as_os_str().as_encoded_bytes(),
+        directory.as_os_str().as_encoded_bytes(),
     ];
     crc32fast::hash(&both.concat())
 }

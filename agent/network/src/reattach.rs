@@ -3,39 +3,42 @@
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
-use crate::books::By;
+use crate::books::NetworkProvider;
 use crate::error::ContainerNetworkError;
-use crate::kernel::{self, Link};
-use crate::networks::{Agent, lock};
-use crate::request::{Attached, Dns, Request};
+use crate::kernel::{self, ContainerLink};
+use crate::networks::{NetworkManager, lock};
+use crate::request::{AttachedNetwork, Dns, NetworkAttachRequest};
 
-impl Agent {
+impl NetworkManager {
     /// See [`crate::Networks::reattach`].
     pub(crate) async fn reattach(
         self: &Arc<Self>,
-        request: &Request,
+        request: &NetworkAttachRequest,
         namespace: Option<OwnedFd>,
-    ) -> Result<Option<Attached>, ContainerNetworkError> {
+    ) -> Result<Option<AttachedNetwork>, ContainerNetworkError> {
         let container = request.container.as_str();
-        let record = lock(&self.books).get(container).cloned();
+        let record = lock(&self.assignments).get(container).cloned();
         let attached = match (record.map(|record| record.by), namespace) {
             (None, None) => return Ok(None),
             // Loopback alone needs no record.
-            (None, Some(namespace)) => Attached {
+            (None, Some(namespace)) => AttachedNetwork {
                 namespace,
                 addresses: Vec::new(),
                 gateway: None,
                 dns: Dns::default(),
             },
-            (Some(By::Agent(address)), namespace) => {
+            (Some(NetworkProvider::Agent(address)), namespace) => {
                 let subnet = self.range().await?;
-                let link = Link {
+                let link = ContainerLink {
                     name: self.names.link(address),
                     address,
                     gateway: subnet.at(1),
-                    mtu_max: self.cluster.as_ref().and_then(|own| own.offer().mtu),
+                    mtu_max: self
+                        .cluster
+                        .as_ref()
+                        .and_then(|own| own.container_defaults().mtu),
                 };
-                Attached {
+                AttachedNetwork {
                     namespace: match namespace {
                         Some(namespace) => namespace,
                         None => kernel::isolate(Some(link)).await?,
@@ -48,7 +51,7 @@ impl Agent {
                     },
                 }
             }
-            (Some(By::Plugins(attachment)), Some(namespace)) => Attached {
+            (Some(NetworkProvider::Plugins(attachment)), Some(namespace)) => AttachedNetwork {
                 namespace,
                 addresses: attachment.addresses(),
                 gateway: attachment.gateway(),
@@ -57,7 +60,7 @@ impl Agent {
                     None => self.resolver(self.range().await?).await,
                 },
             },
-            (Some(By::Plugins(_)), None) => {
+            (Some(NetworkProvider::Plugins(_)), None) => {
                 self.detach(container).await;
                 return Ok(None);
             }

@@ -13,10 +13,10 @@ use crate::subnet::Subnet;
 
 /// The configuration of one agent's networks.
 #[derive(Debug, Clone)]
-pub struct Settings {
+pub struct AgentNetworkSettings {
     /// The directory for the state that must survive a restart, used only by this crate. The names
     /// of the agent's links and rules derive from its path, so it must not change.
-    pub folder: PathBuf,
+    pub directory: PathBuf,
     /// Each agent takes a /24 from this range that is not yet routed on its host.
     pub pool: Subnet,
     /// The directory of the operator's CNI configurations, read whenever a network is requested.
@@ -42,7 +42,7 @@ pub struct ClusterSettings {
 
 /// A container's DNS search domains and isolation in the cluster network.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Scope {
+pub struct NetworkScope {
     /// The domains of its short names, its own group's first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub search: Vec<String>,
@@ -51,7 +51,7 @@ pub struct Scope {
     pub closed_for: Option<String>,
 }
 
-impl Settings {
+impl AgentNetworkSettings {
     /// The default pool. Few sites route 10.213.0.0/16, and the usual networks of Docker and
     /// Kubernetes do not overlap it.
     pub const POOL: &str = "10.213.0.0/16";
@@ -59,20 +59,20 @@ impl Settings {
 
 /// A container's request for its own network namespace.
 #[derive(Debug, Clone)]
-pub struct Request {
+pub struct NetworkAttachRequest {
     pub container: String,
-    pub network: Network,
+    pub network: RequestedNetwork,
     /// Host ports that are forwarded to ports of the container.
-    pub ports: Vec<PortMapping>,
+    pub ports: Vec<HostPortMapping>,
     /// Passed to CNI plugins that serve DNS.
     pub hostname: Option<String>,
     /// Passed to all CNI plugins.
     pub labels: BTreeMap<String, String>,
-    pub scope: Scope,
+    pub scope: NetworkScope,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Network {
+pub enum RequestedNetwork {
     /// Loopback only.
     None,
     /// An address of the agent's own range, from which all others can be reached.
@@ -82,7 +82,7 @@ pub enum Network {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct PortMapping {
+pub struct HostPortMapping {
     pub host_port: u16,
     pub container_port: u16,
     pub protocol: Protocol,
@@ -91,7 +91,7 @@ pub struct PortMapping {
     pub host_ip: Option<IpAddr>,
 }
 
-impl PortMapping {
+impl HostPortMapping {
     /// Whether both mappings need the same host socket.
     pub(crate) fn overlaps(&self, other: &Self) -> bool {
         let addresses = self.host_ip.zip(other.host_ip);
@@ -101,7 +101,7 @@ impl PortMapping {
 }
 
 /// The host side of the mapping, such as `8080/tcp` or `127.0.0.1:8080/tcp`.
-impl fmt::Display for PortMapping {
+impl fmt::Display for HostPortMapping {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.host_ip {
             Some(ip) => write!(
@@ -143,7 +143,7 @@ impl fmt::Display for Protocol {
 
 /// A network namespace that is ready for a container's first process.
 #[derive(Debug)]
-pub struct Attached {
+pub struct AttachedNetwork {
     /// The namespace exists as long as a process is in it or a descriptor for it is open.
     pub namespace: OwnedFd,
     pub addresses: Vec<IpAddr>,

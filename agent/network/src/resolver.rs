@@ -14,7 +14,7 @@ pub(crate) struct Resolver {
     /// The configuration with the servers that containers can reach directly.
     pub(crate) dns: Dns,
     /// If containers can reach no server: the one that the host uses, on its loopback or over IPv6.
-    pub(crate) behind: Option<IpAddr>,
+    pub(crate) host_only_server: Option<IpAddr>,
 }
 
 impl Resolver {
@@ -35,21 +35,24 @@ impl Resolver {
     }
 
     fn choose(first: &str, second: &str) -> Self {
-        let is_near = |server: &IpAddr| server.is_ipv4() && !server.is_loopback();
-        let near = |mut dns: Dns| {
-            dns.servers.retain(is_near);
+        let is_reachable = |server: &IpAddr| server.is_ipv4() && !server.is_loopback();
+        let reachable = |mut dns: Dns| {
+            dns.servers.retain(is_reachable);
             dns
         };
         let machine = parse(first);
         // Without a server, programs query 127.0.0.1 (resolv.conf(5)).
         let asked = machine.servers.first().copied();
         let asked = asked.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
-        let mut dns = near(machine);
+        let mut dns = reachable(machine);
         if dns.servers.is_empty() {
-            dns.servers = near(parse(second)).servers;
+            dns.servers = reachable(parse(second)).servers;
         }
-        let behind = dns.servers.is_empty().then_some(asked);
-        Self { dns, behind }
+        let host_only_server = dns.servers.is_empty().then_some(asked);
+        Self {
+            dns,
+            host_only_server,
+        }
     }
 }
 
@@ -79,29 +82,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn servers_on_loopback_are_passed_over_for_those_behind_them() {
+    fn loopback_servers_are_replaced_by_their_upstreams() {
         let first =
             "# systemd\nnameserver 127.0.0.53\noptions edns0 trust-ad\nsearch a.example b\n";
         let resolver = Resolver::choose(first, "nameserver 192.0.2.1\nnameserver 2001:db8::1\n");
-        assert_eq!(resolver.behind, None);
+        assert_eq!(resolver.host_only_server, None);
         assert_eq!(resolver.dns.servers, [IpAddr::from([192, 0, 2, 1])]);
         assert_eq!(resolver.dns.search, ["a.example", "b"]);
         assert_eq!(resolver.dns.options, ["edns0", "trust-ad"]);
     }
 
     #[test]
-    fn a_server_that_the_machine_alone_reaches_is_asked_through_it() {
+    fn a_host_only_server_is_proxied_by_the_host() {
         for (file, server) in [
             ("nameserver 127.0.0.1\nnonsense", "127.0.0.1"),
             ("nameserver 2001:db8::1", "2001:db8::1"),
             ("", "127.0.0.1"),
         ] {
             let resolver = Resolver::choose(file, "");
-            assert_eq!(resolver.behind, server.parse().ok());
+            assert_eq!(resolver.host_only_server, server.parse().ok());
             assert!(resolver.dns.servers.is_empty());
         }
         let resolver = Resolver::choose("nameserver fe80::1%eth0\nnameserver 192.0.2.1", "");
         assert_eq!(resolver.dns.servers.len(), 1);
-        assert_eq!(resolver.behind, None);
+        assert_eq!(resolver.host_only_server, None);
     }
 }

@@ -7,22 +7,26 @@ use std::time::Duration;
 
 use tracing::warn;
 
-use crate::books::{By, Record};
+use crate::books::{ContainerNetworkRecord, NetworkProvider};
 use crate::error::{ContainerNetworkError, HostPortError};
-use crate::kernel::{self, Rules};
-use crate::networks::{Agent, blocking, lock};
-use crate::ports::Bound;
-use crate::request::PortMapping;
+use crate::kernel::{self, NftTableChange};
+use crate::networks::{NetworkManager, blocking, lock};
+use crate::ports::BoundPort;
+use crate::request::HostPortMapping;
 use crate::subnet::Subnet;
-use crate::table::Change;
+use crate::table::PortRulesChange;
 
-impl Agent {
+impl NetworkManager {
     /// Recovers the networks. The assignments hold the containers that still run, and `dead` those
     /// that exited meanwhile. `has_tasks` includes tasks on the host's network.
-    pub(crate) async fn resume(self: &Arc<Self>, dead: BTreeMap<String, Record>, has_tasks: bool) {
-        let live: Vec<(String, Record)> = {
-            let books = lock(&self.books);
-            let records = books.records();
+    pub(crate) async fn resume(
+        self: &Arc<Self>,
+        dead: BTreeMap<String, ContainerNetworkRecord>,
+        has_tasks: bool,
+    ) {
+        let live: Vec<(String, ContainerNetworkRecord)> = {
+            let assignments = lock(&self.assignments);
+            let records = assignments.records();
             records
                 .map(|(name, record)| (name.clone(), record.clone()))
                 .collect()
@@ -36,14 +40,14 @@ impl Agent {
         }
         for (container, record) in dead {
             match record.by {
-                By::Agent(_) => self.store.remove(&container),
-                By::Plugins(attachment) => {
+                NetworkProvider::Agent(_) => self.store.remove(&container),
+                NetworkProvider::Plugins(attachment) => {
                     tokio::spawn(self.clone().clean_up(container, attachment));
                 }
             }
         }
         if let Some(subnet) = self.store.subnet().filter(|_| keeps_gateway) {
-            self.keep(subnet, live).await;
+            self.recover_live_containers(subnet, live).await;
         } else {
             self.with_cluster(|cluster, agent| cluster.activate(agent, None))
                 .await;
@@ -64,8 +68,11 @@ impl Agent {
     /// Cleans up as the next agent would if no container were running.
     pub(crate) async fn leave(self: &Arc<Self>) {
         let names: Vec<String> = {
-            let books = lock(&self.books);
-            books.records().map(|(name, _)| name.clone()).collect()
+            let assignments = lock(&self.assignments);
+            assignments
+                .records()
+                .map(|(name, _)| name.clone())
+                .collect()
         };
         for name in names {
             self.detach(&name).await;
@@ -80,13 +87,17 @@ impl Agent {
         }
     }
 
-    fn wanted_links(&self, live: &[(String, Record)], keeps_gateway: bool) -> BTreeSet<String> {
+    fn wanted_links(
+        &self,
+        live: &[(String, ContainerNetworkRecord)],
+        keeps_gateway: bool,
+    ) -> BTreeSet<String> {
         let tunnel = self.cluster.as_ref().map(|_| self.names.tunnel());
         let own = tunnel.into_iter().chain([self.names.agent().to_owned()]);
         let own = own.filter(|_| keeps_gateway);
         let links = live.iter().filter_map(|(_, record)| match record.by {
-            By::Agent(address) => Some(self.names.link(address)),
-            By::Plugins(_) => None,
+            NetworkProvider::Agent(address) => Some(self.names.link(address)),
+            NetworkProvider::Plugins(_) => None,
         });
         own.chain(links).collect()
     }
@@ -95,14 +106,14 @@ impl Agent {
         if wanted.is_empty() && self.store.subnet().is_some() {
             // Usually the table does not exist.
             let mut firewall = lock(&self.firewall);
-            let _ = firewall.table.change(&self.names, &Rules::None);
-            let _ = firewall.table.leave_others(&self.names);
+            let _ = firewall.table.change(&self.names, &NftTableChange::None);
+            let _ = firewall.table.restore_other_firewalls(&self.names);
         }
         if !wanted.is_empty() && self.cluster.is_none() {
             // The earlier agent may have taken part in the cluster network.
             let _ = lock(&self.firewall)
                 .table
-                .change(&self.names, &Rules::NoBalancer);
+                .change(&self.names, &NftTableChange::NoBalancer);
         }
         let mut links = kernel::links(&self.names)?;
         links.retain(|link| !wanted.contains(link));
@@ -117,12 +128,16 @@ impl Agent {
 
     /// Recovers running containers. Their links and rules outlived the agent, but its sockets did
     /// not.
-    async fn keep(self: &Arc<Self>, subnet: Subnet, live: Vec<(String, Record)>) {
+    async fn recover_live_containers(
+        self: &Arc<Self>,
+        subnet: Subnet,
+        live: Vec<(String, ContainerNetworkRecord)>,
+    ) {
         let agent = self.clone();
         let held = blocking(move || {
             let held = kernel::hold_subnet(&agent.names, subnet);
             agent.forward();
-            agent.change_table(subnet, |_| Change::Whole);
+            agent.change_table(subnet, |_| PortRulesChange::Whole);
             if let Some(cluster) = &agent.cluster {
                 cluster.activate(&agent, Some(subnet));
             }
@@ -132,7 +147,7 @@ impl Agent {
             warn!(%why, "containers may have lost outbound connectivity");
         }
         let _ = self.range.set(subnet);
-        self.keep_table(subnet).await;
+        self.maintain_table(subnet).await;
         for (container, record) in live {
             let Some(address) = record.address() else {
                 continue;
@@ -151,14 +166,14 @@ impl Agent {
 }
 
 /// An agent that was just killed may still hold its sockets.
-async fn bind_again(port: PortMapping) -> Result<Bound, HostPortError> {
+async fn bind_again(port: HostPortMapping) -> Result<BoundPort, HostPortError> {
     const TRIES: usize = 10;
     const PAUSE: Duration = Duration::from_millis(20);
     for _ in 1..TRIES {
-        if let Ok(bound) = Bound::publish(port) {
+        if let Ok(bound) = BoundPort::publish(port) {
             return Ok(bound);
         }
         tokio::time::sleep(PAUSE).await;
     }
-    Bound::publish(port)
+    BoundPort::publish(port)
 }

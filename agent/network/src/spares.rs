@@ -9,25 +9,25 @@ use std::net::Ipv4Addr;
 use std::os::fd::OwnedFd;
 
 #[derive(Debug, Default)]
-pub(crate) struct Spares {
+pub(crate) struct SpareNamespaces {
     /// Keyed by address. A namespace keeps its address, so the next container with that address
     /// gets it.
-    waiting: BTreeMap<Ipv4Addr, Spare>,
-    /// Whether a task calls [`Spares::age`] periodically.
+    waiting: BTreeMap<Ipv4Addr, SpareNamespace>,
+    /// Whether a task calls [`SpareNamespaces::age`] periodically.
     is_watched: bool,
 }
 
 #[derive(Debug)]
-struct Spare {
+struct SpareNamespace {
     namespace: OwnedFd,
     is_old: bool,
 }
 
-impl Spares {
-    /// Keeps a namespace. Returns whether the caller must arrange for [`Spares::age`] to be called
-    /// until none is left.
+impl SpareNamespaces {
+    /// Keeps a namespace. Returns whether the caller must arrange for [`SpareNamespaces::age`] to
+    /// be called until none is left.
     pub(crate) fn keep(&mut self, address: Ipv4Addr, namespace: OwnedFd) -> bool {
-        let spare = Spare {
+        let spare = SpareNamespace {
             namespace,
             is_old: false,
         };
@@ -59,8 +59,8 @@ mod tests {
     use std::fs::File;
 
     #[test]
-    fn a_network_waits_for_one_round_and_is_watched_once() {
-        let mut spares = Spares::default();
+    fn a_spare_survives_one_round_and_starts_one_aging_task() {
+        let mut spares = SpareNamespaces::default();
         let namespace = || File::open("/dev/null").unwrap().into();
         let [a, b] = [1, 2].map(|last| Ipv4Addr::new(10, 213, 7, last));
         assert!(spares.keep(a, namespace()));

@@ -12,47 +12,49 @@ use std::path::{Path, PathBuf};
 
 use tracing::warn;
 
-use crate::books::{By, Record};
+use crate::books::{ContainerNetworkRecord, NetworkProvider};
 use crate::error::NetworkStoreError;
 use crate::subnet::Subnet;
 
 #[derive(Debug)]
-pub(crate) struct Store {
+pub(crate) struct NetworkStateStore {
     folder: PathBuf,
 }
 
-impl Store {
-    pub(crate) fn open(folder: &Path) -> Result<Self, NetworkStoreError> {
-        let containers = folder.join("containers");
+impl NetworkStateStore {
+    pub(crate) fn open(directory: &Path) -> Result<Self, NetworkStoreError> {
+        let containers = directory.join("containers");
         let made = fs::create_dir_all(&containers)
-            .and_then(|()| fs::set_permissions(folder, fs::Permissions::from_mode(0o700)))
-            .and_then(|()| folder.canonicalize());
-        let folder = made.map_err(|error| NetworkStoreError::Open {
-            path: folder.to_owned(),
+            .and_then(|()| fs::set_permissions(directory, fs::Permissions::from_mode(0o700)))
+            .and_then(|()| directory.canonicalize());
+        let directory = made.map_err(|error| NetworkStoreError::Open {
+            path: directory.to_owned(),
             error,
         })?;
-        Ok(Self { folder })
+        Ok(Self { folder: directory })
     }
 
     /// The canonical path of the state directory.
-    pub(crate) fn folder(&self) -> &Path {
+    pub(crate) fn directory(&self) -> &Path {
         &self.folder
     }
 
     /// All persisted container records.
-    pub(crate) fn records(&self) -> Result<BTreeMap<String, Record>, NetworkStoreError> {
-        let folder = self.folder.join("containers");
-        let said = |error| NetworkStoreError::Read {
-            path: folder.clone(),
+    pub(crate) fn records(
+        &self,
+    ) -> Result<BTreeMap<String, ContainerNetworkRecord>, NetworkStoreError> {
+        let directory = self.folder.join("containers");
+        let read_error = |error| NetworkStoreError::Read {
+            path: directory.clone(),
             error,
         };
         let mut records = BTreeMap::new();
-        for entry in fs::read_dir(&folder).map_err(said)? {
-            let entry = entry.map_err(said)?;
+        for entry in fs::read_dir(&directory).map_err(read_error)? {
+            let entry = entry.map_err(read_error)?;
             let Ok(container) = entry.file_name().into_string() else {
                 continue;
             };
-            let record = fs::read(entry.path()).map_err(said)?;
+            let record = fs::read(entry.path()).map_err(read_error)?;
             match serde_json::from_slice(&record) {
                 Ok(record) if is_id(&container) => drop(records.insert(container, record)),
                 // A partial file: a temporary file, or the result of a power failure.
@@ -62,9 +64,10 @@ impl Store {
         Ok(records)
     }
 
-    /// As [`Store::records`], but read-only, for a process that does not own the directory.
-    pub(crate) fn peek(folder: &Path) -> BTreeMap<String, Record> {
-        let entries = fs::read_dir(folder.join("containers"))
+    /// As [`NetworkStateStore::records`], but read-only, for a process that does not own the
+    /// directory.
+    pub(crate) fn peek(directory: &Path) -> BTreeMap<String, ContainerNetworkRecord> {
+        let entries = fs::read_dir(directory.join("containers"))
             .into_iter()
             .flatten();
         let read = |entry: fs::DirEntry| {
@@ -74,13 +77,17 @@ impl Store {
         entries.flatten().filter_map(read).collect()
     }
 
-    pub(crate) fn write(&self, container: &str, record: &Record) -> Result<(), NetworkStoreError> {
+    pub(crate) fn write(
+        &self,
+        container: &str,
+        record: &ContainerNetworkRecord,
+    ) -> Result<(), NetworkStoreError> {
         let file = self.file(container);
         let draft = self.file(&format!(".{container}"));
         let write = || {
             let mut written = File::create(&draft)?;
             written.write_all(&serde_json::to_vec(record)?)?;
-            let is_durable = matches!(record.by, By::Plugins(_));
+            let is_durable = matches!(record.by, NetworkProvider::Plugins(_));
             if is_durable {
                 written.sync_data()?;
             }
@@ -158,11 +165,11 @@ mod tests {
     use std::net::Ipv4Addr;
 
     #[test]
-    fn what_was_written_is_known_again_and_halves_are_not() {
-        let folder = tempfile::tempdir().unwrap();
-        let store = Store::open(folder.path()).unwrap();
-        let record = Record {
-            by: By::Agent(Ipv4Addr::new(10, 213, 7, 2)),
+    fn records_are_recovered_and_partial_files_are_not() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = NetworkStateStore::open(directory.path()).unwrap();
+        let record = ContainerNetworkRecord {
+            by: NetworkProvider::Agent(Ipv4Addr::new(10, 213, 7, 2)),
             ports: Vec::new(),
             scope: Default::default(),
             ends: false,
@@ -171,12 +178,12 @@ mod tests {
         store.write("two", &record).unwrap();
         store.remove("two");
         store.remove("never");
-        fs::write(folder.path().join("containers/.three"), "{").unwrap();
-        fs::write(folder.path().join("containers/four"), "").unwrap();
-        let store = Store::open(folder.path()).unwrap();
+        fs::write(directory.path().join("containers/.three"), "{").unwrap();
+        fs::write(directory.path().join("containers/four"), "").unwrap();
+        let store = NetworkStateStore::open(directory.path()).unwrap();
         let records = store.records().unwrap();
         assert_eq!(records.keys().collect::<Vec<_>>(), ["one"]);
-        let files = fs::read_dir(folder.path().join("containers")).unwrap();
+        let files = fs::read_dir(directory.path().join("containers")).unwrap();
         assert_eq!(files.count(), 1);
         assert_eq!((store.subnet(), store.next()), (None, 0));
         let subnet = "10.213.7.0/24".parse().unwrap();
@@ -186,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn names_of_containers_stay_in_the_folder() {
+    fn container_names_cannot_escape_the_directory() {
         for right in ["0b7e-1", "a.b_c"] {
             assert!(is_id(right), "{right}");
         }
@@ -197,8 +204,8 @@ mod tests {
 
     #[test]
     fn a_record_from_before_host_addresses_is_read() {
-        let folder = tempfile::tempdir().unwrap();
-        let store = Store::open(folder.path()).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let store = NetworkStateStore::open(directory.path()).unwrap();
         let old = r#"{"by":{"Agent":"10.213.7.2"},"ports":[{"host_port":8080,"container_port":80,"protocol":"tcp"}]}"#;
         fs::write(store.file("web"), old).unwrap();
         let record = &store.records().unwrap()["web"];

@@ -28,8 +28,8 @@ impl Subnet {
     }
 
     /// The address at this zero-based offset, wrapping around at the end.
-    pub fn at(self, place: u32) -> Ipv4Addr {
-        Ipv4Addr::from_bits(self.first | place & !mask(self.length))
+    pub fn at(self, offset: u32) -> Ipv4Addr {
+        Ipv4Addr::from_bits(self.first | offset & !mask(self.length))
     }
 
     pub fn contains(self, address: Ipv4Addr) -> bool {
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_machine_routes_already_is_left_alone() {
+    fn routed_subnets_are_skipped() {
         let pool = subnet("10.213.0.0/16");
         assert_eq!(pool.free_part(&[], 5), Some(subnet("10.213.5.0/24")));
         assert_eq!(pool.free_part(&[], 256 + 5), pool.free_part(&[], 5));

@@ -11,7 +11,7 @@
 use std::ffi::OsString;
 use std::process::{Command, ExitCode};
 
-use allotment_agent::{Config, LauncherCommand};
+use allotment_agent::{AgentConfig, LauncherCommand};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// The same allocator as in `allot`, so that benchmarks measure the shipped configuration.
@@ -31,14 +31,14 @@ fn main() -> ExitCode {
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
     match args[..] {
         ["launcher", "--socket-fd", fd] => fd.parse().map_or_else(|_| ExitCode::from(2), launcher),
-        ["launcher", "--standby-dns", folder] => {
-            ended(allotment_agent::standby_main(folder.as_ref()).map_err(Into::into))
+        ["launcher", "--standby-dns", directory] => {
+            report_result(allotment_agent::standby_main(directory.as_ref()).map_err(Into::into))
         }
         ["agent", master, work_dir, isolation] => agent(master, work_dir, isolation),
         ["run", program, ref arguments @ ..] => {
             match Command::new(program).args(arguments).status() {
                 Ok(exit) => status(exit.code().unwrap_or(1)),
-                Err(error) => ended(Err(error.into())),
+                Err(error) => report_result(Err(error.into())),
             }
         }
         _ => ExitCode::from(2),
@@ -56,7 +56,7 @@ fn status(status: i32) -> ExitCode {
 /// Runs an agent until SIGTERM, which leaves its tasks running, or SIGUSR1, which kills them.
 fn agent(master: &str, work_dir: &str, isolation: &str) -> ExitCode {
     let done = (|| -> Result<(), Box<dyn std::error::Error>> {
-        let config = Config {
+        let config = AgentConfig {
             // A fixed address lets a test's executors find the agent after a restart.
             listen: match std::env::var("ALLOT_TEST_LISTEN") {
                 Ok(address) => address.parse()?,
@@ -66,7 +66,7 @@ fn agent(master: &str, work_dir: &str, isolation: &str) -> ExitCode {
             executor_reregistration_timeout: std::time::Duration::from_secs(30),
             masters: vec![master.to_owned()],
             work_dir: work_dir.into(),
-            resources: allotment_agent::Declared::exactly(
+            resources: allotment_agent::DeclaredResources::exactly(
                 "cpus:1000; mem:200000; disk:1024; ports:[31000-31999]".parse()?,
             ),
             isolation: isolation.parse()?,
@@ -76,7 +76,7 @@ fn agent(master: &str, work_dir: &str, isolation: &str) -> ExitCode {
                     .map_or_else(|| "/proc/self/exe".into(), Into::into),
                 ..LauncherCommand::default()
             },
-            ..Config::default()
+            ..AgentConfig::default()
         };
         let runtime = tokio::runtime::Runtime::new()?;
         runtime.block_on(async {
@@ -91,10 +91,10 @@ fn agent(master: &str, work_dir: &str, isolation: &str) -> ExitCode {
             Ok(())
         })
     })();
-    ended(done)
+    report_result(done)
 }
 
-fn ended(done: Result<(), Box<dyn std::error::Error>>) -> ExitCode {
+fn report_result(done: Result<(), Box<dyn std::error::Error>>) -> ExitCode {
     match done {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

@@ -30,7 +30,7 @@ pub(crate) use cpu_time::sample_cpu;
 #[cfg(feature = "benchmarks")]
 pub use isolators::CgroupTrial;
 pub use launcher::launcher_main;
-pub(crate) use sockets::Connection;
+pub(crate) use sockets::AcceptedConnection;
 pub(crate) use statistics::statistics;
 pub use supervisor::process::LauncherError;
 pub use sys::restore_wrapped_task;

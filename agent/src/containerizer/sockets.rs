@@ -19,56 +19,59 @@ const AGENT: &str = "thread-self";
 
 /// An established connection that the agent has accepted.
 #[derive(Debug)]
-pub(crate) struct Connection {
-    ours: Socket,
+pub(crate) struct AcceptedConnection {
+    local_socket: ProcTcpSocket,
     /// The inode of the other end, if that is in the agent's network namespace.
-    theirs: Option<u64>,
+    peer_inode: Option<u64>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Socket {
+struct ProcTcpSocket {
     local: SocketAddr,
     remote: SocketAddr,
     inode: u64,
 }
 
-impl Connection {
+impl AcceptedConnection {
     /// Looks up the connection of one of this process' sockets.
-    pub(crate) fn of(inode: u64) -> Option<Self> {
-        let ours = sockets(AGENT).find(|socket| socket.inode == inode)?;
-        let theirs = ours.other_end(AGENT);
-        Some(Self { ours, theirs })
+    pub(crate) fn from_inode(inode: u64) -> Option<Self> {
+        let local_socket = sockets(AGENT).find(|socket| socket.inode == inode)?;
+        let peer_inode = local_socket.other_end(AGENT);
+        Some(Self {
+            local_socket,
+            peer_inode,
+        })
     }
 
     /// Whether a process below `init` holds the other end. `address` is the container's own.
     pub(crate) fn comes_from(&self, init: i32, address: Option<IpAddr>) -> bool {
         // Addresses such as 127.0.0.1 exist in every network namespace, so a container's own table
         // counts only for connections from the address that it was given.
-        let has_own_network = address == Some(self.ours.remote.ip());
-        if self.theirs.is_none() && !has_own_network {
+        let has_own_network = address == Some(self.local_socket.remote.ip());
+        if self.peer_inode.is_none() && !has_own_network {
             return false;
         }
         let processes = descendants(Pid::from_raw(init), &BTreeSet::new());
-        let inside = || self.ours.other_end(&processes.first()?.to_string());
-        let Some(theirs) = self.theirs.or_else(inside) else {
+        let inside = || self.local_socket.other_end(&processes.first()?.to_string());
+        let Some(peer_inode) = self.peer_inode.or_else(inside) else {
             return false;
         };
-        // If our end was closed meanwhile, `theirs` may be a new connection from the same port.
-        processes.iter().any(|pid| holds(*pid, theirs))
-            && sockets(AGENT).any(|socket| socket == self.ours)
+        // If our end was closed meanwhile, `peer_inode` may be a new connection from the same port.
+        processes.iter().any(|pid| holds(*pid, peer_inode))
+            && sockets(AGENT).any(|socket| socket == self.local_socket)
     }
 }
 
-impl Socket {
+impl ProcTcpSocket {
     /// The inode of the socket at the other end, in the network namespace of a process.
     fn other_end(&self, process: &str) -> Option<u64> {
-        let is_it = |other: &Self| (other.local, other.remote) == (self.remote, self.local);
-        sockets(process).find(is_it).map(|other| other.inode)
+        let is_peer = |other: &Self| (other.local, other.remote) == (self.remote, self.local);
+        sockets(process).find(is_peer).map(|other| other.inode)
     }
 }
 
 /// The established TCP sockets in the network namespace of a process.
-fn sockets(process: &str) -> impl Iterator<Item = Socket> + use<> {
+fn sockets(process: &str) -> impl Iterator<Item = ProcTcpSocket> + use<> {
     let tables = ["tcp", "tcp6"].map(|table| format!("/proc/{process}/net/{table}"));
     let files = tables
         .into_iter()
@@ -77,12 +80,12 @@ fn sockets(process: &str) -> impl Iterator<Item = Socket> + use<> {
     lines.filter_map(|line| parse(&line))
 }
 
-fn parse(line: &str) -> Option<Socket> {
+fn parse(line: &str) -> Option<ProcTcpSocket> {
     let mut fields = line.split_ascii_whitespace().skip(1);
     let (local, remote) = (address(fields.next()?)?, address(fields.next()?)?);
     fields.next().filter(|state| *state == ESTABLISHED)?;
     let inode = fields.nth(5)?.parse().ok()?;
-    Some(Socket {
+    Some(ProcTcpSocket {
         local,
         remote,
         inode,
@@ -135,9 +138,13 @@ mod tests {
             .unwrap();
         let (_client, _server, other) = connect();
         let this = i32::try_from(std::process::id()).unwrap();
-        let connection = Connection::of(inode).unwrap();
+        let connection = AcceptedConnection::from_inode(inode).unwrap();
         assert!(connection.comes_from(this, None));
-        assert!(!Connection::of(other).unwrap().comes_from(this, None));
+        assert!(
+            !AcceptedConnection::from_inode(other)
+                .unwrap()
+                .comes_from(this, None)
+        );
         drop(server);
         assert!(!connection.comes_from(this, None), "it is closed");
         cat.wait().unwrap();

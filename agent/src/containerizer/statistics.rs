@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn a_v2_cgroup_replaces_what_proc_says() {
+    fn v2_cgroup_values_override_proc_values() {
         let group = tempfile::tempdir().unwrap();
         for (file, text) in [
             (

@@ -15,7 +15,7 @@ const TICKS_PER_SECOND: f64 = 100.0;
 
 /// The combined usage of a container's processes.
 #[derive(Debug, Default)]
-pub(crate) struct Usage {
+pub(crate) struct ProcessTreeUsage {
     pub(crate) cpu_seconds: f64,
     /// Resident memory. Shared pages are divided among the processes that share them.
     pub(crate) memory_kib: u64,
@@ -23,8 +23,8 @@ pub(crate) struct Usage {
 }
 
 /// The usage of all descendants of a container's init. Blocks.
-pub(crate) fn usage_below(init: i32) -> Usage {
-    let mut usage = Usage::default();
+pub(crate) fn usage_below(init: i32) -> ProcessTreeUsage {
+    let mut usage = ProcessTreeUsage::default();
     for pid in descendants(Pid::from_raw(init), &BTreeSet::new()) {
         let read = |file| fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap_or_default();
         let stat = read("stat");

@@ -10,7 +10,7 @@ use std::time::Duration;
 use allotment_proto::mesos::{self, check_info, check_status_info, health_check};
 use allotment_types::Timestamp;
 
-use super::exec::{Command, ExecCommandError};
+use super::exec::{ExecCommand, ExecCommandError};
 
 /// The minimum pause between two probes. In Mesos an interval of 0 means "repeat immediately",
 /// which must not starve the agent's other work.
@@ -18,11 +18,11 @@ const PAUSE_MIN: Duration = Duration::from_millis(10);
 
 /// The retry delay for a probe that could not be attempted, if its interval is longer. The cause, a
 /// launcher that is being replaced, is resolved by then.
-pub(super) const NOT_MADE_PAUSE: Duration = Duration::from_secs(1);
+pub(super) const NOT_ATTEMPTED_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The kind of a task's check, probe or hook.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Which {
+pub enum CheckKind {
     /// A check, which only reports its result.
     Check,
     /// A health check, which kills the task after too many failures.
@@ -41,9 +41,9 @@ pub enum Which {
 
 /// The action of a probe, inside the task's container or on this machine's loopback address.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Probe {
+pub enum CheckProbe {
     /// Run a command as the task's user, with the task's isolation.
-    Command(Box<Command>),
+    Command(Box<ExecCommand>),
     /// `GET path`.
     Http {
         /// Whether to use TLS. As in Mesos, the certificate is not verified.
@@ -63,12 +63,12 @@ pub enum Probe {
         port: u16,
     },
     /// The network action of a lifecycle.
-    Request(Box<super::Request>),
+    Request(Box<super::ProbeRequest>),
 }
 
 /// The result of a probe.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Probed {
+pub enum CheckProbeResult {
     /// The command exited by itself.
     Exited {
         /// Its exit code.
@@ -86,21 +86,21 @@ pub enum Probed {
     Failed(String),
     /// The probe could not be attempted, for a reason unrelated to the task, so it does not count.
     /// Holds the cause as a clause.
-    NotMade(String),
+    NotAttempted(String),
 }
 
-impl Probed {
+impl CheckProbeResult {
     /// Why this is a failure, if it is one. HTTP statuses from 200 to 399 are a success.
     pub(super) fn fault(&self) -> Option<String> {
-        Health::default().fault(self)
+        HealthCheckState::default().fault(self)
     }
 }
 
 /// The consequence of a probe result for its task.
 #[derive(Debug, PartialEq)]
-pub(super) enum Finding {
+pub(super) enum CheckOutcome {
     /// Nothing has changed.
-    Same,
+    Unchanged,
     /// The check's result has changed. May include its command's output.
     Status(mesos::CheckStatusInfo, Option<String>),
     /// The task is healthy, for the first time or again.
@@ -112,13 +112,13 @@ pub(super) enum Finding {
 /// One check of one task.
 #[derive(Debug, Clone)]
 pub(super) struct Checker {
-    pub(super) which: Which,
-    pub(super) probe: Probe,
+    pub(super) kind: CheckKind,
+    pub(super) probe: CheckProbe,
     /// [`Duration::MAX`] for no limit.
     pub(super) timeout: Duration,
     delay: Duration,
     interval: Duration,
-    health: Health,
+    health: HealthCheckState,
     /// When the task's program started; `None` before that, and for a task that an earlier agent
     /// version checkpointed without this time.
     began: Option<Timestamp>,
@@ -129,21 +129,21 @@ pub(super) struct Checker {
 
 /// The additional state of a health check.
 #[derive(Debug, Clone, Default)]
-struct Health {
+struct HealthCheckState {
     grace: Duration,
     failures_max: u32,
     /// Statuses that are healthy; empty: 200 to 399.
     statuses: Vec<u32>,
     failures: u32,
     /// Whether the task has been reported healthy or unhealthy, which ends the grace period.
-    was_judged: bool,
+    has_reported: bool,
 }
 
 /// The state of one task's checks that must survive an agent restart.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(super) struct Findings {
+pub(super) struct SavedCheckState {
     /// When the task's program started. Grace periods count from there.
-    pub(super) began: Option<Timestamp>,
+    pub(super) started_at: Option<Timestamp>,
     /// The last result of its health check.
     pub(super) healthy: Option<bool>,
     /// The number of consecutive health check failures.
@@ -193,7 +193,7 @@ pub(super) fn checks(info: &mesos::TaskInfo) -> Result<Vec<Checker>, CheckSpecEr
         .as_ref()
         .and_then(|command| command.user.as_deref());
     for checker in &checks {
-        if let Probe::Command(command) = &checker.probe
+        if let CheckProbe::Command(command) = &checker.probe
             && let Some(user) = &command.user
             && own != Some(user)
         {
@@ -208,7 +208,7 @@ fn check(info: &mesos::CheckInfo) -> Result<Checker, CheckSpecError> {
         (check_info::Type::Http, Some(http), _) => {
             http_probe((false, false), http.port, http.path())?
         }
-        (check_info::Type::Tcp, _, Some(tcp)) => Probe::Tcp {
+        (check_info::Type::Tcp, _, Some(tcp)) => CheckProbe::Tcp {
             ipv6: false,
             port: port(tcp.port)?,
         },
@@ -219,12 +219,12 @@ fn check(info: &mesos::CheckInfo) -> Result<Checker, CheckSpecError> {
     };
     let empty = status(&probe, None);
     Ok(Checker {
-        which: Which::Check,
+        kind: CheckKind::Check,
         probe,
         timeout: timeout(info.timeout_seconds())?,
         delay: seconds("delay_seconds", info.delay_seconds())?,
         interval: seconds("interval_seconds", info.interval_seconds())?,
-        health: Health::default(),
+        health: HealthCheckState::default(),
         began: None,
         due_at: None,
         last: Some(empty),
@@ -246,7 +246,7 @@ fn health(info: &mesos::HealthCheck) -> Result<Checker, CheckSpecError> {
             };
             http_probe((tls, ipv6(http.protocol())), http.port, http.path())?
         }
-        (health_check::Type::Tcp, _, Some(tcp)) => Probe::Tcp {
+        (health_check::Type::Tcp, _, Some(tcp)) => CheckProbe::Tcp {
             ipv6: ipv6(tcp.protocol()),
             port: port(tcp.port)?,
         },
@@ -255,17 +255,17 @@ fn health(info: &mesos::HealthCheck) -> Result<Checker, CheckSpecError> {
     };
     let statuses = info.http.as_ref().map(|http| http.statuses.clone());
     Ok(Checker {
-        which: Which::Health,
+        kind: CheckKind::Health,
         probe,
         timeout: timeout(info.timeout_seconds())?,
         delay: seconds("delay_seconds", info.delay_seconds())?,
         interval: seconds("interval_seconds", info.interval_seconds())?,
-        health: Health {
+        health: HealthCheckState {
             grace: seconds("grace_period_seconds", info.grace_period_seconds())?,
             failures_max: info.consecutive_failures(),
             statuses: statuses.unwrap_or_default(),
             failures: 0,
-            was_judged: false,
+            has_reported: false,
         },
         began: None,
         due_at: None,
@@ -273,20 +273,24 @@ fn health(info: &mesos::HealthCheck) -> Result<Checker, CheckSpecError> {
     })
 }
 
-fn command_probe(info: Option<&mesos::CommandInfo>) -> Result<Probe, CheckSpecError> {
-    let command = Command::of(info.ok_or(CheckSpecError::MissingType)?);
+fn command_probe(info: Option<&mesos::CommandInfo>) -> Result<CheckProbe, CheckSpecError> {
+    let command = ExecCommand::of(info.ok_or(CheckSpecError::MissingType)?);
     let command = command.map_err(|error| CheckSpecError::Command { error })?;
-    Ok(Probe::Command(Box::new(command)))
+    Ok(CheckProbe::Command(Box::new(command)))
 }
 
-fn http_probe((tls, ipv6): (bool, bool), number: u32, path: &str) -> Result<Probe, CheckSpecError> {
+fn http_probe(
+    (tls, ipv6): (bool, bool),
+    number: u32,
+    path: &str,
+) -> Result<CheckProbe, CheckSpecError> {
     let path = if path.is_empty() { "/" } else { path };
     if !path.starts_with('/') || path.contains(|c: char| c.is_control() || c == ' ') {
         return Err(CheckSpecError::Path {
             path: path.to_owned(),
         });
     }
-    Ok(Probe::Http {
+    Ok(CheckProbe::Http {
         tls,
         ipv6,
         port: port(number)?,
@@ -321,20 +325,20 @@ fn seconds(name: &'static str, value: f64) -> Result<Duration, CheckSpecError> {
 
 impl Checker {
     /// Schedules the first probe, once the task runs.
-    pub(super) fn begin(&mut self, now: Timestamp) {
+    pub(super) fn start(&mut self, now: Timestamp) {
         self.began = Some(now);
         self.due_at = Some(now + self.delay);
     }
 
     /// Restores the results of an earlier run of the agent.
-    pub(super) fn recover(&mut self, findings: &Findings) {
-        self.began = findings.began;
-        match self.which {
-            Which::Health => {
-                self.health.was_judged = findings.healthy.is_some();
-                self.health.failures = findings.failures;
+    pub(super) fn recover(&mut self, saved: &SavedCheckState) {
+        self.began = saved.started_at;
+        match self.kind {
+            CheckKind::Health => {
+                self.health.has_reported = saved.healthy.is_some();
+                self.health.failures = saved.failures;
             }
-            _ if findings.last.is_some() => self.last.clone_from(&findings.last),
+            _ if saved.last.is_some() => self.last.clone_from(&saved.last),
             _ => {}
         }
     }
@@ -342,12 +346,12 @@ impl Checker {
     /// Resumes probing after an agent restart. The delay and grace period still count from the
     /// task's start.
     pub(super) fn resume(&mut self, now: Timestamp) {
-        let began = *self.began.get_or_insert(now);
+        let started_at = *self.began.get_or_insert(now);
         let soon = now + self.delay.min(self.interval);
-        self.due_at = Some(soon.max(began + self.delay));
+        self.due_at = Some(soon.max(started_at + self.delay));
     }
 
-    pub(super) const fn began(&self) -> Option<Timestamp> {
+    pub(super) const fn started_at(&self) -> Option<Timestamp> {
         self.began
     }
 
@@ -370,47 +374,47 @@ impl Checker {
         self.last.as_ref()
     }
 
-    pub(super) fn on_probed(&mut self, now: Timestamp, probed: &Probed) -> Finding {
-        let pause = match probed {
-            Probed::NotMade(_) => self.interval.min(NOT_MADE_PAUSE),
+    pub(super) fn on_probed(&mut self, now: Timestamp, result: &CheckProbeResult) -> CheckOutcome {
+        let pause = match result {
+            CheckProbeResult::NotAttempted(_) => self.interval.min(NOT_ATTEMPTED_RETRY_DELAY),
             _ => self.interval,
         };
         self.due_at = Some(now + pause.max(PAUSE_MIN));
-        match (self.which, probed) {
-            (_, Probed::NotMade(_)) => Finding::Same,
-            (Which::Health, _) => self.on_health(now, probed),
+        match (self.kind, result) {
+            (_, CheckProbeResult::NotAttempted(_)) => CheckOutcome::Unchanged,
+            (CheckKind::Health, _) => self.on_health(now, result),
             _ => {
-                let found = status(&self.probe, Some(probed));
+                let found = status(&self.probe, Some(result));
                 if self.last.as_ref() == Some(&found) {
-                    return Finding::Same;
+                    return CheckOutcome::Unchanged;
                 }
                 self.last = Some(found);
-                Finding::Status(found, said(probed))
+                CheckOutcome::Status(found, status_message(result))
             }
         }
     }
 
-    fn on_health(&mut self, now: Timestamp, probed: &Probed) -> Finding {
+    fn on_health(&mut self, now: Timestamp, result: &CheckProbeResult) -> CheckOutcome {
         let health = &mut self.health;
-        let Some(why) = health.fault(probed) else {
-            let is_news = !health.was_judged || health.failures > 0;
-            health.was_judged = true;
+        let Some(why) = health.fault(result) else {
+            let has_changed = !health.has_reported || health.failures > 0;
+            health.has_reported = true;
             health.failures = 0;
-            return if is_news {
-                Finding::Healthy
+            return if has_changed {
+                CheckOutcome::Healthy
             } else {
-                Finding::Same
+                CheckOutcome::Unchanged
             };
         };
         let age = now.since(self.began.unwrap_or(now));
-        if !health.was_judged && age <= health.grace && !health.grace.is_zero() {
-            return Finding::Same;
+        if !health.has_reported && age <= health.grace && !health.grace.is_zero() {
+            return CheckOutcome::Unchanged;
         }
-        health.was_judged = true;
+        health.has_reported = true;
         health.failures += 1;
         // As in Mesos, 0 is treated as 1.
         let failures_max = health.failures_max.max(1);
-        Finding::Unhealthy {
+        CheckOutcome::Unhealthy {
             kill: health.failures >= failures_max,
             why: format!(
                 "health check failed, {} of {failures_max} times in a row: {why}",
@@ -420,18 +424,20 @@ impl Checker {
     }
 }
 
-impl Health {
+impl HealthCheckState {
     /// Why a result is a failure; `None` for a success.
-    fn fault(&self, probed: &Probed) -> Option<String> {
-        match probed {
-            Probed::Connected | Probed::NotMade(_) | Probed::Exited { code: 0, .. } => None,
-            Probed::Exited { code, output } if output.is_empty() => {
+    fn fault(&self, result: &CheckProbeResult) -> Option<String> {
+        match result {
+            CheckProbeResult::Connected
+            | CheckProbeResult::NotAttempted(_)
+            | CheckProbeResult::Exited { code: 0, .. } => None,
+            CheckProbeResult::Exited { code, output } if output.is_empty() => {
                 Some(format!("the command exited with status {code}"))
             }
-            Probed::Exited { code, output } => {
+            CheckProbeResult::Exited { code, output } => {
                 Some(format!("the command exited with status {code}: {output}"))
             }
-            Probed::Http(status) => {
+            CheckProbeResult::Http(status) => {
                 let status = u32::from(*status);
                 let good = if self.statuses.is_empty() {
                     (200..400).contains(&status)
@@ -440,50 +446,52 @@ impl Health {
                 };
                 (!good).then(|| format!("the HTTP status was {status}"))
             }
-            Probed::Refused => Some("connection refused".to_owned()),
-            Probed::Failed(why) => Some(why.clone()),
+            CheckProbeResult::Refused => Some("connection refused".to_owned()),
+            CheckProbeResult::Failed(why) => Some(why.clone()),
         }
     }
 }
 
 /// The message that accompanies a check's status.
-fn said(probed: &Probed) -> Option<String> {
-    match probed {
-        Probed::Exited { output, .. } => (!output.is_empty()).then(|| output.clone()),
-        Probed::Failed(why) | Probed::NotMade(why) => Some(format!("check failed: {why}")),
-        Probed::Http(_) | Probed::Connected | Probed::Refused => None,
+fn status_message(result: &CheckProbeResult) -> Option<String> {
+    match result {
+        CheckProbeResult::Exited { output, .. } => (!output.is_empty()).then(|| output.clone()),
+        CheckProbeResult::Failed(why) | CheckProbeResult::NotAttempted(why) => {
+            Some(format!("check failed: {why}"))
+        }
+        CheckProbeResult::Http(_) | CheckProbeResult::Connected | CheckProbeResult::Refused => None,
     }
 }
 
 /// The check status for the wire. It is empty before the first result and if the probe gave none.
-fn status(probe: &Probe, probed: Option<&Probed>) -> mesos::CheckStatusInfo {
+fn status(probe: &CheckProbe, result: Option<&CheckProbeResult>) -> mesos::CheckStatusInfo {
     match probe {
-        Probe::Command(_) => mesos::CheckStatusInfo {
+        CheckProbe::Command(_) => mesos::CheckStatusInfo {
             r#type: Some(check_info::Type::Command.into()),
             command: Some(check_status_info::Command {
-                exit_code: match probed {
-                    Some(Probed::Exited { code, .. }) => Some(*code),
+                exit_code: match result {
+                    Some(CheckProbeResult::Exited { code, .. }) => Some(*code),
                     _ => None,
                 },
             }),
             ..Default::default()
         },
-        Probe::Http { .. } => mesos::CheckStatusInfo {
+        CheckProbe::Http { .. } => mesos::CheckStatusInfo {
             r#type: Some(check_info::Type::Http.into()),
             http: Some(check_status_info::Http {
-                status_code: match probed {
-                    Some(Probed::Http(status)) => Some((*status).into()),
+                status_code: match result {
+                    Some(CheckProbeResult::Http(status)) => Some((*status).into()),
                     _ => None,
                 },
             }),
             ..Default::default()
         },
-        Probe::Tcp { .. } | Probe::Request(_) => mesos::CheckStatusInfo {
+        CheckProbe::Tcp { .. } | CheckProbe::Request(_) => mesos::CheckStatusInfo {
             r#type: Some(check_info::Type::Tcp.into()),
             tcp: Some(check_status_info::Tcp {
-                succeeded: match probed {
-                    Some(Probed::Connected) => Some(true),
-                    Some(Probed::Refused) => Some(false),
+                succeeded: match result {
+                    Some(CheckProbeResult::Connected) => Some(true),
+                    Some(CheckProbeResult::Refused) => Some(false),
                     _ => None,
                 },
             }),

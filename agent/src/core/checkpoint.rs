@@ -11,14 +11,14 @@ use allotment_proto::convert::{resources_from_wire, resources_to_wire};
 use allotment_proto::{allot, mesos};
 use allotment_types::{AgentId, ExecutorId, FrameworkId, Resources, TaskId};
 
-use super::Key;
+use super::AgentTaskKey;
 use super::confinement::Confinement;
-use super::executor::{ExecutorKey, is_default};
+use super::executor::{AgentExecutorKey, is_default};
 use super::io::Record;
 use super::nested;
 use super::nested::Nesting;
-use super::sandbox::{ContainerId, Owner, SandboxId};
-use super::task::{Host, Hosted};
+use super::sandbox::{ContainerId, SandboxId, SandboxOwner};
+use super::task::{CustomExecutorTask, TaskHost};
 pub use error::CheckpointRecordError;
 
 /// The state of an agent according to its records.
@@ -29,20 +29,20 @@ pub struct Checkpoint {
     boot_id: String,
     resources: Option<Resources>,
     frameworks: BTreeMap<FrameworkId, mesos::FrameworkInfo>,
-    tasks: BTreeMap<Key, Saved>,
-    executors: BTreeMap<ExecutorKey, SavedExecutor>,
-    nested: BTreeMap<ContainerId, nested::Entry>,
+    tasks: BTreeMap<AgentTaskKey, SavedTask>,
+    executors: BTreeMap<AgentExecutorKey, SavedExecutor>,
+    nested: BTreeMap<ContainerId, nested::NestedContainer>,
 }
 
 /// A task as it was when the agent exited.
 #[derive(Debug)]
-pub(super) struct Saved {
+pub(super) struct SavedTask {
     pub(super) agent: AgentId,
     pub(super) framework: FrameworkId,
     pub(super) info: mesos::TaskInfo,
     pub(super) container: ContainerId,
     pub(super) progress: allot::TaskProgress,
-    pub(super) host: Host,
+    pub(super) host: TaskHost,
     /// For a task with a lifecycle, its index in its group.
     pub(super) position: Option<u32>,
 }
@@ -60,7 +60,7 @@ pub(super) struct SavedExecutor {
 
 /// A container that an earlier run started, or was about to.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Earlier {
+pub struct RecoveredContainer {
     /// Its name.
     pub container: ContainerId,
     /// Its sandbox, relative to the work directory. For a nested container, that of its top-level
@@ -114,7 +114,7 @@ impl Checkpoint {
                     state: mesos::TaskState::TaskStaging.into(),
                     ..Default::default()
                 };
-                let saved = Saved {
+                let saved = SavedTask {
                     agent,
                     framework: key.0.clone(),
                     host: host(&task.task, task.group, task.parent_container_id.as_deref())?,
@@ -171,7 +171,7 @@ impl Checkpoint {
                 self.executors.remove(&key);
             }
             Record::Nested(nested) => {
-                let (container, entry) = nested::Entry::recovered(nested)?;
+                let (container, entry) = nested::NestedContainer::recovered(nested)?;
                 self.nested.insert(container, entry);
             }
             Record::NestedEnded(ended) => {
@@ -180,7 +180,7 @@ impl Checkpoint {
                 let entry = entry.ok_or_else(|| CheckpointRecordError::MissingNested {
                     container_id: ended.container_id.clone(),
                 })?;
-                entry.has_ended(ended);
+                entry.apply_exit(ended);
             }
             Record::NestedOver(over) => {
                 if let Some(container) = ContainerId::parse(&over.container_id) {
@@ -191,7 +191,7 @@ impl Checkpoint {
         Ok(())
     }
 
-    fn task(&mut self, key: &Key) -> Result<&mut Saved, CheckpointRecordError> {
+    fn task(&mut self, key: &AgentTaskKey) -> Result<&mut SavedTask, CheckpointRecordError> {
         self.tasks
             .get_mut(key)
             .ok_or_else(|| CheckpointRecordError::MissingTask {
@@ -223,7 +223,7 @@ impl Checkpoint {
         let mut held = Resources::EMPTY;
         let of_executors = self.executors.values().map(SavedExecutor::resources);
         let live = self.tasks.values().filter(|saved| saved.is_live());
-        for resources in of_executors.chain(live.map(Saved::resources)) {
+        for resources in of_executors.chain(live.map(SavedTask::resources)) {
             let resources = resources.naming_volumes_of(&total);
             held.add(&resources.unshared());
             let shared = resources.shared();
@@ -233,20 +233,20 @@ impl Checkpoint {
     }
 
     /// The containers that may still exist.
-    pub fn containers(&self) -> Vec<Earlier> {
+    pub fn containers(&self) -> Vec<RecoveredContainer> {
         let live = self.tasks.iter();
         let live = live.filter(|(_, saved)| saved.is_live() && !saved.is_idle());
         let tasks = live.filter_map(|((framework, task), saved)| {
             let owner = match &saved.host {
-                Host::Alone => Owner::Task(task.clone()),
-                Host::Group {
+                TaskHost::Alone => SandboxOwner::Task(task.clone()),
+                TaskHost::Group {
                     executor, parent, ..
-                } => Owner::Nested {
+                } => SandboxOwner::Nested {
                     task: task.clone(),
                     executor: executor.clone(),
                     parent: parent.clone(),
                 },
-                Host::Executor(_) => return None,
+                TaskHost::Executor(_) => return None,
             };
             let sandbox = SandboxId {
                 framework: framework.clone(),
@@ -254,9 +254,9 @@ impl Checkpoint {
                 container: saved.container.clone(),
             };
             let latest = ContainerId::parse(saved.progress.container_id());
-            Some(Earlier {
+            Some(RecoveredContainer {
                 container: latest.unwrap_or_else(|| saved.container.clone()),
-                sandbox: sandbox.folder(&saved.agent),
+                sandbox: sandbox.directory(&saved.agent),
                 run: sandbox.run().cloned(),
                 nested: None,
                 disk_limit_bytes: Confinement::disk_limit(&saved.info),
@@ -266,19 +266,19 @@ impl Checkpoint {
         let executors = custom.map(|((framework, executor), saved)| {
             let sandbox = SandboxId {
                 framework: framework.clone(),
-                owner: Owner::Executor(executor.clone()),
+                owner: SandboxOwner::Executor(executor.clone()),
                 container: saved.container.clone(),
             };
-            Earlier {
+            RecoveredContainer {
                 container: saved.container.clone(),
-                sandbox: sandbox.folder(&saved.agent),
+                sandbox: sandbox.directory(&saved.agent),
                 run: None,
                 nested: None,
                 disk_limit_bytes: None,
             }
         });
         let nested = self.nested.iter().filter(|(_, entry)| entry.is_live());
-        let nested = nested.map(|(container, entry)| Earlier {
+        let nested = nested.map(|(container, entry)| RecoveredContainer {
             container: container.clone(),
             sandbox: entry.sandbox.clone(),
             run: None,
@@ -292,7 +292,7 @@ impl Checkpoint {
     pub fn held_networks(&self) -> BTreeSet<ContainerId> {
         let live = self.tasks.values().filter(|saved| saved.is_live());
         live.filter_map(|saved| match (&saved.host, saved.position) {
-            (Host::Group { parent, .. }, Some(_)) => Some(parent.clone()),
+            (TaskHost::Group { parent, .. }, Some(_)) => Some(parent.clone()),
             _ => None,
         })
         .collect()
@@ -304,7 +304,7 @@ impl Checkpoint {
 
     /// Splits this into frameworks, executors and tasks. A framework whose record is lost is
     /// returned with only its id.
-    pub(super) fn into_parts(self) -> Parts {
+    pub(super) fn into_parts(self) -> CheckpointParts {
         let Self {
             mut frameworks,
             tasks,
@@ -327,7 +327,7 @@ impl Checkpoint {
                 .or_insert_with(nameless);
         }
         frameworks.retain(|id, _| owners.contains(id));
-        Parts {
+        CheckpointParts {
             frameworks,
             executors,
             tasks,
@@ -338,11 +338,11 @@ impl Checkpoint {
 
 /// The contents of a checkpoint.
 #[derive(Debug)]
-pub(super) struct Parts {
+pub(super) struct CheckpointParts {
     pub(super) frameworks: BTreeMap<FrameworkId, mesos::FrameworkInfo>,
-    pub(super) executors: BTreeMap<ExecutorKey, SavedExecutor>,
-    pub(super) tasks: BTreeMap<Key, Saved>,
-    pub(super) nested: BTreeMap<ContainerId, nested::Entry>,
+    pub(super) executors: BTreeMap<AgentExecutorKey, SavedExecutor>,
+    pub(super) tasks: BTreeMap<AgentTaskKey, SavedTask>,
+    pub(super) nested: BTreeMap<ContainerId, nested::NestedContainer>,
 }
 
 impl SavedExecutor {
@@ -357,9 +357,9 @@ fn host(
     task: &mesos::TaskInfo,
     group: Option<u64>,
     parent: Option<&str>,
-) -> Result<Host, CheckpointRecordError> {
+) -> Result<TaskHost, CheckpointRecordError> {
     let Some(info) = &task.executor else {
-        return Ok(Host::Alone);
+        return Ok(TaskHost::Alone);
     };
     let executor = ExecutorId::try_from(&info.executor_id).map_err(|error| {
         CheckpointRecordError::TaskExecutorId {
@@ -368,7 +368,7 @@ fn host(
         }
     })?;
     match (is_default(info), group, parent.and_then(ContainerId::parse)) {
-        (true, Some(group), Some(parent)) => Ok(Host::Group {
+        (true, Some(group), Some(parent)) => Ok(TaskHost::Group {
             executor,
             group,
             parent,
@@ -376,14 +376,14 @@ fn host(
         (true, ..) => Err(CheckpointRecordError::TaskWithoutGroup {
             task: task.task_id.value.clone(),
         }),
-        (false, ..) => Ok(Host::Executor(Hosted::new(executor, group))),
+        (false, ..) => Ok(TaskHost::Executor(CustomExecutorTask::new(executor, group))),
     }
 }
 
 fn executor_key(
     framework: &mesos::FrameworkId,
     executor: &mesos::ExecutorId,
-) -> Result<ExecutorKey, CheckpointRecordError> {
+) -> Result<AgentExecutorKey, CheckpointRecordError> {
     let framework = FrameworkId::try_from(framework)
         .map_err(|error| CheckpointRecordError::FrameworkId { error })?;
     let executor = ExecutorId::try_from(executor)
@@ -391,7 +391,7 @@ fn executor_key(
     Ok((framework, executor))
 }
 
-impl Saved {
+impl SavedTask {
     /// It has a lifecycle, and no container at the moment.
     fn is_idle(&self) -> bool {
         use allot::lifecycle_status::Phase;
@@ -427,7 +427,10 @@ pub(super) fn agent_record(
     })
 }
 
-fn key(framework: &mesos::FrameworkId, task: &mesos::TaskId) -> Result<Key, CheckpointRecordError> {
+fn key(
+    framework: &mesos::FrameworkId,
+    task: &mesos::TaskId,
+) -> Result<AgentTaskKey, CheckpointRecordError> {
     let framework = FrameworkId::try_from(framework)
         .map_err(|error| CheckpointRecordError::FrameworkId { error })?;
     let task = TaskId::try_from(task).map_err(|error| CheckpointRecordError::TaskId { error })?;

@@ -15,7 +15,7 @@ use prost::Message;
 
 use super::docker;
 use super::external;
-pub use super::external::External;
+pub use super::external::PluginVolume;
 use super::oversubscription::requests_revocable_cpus;
 use super::shared::SharedPart;
 use crate::isolation::Isolator;
@@ -62,7 +62,7 @@ pub struct Confinement {
     pub prefers_private_tmp: bool,
     /// The directories and files to mount.
     #[prost(message, repeated, tag = "7")]
-    pub volumes: Vec<Volume>,
+    pub volumes: Vec<ContainerVolume>,
     /// Whether it shares the host's IPC namespace.
     #[prost(bool, tag = "8")]
     pub host_ipc: bool,
@@ -74,7 +74,7 @@ pub struct Confinement {
     pub disk_limit_bytes: Option<u64>,
     /// Its terminal, if it requests one.
     #[prost(message, optional, tag = "11")]
-    pub terminal: Option<Terminal>,
+    pub terminal: Option<TerminalDimensions>,
     /// Whether it shares a PID namespace with its executor's other tasks.
     #[prost(bool, tag = "12")]
     pub share_pids: bool,
@@ -103,7 +103,7 @@ pub struct Confinement {
 
 /// The size of a terminal in characters; 0 for unknown.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
-pub struct Terminal {
+pub struct TerminalDimensions {
     /// The number of lines.
     #[prost(uint32, tag = "1")]
     pub rows: u32,
@@ -128,7 +128,7 @@ pub struct Rlimit {
 
 /// A directory or file that is mounted into the container.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct Volume {
+pub struct ContainerVolume {
     /// The mount point: relative to the sandbox, or absolute.
     #[prost(string, tag = "1")]
     pub container_path: String,
@@ -139,13 +139,13 @@ pub struct Volume {
     #[prost(bool, tag = "10")]
     pub populate: bool,
     /// The volume's source.
-    #[prost(oneof = "Source", tags = "3, 4, 5, 6, 7, 8, 9, 11, 12")]
-    pub source: Option<Source>,
+    #[prost(oneof = "MountSource", tags = "3, 4, 5, 6, 7, 8, 9, 11, 12")]
+    pub source: Option<MountSource>,
 }
 
 /// The source of a volume.
 #[derive(Clone, PartialEq, Eq, prost::Oneof)]
-pub enum Source {
+pub enum MountSource {
     /// An absolute path on the host.
     #[prost(string, tag = "3")]
     Host(String),
@@ -171,7 +171,7 @@ pub enum Source {
     Driver(String),
     /// A volume of a plugin. The supervisor replaces it with the path that the plugin mounts it at.
     #[prost(message, tag = "11")]
-    External(External),
+    External(PluginVolume),
     /// A shared volume of its executor. The supervisor opens it for the launcher.
     #[prost(message, tag = "12")]
     Shared(SharedPart),
@@ -179,7 +179,7 @@ pub enum Source {
 
 /// Whether a task's container belongs to a task group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Standing {
+enum GroupMembership {
     /// It is not in a group.
     Alone,
     /// It is in a group of the default executor.
@@ -195,7 +195,7 @@ impl Confinement {
     /// # Errors
     /// A clause that follows "task x asks for".
     pub fn of(info: &mesos::TaskInfo) -> Result<Self, ConfinementError> {
-        Self::read(info, Standing::Alone)
+        Self::read(info, GroupMembership::Alone)
     }
 
     /// Reads the container settings of a task in a group of the default executor.
@@ -203,15 +203,15 @@ impl Confinement {
     /// # Errors
     /// A clause that follows "task x asks for".
     pub fn of_nested(info: &mesos::TaskInfo) -> Result<Self, ConfinementError> {
-        Self::read(info, Standing::Nested)
+        Self::read(info, GroupMembership::Nested)
     }
 
-    fn read(info: &mesos::TaskInfo, standing: Standing) -> Result<Self, ConfinementError> {
+    fn read(info: &mesos::TaskInfo, membership: GroupMembership) -> Result<Self, ConfinementError> {
         let mut confinement = Self::default();
         confinement.read_limits(info)?;
         confinement.revocable = requests_revocable_cpus(&info.resources);
         if let Some(container) = &info.container {
-            confinement.read_container(container, standing)?;
+            confinement.read_container(container, membership)?;
         }
         if confinement.volumes.len() > VOLUMES_MAX {
             return Err(ConfinementError::TooManyVolumes {
@@ -222,56 +222,58 @@ impl Confinement {
     }
 
     /// Each requested feature that needs an isolator, as a description and the isolator.
-    pub(crate) fn wishes(&self) -> Vec<(&'static str, Isolator)> {
-        let mut wishes = Vec::new();
+    pub(crate) fn required_isolators(&self) -> Vec<(&'static str, Isolator)> {
+        let mut required = Vec::new();
         if self
             .cpus_limit_milli
             .is_some_and(|limit| limit != Self::UNLIMITED)
         {
-            wishes.push(("a CPU limit", Isolator::CgroupsCpu));
+            required.push(("a CPU limit", Isolator::CgroupsCpu));
         }
         if self.effective_capabilities.is_some()
             || self.bounding_capabilities.is_some()
             || self.added_capabilities != 0
         {
-            wishes.push(("capabilities", Isolator::LinuxCapabilities));
+            required.push(("capabilities", Isolator::LinuxCapabilities));
         }
         if self.share_pids {
-            wishes.push(("its executor's PID namespace", Isolator::NamespacesPid));
-            wishes.push(("its executor's PID namespace", Isolator::FilesystemLinux));
+            required.push(("its executor's PID namespace", Isolator::NamespacesPid));
+            required.push(("its executor's PID namespace", Isolator::FilesystemLinux));
         }
         if self.pids_limit.is_some() {
-            wishes.push(("a process limit", Isolator::CgroupsPids));
+            required.push(("a process limit", Isolator::CgroupsPids));
         }
         if !self.rlimits.is_empty() {
-            wishes.push(("rlimits", Isolator::PosixRlimits));
+            required.push(("rlimits", Isolator::PosixRlimits));
         }
         if self.shm_bytes.is_some() {
-            wishes.push(("a private /dev/shm", Isolator::NamespacesIpc));
-            wishes.push(("a private /dev/shm", Isolator::FilesystemLinux));
+            required.push(("a private /dev/shm", Isolator::NamespacesIpc));
+            required.push(("a private /dev/shm", Isolator::FilesystemLinux));
         }
         if self.shares_ipc {
-            wishes.push(("its group's IPC namespace", Isolator::NamespacesIpc));
-            wishes.push(("its group's /dev/shm", Isolator::FilesystemLinux));
+            required.push(("its group's IPC namespace", Isolator::NamespacesIpc));
+            required.push(("its group's /dev/shm", Isolator::FilesystemLinux));
         }
         for volume in &self.volumes {
-            wishes.push(match volume.source {
-                Some(Source::Host(_)) => ("a host path volume", Isolator::VolumeHostPath),
-                Some(Source::Sandbox(_) | Source::Parent(_)) => {
+            required.push(match volume.source {
+                Some(MountSource::Host(_)) => ("a host path volume", Isolator::VolumeHostPath),
+                Some(MountSource::Sandbox(_) | MountSource::Parent(_)) => {
                     ("a sandbox path volume", Isolator::VolumeSandboxPath)
                 }
-                Some(Source::Driver(_)) => ("a GPU driver", Isolator::VolumeSandboxPath),
-                Some(Source::Persistent(_) | Source::Named(_)) => (
+                Some(MountSource::Driver(_)) => ("a GPU driver", Isolator::VolumeSandboxPath),
+                Some(MountSource::Persistent(_) | MountSource::Named(_)) => (
                     "a persistent volume that must be mounted",
                     Isolator::VolumeSandboxPath,
                 ),
-                Some(Source::External(_)) => ("an external volume", Isolator::VolumeSandboxPath),
-                Some(Source::Secret(_)) => ("a secret as a file", Isolator::FilesystemLinux),
-                Some(Source::Shared(_)) => ("a shared volume", Isolator::FilesystemLinux),
+                Some(MountSource::External(_)) => {
+                    ("an external volume", Isolator::VolumeSandboxPath)
+                }
+                Some(MountSource::Secret(_)) => ("a secret as a file", Isolator::FilesystemLinux),
+                Some(MountSource::Shared(_)) => ("a shared volume", Isolator::FilesystemLinux),
                 None => continue,
             });
         }
-        wishes
+        required
     }
 
     fn read_limits(&mut self, info: &mesos::TaskInfo) -> Result<(), ConfinementError> {
@@ -323,7 +325,7 @@ impl Confinement {
     fn read_container(
         &mut self,
         container: &mesos::ContainerInfo,
-        standing: Standing,
+        membership: GroupMembership,
     ) -> Result<(), ConfinementError> {
         let mut options = docker::options(container)?;
         let of_option = options.volume_driver.take();
@@ -331,21 +333,21 @@ impl Confinement {
         let of_field = container.docker.as_ref().map_or("", |d| d.volume_driver());
         let driver = of_option.as_deref().unwrap_or(of_field);
         for volume in &mut self.volumes {
-            if let Some(Source::Named(name)) = &volume.source {
+            if let Some(MountSource::Named(name)) = &volume.source {
                 volume.source = Some(external::source(driver, name, None)?);
             }
         }
         for volume in &container.volumes {
-            let source = source(volume, standing, driver)?;
-            let is_dockers = matches!(source, Source::Named(_) | Source::External(_));
+            let source = source(volume, membership, driver)?;
+            let is_dockers = matches!(source, MountSource::Named(_) | MountSource::External(_));
             self.add_volume(&volume.container_path, volume.mode(), source)?;
             if let Some(added) = self.volumes.last_mut() {
                 added.populate = is_dockers && container.docker.is_some();
             }
         }
-        self.read_shared(container, standing)?;
+        self.read_shared(container, membership)?;
         if let Some(linux) = &container.linux_info {
-            self.read_linux(linux, standing)?;
+            self.read_linux(linux, membership)?;
         }
         self.stdin = container.stdin.as_deref().map(input).transpose()?;
         self.stderr_to_stdout = container.stderr_to_stdout();
@@ -367,20 +369,20 @@ impl Confinement {
     fn read_shared(
         &mut self,
         container: &mesos::ContainerInfo,
-        standing: Standing,
+        membership: GroupMembership,
     ) -> Result<(), ConfinementError> {
         if container.shared_volumes.is_some() {
             return Err(ConfinementError::SharedVolumesOnTask);
         }
         for mount in &container.shared_mounts {
-            if standing == Standing::Alone {
+            if membership == GroupMembership::Alone {
                 return Err(ConfinementError::SharedMountsOutsideGroup);
             }
             let mode = match mount.read_only() {
                 true => mesos::volume::Mode::Ro,
                 false => mesos::volume::Mode::Rw,
             };
-            let source = Source::Shared(SharedPart::of(mount)?);
+            let source = MountSource::Shared(SharedPart::of(mount)?);
             self.add_volume(&mount.container_path, mode, source)?;
         }
         Ok(())
@@ -392,28 +394,28 @@ impl Confinement {
         &mut self,
         container_path: &str,
         read_only: bool,
-        place: String,
+        path: String,
     ) -> Result<(), ConfinementError> {
         let mode = if read_only {
             mesos::volume::Mode::Ro
         } else {
             mesos::volume::Mode::Rw
         };
-        self.add_volume(container_path, mode, Source::Persistent(place))
+        self.add_volume(container_path, mode, MountSource::Persistent(path))
     }
 
     fn add_volume(
         &mut self,
         container_path: &str,
         mode: mesos::volume::Mode,
-        source: Source,
+        source: MountSource,
     ) -> Result<(), ConfinementError> {
         if !is_inside(container_path.trim_start_matches('/')) {
             return Err(ConfinementError::ContainerPath {
                 container_path: container_path.to_owned(),
             });
         }
-        self.volumes.push(Volume {
+        self.volumes.push(ContainerVolume {
             container_path: container_path.to_owned(),
             read_only: mode == mesos::volume::Mode::Ro,
             populate: false,
@@ -425,7 +427,7 @@ impl Confinement {
     fn read_linux(
         &mut self,
         linux: &mesos::LinuxInfo,
-        standing: Standing,
+        membership: GroupMembership,
     ) -> Result<(), ConfinementError> {
         let effective = linux
             .effective_capabilities
@@ -441,10 +443,10 @@ impl Confinement {
             return Err(ConfinementError::EffectiveExceedsBounding);
         }
         self.share_pids = linux.share_pid_namespace == Some(true);
-        if self.share_pids && standing == Standing::Alone {
+        if self.share_pids && membership == GroupMembership::Alone {
             return Err(ConfinementError::AgentPidNamespace);
         }
-        if standing == Standing::Alone && linux.share_cgroups == Some(false) {
+        if membership == GroupMembership::Alone && linux.share_cgroups == Some(false) {
             return Err(ConfinementError::ShareCgroupsOutsideGroup);
         }
         if let Some(seccomp) = &linux.seccomp {
@@ -487,16 +489,16 @@ fn scaled(amount: f64, by: f64) -> u64 {
 /// `driver` is the container's `volume_driver`, or empty.
 fn source(
     volume: &mesos::Volume,
-    standing: Standing,
+    membership: GroupMembership,
     driver: &str,
-) -> Result<Source, ConfinementError> {
+) -> Result<MountSource, ConfinementError> {
     use mesos::volume::source::{Type, sandbox_path};
     if volume.image.is_some() {
         return Err(ConfinementError::ImageVolume);
     }
     let host = |path: &str| {
         let path = absolute(path).map_err(|error| ConfinementError::HostPath { error });
-        path.map(Source::Host)
+        path.map(MountSource::Host)
     };
     let sandbox = |path: &str| {
         // `.` is the sandbox itself.
@@ -505,7 +507,7 @@ fn source(
             below => below,
         };
         if path == "." || is_inside(path) {
-            Ok(Source::Sandbox(path.to_owned()))
+            Ok(MountSource::Sandbox(path.to_owned()))
         } else {
             Err(ConfinementError::SandboxPath {
                 path: path.to_owned(),
@@ -541,9 +543,9 @@ fn source(
         }
         (Type::SandboxPath, _, Some(from)) => {
             if from.r#type() == sandbox_path::Type::Parent {
-                if standing == Standing::Nested {
+                if membership == GroupMembership::Nested {
                     sandbox(&from.path)?;
-                    return Ok(Source::Parent(from.path.clone()));
+                    return Ok(MountSource::Parent(from.path.clone()));
                 }
                 return Err(ConfinementError::NoParentSandbox);
             }
@@ -558,7 +560,7 @@ fn source(
                     len: value.data.len(),
                 });
             }
-            Ok(Source::Secret(value.data.to_vec()))
+            Ok(MountSource::Secret(value.data.to_vec()))
         }
         (kind, ..) => Err(ConfinementError::UnsupportedVolumeType {
             kind: kind.as_str_name(),
@@ -583,7 +585,7 @@ fn input(name: &str) -> Result<String, ConfinementError> {
     })
 }
 
-fn terminal(info: &mesos::TtyInfo) -> Result<Terminal, ConfinementError> {
+fn terminal(info: &mesos::TtyInfo) -> Result<TerminalDimensions, ConfinementError> {
     let size = info.window_size.unwrap_or_default();
     if size.rows > u16::MAX.into() || size.columns > u16::MAX.into() {
         return Err(ConfinementError::TerminalTooLarge {
@@ -591,7 +593,7 @@ fn terminal(info: &mesos::TtyInfo) -> Result<Terminal, ConfinementError> {
             columns: size.columns,
         });
     }
-    Ok(Terminal {
+    Ok(TerminalDimensions {
         rows: size.rows,
         columns: size.columns,
     })

@@ -1,16 +1,16 @@
 //! When an agent leaves by itself: at the end of its lifetime, idle, without a master, or with
-//! rejected credentials. It then stops as after [`super::Input::Stop`].
+//! rejected credentials. It then stops as after [`super::AgentInput::Stop`].
 
 use std::time::Duration;
 
 use allotment_types::Timestamp;
 
-use super::task::Task;
-use super::{Core, Step, Stopping, TELLING_MAX};
+use super::task::AgentTask;
+use super::{AgentCore, AgentStep, ShutdownPhase, UPDATE_FLUSH_TIMEOUT};
 
 /// How long an agent whose sandboxes vanish with it waits for frameworks to collect output. Slurm
 /// sends SIGKILL 30 s after SIGTERM.
-const COLLECTING_MAX: Duration = Duration::from_secs(15);
+const OUTPUT_COLLECTION_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The conditions for leaving. The default has none.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -40,17 +40,17 @@ pub enum Departure {
 
 /// The time since which each departure condition has held.
 #[derive(Debug, Default)]
-pub(super) struct Watch {
+pub(super) struct DepartureState {
     idle_since: Option<Timestamp>,
     orphaned_since: Option<Timestamp>,
     n_streams: usize,
     departure: Option<Departure>,
 }
 
-impl Core {
+impl AgentCore {
     /// Why this agent stops, if it decided that itself.
     pub fn departure(&self) -> Option<&Departure> {
-        self.watch.departure.as_ref()
+        self.departure_state.departure.as_ref()
     }
 
     /// Whether its work directory is deleted when it exits.
@@ -59,13 +59,18 @@ impl Core {
     }
 
     pub(super) fn on_streams(&mut self, n_open: usize) {
-        self.watch.n_streams = n_open;
+        self.departure_state.n_streams = n_open;
         // A stream may have opened and closed since the last report.
-        self.watch.idle_since = None;
+        self.departure_state.idle_since = None;
     }
 
     /// Other agents keep trying, because an operator can give them new credentials.
-    pub(super) fn on_unauthenticated(&mut self, now: Timestamp, message: String, step: &mut Step) {
+    pub(super) fn on_unauthenticated(
+        &mut self,
+        now: Timestamp,
+        message: String,
+        step: &mut AgentStep,
+    ) {
         if self.settings.exit.is_ephemeral {
             self.depart(now, Departure::Unauthenticated(message), step);
         }
@@ -73,31 +78,32 @@ impl Core {
 
     /// The next departure, unless something changes before it.
     pub(super) fn next_departure(&self) -> Option<(Timestamp, Departure)> {
-        let (policy, watch) = (&self.settings.exit, &self.watch);
+        let (policy, state) = (&self.settings.exit, &self.departure_state);
         let after = |since: Option<Timestamp>, max: Option<Duration>, why: fn(_) -> Departure| {
             Some((since? + max?, why(max?)))
         };
         let candidates = [
             policy.ends_at.map(|at| (at, Departure::Expired)),
-            after(watch.idle_since, policy.idle_max, Departure::Idle),
+            after(state.idle_since, policy.idle_max, Departure::Idle),
             after(
-                watch.orphaned_since,
+                state.orphaned_since,
                 policy.orphaned_max,
                 Departure::Orphaned,
             ),
         ];
         let first = candidates.into_iter().flatten().min_by_key(|(at, _)| *at);
-        first.filter(|_| self.stopping == Stopping::No)
+        first.filter(|_| self.stopping == ShutdownPhase::No)
     }
 
     /// Runs after every input.
-    pub(super) fn consider_departure(&mut self, now: Timestamp, step: &mut Step) {
+    pub(super) fn consider_departure(&mut self, now: Timestamp, step: &mut AgentStep) {
         let is_registered = self.session.registered();
         // Without a master it cannot know whether work is waiting.
         let is_idle = is_registered && self.settings.exit.idle_max.is_some() && !self.has_work();
         let since = |holds: bool, before: Option<Timestamp>| holds.then(|| before.unwrap_or(now));
-        self.watch.idle_since = since(is_idle, self.watch.idle_since);
-        self.watch.orphaned_since = since(!is_registered, self.watch.orphaned_since);
+        self.departure_state.idle_since = since(is_idle, self.departure_state.idle_since);
+        self.departure_state.orphaned_since =
+            since(!is_registered, self.departure_state.orphaned_since);
         if let Some((_, departure)) = self.next_departure().filter(|(at, _)| *at <= now) {
             self.depart(now, departure, step);
         }
@@ -106,30 +112,30 @@ impl Core {
     /// A task counts until its terminal update is acknowledged.
     fn has_work(&self) -> bool {
         let mut resources = self.settings.resources.iter();
-        self.watch.n_streams > 0
+        self.departure_state.n_streams > 0
             || !self.containers.is_empty()
             || !self.executors.is_empty()
             || self.framework_tasks().next().is_some()
             || resources.any(|(_, lot, _)| lot.volume().is_some())
     }
 
-    fn depart(&mut self, now: Timestamp, departure: Departure, step: &mut Step) {
-        if self.stopping == Stopping::No {
-            self.watch.departure = Some(departure);
+    fn depart(&mut self, now: Timestamp, departure: Departure, step: &mut AgentStep) {
+        if self.stopping == ShutdownPhase::No {
+            self.departure_state.departure = Some(departure);
             self.on_stop(now, step);
         }
     }
 
     fn lets_output_be_collected(&self) -> bool {
-        self.settings.exit.is_ephemeral || self.watch.departure.is_some()
+        self.settings.exit.is_ephemeral || self.departure_state.departure.is_some()
     }
 
     /// How long a stopping agent waits while [`Self::awaits_frameworks`] is true.
-    pub(super) fn last_wait(&self) -> Duration {
+    pub(super) fn flush_timeout(&self) -> Duration {
         if self.lets_output_be_collected() {
-            COLLECTING_MAX
+            OUTPUT_COLLECTION_TIMEOUT
         } else {
-            TELLING_MAX
+            UPDATE_FLUSH_TIMEOUT
         }
     }
 
@@ -138,9 +144,9 @@ impl Core {
     pub(super) fn awaits_frameworks(&self) -> bool {
         let mut tasks = self.framework_tasks();
         if self.lets_output_be_collected() {
-            self.watch.n_streams > 0 || tasks.any(|task| task.n_pending() > 0)
+            self.departure_state.n_streams > 0 || tasks.any(|task| task.n_pending() > 0)
         } else {
-            tasks.any(Task::has_unsent)
+            tasks.any(AgentTask::has_unsent)
         }
     }
 }

@@ -15,18 +15,20 @@ pub fn disk_full(report: &HostReport, bytes_min: Option<u64>, was_full: bool) ->
     if bytes_min == Some(0) {
         return None;
     }
-    let lacks = |free: Option<u64>, min: u64| {
+    let below_minimum = |free: Option<u64>, min: u64| {
         let resume = min.saturating_mul(2);
         let needed = if was_full { resume } else { min };
         Some((free.filter(|free| *free < needed)?, resume))
     };
     let default = BYTES_MIN.min(report.disk_total_bytes() / SMALL_DISK_SHARE);
-    if let Some((free, resume)) = lacks(report.disk_free_bytes, bytes_min.unwrap_or(default)) {
+    if let Some((free, resume)) =
+        below_minimum(report.disk_free_bytes, bytes_min.unwrap_or(default))
+    {
         let (free, resume) = (size(free), size(resume));
         return Some(format!("disk full: {free} free; offers resume at {resume}"));
     }
     let inodes_min = INODES_MIN.min(report.inodes_total() / SMALL_DISK_SHARE);
-    let (free, resume) = lacks(report.inodes_free, inodes_min)?;
+    let (free, resume) = below_minimum(report.inodes_free, inodes_min)?;
     Some(format!(
         "disk full: {free} inodes free; offers resume at {resume}"
     ))

@@ -7,66 +7,81 @@ use allotment_types::Timestamp;
 
 use super::register::on_ping;
 use super::standalone::names_standalone;
-use super::{CallRefusal, ContainerId, Core, Effect, Input, NestedId, NestedOrder, Step};
+use super::{
+    AgentCore, AgentEffect, AgentInput, AgentStep, ContainerId, ExecutorCallError, NestedCommand,
+    NestedId,
+};
 
-impl Core {
+impl AgentCore {
     /// Handles one input.
-    pub fn step(&mut self, now: Timestamp, input: Input) -> Step {
-        let mut step = Step::none();
+    pub fn step(&mut self, now: Timestamp, input: AgentInput) -> AgentStep {
+        let mut step = AgentStep::none();
         match input {
-            Input::Tick => {}
-            Input::Connected { session } => self.on_connected(now, session, &mut step),
-            Input::Disconnected { session } => self.on_disconnected(now, session),
-            Input::Master { session, message } => {
+            AgentInput::Tick => {}
+            AgentInput::Connected { session } => self.on_connected(now, session, &mut step),
+            AgentInput::Disconnected { session } => self.on_disconnected(now, session),
+            AgentInput::Master { session, message } => {
                 self.on_master(now, session, message, &mut step);
             }
-            Input::Started {
+            AgentInput::Started {
                 container,
                 pid,
                 address,
             } => self.on_started(now, &container, (pid, address), &mut step),
-            Input::Preparing { container, message } => {
+            AgentInput::Preparing { container, message } => {
                 self.on_preparing(now, &container, message, &mut step);
             }
-            Input::ImageResolved {
+            AgentInput::ImageResolved {
                 container,
                 image_id,
             } => self.on_image_resolved(&container, image_id),
-            Input::Ended {
+            AgentInput::Ended {
                 container,
                 outcome,
                 sandbox,
             } => self.on_ended(now, container, (outcome, sandbox), &mut step),
-            Input::ExecutorCall {
+            AgentInput::ExecutorCall {
                 number,
                 token,
                 from,
                 call,
             } => self.on_executor_call(now, (number, token, from), *call, &mut step),
-            Input::ExecutorClosed { number } => self.on_executor_closed(now, number, &mut step),
-            Input::Nested { number, id, order } => {
-                self.on_nested_order(now, (number, &id), order, &mut step);
+            AgentInput::ExecutorClosed { number } => {
+                self.on_executor_closed(now, number, &mut step)
             }
-            Input::Probed {
+            AgentInput::Nested {
+                number,
+                id,
+                command,
+            } => {
+                self.on_nested_command(now, (number, &id), command, &mut step);
+            }
+            AgentInput::Probed {
                 container,
-                which,
+                kind,
                 probed,
-            } => self.on_probed(now, &container, which, &probed, &mut step),
-            Input::FilesReplaced { run, answer } => {
+            } => self.on_probed(now, &container, kind, &probed, &mut step),
+            AgentInput::FilesReplaced { run, answer } => {
                 self.on_files_replaced(&run, &answer, &mut step)
             }
-            Input::UsageSampled { readings } => self.on_usage_sampled(now, readings, &mut step),
-            Input::CpuSampled { at, samples } => self.on_cpu_sampled(now, at, samples, &mut step),
-            Input::SandboxFound {
+            AgentInput::UsageSampled { readings } => {
+                self.on_usage_sampled(now, readings, &mut step)
+            }
+            AgentInput::CpuSampled { at, samples } => {
+                self.on_cpu_sampled(now, at, samples, &mut step)
+            }
+            AgentInput::SandboxFound {
                 sandbox,
                 agent,
                 modified,
             } => self.on_sandbox_found(sandbox, agent, modified),
-            Input::DiskUsage { used_permille } => self.on_disk_usage(used_permille),
-            Input::Streams { n_open } => self.on_streams(n_open),
-            Input::Unauthenticated { message } => self.on_unauthenticated(now, message, &mut step),
-            Input::Stop => self.on_stop(now, &mut step),
-            Input::Leave => self.on_leave(now, &mut step),
+            AgentInput::DiskUsage { used_permille } => self.on_disk_usage(used_permille),
+            AgentInput::Streams { n_open } => self.on_streams(n_open),
+            AgentInput::Unauthenticated { message } => {
+                self.on_unauthenticated(now, message, &mut step)
+            }
+            AgentInput::Stop => self.on_stop(now, &mut step),
+            AgentInput::Leave => self.on_leave(now, &mut step),
         }
         self.act_on_time(now, &mut step);
         step
@@ -77,17 +92,19 @@ impl Core {
         now: Timestamp,
         session: u64,
         message: allot::MasterMessage,
-        step: &mut Step,
+        step: &mut AgentStep,
     ) {
         use allot::master_message::Message;
-        if !self.session.on_heard(now, session) {
+        if !self.session.on_message(now, session) {
             return;
         }
         match message.message {
-            Some(message) if names_standalone(&message) => step.then.push(Effect::Warn(format!(
-                "ignoring a message from the master for the reserved framework id {}",
-                super::STANDALONE
-            ))),
+            Some(message) if names_standalone(&message) => {
+                step.then.push(AgentEffect::Warn(format!(
+                    "ignoring a message from the master for the reserved framework id {}",
+                    super::STANDALONE
+                )))
+            }
             Some(Message::Registered(registered)) => {
                 self.on_registered(now, session, &registered, step);
             }
@@ -118,7 +135,7 @@ impl Core {
         now: Timestamp,
         (number, token, from): (u64, Option<String>, Option<ContainerId>),
         call: executor::Call,
-        step: &mut Step,
+        step: &mut AgentStep,
     ) {
         let key = match self.authenticate(&call, token.as_deref(), from.as_ref()) {
             Ok(key) => key,
@@ -136,13 +153,13 @@ impl Core {
                     step,
                 );
             }
-            call::Type::Update => part(call.update, "the UPDATE has no `update`")
+            call::Type::Update => required(call.update, "the UPDATE has no `update`")
                 .and_then(|update| self.on_executor_update(now, &key, update.status, step))
                 .inspect_err(|_| self.counts.invalid_updates += 1),
-            call::Type::Message => part(call.message, "the MESSAGE has no `message`")
+            call::Type::Message => required(call.message, "the MESSAGE has no `message`")
                 .and_then(|message| self.on_executor_message(&key, message.data, step)),
             call::Type::Heartbeat => Ok(()),
-            call::Type::Unknown => part(
+            call::Type::Unknown => required(
                 None,
                 "the call's type is unknown; use SUBSCRIBE, UPDATE, MESSAGE or HEARTBEAT",
             ),
@@ -150,32 +167,35 @@ impl Core {
         answer_executor(number, answer, step);
     }
 
-    fn on_nested_order(
+    fn on_nested_command(
         &mut self,
         now: Timestamp,
         (number, id): (u64, &NestedId),
-        order: NestedOrder,
-        step: &mut Step,
+        order: NestedCommand,
+        step: &mut AgentStep,
     ) {
         let answer = match order {
-            NestedOrder::Launch(command) => self.launch_nested(id, *command, step),
-            NestedOrder::LaunchStandalone(info) => self.launch_standalone(now, *info, step),
-            NestedOrder::End(how) if id.is_standalone() => self.end_standalone(&id.name, how, step),
-            NestedOrder::Remove if id.is_standalone() => {
+            NestedCommand::Launch(command) => self.launch_nested(id, *command, step),
+            NestedCommand::LaunchStandalone(info) => self.launch_standalone(now, *info, step),
+            NestedCommand::Kill(how) if id.is_standalone() => {
+                self.kill_standalone(&id.name, how, step)
+            }
+            NestedCommand::Remove if id.is_standalone() => {
                 self.remove_standalone(now, &id.name, step)
             }
-            NestedOrder::End(how) => self.end_nested(id, how, step),
-            NestedOrder::Remove => self.remove_nested(id, step),
+            NestedCommand::Kill(how) => self.kill_nested(id, how, step),
+            NestedCommand::Remove => self.remove_nested(id, step),
         };
-        step.then.push(Effect::AnswerNested { number, answer });
+        step.then.push(AgentEffect::AnswerNested { number, answer });
     }
 }
 
 /// Unwraps a required field of a call.
-fn part<T>(part: Option<T>, otherwise: &str) -> Result<T, CallRefusal> {
-    part.ok_or_else(|| CallRefusal::Invalid(otherwise.to_owned()))
+fn required<T>(part: Option<T>, otherwise: &str) -> Result<T, ExecutorCallError> {
+    part.ok_or_else(|| ExecutorCallError::Invalid(otherwise.to_owned()))
 }
 
-fn answer_executor(number: u64, answer: Result<(), CallRefusal>, step: &mut Step) {
-    step.then.push(Effect::AnswerExecutor { number, answer });
+fn answer_executor(number: u64, answer: Result<(), ExecutorCallError>, step: &mut AgentStep) {
+    step.then
+        .push(AgentEffect::AnswerExecutor { number, answer });
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use allotment_images::run_options::{self, Ignored, RunOptionError, VolumeSource};
 use allotment_proto::mesos;
 
-use super::confinement::{Confinement, Rlimit, Source, Volume};
+use super::confinement::{Confinement, ContainerVolume, MountSource, Rlimit};
 
 pub(super) use run_options::RunOptions as Options;
 
@@ -115,21 +115,21 @@ pub(super) fn confine(options: Options, confinement: &mut Confinement) {
     confinement.shm_bytes = confinement.shm_bytes.or(options.shm_bytes);
 }
 
-fn volume(asked: run_options::Volume) -> Volume {
-    let source = match asked.source {
-        VolumeSource::Anonymous => anonymous(&asked.path),
-        VolumeSource::Named(name) => Source::Named(name),
-        VolumeSource::Host(path) => Source::Host(path),
+fn volume(requested: run_options::DockerVolumeOption) -> ContainerVolume {
+    let source = match requested.source {
+        VolumeSource::Anonymous => anonymous(&requested.path),
+        VolumeSource::Named(name) => MountSource::Named(name),
+        VolumeSource::Host(path) => MountSource::Host(path),
     };
-    Volume {
-        container_path: asked.path,
-        read_only: asked.read_only,
-        populate: asked.populate,
+    ContainerVolume {
+        container_path: requested.path,
+        read_only: requested.read_only,
+        populate: requested.populate,
         source: Some(source),
     }
 }
 
 /// The source of an anonymous volume at an absolute path.
-pub(crate) fn anonymous(path: &str) -> Source {
-    Source::Sandbox(format!("{ANONYMOUS}{path}"))
+pub(crate) fn anonymous(path: &str) -> MountSource {
+    MountSource::Sandbox(format!("{ANONYMOUS}{path}"))
 }

@@ -4,20 +4,20 @@ use allotment_proto::convert::resources_to_wire;
 use allotment_proto::mesos;
 use allotment_types::{ExecutorId, FrameworkId, TaskId};
 
-use super::executor::{ExecutorKey, Kind, Phase};
+use super::executor::{AgentExecutorKey, AgentExecutorKind, CustomExecutorPhase};
 use super::image::SANDBOX;
 use super::launch;
-use super::launch::{EmptyCommandError, EnvVariableError, Launch};
+use super::launch::{ContainerLaunch, EmptyCommandError, EnvVariableError};
 use super::sandbox::ContainerId;
-use super::task::{Host, Task};
-use super::{Core, Key};
+use super::task::{AgentTask, TaskHost};
+use super::{AgentCore, AgentTaskKey};
 
 /// The most arguments and variables of one program.
 const ARGUMENTS_MAX: usize = 100_000;
 
 /// A program to run in an existing container.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Command {
+pub struct ExecCommand {
     /// The program. A name without a slash is searched for in the task's `PATH`.
     pub program: String,
     /// Its arguments, `argv[0]` first.
@@ -30,7 +30,7 @@ pub struct Command {
 
 /// A task with a terminal.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Attachable {
+pub struct AttachableTask {
     /// The task's framework.
     pub framework: FrameworkId,
     /// The task's id.
@@ -41,7 +41,7 @@ pub struct Attachable {
 
 /// Why a program cannot be run in a container.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum NoEntry {
+pub enum ExecError {
     /// The task or container is unknown.
     #[error("{what} is not running on this agent: it never ran here, or it has exited")]
     Unknown {
@@ -67,7 +67,7 @@ pub enum NoEntry {
     },
     /// The requested user differs from the task's, the only one that its container has.
     #[error(
-        "task {task} runs as {own:?}, and so does everything in its container, not as {asked:?}"
+        "task {task} runs as {own:?}, and so does everything in its container, not as {requested:?}"
     )]
     OtherUser {
         /// The task's id.
@@ -75,7 +75,7 @@ pub enum NoEntry {
         /// The user that the task runs as.
         own: String,
         /// The requested user.
-        asked: String,
+        requested: String,
     },
     /// An executor's container cannot be entered.
     #[error("cannot enter the container of executor {executor}: {why}")]
@@ -87,7 +87,7 @@ pub enum NoEntry {
     },
     /// The container must be killed first.
     #[error("container {name} is still running; kill it first")]
-    StillRuns {
+    StillRunning {
         /// The name that its client gave it.
         name: String,
     },
@@ -96,7 +96,7 @@ pub enum NoEntry {
         "{n_live} nested containers are already running in container {container}; the limit is \
          {running_max}, with a nesting depth of {depth_max}: kill some, or launch a task group"
     )]
-    Crowded {
+    TooManyNested {
         /// The parent container.
         container: ContainerId,
         /// The number of nested containers that run in it.
@@ -149,7 +149,7 @@ pub enum ExecCommandError {
     },
 }
 
-impl Command {
+impl ExecCommand {
     /// Converts a Mesos command.
     ///
     /// # Errors
@@ -179,59 +179,63 @@ impl Command {
     }
 }
 
-impl Core {
+impl AgentCore {
     /// Plans the launch of `command` in the container of a task.
     ///
     /// # Errors
-    /// [`NoEntry`].
-    pub fn entrance(
+    /// [`ExecError`].
+    pub fn plan_exec(
         &self,
         framework: &FrameworkId,
         task: &TaskId,
-        command: Command,
-    ) -> Result<Launch, NoEntry> {
-        self.enter(&(framework.clone(), task.clone()), command)
+        command: ExecCommand,
+    ) -> Result<ContainerLaunch, ExecError> {
+        self.plan_exec_in_task(&(framework.clone(), task.clone()), command)
     }
 
     /// Plans the launch of `command` in a container.
     ///
     /// # Errors
-    /// [`NoEntry`].
-    pub fn entrance_of(
+    /// [`ExecError`].
+    pub fn plan_exec_in_container(
         &self,
         container: &ContainerId,
-        command: Command,
-    ) -> Result<Launch, NoEntry> {
+        command: ExecCommand,
+    ) -> Result<ContainerLaunch, ExecError> {
         if let Some(executor) = self.executor_containers.get(container) {
-            return self.enter_executor(executor, command);
+            return self.plan_exec_in_executor(executor, command);
         }
-        if let Some(entrance) = self.entrance_nested(container, command.clone()) {
-            return entrance;
+        if let Some(planned) = self.plan_exec_in_nested(container, command.clone()) {
+            return planned;
         }
         let key = self.containers.get(container);
-        let key = key.ok_or_else(|| NoEntry::Unknown {
+        let key = key.ok_or_else(|| ExecError::Unknown {
             what: format!("container {container}"),
         })?;
-        self.enter(key, command)
+        self.plan_exec_in_task(key, command)
     }
 
     /// Plans the launch of `command` in a custom executor's own container.
-    fn enter_executor(&self, key: &ExecutorKey, command: Command) -> Result<Launch, NoEntry> {
-        let unknown = || NoEntry::Unknown {
+    fn plan_exec_in_executor(
+        &self,
+        key: &AgentExecutorKey,
+        command: ExecCommand,
+    ) -> Result<ContainerLaunch, ExecError> {
+        let unknown = || ExecError::Unknown {
             what: format!("executor {} of framework {}", key.1, key.0),
         };
         let executor = self.executors.get(key).ok_or_else(unknown)?;
         let known = self.frameworks.get(&key.0).ok_or_else(unknown)?;
-        let unplannable = |why: String| NoEntry::NoExecutor {
+        let unplannable = |why: String| ExecError::NoExecutor {
             executor: key.1.clone(),
             why,
         };
-        let Kind::Custom(custom) = &executor.kind else {
+        let AgentExecutorKind::Custom(custom) = &executor.kind else {
             let why = "it is built into the agent and has no container; specify the container of \
                        one of its tasks";
             return Err(unplannable(why.to_owned()));
         };
-        if !matches!(custom.phase, Phase::Running { .. }) {
+        if !matches!(custom.phase, CustomExecutorPhase::Running { .. }) {
             return Err(unplannable(
                 "it has not started yet or has exited".to_owned(),
             ));
@@ -249,12 +253,12 @@ impl Core {
         // Only the executor's own program may authenticate as the executor.
         let token = "MESOS_EXECUTOR_AUTHENTICATION_TOKEN";
         launch.environment.retain(|(name, _)| name != token);
-        if let Some(asked) = &command.user
+        if let Some(requested) = &command.user
             && launch.image.is_none()
-            && launch.user.as_ref() != Some(asked)
+            && launch.user.as_ref() != Some(requested)
         {
             return Err(unplannable(format!(
-                "everything in it runs as {:?}, not as {asked:?}",
+                "everything in it runs as {:?}, not as {requested:?}",
                 launch.user.unwrap_or_default()
             )));
         }
@@ -264,67 +268,71 @@ impl Core {
     /// A task that was started with a terminal, and its container.
     ///
     /// # Errors
-    /// [`NoEntry`].
+    /// [`ExecError`].
     pub fn terminal_of(
         &self,
         framework: &FrameworkId,
         task: &TaskId,
-    ) -> Result<Attachable, NoEntry> {
+    ) -> Result<AttachableTask, ExecError> {
         self.attachable(&(framework.clone(), task.clone()))
     }
 
     /// The task with a terminal in the container with these ids, innermost first.
     ///
     /// # Errors
-    /// [`NoEntry`].
-    pub fn terminal_in(&self, ids: &[String]) -> Result<Attachable, NoEntry> {
+    /// [`ExecError`].
+    pub fn terminal_in(&self, ids: &[String]) -> Result<AttachableTask, ExecError> {
         let key = self
             .container_of(ids)
             .and_then(|id| self.containers.get(&id));
-        let key = key.ok_or_else(|| NoEntry::Unknown {
+        let key = key.ok_or_else(|| ExecError::Unknown {
             what: format!("container {}", ids.join(" in ")),
         })?;
         self.attachable(key)
     }
 
-    fn attachable(&self, key: &Key) -> Result<Attachable, NoEntry> {
+    fn attachable(&self, key: &AgentTaskKey) -> Result<AttachableTask, ExecError> {
         let task = self.running(key)?;
         let container = task.info().container.as_ref();
         if container.is_none_or(|container| container.tty_info.is_none()) {
-            return Err(NoEntry::NoTerminal {
+            return Err(ExecError::NoTerminal {
                 task: key.1.clone(),
             });
         }
-        Ok(Attachable {
+        Ok(AttachableTask {
             framework: key.0.clone(),
             task: key.1.clone(),
             container: task.container().clone(),
         })
     }
 
-    fn running(&self, key: &Key) -> Result<&Task, NoEntry> {
+    fn running(&self, key: &AgentTaskKey) -> Result<&AgentTask, ExecError> {
         let (framework, id) = key;
-        let task = self.tasks.get(key).ok_or_else(|| NoEntry::Unknown {
+        let task = self.tasks.get(key).ok_or_else(|| ExecError::Unknown {
             what: format!("task {id} of framework {framework}"),
         })?;
         if task.is_running() || task.is_killing() {
             return Ok(task);
         }
-        Err(NoEntry::NotRunning {
+        Err(ExecError::NotRunning {
             task: id.clone(),
             state: task.state().as_str_name(),
         })
     }
 
-    fn enter(&self, key: &Key, command: Command) -> Result<Launch, NoEntry> {
+    fn plan_exec_in_task(
+        &self,
+        key: &AgentTaskKey,
+        command: ExecCommand,
+    ) -> Result<ContainerLaunch, ExecError> {
         let (framework, id) = key;
-        let unknown = || NoEntry::Unknown {
+        let unknown = || ExecError::Unknown {
             what: format!("task {id} of framework {framework}"),
         };
         let task = self.running(key)?;
         let known = self.frameworks.get(framework).ok_or_else(unknown)?;
-        if let Host::Executor(hosted) = task.host() {
-            return Err(NoEntry::Unplannable {
+        if let TaskHost::Executor(hosted) = task.host() {
+            return Err(ExecError::Unplannable {
                 task: id.clone(),
                 why: format!(
                     "it has no container of its own, because executor {} runs it",
@@ -333,7 +341,7 @@ impl Core {
             });
         }
         let run = task.run();
-        let room = task.room(&self.free);
+        let room = task.available_with_own(&self.free);
         let planned = launch::plan(
             &self.settings,
             task.agent(),
@@ -342,19 +350,19 @@ impl Core {
             task.info(),
             (&room, run.as_ref()),
         );
-        let mut launch = planned.map_err(|refusal| NoEntry::Unplannable {
+        let mut launch = planned.map_err(|refusal| ExecError::Unplannable {
             task: id.clone(),
             why: refusal.message,
         })?;
-        task.adapt(&mut launch);
-        if let Some(asked) = &command.user
+        task.adapt_launch(&mut launch);
+        if let Some(requested) = &command.user
             && launch.image.is_none()
-            && launch.user.as_ref() != Some(asked)
+            && launch.user.as_ref() != Some(requested)
         {
-            return Err(NoEntry::OtherUser {
+            return Err(ExecError::OtherUser {
                 task: id.clone(),
                 own: launch.user.unwrap_or_default(),
-                asked: asked.clone(),
+                requested: requested.clone(),
             });
         }
         let mut launch = self.with_command(launch, command);
@@ -363,7 +371,7 @@ impl Core {
     }
 
     /// Replaces the program of a launch.
-    fn with_command(&self, mut launch: Launch, command: Command) -> Launch {
+    fn with_command(&self, mut launch: ContainerLaunch, command: ExecCommand) -> ContainerLaunch {
         let directory = self.directory(&launch);
         if let Some(image) = &mut launch.image {
             image.arguments = None;
@@ -379,11 +387,11 @@ impl Core {
         launch
     }
 
-    fn directory(&self, launch: &Launch) -> String {
+    fn directory(&self, launch: &ContainerLaunch) -> String {
         if launch.image.is_some() {
             return SANDBOX.to_owned();
         }
-        let folder = launch.sandbox.folder(&launch.agent);
-        format!("{}/{folder}", self.settings.work_dir)
+        let directory = launch.sandbox.directory(&launch.agent);
+        format!("{}/{directory}", self.settings.work_dir)
     }
 }

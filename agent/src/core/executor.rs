@@ -18,14 +18,14 @@ use ring::hmac;
 
 use super::checkpoint::SavedExecutor;
 use super::sandbox::ContainerId;
-use super::task::Verdict;
-use super::{Outcome, Settings};
+use super::task::TaskVerdict;
+use super::{AgentCoreSettings, ContainerOutcome};
 
 /// How many terminated tasks are remembered for an executor, which may resend their last updates.
-const PAST_MAX: usize = 1000;
+const PAST_TASKS_MAX: usize = 1000;
 
 /// An executor's framework and id.
-pub(super) type ExecutorKey = (FrameworkId, ExecutorId);
+pub(super) type AgentExecutorKey = (FrameworkId, ExecutorId);
 
 /// The settings for custom executors.
 #[derive(Clone)]
@@ -72,7 +72,7 @@ impl Default for ExecutorSettings {
     }
 }
 
-impl Settings {
+impl AgentCoreSettings {
     /// How long an executor has to exit after SHUTDOWN.
     pub(super) fn shutdown_grace(&self, info: &mesos::ExecutorInfo) -> Duration {
         let own = info.shutdown_grace_period.as_ref();
@@ -100,7 +100,7 @@ pub(super) fn is_default(info: &mesos::ExecutorInfo) -> bool {
 
 /// One executor on this agent.
 #[derive(Debug)]
-pub(super) struct Executor {
+pub(super) struct AgentExecutor {
     pub(super) agent: AgentId,
     pub(super) framework: FrameworkId,
     pub(super) id: ExecutorId,
@@ -113,18 +113,18 @@ pub(super) struct Executor {
     pub(super) tasks: BTreeSet<TaskId>,
     /// The counter from which its task groups are numbered.
     pub(super) next_group: u64,
-    pub(super) kind: Kind,
+    pub(super) kind: AgentExecutorKind,
 }
 
 #[derive(Debug)]
-pub(super) enum Kind {
+pub(super) enum AgentExecutorKind {
     /// Built into the agent.
     Default,
     /// A framework's program.
-    Custom(Box<Custom>),
+    Custom(Box<CustomExecutorState>),
 }
 
-impl Kind {
+impl AgentExecutorKind {
     pub(super) const fn is_custom(&self) -> bool {
         matches!(self, Self::Custom(_))
     }
@@ -132,7 +132,7 @@ impl Kind {
 
 /// A custom executor's program and connection.
 #[derive(Debug)]
-pub(super) struct Custom {
+pub(super) struct CustomExecutorState {
     pub(super) token: String,
     /// It subscribed with its token, so calls without one are not its own.
     pub(super) sends_token: bool,
@@ -140,7 +140,7 @@ pub(super) struct Custom {
     pub(super) init: Option<i32>,
     /// Its container's own address.
     pub(super) address: Option<IpAddr>,
-    pub(super) phase: Phase,
+    pub(super) phase: CustomExecutorPhase,
     /// The stream of events that it has open.
     pub(super) stream: Option<u64>,
     /// It subscribed at least once.
@@ -150,7 +150,7 @@ pub(super) struct Custom {
     /// The tasks that have not been sent to it yet, in order.
     pub(super) queue: VecDeque<TaskId>,
     /// Its recently terminated tasks.
-    pub(super) past: VecDeque<TaskId>,
+    pub(super) past_tasks: VecDeque<TaskId>,
     /// An earlier run of the agent started it, so it may have had tasks that this run does not
     /// know.
     pub(super) recovered: bool,
@@ -158,16 +158,16 @@ pub(super) struct Custom {
     pub(super) recovering: bool,
     pub(super) of_earlier_boot: bool,
     /// The reason reported for its tasks when it terminates, if the agent is killing it.
-    pub(super) fate: Option<Fate>,
+    pub(super) kill_reason: Option<ExecutorKillReason>,
     /// The resources of its container.
     pub(super) held: Resources,
     pub(super) changed: bool,
     /// Its key in the core's index of deadlines.
-    pub(super) noted_deadline: Option<Timestamp>,
+    pub(super) indexed_deadline: Option<Timestamp>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Phase {
+pub(super) enum CustomExecutorPhase {
     /// Its container is being created.
     Starting,
     Running {
@@ -182,35 +182,37 @@ pub(super) enum Phase {
 
 /// Why an executor is being killed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Fate {
+pub(super) struct ExecutorKillReason {
     pub(super) reason: Reason,
     pub(super) message: String,
 }
 
-impl Executor {
-    pub(super) const fn custom(&mut self) -> Option<&mut Custom> {
+impl AgentExecutor {
+    pub(super) const fn custom(&mut self) -> Option<&mut CustomExecutorState> {
         match &mut self.kind {
-            Kind::Custom(custom) => Some(custom),
-            Kind::Default => None,
+            AgentExecutorKind::Custom(custom) => Some(custom),
+            AgentExecutorKind::Default => None,
         }
     }
 
     /// Whether it may be given another task.
     pub(super) fn takes_tasks(&self) -> bool {
         match &self.kind {
-            Kind::Default => true,
-            Kind::Custom(custom) => !matches!(custom.phase, Phase::ShuttingDown { .. }),
+            AgentExecutorKind::Default => true,
+            AgentExecutorKind::Custom(custom) => {
+                !matches!(custom.phase, CustomExecutorPhase::ShuttingDown { .. })
+            }
         }
     }
 
     /// Records that one of its tasks has terminated.
-    pub(super) fn on_task_over(&mut self, task: &TaskId) {
+    pub(super) fn on_task_terminated(&mut self, task: &TaskId) {
         self.tasks.remove(task);
-        if let Kind::Custom(custom) = &mut self.kind {
+        if let AgentExecutorKind::Custom(custom) = &mut self.kind {
             custom.queue.retain(|queued| queued != task);
-            custom.past.push_back(task.clone());
-            if custom.past.len() > PAST_MAX {
-                custom.past.pop_front();
+            custom.past_tasks.push_back(task.clone());
+            if custom.past_tasks.len() > PAST_TASKS_MAX {
+                custom.past_tasks.pop_front();
             }
         }
     }
@@ -223,31 +225,33 @@ impl Executor {
             container_id: self.container.as_str().to_owned(),
             agent_id: (&self.agent).into(),
             token: match &self.kind {
-                Kind::Custom(custom) => Some(custom.token.clone()),
-                Kind::Default => None,
+                AgentExecutorKind::Custom(custom) => Some(custom.token.clone()),
+                AgentExecutorKind::Default => None,
             },
         }
     }
 
     /// The checkpoint record of a custom executor's current phase.
     pub(super) fn progress(&self) -> Option<allot::ExecutorProgress> {
-        let Kind::Custom(custom) = &self.kind else {
+        let AgentExecutorKind::Custom(custom) = &self.kind else {
             return None;
         };
         let (phase, pid, destroy_at) = match custom.phase {
-            Phase::Starting => (WirePhase::Starting, None, None),
-            Phase::Running { pid } => (WirePhase::Running, Some(pid), None),
-            Phase::ShuttingDown { destroy_at } => (WirePhase::ShuttingDown, None, destroy_at),
+            CustomExecutorPhase::Starting => (WirePhase::Starting, None, None),
+            CustomExecutorPhase::Running { pid } => (WirePhase::Running, Some(pid), None),
+            CustomExecutorPhase::ShuttingDown { destroy_at } => {
+                (WirePhase::ShuttingDown, None, destroy_at)
+            }
         };
-        let fate = custom.fate.as_ref();
+        let kill_reason = custom.kill_reason.as_ref();
         Some(allot::ExecutorProgress {
             framework_id: (&self.framework).into(),
             executor_id: (&self.id).into(),
             phase: phase.into(),
             pid,
             destroy_at_ns: destroy_at.map(Timestamp::as_nanos),
-            reason: fate.map(|fate| fate.reason.into()),
-            message: fate.map(|fate| fate.message.clone()),
+            reason: kill_reason.map(|kill_reason| kill_reason.reason.into()),
+            message: kill_reason.map(|kill_reason| kill_reason.message.clone()),
             subscribed: Some(custom.subscribed),
         })
     }
@@ -260,29 +264,29 @@ impl Executor {
         resources: Resources,
         rebooted: bool,
     ) -> Self {
-        let kind = saved.token.map_or(Kind::Default, |token| {
+        let kind = saved.token.map_or(AgentExecutorKind::Default, |token| {
             let progress = saved.progress.unwrap_or_default();
             let phase = match progress.phase() {
-                WirePhase::Starting => Phase::Starting,
-                WirePhase::Running => Phase::Running {
+                WirePhase::Starting => CustomExecutorPhase::Starting,
+                WirePhase::Running => CustomExecutorPhase::Running {
                     pid: progress.pid.unwrap_or(0),
                 },
-                WirePhase::ShuttingDown => Phase::ShuttingDown {
+                WirePhase::ShuttingDown => CustomExecutorPhase::ShuttingDown {
                     destroy_at: progress.destroy_at_ns.map(Timestamp::from_nanos),
                 },
             };
-            let fate = progress.reason.map(|_| Fate {
+            let kill_reason = progress.reason.map(|_| ExecutorKillReason {
                 reason: progress.reason(),
                 message: progress.message().to_owned(),
             });
-            Kind::Custom(Box::new(Custom {
+            AgentExecutorKind::Custom(Box::new(CustomExecutorState {
                 phase,
                 subscribed: progress.subscribed(),
                 recovered: true,
                 recovering: true,
                 of_earlier_boot: rebooted,
-                fate,
-                ..Custom::new(token)
+                kill_reason,
+                ..CustomExecutorState::new(token)
             }))
         });
         Self {
@@ -299,45 +303,45 @@ impl Executor {
     }
 }
 
-impl Custom {
+impl CustomExecutorState {
     pub(super) fn new(token: String) -> Self {
         Self {
             token,
             sends_token: false,
             init: None,
             address: None,
-            phase: Phase::Starting,
+            phase: CustomExecutorPhase::Starting,
             stream: None,
             subscribed: false,
             due_at: None,
             queue: VecDeque::new(),
-            past: VecDeque::new(),
+            past_tasks: VecDeque::new(),
             recovered: false,
             recovering: false,
             of_earlier_boot: false,
-            fate: None,
+            kill_reason: None,
             held: Resources::EMPTY,
             changed: false,
-            noted_deadline: None,
+            indexed_deadline: None,
         }
     }
 
     pub(super) const fn pid(&self) -> Option<i32> {
         match self.phase {
-            Phase::Running { pid } => Some(pid),
-            Phase::Starting | Phase::ShuttingDown { .. } => None,
+            CustomExecutorPhase::Running { pid } => Some(pid),
+            CustomExecutorPhase::Starting | CustomExecutorPhase::ShuttingDown { .. } => None,
         }
     }
 
     /// Whether it had this task, as far as is known.
     pub(super) fn may_have_had(&self, task: &TaskId) -> bool {
-        self.recovered || self.past.contains(task)
+        self.recovered || self.past_tasks.contains(task)
     }
 
     pub(super) fn next_deadline(&self) -> Option<Timestamp> {
         match self.phase {
-            Phase::ShuttingDown { destroy_at } => destroy_at,
-            Phase::Starting | Phase::Running { .. } => self.due_at,
+            CustomExecutorPhase::ShuttingDown { destroy_at } => destroy_at,
+            CustomExecutorPhase::Starting | CustomExecutorPhase::Running { .. } => self.due_at,
         }
     }
 
@@ -345,36 +349,40 @@ impl Custom {
     /// state for a lost task.
     ///
     /// As in Mesos, this is TASK_FAILED unless the machine or the agent caused the exit.
-    pub(super) fn verdict(&self, outcome: Outcome, gone: TaskState) -> Verdict {
+    pub(super) fn terminal_status(
+        &self,
+        outcome: ContainerOutcome,
+        gone: TaskState,
+    ) -> TaskVerdict {
         let outcome = if self.of_earlier_boot && outcome.may_be_shutdown() {
-            Outcome::Restarted {
+            ContainerOutcome::Restarted {
                 message: "The machine rebooted, and its tasks were lost".to_owned(),
             }
         } else {
             outcome
         };
-        let mut verdict = Verdict::of("Executor", None, &outcome, gone);
+        let mut status = TaskVerdict::of("Executor", None, &outcome, gone);
         let limitations = [
             Reason::ContainerLimitation,
             Reason::ContainerLimitationMemory,
             Reason::ContainerLimitationDisk,
         ];
-        let is_limited = (verdict.reason).is_some_and(|reason| limitations.contains(&reason));
-        if is_limited || !matches!(outcome, Outcome::Exited { .. }) {
-            return verdict;
+        let is_limited = (status.reason).is_some_and(|reason| limitations.contains(&reason));
+        if is_limited || !matches!(outcome, ContainerOutcome::Exited { .. }) {
+            return status;
         }
-        verdict.state = TaskState::TaskFailed;
-        verdict.reason = Some(Reason::ExecutorTerminated);
-        if let Some(fate) = &self.fate {
-            verdict.reason = Some(fate.reason);
-            verdict.message.clone_from(&fate.message);
-            if fate.reason == Reason::AgentRemoved {
-                verdict.state = gone;
-            } else if fate.reason == Reason::ContainerPreempted {
-                verdict.state = TaskState::TaskKilled;
+        status.state = TaskState::TaskFailed;
+        status.reason = Some(Reason::ExecutorTerminated);
+        if let Some(kill_reason) = &self.kill_reason {
+            status.reason = Some(kill_reason.reason);
+            status.message.clone_from(&kill_reason.message);
+            if kill_reason.reason == Reason::AgentRemoved {
+                status.state = gone;
+            } else if kill_reason.reason == Reason::ContainerPreempted {
+                status.state = TaskState::TaskKilled;
             }
         }
-        verdict
+        status
     }
 }
 

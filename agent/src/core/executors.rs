@@ -23,20 +23,23 @@ use allotment_proto::executor::{self, event};
 use allotment_proto::mesos;
 use allotment_types::{AgentId, ExecutorId, FrameworkId, Resources, TaskId, Timestamp};
 
-use super::executor::{Custom, Executor, ExecutorKey, Kind, Phase, event_of};
+use super::executor::{
+    AgentExecutor, AgentExecutorKey, AgentExecutorKind, CustomExecutorPhase, CustomExecutorState,
+    event_of,
+};
 use super::launch;
-use super::launch::Refusal;
+use super::launch::LaunchRejection;
 use super::oversubscription::check_same_priority;
 use super::sandbox::ContainerId;
-use super::task::{Host, Hosted, Task};
-use super::{Core, Effect, Record, Step};
+use super::task::{AgentTask, CustomExecutorTask, TaskHost};
+use super::{AgentCore, AgentEffect, AgentStep, Record};
 
 /// The largest message between an executor and its framework, in bytes.
 const MESSAGE_DATA_MAX: usize = 4 << 20;
 
 /// Why an executor's call was rejected. The call had no effect.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum CallRefusal {
+pub enum ExecutorCallError {
     /// The caller did not authenticate as that executor.
     #[error("{0}")]
     Unauthorized(String),
@@ -53,7 +56,7 @@ pub enum CallRefusal {
 
 /// The agent and framework on whose behalf tasks are launched.
 #[derive(Debug)]
-pub(super) struct Launcher<'a> {
+pub(super) struct TaskLaunchContext<'a> {
     pub(super) agent: AgentId,
     pub(super) framework: FrameworkId,
     pub(super) info: &'a mesos::FrameworkInfo,
@@ -63,46 +66,46 @@ pub(super) struct Launcher<'a> {
     pub(super) running: &'a [mesos::ExecutorId],
 }
 
-impl Core {
+impl AgentCore {
     /// Assigns tasks to a custom executor, starting it if it is not running.
     pub(super) fn launch_in_executor(
         &mut self,
         now: Timestamp,
-        from: &Launcher<'_>,
+        context: &TaskLaunchContext<'_>,
         info: &mesos::ExecutorInfo,
         (tasks, is_group): (Vec<(TaskId, mesos::TaskInfo)>, bool),
-        step: &mut Step,
+        step: &mut AgentStep,
     ) {
         let found = ExecutorId::try_from(&info.executor_id)
-            .map_err(|error| Refusal::invalid(error.to_string()))
+            .map_err(|error| LaunchRejection::invalid(error.to_string()))
             .and_then(|id| {
                 let wanted: Vec<_> = tasks
                     .iter()
                     .flat_map(|(_, t)| t.resources.clone())
                     .collect();
-                let key = (from.framework.clone(), id);
-                let fresh = self.find_or_begin(from, &key, info, &wanted, step)?;
+                let key = (context.framework.clone(), id);
+                let fresh = self.find_or_start_executor(context, &key, info, &wanted, step)?;
                 Ok((key, fresh))
             });
         let (key, fresh) = match found {
             Ok(found) => found,
             Err(refusal) => {
                 for (id, task) in tasks {
-                    self.refuse(now, from, (id, task), &refusal, step);
+                    self.reject_task(now, context, (id, task), &refusal, step);
                 }
                 return;
             }
         };
         let group = if is_group {
-            self.executors.get_mut(&key).map(Executor::take_group)
+            self.executors.get_mut(&key).map(AgentExecutor::take_group)
         } else {
             None
         };
         for (id, task) in tasks {
-            let fitting = launch::fitting(
+            let fitting = launch::check_fit(
                 &self.settings,
-                &from.agent,
-                from.info,
+                &context.agent,
+                context.info,
                 &format!("task {id}"),
                 &task,
                 &self.free,
@@ -110,7 +113,7 @@ impl Core {
             let mountable = fitting.and_then(|resources| {
                 check_same_priority(info, &id, &resources)?;
                 if !fresh && resources.volumes().next().is_some() {
-                    return Err(Refusal::invalid(format!(
+                    return Err(LaunchRejection::invalid(format!(
                         "task {id} asks for a persistent volume, but its executor is already \
                          running and cannot mount new volumes; request it in the executor's \
                          first task"
@@ -121,7 +124,7 @@ impl Core {
             let resources = match mountable {
                 Ok(resources) => resources,
                 Err(refusal) => {
-                    self.refuse(now, from, (id, task), &refusal, step);
+                    self.reject_task(now, context, (id, task), &refusal, step);
                     continue;
                 }
             };
@@ -134,29 +137,29 @@ impl Core {
                 custom.queue.push_back(id.clone());
             }
             self.free.subtract(&resources.unshared());
-            let hosted = Hosted::new(key.1.clone(), group);
-            let (agent, framework) = (&from.agent, &from.framework);
-            let task = Task::hosted(agent, framework, task, container, resources, hosted);
-            self.take_on(now, (from.framework.clone(), id), task, step);
+            let hosted = CustomExecutorTask::new(key.1.clone(), group);
+            let (agent, framework) = (&context.agent, &context.framework);
+            let task = AgentTask::hosted(agent, framework, task, container, resources, hosted);
+            self.add_task(now, (context.framework.clone(), id), task, step);
         }
         self.resize(&key, step);
-        self.deliver(now, &key, step);
+        self.send_queued_tasks(now, &key, step);
     }
 
     /// Finds or starts an executor. Returns true if it was started now.
-    fn find_or_begin(
+    fn find_or_start_executor(
         &mut self,
-        from: &Launcher<'_>,
-        key: &ExecutorKey,
+        context: &TaskLaunchContext<'_>,
+        key: &AgentExecutorKey,
         info: &mesos::ExecutorInfo,
         wanted: &[mesos::Resource],
-        step: &mut Step,
-    ) -> Result<bool, Refusal> {
-        let gone = || Refusal::executor_gone(from.info, &key.1);
+        step: &mut AgentStep,
+    ) -> Result<bool, LaunchRejection> {
+        let gone = || LaunchRejection::executor_gone(context.info, &key.1);
         match self.executors.get(key) {
             Some(held) if held.takes_tasks() => return Ok(false),
             Some(_) => return Err(gone()),
-            None if from.running.iter().any(|id| id.value == key.1.as_str()) => {
+            None if context.running.iter().any(|id| id.value == key.1.as_str()) => {
                 return Err(gone());
             }
             None => {}
@@ -166,49 +169,49 @@ impl Core {
         let held: Vec<_> = info.resources.iter().chain(wanted).cloned().collect();
         let launch = launch::plan_executor(
             &self.settings,
-            &from.agent,
-            from.info,
+            &context.agent,
+            context.info,
             (&key.0, &key.1, &container),
             (info, &held, &token),
             &self.free,
         )?;
         let own = resources_from_wire(&info.resources)
-            .map_err(|error| Refusal::invalid(format!("executor {}: {error}", key.1)))?
+            .map_err(|error| LaunchRejection::invalid(format!("executor {}: {error}", key.1)))?
             .naming_volumes_of(&self.settings.resources);
-        let custom = Custom {
+        let custom = CustomExecutorState {
             held: launch.resources.clone(),
-            ..Custom::new(token)
+            ..CustomExecutorState::new(token)
         };
-        self.begin_executor(
-            from,
+        self.add_executor(
+            context,
             key,
             info,
             (container, own),
-            Kind::Custom(Box::new(custom)),
+            AgentExecutorKind::Custom(Box::new(custom)),
             step,
         );
         if let Some(warning) = super::docker::warning(info.container.as_ref()) {
             let (framework, id) = key;
             let text = format!("executor {id} of framework {framework}: {warning}");
-            step.then.push(Effect::Warn(text));
+            step.then.push(AgentEffect::Warn(text));
         }
-        step.then.push(Effect::Start(Box::new(launch)));
+        step.then.push(AgentEffect::Start(Box::new(launch)));
         Ok(true)
     }
 
     /// Adds an executor to the agent's state and checkpoints it.
-    pub(super) fn begin_executor(
+    pub(super) fn add_executor(
         &mut self,
-        from: &Launcher<'_>,
-        key: &ExecutorKey,
+        context: &TaskLaunchContext<'_>,
+        key: &AgentExecutorKey,
         info: &mesos::ExecutorInfo,
         (container, resources): (ContainerId, Resources),
-        kind: Kind,
-        step: &mut Step,
+        kind: AgentExecutorKind,
+        step: &mut AgentStep,
     ) {
         self.free.subtract(&resources.unshared());
-        let executor = Executor {
-            agent: from.agent.clone(),
+        let executor = AgentExecutor {
+            agent: context.agent.clone(),
             framework: key.0.clone(),
             id: key.1.clone(),
             info: info.clone(),
@@ -221,11 +224,11 @@ impl Core {
         step.persist.push(Record::Executor(executor.checkpoint()));
         self.executor_containers.insert(container, key.clone());
         self.executors.insert(key.clone(), executor);
-        self.use_framework(&key.0);
+        self.retain_framework(&key.0);
     }
 
     /// Resizes an executor's container to the resources of the executor and its tasks.
-    pub(super) fn resize(&mut self, key: &ExecutorKey, step: &mut Step) {
+    pub(super) fn resize(&mut self, key: &AgentExecutorKey, step: &mut AgentStep) {
         let Some(executor) = self.executors.get_mut(key) else {
             return;
         };
@@ -241,7 +244,7 @@ impl Core {
         };
         if custom.held != held {
             custom.held = held.clone();
-            step.then.push(Effect::Resize {
+            step.then.push(AgentEffect::Resize {
                 container,
                 memory_bytes: launch::memory_bytes(&held),
                 disk_limit_bytes: launch::disk_bytes(&held),
@@ -251,12 +254,12 @@ impl Core {
     }
 
     /// Sends an executor its queued tasks.
-    fn deliver(&mut self, now: Timestamp, key: &ExecutorKey, step: &mut Step) {
+    fn send_queued_tasks(&mut self, now: Timestamp, key: &AgentExecutorKey, step: &mut AgentStep) {
         loop {
-            let Some(custom) = self.executors.get_mut(key).and_then(Executor::custom) else {
+            let Some(custom) = self.executors.get_mut(key).and_then(AgentExecutor::custom) else {
                 return;
             };
-            let Phase::Running { .. } = custom.phase else {
+            let CustomExecutorPhase::Running { .. } = custom.phase else {
                 return;
             };
             let Some(number) = custom.stream else {
@@ -275,7 +278,7 @@ impl Core {
                         .into_iter()
                         .filter(|id| self.group_of(&key.0, id) == group),
                 );
-                if let Some(custom) = self.executors.get_mut(key).and_then(Executor::custom) {
+                if let Some(custom) = self.executors.get_mut(key).and_then(AgentExecutor::custom) {
                     custom.queue.retain(|id| !ids.contains(id));
                 }
             }
@@ -297,20 +300,20 @@ impl Core {
             } else {
                 event.launch = infos.pop().map(|task| event::Launch { task });
             }
-            say(step, number, event);
+            send_to_executor(step, number, event);
         }
     }
 
     fn group_of(&self, framework: &FrameworkId, task: &TaskId) -> Option<u64> {
         let task = self.tasks.get(&(framework.clone(), task.clone()))?;
         match task.host() {
-            Host::Executor(hosted) => hosted.group,
-            Host::Group { .. } | Host::Alone => None,
+            TaskHost::Executor(hosted) => hosted.group,
+            TaskHost::Group { .. } | TaskHost::Alone => None,
         }
     }
 }
 
-impl Executor {
+impl AgentExecutor {
     pub(super) const fn take_group(&mut self) -> u64 {
         self.next_group += 1;
         self.next_group
@@ -318,10 +321,10 @@ impl Executor {
 }
 
 fn custom_queue(
-    executors: &mut std::collections::BTreeMap<ExecutorKey, Executor>,
-    key: &ExecutorKey,
+    executors: &mut std::collections::BTreeMap<AgentExecutorKey, AgentExecutor>,
+    key: &AgentExecutorKey,
 ) -> Vec<TaskId> {
-    let custom = executors.get_mut(key).and_then(Executor::custom);
+    let custom = executors.get_mut(key).and_then(AgentExecutor::custom);
     custom.map_or_else(Vec::new, |custom| custom.queue.iter().cloned().collect())
 }
 
@@ -334,7 +337,7 @@ fn kill_event(id: &TaskId, kill_policy: Option<mesos::KillPolicy>) -> executor::
     event
 }
 
-fn say(step: &mut Step, number: u64, event: executor::Event) {
+fn send_to_executor(step: &mut AgentStep, number: u64, event: executor::Event) {
     let event = Box::new(event);
-    step.then.push(Effect::ToExecutor { number, event });
+    step.then.push(AgentEffect::ToExecutor { number, event });
 }

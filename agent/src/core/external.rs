@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 
 use allotment_proto::mesos;
 
-use super::Launch;
-use super::confinement::{Source, Volume, is_inside};
+use super::ContainerLaunch;
+use super::confinement::{ContainerVolume, MountSource, is_inside};
 
 /// A volume as its plugin knows it.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct External {
+pub struct PluginVolume {
     /// The plugin's name.
     #[prost(string, tag = "1")]
     pub driver: String,
@@ -43,11 +43,12 @@ pub enum ExternalVolumeError {
     DvdiContainerPath { name: String, path: String },
 }
 
-impl Launch {
+impl ContainerLaunch {
     /// Whether the launch may need a volume plugin.
     pub(crate) fn has_external_volumes(&self) -> bool {
-        let is_external = |volume: &Volume| matches!(volume.source, Some(Source::External(_)));
-        any(&self.environment) || self.confinement.volumes.iter().any(is_external)
+        let is_external =
+            |volume: &ContainerVolume| matches!(volume.source, Some(MountSource::External(_)));
+        names_any(&self.environment) || self.confinement.volumes.iter().any(is_external)
     }
 }
 
@@ -59,7 +60,7 @@ pub(super) fn source(
     driver: &str,
     name: &str,
     options: Option<&mesos::Parameters>,
-) -> Result<Source, ExternalVolumeError> {
+) -> Result<MountSource, ExternalVolumeError> {
     let options = options.map_or(&[][..], |options| &options.parameter);
     if ["", "local"].contains(&driver) {
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || "_.-".contains(c);
@@ -67,7 +68,7 @@ pub(super) fn source(
             && name.len() <= 200
             && name.chars().all(is_allowed);
         return match (is_name, options) {
-            (true, []) => Ok(Source::Named(name.to_owned())),
+            (true, []) => Ok(MountSource::Named(name.to_owned())),
             (true, _) => Err(ExternalVolumeError::LocalOptions {
                 name: name.to_owned(),
             }),
@@ -89,7 +90,7 @@ pub(super) fn source(
     let options = options
         .iter()
         .map(|one| (one.key.clone(), one.value.clone()));
-    Ok(Source::External(External {
+    Ok(MountSource::External(PluginVolume {
         driver: driver.to_owned(),
         name: name.to_owned(),
         options: options.collect(),
@@ -99,12 +100,14 @@ pub(super) fn source(
 const NAME: &str = "DVDI_VOLUME_NAME";
 
 /// Whether an environment may name an external volume.
-fn any(environment: &[(String, String)]) -> bool {
+fn names_any(environment: &[(String, String)]) -> bool {
     environment.iter().any(|(name, _)| name.starts_with(NAME))
 }
 
 /// The external volumes that an environment names, or an error for an invalid one.
-pub(crate) fn of(environment: &[(String, String)]) -> Result<Vec<Volume>, ExternalVolumeError> {
+pub(crate) fn from_environment(
+    environment: &[(String, String)],
+) -> Result<Vec<ContainerVolume>, ExternalVolumeError> {
     let mut volumes = Vec::new();
     for digit in ["", "1", "2", "3", "4", "5", "6", "7", "8", "9"] {
         let get = |what: &str| {
@@ -133,18 +136,18 @@ pub(crate) fn of(environment: &[(String, String)]) -> Result<Vec<Volume>, Extern
         }
         let options = get("OPTS").unwrap_or_default().split(',');
         let options = options.filter_map(|option| option.split_once('='));
-        let external = External {
+        let external = PluginVolume {
             driver: driver.to_owned(),
             name: name.to_owned(),
             options: options
                 .map(|(key, value)| (key.to_owned(), value.to_owned()))
                 .collect(),
         };
-        volumes.push(Volume {
+        volumes.push(ContainerVolume {
             container_path: path.to_owned(),
             read_only: get("MODE") == Some("RO"),
             populate: false,
-            source: Some(Source::External(external)),
+            source: Some(MountSource::External(external)),
         });
     }
     Ok(volumes)
@@ -155,12 +158,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn neither_driver_nor_path_leads_elsewhere() {
-        let with =
-            |key: &str, value: &str| of(&[(NAME.into(), "a".into()), (key.into(), value.into())]);
+    fn driver_and_path_cannot_escape() {
+        let with = |key: &str, value: &str| {
+            from_environment(&[(NAME.into(), "a".into()), (key.into(), value.into())])
+        };
         let volumes = with("DVDI_VOLUME_OPTS", "size=5,iops=9").unwrap();
         assert!(
-            matches!(&volumes[0].source, Some(Source::External(e)) if e.options["iops"] == "9")
+            matches!(&volumes[0].source, Some(MountSource::External(e)) if e.options["iops"] == "9")
         );
         assert!(source("../other", "a", None).is_err());
         assert!(source("local", "a/../..", None).is_err());

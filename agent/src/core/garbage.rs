@@ -5,29 +5,29 @@ use std::time::Duration;
 
 use allotment_types::{AgentId, Timestamp};
 
-use super::{Core, Effect, SandboxId, Settings, Step};
+use super::{AgentCore, AgentCoreSettings, AgentEffect, AgentStep, SandboxId};
 
 /// The minimum time that a sandbox is kept after its task, however full the disk is.
 ///
 /// Clients fetch the output right after the terminal update, and Mesos' rule alone would delete it
 /// immediately on a nearly full disk. Deleting the last ten minutes' sandboxes would not save a
 /// disk that fills that fast.
-const KEPT_AT_LEAST: Duration = Duration::from_secs(10 * 60);
+const RETENTION_MIN: Duration = Duration::from_secs(10 * 60);
 
 /// How much earlier than `gc_delay` sandboxes are deleted at this disk usage, given in thousandths.
 ///
 /// In Mesos a sandbox is kept for `gc_delay * max(0, 1 - gc_disk_headroom - usage)`. Here it is
-/// kept for at least [`KEPT_AT_LEAST`], if `gc_delay` is that long.
-fn early(settings: &Settings, used_permille: u32) -> Duration {
+/// kept for at least [`RETENTION_MIN`], if `gc_delay` is that long.
+fn retention_cut(settings: &AgentCoreSettings, used_permille: u32) -> Duration {
     let taken = settings
         .gc_headroom_permille
         .saturating_add(used_permille)
         .min(1000);
     let early = settings.gc_delay / 1000 * taken;
-    early.min(settings.gc_delay.saturating_sub(KEPT_AT_LEAST))
+    early.min(settings.gc_delay.saturating_sub(RETENTION_MIN))
 }
 
-impl Core {
+impl AgentCore {
     /// Schedules the deletion of an earlier run's sandbox that was found in the work directory.
     pub(super) fn on_sandbox_found(
         &mut self,
@@ -43,7 +43,7 @@ impl Core {
 
     /// Adjusts sandbox retention to the current disk usage.
     pub(super) fn on_disk_usage(&mut self, used_permille: u32) {
-        self.collect_early = early(&self.settings, used_permille);
+        self.collect_early = retention_cut(&self.settings, used_permille);
     }
 
     /// When the next sandbox is deleted.
@@ -52,13 +52,13 @@ impl Core {
         Some(*at - self.collect_early)
     }
 
-    pub(super) fn collect_garbage(&mut self, now: Timestamp, step: &mut Step) {
+    pub(super) fn collect_garbage(&mut self, now: Timestamp, step: &mut AgentStep) {
         while let Some(entry) = self.collect_at.first_entry() {
             if entry.key().0 - self.collect_early > now {
                 break;
             }
             let ((_, sandbox), agent) = entry.remove_entry();
-            step.then.push(Effect::Collect { agent, sandbox });
+            step.then.push(AgentEffect::Collect { agent, sandbox });
         }
     }
 }

@@ -6,9 +6,9 @@
 use std::collections::BTreeSet;
 
 use allotment_proto::mesos;
-use allotment_types::Name;
+use allotment_types::ResourceName;
 
-use super::{Core, Launch, Owner};
+use super::{AgentCore, ContainerLaunch, SandboxOwner};
 
 /// The GPUs that CUDA uses, by their position among the devices that a task can open.
 pub(crate) const CUDA_DEVICES: &str = "CUDA_VISIBLE_DEVICES";
@@ -18,24 +18,24 @@ pub(crate) const VARIABLES: [&str; 2] = [CUDA_DEVICES, "NVIDIA_VISIBLE_DEVICES"]
 
 /// The GPUs that a container can use.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Assigned {
+pub(crate) enum AssignedGpus {
     /// These, by their numbers on the agent.
     Numbers(Vec<usize>),
     /// A custom executor distributes GPUs among its tasks itself.
     All,
 }
 
-impl Launch {
+impl ContainerLaunch {
     /// The GPUs that were assigned to it; `None` if it holds none, regardless of its variables.
-    pub(crate) fn gpus(&self) -> Option<Assigned> {
-        if self.nested.is_some() || self.resources.scalar(&Name::GPUS).is_zero() {
+    pub(crate) fn gpus(&self) -> Option<AssignedGpus> {
+        if self.nested.is_some() || self.resources.scalar(&ResourceName::GPUS).is_zero() {
             return None;
         }
-        if matches!(self.sandbox.owner, Owner::Executor(_)) {
-            return Some(Assigned::All);
+        if matches!(self.sandbox.owner, SandboxOwner::Executor(_)) {
+            return Some(AssignedGpus::All);
         }
         let (_, text) = (self.environment.iter()).rfind(|(name, _)| name == CUDA_DEVICES)?;
-        Some(Assigned::Numbers(numbers(text).collect()))
+        Some(AssignedGpus::Numbers(numbers(text).collect()))
     }
 }
 
@@ -43,11 +43,11 @@ fn numbers(text: &str) -> impl Iterator<Item = usize> + '_ {
     text.split(',').filter_map(|number| number.parse().ok())
 }
 
-fn asked(info: &mesos::TaskInfo) -> usize {
+fn n_requested(info: &mesos::TaskInfo) -> usize {
     let gpus = info
         .resources
         .iter()
-        .filter(|r| r.name == Name::GPUS.as_str());
+        .filter(|r| r.name == ResourceName::GPUS.as_str());
     let amounts = gpus.filter_map(|resource| resource.scalar.as_ref());
     #[expect(
         clippy::cast_possible_truncation,
@@ -57,8 +57,8 @@ fn asked(info: &mesos::TaskInfo) -> usize {
     amounts.map(|scalar| scalar.value as usize).sum()
 }
 
-fn has(info: &mesos::TaskInfo) -> impl Iterator<Item = usize> + '_ {
-    let command = info.command.as_ref().filter(|_| asked(info) > 0);
+fn assigned_numbers(info: &mesos::TaskInfo) -> impl Iterator<Item = usize> + '_ {
+    let command = info.command.as_ref().filter(|_| n_requested(info) > 0);
     let variables = command.and_then(|command| command.environment.as_ref());
     let mut variables = variables.into_iter().flat_map(|all| &all.variables).rev();
     let variable = variables.find(|variable| variable.name == CUDA_DEVICES);
@@ -69,18 +69,20 @@ fn has(info: &mesos::TaskInfo) -> impl Iterator<Item = usize> + '_ {
     )
 }
 
-impl Core {
+impl AgentCore {
     /// Assigns each task that requests GPUs the lowest numbers that no other task has.
-    pub(super) fn name_gpus<'a>(&self, tasks: impl Iterator<Item = &'a mut mesos::TaskInfo>) {
-        let mut tasks = tasks.filter(|info| asked(info) > 0).peekable();
+    pub(super) fn assign_gpus<'a>(&self, tasks: impl Iterator<Item = &'a mut mesos::TaskInfo>) {
+        let mut tasks = tasks.filter(|info| n_requested(info) > 0).peekable();
         if tasks.peek().is_none() {
             return;
         }
-        let live = self.tasks.values().filter(|task| !task.is_over());
-        let taken: BTreeSet<usize> = live.flat_map(|task| has(task.info())).collect();
+        let live = self.tasks.values().filter(|task| !task.is_completed());
+        let taken: BTreeSet<usize> = live
+            .flat_map(|task| assigned_numbers(task.info()))
+            .collect();
         let mut free = (0..).filter(|number| !taken.contains(number));
         for info in tasks {
-            let numbers = free.by_ref().take(asked(info));
+            let numbers = free.by_ref().take(n_requested(info));
             let numbers: Vec<String> = numbers.map(|number| number.to_string()).collect();
             let Some(command) = &mut info.command else {
                 continue;

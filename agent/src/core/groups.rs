@@ -14,36 +14,43 @@ use allotment_proto::mesos::{self, TaskState};
 use allotment_types::{AgentId, ExecutorId, Resources, TaskId, Timestamp};
 
 use super::docker::Options;
-use super::executor::{Executor, ExecutorKey, Kind};
-use super::executors::Launcher;
+use super::executor::{AgentExecutor, AgentExecutorKey, AgentExecutorKind};
+use super::executors::TaskLaunchContext;
 use super::launch;
-use super::launch::{GroupRun, Launch, Refusal};
+use super::launch::{ContainerLaunch, GroupRun, LaunchRejection};
 use super::lifecycle;
-use super::network::{Network, NetworkRequestError};
+use super::network::{ContainerNetworkSpec, NetworkRequestError};
 use super::sandbox::ContainerId;
-use super::task::{Host, Kill, Task, Why};
+use super::task::{AgentTask, TaskHost, TaskKillReason, TaskKillRequest};
 use super::volumes;
-use super::volumes::Mounted;
-use super::{Core, Effect, Key, Step};
+use super::volumes::PersistentMount;
+use super::{AgentCore, AgentEffect, AgentStep, AgentTaskKey};
 
-impl Core {
+impl AgentCore {
     /// Starts the tasks of a group, or none of them.
     pub(super) fn launch_group(
         &mut self,
         now: Timestamp,
-        from: &Launcher<'_>,
+        context: &TaskLaunchContext<'_>,
         info: &mesos::ExecutorInfo,
         mut tasks: Vec<(TaskId, mesos::TaskInfo)>,
-        step: &mut Step,
+        step: &mut AgentStep,
     ) {
-        self.name_gpus(tasks.iter_mut().map(|(_, task)| task));
+        self.assign_gpus(tasks.iter_mut().map(|(_, task)| task));
         let completed =
             lifecycle::complete_group(&mut tasks).map_err(|error| invalid(error.to_string()));
-        match completed.and_then(|()| self.plan_group(from, info, &tasks)) {
+        match completed.and_then(|()| self.plan_group(context, info, &tasks)) {
             Ok((key, own, run, launches)) => {
                 if let Some(own) = own {
                     let container = run.container.clone();
-                    self.begin_executor(from, &key, info, (container, own), Kind::Default, step);
+                    self.add_executor(
+                        context,
+                        &key,
+                        info,
+                        (container, own),
+                        AgentExecutorKind::Default,
+                        step,
+                    );
                 }
                 let Some(executor) = self.executors.get_mut(&key) else {
                     return;
@@ -53,27 +60,32 @@ impl Core {
                     .tasks
                     .extend(tasks.iter().map(|(id, _)| id.clone()));
                 for (((id, task), launch), position) in tasks.into_iter().zip(launches).zip(0..) {
-                    let task_key = (from.framework.clone(), id);
+                    let task_key = (context.framework.clone(), id);
                     let (container, resources) =
                         (launch.container.clone(), launch.resources.clone());
                     self.free.subtract(&resources.unshared());
                     self.containers.insert(container.clone(), task_key.clone());
-                    let mut task =
-                        Task::starting(&from.agent, &from.framework, task, container, resources)
-                            .in_group(key.1.clone(), group, run.container.clone());
+                    let mut task = AgentTask::starting(
+                        &context.agent,
+                        &context.framework,
+                        task,
+                        container,
+                        resources,
+                    )
+                    .in_group(key.1.clone(), group, run.container.clone());
                     task.supervise(now, position);
-                    self.report_start(now, from, &mut task, step);
+                    self.report_start(now, context, &mut task, step);
                     if !task.has_lifecycle() {
-                        step.then.push(Effect::Start(Box::new(launch)));
+                        step.then.push(AgentEffect::Start(Box::new(launch)));
                     } else if launch.network.own.is_none() {
                         task.set_address(self.settings.ip);
                     }
-                    self.take_on(now, task_key, task, step);
+                    self.add_task(now, task_key, task, step);
                 }
             }
             Err(refusal) => {
                 for (id, task) in tasks {
-                    self.refuse(now, from, (id, task), &refusal, step);
+                    self.reject_task(now, context, (id, task), &refusal, step);
                 }
             }
         }
@@ -83,17 +95,25 @@ impl Core {
     /// does not exist yet.
     fn plan_group(
         &mut self,
-        from: &Launcher<'_>,
+        context: &TaskLaunchContext<'_>,
         info: &mesos::ExecutorInfo,
         tasks: &[(TaskId, mesos::TaskInfo)],
-    ) -> Result<(ExecutorKey, Option<Resources>, GroupRun, Vec<Launch>), Refusal> {
+    ) -> Result<
+        (
+            AgentExecutorKey,
+            Option<Resources>,
+            GroupRun,
+            Vec<ContainerLaunch>,
+        ),
+        LaunchRejection,
+    > {
         let id =
             ExecutorId::try_from(&info.executor_id).map_err(|error| invalid(error.to_string()))?;
-        let key = (from.framework.clone(), id);
+        let key = (context.framework.clone(), id);
         let mut free = self.free.clone();
         let (container, own) = match self.executors.get(&key) {
-            Some(Executor {
-                kind: Kind::Default,
+            Some(AgentExecutor {
+                kind: AgentExecutorKind::Default,
                 container,
                 ..
             }) => (container.clone(), None),
@@ -103,22 +123,22 @@ impl Core {
                     key.1
                 )));
             }
-            None if from.running.iter().any(|id| id.value == key.1.as_str()) => {
-                return Err(Refusal::executor_gone(from.info, &key.1));
+            None if context.running.iter().any(|id| id.value == key.1.as_str()) => {
+                return Err(LaunchRejection::executor_gone(context.info, &key.1));
             }
             None => {
                 let own = resources_from_wire(&info.resources)
                     .map_err(|error| invalid(format!("executor {}: {error}", key.1)))?
                     .naming_volumes_of(&self.settings.resources);
-                let lacks = free.shortfalls(&own);
-                if let Some(lacking) = lacks.first() {
-                    return Err(Refusal {
-                        state: launch::dropped(from.info),
+                let shortfalls = free.shortfalls(&own);
+                if let Some(shortfall) = shortfalls.first() {
+                    return Err(LaunchRejection {
+                        state: launch::dropped_state(context.info),
                         reason: Reason::ResourcesUnknown,
                         message: format!(
-                            "executor {} no longer fits on agent {}: {lacking}; wait for the \
+                            "executor {} no longer fits on agent {}: {shortfall}; wait for the \
                              next offer",
-                            key.1, from.agent
+                            key.1, context.agent
                         ),
                     });
                 }
@@ -135,7 +155,7 @@ impl Core {
         let mut launches = Vec::with_capacity(tasks.len());
         for (id, task) in tasks {
             let container = ContainerId::from_random(&mut self.random);
-            let (owner, executor) = ((&from.agent, from.info), (&key, info, &run));
+            let (owner, executor) = ((&context.agent, context.info), (&key, info, &run));
             let launch = self.plan_member(owner, executor, (id, &container, task), &free)?;
             free.subtract(&launch.resources.unshared());
             launches.push(launch);
@@ -147,10 +167,10 @@ impl Core {
     fn plan_member(
         &self,
         (agent, framework): (&AgentId, &mesos::FrameworkInfo),
-        (key, info, run): (&ExecutorKey, &mesos::ExecutorInfo, &GroupRun),
+        (key, info, run): (&AgentExecutorKey, &mesos::ExecutorInfo, &GroupRun),
         (id, container, task): (&TaskId, &ContainerId, &mesos::TaskInfo),
         free: &Resources,
-    ) -> Result<Launch, Refusal> {
+    ) -> Result<ContainerLaunch, LaunchRejection> {
         let volumes = self.volumes_of(key, info).map_err(invalid)?;
         let network = shared_network(info, run)
             .map_err(|what| invalid(format!("executor {} asks for {what}", key.1)))?;
@@ -162,7 +182,7 @@ impl Core {
             task,
             (free, Some(run)),
         )?;
-        volumes::lend(&mut launch, &volumes, &self.settings.work_dir)
+        volumes::add_executor_volumes(&mut launch, &volumes, &self.settings.work_dir)
             .map_err(|what| invalid(format!("task {id} asks for {what}")))?;
         if let (Some(network), None) = (&network, &launch.network.own) {
             launch.network.enter(network);
@@ -176,10 +196,10 @@ impl Core {
     /// Plans a live task of a group again, with the sandbox of `container`.
     pub(super) fn plan_again(
         &self,
-        key: &Key,
-        task: &Task,
+        key: &AgentTaskKey,
+        task: &AgentTask,
         container: &ContainerId,
-    ) -> Result<Launch, Refusal> {
+    ) -> Result<ContainerLaunch, LaunchRejection> {
         let gone = || invalid(format!("the executor of task {} has exited", key.1));
         let run = task.run().ok_or_else(gone)?;
         let executor_key = (key.0.clone(), run.executor.clone());
@@ -189,7 +209,7 @@ impl Core {
             (task.agent(), &framework.info),
             (&executor_key, &executor.info, &run),
             (&key.1, container, task.info()),
-            &task.room(&self.free),
+            &task.available_with_own(&self.free),
         )
     }
 
@@ -197,13 +217,16 @@ impl Core {
     /// sandbox.
     fn volumes_of(
         &self,
-        key: &ExecutorKey,
-        asked: &mesos::ExecutorInfo,
-    ) -> Result<Vec<Mounted>, String> {
-        let info = self.executors.get(key).map_or(asked, |there| &there.info);
+        key: &AgentExecutorKey,
+        requested: &mesos::ExecutorInfo,
+    ) -> Result<Vec<PersistentMount>, String> {
+        let info = self
+            .executors
+            .get(key)
+            .map_or(requested, |existing| &existing.info);
         let resources = resources_from_wire(&info.resources)
             .map_err(|error| format!("executor {}: {error}", key.1))?;
-        volumes::mounted(&resources).map_err(|what| {
+        volumes::persistent_mounts(&resources).map_err(|what| {
             format!(
                 "executor {} asks for {what}; use a relative `container_path`",
                 key.1
@@ -212,67 +235,72 @@ impl Core {
     }
 
     /// The executor of a task's group, and the group's other live tasks.
-    fn mates(&self, key: &Key) -> Option<(ExecutorKey, Vec<Key>)> {
-        let Host::Group {
+    fn group_peers(&self, key: &AgentTaskKey) -> Option<(AgentExecutorKey, Vec<AgentTaskKey>)> {
+        let TaskHost::Group {
             executor, group, ..
         } = self.tasks.get(key)?.host()
         else {
             return None;
         };
         let executor = (key.0.clone(), executor.clone());
-        let mates = self.executors.get(&executor)?.tasks.iter();
-        let mates = mates.filter(|id| **id != key.1);
-        let mates = mates.map(|id| (key.0.clone(), id.clone())).filter(|mate| {
-            let host = self.tasks.get(mate).map(Task::host);
-            matches!(host, Some(Host::Group { group: other, .. }) if other == group)
+        let peers = self.executors.get(&executor)?.tasks.iter();
+        let peers = peers.filter(|id| **id != key.1);
+        let peers = peers.map(|id| (key.0.clone(), id.clone())).filter(|peer| {
+            let host = self.tasks.get(peer).map(AgentTask::host);
+            matches!(host, Some(TaskHost::Group { group: other, .. }) if other == group)
         });
-        let mates = mates.collect();
-        Some((executor, mates))
+        let peers = peers.collect();
+        Some((executor, peers))
     }
 
     /// Handles the start of a task in a group. Once all its tasks run, they are reported to the
     /// framework.
-    pub(super) fn on_group_task_started(&mut self, now: Timestamp, key: &Key, step: &mut Step) {
-        let Some((_, mut group)) = self.mates(key) else {
+    pub(super) fn on_group_task_started(
+        &mut self,
+        now: Timestamp,
+        key: &AgentTaskKey,
+        step: &mut AgentStep,
+    ) {
+        let Some((_, mut group)) = self.group_peers(key) else {
             return;
         };
         group.push(key.clone());
-        let waits = |key: &Key| self.tasks.get(key).is_some_and(Task::is_starting);
+        let waits = |key: &AgentTaskKey| self.tasks.get(key).is_some_and(AgentTask::is_starting);
         if group.iter().any(waits) {
             return;
         }
         for key in group {
             if let Some(task) = self.tasks.get_mut(&key)
-                && task.is_silent()
+                && task.is_running_unreported()
             {
-                task.announce(now, &mut self.random);
+                task.report_running(now, &mut self.random);
                 self.settle(now, &key, step);
             }
         }
     }
 
     /// Handles a task in a group that has reached this terminal state.
-    pub(super) fn on_group_task_over(
+    pub(super) fn on_group_task_terminated(
         &mut self,
         now: Timestamp,
-        key: &Key,
+        key: &AgentTaskKey,
         state: TaskState,
-        step: &mut Step,
+        step: &mut AgentStep,
     ) {
-        let Some((executor, mates)) = self.mates(key) else {
+        let Some((executor, peers)) = self.group_peers(key) else {
             return;
         };
         if state == TaskState::TaskFinished {
             // The other tasks may have been waiting only for this one.
-            if let Some(mate) = mates.first() {
-                self.on_group_task_started(now, &mate.clone(), step);
+            if let Some(peer) = peers.first() {
+                self.on_group_task_started(now, &peer.clone(), step);
             }
-        } else if self.tasks.get(key).is_none_or(Task::ends_its_group) {
-            self.kill_each(now, &mates, Why::Group, step);
+        } else if self.tasks.get(key).is_none_or(AgentTask::ends_its_group) {
+            self.kill_each(now, &peers, TaskKillReason::Group, step);
         }
         self.release_network(key, step);
         if let Some(held) = self.executors.get_mut(&executor) {
-            held.on_task_over(&key.1);
+            held.on_task_terminated(&key.1);
             if held.tasks.is_empty() {
                 self.forget_executor(now, &executor, Some(0), step);
             }
@@ -280,30 +308,41 @@ impl Core {
     }
 
     /// Kills all tasks of a default executor that its framework shuts down.
-    pub(super) fn kill_all_groups(&mut self, now: Timestamp, key: &ExecutorKey, step: &mut Step) {
+    pub(super) fn kill_all_groups(
+        &mut self,
+        now: Timestamp,
+        key: &AgentExecutorKey,
+        step: &mut AgentStep,
+    ) {
         let tasks = self.executors.get(key).map(|executor| &executor.tasks);
         let tasks = tasks.into_iter().flatten();
-        let tasks: Vec<Key> = tasks.map(|id| (key.0.clone(), id.clone())).collect();
-        self.kill_each(now, &tasks, Why::ExecutorShutdown, step);
+        let tasks: Vec<AgentTaskKey> = tasks.map(|id| (key.0.clone(), id.clone())).collect();
+        self.kill_each(now, &tasks, TaskKillReason::ExecutorShutdown, step);
     }
 
-    pub(super) fn kill_each(&mut self, now: Timestamp, keys: &[Key], why: Why, step: &mut Step) {
+    pub(super) fn kill_each(
+        &mut self,
+        now: Timestamp,
+        keys: &[AgentTaskKey],
+        reason: TaskKillReason,
+        step: &mut AgentStep,
+    ) {
         for key in keys {
-            let tells_killing = self.tells_killing(&key.0);
+            let reports_killing = self.reports_killing(&key.0);
             if let Some(task) = self.tasks.get_mut(key) {
-                let order = Kill {
+                let kill = TaskKillRequest {
                     grace: task.own_grace().unwrap_or(self.settings.kill_grace),
-                    why,
-                    tells_killing,
+                    reason,
+                    reports_killing,
                 };
-                task.kill(now, &order, &mut self.random, &mut step.then);
+                task.kill(now, &kill, &mut self.random, &mut step.then);
             }
             self.settle(now, key, step);
         }
     }
 }
 
-impl Launch {
+impl ContainerLaunch {
     /// Sets the address variable for a task of the default executor, as Mesos does.
     pub(crate) fn set_container_ip(&mut self, address: Option<IpAddr>) {
         const NAME: &str = "MESOS_CONTAINER_IP";
@@ -320,11 +359,11 @@ impl Launch {
 fn shared_network(
     info: &mesos::ExecutorInfo,
     run: &GroupRun,
-) -> Result<Option<Network>, NetworkRequestError> {
+) -> Result<Option<ContainerNetworkSpec>, NetworkRequestError> {
     let Some(container) = &info.container else {
         return Ok(None);
     };
-    let mut network = Network::of(container, &Options::default())?;
+    let mut network = ContainerNetworkSpec::of(container, &Options::default())?;
     network.of_executor = Some(run.container.clone());
     Ok(network.own.is_some().then_some(network))
 }
@@ -346,7 +385,7 @@ fn check_ports(
     let Some(container) = &info.container else {
         return Ok(());
     };
-    let network = Network::of(container, &Options::default())?;
+    let network = ContainerNetworkSpec::of(container, &Options::default())?;
     let mut held = Resources::EMPTY;
     for resources in tasks
         .iter()
@@ -358,9 +397,9 @@ fn check_ports(
     Ok(network.check_ports(&held.ports())?)
 }
 
-fn invalid(message: String) -> Refusal {
-    Refusal {
+fn invalid(message: String) -> LaunchRejection {
+    LaunchRejection {
         reason: Reason::TaskGroupInvalid,
-        ..Refusal::invalid(message)
+        ..LaunchRejection::invalid(message)
     }
 }

@@ -7,9 +7,9 @@ use allotment_proto::mesos::FrameworkInfo;
 use allotment_types::FrameworkId;
 use prost::Message as _;
 
-use super::executor::Executor;
-use super::task::Task;
-use super::{Core, ListedExecutor, ListedTask};
+use super::executor::AgentExecutor;
+use super::task::AgentTask;
+use super::{AgentCore, ListedExecutor, ListedTask};
 
 /// How many tasks and executors are kept.
 const ENTRIES_MAX: usize = 1000;
@@ -17,21 +17,21 @@ const ENTRIES_MAX: usize = 1000;
 const LEN_MAX: usize = 4 << 20;
 
 #[derive(Debug, Default)]
-pub(super) struct History {
+pub(super) struct CompletedHistory {
     /// Oldest first, each with its size.
-    entries: VecDeque<(Entry, usize)>,
+    entries: VecDeque<(CompletedEntry, usize)>,
     len: usize,
     /// The frameworks of the entries, each with its number of entries.
     frameworks: BTreeMap<FrameworkId, (FrameworkInfo, usize)>,
 }
 
 #[derive(Debug)]
-enum Entry {
+enum CompletedEntry {
     Task(Arc<ListedTask>),
     Executor(Arc<ListedExecutor>),
 }
 
-impl Entry {
+impl CompletedEntry {
     fn framework(&self) -> &FrameworkId {
         match self {
             Self::Task(task) => &task.run.framework,
@@ -40,12 +40,12 @@ impl Entry {
     }
 }
 
-impl History {
-    fn add(&mut self, entry: Entry, framework: &FrameworkInfo) {
+impl CompletedHistory {
+    fn add(&mut self, entry: CompletedEntry, framework: &FrameworkInfo) {
         let len = framework.encoded_len()
             + match &entry {
-                Entry::Task(task) => task.name.len() + task.details.len(),
-                Entry::Executor(executor) => executor.info.encoded_len(),
+                CompletedEntry::Task(task) => task.name.len() + task.details.len(),
+                CompletedEntry::Executor(executor) => executor.info.encoded_len(),
             };
         if len > LEN_MAX {
             return;
@@ -77,38 +77,39 @@ impl History {
 
     pub(super) fn tasks(&self) -> impl Iterator<Item = Arc<ListedTask>> {
         self.entries.iter().filter_map(|(entry, _)| match entry {
-            Entry::Task(task) => Some(Arc::clone(task)),
-            Entry::Executor(_) => None,
+            CompletedEntry::Task(task) => Some(Arc::clone(task)),
+            CompletedEntry::Executor(_) => None,
         })
     }
 
     pub(super) fn executors(&self) -> impl Iterator<Item = Arc<ListedExecutor>> {
         self.entries.iter().filter_map(|(entry, _)| match entry {
-            Entry::Executor(executor) => Some(Arc::clone(executor)),
-            Entry::Task(_) => None,
+            CompletedEntry::Executor(executor) => Some(Arc::clone(executor)),
+            CompletedEntry::Task(_) => None,
         })
     }
 }
 
-impl Core {
+impl AgentCore {
     /// Records a task whose terminal update was acknowledged, while its framework is still known.
-    pub(super) fn complete_task(&mut self, task: &Task) {
+    pub(super) fn complete_task(&mut self, task: &AgentTask) {
         if let Some(known) = self.frameworks.get(task.framework())
             && let Some(listed) = task.listed(&known.info, self.started)
         {
-            self.history.add(Entry::Task(Arc::new(listed)), &known.info);
+            self.history
+                .add(CompletedEntry::Task(Arc::new(listed)), &known.info);
         }
     }
 
     /// Records an executor that has exited, while its framework is still known.
-    pub(super) fn complete_executor(&mut self, executor: &Executor) {
+    pub(super) fn complete_executor(&mut self, executor: &AgentExecutor) {
         if let Some(known) = self.frameworks.get(&executor.framework) {
             let listed = ListedExecutor {
                 is_completed: true,
                 ..executor.listed(&known.info)
             };
             self.history
-                .add(Entry::Executor(Arc::new(listed)), &known.info);
+                .add(CompletedEntry::Executor(Arc::new(listed)), &known.info);
         }
     }
 }

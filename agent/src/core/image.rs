@@ -4,12 +4,12 @@ use std::fmt;
 
 use allotment_images::name::NameError;
 use allotment_images::run_options::RunOptionError;
-use allotment_images::{Name, apptainer};
+use allotment_images::{ImageReference, apptainer};
 use allotment_proto::mesos;
 use serde_json::json;
 
 use super::docker::{self, DockerOptionsError, Sysctl, Tmpfs};
-use super::network::{Network, NetworkRequestError};
+use super::network::{ContainerNetworkSpec, NetworkRequestError};
 
 /// Where a container with an image finds its sandbox, as in Mesos.
 pub const SANDBOX: &str = "/mnt/mesos/sandbox";
@@ -21,7 +21,7 @@ pub(crate) const LOGIN_LEN_MAX: usize = 256 * 1024;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ImageName {
     /// A registry.
-    Registry(Name),
+    Registry(ImageReference),
     /// A SIF file or an unpacked directory on the host, or with `./` a SIF file in the sandbox.
     Path(String),
 }
@@ -37,11 +37,11 @@ impl fmt::Display for ImageName {
 
 /// The image that a container has as its root file system.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Image {
+pub struct ContainerImageSpec {
     /// The image's name.
     pub name: ImageName,
     /// Whether to pull it again even if it is cached.
-    pub anew: bool,
+    pub force_pull: bool,
     /// A Docker `config.json` with credentials for pulling it; `None`: the agent's.
     pub login: Option<Vec<u8>>,
     /// If set, the image's own program runs with these arguments.
@@ -105,14 +105,14 @@ pub(super) enum ImageRequestError {
 
 /// A container's requested image, network and additional variables.
 #[derive(Debug, Default)]
-pub(super) struct Surroundings {
-    pub(super) image: Option<Box<Image>>,
-    pub(super) network: Network,
+pub(super) struct ImageAndNetwork {
+    pub(super) image: Option<Box<ContainerImageSpec>>,
+    pub(super) network: ContainerNetworkSpec,
     /// Variables, which override those of the command.
     pub(super) environment: Vec<(String, String)>,
 }
 
-impl Surroundings {
+impl ImageAndNetwork {
     /// Reads them from a task's container and command.
     ///
     /// # Errors
@@ -126,15 +126,16 @@ impl Surroundings {
             return Ok(Self::default());
         };
         let options = docker::options(container)?;
-        let network = Network::of(container, &options)?;
-        let is_apart = network.own.is_some() || default_executor.is_some_and(Network::is_shared_by);
-        let sysctls = options.check_sysctls(is_apart);
+        let network = ContainerNetworkSpec::of(container, &options)?;
+        let has_own_network = network.own.is_some()
+            || default_executor.is_some_and(ContainerNetworkSpec::is_shared_by);
+        let sysctls = options.check_sysctls(has_own_network);
         sysctls.map_err(|error| ImageRequestError::Sysctl { error })?;
         let mut mappings = container.docker.iter().flat_map(|d| &d.port_mappings);
         if network.own.is_none() && mappings.any(|port| port.host_port != port.container_port) {
             return Err(ImageRequestError::PortMappingOnHost);
         }
-        let Some((name, anew, login)) = named(container)? else {
+        let Some((name, force_pull, login)) = requested_image(container)? else {
             return Ok(Self {
                 image: None,
                 network,
@@ -153,9 +154,9 @@ impl Surroundings {
                 .map_err(|error| ImageRequestError::ImageName { error })?;
             ImageName::Registry(name)
         };
-        let image = Image {
+        let image = ContainerImageSpec {
             name,
-            anew,
+            force_pull,
             login,
             arguments: own_program.then(|| command.arguments.clone()),
             entrypoint: options.entrypoint,
@@ -184,9 +185,11 @@ impl Surroundings {
 }
 
 /// The image's name, whether to pull it again, and its registry credentials.
-type Named<'a> = (&'a str, bool, Option<Vec<u8>>);
+type RequestedImage<'a> = (&'a str, bool, Option<Vec<u8>>);
 
-fn named(container: &mesos::ContainerInfo) -> Result<Option<Named<'_>>, ImageRequestError> {
+fn requested_image(
+    container: &mesos::ContainerInfo,
+) -> Result<Option<RequestedImage<'_>>, ImageRequestError> {
     if let Some(docker) = &container.docker {
         let login = container.pull_config.as_deref().map(login_in).transpose()?;
         return Ok(Some((&docker.image, docker.force_pull_image(), login)));
@@ -222,7 +225,7 @@ fn login_in(secret: &mesos::Secret) -> Result<Vec<u8>, ImageRequestError> {
 
 /// A `config.json` with a user name and password for an image's registry, if it has one.
 fn config_of(image: &str, credential: &mesos::Credential) -> Option<Vec<u8>> {
-    let name: Name = image.parse().ok()?;
+    let name: ImageReference = image.parse().ok()?;
     let login = json!({ "username": credential.principal, "password": credential.secret() });
     let config = json!({ "auths": { name.registry(): login } });
     Some(config.to_string().into_bytes())

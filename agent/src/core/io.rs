@@ -8,21 +8,21 @@ use allotment_proto::mesos::task_status::Reason;
 use allotment_proto::{allot, executor, mesos};
 use allotment_types::{AgentId, FaultDomain, Fixed, Resources, Timestamp};
 
-use super::check::{Probe, Probed, Which};
+use super::check::{CheckKind, CheckProbe, CheckProbeResult};
 use super::departure::ExitPolicy;
-use super::exec::NoEntry;
+use super::exec::ExecError;
 use super::executor::ExecutorSettings;
-use super::executors::CallRefusal;
-use super::launch::Launch;
+use super::executors::ExecutorCallError;
+use super::launch::ContainerLaunch;
 use super::logs::LogBound;
-use super::nested::{Done, NestedId, NestedOrder, Nesting};
+use super::nested::{NestedCommand, NestedCommandResult, NestedId, Nesting};
 use super::oversubscription::{CpuSample, Oversubscription};
 use super::sandbox::{ContainerId, SandboxId};
-use super::shared::SharedOrder;
+use super::shared::SharedVolumeCommand;
 
 /// The settings of the core while an agent runs.
 #[derive(Debug, Clone)]
-pub struct Settings {
+pub struct AgentCoreSettings {
     /// The name of the machine in offers.
     pub hostname: String,
     /// The host and port at which others reach this agent.
@@ -59,14 +59,14 @@ pub struct Settings {
     /// Whether tasks survive their agent and are recovered by the next one.
     pub tasks_outlive_agent: bool,
     /// The default size limit of stdout and of stderr.
-    pub log_bound: LogBound,
+    pub log_limit: LogBound,
     /// The settings for custom executors.
     pub executors: ExecutorSettings,
     /// When the agent leaves by itself.
     pub exit: ExitPolicy,
 }
 
-impl Settings {
+impl AgentCoreSettings {
     /// The URL at which this agent serves.
     pub fn url(&self) -> String {
         format!("http://{}:{}", self.address.0, self.address.1)
@@ -79,12 +79,12 @@ impl Settings {
     clippy::large_enum_variant,
     reason = "one is made for each message and moved once; a box would be an allocation for each"
 )]
-pub enum Input {
-    /// Time passed; sent at [`super::Core::next_deadline`].
+pub enum AgentInput {
+    /// Time passed; sent at [`super::AgentCore::next_deadline`].
     Tick,
     /// The connection with this number is established.
     Connected {
-        /// The connection's number, from [`Effect::Connect`].
+        /// The connection's number, from [`AgentEffect::Connect`].
         session: u64,
     },
     /// The connection with this number broke or could not be established.
@@ -127,12 +127,12 @@ pub enum Input {
         /// The container.
         container: ContainerId,
         /// How it terminated.
-        outcome: Outcome,
+        outcome: ContainerOutcome,
         /// The files that the task left in its sandbox.
         sandbox: allot::SandboxSummary,
     },
     /// A call from a custom executor, not yet authenticated. Answered by
-    /// [`Effect::AnswerExecutor`].
+    /// [`AgentEffect::AnswerExecutor`].
     ExecutorCall {
         /// The call's number. For a SUBSCRIBE, it also identifies the resulting event stream.
         number: u64,
@@ -148,23 +148,23 @@ pub enum Input {
         /// The stream's number.
         number: u64,
     },
-    /// A command for a nested container. Answered by [`Effect::AnswerNested`].
+    /// A command for a nested container. Answered by [`AgentEffect::AnswerNested`].
     Nested {
         /// The command's number.
         number: u64,
         /// The nested container.
         id: NestedId,
         /// The command.
-        order: NestedOrder,
+        command: NestedCommand,
     },
     /// A probe has finished.
     Probed {
         /// The container of the probed task.
         container: ContainerId,
         /// The kind of check.
-        which: Which,
+        kind: CheckKind,
         /// The result.
-        probed: Probed,
+        probed: CheckProbeResult,
     },
     /// The files of a shared volume were replaced, or could not be.
     FilesReplaced {
@@ -173,12 +173,12 @@ pub enum Input {
         /// The result for its framework.
         answer: allot::FilesReplaced,
     },
-    /// The edge sampled the containers of [`super::Core::metered_containers`].
+    /// The edge sampled the containers of [`super::AgentCore::metered_containers`].
     UsageSampled {
         /// One for each container that still has processes.
-        readings: Vec<(ContainerId, super::Reading)>,
+        readings: Vec<(ContainerId, super::UsageReading)>,
     },
-    /// The containers of [`super::Core::cpu_targets`] were measured.
+    /// The containers of [`super::AgentCore::cpu_targets`] were measured.
     CpuSampled {
         /// The time of the measurement.
         at: Timestamp,
@@ -230,7 +230,7 @@ pub struct OutOfMemory {
 
 /// How a container terminated.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Outcome {
+pub enum ContainerOutcome {
     /// The main process exited.
     Exited {
         /// Its exit status and resource usage.
@@ -251,7 +251,7 @@ pub enum Outcome {
     },
     /// No process of it ever existed or can still start, so it may be launched again in another
     /// container.
-    NeverBegun,
+    NeverStarted,
     /// The agent lost track of it, and it was killed.
     Lost {
         /// The explanation, one sentence.
@@ -264,7 +264,7 @@ pub enum Outcome {
     },
 }
 
-impl Outcome {
+impl ContainerOutcome {
     /// Whether a shutdown of the machine explains this outcome. A shutdown sends SIGTERM, SIGHUP
     /// and finally SIGKILL to every process, and a shell reports those as 128 plus the signal.
     pub(super) fn may_be_shutdown(&self) -> bool {
@@ -290,7 +290,7 @@ pub type Record = allot::checkpoint_record::Record;
 /// missing from the registration, and its framework, which has received no update, reconciles it. A
 /// task that was reported as running might never be reconciled, and a master that restarted in the
 /// meantime knows of it only from this agent.
-pub fn outlasts_power(record: &Record) -> bool {
+pub fn must_survive_power_loss(record: &Record) -> bool {
     match record {
         Record::Agent(_) => true,
         Record::Progress(progress) => !progress.pending.is_empty(),
@@ -313,36 +313,36 @@ pub fn outlasts_power(record: &Record) -> bool {
 /// soon as their records would survive an exit of its process, ahead of earlier reporting effects,
 /// but in order among themselves. Creating or destroying a volume is a barrier: no effect may
 /// overtake it.
-pub fn tells(effect: &Effect) -> bool {
+pub fn is_externally_visible(effect: &AgentEffect) -> bool {
     match effect {
-        Effect::Start(_)
-        | Effect::Terminate(_)
-        | Effect::Destroy(_)
-        | Effect::Resize { .. }
+        AgentEffect::Start(_)
+        | AgentEffect::Terminate(_)
+        | AgentEffect::Destroy(_)
+        | AgentEffect::Resize { .. }
         // Executors do not survive a power loss either.
-        | Effect::AnswerExecutor { .. }
-        | Effect::ToExecutor { .. }
-        | Effect::CloseExecutor { .. }
-        | Effect::AnswerNested { .. }
-        | Effect::RemoveNestedSandbox { .. }
-        | Effect::Shared { .. }
-        | Effect::Probe { .. }
-        | Effect::ReleaseNetwork(_)
-        | Effect::Warn(_) => false,
-        Effect::Connect { .. }
-        | Effect::Disconnect { .. }
-        | Effect::Send { .. }
-        | Effect::Release(_)
-        | Effect::Collect { .. }
-        | Effect::MakeVolume { .. }
-        | Effect::DestroyVolume { .. }
-        | Effect::Stopped => true,
+        | AgentEffect::AnswerExecutor { .. }
+        | AgentEffect::ToExecutor { .. }
+        | AgentEffect::CloseExecutor { .. }
+        | AgentEffect::AnswerNested { .. }
+        | AgentEffect::RemoveNestedSandbox { .. }
+        | AgentEffect::Shared { .. }
+        | AgentEffect::Probe { .. }
+        | AgentEffect::ReleaseNetwork(_)
+        | AgentEffect::Warn(_) => false,
+        AgentEffect::Connect { .. }
+        | AgentEffect::Disconnect { .. }
+        | AgentEffect::Send { .. }
+        | AgentEffect::Release(_)
+        | AgentEffect::Collect { .. }
+        | AgentEffect::MakeVolume { .. }
+        | AgentEffect::DestroyVolume { .. }
+        | AgentEffect::Stopped => true,
     }
 }
 
 /// An action for the edge to perform.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Effect {
+pub enum AgentEffect {
     /// Connect to the master with this index.
     Connect {
         /// The number of the new connection.
@@ -365,7 +365,7 @@ pub enum Effect {
         message: Box<allot::AgentMessage>,
     },
     /// Create a sandbox, fetch files and start a container.
-    Start(Box<Launch>),
+    Start(Box<ContainerLaunch>),
     /// Send SIGTERM to all processes in a container.
     Terminate(ContainerId),
     /// Send SIGKILL to all processes in a container, or stop preparing it.
@@ -391,7 +391,7 @@ pub enum Effect {
         /// The call's number.
         number: u64,
         /// Whether the call was accepted.
-        answer: Result<(), CallRefusal>,
+        answer: Result<(), ExecutorCallError>,
     },
     /// Send to a custom executor.
     ToExecutor {
@@ -410,7 +410,7 @@ pub enum Effect {
         /// The command's number.
         number: u64,
         /// The result.
-        answer: Result<Done, NoEntry>,
+        answer: Result<NestedCommandResult, ExecError>,
     },
     /// Remove the sandbox of a nested container that never ran.
     RemoveNestedSandbox {
@@ -424,9 +424,9 @@ pub enum Effect {
         /// The container of the task to probe.
         container: ContainerId,
         /// The kind of check.
-        which: Which,
+        kind: CheckKind,
         /// The probe's action.
-        probe: Probe,
+        probe: CheckProbe,
         /// The probe's timeout.
         timeout: Duration,
     },
@@ -435,7 +435,7 @@ pub enum Effect {
         /// Its run.
         run: ContainerId,
         /// The operation.
-        order: SharedOrder,
+        command: SharedVolumeCommand,
     },
     /// Delete a sandbox.
     Collect {
@@ -447,12 +447,12 @@ pub enum Effect {
     /// Create an empty directory for a volume. Any files there were left by a destroyed volume.
     MakeVolume {
         /// The directory, relative to the work directory.
-        folder: String,
+        directory: String,
     },
     /// Delete a volume and its contents.
     DestroyVolume {
         /// The directory, relative to the work directory.
-        folder: String,
+        directory: String,
     },
     /// A line for the log that an operator may want to act on.
     Warn(String),
@@ -462,7 +462,7 @@ pub enum Effect {
 
 /// Counters since the agent's start, including tasks by terminal state, for metrics.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Counts {
+pub struct AgentCounters {
     /// TASK_FINISHED.
     pub finished: u64,
     /// TASK_FAILED.
@@ -491,7 +491,7 @@ pub struct Counts {
     pub invalid_messages: u64,
 }
 
-impl Counts {
+impl AgentCounters {
     /// Counts a task that terminated in this state.
     pub(super) const fn add(&mut self, state: mesos::TaskState) {
         match state {
@@ -531,7 +531,7 @@ pub struct ExecutorStates {
 
 /// A summary of an agent's current state, for metrics and operators.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Overview {
+pub struct AgentOverview {
     /// Its id, once registered.
     pub agent: Option<AgentId>,
     /// Whether it is currently registered with a master.
@@ -573,5 +573,5 @@ pub struct Overview {
     /// Revocable cores that tasks hold.
     pub revocable_cpus_used: Fixed,
     /// The counters since the agent's start.
-    pub counts: Counts,
+    pub counts: AgentCounters,
 }

@@ -7,20 +7,22 @@ use allotment_proto::mesos::framework_info::capability::Type;
 use allotment_proto::mesos::task_status::Reason;
 use allotment_proto::mesos::{self, TaskState};
 use allotment_proto::single_user;
-use allotment_types::{AgentId, ExecutorId, Fixed, FrameworkId, Name, Resources, Role, TaskId};
+use allotment_types::{
+    AgentId, ExecutorId, Fixed, FrameworkId, ResourceName, Resources, Role, TaskId,
+};
 
 use super::check;
 use super::gpus::CUDA_DEVICES;
-use super::image::{Image, SANDBOX, Surroundings};
-use super::lifecycle::{Attempt, Spec, lifecycle_of};
+use super::image::{ContainerImageSpec, ImageAndNetwork, SANDBOX};
+use super::lifecycle::{LaunchAttempt, LifecycleSpec, lifecycle_of};
 use super::logs;
 use super::logs::LogBounds;
 use super::nested::Nesting;
-use super::network::Network;
+use super::network::ContainerNetworkSpec;
 use super::oversubscription::requests_revocable_cpus;
-use super::shared::{self, Shared};
-use super::volumes::{Mounted, mounted, put_again};
-use super::{Confinement, ContainerId, Owner, SandboxId, Settings};
+use super::shared::{self, SharedVolumeSet};
+use super::volumes::{PersistentMount, persistent_mounts, resolve_persistent};
+use super::{AgentCoreSettings, Confinement, ContainerId, SandboxId, SandboxOwner};
 
 /// The memory of a task that requests none, as in Mesos.
 const MEM_DEFAULT: Fixed = Fixed::units(32);
@@ -32,7 +34,7 @@ const URIS_MAX: usize = 1000;
 
 /// A file to fetch into the sandbox.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Uri {
+pub struct FetchUri {
     /// The source: an absolute path, `file://`, `http://` or `https://`.
     pub value: String,
     /// Make it executable.
@@ -47,7 +49,7 @@ pub struct Uri {
 
 /// A container to start.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Launch {
+pub struct ContainerLaunch {
     /// Its name.
     pub container: ContainerId,
     /// Its sandbox.
@@ -61,13 +63,13 @@ pub struct Launch {
     /// Its environment. If a name occurs twice, the later value wins.
     pub environment: Vec<(String, String)>,
     /// Its effective host user; `None`: the agent's own. Without an image it runs as this account,
-    /// if the agent may switch users. The user inside an image is [`Image::user`].
+    /// if the agent may switch users. The user inside an image is [`ContainerImageSpec::user`].
     pub user: Option<String>,
     /// The files to fetch before it starts.
-    pub uris: Vec<Uri>,
+    pub uris: Vec<FetchUri>,
     /// The writable persistent volumes that are linked into its sandbox. The others are in its
     /// `confinement`.
-    pub volumes: Vec<Mounted>,
+    pub volumes: Vec<PersistentMount>,
     /// The resources that it holds on this agent.
     pub resources: Resources,
     /// Its memory limit in bytes; [`Confinement::UNLIMITED`] for none.
@@ -77,21 +79,21 @@ pub struct Launch {
     /// Its other container settings.
     pub confinement: Confinement,
     /// Its root file system; `None`: the host's.
-    pub image: Option<Box<Image>>,
+    pub image: Option<Box<ContainerImageSpec>>,
     /// The network that it is in.
-    pub network: Network,
+    pub network: ContainerNetworkSpec,
     /// The volumes of its default executor, if that has `shared_volumes`.
-    pub shared: Option<Box<Shared>>,
+    pub shared: Option<Box<SharedVolumeSet>>,
     /// Set for an additional program in a running container. Then only `container` is its own, and
     /// everything else is its top-level ancestor's.
     pub nested: Option<Nesting>,
     /// Set for a task with a lifecycle.
-    pub attempt: Option<Attempt>,
+    pub attempt: Option<LaunchAttempt>,
 }
 
 /// Why a task is rejected.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Refusal {
+pub struct LaunchRejection {
     pub(super) state: TaskState,
     pub(super) reason: Reason,
     pub(super) message: String,
@@ -127,7 +129,7 @@ pub(super) struct GroupRun {
 }
 
 /// The inputs from which a container's launch is planned.
-struct Wanted<'a> {
+struct LaunchInputs<'a> {
     /// "task x" or "executor x".
     subject: String,
     command: &'a mesos::CommandInfo,
@@ -136,24 +138,24 @@ struct Wanted<'a> {
     sandbox: SandboxId,
     resources: Resources,
     confinement: Confinement,
-    own: Vec<(&'static str, String)>,
+    variables: Vec<(&'static str, String)>,
 }
 
 /// Plans the launch of a task's container.
 pub(super) fn plan(
-    settings: &Settings,
+    settings: &AgentCoreSettings,
     agent: &AgentId,
     framework: &mesos::FrameworkInfo,
     (framework_id, id, container): (&FrameworkId, &TaskId, &ContainerId),
     info: &mesos::TaskInfo,
     (free, run): (&Resources, Option<&GroupRun>),
-) -> Result<Launch, Refusal> {
-    let invalid = |what: String| Refusal::invalid(format!("task {id} {what}"));
+) -> Result<ContainerLaunch, LaunchRejection> {
+    let invalid = |what: String| LaunchRejection::invalid(format!("task {id} {what}"));
     check::checks(info).map_err(|what| invalid(format!("asks for {what}")))?;
     match (lifecycle_of(info), run) {
         (None, _) => {}
         (Some(lifecycle), Some(_)) => {
-            Spec::of(lifecycle).map_err(|error| invalid(error.to_string()))?;
+            LifecycleSpec::from_wire(lifecycle).map_err(|error| invalid(error.to_string()))?;
         }
         (Some(_), None) => {
             let why = "has a lifecycle outside a group; use LAUNCH_GROUP with the default executor";
@@ -162,9 +164,9 @@ pub(super) fn plan(
     }
     let grace = info.kill_policy.as_ref();
     let grace = grace.and_then(|policy| policy.grace_period.as_ref());
-    refuse_negative("kill_policy.grace_period", grace).map_err(invalid)?;
-    refuse_negative("max_completion_time", info.max_completion_time.as_ref()).map_err(invalid)?;
-    let resources = fitting(
+    reject_negative("kill_policy.grace_period", grace).map_err(invalid)?;
+    reject_negative("max_completion_time", info.max_completion_time.as_ref()).map_err(invalid)?;
+    let resources = check_fit(
         settings,
         agent,
         framework,
@@ -179,9 +181,9 @@ pub(super) fn plan(
         Some(_) => Confinement::of_nested(info),
     };
     let (owner, executor) = match run {
-        None => (Owner::Task(id.clone()), id.as_str()),
+        None => (SandboxOwner::Task(id.clone()), id.as_str()),
         Some(run) => {
-            let owner = Owner::Nested {
+            let owner = SandboxOwner::Nested {
                 task: id.clone(),
                 executor: run.executor.clone(),
                 parent: run.container.clone(),
@@ -189,7 +191,7 @@ pub(super) fn plan(
             (owner, run.executor.as_str())
         }
     };
-    let wanted = Wanted {
+    let inputs = LaunchInputs {
         subject: format!("task {id}"),
         command,
         info,
@@ -200,31 +202,31 @@ pub(super) fn plan(
         },
         resources,
         confinement: confinement.map_err(|what| invalid(format!("asks for {what}")))?,
-        own: vec![
+        variables: vec![
             ("MESOS_TASK_ID", id.to_string()),
             ("MESOS_EXECUTOR_ID", executor.to_owned()),
         ],
     };
-    lay_out(settings, agent, framework, wanted)
+    build_launch(settings, agent, framework, inputs)
 }
 
 /// Plans the launch of a custom executor's container, which holds its tasks' resources in addition
 /// to its own.
 pub(super) fn plan_executor(
-    settings: &Settings,
+    settings: &AgentCoreSettings,
     agent: &AgentId,
     framework: &mesos::FrameworkInfo,
     (framework_id, id, container): (&FrameworkId, &ExecutorId, &ContainerId),
     (info, held, token): (&mesos::ExecutorInfo, &[mesos::Resource], &str),
     free: &Resources,
-) -> Result<Launch, Refusal> {
-    let invalid = |what: String| Refusal::invalid(format!("executor {id} {what}"));
+) -> Result<ContainerLaunch, LaunchRejection> {
+    let invalid = |what: String| LaunchRejection::invalid(format!("executor {id} {what}"));
     let command = info.command.as_ref();
     let command =
         command.ok_or_else(|| invalid("has no command; set ExecutorInfo.command".into()))?;
-    refuse_negative("shutdown_grace_period", info.shutdown_grace_period.as_ref())
+    reject_negative("shutdown_grace_period", info.shutdown_grace_period.as_ref())
         .map_err(invalid)?;
-    let asked = mesos::TaskInfo {
+    let requested = mesos::TaskInfo {
         resources: held.to_vec(),
         container: info.container.clone().map(Box::new),
         labels: info.labels.clone(),
@@ -232,12 +234,12 @@ pub(super) fn plan_executor(
         ..Default::default()
     };
     let subject = format!("executor {id}");
-    let resources = fitting(settings, agent, framework, &subject, &asked, free)?;
+    let resources = check_fit(settings, agent, framework, &subject, &requested, free)?;
     let mut confinement =
-        Confinement::of(&asked).map_err(|what| invalid(format!("asks for {what}")))?;
+        Confinement::of(&requested).map_err(|what| invalid(format!("asks for {what}")))?;
     confinement.revocable = requests_revocable_cpus(&info.resources);
     let grace = settings.shutdown_grace(info);
-    let mut own = vec![
+    let mut variables = vec![
         ("MESOS_EXECUTOR_ID", id.to_string()),
         ("MESOS_EXECUTOR_SHUTDOWN_GRACE_PERIOD", duration_text(grace)),
         ("MESOS_EXECUTOR_AUTHENTICATION_TOKEN", token.to_owned()),
@@ -246,7 +248,7 @@ pub(super) fn plan_executor(
     ];
     if settings.tasks_outlive_agent {
         let executors = &settings.executors;
-        own.extend([
+        variables.extend([
             (
                 "MESOS_RECOVERY_TIMEOUT",
                 duration_text(executors.recovery_timeout),
@@ -257,56 +259,56 @@ pub(super) fn plan_executor(
             ),
         ]);
     }
-    let wanted = Wanted {
+    let inputs = LaunchInputs {
         subject,
         command,
-        info: &asked,
+        info: &requested,
         sandbox: SandboxId {
             framework: framework_id.clone(),
-            owner: Owner::Executor(id.clone()),
+            owner: SandboxOwner::Executor(id.clone()),
             container: container.clone(),
         },
         resources,
         confinement,
-        own,
+        variables,
     };
-    lay_out(settings, agent, framework, wanted)
+    build_launch(settings, agent, framework, inputs)
 }
 
 /// The requested resources, if they fit into `free`.
-pub(super) fn fitting(
-    settings: &Settings,
+pub(super) fn check_fit(
+    settings: &AgentCoreSettings,
     agent: &AgentId,
     framework: &mesos::FrameworkInfo,
     subject: &str,
     info: &mesos::TaskInfo,
     free: &Resources,
-) -> Result<Resources, Refusal> {
+) -> Result<Resources, LaunchRejection> {
     let resources = resources_from_wire(&info.resources)
-        .map_err(|error| Refusal::invalid(format!("{subject}: {error}")))?;
+        .map_err(|error| LaunchRejection::invalid(format!("{subject}: {error}")))?;
     let resources = resources.naming_volumes_of(&settings.resources);
-    let lacks = free.shortfalls(&resources);
-    if lacks.is_empty() {
+    let shortfalls = free.shortfalls(&resources);
+    if shortfalls.is_empty() {
         return Ok(resources);
     }
-    let lacks: Vec<String> = lacks.iter().map(ToString::to_string).collect();
-    Err(Refusal {
-        state: dropped(framework),
+    let shortfalls: Vec<String> = shortfalls.iter().map(ToString::to_string).collect();
+    Err(LaunchRejection {
+        state: dropped_state(framework),
         reason: Reason::ResourcesUnknown,
         message: format!(
             "{subject} no longer fits on agent {agent}: {}; wait for the next offer",
-            lacks.join(", ")
+            shortfalls.join(", ")
         ),
     })
 }
 
 /// A container's memory limit, in bytes.
 pub(super) fn memory_bytes(resources: &Resources) -> u64 {
-    let asked = resources.mem();
-    let memory = if asked.is_zero() {
+    let requested = resources.mem();
+    let memory = if requested.is_zero() {
         MEM_DEFAULT
     } else {
-        asked.max(MEM_MIN)
+        requested.max(MEM_MIN)
     };
     memory.thousandths().saturating_mul(1 << 20) / 1000
 }
@@ -314,12 +316,12 @@ pub(super) fn memory_bytes(resources: &Resources) -> u64 {
 /// A sandbox's disk limit, in bytes; `None` if no disk was requested.
 pub(super) fn disk_bytes(resources: &Resources) -> Option<u64> {
     let sandbox = resources.filter(|_, lot| lot.disk().is_none());
-    let disk = sandbox.scalar(&Name::DISK).thousandths();
+    let disk = sandbox.scalar(&ResourceName::DISK).thousandths();
     (disk > 0).then(|| disk.saturating_mul(1 << 20) / 1000)
 }
 
 /// Running a task as the wrong user would give it that user's files and keys.
-fn check_user(settings: &Settings, host_user: Option<&str>) -> Result<(), String> {
+fn check_user(settings: &AgentCoreSettings, host_user: Option<&str>) -> Result<(), String> {
     let mut attributes = settings.attributes.iter();
     let only = attributes.find(|it| it.name == single_user::ATTRIBUTE);
     match only.and_then(|it| it.text.as_ref()).zip(host_user) {
@@ -335,36 +337,36 @@ fn check_user(settings: &Settings, host_user: Option<&str>) -> Result<(), String
     }
 }
 
-fn lay_out(
-    settings: &Settings,
+fn build_launch(
+    settings: &AgentCoreSettings,
     agent: &AgentId,
     framework: &mesos::FrameworkInfo,
-    wanted: Wanted<'_>,
-) -> Result<Launch, Refusal> {
-    let Wanted {
+    inputs: LaunchInputs<'_>,
+) -> Result<ContainerLaunch, LaunchRejection> {
+    let LaunchInputs {
         subject,
         command,
         info,
         sandbox,
         resources,
         mut confinement,
-        mut own,
-    } = wanted;
-    let invalid = |what: String| Refusal::invalid(format!("{subject}{what}"));
+        mut variables,
+    } = inputs;
+    let invalid = |what: String| LaunchRejection::invalid(format!("{subject}{what}"));
     check_user(settings, command.effective_host_user(framework)).map_err(invalid)?;
     // Use the resources as requested. The held ones name volumes as the agent does, without this
     // container's mount paths.
-    let asked =
+    let requested =
         resources_from_wire(&info.resources).map_err(|error| invalid(format!(": {error}")))?;
-    let volumes = mounted(&asked).map_err(|what| {
+    let volumes = persistent_mounts(&requested).map_err(|what| {
         invalid(format!(
             " asks for {what}; use a relative `container_path`, and mount that sandbox path \
              elsewhere in `container.volumes`"
         ))
     })?;
     let default_executor = info.executor.as_deref().filter(|_| sandbox.run().is_some());
-    let surroundings = Surroundings::of(info.container.as_deref(), command, default_executor);
-    let Surroundings {
+    let surroundings = ImageAndNetwork::of(info.container.as_deref(), command, default_executor);
+    let ImageAndNetwork {
         image,
         mut network,
         environment: of_container,
@@ -373,13 +375,13 @@ fn lay_out(
         .check_ports(&resources.ports())
         .map_err(|what| invalid(format!(" asks for {what}")))?;
     let persistent = (&volumes[..], image.is_some());
-    put_again(&mut confinement.volumes, persistent, &settings.work_dir)
+    resolve_persistent(&mut confinement.volumes, persistent, &settings.work_dir)
         .map_err(|what| invalid(format!(" asks for {what}")))?;
     let (mounted, volumes): (Vec<_>, Vec<_>) = volumes
         .into_iter()
         .partition(|volume| volume.read_only || image.is_some());
     for volume in mounted {
-        let place = volume.place(&settings.work_dir);
+        let place = volume.host_path(&settings.work_dir);
         confinement
             .add_persistent(&volume.path, volume.read_only, place)
             .map_err(|what| invalid(format!(" asks for {what}")))?;
@@ -405,7 +407,7 @@ fn lay_out(
     }
     let directory = match &image {
         Some(_) => SANDBOX.to_owned(),
-        None => format!("{}/{}", settings.work_dir, sandbox.folder(agent)),
+        None => format!("{}/{}", settings.work_dir, sandbox.directory(agent)),
     };
     let role = info
         .resources
@@ -422,27 +424,32 @@ fn lay_out(
         .is_some_and(|it| it.docker.is_some())
     {
         let name = format!("mesos-{}", sandbox.container.as_str());
-        own.push(("MESOS_CONTAINER_NAME", name));
+        variables.push(("MESOS_CONTAINER_NAME", name));
     }
     let place = (agent, &sandbox.framework, directory.as_str());
     // An image's programs are at its own paths, so the host's variables do not apply.
-    let machines = if image.is_some() {
+    let host_env = if image.is_some() {
         &[][..]
     } else {
         &settings.environment
     };
     // These variables cannot select GPUs other than the assigned ones.
-    let has_gpus = !resources.scalar(&Name::GPUS).is_zero();
-    let over = of_container.into_iter();
-    let over = over.filter(|(name, _)| !has_gpus || name != CUDA_DEVICES);
-    let environment = environment(settings, place, (role, own), (machines, command, over))
-        .map_err(|what| invalid(format!(": {what}")))?;
-    let logs = logs::bounds(settings.log_bound, &environment)
+    let has_gpus = !resources.scalar(&ResourceName::GPUS).is_zero();
+    let overrides = of_container.into_iter();
+    let overrides = overrides.filter(|(name, _)| !has_gpus || name != CUDA_DEVICES);
+    let environment = environment(
+        settings,
+        place,
+        (role, variables),
+        (host_env, command, overrides),
+    )
+    .map_err(|what| invalid(format!(": {what}")))?;
+    let logs = logs::bounds(settings.log_limit, &environment)
         .map_err(|what| invalid(format!(": {what}")))?;
     let uris = command
         .uris
         .iter()
-        .map(|uri| Uri {
+        .map(|uri| FetchUri {
             value: uri.value.clone(),
             executable: uri.executable.unwrap_or(false),
             extract: uri.extract(),
@@ -450,9 +457,10 @@ fn lay_out(
             output_file: uri.output_file.clone(),
         })
         .collect();
-    let mut launch = Launch {
+    let mut launch = ContainerLaunch {
         container: sandbox.container.clone(),
-        attempt: lifecycle_of(info).map(|own| Attempt::first(own, &sandbox.container)),
+        attempt: lifecycle_of(info)
+            .map(|variables| LaunchAttempt::first(variables, &sandbox.container)),
         sandbox,
         agent: agent.clone(),
         program,
@@ -495,7 +503,7 @@ fn duration_text(duration: Duration) -> String {
     }
 }
 
-impl Refusal {
+impl LaunchRejection {
     pub(super) fn invalid(message: String) -> Self {
         Self {
             state: TaskState::TaskError,
@@ -507,7 +515,7 @@ impl Refusal {
     /// The rejection for a task whose executor is gone without the master knowing yet.
     pub(super) fn executor_gone(framework: &mesos::FrameworkInfo, executor: &ExecutorId) -> Self {
         Self {
-            state: dropped(framework),
+            state: dropped_state(framework),
             reason: Reason::ExecutorTerminated,
             message: format!(
                 "executor {executor} has exited or is shutting down; launch the task on another \
@@ -518,8 +526,8 @@ impl Refusal {
 }
 
 /// TASK_DROPPED, or TASK_LOST for frameworks that are not partition-aware.
-pub(super) fn dropped(framework: &mesos::FrameworkInfo) -> TaskState {
-    if can(framework, Type::PartitionAware) {
+pub(super) fn dropped_state(framework: &mesos::FrameworkInfo) -> TaskState {
+    if has_capability(framework, Type::PartitionAware) {
         TaskState::TaskDropped
     } else {
         TaskState::TaskLost
@@ -527,15 +535,15 @@ pub(super) fn dropped(framework: &mesos::FrameworkInfo) -> TaskState {
 }
 
 /// Whether a framework announced a capability.
-pub(super) fn can(framework: &mesos::FrameworkInfo, wanted: Type) -> bool {
+pub(super) fn has_capability(framework: &mesos::FrameworkInfo, inputs: Type) -> bool {
     framework
         .capabilities
         .iter()
-        .any(|capability| capability.r#type() == wanted)
+        .any(|capability| capability.r#type() == inputs)
 }
 
 /// Rejects a negative duration. Zero is valid and means immediately.
-fn refuse_negative(name: &str, time: Option<&mesos::DurationInfo>) -> Result<(), String> {
+fn reject_negative(name: &str, time: Option<&mesos::DurationInfo>) -> Result<(), String> {
     match time.map(|time| time.nanoseconds) {
         Some(nanoseconds @ ..0) => Err(format!(
             "has a {name} of {nanoseconds} ns; give 0 or more, or omit it"
@@ -570,10 +578,10 @@ pub(super) fn program(
 
 /// A container's environment: the variables that Mesos defines, overridden by the command's own.
 fn environment(
-    settings: &Settings,
+    settings: &AgentCoreSettings,
     (agent, framework, directory): (&AgentId, &FrameworkId, &str),
     (role, own): (String, Vec<(&'static str, String)>),
-    (under, command, over): (
+    (defaults, command, overrides): (
         &[(String, String)],
         &mesos::CommandInfo,
         impl Iterator<Item = (String, String)>,
@@ -598,7 +606,7 @@ fn environment(
         .environment
         .iter()
         .flat_map(|environment| &environment.variables);
-    let mut set: indexmap::IndexMap<String, String> = under.iter().cloned().collect();
+    let mut set: indexmap::IndexMap<String, String> = defaults.iter().cloned().collect();
     let own = general.into_iter().chain(own);
     set.extend(own.map(|(name, value)| (name.to_owned(), value)));
     for variable in given {
@@ -610,7 +618,7 @@ fn environment(
         // Only the agent knows the sandbox's path, and not every command has a shell to expand it.
         set.insert(name, value.replace("${MESOS_SANDBOX}", directory));
     }
-    set.extend(over);
+    set.extend(overrides);
     Ok(set.into_iter().collect())
 }
 

@@ -10,13 +10,13 @@ use allotment_proto::mesos::{self, TaskState};
 use allotment_types::{AgentId, FrameworkId, Resources};
 use bytes::Bytes;
 
-use super::executor::{Executor, Kind, Phase};
-use super::task::{Host, Task, network};
-use super::{Confinement, ContainerId, Core, ExecutorStates, SandboxId, launch};
+use super::executor::{AgentExecutor, AgentExecutorKind, CustomExecutorPhase};
+use super::task::{AgentTask, TaskHost, network};
+use super::{AgentCore, Confinement, ContainerId, ExecutorStates, SandboxId, launch};
 
 /// Everything that the operator API lists, except containers.
 #[derive(Debug)]
-pub struct Listing {
+pub struct AgentListing {
     /// The agent.
     pub agent: mesos::AgentInfo,
     /// Its resources, with reservations and volumes.
@@ -42,7 +42,7 @@ pub struct ListedFramework {
 
 /// One run of an executor. A command task has its own, with the task's id.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Run {
+pub struct ExecutorRunIds {
     /// The agent's id at the launch.
     pub agent: AgentId,
     /// The framework.
@@ -57,7 +57,7 @@ pub struct Run {
 #[derive(Debug)]
 pub struct ListedExecutor {
     /// Its ids.
-    pub run: Run,
+    pub run: ExecutorRunIds,
     /// Its description.
     pub info: mesos::ExecutorInfo,
     /// Its own resources, without those of its tasks.
@@ -70,7 +70,7 @@ pub struct ListedExecutor {
 
 /// Which of Mesos' lists a task is in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Stage {
+pub enum ListedTaskStage {
     /// It waits for its executor to subscribe.
     Queued,
     /// It is starting or running.
@@ -85,7 +85,7 @@ pub enum Stage {
 #[derive(Debug)]
 pub struct ListedTask {
     /// Its executor.
-    pub run: Run,
+    pub run: ExecutorRunIds,
     /// Its id.
     pub id: String,
     /// Its name.
@@ -93,7 +93,7 @@ pub struct ListedTask {
     /// It names no executor.
     pub is_command: bool,
     /// Its list.
-    pub stage: Stage,
+    pub stage: ListedTaskStage,
     /// Its latest state.
     pub state: TaskState,
     /// Its resources.
@@ -128,10 +128,10 @@ pub struct ContainerPart {
     pub limits: mesos::ResourceStatistics,
 }
 
-impl Run {
+impl ExecutorRunIds {
     /// Its sandbox, relative to the work directory.
     pub fn directory(&self) -> String {
-        let executor = SandboxId::executor_folder(&self.agent, &self.framework, &self.executor);
+        let executor = SandboxId::executor_directory(&self.agent, &self.framework, &self.executor);
         format!("{executor}/runs/{}", self.container)
     }
 }
@@ -179,10 +179,10 @@ pub(super) fn role_of(resources: &[mesos::Resource], framework: &mesos::Framewor
     role.unwrap_or_else(|| framework.role()).to_owned()
 }
 
-impl Executor {
+impl AgentExecutor {
     pub(super) fn listed(&self, framework: &mesos::FrameworkInfo) -> ListedExecutor {
         ListedExecutor {
-            run: Run {
+            run: ExecutorRunIds {
                 agent: self.agent.clone(),
                 framework: self.framework.clone(),
                 executor: self.id.as_str().to_owned(),
@@ -199,9 +199,9 @@ impl Executor {
     }
 }
 
-impl Core {
+impl AgentCore {
     /// The frameworks, executors and tasks, with the recently completed ones.
-    pub fn listing(&self) -> Listing {
+    pub fn listing(&self) -> AgentListing {
         let info_of = |id: &FrameworkId| self.frameworks.get(id).map(|known| &known.info);
         let completed = self.history.frameworks().map(|(id, info)| (id, info, true));
         let active = self
@@ -219,7 +219,7 @@ impl Core {
         let executors = executors.filter_map(|e| Some(e.listed(info_of(&e.framework)?)));
         let tasks = self.tasks.values();
         let tasks = tasks.filter_map(|task| task.listed(info_of(task.framework())?, self.started));
-        Listing {
+        AgentListing {
             agent: self.agent_info(),
             total: self.settings.resources.clone(),
             allocated: self.settings.capacity().minus(&self.free),
@@ -237,7 +237,7 @@ impl Core {
     pub fn listed_containers(&self) -> Vec<ListedContainer> {
         let executors = self.executors.values();
         let mut all: Vec<_> = executors.map(|e| self.executor_container(e)).collect();
-        all.extend(self.tasks.values().filter_map(Task::listed_container));
+        all.extend(self.tasks.values().filter_map(AgentTask::listed_container));
         let mut nested: Vec<_> = self.nested.live().collect();
         nested.sort_by_key(|(_, entry)| entry.nesting.path.len());
         for (container, entry) in nested {
@@ -260,7 +260,7 @@ impl Core {
         all
     }
 
-    fn executor_container(&self, executor: &Executor) -> ListedContainer {
+    fn executor_container(&self, executor: &AgentExecutor) -> ListedContainer {
         let tasks = executor.tasks.iter();
         let tasks =
             tasks.filter_map(|id| self.tasks.get(&(executor.framework.clone(), id.clone())));
@@ -273,24 +273,24 @@ impl Core {
         };
         let mut parts = Vec::new();
         match &executor.kind {
-            Kind::Custom(custom) => {
+            AgentExecutorKind::Custom(custom) => {
                 let held = tasks.fold(executor.resources.clone(), |sum, t| sum.plus(t.resources()));
-                let asked = executor.info.container.as_ref();
+                let requested = executor.info.container.as_ref();
                 let address = custom
                     .init
                     .and_then(|_| custom.address.or(self.settings.ip));
                 status.executor_pid = custom.init.and_then(|pid| u32::try_from(pid).ok());
                 status.network_infos =
-                    network(address, asked.and_then(|c| c.network_infos.first()));
+                    network(address, requested.and_then(|c| c.network_infos.first()));
                 parts.push(ContainerPart::new(&executor.container, custom.init, &held));
             }
-            Kind::Default => {
+            AgentExecutorKind::Default => {
                 parts.push(ContainerPart::new(
                     &executor.container,
                     None,
                     &executor.resources,
                 ));
-                for task in tasks.filter_map(Task::listed_container) {
+                for task in tasks.filter_map(AgentTask::listed_container) {
                     if status.network_infos.is_empty() {
                         status.network_infos = task.status.network_infos;
                     }
@@ -309,18 +309,20 @@ impl Core {
         let mut states = ExecutorStates::default();
         for task in self
             .framework_tasks()
-            .filter(|t| matches!(t.host(), Host::Alone))
+            .filter(|t| matches!(t.host(), TaskHost::Alone))
         {
             states.registering += usize::from(task.is_starting());
             states.running += usize::from(task.is_running() || task.is_killing());
         }
         for executor in self.executors.values() {
             match &executor.kind {
-                Kind::Custom(custom) if matches!(custom.phase, Phase::ShuttingDown { .. }) => {
+                AgentExecutorKind::Custom(custom)
+                    if matches!(custom.phase, CustomExecutorPhase::ShuttingDown { .. }) =>
+                {
                     states.terminating += 1;
                 }
-                Kind::Custom(custom) if !custom.subscribed => states.registering += 1,
-                Kind::Custom(_) | Kind::Default => states.running += 1,
+                AgentExecutorKind::Custom(custom) if !custom.subscribed => states.registering += 1,
+                AgentExecutorKind::Custom(_) | AgentExecutorKind::Default => states.running += 1,
             }
         }
         states

@@ -64,7 +64,7 @@ impl LogBounds {
     }
 }
 
-impl super::Launch {
+impl super::ContainerLaunch {
     /// See [`allotment_proto::output_files`].
     pub(crate) fn hides_output_files(&self) -> bool {
         let mut names = self.environment.iter().map(|(name, _)| name);
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_task_bounds_each_stream_as_in_mesos() {
+    fn task_limits_each_stream_as_in_mesos() {
         let bounds = of(&[
             ("CONTAINER_LOGGER_MAX_STDOUT_SIZE", "10MB"),
             ("CONTAINER_LOGGER_LOGROTATE_STDERR_OPTIONS", "rotate 3"),
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_bound_is_refused_by_name() {
+    fn invalid_limit_is_rejected_and_named() {
         for (name, value) in [
             ("CONTAINER_LOGGER_MAX_STDOUT_SIZE", "10"),
             ("CONTAINER_LOGGER_MAX_STDOUT_SIZE", "MB"),

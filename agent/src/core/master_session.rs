@@ -9,11 +9,11 @@ use allotment_proto::allot::Attempt;
 use allotment_types::ExponentialBackoff;
 use allotment_types::Timestamp;
 
-use super::random::Random;
-use super::{Effect, Settings};
+use super::random::AgentRandom;
+use super::{AgentCoreSettings, AgentEffect};
 
 /// The timeout for a connection attempt and for the response to `register`.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The retry delay after a rejection. The operator has to act, so faster retries do not help.
 const REJECTED_WAIT: Duration = Duration::from_secs(10);
 /// Bounds on what a master may announce as ping timeout.
@@ -21,8 +21,8 @@ const PING_TIMEOUT: (f64, f64) = (0.1, 3600.0);
 
 /// The state of this agent's connection to its master.
 #[derive(Debug)]
-pub struct Session {
-    state: State,
+pub struct MasterSession {
+    state: MasterSessionState,
     /// Identifies this process to masters.
     process: u64,
     /// The number of connections so far, which numbers the next one.
@@ -30,11 +30,11 @@ pub struct Session {
     n_failures: u32,
     /// How many masters in the list are skipped, so that agents which lose their leader at the same
     /// moment do not all contact the same one.
-    passed_over: u64,
+    n_skipped: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
-enum State {
+enum MasterSessionState {
     Waiting {
         until: Timestamp,
     },
@@ -48,40 +48,46 @@ enum State {
     },
     Registered {
         session: u64,
-        heard: Timestamp,
+        last_message_at: Timestamp,
         timeout: Duration,
     },
 }
 
-impl Session {
+impl MasterSession {
     pub(super) const fn new(now: Timestamp, process: u64) -> Self {
         Self {
-            state: State::Waiting { until: now },
+            state: MasterSessionState::Waiting { until: now },
             process,
             n_sessions: 0,
             n_failures: 0,
-            passed_over: 0,
+            n_skipped: 0,
         }
     }
 
     pub(super) const fn registered(&self) -> bool {
-        matches!(self.state, State::Registered { .. })
+        matches!(self.state, MasterSessionState::Registered { .. })
     }
 
     /// The connection on which this agent is registered.
     pub(super) const fn current_registered(&self) -> Option<u64> {
         match self.state {
-            State::Registered { session, .. } => Some(session),
-            State::Waiting { .. } | State::Connecting { .. } | State::Registering { .. } => None,
+            MasterSessionState::Registered { session, .. } => Some(session),
+            MasterSessionState::Waiting { .. }
+            | MasterSessionState::Connecting { .. }
+            | MasterSessionState::Registering { .. } => None,
         }
     }
 
     pub(super) fn next_deadline(&self) -> Option<Timestamp> {
         Some(match self.state {
-            State::Waiting { until }
-            | State::Connecting { until, .. }
-            | State::Registering { until, .. } => until,
-            State::Registered { heard, timeout, .. } => heard + timeout,
+            MasterSessionState::Waiting { until }
+            | MasterSessionState::Connecting { until, .. }
+            | MasterSessionState::Registering { until, .. } => until,
+            MasterSessionState::Registered {
+                last_message_at,
+                timeout,
+                ..
+            } => last_message_at + timeout,
         })
     }
 
@@ -89,11 +95,11 @@ impl Session {
     /// due.
     pub(super) fn on_connected(&mut self, now: Timestamp, session: u64) -> bool {
         match self.state {
-            State::Connecting {
+            MasterSessionState::Connecting {
                 session: current, ..
             } if current == session => {
-                let until = now + ANSWER_TIMEOUT;
-                self.state = State::Registering { session, until };
+                let until = now + RESPONSE_TIMEOUT;
+                self.state = MasterSessionState::Registering { session, until };
                 true
             }
             _ => false,
@@ -109,11 +115,15 @@ impl Session {
     }
 
     /// Records a message from the master. Returns false if it came on a stale connection.
-    pub(super) fn on_heard(&mut self, now: Timestamp, from: u64) -> bool {
+    pub(super) fn on_message(&mut self, now: Timestamp, from: u64) -> bool {
         match &mut self.state {
-            State::Registering { session, .. } => *session == from,
-            State::Registered { session, heard, .. } if *session == from => {
-                *heard = now;
+            MasterSessionState::Registering { session, .. } => *session == from,
+            MasterSessionState::Registered {
+                session,
+                last_message_at,
+                ..
+            } if *session == from => {
+                *last_message_at = now;
                 true
             }
             _ => false,
@@ -121,7 +131,8 @@ impl Session {
     }
 
     pub(super) fn on_registered(&mut self, now: Timestamp, ping_timeout_seconds: f64) {
-        let (State::Registering { session, .. } | State::Registered { session, .. }) = self.state
+        let (MasterSessionState::Registering { session, .. }
+        | MasterSessionState::Registered { session, .. }) = self.state
         else {
             return;
         };
@@ -133,9 +144,9 @@ impl Session {
             ping_timeout_seconds.clamp(min, max)
         };
         self.n_failures = 0;
-        self.state = State::Registered {
+        self.state = MasterSessionState::Registered {
             session,
-            heard: now,
+            last_message_at: now,
             timeout: Duration::from_secs_f64(seconds),
         };
     }
@@ -144,12 +155,12 @@ impl Session {
         &mut self,
         now: Timestamp,
         gone: u64,
-        settings: &Settings,
-        random: &mut Random,
+        settings: &AgentCoreSettings,
+        random: &mut AgentRandom,
     ) {
-        let (State::Connecting { session, .. }
-        | State::Registering { session, .. }
-        | State::Registered { session, .. }) = self.state
+        let (MasterSessionState::Connecting { session, .. }
+        | MasterSessionState::Registering { session, .. }
+        | MasterSessionState::Registered { session, .. }) = self.state
         else {
             return;
         };
@@ -162,60 +173,61 @@ impl Session {
         &mut self,
         now: Timestamp,
         session: u64,
-        settings: &Settings,
-        random: &mut Random,
+        settings: &AgentCoreSettings,
+        random: &mut AgentRandom,
     ) {
         self.on_disconnected(now, session, settings, random);
-        if let State::Waiting { until } = &mut self.state {
+        if let MasterSessionState::Waiting { until } = &mut self.state {
             *until = (*until).max(now + REJECTED_WAIT.min(settings.reconnect_max));
         }
     }
 
-    fn back_off(&mut self, now: Timestamp, settings: &Settings, random: &mut Random) {
+    fn back_off(&mut self, now: Timestamp, settings: &AgentCoreSettings, random: &mut AgentRandom) {
         if self.registered() && settings.n_masters > 2 {
             let others = settings.n_masters.saturating_sub(1).max(1);
-            self.passed_over = random.next_u64() % others as u64;
+            self.n_skipped = random.next_u64() % others as u64;
         }
         let backoff = ExponentialBackoff::new(settings.reconnect_min, settings.reconnect_max);
         let wait = random.jittered(backoff.delay(self.n_failures));
         self.n_failures = self.n_failures.saturating_add(1);
-        self.state = State::Waiting { until: now + wait };
+        self.state = MasterSessionState::Waiting { until: now + wait };
     }
 
     /// Connects when the delay has passed, and disconnects from a silent master.
     pub(super) fn act_on_time(
         &mut self,
         now: Timestamp,
-        settings: &Settings,
-        random: &mut Random,
-    ) -> Option<Effect> {
+        settings: &AgentCoreSettings,
+        random: &mut AgentRandom,
+    ) -> Option<AgentEffect> {
         match self.state {
-            State::Waiting { until } if until <= now => {
+            MasterSessionState::Waiting { until } if until <= now => {
                 let session = self.n_sessions;
                 self.n_sessions += 1;
                 // Each failure moves on to the next master.
-                let place = self.passed_over.saturating_add(self.n_failures.into());
-                let master = place % (settings.n_masters.max(1) as u64);
+                let index = self.n_skipped.saturating_add(self.n_failures.into());
+                let master = index % (settings.n_masters.max(1) as u64);
                 let master = usize::try_from(master).unwrap_or_default();
-                let until = now + ANSWER_TIMEOUT;
-                self.state = State::Connecting { session, until };
-                Some(Effect::Connect { session, master })
+                let until = now + RESPONSE_TIMEOUT;
+                self.state = MasterSessionState::Connecting { session, until };
+                Some(AgentEffect::Connect { session, master })
             }
-            State::Connecting { session, until } | State::Registering { session, until }
+            MasterSessionState::Connecting { session, until }
+            | MasterSessionState::Registering { session, until }
                 if until <= now =>
             {
                 self.back_off(now, settings, random);
-                let reason = format!("the master did not respond within {ANSWER_TIMEOUT:?}");
-                Some(Effect::Disconnect { session, reason })
+                let reason = format!("the master did not respond within {RESPONSE_TIMEOUT:?}");
+                Some(AgentEffect::Disconnect { session, reason })
             }
-            State::Registered {
+            MasterSessionState::Registered {
                 session,
-                heard,
+                last_message_at,
                 timeout,
-            } if heard + timeout <= now => {
+            } if last_message_at + timeout <= now => {
                 self.back_off(now, settings, random);
                 let reason = format!("no message or ping from the master for {timeout:?}");
-                Some(Effect::Disconnect { session, reason })
+                Some(AgentEffect::Disconnect { session, reason })
             }
             _ => None,
         }

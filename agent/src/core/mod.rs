@@ -27,7 +27,7 @@
 //! - [`random`]: the seeded generator behind ids and jitter.
 //! - `register`: the registration message and the master's reply.
 //!
-//! [`Core`] takes inputs and the time, and returns effects. The edge starts processes, fetches
+//! [`AgentCore`] takes inputs and the time, and returns effects. The edge starts processes, fetches
 //! files and sends bytes.
 
 pub mod check;
@@ -74,125 +74,126 @@ use std::time::Duration;
 use allotment_proto::{allot, mesos};
 use allotment_types::{AgentId, Effects, ExecutorId, FrameworkId, Resources, TaskId, Timestamp};
 
-pub use check::{Probe, Probed, Which};
-pub use checkpoint::{Checkpoint, Earlier};
+pub use check::{CheckKind, CheckProbe, CheckProbeResult};
+pub use checkpoint::{Checkpoint, RecoveredContainer};
 pub use confinement::Confinement;
 pub use departure::{Departure, ExitPolicy};
-pub use exec::{Attachable, Command, NoEntry};
+pub use exec::{AttachableTask, ExecCommand, ExecError};
 pub use executor::ExecutorSettings;
-use executor::{Executor, ExecutorKey};
-pub use executors::{CallRefusal, TokenlessExecutor};
-use history::History;
+use executor::{AgentExecutor, AgentExecutorKey};
+pub use executors::{ExecutorCallError, TokenlessExecutor};
+use history::CompletedHistory;
 pub use io::{
-    Counts, Effect, ExecutorStates, Input, OutOfMemory, Outcome, Overview, Record, Settings,
-    outlasts_power, tells,
+    AgentCoreSettings, AgentCounters, AgentEffect, AgentInput, AgentOverview, ContainerOutcome,
+    ExecutorStates, OutOfMemory, Record, is_externally_visible, must_survive_power_loss,
 };
-pub use launch::Launch;
-pub use lifecycle::{Attempt, Exchange, Request};
+pub use launch::ContainerLaunch;
+pub use lifecycle::{LaunchAttempt, ProbeProtocol, ProbeRequest};
 pub use listing::{
-    ContainerPart, ListedContainer, ListedExecutor, ListedFramework, ListedTask, Listing, Run,
-    Stage,
+    AgentListing, ContainerPart, ExecutorRunIds, ListedContainer, ListedExecutor, ListedFramework,
+    ListedTask, ListedTaskStage,
 };
 pub use logs::{LogBound, LogBounds};
-use master_session::Session;
+use master_session::MasterSession;
 use metering::Metering;
-pub use metering::{Point, Reading};
+pub use metering::{UsagePoint, UsageReading};
 pub use nested::{
-    Done, Harshness, NestedEnd, NestedId, NestedOrder, NestedState, NestedView, Nesting,
+    NestedCommand, NestedCommandResult, NestedEnd, NestedId, NestedKillMode, NestedState,
+    NestedView, Nesting,
 };
-use oversubscription::Estimator;
+use oversubscription::OversubscriptionEstimator;
 pub use oversubscription::{CpuSample, CpuTarget, Oversubscription};
-use random::Random;
-pub use recover::Shrunk;
-pub use sandbox::{ContainerId, Owner, SandboxId};
+use random::AgentRandom;
+pub use recover::ResourcesShrunkError;
+pub use sandbox::{ContainerId, SandboxId, SandboxOwner};
 pub use standalone::STANDALONE;
-use task::{Host, Task};
+use task::{AgentTask, TaskHost};
 
 /// How long an agent that shuts down permanently waits for frameworks to acknowledge status
 /// updates, so that it can send the remaining ones.
-const TELLING_MAX: Duration = Duration::from_secs(2);
+const UPDATE_FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
-type Step = Effects<Record, Effect>;
-type Key = (FrameworkId, TaskId);
+type AgentStep = Effects<Record, AgentEffect>;
+type AgentTaskKey = (FrameworkId, TaskId);
 
 /// The whole state of one agent.
 #[derive(Debug)]
-pub struct Core {
-    settings: Settings,
-    random: Random,
+pub struct AgentCore {
+    settings: AgentCoreSettings,
+    random: AgentRandom,
     agent: Option<AgentId>,
-    session: Session,
-    tasks: BTreeMap<Key, Task>,
-    containers: BTreeMap<ContainerId, Key>,
+    session: MasterSession,
+    tasks: BTreeMap<AgentTaskKey, AgentTask>,
+    containers: BTreeMap<ContainerId, AgentTaskKey>,
     /// Each task's next deadline, so that a step costs the same with ten tasks as with ten
     /// thousand.
-    deadlines: BTreeSet<(Timestamp, Key)>,
-    frameworks: BTreeMap<FrameworkId, Framework>,
-    executors: BTreeMap<ExecutorKey, Executor>,
-    executor_containers: BTreeMap<ContainerId, ExecutorKey>,
+    deadlines: BTreeSet<(Timestamp, AgentTaskKey)>,
+    frameworks: BTreeMap<FrameworkId, AgentFramework>,
+    executors: BTreeMap<AgentExecutorKey, AgentExecutor>,
+    executor_containers: BTreeMap<ContainerId, AgentExecutorKey>,
     /// Streams that custom executors have open.
-    executor_streams: BTreeMap<u64, ExecutorKey>,
-    executor_deadlines: BTreeSet<(Timestamp, ExecutorKey)>,
+    executor_streams: BTreeMap<u64, AgentExecutorKey>,
+    executor_deadlines: BTreeSet<(Timestamp, AgentExecutorKey)>,
     /// Groups with lifecycles in which a task has changed during this step.
     changed_groups: BTreeSet<lifecycle::GroupKey>,
-    nested: nested::Books,
+    nested: nested::NestedContainers,
     metering: Metering,
     free: Resources,
     /// `None` unless this agent oversubscribes.
-    estimator: Option<Estimator>,
+    estimator: Option<OversubscriptionEstimator>,
     /// The sandboxes of terminated tasks, by deletion time.
     collect_at: BTreeMap<(Timestamp, SandboxId), AgentId>,
     /// How much earlier sandboxes are deleted because of disk usage.
     collect_early: Duration,
-    stopping: Stopping,
-    watch: departure::Watch,
+    stopping: ShutdownPhase,
+    departure_state: departure::DepartureState,
     /// The master's explanation, once an operator has marked this agent as gone.
     removal: Option<String>,
-    counts: Counts,
-    history: History,
+    counts: AgentCounters,
+    history: CompletedHistory,
     started: Timestamp,
 }
 
 /// A framework with tasks or executors here.
 #[derive(Debug)]
-struct Framework {
+struct AgentFramework {
     info: mesos::FrameworkInfo,
     /// The number of its tasks and executors.
     n_users: usize,
 }
 
-impl Framework {
-    fn can(&self, wanted: mesos::framework_info::capability::Type) -> bool {
-        launch::can(&self.info, wanted)
+impl AgentFramework {
+    fn has_capability(&self, wanted: mesos::framework_info::capability::Type) -> bool {
+        launch::has_capability(&self.info, wanted)
     }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Stopping {
+enum ShutdownPhase {
     No,
     /// Killing tasks.
-    Ending,
+    KillingTasks,
     /// Nothing runs any more, but some terminal updates are unsent, because each task's updates are
     /// sent one at a time.
-    Telling {
+    FlushingUpdates {
         /// The deadline for sending them.
         until: Timestamp,
     },
     Done,
 }
 
-impl Core {
+impl AgentCore {
     /// An agent without tasks. `agent` is the id of an earlier run.
-    fn new(settings: Settings, agent: Option<AgentId>, seed: u64, now: Timestamp) -> Self {
+    fn new(settings: AgentCoreSettings, agent: Option<AgentId>, seed: u64, now: Timestamp) -> Self {
         // Use a separate generator, because the main one's numbers must not be disclosed.
-        let process = Random::new(!seed).next_u64();
-        let random = Random::new(seed);
-        let session = Session::new(now, process);
+        let process = AgentRandom::new(!seed).next_u64();
+        let random = AgentRandom::new(seed);
+        let session = MasterSession::new(now, process);
         Self {
             free: settings.capacity(),
             estimator: settings
                 .oversubscription
-                .map(|o| Estimator::new(o.evict_after)),
+                .map(|o| OversubscriptionEstimator::new(o.evict_after)),
             settings,
             random,
             agent,
@@ -206,22 +207,22 @@ impl Core {
             executor_streams: BTreeMap::new(),
             executor_deadlines: BTreeSet::new(),
             changed_groups: BTreeSet::new(),
-            nested: nested::Books::default(),
+            nested: nested::NestedContainers::default(),
             metering: Metering::new(process),
             collect_at: BTreeMap::new(),
             collect_early: Duration::ZERO,
-            stopping: Stopping::No,
-            watch: departure::Watch::default(),
+            stopping: ShutdownPhase::No,
+            departure_state: departure::DepartureState::default(),
             removal: None,
-            counts: Counts::default(),
-            history: History::default(),
+            counts: AgentCounters::default(),
+            history: CompletedHistory::default(),
             started: now,
         }
     }
 
-    /// The next time at which [`Input::Tick`] has an effect.
+    /// The next time at which [`AgentInput::Tick`] has an effect.
     pub fn next_deadline(&self) -> Option<Timestamp> {
-        if self.stopping == Stopping::Done {
+        if self.stopping == ShutdownPhase::Done {
             return None;
         }
         self.deadlines
@@ -235,8 +236,8 @@ impl Core {
                     .filter(|_| self.removal.is_none()),
             )
             .chain(match self.stopping {
-                Stopping::Telling { until } => Some(until),
-                Stopping::No | Stopping::Ending | Stopping::Done => None,
+                ShutdownPhase::FlushingUpdates { until } => Some(until),
+                ShutdownPhase::No | ShutdownPhase::KillingTasks | ShutdownPhase::Done => None,
             })
             .chain(self.next_collection())
             .chain(self.next_departure().map(|(at, _)| at))
@@ -244,27 +245,27 @@ impl Core {
     }
 
     /// A summary of the agent's state.
-    pub fn overview(&self) -> Overview {
+    pub fn overview(&self) -> AgentOverview {
         let count =
-            |wanted: fn(&Task) -> bool| self.framework_tasks().filter(|t| wanted(t)).count();
+            |wanted: fn(&AgentTask) -> bool| self.framework_tasks().filter(|t| wanted(t)).count();
         let executors = self.executors.values();
         let idle = executors.filter(|e| e.kind.is_custom() && e.tasks.is_empty());
-        Overview {
+        AgentOverview {
             idle_executors: idle.clone().count(),
             held_idle: idle.fold(Resources::EMPTY, |sum, e| sum.plus(&e.resources)),
             agent: self.agent.clone(),
             registered: self.session.registered(),
-            tasks_starting: count(Task::is_starting),
+            tasks_starting: count(AgentTask::is_starting),
             tasks_staging: count(|t| t.is_starting() && t.state() == mesos::TaskState::TaskStaging),
-            tasks_running: count(Task::is_running),
+            tasks_running: count(AgentTask::is_running),
             containers_with_image: self.n_containers_with_image(),
-            tasks_killing: count(Task::is_killing),
-            tasks_recovering: count(Task::is_recovering),
+            tasks_killing: count(AgentTask::is_killing),
+            tasks_recovering: count(AgentTask::is_recovering),
             executors: self.executors.len(),
             executor_states: self.executor_states(),
             frameworks: self.frameworks.len() - usize::from(self.has_standalone()),
             sandbox_age_max: self.settings.gc_delay.saturating_sub(self.collect_early),
-            updates_pending: self.framework_tasks().map(Task::n_pending).sum(),
+            updates_pending: self.framework_tasks().map(AgentTask::n_pending).sum(),
             sandboxes_kept: self.collect_at.len(),
             total: self.settings.resources.clone(),
             free: self
@@ -306,8 +307,8 @@ impl Core {
     /// The custom executor of a task, as long as the task is known here.
     pub fn custom_executor_of(&self, framework: &FrameworkId, task: &TaskId) -> Option<ExecutorId> {
         match self.tasks.get(&(framework.clone(), task.clone()))?.host() {
-            Host::Executor(hosted) => Some(hosted.executor.clone()),
-            Host::Alone | Host::Group { .. } => None,
+            TaskHost::Executor(hosted) => Some(hosted.executor.clone()),
+            TaskHost::Alone | TaskHost::Group { .. } => None,
         }
     }
 
@@ -316,8 +317,8 @@ impl Core {
         self.containers.get(container).cloned()
     }
 
-    fn act_on_time(&mut self, now: Timestamp, step: &mut Step) {
-        if self.stopping != Stopping::Done
+    fn act_on_time(&mut self, now: Timestamp, step: &mut AgentStep) {
+        if self.stopping != ShutdownPhase::Done
             && self.removal.is_none()
             && let Some(effect) = self
                 .session
@@ -343,14 +344,14 @@ impl Core {
         self.consider_departure(now, step);
         let empty =
             self.containers.is_empty() && self.executors.is_empty() && !self.nested.any_live();
-        if self.stopping == Stopping::Ending && empty {
-            let until = now + self.last_wait();
-            self.stopping = Stopping::Telling { until };
+        if self.stopping == ShutdownPhase::KillingTasks && empty {
+            let until = now + self.flush_timeout();
+            self.stopping = ShutdownPhase::FlushingUpdates { until };
         }
-        if let Stopping::Telling { until } = self.stopping
+        if let ShutdownPhase::FlushingUpdates { until } = self.stopping
             && (until <= now || online.is_none() || !self.awaits_frameworks())
         {
-            self.stopping = Stopping::Done;
+            self.stopping = ShutdownPhase::Done;
             self.flush_usage(now, step);
             if let Some(session) = online {
                 send(
@@ -365,19 +366,19 @@ impl Core {
                 self.agent = None;
                 step.persist.push(self.agent_record());
             }
-            step.then.push(Effect::Stopped);
+            step.then.push(AgentEffect::Stopped);
         }
     }
 
     /// Counts one more task or executor of a framework.
-    fn use_framework(&mut self, id: &FrameworkId) {
+    fn retain_framework(&mut self, id: &FrameworkId) {
         if let Some(framework) = self.frameworks.get_mut(id) {
             framework.n_users += 1;
         }
     }
 
     /// Counts one task or executor less, and forgets the framework with its last one.
-    fn unuse_framework(&mut self, id: &FrameworkId) {
+    fn release_framework(&mut self, id: &FrameworkId) {
         if let Some(framework) = self.frameworks.get_mut(id) {
             framework.n_users = framework.n_users.saturating_sub(1);
             if framework.n_users == 0 {
@@ -386,12 +387,17 @@ impl Core {
         }
     }
 
-    fn know_framework(&mut self, id: &FrameworkId, info: &mesos::FrameworkInfo, step: &mut Step) {
+    fn remember_framework(
+        &mut self,
+        id: &FrameworkId,
+        info: &mesos::FrameworkInfo,
+        step: &mut AgentStep,
+    ) {
         let known = self.frameworks.get(id);
         if known.is_some_and(|known| known.info == *info) {
             return;
         }
-        let known = Framework {
+        let known = AgentFramework {
             info: info.clone(),
             n_users: known.map_or(0, |known| known.n_users),
         };
@@ -399,21 +405,21 @@ impl Core {
         self.frameworks.insert(id.clone(), known);
     }
 
-    fn on_stop(&mut self, now: Timestamp, step: &mut Step) {
-        if self.stopping == Stopping::No {
-            self.stopping = Stopping::Ending;
+    fn on_stop(&mut self, now: Timestamp, step: &mut AgentStep) {
+        if self.stopping == ShutdownPhase::No {
+            self.stopping = ShutdownPhase::KillingTasks;
             for task in self.tasks.values_mut() {
-                task.end_with_agent(&mut step.then);
+                task.kill_with_agent(&mut step.then);
             }
-            self.end_executors_with_agent(now, step);
+            self.kill_executors_with_agent(now, step);
             self.settle_all(now, step);
         }
     }
 }
 
-fn send(step: &mut Step, session: u64, message: allot::agent_message::Message) {
+fn send(step: &mut AgentStep, session: u64, message: allot::agent_message::Message) {
     let message = Box::new(allot::AgentMessage {
         message: Some(message),
     });
-    step.then.push(Effect::Send { session, message });
+    step.then.push(AgentEffect::Send { session, message });
 }

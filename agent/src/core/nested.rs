@@ -13,12 +13,12 @@ use std::collections::{BTreeMap, VecDeque};
 use allotment_proto::{allot, mesos};
 
 use super::checkpoint::CheckpointRecordError;
-use super::exec::{Command, NoEntry};
+use super::exec::{ExecCommand, ExecError};
 use super::executors::wait_status;
 use super::image::SANDBOX;
-use super::launch::Launch;
+use super::launch::ContainerLaunch;
 use super::sandbox::ContainerId;
-use super::{Core, Effect, Outcome, Record, Step};
+use super::{AgentCore, AgentEffect, AgentStep, ContainerOutcome, Record};
 
 /// How many nested containers may run in one container.
 const RUNNING_MAX: usize = 256;
@@ -54,13 +54,13 @@ pub struct Nesting {
 
 impl Nesting {
     /// Its sandbox, relative to that of its top-level ancestor.
-    pub fn folder(&self) -> String {
-        let folders: Vec<String> = self
+    pub fn directory(&self) -> String {
+        let directories: Vec<String> = self
             .path
             .iter()
             .map(|name| format!("containers/{name}"))
             .collect();
-        folders.join("/")
+        directories.join("/")
     }
 }
 
@@ -83,7 +83,7 @@ pub struct NestedEnd {
     /// The reason, unless its program exited by itself.
     pub message: Option<String>,
     /// Whether it failed to start.
-    pub refused: bool,
+    pub failed_to_start: bool,
 }
 
 /// The location and state of a nested container.
@@ -99,29 +99,29 @@ pub struct NestedView {
 
 /// A command for a nested or standalone container.
 #[derive(Debug)]
-pub enum NestedOrder {
+pub enum NestedCommand {
     /// Launch it with this program.
-    Launch(Box<Command>),
+    Launch(Box<ExecCommand>),
     /// Launch it without a parent. The task's id is the container's name.
     LaunchStandalone(Box<mesos::TaskInfo>),
     /// Kill it.
-    End(Harshness),
+    Kill(NestedKillMode),
     /// Remove it after it has terminated.
     Remove,
 }
 
 /// The result of a command for a nested container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Done {
+pub enum NestedCommandResult {
     /// The command is being carried out.
-    Now,
+    Accepted,
     /// Nothing was done, because a container of this name exists or has already terminated.
-    Already,
+    AlreadyDone,
 }
 
 /// How to kill a nested container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Harshness {
+pub enum NestedKillMode {
     /// Send SIGTERM to all its processes.
     Terminate,
     /// Send SIGKILL.
@@ -130,7 +130,7 @@ pub enum Harshness {
 
 /// One nested container.
 #[derive(Debug, Clone)]
-pub(super) struct Entry {
+pub(super) struct NestedContainer {
     pub(super) nesting: Nesting,
     /// Its top-level ancestor.
     pub(super) root: ContainerId,
@@ -143,14 +143,14 @@ pub(super) struct Entry {
 
 /// The agent's nested containers.
 #[derive(Debug, Default)]
-pub(super) struct Books {
+pub(super) struct NestedContainers {
     /// The containers, by the ids that the agent generated.
-    entries: BTreeMap<ContainerId, Entry>,
+    entries: BTreeMap<ContainerId, NestedContainer>,
     by_name: BTreeMap<(ContainerId, String), ContainerId>,
     ended: VecDeque<ContainerId>,
 }
 
-impl Entry {
+impl NestedContainer {
     fn name(&self) -> String {
         self.nesting.path.last().cloned().unwrap_or_default()
     }
@@ -183,11 +183,11 @@ impl Entry {
     }
 
     /// Applies the exit that an earlier run checkpointed.
-    pub(super) fn has_ended(&mut self, ended: allot::NestedEnded) {
+    pub(super) fn apply_exit(&mut self, ended: allot::NestedEnded) {
         self.state = NestedState::Ended(NestedEnd {
             status: ended.status,
             message: ended.message,
-            refused: ended.refused.unwrap_or(false),
+            failed_to_start: ended.refused.unwrap_or(false),
         });
     }
 
@@ -203,18 +203,20 @@ impl Entry {
 }
 
 impl NestedEnd {
-    fn of(outcome: Outcome) -> Option<Self> {
+    fn of(outcome: ContainerOutcome) -> Option<Self> {
         let status = wait_status(&outcome);
-        let (message, refused) = match outcome {
-            Outcome::Exited { .. } => (None, false),
-            Outcome::NotStarted { message, .. } => (Some(message), true),
-            Outcome::Lost { message } | Outcome::Restarted { message } => (Some(message), false),
-            Outcome::NeverBegun => return None,
+        let (message, failed_to_start) = match outcome {
+            ContainerOutcome::Exited { .. } => (None, false),
+            ContainerOutcome::NotStarted { message, .. } => (Some(message), true),
+            ContainerOutcome::Lost { message } | ContainerOutcome::Restarted { message } => {
+                (Some(message), false)
+            }
+            ContainerOutcome::NeverStarted => return None,
         };
         Some(Self {
             status,
             message,
-            refused,
+            failed_to_start,
         })
     }
 
@@ -223,27 +225,27 @@ impl NestedEnd {
             container_id: container.as_str().to_owned(),
             status: self.status,
             message: self.message.clone(),
-            refused: self.refused.then_some(true),
+            refused: self.failed_to_start.then_some(true),
         })
     }
 }
 
-impl Books {
-    pub(super) fn get(&self, container: &ContainerId) -> Option<&Entry> {
+impl NestedContainers {
+    pub(super) fn get(&self, container: &ContainerId) -> Option<&NestedContainer> {
         self.entries.get(container)
     }
 
     /// The nested containers that are running or starting.
-    pub(super) fn live(&self) -> impl Iterator<Item = (&ContainerId, &Entry)> {
+    pub(super) fn live(&self) -> impl Iterator<Item = (&ContainerId, &NestedContainer)> {
         self.entries.iter().filter(|(_, entry)| entry.is_live())
     }
 
     /// Whether any nested container is running or starting.
     pub(super) fn any_live(&self) -> bool {
-        self.entries.values().any(Entry::is_live)
+        self.entries.values().any(NestedContainer::is_live)
     }
 
-    fn insert(&mut self, container: ContainerId, entry: Entry) {
+    fn insert(&mut self, container: ContainerId, entry: NestedContainer) {
         let name = (entry.nesting.parent.clone(), entry.name());
         if !entry.is_live() {
             self.ended.push_back(container.clone());
@@ -252,7 +254,7 @@ impl Books {
         self.entries.insert(container, entry);
     }
 
-    fn forget(&mut self, container: &ContainerId, step: &mut Step) {
+    fn forget(&mut self, container: &ContainerId, step: &mut AgentStep) {
         let Some(entry) = self.entries.remove(container) else {
             return;
         };
@@ -285,7 +287,7 @@ impl Books {
     }
 }
 
-impl Core {
+impl AgentCore {
     /// The location and state of a nested container.
     pub fn nested(&self, id: &NestedId) -> Option<NestedView> {
         if id.is_standalone() {
@@ -322,44 +324,48 @@ impl Core {
     /// Plans the launch of `command` in the container with these ids, innermost first.
     ///
     /// # Errors
-    /// [`NoEntry`].
-    pub fn entrance_below(&self, ids: &[String], command: Command) -> Result<Launch, NoEntry> {
-        let container = self.container_of(ids).ok_or_else(|| NoEntry::Unknown {
+    /// [`ExecError`].
+    pub fn plan_exec_by_ids(
+        &self,
+        ids: &[String],
+        command: ExecCommand,
+    ) -> Result<ContainerLaunch, ExecError> {
+        let container = self.container_of(ids).ok_or_else(|| ExecError::Unknown {
             what: format!("container {}", ids.join(" in ")),
         })?;
-        self.entrance_of(&container, command)
+        self.plan_exec_in_container(&container, command)
     }
 
     /// Plans the launch of `command` in a nested container, which has the isolation of its
     /// top-level ancestor.
-    pub(super) fn entrance_nested(
+    pub(super) fn plan_exec_in_nested(
         &self,
         container: &ContainerId,
-        command: Command,
-    ) -> Option<Result<Launch, NoEntry>> {
+        command: ExecCommand,
+    ) -> Option<Result<ContainerLaunch, ExecError>> {
         let entry = self.nested.get(container)?;
         if entry.state != NestedState::Running {
             let what = format!("container {}", entry.name());
-            return Some(Err(NoEntry::Unknown { what }));
+            return Some(Err(ExecError::Unknown { what }));
         }
-        let launch = self.entrance_of(&entry.root, command);
+        let launch = self.plan_exec_in_container(&entry.root, command);
         Some(launch.map(|mut launch| {
             launch.container = container.clone();
             launch.nested = Some(entry.nesting.clone());
-            self.in_own_sandbox(&mut launch, &entry.sandbox);
+            self.set_nested_sandbox(&mut launch, &entry.sandbox);
             launch
         }))
     }
 
     /// Points the sandbox variables of a nested container's program to its own sandbox.
-    fn in_own_sandbox(&self, launch: &mut Launch, sandbox: &str) {
+    fn set_nested_sandbox(&self, launch: &mut ContainerLaunch, sandbox: &str) {
         let Some(nesting) = &launch.nested else {
             return;
         };
-        let folder = nesting.folder();
+        let dir = nesting.directory();
         let directory = match &launch.image {
-            Some(_) => format!("{SANDBOX}/{folder}"),
-            None => format!("{}/{sandbox}/{folder}", self.settings.work_dir),
+            Some(_) => format!("{SANDBOX}/{dir}"),
+            None => format!("{}/{sandbox}/{dir}", self.settings.work_dir),
         };
         for (name, value) in &mut launch.environment {
             if matches!(name.as_str(), "MESOS_SANDBOX" | "MESOS_DIRECTORY") {
@@ -371,22 +377,24 @@ impl Core {
     pub(super) fn launch_nested(
         &mut self,
         id: &NestedId,
-        command: Command,
-        step: &mut Step,
-    ) -> Result<Done, NoEntry> {
-        if let Some(there) = self.find_nested(id) {
-            match self.nested.get(&there).map(|entry| &entry.state) {
-                Some(NestedState::Ended(end)) if end.refused => self.nested.forget(&there, step),
-                _ => return Ok(Done::Already),
+        command: ExecCommand,
+        step: &mut AgentStep,
+    ) -> Result<NestedCommandResult, ExecError> {
+        if let Some(existing) = self.find_nested(id) {
+            match self.nested.get(&existing).map(|entry| &entry.state) {
+                Some(NestedState::Ended(end)) if end.failed_to_start => {
+                    self.nested.forget(&existing, step)
+                }
+                _ => return Ok(NestedCommandResult::AlreadyDone),
             }
         }
-        let mut launch = self.entrance_below(&id.parents, command)?;
+        let mut launch = self.plan_exec_by_ids(&id.parents, command)?;
         let parent = launch.container.clone();
         let mut path = launch.nested.take().map_or_else(Vec::new, |n| n.path);
         path.push(id.name.clone());
         let n_live = self.nested.live_in(&parent).count();
         if n_live >= RUNNING_MAX || path.len() > DEPTH_MAX {
-            return Err(NoEntry::Crowded {
+            return Err(ExecError::TooManyNested {
                 container: parent,
                 n_live,
                 running_max: RUNNING_MAX,
@@ -394,9 +402,9 @@ impl Core {
             });
         }
         let container = ContainerId::from_random(&mut self.random);
-        let sandbox = launch.sandbox.folder(&launch.agent);
+        let sandbox = launch.sandbox.directory(&launch.agent);
         let nesting = Nesting { parent, path };
-        let entry = Entry {
+        let entry = NestedContainer {
             root: launch.top_container().clone(),
             sandbox: sandbox.clone(),
             nesting: nesting.clone(),
@@ -405,53 +413,53 @@ impl Core {
         };
         launch.container = container.clone();
         launch.nested = Some(nesting);
-        self.in_own_sandbox(&mut launch, &sandbox);
+        self.set_nested_sandbox(&mut launch, &sandbox);
         // These belong to the top-level container, which already has them.
         launch.uris.clear();
         launch.volumes.clear();
         step.persist.push(entry.record(&container));
         self.nested.insert(container, entry);
-        step.then.push(Effect::Start(Box::new(launch)));
-        Ok(Done::Now)
+        step.then.push(AgentEffect::Start(Box::new(launch)));
+        Ok(NestedCommandResult::Accepted)
     }
 
-    fn known_nested(&self, id: &NestedId) -> Result<(ContainerId, &Entry), NoEntry> {
+    fn known_nested(&self, id: &NestedId) -> Result<(ContainerId, &NestedContainer), ExecError> {
         let container = self.find_nested(id);
         let known = container.and_then(|id| Some((id.clone(), self.nested.get(&id)?)));
-        known.ok_or_else(|| NoEntry::Unknown {
+        known.ok_or_else(|| ExecError::Unknown {
             what: format!("container {}", id.name),
         })
     }
 
-    pub(super) fn end_nested(
+    pub(super) fn kill_nested(
         &self,
         id: &NestedId,
-        how: Harshness,
-        step: &mut Step,
-    ) -> Result<Done, NoEntry> {
+        mode: NestedKillMode,
+        step: &mut AgentStep,
+    ) -> Result<NestedCommandResult, ExecError> {
         let (container, entry) = self.known_nested(id)?;
         if !entry.is_live() {
-            return Ok(Done::Already);
+            return Ok(NestedCommandResult::AlreadyDone);
         }
-        step.then.push(match how {
-            Harshness::Terminate => Effect::Terminate(container),
-            Harshness::Destroy => Effect::Destroy(container),
+        step.then.push(match mode {
+            NestedKillMode::Terminate => AgentEffect::Terminate(container),
+            NestedKillMode::Destroy => AgentEffect::Destroy(container),
         });
-        Ok(Done::Now)
+        Ok(NestedCommandResult::Accepted)
     }
 
     pub(super) fn remove_nested(
         &mut self,
         id: &NestedId,
-        step: &mut Step,
-    ) -> Result<Done, NoEntry> {
+        step: &mut AgentStep,
+    ) -> Result<NestedCommandResult, ExecError> {
         let (container, entry) = self.known_nested(id)?;
         if entry.is_live() {
             let name = id.name.clone();
-            return Err(NoEntry::StillRuns { name });
+            return Err(ExecError::StillRunning { name });
         }
         self.nested.forget(&container, step);
-        Ok(Done::Now)
+        Ok(NestedCommandResult::Accepted)
     }
 
     /// Handles the start of a container's program. Returns false if the container is not nested.
@@ -470,16 +478,16 @@ impl Core {
     pub(super) fn on_nested_ended(
         &mut self,
         container: &ContainerId,
-        outcome: &Outcome,
-        step: &mut Step,
+        outcome: &ContainerOutcome,
+        step: &mut AgentStep,
     ) -> bool {
         let Some(entry) = self.nested.entries.get_mut(container) else {
             return false;
         };
-        step.then.push(Effect::Release(container.clone()));
+        step.then.push(AgentEffect::Release(container.clone()));
         let end = NestedEnd::of(outcome.clone());
-        if end.as_ref().is_none_or(|end| end.refused) {
-            step.then.push(Effect::RemoveNestedSandbox {
+        if end.as_ref().is_none_or(|end| end.failed_to_start) {
+            step.then.push(AgentEffect::RemoveNestedSandbox {
                 sandbox: entry.sandbox.clone(),
                 nesting: entry.nesting.clone(),
             });
@@ -499,22 +507,22 @@ impl Core {
         {
             self.nested.forget(&oldest, step);
         }
-        self.end_nested_in(container, step);
+        self.kill_nested_in(container, step);
         true
     }
 
     /// Kills the children of a container that has terminated.
-    pub(super) fn end_nested_in(&self, parent: &ContainerId, step: &mut Step) {
+    pub(super) fn kill_nested_in(&self, parent: &ContainerId, step: &mut AgentStep) {
         let children = self.nested.live_in(parent).cloned();
-        step.then.extend(children.map(Effect::Destroy));
+        step.then.extend(children.map(AgentEffect::Destroy));
     }
 
     /// Recovers the nested containers of an earlier run, and kills those whose parent has
     /// terminated meanwhile.
-    pub(super) fn take_up_nested(
+    pub(super) fn recover_nested(
         &mut self,
-        entries: BTreeMap<ContainerId, Entry>,
-        step: &mut Step,
+        entries: BTreeMap<ContainerId, NestedContainer>,
+        step: &mut AgentStep,
     ) {
         for (container, entry) in entries {
             self.nested.insert(container, entry);
@@ -523,15 +531,18 @@ impl Core {
             let parent = &entry.nesting.parent;
             let is_there = self.containers.contains_key(parent)
                 || self.executor_containers.contains_key(parent)
-                || self.nested.get(parent).is_some_and(Entry::is_live);
+                || self
+                    .nested
+                    .get(parent)
+                    .is_some_and(NestedContainer::is_live);
             entry.is_live() && !is_there
         });
-        let orphans = orphans.map(|(container, _)| Effect::Destroy(container.clone()));
+        let orphans = orphans.map(|(container, _)| AgentEffect::Destroy(container.clone()));
         step.then.extend(orphans);
     }
 
     /// Forgets all nested containers, because they were killed with an earlier run.
-    pub(super) fn lose_nested(&mut self, step: &mut Step) {
+    pub(super) fn lose_nested(&mut self, step: &mut AgentStep) {
         let all: Vec<ContainerId> = self.nested.entries.keys().cloned().collect();
         for container in all {
             self.nested.forget(&container, step);

@@ -4,8 +4,8 @@ mod error;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use allotment_images::run_options::Publish;
-use allotment_network::{Dns, Network as Kind, PortMapping, Protocol, Scope};
+use allotment_images::run_options::PublishOption;
+use allotment_network::{Dns, HostPortMapping, NetworkScope, Protocol, RequestedNetwork as Kind};
 use allotment_proto::mesos;
 use allotment_proto::mesos::container_info::docker_info;
 use allotment_proto::network::{CLOSED, SEARCH};
@@ -21,11 +21,11 @@ const SEARCH_DOMAINS_MAX: usize = 128;
 
 /// The network of a container.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Network {
+pub struct ContainerNetworkSpec {
     /// The kind of network; `None`: the host's.
     pub own: Option<Kind>,
     /// The host ports that are forwarded to it.
-    pub ports: Vec<PortMapping>,
+    pub ports: Vec<HostPortMapping>,
     /// Its host name; `None`: the host's, or a short generated one if it has its own network.
     pub hostname: Option<String>,
     /// The domain of its host name, for `/etc/hosts`.
@@ -39,14 +39,14 @@ pub struct Network {
     /// The labels that are passed to network plugins.
     pub labels: BTreeMap<String, String>,
     /// Its search domains, and the team to which it is closed.
-    pub scope: Scope,
+    pub scope: NetworkScope,
     /// It uses the cluster's DNS server, where the agent has one.
     pub resolves_names: bool,
     /// The container of the default executor whose network this is, for all of its tasks.
     pub of_executor: Option<super::ContainerId>,
 }
 
-impl Network {
+impl ContainerNetworkSpec {
     /// Reads a container's network settings. `options` are its Docker parameters.
     ///
     /// # Errors
@@ -114,7 +114,7 @@ impl Network {
         Ok(Self {
             own,
             of_executor: None,
-            scope: Scope::default(),
+            scope: NetworkScope::default(),
             resolves_names: false,
             ports,
             hostname,
@@ -199,7 +199,7 @@ impl Network {
     /// # Errors
     /// A port that it does not hold, as a clause that follows "asks for".
     pub(super) fn check_ports(&self, held: &Ranges) -> Result<(), NetworkRequestError> {
-        let is_foreign = |port: &&PortMapping| {
+        let is_foreign = |port: &&HostPortMapping| {
             let port = u64::from(port.host_port);
             !held.contains(&Ranges::new([(port, port)]))
         };
@@ -227,7 +227,7 @@ fn port(
     host: u32,
     inside: u32,
     protocol: Option<&str>,
-) -> Result<PortMapping, NetworkRequestError> {
+) -> Result<HostPortMapping, NetworkRequestError> {
     let number = |port: u32| match u16::try_from(port) {
         Ok(port) if port > 0 => Ok(port),
         _ => Err(NetworkRequestError::InvalidPort { port }),
@@ -241,7 +241,7 @@ fn port(
             });
         }
     };
-    Ok(PortMapping {
+    Ok(HostPortMapping {
         host_port: number(host)?,
         container_port: number(inside)?,
         protocol,
@@ -249,18 +249,18 @@ fn port(
     })
 }
 
-fn matches(publish: &Publish, port: &PortMapping) -> bool {
+fn matches(publish: &PublishOption, port: &HostPortMapping) -> bool {
     let is_udp = port.protocol == Protocol::Udp;
-    publish.names((port.host_port, port.container_port), is_udp)
+    publish.applies_to((port.host_port, port.container_port), is_udp)
 }
 
 /// `ports`, each restricted to the host addresses that the `publish` parameters give it.
 /// Parameters that name a mapping's host port take precedence over those that name none.
 fn restricted(
-    ports: &[PortMapping],
-    parameters: &[Publish],
-) -> Result<Vec<PortMapping>, NetworkRequestError> {
-    let is_unmatched = |publish: &&Publish| !ports.iter().any(|port| matches(publish, port));
+    ports: &[HostPortMapping],
+    parameters: &[PublishOption],
+) -> Result<Vec<HostPortMapping>, NetworkRequestError> {
+    let is_unmatched = |publish: &&PublishOption| !ports.iter().any(|port| matches(publish, port));
     if let Some(publish) = parameters.iter().find(is_unmatched) {
         return Err(NetworkRequestError::UnmatchedPublish {
             publish: publish.clone(),
@@ -281,7 +281,7 @@ fn restricted(
         all.extend(
             addresses
                 .into_iter()
-                .map(|host_ip| PortMapping { host_ip, ..*port }),
+                .map(|host_ip| HostPortMapping { host_ip, ..*port }),
         );
     }
     Ok(all)
@@ -291,9 +291,9 @@ fn restricted(
 mod tests {
     use super::*;
 
-    fn of(container: mesos::ContainerInfo) -> anyhow::Result<Network> {
+    fn of(container: mesos::ContainerInfo) -> anyhow::Result<ContainerNetworkSpec> {
         let options = crate::core::docker::options(&container)?;
-        Ok(Network::of(&container, &options)?)
+        Ok(ContainerNetworkSpec::of(&container, &options)?)
     }
 
     fn docker(network: docker_info::Network) -> mesos::ContainerInfo {
@@ -350,7 +350,7 @@ mod tests {
                 labels: Some(mesos::Labels { labels }),
                 ..Default::default()
             };
-            let mut network = Network::default();
+            let mut network = ContainerNetworkSpec::default();
             network.join_cluster(&task, "shop/prod").map(|()| network)
         };
         let searching = joined(SEARCH, "Shop.f.allot, f.allot").unwrap();

@@ -11,13 +11,13 @@ use std::time::Duration;
 
 use allotment_proto::mesos::task_status::Reason;
 use allotment_proto::{allot, mesos};
-use allotment_types::{Fixed, Name, Resources, TaskId, Timestamp};
+use allotment_types::{Fixed, ResourceName, Resources, TaskId, Timestamp};
 
-use super::executor::Kind;
-use super::launch::Refusal;
-use super::task::Why;
-use super::{ContainerId, Core, Effect, Settings, Step, send};
-pub(super) use estimator::Estimator;
+use super::executor::AgentExecutorKind;
+use super::launch::LaunchRejection;
+use super::task::TaskKillReason;
+use super::{AgentCore, AgentCoreSettings, AgentEffect, AgentStep, ContainerId, send};
+pub(super) use estimator::OversubscriptionEstimator;
 
 /// The status message of an evicted task.
 pub(super) const EVICTED: &str = "Evicted because its revocable cpus are no longer available; run it again, or use ordinary cpus";
@@ -61,7 +61,7 @@ pub struct CpuSample {
     pub runnable: bool,
 }
 
-impl Settings {
+impl AgentCoreSettings {
     /// The most that tasks may hold. Revocable cores are admitted up to the largest possible
     /// estimate, so that a launch does not fail when it crosses a smaller estimate in flight.
     pub(super) fn capacity(&self) -> Resources {
@@ -76,7 +76,7 @@ impl Settings {
 pub(super) fn requests_revocable_cpus(resources: &[mesos::Resource]) -> bool {
     resources.iter().any(|resource| {
         resource.revocable.is_some()
-            && resource.name == Name::CPUS.as_str()
+            && resource.name == ResourceName::CPUS.as_str()
             && resource
                 .scalar
                 .as_ref()
@@ -89,27 +89,27 @@ pub(super) fn check_same_priority(
     executor: &mesos::ExecutorInfo,
     task: &TaskId,
     resources: &Resources,
-) -> Result<(), Refusal> {
+) -> Result<(), LaunchRejection> {
     let revocable = requests_revocable_cpus(&executor.resources);
     if resources.cpus().is_zero() || resources.has_revocable_cpus() == revocable {
         return Ok(());
     }
-    Err(Refusal::invalid(format!(
+    Err(LaunchRejection::invalid(format!(
         "task {task} and executor {} share a container, but only one of them has revocable cpus; \
          give revocable cpus to both or to neither",
         executor.executor_id.value
     )))
 }
 
-impl Core {
-    /// The containers to measure for the next [`super::Input::CpuSampled`].
+impl AgentCore {
+    /// The containers to measure for the next [`super::AgentInput::CpuSampled`].
     pub fn cpu_targets(&self) -> Vec<CpuTarget> {
         let tasks = self.tasks.values().filter(|task| task.is_running());
         let tasks =
             tasks.filter_map(|task| Some((task.container(), task.pid()?, task.resources())));
         let executors = self.executors.values().filter_map(|e| match &e.kind {
-            Kind::Custom(custom) => Some((&e.container, custom.pid()?, &custom.held)),
-            Kind::Default => None,
+            AgentExecutorKind::Custom(custom) => Some((&e.container, custom.pid()?, &custom.held)),
+            AgentExecutorKind::Default => None,
         });
         tasks
             .chain(executors)
@@ -127,7 +127,7 @@ impl Core {
     pub(super) fn revocable_estimate(&self) -> Fixed {
         self.estimator
             .as_ref()
-            .map_or(Fixed::ZERO, Estimator::estimate)
+            .map_or(Fixed::ZERO, OversubscriptionEstimator::estimate)
     }
 
     /// The revocable cores that tasks and executors hold.
@@ -140,7 +140,7 @@ impl Core {
         now: Timestamp,
         at: Timestamp,
         samples: Vec<CpuSample>,
-        step: &mut Step,
+        step: &mut AgentStep,
     ) {
         let before = self.revocable_estimate();
         let victim = self.estimator.as_mut().and_then(|e| e.observe(at, samples));
@@ -153,13 +153,13 @@ impl Core {
     }
 
     /// The master assumes an estimate of zero after each registration.
-    pub(super) fn repeat_estimate(&self, step: &mut Step) {
+    pub(super) fn repeat_estimate(&self, step: &mut AgentStep) {
         if !self.revocable_estimate().is_zero() {
             self.send_estimate(step);
         }
     }
 
-    fn send_estimate(&self, step: &mut Step) {
+    fn send_estimate(&self, step: &mut AgentStep) {
         if let Some(session) = self.session.current_registered() {
             let cpus_milli = self.revocable_estimate().thousandths();
             let estimate = allot::RevocableEstimate { cpus_milli };
@@ -177,7 +177,7 @@ impl Core {
         now: Timestamp,
         allowed: Fixed,
         cause: &str,
-        step: &mut Step,
+        step: &mut AgentStep,
     ) {
         let tasks = self.tasks.values().filter(|task| !task.is_ended());
         let tasks = tasks.map(|task| (task.container(), task.resources()));
@@ -200,11 +200,17 @@ impl Core {
         }
     }
 
-    fn evict(&mut self, now: Timestamp, container: &ContainerId, cause: &str, step: &mut Step) {
-        let warn = |subject| Effect::Warn(format!("evicting revocable {subject}: {cause}"));
+    fn evict(
+        &mut self,
+        now: Timestamp,
+        container: &ContainerId,
+        cause: &str,
+        step: &mut AgentStep,
+    ) {
+        let warn = |subject| AgentEffect::Warn(format!("evicting revocable {subject}: {cause}"));
         if let Some(key) = self.containers.get(container).cloned() {
             step.then.push(warn(format!("task {}", key.1)));
-            self.kill_each(now, &[key], Why::Evicted, step);
+            self.kill_each(now, &[key], TaskKillReason::Evicted, step);
         } else if let Some(key) = self.executor_containers.get(container).cloned() {
             step.then.push(warn(format!("executor {}", key.1)));
             let why = (Reason::ContainerPreempted, EVICTED.to_owned());

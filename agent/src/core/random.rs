@@ -4,9 +4,9 @@ use std::time::Duration;
 
 /// The single source of an agent's random numbers.
 #[derive(Debug, Clone)]
-pub struct Random(allotment_types::Random);
+pub struct AgentRandom(allotment_types::Random);
 
-impl Random {
+impl AgentRandom {
     /// Creates a generator. The same seed gives the same numbers.
     pub const fn new(seed: u64) -> Self {
         Self(allotment_types::Random::new(seed))
@@ -38,7 +38,7 @@ mod tests {
 
     #[test]
     fn jitter_stays_in_the_upper_half() {
-        let mut random = Random::new(7);
+        let mut random = AgentRandom::new(7);
         let span = Duration::from_secs(10);
         for _ in 0..1000 {
             let wait = random.jittered(span);
@@ -49,7 +49,7 @@ mod tests {
 
     #[test]
     fn uuids_are_valid_and_differ() {
-        let mut random = Random::new(7);
+        let mut random = AgentRandom::new(7);
         let (a, b) = (random.uuid(), random.uuid());
         assert_ne!(a, b);
         assert_eq!(a.get_version_num(), 4);

@@ -11,21 +11,24 @@ use allotment_proto::mesos::TaskState;
 use allotment_proto::mesos::task_status::Reason;
 use allotment_types::{Resources, Shortfall, Timestamp};
 
-use super::checkpoint::{Checkpoint, Parts, SavedExecutor, agent_record};
-use super::executor::{Executor, ExecutorKey, Kind, Phase};
+use super::checkpoint::{Checkpoint, CheckpointParts, SavedExecutor, agent_record};
+use super::executor::{AgentExecutor, AgentExecutorKey, AgentExecutorKind, CustomExecutorPhase};
 use super::launch;
-use super::sandbox::{ContainerId, Owner, SandboxId};
-use super::task::{Host, Task, Verdict};
-use super::{Core, Effect, Framework, Key, Outcome, Record, Settings, Step, Stopping};
+use super::sandbox::{ContainerId, SandboxId, SandboxOwner};
+use super::task::{AgentTask, TaskHost, TaskVerdict};
+use super::{
+    AgentCore, AgentCoreSettings, AgentEffect, AgentFramework, AgentStep, AgentTaskKey,
+    ContainerOutcome, Record, ShutdownPhase,
+};
 
 /// Recovery is impossible because the agent's resources have shrunk below what is in use.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{holders} on this agent hold {held}, but its settings offer {offered} ({}); offer at least \
      what they hold, or remove them first: {remedy}",
-    list(lacks)
+    list(shortfalls)
 )]
-pub struct Shrunk {
+pub struct ResourcesShrunkError {
     /// The holders of the missing resources.
     pub holders: &'static str,
     /// How to release the resources.
@@ -35,35 +38,35 @@ pub struct Shrunk {
     /// The resources that the settings offer now.
     pub offered: Resources,
     /// The missing amounts.
-    pub lacks: Vec<Shortfall>,
+    pub shortfalls: Vec<Shortfall>,
 }
 
-fn list(lacks: &[Shortfall]) -> String {
-    let lacks: Vec<String> = lacks.iter().map(ToString::to_string).collect();
-    lacks.join(", ")
+fn list(shortfalls: &[Shortfall]) -> String {
+    let shortfalls: Vec<String> = shortfalls.iter().map(ToString::to_string).collect();
+    shortfalls.join(", ")
 }
 
-impl Core {
+impl AgentCore {
     /// Recovers an agent from `checkpoint`; an empty one gives a new agent. `seed` feeds ids and
     /// jitter, and must differ between runs.
     ///
     /// # Errors
-    /// [`Shrunk`] if live tasks hold more resources than the agent now has.
+    /// [`ResourcesShrunkError`] if live tasks hold more resources than the agent now has.
     pub fn recover(
-        mut settings: Settings,
+        mut settings: AgentCoreSettings,
         checkpoint: Checkpoint,
         seed: u64,
         now: Timestamp,
-    ) -> Result<(Self, Step), Shrunk> {
-        if let Some(kept) = checkpoint.resources() {
-            match kept.reapplied_to(&settings.resources) {
+    ) -> Result<(Self, AgentStep), ResourcesShrunkError> {
+        if let Some(saved_total) = checkpoint.resources() {
+            match saved_total.reapplied_to(&settings.resources) {
                 Ok(total) => settings.resources = total,
                 Err(held) => {
                     let offered = settings.resources;
-                    return Err(Shrunk {
+                    return Err(ResourcesShrunkError {
                         holders: "the reservations and volumes",
                         remedy: "start the agent with its former resources and unreserve them",
-                        lacks: offered.shortfalls(&held),
+                        shortfalls: offered.shortfalls(&held),
                         held,
                         offered,
                     });
@@ -72,59 +75,60 @@ impl Core {
         }
         if settings.tasks_outlive_agent {
             let held = checkpoint.held().without_revocable_cpus();
-            let lacks = settings.resources.shortfalls(&held);
-            if !lacks.is_empty() {
+            let shortfalls = settings.resources.shortfalls(&held);
+            if !shortfalls.is_empty() {
                 let offered = settings.resources;
-                return Err(Shrunk {
+                return Err(ResourcesShrunkError {
                     holders: "the tasks",
                     remedy: "start the agent with its former resources and send it SIGUSR1",
                     held,
                     offered,
-                    lacks,
+                    shortfalls,
                 });
             }
         }
         let rebooted = checkpoint.boot_id() != settings.boot_id;
         let mut core = Self::new(settings, checkpoint.agent().cloned(), seed, now);
-        let mut step = Step::none();
+        let mut step = AgentStep::none();
         step.persist.push(core.agent_record());
-        let Parts {
+        let CheckpointParts {
             frameworks,
             executors,
             tasks,
             nested,
         } = checkpoint.into_parts();
         for (id, info) in frameworks {
-            core.frameworks.insert(id, Framework { info, n_users: 0 });
+            core.frameworks
+                .insert(id, AgentFramework { info, n_users: 0 });
         }
         for (key, saved) in executors {
             let resources = saved.resources();
             let resources = resources.naming_volumes_of(&core.settings.resources);
             core.free.subtract(&resources.unshared());
             let (framework, id) = key.clone();
-            let executor = Executor::recovered(saved, framework, id, resources, rebooted);
+            let executor = AgentExecutor::recovered(saved, framework, id, resources, rebooted);
             core.executor_containers
                 .insert(executor.container.clone(), key.clone());
             core.executors.insert(key.clone(), executor);
-            core.use_framework(&key.0);
+            core.retain_framework(&key.0);
         }
         for (key, saved) in tasks {
             let resources = saved.resources();
             let resources = resources.naming_volumes_of(&core.settings.resources);
             core.free.subtract(&resources.unshared());
             let supervised = saved.position.map(|at| (at, saved.progress.clone()));
-            let mut task = Task::recovered(saved, resources, rebooted);
+            let mut task = AgentTask::recovered(saved, resources, rebooted);
             if let Some((position, progress)) = supervised {
                 let is_lost = rebooted || !core.settings.tasks_outlive_agent;
                 task.recover_lifecycle((position, &progress), is_lost);
             }
-            core.take_up(key, task, &mut step);
+            core.recover_task(key, task, &mut step);
         }
-        core.take_up_nested(nested, &mut step);
+        core.recover_nested(nested, &mut step);
         if !core.settings.tasks_outlive_agent {
             core.lose_all(now, &mut step);
         }
-        core.take_up_executors(now, &mut step);
+        core.recover_executors(now, &mut step);
         core.meter_recovered(now);
         let allowed = core.settings.capacity().revocable_cpus();
         let cause = "the agent restarted with fewer cpus or without --oversubscribe";
@@ -150,20 +154,20 @@ impl Core {
     }
 
     /// Resumes executors with their tasks, and repeats any pending shutdown.
-    fn take_up_executors(&mut self, now: Timestamp, step: &mut Step) {
-        let lost = self.state_of_executorless();
+    fn recover_executors(&mut self, now: Timestamp, step: &mut AgentStep) {
+        let lost = self.tasks_without_executor();
         for (key, state) in lost {
             if let Some(task) = self.tasks.get_mut(&key) {
-                let verdict = Verdict::new(
+                let status = TaskVerdict::new(
                     state,
                     Some(Reason::AgentRestarted),
                     "The agent's checkpoint of its executor was lost".to_owned(),
                 );
                 self.free.add(&task.resources().unshared());
-                task.end_hosted(now, &verdict, &mut self.random);
+                task.end_hosted(now, &status, &mut self.random);
             }
         }
-        let keys: Vec<ExecutorKey> = self.executors.keys().cloned().collect();
+        let keys: Vec<AgentExecutorKey> = self.executors.keys().cloned().collect();
         for key in keys {
             let Some(executor) = self.executors.get_mut(&key) else {
                 continue;
@@ -171,13 +175,15 @@ impl Core {
             let (empty, container) = (executor.tasks.is_empty(), executor.container.clone());
             match &executor.kind {
                 // Its last task terminated at the same moment as the agent.
-                Kind::Default if empty => self.forget_executor(now, &key, Some(0), step),
-                Kind::Default => {}
-                Kind::Custom(custom) => {
-                    if let Phase::ShuttingDown { destroy_at } = custom.phase {
+                AgentExecutorKind::Default if empty => {
+                    self.forget_executor(now, &key, Some(0), step)
+                }
+                AgentExecutorKind::Default => {}
+                AgentExecutorKind::Custom(custom) => {
+                    if let CustomExecutorPhase::ShuttingDown { destroy_at } = custom.phase {
                         step.then.push(match destroy_at {
-                            Some(_) => Effect::Terminate(container),
-                            None => Effect::Destroy(container),
+                            Some(_) => AgentEffect::Terminate(container),
+                            None => AgentEffect::Destroy(container),
                         });
                     }
                     self.settle_executor(now, &key, step);
@@ -187,9 +193,9 @@ impl Core {
     }
 
     /// The live tasks whose custom executor's record is lost, each with the state to report.
-    fn state_of_executorless(&self) -> Vec<(Key, TaskState)> {
+    fn tasks_without_executor(&self) -> Vec<(AgentTaskKey, TaskState)> {
         let lost = self.tasks.iter().filter(|(key, task)| {
-            let Host::Executor(hosted) = task.host() else {
+            let TaskHost::Executor(hosted) = task.host() else {
                 return false;
             };
             let executor = (key.0.clone(), hosted.executor.clone());
@@ -199,27 +205,27 @@ impl Core {
             .collect()
     }
 
-    fn take_up(&mut self, key: Key, mut task: Task, step: &mut Step) {
+    fn recover_task(&mut self, key: AgentTaskKey, mut task: AgentTask, step: &mut AgentStep) {
         task.assume_address(self.settings.ip);
         if !task.is_ended() {
-            if !matches!(task.host(), Host::Executor(_)) {
+            if !matches!(task.host(), TaskHost::Executor(_)) {
                 self.containers
                     .insert(task.container().clone(), key.clone());
             }
-            task.order_again(&mut step.then);
+            task.repeat_kill(&mut step.then);
             self.rejoin(&key, &task);
         }
-        self.use_framework(&key.0);
+        self.retain_framework(&key.0);
         self.tasks.insert(key, task);
     }
 
     /// Adds a recovered live task to its executor again.
-    fn rejoin(&mut self, key: &Key, task: &Task) {
+    fn rejoin(&mut self, key: &AgentTaskKey, task: &AgentTask) {
         let Some(id) = task.executor() else {
             return;
         };
         let executor_key = (key.0.clone(), id.clone());
-        if let Host::Group { parent, .. } = task.host()
+        if let TaskHost::Group { parent, .. } = task.host()
             && !self.executors.contains_key(&executor_key)
             && let Some(info) = task.info().executor.clone()
         {
@@ -234,23 +240,23 @@ impl Core {
             let resources = saved.resources();
             self.free.subtract(&resources.unshared());
             let (framework, id) = executor_key.clone();
-            let executor = Executor::recovered(saved, framework, id, resources, false);
+            let executor = AgentExecutor::recovered(saved, framework, id, resources, false);
             self.executor_containers
                 .insert(parent.clone(), executor_key.clone());
             self.executors.insert(executor_key.clone(), executor);
-            self.use_framework(&key.0);
+            self.retain_framework(&key.0);
         }
         let Some(executor) = self.executors.get_mut(&executor_key) else {
             return;
         };
         executor.tasks.insert(key.1.clone());
         let group = match task.host() {
-            Host::Group { group, .. } => Some(*group),
-            Host::Executor(hosted) => hosted.group,
-            Host::Alone => None,
+            TaskHost::Group { group, .. } => Some(*group),
+            TaskHost::Executor(hosted) => hosted.group,
+            TaskHost::Alone => None,
         };
         executor.next_group = executor.next_group.max(group.unwrap_or(0));
-        if let (Host::Executor(hosted), Some(custom)) = (task.host(), executor.custom())
+        if let (TaskHost::Executor(hosted), Some(custom)) = (task.host(), executor.custom())
             && !hosted.sent
         {
             custom.queue.push_back(key.1.clone());
@@ -258,7 +264,7 @@ impl Core {
     }
 
     /// Terminates all recovered tasks, on an agent whose tasks do not survive it.
-    fn lose_all(&mut self, now: Timestamp, step: &mut Step) {
+    fn lose_all(&mut self, now: Timestamp, step: &mut AgentStep) {
         step.then.clear();
         self.lose_nested(step);
         let tasks = self.containers.keys().cloned();
@@ -267,7 +273,7 @@ impl Core {
         let containers: Vec<ContainerId> = tasks.chain(executors).collect();
         for container in containers {
             let message = "The agent exited, which killed its tasks".to_owned();
-            let outcome = Outcome::Restarted { message };
+            let outcome = ContainerOutcome::Restarted { message };
             let left = allot::SandboxSummary::default();
             self.on_ended(now, container, (outcome, left), step);
         }
@@ -306,7 +312,7 @@ impl Core {
         &mut self,
         now: Timestamp,
         container: &ContainerId,
-        step: &mut Step,
+        step: &mut AgentStep,
     ) -> bool {
         let (Some(key), Some(agent)) =
             (self.containers.get(container).cloned(), self.agent.clone())
@@ -321,7 +327,7 @@ impl Core {
             return false;
         }
         let fresh = ContainerId::from_random(&mut self.random);
-        let room = task.room(&self.free);
+        let room = task.available_with_own(&self.free);
         let run = task.run();
         let planned = launch::plan(
             &self.settings,
@@ -341,7 +347,7 @@ impl Core {
             let (framework, id) = key.clone();
             let former = SandboxId {
                 framework,
-                owner: Owner::Task(id),
+                owner: SandboxOwner::Task(id),
                 container: container.clone(),
             };
             let at = now + self.settings.gc_delay;
@@ -351,8 +357,8 @@ impl Core {
         step.persist.push(Record::Task(task.checkpoint()));
         self.containers.remove(container);
         self.containers.insert(fresh, key.clone());
-        step.then.push(Effect::Release(container.clone()));
-        step.then.push(Effect::Start(Box::new(launch)));
+        step.then.push(AgentEffect::Release(container.clone()));
+        step.then.push(AgentEffect::Start(Box::new(launch)));
         self.settle(now, &key, step);
         true
     }
@@ -363,16 +369,16 @@ impl Core {
             || self.executor_containers.contains_key(&sandbox.container)
     }
 
-    pub(super) fn on_leave(&mut self, now: Timestamp, step: &mut Step) {
-        if self.stopping != Stopping::Done {
-            self.stopping = Stopping::Done;
+    pub(super) fn on_leave(&mut self, now: Timestamp, step: &mut AgentStep) {
+        if self.stopping != ShutdownPhase::Done {
+            self.stopping = ShutdownPhase::Done;
             self.flush_usage(now, step);
-            step.then.push(Effect::Stopped);
+            step.then.push(AgentEffect::Stopped);
         }
     }
 }
 
-impl Framework {
+impl AgentFramework {
     pub(super) fn record(&self) -> Record {
         Record::Framework(allot::FrameworkCheckpoint {
             framework: self.info.clone(),

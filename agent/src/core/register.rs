@@ -4,22 +4,22 @@ use allotment_proto::convert::{domain_to_wire, resources_to_wire};
 use allotment_proto::{MESSAGE_LEN_MAX, allot, mesos};
 use allotment_types::{AgentId, Timestamp};
 
-use super::task::Task;
-use super::{Core, Effect, Step, send};
+use super::task::AgentTask;
+use super::{AgentCore, AgentEffect, AgentStep, send};
 
 /// The most task details in one registration, in bytes. Further tasks are reported without them.
 const DETAILS_LEN_MAX: usize = MESSAGE_LEN_MAX;
 
-impl Core {
+impl AgentCore {
     /// Sends the registration, with this agent's identity and tasks, once the connection is
     /// established.
-    pub(super) fn on_connected(&mut self, now: Timestamp, session: u64, step: &mut Step) {
+    pub(super) fn on_connected(&mut self, now: Timestamp, session: u64, step: &mut AgentStep) {
         if !self.session.on_connected(now, session) {
             return;
         }
         let tasks = self.framework_tasks().filter(|task| !task.is_forgotten());
         let mut room = Some(DETAILS_LEN_MAX);
-        let record = |task: &Task| {
+        let record = |task: &AgentTask| {
             let details = room.map(|_| task.registered_details(self.started));
             let details = details.filter(|details| !details.is_empty());
             let len = details.as_ref().map_or(0, |details| details.len());
@@ -69,13 +69,13 @@ impl Core {
         now: Timestamp,
         session: u64,
         registered: &allot::Registered,
-        step: &mut Step,
+        step: &mut AgentStep,
     ) {
         let agent = match AgentId::try_from(&registered.agent_id) {
             Ok(agent) => agent,
             Err(error) => {
                 let reason = format!("the master assigned this agent an invalid id: {error}");
-                step.then.push(Effect::Disconnect { session, reason });
+                step.then.push(AgentEffect::Disconnect { session, reason });
                 return;
             }
         };
@@ -98,10 +98,10 @@ impl Core {
         now: Timestamp,
         session: u64,
         rejected: &allot::Rejected,
-        step: &mut Step,
+        step: &mut AgentStep,
     ) {
         let reason = format!("the master rejected this agent: {}", rejected.message);
-        step.then.push(Effect::Disconnect { session, reason });
+        step.then.push(AgentEffect::Disconnect { session, reason });
         self.session
             .on_rejected(now, session, &self.settings, &mut self.random);
         if rejected.leave() && self.agent.is_some() {
@@ -113,9 +113,9 @@ impl Core {
         self.evict_unless_within(now, declared, "the master rejected this agent", step);
     }
 
-    /// An operator marked this agent as gone. It stops as after [`super::Input::Stop`], but drops
-    /// its status updates, because the master has already reported its tasks as gone.
-    fn on_removed(&mut self, now: Timestamp, message: &str, step: &mut Step) {
+    /// An operator marked this agent as gone. It stops as after [`super::AgentInput::Stop`], but
+    /// drops its status updates, because the master has already reported its tasks as gone.
+    fn on_removed(&mut self, now: Timestamp, message: &str, step: &mut AgentStep) {
         self.removal = Some(message.to_owned());
         self.on_stop(now, step);
         for task in self.tasks.values_mut() {
@@ -152,7 +152,7 @@ impl Core {
 }
 
 /// Answers the master's ping.
-pub(super) fn on_ping(session: u64, ping: &allot::Ping, step: &mut Step) {
+pub(super) fn on_ping(session: u64, ping: &allot::Ping, step: &mut AgentStep) {
     let sequence = ping.sequence;
     let pong = allot::agent_message::Message::Pong(allot::Pong { sequence });
     send(step, session, pong);

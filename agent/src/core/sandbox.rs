@@ -4,14 +4,14 @@ use std::fmt;
 
 use allotment_types::{AgentId, ExecutorId, FrameworkId, TaskId};
 
-use super::random::Random;
+use super::random::AgentRandom;
 
 /// Identifies one run of a task or executor on this agent.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ContainerId(std::sync::Arc<str>);
 
 impl ContainerId {
-    pub(super) fn from_random(random: &mut Random) -> Self {
+    pub(super) fn from_random(random: &mut AgentRandom) -> Self {
         Self(random.uuid().to_string().into())
     }
 
@@ -39,14 +39,14 @@ pub struct SandboxId {
     /// The framework.
     pub framework: FrameworkId,
     /// The task or executor that owns the sandbox.
-    pub owner: Owner,
+    pub owner: SandboxOwner,
     /// The run.
     pub container: ContainerId,
 }
 
 /// The owner of a sandbox.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Owner {
+pub enum SandboxOwner {
     /// A task with a container of its own.
     Task(TaskId),
     /// An executor.
@@ -65,55 +65,62 @@ pub enum Owner {
 impl SandboxId {
     /// The directory of an executor, relative to the work directory. A command task has its own
     /// executor with the same id.
-    pub fn executor_folder(agent: &AgentId, framework: &FrameworkId, executor: &str) -> String {
+    pub fn executor_directory(agent: &AgentId, framework: &FrameworkId, executor: &str) -> String {
         format!("slaves/{agent}/frameworks/{framework}/executors/{executor}")
     }
 
     /// The directory of its executor, relative to the work directory.
-    pub fn runs_below(&self, agent: &AgentId) -> String {
+    pub fn own_executor_directory(&self, agent: &AgentId) -> String {
         let executor = match &self.owner {
-            Owner::Task(task) => task.as_str(),
-            Owner::Executor(executor) | Owner::Nested { executor, .. } => executor.as_str(),
+            SandboxOwner::Task(task) => task.as_str(),
+            SandboxOwner::Executor(executor) | SandboxOwner::Nested { executor, .. } => {
+                executor.as_str()
+            }
         };
-        Self::executor_folder(agent, &self.framework, executor)
+        Self::executor_directory(agent, &self.framework, executor)
     }
 
     /// The sandbox, relative to the work directory.
-    pub fn folder(&self, agent: &AgentId) -> String {
-        match self.parent_folder(agent) {
+    pub fn directory(&self, agent: &AgentId) -> String {
+        match self.parent_directory(agent) {
             Some(parent) => format!("{parent}/containers/{}", self.container),
-            None => format!("{}/runs/{}", self.runs_below(agent), self.container),
+            None => format!(
+                "{}/runs/{}",
+                self.own_executor_directory(agent),
+                self.container
+            ),
         }
     }
 
     /// The sandbox that contains it, relative to the work directory.
-    pub fn parent_folder(&self, agent: &AgentId) -> Option<String> {
+    pub fn parent_directory(&self, agent: &AgentId) -> Option<String> {
         match &self.owner {
-            Owner::Nested { parent, .. } => {
-                Some(format!("{}/runs/{parent}", self.runs_below(agent)))
-            }
-            Owner::Task(_) | Owner::Executor(_) => None,
+            SandboxOwner::Nested { parent, .. } => Some(format!(
+                "{}/runs/{parent}",
+                self.own_executor_directory(agent)
+            )),
+            SandboxOwner::Task(_) | SandboxOwner::Executor(_) => None,
         }
     }
 
     /// The run of the default executor that contains it.
     pub const fn run(&self) -> Option<&ContainerId> {
         match &self.owner {
-            Owner::Nested { parent, .. } => Some(parent),
-            Owner::Task(_) | Owner::Executor(_) => None,
+            SandboxOwner::Nested { parent, .. } => Some(parent),
+            SandboxOwner::Task(_) | SandboxOwner::Executor(_) => None,
         }
     }
 
     /// Its task, unless it belongs to an executor.
     pub const fn task(&self) -> Option<&TaskId> {
         match &self.owner {
-            Owner::Task(task) | Owner::Nested { task, .. } => Some(task),
-            Owner::Executor(_) => None,
+            SandboxOwner::Task(task) | SandboxOwner::Nested { task, .. } => Some(task),
+            SandboxOwner::Executor(_) => None,
         }
     }
 }
 
-impl fmt::Display for Owner {
+impl fmt::Display for SandboxOwner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Task(task) | Self::Nested { task, .. } => write!(f, "task {task}"),

@@ -14,13 +14,13 @@ use allotment_proto::allot::shared_volume;
 use allotment_proto::convert::resources_from_wire;
 use allotment_proto::{allot, mesos};
 
-use super::confinement::Source;
+use super::confinement::MountSource;
 use super::image::ImageName;
-use super::launch::Launch;
+use super::launch::ContainerLaunch;
 use super::volumes;
 pub use error::{SharedVolumeError, SharedVolumeSpecError, VolumeFilesError, VolumePathError};
-pub use files::{File, Files, Size};
-pub use replace::{Replacement, SharedOrder};
+pub use files::{VolumeFile, VolumeFileSet, VolumeFilesSize};
+pub use replace::{FilesReplacement, SharedVolumeCommand};
 
 const VOLUMES_MAX: usize = 256;
 const NAME_LEN_MAX: usize = 128;
@@ -30,9 +30,9 @@ const PART_LEN_MAX: usize = 255;
 
 /// The volumes and settings that the tasks of one default executor share.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Shared {
+pub struct SharedVolumeSet {
     /// The volumes, by name.
-    pub volumes: BTreeMap<String, Contents>,
+    pub volumes: BTreeMap<String, SharedVolumeContents>,
     /// The group inside the containers that owns the volumes.
     pub fs_group: Option<u32>,
     /// The tasks share their IPC namespace and `/dev/shm`.
@@ -41,13 +41,13 @@ pub struct Shared {
 
 /// The initial contents of a shared volume.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Contents {
+pub enum SharedVolumeContents {
     /// Empty, on the work directory's disk.
     Disk,
     /// Empty, in a tmpfs of this many bytes.
     Memory(u64),
     /// Read-only files.
-    Files(Files),
+    Files(VolumeFileSet),
     /// The persistent volume in this directory.
     Persistent(String),
 }
@@ -88,17 +88,17 @@ fn described(executor: &mesos::ExecutorInfo) -> Option<&allot::SharedVolumes> {
 /// # Errors
 /// The invalid request, as a clause that follows "asks for".
 pub(super) fn join(
-    launch: &mut Launch,
+    launch: &mut ContainerLaunch,
     executor: Option<&mesos::ExecutorInfo>,
     work_dir: &str,
 ) -> Result<(), SharedVolumeError> {
     let read = match executor.and_then(|executor| Some((executor, described(executor)?))) {
-        Some((executor, asked)) => Some(Shared::read(asked, executor, work_dir)?),
+        Some((executor, requested)) => Some(SharedVolumeSet::read(requested, executor, work_dir)?),
         None => None,
     };
     let mut paths = BTreeSet::new();
     for volume in &mut launch.confinement.volumes {
-        let Some(Source::Shared(part)) = &volume.source else {
+        let Some(MountSource::Shared(part)) = &volume.source else {
             continue;
         };
         let name = &part.volume;
@@ -107,7 +107,10 @@ pub(super) fn join(
             return Err(SharedVolumeError::Unknown { name: name.clone() });
         };
         volume.read_only |= read_only.contains(name)
-            || matches!(shared.volumes.get(name), Some(Contents::Files(_)));
+            || matches!(
+                shared.volumes.get(name),
+                Some(SharedVolumeContents::Files(_))
+            );
         if !paths.insert(PathBuf::from(&volume.container_path)) {
             return Err(SharedVolumeError::DuplicateMount {
                 path: volume.container_path.clone(),
@@ -131,41 +134,41 @@ pub(super) fn join(
         }
         None => {}
     }
-    let asked = &mut launch.confinement;
-    asked.shares_ipc = shared.share_ipc && !asked.host_ipc;
+    let requested = &mut launch.confinement;
+    requested.shares_ipc = shared.share_ipc && !requested.host_ipc;
     launch.shared = Some(Box::new(shared));
     Ok(())
 }
 
-impl Launch {
+impl ContainerLaunch {
     /// Whether the edge must open its group's volumes or IPC namespace for it.
     pub(crate) fn uses_shared(&self) -> bool {
         let mut sources = self.confinement.volumes.iter().map(|volume| &volume.source);
-        let mounts = sources.any(|source| matches!(source, Some(Source::Shared(_))));
+        let mounts = sources.any(|source| matches!(source, Some(MountSource::Shared(_))));
         (mounts || self.confinement.shares_ipc) && self.nested.is_none()
     }
 }
 
-impl Shared {
+impl SharedVolumeSet {
     /// Also returns the names of the persistent volumes that are read-only.
     fn read(
-        asked: &allot::SharedVolumes,
+        requested: &allot::SharedVolumes,
         executor: &mesos::ExecutorInfo,
         work_dir: &str,
     ) -> Result<(Self, BTreeSet<String>), SharedVolumeError> {
-        if asked.volumes.len() > VOLUMES_MAX {
+        if requested.volumes.len() > VOLUMES_MAX {
             return Err(SharedVolumeError::TooMany {
-                count: asked.volumes.len(),
+                count: requested.volumes.len(),
             });
         }
-        if asked.fs_group == Some(u32::MAX) {
+        if requested.fs_group == Some(u32::MAX) {
             return Err(SharedVolumeError::FsGroupTooHigh);
         }
         let resources = resources_from_wire(&executor.resources)?;
-        let persistent = volumes::mounted(&resources)?;
+        let persistent = volumes::persistent_mounts(&resources)?;
         let (mut volumes, mut read_only) = (BTreeMap::new(), BTreeSet::new());
-        let mut size = Size::default();
-        for allot::SharedVolume { name, source } in &asked.volumes {
+        let mut size = VolumeFilesSize::default();
+        for allot::SharedVolume { name, source } in &requested.volumes {
             let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
             if !(1..=NAME_LEN_MAX).contains(&name.len()) || !name.bytes().all(is_plain) {
                 return Err(SharedVolumeError::InvalidName { name: name.clone() });
@@ -176,24 +179,26 @@ impl Shared {
             };
             let contents = match source {
                 Some(shared_volume::Source::Empty(empty)) => match empty.memory_bytes {
-                    None => Contents::Disk,
+                    None => SharedVolumeContents::Disk,
                     Some(0) => return Err(invalid(SharedVolumeSpecError::ZeroMemory)),
-                    Some(bytes) => Contents::Memory(bytes),
+                    Some(bytes) => SharedVolumeContents::Memory(bytes),
                 },
                 Some(shared_volume::Source::Files(files)) => {
-                    let files = Files::read(files).map_err(|error| invalid(error.into()))?;
+                    let files =
+                        VolumeFileSet::from_wire(files).map_err(|error| invalid(error.into()))?;
                     size = size
                         .plus(files.size())
                         .map_err(|error| invalid(error.into()))?;
-                    Contents::Files(files)
+                    SharedVolumeContents::Files(files)
                 }
                 Some(shared_volume::Source::Persistent(path)) => {
-                    let is_it = |one: &&volumes::Mounted| Path::new(&one.path) == Path::new(path);
+                    let is_it =
+                        |one: &&volumes::PersistentMount| Path::new(&one.path) == Path::new(path);
                     let found = persistent.iter().find(is_it).ok_or_else(|| {
                         invalid(SharedVolumeSpecError::NoPersistentVolume { path: path.clone() })
                     })?;
                     read_only.extend(found.read_only.then(|| name.clone()));
-                    Contents::Persistent(found.place(work_dir))
+                    SharedVolumeContents::Persistent(found.host_path(work_dir))
                 }
                 None => {
                     return Err(invalid(SharedVolumeSpecError::NoSource));
@@ -205,8 +210,8 @@ impl Shared {
         }
         let shared = Self {
             volumes,
-            fs_group: asked.fs_group,
-            share_ipc: asked.share_ipc(),
+            fs_group: requested.fs_group,
+            share_ipc: requested.share_ipc(),
         };
         Ok((shared, read_only))
     }

@@ -8,13 +8,14 @@ use allotment_proto::allot::master_message::Message;
 use allotment_proto::convert::resources_from_wire;
 use allotment_proto::mesos::task_status::Reason;
 use allotment_proto::mesos::{self, TaskStatus};
-use allotment_types::{FrameworkId, Name, Resources, TaskId, Timestamp};
+use allotment_types::{FrameworkId, ResourceName, Resources, TaskId, Timestamp};
 
 use super::executors::status_of_exit;
-use super::task::Task;
+use super::task::AgentTask;
 use super::{
-    ContainerId, Core, Done, Effect, Harshness, Key, NestedEnd, NestedState, NestedView, Nesting,
-    NoEntry, Owner, SandboxId, Step, Stopping, launch,
+    AgentCore, AgentEffect, AgentStep, AgentTaskKey, ContainerId, ExecError, NestedCommandResult,
+    NestedEnd, NestedKillMode, NestedState, NestedView, Nesting, SandboxId, SandboxOwner,
+    ShutdownPhase, launch,
 };
 
 /// The framework id of standalone containers, in checkpoints and in the paths of their sandboxes.
@@ -38,18 +39,18 @@ pub(super) fn names_standalone(message: &Message) -> bool {
     framework.is_some_and(|id| id.value == STANDALONE)
 }
 
-fn key(name: &str) -> Result<Key, allotment_types::IdError> {
+fn key(name: &str) -> Result<AgentTaskKey, allotment_types::IdError> {
     Ok((FrameworkId::parse(STANDALONE)?, TaskId::parse(name)?))
 }
 
-fn unknown(name: &str) -> NoEntry {
+fn unknown(name: &str) -> ExecError {
     let what = format!("container {name}");
-    NoEntry::Unknown { what }
+    ExecError::Unknown { what }
 }
 
-impl Core {
+impl AgentCore {
     /// All tasks except standalone containers.
-    pub(super) fn framework_tasks(&self) -> impl Iterator<Item = &Task> + Clone {
+    pub(super) fn framework_tasks(&self) -> impl Iterator<Item = &AgentTask> + Clone {
         self.tasks.values().filter(|task| !task.is_standalone())
     }
 
@@ -57,7 +58,7 @@ impl Core {
         self.frameworks.keys().any(|id| id.as_str() == STANDALONE)
     }
 
-    pub(super) fn standalone(&self, name: &str) -> Option<&Task> {
+    pub(super) fn standalone(&self, name: &str) -> Option<&AgentTask> {
         self.tasks.get(&key(name).ok()?)
     }
 
@@ -69,7 +70,7 @@ impl Core {
             None => NestedState::Running,
         };
         Some(NestedView {
-            sandbox: sandbox_of(key(name).ok()?, task).folder(task.agent()),
+            sandbox: sandbox_of(key(name).ok()?, task).directory(task.agent()),
             nesting: Nesting {
                 parent: task.container().clone(),
                 path: Vec::new(),
@@ -82,9 +83,9 @@ impl Core {
         &mut self,
         now: Timestamp,
         info: mesos::TaskInfo,
-        step: &mut Step,
-    ) -> Result<Done, NoEntry> {
-        let refuse = |why: String| NoEntry::NotLaunched {
+        step: &mut AgentStep,
+    ) -> Result<NestedCommandResult, ExecError> {
+        let refuse = |why: String| ExecError::NotLaunched {
             name: info.task_id.value.clone(),
             why,
         };
@@ -95,10 +96,13 @@ impl Core {
         if self.tasks.contains_key(&key)
             || ContainerId::parse(key.1.as_str()).is_some_and(is_in_use)
         {
-            return Ok(Done::Already);
+            return Ok(NestedCommandResult::AlreadyDone);
         }
-        let agent = self.agent.clone().filter(|_| self.stopping == Stopping::No);
-        let agent = agent.ok_or(NoEntry::Unavailable)?;
+        let agent = self
+            .agent
+            .clone()
+            .filter(|_| self.stopping == ShutdownPhase::No);
+        let agent = agent.ok_or(ExecError::Unavailable)?;
         let all = self.tasks.values().filter(|task| task.is_standalone());
         if all.filter(|task| !task.is_ended()).count() >= RUNNING_MAX {
             return Err(refuse(format!(
@@ -121,16 +125,16 @@ impl Core {
         );
         let launch = launch.map_err(|refusal| refuse(refusal.message))?;
         self.forget_oldest_exit(now, step);
-        self.know_framework(&key.0, &framework, step);
+        self.remember_framework(&key.0, &framework, step);
         self.containers.insert(container.clone(), key.clone());
-        let task = Task::starting(&agent, &key.0, info, container, Resources::EMPTY);
-        step.then.push(Effect::Start(Box::new(launch)));
-        self.take_on(now, key, task, step);
-        Ok(Done::Now)
+        let task = AgentTask::starting(&agent, &key.0, info, container, Resources::EMPTY);
+        step.then.push(AgentEffect::Start(Box::new(launch)));
+        self.add_task(now, key, task, step);
+        Ok(NestedCommandResult::Accepted)
     }
 
     /// Keeps the number of exits bounded. The sandbox stays until it is garbage collected.
-    fn forget_oldest_exit(&mut self, now: Timestamp, step: &mut Step) {
+    fn forget_oldest_exit(&mut self, now: Timestamp, step: &mut AgentStep) {
         let all = self.tasks.iter().filter(|(_, task)| task.is_standalone());
         let ended = all.filter_map(|(key, task)| Some((task.terminal_update()?.timestamp(), key)));
         if ended.clone().count() >= ENDED_MAX
@@ -140,48 +144,48 @@ impl Core {
         }
     }
 
-    fn forget_standalone(&mut self, now: Timestamp, key: &Key, step: &mut Step) {
+    fn forget_standalone(&mut self, now: Timestamp, key: &AgentTaskKey, step: &mut AgentStep) {
         if let Some(task) = self.tasks.get_mut(key) {
             task.forget(&mut step.then);
         }
         self.settle(now, key, step);
     }
 
-    pub(super) fn end_standalone(
+    pub(super) fn kill_standalone(
         &self,
         name: &str,
-        how: Harshness,
-        step: &mut Step,
-    ) -> Result<Done, NoEntry> {
+        mode: NestedKillMode,
+        step: &mut AgentStep,
+    ) -> Result<NestedCommandResult, ExecError> {
         let task = self.standalone(name).ok_or_else(|| unknown(name))?;
         if task.is_ended() {
-            return Ok(Done::Already);
+            return Ok(NestedCommandResult::AlreadyDone);
         }
         let container = task.container().clone();
-        step.then.push(match how {
-            Harshness::Terminate if !task.is_starting() => Effect::Terminate(container),
-            Harshness::Terminate | Harshness::Destroy => Effect::Destroy(container),
+        step.then.push(match mode {
+            NestedKillMode::Terminate if !task.is_starting() => AgentEffect::Terminate(container),
+            NestedKillMode::Terminate | NestedKillMode::Destroy => AgentEffect::Destroy(container),
         });
-        Ok(Done::Now)
+        Ok(NestedCommandResult::Accepted)
     }
 
     pub(super) fn remove_standalone(
         &mut self,
         now: Timestamp,
         name: &str,
-        step: &mut Step,
-    ) -> Result<Done, NoEntry> {
+        step: &mut AgentStep,
+    ) -> Result<NestedCommandResult, ExecError> {
         let key = key(name).map_err(|_| unknown(name))?;
         let task = self.tasks.get(&key).ok_or_else(|| unknown(name))?;
         if !task.is_ended() {
             let name = name.to_owned();
-            return Err(NoEntry::StillRuns { name });
+            return Err(ExecError::StillRunning { name });
         }
         let (agent, sandbox) = (task.agent().clone(), sandbox_of(key.clone(), task));
         (self.collect_at).retain(|(_, kept), _| kept.container != sandbox.container);
-        step.then.push(Effect::Collect { agent, sandbox });
+        step.then.push(AgentEffect::Collect { agent, sandbox });
         self.forget_standalone(now, &key, step);
-        Ok(Done::Now)
+        Ok(NestedCommandResult::Accepted)
     }
 }
 
@@ -191,7 +195,7 @@ fn limits(wire: &[mesos::Resource]) -> Result<Resources, String> {
     if resources.is_empty() {
         return Err("a container without a parent needs `resources`; set cpus and mem".to_owned());
     }
-    let allowed = [Name::CPUS, Name::MEM, Name::DISK];
+    let allowed = [ResourceName::CPUS, ResourceName::MEM, ResourceName::DISK];
     let others = resources.filter(|name, lot| !allowed.contains(name) || !lot.is_plain());
     if !others.is_empty() {
         return Err(format!(
@@ -201,10 +205,10 @@ fn limits(wire: &[mesos::Resource]) -> Result<Resources, String> {
     Ok(resources)
 }
 
-fn sandbox_of((framework, name): Key, task: &Task) -> SandboxId {
+fn sandbox_of((framework, name): AgentTaskKey, task: &AgentTask) -> SandboxId {
     SandboxId {
         framework,
-        owner: Owner::Task(name),
+        owner: SandboxOwner::Task(name),
         container: task.container().clone(),
     }
 }
@@ -213,6 +217,6 @@ fn end_of(status: &TaskStatus) -> NestedEnd {
     NestedEnd {
         status: status.exit.as_ref().and_then(status_of_exit),
         message: status.reason.and_then(|_| status.message.clone()),
-        refused: status.reason == Some(Reason::ContainerLaunchFailed.into()),
+        failed_to_start: status.reason == Some(Reason::ContainerLaunchFailed.into()),
     }
 }

@@ -28,15 +28,15 @@ use allotment_proto::mesos::{self, TaskState, TaskStatus};
 use allotment_types::{AgentId, FrameworkId, Resources, Timestamp};
 
 use super::check;
-use super::check::{Checker, Finding, Probed, Which};
-use super::launch::Refusal;
-use super::random::Random;
+use super::check::{CheckKind, CheckOutcome, CheckProbeResult, Checker};
+use super::launch::LaunchRejection;
+use super::random::AgentRandom;
 use super::sandbox::ContainerId;
-use super::{Effect, Outcome, Settings};
-pub(super) use hosted::{Host, Hosted, Taken, UPDATE_LEN_MAX};
+use super::{AgentCoreSettings, AgentEffect, ContainerOutcome};
+pub(super) use hosted::{CustomExecutorTask, ExecutorUpdateResult, TaskHost, UPDATE_LEN_MAX};
 use updates::InFlight;
 pub(super) use updates::network;
-pub(super) use verdict::Verdict;
+pub(super) use verdict::TaskVerdict;
 
 /// How often one run of the agent relaunches a task whose container never started. A task whose
 /// launch crashes the launcher must not do so forever.
@@ -44,14 +44,14 @@ const RELAUNCHES_MAX: u32 = 3;
 
 /// One task that this agent has received.
 #[derive(Debug)]
-pub struct Task {
+pub struct AgentTask {
     agent: AgentId,
     framework: FrameworkId,
     info: mesos::TaskInfo,
     container: ContainerId,
     resources: Resources,
-    host: Host,
-    phase: Phase,
+    host: TaskHost,
+    phase: AgentTaskPhase,
     state: TaskState,
     pending: VecDeque<TaskStatus>,
     in_flight: Option<InFlight>,
@@ -59,7 +59,7 @@ pub struct Task {
     delayed: Option<Box<(Timestamp, TaskStatus)>>,
     /// Whether its framework is gone, so that no more updates are sent.
     forgotten: bool,
-    lifecycle: Option<Box<supervised::Supervised>>,
+    lifecycle: Option<Box<supervised::LifecycleState>>,
     checks: Vec<Checker>,
     /// The last result of its health check.
     healthy: Option<bool>,
@@ -80,15 +80,15 @@ pub struct Task {
     /// Updates that the metrics do not include yet, and the reason of the last one.
     uncounted: (u32, Option<Reason>),
     /// This task's key in the core's index of deadlines.
-    pub(super) noted_deadline: Option<Timestamp>,
+    pub(super) indexed_deadline: Option<Timestamp>,
 }
 
 #[derive(Debug)]
-enum Phase {
+enum AgentTaskPhase {
     /// Launched, but not yet running.
     Starting {
         /// Set if it is being killed before it started.
-        killed: Option<Why>,
+        killed: Option<TaskKillReason>,
     },
     Running {
         pid: i32,
@@ -99,7 +99,7 @@ enum Phase {
         pid: i32,
         /// When SIGKILL follows; `None` once it has.
         destroy_at: Option<Timestamp>,
-        why: Why,
+        why: TaskKillReason,
     },
     /// It is assigned to a custom executor, or queued for one.
     Hosted,
@@ -108,8 +108,8 @@ enum Phase {
 
 /// Why a task is killed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Why {
-    Asked,
+pub(super) enum TaskKillReason {
+    Requested,
     MaxCompletionTime,
     /// The agent is shutting down permanently and kills its tasks.
     AgentStops,
@@ -129,11 +129,11 @@ pub(super) enum Why {
 
 /// A request to kill a task.
 #[derive(Debug)]
-pub(super) struct Kill {
+pub(super) struct TaskKillRequest {
     pub(super) grace: Duration,
-    pub(super) why: Why,
+    pub(super) reason: TaskKillReason,
     /// The framework understands TASK_KILLING.
-    pub(super) tells_killing: bool,
+    pub(super) reports_killing: bool,
 }
 
 /// The grace period of a kill policy, if it sets one.
@@ -144,7 +144,7 @@ pub(super) fn grace(policy: Option<&mesos::KillPolicy>) -> Option<Duration> {
     ))
 }
 
-impl Task {
+impl AgentTask {
     /// A task whose container is being created.
     pub(super) fn starting(
         agent: &AgentId,
@@ -163,8 +163,8 @@ impl Task {
             info,
             container,
             resources,
-            host: Host::Alone,
-            phase: Phase::Starting { killed: None },
+            host: TaskHost::Alone,
+            phase: AgentTaskPhase::Starting { killed: None },
             state: TaskState::TaskStaging,
             pending: VecDeque::new(),
             in_flight: None,
@@ -178,7 +178,7 @@ impl Task {
             refused: false,
             statuses: Vec::new(),
             uncounted: (0, None),
-            noted_deadline: None,
+            indexed_deadline: None,
         }
     }
 
@@ -188,11 +188,11 @@ impl Task {
         (agent, framework): (&AgentId, &FrameworkId),
         info: mesos::TaskInfo,
         container: ContainerId,
-        refusal: &Refusal,
-        random: &mut Random,
+        refusal: &LaunchRejection,
+        random: &mut AgentRandom,
     ) -> Self {
         let mut task = Self::starting(agent, framework, info, container, Resources::EMPTY);
-        task.phase = Phase::Ended;
+        task.phase = AgentTaskPhase::Ended;
         task.refused = true;
         let mut status = task.status(now, refusal.state, random);
         status.source = Some(Source::Agent.into());
@@ -210,12 +210,16 @@ impl Task {
 
     /// Whether it has made no progress since its launch, which its checkpoint already records.
     pub(super) fn is_untouched(&self) -> bool {
-        let begun = match (&self.phase, &self.host) {
-            (Phase::Starting { killed: None }, _) => self.was_attempted() || self.has_reported(),
-            (Phase::Hosted, Host::Executor(hosted)) => hosted.sent || hosted.kill.is_some(),
+        let has_progress = match (&self.phase, &self.host) {
+            (AgentTaskPhase::Starting { killed: None }, _) => {
+                self.was_attempted() || self.has_reported()
+            }
+            (AgentTaskPhase::Hosted, TaskHost::Executor(hosted)) => {
+                hosted.sent || hosted.kill.is_some()
+            }
             _ => true,
         };
-        !begun && self.pending.is_empty() && !self.forgotten
+        !has_progress && self.pending.is_empty() && !self.forgotten
     }
 
     pub(super) const fn info(&self) -> &mesos::TaskInfo {
@@ -237,7 +241,7 @@ impl Task {
 
     /// Whether it never started and may be launched in a new container.
     pub(super) const fn may_relaunch(&self) -> bool {
-        matches!(self.phase, Phase::Starting { killed: None })
+        matches!(self.phase, AgentTaskPhase::Starting { killed: None })
             && !self.has_lifecycle()
             && !self.forgotten
             && !self.of_earlier_boot
@@ -253,19 +257,21 @@ impl Task {
     }
 
     /// Repeats the kill requests that an earlier run may not have delivered.
-    pub(super) fn order_again(&self, effects: &mut Vec<Effect>) {
+    pub(super) fn repeat_kill(&self, effects: &mut Vec<AgentEffect>) {
         let container = || self.container.clone();
         match self.phase {
-            Phase::Hosted => {}
+            AgentTaskPhase::Hosted => {}
             _ if self.is_idle() => {}
-            _ if self.forgotten => effects.push(Effect::Destroy(container())),
-            Phase::Starting { killed: Some(_) }
-            | Phase::Killing {
+            _ if self.forgotten => effects.push(AgentEffect::Destroy(container())),
+            AgentTaskPhase::Starting { killed: Some(_) }
+            | AgentTaskPhase::Killing {
                 destroy_at: None, ..
-            } => effects.push(Effect::Destroy(container())),
-            Phase::Killing { .. } if self.owes_signal() => {}
-            Phase::Killing { .. } => effects.push(Effect::Terminate(container())),
-            Phase::Starting { killed: None } | Phase::Running { .. } | Phase::Ended => {}
+            } => effects.push(AgentEffect::Destroy(container())),
+            AgentTaskPhase::Killing { .. } if self.is_signal_pending() => {}
+            AgentTaskPhase::Killing { .. } => effects.push(AgentEffect::Terminate(container())),
+            AgentTaskPhase::Starting { killed: None }
+            | AgentTaskPhase::Running { .. }
+            | AgentTaskPhase::Ended => {}
         }
     }
 
@@ -278,7 +284,7 @@ impl Task {
     }
 
     /// `free` plus its own resources: the amount against which its launch can be planned again.
-    pub(super) fn room(&self, free: &Resources) -> Resources {
+    pub(super) fn available_with_own(&self, free: &Resources) -> Resources {
         free.plus(&self.requested().unshared())
     }
 
@@ -300,30 +306,38 @@ impl Task {
 
     pub(super) const fn is_starting(&self) -> bool {
         match self.phase {
-            Phase::Starting { .. } => true,
-            Phase::Hosted => !matches!(self.state, TaskState::TaskRunning | TaskState::TaskKilling),
-            Phase::Running { .. } | Phase::Killing { .. } | Phase::Ended => false,
+            AgentTaskPhase::Starting { .. } => true,
+            AgentTaskPhase::Hosted => {
+                !matches!(self.state, TaskState::TaskRunning | TaskState::TaskKilling)
+            }
+            AgentTaskPhase::Running { .. }
+            | AgentTaskPhase::Killing { .. }
+            | AgentTaskPhase::Ended => false,
         }
     }
 
     pub(super) const fn is_running(&self) -> bool {
         match self.phase {
-            Phase::Running { .. } => true,
-            Phase::Hosted => matches!(self.state, TaskState::TaskRunning),
-            Phase::Starting { .. } | Phase::Killing { .. } | Phase::Ended => false,
+            AgentTaskPhase::Running { .. } => true,
+            AgentTaskPhase::Hosted => matches!(self.state, TaskState::TaskRunning),
+            AgentTaskPhase::Starting { .. }
+            | AgentTaskPhase::Killing { .. }
+            | AgentTaskPhase::Ended => false,
         }
     }
 
     pub(super) const fn is_killing(&self) -> bool {
         match self.phase {
-            Phase::Killing { .. } => true,
-            Phase::Hosted => matches!(self.state, TaskState::TaskKilling),
-            Phase::Starting { .. } | Phase::Running { .. } | Phase::Ended => false,
+            AgentTaskPhase::Killing { .. } => true,
+            AgentTaskPhase::Hosted => matches!(self.state, TaskState::TaskKilling),
+            AgentTaskPhase::Starting { .. }
+            | AgentTaskPhase::Running { .. }
+            | AgentTaskPhase::Ended => false,
         }
     }
 
     pub(super) const fn is_ended(&self) -> bool {
-        matches!(self.phase, Phase::Ended)
+        matches!(self.phase, AgentTaskPhase::Ended)
     }
 
     pub(super) const fn is_forgotten(&self) -> bool {
@@ -331,8 +345,8 @@ impl Task {
     }
 
     /// Whether it has terminated and has no pending updates.
-    pub(super) fn is_over(&self) -> bool {
-        matches!(self.phase, Phase::Ended) && self.pending.is_empty()
+    pub(super) fn is_completed(&self) -> bool {
+        matches!(self.phase, AgentTaskPhase::Ended) && self.pending.is_empty()
     }
 
     pub(super) fn own_grace(&self) -> Option<Duration> {
@@ -373,35 +387,35 @@ impl Task {
     pub(super) fn kill(
         &mut self,
         now: Timestamp,
-        order: &Kill,
-        random: &mut Random,
-        effects: &mut Vec<Effect>,
+        order: &TaskKillRequest,
+        random: &mut AgentRandom,
+        effects: &mut Vec<AgentEffect>,
     ) {
         if self.has_lifecycle() {
             return self.kill_supervised(now, order, effects);
         }
         match &mut self.phase {
-            Phase::Starting { killed } => {
+            AgentTaskPhase::Starting { killed } => {
                 if killed.is_none() {
-                    *killed = Some(order.why);
+                    *killed = Some(order.reason);
                     self.changed = true;
-                    effects.push(Effect::Destroy(self.container.clone()));
+                    effects.push(AgentEffect::Destroy(self.container.clone()));
                 }
             }
-            Phase::Running { pid, .. } => {
-                self.phase = Phase::Killing {
+            AgentTaskPhase::Running { pid, .. } => {
+                self.phase = AgentTaskPhase::Killing {
                     pid: *pid,
                     destroy_at: Some(now + order.grace),
-                    why: order.why,
+                    why: order.reason,
                 };
                 self.changed = true;
-                effects.push(Effect::Terminate(self.container.clone()));
-                if order.tells_killing {
+                effects.push(AgentEffect::Terminate(self.container.clone()));
+                if order.reports_killing {
                     let status = self.status(now, TaskState::TaskKilling, random);
                     self.push(status);
                 }
             }
-            Phase::Killing { destroy_at, .. } => {
+            AgentTaskPhase::Killing { destroy_at, .. } => {
                 if let Some(at) = destroy_at
                     && now + order.grace < *at
                 {
@@ -410,46 +424,46 @@ impl Task {
                 }
             }
             // The kill is forwarded to its executor; see `executors`.
-            Phase::Hosted | Phase::Ended => {}
+            AgentTaskPhase::Hosted | AgentTaskPhase::Ended => {}
         }
     }
 
     /// Kills the task immediately because the agent is stopping.
-    pub(super) fn end_with_agent(&mut self, effects: &mut Vec<Effect>) {
+    pub(super) fn kill_with_agent(&mut self, effects: &mut Vec<AgentEffect>) {
         match &mut self.phase {
-            Phase::Starting { killed } => {
-                killed.get_or_insert(Why::AgentStops);
+            AgentTaskPhase::Starting { killed } => {
+                killed.get_or_insert(TaskKillReason::AgentStops);
             }
-            Phase::Running { pid, .. } => {
-                self.phase = Phase::Killing {
+            AgentTaskPhase::Running { pid, .. } => {
+                self.phase = AgentTaskPhase::Killing {
                     pid: *pid,
                     destroy_at: None,
-                    why: Why::AgentStops,
+                    why: TaskKillReason::AgentStops,
                 };
             }
-            Phase::Killing {
+            AgentTaskPhase::Killing {
                 destroy_at, why, ..
             } => {
                 *destroy_at = None;
-                if *why == Why::ProbeFailed {
-                    *why = Why::AgentStops;
+                if *why == TaskKillReason::ProbeFailed {
+                    *why = TaskKillReason::AgentStops;
                 }
             }
             // It terminates with its executor.
-            Phase::Hosted | Phase::Ended => return,
+            AgentTaskPhase::Hosted | AgentTaskPhase::Ended => return,
         }
         self.changed = true;
-        effects.push(Effect::Destroy(self.container.clone()));
+        effects.push(AgentEffect::Destroy(self.container.clone()));
     }
 
     /// Kills the task immediately and drops its updates, because its framework was removed.
-    pub(super) fn forget(&mut self, effects: &mut Vec<Effect>) {
+    pub(super) fn forget(&mut self, effects: &mut Vec<AgentEffect>) {
         self.forgotten = true;
         self.changed = true;
         self.pending.clear();
         self.in_flight = None;
-        if !matches!(self.phase, Phase::Hosted | Phase::Ended) {
-            effects.push(Effect::Destroy(self.container.clone()));
+        if !matches!(self.phase, AgentTaskPhase::Hosted | AgentTaskPhase::Ended) {
+            effects.push(AgentEffect::Destroy(self.container.clone()));
         }
     }
 
@@ -457,8 +471,8 @@ impl Task {
         &mut self,
         now: Timestamp,
         (pid, address): (i32, Option<IpAddr>),
-        settings: &Settings,
-        random: &mut Random,
+        settings: &AgentCoreSettings,
+        random: &mut AgentRandom,
     ) {
         self.address = address.or(settings.ip);
         if std::mem::replace(&mut self.recovering, false) && self.is_running() {
@@ -467,38 +481,43 @@ impl Task {
             }
             self.resume_probing(now);
             // The earlier run was delaying the TASK_RUNNING update.
-            if matches!(self.host, Host::Alone) && self.state != TaskState::TaskRunning {
-                self.announce(now, random);
+            if matches!(self.host, TaskHost::Alone) && self.state != TaskState::TaskRunning {
+                self.report_running(now, random);
             }
         }
-        let Phase::Starting { killed: None } = self.phase else {
+        let AgentTaskPhase::Starting { killed: None } = self.phase else {
             // Either it started while being killed and its exit will follow, or its start is
             // already known.
             return;
         };
         for checker in &mut self.checks {
-            checker.begin(now);
+            checker.start(now);
         }
         let limit =
             self.info.max_completion_time.as_ref().map(|duration| {
                 Duration::from_nanos(u64::try_from(duration.nanoseconds).unwrap_or(0))
             });
-        self.phase = Phase::Running {
+        self.phase = AgentTaskPhase::Running {
             pid,
             complete_by: limit.map(|limit| now + limit),
         };
         self.begin_run(now);
-        if matches!(self.host, Host::Alone) {
-            self.announce(now, random);
+        if matches!(self.host, TaskHost::Alone) {
+            self.report_running(now, random);
         }
     }
 
     /// Reports progress in preparing its container, if all earlier updates have been acknowledged.
-    pub(super) fn on_preparing(&mut self, now: Timestamp, message: String, random: &mut Random) {
+    pub(super) fn on_preparing(
+        &mut self,
+        now: Timestamp,
+        message: String,
+        random: &mut AgentRandom,
+    ) {
         if self.has_lifecycle() {
             return self.note_waiting(message);
         }
-        let waits = matches!(self.phase, Phase::Starting { killed: None });
+        let waits = matches!(self.phase, AgentTaskPhase::Starting { killed: None });
         if !waits || !self.pending.is_empty() {
             return;
         }
@@ -510,7 +529,7 @@ impl Task {
         &mut self,
         now: Timestamp,
         message: Option<String>,
-        random: &mut Random,
+        random: &mut AgentRandom,
     ) {
         let mut status = self.status(now, TaskState::TaskStarting, random);
         status.message = message;
@@ -521,27 +540,27 @@ impl Task {
     pub(super) fn on_probed(
         &mut self,
         now: Timestamp,
-        which: Which,
-        probed: &Probed,
-        order: &Kill,
-        (random, effects): (&mut Random, &mut Vec<Effect>),
+        which: CheckKind,
+        probed: &CheckProbeResult,
+        order: &TaskKillRequest,
+        (random, effects): (&mut AgentRandom, &mut Vec<AgentEffect>),
     ) {
-        if !matches!(which, Which::Check | Which::Health) {
+        if !matches!(which, CheckKind::Check | CheckKind::Health) {
             return self.on_lifecycle_probed(now, (which, probed), order.grace, effects);
         }
         let running = self.is_running();
-        let checker = self.checks.iter_mut().find(|c| c.which == which);
+        let checker = self.checks.iter_mut().find(|c| c.kind == which);
         let Some(checker) = checker.filter(|_| running) else {
             return;
         };
         let (reason, message, kill) = match checker.on_probed(now, probed) {
-            Finding::Same => return,
-            Finding::Status(_, message) => (Reason::TaskCheckStatusUpdated, message, false),
-            Finding::Healthy => {
+            CheckOutcome::Unchanged => return,
+            CheckOutcome::Status(_, message) => (Reason::TaskCheckStatusUpdated, message, false),
+            CheckOutcome::Healthy => {
                 self.healthy = Some(true);
                 (Reason::TaskHealthCheckStatusUpdated, None, false)
             }
-            Finding::Unhealthy { why, kill } => {
+            CheckOutcome::Unhealthy { why, kill } => {
                 self.healthy = Some(false);
                 (Reason::TaskHealthCheckStatusUpdated, Some(why), kill)
             }
@@ -570,34 +589,34 @@ impl Task {
         &mut self,
         now: Timestamp,
         gone: TaskState,
-        (outcome, sandbox): (Outcome, allot::SandboxSummary),
-        random: &mut Random,
+        (outcome, sandbox): (ContainerOutcome, allot::SandboxSummary),
+        random: &mut AgentRandom,
     ) -> TaskState {
         let why = match self.phase {
-            Phase::Starting { killed } => killed.map(|why| (why, true)),
-            Phase::Killing { why, .. } => Some((why, false)),
-            Phase::Running { .. } | Phase::Hosted | Phase::Ended => None,
+            AgentTaskPhase::Starting { killed } => killed.map(|why| (why, true)),
+            AgentTaskPhase::Killing { why, .. } => Some((why, false)),
+            AgentTaskPhase::Running { .. } | AgentTaskPhase::Hosted | AgentTaskPhase::Ended => None,
         };
         self.recovering = false;
         let outcome = if self.of_earlier_boot && outcome.may_be_shutdown() {
-            Outcome::Restarted {
+            ContainerOutcome::Restarted {
                 message: "The machine rebooted, and its tasks were lost".to_owned(),
             }
         } else {
             outcome
         };
-        let mut verdict = Verdict::of("Command", why, &outcome, gone);
-        self.end_lifecycle(&mut verdict);
-        let mut status = self.status(now, verdict.state, random);
-        verdict.explain(&mut status);
-        if let Outcome::Exited { exit, .. } = outcome {
+        let mut terminal = TaskVerdict::of("Command", why, &outcome, gone);
+        self.end_lifecycle(&mut terminal);
+        let mut status = self.status(now, terminal.state, random);
+        terminal.apply_to(&mut status);
+        if let ContainerOutcome::Exited { exit, .. } = outcome {
             status.exit = Some(exit);
             status.sandbox = Some(sandbox);
         } else {
             status.source = Some(Source::Agent.into());
         }
-        self.phase = Phase::Ended;
-        let state = verdict.state;
+        self.phase = AgentTaskPhase::Ended;
+        let state = terminal.state;
         if state == TaskState::TaskFinished {
             self.delayed = None;
         }
@@ -611,30 +630,30 @@ impl Task {
         &mut self,
         now: Timestamp,
         online: Option<u64>,
-        random: &mut Random,
-        (grace, tells_killing): (Duration, bool),
-        effects: &mut Vec<Effect>,
+        random: &mut AgentRandom,
+        (grace, reports_killing): (Duration, bool),
+        effects: &mut Vec<AgentEffect>,
     ) {
-        if let Phase::Running {
+        if let AgentTaskPhase::Running {
             complete_by: Some(at),
             ..
         } = self.phase
             && at <= now
         {
-            let order = Kill {
+            let order = TaskKillRequest {
                 grace: self.own_grace().unwrap_or(grace),
-                why: Why::MaxCompletionTime,
-                tells_killing,
+                reason: TaskKillReason::MaxCompletionTime,
+                reports_killing,
             };
             self.kill(now, &order, random, effects);
         }
         self.supervise_on_time(now, effects);
-        if let Phase::Killing { destroy_at, .. } = &mut self.phase
+        if let AgentTaskPhase::Killing { destroy_at, .. } = &mut self.phase
             && destroy_at.is_some_and(|at| at <= now)
         {
             *destroy_at = None;
             self.changed = true;
-            effects.push(Effect::Destroy(self.container.clone()));
+            effects.push(AgentEffect::Destroy(self.container.clone()));
         }
         if !self.is_running() || self.delayed_until().is_some_and(|at| at <= now) {
             self.push_delayed();
@@ -642,9 +661,9 @@ impl Task {
         if self.is_running() {
             let container = &self.container;
             let due = self.checks.iter_mut().filter_map(|checker| {
-                checker.take_due(now).then(|| Effect::Probe {
+                checker.take_due(now).then(|| AgentEffect::Probe {
                     container: container.clone(),
-                    which: checker.which,
+                    kind: checker.kind,
                     probe: checker.probe.clone(),
                     timeout: checker.timeout,
                 })
@@ -659,9 +678,11 @@ impl Task {
     /// When [`Self::act_on_time`] next has something to do.
     pub(super) fn next_deadline(&self, online: bool) -> Option<Timestamp> {
         let phase = match self.phase {
-            Phase::Running { complete_by, .. } => complete_by,
-            Phase::Killing { destroy_at, .. } => destroy_at,
-            Phase::Starting { .. } | Phase::Hosted | Phase::Ended => None,
+            AgentTaskPhase::Running { complete_by, .. } => complete_by,
+            AgentTaskPhase::Killing { destroy_at, .. } => destroy_at,
+            AgentTaskPhase::Starting { .. } | AgentTaskPhase::Hosted | AgentTaskPhase::Ended => {
+                None
+            }
         };
         let retry = self
             .in_flight

@@ -8,18 +8,24 @@ use allotment_client::mesos::semantics;
 use allotment_proto::{allot, mesos};
 use allotment_types::{ExecutorId, FrameworkId, TaskId, Timestamp};
 
-use super::executor::{self, ExecutorKey, Kind};
-use super::executors::Launcher;
-use super::task::{self, Host, Kill, Task};
+use super::executor::{self, AgentExecutorKey, AgentExecutorKind};
+use super::executors::TaskLaunchContext;
+use super::task::{self, AgentTask, TaskHost, TaskKillRequest};
 use super::{
-    ContainerId, Core, Effect, Key, Outcome, Owner, Probed, Record, SandboxId, Step, Which, launch,
+    AgentCore, AgentEffect, AgentStep, AgentTaskKey, CheckKind, CheckProbeResult, ContainerId,
+    ContainerOutcome, Record, SandboxId, SandboxOwner, launch,
 };
 
-impl Core {
-    pub(super) fn on_launch(&mut self, now: Timestamp, mut launch: allot::Launch, step: &mut Step) {
+impl AgentCore {
+    pub(super) fn on_launch(
+        &mut self,
+        now: Timestamp,
+        mut launch: allot::Launch,
+        step: &mut AgentStep,
+    ) {
         // The master drops these tasks when the agent unregisters. Until then they keep their
         // resources, whereas a refusal would have them offered and launched here again.
-        if self.stopping != super::Stopping::No {
+        if self.stopping != super::ShutdownPhase::No {
             return;
         }
         let Some(agent) = self.agent.clone() else {
@@ -27,19 +33,19 @@ impl Core {
         };
         let id = launch.framework.id.as_ref().map(FrameworkId::try_from);
         let Some(Ok(framework)) = id else {
-            step.then.push(Effect::Warn(
+            step.then.push(AgentEffect::Warn(
                 "ignoring a launch from the master without a valid framework id".to_owned(),
             ));
             return;
         };
         let has_mesos_semantics = semantics::take_mark(&mut launch.framework);
-        self.know_framework(&framework, &launch.framework, step);
+        self.remember_framework(&framework, &launch.framework, step);
         let mut tasks = Vec::with_capacity(launch.tasks.len());
         for info in launch.tasks {
             let id = match TaskId::try_from(&info.task_id) {
                 Ok(id) => id,
                 Err(error) => {
-                    step.then.push(Effect::Warn(format!(
+                    step.then.push(AgentEffect::Warn(format!(
                         "ignoring a task from the master with an invalid id: {error}"
                     )));
                     continue;
@@ -48,7 +54,7 @@ impl Core {
             if let Some(held) = self.tasks.get(&(framework.clone(), id.clone())) {
                 // A task is started at most once. The framework receives the updates of the
                 // existing task.
-                step.then.push(Effect::Warn(format!(
+                step.then.push(AgentEffect::Warn(format!(
                     "framework {framework} launched task {id} again, which is {} on this agent; \
                      ids must not be reused before the terminal update is acknowledged",
                     held.state().as_str_name()
@@ -57,7 +63,7 @@ impl Core {
             }
             tasks.push((id, info));
         }
-        let from = Launcher {
+        let context = TaskLaunchContext {
             agent,
             framework: framework.clone(),
             info: &launch.framework,
@@ -72,24 +78,25 @@ impl Core {
             .filter(|it| !launch.running_executors.contains(&it.executor_id))
             .filter_map(|it| ExecutorId::try_from(&it.executor_id).ok())
             .collect();
-        if let Err(refusal) = self.check_writers(&from, launch.group_executor.as_deref(), &tasks) {
+        if let Err(refusal) = self.check_writers(&context, launch.group_executor.as_deref(), &tasks)
+        {
             for task in std::mem::take(&mut tasks) {
-                self.refuse(now, &from, task, &refusal, step);
+                self.reject_task(now, &context, task, &refusal, step);
             }
         }
         match launch.group_executor.as_deref() {
             Some(_) if tasks.is_empty() => {}
             Some(executor) if executor::is_default(executor) => {
-                self.launch_group(now, &from, executor, tasks, step);
+                self.launch_group(now, &context, executor, tasks, step);
             }
-            Some(executor) => self.launch_in_executor(now, &from, executor, (tasks, true), step),
+            Some(executor) => self.launch_in_executor(now, &context, executor, (tasks, true), step),
             None => {
                 for (id, info) in tasks {
                     match info.executor.clone() {
-                        None => self.launch_alone(now, &from, (id, info), step),
+                        None => self.launch_alone(now, &context, (id, info), step),
                         Some(executor) => {
                             let tasks = (vec![(id, info)], false);
-                            self.launch_in_executor(now, &from, &executor, tasks, step);
+                            self.launch_in_executor(now, &context, &executor, tasks, step);
                         }
                     }
                 }
@@ -114,33 +121,39 @@ impl Core {
     fn launch_alone(
         &mut self,
         now: Timestamp,
-        from: &Launcher<'_>,
+        context: &TaskLaunchContext<'_>,
         (id, mut info): (TaskId, mesos::TaskInfo),
-        step: &mut Step,
+        step: &mut AgentStep,
     ) {
-        self.name_gpus(std::iter::once(&mut info));
+        self.assign_gpus(std::iter::once(&mut info));
         let container = ContainerId::from_random(&mut self.random);
         let planned = launch::plan(
             &self.settings,
-            &from.agent,
-            from.info,
-            (&from.framework, &id, &container),
+            &context.agent,
+            context.info,
+            (&context.framework, &id, &container),
             &info,
             (&self.free, None),
         );
         let launch = match planned {
             Ok(launch) => launch,
-            Err(refusal) => return self.refuse(now, from, (id, info), &refusal, step),
+            Err(refusal) => return self.reject_task(now, context, (id, info), &refusal, step),
         };
-        let key = (from.framework.clone(), id);
+        let key = (context.framework.clone(), id);
         // Shared volumes stay available to other tasks.
         self.free.subtract(&launch.resources.unshared());
         self.containers.insert(container.clone(), key.clone());
         let resources = launch.resources.clone();
-        let mut task = Task::starting(&from.agent, &from.framework, info, container, resources);
-        self.report_start(now, from, &mut task, step);
-        step.then.push(Effect::Start(Box::new(launch)));
-        self.take_on(now, key, task, step);
+        let mut task = AgentTask::starting(
+            &context.agent,
+            &context.framework,
+            info,
+            container,
+            resources,
+        );
+        self.report_start(now, context, &mut task, step);
+        step.then.push(AgentEffect::Start(Box::new(launch)));
+        self.add_task(now, key, task, step);
     }
 
     /// Logs the ignored Docker parameters of an admitted task, and queues the TASK_STARTING that
@@ -149,45 +162,51 @@ impl Core {
     pub(super) fn report_start(
         &mut self,
         now: Timestamp,
-        from: &Launcher<'_>,
-        task: &mut Task,
-        step: &mut Step,
+        context: &TaskLaunchContext<'_>,
+        task: &mut AgentTask,
+        step: &mut AgentStep,
     ) {
         let warning = super::docker::warning(task.info().container.as_deref());
         if let Some(warning) = &warning {
-            let (id, framework) = (&task.info().task_id.value, &from.framework);
+            let (id, framework) = (&task.info().task_id.value, &context.framework);
             let text = format!("task {id} of framework {framework}: {warning}");
-            step.then.push(Effect::Warn(text));
+            step.then.push(AgentEffect::Warn(text));
         }
-        if from.has_mesos_semantics && !task.has_lifecycle() {
+        if context.has_mesos_semantics && !task.has_lifecycle() {
             task.assume_address(self.settings.ip);
             task.report_starting(now, warning, &mut self.random);
         }
     }
 
     /// Rejects a task with a terminal update that gives the reason.
-    pub(super) fn refuse(
+    pub(super) fn reject_task(
         &mut self,
         now: Timestamp,
-        from: &Launcher<'_>,
+        context: &TaskLaunchContext<'_>,
         (id, info): (TaskId, mesos::TaskInfo),
-        refusal: &launch::Refusal,
-        step: &mut Step,
+        refusal: &launch::LaunchRejection,
+        step: &mut AgentStep,
     ) {
         self.counts.other += 1;
         self.counts.error += u64::from(refusal.state == mesos::TaskState::TaskError);
         let container = ContainerId::from_random(&mut self.random);
-        let owner = (&from.agent, &from.framework);
-        let task = Task::refused(now, owner, info, container, refusal, &mut self.random);
-        self.take_on(now, (from.framework.clone(), id), task, step);
+        let owner = (&context.agent, &context.framework);
+        let task = AgentTask::refused(now, owner, info, container, refusal, &mut self.random);
+        self.add_task(now, (context.framework.clone(), id), task, step);
     }
 
     /// Adds a task to the agent's state and checkpoints it.
-    pub(super) fn take_on(&mut self, now: Timestamp, key: Key, mut task: Task, step: &mut Step) {
+    pub(super) fn add_task(
+        &mut self,
+        now: Timestamp,
+        key: AgentTaskKey,
+        mut task: AgentTask,
+        step: &mut AgentStep,
+    ) {
         task.assume_address(self.settings.ip);
         step.persist.push(Record::Task(task.checkpoint()));
         self.tasks.insert(key.clone(), task);
-        self.use_framework(&key.0);
+        self.retain_framework(&key.0);
         self.meter_launched(now, &key);
         self.settle(now, &key, step);
     }
@@ -197,7 +216,7 @@ impl Core {
         now: Timestamp,
         container: &ContainerId,
         (pid, address): (i32, Option<IpAddr>),
-        step: &mut Step,
+        step: &mut AgentStep,
     ) {
         if let Some(key) = self.executor_containers.get(container).cloned() {
             return self.on_executor_started(now, &key, (pid, address), step);
@@ -210,7 +229,7 @@ impl Core {
         };
         if let Some(task) = self.tasks.get_mut(&key) {
             task.on_started(now, (pid, address), &self.settings, &mut self.random);
-            if matches!(task.host(), Host::Group { .. }) {
+            if matches!(task.host(), TaskHost::Group { .. }) {
                 self.on_group_task_started(now, &key, step);
             }
         }
@@ -223,7 +242,7 @@ impl Core {
         now: Timestamp,
         container: &ContainerId,
         message: String,
-        step: &mut Step,
+        step: &mut AgentStep,
     ) {
         let Some(key) = self.containers.get(container).cloned() else {
             return;
@@ -238,45 +257,45 @@ impl Core {
         &mut self,
         now: Timestamp,
         container: &ContainerId,
-        which: Which,
-        probed: &Probed,
-        step: &mut Step,
+        which: CheckKind,
+        probed: &CheckProbeResult,
+        step: &mut AgentStep,
     ) {
         let Some(key) = self.containers.get(container).cloned() else {
             return;
         };
-        let order = Kill {
+        let request = TaskKillRequest {
             grace: self.settings.kill_grace,
-            why: task::Why::Unhealthy,
-            tells_killing: self.tells_killing(&key.0),
+            reason: task::TaskKillReason::Unhealthy,
+            reports_killing: self.reports_killing(&key.0),
         };
         if let Some(task) = self.tasks.get_mut(&key) {
-            let order = Kill {
-                grace: task.own_grace().unwrap_or(order.grace),
-                ..order
+            let request = TaskKillRequest {
+                grace: task.own_grace().unwrap_or(request.grace),
+                ..request
             };
             task.on_probed(
                 now,
                 which,
                 probed,
-                &order,
+                &request,
                 (&mut self.random, &mut step.then),
             );
         }
         self.settle(now, &key, step);
     }
 
-    pub(super) fn on_kill(&mut self, now: Timestamp, kill: &allot::Kill, step: &mut Step) {
+    pub(super) fn on_kill(&mut self, now: Timestamp, kill: &allot::Kill, step: &mut AgentStep) {
         let (Ok(framework), Ok(id)) = (
             FrameworkId::try_from(&kill.framework_id),
             TaskId::try_from(&kill.task_id),
         ) else {
             return;
         };
-        let tells_killing = self.tells_killing(&framework);
+        let reports_killing = self.reports_killing(&framework);
         let Some(task) = self.tasks.get_mut(&(framework.clone(), id.clone())) else {
             // The master answers frameworks about tasks that it does not find here.
-            step.then.push(Effect::Warn(format!(
+            step.then.push(AgentEffect::Warn(format!(
                 "the master asked to kill task {id} of framework {framework}, which is not on \
                  this agent"
             )));
@@ -285,30 +304,30 @@ impl Core {
         let grace = task::grace(kill.kill_policy.as_ref())
             .or_else(|| task.own_grace())
             .unwrap_or(self.settings.kill_grace);
-        let order = Kill {
+        let request = TaskKillRequest {
             grace,
-            why: task::Why::Asked,
-            tells_killing,
+            reason: task::TaskKillReason::Requested,
+            reports_killing,
         };
-        task.kill(now, &order, &mut self.random, &mut step.then);
+        task.kill(now, &request, &mut self.random, &mut step.then);
         let key = (framework, id);
         self.kill_hosted(now, &key, kill.kill_policy, step);
         self.settle(now, &key, step);
     }
 
-    pub(super) fn tells_killing(&self, framework: &FrameworkId) -> bool {
+    pub(super) fn reports_killing(&self, framework: &FrameworkId) -> bool {
         use mesos::framework_info::capability::Type;
         self.frameworks
             .get(framework)
-            .is_some_and(|known| known.can(Type::TaskKillingState))
+            .is_some_and(|known| known.has_capability(Type::TaskKillingState))
     }
 
     pub(super) fn on_ended(
         &mut self,
         now: Timestamp,
         container: ContainerId,
-        (outcome, left): (Outcome, allot::SandboxSummary),
-        step: &mut Step,
+        (outcome, summary): (ContainerOutcome, allot::SandboxSummary),
+        step: &mut AgentStep,
     ) {
         self.meter_exit(&container, &outcome);
         if self.on_nested_ended(&container, &outcome, step) {
@@ -317,26 +336,26 @@ impl Core {
         if self.restart_later(now, &container, &outcome, step) {
             return;
         }
-        if outcome == Outcome::NeverBegun && self.relaunch(now, &container, step) {
+        if outcome == ContainerOutcome::NeverStarted && self.relaunch(now, &container, step) {
             return;
         }
         if let Some(key) = self.executor_containers.get(&container).cloned() {
-            self.end_nested_in(&container, step);
-            step.then.push(Effect::Release(container));
+            self.kill_nested_in(&container, step);
+            step.then.push(AgentEffect::Release(container));
             return self.on_executor_ended(now, &key, outcome, step);
         }
         let Some(key) = self.containers.remove(&container) else {
             return;
         };
-        self.end_nested_in(&container, step);
-        step.then.push(Effect::Release(container.clone()));
+        self.kill_nested_in(&container, step);
+        step.then.push(AgentEffect::Release(container.clone()));
         let gone = self.state_of_loss(&key.0, mesos::TaskState::TaskGone);
         let mut group_state = None;
         let mut alone = true;
         if let Some(task) = self.tasks.get_mut(&key) {
             self.free.add(&task.resources().unshared());
-            let state = task.on_ended(now, gone, (outcome, left), &mut self.random);
-            alone = matches!(task.host(), Host::Alone);
+            let state = task.on_ended(now, gone, (outcome, summary), &mut self.random);
+            alone = matches!(task.host(), TaskHost::Alone);
             if !task.is_standalone() {
                 self.counts.add(state);
                 self.counts.executors_terminated += u64::from(alone);
@@ -347,14 +366,14 @@ impl Core {
             let (framework, task) = key.clone();
             let sandbox = SandboxId {
                 framework,
-                owner: Owner::Task(task),
+                owner: SandboxOwner::Task(task),
                 container,
             };
             let at = now + self.settings.gc_delay;
             self.collect_at.insert((at, sandbox), agent);
         }
         if let Some(state) = group_state {
-            self.on_group_task_over(now, &key, state, step);
+            self.on_group_task_terminated(now, &key, state, step);
         }
         self.settle(now, &key, step);
     }
@@ -363,7 +382,7 @@ impl Core {
         &mut self,
         now: Timestamp,
         acknowledge: &allot::Acknowledge,
-        step: &mut Step,
+        step: &mut AgentStep,
     ) {
         let (Ok(framework), Ok(id)) = (
             FrameworkId::try_from(&acknowledge.framework_id),
@@ -375,7 +394,7 @@ impl Core {
         let Some(task) = self.tasks.get_mut(&key) else {
             return;
         };
-        if task.on_acknowledged(&acknowledge.uuid) && !task.is_over() {
+        if task.on_acknowledged(&acknowledge.uuid) && !task.is_completed() {
             step.persist
                 .push(Record::Acknowledged(allot::TaskAcknowledged {
                     framework_id: (&key.0).into(),
@@ -390,23 +409,23 @@ impl Core {
         &mut self,
         now: Timestamp,
         shutdown: &allot::ShutdownFramework,
-        step: &mut Step,
+        step: &mut AgentStep,
     ) {
         let Ok(framework) = &FrameworkId::try_from(&shutdown.framework_id) else {
             return;
         };
-        let keys: Vec<Key> = self.tasks.keys().cloned().collect();
+        let keys: Vec<AgentTaskKey> = self.tasks.keys().cloned().collect();
         for key in keys.iter().filter(|key| key.0 == *framework) {
             if let Some(task) = self.tasks.get_mut(key) {
                 task.forget(&mut step.then);
             }
             self.settle(now, key, step);
         }
-        let executors: Vec<ExecutorKey> = self.executors.keys().cloned().collect();
+        let executors: Vec<AgentExecutorKey> = self.executors.keys().cloned().collect();
         for key in executors.iter().filter(|key| key.0 == *framework) {
             if matches!(
                 self.executors.get(key).map(|e| &e.kind),
-                Some(Kind::Custom(_))
+                Some(AgentExecutorKind::Custom(_))
             ) {
                 self.shut_down(now, key, None, step);
             }
@@ -415,18 +434,18 @@ impl Core {
 
     /// Runs a changed task's due work and updates its deadline. Drops the task once it has
     /// terminated and has no pending updates.
-    pub(super) fn settle(&mut self, now: Timestamp, key: &Key, step: &mut Step) {
+    pub(super) fn settle(&mut self, now: Timestamp, key: &AgentTaskKey, step: &mut AgentStep) {
         let online = self.session.current_registered();
-        let tells_killing = self.tells_killing(&key.0);
+        let reports_killing = self.reports_killing(&key.0);
         let Some(task) = self.tasks.get_mut(key) else {
             return;
         };
         self.changed_groups.extend(task.supervised_group());
         let online = online.filter(|_| !task.is_standalone());
-        if let Some(at) = task.noted_deadline.take() {
+        if let Some(at) = task.indexed_deadline.take() {
             self.deadlines.remove(&(at, key.clone()));
         }
-        let defaults = (self.settings.kill_grace, tells_killing);
+        let defaults = (self.settings.kill_grace, reports_killing);
         task.act_on_time(now, online, &mut self.random, defaults, &mut step.then);
         if !task.is_standalone() {
             self.counts.add_updates(task.take_uncounted());
@@ -435,7 +454,7 @@ impl Core {
             self.metering.close_task(now, key);
         }
         let changed = task.take_changed() && !task.is_untouched();
-        if task.is_over() {
+        if task.is_completed() {
             step.persist.push(Record::Over(allot::TaskOver {
                 framework_id: (&key.0).into(),
                 task_id: (&key.1).into(),
@@ -443,20 +462,20 @@ impl Core {
             if let Some(task) = self.tasks.remove(key) {
                 self.complete_task(&task);
             }
-            self.unuse_framework(&key.0);
+            self.release_framework(&key.0);
             return;
         }
         if changed {
             step.persist.push(Record::Progress(task.progress()));
         }
         if let Some(at) = task.next_deadline(online.is_some()) {
-            task.noted_deadline = Some(at);
+            task.indexed_deadline = Some(at);
             self.deadlines.insert((at, key.clone()));
         }
     }
 
-    pub(super) fn settle_all(&mut self, now: Timestamp, step: &mut Step) {
-        let keys: Vec<Key> = self.tasks.keys().cloned().collect();
+    pub(super) fn settle_all(&mut self, now: Timestamp, step: &mut AgentStep) {
+        let keys: Vec<AgentTaskKey> = self.tasks.keys().cloned().collect();
         for key in keys {
             self.settle(now, &key, step);
         }

@@ -5,19 +5,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use allotment_proto::convert::resources_from_wire;
 use allotment_proto::mesos::{self, task_status::Reason};
 use allotment_proto::volumes::WRITER_LABEL;
-use allotment_types::{Name, Resources, TaskId};
+use allotment_types::{ResourceName, Resources, TaskId};
 
-use super::confinement::Source;
-use super::executors::Launcher;
-use super::launch::{self, Launch, Refusal};
-use super::task::Task;
-use super::volumes::folder;
-use super::{Core, Key};
+use super::confinement::MountSource;
+use super::executors::TaskLaunchContext;
+use super::launch::{self, ContainerLaunch, LaunchRejection};
+use super::task::AgentTask;
+use super::volumes::volume_directory;
+use super::{AgentCore, AgentTaskKey};
 
 /// A volume as tasks refer to it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum VolumeKey {
-    /// By its directory, as [`folder`] gives it.
+    /// By its directory, as [`volume_directory`] gives it.
     Persistent(String),
     /// By its name alone, because the core does not know the uids of host users.
     Named(String),
@@ -39,25 +39,27 @@ fn writer(task: &mesos::TaskInfo) -> Option<&str> {
 }
 
 fn persistent(resources: &Resources) -> impl Iterator<Item = VolumeKey> {
-    (resources.volumes()).map(|(lot, volume)| VolumeKey::Persistent(folder(lot, volume)))
+    (resources.volumes()).map(|(lot, volume)| VolumeKey::Persistent(volume_directory(lot, volume)))
 }
 
-fn unreserved(launch: Option<Launch>) -> impl Iterator<Item = VolumeKey> {
+fn unreserved(launch: Option<ContainerLaunch>) -> impl Iterator<Item = VolumeKey> {
     let volumes = launch.into_iter().flat_map(|it| it.confinement.volumes);
     volumes.filter_map(|volume| match volume.source? {
-        Source::Named(name) => Some(VolumeKey::Named(name)),
-        Source::External(it) => Some(VolumeKey::External(format!("{}/{}", it.driver, it.name))),
+        MountSource::Named(name) => Some(VolumeKey::Named(name)),
+        MountSource::External(it) => {
+            Some(VolumeKey::External(format!("{}/{}", it.driver, it.name)))
+        }
         _ => None,
     })
 }
 
-impl Core {
-    fn live_tasks(&self) -> impl Iterator<Item = (&Key, &Task)> {
+impl AgentCore {
+    fn live_tasks(&self) -> impl Iterator<Item = (&AgentTaskKey, &AgentTask)> {
         self.tasks.iter().filter(|(_, task)| !task.is_ended())
     }
 
     /// The persistent volumes of a task and of its group's executor.
-    fn held_by(&self, task: &Task) -> Vec<VolumeKey> {
+    fn held_by(&self, task: &AgentTask) -> Vec<VolumeKey> {
         let executor = task.run().map(|it| (task.framework().clone(), it.executor));
         let executor = executor.and_then(|key| self.executors.get(&key));
         let of_executor = executor.iter().flat_map(|it| persistent(&it.resources));
@@ -67,10 +69,10 @@ impl Core {
     /// Enforces [`WRITER_LABEL`]. Resource accounting already keeps unshared volumes to one task.
     pub(super) fn check_writers(
         &self,
-        from: &Launcher<'_>,
+        from: &TaskLaunchContext<'_>,
         executor: Option<&mesos::ExecutorInfo>,
         tasks: &[(TaskId, mesos::TaskInfo)],
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), LaunchRejection> {
         for (_, info) in tasks {
             let Some(name) = writer(info) else {
                 continue;
@@ -85,8 +87,8 @@ impl Core {
                 must_end && self.held_by(task).iter().any(|it| wanted.contains(it))
             });
             if let Some(((_, holder), _)) = predecessor {
-                return Err(Refusal {
-                    state: launch::dropped(from.info),
+                return Err(LaunchRejection {
+                    state: launch::dropped_state(from.info),
                     reason: Reason::ResourcesUnknown,
                     message: format!(
                         "the earlier task {holder} still holds a volume of {name}; wait until it has exited"
@@ -107,7 +109,7 @@ impl Core {
                 .filter(|_| task.info().container.is_some())
                 .and_then(|known| {
                     let (ids, run) = ((framework, id, task.container()), task.run());
-                    let room = (&task.room(&self.free), run.as_ref());
+                    let room = (&task.available_with_own(&self.free), run.as_ref());
                     launch::plan(
                         &self.settings,
                         task.agent(),
@@ -140,7 +142,7 @@ impl Core {
             disks: self
                 .settings
                 .resources
-                .filter(|name, _| *name == Name::DISK),
+                .filter(|name, _| *name == ResourceName::DISK),
             by_volume,
         }
     }

@@ -10,18 +10,18 @@ use std::path::{Component, Path, PathBuf};
 use allotment_proto::allot;
 use allotment_proto::convert::resources_from_wire;
 use allotment_types::resources::{DiskSource, PersistentVolume};
-use allotment_types::{Lot, Name, Resources};
+use allotment_types::{Lot, ResourceName, Resources};
 
-use super::confinement::{ConfinementError, Source, Volume};
-use super::launch::Launch;
-use super::{Core, Effect, Step};
+use super::confinement::{ConfinementError, ContainerVolume, MountSource};
+use super::launch::ContainerLaunch;
+use super::{AgentCore, AgentEffect, AgentStep};
 
 /// A volume as a task uses it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Mounted {
+pub struct PersistentMount {
     /// Its directory: relative to the work directory, or absolute on a PATH or MOUNT disk. Only the
     /// root of a MOUNT disk ends with a slash.
-    pub folder: String,
+    pub directory: String,
     /// Its path in the task, relative to the sandbox.
     pub path: String,
     /// It cannot be changed through this mount.
@@ -41,10 +41,10 @@ pub enum PersistentMountError {
     InsideVolume { path: PathBuf, volume_path: String },
 }
 
-impl Mounted {
+impl PersistentMount {
     /// The absolute path of its directory.
-    pub(crate) fn place(&self, work_dir: &str) -> String {
-        let place = Path::new(work_dir).join(&self.folder);
+    pub(crate) fn host_path(&self, work_dir: &str) -> String {
+        let place = Path::new(work_dir).join(&self.directory);
         place.to_string_lossy().into_owned()
     }
 }
@@ -54,8 +54,8 @@ pub(crate) fn is_mount_root(directory: &Path) -> bool {
     directory.as_os_str().as_encoded_bytes().ends_with(b"/")
 }
 
-/// A volume's directory, as in [`Mounted::folder`]. The layout is Mesos'.
-pub(crate) fn folder(lot: &Lot, volume: &PersistentVolume) -> String {
+/// A volume's directory, as in [`PersistentMount::directory`]. The layout is Mesos'.
+pub(crate) fn volume_directory(lot: &Lot, volume: &PersistentVolume) -> String {
     // Role names contain no spaces, so `eng/web` and `eng web` cannot be confused.
     let role = lot.reserved_for().map_or("*", |role| role.as_str());
     let below = format!("volumes/roles/{}/{}", role.replace('/', " "), volume.id);
@@ -70,14 +70,16 @@ pub(crate) fn folder(lot: &Lot, volume: &PersistentVolume) -> String {
 ///
 /// # Errors
 /// The unsupported request, as a clause that follows "asks for".
-pub(super) fn mounted(resources: &Resources) -> Result<Vec<Mounted>, PersistentMountError> {
+pub(super) fn persistent_mounts(
+    resources: &Resources,
+) -> Result<Vec<PersistentMount>, PersistentMountError> {
     let mut mounted = Vec::new();
     for (lot, volume) in resources.volumes() {
         if volume.container_path.starts_with('/') {
             return Err(PersistentMountError::AbsolutePath);
         }
-        mounted.push(Mounted {
-            folder: folder(lot, volume),
+        mounted.push(PersistentMount {
+            directory: volume_directory(lot, volume),
             path: volume.container_path.clone(),
             read_only: volume.read_only,
         });
@@ -90,23 +92,27 @@ pub(super) fn mounted(resources: &Resources) -> Result<Vec<Mounted>, PersistentM
 /// # Errors
 /// The path leads into a volume, where a task may have put a symlink to anywhere. The message
 /// follows "asks for".
-fn named<'a>(
+fn volume_at<'a>(
     path: &str,
-    persistent: &'a [Mounted],
-) -> Result<Option<&'a Mounted>, PersistentMountError> {
-    let path = plain(path);
-    let around = persistent.iter().find(|p| path.starts_with(plain(&p.path)));
+    persistent: &'a [PersistentMount],
+) -> Result<Option<&'a PersistentMount>, PersistentMountError> {
+    let path = normalize(path);
+    let around = persistent
+        .iter()
+        .find(|p| path.starts_with(normalize(&p.path)));
     match around {
-        Some(volume) if path != plain(&volume.path) => Err(PersistentMountError::InsideVolume {
-            path,
-            volume_path: volume.path.clone(),
-        }),
+        Some(volume) if path != normalize(&volume.path) => {
+            Err(PersistentMountError::InsideVolume {
+                path,
+                volume_path: volume.path.clone(),
+            })
+        }
         found => Ok(found),
     }
 }
 
 /// A path relative to a sandbox, without `.` in it.
-fn plain(path: &str) -> PathBuf {
+fn normalize(path: &str) -> PathBuf {
     let parts = Path::new(path).components();
     parts.filter(|part| *part != Component::CurDir).collect()
 }
@@ -119,33 +125,33 @@ fn plain(path: &str) -> PathBuf {
 ///
 /// # Errors
 /// The invalid request, as a clause that follows "asks for".
-pub(super) fn put_again(
-    volumes: &mut Vec<Volume>,
-    (persistent, has_image): (&[Mounted], bool),
+pub(super) fn resolve_persistent(
+    volumes: &mut Vec<ContainerVolume>,
+    (persistent, has_image): (&[PersistentMount], bool),
     work_dir: &str,
 ) -> Result<(), PersistentMountError> {
-    let source = |of: &Mounted| Some(Source::Persistent(of.place(work_dir)));
+    let source = |of: &PersistentMount| Some(MountSource::Persistent(of.host_path(work_dir)));
     let mut below = Vec::new();
     for volume in volumes.iter_mut() {
-        if let Some(Source::Named(name)) = &volume.source
-            && let Some(found) = named(name, persistent)?
+        if let Some(MountSource::Named(name)) = &volume.source
+            && let Some(found) = volume_at(name, persistent)?
         {
             volume.source = source(found);
             volume.read_only |= found.read_only;
         }
-        let Some(Source::Sandbox(path)) = &volume.source else {
+        let Some(MountSource::Sandbox(path)) = &volume.source else {
             continue;
         };
         let path = path.clone();
-        if let Some(found) = named(&path, persistent)? {
+        if let Some(found) = volume_at(&path, persistent)? {
             volume.source = source(found);
             volume.read_only |= found.read_only;
             continue;
         }
         for inner in persistent.iter().filter(|_| has_image) {
-            if let Ok(rest) = plain(&inner.path).strip_prefix(plain(&path)) {
+            if let Ok(rest) = normalize(&inner.path).strip_prefix(normalize(&path)) {
                 let place = Path::new(&volume.container_path).join(rest);
-                below.push(Volume {
+                below.push(ContainerVolume {
                     container_path: place.to_string_lossy().into_owned(),
                     read_only: volume.read_only || inner.read_only,
                     populate: false,
@@ -163,29 +169,29 @@ pub(super) fn put_again(
 ///
 /// # Errors
 /// The invalid request, as a clause that follows "asks for".
-pub(super) fn lend(
-    launch: &mut Launch,
-    executors: &[Mounted],
+pub(super) fn add_executor_volumes(
+    launch: &mut ContainerLaunch,
+    executors: &[PersistentMount],
     work_dir: &str,
 ) -> Result<(), PersistentMountError> {
     let mut kept = Vec::new();
     for mut volume in std::mem::take(&mut launch.confinement.volumes) {
         let wanted = match &volume.source {
-            Some(Source::Parent(path)) => path.trim_end_matches('/'),
+            Some(MountSource::Parent(path)) => path.trim_end_matches('/'),
             _ => "",
         };
-        let Some(lent) = named(wanted, executors)? else {
+        let Some(shared) = volume_at(wanted, executors)? else {
             kept.push(volume);
             continue;
         };
-        volume.read_only |= lent.read_only;
+        volume.read_only |= shared.read_only;
         if volume.read_only || launch.image.is_some() || volume.container_path.starts_with('/') {
-            volume.source = Some(Source::Persistent(lent.place(work_dir)));
+            volume.source = Some(MountSource::Persistent(shared.host_path(work_dir)));
             kept.push(volume);
         } else {
-            launch.volumes.push(Mounted {
+            launch.volumes.push(PersistentMount {
                 path: volume.container_path,
-                ..lent.clone()
+                ..shared.clone()
             });
         }
     }
@@ -193,11 +199,13 @@ pub(super) fn lend(
     Ok(())
 }
 
-impl Launch {
+impl ContainerLaunch {
     /// Whether the volume in this directory is one that other tasks may use at the same time.
     pub(crate) fn shares(&self, directory: &Path, work_dir: &Path) -> bool {
         let mut volumes = self.resources.volumes();
-        volumes.any(|(lot, own)| lot.is_shared() && work_dir.join(folder(lot, own)) == directory)
+        volumes.any(|(lot, own)| {
+            lot.is_shared() && work_dir.join(volume_directory(lot, own)) == directory
+        })
     }
 
     /// Mounts its persistent volumes instead of linking them into the sandbox.
@@ -206,29 +214,33 @@ impl Launch {
     /// The invalid request, as a clause that follows "asks for".
     pub(crate) fn mount_volumes(&mut self, work_dir: &str) -> Result<(), ConfinementError> {
         let linked = std::mem::take(&mut self.volumes);
-        put_again(&mut self.confinement.volumes, (&linked, true), work_dir)?;
+        resolve_persistent(&mut self.confinement.volumes, (&linked, true), work_dir)?;
         linked.iter().try_for_each(|volume| {
-            let place = volume.place(work_dir);
+            let place = volume.host_path(work_dir);
             self.confinement
                 .add_persistent(&volume.path, volume.read_only, place)
         })
     }
 }
 
-impl Core {
-    pub(super) fn on_apply_resources(&mut self, apply: &allot::ApplyResources, step: &mut Step) {
+impl AgentCore {
+    pub(super) fn on_apply_resources(
+        &mut self,
+        apply: &allot::ApplyResources,
+        step: &mut AgentStep,
+    ) {
         let held = &self.settings.resources;
         let total = match resources_from_wire(&apply.total) {
             Ok(total) if total.declared() == held.declared() => total,
             Ok(total) => {
-                step.then.push(Effect::Warn(format!(
+                step.then.push(AgentEffect::Warn(format!(
                     "the master lists this agent with {total}, but it has {held}; this is \
                      reconciled when the agent re-registers"
                 )));
                 return;
             }
             Err(error) => {
-                step.then.push(Effect::Warn(format!(
+                step.then.push(AgentEffect::Warn(format!(
                     "the master sent invalid total resources for this agent: {error}"
                 )));
                 return;
@@ -241,19 +253,22 @@ impl Core {
         // A volume that is in both has only changed its size, and keeps its data.
         let only_in = |resources: &Resources, other: &Resources| -> Vec<String> {
             let volumes = resources.volumes();
-            let volumes = volumes.filter(|(lot, _)| other.get(&Name::DISK, lot).is_none());
-            volumes.map(|(lot, volume)| folder(lot, volume)).collect()
+            let volumes = volumes.filter(|(lot, _)| other.get(&ResourceName::DISK, lot).is_none());
+            volumes
+                .map(|(lot, volume)| volume_directory(lot, volume))
+                .collect()
         };
-        let (gone_folders, fresh_folders) = (only_in(held, &total), only_in(&total, held));
+        let (removed_directories, added_directories) =
+            (only_in(held, &total), only_in(&total, held));
         self.free.subtract(&gone);
         self.free.add(&fresh);
         self.settings.resources = total;
         step.persist.push(self.agent_record());
-        for folder in gone_folders {
-            step.then.push(Effect::DestroyVolume { folder });
+        for directory in removed_directories {
+            step.then.push(AgentEffect::DestroyVolume { directory });
         }
-        for folder in fresh_folders {
-            step.then.push(Effect::MakeVolume { folder });
+        for directory in added_directories {
+            step.then.push(AgentEffect::MakeVolume { directory });
         }
     }
 }
@@ -264,24 +279,24 @@ mod tests {
 
     #[test]
     fn a_second_volume_finds_the_persistent_one_that_it_names() {
-        let persistent = [Mounted {
-            folder: "volumes/kept".to_owned(),
+        let persistent = [PersistentMount {
+            directory: "volumes/kept".to_owned(),
             path: "data".to_owned(),
             read_only: false,
         }];
         let again = |path: &str, has_image| {
-            let mut volumes = vec![Volume {
+            let mut volumes = vec![ContainerVolume {
                 container_path: "/var/lib/kept".to_owned(),
                 read_only: true,
                 populate: false,
-                source: Some(Source::Sandbox(path.to_owned())),
+                source: Some(MountSource::Sandbox(path.to_owned())),
             }];
-            put_again(&mut volumes, (&persistent, has_image), "/agent")?;
+            resolve_persistent(&mut volumes, (&persistent, has_image), "/agent")?;
             let found = volumes.into_iter().map(|v| (v.container_path, v.source));
             Ok::<_, PersistentMountError>(found.collect::<Vec<_>>())
         };
         let place = |path: &str| {
-            let source = Source::Persistent("/agent/volumes/kept".to_owned());
+            let source = MountSource::Persistent("/agent/volumes/kept".to_owned());
             (path.to_owned(), Some(source))
         };
         for name in ["data", "data/", "data/."] {
@@ -291,7 +306,7 @@ mod tests {
                 "{name}"
             );
         }
-        let sandbox = Some(Source::Sandbox(".".to_owned()));
+        let sandbox = Some(MountSource::Sandbox(".".to_owned()));
         let all = ("/var/lib/kept".to_owned(), sandbox);
         assert_eq!(again(".", false).unwrap(), vec![all.clone()]);
         assert_eq!(

@@ -10,63 +10,73 @@ use allotment_types::ExponentialBackoff;
 use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
 
-use super::exec::{ExecService, refused};
-use super::follow::{Position, Reader};
-use super::query::{Beside, Query};
-use crate::containerizer::supervisor::exec::SessionInput;
-use crate::core::Attachable;
+use super::exec::{ExecService, rejection_status};
+use super::follow::{FilePosition, SandboxFileReader};
+use super::query::{AgentQuery, ExecTarget};
+use crate::containerizer::supervisor::exec::SessionStdin;
+use crate::core::AttachableTask;
 
 /// How many chunks may be queued for a slow client.
-const CHUNKS_WAITING: usize = 4;
+const CHUNK_QUEUE_LEN: usize = 4;
 /// The polling intervals, which bound the delay of an echo. They are short enough for interactive
 /// use.
-const PACE: ExponentialBackoff =
+const TERMINAL_POLL: ExponentialBackoff =
     ExponentialBackoff::new(Duration::from_millis(5), Duration::from_millis(20));
 
 /// The point from which a client receives the task's output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Since {
+pub(super) enum OutputStart {
     Start,
     Now,
 }
 
 /// The terminal of a task.
 #[derive(Debug)]
-pub(super) struct Attached {
-    pub(super) input: SessionInput,
+pub(super) struct AttachedTerminal {
+    pub(super) input: SessionStdin,
     /// The terminal's output, until the task has ended.
     pub(super) output: mpsc::Receiver<Result<SandboxChunk, Status>>,
 }
 
 impl ExecService {
     /// Attaches to the terminal of a running task.
-    pub(super) async fn attach_to(&self, beside: Beside, since: Since) -> Result<Attached, Status> {
-        let task = self.terminal(beside).await?;
+    pub(super) async fn attach_to(
+        &self,
+        target: ExecTarget,
+        since: OutputStart,
+    ) -> Result<AttachedTerminal, Status> {
+        let task = self.terminal(target).await?;
         let input = self.attach_input_to(&task).await?;
         let output = self.watch(task, since).await?;
-        Ok(Attached { input, output })
+        Ok(AttachedTerminal { input, output })
     }
 
     /// Finds a task that was started with a terminal.
-    pub(super) async fn terminal(&self, beside: Beside) -> Result<Attachable, Status> {
+    pub(super) async fn terminal(&self, target: ExecTarget) -> Result<AttachableTask, Status> {
         let stopping = || Status::unavailable("the agent is stopping");
         let (reply, answer) = oneshot::channel();
-        let query = Query::Terminal(beside, reply);
+        let query = AgentQuery::Terminal(target, reply);
         let sent = self.files.queries.send(query).await;
         sent.map_err(|_| stopping())?;
-        answer.await.map_err(|_| stopping())?.map_err(refused)
+        answer
+            .await
+            .map_err(|_| stopping())?
+            .map_err(rejection_status)
     }
 
     /// Opens the input of the task's terminal.
-    pub(super) async fn attach_input_to(&self, task: &Attachable) -> Result<SessionInput, Status> {
+    pub(super) async fn attach_input_to(
+        &self,
+        task: &AttachableTask,
+    ) -> Result<SessionStdin, Status> {
         let attached = self.sessions.attach(task.container.clone()).await;
         attached.map_err(|error| Status::failed_precondition(error.to_string()))
     }
 
     /// Resolves when the task has no processes left, or the agent stops.
-    pub(super) async fn end_of(&self, task: Attachable) {
+    pub(super) async fn wait_for_end(&self, task: AttachableTask) {
         let (reply, answer) = oneshot::channel();
-        let query = Query::Ended {
+        let query = AgentQuery::Ended {
             framework: task.framework,
             task: task.task,
             reply,
@@ -78,29 +88,29 @@ impl ExecService {
     /// Streams the output of the task's terminal.
     pub(super) async fn watch(
         &self,
-        task: Attachable,
-        since: Since,
+        task: AttachableTask,
+        since: OutputStart,
     ) -> Result<mpsc::Receiver<Result<SandboxChunk, Status>>, Status> {
-        let reader = Reader {
+        let reader = SandboxFileReader {
             files: self.files.clone(),
             framework: task.framework,
             task: task.task,
             path: "stdout".to_owned(),
-            left: u64::MAX,
+            bytes_left: u64::MAX,
             follow: true,
-            pace: PACE,
+            poll_intervals: TERMINAL_POLL,
         };
         let opened = match since {
-            Since::Now => reader.open_at_end().await?,
-            Since::Start => {
-                let begin = Position {
+            OutputStart::Now => reader.open_at_end().await?,
+            OutputStart::Start => {
+                let begin = FilePosition {
                     file: None,
                     offset: 0,
                 };
                 reader.open(begin).await?
             }
         };
-        let (chunks, output) = mpsc::channel(CHUNKS_WAITING);
+        let (chunks, output) = mpsc::channel(CHUNK_QUEUE_LEN);
         tokio::spawn(async move {
             if let Err(status) = reader.run(opened, &chunks).await {
                 let _ = chunks.send(Err(status)).await;

@@ -8,7 +8,7 @@
 //!
 //! A record is written before any action that depends on it, so this process may crash at any
 //! instant. Records that must survive a power loss are also synced to disk
-//! ([`crate::core::outlasts_power`]).
+//! ([`crate::core::must_survive_power_loss`]).
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -22,13 +22,13 @@ use prost::Message;
 
 use crate::core::{Checkpoint, Record};
 
-const FOLDER: &str = "meta/checkpoint";
+const DIRECTORY: &str = "meta/checkpoint";
 const SET_ASIDE: &str = "meta/set-aside";
 /// The first bytes of a file: a magic string and the version of the framing. Records are protobuf
 /// and may gain fields and kinds under the same version.
 const HEADER: &[u8; 12] = b"ALLOTCKP\x01\0\0\0";
 /// The first bytes of a record, used to resynchronize after corrupt data.
-const MARK: [u8; 4] = [0xa1, 0x10, 0x7e, 0xc0];
+const RECORD_MARKER: [u8; 4] = [0xa1, 0x10, 0x7e, 0xc0];
 /// The length of a record's header: marker, body length, and checksum of the length and the body.
 const FRAME_LEN: usize = 12;
 /// How many bytes may be appended before the log is compacted, or the snapshot's size if that is
@@ -37,8 +37,8 @@ const GROWTH_MAX: u64 = 16 << 20;
 
 /// The checkpoint log that this agent appends to.
 #[derive(Debug)]
-pub(super) struct Log {
-    folder: PathBuf,
+pub(super) struct CheckpointLog {
+    directory: PathBuf,
     number: u64,
     file: Arc<File>,
     len: u64,
@@ -49,7 +49,7 @@ pub(super) struct Log {
 
 /// The checkpoint left by an earlier agent process.
 #[derive(Debug, Default)]
-pub(super) struct Found {
+pub(super) struct RecoveredCheckpoint {
     pub(super) checkpoint: Checkpoint,
     /// One message for each part that could not be read or decoded.
     pub(super) damage: Vec<String>,
@@ -58,10 +58,10 @@ pub(super) struct Found {
 }
 
 /// Reads the checkpoint that an earlier agent process left in the work directory.
-pub(super) fn read(work_dir: &Path) -> io::Result<Found> {
-    let folder = work_dir.join(FOLDER);
-    let mut found = Found::default();
-    match fs::read_dir(&folder) {
+pub(super) fn read(work_dir: &Path) -> io::Result<RecoveredCheckpoint> {
+    let directory = work_dir.join(DIRECTORY);
+    let mut found = RecoveredCheckpoint::default();
+    match fs::read_dir(&directory) {
         Ok(entries) => {
             for entry in entries {
                 let name = entry?.file_name();
@@ -78,7 +78,7 @@ pub(super) fn read(work_dir: &Path) -> io::Result<Found> {
     // There is usually one file. A crash between renaming a new file and removing the old one
     // leaves two; the older is used if nothing in the newer can be read.
     for number in found.numbers.iter().rev() {
-        let file = path(&folder, *number);
+        let file = path(&directory, *number);
         let (records, damage) = match fs::read(&file) {
             Ok(bytes) => decode(&bytes),
             Err(error) => (Vec::new(), vec![format!("it cannot be read: {error}")]),
@@ -99,16 +99,20 @@ pub(super) fn read(work_dir: &Path) -> io::Result<Found> {
     Ok(found)
 }
 
-impl Log {
+impl CheckpointLog {
     /// Creates a log that starts with a snapshot, and removes the files that were `found`. If they
     /// were corrupt, they are moved to `meta/set-aside` instead.
-    pub(super) fn begin(work_dir: &Path, found: &Found, snapshot: &[Record]) -> io::Result<Self> {
-        let folder = work_dir.join(FOLDER);
-        fs::create_dir_all(&folder)?;
+    pub(super) fn create(
+        work_dir: &Path,
+        found: &RecoveredCheckpoint,
+        snapshot: &[Record],
+    ) -> io::Result<Self> {
+        let directory = work_dir.join(DIRECTORY);
+        fs::create_dir_all(&directory)?;
         let number = found.numbers.last().map_or(0, |last| last + 1);
-        let log = Self::write(folder, number, snapshot, Vec::new())?;
+        let log = Self::write(directory, number, snapshot, Vec::new())?;
         for number in &found.numbers {
-            let old = path(&log.folder, *number);
+            let old = path(&log.directory, *number);
             if found.damage.is_empty() {
                 fs::remove_file(&old)?;
             } else {
@@ -121,7 +125,7 @@ impl Log {
     }
 
     fn write(
-        folder: PathBuf,
+        directory: PathBuf,
         number: u64,
         snapshot: &[Record],
         mut buffer: Vec<u8>,
@@ -129,9 +133,9 @@ impl Log {
         buffer.clear();
         buffer.extend_from_slice(HEADER);
         for record in snapshot {
-            put(record, &mut buffer);
+            encode_record(record, &mut buffer);
         }
-        let name = path(&folder, number);
+        let name = path(&directory, number);
         let fresh = name.with_extension("new");
         let mut file = File::create(&fresh)?;
         file.write_all(&buffer)?;
@@ -141,9 +145,9 @@ impl Log {
         let _ = fallocate(&file, FallocateFlags::FALLOC_FL_KEEP_SIZE, 0, reserved);
         file.sync_all()?;
         fs::rename(&fresh, &name)?;
-        File::open(&folder)?.sync_all()?;
+        File::open(&directory)?.sync_all()?;
         Ok(Self {
-            folder,
+            directory,
             number,
             file: Arc::new(file),
             len,
@@ -156,7 +160,7 @@ impl Log {
     pub(super) fn append(&mut self, records: &[Record]) -> io::Result<()> {
         self.buffer.clear();
         for record in records {
-            put(record, &mut self.buffer);
+            encode_record(record, &mut self.buffer);
         }
         let written = self.file.write_all_at(&self.buffer, self.len);
         if let Err(error) = written {
@@ -174,24 +178,24 @@ impl Log {
     }
 
     /// Whether the log has grown enough to be compacted.
-    pub(super) fn is_long(&self) -> bool {
+    pub(super) fn needs_compaction(&self) -> bool {
         self.len - self.snapshot_len > GROWTH_MAX.max(self.snapshot_len)
     }
 
     /// Continues in a new file that starts with a snapshot.
-    pub(super) fn restart(&mut self, snapshot: &[Record]) -> io::Result<()> {
+    pub(super) fn compact(&mut self, snapshot: &[Record]) -> io::Result<()> {
         let buffer = std::mem::take(&mut self.buffer);
-        let fresh = Self::write(self.folder.clone(), self.number + 1, snapshot, buffer)?;
+        let fresh = Self::write(self.directory.clone(), self.number + 1, snapshot, buffer)?;
         let old = std::mem::replace(self, fresh);
-        fs::remove_file(path(&old.folder, old.number))
+        fs::remove_file(path(&old.directory, old.number))
     }
 }
 
-fn path(folder: &Path, number: u64) -> PathBuf {
-    folder.join(format!("{number}.log"))
+fn path(directory: &Path, number: u64) -> PathBuf {
+    directory.join(format!("{number}.log"))
 }
 
-fn put(record: &Record, out: &mut Vec<u8>) {
+fn encode_record(record: &Record, out: &mut Vec<u8>) {
     let start = out.len();
     out.extend_from_slice(&[0; FRAME_LEN]);
     // A record variant encodes as the message that contains it.
@@ -200,7 +204,10 @@ fn put(record: &Record, out: &mut Vec<u8>) {
     let len = u32::try_from(out.len() - start - FRAME_LEN).unwrap_or(u32::MAX);
     let len = len.to_le_bytes();
     let sum = checksum(&len, out.get(start + FRAME_LEN..).unwrap_or_default());
-    let frame = MARK.into_iter().chain(len).chain(sum.to_le_bytes());
+    let frame = RECORD_MARKER
+        .into_iter()
+        .chain(len)
+        .chain(sum.to_le_bytes());
     for (place, byte) in out.iter_mut().skip(start).zip(frame) {
         *place = byte;
     }
@@ -256,7 +263,7 @@ fn decode(bytes: &[u8]) -> (Vec<Record>, Vec<String>) {
 /// The body of the record at the start of `bytes`, and the record's total length.
 fn frame(bytes: &[u8]) -> Option<(&[u8], usize)> {
     let (mark, rest) = bytes.split_first_chunk::<4>()?;
-    if *mark != MARK {
+    if *mark != RECORD_MARKER {
         return None;
     }
     let (len, rest) = rest.split_first_chunk::<4>()?;
@@ -271,7 +278,7 @@ mod tests {
     use crate::core::Record;
     use allotment_proto::{allot, mesos};
 
-    fn over(task: &str) -> Record {
+    fn task_over_record(task: &str) -> Record {
         Record::Over(allot::TaskOver {
             framework_id: mesos::FrameworkId {
                 value: "f".to_owned(),
@@ -285,32 +292,52 @@ mod tests {
     fn log_of(records: &[Record]) -> Vec<u8> {
         let mut bytes = HEADER.to_vec();
         for record in records {
-            put(record, &mut bytes);
+            encode_record(record, &mut bytes);
         }
         bytes
     }
 
     #[test]
-    fn what_is_appended_is_read_again_in_order() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut log = Log::begin(folder.path(), &Found::default(), &[over("a")]).unwrap();
-        log.append(&[over("b"), over("c")]).unwrap();
-        let bytes = fs::read(path(&folder.path().join(FOLDER), 0)).unwrap();
+    fn appended_records_are_read_back_in_order() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut log = CheckpointLog::create(
+            directory.path(),
+            &RecoveredCheckpoint::default(),
+            &[task_over_record("a")],
+        )
+        .unwrap();
+        log.append(&[task_over_record("b"), task_over_record("c")])
+            .unwrap();
+        let bytes = fs::read(path(&directory.path().join(DIRECTORY), 0)).unwrap();
         assert_eq!(
             decode(&bytes),
-            (vec![over("a"), over("b"), over("c")], Vec::new())
+            (
+                vec![
+                    task_over_record("a"),
+                    task_over_record("b"),
+                    task_over_record("c")
+                ],
+                Vec::new()
+            )
         );
-        log.restart(&[over("d")]).unwrap();
-        log.append(&[over("e")]).unwrap();
-        let found = read(folder.path()).unwrap();
+        log.compact(&[task_over_record("d")]).unwrap();
+        log.append(&[task_over_record("e")]).unwrap();
+        let found = read(directory.path()).unwrap();
         assert_eq!((found.numbers, found.damage), (vec![1], Vec::new()));
-        let bytes = fs::read(path(&folder.path().join(FOLDER), 1)).unwrap();
-        assert_eq!(decode(&bytes).0, [over("d"), over("e")]);
+        let bytes = fs::read(path(&directory.path().join(DIRECTORY), 1)).unwrap();
+        assert_eq!(
+            decode(&bytes).0,
+            [task_over_record("d"), task_over_record("e")]
+        );
     }
 
     #[test]
-    fn damage_costs_the_record_that_it_hit_wherever_it_is() {
-        let records = [over("first"), over("second"), over("third")];
+    fn corruption_loses_only_the_affected_record() {
+        let records = [
+            task_over_record("first"),
+            task_over_record("second"),
+            task_over_record("third"),
+        ];
         let whole = log_of(&records);
         for at in 0..whole.len() {
             let mut bytes = whole.clone();
@@ -324,7 +351,11 @@ mod tests {
 
     #[test]
     fn a_log_cut_short_anywhere_keeps_every_record_before_the_cut() {
-        let records = [over("first"), over("second"), over("third")];
+        let records = [
+            task_over_record("first"),
+            task_over_record("second"),
+            task_over_record("third"),
+        ];
         let whole = log_of(&records);
         let ends: Vec<usize> = (1..=3).map(|n| log_of(&records[..n]).len()).collect();
         for len in 0..=whole.len() {
@@ -337,30 +368,40 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_log_is_set_aside_and_another_begun() {
-        let folder = tempfile::tempdir().unwrap();
-        Log::begin(folder.path(), &Found::default(), &[over("a")]).unwrap();
-        let file = path(&folder.path().join(FOLDER), 0);
+    fn a_corrupt_log_is_set_aside_and_replaced() {
+        let directory = tempfile::tempdir().unwrap();
+        CheckpointLog::create(
+            directory.path(),
+            &RecoveredCheckpoint::default(),
+            &[task_over_record("a")],
+        )
+        .unwrap();
+        let file = path(&directory.path().join(DIRECTORY), 0);
         fs::write(&file, "nonsense").unwrap();
-        let found = read(folder.path()).unwrap();
+        let found = read(directory.path()).unwrap();
         assert_eq!(found.damage.len(), 2, "{:?}", found.damage);
-        Log::begin(folder.path(), &found, &[over("b")]).unwrap();
-        let aside = folder.path().join(SET_ASIDE).join("checkpoint-0.log");
+        CheckpointLog::create(directory.path(), &found, &[task_over_record("b")]).unwrap();
+        let aside = directory.path().join(SET_ASIDE).join("checkpoint-0.log");
         assert_eq!(fs::read(aside).unwrap(), b"nonsense");
-        let found = read(folder.path()).unwrap();
+        let found = read(directory.path()).unwrap();
         assert_eq!((found.numbers, found.damage), (vec![1], Vec::new()));
     }
 
     #[test]
-    fn an_end_between_two_logs_leaves_a_whole_one() {
-        let folder = tempfile::tempdir().unwrap();
-        Log::begin(folder.path(), &Found::default(), &[over("a")]).unwrap();
-        let logs = folder.path().join(FOLDER);
+    fn a_crash_during_compaction_leaves_a_complete_log() {
+        let directory = tempfile::tempdir().unwrap();
+        CheckpointLog::create(
+            directory.path(),
+            &RecoveredCheckpoint::default(),
+            &[task_over_record("a")],
+        )
+        .unwrap();
+        let logs = directory.path().join(DIRECTORY);
         // One file that was not renamed yet, and one that was renamed but is empty.
         fs::write(logs.join("1.new"), "half").unwrap();
-        assert!(read(folder.path()).unwrap().damage.is_empty());
+        assert!(read(directory.path()).unwrap().damage.is_empty());
         fs::write(path(&logs, 1), "").unwrap();
-        let found = read(folder.path()).unwrap();
+        let found = read(directory.path()).unwrap();
         assert_eq!(found.numbers, [0, 1]);
         assert_eq!(found.damage.len(), 1, "{:?}", found.damage);
     }

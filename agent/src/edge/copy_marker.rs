@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use allotment_proto::allot::master_message::Message;
 
-use crate::core::Input;
+use crate::core::AgentInput;
 
 const MARKER: &str = "meta/rejected-as-copy";
 
@@ -30,8 +30,8 @@ pub enum CopyMarkerError {
 
 /// Writes the marker and fails if `input` is such a rejection. In that case it blocks, and the
 /// agent must exit.
-pub(super) fn on_input(work_dir: &Path, input: &Input) -> Result<(), CopyMarkerError> {
-    if let Input::Master { message, .. } = input
+pub(super) fn on_input(work_dir: &Path, input: &AgentInput) -> Result<(), CopyMarkerError> {
+    if let AgentInput::Master { message, .. } = input
         && let Some(Message::Rejected(rejected)) = &message.message
         && rejected.leave == Some(false)
     {

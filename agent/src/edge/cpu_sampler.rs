@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
 
-use super::StartError;
-use super::query::Query;
+use super::AgentStartError;
+use super::query::AgentQuery;
 use crate::clock;
 use crate::config::Isolator;
 use crate::containerizer::sample_cpu;
-use crate::core::Input;
+use crate::core::AgentInput;
 
 /// `/proc` counts in steps of 10 ms, so this resolves a hundredth of a core.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -18,17 +18,17 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// substitute: every task is a session, and the kernel's autogroups weigh sessions equally.
 pub(super) fn require_cpu_isolator(
     found: &[(Isolator, Result<String, String>)],
-) -> Result<(), StartError> {
+) -> Result<(), AgentStartError> {
     let reason = match found.iter().find(|(i, _)| *i == Isolator::CgroupsCpu) {
         Some((_, Ok(_))) => return Ok(()),
         Some((_, Err(reason))) => reason.clone(),
         None => "--isolation does not include it".to_owned(),
     };
-    Err(StartError::Oversubscription { reason })
+    Err(AgentStartError::Oversubscription { reason })
 }
 
 /// Runs until the agent's loop has stopped.
-pub(super) async fn run(queries: mpsc::Sender<Query>, inputs: mpsc::Sender<Input>) {
+pub(super) async fn run(queries: mpsc::Sender<AgentQuery>, inputs: mpsc::Sender<AgentInput>) {
     while let Some(input) = sample(&queries).await
         && inputs.send(input).await.is_ok()
     {
@@ -36,11 +36,11 @@ pub(super) async fn run(queries: mpsc::Sender<Query>, inputs: mpsc::Sender<Input
     }
 }
 
-async fn sample(queries: &mpsc::Sender<Query>) -> Option<Input> {
+async fn sample(queries: &mpsc::Sender<AgentQuery>) -> Option<AgentInput> {
     let (reply, targets) = oneshot::channel();
-    queries.send(Query::CpuTargets(reply)).await.ok()?;
+    queries.send(AgentQuery::CpuTargets(reply)).await.ok()?;
     let targets = targets.await.ok()?;
-    let sampling = tokio::task::spawn_blocking(move || Input::CpuSampled {
+    let sampling = tokio::task::spawn_blocking(move || AgentInput::CpuSampled {
         at: clock::now(),
         samples: targets.into_iter().filter_map(sample_cpu).collect(),
     });

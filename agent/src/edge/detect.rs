@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use allotment_types::{Fixed, Name, Ranges, Resources};
+use allotment_types::{Fixed, Ranges, ResourceName, Resources};
 use nix::sys::statvfs::statvfs;
 
 /// The ports that are offered by default, as in Mesos.
@@ -31,8 +31,8 @@ pub(super) fn resources(work_dir: &Path) -> Resources {
         Fixed::units(u64::try_from(cores).unwrap_or(1)),
         keep(memory, 1024),
     )
-    .with_scalar(Name::DISK, keep(disk, 5 * 1024))
-    .with_ranges(Name::PORTS, Ranges::new([PORTS]))
+    .with_scalar(ResourceName::DISK, keep(disk, 5 * 1024))
+    .with_ranges(ResourceName::PORTS, Ranges::new([PORTS]))
 }
 
 /// The memory of the whole machine.
@@ -44,8 +44,8 @@ pub(super) fn memory_bytes() -> u64 {
 }
 
 /// The used fraction of the file system that holds a directory; `None` if it cannot be determined.
-pub(super) fn disk_used_permille(folder: &Path) -> Option<u32> {
-    let stat = statvfs(folder).ok()?;
+pub(super) fn disk_used_permille(directory: &Path) -> Option<u32> {
+    let stat = statvfs(directory).ok()?;
     // As in `df`, blocks reserved for the system count as neither used nor available.
     let used = stat.blocks().checked_sub(stat.blocks_free())?;
     let all = used.saturating_add(stat.blocks_available());
@@ -81,10 +81,10 @@ pub(super) fn environment() -> Vec<(String, String)> {
             "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin".to_owned()
         });
     if let Ok(program) = std::env::current_exe()
-        && let Some(folder) = program.parent().and_then(Path::to_str)
-        && !path.split(':').any(|part| part == folder)
+        && let Some(directory) = program.parent().and_then(Path::to_str)
+        && !path.split(':').any(|part| part == directory)
     {
-        path = format!("{path}:{folder}");
+        path = format!("{path}:{directory}");
     }
     let mut environment = vec![("PATH".to_owned(), path)];
     for name in ["LANG", "LC_ALL", "TZ"] {

@@ -1,9 +1,9 @@
 //! The event loop that owns the core: it batches inputs, writes once for many steps and performs
 //! effects in order.
 //!
-//! [`Driver::run`] waits for the next input. A [`turn`](Driver::turn) steps the core, calls
-//! [`persist`](Driver::persist) and then [`perform`](Driver::perform). Queries are answered between
-//! turns ([`super::query`]).
+//! [`AgentEventLoop::run`] waits for the next input. A [`succession_rank`](AgentEventLoop::turn)
+//! steps the core, calls [`persist`](AgentEventLoop::persist) and then
+//! [`perform`](AgentEventLoop::perform). Queries are answered between turns ([`super::query`]).
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -16,71 +16,75 @@ use allotment_types::{AgentId, Effects, FrameworkId, TaskId};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::spawn_blocking;
 
-use super::checkpoint::Log;
+use super::checkpoint::CheckpointLog;
 use super::executors::ExecutorService;
-use super::held::Held;
-use super::master::leader::Fence;
-use super::master::link::Link;
-use super::master::relay::Relay;
+use super::held::SyncBarrier;
+use super::master::leader::LeaderFence;
+use super::master::link::MasterLink;
+use super::master::relay::AgentRelay;
 use super::nested::NestedService;
 use super::probe;
-use super::probe::Probing;
-use super::probe_request::Target;
-use super::query::{Query, Watcher};
+use super::probe::PreparedProbe;
+use super::probe_request::ProbeTarget;
+use super::query::{AgentQuery, NestedWaiter};
 use super::store;
-use super::{EventLoopError, RunError};
+use super::{AgentRunError, EventLoopError};
 use crate::clock;
-use crate::containerizer::supervisor::handle::{Containerizer, Order, Resize};
+use crate::containerizer::supervisor::handle::{
+    ContainerResize, Containerizer, ContainerizerCommand,
+};
 use crate::containerizer::supervisor::nested::NestedSandbox;
 use crate::containerizer::supervisor::provision::Provisioner;
 use crate::containerizer::supervisor::sandbox::{destroy_volume, make_volume, remove_sandbox};
-use crate::core::{Core, Effect, Input, Probe, Record, outlasts_power};
-use crate::outcomes::Outcomes;
+use crate::core::{
+    AgentCore, AgentEffect, AgentInput, CheckProbe, Record, must_survive_power_loss,
+};
+use crate::outcomes::OutcomeCounters;
 
 /// How many queued inputs one turn processes before it writes and performs effects.
 const BATCH_LEN: usize = 256;
 /// A longer turn is logged.
 const TURN_MAX: Duration = Duration::from_millis(200);
 /// The delay before a write to a full disk is retried.
-const FULL_WAIT: Duration = Duration::from_secs(1);
+const DISK_FULL_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The state of the event loop.
 #[derive(Debug)]
-pub(super) struct Driver {
-    pub(super) core: Core,
+pub(super) struct AgentEventLoop {
+    pub(super) core: AgentCore,
     pub(super) containerizer: Containerizer,
     pub(super) masters: Vec<String>,
     pub(super) work_dir: PathBuf,
     pub(super) boot_id: String,
     /// The checkpoint log.
-    pub(super) log: Log,
-    pub(super) inputs: mpsc::Sender<Input>,
+    pub(super) log: CheckpointLog,
+    pub(super) inputs: mpsc::Sender<AgentInput>,
     /// Sandboxes to delete. Unbounded, but never longer than there are sandboxes on the disk.
     pub(super) garbage: mpsc::UnboundedSender<String>,
-    pub(super) link: Option<Link>,
-    pub(super) fence: Fence,
-    pub(super) relay: Arc<Relay>,
+    pub(super) link: Option<MasterLink>,
+    pub(super) fence: LeaderFence,
+    pub(super) relay: Arc<AgentRelay>,
     pub(super) host: watch::Receiver<HostReport>,
     pub(super) provisioner: Provisioner,
     pub(super) waiting: BTreeMap<(FrameworkId, TaskId), Vec<oneshot::Sender<()>>>,
     /// Requests that wait for nested containers.
-    pub(super) watchers: Vec<Watcher>,
-    pub(super) held: Held,
+    pub(super) watchers: Vec<NestedWaiter>,
+    pub(super) sync_barrier: SyncBarrier,
     /// The source of commands for nested containers.
     pub(super) nested: NestedService,
     /// The connections of custom executors.
     pub(super) executors: ExecutorService,
 }
 
-impl Driver {
+impl AgentEventLoop {
     /// Performs the effects of recovery and runs until the core has stopped. Returns the reason if
     /// the agent left the cluster without being asked to; the error explains a failure.
     pub(super) async fn run(
         mut self,
-        recovered: Vec<Effect>,
-        mut queue: mpsc::Receiver<Input>,
-        mut queries: mpsc::Receiver<Query>,
-    ) -> Result<Option<RunError>, EventLoopError> {
+        recovered: Vec<AgentEffect>,
+        mut queue: mpsc::Receiver<AgentInput>,
+        mut queries: mpsc::Receiver<AgentQuery>,
+    ) -> Result<Option<AgentRunError>, EventLoopError> {
         let sharing = self.core.runs_with_shared_volumes();
         self.provisioner.remove_volumes_except(&sharing);
         for effect in recovered {
@@ -96,27 +100,27 @@ impl Driver {
                     self.answer(query);
                     continue;
                 }
-                synced = self.held.synced() => {
-                    match self.go_on(synced).await {
+                synced = self.sync_barrier.synced() => {
+                    match self.on_synced(synced).await {
                         Ok(false) => continue,
                         Ok(true) => break Ok(()),
                         Err(reason) => break Err(reason),
                     }
                 }
-                n = queue.recv_many(&mut batch, BATCH_LEN), if !self.held.is_full() => {
+                n = queue.recv_many(&mut batch, BATCH_LEN), if !self.sync_barrier.is_full() => {
                     if n == 0 {
                         break Ok(());
                     }
                 }
-                () = sleep_until(deadline) => batch.push(Input::Tick),
+                () = sleep_until(deadline) => batch.push(AgentInput::Tick),
             }
-            let begun = clock::now();
+            let started = clock::now();
             match self.turn(&mut batch).await {
                 Ok(false) => {}
                 Ok(true) => break Ok(()),
                 Err(reason) => break Err(reason),
             }
-            let took = clock::now().since(begun);
+            let took = clock::now().since(started);
             if took > TURN_MAX {
                 tracing::warn!(?took, "an iteration of the agent's event loop was slow");
             }
@@ -129,18 +133,18 @@ impl Driver {
             .core
             .removal()
             .map(|why| match self.core.is_ephemeral() {
-                true => RunError::Retired("an operator removed it".to_owned()),
-                false => RunError::Removed(why.to_owned()),
+                true => AgentRunError::Retired("an operator removed it".to_owned()),
+                false => AgentRunError::Removed(why.to_owned()),
             });
-        ended.map(|()| removal.or_else(|| self.core.departure().map(RunError::from)))
+        ended.map(|()| removal.or_else(|| self.core.departure().map(AgentRunError::from)))
     }
 
     /// Processes a batch of inputs. Returns true when the core has stopped.
-    async fn turn(&mut self, batch: &mut Vec<Input>) -> Result<bool, EventLoopError> {
+    async fn turn(&mut self, batch: &mut Vec<AgentInput>) -> Result<bool, EventLoopError> {
         let mut all = Effects::none();
         for input in batch.drain(..) {
             super::copy_marker::on_input(&self.work_dir, &input)?;
-            if let (Input::Stop, Some(link)) = (&input, &self.link) {
+            if let (AgentInput::Stop, Some(link)) = (&input, &self.link) {
                 link.leave();
             }
             all.append(self.core.step(clock::now(), input));
@@ -151,11 +155,11 @@ impl Driver {
         self.persist(all.persist).await?;
         let mut stopped = false;
         for effect in all.then {
-            if let Some(effect) = self.held.pass(effect) {
+            if let Some(effect) = self.sync_barrier.admit(effect) {
                 stopped |= self.perform(effect).await;
             }
         }
-        self.held.begin_sync(&self.log);
+        self.sync_barrier.begin_sync(&self.log);
         self.answer_waiting();
         Ok(stopped)
     }
@@ -166,7 +170,7 @@ impl Driver {
         if records.is_empty() {
             return Ok(());
         }
-        self.remember(&records).await?;
+        self.persist_agent_id(&records).await?;
         while let Err(error) = self.log.append(&records) {
             if !matches!(
                 error.kind(),
@@ -180,13 +184,13 @@ impl Driver {
                 %error,
                 "the agent is paused until it can write its checkpoint: free space on its disk"
             );
-            tokio::time::sleep(FULL_WAIT).await;
+            tokio::time::sleep(DISK_FULL_RETRY_DELAY).await;
         }
-        if records.iter().any(outlasts_power) {
-            self.held.needs_sync();
+        if records.iter().any(must_survive_power_loss) {
+            self.sync_barrier.require_sync();
         }
-        if self.log.is_long()
-            && let Err(error) = self.log.restart(&self.core.snapshot())
+        if self.log.needs_compaction()
+            && let Err(error) = self.log.compact(&self.core.snapshot())
         {
             // The current log is intact; it only takes longer to read.
             tracing::warn!(%error, "cannot start a new checkpoint file");
@@ -195,15 +199,15 @@ impl Driver {
     }
 
     /// Performs one effect. Returns true if the core has stopped.
-    async fn perform(&mut self, effect: Effect) -> bool {
+    async fn perform(&mut self, effect: AgentEffect) -> bool {
         match effect {
-            Effect::Connect { session, master } => {
+            AgentEffect::Connect { session, master } => {
                 if let Some(old) = self.link.take() {
-                    old.cut();
+                    old.abort();
                 }
                 if let Some(url) = self.masters.get(master) {
                     tracing::debug!(%url, session, "connecting to the master");
-                    self.link = Some(Link::open(
+                    self.link = Some(MasterLink::open(
                         session,
                         url.clone(),
                         (self.fence.clone(), Arc::clone(&self.relay)),
@@ -212,7 +216,7 @@ impl Driver {
                     ));
                 }
             }
-            Effect::Disconnect { session, reason } => {
+            AgentEffect::Disconnect { session, reason } => {
                 if self
                     .link
                     .as_ref()
@@ -220,112 +224,129 @@ impl Driver {
                     && let Some(link) = self.link.take()
                 {
                     tracing::warn!(%reason, "disconnecting from the master");
-                    link.cut();
+                    link.abort();
                 }
             }
-            Effect::Send { session, message } => self.send(session, *message),
-            Effect::Start(launch) => {
+            AgentEffect::Send { session, message } => self.send(session, *message),
+            AgentEffect::Start(launch) => {
                 tracing::debug!(of = %launch.sandbox.owner, container = %launch.container, "starting");
-                self.containerizer.order(Order::Start(launch)).await;
+                self.containerizer
+                    .send(ContainerizerCommand::Start(launch))
+                    .await;
             }
-            Effect::Terminate(id) => self.containerizer.order(Order::Terminate(id)).await,
-            Effect::Destroy(id) => self.containerizer.order(Order::Destroy(id)).await,
-            Effect::Release(id) => self.containerizer.order(Order::Release(id)).await,
-            Effect::ReleaseNetwork(run) => self.provisioner.release_network(&run),
-            Effect::Resize {
+            AgentEffect::Terminate(id) => {
+                self.containerizer
+                    .send(ContainerizerCommand::Terminate(id))
+                    .await
+            }
+            AgentEffect::Destroy(id) => {
+                self.containerizer
+                    .send(ContainerizerCommand::Destroy(id))
+                    .await
+            }
+            AgentEffect::Release(id) => {
+                self.containerizer
+                    .send(ContainerizerCommand::Release(id))
+                    .await
+            }
+            AgentEffect::ReleaseNetwork(run) => self.provisioner.release_network(&run),
+            AgentEffect::Resize {
                 container,
                 resources,
                 memory_bytes,
                 disk_limit_bytes,
             } => {
-                let order = Order::Resize(Resize {
+                let order = ContainerizerCommand::Resize(ContainerResize {
                     container,
                     cpus_milli: resources.cpus().thousandths(),
                     memory_bytes,
                     disk_limit_bytes,
                 });
-                self.containerizer.order(order).await;
+                self.containerizer.send(order).await;
             }
-            Effect::AnswerExecutor { number, answer } => self.executors.answer(number, answer),
-            Effect::ToExecutor { number, event } => self.executors.send(number, *event),
-            Effect::CloseExecutor { number } => self.executors.close(number),
-            Effect::AnswerNested { number, answer } => self.nested.answer(number, answer),
-            Effect::RemoveNestedSandbox { sandbox, nesting } => {
+            AgentEffect::AnswerExecutor { number, answer } => self.executors.answer(number, answer),
+            AgentEffect::ToExecutor { number, event } => self.executors.send(number, *event),
+            AgentEffect::CloseExecutor { number } => self.executors.close(number),
+            AgentEffect::AnswerNested { number, answer } => self.nested.answer(number, answer),
+            AgentEffect::RemoveNestedSandbox { sandbox, nesting } => {
                 let nested = NestedSandbox::of(&self.work_dir, &sandbox, &nesting);
                 // Awaited, because another container of the same name may start next.
                 if let Ok(Err(error)) = spawn_blocking(move || nested.remove()).await {
                     tracing::warn!(%sandbox, %error, "cannot remove the sandbox of a nested container");
                 }
             }
-            Effect::Probe {
+            AgentEffect::Probe {
                 container,
-                which,
+                kind,
                 probe,
                 timeout,
             } => {
                 let inputs = self.inputs.clone();
                 let probing = match probe {
-                    Probe::Command(command) => Probing::Command(
-                        Box::new(self.core.entrance_of(&container, *command)),
+                    CheckProbe::Command(command) => PreparedProbe::Command(
+                        Box::new(self.core.plan_exec_in_container(&container, *command)),
                         self.containerizer.sessions(),
                     ),
-                    Probe::Request(request) => {
+                    CheckProbe::Request(request) => {
                         let (init, address) = self.core.probe_target(&container);
-                        let target = Target {
+                        let target = ProbeTarget {
                             reached: self.containerizer.address(&container, request.port),
                             init,
                             address,
                         };
-                        Probing::Request(request, target)
+                        PreparedProbe::Request(request, target)
                     }
-                    Probe::Http { port, .. } | Probe::Tcp { port, .. } => {
-                        Probing::Network(probe, self.containerizer.address(&container, port))
+                    CheckProbe::Http { port, .. } | CheckProbe::Tcp { port, .. } => {
+                        PreparedProbe::Network(probe, self.containerizer.address(&container, port))
                     }
                 };
                 tokio::spawn(async move {
-                    let probed = probe::make(probing, timeout).await;
+                    let probed = probe::execute(probing, timeout).await;
                     let _ = inputs
-                        .send(Input::Probed {
+                        .send(AgentInput::Probed {
                             container,
-                            which,
+                            kind,
                             probed,
                         })
                         .await;
                 });
             }
-            Effect::Shared { run, order } => {
+            AgentEffect::Shared {
+                run,
+                command: order,
+            } => {
                 self.provisioner.change_volumes(run, order, &self.inputs);
             }
-            Effect::Collect { agent, sandbox } => {
-                let _ = self.garbage.send(sandbox.folder(&agent));
+            AgentEffect::Collect { agent, sandbox } => {
+                let _ = self.garbage.send(sandbox.directory(&agent));
             }
-            Effect::MakeVolume { folder } => {
-                self.on_volume(folder, "created", make_volume).await;
+            AgentEffect::MakeVolume { directory } => {
+                self.on_volume(directory, "created", make_volume).await;
             }
-            Effect::DestroyVolume { folder } => {
-                self.on_volume(folder, "destroyed", destroy_volume).await;
+            AgentEffect::DestroyVolume { directory } => {
+                self.on_volume(directory, "destroyed", destroy_volume).await;
             }
-            Effect::Warn(text) => tracing::warn!("{text}"),
-            Effect::Stopped => return true,
+            AgentEffect::Warn(text) => tracing::warn!("{text}"),
+            AgentEffect::Stopped => return true,
         }
         false
     }
 
     /// Performs the effects that waited for the completed sync, and starts the next sync. Returns
     /// true when the core has stopped.
-    async fn go_on(&mut self, synced: std::io::Result<()>) -> Result<bool, EventLoopError> {
+    async fn on_synced(&mut self, synced: std::io::Result<()>) -> Result<bool, EventLoopError> {
         synced.map_err(|error| self.cannot_write(error))?;
         let mut stopped = false;
-        for effect in self.held.let_go() {
+        for effect in self.sync_barrier.release() {
             stopped |= self.perform(effect).await;
         }
-        self.held.begin_sync(&self.log);
+        self.sync_barrier.begin_sync(&self.log);
         Ok(stopped)
     }
 
     /// Persists a second copy of the agent's id. Without the id, every task here would appear to
     /// belong to another agent.
-    async fn remember(&self, records: &[Record]) -> Result<(), EventLoopError> {
+    async fn persist_agent_id(&self, records: &[Record]) -> Result<(), EventLoopError> {
         let id = records.iter().rev().find_map(|record| match record {
             Record::Agent(agent) => Some(agent.agent_id.as_ref()),
             _ => None,
@@ -333,10 +354,10 @@ impl Driver {
         let Some(Ok(agent)) = id.map(|id| id.map(AgentId::try_from).transpose()) else {
             return Ok(());
         };
-        let (folder, boot_id) = (self.work_dir.clone(), self.boot_id.clone());
+        let (directory, boot_id) = (self.work_dir.clone(), self.boot_id.clone());
         let write = move || match agent {
-            Some(agent) => store::remember(&folder, &agent, &boot_id),
-            None => store::forget(&folder),
+            Some(agent) => store::write_agent_id(&directory, &agent, &boot_id),
+            None => store::delete_agent_id(&directory),
         };
         spawn_blocking(write)
             .await?
@@ -353,16 +374,16 @@ impl Driver {
     /// Awaited, because the task that uses the volume starts next.
     async fn on_volume(
         &self,
-        folder: String,
-        doing: &'static str,
-        what: fn(&std::path::Path, &str) -> std::io::Result<()>,
+        directory: String,
+        verb: &'static str,
+        operation: fn(&std::path::Path, &str) -> std::io::Result<()>,
     ) {
-        let (work_dir, shown) = (self.work_dir.clone(), folder.clone());
-        let done = spawn_blocking(move || what(&work_dir, &folder)).await;
+        let (work_dir, shown) = (self.work_dir.clone(), directory.clone());
+        let done = spawn_blocking(move || operation(&work_dir, &directory)).await;
         match done {
-            Ok(Ok(())) => tracing::debug!(volume = %shown, "volume {doing}"),
+            Ok(Ok(())) => tracing::debug!(volume = %shown, "volume {verb}"),
             Ok(Err(error)) => {
-                tracing::warn!(volume = %shown, %error, "a volume cannot be {doing}");
+                tracing::warn!(volume = %shown, %error, "a volume cannot be {verb}");
             }
             Err(error) => tracing::error!(%error, "a volume operation failed"),
         }
@@ -378,13 +399,13 @@ impl Driver {
                  re-register"
             );
             if let Some(link) = self.link.take() {
-                link.cut();
+                link.abort();
             }
             // An aborted link reports nothing more, so its disconnection is reported here. That
             // needs another task: the queue may be full, and this task is its only reader.
             let inputs = self.inputs.clone();
             tokio::spawn(async move {
-                let _ = inputs.send(Input::Disconnected { session }).await;
+                let _ = inputs.send(AgentInput::Disconnected { session }).await;
             });
         }
     }
@@ -398,16 +419,16 @@ async fn sleep_until(deadline: Option<allotment_types::Timestamp>) {
 }
 
 /// Deletes sandboxes one after the other.
-pub(super) async fn collect(
+pub(super) async fn collect_sandboxes(
     work_dir: PathBuf,
     mut garbage: mpsc::UnboundedReceiver<String>,
-    removals: Outcomes,
+    removals: OutcomeCounters,
 ) {
-    while let Some(folder) = garbage.recv().await {
+    while let Some(directory) = garbage.recv().await {
         let work_dir = work_dir.clone();
-        let shown = folder.clone();
-        let removed = spawn_blocking(move || remove_sandbox(&work_dir, &folder)).await;
-        let removed = removed.unwrap_or_else(|died| Err(std::io::Error::other(died)));
+        let shown = directory.clone();
+        let removed = spawn_blocking(move || remove_sandbox(&work_dir, &directory)).await;
+        let removed = removed.unwrap_or_else(|join_error| Err(std::io::Error::other(join_error)));
         removals.count(&removed);
         match removed {
             Ok(()) => tracing::debug!(sandbox = %shown, "sandbox collected"),

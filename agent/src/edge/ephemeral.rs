@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use allotment_images::remove::remove_all;
 use allotment_types::lock_soon;
 
-use super::StoreError;
+use super::WorkDirError;
 
 const MARKER: &str = "ephemeral.lock";
 
@@ -28,23 +28,23 @@ impl EphemeralDir {
     ///
     /// # Errors
     /// The directory has other content, is in use, or cannot be written.
-    pub fn claim(path: Option<&Path>) -> Result<Self, StoreError> {
+    pub fn claim(path: Option<&Path>) -> Result<Self, WorkDirError> {
         let fresh = || std::env::temp_dir().join(format!("allot-agent-{}", uuid::Uuid::new_v4()));
-        let folder = path.map_or_else(fresh, Path::to_owned);
-        let unusable = |source| StoreError::Folder {
-            folder: folder.clone(),
+        let directory = path.map_or_else(fresh, Path::to_owned);
+        let unusable = |source| WorkDirError::Directory {
+            directory: directory.clone(),
             source,
         };
-        if !folder.exists() {
-            fs::create_dir_all(&folder).map_err(unusable)?;
+        if !directory.exists() {
+            fs::create_dir_all(&directory).map_err(unusable)?;
             // Tasks of other users must reach their sandboxes, whatever the umask.
-            fs::set_permissions(&folder, Permissions::from_mode(0o755)).map_err(unusable)?;
+            fs::set_permissions(&directory, Permissions::from_mode(0o755)).map_err(unusable)?;
         }
-        let path = folder.canonicalize().map_err(unusable)?;
+        let path = directory.canonicalize().map_err(unusable)?;
         let first = fs::read_dir(&path).map_err(unusable)?.flatten().next();
         if let Some(entry) = first.filter(|_| !path.join(MARKER).is_file()) {
             let entry = entry.file_name().into();
-            return Err(StoreError::NotEmpty { folder, entry });
+            return Err(WorkDirError::NotEmpty { directory, entry });
         }
         let marker = File::options()
             .create(true)
@@ -56,7 +56,7 @@ impl EphemeralDir {
                 path,
                 _marker: marker,
             }),
-            Err(TryLockError::WouldBlock) => Err(StoreError::InUse { folder }),
+            Err(TryLockError::WouldBlock) => Err(WorkDirError::InUse { directory }),
             Err(TryLockError::Error(source)) => Err(unusable(source)),
         }
     }
@@ -103,7 +103,7 @@ mod tests {
         fs::write(path.join(MARKER), "").unwrap();
         let first = EphemeralDir::claim(Some(&path)).unwrap();
         let second = EphemeralDir::claim(Some(&path));
-        assert!(matches!(second, Err(StoreError::InUse { .. })));
+        assert!(matches!(second, Err(WorkDirError::InUse { .. })));
         assert!(path.join("credentials.pem").exists());
         drop(first);
         assert!(!path.exists());

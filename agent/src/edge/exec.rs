@@ -18,56 +18,63 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::attach::{Attached, Since};
-use super::files::{Files, ids};
-use super::guard::{door, may_run_as};
+use super::attach::{AttachedTerminal, OutputStart};
+use super::files::{SandboxService, ids};
+use super::guard::{auth_context, may_run_as};
 use super::nested::NestedService;
-use super::query::{Beside, Query};
+use super::query::{AgentQuery, ExecTarget};
 use crate::containerizer::supervisor::exec::{
-    Heard, Session, SessionInput, SessionOutput, Sessions, Source, Stdio, WindowSize,
-    code_or_signal,
+    ExecSession, OutputStreamKind, SessionOutput, SessionOutputEvent, SessionStarter, SessionStdin,
+    SessionStdio, WindowSize, code_or_signal,
 };
-use crate::core::{Command, Launch, NoEntry};
+use crate::core::{ContainerLaunch, ExecCommand, ExecError};
 
 /// How many chunks may be queued for a slow reader, which then blocks only its own command.
-const CHUNKS_WAITING: usize = 4;
+const CHUNK_QUEUE_LEN: usize = 4;
 /// How many heartbeats may be missed.
-const MISSED_MAX: u32 = 4;
+const MISSED_HEARTBEATS_MAX: u32 = 4;
 /// The shortest and longest heartbeat interval that a caller may choose, in seconds.
-const HEARTBEAT: (f64, f64) = (0.1, 3600.0);
+const HEARTBEAT_SECONDS_RANGE: (f64, f64) = (0.1, 3600.0);
 
 /// Runs programs in the containers of one agent.
 #[derive(Debug, Clone)]
 pub(super) struct ExecService {
-    pub(super) sessions: Sessions,
-    pub(super) files: Files,
+    pub(super) sessions: SessionStarter,
+    pub(super) files: SandboxService,
     pub(super) nested: NestedService,
 }
 
 /// The output of a session: messages, possibly followed by an error.
-type Chunks = mpsc::Sender<Result<ExecOutput, Status>>;
+type ExecOutputSender = mpsc::Sender<Result<ExecOutput, Status>>;
 
 impl ExecService {
     /// Plans the launch of a command in a task's container.
-    pub(super) async fn entrance(
+    pub(super) async fn plan_exec(
         &self,
-        beside: Beside,
-        command: Command,
-    ) -> Result<Launch, Status> {
+        target: ExecTarget,
+        command: ExecCommand,
+    ) -> Result<ContainerLaunch, Status> {
         let stopping = || Status::unavailable("the agent is stopping");
         let (reply, answer) = oneshot::channel();
-        let query = Query::Enter {
-            beside,
+        let query = AgentQuery::Enter {
+            beside: target,
             command,
             reply,
         };
         let sent = self.files.queries.send(query).await;
         sent.map_err(|_| stopping())?;
-        answer.await.map_err(|_| stopping())?.map_err(refused)
+        answer
+            .await
+            .map_err(|_| stopping())?
+            .map_err(rejection_status)
     }
 
     /// Starts a session; returns once its program runs.
-    pub(super) async fn start(&self, launch: Launch, stdio: Stdio) -> Result<Session, Status> {
+    pub(super) async fn start(
+        &self,
+        launch: ContainerLaunch,
+        stdio: SessionStdio,
+    ) -> Result<ExecSession, Status> {
         let entered = self.sessions.enter(launch, stdio).await;
         let mut session =
             entered.map_err(|error| Status::failed_precondition(error.to_string()))?;
@@ -79,27 +86,27 @@ impl ExecService {
 async fn started(output: &mut SessionOutput) -> Result<(), Status> {
     match output.started().await {
         Ok(()) => Ok(()),
-        Err(Heard::Refused(why)) => Err(Status::failed_precondition(why)),
-        Err(_) => Err(lost()),
+        Err(SessionOutputEvent::Refused(why)) => Err(Status::failed_precondition(why)),
+        Err(_) => Err(lost_status()),
     }
 }
 
-pub(super) fn refused(error: NoEntry) -> Status {
+pub(super) fn rejection_status(error: ExecError) -> Status {
     match error {
-        NoEntry::Unknown { .. } => Status::not_found(error.to_string()),
-        NoEntry::Unavailable => Status::unavailable(error.to_string()),
-        NoEntry::OtherUser { .. } => Status::permission_denied(error.to_string()),
-        NoEntry::NotRunning { .. }
-        | NoEntry::NoTerminal { .. }
-        | NoEntry::NoExecutor { .. }
-        | NoEntry::Crowded { .. }
-        | NoEntry::StillRuns { .. }
-        | NoEntry::NotLaunched { .. }
-        | NoEntry::Unplannable { .. } => Status::failed_precondition(error.to_string()),
+        ExecError::Unknown { .. } => Status::not_found(error.to_string()),
+        ExecError::Unavailable => Status::unavailable(error.to_string()),
+        ExecError::OtherUser { .. } => Status::permission_denied(error.to_string()),
+        ExecError::NotRunning { .. }
+        | ExecError::NoTerminal { .. }
+        | ExecError::NoExecutor { .. }
+        | ExecError::TooManyNested { .. }
+        | ExecError::StillRunning { .. }
+        | ExecError::NotLaunched { .. }
+        | ExecError::Unplannable { .. } => Status::failed_precondition(error.to_string()),
     }
 }
 
-pub(super) fn lost() -> Status {
+pub(super) fn lost_status() -> Status {
     Status::unavailable(
         "the agent lost track of the command, which was killed; the task is still running, and \
          you can run the command again",
@@ -114,7 +121,7 @@ impl Containers for ExecService {
         &self,
         request: Request<Streaming<ExecInput>>,
     ) -> Result<Response<Self::ExecStream>, Status> {
-        let door = door(&request)?;
+        let auth = auth_context(&request)?;
         let mut inputs = request.into_inner();
         let first = inputs.message().await?.and_then(|message| message.input);
         let Some(Input::Start(start)) = first else {
@@ -123,18 +130,18 @@ impl Containers for ExecService {
             ));
         };
         let (framework, task) = ids(&start.framework_id, &start.task_id)?;
-        let pass = door
+        let permit = auth
             .may(Right::Run, framework.as_str(), task.as_str())
             .await?;
         let stdio = stdio(&start)?;
-        let patience = patience(start.heartbeat_seconds)?;
-        let beside = Beside::Task(framework, task);
-        let launch = self.entrance(beside, command(start)?).await?;
-        may_enter(&door, &launch).await?;
+        let idle_timeout = heartbeat_timeout(start.heartbeat_seconds)?;
+        let target = ExecTarget::Task(framework, task);
+        let launch = self.plan_exec(target, command(start)?).await?;
+        may_enter(&auth, &launch).await?;
         let session = self.start(launch, stdio).await?;
-        let (chunks, stream) = mpsc::channel(CHUNKS_WAITING);
-        let served = serve(session, inputs, patience, chunks.clone());
-        tokio::spawn(until(pass, chunks, served));
+        let (chunks, stream) = mpsc::channel(CHUNK_QUEUE_LEN);
+        let served = serve(session, inputs, idle_timeout, chunks.clone());
+        tokio::spawn(serve_while_permitted(permit, chunks, served));
         Ok(Response::new(ReceiverStream::new(stream)))
     }
 
@@ -144,7 +151,7 @@ impl Containers for ExecService {
         &self,
         request: Request<Streaming<ExecInput>>,
     ) -> Result<Response<Self::AttachStream>, Status> {
-        let door = door(&request)?;
+        let auth = auth_context(&request)?;
         let mut inputs = request.into_inner();
         let first = inputs.message().await?.and_then(|message| message.input);
         let Some(Input::Attach(start)) = first else {
@@ -153,50 +160,54 @@ impl Containers for ExecService {
             ));
         };
         let (framework, task) = ids(&start.framework_id, &start.task_id)?;
-        let pass = door
+        let permit = auth
             .may(Right::Run, framework.as_str(), task.as_str())
             .await?;
-        let patience = patience(start.heartbeat_seconds)?;
+        let idle_timeout = heartbeat_timeout(start.heartbeat_seconds)?;
         let size = start.terminal.as_ref().map(window).transpose()?;
         let since = if start.from_start() {
-            Since::Start
+            OutputStart::Start
         } else {
-            Since::Now
+            OutputStart::Now
         };
         // Typing at a task's terminal is equivalent to running a command in it.
         let shell = ExecStart {
             argv: vec!["sh".to_owned()],
             ..ExecStart::default()
         };
-        let beside = Beside::Task(framework.clone(), task.clone());
-        may_enter(&door, &self.entrance(beside, command(shell)?).await?).await?;
-        let beside = Beside::Task(framework, task);
-        let attached = self.attach_to(beside, since).await?;
+        let target = ExecTarget::Task(framework.clone(), task.clone());
+        may_enter(&auth, &self.plan_exec(target, command(shell)?).await?).await?;
+        let target = ExecTarget::Task(framework, task);
+        let attached = self.attach_to(target, since).await?;
         if let Some(size) = size {
             attached.input.resize(size);
         }
-        let (chunks, stream) = mpsc::channel(CHUNKS_WAITING);
-        let served = serve_attached(attached, inputs, patience, chunks.clone());
-        tokio::spawn(until(pass, chunks, served));
+        let (chunks, stream) = mpsc::channel(CHUNK_QUEUE_LEN);
+        let served = serve_attached(attached, inputs, idle_timeout, chunks.clone());
+        tokio::spawn(serve_while_permitted(permit, chunks, served));
         Ok(Response::new(ReceiverStream::new(stream)))
     }
 }
 
 /// A command in a task has the task's access to the host, so the caller must be allowed its user.
-async fn may_enter(door: &AuthContext, launch: &Launch) -> Result<(), Status> {
+async fn may_enter(auth: &AuthContext, launch: &ContainerLaunch) -> Result<(), Status> {
     let user = launch.user.clone().unwrap_or_else(accounts::current_user);
-    may_run_as(door, &user).await
+    may_run_as(auth, &user).await
 }
 
 /// Serves a caller until its permission ends.
-async fn until(pass: AccessPermit, chunks: Chunks, served: impl Future<Output = ()>) {
+async fn serve_while_permitted(
+    permit: AccessPermit,
+    chunks: ExecOutputSender,
+    served: impl Future<Output = ()>,
+) {
     tokio::select! {
         () = served => {}
-        status = pass.is_over() => drop(chunks.send(Err(status)).await),
+        status = permit.is_over() => drop(chunks.send(Err(status)).await),
     }
 }
 
-fn command(start: ExecStart) -> Result<Command, Status> {
+fn command(start: ExecStart) -> Result<ExecCommand, Status> {
     let program = start.argv.first().cloned().unwrap_or_default();
     let variables = start.environment.into_iter();
     let info = allotment_proto::mesos::CommandInfo {
@@ -215,13 +226,13 @@ fn command(start: ExecStart) -> Result<Command, Status> {
         }),
         ..Default::default()
     };
-    Command::of(&info).map_err(|what| Status::invalid_argument(format!("the command {what}")))
+    ExecCommand::of(&info).map_err(|what| Status::invalid_argument(format!("the command {what}")))
 }
 
-fn stdio(start: &ExecStart) -> Result<Stdio, Status> {
+fn stdio(start: &ExecStart) -> Result<SessionStdio, Status> {
     Ok(match &start.terminal {
-        Some(size) => Stdio::Terminal(window(size)?),
-        None => Stdio::Pipes {
+        Some(size) => SessionStdio::Terminal(window(size)?),
+        None => SessionStdio::Pipes {
             stdin: start.stdin(),
         },
     })
@@ -242,13 +253,13 @@ fn window(size: &WireSize) -> Result<WindowSize, Status> {
 }
 
 /// How long the caller may send nothing before the session times out.
-fn patience(heartbeat_seconds: Option<f64>) -> Result<Option<Duration>, Status> {
-    let (min, max) = HEARTBEAT;
+fn heartbeat_timeout(heartbeat_seconds: Option<f64>) -> Result<Option<Duration>, Status> {
+    let (min, max) = HEARTBEAT_SECONDS_RANGE;
     match heartbeat_seconds {
         None => Ok(None),
-        Some(seconds) if (min..=max).contains(&seconds) => {
-            Ok(Some(Duration::from_secs_f64(seconds) * MISSED_MAX))
-        }
+        Some(seconds) if (min..=max).contains(&seconds) => Ok(Some(
+            Duration::from_secs_f64(seconds) * MISSED_HEARTBEATS_MAX,
+        )),
         Some(seconds) => Err(Status::invalid_argument(format!(
             "heartbeat_seconds is {seconds}; it must be between {min} and {max}"
         ))),
@@ -257,80 +268,80 @@ fn patience(heartbeat_seconds: Option<f64>) -> Result<Option<Duration>, Status> 
 
 /// Forwards bytes in both directions until the program has exited or the caller has disconnected.
 async fn serve(
-    session: Session,
+    session: ExecSession,
     inputs: Streaming<ExecInput>,
-    patience: Option<Duration>,
-    chunks: Chunks,
+    idle_timeout: Option<Duration>,
+    chunks: ExecOutputSender,
 ) {
-    let Session { input, output } = session;
-    let fed = feed(inputs, input, patience, AtEnd::Close);
+    let ExecSession { input, output } = session;
+    let input_done = forward_input(inputs, input, idle_timeout, InputEndAction::Close);
     // However the session ends, the program ends too, because nothing reads its output any more.
-    both_ways(fed, carry(output, &chunks), &chunks).await;
+    run_duplex(input_done, forward_output(output, &chunks), &chunks).await;
 }
 
 /// Forwards bytes to and from the task's own terminal. The task keeps running afterwards.
 async fn serve_attached(
-    attached: Attached,
+    attached: AttachedTerminal,
     inputs: Streaming<ExecInput>,
-    patience: Option<Duration>,
-    chunks: Chunks,
+    idle_timeout: Option<Duration>,
+    chunks: ExecOutputSender,
 ) {
-    let Attached { input, output } = attached;
-    let fed = feed(inputs, input, patience, AtEnd::Leave);
-    both_ways(fed, show(output, &chunks), &chunks).await;
+    let AttachedTerminal { input, output } = attached;
+    let input_done = forward_input(inputs, input, idle_timeout, InputEndAction::Leave);
+    run_duplex(input_done, forward_task_output(output, &chunks), &chunks).await;
 }
 
 /// Sends the `Started` message, then runs until either direction has ended or the caller has
 /// disconnected.
-async fn both_ways(
-    fed: impl Future<Output = Status>,
-    shown: impl Future<Output = Option<Status>>,
-    chunks: &Chunks,
+async fn run_duplex(
+    input_done: impl Future<Output = Status>,
+    output_done: impl Future<Output = Option<Status>>,
+    chunks: &ExecOutputSender,
 ) {
     let started = Output::Started(ExecStarted {});
-    if say(chunks, started).await.is_err() {
+    if send_output(chunks, started).await.is_err() {
         return;
     }
-    let over = tokio::select! {
-        status = fed => Some(status),
-        status = shown => status,
+    let error = tokio::select! {
+        status = input_done => Some(status),
+        status = output_done => status,
         () = chunks.closed() => None,
     };
-    if let Some(status) = over {
+    if let Some(status) = error {
         let _ = chunks.send(Err(status)).await;
     }
 }
 
 /// Forwards the task's output until the task has ended.
-async fn show(
+async fn forward_task_output(
     mut output: mpsc::Receiver<Result<SandboxChunk, Status>>,
-    chunks: &Chunks,
+    chunks: &ExecOutputSender,
 ) -> Option<Status> {
     while let Some(chunk) = output.recv().await {
         match chunk {
-            Ok(chunk) => say(chunks, Output::Stdout(chunk.data)).await.ok()?,
+            Ok(chunk) => send_output(chunks, Output::Stdout(chunk.data)).await.ok()?,
             Err(status) => return Some(status),
         }
     }
     None
 }
 
-async fn say(chunks: &Chunks, output: Output) -> Result<(), ()> {
+async fn send_output(chunks: &ExecOutputSender, output: Output) -> Result<(), ()> {
     let output = Some(output);
     chunks.send(Ok(ExecOutput { output })).await.map_err(|_| ())
 }
 
 /// The action to take when the caller's input ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum AtEnd {
+enum InputEndAction {
     /// Close the program's input.
     Close,
     /// Leave the input open, because another client may continue.
     Leave,
 }
 
-impl AtEnd {
-    async fn reached(self, input: &mut SessionInput) {
+impl InputEndAction {
+    async fn apply(self, input: &mut SessionStdin) {
         match self {
             Self::Close => input.close().await,
             Self::Leave => {}
@@ -339,29 +350,31 @@ impl AtEnd {
 }
 
 /// Forwards the caller's input. Returns only on an invalid message, a stream error or a timeout.
-async fn feed(
+async fn forward_input(
     mut inputs: Streaming<ExecInput>,
-    mut input: SessionInput,
-    patience: Option<Duration>,
-    at_end: AtEnd,
+    mut input: SessionStdin,
+    idle_timeout: Option<Duration>,
+    at_end: InputEndAction,
 ) -> Status {
     loop {
-        let message = match patience {
+        let message = match idle_timeout {
             None => inputs.message().await,
-            Some(patience) => match tokio::time::timeout(patience, inputs.message()).await {
-                Ok(message) => message,
-                Err(_) => {
-                    return Status::cancelled(format!(
-                        "no message from the client for {patience:?}"
-                    ));
+            Some(idle_timeout) => {
+                match tokio::time::timeout(idle_timeout, inputs.message()).await {
+                    Ok(message) => message,
+                    Err(_) => {
+                        return Status::cancelled(format!(
+                            "no message from the client for {idle_timeout:?}"
+                        ));
+                    }
                 }
-            },
+            }
         };
         match message {
             Ok(Some(message)) => match message.input {
                 // Input that the program no longer reads is discarded, as in a shell pipe.
                 Some(Input::Stdin(bytes)) => drop(input.write_all(&bytes).await),
-                Some(Input::CloseStdin(_)) => at_end.reached(&mut input).await,
+                Some(Input::CloseStdin(_)) => at_end.apply(&mut input).await,
                 Some(Input::Window(size)) => match window(&size) {
                     Ok(size) => input.resize(size),
                     Err(status) => return status,
@@ -374,7 +387,7 @@ async fn feed(
                 Some(Input::Heartbeat(_)) | None => {}
             },
             Ok(None) => {
-                at_end.reached(&mut input).await;
+                at_end.apply(&mut input).await;
                 return std::future::pending().await;
             }
             Err(status) => return status,
@@ -383,18 +396,22 @@ async fn feed(
 }
 
 /// Forwards the program's output until it exits. Returns an error if the program was lost.
-async fn carry(mut output: SessionOutput, chunks: &Chunks) -> Option<Status> {
+async fn forward_output(mut output: SessionOutput, chunks: &ExecOutputSender) -> Option<Status> {
     loop {
         match output.next().await {
-            Heard::Wrote(Source::Stdout, bytes) => say(chunks, Output::Stdout(bytes)).await.ok()?,
-            Heard::Wrote(Source::Stderr, bytes) => say(chunks, Output::Stderr(bytes)).await.ok()?,
-            Heard::Left(status) => {
+            SessionOutputEvent::Output(OutputStreamKind::Stdout, bytes) => {
+                send_output(chunks, Output::Stdout(bytes)).await.ok()?
+            }
+            SessionOutputEvent::Output(OutputStreamKind::Stderr, bytes) => {
+                send_output(chunks, Output::Stderr(bytes)).await.ok()?
+            }
+            SessionOutputEvent::Exited(status) => {
                 let (code, signal) = code_or_signal(status);
                 let exited = Output::Exited(ExecExited { code, signal });
-                say(chunks, exited).await.ok()?;
+                send_output(chunks, exited).await.ok()?;
                 return None;
             }
-            Heard::Refused(_) | Heard::Lost => return Some(lost()),
+            SessionOutputEvent::Refused(_) | SessionOutputEvent::Lost => return Some(lost_status()),
         }
     }
 }

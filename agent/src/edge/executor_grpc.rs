@@ -6,9 +6,9 @@ use futures_util::stream::{self, BoxStream};
 use tokio::sync::oneshot;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::executors::{CallError, Events, ExecutorService};
+use super::executors::{CallError, ExecutorEventStream, ExecutorService};
 use super::mesos::executor::bearer;
-use crate::core::CallRefusal;
+use crate::core::ExecutorCallError;
 
 #[tonic::async_trait]
 impl Executor for ExecutorService {
@@ -31,11 +31,11 @@ impl Executor for ExecutorService {
             .map_err(status)?;
         let events =
             events.ok_or_else(|| Status::internal("the subscription has no event stream"))?;
-        let (over, ended) = oneshot::channel();
+        let (end_sender, ended) = oneshot::channel();
         let service = self.clone();
         tokio::spawn(async move {
-            let end = pass_on(&service, token, calls).await;
-            let _ = over.send(end);
+            let end = forward_calls(&service, token, calls).await;
+            let _ = end_sender.send(end);
         });
         let events = stream::unfold(Some((events, ended)), |open| async move {
             let (events, ended) = open?;
@@ -45,12 +45,12 @@ impl Executor for ExecutorService {
     }
 }
 
-type Open = (Events, oneshot::Receiver<Option<Status>>);
+type OpenSubscription = (ExecutorEventStream, oneshot::Receiver<Option<Status>>);
 
 async fn next(
-    mut events: Events,
+    mut events: ExecutorEventStream,
     mut ended: oneshot::Receiver<Option<Status>>,
-) -> Option<(Result<Event, Status>, Option<Open>)> {
+) -> Option<(Result<Event, Status>, Option<OpenSubscription>)> {
     tokio::select! {
         event = events.next() => Some((Ok(event?), Some((events, ended)))),
         end = &mut ended => Some((Err(end.ok().flatten()?), None)),
@@ -58,7 +58,7 @@ async fn next(
 }
 
 /// Forwards calls until the stream ends or one is rejected. Returns the reason for a rejection.
-async fn pass_on(
+async fn forward_calls(
     service: &ExecutorService,
     token: Option<String>,
     mut calls: Streaming<Call>,
@@ -70,7 +70,7 @@ async fn pass_on(
         }
         match service.call(token.clone(), None, call).await {
             // Without an acknowledgement, the executor resends the update later.
-            Ok(_) | Err(CallError::Refused(CallRefusal::TooMany(_))) => {}
+            Ok(_) | Err(CallError::Refused(ExecutorCallError::TooMany(_))) => {}
             Err(error) => return Some(status(error)),
         }
     }
@@ -82,10 +82,10 @@ fn status(error: CallError) -> Status {
     match error {
         CallError::Stopping => Status::unavailable(text),
         CallError::Refused(refusal) => match refusal {
-            CallRefusal::Unauthorized(_) => Status::unauthenticated(text),
-            CallRefusal::Invalid(_) => Status::invalid_argument(text),
-            CallRefusal::Forbidden(_) => Status::permission_denied(text),
-            CallRefusal::TooMany(_) => Status::resource_exhausted(text),
+            ExecutorCallError::Unauthorized(_) => Status::unauthenticated(text),
+            ExecutorCallError::Invalid(_) => Status::invalid_argument(text),
+            ExecutorCallError::Forbidden(_) => Status::permission_denied(text),
+            ExecutorCallError::TooMany(_) => Status::resource_exhausted(text),
         },
     }
 }

@@ -14,35 +14,35 @@ use prost::Message;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Interval, MissedTickBehavior, interval_at};
 
-use crate::core::{CallRefusal, ContainerId, Input};
+use crate::core::{AgentInput, ContainerId, ExecutorCallError};
 
 /// The largest call, in bytes.
 pub(super) const CALL_LEN_MAX: usize = MESSAGE_LEN_MAX;
 /// How many events may be queued for a slow executor. Its stream is closed beyond that.
-const EVENTS_WAITING: usize = 4096;
+const EVENT_QUEUE_LEN: usize = 4096;
 /// Beyond this many queued bytes, framework messages, which are best effort, are dropped.
-const MESSAGE_BYTES_WAITING: usize = 8 << 20;
+const QUEUED_MESSAGE_BYTES_MAX: usize = 8 << 20;
 /// The interval between heartbeats on an executor's stream (Mesos: 30 min).
 const HEARTBEAT: Duration = Duration::from_secs(30 * 60);
 
 /// The endpoint that executors connect to.
 #[derive(Debug, Clone)]
 pub(super) struct ExecutorService {
-    inside: Arc<Mutex<Inside>>,
-    inputs: mpsc::Sender<Input>,
+    connections: Arc<Mutex<ExecutorConnections>>,
+    inputs: mpsc::Sender<AgentInput>,
     /// A call needs a token, or must come from its executor's container.
     pub(super) authenticate: bool,
 }
 
 #[derive(Debug, Default)]
-struct Inside {
+struct ExecutorConnections {
     n_calls: u64,
-    waiting: BTreeMap<u64, oneshot::Sender<Result<(), CallRefusal>>>,
-    streams: BTreeMap<u64, Outgoing>,
+    waiting: BTreeMap<u64, oneshot::Sender<Result<(), ExecutorCallError>>>,
+    streams: BTreeMap<u64, ExecutorEventSender>,
 }
 
 #[derive(Debug)]
-struct Outgoing {
+struct ExecutorEventSender {
     events: mpsc::Sender<Event>,
     bytes: Arc<AtomicUsize>,
 }
@@ -51,14 +51,14 @@ struct Outgoing {
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CallError {
     #[error(transparent)]
-    Refused(#[from] CallRefusal),
+    Refused(#[from] ExecutorCallError),
     #[error("the agent is stopping; subscribe again after it restarts")]
     Stopping,
 }
 
 /// The events of one subscription. Dropping this ends the subscription.
 #[derive(Debug)]
-pub(super) struct Events {
+pub(super) struct ExecutorEventStream {
     number: u64,
     events: mpsc::Receiver<Event>,
     bytes: Arc<AtomicUsize>,
@@ -67,9 +67,9 @@ pub(super) struct Events {
 }
 
 impl ExecutorService {
-    pub(super) fn new(inputs: mpsc::Sender<Input>, authenticate: bool) -> Self {
+    pub(super) fn new(inputs: mpsc::Sender<AgentInput>, authenticate: bool) -> Self {
         Self {
-            inside: Arc::default(),
+            connections: Arc::default(),
             inputs,
             authenticate,
         }
@@ -81,11 +81,11 @@ impl ExecutorService {
         token: Option<String>,
         from: Option<ContainerId>,
         call: Call,
-    ) -> Result<Option<Events>, CallError> {
+    ) -> Result<Option<ExecutorEventStream>, CallError> {
         let subscribes = call.r#type() == call::Type::Subscribe;
         let (reply, answer) = oneshot::channel();
-        let (number, events) = self.enter(reply, subscribes);
-        let input = Input::ExecutorCall {
+        let (number, events) = self.register_call(reply, subscribes);
+        let input = AgentInput::ExecutorCall {
             number,
             token,
             from,
@@ -103,28 +103,28 @@ impl ExecutorService {
         }
     }
 
-    fn enter(
+    fn register_call(
         &self,
-        reply: oneshot::Sender<Result<(), CallRefusal>>,
+        reply: oneshot::Sender<Result<(), ExecutorCallError>>,
         subscribes: bool,
-    ) -> (u64, Option<Events>) {
-        let mut inside = self.lock();
-        inside.n_calls += 1;
-        let number = inside.n_calls;
-        inside.waiting.insert(number, reply);
+    ) -> (u64, Option<ExecutorEventStream>) {
+        let mut connections = self.lock();
+        connections.n_calls += 1;
+        let number = connections.n_calls;
+        connections.waiting.insert(number, reply);
         if !subscribes {
             return (number, None);
         }
-        let (events, queue) = mpsc::channel(EVENTS_WAITING);
+        let (events, queue) = mpsc::channel(EVENT_QUEUE_LEN);
         let bytes = Arc::new(AtomicUsize::new(0));
-        let outgoing = Outgoing {
+        let outgoing = ExecutorEventSender {
             events,
             bytes: Arc::clone(&bytes),
         };
-        inside.streams.insert(number, outgoing);
+        connections.streams.insert(number, outgoing);
         let mut heartbeat = interval_at(tokio::time::Instant::now() + HEARTBEAT, HEARTBEAT);
         heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let events = Events {
+        let events = ExecutorEventStream {
             number,
             events: queue,
             bytes,
@@ -135,7 +135,7 @@ impl ExecutorService {
     }
 
     /// Delivers the result of a call.
-    pub(super) fn answer(&self, number: u64, answer: Result<(), CallRefusal>) {
+    pub(super) fn answer(&self, number: u64, answer: Result<(), ExecutorCallError>) {
         if let Some(reply) = self.lock().waiting.remove(&number) {
             let _ = reply.send(answer);
         }
@@ -143,20 +143,20 @@ impl ExecutorService {
 
     /// Queues an event.
     pub(super) fn send(&self, number: u64, event: Event) {
-        let mut inside = self.lock();
-        let Some(stream) = inside.streams.get(&number) else {
+        let mut connections = self.lock();
+        let Some(stream) = connections.streams.get(&number) else {
             return;
         };
         let len = event.encoded_len();
         let waiting = stream.bytes.load(Ordering::Relaxed);
-        if event.r#type() == event::Type::Message && waiting + len > MESSAGE_BYTES_WAITING {
+        if event.r#type() == event::Type::Message && waiting + len > QUEUED_MESSAGE_BYTES_MAX {
             tracing::debug!("an executor reads too slowly; dropping a message from its framework");
             return;
         }
         stream.bytes.fetch_add(len, Ordering::Relaxed);
         if stream.events.try_send(event).is_err() {
             tracing::warn!("an executor is not reading its events; closing its stream");
-            inside.streams.remove(&number);
+            connections.streams.remove(&number);
         }
     }
 
@@ -165,13 +165,15 @@ impl ExecutorService {
         self.lock().streams.remove(&number);
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inside> {
+    fn lock(&self) -> MutexGuard<'_, ExecutorConnections> {
         // No code panics while holding the lock.
-        self.inside.lock().unwrap_or_else(PoisonError::into_inner)
+        self.connections
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Events {
+impl ExecutorEventStream {
     /// The next event; `None` when the stream is to end.
     pub(super) async fn next(&mut self) -> Option<Event> {
         tokio::select! {
@@ -188,14 +190,14 @@ impl Events {
     }
 }
 
-impl Drop for Events {
+impl Drop for ExecutorEventStream {
     fn drop(&mut self) {
         self.service.close(self.number);
         let (inputs, number) = (self.service.inputs.clone(), self.number);
         // It is dropped on a thread without a runtime only when the process exits.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn(async move {
-                let _ = inputs.send(Input::ExecutorClosed { number }).await;
+                let _ = inputs.send(AgentInput::ExecutorClosed { number }).await;
             });
         }
     }

@@ -23,37 +23,37 @@ use tokio::task::spawn_blocking;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use super::follow::{POLL, Position, Reader, number};
-use super::guard::door;
-use super::query::Query;
+use super::follow::{FilePosition, POLL, SandboxFileReader, file_number};
+use super::guard::auth_context;
+use super::query::AgentQuery;
 use crate::containerizer::supervisor::sandbox::{CONTAINERS, TASKS};
 use crate::core::{ContainerId, STANDALONE, SandboxId};
 
 /// How many chunks may be queued for a slow reader, which then blocks only its own stream.
-const CHUNKS_WAITING: usize = 4;
+const CHUNK_QUEUE_LEN: usize = 4;
 pub(super) const ENTRIES_MAX: usize = 10_000;
 
 /// Serves the sandboxes in one work directory.
 #[derive(Debug, Clone)]
-pub(super) struct Files {
+pub(super) struct SandboxService {
     pub(super) work_dir: PathBuf,
-    pub(super) queries: mpsc::Sender<Query>,
+    pub(super) queries: mpsc::Sender<AgentQuery>,
 }
 
 #[tonic::async_trait]
-impl Sandbox for Files {
+impl Sandbox for SandboxService {
     async fn list(
         &self,
         request: Request<SandboxListRequest>,
     ) -> Result<Response<SandboxListResponse>, Status> {
-        let door = door(&request)?;
+        let auth = auth_context(&request)?;
         let SandboxListRequest {
             framework_id,
             task_id,
             path,
         } = request.into_inner();
         let (framework, task) = ids(&framework_id, &task_id)?;
-        door.may(Right::Run, &framework_id, &task_id).await?;
+        auth.may(Right::Run, &framework_id, &task_id).await?;
         let sandbox = self.sandbox_of(&framework, &task).await?;
         let entries = spawn_blocking(move || list(&sandbox, &path));
         let entries = entries
@@ -68,31 +68,31 @@ impl Sandbox for Files {
         &self,
         request: Request<SandboxReadRequest>,
     ) -> Result<Response<Self::ReadStream>, Status> {
-        let door = door(&request)?;
+        let auth = auth_context(&request)?;
         let request = request.into_inner();
         let (framework, task) = ids(&request.framework_id, &request.task_id)?;
-        let pass = door
+        let permit = auth
             .may(Right::Run, framework.as_str(), task.as_str())
             .await?;
-        let reader = Reader {
+        let reader = SandboxFileReader {
             files: self.clone(),
             framework,
             task,
             path: request.path,
-            left: request.length.unwrap_or(u64::MAX),
+            bytes_left: request.length.unwrap_or(u64::MAX),
             follow: request.follow,
-            pace: POLL,
+            poll_intervals: POLL,
         };
-        let from = Position {
+        let from = FilePosition {
             file: request.file,
             offset: request.offset,
         };
         let opened = reader.open(from).await?;
-        let (chunks, stream) = mpsc::channel(CHUNKS_WAITING);
+        let (chunks, stream) = mpsc::channel(CHUNK_QUEUE_LEN);
         tokio::spawn(async move {
             let read = tokio::select! {
                 read = reader.run(opened, &chunks) => read,
-                status = pass.is_over() => Err(status),
+                status = permit.is_over() => Err(status),
             };
             if let Err(status) = read {
                 let _ = chunks.send(Err(status)).await;
@@ -102,7 +102,7 @@ impl Sandbox for Files {
     }
 }
 
-impl Files {
+impl SandboxService {
     /// The sandbox in which a task works.
     pub(super) async fn sandbox_of(
         &self,
@@ -124,7 +124,7 @@ impl Files {
     /// still knows the task.
     async fn shared_with(&self, framework: &FrameworkId, task: &TaskId) -> Option<TaskId> {
         let (reply, answer) = oneshot::channel();
-        let query = Query::Executor {
+        let query = AgentQuery::Executor {
             framework: framework.clone(),
             task: task.clone(),
             reply,
@@ -167,13 +167,13 @@ fn find(work_dir: &Path, framework: &FrameworkId, task: &TaskId) -> Option<PathB
         modified.ok().map(|modified| (modified, sandbox))
     };
     let own = agents.iter().filter_map(|agent| {
-        let folder = SandboxId::executor_folder(agent, framework, task.as_str());
-        modified(work_dir.join(folder).join("runs/latest"))
+        let directory = SandboxId::executor_directory(agent, framework, task.as_str());
+        modified(work_dir.join(directory).join("runs/latest"))
     });
     let nested = || {
         let executors = agents.iter().flat_map(|agent| {
-            let folder = SandboxId::executor_folder(agent, framework, "");
-            fs::read_dir(work_dir.join(folder)).into_iter().flatten()
+            let directory = SandboxId::executor_directory(agent, framework, "");
+            fs::read_dir(work_dir.join(directory)).into_iter().flatten()
         });
         executors
             .flatten()
@@ -194,8 +194,8 @@ fn nested_in(executor: &Path, task: &TaskId) -> Option<PathBuf> {
     let container = target.file_name()?.to_str()?;
     let container = ContainerId::parse(container)?;
     let sandbox = executor.join(CONTAINERS).join(container.as_str());
-    let is_folder = |path: &Path| fs::symlink_metadata(path).is_ok_and(|m| m.is_dir());
-    (is_folder(&executor.join(CONTAINERS)) && is_folder(&sandbox)).then_some(sandbox)
+    let is_directory = |path: &Path| fs::symlink_metadata(path).is_ok_and(|m| m.is_dir());
+    (is_directory(&executor.join(CONTAINERS)) && is_directory(&sandbox)).then_some(sandbox)
 }
 
 /// Opens a path, which must resolve beneath the sandbox.
@@ -248,10 +248,10 @@ pub(super) fn open_file(sandbox: &Path, path: &str) -> Result<File, Status> {
 
 fn list(sandbox: &Path, path: &str) -> Result<Vec<SandboxEntry>, Status> {
     let internal = |error: io::Error| Status::internal(error.to_string());
-    let folder = open_beneath(sandbox, path, OFlag::O_DIRECTORY)?;
+    let directory = open_beneath(sandbox, path, OFlag::O_DIRECTORY)?;
     // Read through the descriptor, so that a directory swapped in meanwhile is not listed instead.
     let entries =
-        fs::read_dir(format!("/proc/self/fd/{}", folder.as_raw_fd())).map_err(internal)?;
+        fs::read_dir(format!("/proc/self/fd/{}", directory.as_raw_fd())).map_err(internal)?;
     let mut listed = Vec::new();
     for entry in entries.take(ENTRIES_MAX) {
         let entry = entry.map_err(internal)?;
@@ -264,7 +264,7 @@ fn list(sandbox: &Path, path: &str) -> Result<Vec<SandboxEntry>, Status> {
             size_bytes: metadata.len(),
             directory: metadata.is_dir(),
             mode: metadata.mode() & 0o7777,
-            file: metadata.is_file().then(|| number(&metadata)),
+            file: metadata.is_file().then(|| file_number(&metadata)),
             changed_ns: u64::try_from(metadata.ctime())
                 .ok()
                 .map(|secs| secs * 1_000_000_000 + metadata.ctime_nsec().unsigned_abs()),
@@ -280,16 +280,16 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     fn sandbox() -> tempfile::TempDir {
-        let folder = tempfile::tempdir().unwrap();
-        fs::create_dir(folder.path().join("sandbox")).unwrap();
-        fs::write(folder.path().join("secret"), "s").unwrap();
-        folder
+        let directory = tempfile::tempdir().unwrap();
+        fs::create_dir(directory.path().join("sandbox")).unwrap();
+        fs::write(directory.path().join("secret"), "s").unwrap();
+        directory
     }
 
     #[test]
     fn no_path_leaves_the_sandbox() {
-        let folder = sandbox();
-        let root = folder.path().join("sandbox");
+        let directory = sandbox();
+        let root = directory.path().join("sandbox");
         symlink("../secret", root.join("up")).unwrap();
         symlink("/etc/passwd", root.join("absolute")).unwrap();
         symlink("..", root.join("parent")).unwrap();
@@ -312,8 +312,8 @@ mod tests {
 
     #[test]
     fn links_within_the_sandbox_work() {
-        let folder = sandbox();
-        let root = folder.path().join("sandbox");
+        let directory = sandbox();
+        let root = directory.path().join("sandbox");
         fs::write(root.join("data"), "d").unwrap();
         symlink("data", root.join("link")).unwrap();
         assert!(open_file(&root, "link").is_ok());
@@ -321,17 +321,17 @@ mod tests {
 
     #[test]
     fn a_pipe_is_refused_instead_of_waiting_for_a_writer() {
-        let folder = sandbox();
-        let root = folder.path().join("sandbox");
+        let directory = sandbox();
+        let root = directory.path().join("sandbox");
         nix::unistd::mkfifo(&root.join("p"), nix::sys::stat::Mode::S_IRWXU).unwrap();
         let status = open_file(&root, "p").unwrap_err();
         assert!(status.message().contains("pipe"), "{status}");
     }
 
     #[test]
-    fn a_listing_is_sorted_and_tells_directories() {
-        let folder = sandbox();
-        let root = folder.path().join("sandbox");
+    fn a_listing_is_sorted_and_marks_directories() {
+        let directory = sandbox();
+        let root = directory.path().join("sandbox");
         fs::write(root.join("b"), "22").unwrap();
         fs::create_dir(root.join("a")).unwrap();
         let entries = list(&root, "").unwrap();

@@ -19,40 +19,40 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::spawn_blocking;
 use tonic::{Code, Status};
 
-use super::files::{Files, open_file};
-use super::query::Query;
+use super::files::{SandboxService, open_file};
+use super::query::AgentQuery;
 
 const CHUNK_LEN: usize = 64 * 1024;
 /// The polling intervals for non-interactive readers.
 pub(super) const POLL: ExponentialBackoff =
     ExponentialBackoff::new(Duration::from_millis(5), Duration::from_millis(200));
 /// The most rotated files that the log limits allow (`core/logs.rs`).
-const ASIDE_MAX: u32 = 1000;
+const ROTATED_FILES_MAX: u32 = 1000;
 
 /// A byte position in a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Position {
-    /// The file's [`number`]. `None` means the file that currently has the name.
+pub(super) struct FilePosition {
+    /// The file's [`file_number`]. `None` means the file that currently has the name.
     pub(super) file: Option<u64>,
     pub(super) offset: u64,
 }
 
 /// One request to read a sandbox file.
 #[derive(Debug)]
-pub(super) struct Reader {
-    pub(super) files: Files,
+pub(super) struct SandboxFileReader {
+    pub(super) files: SandboxService,
     pub(super) framework: FrameworkId,
     pub(super) task: TaskId,
     pub(super) path: String,
     /// The number of bytes left to read.
-    pub(super) left: u64,
+    pub(super) bytes_left: u64,
     pub(super) follow: bool,
-    pub(super) pace: ExponentialBackoff,
+    pub(super) poll_intervals: ExponentialBackoff,
 }
 
 /// A file that is being read.
 #[derive(Debug)]
-pub(super) struct Opened {
+pub(super) struct OpenSandboxFile {
     sandbox: PathBuf,
     file: tokio::fs::File,
     number: u64,
@@ -65,7 +65,7 @@ pub(super) struct Opened {
 
 /// A file found by its number, or the closest remaining successor.
 #[derive(Debug)]
-struct Found {
+struct LocatedFile {
     file: File,
     number: u64,
     gap: bool,
@@ -73,7 +73,7 @@ struct Found {
 
 /// Identifies a file by its inode and, because inodes are reused, by its creation time if the file
 /// system reports one.
-pub(super) fn number(metadata: &Metadata) -> u64 {
+pub(super) fn file_number(metadata: &Metadata) -> u64 {
     let made = metadata.created().ok();
     let since = made.and_then(|made| made.duration_since(UNIX_EPOCH).ok());
     let nanos = since.map_or(0, |since| since.as_nanos());
@@ -86,17 +86,17 @@ pub(super) fn number(metadata: &Metadata) -> u64 {
     metadata.ino().wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ nanos
 }
 
-impl Reader {
+impl SandboxFileReader {
     /// Opens the file; a follower of a live task waits for it to appear.
-    pub(super) async fn open(&self, from: Position) -> Result<Opened, Status> {
-        let mut wait = self.pace.first;
+    pub(super) async fn open(&self, from: FilePosition) -> Result<OpenSandboxFile, Status> {
+        let mut wait = self.poll_intervals.first;
         loop {
             // Checked first: a file that is missing after the task has ended will never appear.
             let live = self.follow && self.is_live().await;
             match self.try_open(from).await {
                 Err(status) if live && status.code() == Code::NotFound => {
                     tokio::time::sleep(wait).await;
-                    wait = self.pace.after(wait);
+                    wait = self.poll_intervals.after(wait);
                 }
                 other => return other,
             }
@@ -104,31 +104,37 @@ impl Reader {
     }
 
     /// Opens the current file, to read only data written from now on.
-    pub(super) async fn open_at_end(&self) -> Result<Opened, Status> {
-        let begin = Position {
+    pub(super) async fn open_at_end(&self) -> Result<OpenSandboxFile, Status> {
+        let begin = FilePosition {
             file: None,
             offset: 0,
         };
         let mut opened = self.try_open(begin).await?;
-        let end = opened.file.seek(SeekFrom::End(0)).await.map_err(broken)?;
+        let end = opened
+            .file
+            .seek(SeekFrom::End(0))
+            .await
+            .map_err(read_error)?;
         (opened.begin, opened.offset) = (end, end);
         Ok(opened)
     }
 
-    async fn try_open(&self, from: Position) -> Result<Opened, Status> {
+    async fn try_open(&self, from: FilePosition) -> Result<OpenSandboxFile, Status> {
         let sandbox = self.files.sandbox_of(&self.framework, &self.task).await?;
         let path = self.path.clone();
-        let asked = from.file.filter(|_| self.follow);
-        let folder = sandbox.clone();
-        let found = blocking(move || match asked {
-            Some(asked) => find(&folder, &path, asked),
-            None => Found::current(&folder, &path),
+        let requested = from.file.filter(|_| self.follow);
+        let directory = sandbox.clone();
+        let found = blocking(move || match requested {
+            Some(requested) => find(&directory, &path, requested),
+            None => LocatedFile::current(&directory, &path),
         });
-        let Found { file, number, gap } = found.await?;
+        let LocatedFile { file, number, gap } = found.await?;
         let mut file = tokio::fs::File::from_std(file);
         let offset = if gap { 0 } else { from.offset };
-        file.seek(SeekFrom::Start(offset)).await.map_err(broken)?;
-        Ok(Opened {
+        file.seek(SeekFrom::Start(offset))
+            .await
+            .map_err(read_error)?;
+        Ok(OpenSandboxFile {
             sandbox,
             file,
             number,
@@ -141,14 +147,14 @@ impl Reader {
     /// Sends the existing data to `chunks`, and with `follow` also data written later.
     pub(super) async fn run(
         mut self,
-        mut opened: Opened,
+        mut opened: OpenSandboxFile,
         chunks: &mpsc::Sender<Result<SandboxChunk, Status>>,
     ) -> Result<(), Status> {
         let mut ended = self.follow.then(|| self.when_ended());
-        let mut wait = self.pace.first;
+        let mut wait = self.poll_intervals.first;
         loop {
             // Whether the task had ended before the file was read to its end.
-            let over = match &mut ended {
+            let has_ended = match &mut ended {
                 None => true,
                 Some(ended) => {
                     !matches!(ended.try_recv(), Err(oneshot::error::TryRecvError::Empty))
@@ -160,13 +166,13 @@ impl Reader {
                     return Ok(());
                 }
                 if opened.offset > before {
-                    wait = self.pace.first;
+                    wait = self.poll_intervals.first;
                 }
-                if !self.follow || self.left == 0 {
+                if !self.follow || self.bytes_left == 0 {
                     break;
                 }
                 let Some(next) = self.successor(&opened).await? else {
-                    if opened.go_back().await? {
+                    if opened.rewind_if_truncated().await? {
                         continue;
                     }
                     break;
@@ -177,14 +183,14 @@ impl Reader {
                 }
                 opened = next;
             }
-            if over || self.left == 0 || chunks.is_closed() {
+            if has_ended || self.bytes_left == 0 || chunks.is_closed() {
                 return Ok(());
             }
             if let Some(ended) = &mut ended {
                 tokio::select! {
                     _ = &mut *ended => {}
                     () = chunks.closed() => return Ok(()),
-                    () = tokio::time::sleep(wait) => wait = self.pace.after(wait),
+                    () = tokio::time::sleep(wait) => wait = self.poll_intervals.after(wait),
                 }
             }
         }
@@ -193,15 +199,15 @@ impl Reader {
     /// Sends the rest of a file. Returns false if the receiver was dropped.
     async fn send_rest(
         &mut self,
-        opened: &mut Opened,
+        opened: &mut OpenSandboxFile,
         chunks: &mpsc::Sender<Result<SandboxChunk, Status>>,
     ) -> Result<bool, Status> {
         loop {
-            let len = usize::try_from(self.left)
+            let len = usize::try_from(self.bytes_left)
                 .unwrap_or(usize::MAX)
                 .min(CHUNK_LEN);
             let mut data = vec![0; len];
-            let n = opened.file.read(&mut data).await.map_err(broken)?;
+            let n = opened.file.read(&mut data).await.map_err(read_error)?;
             if n == 0 {
                 return Ok(true);
             }
@@ -213,7 +219,7 @@ impl Reader {
                 gap: std::mem::take(&mut opened.gap).then_some(true),
             };
             opened.offset += n as u64;
-            self.left -= n as u64;
+            self.bytes_left -= n as u64;
             if chunks.send(Ok(chunk)).await.is_err() {
                 return Ok(false);
             }
@@ -221,22 +227,24 @@ impl Reader {
     }
 
     /// The file that is to be read after this one; `None` while this one is being written.
-    async fn successor(&self, opened: &Opened) -> Result<Option<Opened>, Status> {
+    async fn successor(&self, opened: &OpenSandboxFile) -> Result<Option<OpenSandboxFile>, Status> {
         let (sandbox, path, number) = (opened.sandbox.clone(), self.path.clone(), opened.number);
         let found = blocking(move || successor(&sandbox, &path, number)).await?;
-        Ok(found.map(|Found { file, number, gap }| Opened {
-            sandbox: opened.sandbox.clone(),
-            file: tokio::fs::File::from_std(file),
-            number,
-            begin: 0,
-            offset: 0,
-            gap,
-        }))
+        Ok(
+            found.map(|LocatedFile { file, number, gap }| OpenSandboxFile {
+                sandbox: opened.sandbox.clone(),
+                file: tokio::fs::File::from_std(file),
+                number,
+                begin: 0,
+                offset: 0,
+                gap,
+            }),
+        )
     }
 
     async fn is_live(&self) -> bool {
         let (reply, answer) = oneshot::channel();
-        let query = Query::IsLive {
+        let query = AgentQuery::IsLive {
             framework: self.framework.clone(),
             task: self.task.clone(),
             reply,
@@ -248,7 +256,7 @@ impl Reader {
     /// Resolves when the task has no processes left, or the agent stops.
     fn when_ended(&self) -> oneshot::Receiver<()> {
         let (reply, answer) = oneshot::channel();
-        let query = Query::Ended {
+        let query = AgentQuery::Ended {
             framework: self.framework.clone(),
             task: self.task.clone(),
             reply,
@@ -261,49 +269,49 @@ impl Reader {
     }
 }
 
-impl Opened {
+impl OpenSandboxFile {
     /// Restarts from the beginning if data that was already read has been truncated. Returns
     /// whether it did.
-    async fn go_back(&mut self) -> Result<bool, Status> {
-        let len = self.file.metadata().await.map_err(broken)?.len();
+    async fn rewind_if_truncated(&mut self) -> Result<bool, Status> {
+        let len = self.file.metadata().await.map_err(read_error)?.len();
         let cut = self.offset > self.begin && len < self.offset;
         if cut {
-            self.file.rewind().await.map_err(broken)?;
+            self.file.rewind().await.map_err(read_error)?;
             (self.begin, self.offset, self.gap) = (0, 0, true);
         }
         Ok(cut)
     }
 }
 
-impl Found {
+impl LocatedFile {
     fn current(sandbox: &Path, path: &str) -> Result<Self, Status> {
         let file = open_file(sandbox, path)?;
         let metadata = file
             .metadata()
             .map_err(|error| Status::internal(error.to_string()))?;
         Ok(Self {
-            number: number(&metadata),
+            number: file_number(&metadata),
             file,
             gap: false,
         })
     }
 
     /// Opens the rotated file with suffix `n`; `None` if it does not exist.
-    fn aside(sandbox: &Path, path: &str, n: u32) -> Option<Self> {
+    fn rotated(sandbox: &Path, path: &str, n: u32) -> Option<Self> {
         Self::current(sandbox, &format!("{path}.{n}")).ok()
     }
 }
 
 /// The file with this number under its current name, or else its oldest remaining successor.
-fn find(sandbox: &Path, path: &str, wanted: u64) -> Result<Found, Status> {
-    let current = Found::current(sandbox, path)?;
+fn find(sandbox: &Path, path: &str, wanted: u64) -> Result<LocatedFile, Status> {
+    let current = LocatedFile::current(sandbox, path)?;
     if current.number == wanted {
         return Ok(current);
     }
     let mut oldest = current;
     let mut n_free = 0;
-    for n in 1..=ASIDE_MAX {
-        match Found::aside(sandbox, path, n) {
+    for n in 1..=ROTATED_FILES_MAX {
+        match LocatedFile::rotated(sandbox, path, n) {
             Some(found) if found.number == wanted => return Ok(found),
             Some(found) => {
                 oldest = found;
@@ -322,22 +330,22 @@ fn find(sandbox: &Path, path: &str, wanted: u64) -> Result<Found, Status> {
 ///
 /// Searches from newest to oldest. Rotation only increases suffixes, so the wanted file is always
 /// ahead of the search, and the last file seen before it is its successor.
-fn successor(sandbox: &Path, path: &str, number: u64) -> Result<Option<Found>, Status> {
-    let mut younger = match Found::current(sandbox, path) {
+fn successor(sandbox: &Path, path: &str, number: u64) -> Result<Option<LocatedFile>, Status> {
+    let mut newer = match LocatedFile::current(sandbox, path) {
         // A rotation is in progress, or the task removed the file.
         Err(status) if status.code() == Code::NotFound => return Ok(None),
         other => other?,
     };
-    if younger.number == number {
+    if newer.number == number {
         return Ok(None);
     }
     // One name is unused during a rotation; two in a row mark the end.
     let (mut n_free, mut n_kept) = (0, 0);
-    for n in 1..=ASIDE_MAX {
-        match Found::aside(sandbox, path, n) {
-            Some(aside) if aside.number == number => return Ok(Some(younger)),
-            Some(aside) => {
-                younger = aside;
+    for n in 1..=ROTATED_FILES_MAX {
+        match LocatedFile::rotated(sandbox, path, n) {
+            Some(rotated) if rotated.number == number => return Ok(Some(newer)),
+            Some(rotated) => {
+                newer = rotated;
                 n_free = 0;
                 n_kept += 1;
             }
@@ -347,11 +355,11 @@ fn successor(sandbox: &Path, path: &str, number: u64) -> Result<Option<Found>, S
     }
     // The file was deleted, or rotated files are not kept, so the oldest remaining file is next. If
     // none are kept, a gap cannot be detected.
-    younger.gap = n_kept > 0;
-    Ok(Some(younger))
+    newer.gap = n_kept > 0;
+    Ok(Some(newer))
 }
 
-fn broken(error: io::Error) -> Status {
+fn read_error(error: io::Error) -> Status {
     Status::internal(format!("cannot read the file: {error}"))
 }
 
@@ -370,36 +378,36 @@ mod tests {
     use super::*;
 
     /// Rotates files as an init does.
-    fn put_aside(folder: &Path, files_max: u32) {
+    fn rotate(directory: &Path, files_max: u32) {
         for n in (1..files_max).rev() {
-            let name = |n| folder.join(format!("stdout.{n}"));
+            let name = |n| directory.join(format!("stdout.{n}"));
             let _ = fs::rename(name(n), name(n + 1));
         }
-        fs::rename(folder.join("stdout"), folder.join("stdout.1")).unwrap();
-        fs::write(folder.join("stdout"), "").unwrap();
+        fs::rename(directory.join("stdout"), directory.join("stdout.1")).unwrap();
+        fs::write(directory.join("stdout"), "").unwrap();
     }
 
     fn number_of(path: &Path) -> u64 {
-        number(&fs::metadata(path).unwrap())
+        file_number(&fs::metadata(path).unwrap())
     }
 
     #[test]
-    fn the_successor_of_a_file_is_the_one_begun_after_it_however_old_it_is() {
+    fn the_successor_is_found_after_any_number_of_rotations() {
         let sandbox = tempfile::tempdir().unwrap();
-        let folder = sandbox.path();
+        let directory = sandbox.path();
         let mut numbers = Vec::new();
-        fs::write(folder.join("stdout"), "").unwrap();
+        fs::write(directory.join("stdout"), "").unwrap();
         for _ in 0..5 {
-            numbers.push(number_of(&folder.join("stdout")));
-            put_aside(folder, 3);
+            numbers.push(number_of(&directory.join("stdout")));
+            rotate(directory, 3);
         }
-        numbers.push(number_of(&folder.join("stdout")));
-        let next = |n: usize| successor(folder, "stdout", numbers[n]).unwrap();
+        numbers.push(number_of(&directory.join("stdout")));
+        let next = |n: usize| successor(directory, "stdout", numbers[n]).unwrap();
         for n in 2..5 {
             let next = next(n).unwrap();
             assert_eq!((next.number, next.gap), (numbers[n + 1], false), "{n}");
             assert_eq!(
-                find(folder, "stdout", numbers[n]).unwrap().number,
+                find(directory, "stdout", numbers[n]).unwrap().number,
                 numbers[n]
             );
         }
@@ -407,7 +415,7 @@ mod tests {
         // After a deletion, reading continues with the oldest remaining file and reports a gap.
         let next = next(0).unwrap();
         assert_eq!((next.number, next.gap), (numbers[2], true));
-        let found = find(folder, "stdout", numbers[0]).unwrap();
+        let found = find(directory, "stdout", numbers[0]).unwrap();
         assert_eq!((found.number, found.gap), (numbers[2], true));
     }
 
@@ -417,7 +425,7 @@ mod tests {
         let path = sandbox.path().join("stdout");
         fs::write(&path, "").unwrap();
         let held = File::open(&path).unwrap();
-        let old = number(&held.metadata().unwrap());
+        let old = file_number(&held.metadata().unwrap());
         fs::remove_file(&path).unwrap();
         assert!(successor(sandbox.path(), "stdout", old).unwrap().is_none());
         fs::write(&path, "").unwrap();

@@ -18,7 +18,7 @@ use super::mesos::route_of;
 
 /// The permission that a path requires.
 #[derive(Debug, PartialEq, Eq)]
-enum Needs {
+enum RequiredPermission {
     /// No permission, or the handler checks for itself.
     Nothing,
     /// This permission on at least one object.
@@ -28,24 +28,30 @@ enum Needs {
 }
 
 /// `route` is the path that the router gets.
-fn needs(route: &str) -> Needs {
+fn required_permission(route: &str) -> RequiredPermission {
     match route {
-        "/health" | "/api/v1/executor" => Needs::Nothing,
-        "/metrics" | "/metrics/snapshot" | "/allot.v1.Images/List" => Needs::Somewhere(Right::View),
+        "/health" | "/api/v1/executor" => RequiredPermission::Nothing,
+        "/metrics" | "/metrics/snapshot" | "/allot.v1.Images/List" => {
+            RequiredPermission::Somewhere(Right::View)
+        }
         // These handlers filter their listings, and check further permissions for changes.
-        "/api/v1" | "/state" | "/version" | "/logging/toggle" => Needs::Somewhere(Right::View),
-        "/containers" | "/monitor/statistics" => Needs::Somewhere(Right::View),
-        "/allot.v1.Volumes/List" => Needs::Somewhere(Right::View),
+        "/api/v1" | "/state" | "/version" | "/logging/toggle" => {
+            RequiredPermission::Somewhere(Right::View)
+        }
+        "/containers" | "/monitor/statistics" => RequiredPermission::Somewhere(Right::View),
+        "/allot.v1.Volumes/List" => RequiredPermission::Somewhere(Right::View),
         // These handlers read and write the files of every user.
-        _ if route.starts_with("/allot.v1.Volumes/") => Needs::Everywhere(Right::Administer),
-        "/flags" => Needs::Everywhere(Right::View),
-        _ if route.starts_with("/allot.v1.Executor/") => Needs::Nothing,
+        _ if route.starts_with("/allot.v1.Volumes/") => {
+            RequiredPermission::Everywhere(Right::Administer)
+        }
+        "/flags" => RequiredPermission::Everywhere(Right::View),
+        _ if route.starts_with("/allot.v1.Executor/") => RequiredPermission::Nothing,
         // These handlers check permissions themselves.
-        "/files/browse" | "/files/read" | "/files/download" => Needs::Nothing,
-        _ if route.starts_with("/allot.v1.Sandbox/") => Needs::Nothing,
-        _ if route.starts_with("/usage/") => Needs::Nothing,
-        _ if route.starts_with("/allot.v1.Containers/") => Needs::Nothing,
-        _ => Needs::Everywhere(Right::Operate),
+        "/files/browse" | "/files/read" | "/files/download" => RequiredPermission::Nothing,
+        _ if route.starts_with("/allot.v1.Sandbox/") => RequiredPermission::Nothing,
+        _ if route.starts_with("/usage/") => RequiredPermission::Nothing,
+        _ if route.starts_with("/allot.v1.Containers/") => RequiredPermission::Nothing,
+        _ => RequiredPermission::Everywhere(Right::Operate),
     }
 }
 
@@ -73,7 +79,7 @@ pub(super) fn audited(response: impl IntoResponse) -> Response {
 }
 
 /// The authentication context that the middleware attached to a request.
-pub(super) fn door<T>(request: &tonic::Request<T>) -> Result<AuthContext, Status> {
+pub(super) fn auth_context<T>(request: &tonic::Request<T>) -> Result<AuthContext, Status> {
     let found = request.extensions().get::<AuthContext>().cloned();
     found
         .ok_or_else(|| Status::internal("the request has no authentication context; this is a bug"))
@@ -89,28 +95,28 @@ pub(super) async fn gate(
     if origin::is_foreign(&request, &[]) {
         return origin::refusal();
     }
-    let said = request.headers().get(header::AUTHORIZATION);
-    let said = said.and_then(|said| said.to_str().ok());
-    let door = guard.door(Some(&peer), said);
+    let authorization = request.headers().get(header::AUTHORIZATION);
+    let authorization = authorization.and_then(|authorization| authorization.to_str().ok());
+    let auth = guard.door(Some(&peer), authorization);
     if let Some(uri) = normalized(request.uri()) {
         *request.uri_mut() = uri;
     }
-    let checked = match needs(request.uri().path()) {
-        Needs::Nothing => Ok(()),
-        Needs::Somewhere(right) => door.may_in(right, Object::Something).await,
-        Needs::Everywhere(right) => door.may_in(right, Object::Cluster).await,
+    let checked = match required_permission(request.uri().path()) {
+        RequiredPermission::Nothing => Ok(()),
+        RequiredPermission::Somewhere(right) => auth.may_in(right, Object::Something).await,
+        RequiredPermission::Everywhere(right) => auth.may_in(right, Object::Cluster).await,
     };
     let path = request.uri().path();
     let call = path.strip_prefix("/allot.v1.").unwrap_or(path).to_owned();
     let response = match checked {
         Ok(()) => {
-            request.extensions_mut().insert(door.clone());
+            request.extensions_mut().insert(auth.clone());
             next.run(request).await
         }
         Err(status) => refuse(status, &request),
     };
     let is_change = is_change(&call) || response.extensions().get::<Audited>().is_some();
-    door.finish(&call, is_change, response).await
+    auth.finish(&call, is_change, response).await
 }
 
 /// Whether a call goes to the audit log even if it is allowed.
@@ -121,8 +127,8 @@ fn is_change(call: &str) -> bool {
 }
 
 /// Checks that the caller may act as a Unix user of this host, who may be given by number.
-pub(super) async fn may_run_as(door: &AuthContext, user: &str) -> Result<(), Status> {
-    let caller = door.caller().await?;
+pub(super) async fn may_run_as(auth: &AuthContext, user: &str) -> Result<(), Status> {
+    let caller = auth.caller().await?;
     if caller.may_run_as("*").is_ok() {
         return Ok(());
     }
@@ -137,7 +143,7 @@ pub(super) async fn may_run_as(door: &AuthContext, user: &str) -> Result<(), Sta
             .unwrap_or(user)
     };
     let name = tokio::task::spawn_blocking(named).await;
-    let name = name.map_err(|died| Status::internal(died.to_string()))?;
+    let name = name.map_err(|join_error| Status::internal(join_error.to_string()))?;
     let may = caller.may_run_as(&name);
     may.map_err(|why| Status::permission_denied(why.to_string()))
 }
@@ -168,28 +174,32 @@ mod tests {
 
     #[test]
     fn every_spelling_of_a_path_needs_the_same_permission() {
-        let operate = || Needs::Everywhere(Right::Operate);
-        let view = || Needs::Somewhere(Right::View);
+        let operate = || RequiredPermission::Everywhere(Right::Operate);
+        let view = || RequiredPermission::Somewhere(Right::View);
         for (target, routed, expected) in [
             (
                 "/slave(1)/flags.json/",
                 "/flags",
-                Needs::Everywhere(Right::View),
+                RequiredPermission::Everywhere(Right::View),
             ),
             ("/slave%281%29/api/v1/operator", "/api/v1", view()),
             ("/api/v1/executors", "/api/v1", view()),
             (
                 "/api/v1/executor/../../v1",
                 "/api/v1/executor",
-                Needs::Nothing,
+                RequiredPermission::Nothing,
             ),
             (
                 "/files/read.json?path=a",
                 "/files/read?path=a",
-                Needs::Nothing,
+                RequiredPermission::Nothing,
             ),
             ("/slave(1)/files/debug.json", "/files/debug", operate()),
-            ("/usage/f/t.json", "/usage/f/t.json", Needs::Nothing),
+            (
+                "/usage/f/t.json",
+                "/usage/f/t.json",
+                RequiredPermission::Nothing,
+            ),
             ("/slave(1)/usage/f/t", "/slave(1)/usage/f/t", operate()),
             ("/slave(1)/slave(1)/state", "/slave(1)/state", operate()),
             ("/", "/", operate()),
@@ -197,7 +207,7 @@ mod tests {
             let uri: Uri = target.parse().unwrap();
             let uri = normalized(&uri).unwrap_or(uri);
             assert_eq!(uri.to_string(), routed);
-            assert_eq!(needs(uri.path()), expected, "{target}");
+            assert_eq!(required_permission(uri.path()), expected, "{target}");
         }
     }
 }

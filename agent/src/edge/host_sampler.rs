@@ -19,14 +19,14 @@ const FULL_SAMPLE_EVERY: u32 = 30;
 
 /// The settings needed to sample the host.
 #[derive(Debug, Clone)]
-pub(super) struct Sampler {
+pub(super) struct HostSampler {
     pub(super) work_dir: PathBuf,
     pub(super) min_free_disk: Option<u64>,
     pub(super) credentials: Credentials,
     pub(super) isolators: Vec<(Isolator, Result<String, String>)>,
 }
 
-impl Sampler {
+impl HostSampler {
     /// Takes the first sample, and more until the last receiver is dropped. Receivers are woken
     /// when the master should be sent one.
     pub(super) async fn start(self) -> watch::Receiver<HostReport> {

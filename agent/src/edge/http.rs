@@ -7,7 +7,7 @@ use allotment_proto::allot::executor_server::ExecutorServer;
 use allotment_proto::allot::images_server::ImagesServer;
 use allotment_proto::allot::sandbox_server::SandboxServer;
 use allotment_proto::allot::volumes_server::VolumesServer;
-use allotment_types::{Name, Resources, Timestamp};
+use allotment_types::{ResourceName, Resources, Timestamp};
 use axum::Router;
 use axum::extract::State;
 use axum::http::{StatusCode, header};
@@ -21,18 +21,18 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::exec::ExecService;
 use super::executors::{CALL_LEN_MAX, ExecutorService};
-use super::files::Files;
+use super::files::SandboxService;
 use super::images::ImageService;
-use super::mesos::sessions::Sessions;
-use super::mesos::{Operator, Process};
-use super::query::Query;
+use super::mesos::sessions::MesosSessions;
+use super::mesos::{AgentOperatorApi, AgentProcessInfo};
+use super::query::AgentQuery;
 use super::volumes::VolumeService;
 use crate::clock;
-use crate::core::Overview;
+use crate::core::AgentOverview;
 
 #[derive(Debug, Clone)]
-struct Served {
-    queries: mpsc::Sender<Query>,
+struct AgentHttpState {
+    queries: mpsc::Sender<AgentQuery>,
     started: Timestamp,
     instance: String,
 }
@@ -42,21 +42,21 @@ const INSTANCE: &str = "allot-instance";
 
 /// The routes of all services.
 pub(super) fn router(
-    files: Files,
+    files: SandboxService,
     exec: ExecService,
     executors: ExecutorService,
     images: ImageService,
-    process: Process,
+    process: AgentProcessInfo,
     instance: &str,
 ) -> Router {
-    let served = Served {
+    let state = AgentHttpState {
         queries: files.queries.clone(),
         started: clock::now(),
         instance: instance.to_owned(),
     };
     let usage = super::usage::router(files.queries.clone());
-    let (queries, sessions) = (files.queries.clone(), Sessions::new(exec.clone()));
-    let operator = Operator::new(process, queries.clone(), sessions, images.images.clone());
+    let (queries, sessions) = (files.queries.clone(), MesosSessions::new(exec.clone()));
+    let operator = AgentOperatorApi::new(process, queries.clone(), sessions, images.images.clone());
     let volumes = VolumeService {
         work_dir: files.work_dir.clone(),
         queries: queries.clone(),
@@ -74,15 +74,15 @@ pub(super) fn router(
             Router::new()
                 .route("/metrics", get(metrics))
                 .route("/health", get(health))
-                .with_state(served),
+                .with_state(state),
         )
         .merge(operator.router())
         .merge(usage)
         .merge(super::mesos::executor::router(executors, queries))
-        .fallback(nothing_here)
+        .fallback(not_found)
 }
 
-async fn nothing_here(request: axum::extract::Request) -> Response {
+async fn not_found(request: axum::extract::Request) -> Response {
     let kind = request.headers().get(header::CONTENT_TYPE);
     if kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc")) {
         let message = format!(
@@ -96,18 +96,18 @@ async fn nothing_here(request: axum::extract::Request) -> Response {
     (StatusCode::NOT_FOUND, text).into_response()
 }
 
-impl Served {
-    async fn overview(&self) -> Option<Overview> {
+impl AgentHttpState {
+    async fn overview(&self) -> Option<AgentOverview> {
         let (reply, answer) = oneshot::channel();
-        self.queries.send(Query::Overview(reply)).await.ok()?;
+        self.queries.send(AgentQuery::Overview(reply)).await.ok()?;
         answer.await.ok()
     }
 }
 
 const STOPPING: (StatusCode, &str) = (StatusCode::SERVICE_UNAVAILABLE, "the agent is stopping");
 
-async fn health(State(served): State<Served>) -> Response {
-    let Some(overview) = served.overview().await else {
+async fn health(State(state): State<AgentHttpState>) -> Response {
+    let Some(overview) = state.overview().await else {
         return STOPPING.into_response();
     };
     let body = axum::Json(serde_json::json!({
@@ -115,14 +115,14 @@ async fn health(State(served): State<Served>) -> Response {
         "registered": overview.registered,
         "agent_id": overview.agent.map(|agent| agent.to_string()),
     }));
-    ([(INSTANCE, served.instance)], body).into_response()
+    ([(INSTANCE, state.instance)], body).into_response()
 }
 
-async fn metrics(State(served): State<Served>) -> Response {
-    let Some(overview) = served.overview().await else {
+async fn metrics(State(state): State<AgentHttpState>) -> Response {
+    let Some(overview) = state.overview().await else {
         return STOPPING.into_response();
     };
-    let uptime = clock::now().since(served.started).as_secs_f64();
+    let uptime = clock::now().since(state.started).as_secs_f64();
     let registry = registry(&overview, uptime);
     let mut text = String::new();
     if encode(&mut text, &registry).is_err() {
@@ -133,7 +133,7 @@ async fn metrics(State(served): State<Served>) -> Response {
 }
 
 /// Mesos' metric names with `_` for `/`; counters end in `_total`, as the text format requires.
-fn registry(overview: &Overview, uptime: f64) -> Registry {
+fn registry(overview: &AgentOverview, uptime: f64) -> Registry {
     let mut registry = Registry::default();
     let mut gauge = |name: &str, help: &str, value: f64| {
         registry.register(name, help, ConstGauge::new(value));
@@ -181,7 +181,7 @@ fn registry(overview: &Overview, uptime: f64) -> Registry {
         "Custom executors that have no task",
         count(overview.idle_executors),
     );
-    for name in [Name::CPUS, Name::MEM, Name::DISK] {
+    for name in [ResourceName::CPUS, ResourceName::MEM, ResourceName::DISK] {
         let held = overview.held_idle.scalar(&name).as_f64();
         let help = "Amount of this resource allocated to custom executors without a task";
         gauge(&format!("slave_executors_idle_{name}"), help, held);
@@ -212,7 +212,7 @@ fn registry(overview: &Overview, uptime: f64) -> Registry {
         overview.revocable_cpus_used.as_f64(),
     );
     let used = overview.total.minus(&overview.free);
-    for name in [Name::CPUS, Name::MEM, Name::DISK] {
+    for name in [ResourceName::CPUS, ResourceName::MEM, ResourceName::DISK] {
         let amount = |resources: &Resources| resources.scalar(&name).as_f64();
         let (total, used) = (amount(&overview.total), amount(&used));
         gauge(

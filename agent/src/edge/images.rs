@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use allotment_images::{Image, Images, Name};
+use allotment_images::{ImagePuller, ImageReference, StoredImage};
 use allotment_proto::allot::images_server::Images as Service;
 use allotment_proto::allot::{
     ImageView, ListImagesRequest, ListImagesResponse, PullImageEvent, PullImageRequest,
@@ -15,18 +15,18 @@ use tonic::{Request, Response, Status};
 use crate::clock;
 
 /// How often a client that waits for a pull receives its progress.
-const NEWS_INTERVAL: Duration = Duration::from_millis(500);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
 pub(super) struct ImageService {
-    pub(super) images: Images,
+    pub(super) images: ImagePuller,
 }
 
-type Event = Result<PullImageEvent, Status>;
+type PullEventResult = Result<PullImageEvent, Status>;
 
 #[tonic::async_trait]
 impl Service for ImageService {
-    type PullStream = ReceiverStream<Event>;
+    type PullStream = ReceiverStream<PullEventResult>;
 
     async fn list(
         &self,
@@ -44,7 +44,7 @@ impl Service for ImageService {
         request: Request<PullImageRequest>,
     ) -> Result<Response<Self::PullStream>, Status> {
         let request = request.into_inner();
-        let name: Name = request
+        let name: ImageReference = request
             .name
             .parse()
             .map_err(|error| Status::invalid_argument(format!("{error}")))?;
@@ -54,7 +54,7 @@ impl Service for ImageService {
         tokio::spawn(async move {
             tokio::select! {
                 () = events.closed() => {}
-                () = bring(&images, &name, request.anew(), &events) => {}
+                () = pull_with_progress(&images, &name, request.anew(), &events) => {}
             }
         });
         Ok(Response::new(ReceiverStream::new(stream)))
@@ -66,11 +66,11 @@ impl Service for ImageService {
     ) -> Result<Response<RemoveImageResponse>, Status> {
         let name = request.into_inner().name;
         let store = std::sync::Arc::clone(self.images.store());
-        let known = name.parse().map(|name: Name| name.to_string());
+        let known = name.parse().map(|name: ImageReference| name.to_string());
         let image = known.ok().and_then(|name| store.find(&name));
         let image = image.or_else(|| store.find(&name)).or_else(|| {
             let mut images = store.list().into_iter().map(|(image, _)| image);
-            let hex = |image: &Image| image.id.trim_start_matches("sha256:").to_owned();
+            let hex = |image: &StoredImage| image.id.trim_start_matches("sha256:").to_owned();
             images.find(|image| name.len() >= 6 && hex(image).starts_with(&name))
         });
         let image = image.ok_or_else(|| {
@@ -86,18 +86,23 @@ impl Service for ImageService {
                 Status::failed_precondition(format!("cannot remove {name}: {error}"))
             })?;
         Ok(Response::new(RemoveImageResponse {
-            image: view(&image, date()),
+            image: view(&image, system_time_now()),
         }))
     }
 }
 
-async fn bring(images: &Images, name: &Name, anew: bool, events: &mpsc::Sender<Event>) {
-    let pulling = images.pull(name, anew);
+async fn pull_with_progress(
+    images: &ImagePuller,
+    name: &ImageReference,
+    force: bool,
+    events: &mpsc::Sender<PullEventResult>,
+) {
+    let pulling = images.pull(name, force);
     tokio::pin!(pulling);
     let pulled = loop {
         tokio::select! {
             pulled = &mut pulling => break pulled,
-            () = tokio::time::sleep(NEWS_INTERVAL) => {
+            () = tokio::time::sleep(PROGRESS_INTERVAL) => {
                 let progress = images.progress(name).map(|progress| progress.to_string());
                 let _ = events.send(Ok(PullImageEvent { progress, image: None })).await;
             }
@@ -106,7 +111,7 @@ async fn bring(images: &Images, name: &Name, anew: bool, events: &mpsc::Sender<E
     let last = match pulled {
         Ok(image) => Ok(PullImageEvent {
             progress: None,
-            image: Some(view(&image, date())),
+            image: Some(view(&image, system_time_now())),
         }),
         Err(error) => Err(Status::failed_precondition(error.to_string())),
     };
@@ -114,11 +119,11 @@ async fn bring(images: &Images, name: &Name, anew: bool, events: &mpsc::Sender<E
 }
 
 /// The current time, as the time of an image's last use.
-fn date() -> SystemTime {
+fn system_time_now() -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_nanos(clock::now().as_nanos())
 }
 
-fn view(image: &Image, used: SystemTime) -> ImageView {
+fn view(image: &StoredImage, used: SystemTime) -> ImageView {
     let used_at = used.duration_since(SystemTime::UNIX_EPOCH);
     ImageView {
         id: image.id.clone(),

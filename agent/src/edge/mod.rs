@@ -1,6 +1,6 @@
 //! Everything around the core that touches the world: sockets, disk, processes and clock.
 //!
-//! - [`start`] and [`Running`]: an agent's life in this process.
+//! - [`start`] and [`RunningAgent`]: an agent's life in this process.
 //! - `driver`: the loop that owns the core. `held`: what may not be told before it is durable.
 //! - `master`: the connection to the master.
 //! - `exec`: programs beside tasks; `attach`: tasks' own terminals; `nested`: containers in
@@ -60,26 +60,26 @@ use futures_util::future::BoxFuture;
 use tokio::sync::mpsc;
 use tokio::task::{JoinError, JoinHandle};
 
-use super::config::{Config, ConfigError, Isolator};
+use super::config::{AgentConfig, AgentConfigError, Isolator};
 use super::containerizer::LauncherError;
 use super::containerizer::supervisor::provision::Provisioner;
-use super::core::{Departure, Input, Shrunk};
+use super::core::{AgentInput, Departure, ResourcesShrunkError};
 pub(crate) use allocation::gpus as job_gpus;
 pub use allocation::within_allocation;
 pub use copy_marker::CopyMarkerError;
 pub use ephemeral::EphemeralDir;
 pub use platform::assumed_attributes;
-pub use store::{StoreError, cgroup_name};
+pub use store::{WorkDirError, cgroup_name};
 
 /// Why an agent did not start.
 #[derive(Debug, thiserror::Error)]
-pub enum StartError {
+pub enum AgentStartError {
     /// The settings contradict each other.
     #[error("the agent's configuration is invalid")]
-    Config(#[source] ConfigError),
+    Config(#[source] AgentConfigError),
     /// The work directory cannot be used.
     #[error(transparent)]
-    Store(#[from] StoreError),
+    Store(#[from] WorkDirError),
     /// The agent cannot listen on its port.
     #[error("the agent cannot listen on {address}; choose a free port with --port, or 0 for any")]
     Listen {
@@ -94,7 +94,7 @@ pub enum StartError {
     Launcher(#[from] LauncherError),
     /// Running tasks hold more resources than the settings offer.
     #[error(transparent)]
-    Shrunk(#[from] Shrunk),
+    Shrunk(#[from] ResourcesShrunkError),
     /// Revocable tasks cannot be given a lower priority on this machine.
     #[error(
         "--oversubscribe requires the cgroups/cpu isolator, which is unavailable: {reason}; run \
@@ -108,7 +108,7 @@ pub enum StartError {
 
 /// Why a running agent exited without being asked to.
 #[derive(Debug, thiserror::Error)]
-pub enum RunError {
+pub enum AgentRunError {
     /// The agent hit a fatal error.
     #[error("the agent exited: {0}")]
     Failed(EventLoopError),
@@ -140,7 +140,7 @@ pub enum EventLoopError {
     WriteCheckpoint { work_dir: PathBuf, error: io::Error },
 }
 
-impl From<&Departure> for RunError {
+impl From<&Departure> for AgentRunError {
     fn from(departure: &Departure) -> Self {
         match departure {
             Departure::Expired => Self::Retired("its lifetime ended".to_owned()),
@@ -153,16 +153,16 @@ impl From<&Departure> for RunError {
     }
 }
 
-/// A handle to a running agent. Dropping it acts like [`Running::leave`], but immediately.
+/// A handle to a running agent. Dropping it acts like [`RunningAgent::leave`], but immediately.
 #[derive(Debug)]
-pub struct Running {
+pub struct RunningAgent {
     url: String,
     tasks_outlive_agent: bool,
     isolators: Vec<(Isolator, Result<String, String>)>,
     limits: Vec<String>,
     provisioner: Provisioner,
-    inputs: mpsc::Sender<Input>,
-    driver: JoinHandle<Result<Option<RunError>, EventLoopError>>,
+    inputs: mpsc::Sender<AgentInput>,
+    driver: JoinHandle<Result<Option<AgentRunError>, EventLoopError>>,
     server: JoinHandle<()>,
     collector: JoinHandle<()>,
     disk_watch: JoinHandle<()>,
@@ -172,13 +172,13 @@ pub struct Running {
 /// master responds.
 ///
 /// # Errors
-/// [`StartError`] when the settings contradict each other, the port is in use, the work directory
-/// cannot be used or a required isolator is unavailable.
-pub fn start(config: Config) -> BoxFuture<'static, Result<Running, StartError>> {
+/// [`AgentStartError`] when the settings contradict each other, the port is in use, the work
+/// directory cannot be used or a required isolator is unavailable.
+pub fn start(config: AgentConfig) -> BoxFuture<'static, Result<RunningAgent, AgentStartError>> {
     Box::pin(startup::start_agent(config))
 }
 
-impl Running {
+impl RunningAgent {
     /// The agent's URL, `http://host:port`.
     pub fn url(&self) -> &str {
         &self.url
@@ -197,20 +197,23 @@ impl Running {
     /// The essential isolators that are unavailable on this machine, each with the reason. Empty
     /// when all requested ones are available.
     pub fn missing_isolators(&self) -> Vec<(Isolator, &str)> {
-        let missing = self.isolators.iter().filter_map(|(isolator, said)| {
-            let reason = said.as_ref().err()?;
-            isolator
-                .is_essential()
-                .then_some((*isolator, reason.as_str()))
-        });
+        let missing = self
+            .isolators
+            .iter()
+            .filter_map(|(isolator, availability)| {
+                let reason = availability.as_ref().err()?;
+                isolator
+                    .is_essential()
+                    .then_some((*isolator, reason.as_str()))
+            });
         missing.collect()
     }
 
     /// Stops this agent permanently. It kills and reports every task and notifies the master that
     /// it is leaving. Only sandboxes and unacknowledged updates remain.
     pub async fn stop(mut self) {
-        self.end(Input::Stop).await;
-        self.provisioner.leave().await;
+        self.end(AgentInput::Stop).await;
+        self.provisioner.shut_down().await;
     }
 
     /// Stops this agent and leaves its tasks for the next agent on the same work directory to
@@ -219,10 +222,10 @@ impl Running {
         if !self.tasks_outlive_agent {
             return self.stop().await;
         }
-        self.end(Input::Leave).await;
+        self.end(AgentInput::Leave).await;
     }
 
-    async fn end(&mut self, how: Input) {
+    async fn end(&mut self, how: AgentInput) {
         let _ = self.inputs.send(how).await;
         // `wait` may have taken the result, which cannot be awaited twice.
         if !self.driver.is_finished() {
@@ -231,17 +234,17 @@ impl Running {
     }
 
     /// Returns only when the agent exits without being asked to, with the reason.
-    pub async fn wait(&mut self) -> RunError {
+    pub async fn wait(&mut self) -> AgentRunError {
         match (&mut self.driver).await {
             Ok(Ok(Some(left))) => left,
-            Ok(Ok(None)) => RunError::Failed(EventLoopError::Stopped),
-            Ok(Err(reason)) => RunError::Failed(reason),
-            Err(error) => RunError::Failed(error.into()),
+            Ok(Ok(None)) => AgentRunError::Failed(EventLoopError::Stopped),
+            Ok(Err(reason)) => AgentRunError::Failed(reason),
+            Err(error) => AgentRunError::Failed(error.into()),
         }
     }
 }
 
-impl Drop for Running {
+impl Drop for RunningAgent {
     fn drop(&mut self) {
         self.server.abort();
         self.collector.abort();

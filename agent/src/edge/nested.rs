@@ -9,27 +9,28 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::spawn_blocking;
 use tonic::Status;
 
-use super::exec::refused;
-use super::query::{Query, Until};
+use super::exec::rejection_status;
+use super::query::{AgentQuery, NestedWaitCondition};
 use crate::containerizer::supervisor::nested::NestedSandbox;
 use crate::core::{
-    Done, Harshness, Input, NestedId, NestedOrder, NestedState, NestedView, NoEntry,
+    AgentInput, ExecError, NestedCommand, NestedCommandResult, NestedId, NestedKillMode,
+    NestedState, NestedView,
 };
 
 /// The entry point for commands on nested containers; cheap to clone.
 #[derive(Debug, Clone)]
 pub(super) struct NestedService {
-    orders: Arc<Mutex<Orders>>,
-    queries: mpsc::Sender<Query>,
-    inputs: mpsc::Sender<Input>,
+    orders: Arc<Mutex<PendingNestedCommands>>,
+    queries: mpsc::Sender<AgentQuery>,
+    inputs: mpsc::Sender<AgentInput>,
     work_dir: PathBuf,
 }
 
 /// Commands that the core has not answered yet.
 #[derive(Debug, Default)]
-struct Orders {
-    n_orders: u64,
-    waiting: BTreeMap<u64, oneshot::Sender<Result<Done, NoEntry>>>,
+struct PendingNestedCommands {
+    n_commands: u64,
+    waiting: BTreeMap<u64, oneshot::Sender<Result<NestedCommandResult, ExecError>>>,
 }
 
 fn stopping() -> Status {
@@ -38,8 +39,8 @@ fn stopping() -> Status {
 
 impl NestedService {
     pub(super) fn new(
-        queries: mpsc::Sender<Query>,
-        inputs: mpsc::Sender<Input>,
+        queries: mpsc::Sender<AgentQuery>,
+        inputs: mpsc::Sender<AgentInput>,
         work_dir: PathBuf,
     ) -> Self {
         Self {
@@ -50,49 +51,67 @@ impl NestedService {
         }
     }
 
-    fn orders(&self) -> MutexGuard<'_, Orders> {
+    fn pending(&self) -> MutexGuard<'_, PendingNestedCommands> {
         self.orders.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Delivers the core's answer to a command.
-    pub(super) fn answer(&self, number: u64, answer: Result<Done, NoEntry>) {
-        if let Some(waiting) = self.orders().waiting.remove(&number) {
+    pub(super) fn answer(&self, number: u64, answer: Result<NestedCommandResult, ExecError>) {
+        if let Some(waiting) = self.pending().waiting.remove(&number) {
             let _ = waiting.send(answer);
         }
     }
 
     /// Sends a command to the core.
-    async fn order(&self, id: &NestedId, order: NestedOrder) -> Result<Done, Status> {
+    async fn send_command(
+        &self,
+        id: &NestedId,
+        command: NestedCommand,
+    ) -> Result<NestedCommandResult, Status> {
         let (reply, answer) = oneshot::channel();
         let number = {
-            let mut orders = self.orders();
-            orders.n_orders += 1;
-            let number = orders.n_orders;
+            let mut orders = self.pending();
+            orders.n_commands += 1;
+            let number = orders.n_commands;
             orders.waiting.insert(number, reply);
             number
         };
         let id = id.clone();
-        let sent = self.inputs.send(Input::Nested { number, id, order }).await;
+        let sent = self
+            .inputs
+            .send(AgentInput::Nested {
+                number,
+                id,
+                command,
+            })
+            .await;
         if sent.is_err() {
-            self.orders().waiting.remove(&number);
+            self.pending().waiting.remove(&number);
             return Err(stopping());
         }
-        answer.await.map_err(|_| stopping())?.map_err(refused)
+        answer
+            .await
+            .map_err(|_| stopping())?
+            .map_err(rejection_status)
     }
 
     /// Launches a nested container. Returns once its program is running or has run.
-    pub(super) async fn launch(&self, id: &NestedId, order: NestedOrder) -> Result<Done, Status> {
-        let done = self.order(id, order).await?;
-        if done == Done::Already {
+    pub(super) async fn launch(
+        &self,
+        id: &NestedId,
+        order: NestedCommand,
+    ) -> Result<NestedCommandResult, Status> {
+        let done = self.send_command(id, order).await?;
+        if done == NestedCommandResult::AlreadyDone {
             return Ok(done);
         }
-        match self.look(id, Until::Begun).await? {
+        match self.inspect(id, NestedWaitCondition::Started).await? {
             Some(NestedView {
                 state: NestedState::Ended(end),
                 ..
-            }) if end.refused => {
+            }) if end.failed_to_start => {
                 // The caller receives the error now, and nothing else knows of the container.
-                let _ = self.order(id, NestedOrder::Remove).await;
+                let _ = self.send_command(id, NestedCommand::Remove).await;
                 Err(Status::failed_precondition(end.message.unwrap_or_default()))
             }
             Some(_) => Ok(done),
@@ -103,13 +122,13 @@ impl NestedService {
     }
 
     /// The state of a nested container, once it has reached `until`; `None` if it is unknown.
-    pub(super) async fn look(
+    pub(super) async fn inspect(
         &self,
         id: &NestedId,
-        until: Until,
+        until: NestedWaitCondition,
     ) -> Result<Option<NestedView>, Status> {
         let (reply, answer) = oneshot::channel();
-        let query = Query::Nested {
+        let query = AgentQuery::Nested {
             id: id.clone(),
             until,
             reply,
@@ -119,15 +138,19 @@ impl NestedService {
     }
 
     /// Stops a running nested container. One that has already ended is unchanged.
-    pub(super) async fn end(&self, id: &NestedId, how: Harshness) -> Result<Done, Status> {
-        self.order(id, NestedOrder::End(how)).await
+    pub(super) async fn end(
+        &self,
+        id: &NestedId,
+        how: NestedKillMode,
+    ) -> Result<NestedCommandResult, Status> {
+        self.send_command(id, NestedCommand::Kill(how)).await
     }
 
     /// Removes a nested container that has ended, and its sandbox.
-    pub(super) async fn remove(&self, id: &NestedId) -> Result<Done, Status> {
+    pub(super) async fn remove(&self, id: &NestedId) -> Result<NestedCommandResult, Status> {
         // The core schedules a standalone container's sandbox for garbage collection itself.
         if !id.is_standalone()
-            && let Some(view) = self.look(id, Until::Now).await?
+            && let Some(view) = self.inspect(id, NestedWaitCondition::Now).await?
             && let NestedState::Ended(_) = view.state
         {
             let nested = NestedSandbox::of(&self.work_dir, &view.sandbox, &view.nesting);
@@ -140,6 +163,6 @@ impl NestedService {
                 ))
             })?;
         }
-        self.order(id, NestedOrder::Remove).await
+        self.send_command(id, NestedCommand::Remove).await
     }
 }

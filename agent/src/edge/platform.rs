@@ -1,5 +1,6 @@
-//! The value of the attribute [`Config::PLATFORM_ATTRIBUTE`](crate::Config::PLATFORM_ATTRIBUTE): the
-//! host's processor, distribution and software as `key=value` pairs between commas.
+//! The value of the attribute
+//! [`AgentConfig::PLATFORM_ATTRIBUTE`](crate::AgentConfig::PLATFORM_ATTRIBUTE): the host's
+//! processor, distribution and software as `key=value` pairs between commas.
 //!
 //! It is one attribute because every offer repeats it. Detection reads a few files and does not
 //! start Java.
@@ -13,7 +14,7 @@ use std::path::{Path, PathBuf};
 use allotment_images::squashfs::UNSQUASHFS;
 use allotment_proto::{features, mesos};
 
-use crate::{Attributes, Config, Isolation, Isolator};
+use crate::{AgentConfig, Attributes, Isolation, Isolator};
 
 /// The flags that levels 2, 3 and 4 of the x86-64 psABI add, by their names in `/proc/cpuinfo`.
 const LEVELS: [&str; 3] = [
@@ -32,11 +33,11 @@ const VALUE_CHARS_MAX: usize = 80;
 pub fn assumed_attributes() -> Vec<mesos::Attribute> {
     let mut attributes = Attributes::default();
     let isolation = Isolator::summary(&Isolation::Auto.wanted());
-    attributes.push_text(Config::ISOLATION_ATTRIBUTE, &isolation);
+    attributes.push_text(AgentConfig::ISOLATION_ATTRIBUTE, &isolation);
     let environment = super::detect::environment();
     let path = environment.iter().find(|(name, _)| name == "PATH");
     let platform = describe(path.map_or("", |(_, path)| path), true);
-    attributes.push_text(Config::PLATFORM_ATTRIBUTE, &platform);
+    attributes.push_text(AgentConfig::PLATFORM_ATTRIBUTE, &platform);
     let words = [features::STARTUP, features::GROUPS, features::WRAPPER].join(" ");
     attributes.push_text(features::ATTRIBUTE, &words);
     attributes.to_wire()

@@ -13,12 +13,12 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use super::probe_request::{self, Target};
+use super::probe_request::{self, ProbeTarget};
 use crate::containerizer::supervisor::exec::{
-    Heard, SessionOutput, Sessions, Stdio, code_or_signal,
+    SessionOutput, SessionOutputEvent, SessionStarter, SessionStdio, code_or_signal,
 };
-use crate::containerizer::supervisor::handle::Reached;
-use crate::core::{Launch, NoEntry, Probe, Probed, Request};
+use crate::containerizer::supervisor::handle::PortRoute;
+use crate::core::{CheckProbe, CheckProbeResult, ContainerLaunch, ExecError, ProbeRequest};
 
 /// How many bytes of a command's output are kept. The end is kept, because it is the most
 /// informative.
@@ -29,13 +29,13 @@ pub(super) const UNREACHABLE: &str =
 
 /// A probe with everything needed to run it.
 #[derive(Debug)]
-pub(super) enum Probing {
+pub(super) enum PreparedProbe {
     /// Run a program in the task's container.
-    Command(Box<Result<Launch, NoEntry>>, Sessions),
+    Command(Box<Result<ContainerLaunch, ExecError>>, SessionStarter),
     /// An HTTP or TCP check. `None` means that the container has no reachable network.
-    Network(Probe, Option<Reached>),
+    Network(CheckProbe, Option<PortRoute>),
     /// The network action of a lifecycle.
-    Request(Box<Request>, Target),
+    Request(Box<ProbeRequest>, ProbeTarget),
 }
 
 /// Why a TLS, HTTP or gRPC probe failed after it connected.
@@ -69,53 +69,60 @@ pub(super) enum NetworkProbeError {
     ServingStatus { status: i32 },
 }
 
-impl From<NetworkProbeError> for Probed {
+impl From<NetworkProbeError> for CheckProbeResult {
     fn from(error: NetworkProbeError) -> Self {
         Self::Failed(error.to_string())
     }
 }
 
 /// Runs the probe for at most `timeout`.
-pub(super) async fn make(probing: Probing, timeout: Duration) -> Probed {
+pub(super) async fn execute(probing: PreparedProbe, timeout: Duration) -> CheckProbeResult {
     match probing {
-        Probing::Command(launch, sessions) => match *launch {
+        PreparedProbe::Command(launch, sessions) => match *launch {
             Ok(launch) => run(launch, &sessions, timeout).await,
             // The task has just ended.
-            Err(error) => Probed::NotMade(error.to_string()),
+            Err(error) => CheckProbeResult::NotAttempted(error.to_string()),
         },
-        Probing::Network(_, None) => Probed::Failed(UNREACHABLE.to_owned()),
-        Probing::Network(probe, Some(at)) => within(timeout, network(probe, at)).await,
-        Probing::Request(request, target) => {
+        PreparedProbe::Network(_, None) => CheckProbeResult::Failed(UNREACHABLE.to_owned()),
+        PreparedProbe::Network(probe, Some(at)) => within(timeout, network(probe, at)).await,
+        PreparedProbe::Request(request, target) => {
             within(timeout, probe_request::send(*request, target)).await
         }
     }
 }
 
-async fn within(timeout: Duration, probe: impl Future<Output = Probed>) -> Probed {
+async fn within(
+    timeout: Duration,
+    probe: impl Future<Output = CheckProbeResult>,
+) -> CheckProbeResult {
     let probed = tokio::time::timeout(timeout, probe).await;
-    probed.unwrap_or_else(|_| Probed::Failed(format!("no response within {timeout:?}")))
+    probed.unwrap_or_else(|_| CheckProbeResult::Failed(format!("no response within {timeout:?}")))
 }
 
-async fn network(probe: Probe, at: Reached) -> Probed {
+async fn network(probe: CheckProbe, at: PortRoute) -> CheckProbeResult {
     match probe {
-        Probe::Command(_) | Probe::Request(_) => {
-            Probed::NotMade("only HTTP and TCP checks can run as a network probe".to_owned())
-        }
-        Probe::Tcp { ipv6, port } => match connect(at, ipv6, port).await {
-            Ok(_) => Probed::Connected,
+        CheckProbe::Command(_) | CheckProbe::Request(_) => CheckProbeResult::NotAttempted(
+            "only HTTP and TCP checks can run as a network probe".to_owned(),
+        ),
+        CheckProbe::Tcp { ipv6, port } => match connect(at, ipv6, port).await {
+            Ok(_) => CheckProbeResult::Connected,
             Err(probed) => probed,
         },
-        Probe::Http {
+        CheckProbe::Http {
             tls,
             ipv6,
             port,
             path,
         } => match connect(at, ipv6, port).await {
             Ok(stream) if tls => match handshake(stream).await {
-                Ok(stream) => get(stream, port, path).await.unwrap_or_else(Probed::from),
+                Ok(stream) => get(stream, port, path)
+                    .await
+                    .unwrap_or_else(CheckProbeResult::from),
                 Err(error) => error.into(),
             },
-            Ok(stream) => get(stream, port, path).await.unwrap_or_else(Probed::from),
+            Ok(stream) => get(stream, port, path)
+                .await
+                .unwrap_or_else(CheckProbeResult::from),
             Err(probed) => probed,
         },
     }
@@ -123,43 +130,49 @@ async fn network(probe: Probe, at: Reached) -> Probed {
 
 /// Runs a command to completion. After `timeout` its session is dropped, which kills it and all its
 /// descendants.
-async fn run(launch: Launch, sessions: &Sessions, timeout: Duration) -> Probed {
-    let mut tail = Tail::default();
+async fn run(
+    launch: ContainerLaunch,
+    sessions: &SessionStarter,
+    timeout: Duration,
+) -> CheckProbeResult {
+    let mut tail = ProbeOutputTail::default();
     let ran = tokio::time::timeout(timeout, async {
-        let mut session = match sessions.enter(launch, Stdio::Captured).await {
+        let mut session = match sessions.enter(launch, SessionStdio::Captured).await {
             Ok(session) => session,
-            Err(error) => return Probed::NotMade(error.to_string()),
+            Err(error) => return CheckProbeResult::NotAttempted(error.to_string()),
         };
         finish(&mut session.output, &mut tail).await
     });
     match ran.await {
         Ok(probed) => probed,
-        Err(_) => {
-            Probed::Failed(tail.after(&format!("the command did not exit within {timeout:?}")))
-        }
+        Err(_) => CheckProbeResult::Failed(
+            tail.appended_to(&format!("the command did not exit within {timeout:?}")),
+        ),
     }
 }
 
-async fn finish(output: &mut SessionOutput, tail: &mut Tail) -> Probed {
+async fn finish(output: &mut SessionOutput, tail: &mut ProbeOutputTail) -> CheckProbeResult {
     loop {
         match output.next().await {
-            Heard::Wrote(_, bytes) => tail.push(&bytes),
-            Heard::Left(status) => {
+            SessionOutputEvent::Output(_, bytes) => tail.push(&bytes),
+            SessionOutputEvent::Exited(status) => {
                 return match code_or_signal(status) {
-                    (Some(code), _) => Probed::Exited {
+                    (Some(code), _) => CheckProbeResult::Exited {
                         code,
                         output: tail.text(),
                     },
                     (None, signal) => {
                         let signal = signal.unwrap_or_default();
                         let what = format!("the command was killed by signal {signal}");
-                        Probed::Failed(tail.after(&what))
+                        CheckProbeResult::Failed(tail.appended_to(&what))
                     }
                 };
             }
-            Heard::Refused(why) => return Probed::Failed(why),
-            Heard::Lost => {
-                return Probed::NotMade("the agent lost track of the command".to_owned());
+            SessionOutputEvent::Refused(why) => return CheckProbeResult::Failed(why),
+            SessionOutputEvent::Lost => {
+                return CheckProbeResult::NotAttempted(
+                    "the agent lost track of the command".to_owned(),
+                );
             }
         }
     }
@@ -167,9 +180,9 @@ async fn finish(output: &mut SessionOutput, tail: &mut Tail) -> Probed {
 
 /// The last bytes of a command's output.
 #[derive(Debug, Default)]
-struct Tail(Vec<u8>);
+struct ProbeOutputTail(Vec<u8>);
 
-impl Tail {
+impl ProbeOutputTail {
     fn push(&mut self, bytes: &[u8]) {
         self.0.extend_from_slice(bytes);
         let surplus = self.0.len().saturating_sub(OUTPUT_MAX);
@@ -180,7 +193,7 @@ impl Tail {
         String::from_utf8_lossy(&self.0).trim_end().to_owned()
     }
 
-    fn after(&self, what: &str) -> String {
+    fn appended_to(&self, what: &str) -> String {
         match self.text() {
             text if text.is_empty() => what.to_owned(),
             text => format!("{what}: {text}"),
@@ -188,25 +201,29 @@ impl Tail {
     }
 }
 
-pub(super) async fn connect(at: Reached, ipv6: bool, port: u16) -> Result<TcpStream, Probed> {
+pub(super) async fn connect(
+    at: PortRoute,
+    ipv6: bool,
+    port: u16,
+) -> Result<TcpStream, CheckProbeResult> {
     let here = if ipv6 {
         IpAddr::V6(Ipv6Addr::LOCALHOST)
     } else {
         IpAddr::V4(Ipv4Addr::LOCALHOST)
     };
     let (ip, port) = match at {
-        Reached::At(address) => (address, port),
-        Reached::Here => (here, port),
-        Reached::By(published) => (published.host_ip.unwrap_or(here), published.host_port),
+        PortRoute::At(address) => (address, port),
+        PortRoute::Loopback => (here, port),
+        PortRoute::Published(published) => (published.host_ip.unwrap_or(here), published.host_port),
     };
     let connected = TcpStream::connect(SocketAddr::new(ip, port)).await;
     connected.map_err(connect_failed)
 }
 
-pub(super) fn connect_failed(error: std::io::Error) -> Probed {
+pub(super) fn connect_failed(error: std::io::Error) -> CheckProbeResult {
     match error.kind() {
-        std::io::ErrorKind::ConnectionRefused => Probed::Refused,
-        _ => Probed::Failed(error.to_string()),
+        std::io::ErrorKind::ConnectionRefused => CheckProbeResult::Refused,
+        _ => CheckProbeResult::Failed(error.to_string()),
     }
 }
 
@@ -218,7 +235,7 @@ pub(super) async fn handshake(
     let config = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Anybody(provider)))
+        .with_custom_certificate_verifier(Arc::new(AcceptAnyProbeCertificate(provider)))
         .with_no_client_auth();
     let name = ServerName::try_from("localhost")?;
     TlsConnector::from(Arc::new(config))
@@ -230,9 +247,9 @@ pub(super) async fn handshake(
 /// Accepts every certificate: a task's certificate names its public hostnames, but probes connect
 /// over the loopback address. Mesos does the same (`curl --insecure`).
 #[derive(Debug)]
-struct Anybody(Arc<CryptoProvider>);
+struct AcceptAnyProbeCertificate(Arc<CryptoProvider>);
 
-impl ServerCertVerifier for Anybody {
+impl ServerCertVerifier for AcceptAnyProbeCertificate {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,
@@ -269,7 +286,7 @@ impl ServerCertVerifier for Anybody {
 }
 
 /// Returns the status of the response, without reading the rest.
-async fn get<S>(stream: S, port: u16, path: String) -> Result<Probed, NetworkProbeError>
+async fn get<S>(stream: S, port: u16, path: String) -> Result<CheckProbeResult, NetworkProbeError>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
@@ -279,5 +296,5 @@ where
         .body(Body::empty())?;
     let answer = ask(Box::pin(stream), request).await;
     let answer = answer.map_err(NetworkProbeError::Http)?;
-    Ok(Probed::Http(answer.status().as_u16()))
+    Ok(CheckProbeResult::Http(answer.status().as_u16()))
 }

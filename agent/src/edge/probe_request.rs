@@ -19,8 +19,8 @@ use tonic::codegen::Service;
 use tonic::transport::Endpoint;
 
 use super::probe::{NetworkProbeError, UNREACHABLE, connect, connect_failed, handshake};
-use crate::containerizer::supervisor::handle::Reached;
-use crate::core::{Exchange, Probed, Request};
+use crate::containerizer::supervisor::handle::PortRoute;
+use crate::core::{CheckProbeResult, ProbeProtocol, ProbeRequest};
 use allotment_security::http::{Body, ask};
 
 /// A health response has a few bytes.
@@ -30,16 +30,16 @@ const GRPC_PREFIX_LEN: usize = 5;
 
 /// How to reach a task's ports.
 #[derive(Debug)]
-pub(super) struct Target {
+pub(super) struct ProbeTarget {
     /// `None`: the agent has no route to them.
-    pub(super) reached: Option<Reached>,
+    pub(super) reached: Option<PortRoute>,
     /// The first process of the task's container.
     pub(super) init: Option<i32>,
     /// The address in the task's statuses.
     pub(super) address: Option<IpAddr>,
 }
 
-pub(super) async fn send(request: Request, target: Target) -> Probed {
+pub(super) async fn send(request: ProbeRequest, target: ProbeTarget) -> CheckProbeResult {
     let stream = match open(&request, &target).await {
         Ok(stream) => stream,
         Err(probed) => return probed,
@@ -47,31 +47,35 @@ pub(super) async fn send(request: Request, target: Target) -> Probed {
     let host = stream.peer_addr().map(|peer| peer.to_string());
     let host = host.unwrap_or_else(|_| "localhost".to_owned());
     let answered = match request.exchange {
-        Exchange::Tcp => Ok(Probed::Connected),
-        Exchange::Http { tls, path, headers } => get(stream, tls, (&host, &path), headers).await,
-        Exchange::Grpc(service) => check_health(stream, &host, service).await,
+        ProbeProtocol::Tcp => Ok(CheckProbeResult::Connected),
+        ProbeProtocol::Http { tls, path, headers } => {
+            get(stream, tls, (&host, &path), headers).await
+        }
+        ProbeProtocol::Grpc(service) => check_health(stream, &host, service).await,
     };
-    answered.unwrap_or_else(Probed::from)
+    answered.unwrap_or_else(CheckProbeResult::from)
 }
 
-async fn open(request: &Request, target: &Target) -> Result<TcpStream, Probed> {
+async fn open(request: &ProbeRequest, target: &ProbeTarget) -> Result<TcpStream, CheckProbeResult> {
     let at = match (target.reached, request.on_loopback, target.init) {
-        (None | Some(Reached::At(_)), true, Some(init)) => {
-            let socket = socket_beside(init).await.map_err(|error| {
-                Probed::NotMade(format!("cannot enter the task's network: {error}"))
+        (None | Some(PortRoute::At(_)), true, Some(init)) => {
+            let socket = socket_in_namespace_of(init).await.map_err(|error| {
+                CheckProbeResult::NotAttempted(format!("cannot enter the task's network: {error}"))
             })?;
             let address = SocketAddr::from((Ipv4Addr::LOCALHOST, request.port));
             return socket.connect(address).await.map_err(connect_failed);
         }
-        (Some(Reached::Here), false, _) => target.address.map_or(Reached::Here, Reached::At),
+        (Some(PortRoute::Loopback), false, _) => {
+            target.address.map_or(PortRoute::Loopback, PortRoute::At)
+        }
         (Some(at), ..) => at,
-        (None, ..) => return Err(Probed::Failed(UNREACHABLE.to_owned())),
+        (None, ..) => return Err(CheckProbeResult::Failed(UNREACHABLE.to_owned())),
     };
     connect(at, false, request.port).await
 }
 
 /// A socket in the network namespace of a process. The thread that enters it ends afterwards.
-async fn socket_beside(pid: i32) -> io::Result<TcpSocket> {
+async fn socket_in_namespace_of(pid: i32) -> io::Result<TcpSocket> {
     let (done, socket) = oneshot::channel();
     let open = move || {
         let namespace = File::open(format!("/proc/{pid}/ns/net"))?;
@@ -88,7 +92,7 @@ async fn get(
     tls: bool,
     (host, path): (&str, &str),
     headers: HeaderMap,
-) -> Result<Probed, NetworkProbeError> {
+) -> Result<CheckProbeResult, NetworkProbeError> {
     let request = http::Request::get(path)
         .header(HOST, host)
         .header(USER_AGENT, "allotment-agent")
@@ -99,7 +103,7 @@ async fn get(
         true => ask(Box::pin(handshake(stream).await?), request).await,
         false => ask(Box::pin(stream), request).await,
     };
-    Ok(Probed::Http(
+    Ok(CheckProbeResult::Http(
         response.map_err(NetworkProbeError::Http)?.status().as_u16(),
     ))
 }
@@ -121,7 +125,7 @@ async fn check_health(
     stream: TcpStream,
     host: &str,
     service: String,
-) -> Result<Probed, NetworkProbeError> {
+) -> Result<CheckProbeResult, NetworkProbeError> {
     let message = HealthCheckRequest { service }.encode_to_vec();
     let mut frame = vec![0];
     frame.put_u32(u32::try_from(message.len())?);
@@ -133,7 +137,7 @@ async fn check_health(
     let no_grpc = |error| NetworkProbeError::NoGrpc { error };
     let endpoint =
         Endpoint::from_shared(format!("http://{host}")).map_err(NetworkProbeError::GrpcAddress)?;
-    let connected = endpoint.connect_with_connector(Connected(Some(stream)));
+    let connected = endpoint.connect_with_connector(EstablishedConnector(Some(stream)));
     let mut channel = connected.await.map_err(no_grpc)?;
     let is_ready = std::future::poll_fn(|context| channel.poll_ready(context));
     is_ready.await.map_err(no_grpc)?;
@@ -149,16 +153,16 @@ async fn check_health(
     let frame = body.to_bytes();
     let message = frame.get(GRPC_PREFIX_LEN..).unwrap_or_default();
     match HealthCheckResponse::decode(message)?.status {
-        1 => Ok(Probed::Connected),
+        1 => Ok(CheckProbeResult::Connected),
         2 => Err(NetworkProbeError::NotServing),
         other => Err(NetworkProbeError::ServingStatus { status: other }),
     }
 }
 
 /// A connector that yields one established connection.
-struct Connected(Option<TcpStream>);
+struct EstablishedConnector(Option<TcpStream>);
 
-impl Service<Uri> for Connected {
+impl Service<Uri> for EstablishedConnector {
     type Response = TokioIo<TcpStream>;
     type Error = io::Error;
     type Future = Ready<io::Result<Self::Response>>;

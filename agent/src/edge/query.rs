@@ -6,19 +6,20 @@ use std::collections::BTreeMap;
 use allotment_types::{ExecutorId, FrameworkId, TaskId};
 use tokio::sync::oneshot;
 
-use super::driver::Driver;
+use super::driver::AgentEventLoop;
 use crate::core::volume_holders::VolumeHolders;
-use crate::core::volumes::folder;
+use crate::core::volumes::volume_directory;
 use crate::core::{
-    Attachable, Command, ContainerId, CpuTarget, Launch, ListedContainer, Listing, NestedId,
-    NestedState, NestedView, NoEntry, Overview, Point, TokenlessExecutor,
+    AgentListing, AgentOverview, AttachableTask, ContainerId, ContainerLaunch, CpuTarget,
+    ExecCommand, ExecError, ListedContainer, NestedId, NestedState, NestedView, TokenlessExecutor,
+    UsagePoint,
 };
 
 /// A query to the event loop.
 #[derive(Debug)]
-pub(super) enum Query {
-    Overview(oneshot::Sender<Overview>),
-    Listing(oneshot::Sender<Listing>),
+pub(super) enum AgentQuery {
+    Overview(oneshot::Sender<AgentOverview>),
+    Listing(oneshot::Sender<AgentListing>),
     Volumes(oneshot::Sender<VolumeHolders>),
     /// Answers at once with all containers, and the bytes in those sandboxes that are measured.
     Containers(oneshot::Sender<(Vec<ListedContainer>, BTreeMap<ContainerId, u64>)>),
@@ -39,9 +40,9 @@ pub(super) enum Query {
     },
     /// Answers at once with the launch of a command in the task's container.
     Enter {
-        beside: Beside,
-        command: Command,
-        reply: oneshot::Sender<Result<Launch, NoEntry>>,
+        beside: ExecTarget,
+        command: ExecCommand,
+        reply: oneshot::Sender<Result<ContainerLaunch, ExecError>>,
     },
     /// Answers at once with the containers to sample for accounting.
     Metered(oneshot::Sender<Vec<(ContainerId, i32)>>),
@@ -49,10 +50,13 @@ pub(super) enum Query {
     UsageHistory {
         framework: FrameworkId,
         task: TaskId,
-        reply: oneshot::Sender<Vec<Point>>,
+        reply: oneshot::Sender<Vec<UsagePoint>>,
     },
     /// Answers at once with the task's terminal, if it has one.
-    Terminal(Beside, oneshot::Sender<Result<Attachable, NoEntry>>),
+    Terminal(
+        ExecTarget,
+        oneshot::Sender<Result<AttachableTask, ExecError>>,
+    ),
     /// Answers with the custom executor that runs this task and shares its sandbox with it.
     Executor {
         framework: FrameworkId,
@@ -62,7 +66,7 @@ pub(super) enum Query {
     /// Answers with the state of a nested container, once it has reached the given stage.
     Nested {
         id: NestedId,
-        until: Until,
+        until: NestedWaitCondition,
         reply: oneshot::Sender<Option<NestedView>>,
     },
     /// Answers when the task has no processes left.
@@ -75,7 +79,7 @@ pub(super) enum Query {
 
 /// The task or container in which a command is to run.
 #[derive(Debug)]
-pub(super) enum Beside {
+pub(super) enum ExecTarget {
     Task(FrameworkId, TaskId),
     /// The container with this chain of ids, innermost first.
     Container(Vec<String>),
@@ -83,107 +87,115 @@ pub(super) enum Beside {
 
 /// The stage of a nested container to wait for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Until {
+pub(super) enum NestedWaitCondition {
     Now,
     /// The container's program has started, or never will.
-    Begun,
+    Started,
     Ended,
 }
 
-impl Until {
+impl NestedWaitCondition {
     fn is_reached(self, view: Option<&NestedView>) -> bool {
         match (self, view.map(|view| &view.state)) {
             (Self::Now, _) | (_, None | Some(NestedState::Ended(_))) => true,
-            (Self::Begun, Some(state)) => *state != NestedState::Starting,
+            (Self::Started, Some(state)) => *state != NestedState::Starting,
             (Self::Ended, Some(_)) => false,
         }
     }
 }
 
 /// A request that waits for a nested container to reach a stage.
-pub(super) type Watcher = (NestedId, Until, oneshot::Sender<Option<NestedView>>);
+pub(super) type NestedWaiter = (
+    NestedId,
+    NestedWaitCondition,
+    oneshot::Sender<Option<NestedView>>,
+);
 
-impl Driver {
+impl AgentEventLoop {
     /// Answers a query, or keeps it until its condition holds.
-    pub(super) fn answer(&mut self, query: Query) {
+    pub(super) fn answer(&mut self, query: AgentQuery) {
         match query {
-            Query::Overview(reply) => {
+            AgentQuery::Overview(reply) => {
                 let _ = reply.send(self.core.overview());
             }
-            Query::Listing(reply) => {
+            AgentQuery::Listing(reply) => {
                 let _ = reply.send(self.core.listing());
             }
-            Query::Volumes(reply) => {
+            AgentQuery::Volumes(reply) => {
                 let mut holders = self.core.volume_holders();
                 // Creating a volume empties its directory, so nothing may be imported before that.
                 holders.disks = holders.disks.filter(|_, lot| {
-                    (lot.volume()).is_none_or(|it| !self.held.creates_volume(&folder(lot, it)))
+                    (lot.volume()).is_none_or(|it| {
+                        !self.sync_barrier.creates_volume(&volume_directory(lot, it))
+                    })
                 });
                 let _ = reply.send(holders);
             }
-            Query::Containers(reply) => {
+            AgentQuery::Containers(reply) => {
                 let _ = reply.send((
                     self.core.listed_containers(),
                     self.containerizer.disk_usage(),
                 ));
             }
-            Query::TokenlessExecutors(reply) => {
+            AgentQuery::TokenlessExecutors(reply) => {
                 let _ = reply.send(self.core.tokenless_executors());
             }
-            Query::CpuTargets(reply) => {
+            AgentQuery::CpuTargets(reply) => {
                 let _ = reply.send(self.core.cpu_targets());
             }
-            Query::IsLive {
+            AgentQuery::IsLive {
                 framework,
                 task,
                 reply,
             } => {
                 let _ = reply.send(self.core.is_live(&framework, &task));
             }
-            Query::Init {
+            AgentQuery::Init {
                 framework,
                 task,
                 reply,
             } => {
                 let _ = reply.send(self.core.init_of(&framework, &task));
             }
-            Query::Enter {
-                beside,
+            AgentQuery::Enter {
+                beside: target,
                 command,
                 reply,
             } => {
-                let entrance = match beside {
-                    Beside::Task(framework, task) => self.core.entrance(&framework, &task, command),
-                    Beside::Container(ids) => self.core.entrance_below(&ids, command),
+                let entrance = match target {
+                    ExecTarget::Task(framework, task) => {
+                        self.core.plan_exec(&framework, &task, command)
+                    }
+                    ExecTarget::Container(ids) => self.core.plan_exec_by_ids(&ids, command),
                 };
                 let _ = reply.send(entrance);
             }
-            Query::Metered(reply) => {
+            AgentQuery::Metered(reply) => {
                 let _ = reply.send(self.core.metered_containers());
             }
-            Query::UsageHistory {
+            AgentQuery::UsageHistory {
                 framework,
                 task,
                 reply,
             } => {
                 let _ = reply.send(self.core.usage_history(&framework, &task).to_vec());
             }
-            Query::Terminal(beside, reply) => {
-                let terminal = match beside {
-                    Beside::Task(framework, task) => self.core.terminal_of(&framework, &task),
-                    Beside::Container(ids) => self.core.terminal_in(&ids),
+            AgentQuery::Terminal(target, reply) => {
+                let terminal = match target {
+                    ExecTarget::Task(framework, task) => self.core.terminal_of(&framework, &task),
+                    ExecTarget::Container(ids) => self.core.terminal_in(&ids),
                 };
                 let _ = reply.send(terminal);
             }
-            Query::Executor {
+            AgentQuery::Executor {
                 framework,
                 task,
                 reply,
             } => {
                 let _ = reply.send(self.core.custom_executor_of(&framework, &task));
             }
-            Query::Nested { id, until, reply } => self.watch((id, until, reply)),
-            Query::Ended {
+            AgentQuery::Nested { id, until, reply } => self.watch((id, until, reply)),
+            AgentQuery::Ended {
                 framework,
                 task,
                 reply,
@@ -202,11 +214,11 @@ impl Driver {
     /// Answers the waiting queries whose conditions now hold.
     pub(super) fn answer_waiting(&mut self) {
         let waiting = self.waiting.keys();
-        let over: Vec<_> = waiting
+        let ended: Vec<_> = waiting
             .filter(|(framework, task)| !self.core.is_live(framework, task))
             .cloned()
             .collect();
-        for task in over {
+        for task in ended {
             for waiter in self.waiting.remove(&task).unwrap_or_default() {
                 let _ = waiter.send(());
             }
@@ -217,7 +229,7 @@ impl Driver {
     }
 
     /// Answers a query about a nested container, now or later.
-    fn watch(&mut self, (id, until, reply): Watcher) {
+    fn watch(&mut self, (id, until, reply): NestedWaiter) {
         let view = self.core.nested(&id);
         if until.is_reached(view.as_ref()) {
             let _ = reply.send(view);

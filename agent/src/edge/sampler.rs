@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
 
-use super::query::Query;
+use super::query::AgentQuery;
 use crate::clock;
 use crate::containerizer::usage_below;
-use crate::core::{ContainerId, Input, Reading};
+use crate::core::{AgentInput, ContainerId, UsageReading};
 
 const PAUSE_MIN: Duration = Duration::from_secs(5);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
@@ -16,10 +16,10 @@ const PAUSE_MAX: Duration = Duration::from_secs(30);
 const PAUSE_FACTOR: u32 = 50;
 
 /// Runs until the agent's loop exits.
-pub(super) async fn run(queries: mpsc::Sender<Query>, inputs: mpsc::Sender<Input>) {
+pub(super) async fn run(queries: mpsc::Sender<AgentQuery>, inputs: mpsc::Sender<AgentInput>) {
     loop {
         let (reply, answer) = oneshot::channel();
-        let _ = queries.send(Query::Metered(reply)).await;
+        let _ = queries.send(AgentQuery::Metered(reply)).await;
         let Ok(containers) = answer.await else {
             return;
         };
@@ -33,14 +33,14 @@ pub(super) async fn run(queries: mpsc::Sender<Query>, inputs: mpsc::Sender<Input
                 .unwrap_or_default()
         };
         let pause = clock::now().since(started) * PAUSE_FACTOR;
-        let _ = inputs.send(Input::UsageSampled { readings }).await;
+        let _ = inputs.send(AgentInput::UsageSampled { readings }).await;
         let _ = tokio::time::timeout(pause.clamp(PAUSE_MIN, PAUSE_MAX), inputs.closed()).await;
     }
 }
 
-fn read((container, init): (ContainerId, i32)) -> Option<(ContainerId, Reading)> {
+fn read((container, init): (ContainerId, i32)) -> Option<(ContainerId, UsageReading)> {
     let usage = usage_below(init);
-    let reading = Reading {
+    let reading = UsageReading {
         cpu_seconds: usage.cpu_seconds,
         memory_bytes: usage.memory_kib * 1024,
     };

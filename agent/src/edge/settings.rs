@@ -6,12 +6,12 @@ use std::path::Path;
 use allotment_types::Resources;
 
 use super::{allocation, detect, platform};
-use crate::config::{Config, Isolator, address_v6};
+use crate::config::{AgentConfig, Isolator, address_v6};
 use crate::containerizer::supervisor::handle::Containerizer;
-use crate::core::{Checkpoint, ExecutorSettings, ExitPolicy, LogBound, Settings};
+use crate::core::{AgentCoreSettings, Checkpoint, ExecutorSettings, ExitPolicy, LogBound};
 
 /// The host in the agent's URL.
-pub(super) fn advertised(config: &Config, address: SocketAddr) -> String {
+pub(super) fn advertised(config: &AgentConfig, address: SocketAddr) -> String {
     match &config.advertise {
         Some(host) => address_v6(host).map_or_else(|| host.clone(), |ip| format!("[{ip}]")),
         None if address.ip().is_unspecified() => {
@@ -23,16 +23,16 @@ pub(super) fn advertised(config: &Config, address: SocketAddr) -> String {
 }
 
 pub(super) fn settings(
-    config: &Config,
+    config: &AgentConfig,
     address: SocketAddr,
     containerizer: &Containerizer,
     work_dir: &Path,
     resources: Resources,
-) -> Settings {
+) -> AgentCoreSettings {
     let hostname = config.hostname.clone().unwrap_or_else(detect::hostname);
     let isolation = Isolator::summary(&containerizer.isolation.iter().copied().collect());
     let mut attributes = config.attributes.clone();
-    attributes.push_text(Config::ISOLATION_ATTRIBUTE, &isolation);
+    attributes.push_text(AgentConfig::ISOLATION_ATTRIBUTE, &isolation);
     let uid = nix::unistd::geteuid();
     if config.credentials.are_there() && config.switch_user && !uid.is_root() {
         let name = allotment_security::accounts::current_user();
@@ -42,17 +42,17 @@ pub(super) fn settings(
         );
     }
     let environment = detect::environment();
-    if !attributes.has(Config::PLATFORM_ATTRIBUTE) {
+    if !attributes.has(AgentConfig::PLATFORM_ATTRIBUTE) {
         let path = environment.iter().find(|(name, _)| name == "PATH");
         let runs_images = if nix::unistd::geteuid().is_root() {
             containerizer.isolation.contains(&Isolator::FilesystemLinux)
         } else {
-            config.launcher.gives_images().is_ok()
+            config.launcher.check_image_support().is_ok()
         };
         let platform = platform::describe(path.map_or("", |(_, path)| path), runs_images);
-        attributes.push_text(Config::PLATFORM_ATTRIBUTE, &platform);
+        attributes.push_text(AgentConfig::PLATFORM_ATTRIBUTE, &platform);
     }
-    Settings {
+    AgentCoreSettings {
         hostname,
         address: (advertised(config, address), address.port()),
         ip: None,
@@ -70,7 +70,7 @@ pub(super) fn settings(
         work_dir: work_dir.to_string_lossy().into_owned(),
         environment,
         tasks_outlive_agent: config.tasks_outlive_agent,
-        log_bound: LogBound {
+        log_limit: LogBound {
             size_max: config.log_size_max,
             files_max: config.log_files_max,
         },
@@ -106,14 +106,16 @@ fn secret() -> [u8; 32] {
 
 /// The declared resources, completed with the detected ones.
 pub(super) fn total(
-    config: &Config,
+    config: &AgentConfig,
     work_dir: &Path,
-    limits: &allocation::Limits,
+    limits: &allocation::AllocationLimits,
     earlier: &Checkpoint,
 ) -> Resources {
     let detected = limits.apply(&detect::resources(work_dir));
     match earlier.resources() {
-        Some(before) => config.resources.resumed(&detected, before, &earlier.held()),
+        Some(before) => config
+            .resources
+            .total_after_restart(&detected, before, &earlier.held()),
         None => config.resources.completed(&detected),
     }
 }

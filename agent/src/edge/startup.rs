@@ -10,42 +10,44 @@ use std::time::Duration;
 use allotment_client::guard::Guard;
 use allotment_proto::allot::HostReport;
 use allotment_security::Incoming;
-use allotment_types::{Name, Timestamp};
+use allotment_types::{ResourceName, Timestamp};
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
 use super::master::{home, leader, relay};
-use super::query::Query;
+use super::query::AgentQuery;
 use super::settings::{advertised, settings, total};
-use super::store::{self, StoreError, cgroup_name};
+use super::store::{self, WorkDirError, cgroup_name};
 use super::{
-    Running, StartError, address, allocation, checkpoint, copy_marker, cpu_sampler, detect, driver,
-    ephemeral, exec, executors, files, guard, held, host_sampler, http, images, mesos, nested,
-    sampler, streams,
+    AgentStartError, RunningAgent, address, allocation, checkpoint, copy_marker, cpu_sampler,
+    detect, driver, ephemeral, exec, executors, files, guard, held, host_sampler, http, images,
+    mesos, nested, sampler, streams,
 };
 use crate::clock;
-use crate::config::Config;
-use crate::containerizer::supervisor::handle::{Containerizer, Settings as ContainerSettings};
+use crate::config::AgentConfig;
+use crate::containerizer::supervisor::handle::{
+    Containerizer, ContainerizerSettings as ContainerSettings,
+};
 use crate::containerizer::supervisor::provision::Provisioner;
-use crate::core::{Checkpoint, Core, ExitPolicy, Input, Settings};
+use crate::core::{AgentCore, AgentCoreSettings, AgentInput, Checkpoint, ExitPolicy};
 use crate::fetcher::Fetcher;
-use crate::outcomes::Outcomes;
+use crate::outcomes::OutcomeCounters;
 
 /// The capacity of the event loop's input queue. Senders block when it is full.
-const INPUTS_WAITING: usize = 4096;
-const QUERIES_WAITING: usize = 64;
+const INPUT_QUEUE_LEN: usize = 4096;
+const QUERY_QUEUE_LEN: usize = 64;
 
 /// The state that the steps of a start share.
 struct AgentStartup {
-    config: Config,
+    config: AgentConfig,
     work_dir: PathBuf,
     address: SocketAddr,
     /// The host's IP address, if it is known.
     ip: Option<IpAddr>,
     batch_job: BatchJobContext,
-    inputs: mpsc::Sender<Input>,
-    queries: mpsc::Sender<Query>,
+    inputs: mpsc::Sender<AgentInput>,
+    queries: mpsc::Sender<AgentQuery>,
 }
 
 /// What the cgroup or batch job around the agent imposes on it.
@@ -53,28 +55,28 @@ struct BatchJobContext {
     is_slurm_job: bool,
     /// When the agent must leave, and why.
     end: Option<(Timestamp, String)>,
-    limits: allocation::Limits,
+    limits: allocation::AllocationLimits,
 }
 
 /// The running port, and the parts of it that the driver uses too.
 struct AgentServer {
     task: JoinHandle<()>,
-    relay: Arc<relay::Relay>,
+    relay: Arc<relay::AgentRelay>,
     nested: nested::NestedService,
     executors: executors::ExecutorService,
 }
 
-pub(super) async fn start_agent(mut config: Config) -> Result<Running, StartError> {
+pub(super) async fn start_agent(mut config: AgentConfig) -> Result<RunningAgent, AgentStartError> {
     let started = clock::now();
-    config.validate().map_err(StartError::Config)?;
+    config.validate().map_err(AgentStartError::Config)?;
     let store = open_work_dir(&config).await?;
-    let work_dir = store.folder().to_owned();
+    let work_dir = store.directory().to_owned();
     let batch_job = BatchJobContext::detect(&mut config, started).await;
     let mut found = read_checkpoint(&store)?;
     let earlier = std::mem::take(&mut found.checkpoint);
     let (listener, address) = bind(config.listen).await?;
-    let (inputs, input_queue) = mpsc::channel(INPUTS_WAITING);
-    let (queries, query_queue) = mpsc::channel(QUERIES_WAITING);
+    let (inputs, input_queue) = mpsc::channel(INPUT_QUEUE_LEN);
+    let (queries, query_queue) = mpsc::channel(QUERY_QUEUE_LEN);
     let fetcher = Fetcher::new(
         config.fetcher.clone(),
         config.credentials.clone(),
@@ -96,25 +98,26 @@ pub(super) async fn start_agent(mut config: Config) -> Result<Running, StartErro
     let settings = startup.core_settings(&containerizer, &earlier);
     let flags = mesos::flags::of(&startup.config, &settings, &containerizer.isolation);
     let seed = uuid::Uuid::new_v4().as_u64_pair().0;
-    let (mut core, recovery) = match Core::recover(settings.clone(), earlier, seed, clock::now()) {
-        Ok(recovered) => recovered,
-        Err(shrunk) => {
-            containerizer.stop().await;
-            return Err(shrunk.into());
-        }
-    };
+    let (mut core, recovery) =
+        match AgentCore::recover(settings.clone(), earlier, seed, clock::now()) {
+            Ok(recovered) => recovered,
+            Err(shrunk) => {
+                containerizer.stop().await;
+                return Err(shrunk.into());
+            }
+        };
     core.recover_addresses(|container| containerizer.own_address(container));
-    let log = checkpoint::Log::begin(&startup.work_dir, &found, &core.snapshot())
+    let log = checkpoint::CheckpointLog::create(&startup.work_dir, &found, &core.snapshot())
         .map_err(unusable(&startup.work_dir))?;
 
     let (garbage, garbage_queue) = mpsc::unbounded_channel();
-    let sandbox_removals = Outcomes::default();
-    let collector = tokio::spawn(driver::collect(
+    let sandbox_removals = OutcomeCounters::default();
+    let collector = tokio::spawn(driver::collect_sandboxes(
         startup.work_dir.clone(),
         garbage_queue,
         sandbox_removals.clone(),
     ));
-    let process = mesos::Process {
+    let process = mesos::AgentProcessInfo {
         work_dir: startup.work_dir.clone(),
         flags,
         endpoint: endpoint(&settings),
@@ -135,12 +138,15 @@ pub(super) async fn start_agent(mut config: Config) -> Result<Running, StartErro
         inputs,
         ..
     } = startup;
-    let isolators = containerizer.found.clone();
-    let driver = driver::Driver {
+    let isolators = containerizer.probes.clone();
+    let driver = driver::AgentEventLoop {
         core,
         containerizer,
         masters: config.masters,
-        fence: leader::Fence::new(home::Home::read(&work_dir), config.credentials),
+        fence: leader::LeaderFence::new(
+            home::ClusterMembership::read(&work_dir),
+            config.credentials,
+        ),
         work_dir,
         boot_id: settings.boot_id.clone(),
         log,
@@ -152,7 +158,7 @@ pub(super) async fn start_agent(mut config: Config) -> Result<Running, StartErro
         provisioner: provisioner.clone(),
         waiting: BTreeMap::new(),
         watchers: Vec::new(),
-        held: held::Held::default(),
+        sync_barrier: held::SyncBarrier::default(),
         nested: server.nested,
         executors: server.executors,
     };
@@ -162,13 +168,13 @@ pub(super) async fn start_agent(mut config: Config) -> Result<Running, StartErro
         // The changes made by recovery are in the snapshot at the start of the log.
         let ended = driver.run(recovery.then, input_queue, query_queue).await;
         if let Ok(Some(_left)) = &ended {
-            networks.leave().await;
+            networks.shut_down().await;
         }
         // The lock on the work directory is released last.
         drop(looking.await);
         ended
     });
-    Ok(Running {
+    Ok(RunningAgent {
         url: settings.url(),
         tasks_outlive_agent: config.tasks_outlive_agent,
         isolators,
@@ -184,10 +190,10 @@ pub(super) async fn start_agent(mut config: Config) -> Result<Running, StartErro
 
 impl BatchJobContext {
     /// Detects the context and adds its GPUs and attributes to `config`.
-    async fn detect(config: &mut Config, started: Timestamp) -> Self {
+    async fn detect(config: &mut AgentConfig, started: Timestamp) -> Self {
         let lifecycle = config.lifecycle;
         if lifecycle.is_ephemeral {
-            (config.attributes).push_text(Config::EPHEMERAL_ATTRIBUTE, "true");
+            (config.attributes).push_text(AgentConfig::EPHEMERAL_ATTRIBUTE, "true");
         }
         if lifecycle.follows_batch_job {
             config.isolators.job_gpus = allocation::gpus().unwrap_or_default();
@@ -198,7 +204,7 @@ impl BatchJobContext {
         }
         let end = allocation::end(&lifecycle, started).await;
         if let Some((at, _)) = &end {
-            (config.attributes).push_text(Config::ENDS_AT_ATTRIBUTE, &at.utc());
+            (config.attributes).push_text(AgentConfig::ENDS_AT_ATTRIBUTE, &at.utc());
         }
         Self {
             is_slurm_job: submit_host.is_some(),
@@ -225,7 +231,7 @@ impl AgentStartup {
         &self,
         earlier: &Checkpoint,
         fetcher: &Fetcher,
-    ) -> Result<(Containerizer, Provisioner), StartError> {
+    ) -> Result<(Containerizer, Provisioner), AgentStartError> {
         let Self {
             config,
             work_dir,
@@ -244,12 +250,12 @@ impl AgentStartup {
             let live = earlier_containers.iter();
             let live = live.map(|c| &c.container).chain(&held_networks);
             let live = live.map(|id| id.as_str().to_owned()).collect();
-            let (folder, settings, web) =
+            let (directory, settings, web) =
                 (work_dir.clone(), config.provisioning.clone(), fetcher.web());
             let unpacker = config.launcher.unpacker();
             let cluster = config.cluster_network(self.ip);
             let opened = tokio::task::spawn_blocking(move || {
-                Provisioner::open(&folder, (&settings, unpacker, cluster), web, live)
+                Provisioner::open(&directory, (&settings, unpacker, cluster), web, live)
             });
             let opened = opened
                 .await
@@ -270,7 +276,7 @@ impl AgentStartup {
             tasks_outlive_agent: config.tasks_outlive_agent,
         };
         provisioner.shared_networks().recover_held(&held_networks);
-        provisioner.tidy().await;
+        provisioner.clean_up_earlier_run().await;
         let mut events = inputs.clone();
         if self.batch_job.is_slurm_job && !config.tasks_outlive_agent {
             events = allocation::cancellation::hold_exits(events).map_err(unusable(work_dir))?;
@@ -278,7 +284,7 @@ impl AgentStartup {
         let containerizer =
             Containerizer::start(container_settings, earlier_containers, events).await?;
         if config.oversubscription.is_some() {
-            if let Err(error) = cpu_sampler::require_cpu_isolator(&containerizer.found) {
+            if let Err(error) = cpu_sampler::require_cpu_isolator(&containerizer.probes) {
                 containerizer.stop().await;
                 return Err(error);
             }
@@ -288,7 +294,11 @@ impl AgentStartup {
     }
 
     /// Derives the core's settings and logs what the agent offers.
-    fn core_settings(&self, containerizer: &Containerizer, earlier: &Checkpoint) -> Settings {
+    fn core_settings(
+        &self,
+        containerizer: &Containerizer,
+        earlier: &Checkpoint,
+    ) -> AgentCoreSettings {
         let Self {
             config,
             work_dir,
@@ -309,8 +319,8 @@ impl AgentStartup {
             "the agent is listening"
         );
         let totals = [
-            (Name::CPUS, settings.resources.cpus()),
-            (Name::MEM, settings.resources.mem()),
+            (ResourceName::CPUS, settings.resources.cpus()),
+            (ResourceName::MEM, settings.resources.mem()),
         ];
         for (name, _) in totals.iter().filter(|(_, total)| total.is_zero()) {
             tracing::warn!(
@@ -324,10 +334,10 @@ impl AgentStartup {
     fn serve(
         &self,
         listener: TcpListener,
-        settings: &Settings,
+        settings: &AgentCoreSettings,
         containerizer: &Containerizer,
         provisioner: &Provisioner,
-        process: mesos::Process,
+        process: mesos::AgentProcessInfo,
     ) -> AgentServer {
         let Self {
             config,
@@ -338,7 +348,7 @@ impl AgentStartup {
         } = self;
         let executors =
             executors::ExecutorService::new(inputs.clone(), config.authenticate_http_executors);
-        let files = files::Files {
+        let files = files::SandboxService {
             work_dir: work_dir.clone(),
             queries: queries.clone(),
         };
@@ -355,7 +365,7 @@ impl AgentStartup {
         let instance = uuid::Uuid::new_v4().to_string();
         let mut routes = http::router(files, exec, executors.clone(), images, process, &instance);
         if settings.exit != ExitPolicy::default() {
-            let streams = streams::Streams::report_to(inputs.clone());
+            let streams = streams::OpenStreamCounter::report_to(inputs.clone());
             routes = routes.layer(axum::middleware::from_fn_with_state(
                 streams,
                 streams::count,
@@ -365,7 +375,7 @@ impl AgentStartup {
         // A layer on `routes` itself would run after routing, too late to normalize the path.
         let router = axum::Router::new().fallback_service(routes);
         let router = router.layer(axum::middleware::from_fn_with_state(asked, guard::gate));
-        let relay = relay::Relay::new(
+        let relay = relay::AgentRelay::new(
             config.relay_mode(),
             (settings.url(), instance),
             router.clone(),
@@ -402,36 +412,36 @@ impl AgentStartup {
             inputs.clone(),
         ));
         tokio::spawn(sampler::run(queries.clone(), inputs.clone()));
-        let host = host_sampler::Sampler {
+        let host = host_sampler::HostSampler {
             work_dir: work_dir.clone(),
             min_free_disk: config.min_free_disk,
             credentials: config.credentials.clone(),
-            isolators: containerizer.found.clone(),
+            isolators: containerizer.probes.clone(),
         };
         (host.start().await, disk_watch)
     }
 }
 
-fn unusable(work_dir: &Path) -> impl Fn(io::Error) -> StoreError {
-    |source| StoreError::Folder {
-        folder: work_dir.to_owned(),
+fn unusable(work_dir: &Path) -> impl Fn(io::Error) -> WorkDirError {
+    |source| WorkDirError::Directory {
+        directory: work_dir.to_owned(),
         source,
     }
 }
 
 /// Locks the work directory and checks that it is not a copy of another agent's.
-async fn open_work_dir(config: &Config) -> Result<store::Store, StoreError> {
+async fn open_work_dir(config: &AgentConfig) -> Result<store::AgentWorkDir, WorkDirError> {
     if nix::unistd::geteuid().is_root() {
         // Tasks of other users must read images, sandboxes and fetched files. The directories above
         // those have explicit modes.
         nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o022));
     }
-    let folder = config.work_dir.clone();
-    let opened = tokio::task::spawn_blocking(move || store::Store::open(&folder)).await;
+    let directory = config.work_dir.clone();
+    let opened = tokio::task::spawn_blocking(move || store::AgentWorkDir::open(&directory)).await;
     let store = opened
         .map_err(io::Error::other)
         .map_err(unusable(&config.work_dir))??;
-    let work_dir = store.folder();
+    let work_dir = store.directory();
     copy_marker::check(work_dir)
         .map_err(|why| unusable(work_dir)(io::Error::new(io::ErrorKind::InvalidData, why)))?;
     if !config.lifecycle.is_ephemeral {
@@ -440,19 +450,24 @@ async fn open_work_dir(config: &Config) -> Result<store::Store, StoreError> {
     Ok(store)
 }
 
-fn read_checkpoint(store: &store::Store) -> Result<checkpoint::Found, StoreError> {
-    let work_dir = store.folder();
+fn read_checkpoint(
+    store: &store::AgentWorkDir,
+) -> Result<checkpoint::RecoveredCheckpoint, WorkDirError> {
+    let work_dir = store.directory();
     let mut found = checkpoint::read(work_dir).map_err(unusable(work_dir))?;
     match store.agent_id() {
         Ok(agent) => found.checkpoint.or_agent(agent),
         Err(damage) => found.damage.push(damage.to_string()),
     }
-    report(&found, work_dir);
+    log_recovery(&found, work_dir);
     Ok(found)
 }
 
 /// Sends the sandboxes on disk to the core in the background. The result holds the store's lock.
-fn report_sandboxes(store: store::Store, inputs: mpsc::Sender<Input>) -> JoinHandle<store::Store> {
+fn report_sandboxes(
+    store: store::AgentWorkDir,
+    inputs: mpsc::Sender<AgentInput>,
+) -> JoinHandle<store::AgentWorkDir> {
     tokio::task::spawn_blocking(move || {
         for input in store.sandboxes() {
             if inputs.blocking_send(input).is_err() {
@@ -464,7 +479,7 @@ fn report_sandboxes(store: store::Store, inputs: mpsc::Sender<Input>) -> JoinHan
 }
 
 /// The agent's `host:port` in the Mesos APIs.
-fn endpoint(settings: &Settings) -> String {
+fn endpoint(settings: &AgentCoreSettings) -> String {
     let (host, port) = &settings.address;
     match settings.ip {
         Some(ip) => SocketAddr::new(ip, *port).to_string(),
@@ -473,8 +488,8 @@ fn endpoint(settings: &Settings) -> String {
 }
 
 /// Returns the listener and its address, which differs from `address` for port 0.
-async fn bind(address: SocketAddr) -> Result<(TcpListener, SocketAddr), StartError> {
-    let listen_error = |source| StartError::Listen { address, source };
+async fn bind(address: SocketAddr) -> Result<(TcpListener, SocketAddr), AgentStartError> {
+    let listen_error = |source| AgentStartError::Listen { address, source };
     let listener = listen(address).await.map_err(listen_error)?;
     let bound = listener.local_addr().map_err(listen_error)?;
     Ok((listener, bound))
@@ -483,9 +498,9 @@ async fn bind(address: SocketAddr) -> Result<(TcpListener, SocketAddr), StartErr
 /// Binds the port, retrying while a previous agent exits: after `kill -9` the kernel is slow to
 /// close the files of a large process.
 async fn listen(address: SocketAddr) -> io::Result<TcpListener> {
-    const LOOKS: u32 = 40;
+    const ATTEMPTS_MAX: u32 = 40;
     const PAUSE: Duration = Duration::from_millis(50);
-    for _ in 0..LOOKS {
+    for _ in 0..ATTEMPTS_MAX {
         match TcpListener::bind(address).await {
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
                 tokio::time::sleep(PAUSE).await;
@@ -498,7 +513,7 @@ async fn listen(address: SocketAddr) -> io::Result<TcpListener> {
 
 /// Logs the parts of the previous checkpoint that are lost. The master sends terminal updates for
 /// any lost tasks, because they are missing from the registration.
-fn report(found: &checkpoint::Found, work_dir: &Path) {
+fn log_recovery(found: &checkpoint::RecoveredCheckpoint, work_dir: &Path) {
     for what in &found.damage {
         tracing::error!(%what, "part of this agent's checkpoint is lost");
     }
@@ -509,13 +524,14 @@ fn report(found: &checkpoint::Found, work_dir: &Path) {
 }
 
 /// Reports disk usage to the core periodically.
-async fn watch_disk(work_dir: PathBuf, interval: Duration, inputs: mpsc::Sender<Input>) {
+async fn watch_disk(work_dir: PathBuf, interval: Duration, inputs: mpsc::Sender<AgentInput>) {
     loop {
-        let folder = work_dir.clone();
-        let used = tokio::task::spawn_blocking(move || detect::disk_used_permille(&folder)).await;
+        let directory = work_dir.clone();
+        let used =
+            tokio::task::spawn_blocking(move || detect::disk_used_permille(&directory)).await;
         if let Ok(Some(used_permille)) = used
             && inputs
-                .send(Input::DiskUsage { used_permille })
+                .send(AgentInput::DiskUsage { used_permille })
                 .await
                 .is_err()
         {

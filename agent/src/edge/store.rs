@@ -9,7 +9,7 @@ use allotment_types::{AgentId, ExecutorId, FrameworkId, IdError, lock_soon};
 use serde::{Deserialize, Serialize};
 
 use crate::clock;
-use crate::core::{ContainerId, Input, Owner, SandboxId};
+use crate::core::{AgentInput, ContainerId, SandboxId, SandboxOwner};
 
 const LOCK: &str = "agent.lock";
 const ID: &str = "meta/agent.json";
@@ -36,7 +36,7 @@ enum AgentIdFileCause {
 /// The identity that an agent keeps across restarts.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Remembered {
+struct PersistedAgentId {
     agent_id: String,
     /// The machine's boot id when the agent id was written.
     boot_id: String,
@@ -44,27 +44,27 @@ struct Remembered {
 
 /// The space needed at startup for a lock, a journal and a checkpoint, which is larger only with
 /// very many tasks.
-const START_ROOM: usize = 256 * 1024;
+const STARTUP_SPACE_BYTES: usize = 256 * 1024;
 
 /// The work directory, locked while this agent uses it.
 #[derive(Debug)]
-pub(super) struct Store {
+pub(super) struct AgentWorkDir {
     folder: PathBuf,
     _lock: File,
 }
 
 /// Why a work directory cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub enum StoreError {
+pub enum WorkDirError {
     /// A file system operation failed.
     #[error(
         "cannot use the work directory {}{}",
-        folder.display(),
+        directory.display(),
         if source.kind() == io::ErrorKind::InvalidData { "" } else { "; check that it is writable" }
     )]
-    Folder {
+    Directory {
         /// The work directory.
-        folder: PathBuf,
+        directory: PathBuf,
         /// The underlying error.
         #[source]
         source: io::Error,
@@ -73,11 +73,11 @@ pub enum StoreError {
     #[error(
         "the disk of the work directory {} is full; free space on it and start the agent again: \
          its tasks keep running meanwhile, and nothing is lost",
-        folder.display()
+        directory.display()
     )]
     Full {
         /// The work directory.
-        folder: PathBuf,
+        directory: PathBuf,
         /// The underlying error.
         #[source]
         source: io::Error,
@@ -86,59 +86,59 @@ pub enum StoreError {
     #[error(
         "the work directory {} contains {}, and --ephemeral would delete it; choose a new or \
          empty directory with --work-dir",
-        folder.display(),
+        directory.display(),
         entry.display()
     )]
     NotEmpty {
         /// The work directory.
-        folder: PathBuf,
+        directory: PathBuf,
         /// One of its entries.
         entry: PathBuf,
     },
     /// Another agent is using the directory.
     #[error(
         "another agent is using the work directory {}; stop it, or choose another directory",
-        folder.display()
+        directory.display()
     )]
     InUse {
         /// The work directory.
-        folder: PathBuf,
+        directory: PathBuf,
     },
 }
 
-impl Store {
+impl AgentWorkDir {
     /// Creates and locks the directory. Blocks while another agent that holds the lock is exiting.
-    pub(super) fn open(folder: &Path) -> Result<Self, StoreError> {
-        let unusable = |source| StoreError::Folder {
-            folder: folder.to_owned(),
+    pub(super) fn open(directory: &Path) -> Result<Self, WorkDirError> {
+        let unusable = |source| WorkDirError::Directory {
+            directory: directory.to_owned(),
             source,
         };
-        fs::create_dir_all(folder.join("meta/containers")).map_err(unusable)?;
+        fs::create_dir_all(directory.join("meta/containers")).map_err(unusable)?;
         // Tasks' secrets are persisted there.
-        fs::set_permissions(folder.join("meta"), fs::Permissions::from_mode(0o700))
+        fs::set_permissions(directory.join("meta"), fs::Permissions::from_mode(0o700))
             .map_err(unusable)?;
-        let folder = folder.canonicalize().map_err(unusable)?;
+        let directory = directory.canonicalize().map_err(unusable)?;
         let lock = File::options()
             .create(true)
             .append(true)
-            .open(folder.join(LOCK))
+            .open(directory.join(LOCK))
             .map_err(unusable)?;
         match lock_soon(&lock) {
-            Ok(()) => match probe_room(&folder) {
+            Ok(()) => match check_free_space(&directory) {
                 Ok(()) => Ok(Self {
-                    folder,
+                    folder: directory,
                     _lock: lock,
                 }),
-                Err(source) if is_full(&source) => Err(StoreError::Full { folder, source }),
+                Err(source) if is_full(&source) => Err(WorkDirError::Full { directory, source }),
                 Err(source) => Err(unusable(source)),
             },
-            Err(TryLockError::WouldBlock) => Err(StoreError::InUse { folder }),
+            Err(TryLockError::WouldBlock) => Err(WorkDirError::InUse { directory }),
             Err(TryLockError::Error(source)) => Err(unusable(source)),
         }
     }
 
     /// The directory, absolute and without links.
-    pub(super) fn folder(&self) -> &Path {
+    pub(super) fn directory(&self) -> &Path {
         &self.folder
     }
 
@@ -157,14 +157,14 @@ impl Store {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(unreadable(error.into())),
         };
-        let remembered: Remembered =
+        let persisted: PersistedAgentId =
             serde_json::from_slice(&text).map_err(|error| unreadable(error.into()))?;
-        let id = AgentId::parse(&remembered.agent_id).map_err(|e| unreadable(e.into()))?;
+        let id = AgentId::parse(&persisted.agent_id).map_err(|e| unreadable(e.into()))?;
         Ok(Some(id))
     }
 
     /// The sandboxes of earlier runs, to be scheduled for garbage collection.
-    pub(super) fn sandboxes(&self) -> Vec<Input> {
+    pub(super) fn sandboxes(&self) -> Vec<AgentInput> {
         let mut found = Vec::new();
         for agent in names(&self.folder.join("slaves")) {
             let Ok(agent) = AgentId::parse(&agent) else {
@@ -188,14 +188,14 @@ impl Store {
                         if let (Some(container), Ok(modified)) =
                             (ContainerId::parse(&container), modified)
                         {
-                            found.push(Input::SandboxFound {
+                            found.push(AgentInput::SandboxFound {
                                 sandbox: SandboxId {
                                     framework: framework.clone(),
-                                    owner: Owner::Executor(executor.clone()),
+                                    owner: SandboxOwner::Executor(executor.clone()),
                                     container,
                                 },
                                 agent: agent.clone(),
-                                modified: clock::of(modified),
+                                modified: clock::to_timestamp(modified),
                             });
                         }
                     }
@@ -208,9 +208,9 @@ impl Store {
 
 /// Checks for free space before anything else is written: a partial journal or checkpoint would
 /// look corrupt at the next start.
-fn probe_room(folder: &Path) -> io::Result<()> {
-    let probe = folder.join("meta/room");
-    let written = fs::write(&probe, vec![0; START_ROOM]);
+fn check_free_space(directory: &Path) -> io::Result<()> {
+    let probe = directory.join("meta/room");
+    let written = fs::write(&probe, vec![0; STARTUP_SPACE_BYTES]);
     let removed = match fs::remove_file(&probe) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
@@ -229,11 +229,11 @@ pub(super) fn is_full(error: &io::Error) -> bool {
 /// The name of the agent's cgroups, `allotment/<name>` in each hierarchy. It is short, and unique
 /// among the directories that currently exist on this machine.
 pub fn cgroup_name(work_dir: &Path) -> String {
-    let folder = work_dir
+    let directory = work_dir
         .canonicalize()
         .unwrap_or_else(|_| work_dir.to_owned());
-    let (device, inode) = fs::metadata(&folder).map_or((0, 0), |m| (m.dev(), m.ino()));
-    let text = format!("{device}:{inode}:{}", folder.display());
+    let (device, inode) = fs::metadata(&directory).map_or((0, 0), |m| (m.dev(), m.ino()));
+    let text = format!("{device}:{inode}:{}", directory.display());
     // FNV-1a: stable between builds, unlike the standard hasher.
     let hash = text.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
@@ -242,30 +242,30 @@ pub fn cgroup_name(work_dir: &Path) -> String {
 }
 
 /// Makes the agent's id durable.
-pub(super) fn remember(folder: &Path, agent: &AgentId, boot_id: &str) -> io::Result<()> {
-    let remembered = Remembered {
+pub(super) fn write_agent_id(directory: &Path, agent: &AgentId, boot_id: &str) -> io::Result<()> {
+    let persisted = PersistedAgentId {
         agent_id: agent.to_string(),
         boot_id: boot_id.to_owned(),
     };
-    let file = folder.join(ID);
+    let file = directory.join(ID);
     let fresh = file.with_extension("new");
     let mut written = File::create(&fresh)?;
-    written.write_all(&serde_json::to_vec(&remembered)?)?;
+    written.write_all(&serde_json::to_vec(&persisted)?)?;
     written.sync_all()?;
     fs::rename(&fresh, &file)?;
-    File::open(folder.join("meta"))?.sync_all()
+    File::open(directory.join("meta"))?.sync_all()
 }
 
 /// Deletes the agent's id, durably.
-pub(super) fn forget(folder: &Path) -> io::Result<()> {
-    match fs::remove_file(folder.join(ID)) {
+pub(super) fn delete_agent_id(directory: &Path) -> io::Result<()> {
+    match fs::remove_file(directory.join(ID)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => File::open(folder.join("meta"))?.sync_all(),
+        _ => File::open(directory.join("meta"))?.sync_all(),
     }
 }
 
-fn names(folder: &Path) -> Vec<String> {
-    let Ok(entries) = fs::read_dir(folder) else {
+fn names(directory: &Path) -> Vec<String> {
+    let Ok(entries) = fs::read_dir(directory) else {
         return Vec::new();
     };
     entries
@@ -279,31 +279,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_in_use_is_refused_and_free_again_afterwards() {
-        let folder = tempfile::tempdir().unwrap();
-        let first = Store::open(folder.path()).unwrap();
-        let error = Store::open(folder.path()).unwrap_err().to_string();
+    fn a_directory_in_use_is_rejected_until_released() {
+        let directory = tempfile::tempdir().unwrap();
+        let first = AgentWorkDir::open(directory.path()).unwrap();
+        let error = AgentWorkDir::open(directory.path())
+            .unwrap_err()
+            .to_string();
         assert!(error.contains("another agent is using"), "{error}");
         drop(first);
-        Store::open(folder.path()).unwrap();
+        AgentWorkDir::open(directory.path()).unwrap();
     }
 
     #[test]
-    fn a_start_leaves_no_trace_of_its_look_for_room() {
-        let folder = tempfile::tempdir().unwrap();
-        let store = Store::open(folder.path()).unwrap();
-        assert!(!store.folder().join("meta/room").exists());
+    fn the_free_space_check_leaves_no_file() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = AgentWorkDir::open(directory.path()).unwrap();
+        assert!(!store.directory().join("meta/room").exists());
     }
 
     #[test]
-    fn the_id_survives_and_a_damaged_one_is_named() {
-        let folder = tempfile::tempdir().unwrap();
-        let store = Store::open(folder.path()).unwrap();
+    fn the_id_persists_and_a_corrupt_one_is_reported() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = AgentWorkDir::open(directory.path()).unwrap();
         assert_eq!(store.agent_id().unwrap(), None);
         let id = AgentId::parse("m-S7").unwrap();
-        remember(store.folder(), &id, "boot").unwrap();
+        write_agent_id(store.directory(), &id, "boot").unwrap();
         assert_eq!(store.agent_id().unwrap(), Some(id));
-        fs::write(folder.path().join(ID), "{}").unwrap();
+        fs::write(directory.path().join(ID), "{}").unwrap();
         let error = store.agent_id().unwrap_err().to_string();
         assert!(error.contains("agent.json"), "{error}");
     }

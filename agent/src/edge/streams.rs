@@ -8,7 +8,7 @@ use axum::response::Response;
 use http_body_util::BodyExt as _;
 use tokio::sync::{mpsc, watch};
 
-use crate::core::Input;
+use crate::core::AgentInput;
 
 /// Monitoring requests, which never stop, are not among these.
 const PATHS: [&str; 6] = [
@@ -22,16 +22,16 @@ const PATHS: [&str; 6] = [
 
 /// Clones share the count.
 #[derive(Debug, Clone)]
-pub(super) struct Streams(watch::Sender<usize>);
+pub(super) struct OpenStreamCounter(watch::Sender<usize>);
 
-impl Streams {
+impl OpenStreamCounter {
     /// Reports changes of the count to `inputs`, until the last clone is dropped.
-    pub(super) fn report_to(inputs: mpsc::Sender<Input>) -> Self {
+    pub(super) fn report_to(inputs: mpsc::Sender<AgentInput>) -> Self {
         let (count, mut changes) = watch::channel(0);
         tokio::spawn(async move {
             while changes.changed().await.is_ok() {
                 let n_open = *changes.borrow_and_update();
-                if inputs.send(Input::Streams { n_open }).await.is_err() {
+                if inputs.send(AgentInput::Streams { n_open }).await.is_err() {
                     return;
                 }
             }
@@ -40,9 +40,9 @@ impl Streams {
     }
 }
 
-struct Open(Streams);
+struct OpenStreamGuard(OpenStreamCounter);
 
-impl Drop for Open {
+impl Drop for OpenStreamGuard {
     fn drop(&mut self) {
         self.0.0.send_modify(|n| *n -= 1);
     }
@@ -50,7 +50,7 @@ impl Drop for Open {
 
 /// Counts a response until its body is sent. Rejected requests cannot keep the agent alive.
 pub(super) async fn count(
-    State(streams): State<Streams>,
+    State(streams): State<OpenStreamCounter>,
     request: Request,
     next: Next,
 ) -> Response {
@@ -65,7 +65,7 @@ pub(super) async fn count(
         return response;
     }
     streams.0.send_modify(|n| *n += 1);
-    let open = Open(streams);
+    let open = OpenStreamGuard(streams);
     response.map(|body| {
         Body::new(body.map_err(move |error| {
             let _held_by_the_body = &open;

@@ -12,11 +12,11 @@ use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot};
 
 use super::files::ids;
-use super::query::Query;
+use super::query::AgentQuery;
 use crate::clock;
 use crate::containerizer::usage_below;
 
-pub(super) fn router(queries: mpsc::Sender<Query>) -> Router {
+pub(super) fn router(queries: mpsc::Sender<AgentQuery>) -> Router {
     let routes = Router::new()
         .route("/usage/{framework}/{task}", get(usage))
         .route("/usage/{framework}/{task}/history", get(history));
@@ -24,14 +24,14 @@ pub(super) fn router(queries: mpsc::Sender<Query>) -> Router {
 }
 
 async fn usage(
-    State(queries): State<mpsc::Sender<Query>>,
-    Extension(door): Extension<AuthContext>,
+    State(queries): State<mpsc::Sender<AgentQuery>>,
+    Extension(auth): Extension<AuthContext>,
     Path((framework, task)): Path<(String, String)>,
 ) -> Result<Json<Value>, (StatusCode, String)> {
-    let (framework, task) = authorize(&door, &framework, &task).await?;
+    let (framework, task) = authorize(&auth, &framework, &task).await?;
     let (reply, answer) = oneshot::channel();
     let _ = queries
-        .send(Query::Init {
+        .send(AgentQuery::Init {
             framework,
             task: task.clone(),
             reply,
@@ -42,7 +42,8 @@ async fn usage(
         (StatusCode::NOT_FOUND, why)
     })?;
     let usage = tokio::task::spawn_blocking(move || usage_below(init)).await;
-    let usage = usage.map_err(|died| (StatusCode::INTERNAL_SERVER_ERROR, died.to_string()))?;
+    let usage =
+        usage.map_err(|join_error| (StatusCode::INTERNAL_SERVER_ERROR, join_error.to_string()))?;
     Ok(Json(json!({
         "time": clock::now().as_secs_f64(),
         "cpu_seconds": usage.cpu_seconds,
@@ -52,14 +53,14 @@ async fn usage(
 }
 
 async fn history(
-    State(queries): State<mpsc::Sender<Query>>,
-    Extension(door): Extension<AuthContext>,
+    State(queries): State<mpsc::Sender<AgentQuery>>,
+    Extension(auth): Extension<AuthContext>,
     Path((framework, task)): Path<(String, String)>,
 ) -> Result<Json<Value>, (StatusCode, String)> {
-    let (framework, task) = authorize(&door, &framework, &task).await?;
+    let (framework, task) = authorize(&auth, &framework, &task).await?;
     let (reply, answer) = oneshot::channel();
     let _ = queries
-        .send(Query::UsageHistory {
+        .send(AgentQuery::UsageHistory {
             framework,
             task,
             reply,
@@ -77,13 +78,13 @@ async fn history(
 }
 
 async fn authorize(
-    door: &AuthContext,
+    auth: &AuthContext,
     framework: &str,
     task: &str,
 ) -> Result<(FrameworkId, TaskId), (StatusCode, String)> {
     let as_http = |code| move |status: tonic::Status| (code, status.message().to_owned());
     let (framework, task) = ids(framework, task).map_err(as_http(StatusCode::BAD_REQUEST))?;
-    let may = door.may(Right::View, framework.as_str(), task.as_str());
+    let may = auth.may(Right::View, framework.as_str(), task.as_str());
     may.await.map_err(|status| match status.code() {
         tonic::Code::Unauthenticated => as_http(StatusCode::UNAUTHORIZED)(status),
         _ => as_http(StatusCode::FORBIDDEN)(status),

@@ -15,14 +15,14 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::guard::door;
-use super::query::Query;
+use super::guard::auth_context;
+use super::query::AgentQuery;
 use crate::containerizer::supervisor::named_volumes;
 use crate::containerizer::supervisor::sandbox::destroy_volume;
 use crate::containerizer::supervisor::volume_seal::{self, LockedVolume, SealError};
 use crate::containerizer::supervisor::volume_transfer::{ImportError, used_bytes};
 use crate::core::volume_holders::{VolumeHolders, VolumeKey};
-use crate::core::volumes::folder;
+use crate::core::volumes::volume_directory;
 
 const CHUNK_LEN: usize = 256 << 10;
 /// An export waits when its reader is this many chunks behind.
@@ -31,7 +31,7 @@ const CHUNKS_QUEUED: usize = 4;
 #[derive(Debug)]
 pub(super) struct VolumeService {
     pub(super) work_dir: PathBuf,
-    pub(super) queries: mpsc::Sender<Query>,
+    pub(super) queries: mpsc::Sender<AgentQuery>,
 }
 
 impl From<SealError> for Status {
@@ -44,13 +44,13 @@ async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Status> + Send + 'static,
 ) -> Result<T, Status> {
     let done = tokio::task::spawn_blocking(work).await;
-    done.map_err(|died| Status::internal(died.to_string()))?
+    done.map_err(|join_error| Status::internal(join_error.to_string()))?
 }
 
 /// The key and the directory of a persistent or named volume.
 fn locate(work_dir: &Path, volume: &VolumeRef) -> Option<(VolumeKey, PathBuf)> {
     if let Some((lot, persistent)) = volume.resources().volumes().next() {
-        let relative = folder(lot, persistent);
+        let relative = volume_directory(lot, persistent);
         let directory = work_dir.join(&relative);
         return Some((VolumeKey::Persistent(relative), directory));
     }
@@ -68,7 +68,7 @@ fn not_found(volume: &VolumeRef) -> Status {
 impl VolumeService {
     async fn holders(&self) -> Result<VolumeHolders, Status> {
         let (reply, answer) = oneshot::channel();
-        let _stopping = self.queries.send(Query::Volumes(reply)).await;
+        let _stopping = self.queries.send(AgentQuery::Volumes(reply)).await;
         (answer.await).map_err(|_| Status::unavailable("the agent is stopping"))
     }
 
@@ -130,7 +130,7 @@ impl Volumes for VolumeService {
         &self,
         request: Request<ListVolumesRequest>,
     ) -> Result<Response<ListVolumesResponse>, Status> {
-        let caller = door(&request)?.caller().await?;
+        let caller = auth_context(&request)?.caller().await?;
         let (holders, work_dir) = (self.holders().await?, self.work_dir.clone());
         blocking(move || {
             let (mut volumes, mut response) = (Vec::new(), ListVolumesResponse::default());
@@ -171,7 +171,7 @@ impl Volumes for VolumeService {
         &self,
         request: Request<VolumeRef>,
     ) -> Result<Response<Self::ExportStream>, Status> {
-        door(&request)?.about(format!("volume {}", request.get_ref().id()));
+        auth_context(&request)?.about(format!("volume {}", request.get_ref().id()));
         let locked = self.lock_existing(request.get_ref()).await?;
         locked.require_complete()?;
         let (chunks, stream) = mpsc::channel(CHUNKS_QUEUED);
@@ -194,10 +194,10 @@ impl Volumes for VolumeService {
         &self,
         request: Request<Streaming<ImportVolumeRequest>>,
     ) -> Result<Response<VolumeChanged>, Status> {
-        let (door, mut stream) = (door(&request)?, request.into_inner());
+        let (auth, mut stream) = (auth_context(&request)?, request.into_inner());
         let first = stream.message().await?.unwrap_or_default();
         let (replace, volume) = (first.replace(), first.volume.unwrap_or_default());
-        door.about(format!("volume {}", volume.id()));
+        auth.about(format!("volume {}", volume.id()));
         let locked = match volume.persistent {
             Some(_) => self.lock_existing(&volume).await?,
             None => self.lock(&volume).await?.0,
@@ -220,7 +220,7 @@ impl Volumes for VolumeService {
         request: Request<SealVolumeRequest>,
     ) -> Result<Response<VolumeChanged>, Status> {
         let (volume, seal) = (&request.get_ref().volume, request.get_ref().seal());
-        door(&request)?.about(format!("volume {}", volume.id()));
+        auth_context(&request)?.about(format!("volume {}", volume.id()));
         let (locked, exists) = self.lock(volume).await?;
         blocking(move || {
             match seal {
@@ -240,7 +240,7 @@ impl Volumes for VolumeService {
 
     async fn remove(&self, request: Request<VolumeRef>) -> Result<Response<VolumeChanged>, Status> {
         let volume = VolumeRef::of_named(request.get_ref().named().to_owned());
-        door(&request)?.about(format!("volume {}", volume.id()));
+        auth_context(&request)?.about(format!("volume {}", volume.id()));
         let (locked, _) = self.lock(&volume).await?;
         blocking(move || {
             destroy_volume(&locked.work_dir, &locked.directory.to_string_lossy())?;

@@ -12,26 +12,26 @@ use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::OnceCell;
 
 /// The file's user and URI. Users do not share entries, because their read permissions differ.
-pub(super) type Key = (Option<u32>, String);
+pub(super) type FetchCacheKey = (Option<u32>, String);
 
 #[derive(Debug)]
-struct Entry {
+struct FetchCacheEntry {
     number: u64,
     /// The file's size, once it is complete. The first holder fetches the file, and all others wait
     /// on this cell.
     size: Arc<OnceCell<u64>>,
     n_holders: usize,
     /// The logical time of the last use.
-    used: u64,
+    last_used: u64,
 }
 
 #[derive(Debug, Default)]
-struct Index {
-    entries: BTreeMap<Key, Entry>,
+struct FetchCacheIndex {
+    entries: BTreeMap<FetchCacheKey, FetchCacheEntry>,
     clock: u64,
 }
 
-impl Index {
+impl FetchCacheIndex {
     fn tick(&mut self) -> u64 {
         self.clock += 1;
         self.clock
@@ -39,68 +39,68 @@ impl Index {
 
     /// Evicts entries until the rest fits, and returns their file numbers. Files in use are kept.
     fn evict(&mut self, size_max: u64) -> Vec<u64> {
-        let size = |entry: &Entry| entry.size.get().copied().unwrap_or(0);
+        let size = |entry: &FetchCacheEntry| entry.size.get().copied().unwrap_or(0);
         let mut total: u64 = self.entries.values().map(size).sum();
-        let mut gone = Vec::new();
+        let mut evicted = Vec::new();
         // Incomplete files are evicted immediately.
-        let half: Vec<Key> = self
+        let incomplete: Vec<FetchCacheKey> = self
             .entries
             .iter()
             .filter(|(_, entry)| entry.n_holders == 0 && entry.size.get().is_none())
             .map(|(key, _)| key.clone())
             .collect();
-        for key in half {
-            gone.extend(self.entries.remove(&key).map(|entry| entry.number));
+        for key in incomplete {
+            evicted.extend(self.entries.remove(&key).map(|entry| entry.number));
         }
         while total > size_max {
             let oldest = self
                 .entries
                 .iter()
                 .filter(|(_, entry)| entry.n_holders == 0)
-                .min_by_key(|(_, entry)| entry.used)
+                .min_by_key(|(_, entry)| entry.last_used)
                 .map(|(key, _)| key.clone());
             let Some(entry) = oldest.and_then(|key| self.entries.remove(&key)) else {
                 break;
             };
             total = total.saturating_sub(size(&entry));
-            gone.push(entry.number);
+            evicted.push(entry.number);
         }
-        gone
+        evicted
     }
 }
 
 /// The cache of one agent.
 #[derive(Debug)]
-pub(super) struct Cache {
-    folder: PathBuf,
+pub(super) struct FetchCache {
+    directory: PathBuf,
     size_max: u64,
-    index: Mutex<Index>,
+    index: Mutex<FetchCacheIndex>,
 }
 
 /// A handle to a cached file, which is not evicted while the handle exists.
 #[derive(Debug)]
-pub(super) struct Held {
-    cache: Arc<Cache>,
-    key: Key,
+pub(super) struct PinnedCacheFile {
+    cache: Arc<FetchCache>,
+    key: FetchCacheKey,
     pub(super) path: PathBuf,
     pub(super) size: Arc<OnceCell<u64>>,
 }
 
-impl Cache {
+impl FetchCache {
     /// An empty cache of at most `size_max` bytes, excluding the files in use.
     ///
     /// # Errors
     /// The directory could not be emptied or created.
-    pub(super) fn new(folder: &Path, size_max: u64) -> io::Result<Self> {
-        match fs::remove_dir_all(folder) {
+    pub(super) fn new(directory: &Path, size_max: u64) -> io::Result<Self> {
+        match fs::remove_dir_all(directory) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
-        fs::create_dir_all(folder)?;
-        let only_ours = std::os::unix::fs::PermissionsExt::from_mode(0o700);
-        fs::set_permissions(folder, only_ours)?;
+        fs::create_dir_all(directory)?;
+        let owner_only = std::os::unix::fs::PermissionsExt::from_mode(0o700);
+        fs::set_permissions(directory, owner_only)?;
         Ok(Self {
-            folder: folder.to_owned(),
+            directory: directory.to_owned(),
             size_max,
             index: Mutex::default(),
         })
@@ -114,42 +114,45 @@ impl Cache {
     }
 
     /// Pins the entry for `key`, whether or not its file exists yet.
-    pub(super) fn hold(self: &Arc<Self>, key: Key) -> Held {
+    pub(super) fn pin(self: &Arc<Self>, key: FetchCacheKey) -> PinnedCacheFile {
         let mut index = self.lock();
-        let used = index.tick();
-        let entry = index.entries.entry(key.clone()).or_insert_with(|| Entry {
-            number: used,
-            size: Arc::default(),
-            n_holders: 0,
-            used,
-        });
+        let last_used = index.tick();
+        let entry = index
+            .entries
+            .entry(key.clone())
+            .or_insert_with(|| FetchCacheEntry {
+                number: last_used,
+                size: Arc::default(),
+                n_holders: 0,
+                last_used,
+            });
         entry.n_holders += 1;
-        entry.used = used;
-        Held {
-            path: self.folder.join(entry.number.to_string()),
+        entry.last_used = last_used;
+        PinnedCacheFile {
+            path: self.directory.join(entry.number.to_string()),
             size: Arc::clone(&entry.size),
             cache: Arc::clone(self),
             key,
         }
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, Index> {
+    fn lock(&self) -> std::sync::MutexGuard<'_, FetchCacheIndex> {
         // Nothing panics while the lock is held, and the index would be consistent even then.
         self.index.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Drop for Held {
+impl Drop for PinnedCacheFile {
     fn drop(&mut self) {
-        let gone = {
+        let evicted = {
             let mut index = self.cache.lock();
             if let Some(entry) = index.entries.get_mut(&self.key) {
                 entry.n_holders = entry.n_holders.saturating_sub(1);
             }
             index.evict(self.cache.size_max)
         };
-        for number in gone {
-            let _ = fs::remove_file(self.cache.folder.join(number.to_string()));
+        for number in evicted {
+            let _ = fs::remove_file(self.cache.directory.join(number.to_string()));
         }
     }
 }
@@ -158,12 +161,12 @@ impl Drop for Held {
 mod tests {
     use super::*;
 
-    fn key(uri: &str) -> Key {
+    fn key(uri: &str) -> FetchCacheKey {
         (None, uri.to_owned())
     }
 
-    fn bring(cache: &Arc<Cache>, uri: &str, len: usize) -> Held {
-        let held = cache.hold(key(uri));
+    fn fetch(cache: &Arc<FetchCache>, uri: &str, len: usize) -> PinnedCacheFile {
+        let held = cache.pin(key(uri));
         if held.size.get().is_none() {
             fs::write(&held.path, vec![0; len]).unwrap();
             held.size.set(len as u64).unwrap();
@@ -171,39 +174,39 @@ mod tests {
         held
     }
 
-    fn files(folder: &Path) -> usize {
-        fs::read_dir(folder).unwrap().count()
+    fn files(directory: &Path) -> usize {
+        fs::read_dir(directory).unwrap().count()
     }
 
     #[test]
-    fn the_longest_unused_goes_first_and_what_is_in_use_stays() {
-        let folder = tempfile::tempdir().unwrap();
-        let cache = Arc::new(Cache::new(folder.path(), 10).unwrap());
-        drop(bring(&cache, "a", 4));
-        drop(bring(&cache, "b", 4));
+    fn evicts_least_recently_used_and_keeps_files_in_use() {
+        let directory = tempfile::tempdir().unwrap();
+        let cache = Arc::new(FetchCache::new(directory.path(), 10).unwrap());
+        drop(fetch(&cache, "a", 4));
+        drop(fetch(&cache, "b", 4));
         // After this use, `b` is the least recently used.
-        drop(bring(&cache, "a", 4));
-        let held = bring(&cache, "c", 4);
-        drop(bring(&cache, "d", 1));
-        assert!(cache.hold(key("b")).size.get().is_none());
-        assert!(cache.hold(key("a")).size.get().is_some());
-        let big = bring(&cache, "big", 100);
+        drop(fetch(&cache, "a", 4));
+        let held = fetch(&cache, "c", 4);
+        drop(fetch(&cache, "d", 1));
+        assert!(cache.pin(key("b")).size.get().is_none());
+        assert!(cache.pin(key("a")).size.get().is_some());
+        let big = fetch(&cache, "big", 100);
         drop(big);
-        assert!(cache.hold(key("c")).size.get().is_some());
+        assert!(cache.pin(key("c")).size.get().is_some());
         drop(held);
-        assert!(files(folder.path()) <= 3);
+        assert!(files(directory.path()) <= 3);
     }
 
     #[test]
-    fn what_never_became_whole_leaves_nothing() {
-        let folder = tempfile::tempdir().unwrap();
-        let cache = Arc::new(Cache::new(folder.path(), 10).unwrap());
-        let half = cache.hold(key("a"));
-        fs::write(&half.path, "half").unwrap();
-        drop(half);
-        assert_eq!(files(folder.path()), 0);
+    fn an_incomplete_file_is_removed() {
+        let directory = tempfile::tempdir().unwrap();
+        let cache = Arc::new(FetchCache::new(directory.path(), 10).unwrap());
+        let incomplete = cache.pin(key("a"));
+        fs::write(&incomplete.path, "half").unwrap();
+        drop(incomplete);
+        assert_eq!(files(directory.path()), 0);
         // Each user has a separate file.
-        let other = cache.hold((Some(7), "a".to_owned()));
-        assert_ne!(other.path, cache.hold(key("a")).path);
+        let other = cache.pin((Some(7), "a".to_owned()));
+        assert_ne!(other.path, cache.pin(key("a")).path);
     }
 }

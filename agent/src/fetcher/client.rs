@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 use std::time::SystemTime;
 
-use allotment_images::Web;
+use allotment_images::DownloadClient;
 use allotment_images::web::WebTransportError;
 use allotment_security::Credentials;
 use bytes::Bytes;
@@ -29,17 +29,17 @@ use super::{FetcherSettings, Proxies, trust};
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-type Pool = Client<HttpsConnector<Connector>, Full<Bytes>>;
+type FetchConnectionPool = Client<HttpsConnector<ProxyConnector>, Full<Bytes>>;
 
 /// The pool and the CA file's modification time. The pool is created at first use, and again when
 /// that file changes, as the agent's credentials do in a CA rotation.
-type Cached = Mutex<Option<(Option<SystemTime>, Pool)>>;
+type CachedConnectionPool = Mutex<Option<(Option<SystemTime>, FetchConnectionPool)>>;
 
 /// An HTTP client with these settings' proxies and certificate authorities.
-pub(crate) fn web(settings: FetcherSettings, cluster: Credentials) -> Web {
+pub(crate) fn web(settings: FetcherSettings, cluster: Credentials) -> DownloadClient {
     let proxies = Arc::new(settings.proxies.unwrap_or_else(Proxies::from_environment));
-    let cached = Cached::default();
-    Web::new(move |mut request| {
+    let cached = CachedConnectionPool::default();
+    DownloadClient::new(move |mut request| {
         let pool = pool(&cached, settings.authorities.as_deref(), &cluster, &proxies);
         let proxy = proxies.for_uri(request.uri());
         Box::pin(async move {
@@ -61,11 +61,11 @@ pub(crate) fn web(settings: FetcherSettings, cluster: Credentials) -> Web {
 }
 
 fn pool(
-    cached: &Cached,
+    cached: &CachedConnectionPool,
     authorities: Option<&std::path::Path>,
     cluster: &Credentials,
     proxies: &Arc<Proxies>,
-) -> Result<Pool, FetchTlsError> {
+) -> Result<FetchConnectionPool, FetchTlsError> {
     let modified = authorities.and_then(|file| file.metadata().ok()?.modified().ok());
     let mut cached = cached.lock().unwrap_or_else(PoisonError::into_inner);
     if let Some((_, pool)) = cached.as_ref().filter(|(at, _)| *at == modified) {
@@ -75,7 +75,7 @@ fn pool(
         .with_tls_config(trust::config(authorities, cluster)?)
         .https_or_http()
         .enable_http1()
-        .wrap_connector(Connector(Arc::clone(proxies)));
+        .wrap_connector(ProxyConnector(Arc::clone(proxies)));
     let pool = Client::builder(TokioExecutor::new()).build(connector);
     *cached = Some((modified, pool.clone()));
     Ok(pool)
@@ -123,10 +123,10 @@ enum FetchConnectError {
 
 /// Opens a TCP connection to a server, to its proxy, or through a tunnel.
 #[derive(Clone)]
-struct Connector(Arc<Proxies>);
+struct ProxyConnector(Arc<Proxies>);
 
-impl Service<Uri> for Connector {
-    type Response = TokioIo<Stream>;
+impl Service<Uri> for ProxyConnector {
+    type Response = TokioIo<ProxyAwareStream>;
     type Error = FetchConnectError;
     type Future = BoxFuture<'static, Result<Self::Response, Self::Error>>;
 
@@ -174,24 +174,24 @@ impl Service<Uri> for Connector {
                 }
             };
             let tcp = tcp?.into_inner();
-            Ok(TokioIo::new(Stream { tcp, is_proxied }))
+            Ok(TokioIo::new(ProxyAwareStream { tcp, is_proxied }))
         })
     }
 }
 
 /// A TCP connection that tells hyper whether requests on it need an absolute URL.
-struct Stream {
+struct ProxyAwareStream {
     tcp: TcpStream,
     is_proxied: bool,
 }
 
-impl Connection for Stream {
+impl Connection for ProxyAwareStream {
     fn connected(&self) -> Connected {
         Connected::new().proxy(self.is_proxied)
     }
 }
 
-impl AsyncRead for Stream {
+impl AsyncRead for ProxyAwareStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -201,7 +201,7 @@ impl AsyncRead for Stream {
     }
 }
 
-impl AsyncWrite for Stream {
+impl AsyncWrite for ProxyAwareStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,

@@ -3,13 +3,13 @@
 use std::io::Write;
 use std::time::Duration;
 
-use allotment_images::Web;
-use allotment_images::web::Body;
+use allotment_images::DownloadClient;
+use allotment_images::web::HttpResponseBody;
 use http::HeaderMap;
 use http_body_util::BodyExt;
 
 use super::error::{FetchFileError, FetchWriteError};
-use super::place::Partial;
+use super::place::PartialFetchFile;
 
 /// Whether a URI is downloaded rather than copied.
 pub(super) fn is_http(uri: &str) -> bool {
@@ -23,9 +23,9 @@ pub(super) fn is_http(uri: &str) -> bool {
 /// # Errors
 /// The reason as a clause, with the number of bytes received if the transfer stopped midway.
 pub(super) async fn download(
-    web: &Web,
+    web: &DownloadClient,
     uri: &str,
-    mut partial: Partial,
+    mut partial: PartialFetchFile,
     mode: u32,
     size_max: u64,
     stall_timeout: Duration,
@@ -42,8 +42,8 @@ pub(super) async fn download(
 
 /// Streams a body to disk and returns its length.
 async fn receive(
-    mut body: Body,
-    partial: &mut Partial,
+    mut body: HttpResponseBody,
+    partial: &mut PartialFetchFile,
     size_max: u64,
     stall_timeout: Duration,
 ) -> Result<u64, FetchFileError> {

@@ -11,7 +11,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Component, Path, PathBuf};
 
-use allotment_images::packing::{Packing, unpacked};
+use allotment_images::packing::{ArchiveCompression, unpacked};
 use nix::errno::Errno;
 use nix::fcntl::{AT_FDCWD, AtFlags, OFlag, OpenHow, ResolveFlag, openat2};
 use nix::sys::stat::{Mode, mkdirat};
@@ -26,33 +26,33 @@ const SET_ID_BITS: u32 = 0o6000;
 
 /// An archive's format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
-    Tar(Packing),
+pub(super) enum ArchiveFormat {
+    Tar(ArchiveCompression),
     Zip,
     /// A single compressed file.
-    One(Packing),
+    SingleFile(ArchiveCompression),
 }
 
-const ENDINGS: [(&str, Kind); 11] = [
-    (".tar", Kind::Tar(Packing::Plain)),
-    (".tar.gz", Kind::Tar(Packing::Gzip)),
-    (".tgz", Kind::Tar(Packing::Gzip)),
-    (".tar.bz2", Kind::Tar(Packing::Bzip2)),
-    (".tbz2", Kind::Tar(Packing::Bzip2)),
-    (".tar.xz", Kind::Tar(Packing::Xz)),
-    (".txz", Kind::Tar(Packing::Xz)),
-    (".tar.zst", Kind::Tar(Packing::Zstd)),
-    (".tzst", Kind::Tar(Packing::Zstd)),
-    (".zip", Kind::Zip),
-    (".gz", Kind::One(Packing::Gzip)),
+const SUFFIXES: [(&str, ArchiveFormat); 11] = [
+    (".tar", ArchiveFormat::Tar(ArchiveCompression::Plain)),
+    (".tar.gz", ArchiveFormat::Tar(ArchiveCompression::Gzip)),
+    (".tgz", ArchiveFormat::Tar(ArchiveCompression::Gzip)),
+    (".tar.bz2", ArchiveFormat::Tar(ArchiveCompression::Bzip2)),
+    (".tbz2", ArchiveFormat::Tar(ArchiveCompression::Bzip2)),
+    (".tar.xz", ArchiveFormat::Tar(ArchiveCompression::Xz)),
+    (".txz", ArchiveFormat::Tar(ArchiveCompression::Xz)),
+    (".tar.zst", ArchiveFormat::Tar(ArchiveCompression::Zstd)),
+    (".tzst", ArchiveFormat::Tar(ArchiveCompression::Zstd)),
+    (".zip", ArchiveFormat::Zip),
+    (".gz", ArchiveFormat::SingleFile(ArchiveCompression::Gzip)),
 ];
 
-impl Kind {
+impl ArchiveFormat {
     /// The format by file name suffix, or `None` if the file is not an archive. A `.jar` is not
     /// extracted.
     pub(super) fn of(name: &str) -> Option<Self> {
         let name = name.to_ascii_lowercase();
-        ENDINGS
+        SUFFIXES
             .iter()
             .find(|(ending, _)| name.ends_with(ending))
             .map(|(_, kind)| *kind)
@@ -61,40 +61,40 @@ impl Kind {
 
 /// Limits on the extracted size.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Limits {
+pub(super) struct ExtractionLimits {
     /// The maximum total size in bytes.
     pub(super) size_max: u64,
     /// The number of bytes allowed regardless of the archive's size.
-    pub(super) free: u64,
-    /// The maximum ratio of extracted size to archive size, beyond `free`.
+    pub(super) ratio_exempt_bytes: u64,
+    /// The maximum ratio of extracted size to archive size, beyond `ratio_exempt_bytes`.
     pub(super) ratio: u64,
 }
 
-impl Limits {
+impl ExtractionLimits {
     /// Text compresses about 10:1, and hardly any real data 100:1 beyond the first GiB.
     pub(super) const fn of(size_max: u64) -> Self {
         Self {
             size_max,
-            free: 1 << 30,
+            ratio_exempt_bytes: 1 << 30,
             ratio: 100,
         }
     }
 }
 
 #[derive(Debug)]
-struct Budget {
-    limits: Limits,
+struct ExtractionBudget {
+    limits: ExtractionLimits,
     archive_len: u64,
     written: u64,
     n_entries: u64,
 }
 
-impl Budget {
+impl ExtractionBudget {
     fn spend(&mut self, n: u64) -> Result<(), FetchFileError> {
         self.written = self.written.saturating_add(n);
-        let Limits {
+        let ExtractionLimits {
             size_max,
-            free,
+            ratio_exempt_bytes,
             ratio,
         } = self.limits;
         if self.written > size_max {
@@ -103,7 +103,9 @@ impl Budget {
                 size_max,
             });
         }
-        if self.written > free && self.written > self.archive_len.saturating_mul(ratio) {
+        if self.written > ratio_exempt_bytes
+            && self.written > self.archive_len.saturating_mul(ratio)
+        {
             return Err(FetchFileError::DecompressionBomb {
                 archive_len: self.archive_len,
                 written: self.written,
@@ -127,20 +129,20 @@ impl Budget {
 /// A clause that names the entry. Earlier entries stay in the sandbox, and the task does not start.
 pub(super) fn extract(
     archive: File,
-    kind: Kind,
+    kind: ArchiveFormat,
     name: &str,
-    folder: &Path,
-    limits: Limits,
+    directory: &Path,
+    limits: ExtractionLimits,
 ) -> Result<(), FetchFileError> {
     let metadata = archive.metadata().map_err(FetchFileError::Read)?;
     let archive_len = metadata.len();
     let how = OpenHow::new().flags(OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC);
     let root =
-        openat2(AT_FDCWD, folder, how).map_err(|errno| FetchFileError::OpenSandbox { errno })?;
-    let mut unpacker = Unpacker {
+        openat2(AT_FDCWD, directory, how).map_err(|errno| FetchFileError::OpenSandbox { errno })?;
+    let mut unpacker = ArchiveExtractor {
         root,
-        sandbox: folder.to_owned(),
-        budget: Budget {
+        sandbox: directory.to_owned(),
+        budget: ExtractionBudget {
             limits,
             archive_len,
             written: 0,
@@ -148,9 +150,9 @@ pub(super) fn extract(
         },
     };
     match kind {
-        Kind::Tar(packing) => unpacker.tar(unpacked(archive, packing)),
-        Kind::Zip => unpacker.zip(archive),
-        Kind::One(packing) => {
+        ArchiveFormat::Tar(packing) => unpacker.tar(unpacked(archive, packing)),
+        ArchiveFormat::Zip => unpacker.zip(archive),
+        ArchiveFormat::SingleFile(packing) => {
             let stem = name.rsplit_once('.').map_or(name, |(stem, _)| stem);
             // The file inherits the archive's mode, as with `gunzip`.
             let mode = metadata.permissions().mode() & 0o777;
@@ -160,13 +162,13 @@ pub(super) fn extract(
 }
 
 #[derive(Debug)]
-struct Unpacker {
+struct ArchiveExtractor {
     root: OwnedFd,
     sandbox: PathBuf,
-    budget: Budget,
+    budget: ExtractionBudget,
 }
 
-impl Unpacker {
+impl ArchiveExtractor {
     fn tar(&mut self, from: Box<dyn Read>) -> Result<(), FetchFileError> {
         use tar::EntryType as Type;
         let damaged = |error: io::Error| FetchFileError::CorruptTar { error };
@@ -187,7 +189,7 @@ impl Unpacker {
                 .map(|link| link.into_owned());
             match (header.entry_type(), path, link) {
                 (Type::Directory, None, _) => {}
-                (Type::Directory, Some(path), _) => self.folder(&path, mode)?,
+                (Type::Directory, Some(path), _) => self.directory(&path, mode)?,
                 (Type::Regular | Type::Continuous | Type::GNUSparse, Some(path), _) => {
                     self.file(&path, mode, &mut entry)?;
                 }
@@ -195,7 +197,10 @@ impl Unpacker {
                 (Type::Link, Some(path), Some(to)) => self.hard_link(&path, &to)?,
                 (kind, path, _) => {
                     let path = path.unwrap_or_default();
-                    return Err(refused(&path, ArchiveEntryError::UnsupportedType { kind }));
+                    return Err(entry_error(
+                        &path,
+                        ArchiveEntryError::UnsupportedType { kind },
+                    ));
                 }
             }
         }
@@ -214,13 +219,13 @@ impl Unpacker {
             };
             let mode = entry.unix_mode().unwrap_or(0o644);
             if entry.is_dir() {
-                self.folder(&path, mode)?;
+                self.directory(&path, mode)?;
             } else if entry.is_symlink() {
                 let mut to = String::new();
                 (&mut entry)
                     .take(4096)
                     .read_to_string(&mut to)
-                    .map_err(|error| refused(&path, ArchiveEntryError::ReadLink(error)))?;
+                    .map_err(|error| entry_error(&path, ArchiveEntryError::ReadLink(error)))?;
                 self.symlink(&path, Path::new(&to))?;
             } else {
                 self.file(&path, mode, &mut entry)?;
@@ -231,7 +236,11 @@ impl Unpacker {
 
     /// Opens the parent directory of `path`, creating it if necessary, and returns it with the file
     /// name.
-    fn parent<'a>(&self, path: &'a Path, links: Links) -> Result<(OwnedFd, &'a Path), Errno> {
+    fn parent<'a>(
+        &self,
+        path: &'a Path,
+        links: SymlinkPolicy,
+    ) -> Result<(OwnedFd, &'a Path), Errno> {
         let name = path.file_name().ok_or(Errno::EINVAL)?;
         let mut at = self.open(Path::new("."), links)?;
         let mut so_far = PathBuf::new();
@@ -251,9 +260,9 @@ impl Unpacker {
         Ok((at, Path::new(name)))
     }
 
-    fn open(&self, path: &Path, links: Links) -> Result<OwnedFd, Errno> {
+    fn open(&self, path: &Path, links: SymlinkPolicy) -> Result<OwnedFd, Errno> {
         let mut resolve = ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_MAGICLINKS;
-        if links == Links::Refused {
+        if links == SymlinkPolicy::Refused {
             resolve |= ResolveFlag::RESOLVE_NO_SYMLINKS;
         }
         let flags = OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
@@ -264,28 +273,32 @@ impl Unpacker {
         )
     }
 
-    fn folder(&self, path: &Path, mode: u32) -> Result<(), FetchFileError> {
+    fn directory(&self, path: &Path, mode: u32) -> Result<(), FetchFileError> {
         check_mode(path, mode)?;
-        let made = self.parent(path, Links::Inside).and_then(|(parent, name)| {
-            let mode = Mode::from_bits_truncate(mode & 0o777 | 0o700);
-            match mkdirat(&parent, name, mode) {
-                Ok(()) | Err(Errno::EEXIST) => Ok(()),
-                Err(errno) => Err(errno),
-            }
-        });
+        let made = self
+            .parent(path, SymlinkPolicy::Inside)
+            .and_then(|(parent, name)| {
+                let mode = Mode::from_bits_truncate(mode & 0o777 | 0o700);
+                match mkdirat(&parent, name, mode) {
+                    Ok(()) | Err(Errno::EEXIST) => Ok(()),
+                    Err(errno) => Err(errno),
+                }
+            });
         made.map_err(|errno| failed(path, errno))
     }
 
     fn file(&mut self, path: &Path, mode: u32, from: &mut dyn Read) -> Result<(), FetchFileError> {
         check_mode(path, mode)?;
-        let made = self.parent(path, Links::Inside).and_then(|(parent, name)| {
-            replace(&parent, name)?;
-            let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_CLOEXEC;
-            let how = OpenHow::new()
-                .flags(flags | OFlag::O_NOFOLLOW)
-                .mode(Mode::from_bits_truncate(0o600));
-            openat2(&parent, name, how)
-        });
+        let made = self
+            .parent(path, SymlinkPolicy::Inside)
+            .and_then(|(parent, name)| {
+                replace(&parent, name)?;
+                let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_CLOEXEC;
+                let how = OpenHow::new()
+                    .flags(flags | OFlag::O_NOFOLLOW)
+                    .mode(Mode::from_bits_truncate(0o600));
+                openat2(&parent, name, how)
+            });
         let mut file = File::from(made.map_err(|errno| failed(path, errno))?);
         let mut buffer = vec![0; 64 * 1024];
         loop {
@@ -298,25 +311,25 @@ impl Unpacker {
                         written: self.budget.written,
                         error,
                     };
-                    return Err(refused(path, why));
+                    return Err(entry_error(path, why));
                 }
             };
             self.budget.spend(n as u64)?;
             file.write_all(buffer.get(..n).unwrap_or_default())
-                .map_err(|error| refused(path, FetchWriteError(error).into()))?;
+                .map_err(|error| entry_error(path, FetchWriteError(error).into()))?;
         }
         file.set_permissions(Permissions::from_mode(mode & 0o777 | 0o400))
-            .map_err(|error| refused(path, FetchWriteError(error).into()))
+            .map_err(|error| entry_error(path, FetchWriteError(error).into()))
     }
 
     fn symlink(&self, path: &Path, to: &Path) -> Result<(), FetchFileError> {
         if !stays_inside(path, to) {
             let why = ArchiveEntryError::LinkOutside { to: to.to_owned() };
-            return Err(refused(path, why));
+            return Err(entry_error(path, why));
         }
         // The target was checked relative to this path, so the path must not contain another link.
         let made = self
-            .parent(path, Links::Refused)
+            .parent(path, SymlinkPolicy::Refused)
             .and_then(|(parent, name)| {
                 replace(&parent, name)?;
                 symlinkat(to, &parent, name)
@@ -326,20 +339,22 @@ impl Unpacker {
 
     fn hard_link(&self, path: &Path, to: &Path) -> Result<(), FetchFileError> {
         let Some(to) = checked(to, &self.sandbox)? else {
-            return Err(refused(path, ArchiveEntryError::LinkToSandbox));
+            return Err(entry_error(path, ArchiveEntryError::LinkToSandbox));
         };
-        let made = self.parent(&to, Links::Refused).and_then(|(from, old)| {
-            let (parent, name) = self.parent(path, Links::Inside)?;
-            replace(&parent, name)?;
-            linkat(from.as_fd(), old, parent.as_fd(), name, AtFlags::empty())
-        });
+        let made = self
+            .parent(&to, SymlinkPolicy::Refused)
+            .and_then(|(from, old)| {
+                let (parent, name) = self.parent(path, SymlinkPolicy::Inside)?;
+                replace(&parent, name)?;
+                linkat(from.as_fd(), old, parent.as_fd(), name, AtFlags::empty())
+            });
         made.map_err(|errno| failed(path, errno))
     }
 }
 
 /// Whether a path may traverse links that the archive created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Links {
+enum SymlinkPolicy {
     /// Allowed as long as they stay in the sandbox.
     Inside,
     Refused,
@@ -363,10 +378,10 @@ fn checked(path: &Path, sandbox: &Path) -> Result<Option<PathBuf>, FetchFileErro
         return Ok(None);
     }
     if !is_inside(&plain) {
-        return Err(refused(path, ArchiveEntryError::Outside));
+        return Err(entry_error(path, ArchiveEntryError::Outside));
     }
     if is_output(&plain, sandbox) {
-        return Err(refused(path, ArchiveEntryError::IsStdio));
+        return Err(entry_error(path, ArchiveEntryError::IsStdio));
     }
     Ok(Some(plain))
 }
@@ -390,20 +405,20 @@ fn stays_inside(path: &Path, to: &Path) -> bool {
 
 fn check_mode(path: &Path, mode: u32) -> Result<(), FetchFileError> {
     if mode & SET_ID_BITS != 0 {
-        return Err(refused(path, ArchiveEntryError::SetId));
+        return Err(entry_error(path, ArchiveEntryError::SetId));
     }
     Ok(())
 }
 
-fn refused(path: &Path, error: ArchiveEntryError) -> FetchFileError {
+fn entry_error(path: &Path, error: ArchiveEntryError) -> FetchFileError {
     let path = path.to_owned();
     FetchFileError::Entry { path, error }
 }
 
 fn failed(path: &Path, errno: Errno) -> FetchFileError {
     match errno {
-        Errno::EXDEV | Errno::ELOOP => refused(path, ArchiveEntryError::OutsideThroughLink),
-        errno => refused(path, ArchiveEntryError::Create { errno }),
+        Errno::EXDEV | Errno::ELOOP => entry_error(path, ArchiveEntryError::OutsideThroughLink),
+        errno => entry_error(path, ArchiveEntryError::Create { errno }),
     }
 }
 
@@ -413,9 +428,9 @@ mod tests {
 
     use super::*;
 
-    const LIMITS: Limits = Limits {
+    const LIMITS: ExtractionLimits = ExtractionLimits {
         size_max: 1 << 20,
-        free: 1000,
+        ratio_exempt_bytes: 1000,
         ratio: 100,
     };
 
@@ -423,22 +438,22 @@ mod tests {
     fn unpack(
         add: impl FnOnce(&mut tar::Builder<File>),
     ) -> (tempfile::TempDir, Result<(), FetchFileError>) {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("a.tar");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("a.tar");
         let mut builder = tar::Builder::new(File::create(&path).unwrap());
         add(&mut builder);
         builder.into_inner().unwrap();
-        let sandbox = folder.path().join("sandbox");
+        let sandbox = directory.path().join("sandbox");
         fs::create_dir(&sandbox).unwrap();
         let archive = File::open(path).unwrap();
         let done = extract(
             archive,
-            Kind::of("a.tar").unwrap(),
+            ArchiveFormat::of("a.tar").unwrap(),
             "a.tar",
             &sandbox,
             LIMITS,
         );
-        (folder, done)
+        (directory, done)
     }
 
     /// An entry with an arbitrary name and link target, which the builder would reject.
@@ -462,7 +477,7 @@ mod tests {
     #[test]
     fn a_global_pax_header_is_skipped_whatever_its_name() {
         use tar::EntryType as Type;
-        let (folder, done) = unpack(|builder| {
+        let (directory, done) = unpack(|builder| {
             for (header, data) in [
                 raw(
                     Type::XGlobalHeader,
@@ -477,12 +492,12 @@ mod tests {
             }
         });
         done.unwrap();
-        let file = folder.path().join("sandbox/file");
+        let file = directory.path().join("sandbox/file");
         assert_eq!(std::fs::read(file).unwrap(), b"text");
     }
 
     #[test]
-    fn what_leads_out_of_the_sandbox_is_refused_by_name() {
+    fn entries_that_escape_the_sandbox_are_rejected_by_name() {
         use tar::EntryType as Type;
         for (kind, name, link, mode, why) in [
             (Type::Regular, "../up", "", 0o644, "outside"),
@@ -505,15 +520,15 @@ mod tests {
             (Type::Directory, "sg", "", 0o2755, "setgid"),
         ] {
             let (header, data) = raw(kind, name, link, mode, b"");
-            let (folder, done) = unpack(|builder| builder.append(&header, &data[..]).unwrap());
+            let (directory, done) = unpack(|builder| builder.append(&header, &data[..]).unwrap());
             let error = done.unwrap_err().to_string();
             assert!(error.contains(why), "{name}: {error}");
-            assert!(!folder.path().join("up").exists());
+            assert!(!directory.path().join("up").exists());
         }
     }
 
     #[test]
-    fn links_of_the_archive_itself_are_no_way_out() {
+    fn links_created_by_the_archive_cannot_escape() {
         use tar::EntryType as Type;
         // `d/e/f` resolves to `a`, so a link in it is one directory deep, not three.
         let entries = [
@@ -521,7 +536,7 @@ mod tests {
             raw(Type::Symlink, "d/e/f", "../../a", 0o777, b""),
             raw(Type::Symlink, "d/e/f/x", "../../..", 0o777, b""),
         ];
-        let (_folder, done) = unpack(|builder| {
+        let (_directory, done) = unpack(|builder| {
             for (header, data) in &entries {
                 builder.append(header, &data[..]).unwrap();
             }
@@ -530,7 +545,7 @@ mod tests {
     }
 
     #[test]
-    fn an_honest_archive_comes_out_whole() {
+    fn a_valid_archive_is_fully_extracted() {
         use tar::EntryType as Type;
         let entries = [
             raw(Type::Directory, "./", "", 0o755, b""),
@@ -540,13 +555,13 @@ mod tests {
             raw(Type::Link, "same", "lib64/x", 0o644, b""),
             raw(Type::Regular, "lib/x", "", 0o640, b"again"),
         ];
-        let (folder, done) = unpack(|builder| {
+        let (directory, done) = unpack(|builder| {
             for (header, data) in &entries {
                 builder.append(header, &data[..]).unwrap();
             }
         });
         done.unwrap();
-        let sandbox = folder.path().join("sandbox");
+        let sandbox = directory.path().join("sandbox");
         assert_eq!(fs::read(sandbox.join("lib64/x")).unwrap(), b"again");
         assert_eq!(fs::read(sandbox.join("same")).unwrap(), b"hello");
         let mode = fs::metadata(sandbox.join("same"))
@@ -557,7 +572,7 @@ mod tests {
     }
 
     #[test]
-    fn every_packing_is_understood() {
+    fn every_compression_format_is_supported() {
         let archives = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/archives");
         // The files called `many` consist of several streams, split within their first entries. The
         // bzip2 file includes an empty stream, and the zstd file comes from `pzstd`.
@@ -574,17 +589,24 @@ mod tests {
         ] {
             let sandbox = tempfile::tempdir().unwrap();
             let archive = File::open(archives.join(name)).unwrap();
-            let kind = Kind::of(name).unwrap();
-            extract(archive, kind, name, sandbox.path(), Limits::of(1 << 20)).unwrap();
+            let kind = ArchiveFormat::of(name).unwrap();
+            extract(
+                archive,
+                kind,
+                name,
+                sandbox.path(),
+                ExtractionLimits::of(1 << 20),
+            )
+            .unwrap();
             let text = fs::read_to_string(sandbox.path().join("d/link")).unwrap();
             assert_eq!(text, "hello\n", "{name}");
         }
     }
 
     #[test]
-    fn a_bomb_and_a_cut_archive_are_noticed() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("bomb.gz");
+    fn bombs_and_truncated_archives_are_detected() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("bomb.gz");
         let mut gz = flate2::write::GzEncoder::new(
             File::create(&path).unwrap(),
             flate2::Compression::best(),
@@ -592,16 +614,16 @@ mod tests {
         gz.write_all(&vec![0; 900_000]).unwrap();
         gz.finish().unwrap();
         let open = || File::open(&path).unwrap();
-        let kind = Kind::of("bomb.gz").unwrap();
-        let bomb = extract(open(), kind, "bomb.gz", folder.path(), LIMITS)
+        let kind = ArchiveFormat::of("bomb.gz").unwrap();
+        let bomb = extract(open(), kind, "bomb.gz", directory.path(), LIMITS)
             .unwrap_err()
             .to_string();
         assert!(bomb.contains("decompression bomb"), "{bomb}");
-        let small = Limits {
+        let small = ExtractionLimits {
             size_max: 1000,
             ..LIMITS
         };
-        let large = extract(open(), kind, "bomb.gz", folder.path(), small)
+        let large = extract(open(), kind, "bomb.gz", directory.path(), small)
             .unwrap_err()
             .to_string();
         assert!(large.contains("the limit is 1000"), "{large}");
@@ -612,19 +634,28 @@ mod tests {
             .unwrap()
             .set_len(len / 2)
             .unwrap();
-        let roomy = Limits::of(1 << 30);
-        let cut = extract(open(), kind, "bomb.gz", folder.path(), roomy)
+        let roomy = ExtractionLimits::of(1 << 30);
+        let cut = extract(open(), kind, "bomb.gz", directory.path(), roomy)
             .unwrap_err()
             .to_string();
         assert!(cut.contains("corrupt after"), "{cut}");
     }
 
     #[test]
-    fn a_name_tells_how_an_archive_is_packed() {
-        assert_eq!(Kind::of("A.TAR.GZ"), Some(Kind::Tar(Packing::Gzip)));
-        assert_eq!(Kind::of("a.gz"), Some(Kind::One(Packing::Gzip)));
-        assert_eq!(Kind::of("a.tar.zst"), Some(Kind::Tar(Packing::Zstd)));
-        assert_eq!(Kind::of("app.jar"), None);
-        assert_eq!(Kind::of("a.txt"), None);
+    fn the_format_is_detected_from_the_name() {
+        assert_eq!(
+            ArchiveFormat::of("A.TAR.GZ"),
+            Some(ArchiveFormat::Tar(ArchiveCompression::Gzip))
+        );
+        assert_eq!(
+            ArchiveFormat::of("a.gz"),
+            Some(ArchiveFormat::SingleFile(ArchiveCompression::Gzip))
+        );
+        assert_eq!(
+            ArchiveFormat::of("a.tar.zst"),
+            Some(ArchiveFormat::Tar(ArchiveCompression::Zstd))
+        );
+        assert_eq!(ArchiveFormat::of("app.jar"), None);
+        assert_eq!(ArchiveFormat::of("a.txt"), None);
     }
 }

@@ -11,16 +11,16 @@ use nix::fcntl::{AT_FDCWD, OFlag, OpenHow, ResolveFlag, openat2};
 use nix::sys::statfs::{PROC_SUPER_MAGIC, fstatfs};
 
 use super::error::{FetchFileError, FetchWriteError};
-use super::place::Partial;
-use super::{Switch, with_fs_user};
+use super::place::PartialFetchFile;
+use super::{FetchUser, with_fs_user};
 
 /// Copies `source`, opened as `user`, and returns its length. Blocks.
 pub(super) fn copy(
     source: &Path,
-    partial: Partial,
+    partial: PartialFetchFile,
     executable: bool,
     size_max: u64,
-    user: Option<&Switch>,
+    user: Option<&FetchUser>,
 ) -> Result<u64, FetchFileError> {
     let file = with_fs_user(user, || open(source))
         .map_err(|errno| FetchFileError::SwitchUser { errno })??;
@@ -59,7 +59,7 @@ pub(super) const fn mode(of_original: u32, executable: bool) -> u32 {
 /// Copies an open file and returns its length.
 pub(super) fn copy_open(
     mut file: File,
-    mut partial: Partial,
+    mut partial: PartialFetchFile,
     mode: u32,
     size_max: u64,
 ) -> Result<u64, FetchFileError> {
@@ -83,24 +83,24 @@ mod tests {
 
     use super::*;
 
-    fn to(
+    fn copy_to(
         source: &Path,
         target: &Path,
         executable: bool,
         size_max: u64,
     ) -> Result<u64, FetchFileError> {
-        let partial = Partial::create(target, None)?;
+        let partial = PartialFetchFile::create(target, None)?;
         copy(source, partial, executable, size_max, None)
     }
 
     #[test]
     fn a_copy_keeps_its_mode_and_gains_the_executable_bit_on_request() {
-        let folder = tempfile::tempdir().unwrap();
-        let (source, target) = (folder.path().join("s"), folder.path().join("t"));
+        let directory = tempfile::tempdir().unwrap();
+        let (source, target) = (directory.path().join("s"), directory.path().join("t"));
         fs::write(&source, "x").unwrap();
         fs::set_permissions(&source, fs::Permissions::from_mode(0o640)).unwrap();
         let mode = |executable| {
-            to(&source, &target, executable, 10).unwrap();
+            copy_to(&source, &target, executable, 10).unwrap();
             fs::metadata(&target).unwrap().mode() & 0o777
         };
         assert_eq!(mode(false), 0o640);
@@ -108,13 +108,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_large_or_no_file_is_refused_and_leaves_nothing() {
-        let folder = tempfile::tempdir().unwrap();
-        let (source, target) = (folder.path().join("s"), folder.path().join("t"));
+    fn oversized_and_non_regular_files_are_rejected_without_leftovers() {
+        let directory = tempfile::tempdir().unwrap();
+        let (source, target) = (directory.path().join("s"), directory.path().join("t"));
         fs::write(&source, "12345").unwrap();
-        let error = to(&source, &target, false, 4).unwrap_err().to_string();
+        let error = copy_to(&source, &target, false, 4).unwrap_err().to_string();
         assert!(error.contains("5 bytes") && error.contains('4'), "{error}");
-        let error = to(folder.path(), &target, false, 4)
+        let error = copy_to(directory.path(), &target, false, 4)
             .unwrap_err()
             .to_string();
         assert!(error.contains("not a regular file"), "{error}");

@@ -25,21 +25,21 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use allotment_images::Web;
+use allotment_images::DownloadClient;
 
 use super::containerizer::{act_as, with_fs_user};
-use super::core::launch::Uri;
-use super::outcomes::Outcomes;
-use cache::Cache;
+use super::core::launch::FetchUri;
+use super::outcomes::OutcomeCounters;
+use cache::FetchCache;
 pub(crate) use client::web;
 use error::FetchFileError;
 pub(crate) use error::FetchUrisError;
-use extract::{Kind, Limits};
-use place::{Partial, base_name, output_name};
+use extract::{ArchiveFormat, ExtractionLimits};
+use place::{PartialFetchFile, base_name, output_name};
 pub use proxy::Proxies;
 
 /// The uid, gid and supplementary groups to fetch as.
-pub(crate) type Switch = (u32, u32, Vec<u32>);
+pub(crate) type FetchUser = (u32, u32, Vec<u32>);
 
 /// The fetcher's operator-configurable settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -72,10 +72,10 @@ impl Default for FetcherSettings {
 #[derive(Debug, Clone)]
 pub(crate) struct Fetcher {
     settings: FetcherSettings,
-    cache: Arc<Cache>,
-    web: Web,
+    cache: Arc<FetchCache>,
+    web: DownloadClient,
     /// One count for each task that has URIs.
-    pub(crate) fetches: Outcomes,
+    pub(crate) fetches: OutcomeCounters,
 }
 
 impl Fetcher {
@@ -89,10 +89,13 @@ impl Fetcher {
         work_dir: &Path,
     ) -> io::Result<Self> {
         Ok(Self {
-            cache: Arc::new(Cache::new(&work_dir.join("fetch"), settings.cache_size)?),
+            cache: Arc::new(FetchCache::new(
+                &work_dir.join("fetch"),
+                settings.cache_size,
+            )?),
             web: web(settings.clone(), cluster),
             settings,
-            fetches: Outcomes::default(),
+            fetches: OutcomeCounters::default(),
         })
     }
 
@@ -107,9 +110,9 @@ impl Fetcher {
     /// A message with the URI and the reason.
     pub(crate) async fn fetch(
         &self,
-        uris: &[Uri],
+        uris: &[FetchUri],
         sandbox: &Path,
-        user: Option<&Switch>,
+        user: Option<&FetchUser>,
     ) -> Result<(), FetchUrisError> {
         let fetched = self.fetch_all(uris, sandbox, user).await;
         self.fetches.count(&fetched);
@@ -118,9 +121,9 @@ impl Fetcher {
 
     async fn fetch_all(
         &self,
-        uris: &[Uri],
+        uris: &[FetchUri],
         sandbox: &Path,
-        user: Option<&Switch>,
+        user: Option<&FetchUser>,
     ) -> Result<(), FetchUrisError> {
         // The user may have no permission for the directories above the sandbox.
         let opened = File::open(sandbox).map_err(|error| FetchUrisError::OpenSandbox { error })?;
@@ -138,20 +141,20 @@ impl Fetcher {
 
     async fn fetch_one(
         &self,
-        uri: &Uri,
+        uri: &FetchUri,
         sandbox: &Path,
-        user: Option<&Switch>,
+        user: Option<&FetchUser>,
     ) -> Result<(), FetchFileError> {
         let target = sandbox.join(output_name(uri, sandbox)?);
         // An executable is never extracted (Mesos, `fetcher.md`).
         let kind = if uri.extract && !uri.executable {
-            Kind::of(base_name(&uri.value))
+            ArchiveFormat::of(base_name(&uri.value))
         } else {
             None
         };
         if !uri.cache {
-            let partial = Partial::create(&target, user)?;
-            self.bring(uri, partial, uri.executable, user).await?;
+            let partial = PartialFetchFile::create(&target, user)?;
+            self.fetch_to(uri, partial, uri.executable, user).await?;
             return match kind {
                 None => Ok(()),
                 Some(kind) => {
@@ -165,13 +168,13 @@ impl Fetcher {
             };
         }
         let key = (user.map(|(uid, ..)| *uid), uri.value.clone());
-        let held = self.cache.hold(key);
+        let held = self.cache.pin(key);
         // The first task to get here fetches the file. If it is killed meanwhile, the next one
         // takes over.
         held.size
             .get_or_try_init(|| async {
-                let partial = Partial::create(&held.path, None)?;
-                self.bring(uri, partial, false, user).await
+                let partial = PartialFetchFile::create(&held.path, None)?;
+                self.fetch_to(uri, partial, false, user).await
             })
             .await?;
         match kind {
@@ -184,12 +187,12 @@ impl Fetcher {
     }
 
     /// Downloads or copies the file that `uri` names, and returns its length.
-    async fn bring(
+    async fn fetch_to(
         &self,
-        uri: &Uri,
-        partial: Partial,
+        uri: &FetchUri,
+        partial: PartialFetchFile,
         executable: bool,
-        user: Option<&Switch>,
+        user: Option<&FetchUser>,
     ) -> Result<u64, FetchFileError> {
         let FetcherSettings {
             size_max,
@@ -204,28 +207,30 @@ impl Fetcher {
         }
         let source = source_path(&uri.value)?.to_owned();
         let user = user.cloned();
-        on_a_thread(move || local::copy(&source, partial, executable, size_max, user.as_ref()))
-            .await
+        on_dedicated_thread(move || {
+            local::copy(&source, partial, executable, size_max, user.as_ref())
+        })
+        .await
     }
 
     /// The HTTP client for image pulls, with the same proxies and certificate authorities.
-    pub(crate) fn web(&self) -> Web {
+    pub(crate) fn web(&self) -> DownloadClient {
         self.web.clone()
     }
 
     async fn unpack(
         &self,
         archive: io::Result<File>,
-        kind: Kind,
-        uri: &Uri,
+        kind: ArchiveFormat,
+        uri: &FetchUri,
         sandbox: &Path,
-        user: Option<&Switch>,
+        user: Option<&FetchUser>,
     ) -> Result<(), FetchFileError> {
         let archive = archive.map_err(FetchFileError::Read)?;
         let name = base_name(&uri.value).to_owned();
         let (sandbox, user) = (sandbox.to_owned(), user.cloned());
-        let limits = Limits::of(self.settings.size_max);
-        on_a_thread(move || {
+        let limits = ExtractionLimits::of(self.settings.size_max);
+        on_dedicated_thread(move || {
             become_user(user.as_ref())?;
             extract::extract(archive, kind, &name, &sandbox, limits)
         })
@@ -236,15 +241,15 @@ impl Fetcher {
         &self,
         cached: &Path,
         target: &Path,
-        uri: &Uri,
-        user: Option<&Switch>,
+        uri: &FetchUri,
+        user: Option<&FetchUser>,
     ) -> Result<(), FetchFileError> {
         let file = File::open(cached).map_err(FetchFileError::Read)?;
-        let partial = Partial::create(target, user)?;
+        let partial = PartialFetchFile::create(target, user)?;
         let size_max = self.settings.size_max;
         let mode = file.metadata().map_err(FetchFileError::Read)?.mode();
         let mode = local::mode(mode, uri.executable);
-        on_a_thread(move || local::copy_open(file, partial, mode, size_max).map(drop)).await
+        on_dedicated_thread(move || local::copy_open(file, partial, mode, size_max).map(drop)).await
     }
 }
 
@@ -266,7 +271,7 @@ fn source_path(uri: &str) -> Result<&Path, FetchFileError> {
 }
 
 /// Runs `work` on a dedicated thread, which may permanently switch to a task's user.
-async fn on_a_thread<T: Send + 'static>(
+async fn on_dedicated_thread<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, FetchFileError> + Send + 'static,
 ) -> Result<T, FetchFileError> {
     let (done, result) = tokio::sync::oneshot::channel();
@@ -281,7 +286,7 @@ async fn on_a_thread<T: Send + 'static>(
 
 /// Permanently makes the calling thread access files as the task's user, so that a task cannot
 /// fetch a file that its user cannot read.
-fn become_user(user: Option<&Switch>) -> Result<(), FetchFileError> {
+fn become_user(user: Option<&FetchUser>) -> Result<(), FetchFileError> {
     let Some((uid, gid, groups)) = user else {
         return Ok(());
     };
@@ -289,6 +294,6 @@ fn become_user(user: Option<&Switch>) -> Result<(), FetchFileError> {
 }
 
 /// Runs `work` with the file permissions of the task's user.
-fn as_user<T>(user: Option<&Switch>, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+fn as_user<T>(user: Option<&FetchUser>, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     with_fs_user(user, work)?
 }

@@ -7,11 +7,11 @@ use std::path::{Component, Path, PathBuf};
 use allotment_proto::output_files::{HIDDEN, PLAIN, are_hidden};
 
 use super::error::{FetchFileError, FetchWriteError};
-use super::{Switch, as_user};
-use crate::core::launch::Uri;
+use super::{FetchUser, as_user};
+use crate::core::launch::FetchUri;
 
 /// A file's destination, relative to the sandbox.
-pub(super) fn output_name(uri: &Uri, sandbox: &Path) -> Result<PathBuf, FetchFileError> {
+pub(super) fn output_name(uri: &FetchUri, sandbox: &Path) -> Result<PathBuf, FetchFileError> {
     let name = uri
         .output_file
         .as_deref()
@@ -55,20 +55,20 @@ pub(super) fn is_output(path: &Path, sandbox: &Path) -> bool {
 
 /// A file that is deleted on drop unless it was finished.
 #[derive(Debug)]
-pub(super) struct Partial {
+pub(super) struct PartialFetchFile {
     pub(super) file: File,
     path: PathBuf,
-    user: Option<Switch>,
+    user: Option<FetchUser>,
     finished: bool,
 }
 
-impl Partial {
+impl PartialFetchFile {
     /// Creates the file and its parent directories, all owned by the user.
-    pub(super) fn create(path: &Path, user: Option<&Switch>) -> Result<Self, FetchFileError> {
+    pub(super) fn create(path: &Path, user: Option<&FetchUser>) -> Result<Self, FetchFileError> {
         // As the user, whose other tasks and earlier archives can put links into the sandbox.
         let made = as_user(user, || {
-            if let Some(folder) = path.parent() {
-                fs::create_dir_all(folder)?;
+            if let Some(directory) = path.parent() {
+                fs::create_dir_all(directory)?;
             }
             OpenOptions::new()
                 .write(true)
@@ -95,7 +95,7 @@ impl Partial {
     }
 }
 
-impl Drop for Partial {
+impl Drop for PartialFetchFile {
     fn drop(&mut self) {
         if !self.finished {
             let _ = as_user(self.user.as_ref(), || fs::remove_file(&self.path));
@@ -107,8 +107,8 @@ impl Drop for Partial {
 mod tests {
     use super::*;
 
-    fn uri(value: &str, output_file: Option<&str>) -> Uri {
-        Uri {
+    fn uri(value: &str, output_file: Option<&str>) -> FetchUri {
+        FetchUri {
             value: value.to_owned(),
             executable: false,
             extract: false,

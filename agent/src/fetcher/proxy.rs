@@ -16,7 +16,7 @@ pub struct Proxies {
     pub https: Option<String>,
     /// Comma-separated hosts that bypass the proxy: domains with their subdomains, addresses,
     /// networks such as `10.0.0.0/8`, or `*`.
-    pub none: String,
+    pub no_proxy: String,
 }
 
 impl Proxies {
@@ -35,7 +35,7 @@ impl Proxies {
         Self {
             http: get("http_proxy").or_else(|| all.clone()),
             https: get("https_proxy").or(all),
-            none: get("no_proxy").unwrap_or_default(),
+            no_proxy: get("no_proxy").unwrap_or_default(),
         }
     }
 
@@ -61,7 +61,10 @@ impl Proxies {
         if host == "localhost" || ip.is_some_and(|ip| ip.is_loopback()) {
             return true;
         }
-        let mut names = self.none.split([',', ' ']).filter(|name| !name.is_empty());
+        let mut names = self
+            .no_proxy
+            .split([',', ' '])
+            .filter(|name| !name.is_empty());
         names.any(|name| {
             let (name, only) = match name.rsplit_once(':') {
                 Some((name, port)) if !name.contains(':') => (name, port.parse().ok()),
@@ -168,7 +171,8 @@ mod tests {
         let proxies = Proxies {
             http: Some("one:3128".to_owned()),
             https: Some("http://two".to_owned()),
-            none: "example.com, .corp,*.lan, 10.0.0.0/8,fd00::/16, 192.168.1.7,odd:8080".to_owned(),
+            no_proxy: "example.com, .corp,*.lan, 10.0.0.0/8,fd00::/16, 192.168.1.7,odd:8080"
+                .to_owned(),
         };
         let of = |uri: &str| proxies.of(&uri.parse().unwrap());
         assert_eq!(of("http://elsewhere/x"), Some("one:3128"));
@@ -197,7 +201,7 @@ mod tests {
             assert_eq!(of(asked), Some("one:3128"), "{asked}");
         }
         let all = Proxies {
-            none: "*".to_owned(),
+            no_proxy: "*".to_owned(),
             ..proxies
         };
         assert_eq!(all.of(&"http://elsewhere/x".parse().unwrap()), None);

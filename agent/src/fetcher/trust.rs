@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use allotment_security::verify::identify;
-use allotment_security::{Credentials, Kind};
+use allotment_security::{Credentials, PrincipalKind};
 use allotment_types::Timestamp;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
@@ -109,7 +109,7 @@ impl Verifier {
                 .eq_ignore_ascii_case(&name.to_str())
         });
         let identity = identify(chain, &cluster.roots, Timestamp::from_secs(now.as_secs()));
-        (has_name || is_beside_master) && identity.is_ok_and(|it| it.kind == Kind::Program)
+        (has_name || is_beside_master) && identity.is_ok_and(|it| it.kind == PrincipalKind::Program)
     }
 }
 

@@ -9,7 +9,7 @@ use allotment_proto::mesos::task_status::Reason;
 use allotment_proto::mesos::{self, CheckInfo, HealthCheck, TaskState, check_info};
 use allotment_proto::mesos::{TaskStatus, health_check};
 
-use crate::support::{self, Cluster, Mode, modes, shell};
+use crate::support::{self, AgentTestCluster, TestIsolation, modes, shell};
 
 fn health(failures: u32) -> HealthCheck {
     HealthCheck {
@@ -26,7 +26,7 @@ fn health(failures: u32) -> HealthCheck {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn real_servers_are_probed_over_http_and_tcp() {
-    let mut c = Cluster::start(Mode::Plain).await;
+    let mut c = AgentTestCluster::start(TestIsolation::Plain).await;
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = u32::from(listener.local_addr().unwrap().port());
     let server = std::thread::spawn(move || {
@@ -96,9 +96,9 @@ fn line(text: &str) -> mesos::CommandInfo {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn commands_are_checks_inside_the_container_and_tell_code_and_words() {
+async fn command_checks_run_in_the_container_and_report_code_and_output() {
     for mode in modes() {
-        let mut c = Cluster::start(mode).await;
+        let mut c = AgentTestCluster::start(mode).await;
         let mut info = shell("t", "echo up > state; exec sleep 1000");
         let command = "cat state; test $CHECKED = yes && test $MESOS_TASK_ID = t || exit 99; \
                        if test -e bad; then exit $(cat bad); fi; readlink /proc/self/ns/pid";
@@ -134,7 +134,7 @@ async fn commands_are_checks_inside_the_container_and_tell_code_and_words() {
         assert!(good.message().starts_with("up\n"), "{good:?}");
         let ours = std::fs::read_link("/proc/self/ns/pid").unwrap();
         let shares = good.message().contains(ours.to_str().unwrap());
-        assert_eq!(shares, mode == Mode::Plain);
+        assert_eq!(shares, mode == TestIsolation::Plain);
         std::fs::write(c.sandbox("t").join("bad"), "42").unwrap();
         let bad = c.master.running("t").await;
         assert_eq!(code(&bad), Some(42), "{bad:?}");
@@ -146,7 +146,7 @@ async fn commands_are_checks_inside_the_container_and_tell_code_and_words() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_command_that_takes_too_long_ends_with_its_tree_and_counts_as_a_failure() {
     for mode in modes() {
-        let mut c = Cluster::start(mode).await;
+        let mut c = AgentTestCluster::start(mode).await;
         let mark = uuid::Uuid::new_v4().to_string();
         let mut info = shell("t", "sleep 1000");
         let command = format!(
@@ -181,7 +181,7 @@ async fn a_command_that_takes_too_long_ends_with_its_tree_and_counts_as_a_failur
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_with_any_certificate_is_probed_over_https() {
-    let mut c = Cluster::start(Mode::Plain).await;
+    let mut c = AgentTestCluster::start(TestIsolation::Plain).await;
     let issued = rcgen::generate_simple_self_signed(["elsewhere".to_owned()]).unwrap();
     let key = rustls::pki_types::PrivateKeyDer::try_from(issued.signing_key.serialize_der());
     let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -229,8 +229,8 @@ async fn a_server_with_any_certificate_is_probed_over_https() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn checks_that_make_no_sense_are_refused_with_the_reason() {
-    let mut c = Cluster::start(Mode::Plain).await;
+async fn invalid_checks_are_rejected_with_the_reason() {
+    let mut c = AgentTestCluster::start(TestIsolation::Plain).await;
     let with = |id: &str, health_check: HealthCheck| {
         let mut info = shell(id, "true");
         info.health_check = Some(Box::new(health_check));

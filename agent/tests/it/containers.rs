@@ -7,12 +7,14 @@ use std::time::Duration;
 use allotment_proto::mesos::TaskState;
 use allotment_proto::mesos::task_status::Reason;
 
-use crate::support::{Cluster, Mode, marked_processes, modes, program, shell, until};
+use crate::support::{
+    AgentTestCluster, TestIsolation, marked_processes, modes, program, shell, until,
+};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn exit_statuses_and_signals_are_told_apart() {
+async fn exit_statuses_and_signals_are_distinguished() {
     for mode in modes() {
-        let mut c = Cluster::start(mode).await;
+        let mut c = AgentTestCluster::start(mode).await;
         c.master
             .launch(vec![
                 program("ok", &["true"]),
@@ -38,13 +40,13 @@ async fn exit_statuses_and_signals_are_told_apart() {
 #[tokio::test(flavor = "multi_thread")]
 async fn running_comes_before_the_end_and_carries_the_container() {
     for mode in modes() {
-        let mut c = Cluster::start(mode).await;
+        let mut c = AgentTestCluster::start(mode).await;
         c.master.launch(vec![program("t", &["true"])]).await;
         let running = c.master.running("t").await;
         let container = running.container_status.unwrap();
-        let folder = c.sandbox("t").canonicalize().unwrap();
+        let directory = c.sandbox("t").canonicalize().unwrap();
         let id = container.container_id.clone().unwrap().value;
-        assert!(folder.ends_with(&id), "{folder:?} is not named {id}");
+        assert!(directory.ends_with(&id), "{directory:?} is not named {id}");
         assert!(container.executor_pid() > 1);
         let end = c.master.end("t").await;
         assert_eq!(end.state(), TaskState::TaskFinished);
@@ -55,7 +57,7 @@ async fn running_comes_before_the_end_and_carries_the_container() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_task_starts_with_no_signal_blocked_or_ignored() {
     for mode in modes() {
-        let mut c = Cluster::start(mode).await;
+        let mut c = AgentTestCluster::start(mode).await;
         let look = shell("signals", "grep -E '^Sig(Blk|Ign)' /proc/self/status");
         c.master.launch(vec![look]).await;
         c.master.end("signals").await;
@@ -73,9 +75,9 @@ async fn a_task_starts_with_no_signal_blocked_or_ignored() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_task_finds_its_surroundings_as_in_mesos() {
+async fn a_task_gets_the_same_environment_as_in_mesos() {
     for mode in modes() {
-        let mut c = Cluster::start(mode).await;
+        let mut c = AgentTestCluster::start(mode).await;
         let mut info = shell("env", "env; echo err >&2; pwd; echo made > file");
         info.command.as_mut().unwrap().environment = Some(allotment_proto::mesos::Environment {
             variables: vec![allotment_proto::mesos::environment::Variable {
@@ -114,7 +116,7 @@ async fn a_task_finds_its_surroundings_as_in_mesos() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_program_that_cannot_run_is_named_with_the_reason() {
     for mode in modes() {
-        let mut c = Cluster::start(mode).await;
+        let mut c = AgentTestCluster::start(mode).await;
         c.master
             .launch(vec![
                 program("missing", &["no-such-program-here"]),
@@ -143,7 +145,7 @@ async fn a_program_that_cannot_run_is_named_with_the_reason() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_script_without_an_interpreter_line_runs_in_a_shell() {
     for mode in modes() {
-        let mut c = Cluster::start(mode).await;
+        let mut c = AgentTestCluster::start(mode).await;
         let line = "printf 'echo \"$1\"' > s; chmod +x s; exec env ./s given";
         c.master.launch(vec![shell("s", line)]).await;
         let end = c.master.end("s").await;
@@ -154,9 +156,9 @@ async fn a_script_without_an_interpreter_line_runs_in_a_shell() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_kill_asks_first() {
+async fn a_kill_sends_sigterm_first() {
     for mode in modes() {
-        let mut c = Cluster::start(mode).await;
+        let mut c = AgentTestCluster::start(mode).await;
         let line = "trap 'echo asked; exit 0' TERM; echo up; while :; do sleep 0.01; done";
         c.master.launch(vec![shell("t", line)]).await;
         c.master.running("t").await;
@@ -174,9 +176,9 @@ async fn a_kill_asks_first() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_ignores_sigterm_is_killed_after_the_grace_period() {
+async fn a_task_that_ignores_sigterm_is_killed_after_the_grace_period() {
     for mode in modes() {
-        let mut c = Cluster::start(mode).await;
+        let mut c = AgentTestCluster::start(mode).await;
         let line = "trap '' TERM; echo up; while :; do sleep 0.01; done";
         c.master.launch(vec![shell("t", line)]).await;
         c.master.running("t").await;
@@ -197,7 +199,7 @@ async fn who_ignores_sigterm_is_killed_after_the_grace_period() {
 async fn a_daemon_that_forked_away_ends_with_its_task() {
     for mode in modes() {
         let mark = format!("MARK_DAEMON_{mode:?}_{}", std::process::id());
-        let mut c = Cluster::start(mode).await;
+        let mut c = AgentTestCluster::start(mode).await;
         // Double-forked, in its own session, ignoring SIGTERM.
         let daemon = "setsid sh -c 'trap \"\" TERM HUP; (while :; do sleep 0.01; done) &' &";
         let line = format!("export {mark}=1; {daemon} sleep 1000");
@@ -221,9 +223,9 @@ async fn a_daemon_that_forked_away_ends_with_its_task() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_hundred_tasks_at_once_all_end_well() {
+async fn two_hundred_concurrent_tasks_all_finish() {
     for mode in modes() {
-        let mut c = Cluster::start(mode).await;
+        let mut c = AgentTestCluster::start(mode).await;
         let ids: Vec<String> = (0..200).map(|i| format!("t{i}")).collect();
         let tasks = ids
             .iter()
@@ -241,7 +243,7 @@ async fn two_hundred_tasks_at_once_all_end_well() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_task_killed_while_its_files_are_fetched_never_runs() {
-    let mut c = Cluster::start(Mode::Plain).await;
+    let mut c = AgentTestCluster::start(TestIsolation::Plain).await;
     // A server that accepts and never responds.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let mut info = shell("t", "echo ran");
@@ -260,7 +262,7 @@ async fn a_task_killed_while_its_files_are_fetched_never_runs() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_task_that_takes_too_long_fails_with_that_reason() {
-    let mut c = Cluster::start(Mode::Plain).await;
+    let mut c = AgentTestCluster::start(TestIsolation::Plain).await;
     let mut info = program("t", &["sleep", "1000"]);
     info.max_completion_time = Some(allotment_proto::mesos::DurationInfo {
         nanoseconds: 20_000_000,
@@ -275,7 +277,7 @@ async fn a_task_that_takes_too_long_fails_with_that_reason() {
 #[tokio::test(flavor = "multi_thread")]
 async fn no_descriptor_of_the_agents_reaches_a_task() {
     for mode in modes() {
-        let mut c = Cluster::start(mode).await;
+        let mut c = AgentTestCluster::start(mode).await;
         c.master
             .launch(vec![shell("t", "ls /proc/self/fd | wc -l")])
             .await;
@@ -289,7 +291,7 @@ async fn no_descriptor_of_the_agents_reaches_a_task() {
 #[tokio::test(flavor = "multi_thread")]
 async fn usage_counts_the_whole_tree() {
     for mode in modes() {
-        let mut c = Cluster::start(mode).await;
+        let mut c = AgentTestCluster::start(mode).await;
         let burn = "i=0; while [ $i -lt 200000 ]; do i=$((i+1)); done";
         let line = format!("sh -c '{burn}'; true");
         c.master.launch(vec![shell("t", &line)]).await;
@@ -302,7 +304,7 @@ async fn usage_counts_the_whole_tree() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_init_serves_the_next_task_unless_it_was_sent_a_signal() {
-    let mut c = Cluster::start(Mode::Plain).await;
+    let mut c = AgentTestCluster::start(TestIsolation::Plain).await;
     let burn = "i=0; while [ $i -lt 200000 ]; do i=$((i+1)); done; head -c 50000000 /dev/zero | \
                 sort -S 60M >/dev/null; sleep 1000 & setsid sleep 1000 & echo $PPID; exit 3";
     c.master.launch(vec![shell("hog", burn)]).await;
@@ -336,9 +338,9 @@ async fn an_init_serves_the_next_task_unless_it_was_sent_a_signal() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn output_is_put_aside_when_it_is_large_and_the_oldest_goes() {
+async fn large_output_is_rotated_and_the_oldest_file_is_deleted() {
     for mode in modes() {
-        let mut c = Cluster::with(mode, |config| {
+        let mut c = AgentTestCluster::with(mode, |config| {
             config.log_size_max = Some(64 << 10);
             config.log_files_max = 2;
         })
@@ -382,7 +384,7 @@ async fn output_is_put_aside_when_it_is_large_and_the_oldest_goes() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn ten_gigabytes_of_output_take_no_more_room_than_their_bound() {
-    let mut c = Cluster::with(Mode::Plain, |config| {
+    let mut c = AgentTestCluster::with(TestIsolation::Plain, |config| {
         config.log_size_max = Some(8 << 20);
         config.log_files_max = 1;
     })
@@ -405,8 +407,8 @@ async fn ten_gigabytes_of_output_take_no_more_room_than_their_bound() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_bound_that_is_none_is_refused_with_its_name() {
-    let mut c = Cluster::start(Mode::Plain).await;
+async fn an_invalid_output_limit_is_rejected_by_name() {
+    let mut c = AgentTestCluster::start(TestIsolation::Plain).await;
     let mut info = shell("t", "true");
     info.command.as_mut().unwrap().environment = Some(allotment_proto::mesos::Environment {
         variables: vec![allotment_proto::mesos::environment::Variable {

@@ -3,7 +3,7 @@
 use std::num::NonZeroU64;
 use std::time::Duration;
 
-use allotment_agent::core::{ContainerId, Effect, Input, OutOfMemory, Outcome};
+use allotment_agent::core::{AgentEffect, AgentInput, ContainerId, ContainerOutcome, OutOfMemory};
 use allotment_proto::allot::agent_message::Message as Said;
 use allotment_proto::allot::master_message::Message as Told;
 use allotment_proto::mesos::framework_info::capability;
@@ -13,16 +13,16 @@ use allotment_proto::{allot, convert};
 use allotment_types::AgentId;
 use proptest::prelude::*;
 
-use crate::support::story::{Agent, GRACE, framework, secs, task};
+use crate::support::story::{AgentCoreFixture, GRACE, framework, secs, task};
 
 #[test]
 fn the_first_registration_has_no_id_and_every_later_one_has() {
-    let mut a = Agent::alone();
+    let mut a = AgentCoreFixture::alone();
     a.connects(0);
     assert_eq!(a.register().agent.id, None);
     let step = a.core.step(
         a.now,
-        Input::Master {
+        AgentInput::Master {
             session: a.session,
             message: allot::MasterMessage {
                 message: Some(Told::Registered(allot::Registered {
@@ -46,7 +46,7 @@ fn the_first_registration_has_no_id_and_every_later_one_has() {
 
 #[test]
 fn failures_wait_longer_each_time_and_try_the_masters_in_turn() {
-    let mut a = Agent::alone();
+    let mut a = AgentCoreFixture::alone();
     a.connects(0);
     for (longest, master) in [(1, 1), (2, 0), (4, 1), (8, 0), (8, 1)] {
         a.disconnects();
@@ -58,21 +58,21 @@ fn failures_wait_longer_each_time_and_try_the_masters_in_turn() {
 }
 
 #[test]
-fn a_master_that_says_nothing_is_left() {
-    let mut a = Agent::registered();
+fn the_agent_disconnects_from_a_silent_master() {
+    let mut a = AgentCoreFixture::registered();
     a.wait(secs(74));
-    a.hears(Told::Ping(allot::Ping { sequence: 3 }));
-    assert!(matches!(a.says(), Said::Pong(pong) if pong.sequence == 3));
+    a.receives(Told::Ping(allot::Ping { sequence: 3 }));
+    assert!(matches!(a.sends(), Said::Pong(pong) if pong.sequence == 3));
     a.wait(secs(74));
     a.nothing_else();
     a.wait(secs(2));
-    assert!(matches!(a.next(), Effect::Disconnect { session, .. } if session == a.session));
+    assert!(matches!(a.next(), AgentEffect::Disconnect { session, .. } if session == a.session));
     a.connects(1);
 }
 
 #[test]
-fn what_an_old_session_still_says_is_not_heard() {
-    let mut a = Agent::registered();
+fn messages_of_an_old_session_are_ignored() {
+    let mut a = AgentCoreFixture::registered();
     let old = a.session;
     a.disconnects();
     a.wait(secs(1));
@@ -89,7 +89,7 @@ fn what_an_old_session_still_says_is_not_heard() {
         message,
         term: None,
     };
-    a.feed(Input::Master {
+    a.feed(AgentInput::Master {
         session: old,
         message,
     });
@@ -98,7 +98,7 @@ fn what_an_old_session_still_says_is_not_heard() {
 
 #[test]
 fn updates_of_a_task_go_one_at_a_time_and_are_repeated_with_back_off() {
-    let mut a = Agent::registered();
+    let mut a = AgentCoreFixture::registered();
     a.launch(vec![task("t", "cpus:1")]);
     let container = a.starts("t");
     a.started(&container);
@@ -106,8 +106,8 @@ fn updates_of_a_task_go_one_at_a_time_and_are_repeated_with_back_off() {
     a.exits(&container, 0);
     a.nothing_else();
     for interval in [10, 20, 40] {
-        a.hears(Told::Ping(allot::Ping { sequence: 0 }));
-        a.says();
+        a.receives(Told::Ping(allot::Ping { sequence: 0 }));
+        a.sends();
         a.wait(secs(interval) - Duration::from_millis(1));
         a.nothing_else();
         a.wait(Duration::from_millis(1));
@@ -125,8 +125,8 @@ fn updates_of_a_task_go_one_at_a_time_and_are_repeated_with_back_off() {
 }
 
 #[test]
-fn a_new_session_hears_of_every_task_and_every_open_update() {
-    let mut a = Agent::registered();
+fn a_new_session_gets_every_task_and_every_pending_update() {
+    let mut a = AgentCoreFixture::registered();
     a.runs("quiet");
     a.launch(vec![task("open", "cpus:1")]);
     let container = a.starts("open");
@@ -159,14 +159,14 @@ fn a_new_session_hears_of_every_task_and_every_open_update() {
 
 #[test]
 fn sigterm_then_the_grace_period_then_sigkill() {
-    let mut a = Agent::registered();
+    let mut a = AgentCoreFixture::registered();
     let container = a.runs("t");
     a.kill("t", None);
-    assert_eq!(a.next(), Effect::Terminate(container.clone()));
+    assert_eq!(a.next(), AgentEffect::Terminate(container.clone()));
     a.wait(GRACE - Duration::from_millis(1));
     a.nothing_else();
     a.wait(Duration::from_millis(1));
-    assert_eq!(a.next(), Effect::Destroy(container.clone()));
+    assert_eq!(a.next(), AgentEffect::Destroy(container.clone()));
     a.wait(GRACE);
     a.nothing_else();
     a.exits(&container, 143);
@@ -175,24 +175,24 @@ fn sigterm_then_the_grace_period_then_sigkill() {
 
 #[test]
 fn another_kill_can_only_shorten_the_wait() {
-    let mut a = Agent::registered();
+    let mut a = AgentCoreFixture::registered();
     let container = a.runs("t");
     a.kill("t", None);
     a.next();
     a.kill("t", Some(secs(60)));
     a.kill("t", Some(secs(1)));
     a.wait(secs(1));
-    assert_eq!(a.next(), Effect::Destroy(container));
+    assert_eq!(a.next(), AgentEffect::Destroy(container));
     a.nothing_else();
 }
 
 #[test]
 fn a_task_killed_before_it_runs_is_killed_during_launch_and_never_running() {
-    let mut a = Agent::registered();
+    let mut a = AgentCoreFixture::registered();
     a.launch(vec![task("t", "cpus:1")]);
     let container = a.starts("t");
     a.kill("t", None);
-    assert_eq!(a.next(), Effect::Destroy(container.clone()));
+    assert_eq!(a.next(), AgentEffect::Destroy(container.clone()));
     a.started(&container);
     a.nothing_else();
     a.exits(&container, 0);
@@ -201,8 +201,8 @@ fn a_task_killed_before_it_runs_is_killed_during_launch_and_never_running() {
 }
 
 #[test]
-fn killing_is_told_to_frameworks_that_know_it() {
-    let mut a = Agent::registered();
+fn task_killing_is_sent_to_frameworks_with_the_capability() {
+    let mut a = AgentCoreFixture::registered();
     a.launch_for(
         &[capability::Type::TaskKillingState],
         vec![task("t", "cpus:1")],
@@ -211,7 +211,7 @@ fn killing_is_told_to_frameworks_that_know_it() {
     a.started(&container);
     a.acknowledged_update("t", TaskState::TaskRunning);
     a.kill("t", None);
-    assert_eq!(a.next(), Effect::Terminate(container.clone()));
+    assert_eq!(a.next(), AgentEffect::Terminate(container.clone()));
     a.acknowledged_update("t", TaskState::TaskKilling);
     a.exits(&container, 0);
     a.acknowledged_update("t", TaskState::TaskKilled);
@@ -219,8 +219,8 @@ fn killing_is_told_to_frameworks_that_know_it() {
 }
 
 #[test]
-fn what_does_not_fit_is_dropped_with_both_numbers() {
-    let mut a = Agent::registered();
+fn an_oversized_task_is_dropped_with_both_amounts() {
+    let mut a = AgentCoreFixture::registered();
     a.runs("first");
     a.launch_for(
         &[capability::Type::PartitionAware],
@@ -238,10 +238,10 @@ fn what_does_not_fit_is_dropped_with_both_numbers() {
 
 #[test]
 fn a_task_asked_for_twice_is_started_once() {
-    let mut a = Agent::registered();
+    let mut a = AgentCoreFixture::registered();
     let container = a.runs("t");
     a.launch(vec![task("t", "cpus:1")]);
-    assert!(matches!(a.next(), Effect::Warn(text) if text.contains("TASK_RUNNING")));
+    assert!(matches!(a.next(), AgentEffect::Warn(text) if text.contains("TASK_RUNNING")));
     a.nothing_else();
     a.exits(&container, 0);
     a.acknowledged_update("t", TaskState::TaskFinished);
@@ -250,12 +250,12 @@ fn a_task_asked_for_twice_is_started_once() {
 }
 
 #[test]
-fn too_much_memory_is_the_reason_even_when_the_exit_looks_well() {
-    let mut a = Agent::registered();
+fn the_memory_limit_is_reported_even_after_a_clean_exit() {
+    let mut a = AgentCoreFixture::registered();
     let container = a.runs("t");
     a.ends(
         &container,
-        Outcome::Exited {
+        ContainerOutcome::Exited {
             exit: allot::TaskExit {
                 code: Some(0),
                 ..Default::default()
@@ -279,13 +279,13 @@ fn too_much_memory_is_the_reason_even_when_the_exit_looks_well() {
 }
 
 #[test]
-fn a_machine_without_memory_is_told_apart_from_a_task_that_took_too_much() {
+fn a_host_oom_is_distinguished_from_a_task_over_its_limit() {
     for (code, state) in [(137, TaskState::TaskFailed), (0, TaskState::TaskFinished)] {
-        let mut a = Agent::registered();
+        let mut a = AgentCoreFixture::registered();
         let container = a.runs("t");
         a.ends(
             &container,
-            Outcome::Exited {
+            ContainerOutcome::Exited {
                 exit: allot::TaskExit {
                     code: Some(code),
                     ..Default::default()
@@ -311,16 +311,16 @@ fn a_machine_without_memory_is_told_apart_from_a_task_that_took_too_much() {
 }
 
 #[test]
-fn an_agent_that_leaves_tells_how_tasks_ended_before_it_says_farewell() {
+fn a_leaving_agent_sends_terminal_updates_before_it_unregisters() {
     for acknowledged in [true, false] {
-        let mut a = Agent::registered();
+        let mut a = AgentCoreFixture::registered();
         a.launch(vec![task("t", "cpus:1")]);
         let container = a.starts("t");
         a.started(&container);
         let running = a.update("t", TaskState::TaskRunning);
         // The terminal update is queued behind that one.
         a.exits(&container, 0);
-        a.feed(Input::Stop);
+        a.feed(AgentInput::Stop);
         a.nothing_else();
         if acknowledged {
             a.acknowledge(&running);
@@ -332,42 +332,42 @@ fn an_agent_that_leaves_tells_how_tasks_ended_before_it_says_farewell() {
             a.nothing_else();
             a.wait(Duration::from_millis(1));
         }
-        assert!(matches!(a.says(), Said::Unregister(_)));
-        assert_eq!(a.next(), Effect::Stopped);
+        assert!(matches!(a.sends(), Said::Unregister(_)));
+        assert_eq!(a.next(), AgentEffect::Stopped);
     }
 }
 
 #[test]
 fn an_agent_that_stops_ends_its_tasks_first_and_then_leaves() {
-    let mut a = Agent::registered();
+    let mut a = AgentCoreFixture::registered();
     let container = a.runs("t");
-    a.feed(Input::Stop);
-    assert_eq!(a.next(), Effect::Destroy(container.clone()));
+    a.feed(AgentInput::Stop);
+    assert_eq!(a.next(), AgentEffect::Destroy(container.clone()));
     a.nothing_else();
     a.exits(&container, 137);
     a.update("t", TaskState::TaskLost);
-    assert!(matches!(a.says(), Said::Unregister(_)));
-    assert_eq!(a.next(), Effect::Stopped);
+    assert!(matches!(a.sends(), Said::Unregister(_)));
+    assert_eq!(a.next(), AgentEffect::Stopped);
     a.nothing_else();
     assert_eq!(a.core.next_deadline(), None);
 }
 
 #[test]
-fn a_sandbox_is_collected_once_its_time_has_come() {
-    let mut a = Agent::registered();
+fn a_sandbox_is_collected_after_its_delay() {
+    let mut a = AgentCoreFixture::registered();
     let container = a.runs("t");
     a.exits(&container, 0);
     a.acknowledged_update("t", TaskState::TaskFinished);
     let agent = AgentId::parse("m-S1").unwrap();
     for _ in 0..59 {
         a.wait(secs(60));
-        a.hears(Told::Ping(allot::Ping { sequence: 0 }));
-        a.says();
+        a.receives(Told::Ping(allot::Ping { sequence: 0 }));
+        a.sends();
     }
     a.nothing_else();
     a.wait(secs(60));
     match a.next() {
-        Effect::Collect { agent: of, sandbox } => {
+        AgentEffect::Collect { agent: of, sandbox } => {
             assert_eq!((of, sandbox.container), (agent, container));
         }
         other => panic!("{other:?}"),
@@ -377,20 +377,20 @@ fn a_sandbox_is_collected_once_its_time_has_come() {
 
 #[test]
 fn the_fuller_the_disk_the_earlier_sandboxes_go() {
-    let mut a = Agent::registered();
+    let mut a = AgentCoreFixture::registered();
     let container = a.runs("t");
     a.exits(&container, 0);
     a.acknowledged_update("t", TaskState::TaskFinished);
-    let collects = |a: &mut Agent| match a.next() {
-        Effect::Collect { sandbox, .. } => sandbox.container,
+    let collects = |a: &mut AgentCoreFixture| match a.next() {
+        AgentEffect::Collect { sandbox, .. } => sandbox.container,
         other => panic!("{other:?}"),
     };
     // A tenth must stay free and half is used, so sandboxes are kept for four tenths of the hour.
-    a.feed(Input::DiskUsage { used_permille: 500 });
+    a.feed(AgentInput::DiskUsage { used_permille: 500 });
     for _ in 0..23 {
         a.wait(secs(60));
-        a.hears(Told::Ping(allot::Ping { sequence: 0 }));
-        a.says();
+        a.receives(Told::Ping(allot::Ping { sequence: 0 }));
+        a.sends();
     }
     a.nothing_else();
     a.wait(secs(60));
@@ -400,11 +400,11 @@ fn the_fuller_the_disk_the_earlier_sandboxes_go() {
     a.acknowledged_update("u", TaskState::TaskFinished);
     a.nothing_else();
     // There is no headroom left, but the task's output can still be fetched for a while.
-    a.feed(Input::DiskUsage { used_permille: 900 });
+    a.feed(AgentInput::DiskUsage { used_permille: 900 });
     for _ in 0..9 {
         a.wait(secs(60));
-        a.hears(Told::Ping(allot::Ping { sequence: 0 }));
-        a.says();
+        a.receives(Told::Ping(allot::Ping { sequence: 0 }));
+        a.sends();
     }
     a.nothing_else();
     a.wait(secs(60));
@@ -413,7 +413,7 @@ fn the_fuller_the_disk_the_earlier_sandboxes_go() {
 
 /// An event that can happen to an agent, in any order.
 #[derive(Debug, Clone)]
-enum Happening {
+enum AgentModelEvent {
     Launch {
         id: u8,
         cpus: u8,
@@ -431,26 +431,26 @@ enum Happening {
     CrashInLaunch(u8),
 }
 
-fn happening() -> impl Strategy<Value = Happening> {
+fn model_event() -> impl Strategy<Value = AgentModelEvent> {
     prop_oneof![
-        4 => (0_u8..6, 0_u8..3).prop_map(|(id, cpus)| Happening::Launch { id, cpus }),
-        3 => (0_u8..8).prop_map(Happening::Start),
-        3 => (0_u8..8, 0..3).prop_map(|(n, code)| Happening::Exit(n, code)),
-        2 => (0_u8..6).prop_map(Happening::Kill),
-        4 => Just(Happening::Acknowledge),
-        1 => Just(Happening::Reconnect),
-        2 => (0_u16..30_000).prop_map(Happening::Wait),
-        1 => Just(Happening::Shutdown),
-        2 => Just(Happening::Crash),
-        1 => (0_u8..6).prop_map(Happening::CrashInLaunch),
+        4 => (0_u8..6, 0_u8..3).prop_map(|(id, cpus)| AgentModelEvent::Launch { id, cpus }),
+        3 => (0_u8..8).prop_map(AgentModelEvent::Start),
+        3 => (0_u8..8, 0..3).prop_map(|(n, code)| AgentModelEvent::Exit(n, code)),
+        2 => (0_u8..6).prop_map(AgentModelEvent::Kill),
+        4 => Just(AgentModelEvent::Acknowledge),
+        1 => Just(AgentModelEvent::Reconnect),
+        2 => (0_u16..30_000).prop_map(AgentModelEvent::Wait),
+        1 => Just(AgentModelEvent::Shutdown),
+        2 => Just(AgentModelEvent::Crash),
+        1 => (0_u8..6).prop_map(AgentModelEvent::CrashInLaunch),
     ]
 }
 
 /// A model of the agent's state, built only from its effects.
 #[derive(Default)]
-struct Observer {
+struct AgentEffectObserver {
     live: Vec<(ContainerId, allotment_types::Resources)>,
-    begun: std::collections::BTreeSet<ContainerId>,
+    started: std::collections::BTreeSet<ContainerId>,
     /// The containers whose programs are running.
     running: std::collections::BTreeSet<ContainerId>,
     /// The update in flight of each task.
@@ -458,10 +458,10 @@ struct Observer {
     last: std::collections::BTreeMap<String, TaskState>,
 }
 
-impl Observer {
+impl AgentEffectObserver {
     /// Restarts the agent. The containerizer reports the state of every container that the agent
     /// knows.
-    fn crash(&mut self, a: &mut Agent) {
+    fn crash(&mut self, a: &mut AgentCoreFixture) {
         // Containers whose exit was persisted need no recovery.
         let known = a.checkpoint().containers();
         a.dies_and_returns();
@@ -470,35 +470,35 @@ impl Observer {
             let container = earlier.container;
             if self.running.contains(&container) {
                 a.started(&container);
-            } else if !self.begun.contains(&container) {
-                a.feed(Input::Ended {
+            } else if !self.started.contains(&container) {
+                a.feed(AgentInput::Ended {
                     container,
-                    outcome: Outcome::NeverBegun,
+                    outcome: ContainerOutcome::NeverStarted,
                     sandbox: allot::SandboxSummary::default(),
                 });
             }
         }
-        a.feed(Input::Tick);
+        a.feed(AgentInput::Tick);
         self.watch(a);
         let session = a.session;
-        a.feed(Input::Connected { session });
+        a.feed(AgentInput::Connected { session });
         a.welcome();
         self.watch(a);
     }
 
-    fn watch(&mut self, agent: &mut Agent) {
+    fn watch(&mut self, agent: &mut AgentCoreFixture) {
         while let Some(effect) = agent.effects.pop_front() {
             match effect {
-                Effect::Start(launch) => {
-                    assert!(self.begun.insert(launch.container.clone()), "begun twice");
+                AgentEffect::Start(launch) => {
+                    assert!(self.started.insert(launch.container.clone()), "begun twice");
                     self.last.insert(
                         launch.sandbox.task().unwrap().to_string(),
                         TaskState::TaskStaging,
                     );
                     self.live.push((launch.container, launch.resources));
                 }
-                Effect::Connect { session, .. } => agent.session = session,
-                Effect::Send { message, .. } => {
+                AgentEffect::Connect { session, .. } => agent.session = session,
+                AgentEffect::Send { message, .. } => {
                     if let Some(Said::Update(update)) = message.message {
                         let status = update.status;
                         let id = status.task_id.value.clone();
@@ -513,24 +513,24 @@ impl Observer {
                         self.in_flight.push(status);
                     }
                 }
-                Effect::Disconnect { .. }
-                | Effect::Terminate(_)
-                | Effect::Destroy(_)
-                | Effect::Release(_)
-                | Effect::ReleaseNetwork(_)
-                | Effect::Resize { .. }
-                | Effect::AnswerExecutor { .. }
-                | Effect::ToExecutor { .. }
-                | Effect::CloseExecutor { .. }
-                | Effect::AnswerNested { .. }
-                | Effect::RemoveNestedSandbox { .. }
-                | Effect::Shared { .. }
-                | Effect::Probe { .. }
-                | Effect::Collect { .. }
-                | Effect::MakeVolume { .. }
-                | Effect::DestroyVolume { .. }
-                | Effect::Warn(_)
-                | Effect::Stopped => {}
+                AgentEffect::Disconnect { .. }
+                | AgentEffect::Terminate(_)
+                | AgentEffect::Destroy(_)
+                | AgentEffect::Release(_)
+                | AgentEffect::ReleaseNetwork(_)
+                | AgentEffect::Resize { .. }
+                | AgentEffect::AnswerExecutor { .. }
+                | AgentEffect::ToExecutor { .. }
+                | AgentEffect::CloseExecutor { .. }
+                | AgentEffect::AnswerNested { .. }
+                | AgentEffect::RemoveNestedSandbox { .. }
+                | AgentEffect::Shared { .. }
+                | AgentEffect::Probe { .. }
+                | AgentEffect::Collect { .. }
+                | AgentEffect::MakeVolume { .. }
+                | AgentEffect::DestroyVolume { .. }
+                | AgentEffect::Warn(_)
+                | AgentEffect::Stopped => {}
             }
         }
         // Free resources plus those of live containers equal the total exactly.
@@ -548,54 +548,54 @@ proptest! {
 
     #[test]
     fn resources_are_conserved_and_every_launch_ends(
-        happenings in prop::collection::vec(happening(), 1..60)
+        happenings in prop::collection::vec(model_event(), 1..60)
     ) {
-        let mut a = Agent::registered();
-        let mut seen = Observer::default();
+        let mut a = AgentCoreFixture::registered();
+        let mut seen = AgentEffectObserver::default();
         for happening in happenings {
             match happening {
-                Happening::Launch { id, cpus } => {
+                AgentModelEvent::Launch { id, cpus } => {
                     a.launch(vec![task(&format!("t{id}"), &format!("cpus:{cpus}; mem:100"))]);
                 }
-                Happening::Start(n) => {
+                AgentModelEvent::Start(n) => {
                     if let Some((container, _)) = seen.live.get(usize::from(n)).cloned() {
                         a.started(&container);
                         seen.running.insert(container);
                     }
                 }
-                Happening::Exit(n, code) => {
+                AgentModelEvent::Exit(n, code) => {
                     if usize::from(n) < seen.live.len() {
                         let (container, _) = seen.live.remove(usize::from(n));
                         a.exits(&container, code);
                     }
                 }
-                Happening::Kill(id) => a.kill(&format!("t{id}"), None),
-                Happening::Acknowledge => {
+                AgentModelEvent::Kill(id) => a.kill(&format!("t{id}"), None),
+                AgentModelEvent::Acknowledge => {
                     if let Some(status) = seen.in_flight.pop() {
                         a.acknowledge(&status);
                     }
                 }
-                Happening::Reconnect => {
+                AgentModelEvent::Reconnect => {
                     let session = a.session;
-                    a.feed(Input::Disconnected { session });
+                    a.feed(AgentInput::Disconnected { session });
                     a.wait(secs(8));
                     seen.watch(&mut a);
                     let session = a.session;
-                    a.feed(Input::Connected { session });
+                    a.feed(AgentInput::Connected { session });
                     a.welcome();
                 }
-                Happening::Wait(millis) => {
+                AgentModelEvent::Wait(millis) => {
                     a.wait(Duration::from_millis(millis.into()));
                 }
-                Happening::Crash => seen.crash(&mut a),
-                Happening::CrashInLaunch(id) => {
+                AgentModelEvent::Crash => seen.crash(&mut a),
+                AgentModelEvent::CrashInLaunch(id) => {
                     a.launch(vec![task(&format!("t{id}"), "cpus:1; mem:100")]);
                     // The launch was persisted, but none of its effects ran.
                     a.effects.clear();
                     seen.crash(&mut a);
                 }
-                Happening::Shutdown => {
-                    a.hears(Told::ShutdownFramework(allot::ShutdownFramework {
+                AgentModelEvent::Shutdown => {
+                    a.receives(Told::ShutdownFramework(allot::ShutdownFramework {
                         framework_id: framework(),
                     }));
                     seen.in_flight.clear();
@@ -606,11 +606,11 @@ proptest! {
         }
         // Drain: all tasks exit, all updates are acknowledged, and nothing is left.
         let session = a.session;
-        a.feed(Input::Disconnected { session });
+        a.feed(AgentInput::Disconnected { session });
         a.wait(secs(8));
         seen.watch(&mut a);
         let session = a.session;
-        a.feed(Input::Connected { session });
+        a.feed(AgentInput::Connected { session });
         a.welcome();
         seen.watch(&mut a);
         while let Some((container, _)) = seen.live.pop() {

@@ -6,7 +6,7 @@ use std::net::TcpListener;
 use std::os::unix::fs::symlink;
 use std::time::Duration;
 
-use allotment_agent::StartError;
+use allotment_agent::AgentStartError;
 use allotment_proto::allot::master_message::Message as Told;
 use allotment_proto::allot::sandbox_client::SandboxClient;
 use allotment_proto::allot::{self, SandboxListRequest, SandboxReadRequest};
@@ -16,7 +16,8 @@ use allotment_proto::mesos::{TaskInfo, TaskState};
 use tonic::transport::Channel;
 
 use crate::support::{
-    self, AGENT, Cluster, FRAMEWORK, Master, Mode, config, needs_root, program, shell, until,
+    self, AGENT, AgentTestCluster, AgentTestMaster, FRAMEWORK, TestIsolation, config, needs_root,
+    program, shell, until,
 };
 
 fn read_request(task: &str, path: &str, follow: bool) -> SandboxReadRequest {
@@ -73,8 +74,8 @@ fn answer_once(answer: &'static str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_broken_session_is_made_good_by_registering_again() {
-    let mut c = Cluster::start(Mode::Plain).await;
+async fn a_broken_session_is_restored_by_reregistering() {
+    let mut c = AgentTestCluster::start(TestIsolation::Plain).await;
     assert_eq!(c.registered.agent.id, None);
     c.master.acknowledges = false;
     c.master
@@ -101,12 +102,12 @@ async fn a_broken_session_is_made_good_by_registering_again() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_agent_without_a_master_waits_for_one() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let directory = tempfile::tempdir().expect("a folder");
     let free = TcpListener::bind("127.0.0.1:0").expect("a port");
     let dead = format!("http://{}", free.local_addr().expect("it"));
     drop(free);
-    let mut master = Master::start().await;
-    let mut config = config(Mode::Plain, &dead, folder.path().join("agent"));
+    let mut master = AgentTestMaster::start().await;
+    let mut config = config(TestIsolation::Plain, &dead, directory.path().join("agent"));
     config.reconnect_min = Duration::from_millis(1);
     config.masters.push(master.url.clone());
     let agent = allotment_agent::start(config).await.expect("it starts");
@@ -116,8 +117,8 @@ async fn an_agent_without_a_master_waits_for_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_clean_stop_ends_tasks_and_says_farewell() {
-    let mut c = Cluster::start(Mode::Plain).await;
+async fn a_clean_stop_kills_tasks_and_unregisters() {
+    let mut c = AgentTestCluster::start(TestIsolation::Plain).await;
     c.master
         .launch(vec![program("t", &["sleep", "1000"])])
         .await;
@@ -126,14 +127,14 @@ async fn a_clean_stop_ends_tasks_and_says_farewell() {
     let end = c.master.end("t").await;
     assert_eq!(end.state(), TaskState::TaskLost, "{end:?}");
     assert!(end.message().contains("agent was stopped"), "{end:?}");
-    c.master.farewell().await;
+    c.master.unregistration().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_folder_or_port_in_use_is_refused_with_a_sentence() {
-    let c = Cluster::start(Mode::Plain).await;
-    let same_folder = config(Mode::Plain, "http://127.0.0.1:1", c.work_dir());
-    let error = allotment_agent::start(same_folder)
+async fn a_directory_or_port_in_use_is_reported() {
+    let c = AgentTestCluster::start(TestIsolation::Plain).await;
+    let same_directory = config(TestIsolation::Plain, "http://127.0.0.1:1", c.work_dir());
+    let error = allotment_agent::start(same_directory)
         .await
         .expect_err("in use");
     assert!(
@@ -141,7 +142,11 @@ async fn a_folder_or_port_in_use_is_refused_with_a_sentence() {
         "{error}"
     );
     let other = tempfile::tempdir().expect("a folder");
-    let mut same_port = config(Mode::Plain, "http://127.0.0.1:1", other.path().to_owned());
+    let mut same_port = config(
+        TestIsolation::Plain,
+        "http://127.0.0.1:1",
+        other.path().to_owned(),
+    );
     same_port.listen = c
         .agent
         .url()
@@ -149,7 +154,7 @@ async fn a_folder_or_port_in_use_is_refused_with_a_sentence() {
         .parse()
         .expect("it");
     let error = allotment_agent::start(same_port).await.expect_err("taken");
-    assert!(matches!(error, StartError::Listen { .. }), "{error}");
+    assert!(matches!(error, AgentStartError::Listen { .. }), "{error}");
     c.agent.stop().await;
 }
 
@@ -158,7 +163,7 @@ async fn a_folder_or_port_in_use_is_refused_with_a_sentence() {
 #[ignore = "needs root"]
 async fn an_image_is_refused_without_isolation() {
     needs_root();
-    let mut c = Cluster::start(Mode::Plain).await;
+    let mut c = AgentTestCluster::start(TestIsolation::Plain).await;
     let mut image = program("image", &["true"]);
     image.container = Some(Box::new(allotment_proto::mesos::ContainerInfo {
         docker: Some(allotment_proto::mesos::container_info::DockerInfo {
@@ -177,8 +182,8 @@ async fn an_image_is_refused_without_isolation() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_does_not_fit_or_is_not_supported_is_refused_with_the_reason() {
-    let mut c = Cluster::start(Mode::Plain).await;
+async fn oversized_and_unsupported_tasks_are_rejected_with_the_reason() {
+    let mut c = AgentTestCluster::start(TestIsolation::Plain).await;
     let mut large = program("large", &["true"]);
     large.resources = allotment_proto::convert::resources_to_wire(
         &"cpus:65; mem:64".parse().expect("resources"),
@@ -202,7 +207,7 @@ async fn what_does_not_fit_or_is_not_supported_is_refused_with_the_reason() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn files_of_live_and_ended_tasks_are_listed_and_read() {
-    let mut c = Cluster::start(Mode::Plain).await;
+    let mut c = AgentTestCluster::start(TestIsolation::Plain).await;
     c.master
         .launch(vec![shell(
             "t",
@@ -262,7 +267,7 @@ async fn files_of_live_and_ended_tasks_are_listed_and_read() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_sees_everything_up_to_the_end_and_then_ends() {
-    let mut c = Cluster::start(Mode::Plain).await;
+    let mut c = AgentTestCluster::start(TestIsolation::Plain).await;
     let mut files = c.files().await;
     let line = "echo one; while [ ! -e go ]; do sleep 0.01; done; echo two; exec echo three";
     c.master.launch(vec![shell("t", line)]).await;
@@ -288,8 +293,8 @@ async fn a_follower_sees_everything_up_to_the_end_and_then_ends() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_follower_goes_on_in_the_next_file_and_loses_and_repeats_nothing() {
-    let mut c = Cluster::with(Mode::Plain, |config| {
+async fn a_follower_continues_across_rotation_without_gaps_or_repeats() {
+    let mut c = AgentTestCluster::with(TestIsolation::Plain, |config| {
         config.log_size_max = Some(4096);
         config.log_files_max = 50;
     })
@@ -335,9 +340,9 @@ async fn a_follower_goes_on_in_the_next_file_and_loses_and_repeats_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn files_come_over_http_and_from_this_machine() {
-    let mut c = Cluster::start(Mode::Plain).await;
+    let mut c = AgentTestCluster::start(TestIsolation::Plain).await;
     let url = answer_once("HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\nhello");
-    let local = c.folder.path().join("tool");
+    let local = c.directory.path().join("tool");
     fs::write(&local, "#!/bin/sh\ncat file.txt\n").expect("a file");
     let mut info = with_uri(program("t", &["./bin/tool"]), uri(&url));
     info = with_uri(
@@ -356,8 +361,9 @@ async fn files_come_over_http_and_from_this_machine() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_cannot_be_fetched_is_named_with_the_reason() {
-    let mut c = Cluster::with(Mode::Plain, |config| config.fetcher.size_max = 10).await;
+async fn a_failed_fetch_reports_the_uri_and_reason() {
+    let mut c =
+        AgentTestCluster::with(TestIsolation::Plain, |config| config.fetcher.size_max = 10).await;
     let large = answer_once("HTTP/1.1 200 OK\r\ncontent-length: 20\r\n\r\n12345678901234567890");
     let gone = answer_once("HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n");
     let torn = answer_once("HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nhalf");
@@ -387,14 +393,14 @@ async fn what_cannot_be_fetched_is_named_with_the_reason() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_framework_that_is_gone_takes_its_tasks_along_silently() {
-    let mut c = Cluster::start(Mode::Plain).await;
+async fn a_removed_frameworks_tasks_are_killed_without_updates() {
+    let mut c = AgentTestCluster::start(TestIsolation::Plain).await;
     let mark = format!("MARK_GONE_{}", std::process::id());
     let line = format!("export {mark}=1; exec sleep 1000");
     c.master.launch(vec![shell("t", &line)]).await;
     c.master.running("t").await;
     c.master
-        .tell(Told::ShutdownFramework(allot::ShutdownFramework {
+        .send(Told::ShutdownFramework(allot::ShutdownFramework {
             framework_id: support::framework_id(),
         }))
         .await;
@@ -419,7 +425,7 @@ async fn a_framework_that_is_gone_takes_its_tasks_along_silently() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn sandboxes_are_collected_after_their_time_those_of_earlier_runs_too() {
-    let mut c = Cluster::with(Mode::Plain, |config| {
+    let mut c = AgentTestCluster::with(TestIsolation::Plain, |config| {
         config.gc_delay = Duration::from_millis(1);
         let old = "slaves/old-S1/frameworks/f/executors/t/runs";
         let old = config
@@ -444,8 +450,8 @@ async fn sandboxes_are_collected_after_their_time_those_of_earlier_runs_too() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn metrics_and_health_tell_what_there_is() {
-    let mut c = Cluster::start(Mode::Plain).await;
+async fn metrics_and_health_report_the_current_state() {
+    let mut c = AgentTestCluster::start(TestIsolation::Plain).await;
     c.master
         .launch(vec![program("t", &["sleep", "1000"])])
         .await;

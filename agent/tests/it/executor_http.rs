@@ -13,7 +13,8 @@ use allotment_proto::mesos::{self, TaskInfo, TaskState};
 use allotment_proto::{allot, executor};
 
 use crate::support::{
-    Cluster, Mode, cgroups_of, framework_id, modes, needs_programs, needs_root, shell, task, until,
+    AgentTestCluster, TestIsolation, cgroups_of, framework_id, modes, needs_programs, needs_root,
+    shell, task, until,
 };
 
 fn id(executor: &str) -> mesos::ExecutorId {
@@ -57,13 +58,13 @@ fn hosted(name: &str, what: &str, executor: &mesos::ExecutorInfo) -> TaskInfo {
 }
 
 /// Checks that another task still runs normally.
-async fn a_neighbour_works(c: &mut Cluster, id: &str) {
+async fn a_neighbour_works(c: &mut AgentTestCluster, id: &str) {
     c.master.launch(vec![shell(id, "echo well")]).await;
     let end = c.master.end(id).await;
     assert_eq!(end.state(), TaskState::TaskFinished, "{end:?}");
 }
 
-impl Cluster {
+impl AgentTestCluster {
     async fn waits_for(&self, executor: &str, line: &str) {
         let stdout = self.sandbox(executor).join("stdout");
         until(line, || {
@@ -77,7 +78,7 @@ impl Cluster {
             framework_id: framework_id(),
             executor_id: id(executor),
         };
-        self.master.tell(Told::ShutdownExecutor(shutdown)).await;
+        self.master.send(Told::ShutdownExecutor(shutdown)).await;
     }
 
     async fn executor_ended(&mut self, executor: &str) -> Option<i32> {
@@ -96,7 +97,7 @@ impl Cluster {
 async fn one_executor_in_python_runs_many_tasks_one_after_the_other_and_at_once() {
     needs_programs(&["python3"]);
     for mode in modes() {
-        let mut c = Cluster::start(mode).await;
+        let mut c = AgentTestCluster::start(mode).await;
         let executor = python("e", "");
         let tasks = vec![
             hosted("stays", "run", &executor),
@@ -129,7 +130,7 @@ async fn one_executor_in_python_runs_many_tasks_one_after_the_other_and_at_once(
             executor_id: id("e"),
             data: b"\0hello".to_vec().into(),
         };
-        c.master.tell(Told::ExecutorMessage(message)).await;
+        c.master.send(Told::ExecutorMessage(message)).await;
         match c.master.of_executors().await {
             Said::ExecutorMessage(message) => assert_eq!(message.data, b"\0hello".to_vec()),
             other => panic!("{other:?}"),
@@ -146,7 +147,7 @@ async fn one_executor_in_python_runs_many_tasks_one_after_the_other_and_at_once(
 #[ignore = "needs python3"]
 async fn a_group_in_a_custom_executor_starts_together() {
     needs_programs(&["python3"]);
-    let mut c = Cluster::start(Mode::Plain).await;
+    let mut c = AgentTestCluster::start(TestIsolation::Plain).await;
     let executor = python("e", "");
     let tasks = vec![
         hosted("a", "run", &executor),
@@ -162,7 +163,7 @@ async fn a_group_in_a_custom_executor_starts_together() {
         group_executor: Some(Box::new(executor)),
         ..Default::default()
     };
-    c.master.tell(Told::Launch(launch)).await;
+    c.master.send(Told::Launch(launch)).await;
     c.master.running("a").await;
     c.master.end("b").await;
     c.agent.stop().await;
@@ -170,10 +171,10 @@ async fn a_group_in_a_custom_executor_starts_together() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs python3"]
-async fn an_executor_that_does_everything_wrong_harms_nobody() {
+async fn a_misbehaving_executor_affects_no_other_task() {
     needs_programs(&["python3"]);
     for mode in modes() {
-        let mut c = Cluster::start(mode).await;
+        let mut c = AgentTestCluster::start(mode).await;
         let quiet = python("quiet", "");
         c.master.launch(vec![hosted("q", "run", &quiet)]).await;
         c.master.running("q").await;
@@ -237,7 +238,7 @@ async fn an_executor_that_does_everything_wrong_harms_nobody() {
 async fn an_executor_that_registers_twice_goes_on_with_its_second_stream() {
     needs_programs(&["python3"]);
     for mode in modes() {
-        let mut c = Cluster::start(mode).await;
+        let mut c = AgentTestCluster::start(mode).await;
         let double = python("double", "double");
         c.master.launch(vec![hosted("t", "run", &double)]).await;
         c.master.running("t").await;
@@ -263,7 +264,7 @@ async fn an_executor_that_registers_twice_goes_on_with_its_second_stream() {
 #[ignore = "needs python3"]
 async fn a_flood_of_updates_is_bounded_and_ends_in_the_right_state() {
     needs_programs(&["python3"]);
-    let mut c = Cluster::start(Mode::Plain).await;
+    let mut c = AgentTestCluster::start(TestIsolation::Plain).await;
     c.master.acknowledges = false;
     let flood = python("e", "");
     c.master.launch(vec![hosted("t", "flood", &flood)]).await;
@@ -293,7 +294,7 @@ async fn a_flood_of_updates_is_bounded_and_ends_in_the_right_state() {
 #[ignore = "needs python3"]
 async fn an_executor_that_never_subscribes_is_ended_with_that_reason() {
     needs_programs(&["python3"]);
-    let mut c = Cluster::with(Mode::Plain, |config| {
+    let mut c = AgentTestCluster::with(TestIsolation::Plain, |config| {
         config.executor_registration_timeout = Duration::from_millis(300);
     })
     .await;
@@ -312,7 +313,7 @@ async fn an_executor_that_never_subscribes_is_ended_with_that_reason() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_executor_that_cannot_be_started_says_so_in_its_tasks_status() {
-    let mut c = Cluster::start(Mode::Plain).await;
+    let mut c = AgentTestCluster::start(TestIsolation::Plain).await;
     let mut nothing = python("nothing", "");
     if let Some(command) = &mut nothing.command {
         command.value = Some("no-such-program".to_owned());
@@ -331,7 +332,7 @@ async fn an_executor_that_cannot_be_started_says_so_in_its_tasks_status() {
 async fn an_executor_that_ignores_shutdown_is_killed_after_its_grace() {
     needs_programs(&["python3"]);
     for mode in modes() {
-        let mut c = Cluster::start(mode).await;
+        let mut c = AgentTestCluster::start(mode).await;
         let mut deaf = python("deaf", "deaf");
         deaf.shutdown_grace_period = Some(mesos::DurationInfo {
             nanoseconds: 200_000_000,
@@ -352,7 +353,7 @@ async fn an_executor_that_ignores_shutdown_is_killed_after_its_grace() {
 #[ignore = "needs python3"]
 async fn tasks_fail_with_an_executor_that_exits_even_while_one_is_killed() {
     needs_programs(&["python3"]);
-    let mut c = Cluster::start(Mode::Plain).await;
+    let mut c = AgentTestCluster::start(TestIsolation::Plain).await;
     let executor = python("e", "dies-when-killed");
     let tasks = vec![hosted("a", "run", &executor), hosted("b", "run", &executor)];
     c.master.launch(tasks).await;
@@ -371,9 +372,9 @@ async fn tasks_fail_with_an_executor_that_exits_even_while_one_is_killed() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs python3"]
-async fn an_agent_that_trusts_its_machine_takes_executors_that_know_no_token() {
+async fn an_agent_that_trusts_its_host_accepts_tokenless_executors() {
     needs_programs(&["python3"]);
-    let mut c = Cluster::with(Mode::Plain, |config| {
+    let mut c = AgentTestCluster::with(TestIsolation::Plain, |config| {
         config.authenticate_http_executors = false;
     })
     .await;
@@ -388,7 +389,7 @@ async fn an_agent_that_trusts_its_machine_takes_executors_that_know_no_token() {
 async fn an_executor_without_a_token_is_identified_by_its_container() {
     needs_programs(&["python3"]);
     for mode in modes() {
-        let mut c = Cluster::start(mode).await;
+        let mut c = AgentTestCluster::start(mode).await;
         let old = python("old", "tokenless");
         let tasks = vec![hosted("stays", "run", &old), hosted("ends", "finish", &old)];
         c.master.launch(tasks).await;
@@ -424,7 +425,7 @@ fn an_executor_in_a_private_network_needs_no_token_and_its_tasks_have_its_addres
         .status();
     assert!(added.unwrap().success());
     tokio::runtime::Runtime::new().unwrap().block_on(async {
-        let mut c = Cluster::with(Mode::Isolated, |config| {
+        let mut c = AgentTestCluster::with(TestIsolation::Isolated, |config| {
             config.listen = "0.0.0.0:0".parse().unwrap();
             config.provisioning.cluster_network = false;
             config.advertise = Some("192.0.2.1".to_owned());
@@ -461,10 +462,10 @@ fn memory_limit(work_dir: &std::path::Path) -> Option<u64> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root and python3"]
-async fn an_executors_container_grows_with_its_tasks_and_ends_past_what_all_of_them_asked() {
+async fn an_executors_container_grows_with_its_tasks_and_is_killed_above_their_total() {
     needs_root();
     needs_programs(&["python3"]);
-    let mut c = Cluster::start(Mode::Isolated).await;
+    let mut c = AgentTestCluster::start(TestIsolation::Isolated).await;
     let executor = python("e", "");
     c.master.launch(vec![hosted("a", "run", &executor)]).await;
     c.master.running("a").await;
@@ -490,8 +491,8 @@ async fn an_executors_container_grows_with_its_tasks_and_ends_past_what_all_of_t
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn protobuf_is_spoken_as_well() {
-    let c = Cluster::start(Mode::Plain).await;
+async fn protobuf_is_supported() {
+    let c = AgentTestCluster::start(TestIsolation::Plain).await;
     let mut waits = python("e", "");
     if let Some(command) = &mut waits.command {
         command.arguments[1] = "-c".to_owned();
@@ -514,7 +515,7 @@ async fn protobuf_is_spoken_as_well() {
         ..Default::default()
     };
     let mut stream = subscribe(c.agent.url(), &token, &call).await;
-    let mut reader = allotment_proto::recordio::Reader::new(1 << 20);
+    let mut reader = allotment_proto::recordio::RecordIoReader::new(1 << 20);
     let mut events = Vec::new();
     while events.len() < 2 {
         let chunk = stream.next_chunk().await;
@@ -530,9 +531,9 @@ async fn protobuf_is_spoken_as_well() {
 }
 
 /// A streaming response, read chunk by chunk.
-struct Stream(hyper::body::Incoming);
+struct ExecutorEventBody(hyper::body::Incoming);
 
-impl Stream {
+impl ExecutorEventBody {
     async fn next_chunk(&mut self) -> Vec<u8> {
         use http_body_util::BodyExt;
         let frame = self.0.frame().await.expect("a frame").unwrap();
@@ -540,7 +541,7 @@ impl Stream {
     }
 }
 
-async fn subscribe(url: &str, token: &str, call: &executor::Call) -> Stream {
+async fn subscribe(url: &str, token: &str, call: &executor::Call) -> ExecutorEventBody {
     use prost::Message;
     let client = hyper_util::client::legacy::Client::builder(hyper_util::rt::TokioExecutor::new())
         .build_http::<http_body_util::Full<bytes::Bytes>>();
@@ -553,5 +554,5 @@ async fn subscribe(url: &str, token: &str, call: &executor::Call) -> Stream {
     let response = client.request(request).await.unwrap();
     assert_eq!(response.status(), 200);
     assert_eq!(response.headers()["content-type"], "application/x-protobuf");
-    Stream(response.into_body())
+    ExecutorEventBody(response.into_body())
 }

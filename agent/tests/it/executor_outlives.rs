@@ -8,9 +8,9 @@ use allotment_proto::convert::resources_to_wire;
 use allotment_proto::mesos::executor_info::Type;
 use allotment_proto::mesos::{self, TaskInfo, TaskState};
 
-use crate::support::apart::Apart;
+use crate::support::apart::AgentSubprocess;
 use crate::support::{
-    self, Mode, framework_id, modes, needs_programs, needs_root, shell, task, until,
+    self, TestIsolation, framework_id, modes, needs_programs, needs_root, shell, task, until,
 };
 
 fn executor(name: &str, kind: Type) -> mesos::ExecutorInfo {
@@ -40,7 +40,7 @@ fn executor(name: &str, kind: Type) -> mesos::ExecutorInfo {
 async fn an_executor_subscribes_again_and_its_tasks_go_on() {
     needs_programs(&["python3"]);
     for mode in modes() {
-        let mut a = Apart::start(mode).await;
+        let mut a = AgentSubprocess::start(mode).await;
         let in_python = executor("e", Type::Custom);
         let hosted = |name: &str, what: &str| TaskInfo {
             command: None,
@@ -72,7 +72,7 @@ async fn an_executor_subscribes_again_and_its_tasks_go_on() {
 #[ignore = "needs python3"]
 async fn an_executor_that_ended_while_no_agent_was_there_is_reported() {
     needs_programs(&["python3"]);
-    let mut a = Apart::start(support::Mode::Plain).await;
+    let mut a = AgentSubprocess::start(support::TestIsolation::Plain).await;
     let in_python = executor("e", Type::Custom);
     let hosted = TaskInfo {
         command: None,
@@ -98,7 +98,7 @@ async fn an_executor_that_ended_while_no_agent_was_there_is_reported() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_group_goes_on_and_still_ends_together() {
     for mode in modes() {
-        let mut a = Apart::start(mode).await;
+        let mut a = AgentSubprocess::start(mode).await;
         let pod = executor("pod", Type::Default);
         let fails = "while [ ! -e go ]; do sleep 0.02; done; exit 5";
         let tasks = vec![shell("fails", fails), shell("stays", "sleep 1000")];
@@ -117,7 +117,7 @@ async fn a_group_goes_on_and_still_ends_together() {
             group_executor: Some(Box::new(pod.clone())),
             ..Default::default()
         };
-        a.master.tell(Told::Launch(launch)).await;
+        a.master.send(Told::Launch(launch)).await;
         a.master.running("fails").await;
         a.master.running("stays").await;
         a.dies();
@@ -133,7 +133,7 @@ async fn a_group_goes_on_and_still_ends_together() {
 #[ignore = "needs root"]
 async fn a_task_joins_the_processes_of_its_executor_also_under_the_next_agent() {
     needs_root();
-    let mut a = Apart::start(Mode::Isolated).await;
+    let mut a = AgentSubprocess::start(TestIsolation::Isolated).await;
     let pod = executor("pod", Type::Default);
     let group = |tasks: Vec<TaskInfo>, running: bool| {
         let shares = mesos::LinuxInfo {
@@ -163,13 +163,13 @@ async fn a_task_joins_the_processes_of_its_executor_also_under_the_next_agent() 
         })
     };
     let first = group(vec![shell("first", "exec sleep 4242")], false);
-    a.master.tell(first).await;
+    a.master.send(first).await;
     a.master.running("first").await;
     a.dies();
     a.returns().await;
     let looks = "for p in /proc/[0-9]*; do tr '\\0' ' ' < $p/cmdline; echo; done; sleep 1000";
     let second = group(vec![shell("second", looks)], true);
-    a.master.tell(second).await;
+    a.master.send(second).await;
     a.master.running("second").await;
     let stdout = a.sandbox("pod").join("tasks/second/stdout");
     let said = || fs::read_to_string(&stdout).unwrap_or_default();

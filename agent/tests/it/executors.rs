@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use allotment_agent::core::{CallRefusal, Effect, Outcome};
+use allotment_agent::core::{AgentEffect, ContainerOutcome, ExecutorCallError};
 use allotment_proto::allot;
 use allotment_proto::allot::agent_message::Message as Said;
 use allotment_proto::allot::master_message::Message as Told;
@@ -13,11 +13,11 @@ use allotment_proto::mesos::task_status::Reason;
 use allotment_proto::mesos::{self, TaskState};
 
 use crate::support::executor::{self, custom, default_one, hosted, status};
-use crate::support::story::{Agent, framework, secs, task};
+use crate::support::story::{AgentCoreFixture, framework, secs, task};
 
 #[test]
-fn an_executor_begins_with_its_first_task_and_hears_of_it_once_it_subscribes() {
-    let mut a = Agent::registered();
+fn an_executor_starts_with_its_first_task_and_receives_it_on_subscribing() {
+    let mut a = AgentCoreFixture::registered();
     a.launch(vec![hosted(
         "t",
         "cpus:1;mem:64",
@@ -50,10 +50,10 @@ fn an_executor_begins_with_its_first_task_and_hears_of_it_once_it_subscribes() {
 }
 
 #[test]
-fn an_update_is_acknowledged_once_it_is_written_down_and_frees_what_the_task_held() {
-    let mut a = Agent::registered();
+fn an_update_is_acknowledged_once_persisted_and_frees_the_tasks_resources() {
+    let mut a = AgentCoreFixture::registered();
     let (_, token, stream) = a.executor_runs("e", "t");
-    a.executor_says("e", &token, status("t", TaskState::TaskRunning, 1));
+    a.executor_sends("e", &token, status("t", TaskState::TaskRunning, 1));
     a.update("t", TaskState::TaskRunning);
     let event = a.event(stream, EventType::Acknowledged);
     assert_eq!(event.acknowledged.unwrap().uuid, vec![1; 16]);
@@ -62,10 +62,12 @@ fn an_update_is_acknowledged_once_it_is_written_down_and_frees_what_the_task_hel
         a.core.overview().free.to_string(),
         "cpus:2.5; mem:928; ports:[31000-31009]"
     );
-    a.executor_says("e", &token, status("t", TaskState::TaskFinished, 2));
+    a.executor_sends("e", &token, status("t", TaskState::TaskFinished, 2));
     // The container shrinks. The update waits for the first one's acknowledgement.
     match a.next() {
-        Effect::Resize { resources, .. } => assert_eq!(resources.to_string(), "cpus:0.5; mem:32"),
+        AgentEffect::Resize { resources, .. } => {
+            assert_eq!(resources.to_string(), "cpus:0.5; mem:32")
+        }
         other => panic!("{other:?}"),
     }
     a.event(stream, EventType::Acknowledged);
@@ -79,7 +81,7 @@ fn an_update_is_acknowledged_once_it_is_written_down_and_frees_what_the_task_hel
 
 #[test]
 fn one_executor_runs_many_tasks_and_grows_with_them() {
-    let mut a = Agent::registered();
+    let mut a = AgentCoreFixture::registered();
     let (_, token, stream) = a.executor_runs("e", "t");
     a.launch(vec![hosted(
         "u",
@@ -87,7 +89,7 @@ fn one_executor_runs_many_tasks_and_grows_with_them() {
         &custom("e", "cpus:0.5;mem:32"),
     )]);
     match a.next() {
-        Effect::Resize {
+        AgentEffect::Resize {
             resources,
             memory_bytes,
             ..
@@ -99,23 +101,23 @@ fn one_executor_runs_many_tasks_and_grows_with_them() {
     }
     let event = a.event(stream, EventType::Launch);
     assert_eq!(event.launch.unwrap().task.task_id.value, "u");
-    a.executor_says("e", &token, status("u", TaskState::TaskRunning, 9));
+    a.executor_sends("e", &token, status("u", TaskState::TaskRunning, 9));
     a.update("u", TaskState::TaskRunning);
 }
 
 #[test]
 fn a_second_terminal_update_is_acknowledged_and_changes_nothing() {
-    let mut a = Agent::registered();
+    let mut a = AgentCoreFixture::registered();
     let (_, token, stream) = a.executor_runs("e", "t");
-    a.executor_says("e", &token, status("t", TaskState::TaskFinished, 1));
-    assert!(matches!(a.next(), Effect::Resize { .. }));
+    a.executor_sends("e", &token, status("t", TaskState::TaskFinished, 1));
+    assert!(matches!(a.next(), AgentEffect::Resize { .. }));
     let update = a.update("t", TaskState::TaskFinished);
     a.event(stream, EventType::Acknowledged);
     a.answered(Ok(()));
     let free = a.core.overview().free;
     // Further terminal updates, both before and after the framework acknowledges the first.
     for uuid in [2, 1, 3] {
-        a.executor_says("e", &token, status("t", TaskState::TaskFailed, uuid));
+        a.executor_sends("e", &token, status("t", TaskState::TaskFailed, uuid));
         a.event(stream, EventType::Acknowledged);
         a.answered(Ok(()));
         a.nothing_else();
@@ -132,8 +134,8 @@ fn a_second_terminal_update_is_acknowledged_and_changes_nothing() {
 }
 
 #[test]
-fn nobody_speaks_for_an_executor_without_its_token() {
-    let mut a = Agent::registered();
+fn executor_calls_require_its_token() {
+    let mut a = AgentCoreFixture::registered();
     let (_, token, _) = a.executor_runs("e", "t");
     a.launch(vec![hosted("u", "cpus:1", &custom("f", ""))]);
     let other = a.begins("f");
@@ -142,29 +144,29 @@ fn nobody_speaks_for_an_executor_without_its_token() {
     for wrong in [None, Some(""), Some("x")] {
         a.calls("e", wrong, call::Type::Subscribe, |_| {});
         assert!(
-            matches!(a.refused(), CallRefusal::Unauthorized(_)),
+            matches!(a.refused(), ExecutorCallError::Unauthorized(_)),
             "{wrong:?}"
         );
     }
     a.calls("e", Some(&others), call::Type::Subscribe, |_| {});
-    assert!(matches!(a.refused(), CallRefusal::Forbidden(_)));
+    assert!(matches!(a.refused(), ExecutorCallError::Forbidden(_)));
     // The subscribed executor stays connected.
-    a.executor_says("e", &token, status("t", TaskState::TaskRunning, 1));
+    a.executor_sends("e", &token, status("t", TaskState::TaskRunning, 1));
     a.update("t", TaskState::TaskRunning);
 }
 
 #[test]
 fn an_executor_that_never_subscribes_is_ended_and_its_task_says_why() {
-    let mut a = Agent::registered();
+    let mut a = AgentCoreFixture::registered();
     a.launch(vec![hosted("t", "cpus:1", &custom("e", ""))]);
     let launch = a.begins("e");
     a.started(&launch.container);
     a.wait(secs(60) - Duration::from_millis(1));
-    a.hears(Told::Ping(allot::Ping { sequence: 0 }));
-    a.says();
+    a.receives(Told::Ping(allot::Ping { sequence: 0 }));
+    a.sends();
     a.nothing_else();
     a.wait(Duration::from_millis(1));
-    assert_eq!(a.next(), Effect::Destroy(launch.container.clone()));
+    assert_eq!(a.next(), AgentEffect::Destroy(launch.container.clone()));
     a.killed(&launch.container);
     let update = a.update("t", TaskState::TaskFailed);
     assert_eq!(update.reason(), Reason::ExecutorRegistrationTimeout);
@@ -174,14 +176,14 @@ fn an_executor_that_never_subscribes_is_ended_and_its_task_says_why() {
 
 #[test]
 fn tasks_of_an_executor_that_ends_fail_with_it() {
-    let mut a = Agent::registered();
+    let mut a = AgentCoreFixture::registered();
     let (container, token, stream) = a.executor_runs("e", "t");
-    a.executor_says("e", &token, status("t", TaskState::TaskRunning, 1));
+    a.executor_sends("e", &token, status("t", TaskState::TaskRunning, 1));
     a.acknowledged_update("t", TaskState::TaskRunning);
     a.event(stream, EventType::Acknowledged);
     a.answered(Ok(()));
     a.exits(&container, 7);
-    assert_eq!(a.next(), Effect::CloseExecutor { number: stream });
+    assert_eq!(a.next(), AgentEffect::CloseExecutor { number: stream });
     let update = a.update("t", TaskState::TaskFailed);
     assert_eq!(update.reason(), Reason::ExecutorTerminated);
     assert_eq!(update.message(), "Executor exited with status 7");
@@ -190,16 +192,16 @@ fn tasks_of_an_executor_that_ends_fail_with_it() {
 }
 
 #[test]
-fn a_kill_goes_to_the_executor_and_one_it_never_heard_of_ends_at_once() {
-    let mut a = Agent::registered();
+fn a_kill_is_forwarded_and_an_undelivered_task_ends_immediately() {
+    let mut a = AgentCoreFixture::registered();
     let (_, token, stream) = a.executor_runs("e", "t");
     a.kill("t", Some(secs(3)));
     let kill = a.event(stream, EventType::Kill).kill.unwrap();
     assert_eq!(kill.task_id.value, "t");
     let grace = kill.kill_policy.unwrap().grace_period.unwrap();
     assert_eq!(grace.nanoseconds, 3_000_000_000);
-    a.executor_says("e", &token, status("t", TaskState::TaskKilled, 1));
-    assert!(matches!(a.next(), Effect::Resize { .. }));
+    a.executor_sends("e", &token, status("t", TaskState::TaskKilled, 1));
+    assert!(matches!(a.next(), AgentEffect::Resize { .. }));
     a.update("t", TaskState::TaskKilled);
     // Another executor, which has not subscribed yet.
     a.effects.clear();
@@ -207,7 +209,7 @@ fn a_kill_goes_to_the_executor_and_one_it_never_heard_of_ends_at_once() {
     let launch = a.begins("f");
     a.started(&launch.container);
     a.kill("u", None);
-    assert!(matches!(a.next(), Effect::Resize { .. }));
+    assert!(matches!(a.next(), AgentEffect::Resize { .. }));
     let update = a.update("u", TaskState::TaskKilled);
     assert_eq!(update.reason(), Reason::TaskKilledDuringLaunch);
     // The executor has no tasks left, and is notified when it subscribes.
@@ -215,14 +217,14 @@ fn a_kill_goes_to_the_executor_and_one_it_never_heard_of_ends_at_once() {
     let stream = a.subscribes("f", &token);
     a.event(stream, EventType::Shutdown);
     a.wait(secs(5));
-    assert!(a.effects.contains(&Effect::Destroy(launch.container)));
+    assert!(a.effects.contains(&AgentEffect::Destroy(launch.container)));
 }
 
 #[test]
 fn an_executor_that_ignores_shutdown_is_destroyed_after_its_grace() {
-    let mut a = Agent::registered();
+    let mut a = AgentCoreFixture::registered();
     let (container, _, stream) = a.executor_runs("e", "t");
-    a.hears(Told::ShutdownExecutor(allot::ShutdownExecutor {
+    a.receives(Told::ShutdownExecutor(allot::ShutdownExecutor {
         framework_id: framework(),
         executor_id: executor::id("e"),
     }));
@@ -230,23 +232,23 @@ fn an_executor_that_ignores_shutdown_is_destroyed_after_its_grace() {
     a.wait(secs(5) - Duration::from_millis(1));
     a.nothing_else();
     a.wait(Duration::from_millis(1));
-    assert_eq!(a.next(), Effect::Destroy(container.clone()));
+    assert_eq!(a.next(), AgentEffect::Destroy(container.clone()));
     a.killed(&container);
-    assert_eq!(a.next(), Effect::CloseExecutor { number: stream });
+    assert_eq!(a.next(), AgentEffect::CloseExecutor { number: stream });
     let update = a.update("t", TaskState::TaskFailed);
     assert_eq!(update.message(), "Its framework shut down the executor");
 }
 
 #[test]
-fn updates_that_are_not_the_executors_to_make_are_refused() {
-    let mut a = Agent::registered();
+fn updates_that_an_executor_may_not_send_are_rejected() {
+    let mut a = AgentCoreFixture::registered();
     let (_, token, _) = a.executor_runs("e", "t");
     let mut refuse = |change: fn(&mut mesos::TaskStatus), part: &str| {
         let mut wrong = status("t", TaskState::TaskRunning, 1);
         change(&mut wrong);
-        a.executor_says("e", &token, wrong);
+        a.executor_sends("e", &token, wrong);
         match a.refused() {
-            CallRefusal::Invalid(text) => assert!(text.contains(part), "{text}"),
+            ExecutorCallError::Invalid(text) => assert!(text.contains(part), "{text}"),
             other => panic!("{other:?}"),
         }
         a.nothing_else();
@@ -276,31 +278,34 @@ fn updates_that_are_not_the_executors_to_make_are_refused() {
 
 #[test]
 fn a_flood_of_updates_is_bounded_and_the_last_one_still_comes_through() {
-    let mut a = Agent::registered();
+    let mut a = AgentCoreFixture::registered();
     let (_, token, _) = a.executor_runs("e", "t");
     let mut n_taken = 0;
     for n in 0..200 {
-        a.executor_says("e", &token, status("t", TaskState::TaskRunning, n));
+        a.executor_sends("e", &token, status("t", TaskState::TaskRunning, n));
         let answer = a.effects.iter().find_map(|effect| match effect {
-            Effect::AnswerExecutor { answer, .. } => Some(answer.clone()),
+            AgentEffect::AnswerExecutor { answer, .. } => Some(answer.clone()),
             _ => None,
         });
         match answer.unwrap() {
             Ok(()) => n_taken += 1,
-            Err(refusal) => assert!(matches!(refusal, CallRefusal::TooMany(_)), "{refusal:?}"),
+            Err(refusal) => assert!(
+                matches!(refusal, ExecutorCallError::TooMany(_)),
+                "{refusal:?}"
+            ),
         }
         a.effects.clear();
     }
     assert_eq!(n_taken, 64);
-    a.executor_says("e", &token, status("t", TaskState::TaskFinished, 255));
+    a.executor_sends("e", &token, status("t", TaskState::TaskFinished, 255));
     assert_eq!(a.core.overview().counts.finished, 1);
 }
 
 #[test]
-fn an_executor_outlives_the_agent_and_brings_what_was_not_acknowledged() {
-    let mut a = Agent::registered();
+fn an_executor_outlives_the_agent_and_resends_unacknowledged_updates() {
+    let mut a = AgentCoreFixture::registered();
     let (container, token, stream) = a.executor_runs("e", "t");
-    a.executor_says("e", &token, status("t", TaskState::TaskRunning, 1));
+    a.executor_sends("e", &token, status("t", TaskState::TaskRunning, 1));
     a.acknowledged_update("t", TaskState::TaskRunning);
     a.event(stream, EventType::Acknowledged);
     a.answered(Ok(()));
@@ -331,26 +336,26 @@ fn an_executor_outlives_the_agent_and_brings_what_was_not_acknowledged() {
     let stream = a.number();
     a.answered(Ok(()));
     a.event(stream, EventType::Subscribed);
-    assert!(matches!(a.next(), Effect::Resize { .. }));
+    assert!(matches!(a.next(), AgentEffect::Resize { .. }));
     a.update("t", TaskState::TaskFinished);
     a.event(stream, EventType::Acknowledged);
     // Resending the launch could start the task twice, so the framework must decide.
-    assert!(matches!(a.next(), Effect::Resize { .. }));
+    assert!(matches!(a.next(), AgentEffect::Resize { .. }));
     let dropped = a.update("u", TaskState::TaskLost);
     assert_eq!(dropped.reason(), Reason::AgentRestarted);
     a.nothing_else();
 }
 
 #[test]
-fn an_executor_that_a_new_agent_does_not_hear_of_is_ended() {
-    let mut a = Agent::registered();
+fn an_executor_that_does_not_resubscribe_is_destroyed() {
+    let mut a = AgentCoreFixture::registered();
     let (container, _, _) = a.executor_runs("e", "t");
     a.dies_and_returns();
     a.is_back();
     a.effects.clear();
     a.started(&container);
     a.wait(secs(2));
-    assert!(a.effects.contains(&Effect::Destroy(container.clone())));
+    assert!(a.effects.contains(&AgentEffect::Destroy(container.clone())));
     a.effects.clear();
     a.killed(&container);
     let update = a.update("t", TaskState::TaskFailed);
@@ -359,9 +364,9 @@ fn an_executor_that_a_new_agent_does_not_hear_of_is_ended() {
 
 #[test]
 fn a_task_for_an_executor_that_has_just_ended_is_dropped() {
-    let mut a = Agent::registered();
+    let mut a = AgentCoreFixture::registered();
     let task = hosted("t", "cpus:1", &custom("e", "cpus:1"));
-    a.hears(Told::Launch(allot::Launch {
+    a.receives(Told::Launch(allot::Launch {
         framework: mesos::FrameworkInfo {
             id: Some(framework()),
             capabilities: vec![mesos::framework_info::Capability {
@@ -380,9 +385,9 @@ fn a_task_for_an_executor_that_has_just_ended_is_dropped() {
 
 #[test]
 fn messages_go_both_ways() {
-    let mut a = Agent::registered();
+    let mut a = AgentCoreFixture::registered();
     let (_, token, stream) = a.executor_runs("e", "t");
-    a.hears(Told::ExecutorMessage(allot::ExecutorMessage {
+    a.receives(Told::ExecutorMessage(allot::ExecutorMessage {
         framework_id: framework(),
         executor_id: executor::id("e"),
         data: vec![0, 255].into(),
@@ -399,7 +404,7 @@ fn messages_go_both_ways() {
             data: vec![1].into(),
         });
     });
-    match a.says() {
+    match a.sends() {
         Said::ExecutorMessage(message) => {
             assert_eq!(message.executor_id.value, "e");
             assert_eq!(message.data, vec![1]);
@@ -411,7 +416,7 @@ fn messages_go_both_ways() {
 
 #[test]
 fn a_second_subscription_takes_the_place_of_the_first() {
-    let mut a = Agent::registered();
+    let mut a = AgentCoreFixture::registered();
     let (_, token, first) = a.executor_runs("e", "t");
     a.calls("e", Some(&token), call::Type::Subscribe, |call| {
         call.subscribe = Some(call::Subscribe {
@@ -421,17 +426,17 @@ fn a_second_subscription_takes_the_place_of_the_first() {
     });
     let second = a.number();
     a.answered(Ok(()));
-    assert_eq!(a.next(), Effect::CloseExecutor { number: first });
+    assert_eq!(a.next(), AgentEffect::CloseExecutor { number: first });
     a.event(second, EventType::Subscribed);
     a.nothing_else();
-    a.feed(allotment_agent::core::Input::ExecutorClosed { number: first });
+    a.feed(allotment_agent::core::AgentInput::ExecutorClosed { number: first });
     a.kill("t", None);
     a.event(second, EventType::Kill);
 }
 
 #[test]
 fn a_group_in_a_custom_executor_comes_as_one() {
-    let mut a = Agent::registered();
+    let mut a = AgentCoreFixture::registered();
     let executor = custom("e", "cpus:0.5;mem:32");
     let tasks = vec![
         hosted("t", "cpus:1", &executor),
@@ -449,13 +454,13 @@ fn a_group_in_a_custom_executor_comes_as_one() {
 
 #[test]
 fn tasks_of_a_group_run_for_their_framework_once_all_of_them_do() {
-    let mut a = Agent::registered();
+    let mut a = AgentCoreFixture::registered();
     let pod = default_one("pod", "cpus:0.1;mem:32");
     let (one, two) = a.pod_starts(&pod, "t", "u");
     a.started(&one);
     a.nothing_else();
     a.started(&two);
-    let updates = [a.says(), a.says()];
+    let updates = [a.sends(), a.sends()];
     for update in updates {
         match update {
             Said::Update(update) => {
@@ -476,8 +481,8 @@ fn tasks_of_a_group_run_for_their_framework_once_all_of_them_do() {
 }
 
 #[test]
-fn a_task_that_fails_takes_its_group_along_and_one_that_finishes_does_not() {
-    let mut a = Agent::registered();
+fn a_failed_task_kills_its_group_and_a_finished_one_does_not() {
+    let mut a = AgentCoreFixture::registered();
     let pod = default_one("pod", "cpus:0.1;mem:32");
     let (one, two) = a.pod_runs(&pod, "t", "u");
     let (three, four) = a.pod_runs(&pod, "v", "w");
@@ -485,7 +490,7 @@ fn a_task_that_fails_takes_its_group_along_and_one_that_finishes_does_not() {
     a.acknowledged_update("v", TaskState::TaskFinished);
     a.nothing_else();
     a.exits(&one, 1);
-    assert_eq!(a.next(), Effect::Terminate(two.clone()));
+    assert_eq!(a.next(), AgentEffect::Terminate(two.clone()));
     a.acknowledged_update("t", TaskState::TaskFailed);
     a.nothing_else();
     a.killed(&two);
@@ -503,24 +508,24 @@ fn a_task_that_fails_takes_its_group_along_and_one_that_finishes_does_not() {
 
 #[test]
 fn killing_one_task_of_a_group_kills_the_group() {
-    let mut a = Agent::registered();
+    let mut a = AgentCoreFixture::registered();
     let (one, two) = a.pod_runs(&default_one("pod", ""), "t", "u");
     a.kill("t", None);
-    assert_eq!(a.next(), Effect::Terminate(one.clone()));
+    assert_eq!(a.next(), AgentEffect::Terminate(one.clone()));
     a.killed(&one);
-    assert_eq!(a.next(), Effect::Terminate(two));
+    assert_eq!(a.next(), AgentEffect::Terminate(two));
     a.update("t", TaskState::TaskKilled);
 }
 
 #[test]
 fn a_group_of_which_one_task_cannot_start_never_runs() {
-    let mut a = Agent::registered();
+    let mut a = AgentCoreFixture::registered();
     let (one, two) = a.pod_starts(&default_one("pod", ""), "t", "u");
     a.started(&one);
     let message = "no such program".to_owned();
     let step = allot::LaunchStep::Fetch;
-    a.ends(&two, Outcome::NotStarted { step, message });
-    assert_eq!(a.next(), Effect::Terminate(one.clone()));
+    a.ends(&two, ContainerOutcome::NotStarted { step, message });
+    assert_eq!(a.next(), AgentEffect::Terminate(one.clone()));
     a.acknowledged_update("u", TaskState::TaskFailed);
     a.killed(&one);
     a.executor_ended("pod");
@@ -528,8 +533,8 @@ fn a_group_of_which_one_task_cannot_start_never_runs() {
 }
 
 #[test]
-fn a_group_is_taken_on_as_a_whole_or_not_at_all() {
-    let mut a = Agent::registered();
+fn a_group_is_accepted_atomically() {
+    let mut a = AgentCoreFixture::registered();
     let pod = default_one("pod", "cpus:1");
     let mut wrong = task("u", "cpus:1");
     wrong.command = None;
@@ -553,7 +558,7 @@ fn a_group_is_taken_on_as_a_whole_or_not_at_all() {
 
 #[test]
 fn groups_go_on_in_the_next_run_of_the_agent() {
-    let mut a = Agent::registered();
+    let mut a = AgentCoreFixture::registered();
     let (one, two) = a.pod_runs(&default_one("pod", "cpus:0.5"), "t", "u");
     let free = a.core.overview().free;
     a.dies_and_returns();
@@ -565,7 +570,7 @@ fn groups_go_on_in_the_next_run_of_the_agent() {
     a.started(&two);
     a.nothing_else();
     a.exits(&one, 3);
-    assert_eq!(a.next(), Effect::Terminate(two.clone()));
+    assert_eq!(a.next(), AgentEffect::Terminate(two.clone()));
     a.acknowledged_update("t", TaskState::TaskFailed);
     a.killed(&two);
     a.executor_ended("pod");

@@ -13,7 +13,7 @@ use allotment_proto::mesos::command_info::Uri;
 use allotment_proto::mesos::task_status::Reason;
 use allotment_proto::mesos::{TaskInfo, TaskState};
 
-use crate::support::{Cluster, Mode, modes, program, root, shell};
+use crate::support::{AgentTestCluster, TestIsolation, modes, program, root, shell};
 
 fn uri(value: &str) -> Uri {
     Uri {
@@ -36,10 +36,10 @@ fn archive(name: &str) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn archives_are_unpacked_as_the_tasks_user_unless_told_not_to() {
     for mode in modes() {
-        let mut c = Cluster::start(mode).await;
-        let user = if root() && mode == Mode::Isolated {
+        let mut c = AgentTestCluster::start(mode).await;
+        let user = if root() && mode == TestIsolation::Isolated {
             let open = std::os::unix::fs::PermissionsExt::from_mode(0o755);
-            fs::set_permissions(c.folder.path(), open).unwrap();
+            fs::set_permissions(c.directory.path(), open).unwrap();
             "nobody"
         } else {
             "root"
@@ -98,7 +98,7 @@ fn serve(body: &'static [u8], delay: Duration) -> (String, Arc<AtomicUsize>) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn tasks_share_one_download_through_the_cache() {
-    let mut c = Cluster::start(Mode::Plain).await;
+    let mut c = AgentTestCluster::start(TestIsolation::Plain).await;
     // Slow enough that all tasks request the file concurrently.
     let (url, asked) = serve(b"shared", Duration::from_millis(200));
     let cached = Uri {
@@ -121,7 +121,7 @@ async fn tasks_share_one_download_through_the_cache() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_that_stalls_is_named_with_what_it_sent() {
-    let mut c = Cluster::with(Mode::Plain, |config| {
+    let mut c = AgentTestCluster::with(TestIsolation::Plain, |config| {
         config.fetcher.stall_timeout = Duration::from_millis(100);
     })
     .await;
@@ -173,7 +173,7 @@ fn found(body: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn redirections_are_followed_however_they_are_written() {
-    let mut c = Cluster::start(Mode::Plain).await;
+    let mut c = AgentTestCluster::start(TestIsolation::Plain).await;
     let address = answering(|head| {
         let path = head.split(' ').nth(1).unwrap_or_default();
         let to = match path {
@@ -207,11 +207,11 @@ async fn a_proxy_is_asked_for_files_beyond_it() {
         Some("CONNECT") => "HTTP/1.1 403 Forbidden\r\ncontent-length: 0\r\n\r\n".to_owned(),
         _ => found(head),
     });
-    let mut c = Cluster::with(Mode::Plain, |config| {
+    let mut c = AgentTestCluster::with(TestIsolation::Plain, |config| {
         config.fetcher.proxies = Some(Proxies {
             http: Some(format!("me:secret@{proxy}")),
             https: Some(format!("http://{proxy}")),
-            none: String::new(),
+            no_proxy: String::new(),
         });
     })
     .await;
@@ -239,9 +239,9 @@ async fn a_proxy_is_asked_for_files_beyond_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_copy_from_the_cache_has_the_mode_of_the_original() {
-    let mut c = Cluster::start(Mode::Plain).await;
-    let folder = tempfile::tempdir().unwrap();
-    let tool = folder.path().join("tool.gz");
+    let mut c = AgentTestCluster::start(TestIsolation::Plain).await;
+    let directory = tempfile::tempdir().unwrap();
+    let tool = directory.path().join("tool.gz");
     fs::write(&tool, "#!/bin/sh\necho works\n").unwrap();
     fs::set_permissions(&tool, std::os::unix::fs::PermissionsExt::from_mode(0o750)).unwrap();
     let tool = tool.display().to_string();
@@ -269,7 +269,7 @@ async fn a_copy_from_the_cache_has_the_mode_of_the_original() {
 /// Starts a server for `localhost` and `files.example` with a self-signed certificate, and returns
 /// its port and the certificate's file. It handles CONNECT like a proxy, and everything else over
 /// TLS.
-async fn secured(folder: &Path) -> (u16, PathBuf) {
+async fn tls_server(directory: &Path) -> (u16, PathBuf) {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     let names = ["localhost", "files.example"].map(str::to_owned);
     // Marked as a CA, as `openssl req -x509` does.
@@ -277,7 +277,7 @@ async fn secured(folder: &Path) -> (u16, PathBuf) {
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     let signing_key = rcgen::KeyPair::generate().unwrap();
     let cert = params.self_signed(&signing_key).unwrap();
-    let pem = folder.join("ca.pem");
+    let pem = directory.join("ca.pem");
     fs::write(&pem, cert.pem()).unwrap();
     let key = rustls::pki_types::PrivateKeyDer::try_from(signing_key.serialize_der());
     let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -312,9 +312,9 @@ async fn secured(folder: &Path) -> (u16, PathBuf) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn https_is_trusted_by_the_operators_authorities_only() {
-    let mut c = Cluster::start(Mode::Plain).await;
-    let folder = tempfile::tempdir().unwrap();
-    let (port, pem) = secured(folder.path()).await;
+    let mut c = AgentTestCluster::start(TestIsolation::Plain).await;
+    let directory = tempfile::tempdir().unwrap();
+    let (port, pem) = tls_server(directory.path()).await;
     let task = |id: &str| {
         fetching(
             shell(id, "cat f"),
@@ -326,7 +326,7 @@ async fn https_is_trusted_by_the_operators_authorities_only() {
     assert_eq!(end.reason(), Reason::ContainerLaunchFailed, "{end:?}");
     assert!(end.message().contains("certificate"), "{end:?}");
     c.agent.stop().await;
-    let mut c = Cluster::with(Mode::Plain, |config| {
+    let mut c = AgentTestCluster::with(TestIsolation::Plain, |config| {
         config.fetcher.authorities = Some(pem.clone());
     })
     .await;
@@ -336,7 +336,7 @@ async fn https_is_trusted_by_the_operators_authorities_only() {
     assert_eq!(c.stdout("trusted"), "secret");
     c.agent.stop().await;
     // The same works through a proxy tunnel, still over TLS.
-    let mut c = Cluster::with(Mode::Plain, |config| {
+    let mut c = AgentTestCluster::with(TestIsolation::Plain, |config| {
         config.fetcher.authorities = Some(pem.clone());
         config.fetcher.proxies = Some(Proxies {
             https: Some(format!("127.0.0.1:{port}")),

@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::os::unix::fs::symlink;
 
-use crate::support::{AGENT, Cluster, FRAMEWORK, Mode, shell};
+use crate::support::{AGENT, AgentTestCluster, FRAMEWORK, TestIsolation, shell};
 
 /// Status line with headers, and the body.
 fn get(url: &str, target: &str, header: &str) -> (String, Vec<u8>) {
@@ -33,7 +33,7 @@ fn json(url: &str, target: &str) -> serde_json::Value {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn files_are_browsed_read_and_downloaded_as_with_mesos() {
-    let mut c = Cluster::start(Mode::Plain).await;
+    let mut c = AgentTestCluster::start(TestIsolation::Plain).await;
     let line = "printf 0123456789; mkdir deep; echo x > deep/file; ln -s /etc/passwd out";
     c.master.launch(vec![shell("t", line)]).await;
     c.master.end("t").await;
@@ -41,15 +41,16 @@ async fn files_are_browsed_read_and_downloaded_as_with_mesos() {
     let sandbox = c.sandbox("t").canonicalize().unwrap().display().to_string();
     let virtual_path = format!("/frameworks/{FRAMEWORK}/executors/t/runs/latest");
 
-    for folder in [&sandbox, &virtual_path] {
-        let listed = json(&url, &format!("/files/browse?path={folder}"));
+    for directory in [&sandbox, &virtual_path] {
+        let listed = json(&url, &format!("/files/browse?path={directory}"));
         let names: Vec<&str> = listed
             .as_array()
             .unwrap()
             .iter()
             .map(|file| file["path"].as_str().unwrap())
             .collect();
-        let expected = ["deep", "out", "stderr", "stdout"].map(|name| format!("{folder}/{name}"));
+        let expected =
+            ["deep", "out", "stderr", "stdout"].map(|name| format!("{directory}/{name}"));
         assert_eq!(names, expected);
         assert_eq!(listed[0]["mode"], "drwxr-xr-x");
         assert_eq!(listed[3]["size"], 10);
@@ -113,7 +114,7 @@ async fn files_are_browsed_read_and_downloaded_as_with_mesos() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_path_leaves_the_sandboxes() {
-    let mut c = Cluster::start(Mode::Plain).await;
+    let mut c = AgentTestCluster::start(TestIsolation::Plain).await;
     c.master.launch(vec![shell("t", "ln -s / root")]).await;
     c.master.end("t").await;
     let sandbox = c.sandbox("t").canonicalize().unwrap();

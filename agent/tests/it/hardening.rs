@@ -12,11 +12,11 @@ use allotment_proto::mesos::{
     CapabilityInfo, ContainerInfo, LinuxInfo, RLimitInfo, SeccompInfo, TaskState,
 };
 
-use crate::support::{Cluster, Mode, contained, needs_root, shell};
+use crate::support::{AgentTestCluster, TestIsolation, contained, needs_root, shell};
 
 /// Runs a shell line as root in a container with every isolator, and returns its output.
 async fn inside(line: &str) -> String {
-    let mut c = Cluster::start(Mode::Isolated).await;
+    let mut c = AgentTestCluster::start(TestIsolation::Isolated).await;
     c.master.launch(vec![shell("t", line)]).await;
     let end = c.master.end("t").await;
     assert_eq!(end.state(), TaskState::TaskFinished, "{end:?}");
@@ -89,10 +89,10 @@ async fn namespaces_cannot_be_made_or_entered() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root"]
-async fn whoever_a_task_runs_as_it_may_open_a_terminal() {
+async fn a_task_of_any_user_may_open_a_terminal() {
     needs_root();
-    let mut c = Cluster::start(Mode::Isolated).await;
-    fs::set_permissions(c.folder.path(), fs::Permissions::from_mode(0o755)).unwrap();
+    let mut c = AgentTestCluster::start(TestIsolation::Isolated).await;
+    fs::set_permissions(c.directory.path(), fs::Permissions::from_mode(0o755)).unwrap();
     let line = "exec 3<>/dev/ptmx && ls /dev/pts | grep -c '[0-9]'";
     for user in ["root", "nobody"] {
         c.master.launch_as(user, vec![shell(user, line)]).await;
@@ -106,9 +106,9 @@ async fn whoever_a_task_runs_as_it_may_open_a_terminal() {
 #[ignore = "needs root"]
 async fn set_user_id_programs_give_no_rights_cve_2019_14803() {
     needs_root();
-    let mut c = Cluster::start(Mode::Isolated).await;
-    fs::set_permissions(c.folder.path(), fs::Permissions::from_mode(0o755)).unwrap();
-    let id = c.folder.path().join("id");
+    let mut c = AgentTestCluster::start(TestIsolation::Isolated).await;
+    fs::set_permissions(c.directory.path(), fs::Permissions::from_mode(0o755)).unwrap();
+    let id = c.directory.path().join("id");
     fs::copy("/usr/bin/id", &id).unwrap();
     fs::set_permissions(&id, fs::Permissions::from_mode(0o4755)).unwrap();
     let line = format!("{} -u", id.display());
@@ -135,13 +135,13 @@ fn linux(info: LinuxInfo) -> ContainerInfo {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root"]
-async fn powers_are_what_was_asked_for_and_allowed() {
+async fn capabilities_are_those_requested_and_allowed() {
     needs_root();
-    let mut c = Cluster::with(Mode::Isolated, |config| {
+    let mut c = AgentTestCluster::with(TestIsolation::Isolated, |config| {
         config.isolators.bounding_capabilities = "default,NET_RAW".parse().unwrap();
     })
     .await;
-    fs::set_permissions(c.folder.path(), fs::Permissions::from_mode(0o755)).unwrap();
+    fs::set_permissions(c.directory.path(), fs::Permissions::from_mode(0o755)).unwrap();
     let show = "grep -E '^Cap(Eff|Bnd)' /proc/self/status | cut -f 2";
     let asking = |id: &str, effective, bounding| {
         let info = LinuxInfo {
@@ -194,7 +194,7 @@ async fn powers_are_what_was_asked_for_and_allowed() {
 #[ignore = "needs root"]
 async fn a_task_may_ask_for_no_filter_and_for_rlimits() {
     needs_root();
-    let mut c = Cluster::start(Mode::Isolated).await;
+    let mut c = AgentTestCluster::start(TestIsolation::Isolated).await;
     let unconfined = linux(LinuxInfo {
         seccomp: Some(SeccompInfo {
             unconfined: Some(true),
@@ -238,7 +238,10 @@ async fn a_task_may_ask_for_no_filter_and_for_rlimits() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn isolation_that_is_asked_for_and_missing_fails_the_launch() {
-    let mut c = Cluster::with(Mode::Plain, |config| config.isolation = Isolation::None).await;
+    let mut c = AgentTestCluster::with(TestIsolation::Plain, |config| {
+        config.isolation = Isolation::None
+    })
+    .await;
     let raw = linux(LinuxInfo {
         effective_capabilities: capabilities(&[Capability::NetRaw]),
         ..Default::default()

@@ -11,8 +11,8 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
 use std::path::Path;
 
-use allotment_images::Process;
-use allotment_images::made::Builder;
+use allotment_images::ImageProcess;
+use allotment_images::made::LocalImageBuilder;
 use allotment_proto::allot;
 use allotment_proto::allot::master_message::Message as Told;
 use allotment_proto::convert::resources_to_wire;
@@ -22,8 +22,10 @@ use allotment_security::accounts::dynamic_id;
 use allotment_types::{Resources, Role};
 use tokio::net::TcpListener;
 
-use crate::support::apart::Apart;
-use crate::support::{Cluster, Master, Mode, needs_programs, needs_root, shell, until};
+use crate::support::apart::AgentSubprocess;
+use crate::support::{
+    AgentTestCluster, AgentTestMaster, TestIsolation, needs_programs, needs_root, shell, until,
+};
 
 const A: &str = "allot-team-a";
 const B: &str = "allot-team-b";
@@ -42,7 +44,7 @@ fn owner(path: &Path) -> u32 {
 
 /// Serves an image whose user is root, and returns its name.
 async fn image() -> String {
-    let mut image = Builder::default();
+    let mut image = LocalImageBuilder::default();
     let programs = "sh cat id ls sleep touch chown chmod mkdir stat setpriv readlink";
     for program in programs.split(' ') {
         let path = format!("/bin/{program}");
@@ -61,7 +63,12 @@ async fn image() -> String {
     }
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let name = format!("{}/users:1", listener.local_addr().unwrap());
-    tokio::spawn(image.finish(&Process::default()).unwrap().serve(listener));
+    tokio::spawn(
+        image
+            .finish(&ImageProcess::default())
+            .unwrap()
+            .serve(listener),
+    );
     name
 }
 
@@ -101,8 +108,8 @@ fn fetching(path: &Path, mut task: TaskInfo) -> TaskInfo {
 }
 
 /// An agent whose directory, which tasks may mount from, every user can enter.
-async fn cluster(mode: Mode) -> Cluster {
-    Cluster::with(mode, |config| {
+async fn cluster(mode: TestIsolation) -> AgentTestCluster {
+    AgentTestCluster::with(mode, |config| {
         let directory = config.work_dir.parent().unwrap();
         chmod(directory, 0o755);
         config.isolators.host_path_volumes = vec![directory.display().to_string()];
@@ -111,14 +118,14 @@ async fn cluster(mode: Mode) -> Cluster {
     .await
 }
 
-async fn end(master: &mut Master, task: TaskInfo) -> TaskStatus {
+async fn end(master: &mut AgentTestMaster, task: TaskInfo) -> TaskStatus {
     let id = task.task_id.value.clone();
     master.launch(vec![task]).await;
     master.end(&id).await
 }
 
 /// The output of a task that must succeed.
-async fn output(c: &mut Cluster, task: TaskInfo) -> String {
+async fn output(c: &mut AgentTestCluster, task: TaskInfo) -> String {
     let end = end(&mut c.master, task).await;
     let id = &end.task_id.value;
     let errors = fs::read_to_string(c.sandbox(id).join("stderr"));
@@ -127,7 +134,7 @@ async fn output(c: &mut Cluster, task: TaskInfo) -> String {
 }
 
 /// Creates a persistent volume, which tasks find at `data` in their sandbox.
-async fn volume(master: &Master, total: &str) -> Vec<mesos::Resource> {
+async fn volume(master: &AgentTestMaster, total: &str) -> Vec<mesos::Resource> {
     let disk: Resources = "disk:64".parse().unwrap();
     let volume = disk
         .reserved(&Role::parse("web").unwrap(), None)
@@ -137,7 +144,7 @@ async fn volume(master: &Master, total: &str) -> Vec<mesos::Resource> {
         .unwrap();
     let total = resources_to_wire(&rest.plus(&volume), None);
     master
-        .tell(Told::ApplyResources(allot::ApplyResources { total }))
+        .send(Told::ApplyResources(allot::ApplyResources { total }))
         .await;
     resources_to_wire(&volume, Some("web"))
 }
@@ -153,7 +160,7 @@ const AS_DB: &str = "setpriv --reuid 999 --regid 999 --clear-groups";
 #[ignore = "needs root"]
 async fn a_root_image_works_as_usual_for_an_ordinary_user() {
     needs_root();
-    let (image, mut c) = (image().await, cluster(Mode::Isolated).await);
+    let (image, mut c) = (image().await, cluster(TestIsolation::Isolated).await);
     let line = format!(
         "set -e; id; cat /etc/shadow; echo more >> /etc/shadow; echo >> /etc/hosts; touch /new here
          stat -c %u / /bin/sh /work /dev/shm /scratch; echo log >> /dev/stdout
@@ -198,8 +205,8 @@ async fn a_root_image_works_as_usual_for_an_ordinary_user() {
 #[ignore = "needs root"]
 async fn host_files_are_accessed_as_the_host_user() {
     needs_root();
-    let (image, mut c) = (image().await, cluster(Mode::Isolated).await);
-    let shared = c.folder.path().join("shared");
+    let (image, mut c) = (image().await, cluster(TestIsolation::Isolated).await);
+    let shared = c.directory.path().join("shared");
     fs::create_dir_all(shared.join("closed/open")).unwrap();
     chmod(&shared.join("closed"), 0o700);
     for (name, uid) in [("roots", 0), ("mine", uid(A))] {
@@ -293,7 +300,10 @@ async fn host_files_are_accessed_as_the_host_user() {
 #[ignore = "needs root"]
 async fn a_check_enters_the_user_namespace_after_an_agent_restart() {
     needs_root();
-    let (image, mut c) = (image().await, Apart::start(Mode::Isolated).await);
+    let (image, mut c) = (
+        image().await,
+        AgentSubprocess::start(TestIsolation::Isolated).await,
+    );
     let line = "readlink /proc/self/ns/user > /namespace; exec sleep 120";
     let mut task = in_image(&image, &[], of(A, shell("t", line)));
     let check = "cd $MESOS_SANDBOX; test -e go && test $(readlink /proc/self/ns/user) = $(cat /namespace) && echo > /dev/stdout && id -u > checked";
@@ -325,7 +335,7 @@ async fn a_check_enters_the_user_namespace_after_an_agent_restart() {
 #[ignore = "needs root"]
 async fn a_persistent_volume_follows_its_tasks_host_user() {
     needs_root();
-    let (image, mut c) = (image().await, cluster(Mode::Isolated).await);
+    let (image, mut c) = (image().await, cluster(TestIsolation::Isolated).await);
     let volume = volume(&c.master, "cpus:64; mem:16384").await;
     let task = |id, user, line: &str| {
         let line = format!("set -e; cd $MESOS_SANDBOX/data; {line}");
@@ -335,7 +345,7 @@ async fn a_persistent_volume_follows_its_tasks_host_user() {
     let create = "mkdir db; echo rows > db/table; chown -R db:db db; chmod 700 db; touch log";
     output(&mut c, task("old", "root", create)).await;
     let on_host = c.work_dir().join("volumes/roles/web/kept");
-    let outside = c.folder.path().join("outside");
+    let outside = c.directory.path().join("outside");
     fs::write(&outside, "").unwrap();
     symlink(&outside, on_host.join("link")).unwrap();
     let read = format!("echo >> log; stat -c %u:%g log db; {AS_DB} cat db/table");
@@ -366,14 +376,14 @@ fn readable(paths: &[&Path]) -> String {
 async fn a_task_reads_nothing_of_another_user_in_the_work_directory() {
     needs_root();
     let image = image().await;
-    for mode in [Mode::Isolated, Mode::Plain] {
+    for mode in [TestIsolation::Isolated, TestIsolation::Plain] {
         let mut c = cluster(mode).await;
         let volume = volume(&c.master, "cpus:64; mem:16384").await;
         let line =
             "set -e; cd /; cd $MESOS_SANDBOX; echo x > file; echo x > data/file; chmod 777 .";
         output(&mut c, with(&volume, of(B, shell("plain", line)))).await;
         let mut sandboxes = vec![c.sandbox("plain").canonicalize().unwrap().join("file")];
-        if mode == Mode::Isolated {
+        if mode == TestIsolation::Isolated {
             output(
                 &mut c,
                 with(&volume, in_image(&image, &[], of(B, shell("image", line)))),
@@ -404,8 +414,8 @@ async fn a_task_reads_nothing_of_another_user_in_the_work_directory() {
 async fn an_old_work_directory_becomes_private_while_its_tasks_run() {
     needs_root();
     // Without mounts, volumes are linked as in older versions.
-    let mut c = Apart::start(Mode::Plain).await;
-    chmod(c.folder.path(), 0o755);
+    let mut c = AgentSubprocess::start(TestIsolation::Plain).await;
+    chmod(c.directory.path(), 0o755);
     let volume = volume(&c.master, "cpus:1000; mem:200000").await;
     let line = "echo x > data/file; touch ready; until test -e go; do sleep 0.02; done; cat $MESOS_SANDBOX/data/file";
     c.master
@@ -422,7 +432,7 @@ async fn an_old_work_directory_becomes_private_while_its_tasks_run() {
     for directory in [&sandbox, &kept, &layers] {
         for above in directory
             .ancestors()
-            .take_while(|above| *above != c.folder.path())
+            .take_while(|above| *above != c.directory.path())
         {
             let _ = rustix::fs::removexattr(above, "system.posix_acl_access");
             chmod(above, 0o755);
@@ -446,7 +456,7 @@ async fn an_old_work_directory_becomes_private_while_its_tasks_run() {
 #[ignore = "needs root"]
 async fn a_task_whose_output_was_not_written_does_not_succeed() {
     needs_root();
-    let mut c = cluster(Mode::Isolated).await;
+    let mut c = cluster(TestIsolation::Isolated).await;
     // The limit makes the init's writes fail, as a full disk does.
     let line = "while [ ! -e go ]; do sleep 0.01; done; seq 10000";
     c.master.launch(vec![shell("t", line)]).await;
@@ -465,7 +475,7 @@ async fn a_task_whose_output_was_not_written_does_not_succeed() {
 #[ignore = "needs root"]
 async fn a_dynamic_account_knows_its_name() {
     needs_root();
-    let mut c = cluster(Mode::Isolated).await;
+    let mut c = cluster(TestIsolation::Isolated).await;
     let line = "id -u; id -un; id -Gn; id -un 0; touch $HOME/file";
     // The second task of an account may reuse the first one's init.
     for (id, team) in [("a1", A), ("a2", A), ("b", B)] {
@@ -479,7 +489,7 @@ async fn a_dynamic_account_knows_its_name() {
 #[ignore = "needs root"]
 async fn the_hosts_terminals_and_kernel_files_are_hidden() {
     needs_root();
-    let (image, mut c) = (image().await, cluster(Mode::Isolated).await);
+    let (image, mut c) = (image().await, cluster(TestIsolation::Isolated).await);
     let _hosts = fs::File::open("/dev/ptmx").unwrap();
     let terminals = "ls /dev/pts; exec 3<>/dev/ptmx; ls /dev/pts";
     assert_eq!(

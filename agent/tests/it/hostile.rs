@@ -8,10 +8,10 @@ use allotment_proto::convert::resources_to_wire;
 use allotment_proto::mesos::task_status::Reason;
 use allotment_proto::mesos::{Environment, TaskState, environment};
 
-use crate::support::{self, Cluster, marked_processes, modes, program, shell, until};
+use crate::support::{self, AgentTestCluster, marked_processes, modes, program, shell, until};
 
 /// Checks that another task still runs normally.
-async fn a_neighbour_works(c: &mut Cluster, id: &str) {
+async fn a_neighbour_works(c: &mut AgentTestCluster, id: &str) {
     c.master.launch(vec![shell(id, "echo well")]).await;
     let end = c.master.end(id).await;
     assert_eq!(end.state(), TaskState::TaskFinished, "{end:?}");
@@ -21,10 +21,10 @@ async fn a_neighbour_works(c: &mut Cluster, id: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_task_that_fills_its_disk_ends_with_limit_and_use() {
     for mode in modes() {
-        let mut c = Cluster::with(mode, |config| {
+        let mut c = AgentTestCluster::with(mode, |config| {
             config.isolation = match mode {
-                support::Mode::Plain => "disk/du".parse().unwrap(),
-                support::Mode::Isolated => config.isolation.clone(),
+                support::TestIsolation::Plain => "disk/du".parse().unwrap(),
+                support::TestIsolation::Isolated => config.isolation.clone(),
             };
             config.isolators.disk_watch_interval = Duration::from_millis(20);
         })
@@ -66,23 +66,23 @@ async fn a_task_that_fills_its_disk_ends_with_limit_and_use() {
 #[tokio::test(flavor = "multi_thread")]
 async fn closing_everything_and_taking_permissions_away_hurts_nobody() {
     for mode in modes() {
-        let mut c = Cluster::start(mode).await;
+        let mut c = AgentTestCluster::start(mode).await;
         let line = "mkdir deep; echo x > deep/f; chmod 000 deep . ; exec 0<&- 1>&- 2>&-; exit 7";
         c.master.launch(vec![shell("t", line)]).await;
         let end = c.master.end("t").await;
         assert_eq!(end.message(), "Command exited with status 7", "{end:?}");
         // The same for a task of the agent's own user, whose sandbox the agent must be able to
         // delete.
-        let folder = c.sandbox("t").canonicalize().unwrap();
+        let directory = c.sandbox("t").canonicalize().unwrap();
         a_neighbour_works(&mut c, "beside").await;
         let work_dir = c.work_dir();
         c.agent.stop().await;
-        let mut again = Cluster::with(mode, |config| {
+        let mut again = AgentTestCluster::with(mode, |config| {
             config.work_dir = work_dir.clone();
             config.gc_delay = Duration::ZERO;
         })
         .await;
-        until("its sandbox is collected", || !folder.exists()).await;
+        until("its sandbox is collected", || !directory.exists()).await;
         again.master.launch(vec![program("after", &["true"])]).await;
         let end = again.master.end("after").await;
         assert_eq!(end.state(), TaskState::TaskFinished, "{end:?}");
@@ -93,7 +93,7 @@ async fn closing_everything_and_taking_permissions_away_hurts_nobody() {
 #[tokio::test(flavor = "multi_thread")]
 async fn daemons_that_ignore_every_signal_end_with_their_task() {
     for mode in modes() {
-        let mut c = Cluster::start(mode).await;
+        let mut c = AgentTestCluster::start(mode).await;
         let mark = format!("MARK_HOSTILE_{mode:?}_{}", std::process::id());
         let daemon = "trap \"\" TERM INT HUP QUIT USR1; while :; do sleep 1000; done";
         let line = format!(
@@ -116,7 +116,7 @@ async fn daemons_that_ignore_every_signal_end_with_their_task() {
 #[tokio::test(flavor = "multi_thread")]
 async fn hostile_names_and_environments_are_refused_or_harmless() {
     for mode in modes() {
-        let mut c = Cluster::start(mode).await;
+        let mut c = AgentTestCluster::start(mode).await;
         let long = "n".repeat(200);
         let variable = |name: &str, value: &str| environment::Variable {
             name: name.to_owned(),
@@ -163,7 +163,7 @@ async fn hostile_names_and_environments_are_refused_or_harmless() {
 #[tokio::test(flavor = "multi_thread")]
 async fn tasks_that_exit_while_being_killed_have_one_true_end() {
     for mode in modes() {
-        let mut c = Cluster::start(mode).await;
+        let mut c = AgentTestCluster::start(mode).await;
         let mark = format!("MARK_EXITS_{mode:?}_{}", std::process::id());
         let line = format!(
             "export {mark}=1; trap 'exit 9' TERM; while [ ! -e go ]; do sleep 0.01; done; exit 0"
@@ -209,7 +209,7 @@ async fn tasks_that_exit_while_being_killed_have_one_true_end() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn hostile_uris_are_refused_with_the_reason() {
-    let mut c = Cluster::start(support::Mode::Plain).await;
+    let mut c = AgentTestCluster::start(support::TestIsolation::Plain).await;
     let fetching = |id: &str, value: &str, output: Option<&str>| {
         let mut info = program(id, &["true"]);
         let command = info.command.as_mut().unwrap();
@@ -222,8 +222,8 @@ async fn hostile_uris_are_refused_with_the_reason() {
             });
         info
     };
-    let outside = c.folder.path().join("outside");
-    let local = c.folder.path().join("file");
+    let outside = c.directory.path().join("outside");
+    let local = c.directory.path().join("file");
     fs::write(&local, "x").unwrap();
     let local = local.display().to_string();
     let escape = "../../../../../../../../../outside";

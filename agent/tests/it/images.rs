@@ -4,8 +4,8 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use allotment_images::Process;
-use allotment_images::made::{Builder, Made};
+use allotment_images::ImageProcess;
+use allotment_images::made::{LocalImage, LocalImageBuilder};
 use allotment_proto::allot;
 use allotment_proto::allot::master_message::Message as Told;
 use allotment_proto::convert::resources_to_wire;
@@ -15,12 +15,14 @@ use allotment_types::{Resources, Role};
 use nix::sys::signal::Signal;
 use tokio::net::TcpListener;
 
-use crate::support::apart::Apart;
-use crate::support::{self, Cluster, Mode, contained, needs_programs, needs_root, shell, until};
+use crate::support::apart::AgentSubprocess;
+use crate::support::{
+    self, AgentTestCluster, TestIsolation, contained, needs_programs, needs_root, shell, until,
+};
 
 /// An image with a shell and a few programs, and two users.
-fn image() -> Made {
-    let mut image = Builder::default();
+fn image() -> LocalImage {
+    let mut image = LocalImageBuilder::default();
     for program in [
         "sh", "cat", "id", "ls", "pwd", "env", "sleep", "touch", "perl",
     ] {
@@ -40,12 +42,12 @@ fn image() -> Made {
     }
     let words = |text: &str| text.split(' ').map(str::to_owned).collect();
     image
-        .finish(&Process {
+        .finish(&ImageProcess {
             entrypoint: words("/bin/cat"),
             cmd: words("/srv/page"),
             env: [("MADE".to_owned(), "yes".to_owned())].into(),
             working_dir: "/srv".to_owned(),
-            ..Process::default()
+            ..ImageProcess::default()
         })
         .unwrap()
 }
@@ -102,7 +104,7 @@ fn docker(image: &str, parameters: &[(&str, &str)]) -> ContainerInfo {
 async fn a_task_finds_its_image_its_sandbox_and_nothing_of_the_machine() {
     needs_root();
     let image = served().await;
-    let mut c = Cluster::with(Mode::Isolated, |_| {}).await;
+    let mut c = AgentTestCluster::with(TestIsolation::Isolated, |_| {}).await;
     let line = "cat /etc/os-release; pwd; id -u; echo $MADE; ls /; echo x > $MESOS_SANDBOX/kept; \
                 touch /srv/changed; cat /proc/1/comm; ls /dev | head -c0; echo to >&2";
     c.master
@@ -119,10 +121,10 @@ async fn a_task_finds_its_image_its_sandbox_and_nothing_of_the_machine() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root"]
-async fn the_images_own_program_runs_where_nobody_names_one() {
+async fn the_images_entrypoint_runs_if_no_command_is_given() {
     needs_root();
     let image = served().await;
-    let mut c = Cluster::with(Mode::Isolated, |_| {}).await;
+    let mut c = AgentTestCluster::with(TestIsolation::Isolated, |_| {}).await;
     let own = |id: &str, arguments: &[&str]| {
         let mut task = shell(id, "");
         task.command = Some(mesos::CommandInfo {
@@ -153,7 +155,7 @@ async fn the_images_own_program_runs_where_nobody_names_one() {
 }
 
 /// Adds a command check that runs repeatedly to the task.
-fn looked_at(mut task: mesos::TaskInfo, line: &str) -> mesos::TaskInfo {
+fn with_command_check(mut task: mesos::TaskInfo, line: &str) -> mesos::TaskInfo {
     let command = mesos::CommandInfo {
         value: Some(line.to_owned()),
         ..Default::default()
@@ -173,11 +175,11 @@ fn looked_at(mut task: mesos::TaskInfo, line: &str) -> mesos::TaskInfo {
 async fn a_task_keeps_its_image_over_a_restart_of_its_agent_and_leaves_nothing() {
     needs_root();
     let image = served().await;
-    let mut c = Apart::start(Mode::Isolated).await;
+    let mut c = AgentSubprocess::start(TestIsolation::Isolated).await;
     let waits = "trap 'cat /srv/page; exit 3' QUIT; touch /there; while :; do sleep 0.05; done";
     let quits = docker(&image, &[("stop-signal", "SIGQUIT")]);
     // Inside the image, and as the task's user.
-    let task = looked_at(
+    let task = with_command_check(
         contained(shell("t", waits), quits),
         "test -e /there && test $MADE = yes",
     );
@@ -219,10 +221,10 @@ async fn a_task_keeps_its_image_over_a_restart_of_its_agent_and_leaves_nothing()
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root"]
-async fn what_cannot_be_had_is_said_by_name() {
+async fn an_unavailable_image_is_reported_by_name() {
     needs_root();
     let image = served().await;
-    let mut c = Cluster::with(Mode::Isolated, |_| {}).await;
+    let mut c = AgentTestCluster::with(TestIsolation::Isolated, |_| {}).await;
     let nowhere = {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         format!("{}/gone:1", listener.local_addr().unwrap())
@@ -266,7 +268,7 @@ async fn volumes_and_limits_work_as_without_an_image() {
     let shared = tempfile::tempdir().unwrap();
     fs::write(shared.path().join("file"), "shared\n").unwrap();
     let image = served().await;
-    let mut c = Cluster::with(Mode::Isolated, |config| {
+    let mut c = AgentTestCluster::with(TestIsolation::Isolated, |config| {
         config.isolators.host_path_volumes = vec![shared.path().display().to_string()];
         config.isolators.disk_watch_interval = Duration::from_millis(100);
     })
@@ -335,7 +337,7 @@ fn a_task_has_its_own_network_and_is_reached_by_its_ports() {
         .unwrap();
     runtime.block_on(async {
         let image = served().await;
-        let mut c = Cluster::with(Mode::Isolated, |_| {}).await;
+        let mut c = AgentTestCluster::with(TestIsolation::Isolated, |_| {}).await;
         let mut container = docker(&image, &[("hostname", "web")]);
         if let Some(docker) = &mut container.docker {
             docker.network = Some(container_info::docker_info::Network::Bridge.into());
@@ -397,7 +399,7 @@ fn killed_over_and_over_an_agent_leaves_no_root_link_or_rule_behind() {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(async {
         let image = served().await;
-        let mut c = Apart::start(Mode::Isolated).await;
+        let mut c = AgentSubprocess::start(TestIsolation::Isolated).await;
         c.is_killed_over_and_over(|i| {
             let mut container = docker(&image, &[]);
             if let Some(docker) = &mut container.docker {
@@ -430,7 +432,7 @@ fn killed_over_and_over_an_agent_leaves_no_root_link_or_rule_behind() {
 async fn tasks_of_a_group_and_executors_have_images_too() {
     needs_root();
     let image = served().await;
-    let mut c = Cluster::with(Mode::Isolated, |_| {}).await;
+    let mut c = AgentTestCluster::with(TestIsolation::Isolated, |_| {}).await;
     let framework = || mesos::FrameworkInfo {
         id: Some(support::framework_id()),
         ..Default::default()
@@ -471,7 +473,7 @@ async fn tasks_of_a_group_and_executors_have_images_too() {
         group_executor: Some(Box::new(pod.clone())),
         ..Default::default()
     };
-    c.master.tell(Told::Launch(launch)).await;
+    c.master.send(Told::Launch(launch)).await;
     for id in ["writes", "reads"] {
         let end = c.master.end(id).await;
         assert_eq!(end.state(), TaskState::TaskFinished, "{end:?}");
@@ -491,7 +493,7 @@ async fn tasks_of_a_group_and_executors_have_images_too() {
         tasks: vec![task],
         ..Default::default()
     };
-    c.master.tell(Told::Launch(launch)).await;
+    c.master.send(Told::Launch(launch)).await;
     c.master.end("hosted").await;
     assert_eq!(c.stdout("own"), "ID=made\nown\n");
     c.agent.stop().await;
@@ -502,7 +504,7 @@ async fn tasks_of_a_group_and_executors_have_images_too() {
 async fn a_persistent_volume_is_where_a_second_volume_puts_it() {
     needs_root();
     let image = served().await;
-    let mut c = Cluster::with(Mode::Isolated, |_| {}).await;
+    let mut c = AgentTestCluster::with(TestIsolation::Isolated, |_| {}).await;
     let disk: Resources = "disk:64".parse().unwrap();
     let role = Role::parse("web").unwrap();
     let volume = disk.reserved(&role, None).as_volume("kept", "data", None);
@@ -511,7 +513,7 @@ async fn a_persistent_volume_is_where_a_second_volume_puts_it() {
         .unwrap();
     let total = resources_to_wire(&rest.plus(&volume), None);
     let apply = Told::ApplyResources(allot::ApplyResources { total });
-    c.master.tell(apply).await;
+    c.master.send(apply).await;
     for (kind, container) in [("mesos", from(&image)), ("docker", docker(&image, &[]))] {
         // As Marathon writes `{"containerPath": "/var/lib/kept", "hostPath": "data"}`.
         let again = mesos::Volume {
@@ -546,7 +548,7 @@ async fn a_persistent_volume_is_where_a_second_volume_puts_it() {
 async fn pruning_keeps_images_that_are_in_use_or_excluded() {
     needs_root();
     let image = served().await;
-    let mut c = Cluster::with(Mode::Isolated, |_| {}).await;
+    let mut c = AgentTestCluster::with(TestIsolation::Isolated, |_| {}).await;
     let url = c.agent.url().to_owned();
     let channel = tonic::transport::Endpoint::from_shared(url.clone()).unwrap();
     let images = allot::images_client::ImagesClient::new(channel.connect().await.unwrap());

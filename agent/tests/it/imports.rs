@@ -17,11 +17,11 @@ const ALLOWED: [(&str, &[&str]); 6] = [
 ];
 
 #[test]
-fn no_folder_of_the_containerizer_uses_one_that_may_use_it() {
+fn containerizer_directories_have_no_import_cycle() {
     let containerizer = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/containerizer");
-    for (folder, allowed) in ALLOWED {
+    for (directory, allowed) in ALLOWED {
         let mut n_files = 0;
-        let mut open = vec![(containerizer.join(folder), 0)];
+        let mut open = vec![(containerizer.join(directory), 0)];
         while let Some((path, depth)) = open.pop() {
             if path.is_dir() {
                 let entries = fs::read_dir(&path).unwrap();
@@ -35,12 +35,12 @@ fn no_folder_of_the_containerizer_uses_one_that_may_use_it() {
             for line in code {
                 for prefix in [above.as_str(), "crate::containerizer::"] {
                     let used = line.split(prefix).skip(1).filter_map(first_name);
-                    for used in used.filter(|used| *used != folder) {
+                    for used in used.filter(|used| *used != directory) {
                         assert_ne!(used, "", "name one folder a line: {line}");
-                        let is_folder = ALLOWED.iter().any(|(folder, _)| *folder == used);
+                        let is_directory = ALLOWED.iter().any(|(directory, _)| *directory == used);
                         assert!(
-                            !is_folder || allowed.contains(&used),
-                            "{folder} may not use {used}: {}: {line}",
+                            !is_directory || allowed.contains(&used),
+                            "{directory} may not use {used}: {}: {line}",
                             path.display()
                         );
                     }
@@ -48,7 +48,7 @@ fn no_folder_of_the_containerizer_uses_one_that_may_use_it() {
             }
             n_files += 1;
         }
-        assert_ne!(n_files, 0, "{folder}");
+        assert_ne!(n_files, 0, "{directory}");
     }
 }
 

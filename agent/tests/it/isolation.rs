@@ -14,8 +14,8 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::support::{
-    self, Cluster, Master, Mode, cgroups_of, config, contained, launcher, marked_processes,
-    needs_programs, needs_root, program, root, shell, until,
+    self, AgentTestCluster, AgentTestMaster, TestIsolation, cgroups_of, config, contained,
+    launcher, marked_processes, needs_programs, needs_root, program, root, shell, until,
 };
 
 /// A command that fills this many MiB of memory.
@@ -27,7 +27,7 @@ fn fill(mib: u32) -> String {
 #[ignore = "needs root"]
 async fn a_task_that_exceeds_its_memory_fails_with_limit_and_use() {
     needs_root();
-    let mut c = Cluster::start(Mode::Isolated).await;
+    let mut c = AgentTestCluster::start(TestIsolation::Isolated).await;
     // The other tasks survive the death of their child, and one even hides it. The child dies
     // either before or after the limit is monitored.
     c.master
@@ -56,9 +56,9 @@ async fn a_task_that_exceeds_its_memory_fails_with_limit_and_use() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root"]
-async fn whom_the_machine_has_no_memory_for_is_told_so_and_its_neighbours_live() {
+async fn a_host_oom_is_reported_as_such_and_other_tasks_survive() {
     needs_root();
-    let mut c = Cluster::start(Mode::Isolated).await;
+    let mut c = AgentTestCluster::start(TestIsolation::Isolated).await;
     c.master
         .launch(vec![
             shell("beside", "sleep 1000"),
@@ -100,7 +100,8 @@ async fn whom_the_machine_has_no_memory_for_is_told_so_and_its_neighbours_live()
 #[ignore = "needs root"]
 async fn a_fork_bomb_stays_inside_its_task() {
     needs_root();
-    let mut c = Cluster::with(Mode::Isolated, |config| config.pids_max = 20).await;
+    let mut c =
+        AgentTestCluster::with(TestIsolation::Isolated, |config| config.pids_max = 20).await;
     let mark = format!("MARK_BOMB_{}", std::process::id());
     let bomb = format!("export {mark}=1; bomb() {{ bomb | bomb & wait; }}; bomb & exec sleep 1000");
     c.master.launch(vec![shell("bomb", &bomb)]).await;
@@ -127,7 +128,7 @@ async fn a_fork_bomb_stays_inside_its_task() {
 #[ignore = "needs root"]
 async fn limits_are_set_before_the_program_runs_and_groups_are_gone_after() {
     needs_root();
-    let mut c = Cluster::start(Mode::Isolated).await;
+    let mut c = AgentTestCluster::start(TestIsolation::Isolated).await;
     c.master
         .launch(vec![shell("t", "cat /proc/self/cgroup; sleep 1000")])
         .await;
@@ -174,7 +175,7 @@ async fn limits_are_set_before_the_program_runs_and_groups_are_gone_after() {
 }
 
 /// The value of a cgroup control file of the running task.
-async fn control(c: &mut Cluster, task: &str, files: &[&str]) -> Option<String> {
+async fn control(c: &mut AgentTestCluster, task: &str, files: &[&str]) -> Option<String> {
     let running = c.master.running(task).await;
     let status = running.container_status.expect("a container");
     let container = status.container_id.expect("its id").value;
@@ -200,9 +201,9 @@ fn limited(
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root"]
-async fn limits_above_the_request_are_given_to_who_names_them() {
+async fn limits_above_the_request_apply_when_specified() {
     needs_root();
-    let mut c = Cluster::start(Mode::Isolated).await;
+    let mut c = AgentTestCluster::start(TestIsolation::Isolated).await;
     let tasks = vec![
         limited(shell("more", &fill(70)), "mem", 400.0),
         limited(shell("all", &fill(70)), "mem", f64::INFINITY),
@@ -233,9 +234,9 @@ async fn limits_above_the_request_are_given_to_who_names_them() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root"]
-async fn a_general_ceiling_of_cpus_and_whole_cores_come_on_request() {
+async fn cpu_quotas_and_exclusive_cores_are_opt_in() {
     needs_root();
-    let mut c = Cluster::with(Mode::Isolated, |config| {
+    let mut c = AgentTestCluster::with(TestIsolation::Isolated, |config| {
         config.isolation = "cgroups,namespaces,cgroups/cpuset".parse().unwrap();
         config.isolators.cgroups_enable_cfs = true;
     })
@@ -275,7 +276,7 @@ async fn a_general_ceiling_of_cpus_and_whole_cores_come_on_request() {
 
 /// Whether cgroups in this host's v1 hierarchy support I/O weights, or `None` without that
 /// hierarchy.
-fn weighs_in_v1() -> Option<bool> {
+fn has_v1_io_weight() -> Option<bool> {
     let trial = PathBuf::from(format!(
         "/sys/fs/cgroup/blkio/allotment-trial-{}",
         std::process::id()
@@ -288,10 +289,14 @@ fn weighs_in_v1() -> Option<bool> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root"]
-async fn a_task_weighs_on_disks_by_its_cpus_where_the_kernel_weighs_and_else_the_agent_says_so() {
+async fn io_weight_follows_cpus_or_is_reported_as_unsupported() {
     needs_root();
-    let folder = tempfile::tempdir().unwrap();
-    let mut trial = config(Mode::Plain, "http://127.0.0.1:1", folder.path().join("a"));
+    let directory = tempfile::tempdir().unwrap();
+    let mut trial = config(
+        TestIsolation::Plain,
+        "http://127.0.0.1:1",
+        directory.path().join("a"),
+    );
     trial.isolation = "cgroups/blkio".parse().unwrap();
     match allotment_agent::start(trial).await {
         Ok(agent) => agent.stop().await,
@@ -301,11 +306,11 @@ async fn a_task_weighs_on_disks_by_its_cpus_where_the_kernel_weighs_and_else_the
                 why.contains("cgroups/blkio") && why.contains("weight"),
                 "{why}"
             );
-            return assert_ne!(weighs_in_v1(), Some(true), "{why}");
+            return assert_ne!(has_v1_io_weight(), Some(true), "{why}");
         }
     }
-    assert_ne!(weighs_in_v1(), Some(false));
-    let mut c = Cluster::with(Mode::Isolated, |config| {
+    assert_ne!(has_v1_io_weight(), Some(false));
+    let mut c = AgentTestCluster::with(TestIsolation::Isolated, |config| {
         config.isolation = "auto,cgroups/blkio".parse().unwrap();
     })
     .await;
@@ -331,7 +336,7 @@ async fn a_task_weighs_on_disks_by_its_cpus_where_the_kernel_weighs_and_else_the
 #[ignore = "needs root"]
 async fn without_a_pid_namespace_a_fork_bomb_is_frozen_and_killed() {
     needs_root();
-    let mut c = Cluster::with(Mode::Isolated, |config| {
+    let mut c = AgentTestCluster::with(TestIsolation::Isolated, |config| {
         config.isolation = "cgroups,cgroups/freezer".parse().unwrap();
         config.pids_max = 50;
     })
@@ -357,7 +362,10 @@ async fn without_a_pid_namespace_a_fork_bomb_is_frozen_and_killed() {
 #[ignore = "needs root"]
 async fn a_container_may_have_a_tmp_of_its_own() {
     needs_root();
-    let mut c = Cluster::with(Mode::Isolated, |config| config.isolators.own_tmp = true).await;
+    let mut c = AgentTestCluster::with(TestIsolation::Isolated, |config| {
+        config.isolators.own_tmp = true
+    })
+    .await;
     let secret = tempfile::NamedTempFile::new_in("/tmp").unwrap();
     let line = format!(
         "ls {} 2>/dev/null && echo seen; touch /tmp/mine && pwd && echo $MESOS_SANDBOX && ls stdout",
@@ -378,7 +386,7 @@ async fn a_container_may_have_a_tmp_of_its_own() {
 #[ignore = "needs root"]
 async fn a_contained_task_sees_its_own_processes_only() {
     needs_root();
-    let mut c = Cluster::start(Mode::Isolated).await;
+    let mut c = AgentTestCluster::start(TestIsolation::Isolated).await;
     let mounts = fs::read_to_string("/proc/self/mounts").unwrap();
     let line = "ls -d /proc/[0-9]* | wc -l; cat /proc/1/comm; kill -9 1; mount -t tmpfs x /mnt || \
                 echo refused";
@@ -399,8 +407,8 @@ async fn a_contained_task_sees_its_own_processes_only() {
 #[ignore = "needs root"]
 async fn a_task_runs_as_the_user_it_names() {
     needs_root();
-    let mut c = Cluster::start(Mode::Isolated).await;
-    let open = c.folder.path();
+    let mut c = AgentTestCluster::start(TestIsolation::Isolated).await;
+    let open = c.directory.path();
     fs::set_permissions(open, fs::Permissions::from_mode(0o755)).unwrap();
     let mut other = program("other", &["true"]);
     other.command.as_mut().unwrap().user = Some("no-such-user".to_owned());
@@ -428,10 +436,10 @@ async fn a_task_runs_as_the_user_it_names() {
 #[ignore = "needs root"]
 async fn files_that_the_user_may_not_read_are_not_fetched_for_it() {
     needs_root();
-    let mut c = Cluster::start(Mode::Isolated).await;
-    fs::set_permissions(c.folder.path(), fs::Permissions::from_mode(0o755)).unwrap();
+    let mut c = AgentTestCluster::start(TestIsolation::Isolated).await;
+    fs::set_permissions(c.directory.path(), fs::Permissions::from_mode(0o755)).unwrap();
     let [secret, open] = ["secret", "open"].map(|name| {
-        let path = c.folder.path().join(name);
+        let path = c.directory.path().join(name);
         fs::write(&path, name).unwrap();
         path
     });
@@ -460,10 +468,10 @@ struct SmallDisk(tempfile::TempDir);
 
 impl SmallDisk {
     fn mount(options: &str) -> Self {
-        let folder = tempfile::tempdir().expect("a temporary folder");
+        let directory = tempfile::tempdir().expect("a temporary folder");
         let (kind, flags) = (Some("tmpfs"), nix::mount::MsFlags::empty());
-        nix::mount::mount(kind, folder.path(), kind, flags, Some(options)).expect("a mount");
-        Self(folder)
+        nix::mount::mount(kind, directory.path(), kind, flags, Some(options)).expect("a mount");
+        Self(directory)
     }
 }
 
@@ -479,7 +487,10 @@ async fn a_full_disk_is_named_as_the_reason() {
     needs_root();
     let disk = SmallDisk::mount("size=1m,nr_inodes=40");
     let work_dir = disk.0.path().join("agent");
-    let mut c = Cluster::with(Mode::Isolated, |config| config.work_dir = work_dir.clone()).await;
+    let mut c = AgentTestCluster::with(TestIsolation::Isolated, |config| {
+        config.work_dir = work_dir.clone()
+    })
+    .await;
     until("the agent wrote its id", || {
         work_dir.join("meta/agent.json").exists()
     })
@@ -520,10 +531,14 @@ async fn a_full_disk_is_named_as_the_reason() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root"]
-async fn an_isolation_that_cannot_be_had_is_refused_with_the_reason() {
+async fn unavailable_isolation_is_rejected_with_the_reason() {
     needs_root();
-    let folder = tempfile::tempdir().unwrap();
-    let mut wrong = config(Mode::Plain, "http://127.0.0.1:1", folder.path().join("a"));
+    let directory = tempfile::tempdir().unwrap();
+    let mut wrong = config(
+        TestIsolation::Plain,
+        "http://127.0.0.1:1",
+        directory.path().join("a"),
+    );
     wrong.launcher.program = PathBuf::from("/no/such/launcher");
     let error = allotment_agent::start(wrong).await.unwrap_err();
     assert!(error.to_string().contains("/no/such/launcher"), "{error}");
@@ -533,12 +548,12 @@ const KILLED_AGENT: &str =
     "isolation::an_agent_that_is_killed_leaves_nothing_and_comes_back_as_itself";
 
 /// The process that [`KILLED_AGENT`] starts and kills.
-async fn be_an_agent(wish: &str) {
-    let (master, work_dir) = wish.split_once(' ').unwrap();
+async fn be_an_agent(arguments: &str) {
+    let (master, work_dir) = arguments.split_once(' ').unwrap();
     let mode = if nix::unistd::geteuid().is_root() {
-        Mode::Isolated
+        TestIsolation::Isolated
     } else {
-        Mode::Plain
+        TestIsolation::Plain
     };
     let mut config = config(mode, master, PathBuf::from(work_dir));
     if std::env::var_os("ALLOT_TEST_PLAIN").is_some() {
@@ -557,9 +572,9 @@ async fn an_agent_that_is_killed_leaves_nothing_and_comes_back_as_itself() {
         if !plain && !root() {
             continue;
         }
-        let mut master = Master::start().await;
-        let folder = tempfile::tempdir().unwrap();
-        let work_dir = folder.path().join("agent");
+        let mut master = AgentTestMaster::start().await;
+        let directory = tempfile::tempdir().unwrap();
+        let work_dir = directory.path().join("agent");
         let wish = format!("{} {}", master.url, work_dir.display());
         let spawn = || {
             let mut command = Command::new(std::env::current_exe().unwrap());
@@ -604,7 +619,7 @@ async fn an_agent_that_is_killed_leaves_nothing_and_comes_back_as_itself() {
 #[tokio::test(flavor = "multi_thread")]
 async fn tasks_whose_launcher_dies_are_reported_and_new_ones_start() {
     for mode in support::modes() {
-        let mut c = Cluster::start(mode).await;
+        let mut c = AgentTestCluster::start(mode).await;
         let mark = format!("MARK_LOST_{mode:?}_{}", std::process::id());
         let line = format!("export {mark}=1; setsid sleep 1000 & sleep 1000");
         c.master.launch(vec![shell("t", &line)]).await;
@@ -627,7 +642,7 @@ async fn tasks_whose_launcher_dies_are_reported_and_new_ones_start() {
             }
         }
         c.agent.stop().await;
-        assert!(cgroups_of(&c.folder.path().join("agent")).is_empty());
+        assert!(cgroups_of(&c.directory.path().join("agent")).is_empty());
     }
 }
 
@@ -635,8 +650,8 @@ async fn tasks_whose_launcher_dies_are_reported_and_new_ones_start() {
 #[ignore = "needs root"]
 async fn groups_and_processes_of_an_earlier_run_are_removed_at_the_start() {
     needs_root();
-    let folder = tempfile::tempdir().unwrap();
-    let work_dir = folder.path().join("agent");
+    let directory = tempfile::tempdir().unwrap();
+    let work_dir = directory.path().join("agent");
     fs::create_dir(&work_dir).unwrap();
     let short = allotment_agent::cgroup_name(&work_dir);
     let mounted = PathBuf::from("/sys/fs/cgroup");
@@ -659,7 +674,10 @@ async fn groups_and_processes_of_an_earlier_run_are_removed_at_the_start() {
     }
     let mut stranger = Command::new("sleep").arg("1000").spawn().unwrap();
     let reaper = std::thread::spawn(move || left.wait().unwrap());
-    let c = Cluster::with(Mode::Isolated, |config| config.work_dir = work_dir.clone()).await;
+    let c = AgentTestCluster::with(TestIsolation::Isolated, |config| {
+        config.work_dir = work_dir.clone()
+    })
+    .await;
     if !hierarchies.is_empty() {
         use std::os::unix::process::ExitStatusExt;
         assert_eq!(reaper.join().unwrap().signal(), Some(9));
@@ -681,11 +699,11 @@ fn plain_processes_work_for_a_user_without_rights() {
     needs_root();
     // Runs the tests of `containers` as `nobody`, from copies, because that user may not enter this
     // directory.
-    let folder = tempfile::tempdir_in("/tmp").unwrap();
-    fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o777)).unwrap();
+    let directory = tempfile::tempdir_in("/tmp").unwrap();
+    fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o777)).unwrap();
     let tests = std::env::current_exe().unwrap();
     let copy = |from: &Path, name: &str| {
-        let to = folder.path().join(name);
+        let to = directory.path().join(name);
         support::copy_program(from, &to);
         fs::set_permissions(&to, fs::Permissions::from_mode(0o755)).unwrap();
         to
@@ -699,8 +717,8 @@ fn plain_processes_work_for_a_user_without_rights() {
         .args(["isolation::tasks_whose_launcher_dies_are_reported_and_new_ones_start"])
         .args(["isolation::without_rights_the_agent_says_so_and_runs_what_it_can"])
         .env("ALLOT_TEST_LAUNCHER", &launcher)
-        .env("TMPDIR", folder.path())
-        .current_dir(folder.path())
+        .env("TMPDIR", directory.path())
+        .current_dir(directory.path())
         .output()
         .unwrap();
     let said = String::from_utf8_lossy(&output.stdout);
@@ -709,7 +727,10 @@ fn plain_processes_work_for_a_user_without_rights() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn without_rights_the_agent_says_so_and_runs_what_it_can() {
-    let mut c = Cluster::with(Mode::Plain, |config| config.isolation = Isolation::Auto).await;
+    let mut c = AgentTestCluster::with(TestIsolation::Plain, |config| {
+        config.isolation = Isolation::Auto
+    })
+    .await;
     let attributes = c.registered.agent.attributes.clone();
     let isolation = attributes.iter().find(|a| a.name == "isolation").unwrap();
     let text = &isolation.text.as_ref().unwrap().value;
@@ -738,10 +759,12 @@ async fn without_rights_the_agent_says_so_and_runs_what_it_can() {
 async fn limits_of_an_image_are_at_the_top_of_its_cgroup_mount() {
     needs_root();
     needs_programs(&["busybox"]);
-    let mut image = allotment_images::made::Builder::default();
+    let mut image = allotment_images::made::LocalImageBuilder::default();
     let busybox = std::path::Path::new("/bin/busybox");
     image.program(busybox, "/bin/sh").unwrap();
-    let image = image.finish(&allotment_images::Process::default()).unwrap();
+    let image = image
+        .finish(&allotment_images::ImageProcess::default())
+        .unwrap();
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let name = format!("{}/limits", listener.local_addr().unwrap());
     tokio::spawn(image.serve(listener));
@@ -755,7 +778,7 @@ async fn limits_of_an_image_are_at_the_top_of_its_cgroup_mount() {
     let line = "cd /sys/fs/cgroup; file=memory.max; [ -e $file ] || file=memory/memory.limit_in_bytes; \
                 read limit < $file; echo $limit; echo 1000000000 > $file || echo read-only; \
                 while IFS=: read a b path; do [ $path = / ] || echo $path; done < /proc/self/cgroup";
-    let mut c = Cluster::start(Mode::Isolated).await;
+    let mut c = AgentTestCluster::start(TestIsolation::Isolated).await;
     let task = contained(shell("t", line), container);
     c.master.launch(vec![task]).await;
     let end = c.master.end("t").await;

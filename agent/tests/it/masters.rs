@@ -12,11 +12,11 @@ use tonic::service::Routes;
 use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::support::{Master, Mode, config};
+use crate::support::{AgentTestMaster, TestIsolation, config};
 
 /// A master's response to the question of who leads.
 #[derive(Debug, Clone, Default, PartialEq)]
-struct View {
+struct FakeLeaderResponse {
     here: bool,
     leader: Option<String>,
     /// The leader that it names after the agent reports the first one as unreachable.
@@ -26,7 +26,7 @@ struct View {
     cluster: Option<&'static str>,
 }
 
-impl View {
+impl FakeLeaderResponse {
     fn leads(term: u64) -> Self {
         Self {
             here: true,
@@ -44,20 +44,20 @@ impl View {
     }
 }
 
-struct Desk(watch::Receiver<View>);
+struct FakeMastersService(watch::Receiver<FakeLeaderResponse>);
 
-impl Desk {
-    fn routes(view: watch::Receiver<View>) -> Routes {
+impl FakeMastersService {
+    fn routes(view: watch::Receiver<FakeLeaderResponse>) -> Routes {
         Routes::new(MastersServer::new(Self(view)))
     }
 }
 
-fn not_asked<T>() -> Result<T, Status> {
+fn unexpected_call<T>() -> Result<T, Status> {
     Err(Status::internal("agents do not ask this"))
 }
 
 #[tonic::async_trait]
-impl Masters for Desk {
+impl Masters for FakeMastersService {
     type BackupStream = Empty<Result<allot::BackupChunk, Status>>;
 
     async fn get_leader(
@@ -85,21 +85,21 @@ impl Masters for Desk {
         &self,
         _: Request<allot::GetMasterStatusRequest>,
     ) -> Result<Response<allot::MasterStatus>, Status> {
-        not_asked()
+        unexpected_call()
     }
 
     async fn join(
         &self,
         _: Request<allot::JoinRequest>,
     ) -> Result<Response<allot::JoinResponse>, Status> {
-        not_asked()
+        unexpected_call()
     }
 
     async fn change(
         &self,
         _: Request<allot::ChangeMastersRequest>,
     ) -> Result<Response<allot::ChangeMastersResponse>, Status> {
-        not_asked()
+        unexpected_call()
     }
 
     type DeliverStream = tokio_stream::Empty<Result<allot::RaftFrame, Status>>;
@@ -108,27 +108,30 @@ impl Masters for Desk {
         &self,
         _: Request<Streaming<allot::RaftFrame>>,
     ) -> Result<Response<Self::DeliverStream>, Status> {
-        not_asked()
+        unexpected_call()
     }
 
     async fn backup(
         &self,
         _: Request<allot::BackupRequest>,
     ) -> Result<Response<Self::BackupStream>, Status> {
-        not_asked()
+        unexpected_call()
     }
 }
 
-async fn leader() -> (Master, watch::Sender<View>) {
-    let (view, sees) = watch::channel(View::leads(1));
-    (Master::start_with(Desk::routes(sees)).await, view)
+async fn leader() -> (AgentTestMaster, watch::Sender<FakeLeaderResponse>) {
+    let (view, sees) = watch::channel(FakeLeaderResponse::leads(1));
+    (
+        AgentTestMaster::start_with(FakeMastersService::routes(sees)).await,
+        view,
+    )
 }
 
 /// A master that follows the leader that `view` names.
-async fn follower(view: watch::Receiver<View>) -> String {
+async fn follower(view: watch::Receiver<FakeLeaderResponse>) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
-    let server = tonic::transport::Server::builder().add_routes(Desk::routes(view));
+    let server = tonic::transport::Server::builder().add_routes(FakeMastersService::routes(view));
     tokio::spawn(server.serve_with_incoming(TcpIncoming::from(listener)));
     url
 }
@@ -168,9 +171,9 @@ impl BlackHole {
 }
 
 /// Checks that an agent with these masters registers with `leader`.
-async fn registers(mut leader: Master, masters: Vec<String>) {
-    let folder = tempfile::tempdir().unwrap();
-    let mut config = config(Mode::Plain, "", folder.path().join("agent"));
+async fn registers(mut leader: AgentTestMaster, masters: Vec<String>) {
+    let directory = tempfile::tempdir().unwrap();
+    let mut config = config(TestIsolation::Plain, "", directory.path().join("agent"));
     config.masters = masters;
     config.reconnect_min = Duration::from_millis(1);
     let agent = allotment_agent::start(config).await.unwrap();
@@ -179,7 +182,7 @@ async fn registers(mut leader: Master, masters: Vec<String>) {
 }
 
 /// Puts the leader at each position of a list of three, with the other two given by `others`.
-async fn wherever_it_stands<F>(others: impl AsyncFn(&str) -> F, urls: impl Fn(&F) -> [String; 2]) {
+async fn at_every_position<F>(others: impl AsyncFn(&str) -> F, urls: impl Fn(&F) -> [String; 2]) {
     let mut agents = tokio::task::JoinSet::new();
     let mut kept = Vec::new();
     for place in 0..3 {
@@ -196,32 +199,32 @@ async fn wherever_it_stands<F>(others: impl AsyncFn(&str) -> F, urls: impl Fn(&F
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn dead_masters_are_passed_over() {
-    wherever_it_stands(async |_| [dead().await, dead().await], Clone::clone).await;
+async fn dead_masters_are_skipped() {
+    at_every_position(async |_| [dead().await, dead().await], Clone::clone).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn masters_on_machines_that_are_gone_are_passed_over() {
+async fn masters_on_unreachable_hosts_are_skipped() {
     let gone = async |_: &str| [BlackHole::open().await, BlackHole::open().await];
-    wherever_it_stands(gone, |two| two.each_ref().map(|hole| hole.url.clone())).await;
+    at_every_position(gone, |two| two.each_ref().map(|hole| hole.url.clone())).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn followers_name_the_leader() {
     let followers = async |leader: &str| {
-        let (view, sees) = watch::channel(View::follows(leader, 1));
+        let (view, sees) = watch::channel(FakeLeaderResponse::follows(leader, 1));
         (view, [follower(sees.clone()).await, follower(sees).await])
     };
-    wherever_it_stands(followers, |(_, urls)| urls.clone()).await;
+    at_every_position(followers, |(_, urls)| urls.clone()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_that_names_a_leader_who_is_gone_is_asked_for_the_next_one() {
     let gone = BlackHole::open().await;
     let (next, _next_view) = leader().await;
-    let (_view, sees) = watch::channel(View {
+    let (_view, sees) = watch::channel(FakeLeaderResponse {
         next: Some(next.url.clone()),
-        ..View::follows(&gone.url, 1)
+        ..FakeLeaderResponse::follows(&gone.url, 1)
     });
     let masters = vec![follower(sees).await, gone.url.clone()];
     registers(next, masters).await;
@@ -230,21 +233,21 @@ async fn a_follower_that_names_a_leader_who_is_gone_is_asked_for_the_next_one() 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_agent_whose_leader_is_gone_finds_the_next_one_past_a_machine_without_power() {
     for place in 0..3 {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let (mut old, old_view) = leader().await;
         let (mut next, next_view) = leader().await;
-        next_view.send_replace(View::default());
+        next_view.send_replace(FakeLeaderResponse::default());
         let gone = BlackHole::open().await;
         let mut masters = vec![old.url.clone(), next.url.clone()];
         masters.insert(place, gone.url.clone());
-        let mut config = config(Mode::Plain, "", folder.path().join("agent"));
+        let mut config = config(TestIsolation::Plain, "", directory.path().join("agent"));
         config.masters = masters;
         config.reconnect_min = Duration::from_millis(1);
         let agent = allotment_agent::start(config).await.unwrap();
         old.registration().await;
         // The old leader now follows the new one.
-        old_view.send_replace(View::follows(&next.url, 2));
-        next_view.send_replace(View::leads(2));
+        old_view.send_replace(FakeLeaderResponse::follows(&next.url, 2));
+        next_view.send_replace(FakeLeaderResponse::leads(2));
         old.cut();
         next.registration().await;
         agent.stop().await;
@@ -253,11 +256,16 @@ async fn an_agent_whose_leader_is_gone_finds_the_next_one_past_a_machine_without
 
 /// An agent loses its stream to a leader that named `successor`, and that leader then reports
 /// `then`. The agent registers with `with`, or else with its old leader.
-async fn loses_leader(successor: &str, others: &[&str], then: View, with: Option<Master>) {
-    let folder = tempfile::tempdir().unwrap();
+async fn loses_leader(
+    successor: &str,
+    others: &[&str],
+    then: FakeLeaderResponse,
+    with: Option<AgentTestMaster>,
+) {
+    let directory = tempfile::tempdir().unwrap();
     let (mut old, view) = leader().await;
     old.name_successor(successor);
-    let mut config = config(Mode::Plain, "", folder.path().join("agent"));
+    let mut config = config(TestIsolation::Plain, "", directory.path().join("agent"));
     config.masters = vec![old.url.clone()];
     config
         .masters
@@ -275,13 +283,13 @@ async fn loses_leader(successor: &str, others: &[&str], then: View, with: Option
 async fn the_successor_of_a_lost_leader_is_asked_though_no_list_names_it() {
     let (successor, _view) = leader().await;
     let url = successor.url.clone();
-    loses_leader(&url, &[], View::default(), Some(successor)).await;
+    loses_leader(&url, &[], FakeLeaderResponse::default(), Some(successor)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_leads_on_is_found_again_although_its_successor_says_nothing() {
+async fn a_continuing_leader_is_found_although_its_successor_is_silent() {
     let hole = BlackHole::open().await;
-    loses_leader(&hole.url, &[], View::leads(1), None).await;
+    loses_leader(&hole.url, &[], FakeLeaderResponse::leads(1), None).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -289,9 +297,15 @@ async fn a_successor_that_is_gone_too_leaves_the_list() {
     let (hole, gone) = (BlackHole::open().await, dead().await);
     for successor in [&hole.url, &gone] {
         let (next, view) = leader().await;
-        view.send_replace(View::leads(2));
+        view.send_replace(FakeLeaderResponse::leads(2));
         let url = next.url.clone();
-        loses_leader(successor, &[&url], View::default(), Some(next)).await;
+        loses_leader(
+            successor,
+            &[&url],
+            FakeLeaderResponse::default(),
+            Some(next),
+        )
+        .await;
     }
 }
 
@@ -299,9 +313,15 @@ async fn a_successor_that_is_gone_too_leaves_the_list() {
 async fn a_successor_that_was_not_elected_sends_agents_to_the_master_that_was() {
     let (successor, _successor_view) = leader().await;
     let (elected, view) = leader().await;
-    view.send_replace(View::leads(2));
+    view.send_replace(FakeLeaderResponse::leads(2));
     successor.name_leader(&elected.url);
-    loses_leader(&successor.url, &[], View::default(), Some(elected)).await;
+    loses_leader(
+        &successor.url,
+        &[],
+        FakeLeaderResponse::default(),
+        Some(elected),
+    )
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -309,26 +329,32 @@ async fn a_successor_that_names_a_master_who_is_gone_too_leaves_the_list() {
     let (successor, _successor_view) = leader().await;
     successor.name_leader(&dead().await);
     let (next, view) = leader().await;
-    view.send_replace(View::leads(2));
+    view.send_replace(FakeLeaderResponse::leads(2));
     let url = next.url.clone();
-    loses_leader(&successor.url, &[&url], View::default(), Some(next)).await;
+    loses_leader(
+        &successor.url,
+        &[&url],
+        FakeLeaderResponse::default(),
+        Some(next),
+    )
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_master_of_another_cluster_is_passed_over_by_the_next_run_too() {
-    let folder = tempfile::tempdir().unwrap();
+async fn a_master_of_another_cluster_is_skipped_after_a_restart_too() {
+    let directory = tempfile::tempdir().unwrap();
     let (mut own, _view) = leader().await;
     let (mut stranger, view) = leader().await;
-    view.send_replace(View {
+    view.send_replace(FakeLeaderResponse {
         cluster: Some("other"),
-        ..View::leads(9)
+        ..FakeLeaderResponse::leads(9)
     });
-    let mut config = config(Mode::Plain, "", folder.path().join("agent"));
+    let mut config = config(TestIsolation::Plain, "", directory.path().join("agent"));
     config.masters = vec![own.url.clone()];
     config.reconnect_min = Duration::from_millis(1);
     let agent = allotment_agent::start(config.clone()).await.unwrap();
     own.registration().await;
-    let known = folder.path().join("agent/meta/cluster");
+    let known = directory.path().join("agent/meta/cluster");
     while !known.exists() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }

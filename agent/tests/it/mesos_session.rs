@@ -10,19 +10,23 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use prost::Message;
 
-use crate::support::agent_api::{Codec, Pieces, line, of, request, running, send, text};
-use crate::support::{self, Cluster, Mode, marked_processes, modes, shell, until};
+use crate::support::agent_api::{
+    AgentApiCodec, BodyChunkSender, line, of, request, running, send, text,
+};
+use crate::support::{
+    self, AgentTestCluster, TestIsolation, marked_processes, modes, shell, until,
+};
 
 /// A stream of ProcessIO.
-struct Output {
+struct ProcessIoReader {
     body: Incoming,
-    reader: recordio::Reader,
-    codec: Codec,
+    reader: recordio::RecordIoReader,
+    codec: AgentApiCodec,
     seen: String,
 }
 
-impl Output {
-    fn of(answer: http::Response<Incoming>, codec: Codec) -> Self {
+impl ProcessIoReader {
+    fn of(answer: http::Response<Incoming>, codec: AgentApiCodec) -> Self {
         assert_eq!(answer.status(), StatusCode::OK);
         let header = |name: &str| answer.headers().get(name).unwrap().to_str().unwrap();
         assert_eq!(header("content-type"), "application/recordio");
@@ -30,7 +34,7 @@ impl Output {
         assert!(answer.headers().get("content-length").is_none());
         Self {
             body: answer.into_body(),
-            reader: recordio::Reader::new(1 << 20),
+            reader: recordio::RecordIoReader::new(1 << 20),
             codec,
             seen: String::new(),
         }
@@ -41,8 +45,8 @@ impl Output {
         loop {
             if let Some(record) = self.reader.take().unwrap() {
                 let io: ProcessIo = match self.codec {
-                    Codec::Json => json::decode(&record).unwrap(),
-                    Codec::Protobuf => ProcessIo::decode(&record[..]).unwrap(),
+                    AgentApiCodec::Json => json::decode(&record).unwrap(),
+                    AgentApiCodec::Protobuf => ProcessIo::decode(&record[..]).unwrap(),
                 };
                 if io.r#type() == process_io::Type::Data {
                     let data = io.data.unwrap();
@@ -139,14 +143,14 @@ fn resizes(rows: u32, columns: u32) -> Call {
 }
 
 /// A stream of input.
-struct Keyboard {
-    pieces: Pieces,
+struct ProcessIoWriter {
+    pieces: BodyChunkSender,
     answer: tokio::task::JoinHandle<http::Response<Incoming>>,
-    codec: Codec,
+    codec: AgentApiCodec,
 }
 
-impl Keyboard {
-    async fn attach(cluster: &Cluster, codec: Codec, first: &Call) -> Self {
+impl ProcessIoWriter {
+    async fn attach(cluster: &AgentTestCluster, codec: AgentApiCodec, first: &Call) -> Self {
         let headers = [
             ("content-type", "application/recordio"),
             ("message-content-type", codec.name()),
@@ -158,11 +162,11 @@ impl Keyboard {
             answer: tokio::spawn(answer),
             codec,
         };
-        keyboard.say(first).await;
+        keyboard.send(first).await;
         keyboard
     }
 
-    async fn say(&self, call: &Call) {
+    async fn send(&self, call: &Call) {
         let record = recordio::frame(&self.codec.write(call));
         // The agent may have responded already.
         let _ = self.pieces.send(record.into()).await;
@@ -179,12 +183,12 @@ async fn a_session_is_launched_fed_waited_for_and_removed() {
     for (mode, codec) in modes()
         .into_iter()
         .cycle()
-        .zip([Codec::Json, Codec::Protobuf])
+        .zip([AgentApiCodec::Json, AgentApiCodec::Protobuf])
     {
         let (cluster, id) = running(mode).await;
         let command = line("echo $MESOS_TASK_ID; echo err >&2; cat; exit 5");
         let answer = send(cluster.agent.url(), codec, &launch(&id, command, None)).await;
-        let mut output = Output::of(answer, codec);
+        let mut output = ProcessIoReader::of(answer, codec);
         let mut kinds = Vec::new();
         for _ in 0..2 {
             let (kind, bytes) = output.next().await.unwrap();
@@ -196,12 +200,12 @@ async fn a_session_is_launched_fed_waited_for_and_removed() {
         let again = send(cluster.agent.url(), codec, &launch(&id, line("true"), None)).await;
         assert_eq!(text(again).await.0, StatusCode::CONFLICT);
         // Like the DC/OS CLI: one trial request, then the stream.
-        let trial = Keyboard::attach(&cluster, codec, &names(&id)).await;
+        let trial = ProcessIoWriter::attach(&cluster, codec, &names(&id)).await;
         assert_eq!(trial.ends().await.0, StatusCode::OK);
-        let keyboard = Keyboard::attach(&cluster, codec, &names(&id)).await;
-        keyboard.say(&types("typed\n")).await;
+        let keyboard = ProcessIoWriter::attach(&cluster, codec, &names(&id)).await;
+        keyboard.send(&types("typed\n")).await;
         output.sees("typed\n").await;
-        let second = Keyboard::attach(&cluster, codec, &names(&id)).await;
+        let second = ProcessIoWriter::attach(&cluster, codec, &names(&id)).await;
         assert_eq!(second.ends().await.0, StatusCode::CONFLICT);
         let remove = Call {
             remove_nested_container: Some(call::RemoveNestedContainer {
@@ -211,7 +215,7 @@ async fn a_session_is_launched_fed_waited_for_and_removed() {
         };
         let early = text(send(cluster.agent.url(), codec, &remove).await).await;
         assert_eq!(early.0, StatusCode::INTERNAL_SERVER_ERROR, "{early:?}");
-        keyboard.say(&types("")).await;
+        keyboard.send(&types("")).await;
         assert_eq!(output.ends().await, "typed\n");
         assert_eq!(keyboard.ends().await.0, StatusCode::OK);
         let wait = Call {
@@ -220,11 +224,11 @@ async fn a_session_is_launched_fed_waited_for_and_removed() {
             }),
             ..of(call::Type::WaitNestedContainer)
         };
-        let waited = text(send(cluster.agent.url(), Codec::Json, &wait).await).await;
+        let waited = text(send(cluster.agent.url(), AgentApiCodec::Json, &wait).await).await;
         let said: serde_json::Value = serde_json::from_str(&waited.1).unwrap();
         assert_eq!(said["type"], "WAIT_NESTED_CONTAINER");
         assert_eq!(said["wait_nested_container"]["exit_status"], 5 << 8);
-        let late = Keyboard::attach(&cluster, codec, &names(&id)).await;
+        let late = ProcessIoWriter::attach(&cluster, codec, &names(&id)).await;
         assert_eq!(late.ends().await.0, StatusCode::INTERNAL_SERVER_ERROR);
         let removed = text(send(cluster.agent.url(), codec, &remove).await).await;
         assert_eq!(removed.0, StatusCode::OK);
@@ -238,13 +242,13 @@ async fn a_session_is_launched_fed_waited_for_and_removed() {
 async fn a_terminal_is_resized_and_interrupted_and_watched_by_others() {
     for mode in modes() {
         let (cluster, id) = running(mode).await;
-        let codec = Codec::Json;
+        let codec = AgentApiCodec::Json;
         let command = line(
             "trap 'stty size' WINCH; trap 'echo interrupted; exit 3' INT; stty size; \
              while :; do sleep 0.01; done",
         );
         let start = launch(&id, command, Some(window(21, 42)));
-        let mut output = Output::of(send(cluster.agent.url(), codec, &start).await, codec);
+        let mut output = ProcessIoReader::of(send(cluster.agent.url(), codec, &start).await, codec);
         output.sees("21 42").await;
         let attach = Call {
             attach_container_output: Some(call::AttachContainerOutput {
@@ -252,14 +256,15 @@ async fn a_terminal_is_resized_and_interrupted_and_watched_by_others() {
             }),
             ..of(call::Type::AttachContainerOutput)
         };
-        let mut watcher = Output::of(send(cluster.agent.url(), codec, &attach).await, codec);
-        let keyboard = Keyboard::attach(&cluster, codec, &names(&id)).await;
-        keyboard.say(&resizes(65_535, 0)).await;
+        let mut watcher =
+            ProcessIoReader::of(send(cluster.agent.url(), codec, &attach).await, codec);
+        let keyboard = ProcessIoWriter::attach(&cluster, codec, &names(&id)).await;
+        keyboard.send(&resizes(65_535, 0)).await;
         output.sees("65535 0").await;
         watcher.sees("65535 0").await;
         // On a terminal, the end of input is only a keystroke.
-        keyboard.say(&types("")).await;
-        keyboard.say(&types("\x03")).await;
+        keyboard.send(&types("")).await;
+        keyboard.send(&types("\x03")).await;
         assert!(output.ends().await.contains("interrupted"));
         assert!(watcher.ends().await.contains("interrupted"));
         assert_eq!(keyboard.ends().await.0, StatusCode::OK);
@@ -270,8 +275,8 @@ async fn a_terminal_is_resized_and_interrupted_and_watched_by_others() {
 #[tokio::test]
 async fn the_terminal_of_a_task_is_attached_to_by_the_id_of_its_container() {
     for mode in modes() {
-        let codec = Codec::Json;
-        let mut cluster = Cluster::start(mode).await;
+        let codec = AgentApiCodec::Json;
+        let mut cluster = AgentTestCluster::start(mode).await;
         let line = "read line; echo \"told $line\"; stty size; read line; exit 6";
         let container = mesos::ContainerInfo {
             tty_info: Some(window(21, 42)),
@@ -289,17 +294,18 @@ async fn the_terminal_of_a_task_is_attached_to_by_the_id_of_its_container() {
             }),
             ..of(call::Type::AttachContainerOutput)
         };
-        let mut output = Output::of(send(cluster.agent.url(), codec, &watch(&id)).await, codec);
-        let keyboard = Keyboard::attach(&cluster, codec, &names(&id)).await;
-        keyboard.say(&resizes(7, 8)).await;
-        keyboard.say(&types("a line\n")).await;
+        let mut output =
+            ProcessIoReader::of(send(cluster.agent.url(), codec, &watch(&id)).await, codec);
+        let keyboard = ProcessIoWriter::attach(&cluster, codec, &names(&id)).await;
+        keyboard.send(&resizes(7, 8)).await;
+        keyboard.send(&types("a line\n")).await;
         output.sees("told a line\r\n7 8\r\n").await;
-        let second = Keyboard::attach(&cluster, codec, &names(&id)).await;
+        let second = ProcessIoWriter::attach(&cluster, codec, &names(&id)).await;
         assert_eq!(second.ends().await.0, StatusCode::CONFLICT);
         // The task does not see the end of the stream, and another client may attach.
         assert_eq!(keyboard.ends().await.0, StatusCode::OK);
-        let keyboard = Keyboard::attach(&cluster, codec, &names(&id)).await;
-        keyboard.say(&types("\n")).await;
+        let keyboard = ProcessIoWriter::attach(&cluster, codec, &names(&id)).await;
+        keyboard.send(&types("\n")).await;
         output.ends().await;
         assert_eq!(keyboard.ends().await.0, StatusCode::OK);
         let end = cluster.master.end("t").await;
@@ -307,7 +313,7 @@ async fn the_terminal_of_a_task_is_attached_to_by_the_id_of_its_container() {
         let refused = text(send(cluster.agent.url(), codec, &watch(&plain)).await).await;
         assert_eq!(refused.0, StatusCode::BAD_REQUEST);
         assert!(refused.1.contains("tty_info"), "{refused:?}");
-        let refused = Keyboard::attach(&cluster, codec, &names(&plain)).await;
+        let refused = ProcessIoWriter::attach(&cluster, codec, &names(&plain)).await;
         assert_eq!(refused.ends().await.0, StatusCode::BAD_REQUEST);
         cluster.agent.stop().await;
     }
@@ -324,9 +330,9 @@ async fn a_session_ends_with_its_connection_or_when_it_is_killed() {
             ))
         };
         let start = launch(&id, command(), None);
-        let mut output = Output::of(
-            send(cluster.agent.url(), Codec::Json, &start).await,
-            Codec::Json,
+        let mut output = ProcessIoReader::of(
+            send(cluster.agent.url(), AgentApiCodec::Json, &start).await,
+            AgentApiCodec::Json,
         );
         output.sees("up").await;
         drop(output);
@@ -336,9 +342,9 @@ async fn a_session_ends_with_its_connection_or_when_it_is_killed() {
             ..id
         };
         let start = launch(&id, command(), None);
-        let mut output = Output::of(
-            send(cluster.agent.url(), Codec::Json, &start).await,
-            Codec::Json,
+        let mut output = ProcessIoReader::of(
+            send(cluster.agent.url(), AgentApiCodec::Json, &start).await,
+            AgentApiCodec::Json,
         );
         output.sees("up").await;
         let kill = |signal| Call {
@@ -348,9 +354,10 @@ async fn a_session_ends_with_its_connection_or_when_it_is_killed() {
             }),
             ..of(call::Type::KillNestedContainer)
         };
-        let other = text(send(cluster.agent.url(), Codec::Json, &kill(Some(15))).await).await;
+        let other =
+            text(send(cluster.agent.url(), AgentApiCodec::Json, &kill(Some(15))).await).await;
         assert_eq!(other.0, StatusCode::BAD_REQUEST);
-        let killed = text(send(cluster.agent.url(), Codec::Json, &kill(None)).await).await;
+        let killed = text(send(cluster.agent.url(), AgentApiCodec::Json, &kill(None)).await).await;
         assert_eq!(killed.0, StatusCode::OK);
         output.ends().await;
         until("it is gone", || marked_processes(&mark).is_empty()).await;
@@ -359,8 +366,8 @@ async fn a_session_ends_with_its_connection_or_when_it_is_killed() {
 }
 
 #[tokio::test]
-async fn what_makes_no_sense_is_refused_and_the_agent_goes_on() {
-    let (cluster, id) = running(Mode::Plain).await;
+async fn invalid_calls_are_rejected_and_the_agent_keeps_working() {
+    let (cluster, id) = running(TestIsolation::Plain).await;
     let post = async |headers: &[(&str, &str)], body: &[u8]| {
         let (pieces, answer) = request(cluster.agent.url(), headers).await;
         pieces.send(Bytes::copy_from_slice(body)).await.unwrap();
@@ -413,8 +420,8 @@ async fn what_makes_no_sense_is_refused_and_the_agent_goes_on() {
         None,
     );
     let huge = launch(&id, line("true"), Some(window(65_536, 1)));
-    type Case<'a> = (&'a [(&'a str, &'a str)], Vec<u8>, u16, &'a str);
-    let cases: Vec<Case<'_>> = vec![
+    type InvalidSessionCall<'a> = (&'a [(&'a str, &'a str)], Vec<u8>, u16, &'a str);
+    let cases: Vec<InvalidSessionCall<'_>> = vec![
         (&[], b"{}".to_vec(), 400, "Content-Type"),
         (
             &[("content-type", "text/plain")],
@@ -481,10 +488,15 @@ async fn what_makes_no_sense_is_refused_and_the_agent_goes_on() {
     // None of the failed calls has reserved the id.
     let answer = send(
         cluster.agent.url(),
-        Codec::Json,
+        AgentApiCodec::Json,
         &launch(&id, line("echo fine"), None),
     )
     .await;
-    assert_eq!(Output::of(answer, Codec::Json).ends().await, "fine\n");
+    assert_eq!(
+        ProcessIoReader::of(answer, AgentApiCodec::Json)
+            .ends()
+            .await,
+        "fine\n"
+    );
     cluster.agent.stop().await;
 }

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use allotment_agent::core::{Effect, Input, Launch};
+use allotment_agent::core::{AgentEffect, AgentInput, ContainerLaunch};
 use allotment_client::mesos::semantics;
 use allotment_proto::allot::agent_message::Message as Said;
 use allotment_proto::allot::master_message::Message as Told;
@@ -13,10 +13,10 @@ use serde_json::json;
 
 use crate::support::agent_api::{get, line};
 use crate::support::executor::default_one;
-use crate::support::story::{Agent, framework, task};
-use crate::support::{self, Cluster, Mode};
+use crate::support::story::{AgentCoreFixture, framework, task};
+use crate::support::{self, AgentTestCluster, TestIsolation};
 
-impl Agent {
+impl AgentCoreFixture {
     fn launch_for_mesos(
         &mut self,
         tasks: Vec<mesos::TaskInfo>,
@@ -32,7 +32,7 @@ impl Agent {
             executor: group_executor.clone(),
             ..task
         };
-        self.hears(Told::Launch(allot::Launch {
+        self.receives(Told::Launch(allot::Launch {
             framework,
             tasks: tasks.into_iter().map(with_executor).collect(),
             group_executor,
@@ -40,16 +40,16 @@ impl Agent {
         }));
     }
 
-    fn container(&mut self) -> Box<Launch> {
+    fn container(&mut self) -> Box<ContainerLaunch> {
         match self.next() {
-            Effect::Start(launch) => launch,
+            AgentEffect::Start(launch) => launch,
             other => panic!("{other:?}"),
         }
     }
 
     fn all_run(&mut self, n_tasks: usize) {
         for _ in 0..n_tasks {
-            let Said::Update(update) = self.says() else {
+            let Said::Update(update) = self.sends() else {
                 panic!("no update");
             };
             assert_eq!(update.status.state(), TaskState::TaskRunning);
@@ -69,7 +69,7 @@ fn docker(id: &str, parameters: &[(&str, &str)]) -> mesos::TaskInfo {
 
 #[test]
 fn only_a_mesos_framework_gets_task_starting() {
-    let mut a = Agent::registered();
+    let mut a = AgentCoreFixture::registered();
     a.launch(vec![task("native", "cpus:1")]);
     a.starts("native");
     a.nothing_else();
@@ -94,7 +94,7 @@ fn only_a_mesos_framework_gets_task_starting() {
 
 #[test]
 fn task_starting_survives_a_restart_and_the_mark_is_not_kept() {
-    let mut a = Agent::registered();
+    let mut a = AgentCoreFixture::registered();
     a.launch_for_mesos(vec![task("t", "cpus:1")], None);
     a.starts("t");
     let starting = a.update("t", TaskState::TaskStarting);
@@ -105,7 +105,7 @@ fn task_starting_survives_a_restart_and_the_mark_is_not_kept() {
 
 #[test]
 fn the_tasks_of_a_group_start_and_then_run_together() {
-    let mut a = Agent::registered();
+    let mut a = AgentCoreFixture::registered();
     let tasks = vec![task("t", "cpus:0.5"), task("u", "cpus:0.5")];
     a.launch_for_mesos(tasks, Some(default_one("pod", "cpus:0.1")));
     let started = ["t", "u"].map(|id| (a.starts(id), a.update(id, TaskState::TaskStarting)));
@@ -119,9 +119,9 @@ fn the_tasks_of_a_group_start_and_then_run_together() {
 
 #[test]
 fn a_task_of_a_group_that_reported_a_pull_still_reports_that_it_runs() {
-    let mut a = Agent::registered();
+    let mut a = AgentCoreFixture::registered();
     let (t, u) = a.pod_starts(&default_one("pod", "cpus:0.1"), "t", "u");
-    a.feed(Input::Preparing {
+    a.feed(AgentInput::Preparing {
         container: t.clone(),
         message: "pulling".to_owned(),
     });
@@ -133,7 +133,7 @@ fn a_task_of_a_group_that_reported_a_pull_still_reports_that_it_runs() {
 
 #[test]
 fn docker_parameters_that_an_app_may_have_only_cause_a_warning() {
-    let mut a = Agent::registered();
+    let mut a = AgentCoreFixture::registered();
     let parameters = [
         ("memory-swap", "-1"),
         ("--CPU-Quota", "5"),
@@ -144,7 +144,7 @@ fn docker_parameters_that_an_app_may_have_only_cause_a_warning() {
         ("env", "A=1"),
     ];
     a.launch_for_mesos(vec![docker("t", &parameters)], None);
-    assert!(matches!(a.next(), Effect::Warn(text) if text.contains("memory-swap is ignored")));
+    assert!(matches!(a.next(), AgentEffect::Warn(text) if text.contains("memory-swap is ignored")));
     let launch = a.container();
     assert!(launch.environment.contains(&("A".into(), "1".into())));
     let volumes = format!("{:?}", launch.confinement.volumes);
@@ -163,12 +163,12 @@ fn docker_parameters_that_an_app_may_have_only_cause_a_warning() {
 
 #[test]
 fn a_docker_container_knows_its_name() {
-    let name = |launch: &Launch| {
+    let name = |launch: &ContainerLaunch| {
         let mut variables = launch.environment.iter();
         let found = variables.find(|(name, _)| name == "MESOS_CONTAINER_NAME");
         found.map(|(_, value)| value.clone())
     };
-    let mut a = Agent::registered();
+    let mut a = AgentCoreFixture::registered();
     a.launch(vec![docker("t", &[]), task("u", "cpus:1")]);
     let launch = a.container();
     let expected = format!("mesos-{}", launch.container.as_str());
@@ -179,16 +179,16 @@ fn a_docker_container_knows_its_name() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn fetches_and_deleted_sandboxes_are_counted() {
-    let mut c = Cluster::with(Mode::Plain, |config| {
+    let mut c = AgentTestCluster::with(TestIsolation::Plain, |config| {
         config.gc_delay = Duration::from_millis(1);
         config.fetcher.cache_size = 1000;
     })
     .await;
-    std::fs::write(c.folder.path().join("found"), "12345").unwrap();
+    std::fs::write(c.directory.path().join("found"), "12345").unwrap();
     for id in ["found", "missing"] {
         let mut command = line("true");
         command.uris = vec![mesos::command_info::Uri {
-            value: c.folder.path().join(id).display().to_string(),
+            value: c.directory.path().join(id).display().to_string(),
             cache: Some(true),
             ..Default::default()
         }];

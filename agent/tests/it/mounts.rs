@@ -12,7 +12,9 @@ use allotment_proto::mesos::volume::{Mode as Access, Source, source};
 use allotment_proto::mesos::{ContainerInfo, TaskState, Volume};
 use allotment_types::{Resources, Role};
 
-use crate::support::{Cluster, Mode, contained, modes, needs_root, program, shell};
+use crate::support::{
+    AgentTestCluster, TestIsolation, contained, modes, needs_root, program, shell,
+};
 
 fn host(path: &Path, at: &str, mode: Access) -> Volume {
     Volume {
@@ -60,7 +62,7 @@ async fn host_paths_are_found_where_they_were_asked_for_and_change_only_when_all
     let shared = tempfile::tempdir().unwrap();
     fs::write(shared.path().join("file"), "from the machine\n").unwrap();
     fs::create_dir(shared.path().join("out")).unwrap();
-    let mut c = Cluster::with(Mode::Isolated, |config| {
+    let mut c = AgentTestCluster::with(TestIsolation::Isolated, |config| {
         config.isolators.host_path_volumes = vec![shared.path().display().to_string()];
     })
     .await;
@@ -89,11 +91,11 @@ async fn host_paths_are_found_where_they_were_asked_for_and_change_only_when_all
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root"]
-async fn what_the_operator_has_not_opened_is_refused_links_included() {
+async fn host_paths_that_are_not_allowed_are_rejected_including_links() {
     needs_root();
     let shared = tempfile::tempdir().unwrap();
     symlink("/etc", shared.path().join("etc")).unwrap();
-    let mut c = Cluster::with(Mode::Isolated, |config| {
+    let mut c = AgentTestCluster::with(TestIsolation::Isolated, |config| {
         config.isolators.host_path_volumes = vec![shared.path().display().to_string()];
     })
     .await;
@@ -132,10 +134,10 @@ async fn what_the_operator_has_not_opened_is_refused_links_included() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_folder_of_the_sandbox_is_found_at_another_place() {
+async fn a_sandbox_directory_can_be_mounted_elsewhere() {
     for mode in modes() {
-        let mut c = Cluster::with(mode, |config| {
-            if mode == Mode::Plain {
+        let mut c = AgentTestCluster::with(mode, |config| {
+            if mode == TestIsolation::Plain {
                 config.isolation = "volume/sandbox_path".parse().unwrap();
             }
         })
@@ -172,7 +174,7 @@ async fn a_link_in_the_sandbox_is_no_way_out_for_a_volume_cve_2021_30465() {
         .status()
         .unwrap();
     assert!(made.success());
-    let mut c = Cluster::with(Mode::Isolated, |config| {
+    let mut c = AgentTestCluster::with(TestIsolation::Isolated, |config| {
         config.isolators.host_path_volumes = vec![shared.path().display().to_string()];
     })
     .await;
@@ -203,7 +205,7 @@ async fn a_link_in_the_sandbox_is_no_way_out_for_a_volume_cve_2021_30465() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_persistent_volume_is_mounted_so_that_it_cannot_be_changed() {
     for mode in modes() {
-        let mut c = Cluster::start(mode).await;
+        let mut c = AgentTestCluster::start(mode).await;
         let role = Role::parse("web").unwrap();
         let disk: Resources = "disk:64".parse().unwrap();
         let volume = disk.reserved(&role, None).as_volume("data", "data", None);
@@ -212,7 +214,7 @@ async fn a_persistent_volume_is_mounted_so_that_it_cannot_be_changed() {
             .unwrap();
         let total = resources_to_wire(&rest.plus(&volume), None);
         let apply = Told::ApplyResources(allot::ApplyResources { total });
-        c.master.tell(apply).await;
+        c.master.send(apply).await;
         let task = |id: &str, line: &str, access: Access| {
             let mut info = shell(id, line);
             info.resources
@@ -232,9 +234,11 @@ async fn a_persistent_volume_is_mounted_so_that_it_cannot_be_changed() {
         c.master.launch(vec![task("reads", line, Access::Ro)]).await;
         let end = c.master.end("reads").await;
         match mode {
-            Mode::Isolated => assert_eq!(c.stdout("reads"), "kept\nrefused\n"),
+            TestIsolation::Isolated => assert_eq!(c.stdout("reads"), "kept\nrefused\n"),
             // Without mounts the mode cannot be enforced, so the task fails instead of ignoring it.
-            Mode::Plain => assert!(end.message().contains("volume/sandbox_path"), "{end:?}"),
+            TestIsolation::Plain => {
+                assert!(end.message().contains("volume/sandbox_path"), "{end:?}")
+            }
         }
         c.agent.stop().await;
     }
@@ -243,7 +247,7 @@ async fn a_persistent_volume_is_mounted_so_that_it_cannot_be_changed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn volumes_at_hostile_paths_are_refused_with_the_path() {
     for mode in modes() {
-        let mut c = Cluster::start(mode).await;
+        let mut c = AgentTestCluster::start(mode).await;
         let volumes = [
             sandbox("kept", "../../../etc"),
             sandbox("../../..", "data"),
@@ -271,7 +275,7 @@ async fn volumes_at_hostile_paths_are_refused_with_the_path() {
 #[ignore = "needs root"]
 async fn the_sandbox_itself_may_be_found_at_another_place() {
     needs_root();
-    let mut c = Cluster::start(Mode::Isolated).await;
+    let mut c = AgentTestCluster::start(TestIsolation::Isolated).await;
     let line = "echo a > x && cat /mnt/x && echo b > /mnt/x && cat x";
     let volumes = with(vec![sandbox(".", "/mnt")]);
     c.master
@@ -285,8 +289,8 @@ async fn the_sandbox_itself_may_be_found_at_another_place() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_command_reads_a_file_at_the_top_of_its_sandbox_and_nothing_else() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("typed");
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("typed");
     fs::write(&file, "one\ntwo\n").unwrap();
     let reads = |id: &str, name: &str| {
         let mut info = program(id, &["sort", "-r"]);
@@ -301,7 +305,7 @@ async fn a_command_reads_a_file_at_the_top_of_its_sandbox_and_nothing_else() {
         contained(info, container)
     };
     for mode in modes() {
-        let mut c = Cluster::start(mode).await;
+        let mut c = AgentTestCluster::start(mode).await;
         c.master.launch(vec![reads("t", "typed")]).await;
         let end = c.master.end("t").await;
         assert_eq!(end.state(), TaskState::TaskFinished, "{mode:?} {end:?}");

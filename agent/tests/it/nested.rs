@@ -9,19 +9,19 @@ use http::StatusCode;
 use nix::sys::signal::Signal;
 
 use crate::support::agent_api::{
-    Codec, ask, kill, launch_alone, line, of, remove, running, send, text, wait, waited,
+    AgentApiCodec, ask, kill, launch_alone, line, of, remove, running, send, text, wait, waited,
 };
-use crate::support::apart::Apart;
+use crate::support::apart::AgentSubprocess;
 use crate::support::{
-    self, Cluster, Mode, cgroups_of, marked_processes, modes, needs_programs, needs_root, shell,
-    until,
+    self, AgentTestCluster, TestIsolation, cgroups_of, marked_processes, modes, needs_programs,
+    needs_root, shell, until,
 };
 
 #[tokio::test]
 async fn a_nested_container_writes_to_its_own_sandbox_and_needs_no_connection() {
     for mode in modes() {
         let (cluster, id) = running(mode).await;
-        let codec = Codec::Json;
+        let codec = AgentApiCodec::Json;
         let mark = uuid::Uuid::new_v4().to_string();
         let command = line(&format!(
             "export MARK={mark}; echo $MESOS_TASK_ID; pwd; echo err >&2; (setsid sleep 1000 &); \
@@ -89,7 +89,7 @@ async fn a_nested_container_writes_to_its_own_sandbox_and_needs_no_connection() 
 async fn a_custom_executor_launches_containers_in_its_own() {
     needs_programs(&["python3"]);
     for mode in modes() {
-        let mut cluster = Cluster::start(mode).await;
+        let mut cluster = AgentTestCluster::start(mode).await;
         let program = format!(
             "{}/tests/executors_py/executor.py",
             env!("CARGO_MANIFEST_DIR")
@@ -133,12 +133,12 @@ async fn a_custom_executor_launches_containers_in_its_own() {
              ls /proc/[0-9]*/cmdline | xargs cat 2>/dev/null | tr '\\0' ' ' | \
              grep -o executor.py | head -1; exit 7",
         );
-        let codec = Codec::Protobuf;
+        let codec = AgentApiCodec::Protobuf;
         let start = launch_alone(&id, command);
         let started = text(send(cluster.agent.url(), codec, &start).await).await;
         assert_eq!(started.0, StatusCode::OK, "{started:?}");
         assert_eq!(
-            waited(send(cluster.agent.url(), Codec::Json, &wait(&id)).await).await,
+            waited(send(cluster.agent.url(), AgentApiCodec::Json, &wait(&id)).await).await,
             7 << 8
         );
         let own = cluster.sandbox("e").join("containers/helper/stdout");
@@ -159,7 +159,7 @@ fn inside(parent: &ContainerId, name: &str) -> ContainerId {
 }
 
 /// Runs a task on an agent in a separate process, and returns the agent's URL and the container id.
-async fn running_apart(c: &mut Apart, line: &str) -> (String, ContainerId) {
+async fn running_apart(c: &mut AgentSubprocess, line: &str) -> (String, ContainerId) {
     c.master.launch(vec![shell("t", line)]).await;
     let status = c.master.running("t").await;
     let container = status.container_status.unwrap().container_id.unwrap();
@@ -182,11 +182,11 @@ async fn end_of(url: &str, id: &ContainerId) -> serde_json::Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn they_go_on_without_agent_and_launcher_and_end_with_their_true_status() {
+async fn nested_containers_outlive_agent_and_launcher_and_keep_their_exit_status() {
     for mode in modes() {
         for launcher_first in [false, true] {
             let mark = uuid::Uuid::new_v4().to_string();
-            let mut c = Apart::start(mode).await;
+            let mut c = AgentSubprocess::start(mode).await;
             let (url, task) = running_apart(&mut c, "sleep 1000").await;
             let begin = async |id: &ContainerId, text: &str| {
                 let text = format!("export MARK={mark}; {text}");
@@ -246,7 +246,7 @@ async fn they_go_on_without_agent_and_launcher_and_end_with_their_true_status() 
             c.master.kill("t", None).await;
             c.master.end("t").await;
             assert!(c.ends_on(Signal::SIGTERM));
-            if mode == Mode::Isolated {
+            if mode == TestIsolation::Isolated {
                 assert!(cgroups_of(&c.work_dir()).is_empty(), "{mode:?}");
             }
         }
@@ -254,11 +254,11 @@ async fn they_go_on_without_agent_and_launcher_and_end_with_their_true_status() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn they_end_with_their_task_also_when_nobody_watches() {
+async fn nested_containers_end_with_their_task_even_without_an_agent() {
     for mode in modes() {
         for watched in [true, false] {
             let mark = uuid::Uuid::new_v4().to_string();
-            let mut c = Apart::start(mode).await;
+            let mut c = AgentSubprocess::start(mode).await;
             let waits = "while [ ! -e go ]; do sleep 0.01; done";
             let (url, task) = running_apart(&mut c, waits).await;
             let id = inside(&task, "n");
@@ -288,9 +288,9 @@ async fn they_end_with_their_task_also_when_nobody_watches() {
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn one_is_isolated_as_its_task_and_within_its_limits() {
+async fn a_nested_container_shares_its_tasks_isolation_and_limits() {
     needs_root();
-    let mut cluster = Cluster::start(Mode::Isolated).await;
+    let mut cluster = AgentTestCluster::start(TestIsolation::Isolated).await;
     let look = "readlink /proc/self/ns/pid /proc/self/ns/mnt /proc/self/ns/ipc; \
                 cat /proc/self/cgroup; grep -E 'Cap|NoNewPrivs|Seccomp:' /proc/self/status";
     let text = format!("{look}; echo done; exec sleep 1000");
@@ -306,7 +306,7 @@ async fn one_is_isolated_as_its_task_and_within_its_limits() {
     assert_eq!(status, StatusCode::OK, "{body}");
     let sandbox = cluster.sandbox("t");
     let own = ["", "containers/outer", "containers/outer/containers/inner"];
-    let said = own.map(|folder| sandbox.join(folder).join("stdout"));
+    let said = own.map(|directory| sandbox.join(directory).join("stdout"));
     let read = |path: &std::path::PathBuf| fs::read_to_string(path).unwrap_or_default();
     until("they have looked", || {
         said.iter().all(|path| read(path).ends_with("done\n"))
@@ -318,9 +318,9 @@ async fn one_is_isolated_as_its_task_and_within_its_limits() {
 }
 
 #[tokio::test]
-async fn what_one_writes_is_put_aside_when_it_is_large() {
+async fn large_output_of_a_nested_container_is_rotated() {
     for mode in modes() {
-        let mut cluster = Cluster::with(mode, |config| {
+        let mut cluster = AgentTestCluster::with(mode, |config| {
             config.log_size_max = Some(100_000);
             config.log_files_max = 2;
         })
@@ -346,8 +346,8 @@ async fn what_one_writes_is_put_aside_when_it_is_large() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_had_is_refused_and_leaves_nothing() {
-    let (cluster, id) = running(Mode::Plain).await;
+async fn a_rejected_launch_leaves_nothing() {
+    let (cluster, id) = running(TestIsolation::Plain).await;
     let url = cluster.agent.url();
     let parent = *id.parent.clone().unwrap();
     let program = |path: &str| mesos::CommandInfo {

@@ -4,14 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use allotment_agent::core::{
-    Command, ContainerId, Done, Effect, Harshness, Input, NestedId, NestedOrder, NestedState,
-    NoEntry, Outcome,
+    AgentEffect, AgentInput, ContainerId, ContainerOutcome, ExecCommand, ExecError, NestedCommand,
+    NestedCommandResult, NestedId, NestedKillMode, NestedState,
 };
 use allotment_proto::mesos::TaskState;
 use proptest::prelude::*;
 
 use crate::support::story;
-use crate::support::story::Agent;
+use crate::support::story::AgentCoreFixture;
 
 fn id(name: &str, parents: &[&str]) -> NestedId {
     NestedId {
@@ -20,20 +20,24 @@ fn id(name: &str, parents: &[&str]) -> NestedId {
     }
 }
 
-fn order(a: &mut Agent, id: &NestedId, order: NestedOrder) {
+fn order(a: &mut AgentCoreFixture, id: &NestedId, command: NestedCommand) {
     let (number, id) = (7, id.clone());
-    a.feed(Input::Nested { number, id, order });
+    a.feed(AgentInput::Nested {
+        number,
+        id,
+        command,
+    });
 }
 
-fn answer(a: &mut Agent) -> Result<Done, NoEntry> {
+fn answer(a: &mut AgentCoreFixture) -> Result<NestedCommandResult, ExecError> {
     match a.next() {
-        Effect::AnswerNested { number: 7, answer } => answer,
+        AgentEffect::AnswerNested { number: 7, answer } => answer,
         other => panic!("{other:?}"),
     }
 }
 
-fn program() -> NestedOrder {
-    NestedOrder::Launch(Box::new(Command {
+fn program() -> NestedCommand {
+    NestedCommand::Launch(Box::new(ExecCommand {
         program: "x".to_owned(),
         argv: vec!["x".to_owned()],
         environment: Vec::new(),
@@ -42,10 +46,10 @@ fn program() -> NestedOrder {
 }
 
 /// Launches a nested container, which is then starting.
-fn begins(a: &mut Agent, nested: &NestedId) -> ContainerId {
+fn begins(a: &mut AgentCoreFixture, nested: &NestedId) -> ContainerId {
     order(a, nested, program());
     let container = match a.next() {
-        Effect::Start(launch) => {
+        AgentEffect::Start(launch) => {
             assert_eq!(
                 launch.nested.unwrap().path.last(),
                 Some(&nested.name),
@@ -55,22 +59,22 @@ fn begins(a: &mut Agent, nested: &NestedId) -> ContainerId {
         }
         other => panic!("{other:?}"),
     };
-    assert_eq!(answer(a), Ok(Done::Now));
+    assert_eq!(answer(a), Ok(NestedCommandResult::Accepted));
     container
 }
 
-fn runs(a: &mut Agent, nested: &NestedId) -> ContainerId {
+fn runs(a: &mut AgentCoreFixture, nested: &NestedId) -> ContainerId {
     let container = begins(a, nested);
     a.started(&container);
     a.nothing_else();
     container
 }
 
-fn state(a: &Agent, nested: &NestedId) -> Option<NestedState> {
+fn state(a: &AgentCoreFixture, nested: &NestedId) -> Option<NestedState> {
     a.core.nested(nested).map(|view| view.state)
 }
 
-fn status(a: &Agent, nested: &NestedId) -> Option<i32> {
+fn status(a: &AgentCoreFixture, nested: &NestedId) -> Option<i32> {
     match state(a, nested) {
         Some(NestedState::Ended(end)) => end.status,
         other => panic!("{other:?}"),
@@ -78,8 +82,8 @@ fn status(a: &Agent, nested: &NestedId) -> Option<i32> {
 }
 
 #[test]
-fn one_runs_ends_is_remembered_and_removed() {
-    let mut a = Agent::registered();
+fn a_nested_container_runs_exits_is_remembered_and_removed() {
+    let mut a = AgentCoreFixture::registered();
     let task = a.runs("t");
     let n = id("n", &[task.as_str(), "whatever stands above"]);
     let container = begins(&mut a, &n);
@@ -87,27 +91,30 @@ fn one_runs_ends_is_remembered_and_removed() {
     a.started(&container);
     assert_eq!(state(&a, &n), Some(NestedState::Running));
     order(&mut a, &n, program());
-    assert_eq!(answer(&mut a), Ok(Done::Already));
-    order(&mut a, &n, NestedOrder::Remove);
-    assert!(matches!(answer(&mut a), Err(NoEntry::StillRuns { .. })));
-    order(&mut a, &n, NestedOrder::End(Harshness::Terminate));
-    assert_eq!(a.next(), Effect::Terminate(container.clone()));
-    assert_eq!(answer(&mut a), Ok(Done::Now));
+    assert_eq!(answer(&mut a), Ok(NestedCommandResult::AlreadyDone));
+    order(&mut a, &n, NestedCommand::Remove);
+    assert!(matches!(
+        answer(&mut a),
+        Err(ExecError::StillRunning { .. })
+    ));
+    order(&mut a, &n, NestedCommand::Kill(NestedKillMode::Terminate));
+    assert_eq!(a.next(), AgentEffect::Terminate(container.clone()));
+    assert_eq!(answer(&mut a), Ok(NestedCommandResult::Accepted));
     a.exits(&container, 3);
     assert_eq!(status(&a, &n), Some(3 << 8));
     a.dies_and_returns();
     assert_eq!(status(&a, &n), Some(3 << 8));
     a.is_back();
-    order(&mut a, &n, NestedOrder::Remove);
-    assert_eq!(answer(&mut a), Ok(Done::Now));
+    order(&mut a, &n, NestedCommand::Remove);
+    assert_eq!(answer(&mut a), Ok(NestedCommandResult::Accepted));
     assert_eq!(state(&a, &n), None);
     a.dies_and_returns();
     assert_eq!(state(&a, &n), None);
 }
 
 #[test]
-fn its_end_is_nothing_that_the_task_or_its_framework_hears_of() {
-    let mut a = Agent::registered();
+fn a_nested_exit_is_not_reported_to_the_framework() {
+    let mut a = AgentCoreFixture::registered();
     let task = a.runs("t");
     let container = runs(&mut a, &id("n", &[task.as_str()]));
     a.exits(&container, 1);
@@ -116,8 +123,8 @@ fn its_end_is_nothing_that_the_task_or_its_framework_hears_of() {
 }
 
 #[test]
-fn a_later_run_finds_it_again_and_one_whose_task_has_ended_ends() {
-    let mut a = Agent::registered();
+fn nested_containers_are_recovered_and_orphans_are_destroyed() {
+    let mut a = AgentCoreFixture::registered();
     let task = a.runs("t");
     let n = id("n", &[task.as_str()]);
     let container = runs(&mut a, &n);
@@ -129,19 +136,19 @@ fn a_later_run_finds_it_again_and_one_whose_task_has_ended_ends() {
     a.started(&task);
     a.started(&container);
     assert_eq!(state(&a, &n), Some(NestedState::Running));
-    a.feed(Input::Ended {
+    a.feed(AgentInput::Ended {
         container: task.clone(),
-        outcome: Outcome::Lost {
+        outcome: ContainerOutcome::Lost {
             message: "lost".to_owned(),
         },
         sandbox: Default::default(),
     });
     // The agent dies before it can act on that.
     a.dies_and_returns();
-    assert_eq!(a.next(), Effect::Destroy(container.clone()));
+    assert_eq!(a.next(), AgentEffect::Destroy(container.clone()));
     a.ends(
         &container,
-        Outcome::Lost {
+        ContainerOutcome::Lost {
             message: "gone".to_owned(),
         },
     );
@@ -150,18 +157,18 @@ fn a_later_run_finds_it_again_and_one_whose_task_has_ended_ends() {
 }
 
 #[test]
-fn one_that_was_written_down_and_never_begun_is_free_to_be_launched_again() {
-    let mut a = Agent::registered();
+fn a_persisted_but_unstarted_container_can_be_launched_again() {
+    let mut a = AgentCoreFixture::registered();
     let task = a.runs("t");
     let n = id("n", &[task.as_str()]);
     let container = begins(&mut a, &n);
     a.dies_and_returns();
     a.is_back();
     a.started(&task);
-    a.ends(&container, Outcome::NeverBegun);
+    a.ends(&container, ContainerOutcome::NeverStarted);
     // A leftover sandbox does not block the launch.
     assert!(
-        matches!(a.next(), Effect::RemoveNestedSandbox { nesting, .. } if nesting.path == ["n"])
+        matches!(a.next(), AgentEffect::RemoveNestedSandbox { nesting, .. } if nesting.path == ["n"])
     );
     assert_eq!(state(&a, &n), None);
     let again = runs(&mut a, &n);
@@ -169,26 +176,26 @@ fn one_that_was_written_down_and_never_begun_is_free_to_be_launched_again() {
 }
 
 #[test]
-fn one_that_could_not_be_started_does_not_hold_its_name() {
-    let mut a = Agent::registered();
+fn a_failed_launch_releases_the_name() {
+    let mut a = AgentCoreFixture::registered();
     let task = a.runs("t");
     let n = id("n", &[task.as_str()]);
     let container = begins(&mut a, &n);
     let message = "no such program".to_owned();
     let step = allotment_proto::allot::LaunchStep::Other;
-    a.ends(&container, Outcome::NotStarted { step, message });
-    assert!(matches!(a.next(), Effect::RemoveNestedSandbox { .. }));
+    a.ends(&container, ContainerOutcome::NotStarted { step, message });
+    assert!(matches!(a.next(), AgentEffect::RemoveNestedSandbox { .. }));
     let Some(NestedState::Ended(end)) = state(&a, &n) else {
         panic!("{:?}", state(&a, &n));
     };
     assert_eq!(end.message.as_deref(), Some("no such program"));
-    assert!(end.refused && end.status.is_none());
+    assert!(end.failed_to_start && end.status.is_none());
     runs(&mut a, &n);
 }
 
 #[test]
-fn what_is_in_another_ends_with_it_and_is_named_below_it() {
-    let mut a = Agent::registered();
+fn a_child_ends_with_its_parent_and_is_named_below_it() {
+    let mut a = AgentCoreFixture::registered();
     let task = a.runs("t");
     let (outer, inner) = (id("o", &[task.as_str()]), id("i", &["o", task.as_str()]));
     let container = runs(&mut a, &outer);
@@ -196,45 +203,45 @@ fn what_is_in_another_ends_with_it_and_is_named_below_it() {
     // The same name under another parent is a different container.
     assert_eq!(state(&a, &id("i", &[task.as_str()])), None);
     a.exits(&container, 0);
-    assert_eq!(a.next(), Effect::Destroy(nested.clone()));
+    assert_eq!(a.next(), AgentEffect::Destroy(nested.clone()));
     a.exits(&nested, 137);
     a.nothing_else();
     // Nothing can be launched in a container that has exited.
     order(&mut a, &id("late", &["o", task.as_str()]), program());
-    assert!(matches!(answer(&mut a), Err(NoEntry::Unknown { .. })));
+    assert!(matches!(answer(&mut a), Err(ExecError::Unknown { .. })));
 }
 
 #[test]
-fn a_task_that_ends_takes_all_of_them_along() {
-    let mut a = Agent::registered();
+fn nested_containers_are_destroyed_with_their_task() {
+    let mut a = AgentCoreFixture::registered();
     let task = a.runs("t");
     let containers = ["a", "b"].map(|name| runs(&mut a, &id(name, &[task.as_str()])));
-    a.feed(Input::Ended {
+    a.feed(AgentInput::Ended {
         container: task.clone(),
-        outcome: Outcome::Lost {
+        outcome: ContainerOutcome::Lost {
             message: "lost".to_owned(),
         },
         sandbox: Default::default(),
     });
     let mut destroyed = [a.next(), a.next()];
     destroyed.sort_by_key(|effect| format!("{effect:?}"));
-    let mut expected = containers.clone().map(Effect::Destroy);
+    let mut expected = containers.clone().map(AgentEffect::Destroy);
     expected.sort_by_key(|effect| format!("{effect:?}"));
     assert_eq!(destroyed, expected);
-    assert_eq!(a.next(), Effect::Release(task));
+    assert_eq!(a.next(), AgentEffect::Release(task));
     a.update("t", TaskState::TaskLost);
     // The agent waits for them before it stops.
-    a.feed(Input::Stop);
+    a.feed(AgentInput::Stop);
     a.nothing_else();
     for container in &containers {
         a.exits(container, 137);
     }
-    assert!(a.effects.contains(&Effect::Stopped), "{:?}", a.effects);
+    assert!(a.effects.contains(&AgentEffect::Stopped), "{:?}", a.effects);
 }
 
 #[test]
-fn there_is_a_bound_on_how_many_and_how_deep_and_on_what_is_remembered() {
-    let mut a = Agent::registered();
+fn count_depth_and_history_are_bounded() {
+    let mut a = AgentCoreFixture::registered();
     let task = a.runs("t");
     let name = |n: usize| id(&format!("n{n:03}"), &[task.as_str()]);
     let live: Vec<ContainerId> = (0..256).map(|n| runs(&mut a, &name(n))).collect();
@@ -263,7 +270,7 @@ fn there_is_a_bound_on_how_many_and_how_deep_and_on_what_is_remembered() {
 
 #[test]
 fn agents_whose_tasks_do_not_outlive_them_forget_them() {
-    let mut a = Agent::registered();
+    let mut a = AgentCoreFixture::registered();
     let task = a.runs("t");
     let n = id("n", &[task.as_str()]);
     runs(&mut a, &n);
@@ -275,8 +282,8 @@ fn agents_whose_tasks_do_not_outlive_them_forget_them() {
 
 /// A model containerizer. The core sees only the events that it reports.
 #[derive(Default)]
-struct Machine {
-    begun: BTreeSet<ContainerId>,
+struct ModelContainerizer {
+    started: BTreeSet<ContainerId>,
     alive: BTreeSet<ContainerId>,
     /// The containers whose exit was persisted.
     released: BTreeSet<ContainerId>,
@@ -284,18 +291,18 @@ struct Machine {
     parents: BTreeMap<ContainerId, ContainerId>,
 }
 
-impl Machine {
+impl ModelContainerizer {
     /// Performs the core's first `n` effects.
-    fn obey(&mut self, a: &mut Agent, n: usize) {
+    fn perform(&mut self, a: &mut AgentCoreFixture, n: usize) {
         for effect in a
             .effects
             .drain(..n.min(a.effects.len()))
             .collect::<Vec<_>>()
         {
             match effect {
-                Effect::Start(launch) => {
+                AgentEffect::Start(launch) => {
                     let container = launch.container.clone();
-                    assert!(self.begun.insert(container.clone()), "begun twice");
+                    assert!(self.started.insert(container.clone()), "begun twice");
                     let parent = launch.nested.map(|nesting| nesting.parent);
                     // Like the launcher, start nothing in a container that has exited.
                     if parent
@@ -307,9 +314,9 @@ impl Machine {
                     self.parents
                         .extend(parent.map(|parent| (container, parent)));
                 }
-                Effect::Destroy(container) => self.ends(&container),
-                Effect::Release(container) => drop(self.released.insert(container)),
-                Effect::Connect { session, .. } => a.session = session,
+                AgentEffect::Destroy(container) => self.ends(&container),
+                AgentEffect::Release(container) => drop(self.released.insert(container)),
+                AgentEffect::Connect { session, .. } => a.session = session,
                 _ => {}
             }
         }
@@ -321,7 +328,7 @@ impl Machine {
     }
 
     /// Reports all state changes that the core has not seen yet.
-    fn tells(&mut self, a: &mut Agent, known: &[ContainerId]) {
+    fn report(&mut self, a: &mut AgentCoreFixture, known: &[ContainerId]) {
         for container in known {
             let container = container.clone();
             if self.released.contains(&container) {
@@ -331,15 +338,15 @@ impl Machine {
                 a.started(&container);
                 continue;
             }
-            let outcome = if self.begun.contains(&container) {
-                Outcome::Lost {
+            let outcome = if self.started.contains(&container) {
+                ContainerOutcome::Lost {
                     message: "gone".to_owned(),
                 }
             } else {
-                Outcome::NeverBegun
+                ContainerOutcome::NeverStarted
             };
             let sandbox = Default::default();
-            a.feed(Input::Ended {
+            a.feed(AgentInput::Ended {
                 container,
                 outcome,
                 sandbox,
@@ -348,11 +355,11 @@ impl Machine {
     }
 
     /// Runs until no effects or events remain.
-    fn settles(&mut self, a: &mut Agent) {
+    fn settles(&mut self, a: &mut AgentCoreFixture) {
         for _ in 0..100 {
-            self.obey(a, usize::MAX);
+            self.perform(a, usize::MAX);
             let known = known(a);
-            self.tells(a, &known);
+            self.report(a, &known);
             if a.effects.is_empty() {
                 return;
             }
@@ -362,13 +369,13 @@ impl Machine {
 }
 
 /// The containers that a restarted agent would recover.
-fn known(a: &Agent) -> Vec<ContainerId> {
+fn known(a: &AgentCoreFixture) -> Vec<ContainerId> {
     let known = a.checkpoint().containers().into_iter();
     known.map(|earlier| earlier.container).collect()
 }
 
 #[derive(Debug, Clone)]
-enum Happening {
+enum NestedModelEvent {
     Task(u8),
     /// Launches a container with this name in the task, or in the task's nested container with the
     /// other name.
@@ -385,26 +392,26 @@ enum Happening {
         task: u8,
         nested: u8,
     },
-    Obey(u8),
+    Perform(u8),
     /// The core receives every start and exit before any of its effects is performed.
-    Hear,
+    Report,
     /// A running container exits by itself.
     Exit(u8),
     /// The agent dies after this many of its effects.
     Crash(u8),
 }
 
-fn happening() -> impl Strategy<Value = Happening> {
+fn model_event() -> impl Strategy<Value = NestedModelEvent> {
     prop_oneof![
-        1 => (0..3u8).prop_map(Happening::Task),
+        1 => (0..3u8).prop_map(NestedModelEvent::Task),
         4 => (0..3u8, 0..3u8, prop::option::of(0..3u8))
-            .prop_map(|(t, n, above)| Happening::Nested { task: t, nested: n, above }),
-        1 => (0..3u8, 0..3u8).prop_map(|(t, n)| Happening::End { task: t, nested: n }),
-        1 => (0..3u8, 0..3u8).prop_map(|(t, n)| Happening::Remove { task: t, nested: n }),
-        3 => (0..6u8).prop_map(Happening::Obey),
-        2 => Just(Happening::Hear),
-        2 => any::<u8>().prop_map(Happening::Exit),
-        1 => (0..6u8).prop_map(Happening::Crash),
+            .prop_map(|(t, n, above)| NestedModelEvent::Nested { task: t, nested: n, above }),
+        1 => (0..3u8, 0..3u8).prop_map(|(t, n)| NestedModelEvent::End { task: t, nested: n }),
+        1 => (0..3u8, 0..3u8).prop_map(|(t, n)| NestedModelEvent::Remove { task: t, nested: n }),
+        3 => (0..6u8).prop_map(NestedModelEvent::Perform),
+        2 => Just(NestedModelEvent::Report),
+        2 => any::<u8>().prop_map(NestedModelEvent::Exit),
+        1 => (0..6u8).prop_map(NestedModelEvent::Crash),
     ]
 }
 
@@ -413,10 +420,10 @@ proptest! {
 
     #[test]
     fn whenever_the_agent_dies_none_begins_twice_or_outlives_what_it_is_in(
-        happenings in prop::collection::vec(happening(), 1..60)
+        happenings in prop::collection::vec(model_event(), 1..60)
     ) {
-        let mut a = Agent::registered();
-        let mut machine = Machine::default();
+        let mut a = AgentCoreFixture::registered();
+        let mut machine = ModelContainerizer::default();
         let mut tasks: BTreeMap<u8, ContainerId> = BTreeMap::new();
         let parents = |tasks: &BTreeMap<u8, ContainerId>, t: u8, above: Option<u8>| {
             let task = tasks.get(&t)?.as_str().to_owned();
@@ -425,10 +432,10 @@ proptest! {
         };
         for happening in happenings {
             match happening {
-                Happening::Task(t) => {
+                NestedModelEvent::Task(t) => {
                     a.launch(vec![story::task(&format!("t{t}"), "cpus:1")]);
                     let begins = a.effects.iter().rev().find_map(|effect| match effect {
-                        Effect::Start(launch) if launch.nested.is_none() => {
+                        AgentEffect::Start(launch) if launch.nested.is_none() => {
                             Some(launch.container.clone())
                         }
                         _ => None,
@@ -438,47 +445,47 @@ proptest! {
                         tasks.insert(t, container);
                     }
                 }
-                Happening::Nested { task: t, nested: n, above } => {
+                NestedModelEvent::Nested { task: t, nested: n, above } => {
                     if let Some(parents) = parents(&tasks, t, above) {
                         let nested = NestedId { name: format!("n{n}"), parents };
                         order(&mut a, &nested, program());
                     }
                 }
-                Happening::End { task: t, nested: n } => {
+                NestedModelEvent::End { task: t, nested: n } => {
                     if let Some(parents) = parents(&tasks, t, None) {
                         let nested = NestedId { name: format!("n{n}"), parents };
-                        order(&mut a, &nested, NestedOrder::End(Harshness::Destroy));
+                        order(&mut a, &nested, NestedCommand::Kill(NestedKillMode::Destroy));
                     }
                 }
-                Happening::Remove { task: t, nested: n } => {
+                NestedModelEvent::Remove { task: t, nested: n } => {
                     if let Some(parents) = parents(&tasks, t, None) {
                         let nested = NestedId { name: format!("n{n}"), parents };
-                        order(&mut a, &nested, NestedOrder::Remove);
+                        order(&mut a, &nested, NestedCommand::Remove);
                     }
                 }
-                Happening::Obey(n) => machine.obey(&mut a, n.into()),
-                Happening::Hear => {
+                NestedModelEvent::Perform(n) => machine.perform(&mut a, n.into()),
+                NestedModelEvent::Report => {
                     let known = known(&a);
                     // Containers that have not been started cannot be reported yet.
                     let known: Vec<_> =
-                        known.into_iter().filter(|c| machine.begun.contains(c)).collect();
-                    machine.tells(&mut a, &known);
+                        known.into_iter().filter(|c| machine.started.contains(c)).collect();
+                    machine.report(&mut a, &known);
                 }
-                Happening::Exit(n) => {
+                NestedModelEvent::Exit(n) => {
                     let alive = machine.alive.iter().nth(usize::from(n) % 8).cloned();
                     if let Some(container) = alive {
                         machine.ends(&container);
                     }
                 }
-                Happening::Crash(n) => {
-                    machine.obey(&mut a, n.into());
+                NestedModelEvent::Crash(n) => {
+                    machine.perform(&mut a, n.into());
                     let known = known(&a);
                     a.dies_and_returns();
-                    machine.tells(&mut a, &known);
-                    a.feed(Input::Tick);
-                    machine.obey(&mut a, usize::MAX);
+                    machine.report(&mut a, &known);
+                    a.feed(AgentInput::Tick);
+                    machine.perform(&mut a, usize::MAX);
                     let session = a.session;
-                    a.feed(Input::Connected { session });
+                    a.feed(AgentInput::Connected { session });
                     a.welcome();
                 }
             }

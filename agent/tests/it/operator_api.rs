@@ -9,9 +9,11 @@ use http::StatusCode;
 use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
 
-use crate::support::agent_api::{Codec, fetch, get, line, of, post, read, read_until, send};
+use crate::support::agent_api::{
+    AgentApiCodec, fetch, get, line, of, post, read, read_until, send,
+};
 use crate::support::executor::{custom, hosted};
-use crate::support::{AGENT, Cluster, FRAMEWORK, Mode, shell};
+use crate::support::{AGENT, AgentTestCluster, FRAMEWORK, TestIsolation, shell};
 
 /// The values at `pointer` in the elements of an array, sorted and joined by spaces.
 fn each(list: &Value, pointer: &str) -> String {
@@ -25,7 +27,7 @@ fn each(list: &Value, pointer: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reads_return_the_same_in_json_and_protobuf() {
-    let mut c = Cluster::start(Mode::Plain).await;
+    let mut c = AgentTestCluster::start(TestIsolation::Plain).await;
     c.master.acknowledges = false;
     c.master.launch(vec![shell("t", "sleep 1000")]).await;
     c.master.running("t").await;
@@ -46,9 +48,14 @@ async fn reads_return_the_same_in_json_and_protobuf() {
             assert_eq!(response.status(), StatusCode::OK, "{kind:?}");
             response.into_body().collect().await.unwrap().to_bytes()
         };
-        let binary: Response = codec::decode_protobuf(&body(Codec::Protobuf).await).unwrap();
+        let binary: Response =
+            codec::decode_protobuf(&body(AgentApiCodec::Protobuf).await).unwrap();
         assert_eq!(binary.r#type().as_str_name(), kind.as_str_name());
-        assert_eq!(body(Codec::Json).await, codec::encode(&binary), "{kind:?}");
+        assert_eq!(
+            body(AgentApiCodec::Json).await,
+            codec::encode(&binary),
+            "{kind:?}"
+        );
     }
     let agent = read(c.agent.url(), json!({"type": "GET_AGENT"})).await;
     assert_eq!(agent["agent_info"]["id"]["value"], AGENT);
@@ -58,7 +65,7 @@ async fn reads_return_the_same_in_json_and_protobuf() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_spelling_of_a_path_is_served_and_bad_requests_are_explained() {
-    let c = Cluster::start(Mode::Plain).await;
+    let c = AgentTestCluster::start(TestIsolation::Plain).await;
     let url = c.agent.url();
     for path in [
         "/api/v1/",
@@ -130,7 +137,7 @@ async fn every_spelling_of_a_path_is_served_and_bad_requests_are_explained() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_raised_logging_level_falls_back_after_its_duration() {
-    let c = Cluster::start(Mode::Plain).await;
+    let c = AgentTestCluster::start(TestIsolation::Plain).await;
     let (url, level) = (c.agent.url(), json!({"type": "GET_LOGGING_LEVEL"}));
     let set = json!({"level": 2, "duration": {"nanoseconds": 3_600_000_000_000_u64}});
     let set = json!({"type": "SET_LOGGING_LEVEL", "set_logging_level": set});
@@ -144,7 +151,7 @@ async fn a_raised_logging_level_falls_back_after_its_duration() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn tasks_and_executors_are_listed_by_stage_without_secrets() {
-    let mut c = Cluster::start(Mode::Plain).await;
+    let mut c = AgentTestCluster::start(TestIsolation::Plain).await;
     let url = &c.agent.url().to_owned();
     let secret = json!({"variables": [{"name": "PASSWORD", "value": "hunter2"}]}).to_string();
     let secret: mesos::Environment = codec::decode(secret.as_bytes()).unwrap();
@@ -241,7 +248,7 @@ async fn tasks_and_executors_are_listed_by_stage_without_secrets() {
         framework_id: crate::support::framework_id(),
     };
     let shutdown = allotment_proto::allot::master_message::Message::ShutdownFramework(shutdown);
-    c.master.tell(shutdown).await;
+    c.master.send(shutdown).await;
     let is_completed = |state: &Value| {
         let completed = &state["get_frameworks"]["completed_frameworks"];
         each(completed, "/framework_info/id/value") == FRAMEWORK
@@ -257,7 +264,7 @@ async fn tasks_and_executors_are_listed_by_stage_without_secrets() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_executors_directory_leads_to_its_files() {
-    let mut c = Cluster::start(Mode::Plain).await;
+    let mut c = AgentTestCluster::start(TestIsolation::Plain).await;
     let url = &c.agent.url().to_owned();
     let line = r"printf 'ab\377d'; ln -s /etc/hostname out";
     c.master.launch(vec![shell("t", line)]).await;
@@ -309,7 +316,7 @@ async fn an_executors_directory_leads_to_its_files() {
 
 #[test]
 fn only_the_latest_completed_tasks_are_kept() {
-    let mut a = crate::support::story::Agent::registered();
+    let mut a = crate::support::story::AgentCoreFixture::registered();
     for i in 0..1010 {
         let container = a.runs(&format!("t{i}"));
         a.exits(&container, 0);

@@ -10,23 +10,23 @@ use allotment_proto::mesos::task_status::Reason;
 use allotment_proto::mesos::{self, TaskState, command_info::Uri};
 use nix::sys::signal::{Signal, kill};
 
-use crate::support::apart::{Apart, processes_in};
+use crate::support::apart::{AgentSubprocess, processes_in};
 use crate::support::{
-    self, Mode, cgroups_of, marked_processes, modes, needs_root, program, shell, until,
+    self, TestIsolation, cgroups_of, marked_processes, modes, needs_root, program, shell, until,
 };
 
 /// The process that is killed.
 #[derive(Debug, Clone, Copy, PartialEq)]
-enum Victim {
+enum KilledProcess {
     Agent,
     LauncherFirst,
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn tasks_go_on_without_their_agent_and_end_with_their_true_status() {
+async fn tasks_outlive_their_agent_and_keep_their_exit_status() {
     for mode in modes() {
-        for victim in [Victim::Agent, Victim::LauncherFirst] {
-            let mut c = Apart::start(mode).await;
+        for victim in [KilledProcess::Agent, KilledProcess::LauncherFirst] {
+            let mut c = AgentSubprocess::start(mode).await;
             c.master
                 .launch(vec![
                     program("stays", &["sleep", "1000"]),
@@ -43,7 +43,7 @@ async fn tasks_go_on_without_their_agent_and_end_with_their_true_status() {
                 let pid = running.container_status.and_then(|s| s.executor_pid);
                 pids.insert(id, pid.expect("a pid"));
             }
-            if victim == Victim::LauncherFirst {
+            if victim == KilledProcess::LauncherFirst {
                 kill(c.launcher_pid(), Signal::SIGKILL).expect("it lives");
             }
             c.dies();
@@ -76,7 +76,7 @@ async fn tasks_go_on_without_their_agent_and_end_with_their_true_status() {
             let fresh = c.master.end("fresh").await;
             assert_eq!(fresh.message(), "Command exited with status 4");
             assert!(c.ends_on(Signal::SIGTERM));
-            if mode == Mode::Isolated {
+            if mode == TestIsolation::Isolated {
                 assert!(cgroups_of(&c.work_dir()).is_empty(), "{mode:?} {victim:?}");
             }
         }
@@ -84,8 +84,8 @@ async fn tasks_go_on_without_their_agent_and_end_with_their_true_status() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_init_that_serves_again_is_found_with_the_container_that_it_has() {
-    let mut c = Apart::start(Mode::Plain).await;
+async fn a_reused_init_is_recovered_with_its_current_container() {
+    let mut c = AgentSubprocess::start(TestIsolation::Plain).await;
     let waits = "echo $PPID; while [ ! -e go ]; do sleep 0.01; done; exit 7";
     c.master.launch(vec![shell("first", "echo $PPID")]).await;
     c.master.end("first").await;
@@ -112,12 +112,15 @@ async fn an_init_that_serves_again_is_found_with_the_container_that_it_has() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_nobody_acknowledged_comes_again_in_order() {
-    let mut c = Apart::start(Mode::Plain).await;
+async fn unacknowledged_updates_are_resent_in_order() {
+    let mut c = AgentSubprocess::start(TestIsolation::Plain).await;
     c.master.acknowledges = false;
     c.master.launch(vec![shell("t", "exit 3")]).await;
     let running = c.master.running("t").await;
-    until("it has ended", || processes_in(c.folder.path()).is_empty()).await;
+    until("it has ended", || {
+        processes_in(c.directory.path()).is_empty()
+    })
+    .await;
     for _ in 0..2 {
         c.dies();
         c.returns().await;
@@ -143,7 +146,7 @@ async fn what_nobody_acknowledged_comes_again_in_order() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_task_whose_files_were_being_fetched_is_begun_once_by_the_next_agent() {
-    let mut c = Apart::start(Mode::Plain).await;
+    let mut c = AgentSubprocess::start(TestIsolation::Plain).await;
     let server = TcpListener::bind("127.0.0.1:0").expect("a port");
     let mut info = shell("t", "cat file; echo ran >> ../../count");
     info.command.as_mut().expect("a command").uris = vec![Uri {
@@ -171,7 +174,7 @@ async fn a_task_whose_files_were_being_fetched_is_begun_once_by_the_next_agent()
 #[tokio::test(flavor = "multi_thread")]
 async fn a_launcher_that_dies_is_replaced_and_tasks_do_not_notice() {
     for mode in modes() {
-        let mut c = Apart::start(mode).await;
+        let mut c = AgentSubprocess::start(mode).await;
         c.master
             .launch(vec![shell(
                 "t",
@@ -191,9 +194,9 @@ async fn a_launcher_that_dies_is_replaced_and_tasks_do_not_notice() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn programs_beside_tasks_end_with_the_launcher_and_with_the_agent() {
+async fn check_commands_end_with_the_launcher_and_with_the_agent() {
     for mode in modes() {
-        let mut c = Apart::start(mode).await;
+        let mut c = AgentSubprocess::start(mode).await;
         let mark = uuid::Uuid::new_v4().to_string();
         let mut task = shell("t", "while [ ! -e go ]; do sleep 0.01; done; exit 5");
         let line = format!("export MARK={mark}; setsid sleep 1000 & trap '' TERM; sleep 1000");
@@ -233,7 +236,7 @@ async fn programs_beside_tasks_end_with_the_launcher_and_with_the_agent() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_clean_end_leaves_tasks_alone_and_a_removal_ends_them() {
     for mode in modes() {
-        let mut c = Apart::start(mode).await;
+        let mut c = AgentSubprocess::start(mode).await;
         c.master
             .launch(vec![program("t", &["sleep", "1000"])])
             .await;
@@ -242,7 +245,7 @@ async fn a_clean_end_leaves_tasks_alone_and_a_removal_ends_them() {
         c.master.launch(vec![program("behind", &["true"])]).await;
         c.master.end("behind").await;
         assert!(c.ends_on(Signal::SIGTERM));
-        let alive = processes_in(c.folder.path());
+        let alive = processes_in(c.directory.path());
         assert_eq!(alive.len(), 1, "{alive:?}");
         let back = c.returns().await;
         let live = back.tasks.iter().filter(|task| !is_terminal(task.state()));
@@ -255,9 +258,9 @@ async fn a_clean_end_leaves_tasks_alone_and_a_removal_ends_them() {
         assert!(c.ends_on(Signal::SIGUSR1));
         let end = c.master.end("t").await;
         assert_eq!(end.reason(), Reason::AgentRemoved, "{end:?}");
-        c.master.farewell().await;
-        assert!(processes_in(c.folder.path()).is_empty());
-        if mode == Mode::Isolated {
+        c.master.unregistration().await;
+        assert!(processes_in(c.directory.path()).is_empty());
+        if mode == TestIsolation::Isolated {
             assert!(cgroups_of(&c.work_dir()).is_empty());
         }
     }
@@ -269,7 +272,7 @@ async fn tasks_of_an_agent_that_is_upgraded_go_on_under_the_new_one() {
         let bin = tempfile::tempdir().expect("a folder");
         let old = bin.path().join("old");
         support::copy_program(env!("CARGO_BIN_EXE_allotment-launcher").as_ref(), &old);
-        let mut c = Apart::with_launcher(mode, Some(old.clone())).await;
+        let mut c = AgentSubprocess::with_launcher(mode, Some(old.clone())).await;
         c.master
             .launch(vec![shell(
                 "t",
@@ -289,9 +292,9 @@ async fn tasks_of_an_agent_that_is_upgraded_go_on_under_the_new_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_checkpoint_is_set_aside_and_what_it_lost_is_ended() {
+async fn a_corrupt_checkpoint_is_set_aside_and_its_orphans_are_killed() {
     for mode in modes() {
-        let mut c = Apart::start(mode).await;
+        let mut c = AgentSubprocess::start(mode).await;
         c.master
             .launch(vec![
                 program("lost", &["sleep", "1000"]),
@@ -319,7 +322,7 @@ async fn a_damaged_checkpoint_is_set_aside_and_what_it_lost_is_ended() {
         // destroyed.
         assert_eq!(known, ["kept"]);
         until("the container nobody knows is ended", || {
-            processes_in(c.folder.path()).len() == 1
+            processes_in(c.directory.path()).len() == 1
         })
         .await;
         assert!(c.work_dir().join("meta/set-aside").exists());
@@ -331,15 +334,15 @@ async fn a_damaged_checkpoint_is_set_aside_and_what_it_lost_is_ended() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_damage_of_its_files_keeps_an_agent_from_starting() {
-    let mut c = Apart::start(Mode::Plain).await;
+    let mut c = AgentSubprocess::start(TestIsolation::Plain).await;
     c.master
         .launch(vec![program("t", &["sleep", "1000"])])
         .await;
     c.master.running("t").await;
     c.dies();
     let meta = c.work_dir().join("meta");
-    for folder in ["checkpoint", "containers"] {
-        for entry in fs::read_dir(meta.join(folder)).expect("a folder") {
+    for directory in ["checkpoint", "containers"] {
+        for entry in fs::read_dir(meta.join(directory)).expect("a folder") {
             fs::write(entry.expect("an entry").path(), "nonsense").expect("a file");
         }
     }
@@ -359,9 +362,9 @@ async fn no_damage_of_its_files_keeps_an_agent_from_starting() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root"]
-async fn memory_is_limited_and_told_of_also_without_an_agent() {
+async fn memory_limits_are_enforced_and_reported_without_an_agent() {
     needs_root();
-    let mut c = Apart::start(Mode::Isolated).await;
+    let mut c = AgentSubprocess::start(TestIsolation::Isolated).await;
     let line = "while [ ! -e go ]; do sleep 0.01; done; \
                 x=$(head -c 200000000 /dev/zero | tr '\\0' x); echo ${#x}";
     c.master
@@ -371,7 +374,7 @@ async fn memory_is_limited_and_told_of_also_without_an_agent() {
     c.master.running("back").await;
     c.dies();
     fs::write(c.sandbox("away").join("go"), "").expect("go");
-    until("it is over", || processes_in(c.folder.path()).len() <= 2).await;
+    until("it is over", || processes_in(c.directory.path()).len() <= 2).await;
     c.returns().await;
     fs::write(c.sandbox("back").join("go"), "").expect("go");
     for id in ["away", "back"] {
@@ -382,9 +385,9 @@ async fn memory_is_limited_and_told_of_also_without_an_agent() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn output_is_kept_and_put_aside_also_without_an_agent() {
+async fn output_is_written_and_rotated_without_an_agent() {
     for mode in modes() {
-        let mut c = Apart::start(mode).await;
+        let mut c = AgentSubprocess::start(mode).await;
         let line = "while [ ! -e go ]; do sleep 0.01; done; seq 3000; exit 2";
         let mut info = shell("t", line);
         info.command.as_mut().expect("a command").environment =
@@ -399,7 +402,10 @@ async fn output_is_kept_and_put_aside_also_without_an_agent() {
         c.master.running("t").await;
         c.dies();
         fs::write(c.sandbox("t").join("go"), "").expect("go");
-        until("it has ended", || processes_in(c.folder.path()).is_empty()).await;
+        until("it has ended", || {
+            processes_in(c.directory.path()).is_empty()
+        })
+        .await;
         c.returns().await;
         assert_eq!(
             c.master.end("t").await.message(),
@@ -413,9 +419,9 @@ async fn output_is_kept_and_put_aside_also_without_an_agent() {
 
 /// A reduced form of `cargo bench -p allotment-agent --bench recovery`.
 #[tokio::test(flavor = "multi_thread")]
-async fn killed_over_and_over_an_agent_tells_one_true_end_of_every_task() {
+async fn a_repeatedly_killed_agent_reports_one_correct_end_per_task() {
     for mode in modes() {
-        let mut c = Apart::start(mode).await;
+        let mut c = AgentSubprocess::start(mode).await;
         c.is_killed_over_and_over(|i| shell(&format!("t{i}"), &format!("exit {}", i % 100)))
             .await;
     }
@@ -428,7 +434,7 @@ async fn reopening_stdout_loses_no_output_with_or_without_an_agent() {
                 echo last >/proc/self/fd/1";
     let numbers: String = (1..=1000).map(|n| format!("{n}\n")).collect();
     for mode in modes() {
-        let mut c = Apart::start(mode).await;
+        let mut c = AgentSubprocess::start(mode).await;
         c.master.launch(vec![shell("t", line)]).await;
         c.master.running("t").await;
         c.dies();

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use allotment_agent::core::{ContainerId, CpuSample, Effect, Input, Oversubscription};
+use allotment_agent::core::{AgentEffect, AgentInput, ContainerId, CpuSample, Oversubscription};
 use allotment_proto::allot;
 use allotment_proto::allot::agent_message::Message as Said;
 use allotment_proto::allot::master_message::Message as Told;
@@ -13,7 +13,7 @@ use allotment_proto::mesos::{self, TaskState};
 use allotment_types::Fixed;
 
 use crate::support::executor;
-use crate::support::story::{Agent, secs, task};
+use crate::support::story::{AgentCoreFixture, secs, task};
 
 const EVICT_AFTER: u64 = 10;
 
@@ -23,7 +23,7 @@ struct Kernel(BTreeMap<ContainerId, Duration>);
 
 impl Kernel {
     /// The listed containers are runnable and get this many thousandths of a core. Others sleep.
-    fn runs(&mut self, a: &mut Agent, seconds: u64, busy: &[(&ContainerId, u64)]) {
+    fn runs(&mut self, a: &mut AgentCoreFixture, seconds: u64, busy: &[(&ContainerId, u64)]) {
         for _ in 0..seconds {
             a.wait(secs(1));
             let samples = a.core.cpu_targets().into_iter().map(|target| {
@@ -37,13 +37,13 @@ impl Kernel {
                 }
             });
             let samples = samples.collect();
-            a.feed(Input::CpuSampled { at: a.now, samples });
+            a.feed(AgentInput::CpuSampled { at: a.now, samples });
         }
     }
 }
 
-fn oversubscribing() -> (Agent, Kernel) {
-    let mut a = Agent::registered();
+fn oversubscribing() -> (AgentCoreFixture, Kernel) {
+    let mut a = AgentCoreFixture::registered();
     let evict_after = secs(EVICT_AFTER);
     a.settings.oversubscription = Some(Oversubscription { evict_after });
     a.dies_and_returns();
@@ -58,7 +58,7 @@ fn revocable(id: &str) -> mesos::TaskInfo {
     info
 }
 
-impl Agent {
+impl AgentCoreFixture {
     fn runs_revocable(&mut self, id: &str) -> ContainerId {
         self.launch(vec![revocable(id)]);
         let container = self.starts(id);
@@ -70,15 +70,15 @@ impl Agent {
     #[track_caller]
     fn estimates(&mut self, cpus_milli: u64) {
         assert_eq!(
-            self.says(),
+            self.sends(),
             Said::RevocableEstimate(allot::RevocableEstimate { cpus_milli })
         );
     }
 
     #[track_caller]
     fn evicts(&mut self, container: &ContainerId) {
-        assert!(matches!(self.next(), Effect::Warn(_)));
-        assert_eq!(self.next(), Effect::Terminate(container.clone()));
+        assert!(matches!(self.next(), AgentEffect::Warn(_)));
+        assert_eq!(self.next(), AgentEffect::Terminate(container.clone()));
         self.nothing_else();
     }
 }
@@ -178,7 +178,7 @@ fn a_revocable_task_survives_a_restart_unless_oversubscription_is_turned_off() {
     // The reason for the kill is in the checkpoint.
     a.settings.oversubscription = settings;
     a.dies_and_returns();
-    assert_eq!(a.next(), Effect::Terminate(guest.clone()));
+    assert_eq!(a.next(), AgentEffect::Terminate(guest.clone()));
     a.is_back();
     a.exits(&guest, 1);
     let status = a.update("guest", TaskState::TaskKilled);
@@ -190,14 +190,14 @@ fn a_rejected_agent_evicts_only_its_revocable_tasks() {
     let (mut a, _) = oversubscribing();
     a.runs("owner");
     let guest = a.runs_revocable("guest");
-    a.hears(Told::Rejected(allot::Rejected::default()));
-    assert!(matches!(a.next(), Effect::Disconnect { .. }));
+    a.receives(Told::Rejected(allot::Rejected::default()));
+    assert!(matches!(a.next(), AgentEffect::Disconnect { .. }));
     a.evicts(&guest);
 }
 
 #[test]
 fn an_agent_that_does_not_oversubscribe_refuses_revocable_tasks() {
-    let mut a = Agent::registered();
+    let mut a = AgentCoreFixture::registered();
     a.launch(vec![revocable("guest")]);
     let status = a.update("guest", TaskState::TaskLost);
     assert!(status.message().contains("cpus{REV}"), "{status:?}");
@@ -226,14 +226,14 @@ fn a_revocable_executor_takes_only_revocable_tasks_and_is_evicted_with_them() {
     );
 
     kernel.runs(&mut a, EVICT_AFTER + 2, &[(&launch.container, 0)]);
-    assert!(matches!(a.next(), Effect::Warn(_)));
+    assert!(matches!(a.next(), AgentEffect::Warn(_)));
     a.event(stream, EventType::Shutdown);
-    a.executor_says(
+    a.executor_sends(
         "e",
         &token,
         executor::status("guest", TaskState::TaskKilled, 1),
     );
-    assert!(matches!(a.next(), Effect::Resize { .. }));
+    assert!(matches!(a.next(), AgentEffect::Resize { .. }));
     let status = a.update("guest", TaskState::TaskKilled);
     assert_eq!(status.reason(), Reason::ContainerPreempted);
 }

@@ -15,8 +15,8 @@ use allotment_proto::mesos::{self, TaskInfo, TaskState};
 use allotment_types::{Resources, Role};
 
 use crate::support::{
-    self, Cluster, FRAMEWORK, Mode, contained, framework_id, modes, needs_programs, needs_root,
-    shell, until,
+    self, AgentTestCluster, FRAMEWORK, TestIsolation, contained, framework_id, modes,
+    needs_programs, needs_root, shell, until,
 };
 
 fn pod() -> mesos::ExecutorInfo {
@@ -53,7 +53,7 @@ fn sharing(info: TaskInfo) -> TaskInfo {
     contained(info, container)
 }
 
-impl Cluster {
+impl AgentTestCluster {
     async fn launch_group(&self, tasks: Vec<TaskInfo>) {
         self.launch_group_of(&pod(), tasks).await;
     }
@@ -73,7 +73,7 @@ impl Cluster {
             group_executor: Some(Box::new(executor.clone())),
             ..Default::default()
         };
-        self.master.tell(Told::Launch(launch)).await;
+        self.master.send(Told::Launch(launch)).await;
     }
 
     fn nested(&self, task: &str) -> PathBuf {
@@ -91,7 +91,7 @@ impl Cluster {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_persistent_volume_of_the_executor_is_lent_to_its_tasks() {
     for mode in modes() {
-        let mut c = Cluster::start(mode).await;
+        let mut c = AgentTestCluster::start(mode).await;
         let role = Role::parse("web").unwrap();
         let disk: Resources = "disk:64".parse().unwrap();
         let volume = disk.reserved(&role, None).as_volume("data", "shared", None);
@@ -99,7 +99,7 @@ async fn a_persistent_volume_of_the_executor_is_lent_to_its_tasks() {
         let total = rest.parse::<Resources>().unwrap().plus(&volume);
         let total = resources_to_wire(&total, None);
         let apply = Told::ApplyResources(allot::ApplyResources { total });
-        c.master.tell(apply).await;
+        c.master.send(apply).await;
         let mut executor = pod();
         executor
             .resources
@@ -129,10 +129,10 @@ async fn a_persistent_volume_of_the_executor_is_lent_to_its_tasks() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn tasks_of_a_group_share_a_folder_and_nothing_else() {
+async fn tasks_of_a_group_share_a_directory_and_nothing_else() {
     for mode in modes() {
-        let mut c = Cluster::with(mode, |config| {
-            if mode == Mode::Plain {
+        let mut c = AgentTestCluster::with(mode, |config| {
+            if mode == TestIsolation::Plain {
                 config.isolation = "volume/sandbox_path".parse().unwrap();
             }
         })
@@ -170,7 +170,7 @@ async fn tasks_of_a_group_share_a_folder_and_nothing_else() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_files_of_a_task_in_a_group_are_served_under_its_own_name() {
-    let mut c = Cluster::start(Mode::Plain).await;
+    let mut c = AgentTestCluster::start(TestIsolation::Plain).await;
     c.launch_group(vec![shell("a", "echo hello"), shell("b", "true")])
         .await;
     for task in ["a", "b"] {
@@ -200,9 +200,9 @@ async fn the_files_of_a_task_in_a_group_are_served_under_its_own_name() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_that_fails_takes_the_group_along_and_its_neighbours_go_on() {
+async fn a_failed_task_kills_its_group_but_no_other_task() {
     for mode in modes() {
-        let mut c = Cluster::start(mode).await;
+        let mut c = AgentTestCluster::start(mode).await;
         c.master.launch(vec![shell("beside", "sleep 1000")]).await;
         c.master.running("beside").await;
         let fails = "while [ ! -e go ]; do sleep 0.02; done; exit 5";
@@ -224,7 +224,7 @@ async fn one_that_fails_takes_the_group_along_and_its_neighbours_go_on() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn killing_one_ends_the_group() {
-    let mut c = Cluster::start(Mode::Plain).await;
+    let mut c = AgentTestCluster::start(TestIsolation::Plain).await;
     c.launch_group(vec![shell("a", "sleep 1000"), shell("b", "sleep 1000")])
         .await;
     c.master.running("a").await;
@@ -240,7 +240,7 @@ async fn killing_one_ends_the_group() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_group_of_which_one_program_is_missing_never_runs() {
-    let mut c = Cluster::start(Mode::Plain).await;
+    let mut c = AgentTestCluster::start(TestIsolation::Plain).await;
     let missing = support::program("missing", &["no-such-program"]);
     c.launch_group(vec![shell("a", "sleep 1000"), missing])
         .await;
@@ -258,7 +258,7 @@ async fn a_group_of_which_one_program_is_missing_never_runs() {
 async fn each_task_of_a_group_has_isolation_and_limits_of_its_own() {
     needs_root();
     needs_programs(&["python3"]);
-    let mut c = Cluster::start(Mode::Isolated).await;
+    let mut c = AgentTestCluster::start(TestIsolation::Isolated).await;
     let hungry = support::program(
         "hungry",
         &[
@@ -299,7 +299,7 @@ async fn each_task_of_a_group_has_isolation_and_limits_of_its_own() {
 async fn a_task_of_a_group_has_the_limits_that_it_names() {
     needs_root();
     needs_programs(&["python3"]);
-    let mut c = Cluster::start(Mode::Isolated).await;
+    let mut c = AgentTestCluster::start(TestIsolation::Isolated).await;
     let hungry = |id: &str, limit: Option<f64>| {
         let script = "x = bytearray(120 << 20); import time; time.sleep(0.2)";
         let mut info = support::program(id, &["python3", "-c", script]);
@@ -335,7 +335,7 @@ async fn a_task_of_a_group_has_the_limits_that_it_names() {
 }
 
 /// Makes the task share its executor's PID namespace.
-fn among_others(mut info: TaskInfo) -> TaskInfo {
+fn sharing_pid_namespace(mut info: TaskInfo) -> TaskInfo {
     let linux = mesos::LinuxInfo {
         share_pid_namespace: Some(true),
         ..Default::default()
@@ -361,9 +361,9 @@ fn is_empty(namespace: &PathBuf) -> bool {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root"]
-async fn tasks_of_a_group_that_ask_for_it_share_their_processes_and_none_ends_anothers() {
+async fn tasks_can_share_a_pid_namespace_and_still_end_separately() {
     needs_root();
-    let mut c = Cluster::start(Mode::Isolated).await;
+    let mut c = AgentTestCluster::start(TestIsolation::Isolated).await;
     let leaves = "setsid sh -c 'echo $$ > common/daemon.new; mv common/daemon.new common/daemon; \
                   exec sleep 1000' & while [ ! -e common/go ]; do sleep 0.02; done";
     // The task sees the other's process, but can access neither init (runc's CVE-2019-5736). Once
@@ -377,8 +377,8 @@ async fn tasks_of_a_group_that_ask_for_it_share_their_processes_and_none_ends_an
     // running.
     let isolated = "readlink /proc/self/ns/pid; while [ ! -e common/go ]; do sleep 0.02; done";
     let tasks = vec![
-        among_others(sharing(shell("leaves", leaves))),
-        among_others(sharing(shell("looks", looks))),
+        sharing_pid_namespace(sharing(shell("leaves", leaves))),
+        sharing_pid_namespace(sharing(shell("looks", looks))),
         sharing(shell("isolated", isolated)),
     ];
     c.launch_group(tasks).await;
@@ -409,8 +409,8 @@ async fn tasks_of_a_group_that_ask_for_it_share_their_processes_and_none_ends_an
     let stubborn = "(setsid sh -c \"trap '' TERM INT HUP; while :; do sleep 1; done\" &); \
                     trap '' TERM; while :; do sleep 1; done";
     let tasks = vec![
-        among_others(shell("stubborn", stubborn)),
-        among_others(shell("mate", "sleep 1000")),
+        sharing_pid_namespace(shell("stubborn", stubborn)),
+        sharing_pid_namespace(shell("mate", "sleep 1000")),
     ];
     c.pod_ends().await;
     c.launch_group(tasks).await;
@@ -430,9 +430,12 @@ async fn tasks_of_a_group_that_ask_for_it_share_their_processes_and_none_ends_an
 
 #[tokio::test(flavor = "multi_thread")]
 async fn processes_cannot_be_shared_without_isolation() {
-    let mut c = Cluster::start(Mode::Plain).await;
-    c.launch_group(vec![among_others(shell("a", "true")), shell("b", "true")])
-        .await;
+    let mut c = AgentTestCluster::start(TestIsolation::Plain).await;
+    c.launch_group(vec![
+        sharing_pid_namespace(shell("a", "true")),
+        shell("b", "true"),
+    ])
+    .await;
     let end = c.master.end("a").await;
     assert_eq!(end.reason(), Reason::ContainerLaunchFailed, "{end:?}");
     assert!(end.message().contains("namespaces/pid"), "{end:?}");

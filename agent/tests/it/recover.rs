@@ -3,18 +3,20 @@
 
 use std::time::Duration;
 
-use allotment_agent::core::{Core, Effect, Input, Outcome, Owner, SandboxId};
+use allotment_agent::core::{
+    AgentCore, AgentEffect, AgentInput, ContainerOutcome, SandboxId, SandboxOwner,
+};
 use allotment_proto::allot;
 use allotment_proto::allot::master_message::Message as Told;
 use allotment_proto::mesos::TaskState;
 use allotment_proto::mesos::framework_info::capability;
 use allotment_proto::mesos::task_status::Reason;
 
-use crate::support::story::{Agent, GRACE, framework, secs, task};
+use crate::support::story::{AgentCoreFixture, GRACE, framework, secs, task};
 
 #[test]
-fn a_running_task_runs_on_and_nobody_hears_of_the_restart_in_its_updates() {
-    let mut a = Agent::registered();
+fn a_restart_sends_no_update_for_a_running_task() {
+    let mut a = AgentCoreFixture::registered();
     let container = a.runs("t");
     // The agent returns with another address and port.
     a.settings.address = ("10.0.0.8".to_owned(), 6000);
@@ -38,8 +40,8 @@ fn a_running_task_runs_on_and_nobody_hears_of_the_restart_in_its_updates() {
 }
 
 #[test]
-fn what_was_not_acknowledged_comes_again_in_order_and_the_same() {
-    let mut a = Agent::registered();
+fn unacknowledged_updates_are_resent_unchanged_and_in_order() {
+    let mut a = AgentCoreFixture::registered();
     a.launch(vec![task("t", "cpus:1")]);
     let container = a.starts("t");
     a.started(&container);
@@ -66,8 +68,8 @@ fn what_was_not_acknowledged_comes_again_in_order_and_the_same() {
 }
 
 #[test]
-fn a_task_that_ended_meanwhile_is_told_with_its_true_status() {
-    let mut a = Agent::registered();
+fn a_task_that_exited_meanwhile_is_reported_with_its_status() {
+    let mut a = AgentCoreFixture::registered();
     let container = a.runs("t");
     a.dies_and_returns();
     a.exits(&container, 7);
@@ -79,7 +81,7 @@ fn a_task_that_ended_meanwhile_is_told_with_its_true_status() {
 
 #[test]
 fn a_task_that_began_meanwhile_is_running_from_then_on() {
-    let mut a = Agent::registered();
+    let mut a = AgentCoreFixture::registered();
     a.launch(vec![task("t", "cpus:1")]);
     let container = a.starts("t");
     a.dies_and_returns();
@@ -91,17 +93,17 @@ fn a_task_that_began_meanwhile_is_running_from_then_on() {
 }
 
 #[test]
-fn a_task_that_was_written_down_and_never_begun_is_begun_once_in_another_container() {
-    let mut a = Agent::registered();
+fn a_persisted_but_unstarted_task_starts_once_in_a_new_container() {
+    let mut a = AgentCoreFixture::registered();
     a.launch(vec![task("t", "cpus:4")]);
     let first = a.starts("t");
     a.dies_and_returns();
-    a.feed(Input::Ended {
+    a.feed(AgentInput::Ended {
         container: first.clone(),
-        outcome: Outcome::NeverBegun,
+        outcome: ContainerOutcome::NeverStarted,
         sandbox: allot::SandboxSummary::default(),
     });
-    assert_eq!(a.next(), Effect::Release(first.clone()));
+    assert_eq!(a.next(), AgentEffect::Release(first.clone()));
     let second = a.starts("t");
     assert_ne!(first, second);
     // The next run knows only the second container.
@@ -118,22 +120,22 @@ fn a_task_that_was_written_down_and_never_begun_is_begun_once_in_another_contain
 }
 
 #[test]
-fn a_task_whose_launch_fells_the_launcher_each_time_is_given_up() {
-    let mut a = Agent::registered();
+fn a_task_whose_launch_always_crashes_the_launcher_is_abandoned() {
+    let mut a = AgentCoreFixture::registered();
     a.launch(vec![task("t", "cpus:1")]);
     let mut container = a.starts("t");
-    let never_begun = |container| Input::Ended {
+    let never_begun = |container| AgentInput::Ended {
         container,
-        outcome: Outcome::NeverBegun,
+        outcome: ContainerOutcome::NeverStarted,
         sandbox: allot::SandboxSummary::default(),
     };
     for _ in 0..3 {
         a.feed(never_begun(container.clone()));
-        assert_eq!(a.next(), Effect::Release(container));
+        assert_eq!(a.next(), AgentEffect::Release(container));
         container = a.starts("t");
     }
     a.feed(never_begun(container.clone()));
-    assert_eq!(a.next(), Effect::Release(container));
+    assert_eq!(a.next(), AgentEffect::Release(container));
     let end = a.acknowledged_update("t", TaskState::TaskFailed);
     assert_eq!(end.reason(), Reason::ContainerLaunchFailed);
     a.nothing_else();
@@ -141,21 +143,21 @@ fn a_task_whose_launch_fells_the_launcher_each_time_is_given_up() {
 
 #[test]
 fn a_kill_is_carried_through_by_the_next_run() {
-    let mut a = Agent::registered();
+    let mut a = AgentCoreFixture::registered();
     let container = a.runs("t");
     a.kill("t", None);
-    assert_eq!(a.next(), Effect::Terminate(container.clone()));
+    assert_eq!(a.next(), AgentEffect::Terminate(container.clone()));
     a.wait(secs(2));
     a.dies_and_returns();
     // The signal may not have been sent.
-    assert_eq!(a.next(), Effect::Terminate(container.clone()));
+    assert_eq!(a.next(), AgentEffect::Terminate(container.clone()));
     a.nothing_else();
     a.wait(GRACE - secs(2));
     a.effects
-        .retain(|effect| !matches!(effect, Effect::Connect { .. }));
-    assert_eq!(a.next(), Effect::Destroy(container.clone()));
+        .retain(|effect| !matches!(effect, AgentEffect::Connect { .. }));
+    assert_eq!(a.next(), AgentEffect::Destroy(container.clone()));
     a.dies_and_returns();
-    assert_eq!(a.next(), Effect::Destroy(container.clone()));
+    assert_eq!(a.next(), AgentEffect::Destroy(container.clone()));
     a.exits(&container, 137);
     a.is_back();
     a.acknowledged_update("t", TaskState::TaskKilled);
@@ -163,22 +165,22 @@ fn a_kill_is_carried_through_by_the_next_run() {
 
 #[test]
 fn a_task_killed_before_it_began_is_not_begun_by_the_next_run() {
-    let mut a = Agent::registered();
+    let mut a = AgentCoreFixture::registered();
     a.launch(vec![task("t", "cpus:1")]);
     let container = a.starts("t");
     a.kill("t", None);
     a.next();
     a.dies_and_returns();
-    assert_eq!(a.next(), Effect::Destroy(container.clone()));
-    a.ends(&container, Outcome::NeverBegun);
+    assert_eq!(a.next(), AgentEffect::Destroy(container.clone()));
+    a.ends(&container, ContainerOutcome::NeverStarted);
     a.is_back();
     let end = a.acknowledged_update("t", TaskState::TaskKilled);
     assert_eq!(end.reason(), Reason::TaskKilledDuringLaunch);
 }
 
 #[test]
-fn the_time_a_task_has_goes_on_while_the_agent_is_away() {
-    let mut a = Agent::registered();
+fn a_tasks_time_limit_keeps_running_while_the_agent_is_down() {
+    let mut a = AgentCoreFixture::registered();
     let mut info = task("t", "cpus:1");
     info.max_completion_time = Some(allotment_proto::mesos::DurationInfo {
         nanoseconds: 60_000_000_000,
@@ -189,7 +191,7 @@ fn the_time_a_task_has_goes_on_while_the_agent_is_away() {
     a.acknowledged_update("t", TaskState::TaskRunning);
     a.now = a.now + secs(61);
     a.dies_and_returns();
-    assert_eq!(a.next(), Effect::Terminate(container.clone()));
+    assert_eq!(a.next(), AgentEffect::Terminate(container.clone()));
     a.exits(&container, 143);
     a.is_back();
     let end = a.acknowledged_update("t", TaskState::TaskFailed);
@@ -197,12 +199,12 @@ fn the_time_a_task_has_goes_on_while_the_agent_is_away() {
 }
 
 #[test]
-fn another_boot_loses_what_ran_and_keeps_what_is_known_to_have_ended() {
+fn a_reboot_loses_running_tasks_and_keeps_recorded_exits() {
     for (aware, state) in [
         (&[][..], TaskState::TaskLost),
         (&[capability::Type::PartitionAware][..], TaskState::TaskGone),
     ] {
-        let mut a = Agent::registered();
+        let mut a = AgentCoreFixture::registered();
         a.launch_for(aware, vec![task("ran", "cpus:1"), task("ended", "cpus:1")]);
         let (ran, ended) = (a.starts("ran"), a.starts("ended"));
         for (container, id) in [(&ran, "ran"), (&ended, "ended")] {
@@ -216,7 +218,7 @@ fn another_boot_loses_what_ran_and_keeps_what_is_known_to_have_ended() {
         a.exits(&ended, 0);
         a.acknowledged_update("ended", TaskState::TaskFinished);
         let message = "its first process is gone".to_owned();
-        a.ends(&ran, Outcome::Lost { message });
+        a.ends(&ran, ContainerOutcome::Lost { message });
         let end = a.acknowledged_update("ran", state);
         assert_eq!(end.reason(), Reason::AgentRestarted);
         assert!(end.message().contains("machine rebooted"), "{end:?}");
@@ -227,7 +229,7 @@ fn another_boot_loses_what_ran_and_keeps_what_is_known_to_have_ended() {
 #[test]
 fn a_task_that_the_shutdown_terminated_is_lost_and_has_not_failed() {
     for (code, state) in [(143, TaskState::TaskLost), (3, TaskState::TaskFailed)] {
-        let mut a = Agent::registered();
+        let mut a = AgentCoreFixture::registered();
         let container = a.runs("t");
         a.settings.boot_id = "another boot".to_owned();
         a.dies_and_returns();
@@ -240,12 +242,12 @@ fn a_task_that_the_shutdown_terminated_is_lost_and_has_not_failed() {
 
 #[test]
 fn a_task_of_another_boot_is_not_begun_again() {
-    let mut a = Agent::registered();
+    let mut a = AgentCoreFixture::registered();
     a.launch(vec![task("t", "cpus:1")]);
     let container = a.starts("t");
     a.settings.boot_id = "another boot".to_owned();
     a.dies_and_returns();
-    a.ends(&container, Outcome::NeverBegun);
+    a.ends(&container, ContainerOutcome::NeverStarted);
     a.is_back();
     let end = a.acknowledged_update("t", TaskState::TaskLost);
     assert_eq!(end.reason(), Reason::AgentRestarted);
@@ -254,11 +256,11 @@ fn a_task_of_another_boot_is_not_begun_again() {
 
 #[test]
 fn tasks_that_end_with_their_agent_are_reported_by_the_next_run() {
-    let mut a = Agent::registered();
+    let mut a = AgentCoreFixture::registered();
     a.settings.tasks_outlive_agent = false;
     let container = a.runs("t");
     a.dies_and_returns();
-    assert_eq!(a.next(), Effect::Release(container));
+    assert_eq!(a.next(), AgentEffect::Release(container));
     assert_eq!(a.core.overview().free, a.core.overview().total);
     a.is_back();
     let end = a.acknowledged_update("t", TaskState::TaskLost);
@@ -267,8 +269,8 @@ fn tasks_that_end_with_their_agent_are_reported_by_the_next_run() {
 }
 
 #[test]
-fn growth_is_welcome_and_a_shrink_below_what_runs_is_refused_with_the_numbers() {
-    let mut a = Agent::registered();
+fn resources_may_grow_but_not_shrink_below_running_tasks() {
+    let mut a = AgentCoreFixture::registered();
     a.runs("t");
     a.settings.resources = "cpus:8; mem:2048".parse().unwrap();
     a.dies_and_returns();
@@ -278,7 +280,7 @@ fn growth_is_welcome_and_a_shrink_below_what_runs_is_refused_with_the_numbers() 
         a.settings.resources
     );
     a.settings.resources = "cpus:0.5; mem:2048".parse().unwrap();
-    let refused = Core::recover(a.settings.clone(), a.checkpoint(), 9, a.now).unwrap_err();
+    let refused = AgentCore::recover(a.settings.clone(), a.checkpoint(), 9, a.now).unwrap_err();
     let message = refused.to_string();
     assert!(
         message.contains("cpus: requested 1, available 0.5"),
@@ -289,14 +291,14 @@ fn growth_is_welcome_and_a_shrink_below_what_runs_is_refused_with_the_numbers() 
 
 #[test]
 fn a_framework_that_is_gone_stays_gone() {
-    let mut a = Agent::registered();
+    let mut a = AgentCoreFixture::registered();
     let container = a.runs("t");
-    a.hears(Told::ShutdownFramework(allot::ShutdownFramework {
+    a.receives(Told::ShutdownFramework(allot::ShutdownFramework {
         framework_id: framework(),
     }));
-    assert_eq!(a.next(), Effect::Destroy(container.clone()));
+    assert_eq!(a.next(), AgentEffect::Destroy(container.clone()));
     a.dies_and_returns();
-    assert_eq!(a.next(), Effect::Destroy(container.clone()));
+    assert_eq!(a.next(), AgentEffect::Destroy(container.clone()));
     assert!(a.is_back().tasks.is_empty());
     a.exits(&container, 137);
     a.nothing_else();
@@ -304,11 +306,11 @@ fn a_framework_that_is_gone_stays_gone() {
 }
 
 #[test]
-fn an_agent_that_leaves_says_nothing_and_touches_nothing() {
-    let mut a = Agent::registered();
+fn a_leaving_agent_sends_nothing_and_changes_nothing() {
+    let mut a = AgentCoreFixture::registered();
     a.runs("t");
-    a.feed(Input::Leave);
-    assert_eq!(a.next(), Effect::Stopped);
+    a.feed(AgentInput::Leave);
+    assert_eq!(a.next(), AgentEffect::Stopped);
     a.nothing_else();
     a.dies_and_returns();
     assert_eq!(a.is_back().tasks.len(), 1);
@@ -316,27 +318,27 @@ fn an_agent_that_leaves_says_nothing_and_touches_nothing() {
 
 #[test]
 fn sandboxes_of_tasks_that_run_are_not_collected_however_old_they_are() {
-    let mut a = Agent::registered();
+    let mut a = AgentCoreFixture::registered();
     a.runs("t");
     a.dies_and_returns();
     let container = a.checkpoint().containers().remove(0).container;
-    a.feed(Input::SandboxFound {
+    a.feed(AgentInput::SandboxFound {
         sandbox: SandboxId {
             framework: "m-0001".parse().unwrap(),
-            owner: Owner::Task("t".parse().unwrap()),
+            owner: SandboxOwner::Task("t".parse().unwrap()),
             container,
         },
         agent: "m-S1".parse().unwrap(),
         modified: allotment_types::Timestamp::ZERO,
     });
     a.effects
-        .retain(|effect| !matches!(effect, Effect::Connect { .. }));
+        .retain(|effect| !matches!(effect, AgentEffect::Connect { .. }));
     a.nothing_else();
 }
 
 #[test]
-fn a_record_that_is_lost_costs_what_it_said_and_nothing_else() {
-    let mut a = Agent::registered();
+fn a_lost_record_loses_only_its_own_contents() {
+    let mut a = AgentCoreFixture::registered();
     let container = a.runs("t");
     a.runs("other");
     let whole = a.records.clone();
@@ -354,15 +356,15 @@ fn a_record_that_is_lost_costs_what_it_said_and_nothing_else() {
             // The lost record was the task's own, so its remaining records are reported as damage.
             assert!(!damage.is_empty());
         }
-        let recovered = Core::recover(a.settings.clone(), checkpoint, 9, a.now);
+        let recovered = AgentCore::recover(a.settings.clone(), checkpoint, 9, a.now);
         let (core, _) = recovered.unwrap();
         assert_eq!(core.overview().tasks_recovering, known.len());
     }
 }
 
 #[test]
-fn a_snapshot_says_what_the_records_said() {
-    let mut a = Agent::registered();
+fn a_snapshot_is_equivalent_to_the_records() {
+    let mut a = AgentCoreFixture::registered();
     a.runs("quiet");
     a.launch(vec![task("open", "cpus:1"), task("large", "cpus:99")]);
     let container = a.starts("open");

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use allotment_agent::RunError;
+use allotment_agent::AgentRunError;
 use allotment_proto::allot;
 use allotment_proto::allot::master_message::Message as Told;
 use allotment_proto::convert::{resources_from_wire, resources_to_wire};
@@ -10,11 +10,14 @@ use allotment_types::{Resources, Role};
 
 use crate::support::agent_api::line;
 use crate::support::executor::{custom, hosted};
-use crate::support::{Cluster, Mode, config, marked_processes, shell, until};
+use crate::support::{AgentTestCluster, TestIsolation, config, marked_processes, shell, until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn it_kills_its_tasks_and_returns_as_a_new_agent_with_its_volumes() {
-    let mut c = Cluster::with(Mode::Plain, |config| config.tasks_outlive_agent = true).await;
+    let mut c = AgentTestCluster::with(TestIsolation::Plain, |config| {
+        config.tasks_outlive_agent = true
+    })
+    .await;
     let disk: Resources = "disk:64".parse().unwrap();
     let volume = disk
         .reserved(&Role::parse("web").unwrap(), None)
@@ -24,7 +27,7 @@ async fn it_kills_its_tasks_and_returns_as_a_new_agent_with_its_volumes() {
     let apply = allot::ApplyResources {
         total: resources_to_wire(&total, None),
     };
-    c.master.tell(Told::ApplyResources(apply)).await;
+    c.master.send(Told::ApplyResources(apply)).await;
     let mut executor = custom("e", "cpus:0.1");
     executor.command = Some(line("exec sleep 1000"));
     let tasks = vec![
@@ -43,14 +46,14 @@ async fn it_kills_its_tasks_and_returns_as_a_new_agent_with_its_volumes() {
         message: "it was marked as gone".to_owned(),
         leave: Some(true),
     };
-    c.master.tell(Told::Rejected(rejected)).await;
+    c.master.send(Told::Rejected(rejected)).await;
     let error = c.agent.wait().await;
     assert!(
-        matches!(&error, RunError::Removed(why) if why.contains("as gone")),
+        matches!(&error, AgentRunError::Removed(why) if why.contains("as gone")),
         "{error}"
     );
     assert_eq!(marked_processes(&mark), [0; 0]);
-    let again = config(Mode::Plain, &c.master.url, c.work_dir());
+    let again = config(TestIsolation::Plain, &c.master.url, c.work_dir());
     c.agent.stop().await;
 
     let agent = allotment_agent::start(again).await.unwrap();

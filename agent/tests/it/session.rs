@@ -13,19 +13,19 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
 use crate::support::{
-    self, Cluster, FRAMEWORK, Mode, contained, marked_processes, modes, needs_root, root, shell,
-    until,
+    self, AgentTestCluster, FRAMEWORK, TestIsolation, contained, marked_processes, modes,
+    needs_root, root, shell, until,
 };
 
 /// One caller of Exec.
-struct Caller {
+struct ExecTestClient {
     inputs: mpsc::Sender<ExecInput>,
     outputs: Streaming<ExecOutput>,
 }
 
 /// A program's output and exit status.
 #[derive(Debug, Default, PartialEq)]
-struct Told {
+struct ExecTranscript {
     stdout: String,
     stderr: String,
     exited: ExecExited,
@@ -62,8 +62,8 @@ fn code(code: i32) -> ExecExited {
     }
 }
 
-impl Caller {
-    async fn start(cluster: &Cluster, start: ExecStart) -> Result<Self, Status> {
+impl ExecTestClient {
+    async fn start(cluster: &AgentTestCluster, start: ExecStart) -> Result<Self, Status> {
         let endpoint = tonic::transport::Endpoint::from_shared(cluster.agent.url().to_owned());
         let channel = endpoint.unwrap().connect().await.unwrap();
         let (inputs, stream) = mpsc::channel(64);
@@ -87,28 +87,28 @@ impl Caller {
         Ok(message.map(|message| message.output.unwrap()))
     }
 
-    async fn say(&self, input: Input) {
+    async fn send(&self, input: Input) {
         let input = Some(input);
         self.inputs.send(ExecInput { input }).await.unwrap();
     }
 
     async fn types(&self, text: &str) {
-        self.say(Input::Stdin(text.to_owned().into())).await;
+        self.send(Input::Stdin(text.to_owned().into())).await;
     }
 
     /// Reads until the output contains `text`.
-    async fn sees(&mut self, told: &mut Told, text: &str) {
-        while !told.stdout.contains(text) {
+    async fn sees(&mut self, transcript: &mut ExecTranscript, text: &str) {
+        while !transcript.stdout.contains(text) {
             match self.next().await.unwrap() {
                 Some(Output::Stdout(bytes)) => {
-                    told.stdout.push_str(&String::from_utf8_lossy(&bytes));
+                    transcript.stdout.push_str(&String::from_utf8_lossy(&bytes));
                 }
-                other => panic!("{text:?} does not come: {told:?} and then {other:?}"),
+                other => panic!("{text:?} does not come: {transcript:?} and then {other:?}"),
             }
         }
     }
 
-    async fn end(&mut self) -> Result<Told, Status> {
+    async fn end(&mut self) -> Result<ExecTranscript, Status> {
         let (mut out, mut err) = (Vec::new(), Vec::new());
         loop {
             match self.next().await? {
@@ -116,7 +116,7 @@ impl Caller {
                 Some(Output::Stderr(bytes)) => err.extend(bytes),
                 Some(Output::Exited(exited)) => {
                     assert_eq!(self.next().await?, None);
-                    return Ok(Told {
+                    return Ok(ExecTranscript {
                         stdout: String::from_utf8_lossy(&out).into_owned(),
                         stderr: String::from_utf8_lossy(&err).into_owned(),
                         exited,
@@ -129,19 +129,19 @@ impl Caller {
 }
 
 /// A running task `t` that prints a line first.
-async fn running(mode: Mode, command: &str) -> Cluster {
-    let mut cluster = Cluster::start(mode).await;
+async fn running(mode: TestIsolation, command: &str) -> AgentTestCluster {
+    let mut cluster = AgentTestCluster::start(mode).await;
     cluster.master.launch(vec![shell("t", command)]).await;
     cluster.master.running("t").await;
     cluster
 }
 
-async fn run(cluster: &Cluster, start: ExecStart) -> Result<Told, Status> {
-    Caller::start(cluster, start).await?.end().await
+async fn run(cluster: &AgentTestCluster, start: ExecStart) -> Result<ExecTranscript, Status> {
+    ExecTestClient::start(cluster, start).await?.end().await
 }
 
-async fn refusal(cluster: &Cluster, start: ExecStart) -> (Code, String) {
-    match Caller::start(cluster, start).await {
+async fn refusal(cluster: &AgentTestCluster, start: ExecStart) -> (Code, String) {
+    match ExecTestClient::start(cluster, start).await {
         Ok(_) => panic!("it started"),
         Err(status) => (status.code(), status.message().to_owned()),
     }
@@ -153,9 +153,9 @@ const FACTS: &str = "cd .; for n in pid mnt ipc uts net; do readlink /proc/self/
     env | grep -v -e ^_ -e ^SHLVL | sort; ls /proc/self/fd | wc -l";
 
 #[tokio::test]
-async fn a_program_beside_a_task_is_isolated_as_the_task_is() {
+async fn an_exec_session_is_isolated_like_its_task() {
     for mode in modes() {
-        let mut cluster = Cluster::start(mode).await;
+        let mut cluster = AgentTestCluster::start(mode).await;
         let task = shell("t", &format!("{FACTS}; echo told; exec sleep 1000"));
         let limits = mesos::RLimitInfo {
             rlimits: vec![mesos::r_limit_info::RLimit {
@@ -169,24 +169,24 @@ async fn a_program_beside_a_task_is_isolated_as_the_task_is() {
             ..Default::default()
         };
         let task = match mode {
-            Mode::Plain => task,
-            Mode::Isolated => contained(task, container),
+            TestIsolation::Plain => task,
+            TestIsolation::Isolated => contained(task, container),
         };
         cluster.master.launch_as("nobody", vec![task]).await;
         cluster.master.running("t").await;
         let stdout = cluster.sandbox("t").join("stdout");
         let read = || std::fs::read_to_string(&stdout).unwrap_or_default();
         until("the task told its facts", || read().ends_with("told\n")).await;
-        let told = run(&cluster, line(FACTS)).await.unwrap();
-        assert_eq!(told.stderr, "");
-        assert_eq!(told.exited, code(0));
-        assert_eq!(format!("{}told\n", told.stdout), read(), "{mode:?}");
+        let transcript = run(&cluster, line(FACTS)).await.unwrap();
+        assert_eq!(transcript.stderr, "");
+        assert_eq!(transcript.exited, code(0));
+        assert_eq!(format!("{}told\n", transcript.stdout), read(), "{mode:?}");
         cluster.agent.stop().await;
     }
 }
 
 #[tokio::test]
-async fn what_is_typed_arrives_and_both_outputs_and_the_status_come_back() {
+async fn stdin_stdout_stderr_and_the_status_are_relayed() {
     for mode in modes() {
         let cluster = running(mode, "sleep 1000").await;
         let start = ExecStart {
@@ -197,19 +197,19 @@ async fn what_is_typed_arrives_and_both_outputs_and_the_status_come_back() {
             }],
             ..line("echo $WHO >&2; cat; exit 7")
         };
-        let mut caller = Caller::start(&cluster, start).await.unwrap();
+        let mut caller = ExecTestClient::start(&cluster, start).await.unwrap();
         caller.types("one\n").await;
-        let mut told = Told::default();
-        while told.stdout != "one\n" {
+        let mut transcript = ExecTranscript::default();
+        while transcript.stdout != "one\n" {
             match caller.next().await.unwrap() {
                 Some(Output::Stdout(bytes)) => {
-                    told.stdout.push_str(&String::from_utf8_lossy(&bytes));
+                    transcript.stdout.push_str(&String::from_utf8_lossy(&bytes));
                 }
                 Some(Output::Stderr(bytes)) => assert_eq!(&bytes[..], b"me\n"),
                 other => panic!("{other:?}"),
             }
         }
-        caller.say(Input::CloseStdin(CloseStdin {})).await;
+        caller.send(Input::CloseStdin(CloseStdin {})).await;
         assert_eq!(caller.end().await.unwrap().exited, code(7));
         let killed = run(&cluster, line("kill -9 $$")).await.unwrap();
         assert_eq!((killed.exited.code, killed.exited.signal), (None, Some(9)));
@@ -233,17 +233,17 @@ async fn a_terminal_has_a_size_that_changes_and_keys_that_interrupt() {
                  echo ready; while :; do sleep 0.01; done",
             )
         };
-        let mut caller = Caller::start(&cluster, start).await.unwrap();
-        let mut told = Told::default();
-        caller.sees(&mut told, "ready").await;
-        assert!(told.stdout.contains("/dev/pts/"), "{told:?}");
-        assert!(told.stdout.contains("11 222"), "{told:?}");
+        let mut caller = ExecTestClient::start(&cluster, start).await.unwrap();
+        let mut transcript = ExecTranscript::default();
+        caller.sees(&mut transcript, "ready").await;
+        assert!(transcript.stdout.contains("/dev/pts/"), "{transcript:?}");
+        assert!(transcript.stdout.contains("11 222"), "{transcript:?}");
         for (rows, columns) in [(0, 0), (65_535, 65_535), (7, 9)] {
             caller
-                .say(Input::Window(WindowSize { rows, columns }))
+                .send(Input::Window(WindowSize { rows, columns }))
                 .await;
             caller
-                .sees(&mut told, &format!("\n{rows} {columns}\r\n"))
+                .sees(&mut transcript, &format!("\n{rows} {columns}\r\n"))
                 .await;
         }
         caller.types("\x03").await;
@@ -255,25 +255,25 @@ async fn a_terminal_has_a_size_that_changes_and_keys_that_interrupt() {
 }
 
 #[tokio::test]
-async fn a_window_that_no_terminal_has_ends_the_call() {
-    let cluster = running(Mode::Plain, "sleep 1000").await;
+async fn an_invalid_window_size_ends_the_call() {
+    let cluster = running(TestIsolation::Plain, "sleep 1000").await;
     let start = ExecStart {
         terminal: Some(WindowSize::default()),
         ..line("sleep 1000")
     };
-    let mut caller = Caller::start(&cluster, start).await.unwrap();
+    let mut caller = ExecTestClient::start(&cluster, start).await.unwrap();
     let size = WindowSize {
         rows: 1,
         columns: 65_536,
     };
-    caller.say(Input::Window(size)).await;
+    caller.send(Input::Window(size)).await;
     let refused = caller.end().await.unwrap_err();
     assert_eq!(refused.code(), Code::InvalidArgument, "{refused}");
     cluster.agent.stop().await;
 }
 
 #[tokio::test]
-async fn what_cannot_be_started_says_why() {
+async fn a_failed_start_reports_the_reason() {
     for mode in modes() {
         let mut cluster = running(mode, "sleep 1000").await;
         let (code, why) = refusal(&cluster, program(&["/no/such/program"])).await;
@@ -305,7 +305,7 @@ async fn what_cannot_be_started_says_why() {
 
 #[tokio::test]
 async fn garbage_before_or_instead_of_a_start_is_refused() {
-    let cluster = running(Mode::Plain, "sleep 1000").await;
+    let cluster = running(TestIsolation::Plain, "sleep 1000").await;
     let endpoint = tonic::transport::Endpoint::from_shared(cluster.agent.url().to_owned());
     let channel = endpoint.unwrap().connect().await.unwrap();
     for input in [None, Some(Input::Heartbeat(Heartbeat {}))] {
@@ -313,8 +313,10 @@ async fn garbage_before_or_instead_of_a_start_is_refused() {
         let refused = ContainersClient::new(channel.clone()).exec(inputs).await;
         assert_eq!(refused.unwrap_err().code(), Code::InvalidArgument);
     }
-    let mut caller = Caller::start(&cluster, line("sleep 1000")).await.unwrap();
-    caller.say(Input::Start(line("id"))).await;
+    let mut caller = ExecTestClient::start(&cluster, line("sleep 1000"))
+        .await
+        .unwrap();
+    caller.send(Input::Start(line("id"))).await;
     let refused = caller.end().await.unwrap_err();
     assert_eq!(refused.code(), Code::InvalidArgument);
     cluster.agent.stop().await;
@@ -327,12 +329,12 @@ async fn a_session_and_all_that_it_began_end_with_its_program_or_its_caller() {
         let daemons = "(setsid sh -c 'sleep 1000 & sleep 1000' >/dev/null 2>&1 &)";
         let mark = uuid::Uuid::new_v4().to_string();
         let start = marked(&mark, &format!("{daemons}; echo done"));
-        let told = run(&cluster, start).await.unwrap();
-        assert_eq!(told.stdout, "done\n");
+        let transcript = run(&cluster, start).await.unwrap();
+        assert_eq!(transcript.stdout, "done\n");
         assert!(marked_processes(&mark).is_empty(), "{mode:?}");
         let start = marked(&mark, &format!("{daemons}; echo up; sleep 1000"));
-        let mut caller = Caller::start(&cluster, start).await.unwrap();
-        caller.sees(&mut Told::default(), "up").await;
+        let mut caller = ExecTestClient::start(&cluster, start).await.unwrap();
+        caller.sees(&mut ExecTranscript::default(), "up").await;
         until("all of it runs", || marked_processes(&mark).len() >= 3).await;
         drop(caller);
         until("nothing is left of it", || {
@@ -349,7 +351,7 @@ async fn a_session_and_all_that_it_began_end_with_its_program_or_its_caller() {
 #[ignore = "needs root"]
 async fn daemons_end_with_their_session_also_where_proc_is_the_machines() {
     needs_root();
-    let mut cluster = Cluster::with(Mode::Isolated, |config| {
+    let mut cluster = AgentTestCluster::with(TestIsolation::Isolated, |config| {
         config.isolation = "namespaces/pid".parse().unwrap();
     })
     .await;
@@ -366,23 +368,23 @@ async fn daemons_end_with_their_session_also_where_proc_is_the_machines() {
 #[ignore = "needs root"]
 async fn the_exec_inits_program_and_memory_are_out_of_reach_cve_2019_5736() {
     needs_root();
-    let cluster = running(Mode::Isolated, "sleep 1000").await;
+    let cluster = running(TestIsolation::Isolated, "sleep 1000").await;
     let look = "cat /proc/$PPID/comm; for f in exe mem fd/3; do head -c 1 /proc/$PPID/$f; done";
-    let told = run(&cluster, line(look)).await.unwrap();
-    assert_eq!(told.stdout, "allot-session\n", "{told:?}");
-    let denied = told.stderr.matches("Permission denied").count();
-    assert_eq!(denied, 3, "{told:?}");
+    let transcript = run(&cluster, line(look)).await.unwrap();
+    assert_eq!(transcript.stdout, "allot-session\n", "{transcript:?}");
+    let denied = transcript.stderr.matches("Permission denied").count();
+    assert_eq!(denied, 3, "{transcript:?}");
     cluster.agent.stop().await;
 }
 
 #[tokio::test]
-async fn a_caller_that_falls_silent_against_its_promise_is_given_up() {
-    let cluster = running(Mode::Plain, "sleep 1000").await;
+async fn a_caller_that_misses_its_heartbeats_is_disconnected() {
+    let cluster = running(TestIsolation::Plain, "sleep 1000").await;
     let start = ExecStart {
         heartbeat_seconds: Some(0.1),
         ..line("sleep 1000")
     };
-    let mut caller = Caller::start(&cluster, start).await.unwrap();
+    let mut caller = ExecTestClient::start(&cluster, start).await.unwrap();
     let given_up = caller.end().await.unwrap_err();
     assert_eq!(given_up.code(), Code::Cancelled, "{given_up}");
     cluster.agent.stop().await;
@@ -397,13 +399,13 @@ async fn sessions_end_with_their_task_whose_status_is_its_own() {
             &mark,
             "echo up; trap '' TERM HUP; while :; do sleep 0.01; done",
         );
-        let mut caller = Caller::start(&cluster, start).await.unwrap();
-        caller.sees(&mut Told::default(), "up").await;
+        let mut caller = ExecTestClient::start(&cluster, start).await.unwrap();
+        caller.sees(&mut ExecTranscript::default(), "up").await;
         std::fs::write(cluster.sandbox("t").join("end"), "").unwrap();
         let ended = cluster.master.end("t").await;
         assert_eq!(ended.exit.unwrap().code, Some(5));
-        let told = caller.end().await.unwrap();
-        assert_eq!(told.exited.signal, Some(9), "{mode:?}");
+        let transcript = caller.end().await.unwrap();
+        assert_eq!(transcript.exited.signal, Some(9), "{mode:?}");
         until("nothing is left", || marked_processes(&mark).is_empty()).await;
         cluster.agent.stop().await;
     }
@@ -412,7 +414,7 @@ async fn sessions_end_with_their_task_whose_status_is_its_own() {
 #[tokio::test]
 async fn many_sessions_against_tasks_that_end_leave_nothing_behind() {
     for mode in modes() {
-        let mut cluster = Cluster::start(mode).await;
+        let mut cluster = AgentTestCluster::start(mode).await;
         let mark = uuid::Uuid::new_v4().to_string();
         for round in 0..10 {
             let mut task = shell("t", &format!("exec sleep 0.0{}", round % 4));
@@ -425,7 +427,7 @@ async fn many_sessions_against_tasks_that_end_leave_nothing_behind() {
                     task_id: format!("t{round}"),
                     ..marked(&mark, "echo hello; exec sleep 1000")
                 };
-                match Caller::start(&cluster, start).await {
+                match ExecTestClient::start(&cluster, start).await {
                     Ok(caller) => callers.push(caller),
                     Err(status) => assert!(
                         matches!(status.code(), Code::NotFound | Code::FailedPrecondition),
@@ -454,11 +456,11 @@ fn written(pid: i32) -> u64 {
 }
 
 #[tokio::test]
-async fn a_gigabyte_for_a_reader_that_stops_stays_with_the_program() {
-    let cluster = running(Mode::Plain, "sleep 1000").await;
+async fn a_stalled_reader_applies_backpressure_to_the_program() {
+    let cluster = running(TestIsolation::Plain, "sleep 1000").await;
     let mark = uuid::Uuid::new_v4().to_string();
     let start = marked(&mark, "exec head -c 1073741824 /dev/zero");
-    let mut caller = Caller::start(&cluster, start).await.unwrap();
+    let mut caller = ExecTestClient::start(&cluster, start).await.unwrap();
     let first = caller.next().await.unwrap();
     assert!(matches!(first, Some(Output::Stdout(_))), "{first:?}");
     let writes = marked_processes(&mark)[0];
@@ -489,7 +491,8 @@ async fn a_gigabyte_for_a_reader_that_stops_stays_with_the_program() {
 #[tokio::test]
 async fn tasks_of_an_earlier_agent_can_be_entered_and_its_sessions_are_gone() {
     for mode in modes() {
-        let mut cluster = Cluster::with(mode, |config| config.tasks_outlive_agent = true).await;
+        let mut cluster =
+            AgentTestCluster::with(mode, |config| config.tasks_outlive_agent = true).await;
         cluster
             .master
             .launch(vec![shell("t", "echo $$; sleep 1000")])
@@ -497,8 +500,8 @@ async fn tasks_of_an_earlier_agent_can_be_entered_and_its_sessions_are_gone() {
         cluster.master.running("t").await;
         let mark = uuid::Uuid::new_v4().to_string();
         let start = marked(&mark, "trap '' TERM; echo up; sleep 1000");
-        let mut caller = Caller::start(&cluster, start).await.unwrap();
-        caller.sees(&mut Told::default(), "up").await;
+        let mut caller = ExecTestClient::start(&cluster, start).await.unwrap();
+        caller.sees(&mut ExecTranscript::default(), "up").await;
         cluster.agent.leave().await;
         until("its sessions are gone", || {
             marked_processes(&mark).is_empty()
@@ -507,21 +510,21 @@ async fn tasks_of_an_earlier_agent_can_be_entered_and_its_sessions_are_gone() {
         let mut config = support::config(
             mode,
             &cluster.master.url,
-            cluster.folder.path().join("agent"),
+            cluster.directory.path().join("agent"),
         );
         config.tasks_outlive_agent = true;
         cluster.agent = allotment_agent::start(config).await.unwrap();
         cluster.master.registration().await;
-        let told = run(
+        let transcript = run(
             &cluster,
             line("readlink /proc/self/ns/pid; echo $MESOS_TASK_ID"),
         )
         .await
         .unwrap();
-        assert!(told.stdout.ends_with("\nt\n"), "{told:?}");
+        assert!(transcript.stdout.ends_with("\nt\n"), "{transcript:?}");
         let own = std::fs::read_link("/proc/self/ns/pid").unwrap();
-        let inside = told.stdout.starts_with(own.to_str().unwrap());
-        assert_eq!(inside, mode == Mode::Plain || !root());
+        let inside = transcript.stdout.starts_with(own.to_str().unwrap());
+        assert_eq!(inside, mode == TestIsolation::Plain || !root());
         cluster.master.kill("t", None).await;
         cluster.master.end("t").await;
         cluster.agent.stop().await;

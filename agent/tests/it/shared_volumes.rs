@@ -1,7 +1,7 @@
 //! The shared volumes of a group in the agent's core. `host_users/group_volumes.rs` mounts them.
 
-use allotment_agent::core::shared::SharedOrder;
-use allotment_agent::core::{ContainerId, Effect, Input, Launch};
+use allotment_agent::core::shared::SharedVolumeCommand;
+use allotment_agent::core::{AgentEffect, AgentInput, ContainerId, ContainerLaunch};
 use allotment_proto::allot::agent_message::Message as Said;
 use allotment_proto::allot::master_message::Message as Told;
 use allotment_proto::allot::shared_volume::{Empty, Source};
@@ -9,7 +9,7 @@ use allotment_proto::allot::{self, SharedMount, SharedVolume, SharedVolumes, Vol
 use allotment_proto::mesos::{self, ExecutorInfo, TaskInfo, TaskState};
 use prost::Message;
 
-use crate::support::story::{Agent, framework, task};
+use crate::support::story::{AgentCoreFixture, framework, task};
 
 pub(crate) fn files(all: &[(&str, &str, u32)]) -> VolumeFiles {
     let file = |(path, text, mode): &(&str, &str, u32)| allot::volume_files::File {
@@ -110,13 +110,13 @@ fn of_files(all: &[(&str, &str, u32)]) -> SharedVolumes {
     volumes(vec![("v", Source::Files(files(all)))])
 }
 
-fn launch(a: &mut Agent, shared: SharedVolumes, mounts: &[&str]) {
+fn launch(a: &mut AgentCoreFixture, shared: SharedVolumes, mounts: &[&str]) {
     let tasks = vec![mounting(mounts, task("t", "cpus:1"))];
-    a.hears(group(framework(), &executor("pod", shared), tasks));
+    a.receives(group(framework(), &executor("pod", shared), tasks));
 }
 
-fn started(a: &mut Agent) -> (Box<Launch>, ContainerId) {
-    let Effect::Start(launch) = a.next() else {
+fn started(a: &mut AgentCoreFixture) -> (Box<ContainerLaunch>, ContainerId) {
+    let AgentEffect::Start(launch) = a.next() else {
         panic!("{:?}", a.effects);
     };
     let run = launch.sandbox.run().unwrap().clone();
@@ -154,14 +154,14 @@ fn invalid_shared_volumes_are_rejected_without_showing_their_contents() {
         (with_group, &[], "inside an image"),
     ];
     for (shared, mounts, why) in cases {
-        let mut a = Agent::registered();
+        let mut a = AgentCoreFixture::registered();
         launch(&mut a, shared, mounts);
         let status = a.update("t", TaskState::TaskError);
         let message = status.message();
         assert!(message.contains(why), "{why}: {message}");
         assert!(!message.contains("hunter2"), "{why}");
     }
-    let mut a = Agent::registered();
+    let mut a = AgentCoreFixture::registered();
     a.launch(vec![mounting(&["v:a"], task("t", "cpus:1"))]);
     let alone = a.update("t", TaskState::TaskError);
     assert!(alone.message().contains("default executor"), "{alone:?}");
@@ -169,7 +169,7 @@ fn invalid_shared_volumes_are_rejected_without_showing_their_contents() {
 
 #[test]
 fn files_are_replaced_until_the_volumes_end_with_their_executor() {
-    let mut a = Agent::registered();
+    let mut a = AgentCoreFixture::registered();
     launch(&mut a, of_files(&[("a", "hunter2", 0o644)]), &["v:conf"]);
     let (launch, run) = started(&mut a);
     assert!(launch.confinement.volumes[0].read_only);
@@ -186,16 +186,16 @@ fn files_are_replaced_until_the_volumes_end_with_their_executor() {
 
     for (volume, path, why) in [("w", "a", "no `files` volume"), ("v", "/a", "relative")] {
         let new = files(&[(path, "", 0o644)]);
-        a.hears(replace(framework(), "pod", volume, new));
-        let refused = answer(a.says());
+        a.receives(replace(framework(), "pod", volume, new));
+        let refused = answer(a.sends());
         assert!(
             refused.id == 7 && refused.error().contains(why),
             "{refused:?}"
         );
     }
-    a.hears(replace(framework(), "pod", "v", files(&[("b", "", 0o644)])));
-    let Effect::Shared {
-        order: SharedOrder::Replace(new),
+    a.receives(replace(framework(), "pod", "v", files(&[("b", "", 0o644)])));
+    let AgentEffect::Shared {
+        command: SharedVolumeCommand::Replace(new),
         ..
     } = a.next()
     else {
@@ -207,14 +207,14 @@ fn files_are_replaced_until_the_volumes_end_with_their_executor() {
         id: new.id,
         error: None,
     };
-    a.feed(Input::FilesReplaced {
+    a.feed(AgentInput::FilesReplaced {
         run: run.clone(),
         answer: done.clone(),
     });
-    assert_eq!(answer(a.says()), done);
+    assert_eq!(answer(a.sends()), done);
 
     a.exits(&launch.container, 0);
-    let order = SharedOrder::Remove;
-    assert!(a.effects.contains(&Effect::Shared { run, order }));
+    let command = SharedVolumeCommand::Remove;
+    assert!(a.effects.contains(&AgentEffect::Shared { run, command }));
     assert_eq!(a.core.runs_with_shared_volumes(), []);
 }

@@ -13,7 +13,9 @@ use allotment_proto::mesos::container_info::{self, DockerInfo, docker_info};
 use allotment_proto::mesos::{ContainerInfo, TaskInfo, TaskState};
 use allotment_types::Resources;
 
-use crate::support::{Cluster, Mode, contained, needs_programs, needs_root, shell, until};
+use crate::support::{
+    AgentTestCluster, TestIsolation, contained, needs_programs, needs_root, shell, until,
+};
 
 /// The packages of the root file system that all three share. They are only extracted, and none of
 /// their scripts is run.
@@ -41,37 +43,37 @@ const POSTGRES: &str = "export P=/usr/lib/postgresql/15/bin D=$MESOS_SANDBOX/db;
     exec $P/postgres -D $D -h 0.0.0.0 -k /tmp -c jit=off'";
 
 /// A registry process, killed on drop.
-struct Registry(Child);
+struct RegistryProcess(Child);
 
-impl Drop for Registry {
+impl Drop for RegistryProcess {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-fn run(folder: &Path, program: &str, words: &[&str]) {
+fn run(directory: &Path, program: &str, words: &[&str]) {
     let ran = Command::new(program)
         .args(words)
-        .current_dir(folder)
+        .current_dir(directory)
         .output();
     let ran = ran.unwrap_or_else(|error| panic!("{program}: {error}"));
     let said = String::from_utf8_lossy(&ran.stderr).into_owned();
     assert!(ran.status.success(), "{program} {words:?}: {said}");
 }
 
-fn serve(folder: &Path) -> Registry {
+fn serve(directory: &Path) -> RegistryProcess {
     let config = "version: 0.1\nlog: {level: error}\nstorage: {filesystem: {rootdirectory: data}}\n\
                   http: {addr: \"127.0.0.1:5000\"}\n";
-    fs::write(folder.join("registry.yml"), config).unwrap();
+    fs::write(directory.join("registry.yml"), config).unwrap();
     let child = Command::new("docker-registry")
         .args(["serve", "registry.yml"])
-        .current_dir(folder)
+        .current_dir(directory)
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .spawn()
         .unwrap();
-    Registry(child)
+    RegistryProcess(child)
 }
 
 /// A task of the image whose host port `port` is mapped to the container port `inside`.
@@ -102,11 +104,11 @@ fn serving(id: &str, line: &str, user: &str, (port, inside): (u32, u32)) -> Task
 }
 
 /// A server's response to these bytes. Empty while it does not respond.
-fn answer(port: u16, said: &[u8]) -> Vec<u8> {
+fn answer(port: u16, request: &[u8]) -> Vec<u8> {
     let asked = || -> std::io::Result<Vec<u8>> {
         let mut stream = TcpStream::connect(("127.0.0.1", port))?;
         stream.set_read_timeout(Some(Duration::from_secs(5)))?;
-        stream.write_all(said)?;
+        stream.write_all(request)?;
         let mut answer = vec![0; 1024];
         let n = stream.read(&mut answer)?;
         answer.truncate(n);
@@ -117,10 +119,10 @@ fn answer(port: u16, said: &[u8]) -> Vec<u8> {
 
 #[test]
 #[ignore = "needs root, mmdebstrap, skopeo, docker-registry and ip"]
-fn servers_of_others_run_from_an_image_and_answer_on_their_ports() {
+fn third_party_servers_run_from_an_image_and_answer_on_their_ports() {
     needs_root();
     needs_programs(&["mmdebstrap", "skopeo", "docker-registry", "ip"]);
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let release = fs::read_to_string("/etc/os-release").unwrap();
     let name = release
         .lines()
@@ -134,11 +136,11 @@ fn servers_of_others_run_from_an_image_and_answer_on_their_ports() {
         name.unwrap(),
         "software.tar",
     ];
-    run(folder.path(), "mmdebstrap", &words);
+    run(directory.path(), "mmdebstrap", &words);
     // From here on, nothing reaches the host's own network.
     nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
-    run(folder.path(), "ip", &["link", "set", "lo", "up"]);
-    let _registry = serve(folder.path());
+    run(directory.path(), "ip", &["link", "set", "lo", "up"]);
+    let _registry = serve(directory.path());
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(async {
         until("the registry answers", || {
@@ -152,8 +154,8 @@ fn servers_of_others_run_from_an_image_and_answer_on_their_ports() {
             "tarball:software.tar",
             &to,
         ];
-        run(folder.path(), "skopeo", &words);
-        let mut c = Cluster::with(Mode::Isolated, |_| {}).await;
+        run(directory.path(), "skopeo", &words);
+        let mut c = AgentTestCluster::with(TestIsolation::Isolated, |_| {}).await;
         c.master
             .launch(vec![
                 serving("web", NGINX, "root", (31080, 80)),

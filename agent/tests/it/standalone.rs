@@ -9,8 +9,8 @@ use allotment_proto::{allot, mesos};
 use serde_json::{Value, json};
 
 use crate::support::agent_api::{get, post, read, read_until};
-use crate::support::apart::Apart;
-use crate::support::{AGENT, Cluster, Mode, modes, needs_root, shell, until};
+use crate::support::apart::AgentSubprocess;
+use crate::support::{AGENT, AgentTestCluster, TestIsolation, modes, needs_root, shell, until};
 
 fn scalar(name: &str, value: f64) -> Value {
     json!({"name": name, "type": "SCALAR", "scalar": {"value": value}})
@@ -31,8 +31,8 @@ fn call(verb: &str, name: &str) -> Value {
 }
 
 /// A cluster whose agent has received its id.
-async fn registered(mode: Mode) -> Cluster {
-    let c = Cluster::start(mode).await;
+async fn registered(mode: TestIsolation) -> AgentTestCluster {
+    let c = AgentTestCluster::start(mode).await;
     let has_id = |found: &Value| found["agent_info"]["id"].is_object();
     read_until(c.agent.url(), json!({"type": "GET_AGENT"}), has_id).await;
     c
@@ -84,7 +84,7 @@ async fn it_is_launched_listed_killed_and_removed_without_the_master() {
             value: STANDALONE.to_owned(),
         };
         let shutdown = allot::ShutdownFramework { framework_id };
-        c.master.tell(Told::ShutdownFramework(shutdown)).await;
+        c.master.send(Told::ShutdownFramework(shutdown)).await;
         c.master.launch(vec![shell("t", "true")]).await;
         c.master.end("t").await;
         assert!(!c.master.has_more("s"));
@@ -104,7 +104,7 @@ async fn it_is_launched_listed_killed_and_removed_without_the_master() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rejected_launch_leaves_its_name_free() {
-    let c = registered(Mode::Plain).await;
+    let c = registered(TestIsolation::Plain).await;
     let url = c.agent.url();
     let ports =
         json!({"name": "ports", "type": "RANGES", "ranges": {"range": {"begin": 1, "end": 1}}});
@@ -142,7 +142,7 @@ async fn a_rejected_launch_leaves_its_name_free() {
 #[ignore = "needs root"]
 async fn its_memory_is_a_limit() {
     needs_root();
-    let c = registered(Mode::Isolated).await;
+    let c = registered(TestIsolation::Isolated).await;
     let greedy = launch("s", r"big=$(head -c 200000000 /dev/zero | tr '\0' x)");
     assert_eq!(post(c.agent.url(), &greedy).await.0, 200);
     let end = read(c.agent.url(), call("WAIT", "s")).await;
@@ -158,7 +158,7 @@ async fn its_memory_is_a_limit() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn it_and_its_exit_status_survive_a_crash_of_the_agent() {
-    let mut c = Apart::start(Mode::Plain).await;
+    let mut c = AgentSubprocess::start(TestIsolation::Plain).await;
     let url = &format!("http://{}", c.address());
     c.master.launch(vec![shell("registered", "true")]).await;
     c.master.end("registered").await;

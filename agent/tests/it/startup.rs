@@ -5,15 +5,17 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::path::Path;
 use std::time::Duration;
 
-use allotment_agent::core::Effect;
+use allotment_agent::core::AgentEffect;
 use allotment_proto::allot::Startup;
 use allotment_proto::allot::startup::{File, Link, Output};
 use allotment_proto::mesos::agent_info::Feature;
 use allotment_proto::mesos::{self, TaskInfo, TaskState};
 use nix::sys::stat;
 
-use crate::support::story::{self, Agent};
-use crate::support::{Cluster, Mode, contained, modes, needs_root, program, shell};
+use crate::support::story::{self, AgentCoreFixture};
+use crate::support::{
+    AgentTestCluster, TestIsolation, contained, modes, needs_root, program, shell,
+};
 
 fn with(task: TaskInfo, startup: Startup) -> TaskInfo {
     let container = mesos::ContainerInfo {
@@ -38,7 +40,7 @@ fn script(path: &Path, content: &str) {
 }
 
 /// Runs a task, and returns its exit code and the names of the files that it left.
-async fn run(c: &mut Cluster, task: TaskInfo) -> (Option<i32>, Vec<String>) {
+async fn run(c: &mut AgentTestCluster, task: TaskInfo) -> (Option<i32>, Vec<String>) {
     let id = task.task_id.value.clone();
     c.master.launch(vec![task]).await;
     let end = c.master.end(&id).await;
@@ -50,7 +52,7 @@ async fn run(c: &mut Cluster, task: TaskInfo) -> (Option<i32>, Vec<String>) {
 #[tokio::test(flavor = "multi_thread")]
 async fn every_step_is_performed_also_by_an_init_that_is_reused() {
     for mode in modes() {
-        let mut c = Cluster::start(mode).await;
+        let mut c = AgentTestCluster::start(mode).await;
         assert!(c.registered.agent.features().eq([
             Feature::Startup,
             Feature::ResizeVolume,
@@ -114,7 +116,7 @@ async fn every_step_is_performed_also_by_an_init_that_is_reused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_step_is_named_in_the_sandbox_or_on_stderr() {
-    let mut c = Cluster::start(Mode::Plain).await;
+    let mut c = AgentTestCluster::start(TestIsolation::Plain).await;
     let home = tempfile::tempdir().unwrap();
     let at = |name: &str| text(home.path().join(name));
     fs::write(at("plain"), "").unwrap();
@@ -160,8 +162,8 @@ async fn a_failed_step_is_named_in_the_sandbox_or_on_stderr() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_task_that_waits_for_a_named_pipe_is_running_and_can_be_killed() {
     for mode in modes() {
-        let mut c = Cluster::start(mode).await;
-        let pipe = c.folder.path().join("pipe");
+        let mut c = AgentTestCluster::start(mode).await;
+        let pipe = c.directory.path().join("pipe");
         nix::unistd::mkfifo(&pipe, stat::Mode::S_IRWXU).unwrap();
         let reads = |id| {
             let startup = Startup {
@@ -188,7 +190,7 @@ async fn a_task_that_waits_for_a_named_pipe_is_running_and_can_be_killed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn paths_reach_neither_the_memory_nor_the_descriptors_of_the_init() {
     for mode in modes() {
-        let mut c = Cluster::start(mode).await;
+        let mut c = AgentTestCluster::start(mode).await;
         let reads = |id, path: &str| {
             let startup = Startup {
                 stdin: Some(path.to_owned()),
@@ -215,7 +217,7 @@ async fn paths_reach_neither_the_memory_nor_the_descriptors_of_the_init() {
 #[ignore = "needs root"]
 async fn files_are_opened_as_the_tasks_user() {
     needs_root();
-    let mut c = Cluster::start(Mode::Isolated).await;
+    let mut c = AgentTestCluster::start(TestIsolation::Isolated).await;
     let home = tempfile::tempdir().unwrap();
     let at = |name: &str| home.path().join(name);
     fs::set_permissions(home.path(), Permissions::from_mode(0o777)).unwrap();
@@ -240,12 +242,12 @@ async fn files_are_opened_as_the_tasks_user() {
 const DELAY: Duration = Duration::from_millis(25);
 
 /// An agent with a started task `t`, whose TASK_RUNNING is held back.
-fn holding_back() -> (Agent, allotment_agent::core::ContainerId) {
+fn holding_back() -> (AgentCoreFixture, allotment_agent::core::ContainerId) {
     let startup = Startup {
         running_delay_ms: Some(25),
         ..Default::default()
     };
-    let mut a = Agent::registered();
+    let mut a = AgentCoreFixture::registered();
     a.launch(vec![with(story::task("t", "cpus:1"), startup)]);
     let container = a.starts("t");
     a.started(&container);
@@ -276,7 +278,7 @@ fn only_a_success_within_the_delay_omits_task_running() {
 fn a_task_that_is_killed_within_the_delay_has_its_grace_period() {
     let (mut a, container) = holding_back();
     a.kill("t", None);
-    assert_eq!(a.next(), Effect::Terminate(container));
+    assert_eq!(a.next(), AgentEffect::Terminate(container));
     a.acknowledged_update("t", TaskState::TaskRunning);
 }
 

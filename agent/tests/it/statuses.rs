@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use allotment_agent::core::Input;
+use allotment_agent::core::AgentInput;
 use allotment_proto::allot::LaunchStep;
 use allotment_proto::allot::agent_message::Message as Said;
 use allotment_proto::mesos::task_status::Reason;
@@ -10,8 +10,8 @@ use allotment_proto::mesos::{self, TaskState, TaskStatus};
 use allotment_proto::{MESSAGE_LEN_MAX, details, json};
 
 use crate::support::agent_api::line;
-use crate::support::story::{self, Agent};
-use crate::support::{Cluster, Mode, program, shell, task};
+use crate::support::story::{self, AgentCoreFixture};
+use crate::support::{AgentTestCluster, TestIsolation, program, shell, task};
 
 fn address(status: &TaskStatus) -> Option<&str> {
     let network = status.container_status.as_ref()?.network_infos.first()?;
@@ -29,7 +29,7 @@ fn labelled(info: mesos::TaskInfo, value: String) -> mesos::TaskInfo {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn health_and_terminal_updates_carry_the_container_and_its_address() {
-    let mut c = Cluster::start(Mode::Plain).await;
+    let mut c = AgentTestCluster::start(TestIsolation::Plain).await;
     let mut checked = shell("t", "sleep 1000");
     let check = br#"{"type": "COMMAND", "command": {"value": "true"}, "delay_seconds": 0}"#;
     checked.health_check = Some(Box::new(json::decode(check).unwrap()));
@@ -50,10 +50,10 @@ async fn health_and_terminal_updates_carry_the_container_and_its_address() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_failed_step_does_not_depend_on_the_message() {
-    let mut c = Cluster::start(Mode::Plain).await;
+    let mut c = AgentTestCluster::start(TestIsolation::Plain).await;
     let mut fetches = line("true");
     fetches.uris = vec![mesos::command_info::Uri {
-        value: c.folder.path().join("image").display().to_string(),
+        value: c.directory.path().join("image").display().to_string(),
         ..Default::default()
     }];
     let mut pulls = shell("pulls", "true");
@@ -77,13 +77,13 @@ async fn the_failed_step_does_not_depend_on_the_message() {
 
 #[test]
 fn a_task_with_its_own_network_never_reports_the_agents_address() {
-    let mut a = Agent::registered();
+    let mut a = AgentCoreFixture::registered();
     let mut info = labelled(story::task("t", "cpus:1"), "v".to_owned());
     let container = br#"{"type": "MESOS", "network_infos": {"name": "blue"}}"#;
     info.container = Some(Box::new(json::decode(container).unwrap()));
     a.launch(vec![info]);
     let container = a.starts("t");
-    a.feed(Input::Preparing {
+    a.feed(AgentInput::Preparing {
         container: container.clone(),
         message: "pulling".to_owned(),
     });
@@ -92,7 +92,7 @@ fn a_task_with_its_own_network_never_reports_the_agents_address() {
         None
     );
     let own = Some(IpAddr::from([10, 213, 0, 2]));
-    a.feed(Input::Started {
+    a.feed(AgentInput::Started {
         container,
         pid: 42,
         address: own,
@@ -111,7 +111,7 @@ fn a_task_with_its_own_network_never_reports_the_agents_address() {
 
 #[test]
 fn a_registration_has_details_up_to_its_limit() {
-    let mut a = Agent::registered();
+    let mut a = AgentCoreFixture::registered();
     let large = |i| labelled(story::task(&format!("t{i}"), "mem:1"), "x".repeat(30_000));
     a.launch((0..600).map(large).collect());
     a.dies_and_returns();
@@ -126,7 +126,7 @@ fn a_registration_has_details_up_to_its_limit() {
 
 #[test]
 fn the_end_of_a_discoverable_task_does_not_wait_for_an_acknowledgement() {
-    let mut a = Agent::registered();
+    let mut a = AgentCoreFixture::registered();
     let mut web = story::task("web", "cpus:1");
     web.discovery = Some(Box::default());
     a.launch(vec![web]);
@@ -134,7 +134,7 @@ fn the_end_of_a_discoverable_task_does_not_wait_for_an_acknowledgement() {
     a.started(&container);
     let running = a.update("web", TaskState::TaskRunning);
     a.exits(&container, 1);
-    let Said::LatestStatus(latest) = a.says() else {
+    let Said::LatestStatus(latest) = a.sends() else {
         panic!("the master was not told");
     };
     assert_eq!(latest.status.state(), TaskState::TaskFailed);

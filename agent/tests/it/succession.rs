@@ -8,33 +8,38 @@ use std::path::PathBuf;
 use allotment_proto::mesos::TaskInfo;
 use allotment_proto::mesos::TaskState;
 
-use crate::support::{Cluster, Mode, cgroups_of, needs_root, shell, until};
+use crate::support::{AgentTestCluster, TestIsolation, cgroups_of, needs_root, shell, until};
 
 /// Prints the init's start time in ticks and the task's cgroup, then waits for `go`.
-const SPEAKS: &str = "cut -d' ' -f22 /proc/1/stat; grep -m1 allotment/ /proc/self/cgroup; \
+const REPORT_AND_WAIT: &str = "cut -d' ' -f22 /proc/1/stat; grep -m1 allotment/ /proc/self/cgroup; \
                       while [ ! -e go ]; do sleep 0.01; done";
 
 /// The resources that a task got: its init, identified by start time, and its memory cgroup,
 /// identified by inode number.
 #[derive(Debug, PartialEq)]
-struct Given {
+struct InitAndCgroup {
     init: String,
     group: Option<u64>,
 }
 
-struct Tasks {
-    c: Cluster,
+struct SuccessiveTasks {
+    c: AgentTestCluster,
 }
 
-impl Tasks {
+impl SuccessiveTasks {
     /// Runs a task that performs `does`, prints its init and cgroup, and exits once it has been
     /// inspected.
-    async fn run(&mut self, id: &str, does: &str) -> Given {
+    async fn run(&mut self, id: &str, does: &str) -> InitAndCgroup {
         self.run_as(id, does, |_| {}).await
     }
 
-    async fn run_as(&mut self, id: &str, does: &str, change: impl Fn(&mut TaskInfo)) -> Given {
-        let mut info = shell(id, &format!("{does}\n{SPEAKS}"));
+    async fn run_as(
+        &mut self,
+        id: &str,
+        does: &str,
+        change: impl Fn(&mut TaskInfo),
+    ) -> InitAndCgroup {
+        let mut info = shell(id, &format!("{does}\n{REPORT_AND_WAIT}"));
         change(&mut info);
         self.c.master.launch(vec![info]).await;
         self.c.master.running(id).await;
@@ -48,7 +53,7 @@ impl Tasks {
         let memory = groups.iter().map(|group| group.join(name)).find(|group| {
             group.join("memory.limit_in_bytes").exists() || group.join("memory.max").exists()
         });
-        let given = Given {
+        let given = InitAndCgroup {
             init: lines[at - 1].to_owned(),
             group: memory.map(|group| fs::metadata(group).expect("a group").ino()),
         };
@@ -66,10 +71,13 @@ fn renames_groups() -> bool {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root"]
-async fn the_next_task_has_the_init_and_the_groups_of_the_last_and_nothing_of_what_it_left() {
+async fn the_next_task_reuses_init_and_cgroups_without_leftovers() {
     needs_root();
-    let c = Cluster::with(Mode::Isolated, |config| config.isolators.own_tmp = true).await;
-    let mut tasks = Tasks { c };
+    let c = AgentTestCluster::with(TestIsolation::Isolated, |config| {
+        config.isolators.own_tmp = true
+    })
+    .await;
+    let mut tasks = SuccessiveTasks { c };
     // The task leaves a daemon, a file, a shared memory segment, a full /tmp, and a memory peak of
     // 40 MiB.
     let leaves = "setsid sleep 1000 & echo x > /tmp/left; ipcmk -M 100 >/dev/null; \
@@ -93,10 +101,10 @@ async fn the_next_task_has_the_init_and_the_groups_of_the_last_and_nothing_of_wh
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root"]
-async fn a_group_that_pages_are_still_charged_to_is_not_passed_on() {
+async fn a_cgroup_with_charged_pages_is_not_reused() {
     needs_root();
-    let c = Cluster::start(Mode::Isolated).await;
-    let mut tasks = Tasks { c };
+    let c = AgentTestCluster::start(TestIsolation::Isolated).await;
+    let mut tasks = SuccessiveTasks { c };
     let first = tasks
         .run("first", "head -c 20000000 /dev/zero > file")
         .await;
@@ -119,10 +127,10 @@ async fn a_group_that_pages_are_still_charged_to_is_not_passed_on() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root"]
-async fn another_user_and_who_follows_a_kill_get_an_init_of_their_own() {
+async fn an_init_is_not_reused_for_another_user_or_after_a_kill() {
     needs_root();
-    let c = Cluster::start(Mode::Isolated).await;
-    let mut tasks = Tasks { c };
+    let c = AgentTestCluster::start(TestIsolation::Isolated).await;
+    let mut tasks = SuccessiveTasks { c };
     let first = tasks.run("first", "sleep 0.1").await;
     let other = tasks
         .run_as("other", "sleep 0.1", |task| {
@@ -147,8 +155,8 @@ async fn another_user_and_who_follows_a_kill_get_an_init_of_their_own() {
 #[ignore = "needs root"]
 async fn tasks_that_share_their_mounts_are_as_isolated_as_the_first() {
     needs_root();
-    let mut tasks = Tasks {
-        c: Cluster::start(Mode::Isolated).await,
+    let mut tasks = SuccessiveTasks {
+        c: AgentTestCluster::start(TestIsolation::Isolated).await,
     };
     let sees = "readlink /proc/self/ns/mnt; wc -l < /proc/sysvipc/shm; ipcmk -M 100 >/dev/null; \
                 grep -E '^(Cap|NoNewPrivs|Seccomp:)' /proc/self/status; ls /proc/self/fd; \

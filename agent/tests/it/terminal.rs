@@ -12,11 +12,11 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
-use crate::support::apart::Apart;
-use crate::support::{Cluster, FRAMEWORK, Mode, contained, modes, shell, until};
+use crate::support::apart::AgentSubprocess;
+use crate::support::{AgentTestCluster, FRAMEWORK, TestIsolation, contained, modes, shell, until};
 
 /// A client attached to a task's terminal.
-struct Person {
+struct TerminalTestClient {
     inputs: mpsc::Sender<ExecInput>,
     outputs: Streaming<ExecOutput>,
     seen: String,
@@ -30,8 +30,8 @@ fn to(task: &str) -> AttachStart {
     }
 }
 
-impl Person {
-    async fn says_first(agent: &str, first: Input) -> Result<Self, Status> {
+impl TerminalTestClient {
+    async fn with_first_input(agent: &str, first: Input) -> Result<Self, Status> {
         let endpoint = tonic::transport::Endpoint::from_shared(agent.to_owned());
         let channel = endpoint.unwrap().connect().await.unwrap();
         let (inputs, stream) = mpsc::channel(64);
@@ -54,7 +54,7 @@ impl Person {
     }
 
     async fn attaches(agent: &str, start: AttachStart) -> Result<Self, Status> {
-        Self::says_first(agent, Input::Attach(start)).await
+        Self::with_first_input(agent, Input::Attach(start)).await
     }
 
     async fn types(&self, text: &str) {
@@ -63,7 +63,7 @@ impl Person {
     }
 
     /// Reads the next output. Returns `None` once the task has ended.
-    async fn looks(&mut self) -> Option<()> {
+    async fn read_next(&mut self) -> Option<()> {
         let message = self.outputs.message().await.unwrap()?;
         match message.output.unwrap() {
             Output::Stdout(bytes) => self.seen.push_str(&String::from_utf8_lossy(&bytes)),
@@ -74,13 +74,13 @@ impl Person {
 
     async fn sees(&mut self, text: &str) {
         while !self.seen.contains(text) {
-            let more = self.looks().await;
+            let more = self.read_next().await;
             assert!(more.is_some(), "{text:?} never comes: {:?}", self.seen);
         }
     }
 
     async fn sees_the_end(mut self) -> String {
-        while self.looks().await.is_some() {}
+        while self.read_next().await.is_some() {}
         self.seen
     }
 }
@@ -100,15 +100,17 @@ fn at_terminal(id: &str, line: &str) -> TaskInfo {
 }
 
 /// Prints its window size at the start and after reading a line, and exits on Ctrl-C.
-const TALKS: &str = "tty; stty size; read line; echo \"told $line\"; stty size; \
+const INTERACTIVE_SCRIPT: &str = "tty; stty size; read line; echo \"told $line\"; stty size; \
                      trap 'echo interrupted; exit 4' INT; echo ready; \
                      while :; do sleep 0.01; done";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_task_at_a_terminal_is_typed_to_resized_and_interrupted_and_many_may_watch() {
     for mode in modes() {
-        let mut c = Cluster::start(mode).await;
-        c.master.launch(vec![at_terminal("t", TALKS)]).await;
+        let mut c = AgentTestCluster::start(mode).await;
+        c.master
+            .launch(vec![at_terminal("t", INTERACTIVE_SCRIPT)])
+            .await;
         c.master.running("t").await;
         let stdout = c.sandbox("t").join("stdout");
         let said = || fs::read_to_string(&stdout).unwrap_or_default();
@@ -121,8 +123,12 @@ async fn a_task_at_a_terminal_is_typed_to_resized_and_interrupted_and_many_may_w
             }),
             ..to("t")
         };
-        let mut person = Person::attaches(c.agent.url(), larger).await.unwrap();
-        let mut other = Person::attaches(c.agent.url(), to("t")).await.unwrap();
+        let mut person = TerminalTestClient::attaches(c.agent.url(), larger)
+            .await
+            .unwrap();
+        let mut other = TerminalTestClient::attaches(c.agent.url(), to("t"))
+            .await
+            .unwrap();
         person.types("a line\n").await;
         person.sees("told a line\r\n50 100\r\nready").await;
         other.sees("told a line\r\n50 100\r\nready").await;
@@ -130,7 +136,9 @@ async fn a_task_at_a_terminal_is_typed_to_resized_and_interrupted_and_many_may_w
             from_start: Some(true),
             ..to("t")
         };
-        let mut late = Person::attaches(c.agent.url(), from_start).await.unwrap();
+        let mut late = TerminalTestClient::attaches(c.agent.url(), from_start)
+            .await
+            .unwrap();
         late.sees("\r\n21 42\r\na line\r\ntold a line").await;
         person.types("\x03").await;
         for seen in [person.sees_the_end().await, other.sees_the_end().await] {
@@ -147,23 +155,33 @@ async fn a_task_at_a_terminal_is_typed_to_resized_and_interrupted_and_many_may_w
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_leaves_leaves_the_task_alone_and_who_cannot_attach_hears_why() {
-    let mut c = Cluster::start(Mode::Plain).await;
-    let tasks = vec![at_terminal("t", TALKS), shell("plain", "sleep 1000")];
+async fn detaching_keeps_the_task_and_a_failed_attach_reports_why() {
+    let mut c = AgentTestCluster::start(TestIsolation::Plain).await;
+    let tasks = vec![
+        at_terminal("t", INTERACTIVE_SCRIPT),
+        shell("plain", "sleep 1000"),
+    ];
     c.master.launch(tasks).await;
     for task in ["t", "plain"] {
         c.master.running(task).await;
     }
-    drop(Person::attaches(c.agent.url(), to("t")).await.unwrap());
-    let mut again = Person::attaches(c.agent.url(), to("t")).await.unwrap();
+    drop(
+        TerminalTestClient::attaches(c.agent.url(), to("t"))
+            .await
+            .unwrap(),
+    );
+    let mut again = TerminalTestClient::attaches(c.agent.url(), to("t"))
+        .await
+        .unwrap();
     again.types("still there\n").await;
     // From this point on the task handles Ctrl-C.
     again.sees("ready").await;
     assert!(again.seen.contains("told still there"));
-    let refused = async |first| match Person::says_first(c.agent.url(), first).await {
-        Err(status) => (status.code(), status.message().to_owned()),
-        Ok(_) => panic!("it attached"),
-    };
+    let refused =
+        async |first| match TerminalTestClient::with_first_input(c.agent.url(), first).await {
+            Err(status) => (status.code(), status.message().to_owned()),
+            Ok(_) => panic!("it attached"),
+        };
     let (code, why) = refused(Input::Attach(to("plain"))).await;
     assert!(
         code == Code::FailedPrecondition && why.contains("tty_info") && why.contains("exec -it"),
@@ -197,7 +215,7 @@ async fn who_leaves_leaves_the_task_alone_and_who_cannot_attach_hears_why() {
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_written_to_a_terminal_is_bounded_as_all_output() {
     for mode in modes() {
-        let mut c = Cluster::with(mode, |config| {
+        let mut c = AgentTestCluster::with(mode, |config| {
             config.log_size_max = Some(4096);
             config.log_files_max = 1;
         })
@@ -219,12 +237,16 @@ async fn what_is_written_to_a_terminal_is_bounded_as_all_output() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_task_keeps_its_terminal_without_an_agent_and_the_next_one_finds_it() {
     for mode in modes() {
-        let mut a = Apart::start(mode).await;
-        a.master.launch(vec![at_terminal("t", TALKS)]).await;
+        let mut a = AgentSubprocess::start(mode).await;
+        a.master
+            .launch(vec![at_terminal("t", INTERACTIVE_SCRIPT)])
+            .await;
         a.master.running("t").await;
         a.dies();
         let back = a.returns().await;
-        let mut person = Person::attaches(&back.url, to("t")).await.unwrap();
+        let mut person = TerminalTestClient::attaches(&back.url, to("t"))
+            .await
+            .unwrap();
         person.types("after all\n").await;
         person.sees("told after all").await;
         person.sees("ready").await;

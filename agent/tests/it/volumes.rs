@@ -2,7 +2,7 @@
 
 mod disks;
 
-use allotment_agent::core::{Core, Effect};
+use allotment_agent::core::{AgentCore, AgentEffect};
 use allotment_proto::allot;
 use allotment_proto::allot::master_message::Message as Told;
 use allotment_proto::convert::{resources_from_wire, resources_to_wire};
@@ -10,7 +10,7 @@ use allotment_proto::mesos::TaskState;
 use allotment_proto::mesos::task_status::Reason;
 use allotment_types::{Resources, Role};
 
-use crate::support::story::{Agent, task};
+use crate::support::story::{AgentCoreFixture, task};
 
 fn resources(text: &str) -> Resources {
     text.parse().unwrap()
@@ -24,15 +24,15 @@ fn volume() -> Resources {
     reserved("disk:64").as_volume("data", "data", None)
 }
 
-fn applies(a: &mut Agent, total: &Resources) {
-    a.hears(Told::ApplyResources(allot::ApplyResources {
+fn applies(a: &mut AgentCoreFixture, total: &Resources) {
+    a.receives(Told::ApplyResources(allot::ApplyResources {
         total: resources_to_wire(total, None),
     }));
 }
 
 /// An agent with a volume that takes all of its disk.
-fn with_volume() -> (Agent, Resources) {
-    let mut a = Agent::alone();
+fn with_volume() -> (AgentCoreFixture, Resources) {
+    let mut a = AgentCoreFixture::alone();
     a.settings.resources = resources("cpus:4; mem:1024; disk:64");
     a.effects.clear();
     a.dies_and_returns();
@@ -41,8 +41,8 @@ fn with_volume() -> (Agent, Resources) {
         .plus(&reserved("cpus:1"))
         .plus(&volume());
     applies(&mut a, &total);
-    let folder = "volumes/roles/eng web/data".to_owned();
-    assert_eq!(a.next(), Effect::MakeVolume { folder });
+    let directory = "volumes/roles/eng web/data".to_owned();
+    assert_eq!(a.next(), AgentEffect::MakeVolume { directory });
     a.nothing_else();
     (a, total)
 }
@@ -68,10 +68,10 @@ fn a_task_finds_its_volume_under_the_path_it_chose() {
     let elsewhere = reserved("disk:64").as_volume("data", "my/data", None);
     let needs = reserved("cpus:1").plus(&elsewhere);
     a.launch(vec![user("t", &needs)]);
-    let Effect::Start(launch) = a.next() else {
+    let AgentEffect::Start(launch) = a.next() else {
         panic!("it was not started");
     };
-    assert_eq!(launch.volumes[0].folder, "volumes/roles/eng web/data");
+    assert_eq!(launch.volumes[0].directory, "volumes/roles/eng web/data");
     assert_eq!(launch.volumes[0].path, "my/data");
     assert_eq!(a.core.overview().free, resources("cpus:3; mem:1024"));
     // The task still holds its resources after a crash.
@@ -81,21 +81,21 @@ fn a_task_finds_its_volume_under_the_path_it_chose() {
 }
 
 #[test]
-fn a_destroyed_volume_is_done_away_with() {
+fn a_destroyed_volume_is_deleted() {
     let (mut a, _) = with_volume();
     let total = resources("cpus:3; mem:1024").plus(&reserved("cpus:1; disk:64"));
     applies(&mut a, &total);
-    let folder = "volumes/roles/eng web/data".to_owned();
-    assert_eq!(a.next(), Effect::DestroyVolume { folder });
+    let directory = "volumes/roles/eng web/data".to_owned();
+    assert_eq!(a.next(), AgentEffect::DestroyVolume { directory });
     a.dies_and_returns();
     assert_eq!(a.core.overview().total, total);
 }
 
 #[test]
-fn what_the_master_believes_of_other_amounts_is_not_taken_over() {
+fn a_total_with_different_amounts_is_not_applied() {
     let (mut a, total) = with_volume();
     applies(&mut a, &resources("cpus:5; mem:1024; disk:64"));
-    assert!(matches!(a.next(), Effect::Warn(_)));
+    assert!(matches!(a.next(), AgentEffect::Warn(_)));
     assert_eq!(a.core.overview().total, total);
 }
 
@@ -103,7 +103,7 @@ fn what_the_master_believes_of_other_amounts_is_not_taken_over() {
 fn settings_without_room_for_a_volume_are_refused_with_the_numbers() {
     let (mut a, _) = with_volume();
     a.settings.resources = resources("cpus:8; mem:1024; disk:10");
-    let refused = Core::recover(a.settings.clone(), a.checkpoint(), 9, a.now).unwrap_err();
+    let refused = AgentCore::recover(a.settings.clone(), a.checkpoint(), 9, a.now).unwrap_err();
     let told = refused.to_string();
     assert!(told.starts_with("the reservations and volumes"), "{told}");
     assert!(
@@ -114,7 +114,7 @@ fn settings_without_room_for_a_volume_are_refused_with_the_numbers() {
 }
 
 #[test]
-fn volumes_that_this_agent_cannot_mount_are_refused_in_words() {
+fn unmountable_volumes_are_rejected_with_the_reason() {
     let (mut a, _) = with_volume();
     let absolute = reserved("disk:64").as_volume("data", "/data", None);
     a.launch(vec![user("t", &reserved("cpus:1").plus(&absolute))]);
@@ -128,14 +128,14 @@ fn a_shared_volume_is_used_by_several_tasks_at_once() {
     let (mut a, _) = with_volume();
     let shared = volume().relotted(|lot| lot.with(|info| info.shared = true));
     applies(&mut a, &resources("cpus:4; mem:1024").plus(&shared));
-    let folder = "volumes/roles/eng web/data".to_owned();
+    let dir = "volumes/roles/eng web/data".to_owned();
     assert_eq!(
         a.next(),
-        Effect::DestroyVolume {
-            folder: folder.clone()
+        AgentEffect::DestroyVolume {
+            directory: dir.clone()
         }
     );
-    assert_eq!(a.next(), Effect::MakeVolume { folder });
+    assert_eq!(a.next(), AgentEffect::MakeVolume { directory: dir });
     let needs = resources("cpus:1").plus(&shared);
     a.launch(vec![user("one", &needs), user("two", &needs)]);
     a.starts("one");

@@ -6,8 +6,8 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 
-use allotment_images::Process;
-use allotment_images::made::Builder;
+use allotment_images::ImageProcess;
+use allotment_images::made::LocalImageBuilder;
 use allotment_proto::mesos::container_info::{DockerInfo, Type};
 use allotment_proto::mesos::{self, TaskInfo, TaskState};
 use nix::sys::signal::{Signal, kill};
@@ -16,7 +16,8 @@ use nix::unistd::Pid;
 use tokio::net::TcpListener;
 
 use crate::support::{
-    self, AGENT, Cluster, FRAMEWORK, Master, Mode, contained, modes, program, shell,
+    self, AGENT, AgentTestCluster, AgentTestMaster, FRAMEWORK, TestIsolation, contained, modes,
+    program, shell,
 };
 
 const NOBODY: u32 = 65534;
@@ -31,7 +32,7 @@ fn wrapped(mut task: TaskInfo) -> TaskInfo {
 
 /// An image without glibc, whose variables point the loader at broken libraries.
 async fn image() -> String {
-    let mut image = Builder::default();
+    let mut image = LocalImageBuilder::default();
     let busybox = fs::read("/bin/busybox").unwrap();
     image.file("/bin/busybox", 0o755, &busybox).unwrap();
     image.file("/lib/libc.so.6", 0o755, b"broken").unwrap();
@@ -39,14 +40,14 @@ async fn image() -> String {
         ("LD_LIBRARY_PATH", "/lib"),
         ("LD_PRELOAD", "/lib/libc.so.6"),
     ];
-    let process = Process {
+    let process = ImageProcess {
         entrypoint: ["busybox", "sh", "-c"].map(str::to_owned).into(),
         cmd: vec![REPORT.to_owned()],
         env: env
             .map(|(name, value)| (name.to_owned(), value.to_owned()))
             .into(),
         working_dir: "/lib".to_owned(),
-        ..Process::default()
+        ..ImageProcess::default()
     };
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let name = format!("{}/busybox:1", listener.local_addr().unwrap());
@@ -72,7 +73,7 @@ fn of_image(id: &str, image: &str, arguments: &[&str]) -> TaskInfo {
     task
 }
 
-async fn stdout(master: &mut Master, work_dir: &Path, task: TaskInfo) -> String {
+async fn stdout(master: &mut AgentTestMaster, work_dir: &Path, task: TaskInfo) -> String {
     let id = task.task_id.value.clone();
     master.launch(vec![task]).await;
     let end = master.end(&id).await;
@@ -89,7 +90,7 @@ async fn stdout(master: &mut Master, work_dir: &Path, task: TaskInfo) -> String 
 
 /// Runs a task in the image, and returns the files that its wrapper has mapped, and whether each is
 /// on a read-only mount.
-async fn mapped_files(master: &mut Master, image: &str) -> Vec<(PathBuf, bool)> {
+async fn mapped_files(master: &mut AgentTestMaster, image: &str) -> Vec<(PathBuf, bool)> {
     let line = format!("sleep 60 # {}", uuid::Uuid::new_v4());
     master
         .launch(vec![of_image("mapped", image, &[&line])])
@@ -116,7 +117,7 @@ async fn mapped_files(master: &mut Master, image: &str) -> Vec<(PathBuf, bool)> 
     files
 }
 
-async fn stop(master: &mut Master, id: &str) {
+async fn stop(master: &mut AgentTestMaster, id: &str) {
     master.kill(id, Some(std::time::Duration::ZERO)).await;
     master.end(id).await;
 }
@@ -130,7 +131,7 @@ fn copy_of_launcher(directory: &Path) -> PathBuf {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_wrapper_gets_the_command_without_a_lookup() {
     for mode in modes() {
-        let mut c = Cluster::start(mode).await;
+        let mut c = AgentTestCluster::start(mode).await;
         let (work_dir, master) = (c.work_dir(), &mut c.master);
         let task = wrapped(shell("t", "cat /proc/$PPID/comm /proc/$PPID/cmdline; true"));
         let out = stdout(master, &work_dir, task).await;
@@ -163,7 +164,10 @@ async fn a_deleted_program_wraps_any_users_task_on_the_host_and_in_an_image() {
     support::needs_programs(&["busybox"]);
     let (image, private) = (image().await, tempfile::tempdir().unwrap());
     let launcher = copy_of_launcher(private.path());
-    let mut c = Cluster::with(Mode::Isolated, |config| config.launcher.program = launcher).await;
+    let mut c = AgentTestCluster::with(TestIsolation::Isolated, |config| {
+        config.launcher.program = launcher
+    })
+    .await;
     drop(private);
     let (work_dir, master) = (c.work_dir(), &mut c.master);
     let of_team = |mut task: TaskInfo| {
@@ -190,9 +194,9 @@ async fn a_deleted_program_wraps_any_users_task_on_the_host_and_in_an_image() {
 }
 
 /// An agent process, which is killed with its tasks on drop.
-struct Rootless(Child);
+struct RootlessAgentProcess(Child);
 
-impl Drop for Rootless {
+impl Drop for RootlessAgentProcess {
     fn drop(&mut self) {
         let _ = kill(
             Pid::from_raw(self.0.id().try_into().unwrap()),
@@ -212,14 +216,14 @@ async fn a_rootless_agent_keeps_its_own_program_read_only_in_an_image() {
     for path in [home.path(), &launcher] {
         chown(path, Some(NOBODY), Some(NOBODY)).unwrap();
     }
-    let mut master = Master::start().await;
+    let mut master = AgentTestMaster::start().await;
     let mut agent = Command::new(&launcher);
     agent
         .args(["agent", &master.url])
         .arg(&work_dir)
         .arg("auto");
     agent.uid(NOBODY).gid(NOBODY).env("HOME", home.path());
-    let _agent = Rootless(agent.spawn().unwrap());
+    let _agent = RootlessAgentProcess(agent.spawn().unwrap());
     master.registration().await;
 
     let out = stdout(&mut master, &work_dir, wrapped(shell("host", REPORT))).await;

@@ -2,18 +2,21 @@
 
 use allotment_allocator::constraint::{Constraint, Constraints, Predicate, Selector};
 
-use super::cluster::{Bench, EMPTY, Roles};
-use super::timing::Samples;
-use crate::report::Number;
+use super::cluster::{AllocatorBench, EMPTY, RoleLayout};
+use super::timing::TimingSamples;
+use crate::report::BenchFigure;
 
 /// Calls that are measured, of the many that the round takes.
 const CALLS: u32 = 100;
 
 /// Every framework requires a nonexistent host, so each pair is examined without an allocation.
-pub(super) fn in_vain(n_agents: usize, n_frameworks: usize) -> anyhow::Result<Vec<Number>> {
-    let mut bench = Bench::new(n_agents, n_frameworks)?;
+pub(super) fn fruitless_round(
+    n_agents: usize,
+    n_frameworks: usize,
+) -> anyhow::Result<Vec<BenchFigure>> {
+    let mut bench = AllocatorBench::new(n_agents, n_frameworks)?;
     let agents = bench.agent_specs(EMPTY, |_| Ok(Vec::new()))?;
-    let mut frameworks = bench.framework_specs(Roles::Single)?;
+    let mut frameworks = bench.framework_specs(RoleLayout::Single)?;
     let nowhere = Constraint {
         selector: Selector::Hostname,
         predicate: Predicate::Equals("nowhere".to_owned()),
@@ -27,7 +30,7 @@ pub(super) fn in_vain(n_agents: usize, n_frameworks: usize) -> anyhow::Result<Ve
     bench.add_agents(agents);
     bench.add_frameworks(frameworks);
     bench.module.resume();
-    let (mut calls, mut looks) = (Samples::default(), 0);
+    let (mut calls, mut looks) = (TimingSamples::default(), 0);
     for n in 0..CALLS {
         let now = bench.now;
         let round = calls.time(|| bench.module.allocate(now));
@@ -40,8 +43,8 @@ pub(super) fn in_vain(n_agents: usize, n_frameworks: usize) -> anyhow::Result<Ve
     }
     let title = format!("{n_agents} x {n_frameworks}, nothing to offer: one call of the round");
     Ok(vec![
-        Number::new(&title, calls.tail(), "", ""),
-        Number::new(
+        BenchFigure::new(&title, calls.tail(), "", ""),
+        BenchFigure::new(
             &format!("{title}, most candidates examined"),
             looks.to_string(),
             "",

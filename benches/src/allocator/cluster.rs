@@ -4,23 +4,23 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use allotment_allocator::{
-    AgentSpec, Allocation, Allocator, Capabilities, Drf, FrameworkSpec, Grant, Recovery, RoleSpec,
-    Settings,
+    AgentSpec, Allocation, Allocator, AllocatorSettings, Capabilities, Drf, FrameworkSpec, Grant,
+    Recovery, RoleSpec,
 };
 use allotment_types::{AgentId, FrameworkId, Resources, Role, Timestamp};
 use anyhow::Context;
 
 /// Which roles the frameworks have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Roles {
+pub(super) enum RoleLayout {
     /// All frameworks are in `*`.
     Single,
     /// Each framework has its own role.
     Own,
 }
 
-impl Roles {
-    pub(super) fn words(self) -> &'static str {
+impl RoleLayout {
+    pub(super) fn label(self) -> &'static str {
         match self {
             Self::Single => "one role",
             Self::Own => "a role each",
@@ -49,19 +49,19 @@ pub(super) fn used() -> anyhow::Result<Resources> {
 }
 
 /// A module under measurement.
-pub(super) struct Bench {
+pub(super) struct AllocatorBench {
     pub(super) module: Box<dyn Allocator>,
     pub(super) now: Timestamp,
     agents: Vec<AgentId>,
     frameworks: Vec<FrameworkId>,
 }
 
-impl Bench {
+impl AllocatorBench {
     pub(super) fn new(n_agents: usize, n_frameworks: usize) -> anyhow::Result<Self> {
         let agents = (1..=n_agents).map(|n| AgentId::parse(&format!("agent{n}")));
         let frameworks = (1..=n_frameworks).map(|n| FrameworkId::parse(&format!("framework{n}")));
         Ok(Self {
-            module: Box::new(Drf::new(Settings::default())),
+            module: Box::new(Drf::new(AllocatorSettings::default())),
             now: Timestamp::from_secs(1),
             agents: agents.collect::<Result<_, _>>()?,
             frameworks: frameworks.collect::<Result<_, _>>()?,
@@ -91,7 +91,7 @@ impl Bench {
             .collect()
     }
 
-    pub(super) fn framework_specs(&self, roles: Roles) -> anyhow::Result<Vec<FrameworkSpec>> {
+    pub(super) fn framework_specs(&self, roles: RoleLayout) -> anyhow::Result<Vec<FrameworkSpec>> {
         (0..self.frameworks.len())
             .map(|n| {
                 Ok(FrameworkSpec {

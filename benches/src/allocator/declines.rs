@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use allotment_allocator::Recovery;
 
-use super::cluster::{Bench, Roles, declined};
+use super::cluster::{AllocatorBench, RoleLayout, declined};
 use super::cycles::used_specs;
-use super::timing::{Samples, peak, resident};
-use crate::report::Number;
+use super::timing::{TimingSamples, peak, resident};
+use crate::report::BenchFigure;
 
 /// Effectively forever, for a benchmark.
 const YEAR: Duration = Duration::from_secs(31_536_000);
@@ -18,16 +18,16 @@ pub(super) fn saturated(
     agents: usize,
     frameworks: usize,
     targets: [&str; 2],
-) -> anyhow::Result<Vec<Number>> {
-    let mut bench = Bench::new(agents, frameworks)?;
-    let specs = used_specs(&bench, frameworks, Roles::Single)?;
-    let framework_specs = bench.framework_specs(Roles::Single)?;
+) -> anyhow::Result<Vec<BenchFigure>> {
+    let mut bench = AllocatorBench::new(agents, frameworks)?;
+    let specs = used_specs(&bench, frameworks, RoleLayout::Single)?;
+    let framework_specs = bench.framework_specs(RoleLayout::Single)?;
     bench.add_frameworks(framework_specs);
     bench.add_agents(specs);
     let mut offers = bench.cycle();
     let (before, _) = resident()?;
-    let (mut decline, mut cycle) = (Samples::default(), Samples::default());
-    let (mut saturated, mut again) = (Samples::default(), Samples::default());
+    let (mut decline, mut cycle) = (TimingSamples::default(), TimingSamples::default());
+    let (mut saturated, mut again) = (TimingSamples::default(), TimingSamples::default());
     for round in 1..=frameworks {
         anyhow::ensure!(
             offers.len() == agents,
@@ -46,14 +46,14 @@ pub(super) fn saturated(
     }
     let (after, _) = resident()?;
     for _ in 0..5 {
-        let all = bench.framework_specs(Roles::Single)?;
+        let all = bench.framework_specs(RoleLayout::Single)?;
         let offers = again.time(|| {
             bench.add_frameworks(all);
             bench.cycle()
         });
         anyhow::ensure!(offers.is_empty(), "{} offers when saturated", offers.len());
     }
-    let mut idle = Samples::default();
+    let mut idle = TimingSamples::default();
     for _ in 0..100 {
         let offers = idle.time(|| bench.cycle());
         anyhow::ensure!(offers.is_empty(), "{} offers when saturated", offers.len());
@@ -66,50 +66,50 @@ pub(super) fn saturated(
         if small { of_small } else { of_large }
     };
     let mut numbers = vec![
-        Number::new(
+        BenchFigure::new(
             &format!("{title}: decline all {agents}"),
             decline.median(),
             "",
             peer("Mesos 183 to 346 ms", "Mesos 370 to 508 ms"),
         ),
-        Number::new(
+        BenchFigure::new(
             &format!("{title}: cycle while filters accumulate"),
             cycle.median(),
             "",
             peer("Mesos 160 to 2,819 ms", "Mesos 430 ms in the first rounds"),
         ),
-        Number::new(
+        BenchFigure::new(
             &format!("{title}: cycle with all pairs filtered"),
             saturated.median(),
             targets[0],
             peer("Mesos 5,913 ms", "Mesos about 50 s (extrapolated)"),
         ),
-        Number::new(
+        BenchFigure::new(
             &format!("{title}: all resubscribe, and a cycle"),
             again.median(),
             "",
             "",
         ),
-        Number::new(
+        BenchFigure::new(
             &format!("{title}: a cycle without changes"),
             idle.median(),
             "",
             "",
         ),
-        Number::new(
+        BenchFigure::new(
             &format!("{title}: memory per filter"),
             format!("{per_filter:.0} bytes"),
             "≤ 64 bytes",
             "Mesos 4,200 to 4,600 bytes",
         ),
-        Number::new(
+        BenchFigure::new(
             &format!("{title}: peak memory"),
             peak()?,
             targets[1],
             peer("Mesos 4,402 MB", "Mesos about 43 GB (extrapolated)"),
         ),
     ];
-    numbers.push(Number::new(
+    numbers.push(BenchFigure::new(
         &format!("{title}: a framework revives and is offered all"),
         revived(&mut bench, agents)?,
         "",
@@ -119,9 +119,9 @@ pub(super) fn saturated(
 }
 
 /// One framework clears its filters, and is offered every agent.
-fn revived(bench: &mut Bench, agents: usize) -> anyhow::Result<String> {
+fn revived(bench: &mut AllocatorBench, agents: usize) -> anyhow::Result<String> {
     let framework = bench.framework(0)?.clone();
-    let mut samples = Samples::default();
+    let mut samples = TimingSamples::default();
     for _ in 0..3 {
         let offers = samples.time(|| {
             bench

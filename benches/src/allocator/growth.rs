@@ -6,30 +6,30 @@ use std::path::Path;
 
 use allotment_allocator::Recovery;
 
-use super::cluster::{Bench, EMPTY, Roles};
+use super::cluster::{AllocatorBench, EMPTY, RoleLayout};
 use super::cycles::one_freed;
-use super::timing::Samples;
-use crate::report::Number;
+use super::timing::TimingSamples;
+use crate::report::BenchFigure;
 
 const AGENTS: [usize; 5] = [1000, 5000, 10_000, 20_000, 50_000];
 const FRAMEWORKS: [usize; 6] = [1, 50, 200, 1000, 3000, 6000];
 
 /// One cell of the grid, in milliseconds of CPU time.
 #[derive(Debug, Clone, Copy)]
-struct Cell {
+struct GrowthGridCell {
     full: f64,
     freed: f64,
 }
 
 /// Measures the grid and writes the plot.
-pub(super) fn grid(svg: &Path) -> anyhow::Result<Vec<Number>> {
+pub(super) fn grid(svg: &Path) -> anyhow::Result<Vec<BenchFigure>> {
     let mut rows = Vec::new();
     let mut numbers = Vec::new();
     for agents in AGENTS {
         let mut row = Vec::new();
         for frameworks in FRAMEWORKS {
             let cell = cell(agents, frameworks)?;
-            numbers.push(Number::new(
+            numbers.push(BenchFigure::new(
                 &format!("growth {agents} x {frameworks}, one role: full cycle; one agent freed"),
                 format!("{:.2} ms; {:.2} µs", cell.full, cell.freed * 1000.0),
                 "",
@@ -39,31 +39,31 @@ pub(super) fn grid(svg: &Path) -> anyhow::Result<Vec<Number>> {
         }
         rows.push((agents, row));
     }
-    if let Some(folder) = svg.parent() {
-        std::fs::create_dir_all(folder)?;
+    if let Some(directory) = svg.parent() {
+        std::fs::create_dir_all(directory)?;
     }
     std::fs::write(svg, plot(&rows))?;
     super::progress(&format!("plot: {}", svg.display()));
     Ok(numbers)
 }
 
-fn cell(agents: usize, frameworks: usize) -> anyhow::Result<Cell> {
-    let mut bench = Bench::new(agents, frameworks)?;
+fn cell(agents: usize, frameworks: usize) -> anyhow::Result<GrowthGridCell> {
+    let mut bench = AllocatorBench::new(agents, frameworks)?;
     let agent_specs = bench.agent_specs(EMPTY, |_| Ok(Vec::new()))?;
-    let framework_specs = bench.framework_specs(Roles::Single)?;
+    let framework_specs = bench.framework_specs(RoleLayout::Single)?;
     bench.add_agents(agent_specs);
     bench.module.pause();
     bench.add_frameworks(framework_specs);
     bench.module.resume();
     let mut offers = bench.cycle();
-    let mut full = Samples::default();
+    let mut full = TimingSamples::default();
     for _ in 0..3 {
         bench.recover(&offers, Recovery::Rescinded);
         offers = full.time(|| bench.cycle());
         bench.check_equal(&offers)?;
     }
-    let freed = one_freed(&mut bench, agents, Roles::Single, 1000)?;
-    Ok(Cell {
+    let freed = one_freed(&mut bench, agents, RoleLayout::Single, 1000)?;
+    Ok(GrowthGridCell {
         full: full.median_ms(),
         freed: freed.median_ms(),
     })
@@ -79,7 +79,7 @@ const COLOURS: [&str; 6] = [
 ];
 
 /// Two log-log panels: the time of a full cycle, and of freeing one agent.
-fn plot(rows: &[(usize, Vec<Cell>)]) -> String {
+fn plot(rows: &[(usize, Vec<GrowthGridCell>)]) -> String {
     let mut out = format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {} {}\" \
          font-family=\"sans-serif\" font-size=\"12\">\n\
@@ -122,8 +122,8 @@ fn panel(
     out: &mut String,
     left: f64,
     title: &str,
-    rows: &[(usize, Vec<Cell>)],
-    of: impl Fn(&Cell) -> f64,
+    rows: &[(usize, Vec<GrowthGridCell>)],
+    of: impl Fn(&GrowthGridCell) -> f64,
 ) {
     let first = rows.first().map_or(1.0, |(agents, _)| *agents as f64);
     let last = rows.last().map_or(10.0, |(agents, _)| *agents as f64);
@@ -195,7 +195,7 @@ mod tests {
 
     #[test]
     fn ten_times_as_long_is_one_decade_higher() {
-        let cell = |full: f64| Cell { full, freed: 0.001 };
+        let cell = |full: f64| GrowthGridCell { full, freed: 0.001 };
         let rows = [1.0, 10.0].map(|full| (1000, vec![cell(full); 6]));
         let rows = [(1000, rows[0].1.clone()), (50_000, rows[1].1.clone())];
         let svg = plot(&rows);

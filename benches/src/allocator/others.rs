@@ -3,26 +3,29 @@
 use std::time::Duration;
 
 use allotment_allocator::{Amounts, FrameworkSpec, Grant, Quota, Recovery, RoleSpec};
-use allotment_types::{Fixed, FrameworkId, Name, Resources, Role};
+use allotment_types::{Fixed, FrameworkId, ResourceName, Resources, Role};
 
-use super::cluster::{Bench, EMPTY, Roles, declined, grant_of};
-use super::timing::{Samples, peak, resident};
-use crate::report::{Number, clock};
+use super::cluster::{AllocatorBench, EMPTY, RoleLayout, declined, grant_of};
+use super::timing::{TimingSamples, peak, resident};
+use crate::report::{BenchFigure, clock};
 
 fn amounts(cpus: u64, mem: u64, disk: u64) -> Amounts {
     Amounts::from([
-        (Name::CPUS, Fixed::units(cpus)),
-        (Name::MEM, Fixed::units(mem)),
-        (Name::DISK, Fixed::units(disk)),
+        (ResourceName::CPUS, Fixed::units(cpus)),
+        (ResourceName::MEM, Fixed::units(mem)),
+        (ResourceName::DISK, Fixed::units(disk)),
     ])
 }
 
 /// Mesos' LargeAndSmallQuota: guarantee and limit are the same, a framework per role.
-pub(super) fn large_and_small_quota(small: usize, large: usize) -> anyhow::Result<Vec<Number>> {
+pub(super) fn large_and_small_quota(
+    small: usize,
+    large: usize,
+) -> anyhow::Result<Vec<BenchFigure>> {
     let agents = small / 5 + 5 * large;
-    let mut bench = Bench::new(agents, small + large)?;
+    let mut bench = AllocatorBench::new(agents, small + large)?;
     let specs = bench.agent_specs("cpus:2; mem:2048; disk:2048", |_| Ok(Vec::new()))?;
-    let framework_specs = bench.framework_specs(Roles::Own)?;
+    let framework_specs = bench.framework_specs(RoleLayout::Own)?;
     bench.module.pause();
     bench.add_agents(specs);
     for n in 0..small + large {
@@ -35,12 +38,12 @@ pub(super) fn large_and_small_quota(small: usize, large: usize) -> anyhow::Resul
             guarantees: of.clone(),
             limits: of,
         };
-        bench.module.set_quota(&Roles::Own.of(n)?, quota);
+        bench.module.set_quota(&RoleLayout::Own.of(n)?, quota);
     }
-    let mut adding = Samples::default();
+    let mut adding = TimingSamples::default();
     adding.time(|| bench.add_frameworks(framework_specs));
     bench.module.resume();
-    let (mut first, mut second) = (Samples::default(), Samples::default());
+    let (mut first, mut second) = (TimingSamples::default(), TimingSamples::default());
     let mut offers = first.time(|| bench.cycle());
     check_quotas(&bench, small, large)?;
     for _ in 0..3 {
@@ -54,25 +57,25 @@ pub(super) fn large_and_small_quota(small: usize, large: usize) -> anyhow::Resul
     }
     let title = format!("LargeAndSmallQuota {small} + {large} roles x {agents} agents");
     Ok(vec![
-        Number::new(
+        BenchFigure::new(
             &format!("{title}: add the frameworks"),
             adding.median(),
             "",
             "Mesos 8,763 ms",
         ),
-        Number::new(
+        BenchFigure::new(
             &format!("{title}: first cycle ({} offers)", offers.len()),
             first.median(),
             "≤ 20 ms",
             "Mesos 7,972 ms (3,500 offers)",
         ),
-        Number::new(
+        BenchFigure::new(
             &format!("{title}: second cycle (0 offers)"),
             second.median(),
             "≤ 1 ms",
             "Mesos 7,168 ms",
         ),
-        Number::new(
+        BenchFigure::new(
             &format!("{title}: peak memory"),
             peak()?,
             "",
@@ -82,9 +85,9 @@ pub(super) fn large_and_small_quota(small: usize, large: usize) -> anyhow::Resul
 }
 
 /// Checks that every role has exactly its guarantee.
-fn check_quotas(bench: &Bench, small: usize, large: usize) -> anyhow::Result<()> {
+fn check_quotas(bench: &AllocatorBench, small: usize, large: usize) -> anyhow::Result<()> {
     for n in 0..small + large {
-        let role = Roles::Own.of(n)?;
+        let role = RoleLayout::Own.of(n)?;
         let consumed = bench.module.consumed(&role);
         let promised = bench.module.quota(&role).guarantees;
         anyhow::ensure!(
@@ -96,7 +99,7 @@ fn check_quotas(bench: &Bench, small: usize, large: usize) -> anyhow::Result<()>
 }
 
 /// The remaining work of a framework in MultiFrameworkAllocations.
-struct Work {
+struct RemainingFrameworkWork {
     tasks_left: u32,
     task: Resources,
     tasks_per_offer: u32,
@@ -104,7 +107,7 @@ struct Work {
 
 /// Mesos' MultiFrameworkAllocations: 554 frameworks launch 19,500 tasks that never end, decline
 /// what is left without a filter, never suppress, and go on declining when they are done.
-pub(super) fn finishing_frameworks() -> anyhow::Result<Vec<Number>> {
+pub(super) fn finishing_frameworks() -> anyhow::Result<Vec<BenchFigure>> {
     const ROUNDS_MAX: u32 = 3000;
     let kinds: [(usize, u32, &str, u32); 3] = [
         (4, 4000, "cpus:0.07; mem:400", 100),
@@ -114,7 +117,7 @@ pub(super) fn finishing_frameworks() -> anyhow::Result<Vec<Number>> {
     let mut work = Vec::new();
     for (frameworks, tasks, task, tasks_per_offer) in kinds {
         for _ in 0..frameworks {
-            work.push(Work {
+            work.push(RemainingFrameworkWork {
                 tasks_left: tasks,
                 task: task.parse()?,
                 tasks_per_offer,
@@ -122,12 +125,12 @@ pub(super) fn finishing_frameworks() -> anyhow::Result<Vec<Number>> {
         }
     }
     let all: u32 = work.iter().map(|work| work.tasks_left).sum();
-    let mut bench = Bench::new(80, work.len())?;
+    let mut bench = AllocatorBench::new(80, work.len())?;
     let specs = bench.agent_specs("cpus:64; mem:488000", |_| Ok(Vec::new()))?;
-    let framework_specs = bench.framework_specs(Roles::Single)?;
+    let framework_specs = bench.framework_specs(RoleLayout::Single)?;
     bench.add_frameworks(framework_specs);
     bench.add_agents(specs);
-    let mut cycles = Samples::default();
+    let mut cycles = TimingSamples::default();
     let (mut rounds, mut launched) = (0, 0);
     let start = clock();
     while launched < all && rounds < ROUNDS_MAX {
@@ -166,13 +169,13 @@ pub(super) fn finishing_frameworks() -> anyhow::Result<Vec<Number>> {
     let took = start.elapsed();
     let title = "MultiFrameworkAllocations 80 agents x 554 frameworks";
     Ok(vec![
-        Number::new(
+        BenchFigure::new(
             &format!("{title}: tasks launched of {all}"),
             format!("{launched} in {rounds} rounds, {:.2} s", took.as_secs_f64()),
             "19,500",
             "Mesos 5,132 in 3,000 rounds, 2.9 s",
         ),
-        Number::new(
+        BenchFigure::new(
             &format!("{title}: cycle"),
             cycles.median(),
             "",
@@ -182,12 +185,12 @@ pub(super) fn finishing_frameworks() -> anyhow::Result<Vec<Number>> {
 }
 
 /// Explains why one framework was offered nothing, in the three most informative situations.
-pub(super) fn explanation(agents: usize) -> anyhow::Result<Vec<Number>> {
+pub(super) fn explanation(agents: usize) -> anyhow::Result<Vec<BenchFigure>> {
     let mut numbers = Vec::new();
     // Others hold everything.
-    let mut bench = Bench::new(agents, 1000)?;
+    let mut bench = AllocatorBench::new(agents, 1000)?;
     let specs = bench.agent_specs(EMPTY, |_| Ok(Vec::new()))?;
-    let framework_specs = bench.framework_specs(Roles::Single)?;
+    let framework_specs = bench.framework_specs(RoleLayout::Single)?;
     bench.add_agents(specs);
     bench.add_frameworks(framework_specs);
     let offers = bench.cycle();
@@ -195,9 +198,9 @@ pub(super) fn explanation(agents: usize) -> anyhow::Result<Vec<Number>> {
     let framework = bench.framework(0)?.clone();
     numbers.push(explained(&bench, &framework, "others hold it all", agents)?);
     // It declined everything itself, as did all other frameworks.
-    let mut bench = Bench::new(agents, 2)?;
+    let mut bench = AllocatorBench::new(agents, 2)?;
     let specs = bench.agent_specs(EMPTY, |_| Ok(Vec::new()))?;
-    let framework_specs = bench.framework_specs(Roles::Single)?;
+    let framework_specs = bench.framework_specs(RoleLayout::Single)?;
     bench.add_agents(specs);
     bench.add_frameworks(framework_specs);
     for _ in 0..2 {
@@ -211,18 +214,18 @@ pub(super) fn explanation(agents: usize) -> anyhow::Result<Vec<Number>> {
 }
 
 fn explained(
-    bench: &Bench,
+    bench: &AllocatorBench,
     framework: &FrameworkId,
     why: &str,
     agents: usize,
-) -> anyhow::Result<Number> {
-    let mut samples = Samples::default();
+) -> anyhow::Result<BenchFigure> {
+    let mut samples = TimingSamples::default();
     for _ in 0..10 {
         let reasons = samples.time(|| bench.module.explain(bench.now, framework));
         anyhow::ensure!(!reasons.is_empty(), "{why}, but no reason is given");
     }
     let what = format!("explanation of one framework, {agents} agents, {why}");
-    Ok(Number::new(&what, samples.median(), "≤ 10 ms", ""))
+    Ok(BenchFigure::new(&what, samples.median(), "≤ 10 ms", ""))
 }
 
 /// Memory with `tasks` tasks on each agent, each of a different framework, so that no two
@@ -231,8 +234,8 @@ pub(super) fn memory(
     agents: usize,
     frameworks: usize,
     tasks: usize,
-) -> anyhow::Result<Vec<Number>> {
-    let mut bench = Bench::new(agents, frameworks)?;
+) -> anyhow::Result<Vec<BenchFigure>> {
+    let mut bench = AllocatorBench::new(agents, frameworks)?;
     let task: Resources = "cpus:1; mem:1024".parse()?;
     let (start, _) = resident()?;
     for n in 0..frameworks {
@@ -272,7 +275,7 @@ pub(super) fn memory(
     drop(offers);
     let (end, peak) = resident()?;
     let megabytes = |bytes: u64| bytes / 1_000_000;
-    Ok(vec![Number::new(
+    Ok(vec![BenchFigure::new(
         &format!(
             "memory, {agents} agents x {frameworks} frameworks x {} tasks, and the rest offered",
             agents * tasks

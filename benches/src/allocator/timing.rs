@@ -9,7 +9,7 @@ use crate::report::{clock, percentile};
 
 /// Repeated timings of one operation.
 #[derive(Debug, Default)]
-pub(super) struct Samples {
+pub(super) struct TimingSamples {
     cpu: Vec<Duration>,
     wall: Vec<Duration>,
 }
@@ -18,7 +18,7 @@ fn thread_cpu() -> Duration {
     clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).map_or(Duration::ZERO, Duration::from)
 }
 
-impl Samples {
+impl TimingSamples {
     /// Measures one run.
     pub(super) fn time<T>(&mut self, run: impl FnOnce() -> T) -> T {
         let (wall, cpu) = (clock(), thread_cpu());

@@ -9,15 +9,15 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, ensure};
 
-use super::local::Local;
+use super::local::LocalBenchCluster;
 use super::sleeper::{Sleeper, now};
-use super::slurm::{SCHEDULER_PARAMETERS, Slurm};
+use super::slurm::{SCHEDULER_PARAMETERS, SlurmPeer};
 use super::{AGENTS, CORES_EACH, seconds, wait_until};
-use crate::report::{Number, percentile, table};
+use crate::report::{BenchFigure, percentile, table};
 
 /// Arguments.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct BackfillBenchArgs {
     /// Seed of the trace
     #[arg(long, default_value_t = 1)]
     seed: u64,
@@ -38,7 +38,7 @@ const WIDTHS: [usize; 10] = [1, 2, 1, 4, 1, 8, 1, 2, 1, 4];
 const LONG_EVERY: usize = 7;
 
 #[derive(Debug)]
-struct Job {
+struct BackfillTraceJob {
     name: String,
     arrival: Duration,
     cores: usize,
@@ -48,14 +48,14 @@ struct Job {
 
 /// One scheduler's result.
 #[derive(Debug)]
-struct Outcome {
+struct BackfillOutcome {
     makespan: Duration,
     /// The width and the wait of each job.
     waits: Vec<(usize, Duration)>,
 }
 
 /// Runs the benchmark.
-pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
+pub(crate) fn measure(allot: &Path, args: &BackfillBenchArgs) -> anyhow::Result<()> {
     let trace = trace(args);
     let work: u64 = trace.iter().map(|j| j.cores as u64 * j.sleep_secs).sum();
     println!(
@@ -63,7 +63,10 @@ pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
         args.seed, args.jobs
     );
     if !args.no_slurm {
-        println!("peer: {} with {SCHEDULER_PARAMETERS}", Slurm::version()?);
+        println!(
+            "peer: {} with {SCHEDULER_PARAMETERS}",
+            SlurmPeer::version()?
+        );
     }
     let timeout = Duration::from_secs(args.timeout);
     let (ours, peer) = std::thread::scope(|scope| {
@@ -80,7 +83,7 @@ pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn trace(args: &Args) -> Vec<Job> {
+fn trace(args: &BackfillBenchArgs) -> Vec<BackfillTraceJob> {
     let mut random = fastrand::Rng::with_seed(args.seed);
     let mut order: Vec<usize> = (0..args.jobs.into()).collect();
     random.shuffle(&mut order);
@@ -89,7 +92,7 @@ fn trace(args: &Args) -> Vec<Job> {
         let is_long = n.is_multiple_of(LONG_EVERY);
         let sleep_secs = random.u64(if is_long { 61..=70 } else { 5..=20 });
         arrival += Duration::from_millis(random.u64(200..=1400));
-        Job {
+        BackfillTraceJob {
             name: format!("job-{n}"),
             arrival,
             cores: WIDTHS[n % WIDTHS.len()],
@@ -100,17 +103,21 @@ fn trace(args: &Args) -> Vec<Job> {
     order.into_iter().map(job).collect()
 }
 
-fn on_allotment(allot: &Path, trace: &[Job], timeout: Duration) -> anyhow::Result<Outcome> {
+fn on_allotment(
+    allot: &Path,
+    trace: &[BackfillTraceJob],
+    timeout: Duration,
+) -> anyhow::Result<BackfillOutcome> {
     let sleeper = Sleeper::new()?;
-    let cluster = Local::start(allot, AGENTS, CORES_EACH as f64, &[])?;
+    let cluster = LocalBenchCluster::start(allot, AGENTS, CORES_EACH as f64, &[])?;
     replay(trace, &sleeper, timeout, |job| {
         cluster.submit(&sleeper.job(&job.name, job.cores, job.sleep_secs, job.limit_minutes * 60))
     })
 }
 
-fn on_slurm(trace: &[Job], timeout: Duration) -> anyhow::Result<Outcome> {
+fn on_slurm(trace: &[BackfillTraceJob], timeout: Duration) -> anyhow::Result<BackfillOutcome> {
     let sleeper = Sleeper::new()?;
-    let slurm = Slurm::start()?;
+    let slurm = SlurmPeer::start()?;
     let outcome = replay(trace, &sleeper, timeout, |job| {
         let (script, sleep) = (sleeper.script(), job.sleep_secs.to_string());
         slurm.submit(job.cores, job.limit_minutes, &[&script, &job.name, &sleep])
@@ -120,11 +127,11 @@ fn on_slurm(trace: &[Job], timeout: Duration) -> anyhow::Result<Outcome> {
 }
 
 fn replay(
-    trace: &[Job],
+    trace: &[BackfillTraceJob],
     sleeper: &Sleeper,
     timeout: Duration,
-    submit: impl Fn(&Job) -> anyhow::Result<()>,
-) -> anyhow::Result<Outcome> {
+    submit: impl Fn(&BackfillTraceJob) -> anyhow::Result<()>,
+) -> anyhow::Result<BackfillOutcome> {
     let origin = now();
     let mut submitted = Vec::new();
     for job in trace {
@@ -136,7 +143,7 @@ fn replay(
         Ok(sleeper.runs()?.iter().filter_map(|run| run.end).count() >= trace.len())
     })?;
     let runs = sleeper.runs()?;
-    let mut outcome = Outcome {
+    let mut outcome = BackfillOutcome {
         makespan: Duration::ZERO,
         waits: Vec::new(),
     };
@@ -155,7 +162,7 @@ fn replay(
     Ok(outcome)
 }
 
-impl Outcome {
+impl BackfillOutcome {
     /// The waits of the jobs of one width, or of all jobs.
     fn waits(&self, width: Option<usize>) -> Vec<Duration> {
         let chosen = self
@@ -166,10 +173,10 @@ impl Outcome {
     }
 }
 
-fn report(ours: &Outcome, peer: Option<&Outcome>) {
-    let row = |what: &str, target: &str, figure: &dyn Fn(&Outcome) -> Duration| {
+fn report(ours: &BackfillOutcome, peer: Option<&BackfillOutcome>) {
+    let row = |what: &str, target: &str, figure: &dyn Fn(&BackfillOutcome) -> Duration| {
         let peer = peer.map(|peer| format!("Slurm {}", seconds(figure(peer))));
-        Number::new(
+        BenchFigure::new(
             what,
             seconds(figure(ours)),
             target,

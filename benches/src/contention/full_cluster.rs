@@ -13,15 +13,15 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::json;
 
-use super::local::Local;
-use super::sleeper::{Run, Sleeper, now};
+use super::local::LocalBenchCluster;
+use super::sleeper::{Sleeper, SleeperRun, now};
 use super::{AGENTS, CORES_EACH, SETUP_TIMEOUT, percent, seconds, wait_until};
-use crate::report::{Number, note, table};
+use crate::report::{BenchFigure, note, table};
 use crate::svg;
 
 /// Arguments.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct FullClusterBenchArgs {
     /// Seed of the jobs' run times
     #[arg(long, default_value_t = 1)]
     seed: u64,
@@ -43,25 +43,25 @@ const HOLD: Duration = Duration::from_secs(5);
 const LONG_SLEEP_SECS: u64 = 120;
 
 #[derive(Debug, Clone, Copy)]
-struct Tenant {
+struct FullClusterTenant {
     name: &'static str,
     /// The cores of each task.
     cores: usize,
 }
 
-const NARROW: Tenant = Tenant {
+const NARROW: FullClusterTenant = FullClusterTenant {
     name: "1-core-jobs",
     cores: 1,
 };
-const JOB: Tenant = Tenant {
+const JOB: FullClusterTenant = FullClusterTenant {
     name: "8-core-job",
     cores: 8,
 };
-const APP: Tenant = Tenant {
+const APP: FullClusterTenant = FullClusterTenant {
     name: "app",
     cores: 4,
 };
-const RUN: Tenant = Tenant {
+const RUN: FullClusterTenant = FullClusterTenant {
     name: "allot-run",
     cores: 8,
 };
@@ -76,13 +76,13 @@ struct Arrival {
 }
 
 /// Runs the benchmark.
-pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
+pub(crate) fn measure(allot: &Path, args: &FullClusterBenchArgs) -> anyhow::Result<()> {
     println!(
         "seed {}: {NARROW_JOBS} 1-core jobs of 15 to 45 s on {AGENTS} x {CORES_EACH} cores\n",
         args.seed
     );
     let sleeper = Sleeper::new()?;
-    let cluster = Local::start(allot, AGENTS, CORES_EACH as f64, &[])?;
+    let cluster = LocalBenchCluster::start(allot, AGENTS, CORES_EACH as f64, &[])?;
     let mut random = fastrand::Rng::with_seed(args.seed);
     let jobs: String = std::iter::repeat_with(|| random.u64(15..=45))
         .take(NARROW_JOBS)
@@ -101,7 +101,7 @@ pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
     let core_seconds: f64 = spans.map(|(from, to)| to - from).sum();
     let allocated = core_seconds / CORES as f64 / end.saturating_sub(origin).as_secs_f64();
     let what = "cores allocated to running tasks (reserved cores count as idle)";
-    rows.push(Number::new(what, percent(allocated), ">= 95 %", ""));
+    rows.push(BenchFigure::new(what, percent(allocated), ">= 95 %", ""));
     table(&rows);
     let path = args.svg.display();
     (args.svg.parent().map_or(Ok(()), std::fs::create_dir_all))
@@ -111,7 +111,7 @@ pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn wide_job(cluster: &Local, sleeper: &Sleeper) -> anyhow::Result<Vec<Number>> {
+fn wide_job(cluster: &LocalBenchCluster, sleeper: &Sleeper) -> anyhow::Result<Vec<BenchFigure>> {
     let arrival = Arrival::when_full(sleeper)?;
     let job = sleeper.job(JOB.name, JOB.cores, LONG_SLEEP_SECS, LONG_SLEEP_SECS + 1);
     cluster.submit(&format!("accounting_group_user = user2\n{job}"))?;
@@ -121,7 +121,7 @@ fn wide_job(cluster: &Local, sleeper: &Sleeper) -> anyhow::Result<Vec<Number>> {
     Ok(rows)
 }
 
-fn app(cluster: &Local, sleeper: &Sleeper) -> anyhow::Result<Vec<Number>> {
+fn app(cluster: &LocalBenchCluster, sleeper: &Sleeper) -> anyhow::Result<Vec<BenchFigure>> {
     let arrival = Arrival::when_full(sleeper)?;
     cluster.add_app(&json!({
         "id": "/app",
@@ -135,7 +135,7 @@ fn app(cluster: &Local, sleeper: &Sleeper) -> anyhow::Result<Vec<Number>> {
     Ok(rows)
 }
 
-fn run(cluster: &Local, sleeper: &Sleeper) -> anyhow::Result<Vec<Number>> {
+fn run(cluster: &LocalBenchCluster, sleeper: &Sleeper) -> anyhow::Result<Vec<BenchFigure>> {
     let arrival = Arrival::when_full(sleeper)?;
     let mut child = cluster
         .command(&["run", "--cpus", &RUN.cores.to_string(), "--mem=32", "--"])?
@@ -181,7 +181,7 @@ impl Arrival {
         Ok(Self::new(now(), &running))
     }
 
-    fn new(at: Duration, running: &[Run]) -> Self {
+    fn new(at: Duration, running: &[SleeperRun]) -> Self {
         let mut by_agent: BTreeMap<&str, Duration> = BTreeMap::new();
         for run in running {
             let longest = by_agent.entry(&run.agent).or_default();
@@ -201,9 +201,9 @@ impl Arrival {
     fn waits(
         &self,
         sleeper: &Sleeper,
-        tenant: Tenant,
+        tenant: FullClusterTenant,
         n_tasks: usize,
-    ) -> anyhow::Result<Vec<Number>> {
+    ) -> anyhow::Result<Vec<BenchFigure>> {
         note(&format!("{} arrives", tenant.name));
         let timeout = self.bound(n_tasks * tenant.cores) + OVERTIME;
         let mut started = Vec::new();
@@ -221,14 +221,14 @@ impl Arrival {
                 None => format!("no start in {}", seconds(timeout)),
             };
             let bound = format!("<= {}", seconds(self.bound(n * tenant.cores)));
-            Number::new(&what, wait, &bound, "")
+            BenchFigure::new(&what, wait, &bound, "")
         };
         Ok((1..=n_tasks).map(row).collect())
     }
 }
 
 /// One span for each core of each run, cut to the measured period.
-fn panel(runs: &[Run], origin: Duration, end: Duration) -> svg::Panel {
+fn panel(runs: &[SleeperRun], origin: Duration, end: Duration) -> svg::SlotUsagePanel {
     let time = |at: Duration| at.min(end).saturating_sub(origin).as_secs_f64();
     let series = [NARROW, JOB, APP, RUN].map(|tenant| {
         let runs = runs.iter().filter(|run| run.name == tenant.name);
@@ -236,7 +236,7 @@ fn panel(runs: &[Run], origin: Duration, end: Duration) -> svg::Panel {
         let cores = spans.flat_map(|span| std::iter::repeat_n(span, tenant.cores));
         (tenant.name.to_owned(), cores.collect())
     });
-    svg::Panel {
+    svg::SlotUsagePanel {
         title: "Cores by tenant on a full cluster".to_owned(),
         series: series.into(),
     }

@@ -7,17 +7,17 @@ use anyhow::ensure;
 use serde_json::Value;
 
 use super::{SETUP_TIMEOUT, wait_until};
-use crate::cluster::{Role, output, output_within};
+use crate::cluster::{BenchProcess, output, output_within};
 
 /// A running cluster. Dropping it stops the cluster and its tasks.
 #[derive(Debug)]
-pub(super) struct Local {
-    process: Role,
+pub(super) struct LocalBenchCluster {
+    process: BenchProcess,
     directory: tempfile::TempDir,
     allot: PathBuf,
 }
 
-impl Local {
+impl LocalBenchCluster {
     /// Starts `n_agents` agents of `cpus` cores each, and waits until they have registered.
     pub(super) fn start(
         allot: &Path,
@@ -32,7 +32,7 @@ impl Local {
         let args = [&["local", "--port=0", &data, &agents, &resources], flags].concat();
         let cluster = Self {
             // The master and three frameworks also print a ready line.
-            process: Role::start(allot, &args, n_agents + 4)?,
+            process: BenchProcess::start(allot, &args, n_agents + 4)?,
             directory,
             allot: allot.to_owned(),
         };

@@ -8,14 +8,14 @@ use allotment_benches::port::free_port;
 use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};
 
-use super::local::Local;
+use super::local::LocalBenchCluster;
 use super::{SETUP_TIMEOUT, percent, service, wait_until};
 use crate::cluster::output_within;
-use crate::report::{Number, note, table};
+use crate::report::{BenchFigure, note, table};
 
 /// Arguments.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct OversubscriptionBenchArgs {
     /// Seconds of load in each of the two phases
     #[arg(long, default_value_t = 25, value_parser = clap::value_parser!(u16).range(1..))]
     seconds: u16,
@@ -33,7 +33,7 @@ const BURNER: &str = "arguments = \"-c 'while :; do :; done'\"\n\
 
 /// The result of one phase.
 #[derive(Debug)]
-struct Phase {
+struct LatencyPhaseResult {
     p50_ms: f64,
     p99_ms: f64,
     service_cores: f64,
@@ -41,9 +41,10 @@ struct Phase {
 }
 
 /// Runs the benchmark.
-pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
+pub(crate) fn measure(allot: &Path, args: &OversubscriptionBenchArgs) -> anyhow::Result<()> {
     let cores = std::thread::available_parallelism()?.get();
-    let cluster = Local::start(allot, 1, cores as f64 + CLIENT_CPUS, &["--oversubscribe"])?;
+    let cluster =
+        LocalBenchCluster::start(allot, 1, cores as f64 + CLIENT_CPUS, &["--oversubscribe"])?;
     let port = free_port();
     cluster.add_app(&json!({
         "id": "/service",
@@ -56,7 +57,7 @@ pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
         "the service did not listen on port {port} within {SETUP_TIMEOUT:?}"
     );
     note("the service alone");
-    let alone = Phase::measure(&cluster, port, cores, args.seconds)?;
+    let alone = LatencyPhaseResult::measure(&cluster, port, cores, args.seconds)?;
     cluster.submit(&format!("{BURNER}queue {}\n", 2 * cores))?;
     ensure!(
         wait_until(SETUP_TIMEOUT, || Ok(count_revocable(&cluster)? >= cores))?,
@@ -65,9 +66,9 @@ pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
         allot.display()
     );
     note("the service beside revocable jobs");
-    let shared = Phase::measure(&cluster, port, cores, args.seconds)?;
-    let row = |what: &str, target: &str, figure: &dyn Fn(&Phase) -> String| {
-        Number::new(
+    let shared = LatencyPhaseResult::measure(&cluster, port, cores, args.seconds)?;
+    let row = |what: &str, target: &str, figure: &dyn Fn(&LatencyPhaseResult) -> String| {
+        BenchFigure::new(
             what,
             figure(&shared),
             target,
@@ -76,7 +77,7 @@ pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
     };
     let ratio = format!("{:.2} x", shared.p99_ms / alone.p99_ms);
     table(&[
-        Number::new(
+        BenchFigure::new(
             "revocable jobs running",
             count_revocable(&cluster)?.to_string(),
             "",
@@ -92,21 +93,26 @@ pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
         row("service latency, p99", "", &|p| {
             format!("{:.2} ms", p.p99_ms)
         }),
-        Number::new("p99 relative to alone", ratio, "<= 1.2 x", ""),
+        BenchFigure::new("p99 relative to alone", ratio, "<= 1.2 x", ""),
     ]);
     Ok(())
 }
 
-fn count_revocable(cluster: &Local) -> anyhow::Result<usize> {
+fn count_revocable(cluster: &LocalBenchCluster) -> anyhow::Result<usize> {
     let is_revocable = |task: &&Value| {
         task["state"] == "TASK_RUNNING" && task["resources"].to_string().contains("{REV}")
     };
     Ok(cluster.list("task")?.iter().filter(is_revocable).count())
 }
 
-impl Phase {
+impl LatencyPhaseResult {
     /// Runs the load generator as an ordinary task.
-    fn measure(cluster: &Local, port: u16, cores: usize, seconds: u16) -> anyhow::Result<Self> {
+    fn measure(
+        cluster: &LocalBenchCluster,
+        port: u16,
+        cores: usize,
+        seconds: u16,
+    ) -> anyhow::Result<Self> {
         let cpus = CLIENT_CPUS.to_string();
         let mut command = cluster.command(&["run", "--cpus", &cpus, "--mem=256", "--"])?;
         command

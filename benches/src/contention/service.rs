@@ -19,7 +19,7 @@ const MEAN_GAP: Duration = WORK.saturating_mul(5);
 
 /// The two programs.
 #[derive(Debug, clap::Subcommand)]
-pub(crate) enum Program {
+pub(crate) enum ServiceTaskCommand {
     /// Answer each request after a fixed amount of computation
     Serve { port: u16 },
     /// Send requests, and print latency and CPU use as JSON
@@ -31,10 +31,10 @@ pub(crate) enum Program {
 }
 
 /// Runs the service or the load generator.
-pub(crate) fn run(program: &Program) -> anyhow::Result<()> {
+pub(crate) fn run(program: &ServiceTaskCommand) -> anyhow::Result<()> {
     match *program {
-        Program::Serve { port } => serve(port),
-        Program::Load {
+        ServiceTaskCommand::Serve { port } => serve(port),
+        ServiceTaskCommand::Load {
             port,
             connections,
             seconds,

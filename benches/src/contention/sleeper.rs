@@ -14,7 +14,7 @@ pub(super) struct Sleeper {
 
 /// One run of the script. Times count from the Unix epoch.
 #[derive(Debug)]
-pub(super) struct Run {
+pub(super) struct SleeperRun {
     pub(super) name: String,
     /// The endpoint of its agent.
     pub(super) agent: String,
@@ -65,7 +65,7 @@ impl Sleeper {
     }
 
     /// Every run so far, in order of start.
-    pub(super) fn runs(&self) -> anyhow::Result<Vec<Run>> {
+    pub(super) fn runs(&self) -> anyhow::Result<Vec<SleeperRun>> {
         let log = fs::read_to_string(self.directory.path().join("log"))?;
         let mut runs = BTreeMap::new();
         // The last line may be incomplete. A run's second line replaces its first.
@@ -80,12 +80,12 @@ impl Sleeper {
     }
 }
 
-fn parse(line: &str) -> anyhow::Result<Run> {
+fn parse(line: &str) -> anyhow::Result<SleeperRun> {
     let fields: Vec<&str> = line.split_whitespace().collect();
     let [name, agent, sleep, start, end] = fields[..] else {
         bail!("expected five fields");
     };
-    Ok(Run {
+    Ok(SleeperRun {
         name: name.to_owned(),
         agent: agent.to_owned(),
         start: Duration::from_nanos(start.parse()?),

@@ -12,9 +12,9 @@ use crate::cluster::output;
 
 /// The running daemons. Dropping this kills them and their jobs.
 #[derive(Debug)]
-pub(super) struct Slurm(LoginHost);
+pub(super) struct SlurmPeer(LoginHost);
 
-impl Slurm {
+impl SlurmPeer {
     /// The installed version, or an error if Slurm cannot be run here.
     pub(super) fn version() -> anyhow::Result<String> {
         ensure!(

@@ -8,11 +8,11 @@ use anyhow::ensure;
 
 /// A small disk, unmounted when it is dropped.
 #[derive(Debug)]
-pub(super) struct Disk {
+pub(super) struct TmpfsDisk {
     at: PathBuf,
 }
 
-impl Disk {
+impl TmpfsDisk {
     pub(super) fn mount(at: &Path, mib: u32) -> anyhow::Result<Self> {
         let mounted = Command::new("mount")
             .args(["-t", "tmpfs", "-o", &format!("size={mib}m"), "allot-faults"])
@@ -51,7 +51,7 @@ impl Disk {
     }
 }
 
-impl Drop for Disk {
+impl Drop for TmpfsDisk {
     fn drop(&mut self) {
         // Unmount lazily, since an exiting process may still have files open there.
         let _gone = Command::new("umount").arg("-l").arg(&self.at).status();

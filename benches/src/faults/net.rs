@@ -1,9 +1,9 @@
 //! A network of hosts on one machine, controlled by this process.
 //!
 //! Each host is a network namespace with one interface. Every packet passes through this process,
-//! whose `Rules` decide what happens to it. A bridge with `tc` would do the same on kernels with
-//! `netem` and packet actions, but not every kernel has them, and this needs only `/dev/net/tun`,
-//! `ip` and root. The namespaces are anonymous and end with their processes.
+//! whose `PacketRules` decide what happens to it. A bridge with `tc` would do the same on kernels
+//! with `netem` and packet actions, but not every kernel has them, and this needs only
+//! `/dev/net/tun`, `ip` and root. The namespaces are anonymous and end with their processes.
 
 use std::fs::File;
 use std::net::Ipv4Addr;
@@ -18,30 +18,30 @@ use nix::unistd::Pid;
 use tokio::runtime::Runtime;
 use tokio_tun::Tun;
 
-use super::rules::{HostId, Rules, Verdict};
+use super::rules::{HostId, PacketRules, PacketVerdict};
 
 /// The Ethernet MTU.
 const PACKET_LEN_MAX: usize = 1500;
 
 /// One host.
 #[derive(Debug)]
-pub struct Host {
+pub struct TunHost {
     /// 10.77.0.1 and so on.
     pub address: Ipv4Addr,
-    space: File,
+    namespace: File,
 }
 
 /// All hosts and the links between them.
 #[derive(Debug)]
-pub struct Net {
+pub struct TunNetwork {
     /// In the order of their addresses.
-    pub hosts: Vec<Host>,
-    rules: Arc<Mutex<Rules>>,
+    pub hosts: Vec<TunHost>,
+    rules: Arc<Mutex<PacketRules>>,
     // Forwards packets until it is dropped.
     _switch: Runtime,
 }
 
-impl Net {
+impl TunNetwork {
     /// Hosts 10.77.0.1 and so on.
     pub fn new(n_hosts: u8, seed: u64) -> anyhow::Result<Self> {
         let switch = tokio::runtime::Builder::new_multi_thread()
@@ -59,9 +59,9 @@ impl Net {
             hosts.push(host);
             links.push(Arc::new(link));
         }
-        let rules = Arc::new(Mutex::new(Rules::new(seed)));
+        let rules = Arc::new(Mutex::new(PacketRules::new(seed)));
         for from in 0..links.len() {
-            switch.spawn(carry(from, links.clone(), Arc::clone(&rules)));
+            switch.spawn(forward_packets(from, links.clone(), Arc::clone(&rules)));
         }
         Ok(Self {
             hosts,
@@ -71,15 +71,15 @@ impl Net {
     }
 
     /// Changes the rules for future packets.
-    pub(super) fn change(&self, how: impl FnOnce(&mut Rules)) {
+    pub(super) fn change(&self, how: impl FnOnce(&mut PacketRules)) {
         how(&mut self.rules.lock().unwrap_or_else(PoisonError::into_inner));
     }
 }
 
 /// Creates a namespace with one interface. The calling thread stays in that namespace.
-fn make_host(address: Ipv4Addr, switch: &Runtime) -> anyhow::Result<(Host, Tun)> {
+fn make_host(address: Ipv4Addr, switch: &Runtime) -> anyhow::Result<(TunHost, Tun)> {
     unshare(CloneFlags::CLONE_NEWNET).context("a network namespace requires root")?;
-    let space = File::open("/proc/thread-self/ns/net")?;
+    let namespace = File::open("/proc/thread-self/ns/net")?;
     let lo = Command::new("ip")
         .args(["link", "set", "lo", "up"])
         .output();
@@ -101,11 +101,11 @@ fn make_host(address: Ipv4Addr, switch: &Runtime) -> anyhow::Result<(Host, Tun)>
         .into_iter()
         .next()
         .context("no interface was created")?;
-    Ok((Host { address, space }, link))
+    Ok((TunHost { address, namespace }, link))
 }
 
 /// Forwards the packets that one host sends, until the runtime ends.
-async fn carry(from: HostId, links: Vec<Arc<Tun>>, rules: Arc<Mutex<Rules>>) {
+async fn forward_packets(from: HostId, links: Vec<Arc<Tun>>, rules: Arc<Mutex<PacketRules>>) {
     let mut packet = vec![0; PACKET_LEN_MAX];
     while let Some(link) = links.get(from)
         && let Ok(len) = link.recv(&mut packet).await
@@ -121,10 +121,10 @@ async fn carry(from: HostId, links: Vec<Arc<Tun>>, rules: Arc<Mutex<Rules>>) {
             rules.judge(from, to)
         };
         match verdict {
-            Verdict::Lose => {}
+            PacketVerdict::Lose => {}
             // A host that is gone receives nothing.
-            Verdict::Pass => drop(link.send(packet).await),
-            Verdict::Delay(delay) => {
+            PacketVerdict::Pass => drop(link.send(packet).await),
+            PacketVerdict::Delay(delay) => {
                 let (link, packet) = (Arc::clone(link), packet.to_vec());
                 tokio::spawn(async move {
                     tokio::time::sleep(delay).await;
@@ -144,7 +144,7 @@ fn address(packet: &[u8]) -> Option<(HostId, &[u8])> {
     }
 }
 
-impl Host {
+impl TunHost {
     /// Runs a closure on this host: the sockets that it opens and the processes that it starts
     /// belong to the host.
     pub fn run<T: Send>(&self, act: impl FnOnce() -> T + Send) -> anyhow::Result<T> {
@@ -160,21 +160,21 @@ impl Host {
 
     /// Moves the calling thread to this host.
     pub(super) fn enter(&self) -> anyhow::Result<()> {
-        setns(&self.space, CloneFlags::CLONE_NEWNET)
+        setns(&self.namespace, CloneFlags::CLONE_NEWNET)
             .with_context(|| format!("cannot enter host {}", self.address))
     }
 
     /// Another handle to the same host.
-    pub(super) fn same(&self) -> anyhow::Result<Self> {
-        let space = self.space.try_clone()?;
+    pub(super) fn try_clone(&self) -> anyhow::Result<Self> {
+        let namespace = self.namespace.try_clone()?;
         let address = self.address;
-        Ok(Self { address, space })
+        Ok(Self { address, namespace })
     }
 
     /// Sends SIGKILL to every process on the host, like a power cut: components, launchers and
     /// tasks.
     pub(super) fn kill_all(&self) -> anyhow::Result<()> {
-        let space = format!("net:[{}]", self.space.metadata()?.ino());
+        let space = format!("net:[{}]", self.namespace.metadata()?.ino());
         let own = std::process::id();
         for entry in std::fs::read_dir("/proc")?.flatten() {
             let pid = entry.file_name().to_str().and_then(|pid| pid.parse().ok());
@@ -193,7 +193,7 @@ impl Host {
     }
 }
 
-impl Drop for Net {
+impl Drop for TunNetwork {
     fn drop(&mut self) {
         for host in &self.hosts {
             let _best_effort = host.kill_all();

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 /// A kind of fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum ClusterFaultKind {
     /// SIGKILL, and later a restart on the same directory.
     LeaderKilled,
     FollowerKilled,
@@ -49,7 +49,7 @@ pub(super) enum Kind {
     RollingRestart,
 }
 
-impl Kind {
+impl ClusterFaultKind {
     /// All kinds.
     const ALL: [Self; 24] = [
         Self::LeaderKilled,
@@ -103,7 +103,7 @@ impl Kind {
     }
 }
 
-impl fmt::Display for Kind {
+impl fmt::Display for ClusterFaultKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(&self.name())
     }
@@ -111,50 +111,50 @@ impl fmt::Display for Kind {
 
 /// One fault and its duration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Fault {
-    pub(super) kind: Kind,
-    pub(super) lasts: Duration,
+pub(super) struct ClusterFault {
+    pub(super) kind: ClusterFaultKind,
+    pub(super) duration: Duration,
 }
 
 /// The short run: one brief fault of every family.
-pub(super) fn short() -> Vec<Fault> {
+pub(super) fn short() -> Vec<ClusterFault> {
     [
-        (Kind::LeaderKilled, 2),
-        (Kind::AgentCutOff, 4),
-        (Kind::LeaderStopped, 4),
-        (Kind::LeaderCutFromMasters, 4),
-        (Kind::BadWeather, 4),
-        (Kind::AgentKilled, 1),
-        (Kind::FrameworkAway, 1),
-        (Kind::LeaderDiskFull, 1),
-        (Kind::AllKilled, 1),
+        (ClusterFaultKind::LeaderKilled, 2),
+        (ClusterFaultKind::AgentCutOff, 4),
+        (ClusterFaultKind::LeaderStopped, 4),
+        (ClusterFaultKind::LeaderCutFromMasters, 4),
+        (ClusterFaultKind::BadWeather, 4),
+        (ClusterFaultKind::AgentKilled, 1),
+        (ClusterFaultKind::FrameworkAway, 1),
+        (ClusterFaultKind::LeaderDiskFull, 1),
+        (ClusterFaultKind::AllKilled, 1),
     ]
-    .map(|(kind, seconds)| Fault {
+    .map(|(kind, seconds)| ClusterFault {
         kind,
-        lasts: Duration::from_secs(seconds),
+        duration: Duration::from_secs(seconds),
     })
     .into()
 }
 
 /// An endless sequence of rounds. Each has every fault, in random order and with random durations.
-pub(super) fn night(seed: u64) -> impl Iterator<Item = Fault> {
-    let mut dice = fastrand::Rng::with_seed(seed);
+pub(super) fn endless_faults(seed: u64) -> impl Iterator<Item = ClusterFault> {
+    let mut rng = fastrand::Rng::with_seed(seed);
     std::iter::from_fn(move || {
-        let mut round = Kind::ALL;
-        dice.shuffle(&mut round);
+        let mut round = ClusterFaultKind::ALL;
+        rng.shuffle(&mut round);
         let round = round.map(|kind| {
             let seconds = match kind {
                 // The pause that the design guarantees to survive.
-                Kind::LeaderStopped => 30,
+                ClusterFaultKind::LeaderStopped => 30,
                 // Half of the time, longer than the agent timeout.
-                Kind::AgentCutOff | Kind::AgentMute | Kind::AgentStopped => {
-                    dice.choice([8, 30]).unwrap_or(8)
-                }
-                _ => dice.u64(2..15),
+                ClusterFaultKind::AgentCutOff
+                | ClusterFaultKind::AgentMute
+                | ClusterFaultKind::AgentStopped => rng.choice([8, 30]).unwrap_or(8),
+                _ => rng.u64(2..15),
             };
-            Fault {
+            ClusterFault {
                 kind,
-                lasts: Duration::from_secs(seconds),
+                duration: Duration::from_secs(seconds),
             }
         });
         Some(round)
@@ -167,13 +167,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seed_is_a_night_and_each_round_of_it_holds_every_fault() {
-        let n = Kind::ALL.len();
-        let first: Vec<Fault> = night(7).take(2 * n).collect();
-        assert_eq!(first, night(7).take(2 * n).collect::<Vec<_>>());
-        assert_ne!(first, night(8).take(2 * n).collect::<Vec<_>>());
+    fn a_seed_determines_the_run_and_each_round_has_every_fault() {
+        let n = ClusterFaultKind::ALL.len();
+        let first: Vec<ClusterFault> = endless_faults(7).take(2 * n).collect();
+        assert_eq!(first, endless_faults(7).take(2 * n).collect::<Vec<_>>());
+        assert_ne!(first, endless_faults(8).take(2 * n).collect::<Vec<_>>());
         for round in first.chunks(n) {
-            for kind in Kind::ALL {
+            for kind in ClusterFaultKind::ALL {
                 assert!(round.iter().any(|fault| fault.kind == kind), "{kind}");
             }
         }
@@ -181,10 +181,10 @@ mod tests {
 
     #[test]
     fn every_fault_has_a_name_that_finds_it() {
-        for kind in Kind::ALL {
-            assert_eq!(Kind::parse(&kind.to_string()), Ok(kind));
+        for kind in ClusterFaultKind::ALL {
+            assert_eq!(ClusterFaultKind::parse(&kind.to_string()), Ok(kind));
         }
-        let refused = Kind::parse("leader-cut").unwrap_err();
+        let refused = ClusterFaultKind::parse("leader-cut").unwrap_err();
         assert!(refused.contains("leader-cut-off, "), "{refused}");
     }
 }

@@ -9,8 +9,8 @@ use anyhow::{Context as _, bail, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::disk::Disk;
-use super::net::{Host, Net};
+use super::disk::TmpfsDisk;
+use super::net::{TunHost, TunNetwork};
 use super::rules::HostId;
 use crate::clock;
 
@@ -21,14 +21,14 @@ pub(super) const SERVICES: HostId = N_MASTERS + N_AGENTS;
 pub(super) const BATCH: HostId = SERVICES + 1;
 pub(super) const LOAD: HostId = BATCH + 1;
 /// The operator's host, which is never cut off.
-pub(super) const DESK: HostId = LOAD + 1;
+pub(super) const OPERATOR_HOST: HostId = LOAD + 1;
 pub(super) const N_HOSTS: u8 = 12;
 
 /// The size of a disk that can be filled on demand: large enough for everything that a long run
 /// writes.
 const DISK_MIB: u32 = 192;
 /// The timeout of a graceful exit, sufficient even on a busy machine.
-const END_TIMEOUT: Duration = Duration::from_secs(60);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The hosts of the masters.
 pub(super) fn masters() -> std::ops::Range<HostId> {
@@ -41,7 +41,7 @@ pub(super) fn agents() -> std::ops::Range<HostId> {
 
 /// One component.
 #[derive(Debug)]
-pub(super) struct Role {
+pub(super) struct FaultComponent {
     /// Such as `master-1`.
     pub(super) name: String,
     /// The arguments of `allot`.
@@ -53,25 +53,25 @@ pub(super) struct Role {
 
 /// All components, with their hosts and disks.
 #[derive(Debug)]
-pub(super) struct Roles {
+pub(super) struct FaultComponents {
     // Dropped in this order: processes before the network before the disks.
-    pub(super) roles: Vec<Role>,
-    pub(super) net: Net,
-    pub(super) disks: Vec<Disk>,
+    pub(super) processes: Vec<FaultComponent>,
+    pub(super) net: TunNetwork,
+    pub(super) disks: Vec<TmpfsDisk>,
     allot: PathBuf,
     /// The masters' addresses, separated by commas.
     pub(super) all_masters: String,
 }
 
-impl Roles {
+impl FaultComponents {
     /// Prepares everything in the given directory, without starting anything.
-    pub(super) fn new(allot: &Path, folder: &Path, seed: u64) -> anyhow::Result<Self> {
-        let net = Net::new(N_HOSTS, seed)?;
+    pub(super) fn new(allot: &Path, directory: &Path, seed: u64) -> anyhow::Result<Self> {
+        let net = TunNetwork::new(N_HOSTS, seed)?;
         let at = |host: HostId| net.hosts.get(host).map(|h| h.address.to_string());
         let addresses: Vec<String> = masters().filter_map(at).collect();
         let all_masters = addresses.iter().map(|a| format!("{a}:5050"));
         let all_masters = all_masters.collect::<Vec<_>>().join(",");
-        let (mut roles, mut disks) = (Vec::new(), Vec::new());
+        let (mut processes, mut disks) = (Vec::new(), Vec::new());
         for host in 0..LOAD {
             let name = match host {
                 SERVICES => "services".to_owned(),
@@ -79,9 +79,9 @@ impl Roles {
                 host if host < N_MASTERS => format!("master-{host}"),
                 host => format!("agent-{}", host - N_MASTERS),
             };
-            let data = folder.join(&name);
+            let data = directory.join(&name);
             std::fs::create_dir(&data)?;
-            disks.push(Disk::mount(&data, DISK_MIB)?);
+            disks.push(TmpfsDisk::mount(&data, DISK_MIB)?);
             let ip = at(host).unwrap_or_default();
             let data = data.display().to_string();
             let kind = name.split('-').next().unwrap_or_default();
@@ -115,15 +115,15 @@ impl Roles {
                     "--resources=cpus:4;mem:1024;disk:1000;ports:[31000-31099]",
                 ]),
             }
-            roles.push(Role {
-                log: folder.join(format!("{name}.log")),
+            processes.push(FaultComponent {
+                log: directory.join(format!("{name}.log")),
                 name,
                 arguments,
                 child: None,
             });
         }
         Ok(Self {
-            roles,
+            processes,
             net,
             disks,
             allot: allot.to_owned(),
@@ -131,12 +131,12 @@ impl Roles {
         })
     }
 
-    fn host(&self, host: HostId) -> anyhow::Result<&Host> {
+    fn host(&self, host: HostId) -> anyhow::Result<&TunHost> {
         self.net.hosts.get(host).context("a host of the network")
     }
 
-    pub(super) fn role(&self, host: HostId) -> anyhow::Result<&Role> {
-        self.roles.get(host).context("a host with a role")
+    pub(super) fn component(&self, host: HostId) -> anyhow::Result<&FaultComponent> {
+        self.processes.get(host).context("a host with a role")
     }
 
     /// Starts a component without waiting until it is ready.
@@ -146,7 +146,7 @@ impl Roles {
 
     /// Starts a component with additional arguments.
     pub(super) fn start_with(&mut self, host: HostId, more: &[&str]) -> anyhow::Result<()> {
-        let role = self.role(host)?;
+        let role = self.component(host)?;
         ensure!(role.child.is_none(), "{} is already running", role.name);
         let log = OpenOptions::new()
             .create(true)
@@ -162,7 +162,7 @@ impl Roles {
             .stderr(log);
         let child = self.host(host)?.run(|| command.spawn())?;
         let child = child.with_context(|| format!("cannot start {}", self.allot.display()))?;
-        if let Some(role) = self.roles.get_mut(host) {
+        if let Some(role) = self.processes.get_mut(host) {
             role.child = Some(child);
         }
         Ok(())
@@ -170,7 +170,7 @@ impl Roles {
 
     /// Sends a signal to a component's process.
     pub(super) fn signal(&self, host: HostId, signal: Signal) -> anyhow::Result<()> {
-        let role = self.role(host)?;
+        let role = self.component(host)?;
         let child = role.child.as_ref();
         let child = child.with_context(|| format!("{} is not running", role.name))?;
         kill(Pid::from_raw(child.id().cast_signed()), signal)?;
@@ -179,7 +179,11 @@ impl Roles {
 
     /// Sends SIGKILL. An agent's tasks keep running.
     pub(super) fn kill(&mut self, host: HostId) -> anyhow::Result<()> {
-        let Some(mut child) = self.roles.get_mut(host).and_then(|role| role.child.take()) else {
+        let Some(mut child) = self
+            .processes
+            .get_mut(host)
+            .and_then(|role| role.child.take())
+        else {
             return Ok(());
         };
         child.kill()?;
@@ -190,8 +194,8 @@ impl Roles {
     /// Sends SIGTERM and waits. The exit code must be 0.
     pub(super) fn stop(&mut self, host: HostId) -> anyhow::Result<()> {
         self.signal(host, Signal::SIGTERM)?;
-        let code = self.ended(host)?;
-        let name = &self.role(host)?.name;
+        let code = self.wait_for_exit(host)?;
+        let name = &self.component(host)?.name;
         ensure!(
             code == Some(0),
             "{name} was asked to stop and exited with {code:?}"
@@ -200,11 +204,11 @@ impl Roles {
     }
 
     /// Waits for a component to exit, and returns its exit code.
-    pub(super) fn ended(&mut self, host: HostId) -> anyhow::Result<Option<i32>> {
-        let role = self.roles.get_mut(host).context("a host with a role")?;
+    pub(super) fn wait_for_exit(&mut self, host: HostId) -> anyhow::Result<Option<i32>> {
+        let role = self.processes.get_mut(host).context("a host with a role")?;
         let mut child = role.child.take().context("a role that runs")?;
         let begun = clock();
-        while begun.elapsed() < END_TIMEOUT {
+        while begun.elapsed() < EXIT_TIMEOUT {
             if let Some(status) = child.try_wait()? {
                 return Ok(status.code());
             }
@@ -215,9 +219,10 @@ impl Roles {
         bail!("{} does not exit", role.name)
     }
 
-    /// Whether a component's process is running. [`Self::ended`] reports one that exited by itself.
-    pub(super) fn runs(&mut self, host: HostId) -> anyhow::Result<bool> {
-        let role = self.roles.get_mut(host).context("a host with a role")?;
+    /// Whether a component's process is running. [`Self::wait_for_exit`] reports one that exited by
+    /// itself.
+    pub(super) fn is_running(&mut self, host: HostId) -> anyhow::Result<bool> {
+        let role = self.processes.get_mut(host).context("a host with a role")?;
         match &mut role.child {
             Some(child) => Ok(child.try_wait()?.is_none()),
             None => Ok(false),
@@ -236,7 +241,7 @@ impl Roles {
             .env("ALLOT_SERVICES", url(SERVICES, 8080)?)
             .env("ALLOT_BATCH", url(BATCH, 9618)?)
             .stdin(Stdio::null());
-        let out = self.host(DESK)?.run(|| command.output())??;
+        let out = self.host(OPERATOR_HOST)?.run(|| command.output())??;
         ensure!(
             out.status.success(),
             "`allot {}` exited with {}: {}{}",
@@ -260,15 +265,15 @@ impl Roles {
         let all = self.list("master")?;
         let leader = all.iter().find(|row| leads(row)).context("nobody leads")?;
         let address = leader["address"].as_str().context("an address")?;
-        let of = |host: &Host| address.starts_with(&format!("{}:", host.address));
+        let of = |host: &TunHost| address.starts_with(&format!("{}:", host.address));
         let found = self.net.hosts.iter().position(of);
         found.with_context(|| format!("{address} is not a master of this cluster"))
     }
 }
 
-impl Drop for Roles {
+impl Drop for FaultComponents {
     fn drop(&mut self) {
-        for role in &mut self.roles {
+        for role in &mut self.processes {
             if let Some(child) = &mut role.child {
                 let _gone = child.kill();
                 let _gone = child.wait();

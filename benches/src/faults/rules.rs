@@ -8,7 +8,7 @@ pub(super) type HostId = usize;
 
 /// What to do with one packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum PacketVerdict {
     /// Drop it silently.
     Lose,
     /// Deliver it now.
@@ -19,7 +19,7 @@ pub(super) enum Verdict {
 
 /// The impairment of every link.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
-pub(super) struct Weather {
+pub(super) struct LinkImpairment {
     /// The fraction of packets that are lost.
     pub(super) loss: f64,
     /// The minimum delay of every packet.
@@ -30,19 +30,19 @@ pub(super) struct Weather {
 
 /// The state of the network.
 #[derive(Debug)]
-pub(super) struct Rules {
+pub(super) struct PacketRules {
     /// The directed links, as (from, to), that drop everything.
     cut: BTreeSet<(HostId, HostId)>,
-    weather: Weather,
-    dice: fastrand::Rng,
+    impairment: LinkImpairment,
+    rng: fastrand::Rng,
 }
 
-impl Rules {
+impl PacketRules {
     pub(super) fn new(seed: u64) -> Self {
         Self {
             cut: BTreeSet::new(),
-            weather: Weather::default(),
-            dice: fastrand::Rng::with_seed(seed),
+            impairment: LinkImpairment::default(),
+            rng: fastrand::Rng::with_seed(seed),
         }
     }
 
@@ -53,27 +53,29 @@ impl Rules {
         }
     }
 
-    pub(super) fn set_weather(&mut self, weather: Weather) {
-        self.weather = weather;
+    pub(super) fn set_impairment(&mut self, impairment: LinkImpairment) {
+        self.impairment = impairment;
     }
 
     /// Removes all cuts and impairments.
     pub(super) fn heal(&mut self) {
         self.cut.clear();
-        self.weather = Weather::default();
+        self.impairment = LinkImpairment::default();
     }
 
-    pub(super) fn judge(&mut self, from: HostId, to: HostId) -> Verdict {
+    pub(super) fn judge(&mut self, from: HostId, to: HostId) -> PacketVerdict {
         if self.cut.contains(&(from, to)) {
-            return Verdict::Lose;
+            return PacketVerdict::Lose;
         }
-        if self.weather == Weather::default() {
-            return Verdict::Pass;
+        if self.impairment == LinkImpairment::default() {
+            return PacketVerdict::Pass;
         }
-        if self.dice.f64() < self.weather.loss {
-            return Verdict::Lose;
+        if self.rng.f64() < self.impairment.loss {
+            return PacketVerdict::Lose;
         }
-        Verdict::Delay(self.weather.latency + self.weather.jitter.mul_f64(self.dice.f64()))
+        PacketVerdict::Delay(
+            self.impairment.latency + self.impairment.jitter.mul_f64(self.rng.f64()),
+        )
     }
 }
 
@@ -82,32 +84,35 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cut_way_loses_everything_and_the_way_back_nothing() {
-        let mut rules = Rules::new(1);
+    fn a_cut_drops_everything_in_one_direction_only() {
+        let mut rules = PacketRules::new(1);
         rules.cut(&[1], &[2, 3]);
-        assert_eq!(rules.judge(1, 2), Verdict::Lose);
-        assert_eq!(rules.judge(1, 3), Verdict::Lose);
-        assert_eq!(rules.judge(2, 1), Verdict::Pass);
+        assert_eq!(rules.judge(1, 2), PacketVerdict::Lose);
+        assert_eq!(rules.judge(1, 3), PacketVerdict::Lose);
+        assert_eq!(rules.judge(2, 1), PacketVerdict::Pass);
         rules.heal();
-        assert_eq!(rules.judge(1, 2), Verdict::Pass);
+        assert_eq!(rules.judge(1, 2), PacketVerdict::Pass);
     }
 
     #[test]
-    fn bad_weather_loses_its_part_and_delays_the_rest() {
-        let mut rules = Rules::new(1);
+    fn impairment_drops_its_fraction_and_delays_the_rest() {
+        let mut rules = PacketRules::new(1);
         let (latency, jitter) = (Duration::from_millis(20), Duration::from_millis(10));
-        rules.set_weather(Weather {
+        rules.set_impairment(LinkImpairment {
             loss: 0.1,
             latency,
             jitter,
         });
         let verdicts: Vec<_> = (0..1000).map(|_| rules.judge(0, 1)).collect();
-        let lost = verdicts.iter().filter(|v| **v == Verdict::Lose).count();
+        let lost = verdicts
+            .iter()
+            .filter(|v| **v == PacketVerdict::Lose)
+            .count();
         assert!((50..200).contains(&lost), "{lost}");
-        let in_time = |v: &Verdict| match v {
-            Verdict::Delay(delay) => (latency..=latency + jitter).contains(delay),
-            Verdict::Lose => true,
-            Verdict::Pass => false,
+        let in_time = |v: &PacketVerdict| match v {
+            PacketVerdict::Delay(delay) => (latency..=latency + jitter).contains(delay),
+            PacketVerdict::Lose => true,
+            PacketVerdict::Pass => false,
         };
         assert!(verdicts.iter().all(in_time));
     }

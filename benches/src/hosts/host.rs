@@ -14,7 +14,7 @@ const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 
 /// A running host. Dropping it kills its processes and destroys its links and rules.
 #[derive(Debug)]
-pub struct Host {
+pub struct TestHost {
     /// Its host name, and the name of its home directory.
     pub name: &'static str,
     /// Its address on the bridge.
@@ -25,7 +25,7 @@ pub struct Host {
 
 /// The result of a command.
 #[derive(Debug)]
-pub struct Printed {
+pub struct HostCommandOutput {
     /// The exit code: 124 after a timeout, and -1 after a signal.
     pub code: i32,
     /// Its standard output.
@@ -34,7 +34,7 @@ pub struct Printed {
     pub stderr: String,
 }
 
-impl Host {
+impl TestHost {
     pub(super) fn boot(
         name: &'static str,
         address: Ipv4Addr,
@@ -121,12 +121,12 @@ impl Host {
         command
     }
 
-    /// Runs a script like [`Host::command`], with a timeout.
-    pub fn run(&self, script: &str) -> anyhow::Result<Printed> {
+    /// Runs a script like [`TestHost::command`], with a timeout.
+    pub fn run(&self, script: &str) -> anyhow::Result<HostCommandOutput> {
         let seconds = DEADLINE.as_secs().to_string();
         let shell = ["timeout", "--kill-after=5", &seconds, "sh", "-ec"];
         let output = self.enter(&shell, script).output()?;
-        Ok(Printed {
+        Ok(HostCommandOutput {
             code: output.status.code().unwrap_or(-1),
             stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
             stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
@@ -182,7 +182,7 @@ impl Host {
     }
 }
 
-impl Drop for Host {
+impl Drop for TestHost {
     fn drop(&mut self) {
         // This closes the input of `boot.sh`. Its exit kills every process in its namespace.
         let _gone = self.init.wait();

@@ -17,7 +17,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};
 
-pub use host::{Host, Printed};
+pub use host::{HostCommandOutput, TestHost};
 pub use requests::{Requests, Tally};
 pub use traefik::start_traefik;
 
@@ -45,17 +45,17 @@ const REGISTRY_FLAGS: &str =
 
 /// The hosts and everything that runs on them. Prints their logs if a panic drops it.
 #[derive(Debug)]
-pub struct Cluster {
+pub struct ThreeHostCluster {
     /// In the order of [`NAMES`].
-    pub hosts: Vec<Host>,
+    pub hosts: Vec<TestHost>,
     /// The machine of the administrator and of external clients.
-    pub outside: Host,
+    pub outside: TestHost,
     allot: PathBuf,
     // Dropped after the hosts.
     directory: tempfile::TempDir,
 }
 
-impl Cluster {
+impl ThreeHostCluster {
     /// Starts `n_masters` masters, three agents and *services*, with default network settings.
     pub fn start(allot: &Path, images: &[&str], n_masters: usize) -> anyhow::Result<Self> {
         let cluster = Self::boot(allot, images)?;
@@ -73,7 +73,7 @@ impl Cluster {
     pub fn boot(allot: &Path, images: &[&str]) -> anyhow::Result<Self> {
         let directory = shared_directory()?;
         let address = Ipv4Addr::new(10, 78, 0, 254);
-        let outside = Host::boot("outside", address, directory.path(), allot)?;
+        let outside = TestHost::boot("outside", address, directory.path(), allot)?;
         // Without a fixed MAC address, a bridge takes that of one of its ports.
         outside.ok("ip link add lan address 02:00:00:00:00:fe type bridge
              ip address add 10.78.0.254/24 dev lan
@@ -104,7 +104,7 @@ impl Cluster {
     fn boot_hosts(&mut self) -> anyhow::Result<()> {
         for (n, name) in (1..).zip(NAMES) {
             let address = Ipv4Addr::new(10, 78, 0, n);
-            let host = Host::boot(name, address, self.directory.path(), &self.allot)?;
+            let host = TestHost::boot(name, address, self.directory.path(), &self.allot)?;
             host.connect_to(&self.outside)?;
             self.hosts.push(host);
         }
@@ -171,7 +171,7 @@ impl Cluster {
     /// Starts a component with a join token. Its later starts have none.
     pub(crate) fn join(
         &self,
-        host: &Host,
+        host: &TestHost,
         unit: &str,
         command: &str,
         kind: &str,
@@ -196,8 +196,8 @@ impl Cluster {
     pub fn reboot_host(&mut self, name: &str) -> anyhow::Result<()> {
         let at = self.hosts.iter().position(|host| host.name == name);
         let at = at.with_context(|| format!("there is no host {name}"))?;
-        let Host { name, address, .. } = self.hosts.remove(at);
-        let host = Host::boot(name, address, self.directory.path(), &self.allot)?;
+        let TestHost { name, address, .. } = self.hosts.remove(at);
+        let host = TestHost::boot(name, address, self.directory.path(), &self.allot)?;
         host.connect_to(&self.outside)?;
         host.ok("systemctl start $(ls $HOME/units)")?;
         self.hosts.insert(at, host);
@@ -235,7 +235,7 @@ impl Cluster {
 
     /// # Panics
     /// If `name` is not in [`NAMES`].
-    pub fn host(&self, name: &str) -> &Host {
+    pub fn host(&self, name: &str) -> &TestHost {
         let found = self.hosts.iter().find(|host| host.name == name);
         found.unwrap_or_else(|| panic!("there is no host {name}"))
     }
@@ -300,7 +300,7 @@ impl Cluster {
     }
 }
 
-impl Drop for Cluster {
+impl Drop for ThreeHostCluster {
     fn drop(&mut self) {
         if std::thread::panicking() {
             let _best_effort = writeln!(std::io::stderr(), "{}", self.logs());

@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use nix::sched::{CloneFlags, setns};
 
-use super::{Host, until};
+use super::{TestHost, until};
 
 /// Up to 100 requests a second for each target leave the cluster enough of two cores.
 const PAUSE: Duration = Duration::from_millis(10);
@@ -69,7 +69,7 @@ impl Shared {
 
 impl Requests {
     /// Starts sending `GET /` from `host` to each target.
-    pub fn start(host: &Host, targets: &[SocketAddr]) -> anyhow::Result<Self> {
+    pub fn start(host: &TestHost, targets: &[SocketAddr]) -> anyhow::Result<Self> {
         let mut requests = Self {
             shared: Arc::default(),
             clients: Vec::new(),

@@ -5,11 +5,11 @@ use std::path::PathBuf;
 
 use anyhow::ensure;
 
-use super::Cluster;
+use super::ThreeHostCluster;
 
 /// Starts Traefik on `outside` for a cluster with one app, and waits until that app responds.
 /// Returns Traefik's address.
-pub fn start_traefik(cluster: &Cluster) -> anyhow::Result<SocketAddr> {
+pub fn start_traefik(cluster: &ThreeHostCluster) -> anyhow::Result<SocketAddr> {
     let program = program()?;
     let outside = &cluster.outside;
     outside.ok("allot user add traefik view

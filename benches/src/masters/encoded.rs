@@ -47,8 +47,8 @@ pub(super) fn registration<'a>(
     message.freeze()
 }
 
-pub(super) fn message(said: Said) -> Bytes {
-    let message = Some(said);
+pub(super) fn message(payload: Said) -> Bytes {
+    let message = Some(payload);
     wire::framed(&allot::AgentMessage { message })
 }
 

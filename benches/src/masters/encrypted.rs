@@ -5,36 +5,39 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 
-use super::trio::Trio;
-use super::{Place, number, rate, writes};
-use crate::cluster::Role;
-use crate::report::{Number, clock, note};
+use super::trio::MasterTrio;
+use super::{MastersBenchContext, number, rate, writes};
+use crate::cluster::BenchProcess;
+use crate::report::{BenchFigure, clock, note};
 
 /// The number of pairs of runs. The median is reported.
 const PAIRS: usize = 3;
 
-pub(super) fn measure(place: &Place<'_>, seconds: u64) -> anyhow::Result<Vec<Number>> {
+pub(super) fn measure(
+    context: &MastersBenchContext<'_>,
+    seconds: u64,
+) -> anyhow::Result<Vec<BenchFigure>> {
     Ok(vec![
-        ratio(place, "registry writes, 64 clients", |place| {
-            writes::rate(place, seconds)
+        ratio(context, "registry writes, 64 clients", |context| {
+            writes::rate(context, seconds)
         })?,
-        ratio(place, "tasks through the leader", |place| {
-            Ok(rate::rate(place, seconds)?.0)
+        ratio(context, "tasks through the leader", |context| {
+            Ok(rate::rate(context, seconds)?.0)
         })?,
-        joined(place)?,
+        joined(context)?,
     ])
 }
 
 /// The encrypted throughput as a fraction of the plaintext throughput.
 fn ratio(
-    place: &Place<'_>,
+    context: &MastersBenchContext<'_>,
     what: &str,
-    ask: impl Fn(&Place<'_>) -> anyhow::Result<f64>,
-) -> anyhow::Result<Number> {
+    ask: impl Fn(&MastersBenchContext<'_>) -> anyhow::Result<f64>,
+) -> anyhow::Result<BenchFigure> {
     let of = |is_secured| {
-        ask(&Place {
+        ask(&MastersBenchContext {
             is_secured,
-            ..*place
+            ..*context
         })
     };
     let mut ratios = Vec::new();
@@ -52,14 +55,14 @@ fn ratio(
 }
 
 /// The time from a machine's join command to the end of its first task.
-fn joined(place: &Place<'_>) -> anyhow::Result<Number> {
-    let place = Place {
+fn joined(context: &MastersBenchContext<'_>) -> anyhow::Result<BenchFigure> {
+    let context = MastersBenchContext {
         is_secured: true,
-        ..*place
+        ..*context
     };
-    let trio = Trio::start(&place)?;
+    let trio = MasterTrio::start(&context)?;
     let token = trio.token(&["agent"])?;
-    let work = tempfile::tempdir_in(place.folder)?;
+    let work = tempfile::tempdir_in(context.directory)?;
     let work_dir = work.path().display().to_string();
     let begun = clock();
     let agent = [
@@ -70,8 +73,8 @@ fn joined(place: &Place<'_>) -> anyhow::Result<Number> {
         "--join",
         &token,
     ];
-    let agent = Role::start(place.allot, &agent, 1)?;
-    trio.ask(&["run", "--cpus=0.1", "--mem=16", "--", "true"])?;
+    let agent = BenchProcess::start(context.allot, &agent, 1)?;
+    trio.run_allot(&["run", "--cpus=0.1", "--mem=16", "--", "true"])?;
     let took: Duration = begun.elapsed();
     drop(agent);
     let took = format!("{:.2} s", took.as_secs_f64());

@@ -6,25 +6,28 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 
-use super::fleet::{BRIEF, Fleet, Leadership};
-use super::load_clients::{LoadClients, Plan};
-use super::trio::{Trio, until};
-use super::{Place, number};
-use crate::report::{Number, clock, ms, note, percentile};
+use super::fleet::{BRIEF, Fleet, ObservedLeadership};
+use super::load_clients::{LoadClientPlan, LoadClients};
+use super::trio::{MasterTrio, until};
+use super::{MastersBenchContext, number};
+use crate::report::{BenchFigure, clock, ms, note, percentile};
 
 /// Agents, and tasks on each.
 const AGENTS: usize = 1_000;
 const TASKS_EACH: usize = 10;
 /// Longer than any failover should take.
-const PATIENCE: Duration = Duration::from_secs(60);
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(super) fn measure(place: &Place<'_>, runs: usize) -> anyhow::Result<Vec<Number>> {
-    let n_agents = (AGENTS / place.shrink).max(1);
+pub(super) fn measure(
+    context: &MastersBenchContext<'_>,
+    runs: usize,
+) -> anyhow::Result<Vec<BenchFigure>> {
+    let n_agents = (AGENTS / context.shrink).max(1);
     let n_tasks = n_agents * TASKS_EACH;
-    let mut trio = Trio::start(place)?;
+    let mut trio = MasterTrio::start(context)?;
     let masters = trio.addresses();
     let fleet = Fleet::start(&trio, n_agents, &"cpus:64;mem:65536".parse()?);
-    let plan = Plan {
+    let plan = LoadClientPlan {
         masters,
         prefix: "lasting".to_owned(),
         resources: "cpus:1;mem:16".parse()?,
@@ -41,7 +44,7 @@ pub(super) fn measure(place: &Place<'_>, runs: usize) -> anyhow::Result<Vec<Numb
     // Launches a task periodically. The first confirmed launch marks the end of a failover.
     let probe = LoadClients::start(
         1,
-        &Plan {
+        &LoadClientPlan {
             prefix: BRIEF.to_owned(),
             batch: 1,
             open_max: 1,
@@ -53,7 +56,7 @@ pub(super) fn measure(place: &Place<'_>, runs: usize) -> anyhow::Result<Vec<Numb
     let mut accepted = probe.accepted.clone();
     let mut each = Vec::new();
     for run in 0..runs {
-        let before = place.runtime.block_on(async {
+        let before = context.runtime.block_on(async {
             let first = accepted.wait_for(|(subscription, _)| *subscription > 0);
             first.await.map(|accepted| accepted.0)
         })?;
@@ -61,15 +64,15 @@ pub(super) fn measure(place: &Place<'_>, runs: usize) -> anyhow::Result<Vec<Numb
         let before_it = fleet.counts.leaderships();
         let died = clock();
         trio.kill(leader)?;
-        let at = place.runtime.block_on(async {
+        let at = context.runtime.block_on(async {
             let next = accepted.wait_for(|(subscription, _)| *subscription > before);
-            let next = tokio::time::timeout(PATIENCE, next).await;
+            let next = tokio::time::timeout(FAILOVER_TIMEOUT, next).await;
             next.context("no launch was accepted any more")?
                 .map(|accepted| accepted.1)
                 .context("the framework has ended")
         })?;
         let took = at.duration_since(died);
-        let new = |leaderships: &BTreeMap<String, Leadership>| {
+        let new = |leaderships: &BTreeMap<String, ObservedLeadership>| {
             let mut leaderships = leaderships.iter();
             let new = leaderships.find(|(leadership, _)| !before_it.contains_key(*leadership));
             new.map(|(_, leadership)| *leadership)

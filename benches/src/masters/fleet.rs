@@ -16,9 +16,9 @@ use bytes::Bytes;
 use tokio::task::JoinSet;
 
 use super::encoded;
-use super::line::{Line, Place};
-use super::trio::{Trio, until};
-use super::wire::{Next, Session};
+use super::line::{LeaderConnection, SharedLeaderLink};
+use super::trio::{MasterTrio, until};
+use super::wire::{FleetAgentStream, NextLeader};
 use crate::report::clock;
 
 /// The name prefix of tasks that finish immediately.
@@ -29,12 +29,12 @@ const CONNECTIONS_MAX: usize = 5_000;
 /// The pause after a session, doubled after each failed one.
 const BACK_OFF: Duration = Duration::from_millis(100);
 
-type Out = h2::SendStream<Bytes>;
+type AgentSendStream = h2::SendStream<Bytes>;
 
 /// Counters shared by all agents of a fleet.
 #[derive(Debug, Default)]
-pub(super) struct Counts {
-    registered: Mutex<BTreeMap<String, Leadership>>,
+pub(super) struct FleetCounters {
+    registered: Mutex<BTreeMap<String, ObservedLeadership>>,
     /// Tasks that arrived.
     pub(super) launched: AtomicU64,
     /// Acknowledgements of terminal updates.
@@ -49,16 +49,16 @@ pub(super) struct Counts {
 
 /// One leadership, as the agents observe it.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Leadership {
+pub(super) struct ObservedLeadership {
     /// When its first agent registered.
     pub(super) since: Instant,
     /// The number of agents registered so far.
     pub(super) n_agents: usize,
 }
 
-impl Counts {
+impl FleetCounters {
     /// All leaderships so far, by their master IDs.
-    pub(super) fn leaderships(&self) -> BTreeMap<String, Leadership> {
+    pub(super) fn leaderships(&self) -> BTreeMap<String, ObservedLeadership> {
         let registered = self.registered.lock();
         registered.unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -67,26 +67,32 @@ impl Counts {
 /// Many simulated agents, which stop when this is dropped.
 #[derive(Debug)]
 pub(super) struct Fleet {
-    pub(super) counts: Arc<Counts>,
+    pub(super) counts: Arc<FleetCounters>,
     pub(super) n_lines: u64,
     _agents: JoinSet<()>,
 }
 
 impl Fleet {
     /// Starts `n` agents with these resources each. Must be called within a runtime.
-    pub(super) fn start(trio: &Trio, n: usize, resources: &Resources) -> Self {
+    pub(super) fn start(trio: &MasterTrio, n: usize, resources: &Resources) -> Self {
         let masters = &trio.addresses();
-        let counts = Arc::new(Counts::default());
+        let counts = Arc::new(FleetCounters::default());
         let per_line = n.div_ceil(CONNECTIONS_MAX).max(1);
         let mut agents = JoinSet::new();
-        let new = || Arc::new(Line::new(masters, trio.agent(), Arc::clone(&counts)));
+        let new = || {
+            Arc::new(SharedLeaderLink::new(
+                masters,
+                trio.agent(),
+                Arc::clone(&counts),
+            ))
+        };
         let mut line = new();
         for number in 0..n {
             if number % per_line == 0 {
                 line = new();
             }
-            let agent = Agent::new(number, resources, Arc::clone(&counts));
-            agents.spawn(agent.live(Arc::clone(&line), trio.has_standby));
+            let agent = FleetAgent::new(number, resources, Arc::clone(&counts));
+            agents.spawn(agent.run(Arc::clone(&line), trio.has_standby));
         }
         let _agents = agents;
         let n_lines = n.div_ceil(per_line) as u64;
@@ -109,29 +115,29 @@ impl Fleet {
     }
 }
 
-type TaskKey = (String, String);
+type FleetTaskKey = (String, String);
 
-struct Agent {
+struct FleetAgent {
     number: u64,
     info: mesos::AgentInfo,
-    counts: Arc<Counts>,
+    counts: Arc<FleetCounters>,
     /// The tasks, encoded for the next registration.
-    tasks: BTreeMap<TaskKey, Bytes>,
+    tasks: BTreeMap<FleetTaskKey, Bytes>,
     frameworks: BTreeMap<String, mesos::FrameworkInfo>,
     /// The updates that await acknowledgement, by task.
-    unacknowledged: BTreeMap<TaskKey, allot::StatusUpdate>,
+    unacknowledged: BTreeMap<FleetTaskKey, allot::StatusUpdate>,
     n_updates: u64,
     n_sessions: u64,
     /// The master to connect to when the session ends, and the period over which agents spread
     /// their reconnections.
-    next: Option<Next>,
+    next: Option<NextLeader>,
     spread: Duration,
     /// The number of sessions since it was last registered.
     n_failures: u32,
 }
 
-impl Agent {
-    fn new(number: usize, resources: &Resources, counts: Arc<Counts>) -> Self {
+impl FleetAgent {
+    fn new(number: usize, resources: &Resources, counts: Arc<FleetCounters>) -> Self {
         let info = mesos::AgentInfo {
             hostname: format!("agent-{number}"),
             resources: convert::resources_to_wire(resources, None),
@@ -153,20 +159,22 @@ impl Agent {
     }
 
     /// Runs one session after another, indefinitely.
-    async fn live(mut self, line: Arc<Line>, has_standby: bool) {
+    async fn run(mut self, line: Arc<SharedLeaderLink>, has_standby: bool) {
         let mut connection = 0;
         loop {
             let next = self.next.take();
-            if let Some(Next::Successor(_)) = next {
+            if let Some(NextLeader::Successor(_)) = next {
                 tokio::time::sleep(self.spread.mul_f64(fastrand::f64())).await;
             }
-            let place = line.after(connection, next.as_ref()).await;
-            connection = place.number;
+            let leader_connection = line.reconnect_after(connection, next.as_ref()).await;
+            connection = leader_connection.number;
             if next.is_none() && self.info.id.is_some() {
-                tokio::time::sleep(place.spread.mul_f64(fastrand::f64())).await;
+                tokio::time::sleep(leader_connection.spread.mul_f64(fastrand::f64())).await;
             }
             // Start the next session regardless of how this one ended.
-            let _ = self.session(&place, has_standby.then_some(&line)).await;
+            let _ = self
+                .session(&leader_connection, has_standby.then_some(&line))
+                .await;
             let back_off = ExponentialBackoff::new(BACK_OFF, BACK_OFF * 64).delay(self.n_failures);
             self.n_failures += 1;
             tokio::time::sleep(back_off.mul_f64(0.5 + fastrand::f64() / 2.0)).await;
@@ -176,49 +184,56 @@ impl Agent {
     /// Runs one session. `standby` is set if the agent is to keep a connection to the successor.
     async fn session(
         &mut self,
-        place: &Place,
-        standby: Option<&Arc<Line>>,
+        leader_connection: &LeaderConnection,
+        standby: Option<&Arc<SharedLeaderLink>>,
     ) -> Result<(), h2::Error> {
         let registration = self.registration();
-        let session = place.connection.connect(registration, place.lost()).await;
+        let session = leader_connection
+            .connection
+            .connect(registration, leader_connection.lost())
+            .await;
         let Some(session) = session else {
             return Ok(());
         };
-        let Session {
+        let FleetAgentStream {
             mut out,
-            mut heard,
+            mut incoming,
             next,
             spread,
         } = session;
         (self.next, self.spread) = (next, spread);
-        while let Some(message) = heard.next::<allot::MasterMessage>().await {
+        while let Some(message) = incoming.next::<allot::MasterMessage>().await {
             match message.message {
                 Some(Heard::Registered(registered)) => {
                     self.info.id = Some(registered.agent_id);
                     self.n_failures = 0;
-                    if let (Some(line), Some(Next::Successor(successor))) = (standby, &self.next) {
-                        line.stand_by(place, successor.clone(), self.spread);
+                    if let (Some(line), Some(NextLeader::Successor(successor))) =
+                        (standby, &self.next)
+                    {
+                        line.stand_by(leader_connection, successor.clone(), self.spread);
                     }
                     let registered_with = registered.master_id;
                     {
                         let counts = self.counts.registered.lock();
                         let mut counts = counts.unwrap_or_else(PoisonError::into_inner);
                         let leadership =
-                            counts.entry(registered_with).or_insert_with(|| Leadership {
-                                since: clock(),
-                                n_agents: 0,
-                            });
+                            counts
+                                .entry(registered_with)
+                                .or_insert_with(|| ObservedLeadership {
+                                    since: clock(),
+                                    n_agents: 0,
+                                });
                         leadership.n_agents += 1;
                     }
                     for update in self.unacknowledged.values().cloned().collect::<Vec<_>>() {
-                        say(&mut out, Said::Update(update))?;
+                        send(&mut out, Said::Update(update))?;
                     }
                 }
                 Some(Heard::Launch(launch)) => self.on_launch(&mut out, launch)?,
                 Some(Heard::Acknowledge(acknowledge)) => self.on_acknowledge(acknowledge),
                 Some(Heard::Ping(ping)) => {
                     let sequence = ping.sequence;
-                    say(&mut out, Said::Pong(allot::Pong { sequence }))?;
+                    send(&mut out, Said::Pong(allot::Pong { sequence }))?;
                 }
                 Some(Heard::ShutdownFramework(gone)) => {
                     let gone = &gone.framework_id.value;
@@ -261,7 +276,11 @@ impl Agent {
         encoded::registration(&register, self.tasks.values())
     }
 
-    fn on_launch(&mut self, out: &mut Out, launch: allot::Launch) -> Result<(), h2::Error> {
+    fn on_launch(
+        &mut self,
+        out: &mut AgentSendStream,
+        launch: allot::Launch,
+    ) -> Result<(), h2::Error> {
         let framework = launch.framework;
         let Some(framework_id) = framework.id.clone() else {
             return Ok(());
@@ -279,7 +298,7 @@ impl Agent {
             };
             let key = (framework_id.value.clone(), task.task_id.value.clone());
             let update = self.update(&framework_id, &task.task_id, state);
-            say(out, Said::Update(update.clone()))?;
+            send(out, Said::Update(update.clone()))?;
             self.unacknowledged.insert(key.clone(), update);
             let record = allot::TaskRecord {
                 framework_id: framework_id.clone(),
@@ -333,6 +352,6 @@ impl Agent {
     }
 }
 
-fn say(out: &mut Out, said: Said) -> Result<(), h2::Error> {
-    out.send_data(encoded::message(said), false)
+fn send(out: &mut AgentSendStream, payload: Said) -> Result<(), h2::Error> {
+    out.send_data(encoded::message(payload), false)
 }

@@ -10,25 +10,25 @@ use allotment_proto::allot;
 use allotment_proto::allot::operator_client::OperatorClient;
 
 use super::fleet::Fleet;
-use super::load_clients::{LoadClients, Plan};
-use super::trio::{Trio, until};
-use super::{Place, number};
+use super::load_clients::{LoadClientPlan, LoadClients};
+use super::trio::{MasterTrio, until};
+use super::{MastersBenchContext, number};
 use crate::cpu;
-use crate::report::{Number, clock, ms, note};
+use crate::report::{BenchFigure, clock, ms, note};
 
 const TASKS_EACH: usize = 10;
 /// Slightly below a master's limit of tasks per framework.
 const TASKS_PER_FRAMEWORK: usize = 50_000;
 
 pub(super) fn measure(
-    place: &Place<'_>,
+    context: &MastersBenchContext<'_>,
     n_agents: usize,
     target: &str,
     peer: &str,
-) -> anyhow::Result<Vec<Number>> {
-    let n_agents = (n_agents / place.shrink).max(1);
+) -> anyhow::Result<Vec<BenchFigure>> {
+    let n_agents = (n_agents / context.shrink).max(1);
     let n_tasks = n_agents * TASKS_EACH;
-    let back = back(place, n_agents)?;
+    let back = measure_recovery(context, n_agents)?;
     let what =
         format!("leader killed, until all of {n_agents} agents and {n_tasks} tasks are known");
     let seconds = |span: Duration| format!("{:.2} s", span.as_secs_f64());
@@ -50,7 +50,7 @@ pub(super) fn measure(
 }
 
 /// The cost for a new leader to recover its predecessor's state.
-pub(super) struct Back {
+pub(super) struct StateRecoveryCost {
     pub(super) took: Duration,
     /// The CPU time of the leader, and of the agents.
     pub(super) leader: Duration,
@@ -62,7 +62,10 @@ pub(super) struct Back {
 
 /// Starts `n_agents` agents, and frameworks with tasks on all of them. Also returns the number of
 /// tasks.
-pub(super) fn filled(trio: &Trio, n_agents: usize) -> anyhow::Result<(Fleet, LoadClients, u64)> {
+pub(super) fn fill_cluster(
+    trio: &MasterTrio,
+    n_agents: usize,
+) -> anyhow::Result<(Fleet, LoadClients, u64)> {
     let n_tasks = n_agents * TASKS_EACH;
     let begun = clock();
     let fleet = Fleet::start(trio, n_agents, &"cpus:16;mem:65536".parse()?);
@@ -73,7 +76,7 @@ pub(super) fn filled(trio: &Trio, n_agents: usize) -> anyhow::Result<(Fleet, Loa
     ));
     let n_frameworks = n_tasks.div_ceil(TASKS_PER_FRAMEWORK);
     let each = n_tasks.div_ceil(n_frameworks) as u64;
-    let plan = Plan {
+    let plan = LoadClientPlan {
         masters: trio.addresses(),
         prefix: "lasting".to_owned(),
         resources: "cpus:1;mem:16".parse()?,
@@ -96,10 +99,13 @@ pub(super) fn filled(trio: &Trio, n_agents: usize) -> anyhow::Result<(Fleet, Loa
 }
 
 /// Kills the leader of `n_agents` agents and measures the recovery.
-pub(super) fn back(place: &Place<'_>, n_agents: usize) -> anyhow::Result<Back> {
-    let mut trio = Trio::start(place)?;
+pub(super) fn measure_recovery(
+    context: &MastersBenchContext<'_>,
+    n_agents: usize,
+) -> anyhow::Result<StateRecoveryCost> {
+    let mut trio = MasterTrio::start(context)?;
     let masters = trio.addresses();
-    let (fleet, _lasting, n_tasks) = filled(&trio, n_agents)?;
+    let (fleet, _lasting, n_tasks) = fill_cluster(&trio, n_agents)?;
     let counts = &fleet.counts;
     if trio.has_standby {
         until("every agent has a standby connection", || {
@@ -130,7 +136,7 @@ pub(super) fn back(place: &Place<'_>, n_agents: usize) -> anyhow::Result<Back> {
     note(&format!(
         "the next leader had its first agent after {first}"
     ));
-    let known = place.runtime.block_on(known(&masters))?;
+    let known = context.runtime.block_on(known(&masters))?;
     anyhow::ensure!(
         known == (n_agents as u64, n_tasks),
         "the leader knows {known:?} agents and tasks, not {:?}",
@@ -138,7 +144,7 @@ pub(super) fn back(place: &Place<'_>, n_agents: usize) -> anyhow::Result<Back> {
     );
     let pid = trio.leader_pid()?;
     let of_leader = |at: &BTreeMap<u32, Duration>| at.get(&pid).copied().unwrap_or_default();
-    Ok(Back {
+    Ok(StateRecoveryCost {
         took,
         leader: of_leader(&uses).saturating_sub(of_leader(&used)),
         agents: own_uses.saturating_sub(own_used),

@@ -13,8 +13,8 @@ use allotment_proto::allot;
 use rustls::HandshakeKind;
 use tokio::sync::Mutex;
 
-use super::fleet::Counts;
-use super::wire::{Connection, Next};
+use super::fleet::FleetCounters;
+use super::wire::{NextLeader, RawGrpcConnection};
 
 /// How long a master is asked to wait for a leader.
 const WAIT_MS: u32 = 4000;
@@ -30,10 +30,10 @@ const STANDBY_DELAY: Duration = Duration::from_secs(2);
 
 /// A connection to the leader, or to its designated successor.
 #[derive(Debug, Clone)]
-pub(super) struct Place {
+pub(super) struct LeaderConnection {
     /// The sequence number of this connection.
     pub(super) number: u64,
-    pub(super) connection: Connection,
+    pub(super) connection: RawGrpcConnection,
     url: String,
     cluster: String,
     /// The leader that was lost, when this is its successor.
@@ -42,7 +42,7 @@ pub(super) struct Place {
     pub(super) spread: Duration,
 }
 
-impl Place {
+impl LeaderConnection {
     /// The leader that was lost, and its cluster.
     pub(super) fn lost(&self) -> Option<(&str, &str)> {
         Some((self.lost.as_deref()?, &self.cluster))
@@ -50,24 +50,28 @@ impl Place {
 }
 
 #[derive(Debug)]
-pub(super) struct Line {
+pub(super) struct SharedLeaderLink {
     masters: Vec<String>,
-    shown: Credentials,
-    place: Mutex<Option<Place>>,
+    credentials: Credentials,
+    current: Mutex<Option<LeaderConnection>>,
     /// The successor's URL, and an idle connection to it.
-    standby: Mutex<Option<(String, Connection)>>,
+    standby: Mutex<Option<(String, RawGrpcConnection)>>,
     /// The number of the last connection for which a standby connection was requested.
     standby_for: AtomicU64,
-    counts: Arc<Counts>,
+    counts: Arc<FleetCounters>,
 }
 
-impl Line {
+impl SharedLeaderLink {
     /// Takes the `host:port` of each master, and the credentials to present to them.
-    pub(super) fn new(masters: &[String], shown: Credentials, counts: Arc<Counts>) -> Self {
+    pub(super) fn new(
+        masters: &[String],
+        credentials: Credentials,
+        counts: Arc<FleetCounters>,
+    ) -> Self {
         Self {
             masters: masters.iter().map(|at| format!("http://{at}")).collect(),
-            shown,
-            place: Mutex::new(None),
+            credentials,
+            current: Mutex::new(None),
             standby: Mutex::new(None),
             standby_for: AtomicU64::new(0),
             counts,
@@ -76,8 +80,17 @@ impl Line {
 
     /// Connects to the successor after all agents have had time to reconnect, once for each leader
     /// connection.
-    pub(super) fn stand_by(self: &Arc<Self>, place: &Place, successor: String, spread: Duration) {
-        if self.standby_for.fetch_max(place.number, Ordering::Relaxed) >= place.number {
+    pub(super) fn stand_by(
+        self: &Arc<Self>,
+        current: &LeaderConnection,
+        successor: String,
+        spread: Duration,
+    ) {
+        if self
+            .standby_for
+            .fetch_max(current.number, Ordering::Relaxed)
+            >= current.number
+        {
             return;
         }
         let delay = (spread.min(SPREAD_MAX) * STANDBY_SPREADS).mul_f64(1.0 + fastrand::f64());
@@ -95,38 +108,48 @@ impl Line {
 
     /// Returns a connection newer than the broken one; the first caller opens it. An agent learns
     /// where to go from a leader that registered it, or from that leader's successor.
-    pub(super) async fn after(&self, broken: u64, next: Option<&Next>) -> Place {
-        let mut place = self.place.lock().await;
-        if let Some(place) = place.as_ref().filter(|place| place.number > broken) {
-            return place.clone();
+    pub(super) async fn reconnect_after(
+        &self,
+        broken: u64,
+        next: Option<&NextLeader>,
+    ) -> LeaderConnection {
+        let mut current = self.current.lock().await;
+        if let Some(current) = current.as_ref().filter(|current| current.number > broken) {
+            return current.clone();
         }
-        let followed = match (place.take(), next) {
-            (Some(old), Some(Next::Successor(successor))) => self.follow(old, successor).await,
-            (_, Some(Next::Elected(elected))) => match self.ask(elected, READY_MS).await {
-                Some(Asked::Leads(place)) => Some(place),
-                _ => None,
-            },
+        let followed = match (current.take(), next) {
+            (Some(old), Some(NextLeader::Successor(successor))) => {
+                self.follow(old, successor).await
+            }
+            (_, Some(NextLeader::Elected(elected))) => {
+                match self.query_leader(elected, READY_MS).await {
+                    Some(LeaderLookupResult::Leads(current)) => Some(current),
+                    _ => None,
+                }
+            }
             _ => None,
         };
         let mut new = match followed {
             Some(new) => new,
-            None => self.anywhere().await,
+            None => self.find_leader().await,
         };
         new.number = broken + 1;
-        place.insert(new).clone()
+        current.insert(new).clone()
     }
 
     /// Finds the leader through any master.
-    async fn anywhere(&self) -> Place {
+    async fn find_leader(&self) -> LeaderConnection {
         loop {
             let first = fastrand::usize(..self.masters.len().max(1));
             let (before, from) = self.masters.split_at(first.min(self.masters.len()));
             for master in from.iter().chain(before) {
-                match self.ask(master, WAIT_MS).await {
-                    Some(Asked::Leads(place)) => return place,
-                    Some(Asked::Follows(leader)) => {
-                        if let Some(Asked::Leads(place)) = self.ask(&leader, READY_MS).await {
-                            return place;
+                match self.query_leader(master, WAIT_MS).await {
+                    Some(LeaderLookupResult::Leads(current)) => return current,
+                    Some(LeaderLookupResult::Follows(leader)) => {
+                        if let Some(LeaderLookupResult::Leads(current)) =
+                            self.query_leader(&leader, READY_MS).await
+                        {
+                            return current;
                         }
                     }
                     None => {}
@@ -137,8 +160,9 @@ impl Line {
     }
 
     /// Connects to the lost leader if it still leads, and otherwise to its successor.
-    async fn follow(&self, old: Place, successor: &str) -> Option<Place> {
-        if let Some(Asked::Leads(again)) = self.ask(&old.url, READY_MS).await {
+    async fn follow(&self, old: LeaderConnection, successor: &str) -> Option<LeaderConnection> {
+        if let Some(LeaderLookupResult::Leads(again)) = self.query_leader(&old.url, READY_MS).await
+        {
             return Some(again);
         }
         let standby = self.standby.lock().await.take();
@@ -146,7 +170,7 @@ impl Line {
             Some((url, connection)) if url == successor => connection,
             _ => self.open(successor).await?,
         };
-        Some(Place {
+        Some(LeaderConnection {
             connection,
             url: successor.to_owned(),
             lost: Some(old.url),
@@ -155,8 +179,9 @@ impl Line {
         })
     }
 
-    async fn open(&self, url: &str) -> Option<Connection> {
-        let connection = Connection::open(&self.shown, url.strip_prefix("http://")?).await?;
+    async fn open(&self, url: &str) -> Option<RawGrpcConnection> {
+        let connection =
+            RawGrpcConnection::open(&self.credentials, url.strip_prefix("http://")?).await?;
         let count = match connection.handshake {
             None => return Some(connection),
             Some(HandshakeKind::Resumed) => &self.counts.resumed_handshakes,
@@ -166,7 +191,7 @@ impl Line {
         Some(connection)
     }
 
-    async fn ask(&self, url: &str, wait_ms: u32) -> Option<Asked> {
+    async fn query_leader(&self, url: &str, wait_ms: u32) -> Option<LeaderLookupResult> {
         let connection = self.open(url).await?;
         let request = allot::GetLeaderRequest {
             revision: None,
@@ -175,9 +200,9 @@ impl Line {
         };
         let answer = connection.get_leader(&request).await?;
         if !answer.here {
-            return answer.leader.map(Asked::Follows);
+            return answer.leader.map(LeaderLookupResult::Follows);
         }
-        Some(Asked::Leads(Place {
+        Some(LeaderLookupResult::Leads(LeaderConnection {
             number: 0,
             connection,
             url: url.to_owned(),
@@ -189,7 +214,7 @@ impl Line {
 }
 
 /// A master's response to a leader lookup.
-enum Asked {
-    Leads(Place),
+enum LeaderLookupResult {
+    Leads(LeaderConnection),
     Follows(String),
 }

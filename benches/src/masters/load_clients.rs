@@ -11,11 +11,11 @@ use tokio::task::JoinSet;
 use crate::report::clock;
 
 /// How often a framework that receives no events checks whether it may launch.
-const NAP_MIN: Duration = Duration::from_millis(10);
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(10);
 
 /// What each framework launches.
 #[derive(Debug, Clone)]
-pub(super) struct Plan {
+pub(super) struct LoadClientPlan {
     pub(super) masters: Vec<String>,
     /// The prefix of its task names.
     pub(super) prefix: String,
@@ -41,11 +41,11 @@ pub(super) struct LoadClients {
 
 impl LoadClients {
     /// Starts `n` frameworks. Must be called within a runtime.
-    pub(super) fn start(n: usize, plan: &Plan) -> Self {
-        let (accepted, hears) = watch::channel((0, clock()));
+    pub(super) fn start(n: usize, plan: &LoadClientPlan) -> Self {
+        let (accepted, receiver) = watch::channel((0, clock()));
         let mut frameworks = JoinSet::new();
         for number in 0..n {
-            let framework = Framework {
+            let framework = LoadClientFramework {
                 name: format!("{}{number}", plan.prefix),
                 plan: plan.clone(),
                 accepted: accepted.clone(),
@@ -56,9 +56,9 @@ impl LoadClients {
                 last: None,
                 offers: VecDeque::new(),
             };
-            frameworks.spawn(framework.live());
+            frameworks.spawn(framework.run());
         }
-        let accepted = hears;
+        let accepted = receiver;
         let _frameworks = frameworks;
         Self {
             accepted,
@@ -67,8 +67,8 @@ impl LoadClients {
     }
 }
 
-struct Framework {
-    plan: Plan,
+struct LoadClientFramework {
+    plan: LoadClientPlan,
     name: String,
     accepted: watch::Sender<(u64, Instant)>,
     n_launched: u64,
@@ -80,20 +80,20 @@ struct Framework {
     offers: VecDeque<Offer>,
 }
 
-impl Framework {
-    async fn live(mut self) -> anyhow::Result<()> {
+impl LoadClientFramework {
+    async fn run(mut self) -> anyhow::Result<()> {
         let mut scheduler = Scheduler::connect(Config {
             masters: self.plan.masters.clone(),
             name: self.name.clone(),
             failover_timeout: Duration::from_secs(3600),
             ..Config::default()
         })?;
-        let nap = self.plan.pause.max(NAP_MIN);
+        let poll_interval = self.plan.pause.max(POLL_INTERVAL_MIN);
         let mut events = Vec::new();
         loop {
             let batch = scheduler.next_batch(&mut events);
             // A timeout means that no event arrived, but the next launch may be due.
-            if tokio::time::timeout(nap, batch).await == Ok(0) {
+            if tokio::time::timeout(poll_interval, batch).await == Ok(0) {
                 return Ok(());
             }
             let mut calls = Vec::new();

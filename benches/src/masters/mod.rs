@@ -31,17 +31,17 @@ use std::path::{Path, PathBuf};
 use allotment_framework_sdk::security::Credentials;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
-use crate::report::{Number, note, table};
+use crate::report::{BenchFigure, note, table};
 
 /// The open file limit for the largest fleet, with a margin.
-const FILES: u64 = 65_536;
+const OPEN_FILES_LIMIT: u64 = 65_536;
 
 /// Arguments.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct MastersBenchArgs {
     /// Which questions; all when none is given
     #[arg(value_enum)]
-    what: Vec<What>,
+    what: Vec<MastersBenchmark>,
     /// Where the masters keep their logs: should be a real disk
     #[arg(long, default_value = ".", value_name = "DIR")]
     folder: PathBuf,
@@ -60,7 +60,7 @@ pub(crate) struct Args {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-enum What {
+enum MastersBenchmark {
     /// Registry writes, 64 in flight
     Writes,
     /// The leader is killed: until launches are accepted again
@@ -89,7 +89,7 @@ enum What {
     MesosRate,
 }
 
-impl What {
+impl MastersBenchmark {
     /// Whether this name on the command line selects `other`.
     fn includes(self, other: Self) -> bool {
         let is_mesos = matches!(
@@ -100,7 +100,7 @@ impl What {
     }
 }
 
-impl Default for Args {
+impl Default for MastersBenchArgs {
     fn default() -> Self {
         Self {
             what: Vec::new(),
@@ -114,53 +114,60 @@ impl Default for Args {
 }
 
 /// Runs the benchmarks.
-pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
-    allow_files()?;
+pub(crate) fn measure(allot: &Path, args: &MastersBenchArgs) -> anyhow::Result<()> {
+    raise_file_limit()?;
     // Ignore the environment's credentials: each group of masters installs its own.
     Credentials::none().use_for_process();
-    let asked =
-        |what: &What| args.what.is_empty() || args.what.iter().any(|name| name.includes(*what));
+    let asked = |what: &MastersBenchmark| {
+        args.what.is_empty() || args.what.iter().any(|name| name.includes(*what))
+    };
     let all = [
-        What::Writes,
-        What::Failover,
-        What::Rate,
-        What::Memory,
-        What::Knowledge,
-        What::KnowledgeLarge,
-        What::Reconnect,
-        What::Encrypted,
-        What::Page,
-        What::MesosOffers,
-        What::MesosState,
-        What::MesosRate,
+        MastersBenchmark::Writes,
+        MastersBenchmark::Failover,
+        MastersBenchmark::Rate,
+        MastersBenchmark::Memory,
+        MastersBenchmark::Knowledge,
+        MastersBenchmark::KnowledgeLarge,
+        MastersBenchmark::Reconnect,
+        MastersBenchmark::Encrypted,
+        MastersBenchmark::Page,
+        MastersBenchmark::MesosOffers,
+        MastersBenchmark::MesosState,
+        MastersBenchmark::MesosRate,
     ];
     let mut numbers = Vec::new();
     for what in all.iter().filter(|what| asked(what)) {
         // A fresh runtime for each benchmark, so that its leftover tasks end with it.
         let runtime = tokio::runtime::Runtime::new()?;
         let _here = runtime.enter();
-        let place = Place {
+        let context = MastersBenchContext {
             allot,
-            folder: &args.folder,
+            directory: &args.folder,
             runtime: &runtime,
             shrink: args.shrink.max(1),
             is_secured: false,
             has_standby: true,
         };
         let measured = match what {
-            What::Writes => writes::measure(&place, args.seconds),
-            What::Failover => failover::measure(&place, args.runs),
-            What::Knowledge => knowledge::measure(&place, 10_000, "2 s", "Mesos 1.5: 4 s"),
-            What::KnowledgeLarge => knowledge::measure(&place, 40_000, "8 s", "Mesos 1.5: 19 s"),
-            What::Rate => rate::measure_rate(&place, args.seconds),
-            What::Memory => rate::measure_memory(&place),
-            What::Page => page::measure(&place),
-            What::Reconnect => reconnect::measure(&place),
-            What::Encrypted => encrypted::measure(&place, args.seconds),
-            What::MesosOffers => mesos::offers::measure(&place, args.heartbeat_seconds),
-            What::MesosState => mesos::state::measure(&place),
-            What::MesosRate => mesos::tasks::measure(&place, args.seconds),
-            What::Mesos => unreachable!("a name for others, and not in the list"),
+            MastersBenchmark::Writes => writes::measure(&context, args.seconds),
+            MastersBenchmark::Failover => failover::measure(&context, args.runs),
+            MastersBenchmark::Knowledge => {
+                knowledge::measure(&context, 10_000, "2 s", "Mesos 1.5: 4 s")
+            }
+            MastersBenchmark::KnowledgeLarge => {
+                knowledge::measure(&context, 40_000, "8 s", "Mesos 1.5: 19 s")
+            }
+            MastersBenchmark::Rate => rate::measure_rate(&context, args.seconds),
+            MastersBenchmark::Memory => rate::measure_memory(&context),
+            MastersBenchmark::Page => page::measure(&context),
+            MastersBenchmark::Reconnect => reconnect::measure(&context),
+            MastersBenchmark::Encrypted => encrypted::measure(&context, args.seconds),
+            MastersBenchmark::MesosOffers => {
+                mesos::offers::measure(&context, args.heartbeat_seconds)
+            }
+            MastersBenchmark::MesosState => mesos::state::measure(&context),
+            MastersBenchmark::MesosRate => mesos::tasks::measure(&context, args.seconds),
+            MastersBenchmark::Mesos => unreachable!("a name for others, and not in the list"),
         };
         match measured {
             Ok(found) => numbers.extend(found),
@@ -174,9 +181,9 @@ pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
 }
 
 /// The environment of one benchmark.
-struct Place<'a> {
+struct MastersBenchContext<'a> {
     allot: &'a Path,
-    folder: &'a Path,
+    directory: &'a Path,
     runtime: &'a tokio::runtime::Runtime,
     shrink: usize,
     /// Whether the masters have certificates and reject plaintext.
@@ -186,19 +193,25 @@ struct Place<'a> {
 }
 
 /// Prints a number immediately, and returns it for the table.
-fn number(what: &str, measured: String, target: &str, peer: &str) -> Number {
+fn number(what: &str, measured: String, target: &str, peer: &str) -> BenchFigure {
     note(&format!("{what}: {measured}"));
-    Number::new(what, measured, target, peer)
+    BenchFigure::new(what, measured, target, peer)
 }
 
 /// Raises the open file limit, which child processes inherit. Masters and fleets hold a file for
 /// each connection.
-fn allow_files() -> anyhow::Result<()> {
+fn raise_file_limit() -> anyhow::Result<()> {
     let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
-    if soft >= FILES {
+    if soft >= OPEN_FILES_LIMIT {
         return Ok(());
     }
-    if setrlimit(Resource::RLIMIT_NOFILE, FILES, hard.max(FILES)).is_err() {
+    if setrlimit(
+        Resource::RLIMIT_NOFILE,
+        OPEN_FILES_LIMIT,
+        hard.max(OPEN_FILES_LIMIT),
+    )
+    .is_err()
+    {
         setrlimit(Resource::RLIMIT_NOFILE, hard, hard)?;
         note(&format!(
             "only {hard} files may be open; large fleets may not fit"

@@ -6,12 +6,12 @@ use allotment_benches::browser::Browser;
 use anyhow::Context as _;
 use serde_json::json;
 
-use super::knowledge::filled;
-use super::trio::Trio;
-use super::{Place, number};
-use crate::cluster::Role;
+use super::knowledge::fill_cluster;
+use super::trio::MasterTrio;
+use super::{MastersBenchContext, number};
+use crate::cluster::BenchProcess;
 use crate::cpu;
-use crate::report::{Number, clock, ms, percentile};
+use crate::report::{BenchFigure, clock, ms, percentile};
 
 const AGENTS: usize = 10_000;
 const LOADS: usize = 7;
@@ -19,7 +19,7 @@ const WATCHED: Duration = Duration::from_secs(5);
 
 /// The time from the start of navigation until the screen is rendered, with nothing cached, and the
 /// bytes transferred.
-fn first_picture(browser: &mut Browser, url: &str) -> anyhow::Result<(String, f64)> {
+fn first_render(browser: &mut Browser, url: &str) -> anyhow::Result<(String, f64)> {
     let mut times = Vec::new();
     for _ in 0..LOADS {
         browser.open("about:blank")?;
@@ -50,12 +50,12 @@ fn load(pid: u32) -> anyhow::Result<String> {
     ))
 }
 
-pub(super) fn measure(place: &Place<'_>) -> anyhow::Result<Vec<Number>> {
+pub(super) fn measure(context: &MastersBenchContext<'_>) -> anyhow::Result<Vec<BenchFigure>> {
     let mut browser = Browser::start()?;
-    let folder = tempfile::tempdir()?;
-    let data = format!("--data={}", folder.path().display());
-    let local = Role::start(place.allot, &["local", "--port=0", &data], 5)?;
-    let (time, bytes) = first_picture(&mut browser, local.url("master")?)?;
+    let directory = tempfile::tempdir()?;
+    let data = format!("--data={}", directory.path().display());
+    let local = BenchProcess::start(context.allot, &["local", "--port=0", &data], 5)?;
+    let (time, bytes) = first_render(&mut browser, local.url("master")?)?;
     let mut numbers = vec![
         number("first paint of a local cluster", time, "300 ms", ""),
         number(
@@ -68,9 +68,9 @@ pub(super) fn measure(place: &Place<'_>) -> anyhow::Result<Vec<Number>> {
     browser.open("about:blank")?;
     drop(local);
 
-    let trio = Trio::start(place)?;
-    let n_agents = (AGENTS / place.shrink).max(1);
-    let (_fleet, _clients, n_tasks) = filled(&trio, n_agents)?;
+    let trio = MasterTrio::start(context)?;
+    let n_agents = (AGENTS / context.shrink).max(1);
+    let (_fleet, _clients, n_tasks) = fill_cluster(&trio, n_agents)?;
     let (leader, pid) = (&trio.addresses()[trio.leader()?], trio.leader_pid()?);
     numbers.push(number(
         "the leader's CPU, web UI closed",
@@ -79,7 +79,7 @@ pub(super) fn measure(place: &Place<'_>) -> anyhow::Result<Vec<Number>> {
         "",
     ));
     for screen in ["", "agents?sort=fullest", "tasks", "tasks?text=lasting+77"] {
-        let (time, _) = first_picture(&mut browser, &format!("http://{leader}/ui/#/{screen}"))?;
+        let (time, _) = first_render(&mut browser, &format!("http://{leader}/ui/#/{screen}"))?;
         let what = format!("first paint of #/{screen}, {n_agents} agents, {n_tasks} tasks");
         numbers.push(number(&what, time, "", ""));
     }

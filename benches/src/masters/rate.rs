@@ -6,11 +6,11 @@ use std::time::Duration;
 use anyhow::Context as _;
 
 use super::fleet::{BRIEF, Fleet};
-use super::load_clients::{LoadClients, Plan};
-use super::trio::Trio;
-use super::{Place, number};
+use super::load_clients::{LoadClientPlan, LoadClients};
+use super::trio::MasterTrio;
+use super::{MastersBenchContext, number};
 use crate::cpu;
-use crate::report::{Number, clock, note};
+use crate::report::{BenchFigure, clock, note};
 
 const AGENTS: usize = 500;
 pub(super) const FRAMEWORKS: usize = 4;
@@ -21,8 +21,11 @@ const WARM_UP: Duration = Duration::from_secs(3);
 const HOLDERS: usize = 20;
 const HELD_EACH: u64 = 50_000;
 
-pub(super) fn measure_rate(place: &Place<'_>, seconds: u64) -> anyhow::Result<Vec<Number>> {
-    let (rate, cpu) = rate(place, seconds)?;
+pub(super) fn measure_rate(
+    context: &MastersBenchContext<'_>,
+    seconds: u64,
+) -> anyhow::Result<Vec<BenchFigure>> {
+    let (rate, cpu) = rate(context, seconds)?;
     let what = "tasks through the leader, launch to acknowledged end";
     Ok(vec![
         number(what, format!("{rate:.0} /s"), "50000 /s", ""),
@@ -36,18 +39,21 @@ pub(super) fn measure_rate(place: &Place<'_>, seconds: u64) -> anyhow::Result<Ve
 }
 
 /// Tasks per second, and the leader's CPU seconds per task.
-pub(super) fn rate(place: &Place<'_>, seconds: u64) -> anyhow::Result<(f64, f64)> {
-    let trio = Trio::start(place)?;
-    let (fleet, plan) = load(place, &trio)?;
+pub(super) fn rate(context: &MastersBenchContext<'_>, seconds: u64) -> anyhow::Result<(f64, f64)> {
+    let trio = MasterTrio::start(context)?;
+    let (fleet, plan) = load(context, &trio)?;
     let _clients = LoadClients::start(FRAMEWORKS, &plan);
     watch(&trio, &fleet, seconds)
 }
 
 /// Starts the agents, and returns what each framework is to launch on them.
-pub(super) fn load(place: &Place<'_>, trio: &Trio) -> anyhow::Result<(Fleet, Plan)> {
-    let n_agents = (AGENTS / place.shrink).max(1);
+pub(super) fn load(
+    context: &MastersBenchContext<'_>,
+    trio: &MasterTrio,
+) -> anyhow::Result<(Fleet, LoadClientPlan)> {
+    let n_agents = (AGENTS / context.shrink).max(1);
     let fleet = Fleet::start(trio, n_agents, &"cpus:1000;mem:1000000".parse()?);
-    let plan = Plan {
+    let plan = LoadClientPlan {
         masters: trio.addresses(),
         prefix: BRIEF.to_owned(),
         resources: "cpus:1;mem:16".parse()?,
@@ -60,7 +66,7 @@ pub(super) fn load(place: &Place<'_>, trio: &Trio) -> anyhow::Result<(Fleet, Pla
 }
 
 /// Measures [`rate`] for frameworks that are running. The agents count the acknowledged ends.
-pub(super) fn watch(trio: &Trio, fleet: &Fleet, seconds: u64) -> anyhow::Result<(f64, f64)> {
+pub(super) fn watch(trio: &MasterTrio, fleet: &Fleet, seconds: u64) -> anyhow::Result<(f64, f64)> {
     std::thread::sleep(WARM_UP);
     let leader = trio.leader_pid()?;
     let closed = || fleet.counts.closed.load(Ordering::Relaxed);
@@ -73,10 +79,12 @@ pub(super) fn watch(trio: &Trio, fleet: &Fleet, seconds: u64) -> anyhow::Result<
     Ok((rate, used / n))
 }
 
-pub(super) fn measure_memory(place: &Place<'_>) -> anyhow::Result<Vec<Number>> {
-    let trio = Trio::start(place)?;
+pub(super) fn measure_memory(
+    context: &MastersBenchContext<'_>,
+) -> anyhow::Result<Vec<BenchFigure>> {
+    let trio = MasterTrio::start(context)?;
     let masters = trio.addresses();
-    let each = (HELD_EACH / place.shrink as u64).max(1);
+    let each = (HELD_EACH / context.shrink as u64).max(1);
     let n_tasks = each * HOLDERS as u64;
     let fleet = Fleet::start(&trio, AGENTS, &"cpus:10000;mem:1000000".parse()?);
     fleet.wait_for(AGENTS)?;
@@ -85,7 +93,7 @@ pub(super) fn measure_memory(place: &Place<'_>) -> anyhow::Result<Vec<Number>> {
     let begun = clock();
     let _clients = LoadClients::start(
         HOLDERS,
-        &Plan {
+        &LoadClientPlan {
             masters,
             prefix: "lasting".to_owned(),
             resources: "cpus:0.1;mem:1".parse()?,

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use super::{Place, knowledge, number};
-use crate::report::{Number, ms, note, percentile};
+use super::{MastersBenchContext, knowledge, number};
+use crate::report::{BenchFigure, ms, note, percentile};
 
 const AGENTS: usize = 10_000;
 const ROUNDS: usize = 3;
@@ -15,17 +15,17 @@ const MODES: [(&str, bool, bool); 3] = [
     ("TLS without standby connections", true, false),
 ];
 
-pub(super) fn measure(place: &Place<'_>) -> anyhow::Result<Vec<Number>> {
-    let n_agents = (AGENTS / place.shrink).max(1);
+pub(super) fn measure(context: &MastersBenchContext<'_>) -> anyhow::Result<Vec<BenchFigure>> {
+    let n_agents = (AGENTS / context.shrink).max(1);
     let mut samples = MODES.map(|_| Vec::new());
     for round in 1..=ROUNDS {
         for ((mode, is_secured, has_standby), samples) in MODES.into_iter().zip(&mut samples) {
-            let place = Place {
+            let context = MastersBenchContext {
                 is_secured,
                 has_standby,
-                ..*place
+                ..*context
             };
-            let back = knowledge::back(&place, n_agents)?;
+            let back = knowledge::measure_recovery(&context, n_agents)?;
             note(&format!(
                 "round {round} of {ROUNDS}, {mode}: {}; CPU of the leader {}, of the agents {}; {} \
                  full and {} resumed handshakes",

@@ -14,20 +14,20 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use super::fleet::Fleet;
-use super::trio::{Trio, until};
-use super::{Place, allow_files, number};
+use super::trio::{MasterTrio, until};
+use super::{MastersBenchContext, number, raise_file_limit};
 use crate::app::http;
-use crate::cluster::Role;
-use crate::report::{Number, clock, ms, percentile, table};
+use crate::cluster::BenchProcess;
+use crate::report::{BenchFigure, clock, ms, percentile, table};
 
 /// The number of agents in Marathon's own measurements.
 const AGENTS: usize = 189;
 const AGENT: &str = "cpus:64;mem:262144;disk:100000;ports:[31000-32000]";
-const PATIENCE: Duration = Duration::from_secs(300);
+const DEPLOYMENT_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Arguments.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct ServicesBenchArgs {
     /// Where the masters keep their logs: should be a real disk
     #[arg(long, default_value = ".", value_name = "DIR")]
     folder: PathBuf,
@@ -37,15 +37,15 @@ pub(crate) struct Args {
 }
 
 /// Runs the benchmark.
-pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
-    allow_files()?;
+pub(crate) fn measure(allot: &Path, args: &ServicesBenchArgs) -> anyhow::Result<()> {
+    raise_file_limit()?;
     Credentials::none().use_for_process();
     let runtime = tokio::runtime::Runtime::new()?;
     let _here = runtime.enter();
     let shrink = args.shrink.clamp(1, 500);
-    let trio = Trio::start(&Place {
+    let trio = MasterTrio::start(&MastersBenchContext {
         allot,
-        folder: &args.folder,
+        directory: &args.folder,
         runtime: &runtime,
         shrink,
         is_secured: false,
@@ -60,8 +60,8 @@ pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
             .find(|led| led.n_agents >= AGENTS)
     })?;
     let masters = trio.addresses().join(",");
-    let role = Role::start(allot, &["services", "--port=0", "--master", &masters], 1)?;
-    let services = Services(
+    let role = BenchProcess::start(allot, &["services", "--port=0", "--master", &masters], 1)?;
+    let services = ServicesBenchClient(
         role.url("services")?
             .trim_start_matches("http://")
             .to_owned(),
@@ -99,17 +99,17 @@ fn app(id: &str, instances: usize) -> Value {
 }
 
 /// The framework, by its `host:port`.
-struct Services(String);
+struct ServicesBenchClient(String);
 
-impl Services {
-    fn ask(&self, method: &str, path: &str, body: Option<&Value>) -> anyhow::Result<Value> {
+impl ServicesBenchClient {
+    fn request(&self, method: &str, path: &str, body: Option<&Value>) -> anyhow::Result<Value> {
         let (status, answer) = http(&self.0, method, path, body)?;
         ensure!(status < 300, "{method} {path} returned {status}: {answer}");
         Ok(answer)
     }
 
     fn send(&self, request: &AppsRequest, body: Option<&Value>) -> anyhow::Result<Value> {
-        self.ask(request.method().as_str(), request.target(), body)
+        self.request(request.method().as_str(), request.target(), body)
     }
 
     /// Waits until every deployment has finished, so that all instances run.
@@ -117,7 +117,10 @@ impl Services {
         let begun = clock();
         // During a master election the response is 503. That time is counted.
         while http(&self.0, "GET", "/v2/deployments", None)? != (200, json!([])) {
-            ensure!(begun.elapsed() < PATIENCE, "deployments do not finish");
+            ensure!(
+                begun.elapsed() < DEPLOYMENT_TIMEOUT,
+                "deployments do not finish"
+            );
             std::thread::sleep(pause);
         }
         Ok(())
@@ -136,11 +139,11 @@ impl Services {
 
 async fn line_with(
     stream: &mut BufReader<TcpStream>,
-    is_it: impl Fn(&str) -> bool,
+    matches: impl Fn(&str) -> bool,
 ) -> anyhow::Result<()> {
     let mut line = String::new();
     while stream.read_line(&mut line).await? > 0 {
-        if is_it(&line) {
+        if matches(&line) {
             return Ok(());
         }
         line.clear();
@@ -150,17 +153,17 @@ async fn line_with(
 
 /// The time from a POST until the last of `n` listeners, each subscribed to every event, learns
 /// that its task runs. This includes the launch, so the event alone takes less.
-async fn listeners(services: &Services, n: usize) -> anyhow::Result<Vec<Number>> {
-    let (heard, mut times) = mpsc::channel::<Instant>(n);
+async fn listeners(services: &ServicesBenchClient, n: usize) -> anyhow::Result<Vec<BenchFigure>> {
+    let (received, mut times) = mpsc::channel::<Instant>(n);
     let mut all = JoinSet::new();
     for _ in 0..n {
-        let (mut stream, heard) = (services.open("/v2/events").await?, heard.clone());
+        let (mut stream, received) = (services.open("/v2/events").await?, received.clone());
         all.spawn(async move {
             while line_with(&mut stream, |line| line.contains("TASK_RUNNING"))
                 .await
                 .is_ok()
             {
-                let _ = heard.send(clock()).await;
+                let _ = received.send(clock()).await;
             }
         });
     }
@@ -174,7 +177,7 @@ async fn listeners(services: &Services, n: usize) -> anyhow::Result<Vec<Number>>
         )?;
         let mut last = begun;
         for _ in 0..n {
-            let at = tokio::time::timeout(PATIENCE, times.recv()).await?;
+            let at = tokio::time::timeout(DEPLOYMENT_TIMEOUT, times.recv()).await?;
             last = last.max(at.context("the listeners are gone")?);
         }
         samples.push(last - begun);
@@ -184,7 +187,7 @@ async fn listeners(services: &Services, n: usize) -> anyhow::Result<Vec<Number>>
 }
 
 /// `n` apps of ten tasks each, started while one listener reads nothing.
-async fn many_apps(services: &Services, n: usize) -> anyhow::Result<Vec<Number>> {
+async fn many_apps(services: &ServicesBenchClient, n: usize) -> anyhow::Result<Vec<BenchFigure>> {
     let stalled = services.open("/v2/events").await?;
     let name = format!("\"{}\"", stalled.get_ref().local_addr()?);
     let mut witness = services
@@ -223,7 +226,7 @@ async fn many_apps(services: &Services, n: usize) -> anyhow::Result<Vec<Number>>
         adds.push(begun.elapsed());
         services.settled(Duration::from_millis(10))?;
         let begun = clock();
-        services.ask("GET", "/v2/why", None)?;
+        services.request("GET", "/v2/why", None)?;
         whys.push(begun.elapsed());
     }
     numbers.extend(spread(
@@ -244,7 +247,7 @@ async fn many_apps(services: &Services, n: usize) -> anyhow::Result<Vec<Number>>
     Ok(numbers)
 }
 
-fn spread(what: &str, samples: &mut [Duration], target: &str) -> Vec<Number> {
+fn spread(what: &str, samples: &mut [Duration], target: &str) -> Vec<BenchFigure> {
     let worst = format!("{what}, worst of {}", samples.len());
     vec![
         number(

@@ -10,22 +10,22 @@ use allotment_framework_sdk::security::{Credentials, EnrollmentRequest, Material
 use anyhow::{Context as _, bail};
 use serde_json::Value;
 
-use super::Place;
-use crate::cluster::{Role, output};
+use super::MastersBenchContext;
+use crate::cluster::{BenchProcess, output};
 use crate::cpu;
 use crate::report::clock;
 
 /// How long masters may take to agree, on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
-pub(super) struct Trio {
+pub(super) struct MasterTrio {
     allot: PathBuf,
-    folder: tempfile::TempDir,
+    directory: tempfile::TempDir,
     ports: [u16; 3],
     /// Passed to every master.
     flags: Vec<String>,
-    running: [Option<Role>; 3],
+    running: [Option<BenchProcess>; 3],
     /// The credentials of simulated agents, or `None` for plaintext masters.
     agents: Option<Material>,
     /// Whether simulated agents keep a connection to the successor.
@@ -35,18 +35,21 @@ pub(super) struct Trio {
 /// Where the first master keeps the administrator's credentials.
 const ADMIN: &str = "0/admin.pem";
 
-impl Trio {
+impl MasterTrio {
     /// Starts the masters in their own directory, and waits until all three vote. Also installs the
     /// credentials that clients in this process need.
-    pub(super) fn start(place: &Place<'_>) -> anyhow::Result<Self> {
-        Self::start_with(place, &[])
+    pub(super) fn start(context: &MastersBenchContext<'_>) -> anyhow::Result<Self> {
+        Self::start_with(context, &[])
     }
 
     /// Like [`Self::start`], with more flags for `allot master`.
-    pub(super) fn start_with(place: &Place<'_>, flags: &[String]) -> anyhow::Result<Self> {
-        let folder = tempfile::Builder::new()
+    pub(super) fn start_with(
+        context: &MastersBenchContext<'_>,
+        flags: &[String],
+    ) -> anyhow::Result<Self> {
+        let directory = tempfile::Builder::new()
             .prefix("masters-")
-            .tempdir_in(place.folder)?;
+            .tempdir_in(context.directory)?;
         // Bind all three before closing any, or a port could be assigned twice.
         let sockets = [bind()?, bind()?, bind()?];
         let mut ports = [0; 3];
@@ -55,46 +58,46 @@ impl Trio {
         }
         drop(sockets);
         let mut trio = Self {
-            allot: place.allot.to_owned(),
-            folder,
+            allot: context.allot.to_owned(),
+            directory,
             ports,
             flags: flags.to_vec(),
             running: [None, None, None],
             agents: None,
-            has_standby: place.is_secured && place.has_standby,
+            has_standby: context.is_secured && context.has_standby,
         };
         let own = Credentials::of_process()?;
         own.forget();
-        if place.is_secured {
-            trio.begin_secured(place)?;
-            own.install(Material::read(&trio.folder.path().join(ADMIN))?)?;
+        if context.is_secured {
+            trio.start_secured(context)?;
+            own.install(Material::read(&trio.directory.path().join(ADMIN))?)?;
             trio.healthy()?;
             return Ok(trio);
         }
-        trio.begin(0, &["--bootstrap"])?;
+        trio.start_master(0, &["--bootstrap"])?;
         let first = format!("127.0.0.1:{}", ports[0]);
-        let secret = trio.folder.path().join("0/secret").display().to_string();
+        let secret = trio.directory.path().join("0/secret").display().to_string();
         for i in [1, 2] {
-            trio.begin(i, &["--join", &first, "--secret-file", &secret])?;
+            trio.start_master(i, &["--join", &first, "--secret-file", &secret])?;
         }
         trio.healthy()?;
         Ok(trio)
     }
 
-    fn begin_secured(&mut self, place: &Place<'_>) -> anyhow::Result<()> {
-        self.begin(0, &["--secure"])?;
-        let admin = self.folder.path().join(ADMIN);
+    fn start_secured(&mut self, context: &MastersBenchContext<'_>) -> anyhow::Result<()> {
+        self.start_master(0, &["--secure"])?;
+        let admin = self.directory.path().join(ADMIN);
         until("the cluster has a CA", || admin.exists().then_some(()))?;
         for i in [1, 2] {
             let token = self.token(&["master"])?;
-            self.begin(i, &["--join", &token])?;
+            self.start_master(i, &["--join", &token])?;
         }
         let token = self
             .token(&["agent"])?
             .parse()
             .map_err(anyhow::Error::msg)?;
         let enrolled = enroll(&token, EnrollmentRequest::default());
-        let enrolled = place.runtime.block_on(enrolled);
+        let enrolled = context.runtime.block_on(enrolled);
         self.agents = Some(enrolled.map_err(anyhow::Error::msg)?.material);
         Ok(())
     }
@@ -107,18 +110,18 @@ impl Trio {
 
     /// The output of `allot token add OF`.
     pub(super) fn token(&self, of: &[&str]) -> anyhow::Result<String> {
-        let made = self.ask(&[&["token", "add"], of].concat())?;
+        let made = self.run_allot(&[&["token", "add"], of].concat())?;
         Ok(made.trim().to_owned())
     }
 
-    fn begin(&mut self, i: usize, flags: &[&str]) -> anyhow::Result<()> {
-        let data = self.folder.path().join(i.to_string());
+    fn start_master(&mut self, i: usize, flags: &[&str]) -> anyhow::Result<()> {
+        let data = self.directory.path().join(i.to_string());
         let port = self.ports.get(i).context("a master of three")?;
         let (port, data) = (port.to_string(), data.display().to_string());
         let mut args = vec!["master", "--port", &port, "--data", &data];
         args.extend(flags);
         args.extend(self.flags.iter().map(String::as_str));
-        let role = Role::start(&self.allot, &args, 1)?;
+        let role = BenchProcess::start(&self.allot, &args, 1)?;
         *self.running.get_mut(i).context("a master of three")? = Some(role);
         Ok(())
     }
@@ -129,14 +132,14 @@ impl Trio {
     }
 
     /// The output of `allot ARGS`.
-    pub(super) fn ask(&self, args: &[&str]) -> anyhow::Result<String> {
+    pub(super) fn run_allot(&self, args: &[&str]) -> anyhow::Result<String> {
         let mut command = Command::new(&self.allot);
         let running = self.addresses().into_iter().zip(&self.running);
         let running = running.filter_map(|(at, role)| role.as_ref().map(|_| at));
         command
             .args(args)
             .env("ALLOT_MASTER", running.collect::<Vec<_>>().join(","));
-        let admin = self.folder.path().join(ADMIN);
+        let admin = self.directory.path().join(ADMIN);
         if admin.exists() {
             command.env("ALLOT_CREDENTIALS", admin);
         }
@@ -146,7 +149,7 @@ impl Trio {
     /// Waits until all three vote, answer and agree on a leader.
     pub(super) fn healthy(&self) -> anyhow::Result<()> {
         until("three masters vote", || {
-            let said = self.ask(&["master", "check"]).ok()?;
+            let said = self.run_allot(&["master", "check"]).ok()?;
             said.contains("3 voters").then_some(())
         })
     }
@@ -154,7 +157,7 @@ impl Trio {
     /// The index of the leader.
     pub(super) fn leader(&self) -> anyhow::Result<usize> {
         until("a leader is elected", || {
-            let listed = self.ask(&["master", "list", "--output=json"]).ok()?;
+            let listed = self.run_allot(&["master", "list", "--output=json"]).ok()?;
             let listed: Vec<Value> = serde_json::from_str(&listed).ok()?;
             let leads = listed.iter().find(|master| master["leader"] == true)?;
             let address = leads["address"].as_str()?;
@@ -171,7 +174,7 @@ impl Trio {
 
     /// The CPU time of each running master so far, by process ID.
     pub(super) fn cpu(&self) -> anyhow::Result<BTreeMap<u32, Duration>> {
-        let pids = self.running.iter().flatten().map(Role::pid);
+        let pids = self.running.iter().flatten().map(BenchProcess::pid);
         pids.map(|pid| Ok((pid, cpu::times(pid)?.own))).collect()
     }
 
@@ -183,7 +186,7 @@ impl Trio {
 
     /// Restarts one master.
     pub(super) fn restart(&mut self, i: usize) -> anyhow::Result<()> {
-        self.begin(i, &[])
+        self.start_master(i, &[])
     }
 }
 
@@ -192,14 +195,14 @@ fn bind() -> anyhow::Result<TcpListener> {
 }
 
 /// Polls until the closure returns a value.
-pub(super) fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> anyhow::Result<T> {
+pub(super) fn until<T>(what: &str, mut probe: impl FnMut() -> Option<T>) -> anyhow::Result<T> {
     let begun = clock();
     loop {
-        if let Some(found) = look() {
+        if let Some(found) = probe() {
             return Ok(found);
         }
-        if begun.elapsed() > PATIENCE {
-            bail!("timed out after {PATIENCE:?} waiting until {what}");
+        if begun.elapsed() > AGREEMENT_TIMEOUT {
+            bail!("timed out after {AGREEMENT_TIMEOUT:?} waiting until {what}");
         }
         std::thread::sleep(Duration::from_millis(2));
     }

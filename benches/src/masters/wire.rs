@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use allotment_framework_sdk::security::{Credentials, Kind};
+use allotment_framework_sdk::security::{Credentials, PrincipalKind};
 use allotment_proto::allot;
 use allotment_proto::session::{HEIR, LEADER, LOST, OF_CLUSTER, SPREAD};
 use allotment_security::dial::Stream;
@@ -49,20 +49,20 @@ pub(super) fn framed(message: &impl Message) -> Bytes {
 
 /// A connection to one master; its clones share it.
 #[derive(Debug, Clone)]
-pub(super) struct Connection {
+pub(super) struct RawGrpcConnection {
     requests: SendRequest<Bytes>,
     authority: Authority,
     /// `None` without TLS.
     pub(super) handshake: Option<HandshakeKind>,
 }
 
-impl Connection {
+impl RawGrpcConnection {
     /// Connects to a master at `host:port` with these credentials.
-    pub(super) async fn open(shown: &Credentials, address: &str) -> Option<Self> {
+    pub(super) async fn open(credentials: &Credentials, address: &str) -> Option<Self> {
         let authority: Authority = address.parse().ok()?;
         let port = authority.port_u16()?;
-        let socket = shown
-            .open(Kind::Master, authority.host(), port)
+        let socket = credentials
+            .open(PrincipalKind::Master, authority.host(), port)
             .await
             .ok()?;
         let handshake = match &socket {
@@ -114,15 +114,15 @@ impl Connection {
     }
 
     /// Makes a unary call. Returns `None` if it is rejected or the connection breaks.
-    async fn ask<M: Message + Default>(
+    async fn unary<M: Message + Default>(
         &self,
         path: &'static str,
         request: &impl Message,
     ) -> Option<M> {
         let (answer, _) = self.call(path, &[], framed(request), true).await?;
-        let mut heard = Heard::new(answer.await.ok()?.into_body());
+        let mut heard = GrpcMessageReader::new(answer.await.ok()?.into_body());
         let answer = heard.next().await?;
-        heard.ends_well().await.then_some(answer)
+        heard.finish().await.then_some(answer)
     }
 
     /// Looks up the leader.
@@ -130,12 +130,12 @@ impl Connection {
         &self,
         request: &allot::GetLeaderRequest,
     ) -> Option<allot::GetLeaderResponse> {
-        self.ask(GET_LEADER, request).await
+        self.unary(GET_LEADER, request).await
     }
 
     /// Commits to the store, and returns the version that was written.
     pub(super) async fn commit(&self, request: &allot::StoreCommitRequest) -> Option<u64> {
-        let written: allot::StoreCommitResponse = self.ask(COMMIT, request).await?;
+        let written: allot::StoreCommitResponse = self.unary(COMMIT, request).await?;
         Some(written.version)
     }
 
@@ -145,29 +145,29 @@ impl Connection {
         &self,
         registration: Bytes,
         lost: Option<(&str, &str)>,
-    ) -> Option<Session> {
+    ) -> Option<FleetAgentStream> {
         let more = lost.map(|(url, cluster)| [(LOST, url), (OF_CLUSTER, cluster)]);
         let more = more.as_ref().map_or(&[][..], |both| both);
         let (answer, out) = self.call(CONNECT, more, registration, false).await?;
         let answer = answer.await.ok()?;
         let text = |name| answer.headers().get(name)?.to_str().ok();
         // A rejection is a response without messages, which ends the session at once.
-        let elected = text(LEADER).map(|url: &str| Next::Elected(url.to_owned()));
+        let elected = text(LEADER).map(|url: &str| NextLeader::Elected(url.to_owned()));
         let successor =
-            text(HEIR).map(|successor: &str| Next::Successor(format!("http://{successor}")));
+            text(HEIR).map(|successor: &str| NextLeader::Successor(format!("http://{successor}")));
         let spread = text(SPREAD).and_then(|spread: &str| spread.parse().ok());
-        Some(Session {
+        Some(FleetAgentStream {
             next: elected.or(successor),
             spread: Duration::try_from_secs_f64(spread.unwrap_or_default()).unwrap_or_default(),
             out,
-            heard: Heard::new(answer.into_body()),
+            incoming: GrpcMessageReader::new(answer.into_body()),
         })
     }
 }
 
 /// The `http://host:port` of the master that leads next.
 #[derive(Debug)]
-pub(super) enum Next {
+pub(super) enum NextLeader {
     /// The designated successor, which takes over when this leader is lost.
     Successor(String),
     /// A master that was elected instead of the one that was contacted.
@@ -176,43 +176,43 @@ pub(super) enum Next {
 
 /// An agent's stream.
 #[derive(Debug)]
-pub(super) struct Session {
+pub(super) struct FleetAgentStream {
     pub(super) out: SendStream<Bytes>,
-    pub(super) heard: Heard,
+    pub(super) incoming: GrpcMessageReader,
     /// The master to connect to when the stream ends.
-    pub(super) next: Option<Next>,
+    pub(super) next: Option<NextLeader>,
     /// The period over which agents then spread their reconnections.
     pub(super) spread: Duration,
 }
 
 /// The messages that a master sends on one stream.
 #[derive(Debug)]
-pub(super) struct Heard {
+pub(super) struct GrpcMessageReader {
     body: RecvStream,
     /// The buffered start of an incomplete message.
-    begun: BytesMut,
+    partial: BytesMut,
 }
 
-impl Heard {
+impl GrpcMessageReader {
     fn new(body: RecvStream) -> Self {
-        let begun = BytesMut::new();
-        Self { body, begun }
+        let partial = BytesMut::new();
+        Self { body, partial }
     }
 
     /// The next message, or `None` if the stream has ended or is malformed.
     pub(super) async fn next<M: Message + Default>(&mut self) -> Option<M> {
         loop {
-            if let Some(message) = whole(&mut self.begun) {
+            if let Some(message) = take_complete_message(&mut self.partial) {
                 return M::decode(message).ok();
             }
             let data = self.body.data().await?.ok()?;
             self.body.flow_control().release_capacity(data.len()).ok()?;
-            self.begun.extend_from_slice(&data);
+            self.partial.extend_from_slice(&data);
         }
     }
 
     /// Drains the stream, and returns whether the call succeeded.
-    async fn ends_well(mut self) -> bool {
+    async fn finish(mut self) -> bool {
         while let Some(Ok(_)) = self.body.data().await {}
         let trailers = self.body.trailers().await.ok().flatten();
         trailers.is_some_and(|all| all.get("grpc-status").is_some_and(|status| status == "0"))
@@ -220,7 +220,7 @@ impl Heard {
 }
 
 /// Takes the first message, if it is complete.
-fn whole(bytes: &mut BytesMut) -> Option<BytesMut> {
+fn take_complete_message(bytes: &mut BytesMut) -> Option<BytesMut> {
     let len = u32::from_be_bytes(*bytes.get(1..PREFIX_LEN)?.first_chunk()?);
     let end = PREFIX_LEN.checked_add(usize::try_from(len).ok()?)?;
     if bytes.len() < end {
@@ -236,14 +236,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_are_found_whatever_pieces_they_come_in() {
+    fn messages_are_reassembled_from_any_chunks() {
         let ping = |sequence| allot::Ping { sequence };
         let both = [framed(&ping(7)), framed(&ping(1 << 40))].concat();
         for size in 1..=both.len() {
-            let (mut begun, mut found) = (BytesMut::new(), Vec::new());
+            let (mut partial, mut found) = (BytesMut::new(), Vec::new());
             for piece in both.chunks(size) {
-                begun.extend_from_slice(piece);
-                while let Some(message) = whole(&mut begun) {
+                partial.extend_from_slice(piece);
+                while let Some(message) = take_complete_message(&mut partial) {
                     found.push(allot::Ping::decode(message).unwrap());
                 }
             }

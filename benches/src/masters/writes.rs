@@ -9,21 +9,24 @@ use allotment_proto::allot;
 use anyhow::Context as _;
 use tokio::task::JoinSet;
 
-use super::trio::Trio;
-use super::wire::Connection;
-use super::{Place, number};
-use crate::report::{Number, clock, ms, percentile};
+use super::trio::MasterTrio;
+use super::wire::RawGrpcConnection;
+use super::{MastersBenchContext, number};
+use crate::report::{BenchFigure, clock, ms, percentile};
 
 const DEPTH: usize = 64;
 /// A small record.
 const VALUE_LEN: usize = 256;
 const NAMESPACE: &str = "bench";
 
-pub(super) fn measure(place: &Place<'_>, seconds: u64) -> anyhow::Result<Vec<Number>> {
-    let trio = Trio::start(place)?;
+pub(super) fn measure(
+    context: &MastersBenchContext<'_>,
+    seconds: u64,
+) -> anyhow::Result<Vec<BenchFigure>> {
+    let trio = MasterTrio::start(context)?;
     let masters = trio.addresses();
     let span = Duration::from_secs(seconds);
-    place.runtime.block_on(async {
+    context.runtime.block_on(async {
         let mut numbers = many(&masters, span).await?.numbers("64 clients");
         numbers.extend(one(&masters, span).await?.numbers("one client"));
         Ok(numbers)
@@ -31,11 +34,11 @@ pub(super) fn measure(place: &Place<'_>, seconds: u64) -> anyhow::Result<Vec<Num
 }
 
 /// The writes per second of clients with a connection each.
-pub(super) fn rate(place: &Place<'_>, seconds: u64) -> anyhow::Result<f64> {
-    let trio = Trio::start(place)?;
+pub(super) fn rate(context: &MastersBenchContext<'_>, seconds: u64) -> anyhow::Result<f64> {
+    let trio = MasterTrio::start(context)?;
     let masters = trio.addresses();
     let measured = many(&masters, Duration::from_secs(seconds));
-    Ok(place.runtime.block_on(measured)?.rate)
+    Ok(context.runtime.block_on(measured)?.rate)
 }
 
 fn key(writer: usize) -> String {
@@ -43,13 +46,13 @@ fn key(writer: usize) -> String {
 }
 
 /// Clients with a connection each.
-async fn many(masters: &[String], span: Duration) -> anyhow::Result<Measured> {
+async fn many(masters: &[String], span: Duration) -> anyhow::Result<WriteMeasurement> {
     let urls: Vec<String> = masters.iter().map(|at| format!("http://{at}")).collect();
     let leader = leader::find(&urls).await.map_err(anyhow::Error::msg)?;
     let address = leader.url.strip_prefix("http://").context("a URL")?;
     let mut clients = Vec::new();
     for _ in 0..DEPTH {
-        let client = Connection::open(Credentials::of_process()?, address).await;
+        let client = RawGrpcConnection::open(Credentials::of_process()?, address).await;
         clients.push(client.context("no connection to the leader")?);
     }
     let clients = clients.iter();
@@ -77,7 +80,7 @@ async fn many(masters: &[String], span: Duration) -> anyhow::Result<Measured> {
 }
 
 /// One framework with a connection.
-async fn one(masters: &[String], span: Duration) -> anyhow::Result<Measured> {
+async fn one(masters: &[String], span: Duration) -> anyhow::Result<WriteMeasurement> {
     let store = Store::new(masters, NAMESPACE)?;
     let write = (0..DEPTH).map(|writer| {
         // Clones share the connection.
@@ -95,7 +98,7 @@ async fn one(masters: &[String], span: Duration) -> anyhow::Result<Measured> {
 async fn measured<F>(
     writers: impl Iterator<Item = impl Fn() -> F + Send + 'static>,
     span: Duration,
-) -> anyhow::Result<Measured>
+) -> anyhow::Result<WriteMeasurement>
 where
     F: Future<Output = anyhow::Result<u64>> + Send,
 {
@@ -116,21 +119,21 @@ where
     while let Some(of_one) = running.join_next().await {
         each.extend(of_one??);
     }
-    Ok(Measured {
+    Ok(WriteMeasurement {
         rate: each.len() as f64 / begun.elapsed().as_secs_f64(),
         p50: percentile(&mut each, 50),
         p99: percentile(&mut each, 99),
     })
 }
 
-struct Measured {
+struct WriteMeasurement {
     rate: f64,
     p50: Duration,
     p99: Duration,
 }
 
-impl Measured {
-    fn numbers(&self, whose: &str) -> Vec<Number> {
+impl WriteMeasurement {
+    fn numbers(&self, whose: &str) -> Vec<BenchFigure> {
         let what = format!("registry writes, 3 masters on one disk, {DEPTH} in flight of {whose}");
         vec![
             number(&what, format!("{:.0} /s", self.rate), "5000 /s", ""),

@@ -7,17 +7,17 @@ mod withdrawal;
 
 use std::path::Path;
 
-use allotment_benches::hosts::{Cluster, TOOLS};
+use allotment_benches::hosts::{TOOLS, ThreeHostCluster};
 use anyhow::Context as _;
 
 use crate::report::table;
 
 /// Arguments.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct NetworkBenchArgs {
     /// Run only this part [default: all]
     #[arg(value_enum)]
-    part: Option<Part>,
+    part: Option<NetworkBenchPart>,
     /// Update the app and drain an agent this many times each
     #[arg(long, default_value_t = 20)]
     updates: usize,
@@ -33,7 +33,7 @@ pub(crate) struct Args {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-enum Part {
+enum NetworkBenchPart {
     /// Count failed requests during updates and drains
     Updates,
     /// Compare a virtual IP with direct connections and HAProxy
@@ -43,16 +43,22 @@ enum Part {
 }
 
 /// Measures each part on a new cluster; needs root.
-pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
-    for part in [Part::Updates, Part::Throughput, Part::Withdrawal] {
+pub(crate) fn measure(allot: &Path, args: &NetworkBenchArgs) -> anyhow::Result<()> {
+    for part in [
+        NetworkBenchPart::Updates,
+        NetworkBenchPart::Throughput,
+        NetworkBenchPart::Withdrawal,
+    ] {
         if args.part.is_some_and(|only| only != part) {
             continue;
         }
-        let cluster = Cluster::start(allot, &["nginx:1.27", "nginx:1.28", TOOLS], 1)?;
+        let cluster = ThreeHostCluster::start(allot, &["nginx:1.27", "nginx:1.28", TOOLS], 1)?;
         let numbers = match part {
-            Part::Updates => updates::measure(&cluster, args.updates),
-            Part::Throughput => throughput::measure(&cluster, args.rounds, args.seconds),
-            Part::Withdrawal => withdrawal::measure(&cluster, args.kills),
+            NetworkBenchPart::Updates => updates::measure(&cluster, args.updates),
+            NetworkBenchPart::Throughput => {
+                throughput::measure(&cluster, args.rounds, args.seconds)
+            }
+            NetworkBenchPart::Withdrawal => withdrawal::measure(&cluster, args.kills),
         };
         table(&numbers.with_context(|| cluster.logs())?);
     }
@@ -60,7 +66,7 @@ pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
 }
 
 /// Deploys nginx as an app, with one instance on each of `hosts`.
-fn deploy(cluster: &Cluster, id: &str, hosts: &[&str]) -> anyhow::Result<()> {
+fn deploy(cluster: &ThreeHostCluster, id: &str, hosts: &[&str]) -> anyhow::Result<()> {
     let app = serde_json::json!({
         "id": id, "instances": hosts.len(), "cpus": 1, "mem": 128,
         "backoffSeconds": 1, "backoffFactor": 1,

@@ -1,11 +1,15 @@
 //! Requests per second from one host to nginx on another: direct, by virtual IP, and by HAProxy.
 
-use allotment_benches::hosts::{Cluster, Host};
+use allotment_benches::hosts::{TestHost, ThreeHostCluster};
 use anyhow::Context as _;
 
-use crate::report::{Number, note};
+use crate::report::{BenchFigure, note};
 
-pub(super) fn measure(cluster: &Cluster, rounds: u16, seconds: u16) -> anyhow::Result<Vec<Number>> {
+pub(super) fn measure(
+    cluster: &ThreeHostCluster,
+    rounds: u16,
+    seconds: u16,
+) -> anyhow::Result<Vec<BenchFigure>> {
     // With one server, the closed connections of one path would take the source ports of another.
     for id in ["/direct", "/web", "/proxied"] {
         super::deploy(cluster, id, &["two"])?;
@@ -47,14 +51,14 @@ pub(super) fn measure(cluster: &Cluster, rounds: u16, seconds: u16) -> anyhow::R
         for (peer, rate, target) in [("direct", direct, "0.9 ×"), ("HAProxy", haproxy, "1 ×")] {
             let measured = format!("{vip:.0} /s, {:.2} ×", vip / rate);
             let peer = format!("{peer} {rate:.0} /s");
-            numbers.push(Number::new(&what, measured, target, &peer));
+            numbers.push(BenchFigure::new(&what, measured, target, &peer));
         }
     }
     Ok(numbers)
 }
 
 /// Requests per second.
-fn wrk(client: &Host, url: &str, connection: &str, seconds: u16) -> anyhow::Result<f64> {
+fn wrk(client: &TestHost, url: &str, connection: &str, seconds: u16) -> anyhow::Result<f64> {
     let line = format!("wrk -t 1 -c 32 -d {seconds}s -H 'Connection: {connection}' {url}");
     let printed = client.ok(&line)?;
     let is_error = |line: &&str| line.contains("Socket errors") || line.contains("Non-2xx");

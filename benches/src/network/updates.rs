@@ -2,11 +2,14 @@
 
 use std::net::SocketAddr;
 
-use allotment_benches::hosts::{Cluster, Requests, start_traefik};
+use allotment_benches::hosts::{Requests, ThreeHostCluster, start_traefik};
 
-use crate::report::{Number, note};
+use crate::report::{BenchFigure, note};
 
-pub(super) fn measure(cluster: &Cluster, n_updates: usize) -> anyhow::Result<Vec<Number>> {
+pub(super) fn measure(
+    cluster: &ThreeHostCluster,
+    n_updates: usize,
+) -> anyhow::Result<Vec<BenchFigure>> {
     let (outside, one) = (&cluster.outside, cluster.host("one"));
     outside.ok("allot app run --name web --replicas 3 -p 8082:80 nginx:1.27")?;
     let vip = SocketAddr::from((cluster.resolve("web.services.allot")?, 80));
@@ -38,7 +41,7 @@ pub(super) fn measure(cluster: &Cluster, n_updates: usize) -> anyhow::Result<Vec
         let n_failed = tally.failures.len();
         let what = format!("failed requests in {n_updates} updates and drains, through {path}");
         let measured = format!("{n_failed} of {}", n_failed + tally.n_succeeded);
-        Number::new(&what, measured, "0", "")
+        BenchFigure::new(&what, measured, "0", "")
     });
     Ok(numbers.collect())
 }

@@ -5,16 +5,19 @@ use std::process::Stdio;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
-use allotment_benches::hosts::{Cluster, Host, NAMES, mentions, until};
+use allotment_benches::hosts::{NAMES, TestHost, ThreeHostCluster, mentions, until};
 use anyhow::{Context as _, ensure};
 use jiff::Timestamp;
 
-use crate::report::{Number, ms, percentile};
+use crate::report::{BenchFigure, ms, percentile};
 
 /// Kills nginx, and prints the time just before. Only this host's processes are visible.
 const KILL: &str = "pid=$(pgrep -o -x nginx); date +%s%N; kill -KILL $pid";
 
-pub(super) fn measure(cluster: &Cluster, n_kills: usize) -> anyhow::Result<Vec<Number>> {
+pub(super) fn measure(
+    cluster: &ThreeHostCluster,
+    n_kills: usize,
+) -> anyhow::Result<Vec<BenchFigure>> {
     let monitors = cluster.hosts.iter().map(monitor);
     let monitors = monitors.collect::<anyhow::Result<Vec<_>>>()?;
     super::deploy(cluster, "/web", &NAMES)?;
@@ -38,13 +41,13 @@ pub(super) fn measure(cluster: &Cluster, n_kills: usize) -> anyhow::Result<Vec<N
     }
     let numbers = [("p50", 50), ("maximum", 100)].map(|(name, p)| {
         let what = format!("a killed instance is out of every agent's table, {name} of {n_kills}");
-        Number::new(&what, ms(percentile(&mut samples, p)), "100 ms", "")
+        BenchFigure::new(&what, ms(percentile(&mut samples, p)), "100 ms", "")
     });
     Ok(numbers.into())
 }
 
 /// The time of each change to a host's load balancer table.
-fn monitor(host: &Host) -> anyhow::Result<Receiver<Timestamp>> {
+fn monitor(host: &TestHost) -> anyhow::Result<Receiver<Timestamp>> {
     let mut nft = host.command("nft monitor").stdout(Stdio::piped()).spawn()?;
     let stdout = nft.stdout.take();
     let (sender, changes) = channel();
@@ -73,9 +76,9 @@ fn next_change(changes: &Receiver<Timestamp>, after: Timestamp) -> anyhow::Resul
 }
 
 /// Waits until every table has every host's instance, so that no change is pending.
-fn wait_for_all_instances(cluster: &Cluster) -> anyhow::Result<()> {
+fn wait_for_all_instances(cluster: &ThreeHostCluster) -> anyhow::Result<()> {
     until(|| {
-        let addresses = cluster.hosts.iter().map(Host::nginx_address);
+        let addresses = cluster.hosts.iter().map(TestHost::nginx_address);
         let addresses = addresses.collect::<anyhow::Result<Vec<_>>>()?;
         for host in &cluster.hosts {
             let table = host.balancer_table()?;

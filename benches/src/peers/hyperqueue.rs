@@ -13,7 +13,7 @@ use crate::cluster::{output, output_within};
 const SCRIPT: &str = include_str!("embedded.py");
 const VERSION: &str =
     "import hyperqueue, importlib.metadata as m; print('HyperQueue', m.version('hyperqueue'))";
-const PATIENCE: Duration = Duration::from_secs(300);
+const RUN_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// An installation.
 #[derive(Debug)]
@@ -83,7 +83,7 @@ impl Embedded<'_> {
     /// The time from submission until all jobs have finished.
     pub(super) fn time(&self, n_jobs: usize) -> anyhow::Result<Duration> {
         let command = self.installed.script("run", self.directory.path(), n_jobs);
-        let printed = output_within(command, PATIENCE)?;
+        let printed = output_within(command, RUN_TIMEOUT)?;
         let seconds = printed.trim().parse();
         let seconds = seconds.with_context(|| format!("expected seconds, got {printed:?}"))?;
         Ok(Duration::try_from_secs_f64(seconds)?)

@@ -10,12 +10,12 @@ mod nomad;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::cluster::Cluster;
-use crate::report::{Number, ms, note, percentile, table};
+use crate::cluster::BenchCluster;
+use crate::report::{BenchFigure, ms, note, percentile, table};
 use crate::{app, jobs};
 use hyperqueue::HyperQueue;
 use loopback::Loopback;
-use nomad::{Logs, Nomad};
+use nomad::{Nomad, NomadLogMode};
 
 /// The default isolation, but the agent fails to start if cgroups or namespaces are unavailable.
 const ISOLATION: &str = "auto,cgroups,namespaces";
@@ -24,7 +24,7 @@ const WARM_UP_JOBS: usize = 200;
 
 /// Arguments.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct PeersBenchArgs {
     /// Run only this comparison
     #[arg(value_enum)]
     only: Option<Comparison>,
@@ -57,7 +57,7 @@ enum Comparison {
 }
 
 /// Runs the benchmark. Requires root.
-pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
+pub(crate) fn measure(allot: &Path, args: &PeersBenchArgs) -> anyhow::Result<()> {
     let loopback = Loopback::enter()?;
     // Both are looked up first, so that a missing one is reported at once.
     let hyperqueue = (args.only != Some(Comparison::Instances))
@@ -68,10 +68,10 @@ pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
         .transpose()?;
     // Nothing is deleted before the end, because that would slow down file creation.
     let resources = format!("cpus:{};mem:65536;disk:1000000", args.slots);
-    let cluster = Cluster::start(allot, &resources, ISOLATION)?;
-    let per_file = jobs::inodes(cluster.folder())?.as_secs_f64() * 1e6;
+    let cluster = BenchCluster::start(allot, &resources, ISOLATION)?;
+    let per_file = jobs::inodes(cluster.directory())?.as_secs_f64() * 1e6;
     let what = "baseline: make a directory with a file";
-    let mut numbers = vec![Number::new(what, format!("{per_file:.0} us"), "", "")];
+    let mut numbers = vec![BenchFigure::new(what, format!("{per_file:.0} us"), "", "")];
     if let Some(hyperqueue) = &hyperqueue {
         numbers.extend(compare_jobs(&cluster, hyperqueue, args)?);
     }
@@ -83,10 +83,10 @@ pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
 }
 
 fn compare_jobs(
-    cluster: &Cluster,
+    cluster: &BenchCluster,
     hyperqueue: &HyperQueue,
-    args: &Args,
-) -> anyhow::Result<[Number; 2]> {
+    args: &PeersBenchArgs,
+) -> anyhow::Result<[BenchFigure; 2]> {
     let n_jobs = usize::try_from(args.jobs)?;
     let embedded = hyperqueue.start(args.slots)?;
     jobs::time(cluster, WARM_UP_JOBS)?;
@@ -103,7 +103,7 @@ fn compare_jobs(
     let what = format!("{n_jobs} isolated `true` jobs, {} slots", args.slots);
     let row = |name: &str, theirs: Duration, target| {
         let measured = format!("{}, {:.2} x", rate(own), theirs.div_duration_f64(own));
-        Number::new(
+        BenchFigure::new(
             &what,
             measured,
             target,
@@ -116,7 +116,11 @@ fn compare_jobs(
     ])
 }
 
-fn compare_instances(cluster: &Cluster, nomad: &Nomad, args: &Args) -> anyhow::Result<[Number; 2]> {
+fn compare_instances(
+    cluster: &BenchCluster,
+    nomad: &Nomad,
+    args: &PeersBenchArgs,
+) -> anyhow::Result<[BenchFigure; 2]> {
     let count = usize::from(args.instances);
     let time = |count| {
         let took = app::start_sleepers(cluster, count)?;
@@ -128,15 +132,17 @@ fn compare_instances(cluster: &Cluster, nomad: &Nomad, args: &Args) -> anyhow::R
         args.rounds,
         [
             ("Allotment", &|| time(count)),
-            ("Nomad", &|| nomad.time(count, Logs::Collected)),
-            ("Nomad without logs", &|| nomad.time(count, Logs::Discarded)),
+            ("Nomad", &|| nomad.time(count, NomadLogMode::Collected)),
+            ("Nomad without logs", &|| {
+                nomad.time(count, NomadLogMode::Discarded)
+            }),
         ],
     )?;
     let what = format!("{count} instances running");
     let row = |setting: &str, theirs: Duration, target| {
         let measured = format!("{}, {:.1} x", ms(own), theirs.div_duration_f64(own));
         let peer = format!("{} {setting}: {}", nomad.name, ms(theirs));
-        Number::new(&what, measured, target, &peer)
+        BenchFigure::new(&what, measured, target, &peer)
     };
     Ok([
         row("raw_exec", with_logs, ">= 40 x"),

@@ -22,7 +22,7 @@ const CGROUPS: &str = "/sys/fs/cgroup";
 
 /// Whether the tasks' output is kept, as Allotment always does. Nomad starts a process per task for it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Logs {
+pub(super) enum NomadLogMode {
     Collected,
     Discarded,
 }
@@ -38,7 +38,7 @@ pub(super) struct Nomad {
 }
 
 /// A running agent. Dropping it kills it with its tasks.
-struct Agent {
+struct NomadAgent {
     unshare: Child,
     /// Nomad's cgroups that are not ours to remove.
     earlier_cgroups: Vec<PathBuf>,
@@ -89,7 +89,7 @@ impl Nomad {
     }
 
     /// The time from submission until `count` instances run, on a new agent that has run one before.
-    pub(super) fn time(&self, count: usize, logs: Logs) -> anyhow::Result<Duration> {
+    pub(super) fn time(&self, count: usize, logs: NomadLogMode) -> anyhow::Result<Duration> {
         let directory = tempfile::tempdir_in(self.directory.path())?.keep();
         let log = directory.join("log");
         let mut agent = self.start(&directory, &log)?;
@@ -103,7 +103,7 @@ impl Nomad {
         })
     }
 
-    fn start(&self, directory: &Path, log: &Path) -> anyhow::Result<Agent> {
+    fn start(&self, directory: &Path, log: &Path) -> anyhow::Result<NomadAgent> {
         let file = directory.join("agent.json");
         std::fs::write(&file, config().to_string())?;
         let log = File::create(log)?;
@@ -130,14 +130,14 @@ impl Nomad {
             .stderr(log)
             .spawn()
             .context("cannot run setpriv; install util-linux")?;
-        Ok(Agent {
+        Ok(NomadAgent {
             unshare,
             earlier_cgroups,
         })
     }
 }
 
-impl Agent {
+impl NomadAgent {
     fn wait_until_ready(&mut self) -> anyhow::Result<()> {
         poll("Nomad's node to be ready", || {
             ensure!(self.unshare.try_wait()?.is_none(), "the agent exited");
@@ -147,7 +147,7 @@ impl Agent {
     }
 }
 
-impl Drop for Agent {
+impl Drop for NomadAgent {
     fn drop(&mut self) {
         // `unshare` exits after the namespace's first process, and that after all others.
         if let Ok(None) = self.unshare.try_wait() {
@@ -167,13 +167,13 @@ impl Drop for Agent {
     }
 }
 
-fn run(id: &str, count: usize, logs: Logs) -> anyhow::Result<Duration> {
+fn run(id: &str, count: usize, logs: NomadLogMode) -> anyhow::Result<Duration> {
     let task = json!({
         "Name": "sleep",
         "Driver": "raw_exec",
         "Config": { "command": SLEEP[0], "args": SLEEP[1..] },
         "Resources": { "CPU": 10, "MemoryMB": 16 },
-        "LogConfig": { "MaxFiles": 1, "MaxFileSizeMB": 1, "Disabled": logs == Logs::Discarded },
+        "LogConfig": { "MaxFiles": 1, "MaxFileSizeMB": 1, "Disabled": logs == NomadLogMode::Discarded },
     });
     let group = json!({
         "Name": "all",

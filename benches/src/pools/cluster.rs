@@ -9,7 +9,7 @@ use allotment_benches::port::free_port;
 use allotment_pools::core::view::PoolView;
 use anyhow::{Context as _, ensure};
 
-use crate::cluster::{Role, output};
+use crate::cluster::{BenchProcess, output};
 use crate::report::clock;
 
 /// A machine whose `start` was interrupted is kept for a minute, in case it still appears.
@@ -17,28 +17,28 @@ const TIMEOUT: Duration = Duration::from_secs(180);
 pub(super) const POLL: Duration = Duration::from_millis(200);
 
 #[derive(Debug)]
-pub(super) struct Cluster {
+pub(super) struct PoolsBenchCluster {
     // Dropped in this order.
-    controller: Option<Role>,
+    controller: Option<BenchProcess>,
     pub(super) machines: LocalMachines,
-    batch: Role,
-    master: Role,
+    batch: BenchProcess,
+    master: BenchProcess,
     directory: tempfile::TempDir,
     controller_port: u16,
     allot: PathBuf,
 }
 
-impl Cluster {
+impl PoolsBenchCluster {
     pub(super) fn start(allot: &Path) -> anyhow::Result<Self> {
         let directory = tempfile::tempdir()?;
         let data = |name| format!("--data={}/{name}", directory.path().display());
-        let master = Role::start(allot, &["master", "--port=0", &data("master")], 1)?;
+        let master = BenchProcess::start(allot, &["master", "--port=0", &data("master")], 1)?;
         let url = master.url("master")?;
         let batch = ["batch", "--port=0", "--master", url, &data("batch")];
         let mut cluster = Self {
             controller: None,
             machines: LocalMachines::new(allot)?,
-            batch: Role::start(allot, &batch, 1)?,
+            batch: BenchProcess::start(allot, &batch, 1)?,
             master,
             directory,
             controller_port: free_port(),
@@ -51,7 +51,10 @@ impl Cluster {
 
     /// Sends SIGKILL to the controller if it runs, and starts it.
     pub(super) fn restart_controller(&mut self) -> anyhow::Result<()> {
-        self.controller.take().map(Role::kill_9).transpose()?;
+        self.controller
+            .take()
+            .map(BenchProcess::kill_9)
+            .transpose()?;
         let port = format!("--port={}", self.controller_port);
         let [providers, data] = self.machines.controller_flags();
         let master = format!("--master={}", self.master.url("master")?);
@@ -63,7 +66,7 @@ impl Cluster {
             &providers,
             &data,
         ];
-        self.controller = Some(Role::start(&self.allot, &args, 1)?);
+        self.controller = Some(BenchProcess::start(&self.allot, &args, 1)?);
         Ok(())
     }
 

@@ -6,23 +6,23 @@ use std::time::Duration;
 use allotment_benches::local_machines::RECORDING;
 use anyhow::{bail, ensure};
 
-use super::cluster::Cluster;
+use super::cluster::PoolsBenchCluster;
 use crate::cluster::output_within;
-use crate::report::{Number, clock, ms, percentile, table};
+use crate::report::{BenchFigure, clock, ms, percentile, table};
 
 const JOB_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Arguments.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct PoolLatencyArgs {
     /// How many jobs, one after the other
     #[arg(long, default_value_t = 20)]
     runs: u32,
 }
 
-pub(super) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
+pub(super) fn measure(allot: &Path, args: &PoolLatencyArgs) -> anyhow::Result<()> {
     ensure!(args.runs > 0, "--runs is 0; use 1 or more");
-    let cluster = Cluster::start(allot)?;
+    let cluster = PoolsBenchCluster::start(allot)?;
     let pool = [
         "--provider",
         RECORDING,
@@ -53,7 +53,12 @@ pub(super) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
     ] {
         for (name, p) in [("p50", 50), ("max", 100)] {
             let what = format!("{what}, {name} of {}", args.runs);
-            numbers.push(Number::new(&what, ms(percentile(samples, p)), target, ""));
+            numbers.push(BenchFigure::new(
+                &what,
+                ms(percentile(samples, p)),
+                target,
+                "",
+            ));
         }
     }
     table(&numbers);

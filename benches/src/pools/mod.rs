@@ -13,17 +13,17 @@ use std::path::Path;
 
 /// The modes.
 #[derive(Debug, clap::Subcommand)]
-pub(crate) enum Mode {
+pub(crate) enum PoolsBenchCommand {
     /// Measure the time from a job's submission to the provider's call, each from zero agents
-    Latency(latency::Args),
+    Latency(latency::PoolLatencyArgs),
     /// Run many short jobs while agents and the controller are killed, and check every result
-    Soak(soak::Args),
+    Soak(soak::PoolSoakArgs),
 }
 
 /// Runs the benchmark.
-pub(crate) fn measure(allot: &Path, mode: &Mode) -> anyhow::Result<()> {
+pub(crate) fn measure(allot: &Path, mode: &PoolsBenchCommand) -> anyhow::Result<()> {
     match mode {
-        Mode::Latency(args) => latency::measure(allot, args),
-        Mode::Soak(args) => soak::measure(allot, args),
+        PoolsBenchCommand::Latency(args) => latency::measure(allot, args),
+        PoolsBenchCommand::Soak(args) => soak::measure(allot, args),
     }
 }

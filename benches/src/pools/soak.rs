@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 use anyhow::{bail, ensure};
 use nix::sys::signal::{Signal, kill};
 
-use super::cluster::{Cluster, POLL};
+use super::cluster::{POLL, PoolsBenchCluster};
 use super::results;
 use crate::masters::rate::memory;
-use crate::report::{Number, clock, note, table};
+use crate::report::{BenchFigure, clock, note, table};
 
 /// Name, resources and maximum. One job in ten fits only the second.
 const POOLS: [[&str; 3]; 2] = [
@@ -23,7 +23,7 @@ const POOLS: [[&str; 3]; 2] = [
 
 /// Arguments.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct PoolSoakArgs {
     /// How many jobs
     #[arg(long, default_value_t = 120_000)]
     jobs: usize,
@@ -48,8 +48,8 @@ pub(crate) struct Args {
 }
 
 struct Soak<'a> {
-    args: &'a Args,
-    cluster: Cluster,
+    args: &'a PoolSoakArgs,
+    cluster: PoolsBenchCluster,
     random: fastrand::Rng,
     next_agent_kill: Instant,
     next_controller_kill: Instant,
@@ -57,16 +57,16 @@ struct Soak<'a> {
     n_agent_kills: [usize; 2],
     n_controller_kills: usize,
     n_repeated: usize,
-    /// The peak memory in bytes, in the order of [`Cluster::pids`].
+    /// The peak memory in bytes, in the order of [`PoolsBenchCluster::pids`].
     peaks: [u64; 3],
 }
 
-pub(super) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
+pub(super) fn measure(allot: &Path, args: &PoolSoakArgs) -> anyhow::Result<()> {
     ensure!(
         args.jobs.min(args.wave) > 0,
         "--jobs and --wave must be 1 or more"
     );
-    let cluster = Cluster::start(allot)?;
+    let cluster = PoolsBenchCluster::start(allot)?;
     let isolation = format!("--agent-flag=--isolation={}", args.isolation);
     for [name, resources, max] in POOLS {
         cluster.add_pool(name, &[resources, max, &isolation])?;
@@ -141,7 +141,7 @@ impl Soak<'_> {
         let status = wait.wait()?;
         waited?;
         ensure!(status.success(), "`allot job wait` ended with {status}");
-        self.disturb_until(&log, Cluster::check_empty)?;
+        self.disturb_until(&log, PoolsBenchCluster::check_empty)?;
         self.n_repeated += results::check_log(&std::fs::read_to_string(&log)?, n)?;
         results::check_files(&out, id, n)
     }
@@ -150,7 +150,7 @@ impl Soak<'_> {
     fn disturb_until(
         &mut self,
         log: &Path,
-        mut check: impl FnMut(&Cluster) -> anyhow::Result<()>,
+        mut check: impl FnMut(&PoolsBenchCluster) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         let (mut log_len, mut progressed) = (0, clock());
         loop {
@@ -207,11 +207,11 @@ impl Soak<'_> {
         let pools = self.cluster.pools()?;
         let machines: u64 = pools.iter().map(|pool| pool.requested).sum();
         let [killed, terminated] = self.n_agent_kills;
-        let row = |what: &str, value: String| Number::new(what, value, "", "");
+        let row = |what: &str, value: String| BenchFigure::new(what, value, "", "");
         // Each wave has checked the first two.
         let mut numbers = vec![
-            Number::new("results delivered exactly once", jobs.clone(), &jobs, ""),
-            Number::new(
+            BenchFigure::new("results delivered exactly once", jobs.clone(), &jobs, ""),
+            BenchFigure::new(
                 "machines, processes and directories left",
                 "0".to_owned(),
                 "0",

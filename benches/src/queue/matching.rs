@@ -8,21 +8,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use allotment_batch::core::{Core, Durable, Effect, Input, Settings};
-use allotment_batch::submit::{self, Machine};
+use allotment_batch::core::{QueueCore, QueueEffect, QueueInput, QueueSettings, StoredQueue};
+use allotment_batch::submit::{self, LocalSubmitEnvironment};
 use allotment_framework_sdk::api::{Source, TaskState};
 use allotment_framework_sdk::{Call, Offer, Update};
 use allotment_proto::allot::{SandboxSummary, SubmitJobsRequest};
 use allotment_types::{Attribute, AttributeValue, Fixed, Resources, Role, TaskId, Timestamp};
 use anyhow::{Context as _, ensure};
 
-use crate::report::{Number, clock};
+use crate::report::{BenchFigure, clock};
 
 const KINDS: usize = 20;
 const SEED: u64 = 1;
 
-fn queue(jobs_of_kind: usize, now: Timestamp) -> anyhow::Result<Core> {
-    let settings = Settings {
+fn queue(jobs_of_kind: usize, now: Timestamp) -> anyhow::Result<QueueCore> {
+    let settings = QueueSettings {
         hostname: "queue".to_owned(),
         default_memory_mib: 128,
         queue_max: 1_000_000,
@@ -32,13 +32,13 @@ fn queue(jobs_of_kind: usize, now: Timestamp) -> anyhow::Result<Core> {
         container_user: None,
         limits: BTreeMap::new(),
         unreachable_grace: std::time::Duration::ZERO,
-        sharing: allotment_batch::core::sharing::Sharing::default(),
-        kept: String::new(),
+        sharing: allotment_batch::core::sharing::FileSharing::default(),
+        spool_dir: String::new(),
         maps: Default::default(),
     };
-    let mut core = Core::recover(settings, Durable::default(), now);
-    let _ = core.step(now, Input::Subscribed("F".parse()?));
-    let machine = Machine::new("/".into(), jiff::Timestamp::UNIX_EPOCH);
+    let mut core = QueueCore::recover(settings, StoredQueue::default(), now);
+    let _ = core.step(now, QueueInput::Subscribed("F".parse()?));
+    let machine = LocalSubmitEnvironment::new("/".into(), jiff::Timestamp::UNIX_EPOCH);
     for kind in 0..KINDS {
         let wants = format!(
             r#"OpSys == "LINUX" && Memory >= RequestMemory && regexp("^node", Machine) && Kind == "k{kind}""#
@@ -54,7 +54,7 @@ fn queue(jobs_of_kind: usize, now: Timestamp) -> anyhow::Result<Core> {
             .for_each(|cluster| cluster.cluster = None);
         let _ = core.step(
             now,
-            Input::Submit {
+            QueueInput::Submit {
                 ticket: 0,
                 request: SubmitJobsRequest { clusters },
             },
@@ -80,8 +80,8 @@ fn offer(agent: usize, cores: u64) -> anyhow::Result<Offer> {
     })
 }
 
-fn finished(task: TaskId) -> Input {
-    Input::Update(Update {
+fn finished(task: TaskId) -> QueueInput {
+    QueueInput::Update(Update {
         task,
         agent: None,
         state: TaskState::TaskFinished,
@@ -96,7 +96,7 @@ fn finished(task: TaskId) -> Input {
     })
 }
 
-pub(super) fn measure(agents: usize) -> anyhow::Result<Vec<Number>> {
+pub(super) fn measure(agents: usize) -> anyhow::Result<Vec<BenchFigure>> {
     let (began, jobs) = (Timestamp::from_secs(1_000_000_000), agents * 120);
     let mut core = queue(jobs / KINDS, began)?;
     ensure!(
@@ -128,10 +128,10 @@ pub(super) fn measure(agents: usize) -> anyhow::Result<Vec<Number>> {
             None => is_refused[agent] = false,
         }
         let (offers, start) = (vec![offer(agent, free[agent])?], clock());
-        let effects = core.step(now, Input::Offers(offers));
+        let effects = core.step(now, QueueInput::Offers(offers));
         spent += start.elapsed();
         for effect in effects.then {
-            if let Effect::Call(Call::Accept { tasks, .. }) = effect {
+            if let QueueEffect::Call(Call::Accept { tasks, .. }) = effect {
                 free[agent] -= tasks.len() as u64;
                 events.extend(tasks.into_iter().map(|task| {
                     (
@@ -151,13 +151,13 @@ pub(super) fn measure(agents: usize) -> anyhow::Result<Vec<Number>> {
         lasted.as_secs()
     );
     Ok(vec![
-        Number::new(
+        BenchFigure::new(
             &what,
             format!("{:.1} %", spent.div_duration_f64(lasted) * 100.0),
             "10 %",
             "",
         ),
-        Number::new(
+        BenchFigure::new(
             "the same for each job",
             format!("{:.0} us", spent.as_secs_f64() * 1e6 / jobs as f64),
             "",

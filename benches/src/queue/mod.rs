@@ -10,17 +10,17 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 
-use crate::cluster::{Cluster, Role, output, output_within};
+use crate::cluster::{BenchCluster, BenchProcess, output, output_within};
 use crate::jobs::xargs;
-use crate::report::{Number, clock, ms, percentile, table};
+use crate::report::{BenchFigure, clock, ms, percentile, table};
 
 const TRUE: &str = "executable = /bin/true\ntransfer_executable = false\nrequest_memory = 16\n";
 /// Each job has its own arguments and output file, and a requirement.
 const OWN: &str = "arguments = --part $(Process)\noutput = out.$(Cluster).$(Process)\nrequirements = Memory > 100\n";
-const PATIENCE: Duration = Duration::from_secs(300);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-enum Part {
+enum QueueBenchPart {
     Million,
     Rows,
     List,
@@ -30,60 +30,64 @@ enum Part {
 
 /// Arguments.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct QueueBenchArgs {
     /// Measure only this
-    only: Option<Part>,
+    only: Option<QueueBenchPart>,
     /// So many hundredths of all sizes; the targets are for 100
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u8).range(2..=100))]
     percent: u8,
 }
 
 /// Runs the benchmark.
-pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
+pub(crate) fn measure(allot: &Path, args: &QueueBenchArgs) -> anyhow::Result<()> {
     let percent = usize::from(args.percent);
     let all = [
-        Part::Million,
-        Part::Rows,
-        Part::List,
-        Part::Matching,
-        Part::Short,
+        QueueBenchPart::Million,
+        QueueBenchPart::Rows,
+        QueueBenchPart::List,
+        QueueBenchPart::Matching,
+        QueueBenchPart::Short,
     ];
     for part in all
         .into_iter()
         .filter(|part| args.only.is_none_or(|only| only == *part))
     {
         table(&match part {
-            Part::Million => million(allot, 10_000 * percent)?,
-            Part::Rows => rows(allot, 10_000 * percent)?,
-            Part::List => list(allot, 10 * percent)?,
-            Part::Matching => matching::measure(10 * percent)?,
-            Part::Short => short(allot, percent)?,
+            QueueBenchPart::Million => million(allot, 10_000 * percent)?,
+            QueueBenchPart::Rows => rows(allot, 10_000 * percent)?,
+            QueueBenchPart::List => list(allot, 10 * percent)?,
+            QueueBenchPart::Matching => matching::measure(10 * percent)?,
+            QueueBenchPart::Short => short(allot, percent)?,
         });
     }
     Ok(())
 }
 
 /// A queue without agents, whose jobs wait.
-struct Waiting {
-    batch: Role,
-    master: Role,
-    folder: tempfile::TempDir,
+struct AgentlessQueue {
+    batch: BenchProcess,
+    master: BenchProcess,
+    directory: tempfile::TempDir,
 }
 
-impl Waiting {
+impl AgentlessQueue {
     fn start(allot: &Path) -> anyhow::Result<Self> {
-        let folder = tempfile::tempdir()?;
+        let directory = tempfile::tempdir()?;
         let mut install = Command::new(allot);
-        install.arg("install-condor").arg(folder.path());
+        install.arg("install-condor").arg(directory.path());
         output(install)?;
-        let data = format!("--data={}/master", folder.path().display());
-        let master = Role::start(allot, &["master", "--port=0", &data], 1)?;
-        Self::with(allot, master, folder)
+        let data = format!("--data={}/master", directory.path().display());
+        let master = BenchProcess::start(allot, &["master", "--port=0", &data], 1)?;
+        Self::with(allot, master, directory)
     }
 
-    fn with(allot: &Path, master: Role, folder: tempfile::TempDir) -> anyhow::Result<Self> {
-        let data = format!("--data={}/batch", folder.path().display());
-        let batch = Role::start(
+    fn with(
+        allot: &Path,
+        master: BenchProcess,
+        directory: tempfile::TempDir,
+    ) -> anyhow::Result<Self> {
+        let data = format!("--data={}/batch", directory.path().display());
+        let batch = BenchProcess::start(
             allot,
             &[
                 "batch",
@@ -97,22 +101,23 @@ impl Waiting {
         Ok(Self {
             batch,
             master,
-            folder,
+            directory,
         })
     }
 
     fn condor(&self, line: &str) -> anyhow::Result<Command> {
         let mut words = line.split(' ');
-        let mut command = Command::new(self.folder.path().join(words.next().unwrap_or_default()));
+        let mut command =
+            Command::new(self.directory.path().join(words.next().unwrap_or_default()));
         command
             .args(words)
-            .current_dir(&self.folder)
+            .current_dir(&self.directory)
             .env("ALLOT_BATCH", self.batch.url("batch")?);
         Ok(command)
     }
 
     fn submit(&self, text: &str) -> anyhow::Result<Duration> {
-        std::fs::write(self.folder.path().join("job.sub"), text)?;
+        std::fs::write(self.directory.path().join("job.sub"), text)?;
         timed(self.condor("condor_submit -terse job.sub")?)
     }
 
@@ -128,18 +133,18 @@ impl Waiting {
 
 fn timed(command: Command) -> anyhow::Result<Duration> {
     let start = clock();
-    output_within(command, PATIENCE)?;
+    output_within(command, COMMAND_TIMEOUT)?;
     Ok(start.elapsed())
 }
 
-fn million(allot: &Path, jobs: usize) -> anyhow::Result<Vec<Number>> {
-    let queue = Waiting::start(allot)?;
+fn million(allot: &Path, jobs: usize) -> anyhow::Result<Vec<BenchFigure>> {
+    let queue = AgentlessQueue::start(allot)?;
     let before = queue.peak_kib()?;
     let submitted = queue.submit(&format!("{TRUE}{OWN}queue {jobs}\n"))?;
     let each = (queue.peak_kib()? - before) * 1.024 / jobs as f64;
     queue.batch.kill_9()?;
     let start = clock();
-    let queue = Waiting::with(allot, queue.master, queue.folder)?;
+    let queue = AgentlessQueue::with(allot, queue.master, queue.directory)?;
     let last = output(queue.condor(&format!("condor_q 1.{} -af Arguments", jobs - 1))?)?;
     let restarted = start.elapsed();
     ensure!(
@@ -147,19 +152,19 @@ fn million(allot: &Path, jobs: usize) -> anyhow::Result<Vec<Number>> {
         "the last job has {last:?}"
     );
     Ok(vec![
-        Number::new(
+        BenchFigure::new(
             &format!("submit {jobs} jobs that differ by $(Process), no event log"),
             ms(submitted),
             "1000 ms",
             "HyperQueue 750 ms",
         ),
-        Number::new(
+        BenchFigure::new(
             "peak memory of the queue for each",
             format!("{each:.2} KB"),
             "0.4 KB",
             "HyperQueue 0.34 KB",
         ),
-        Number::new(
+        BenchFigure::new(
             "kill -9, until the next process shows the last job",
             ms(restarted),
             "1000 ms",
@@ -169,7 +174,7 @@ fn million(allot: &Path, jobs: usize) -> anyhow::Result<Vec<Number>> {
 }
 
 /// `queue ... from` a list in which every job has its own arguments and output.
-fn rows(allot: &Path, jobs: usize) -> anyhow::Result<Vec<Number>> {
+fn rows(allot: &Path, jobs: usize) -> anyhow::Result<Vec<BenchFigure>> {
     const FILE: &str = "executable = /bin/echo\narguments = $(rest)\noutput = $(name).out\n\
                         getenv = true\nlog = events.log\nqueue name, rest from list\n";
     let row = |n: usize| {
@@ -189,8 +194,8 @@ fn rows(allot: &Path, jobs: usize) -> anyhow::Result<Vec<Number>> {
             "1000 ms",
         ),
     ] {
-        let queue = Waiting::start(allot)?;
-        std::fs::write(queue.folder.path().join("list"), &list)?;
+        let queue = AgentlessQueue::start(allot)?;
+        std::fs::write(queue.directory.path().join("list"), &list)?;
         let before = queue.peak_kib()?;
         let submitted = queue.submit(&format!("{limit}{FILE}"))?;
         let each = (queue.peak_kib()? - before) * 1.024 / jobs as f64;
@@ -202,8 +207,8 @@ fn rows(allot: &Path, jobs: usize) -> anyhow::Result<Vec<Number>> {
         );
         let name = format!("submit {jobs} rows with getenv and an event log{what}");
         numbers.extend([
-            Number::new(&name, ms(submitted), target, ""),
-            Number::new(
+            BenchFigure::new(&name, ms(submitted), target, ""),
+            BenchFigure::new(
                 "peak memory of the queue for each",
                 format!("{each:.2} KB"),
                 "0.5 KB",
@@ -214,8 +219,8 @@ fn rows(allot: &Path, jobs: usize) -> anyhow::Result<Vec<Number>> {
     Ok(numbers)
 }
 
-fn list(allot: &Path, clusters: usize) -> anyhow::Result<Vec<Number>> {
-    let (queue, jobs) = (Waiting::start(allot)?, clusters * 100);
+fn list(allot: &Path, clusters: usize) -> anyhow::Result<Vec<BenchFigure>> {
+    let (queue, jobs) = (AgentlessQueue::start(allot)?, clusters * 100);
     for _ in 0..10 {
         queue.submit(&format!("{TRUE}{OWN}queue 100\n").repeat(clusters / 10))?;
     }
@@ -247,7 +252,7 @@ fn list(allot: &Path, clusters: usize) -> anyhow::Result<Vec<Number>> {
             ("first row", &mut firsts, "50 ms"),
             ("whole", &mut wholes, "500 ms"),
         ] {
-            numbers.push(Number::new(
+            numbers.push(BenchFigure::new(
                 &format!("{line}, {jobs} jobs of {clusters} clusters: {what}"),
                 ms(percentile(times, 50)),
                 target,
@@ -279,10 +284,10 @@ fn graph(layers: usize, edges: bool) -> String {
     text
 }
 
-fn short(allot: &Path, layers: usize) -> anyhow::Result<Vec<Number>> {
+fn short(allot: &Path, layers: usize) -> anyhow::Result<Vec<BenchFigure>> {
     let jobs = layers * 100;
     let floor = xargs(jobs)?;
-    let mut numbers = vec![Number::new(
+    let mut numbers = vec![BenchFigure::new(
         &format!("baseline: xargs -P2, {jobs} times true"),
         ms(floor),
         "",
@@ -293,18 +298,18 @@ fn short(allot: &Path, layers: usize) -> anyhow::Result<Vec<Number>> {
     // down.
     let mut clusters = Vec::new();
     for (isolation, target) in [("none", ">= 1 x"), ("auto", ">= 0.7 x")] {
-        let cluster = Cluster::start(allot, "cpus:128;mem:65536;disk:1000000", isolation)?;
+        let cluster = BenchCluster::start(allot, "cpus:128;mem:65536;disk:1000000", isolation)?;
         let run = |words: &[&str], text: String| {
-            std::fs::write(cluster.folder().join("work"), text)?;
+            std::fs::write(cluster.directory().join("work"), text)?;
             let mut command = cluster.allot(words)?;
-            command.arg("work").current_dir(cluster.folder());
+            command.arg("work").current_dir(cluster.directory());
             timed(command)
         };
         let took = run(
             &["job", "submit", "--wait"],
             format!("{TRUE}queue {jobs}\n"),
         )?;
-        numbers.push(Number::new(
+        numbers.push(BenchFigure::new(
             &format!(
                 "jobs a second against xargs, isolation {isolation} ({})",
                 ms(took)
@@ -314,20 +319,23 @@ fn short(allot: &Path, layers: usize) -> anyhow::Result<Vec<Number>> {
             "",
         ));
         if isolation == "none" {
-            std::fs::write(cluster.folder().join("node.sub"), format!("{TRUE}queue\n"))?;
+            std::fs::write(
+                cluster.directory().join("node.sub"),
+                format!("{TRUE}queue\n"),
+            )?;
             let flat = run(&["job", "dag"], graph(layers, false))?;
             let layered = run(&["job", "dag"], graph(layers, true))?;
             let what = format!(
                 "a DAG of {jobs} nodes in {layers} layers ({}) against",
                 ms(layered)
             );
-            numbers.push(Number::new(
+            numbers.push(BenchFigure::new(
                 &format!("{what} one without edges"),
                 times(layered, flat),
                 "<= 2 x",
                 "",
             ));
-            numbers.push(Number::new(
+            numbers.push(BenchFigure::new(
                 &format!("{what} one submit file"),
                 times(layered, took),
                 "<= 2 x",

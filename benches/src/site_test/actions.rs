@@ -6,66 +6,71 @@ use std::path::Path;
 use anyhow::Context as _;
 
 use super::{FRAMEWORKS, KUBERNETES_UP, checks};
-use crate::hosts::{Cluster, NAMES};
+use crate::hosts::{NAMES, ThreeHostCluster};
 
 const ACTIONS_PER_SEED: usize = 3;
 
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Action {
-    Reboot(Target),
+pub(super) enum SiteTestAction {
+    Reboot(SiteTestTarget),
     /// Partitions the host for this many seconds.
-    Partition(Target, u32),
+    Partition(SiteTestTarget, u32),
     /// A component, and the signal that stops it.
-    Restart(Target, &'static str, &'static str),
+    Restart(SiteTestTarget, &'static str, &'static str),
     /// A program of the Kubernetes control plane.
     Kill(&'static str),
     /// `kubectl delete --force`, after which the old pod still runs for its grace period.
     ForceDeletePod,
-    Drain(Target),
+    Drain(SiteTestTarget),
     /// Moves the volumes away, and joins the host again with an empty disk.
-    Decommission(Target),
+    Decommission(SiteTestTarget),
     DownAndUp,
     /// Restores a backup from before the current pod was created.
     Restore,
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Target {
+pub(super) enum SiteTestTarget {
     Host(&'static str),
     /// The host that has this writer's volume.
     HostOf(&'static str),
 }
 
-pub(super) fn of_seed(seed: u64) -> Vec<Action> {
+pub(super) fn of_seed(seed: u64) -> Vec<SiteTestAction> {
     let mut random = fastrand::Rng::with_seed(seed);
     let next = |_| {
         let target = match random.usize(..5) {
-            n @ 0..3 => Target::Host(NAMES[n]),
-            n => Target::HostOf(checks::WRITERS[n - 3]),
+            n @ 0..3 => SiteTestTarget::Host(NAMES[n]),
+            n => SiteTestTarget::HostOf(checks::WRITERS[n - 3]),
         };
-        let (one, signal) = (Target::Host("one"), ["TERM", "KILL"][random.usize(..2)]);
+        let (one, signal) = (
+            SiteTestTarget::Host("one"),
+            ["TERM", "KILL"][random.usize(..2)],
+        );
         match random.u8(..14) {
-            0 | 1 => Action::Reboot(target),
-            2 => Action::Partition(target, [4, 20][random.usize(..2)]),
-            3 => Action::Restart(target, "master", signal),
-            4 => Action::Restart(target, "agent", signal),
-            5 => Action::Restart(one, "services", signal),
-            6 | 7 => Action::Restart(one, FRAMEWORKS[random.usize(..FRAMEWORKS.len())].0, signal),
-            8 => Action::Kill(
+            0 | 1 => SiteTestAction::Reboot(target),
+            2 => SiteTestAction::Partition(target, [4, 20][random.usize(..2)]),
+            3 => SiteTestAction::Restart(target, "master", signal),
+            4 => SiteTestAction::Restart(target, "agent", signal),
+            5 => SiteTestAction::Restart(one, "services", signal),
+            6 | 7 => {
+                SiteTestAction::Restart(one, FRAMEWORKS[random.usize(..FRAMEWORKS.len())].0, signal)
+            }
+            8 => SiteTestAction::Kill(
                 ["etcd", "kube-apiserver", "allot kubernetes serve"][random.usize(..3)],
             ),
-            9 => Action::ForceDeletePod,
-            10 => Action::Drain(target),
-            11 => Action::Decommission(target),
-            12 => Action::DownAndUp,
-            _ => Action::Restore,
+            9 => SiteTestAction::ForceDeletePod,
+            10 => SiteTestAction::Drain(target),
+            11 => SiteTestAction::Decommission(target),
+            12 => SiteTestAction::DownAndUp,
+            _ => SiteTestAction::Restore,
         }
     };
     (0..ACTIONS_PER_SEED).map(next).collect()
 }
 
-impl Target {
-    fn name(self, cluster: &Cluster) -> anyhow::Result<&'static str> {
+impl SiteTestTarget {
+    fn name(self, cluster: &ThreeHostCluster) -> anyhow::Result<&'static str> {
         match self {
             Self::Host(name) => Ok(name),
             Self::HostOf(writer) => {
@@ -76,10 +81,11 @@ impl Target {
     }
 }
 
-impl Action {
-    pub(super) fn apply(self, cluster: &mut Cluster) -> anyhow::Result<()> {
-        let on =
-            |target: Target, script: &str| cluster.host(target.name(cluster)?).ok(script).map(drop);
+impl SiteTestAction {
+    pub(super) fn apply(self, cluster: &mut ThreeHostCluster) -> anyhow::Result<()> {
+        let on = |target: SiteTestTarget, script: &str| {
+            cluster.host(target.name(cluster)?).ok(script).map(drop)
+        };
         match self {
             Self::Reboot(target) => cluster.reboot_host(target.name(cluster)?),
             Self::Partition(target, seconds) => on(target, &format!(
@@ -90,7 +96,7 @@ impl Action {
             )),
             Self::Restart(target, unit, signal) => on(target, &format!("systemctl kill --signal={signal} allot-{unit}; systemctl start allot-{unit}")),
             // It may be down after an earlier failure.
-            Self::Kill(program) => on(Target::Host("one"), &format!("pkill -KILL -f \"^$PWD/bin/{program} \" || true")),
+            Self::Kill(program) => on(SiteTestTarget::Host("one"), &format!("pkill -KILL -f \"^$PWD/bin/{program} \" || true")),
             Self::ForceDeletePod => operate(cluster, "kubectl delete pod db-0 --force"),
             Self::Drain(target) => {
                 let name = target.name(cluster)?;
@@ -110,12 +116,12 @@ impl Action {
     }
 }
 
-fn operate(cluster: &Cluster, script: &str) -> anyhow::Result<()> {
+fn operate(cluster: &ThreeHostCluster, script: &str) -> anyhow::Result<()> {
     checks::converged(cluster)?;
     cluster.outside.ok(script).map(drop)
 }
 
-fn decommission(cluster: &Cluster, name: &str, heir: &str) -> anyhow::Result<()> {
+fn decommission(cluster: &ThreeHostCluster, name: &str, destination: &str) -> anyhow::Result<()> {
     operate(
         cluster,
         &format!("allot node drain {name} --deadline 2s --wait"),
@@ -123,7 +129,7 @@ fn decommission(cluster: &Cluster, name: &str, heir: &str) -> anyhow::Result<()>
     // The frameworks learn of the last exits a moment after the master.
     cluster.outside.until(&format!(
         "allot volume list --node {name} > volumes
-         for id in $(grep persistent volumes | cut -d ' ' -f 1); do allot volume move $id --to {heir}; done"
+         for id in $(grep persistent volumes | cut -d ' ' -f 1); do allot volume move $id --to {destination}; done"
     ))?;
     (cluster.host(name))
         .ok("systemctl kill --signal=USR1 allot-agent; rm -rf $HOME/agent $HOME/allot-agent.log")?;
@@ -131,7 +137,7 @@ fn decommission(cluster: &Cluster, name: &str, heir: &str) -> anyhow::Result<()>
 }
 
 /// Masters first, then agents, then frameworks, as the manual says.
-pub(super) fn upgrade(cluster: &mut Cluster, allot: &Path) -> anyhow::Result<()> {
+pub(super) fn upgrade(cluster: &mut ThreeHostCluster, allot: &Path) -> anyhow::Result<()> {
     cluster.install(allot)?;
     let everywhere = ["master", "agent"].map(|unit| NAMES.map(|host| (host, unit)));
     let frameworks = FRAMEWORKS.map(|(unit, _)| ("one", unit));
@@ -142,7 +148,7 @@ pub(super) fn upgrade(cluster: &mut Cluster, allot: &Path) -> anyhow::Result<()>
     ]
     .concat()
     {
-        Action::Restart(Target::Host(host), unit, "TERM").apply(cluster)?;
+        SiteTestAction::Restart(SiteTestTarget::Host(host), unit, "TERM").apply(cluster)?;
         cluster.outside.until("allot master check")?;
     }
     operate(cluster, "allot app restart /kubernetes/framework")

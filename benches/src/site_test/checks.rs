@@ -8,12 +8,12 @@ use std::fs;
 use anyhow::{bail, ensure};
 use serde_json::Value;
 
-use crate::hosts::{Cluster, until};
+use crate::hosts::{ThreeHostCluster, until};
 
 /// The ledgers of the two volumes.
 pub(super) const WRITERS: [&str; 2] = ["app", "pod"];
 
-fn ledger(cluster: &Cluster, name: &str) -> anyhow::Result<String> {
+fn ledger(cluster: &ThreeHostCluster, name: &str) -> anyhow::Result<String> {
     Ok(fs::read_to_string(cluster.path("shared").join(name))?)
 }
 
@@ -44,7 +44,7 @@ fn ensure_one_writer(name: &str, ledger: &str) -> anyhow::Result<()> {
 }
 
 /// The only copy of a writer's data.
-pub(super) fn data_file(cluster: &Cluster, writer: &str) -> anyhow::Result<String> {
+pub(super) fn data_file(cluster: &ThreeHostCluster, writer: &str) -> anyhow::Result<String> {
     let found = cluster
         .outside
         .ok(&format!("ls */agent/volumes/roles/*/*/{writer}.data"))?;
@@ -55,7 +55,7 @@ pub(super) fn data_file(cluster: &Cluster, writer: &str) -> anyhow::Result<Strin
 }
 
 /// Waits until all components respond, and all workloads make progress.
-pub(super) fn converged(cluster: &Cluster) -> anyhow::Result<()> {
+pub(super) fn converged(cluster: &ThreeHostCluster) -> anyhow::Result<()> {
     for script in [
         "allot master check",
         "allot node list > nodes; [ $(grep -c registered nodes) = 4 ]",
@@ -79,7 +79,7 @@ pub(super) fn converged(cluster: &Cluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn ensure_no_leaks(cluster: &Cluster) -> anyhow::Result<()> {
+fn ensure_no_leaks(cluster: &ThreeHostCluster) -> anyhow::Result<()> {
     let nodes: Vec<Value> = serde_json::from_str(&cluster.outside.ok("allot node list -o json")?)?;
     ensure!(nodes.len() == 4, "there are {} agents", nodes.len());
     let scalars = nodes
@@ -106,7 +106,7 @@ fn ensure_no_leaks(cluster: &Cluster) -> anyhow::Result<()> {
 }
 
 /// Returns how much was checked.
-pub(super) fn all(cluster: &Cluster) -> anyhow::Result<String> {
+pub(super) fn all(cluster: &ThreeHostCluster) -> anyhow::Result<String> {
     converged(cluster)?;
     let mut counts = Vec::new();
     for name in ["jobs", "events"] {

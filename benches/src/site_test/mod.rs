@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 
 use crate::clock;
-use crate::hosts::{Cluster, TOOLS};
+use crate::hosts::{TOOLS, ThreeHostCluster};
 
 /// The frameworks besides *services* and Kubernetes, and their ports on the host `one`.
 const FRAMEWORKS: [(&str, u16); 4] = [
@@ -28,7 +28,7 @@ const KUBERNETES_UP: &str =
 /// Arguments of `allot-bench site`.
 #[derive(Debug, clap::Args)]
 #[non_exhaustive]
-pub struct Args {
+pub struct SiteTestArgs {
     /// Start with this seed
     #[arg(long, default_value_t = 0)]
     pub seed: u64,
@@ -40,7 +40,7 @@ pub struct Args {
     pub upgrade_from: Option<PathBuf>,
 }
 
-impl Args {
+impl SiteTestArgs {
     /// Runs `seeds` seeds, starting with `seed`.
     pub const fn new(seed: u64, seeds: u64) -> Self {
         Self {
@@ -51,8 +51,8 @@ impl Args {
     }
 }
 
-fn start(allot: &Path) -> anyhow::Result<Cluster> {
-    let cluster = Cluster::start(allot, &[TOOLS], 3)?;
+fn start(allot: &Path) -> anyhow::Result<ThreeHostCluster> {
+    let cluster = ThreeHostCluster::start(allot, &[TOOLS], 3)?;
     cluster.add_kubernetes_programs()?;
     for (name, port) in FRAMEWORKS {
         let command = format!(
@@ -71,7 +71,7 @@ fn start(allot: &Path) -> anyhow::Result<Cluster> {
 }
 
 /// Stops at the first violation. `report` gets a line for each step.
-pub fn run(allot: &Path, args: &Args, report: &dyn Fn(&str)) -> anyhow::Result<()> {
+pub fn run(allot: &Path, args: &SiteTestArgs, report: &dyn Fn(&str)) -> anyhow::Result<()> {
     let started = clock();
     let report = |line: &str| report(&format!("{:4} s  {line}", started.elapsed().as_secs()));
     let old = args
@@ -102,7 +102,7 @@ pub fn run(allot: &Path, args: &Args, report: &dyn Fn(&str)) -> anyhow::Result<(
     steps().with_context(|| state(&cluster))
 }
 
-fn state(cluster: &Cluster) -> String {
+fn state(cluster: &ThreeHostCluster) -> String {
     let script = "exec 2>&1; set +e
         for view in 'node list' 'app list' 'job list' 'volume list' 'pool show spare' 'why /db'; do timeout 9 allot $view | cut -c -200; done
         kubectl get pods,pvc,pv,events -o wide --request-timeout=5s

@@ -12,15 +12,15 @@ use allotment_benches::port::free_port;
 use anyhow::Context as _;
 use serde_json::{Value, json};
 
-use self::session::{Local, Session, until, wheel};
-use crate::report::{Number, clock, ms, note, percentile, table};
+use self::session::{SparkBenchCluster, SparkDriverSession, until, wheel};
+use crate::report::{BenchFigure, clock, ms, note, percentile, table};
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const IDLE_SECS: u32 = 3;
 
 /// Arguments.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct SparkBenchArgs {
     /// Pods of `sleep` that are asked for at once
     #[arg(long, default_value_t = 1000)]
     pods: usize,
@@ -30,7 +30,7 @@ pub(crate) struct Args {
 }
 
 /// Runs the benchmark.
-pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
+pub(crate) fn measure(allot: &Path, args: &SparkBenchArgs) -> anyhow::Result<()> {
     table(&pods(allot, args.pods)?);
     if args.records > 0 {
         table(&real(allot, args.records)?);
@@ -39,19 +39,19 @@ pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
 }
 
 /// Pods as Spark sends them, with `sleep` in the place of Java.
-fn pods(allot: &Path, n_pods: usize) -> anyhow::Result<Vec<Number>> {
+fn pods(allot: &Path, n_pods: usize) -> anyhow::Result<Vec<BenchFigure>> {
     const SINGLES: usize = 50;
     const CLIENTS: usize = 8;
-    let local = Local::start(allot, 1, n_pods + SINGLES)?;
+    let local = SparkBenchCluster::start(allot, 1, n_pods + SINGLES)?;
     let mut pod: Value = include_str!("../../../frameworks/spark/tests/executor.json").parse()?;
     pod["spec"]["containers"][0]["command"] = json!(["sleep"]);
     pod["spec"]["containers"][0]["args"] = json!(["600"]);
     let create = |number: usize| {
         let mut pod = pod.clone();
         pod["metadata"]["name"] = json!(number.to_string());
-        local.ask("spark", "POST", PODS, Some(&pod)).map(drop)
+        local.request("spark", "POST", PODS, Some(&pod)).map(drop)
     };
-    let get = |what: &str| local.ask("spark", "GET", &format!("{PODS}{what}"), None);
+    let get = |what: &str| local.request("spark", "GET", &format!("{PODS}{what}"), None);
     let mut samples = Vec::new();
     for number in n_pods..n_pods + SINGLES {
         let start = clock();
@@ -77,19 +77,19 @@ fn pods(allot: &Path, n_pods: usize) -> anyhow::Result<Vec<Number>> {
             == Some(n_pods + SINGLES))
     })?;
     Ok(vec![
-        Number::new(
+        BenchFigure::new(
             &format!("{n_pods} pods of sleep, request to all running"),
             seconds(start.elapsed().as_secs_f64()),
             "10 s for 1000",
             "",
         ),
-        Number::new(
+        BenchFigure::new(
             "one pod, request to seen running, p50",
             ms(percentile(&mut samples, 50)),
             "100 ms",
             "",
         ),
-        Number::new(
+        BenchFigure::new(
             "one pod, the slowest of 50",
             ms(percentile(&mut samples, 100)),
             "",
@@ -102,12 +102,12 @@ fn seconds(seconds: f64) -> String {
     format!("{seconds:.2} s")
 }
 
-fn real(allot: &Path, n_records: usize) -> anyhow::Result<Vec<Number>> {
+fn real(allot: &Path, n_records: usize) -> anyhow::Result<Vec<BenchFigure>> {
     let wheel = wheel()?;
-    let local = Local::start(allot, 1, 2)?;
+    let local = SparkBenchCluster::start(allot, 1, 2)?;
     note("a first application, which leaves a class archive unless there is one");
     local.submit(&wheel, &[])?.run("first", 0)?;
-    local.given_back()?;
+    local.wait_until_released()?;
 
     let start = clock();
     let mut session = local.submit(
@@ -131,7 +131,7 @@ fn real(allot: &Path, n_records: usize) -> anyhow::Result<Vec<Number>> {
     note("shuffles");
     let here = throughput(&mut session, n_records)?;
     let start = clock();
-    local.given_back()?;
+    local.wait_until_released()?;
     let back = start.elapsed().as_secs_f64() - f64::from(IDLE_SECS);
     note("a shuffle whose executors are killed");
     session.run("sleep", 8)?;
@@ -143,25 +143,25 @@ fn real(allot: &Path, n_records: usize) -> anyhow::Result<Vec<Number>> {
         }
     };
     drop(session);
-    local.given_back()?;
+    local.wait_until_released()?;
     note("the shuffles on Spark standalone");
     let there = standalone(&local, &wheel, n_records)?;
     Ok(vec![
-        Number::new("spark-submit to the first task", seconds(first), "12 s", ""),
-        Number::new("of it, pod request to running", seconds(ours), "0.3 s", ""),
-        Number::new(
+        BenchFigure::new("spark-submit to the first task", seconds(first), "12 s", ""),
+        BenchFigure::new("of it, pod request to running", seconds(ours), "0.3 s", ""),
+        BenchFigure::new(
             "idle timeout over to cores free, shuffle kept",
             seconds(back),
             "2.5 s",
             "",
         ),
-        Number::new(
+        BenchFigure::new(
             "records a second through a shuffle",
             format!("{here:.0} ({:.0} %)", here / there * 100.0),
             "95 %",
             &format!("standalone {there:.0}"),
         ),
-        Number::new(
+        BenchFigure::new(
             "an executor killed every 10 s of a shuffle",
             killed,
             "right result",
@@ -171,15 +171,15 @@ fn real(allot: &Path, n_records: usize) -> anyhow::Result<Vec<Number>> {
 }
 
 /// Records per second, once both executors are running and warm.
-fn throughput(session: &mut Session, n_records: usize) -> anyhow::Result<f64> {
+fn throughput(session: &mut SparkDriverSession, n_records: usize) -> anyhow::Result<f64> {
     session.run("sleep", 8)?;
     session.run("shuffle", n_records / 10)?;
     session.run("shuffle", n_records)
 }
 
-struct Daemon(Child);
+struct SparkDaemon(Child);
 
-impl Drop for Daemon {
+impl Drop for SparkDaemon {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -187,7 +187,7 @@ impl Drop for Daemon {
 }
 
 /// The same two executors of one core under Spark's own master and worker.
-fn standalone(local: &Local, wheel: &Path, n_records: usize) -> anyhow::Result<f64> {
+fn standalone(local: &SparkBenchCluster, wheel: &Path, n_records: usize) -> anyhow::Result<f64> {
     let port = free_port();
     let url = format!("spark://127.0.0.1:{port}");
     let daemon = |class: &str, args: &[&str]| {
@@ -198,13 +198,13 @@ fn standalone(local: &Local, wheel: &Path, n_records: usize) -> anyhow::Result<f
         command
             .arg(format!("org.apache.spark.deploy.{class}"))
             .args(["--host", "127.0.0.1", "--webui-port", "0"]);
-        anyhow::Ok(Daemon(command.args(args).spawn()?))
+        anyhow::Ok(SparkDaemon(command.args(args).spawn()?))
     };
     let _master = daemon("master.Master", &["--port", &port.to_string()])?;
     until(Duration::from_millis(100), || {
         Ok(std::net::TcpStream::connect(("127.0.0.1", port)).is_ok())
     })?;
-    let work = local.folder.path().join("work");
+    let work = local.directory.path().join("work");
     let _worker = daemon(
         "worker.Worker",
         &[
@@ -219,9 +219,9 @@ fn standalone(local: &Local, wheel: &Path, n_records: usize) -> anyhow::Result<f
     )?;
     let settings = [&format!("spark.master={url}"), "spark.executor.cores=1"];
     throughput(
-        &mut Session::start(
+        &mut SparkDriverSession::start(
             local.command(wheel, "spark-submit")?,
-            local.folder.path(),
+            local.directory.path(),
             &settings,
         )?,
         n_records,

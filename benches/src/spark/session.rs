@@ -9,7 +9,7 @@ use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
 use crate::app::http;
-use crate::cluster::{Role, output};
+use crate::cluster::{BenchProcess, output};
 use crate::report::clock;
 
 /// The virtual environment with Spark's wheel; installs it the first time.
@@ -39,28 +39,28 @@ pub(super) fn until(
 }
 
 /// `allot local` in its own directory.
-pub(super) struct Local {
-    process: Role,
-    pub(super) folder: tempfile::TempDir,
+pub(super) struct SparkBenchCluster {
+    process: BenchProcess,
+    pub(super) directory: tempfile::TempDir,
     allot: PathBuf,
 }
 
-impl Local {
+impl SparkBenchCluster {
     pub(super) fn start(allot: &Path, n_agents: usize, cpus: usize) -> anyhow::Result<Self> {
-        let folder = tempfile::tempdir()?;
-        let data = format!("--data={}/data", folder.path().display());
+        let directory = tempfile::tempdir()?;
+        let data = format!("--data={}/data", directory.path().display());
         let (agents, resources) = (
             format!("--agents={n_agents}"),
             format!("--resources=cpus:{cpus};mem:{}", cpus * 2048),
         );
-        let process = Role::start(
+        let process = BenchProcess::start(
             allot,
             &["local", "--port=0", &data, &agents, &resources],
             n_agents + 4,
         )?;
         Ok(Self {
             process,
-            folder,
+            directory,
             allot: allot.to_owned(),
         })
     }
@@ -70,11 +70,11 @@ impl Local {
         command
             .args(["--master", self.process.url("master")?])
             .args(args)
-            .current_dir(&self.folder);
+            .current_dir(&self.directory);
         output(command)
     }
 
-    pub(super) fn ask(
+    pub(super) fn request(
         &self,
         role: &str,
         method: &str,
@@ -96,7 +96,7 @@ impl Local {
         let log = std::fs::File::options()
             .create(true)
             .append(true)
-            .open(self.folder.path().join("log"))?;
+            .open(self.directory.path().join("log"))?;
         let mut command = Command::new(program);
         command
             .env_clear()
@@ -105,25 +105,29 @@ impl Local {
                 format!("{}/bin:{}", wheel.display(), std::env::var("PATH")?),
             )
             .env("SPARK_LOCAL_IP", "127.0.0.1")
-            .current_dir(&self.folder)
+            .current_dir(&self.directory)
             .stderr(log);
         Ok(command)
     }
 
     /// `spark-submit` with what `allot spark conf` writes, and these settings.
-    pub(super) fn submit(&self, wheel: &Path, settings: &[&str]) -> anyhow::Result<Session> {
+    pub(super) fn submit(
+        &self,
+        wheel: &Path,
+        settings: &[&str],
+    ) -> anyhow::Result<SparkDriverSession> {
         let mut submit = self.command(wheel, "spark-submit")?;
         submit.env(
             "SPARK_CONF_DIR",
             self.allot(&["spark", "conf", "--dir=conf"])?.trim(),
         );
-        Session::start(submit, self.folder.path(), settings)
+        SparkDriverSession::start(submit, self.directory.path(), settings)
     }
 
     /// Waits until Spark has released all resources.
-    pub(super) fn given_back(&self) -> anyhow::Result<()> {
+    pub(super) fn wait_until_released(&self) -> anyhow::Result<()> {
         until(Duration::from_millis(20), || {
-            let listed = self.ask("spark", "GET", "/v1/applications", None)?;
+            let listed = self.request("spark", "GET", "/v1/applications", None)?;
             Ok(listed["applications"]
                 .as_array()
                 .into_iter()
@@ -134,19 +138,19 @@ impl Local {
 }
 
 /// A driver that runs the jobs of `analyst.py`; stops when it is dropped.
-pub(super) struct Session {
+pub(super) struct SparkDriverSession {
     child: Child,
     lines: Lines<BufReader<ChildStdout>>,
     log: PathBuf,
 }
 
-impl Session {
+impl SparkDriverSession {
     pub(super) fn start(
         mut submit: Command,
-        folder: &Path,
+        directory: &Path,
         settings: &[&str],
     ) -> anyhow::Result<Self> {
-        std::fs::write(folder.join("analyst.py"), include_str!("analyst.py"))?;
+        std::fs::write(directory.join("analyst.py"), include_str!("analyst.py"))?;
         let mut child = submit
             .args(settings.iter().flat_map(|setting| ["--conf", setting]))
             .arg("analyst.py")
@@ -157,7 +161,7 @@ impl Session {
         Ok(Self {
             child,
             lines,
-            log: folder.join("log"),
+            log: directory.join("log"),
         })
     }
 
@@ -184,7 +188,7 @@ impl Session {
     }
 }
 
-impl Drop for Session {
+impl Drop for SparkDriverSession {
     fn drop(&mut self) {
         // Closes its input first.
         let _ = self.child.wait();

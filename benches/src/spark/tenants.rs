@@ -12,7 +12,7 @@ use allotment_client::apps::AppsRequest;
 use anyhow::Context as _;
 use serde_json::{Value, json};
 
-use super::session::{Local, until, wheel};
+use super::session::{SparkBenchCluster, until, wheel};
 use crate::report::clock;
 use crate::svg;
 
@@ -31,13 +31,13 @@ const SPARK: (u64, usize) = (12, 60);
 
 /// Arguments.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct SparkTenantsArgs {
     /// Write the plot here
     #[arg(long, default_value = "target/tenants.svg", value_name = "FILE")]
     svg: PathBuf,
 }
 
-struct Outcome {
+struct SparkTenantsOutcome {
     /// For each tenant, the intervals in which it held a core.
     held: [Vec<(f64, f64)>; 3],
     spark_seconds: f64,
@@ -45,11 +45,14 @@ struct Outcome {
 }
 
 /// Runs the benchmark.
-pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
+pub(crate) fn measure(allot: &Path, args: &SparkTenantsArgs) -> anyhow::Result<()> {
     let wheel = wheel()?;
-    let shared = play([&Local::start(allot, 3, AGENT_CPUS)?; 3], &wheel)?;
-    let part = || Local::start(allot, 1, AGENT_CPUS);
-    let split = play([&part()?, &part()?, &part()?], &wheel)?;
+    let shared = run_loads(
+        [&SparkBenchCluster::start(allot, 3, AGENT_CPUS)?; 3],
+        &wheel,
+    )?;
+    let part = || SparkBenchCluster::start(allot, 1, AGENT_CPUS);
+    let split = run_loads([&part()?, &part()?, &part()?], &wheel)?;
     println!(
         "{:48} {:>8} {:>8} {:>6}",
         "3 agents of 2 cores", "shared", "thirds", "ratio"
@@ -62,7 +65,7 @@ pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
     }
     let panels =
         [("one shared cluster", shared), ("three fixed parts", split)].map(|(title, outcome)| {
-            svg::Panel {
+            svg::SlotUsagePanel {
                 title: title.to_owned(),
                 series: TENANTS
                     .map(str::to_owned)
@@ -78,16 +81,19 @@ pub(crate) fn measure(allot: &Path, args: &Args) -> anyhow::Result<()> {
 }
 
 /// Runs the load of each tenant on its cluster.
-fn play(clusters: [&Local; 3], wheel: &Path) -> anyhow::Result<Outcome> {
+fn run_loads(
+    clusters: [&SparkBenchCluster; 3],
+    wheel: &Path,
+) -> anyhow::Result<SparkTenantsOutcome> {
     let [services, batch, spark] = clusters;
     // A notebook that is open, and has no executor yet.
     let mut session = spark.submit(wheel, &["spark.dynamicAllocation.initialExecutors=0"])?;
     session.run("ready", 0)?;
-    std::fs::write(batch.folder.path().join("jobs.sub"), BATCH.1)?;
+    std::fs::write(batch.directory.path().join("jobs.sub"), BATCH.1)?;
     let scale = |n: u32| {
         let app = json!({"id": "/web", "cmd": "sleep 600", "cpus": 1, "mem": 64, "instances": n});
         let (method, target) = AppsRequest::put("web").force(true).into_parts();
-        services.ask("services", method.as_str(), &target, Some(&app))
+        services.request("services", method.as_str(), &target, Some(&app))
     };
     scale(PEAK.0)?;
     let start = clock();
@@ -112,7 +118,7 @@ fn play(clusters: [&Local; 3], wheel: &Path) -> anyhow::Result<Outcome> {
             }
             Ok(job.is_finished() && n_listed(batch, &["job", "list"])? == 0)
         })?;
-        Ok(Outcome {
+        Ok(SparkTenantsOutcome {
             held,
             end,
             spark_seconds: job.join().ok().context("Spark's job panicked")??,
@@ -120,14 +126,14 @@ fn play(clusters: [&Local; 3], wheel: &Path) -> anyhow::Result<Outcome> {
     })
 }
 
-fn n_listed(cluster: &Local, args: &[&str]) -> anyhow::Result<usize> {
+fn n_listed(cluster: &SparkBenchCluster, args: &[&str]) -> anyhow::Result<usize> {
     Ok(
         serde_json::from_str::<Vec<Value>>(&cluster.allot(&[args, &["-o", "json"]].concat())?)?
             .len(),
     )
 }
 
-impl Outcome {
+impl SparkTenantsOutcome {
     fn numbers(&self) -> [(&'static str, f64); 5] {
         let [services, batch, _] = &self.held;
         let held: f64 = self.held.iter().flatten().map(|(from, to)| to - from).sum();

@@ -6,14 +6,14 @@ use allotment_proto::allot::access_client::AccessClient;
 use allotment_proto::allot::{AuditRecord, ReadAuditRequest};
 use futures_util::future::join_all;
 
-use crate::context::{Context, base_url};
-use crate::output::{self, Cell, Row};
-use crate::rpc::{self, Peer};
+use crate::context::{CliContext, base_url};
+use crate::output::{self, TableCell, TableRow};
+use crate::rpc::{self, PeerComponent};
 
 /// Arguments of `allot audit`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  allot audit --user user1 --since 12h --denied")]
-pub(crate) struct Args {
+pub(crate) struct AuditArgs {
     /// Show only the requests of this user or service account
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
@@ -33,13 +33,13 @@ pub(crate) struct Args {
 }
 
 async fn read(
-    ctx: &Context,
+    ctx: &CliContext,
     master: &str,
-    asked: ReadAuditRequest,
+    request: ReadAuditRequest,
 ) -> anyhow::Result<Vec<AuditRecord>> {
-    let client = AccessClient::new(rpc::connect(Peer::Master, &base_url(master)).await?);
+    let client = AccessClient::new(rpc::connect(PeerComponent::Master, &base_url(master)).await?);
     let mut client = client.max_decoding_message_size(allotment_proto::ANSWER_LEN_MAX);
-    let answer = client.read_audit(asked).await;
+    let answer = client.read_audit(request).await;
     Ok(answer
         .map_err(|status| ctx.refused(&status))?
         .into_inner()
@@ -47,8 +47,8 @@ async fn read(
 }
 
 /// Runs the command. Fails, after printing the rest, if a master's part is missing.
-pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
-    let asked = ReadAuditRequest {
+pub(crate) async fn run(ctx: &CliContext, args: AuditArgs) -> anyhow::Result<ExitCode> {
+    let request = ReadAuditRequest {
         limit: args.limit,
         since: args.since,
         user: args.user,
@@ -63,7 +63,7 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
     let parts = join_all(
         masters
             .iter()
-            .map(|master| read(ctx, master, asked.clone())),
+            .map(|master| read(ctx, master, request.clone())),
     )
     .await;
     let (mut records, mut missing) = (Vec::new(), Vec::new());
@@ -82,7 +82,7 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
     let first = records.len().saturating_sub(args.limit as usize);
     output::rows(ctx.output, &records[first..])?;
     for (master, error) in &missing {
-        output::complain(&format!(
+        output::print_error(&format!(
             "the records of master {master} are missing: {error}"
         ));
     }
@@ -93,10 +93,10 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
     })
 }
 
-impl Row for AuditRecord {
+impl TableRow for AuditRecord {
     const COLUMNS: &'static [&'static str] = &["TIME", "WHO", "CALL", "OBJECT", "OUTCOME"];
 
-    fn cells(&self) -> Vec<Cell> {
+    fn cells(&self) -> Vec<TableCell> {
         let fields = [
             &self.time,
             &self.who,

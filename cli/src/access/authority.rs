@@ -9,20 +9,20 @@ use allotment_proto::allot::{
 };
 use allotment_security::site::certificates;
 
-use super::{change, change_and_tell, hand_over, list};
-use crate::context::Context;
-use crate::exit::Failure;
-use crate::output::{self, Cell, Row, Tone};
+use super::{change, change_and_print, list, print_secret};
+use crate::context::CliContext;
+use crate::exit::CliError;
+use crate::output::{self, CellTone, TableCell, TableRow};
 
 /// Arguments of `allot ca`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct CaArgs {
     #[command(subcommand)]
-    command: Command,
+    command: CaCommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Command {
+enum CaCommand {
     /// List the trusted CAs
     Show,
     /// Create a new CA; components renew their certificates, and the old CA stays trusted
@@ -57,37 +57,37 @@ enum Command {
 }
 
 /// Runs the command.
-pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(ctx: &CliContext, args: CaArgs) -> anyhow::Result<ExitCode> {
     match args.command {
-        Command::Show => {
+        CaCommand::Show => {
             output::rows(ctx.output, &list(ctx).await?.authorities)?;
             Ok(ExitCode::SUCCESS)
         }
-        Command::Rotate => change_and_tell(ctx, Change::Rotate(RotateAuthority {})).await,
-        Command::Request => {
-            let asked = Change::RequestCertificate(RequestCertificate {});
+        CaCommand::Rotate => change_and_print(ctx, Change::Rotate(RotateAuthority {})).await,
+        CaCommand::Request => {
+            let request = Change::RequestCertificate(RequestCertificate {});
             let advice = "have your CA sign it as an intermediate CA (CA:TRUE), then run `allot \
                 ca certify FILE`";
-            hand_over(&change(ctx, asked).await?, advice)
+            print_secret(&change(ctx, request).await?, advice)
         }
-        Command::Certify { file } => {
-            let chain = certificates(&file).map_err(|error| Failure::Usage(error.to_string()))?;
+        CaCommand::Certify { file } => {
+            let chain = certificates(&file).map_err(|error| CliError::Usage(error.to_string()))?;
             let chain = chain.into_iter().map(Into::into).collect();
-            change_and_tell(ctx, Change::Certify(CertifyAuthority { chain })).await
+            change_and_print(ctx, Change::Certify(CertifyAuthority { chain })).await
         }
-        Command::Holders => {
+        CaCommand::Holders => {
             output::rows(ctx.output, &list(ctx).await?.holders)?;
             Ok(ExitCode::SUCCESS)
         }
-        Command::Forget { name } => change_and_tell(ctx, Change::ForgetHolder(name)).await,
-        Command::Retire { id, force } => {
+        CaCommand::Forget { name } => change_and_print(ctx, Change::ForgetHolder(name)).await,
+        CaCommand::Retire { id, force } => {
             let id = match id {
                 Some(id) => id,
                 None => {
                     let all = list(ctx).await?.authorities;
                     let oldest = all.into_iter().next_back().filter(|oldest| !oldest.signs);
                     let nothing = || {
-                        Failure::Usage(
+                        CliError::Usage(
                             "the only CA is the active one and cannot be retired; run `allot ca \
                              rotate` first"
                                 .to_owned(),
@@ -101,15 +101,15 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
             } else {
                 Change::Retire
             };
-            change_and_tell(ctx, retire(id)).await
+            change_and_print(ctx, retire(id)).await
         }
     }
 }
 
-impl Row for AuthorityView {
+impl TableRow for AuthorityView {
     const COLUMNS: &'static [&'static str] = &["ID", "ACTIVE", "SINCE", "FINGERPRINT"];
 
-    fn cells(&self) -> Vec<Cell> {
+    fn cells(&self) -> Vec<TableCell> {
         vec![
             self.id.as_str().into(),
             if self.signs { "yes" } else { "-" }.into(),
@@ -119,19 +119,19 @@ impl Row for AuthorityView {
     }
 }
 
-impl Row for HolderView {
+impl TableRow for HolderView {
     const COLUMNS: &'static [&'static str] = &["KIND", "NAME", "MACHINE", "CA", "STATE"];
 
-    fn cells(&self) -> Vec<Cell> {
+    fn cells(&self) -> Vec<TableCell> {
         vec![
             self.kind.as_str().into(),
             self.name.as_str().into(),
             self.machine.as_deref().unwrap_or("-").into(),
             self.authority.as_deref().unwrap_or("unknown").into(),
             if self.locked_out {
-                Cell::new("locked out", Tone::Bad)
+                TableCell::new("locked out", CellTone::Bad)
             } else {
-                Cell::new("not renewed", Tone::Busy)
+                TableCell::new("not renewed", CellTone::Busy)
             },
         ]
     }

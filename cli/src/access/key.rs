@@ -8,18 +8,18 @@ use allotment_proto::allot::{
 };
 
 use super::client;
-use crate::context::Context;
-use crate::output::{self, Cell, Format, Row, Watch};
+use crate::context::CliContext;
+use crate::output::{self, OutputFormat, TableCell, TableRow, WatchArgs};
 
 /// Arguments of `allot access-key`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct AccessKeyArgs {
     #[command(subcommand)]
-    command: Command,
+    command: AccessKeyCommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Command {
+enum AccessKeyCommand {
     /// Create an access key and print it once, as shell commands
     ///
     /// The key has its owner's permissions, and is valid until it or its owner is removed.
@@ -36,7 +36,7 @@ enum Command {
     #[command(visible_alias = "ls")]
     List {
         #[command(flatten)]
-        watch: Watch,
+        watch: WatchArgs,
     },
     /// Revoke an access key
     ///
@@ -48,11 +48,11 @@ enum Command {
 }
 
 /// Runs the command.
-pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(ctx: &CliContext, args: AccessKeyArgs) -> anyhow::Result<ExitCode> {
     let refused = |status| ctx.refused(&status);
     match args.command {
-        Command::Create { user } => create(ctx, user).await?,
-        Command::List { watch } => {
+        AccessKeyCommand::Create { user } => create(ctx, user).await?,
+        AccessKeyCommand::List { watch } => {
             let keys = async || {
                 let mut client = client(ctx).await?;
                 let listed = client.list_access_keys(ListAccessKeysRequest {}).await;
@@ -60,7 +60,7 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
             };
             output::listing(ctx.output, watch, keys).await?;
         }
-        Command::Rm { id } => {
+        AccessKeyCommand::Rm { id } => {
             let mut client = client(ctx).await?;
             let removed = client
                 .delete_access_key(DeleteAccessKeyRequest { id })
@@ -75,7 +75,7 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn create(ctx: &Context, owner: Option<String>) -> anyhow::Result<()> {
+async fn create(ctx: &CliContext, owner: Option<String>) -> anyhow::Result<()> {
     let refused = |status| ctx.refused(&status);
     let mut client = client(ctx).await?;
     let caller = client.who_am_i(WhoAmIRequest {}).await.map_err(refused)?;
@@ -102,7 +102,7 @@ async fn create(ctx: &Context, owner: Option<String>) -> anyhow::Result<()> {
         );
         (key, note)
     };
-    if ctx.output == Format::Table {
+    if ctx.output == OutputFormat::Table {
         output::line(&format!("export AWS_ACCESS_KEY_ID={}", key.id))?;
         output::line(&format!("export AWS_SECRET_ACCESS_KEY={}", key.secret))?;
     } else {
@@ -112,10 +112,10 @@ async fn create(ctx: &Context, owner: Option<String>) -> anyhow::Result<()> {
     Ok(())
 }
 
-impl Row for AccessKeyView {
+impl TableRow for AccessKeyView {
     const COLUMNS: &'static [&'static str] = &["ID", "OWNER", "CREATED", "BY"];
 
-    fn cells(&self) -> Vec<Cell> {
+    fn cells(&self) -> Vec<TableCell> {
         vec![
             self.id.as_str().into(),
             self.owner.as_str().into(),

@@ -10,11 +10,11 @@ use allotment_security::credentials::Material;
 use allotment_security::site::certificates;
 use allotment_security::verify::fingerprint;
 
-use super::{change_and_tell, list};
+use super::{change_and_print, list};
 use crate::components::duration;
-use crate::context::Context;
-use crate::exit::Failure;
-use crate::output::{self, Cell, Row};
+use crate::context::CliContext;
+use crate::exit::CliError;
+use crate::output::{self, TableCell, TableRow};
 use crate::{credentials, files};
 
 /// Arguments of `allot user trust`.
@@ -22,7 +22,7 @@ use crate::{credentials, files};
 #[command(
     after_help = "Example:\n  allot user trust https://iam.example/ --client-id allotment --name-claim preferred_username"
 )]
-pub(super) struct Trust {
+pub(super) struct TrustIssuerArgs {
     /// The provider's URL, exactly as in the `iss` claim of its tokens
     issuer: String,
     /// Accept bearer tokens with this `aud` claim [default: the client id]
@@ -63,16 +63,17 @@ pub(super) struct Trust {
 }
 
 /// Runs `allot user trust`.
-pub(super) async fn trust(ctx: &Context, args: Trust) -> anyhow::Result<ExitCode> {
-    let read = |what, file: Option<PathBuf>| file.map(|file| files::text(what, &file)).transpose();
+pub(super) async fn trust(ctx: &CliContext, args: TrustIssuerArgs) -> anyhow::Result<ExitCode> {
+    let read =
+        |what, file: Option<PathBuf>| file.map(|file| files::read_text(what, &file)).transpose();
     let keys = read("the keys", args.keys)?;
     if keys.as_ref().is_some_and(|keys| keys.trim().is_empty()) {
         let why = "the --keys file is empty; omit the flag to discover the keys";
-        return Err(Failure::Usage(why.to_owned()).into());
+        return Err(CliError::Usage(why.to_owned()).into());
     }
     let secret = read("the client secret", args.client_secret_file)?;
     let authorities = args.ca_file.map(|file| certificates(&file)).transpose();
-    let authorities = authorities.map_err(|error| Failure::Usage(error.to_string()))?;
+    let authorities = authorities.map_err(|error| CliError::Usage(error.to_string()))?;
     let trust = TrustIssuer {
         issuer: args.issuer.clone(),
         audience: args
@@ -92,7 +93,7 @@ pub(super) async fn trust(ctx: &Context, args: Trust) -> anyhow::Result<ExitCode
             ca_certificates: authorities.into_iter().flatten().map(Into::into).collect(),
         }),
     };
-    let code = change_and_tell(ctx, Change::TrustIssuer(trust)).await?;
+    let code = change_and_print(ctx, Change::TrustIssuer(trust)).await?;
     let mut all = list(ctx).await?.issuers.into_iter();
     if let Some(login) = all
         .find(|one| one.issuer == args.issuer)
@@ -104,9 +105,9 @@ pub(super) async fn trust(ctx: &Context, args: Trust) -> anyhow::Result<ExitCode
 }
 
 /// The CA fingerprint and the masters of the cluster that is named, or else of the last login.
-fn cluster(named: &str, file: &Path) -> Result<(String, Vec<String>), Failure> {
+fn cluster(named: &str, file: &Path) -> Result<(String, Vec<String>), CliError> {
     let wrong = |what: &str| {
-        Failure::Usage(format!(
+        CliError::Usage(format!(
             "{what}; pass --oidc FINGERPRINT@HOST:PORT, which an administrator can look up with \
              `allot user providers`"
         ))
@@ -134,26 +135,26 @@ pub(super) async fn login(
 ) -> anyhow::Result<ExitCode> {
     let (fingerprint, masters) = cluster(named, file)?;
     let prompt = |url: &str, code: &str| {
-        output::note(&output::readable(&format!(
+        output::note(&output::sanitize(&format!(
             "open {url} and enter the code {code}"
         )));
     };
     let logged_in = allotment_client::enroll::login(&fingerprint, &masters, issuer, prompt).await;
     let (material, name, ends_at) = logged_in.map_err(anyhow::Error::msg)?;
-    credentials::set_aside(file)?;
+    credentials::back_up(file)?;
     material.write(file)?;
     let until = ends_at.utc();
-    output::line(&output::readable(&format!(
+    output::line(&output::sanitize(&format!(
         "logged in as user {name} until {until}"
     )))?;
     Ok(ExitCode::SUCCESS)
 }
 
-impl Row for IssuerView {
+impl TableRow for IssuerView {
     const COLUMNS: &'static [&'static str] =
         &["ISSUER", "AUDIENCE", "NAME CLAIM", "CLIENT", "LOGIN"];
 
-    fn cells(&self) -> Vec<Cell> {
+    fn cells(&self) -> Vec<TableCell> {
         vec![
             self.issuer.as_str().into(),
             self.audience.as_str().into(),

@@ -10,21 +10,21 @@ use allotment_proto::allot::secrets_client::SecretsClient;
 use allotment_proto::allot::{SecretPath, SecretView};
 use allotment_security::private;
 
-use crate::context::Context;
-use crate::exit::Failure;
-use crate::output::{self, Cell, Row, Watch};
+use crate::context::CliContext;
+use crate::exit::CliError;
+use crate::output::{self, TableCell, TableRow, WatchArgs};
 
 const VALUE_MAX: usize = 64 * 1024;
 
 /// Arguments of `allot secret`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct SecretArgs {
     #[command(subcommand)]
-    command: Command,
+    command: SecretCommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Command {
+enum SecretCommand {
     /// Create or replace a secret, byte for byte
     ///
     /// Example: `allot secret set /eng/db-password --file password.txt`
@@ -51,7 +51,7 @@ enum Command {
         #[arg(default_value = "/")]
         path: String,
         #[command(flatten)]
-        watch: Watch,
+        watch: WatchArgs,
     },
     /// Delete a secret; running tasks keep their copy
     ///
@@ -62,7 +62,7 @@ enum Command {
     },
 }
 
-fn read_value(file: Option<&Path>) -> Result<Vec<u8>, Failure> {
+fn read_value(file: Option<&Path>) -> Result<Vec<u8>, CliError> {
     let bounded = |source: &mut dyn Read| {
         let mut value = Vec::new();
         source
@@ -93,22 +93,22 @@ fn read_value(file: Option<&Path>) -> Result<Vec<u8>, Failure> {
         )),
         Ok(value) => Ok(value),
     }
-    .map_err(Failure::Usage)
+    .map_err(CliError::Usage)
 }
 
 /// Runs the command.
-pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(ctx: &CliContext, args: SecretArgs) -> anyhow::Result<ExitCode> {
     let client = async || {
         let client = SecretsClient::new(ctx.leader().await?);
         anyhow::Ok(client.max_decoding_message_size(allotment_proto::ANSWER_LEN_MAX))
     };
     let refused = |status| ctx.refused(&status);
     match args.command {
-        Command::Set { path, file } => {
+        SecretCommand::Set { path, file } => {
             let path = set(ctx, path, read_value(file.as_deref())?).await?;
             output::line(&format!("secret {path} set"))?;
         }
-        Command::Get { path } => {
+        SecretCommand::Get { path } => {
             let found = client()
                 .await?
                 .get(SecretPath { path })
@@ -117,7 +117,7 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
             private::restrict_stdout();
             output::bytes(&found.into_inner().value)?;
         }
-        Command::List { path, watch } => {
+        SecretCommand::List { path, watch } => {
             let secrets = async || {
                 let path = path.clone();
                 let listed = client().await?.list(SecretPath { path }).await;
@@ -125,19 +125,19 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
             };
             output::listing(ctx.output, watch, secrets).await?;
         }
-        Command::Rm { path } => {
-            let asked = SecretPath { path: path.clone() };
-            client().await?.delete(asked).await.map_err(refused)?;
+        SecretCommand::Rm { path } => {
+            let request = SecretPath { path: path.clone() };
+            client().await?.delete(request).await.map_err(refused)?;
             output::line(&format!("secret {path} deleted"))?;
         }
     }
     Ok(ExitCode::SUCCESS)
 }
 
-impl Row for SecretView {
+impl TableRow for SecretView {
     const COLUMNS: &'static [&'static str] = &["PATH", ">BYTES", "CHANGED", "BY"];
 
-    fn cells(&self) -> Vec<Cell> {
+    fn cells(&self) -> Vec<TableCell> {
         vec![
             self.path.as_str().into(),
             self.size_bytes.to_string().into(),

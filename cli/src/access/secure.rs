@@ -5,19 +5,19 @@ use std::process::ExitCode;
 use allotment_proto::allot::change_access_request::Change;
 use allotment_proto::allot::{ClearView, RequireProof, SecureCluster};
 
-use super::{change_and_tell, list};
-use crate::context::Context;
-use crate::output::{self, Cell, Row};
+use super::{change_and_print, list};
+use crate::context::CliContext;
+use crate::output::{self, TableCell, TableRow};
 
 /// Arguments of `allot secure`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct SecureArgs {
     #[command(subcommand)]
-    command: Command,
+    command: SecureCommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Command {
+enum SecureCommand {
     /// Create the cluster's CA; plaintext and unauthenticated requests are still accepted
     Begin,
     /// Show the progress, and the clients that still connect in plaintext
@@ -33,18 +33,19 @@ enum Command {
 }
 
 /// Runs the command.
-pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(ctx: &CliContext, args: SecureArgs) -> anyhow::Result<ExitCode> {
     match args.command {
-        Command::Begin => change_and_tell(ctx, Change::Secure(SecureCluster {})).await,
-        Command::Require { force } => {
+        SecureCommand::Begin => change_and_print(ctx, Change::Secure(SecureCluster {})).await,
+        SecureCommand::Require { force } => {
             let force = Some(force);
-            change_and_tell(ctx, Change::Require(RequireProof { force })).await
+            change_and_print(ctx, Change::Require(RequireProof { force })).await
         }
-        Command::Status => {
+        SecureCommand::Status => {
             let view = list(ctx).await?;
             let anonymous = view.principals.iter().find(|p| p.kind == "anonymous");
-            let takes_all = anonymous.is_none_or(|p| p.rights.iter().any(|r| r == "administer"));
-            output::note(match (view.secured, takes_all) {
+            let allows_anonymous =
+                anonymous.is_none_or(|p| p.rights.iter().any(|r| r == "administer"));
+            output::note(match (view.secured, allows_anonymous) {
                 (false, _) => {
                     "this cluster is not secured: anyone who can reach a port has full access; \
                      run `allot secure begin` to secure it"
@@ -61,10 +62,10 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
     }
 }
 
-impl Row for ClearView {
+impl TableRow for ClearView {
     const COLUMNS: &'static [&'static str] = &["ADDRESS", "KIND", "NAME", "LAST SEEN"];
 
-    fn cells(&self) -> Vec<Cell> {
+    fn cells(&self) -> Vec<TableCell> {
         vec![
             self.address.as_str().into(),
             self.kind.as_str().into(),

@@ -2,34 +2,34 @@
 
 use std::process::ExitCode;
 
-use allotment_operator::access::{Team, create_group, teams_of};
+use allotment_operator::access::{TeamRow, create_group, teams_of};
 use allotment_proto::allot::change_access_request::Change;
 use allotment_proto::allot::{MakeToken, SetQuotaRequest, SetWeightRequest, TeamMembers};
 use allotment_security::private;
 
-use super::{change, change_and_tell, list};
-use crate::context::Context;
-use crate::output::{self, Cell, Row, Watch};
-use crate::values::{Amounts, amounts};
+use super::{change, change_and_print, list};
+use crate::context::CliContext;
+use crate::output::{self, TableCell, TableRow, WatchArgs};
+use crate::values::{QuotaAmounts, amounts};
 
 /// Arguments of `allot team`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct TeamArgs {
     #[command(subcommand)]
-    command: Command,
+    command: TeamCommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Command {
+enum TeamCommand {
     /// Create a team, or add members to it; prints a login token for each new user
     ///
     /// Example: `allot team add eng user1 user2 --limit cpus=8,mem=16g`
-    Add(Add),
+    Add(TeamAddArgs),
     /// List the teams and their members
     #[command(visible_alias = "ls")]
     List {
         #[command(flatten)]
-        watch: Watch,
+        watch: WatchArgs,
     },
     /// Remove members from a team, or the whole team; its apps, jobs, secrets and quota remain
     ///
@@ -43,44 +43,44 @@ enum Command {
 }
 
 #[derive(Debug, clap::Args)]
-struct Add {
+struct TeamAddArgs {
     /// The name of the team, and of its role, app group, accounting group and secret path
     team: String,
     /// Users, who are created if needed, or `group:NAME` of an OpenID provider
     members: Vec<String>,
     /// Limit the team's resources, such as cpus=8,mem=16g [default: unchanged; none for a new team]
     #[arg(long, value_parser = amounts, value_name = "AMOUNTS")]
-    limit: Option<Amounts>,
+    limit: Option<QuotaAmounts>,
     /// Guarantee the team these resources [default: unchanged; none for a new team]
     #[arg(long, value_parser = amounts, value_name = "AMOUNTS")]
-    guarantee: Option<Amounts>,
+    guarantee: Option<QuotaAmounts>,
     /// Weight the team's fair share [default: unchanged; 1 for a new team]
     #[arg(long)]
     weight: Option<f64>,
 }
 
 /// Runs the command.
-pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(ctx: &CliContext, args: TeamArgs) -> anyhow::Result<ExitCode> {
     match args.command {
-        Command::Add(args) => add(ctx, args).await?,
-        Command::List { watch } => {
+        TeamCommand::Add(args) => add(ctx, args).await?,
+        TeamCommand::List { watch } => {
             output::listing(ctx.output, watch, async || Ok(teams_of(&list(ctx).await?))).await?;
         }
-        Command::Rm { team, members } => {
-            return change_and_tell(ctx, Change::RemoveTeam(TeamMembers { team, members })).await;
+        TeamCommand::Rm { team, members } => {
+            return change_and_print(ctx, Change::RemoveTeam(TeamMembers { team, members })).await;
         }
     }
     Ok(ExitCode::SUCCESS)
 }
 
 /// Every step can be repeated, so a command that failed halfway can be run again.
-async fn add(ctx: &Context, args: Add) -> anyhow::Result<()> {
+async fn add(ctx: &CliContext, args: TeamAddArgs) -> anyhow::Result<()> {
     let known = list(ctx).await?.principals;
     let is_new =
         |name: &&String| !name.starts_with("group:") && known.iter().all(|p| p.name != **name);
     let new: Vec<&String> = args.members.iter().filter(is_new).collect();
     for name in &new {
-        allotment_security::identity::check_name(name).map_err(crate::exit::Failure::Usage)?;
+        allotment_security::identity::check_name(name).map_err(crate::exit::CliError::Usage)?;
     }
     let with = |members: Vec<String>| {
         let team = args.team.clone();
@@ -112,7 +112,7 @@ async fn add(ctx: &Context, args: Add) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn set_share(ctx: &Context, args: &Add) -> anyhow::Result<()> {
+async fn set_share(ctx: &CliContext, args: &TeamAddArgs) -> anyhow::Result<()> {
     let role = || args.team.clone();
     if let Some(weight) = args.weight {
         let request = SetWeightRequest {
@@ -149,10 +149,10 @@ async fn set_share(ctx: &Context, args: &Add) -> anyhow::Result<()> {
     Ok(())
 }
 
-impl Row for Team {
+impl TableRow for TeamRow {
     const COLUMNS: &'static [&'static str] = &["NAME", "UNIX USER", "MEMBERS"];
 
-    fn cells(&self) -> Vec<Cell> {
+    fn cells(&self) -> Vec<TableCell> {
         vec![
             self.name.as_str().into(),
             self.unix_user.as_str().into(),

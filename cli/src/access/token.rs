@@ -5,28 +5,28 @@ use std::time::Duration;
 
 use allotment_proto::allot::change_access_request::Change;
 use allotment_proto::allot::{MakeToken, TokenView};
-use allotment_security::{Grant, Kind};
+use allotment_security::{Grant, PrincipalKind};
 
-use super::{change, change_and_tell, hand_over, list};
+use super::{change, change_and_print, list, print_secret};
 use crate::components::duration;
-use crate::context::Context;
-use crate::output::{self, Cell, Row, Watch};
+use crate::context::CliContext;
+use crate::output::{self, TableCell, TableRow, WatchArgs};
 
 /// Arguments of `allot token`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct TokenArgs {
     #[command(subcommand)]
-    command: Command,
+    command: TokenCommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Command {
+enum TokenCommand {
     /// Create a join token and print it
     ///
     /// Example: `allot token add agent --for 1h --uses 10`
     Add {
         /// Kind of identity that the token grants: agent, master, program (service account) or user
-        kind: Kind,
+        kind: PrincipalKind,
         /// Name of the identity; required for programs and users
         name: Option<String>,
         /// Grant this permission to a program or user, as in `allot user add` (repeatable)
@@ -45,7 +45,7 @@ enum Command {
     #[command(visible_alias = "ls")]
     List {
         #[command(flatten)]
-        watch: Watch,
+        watch: WatchArgs,
     },
     /// Revoke a token; credentials already issued with it stay valid
     ///
@@ -57,16 +57,16 @@ enum Command {
 }
 
 /// Runs the command.
-pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(ctx: &CliContext, args: TokenArgs) -> anyhow::Result<ExitCode> {
     match args.command {
-        Command::Add {
+        TokenCommand::Add {
             kind,
             name,
             mut rights,
             life,
             uses,
         } => {
-            if kind == Kind::Program && rights.is_empty() {
+            if kind == PrincipalKind::Program && rights.is_empty() {
                 // By default a framework can view the cluster and run its users' workloads.
                 rights = allotment_proto::pools::service_permissions(
                     name.as_deref().unwrap_or_default(),
@@ -83,33 +83,33 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
                 uses,
             });
             let done = change(ctx, make).await?;
-            hand_over(
+            print_secret(
                 &done,
                 match kind {
-                    Kind::Agent => "start the machine with `allot agent --join TOKEN`",
-                    Kind::Master => "start it with `allot master --join TOKEN`",
-                    Kind::Program => {
+                    PrincipalKind::Agent => "start the machine with `allot agent --join TOKEN`",
+                    PrincipalKind::Master => "start it with `allot master --join TOKEN`",
+                    PrincipalKind::Program => {
                         "start it with --join TOKEN, as in `allot batch --join TOKEN`; \
                          a custom framework logs in with `allot login TOKEN \
                          --credentials FILE`"
                     }
-                    Kind::User => "log in with `allot login TOKEN`",
+                    PrincipalKind::User => "log in with `allot login TOKEN`",
                 },
             )
         }
-        Command::List { watch } => {
+        TokenCommand::List { watch } => {
             let tokens = async || Ok(list(ctx).await?.tokens);
             output::listing(ctx.output, watch, tokens).await?;
             Ok(ExitCode::SUCCESS)
         }
-        Command::Rm { id } => change_and_tell(ctx, Change::RemoveToken(id)).await,
+        TokenCommand::Rm { id } => change_and_print(ctx, Change::RemoveToken(id)).await,
     }
 }
 
-impl Row for TokenView {
+impl TableRow for TokenView {
     const COLUMNS: &'static [&'static str] = &["ID", "KIND", "NAME", ">USES", "EXPIRES", "BY"];
 
-    fn cells(&self) -> Vec<Cell> {
+    fn cells(&self) -> Vec<TableCell> {
         let uses = self
             .uses_left
             .map_or_else(|| "any".to_owned(), |n| n.to_string());

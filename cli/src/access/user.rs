@@ -7,20 +7,20 @@ use allotment_proto::allot::change_access_request::Change;
 use allotment_proto::allot::{ChangeRights, MakeToken, PrincipalView, SetPassword};
 use allotment_security::Grant;
 
-use super::{change, change_and_tell, hand_over, list, oidc};
-use crate::context::Context;
+use super::{change, change_and_print, list, oidc, print_secret};
+use crate::context::CliContext;
 use crate::files;
-use crate::output::{self, Cell, Row, Watch};
+use crate::output::{self, TableCell, TableRow, WatchArgs};
 
 /// Arguments of `allot user`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct UserArgs {
     #[command(subcommand)]
-    command: Command,
+    command: UserCommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Command {
+enum UserCommand {
     /// Add a user and print their login token
     ///
     /// Example: `allot user add user1 run:eng run:/eng`
@@ -36,7 +36,7 @@ enum Command {
     #[command(visible_alias = "ls")]
     List {
         #[command(flatten)]
-        watch: Watch,
+        watch: WatchArgs,
     },
     /// Grant permissions
     ///
@@ -76,7 +76,7 @@ enum Command {
         password_file: Option<PathBuf>,
     },
     /// Trust an OpenID Connect (OIDC) provider, or replace its settings
-    Trust(oidc::Trust),
+    Trust(oidc::TrustIssuerArgs),
     /// List the trusted OIDC providers
     Providers,
     /// Stop trusting an OIDC provider, and end its sessions
@@ -93,14 +93,14 @@ fn texts(rights: &[Grant]) -> Vec<String> {
 }
 
 /// Runs the command.
-pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
-    let asked = match args.command {
-        Command::List { watch } => {
+pub(crate) async fn run(ctx: &CliContext, args: UserArgs) -> anyhow::Result<ExitCode> {
+    let requested = match args.command {
+        UserCommand::List { watch } => {
             let principals = async || Ok(list(ctx).await?.principals);
             output::listing(ctx.output, watch, principals).await?;
             return Ok(ExitCode::SUCCESS);
         }
-        Command::Add { name, rights } => {
+        UserCommand::Add { name, rights } => {
             let make = Change::MakeToken(MakeToken {
                 kind: "user".to_owned(),
                 name: Some(name.clone()),
@@ -110,53 +110,53 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
             let done = change(ctx, make).await?;
             let advice =
                 format!("{name} can use this token once, within a day: `allot login TOKEN`");
-            return hand_over(&done, &advice);
+            return print_secret(&done, &advice);
         }
-        Command::Password {
+        UserCommand::Password {
             name,
             password_file,
         } => {
-            let password = password_file.map(|file| files::text("the password", &file));
+            let password = password_file.map(|file| files::read_text("the password", &file));
             let password = password.transpose()?.map(|text| text.trim_end().to_owned());
-            let is_made = password.is_none();
+            let is_generated = password.is_none();
             let set = Change::SetPassword(SetPassword {
                 name: name.clone(),
                 password,
             });
-            if !is_made {
-                return change_and_tell(ctx, set).await;
+            if !is_generated {
+                return change_and_print(ctx, set).await;
             }
             let done = change(ctx, set).await?;
             let advice = format!(
                 "use it with `curl --user {name}:TOKEN`, or in the header `Authorization: Bearer \
                  TOKEN`"
             );
-            return hand_over(&done, &advice);
+            return print_secret(&done, &advice);
         }
-        Command::Grant { name, rights } => Change::Grant(ChangeRights {
+        UserCommand::Grant { name, rights } => Change::Grant(ChangeRights {
             name,
             rights: texts(&rights),
         }),
-        Command::Revoke { name, rights } => Change::Revoke(ChangeRights {
+        UserCommand::Revoke { name, rights } => Change::Revoke(ChangeRights {
             name,
             rights: texts(&rights),
         }),
-        Command::Rm { name } => Change::Remove(name),
-        Command::Trust(args) => return oidc::trust(ctx, args).await,
-        Command::Providers => {
-            output::shorten_nothing();
+        UserCommand::Rm { name } => Change::Remove(name),
+        UserCommand::Trust(args) => return oidc::trust(ctx, args).await,
+        UserCommand::Providers => {
+            output::disable_truncation();
             output::rows(ctx.output, &list(ctx).await?.issuers)?;
             return Ok(ExitCode::SUCCESS);
         }
-        Command::Distrust { issuer } => Change::ForgetIssuer(issuer),
+        UserCommand::Distrust { issuer } => Change::ForgetIssuer(issuer),
     };
-    change_and_tell(ctx, asked).await
+    change_and_print(ctx, requested).await
 }
 
-impl Row for PrincipalView {
+impl TableRow for PrincipalView {
     const COLUMNS: &'static [&'static str] = &["NAME", "KIND", "PASSWORD", "SINCE", "PERMISSIONS"];
 
-    fn cells(&self) -> Vec<Cell> {
+    fn cells(&self) -> Vec<TableCell> {
         let rights = self.rights.join(", ");
         vec![
             self.name.as_str().into(),

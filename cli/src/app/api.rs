@@ -10,32 +10,32 @@ use hyper::{Method, StatusCode};
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::view::{App, rollback_text, waits};
-use crate::exit::Failure;
-use crate::http::{self, Reply};
+use super::view::{AppDetails, readiness_waits, rollback_text};
+use crate::exit::CliError;
+use crate::http::{self, RestResponse};
 use crate::output;
-use crate::rpc::Peer;
+use crate::rpc::PeerComponent;
 
 /// A client of the services framework's REST API.
-pub(super) struct Api {
+pub(super) struct ServicesApiClient {
     pub(super) url: String,
 }
 
 /// The poll interval while waiting for a deployment.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-impl Api {
-    pub(super) async fn ask(
+impl ServicesApiClient {
+    pub(super) async fn request(
         &self,
         method: Method,
         target: &str,
         body: Option<Value>,
-    ) -> anyhow::Result<Reply> {
+    ) -> anyhow::Result<RestResponse> {
         let url = format!("{}{target}", self.url);
         let body = body.map(|body| Bytes::from(body.to_string()));
-        let reply = http::request(Peer::Services, method, &url, body).await?;
-        match refusal(&reply) {
-            Some(said) => Err(Failure::Usage(said).into()),
+        let reply = http::request(PeerComponent::Services, method, &url, body).await?;
+        match terminal_error_text(&reply) {
+            Some(text) => Err(CliError::Usage(text).into()),
             None => reply.ok(),
         }
     }
@@ -43,39 +43,42 @@ impl Api {
         &self,
         request: AppsRequest,
         body: Option<Value>,
-    ) -> anyhow::Result<Reply> {
+    ) -> anyhow::Result<RestResponse> {
         let (method, target) = request.into_parts();
-        self.ask(method, &target, body).await
+        self.request(method, &target, body).await
     }
 
     pub(super) async fn get<T: serde::de::DeserializeOwned>(
         &self,
         target: &str,
     ) -> anyhow::Result<T> {
-        self.ask(Method::GET, target, None).await?.json()
+        self.request(Method::GET, target, None).await?.json()
     }
 
-    pub(super) async fn apps(&self) -> anyhow::Result<Vec<App>> {
+    pub(super) async fn apps(&self) -> anyhow::Result<Vec<AppDetails>> {
         #[derive(Deserialize)]
-        struct Apps {
-            apps: Vec<App>,
+        struct AppListResponse {
+            apps: Vec<AppDetails>,
         }
-        let mut all = self.get::<Apps>(AppsRequest::list().target()).await?.apps;
+        let mut all = self
+            .get::<AppListResponse>(AppsRequest::list().target())
+            .await?
+            .apps;
         all.extend(self.pods(None).await?);
         all.sort_by(|a, b| a.id.cmp(&b.id));
         Ok(all)
     }
 
-    pub(super) async fn app(&self, app: &str) -> anyhow::Result<App> {
+    pub(super) async fn app(&self, app: &str) -> anyhow::Result<AppDetails> {
         #[derive(Deserialize)]
-        struct One {
-            app: App,
+        struct SingleAppResponse {
+            app: AppDetails,
         }
         if let Some(pod) = self.pods(Some(app)).await?.pop() {
             return Ok(pod);
         }
         let request = AppsRequest::get(checked_id(app)?);
-        Ok(self.get::<One>(request.target()).await?.app)
+        Ok(self.get::<SingleAppResponse>(request.target()).await?.app)
     }
 
     /// `/v2/apps/ID/why`; null if the server has none.
@@ -107,11 +110,11 @@ impl Api {
         deployment: &str,
         mut check: impl AsyncFnMut() -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
-        let (mut told, mut apps) = (None, Vec::new());
+        let (mut last_note, mut apps) = (None, Vec::new());
         loop {
             let running: Vec<Value> = self.get("/v2/deployments").await?;
             let id = |d: &&Value| d.get("id").and_then(Value::as_str) == Some(deployment);
-            let Some(ours) = running.iter().find(id) else {
+            let Some(current) = running.iter().find(id) else {
                 self.check_rollback(deployment).await?;
                 let overlaps = |d: &&Value| affected(d).iter().any(|app| apps.contains(app));
                 return match running.iter().find(overlaps).and_then(|d| d["id"].as_str()) {
@@ -123,18 +126,18 @@ impl Api {
                 };
             };
             check().await?;
-            apps = affected(ours);
-            let actions = ours.get("currentActions").and_then(Value::as_array);
+            apps = affected(current);
+            let actions = current.get("currentActions").and_then(Value::as_array);
             let results = actions.into_iter().flatten();
             let results = results.filter_map(|action| action.get("readinessCheckResults"));
-            let waits = results.flat_map(waits).next();
-            if waits != told
-                && let Some(said) = &waits
+            let waits = results.flat_map(readiness_waits).next();
+            if waits != last_note
+                && let Some(text) = &waits
             {
-                output::note(said);
+                output::note(text);
             }
-            told = waits;
-            tokio::time::sleep(LOOK_EVERY).await;
+            last_note = waits;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
@@ -147,7 +150,7 @@ fn affected(deployment: &Value) -> Vec<Value> {
 
 /// Rewrites Marathon's errors for a terminal: a lock gets the command that overrides it, and
 /// multiple problems are printed one per line.
-fn refusal(reply: &Reply) -> Option<String> {
+fn terminal_error_text(reply: &RestResponse) -> Option<String> {
     let body: Value = serde_json::from_slice(&reply.body).ok()?;
     if reply.status == StatusCode::CONFLICT {
         let message = body.get("message").and_then(Value::as_str);
@@ -162,26 +165,26 @@ fn refusal(reply: &Reply) -> Option<String> {
             "it is locked by deployment {}; wait for that to finish, or override it:\n  {} \
              --force",
             ids.join(", "),
-            typed(std::env::args())
+            shell_command_line(std::env::args())
         ));
     }
     let details = body
         .get("details")?
         .as_array()
         .filter(|all| all.len() > 1)?;
-    let mut said = body.get("message")?.as_str()?.to_owned();
+    let mut text = body.get("message")?.as_str()?.to_owned();
     for detail in details {
         let path = detail.get("path").and_then(Value::as_str).unwrap_or("/");
         let errors = detail.get("errors").and_then(Value::as_array);
         for error in errors.into_iter().flatten().filter_map(Value::as_str) {
-            said.push_str(&format!("\n  {path}: {error}"));
+            text.push_str(&format!("\n  {path}: {error}"));
         }
     }
-    Some(said)
+    Some(text)
 }
 
 /// Formats a command line so that it can be pasted into a shell.
-fn typed(mut args: impl Iterator<Item = String>) -> String {
+fn shell_command_line(mut args: impl Iterator<Item = String>) -> String {
     let program = args.next().unwrap_or_default();
     let program = program.rsplit('/').next().unwrap_or_default().to_owned();
     let quoted = args.map(|arg| shell::quote_if_needed(&arg));
@@ -199,7 +202,7 @@ pub(super) fn checked_id(app: &str) -> anyhow::Result<&str> {
     let plain = |c: char| c.is_ascii_alphanumeric() || "/-._".contains(c);
     let trimmed = app.trim_matches('/');
     if trimmed.is_empty() || !trimmed.chars().all(plain) {
-        return Err(Failure::Usage(format!(
+        return Err(CliError::Usage(format!(
             "{app:?} is not a valid app id; use a lower-case path such as /web or /shop/web"
         ))
         .into());
@@ -225,8 +228,8 @@ pub(super) fn group_path(group: &str, force: bool) -> anyhow::Result<String> {
 mod tests {
     use super::*;
 
-    fn reply(status: u16, body: &str) -> Reply {
-        Reply {
+    fn reply(status: u16, body: &str) -> RestResponse {
+        RestResponse {
             status: StatusCode::from_u16(status).unwrap(),
             deployment: None,
             body: Bytes::copy_from_slice(body.as_bytes()),
@@ -235,25 +238,28 @@ mod tests {
 
     #[test]
     fn a_lock_names_the_command_that_overrides_it() {
-        let said = refusal(&reply(
+        let text = terminal_error_text(&reply(
             409,
             r#"{"message":"App is locked… '/v2/deployments/<DEPLOYMENT_ID>'","deployments":[{"id":"d-1"}]}"#,
         ));
-        let said = said.unwrap();
-        assert!(said.contains("d-1") && said.ends_with(" --force"), "{said}");
-        assert!(!said.contains("DEPLOYMENT_ID"));
+        let text = text.unwrap();
+        assert!(text.contains("d-1") && text.ends_with(" --force"), "{text}");
+        assert!(!text.contains("DEPLOYMENT_ID"));
         let exists = r#"{"message":"An app with id [/x] already exists."}"#;
-        assert_eq!(refusal(&reply(409, exists)), None);
+        assert_eq!(terminal_error_text(&reply(409, exists)), None);
         let args = ["/usr/bin/allot", "app", "add", "my app's.json"].map(str::to_owned);
-        assert_eq!(typed(args.into_iter()), r"allot app add 'my app'\''s.json'");
+        assert_eq!(
+            shell_command_line(args.into_iter()),
+            r"allot app add 'my app'\''s.json'"
+        );
     }
 
     #[test]
-    fn several_problems_are_told_one_a_line() {
+    fn several_problems_are_printed_one_per_line() {
         let body = r#"{"message":"Object is not valid","details":[
             {"path":"/cpus","errors":["too few"]},{"path":"/mem","errors":["too little","odd"]}]}"#;
         assert_eq!(
-            refusal(&reply(422, body)).unwrap(),
+            terminal_error_text(&reply(422, body)).unwrap(),
             "Object is not valid\n  /cpus: too few\n  /mem: too little\n  /mem: odd"
         );
     }

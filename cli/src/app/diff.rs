@@ -4,15 +4,19 @@ use allotment_operator::apps::AppsRequest;
 use hyper::Method;
 use serde_json::Value;
 
-use super::api::{Api, checked_id};
+use super::api::{ServicesApiClient, checked_id};
 use super::is_group;
 use super::pods::{is_pod, pod_path};
-use crate::context::Context;
-use crate::exit::Failure;
-use crate::output::{self, Format};
+use crate::context::CliContext;
+use crate::exit::CliError;
+use crate::output::{self, OutputFormat};
 
 /// Sends a definition as a dry run and prints what would change.
-pub(super) async fn diff(ctx: &Context, api: &Api, body: Value) -> anyhow::Result<()> {
+pub(super) async fn diff(
+    ctx: &CliContext,
+    api: &ServicesApiClient,
+    body: Value,
+) -> anyhow::Result<()> {
     let target = if body.is_array() {
         AppsRequest::put_all().dry_run().target().to_owned()
     } else if is_group(&body) {
@@ -20,7 +24,7 @@ pub(super) async fn diff(ctx: &Context, api: &Api, body: Value) -> anyhow::Resul
     } else {
         let id = body.get("id").and_then(Value::as_str);
         let id =
-            id.ok_or_else(|| Failure::Usage("the definition in the file has no id".to_owned()))?;
+            id.ok_or_else(|| CliError::Usage("the definition in the file has no id".to_owned()))?;
         if is_pod(&body) {
             format!("{}?dryRun=true", pod_path(id, "", false)?)
         } else {
@@ -28,13 +32,13 @@ pub(super) async fn diff(ctx: &Context, api: &Api, body: Value) -> anyhow::Resul
             request.target().to_owned()
         }
     };
-    let reply = api.ask(Method::PUT, &target, Some(body)).await?;
-    tell(ctx, &reply.json()?)
+    let reply = api.request(Method::PUT, &target, Some(body)).await?;
+    print_changes(ctx, &reply.json()?)
 }
 
 /// Prints the response to a dry run.
-pub(super) fn tell(ctx: &Context, answer: &Value) -> anyhow::Result<()> {
-    if ctx.output != Format::Table {
+pub(super) fn print_changes(ctx: &CliContext, answer: &Value) -> anyhow::Result<()> {
+    if ctx.output != OutputFormat::Table {
         return output::one(ctx.output, answer, &[]);
     }
     super::note_warnings(answer);

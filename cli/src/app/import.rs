@@ -8,11 +8,11 @@ use anyhow::Context as _;
 use hyper::Method;
 use serde_json::{Value, json};
 
-use super::api::{Api, group_path};
-use super::{Change, bytes_of, done};
-use crate::context::Context;
-use crate::exit::Failure;
-use crate::output::{self, Format};
+use super::api::{ServicesApiClient, group_path};
+use super::{AppChangeFlags, bytes_of, report_deployment};
+use crate::context::CliContext;
+use crate::exit::CliError;
+use crate::output::{self, OutputFormat};
 
 /// Converts a file and prints the notes.
 pub(super) fn read(file: &str, name: Option<&str>) -> anyhow::Result<Imported> {
@@ -21,8 +21,8 @@ pub(super) fn read(file: &str, name: Option<&str>) -> anyhow::Result<Imported> {
     let path = here.join(if file == "-" { "stdin" } else { file });
     let variables = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
-    let around = compose::Around {
-        folder: path.parent().unwrap_or(&here),
+    let around = compose::ComposeContext {
+        directory: path.parent().unwrap_or(&here),
         variables: variables.collect(),
         name,
     };
@@ -33,19 +33,19 @@ pub(super) fn read(file: &str, name: Option<&str>) -> anyhow::Result<Imported> {
     Ok(imported)
 }
 
-fn rejected(file: &str, why: &dyn std::fmt::Display) -> Failure {
-    Failure::Usage(format!("{file} cannot be imported: {why}"))
+fn rejected(file: &str, why: &dyn std::fmt::Display) -> CliError {
+    CliError::Usage(format!("{file} cannot be imported: {why}"))
 }
 
 /// Prints the group. This needs no cluster.
-pub(super) fn print(ctx: &Context, imported: &Imported) -> anyhow::Result<()> {
+pub(super) fn print(ctx: &CliContext, imported: &Imported) -> anyhow::Result<()> {
     for path in imported.secrets.keys() {
         output::note(&format!(
             "--print stores no secrets; run `allot secret set {path}`"
         ));
     }
     let format = match ctx.output {
-        Format::Table => Format::Json,
+        OutputFormat::Table => OutputFormat::Json,
         format => format,
     };
     output::one(format, &imported.group, &[])
@@ -53,11 +53,11 @@ pub(super) fn print(ctx: &Context, imported: &Imported) -> anyhow::Result<()> {
 
 /// Creates the group or replaces the definitions of its apps.
 pub(super) async fn apply(
-    ctx: &Context,
-    api: &Api,
+    ctx: &CliContext,
+    api: &ServicesApiClient,
     file: &str,
     imported: Imported,
-    change: Change,
+    change: AppChangeFlags,
 ) -> anyhow::Result<()> {
     let Imported { group, secrets, .. } = imported;
     compose::check_len(&group).map_err(|why| rejected(file, &why))?;
@@ -78,16 +78,16 @@ pub(super) async fn apply(
     if !secrets.is_empty() {
         // An invalid file must not overwrite the secrets of running apps.
         let dry_run = format!("{target}&dryRun=true");
-        api.ask(method.clone(), &dry_run, Some(body.clone()))
+        api.request(method.clone(), &dry_run, Some(body.clone()))
             .await?;
     }
     for (path, value) in secrets {
         let path = secret::set(ctx, path, value).await?;
         output::note(&format!("secret {path} set"));
     }
-    let reply = api.ask(method, &target, Some(body)).await?;
+    let reply = api.request(method, &target, Some(body)).await?;
     let what = format!("group {id} {what}");
-    done(ctx, api, &what, &reply, change.wait).await
+    report_deployment(ctx, api, &what, &reply, change.wait).await
 }
 
 /// The group's apps with absolute ids. Prints a note for each `present` app that is not in the

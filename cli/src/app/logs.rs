@@ -10,16 +10,16 @@ use allotment_types::{FrameworkId, TaskId};
 use futures_util::StreamExt as _;
 use serde_json::Value;
 
-use super::api::Api;
-use crate::context::Context;
-use crate::exit::Failure;
+use super::api::ServicesApiClient;
+use crate::context::CliContext;
+use crate::exit::CliError;
 use crate::output;
 
 /// Prints the output of every live task of an app, with a task prefix on each line if there are
 /// several. If none is running, prints the output of the last one, which usually shows why.
 pub(super) async fn logs(
-    ctx: &Context,
-    api: &Api,
+    ctx: &CliContext,
+    api: &ServicesApiClient,
     id: &str,
     file: &'static str,
     follow: bool,
@@ -51,7 +51,7 @@ pub(super) async fn logs(
     let names = tasks.filter_map(|t| t.get("id")?.as_str());
     let names: Vec<String> = names.map(str::to_owned).collect();
     if names.is_empty() {
-        return Err(Failure::NotFound(format!(
+        return Err(CliError::NotFound(format!(
             "app {} has no running task; `allot why {0}` shows why, and `allot task list --all` \
              lists terminated tasks",
             app.id
@@ -83,7 +83,7 @@ pub(super) async fn logs(
 }
 
 /// The most recently ended task of an app that the master still knows.
-async fn last_ended(ctx: &Context, app: &str) -> anyhow::Result<Option<TaskView>> {
+async fn last_ended(ctx: &CliContext, app: &str) -> anyhow::Result<Option<TaskView>> {
     let instances = format!("{}.instance-", app.trim_matches('/').replace('/', "_"));
     let mut tasks = task::list(ctx, None, true).await?;
     tasks.retain(|task| {
@@ -162,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_whole_lines_are_printed_behind_their_task() {
+    fn only_whole_lines_are_printed_with_their_prefix() {
         let mut rest = b"a\nb\nhal".to_vec();
         assert_eq!(whole_lines("0| ", &mut rest), b"0| a\n0| b\n");
         assert_eq!(rest, b"hal");

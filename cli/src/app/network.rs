@@ -1,12 +1,12 @@
 //! How apps are reached: their names and published ports, and closed groups.
 
-use allotment_services::core::options::Published;
+use allotment_services::core::options::AppPublishedPort;
 use hyper::Method;
 use serde_json::{Value, json};
 
-use super::api::{Api, group_path, path};
-use super::{Change, done};
-use crate::context::Context;
+use super::api::{ServicesApiClient, group_path, path};
+use super::{AppChangeFlags, report_deployment};
+use crate::context::CliContext;
 
 /// The names and published ports in an app's explanation.
 pub(super) fn rows(explanation: &Value) -> Vec<(&'static str, String)> {
@@ -19,7 +19,7 @@ pub(super) fn rows(explanation: &Value) -> Vec<(&'static str, String)> {
             .filter_map(Value::as_str)
     };
     let mut rows: Vec<(&str, String)> = texts("names").map(|name| ("name", name.into())).collect();
-    for port in texts("published").filter_map(|port| port.parse::<Published>().ok()) {
+    for port in texts("published").filter_map(|port| port.parse::<AppPublishedPort>().ok()) {
         let address = port
             .address
             .map(|address| format!("{address}:"))
@@ -38,20 +38,20 @@ pub(super) fn rows(explanation: &Value) -> Vec<(&'static str, String)> {
 
 /// Closes or opens a group.
 pub(super) async fn set_closed(
-    ctx: &Context,
-    api: &Api,
+    ctx: &CliContext,
+    api: &ServicesApiClient,
     group: &str,
     closed: bool,
-    change: Change,
+    change: AppChangeFlags,
 ) -> anyhow::Result<()> {
     let target = group_path(group, change.force)?;
     let reply = api
-        .ask(Method::PATCH, &target, Some(json!({ "closed": closed })))
+        .request(Method::PATCH, &target, Some(json!({ "closed": closed })))
         .await?;
     let what = format!(
         "group {} {}",
         path(group),
         if closed { "closed" } else { "opened" }
     );
-    done(ctx, api, &what, &reply, change.wait).await
+    report_deployment(ctx, api, &what, &reply, change.wait).await
 }

@@ -3,10 +3,10 @@
 use hyper::Method;
 use serde_json::{Value, json};
 
-use super::api::{Api, checked_id, force_query};
-use super::view::App;
-use crate::exit::Failure;
-use crate::http::Reply;
+use super::api::{ServicesApiClient, checked_id, force_query};
+use super::view::AppDetails;
+use crate::exit::CliError;
+use crate::http::RestResponse;
 
 /// Whether a definition is a pod's.
 pub(super) fn is_pod(body: &Value) -> bool {
@@ -24,7 +24,7 @@ pub(super) fn pod_path(pod: &str, suffix: &str, force: bool) -> anyhow::Result<S
     ))
 }
 
-impl Api {
+impl ServicesApiClient {
     /// Gets `target`, or `None` if it does not exist. A caller without permission also gets `None`,
     /// and the request that follows reports the missing permission.
     pub(super) async fn find(&self, target: &str) -> anyhow::Result<Option<Value>> {
@@ -32,7 +32,7 @@ impl Api {
             Err(error)
                 if matches!(
                     error.downcast_ref(),
-                    Some(Failure::NotFound(_) | Failure::Usage(_))
+                    Some(CliError::NotFound(_) | CliError::Usage(_))
                 ) =>
             {
                 Ok(None)
@@ -47,7 +47,7 @@ impl Api {
     }
 
     /// All pods, or the one with this id, converted to app rows.
-    pub(super) async fn pods(&self, id: Option<&str>) -> anyhow::Result<Vec<App>> {
+    pub(super) async fn pods(&self, id: Option<&str>) -> anyhow::Result<Vec<AppDetails>> {
         let target = match id {
             Some(id) => pod_path(id, "::status", false)?,
             None => "/v2/pods/::status".to_owned(),
@@ -67,8 +67,13 @@ impl Api {
     }
 
     /// Replaces a pod's definition.
-    pub(super) async fn put_pod(&self, id: &str, pod: Value, force: bool) -> anyhow::Result<Reply> {
-        self.ask(Method::PUT, &pod_path(id, "", force)?, Some(pod))
+    pub(super) async fn put_pod(
+        &self,
+        id: &str,
+        pod: Value,
+        force: bool,
+    ) -> anyhow::Result<RestResponse> {
+        self.request(Method::PUT, &pod_path(id, "", force)?, Some(pod))
             .await
     }
 }
@@ -90,7 +95,11 @@ fn as_app(status: &Value, deployments: &[Value]) -> Value {
         let all = each(spec, "containers")
             .map(|c| &c["resources"])
             .chain([&spec["executorResources"]]);
-        (all.filter_map(|asked| asked[name].as_f64()).sum::<f64>() * 1000.0).round() / 1000.0
+        (all.filter_map(|resources| resources[name].as_f64())
+            .sum::<f64>()
+            * 1000.0)
+            .round()
+            / 1000.0
     };
     let names: Vec<&str> = each(spec, "containers")
         .filter_map(|c| c["name"].as_str())

@@ -5,23 +5,23 @@ use std::time::Duration;
 
 use allotment_operator::apps::AppsRequest;
 use allotment_services::core::id::InstanceId;
-use allotment_services::core::options::{self, Published};
+use allotment_services::core::options::{self, AppPublishedPort};
 use allotment_types::Fixed;
 use serde_json::{Map, Value, json};
 
-use super::api::{Api, checked_id, path};
+use super::api::{ServicesApiClient, checked_id, path};
 use super::{network, note_warnings, report};
 use crate::amount;
 use crate::components::duration;
-use crate::context::Context;
-use crate::exit::Failure;
-use crate::output::{self, Format};
+use crate::context::CliContext;
+use crate::exit::CliError;
+use crate::output::{self, OutputFormat};
 
 /// After this many failed tasks, the command stops waiting.
 const FAILURES_MAX: usize = 3;
 
 #[derive(Debug, clap::Args)]
-pub(super) struct Args {
+pub(super) struct AppRunArgs {
     /// Set the app's id, such as web or shop/web
     #[arg(long)]
     name: String,
@@ -30,7 +30,7 @@ pub(super) struct Args {
     replicas: u32,
     /// Forward a port of every agent to the ready instances (repeatable)
     #[arg(long, short, value_name = "[127.0.0.1:]PUBLISHED:TARGET[/udp]")]
-    publish: Vec<Published>,
+    publish: Vec<AppPublishedPort>,
     /// Add a DNS name in the app's group (repeatable)
     #[arg(long, visible_alias = "network-alias", value_name = "NAME")]
     alias: Vec<String>,
@@ -41,7 +41,7 @@ pub(super) struct Args {
     #[arg(long, short, value_parser = pair, value_name = "NAME=VALUE")]
     label: Vec<(String, String)>,
     #[command(flatten)]
-    health: Health,
+    health: HealthCheckArgs,
     /// Count an instance without a health check as ready before it listens
     #[arg(long, conflicts_with = "health")]
     no_wait_for_port: bool,
@@ -77,7 +77,7 @@ pub(super) struct Args {
 
 #[derive(Debug, clap::Args)]
 #[group(skip)]
-struct Health {
+struct HealthCheckArgs {
     /// Check health with a GET of this path at the first published TCP port
     #[arg(long = "health-http", group = "health", value_name = "PATH")]
     http: Option<String>,
@@ -101,15 +101,15 @@ pub(super) fn pair(text: &str) -> Result<(String, String), String> {
     Ok((name.to_owned(), value.to_owned()))
 }
 
-impl Health {
+impl HealthCheckArgs {
     /// The health check. `port` is the first published TCP target.
-    fn check(&self, port: Option<u16>) -> Result<Option<Value>, Failure> {
+    fn check(&self, port: Option<u16>) -> Result<Option<Value>, CliError> {
         let mut check = match (&self.http, &self.cmd, port) {
             (Some(path), _, Some(port)) => {
                 json!({ "protocol": "MESOS_HTTP", "path": path, "port": port })
             }
             (Some(_), _, None) => {
-                return Err(Failure::Usage(
+                return Err(CliError::Usage(
                     "--health-http needs a TCP port; add --publish, or use --health-cmd".to_owned(),
                 ));
             }
@@ -130,8 +130,8 @@ impl Health {
     }
 }
 
-impl Args {
-    fn definition(&self) -> Result<Value, Failure> {
+impl AppRunArgs {
+    fn definition(&self) -> Result<Value, CliError> {
         let tcp = || self.publish.iter().filter(|port| port.protocol == "tcp");
         let check = self.health.check(tcp().next().map(|port| port.target))?;
         let can_wait = check.is_none() && tcp().any(|port| port.address.is_none());
@@ -161,7 +161,7 @@ impl Args {
             .collect();
         for (name, value) in from_flags {
             if value.is_some() && labels.insert(name.to_owned(), json!(value)).is_some() {
-                return Err(Failure::Usage(format!(
+                return Err(CliError::Usage(format!(
                     "the label {name} is also set by a flag; remove `--label {name}=…`"
                 )));
             }
@@ -182,7 +182,11 @@ impl Args {
     }
 }
 
-pub(super) async fn run(ctx: &Context, api: &Api, args: &Args) -> anyhow::Result<()> {
+pub(super) async fn run(
+    ctx: &CliContext,
+    api: &ServicesApiClient,
+    args: &AppRunArgs,
+) -> anyhow::Result<()> {
     let (id, lookup) = (path(&args.name), AppsRequest::get(checked_id(&args.name)?));
     let reply = api
         .send(AppsRequest::create(), Some(args.definition()?))
@@ -202,7 +206,7 @@ pub(super) async fn run(ctx: &Context, api: &Api, args: &Args) -> anyhow::Result
         &deployment,
         !args.detach,
     )?;
-    if ctx.output == Format::Table {
+    if ctx.output == OutputFormat::Table {
         for (name, text) in network::rows(&api.explanation(&id).await?) {
             output::line(&format!("{name}: {text}"))?;
         }
@@ -248,13 +252,15 @@ mod tests {
     use super::*;
 
     #[derive(Parser)]
-    struct Line {
+    struct AppRunTestCommand {
         #[command(flatten)]
-        args: Args,
+        args: AppRunArgs,
     }
 
     fn app(line: &str) -> Value {
-        let args = Line::try_parse_from(line.split(' ')).unwrap().args;
+        let args = AppRunTestCommand::try_parse_from(line.split(' '))
+            .unwrap()
+            .args;
         let (app, warnings) = parse::app(
             &args.definition().unwrap(),
             None,
@@ -289,7 +295,10 @@ mod tests {
         );
         assert_eq!(app["healthChecks"][0]["port"], 80);
         assert_eq!(app["labels"]["ALLOT_PROGRESS_DEADLINE"], "1.5s");
-        assert!(Line::try_parse_from("run --name a --health-retries 2 x".split(' ')).is_err());
+        assert!(
+            AppRunTestCommand::try_parse_from("run --name a --health-retries 2 x".split(' '))
+                .is_err()
+        );
     }
 
     #[test]

@@ -4,12 +4,12 @@ use allotment_operator::apps::AppsRequest;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::api::{Api, checked_id, path};
+use super::api::{ServicesApiClient, checked_id, path};
 use super::pods::pod_path;
-use super::{Change, done};
-use crate::context::Context;
-use crate::exit::Failure;
-use crate::output::{self, Cell, Row};
+use super::{AppChangeFlags, report_deployment};
+use crate::context::CliContext;
+use crate::exit::CliError;
+use crate::output::{self, TableCell, TableRow};
 
 /// One version of an app.
 #[derive(Debug, Serialize)]
@@ -18,16 +18,16 @@ struct VersionRow {
     present: bool,
 }
 
-impl Row for VersionRow {
+impl TableRow for VersionRow {
     const COLUMNS: &'static [&'static str] = &["VERSION", "CURRENT"];
 
-    fn cells(&self) -> Vec<Cell> {
+    fn cells(&self) -> Vec<TableCell> {
         let mark = if self.present { "yes" } else { "" };
         vec![self.version.as_str().into(), mark.into()]
     }
 }
 
-async fn list_versions(api: &Api, app: &str) -> anyhow::Result<Vec<String>> {
+async fn list_versions(api: &ServicesApiClient, app: &str) -> anyhow::Result<Vec<String>> {
     #[derive(Deserialize)]
     struct Versions {
         versions: Vec<String>,
@@ -39,7 +39,11 @@ async fn list_versions(api: &Api, app: &str) -> anyhow::Result<Vec<String>> {
     Ok(api.get::<Versions>(request.target()).await?.versions)
 }
 
-pub(super) async fn versions(ctx: &Context, api: &Api, app: &str) -> anyhow::Result<()> {
+pub(super) async fn versions(
+    ctx: &CliContext,
+    api: &ServicesApiClient,
+    app: &str,
+) -> anyhow::Result<()> {
     let present = api.app(app).await?.version;
     let rows: Vec<VersionRow> = list_versions(api, app)
         .await?
@@ -53,36 +57,37 @@ pub(super) async fn versions(ctx: &Context, api: &Api, app: &str) -> anyhow::Res
 }
 
 pub(super) async fn rollback(
-    ctx: &Context,
-    api: &Api,
+    ctx: &CliContext,
+    api: &ServicesApiClient,
     app: &str,
     version: Option<String>,
-    change: Change,
+    change: AppChangeFlags,
 ) -> anyhow::Result<()> {
     let version = match version {
         Some(version) => version,
         None => {
             let all = list_versions(api, app).await?;
             all.into_iter().nth(1).ok_or_else(|| {
-                Failure::Usage(format!("app {} has no earlier version", path(app)))
+                CliError::Usage(format!("app {} has no earlier version", path(app)))
             })?
         }
     };
     if api.pod(app).await?.is_some() {
         if !list_versions(api, app).await?.contains(&version) {
-            let said = format!("{app} has no version {version:?}; see `allot app versions {app}`");
-            return Err(Failure::Usage(said).into());
+            let message =
+                format!("{app} has no version {version:?}; see `allot app versions {app}`");
+            return Err(CliError::Usage(message).into());
         }
-        let then = api
+        let definition = api
             .get(&pod_path(app, &format!("::versions/{version}"), false)?)
             .await?;
-        let reply = api.put_pod(app, then, change.force).await?;
+        let reply = api.put_pod(app, definition, change.force).await?;
         let what = format!("pod {} rolled back to {version}", path(app));
-        return done(ctx, api, &what, &reply, change.wait).await;
+        return report_deployment(ctx, api, &what, &reply, change.wait).await;
     }
     let request = AppsRequest::put(checked_id(app)?).force_if(change.force);
     let body = json!({ "version": version });
     let reply = api.send(request, Some(body)).await?;
     let what = format!("app {} rolled back to {version}", path(app));
-    done(ctx, api, &what, &reply, change.wait).await
+    report_deployment(ctx, api, &what, &reply, change.wait).await
 }

@@ -3,14 +3,14 @@
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::api::Api;
-use crate::context::Context;
-use crate::output::{self, Cell, Row, Tone};
+use super::api::ServicesApiClient;
+use crate::context::CliContext;
+use crate::output::{self, CellTone, TableCell, TableRow};
 
 /// An app as the framework shows it; fields that are not listed here stay in `rest`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct App {
+pub(super) struct AppDetails {
     pub(super) id: String,
     pub(super) instances: u32,
     pub(super) cpus: f64,
@@ -30,7 +30,7 @@ pub(super) struct App {
     pub(super) rest: serde_json::Map<String, Value>,
 }
 
-impl App {
+impl AppDetails {
     /// The app's command line. If it has no `cmd`, this is its image followed by its arguments.
     pub(super) fn command(&self) -> String {
         if let Some(line) = &self.cmd {
@@ -46,25 +46,25 @@ impl App {
         container.pointer("/docker/image")?.as_str()
     }
 
-    pub(super) fn state(&self) -> Cell {
+    pub(super) fn state(&self) -> TableCell {
         if self.rest.contains_key("tasksSuspect") {
-            return Cell::new("suspect", Tone::Bad);
+            return TableCell::new("suspect", CellTone::Bad);
         }
         if !self.deployments.is_empty() {
             let waits = self.tasks_staged + self.tasks_running < self.instances;
             let word = if waits { "waiting" } else { "deploying" };
-            return Cell::new(word, Tone::Busy);
+            return TableCell::new(word, CellTone::Busy);
         }
         if self.instances == 0 {
-            return Cell::new("suspended", Tone::Dim);
+            return TableCell::new("suspended", CellTone::Dim);
         }
         if self.tasks_running < self.instances {
-            return Cell::new("waiting", Tone::Busy);
+            return TableCell::new("waiting", CellTone::Busy);
         }
         if self.tasks_unhealthy > 0 {
-            return Cell::new("unhealthy", Tone::Bad);
+            return TableCell::new("unhealthy", CellTone::Bad);
         }
-        Cell::new("running", Tone::Good)
+        TableCell::new("running", CellTone::Good)
     }
 
     pub(super) fn health(&self) -> String {
@@ -76,12 +76,12 @@ impl App {
     }
 }
 
-impl Row for App {
+impl TableRow for AppDetails {
     const COLUMNS: &'static [&'static str] = &[
         "ID", "STATE", ">RUNNING", ">HEALTHY", ">CPUS", ">MEM", "COMMAND",
     ];
 
-    fn cells(&self) -> Vec<Cell> {
+    fn cells(&self) -> Vec<TableCell> {
         vec![
             self.id.as_str().into(),
             self.state(),
@@ -95,12 +95,12 @@ impl Row for App {
 }
 
 /// The conditions that starting tasks wait for, from the results of readiness checks.
-pub(super) fn waits(results: &Value) -> impl Iterator<Item = String> {
+pub(super) fn readiness_waits(results: &Value) -> impl Iterator<Item = String> {
     let results = results.as_array().into_iter().flatten();
     results.filter_map(|result| {
-        let said = result.pointer("/lastResponse/body")?.as_str()?;
+        let message = result.pointer("/lastResponse/body")?.as_str()?;
         let task = result.get("taskId")?.as_str()?;
-        Some(format!("{task}: {said}"))
+        Some(format!("{task}: {message}"))
     })
 }
 
@@ -110,7 +110,11 @@ pub(super) fn rollback_text(rollback: &Value) -> String {
     format!("to version {}: {}", text("restoredVersion"), text("reason"))
 }
 
-pub(super) async fn show(ctx: &Context, api: &Api, id: &str) -> anyhow::Result<()> {
+pub(super) async fn show(
+    ctx: &CliContext,
+    api: &ServicesApiClient,
+    id: &str,
+) -> anyhow::Result<()> {
     let mut app = api.app(id).await?;
     let explanation = api.explanation(id).await?;
     for key in ["network", "lastRollback"] {
@@ -123,7 +127,7 @@ pub(super) async fn show(ctx: &Context, api: &Api, id: &str) -> anyhow::Result<(
             .get(key)
             .map_or_else(|| "-".to_owned(), Value::to_string)
     };
-    let mut fields: Vec<(&str, Cell)> = vec![
+    let mut fields: Vec<(&str, TableCell)> = vec![
         ("id", app.id.as_str().into()),
         ("state", app.state()),
         ("version", app.version.as_str().into()),
@@ -141,10 +145,13 @@ pub(super) async fn show(ctx: &Context, api: &Api, id: &str) -> anyhow::Result<(
     let network = super::network::rows(&explanation).into_iter();
     fields.extend(network.map(|(name, text)| (name, text.into())));
     if let Some(rollback) = app.rest.get("lastRollback") {
-        fields.push(("rolled back", Cell::new(rollback_text(rollback), Tone::Bad)));
+        fields.push((
+            "rolled back",
+            TableCell::new(rollback_text(rollback), CellTone::Bad),
+        ));
     }
     for deployment in app.deployments.iter().filter_map(|d| d.get("id")?.as_str()) {
-        fields.push(("deployment", Cell::new(deployment, Tone::Busy)));
+        fields.push(("deployment", TableCell::new(deployment, CellTone::Busy)));
     }
     if let Some(failure) = app.rest.get("lastTaskFailure") {
         let text = |key: &str| failure.get(key).and_then(Value::as_str).unwrap_or_default();
@@ -154,7 +161,7 @@ pub(super) async fn show(ctx: &Context, api: &Api, id: &str) -> anyhow::Result<(
             text("state"),
             text("message")
         );
-        fields.push(("last failure", Cell::new(line, Tone::Bad)));
+        fields.push(("last failure", TableCell::new(line, CellTone::Bad)));
     }
     let tasks = app.rest.get("tasks").and_then(Value::as_array);
     for task in tasks.into_iter().flatten() {
@@ -176,8 +183,8 @@ pub(super) async fn show(ctx: &Context, api: &Api, id: &str) -> anyhow::Result<(
         fields.push(("task", line.into()));
     }
     let results = app.rest.get("readinessCheckResults");
-    for said in results.into_iter().flat_map(waits) {
-        fields.push(("waiting for", Cell::new(said, Tone::Busy)));
+    for message in results.into_iter().flat_map(readiness_waits) {
+        fields.push(("waiting for", TableCell::new(message, CellTone::Busy)));
     }
     output::one(ctx.output, &app, &fields)
 }

@@ -16,17 +16,17 @@ use allotment_proto::allot::{
 use clap::Parser as _;
 use clap_complete::CompletionCandidate;
 
-use crate::cli::Cli;
-use crate::context::Context;
+use crate::cli::AllotCli;
+use crate::context::CliContext;
 use crate::output;
-use crate::rpc::{self, Peer};
+use crate::rpc::{self, PeerComponent};
 
 /// The total timeout, including connecting.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The kind of object expected at a position in the command line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum CompletionKind {
     Node,
     Framework,
     Task,
@@ -40,28 +40,28 @@ pub(super) enum Kind {
 
 /// The ways to refer to one object.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Name {
+struct CompletionEntry {
     /// The id, which is always unambiguous.
     id: String,
     /// A shorter name, usable only if it is unique.
     name: Option<String>,
     /// A description for the user.
-    about: String,
+    description: String,
 }
 
-impl Name {
+impl CompletionEntry {
     fn new(id: impl Into<String>, about: impl Into<String>) -> Self {
         Self {
             id: id.into(),
             name: None,
-            about: about.into(),
+            description: about.into(),
         }
     }
 }
 
-/// The completions of the prefix `begun`.
-pub(super) fn complete(kind: Kind, begun: &OsStr) -> Vec<CompletionCandidate> {
-    let Some(begun) = begun.to_str() else {
+/// The completions of the prefix `prefix`.
+pub(super) fn complete(kind: CompletionKind, prefix: &OsStr) -> Vec<CompletionCandidate> {
+    let Some(prefix) = prefix.to_str() else {
         return Vec::new();
     };
     let Ok(runtime) = tokio::runtime::Builder::new_current_thread()
@@ -74,25 +74,25 @@ pub(super) fn complete(kind: Kind, begun: &OsStr) -> Vec<CompletionCandidate> {
         return Vec::new();
     };
     let names = runtime.block_on(async {
-        let asked = tokio::time::timeout(ANSWER_TIMEOUT, ask(&ctx, kind, begun));
-        asked.await.ok().and_then(Result::ok).unwrap_or_default()
+        let request = tokio::time::timeout(ANSWER_TIMEOUT, fetch_entries(&ctx, kind, prefix));
+        request.await.ok().and_then(Result::ok).unwrap_or_default()
     });
-    candidates(&names, begun)
+    candidates(&names, prefix)
         .into_iter()
         .map(|(text, about)| CompletionCandidate::new(text).help(Some(about.into())))
         .collect()
 }
 
 /// The cluster that the command line refers to, by its flags or by the environment.
-fn context(line: impl Iterator<Item = String>) -> Option<Context> {
+fn context(line: impl Iterator<Item = String>) -> Option<CliContext> {
     let line: Vec<String> = line.skip_while(|word| word != "--").collect();
     let mut words = vec!["allot".to_owned()];
     for flag in ["--master", "--services", "--batch", "--credentials"] {
         words.extend(value(&line, flag).map(|value| format!("{flag}={value}")));
     }
     words.extend(["completions", "bash"].map(str::to_owned));
-    let cli = Cli::try_parse_from(words).ok()?;
-    Context::of_person(cli.connection).ok()
+    let cli = AllotCli::try_parse_from(words).ok()?;
+    CliContext::for_user(cli.connection).ok()
 }
 
 /// The value of a flag. Bash also splits a line at `=` and `:`.
@@ -111,75 +111,79 @@ fn value(line: &[String], flag: &str) -> Option<String> {
     Some(value)
 }
 
-async fn ask(ctx: &Context, kind: Kind, begun: &str) -> anyhow::Result<Vec<Name>> {
+async fn fetch_entries(
+    ctx: &CliContext,
+    kind: CompletionKind,
+    prefix: &str,
+) -> anyhow::Result<Vec<CompletionEntry>> {
     match kind {
-        Kind::Node => nodes(ctx).await,
-        Kind::Framework => frameworks(ctx).await,
-        Kind::Task => tasks(ctx, begun).await,
-        Kind::Role => roles(ctx).await,
-        Kind::App => apps(ctx, begun).await,
-        Kind::Job => jobs(ctx, begun).await,
-        Kind::Master => masters(ctx).await,
-        Kind::Any if begun.starts_with('/') => apps(ctx, begun).await,
-        Kind::Any if begun.starts_with(|c: char| c.is_ascii_digit()) => {
-            let mut all = jobs(ctx, begun).await.unwrap_or_default();
+        CompletionKind::Node => nodes(ctx).await,
+        CompletionKind::Framework => frameworks(ctx).await,
+        CompletionKind::Task => tasks(ctx, prefix).await,
+        CompletionKind::Role => roles(ctx).await,
+        CompletionKind::App => apps(ctx, prefix).await,
+        CompletionKind::Job => jobs(ctx, prefix).await,
+        CompletionKind::Master => masters(ctx).await,
+        CompletionKind::Any if prefix.starts_with('/') => apps(ctx, prefix).await,
+        CompletionKind::Any if prefix.starts_with(|c: char| c.is_ascii_digit()) => {
+            let mut all = jobs(ctx, prefix).await.unwrap_or_default();
             all.extend(nodes(ctx).await?);
             all.extend(frameworks(ctx).await?);
             Ok(all)
         }
-        Kind::Any => {
+        CompletionKind::Any => {
             let mut all = nodes(ctx).await?;
             all.extend(frameworks(ctx).await?);
             all.extend(roles(ctx).await?);
-            all.extend(tasks(ctx, begun).await?);
-            if begun.is_empty() {
-                all.extend(apps(ctx, begun).await.unwrap_or_default());
+            all.extend(tasks(ctx, prefix).await?);
+            if prefix.is_empty() {
+                all.extend(apps(ctx, prefix).await.unwrap_or_default());
             }
             Ok(all)
         }
     }
 }
 
-async fn nodes(ctx: &Context) -> anyhow::Result<Vec<Name>> {
+async fn nodes(ctx: &CliContext) -> anyhow::Result<Vec<CompletionEntry>> {
     let mut operator = ctx.operator().await?;
     let listed = operator.list_agents(ListAgentsRequest {}).await?;
     let nodes = listed.into_inner().agents.into_iter();
     Ok(nodes
-        .map(|node| Name {
-            about: format!("node {}, {}", node.hostname, node.state),
+        .map(|node| CompletionEntry {
+            description: format!("node {}, {}", node.hostname, node.state),
             id: node.id,
             name: Some(node.hostname),
         })
         .collect())
 }
 
-async fn masters(ctx: &Context) -> anyhow::Result<Vec<Name>> {
+async fn masters(ctx: &CliContext) -> anyhow::Result<Vec<CompletionEntry>> {
     let mut masters = ctx.leading_master().await?;
     let status = masters.get_status(GetMasterStatusRequest {}).await?;
     let members = status.into_inner().masters.into_iter();
     Ok(members
-        .map(|master| Name::new(master.address, master.role))
+        .map(|master| CompletionEntry::new(master.address, master.role))
         .collect())
 }
 
-async fn frameworks(ctx: &Context) -> anyhow::Result<Vec<Name>> {
+async fn frameworks(ctx: &CliContext) -> anyhow::Result<Vec<CompletionEntry>> {
     let mut operator = ctx.operator().await?;
     let listed = operator.list_frameworks(ListFrameworksRequest {}).await?;
     let frameworks = listed.into_inner().frameworks.into_iter();
     Ok(frameworks
-        .map(|framework| Name {
-            about: format!("framework {}, {}", framework.name, framework.state),
+        .map(|framework| CompletionEntry {
+            description: format!("framework {}, {}", framework.name, framework.state),
             id: framework.id,
             name: Some(framework.name),
         })
         .collect())
 }
 
-async fn tasks(ctx: &Context, begun: &str) -> anyhow::Result<Vec<Name>> {
+async fn tasks(ctx: &CliContext, prefix: &str) -> anyhow::Result<Vec<CompletionEntry>> {
     let request = ListTasksRequest {
         // List all tasks, because the master rejects an ambiguous prefix. Ended tasks have logs
         // too, but there may be very many.
-        ended: !begun.is_empty(),
+        ended: !prefix.is_empty(),
         ..Default::default()
     };
     let listed = ctx.operator().await?.list_tasks(request).await?;
@@ -187,23 +191,25 @@ async fn tasks(ctx: &Context, begun: &str) -> anyhow::Result<Vec<Name>> {
     Ok(tasks
         .map(|task| {
             let about = format!("task of {} on {}", task.framework_name, task.hostname);
-            Name::new(task.id, about)
+            CompletionEntry::new(task.id, about)
         })
         .collect())
 }
 
-async fn roles(ctx: &Context) -> anyhow::Result<Vec<Name>> {
+async fn roles(ctx: &CliContext) -> anyhow::Result<Vec<CompletionEntry>> {
     let listed = ctx
         .operator()
         .await?
         .list_roles(ListRolesRequest {})
         .await?;
     let roles = listed.into_inner().roles.into_iter();
-    Ok(roles.map(|role| Name::new(role.name, "role")).collect())
+    Ok(roles
+        .map(|role| CompletionEntry::new(role.name, "role"))
+        .collect())
 }
 
 /// App ids, without the leading slash if the user omits it.
-async fn apps(ctx: &Context, begun: &str) -> anyhow::Result<Vec<Name>> {
+async fn apps(ctx: &CliContext, prefix: &str) -> anyhow::Result<Vec<CompletionEntry>> {
     let reply = apps::send(&ctx.services_url().await?, &AppsRequest::list(), None).await?;
     let listed: serde_json::Value = reply.json()?;
     let apps = listed.get("apps").and_then(|apps| apps.as_array());
@@ -212,22 +218,24 @@ async fn apps(ctx: &Context, begun: &str) -> anyhow::Result<Vec<Name>> {
         .flatten()
         .filter_map(|app| app["id"].as_str());
     let typed = |id: &'_ str| match id.strip_prefix('/') {
-        Some(bare) if !begun.is_empty() && !begun.starts_with('/') => bare.to_owned(),
+        Some(bare) if !prefix.is_empty() && !prefix.starts_with('/') => bare.to_owned(),
         _ => id.to_owned(),
     };
-    Ok(ids.map(|id| Name::new(typed(id), "app")).collect())
+    Ok(ids
+        .map(|id| CompletionEntry::new(typed(id), "app"))
+        .collect())
 }
 
 /// Clusters of jobs; once a dot is typed, the jobs of one.
-async fn jobs(ctx: &Context, begun: &str) -> anyhow::Result<Vec<Name>> {
+async fn jobs(ctx: &CliContext, prefix: &str) -> anyhow::Result<Vec<CompletionEntry>> {
     let url = ctx.batch_url().await?;
-    let mut batch = BatchClient::new(rpc::connect(Peer::Batch, &url).await?)
+    let mut batch = BatchClient::new(rpc::connect(PeerComponent::Batch, &url).await?)
         .max_decoding_message_size(allotment_proto::MESSAGE_LEN_MAX);
-    let Some((cluster, _)) = begun.split_once('.') else {
+    let Some((cluster, _)) = prefix.split_once('.') else {
         let listed = batch.list_clusters(ListClustersRequest {}).await?;
         let clusters = listed.into_inner().clusters.into_iter();
         return Ok(clusters
-            .map(|cluster| Name::new(cluster.cluster.to_string(), cluster.command))
+            .map(|cluster| CompletionEntry::new(cluster.cluster.to_string(), cluster.command))
             .collect());
     };
     let request = ListJobsRequest {
@@ -240,23 +248,23 @@ async fn jobs(ctx: &Context, begun: &str) -> anyhow::Result<Vec<Name>> {
     let listed = batch.list_jobs(request).await?.into_inner();
     let jobs = listed.jobs.into_iter();
     Ok(jobs
-        .map(|job| Name::new(format!("{}.{}", job.cluster, job.proc), job.state))
+        .map(|job| CompletionEntry::new(format!("{}.{}", job.cluster, job.proc), job.state))
         .collect())
 }
 
 /// The completion for each object: its name if that is unique and matches the prefix, else its id
 /// if that matches.
-fn candidates(things: &[Name], begun: &str) -> Vec<(String, String)> {
+fn candidates(entries: &[CompletionEntry], prefix: &str) -> Vec<(String, String)> {
     let mut count: BTreeMap<&str, usize> = BTreeMap::new();
-    for name in things.iter().filter_map(|thing| thing.name.as_deref()) {
+    for name in entries.iter().filter_map(|entry| entry.name.as_deref()) {
         *count.entry(name).or_default() += 1;
     }
-    let shown = things.iter().filter_map(|thing| {
-        let name = thing.name.as_deref();
-        let name = name.filter(|name| name.starts_with(begun) && count.get(name) == Some(&1));
-        let by_id = || Some(thing.id.as_str()).filter(|id| id.starts_with(begun));
+    let shown = entries.iter().filter_map(|entry| {
+        let name = entry.name.as_deref();
+        let name = name.filter(|name| name.starts_with(prefix) && count.get(name) == Some(&1));
+        let by_id = || Some(entry.id.as_str()).filter(|id| id.starts_with(prefix));
         let text = name.or_else(by_id)?;
-        Some((text.to_owned(), output::readable(&thing.about)))
+        Some((text.to_owned(), output::sanitize(&entry.description)))
     });
     // The shell inserts the text unescaped, and would interpret other characters.
     let plain = |c: char| c.is_alphanumeric() || "/-_.:@,+=%".contains(c);
@@ -275,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn the_line_says_which_cluster_it_is_about() {
+    fn the_command_line_selects_the_cluster() {
         let master = |line: &str| value(&words(line), "--master");
         assert_eq!(master("allot node show"), None);
         assert_eq!(master("allot --master=a:1 node").as_deref(), Some("a:1"));
@@ -289,23 +297,23 @@ mod tests {
         assert_eq!(master("allot --masters a"), None);
     }
 
-    fn node(id: &str, name: &str) -> Name {
-        Name {
+    fn node(id: &str, name: &str) -> CompletionEntry {
+        CompletionEntry {
             name: Some(name.to_owned()),
-            ..Name::new(id, "")
+            ..CompletionEntry::new(id, "")
         }
     }
 
     #[test]
-    fn a_name_is_offered_where_it_is_enough_and_an_id_where_it_was_begun() {
+    fn unique_names_and_matching_ids_are_offered() {
         let all = [
             node("x-1", "a"),
             node("x-2", "b"),
             node("x-3", "b"),
-            Name::new("*", "role"),
+            CompletionEntry::new("*", "role"),
         ];
-        let typed = |begun: &str| -> Vec<String> {
-            let found = candidates(&all, begun).into_iter();
+        let typed = |prefix: &str| -> Vec<String> {
+            let found = candidates(&all, prefix).into_iter();
             found.map(|(text, _)| text).collect()
         };
         assert_eq!(typed(""), ["a", "x-2", "x-3"]);

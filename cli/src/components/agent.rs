@@ -6,22 +6,22 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use allotment_agent::{
-    Attributes, Capabilities, Config, FetcherSettings, Isolation, IsolatorSettings,
-    ProvisionSettings, RelayMode, Running, Subnet,
+    AgentConfig, Attributes, FetcherSettings, Isolation, IsolatorSettings, LinuxCapabilities,
+    ProvisionSettings, RelayMode, RunningAgent, Subnet,
 };
 use allotment_types::FaultDomain;
 
 use super::ephemeral::EphemeralFlags;
 use super::oversubscription::OversubscriptionFlags;
-use super::registries::Registries;
-use super::{Common, Role, duration, serve, set, state_folder, usage};
-use crate::context::Context;
-use crate::credentials::{Joining, hosts, note_clear};
+use super::registries::RegistryFlags;
+use super::{ComponentFlags, RunningComponent, duration, serve, set, state_directory, usage};
+use crate::context::CliContext;
+use crate::credentials::{JoinArgs, hosts, warn_if_plaintext};
 use crate::output;
 
 /// Arguments of `allot agent`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct AgentArgs {
     /// Listen on this port; 0 picks a free one
     #[arg(long, default_value_t = 5051)]
     port: u16,
@@ -48,7 +48,7 @@ pub(crate) struct Args {
     /// kind [default for omitted cpus, mem, disk and ports: detected from the machine, within the
     /// limits of the agent's cgroup or batch job]
     #[arg(long, value_parser = allotment_agent::resources)]
-    resources: Option<allotment_agent::Declared>,
+    resources: Option<allotment_agent::DeclaredResources>,
     #[command(flatten)]
     oversubscription: OversubscriptionFlags,
     /// Set attributes for placement constraints, such as `rack:r7;zone:eu` [default: none]
@@ -64,7 +64,7 @@ pub(crate) struct Args {
     #[arg(long, default_value = "auto")]
     isolation: Isolation,
     #[command(flatten)]
-    isolators: Isolators,
+    isolators: IsolatorFlags,
     /// Limit each task to this many processes and threads [default: 4096]
     #[arg(long, value_name = "N")]
     pids_max: Option<u64>,
@@ -84,9 +84,9 @@ pub(crate) struct Args {
     #[arg(long, value_name = "SIZE", value_parser = size)]
     min_free_disk: Option<u64>,
     #[command(flatten)]
-    fetching: Fetching,
+    fetching: FetcherFlags,
     #[command(flatten)]
-    provisioning: Provisioning,
+    provisioning: ProvisioningFlags,
     /// Kill all tasks when the agent exits for any reason. Without this flag, tasks keep running
     /// and the next agent with the same work directory recovers them; SIGUSR1 kills them and
     /// removes the agent from the cluster
@@ -96,22 +96,22 @@ pub(crate) struct Args {
     ephemeral: EphemeralFlags,
     /// Rotate a task's stdout or stderr log at this size, such as 10MB; tasks can override it with
     /// CONTAINER_LOGGER_MAX_STDOUT_SIZE [default: no rotation]
-    #[arg(long, value_name = "SIZE", value_parser = Config::log_size)]
+    #[arg(long, value_name = "SIZE", value_parser = AgentConfig::log_size)]
     log_size_max: Option<u64>,
     /// Keep this many rotated files per stream [default: 9]
     #[arg(long, value_name = "N", requires = "log_size_max")]
     log_files_max: Option<u32>,
     #[command(flatten)]
-    executors: Executors,
+    executors: ExecutorFlags,
     #[command(flatten)]
-    joining: Joining,
+    joining: JoinArgs,
     #[command(flatten)]
-    common: Common,
+    common: ComponentFlags,
 }
 
 /// How custom executors are dealt with.
 #[derive(Debug, clap::Args)]
-struct Executors {
+struct ExecutorFlags {
     /// Wait this long for a new custom executor to subscribe [default: 1m]
     #[arg(long, value_parser = duration, value_name = "DURATION")]
     executor_registration_timeout: Option<Duration>,
@@ -131,8 +131,8 @@ struct Executors {
     authenticate_http_executors: bool,
 }
 
-impl Executors {
-    fn apply(self, config: &mut Config) {
+impl ExecutorFlags {
+    fn apply(self, config: &mut AgentConfig) {
         set(
             &mut config.executor_registration_timeout,
             self.executor_registration_timeout,
@@ -152,7 +152,7 @@ impl Executors {
 
 /// What single isolators are told.
 #[derive(Debug, clap::Args)]
-struct Isolators {
+struct IsolatorFlags {
     /// Enforce each task's CPU request as a hard limit (isolator cgroups/cpu)
     #[arg(long)]
     cgroups_enable_cfs: bool,
@@ -162,11 +162,11 @@ struct Isolators {
     /// Limit the capabilities that tasks can gain, such as default,NET_RAW [default: Docker's
     /// default set without NET_RAW and MKNOD]
     #[arg(long, value_name = "NAME,...")]
-    bounding_capabilities: Option<Capabilities>,
+    bounding_capabilities: Option<LinuxCapabilities>,
     /// Start root tasks with these capabilities, unless they request others [default: Docker's
     /// default set without NET_RAW and MKNOD]
     #[arg(long, value_name = "NAME,...")]
-    effective_capabilities: Option<Capabilities>,
+    effective_capabilities: Option<LinuxCapabilities>,
     /// Let setuid programs, file capabilities and ping work in images, as under Docker; adds
     /// NET_RAW to the default of --bounding-capabilities
     #[arg(long)]
@@ -194,9 +194,9 @@ struct Isolators {
 
 /// Images and networks of containers.
 #[derive(Debug, clap::Args)]
-struct Provisioning {
+struct ProvisioningFlags {
     #[command(flatten)]
-    registries: Registries,
+    registries: RegistryFlags,
     /// Limit the image cache, in bytes or as 50GB; the least recently used images are deleted first
     /// [default: 20 GiB]
     #[arg(long, value_name = "SIZE", value_parser = size)]
@@ -227,7 +227,7 @@ struct Provisioning {
     docker_data_root: Option<PathBuf>,
 }
 
-impl Provisioning {
+impl ProvisioningFlags {
     fn apply(self, settings: &mut ProvisionSettings) {
         self.registries.apply(settings);
         set(&mut settings.images_max, self.images_max);
@@ -248,7 +248,7 @@ impl Provisioning {
 
 /// How files are fetched for tasks.
 #[derive(Debug, clap::Args)]
-struct Fetching {
+struct FetcherFlags {
     /// Limit the size of a fetched file or unpacked archive, in bytes or as 20GB [default: 10 GiB]
     #[arg(long, value_name = "SIZE", value_parser = size)]
     fetch_size_max: Option<u64>,
@@ -264,14 +264,15 @@ struct Fetching {
     fetcher_authorities: Option<PathBuf>,
 }
 
-impl Isolators {
+impl IsolatorFlags {
     fn apply(self, settings: &mut IsolatorSettings) {
         settings.cgroups_enable_cfs = self.cgroups_enable_cfs;
         settings.host_path_volumes = self.host_path_volumes;
         settings.own_tmp = self.own_tmp;
         settings.allow_privilege_escalation = self.allow_privilege_escalation;
         if self.allow_privilege_escalation {
-            settings.bounding_capabilities = Capabilities::DEFAULT.with(Capabilities::NET_RAW);
+            settings.bounding_capabilities =
+                LinuxCapabilities::DEFAULT.with(LinuxCapabilities::NET_RAW);
         }
         settings.allow_host_pid = self.allow_host_pid;
         settings.allowed_devices = self.allowed_devices;
@@ -294,7 +295,7 @@ impl Isolators {
     }
 }
 
-impl Fetching {
+impl FetcherFlags {
     fn apply(self, settings: &mut FetcherSettings) {
         set(&mut settings.size_max, self.fetch_size_max);
         set(&mut settings.cache_size, self.fetcher_cache_size);
@@ -327,23 +328,23 @@ fn part(text: &str) -> Result<f64, String> {
 ///
 /// Without root most isolators are expected to be unavailable, so the list goes to the log and
 /// the user sees only the summary that every agent prints.
-fn tell_isolators(agent: &Running) {
+fn report_isolators(agent: &RunningAgent) {
     let is_root = nix::unistd::geteuid().is_root();
-    for (isolator, said) in agent.isolators() {
-        let (mark, clause) = match said {
+    for (isolator, availability) in agent.isolators() {
+        let (mark, clause) = match availability {
             Ok(enforces) => ("yes", enforces),
             Err(reason) => ("NO ", reason),
         };
         if is_root {
             output::note(&format!("{mark} {:22}{clause}", isolator.name()));
         } else {
-            tracing::info!(%isolator, available = said.is_ok(), detail = %clause, "isolator checked");
+            tracing::info!(%isolator, available = availability.is_ok(), detail = %clause, "isolator checked");
         }
     }
 }
 
 /// Runs the agent.
-pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(ctx: &CliContext, args: AgentArgs) -> anyhow::Result<ExitCode> {
     let lifecycle = args.ephemeral.lifecycle();
     let attributes = args
         .ephemeral
@@ -354,7 +355,7 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
         .as_ref()
         .map(|it| it.path().to_owned())
         .or(args.work_dir);
-    let work_dir = work_dir.map_or_else(|| state_folder("agent"), Ok)?;
+    let work_dir = work_dir.map_or_else(|| state_directory("agent"), Ok)?;
     let names = [args.advertise.as_deref(), args.hostname.as_deref()];
     let hosts = hosts(&names, args.ip);
     let join = || {
@@ -365,7 +366,7 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
     let Some(joined) = args.ephemeral.join(join).await? else {
         return Ok(ExitCode::SUCCESS);
     };
-    let mut config = Config {
+    let mut config = AgentConfig {
         listen: SocketAddr::new(args.ip, args.port),
         hostname: args.hostname,
         advertise: args.advertise,
@@ -383,7 +384,7 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
         relay: args.relay,
         log_size_max: args.log_size_max,
         min_free_disk: args.min_free_disk,
-        ..Config::default()
+        ..AgentConfig::default()
     };
     set(&mut config.pids_max, args.pids_max);
     set(&mut config.gc_delay, args.gc_delay);
@@ -399,11 +400,11 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
     args.executors.apply(&mut config);
     config.validate().map_err(usage)?;
     serve(&args.common, config, async |config| {
-        note_clear("agent", args.ip, args.port, &config.credentials);
+        warn_if_plaintext("agent", args.ip, args.port, &config.credentials);
         let agent = allotment_agent::start(config).await?;
-        tell_isolators(&agent);
+        report_isolators(&agent);
         agent.limits().iter().for_each(|limit| output::note(limit));
-        Ok::<_, allotment_agent::StartError>(Role::Agent(agent))
+        Ok::<_, allotment_agent::AgentStartError>(RunningComponent::Agent(agent))
     })
     .await
 }
@@ -413,7 +414,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_and_parts_are_read_as_people_write_them() {
+    fn sizes_and_fractions_accept_common_notations() {
         assert_eq!(size("1048576"), Ok(1 << 20));
         assert_eq!(size("2 GB"), Ok(2 << 30));
         assert!(size("much").unwrap_err().contains("512MB"));

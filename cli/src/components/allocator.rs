@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use allotment_master::modules::{DEFAULT, Make, Modules};
+use allotment_master::modules::{DEFAULT, ModuleConstructor, Modules};
 use allotment_types::{FaultDomain, Resources};
 use serde_json::{Map, Value};
 
@@ -14,7 +14,7 @@ use crate::files;
 
 /// Flags of every role with a master in it.
 #[derive(Debug, Clone, clap::Args)]
-pub(crate) struct Flags {
+pub(crate) struct AllocatorFlags {
     /// Use this allocator module: drf, random or best-fit
     #[arg(long, default_value = DEFAULT, value_name = "NAME")]
     allocator: String,
@@ -35,12 +35,12 @@ pub(crate) struct Flags {
 
 /// A module and its settings.
 #[derive(Debug, Clone)]
-pub(crate) struct Choice {
+pub(crate) struct AllocatorChoice {
     pub(super) name: String,
     pub(super) config: Value,
 }
 
-impl Default for Choice {
+impl Default for AllocatorChoice {
     fn default() -> Self {
         Self {
             name: DEFAULT.to_owned(),
@@ -49,9 +49,9 @@ impl Default for Choice {
     }
 }
 
-impl Flags {
+impl AllocatorFlags {
     /// Reads the flags and the master's fault domain, and checks that the module exists.
-    pub(crate) fn choice_in(self, domain: Option<&FaultDomain>) -> anyhow::Result<Choice> {
+    pub(crate) fn choice_in(self, domain: Option<&FaultDomain>) -> anyhow::Result<AllocatorChoice> {
         let mut config = self.allocator_config.as_deref().map(read).transpose()?;
         if let Some(text) = &self.min_allocatable_resources {
             let bundles = text.split('|').map(bundle).collect::<Result<_, _>>()?;
@@ -71,7 +71,7 @@ impl Flags {
             let text = Value::String(domain.to_string());
             add(&mut config, "--domain", "domain", text)?;
         }
-        let choice = Choice {
+        let choice = AllocatorChoice {
             name: self.allocator,
             config: config.unwrap_or_default(),
         };
@@ -108,7 +108,7 @@ fn bundle(text: &str) -> anyhow::Result<Value> {
     };
     let resources: Resources = text.trim().parse().map_err(|e| refuse(format!("{e}")))?;
     let plain = resources.iter().all(|(_, lot, value)| {
-        lot.is_plain() && matches!(value, allotment_types::Value::Scalar(_))
+        lot.is_plain() && matches!(value, allotment_types::ResourceValue::Scalar(_))
     });
     if !plain || resources.is_empty() {
         return Err(refuse("only plain scalar amounts are allowed".to_owned()));
@@ -119,9 +119,9 @@ fn bundle(text: &str) -> anyhow::Result<Value> {
     Ok(Value::Object(amounts.collect()))
 }
 
-impl Choice {
+impl AllocatorChoice {
     /// Returns the factory for the chosen module.
-    pub(crate) fn make(&self) -> anyhow::Result<Make> {
+    pub(crate) fn make(&self) -> anyhow::Result<ModuleConstructor> {
         let made = Modules::default().make(&self.name, &self.config);
         made.map_err(|error| {
             let error = anyhow::Error::from(error);
@@ -134,7 +134,7 @@ fn read(given: &str) -> anyhow::Result<Value> {
     let text = if given.trim_start().starts_with('{') {
         given.to_owned()
     } else {
-        files::text("--allocator-config", Path::new(given))
+        files::read_text("--allocator-config", Path::new(given))
             .map_err(|error| usage(format!("{error}; pass a file, or JSON in {{}}")))?
     };
     serde_json::from_str(&text)
@@ -145,7 +145,7 @@ fn read(given: &str) -> anyhow::Result<Value> {
 mod tests {
     use super::*;
 
-    impl Flags {
+    impl AllocatorFlags {
         fn nothing() -> Self {
             Self {
                 allocator: DEFAULT.to_owned(),
@@ -158,12 +158,12 @@ mod tests {
     }
 
     #[test]
-    fn what_mesos_masters_have_flags_for_is_set_by_the_same_flags() {
-        let flags = Flags {
+    fn mesos_master_flags_set_allocator_settings() {
+        let flags = AllocatorFlags {
             min_allocatable_resources: Some("cpus:1;mem:64|cpus:4".to_owned()),
             fair_sharing_excluded_resource_names: vec!["gpus".to_owned()],
             filter_gpu_resources: Some(false),
-            ..Flags::nothing()
+            ..AllocatorFlags::nothing()
         };
         let domain: FaultDomain = "eu/a".parse().unwrap();
         let choice = flags.choice_in(Some(&domain)).unwrap();
@@ -177,34 +177,34 @@ mod tests {
     }
 
     #[test]
-    fn a_setting_that_makes_no_sense_or_comes_twice_is_refused_in_words() {
-        let told = |flags: Flags| format!("{:#}", flags.choice_in(None).unwrap_err());
+    fn invalid_or_duplicate_settings_are_rejected() {
+        let told = |flags: AllocatorFlags| format!("{:#}", flags.choice_in(None).unwrap_err());
         for bundles in ["", "cpus", "ports:[1-2]", "cpus:1||mem:1"] {
-            let told = told(Flags {
+            let told = told(AllocatorFlags {
                 min_allocatable_resources: Some(bundles.to_owned()),
-                ..Flags::nothing()
+                ..AllocatorFlags::nothing()
             });
             assert!(told.contains("cpus:0.01|mem:32"), "{told}");
         }
-        let twice = told(Flags {
+        let twice = told(AllocatorFlags {
             allocator_config: Some(r#"{"filter_gpus": true}"#.to_owned()),
             filter_gpu_resources: Some(false),
-            ..Flags::nothing()
+            ..AllocatorFlags::nothing()
         });
         assert!(twice.contains("use only one of them"), "{twice}");
     }
 
-    fn choose(name: &str, config: Option<&str>) -> Result<Choice, String> {
-        let flags = Flags {
+    fn choose(name: &str, config: Option<&str>) -> Result<AllocatorChoice, String> {
+        let flags = AllocatorFlags {
             allocator: name.to_owned(),
             allocator_config: config.map(str::to_owned),
-            ..Flags::nothing()
+            ..AllocatorFlags::nothing()
         };
         flags.choice_in(None).map_err(|error| format!("{error:#}"))
     }
 
     #[test]
-    fn modules_are_chosen_by_name_and_wrong_settings_are_refused_in_words() {
+    fn modules_are_chosen_by_name_and_invalid_settings_are_rejected() {
         for name in ["drf", "random", "best-fit"] {
             assert!(choose(name, None).is_ok(), "{name}");
         }

@@ -4,21 +4,21 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use allotment_batch::{Config, DESCRIPTOR};
+use allotment_batch::{BatchConfig, DESCRIPTOR};
 use allotment_classads::UserMaps;
 use allotment_framework_sdk::runtime::Launch;
 use clap::{ArgMatches, Args as _, FromArgMatches as _};
 
-use super::framework::Flags;
-use super::{Role, duration, serve, state_folder, usage};
-use crate::components::cluster::Settings;
-use crate::components::shipped::{Extension, Starting};
-use crate::context::Context;
-use crate::exit::Failure;
+use super::framework::FrameworkFlags;
+use super::{RunningComponent, duration, serve, state_directory, usage};
+use crate::components::cluster::LocalClusterSettings;
+use crate::components::shipped::{FrameworkCommandExtension, FrameworkStartFuture};
+use crate::context::CliContext;
+use crate::exit::CliError;
 
-pub(crate) const COMMAND: Extension = Extension {
+pub(crate) const COMMAND: FrameworkCommandExtension = FrameworkCommandExtension {
     augment: |command| {
-        Args::augment_args(command).mut_args(|arg| match arg.get_id().as_str() {
+        BatchArgs::augment_args(command).mut_args(|arg| match arg.get_id().as_str() {
             "user" => {
                 arg.help("Run jobs as this Unix user [default: you; under root, each job's owner]")
             }
@@ -29,7 +29,7 @@ pub(crate) const COMMAND: Extension = Extension {
 };
 
 #[derive(Debug, clap::Args)]
-struct Args {
+struct BatchArgs {
     /// Keep the queue and its history in this directory, which the leader and its standbys share
     /// [default: allot/batch in $XDG_STATE_HOME, or in ~/.local/state]
     #[arg(long, value_name = "DIR")]
@@ -60,39 +60,44 @@ struct Args {
 /// Parses a limit such as `licence=10`, in thousandths.
 fn limit(text: &str) -> Result<(String, u64), String> {
     let wrong = || format!("{text:?} is not a valid limit; use NAME=N, as in licence=10");
-    let (name, much) = text.split_once('=').ok_or_else(wrong)?;
+    let (name, amount) = text.split_once('=').ok_or_else(wrong)?;
     let name = name.trim().to_ascii_lowercase();
     let proper = |c: char| c.is_ascii_alphanumeric() || "_.-".contains(c);
-    let much = allotment_batch::submit::values::whole(much, 1000.0).ok_or_else(wrong)?;
+    let amount =
+        allotment_batch::submit::values::positive_amount(amount, 1000.0).ok_or_else(wrong)?;
     if name.is_empty() || !name.chars().all(proper) {
         return Err(wrong());
     }
-    Ok((name, much))
+    Ok((name, amount))
 }
 
-fn user_maps(given: &[String]) -> Result<UserMaps, Failure> {
+fn user_maps(given: &[String]) -> Result<UserMaps, CliError> {
     let mut maps = UserMaps::default();
-    for said in given {
-        let (name, file) = said
+    for entry in given {
+        let (name, file) = entry
             .split_once('=')
-            .ok_or_else(|| Failure::Usage(format!("--user-map takes NAME=FILE, not {said:?}")))?;
-        let text = crate::files::text("the map", file.as_ref())?;
+            .ok_or_else(|| CliError::Usage(format!("--user-map takes NAME=FILE, not {entry:?}")))?;
+        let text = crate::files::read_text("the map", file.as_ref())?;
         maps.add(name, &text)
-            .map_err(|problem| Failure::Usage(format!("{file}, {problem}")))?;
+            .map_err(|problem| CliError::Usage(format!("{file}, {problem}")))?;
     }
     Ok(maps)
 }
 
-async fn run(ctx: &Context, flags: Flags, matches: &ArgMatches) -> anyhow::Result<ExitCode> {
-    let args = Args::from_arg_matches(matches)?;
+async fn run(
+    ctx: &CliContext,
+    flags: FrameworkFlags,
+    matches: &ArgMatches,
+) -> anyhow::Result<ExitCode> {
+    let args = BatchArgs::from_arg_matches(matches)?;
     if args.multi_user && !nix::unistd::geteuid().is_root() {
         let why = "--multi-user needs root, to access files as their owners; run it as root";
-        return Err(Failure::Usage(why.to_owned()).into());
+        return Err(CliError::Usage(why.to_owned()).into());
     }
-    let data_dir = args.data.map_or_else(|| state_folder("batch"), Ok)?;
+    let data_dir = args.data.map_or_else(|| state_directory("batch"), Ok)?;
     let as_owners = flags.user.is_none();
     let (launch, common) = flags.launch(ctx, &DESCRIPTOR, data_dir).await?;
-    let config = Config {
+    let config = BatchConfig {
         name: args.name,
         as_owners,
         multi_user: args.multi_user,
@@ -104,13 +109,15 @@ async fn run(ctx: &Context, flags: Flags, matches: &ArgMatches) -> anyhow::Resul
     };
     config.validate().map_err(usage)?;
     serve(&common, config, async |config| {
-        allotment_batch::start(config).await.map(Role::Framework)
+        allotment_batch::start(config)
+            .await
+            .map(RunningComponent::Framework)
     })
     .await
 }
 
-pub(crate) fn start_local(launch: Launch, settings: &Settings) -> Starting {
-    Box::pin(allotment_batch::start(Config {
+pub(crate) fn start_local(launch: Launch, settings: &LocalClusterSettings) -> FrameworkStartFuture {
+    Box::pin(allotment_batch::start(BatchConfig {
         file_system_domain: settings.file_system_domain.clone(),
         ..launch.into()
     }))

@@ -3,14 +3,14 @@
 use std::path::Path;
 use std::time::Duration;
 
-use allotment_agent::{Attributes, EphemeralDir, Lifecycle};
+use allotment_agent::{AgentLifecycle, Attributes, EphemeralDir};
 use allotment_client::enroll::EnrollmentError;
 use allotment_proto::pools;
 use allotment_types::ExponentialBackoff;
 use tokio::time::Instant;
 
-use super::{Common, duration, usage};
-use crate::credentials::Joined;
+use super::{ComponentFlags, duration, usage};
+use crate::credentials::ComponentCredentials;
 use crate::signals;
 
 /// The first and the longest pause between attempts to enroll.
@@ -40,8 +40,8 @@ pub(super) struct EphemeralFlags {
 }
 
 impl EphemeralFlags {
-    pub(super) const fn lifecycle(&self) -> Lifecycle {
-        Lifecycle {
+    pub(super) const fn lifecycle(&self) -> AgentLifecycle {
+        AgentLifecycle {
             lifetime: self.lifetime,
             exit_when_idle: self.exit_when_idle,
             exit_when_orphaned: self.exit_when_orphaned,
@@ -70,7 +70,7 @@ impl EphemeralFlags {
     pub(super) fn claim(
         &self,
         work_dir: Option<&Path>,
-        common: &Common,
+        common: &ComponentFlags,
     ) -> anyhow::Result<Option<EphemeralDir>> {
         let claims = self.ephemeral && !common.print_config;
         Ok(claims.then(|| EphemeralDir::claim(work_dir)).transpose()?)
@@ -78,20 +78,23 @@ impl EphemeralFlags {
 
     /// Runs `attempt`, and repeats it while the agent may wait for a master. `None`: a signal
     /// stopped an ephemeral agent, which must still delete its directory.
-    pub(super) async fn join<F: Future<Output = anyhow::Result<Joined>>>(
+    pub(super) async fn join<F: Future<Output = anyhow::Result<ComponentCredentials>>>(
         &self,
         attempt: impl Fn() -> F,
-    ) -> anyhow::Result<Option<Joined>> {
+    ) -> anyhow::Result<Option<ComponentCredentials>> {
         let joining = async {
             match self.exit_when_orphaned {
-                Some(patience) => retry(attempt, patience).await,
+                Some(timeout) => retry(attempt, timeout).await,
                 None => attempt().await,
             }
         };
         if !self.ephemeral {
             return joining.await.map(Some);
         }
-        let (ended, removed) = (signals::ended()?, signals::removed()?);
+        let (ended, removed) = (
+            signals::shutdown_requested()?,
+            signals::removal_requested()?,
+        );
         tokio::select! {
             joined = joining => joined.map(Some),
             () = ended => Ok(None),
@@ -100,10 +103,10 @@ impl EphemeralFlags {
     }
 }
 
-async fn retry<F: Future<Output = anyhow::Result<Joined>>>(
+async fn retry<F: Future<Output = anyhow::Result<ComponentCredentials>>>(
     attempt: impl Fn() -> F,
-    patience: Duration,
-) -> anyhow::Result<Joined> {
+    timeout: Duration,
+) -> anyhow::Result<ComponentCredentials> {
     let (start, mut pause) = (Instant::now(), RETRY.first);
     loop {
         let error = match attempt().await {
@@ -112,8 +115,8 @@ async fn retry<F: Future<Output = anyhow::Result<Joined>>>(
             }
             done => return done,
         };
-        let Some(left) = patience.checked_sub(start.elapsed()) else {
-            anyhow::bail!("the agent had no master for {patience:?}: {error}");
+        let Some(left) = timeout.checked_sub(start.elapsed()) else {
+            anyhow::bail!("the agent had no master for {timeout:?}: {error}");
         };
         tracing::warn!(%error, "cannot join the cluster; retrying");
         tokio::time::sleep(pause.min(left)).await;

@@ -8,12 +8,12 @@ use allotment_framework_sdk::runtime::{Descriptor, Launch};
 use allotment_types::Role;
 use clap::{Args as _, Command};
 
-use super::{Common, by_name, duration, user};
-use crate::context::{Context, base_url};
-use crate::credentials::{Joining, hosts, note_clear};
+use super::{ComponentFlags, duration, url_by_hostname, user};
+use crate::context::{CliContext, base_url};
+use crate::credentials::{JoinArgs, hosts, warn_if_plaintext};
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Flags {
+pub(crate) struct FrameworkFlags {
     #[arg(long)]
     port: Option<u16>,
     /// Listen on this address; 0.0.0.0 listens on all interfaces
@@ -32,9 +32,9 @@ pub(crate) struct Flags {
     #[arg(long, value_parser = duration, default_value = "10s", value_name = "DURATION")]
     leader_lease: Duration,
     #[command(flatten)]
-    joining: Joining,
+    joining: JoinArgs,
     #[command(flatten)]
-    common: Common,
+    common: ComponentFlags,
 }
 
 /// The role, and the role for a new installation, given the flag that sets it.
@@ -43,7 +43,7 @@ pub(crate) fn roles(descriptor: &Descriptor, given: Option<Role>) -> (Role, Opti
     (given.unwrap_or_else(Role::star), if_new)
 }
 
-impl Flags {
+impl FrameworkFlags {
     /// Adds the flags to `command`, with the framework's defaults in their help.
     pub(crate) fn command(descriptor: &Descriptor, command: Command) -> Command {
         let Descriptor { name, port, .. } = descriptor;
@@ -62,17 +62,17 @@ impl Flags {
     /// Joins the cluster, with the credentials in `data_dir` unless a flag names others.
     pub(crate) async fn launch(
         self,
-        ctx: &Context,
+        ctx: &CliContext,
         descriptor: &Descriptor,
         data_dir: PathBuf,
-    ) -> anyhow::Result<(Launch, Common)> {
+    ) -> anyhow::Result<(Launch, ComponentFlags)> {
         let port = self.port.unwrap_or(descriptor.port);
         let advertised_url = self.advertise.as_deref().map(base_url);
-        let advertised_url = advertised_url.or_else(|| by_name(self.ip, port));
+        let advertised_url = advertised_url.or_else(|| url_by_hostname(self.ip, port));
         let hosts = hosts(&[advertised_url.as_deref()], self.ip);
         let joined = self.joining.join(ctx, &data_dir, hosts).await?;
         joined.credentials.clone().use_for_process();
-        note_clear("framework", self.ip, port, &joined.credentials);
+        warn_if_plaintext("framework", self.ip, port, &joined.credentials);
         let (role, role_if_new) = roles(descriptor, self.role);
         let launch = Launch {
             masters: joined.masters,

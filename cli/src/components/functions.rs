@@ -5,21 +5,21 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use allotment_functions::runtimes::{self, Runtime, Runtimes};
-use allotment_functions::{Config, DESCRIPTOR, IDLE_TIMEOUT};
+use allotment_functions::{DESCRIPTOR, FunctionsConfig, IDLE_TIMEOUT};
 use clap::{ArgMatches, Args as _, FromArgMatches as _};
 
-use super::framework::Flags;
-use super::{Role, duration, serve, state_folder};
-use crate::components::shipped::Extension;
-use crate::context::Context;
+use super::framework::FrameworkFlags;
+use super::{RunningComponent, duration, serve, state_directory};
+use crate::components::shipped::FrameworkCommandExtension;
+use crate::context::CliContext;
 
-pub(crate) const COMMAND: Extension = Extension {
-    augment: Args::augment_args,
+pub(crate) const COMMAND: FrameworkCommandExtension = FrameworkCommandExtension {
+    augment: FunctionsArgs::augment_args,
     run: |ctx, flags, matches| Box::pin(run(ctx, flags, matches)),
 };
 
 #[derive(Debug, clap::Args)]
-struct Args {
+struct FunctionsArgs {
     /// Keep functions, their code and queued events in this directory [default: allot/functions in
     /// $XDG_STATE_HOME, or in ~/.local/state]
     #[arg(long, value_name = "DIR")]
@@ -33,11 +33,15 @@ struct Args {
     idle_timeout: Option<Duration>,
 }
 
-async fn run(ctx: &Context, flags: Flags, matches: &ArgMatches) -> anyhow::Result<ExitCode> {
-    let args = Args::from_arg_matches(matches)?;
-    let directory = args.data.map_or_else(|| state_folder("functions"), Ok)?;
+async fn run(
+    ctx: &CliContext,
+    flags: FrameworkFlags,
+    matches: &ArgMatches,
+) -> anyhow::Result<ExitCode> {
+    let args = FunctionsArgs::from_arg_matches(matches)?;
+    let directory = args.data.map_or_else(|| state_directory("functions"), Ok)?;
     let (launch, common) = flags.launch(ctx, &DESCRIPTOR, directory).await?;
-    let config = Config {
+    let config = FunctionsConfig {
         launch,
         runtimes: Runtimes(args.runtime.into_iter().collect()),
         idle_timeout: args.idle_timeout.unwrap_or(IDLE_TIMEOUT),
@@ -45,7 +49,7 @@ async fn run(ctx: &Context, flags: Flags, matches: &ArgMatches) -> anyhow::Resul
     serve(&common, config, async |config| {
         allotment_functions::start(config)
             .await
-            .map(Role::Framework)
+            .map(RunningComponent::Framework)
     })
     .await
 }

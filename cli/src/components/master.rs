@@ -6,27 +6,29 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use allotment_master::{Config, FailureDetection, IpNet, RateLimits};
+use allotment_master::{FailureDetection, IpNet, MasterConfig, RateLimits};
 use allotment_security::{Credentials, Invitation};
 use allotment_types::FaultDomain;
 
-use crate::context::Context;
-use crate::credentials::{note_clear, token};
+use crate::context::CliContext;
+use crate::credentials::{token, warn_if_plaintext};
 use crate::{files, output};
 
-use super::{Common, Role, allocator, duration, serve, set, state_folder, usage};
+use super::{
+    ComponentFlags, RunningComponent, allocator, duration, serve, set, state_directory, usage,
+};
 
 /// Arguments of `allot master`.
 #[derive(Debug, clap::Args)]
 #[command(args_conflicts_with_subcommands = true)]
-pub(crate) struct Args {
+pub(crate) struct MasterComponentArgs {
     #[command(subcommand)]
-    command: Option<crate::master::Command>,
+    command: Option<crate::master::MasterCommand>,
     #[command(flatten)]
-    serve: Serve,
+    serve: MasterServeFlags,
 }
 
-impl Args {
+impl MasterComponentArgs {
     /// Whether it runs a master, rather than a command about masters.
     pub(crate) const fn serves(&self) -> bool {
         self.command.is_none()
@@ -34,7 +36,7 @@ impl Args {
 }
 
 #[derive(Debug, clap::Args)]
-struct Serve {
+struct MasterServeFlags {
     /// Listen on this port; 0 picks a free one
     #[arg(long, default_value_t = 5050)]
     port: u16,
@@ -80,7 +82,7 @@ struct Serve {
     /// Choose how quickly failed agents are given up [default: fast on clusters that this version
     /// created; slow on older ones, and with --agent-timeout or --agent-ping-interval]
     #[arg(long, value_enum, value_name = "MODE")]
-    failure_detection: Option<Detection>,
+    failure_detection: Option<FailureDetectionFlag>,
     /// Mark an agent unreachable after this long without a response [default: 15s with fast
     /// failure detection, 75s with slow]
     #[arg(long, value_parser = duration, value_name = "DURATION")]
@@ -114,13 +116,13 @@ struct Serve {
     #[command(flatten)]
     network: super::network::MasterFlags,
     #[command(flatten)]
-    allocator: allocator::Flags,
+    allocator: allocator::AllocatorFlags,
     #[command(flatten)]
-    common: Common,
+    common: ComponentFlags,
 }
 
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
-enum Detection {
+enum FailureDetectionFlag {
     /// Use short timeouts, and suspend them while many agents are missing
     Fast,
     /// Use the timeouts of Apache Mesos
@@ -128,7 +130,7 @@ enum Detection {
 }
 
 /// Runs the master component, or a subcommand that manages masters.
-pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(ctx: &CliContext, args: MasterComponentArgs) -> anyhow::Result<ExitCode> {
     match args.command {
         Some(command) => crate::master::run(ctx, command).await,
         None => serve_master(ctx, args.serve).await,
@@ -138,13 +140,13 @@ pub(crate) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
 /// Starts a master with its web UI, which accepts requests for `hosts` and for the master's own
 /// host names.
 pub(crate) async fn start(
-    config: Config,
-    allocator: &allocator::Choice,
+    config: MasterConfig,
+    allocator: &allocator::AllocatorChoice,
     mut hosts: Vec<String>,
-) -> anyhow::Result<allotment_master::Running> {
+) -> anyhow::Result<allotment_master::RunningMaster> {
     hosts.extend(config.hostname.clone());
     hosts.extend(sysinfo::System::host_name());
-    let settings = allotment_page::Settings {
+    let settings = allotment_page::WebUiSettings {
         hosts,
         allocator: allocator.name.clone(),
         allocator_config: allocator.config.clone(),
@@ -177,14 +179,14 @@ fn rate_limits(given: &str) -> anyhow::Result<RateLimits> {
         given.to_owned()
     } else {
         let path = given.strip_prefix("file://").unwrap_or(given);
-        files::text("the rate limits file", Path::new(path))?
+        files::read_text("the rate limits file", Path::new(path))?
     };
     json.parse::<RateLimits>().map_err(usage)
 }
 
-async fn serve_master(ctx: &Context, args: Serve) -> anyhow::Result<ExitCode> {
+async fn serve_master(ctx: &CliContext, args: MasterServeFlags) -> anyhow::Result<ExitCode> {
     let secret = args.secret_file;
-    let secret = secret.map(|file| files::text("the secret file", &file));
+    let secret = secret.map(|file| files::read_text("the secret file", &file));
     let joined = args.join.join(",");
     // A master address always includes a port, so a value without a colon may be a file.
     let is_file = !joined.contains(':') && Path::new(&joined).is_file();
@@ -196,7 +198,7 @@ async fn serve_master(ctx: &Context, args: Serve) -> anyhow::Result<ExitCode> {
         let at = at.trim().trim_end_matches('/');
         at.strip_prefix("http://").unwrap_or(at).to_owned()
     });
-    let mut config = Config {
+    let mut config = MasterConfig {
         listen: SocketAddr::new(args.ip, args.port),
         hostname: args.hostname,
         domain: args.domain.clone(),
@@ -211,14 +213,14 @@ async fn serve_master(ctx: &Context, args: Serve) -> anyhow::Result<ExitCode> {
         mesos_plaintext_from: args.mesos_plaintext_from,
         network: args.network.config(),
         relay_ports: args.relay_ports,
-        data_dir: args.data.map_or_else(|| state_folder("master"), Ok)?,
-        ..Config::default()
+        data_dir: args.data.map_or_else(|| state_directory("master"), Ok)?,
+        ..MasterConfig::default()
     };
     let has_timeouts = args.agent_timeout.or(args.agent_ping_interval).is_some();
     match args.failure_detection {
-        Some(Detection::Fast) => config.detect_fast(),
+        Some(FailureDetectionFlag::Fast) => config.detect_fast(),
         None if !has_timeouts => config.failure_detection = FailureDetection::OfCluster,
-        Some(Detection::Slow) | None => {}
+        Some(FailureDetectionFlag::Slow) | None => {}
     }
     set(&mut config.election_timeout, args.election_timeout);
     set(&mut config.agent_timeout, args.agent_timeout);
@@ -234,28 +236,28 @@ async fn serve_master(ctx: &Context, args: Serve) -> anyhow::Result<ExitCode> {
         config.secret = config.secret.map(|_| "(not shown)".to_owned());
     }
     serve(&args.common, config, async |config| {
-        let (bootstrap, folder) = (config.bootstrap, config.data_dir.clone());
+        let (bootstrap, directory) = (config.bootstrap, config.data_dir.clone());
         let (secure, listen) = (config.secure, config.listen);
         let master = start(config, &allocator, args.page_host).await?;
         if secure {
             output::note(&format!(
                 "the administrator's credentials are in {}: add machines with `allot \
                  --credentials FILE token add agent`, and users with `user add`",
-                folder.join("admin.pem").display()
+                directory.join("admin.pem").display()
             ));
         } else if !master.is_secured() {
             let none = Credentials::none();
-            note_clear("master", listen.ip(), listen.port(), &none);
+            warn_if_plaintext("master", listen.ip(), listen.port(), &none);
         }
         if bootstrap && !secure {
             output::note(&format!(
                 "other masters join with `allot master --join {} --secret-file FILE`, where FILE \
                  is a copy of {}",
                 master.url().trim_start_matches("http://"),
-                folder.join("secret").display()
+                directory.join("secret").display()
             ));
         }
-        Ok::<_, anyhow::Error>(Role::Master(master))
+        Ok::<_, anyhow::Error>(RunningComponent::Master(master))
     })
     .await
 }

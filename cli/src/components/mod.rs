@@ -25,8 +25,8 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use allotment_agent::RunError;
-use allotment_operator::host::{hostname, state_folder, user};
+use allotment_agent::AgentRunError;
+use allotment_operator::host::{hostname, state_directory, user};
 use allotment_security::SiteCertificate;
 
 use crate::exit::usage;
@@ -34,7 +34,7 @@ use crate::{output, signals};
 
 /// Flags of every role.
 #[derive(Debug, Clone, clap::Args)]
-pub(crate) struct Common {
+pub(crate) struct ComponentFlags {
     /// Print the effective settings and exit
     #[arg(long)]
     print_config: bool,
@@ -49,13 +49,13 @@ pub(crate) struct Common {
 
 /// A running component.
 #[derive(Debug)]
-pub(crate) enum Role {
-    Master(allotment_master::Running),
-    Agent(allotment_agent::Running),
+pub(crate) enum RunningComponent {
+    Master(allotment_master::RunningMaster),
+    Agent(allotment_agent::RunningAgent),
     Framework(allotment_framework_sdk::runtime::Running),
 }
 
-impl Role {
+impl RunningComponent {
     /// The component's name, as in `allot <name>`.
     pub(crate) const fn name(&self) -> &'static str {
         match self {
@@ -115,7 +115,7 @@ impl Role {
     }
 
     /// Waits until the component exits without being asked to, and returns the reason.
-    pub(crate) async fn died(&mut self) -> anyhow::Error {
+    pub(crate) async fn wait_for_exit(&mut self) -> anyhow::Error {
         match self {
             Self::Master(running) => running.wait().await.into(),
             Self::Agent(running) => running.wait().await.into(),
@@ -125,7 +125,7 @@ impl Role {
 
     /// Waits until the component is serving, and returns false if it exited first. Masters and
     /// agents serve once they listen; a framework may have to wait while another process leads.
-    pub(crate) async fn serves(&mut self) -> bool {
+    pub(crate) async fn wait_until_serving(&mut self) -> bool {
         match self {
             Self::Framework(running) => running.serves().await,
             Self::Master(_) | Self::Agent(_) => true,
@@ -139,17 +139,17 @@ impl Role {
 }
 
 /// Prints this agent's unavailable isolators on stderr, if there are any.
-pub(crate) fn note_missing_isolators(role: &Role) {
-    if let Some(sentence) = role.missing_isolators() {
+pub(crate) fn note_missing_isolators(component: &RunningComponent) {
+    if let Some(sentence) = component.missing_isolators() {
         output::note(&sentence);
     }
 }
 
 /// Starts one component and serves until SIGINT, SIGTERM, SIGUSR1 or its failure.
 pub(crate) async fn serve<C: fmt::Debug, E: Into<anyhow::Error>>(
-    common: &Common,
+    common: &ComponentFlags,
     config: C,
-    start: impl AsyncFnOnce(C) -> Result<Role, E>,
+    start: impl AsyncFnOnce(C) -> Result<RunningComponent, E>,
 ) -> anyhow::Result<ExitCode> {
     if common.print_config {
         output::line(&format!("{config:#?}"))?;
@@ -162,34 +162,36 @@ pub(crate) async fn serve<C: fmt::Debug, E: Into<anyhow::Error>>(
         shown.map_err(usage)?;
     }
     // Before the start, so that a signal during it is not lost.
-    let mut ended = std::pin::pin!(signals::ended()?);
-    let mut removed = std::pin::pin!(signals::removed()?);
-    let mut role = tokio::select! {
-        role = start(config) => role.map_err(Into::into)?,
+    let mut ended = std::pin::pin!(signals::shutdown_requested()?);
+    let mut removed = std::pin::pin!(signals::removal_requested()?);
+    let mut component = tokio::select! {
+        component = start(config) => component.map_err(Into::into)?,
         () = &mut ended => return Ok(ExitCode::SUCCESS),
     };
-    note_missing_isolators(&role);
-    let life = async {
-        if role.serves().await {
-            role.announce()?;
+    note_missing_isolators(&component);
+    let serving = async {
+        if component.wait_until_serving().await {
+            component.announce()?;
         }
-        anyhow::Ok(role.died().await)
+        anyhow::Ok(component.wait_for_exit().await)
     };
     let end = tokio::select! {
-        died = life => End::Died(died?),
-        () = &mut ended => End::Leaves,
-        () = &mut removed => End::IsRemoved,
+        exit_error = serving => ComponentExit::Died(exit_error?),
+        () = &mut ended => ComponentExit::Leaves,
+        () = &mut removed => ComponentExit::IsRemoved,
     };
     match end {
-        End::Died(error) if is_removal(&error) => output::note(&error.to_string()),
-        End::Died(error) if matches!(error.downcast_ref(), Some(RunError::Orphaned(_))) => {
+        ComponentExit::Died(error) if is_removal(&error) => output::note(&error.to_string()),
+        ComponentExit::Died(error)
+            if matches!(error.downcast_ref(), Some(AgentRunError::Orphaned(_))) =>
+        {
             return Err(error);
         }
-        End::Died(error) => {
-            return Err(error.context(format!("the {} stopped unexpectedly", role.name())));
+        ComponentExit::Died(error) => {
+            return Err(error.context(format!("the {} stopped unexpectedly", component.name())));
         }
-        End::Leaves => role.leave().await,
-        End::IsRemoved => role.stop().await,
+        ComponentExit::Leaves => component.leave().await,
+        ComponentExit::IsRemoved => component.stop().await,
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -199,12 +201,12 @@ pub(crate) async fn serve<C: fmt::Debug, E: Into<anyhow::Error>>(
 pub(crate) fn is_removal(error: &anyhow::Error) -> bool {
     matches!(
         error.downcast_ref(),
-        Some(RunError::Removed(_) | RunError::Retired(_))
+        Some(AgentRunError::Removed(_) | AgentRunError::Retired(_))
     )
 }
 
 /// The reason that a component stops serving.
-enum End {
+enum ComponentExit {
     Died(anyhow::Error),
     Leaves,
     IsRemoved,
@@ -226,7 +228,7 @@ fn set<T>(setting: &mut T, flag: Option<T>) {
 
 /// The URL, with this machine's hostname, of a server that listens on every interface. `None` means
 /// that the listening address should be used.
-pub(crate) fn by_name(ip: IpAddr, port: u16) -> Option<String> {
+pub(crate) fn url_by_hostname(ip: IpAddr, port: u16) -> Option<String> {
     // The system picks a port only later.
     let named = ip.is_unspecified() && port != 0;
     named.then(|| format!("http://{}:{port}", hostname()))

@@ -4,27 +4,27 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use allotment_framework_sdk::runtime::Launch;
-use allotment_pools::core::{AgentFlagsError, Settings};
-use allotment_pools::{Config, DESCRIPTOR};
-use allotment_providers::contract::Verb;
+use allotment_pools::core::{AgentFlagsError, PoolsSettings};
+use allotment_pools::{DESCRIPTOR, PoolsConfig};
+use allotment_providers::contract::ProviderVerb;
 use clap::{ArgMatches, Args as _, FromArgMatches as _};
 
-use super::framework::Flags;
-use super::{Role, serve, state_folder, usage};
-use crate::components::shipped::{Extension, Starting};
-use crate::context::Context;
+use super::framework::FrameworkFlags;
+use super::{RunningComponent, serve, state_directory, usage};
+use crate::components::shipped::{FrameworkCommandExtension, FrameworkStartFuture};
+use crate::context::CliContext;
 use crate::output;
 
-pub(crate) const COMMAND: Extension = Extension {
-    augment: Args::augment_args,
+pub(crate) const COMMAND: FrameworkCommandExtension = FrameworkCommandExtension {
+    augment: PoolsComponentArgs::augment_args,
     run: |ctx, flags, matches| Box::pin(run(ctx, flags, matches)),
 };
 
 #[derive(Debug, clap::Args)]
 #[command(args_conflicts_with_subcommands = true)]
-struct Args {
+struct PoolsComponentArgs {
     #[command(subcommand)]
-    command: Option<Command>,
+    command: Option<PoolsSubcommand>,
     /// Keep the providers' files and the certificate in this directory [default: allot/pools in
     /// $XDG_STATE_HOME, or in ~/.local/state]
     #[arg(long, value_name = "DIR")]
@@ -35,7 +35,7 @@ struct Args {
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Command {
+enum PoolsSubcommand {
     /// Run a built-in provider as the controller does, with a JSON request on stdin
     ///
     /// Example: `allot pools provider slurm list < request.json`
@@ -44,17 +44,17 @@ enum Command {
         #[arg(value_parser = allotment_providers::BUILT_IN)]
         name: String,
         /// Action: check, start, list or stop
-        verb: Verb,
+        verb: ProviderVerb,
     },
 }
 
-fn config(launch: Launch, providers: Option<PathBuf>) -> Config {
-    Config {
+fn config(launch: Launch, providers: Option<PathBuf>) -> PoolsConfig {
+    PoolsConfig {
         launch,
         providers,
-        settings: Settings {
+        settings: PoolsSettings {
             assumed_attributes: allotment_agent::assumed_attributes(),
-            ..Settings::default()
+            ..PoolsSettings::default()
         },
         check_agent_flags,
     }
@@ -72,23 +72,32 @@ fn check_agent_flags(arguments: &[String]) -> Result<(), AgentFlagsError> {
     })
 }
 
-pub(crate) fn start_local(launch: Launch, _: &crate::components::cluster::Settings) -> Starting {
+pub(crate) fn start_local(
+    launch: Launch,
+    _: &crate::components::cluster::LocalClusterSettings,
+) -> FrameworkStartFuture {
     Box::pin(allotment_pools::start(config(launch, None)))
 }
 
-async fn run(ctx: &Context, flags: Flags, matches: &ArgMatches) -> anyhow::Result<ExitCode> {
-    let args = Args::from_arg_matches(matches)?;
-    if let Some(Command::Provider { name, verb }) = args.command {
+async fn run(
+    ctx: &CliContext,
+    flags: FrameworkFlags,
+    matches: &ArgMatches,
+) -> anyhow::Result<ExitCode> {
+    let args = PoolsComponentArgs::from_arg_matches(matches)?;
+    if let Some(PoolsSubcommand::Provider { name, verb }) = args.command {
         let request = serde_json::from_reader(std::io::stdin().lock())
             .map_err(|error| usage(format!("stdin is not a provider's JSON request: {error}")))?;
         let response = allotment_providers::run(&name, verb, &request)?;
         output::line(&serde_json::to_string(&response)?)?;
         return Ok(ExitCode::SUCCESS);
     }
-    let directory = args.data.map_or_else(|| state_folder("pools"), Ok)?;
+    let directory = args.data.map_or_else(|| state_directory("pools"), Ok)?;
     let (launch, common) = flags.launch(ctx, &DESCRIPTOR, directory).await?;
     serve(&common, config(launch, args.providers), async |config| {
-        allotment_pools::start(config).await.map(Role::Framework)
+        allotment_pools::start(config)
+            .await
+            .map(RunningComponent::Framework)
     })
     .await
 }

@@ -6,7 +6,7 @@ use allotment_agent::ProvisionSettings;
 
 /// Where images come from.
 #[derive(Debug, clap::Args)]
-pub(super) struct Registries {
+pub(super) struct RegistryFlags {
     /// Read registry credentials from this Docker config.json [default: none]
     #[arg(long, value_name = "FILE")]
     docker_config: Option<PathBuf>,
@@ -19,7 +19,7 @@ pub(super) struct Registries {
     registry_mirror: Vec<(String, String)>,
 }
 
-impl Registries {
+impl RegistryFlags {
     pub(super) fn apply(self, settings: &mut ProvisionSettings) {
         settings.docker_config = self.docker_config;
         settings.plain_http = self.insecure_registries;

@@ -7,24 +7,24 @@ use std::time::Duration;
 use allotment_agent::{FetcherSettings, ProvisionSettings};
 use allotment_framework_sdk::runtime::Launch;
 use allotment_services::core::options::SHUTDOWN_DELAY;
-use allotment_services::{Config, DESCRIPTOR, StartError};
+use allotment_services::{DESCRIPTOR, ServicesConfig, StartError};
 use clap::{ArgMatches, Args as _, FromArgMatches as _};
 
-use super::framework::{Flags, roles};
-use super::registries::Registries;
-use super::{Role, duration, serve, state_folder, usage};
-use crate::components::cluster::Settings;
-use crate::components::shipped::{Extension, Starting};
-use crate::context::Context;
+use super::framework::{FrameworkFlags, roles};
+use super::registries::RegistryFlags;
+use super::{RunningComponent, duration, serve, state_directory, usage};
+use crate::components::cluster::LocalClusterSettings;
+use crate::components::shipped::{FrameworkCommandExtension, FrameworkStartFuture};
+use crate::context::CliContext;
 use crate::values::shutdown_delay;
 
-pub(crate) const COMMAND: Extension = Extension {
-    augment: Args::augment_args,
+pub(crate) const COMMAND: FrameworkCommandExtension = FrameworkCommandExtension {
+    augment: ServicesComponentArgs::augment_args,
     run: |ctx, flags, matches| Box::pin(run(ctx, flags, matches)),
 };
 
 #[derive(Debug, clap::Args)]
-struct Args {
+struct ServicesComponentArgs {
     /// Set the framework's name, which also identifies its state in the master's store
     #[arg(long, default_value = "services")]
     name: String,
@@ -38,14 +38,18 @@ struct Args {
     #[arg(long, value_name = "DIR")]
     secrets_dir: Option<PathBuf>,
     #[command(flatten)]
-    registries: Registries,
+    registries: RegistryFlags,
 }
 
-async fn run(ctx: &Context, flags: Flags, matches: &ArgMatches) -> anyhow::Result<ExitCode> {
-    let args = Args::from_arg_matches(matches)?;
-    let directory = state_folder(&args.name).unwrap_or_default();
+async fn run(
+    ctx: &CliContext,
+    flags: FrameworkFlags,
+    matches: &ArgMatches,
+) -> anyhow::Result<ExitCode> {
+    let args = ServicesComponentArgs::from_arg_matches(matches)?;
+    let directory = state_directory(&args.name).unwrap_or_default();
     let (launch, common) = flags.launch(ctx, &DESCRIPTOR, directory).await?;
-    let config = Config {
+    let config = ServicesConfig {
         name: args.name,
         failover_timeout: args.failover_timeout,
         shutdown_delay: args.shutdown_delay,
@@ -56,19 +60,21 @@ async fn run(ctx: &Context, flags: Flags, matches: &ArgMatches) -> anyhow::Resul
     let mut images = ProvisionSettings::default();
     args.registries.apply(&mut images);
     serve(&common, config, async |config| {
-        start(config, &images).await.map(Role::Framework)
+        start(config, &images)
+            .await
+            .map(RunningComponent::Framework)
     })
     .await
 }
 
-fn start(config: Config, images: &ProvisionSettings) -> Starting {
+fn start(config: ServicesConfig, images: &ProvisionSettings) -> FrameworkStartFuture {
     let tags = images.tags(FetcherSettings::default());
     Box::pin(allotment_services::start_with(config, Some(tags)))
 }
 
-pub(crate) fn start_local(launch: Launch, settings: &Settings) -> Starting {
+pub(crate) fn start_local(launch: Launch, settings: &LocalClusterSettings) -> FrameworkStartFuture {
     let (role, role_if_new) = roles(&DESCRIPTOR, settings.services_role.clone());
-    let mut config = Config {
+    let mut config = ServicesConfig {
         role,
         role_if_new,
         ..launch.into()

@@ -10,34 +10,34 @@ use clap::error::ErrorKind;
 use clap::{Arg, ArgMatches, Command, FromArgMatches};
 use futures_util::future::{BoxFuture, LocalBoxFuture};
 
-use crate::components::cluster::Settings;
-use crate::components::framework::Flags;
+use crate::components::cluster::LocalClusterSettings;
+use crate::components::framework::FrameworkFlags;
 use crate::components::{self, batch, functions, pools, services, spark};
-use crate::context::Context;
+use crate::context::CliContext;
 
 /// The shipped frameworks, in the order in which `allot local` starts them.
-pub(crate) static SHIPPED: [Shipped; 5] = [
-    Shipped {
+pub(crate) static SHIPPED: [ShippedFramework; 5] = [
+    ShippedFramework {
         descriptor: &allotment_services::DESCRIPTOR,
         command: Some(services::COMMAND),
         start_local: Some(services::start_local),
     },
-    Shipped {
+    ShippedFramework {
         descriptor: &allotment_batch::DESCRIPTOR,
         command: Some(batch::COMMAND),
         start_local: Some(batch::start_local),
     },
-    Shipped {
+    ShippedFramework {
         descriptor: &allotment_spark::DESCRIPTOR,
         command: Some(spark::COMMAND),
         start_local: None,
     },
-    Shipped {
+    ShippedFramework {
         descriptor: &allotment_pools::DESCRIPTOR,
         command: Some(pools::COMMAND),
         start_local: Some(pools::start_local),
     },
-    Shipped {
+    ShippedFramework {
         descriptor: &allotment_functions::DESCRIPTOR,
         command: Some(functions::COMMAND),
         start_local: None,
@@ -45,25 +45,28 @@ pub(crate) static SHIPPED: [Shipped; 5] = [
 ];
 
 /// A framework that is starting.
-pub(crate) type Starting = BoxFuture<'static, Result<Running, StartError>>;
-type Run =
-    for<'a> fn(&'a Context, Flags, &'a ArgMatches) -> LocalBoxFuture<'a, anyhow::Result<ExitCode>>;
+pub(crate) type FrameworkStartFuture = BoxFuture<'static, Result<Running, StartError>>;
+type ExtensionRunFn = for<'a> fn(
+    &'a CliContext,
+    FrameworkFlags,
+    &'a ArgMatches,
+) -> LocalBoxFuture<'a, anyhow::Result<ExitCode>>;
 
 /// One shipped framework. Only the descriptor is required.
 #[derive(Debug)]
-pub(crate) struct Shipped {
+pub(crate) struct ShippedFramework {
     pub(crate) descriptor: &'static Descriptor,
-    /// Flags and subcommands beyond the common [`Flags`].
-    command: Option<Extension>,
+    /// Flags and subcommands beyond the common [`FrameworkFlags`].
+    command: Option<FrameworkCommandExtension>,
     /// Replaces the descriptor's `start` in `allot local`, to apply that command's own flags.
-    pub(crate) start_local: Option<fn(Launch, &Settings) -> Starting>,
+    pub(crate) start_local: Option<fn(Launch, &LocalClusterSettings) -> FrameworkStartFuture>,
 }
 
 /// A framework's own part of its subcommand.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Extension {
+pub(crate) struct FrameworkCommandExtension {
     pub(crate) augment: fn(Command) -> Command,
-    pub(crate) run: Run,
+    pub(crate) run: ExtensionRunFn,
 }
 
 /// The names of all shipped frameworks.
@@ -71,16 +74,16 @@ pub(crate) fn names() -> impl Iterator<Item = &'static str> {
     SHIPPED.iter().map(|shipped| shipped.descriptor.name)
 }
 
-fn find(name: &str) -> Option<&'static Shipped> {
+fn find(name: &str) -> Option<&'static ShippedFramework> {
     SHIPPED
         .iter()
         .find(|shipped| shipped.descriptor.name == name)
 }
 
-impl Shipped {
+impl ShippedFramework {
     fn command(&self) -> Command {
         let Descriptor { name, about, .. } = self.descriptor;
-        let mut command = Flags::command(self.descriptor, Command::new(name));
+        let mut command = FrameworkFlags::command(self.descriptor, Command::new(name));
         if let Some(extension) = self.command {
             command = (extension.augment)(command);
         }
@@ -92,35 +95,35 @@ impl Shipped {
 
 /// `allot NAME ...` for a shipped framework.
 #[derive(Debug)]
-pub(crate) struct Invocation {
-    shipped: &'static Shipped,
+pub(crate) struct FrameworkInvocation {
+    shipped: &'static ShippedFramework,
     matches: ArgMatches,
 }
 
-impl Invocation {
+impl FrameworkInvocation {
     /// Whether it runs the framework itself rather than one of its subcommands.
-    pub(crate) fn serves(&self) -> bool {
+    pub(crate) fn is_server(&self) -> bool {
         self.matches.subcommand().is_none()
     }
 
-    pub(crate) async fn run(self, ctx: &Context) -> anyhow::Result<ExitCode> {
-        let flags = Flags::from_arg_matches(&self.matches)?;
+    pub(crate) async fn run(self, ctx: &CliContext) -> anyhow::Result<ExitCode> {
+        let flags = FrameworkFlags::from_arg_matches(&self.matches)?;
         if let Some(extension) = self.shipped.command {
             return (extension.run)(ctx, flags, &self.matches).await;
         }
         let descriptor = self.shipped.descriptor;
-        let directory = allotment_operator::host::state_folder(descriptor.name)?;
+        let directory = allotment_operator::host::state_directory(descriptor.name)?;
         let (launch, common) = flags.launch(ctx, descriptor, directory).await?;
         components::serve(&common, launch, async |launch| {
             (descriptor.start)(launch)
                 .await
-                .map(components::Role::Framework)
+                .map(components::RunningComponent::Framework)
         })
         .await
     }
 }
 
-impl FromArgMatches for Invocation {
+impl FromArgMatches for FrameworkInvocation {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         let chosen = matches.subcommand().and_then(|(name, matches)| {
             let (shipped, matches) = (find(name)?, matches.clone());
@@ -135,9 +138,9 @@ impl FromArgMatches for Invocation {
     }
 }
 
-impl clap::Subcommand for Invocation {
+impl clap::Subcommand for FrameworkInvocation {
     fn augment_subcommands(root: Command) -> Command {
-        root.subcommands(SHIPPED.iter().map(Shipped::command))
+        root.subcommands(SHIPPED.iter().map(ShippedFramework::command))
     }
 
     fn augment_subcommands_for_update(root: Command) -> Command {
@@ -151,13 +154,13 @@ impl clap::Subcommand for Invocation {
 
 /// The flags `--NAME-port` of `allot local`.
 #[derive(Debug)]
-pub(crate) struct Ports(BTreeMap<&'static str, u16>);
+pub(crate) struct FrameworkPortArgs(BTreeMap<&'static str, u16>);
 
 /// clap needs names that live as long as the program.
 static PORT_FLAGS: std::sync::LazyLock<Vec<String>> =
     std::sync::LazyLock::new(|| names().map(|name| format!("{name}-port")).collect());
 
-impl Ports {
+impl FrameworkPortArgs {
     /// The ports that a framework tries in order, in a cluster whose master has `master_port`.
     pub(crate) fn of(&self, descriptor: &Descriptor, master_port: u16) -> Vec<u16> {
         match (self.0.get(descriptor.name), master_port) {
@@ -169,7 +172,7 @@ impl Ports {
     }
 }
 
-impl FromArgMatches for Ports {
+impl FromArgMatches for FrameworkPortArgs {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         let flags = names().zip(PORT_FLAGS.iter());
         let given = flags.filter_map(|(name, flag)| Some((name, *matches.get_one::<u16>(flag)?)));
@@ -182,7 +185,7 @@ impl FromArgMatches for Ports {
     }
 }
 
-impl clap::Args for Ports {
+impl clap::Args for FrameworkPortArgs {
     fn augment_args(command: Command) -> Command {
         command.args(
             SHIPPED

@@ -3,24 +3,24 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use allotment_spark::{Config, DESCRIPTOR};
+use allotment_spark::{DESCRIPTOR, SparkConfig};
 use clap::{ArgMatches, Args as _, FromArgMatches as _};
 
-use super::framework::Flags;
-use super::{Role, duration, serve, state_folder, usage};
-use crate::components::shipped::Extension;
-use crate::context::Context;
+use super::framework::FrameworkFlags;
+use super::{RunningComponent, duration, serve, state_directory, usage};
+use crate::components::shipped::FrameworkCommandExtension;
+use crate::context::CliContext;
 
-pub(crate) const COMMAND: Extension = Extension {
-    augment: Args::augment_args,
+pub(crate) const COMMAND: FrameworkCommandExtension = FrameworkCommandExtension {
+    augment: SparkComponentArgs::augment_args,
     run: |ctx, flags, matches| Box::pin(run(ctx, flags, matches)),
 };
 
 #[derive(Debug, clap::Args)]
 #[command(args_conflicts_with_subcommands = true)]
-struct Args {
+struct SparkComponentArgs {
     #[command(subcommand)]
-    command: Option<crate::spark::Command>,
+    command: Option<crate::spark::SparkCommand>,
     /// Keep shuffle files in this storage, which drivers and all agents must share [default: none;
     /// lost shuffle data is recomputed]
     #[arg(long, value_name = "DIR|URL")]
@@ -35,14 +35,18 @@ struct Args {
 }
 
 /// Runs the framework, or the subcommand if one is given.
-async fn run(ctx: &Context, flags: Flags, matches: &ArgMatches) -> anyhow::Result<ExitCode> {
-    let args = Args::from_arg_matches(matches)?;
+async fn run(
+    ctx: &CliContext,
+    flags: FrameworkFlags,
+    matches: &ArgMatches,
+) -> anyhow::Result<ExitCode> {
+    let args = SparkComponentArgs::from_arg_matches(matches)?;
     if let Some(command) = args.command {
         return crate::spark::run(ctx, command).await;
     }
-    let directory = state_folder("spark").unwrap_or_default();
+    let directory = state_directory("spark").unwrap_or_default();
     let (launch, common) = flags.launch(ctx, &DESCRIPTOR, directory).await?;
-    let config = Config {
+    let config = SparkConfig {
         shared: args.shared,
         distribution: args.distribution,
         failover_timeout: args.failover_timeout,
@@ -50,7 +54,9 @@ async fn run(ctx: &Context, flags: Flags, matches: &ArgMatches) -> anyhow::Resul
     };
     config.validate().map_err(usage)?;
     serve(&common, config, async |config| {
-        allotment_spark::start(config).await.map(Role::Framework)
+        allotment_spark::start(config)
+            .await
+            .map(RunningComponent::Framework)
     })
     .await
 }

@@ -5,28 +5,28 @@ use allotment_proto::allot::{JobSelection, WaitJobsRequest};
 use anyhow::{Context as _, ensure};
 
 use super::files;
-use super::story::{Heard, Story};
-use crate::rpc::{self, Peer};
+use super::story::{DemoNotification, DemoRun};
+use crate::rpc::{self, PeerComponent};
 
 /// Submits the counting jobs, then the merging one, and checks the merged count.
-pub(crate) async fn tell(story: &mut Story) {
+pub(crate) async fn demonstrate(story: &mut DemoRun) {
     story.screen.begin_act(
         "Batch",
         "examples/wordcount.sub, one job for each part of a text",
     );
-    story.tells_tasks = false;
+    story.shows_task_events = false;
     let result = count(story).await;
-    story.tells_tasks = true;
+    story.shows_task_events = true;
     story.screen.end_act(result);
 }
 
-async fn count(story: &mut Story) -> anyhow::Result<String> {
+async fn count(story: &mut DemoRun) -> anyhow::Result<String> {
     let jobs = submit(story, "wordcount.sub", "counting jobs finished").await?;
     story.screen.check(Ok(format!(
         "{jobs} jobs each counted their part exactly once"
     )));
     submit(story, "wordcount-merge.sub", "merge job finished").await?;
-    let merged = files::merged_count(story.folder())?;
+    let merged = files::merged_count(story.directory())?;
     let direct = files::direct_count();
     let words: u64 = direct.values().sum();
     story.screen.check(if merged == direct {
@@ -48,12 +48,12 @@ async fn count(story: &mut Story) -> anyhow::Result<String> {
                     .map(String::as_str)
             })
             .unwrap_or("");
-        let said = |counts: &files::Counts| counts.get(differing).copied().unwrap_or(0);
+        let occurrences = |counts: &files::WordCounts| counts.get(differing).copied().unwrap_or(0);
         Err(format!(
             "the merged count differs from a direct count: {differing:?} occurs {} times, \
              expected {}",
-            said(&merged),
-            said(&direct)
+            occurrences(&merged),
+            occurrences(&direct)
         ))
     });
     Ok(format!(
@@ -62,34 +62,36 @@ async fn count(story: &mut Story) -> anyhow::Result<String> {
 }
 
 /// Submits a file and waits until all its jobs have succeeded. Returns their number.
-async fn submit(story: &mut Story, file: &str, what: &'static str) -> anyhow::Result<u64> {
+async fn submit(story: &mut DemoRun, file: &str, what: &'static str) -> anyhow::Result<u64> {
     let printed = story.command(&["job", "submit", file]).await?;
     let cluster = cluster_of(&printed)
         .with_context(|| format!("no cluster number in the output {printed:?}"))?;
     let url = story.ctx.batch_url().await?;
-    let teller = story.teller();
+    let sender = story.sender();
     story
-        .until("the jobs to finish", async move {
-            let channel = rpc::connect(Peer::Batch, &url).await?;
+        .wait_for("the jobs to finish", async move {
+            let channel = rpc::connect(PeerComponent::Batch, &url).await?;
             let request = WaitJobsRequest {
                 selection: JobSelection {
                     clusters: vec![cluster],
                     ..Default::default()
                 },
             };
-            let mut news = BatchClient::new(channel)
+            let mut events = BatchClient::new(channel)
                 .wait_jobs(request)
                 .await?
                 .into_inner();
             let (mut done, mut failed, mut total) = (0_u64, 0_u64, 0_u64);
-            while let Some(event) = news.message().await? {
+            while let Some(event) = events.message().await? {
                 total += u64::from(event.total.unwrap_or(0));
                 done += u64::from(event.ended_before.unwrap_or(0));
                 failed += u64::from(event.failed_before.unwrap_or(0));
                 for job in &event.ended {
                     done += 1;
                     failed += u64::from(!job.success);
-                    teller.send(Heard::Progress { what, done, total }).await?;
+                    sender
+                        .send(DemoNotification::Progress { what, done, total })
+                        .await?;
                 }
             }
             ensure!(failed == 0, "{failed} of {total} jobs of {file} failed");

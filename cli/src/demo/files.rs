@@ -8,7 +8,7 @@ use std::path::Path;
 use anyhow::Context as _;
 
 /// How often each word occurs.
-pub(super) type Counts = BTreeMap<String, u64>;
+pub(super) type WordCounts = BTreeMap<String, u64>;
 
 macro_rules! example {
     ($name:expr) => {
@@ -44,16 +44,16 @@ const TEXT: &[(&str, &str)] = parts![
 /// The output file of `wordcount-merge.sub`.
 const MERGED: &str = "text/wordcount.txt";
 
-/// Writes every example below `folder`.
-pub(super) fn write(folder: &Path) -> anyhow::Result<()> {
-    fs::create_dir_all(folder.join("text"))
+/// Writes every example below `directory`.
+pub(super) fn write(directory: &Path) -> anyhow::Result<()> {
+    fs::create_dir_all(directory.join("text"))
         .and_then(|()| {
             SUBMITTED
                 .iter()
                 .chain(TEXT)
-                .try_for_each(|(name, content)| write_one(&folder.join(name), content))
+                .try_for_each(|(name, content)| write_one(&directory.join(name), content))
         })
-        .with_context(|| format!("cannot write the examples into {}", folder.display()))
+        .with_context(|| format!("cannot write the examples into {}", directory.display()))
 }
 
 fn write_one(path: &Path, content: &str) -> std::io::Result<()> {
@@ -65,8 +65,8 @@ fn write_one(path: &Path, content: &str) -> std::io::Result<()> {
 }
 
 /// Reads the output of the merge job: lines of the form "COUNT WORD".
-pub(super) fn merged_count(folder: &Path) -> anyhow::Result<Counts> {
-    let path = folder.join(MERGED);
+pub(super) fn merged_count(directory: &Path) -> anyhow::Result<WordCounts> {
+    let path = directory.join(MERGED);
     let text = fs::read_to_string(&path)
         .with_context(|| format!("the merge job did not write {}", path.display()))?;
     text.lines()
@@ -74,7 +74,7 @@ pub(super) fn merged_count(folder: &Path) -> anyhow::Result<Counts> {
             let (count, word) = line.split_once(' ')?;
             Some((word.to_owned(), count.parse().ok()?))
         })
-        .collect::<Option<Counts>>()
+        .collect::<Option<WordCounts>>()
         .with_context(|| {
             format!(
                 "{} has an invalid line; expected a count and a word",
@@ -84,19 +84,19 @@ pub(super) fn merged_count(folder: &Path) -> anyhow::Result<Counts> {
 }
 
 /// Counts the words directly. A word is a run of the letters a to z, ignoring case.
-pub(super) fn direct_count() -> Counts {
+pub(super) fn direct_count() -> WordCounts {
     let words = TEXT
         .iter()
         .flat_map(|(_, text)| text.split(|c: char| !c.is_ascii_alphabetic()))
         .filter(|word| !word.is_empty());
-    words.fold(Counts::new(), |mut counts, word| {
+    words.fold(WordCounts::new(), |mut counts, word| {
         *counts.entry(word.to_ascii_lowercase()).or_default() += 1;
         counts
     })
 }
 
 /// Formats the `n` most frequent words with their counts.
-pub(super) fn most_frequent(counts: &Counts, n: usize) -> String {
+pub(super) fn most_frequent(counts: &WordCounts, n: usize) -> String {
     let mut words: Vec<_> = counts.iter().collect();
     words.sort_by_key(|(word, count)| (std::cmp::Reverse(**count), *word));
     let top = words.iter().take(n);
@@ -121,11 +121,11 @@ mod tests {
 
     #[test]
     fn a_merged_answer_is_read_back() {
-        let folder = tempfile::tempdir().unwrap();
-        write(folder.path()).unwrap();
-        assert!(merged_count(folder.path()).is_err());
-        fs::write(folder.path().join(MERGED), "12 the\n3 a\n").unwrap();
-        let counts = merged_count(folder.path()).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        write(directory.path()).unwrap();
+        assert!(merged_count(directory.path()).is_err());
+        fs::write(directory.path().join(MERGED), "12 the\n3 a\n").unwrap();
+        let counts = merged_count(directory.path()).unwrap();
         assert_eq!(counts.get("the"), Some(&12));
         assert_eq!(most_frequent(&counts, 1), "the (12)");
     }

@@ -7,7 +7,7 @@ use anyhow::{Context as _, ensure};
 
 use super::batch::cluster_of;
 use super::service;
-use super::story::{Story, pause};
+use super::story::{DemoRun, pause};
 use crate::view;
 
 const JOB_CPUS: f64 = 0.5;
@@ -17,18 +17,18 @@ const SERVICE_CPUS: f64 = 1.0;
 const JOBS_EACH: usize = 400;
 
 /// Fills the cluster, starts the service, checks the queue and removes the jobs.
-pub(crate) async fn tell(story: &mut Story) {
+pub(crate) async fn demonstrate(story: &mut DemoRun) {
     story.screen.begin_act(
         "Full cluster",
         "a service arrives behind a long queue of jobs",
     );
-    story.tells_tasks = false;
+    story.shows_task_events = false;
     let result = run(story).await;
     story.screen.end_act(result);
-    story.tells_tasks = true;
+    story.shows_task_events = true;
 }
 
-async fn run(story: &mut Story) -> anyhow::Result<String> {
+async fn run(story: &mut DemoRun) -> anyhow::Result<String> {
     write_files(story)?;
     let printed = story.command(&["job", "submit", "backlog.sub"]).await?;
     let cluster = cluster_of(&printed)
@@ -38,7 +38,7 @@ async fn run(story: &mut Story) -> anyhow::Result<String> {
     outcome
 }
 
-async fn start_service(story: &mut Story) -> anyhow::Result<String> {
+async fn start_service(story: &mut DemoRun) -> anyhow::Result<String> {
     let mut operator = story.ctx.operator().await?;
     let filling = async {
         loop {
@@ -49,12 +49,14 @@ async fn start_service(story: &mut Story) -> anyhow::Result<String> {
             pause().await;
         }
     };
-    story.until("the jobs to fill the cluster", filling).await?;
+    story
+        .wait_for("the jobs to fill the cluster", filling)
+        .await?;
     let waiting = count_waiting(story).await?;
     story.screen.check(Ok(format!(
         "no agent has room for another job, and {waiting} jobs are waiting"
     )));
-    service::serves(story, "api", 1).await?;
+    service::deploy_and_check(story, "api", 1).await?;
     let waiting = count_waiting(story).await?;
     ensure!(waiting > 0, "the service started only after the last job");
     story
@@ -69,7 +71,7 @@ fn is_full(agent: &AgentView) -> bool {
     view::scalar(&agent.total, "cpus") - view::scalar(&agent.allocated, "cpus") < JOB_CPUS
 }
 
-async fn count_waiting(story: &Story) -> anyhow::Result<usize> {
+async fn count_waiting(story: &DemoRun) -> anyhow::Result<usize> {
     let request = ListJobsRequest {
         states: vec!["idle".to_owned()],
         ..Default::default()
@@ -78,7 +80,7 @@ async fn count_waiting(story: &Story) -> anyhow::Result<usize> {
     Ok(batch.client.list_jobs(request).await?.get_ref().jobs.len())
 }
 
-fn write_files(story: &Story) -> anyhow::Result<()> {
+fn write_files(story: &DemoRun) -> anyhow::Result<()> {
     let jobs = format!(
         "executable = /bin/sleep\n\
          transfer_executable = false\n\
@@ -97,7 +99,7 @@ fn write_files(story: &Story) -> anyhow::Result<()> {
         "portDefinitions": [{"port": 0, "name": "http"}],
     });
     for (name, text) in [("backlog.sub", jobs), ("api.json", format!("{app:#}"))] {
-        let path = story.folder().join(name);
+        let path = story.directory().join(name);
         std::fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))?;
     }
     Ok(())

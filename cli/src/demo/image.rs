@@ -4,14 +4,14 @@
 use std::path::Path;
 
 use allotment_agent::LauncherCommand;
-use allotment_images::Process;
-use allotment_images::made::{Builder, Made};
+use allotment_images::ImageProcess;
+use allotment_images::made::{LocalImage, LocalImageBuilder};
 use allotment_proto::allot::ListAgentsRequest;
 use anyhow::Context as _;
 use tokio::net::TcpListener;
 
 use super::service;
-use super::story::Story;
+use super::story::DemoRun;
 
 /// The isolator that gives a container its own files as root, and the group that it is named by.
 const NEEDED: [&str; 2] = ["filesystem/linux", "namespaces"];
@@ -20,7 +20,7 @@ const PAGE: &str = "hello from a container image\n";
 
 /// Builds the image, serves it and runs an app from it. If this machine cannot run images, prints
 /// the reason.
-pub(crate) async fn tell(story: &mut Story) {
+pub(crate) async fn demonstrate(story: &mut DemoRun) {
     story.screen.begin_act(
         "Container",
         "the service in an image built from this executable",
@@ -33,8 +33,8 @@ pub(crate) async fn tell(story: &mut Story) {
     story.screen.end_act(result);
 }
 
-async fn run(story: &mut Story) -> anyhow::Result<String> {
-    let made = tokio::task::spawn_blocking(make).await?;
+async fn run(story: &mut DemoRun) -> anyhow::Result<String> {
+    let made = tokio::task::spawn_blocking(build_image).await?;
     let image = made.context("cannot build an image from this executable")?;
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let name = format!("{}/allotment/web:1", listener.local_addr()?);
@@ -50,15 +50,15 @@ async fn run(story: &mut Story) -> anyhow::Result<String> {
         "mem": 32,
         "portDefinitions": [{"port": 0, "name": "http"}],
     });
-    let file = story.folder().join("image.json");
+    let file = story.directory().join("image.json");
     std::fs::write(&file, serde_json::to_vec_pretty(&app)?)?;
-    service::serves(story, "image", 1).await?;
+    service::deploy_and_check(story, "image", 1).await?;
     Ok("a service runs from an image in a local registry".to_owned())
 }
 
-async fn can_isolate(story: &Story) -> anyhow::Result<Result<(), String>> {
+async fn can_isolate(story: &DemoRun) -> anyhow::Result<Result<(), String>> {
     if !nix::unistd::geteuid().is_root() {
-        let ask = || LauncherCommand::default().gives_images();
+        let ask = || LauncherCommand::default().check_image_support();
         let ready = tokio::task::spawn_blocking(ask).await?;
         return Ok(ready.map_err(|error| error.to_string()));
     }
@@ -78,10 +78,10 @@ async fn can_isolate(story: &Story) -> anyhow::Result<Result<(), String>> {
 }
 
 /// Builds the image. Blocks.
-fn make() -> std::io::Result<Made> {
-    let mut image = Builder::default();
+fn build_image() -> std::io::Result<LocalImage> {
+    let mut image = LocalImageBuilder::default();
     image.program(&std::env::current_exe()?, "/usr/bin/allot")?;
     image.program(Path::new("/bin/sh"), "/bin/sh")?;
     image.file("/srv/index.html", 0o644, PAGE.as_bytes())?;
-    image.finish(&Process::default())
+    image.finish(&ImageProcess::default())
 }

@@ -22,22 +22,22 @@ mod story;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use allotment_operator::host::make_folder;
+use allotment_operator::host::create_directory;
 use allotment_proto::allot::{AgentView, ListAgentsRequest};
-use allotment_types::{Fixed, Name, Ranges, Resources};
+use allotment_types::{Fixed, Ranges, ResourceName, Resources};
 use anyhow::Context as _;
 
-use crate::components::Role;
-use crate::components::cluster::{AgentSettings, Cluster, Settings, ports};
-use crate::context::{Connection, Context};
-use crate::output::Format;
+use crate::components::RunningComponent;
+use crate::components::cluster::{AgentSettings, LocalCluster, LocalClusterSettings, ports};
+use crate::context::{CliContext, ConnectionArgs};
+use crate::output::OutputFormat;
 use crate::{output, signals};
-use screen::Screen;
-use story::Story;
+use screen::DemoScreen;
+use story::DemoRun;
 
 /// Arguments of `allot demo`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct DemoArgs {
     /// Exit when the demo ends, with code 0 only if all checks passed
     #[arg(long)]
     exit: bool,
@@ -57,50 +57,50 @@ const AGENTS: [(u64, u64); 3] = [(1, 1024), (2, 1536), (2, 2048)];
 const PORTS_EACH: u16 = 10;
 
 /// Runs the demo.
-pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let mut ended = std::pin::pin!(signals::ended()?);
+pub(crate) async fn run(args: DemoArgs) -> anyhow::Result<ExitCode> {
+    let mut ended = std::pin::pin!(signals::shutdown_requested()?);
     let temporary = tempfile::Builder::new()
         .prefix("allot-demo-")
         .tempdir()
         .context("cannot create a temporary directory; choose one with --data")?;
-    let folder = match &args.data {
-        Some(folder) => {
-            make_folder(folder)?;
-            folder.canonicalize()?
+    let directory = match &args.data {
+        Some(directory) => {
+            create_directory(directory)?;
+            directory.canonicalize()?
         }
         None => temporary.path().to_owned(),
     };
-    let screen = Screen::new(args.verbose);
+    let screen = DemoScreen::new(args.verbose);
     screen.section(&format!("Allotment {}", crate::cli::VERSION));
-    screen.say(&format!(
+    screen.print(&format!(
         "a master, {} agents and two frameworks, in {}",
         AGENTS.len(),
-        folder.display()
+        directory.display()
     ));
-    let settings = settings(folder.join("cluster"))?;
+    let settings = settings(directory.join("cluster"))?;
     let mut missing = None;
-    let on_ready = |role: &Role| {
+    let on_ready = |role: &RunningComponent| {
         screen.detail(&format!("{:9} {}", role.name(), role.url()));
         missing = missing.take().or_else(|| role.missing_isolators());
         Ok(())
     };
     let mut cluster = tokio::select! {
-        cluster = Cluster::start(&settings, on_ready) => cluster?,
+        cluster = LocalCluster::start(&settings, on_ready) => cluster?,
         () = &mut ended => return Ok(ExitCode::SUCCESS),
     };
     if let Some(missing) = missing {
-        screen.say(&missing);
+        screen.print(&missing);
     }
-    let ctx = Context::new(Connection {
+    let ctx = CliContext::new(ConnectionArgs {
         master: Some(cluster.url("master").to_owned()),
         services: Some(cluster.url("services").to_owned()),
         batch: Some(cluster.url("batch").to_owned()),
         credentials: None,
-        output: Format::Table,
+        output: OutputFormat::Table,
     });
     let outcome = tokio::select! {
-        outcome = show(&ctx, screen, &folder, args.exit) => outcome,
-        error = cluster.died() => Err(error),
+        outcome = show(&ctx, screen, &directory, args.exit) => outcome,
+        error = cluster.wait_for_failure() => Err(error),
         () = &mut ended => {
             output::line("\nStopping: tasks first, then the cluster")?;
             Ok(ExitCode::SUCCESS)
@@ -111,7 +111,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     outcome
 }
 
-fn settings(folder: PathBuf) -> anyhow::Result<Settings> {
+fn settings(directory: PathBuf) -> anyhow::Result<LocalClusterSettings> {
     let blocks = ports::free(AGENTS.len(), PORTS_EACH)?;
     let agents = AGENTS
         .iter()
@@ -121,19 +121,19 @@ fn settings(folder: PathBuf) -> anyhow::Result<Settings> {
             AgentSettings {
                 port: 0,
                 resources: Resources::cpus_mem(Fixed::units(*cpus), Fixed::units(*mem))
-                    .with_scalar(Name::DISK, Fixed::units(1024))
-                    .with_ranges(Name::PORTS, ports),
+                    .with_scalar(ResourceName::DISK, Fixed::units(1024))
+                    .with_ranges(ResourceName::PORTS, ports),
                 oversubscription: None,
                 attributes: allotment_agent::Attributes::default(),
                 domain: None,
             }
         });
-    Ok(Settings {
-        allocator: crate::components::allocator::Choice::default(),
+    Ok(LocalClusterSettings {
+        allocator: crate::components::allocator::AllocatorChoice::default(),
         domain: None,
         offer_timeout: None,
         network: allotment_master::NetworkConfig::default(),
-        folder,
+        directory,
         master_port: 0,
         frameworks: crate::components::shipped::SHIPPED
             .iter()
@@ -148,37 +148,37 @@ fn settings(folder: PathBuf) -> anyhow::Result<Settings> {
 
 /// Runs the demo from agent registration to the summary. Without `exit` it then waits forever.
 async fn show(
-    ctx: &Context,
-    screen: Screen,
-    folder: &Path,
+    ctx: &CliContext,
+    screen: DemoScreen,
+    directory: &Path,
     exit: bool,
 ) -> anyhow::Result<ExitCode> {
-    let files = folder.join("examples");
+    let files = directory.join("examples");
     files::write(&files)?;
-    let mut story = Story::begin(ctx, screen, &files).await?;
-    let agents = agents_register(&mut story).await?;
-    offer::tell(&mut story, &agents).await;
+    let mut story = DemoRun::start(ctx, screen, &files).await?;
+    let agents = wait_for_agents(&mut story).await?;
+    offer::demonstrate(&mut story, &agents).await;
     story.screen.section("Workloads");
-    service::tell(&mut story).await;
-    image::tell(&mut story).await;
-    batch::tell(&mut story).await;
-    full_cluster::tell(&mut story).await;
-    let held = verdict(&mut story);
+    service::demonstrate(&mut story).await;
+    image::demonstrate(&mut story).await;
+    batch::demonstrate(&mut story).await;
+    full_cluster::demonstrate(&mut story).await;
+    let passed = print_summary(&mut story);
     if exit {
-        return Ok(if held {
+        return Ok(if passed {
             ExitCode::SUCCESS
         } else {
             ExitCode::FAILURE
         });
     }
-    invite(&story, ctx).await;
+    print_next_steps(&story, ctx).await;
     std::future::pending().await
 }
 
-async fn agents_register(story: &mut Story) -> anyhow::Result<Vec<AgentView>> {
+async fn wait_for_agents(story: &mut DemoRun) -> anyhow::Result<Vec<AgentView>> {
     let mut operator = story.ctx.operator().await?;
     let agents = story
-        .until("three agents to register", async {
+        .wait_for("three agents to register", async {
             loop {
                 let listed = operator.list_agents(ListAgentsRequest {}).await?;
                 let agents = listed.into_inner().agents;
@@ -203,37 +203,37 @@ async fn agents_register(story: &mut Story) -> anyhow::Result<Vec<AgentView>> {
 }
 
 /// Prints the summary of the checks, and returns whether all passed.
-fn verdict(story: &mut Story) -> bool {
+fn print_summary(story: &mut DemoRun) -> bool {
     let elapsed = story.screen.elapsed();
-    let (held, failed) = story.screen.verdict();
-    let (held, failed) = (held, failed.to_vec());
+    let (passed, failed) = story.screen.results();
+    let (passed, failed) = (passed, failed.to_vec());
     if failed.is_empty() {
         story
             .screen
-            .section(&format!("All {held} checks passed in {elapsed}"));
+            .section(&format!("All {passed} checks passed in {elapsed}"));
     } else {
         story.screen.section(&format!(
             "{} of {} checks failed in {elapsed}",
             failed.len(),
-            held + failed.len()
+            passed + failed.len()
         ));
         for failure in &failed {
-            story.screen.say(&format!("✗ {failure}"));
+            story.screen.print(&format!("✗ {failure}"));
         }
     }
     failed.is_empty()
 }
 
-async fn invite(story: &Story, ctx: &Context) {
+async fn print_next_steps(story: &DemoRun, ctx: &CliContext) {
     let screen = &story.screen;
-    screen.say(&format!("web UI {}/ui/", ctx.master));
+    screen.print(&format!("web UI {}/ui/", ctx.master));
     if let Ok(services) = ctx.services_url().await {
-        screen.say(&format!("apps   {services}/v2/apps"));
+        screen.print(&format!("apps   {services}/v2/apps"));
     }
     for url in &story.instances {
-        screen.say(&format!("web    {url}"));
+        screen.print(&format!("web    {url}"));
     }
-    screen.say("The cluster stays up until Ctrl-C. In another terminal:");
+    screen.print("The cluster stays up until Ctrl-C. In another terminal:");
     if let Ok(program) = std::env::current_exe() {
         screen.command(&format!("alias allot={}", program.display()));
     }

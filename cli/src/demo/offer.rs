@@ -8,14 +8,14 @@ use allotment_proto::allot::AgentView;
 use allotment_types::Resources;
 use anyhow::{Context as _, bail, ensure};
 
-use super::story::Story;
+use super::story::DemoRun;
 use crate::view;
 
 const FRAMEWORK: &str = "demo";
 const COMMAND: &str = "echo hello";
 
 /// Runs one task on one offer, and prints the steps.
-pub(crate) async fn tell(story: &mut Story, agents: &[AgentView]) {
+pub(crate) async fn demonstrate(story: &mut DemoRun, agents: &[AgentView]) {
     story.screen.begin_act("Offer", "a framework runs one task");
     let config = Config {
         // A number also works on a machine without a user database.
@@ -28,12 +28,12 @@ pub(crate) async fn tell(story: &mut Story, agents: &[AgentView]) {
         scheduler.teardown().await;
         steps
     };
-    match story.until("a task to finish", following).await {
+    match story.wait_for("a task to finish", following).await {
         Ok(steps) => {
             story.screen.check(Ok("the task finished".to_owned()));
             story.screen.section("One resource offer");
             for (number, step) in (1..).zip(steps) {
-                story.screen.say(&format!("{number}. {step}"));
+                story.screen.print(&format!("{number}. {step}"));
             }
         }
         Err(error) => story.screen.end_act(Err(error)),

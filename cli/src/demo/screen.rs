@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 use crate::clock;
-use crate::output::{self, Cell, Tone, paint};
+use crate::output::{self, CellTone, TableCell, paint};
 
 /// The length of the longest act name, and a space.
 const ACT_WIDTH: usize = 13;
@@ -15,7 +15,7 @@ const TICK: Duration = Duration::from_millis(100);
 
 /// Prints the demo's output and counts its checks.
 #[derive(Debug)]
-pub(crate) struct Screen {
+pub(crate) struct DemoScreen {
     started: Instant,
     colours: bool,
     terminal: bool,
@@ -23,11 +23,11 @@ pub(crate) struct Screen {
     /// The name of the current act, and how many checks had failed before it.
     act: (&'static str, usize),
     bar: Option<ProgressBar>,
-    held: usize,
+    n_passed: usize,
     failed: Vec<String>,
 }
 
-impl Screen {
+impl DemoScreen {
     pub(crate) fn new(verbose: bool) -> Self {
         Self {
             started: clock::now(),
@@ -36,7 +36,7 @@ impl Screen {
             verbose,
             act: ("", 0),
             bar: None,
-            held: 0,
+            n_passed: 0,
             failed: Vec::new(),
         }
     }
@@ -67,7 +67,7 @@ impl Screen {
         self.clear_bar();
         match result {
             Ok(summary) if self.failed.len() == self.act.1 => {
-                self.act_line("✓", Tone::Good, &summary)
+                self.act_line("✓", CellTone::Good, &summary)
             }
             Ok(_) => {}
             Err(error) => self.check(Err(format!("{error:#}"))),
@@ -77,23 +77,23 @@ impl Screen {
     /// Ends an act that this machine cannot run.
     pub(crate) fn skip_act(&mut self, reason: &str) {
         self.clear_bar();
-        self.act_line("-", Tone::Dim, &format!("skipped: {reason}"));
+        self.act_line("-", CellTone::Dim, &format!("skipped: {reason}"));
     }
 
-    fn act_line(&self, mark: &str, tone: Tone, text: &str) {
+    fn act_line(&self, mark: &str, tone: CellTone, text: &str) {
         let mark = paint(mark, tone, self.colours);
-        self.say(&format!("{mark} {:ACT_WIDTH$} {text}", self.act.0));
+        self.print(&format!("{mark} {:ACT_WIDTH$} {text}", self.act.0));
     }
 
     /// A line that only `--verbose` shows.
     pub(crate) fn detail(&self, text: &str) {
         if self.verbose {
-            self.say(text);
+            self.print(text);
         }
     }
 
     /// A plain line.
-    pub(crate) fn say(&self, text: &str) {
+    pub(crate) fn print(&self, text: &str) {
         self.line(&format!("  {text}"));
     }
 
@@ -101,25 +101,25 @@ impl Screen {
     pub(crate) fn command(&self, command: &str) {
         self.line(&format!(
             "  {} {command}",
-            paint("$", Tone::Dim, self.colours)
+            paint("$", CellTone::Dim, self.colours)
         ));
     }
 
     /// Prints a line of a command's output.
-    pub(crate) fn printed(&self, text: &str) {
-        let text = Cell::new(text, Tone::Dim);
+    pub(crate) fn command_output(&self, text: &str) {
+        let text = TableCell::new(text, CellTone::Dim);
         self.detail(&format!("  {}", text.painted(self.colours)));
     }
 
     /// Prints a cluster event.
-    pub(crate) fn event(&self, kind: &str, tone: Tone, message: &str) {
+    pub(crate) fn event(&self, kind: &str, tone: CellTone, message: &str) {
         if !self.verbose {
             return;
         }
         let at = clock::now().duration_since(self.started).as_secs_f64();
-        let at = paint(&format!("{at:7.3}s"), Tone::Dim, self.colours);
-        let kind = Cell::new(format!("{kind:20}"), tone).painted(self.colours);
-        let message = Cell::from(message).painted(false);
+        let at = paint(&format!("{at:7.3}s"), CellTone::Dim, self.colours);
+        let kind = TableCell::new(format!("{kind:20}"), tone).painted(self.colours);
+        let message = TableCell::from(message).painted(false);
         let line = format!("  {at}  {kind} {message}");
         if self.terminal {
             // One line per event: wrapped lines are hard to read while they scroll.
@@ -133,12 +133,15 @@ impl Screen {
     /// Records and prints the result of a check.
     pub(crate) fn check(&mut self, outcome: Result<String, String>) {
         match outcome {
-            Ok(held) => {
-                self.held += 1;
-                self.detail(&format!("{} {held}", paint("✓", Tone::Good, self.colours)));
+            Ok(passed) => {
+                self.n_passed += 1;
+                self.detail(&format!(
+                    "{} {passed}",
+                    paint("✓", CellTone::Good, self.colours)
+                ));
             }
             Err(failed) => {
-                self.act_line("✗", Tone::Bad, &failed);
+                self.act_line("✗", CellTone::Bad, &failed);
                 self.failed.push(failed);
             }
         }
@@ -171,7 +174,7 @@ impl Screen {
     }
 
     /// Removes the progress bar, when its count will not advance any more.
-    pub(crate) fn progress_ends(&mut self) {
+    pub(crate) fn clear_progress(&mut self) {
         if self.verbose {
             self.clear_bar();
         }
@@ -190,8 +193,8 @@ impl Screen {
     }
 
     /// The number of checks that passed, and the failures.
-    pub(crate) fn verdict(&self) -> (usize, &[String]) {
-        (self.held, &self.failed)
+    pub(crate) fn results(&self) -> (usize, &[String]) {
+        (self.n_passed, &self.failed)
     }
 
     /// Prints a line. If the reader has closed the pipe, the demo continues, and its exit code

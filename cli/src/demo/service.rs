@@ -1,23 +1,23 @@
 //! The service workload: a Marathon app that runs three HTTP servers.
 //!
-//! [`serves`] deploys and checks any app; [`super::image`] uses it too.
+//! [`deploy_and_check`] deploys and checks any app; [`super::image`] uses it too.
 
 use allotment_operator::apps::{self, AppsRequest};
 use hyper::Method;
 use serde::Deserialize;
 
-use super::story::{Story, pause};
+use super::story::{DemoRun, pause};
 use crate::http;
-use crate::rpc::Peer;
+use crate::rpc::PeerComponent;
 
 /// The parts of Marathon's response that the demo reads.
 #[derive(Debug, Deserialize)]
-struct Tasks {
-    tasks: Vec<Task>,
+struct DemoTaskList {
+    tasks: Vec<DemoAppTask>,
 }
 
 #[derive(Debug, Deserialize)]
-struct Task {
+struct DemoAppTask {
     host: String,
     ports: Vec<u16>,
     state: String,
@@ -27,18 +27,22 @@ struct Task {
 const INSTANCES: usize = 3;
 
 /// Submits the app, waits until it runs, and asks each instance for its page.
-pub(crate) async fn tell(story: &mut Story) {
+pub(crate) async fn demonstrate(story: &mut DemoRun) {
     story.screen.begin_act(
         "Service",
         "examples/web.json, three HTTP servers on offered ports",
     );
-    let served = serves(story, "web", INSTANCES).await;
+    let served = deploy_and_check(story, "web", INSTANCES).await;
     let summary = format!("{INSTANCES} instances of examples/web.json respond over HTTP");
     story.screen.end_act(served.map(|()| summary));
 }
 
 /// Submits `NAME.json`, waits until `n` instances of `/NAME` run, and asks each for its page.
-pub(super) async fn serves(story: &mut Story, name: &str, n: usize) -> anyhow::Result<()> {
+pub(super) async fn deploy_and_check(
+    story: &mut DemoRun,
+    name: &str,
+    n: usize,
+) -> anyhow::Result<()> {
     let file = format!("{name}.json");
     story.command(&["app", "add", &file]).await?;
     let services = story.ctx.services_url().await?;
@@ -46,11 +50,11 @@ pub(super) async fn serves(story: &mut Story, name: &str, n: usize) -> anyhow::R
     // The list is read again each time, because a slow machine may replace an instance that misses
     // its health checks.
     let pages = story
-        .until("every instance to run and respond", async {
+        .wait_for("every instance to run and respond", async {
             loop {
                 let reply = apps::send(&services, &request, None).await?;
                 let mut pages = Vec::new();
-                for task in reply.json::<Tasks>()?.tasks {
+                for task in reply.json::<DemoTaskList>()?.tasks {
                     pages.extend(fetch_page(&task).await);
                 }
                 if pages.len() == n {
@@ -69,12 +73,12 @@ pub(super) async fn serves(story: &mut Story, name: &str, n: usize) -> anyhow::R
 }
 
 /// Returns the URL and size of the task's page, if the task runs and responds with 200.
-async fn fetch_page(task: &Task) -> Option<(String, usize)> {
+async fn fetch_page(task: &DemoAppTask) -> Option<(String, usize)> {
     if task.state != "TASK_RUNNING" {
         return None;
     }
     let url = format!("http://{}:{}/", task.host, task.ports.first()?);
-    match http::request(Peer::Services, Method::GET, &url, None).await {
+    match http::request(PeerComponent::Services, Method::GET, &url, None).await {
         Ok(reply) if reply.status == hyper::StatusCode::OK => return Some((url, reply.body.len())),
         Ok(reply) => tracing::debug!(%url, status = %reply.status, "not yet"),
         Err(error) => tracing::debug!(%url, %error, "not yet"),

@@ -8,12 +8,12 @@ use allotment_proto::allot::{ClusterEvent, EventsRequest};
 use anyhow::{Context as _, bail};
 use tokio::sync::mpsc;
 
-use super::screen::Screen;
-use crate::context::Context;
+use super::screen::DemoScreen;
+use crate::context::CliContext;
 use crate::view;
 
 /// The timeout for one step of the demo, long enough for a slow machine.
-const PATIENCE: Duration = Duration::from_secs(120);
+const STEP_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Sleeps between two polls.
 pub(crate) async fn pause() {
@@ -22,7 +22,7 @@ pub(crate) async fn pause() {
 
 /// A notification that arrives while the demo waits for a step.
 #[derive(Debug)]
-pub(crate) enum Heard {
+pub(crate) enum DemoNotification {
     /// A cluster event.
     Event(ClusterEvent),
     /// A count advanced.
@@ -35,38 +35,38 @@ pub(crate) enum Heard {
 
 /// The state of a running demo: the cluster, the screen and the examples' directory.
 #[derive(Debug)]
-pub(crate) struct Story {
-    pub(crate) ctx: Context,
-    pub(crate) screen: Screen,
+pub(crate) struct DemoRun {
+    pub(crate) ctx: CliContext,
+    pub(crate) screen: DemoScreen,
     /// Whether each task's events are printed. With hundreds of tasks, only their count and the
     /// offers are shown.
-    pub(crate) tells_tasks: bool,
+    pub(crate) shows_task_events: bool,
     /// The URLs of the app's instances.
     pub(crate) instances: Vec<String>,
     folder: PathBuf,
-    heard: mpsc::Receiver<Heard>,
-    teller: mpsc::Sender<Heard>,
+    notifications: mpsc::Receiver<DemoNotification>,
+    teller: mpsc::Sender<DemoNotification>,
 }
 
-impl Story {
+impl DemoRun {
     /// Subscribes to the master's events.
-    pub(crate) async fn begin(
-        ctx: &Context,
-        screen: Screen,
-        folder: &Path,
+    pub(crate) async fn start(
+        ctx: &CliContext,
+        screen: DemoScreen,
+        directory: &Path,
     ) -> anyhow::Result<Self> {
         // If the screen is slow, the listener blocks and the master eventually disconnects it. The
         // demo then continues without events.
-        let (teller, heard) = mpsc::channel(1024);
+        let (sender, notifications) = mpsc::channel(1024);
         let request = EventsRequest {
             replay: true,
             follow: Some(true),
         };
         let mut stream = ctx.operator().await?.events(request).await?.into_inner();
-        let events = teller.clone();
+        let events = sender.clone();
         tokio::spawn(async move {
             while let Ok(Some(event)) = stream.message().await {
-                if events.send(Heard::Event(event)).await.is_err() {
+                if events.send(DemoNotification::Event(event)).await.is_err() {
                     return;
                 }
             }
@@ -74,21 +74,21 @@ impl Story {
         Ok(Self {
             ctx: ctx.clone(),
             screen,
-            tells_tasks: true,
+            shows_task_events: true,
             instances: Vec::new(),
-            folder: folder.to_owned(),
-            heard,
-            teller,
+            folder: directory.to_owned(),
+            notifications,
+            teller: sender,
         })
     }
 
     /// The directory that holds the examples, and in which commands run.
-    pub(crate) fn folder(&self) -> &Path {
+    pub(crate) fn directory(&self) -> &Path {
         &self.folder
     }
 
     /// A sender through which an async task can report progress.
-    pub(crate) fn teller(&self) -> mpsc::Sender<Heard> {
+    pub(crate) fn sender(&self) -> mpsc::Sender<DemoNotification> {
         self.teller.clone()
     }
 
@@ -96,27 +96,27 @@ impl Story {
     ///
     /// # Errors
     /// The step's own errors, or a timeout that names `what`.
-    pub(crate) async fn until<T>(
+    pub(crate) async fn wait_for<T>(
         &mut self,
         what: &str,
         step: impl Future<Output = anyhow::Result<T>>,
     ) -> anyhow::Result<T> {
-        let mut step = std::pin::pin!(tokio::time::timeout(PATIENCE, step));
+        let mut step = std::pin::pin!(tokio::time::timeout(STEP_TIMEOUT, step));
         let outcome = loop {
             tokio::select! {
                 outcome = &mut step => break outcome,
-                Some(heard) = self.heard.recv() => self.tell(heard),
+                Some(notification) = self.notifications.recv() => self.show(notification),
             }
         };
-        while let Ok(heard) = self.heard.try_recv() {
-            self.tell(heard);
+        while let Ok(notification) = self.notifications.try_recv() {
+            self.show(notification);
         }
-        self.screen.progress_ends();
+        self.screen.clear_progress();
         match outcome {
             Ok(outcome) => outcome,
             Err(_) => bail!(
                 "timed out after {} s waiting for {what}",
-                PATIENCE.as_secs()
+                STEP_TIMEOUT.as_secs()
             ),
         }
     }
@@ -135,27 +135,29 @@ impl Story {
             .stdin(Stdio::null())
             .kill_on_drop(true)
             .output();
-        let ended = self.until("the command to exit", async { Ok(command.await?) });
+        let ended = self.wait_for("the command to exit", async { Ok(command.await?) });
         let ended = ended.await?;
         let printed = String::from_utf8_lossy(&ended.stdout).into_owned();
         for line in printed.lines().take(10) {
-            self.screen.printed(line);
+            self.screen.command_output(line);
         }
         if !ended.status.success() {
-            let said = String::from_utf8_lossy(&ended.stderr);
-            bail!("`allot {}` failed: {}", args.join(" "), said.trim());
+            let stderr = String::from_utf8_lossy(&ended.stderr);
+            bail!("`allot {}` failed: {}", args.join(" "), stderr.trim());
         }
         Ok(printed)
     }
 
-    fn tell(&mut self, heard: Heard) {
-        match heard {
-            Heard::Event(event) if self.tells_tasks || event.task_id.is_none() => {
+    fn show(&mut self, notification: DemoNotification) {
+        match notification {
+            DemoNotification::Event(event) if self.shows_task_events || event.task_id.is_none() => {
                 let tone = view::tone(&event.kind);
                 self.screen.event(&event.kind, tone, &event.message);
             }
-            Heard::Event(_) => {}
-            Heard::Progress { what, done, total } => self.screen.progress(what, done, total),
+            DemoNotification::Event(_) => {}
+            DemoNotification::Progress { what, done, total } => {
+                self.screen.progress(what, done, total)
+            }
         }
     }
 }

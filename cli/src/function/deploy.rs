@@ -6,14 +6,14 @@ use allotment_functions::definition::{Code, Definition, FunctionView, check_name
 use allotment_functions::trigger::{Http, Trigger};
 use hyper::{Method, StatusCode};
 
-use crate::context::Context;
+use crate::context::CliContext;
 use crate::exit::usage;
-use crate::function_client::api::Api;
-use crate::function_client::settings::{Settings, seconds};
-use crate::output::{self, Format};
+use crate::function_client::api::FunctionsApi;
+use crate::function_client::settings::{FunctionSettingsArgs, seconds};
+use crate::output::{self, OutputFormat};
 
 #[derive(Debug, clap::Args)]
-pub(super) struct Args {
+pub(super) struct FunctionDeployArgs {
     /// Name of the function, its code, or both. The name defaults to that of the file or directory
     #[arg(value_name = "[NAME] [PATH]", num_args = 1..=2, required = true)]
     target: Vec<PathBuf>,
@@ -21,7 +21,7 @@ pub(super) struct Args {
     #[arg(long, conflicts_with = "runtime")]
     image: Option<String>,
     #[command(flatten)]
-    settings: Settings,
+    settings: FunctionSettingsArgs,
     /// Repeat a failed asynchronous event this often [default: 2]
     #[arg(long, value_name = "COUNT")]
     retries: Option<u32>,
@@ -32,12 +32,12 @@ pub(super) struct Args {
     #[arg(long)]
     replace: bool,
     #[command(flatten)]
-    triggers: Triggers,
+    triggers: TriggerArgs,
 }
 
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Triggers")]
-struct Triggers {
+struct TriggerArgs {
     /// Give the function a URL, for callers with permission in its role
     #[arg(long)]
     http: bool,
@@ -86,7 +86,7 @@ fn bucket(text: &str) -> Result<Trigger, String> {
     })
 }
 
-impl Triggers {
+impl TriggerArgs {
     fn into_list(self) -> Vec<Trigger> {
         let http = self.http.then(|| {
             Trigger::Http(Http {
@@ -109,7 +109,7 @@ impl Triggers {
     }
 }
 
-impl Args {
+impl FunctionDeployArgs {
     /// The function's name, and the path of its code unless the code is unchanged or an image.
     fn target(&self) -> anyhow::Result<(String, Option<&Path>)> {
         let first = &self.target[0];
@@ -131,9 +131,13 @@ impl Args {
     }
 }
 
-pub(super) async fn run(ctx: &Context, api: &Api, args: Args) -> anyhow::Result<()> {
+pub(super) async fn run(
+    ctx: &CliContext,
+    api: &FunctionsApi,
+    args: FunctionDeployArgs,
+) -> anyhow::Result<()> {
     let (name, path) = args.target()?;
-    let reply = api.ask(Method::GET, &name, None).await?;
+    let reply = api.request(Method::GET, &name, None).await?;
     let mut definition = match reply.status {
         StatusCode::NOT_FOUND if path.is_some() || args.image.is_some() => Definition::default(),
         StatusCode::NOT_FOUND => {
@@ -199,11 +203,11 @@ pub(super) async fn run(ctx: &Context, api: &Api, args: Args) -> anyhow::Result<
     view.problem
         .iter()
         .for_each(|problem| output::note(problem));
-    if ctx.output != Format::Table {
+    if ctx.output != OutputFormat::Table {
         return output::one(ctx.output, &view, &[]);
     }
     let code = super::view::code(&view.definition);
-    output::line(&output::readable(&format!(
+    output::line(&output::sanitize(&format!(
         "function {name} deployed: {code}"
     )))?;
     view.urls.values().try_for_each(|url| output::line(url))

@@ -5,22 +5,22 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use allotment_functions::definition::{FunctionView, PAYLOAD_LEN_MAX};
-use allotment_functions::link::Outcome;
+use allotment_functions::link::CallOutcome;
 use hyper::Request;
 
-use super::Named;
+use super::FunctionNameArg;
 use crate::exit::usage;
-use crate::function_client::api::Api;
-use crate::rpc::Peer;
+use crate::function_client::api::FunctionsApi;
+use crate::rpc::PeerComponent;
 use crate::{http, output};
 
 /// After this long without a result, the command explains why calls are waiting.
 const EXPLAIN_EVERY: Duration = Duration::from_secs(2);
 
 #[derive(Debug, clap::Args)]
-pub(super) struct Args {
+pub(super) struct FunctionInvokeArgs {
     #[command(flatten)]
-    named: Named,
+    named: FunctionNameArg,
     /// Event as JSON, or `-` to read it from stdin
     #[arg(default_value = "{}", allow_negative_numbers = true)]
     event: String,
@@ -45,8 +45,8 @@ fn read(source: impl Read) -> anyhow::Result<String> {
 }
 
 /// Prints each new reason for which the function's calls wait. Never returns.
-async fn explain(api: &Api, name: &str) -> std::convert::Infallible {
-    let mut said = None;
+async fn explain(api: &FunctionsApi, name: &str) -> std::convert::Infallible {
+    let mut last_problem = None;
     loop {
         tokio::time::sleep(EXPLAIN_EVERY).await;
         if let Ok(FunctionView {
@@ -54,14 +54,14 @@ async fn explain(api: &Api, name: &str) -> std::convert::Infallible {
             problem: Some(problem),
             ..
         }) = api.get(name).await
-            && said.as_ref() != Some(&problem)
+            && last_problem.as_ref() != Some(&problem)
         {
-            output::note(said.insert(problem));
+            output::note(last_problem.insert(problem));
         }
     }
 }
 
-pub(super) async fn run(api: &Api, args: Args) -> anyhow::Result<()> {
+pub(super) async fn run(api: &FunctionsApi, args: FunctionInvokeArgs) -> anyhow::Result<()> {
     let name = &args.named.function;
     let event = match &args.file {
         Some(file) => std::fs::File::open(file).map_err(Into::into).and_then(read),
@@ -86,7 +86,7 @@ pub(super) async fn run(api: &Api, args: Args) -> anyhow::Result<()> {
         .header("x-amz-invocation-type", kind);
     // The framework limits both the wait and the call.
     let response = tokio::select! {
-        response = http::send(Peer::Functions, request, &url, Some(event.into()), Duration::MAX) => response?,
+        response = http::send(PeerComponent::Functions, request, &url, Some(event.into()), Duration::MAX) => response?,
         never = explain(api, name) => match never {},
     };
     let headers = response.headers().clone();
@@ -98,9 +98,9 @@ pub(super) async fn run(api: &Api, args: Args) -> anyhow::Result<()> {
     anyhow::ensure!(
         !headers.contains_key("x-amz-function-error"),
         "function {name} failed: {}; see `allot function logs {name}`",
-        Outcome {
+        CallOutcome {
             payload,
-            ..Outcome::default()
+            ..CallOutcome::default()
         }
         .summary()
     );

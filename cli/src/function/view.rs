@@ -5,8 +5,8 @@ use std::time::Duration;
 use allotment_functions::LogPage;
 use allotment_functions::definition::{Code, Definition, FailedEvent, FunctionView};
 
-use crate::function_client::api::Api;
-use crate::output::{self, Cell, Format, Row, Tone};
+use crate::function_client::api::FunctionsApi;
+use crate::output::{self, CellTone, OutputFormat, TableCell, TableRow};
 
 const FOLLOW_EVERY: Duration = Duration::from_millis(250);
 
@@ -19,21 +19,21 @@ pub(super) fn code(definition: &Definition) -> String {
     }
 }
 
-fn list(items: impl IntoIterator<Item: ToString>) -> Cell {
+fn list(items: impl IntoIterator<Item: ToString>) -> TableCell {
     let items: Vec<_> = items.into_iter().map(|it| it.to_string()).collect();
     if items.is_empty() {
-        Cell::new("-", Tone::Dim)
+        TableCell::new("-", CellTone::Dim)
     } else {
         items.join(", ").into()
     }
 }
 
-impl Row for FunctionView {
+impl TableRow for FunctionView {
     const COLUMNS: &'static [&'static str] = &[
         "NAME", "ROLE", "CODE", ">WORKERS", ">WAITING", ">FAILED", "TRIGGERS", "NOTE",
     ];
 
-    fn cells(&self) -> Vec<Cell> {
+    fn cells(&self) -> Vec<TableCell> {
         vec![
             self.name.as_str().into(),
             list(&self.definition.role),
@@ -42,27 +42,27 @@ impl Row for FunctionView {
             self.waiting.to_string().into(),
             self.failed_events.to_string().into(),
             list(&self.definition.triggers),
-            Cell::new(self.problem.as_deref().unwrap_or_default(), Tone::Busy),
+            TableCell::new(self.problem.as_deref().unwrap_or_default(), CellTone::Busy),
         ]
     }
 }
 
-impl Row for FailedEvent {
+impl TableRow for FailedEvent {
     const COLUMNS: &'static [&'static str] =
         &["REQUEST", "ACCEPTED", ">ATTEMPTS", "ERROR", "EVENT"];
 
-    fn cells(&self) -> Vec<Cell> {
+    fn cells(&self) -> Vec<TableCell> {
         vec![
             self.request_id.as_str().into(),
             output::clock(self.accepted).into(),
             self.attempts.to_string().into(),
-            Cell::new(&self.error, Tone::Bad),
+            TableCell::new(&self.error, CellTone::Bad),
             console::truncate_str(&self.payload, 200, "…").into(),
         ]
     }
 }
 
-pub(super) fn show(format: Format, view: &FunctionView) -> anyhow::Result<()> {
+pub(super) fn show(format: OutputFormat, view: &FunctionView) -> anyhow::Result<()> {
     let definition = &view.definition;
     let limit = definition
         .workers_max
@@ -96,7 +96,11 @@ pub(super) fn show(format: Format, view: &FunctionView) -> anyhow::Result<()> {
     output::one(format, view, &fields)
 }
 
-pub(super) async fn failed(format: Format, api: &Api, name: &str) -> anyhow::Result<()> {
+pub(super) async fn failed(
+    format: OutputFormat,
+    api: &FunctionsApi,
+    name: &str,
+) -> anyhow::Result<()> {
     let mut all = Vec::new();
     loop {
         let page: Vec<FailedEvent> = api
@@ -109,7 +113,7 @@ pub(super) async fn failed(format: Format, api: &Api, name: &str) -> anyhow::Res
     }
 }
 
-pub(super) async fn logs(api: &Api, name: &str, follow: bool) -> anyhow::Result<()> {
+pub(super) async fn logs(api: &FunctionsApi, name: &str, follow: bool) -> anyhow::Result<()> {
     let mut after = 0;
     loop {
         let page: LogPage = api.get(&format!("{name}/logs?after={after}")).await?;

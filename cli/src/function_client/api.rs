@@ -5,36 +5,41 @@ use bytes::Bytes;
 use hyper::Method;
 use serde::de::DeserializeOwned;
 
-use crate::context::Context;
+use crate::context::CliContext;
 use crate::discover;
-use crate::http::{self, Reply};
-use crate::rpc::Peer;
+use crate::http::{self, RestResponse};
+use crate::rpc::PeerComponent;
 
 #[derive(Debug)]
-pub(crate) struct Api {
+pub(crate) struct FunctionsApi {
     pub(crate) url: String,
 }
 
-impl Api {
-    pub(crate) async fn find(ctx: &Context) -> anyhow::Result<Self> {
-        let url = discover::framework(ctx, Peer::Functions, "functions", allotment_functions::PORT)
-            .await?;
+impl FunctionsApi {
+    pub(crate) async fn find(ctx: &CliContext) -> anyhow::Result<Self> {
+        let url = discover::framework(
+            ctx,
+            PeerComponent::Functions,
+            "functions",
+            allotment_functions::PORT,
+        )
+        .await?;
         Ok(Self { url })
     }
 
     /// `path` is below `/v1/functions/`.
-    pub(crate) async fn ask(
+    pub(crate) async fn request(
         &self,
         method: Method,
         path: &str,
         body: Option<Bytes>,
-    ) -> anyhow::Result<Reply> {
+    ) -> anyhow::Result<RestResponse> {
         let url = format!("{}/v1/functions/{path}", self.url);
-        http::request(Peer::Functions, method, &url, body).await
+        http::request(PeerComponent::Functions, method, &url, body).await
     }
 
     pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<T> {
-        self.ask(Method::GET, path, None).await?.ok()?.json()
+        self.request(Method::GET, path, None).await?.ok()?.json()
     }
 
     /// Uploads the archive, if the code is new, and creates or replaces the function.
@@ -51,11 +56,19 @@ impl Api {
                 .extend_pairs(role)
                 .finish();
             let url = format!("{}/v1/function-code?{query}", self.url);
-            http::request(Peer::Functions, Method::POST, &url, Some(archive.into()))
-                .await?
-                .ok()?;
+            http::request(
+                PeerComponent::Functions,
+                Method::POST,
+                &url,
+                Some(archive.into()),
+            )
+            .await?
+            .ok()?;
         }
         let body = serde_json::to_vec(definition)?.into();
-        self.ask(Method::PUT, name, Some(body)).await?.ok()?.json()
+        self.request(Method::PUT, name, Some(body))
+            .await?
+            .ok()?
+            .json()
     }
 }

@@ -11,7 +11,7 @@ use crate::exit::usage;
 use crate::{amount, output};
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Settings {
+pub(crate) struct FunctionSettingsArgs {
     /// Call this handler, as FILE.FUNCTION [default: the only one in the code]
     #[arg(long)]
     handler: Option<String>,
@@ -59,7 +59,7 @@ pub(crate) fn seconds(text: &str) -> Result<u32, String> {
     })
 }
 
-impl Settings {
+impl FunctionSettingsArgs {
     /// Applies the flags that were given.
     pub(crate) fn apply(&self, definition: &mut Definition) -> anyhow::Result<()> {
         if let Some(handler) = &self.handler {

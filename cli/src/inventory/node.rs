@@ -13,7 +13,7 @@ use allotment_proto::mesos::{
     master::{Call, call},
 };
 use allotment_types::resources::{DiskSource, ReservationKind};
-use allotment_types::{Lot, Name, Resources};
+use allotment_types::{Lot, ResourceName, Resources};
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use futures_util::stream::LocalBoxStream;
@@ -23,9 +23,9 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
-use crate::context::Context;
+use crate::context::CliContext;
 use crate::http;
-use crate::rpc::{self, Peer};
+use crate::rpc::{self, PeerComponent};
 
 /// An import responds only at its end. Keep-alive pings detect a dead agent.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30 * 24 * 3600);
@@ -33,17 +33,18 @@ const POLL: Duration = Duration::from_millis(100);
 const POLLS_MAX: u32 = 300;
 
 /// An archive as a stream of chunks.
-pub(crate) type Chunks<'a> = LocalBoxStream<'a, anyhow::Result<Bytes>>;
+pub(crate) type ArchiveChunks<'a> = LocalBoxStream<'a, anyhow::Result<Bytes>>;
 
 #[derive(Debug)]
-pub(crate) struct Node {
+pub(crate) struct AgentVolumeClient {
     pub(crate) agent: AgentView,
     channel: Channel,
 }
 
-impl Node {
+impl AgentVolumeClient {
     pub(crate) async fn connect(agent: &AgentView) -> anyhow::Result<Self> {
-        let channel = rpc::connect_with_timeout(Peer::Agent, &agent.url, TRANSFER_TIMEOUT).await?;
+        let channel =
+            rpc::connect_with_timeout(PeerComponent::Agent, &agent.url, TRANSFER_TIMEOUT).await?;
         Ok(Self {
             agent: agent.clone(),
             channel,
@@ -61,7 +62,7 @@ impl Node {
                 self.agent.hostname
             );
         }
-        rpc::refused(Peer::Agent, &self.agent.url, status)
+        rpc::call_error(PeerComponent::Agent, &self.agent.url, status)
     }
 
     pub(crate) async fn list(&self, measure: bool) -> anyhow::Result<ListVolumesResponse> {
@@ -78,7 +79,7 @@ impl Node {
         response.map(drop).map_err(|it| self.refused(&it))
     }
 
-    pub(crate) async fn export(&self, volume: &VolumeRef) -> anyhow::Result<Chunks<'_>> {
+    pub(crate) async fn export(&self, volume: &VolumeRef) -> anyhow::Result<ArchiveChunks<'_>> {
         let response = self.client().export(volume.clone()).await;
         let chunks = response.map_err(|it| self.refused(&it))?.into_inner();
         Ok(chunks
@@ -91,7 +92,7 @@ impl Node {
         &self,
         volume: &VolumeRef,
         replace: bool,
-        mut chunks: Chunks<'_>,
+        mut chunks: ArchiveChunks<'_>,
     ) -> anyhow::Result<()> {
         let (messages, queue) = mpsc::channel(4);
         let send = async move {
@@ -119,7 +120,7 @@ impl Node {
     /// Creates a volume like `model`. No task can use it until an import has finished.
     pub(crate) async fn create(
         &self,
-        ctx: &Context,
+        ctx: &CliContext,
         model: &VolumeRef,
     ) -> anyhow::Result<VolumeRef> {
         if model.persistent.is_none() {
@@ -152,7 +153,7 @@ impl Node {
     }
 
     /// Deletes a volume's data, and releases its disk.
-    pub(crate) async fn destroy(&self, ctx: &Context, volume: &VolumeRef) -> anyhow::Result<()> {
+    pub(crate) async fn destroy(&self, ctx: &CliContext, volume: &VolumeRef) -> anyhow::Result<()> {
         if volume.persistent.is_none() {
             let response = self.client().remove(volume.clone()).await;
             return response.map(drop).map_err(|it| self.refused(&it));
@@ -181,7 +182,7 @@ impl Node {
 
     async fn convert(
         &self,
-        ctx: &Context,
+        ctx: &CliContext,
         kind: call::Type,
         volume: &VolumeRef,
     ) -> anyhow::Result<()> {
@@ -197,7 +198,7 @@ impl Node {
         }
         let url = rpc::find_leader(&ctx.masters).await?.url + "/api/v1";
         let body = allotment_proto::json::encode(&call).into();
-        http::request(Peer::Master, Method::POST, &url, Some(body))
+        http::request(PeerComponent::Master, Method::POST, &url, Some(body))
             .await?
             .ok()
             .map(drop)
@@ -247,7 +248,7 @@ fn place(volume: &Resources, disks: &Resources) -> Option<Resources> {
         volume.disk()
     };
     let mut disk = Resources::EMPTY
-        .with_scalar(Name::DISK, size)
+        .with_scalar(ResourceName::DISK, size)
         .relotted(|_| lot.clone());
     if lot.reserved_for().is_none() {
         // A framework may recognise its reservation by its principal and labels.

@@ -6,12 +6,12 @@ use allotment_batch::client::account::{all, set};
 use allotment_proto::allot::{AccountView, SetAccountRequest};
 
 use super::connect;
-use crate::context::Context;
-use crate::output::{self, Cell, Row};
+use crate::context::CliContext;
+use crate::output::{self, TableCell, TableRow};
 
 /// Arguments of `allot job account`.
 #[derive(Debug, clap::Args)]
-pub(super) struct Args {
+pub(super) struct JobAccountArgs {
     /// Account: a user, an accounting group or group.user [default: list all accounts]
     name: Option<String>,
     /// Set the priority factor; accounts start with 1000, and 2000 halves the share
@@ -30,7 +30,7 @@ pub(super) struct Args {
     surplus: Option<bool>,
 }
 
-pub(super) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
+pub(super) async fn run(ctx: &CliContext, args: JobAccountArgs) -> anyhow::Result<ExitCode> {
     let mut batch = connect(ctx).await?;
     let changes = args.factor.is_some() || args.quota.is_some() || args.surplus.is_some();
     if let Some(name) = args.name.clone().filter(|_| changes) {
@@ -48,7 +48,7 @@ pub(super) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-impl Row for AccountView {
+impl TableRow for AccountView {
     const COLUMNS: &'static [&'static str] = &[
         "NAME",
         ">PRIORITY",
@@ -59,7 +59,7 @@ impl Row for AccountView {
         "SURPLUS",
     ];
 
-    fn cells(&self) -> Vec<Cell> {
+    fn cells(&self) -> Vec<TableCell> {
         vec![
             self.name.as_str().into(),
             format!("{:.2}", self.priority).into(),

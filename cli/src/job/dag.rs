@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use allotment_batch::dag::runner;
 
-use super::Terminal;
-use crate::context::Context;
+use super::StdioOutput;
+use crate::context::CliContext;
 
 /// Arguments of `allot job dag`.
 #[derive(Debug, Clone, clap::Args)]
-pub(super) struct Args {
+pub(super) struct JobDagArgs {
     /// DAG file, in DAGMan syntax
     file: PathBuf,
     /// Allow at most this many nodes to have jobs in the queue; 0 means no limit [default: 0]
@@ -56,8 +56,8 @@ pub(super) struct Args {
     dont_always_run_post: bool,
 }
 
-pub(super) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
-    let args = runner::Args {
+pub(super) async fn run(ctx: &CliContext, args: JobDagArgs) -> anyhow::Result<ExitCode> {
+    let args = runner::DagRunOptions {
         file: args.file,
         max_jobs: args.max_jobs,
         max_idle: args.max_idle,
@@ -73,5 +73,5 @@ pub(super) async fn run(ctx: &Context, args: Args) -> anyhow::Result<ExitCode> {
         log_dir: args.log_dir,
         dont_always_run_post: args.dont_always_run_post,
     };
-    runner::run(ctx, Arc::new(Terminal), args).await
+    runner::run(ctx, Arc::new(StdioOutput), args).await
 }

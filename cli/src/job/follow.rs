@@ -3,17 +3,17 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use allotment_batch::client::{Batch, one};
+use allotment_batch::client::{BatchConnection, parse_job};
 use allotment_proto::allot::{JobSelection, ListJobsRequest, ReadJobLogRequest, WaitJobsRequest};
 
 use super::{connect, selection};
-use crate::context::Context;
+use crate::context::CliContext;
 use crate::output;
 
 /// If no job ends for this long, the command checks whether any still can.
-const QUIET: Duration = Duration::from_secs(3);
+const HELD_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
-pub(super) async fn wait(ctx: &Context, jobs: &[String]) -> anyhow::Result<ExitCode> {
+pub(super) async fn wait(ctx: &CliContext, jobs: &[String]) -> anyhow::Result<ExitCode> {
     let request = WaitJobsRequest {
         selection: selection(jobs)?,
     };
@@ -23,24 +23,24 @@ pub(super) async fn wait(ctx: &Context, jobs: &[String]) -> anyhow::Result<ExitC
 
 /// Waits until all jobs have ended; exit code 1 when one of them did not succeed.
 pub(super) async fn until_ended(
-    batch: &mut Batch,
+    batch: &mut BatchConnection,
     request: WaitJobsRequest,
 ) -> anyhow::Result<ExitCode> {
     let selection = request.selection.clone();
     let answer = batch.client.wait_jobs(request).await;
-    let mut events = answer.map_err(|s| batch.refused(&s))?.into_inner();
+    let mut events = answer.map_err(|s| batch.call_error(&s))?.into_inner();
     let (mut total, mut ended, mut failed) = (0u64, 0u64, 0u64);
-    let mut told = String::new();
+    let mut last_printed = String::new();
     loop {
-        let Ok(next) = tokio::time::timeout(QUIET, events.message()).await else {
+        let Ok(next) = tokio::time::timeout(HELD_CHECK_INTERVAL, events.message()).await else {
             let held = only_held(batch, &selection).await?;
-            if !held.is_empty() && held != told {
+            if !held.is_empty() && held != last_printed {
                 output::error_bytes(held.as_bytes());
             }
-            told = held;
+            last_printed = held;
             continue;
         };
-        let Some(event) = next.map_err(|s| batch.refused(&s))? else {
+        let Some(event) = next.map_err(|s| batch.call_error(&s))? else {
             break;
         };
         total += u64::from(event.total.unwrap_or(0));
@@ -71,7 +71,10 @@ pub(super) async fn until_ended(
 
 /// The message to print if all awaited jobs are held, so that the wait would never end; otherwise
 /// an empty string.
-async fn only_held(batch: &mut Batch, selection: &JobSelection) -> anyhow::Result<String> {
+async fn only_held(
+    batch: &mut BatchConnection,
+    selection: &JobSelection,
+) -> anyhow::Result<String> {
     const NAMED: usize = 3;
     let mut request = ListJobsRequest {
         selection: Some(selection.clone()),
@@ -80,14 +83,14 @@ async fn only_held(batch: &mut Batch, selection: &JobSelection) -> anyhow::Resul
         ..Default::default()
     };
     let answer = batch.client.list_jobs(request.clone()).await;
-    let moving = answer.map_err(|s| batch.refused(&s))?.into_inner().jobs;
-    if !moving.is_empty() {
+    let active = answer.map_err(|s| batch.call_error(&s))?.into_inner().jobs;
+    if !active.is_empty() {
         return Ok(String::new());
     }
     request.states = vec!["held".to_owned()];
     request.limit = None;
     let answer = batch.client.list_jobs(request).await;
-    let page = answer.map_err(|s| batch.refused(&s))?.into_inner();
+    let page = answer.map_err(|s| batch.call_error(&s))?.into_inner();
     let Some(first) = page.jobs.first() else {
         return Ok(String::new());
     };
@@ -106,20 +109,20 @@ async fn only_held(batch: &mut Batch, selection: &JobSelection) -> anyhow::Resul
 }
 
 pub(super) async fn logs(
-    ctx: &Context,
+    ctx: &CliContext,
     job: &str,
     follow: bool,
     stderr: bool,
 ) -> anyhow::Result<ExitCode> {
     let request = ReadJobLogRequest {
-        job: one(job)?,
+        job: parse_job(job)?,
         stderr,
         follow,
     };
     let mut batch = connect(ctx).await?;
     let answer = batch.client.read_job_log(request).await;
-    let mut chunks = answer.map_err(|s| batch.refused(&s))?.into_inner();
-    while let Some(chunk) = chunks.message().await.map_err(|s| batch.refused(&s))? {
+    let mut chunks = answer.map_err(|s| batch.call_error(&s))?.into_inner();
+    while let Some(chunk) = chunks.message().await.map_err(|s| batch.call_error(&s))? {
         output::bytes(&chunk.data)?;
     }
     Ok(ExitCode::SUCCESS)

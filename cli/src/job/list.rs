@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use allotment_batch::client::one;
+use allotment_batch::client::parse_job;
 use allotment_proto::allot::{
     JobClusterView, JobView, ListClustersRequest, ListHistoryRequest, ListJobsRequest,
     ShowJobRequest,
@@ -10,12 +10,12 @@ use allotment_proto::allot::{
 use serde::Serialize;
 
 use super::{connect, selection};
-use crate::context::Context;
-use crate::output::{self, Cell, Row, Tone, Watch};
+use crate::context::CliContext;
+use crate::output::{self, CellTone, TableCell, TableRow, WatchArgs};
 
 /// Arguments of `allot job list`.
 #[derive(Debug, clap::Args)]
-pub(super) struct List {
+pub(super) struct JobListArgs {
     /// List the unfinished jobs with these ids, as CLUSTER or CLUSTER.PROC [default: list the
     /// clusters]
     jobs: Vec<String>,
@@ -26,15 +26,18 @@ pub(super) struct List {
     #[arg(long, value_parser = ["idle", "running", "held"])]
     state: Vec<String>,
     #[command(flatten)]
-    watch: Watch,
+    watch: WatchArgs,
 }
 
-pub(super) async fn list(ctx: &Context, args: List) -> anyhow::Result<ExitCode> {
+pub(super) async fn list(ctx: &CliContext, args: JobListArgs) -> anyhow::Result<ExitCode> {
     let mut batch = connect(ctx).await?;
     if args.jobs.is_empty() && !args.all && args.state.is_empty() {
         output::listing(ctx.output, args.watch, async || {
             let answer = batch.client.list_clusters(ListClustersRequest {}).await;
-            Ok(answer.map_err(|s| batch.refused(&s))?.into_inner().clusters)
+            Ok(answer
+                .map_err(|s| batch.call_error(&s))?
+                .into_inner()
+                .clusters)
         })
         .await?;
         return Ok(ExitCode::SUCCESS);
@@ -50,7 +53,7 @@ pub(super) async fn list(ctx: &Context, args: List) -> anyhow::Result<ExitCode> 
         let mut jobs: Vec<JobView> = Vec::new();
         loop {
             let answer = batch.client.list_jobs(request.clone()).await;
-            let page = answer.map_err(|s| batch.refused(&s))?.into_inner();
+            let page = answer.map_err(|s| batch.call_error(&s))?.into_inner();
             jobs.extend(page.jobs);
             let last = jobs.last().map(|job| (job.cluster, job.proc));
             match last {
@@ -66,10 +69,10 @@ pub(super) async fn list(ctx: &Context, args: List) -> anyhow::Result<ExitCode> 
 }
 
 pub(super) async fn history(
-    ctx: &Context,
+    ctx: &CliContext,
     jobs: &[String],
     limit: u32,
-    watch: Watch,
+    watch: WatchArgs,
 ) -> anyhow::Result<ExitCode> {
     let mut batch = connect(ctx).await?;
     let chosen = selection(jobs)?;
@@ -79,13 +82,13 @@ pub(super) async fn history(
             selection: chosen.clone(),
             ..Default::default()
         };
-        let mut jobs: Vec<Past> = Vec::new();
+        let mut jobs: Vec<JobHistoryRow> = Vec::new();
         loop {
             let left = (limit as usize).saturating_sub(jobs.len());
             request.limit = Some(u32::try_from(left.max(1)).unwrap_or(u32::MAX));
             let answer = batch.client.list_history(request.clone()).await;
-            let page = answer.map_err(|s| batch.refused(&s))?.into_inner();
-            jobs.extend(page.jobs.into_iter().map(Past).take(left));
+            let page = answer.map_err(|s| batch.call_error(&s))?.into_inner();
+            jobs.extend(page.jobs.into_iter().map(JobHistoryRow).take(left));
             request.before = page.next_before;
             if !page.more || page.next_before.is_none() || jobs.len() >= limit as usize {
                 return Ok(jobs);
@@ -96,20 +99,22 @@ pub(super) async fn history(
     Ok(ExitCode::SUCCESS)
 }
 
-pub(super) async fn show(ctx: &Context, job: &str) -> anyhow::Result<ExitCode> {
-    let request = ShowJobRequest { job: one(job)? };
+pub(super) async fn show(ctx: &CliContext, job: &str) -> anyhow::Result<ExitCode> {
+    let request = ShowJobRequest {
+        job: parse_job(job)?,
+    };
     let mut batch = connect(ctx).await?;
     let answer = batch.client.show_job(request).await;
-    let job = answer.map_err(|s| batch.refused(&s))?.into_inner();
-    let or_dash = |text: &str| Cell::from(if text.is_empty() { "-" } else { text });
+    let job = answer.map_err(|s| batch.call_error(&s))?.into_inner();
+    let or_dash = |text: &str| TableCell::from(if text.is_empty() { "-" } else { text });
     let clock = |at: Option<f64>| at.map_or_else(|| "-".to_owned(), output::clock);
-    let mut asks = format!(
+    let mut requests = format!(
         "{} cpus, {}",
         output::short(job.cpus),
         output::mib(mib(job.memory_mib))
     );
     if let Some(disk) = job.disk_kib {
-        asks += &format!(", {} of disk", output::mib(mib(disk) / 1024.0));
+        requests += &format!(", {} of disk", output::mib(mib(disk) / 1024.0));
     }
     output::one(
         ctx.output,
@@ -127,7 +132,7 @@ pub(super) async fn show(ctx: &Context, job: &str) -> anyhow::Result<ExitCode> {
             ),
             ("command", command(&job).into()),
             ("image", or_dash(job.image.as_deref().unwrap_or(""))),
-            ("requests", asks.into()),
+            ("requests", requests.into()),
             ("priority", job.priority.to_string().into()),
             ("directory", job.initial_dir.as_str().into()),
             ("input", or_dash(&job.input)),
@@ -165,16 +170,16 @@ fn command(job: &JobView) -> String {
     line
 }
 
-fn state(job: &JobView) -> Cell {
+fn state(job: &JobView) -> TableCell {
     let tone = match job.state.as_str() {
-        "running" => Tone::Good,
-        "idle" => Tone::Busy,
-        "held" => Tone::Bad,
-        "completed" if job.success == Some(true) => Tone::Good,
-        "completed" => Tone::Bad,
-        _ => Tone::Dim,
+        "running" => CellTone::Good,
+        "idle" => CellTone::Busy,
+        "held" => CellTone::Bad,
+        "completed" if job.success == Some(true) => CellTone::Good,
+        "completed" => CellTone::Bad,
+        _ => CellTone::Dim,
     };
-    Cell::new(job.state.as_str(), tone)
+    TableCell::new(job.state.as_str(), tone)
 }
 
 /// How the latest run ended.
@@ -186,17 +191,17 @@ fn end(job: &JobView) -> Option<String> {
     }
 }
 
-impl Row for JobClusterView {
+impl TableRow for JobClusterView {
     const COLUMNS: &'static [&'static str] = &[
         "CLUSTER", "NAME", "OWNER", ">AGE", ">DONE", ">RUN", ">IDLE", ">HELD", ">TOTAL", "COMMAND",
     ];
 
-    fn cells(&self) -> Vec<Cell> {
-        let count = |n: u32, tone: Tone| {
+    fn cells(&self) -> Vec<TableCell> {
+        let count = |n: u32, tone: CellTone| {
             if n == 0 {
-                Cell::new("0", Tone::Dim)
+                TableCell::new("0", CellTone::Dim)
             } else {
-                Cell::new(n.to_string(), tone)
+                TableCell::new(n.to_string(), tone)
             }
         };
         vec![
@@ -204,22 +209,22 @@ impl Row for JobClusterView {
             self.batch_name.as_str().into(),
             self.owner.as_str().into(),
             output::age(self.submitted_at).into(),
-            count(self.completed + self.failed + self.removed, Tone::Plain),
-            count(self.running, Tone::Good),
-            count(self.idle, Tone::Busy),
-            count(self.held, Tone::Bad),
+            count(self.completed + self.failed + self.removed, CellTone::Plain),
+            count(self.running, CellTone::Good),
+            count(self.idle, CellTone::Busy),
+            count(self.held, CellTone::Bad),
             self.total.to_string().into(),
             self.command.as_str().into(),
         ]
     }
 }
 
-impl Row for JobView {
+impl TableRow for JobView {
     const COLUMNS: &'static [&'static str] = &[
         "JOB", "OWNER", "STATE", ">FOR", ">PRIO", "HOST", "COMMAND", "REASON",
     ];
 
-    fn cells(&self) -> Vec<Cell> {
+    fn cells(&self) -> Vec<TableCell> {
         vec![
             id(self).into(),
             self.owner.as_str().into(),
@@ -236,14 +241,14 @@ impl Row for JobView {
 /// A job that has ended.
 #[derive(Debug, Serialize)]
 #[serde(transparent)]
-struct Past(JobView);
+struct JobHistoryRow(JobView);
 
-impl Row for Past {
+impl TableRow for JobHistoryRow {
     const COLUMNS: &'static [&'static str] = &[
         "JOB", "OWNER", "STATE", "RESULT", "ENDED", ">RUNS", "HOST", "COMMAND",
     ];
 
-    fn cells(&self) -> Vec<Cell> {
+    fn cells(&self) -> Vec<TableCell> {
         let job = &self.0;
         let ended = job.ended_at.map_or_else(|| "-".to_owned(), output::clock);
         vec![

@@ -4,22 +4,22 @@
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use allotment_batch::client::Batch;
-use allotment_batch::client::submit::{Source, expand, send, submitted};
-use allotment_batch::submit::{self, Form};
+use allotment_batch::client::BatchConnection;
+use allotment_batch::client::submit::{SubmitFileSource, expand, send, submit_file};
+use allotment_batch::submit::{self, SubmissionForm};
 use allotment_proto::allot::{
     ClusterSubmission, JobSpec, ProcRun, StringList, SubmittedCluster, WaitJobsRequest,
 };
 use anyhow::Context as _;
 
 use super::connect;
-use crate::context::Context;
-use crate::exit::Failure;
+use crate::context::CliContext;
+use crate::exit::CliError;
 use crate::output;
 
 /// Arguments of `allot job submit`.
 #[derive(Debug, clap::Args)]
-pub(super) struct Submit {
+pub(super) struct JobSubmitArgs {
     /// Submit file; `-` reads stdin
     file: PathBuf,
     /// Wait until all submitted jobs have finished
@@ -32,7 +32,7 @@ pub(super) struct Submit {
 
 /// Arguments of `allot job run`.
 #[derive(Debug, clap::Args)]
-pub(super) struct Run {
+pub(super) struct JobRunArgs {
     /// Request this many cores for each job
     #[arg(long, default_value_t = 1.0, allow_negative_numbers = true)]
     cpus: f64,
@@ -68,28 +68,28 @@ pub(super) struct Run {
     command: Vec<String>,
 }
 
-pub(super) async fn submit(ctx: &Context, args: Submit) -> anyhow::Result<ExitCode> {
-    let source = Source::read(&args.file)?;
+pub(super) async fn submit(ctx: &CliContext, args: JobSubmitArgs) -> anyhow::Result<ExitCode> {
+    let source = SubmitFileSource::read(&args.file)?;
     let form = if args.dry_run {
-        Form::Tables
+        SubmissionForm::Tables
     } else {
-        Form::Sample
+        SubmissionForm::Sample
     };
-    let first_look = expand(&source, 1, form)?;
-    for warning in &first_look.warnings {
+    let preview = expand(&source, 1, form)?;
+    for warning in &preview.warnings {
         output::error_bytes(format!("warning: {}, {warning}\n", source.name).as_bytes());
     }
     if args.dry_run {
-        let (jobs, clusters) = (first_look.jobs(), first_look.clusters.len());
+        let (jobs, clusters) = (preview.jobs(), preview.clusters.len());
         output::line(&format!("{jobs} job(s) in {clusters} cluster(s) are valid"))?;
         return Ok(ExitCode::SUCCESS);
     }
     let mut batch = connect(ctx).await?;
-    let taken = submitted(&mut batch, &source, first_look).await?;
-    wait_if(&mut batch, args.wait, told(&taken)?).await
+    let accepted = submit_file(&mut batch, &source, preview).await?;
+    wait_if(&mut batch, args.wait, print_submitted(&accepted)?).await
 }
 
-pub(super) async fn run(ctx: &Context, args: Run) -> anyhow::Result<ExitCode> {
+pub(super) async fn run(ctx: &CliContext, args: JobRunArgs) -> anyhow::Result<ExitCode> {
     let mut words = args.command.into_iter();
     let program = words.next().unwrap_or_default();
     if !(args.cpus >= 0.001 && args.cpus <= 1e6) {
@@ -97,10 +97,10 @@ pub(super) async fn run(ctx: &Context, args: Run) -> anyhow::Result<ExitCode> {
             "--cpus {} is not a valid number of cores; use 0.001 or more",
             args.cpus
         );
-        return Err(Failure::Usage(text).into());
+        return Err(CliError::Usage(text).into());
     }
-    let folder = std::env::current_dir().context("cannot determine the current directory")?;
-    let absolute = |path: Option<PathBuf>| path.map(|p| text(&folder.join(p)));
+    let directory = std::env::current_dir().context("cannot determine the current directory")?;
+    let absolute = |path: Option<PathBuf>| path.map(|p| text(&directory.join(p)));
     #[expect(
         clippy::cast_possible_truncation,
         clippy::cast_sign_loss,
@@ -116,7 +116,7 @@ pub(super) async fn run(ctx: &Context, args: Run) -> anyhow::Result<ExitCode> {
         output: absolute(args.stdout),
         error: absolute(args.stderr),
         log: absolute(args.log),
-        initial_dir: Some(text(&folder)),
+        initial_dir: Some(text(&directory)),
         cpus_milli: Some(cpus_milli),
         memory_mib: args.mem,
         gpus: args.gpus.filter(|n| *n > 0),
@@ -135,22 +135,26 @@ pub(super) async fn run(ctx: &Context, args: Run) -> anyhow::Result<ExitCode> {
         }],
     };
     let mut batch = connect(ctx).await?;
-    let taken = send(&mut batch, vec![cluster]).await?;
-    wait_if(&mut batch, args.wait, told(&taken)?).await
+    let accepted = send(&mut batch, vec![cluster]).await?;
+    wait_if(&mut batch, args.wait, print_submitted(&accepted)?).await
 }
 
 /// Prints what `condor_submit` prints, and returns the clusters.
-fn told(taken: &[SubmittedCluster]) -> anyhow::Result<Vec<u32>> {
-    for cluster in taken {
+fn print_submitted(accepted: &[SubmittedCluster]) -> anyhow::Result<Vec<u32>> {
+    for cluster in accepted {
         output::line(&format!(
             "{} job(s) submitted to cluster {}.",
             cluster.jobs, cluster.cluster
         ))?;
     }
-    Ok(taken.iter().map(|cluster| cluster.cluster).collect())
+    Ok(accepted.iter().map(|cluster| cluster.cluster).collect())
 }
 
-async fn wait_if(batch: &mut Batch, wait: bool, clusters: Vec<u32>) -> anyhow::Result<ExitCode> {
+async fn wait_if(
+    batch: &mut BatchConnection,
+    wait: bool,
+    clusters: Vec<u32>,
+) -> anyhow::Result<ExitCode> {
     if !wait {
         return Ok(ExitCode::SUCCESS);
     }

@@ -7,10 +7,10 @@ use allotment_kubernetes::installer::{self, installation};
 use allotment_kubernetes::plane::backup;
 use anyhow::Context as _;
 
-use crate::context::Context;
+use crate::context::CliContext;
 use crate::output;
 
-pub(super) async fn save(ctx: &Context, file: &Path) -> anyhow::Result<()> {
+pub(super) async fn save(ctx: &CliContext, file: &Path) -> anyhow::Result<()> {
     let installation = installation(ctx).await?;
     let mut out = BufWriter::new(crate::files::temporary_beside(file)?);
     let n_keys = backup::save(&installation, &mut out).await?;
@@ -28,7 +28,7 @@ pub(super) async fn save(ctx: &Context, file: &Path) -> anyhow::Result<()> {
     ))
 }
 
-pub(super) async fn restore(ctx: &Context, file: &Path) -> anyhow::Result<()> {
+pub(super) async fn restore(ctx: &CliContext, file: &Path) -> anyhow::Result<()> {
     installer::restore(ctx, file).await?;
     output::line(&format!("restored {}", file.display()))
 }

@@ -3,20 +3,20 @@
 use std::io::Write as _;
 use std::path::PathBuf;
 
-use allotment_kubernetes::{Login, NAME, plane};
+use allotment_kubernetes::{KubernetesLogin, NAME, plane};
 use allotment_security::{Credentials, private};
 use anyhow::Context as _;
 use hyper::Method;
 use serde_json::{Value, json};
 
-use crate::context::Context;
+use crate::context::CliContext;
 use crate::exit::usage;
 use crate::files::temporary_beside;
-use crate::rpc::Peer;
+use crate::rpc::PeerComponent;
 use crate::{discover, files, http, output};
 
 #[derive(Debug, clap::Args)]
-pub(super) struct Target {
+pub(super) struct KubeconfigArgs {
     /// Add the context `allot` to this file, and select it [default: the first file in $KUBECONFIG,
     /// or ~/.kube/config]
     #[arg(long, value_name = "FILE")]
@@ -30,7 +30,7 @@ pub(super) struct Kubeconfig {
     replacement: tempfile::NamedTempFile,
 }
 
-impl Target {
+impl KubeconfigArgs {
     pub(super) fn open(&self) -> anyhow::Result<Kubeconfig> {
         let listed = std::env::var_os("KUBECONFIG");
         let listed = listed
@@ -40,14 +40,14 @@ impl Target {
             None => {
                 let home = std::env::home_dir()
                     .ok_or_else(|| usage("HOME is not set; pass --kubeconfig"))?;
-                allotment_operator::host::make_folder(&home.join(".kube"))?;
+                allotment_operator::host::create_directory(&home.join(".kube"))?;
                 home.join(".kube/config")
             }
         };
         // A link to the file stays a link.
         let path = path.canonicalize().unwrap_or(path);
         let text = if path.exists() {
-            files::text("the kubeconfig", &path)?
+            files::read_text("the kubeconfig", &path)?
         } else {
             String::new()
         };
@@ -76,8 +76,8 @@ impl Target {
 
 impl Kubeconfig {
     /// Replaces the entries named `allot` and keeps all others. Returns a message for the user.
-    pub(super) fn merge(mut self, ours: &Value) -> anyhow::Result<String> {
-        for (key, value) in ours.as_object().into_iter().flatten() {
+    pub(super) fn merge(mut self, entries: &Value) -> anyhow::Result<String> {
+        for (key, value) in entries.as_object().into_iter().flatten() {
             let mut value = value.clone();
             if let (Some(all), Some(before)) = (value.as_array_mut(), self.content[key].as_array())
             {
@@ -102,14 +102,15 @@ impl Kubeconfig {
     }
 }
 
-async fn login(ctx: &Context) -> anyhow::Result<Login> {
-    let url = discover::framework(ctx, Peer::Kubernetes, NAME, super::DESCRIPTOR.port).await?;
+async fn login(ctx: &CliContext) -> anyhow::Result<KubernetesLogin> {
+    let url =
+        discover::framework(ctx, PeerComponent::Kubernetes, NAME, super::DESCRIPTOR.port).await?;
     let url = format!("{url}/v1/login");
-    let reply = http::request(Peer::Kubernetes, Method::POST, &url, None);
+    let reply = http::request(PeerComponent::Kubernetes, Method::POST, &url, None);
     reply.await?.ok()?.json()
 }
 
-pub(super) async fn for_user(ctx: &Context, target: &Target) -> anyhow::Result<()> {
+pub(super) async fn for_user(ctx: &CliContext, target: &KubeconfigArgs) -> anyhow::Result<()> {
     let kubeconfig = target.open()?;
     let login = login(ctx).await?;
     let mut args = vec![
@@ -139,7 +140,7 @@ pub(super) async fn for_user(ctx: &Context, target: &Target) -> anyhow::Result<(
     ))
 }
 
-pub(super) async fn token(ctx: &Context) -> anyhow::Result<()> {
+pub(super) async fn token(ctx: &CliContext) -> anyhow::Result<()> {
     let login = login(ctx).await?;
     let credential = json!({
         "apiVersion": "client.authentication.k8s.io/v1",

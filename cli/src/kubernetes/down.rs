@@ -5,11 +5,11 @@ use std::time::Duration;
 use allotment_kubernetes::installer::{self, UninstallOptions};
 
 use crate::components::duration;
-use crate::context::Context;
+use crate::context::CliContext;
 use crate::output;
 
 #[derive(Debug, clap::Args)]
-pub(super) struct Args {
+pub(super) struct KubernetesDownArgs {
     /// Also delete all Kubernetes objects and the control plane's keys
     #[arg(long)]
     delete_data: bool,
@@ -21,7 +21,7 @@ pub(super) struct Args {
     timeout: Duration,
 }
 
-pub(super) async fn run(ctx: &Context, args: &Args) -> anyhow::Result<()> {
+pub(super) async fn run(ctx: &CliContext, args: &KubernetesDownArgs) -> anyhow::Result<()> {
     let options = UninstallOptions {
         delete_data: args.delete_data,
         keep_claims: args.keep_claims,

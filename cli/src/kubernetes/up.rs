@@ -9,11 +9,11 @@ use ipnet::Ipv4Net;
 
 use super::config;
 use crate::components::duration;
-use crate::context::Context;
+use crate::context::CliContext;
 use crate::output;
 
 #[derive(Debug, clap::Args)]
-pub(super) struct Args {
+pub(super) struct KubernetesUpArgs {
     /// Run etcd, kube-apiserver, kube-controller-manager and kube-scheduler from this directory of
     /// the node [default: as before, or else upstream's images]
     #[arg(long, value_name = "DIR", conflicts_with = "image_repository")]
@@ -41,7 +41,7 @@ pub(super) struct Args {
     #[arg(long, value_parser = duration, default_value = "5m", value_name = "DURATION")]
     timeout: Duration,
     #[command(flatten)]
-    target: config::Target,
+    target: config::KubeconfigArgs,
 }
 
 fn service_range(text: &str) -> Result<Ipv4Net, String> {
@@ -60,7 +60,7 @@ fn port_range(text: &str) -> Result<(u16, u16), String> {
         .ok_or_else(|| "use FIRST-LAST, such as 30000-30999".to_owned())
 }
 
-pub(super) async fn run(ctx: &Context, args: Args) -> anyhow::Result<()> {
+pub(super) async fn run(ctx: &CliContext, args: KubernetesUpArgs) -> anyhow::Result<()> {
     let kubeconfig = args.target.open()?;
     let options = InstallOptions {
         binaries: args.binaries,

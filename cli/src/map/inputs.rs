@@ -10,7 +10,7 @@ use std::sync::Arc;
 use allotment_functions::archive::enclosed;
 use allotment_functions::definition::PAYLOAD_LEN_MAX;
 use allotment_functions::link::CommandInput;
-use allotment_functions::map::{CHUNK_LEN, CHUNK_MAX, Input};
+use allotment_functions::map::{CHUNK_LEN, CHUNK_MAX, MapInput};
 use anyhow::{Context as _, anyhow, ensure};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -22,7 +22,7 @@ use crate::exit::usage;
 
 /// The kind of consumer that receives the inputs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Mode {
+pub(super) enum MapMode {
     Function,
     /// A command. Files with relative paths are sent to it.
     Command,
@@ -31,14 +31,14 @@ pub(super) enum Mode {
 
 /// Names an input in errors and in JSON output.
 #[derive(Debug)]
-pub(super) enum Label {
+pub(super) enum MapInputLabel {
     /// A file's path, or a command's argument.
     Text(String),
     /// A line of a file, or of `stdin`.
     Line(Arc<str>, u64),
 }
 
-impl fmt::Display for Label {
+impl fmt::Display for MapInputLabel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Text(text) => f.write_str(text),
@@ -47,13 +47,13 @@ impl fmt::Display for Label {
     }
 }
 
-type Chunk = anyhow::Result<Vec<Input<Label>>>;
+type MapInputChunk = anyhow::Result<Vec<MapInput<MapInputLabel>>>;
 
 #[derive(Debug)]
-pub(super) struct Inputs {
+pub(super) struct MapInputs {
     /// `None`: the lines of stdin.
     files: Option<Vec<PathBuf>>,
-    mode: Mode,
+    mode: MapMode,
     /// Unknown until all lines are read.
     pub(super) count: Option<u64>,
 }
@@ -70,7 +70,7 @@ fn has_extension(path: &Path, extensions: &[&str]) -> bool {
     extensions.iter().any(|it| own.eq_ignore_ascii_case(it))
 }
 
-impl Mode {
+impl MapMode {
     fn splits(self, path: &Path) -> bool {
         self == Self::Function && has_extension(path, &["jsonl", "ndjson"])
     }
@@ -109,7 +109,7 @@ impl Mode {
     }
 }
 
-fn json(text: &[u8], label: &Label) -> anyhow::Result<Bytes> {
+fn json(text: &[u8], label: &MapInputLabel) -> anyhow::Result<Bytes> {
     let text =
         str::from_utf8(text).map_err(|_| anyhow!("{label} is not UTF-8; save it as UTF-8"))?;
     serde_json::from_str::<serde::de::IgnoredAny>(text).map_err(|error| {
@@ -118,9 +118,9 @@ fn json(text: &[u8], label: &Label) -> anyhow::Result<Bytes> {
     Ok(Bytes::copy_from_slice(text.as_bytes()))
 }
 
-impl Inputs {
+impl MapInputs {
     /// Lists and checks the files before anything runs.
-    pub(super) fn find(patterns: &[PathBuf], mode: Mode) -> anyhow::Result<Self> {
+    pub(super) fn find(patterns: &[PathBuf], mode: MapMode) -> anyhow::Result<Self> {
         if patterns.is_empty() {
             ensure!(
                 !io::stdin().is_terminal(),
@@ -147,9 +147,9 @@ impl Inputs {
 
     /// Reads on a thread, which blocks while the map has enough inputs queued. The progress bar
     /// gets the final count.
-    pub(super) fn start(self, bar: ProgressBar) -> mpsc::Receiver<Chunk> {
+    pub(super) fn start(self, bar: ProgressBar) -> mpsc::Receiver<MapInputChunk> {
         let (sender, receiver) = mpsc::channel(2);
-        let mut reader = Reader {
+        let mut reader = MapInputReader {
             mode: self.mode,
             sender,
             chunk: Vec::new(),
@@ -172,15 +172,15 @@ impl Inputs {
     }
 }
 
-struct Reader {
-    mode: Mode,
-    sender: mpsc::Sender<Chunk>,
-    chunk: Vec<Input<Label>>,
+struct MapInputReader {
+    mode: MapMode,
+    sender: mpsc::Sender<MapInputChunk>,
+    chunk: Vec<MapInput<MapInputLabel>>,
     len: usize,
     count: u64,
 }
 
-impl Reader {
+impl MapInputReader {
     fn flush(&mut self) -> anyhow::Result<()> {
         self.len = 0;
         let chunk = std::mem::take(&mut self.chunk);
@@ -191,11 +191,11 @@ impl Reader {
         Ok(())
     }
 
-    fn push(&mut self, label: Label, payload: Bytes) -> anyhow::Result<()> {
+    fn push(&mut self, label: MapInputLabel, payload: Bytes) -> anyhow::Result<()> {
         self.mode.check_len(&label, payload.len() as u64)?;
         self.len += payload.len();
         self.count += 1;
-        self.chunk.push(Input { label, payload });
+        self.chunk.push(MapInput { label, payload });
         if self.chunk.len() == CHUNK_MAX || self.len >= CHUNK_LEN {
             self.flush()?;
         }
@@ -214,15 +214,15 @@ impl Reader {
             .then(|| fs::read(path))
             .transpose()
             .with_context(unreadable)?;
-        let label = Label::Text(name.clone());
+        let label = MapInputLabel::Text(name.clone());
         let payload = match (self.mode, file) {
-            (Mode::Function, Some(bytes)) if has_extension(path, &["json"]) => json(
+            (MapMode::Function, Some(bytes)) if has_extension(path, &["json"]) => json(
                 allotment_types::text::decode(&bytes)
                     .with_context(unreadable)?
                     .as_bytes(),
                 &label,
             )?,
-            (Mode::Function, Some(bytes)) => {
+            (MapMode::Function, Some(bytes)) => {
                 let text = String::from_utf8(bytes);
                 let is_encoded = text.is_err();
                 let body = text.unwrap_or_else(|binary| BASE64_STANDARD.encode(binary.as_bytes()));
@@ -259,7 +259,7 @@ impl Reader {
             if read.with_context(|| format!("cannot read {name}"))? == 0 {
                 break;
             }
-            let label = Label::Line(Arc::clone(&name), number);
+            let label = MapInputLabel::Line(Arc::clone(&name), number);
             let text = line.strip_suffix(b"\n").unwrap_or(&line);
             self.mode.check_len(&label, text.len() as u64)?;
             let text = text.strip_suffix(b"\r").unwrap_or(text);
@@ -275,11 +275,11 @@ impl Reader {
             if text.trim_ascii().is_empty() {
                 continue;
             }
-            if self.mode == Mode::Function {
+            if self.mode == MapMode::Function {
                 let payload = json(text, &label)?;
                 self.push(label, payload)?;
             } else {
-                let label = Label::Text(String::from_utf8_lossy(text).into_owned());
+                let label = MapInputLabel::Text(String::from_utf8_lossy(text).into_owned());
                 self.push(
                     label,
                     CommandInput {

@@ -20,7 +20,7 @@ pub(super) fn expand(pattern: &Path) -> anyhow::Result<Vec<PathBuf>> {
             let mut level = paths.clone();
             while !level.is_empty() {
                 level = children(&level, &Pattern::new("*")?)?;
-                level.retain(|path| path.is_dir() && !leads_upwards(path));
+                level.retain(|path| path.is_dir() && !is_link_to_ancestor(path));
                 paths.extend_from_slice(&level);
             }
         } else if text.contains(['*', '?', '[']) {
@@ -41,7 +41,7 @@ pub(super) fn expand(pattern: &Path) -> anyhow::Result<Vec<PathBuf>> {
 }
 
 /// Whether this is a link to a directory on its own path.
-fn leads_upwards(path: &Path) -> bool {
+fn is_link_to_ancestor(path: &Path) -> bool {
     let resolved = |path: &Path| Path::new(".").join(path).canonicalize().ok();
     path.is_symlink()
         && path

@@ -3,21 +3,21 @@
 use std::borrow::Cow;
 use std::io::{IsTerminal as _, Write as _};
 
-use allotment_functions::link::{Outcome, Status};
+use allotment_functions::link::{CallOutcome, MapFunctionStatus};
 use allotment_functions::map::Consumer;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::Value;
 
-use super::inputs::{Label, Mode};
-use crate::context::Context;
-use crate::function_client::api::Api;
-use crate::output::{self, Format};
+use super::inputs::{MapInputLabel, MapMode};
+use crate::context::CliContext;
+use crate::function_client::api::FunctionsApi;
+use crate::output::{self, OutputFormat};
 
-pub(super) struct Printer {
-    ctx: Context,
-    mode: Mode,
+pub(super) struct MapResultPrinter {
+    ctx: CliContext,
+    mode: MapMode,
     pub(super) bar: ProgressBar,
-    status: Status,
+    status: MapFunctionStatus,
     n_results: u64,
     n_failed: u64,
 }
@@ -50,8 +50,8 @@ fn json_line(payload: &[u8]) -> Cow<'_, str> {
     }
 }
 
-impl Printer {
-    pub(super) fn new(ctx: Context, mode: Mode, total: Option<u64>) -> Self {
+impl MapResultPrinter {
+    pub(super) fn new(ctx: CliContext, mode: MapMode, total: Option<u64>) -> Self {
         let bar = ProgressBar::no_length()
             .with_style(style("{spinner} {human_pos} done in {elapsed}  {wide_msg}"));
         if let Some(total) = total {
@@ -61,13 +61,13 @@ impl Printer {
             ctx,
             mode,
             bar,
-            status: Status::default(),
+            status: MapFunctionStatus::default(),
             n_results: 0,
             n_failed: 0,
         }
     }
 
-    pub(super) fn verdict(&self) -> anyhow::Result<()> {
+    pub(super) fn check_success(&self) -> anyhow::Result<()> {
         anyhow::ensure!(
             self.n_failed == 0,
             "{} of {} inputs failed",
@@ -77,14 +77,19 @@ impl Printer {
         Ok(())
     }
 
-    fn render(&self, label: &Label, outcome: &Outcome, out: &mut Vec<u8>) -> std::io::Result<()> {
-        if self.ctx.output == Format::Json {
+    fn render(
+        &self,
+        label: &MapInputLabel,
+        outcome: &CallOutcome,
+        out: &mut Vec<u8>,
+    ) -> std::io::Result<()> {
+        if self.ctx.output == OutputFormat::Json {
             let (field, value) = match self.mode {
                 _ if outcome.is_error => {
                     ("error", Value::from(outcome.summary()).to_string().into())
                 }
-                Mode::Function => ("result", json_line(&outcome.payload)),
-                Mode::Command | Mode::SharedCommand => ("result", quoted(&outcome.payload)),
+                MapMode::Function => ("result", json_line(&outcome.payload)),
+                MapMode::Command | MapMode::SharedCommand => ("result", quoted(&outcome.payload)),
             };
             return writeln!(
                 out,
@@ -93,9 +98,9 @@ impl Printer {
             );
         }
         match self.mode {
-            Mode::Function => writeln!(out, "{}", json_line(&outcome.payload)),
-            Mode::Command | Mode::SharedCommand if outcome.is_error => Ok(()),
-            Mode::Command | Mode::SharedCommand => out.write_all(&outcome.payload),
+            MapMode::Function => writeln!(out, "{}", json_line(&outcome.payload)),
+            MapMode::Command | MapMode::SharedCommand if outcome.is_error => Ok(()),
+            MapMode::Command | MapMode::SharedCommand => out.write_all(&outcome.payload),
         }
     }
 
@@ -107,12 +112,12 @@ impl Printer {
     }
 }
 
-impl Consumer<Label> for Printer {
+impl Consumer<MapInputLabel> for MapResultPrinter {
     async fn url(&mut self) -> anyhow::Result<String> {
-        Ok(Api::find(&self.ctx).await?.url)
+        Ok(FunctionsApi::find(&self.ctx).await?.url)
     }
 
-    fn on_results(&mut self, results: Vec<(Label, Outcome)>) -> anyhow::Result<()> {
+    fn on_results(&mut self, results: Vec<(MapInputLabel, CallOutcome)>) -> anyhow::Result<()> {
         anyhow::ensure!(!self.bar.is_finished(), "the map was interrupted");
         let mut out = Vec::new();
         for (label, outcome) in results {
@@ -124,7 +129,10 @@ impl Consumer<Label> for Printer {
                 self.bar.suspend(|| {
                     output::error_bytes(&outcome.log);
                     if outcome.is_error {
-                        output::complain(&format!("input {label} failed: {}", outcome.summary()));
+                        output::print_error(&format!(
+                            "input {label} failed: {}",
+                            outcome.summary()
+                        ));
                     }
                 });
             }
@@ -132,7 +140,7 @@ impl Consumer<Label> for Printer {
         self.print(&out)
     }
 
-    fn on_progress(&mut self, finished: u64, status: &Status) {
+    fn on_progress(&mut self, finished: u64, status: &MapFunctionStatus) {
         self.bar.set_position(finished);
         if *status == self.status {
             return;

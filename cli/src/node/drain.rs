@@ -7,13 +7,13 @@ use allotment_proto::allot::{AgentView, GetAgentRequest, SetAgentRequest};
 use anyhow::bail;
 
 use crate::components::duration;
-use crate::context::Context;
+use crate::context::CliContext;
 use crate::output;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Debug, clap::Args)]
-pub(super) struct Args {
+pub(super) struct NodeDrainArgs {
     /// Node id, id prefix or host name
     node: String,
     /// Kill the app instances that have not been replaced after this long
@@ -31,7 +31,7 @@ pub(super) struct Args {
 }
 
 /// Starts the drain, and returns the node's latest state.
-pub(super) async fn run(ctx: &Context, args: Args) -> anyhow::Result<AgentView> {
+pub(super) async fn run(ctx: &CliContext, args: NodeDrainArgs) -> anyhow::Result<AgentView> {
     let node = super::find(ctx, &args.node).await?;
     crate::inventory::warn_of_data(ctx, &node).await;
     let request = SetAgentRequest {
@@ -52,7 +52,7 @@ pub(super) async fn run(ctx: &Context, args: Args) -> anyhow::Result<AgentView> 
     }
 }
 
-async fn wait(ctx: &Context, mut agent: AgentView) -> anyhow::Result<AgentView> {
+async fn wait(ctx: &CliContext, mut agent: AgentView) -> anyhow::Result<AgentView> {
     let mut operator = ctx.operator().await?;
     let mut printed = String::new();
     loop {
@@ -67,7 +67,7 @@ async fn wait(ctx: &Context, mut agent: AgentView) -> anyhow::Result<AgentView> 
             ("draining", _) => {}
             (activity, _) => bail!("the drain of node {host} was cancelled: it is {activity}"),
         }
-        let line = output::readable(&format!("draining {host}: {}", progress(&agent)));
+        let line = output::sanitize(&format!("draining {host}: {}", progress(&agent)));
         if line != printed {
             output::error_bytes(format!("{line}\n").as_bytes());
             printed = line;

@@ -10,28 +10,28 @@ use crate::output;
 
 /// The progress display and its latest message.
 #[derive(Debug, Default)]
-pub(crate) struct Progress {
-    told: String,
+pub(crate) struct LaunchProgress {
+    last_message: String,
     bar: Option<ProgressBar>,
 }
 
-impl Progress {
+impl LaunchProgress {
     /// Shows a progress message from the agent.
-    pub(crate) fn tell(&mut self, text: &str) {
-        if text == self.told {
+    pub(crate) fn show(&mut self, text: &str) {
+        if text == self.last_message {
             return;
         }
-        self.told = text.to_owned();
+        self.last_message = text.to_owned();
         if std::io::stderr().is_terminal() {
             let bar = self.bar.get_or_insert_with(spinner);
-            bar.set_message(output::readable(text));
+            bar.set_message(output::sanitize(text));
         } else {
             output::status_line(text);
         }
     }
 
     /// Clears the spinner.
-    pub(crate) fn end(&mut self) {
+    pub(crate) fn finish(&mut self) {
         if let Some(bar) = self.bar.take() {
             bar.finish_and_clear();
         }

@@ -7,17 +7,17 @@
 
 use console::{measure_text_width, truncate_str};
 
-use super::{Cell, Tone, paint};
+use super::{CellTone, TableCell, paint};
 
 const GAP: usize = 2;
 /// The indentation of the rest of a row when its name is on a separate line.
 const INDENT: usize = 2;
 /// The minimum useful width for the columns next to a row's name.
-const REST_LEAST: usize = 36;
+const REST_WIDTH_MIN: usize = 36;
 
 /// The columns that a narrow terminal may drop, first to be dropped first, each with its minimum
 /// useful width (0: never truncated). Other columns are always shown in full.
-const YIELDING: [(&str, usize); 27] = [
+const OPTIONAL_COLUMNS: [(&str, usize); 27] = [
     ("URL", 16),
     ("ENTRY", 0),
     ("EXECUTOR", 12),
@@ -48,48 +48,50 @@ const YIELDING: [(&str, usize); 27] = [
 ];
 
 /// The one column of sentences that must be readable in full, so it wraps.
-const FLOWING: &str = "WHAT";
+const WRAPPING_COLUMN: &str = "WHAT";
 /// The minimum width of the wrapping column: shorter lines are hard to read.
-const FLOWING_LEAST: usize = 40;
+const WRAPPING_WIDTH_MIN: usize = 40;
 
 /// Cell values that carry no information.
-const SILENT: [&str; 4] = ["", "-", "0", "active"];
+const UNINFORMATIVE_VALUES: [&str; 4] = ["", "-", "0", "active"];
 
 /// A table as text, and the titles of the columns that did not fit.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Table {
+pub(super) struct RenderedTable {
     pub(super) text: String,
     pub(super) left_out: Vec<String>,
 }
 
-/// Columns two spaces apart, in at most `room` characters where that is possible.
+/// Columns two spaces apart, in at most `max_width` characters where that is possible.
 pub(super) fn table(
     columns: &[&str],
-    rows: &[Vec<Cell>],
+    rows: &[Vec<TableCell>],
     colours: bool,
-    room: Option<usize>,
-) -> Table {
-    let columns: Vec<Column> = columns
+    max_width: Option<usize>,
+) -> RenderedTable {
+    let columns: Vec<TableColumnLayout> = columns
         .iter()
         .enumerate()
-        .map(|(i, title)| Column::new(i == 0, title, rows.iter().filter_map(|row| row.get(i))))
+        .map(|(i, title)| {
+            TableColumnLayout::new(i == 0, title, rows.iter().filter_map(|row| row.get(i)))
+        })
         .collect();
     let name = columns.first().map_or(0, |column| column.width);
     let natural: Vec<_> = columns.iter().map(|column| Some(column.width)).collect();
-    let is_apart = room.is_some_and(|room| {
-        columns.len() > 1 && total(&natural) > room && name + GAP + REST_LEAST > room
+    let is_apart = max_width.is_some_and(|max_width| {
+        columns.len() > 1 && total(&natural) > max_width && name + GAP + REST_WIDTH_MIN > max_width
     });
-    let widths = match room {
-        Some(room) if is_apart => {
-            let rest = fit(&columns[1..], room.saturating_sub(INDENT));
+    let widths = match max_width {
+        Some(max_width) if is_apart => {
+            let rest = fit(&columns[1..], max_width.saturating_sub(INDENT));
             std::iter::once(Some(name)).chain(rest).collect()
         }
-        Some(room) => fit(&columns, room),
+        Some(max_width) => fit(&columns, max_width),
         None => natural,
     };
-    let header: Vec<Cell> = columns
+    let header: Vec<TableCell> = columns
         .iter()
-        .map(|column| Cell::new(column.title, Tone::Dim))
+        .map(|column| TableCell::new(column.title, CellTone::Dim))
         .collect();
     let mut text = String::new();
     for row in std::iter::once(&header).chain(rows) {
@@ -103,7 +105,7 @@ pub(super) fn table(
         }
     }
     let gone = columns.iter().zip(&widths).filter(|(_, w)| w.is_none());
-    Table {
+    RenderedTable {
         text,
         left_out: gone.map(|(column, _)| column.title.to_owned()).collect(),
     }
@@ -113,7 +115,7 @@ pub(super) fn table(
 fn write_row<'a>(
     out: &mut String,
     indent: usize,
-    cells: impl Iterator<Item = (&'a Column<'a>, usize, &'a Cell)>,
+    cells: impl Iterator<Item = (&'a TableColumnLayout<'a>, usize, &'a TableCell)>,
     colours: bool,
 ) {
     let mut line = " ".repeat(indent);
@@ -123,7 +125,7 @@ fn write_row<'a>(
             line += &" ".repeat(GAP);
             at += GAP;
         }
-        let (text, more) = if column.title == FLOWING {
+        let (text, more) = if column.title == WRAPPING_COLUMN {
             let mut lines = wrapped(&cell.text, width).into_iter();
             (lines.next().unwrap_or_default(), lines.collect())
         } else {
@@ -134,7 +136,7 @@ fn write_row<'a>(
         };
         let pad = " ".repeat(width.saturating_sub(measure_text_width(&text)));
         let painted = paint(&text, cell.tone, colours);
-        line += &if column.right {
+        line += &if column.is_right_aligned {
             pad + &painted
         } else {
             painted + &pad
@@ -151,45 +153,51 @@ fn write_row<'a>(
     *out += "\n";
 }
 
-struct Column<'a> {
+struct TableColumnLayout<'a> {
     /// The column identifies the object.
-    names: bool,
+    is_identifier: bool,
     title: &'a str,
     /// The column is right-aligned, for numbers.
-    right: bool,
+    is_right_aligned: bool,
     /// The width of the widest cell.
     width: usize,
     /// No row has an informative value in this column.
-    silent: bool,
+    is_uninformative: bool,
 }
 
-impl<'a> Column<'a> {
+impl<'a> TableColumnLayout<'a> {
     /// A title that starts with `>` marks a numeric column.
-    fn new<'b>(names: bool, title: &'a str, cells: impl Iterator<Item = &'b Cell>) -> Self {
+    fn new<'b>(
+        is_identifier: bool,
+        title: &'a str,
+        cells: impl Iterator<Item = &'b TableCell>,
+    ) -> Self {
         let bare = title.trim_start_matches('>');
         let mut column = Self {
-            names,
+            is_identifier,
             title: bare,
-            right: bare != title,
+            is_right_aligned: bare != title,
             width: measure_text_width(bare),
-            silent: true,
+            is_uninformative: true,
         };
         for cell in cells {
             column.width = column.width.max(measure_text_width(&cell.text));
-            column.silent &= SILENT.contains(&cell.text.as_str());
+            column.is_uninformative &= UNINFORMATIVE_VALUES.contains(&cell.text.as_str());
         }
         column
     }
 
-    fn yields(&self) -> Option<usize> {
-        let place = YIELDING.iter().position(|(title, _)| *title == self.title);
-        place.filter(|_| !self.names)
+    fn drop_rank(&self) -> Option<usize> {
+        let place = OPTIONAL_COLUMNS
+            .iter()
+            .position(|(title, _)| *title == self.title);
+        place.filter(|_| !self.is_identifier)
     }
 
     /// The column's minimum useful width.
-    fn least(&self) -> usize {
-        let least = match self.yields().map(|i| YIELDING[i].1) {
-            _ if self.title == FLOWING => FLOWING_LEAST,
+    fn min_width(&self) -> usize {
+        let least = match self.drop_rank().map(|i| OPTIONAL_COLUMNS[i].1) {
+            _ if self.title == WRAPPING_COLUMN => WRAPPING_WIDTH_MIN,
             Some(0) | None => return self.width,
             Some(least) => least,
         };
@@ -198,32 +206,32 @@ impl<'a> Column<'a> {
 }
 
 /// The width of each column; `None` where it is left out.
-fn fit(columns: &[Column<'_>], room: usize) -> Vec<Option<usize>> {
+fn fit(columns: &[TableColumnLayout<'_>], max_width: usize) -> Vec<Option<usize>> {
     let mut widths: Vec<Option<usize>> = columns.iter().map(|column| Some(column.width)).collect();
-    if total(&widths) <= room {
+    if total(&widths) <= max_width {
         return widths;
     }
-    let mut going: Vec<usize> = (0..columns.len())
-        .filter(|i| columns[*i].yields().is_some())
+    let mut drop_order: Vec<usize> = (0..columns.len())
+        .filter(|i| columns[*i].drop_rank().is_some())
         .collect();
-    going.sort_by_key(|i| (!columns[*i].silent, columns[*i].yields()));
-    let mut going = going.into_iter();
+    drop_order.sort_by_key(|i| (!columns[*i].is_uninformative, columns[*i].drop_rank()));
+    let mut drop_order = drop_order.into_iter();
     let least = |widths: &[Option<usize>]| {
         let shown = columns.iter().zip(widths);
         let least: Vec<_> = shown
-            .map(|(column, width)| width.map(|_| column.least()))
+            .map(|(column, width)| width.map(|_| column.min_width()))
             .collect();
         total(&least)
     };
-    while least(&widths) > room
-        && let Some(next) = going.next()
+    while least(&widths) > max_width
+        && let Some(next) = drop_order.next()
     {
         widths[next] = None;
     }
     // Narrow the widest columns first, so that short ones stay complete.
-    while total(&widths) > room {
+    while total(&widths) > max_width {
         let widest = (0..columns.len())
-            .filter(|i| widths[*i].is_some_and(|width| width > columns[*i].least()))
+            .filter(|i| widths[*i].is_some_and(|width| width > columns[*i].min_width()))
             .max_by_key(|i| widths[*i]);
         let Some(width) = widest.and_then(|i| widths[i].as_mut()) else {
             break;
@@ -263,13 +271,13 @@ fn wrapped(text: &str, width: usize) -> Vec<String> {
 mod tests {
     use super::*;
 
-    fn cells(texts: &[&str]) -> Vec<Cell> {
-        texts.iter().map(|text| Cell::from(*text)).collect()
+    fn cells(texts: &[&str]) -> Vec<TableCell> {
+        texts.iter().map(|text| TableCell::from(*text)).collect()
     }
 
-    fn shown(columns: &[&str], rows: &[&[&str]], room: usize) -> (String, String) {
+    fn shown(columns: &[&str], rows: &[&[&str]], max_width: usize) -> (String, String) {
         let rows: Vec<_> = rows.iter().map(|row| cells(row)).collect();
-        let table = table(columns, &rows, false, Some(room));
+        let table = table(columns, &rows, false, Some(max_width));
         (table.text, table.left_out.join(","))
     }
 
@@ -294,13 +302,13 @@ mod tests {
     }
 
     #[test]
-    fn columns_are_aligned_and_numbers_stand_right() {
+    fn columns_are_aligned_and_numbers_are_right_aligned() {
         let rows = [
             vec!["a1".into(), "4".into(), "ready".into()],
             vec![
                 "agent-2".into(),
                 "128".into(),
-                Cell::new("größer", Tone::Good),
+                TableCell::new("größer", CellTone::Good),
             ],
         ];
         assert_eq!(
@@ -313,19 +321,23 @@ mod tests {
     fn a_table_fits_its_terminal_and_the_id_stays_whole() {
         let rows = [node("agent-1", "active"), node("agent-2", "active")];
         let rows: Vec<&[&str]> = rows.iter().map(|row| &row[..]).collect();
-        for room in [80, 100, 120, 200] {
-            let (text, left_out) = shown(NODES, &rows, room);
+        for max_width in [80, 100, 120, 200] {
+            let (text, left_out) = shown(NODES, &rows, max_width);
             for line in text.lines() {
-                assert!(measure_text_width(line) <= room, "{room}: {line}");
+                assert!(measure_text_width(line) <= max_width, "{max_width}: {line}");
             }
             assert_eq!(text.matches(ID).count(), 2, "{text}");
             assert!(text.contains("agent-1") && text.contains("registered"));
-            assert_eq!(left_out.is_empty(), room == 200, "{room}: {left_out}");
+            assert_eq!(
+                left_out.is_empty(),
+                max_width == 200,
+                "{max_width}: {left_out}"
+            );
         }
     }
 
     #[test]
-    fn what_says_nothing_goes_before_what_does() {
+    fn uninformative_columns_are_dropped_first() {
         let resting = [node("a", "active"), node("b", "drained")];
         let resting: Vec<&[&str]> = resting.iter().map(|row| &row[..]).collect();
         let left_out = shown(NODES, &resting, 100).1;
@@ -347,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn sentences_go_on_below_themselves() {
+    fn sentences_wrap_within_their_column() {
         let columns = &["TIME", "EVENT", "WHAT"];
         let rows: &[&[&str]] = &[&[
             "12:00",

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use allotment_pools::core::Spec;
+use allotment_pools::core::PoolSpec;
 
 use crate::components::duration;
 use crate::exit::usage;
 
 #[derive(Debug, clap::Args)]
-pub(super) struct Args {
+pub(super) struct PoolAddArgs {
     /// Name of the pool: lowercase letters, digits and hyphens
     pub(super) name: String,
     /// Give each agent these resources, such as `cpus:4;mem:16g`; cpus and mem are required
@@ -82,8 +82,8 @@ fn seconds(text: &str) -> Result<u64, String> {
     whole.ok_or_else(|| "use whole seconds, such as 1s or 90s".to_owned())
 }
 
-impl Args {
-    pub(super) fn spec(self) -> anyhow::Result<Spec> {
+impl PoolAddArgs {
+    pub(super) fn spec(self) -> anyhow::Result<PoolSpec> {
         let mut options = BTreeMap::new();
         for option in &self.options {
             let pair = option.split_once('=').filter(|(key, _)| !key.is_empty());
@@ -95,7 +95,7 @@ impl Args {
                 )));
             }
         }
-        let spec = Spec {
+        let spec = PoolSpec {
             provider: self.provider,
             options,
             resources: self.resources,

@@ -2,22 +2,22 @@
 
 use std::time::Duration;
 
-use allotment_pools::core::Phase;
-use allotment_pools::core::view::{DemandView, Event, MachineView, PoolView};
+use allotment_pools::core::PoolMachinePhase;
+use allotment_pools::core::view::{DemandView, MachineView, PoolEvent, PoolView};
 
-use crate::output::{self, Cell, Format, Row, Tone};
+use crate::output::{self, CellTone, OutputFormat, TableCell, TableRow};
 
-fn state(pool: &PoolView) -> Cell {
+fn state(pool: &PoolView) -> TableCell {
     let tone = match pool.state.as_str() {
-        "failing" => Tone::Bad,
-        "growing" | "removing" => Tone::Busy,
-        "idle" => Tone::Dim,
-        _ => Tone::Good,
+        "failing" => CellTone::Bad,
+        "growing" | "removing" => CellTone::Busy,
+        "idle" => CellTone::Dim,
+        _ => CellTone::Good,
     };
-    Cell::new(pool.state.as_str(), tone)
+    TableCell::new(pool.state.as_str(), tone)
 }
 
-impl Row for PoolView {
+impl TableRow for PoolView {
     const COLUMNS: &'static [&'static str] = &[
         "NAME",
         "PROVIDER",
@@ -30,15 +30,19 @@ impl Row for PoolView {
         "RESOURCES",
     ];
 
-    fn cells(&self) -> Vec<Cell> {
-        let count = |phases: &[Phase]| self.count(phases).to_string().into();
+    fn cells(&self) -> Vec<TableCell> {
+        let count = |phases: &[PoolMachinePhase]| self.count(phases).to_string().into();
         vec![
             self.name.as_str().into(),
             self.spec.provider.as_str().into(),
             state(self),
-            count(&[Phase::Running, Phase::Retiring]),
-            count(&[Phase::Requested, Phase::Queued, Phase::Booting]),
-            count(&[Phase::Stopping]),
+            count(&[PoolMachinePhase::Running, PoolMachinePhase::Retiring]),
+            count(&[
+                PoolMachinePhase::Requested,
+                PoolMachinePhase::Queued,
+                PoolMachinePhase::Booting,
+            ]),
+            count(&[PoolMachinePhase::Stopping]),
             self.spec.min.to_string().into(),
             self.spec.max.to_string().into(),
             self.spec.resources.as_str().into(),
@@ -46,10 +50,10 @@ impl Row for PoolView {
     }
 }
 
-impl Row for MachineView {
+impl TableRow for MachineView {
     const COLUMNS: &'static [&'static str] = &["MACHINE", "ID", "STATE", "SINCE", "HOST", "REASON"];
 
-    fn cells(&self) -> Vec<Cell> {
+    fn cells(&self) -> Vec<TableCell> {
         vec![
             self.name.as_str().into(),
             self.id.as_deref().unwrap_or("-").into(),
@@ -61,24 +65,24 @@ impl Row for MachineView {
     }
 }
 
-impl Row for DemandView {
+impl TableRow for DemandView {
     const COLUMNS: &'static [&'static str] = &["FRAMEWORK", "ROLE", "WAITING", "DECISION"];
 
-    fn cells(&self) -> Vec<Cell> {
+    fn cells(&self) -> Vec<TableCell> {
         let texts = [&self.framework, &self.role, &self.needs, &self.decision];
         texts.map(|text| text.as_str().into()).to_vec()
     }
 }
 
-impl Row for Event {
+impl TableRow for PoolEvent {
     const COLUMNS: &'static [&'static str] = &["TIME", "ACTION"];
 
-    fn cells(&self) -> Vec<Cell> {
+    fn cells(&self) -> Vec<TableCell> {
         vec![output::clock(self.time).into(), self.text.as_str().into()]
     }
 }
 
-pub(super) fn show(format: Format, pool: &PoolView) -> anyhow::Result<()> {
+pub(super) fn show(format: OutputFormat, pool: &PoolView) -> anyhow::Result<()> {
     let spec = &pool.spec;
     let time = |secs| output::duration(Duration::from_secs(secs));
     let options = spec
@@ -117,7 +121,7 @@ pub(super) fn show(format: Format, pool: &PoolView) -> anyhow::Result<()> {
     let given = texts.into_iter().filter(|(_, text)| !text.is_empty());
     fields.extend(given.map(|(name, text)| (name, text.into())));
     output::one(format, pool, &fields)?;
-    if format == Format::Table {
+    if format == OutputFormat::Table {
         section(&pool.machines)?;
         section(&pool.demand)?;
         section(&pool.events)?;
@@ -125,10 +129,10 @@ pub(super) fn show(format: Format, pool: &PoolView) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn section<R: Row>(rows: &[R]) -> anyhow::Result<()> {
+fn section<R: TableRow>(rows: &[R]) -> anyhow::Result<()> {
     if rows.is_empty() {
         return Ok(());
     }
     output::line("")?;
-    output::rows(Format::Table, rows)
+    output::rows(OutputFormat::Table, rows)
 }

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use allotment_proto::allot::{DemandView, GetDemandRequest, SetPreemptionRequest, WaitingView};
 
-use crate::context::Context;
-use crate::output::{self, Cell, Row, Watch};
+use crate::context::CliContext;
+use crate::output::{self, TableCell, TableRow, WatchArgs};
 
 /// A change of the preemption setting.
 #[derive(Debug, clap::Subcommand)]
-pub(super) enum Preemption {
+pub(super) enum PreemptionCommand {
     /// Lend unused guarantees to other roles, and reclaim them by killing tasks
     #[command(after_help = "Example:\n  allot role preemption on --after 10s")]
     On {
@@ -21,24 +21,27 @@ pub(super) enum Preemption {
     Off,
 }
 
-async fn demand(ctx: &Context) -> anyhow::Result<DemandView> {
+async fn demand(ctx: &CliContext) -> anyhow::Result<DemandView> {
     let answer = ctx.operator().await?.get_demand(GetDemandRequest {}).await;
     Ok(answer.map_err(|status| ctx.refused(&status))?.into_inner())
 }
 
 /// Lists the pending demand.
-pub(super) async fn list(ctx: &Context, watch: Watch) -> anyhow::Result<()> {
+pub(super) async fn list(ctx: &CliContext, watch: WatchArgs) -> anyhow::Result<()> {
     output::listing(ctx.output, watch, async || Ok(demand(ctx).await?.waiting)).await
 }
 
 /// Shows the preemption setting, after changing it if asked to.
-pub(super) async fn preemption(ctx: &Context, change: Option<Preemption>) -> anyhow::Result<()> {
+pub(super) async fn preemption(
+    ctx: &CliContext,
+    change: Option<PreemptionCommand>,
+) -> anyhow::Result<()> {
     let view = match change {
         None => demand(ctx).await?,
         Some(change) => {
             let after_seconds = match change {
-                Preemption::On { after } => Some(after.as_secs_f64()),
-                Preemption::Off => None,
+                PreemptionCommand::On { after } => Some(after.as_secs_f64()),
+                PreemptionCommand::Off => None,
             };
             let answer = ctx
                 .operator()
@@ -60,7 +63,7 @@ pub(super) async fn preemption(ctx: &Context, change: Option<Preemption>) -> any
     )
 }
 
-impl Row for WaitingView {
+impl TableRow for WaitingView {
     const COLUMNS: &'static [&'static str] = &[
         "ROLE",
         "FRAMEWORK",
@@ -71,7 +74,7 @@ impl Row for WaitingView {
         "STATE",
     ];
 
-    fn cells(&self) -> Vec<Cell> {
+    fn cells(&self) -> Vec<TableCell> {
         let count = self.count.to_string();
         [
             self.role.as_str(),
@@ -82,7 +85,7 @@ impl Row for WaitingView {
             &self.run_time,
             self.state.as_deref().unwrap_or("-"),
         ]
-        .map(Cell::from)
+        .map(TableCell::from)
         .into()
     }
 }

@@ -2,25 +2,25 @@
 
 use allotment_framework_sdk::Command;
 use allotment_framework_sdk::api::ContainerInfo;
-use allotment_images::run_options::{Volume, VolumeSource};
+use allotment_images::run_options::{DockerVolumeOption, VolumeSource};
 use allotment_proto::mesos;
 use allotment_proto::mesos::container_info::docker_info::Network;
 use allotment_proto::mesos::container_info::{DockerInfo, Type};
 use allotment_proto::mesos::volume::Mode;
-use allotment_run::ports::{self, Published};
+use allotment_run::ports::{self, PublishedRunPort};
 use clap::ValueHint;
 use clap_complete::CompletionCandidate;
 use clap_complete::engine::ArgValueCandidates;
 
-use crate::exit::Failure;
+use crate::exit::CliError;
 
 /// The sandbox subdirectory that holds the volumes created for a container.
-const FRESH: &str = ".volumes";
+const VOLUMES_DIRECTORY: &str = ".volumes";
 
 /// Flags of the container.
 #[derive(Debug, Default, clap::Args)]
 #[command(next_help_heading = "Container")]
-pub(super) struct Flags {
+pub(super) struct ContainerFlags {
     /// Run this image, named in Docker's syntax; without CMD, run the image's default command
     #[arg(long, value_name = "NAME", value_parser = image)]
     pub(super) image: Option<String>,
@@ -28,12 +28,12 @@ pub(super) struct Flags {
     /// Publish a container port on the agent, such as `8080:80`, `127.0.0.1:8080:80` or `53:53/udp`;
     /// `80` alone uses any offered port (repeatable)
     #[arg(long, short, value_name = "[[IP:]HOST:]PORT[/udp]", value_parser = ports::parse)]
-    publish: Vec<Published>,
+    publish: Vec<PublishedRunPort>,
 
     /// Mount a path of the agent's host, such as `/data:/data:ro`, or a named volume, such as
     /// `cache:/cache`; a container path alone mounts a new directory (repeatable)
     #[arg(long, short, value_name = "[SOURCE:]PLACE[:ro]", value_parser = volume, value_hint = ValueHint::AnyPath)]
-    volume: Vec<Volume>,
+    volume: Vec<DockerVolumeOption>,
 
     /// Use this network: `bridge` (private, behind the agent's address), `host`, `none`, or one
     /// configured on the agent [default: bridge with --image or --publish, otherwise host]
@@ -45,7 +45,7 @@ pub(super) struct Flags {
     hostname: Option<String>,
 
     /// Start the command in this directory [default: the image's working directory]
-    #[arg(long, short, value_name = "DIR", requires = "image", value_parser = place)]
+    #[arg(long, short, value_name = "DIR", requires = "image", value_parser = container_path)]
     workdir: Option<String>,
 
     /// Override the image's entrypoint; CMD becomes its arguments
@@ -57,29 +57,33 @@ pub(super) struct Flags {
     pull: String,
 }
 
-impl Flags {
+impl ContainerFlags {
     /// Builds the command, wrapped in its container if it has one, and returns it with its
     /// published ports.
     ///
     /// # Errors
     /// Fails if the flags are incompatible.
-    pub(super) fn command(self, words: Vec<String>) -> Result<(Command, Vec<Published>), Failure> {
+    pub(super) fn command(
+        self,
+        words: Vec<String>,
+    ) -> Result<(Command, Vec<PublishedRunPort>), CliError> {
         let shares = matches!(self.network.as_deref(), Some("host" | "none"));
         if shares && !self.publish.is_empty() {
-            return Err(Failure::Usage(
+            return Err(CliError::Usage(
                 "--publish needs the container to have its own network; omit --network".to_owned(),
             ));
         }
-        let is_named = |volume: &Volume| matches!(volume.source, VolumeSource::Named(_));
+        let is_named =
+            |volume: &DockerVolumeOption| matches!(volume.source, VolumeSource::Named(_));
         if self.image.is_none() && self.volume.iter().any(is_named) {
-            return Err(Failure::Usage(
+            return Err(CliError::Usage(
                 "a named volume needs --image; to mount a directory, use ./NAME".to_owned(),
             ));
         }
         if self.image.is_none()
             && let Some(address) = self.publish.iter().find_map(|port| port.address)
         {
-            return Err(Failure::Usage(format!(
+            return Err(CliError::Usage(format!(
                 "--publish on the single address {address} needs --image; add it, or omit the \
                  address"
             )));
@@ -98,11 +102,11 @@ impl Flags {
     /// Returns `None` if no flag requires a container description.
     fn container(&self) -> Option<ContainerInfo> {
         // Only Docker's `volume` option can populate a volume from the image.
-        let is_option = |volume: &&Volume| {
+        let is_option = |volume: &&DockerVolumeOption| {
             self.image.is_some() && !matches!(volume.source, VolumeSource::Host(_))
         };
         let (options, mounts): (Vec<_>, Vec<_>) = self.volume.iter().partition(is_option);
-        let volumes = mounts.into_iter().map(described).collect();
+        let volumes = mounts.into_iter().map(to_mesos_volume).collect();
         let named = |name: &str| mesos::NetworkInfo {
             name: Some(name.to_owned()),
             ..Default::default()
@@ -120,10 +124,10 @@ impl Flags {
                 network_infos: network.map(named).into_iter().collect(),
                 ..Default::default()
             };
-            let says_something = !container.volumes.is_empty()
+            let is_customized = !container.volumes.is_empty()
                 || !container.network_infos.is_empty()
                 || container.hostname.is_some();
-            return says_something.then_some(container);
+            return is_customized.then_some(container);
         };
         let (network, name) = match self.network.as_deref() {
             None | Some("bridge") => (Network::Bridge, None),
@@ -131,9 +135,9 @@ impl Flags {
             Some("none") => (Network::None, None),
             Some(name) => (Network::User, Some(named(name))),
         };
-        let workdir = self.workdir.as_ref().map(|folder| mesos::Parameter {
+        let workdir = self.workdir.as_ref().map(|directory| mesos::Parameter {
             key: "workdir".to_owned(),
-            value: folder.clone(),
+            value: directory.clone(),
         });
         Some(ContainerInfo {
             r#type: Type::Docker.into(),
@@ -145,7 +149,7 @@ impl Flags {
                 network: Some(network.into()),
                 parameters: workdir
                     .into_iter()
-                    .chain(options.into_iter().map(option))
+                    .chain(options.into_iter().map(docker_volume_option))
                     .collect(),
                 force_pull_image: (self.pull == "always").then_some(true),
                 ..Default::default()
@@ -157,7 +161,7 @@ impl Flags {
 
 /// Resolves the program and its arguments. As in Docker, overriding the entrypoint discards the
 /// image's default arguments.
-fn program(image: bool, entrypoint: Option<&str>, words: Vec<String>) -> Result<Command, Failure> {
+fn program(image: bool, entrypoint: Option<&str>, words: Vec<String>) -> Result<Command, CliError> {
     let exec = |program: &str, arguments| Command::Exec {
         program: program.to_owned(),
         arguments,
@@ -170,27 +174,27 @@ fn program(image: bool, entrypoint: Option<&str>, words: Vec<String>) -> Result<
     }
     match words.split_first() {
         Some((program, arguments)) => Ok(exec(program, arguments.to_vec())),
-        None => Err(Failure::Usage(
+        None => Err(CliError::Usage(
             "without an entrypoint there is nothing to run; specify a command after `--`"
                 .to_owned(),
         )),
     }
 }
 
-fn described(volume: &Volume) -> mesos::Volume {
+fn to_mesos_volume(volume: &DockerVolumeOption) -> mesos::Volume {
     let mode = if volume.read_only { Mode::Ro } else { Mode::Rw };
     mesos::Volume {
         mode: mode.into(),
         container_path: volume.path.clone(),
         host_path: Some(match &volume.source {
             VolumeSource::Host(path) => path.clone(),
-            _ => format!("{FRESH}{}", volume.path),
+            _ => format!("{VOLUMES_DIRECTORY}{}", volume.path),
         }),
         ..Default::default()
     }
 }
 
-fn option(volume: &Volume) -> mesos::Parameter {
+fn docker_volume_option(volume: &DockerVolumeOption) -> mesos::Parameter {
     let mut value = volume.path.clone();
     if let VolumeSource::Named(name) = &volume.source {
         let mode = if volume.read_only { "ro" } else { "rw" };
@@ -229,7 +233,7 @@ fn networks() -> Vec<CompletionCandidate> {
 }
 
 /// Validates a path inside the container.
-fn place(text: &str) -> Result<String, String> {
+fn container_path(text: &str) -> Result<String, String> {
     let mut parts = text.split('/');
     if text.starts_with('/') && text != "/" && parts.all(|part| part != "..") {
         return Ok(text.to_owned());
@@ -238,7 +242,7 @@ fn place(text: &str) -> Result<String, String> {
 }
 
 /// A host path may be relative to the current directory.
-fn volume(text: &str) -> anyhow::Result<Volume> {
+fn volume(text: &str) -> anyhow::Result<DockerVolumeOption> {
     match text.split_once(':') {
         Some((source, rest)) if source.contains('/') || source == "." || source == ".." => {
             let source = std::path::absolute(source)?;
@@ -254,16 +258,16 @@ mod tests {
     use clap::Parser as _;
 
     #[derive(clap::Parser)]
-    struct Cli {
+    struct ContainerFlagsCli {
         #[command(flatten)]
-        flags: Flags,
+        flags: ContainerFlags,
         #[arg(last = true)]
         command: Vec<String>,
     }
 
-    fn parsed(line: &str) -> Result<(Command, Vec<Published>), String> {
+    fn parsed(line: &str) -> Result<(Command, Vec<PublishedRunPort>), String> {
         let words = std::iter::once("run").chain(line.split(' ').filter(|word| !word.is_empty()));
-        let cli = Cli::try_parse_from(words).map_err(|error| error.to_string())?;
+        let cli = ContainerFlagsCli::try_parse_from(words).map_err(|error| error.to_string())?;
         let command = cli.flags.command(cli.command);
         command.map_err(|error| error.to_string())
     }
@@ -284,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_without_flags_is_what_it_was() {
+    fn a_command_without_flags_is_unchanged() {
         assert_eq!(parsed("-- echo a").unwrap().0, exec("echo", &["a"]));
         assert_eq!(
             parsed("--network host -- echo").unwrap().0,
@@ -294,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn an_image_gets_its_words_as_with_docker() {
+    fn image_arguments_follow_docker() {
         let (command, container) = container("--image debian -- cat /etc/hosts");
         let arguments = vec!["cat".to_owned(), "/etc/hosts".to_owned()];
         assert_eq!(command, Command::OfImage { arguments });
@@ -318,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn folders_names_and_networks_are_described() {
+    fn volumes_names_and_networks_are_described() {
         let line = "--image a --pull always -w /srv --hostname h --network blue \
                     -v /data:/in:ro -v /cache -v db:/db";
         let (_, container) = container(line);
@@ -354,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_is_refused_with_a_way_on() {
+    fn invalid_flags_are_rejected_with_a_fix() {
         for (line, part) in [
             ("--image Debian -- x", "lower-case"),
             ("-v data:/data -- x", "needs --image"),

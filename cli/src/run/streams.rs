@@ -19,11 +19,11 @@ const GIVE_UP_AFTER: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The output timeout for tasks that ended without a summary, because their agent is gone or never
 /// ran them.
-const LAST_WORDS: Duration = Duration::from_secs(2);
+const UNKNOWN_SIZE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The sizes of the output files, if known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Sizes {
+enum OutputSizes {
     /// The task still runs.
     Growing,
     /// The task ended with these file sizes, in bytes.
@@ -34,15 +34,15 @@ enum Sizes {
 
 /// Copies stdout and stderr of one task.
 #[derive(Debug)]
-pub(super) struct Streams {
-    sizes: watch::Sender<Sizes>,
+pub(super) struct OutputCopier {
+    sizes: watch::Sender<OutputSizes>,
     copying: tokio::task::JoinHandle<anyhow::Result<()>>,
     /// Whether `copying` has already been awaited to completion.
     ended: bool,
 }
 
 #[derive(Debug, Clone)]
-struct Place {
+struct TaskSandboxLocation {
     agent_url: String,
     /// Locates the agent if its URL changes, as a relayed agent's does after a failover.
     lookup: Option<(Sandboxes, AgentId)>,
@@ -50,10 +50,10 @@ struct Place {
     task: TaskId,
 }
 
-impl Place {
+impl TaskSandboxLocation {
     async fn open(
         &self,
-        file: File,
+        file: TaskOutputFile,
         from: Position,
     ) -> Result<BoxStream<'static, Result<FileChunk, SandboxError>>, SandboxError> {
         let (framework, task, name) = (&self.framework, &self.task, file.name());
@@ -62,27 +62,27 @@ impl Place {
             sandbox.follow(framework, task, name, from).await
         };
         let error = match direct.await {
-            Ok(pieces) => return Ok(pieces.boxed()),
+            Ok(chunks) => return Ok(chunks.boxed()),
             Err(error) => error,
         };
         let Some((sandboxes, agent)) = &self.lookup else {
             return Err(error);
         };
         let found = sandboxes.follow(agent, framework, task, name, from).await;
-        let pieces = found.map_err(|_| error)?;
-        Ok(pieces
+        let chunks = found.map_err(|_| error)?;
+        Ok(chunks
             .map_err(|error| SandboxError::Unavailable(error.to_string()))
             .boxed())
     }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum File {
+enum TaskOutputFile {
     Stdout,
     Stderr,
 }
 
-impl Streams {
+impl OutputCopier {
     /// Starts copying from the sandbox at `agent_url`.
     pub(super) fn start(
         agent_url: String,
@@ -90,8 +90,8 @@ impl Streams {
         framework: FrameworkId,
         task: TaskId,
     ) -> Self {
-        let (sizes, _) = watch::channel(Sizes::Growing);
-        let place = Place {
+        let (sizes, _) = watch::channel(OutputSizes::Growing);
+        let location = TaskSandboxLocation {
             agent_url,
             lookup,
             framework,
@@ -99,8 +99,8 @@ impl Streams {
         };
         let (out, err) = (sizes.subscribe(), sizes.subscribe());
         let copying = tokio::spawn(async move {
-            let stdout = copy(&place, File::Stdout, out);
-            let stderr = copy(&place, File::Stderr, err);
+            let stdout = copy(&location, TaskOutputFile::Stdout, out);
+            let stderr = copy(&location, TaskOutputFile::Stderr, err);
             tokio::try_join!(stdout, stderr).map(|_| ())
         });
         Self {
@@ -126,7 +126,7 @@ impl Streams {
 
     /// Waits until all output of the ended task has been copied.
     pub(super) async fn finish(self, summary: Option<&SandboxSummary>) -> anyhow::Result<()> {
-        let sizes = summary.map_or(Sizes::Unknown, |summary| Sizes::Final {
+        let sizes = summary.map_or(OutputSizes::Unknown, |summary| OutputSizes::Final {
             stdout: summary.stdout_bytes,
             stderr: summary.stderr_bytes,
         });
@@ -139,29 +139,29 @@ impl Streams {
     }
 }
 
-impl Sizes {
+impl OutputSizes {
     /// The final size of `file` in bytes, or `None` if it is not known.
-    const fn of(self, file: File) -> Option<u64> {
+    const fn of(self, file: TaskOutputFile) -> Option<u64> {
         match (self, file) {
             (Self::Growing | Self::Unknown, _) => None,
-            (Self::Final { stdout, .. }, File::Stdout) => Some(stdout),
-            (Self::Final { stderr, .. }, File::Stderr) => Some(stderr),
+            (Self::Final { stdout, .. }, TaskOutputFile::Stdout) => Some(stdout),
+            (Self::Final { stderr, .. }, TaskOutputFile::Stderr) => Some(stderr),
         }
     }
 
     /// How long to wait for more data before abandoning the rest.
-    const fn patience(self) -> Duration {
+    const fn idle_timeout(self) -> Duration {
         match self {
             Self::Growing => Duration::MAX,
             Self::Final { .. } => GIVE_UP_AFTER,
-            Self::Unknown => LAST_WORDS,
+            Self::Unknown => UNKNOWN_SIZE_TIMEOUT,
         }
     }
 }
 
 /// The progress of copying one file.
 #[derive(Debug, Default)]
-struct Copied {
+struct CopyProgress {
     /// The position at which to resume reading.
     next: Position,
     /// The bytes copied, summed across rotations.
@@ -170,49 +170,57 @@ struct Copied {
     rotated: bool,
 }
 
-impl Copied {
-    fn add(&mut self, piece: &FileChunk) {
+impl CopyProgress {
+    fn add(&mut self, chunk: &FileChunk) {
         let before = self.next.file;
-        self.rotated |= before.is_some() && before != piece.next.file;
-        self.next = piece.next;
-        self.n_bytes += piece.bytes.len() as u64;
+        self.rotated |= before.is_some() && before != chunk.next.file;
+        self.next = chunk.next;
+        self.n_bytes += chunk.bytes.len() as u64;
     }
 
     /// Whether the final size shows that everything has been copied.
-    fn is_whole(&self, file: File, known: Sizes) -> bool {
+    fn is_complete(&self, file: TaskOutputFile, known: OutputSizes) -> bool {
         !self.rotated && known.of(file) == Some(self.n_bytes)
     }
 }
 
-async fn copy(place: &Place, file: File, mut sizes: watch::Receiver<Sizes>) -> anyhow::Result<()> {
-    let mut copied = Copied::default();
+async fn copy(
+    location: &TaskSandboxLocation,
+    file: TaskOutputFile,
+    mut sizes: watch::Receiver<OutputSizes>,
+) -> anyhow::Result<()> {
+    let mut copied = CopyProgress::default();
     let mut last_piece = Instant::now();
     loop {
         let before = copied.n_bytes;
-        let ended = follow(place, file, &mut copied, &mut sizes).await?;
+        let ended = follow(location, file, &mut copied, &mut sizes).await?;
         if copied.n_bytes > before {
             last_piece = Instant::now();
         }
         let known = *sizes.borrow_and_update();
-        if copied.is_whole(file, known) {
+        if copied.is_complete(file, known) {
             return Ok(());
         }
         let reason = match (ended, known) {
             // The agent knows that the task has ended before the framework does.
-            (Ended::Whole, Sizes::Growing) => {
+            (OutputReadResult::Complete, OutputSizes::Growing) => {
                 if sizes.changed().await.is_err() {
                     return Ok(());
                 }
                 continue;
             }
-            (Ended::Whole, Sizes::Unknown) => return Ok(()),
-            (Ended::Whole, Sizes::Final { .. }) if copied.rotated => return Ok(()),
-            (Ended::Whole, Sizes::Final { .. }) => "its agent closed the stream early".to_owned(),
-            (Ended::Broken(error), _) => error.to_string(),
+            (OutputReadResult::Complete, OutputSizes::Unknown) => return Ok(()),
+            (OutputReadResult::Complete, OutputSizes::Final { .. }) if copied.rotated => {
+                return Ok(());
+            }
+            (OutputReadResult::Complete, OutputSizes::Final { .. }) => {
+                "its agent closed the stream early".to_owned()
+            }
+            (OutputReadResult::Broken(error), _) => error.to_string(),
         };
-        if last_piece.elapsed() > known.patience() {
+        if last_piece.elapsed() > known.idle_timeout() {
             let name = file.name();
-            output::complain(&format!(
+            output::print_error(&format!(
                 "{name} may be truncated (received {} bytes): {reason}",
                 copied.n_bytes
             ));
@@ -223,47 +231,47 @@ async fn copy(place: &Place, file: File, mut sizes: watch::Receiver<Sizes>) -> a
 }
 
 /// The result of one attempt to read a file.
-enum Ended {
+enum OutputReadResult {
     /// Everything was copied, as far as the agent or `sizes` know.
-    Whole,
+    Complete,
     /// The read failed and can be resumed from where it stopped.
     Broken(SandboxError),
 }
 
 /// Copies from the position in `copied` until the file or the connection ends.
 async fn follow(
-    place: &Place,
-    file: File,
-    copied: &mut Copied,
-    sizes: &mut watch::Receiver<Sizes>,
-) -> anyhow::Result<Ended> {
-    let mut pieces = match place.open(file, copied.next).await {
-        Ok(pieces) => pieces,
-        Err(error) => return Ok(Ended::Broken(error)),
+    location: &TaskSandboxLocation,
+    file: TaskOutputFile,
+    copied: &mut CopyProgress,
+    sizes: &mut watch::Receiver<OutputSizes>,
+) -> anyhow::Result<OutputReadResult> {
+    let mut chunks = match location.open(file, copied.next).await {
+        Ok(chunks) => chunks,
+        Err(error) => return Ok(OutputReadResult::Broken(error)),
     };
     loop {
         let known = *sizes.borrow_and_update();
         tokio::select! {
             biased;
-            piece = pieces.next() => match piece {
-                Some(Ok(piece)) => {
-                    copied.add(&piece);
-                    file.write(piece.bytes).await?;
+            chunk = chunks.next() => match chunk {
+                Some(Ok(chunk)) => {
+                    copied.add(&chunk);
+                    file.write(chunk.bytes).await?;
                 }
-                Some(Err(error)) => return Ok(Ended::Broken(error)),
-                None => return Ok(Ended::Whole),
+                Some(Err(error)) => return Ok(OutputReadResult::Broken(error)),
+                None => return Ok(OutputReadResult::Complete),
             },
             Ok(()) = sizes.changed() => {}
-            () = tokio::time::sleep(known.patience()), if known != Sizes::Growing => {
-                let silence = known.patience().as_secs();
-                let text = format!("agent {} sent nothing for {silence} s", place.agent_url);
-                return Ok(Ended::Broken(SandboxError::Unavailable(text)));
+            () = tokio::time::sleep(known.idle_timeout()), if known != OutputSizes::Growing => {
+                let silence = known.idle_timeout().as_secs();
+                let text = format!("agent {} sent nothing for {silence} s", location.agent_url);
+                return Ok(OutputReadResult::Broken(SandboxError::Unavailable(text)));
             }
         }
     }
 }
 
-impl File {
+impl TaskOutputFile {
     const fn name(self) -> &'static str {
         match self {
             Self::Stdout => "stdout",
@@ -273,15 +281,15 @@ impl File {
 
     /// Writes to this process's stream of the same name. A slow reader applies backpressure to the
     /// copy and thus the agent, but delays neither signals nor the master's heartbeats.
-    async fn write(self, piece: Bytes) -> anyhow::Result<()> {
+    async fn write(self, chunk: Bytes) -> anyhow::Result<()> {
         let (done, written) = oneshot::channel();
         // Use a detached thread: with a runtime thread, a reader that never reads would prevent the
         // process from exiting.
         std::thread::spawn(move || {
             let result = match self {
-                Self::Stdout => output::bytes(&piece),
+                Self::Stdout => output::bytes(&chunk),
                 Self::Stderr => {
-                    output::error_bytes(&piece);
+                    output::error_bytes(&chunk);
                     Ok(())
                 }
             };

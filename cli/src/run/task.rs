@@ -1,31 +1,31 @@
 //! The task that the command line describes.
 
 use allotment_framework_sdk::{Task, TerminalSize};
-use allotment_run::ports::Published;
+use allotment_run::ports::PublishedRunPort;
 use allotment_types::{Resources, TaskId};
 
-use super::Args;
-use crate::exit::Failure;
+use super::RunArgs;
+use crate::exit::CliError;
 use crate::values::variables;
 
 /// Builds the task and its published ports from the arguments.
 ///
 /// # Errors
 /// Fails on invalid arguments, with a suggested fix.
-pub(super) fn read(args: Args) -> Result<(Task, Vec<Published>), Failure> {
+pub(super) fn read(args: RunArgs) -> Result<(Task, Vec<PublishedRunPort>), CliError> {
     let name = match args.name {
         Some(name) => name,
         None => short_name(args.command.first(), args.container.image.as_deref()),
     };
     if name.is_empty() || name.chars().any(char::is_control) {
-        return Err(Failure::Usage(format!(
+        return Err(CliError::Usage(format!(
             "{name:?} is not a valid task name; set one without control characters with --name"
         )));
     }
     let readable = |c: char| c.is_alphanumeric() || matches!(c, '-' | '_' | '.');
     let stem: String = name.chars().filter(|c| readable(*c)).take(32).collect();
     let id = TaskId::parse(&format!("run-{stem}.{}", std::process::id()))
-        .map_err(|error| Failure::Usage(error.to_string()))?;
+        .map_err(|error| CliError::Usage(error.to_string()))?;
     let mut env = variables(&args.env_file, &args.env)?;
     let terminal = args.tty.then(|| {
         let size = crate::task_io::window();
@@ -73,14 +73,14 @@ mod tests {
     use clap::Parser as _;
 
     #[derive(clap::Parser)]
-    struct Cli {
+    struct RunArgsCli {
         #[command(flatten)]
-        args: Args,
+        args: RunArgs,
     }
 
-    fn parsed(words: &[&str]) -> Result<(Task, Vec<Published>), String> {
+    fn parsed(words: &[&str]) -> Result<(Task, Vec<PublishedRunPort>), String> {
         let words = std::iter::once("run").chain(words.iter().copied());
-        let cli = Cli::try_parse_from(words).map_err(|error| error.to_string())?;
+        let cli = RunArgsCli::try_parse_from(words).map_err(|error| error.to_string())?;
         read(cli.args).map_err(|error| error.to_string())
     }
 
@@ -127,8 +127,8 @@ mod tests {
 
     #[test]
     fn variables_come_from_files_as_docker_reads_them() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("env");
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("env");
         std::fs::write(
             &file,
             "# a comment\n\nA=\"1 2\"\n  B=x=y\nNO_SUCH_VARIABLE\n",
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn an_image_names_program_and_task_where_nobody_else_does() {
+    fn program_and_task_name_default_to_the_image() {
         let (task, _) = parsed(&["--image", "registry.example:5000/team/nginx:1.27"]).unwrap();
         assert_eq!(task.name, "nginx");
         let Command::InContainer { command, .. } = task.command else {

@@ -7,40 +7,40 @@ use allotment_proto::allot::AttachStart;
 
 use super::note;
 use crate::exit;
-use crate::task_io::{Left, at_terminal};
+use crate::task_io::{AttachEndReason, attach_terminal};
 
 /// The delay before reattaching after the connection to the agent was lost.
-const AGAIN_AFTER: Duration = Duration::from_secs(1);
+const REATTACH_DELAY: Duration = Duration::from_secs(1);
 /// The exit status that a shell reports for a program whose terminal was closed.
 const HUNG_UP: u8 = 128 + 1;
 
 /// The state of the attachment that forwards local input to the command.
-pub(super) enum Typing {
+pub(super) enum TerminalAttachment {
     /// Not attached: it was not requested, or the terminal no longer exists.
-    No,
+    Disabled,
     /// Attach as soon as the command runs. `again` marks a reattachment.
     Wanted { again: bool },
     /// Attached.
-    Now(
-        Pin<Box<dyn Future<Output = anyhow::Result<Option<Left>>>>>,
+    Attached(
+        Pin<Box<dyn Future<Output = anyhow::Result<Option<AttachEndReason>>>>>,
         bool,
     ),
     /// The attachment has ended, and the command's output was shown.
-    Over,
+    Finished,
 }
 
-impl Typing {
+impl TerminalAttachment {
     pub(super) const fn new(interactive: bool) -> Self {
         if interactive {
             Self::Wanted { again: false }
         } else {
-            Self::No
+            Self::Disabled
         }
     }
 
     /// Whether the attachment shows the command's output, so that it need not be copied.
-    pub(super) const fn shows(&self) -> bool {
-        !matches!(self, Self::No)
+    pub(super) const fn shows_output(&self) -> bool {
+        !matches!(self, Self::Disabled)
     }
 
     /// Whether the connection to the terminal broke and is about to be retried.
@@ -50,7 +50,7 @@ impl Typing {
 
     /// Attaches to the running command's terminal, unless it is already attached or no attachment
     /// is wanted.
-    pub(super) fn begin(&mut self, agent_url: &str, start: AttachStart) {
+    pub(super) fn attach(&mut self, agent_url: &str, start: AttachStart) {
         let Self::Wanted { again } = *self else {
             return;
         };
@@ -59,35 +59,35 @@ impl Typing {
             from_start: Some(!again),
             ..start
         };
-        let person = async move {
+        let session = async move {
             if again {
-                tokio::time::sleep(AGAIN_AFTER).await;
+                tokio::time::sleep(REATTACH_DELAY).await;
             }
-            at_terminal(&agent_url, start).await
+            attach_terminal(&agent_url, start).await
         };
-        *self = Self::Now(Box::pin(person), again);
+        *self = Self::Attached(Box::pin(session), again);
     }
 
     /// Waits until the attachment ends. Returns an exit code if the local terminal was closed.
     ///
     /// # Errors
     /// Fails if the reader of this process's output has closed the pipe.
-    pub(super) async fn left(&mut self) -> anyhow::Result<Option<u8>> {
-        let Self::Now(person, again) = self else {
+    pub(super) async fn wait_detached(&mut self) -> anyhow::Result<Option<u8>> {
+        let Self::Attached(session, again) = self else {
             return std::future::pending().await;
         };
         let again = *again;
-        let left = person.await;
+        let left = session.await;
         *self = match &left {
             // The command no longer has a terminal, and its output is in its files.
-            Ok(None) if !again => Self::No,
-            Ok(_) => Self::Over,
-            Err(error) if exit::is_closed_pipe(error) => Self::Over,
+            Ok(None) if !again => Self::Disabled,
+            Ok(_) => Self::Finished,
+            Err(error) if exit::is_closed_pipe(error) => Self::Finished,
             Err(_) => Self::Wanted { again: true },
         };
         match left {
-            Ok(Some(Left::Signal(HUNG_UP))) => Ok(Some(HUNG_UP)),
-            Ok(Some(Left::Alone)) => {
+            Ok(Some(AttachEndReason::Signal(HUNG_UP))) => Ok(Some(HUNG_UP)),
+            Ok(Some(AttachEndReason::Detached)) => {
                 note("detached; the task runs until this command exits, and Ctrl-C stops both");
                 Ok(None)
             }
@@ -101,12 +101,12 @@ impl Typing {
     }
 
     /// Waits for the remaining output of the ended command, up to a timeout.
-    pub(super) async fn finish(&mut self, patience: Duration) -> anyhow::Result<()> {
-        if matches!(self, Self::Now(..)) {
-            match tokio::time::timeout(patience, self.left()).await {
+    pub(super) async fn finish(&mut self, timeout: Duration) -> anyhow::Result<()> {
+        if matches!(self, Self::Attached(..)) {
+            match tokio::time::timeout(timeout, self.wait_detached()).await {
                 Ok(left) => drop(left?),
                 // Dropping the attachment restores the local terminal.
-                Err(_) => *self = Self::Over,
+                Err(_) => *self = Self::Finished,
             }
         }
         Ok(())

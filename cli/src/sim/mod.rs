@@ -11,33 +11,33 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc;
 use std::time::Duration;
 
-use allotment_sim::{Report, Scenario, TraceDepth, run_seed};
+use allotment_sim::{Scenario, SeedReport, TraceDepth, run_seed};
 use anyhow::bail;
 use indicatif::ProgressStyle;
 use serde::Serialize;
 
-use self::progress::Progress;
+use self::progress::SimulationProgress;
 
 use crate::cli::VERSION;
-use crate::context::Context;
-use crate::output::{self, Cell, Format, Row, Tone};
+use crate::context::CliContext;
+use crate::output::{self, CellTone, OutputFormat, TableCell, TableRow};
 
 /// How many failing seeds are shrunk before they are shown.
 const SHRUNK_MAX: usize = 5;
 
 /// The interval between progress lines when there is no terminal. An overnight search prints about
 /// a thousand.
-const SAID_EVERY: Duration = Duration::from_secs(30);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Arguments of `allot sim`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct SimArgs {
     #[command(subcommand)]
-    command: Command,
+    command: SimCommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Command {
+enum SimCommand {
     /// Simulate clusters on virtual time
     ///
     /// With SCENARIO, run a what-if experiment: read agents, roles, frameworks and their load from
@@ -71,8 +71,8 @@ enum Command {
 }
 
 /// Runs the command; clusters with faults succeed only if every seed was clean.
-pub(crate) fn run(ctx: &Context, args: &Args) -> anyhow::Result<ExitCode> {
-    let Command::Run {
+pub(crate) fn run(ctx: &CliContext, args: &SimArgs) -> anyhow::Result<ExitCode> {
+    let SimCommand::Run {
         scenario,
         seed,
         seeds,
@@ -99,7 +99,7 @@ pub(crate) fn run(ctx: &Context, args: &Args) -> anyhow::Result<ExitCode> {
 /// runs.
 fn explain(seed: u64, scenario: &Scenario, n_broken: usize) {
     if let Err(divergence) = allotment_sim::replay(seed, scenario) {
-        output::complain(&divergence.to_string());
+        output::print_error(&divergence.to_string());
     }
     let violation = if n_broken <= SHRUNK_MAX {
         allotment_sim::shrink(seed, scenario)
@@ -107,12 +107,12 @@ fn explain(seed: u64, scenario: &Scenario, n_broken: usize) {
         run_seed(seed, scenario).violation
     };
     if let Some(violation) = violation {
-        output::complain(&violation.to_string());
+        output::print_error(&violation.to_string());
     }
 }
 
 fn search(
-    ctx: &Context,
+    ctx: &CliContext,
     seeds: Range<u64>,
     jobs: Option<NonZeroUsize>,
     trace: bool,
@@ -127,7 +127,7 @@ fn search(
     };
     let (first, total) = (seeds.start, seeds.end - seeds.start);
     let style = ProgressStyle::with_template("{wide_bar} {msg}, {elapsed}")?;
-    let mut progress = Progress::new(total, style, SAID_EVERY);
+    let mut progress = SimulationProgress::new(total, style, PROGRESS_INTERVAL);
     let mut rows = Vec::new();
     let mut broken = Vec::new();
     simulate(seeds, jobs, &scenario, |report| {
@@ -140,14 +140,14 @@ fn search(
         }
         rows.push(SeedRow::new(&report));
         let n_done = u64::try_from(rows.len()).unwrap_or(u64::MAX);
-        progress.at(n_done, |elapsed| {
-            so_far(first, n_done, total, broken.len(), elapsed)
+        progress.update(n_done, |elapsed| {
+            progress_message(first, n_done, total, broken.len(), elapsed)
         });
         anyhow::Ok(())
     })?;
     progress.finish();
     rows.sort_by_key(|row| row.seed);
-    if ctx.output == Format::Table {
+    if ctx.output == OutputFormat::Table {
         output::line(&summary(&rows))?;
     } else {
         output::rows(ctx.output, &rows)?;
@@ -176,7 +176,7 @@ fn simulate(
     seeds: Range<u64>,
     jobs: Option<NonZeroUsize>,
     scenario: &Scenario,
-    mut heard: impl FnMut(Report) -> anyhow::Result<()>,
+    mut on_report: impl FnMut(SeedReport) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     let next = AtomicU64::new(seeds.start);
     let cores = || std::thread::available_parallelism().ok();
@@ -197,13 +197,19 @@ fn simulate(
             });
         }
         drop(sender);
-        reports.into_iter().try_for_each(&mut heard)
+        reports.into_iter().try_for_each(&mut on_report)
     })
 }
 
 /// Formats the progress of a search.
 #[expect(clippy::cast_precision_loss, reason = "for people")]
-fn so_far(first: u64, n_done: u64, total: u64, n_broken: usize, elapsed: Duration) -> String {
+fn progress_message(
+    first: u64,
+    n_done: u64,
+    total: u64,
+    n_broken: usize,
+    elapsed: Duration,
+) -> String {
     format!(
         "{n_done} of {total} seeds done, starting at {first}; {n_broken} violated an invariant; \
          {:.1} seeds per second",
@@ -238,7 +244,7 @@ struct SeedRow {
 }
 
 impl SeedRow {
-    fn new(report: &Report) -> Self {
+    fn new(report: &SeedReport) -> Self {
         Self {
             seed: report.seed,
             steps: report.steps,
@@ -252,18 +258,18 @@ impl SeedRow {
     }
 }
 
-impl Row for SeedRow {
+impl TableRow for SeedRow {
     const COLUMNS: &'static [&'static str] = &[">SEED", ">STEPS", ">TASKS", ">FAULTS", "VERDICT"];
 
-    fn cells(&self) -> Vec<Cell> {
+    fn cells(&self) -> Vec<TableCell> {
         vec![
             self.seed.to_string().into(),
             self.steps.to_string().into(),
             self.tasks_started.to_string().into(),
             self.faults.to_string().into(),
             match &self.violation {
-                None => Cell::new("clean", Tone::Good),
-                Some(invariant) => Cell::new(invariant.as_str(), Tone::Bad),
+                None => TableCell::new("clean", CellTone::Good),
+                Some(invariant) => TableCell::new(invariant.as_str(), CellTone::Bad),
             },
         ]
     }
@@ -295,7 +301,7 @@ mod tests {
     use super::seeds;
 
     #[test]
-    fn a_range_ends_before_its_end() {
+    fn a_range_excludes_its_end() {
         assert_eq!(seeds("3..5"), Ok(3..5));
         assert_eq!(seeds("7"), Ok(7..8));
         for wrong in ["", "5..3", "4..4", "a..b", "1..", "-1..2"] {

@@ -11,36 +11,36 @@ use crate::output;
 
 /// Shows the progress of a run on stderr.
 #[derive(Debug)]
-pub(super) struct Progress {
+pub(super) struct SimulationProgress {
     /// Draws nothing when stderr is no terminal.
     bar: ProgressBar,
-    lines: Option<Lines>,
-    begun: Instant,
+    lines: Option<ProgressLines>,
+    started_at: Instant,
 }
 
 #[derive(Debug)]
-struct Lines {
+struct ProgressLines {
     every: Duration,
     last: Instant,
 }
 
-impl Progress {
+impl SimulationProgress {
     /// Creates the display for a run of `parts` steps. `style` is the bar's style. Lines are
     /// printed at the interval `every`, the first after one interval.
     pub(super) fn new(parts: u64, style: ProgressStyle, every: Duration) -> Self {
-        let begun = clock::now();
-        let last = begun;
+        let started_at = clock::now();
+        let last = started_at;
         Self {
             bar: ProgressBar::new(parts).with_style(style),
-            lines: (!std::io::stderr().is_terminal()).then_some(Lines { every, last }),
-            begun,
+            lines: (!std::io::stderr().is_terminal()).then_some(ProgressLines { every, last }),
+            started_at,
         }
     }
 
     /// Sets the progress to `part`. `line` formats the message from the elapsed time.
-    pub(super) fn at(&mut self, part: u64, line: impl Fn(Duration) -> String) {
+    pub(super) fn update(&mut self, part: u64, line: impl Fn(Duration) -> String) {
         let now = clock::now();
-        let elapsed = now.duration_since(self.begun);
+        let elapsed = now.duration_since(self.started_at);
         self.bar.set_position(part);
         match &mut self.lines {
             // A bar does not draw an unchanged message again.

@@ -8,15 +8,15 @@ use std::io::{ErrorKind, Write as _};
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 
-use allotment_operator::host::{make_folder, state_folder};
-use allotment_spark::Site;
+use allotment_operator::host::{create_directory, state_directory};
+use allotment_spark::SparkSiteSettings;
 use allotment_spark::core::manifest::USER_LABEL;
 use allotment_spark::core::request::{DEFAULT_NAMESPACE, namespace_of};
 use allotment_types::Role;
 use anyhow::Context as _;
 use hyper::Method;
 
-use crate::context::{Context, base_url};
+use crate::context::{CliContext, base_url};
 use crate::exit::usage;
 use crate::output;
 
@@ -26,7 +26,7 @@ const MARK: &str = "# Your own lines go below this one. They are kept, and they 
 
 /// Arguments of `allot spark conf`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct SparkConfArgs {
     /// Run applications in this role, under its weight and quota [default: the framework's role]
     #[arg(long)]
     role: Option<Role>,
@@ -51,7 +51,7 @@ pub(crate) struct Args {
     dir: Option<PathBuf>,
 }
 
-pub(super) async fn run(ctx: &Context, args: &Args) -> anyhow::Result<()> {
+pub(super) async fn run(ctx: &CliContext, args: &SparkConfArgs) -> anyhow::Result<()> {
     let namespace = args
         .role
         .as_ref()
@@ -63,10 +63,11 @@ pub(super) async fn run(ctx: &Context, args: &Args) -> anyhow::Result<()> {
         Some(url) => base_url(url),
         None => super::url(ctx).await?,
     };
-    let site: Site = super::ask(Method::GET, &format!("{url}/v1/site/{namespace}")).await?;
-    let place = url.trim_start_matches("http://");
-    let folder = match &args.dir {
-        Some(folder) => std::path::absolute(folder)?,
+    let site: SparkSiteSettings =
+        super::ask(Method::GET, &format!("{url}/v1/site/{namespace}")).await?;
+    let authority = url.trim_start_matches("http://");
+    let directory = match &args.dir {
+        Some(directory) => std::path::absolute(directory)?,
         None => {
             // The directory is on Java's class path, where a colon is a separator.
             let cluster = ctx
@@ -75,16 +76,16 @@ pub(super) async fn run(ctx: &Context, args: &Args) -> anyhow::Result<()> {
                 .unwrap_or(&url)
                 .trim_start_matches("http://");
             let cluster = cluster.replace(|c: char| !c.is_ascii_alphanumeric(), "-");
-            state_folder("spark-conf")?.join(format!("{cluster}-{namespace}"))
+            state_directory("spark-conf")?.join(format!("{cluster}-{namespace}"))
         }
     };
-    make_folder(&folder)?;
+    create_directory(&directory)?;
     let scheme = if site.authorities.is_some() {
         "https"
     } else {
         "http"
     };
-    let mut text = property("spark.master", &format!("k8s://{scheme}://{place}"));
+    let mut text = property("spark.master", &format!("k8s://{scheme}://{authority}"));
     text += &property("spark.kubernetes.namespace", namespace);
     let distribution = args
         .distribution
@@ -100,14 +101,14 @@ pub(super) async fn run(ctx: &Context, args: &Args) -> anyhow::Result<()> {
         }
     }
     text += &format!("\n{DEFAULTS}\n{}", storage(site.shared.as_deref()));
-    text += &credentials(&folder, &site)?;
-    rewrite(&folder.join("spark-defaults.conf"), &text)?;
+    text += &credentials(&directory, &site)?;
+    rewrite(&directory.join("spark-defaults.conf"), &text)?;
     let host = match args.driver_host {
         Some(host) => host,
-        None => own_address(place).await?,
+        None => own_address(authority).await?,
     };
-    rewrite(&folder.join("spark-env.sh"), &environment(host))?;
-    output::line(&folder.to_string_lossy())
+    rewrite(&directory.join("spark-env.sh"), &environment(host))?;
+    output::line(&directory.to_string_lossy())
 }
 
 fn storage(shared: Option<&str>) -> String {
@@ -133,7 +134,7 @@ fn storage(shared: Option<&str>) -> String {
 }
 
 /// Writes Spark's credentials for a secured cluster, and returns the settings that refer to them.
-fn credentials(folder: &Path, site: &Site) -> anyhow::Result<String> {
+fn credentials(directory: &Path, site: &SparkSiteSettings) -> anyhow::Result<String> {
     if site.authorities.is_none() {
         return Ok(String::new());
     }
@@ -142,14 +143,14 @@ fn credentials(folder: &Path, site: &Site) -> anyhow::Result<String> {
                     spark.authenticate true\n\
                     spark.network.crypto.enabled true\n"
             .to_owned();
-    let folder = folder.join("credentials");
-    make_folder(&folder)?;
+    let directory = directory.join("credentials");
+    create_directory(&directory)?;
     for (setting, name, content) in [
         ("caCertFile", "ca.pem", &site.authorities),
         ("oauthTokenFile", "token", &site.token),
     ] {
         let Some(content) = content else { continue };
-        let file = folder.join(name);
+        let file = directory.join(name);
         write(&file, content)?;
         for mode in ["", "submission."] {
             text += &property(
@@ -172,10 +173,10 @@ fn environment(host: IpAddr) -> String {
 }
 
 /// The local address used to connect to the given server.
-async fn own_address(place: &str) -> anyhow::Result<IpAddr> {
-    let stream = tokio::net::TcpStream::connect(place).await;
+async fn own_address(authority: &str) -> anyhow::Result<IpAddr> {
+    let stream = tokio::net::TcpStream::connect(authority).await;
     let stream = stream.with_context(|| {
-        format!("cannot determine the local address that reaches {place}; pass --driver-host")
+        format!("cannot determine the local address that reaches {authority}; pass --driver-host")
     })?;
     let address = stream.local_addr()?.ip();
     if !address.is_loopback() {
@@ -183,7 +184,7 @@ async fn own_address(place: &str) -> anyhow::Result<IpAddr> {
     }
     if !["127.", "localhost", "[::1]"]
         .iter()
-        .any(|local| place.starts_with(local))
+        .any(|local| authority.starts_with(local))
     {
         output::note(
             "agents on other machines cannot reach a driver here; set this machine's address \
@@ -203,17 +204,17 @@ fn property(name: &str, value: &str) -> String {
 }
 
 /// Regenerates the managed section of a file and preserves the user's section.
-fn rewrite(file: &Path, ours: &str) -> anyhow::Result<()> {
+fn rewrite(file: &Path, generated: &str) -> anyhow::Result<()> {
     let before = match std::fs::read(file) {
         Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
         read => read.with_context(|| format!("cannot read {}", file.display()))?,
     };
     let before = allotment_types::text::decode_with_comments(&before, "#");
     let before = before.map_err(|error| usage(format!("{}: {error}", file.display())))?;
-    write(file, &merged(ours, &before))
+    write(file, &merged(generated, &before))
 }
 
-fn merged(ours: &str, before: &str) -> String {
+fn merged(generated: &str, before: &str) -> String {
     let own = before.split_once(MARK).map_or(before, |(_, own)| own);
     let own = own.trim_start().lines().map(|line| {
         // A file copied from another cluster would otherwise still point at that cluster.
@@ -221,7 +222,7 @@ fn merged(ours: &str, before: &str) -> String {
             line.trim_start().split([' ', '\t', '=', ':']).next() == Some("spark.master");
         format!("{}{line}\n", if is_master { "# " } else { "" })
     });
-    format!("{HEAD}\n{ours}\n{MARK}\n{}", own.collect::<String>())
+    format!("{HEAD}\n{generated}\n{MARK}\n{}", own.collect::<String>())
 }
 
 /// Writes the file atomically, as a driver may be starting. A new file is accessible only to its
@@ -248,7 +249,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_users_lines_outlive_every_writing_but_for_another_master() {
+    fn user_lines_are_preserved_except_spark_master() {
         let first = merged(
             "a 1\n",
             "spark.master=mesos://old\r\nspark.executor.memory 4g\r\n",

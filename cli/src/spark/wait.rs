@@ -6,9 +6,9 @@ use allotment_spark::core::view::AppView;
 use anyhow::anyhow;
 use hyper::Method;
 
-use super::{Named, ask, find, url};
-use crate::context::Context;
-use crate::exit::Failure;
+use super::{SparkApplicationArg, ask, find, url};
+use crate::context::CliContext;
+use crate::exit::CliError;
 use crate::{clock, components, output};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -23,15 +23,15 @@ const KILLED: u8 = 128 + 15;
     lost, and 201 to 204 if the wait itself fails or times out.\n\n\
     Example:\n  allot spark wait word-count --timeout 2h"
 )]
-pub(crate) struct Args {
+pub(crate) struct SparkWaitArgs {
     #[command(flatten)]
-    named: Named,
+    named: SparkApplicationArg,
     /// Stop waiting after this time, such as 90s or 2h [default: no limit]
     #[arg(long, value_name = "DURATION", value_parser = components::duration)]
     timeout: Option<Duration>,
 }
 
-pub(super) async fn run(ctx: &Context, args: &Args) -> anyhow::Result<u8> {
+pub(super) async fn run(ctx: &CliContext, args: &SparkWaitArgs) -> anyhow::Result<u8> {
     let app = find(ctx, &args.named.application).await?;
     let (id, limit) = (app.id.clone(), args.timeout.unwrap_or(Duration::MAX));
     let app = tokio::time::timeout(limit, until_ended(ctx, app))
@@ -64,7 +64,7 @@ pub(super) async fn run(ctx: &Context, args: &Args) -> anyhow::Result<u8> {
     Ok(status)
 }
 
-async fn until_ended(ctx: &Context, mut app: AppView) -> anyhow::Result<AppView> {
+async fn until_ended(ctx: &CliContext, mut app: AppView) -> anyhow::Result<AppView> {
     let path = format!("/v1/applications/{}", app.id);
     let mut last_answer = clock::now();
     while app.ended.is_none() {
@@ -83,6 +83,6 @@ async fn until_ended(ctx: &Context, mut app: AppView) -> anyhow::Result<AppView>
 fn is_temporary(error: &anyhow::Error) -> bool {
     !matches!(
         error.downcast_ref(),
-        Some(Failure::Usage(_) | Failure::NotFound(_))
+        Some(CliError::Usage(_) | CliError::NotFound(_))
     )
 }

@@ -2,50 +2,53 @@
 
 use std::io::IsTerminal as _;
 
-use allotment_stacks::edge::identity::Identity;
-use allotment_stacks::edge::lease::Lease;
-use allotment_stacks::edge::session::Session;
-use allotment_stacks::edge::{Files, jobs, secrets};
-use allotment_stacks::engine::{Action, Goal, Options, Outcome, Plan, Run, Source};
-use allotment_stacks::placeholder::Values;
+use allotment_stacks::edge::identity::StackCallerIdentity;
+use allotment_stacks::edge::lease::StackLease;
+use allotment_stacks::edge::session::StackSession;
+use allotment_stacks::edge::{TemplateFiles, jobs, secrets};
+use allotment_stacks::engine::{
+    StackApplyOptions, StackGoal, StackGoalSource, StackOutcome, StackPlan, StackPlanAction,
+    StackRun,
+};
+use allotment_stacks::placeholder::PlaceholderValues;
 use allotment_stacks::template::Severity;
-use allotment_stacks::{Kind, Stack, StackName};
+use allotment_stacks::{Stack, StackName, StackResourceKind};
 use anyhow::{anyhow, ensure};
 
-use super::template::{self, Loaded, Report};
-use super::{Pace, Stored, reporter, view};
-use crate::context::Context;
-use crate::exit::Failure;
-use crate::output::{self, Format};
+use super::template::{self, LoadedTemplate, TemplateFindings};
+use super::{StackChangeFlags, StoredStackArgs, reporter, view};
+use crate::context::CliContext;
+use crate::exit::CliError;
+use crate::output::{self, OutputFormat};
 
 const REJECTED: &str = "nothing was changed, because the plan cannot be applied";
 
 /// The state that `rollback` or `rm` returns the stack to.
 #[derive(Clone, Copy)]
-pub(super) enum Target {
+pub(super) enum RestoreTarget {
     Revision(Option<u32>),
     Nothing,
 }
 
 /// Runs `work` under the stack's lease, until it ends or the user interrupts it.
 async fn locked(
-    ctx: &Context,
+    ctx: &CliContext,
     name: &StackName,
-    identity: &Identity,
-    work: impl AsyncFnOnce(&Lease) -> anyhow::Result<()>,
+    identity: &StackCallerIdentity,
+    work: impl AsyncFnOnce(&StackLease) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
-    let mut interrupted = std::pin::pin!(crate::signals::ended()?);
+    let mut interrupted = std::pin::pin!(crate::signals::shutdown_requested()?);
     let who = identity
         .caller
         .name()
         .map_or_else(allotment_operator::host::user, str::to_owned);
     let lease = tokio::select! {
-        lease = Lease::acquire(ctx, name, &who) => lease?,
+        lease = StackLease::acquire(ctx, name, &who) => lease?,
         () = &mut interrupted => return Err(anyhow!("interrupted; nothing was changed")),
     };
     let ended = tokio::select! {
         ended = work(&lease) => ended,
-        fault = lease.keep() => Err(fault.into()),
+        fault = lease.keep_renewing() => Err(fault.into()),
         () = interrupted => Err(anyhow!("interrupted; run the command again to resume, or undo it with `allot stack rollback {name}`")),
     };
     lease.release().await;
@@ -53,17 +56,17 @@ async fn locked(
 }
 
 pub(super) async fn apply(
-    ctx: &Context,
-    args: &template::Args,
+    ctx: &CliContext,
+    args: &template::StackTemplateArgs,
     rolls_back: bool,
-    pace: &Pace,
+    pace: &StackChangeFlags,
 ) -> anyhow::Result<()> {
     let text = args.text()?;
     let identity = args.identity(ctx, &text).await?;
     let name = identity.qualify(&args.name())?;
     // Packing code can take longer than the lease lasts, so the template is read first.
     let known = secrets::load(ctx, &name).await?;
-    let Loaded {
+    let LoadedTemplate {
         goal,
         values,
         report,
@@ -74,7 +77,7 @@ pub(super) async fn apply(
     locked(ctx, &name, &identity, async |lease| {
         let is_current = secrets::load(ctx, &name).await? == known;
         ensure!(is_current, "stack {name} was changed by another command meanwhile; nothing was changed here, so run this one again");
-        let mut session = Session::new(ctx, &name, files, Some(lease), reporter::terminal(ctx))?;
+        let mut session = StackSession::new(ctx, &name, files, Some(lease), reporter::terminal(ctx))?;
         let mut run = session.run(values, args.options(identity.caller.clone())).await?;
         run.rolls_back = rolls_back;
         perform(ctx, &mut run, &goal, report, pace).await
@@ -82,18 +85,27 @@ pub(super) async fn apply(
     .await
 }
 
-pub(super) async fn restore(ctx: &Context, args: &Stored, target: Target) -> anyhow::Result<()> {
-    let identity = Identity::find(ctx).await?;
+pub(super) async fn restore(
+    ctx: &CliContext,
+    args: &StoredStackArgs,
+    target: RestoreTarget,
+) -> anyhow::Result<()> {
+    let identity = StackCallerIdentity::find(ctx).await?;
     let name = identity.qualify(&args.stack)?;
-    let work = async |lease: Option<&Lease>| {
-        let values = Values::new(secrets::load(ctx, &name).await?);
-        let options = Options {
+    let work = async |lease: Option<&StackLease>| {
+        let values = PlaceholderValues::new(secrets::load(ctx, &name).await?);
+        let options = StackApplyOptions {
             caller: identity.caller.clone(),
             adopt: false,
             delete_volumes: args.delete_volumes,
         };
-        let mut session =
-            Session::new(ctx, &name, Files::default(), lease, reporter::terminal(ctx))?;
+        let mut session = StackSession::new(
+            ctx,
+            &name,
+            TemplateFiles::default(),
+            lease,
+            reporter::terminal(ctx),
+        )?;
         let mut run = session.run(values, options).await?;
         // An apply that was killed early may have stored nothing but secrets.
         if run.state.head.is_none() && run.state.records.is_empty() && run.values.stored.is_empty()
@@ -101,29 +113,36 @@ pub(super) async fn restore(ctx: &Context, args: &Stored, target: Target) -> any
             return Err(view::not_found(&name).into());
         }
         let goal = match target {
-            Target::Nothing => Goal {
+            RestoreTarget::Nothing => StackGoal {
                 stack: Stack::default(),
-                source: Source::Nothing,
+                source: StackGoalSource::Nothing,
             },
-            Target::Revision(number) => {
+            RestoreTarget::Revision(number) => {
                 let none = || {
-                    Failure::Usage(format!(
+                    CliError::Usage(format!(
                         "stack {name} has no earlier revision; remove it with `allot stack rm {name}`"
                     ))
                 };
                 let number = number
                     .or_else(|| run.state.rollback_target())
                     .ok_or_else(none)?;
-                Goal {
+                StackGoal {
                     stack: run.state.revision(run.cluster, number).await?,
-                    source: Source::Revision(number),
+                    source: StackGoalSource::Revision(number),
                 }
             }
         };
         if lease.is_some() {
-            return perform(ctx, &mut run, &goal, Report::default(), &args.pace).await;
+            return perform(
+                ctx,
+                &mut run,
+                &goal,
+                TemplateFindings::default(),
+                &args.pace,
+            )
+            .await;
         }
-        let (plan, mut report) = (run.plan(&goal).await, Report::default());
+        let (plan, mut report) = (run.plan(&goal).await, TemplateFindings::default());
         report.add(&plan);
         view::plan(
             ctx.output,
@@ -141,18 +160,18 @@ pub(super) async fn restore(ctx: &Context, args: &Stored, target: Target) -> any
 }
 
 async fn perform(
-    ctx: &Context,
-    run: &mut Run<'_, Session<'_>>,
-    goal: &Goal,
-    mut report: Report,
-    pace: &Pace,
+    ctx: &CliContext,
+    run: &mut StackRun<'_, StackSession<'_>>,
+    goal: &StackGoal,
+    mut report: TemplateFindings,
+    pace: &StackChangeFlags,
 ) -> anyhow::Result<()> {
     let (name, plan) = (run.state.name.clone(), run.plan(goal).await);
     report.add(&plan);
     report.check(Severity::Blocked, REJECTED)?;
     let text = view::plan_text(&name, &plan, &report.findings);
     match ctx.output {
-        Format::Table => output::text(&text)?,
+        OutputFormat::Table => output::text(&text)?,
         _ => output::error_bytes(text.as_bytes()),
     }
     ensure!(
@@ -161,7 +180,10 @@ async fn perform(
     );
     secrets::store(ctx, &name, &goal.stack, &mut run.values).await?;
     run.timeout = pace.timeout;
-    let (outcome, is_removed) = (run.apply(goal, plan).await, goal.source == Source::Nothing);
+    let (outcome, is_removed) = (
+        run.apply(goal, plan).await,
+        goal.source == StackGoalSource::Nothing,
+    );
     run.cluster.progress.end_wait();
     // A failed apply may leave secrets behind. The next successful one deletes them.
     let outcome = outcome?;
@@ -177,16 +199,23 @@ async fn perform(
     view::result(
         ctx.output,
         &run.state,
-        outcome == Outcome::Unchanged,
+        outcome == StackOutcome::Unchanged,
         &run.values,
     )
 }
 
 /// On a terminal, asks for confirmation before a resource is deleted or replaced.
-async fn is_confirmed(plan: &Plan) -> bool {
-    let mut steps = plan.steps.iter().filter(|step| step.kind != Kind::Job);
-    if !steps.any(|step| matches!(step.action, Action::Delete | Action::Replace))
-        || !std::io::stdin().is_terminal()
+async fn is_confirmed(plan: &StackPlan) -> bool {
+    let mut steps = plan
+        .steps
+        .iter()
+        .filter(|step| step.kind != StackResourceKind::Job);
+    if !steps.any(|step| {
+        matches!(
+            step.action,
+            StackPlanAction::Delete | StackPlanAction::Replace
+        )
+    }) || !std::io::stdin().is_terminal()
         || !std::io::stderr().is_terminal()
     {
         return true;

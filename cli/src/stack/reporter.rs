@@ -2,35 +2,35 @@
 
 use allotment_stacks::edge::StackReporter;
 
-use crate::context::Context;
-use crate::output::{self, Format, Progress};
+use crate::context::CliContext;
+use crate::output::{self, LaunchProgress, OutputFormat};
 
 struct TerminalReporter {
-    format: Format,
-    progress: Progress,
+    format: OutputFormat,
+    progress: LaunchProgress,
 }
 
-pub(super) fn terminal(ctx: &Context) -> Box<dyn StackReporter> {
+pub(super) fn terminal(ctx: &CliContext) -> Box<dyn StackReporter> {
     Box::new(TerminalReporter {
         format: ctx.output,
-        progress: Progress::default(),
+        progress: LaunchProgress::default(),
     })
 }
 
 impl StackReporter for TerminalReporter {
     fn show_wait(&mut self, text: &str) {
-        self.progress.tell(text);
+        self.progress.show(text);
     }
 
     fn end_wait(&mut self) {
-        self.progress.end();
+        self.progress.finish();
     }
 
     fn report_step(&mut self, text: &str) {
         let line = format!("{}\n", output::lines(text));
         // A closed pipe must not stop an apply halfway.
         match self.format {
-            Format::Table => drop(output::text(&line)),
+            OutputFormat::Table => drop(output::text(&line)),
             _ => output::error_bytes(line.as_bytes()),
         }
     }

@@ -5,21 +5,23 @@ use std::path::{Path, PathBuf};
 
 use allotment_security::Caller;
 use allotment_stacks::StackName;
-use allotment_stacks::edge::identity::Identity;
-use allotment_stacks::edge::session::Session;
-use allotment_stacks::edge::{Files, secrets};
-use allotment_stacks::engine::{self, Goal, Live, Options, Plan, Source, State};
-use allotment_stacks::placeholder::Values;
+use allotment_stacks::edge::identity::StackCallerIdentity;
+use allotment_stacks::edge::session::StackSession;
+use allotment_stacks::edge::{TemplateFiles, secrets};
+use allotment_stacks::engine::{
+    self, LiveResources, StackApplyOptions, StackGoal, StackGoalSource, StackPlan, StackState,
+};
+use allotment_stacks::placeholder::PlaceholderValues;
 use allotment_stacks::template::{
-    self, Finding, Inputs, S3, Settings, Severity, TEXT_LEN_MAX, code,
+    self, S3, Severity, TEXT_LEN_MAX, TemplateFinding, TemplateInputs, TemplateSettings, code,
 };
 
 use super::{reporter, view};
-use crate::context::Context;
-use crate::exit::Failure;
+use crate::context::CliContext;
+use crate::exit::CliError;
 
 #[derive(Debug, clap::Args)]
-pub(super) struct Args {
+pub(super) struct StackTemplateArgs {
     /// Template: TOSCA, CloudFormation or SAM, in YAML or JSON
     file: PathBuf,
     /// Name the stack, as NAME or TEAM/NAME; a member of one team gets that team [default: the
@@ -51,25 +53,25 @@ pub(super) struct Args {
 }
 
 /// A template that was read for a stack.
-pub(super) struct Loaded {
-    pub(super) goal: Goal,
-    pub(super) values: Values,
-    pub(super) report: Report,
-    pub(super) files: Files,
+pub(super) struct LoadedTemplate {
+    pub(super) goal: StackGoal,
+    pub(super) values: PlaceholderValues,
+    pub(super) report: TemplateFindings,
+    pub(super) files: TemplateFiles,
 }
 
 /// The findings from reading a template.
 #[derive(Default)]
-pub(super) struct Report {
-    pub(super) findings: Vec<Finding>,
+pub(super) struct TemplateFindings {
+    pub(super) findings: Vec<TemplateFinding>,
     lines: BTreeMap<String, usize>,
 }
 
-impl Report {
+impl TemplateFindings {
     /// Adds the plan's blockers, at the lines of their resources.
-    pub(super) fn add(&mut self, plan: &Plan) {
+    pub(super) fn add(&mut self, plan: &StackPlan) {
         self.findings
-            .extend(plan.blockers.iter().map(|(id, why)| Finding {
+            .extend(plan.blockers.iter().map(|(id, why)| TemplateFinding {
                 line: self.lines.get(id).copied().unwrap_or(0),
                 subject: id.clone(),
                 severity: Severity::Blocked,
@@ -79,7 +81,7 @@ impl Report {
     }
 
     /// Fails with all findings that are at least this severe.
-    pub(super) fn check(&self, severity: Severity, what: &str) -> Result<(), Failure> {
+    pub(super) fn check(&self, severity: Severity, what: &str) -> Result<(), CliError> {
         let found: Vec<_> = self
             .findings
             .iter()
@@ -93,27 +95,28 @@ impl Report {
     }
 }
 
-fn listed<'a>(what: &str, findings: impl IntoIterator<Item = &'a Finding>) -> Failure {
+fn listed<'a>(what: &str, findings: impl IntoIterator<Item = &'a TemplateFinding>) -> CliError {
     let lines: String = findings
         .into_iter()
-        .map(|it| format!("\n  {}", crate::output::readable(&it.to_string())))
+        .map(|it| format!("\n  {}", crate::output::sanitize(&it.to_string())))
         .collect();
-    Failure::Usage(format!("{what}:{lines}"))
+    CliError::Usage(format!("{what}:{lines}"))
 }
 
 /// Splits `NAME=VALUE`. The value may be a secret, so the error omits it.
-fn pair<'a>(flag: &str, text: &'a str) -> Result<(&'a str, &'a str), Failure> {
+fn pair<'a>(flag: &str, text: &'a str) -> Result<(&'a str, &'a str), CliError> {
     let pair = text.split_once('=').filter(|(name, _)| !name.is_empty());
     pair.ok_or_else(|| {
-        Failure::Usage(format!(
+        CliError::Usage(format!(
             "a value of {flag} lacks its name; write {flag} NAME=VALUE"
         ))
     })
 }
 
-impl Args {
-    pub(super) fn text(&self) -> Result<String, Failure> {
-        code::read_text(&self.file, TEXT_LEN_MAX).map_err(|error| Failure::Usage(error.to_string()))
+impl StackTemplateArgs {
+    pub(super) fn text(&self) -> Result<String, CliError> {
+        code::read_text(&self.file, TEXT_LEN_MAX)
+            .map_err(|error| CliError::Usage(error.to_string()))
     }
 
     fn directory(&self) -> PathBuf {
@@ -134,22 +137,22 @@ impl Args {
         })
     }
 
-    pub(super) fn options(&self, caller: Caller) -> Options {
-        Options {
+    pub(super) fn options(&self, caller: Caller) -> StackApplyOptions {
+        StackApplyOptions {
             caller,
             adopt: self.adopt,
             delete_volumes: self.delete_volumes,
         }
     }
 
-    fn settings(&self, stack: StackName, is_secured: bool) -> Result<Settings, Failure> {
-        let mut inputs = Inputs::default();
+    fn settings(&self, stack: StackName, is_secured: bool) -> Result<TemplateSettings, CliError> {
+        let mut inputs = TemplateInputs::default();
         if let Some(file) = &self.inputs {
             let text = code::read_text(file, TEXT_LEN_MAX)
-                .map_err(|error| Failure::Usage(error.to_string()))?;
+                .map_err(|error| CliError::Usage(error.to_string()))?;
             inputs
                 .read(&text)
-                .map_err(|why| Failure::Usage(format!("{}, {why}", file.display())))?;
+                .map_err(|why| CliError::Usage(format!("{}, {why}", file.display())))?;
         }
         for text in &self.input {
             let (name, value) = pair("--input", text)?;
@@ -160,20 +163,20 @@ impl Args {
         });
         let variable = |name: &str| {
             std::env::var(name).map_err(|_| {
-                Failure::Usage(format!(
+                CliError::Usage(format!(
                     "--s3 needs an access key; set {name} in the environment"
                 ))
             })
         };
         let s3 = self.s3.as_ref().map(|url| {
             let url = url.trim_end_matches('/').to_owned();
-            Ok::<_, Failure>(S3 {
+            Ok::<_, CliError>(S3 {
                 url,
                 key_id: variable("AWS_ACCESS_KEY_ID")?,
                 secret: variable("AWS_SECRET_ACCESS_KEY")?,
             })
         });
-        Ok(Settings {
+        Ok(TemplateSettings {
             stack,
             directory: self.directory(),
             inputs,
@@ -190,27 +193,27 @@ impl Args {
         stack: &StackName,
         is_secured: bool,
         secrets: BTreeMap<String, String>,
-    ) -> Result<Loaded, Failure> {
+    ) -> Result<LoadedTemplate, CliError> {
         let settings = self.settings(stack.clone(), is_secured)?;
         let (directory, s3) = (settings.directory.clone(), settings.s3.clone());
-        let read = template::read(text, settings, Values::new(secrets));
+        let read = template::read(text, settings, PlaceholderValues::new(secrets));
         let template = read.map_err(|findings| {
             listed(
                 &format!("{} cannot be planned", self.file.display()),
                 &findings,
             )
         })?;
-        Ok(Loaded {
-            goal: Goal {
+        Ok(LoadedTemplate {
+            goal: StackGoal {
                 stack: template.stack,
-                source: Source::Template,
+                source: StackGoalSource::Template,
             },
             values: template.values,
-            report: Report {
+            report: TemplateFindings {
                 findings: template.findings,
                 lines: template.lines,
             },
-            files: Files {
+            files: TemplateFiles {
                 directory,
                 code: template.code,
                 s3,
@@ -220,11 +223,15 @@ impl Args {
 
     /// Finds the caller. If that fails, errors in the template are reported first, because they are
     /// more useful.
-    pub(super) async fn identity(&self, ctx: &Context, text: &str) -> anyhow::Result<Identity> {
-        Identity::find(ctx).await.or_else(|error| {
+    pub(super) async fn identity(
+        &self,
+        ctx: &CliContext,
+        text: &str,
+    ) -> anyhow::Result<StackCallerIdentity> {
+        StackCallerIdentity::find(ctx).await.or_else(|error| {
             self.load(text, &self.name(), true, BTreeMap::new())?;
             Err(match error.downcast() {
-                Ok(Failure::Unreachable(why)) => Failure::Unreachable(format!(
+                Ok(CliError::Unreachable(why)) => CliError::Unreachable(format!(
                     "{why}\n`allot stack plan --offline` needs no cluster"
                 ))
                 .into(),
@@ -235,18 +242,22 @@ impl Args {
     }
 }
 
-pub(super) async fn plan(ctx: &Context, args: &Args, is_offline: bool) -> anyhow::Result<()> {
+pub(super) async fn plan(
+    ctx: &CliContext,
+    args: &StackTemplateArgs,
+    is_offline: bool,
+) -> anyhow::Result<()> {
     let text = args.text()?;
     if is_offline {
         let name = args.name();
-        let Loaded {
+        let LoadedTemplate {
             goal,
             values,
             mut report,
             ..
         } = args.load(&text, &name, true, BTreeMap::new())?;
-        let (state, options) = (State::new(name), args.options(Caller::anybody()));
-        let plan = engine::plan(&goal, &state, &Live::default(), &values, &options);
+        let (state, options) = (StackState::new(name), args.options(Caller::anybody()));
+        let plan = engine::plan(&goal, &state, &LiveResources::default(), &values, &options);
         report.add(&plan);
         return view::plan(
             ctx.output,
@@ -260,13 +271,13 @@ pub(super) async fn plan(ctx: &Context, args: &Args, is_offline: bool) -> anyhow
     let identity = args.identity(ctx, &text).await?;
     let name = identity.qualify(&args.name())?;
     let secrets = secrets::load(ctx, &name).await?;
-    let Loaded {
+    let LoadedTemplate {
         goal,
         values,
         mut report,
         files,
     } = args.load(&text, &name, identity.is_secured, secrets)?;
-    let mut session = Session::new(ctx, &name, files, None, reporter::terminal(ctx))?;
+    let mut session = StackSession::new(ctx, &name, files, None, reporter::terminal(ctx))?;
     let mut run = session.run(values, args.options(identity.caller)).await?;
     let plan = run.plan(&goal).await;
     report.add(&plan);

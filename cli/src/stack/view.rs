@@ -2,23 +2,24 @@
 
 use std::collections::BTreeMap;
 
-use allotment_stacks::edge::identity::Identity;
-use allotment_stacks::edge::session::{self, Session};
-use allotment_stacks::edge::{Files, lease, secrets};
+use allotment_stacks::edge::identity::StackCallerIdentity;
+use allotment_stacks::edge::session::{self, StackSession};
+use allotment_stacks::edge::{TemplateFiles, lease, secrets};
 use allotment_stacks::engine::{
-    Action, Goal, HEADS, Head, Health, Observed, Options, Phase, Plan, Source, State, Status, Step,
-    lease_key,
+    HEADS, Observed, StackApplyOptions, StackGoal, StackGoalSource, StackHead, StackPlan,
+    StackPlanAction, StackPlanStep, StackResourceHealth, StackResourcePhase, StackState,
+    StackStatus, lease_key,
 };
-use allotment_stacks::placeholder::Values;
-use allotment_stacks::template::{Finding, Severity};
-use allotment_stacks::{Kind, Stack, StackName};
+use allotment_stacks::placeholder::PlaceholderValues;
+use allotment_stacks::template::{Severity, TemplateFinding};
+use allotment_stacks::{Stack, StackName, StackResourceKind};
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::reporter;
-use crate::context::Context;
-use crate::exit::Failure;
-use crate::output::{self, Cell, Format, Row, Watch};
+use crate::context::CliContext;
+use crate::exit::CliError;
+use crate::output::{self, OutputFormat, TableCell, TableRow, WatchArgs};
 
 const SECTIONS: [(&[Severity], &str); 4] = [
     (&[Severity::Provided], "Provided by the cluster"),
@@ -30,8 +31,8 @@ const SECTIONS: [(&[Severity], &str); 4] = [
     ),
 ];
 
-pub(super) fn not_found(name: &StackName) -> Failure {
-    Failure::NotFound(format!("stack {name} not found; see `allot stack list`"))
+pub(super) fn not_found(name: &StackName) -> CliError {
+    CliError::NotFound(format!("stack {name} not found; see `allot stack list`"))
 }
 
 /// An enum's name in JSON, with spaces.
@@ -43,7 +44,7 @@ fn word(value: impl Serialize) -> String {
 fn text(lines: impl IntoIterator<Item = String>) -> String {
     lines
         .into_iter()
-        .map(|line| output::readable(line.trim_end()) + "\n")
+        .map(|line| output::sanitize(line.trim_end()) + "\n")
         .collect()
 }
 
@@ -56,7 +57,7 @@ fn section(title: &str, lines: impl IntoIterator<Item = String>) -> Vec<String> 
     }
 }
 
-fn changes(step: &Step) -> impl Iterator<Item = String> {
+fn changes(step: &StackPlanStep) -> impl Iterator<Item = String> {
     let side = |value: &Value| {
         if value.is_null() {
             "(none)".to_owned()
@@ -69,15 +70,19 @@ fn changes(step: &Step) -> impl Iterator<Item = String> {
         .map(move |it| format!("    {}: {} -> {}", it.path, side(&it.from), side(&it.to)))
 }
 
-pub(super) fn plan_text(name: &StackName, plan: &Plan, findings: &[Finding]) -> String {
-    let mut counts: BTreeMap<Action, usize> = BTreeMap::new();
+pub(super) fn plan_text(
+    name: &StackName,
+    plan: &StackPlan,
+    findings: &[TemplateFinding],
+) -> String {
+    let mut counts: BTreeMap<StackPlanAction, usize> = BTreeMap::new();
     plan.steps
         .iter()
         .for_each(|step| *counts.entry(step.action).or_default() += 1);
     let counts: Vec<String> = counts
         .iter()
         .map(|(action, n)| {
-            if *action == Action::Unchanged {
+            if *action == StackPlanAction::Unchanged {
                 format!("{n} unchanged")
             } else {
                 format!("{n} to {}", word(action))
@@ -95,7 +100,7 @@ pub(super) fn plan_text(name: &StackName, plan: &Plan, findings: &[Finding]) -> 
     let steps = plan
         .steps
         .iter()
-        .filter(|step| step.action != Action::Unchanged);
+        .filter(|step| step.action != StackPlanAction::Unchanged);
     let width = steps
         .clone()
         .map(|step| step.name.len())
@@ -105,7 +110,7 @@ pub(super) fn plan_text(name: &StackName, plan: &Plan, findings: &[Finding]) -> 
     for step in steps {
         let drift = match step.action {
             _ if !step.drift => "",
-            Action::Create => "drift: it was deleted outside the stack; ",
+            StackPlanAction::Create => "drift: it was deleted outside the stack; ",
             _ => "drift: it was changed outside the stack; ",
         };
         let detail = format!("{drift}{}", step.detail);
@@ -124,13 +129,16 @@ pub(super) fn plan_text(name: &StackName, plan: &Plan, findings: &[Finding]) -> 
             findings
                 .iter()
                 .filter(|it| severities.contains(&it.severity))
-                .map(Finding::to_string),
+                .map(TemplateFinding::to_string),
         ));
     }
     text(lines)
 }
 
-fn shown(outputs: &BTreeMap<String, String>, values: &Values) -> BTreeMap<String, String> {
+fn shown(
+    outputs: &BTreeMap<String, String>,
+    values: &PlaceholderValues,
+) -> BTreeMap<String, String> {
     outputs
         .iter()
         .map(|(name, value)| (name.clone(), values.show(value)))
@@ -147,15 +155,15 @@ fn outputs_text(outputs: &BTreeMap<String, String>) -> String {
 }
 
 pub(super) fn plan(
-    format: Format,
+    format: OutputFormat,
     name: &StackName,
-    goal: &Goal,
-    plan: &Plan,
-    findings: &[Finding],
-    values: &Values,
+    goal: &StackGoal,
+    plan: &StackPlan,
+    findings: &[TemplateFinding],
+    values: &PlaceholderValues,
 ) -> anyhow::Result<()> {
     let outputs = shown(&goal.stack.outputs, values);
-    if format == Format::Table {
+    if format == OutputFormat::Table {
         return output::text(&(plan_text(name, plan, findings) + &outputs_text(&outputs)));
     }
     let resources = goal.stack.resources.iter().map(|it| {
@@ -170,17 +178,17 @@ pub(super) fn plan(
 }
 
 pub(super) fn result(
-    format: Format,
-    state: &State,
+    format: OutputFormat,
+    state: &StackState,
     is_unchanged: bool,
-    values: &Values,
+    values: &PlaceholderValues,
 ) -> anyhow::Result<()> {
     let (name, revision) = (&state.name, state.current());
     let outputs = revision
         .map(|it| shown(&it.outputs, values))
         .unwrap_or_default();
     let number = revision.map(|it| it.number);
-    if format != Format::Table {
+    if format != OutputFormat::Table {
         let whole = json!({"stack": name.to_string(), "revision": number, "changed": !is_unchanged, "outputs": outputs});
         return output::one(format, &whole, &[]);
     }
@@ -199,18 +207,18 @@ pub(super) fn result(
 }
 
 #[derive(Serialize)]
-struct Listed {
+struct StackListRow {
     name: String,
-    status: Status,
+    status: StackStatus,
     revision: Option<u32>,
     applied_at: Option<f64>,
     applied_by: Option<String>,
 }
 
-impl Row for Listed {
+impl TableRow for StackListRow {
     const COLUMNS: &'static [&'static str] = &["NAME", "STATUS", ">REVISION", "APPLIED", "BY"];
 
-    fn cells(&self) -> Vec<Cell> {
+    fn cells(&self) -> Vec<TableCell> {
         let known = [
             self.revision.map(|it| it.to_string()),
             self.applied_at.map(output::clock),
@@ -222,13 +230,17 @@ impl Row for Listed {
         [self.name.clone(), word(self.status)]
             .into_iter()
             .chain(known)
-            .map(Cell::from)
+            .map(TableCell::from)
             .collect()
     }
 }
 
-pub(super) async fn list(ctx: &Context, team: Option<&str>, watch: Watch) -> anyhow::Result<()> {
-    let (identity, store) = (Identity::find(ctx).await?, session::store(ctx)?);
+pub(super) async fn list(
+    ctx: &CliContext,
+    team: Option<&str>,
+    watch: WatchArgs,
+) -> anyhow::Result<()> {
+    let (identity, store) = (StackCallerIdentity::find(ctx).await?, session::store(ctx)?);
     let teams = team.map_or_else(|| identity.teams(), |team| [team.to_owned()].into());
     let prefixes: Vec<String> = match team {
         None if identity.is_administrator() => vec![HEADS.to_owned()],
@@ -238,11 +250,11 @@ pub(super) async fn list(ctx: &Context, team: Option<&str>, watch: Watch) -> any
         let mut rows = Vec::new();
         for prefix in &prefixes {
             for entry in store.list(prefix).await? {
-                let mut head: Head = serde_json::from_slice(&entry.value).unwrap_or_default();
+                let mut head: StackHead = serde_json::from_slice(&entry.value).unwrap_or_default();
                 let name = entry.key[HEADS.len()..].trim_start_matches("-/").to_owned();
                 let last = head.revisions.pop();
                 let (revision, applied_at) = last.as_ref().map(|it| (it.number, it.at)).unzip();
-                rows.push(Listed {
+                rows.push(StackListRow {
                     name,
                     status: head.status,
                     revision,
@@ -257,25 +269,31 @@ pub(super) async fn list(ctx: &Context, team: Option<&str>, watch: Watch) -> any
 }
 
 #[derive(Serialize)]
-struct Shown {
-    kind: Kind,
+struct StackResourceRow {
+    kind: StackResourceKind,
     name: String,
     id: String,
-    phase: Phase,
-    health: Health,
+    phase: StackResourcePhase,
+    health: StackResourceHealth,
     drift: bool,
 }
 
-impl Row for Shown {
+impl TableRow for StackResourceRow {
     const COLUMNS: &'static [&'static str] = &["KIND", "NAME", "IN TEMPLATE", "STATE"];
 
-    fn cells(&self) -> Vec<Cell> {
+    fn cells(&self) -> Vec<TableCell> {
         let state = match (&self.health, self.phase) {
-            (_, Phase::Kept) => "kept".to_owned(),
-            (Health::Ready, Phase::Done) if self.kind == Kind::Job => "finished".to_owned(),
-            (Health::Ready, Phase::Done) => "ready".to_owned(),
-            (Health::Ready, phase) => word(phase),
-            (Health::Waiting(why) | Health::Failed(why), _) => why.clone(),
+            (_, StackResourcePhase::Kept) => "kept".to_owned(),
+            (StackResourceHealth::Ready, StackResourcePhase::Done)
+                if self.kind == StackResourceKind::Job =>
+            {
+                "finished".to_owned()
+            }
+            (StackResourceHealth::Ready, StackResourcePhase::Done) => "ready".to_owned(),
+            (StackResourceHealth::Ready, phase) => word(phase),
+            (StackResourceHealth::Waiting(why) | StackResourceHealth::Failed(why), _) => {
+                why.clone()
+            }
         };
         let state = if self.drift {
             format!("drifted; {state}")
@@ -288,24 +306,30 @@ impl Row for Shown {
             self.id.clone(),
             state,
         ]
-        .map(Cell::from)
+        .map(TableCell::from)
         .into()
     }
 }
 
-pub(super) async fn show(ctx: &Context, name: &StackName) -> anyhow::Result<()> {
-    let identity = Identity::find(ctx).await?;
+pub(super) async fn show(ctx: &CliContext, name: &StackName) -> anyhow::Result<()> {
+    let identity = StackCallerIdentity::find(ctx).await?;
     let name = identity.qualify(name)?;
     let (values, locked_by) = (
-        Values::new(secrets::load(ctx, &name).await?),
+        PlaceholderValues::new(secrets::load(ctx, &name).await?),
         lease::holder(&session::store(ctx)?, &lease_key(&name)).await?,
     );
     let locked_by = locked_by.map(|entry| String::from_utf8_lossy(&entry.value).into_owned());
-    let mut session = Session::new(ctx, &name, Files::default(), None, reporter::terminal(ctx))?;
+    let mut session = StackSession::new(
+        ctx,
+        &name,
+        TemplateFiles::default(),
+        None,
+        reporter::terminal(ctx),
+    )?;
     let mut run = session
         .run(
             values,
-            Options {
+            StackApplyOptions {
                 caller: identity.caller,
                 adopt: false,
                 delete_volumes: false,
@@ -319,7 +343,7 @@ pub(super) async fn show(ctx: &Context, name: &StackName) -> anyhow::Result<()> 
         .state
         .records
         .values()
-        .filter(|it| it.phase == Phase::Done)
+        .filter(|it| it.phase == StackResourcePhase::Done)
         .map(|it| it.resource.clone());
     let stack = Stack {
         resources: applied.collect(),
@@ -327,9 +351,9 @@ pub(super) async fn show(ctx: &Context, name: &StackName) -> anyhow::Result<()> 
         ..Stack::default()
     };
     let (plan, live) = run
-        .survey(&Goal {
+        .survey(&StackGoal {
             stack,
-            source: Source::Revision(revision.number),
+            source: StackGoalSource::Revision(revision.number),
         })
         .await;
     let drifted: BTreeMap<_, _> = plan
@@ -342,25 +366,25 @@ pub(super) async fn show(ctx: &Context, name: &StackName) -> anyhow::Result<()> 
         let health = match (live.resources.get(key), live.unavailable.get(&key.0)) {
             (
                 Some(Observed {
-                    health: Health::Waiting(why),
+                    health: StackResourceHealth::Waiting(why),
                     ..
                 }),
                 _,
             )
-            | (_, Some(why)) => Health::Waiting(run.values.scrub(why)),
+            | (_, Some(why)) => StackResourceHealth::Waiting(run.values.scrub(why)),
             (
                 Some(Observed {
-                    health: Health::Failed(why),
+                    health: StackResourceHealth::Failed(why),
                     ..
                 }),
                 _,
-            ) => Health::Failed(run.values.scrub(why)),
-            (None, _) if !matches!(key.0, Kind::Job | Kind::Bucket) => {
-                Health::Failed("it does not exist".to_owned())
+            ) => StackResourceHealth::Failed(run.values.scrub(why)),
+            (None, _) if !matches!(key.0, StackResourceKind::Job | StackResourceKind::Bucket) => {
+                StackResourceHealth::Failed("it does not exist".to_owned())
             }
-            _ => Health::Ready,
+            _ => StackResourceHealth::Ready,
         };
-        Shown {
+        StackResourceRow {
             kind: key.0,
             name: key.1.clone(),
             id: record.resource.id.clone(),
@@ -381,7 +405,7 @@ pub(super) async fn show(ctx: &Context, name: &StackName) -> anyhow::Result<()> 
     });
     let is_unfinished = !matches!(
         head.status,
-        Status::Complete | Status::RolledBack | Status::Failed
+        StackStatus::Complete | StackStatus::RolledBack | StackStatus::Failed
     );
     let status = word(head.status)
         + if is_unfinished && locked_by.is_none() {
@@ -404,7 +428,7 @@ pub(super) async fn show(ctx: &Context, name: &StackName) -> anyhow::Result<()> 
         .filter_map(|(name, value)| Some((name, value?.into())))
         .collect();
     output::one(ctx.output, &whole, &fields)?;
-    if ctx.output != Format::Table {
+    if ctx.output != OutputFormat::Table {
         return Ok(());
     }
     output::line("")?;

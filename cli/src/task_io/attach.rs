@@ -16,13 +16,13 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Streaming};
 
-use super::exec::{HEARTBEAT, INPUTS_WAITING, Signals, closed, say};
+use super::exec::{HEARTBEAT, INPUT_QUEUE_LEN, TerminationSignals, closed, send_input};
 use super::terminal::{self, RawMode};
-use super::writer::{self, To, Writer};
-use crate::context::Context;
-use crate::exit::Failure;
+use super::writer::{self, OutputWriter, TargetStream};
+use crate::context::CliContext;
+use crate::exit::CliError;
 use crate::output;
-use crate::rpc::{self, Peer};
+use crate::rpc::{self, PeerComponent};
 
 /// What to attach to.
 #[derive(Debug, clap::Args)]
@@ -35,7 +35,7 @@ key, including Ctrl-C, and its window size follows yours. Press Ctrl-P Ctrl-Q to
 
 Exit codes: as for `allot run`, with the task as the command; 128 + N when signal N stopped this
 command.")]
-pub(crate) struct Args {
+pub(crate) struct TaskAttachArgs {
     /// Task id or id prefix
     pub(crate) task: String,
 }
@@ -45,23 +45,23 @@ const DETACH: [u8; 2] = [0x10, 0x11];
 
 /// Copies the task's output and forwards input to its terminal until it ends. Returns the exit
 /// code.
-pub(crate) async fn run(ctx: &Context, task: &TaskView) -> anyhow::Result<u8> {
+pub(crate) async fn run(ctx: &CliContext, task: &TaskView) -> anyhow::Result<u8> {
     let start = AttachStart {
         framework_id: task.framework_id.clone(),
         task_id: task.id.clone(),
         ..Default::default()
     };
-    match at_terminal(&task.agent_url, start).await? {
+    match attach_terminal(&task.agent_url, start).await? {
         None => copy_files(ctx, task).await,
-        Some(Left::Signal(code)) => Ok(code),
-        Some(Left::Alone) => {
+        Some(AttachEndReason::Signal(code)) => Ok(code),
+        Some(AttachEndReason::Detached) => {
             output::note(&format!("detached; task {} is still running", task.id));
             Ok(0)
         }
-        Some(Left::Ended) => {
-            let mut signals = Signals::listen()?;
+        Some(AttachEndReason::Ended) => {
+            let mut signals = TerminationSignals::listen()?;
             tokio::select! {
-                code = how_it_ended(ctx, task) => code,
+                code = wait_for_exit_code(ctx, task) => code,
                 code = signals.ended() => Ok(code),
             }
         }
@@ -70,30 +70,30 @@ pub(crate) async fn run(ctx: &Context, task: &TaskView) -> anyhow::Result<u8> {
 
 /// The reason why an attachment to a task's terminal ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Left {
+pub(crate) enum AttachEndReason {
     /// The task ended, and all of its output was shown.
     Ended,
     /// The user typed the detach keys.
-    Alone,
+    Detached,
     /// A signal stopped this process. Holds the corresponding exit code.
     Signal(u8),
 }
 
 /// Forwards local input to the terminal of the task that `start` names, and shows its output.
 /// Returns `None` if the task has no terminal or has already ended.
-pub(crate) async fn at_terminal(
+pub(crate) async fn attach_terminal(
     agent_url: &str,
     start: AttachStart,
-) -> anyhow::Result<Option<Left>> {
-    let channel = rpc::connect(Peer::Agent, agent_url).await?;
-    let refused = |status: tonic::Status| rpc::refused(Peer::Agent, agent_url, &status);
-    let (inputs, stream) = mpsc::channel(INPUTS_WAITING);
+) -> anyhow::Result<Option<AttachEndReason>> {
+    let channel = rpc::connect(PeerComponent::Agent, agent_url).await?;
+    let refused = |status: tonic::Status| rpc::call_error(PeerComponent::Agent, agent_url, &status);
+    let (inputs, stream) = mpsc::channel(INPUT_QUEUE_LEN);
     let start = AttachStart {
         terminal: std::io::stdin().is_terminal().then(terminal::window),
         heartbeat_seconds: Some(HEARTBEAT.as_secs_f64()),
         ..start
     };
-    say(&inputs, Input::Attach(start)).await;
+    send_input(&inputs, Input::Attach(start)).await;
     let answer = ContainersClient::new(channel)
         .max_decoding_message_size(allotment_proto::MESSAGE_LEN_MAX)
         .attach(ReceiverStream::new(stream))
@@ -111,19 +111,22 @@ pub(crate) async fn at_terminal(
         }
         Err(status) => return Err(refused(status)),
     };
-    let (mut signals, mut resized) = (Signals::listen()?, signal(SignalKind::window_change())?);
-    let _raw = RawMode::begin().context("cannot put the terminal in raw mode")?;
+    let (mut signals, mut resized) = (
+        TerminationSignals::listen()?,
+        signal(SignalKind::window_change())?,
+    );
+    let _raw = RawMode::enable().context("cannot put the terminal in raw mode")?;
     let (detach, mut detached) = oneshot::channel();
-    pass_keys_on(inputs.clone(), detach);
+    forward_keys(inputs.clone(), detach);
     let (writer, mut written) = writer::start();
-    let told = show(outputs, writer);
-    tokio::pin!(told);
+    let copying = show(outputs, writer);
+    tokio::pin!(copying);
     let ended = loop {
         tokio::select! {
-            ended = &mut told => break ended.map_err(refused),
-            Ok(()) = &mut detached => return Ok(Some(Left::Alone)),
-            code = signals.ended() => return Ok(Some(Left::Signal(code))),
-            Some(()) = resized.recv() => say(&inputs, Input::Window(terminal::window())).await,
+            ended = &mut copying => break ended.map_err(refused),
+            Ok(()) = &mut detached => return Ok(Some(AttachEndReason::Detached)),
+            code = signals.ended() => return Ok(Some(AttachEndReason::Signal(code))),
+            Some(()) = resized.recv() => send_input(&inputs, Input::Window(terminal::window())).await,
             () = tokio::time::sleep(HEARTBEAT) => {
                 // If the queue is full, the pending input already shows the agent that this client
                 // is alive.
@@ -136,16 +139,19 @@ pub(crate) async fn at_terminal(
     ended?;
     tokio::select! {
         result = &mut written => result.unwrap_or(Ok(()))?,
-        code = signals.ended() => return Ok(Some(Left::Signal(code))),
+        code = signals.ended() => return Ok(Some(AttachEndReason::Signal(code))),
     }
-    Ok(Some(Left::Ended))
+    Ok(Some(AttachEndReason::Ended))
 }
 
 /// Writes the task's output until the task ends.
-async fn show(mut outputs: Streaming<ExecOutput>, writer: Writer) -> Result<(), tonic::Status> {
+async fn show(
+    mut outputs: Streaming<ExecOutput>,
+    writer: OutputWriter,
+) -> Result<(), tonic::Status> {
     while let Some(message) = outputs.message().await? {
         if let Some(Output::Stdout(bytes)) = message.output
-            && !writer.write(To::Stdout, bytes).await
+            && !writer.write(TargetStream::Stdout, bytes).await
         {
             // The writer reports the error.
             std::future::pending().await
@@ -155,14 +161,14 @@ async fn show(mut outputs: Streaming<ExecOutput>, writer: Writer) -> Result<(), 
 }
 
 /// Forwards standard input from a dedicated thread, which ends with this process at the latest.
-fn pass_keys_on(inputs: mpsc::Sender<ExecInput>, detach: oneshot::Sender<()>) {
+fn forward_keys(inputs: mpsc::Sender<ExecInput>, detach: oneshot::Sender<()>) {
     std::thread::spawn(move || {
         let mut stdin = std::io::stdin().lock();
         let mut buffer = vec![0; 16 * 1024];
-        let mut keys = Keys::default();
+        let mut keys = DetachKeyFilter::default();
         loop {
             let typed = match stdin.read(&mut buffer) {
-                Ok(n) if n > 0 => keys.of(buffer.get(..n).unwrap_or_default()),
+                Ok(n) if n > 0 => keys.filter(buffer.get(..n).unwrap_or_default()),
                 Err(error) if error.kind() == std::io::ErrorKind::Interrupted => continue,
                 // Input has ended, but output is still shown.
                 Ok(_) | Err(_) => return,
@@ -181,25 +187,25 @@ fn pass_keys_on(inputs: mpsc::Sender<ExecInput>, detach: oneshot::Sender<()>) {
 
 /// Detects the detach sequence in the input.
 #[derive(Debug, Default)]
-struct Keys {
+struct DetachKeyFilter {
     /// Whether the first detach key is pending. It is forwarded unless the second follows.
-    first: bool,
+    is_first_pending: bool,
 }
 
-impl Keys {
+impl DetachKeyFilter {
     /// Returns the bytes to forward, or `None` to detach.
-    fn of(&mut self, typed: &[u8]) -> Option<Vec<u8>> {
+    fn filter(&mut self, typed: &[u8]) -> Option<Vec<u8>> {
         let [first, second] = DETACH;
         let mut passed = Vec::with_capacity(typed.len() + 1);
         for key in typed {
-            if std::mem::take(&mut self.first) {
+            if std::mem::take(&mut self.is_first_pending) {
                 if *key == second {
                     return None;
                 }
                 passed.push(first);
             }
             if *key == first {
-                self.first = true;
+                self.is_first_pending = true;
             } else {
                 passed.push(*key);
             }
@@ -209,17 +215,23 @@ impl Keys {
 }
 
 /// Copies the files that a task without a terminal writes to.
-async fn copy_files(ctx: &Context, task: &TaskView) -> anyhow::Result<u8> {
-    let place = Place::of(task)?;
+async fn copy_files(ctx: &CliContext, task: &TaskView) -> anyhow::Result<u8> {
+    let location = AttachedSandbox::of(task)?;
     let sandbox = Sandbox::connect(&task.agent_url)
         .await
-        .map_err(|e| place.failed(e))?;
+        .map_err(|e| location.failed(e))?;
     let (writer, mut written) = writer::start();
-    let mut signals = Signals::listen()?;
-    let ends = place.ends(&sandbox).await?;
+    let mut signals = TerminationSignals::listen()?;
+    let ends = location.end_positions(&sandbox).await?;
     let copied = async {
-        let stdout = place.copy(&sandbox, "stdout", ends.0, To::Stdout, writer.clone());
-        let stderr = place.copy(&sandbox, "stderr", ends.1, To::Stderr, writer);
+        let stdout = location.copy(
+            &sandbox,
+            "stdout",
+            ends.0,
+            TargetStream::Stdout,
+            writer.clone(),
+        );
+        let stderr = location.copy(&sandbox, "stderr", ends.1, TargetStream::Stderr, writer);
         tokio::try_join!(stdout, stderr).map(|_| ())
     };
     tokio::select! {
@@ -233,22 +245,22 @@ async fn copy_files(ctx: &Context, task: &TaskView) -> anyhow::Result<u8> {
         // The task has ended, but the master may not have received the update yet.
     }
     tokio::select! {
-        code = how_it_ended(ctx, task) => code,
+        code = wait_for_exit_code(ctx, task) => code,
         code = signals.ended() => Ok(code),
     }
 }
 
 #[derive(Debug)]
-struct Place {
+struct AttachedSandbox {
     url: String,
     framework: FrameworkId,
     task: TaskId,
 }
 
-impl Place {
-    fn of(task: &TaskView) -> Result<Self, Failure> {
+impl AttachedSandbox {
+    fn of(task: &TaskView) -> Result<Self, CliError> {
         let odd = |error: &dyn std::error::Error| {
-            Failure::NotFound(format!("the master returned an invalid task: {error}"))
+            CliError::NotFound(format!("the master returned an invalid task: {error}"))
         };
         Ok(Self {
             url: task.agent_url.clone(),
@@ -259,14 +271,16 @@ impl Place {
 
     fn failed(&self, error: SandboxError) -> anyhow::Error {
         match error {
-            SandboxError::Unavailable(why) => Peer::Agent.unreachable(&self.url, &why).into(),
-            SandboxError::NotFound(why) => Failure::NotFound(why).into(),
+            SandboxError::Unavailable(why) => {
+                PeerComponent::Agent.unreachable(&self.url, &why).into()
+            }
+            SandboxError::NotFound(why) => CliError::NotFound(why).into(),
             SandboxError::Refused(why) => anyhow::anyhow!(why),
         }
     }
 
     /// The current end positions of stdout and stderr.
-    async fn ends(&self, sandbox: &Sandbox) -> anyhow::Result<(Position, Position)> {
+    async fn end_positions(&self, sandbox: &Sandbox) -> anyhow::Result<(Position, Position)> {
         let listed = sandbox.list(&self.framework, &self.task, "").await;
         let files = listed.map_err(|error| self.failed(error))?;
         let end = |name: &str| {
@@ -285,16 +299,16 @@ impl Place {
         sandbox: &Sandbox,
         name: &str,
         from: Position,
-        to: To,
-        writer: Writer,
+        to: TargetStream,
+        writer: OutputWriter,
     ) -> anyhow::Result<()> {
-        let pieces = sandbox
+        let chunks = sandbox
             .follow(&self.framework, &self.task, name, from)
             .await;
-        let mut pieces = pieces.map_err(|error| self.failed(error))?;
-        while let Some(piece) = pieces.next().await {
-            let piece = piece.map_err(|error| self.failed(error))?;
-            if !writer.write(to, piece.bytes).await {
+        let mut chunks = chunks.map_err(|error| self.failed(error))?;
+        while let Some(chunk) = chunks.next().await {
+            let chunk = chunk.map_err(|error| self.failed(error))?;
+            if !writer.write(to, chunk.bytes).await {
                 std::future::pending::<()>().await;
             }
         }
@@ -303,7 +317,7 @@ impl Place {
 }
 
 /// Polls the master until it reports that the task has ended, and returns the exit code.
-async fn how_it_ended(ctx: &Context, task: &TaskView) -> anyhow::Result<u8> {
+async fn wait_for_exit_code(ctx: &CliContext, task: &TaskView) -> anyhow::Result<u8> {
     const PAUSE: std::time::Duration = std::time::Duration::from_millis(50);
     loop {
         let runs = allotment_operator::task::list(ctx, Some(&task.id), true).await?;
@@ -321,7 +335,7 @@ async fn how_it_ended(ctx: &Context, task: &TaskView) -> anyhow::Result<u8> {
         match (run.exit_code, run.exit_signal) {
             (Some(code), _) => return Ok(u8::try_from(code).unwrap_or(1)),
             (None, Some(signal)) => return Ok(u8::try_from(128 + signal).unwrap_or(1)),
-            (None, None) if is_over(&run.state) => anyhow::bail!(
+            (None, None) if is_terminal_state(&run.state) => anyhow::bail!(
                 "task {} terminated with {} and no exit code: {}",
                 task.id,
                 run.state,
@@ -332,7 +346,7 @@ async fn how_it_ended(ctx: &Context, task: &TaskView) -> anyhow::Result<u8> {
     }
 }
 
-fn is_over(state: &str) -> bool {
+fn is_terminal_state(state: &str) -> bool {
     use allotment_proto::{convert::is_terminal, mesos::TaskState};
     TaskState::from_str_name(state).is_some_and(is_terminal)
 }
@@ -342,11 +356,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_two_keys_detach_together_and_are_passed_on_alone() {
-        let mut keys = Keys::default();
-        assert_eq!(keys.of(b"ab\x11").unwrap(), b"ab\x11");
-        assert_eq!(keys.of(b"c\x10").unwrap(), b"c");
-        assert_eq!(keys.of(b"d\x10\x10").unwrap(), b"\x10d\x10");
-        assert_eq!(keys.of(b"\x11"), None);
+    fn detach_keys_detach_in_sequence_and_are_otherwise_forwarded() {
+        let mut keys = DetachKeyFilter::default();
+        assert_eq!(keys.filter(b"ab\x11").unwrap(), b"ab\x11");
+        assert_eq!(keys.filter(b"c\x10").unwrap(), b"c");
+        assert_eq!(keys.filter(b"d\x10\x10").unwrap(), b"\x10d\x10");
+        assert_eq!(keys.filter(b"\x11"), None);
     }
 }

@@ -17,14 +17,14 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
 use super::terminal::{self, RawMode};
-use super::writer::{self, To, Writer};
-use crate::exit::Failure;
-use crate::rpc::{self, Peer};
+use super::writer::{self, OutputWriter, TargetStream};
+use crate::exit::CliError;
+use crate::rpc::{self, PeerComponent};
 
 /// The interval between heartbeats to the agent.
 pub(super) const HEARTBEAT: Duration = Duration::from_secs(10);
 /// The number of input messages that may be queued for the connection.
-pub(super) const INPUTS_WAITING: usize = 8;
+pub(super) const INPUT_QUEUE_LEN: usize = 8;
 
 /// What to run and how.
 #[derive(Debug, clap::Args)]
@@ -39,7 +39,7 @@ Exit codes:
   202      invalid usage (2 when a flag is unknown or malformed)
   203      the task was not found or is not running
   204      master or agent cannot be reached")]
-pub(crate) struct Args {
+pub(crate) struct TaskExecArgs {
     /// Task id or id prefix
     pub(crate) task: String,
     /// Forward stdin to the command
@@ -57,7 +57,7 @@ pub(crate) struct Args {
 }
 
 /// Runs the program and returns its exit code.
-pub(crate) async fn run(task: &TaskView, args: Args) -> anyhow::Result<u8> {
+pub(crate) async fn run(task: &TaskView, args: TaskExecArgs) -> anyhow::Result<u8> {
     let (interactive, tty) = (args.interactive, args.tty);
     let start = ExecStart {
         framework_id: task.framework_id.clone(),
@@ -69,34 +69,38 @@ pub(crate) async fn run(task: &TaskView, args: Args) -> anyhow::Result<u8> {
         heartbeat_seconds: Some(HEARTBEAT.as_secs_f64()),
         user: None,
     };
-    let channel = rpc::connect(Peer::Agent, &task.agent_url).await?;
-    let refused = |status: tonic::Status| rpc::refused(Peer::Agent, &task.agent_url, &status);
-    let (inputs, stream) = mpsc::channel(INPUTS_WAITING);
-    say(&inputs, Input::Start(start)).await;
+    let channel = rpc::connect(PeerComponent::Agent, &task.agent_url).await?;
+    let refused =
+        |status: tonic::Status| rpc::call_error(PeerComponent::Agent, &task.agent_url, &status);
+    let (inputs, stream) = mpsc::channel(INPUT_QUEUE_LEN);
+    send_input(&inputs, Input::Start(start)).await;
     let answer = ContainersClient::new(channel)
         .max_decoding_message_size(allotment_proto::MESSAGE_LEN_MAX)
         .exec(ReceiverStream::new(stream))
         .await
         .map_err(refused)?;
-    let (mut signals, mut resized) = (Signals::listen()?, signal(SignalKind::window_change())?);
+    let (mut signals, mut resized) = (
+        TerminationSignals::listen()?,
+        signal(SignalKind::window_change())?,
+    );
     let raw = if tty && interactive {
-        RawMode::begin().context("cannot put the terminal in raw mode")?
+        RawMode::enable().context("cannot put the terminal in raw mode")?
     } else {
         None
     };
     if interactive {
-        pass_stdin_on(inputs.clone());
+        forward_stdin(inputs.clone());
     }
     let (writer, mut written) = writer::start();
     let ended = {
-        let told = copy(answer.into_inner(), writer);
-        tokio::pin!(told);
+        let copying = copy(answer.into_inner(), writer);
+        tokio::pin!(copying);
         loop {
             tokio::select! {
-                exited = &mut told => break exited.map_err(refused).map(code),
+                exited = &mut copying => break exited.map_err(refused).map(code),
                 code = signals.ended() => break Ok(code),
                 Some(()) = resized.recv(), if tty => {
-                    say(&inputs, Input::Window(terminal::window())).await;
+                    send_input(&inputs, Input::Window(terminal::window())).await;
                 }
                 () = tokio::time::sleep(HEARTBEAT) => {
                     // If the queue is full, the pending input already shows the agent that this
@@ -131,7 +135,7 @@ pub(super) fn closed(
     }
 }
 
-pub(super) async fn say(inputs: &mpsc::Sender<ExecInput>, input: Input) {
+pub(super) async fn send_input(inputs: &mpsc::Sender<ExecInput>, input: Input) {
     let input = Some(input);
     // A finished call accepts no more input; its response stream reports how it ended.
     let _ = inputs.send(ExecInput { input }).await;
@@ -140,12 +144,12 @@ pub(super) async fn say(inputs: &mpsc::Sender<ExecInput>, input: Input) {
 /// Writes the program's output until it exits, and returns its exit status.
 async fn copy(
     mut outputs: Streaming<ExecOutput>,
-    writer: Writer,
+    writer: OutputWriter,
 ) -> Result<ExecExited, tonic::Status> {
     while let Some(message) = outputs.message().await? {
         let (to, bytes) = match message.output {
-            Some(Output::Stdout(bytes)) => (To::Stdout, bytes),
-            Some(Output::Stderr(bytes)) => (To::Stderr, bytes),
+            Some(Output::Stdout(bytes)) => (TargetStream::Stdout, bytes),
+            Some(Output::Stderr(bytes)) => (TargetStream::Stderr, bytes),
             Some(Output::Exited(exited)) => return Ok(exited),
             Some(Output::Started(_)) | None => continue,
         };
@@ -169,7 +173,7 @@ fn code(exited: ExecExited) -> u8 {
 }
 
 /// Forwards standard input from a dedicated thread, which ends with this process at the latest.
-fn pass_stdin_on(inputs: mpsc::Sender<ExecInput>) {
+fn forward_stdin(inputs: mpsc::Sender<ExecInput>) {
     std::thread::spawn(move || {
         let mut stdin = std::io::stdin().lock();
         let mut buffer = vec![0; 16 * 1024];
@@ -192,17 +196,17 @@ fn pass_stdin_on(inputs: mpsc::Sender<ExecInput>) {
 }
 
 /// The requested variables, plus `TERM` if a terminal is allocated.
-fn environment(asked: Vec<String>, tty: bool) -> Result<Vec<EnvironmentVariable>, Failure> {
+fn environment(requested: Vec<String>, tty: bool) -> Result<Vec<EnvironmentVariable>, CliError> {
     let mut set = Vec::new();
     if tty && let Ok(kind) = std::env::var("TERM") {
         set.push(("TERM".to_owned(), kind));
     }
-    for variable in asked {
+    for variable in requested {
         set.push(match variable.split_once('=') {
             Some((name, value)) => (name.to_owned(), value.to_owned()),
             None => {
                 let value = std::env::var(&variable).map_err(|error| {
-                    Failure::Usage(format!(
+                    CliError::Usage(format!(
                         "cannot read the local variable {variable:?}: {error}"
                     ))
                 })?;
@@ -218,11 +222,11 @@ fn environment(asked: Vec<String>, tty: bool) -> Result<Vec<EnvironmentVariable>
 
 /// The signals that terminate this command.
 #[derive(Debug)]
-pub(super) struct Signals {
+pub(super) struct TerminationSignals {
     ends: [(u8, tokio::signal::unix::Signal); 3],
 }
 
-impl Signals {
+impl TerminationSignals {
     pub(super) fn listen() -> anyhow::Result<Self> {
         Ok(Self {
             ends: [

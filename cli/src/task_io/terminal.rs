@@ -17,7 +17,7 @@ pub(crate) struct RawMode(Termios);
 
 impl RawMode {
     /// Puts standard input in raw mode. Returns `None` if it is not a terminal.
-    pub(crate) fn begin() -> anyhow::Result<Option<Self>> {
+    pub(crate) fn enable() -> anyhow::Result<Option<Self>> {
         if !stdin().is_terminal() {
             return Ok(None);
         }

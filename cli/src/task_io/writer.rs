@@ -10,29 +10,29 @@ use crate::output;
 
 /// The destination stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum To {
+pub(super) enum TargetStream {
     Stdout,
     Stderr,
 }
 
 /// Queues chunks for the writer thread.
 #[derive(Debug, Clone)]
-pub(super) struct Writer(mpsc::Sender<(To, Bytes)>);
+pub(super) struct OutputWriter(mpsc::Sender<(TargetStream, Bytes)>);
 
 /// Resolves when everything has been written, or when the reader has closed the pipe.
-pub(super) type Written = tokio::sync::oneshot::Receiver<anyhow::Result<()>>;
+pub(super) type OutputWriterResult = tokio::sync::oneshot::Receiver<anyhow::Result<()>>;
 
 /// Starts the writer thread. All output is written once the last writer is dropped and the returned
 /// receiver resolves.
-pub(super) fn start() -> (Writer, Written) {
-    let (pieces, mut queue) = mpsc::channel::<(To, Bytes)>(1);
+pub(super) fn start() -> (OutputWriter, OutputWriterResult) {
+    let (chunks, mut queue) = mpsc::channel::<(TargetStream, Bytes)>(1);
     let (done, written) = tokio::sync::oneshot::channel();
     std::thread::spawn(move || {
         let mut result = Ok(());
-        while let Some((to, piece)) = queue.blocking_recv() {
+        while let Some((to, chunk)) = queue.blocking_recv() {
             match to {
-                To::Stdout => result = output::bytes(&piece),
-                To::Stderr => output::error_bytes(&piece),
+                TargetStream::Stdout => result = output::bytes(&chunk),
+                TargetStream::Stderr => output::error_bytes(&chunk),
             }
             if result.is_err() {
                 break;
@@ -42,12 +42,12 @@ pub(super) fn start() -> (Writer, Written) {
         // There is no receiver if the command has already ended for another reason.
         let _ = done.send(result);
     });
-    (Writer(pieces), written)
+    (OutputWriter(chunks), written)
 }
 
-impl Writer {
+impl OutputWriter {
     /// Queues a chunk. Returns false if the reader has closed the pipe.
-    pub(super) async fn write(&self, to: To, piece: Bytes) -> bool {
-        self.0.send((to, piece)).await.is_ok()
+    pub(super) async fn write(&self, to: TargetStream, chunk: Bytes) -> bool {
+        self.0.send((to, chunk)).await.is_ok()
     }
 }

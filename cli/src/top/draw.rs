@@ -7,9 +7,9 @@ use ratatui::style::Style;
 use ratatui::text::{Line, Span, Text};
 use ratatui::widgets::{HighlightSpacing, Row, Table, TableState};
 
-use super::place::{Place, Screen};
-use super::screens::{Body, Column, Known, Piece, body, head};
-use crate::output::{self, Tone, readable};
+use super::place::{TopNavigation, TopScreen};
+use super::screens::{StyledText, TopColumn, TopData, TopTable, body, head};
+use crate::output::{self, CellTone, sanitize};
 
 const POINTER: &str = "> ";
 const LIST_KEYS: &str =
@@ -19,10 +19,10 @@ const TASK_KEYS: &str = "l stdout  e stderr  ↑↓ scroll  s shell  Esc back  q
 /// the keys.
 const BELOW_HEAD_MIN: u16 = 6;
 
-pub(super) fn draw(frame: &mut Frame<'_>, place: &Place, known: &Known, trouble: &str) {
+pub(super) fn draw(frame: &mut Frame<'_>, navigation: &TopNavigation, data: &TopData, error: &str) {
     let area = frame.area();
     let width = usize::from(area.width);
-    let head = head(place, known);
+    let head = head(navigation, data);
     let head_height = u16::try_from(head.len()).unwrap_or(u16::MAX);
     let [top, _, middle, bottom] = area.layout(&Layout::vertical([
         Constraint::Length(head_height.min(area.height.saturating_sub(BELOW_HEAD_MIN))),
@@ -32,31 +32,34 @@ pub(super) fn draw(frame: &mut Frame<'_>, place: &Place, known: &Known, trouble:
     ]));
     let head: Text<'_> = head.iter().map(|pieces| line(pieces, width)).collect();
     frame.render_widget(head, top);
-    table(frame, middle, place, &body(place, known));
+    table(frame, middle, navigation, &body(navigation, data));
 
     let mut status = Vec::new();
-    if place.searching || !place.search.is_empty() {
-        status.push((format!("/{} ", readable(&place.search)), Tone::Plain));
+    if navigation.searching || !navigation.search.is_empty() {
+        status.push((
+            format!("/{} ", sanitize(&navigation.search)),
+            CellTone::Plain,
+        ));
     }
-    status.push((readable(trouble), Tone::Bad));
-    let keys = match place.screen {
-        Screen::Task(..) => TASK_KEYS,
+    status.push((sanitize(error), CellTone::Bad));
+    let keys = match navigation.screen {
+        TopScreen::Task(..) => TASK_KEYS,
         _ => LIST_KEYS,
     };
-    let keys = line(&[(keys.to_owned(), Tone::Dim)], width);
+    let keys = line(&[(keys.to_owned(), CellTone::Dim)], width);
     frame.render_widget(Text::from(vec![line(&status, width), keys]), bottom);
 }
 
-fn table(frame: &mut Frame<'_>, area: Rect, place: &Place, body: &Body) {
+fn table(frame: &mut Frame<'_>, area: Rect, navigation: &TopNavigation, body: &TopTable) {
     // Each column gets its width while there is room, and the last one the rest.
     let mut rest = usize::from(area.width).saturating_sub(POINTER.len());
-    let fit = |column: &Column| {
+    let fit = |column: &TopColumn| {
         let width = column.width.unwrap_or(rest).min(rest);
         rest = rest.saturating_sub(width + 1);
         width
     };
     let widths: Vec<usize> = body.columns.iter().map(fit).collect();
-    let row = |pieces: &[Piece]| {
+    let row = |pieces: &[StyledText]| {
         let cells = pieces.iter().zip(&body.columns).zip(&widths);
         Row::new(cells.map(|((piece, column), width)| {
             line(std::slice::from_ref(piece), *width).alignment(column.alignment)
@@ -66,13 +69,13 @@ fn table(frame: &mut Frame<'_>, area: Rect, place: &Place, body: &Body) {
         .iter()
         .map(|width| u16::try_from(*width).unwrap_or(u16::MAX));
     let table = Table::new(body.rows.iter().map(|pieces| row(pieces)), lengths)
-        .header(row(&body.titles(Tone::Dim)))
+        .header(row(&body.titles(CellTone::Dim)))
         .highlight_symbol(POINTER)
         .highlight_spacing(HighlightSpacing::Always);
     let room = usize::from(area.height.saturating_sub(1)).max(1);
-    let at = place.row.min(body.rows.len().saturating_sub(1));
-    let mut state = match place.screen {
-        Screen::Task(..) => {
+    let at = navigation.row.min(body.rows.len().saturating_sub(1));
+    let mut state = match navigation.screen {
+        TopScreen::Task(..) => {
             TableState::new().with_offset(body.rows.len().saturating_sub(at + room))
         }
         _ => TableState::new()
@@ -83,7 +86,7 @@ fn table(frame: &mut Frame<'_>, area: Rect, place: &Place, body: &Body) {
 }
 
 /// Builds a line, truncated with an ellipsis if it is wider than `room`.
-fn line(pieces: &[Piece], mut room: usize) -> Line<'static> {
+fn line(pieces: &[StyledText], mut room: usize) -> Line<'static> {
     let spans = pieces.iter().map(|(text, tone)| {
         let span = Span::styled(
             truncate_str(text, room.max(1), "…").into_owned(),
@@ -95,15 +98,15 @@ fn line(pieces: &[Piece], mut room: usize) -> Line<'static> {
     spans.collect()
 }
 
-fn style(tone: Tone) -> Style {
+fn style(tone: CellTone) -> Style {
     let style = Style::new();
     match tone {
-        Tone::Plain => style,
+        CellTone::Plain => style,
         _ if !output::colours_wanted() => style,
-        Tone::Good => style.green(),
-        Tone::Busy => style.yellow(),
-        Tone::Bad => style.red().bold(),
-        Tone::Dim => style.dim(),
+        CellTone::Good => style.green(),
+        CellTone::Busy => style.yellow(),
+        CellTone::Bad => style.red().bold(),
+        CellTone::Dim => style.dim(),
     }
 }
 
@@ -113,40 +116,44 @@ mod tests {
     use ratatui::backend::TestBackend;
     use serde_json::json;
 
-    use super::super::place::Task;
-    use super::super::screens::whole;
+    use super::super::place::TopTaskRef;
+    use super::super::screens::render_for_pipe;
     use super::*;
 
-    fn shown(place: &Place, known: &Known, (width, height): (u16, u16)) -> Vec<String> {
+    fn shown(
+        navigation: &TopNavigation,
+        data: &TopData,
+        (width, height): (u16, u16),
+    ) -> Vec<String> {
         let mut terminal = Terminal::new(TestBackend::new(width, height)).unwrap();
-        let drawn = terminal.draw(|frame| draw(frame, place, known, "no\x1b[2J"));
+        let drawn = terminal.draw(|frame| draw(frame, navigation, data, "no\x1b[2J"));
         let cells = &drawn.unwrap().buffer.content;
         let lines = cells.chunks(usize::from(width.max(1)));
         let lines = lines.map(|cells| cells.iter().map(|cell| cell.symbol()).collect::<String>());
         lines.map(|line| line.trim_end().to_owned()).collect()
     }
 
-    fn tasks(n: usize) -> Known {
+    fn tasks(n: usize) -> TopData {
         let task = |i| {
             json!({ "state": "running", "cpus": 1, "mem": 64, "since": 9e9,
                 "host": "a-very-long-host-name", "id": format!("web.{i}\x1b]2;x\x07") })
         };
-        Known {
+        TopData {
             cluster: json!({ "tasks": n, "agents": 1, "answering": 1 }),
             list: json!({ "matched": n, "rows": (0..n).map(task).collect::<Vec<_>>() }),
-            ..Known::default()
+            ..TopData::default()
         }
     }
 
     #[test]
     fn the_selected_row_is_visible_and_has_the_columns_of_a_pipe() {
-        let (known, row) = (tasks(50), 42);
-        let place = Place {
+        let (data, row) = (tasks(50), 42);
+        let navigation = TopNavigation {
             row,
-            ..Place::default()
+            ..TopNavigation::default()
         };
-        let lines = shown(&place, &known, (100, 12));
-        let piped = whole(&place, &known, false);
+        let lines = shown(&navigation, &data, (100, 12));
+        let piped = render_for_pipe(&navigation, &data, false);
         let header = "STATE        CPU-ALLOC  MEM-ALLOC     FOR  AGENT         TASK (50)";
         assert_eq!(piped[4], header);
         assert_eq!(lines[4], format!("  {header}"));
@@ -162,28 +169,28 @@ mod tests {
     #[test]
     fn a_log_shows_its_end_and_marks_long_lines() {
         let (framework, id) = ("f".to_owned(), "t".to_owned());
-        let place = Place {
-            screen: Screen::Task(Task { framework, id }, "stdout"),
-            ..Place::default()
+        let navigation = TopNavigation {
+            screen: TopScreen::Task(TopTaskRef { framework, id }, "stdout"),
+            ..TopNavigation::default()
         };
         let text = format!("{}\x1b[31m{}\n", "old\n".repeat(30), "x".repeat(30));
-        let known = Known {
+        let data = TopData {
             tail: json!({ "text": text }),
-            ..Known::default()
+            ..TopData::default()
         };
-        let lines = shown(&place, &known, (12, 8));
+        let lines = shown(&navigation, &data, (12, 8));
         assert_eq!(lines[4..6], ["  old", "  xxxxxxxxx…"]);
     }
 
     #[test]
     fn every_window_size_can_be_drawn() {
-        let place = Place {
+        let navigation = TopNavigation {
             row: 2,
-            ..Place::default()
+            ..TopNavigation::default()
         };
         for width in [1, 2, 3, 20, 45] {
             for height in 0..9 {
-                let lines = shown(&place, &tasks(3), (width, height));
+                let lines = shown(&navigation, &tasks(3), (width, height));
                 assert_eq!(lines.len(), usize::from(height));
             }
         }

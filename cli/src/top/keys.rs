@@ -9,10 +9,10 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use ratatui::crossterm::event::{self, KeyCode, KeyEvent, KeyModifiers};
 
 /// The polling interval, short enough to be imperceptible.
-const LOOK_INTERVAL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Key {
+pub(super) enum TopKey {
     Letter(char),
     Up,
     Down,
@@ -23,41 +23,41 @@ pub(super) enum Key {
 }
 
 /// Waits for input; may be cancelled. A resize returns no keys.
-pub(super) async fn next() -> io::Result<Vec<Key>> {
+pub(super) async fn next() -> io::Result<Vec<TopKey>> {
     loop {
         // Crossterm would read a closed terminal forever.
         if is_hung_up() {
-            return Ok(vec![Key::Interrupt]);
+            return Ok(vec![TopKey::Interrupt]);
         }
         if event::poll(Duration::ZERO)? {
             let pressed = event::read()?.as_key_press_event();
             return Ok(pressed.map(translate).unwrap_or_default());
         }
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 fn is_hung_up() -> bool {
     let keyboard = stdin();
     // Hang-ups and errors are reported without being requested.
-    let mut asked = [PollFd::new(keyboard.as_fd(), PollFlags::empty())];
-    poll(&mut asked, PollTimeout::ZERO) == Ok(1)
+    let mut poll_fds = [PollFd::new(keyboard.as_fd(), PollFlags::empty())];
+    poll(&mut poll_fds, PollTimeout::ZERO) == Ok(1)
 }
 
-fn translate(pressed: KeyEvent) -> Vec<Key> {
+fn translate(pressed: KeyEvent) -> Vec<TopKey> {
     let has = |modifier| pressed.modifiers.contains(modifier);
     let key = match (pressed.code, has(KeyModifiers::CONTROL)) {
-        (KeyCode::Up, _) => return vec![Key::Up],
-        (KeyCode::Down, _) => return vec![Key::Down],
-        (KeyCode::Esc, _) => return vec![Key::Escape],
-        (KeyCode::Char('c'), true) => Key::Interrupt,
-        (KeyCode::Enter, _) | (KeyCode::Char('j'), true) => Key::Enter,
-        (KeyCode::Backspace, _) | (KeyCode::Char('h'), true) => Key::Backspace,
-        (KeyCode::Char(letter), false) if !letter.is_control() => Key::Letter(letter),
+        (KeyCode::Up, _) => return vec![TopKey::Up],
+        (KeyCode::Down, _) => return vec![TopKey::Down],
+        (KeyCode::Esc, _) => return vec![TopKey::Escape],
+        (KeyCode::Char('c'), true) => TopKey::Interrupt,
+        (KeyCode::Enter, _) | (KeyCode::Char('j'), true) => TopKey::Enter,
+        (KeyCode::Backspace, _) | (KeyCode::Char('h'), true) => TopKey::Backspace,
+        (KeyCode::Char(letter), false) if !letter.is_control() => TopKey::Letter(letter),
         _ => return Vec::new(),
     };
     // Esc and a key that arrive together look like Alt with that key.
-    let escape = has(KeyModifiers::ALT).then_some(Key::Escape);
+    let escape = has(KeyModifiers::ALT).then_some(TopKey::Escape);
     escape.into_iter().chain([key]).collect()
 }
 
@@ -68,10 +68,13 @@ mod tests {
     #[test]
     fn a_modified_letter_is_not_typed_as_that_letter() {
         let of = |letter, modifiers| translate(KeyEvent::new(KeyCode::Char(letter), modifiers));
-        assert_eq!(of('Ü', KeyModifiers::SHIFT), [Key::Letter('Ü')]);
-        assert_eq!(of('c', KeyModifiers::CONTROL), [Key::Interrupt]);
+        assert_eq!(of('Ü', KeyModifiers::SHIFT), [TopKey::Letter('Ü')]);
+        assert_eq!(of('c', KeyModifiers::CONTROL), [TopKey::Interrupt]);
         assert_eq!(of('q', KeyModifiers::CONTROL), []);
-        assert_eq!(of('a', KeyModifiers::ALT), [Key::Escape, Key::Letter('a')]);
+        assert_eq!(
+            of('a', KeyModifiers::ALT),
+            [TopKey::Escape, TopKey::Letter('a')]
+        );
         assert_eq!(of('\u{9b}', KeyModifiers::NONE), []);
     }
 }

@@ -1,31 +1,31 @@
 //! The navigation state of `allot top`, and its transitions on each key.
 
-use super::keys::Key;
-use super::screens::{Known, body, text};
+use super::keys::TopKey;
+use super::screens::{TopData, body, text};
 
 /// The number of rows that the master sends per page.
 const PAGE: usize = 100;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Task {
+pub(super) struct TopTaskRef {
     pub(super) framework: String,
     pub(super) id: String,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) enum Screen {
+pub(super) enum TopScreen {
     #[default]
     Tasks,
     Agents,
     Frameworks,
     Why,
     /// A task, and the name of the file being followed.
-    Task(Task, &'static str),
+    Task(TopTaskRef, &'static str),
 }
 
 #[derive(Debug, Clone, Default)]
-pub(super) struct Place {
-    pub(super) screen: Screen,
+pub(super) struct TopNavigation {
+    pub(super) screen: TopScreen,
     pub(super) search: String,
     /// Whether typed letters are appended to `search`.
     pub(super) searching: bool,
@@ -39,56 +39,56 @@ pub(super) struct Place {
 
 /// The action that the event loop takes after a key.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Deed {
+pub(super) enum TopAction {
     Draw,
     Fetch,
-    Shell(Task),
+    Shell(TopTaskRef),
     Quit,
 }
 
-impl Place {
-    pub(super) fn on_key(&mut self, key: Key, known: &Known) -> Deed {
-        let in_task = matches!(self.screen, Screen::Task(..));
-        let last = body(self, known).rows.len().saturating_sub(1);
+impl TopNavigation {
+    pub(super) fn on_key(&mut self, key: TopKey, data: &TopData) -> TopAction {
+        let in_task = matches!(self.screen, TopScreen::Task(..));
+        let last = body(self, data).rows.len().saturating_sub(1);
         self.row = self.row.min(last);
-        match (key, self.task(known)) {
-            (Key::Interrupt, _) => return Deed::Quit,
-            (Key::Letter(letter), _) if self.searching => self.search.push(letter),
-            (Key::Backspace, _) if self.searching => drop(self.search.pop()),
-            (Key::Enter, _) if self.searching => {
+        match (key, self.task(data)) {
+            (TopKey::Interrupt, _) => return TopAction::Quit,
+            (TopKey::Letter(letter), _) if self.searching => self.search.push(letter),
+            (TopKey::Backspace, _) if self.searching => drop(self.search.pop()),
+            (TopKey::Enter, _) if self.searching => {
                 self.searching = false;
-                return Deed::Draw;
+                return TopAction::Draw;
             }
-            (Key::Up | Key::Letter('k'), _) if in_task => return self.forward(last, known),
-            (Key::Down | Key::Letter('j'), _) if in_task => return self.back(),
-            (Key::Up | Key::Letter('k'), _) => return self.back(),
-            (Key::Down | Key::Letter('j'), _) => return self.forward(last, known),
-            (Key::Letter('q'), _) => return Deed::Quit,
-            (Key::Letter('s'), Some(task)) => return Deed::Shell(task),
-            (Key::Enter | Key::Letter('l'), Some(task)) => {
-                self.screen = Screen::Task(task, "stdout")
+            (TopKey::Up | TopKey::Letter('k'), _) if in_task => return self.forward(last, data),
+            (TopKey::Down | TopKey::Letter('j'), _) if in_task => return self.back(),
+            (TopKey::Up | TopKey::Letter('k'), _) => return self.back(),
+            (TopKey::Down | TopKey::Letter('j'), _) => return self.forward(last, data),
+            (TopKey::Letter('q'), _) => return TopAction::Quit,
+            (TopKey::Letter('s'), Some(task)) => return TopAction::Shell(task),
+            (TopKey::Enter | TopKey::Letter('l'), Some(task)) => {
+                self.screen = TopScreen::Task(task, "stdout")
             }
-            (Key::Letter('e'), Some(task)) => self.screen = Screen::Task(task, "stderr"),
-            (Key::Enter, _) if self.screen == Screen::Agents => {
-                self.search = text(&known.list["rows"][self.row]["host"]);
-                self.screen = Screen::Tasks;
+            (TopKey::Letter('e'), Some(task)) => self.screen = TopScreen::Task(task, "stderr"),
+            (TopKey::Enter, _) if self.screen == TopScreen::Agents => {
+                self.search = text(&data.list["rows"][self.row]["host"]);
+                self.screen = TopScreen::Tasks;
             }
-            (Key::Escape, _) if in_task => self.screen = Screen::Tasks,
-            (Key::Escape | Key::Letter('t'), _) => *self = Self::default(),
-            (Key::Letter('a'), _) => *self = Self::at(Screen::Agents),
-            (Key::Letter('f'), _) => *self = Self::at(Screen::Frameworks),
-            (Key::Letter('w'), _) => *self = Self::at(Screen::Why),
-            (Key::Letter('x'), _) => (self.screen, self.ended) = (Screen::Tasks, !self.ended),
-            (Key::Letter('/'), _) => {
-                self.searching = matches!(self.screen, Screen::Tasks | Screen::Agents)
+            (TopKey::Escape, _) if in_task => self.screen = TopScreen::Tasks,
+            (TopKey::Escape | TopKey::Letter('t'), _) => *self = Self::default(),
+            (TopKey::Letter('a'), _) => *self = Self::at(TopScreen::Agents),
+            (TopKey::Letter('f'), _) => *self = Self::at(TopScreen::Frameworks),
+            (TopKey::Letter('w'), _) => *self = Self::at(TopScreen::Why),
+            (TopKey::Letter('x'), _) => (self.screen, self.ended) = (TopScreen::Tasks, !self.ended),
+            (TopKey::Letter('/'), _) => {
+                self.searching = matches!(self.screen, TopScreen::Tasks | TopScreen::Agents)
             }
-            _ => return Deed::Draw,
+            _ => return TopAction::Draw,
         }
         (self.skip, self.row) = (0, 0);
-        Deed::Fetch
+        TopAction::Fetch
     }
 
-    fn at(screen: Screen) -> Self {
+    fn at(screen: TopScreen) -> Self {
         Self {
             screen,
             ..Self::default()
@@ -96,34 +96,34 @@ impl Place {
     }
 
     /// The task that is shown or selected.
-    fn task(&self, known: &Known) -> Option<Task> {
-        let row = &known.list["rows"][self.row];
+    fn task(&self, data: &TopData) -> Option<TopTaskRef> {
+        let row = &data.list["rows"][self.row];
         match &self.screen {
-            Screen::Task(task, _) => Some(task.clone()),
-            Screen::Tasks => Some(Task {
+            TopScreen::Task(task, _) => Some(task.clone()),
+            TopScreen::Tasks => Some(TopTaskRef {
                 framework: row["framework"].as_str()?.to_owned(),
                 id: row["id"].as_str()?.to_owned(),
             }),
-            Screen::Agents | Screen::Frameworks | Screen::Why => None,
+            TopScreen::Agents | TopScreen::Frameworks | TopScreen::Why => None,
         }
     }
 
-    fn forward(&mut self, last: usize, known: &Known) -> Deed {
-        let has_more = known.list["matched"].as_u64() > Some((self.skip + PAGE) as u64);
+    fn forward(&mut self, last: usize, data: &TopData) -> TopAction {
+        let has_more = data.list["matched"].as_u64() > Some((self.skip + PAGE) as u64);
         if self.row == last && has_more {
             (self.skip, self.row) = (self.skip + PAGE, 0);
-            return Deed::Fetch;
+            return TopAction::Fetch;
         }
         self.row = last.min(self.row + 1);
-        Deed::Draw
+        TopAction::Draw
     }
 
-    fn back(&mut self) -> Deed {
+    fn back(&mut self) -> TopAction {
         if self.row == 0 && self.skip > 0 {
             (self.skip, self.row) = (self.skip - PAGE, PAGE - 1);
-            return Deed::Fetch;
+            return TopAction::Fetch;
         }
         self.row = self.row.saturating_sub(1);
-        Deed::Draw
+        TopAction::Draw
     }
 }

@@ -5,8 +5,8 @@ use console::{measure_text_width, pad_str, strip_ansi_codes};
 use ratatui::layout::Alignment;
 use serde_json::{Value, json};
 
-use super::place::{Place, Screen};
-use crate::output::{self, Tone, age, mib, readable, short};
+use super::place::{TopNavigation, TopScreen};
+use crate::output::{self, CellTone, age, mib, sanitize, short};
 use crate::view::percent;
 
 const BAR: u32 = 20;
@@ -15,24 +15,24 @@ const CONCERNS: usize = 4;
 const STATE_WIDTH: usize = 12;
 
 /// Text without control characters, and its colour.
-pub(super) type Piece = (String, Tone);
+pub(super) type StyledText = (String, CellTone);
 
 /// The table that scrolls.
 #[derive(Debug)]
-pub(super) struct Body {
-    pub(super) columns: Vec<Column>,
-    pub(super) rows: Vec<Vec<Piece>>,
+pub(super) struct TopTable {
+    pub(super) columns: Vec<TopColumn>,
+    pub(super) rows: Vec<Vec<StyledText>>,
 }
 
 #[derive(Debug)]
-pub(super) struct Column {
+pub(super) struct TopColumn {
     title: String,
     /// The width, or `None` for the rest of the line.
     pub(super) width: Option<usize>,
     pub(super) alignment: Alignment,
 }
 
-impl Column {
+impl TopColumn {
     fn left(title: &str, width: usize) -> Self {
         Self {
             width: Some(width),
@@ -56,9 +56,9 @@ impl Column {
     }
 }
 
-impl Body {
+impl TopTable {
     /// Widens numeric columns, which must not be truncated.
-    fn new(mut columns: Vec<Column>, rows: Vec<Vec<Piece>>) -> Self {
+    fn new(mut columns: Vec<TopColumn>, rows: Vec<Vec<StyledText>>) -> Self {
         for row in &rows {
             for (column, (text, _)) in columns.iter_mut().zip(row) {
                 if column.alignment == Alignment::Right {
@@ -69,7 +69,7 @@ impl Body {
         Self { columns, rows }
     }
 
-    pub(super) fn titles(&self, tone: Tone) -> Vec<Piece> {
+    pub(super) fn titles(&self, tone: CellTone) -> Vec<StyledText> {
         self.columns
             .iter()
             .map(|column| (column.title.clone(), tone))
@@ -79,7 +79,7 @@ impl Body {
 
 /// The master's responses. Those that the current screen does not need are null.
 #[derive(Debug, Default)]
-pub(super) struct Known {
+pub(super) struct TopData {
     pub(super) cluster: Value,
     pub(super) attention: Value,
     pub(super) list: Value,
@@ -88,15 +88,15 @@ pub(super) struct Known {
     pub(super) tail: Value,
 }
 
-impl Known {
+impl TopData {
     /// The first screen as JSON.
-    pub(super) fn glance(&self) -> Value {
+    pub(super) fn overview(&self) -> Value {
         json!({ "cluster": self.cluster, "attention": self.attention, "tasks": self.list })
     }
 }
 
 pub(super) fn text(value: &Value) -> String {
-    readable(value.as_str().unwrap_or_default())
+    sanitize(value.as_str().unwrap_or_default())
 }
 
 fn number(value: &Value) -> f64 {
@@ -116,17 +116,17 @@ fn pad(text: &str, width: usize, alignment: Alignment) -> String {
     pad_str(text, width, alignment, ellipsis).into_owned()
 }
 
-fn plain(text: String) -> Piece {
-    (text, Tone::Plain)
+fn plain(text: String) -> StyledText {
+    (text, CellTone::Plain)
 }
 
 /// A state, and the plain cells after it.
-fn row<const N: usize>(of: &Value, cells: [String; N]) -> Vec<Piece> {
+fn row<const N: usize>(of: &Value, cells: [String; N]) -> Vec<StyledText> {
     [state(of)].into_iter().chain(cells.map(plain)).collect()
 }
 
 /// A state and a text as one line.
-fn with_state(of: &Value, text: &str) -> Vec<Piece> {
+fn with_state(of: &Value, text: &str) -> Vec<StyledText> {
     let (state, tone) = state(of);
     vec![
         (pad(&state, STATE_WIDTH, Alignment::Left), tone),
@@ -134,17 +134,19 @@ fn with_state(of: &Value, text: &str) -> Vec<Piece> {
     ]
 }
 
-fn state(of: &Value) -> Piece {
+fn state(of: &Value) -> StyledText {
     let tone = match of["state"].as_str().unwrap_or_default() {
-        "running" | "active" | "connected" => Tone::Good,
-        "finished" | "killed" | "held" | "deactivated" | "drained" => Tone::Dim,
-        "waiting" | "staging" | "starting" | "killing" | "draining" | "recovering" => Tone::Busy,
-        _ => Tone::Bad,
+        "running" | "active" | "connected" => CellTone::Good,
+        "finished" | "killed" | "held" | "deactivated" | "drained" => CellTone::Dim,
+        "waiting" | "staging" | "starting" | "killing" | "draining" | "recovering" => {
+            CellTone::Busy
+        }
+        _ => CellTone::Bad,
     };
     (text(&of["state"]), tone)
 }
 
-fn held(of: &Value) -> [String; 2] {
+fn allocation_cells(of: &Value) -> [String; 2] {
     [short(number(&of["cpus"])), mib(number(&of["mem"]))]
 }
 
@@ -156,12 +158,13 @@ fn resource(of: &Value) -> String {
         here if here < allocated + offered => '▒',
         _ => '·',
     });
-    let say = if of["name"] == "mem" || of["name"] == "disk" {
+    let format_amount = if of["name"] == "mem" || of["name"] == "disk" {
         mib
     } else {
         short
     };
-    let [allocated, offered, free] = [allocated, offered, total - allocated - offered].map(say);
+    let [allocated, offered, free] =
+        [allocated, offered, total - allocated - offered].map(format_amount);
     let (name, bar) = (
         pad(&text(&of["name"]), 6, Alignment::Left),
         bar.collect::<String>(),
@@ -175,31 +178,31 @@ fn concern(of: &Value) -> String {
     } else {
         format!(" and {} more", of["more"])
     };
-    let [name, headline, said] = ["name", "headline", "said"].map(|field| text(&of[field]));
-    format!("{name}{more}: {headline} {said}")
+    let [name, headline, message] = ["name", "headline", "said"].map(|field| text(&of[field]));
+    format!("{name}{more}: {headline} {message}")
 }
 
 /// The lines above the table.
-pub(super) fn head(place: &Place, known: &Known) -> Vec<Vec<Piece>> {
-    if let Screen::Task(..) = place.screen {
-        return task(known);
+pub(super) fn head(navigation: &TopNavigation, data: &TopData) -> Vec<Vec<StyledText>> {
+    if let TopScreen::Task(..) = navigation.screen {
+        return task(data);
     }
-    let cluster = &known.cluster;
+    let cluster = &data.cluster;
     let [tasks, agents, answering] = ["tasks", "agents", "answering"].map(|name| &cluster[name]);
     let mut lines = vec![format!(
         "tasks: {tasks}   agents: {answering} of {agents} responding"
     )];
     lines.extend(each(&cluster["resources"], resource));
     let mut concerns = Vec::new();
-    if place.screen == Screen::Tasks {
+    if navigation.screen == TopScreen::Tasks {
         lines.push(String::new());
-        lines.push(match known.attention["total"].as_u64() {
+        lines.push(match data.attention["total"].as_u64() {
             None => String::new(),
             Some(0) => "Nothing needs attention".to_owned(),
             Some(1) => "1 item needs attention".to_owned(),
             Some(n) => format!("{n} items need attention"),
         });
-        concerns = each(&known.attention["rows"], |one| {
+        concerns = each(&data.attention["rows"], |one| {
             with_state(one, &concern(one))
         });
         concerns.truncate(CONCERNS);
@@ -211,8 +214,8 @@ pub(super) fn head(place: &Place, known: &Known) -> Vec<Vec<Piece>> {
         .collect()
 }
 
-fn task(known: &Known) -> Vec<Vec<Piece>> {
-    let (task, usage) = (&known.task, &known.usage);
+fn task(data: &TopData) -> Vec<Vec<StyledText>> {
+    let (task, usage) = (&data.task, &data.usage);
     if task.is_null() {
         return Vec::new();
     }
@@ -241,40 +244,42 @@ fn task(known: &Known) -> Vec<Vec<Piece>> {
     ]
 }
 
-pub(super) fn body(place: &Place, known: &Known) -> Body {
-    let (rows, n) = (&known.list["rows"], number(&known.list["matched"]));
-    let state = Column::left("STATE", STATE_WIDTH);
+pub(super) fn body(navigation: &TopNavigation, data: &TopData) -> TopTable {
+    let (rows, n) = (&data.list["rows"], number(&data.list["matched"]));
+    let state = TopColumn::left("STATE", STATE_WIDTH);
     // Text that follows a number starts with a space, which widens the gap.
     let name = |name: &Value| format!(" {}", text(name));
-    match &place.screen {
-        Screen::Tasks => Body::new(
+    match &navigation.screen {
+        TopScreen::Tasks => TopTable::new(
             vec![
                 state,
-                Column::right("CPU-ALLOC", 9),
-                Column::right("MEM-ALLOC", 10),
-                Column::right("FOR", 7),
-                Column::left(" AGENT", 14),
-                Column::rest(&format!("TASK ({n})")),
+                TopColumn::right("CPU-ALLOC", 9),
+                TopColumn::right("MEM-ALLOC", 10),
+                TopColumn::right("FOR", 7),
+                TopColumn::left(" AGENT", 14),
+                TopColumn::rest(&format!("TASK ({n})")),
             ],
             each(rows, |task| {
-                let ([cpus, mem], since) = (held(task), age(number(&task["since"])));
+                let ([cpus, mem], since) = (allocation_cells(task), age(number(&task["since"])));
                 row(
                     task,
                     [cpus, mem, since, name(&task["host"]), text(&task["id"])],
                 )
             }),
         ),
-        Screen::Agents => Body::new(
+        TopScreen::Agents => TopTable::new(
             vec![
                 state,
-                Column::right("CPU-ALLOC", 11),
-                Column::right("MEM-ALLOC", 21),
-                Column::right("TASKS", 6),
-                Column::rest(&format!(" AGENT ({n})")),
+                TopColumn::right("CPU-ALLOC", 11),
+                TopColumn::right("MEM-ALLOC", 21),
+                TopColumn::right("TASKS", 6),
+                TopColumn::rest(&format!(" AGENT ({n})")),
             ],
             each(rows, |agent| {
-                let of = |name: &str, say: fn(f64) -> String| {
-                    [0, 1].map(|at| say(number(&agent[name][at]))).join("/")
+                let of = |name: &str, format_amount: fn(f64) -> String| {
+                    [0, 1]
+                        .map(|at| format_amount(number(&agent[name][at])))
+                        .join("/")
                 };
                 let tasks = number(&agent["tasks"]).to_string();
                 row(
@@ -288,54 +293,61 @@ pub(super) fn body(place: &Place, known: &Known) -> Body {
                 )
             }),
         ),
-        Screen::Frameworks => Body::new(
+        TopScreen::Frameworks => TopTable::new(
             vec![
                 state,
-                Column::right("CPU-ALLOC", 9),
-                Column::right("MEM-ALLOC", 10),
-                Column::right("SHARE", 8),
-                Column::right("FAIR", 8),
-                Column::rest(" FRAMEWORK"),
+                TopColumn::right("CPU-ALLOC", 9),
+                TopColumn::right("MEM-ALLOC", 10),
+                TopColumn::right("SHARE", 8),
+                TopColumn::right("FAIR", 8),
+                TopColumn::rest(" FRAMEWORK"),
             ],
-            each(&known.cluster["frameworks"], |one| {
-                let [cpus, mem] = held(one);
+            each(&data.cluster["frameworks"], |one| {
+                let [cpus, mem] = allocation_cells(one);
                 let [share, fair] = ["share", "fair"]
                     .map(|name| one[name].as_f64().map(percent).unwrap_or_default());
                 row(one, [cpus, mem, share, fair, name(&one["name"])])
             }),
         ),
-        Screen::Why => {
-            let pairs = each(&known.attention["rows"], |one| {
+        TopScreen::Why => {
+            let pairs = each(&data.attention["rows"], |one| {
                 [
                     row(one, [concern(one)]),
                     row(&Value::Null, [text(&one["next"])]),
                 ]
             });
-            let columns = vec![state, Column::rest("ITEM, REASON AND NEXT STEP")];
-            Body::new(columns, pairs.into_flattened())
+            let columns = vec![state, TopColumn::rest("ITEM, REASON AND NEXT STEP")];
+            TopTable::new(columns, pairs.into_flattened())
         }
-        Screen::Task(_, file) => {
-            let written = known.tail.get("text").unwrap_or(&known.tail).as_str();
+        TopScreen::Task(_, file) => {
+            let written = data.tail.get("text").unwrap_or(&data.tail).as_str();
             let written = strip_ansi_codes(written.unwrap_or_default()).replace('\t', "    ");
-            let rows = written.lines().map(|line| vec![plain(readable(line))]);
-            Body::new(vec![Column::rest(&file.to_uppercase())], rows.collect())
+            let rows = written.lines().map(|line| vec![plain(sanitize(line))]);
+            TopTable::new(vec![TopColumn::rest(&file.to_uppercase())], rows.collect())
         }
     }
 }
 
 /// Renders the screen without truncation, for a pipe.
-pub(super) fn whole(place: &Place, known: &Known, colours: bool) -> Vec<String> {
-    let paint = |text: &str, tone: &Tone| output::paint(text, *tone, colours);
-    let line = |pieces: &Vec<Piece>| {
+pub(super) fn render_for_pipe(
+    navigation: &TopNavigation,
+    data: &TopData,
+    colours: bool,
+) -> Vec<String> {
+    let paint = |text: &str, tone: &CellTone| output::paint(text, *tone, colours);
+    let line = |pieces: &Vec<StyledText>| {
         pieces
             .iter()
             .map(|(text, tone)| paint(text, tone))
             .collect()
     };
-    let mut lines: Vec<String> = head(place, known).iter().map(line).collect();
+    let mut lines: Vec<String> = head(navigation, data).iter().map(line).collect();
     lines.push(String::new());
-    let body = body(place, known);
-    for row in [&body.titles(Tone::Plain)].into_iter().chain(&body.rows) {
+    let body = body(navigation, data);
+    for row in [&body.titles(CellTone::Plain)]
+        .into_iter()
+        .chain(&body.rows)
+    {
         let cells = row.iter().zip(&body.columns);
         let cells = cells.map(|((text, tone), column)| match column.width {
             Some(width) => paint(&pad(text, width, column.alignment), tone),

@@ -18,7 +18,7 @@ const DEFAULT_AREA: Rect = Rect::new(0, 0, 80, 24);
 pub(super) struct FullScreen(ManuallyDrop<DefaultTerminal>);
 
 impl FullScreen {
-    pub(super) fn begin() -> anyhow::Result<Self> {
+    pub(super) fn enter() -> anyhow::Result<Self> {
         let terminal = ratatui::try_init().context("cannot set up the terminal")?;
         let mut screen = Self(ManuallyDrop::new(terminal));
         if screen.0.get_frame().area().is_empty() {
@@ -48,7 +48,7 @@ impl Drop for FullScreen {
 
 /// Waits for a signal that would otherwise kill the process with the terminal in raw mode.
 pub(super) fn signalled() -> anyhow::Result<impl Future<Output = ()>> {
-    let ended = crate::signals::ended()?;
+    let ended = crate::signals::shutdown_requested()?;
     let mut hangup = signal(SignalKind::hangup())?;
     let mut quit = signal(SignalKind::quit())?;
     Ok(async move {

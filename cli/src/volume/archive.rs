@@ -5,22 +5,26 @@ use std::path::Path;
 
 use allotment_framework_sdk::runtime::volumes::VolumeClaim;
 use allotment_proto::allot::VolumeRef;
-use allotment_types::{Fixed, Name, Resources};
+use allotment_types::{Fixed, ResourceName, Resources};
 use anyhow::Context as _;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::{Selector, report};
-use crate::context::Context;
-use crate::exit::Failure;
+use super::{VolumeSelector, report};
+use crate::context::CliContext;
+use crate::exit::CliError;
 use crate::exit::usage;
-use crate::inventory::node::{Chunks, Node};
-use crate::inventory::{Inventory, State};
+use crate::inventory::node::{AgentVolumeClient, ArchiveChunks};
+use crate::inventory::{ListedVolumeState, VolumeInventory};
 use crate::{files, output};
 
 const CHUNK_LEN: u64 = 256 << 10;
 
-pub(super) async fn export(ctx: &Context, selector: &Selector, file: &Path) -> anyhow::Result<()> {
+pub(super) async fn export(
+    ctx: &CliContext,
+    selector: &VolumeSelector,
+    file: &Path,
+) -> anyhow::Result<()> {
     let is_stdout = file == Path::new("-");
     if is_stdout && std::io::stdout().is_terminal() {
         return Err(usage(
@@ -33,7 +37,7 @@ pub(super) async fn export(ctx: &Context, selector: &Selector, file: &Path) -> a
             file.display()
         )));
     }
-    let all = Inventory::gather(ctx, None, false).await?;
+    let all = VolumeInventory::gather(ctx, None, false).await?;
     let volume = all.select(selector)?;
     let (data, node) = (volume.files()?, all.node(&volume.agent_id).await?);
     let mut chunks = node.export(data).await?;
@@ -55,7 +59,7 @@ pub(super) async fn export(ctx: &Context, selector: &Selector, file: &Path) -> a
 }
 
 /// Reads on a thread, so that a slow pipe does not stall the connection.
-fn read(file: &Path) -> anyhow::Result<Chunks<'_>> {
+fn read(file: &Path) -> anyhow::Result<ArchiveChunks<'_>> {
     let unreadable =
         |error: std::io::Error| usage(format!("cannot read {}: {error}", file.display()));
     let mut input: Box<dyn Read + Send> = if file == Path::new("-") {
@@ -77,14 +81,14 @@ fn read(file: &Path) -> anyhow::Result<Chunks<'_>> {
 }
 
 pub(super) async fn import(
-    ctx: &Context,
-    selector: &Selector,
+    ctx: &CliContext,
+    selector: &VolumeSelector,
     file: &Path,
     replace: bool,
     to: Option<&str>,
 ) -> anyhow::Result<()> {
     let chunks = read(file)?;
-    let all = Inventory::gather(ctx, None, false).await?;
+    let all = VolumeInventory::gather(ctx, None, false).await?;
     let Some(to) = to else {
         let volume = all.select(selector)?;
         let (data, node) = (volume.files()?, all.node(&volume.agent_id).await?);
@@ -106,21 +110,23 @@ pub(super) async fn import(
 
 /// Creates a missing persistent volume again, and points its owner to it.
 async fn restore(
-    ctx: &Context,
-    (all, selector): (&Inventory, &Selector),
-    node: &Node,
+    ctx: &CliContext,
+    (all, selector): (&VolumeInventory, &VolumeSelector),
+    node: &AgentVolumeClient,
     replace: bool,
-    chunks: Chunks<'_>,
+    chunks: ArchiveChunks<'_>,
 ) -> anyhow::Result<VolumeRef> {
     let volume = all.select(selector)?;
-    let is_lost = |it: &&super::Volume| it.state == State::Missing || it.agent_id == node.agent.id;
+    let is_lost = |it: &&super::ListedVolume| {
+        it.state == ListedVolumeState::Missing || it.agent_id == node.agent.id
+    };
     if let Some(kept) = all
         .with_siblings(volume)
         .into_iter()
         .find(|it| !is_lost(it))
     {
         kept.files()?;
-        return Err(Failure::Usage(format!(
+        return Err(CliError::Usage(format!(
             "{} exists on node {}; leave out --to, or run `allot volume move`",
             kept.id, kept.node
         ))
@@ -145,7 +151,7 @@ async fn restore(
 }
 
 fn claimed(claim: &VolumeClaim) -> anyhow::Result<VolumeRef> {
-    let disk = Resources::EMPTY.with_scalar(Name::DISK, Fixed::from_f64(claim.size_mib)?);
+    let disk = Resources::EMPTY.with_scalar(ResourceName::DISK, Fixed::from_f64(claim.size_mib)?);
     let volume =
         disk.reserved(&claim.role.parse()?, None)
             .as_volume(&claim.id, &claim.container_path, None);

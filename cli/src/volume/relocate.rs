@@ -6,25 +6,29 @@
 use allotment_proto::allot::{VolumeRef, VolumeSeal};
 use anyhow::{Context as _, bail};
 
-use super::{Selector, report};
-use crate::context::Context;
+use super::{VolumeSelector, report};
+use crate::context::CliContext;
 use crate::exit::usage;
-use crate::inventory::node::Node;
-use crate::inventory::{Inventory, Kind, State, Volume};
+use crate::inventory::node::AgentVolumeClient;
+use crate::inventory::{ListedVolume, ListedVolumeKind, ListedVolumeState, VolumeInventory};
 
-fn ids<'a>(volumes: &[&'a Volume]) -> Vec<&'a str> {
+fn ids<'a>(volumes: &[&'a ListedVolume]) -> Vec<&'a str> {
     volumes.iter().map(|it| it.id.as_str()).collect()
 }
 
-pub(super) async fn move_to(ctx: &Context, selector: &Selector, to: &str) -> anyhow::Result<()> {
-    let all = Inventory::gather(ctx, None, false).await?;
+pub(super) async fn move_to(
+    ctx: &CliContext,
+    selector: &VolumeSelector,
+    to: &str,
+) -> anyhow::Result<()> {
+    let all = VolumeInventory::gather(ctx, None, false).await?;
     let (volume, target) = (all.select(selector)?, all.node(to).await?);
     let (volumes, host) = (all.with_siblings(volume), &target.agent.hostname);
     if volume.agent_id == target.agent.id {
         volume.files()?;
         for it in volumes
             .iter()
-            .filter(|it| ![State::InUse, State::Unused].contains(&it.state))
+            .filter(|it| ![ListedVolumeState::InUse, ListedVolumeState::Unused].contains(&it.state))
         {
             target.seal(it.files()?, VolumeSeal::None).await?;
         }
@@ -33,9 +37,10 @@ pub(super) async fn move_to(ctx: &Context, selector: &Selector, to: &str) -> any
     check_owner_is_known(volume)?;
     volume.reassign(Some(&target.agent), true).await?;
     // A machine that left the cluster returns as a new agent, with its volumes.
-    let has_returned = |it: &&Volume| {
+    let has_returned = |it: &&ListedVolume| {
         let copy = all.copy_on(&target.agent, it);
-        it.state == State::Missing && copy.is_some_and(|copy| copy.state == State::Unused)
+        it.state == ListedVolumeState::Missing
+            && copy.is_some_and(|copy| copy.state == ListedVolumeState::Unused)
     };
     if volumes.iter().all(has_returned) {
         volume.reassign(Some(&target.agent), false).await?;
@@ -49,7 +54,7 @@ pub(super) async fn move_to(ctx: &Context, selector: &Selector, to: &str) -> any
         .iter()
         .filter_map(|it| all.copy_on(&target.agent, it))
     {
-        if copy.state != State::Incomplete {
+        if copy.state != ListedVolumeState::Incomplete {
             bail!(
                 "node {host} already has a volume {0}; if you do not need that data, destroy it with `allot volume rm '{0}' --node {host}`",
                 copy.id
@@ -80,8 +85,9 @@ pub(super) async fn move_to(ctx: &Context, selector: &Selector, to: &str) -> any
 
 /// Fails if the owning framework is down, because it would keep looking for the volume on the old
 /// node.
-fn check_owner_is_known(volume: &Volume) -> anyhow::Result<()> {
-    if volume.kind == Kind::Persistent && volume.claims.is_empty() && !volume.is_orphan {
+fn check_owner_is_known(volume: &ListedVolume) -> anyhow::Result<()> {
+    if volume.kind == ListedVolumeKind::Persistent && volume.claims.is_empty() && !volume.is_orphan
+    {
         bail!(
             "no running framework claims {}, so none would follow it; start its framework, or use `allot volume export` and `import`",
             volume.id
@@ -92,10 +98,10 @@ fn check_owner_is_known(volume: &Volume) -> anyhow::Result<()> {
 
 /// Leaves the originals sealed. After an error, it undoes as much as it can.
 async fn copy(
-    ctx: &Context,
+    ctx: &CliContext,
     originals: &[&VolumeRef],
-    source: &Node,
-    target: &Node,
+    source: &AgentVolumeClient,
+    target: &AgentVolumeClient,
 ) -> anyhow::Result<()> {
     let (mut sealed, mut copies) = (Vec::new(), Vec::new());
     let copied = async {
@@ -130,17 +136,24 @@ async fn copy(
     })
 }
 
-pub(super) async fn remove(ctx: &Context, selector: &Selector, force: bool) -> anyhow::Result<()> {
-    let all = Inventory::gather(ctx, None, false).await?;
+pub(super) async fn remove(
+    ctx: &CliContext,
+    selector: &VolumeSelector,
+    force: bool,
+) -> anyhow::Result<()> {
+    let all = VolumeInventory::gather(ctx, None, false).await?;
     let volume = all.select(selector)?;
     let volumes = all.with_siblings(volume);
     // If the owner's own volume is unreachable, the orphan may be the last copy.
-    let wanting = all
+    let unavailable = all
         .volumes
         .iter()
         .find(|it| it.id == volume.id && it.data.is_none());
-    if volume.kind == Kind::Persistent && (!volume.is_orphan || wanting.is_some()) && !force {
-        let owner = wanting
+    if volume.kind == ListedVolumeKind::Persistent
+        && (!volume.is_orphan || unavailable.is_some())
+        && !force
+    {
+        let owner = unavailable
             .unwrap_or(volume)
             .owner
             .as_deref()
@@ -151,13 +164,16 @@ pub(super) async fn remove(ctx: &Context, selector: &Selector, force: bool) -> a
         )));
     }
     let mut stored = Vec::new();
-    for it in volumes.iter().filter(|it| it.state != State::Missing) {
+    for it in volumes
+        .iter()
+        .filter(|it| it.state != ListedVolumeState::Missing)
+    {
         stored.push((it.files()?, it.state, all.node(&it.agent_id).await?));
     }
     volume.reassign(None, true).await?;
     for (data, _, node) in stored
         .iter()
-        .filter(|(_, state, _)| *state != State::Incomplete)
+        .filter(|(_, state, _)| *state != ListedVolumeState::Incomplete)
     {
         node.seal(data, VolumeSeal::Leaving).await?;
     }

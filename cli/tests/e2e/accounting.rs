@@ -2,16 +2,18 @@
 
 use serde_json::Value;
 
-use crate::common::{Ended, Process, allot, command, eventually, finish, folder, text};
-use crate::masters::Masters;
-use crate::secured::Secured;
+use crate::common::{
+    ComponentProcess, FinishedCommand, allot, command, eventually, finish, temp_dir, text,
+};
+use crate::masters::ThreeMasters;
+use crate::secured::SecuredTestCluster;
 
 /// Uses one second of CPU time, however busy the machine is.
 const BURN: &str = "trap 'exit 0' XCPU; ulimit -S -t 1; while :; do :; done";
 
 /// Waits until `n` tasks are counted and returns the total.
 #[track_caller]
-fn total_of(n: u64, allot: impl Fn(&[&str]) -> Ended) -> Value {
+fn total_of(n: u64, allot: impl Fn(&[&str]) -> FinishedCommand) -> Value {
     eventually("the tasks are counted", || {
         let usage: Value = serde_json::from_str(&allot(&["usage", "-ojson"]).stdout).ok()?;
         (usage["total"]["tasks_started"] == n).then(|| usage["total"].clone())
@@ -21,13 +23,13 @@ fn total_of(n: u64, allot: impl Fn(&[&str]) -> Ended) -> Value {
 #[test]
 #[ignore = "slow"]
 fn short_tasks_are_counted_once_across_a_failover() {
-    let (mut masters, work) = (Masters::start(), folder());
+    let (mut masters, work) = (ThreeMasters::start(), temp_dir());
     let all = masters
         .ports
         .map(|port| format!("127.0.0.1:{port}"))
         .join(",");
     let ask = |args: &[&str]| allot(&[&["--master", &all], args].concat());
-    let mut agent = Process::start(&[
+    let mut agent = ComponentProcess::start(&[
         "agent",
         "--port=0",
         "--hostname=localhost",
@@ -70,11 +72,11 @@ fn short_tasks_are_counted_once_across_a_failover() {
 
 #[test]
 fn users_see_only_the_usage_of_their_roles() {
-    let mut cluster = Secured::begin();
+    let mut cluster = SecuredTestCluster::start();
     let token = cluster.token(&["token", "add", "agent"]);
     cluster.start_agent(&["--join", &token, "--tasks-end-with-agent"]);
-    cluster.agent_is_there();
-    let credentials = cluster.person("alice", &["run:eng"]);
+    cluster.wait_for_agent();
+    let credentials = cluster.add_user("alice", &["run:eng"]);
     let alice = |args: &[&str]| finish(command(args).env("ALLOT_CREDENTIALS", &credentials));
     for role in ["--role=eng/ml", "--role=ops"] {
         cluster.by_admin(&["run", role, "--", "true"]).ok();

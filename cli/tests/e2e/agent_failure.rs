@@ -1,12 +1,12 @@
 //! An agent hangs on a new cluster. The timing is tested in `master/tests/it/core/detection.rs`.
 
 use crate::common::eventually;
-use crate::site::Site;
+use crate::site::NamedProcessCluster;
 
 #[test]
 #[ignore = "slow"]
 fn instances_on_a_hung_agent_are_suspect_and_then_replaced() {
-    let mut site = Site::start(false);
+    let mut site = NamedProcessCluster::start(false);
     for name in ["agent-a", "agent-b", "services"] {
         site.add(name);
     }
@@ -15,7 +15,7 @@ fn instances_on_a_hung_agent_are_suspect_and_then_replaced() {
         "constraints": [["hostname", "UNIQUE"]]}"#;
     std::fs::write(site.path("app.json"), app).unwrap();
     site.allot(&["app", "add", "app.json"]).ok();
-    let ids = |site: &Site| -> Vec<_> {
+    let ids = |site: &NamedProcessCluster| -> Vec<_> {
         let tasks = site.wait_for(2, "task", "TASK_RUNNING");
         tasks.iter().map(|task| task["id"].clone()).collect()
     };

@@ -1,12 +1,12 @@
 //! `allot app` in real use: files as editors save them, apps that crash, and conflicting changes.
 
-use crate::common::{Process, command, eventually, finish, folder, require_root, text};
+use crate::common::{ComponentProcess, command, eventually, finish, require_root, temp_dir, text};
 
 #[test]
-fn what_stands_in_the_way_of_an_app_is_told_with_the_way_out() {
-    let data = folder();
-    let files = folder();
-    let mut local = Process::start(&["local", "--port=0", "--data", text(data.path())]);
+fn app_problems_are_reported_with_a_fix() {
+    let data = temp_dir();
+    let files = temp_dir();
+    let mut local = ComponentProcess::start(&["local", "--port=0", "--data", text(data.path())]);
     let master = local.ready("master");
     local.ready("services");
     let ask = |args: &[&str]| {
@@ -67,8 +67,8 @@ fn what_stands_in_the_way_of_an_app_is_told_with_the_way_out() {
 
 #[test]
 fn a_group_is_added_changed_and_removed_with_all_its_apps() {
-    let (data, files) = (folder(), folder());
-    let mut local = Process::start(&[
+    let (data, files) = (temp_dir(), temp_dir());
+    let mut local = ComponentProcess::start(&[
         "local",
         "--port=0",
         "--services-role=web",
@@ -135,10 +135,10 @@ services:
 
 #[test]
 #[ignore = "needs root"]
-fn a_compose_file_runs_as_a_group_and_a_change_of_it_is_told_before() {
+fn a_compose_file_runs_as_a_group_and_changes_are_previewed() {
     require_root();
-    let (data, files, image) = (folder(), folder(), crate::images::served());
-    let mut local = Process::start(&["local", "--port=0", "--data", text(data.path())]);
+    let (data, files, image) = (temp_dir(), temp_dir(), crate::images::served());
+    let mut local = ComponentProcess::start(&["local", "--port=0", "--data", text(data.path())]);
     let master = local.ready("master");
     local.ready("services");
     let ask = |args: &[&str]| {

@@ -60,12 +60,12 @@ fn every_step_of_a_walk_is_where_the_map_says() {
 }
 
 #[test]
-fn every_folder_is_on_the_map() {
+fn every_directory_is_on_the_map() {
     let map = page("ARCHITECTURE.md");
     let headings = map.lines().filter(|line| line.starts_with("### `"));
     let named: BTreeSet<&str> = headings
         .flat_map(quoted)
-        .map(|folder| folder.trim_end_matches('/'))
+        .map(|directory| directory.trim_end_matches('/'))
         .collect();
     let manifest = page("Cargo.toml");
     let (members, _) = manifest.split_once("default-members").unwrap();
@@ -86,11 +86,11 @@ fn every_folder_is_on_the_map() {
 /// The pages that name files of this repository.
 fn pages() -> Vec<String> {
     let mut pages = vec!["README.md".to_owned(), "ARCHITECTURE.md".to_owned()];
-    for folder in ["docs", "docs/design"] {
-        for entry in std::fs::read_dir(root().join(folder)).unwrap() {
+    for directory in ["docs", "docs/design"] {
+        for entry in std::fs::read_dir(root().join(directory)).unwrap() {
             let name = entry.unwrap().file_name().into_string().unwrap();
             if name.ends_with(".md") {
-                pages.push(format!("{folder}/{name}"));
+                pages.push(format!("{directory}/{name}"));
             }
         }
     }
@@ -98,7 +98,7 @@ fn pages() -> Vec<String> {
 }
 
 #[test]
-fn every_path_that_a_page_names_is_there() {
+fn every_path_named_in_the_docs_exists() {
     let mut wrong = Vec::new();
     for name in pages() {
         let text = page(&name);
@@ -150,13 +150,15 @@ fn a_function_is_found_by_its_whole_name() {
     assert!(!defines(source, "launch"));
 }
 
-/// Whether code outside comments names `Core`, or imports it through a glob.
+/// Whether code outside comments names `MasterCore`, or imports it through a glob.
 fn sees_core(source: &str, depth: usize) -> bool {
     let glob = format!("use {}*", "super::".repeat(depth));
     source.lines().any(|line| {
         let code = line.split("//").next().unwrap_or_default();
         let mut words = code.split(|c: char| !c.is_alphanumeric() && c != '_');
-        words.any(|word| word == "Core") || code.starts_with(&glob) || code.contains("core::*")
+        words.any(|word| word == "MasterCore")
+            || code.starts_with(&glob)
+            || code.contains("core::*")
     })
 }
 
@@ -175,7 +177,7 @@ fn the_masters_components_have_unit_tests_and_never_see_core() {
                 let source = std::fs::read_to_string(&path).unwrap();
                 assert!(
                     !sees_core(&source, depth + usize::from(!path.ends_with("mod.rs"))),
-                    "{} uses `Core`; move that code to master/src/core/routing/",
+                    "{} uses `MasterCore`; move that code to master/src/core/routing/",
                     path.display()
                 );
                 has_tests |= source.contains("#[test]");
@@ -188,13 +190,17 @@ fn the_masters_components_have_unit_tests_and_never_see_core() {
 #[test]
 fn core_is_found_in_code_but_not_in_comments() {
     for code in [
-        "impl Core {",
-        "use super::{Core, Out};",
+        "impl MasterCore {",
+        "use super::{MasterCore, Out};",
         "use super::super::*;",
     ] {
         assert!(sees_core(code, 2), "{code}");
     }
-    for code in ["/// See `Core`.", "struct CoreHours;", "use super::*;"] {
+    for code in [
+        "/// See `MasterCore`.",
+        "struct MasterCoreHours;",
+        "use super::*;",
+    ] {
         assert!(!sees_core(code, 2), "{code}");
     }
 }

@@ -2,11 +2,11 @@
 
 use std::net::TcpListener;
 
-use crate::common::{Process, allot, command, finish, folder, free_port, text};
+use crate::common::{ComponentProcess, allot, command, finish, free_port, temp_dir, text};
 
 /// Asserts the exit code, and a single line on stderr that holds every part.
 #[track_caller]
-fn refused(args: &[&str], code: i32, parts: &[&str]) {
+fn assert_rejected(args: &[&str], code: i32, parts: &[&str]) {
     let ended = allot(args);
     assert_eq!(ended.code, code, "{args:?}: {}", ended.stderr);
     assert!(ended.stdout.is_empty(), "{args:?} printed {}", ended.stdout);
@@ -26,7 +26,7 @@ fn refused(args: &[&str], code: i32, parts: &[&str]) {
 }
 
 #[test]
-fn nobody_at_an_address_is_exit_4_and_says_what_to_start() {
+fn an_unreachable_address_exits_4_and_names_what_to_start() {
     let dead = format!("http://127.0.0.1:{}", free_port());
     for args in [
         &["node", "list"][..],
@@ -37,12 +37,12 @@ fn nobody_at_an_address_is_exit_4_and_says_what_to_start() {
         &["why", "web"],
     ] {
         let args = [args, &["--master", &dead]].concat();
-        refused(&args, 4, &[&dead, "refused", "allot local"]);
+        assert_rejected(&args, 4, &[&dead, "refused", "allot local"]);
     }
     let args = ["why", "/web", "--services", &dead];
-    refused(&args, 4, &[&dead, "refused", "allot services"]);
+    assert_rejected(&args, 4, &[&dead, "refused", "allot services"]);
     let args = ["why", "1.0", "--batch", &dead];
-    refused(&args, 4, &[&dead, "refused", "allot batch"]);
+    assert_rejected(&args, 4, &[&dead, "refused", "allot batch"]);
 }
 
 #[test]
@@ -77,7 +77,7 @@ fn wrong_flags_are_exit_2() {
         (&["--log-level", "loud!", "node", "list"], "warn"),
     ] {
         // The command must not touch the developer's directories before it fails.
-        let home = folder();
+        let home = temp_dir();
         let ended = finish(command(args).env("HOME", home.path()));
         assert_eq!(ended.code, 2, "{args:?}: {}", ended.stderr);
         assert!(ended.stderr.contains(part), "{args:?}: {}", ended.stderr);
@@ -88,7 +88,7 @@ fn wrong_flags_are_exit_2() {
 fn a_port_that_is_taken_is_named() {
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = taken.local_addr().unwrap().port().to_string();
-    let data = folder();
+    let data = temp_dir();
     let data = text(data.path());
     let address = format!("127.0.0.1:{port}");
     for args in [
@@ -99,18 +99,18 @@ fn a_port_that_is_taken_is_named() {
         &["serve", "--dir", data],
     ] {
         let args = [args, &["--port", &port]].concat();
-        refused(&args, 1, &[&address, "port", "in use"]);
+        assert_rejected(&args, 1, &[&address, "port", "in use"]);
     }
 }
 
 #[test]
-fn a_folder_in_use_is_refused_with_its_name_and_holder() {
-    let data = folder();
+fn a_directory_in_use_is_rejected_with_its_name_and_holder() {
+    let data = temp_dir();
     let data = text(data.path());
-    let mut first = Process::start(&["local", "--port=0", "--data", data]);
+    let mut first = ComponentProcess::start(&["local", "--port=0", "--data", data]);
     first.ready("batch");
     let holder = format!("process {}", first.pid());
-    refused(
+    assert_rejected(
         &["local", "--port=0", "--data", data],
         1,
         &[data, &holder, "--data"],
@@ -119,8 +119,8 @@ fn a_folder_in_use_is_refused_with_its_name_and_holder() {
 }
 
 #[test]
-fn a_folder_that_cannot_be_made_is_named() {
-    let data = folder();
+fn a_directory_that_cannot_be_created_is_named() {
+    let data = temp_dir();
     let file = data.path().join("file");
     std::fs::write(&file, "").unwrap();
     let below = file.join("below");
@@ -130,7 +130,7 @@ fn a_folder_that_cannot_be_made_is_named() {
         &["agent", "--port=0", "--work-dir", text(&below)],
         &["batch", "--port=0", "--data", text(&below)],
     ] {
-        refused(args, 1, &[text(&below)]);
+        assert_rejected(args, 1, &[text(&below)]);
     }
 }
 
@@ -195,10 +195,10 @@ const SUBMITS: &[(&str, &str, &str)] = &[
 ];
 
 #[test]
-fn wrong_files_are_refused_by_name_and_the_cluster_goes_on() {
-    let data = folder();
-    let files = folder();
-    let mut local = Process::start(&["local", "--port=0", "--data", text(data.path())]);
+fn invalid_files_are_rejected_by_name_and_the_cluster_keeps_working() {
+    let data = temp_dir();
+    let files = temp_dir();
+    let mut local = ComponentProcess::start(&["local", "--port=0", "--data", text(data.path())]);
     let master = local.ready("master");
     local.ready("batch");
     let ask = |args: &[&str]| {

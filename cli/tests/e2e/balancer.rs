@@ -10,7 +10,7 @@ use std::sync::mpsc;
 
 use serde_json::Value;
 
-use crate::common::{Process, command, eventually, finish, folder, get, text};
+use crate::common::{ComponentProcess, command, eventually, finish, get, temp_dir, text};
 
 /// After SIGTERM, an instance keeps serving for a few seconds, until every balancer has been
 /// updated.
@@ -28,9 +28,9 @@ http.server.test(http.server.SimpleHTTPRequestHandler, port=int(os.environ['PORT
 ";
 
 /// Stops the event follower, even if the test fails.
-struct Stop<'a>(&'a AtomicBool);
+struct StopFlagGuard<'a>(&'a AtomicBool);
 
-impl Drop for Stop<'_> {
+impl Drop for StopFlagGuard<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
@@ -40,18 +40,21 @@ impl Drop for Stop<'_> {
 const SLOTS: usize = 16;
 
 /// A balancer whose servers are updated while it runs.
-struct Balancer {
+struct TestHaproxy {
     process: Child,
     socket: PathBuf,
     port: u16,
 }
 
-impl Balancer {
-    fn start(folder: &Path) -> Self {
+impl TestHaproxy {
+    fn start(directory: &Path) -> Self {
         let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let port = free.local_addr().unwrap().port();
         drop(free);
-        let (file, socket) = (folder.join("haproxy.cfg"), folder.join("haproxy.sock"));
+        let (file, socket) = (
+            directory.join("haproxy.cfg"),
+            directory.join("haproxy.sock"),
+        );
         let slots = (0..SLOTS).map(|i| format!("  server s{i} 127.0.0.1:1 disabled\n"));
         let config = format!(
             "global\n  stats socket {} level admin\ndefaults\n  mode http\n  timeout connect 2s\n  \
@@ -77,7 +80,7 @@ impl Balancer {
     }
 
     /// Assigns instances to slots. Each instance keeps its existing slot.
-    fn tell(&self, slots: &mut [Option<u16>; SLOTS], ports: &[u16]) {
+    fn update_servers(&self, slots: &mut [Option<u16>; SLOTS], ports: &[u16]) {
         let mut lines = String::new();
         for port in ports {
             if slots.contains(&Some(*port)) {
@@ -100,7 +103,7 @@ impl Balancer {
     }
 }
 
-impl Drop for Balancer {
+impl Drop for TestHaproxy {
     fn drop(&mut self) {
         let _ended = self.process.kill().and_then(|()| self.process.wait());
     }
@@ -121,8 +124,8 @@ fn healthy(services: &str) -> Vec<u16> {
 #[test]
 #[ignore = "needs haproxy and python3"]
 fn a_balancer_follows_the_event_stream_through_a_rolling_restart() {
-    let (data, files) = (folder(), folder());
-    let mut local = Process::start(&["local", "--port=0", "--data", text(data.path())]);
+    let (data, files) = (temp_dir(), temp_dir());
+    let mut local = ComponentProcess::start(&["local", "--port=0", "--data", text(data.path())]);
     let master = local.ready("master");
     let services = local.ready("services");
     let ask = |args: &[&str]| {
@@ -138,7 +141,7 @@ fn a_balancer_follows_the_event_stream_through_a_rolling_restart() {
             .replace("SERVER", text(&server));
         std::fs::write(files.path().join("web.json"), app).unwrap();
     };
-    let balancer = Balancer::start(files.path());
+    let balancer = TestHaproxy::start(files.path());
     let front = format!("http://127.0.0.1:{}/", balancer.port);
     let mut stream = TcpStream::connect(services.strip_prefix("http://").unwrap()).unwrap();
     let request = "GET /v2/events?event_type=health_status_changed_event&\
@@ -160,14 +163,14 @@ fn a_balancer_follows_the_event_stream_through_a_rolling_restart() {
                 continue;
             }
             while changes.try_recv().is_ok() {}
-            balancer.tell(&mut slots, &healthy(&services));
+            balancer.update_servers(&mut slots, &healthy(&services));
         }
     };
     let is_over = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let is_over = &is_over;
         scope.spawn(move || follow(is_over));
-        let _stop = Stop(is_over);
+        let _stop = StopFlagGuard(is_over);
         save("one");
         ask(&["app", "add", "web.json", "--wait"]).ok();
         let says = |wanted: &str| {

@@ -4,31 +4,32 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use crate::common::{self, Ended, Process, allot, eventually, finish, text};
+use crate::common::{self, ComponentProcess, FinishedCommand, allot, eventually, finish, text};
 
 /// A master, an agent of plain processes and a batch queue.
-pub(crate) struct Cluster {
-    pub(crate) folder: tempfile::TempDir,
+pub(crate) struct BatchTestCluster {
+    pub(crate) directory: tempfile::TempDir,
     pub(crate) master: String,
     pub(crate) batch: String,
-    pub(crate) queue: Option<Process>,
-    pub(crate) agent: Option<Process>,
-    _master: Process,
+    pub(crate) queue: Option<ComponentProcess>,
+    pub(crate) agent: Option<ComponentProcess>,
+    _master: ComponentProcess,
 }
 
-impl Cluster {
+impl BatchTestCluster {
     pub(crate) fn start() -> Self {
         Self::with_agent(&["--tasks-end-with-agent"])
     }
 
     /// Starts the cluster with additional agent flags.
     pub(crate) fn with_agent(flags: &[&str]) -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let data = folder.path().join("master");
-        let mut process = Process::start(&["master", "--port", "0", "--data", text(&data)]);
+        let directory = tempfile::tempdir().unwrap();
+        let data = directory.path().join("master");
+        let mut process =
+            ComponentProcess::start(&["master", "--port", "0", "--data", text(&data)]);
         let master = process.ready("master");
         let mut cluster = Self {
-            folder,
+            directory,
             master,
             batch: String::new(),
             queue: None,
@@ -52,7 +53,7 @@ impl Cluster {
             "--isolation=none",
             "--resources=cpus:4;mem:4096",
         ];
-        let mut agent = Process::start(&[&args[..], flags].concat());
+        let mut agent = ComponentProcess::start(&[&args[..], flags].concat());
         agent.ready("agent");
         self.agent = Some(agent);
     }
@@ -64,27 +65,28 @@ impl Cluster {
     }
 
     /// Starts another process for the same queue.
-    pub(crate) fn another_queue(&self) -> (Process, String) {
+    pub(crate) fn another_queue(&self) -> (ComponentProcess, String) {
         let data = self.path("batch");
         let args = ["batch", "--port=0", "--leader-lease=2s", "--master"];
-        let mut queue = Process::start(&[&args[..], &[&self.master, "--data", &data]].concat());
+        let mut queue =
+            ComponentProcess::start(&[&args[..], &[&self.master, "--data", &data]].concat());
         let url = queue.ready("batch");
         (queue, url)
     }
 
     pub(crate) fn path(&self, name: &str) -> String {
-        text(&self.folder.path().join(name)).to_owned()
+        text(&self.directory.path().join(name)).to_owned()
     }
 
-    pub(crate) fn job(&self, args: &[&str]) -> Ended {
+    pub(crate) fn job(&self, args: &[&str]) -> FinishedCommand {
         allot(&[&["--batch", &self.batch, "job"][..], args].concat())
     }
 
     /// Submits a file from within the cluster's directory.
-    pub(crate) fn submit(&self, submit_file: &str) -> Ended {
-        std::fs::write(self.folder.path().join("job.sub"), submit_file).unwrap();
+    pub(crate) fn submit(&self, submit_file: &str) -> FinishedCommand {
+        std::fs::write(self.directory.path().join("job.sub"), submit_file).unwrap();
         let mut command = common::command(&["--batch", &self.batch, "job", "submit", "job.sub"]);
-        finish(command.current_dir(self.folder.path()))
+        finish(command.current_dir(self.directory.path()))
     }
 }
 
@@ -102,7 +104,7 @@ pub(crate) fn events(log: &Path, number: &str) -> BTreeMap<String, u32> {
 #[test]
 fn two_hundred_jobs_survive_kill_9_of_the_queue_each_complete_exactly_once() {
     const JOBS: usize = 200;
-    let mut cluster = Cluster::start();
+    let mut cluster = BatchTestCluster::start();
     let submitted = cluster
         .submit(
             "executable = /bin/sh\ntransfer_executable = false\n\
@@ -112,7 +114,7 @@ fn two_hundred_jobs_survive_kill_9_of_the_queue_each_complete_exactly_once() {
         )
         .ok();
     assert_eq!(submitted, "200 job(s) submitted to cluster 1.\n");
-    let log = cluster.folder.path().join("jobs.log");
+    let log = cluster.directory.path().join("jobs.log");
     // Twice, at different points of the work.
     for enough in [20, 90] {
         eventually("enough jobs have ended", || {
@@ -141,8 +143,8 @@ fn two_hundred_jobs_survive_kill_9_of_the_queue_each_complete_exactly_once() {
 
 #[test]
 fn jobs_are_submitted_held_released_read_and_removed() {
-    let cluster = Cluster::start();
-    std::fs::write(cluster.folder.path().join("in.txt"), "hello\n").unwrap();
+    let cluster = BatchTestCluster::start();
+    std::fs::write(cluster.directory.path().join("in.txt"), "hello\n").unwrap();
     cluster
         .submit(
             "executable = /bin/sh\ntransfer_executable = false\n\
@@ -193,8 +195,8 @@ fn jobs_are_submitted_held_released_read_and_removed() {
 }
 
 #[test]
-fn bad_submit_files_are_refused_with_file_line_and_sentence() {
-    let cluster = Cluster::start();
+fn bad_submit_files_are_rejected_with_file_line_and_reason() {
+    let cluster = BatchTestCluster::start();
     for (file, parts) in [
         (
             "executable = /nowhere/x\nqueue",
@@ -225,8 +227,8 @@ fn bad_submit_files_are_refused_with_file_line_and_sentence() {
 }
 
 #[test]
-fn output_that_has_no_place_is_refused_and_when_its_folder_goes_the_job_is_held() {
-    let cluster = Cluster::start();
+fn a_missing_output_directory_rejects_or_holds_the_job() {
+    let cluster = BatchTestCluster::start();
     let file = "executable = /bin/echo\narguments = x\noutput = place/o\nrequest_memory = 16\n\
                 hold = true\nqueue\n";
     let refused = cluster.submit(file);
@@ -255,8 +257,8 @@ fn output_that_has_no_place_is_refused_and_when_its_folder_goes_the_job_is_held(
 
 #[test]
 fn a_queue_that_moved_is_found_and_one_that_is_gone_is_named_with_its_old_address() {
-    let mut cluster = Cluster::start();
-    let list = |cluster: &Cluster| allot(&["--master", &cluster.master, "job", "list"]);
+    let mut cluster = BatchTestCluster::start();
+    let list = |cluster: &BatchTestCluster| allot(&["--master", &cluster.master, "job", "list"]);
     list(&cluster).ok();
     let old = cluster.batch.clone();
     cluster.queue.take().unwrap().kill_9();

@@ -54,13 +54,13 @@ pub(crate) fn command(args: &[&str]) -> Command {
 
 /// The exit code and output of a finished command.
 #[derive(Debug)]
-pub(crate) struct Ended {
+pub(crate) struct FinishedCommand {
     pub(crate) code: i32,
     pub(crate) stdout: String,
     pub(crate) stderr: String,
 }
 
-impl Ended {
+impl FinishedCommand {
     /// The output of a command that succeeded.
     #[track_caller]
     pub(crate) fn ok(self) -> String {
@@ -78,13 +78,13 @@ impl Ended {
 
 /// Runs a command to completion.
 #[track_caller]
-pub(crate) fn allot(args: &[&str]) -> Ended {
+pub(crate) fn allot(args: &[&str]) -> FinishedCommand {
     finish(&mut command(args))
 }
 
 /// Runs a prepared command, which must finish within [`DEADLINE`].
 #[track_caller]
-pub(crate) fn finish(command: &mut Command) -> Ended {
+pub(crate) fn finish(command: &mut Command) -> FinishedCommand {
     let program = command.get_program().display().to_string();
     let mut child = command
         .stdin(Stdio::null())
@@ -104,13 +104,13 @@ pub(crate) fn finish(command: &mut Command) -> Ended {
         stderr.read_to_string(&mut text).unwrap();
         text
     });
-    let mut process = Process {
+    let mut process = ComponentProcess {
         child,
         lines: channel().1,
         stderr: None,
     };
     let code = process.wait();
-    Ended {
+    FinishedCommand {
         code,
         stdout: read_stdout.join().unwrap(),
         stderr: read_stderr.join().unwrap(),
@@ -119,13 +119,13 @@ pub(crate) fn finish(command: &mut Command) -> Ended {
 
 /// A component that runs in its own process.
 #[derive(Debug)]
-pub(crate) struct Process {
+pub(crate) struct ComponentProcess {
     child: Child,
     lines: Receiver<String>,
     stderr: Option<tempfile::NamedTempFile>,
 }
 
-impl Process {
+impl ComponentProcess {
     /// Starts the process. Its output lines are read in the background.
     pub(crate) fn start(args: &[&str]) -> Self {
         Self::start_command(command(args))
@@ -231,7 +231,7 @@ impl Process {
     }
 }
 
-impl Drop for Process {
+impl Drop for ComponentProcess {
     fn drop(&mut self) {
         let _gone = self.child.kill();
         let _gone = self.child.wait();
@@ -240,10 +240,10 @@ impl Drop for Process {
 
 /// Polls until the closure returns a value, and returns it.
 #[track_caller]
-pub(crate) fn eventually<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
+pub(crate) fn eventually<T>(what: &str, mut probe: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + DEADLINE;
     loop {
-        if let Some(found) = look() {
+        if let Some(found) = probe() {
             return found;
         }
         assert!(Instant::now() < deadline, "never came true: {what}");
@@ -257,7 +257,7 @@ pub(crate) fn text(path: &Path) -> &str {
 }
 
 /// A temporary directory for one test, removed with its contents at the end.
-pub(crate) fn folder() -> tempfile::TempDir {
+pub(crate) fn temp_dir() -> tempfile::TempDir {
     tempfile::Builder::new()
         .prefix("allot-e2e-")
         .tempdir()
@@ -265,15 +265,16 @@ pub(crate) fn folder() -> tempfile::TempDir {
 }
 
 /// The processes whose working directory is below the given one, as those of tasks are.
-pub(crate) fn processes_in(folder: &Path) -> Vec<String> {
-    let folder = folder.canonicalize().unwrap();
+pub(crate) fn processes_in(directory: &Path) -> Vec<String> {
+    let directory = directory.canonicalize().unwrap();
     let processes = std::fs::read_dir("/proc").unwrap();
     processes
         .filter_map(|entry| {
             let process = entry.ok()?.path();
             let cwd = std::fs::read_link(process.join("cwd")).ok()?;
             let command = std::fs::read_to_string(process.join("cmdline")).ok()?;
-            cwd.starts_with(&folder).then(|| command.replace('\0', " "))
+            cwd.starts_with(&directory)
+                .then(|| command.replace('\0', " "))
         })
         .collect()
 }
@@ -314,30 +315,30 @@ pub(crate) fn curl(args: &[&str]) -> (u16, String) {
 
 /// A master and agents as processes, in one directory.
 #[derive(Debug)]
-pub(crate) struct Cluster {
+pub(crate) struct E2eCluster {
     pub(crate) url: String,
-    pub(crate) master: Option<Process>,
-    pub(crate) agents: Vec<Process>,
-    pub(crate) folder: tempfile::TempDir,
+    pub(crate) master: Option<ComponentProcess>,
+    pub(crate) agents: Vec<ComponentProcess>,
+    pub(crate) directory: tempfile::TempDir,
     port: u16,
 }
 
-impl Cluster {
+impl E2eCluster {
     /// One master and one agent per `resources`, all registered. The agents detect nothing.
     #[track_caller]
     pub(crate) fn start(resources: &[&str]) -> Self {
-        let folder = folder();
+        let directory = temp_dir();
         let mut cluster = Self {
             url: String::new(),
             master: None,
             agents: Vec::new(),
-            folder,
+            directory,
             port: free_port(),
         };
         cluster.start_master();
         for (i, resources) in resources.iter().enumerate() {
-            let work_dir = cluster.folder.path().join(format!("agent-{i}"));
-            let mut agent = Process::start(&[
+            let work_dir = cluster.directory.path().join(format!("agent-{i}"));
+            let mut agent = ComponentProcess::start(&[
                 "agent",
                 "--port=0",
                 "--hostname=localhost",
@@ -360,9 +361,9 @@ impl Cluster {
     /// Starts or restarts the master, on the same port and directory.
     #[track_caller]
     pub(crate) fn start_master(&mut self) {
-        let data = self.folder.path().join("master");
+        let data = self.directory.path().join("master");
         let port = format!("--port={}", self.port);
-        let mut master = Process::start(&["master", &port, "--data", text(&data)]);
+        let mut master = ComponentProcess::start(&["master", &port, "--data", text(&data)]);
         self.url = master.ready("master");
         self.master = Some(master);
     }
@@ -379,7 +380,7 @@ impl Cluster {
 
     /// `allot ARGS` on this cluster.
     #[track_caller]
-    pub(crate) fn allot(&self, args: &[&str]) -> Ended {
+    pub(crate) fn allot(&self, args: &[&str]) -> FinishedCommand {
         let mut command = command(args);
         command.env("ALLOT_MASTER", &self.url);
         finish(&mut command)

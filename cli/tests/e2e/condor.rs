@@ -11,26 +11,27 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::common::{
-    Cluster, Ended, Process, command, eventually, finish, folder, free_port, text,
+    ComponentProcess, E2eCluster, FinishedCommand, command, eventually, finish, free_port,
+    temp_dir, text,
 };
 
 /// A cluster with a queue, and a directory with the commands.
-struct Pool {
-    folder: tempfile::TempDir,
+struct CondorTestPool {
+    directory: tempfile::TempDir,
     batch: String,
     master: String,
-    _local: Option<Process>,
+    _local: Option<ComponentProcess>,
 }
 
-impl Pool {
+impl CondorTestPool {
     fn start(resources: &str) -> Self {
         Self::of(1, resources)
     }
 
     fn of(agents: u8, resources: &str) -> Self {
         let agents = format!("--agents={agents}");
-        let folder = folder();
-        let data = folder.path().join("data");
+        let directory = temp_dir();
+        let data = directory.path().join("data");
         let resources = format!("--resources={resources}");
         let args = [
             "local",
@@ -40,19 +41,19 @@ impl Pool {
             &resources,
             &agents,
         ];
-        let mut local = Process::start(&args);
+        let mut local = ComponentProcess::start(&args);
         let [master, batch] = ["master", "batch"].map(|role| local.ready(role));
-        Self::around(folder, master, batch, Some(local))
+        Self::around(directory, master, batch, Some(local))
     }
 
     fn around(
-        folder: tempfile::TempDir,
+        directory: tempfile::TempDir,
         master: String,
         batch: String,
-        local: Option<Process>,
+        local: Option<ComponentProcess>,
     ) -> Self {
         let pool = Self {
-            folder,
+            directory,
             batch,
             master,
             _local: local,
@@ -63,7 +64,7 @@ impl Pool {
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.directory.path().join(name)
     }
 
     /// A program with the commands on its `PATH`, run in the pool's directory.
@@ -71,14 +72,14 @@ impl Pool {
         let path = std::env::var("PATH").unwrap_or_default();
         let mut command = Command::new(program);
         command
-            .current_dir(self.folder.path())
+            .current_dir(self.directory.path())
             .env("PATH", format!("{}:{path}", text(&self.path("bin"))))
             .env("ALLOT_MASTER", &self.master)
             .env("ALLOT_BATCH", &self.batch);
         command
     }
 
-    fn run(&self, line: &str) -> Ended {
+    fn run(&self, line: &str) -> FinishedCommand {
         let mut shell = self.program(Path::new("/bin/sh"));
         finish(shell.args(["-c", line]))
     }
@@ -102,21 +103,21 @@ impl Pool {
 }
 
 /// A queue in its own process, so that it can be killed.
-struct Apart {
-    queue: Option<Process>,
-    cluster: Cluster,
+struct SeparateQueue {
+    queue: Option<ComponentProcess>,
+    cluster: E2eCluster,
     port: u16,
 }
 
-impl Apart {
-    fn start() -> (Self, Pool) {
+impl SeparateQueue {
+    fn start() -> (Self, CondorTestPool) {
         let mut apart = Self {
             queue: None,
-            cluster: Cluster::start(&["cpus:4;mem:2048"]),
+            cluster: E2eCluster::start(&["cpus:4;mem:2048"]),
             port: free_port(),
         };
         let batch = apart.restart();
-        let pool = Pool::around(folder(), apart.cluster.url.clone(), batch, None);
+        let pool = CondorTestPool::around(temp_dir(), apart.cluster.url.clone(), batch, None);
         (apart, pool)
     }
 
@@ -125,7 +126,7 @@ impl Apart {
         self.queue = None;
         let (port, data) = (
             format!("--port={}", self.port),
-            self.cluster.folder.path().join("batch"),
+            self.cluster.directory.path().join("batch"),
         );
         let args = [
             "batch",
@@ -135,13 +136,15 @@ impl Apart {
             "--master",
             &self.cluster.url,
         ];
-        self.queue.insert(Process::start(&args)).ready("batch")
+        self.queue
+            .insert(ComponentProcess::start(&args))
+            .ready("batch")
     }
 }
 
 #[test]
-fn scripts_find_what_they_look_for_in_what_is_printed() {
-    let pool = Pool::start("cpus:4;mem:2048");
+fn command_output_has_what_scripts_expect() {
+    let pool = CondorTestPool::start("cpus:4;mem:2048");
     pool.write(
         "job.sub",
         "#!/usr/bin/env condor_submit\nexecutable = /bin/sh\ntransfer_executable = false\n\
@@ -256,7 +259,7 @@ fn python(packages: &[&str]) -> PathBuf {
 #[test]
 #[ignore = "needs python3 and a download"]
 fn dasks_cluster_grows_and_shrinks_on_the_queue() {
-    let pool = Pool::start("cpus:4;mem:4096");
+    let pool = CondorTestPool::start("cpus:4;mem:4096");
     pool.write(
         "grow.py",
         r"
@@ -289,9 +292,9 @@ if __name__ == '__main__':
 }
 
 #[test]
-fn a_graph_goes_on_where_it_failed_and_where_it_was_killed() {
+fn a_dag_resumes_after_a_failure_and_after_a_kill() {
     // Node e needs the only core, so the DAG's manager must not use one.
-    let pool = Pool::start("cpus:1;mem:4096");
+    let pool = CondorTestPool::start("cpus:1;mem:4096");
     pool.write(
         "node.sub",
         "executable = /bin/sh\ntransfer_executable = false\nshould_transfer_files = NO\n\
@@ -308,7 +311,7 @@ fn a_graph_goes_on_where_it_failed_and_where_it_was_killed() {
         "JOB d node.sub\nJOB e {\nexecutable = /bin/true\n}\nPARENT d CHILD e\n",
     );
     pool.write("post.sh", "echo post $1 $2 >> ran\nexit 0\n");
-    let ran = |pool: &Pool| {
+    let ran = |pool: &CondorTestPool| {
         let text = std::fs::read_to_string(pool.path("ran")).unwrap_or_default();
         let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
         lines.sort();
@@ -333,7 +336,8 @@ fn a_graph_goes_on_where_it_failed_and_where_it_was_killed() {
     eventually("the rest is done", || {
         (ran(&pool) == "a b c c c last+d post a 0").then_some(())
     });
-    let log = |pool: &Pool| std::fs::read_to_string(pool.path("work.dag.dagman.out")).unwrap();
+    let log =
+        |pool: &CondorTestPool| std::fs::read_to_string(pool.path("work.dag.dagman.out")).unwrap();
     eventually("it is over", || {
         log(&pool).contains("EXITING WITH STATUS 0").then_some(())
     });
@@ -375,8 +379,8 @@ fn a_graph_goes_on_where_it_failed_and_where_it_was_killed() {
 }
 
 #[test]
-fn each_job_has_a_gpu_of_its_own_and_more_than_there_are_wait() {
-    let pool = Pool::start("cpus:4;mem:4096;gpus:2");
+fn each_job_gets_its_own_gpu_and_excess_jobs_wait() {
+    let pool = CondorTestPool::start("cpus:4;mem:4096;gpus:2");
     pool.write(
         "gpu.sub",
         "executable = /bin/sh\ntransfer_executable = false\nrequest_gpus = 1\n\

@@ -1,11 +1,11 @@
 //! The demo, judged by its exit code, which is 0 only if every check passed.
 
-use crate::common::{allot, folder, text};
+use crate::common::{allot, temp_dir, text};
 
 #[test]
 #[ignore = "slow"]
 fn the_demo_checks_its_own_answers_and_leaves_nothing_behind() {
-    let data = folder();
+    let data = temp_dir();
     let ended = allot(&["demo", "--exit", "--verbose", "--data", text(data.path())]);
     let told = ended.stdout.clone();
     assert_eq!(ended.code, 0, "{told}{}", ended.stderr);

@@ -5,17 +5,17 @@
 use std::process::Command;
 
 use crate::common::{eventually, finish, require_root};
-use crate::full_disk::Disk;
+use crate::full_disk::SmallTestDisk;
 use crate::full_disk_start::{fill, free};
-use crate::site::Site;
+use crate::site::NamedProcessCluster;
 
-fn tar(site: &Site, args: &[&str]) {
+fn tar(site: &NamedProcessCluster, args: &[&str]) {
     finish(Command::new("tar").args(args).current_dir(site.path(""))).ok();
 }
 
 #[test]
 fn the_queue_is_restored_on_another_machine_while_its_jobs_run() {
-    let mut site = Site::start(true);
+    let mut site = NamedProcessCluster::start(true);
     site.add("agent-a");
     site.add("batch-old");
     site.submit("running", 2).ok();
@@ -62,10 +62,10 @@ fn the_queue_is_restored_on_another_machine_while_its_jobs_run() {
 #[ignore = "needs root"]
 fn a_queue_on_a_full_disk_exits_and_keeps_every_job_that_it_accepted() {
     require_root();
-    let mut site = Site::start(false);
+    let mut site = NamedProcessCluster::start(false);
     let data = site.path("batch");
     std::fs::create_dir(&data).unwrap();
-    let _disk = Disk::mount_mib(&data, 8);
+    let _disk = SmallTestDisk::mount_mib(&data, 8);
     site.add("agent-a");
     site.add("batch");
     site.submit("running", 4).ok();
@@ -97,12 +97,12 @@ fn a_queue_on_a_full_disk_exits_and_keeps_every_job_that_it_accepted() {
 #[ignore = "needs root"]
 fn a_master_on_a_full_disk_leaves_the_others_working_and_returns() {
     require_root();
-    let mut site = Site::start(false);
+    let mut site = NamedProcessCluster::start(false);
     // The first master moves to a small disk while it is alone, so that it still leads.
     assert_eq!(site.take("master-0").terminate(), 0);
     let data = site.path("master-0");
     tar(&site, &["cpf", "master.tar", "master-0"]);
-    let _disk = Disk::mount_mib(&data, 8);
+    let _disk = SmallTestDisk::mount_mib(&data, 8);
     tar(&site, &["xpf", "master.tar"]);
     site.run("master-0", &[]);
     site.add_two_masters();
@@ -143,10 +143,10 @@ fn a_master_on_a_full_disk_leaves_the_others_working_and_returns() {
 #[ignore = "needs root"]
 fn an_agent_with_a_full_disk_gets_no_tasks_until_it_has_room() {
     require_root();
-    let mut site = Site::start(false);
+    let mut site = NamedProcessCluster::start(false);
     let work = site.path("agent-a");
     std::fs::create_dir(&work).unwrap();
-    let _disk = Disk::mount(&work);
+    let _disk = SmallTestDisk::mount(&work);
     site.add("agent-a");
     site.add("batch");
     site.wait_for(1, "node", "registered");

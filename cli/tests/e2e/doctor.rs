@@ -2,11 +2,11 @@
 
 use serde_json::Value;
 
-use crate::common::{Ended, allot, eventually, free_port};
-use crate::site::Site;
+use crate::common::{FinishedCommand, allot, eventually, free_port};
+use crate::site::NamedProcessCluster;
 
 /// `CHECK SUBJECT` of each finding with this status.
-fn with_status(doctor: &Ended, status: &str) -> Vec<String> {
+fn with_status(doctor: &FinishedCommand, status: &str) -> Vec<String> {
     let findings: Vec<Value> = serde_json::from_str(&doctor.stdout).unwrap();
     assert!(
         findings
@@ -35,13 +35,13 @@ fn with_status(doctor: &Ended, status: &str) -> Vec<String> {
 
 #[test]
 fn an_ordinary_user_sees_what_is_down() {
-    let mut site = Site::start(true);
+    let mut site = NamedProcessCluster::start(true);
     site.add_two_masters();
     site.add("agent-a");
     site.add("services");
     site.add_user("user1");
     site.wait_for(1, "node", "registered");
-    let doctor = |site: &Site| site.as_user("user1", &["doctor", "--output=json"]);
+    let doctor = |site: &NamedProcessCluster| site.as_user("user1", &["doctor", "--output=json"]);
     let healthy = doctor(&site);
     let passed = with_status(&healthy, "ok");
     for check in [

@@ -9,14 +9,16 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use rustix::pty::{OpenptFlags, ioctl_tiocgptpeer, openpt, unlockpt};
 use rustix::termios::{LocalModes, Termios, Winsize, tcgetattr, tcsetwinsize};
 
-use crate::common::{Cluster, DEADLINE, Process, command, eventually, folder, processes_in, text};
+use crate::common::{
+    ComponentProcess, DEADLINE, E2eCluster, command, eventually, processes_in, temp_dir, text,
+};
 
 /// Starts a cluster with one running task, and returns the task's ID too.
-fn with_task(line: &str) -> (Cluster, Process, String) {
-    let cluster = Cluster::start(&["cpus:2;mem:512"]);
+fn with_task(line: &str) -> (E2eCluster, ComponentProcess, String) {
+    let cluster = E2eCluster::start(&["cpus:2;mem:512"]);
     let mut run = command(&["run", "--mem=64", "--", "sh", "-c", line]);
     run.env("ALLOT_MASTER", &cluster.url);
-    let run = Process::start_command(run);
+    let run = ComponentProcess::start_command(run);
     let id = eventually("the task runs", || {
         let tasks = cluster.list("task");
         let running = tasks.iter().find(|task| task["state"] == "TASK_RUNNING")?;
@@ -26,15 +28,15 @@ fn with_task(line: &str) -> (Cluster, Process, String) {
 }
 
 /// A terminal and a command in it.
-struct Terminal {
+struct TestTerminal {
     keyboard: File,
     device: OwnedFd,
     child: Child,
     seen: String,
 }
 
-impl Terminal {
-    fn start(cluster: &Cluster, args: &[&str]) -> Self {
+impl TestTerminal {
+    fn start(cluster: &E2eCluster, args: &[&str]) -> Self {
         let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC;
         let ours = openpt(flags).unwrap();
         unlockpt(&ours).unwrap();
@@ -105,7 +107,7 @@ impl Terminal {
     }
 }
 
-impl Drop for Terminal {
+impl Drop for TestTerminal {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -115,7 +117,7 @@ impl Drop for Terminal {
 #[test]
 fn a_shell_in_a_task_has_this_terminal_with_its_size_and_keys() {
     let (cluster, _run, id) = with_task("sleep 1000");
-    let mut t = Terminal::start(&cluster, &["task", "exec", "-it", &id, "--", "sh"]);
+    let mut t = TestTerminal::start(&cluster, &["task", "exec", "-it", &id, "--", "sh"]);
     let before = t.modes();
     t.types("PS1='at'; PS1=\"${PS1}your-service: \"\n");
     t.shows("atyour-service: ");
@@ -142,14 +144,14 @@ fn a_shell_in_a_task_has_this_terminal_with_its_size_and_keys() {
 }
 
 #[test]
-fn the_terminal_is_as_before_also_when_the_command_is_terminated() {
+fn the_terminal_is_restored_even_when_the_command_is_terminated() {
     let (cluster, _run, id) = with_task("sleep 1000");
     // The task is reported as running before its shell has exec'd the program.
     let alone = eventually("the task's program is there", || {
-        let alone = processes_in(cluster.folder.path());
+        let alone = processes_in(cluster.directory.path());
         alone.contains(&"sleep 1000 ".to_owned()).then_some(alone)
     });
-    let mut t = Terminal::start(&cluster, &["task", "exec", "-i", "-t", &id, "--", "cat"]);
+    let mut t = TestTerminal::start(&cluster, &["task", "exec", "-i", "-t", &id, "--", "cat"]);
     let before = t.modes();
     eventually("it is raw", || {
         (t.modes().local_modes != before.local_modes).then_some(())
@@ -169,12 +171,12 @@ fn the_terminal_is_as_before_also_when_the_command_is_terminated() {
     assert_eq!(t.exit_code(), 128 + 15);
     assert_eq!(t.modes().local_modes, before.local_modes);
     eventually("nothing but the task is left", || {
-        (processes_in(cluster.folder.path()) == alone).then_some(())
+        (processes_in(cluster.directory.path()) == alone).then_some(())
     });
 }
 
 #[test]
-fn a_command_in_a_pipe_reads_what_it_is_given_and_its_code_is_ours() {
+fn a_piped_command_reads_stdin_and_its_exit_code_is_returned() {
     let (cluster, _run, id) = with_task("sleep 1000");
     let exec = |args: &[&str]| {
         let mut command = command(&[&["task", "exec"], args].concat());
@@ -234,8 +236,8 @@ fn a_command_in_a_pipe_reads_what_it_is_given_and_its_code_is_ours() {
 }
 
 #[test]
-fn attached_one_sees_what_comes_next_and_how_the_task_ends() {
-    let files = folder();
+fn attach_shows_new_output_and_the_exit_status() {
+    let files = temp_dir();
     let go = files.path().join("go");
     let line = format!(
         "echo before; while [ ! -e {} ]; do echo now; sleep 0.01; done; echo after; \
@@ -271,13 +273,13 @@ fn attached_one_sees_what_comes_next_and_how_the_task_ends() {
 }
 
 #[test]
-fn who_attaches_to_a_task_at_a_terminal_types_to_it_and_may_leave_it_alone() {
+fn attach_forwards_input_to_a_terminal_and_can_detach() {
     let line = "stty size; read a; echo told $a; stty size; trap 'echo interrupted; exit 4' INT; \
                 echo ready; while :; do sleep 0.01; done";
-    let cluster = Cluster::start(&["cpus:2;mem:512"]);
+    let cluster = E2eCluster::start(&["cpus:2;mem:512"]);
     let mut run = command(&["run", "--tty", "--mem=64", "--", "sh", "-c", line]);
     run.env("ALLOT_MASTER", &cluster.url);
-    let mut run = Process::start_command(run);
+    let mut run = ComponentProcess::start_command(run);
     let id = eventually("the task runs", || {
         let tasks = cluster.list("task");
         let running = tasks.iter().find(|task| task["state"] == "TASK_RUNNING")?;
@@ -285,7 +287,7 @@ fn who_attaches_to_a_task_at_a_terminal_types_to_it_and_may_leave_it_alone() {
     });
     // The size depends on where this test runs.
     run.line(" ");
-    let mut terminal = Terminal::start(&cluster, &["task", "attach", &id]);
+    let mut terminal = TestTerminal::start(&cluster, &["task", "attach", &id]);
     eventually("every key is passed on", || {
         let modes = terminal.modes().local_modes;
         (!modes.contains(LocalModes::ISIG)).then_some(())
@@ -297,7 +299,7 @@ fn who_attaches_to_a_task_at_a_terminal_types_to_it_and_may_leave_it_alone() {
     terminal.shows("is still running");
     assert_eq!(terminal.exit_code(), 0);
     assert!(terminal.modes().local_modes.contains(LocalModes::ISIG));
-    let mut terminal = Terminal::start(&cluster, &["task", "attach", &id]);
+    let mut terminal = TestTerminal::start(&cluster, &["task", "attach", &id]);
     eventually("every key is passed on", || {
         let modes = terminal.modes().local_modes;
         (!modes.contains(LocalModes::ISIG)).then_some(())

@@ -7,8 +7,8 @@ use allotment_framework_sdk::api::{ExecutorEvent, TaskState};
 use allotment_framework_sdk::{Call, Command, Event, Executor, Operation, Task};
 use bytes::Bytes;
 
-use crate::common::Cluster;
-use crate::framework::{Framework, task};
+use crate::common::E2eCluster;
+use crate::framework::{BlockingTestFramework, task};
 
 #[path = "../../../examples/executors/counter.rs"]
 mod example;
@@ -48,13 +48,13 @@ fn counting(id: &str, to: &str) -> Task {
     Task::new(id.parse().unwrap(), resources, command)
 }
 
-impl Framework {
+impl BlockingTestFramework {
     /// The next executor event.
-    fn executor_news(&mut self) -> ExecutorEvent {
-        if let Some(news) = self.executor_news.pop_front() {
+    fn next_executor_event(&mut self) -> ExecutorEvent {
+        if let Some(news) = self.executor_events.pop_front() {
             return news;
         }
-        self.hear("an executor", |event| match event {
+        self.wait_for_event("an executor", |event| match event {
             Event::Executor { news, .. } => Some(news.clone()),
             _ => None,
         })
@@ -62,9 +62,9 @@ impl Framework {
 }
 
 #[test]
-fn one_executor_counts_for_many_tasks_and_its_framework_hears_of_it() {
-    let cluster = Cluster::start(&["cpus:4;mem:2048"]);
-    let mut framework = Framework::subscribe(&cluster.url, "counters");
+fn one_executor_serves_many_tasks_and_its_framework_gets_its_events() {
+    let cluster = E2eCluster::start(&["cpus:4;mem:2048"]);
+    let mut framework = BlockingTestFramework::subscribe(&cluster.url, "counters");
     let offer = framework.offer();
     // Tasks reach the executor in this order, so "many" counts on every tick that "few" does.
     let tasks = vec![
@@ -77,7 +77,7 @@ fn one_executor_counts_for_many_tasks_and_its_framework_hears_of_it() {
     assert!(failed.message.unwrap().contains("is not a valid count"));
     framework.update("many", TaskState::TaskRunning);
     framework.update("few", TaskState::TaskFinished);
-    let ExecutorEvent::Message(sum) = framework.executor_news() else {
+    let ExecutorEvent::Message(sum) = framework.next_executor_event() else {
         panic!("no sum");
     };
     let sum: u64 = std::str::from_utf8(&sum).unwrap().parse().unwrap();
@@ -96,7 +96,7 @@ fn one_executor_counts_for_many_tasks_and_its_framework_hears_of_it() {
         data: Bytes::from_static(b"?"),
     });
     assert!(matches!(
-        framework.executor_news(),
+        framework.next_executor_event(),
         ExecutorEvent::Message(_)
     ));
     framework.call(Call::Kill {
@@ -109,14 +109,17 @@ fn one_executor_counts_for_many_tasks_and_its_framework_hears_of_it() {
         agent: offer.agent,
         executor: "counter".parse().unwrap(),
     });
-    assert_eq!(framework.executor_news(), ExecutorEvent::Ended(Some(0)));
+    assert_eq!(
+        framework.next_executor_event(),
+        ExecutorEvent::Ended(Some(0))
+    );
     framework.leave();
 }
 
 #[test]
-fn a_group_of_tasks_shares_a_folder_and_ends_together() {
-    let cluster = Cluster::start(&["cpus:4;mem:2048"]);
-    let mut framework = Framework::subscribe(&cluster.url, "pods");
+fn a_task_group_shares_a_directory_and_ends_together() {
+    let cluster = E2eCluster::start(&["cpus:4;mem:2048"]);
+    let mut framework = BlockingTestFramework::subscribe(&cluster.url, "pods");
     let offer = framework.offer();
     let sharing = |id: &str, line: &str| {
         let mut task = task(id, "cpus:0.1;mem:64", line);
@@ -145,7 +148,10 @@ fn a_group_of_tasks_shares_a_folder_and_ends_together() {
     framework.update("server", TaskState::TaskRunning);
     framework.update("client", TaskState::TaskFailed);
     // The two come in either order.
-    assert_eq!(framework.executor_news(), ExecutorEvent::Ended(Some(0)));
+    assert_eq!(
+        framework.next_executor_event(),
+        ExecutorEvent::Ended(Some(0))
+    );
     let killed = framework.update("server", TaskState::TaskKilled);
     assert!(killed.message.unwrap().contains("group"));
     let log = cluster.allot(&["task", "logs", "client"]).ok();

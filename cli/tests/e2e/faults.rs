@@ -6,13 +6,13 @@
 
 use std::path::Path;
 
-use allotment_benches::faults::{Args, run};
+use allotment_benches::faults::{FaultsBenchArgs, run};
 
 #[test]
 #[ignore = "needs root and iproute2"]
 fn a_cluster_under_load_survives_one_fault_of_every_family() {
     crate::common::require_root();
-    let args = Args {
+    let args = FaultsBenchArgs {
         minutes: 30,
         seed: 1,
         short: true,

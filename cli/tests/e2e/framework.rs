@@ -14,18 +14,18 @@ use crate::common::DEADLINE;
 
 /// One subscription.
 #[derive(Debug)]
-pub(crate) struct Framework {
+pub(crate) struct BlockingTestFramework {
     runtime: Runtime,
     scheduler: Option<Scheduler>,
     /// Updates that were received while waiting for something else.
     backlog: Vec<Update>,
     /// Executor events that were received before they were awaited. Messages are not ordered with
     /// updates.
-    pub(crate) executor_news: VecDeque<ExecutorEvent>,
+    pub(crate) executor_events: VecDeque<ExecutorEvent>,
     pub(crate) id: FrameworkId,
 }
 
-impl Framework {
+impl BlockingTestFramework {
     /// Subscribes in `role` and waits for the subscription to be confirmed.
     #[track_caller]
     pub(crate) fn subscribe(master: &str, role: &str) -> Self {
@@ -39,7 +39,7 @@ impl Framework {
         role: &str,
         change: impl FnOnce(&mut Config),
     ) -> Self {
-        let mut config = usual(master, role, None);
+        let mut config = default_config(master, role, None);
         change(&mut config);
         Self::connect(config)
     }
@@ -47,7 +47,7 @@ impl Framework {
     /// Subscribes as the framework `id`, if one is given.
     #[track_caller]
     pub(crate) fn resubscribe(master: &str, role: &str, id: Option<&FrameworkId>) -> Self {
-        Self::connect(usual(master, role, id))
+        Self::connect(default_config(master, role, id))
     }
 
     #[track_caller]
@@ -58,10 +58,10 @@ impl Framework {
             runtime,
             scheduler: Some(scheduler),
             backlog: Vec::new(),
-            executor_news: VecDeque::new(),
+            executor_events: VecDeque::new(),
             id: FrameworkId::parse("none-yet").unwrap(),
         };
-        framework.id = framework.hear("a subscription", |event| match event {
+        framework.id = framework.wait_for_event("a subscription", |event| match event {
             Event::Subscribed { framework } => Some(framework.clone()),
             _ => None,
         });
@@ -73,20 +73,24 @@ impl Framework {
     /// Every update is acknowledged. Other updates are kept for [`Self::update`], and executor
     /// events are kept too; all other events are skipped.
     #[track_caller]
-    pub(crate) fn hear<T>(&mut self, what: &str, look: impl FnMut(&Event) -> Option<T>) -> T {
-        self.hear_within(DEADLINE, look)
+    pub(crate) fn wait_for_event<T>(
+        &mut self,
+        what: &str,
+        select: impl FnMut(&Event) -> Option<T>,
+    ) -> T {
+        self.wait_for_event_within(DEADLINE, select)
             .unwrap_or_else(|| panic!("never heard of {what}"))
     }
 
     /// Waits for a matching event for at most `limit`.
-    pub(crate) fn hear_within<T>(
+    pub(crate) fn wait_for_event_within<T>(
         &mut self,
         limit: Duration,
-        mut look: impl FnMut(&Event) -> Option<T>,
+        mut select: impl FnMut(&Event) -> Option<T>,
     ) -> Option<T> {
         let scheduler = self.scheduler.as_mut().unwrap();
         let backlog = &mut self.backlog;
-        let executor_news = &mut self.executor_news;
+        let executor_news = &mut self.executor_events;
         let hearing = async {
             loop {
                 let event = scheduler.next().await.expect("the subscription goes on");
@@ -95,7 +99,7 @@ impl Framework {
                 {
                     scheduler.call(acknowledgement).await.unwrap();
                 }
-                if let Some(found) = look(&event) {
+                if let Some(found) = select(&event) {
                     return found;
                 }
                 match event {
@@ -113,7 +117,7 @@ impl Framework {
     /// The next offer.
     #[track_caller]
     pub(crate) fn offer(&mut self) -> Offer {
-        self.hear("an offer", |event| match event {
+        self.wait_for_event("an offer", |event| match event {
             Event::Offers(offers) => offers.first().cloned(),
             _ => None,
         })
@@ -126,7 +130,7 @@ impl Framework {
         if let Some(heard) = self.backlog.iter().position(is_meant) {
             return self.backlog.remove(heard);
         }
-        self.hear(&format!("{task} in {state:?}"), |event| match event {
+        self.wait_for_event(&format!("{task} in {state:?}"), |event| match event {
             Event::Update(update) if is_meant(update) => Some(update.clone()),
             _ => None,
         })
@@ -155,7 +159,7 @@ impl Framework {
     }
 }
 
-fn usual(master: &str, role: &str, id: Option<&FrameworkId>) -> Config {
+fn default_config(master: &str, role: &str, id: Option<&FrameworkId>) -> Config {
     Config {
         masters: vec![master.to_owned()],
         name: role.to_owned(),

@@ -2,29 +2,33 @@
 
 use std::path::Path;
 
-use crate::common::{Process, command, eventually, require_root, text};
-use crate::secured::Secured;
+use crate::common::{ComponentProcess, command, eventually, require_root, text};
+use crate::secured::SecuredTestCluster;
 
 /// One agent of four cores, services and batch.
-fn cluster(agent_flags: &[&str]) -> Secured {
-    let mut cluster = Secured::begin();
+fn cluster(agent_flags: &[&str]) -> SecuredTestCluster {
+    let mut cluster = SecuredTestCluster::start();
     let token = cluster.token(&["token", "add", "agent"]);
     cluster.start_agent(&[&["--join", &token, "--tasks-end-with-agent"], agent_flags].concat());
     let token = cluster.token(&["token", "add", "program", "services"]);
-    cluster.start_role("services", &["--join", &token]);
+    cluster.start_component("services", &["--join", &token]);
     let (token, data) = (
         cluster.token(&["token", "add", "program", "batch"]),
         cluster.path("batch"),
     );
-    cluster.start_role("batch", &["--join", &token, "--data", text(&data)]);
-    cluster.agent_is_there();
+    cluster.start_component("batch", &["--join", &token, "--data", text(&data)]);
+    cluster.wait_for_agent();
     eventually("the queue has subscribed", || {
         (cluster.by_admin(&["job", "list"]).code == 0).then_some(())
     });
     cluster
 }
 
-fn submit(cluster: &Secured, user: &Path, lines: &str) -> crate::common::Ended {
+fn submit(
+    cluster: &SecuredTestCluster,
+    user: &Path,
+    lines: &str,
+) -> crate::common::FinishedCommand {
     let file = cluster.path("jobs.sub");
     std::fs::write(
         &file,
@@ -36,7 +40,7 @@ fn submit(cluster: &Secured, user: &Path, lines: &str) -> crate::common::Ended {
 
 /// Waits until a role has exactly this many cores allocated.
 #[track_caller]
-fn holds(cluster: &Secured, role: &str, cores: f64) {
+fn holds(cluster: &SecuredTestCluster, role: &str, cores: f64) {
     eventually(&format!("role {role} holds {cores} cores"), || {
         let shown = cluster
             .by_admin(&["role", "show", role, "-o", "json"])
@@ -50,7 +54,7 @@ fn holds(cluster: &Secured, role: &str, cores: f64) {
 }
 
 #[track_caller]
-fn why(cluster: &Secured, user: &Path, subject: &str, part: &str) -> String {
+fn why(cluster: &SecuredTestCluster, user: &Path, subject: &str, part: &str) -> String {
     eventually(&format!("why {subject} says {part}"), || {
         Some(cluster.by(user, &["why", subject]).ok()).filter(|said| said.contains(part))
     })
@@ -59,11 +63,11 @@ fn why(cluster: &Secured, user: &Path, subject: &str, part: &str) -> String {
 #[test]
 fn a_teams_quota_covers_its_jobs_and_apps_and_is_reclaimed() {
     let cluster = cluster(&[]);
-    let member = cluster.person(
+    let member = cluster.add_user(
         "member",
         &["run:batch", "run:lab", "run:/lab", "view", "as:*"],
     );
-    let other = cluster.person("other", &["run:batch", "view", "as:*"]);
+    let other = cluster.add_user("other", &["run:batch", "view", "as:*"]);
     cluster
         .by_admin(&[
             "role",
@@ -117,12 +121,12 @@ fn a_teams_quota_covers_its_jobs_and_apps_and_is_reclaimed() {
 #[test]
 fn room_is_reserved_for_allot_run() {
     let cluster = cluster(&[]);
-    let user = cluster.person("user", &["run", "view", "as:*"]);
+    let user = cluster.add_user("user", &["run", "view", "as:*"]);
     submit(&cluster, &user, "queue 20").ok();
     holds(&cluster, "batch", 4.0);
     let mut run = command(&["run", "--cpus=4", "--", "echo", "wide"]);
     run.env("ALLOT_CREDENTIALS", &user);
-    let mut run = Process::start_command(run);
+    let mut run = ComponentProcess::start_command(run);
     for (job, state) in [
         ("1.0", "run echo"),
         ("1.1", "reserved"),
@@ -144,9 +148,9 @@ fn room_is_reserved_for_allot_run() {
 }
 
 /// Fills a cluster, and submits job 2, which may use revocable cores.
-fn full_with_a_revocable_job(agent_flags: &[&str]) -> (Secured, std::path::PathBuf) {
+fn full_with_a_revocable_job(agent_flags: &[&str]) -> (SecuredTestCluster, std::path::PathBuf) {
     let cluster = cluster(agent_flags);
-    let user = cluster.person("user", &["run:batch", "view", "as:*"]);
+    let user = cluster.add_user("user", &["run:batch", "view", "as:*"]);
     submit(&cluster, &user, "queue 8").ok();
     holds(&cluster, "batch", 4.0);
     submit(&cluster, &user, "+AllowRevocable = True\nqueue").ok();

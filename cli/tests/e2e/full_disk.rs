@@ -5,12 +5,12 @@
 use std::path::Path;
 use std::process::Command;
 
-use crate::common::{Process, command, finish, folder, require_root, text};
+use crate::common::{ComponentProcess, command, finish, require_root, temp_dir, text};
 
 /// A small disk, unmounted when it is dropped.
-pub(crate) struct Disk<'a>(&'a Path);
+pub(crate) struct SmallTestDisk<'a>(&'a Path);
 
-impl<'a> Disk<'a> {
+impl<'a> SmallTestDisk<'a> {
     pub(crate) fn mount(at: &'a Path) -> Self {
         Self::mount_mib(at, 1)
     }
@@ -25,7 +25,7 @@ impl<'a> Disk<'a> {
     }
 }
 
-impl Drop for Disk<'_> {
+impl Drop for SmallTestDisk<'_> {
     fn drop(&mut self) {
         // Unmount lazily, since a failing test's agent may still be running.
         let _gone = Command::new("umount").arg("-l").arg(self.0).status();
@@ -34,14 +34,14 @@ impl Drop for Disk<'_> {
 
 #[test]
 #[ignore = "needs root"]
-fn who_started_a_task_hears_that_its_disk_was_full() {
+fn a_full_disk_is_reported_to_the_submitter() {
     require_root();
-    let folder = folder();
-    let work = folder.path().join("work");
+    let directory = temp_dir();
+    let work = directory.path().join("work");
     std::fs::create_dir(&work).unwrap();
-    let disk = Disk::mount(&work);
-    let data = folder.path().join("master");
-    let mut master = Process::start(&["master", "--port=0", "--data", text(&data)]);
+    let disk = SmallTestDisk::mount(&work);
+    let data = directory.path().join("master");
+    let mut master = ComponentProcess::start(&["master", "--port=0", "--data", text(&data)]);
     let url = master.ready("master");
     let at = ["--port=0", "--master", &url];
     // Offers do not pause, as if the disk filled just after each launch.
@@ -51,17 +51,18 @@ fn who_started_a_task_hears_that_its_disk_was_full() {
         "--work-dir",
         text(&work),
     ];
-    let mut agent = Process::start(&[&["agent"], &at[..], &resources[..]].concat());
+    let mut agent = ComponentProcess::start(&[&["agent"], &at[..], &resources[..]].concat());
     agent.ready("agent");
-    let queue = folder.path().join("batch");
-    let mut batch = Process::start(&[&["batch"], &at[..], &["--data", text(&queue)]].concat());
+    let queue = directory.path().join("batch");
+    let mut batch =
+        ComponentProcess::start(&[&["batch"], &at[..], &["--data", text(&queue)]].concat());
     let batch_url = batch.ready("batch");
     let allot = |args: &[&str]| {
         let mut command = command(args);
         let command = command
             .env("ALLOT_MASTER", &url)
             .env("ALLOT_BATCH", &batch_url);
-        finish(command.current_dir(folder.path()))
+        finish(command.current_dir(directory.path()))
     };
     let fill = "head -c 4000000 /dev/zero > big";
     let ran = allot(&["run", "--mem=32", "--", "sh", "-c", fill]);
@@ -75,7 +76,7 @@ fn who_started_a_task_hears_that_its_disk_was_full() {
     let submit_file = "executable = /bin/sh\ntransfer_executable = false\n\
                        arguments = \"-c 'echo more > more'\"\nrequest_memory = 32\n\
                        should_transfer_files = YES\nqueue\n";
-    std::fs::write(folder.path().join("job.sub"), submit_file).unwrap();
+    std::fs::write(directory.path().join("job.sub"), submit_file).unwrap();
     allot(&["job", "submit", "job.sub"]).ok();
     allot(&["job", "wait", "1"]);
     let why = allot(&["why", "1.0"]).ok();
@@ -95,11 +96,11 @@ fn who_started_a_task_hears_that_its_disk_was_full() {
 }
 
 /// Every file below a directory.
-fn walk(folder: &Path) -> impl Iterator<Item = std::path::PathBuf> {
-    let mut todo = vec![folder.to_owned()];
+fn walk(directory: &Path) -> impl Iterator<Item = std::path::PathBuf> {
+    let mut todo = vec![directory.to_owned()];
     let mut files = Vec::new();
-    while let Some(folder) = todo.pop() {
-        for entry in std::fs::read_dir(folder).unwrap().flatten() {
+    while let Some(directory) = todo.pop() {
+        for entry in std::fs::read_dir(directory).unwrap().flatten() {
             match entry.file_type() {
                 Ok(kind) if kind.is_dir() => todo.push(entry.path()),
                 Ok(kind) if kind.is_file() => files.push(entry.path()),

@@ -9,20 +9,20 @@ use allotment_framework_sdk::{Store, StoreOp};
 use serde_json::json;
 
 use crate::common::{
-    Process, allot, command, eventually, finish, folder, free_port, require_root, text,
+    ComponentProcess, allot, command, eventually, finish, free_port, require_root, temp_dir, text,
 };
-use crate::framework::{Framework, endless};
-use crate::full_disk::Disk;
+use crate::framework::{BlockingTestFramework, endless};
+use crate::full_disk::SmallTestDisk;
 
 /// Fills all remaining space.
-pub(crate) fn fill(folder: &Path) {
-    let mut filler = std::fs::File::create(folder.join("filler")).unwrap();
+pub(crate) fn fill(directory: &Path) {
+    let mut filler = std::fs::File::create(directory.join("filler")).unwrap();
     while filler.write_all(&[0; 4096]).is_ok() {}
     while filler.write_all(&[0]).is_ok() {}
 }
 
-pub(crate) fn free(folder: &Path) {
-    std::fs::remove_file(folder.join("filler")).unwrap();
+pub(crate) fn free(directory: &Path) {
+    std::fs::remove_file(directory.join("filler")).unwrap();
 }
 
 /// The error with which a component exits when it rejects its disk.
@@ -34,14 +34,14 @@ fn refusal(arguments: &[&str]) -> String {
 
 #[test]
 #[ignore = "needs root"]
-fn an_agent_refuses_a_full_disk_and_with_room_again_takes_up_its_tasks() {
+fn an_agent_rejects_a_full_disk_and_later_recovers_its_tasks() {
     require_root();
-    let folder = folder();
-    let work = folder.path().join("work");
+    let directory = temp_dir();
+    let work = directory.path().join("work");
     std::fs::create_dir(&work).unwrap();
-    let _disk = Disk::mount(&work);
-    let data = folder.path().join("master");
-    let mut master = Process::start(&["master", "--port=0", "--data", text(&data)]);
+    let _disk = SmallTestDisk::mount(&work);
+    let data = directory.path().join("master");
+    let mut master = ComponentProcess::start(&["master", "--port=0", "--data", text(&data)]);
     let url = master.ready("master");
     let arguments = [
         "agent",
@@ -52,9 +52,9 @@ fn an_agent_refuses_a_full_disk_and_with_room_again_takes_up_its_tasks() {
         text(&work),
         "--resources=cpus:1;mem:256",
     ];
-    let mut agent = Process::start(&arguments);
+    let mut agent = ComponentProcess::start(&arguments);
     agent.ready("agent");
-    let mut framework = Framework::subscribe(&url, "web");
+    let mut framework = BlockingTestFramework::subscribe(&url, "web");
     let offer = framework.offer();
     let task = endless("lasting", "cpus:0.1;mem:32");
     framework.accept(&offer, vec![task], std::time::Duration::from_secs(60));
@@ -70,7 +70,7 @@ fn an_agent_refuses_a_full_disk_and_with_room_again_takes_up_its_tasks() {
         assert!(said.contains("is full; free space on it"), "{said}");
     }
     free(&work);
-    let mut agent = Process::start(&arguments);
+    let mut agent = ComponentProcess::start(&arguments);
     agent.ready("agent");
     eventually("the agent is back with its task", || {
         let listed = allot(&["task", "list", "--output=json", "--master", &url]).json();
@@ -86,12 +86,12 @@ fn an_agent_refuses_a_full_disk_and_with_room_again_takes_up_its_tasks() {
 
 #[test]
 #[ignore = "needs root"]
-fn a_master_whose_disk_is_full_ends_with_a_sentence_and_keeps_what_it_acknowledged() {
+fn a_master_on_a_full_disk_exits_with_an_error_and_keeps_acknowledged_writes() {
     require_root();
-    let folder = folder();
-    let data = folder.path().join("data");
+    let directory = temp_dir();
+    let data = directory.path().join("data");
     std::fs::create_dir(&data).unwrap();
-    let _disk = Disk::mount(&data);
+    let _disk = SmallTestDisk::mount(&data);
     fill(&data);
     let port = format!("--port={}", free_port());
     let arguments = ["master", &port, "--data", text(&data)];
@@ -99,7 +99,7 @@ fn a_master_whose_disk_is_full_ends_with_a_sentence_and_keeps_what_it_acknowledg
     assert!(said.contains("free up disk space"), "{said}");
     free(&data);
 
-    let mut master = Process::start(&arguments);
+    let mut master = ComponentProcess::start(&arguments);
     let url = master.ready("master");
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let store = Store::new(&[url], "test").unwrap();
@@ -121,7 +121,7 @@ fn a_master_whose_disk_is_full_ends_with_a_sentence_and_keeps_what_it_acknowledg
     assert!(said.contains("No space left on device"), "{said}");
 
     free(&data);
-    let mut master = Process::start(&arguments);
+    let mut master = ComponentProcess::start(&arguments);
     master.ready("master");
     let entries = runtime.block_on(store.list("")).unwrap();
     let len = |key: &str| {

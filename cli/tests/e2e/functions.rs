@@ -5,7 +5,7 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::common::{finish, folder, require_root};
+use crate::common::{finish, require_root, temp_dir};
 use crate::mesos::passes;
 use crate::tutorial::{follow, quoted_after};
 
@@ -102,7 +102,7 @@ fn rust_programs_map_their_own_functions() {
 #[test]
 #[ignore = "needs user namespaces, SeaweedFS and the tools of .ci/install.sh"]
 fn the_guide_prints_what_it_shows_and_converts_a_picture() {
-    let (directory, tools) = (folder(), tools());
+    let (directory, tools) = (temp_dir(), tools());
     let home = directory.path();
     let mut copy = Command::new("cp");
     finish(

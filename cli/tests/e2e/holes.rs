@@ -4,8 +4,8 @@
 use std::path::Path;
 use std::process::Command;
 
-use crate::common::{Process, finish, folder, get, text};
-use crate::secured::Secured;
+use crate::common::{ComponentProcess, finish, get, temp_dir, text};
+use crate::secured::SecuredTestCluster;
 
 /// The gRPC status of an empty call.
 fn call(at: &str, path: &str, who: Option<&Path>) -> String {
@@ -26,7 +26,7 @@ fn call(at: &str, path: &str, who: Option<&Path>) -> String {
     if let Some(who) = who {
         curl.args(["--cert", text(who)]);
     }
-    let empty = folder();
+    let empty = temp_dir();
     let message = empty.path().join("message");
     std::fs::write(&message, [0; 5]).unwrap();
     curl.args(["--data-binary", &format!("@{}", text(&message)), &url]);
@@ -50,16 +50,16 @@ const DENIED: &str = "7";
 
 #[test]
 #[ignore = "needs curl"]
-fn a_certificate_opens_what_its_owner_may_and_nothing_else() {
-    let mut cluster = Secured::begin();
+fn a_certificate_grants_only_its_owners_permissions() {
+    let mut cluster = SecuredTestCluster::start();
     let token = cluster.token(&["token", "add", "agent"]);
     let work = cluster.path("agent");
     let flags = ["--join", &token, "--work-dir", text(&work)];
-    let agent_at = cluster.start_role("agent", &flags);
+    let agent_at = cluster.start_component("agent", &flags);
     let agent = work.join("credentials.pem");
-    let nothing = cluster.person("carl", &["view"]);
+    let nothing = cluster.add_user("carl", &["view"]);
     cluster.by_admin(&["user", "revoke", "carl", "view"]).ok();
-    let view = cluster.person("dora", &["view"]);
+    let view = cluster.add_user("dora", &["view"]);
     let master = cluster.url();
 
     let everything = [
@@ -113,9 +113,9 @@ fn a_certificate_opens_what_its_owner_may_and_nothing_else() {
 
 #[test]
 #[ignore = "needs curl"]
-fn no_path_and_no_body_takes_a_role_down() {
-    let data = folder();
-    let mut local = Process::start(&["local", "--port=0", "--data", text(data.path())]);
+fn no_path_or_body_crashes_a_component() {
+    let data = temp_dir();
+    let mut local = ComponentProcess::start(&["local", "--port=0", "--data", text(data.path())]);
     let urls = ["master", "agent", "services", "batch"].map(|role| local.ready(role));
     let paths = [
         "%",

@@ -3,15 +3,15 @@
 use std::fs;
 use std::path::Path;
 
-use allotment_images::made::{Builder, Made};
+use allotment_images::made::{LocalImage, LocalImageBuilder};
 use allotment_images::process;
 
-use crate::common::{Cluster, Process, allot, folder, require_root, text};
+use crate::common::{ComponentProcess, E2eCluster, allot, require_root, temp_dir, text};
 
 /// Serves an image with a shell and a few programs, which prints the command it is given. Returns
 /// its name in a registry that lives as long as the test.
 pub(crate) fn served() -> String {
-    let mut image = Builder::default();
+    let mut image = LocalImageBuilder::default();
     for program in ["sh", "cat", "chown", "ls", "pwd", "id", "sleep"] {
         let path = format!("/bin/{program}");
         image.program(Path::new(&path), &path).unwrap();
@@ -19,10 +19,10 @@ pub(crate) fn served() -> String {
     let entry = "#!/bin/sh\necho \"entry: $*\"\nexec \"$@\"\n";
     image.file("/entry", 0o755, entry.as_bytes()).unwrap();
     image.file("/made", 0o644, b"from the image\n").unwrap();
-    let made = image.finish(&process::Process {
+    let made = image.finish(&process::ImageProcess {
         entrypoint: vec!["/entry".to_owned()],
         cmd: vec!["cat".to_owned(), "/made".to_owned()],
-        ..process::Process::default()
+        ..process::ImageProcess::default()
     });
     serve(made.unwrap())
 }
@@ -47,7 +47,7 @@ fn containers_behave_as_they_did_under_docker() {
 }
 
 /// Serves an image until the test ends, and returns its name.
-pub(crate) fn serve(made: Made) -> String {
+pub(crate) fn serve(made: LocalImage) -> String {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     listener.set_nonblocking(true).unwrap();
     let name = format!("{}/made:1", listener.local_addr().unwrap());
@@ -68,7 +68,7 @@ pub(crate) fn serve(made: Made) -> String {
 #[ignore = "needs root"]
 fn a_command_runs_from_an_image_as_with_docker() {
     require_root();
-    let (cluster, image) = (Cluster::start(&["cpus:2;mem:512"]), served());
+    let (cluster, image) = (E2eCluster::start(&["cpus:2;mem:512"]), served());
     // Leave this machine's network unchanged.
     let run = |args: &[&str]| {
         let first = ["run", "--mem=64", "--network=host", "--image", &image];
@@ -100,13 +100,13 @@ fn a_command_runs_from_an_image_as_with_docker() {
 
 #[test]
 #[ignore = "needs root"]
-fn a_job_in_an_image_reads_its_inputs_and_brings_its_outputs_home() {
+fn a_job_in_an_image_reads_its_inputs_and_returns_its_outputs() {
     require_root();
-    let (cluster, image) = (Cluster::start(&["cpus:2;mem:512"]), served());
-    let folder = folder();
-    let path = |name: &str| text(&folder.path().join(name)).to_owned();
+    let (cluster, image) = (E2eCluster::start(&["cpus:2;mem:512"]), served());
+    let directory = temp_dir();
+    let path = |name: &str| text(&directory.path().join(name)).to_owned();
     let data = path("queue");
-    let mut queue = Process::start(&[
+    let mut queue = ComponentProcess::start(&[
         "batch",
         "--port=0",
         "--master",
@@ -128,7 +128,7 @@ fn a_job_in_an_image_reads_its_inputs_and_brings_its_outputs_home() {
          transfer_input_files = in.csv, deep\noutput = out\nrequest_memory = 64\nqueue\n\
          executable = id\ntransfer_executable = false\narguments = -u\noutput = id\n\
          input =\ntransfer_input_files =\nqueue\n",
-        text(folder.path())
+        text(directory.path())
     );
     fs::write(path("job.sub"), submit).unwrap();
     let file = path("job.sub");

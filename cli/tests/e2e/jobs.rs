@@ -4,17 +4,17 @@ use std::fs;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
 
-use crate::batch::Cluster;
-use crate::common::{Process, allot, command, eventually, finish, folder, text};
+use crate::batch::BatchTestCluster;
+use crate::common::{ComponentProcess, allot, command, eventually, finish, temp_dir, text};
 
-fn state(cluster: &Cluster, job: &str) -> String {
+fn state(cluster: &BatchTestCluster, job: &str) -> String {
     let job = cluster.job(&["show", job, "-o", "json"]).json();
     job["state"].as_str().unwrap().to_owned()
 }
 
 #[test]
 fn a_drained_node_gives_its_jobs_back_to_the_queue() {
-    let cluster = Cluster::start();
+    let cluster = BatchTestCluster::start();
     let run = ["run", "--mem=16m", "--cpus=0.1", "--", "sleep", "1000"];
     cluster.job(&run).ok();
     let becomes = |word: &str| {
@@ -43,7 +43,7 @@ fn mode(path: &str) -> u32 {
 }
 
 /// Transfers all kinds of inputs, and checks the job's outputs.
-fn files_come_and_go(cluster: &Cluster) {
+fn assert_files_are_transferred(cluster: &BatchTestCluster) {
     let write = |name: &str, text: &str, mode: u32| {
         let path = cluster.path(name);
         fs::create_dir_all(Path::new(&path).parent().unwrap()).unwrap();
@@ -103,24 +103,24 @@ fn files_come_and_go(cluster: &Cluster) {
 }
 
 #[test]
-fn files_come_and_go_with_their_permissions_on_this_machine() {
-    files_come_and_go(&Cluster::start());
+fn files_are_transferred_with_permissions_on_this_machine() {
+    assert_files_are_transferred(&BatchTestCluster::start());
 }
 
 #[test]
-fn files_come_and_go_with_their_permissions_on_another_machine() {
+fn files_are_transferred_with_permissions_on_another_machine() {
     // An address that is not recognized as local.
     let flags = [
         "--tasks-end-with-agent",
         "--hostname=there",
         "--advertise=2130706433",
     ];
-    files_come_and_go(&Cluster::with_agent(&flags));
+    assert_files_are_transferred(&BatchTestCluster::with_agent(&flags));
 }
 
 #[test]
-fn output_comes_home_from_an_agent_that_came_back_at_another_address() {
-    let mut cluster = Cluster::with_agent(&[]);
+fn output_is_fetched_from_an_agent_that_changed_its_address() {
+    let mut cluster = BatchTestCluster::with_agent(&[]);
     cluster
         .submit(
             "executable = /bin/sh\ntransfer_executable = false\n\
@@ -132,14 +132,15 @@ fn output_comes_home_from_an_agent_that_came_back_at_another_address() {
         (state(&cluster, "1.0") == "running").then_some(())
     });
     let sandbox = eventually("its sandbox is there", || {
-        let mut open = vec![cluster.folder.path().join("agent")];
-        while let Some(folder) = open.pop() {
-            if folder.join(".allot.stdout").exists() {
-                return Some(folder);
+        let mut open = vec![cluster.directory.path().join("agent")];
+        while let Some(directory) = open.pop() {
+            if directory.join(".allot.stdout").exists() {
+                return Some(directory);
             }
-            let entries = fs::read_dir(folder).into_iter().flatten().flatten();
-            let folders = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
-            open.extend(folders.map(|entry| entry.path()));
+            let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+            let directories =
+                entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+            open.extend(directories.map(|entry| entry.path()));
         }
         None
     });
@@ -154,12 +155,12 @@ fn output_comes_home_from_an_agent_that_came_back_at_another_address() {
 }
 
 #[test]
-fn whoever_waits_for_held_jobs_alone_is_told_and_can_change_them() {
-    let cluster = Cluster::start();
+fn waiting_for_only_held_jobs_is_reported_and_they_can_be_edited() {
+    let cluster = BatchTestCluster::start();
     cluster
         .submit("executable = /bin/true\nrequest_memory = 1 TB\nhold = true\nqueue 2\n")
         .ok();
-    let mut wait = Process::start(&["--batch", &cluster.batch, "job", "wait", "1"]);
+    let mut wait = ComponentProcess::start(&["--batch", &cluster.batch, "job", "wait", "1"]);
     eventually("it is told", || {
         let told = wait.stderr();
         (told.contains("only held jobs remain (2") && told.contains("allot job release 1"))
@@ -177,8 +178,8 @@ fn whoever_waits_for_held_jobs_alone_is_told_and_can_change_them() {
 
 #[test]
 fn a_job_waits_for_a_machine_that_meets_its_requirements_and_why_names_the_condition() {
-    let (data, work) = (folder(), folder());
-    let mut local = Process::start(&["local", "--port=0", "--data", text(data.path())]);
+    let (data, work) = (temp_dir(), temp_dir());
+    let mut local = ComponentProcess::start(&["local", "--port=0", "--data", text(data.path())]);
     let master = local.ready("master");
     local.ready("batch");
     let ask = |args: &[&str]| {

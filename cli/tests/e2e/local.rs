@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use crate::common::{
-    Cluster, Ended, Process, command, eventually, finish, folder, processes_in, text,
+    ComponentProcess, E2eCluster, FinishedCommand, command, eventually, finish, processes_in,
+    temp_dir, text,
 };
 
 /// A whole cluster in one process, on free ports.
-struct Local {
-    process: Process,
+struct LocalTestCluster {
+    process: ComponentProcess,
     master: String,
     services: String,
     batch: String,
@@ -17,10 +18,10 @@ struct Local {
     files: PathBuf,
 }
 
-impl Local {
+impl LocalTestCluster {
     #[track_caller]
     fn start(data: &Path, files: &Path) -> Self {
-        let mut process = Process::start(&[
+        let mut process = ComponentProcess::start(&[
             "local",
             "--port=0",
             "--data",
@@ -42,7 +43,7 @@ impl Local {
     }
 
     #[track_caller]
-    fn allot(&self, args: &[&str]) -> Ended {
+    fn allot(&self, args: &[&str]) -> FinishedCommand {
         let mut command = command(args);
         command.current_dir(&self.files);
         command.env("ALLOT_MASTER", &self.master);
@@ -78,8 +79,8 @@ fn ends(log: &Path) -> BTreeMap<String, usize> {
     })
 }
 
-fn submit_file(folder: &Path, n: usize) -> std::path::PathBuf {
-    let submit = folder.join("jobs.sub");
+fn submit_file(directory: &Path, n: usize) -> std::path::PathBuf {
+    let submit = directory.join("jobs.sub");
     let text = format!(
         "executable = /bin/sh\n\
          arguments = \"-c 'sleep 0.1'\"\n\
@@ -94,17 +95,17 @@ fn submit_file(folder: &Path, n: usize) -> std::path::PathBuf {
 }
 
 #[test]
-fn apps_run_again_and_the_queue_goes_on_after_a_restart_on_the_same_folder() {
+fn apps_and_the_queue_resume_after_a_restart_on_the_same_directory() {
     const JOBS: usize = 20;
-    let data = folder();
-    let files = folder();
+    let data = temp_dir();
+    let files = temp_dir();
     let app = files.path().join("app.json");
     let json = r#"{"id": "/sleeper", "cmd": "sleep 3600", "instances": 2, "cpus": 0.1, "mem": 32}"#;
     std::fs::write(&app, json).unwrap();
     let submit = submit_file(files.path(), JOBS);
     let log = files.path().join("jobs.log");
 
-    let local = Local::start(data.path(), files.path());
+    let local = LocalTestCluster::start(data.path(), files.path());
     local.allot(&["app", "add", text(&app)]).ok();
     local.instances(2);
     local.allot(&["job", "submit", text(&submit)]).ok();
@@ -121,7 +122,7 @@ fn apps_run_again_and_the_queue_goes_on_after_a_restart_on_the_same_folder() {
         "the queue was empty before the restart"
     );
 
-    let local = Local::start(data.path(), files.path());
+    let local = LocalTestCluster::start(data.path(), files.path());
     local.instances(2);
     local.allot(&["job", "wait", "1"]).ok();
     let ends_now = ends(&log);
@@ -129,7 +130,7 @@ fn apps_run_again_and_the_queue_goes_on_after_a_restart_on_the_same_folder() {
     assert!(ends_now.values().all(|times| *times == 1), "{ends_now:?}");
 
     assert_eq!(local.process.terminate(), 0);
-    let local = Local::start(data.path(), files.path());
+    let local = LocalTestCluster::start(data.path(), files.path());
     local.instances(2);
     assert_eq!(local.process.terminate(), 0);
     let left = processes_in(data.path());
@@ -139,14 +140,14 @@ fn apps_run_again_and_the_queue_goes_on_after_a_restart_on_the_same_folder() {
 #[test]
 fn the_queue_survives_a_killed_batch_process_and_no_job_ends_twice() {
     const JOBS: usize = 30;
-    let cluster = Cluster::start(&["cpus:4;mem:1024"]);
-    let files = folder();
+    let cluster = E2eCluster::start(&["cpus:4;mem:1024"]);
+    let files = temp_dir();
     let submit = submit_file(files.path(), JOBS);
     let log = files.path().join("jobs.log");
     let data = files.path().join("batch");
     let start = || {
         let args = ["batch", "--port=0", "--master", &cluster.url, "--data"];
-        let mut batch = Process::start(&[&args[..], &[text(&data)]].concat());
+        let mut batch = ComponentProcess::start(&[&args[..], &[text(&data)]].concat());
         let url = batch.ready("batch");
         (batch, url)
     };

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use allotment_benches::hosts;
 
-use crate::common::{Cluster, Ended, finish, require_root, text};
+use crate::common::{E2eCluster, FinishedCommand, finish, require_root, text};
 
 #[path = "../../../examples/frameworks/mapreduce.rs"]
 #[expect(
@@ -55,7 +55,7 @@ fn printed(output: &str) -> BTreeMap<String, u64> {
     counts.collect()
 }
 
-fn run(cluster: &Cluster, inputs: &str) -> Ended {
+fn run(cluster: &E2eCluster, inputs: &str) -> FinishedCommand {
     let mut command = Command::new(std::env::current_exe().unwrap());
     command.args(PROGRAM);
     finish(command.env("MAPREDUCE", format!("{} {inputs}", cluster.url)))
@@ -63,7 +63,7 @@ fn run(cluster: &Cluster, inputs: &str) -> Ended {
 
 #[test]
 fn words_are_counted_and_a_failed_run_leaves_nothing_behind() {
-    let cluster = Cluster::start(&["cpus:2;mem:1024"]);
+    let cluster = E2eCluster::start(&["cpus:2;mem:1024"]);
     let failed = run(&cluster, "nowhere=/missing.txt");
     assert_ne!(failed.code, 0);
     let said = failed.stderr;
@@ -93,7 +93,7 @@ fn words_are_counted_and_a_failed_run_leaves_nothing_behind() {
 #[ignore = "needs root, nftables, a registry and a name server"]
 fn a_standby_on_another_host_finishes_the_run_of_a_host_that_reboots() -> anyhow::Result<()> {
     require_root();
-    let mut cluster = hosts::Cluster::boot(Path::new(ALLOT), &[])?;
+    let mut cluster = hosts::ThreeHostCluster::boot(Path::new(ALLOT), &[])?;
     cluster.start_masters(1)?;
     for name in hosts::NAMES {
         cluster.start_agent(name, "")?;

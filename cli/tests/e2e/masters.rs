@@ -3,40 +3,40 @@
 
 use serde_json::{Value, json};
 
-use crate::common::{Process, allot, eventually, folder, free_port, processes_in, text};
+use crate::common::{ComponentProcess, allot, eventually, free_port, processes_in, temp_dir, text};
 
 /// Three masters that have formed a group, on stable ports.
-pub(crate) struct Masters {
-    folder: tempfile::TempDir,
+pub(crate) struct ThreeMasters {
+    directory: tempfile::TempDir,
     pub(crate) ports: [u16; 3],
-    pub(crate) running: [Option<Process>; 3],
+    pub(crate) running: [Option<ComponentProcess>; 3],
     all: String,
 }
 
-impl Masters {
+impl ThreeMasters {
     pub(crate) fn start() -> Self {
         let mut masters = Self {
-            folder: folder(),
+            directory: temp_dir(),
             ports: [free_port(), free_port(), free_port()],
             running: [None, None, None],
             all: String::new(),
         };
         masters.all = masters.ports.map(|p| format!("127.0.0.1:{p}")).join(",");
-        masters.begin(0, &["--bootstrap"]);
+        masters.start_master(0, &["--bootstrap"]);
         let first = format!("127.0.0.1:{}", masters.ports[0]);
         let secret = masters.data(0) + "/secret";
         for i in [1, 2] {
-            masters.begin(i, &["--join", &first, "--secret-file", &secret]);
+            masters.start_master(i, &["--join", &first, "--secret-file", &secret]);
         }
         masters.healthy();
         masters
     }
 
     fn data(&self, i: usize) -> String {
-        text(&self.folder.path().join(format!("master-{i}"))).to_owned()
+        text(&self.directory.path().join(format!("master-{i}"))).to_owned()
     }
 
-    fn begin(&mut self, i: usize, flags: &[&str]) {
+    fn start_master(&mut self, i: usize, flags: &[&str]) {
         let (port, data) = (self.ports[i].to_string(), self.data(i));
         let mut args = vec![
             "--log-level=info",
@@ -47,19 +47,19 @@ impl Masters {
             &data,
         ];
         args.extend(flags);
-        let mut master = Process::start(&args);
+        let mut master = ComponentProcess::start(&args);
         master.ready("master");
         self.running[i] = Some(master);
     }
 
-    fn ask(&self, args: &[&str]) -> crate::common::Ended {
+    fn allot(&self, args: &[&str]) -> crate::common::FinishedCommand {
         let mut all = vec!["--master", &self.all];
         all.extend(args);
         allot(&all)
     }
 
     fn list(&self, what: &str) -> Vec<Value> {
-        let listed = self.ask(&[what, "list", "--output=json"]);
+        let listed = self.allot(&[what, "list", "--output=json"]);
         if listed.code != 0 {
             // In the middle of an election.
             return Vec::new();
@@ -70,7 +70,7 @@ impl Masters {
     /// Waits until all three vote, answer and agree on a leader.
     fn healthy(&self) {
         eventually("the masters are healthy", || {
-            let check = self.ask(&["master", "check"]);
+            let check = self.allot(&["master", "check"]);
             (check.code == 0 && check.stdout.contains("3 voters")).then_some(())
         });
     }
@@ -94,13 +94,13 @@ impl Masters {
     /// Waits until the agent, frameworks and tasks are listed as they were before.
     fn unchanged(&self, before: &[Value]) {
         eventually("everything is as it was", || {
-            let now = self.picture();
+            let now = self.snapshot();
             (now == before).then_some(())
         });
     }
 
     /// The ids and states of everything that must survive.
-    fn picture(&self) -> Vec<Value> {
+    fn snapshot(&self) -> Vec<Value> {
         let mut picture = Vec::new();
         for what in ["node", "framework", "task"] {
             let mut all: Vec<Value> = self
@@ -117,10 +117,10 @@ impl Masters {
 
 #[test]
 fn nothing_is_lost_when_leaders_are_killed_stopped_or_all_die_at_once() {
-    let mut masters = Masters::start();
-    let work_dir = masters.folder.path().join("agent");
-    let queue = masters.folder.path().join("batch");
-    let mut agent = Process::start(&[
+    let mut masters = ThreeMasters::start();
+    let work_dir = masters.directory.path().join("agent");
+    let queue = masters.directory.path().join("batch");
+    let mut agent = ComponentProcess::start(&[
         "agent",
         "--port=0",
         "--hostname=localhost",
@@ -131,9 +131,9 @@ fn nothing_is_lost_when_leaders_are_killed_stopped_or_all_die_at_once() {
         "--resources=cpus:4;mem:1024;ports:[31000-31099]",
     ]);
     agent.ready("agent");
-    let mut services = Process::start(&["services", "--port=0", "--master", &masters.all]);
+    let mut services = ComponentProcess::start(&["services", "--port=0", "--master", &masters.all]);
     let services_url = services.ready("services");
-    let mut batch = Process::start(&[
+    let mut batch = ComponentProcess::start(&[
         "batch",
         "--port=0",
         "--data",
@@ -142,13 +142,13 @@ fn nothing_is_lost_when_leaders_are_killed_stopped_or_all_die_at_once() {
         &masters.all,
     ]);
     batch.ready("batch");
-    let app = masters.folder.path().join("app.json");
+    let app = masters.directory.path().join("app.json");
     let sleep =
         json!({"id": "/sleep", "cmd": "sleep 1000", "cpus": 0.1, "mem": 16, "instances": 2});
     std::fs::write(&app, sleep.to_string()).unwrap();
-    masters.ask(&["app", "add", text(&app)]).ok();
+    masters.allot(&["app", "add", text(&app)]).ok();
     let before = eventually("the cluster is complete", || {
-        let picture = masters.picture();
+        let picture = masters.snapshot();
         let n = |state: &str| picture.iter().filter(|thing| thing[2] == state).count();
         let complete = (n("registered"), n("connected"), n("TASK_RUNNING")) == (1, 2, 2);
         complete.then_some(picture)
@@ -164,7 +164,7 @@ fn nothing_is_lost_when_leaders_are_killed_stopped_or_all_die_at_once() {
     masters.running[first].take().unwrap().kill_9();
     let second = masters.leader(Some(first));
     masters.unchanged(&before);
-    masters.begin(first, &[]);
+    masters.start_master(first, &[]);
     masters.healthy();
 
     // The leader is paused, and resumed once another leads. It finds its lease expired and sends
@@ -185,7 +185,7 @@ fn nothing_is_lost_when_leaders_are_killed_stopped_or_all_die_at_once() {
         master.take().unwrap().kill_9();
     }
     for i in 0..3 {
-        masters.begin(i, &[]);
+        masters.start_master(i, &[]);
     }
     masters.unchanged(&before);
 
@@ -207,17 +207,17 @@ fn nothing_is_lost_when_leaders_are_killed_stopped_or_all_die_at_once() {
         (running.count() == 3).then_some(())
     });
     // Tasks outlive their agent.
-    masters.ask(&["app", "rm", "/sleep"]).ok();
+    masters.allot(&["app", "rm", "/sleep"]).ok();
     eventually("nothing runs", || {
         processes_in(&work_dir).is_empty().then_some(())
     });
 }
 
 #[test]
-fn a_first_master_that_lost_its_disk_begins_no_second_cluster() {
-    let mut masters = Masters::start();
-    let id = |masters: &Masters| {
-        let check = masters.ask(&["master", "check"]).stdout;
+fn a_first_master_that_lost_its_disk_starts_no_second_cluster() {
+    let mut masters = ThreeMasters::start();
+    let id = |masters: &ThreeMasters| {
+        let check = masters.allot(&["master", "check"]).stdout;
         check.split(':').next().unwrap().to_owned()
     };
     let before = id(&masters);
@@ -240,7 +240,7 @@ fn a_first_master_that_lost_its_disk_begins_no_second_cluster() {
     // With `--join` added, it takes over its old membership.
     let secret = masters.data(1) + "/secret";
     let all = masters.all.clone();
-    masters.begin(
+    masters.start_master(
         0,
         &["--bootstrap", "--join", &all, "--secret-file", &secret],
     );
@@ -252,7 +252,7 @@ fn a_first_master_that_lost_its_disk_begins_no_second_cluster() {
     masters.leader(Some(2));
     let gone = format!("127.0.0.1:{}", masters.ports[2]);
     eventually("the dead one is removed", || {
-        let removed = masters.ask(&["master", "remove", &gone]);
+        let removed = masters.allot(&["master", "remove", &gone]);
         assert!(
             !removed.stderr.contains("cannot reach"),
             "{}",
@@ -262,7 +262,7 @@ fn a_first_master_that_lost_its_disk_begins_no_second_cluster() {
     });
 
     // If the list includes a master of another cluster, nothing is changed.
-    let mut other = Process::start(&["master", "--port=0", "--data", &masters.data(3)]);
+    let mut other = ComponentProcess::start(&["master", "--port=0", "--data", &masters.data(3)]);
     let other = other.ready("master");
     let both = format!("{first},{other}");
     let refused = allot(&["--master", &both, "role", "weight", "web", "2"]);
@@ -275,7 +275,7 @@ fn a_first_master_that_lost_its_disk_begins_no_second_cluster() {
 }
 
 #[test]
-fn a_command_whose_masters_are_away_turns_to_nobody_else() {
+fn a_command_with_unreachable_masters_contacts_no_other_cluster() {
     let [one, two] = [free_port(), free_port()].map(|port| format!("127.0.0.1:{port}"));
     let both = format!("{one},{two}");
     let cases: [&[&str]; 4] = [
@@ -313,8 +313,9 @@ fn a_command_whose_masters_are_away_turns_to_nobody_else() {
     );
 
     // A master that knows no such framework.
-    let folder = folder();
-    let mut master = Process::start(&["master", "--port=0", "--data", text(folder.path())]);
+    let directory = temp_dir();
+    let mut master =
+        ComponentProcess::start(&["master", "--port=0", "--data", text(directory.path())]);
     let url = master.ready("master");
     let ended = allot(&["--master", &url, "app", "list"]);
     assert_eq!(ended.code, 4, "{ended:?}");

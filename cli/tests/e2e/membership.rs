@@ -3,16 +3,16 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::common::eventually;
-use crate::site::Site;
+use crate::site::NamedProcessCluster;
 
 fn outlive_the_first_master(is_secured: bool, stored: [&str; 3]) {
-    let mut site = Site::start(is_secured);
+    let mut site = NamedProcessCluster::start(is_secured);
     let components = ["agent-a", "batch", "services"];
     for name in components {
         site.add(name);
     }
     site.add_two_masters();
-    let knows = |site: &Site, wanted: &dyn Fn(&str) -> bool| {
+    let knows = |site: &NamedProcessCluster, wanted: &dyn Fn(&str) -> bool| {
         for file in stored {
             eventually(&format!("{file} lists the masters"), || {
                 wanted(&std::fs::read_to_string(site.path(file)).ok()?).then_some(())
@@ -68,7 +68,7 @@ fn an_unsecured_cluster_outlives_its_first_master() {
 
 #[test]
 fn commands_succeed_once_while_leaders_hand_over() {
-    let mut site = Site::start(true);
+    let mut site = NamedProcessCluster::start(true);
     site.add_two_masters();
     site.add("services");
     site.add_user("user1");

@@ -6,9 +6,11 @@
 use std::path::Path;
 use std::process::Command;
 
-use allotment_images::made::Builder;
+use allotment_images::made::LocalImageBuilder;
 
-use crate::common::{self, Process, eventually, finish, folder, get, processes_in, text};
+use crate::common::{
+    self, ComponentProcess, eventually, finish, get, processes_in, temp_dir, text,
+};
 use crate::images::{serve, served};
 
 /// The user and group that own nothing.
@@ -41,7 +43,7 @@ fn unprivileged(home: &Path, args: &[&str]) -> Command {
 /// A home directory for the unprivileged user, with a copy of the binary, since `nobody` may not
 /// have access to the build directory.
 fn home() -> tempfile::TempDir {
-    let home = folder();
+    let home = temp_dir();
     if is_root() {
         let built = common::command(&[]).get_program().to_owned();
         std::fs::copy(built, home.path().join("allot")).unwrap();
@@ -51,10 +53,10 @@ fn home() -> tempfile::TempDir {
 }
 
 /// `allot local` as the unprivileged user.
-fn local(home: &Path) -> Process {
+fn local(home: &Path) -> ComponentProcess {
     let data = home.join("cluster");
     let args = ["local", "--port=0", "--data", text(&data)];
-    Process::start_command(unprivileged(home, &args))
+    ComponentProcess::start_command(unprivileged(home, &args))
 }
 
 #[test]
@@ -94,7 +96,7 @@ fn a_start_without_root_prints_one_line_about_isolation() {
     let master = local.ready("master");
     local.ready("spark");
     let args = ["agent", "--port=0", "--work-dir=agent", "--master", &master];
-    let mut agent = Process::start_command(unprivileged(home.path(), &args));
+    let mut agent = ComponentProcess::start_command(unprivileged(home.path(), &args));
     agent.ready("agent");
     for process in [agent, local] {
         let printed = process.stderr();
@@ -105,7 +107,7 @@ fn a_start_without_root_prints_one_line_about_isolation() {
 }
 
 #[test]
-fn a_job_runs_without_root_as_the_one_who_started_the_cluster() {
+fn a_job_runs_without_root_as_the_user_who_started_the_cluster() {
     let home = home();
     let mut local = local(home.path());
     let batch = local.ready("batch");
@@ -185,7 +187,7 @@ fn a_published_port_leads_into_a_container_without_root() {
     let home = home();
     let mut local = local(home.path());
     let master = local.ready("master");
-    let mut image = Builder::default();
+    let mut image = LocalImageBuilder::default();
     image
         .program(Path::new("/bin/busybox"), "/bin/busybox")
         .unwrap();
@@ -196,7 +198,7 @@ fn a_published_port_leads_into_a_container_without_root() {
         "--master", &master, "run", "--mem=64", "-p", "80", "--image",
     ];
     let args = [&run[..], &[&image, "--"], &httpd].concat();
-    let running = Process::start_command(unprivileged(home.path(), &args));
+    let running = ComponentProcess::start_command(unprivileged(home.path(), &args));
     let place = eventually("the port is told", || {
         let told = running.stderr();
         let (_, place) = told.split_once("published at ")?;

@@ -4,24 +4,27 @@ use std::time::Duration;
 
 use allotment_framework_sdk::api::TaskState;
 use allotment_framework_sdk::{Call, Event, Offer};
-use allotment_types::{Fixed, Name};
+use allotment_types::{Fixed, ResourceName};
 
-use crate::common::{Cluster, eventually};
-use crate::framework::{Framework, endless};
+use crate::common::{E2eCluster, eventually};
+use crate::framework::{BlockingTestFramework, endless};
 
 fn cpus_mem(offer: &Offer) -> (Fixed, Fixed) {
     let resources = &offer.resources;
-    (resources.scalar(&Name::CPUS), resources.scalar(&Name::MEM))
+    (
+        resources.scalar(&ResourceName::CPUS),
+        resources.scalar(&ResourceName::MEM),
+    )
 }
 
 /// "Example of resource offer" of Mesos' `architecture.md`.
 #[test]
 fn what_framework_1_leaves_of_an_offer_is_offered_to_framework_2() {
-    let cluster = Cluster::start(&["cpus:4;mem:4096"]);
-    let mut first = Framework::subscribe(&cluster.url, "framework-1");
+    let cluster = E2eCluster::start(&["cpus:4;mem:4096"]);
+    let mut first = BlockingTestFramework::subscribe(&cluster.url, "framework-1");
     let offer = first.offer();
     assert_eq!(cpus_mem(&offer), (Fixed::units(4), Fixed::units(4096)));
-    let mut second = Framework::subscribe(&cluster.url, "framework-2");
+    let mut second = BlockingTestFramework::subscribe(&cluster.url, "framework-2");
     let tasks = vec![
         endless("task-1", "cpus:2;mem:1024"),
         endless("task-2", "cpus:1;mem:2048"),
@@ -38,12 +41,12 @@ fn what_framework_1_leaves_of_an_offer_is_offered_to_framework_2() {
 /// 1 CPU and 4 GB, user B's 3 CPUs and 1 GB; A ends with three and B with two.
 #[test]
 fn the_drf_papers_users_end_with_three_and_two_tasks() {
-    let cluster = Cluster::start(&["cpus:9;mem:18432"]);
-    let mut a = Framework::subscribe(&cluster.url, "user-a");
+    let cluster = E2eCluster::start(&["cpus:9;mem:18432"]);
+    let mut a = BlockingTestFramework::subscribe(&cluster.url, "user-a");
     // A holds the whole cluster in its offer until B has subscribed, because the paper's users
     // start together.
     let mut waiting = Some(a.offer());
-    let mut b = Framework::subscribe(&cluster.url, "user-b");
+    let mut b = BlockingTestFramework::subscribe(&cluster.url, "user-b");
     let mut launched = [0, 0];
     let needs = ["cpus:1;mem:4096", "cpus:3;mem:1024"];
     // Each framework launches one task per offer, if one fits, and declines the rest.
@@ -79,7 +82,7 @@ fn the_drf_papers_users_end_with_three_and_two_tasks() {
 }
 
 /// How much of `resource` the master has allocated to `role`.
-fn held(cluster: &Cluster, role: &str, resource: &str) -> f64 {
+fn held(cluster: &E2eCluster, role: &str, resource: &str) -> f64 {
     let roles = cluster.list("role");
     let role = roles.iter().find(|listed| listed["name"] == role).unwrap();
     let scalars = role["allocated"]["scalars"].as_array().unwrap();
@@ -89,8 +92,8 @@ fn held(cluster: &Cluster, role: &str, resource: &str) -> f64 {
 
 #[test]
 fn a_framework_that_comes_back_in_time_finds_its_tasks_running() {
-    let cluster = Cluster::start(&["cpus:1;mem:512"]);
-    let mut framework = Framework::subscribe(&cluster.url, "web");
+    let cluster = E2eCluster::start(&["cpus:1;mem:512"]);
+    let mut framework = BlockingTestFramework::subscribe(&cluster.url, "web");
     let offer = framework.offer();
     framework.accept(&offer, vec![endless("t", "cpus:1;mem:64")], Duration::ZERO);
     framework.update("t", TaskState::TaskRunning);
@@ -99,7 +102,7 @@ fn a_framework_that_comes_back_in_time_finds_its_tasks_running() {
     eventually("the master sees it gone", || {
         (cluster.list("framework")[0]["state"] == "disconnected").then_some(())
     });
-    let mut back = Framework::resubscribe(&cluster.url, "web", Some(&id));
+    let mut back = BlockingTestFramework::resubscribe(&cluster.url, "web", Some(&id));
     assert_eq!(back.id, id);
     back.call(Call::Reconcile(Vec::new()));
     back.update("t", TaskState::TaskRunning);
@@ -111,10 +114,10 @@ fn a_framework_that_comes_back_in_time_finds_its_tasks_running() {
     back.update("t", TaskState::TaskKilled);
 }
 
-impl Framework {
+impl BlockingTestFramework {
     /// An offer, if one arrives shortly. The other user may be next instead.
     fn offer_soon(&mut self) -> Option<Offer> {
-        self.hear_within(Duration::from_millis(50), |event| match event {
+        self.wait_for_event_within(Duration::from_millis(50), |event| match event {
             Event::Offers(offers) => offers.first().cloned(),
             _ => None,
         })

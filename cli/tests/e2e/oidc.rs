@@ -14,21 +14,21 @@ use ring::rand::SystemRandom;
 use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING as ES256, EcdsaKeyPair, KeyPair as _};
 use serde_json::{Value, json};
 
-use crate::common::{Process, command, curl, eventually, text};
-use crate::secured::Secured;
+use crate::common::{ComponentProcess, command, curl, eventually, text};
+use crate::secured::SecuredTestCluster;
 
-type Parameters = BTreeMap<String, String>;
+type OidcParameters = BTreeMap<String, String>;
 
-struct Provider {
+struct MockOidcProvider {
     url: String,
     key: (String, EcdsaKeyPair),
     /// The user has entered the device code.
     is_approved: bool,
     /// The last authorization request of a browser.
-    asked: Parameters,
+    last_authorization: OidcParameters,
 }
 
-type Shared = Arc<Mutex<Provider>>;
+type SharedOidcProvider = Arc<Mutex<MockOidcProvider>>;
 
 fn key(id: &str) -> (String, EcdsaKeyPair) {
     let random = SystemRandom::new();
@@ -39,15 +39,15 @@ fn key(id: &str) -> (String, EcdsaKeyPair) {
     )
 }
 
-impl Provider {
-    fn start() -> Shared {
+impl MockOidcProvider {
+    fn start() -> SharedOidcProvider {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         listener.set_nonblocking(true).unwrap();
         let provider = Arc::new(Mutex::new(Self {
             url: format!("http://{}", listener.local_addr().unwrap()),
             key: key("first"),
             is_approved: false,
-            asked: Parameters::new(),
+            last_authorization: OidcParameters::new(),
         }));
         let router = Router::new()
             .route("/.well-known/openid-configuration", get(discovery))
@@ -88,7 +88,7 @@ impl Provider {
     }
 }
 
-async fn discovery(State(provider): State<Shared>) -> Json<Value> {
+async fn discovery(State(provider): State<SharedOidcProvider>) -> Json<Value> {
     let url = provider.lock().unwrap().url.clone();
     Json(json!({
         "issuer": url,
@@ -99,23 +99,26 @@ async fn discovery(State(provider): State<Shared>) -> Json<Value> {
     }))
 }
 
-async fn keys(State(provider): State<Shared>) -> Json<Value> {
+async fn keys(State(provider): State<SharedOidcProvider>) -> Json<Value> {
     let provider = provider.lock().unwrap();
     let point = &provider.key.1.public_key().as_ref()[1..];
     let [x, y] = [&point[..32], &point[32..]].map(|part| URL_SAFE_NO_PAD.encode(part));
     Json(json!({"keys": [{"kty": "EC", "crv": "P-256", "kid": provider.key.0, "x": x, "y": y}]}))
 }
 
-async fn authorize(State(provider): State<Shared>, Query(asked): Query<Parameters>) -> Redirect {
+async fn authorize(
+    State(provider): State<SharedOidcProvider>,
+    Query(asked): Query<OidcParameters>,
+) -> Redirect {
     let back = format!(
         "{}?code=granted&state={}",
         asked["redirect_uri"], asked["state"]
     );
-    provider.lock().unwrap().asked = asked;
+    provider.lock().unwrap().last_authorization = asked;
     Redirect::to(&back)
 }
 
-async fn device(State(provider): State<Shared>) -> Json<Value> {
+async fn device(State(provider): State<SharedOidcProvider>) -> Json<Value> {
     let url = provider.lock().unwrap().url.clone();
     Json(json!({
         "device_code": "device", "user_code": "WDJB-MJHT", "expires_in": 60, "interval": 1,
@@ -123,8 +126,12 @@ async fn device(State(provider): State<Shared>) -> Json<Value> {
     }))
 }
 
-async fn token(State(provider): State<Shared>, headers: http::HeaderMap, form: String) -> Response {
-    let Query::<Parameters>(form) =
+async fn token(
+    State(provider): State<SharedOidcProvider>,
+    headers: http::HeaderMap,
+    form: String,
+) -> Response {
+    let Query::<OidcParameters>(form) =
         Query::try_from_uri(&format!("/?{form}").parse().unwrap()).unwrap();
     let provider = provider.lock().unwrap();
     let client = format!("Basic {}", STANDARD.encode("allotment:client-secret"));
@@ -136,10 +143,13 @@ async fn token(State(provider): State<Shared>, headers: http::HeaderMap, form: S
     });
     let error = match form.get("code") {
         _ if headers["authorization"] != client => "invalid_client",
-        Some(_) if challenge.as_ref() != provider.asked.get("code_challenge") => "invalid_grant",
+        Some(_) if challenge.as_ref() != provider.last_authorization.get("code_challenge") => {
+            "invalid_grant"
+        }
         None if !provider.is_approved => "authorization_pending",
         _ => {
-            let id_token = provider.sign(&json!({"nonce": provider.asked.get("nonce")}));
+            let id_token =
+                provider.sign(&json!({"nonce": provider.last_authorization.get("nonce")}));
             let tokens =
                 json!({"access_token": "opaque", "token_type": "Bearer", "id_token": id_token});
             return Json(tokens).into_response();
@@ -149,8 +159,11 @@ async fn token(State(provider): State<Shared>, headers: http::HeaderMap, form: S
 }
 
 /// A cluster that trusts the provider, and the argument of `allot login --oidc`.
-fn trusting(provider: &Shared) -> (Secured, String) {
-    let (cluster, url) = (Secured::begin(), provider.lock().unwrap().url.clone());
+fn trusting(provider: &SharedOidcProvider) -> (SecuredTestCluster, String) {
+    let (cluster, url) = (
+        SecuredTestCluster::start(),
+        provider.lock().unwrap().url.clone(),
+    );
     let secret = cluster.path("client-secret");
     std::fs::write(&secret, "client-secret\r\n").unwrap();
     let flags = [
@@ -178,7 +191,7 @@ fn trusting(provider: &Shared) -> (Secured, String) {
 #[test]
 #[ignore = "needs curl"]
 fn bearer_tokens_follow_the_providers_key_rotation() {
-    let provider = Provider::start();
+    let provider = MockOidcProvider::start();
     let (cluster, _) = trusting(&provider);
     let url = cluster.url().replace("http:", "https:") + "/ui/api/cluster";
     let ask = |token: &str| {
@@ -217,14 +230,14 @@ fn bearer_tokens_follow_the_providers_key_rotation() {
 
 #[test]
 fn the_cli_logs_in_with_a_device_code() {
-    let provider = Provider::start();
+    let provider = MockOidcProvider::start();
     let (cluster, name) = trusting(&provider);
     let file = cluster.path("user1.pem");
     let log_in = |args: &[&str]| {
         provider.lock().unwrap().is_approved = false;
         let mut login = command(args);
         login.env("ALLOT_CREDENTIALS", &file);
-        let mut login = Process::start_command(login);
+        let mut login = ComponentProcess::start_command(login);
         eventually("the code is shown", || {
             login.stderr().contains("WDJB-MJHT").then_some(())
         });
@@ -253,7 +266,7 @@ fn the_cli_logs_in_with_a_device_code() {
 #[test]
 #[ignore = "needs Chromium and curl"]
 fn a_browser_signs_in_and_out() {
-    let provider = Provider::start();
+    let provider = MockOidcProvider::start();
     let (cluster, _) = trusting(&provider);
     let ui = cluster.url().replace("http:", "https:") + "/ui/";
     let forged = format!("{ui}login/callback?code=granted&state=guessed");

@@ -8,28 +8,28 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use allotment_benches::faults::net::Net;
+use allotment_benches::faults::net::TunNetwork;
 
-use crate::common::{Ended, eventually, finish, folder, require_root, text};
+use crate::common::{FinishedCommand, eventually, finish, require_root, temp_dir, text};
 
 const NAMES: [&str; 3] = ["one", "two", "three"];
 
 /// A command line from the page.
 #[derive(Debug, PartialEq)]
-struct Typed {
+struct DocumentedCommand {
     /// The machine to run it on, or `each` for all.
     on: String,
     command: String,
 }
 
 /// The commands of the section that begins with this line.
-fn section(page: &str, heading: &str) -> Vec<Typed> {
+fn section(page: &str, heading: &str) -> Vec<DocumentedCommand> {
     let (_, rest) = page.split_once(&format!("\n{heading}\n")).unwrap();
     let lines = rest.lines().take_while(|line| !line.starts_with("## "));
     let typed = lines.filter_map(|line| {
         let (on, command) = line.split_once("$ ")?;
         let machine = on == "each" || NAMES.contains(&on);
-        machine.then(|| Typed {
+        machine.then(|| DocumentedCommand {
             on: on.to_owned(),
             command: command.trim().to_owned(),
         })
@@ -90,8 +90,8 @@ done
 const SCP: &str = "#!/bin/sh\ncp -p \"$1\" \"$MACHINES/${2%%:*}${2#*:}\"\n";
 
 /// The package, with the program under test.
-fn package(folder: &Path) -> PathBuf {
-    let out = folder.join("packages");
+fn package(directory: &Path) -> PathBuf {
+    let out = directory.join("packages");
     let mut build = Command::new("bash");
     build
         .arg(concat!(
@@ -109,22 +109,22 @@ fn package(folder: &Path) -> PathBuf {
 }
 
 /// A running machine. It is stopped together with its network.
-struct Machine {
+struct InstallTestMachine {
     name: &'static str,
     init: Child,
     /// The variables exported in its shell.
     exported: String,
 }
 
-struct Machines {
-    all: Vec<Machine>,
-    folder: PathBuf,
-    _net: Net,
+struct InstallTestMachines {
+    all: Vec<InstallTestMachine>,
+    directory: PathBuf,
+    _net: TunNetwork,
 }
 
-impl Machines {
-    fn boot(folder: &Path) -> Self {
-        let scripts = folder.join("scripts");
+impl InstallTestMachines {
+    fn boot(directory: &Path) -> Self {
+        let scripts = directory.join("scripts");
         std::fs::create_dir(&scripts).unwrap();
         for (name, script) in [("systemctl", SYSTEMCTL), ("scp", SCP)] {
             use std::os::unix::fs::PermissionsExt as _;
@@ -132,10 +132,10 @@ impl Machines {
             std::fs::write(&file, script).unwrap();
             std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o755)).unwrap();
         }
-        let package = package(folder);
-        let net = Net::new(3, 1).unwrap();
-        let boot = |(name, host): (&'static str, &allotment_benches::faults::net::Host)| {
-            let disk = folder.join(name);
+        let package = package(directory);
+        let net = TunNetwork::new(3, 1).unwrap();
+        let boot = |(name, host): (&'static str, &allotment_benches::faults::net::TunHost)| {
+            let disk = directory.join(name);
             let mut command = Command::new("unshare");
             command
                 .args(["--mount", "--uts", "sh", "-c", BOOT, "boot", name])
@@ -143,7 +143,7 @@ impl Machines {
                 .stdin(Stdio::null());
             let init = host.run(|| command.spawn()).unwrap().unwrap();
             eventually("a machine is up", || disk.join("up").exists().then_some(()));
-            Machine {
+            InstallTestMachine {
                 name,
                 init,
                 exported: String::new(),
@@ -151,13 +151,13 @@ impl Machines {
         };
         Self {
             all: NAMES.into_iter().zip(&net.hosts).map(boot).collect(),
-            folder: folder.to_owned(),
+            directory: directory.to_owned(),
             _net: net,
         }
     }
 
     /// Runs a command on one machine, in a checkout of the repository.
-    fn on(&self, name: &str, command: &str) -> Ended {
+    fn on(&self, name: &str, command: &str) -> FinishedCommand {
         let machine = self.all.iter().find(|machine| machine.name == name);
         let machine = machine.unwrap();
         let mut shell = Command::new("nsenter");
@@ -167,7 +167,7 @@ impl Machines {
             .arg(concat!("--wd=", env!("CARGO_MANIFEST_DIR"), "/.."))
             .args(["sh", "-c", &format!("{}{command}", machine.exported)])
             .env_clear()
-            .env("MACHINES", &self.folder)
+            .env("MACHINES", &self.directory)
             .env("HOME", "/root")
             .env("PATH", "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin");
         finish(&mut shell)
@@ -175,9 +175,9 @@ impl Machines {
 
     /// Runs the page's commands in order. Read-only commands are repeated until they succeed, as a
     /// person would do.
-    fn follow(&mut self, typed: &[Typed]) {
+    fn follow(&mut self, typed: &[DocumentedCommand]) {
         assert!(!typed.is_empty(), "the page says nothing there");
-        for Typed { on, command } in typed {
+        for DocumentedCommand { on, command } in typed {
             if command.starts_with("export ") {
                 let machine = self.all.iter_mut().find(|machine| machine.name == on);
                 machine.unwrap().exported += &format!("{command}; ");
@@ -211,7 +211,7 @@ impl Machines {
         found
     }
 
-    fn whole(&self) {
+    fn wait_until_healthy(&self) {
         eventually("three masters vote", || {
             let check = self.on("one", "allot master check");
             (check.code == 0 && check.stdout.contains("3 voters")).then_some(())
@@ -227,11 +227,11 @@ impl Machines {
     }
 }
 
-impl Drop for Machines {
+impl Drop for InstallTestMachines {
     fn drop(&mut self) {
         for machine in &mut self.all {
             if std::thread::panicking() {
-                let logs = self.folder.join(machine.name).join("up");
+                let logs = self.directory.join(machine.name).join("up");
                 let log = Command::new("nsenter")
                     .arg(format!("--target={}", machine.init.id()))
                     .args(["--mount", "sh", "-c", "tail -n 20 /var/log/allot-*.log"])
@@ -253,10 +253,10 @@ fn three_machines_become_a_cluster_by_following_the_page() {
     let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs");
     let page = std::fs::read_to_string(docs.join("operations.md")).unwrap();
     let install = std::fs::read_to_string(docs.join("install.md")).unwrap();
-    let folder = folder();
-    let mut machines = Machines::boot(folder.path());
+    let directory = temp_dir();
+    let mut machines = InstallTestMachines::boot(directory.path());
     machines.follow(&section(&install, "## Set up a three-machine cluster"));
-    machines.whole();
+    machines.wait_until_healthy();
 
     // The list of masters grows.
     let again = "set -ex; echo ALLOT_LOG=info >> /etc/allot/env
@@ -277,7 +277,7 @@ fn three_machines_become_a_cluster_by_following_the_page() {
     );
     assert_eq!(verified.ok(), "");
 
-    let app = folder.path().join("app.json");
+    let app = directory.path().join("app.json");
     let sleep = r#"{"id": "/sleep", "cmd": "sleep 1000", "cpus": 0.1, "mem": 16, "instances": 2}"#;
     std::fs::write(&app, sleep).unwrap();
     machines
@@ -287,7 +287,7 @@ fn three_machines_become_a_cluster_by_following_the_page() {
         let tasks = machines.list("task", "TASK_RUNNING", "id");
         (tasks.len() == 2).then_some(tasks)
     });
-    let cluster = |machines: &Machines| {
+    let cluster = |machines: &InstallTestMachines| {
         let check = machines.on("one", "allot master check").stdout;
         check.split(':').next().unwrap_or_default().to_owned()
     };
@@ -295,12 +295,12 @@ fn three_machines_become_a_cluster_by_following_the_page() {
 
     // The first machine's disk is replaced, with `--bootstrap` still in its settings.
     machines.follow(&section(&page, "## Replace a failed master"));
-    machines.whole();
+    machines.wait_until_healthy();
     assert_eq!(cluster(&machines), before);
     assert_eq!(machines.list("task", "TASK_RUNNING", "id"), tasks);
 
     machines.follow(&section(&page, "## Backup and restore"));
-    machines.whole();
+    machines.wait_until_healthy();
     assert_eq!(machines.list("task", "TASK_RUNNING", "id"), tasks);
 
     machines.follow(&section(&page, "## Decommission an agent"));
@@ -320,7 +320,7 @@ fn three_machines_become_a_cluster_by_following_the_page() {
 fn commands_are_read_with_their_machines() {
     let page =
         "\n## A\n```\none$   ls  \n       # no\neach$  a $ b\n```\n### B\ntwo$ x\n## C\none$ y\n";
-    let typed = |on: &str, command: &str| Typed {
+    let typed = |on: &str, command: &str| DocumentedCommand {
         on: on.to_owned(),
         command: command.to_owned(),
     };

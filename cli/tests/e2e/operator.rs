@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use allotment_framework_sdk::api::TaskState;
 
-use crate::common::{Cluster, Process, allot, eventually, folder, get, text};
-use crate::framework::{Framework, endless, task};
+use crate::common::{ComponentProcess, E2eCluster, allot, eventually, get, temp_dir, text};
+use crate::framework::{BlockingTestFramework, endless, task};
 
 #[test]
 fn an_operator_sees_and_kills_what_runs() {
-    let cluster = Cluster::start(&["cpus:2;mem:512"]);
-    let mut framework = Framework::subscribe(&cluster.url, "web");
+    let cluster = E2eCluster::start(&["cpus:2;mem:512"]);
+    let mut framework = BlockingTestFramework::subscribe(&cluster.url, "web");
     let offer = framework.offer();
     let tasks = vec![
         endless("long-task", "cpus:1;mem:64"),
@@ -55,7 +55,7 @@ fn an_operator_sees_and_kills_what_runs() {
 
     let mut follower = crate::common::command(&["task", "logs", "-f", "long-task"]);
     follower.env("ALLOT_MASTER", &cluster.url);
-    let mut follower = Process::start_command(follower);
+    let mut follower = ComponentProcess::start_command(follower);
     follower.line("started");
     let why = cluster.allot(&["why", "long-task"]).ok();
     assert!(why.contains("long-task"), "{why}");
@@ -92,13 +92,13 @@ fn an_operator_sees_and_kills_what_runs() {
 }
 
 #[test]
-fn every_role_is_healthy_has_metrics_and_ends_cleanly_on_sigterm() {
-    let cluster = Cluster::start(&["cpus:1;mem:128"]);
-    let data = folder();
-    let mut services = Process::start(&["services", "--port=0", "--master", &cluster.url]);
+fn every_component_is_healthy_has_metrics_and_exits_cleanly_on_sigterm() {
+    let cluster = E2eCluster::start(&["cpus:1;mem:128"]);
+    let data = temp_dir();
+    let mut services = ComponentProcess::start(&["services", "--port=0", "--master", &cluster.url]);
     let services_url = services.ready("services");
     let batch = ["batch", "--port=0", "--master", &cluster.url, "--data"];
-    let mut batch = Process::start(&[&batch[..], &[text(data.path())]].concat());
+    let mut batch = ComponentProcess::start(&[&batch[..], &[text(data.path())]].concat());
     let batch_url = batch.ready("batch");
     eventually("both frameworks are connected", || {
         let frameworks = cluster.list("framework");
@@ -131,9 +131,9 @@ fn every_role_is_healthy_has_metrics_and_ends_cleanly_on_sigterm() {
 
 #[test]
 fn services_are_ready_once_they_answer_for_apps() {
-    let mut cluster = Cluster::start(&[]);
+    let mut cluster = E2eCluster::start(&[]);
     cluster.master.take().unwrap().terminate();
-    let mut services = Process::start(&["services", "--port=0", "--master", &cluster.url]);
+    let mut services = ComponentProcess::start(&["services", "--port=0", "--master", &cluster.url]);
     eventually("it says what it waits for", || {
         services
             .stderr()
@@ -176,9 +176,9 @@ fn helpers_work_without_a_cluster() {
     let script = allot(&["completions", "bash"]).ok();
     assert!(script.contains("_allot"));
 
-    let files = folder();
+    let files = temp_dir();
     std::fs::write(files.path().join("a.txt"), "content").unwrap();
-    let mut server = Process::start(&["serve", "--port=0", "--dir", text(files.path())]);
+    let mut server = ComponentProcess::start(&["serve", "--port=0", "--dir", text(files.path())]);
     let url = server.ready("serve");
     assert_eq!(
         get(&format!("{url}/a.txt")).unwrap(),

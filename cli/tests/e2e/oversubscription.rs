@@ -8,16 +8,18 @@ use allotment_framework_sdk::{Capability, Task};
 use allotment_proto::mesos::task_status::Reason;
 use allotment_types::{Fixed, Resources};
 
-use crate::common::{Cluster, Process, allot, eventually, folder, require_root, text};
-use crate::framework::{Framework, task};
+use crate::common::{
+    ComponentProcess, E2eCluster, allot, eventually, require_root, temp_dir, text,
+};
+use crate::framework::{BlockingTestFramework, task};
 
 /// An agent whose tasks outlive it, until this is dropped.
-struct Agent(Process);
+struct OversubscribedAgent(ComponentProcess);
 
-impl Agent {
-    fn spawn(cluster: &Cluster, evict_after: &str) -> Process {
-        let work_dir = cluster.folder.path().join("agent");
-        let mut process = Process::start(&[
+impl OversubscribedAgent {
+    fn spawn(cluster: &E2eCluster, evict_after: &str) -> ComponentProcess {
+        let work_dir = cluster.directory.path().join("agent");
+        let mut process = ComponentProcess::start(&[
             "agent",
             "--port=0",
             "--master",
@@ -33,14 +35,14 @@ impl Agent {
         process
     }
 
-    fn restart(&mut self, cluster: &Cluster, evict_after: &str) {
+    fn restart(&mut self, cluster: &E2eCluster, evict_after: &str) {
         self.0.signal("KILL");
         self.0.wait();
         self.0 = Self::spawn(cluster, evict_after);
     }
 }
 
-impl Drop for Agent {
+impl Drop for OversubscribedAgent {
     fn drop(&mut self) {
         self.0.signal("USR1");
         self.0.wait();
@@ -48,7 +50,7 @@ impl Drop for Agent {
 }
 
 /// Declines offers until one fits, and waits for the task to run.
-fn launch(framework: &mut Framework, task: &Task) {
+fn launch(framework: &mut BlockingTestFramework, task: &Task) {
     // Without a filter, memory and revocable cores could keep arriving in separate offers.
     let refuse_for = Duration::from_secs(5);
     let offer = eventually("an offer fits", || {
@@ -67,14 +69,14 @@ fn launch(framework: &mut Framework, task: &Task) {
 #[ignore = "needs root"]
 fn a_revocable_task_survives_restarts_and_is_evicted_when_the_owner_needs_its_core() {
     require_root();
-    let mut cluster = Cluster::start(&[]);
+    let mut cluster = E2eCluster::start(&[]);
     // Other tests can starve the revocable task while it starts.
-    let mut agent = Agent(Agent::spawn(&cluster, "1h"));
-    let mut framework = Framework::subscribe_with(&cluster.url, "test", |config| {
+    let mut agent = OversubscribedAgent(OversubscribedAgent::spawn(&cluster, "1h"));
+    let mut framework = BlockingTestFramework::subscribe_with(&cluster.url, "test", |config| {
         config.capabilities.insert(Capability::Revocable);
     });
     // Both tasks block on a pipe, and then compete for one core.
-    let trigger = cluster.folder.path().join("trigger");
+    let trigger = cluster.directory.path().join("trigger");
     nix::unistd::mkfifo(&trigger, nix::sys::stat::Mode::S_IRWXU).unwrap();
     let script = format!(
         ": > {0}.$MESOS_TASK_ID; : < {0}; exec taskset -c {1} sh -c 'while :; do :; done'",
@@ -119,8 +121,8 @@ fn a_revocable_task_survives_restarts_and_is_evicted_when_the_owner_needs_its_co
 
 #[test]
 fn unusable_oversubscription_flags_are_rejected_with_the_fix() {
-    let work_dir = folder();
-    let cluster = Cluster::start(&[]);
+    let work_dir = temp_dir();
+    let cluster = E2eCluster::start(&[]);
     for (flags, expected) in [
         (
             ["--oversubscribe", "--isolation=none"],

@@ -10,17 +10,17 @@ use std::sync::mpsc;
 
 use serde_json::{Value, json};
 
-use crate::common::{Cluster, DEADLINE, Process, eventually, get, require_root, text};
+use crate::common::{ComponentProcess, DEADLINE, E2eCluster, eventually, get, require_root, text};
 
 /// Master, agent and services on a network of this thread's own.
-struct Site {
-    agent: Option<Process>,
-    _services: Process,
+struct PodsTestCluster {
+    agent: Option<ComponentProcess>,
+    _services: ComponentProcess,
     url: String,
-    cluster: Cluster,
+    cluster: E2eCluster,
 }
 
-impl Site {
+impl PodsTestCluster {
     fn start() -> Self {
         require_root();
         nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
@@ -31,14 +31,14 @@ impl Site {
                 .unwrap()
                 .success()
         );
-        let cluster = Cluster::start(&[]);
-        let mut services = Process::start(&[
+        let cluster = E2eCluster::start(&[]);
+        let mut services = ComponentProcess::start(&[
             "services",
             "--port=0",
             "--master",
             &cluster.url,
             "--secrets-dir",
-            text(cluster.folder.path()),
+            text(cluster.directory.path()),
         ]);
         let mut site = Self {
             agent: None,
@@ -54,7 +54,7 @@ impl Site {
     }
 
     fn start_agent(&mut self) {
-        let mut agent = Process::start(&[
+        let mut agent = ComponentProcess::start(&[
             "agent",
             "--hostname=localhost",
             "--master",
@@ -72,7 +72,7 @@ impl Site {
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.cluster.folder.path().join(name)
+        self.cluster.directory.path().join(name)
     }
 
     #[track_caller]
@@ -110,7 +110,7 @@ impl Site {
     }
 }
 
-impl Drop for Site {
+impl Drop for PodsTestCluster {
     /// Tasks outlive their agent, so they are stopped first.
     fn drop(&mut self) {
         self.cluster
@@ -125,7 +125,7 @@ fn shell(line: &str) -> Value {
 #[test]
 #[ignore = "needs root, iproute2 and python3"]
 fn containers_of_a_pod_share_network_and_volumes_and_outlive_their_agent() {
-    let mut site = Site::start();
+    let mut site = PodsTestCluster::start();
     let mounts =
         json!([{"name": "www", "mountPath": "www"}, {"name": "kept", "mountPath": "kept"}]);
     let writes = "echo $WORD > www/word; echo -n x >> kept/starts";
@@ -169,16 +169,16 @@ fn containers_of_a_pod_share_network_and_volumes_and_outlive_their_agent() {
     site.app(&["rollback", "/t/pod", "--wait"]);
     serves("kept/starts", "xxx");
     site.app(&["rm", "/t/pod", "--wait"]);
-    for folder in ["agent/network/containers", "agent/volumes/roles/t"] {
-        eventually(&format!("nothing in {folder}"), || {
-            (std::fs::read_dir(site.path(folder)).unwrap().count() == 0).then_some(())
+    for directory in ["agent/network/containers", "agent/volumes/roles/t"] {
+        eventually(&format!("nothing in {directory}"), || {
+            (std::fs::read_dir(site.path(directory)).unwrap().count() == 0).then_some(())
         });
     }
 }
 
 /// A Docker volume plugin that starts without volumes and mounts any at the given directory.
 /// Returns the requests that it receives.
-fn plugin(socket: &Path, folder: PathBuf) -> mpsc::Receiver<String> {
+fn plugin(socket: &Path, directory: PathBuf) -> mpsc::Receiver<String> {
     let listener = UnixListener::bind(socket).unwrap();
     let (tell, asked) = mpsc::channel();
     std::thread::spawn(move || {
@@ -202,7 +202,7 @@ fn plugin(socket: &Path, folder: PathBuf) -> mpsc::Receiver<String> {
             } else {
                 ""
             };
-            let answer = json!({"Err": error, "Mountpoint": folder});
+            let answer = json!({"Err": error, "Mountpoint": directory});
             write!(stream.get_mut(), "HTTP/1.0 200 OK\r\n\r\n{answer}").unwrap();
             let _ = tell.send(request);
         }
@@ -212,8 +212,8 @@ fn plugin(socket: &Path, folder: PathBuf) -> mpsc::Receiver<String> {
 
 #[test]
 #[ignore = "needs root and iproute2"]
-fn an_external_volume_is_made_mounted_and_let_go() {
-    let site = Site::start();
+fn an_external_volume_is_created_mounted_and_released() {
+    let site = PodsTestCluster::start();
     let external = json!({"name": "pg", "provider": "dvdi", "size": 5,
                           "options": {"dvdi/driver": "disks"}});
     site.add(&json!({
@@ -234,7 +234,7 @@ fn an_external_volume_is_made_mounted_and_let_go() {
 #[test]
 #[ignore = "needs root and iproute2"]
 fn a_managed_plugins_volume_is_found_below_dockers_data_root() {
-    let site = Site::start();
+    let site = PodsTestCluster::start();
     let home = site.path("docker/plugins/4f2a");
     std::fs::create_dir_all(home.join("propagated-mount/pg")).unwrap();
     std::fs::write(home.join("propagated-mount/pg/rows"), "managed rows").unwrap();
@@ -255,7 +255,7 @@ fn a_managed_plugins_volume_is_found_below_dockers_data_root() {
 #[test]
 #[ignore = "needs root, iproute2, python3 and openssl"]
 fn checks_limits_and_executors_reach_the_agent() {
-    let site = Site::start();
+    let site = PodsTestCluster::start();
     let tls = "openssl req -x509 -newkey ed25519 -nodes -subj /CN=a -keyout key -out cert && \
                exec openssl s_server -www -key key -cert cert -accept $PORT0";
     site.add(&json!({

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::Path;
 
-use crate::common::{Process, allot, command, finish, folder, get, text};
+use crate::common::{ComponentProcess, allot, command, finish, get, temp_dir, text};
 
 const REGENERATE: &str =
     "ALLOT_WRITE_REFERENCE=1 cargo test -p allotment-cli --test e2e reference::";
@@ -50,7 +50,7 @@ fn every_command_is_listed_in_one_group() {
 
 #[test]
 fn the_cli_and_configuration_references_are_current() {
-    let out = folder();
+    let out = temp_dir();
     let mut generate = command(&["manual", "--markdown", text(out.path())]);
     // The pages must not depend on the environment.
     generate
@@ -95,9 +95,10 @@ Each component serves these metrics at `/metrics`. [Monitoring](../monitoring.md
 
 #[test]
 fn the_metrics_reference_is_current() {
-    let data = folder();
+    let data = temp_dir();
     let resources = "--resources=cpus:2;mem:1024;disk:1024";
-    let mut local = Process::start(&["local", "--port=0", resources, "--data", text(data.path())]);
+    let mut local =
+        ComponentProcess::start(&["local", "--port=0", resources, "--data", text(data.path())]);
     let components = [
         "Master",
         "Agent",

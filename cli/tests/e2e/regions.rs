@@ -3,13 +3,13 @@
 use allotment_framework_sdk::{Capability, Event};
 use std::collections::BTreeMap;
 
-use crate::common::{Process, allot, eventually, folder, text};
-use crate::framework::Framework;
+use crate::common::{ComponentProcess, allot, eventually, temp_dir, text};
+use crate::framework::BlockingTestFramework;
 
 /// By host name: the offered resources and the reported fault domain.
-fn offered(framework: &mut Framework, n: usize) -> BTreeMap<String, (String, String)> {
+fn offered(framework: &mut BlockingTestFramework, n: usize) -> BTreeMap<String, (String, String)> {
     let mut seen = BTreeMap::new();
-    framework.hear(&format!("offers of {n} agents"), |event| {
+    framework.wait_for_event(&format!("offers of {n} agents"), |event| {
         if let Event::Offers(offers) = event {
             for offer in offers {
                 let domain = offer.domain.as_ref().map(ToString::to_string);
@@ -24,12 +24,12 @@ fn offered(framework: &mut Framework, n: usize) -> BTreeMap<String, (String, Str
 
 #[test]
 fn agents_of_another_region_are_offered_to_region_aware_frameworks_alone() {
-    let folder = folder();
-    let mut master = Process::start(&[
+    let directory = temp_dir();
+    let mut master = ComponentProcess::start(&[
         "master",
         "--port=0",
         "--data",
-        text(&folder.path().join("master")),
+        text(&directory.path().join("master")),
         "--domain=eu/zone-1",
         "--min-allocatable-resources=cpus:2",
         "--fair-sharing-excluded-resource-names=gpus",
@@ -40,12 +40,12 @@ fn agents_of_another_region_are_offered_to_region_aware_frameworks_alone() {
         ("far", "--domain=us/zone-9", "--resources=cpus:4;mem:512"),
         ("small", "--domain=eu/zone-2", "--resources=cpus:1;mem:512"),
     ];
-    let agents: Vec<Process> = agents
+    let agents: Vec<ComponentProcess> = agents
         .into_iter()
         .map(|(name, domain, resources)| {
             let hostname = format!("--hostname={name}");
-            let work_dir = folder.path().join(name);
-            let mut agent = Process::start(&[
+            let work_dir = directory.path().join(name);
+            let mut agent = ComponentProcess::start(&[
                 "agent",
                 "--port=0",
                 "--advertise=127.0.0.1",
@@ -67,7 +67,7 @@ fn agents_of_another_region_are_offered_to_region_aware_frameworks_alone() {
         (listed.as_array()?.len() == 3).then_some(())
     });
 
-    let mut plain = Framework::subscribe(&url, "plain");
+    let mut plain = BlockingTestFramework::subscribe(&url, "plain");
     let near = ("cpus:4; mem:512".to_owned(), "eu/zone-2".to_owned());
     assert_eq!(
         offered(&mut plain, 1),
@@ -80,7 +80,7 @@ fn agents_of_another_region_are_offered_to_region_aware_frameworks_alone() {
         "{why}"
     );
 
-    let mut aware = Framework::subscribe_with(&url, "aware", |config| {
+    let mut aware = BlockingTestFramework::subscribe_with(&url, "aware", |config| {
         config.capabilities.insert(Capability::RegionAware);
     });
     let far = ("cpus:4; mem:512".to_owned(), "us/zone-9".to_owned());
@@ -95,7 +95,7 @@ fn agents_of_another_region_are_offered_to_region_aware_frameworks_alone() {
 }
 
 #[test]
-fn a_domain_without_a_zone_is_refused_in_words() {
+fn a_domain_without_a_zone_is_rejected_with_a_message() {
     for role in ["master", "agent"] {
         let refused = allot(&[role, "--port=0", "--domain=eu"]);
         assert_eq!(refused.code, 2, "{}", refused.stderr);

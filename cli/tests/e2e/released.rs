@@ -6,7 +6,7 @@ mod secured;
 
 use std::process::Command;
 
-use crate::common::{Process, allot, eventually, folder, text};
+use crate::common::{ComponentProcess, allot, eventually, temp_dir, text};
 
 /// Made by hand, once: an app of two instances, a job that runs and three that ended, a weight, a
 /// quota and a reservation.
@@ -16,14 +16,14 @@ const FORMATS_1: &str = concat!(
 );
 
 #[test]
-fn a_folder_of_format_1_opens_whole() {
-    let files = folder();
+fn a_directory_of_format_1_opens_whole() {
+    let files = temp_dir();
     let unpacked = Command::new("tar")
         .args(["xzf", FORMATS_1, "-C", text(files.path())])
         .status();
     assert!(unpacked.unwrap().success());
     let data = files.path().join("d");
-    let mut local = Process::start(&[
+    let mut local = ComponentProcess::start(&[
         "local",
         "--port=0",
         "--agents=2",

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use allotment_framework_sdk::api::TaskState;
 
-use crate::common::{Cluster, Process, eventually, processes_in, text};
-use crate::framework::{Framework, endless};
+use crate::common::{ComponentProcess, E2eCluster, eventually, processes_in, text};
+use crate::framework::{BlockingTestFramework, endless};
 
 #[test]
-fn tasks_go_on_when_the_master_is_killed_and_comes_back() {
-    let mut cluster = Cluster::start(&["cpus:1;mem:512"]);
-    let mut framework = Framework::subscribe(&cluster.url, "web");
+fn tasks_survive_a_master_kill_and_restart() {
+    let mut cluster = E2eCluster::start(&["cpus:1;mem:512"]);
+    let mut framework = BlockingTestFramework::subscribe(&cluster.url, "web");
     let offer = framework.offer();
     framework.accept(&offer, vec![endless("t", "cpus:1;mem:64")], Duration::ZERO);
     framework.update("t", TaskState::TaskRunning);
@@ -34,11 +34,11 @@ fn tasks_go_on_when_the_master_is_killed_and_comes_back() {
 }
 
 #[test]
-fn tasks_go_on_when_their_agent_is_killed_upgraded_or_stopped_and_end_when_it_is_removed() {
-    let mut cluster = Cluster::start(&[]);
-    let work_dir = cluster.folder.path().join("agent");
+fn tasks_survive_an_agent_kill_upgrade_or_stop_and_end_on_its_removal() {
+    let mut cluster = E2eCluster::start(&[]);
+    let work_dir = cluster.directory.path().join("agent");
     let start = |url: &str| {
-        let mut agent = Process::start(&[
+        let mut agent = ComponentProcess::start(&[
             "agent",
             "--port=0",
             "--hostname=localhost",
@@ -53,7 +53,7 @@ fn tasks_go_on_when_their_agent_is_killed_upgraded_or_stopped_and_end_when_it_is
     };
     cluster.agents.push(start(&cluster.url));
     cluster.wait_for_agents();
-    let mut framework = Framework::subscribe(&cluster.url, "web");
+    let mut framework = BlockingTestFramework::subscribe(&cluster.url, "web");
     let offer = framework.offer();
     framework.accept(&offer, vec![endless("t", "cpus:1;mem:64")], Duration::ZERO);
     framework.update("t", TaskState::TaskRunning);

@@ -1,10 +1,10 @@
 //! Rotating the CA as `docs/security.md` describes, and recovering from a forced retirement.
 
 use crate::common::eventually;
-use crate::site::Site;
+use crate::site::NamedProcessCluster;
 
 /// `KIND NAME` of each holder of an old certificate; an agent's name is cut to its host name.
-fn holders(site: &Site) -> Vec<String> {
+fn holders(site: &NamedProcessCluster) -> Vec<String> {
     let listed = site.allot(&["ca", "holders", "--output=json"]).json();
     let name = |holder: &serde_json::Value| {
         let field = if holder["kind"] == "agent" {
@@ -22,7 +22,7 @@ fn holders(site: &Site) -> Vec<String> {
 }
 
 #[track_caller]
-fn wait_for_holders(site: &Site, expected: &[&str]) {
+fn wait_for_holders(site: &NamedProcessCluster, expected: &[&str]) {
     eventually(&format!("the holders are {expected:?}"), || {
         (holders(site) == expected).then_some(())
     });
@@ -31,7 +31,7 @@ fn wait_for_holders(site: &Site, expected: &[&str]) {
 #[test]
 #[ignore = "slow"]
 fn every_output_arrives_across_two_rotations() {
-    let mut site = Site::start(true);
+    let mut site = NamedProcessCluster::start(true);
     site.add_two_masters();
     for name in ["agent-a", "batch", "services"] {
         site.add(name);
@@ -66,7 +66,7 @@ fn every_output_arrives_across_two_rotations() {
 
 #[test]
 fn a_forced_retirement_is_reported_until_everyone_has_rejoined() {
-    let mut site = Site::start(true);
+    let mut site = NamedProcessCluster::start(true);
     for name in ["agent-a", "agent-b", "batch"] {
         site.add(name);
     }
@@ -125,7 +125,7 @@ fn a_forced_retirement_is_reported_until_everyone_has_rejoined() {
 
 #[test]
 fn a_master_that_missed_a_rotation_blocks_the_retirement_and_can_be_replaced() {
-    let mut site = Site::start(true);
+    let mut site = NamedProcessCluster::start(true);
     site.add_two_masters();
     site.take("master-2").kill_9();
     site.allot(&["ca", "rotate"]).ok();

@@ -3,25 +3,27 @@
 use std::io::Read as _;
 use std::process::Stdio;
 
-use crate::common::{Cluster, Process, command, eventually, folder, processes_in, text};
+use crate::common::{
+    ComponentProcess, E2eCluster, command, eventually, processes_in, temp_dir, text,
+};
 
 /// `allot run ARGS` in the background.
-fn start(cluster: &Cluster, args: &[&str]) -> Process {
+fn start(cluster: &E2eCluster, args: &[&str]) -> ComponentProcess {
     let mut command = command(&[&["run"], args].concat());
     command.env("ALLOT_MASTER", &cluster.url);
-    Process::start_command(command)
+    ComponentProcess::start_command(command)
 }
 
-fn nothing_is_left(cluster: &Cluster) {
+fn nothing_is_left(cluster: &E2eCluster) {
     eventually("the framework and its task are gone", || {
         let gone = cluster.list("framework").is_empty() && cluster.list("task").is_empty();
-        (gone && processes_in(cluster.folder.path()).is_empty()).then_some(())
+        (gone && processes_in(cluster.directory.path()).is_empty()).then_some(())
     });
 }
 
 #[test]
 fn a_run_prints_what_the_command_prints_and_exits_with_its_code() {
-    let cluster = Cluster::start(&["cpus:2;mem:512"]);
+    let cluster = E2eCluster::start(&["cpus:2;mem:512"]);
     let run = |args: &[&str]| cluster.allot(&[&["run", "--mem=64"], args].concat());
 
     let ended = run(&["--", "sh", "-c", "echo out; echo err >&2; exit 3"]);
@@ -55,9 +57,9 @@ fn a_run_prints_what_the_command_prints_and_exits_with_its_code() {
 
 #[test]
 fn output_arrives_while_the_command_runs() {
-    let cluster = Cluster::start(&["cpus:2;mem:512"]);
-    let folder = folder();
-    let fifo = folder.path().join("fifo");
+    let cluster = E2eCluster::start(&["cpus:2;mem:512"]);
+    let directory = temp_dir();
+    let fifo = directory.path().join("fifo");
     let script = format!(
         "mkfifo {0} && chmod 666 {0}; echo first; cat {0}",
         text(&fifo)
@@ -70,8 +72,8 @@ fn output_arrives_while_the_command_runs() {
 }
 
 #[test]
-fn ctrl_c_kills_the_task_and_takes_the_framework_out() {
-    let cluster = Cluster::start(&["cpus:2;mem:512"]);
+fn ctrl_c_kills_the_task_and_removes_the_framework() {
+    let cluster = E2eCluster::start(&["cpus:2;mem:512"]);
     let mut run = start(
         &cluster,
         &["--mem=64", "--", "sh", "-c", "echo up; sleep 1000"],
@@ -85,7 +87,7 @@ fn ctrl_c_kills_the_task_and_takes_the_framework_out() {
 #[test]
 #[ignore = "slow"]
 fn a_run_that_is_killed_leaves_no_task_behind() {
-    let cluster = Cluster::start(&["cpus:2;mem:512"]);
+    let cluster = E2eCluster::start(&["cpus:2;mem:512"]);
     let mut run = start(
         &cluster,
         &["--mem=64", "--", "sh", "-c", "echo up; sleep 1000"],
@@ -96,8 +98,8 @@ fn a_run_that_is_killed_leaves_no_task_behind() {
 }
 
 #[test]
-fn a_reader_that_leaves_ends_the_run() {
-    let cluster = Cluster::start(&["cpus:2;mem:512"]);
+fn a_closed_pipe_ends_the_run() {
+    let cluster = E2eCluster::start(&["cpus:2;mem:512"]);
     let mut command = command(&["run", "--mem=64", "--", "yes"]);
     command.env("ALLOT_MASTER", &cluster.url);
     let mut run = command.stdout(Stdio::piped()).spawn().unwrap();
@@ -109,8 +111,8 @@ fn a_reader_that_leaves_ends_the_run() {
 }
 
 #[test]
-fn a_port_that_nobody_offers_is_told_with_those_that_are() {
-    let cluster = Cluster::start(&["cpus:1;mem:512;ports:[31000-31009]"]);
+fn an_unoffered_port_is_reported_with_the_offered_ones() {
+    let cluster = E2eCluster::start(&["cpus:1;mem:512;ports:[31000-31009]"]);
     let mut run = start(&cluster, &["--mem=64", "-p", "8080:80", "--", "true"]);
     let told = eventually("it says why it waits", || {
         Some(run.stderr()).filter(|text| !text.is_empty())
@@ -125,7 +127,7 @@ fn a_port_that_nobody_offers_is_told_with_those_that_are() {
 
 #[test]
 fn a_task_that_fits_nowhere_says_what_the_nearest_agent_lacks() {
-    let cluster = Cluster::start(&["cpus:1;mem:512", "cpus:2;mem:512"]);
+    let cluster = E2eCluster::start(&["cpus:1;mem:512", "cpus:2;mem:512"]);
     let mut run = start(&cluster, &["--cpus=8", "--mem=64", "--", "true"]);
     let told = eventually("it says why it waits", || {
         Some(run.stderr()).filter(|text| !text.is_empty())

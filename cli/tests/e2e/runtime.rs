@@ -4,8 +4,8 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-use crate::common::{Process, curl, eventually, get, text};
-use crate::secured::Secured;
+use crate::common::{ComponentProcess, curl, eventually, get, text};
+use crate::secured::SecuredTestCluster;
 
 #[path = "../../../examples/frameworks/keeper.rs"]
 #[expect(
@@ -28,7 +28,10 @@ fn keeper() {
     assert!(error.to_string().contains("ftp://master"), "{error}");
 }
 
-fn start(cluster: &Secured, credentials: &std::path::Path) -> (Process, String) {
+fn start(
+    cluster: &SecuredTestCluster,
+    credentials: &std::path::Path,
+) -> (ComponentProcess, String) {
     let address = std::net::TcpListener::bind("127.0.0.1:0")
         .unwrap()
         .local_addr()
@@ -39,7 +42,7 @@ fn start(cluster: &Secured, credentials: &std::path::Path) -> (Process, String) 
         .env("KEEPER_MASTER", cluster.url())
         .env("KEEPER_LISTEN", address.to_string())
         .env("ALLOT_CREDENTIALS", credentials);
-    let process = Process::start_command(command);
+    let process = ComponentProcess::start_command(command);
     eventually("the process leads or stands by", || {
         let (_, health) = get(&format!("http://{address}/health"))?;
         (!health.contains("waiting")).then_some(())
@@ -47,7 +50,7 @@ fn start(cluster: &Secured, credentials: &std::path::Path) -> (Process, String) 
     (process, format!("https://{address}"))
 }
 
-fn running_tasks(cluster: &Secured) -> Vec<String> {
+fn running_tasks(cluster: &SecuredTestCluster) -> Vec<String> {
     let tasks = cluster.by_admin(&["task", "list", "-o", "json"]).json();
     let running = tasks
         .as_array()
@@ -62,18 +65,18 @@ fn running_tasks(cluster: &Secured) -> Vec<String> {
 #[test]
 #[ignore = "needs curl"]
 fn a_new_framework_is_replicated_authenticated_and_explained() {
-    let mut cluster = Secured::begin();
+    let mut cluster = SecuredTestCluster::start();
     let token = cluster.token(&["token", "add", "agent"]);
     cluster.start_agent(&["--join", &token, "--tasks-end-with-agent"]);
-    cluster.agent_is_there();
+    cluster.wait_for_agent();
     let credentials = cluster.path("keeper.pem");
     let token = cluster.token(&["token", "add", "program", "keeper"]);
     cluster.by(&credentials, &["login", &token]).ok();
     let (leader, _) = start(&cluster, &credentials);
     let (_standby, url) = start(&cluster, &credentials);
 
-    let member = cluster.person("member", &["run:keeper"]);
-    let stranger = cluster.person("stranger", &["run:other"]);
+    let member = cluster.add_user("member", &["run:keeper"]);
+    let stranger = cluster.add_user("stranger", &["run:other"]);
     let [as_member, as_stranger] = ["member", "stranger"]
         .map(|name| format!("{name}:{}", cluster.token(&["user", "password", name])));
     let ask = |who: &str, target: &str, more: &[&str]| {
@@ -166,8 +169,8 @@ fn a_new_framework_is_replicated_authenticated_and_explained() {
 
 #[test]
 fn a_queue_that_was_removed_while_it_was_stopped_subscribes_again_and_reruns_its_job() {
-    let mut cluster = crate::batch::Cluster::start();
-    let marker = cluster.folder.path().join("ran");
+    let mut cluster = crate::batch::BatchTestCluster::start();
+    let marker = cluster.directory.path().join("ran");
     let script = format!("test -e {0} && exit; touch {0}; sleep 1000", text(&marker));
     cluster.job(&["run", "--", "/bin/sh", "-c", &script]).ok();
     eventually("the job runs", || marker.exists().then_some(()));

@@ -6,19 +6,20 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::common::{
-    Ended, Process, command, curl, eventually, finish, folder, free_port, get, text,
+    ComponentProcess, FinishedCommand, command, curl, eventually, finish, free_port, get, temp_dir,
+    text,
 };
 
 const RESOURCES: &str = "cpus:4;mem:2048;ports:[31000-31100]";
 
 /// Masters, and the components that joined them, in one directory.
-pub(crate) struct Secured {
-    folder: tempfile::TempDir,
-    masters: Vec<(u16, Option<Process>)>,
-    others: Vec<Process>,
+pub(crate) struct SecuredTestCluster {
+    directory: tempfile::TempDir,
+    masters: Vec<(u16, Option<ComponentProcess>)>,
+    others: Vec<ComponentProcess>,
 }
 
-impl Drop for Secured {
+impl Drop for SecuredTestCluster {
     fn drop(&mut self) {
         if std::thread::panicking() {
             let masters = self.masters.iter().flat_map(|(_, master)| master);
@@ -29,11 +30,11 @@ impl Drop for Secured {
     }
 }
 
-impl Secured {
+impl SecuredTestCluster {
     /// Starts one master that secures its cluster from the start.
-    pub(crate) fn begin() -> Self {
+    pub(crate) fn start() -> Self {
         let mut cluster = Self {
-            folder: folder(),
+            directory: temp_dir(),
             masters: Vec::new(),
             others: Vec::new(),
         };
@@ -45,7 +46,7 @@ impl Secured {
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.directory.path().join(name)
     }
 
     fn start_master(&mut self, at: usize, flags: &[&str]) {
@@ -55,7 +56,7 @@ impl Secured {
         let (port, data) = (self.masters[at].0, self.path(&format!("master-{at}")));
         let port = format!("--port={port}");
         let args = [&["master", &port, "--data", text(&data)], flags].concat();
-        let mut master = Process::start(&args);
+        let mut master = ComponentProcess::start(&args);
         master.ready("master");
         self.masters[at].1 = Some(master);
     }
@@ -73,11 +74,11 @@ impl Secured {
     }
 
     /// `allot ARGS` with the credentials in this file.
-    pub(crate) fn by(&self, who: &Path, args: &[&str]) -> Ended {
+    pub(crate) fn by(&self, who: &Path, args: &[&str]) -> FinishedCommand {
         finish(command(args).env("ALLOT_CREDENTIALS", who))
     }
 
-    pub(crate) fn by_admin(&self, args: &[&str]) -> Ended {
+    pub(crate) fn by_admin(&self, args: &[&str]) -> FinishedCommand {
         self.by(&self.admin(), args)
     }
 
@@ -86,12 +87,12 @@ impl Secured {
         self.by_admin(args).ok().trim().to_owned()
     }
 
-    pub(crate) fn start_role(&mut self, role: &str, flags: &[&str]) -> String {
+    pub(crate) fn start_component(&mut self, role: &str, flags: &[&str]) -> String {
         let args = [&[role, "--port=0"], flags].concat();
         let mut started = command(&args);
         // A stateless component stores its certificate there.
         started.env("XDG_STATE_HOME", self.path("state"));
-        let mut process = Process::start_command(started);
+        let mut process = ComponentProcess::start_command(started);
         let url = process.ready(role);
         self.others.push(process);
         url
@@ -106,7 +107,7 @@ impl Secured {
             RESOURCES,
             "--hostname=localhost",
         ];
-        self.start_role("agent", &[&own, flags].concat());
+        self.start_component("agent", &[&own, flags].concat());
     }
 
     fn states(&self, kind: &str) -> Vec<String> {
@@ -116,14 +117,14 @@ impl Secured {
         rows.iter().map(state).collect()
     }
 
-    pub(crate) fn agent_is_there(&self) {
+    pub(crate) fn wait_for_agent(&self) {
         eventually("the agent is registered", || {
             (self.states("node") == ["registered"]).then_some(())
         });
     }
 
     /// Adds a user with these permissions, and logs in.
-    pub(crate) fn person(&self, name: &str, rights: &[&str]) -> PathBuf {
+    pub(crate) fn add_user(&self, name: &str, rights: &[&str]) -> PathBuf {
         let token = self.token(&[&["user", "add", name], rights].concat());
         let file = self.path(&format!("{name}.pem"));
         self.by(&file, &["login", &token]).ok();
@@ -131,7 +132,7 @@ impl Secured {
     }
 }
 
-fn app(cluster: &Secured, id: &str) -> PathBuf {
+fn app(cluster: &SecuredTestCluster, id: &str) -> PathBuf {
     let file = cluster.path("app.json");
     let app = format!(
         r#"{{"id": "{id}", "cmd": "echo up; sleep 1000", "cpus": 0.1, "mem": 16, "env": {{"KEY": "of-{id}"}}}}"#
@@ -142,8 +143,8 @@ fn app(cluster: &Secured, id: &str) -> PathBuf {
 
 #[test]
 #[ignore = "needs curl"]
-fn a_secured_cluster_lets_in_who_was_invited_as_far_as_he_may() {
-    let mut cluster = Secured::begin();
+fn a_secured_cluster_admits_invited_principals_with_their_permissions() {
+    let mut cluster = SecuredTestCluster::start();
     let agent = cluster.token(&["token", "add", "agent"]);
     cluster.start_agent(&["--join", &agent, "--tasks-end-with-agent"]);
     // Pass the token in a file, which `ps` does not show, and use a certificate that browsers
@@ -156,8 +157,8 @@ fn a_secured_cluster_lets_in_who_was_invited_as_far_as_he_may() {
     let both = made.cert.pem() + &made.signing_key.serialize_pem();
     std::fs::write(&site, both).unwrap();
     let flags = ["--join", text(&token), "--tls-cert", text(&site)];
-    let services = cluster.start_role("services", &flags);
-    cluster.agent_is_there();
+    let services = cluster.start_component("services", &flags);
+    cluster.wait_for_agent();
     for id in ["/shop/web", "/db"] {
         let file = app(&cluster, id);
         cluster.by_admin(&["app", "add", text(&file)]).ok();
@@ -178,7 +179,7 @@ fn a_secured_cluster_lets_in_who_was_invited_as_far_as_he_may() {
     assert_eq!(get(&format!("{services}/v2/apps")).unwrap().0, 401);
 
     // Alice has access to the shop and nothing else.
-    let alice = cluster.person("alice", &["run:/shop", "run:eng"]);
+    let alice = cluster.add_user("alice", &["run:/shop", "run:eng"]);
     let who = cluster.by(&alice, &["whoami"]).ok();
     assert!(
         who.contains("user alice") && who.contains("run:/shop"),
@@ -242,7 +243,7 @@ fn a_secured_cluster_lets_in_who_was_invited_as_far_as_he_may() {
         .iter()
         .flat_map(|(_, master)| master)
         .chain(&cluster.others);
-    let logs: String = logs.map(Process::stderr).collect();
+    let logs: String = logs.map(ComponentProcess::stderr).collect();
     let secret = std::fs::read_to_string(cluster.path("master-0/secret")).unwrap();
     let used = agent.split(['-', '@']).nth(4).unwrap();
     for secret in [secret.trim(), used, &password] {
@@ -251,22 +252,22 @@ fn a_secured_cluster_lets_in_who_was_invited_as_far_as_he_may() {
 }
 
 #[test]
-fn a_cluster_in_the_clear_is_secured_with_its_tasks() {
-    let mut cluster = Secured {
-        folder: folder(),
+fn an_unsecured_cluster_is_secured_with_its_tasks() {
+    let mut cluster = SecuredTestCluster {
+        directory: temp_dir(),
         masters: Vec::new(),
         others: Vec::new(),
     };
     cluster.start_master(0, &["--bootstrap"]);
     let url = format!("--master={}", cluster.url());
     cluster.start_agent(&[&url]);
-    cluster.start_role("services", &[&url]);
+    cluster.start_component("services", &[&url]);
     let clear = |args: &[&str]| finish(&mut command(&[&[url.as_str()], args].concat()));
     let file = app(&cluster, "/web");
     eventually("the app is added", || {
         (clear(&["app", "add", text(&file)]).code == 0).then_some(())
     });
-    let tasks = |of: &dyn Fn(&[&str]) -> Ended| {
+    let tasks = |of: &dyn Fn(&[&str]) -> FinishedCommand| {
         eventually("the app runs", || {
             let listed = of(&["task", "list", "-o", "json"]).stdout;
             let rows: Vec<serde_json::Value> = serde_json::from_str(&listed).ok()?;
@@ -293,8 +294,8 @@ fn a_cluster_in_the_clear_is_secured_with_its_tasks() {
     let agent = cluster.token(&["token", "add", "agent"]);
     cluster.start_agent(&["--join", &agent]);
     let program = cluster.token(&["token", "add", "program", "services"]);
-    cluster.start_role("services", &["--join", &program]);
-    cluster.agent_is_there();
+    cluster.start_component("services", &["--join", &program]);
+    cluster.wait_for_agent();
     eventually("the framework is back", || {
         (cluster.states("framework") == ["connected"]).then_some(())
     });
@@ -313,8 +314,8 @@ fn a_cluster_in_the_clear_is_secured_with_its_tasks() {
 }
 
 #[test]
-fn masters_join_by_token_and_the_authority_changes_while_work_goes_on() {
-    let mut cluster = Secured::begin();
+fn masters_join_by_token_and_the_ca_rotates_under_load() {
+    let mut cluster = SecuredTestCluster::start();
     for at in [1, 2] {
         let token = cluster.token(&["token", "add", "master"]);
         cluster.start_master(at, &["--join", &token]);
@@ -325,15 +326,15 @@ fn masters_join_by_token_and_the_authority_changes_while_work_goes_on() {
     });
     let agent = cluster.token(&["token", "add", "agent"]);
     cluster.start_agent(&["--join", &agent, "--tasks-end-with-agent"]);
-    cluster.agent_is_there();
-    let works = |cluster: &Secured| {
+    cluster.wait_for_agent();
+    let works = |cluster: &SecuredTestCluster| {
         let run = ["run", "--cpus=0.1", "--mem=16", "--", "echo", "works"];
         eventually("a task runs", || {
             (cluster.by_admin(&run).stdout == "works\n").then_some(())
         });
     };
     works(&cluster);
-    let authorities = |cluster: &Secured| {
+    let authorities = |cluster: &SecuredTestCluster| {
         let shown = cluster.by_admin(&["ca", "show", "-o", "json"]).json();
         shown.as_array().unwrap().len()
     };
@@ -344,7 +345,7 @@ fn masters_join_by_token_and_the_authority_changes_while_work_goes_on() {
     // The first master is killed, and another leads with its certificate from the new CA.
     cluster.masters[0].1.take().unwrap().kill_9();
     works(&cluster);
-    cluster.agent_is_there();
+    cluster.wait_for_agent();
     let old = cluster.by_admin(&["ca", "retire", "nobody"]);
     assert!(old.stderr.contains("allot ca show"), "{old:?}");
 
@@ -374,11 +375,11 @@ fn masters_join_by_token_and_the_authority_changes_while_work_goes_on() {
 }
 
 #[test]
-fn a_right_that_is_taken_away_ends_what_goes_on_by_it() {
-    let mut cluster = Secured::begin();
+fn revoking_a_permission_ends_the_operations_that_use_it() {
+    let mut cluster = SecuredTestCluster::start();
     let agent = cluster.token(&["token", "add", "agent"]);
     cluster.start_agent(&["--join", &agent, "--tasks-end-with-agent"]);
-    cluster.agent_is_there();
+    cluster.wait_for_agent();
     let mut run = command(&[
         "run",
         "--cpus=0.1",
@@ -389,15 +390,15 @@ fn a_right_that_is_taken_away_ends_what_goes_on_by_it() {
         "echo begun; sleep 1000",
     ]);
     run.env("ALLOT_CREDENTIALS", cluster.admin());
-    let mut task = Process::start_command(run);
+    let mut task = ComponentProcess::start_command(run);
     task.line("begun");
-    let bob = cluster.person("bob", &["run", "as:*"]);
+    let bob = cluster.add_user("bob", &["run", "as:*"]);
     let id = cluster.by(&bob, &["task", "list", "-o", "json"]).json()[0]["id"].clone();
     let id = id.as_str().unwrap();
     let follow = |args: &[&str]| {
         let mut follow = command(args);
         follow.env("ALLOT_CREDENTIALS", &bob);
-        Process::start_command(follow)
+        ComponentProcess::start_command(follow)
     };
     let mut log = follow(&["task", "logs", "-f", id]);
     log.line("begun");
@@ -420,9 +421,9 @@ fn a_right_that_is_taken_away_ends_what_goes_on_by_it() {
 
 #[test]
 fn wrong_tokens_and_credentials_say_what_to_do() {
-    let cluster = Secured::begin();
+    let cluster = SecuredTestCluster::start();
     let token = cluster.token(&["token", "add", "agent", "--uses=1", "--for=1h"]);
-    let other = Secured::begin();
+    let other = SecuredTestCluster::start();
     let work = cluster.path("work");
     let join = |token: &str| {
         let args = [
@@ -467,14 +468,14 @@ fn wrong_tokens_and_credentials_say_what_to_do() {
 
 #[test]
 #[ignore = "needs curl and openssl"]
-fn an_authority_of_ones_own_vouches_for_the_clusters() {
-    let cluster = Secured::begin();
+fn an_external_ca_signs_the_cluster_ca() {
+    let cluster = SecuredTestCluster::start();
     let run = |script: &str| {
         let mut shell = Command::new("sh");
         let ended = finish(
             shell
                 .args(["-ec", script])
-                .current_dir(cluster.folder.path()),
+                .current_dir(cluster.directory.path()),
         );
         ended.ok()
     };
@@ -515,14 +516,17 @@ fn an_authority_of_ones_own_vouches_for_the_clusters() {
 
 #[test]
 #[ignore = "needs curl"]
-fn a_standby_lends_nobody_its_own_rights() {
-    let mut cluster = Secured::begin();
-    let alice = cluster.person("alice", &["view"]);
+fn a_standby_does_not_lend_its_permissions_to_callers() {
+    let mut cluster = SecuredTestCluster::start();
+    let alice = cluster.add_user("alice", &["view"]);
     let password = format!("alice:{}", cluster.token(&["user", "password", "alice"]));
     for (role, route) in [("services", "v2/apps"), ("spark", "v1/applications")] {
         let token = cluster.token(&["token", "add", "program", role]);
         for _leader_and_standby in 0..2 {
-            let url = format!("{}/{route}", cluster.start_role(role, &["--join", &token]));
+            let url = format!(
+                "{}/{route}",
+                cluster.start_component(role, &["--join", &token])
+            );
             let https = url.replace("http:", "https:");
             let ask = |more: &[&str]| curl(&[&["--cacert", text(&alice), &https], more].concat()).0;
             eventually("alice looks", || {

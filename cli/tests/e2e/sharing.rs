@@ -6,8 +6,8 @@ use allotment_framework_sdk::api::TaskState;
 use allotment_framework_sdk::{Call, Operation};
 use allotment_types::{Resources, Role};
 
-use crate::common::{Cluster, Process, eventually, text};
-use crate::framework::{Framework, endless, task};
+use crate::common::{ComponentProcess, E2eCluster, eventually, text};
+use crate::framework::{BlockingTestFramework, endless, task};
 
 fn scalar(view: &serde_json::Value, name: &str, lot: Option<&str>) -> f64 {
     let scalars = view["scalars"].as_array().unwrap().iter();
@@ -16,11 +16,11 @@ fn scalar(view: &serde_json::Value, name: &str, lot: Option<&str>) -> f64 {
 }
 
 #[test]
-fn a_quota_holds_a_framework_back_and_why_says_so_with_numbers() {
-    let mut cluster = Cluster::start(&["cpus:4;mem:1024"]);
+fn a_quota_limits_a_framework_and_why_reports_the_numbers() {
+    let mut cluster = E2eCluster::start(&["cpus:4;mem:1024"]);
     let limit = "--limit=cpus=1,mem=64";
     cluster.allot(&["role", "quota", "set", "web", limit]).ok();
-    let mut framework = Framework::subscribe(&cluster.url, "web");
+    let mut framework = BlockingTestFramework::subscribe(&cluster.url, "web");
     let offer = framework.offer();
     assert_eq!(offer.resources, "cpus:1;mem:64".parse().unwrap());
     framework.accept(&offer, vec![endless("t", "cpus:1;mem:64")], Duration::ZERO);
@@ -65,8 +65,8 @@ fn a_quota_holds_a_framework_back_and_why_says_so_with_numbers() {
 }
 
 #[test]
-fn weights_change_at_run_time_and_nonsense_is_refused_in_words() {
-    let mut cluster = Cluster::start(&[]);
+fn weights_change_at_run_time_and_invalid_ones_are_rejected() {
+    let mut cluster = E2eCluster::start(&[]);
     cluster.allot(&["role", "weight", "eng/web", "2.5"]).ok();
     cluster.master.take().unwrap().kill_9();
     cluster.start_master();
@@ -107,15 +107,15 @@ fn weights_change_at_run_time_and_nonsense_is_refused_in_words() {
     }
 }
 
-fn start_agent(cluster: &Cluster) -> Process {
-    let mut agent = Process::start(&[
+fn start_agent(cluster: &E2eCluster) -> ComponentProcess {
+    let mut agent = ComponentProcess::start(&[
         "agent",
         "--port=0",
         "--hostname=localhost",
         "--master",
         &cluster.url,
         "--work-dir",
-        text(&cluster.folder.path().join("agent")),
+        text(&cluster.directory.path().join("agent")),
         "--resources=cpus:4;mem:1024;disk:512;ports:[]",
         "--tasks-end-with-agent",
     ]);
@@ -125,7 +125,7 @@ fn start_agent(cluster: &Cluster) -> Process {
 
 #[test]
 fn a_reservation_survives_the_death_of_its_agent_and_of_the_master() {
-    let mut cluster = Cluster::start(&[]);
+    let mut cluster = E2eCluster::start(&[]);
     cluster.agents.push(start_agent(&cluster));
     cluster.wait_for_agents();
     let reserve = [
@@ -150,11 +150,11 @@ fn a_reservation_survives_the_death_of_its_agent_and_of_the_master() {
         (scalar(&node["total"], "cpus", None) - 1.0).abs() < 1e-9,
         "{node}"
     );
-    let mut other = Framework::subscribe(&cluster.url, "ops");
+    let mut other = BlockingTestFramework::subscribe(&cluster.url, "ops");
     let offer = other.offer();
     assert_eq!(offer.resources, "cpus:1;mem:512;disk:512".parse().unwrap());
     // A framework that is unaware of reservations is served from those of its role.
-    let mut framework = Framework::subscribe(&cluster.url, "web");
+    let mut framework = BlockingTestFramework::subscribe(&cluster.url, "web");
     let offer = framework.offer();
     assert_eq!(offer.resources.cpus(), allotment_types::Fixed::units(3));
     framework.accept(&offer, vec![endless("t", "cpus:2;mem:64")], Duration::ZERO);
@@ -183,10 +183,10 @@ fn a_reservation_survives_the_death_of_its_agent_and_of_the_master() {
 
 #[test]
 fn what_one_task_writes_into_a_volume_the_next_one_reads() {
-    let mut cluster = Cluster::start(&[]);
+    let mut cluster = E2eCluster::start(&[]);
     cluster.agents.push(start_agent(&cluster));
     cluster.wait_for_agents();
-    let mut framework = Framework::subscribe(&cluster.url, "web");
+    let mut framework = BlockingTestFramework::subscribe(&cluster.url, "web");
     let offer = framework.offer();
     let role = Role::parse("web").unwrap();
     let disk: Resources = "disk:64".parse().unwrap();
@@ -206,7 +206,7 @@ fn what_one_task_writes_into_a_volume_the_next_one_reads() {
     });
     framework.update("writer", TaskState::TaskFinished);
     let holds_volume = |offer: &allotment_framework_sdk::Offer| offer.resources.contains(&volume);
-    let offer = framework.hear("the volume", |event| match event {
+    let offer = framework.wait_for_event("the volume", |event| match event {
         allotment_framework_sdk::Event::Offers(offers) => {
             offers.iter().find(|offer| holds_volume(offer)).cloned()
         }
@@ -220,9 +220,12 @@ fn what_one_task_writes_into_a_volume_the_next_one_reads() {
     reader.resources = volume.plus(&offer.resources.filter(|name, _| name.as_str() == "cpus"));
     framework.accept(&offer, vec![reader], Duration::ZERO);
     framework.update("reader", TaskState::TaskFinished);
-    let folder = cluster.folder.path().join("agent/volumes/roles/web/data");
-    assert!(folder.join("file").exists());
-    let offer = framework.hear("the volume", |event| match event {
+    let directory = cluster
+        .directory
+        .path()
+        .join("agent/volumes/roles/web/data");
+    assert!(directory.join("file").exists());
+    let offer = framework.wait_for_event("the volume", |event| match event {
         allotment_framework_sdk::Event::Offers(offers) => {
             offers.iter().find(|offer| holds_volume(offer)).cloned()
         }
@@ -234,13 +237,13 @@ fn what_one_task_writes_into_a_volume_the_next_one_reads() {
         operations: vec![Operation::Destroy(volume.clone())],
         refuse_for: None,
     });
-    eventually("the volume is gone", || (!folder.exists()).then_some(()));
+    eventually("the volume is gone", || (!directory.exists()).then_some(()));
 }
 
 #[test]
 fn a_drained_agent_loses_its_tasks_and_takes_none_until_it_is_activated() {
-    let cluster = Cluster::start(&["cpus:1;mem:256"]);
-    let mut framework = Framework::subscribe(&cluster.url, "web");
+    let cluster = E2eCluster::start(&["cpus:1;mem:256"]);
+    let mut framework = BlockingTestFramework::subscribe(&cluster.url, "web");
     let offer = framework.offer();
     framework.accept(&offer, vec![endless("t", "cpus:1;mem:64")], Duration::ZERO);
     framework.update("t", TaskState::TaskRunning);

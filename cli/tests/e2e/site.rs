@@ -7,21 +7,23 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::common::{Ended, Process, command, eventually, finish, folder, free_port, text};
+use crate::common::{
+    ComponentProcess, FinishedCommand, command, eventually, finish, free_port, temp_dir, text,
+};
 
 /// A process is named `COMPONENT` or `COMPONENT-SUFFIX`, and so is its directory.
-pub(crate) struct Site {
-    folder: tempfile::TempDir,
+pub(crate) struct NamedProcessCluster {
+    directory: tempfile::TempDir,
     is_secured: bool,
     ports: BTreeMap<String, u16>,
-    running: BTreeMap<String, Process>,
+    running: BTreeMap<String, ComponentProcess>,
 }
 
-impl Site {
+impl NamedProcessCluster {
     /// Starts `master-0`, the only master that the other processes and commands are given.
     pub(crate) fn start(is_secured: bool) -> Self {
         let mut site = Self {
-            folder: folder(),
+            directory: temp_dir(),
             is_secured,
             ports: BTreeMap::new(),
             running: BTreeMap::new(),
@@ -46,7 +48,7 @@ impl Site {
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.directory.path().join(name)
     }
 
     pub(crate) fn address(&self, name: &str) -> String {
@@ -85,7 +87,7 @@ impl Site {
             .ready(name.split('-').next().unwrap());
     }
 
-    pub(crate) fn spawn(&mut self, name: &str, flags: &[&str]) -> &mut Process {
+    pub(crate) fn spawn(&mut self, name: &str, flags: &[&str]) -> &mut ComponentProcess {
         let kind = name.split('-').next().unwrap();
         let port = *self.ports.entry(name.to_owned()).or_insert_with(free_port);
         let mut command = command(&[kind, &format!("--port={port}")]);
@@ -108,16 +110,16 @@ impl Site {
             command.env("ALLOT_MASTER", self.address("master-0"));
         }
         self.running
-            .insert(name.to_owned(), Process::start_command(command));
+            .insert(name.to_owned(), ComponentProcess::start_command(command));
         self.running.get_mut(name).unwrap()
     }
 
-    pub(crate) fn process(&self, name: &str) -> &Process {
+    pub(crate) fn process(&self, name: &str) -> &ComponentProcess {
         &self.running[name]
     }
 
     /// Hands over a process, to be stopped.
-    pub(crate) fn take(&mut self, name: &str) -> Process {
+    pub(crate) fn take(&mut self, name: &str) -> ComponentProcess {
         self.running.remove(name).unwrap()
     }
 
@@ -130,7 +132,7 @@ impl Site {
     pub(crate) fn command(&self, args: &[&str]) -> Command {
         let mut command = command(args);
         command
-            .current_dir(self.folder.path())
+            .current_dir(self.directory.path())
             .env("XDG_CACHE_HOME", self.path("cache"))
             .env("ALLOT_MASTER", self.address("master-0"));
         if self.is_secured {
@@ -139,12 +141,12 @@ impl Site {
         command
     }
 
-    pub(crate) fn allot(&self, args: &[&str]) -> Ended {
+    pub(crate) fn allot(&self, args: &[&str]) -> FinishedCommand {
         finish(&mut self.command(args))
     }
 
     /// `allot ARGS` with the credentials in `USER.pem`.
-    pub(crate) fn as_user(&self, user: &str, args: &[&str]) -> Ended {
+    pub(crate) fn as_user(&self, user: &str, args: &[&str]) -> FinishedCommand {
         let file = self.path(&format!("{user}.pem"));
         finish(self.command(args).env("ALLOT_CREDENTIALS", file))
     }
@@ -181,7 +183,7 @@ impl Site {
 
     /// Submits `n` jobs. Each waits until the file `GATE` exists, appends a line to `GATE.runs`, and
     /// prints its number into `GATE.NUMBER.out`.
-    pub(crate) fn submit(&self, gate: &str, n: usize) -> Ended {
+    pub(crate) fn submit(&self, gate: &str, n: usize) -> FinishedCommand {
         let path = self.path(gate);
         let path = text(&path);
         let script =
@@ -211,7 +213,7 @@ impl Site {
     }
 }
 
-impl Drop for Site {
+impl Drop for NamedProcessCluster {
     fn drop(&mut self) {
         for (name, process) in &mut self.running {
             if std::thread::panicking() {

@@ -5,9 +5,11 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-use crate::common::{Cluster, Ended, Process, command, eventually, finish, get, text};
-use crate::pools::Pools;
-use crate::secured::Secured;
+use crate::common::{
+    ComponentProcess, E2eCluster, FinishedCommand, command, eventually, finish, get, text,
+};
+use crate::pools::TestPools;
+use crate::secured::SecuredTestCluster;
 
 const FILES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../frameworks/spark/tests");
 const AGENT: &str = "cpus:1;mem:2048";
@@ -15,33 +17,33 @@ const AGENT: &str = "cpus:1;mem:2048";
 const QUICK: &str = "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC";
 
 /// A user with Spark in a virtual environment.
-struct Analyst {
+struct SparkTestUser {
     environment: PathBuf,
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
-impl Analyst {
+impl SparkTestUser {
     /// Creates a user with their own settings, to which `allot spark conf` adds the cluster's.
-    fn new(folder: &Path, allot: impl Fn(&[&str]) -> Ended) -> Self {
+    fn new(directory: &Path, allot: impl Fn(&[&str]) -> FinishedCommand) -> Self {
         let wheel = Command::new("bash")
             .arg(format!("{FILES}/wheel.sh"))
             .output()
             .unwrap();
         assert!(wheel.status.success(), "{wheel:?}");
-        let conf = folder.join("conf");
+        let conf = directory.join("conf");
         std::fs::create_dir_all(&conf).unwrap();
         let own = format!(
             "spark.dynamicAllocation.executorIdleTimeout 3s\nspark.dynamicAllocation.maxExecutors 1\n\
              spark.executor.extraJavaOptions {QUICK}\nspark.driver.extraJavaOptions {QUICK}\n\
              spark.ui.enabled false\nspark.executorEnv.ALLOT_SPARK_CACHE {}/classes\n",
-            folder.display()
+            directory.display()
         );
         std::fs::write(conf.join("spark-defaults.conf"), own).unwrap();
         let printed = allot(&["spark", "conf", "--role=eng/data", "--dir", text(&conf)]).ok();
         assert_eq!(printed.trim(), text(&conf));
         Self {
             environment: str::from_utf8(&wheel.stdout).unwrap().trim().into(),
-            folder: folder.to_owned(),
+            directory: directory.to_owned(),
         }
     }
 
@@ -56,15 +58,16 @@ impl Analyst {
             .args(args)
             .env_clear()
             .env("PATH", path)
-            .env("SPARK_CONF_DIR", self.folder.join("conf"))
-            .current_dir(&self.folder);
+            .env("SPARK_CONF_DIR", self.directory.join("conf"))
+            .current_dir(&self.directory);
         typed
     }
 }
 
-fn framework(cluster: &Cluster, flags: &[&str]) -> (Process, String) {
-    let mut process =
-        Process::start(&[&["spark", "--port=0", "--master", &cluster.url], flags].concat());
+fn framework(cluster: &E2eCluster, flags: &[&str]) -> (ComponentProcess, String) {
+    let mut process = ComponentProcess::start(
+        &[&["spark", "--port=0", "--master", &cluster.url], flags].concat(),
+    );
     let url = process.ready("spark");
     (process, url)
 }
@@ -96,20 +99,20 @@ fn post(url: &str, (namespace, name): (&str, &str), mut labels: Value, flags: &[
 #[test]
 #[ignore = "needs Java, python3 and a download"]
 fn real_spark_grows_shrinks_and_outlives_a_drain_and_a_kill() {
-    let cluster = Cluster::start(&[AGENT, AGENT]);
-    let folder = cluster.folder.path();
-    let _framework = framework(&cluster, &["--shared", text(&folder.join("shared"))]);
-    let analyst = Analyst::new(folder, |args| cluster.allot(args));
+    let cluster = E2eCluster::start(&[AGENT, AGENT]);
+    let directory = cluster.directory.path();
+    let _framework = framework(&cluster, &["--shared", text(&directory.join("shared"))]);
+    let analyst = SparkTestUser::new(directory, |args| cluster.allot(args));
     let mut job = analyst.types(
         "python3",
         &[
             &format!("{FILES}/elastic.py"),
             env!("CARGO_BIN_EXE_allot"),
-            text(folder),
+            text(directory),
         ],
     );
     job.env("ALLOT_MASTER", &cluster.url);
-    let mut job = Process::start_command(job);
+    let mut job = ComponentProcess::start_command(job);
     for step in [
         "driver is up",
         "words are counted",
@@ -125,7 +128,7 @@ fn real_spark_grows_shrinks_and_outlives_a_drain_and_a_kill() {
         .allot(&["spark", "show", "word-count", "-o", "json"])
         .json();
     assert_eq!([&app["state"], &app["role"]], ["finished", "eng/data"]);
-    let mut cached = std::fs::read_dir(folder.join("classes")).unwrap();
+    let mut cached = std::fs::read_dir(directory.join("classes")).unwrap();
     assert!(cached.any(|file| {
         file.unwrap()
             .path()
@@ -140,26 +143,26 @@ fn real_spark_grows_shrinks_and_outlives_a_drain_and_a_kill() {
 #[test]
 #[ignore = "needs Java, python3 and a download"]
 fn real_spark_runs_in_both_modes_on_a_secured_cluster_that_grows_from_zero() {
-    let mut cluster = Secured::begin();
+    let mut cluster = SecuredTestCluster::start();
     let [shared, home] = ["shared", "home"].map(|name| cluster.path(name));
-    let pools = Pools::secured(&mut cluster);
+    let pools = TestPools::secured(&mut cluster);
     let resources = "--resources=cpus:2;mem:4096;ports:[31900-31999]";
     pools.add("spark", &[resources, "--max=1"]);
     let token = cluster.token(&["token", "add", "program", "spark"]);
-    cluster.start_role("spark", &["--join", &token, "--shared", text(&shared)]);
+    cluster.start_component("spark", &["--join", &token, "--shared", text(&shared)]);
     // A team's account could not read Spark, which is in the home directory of the test's user.
-    let alice = cluster.person("alice", &["run:eng", "as:*"]);
+    let alice = cluster.add_user("alice", &["run:eng", "as:*"]);
     let allot = |args: &[&str]| finish(command(args).env("ALLOT_CREDENTIALS", &alice));
-    let analyst = Analyst::new(&home, allot);
+    let analyst = SparkTestUser::new(&home, allot);
     let job = "import pyspark\nwith pyspark.SparkContext() as spark: print('sum', spark.range(101).sum())";
     std::fs::write(home.join("job.py"), job).unwrap();
-    let mut client = Process::start_command(analyst.types("spark-submit", &["job.py"]));
+    let mut client = ComponentProcess::start_command(analyst.types("spark-submit", &["job.py"]));
     client.line("sum 5050");
     assert_eq!(client.wait(), 0, "{}", client.stderr());
     pools.return_to_zero();
     // The driver's log is on the agent, which must stay until it has been read.
     pools.add("spark", &[resources, "--max=1", "--idle=10m", "--replace"]);
-    let mut submit = Process::start_command(analyst.types(
+    let mut submit = ComponentProcess::start_command(analyst.types(
         "spark-submit",
         &["--deploy-mode", "cluster", "--name", "far", "job.py"],
     ));
@@ -175,7 +178,7 @@ fn real_spark_runs_in_both_modes_on_a_secured_cluster_that_grows_from_zero() {
 #[test]
 #[ignore = "needs curl"]
 fn a_quota_holds_is_explained_and_outlives_the_framework_and_the_master() {
-    let mut cluster = Cluster::start(&["cpus:4;mem:1024"]);
+    let mut cluster = E2eCluster::start(&["cpus:4;mem:1024"]);
     let (leader, _) = framework(&cluster, &["--leader-lease=4s"]);
     let (_standby, url) = framework(&cluster, &["--leader-lease=4s"]);
     cluster
@@ -187,7 +190,7 @@ fn a_quota_holds_is_explained_and_outlives_the_framework_and_the_master() {
             "Pod"
         );
     }
-    let running = |cluster: &Cluster, n: usize| {
+    let running = |cluster: &E2eCluster, n: usize| {
         eventually("so many executors run", || {
             let tasks = cluster.list("task");
             let ids = tasks
@@ -230,17 +233,17 @@ fn a_quota_holds_is_explained_and_outlives_the_framework_and_the_master() {
 
 #[test]
 #[ignore = "needs curl"]
-fn rights_hold_for_spark_also_through_a_standby() {
-    let mut cluster = Secured::begin();
+fn permissions_apply_to_spark_also_through_a_standby() {
+    let mut cluster = SecuredTestCluster::start();
     let token = cluster.token(&["token", "add", "program", "spark"]);
     let urls = [0, 1].map(|_| {
         cluster
-            .start_role("spark", &["--join", &token])
+            .start_component("spark", &["--join", &token])
             .replace("http:", "https:")
     });
     let (alice, bob) = (
-        cluster.person("alice", &["run:eng"]),
-        cluster.person("bob", &["run:ops"]),
+        cluster.add_user("alice", &["run:eng"]),
+        cluster.add_user("bob", &["run:ops"]),
     );
     let by = |who: &Path, args: &[&str]| finish(command(args).env("ALLOT_CREDENTIALS", who));
     let conf = cluster.path("conf");

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use crate::common::{finish, folder};
+use crate::common::{finish, temp_dir};
 use crate::functions::python_in;
 use crate::mesos::passes;
 use crate::tutorial::{follow, quoted_after};
@@ -39,7 +39,7 @@ fn the_site_runs_jobs_and_real_spark_on_new_agents_and_leaves_none() {
 #[test]
 #[ignore = "needs user namespaces, nginx, curl and python3"]
 fn the_guide_prints_what_it_shows() {
-    let home = folder();
+    let home = temp_dir();
     finish(
         Command::new("cp")
             .args(["-r", &format!("{ROOT}/examples")])

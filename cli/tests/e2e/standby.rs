@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use crate::batch;
-use crate::common::{Cluster, Process, command, eventually, finish, get, text};
+use crate::common::{ComponentProcess, E2eCluster, command, eventually, finish, get, text};
 
 fn json(url: &str, path: &str) -> Option<Value> {
     let (status, body) = get(&format!("{url}{path}"))?;
@@ -11,9 +11,9 @@ fn json(url: &str, path: &str) -> Option<Value> {
     wanted.then(|| serde_json::from_str(&body).ok()).flatten()
 }
 
-fn services(cluster: &Cluster) -> (Process, String) {
+fn services(cluster: &E2eCluster) -> (ComponentProcess, String) {
     let args = ["services", "--port=0", "--leader-lease=2s", "--master"];
-    let mut process = Process::start(&[&args[..], &[&cluster.url]].concat());
+    let mut process = ComponentProcess::start(&[&args[..], &[&cluster.url]].concat());
     let url = process.ready("services");
     (process, url)
 }
@@ -42,13 +42,13 @@ fn running(url: &str, app: &str, n: usize) -> Vec<String> {
 }
 
 #[test]
-fn apps_and_deployments_go_on_when_the_leading_services_process_dies_or_stands_still() {
-    let mut cluster = Cluster::start(&["cpus:1;mem:1024"]);
+fn apps_and_deployments_continue_when_the_services_leader_dies_or_hangs() {
+    let mut cluster = E2eCluster::start(&["cpus:1;mem:1024"]);
     let (first, first_url) = services(&cluster);
     let (second, second_url) = services(&cluster);
     leads(&first_url);
     let add = |url: &str, file: &str| {
-        let path = cluster.folder.path().join("app.json");
+        let path = cluster.directory.path().join("app.json");
         std::fs::write(&path, file).unwrap();
         finish(&mut command(&[
             "--services",
@@ -77,8 +77,8 @@ fn apps_and_deployments_go_on_when_the_leading_services_process_dies_or_stands_s
     );
     let after = json(&second_url, "/v2/deployments").unwrap();
     assert_eq!(after[0]["id"], under_way[0]["id"]);
-    let work_dir = cluster.folder.path().join("larger");
-    let mut larger = Process::start(&[
+    let work_dir = cluster.directory.path().join("larger");
+    let mut larger = ComponentProcess::start(&[
         "agent",
         "--port=0",
         "--hostname=localhost",
@@ -129,15 +129,15 @@ fn apps_and_deployments_go_on_when_the_leading_services_process_dies_or_stands_s
 }
 
 #[test]
-fn the_queue_goes_on_in_another_process_and_each_job_is_complete_once() {
-    let mut cluster = batch::Cluster::start();
+fn the_queue_fails_over_and_each_job_completes_once() {
+    let mut cluster = batch::BatchTestCluster::start();
     let (second, second_url) = cluster.another_queue();
     let health = json(&second_url, "/health").unwrap();
     assert_eq!(health["leader"], cluster.batch.as_str());
     let jobs = "executable = /bin/sh\ntransfer_executable = false\n\
                 arguments = \"-c 'sleep 0.05; echo $(Process)'\"\n\
                 log = jobs.log\nrequest_cpus = 0.25\nrequest_memory = 16 MB\nqueue 60\n";
-    let log = cluster.folder.path().join("jobs.log");
+    let log = cluster.directory.path().join("jobs.log");
     let ended = || batch::events(&log, "005 ");
     // Through the standby.
     let first_url = std::mem::replace(&mut cluster.batch, second_url.clone());

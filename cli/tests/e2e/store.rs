@@ -7,9 +7,9 @@ use allotment_security::Credentials;
 use serde_json::json;
 
 use crate::common::{eventually, text};
-use crate::secured::Secured;
+use crate::secured::SecuredTestCluster;
 
-fn put(cluster: &Secured, namespace: &str, records: &[(&str, &[u8])]) {
+fn put(cluster: &SecuredTestCluster, namespace: &str, records: &[(&str, &[u8])]) {
     let operations = records.iter().map(|(key, value)| StoreOperation {
         key: (*key).to_owned(),
         value: Some(value.to_vec().into()),
@@ -28,8 +28,8 @@ fn put(cluster: &Secured, namespace: &str, records: &[(&str, &[u8])]) {
 
 #[test]
 fn administrators_list_read_and_delete_records() {
-    let cluster = Secured::begin();
-    let member = cluster.person("member", &["run:eng"]);
+    let cluster = SecuredTestCluster::start();
+    let member = cluster.add_user("member", &["run:eng"]);
     let records: [(&str, &[u8]); 4] = [
         ("a/text", b"hello"),
         ("a/\x1b[2J", b"\xff\0"),
@@ -112,9 +112,9 @@ fn administrators_list_read_and_delete_records() {
 
 #[test]
 fn a_running_framework_loads_its_state_again_after_a_deletion() {
-    let mut cluster = Secured::begin();
+    let mut cluster = SecuredTestCluster::start();
     let token = cluster.token(&["token", "add", "program", "services"]);
-    cluster.start_role("services", &["--join", &token, "--leader-lease=2s"]);
+    cluster.start_component("services", &["--join", &token, "--leader-lease=2s"]);
     let file = cluster.path("app.json");
     std::fs::write(&file, r#"{"id": "/web", "cmd": "true", "instances": 0}"#).unwrap();
     eventually("the app is created", || {

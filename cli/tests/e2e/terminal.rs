@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use rustix::pty::{OpenptFlags, ioctl_tiocgptpeer, openpt, unlockpt};
 use rustix::termios::{Winsize, tcsetwinsize};
 
-use crate::common::{Cluster, allot, command, finish};
+use crate::common::{E2eCluster, allot, command, finish};
 
 /// Both sides of a pseudo-terminal with this many columns: the test's and the program's.
 fn terminal(columns: u16) -> (OwnedFd, OwnedFd) {
@@ -27,7 +27,7 @@ fn terminal(columns: u16) -> (OwnedFd, OwnedFd) {
 }
 
 /// The output of `allot ARGS` on a terminal with this many columns, without colours.
-fn on_terminal(cluster: &Cluster, columns: u16, args: &[&str]) -> String {
+fn on_terminal(cluster: &E2eCluster, columns: u16, args: &[&str]) -> String {
     let (ours, device) = terminal(columns);
     let mut allot = command(args);
     allot
@@ -47,7 +47,7 @@ fn on_terminal(cluster: &Cluster, columns: u16, args: &[&str]) -> String {
 
 #[test]
 fn tables_fit_their_terminal_and_keep_the_ids() {
-    let cluster = Cluster::start(&["cpus:1;mem:64"]);
+    let cluster = E2eCluster::start(&["cpus:1;mem:64"]);
     let id = cluster.list("node")[0]["id"].as_str().unwrap().to_owned();
     for columns in [80, 100, 200] {
         for listing in [&["node", "list"][..], &["master", "list"], &["events"]] {
@@ -73,8 +73,8 @@ fn tables_fit_their_terminal_and_keep_the_ids() {
 }
 
 #[test]
-fn a_run_at_a_terminal_is_typed_to_and_exits_as_its_command_does() {
-    let cluster = Cluster::start(&["cpus:1;mem:512"]);
+fn an_interactive_run_forwards_input_and_returns_the_exit_code() {
+    let cluster = E2eCluster::start(&["cpus:1;mem:512"]);
     let (ours, device) = terminal(100);
     let mut allot = command(&["run", "--mem=64", "-it", "--", "sh"]);
     allot
@@ -130,7 +130,7 @@ fn completed(line: &[&str], master: &str) -> Vec<String> {
 
 #[test]
 fn a_shell_completes_what_is_in_the_cluster() {
-    let cluster = Cluster::start(&["cpus:1;mem:64"]);
+    let cluster = E2eCluster::start(&["cpus:1;mem:64"]);
     let offered = |line: &[&str]| completed(line, &cluster.url);
     assert_eq!(offered(&["allot", "node", "show", ""]), ["localhost"]);
     let id = cluster.list("node")[0]["id"].as_str().unwrap().to_owned();

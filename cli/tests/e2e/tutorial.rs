@@ -5,7 +5,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use crate::common::{self, Process, finish, folder, processes_in};
+use crate::common::{self, ComponentProcess, finish, processes_in, temp_dir};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
@@ -15,7 +15,7 @@ fn the_quick_start_prints_what_the_readme_shows() {
     let readme = std::fs::read_to_string(format!("{ROOT}/README.md")).unwrap();
     let (_, rest) = readme.split_once("\n## Quick start\n").unwrap();
     let (section, _) = rest.split_once("\n## ").unwrap();
-    let home = folder();
+    let home = temp_dir();
     // The jobs write their results beside their input.
     let mut copy = Command::new("cp");
     finish(
@@ -32,14 +32,14 @@ fn the_tutorial_prints_what_it_shows() {
     let page = std::fs::read_to_string(format!("{ROOT}/docs/tutorial.md")).unwrap();
     let (_, rest) = page.split_once("```sh\n").unwrap();
     let (start, steps) = rest.split_once("\n```").unwrap();
-    follow(steps, start, folder().path());
+    follow(steps, start, temp_dir().path());
 }
 
 /// Starts a cluster with the command `start`, and follows every code block of `page`.
 ///
 /// A `console` block is executed. Any other block is a file that the text before it names.
 pub(crate) fn follow(page: &str, start: &str, home: &Path) {
-    let mut cluster = Process::start_command(in_new_network(start, home));
+    let mut cluster = ComponentProcess::start_command(in_new_network(start, home));
     cluster.ready("functions");
     let mut n_commands = 0;
     let parts: Vec<_> = page.split("```").collect();
@@ -87,7 +87,7 @@ fn in_new_network(line: &str, home: &Path) -> Command {
     unshare
 }
 
-fn in_network_of(cluster: &Process, line: &str, home: &Path) -> Command {
+fn in_network_of(cluster: &ComponentProcess, line: &str, home: &Path) -> Command {
     let mut nsenter = reader("nsenter", home);
     if !nix::unistd::geteuid().is_root() {
         nsenter.args(["--user", "--preserve-credentials"]);

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use allotment_benches::hosts::{Cluster, NAMES, TOOLS};
+use allotment_benches::hosts::{NAMES, TOOLS, ThreeHostCluster};
 use allotment_benches::site_test;
 
 const ALLOT: &str = env!("CARGO_BIN_EXE_allot");
@@ -15,9 +15,9 @@ const APP: &str = r#"{"id": "/alpha/db", "cpus": 0.1, "mem": 32,
     "constraints": [["hostname", "UNLIKE", "one"]]}"#;
 const MEMBER: &str = "allot --credentials member.pem";
 
-struct Site(Cluster);
+struct VolumesTestCluster(ThreeHostCluster);
 
-impl Site {
+impl VolumesTestCluster {
     #[track_caller]
     fn ok(&self, script: &str) -> String {
         self.0.outside.ok(script).unwrap()
@@ -57,7 +57,8 @@ impl Site {
 #[ignore = "needs root, iproute2, docker-registry and skopeo"]
 fn an_app_never_starts_on_an_empty_volume_unless_its_data_is_abandoned() {
     crate::common::require_root();
-    let mut site = Site(Cluster::start(Path::new(ALLOT), &[TOOLS], 1).unwrap());
+    let mut site =
+        VolumesTestCluster(ThreeHostCluster::start(Path::new(ALLOT), &[TOOLS], 1).unwrap());
     std::fs::write(site.0.path("db.json"), APP).unwrap();
     site.ok(&format!(
         "{MEMBER} login $(allot team add alpha daemon | cut -d ' ' -f 2); {MEMBER} app add db.json"
@@ -132,7 +133,7 @@ fn an_app_never_starts_on_an_empty_volume_unless_its_data_is_abandoned() {
     site.has_started_on(&[second]);
 }
 
-fn components_keep_their_ports(site: &Site) {
+fn components_keep_their_ports(site: &VolumesTestCluster) {
     site.ok(&format!(
         "{MEMBER} app run --name alpha/web -p 8080:80 --detach {TOOLS} sleep 999"
     ));
@@ -143,7 +144,7 @@ fn components_keep_their_ports(site: &Site) {
     site.ok("allot app rm /alpha/web");
 }
 
-fn a_cloned_disk_is_rejected(site: &Site, original: &str) {
+fn a_cloned_disk_is_rejected(site: &VolumesTestCluster, original: &str) {
     site.ok(&format!(
         "mkdir clone; cp -a {original}/agent/meta {original}/agent/credentials.pem clone"
     ));
@@ -160,7 +161,7 @@ fn a_cloned_disk_is_rejected(site: &Site, original: &str) {
     site.fails(&format!("{start} --master outside:1"), "rejected-as-copy");
 }
 
-fn named_volumes_are_imported_and_moved(site: &Site) {
+fn named_volumes_are_imported_and_moved(site: &VolumesTestCluster) {
     let printed = site.ok(
         "head -c 3M /dev/urandom > large; tar -c large | allot volume import 0/cache - --to two
          allot volume move 0/cache --to one -o json
@@ -183,6 +184,6 @@ fn named_volumes_are_imported_and_moved(site: &Site) {
 fn a_site_loses_nothing_through_random_actions_and_failures() {
     crate::common::require_root();
     // These have a restart, a restore, a drain, a reboot, a forced deletion, and `down` and `up`.
-    let seeds = site_test::Args::new(5, 2);
+    let seeds = site_test::SiteTestArgs::new(5, 2);
     site_test::run(Path::new(ALLOT), &seeds, &|line| eprintln!("{line}")).unwrap();
 }

@@ -11,10 +11,10 @@ use serde::Serialize;
 use serde_json::json;
 
 use crate::ClusterClient;
-use crate::leader::Leader;
-use crate::rpc::Peer;
+use crate::leader::LeaderChannel;
+use crate::rpc::PeerComponent;
 
-pub async fn client(ctx: &ClusterClient) -> anyhow::Result<AccessClient<Leader>> {
+pub async fn client(ctx: &ClusterClient) -> anyhow::Result<AccessClient<LeaderChannel>> {
     Ok(AccessClient::new(ctx.leader().await?))
 }
 
@@ -33,18 +33,18 @@ pub async fn change(ctx: &ClusterClient, change: Change) -> anyhow::Result<Chang
 }
 
 #[derive(Debug, Serialize)]
-pub struct Team {
+pub struct TeamRow {
     pub name: String,
     pub unix_user: String,
     pub members: Vec<String>,
 }
 
-pub fn teams_of(access: &AccessView) -> Vec<Team> {
+pub fn teams_of(access: &AccessView) -> Vec<TeamRow> {
     let team = |name: &String| {
         let rights = teams::grants(name).map(|grant| grant.to_string());
         let principals = access.principals.iter();
         let members = principals.filter(|p| rights.iter().all(|right| p.rights.contains(right)));
-        Team {
+        TeamRow {
             name: name.clone(),
             unix_user: teams::account(name),
             members: members.map(|member| member.name.clone()).collect(),
@@ -57,6 +57,12 @@ pub fn teams_of(access: &AccessView) -> Vec<Team> {
 pub async fn create_group(ctx: &ClusterClient, team: &str) -> anyhow::Result<()> {
     let url = format!("{}/v2/groups/{team}", ctx.services_url().await?);
     let body = json!({"id": format!("/{team}"), "enforceRole": true}).to_string();
-    let reply = crate::http::request(Peer::Services, Method::PUT, &url, Some(body.into())).await?;
+    let reply = crate::http::request(
+        PeerComponent::Services,
+        Method::PUT,
+        &url,
+        Some(body.into()),
+    )
+    .await?;
     reply.ok().map(drop)
 }

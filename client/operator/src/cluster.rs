@@ -4,9 +4,9 @@ use allotment_proto::allot::masters_client::MastersClient;
 use allotment_proto::allot::operator_client::OperatorClient;
 
 use crate::discover;
-use crate::failure::Failure;
-use crate::leader::Leader;
-use crate::rpc::{self, Peer};
+use crate::failure::CliError;
+use crate::leader::LeaderChannel;
+use crate::rpc::{self, PeerComponent};
 
 /// Reaches one cluster with the credentials of this process. It holds no connection.
 #[derive(Debug, Clone)]
@@ -35,12 +35,12 @@ impl ClusterClient {
     /// The URL of the services framework, without a trailing slash.
     ///
     /// # Errors
-    /// [`Failure::Unreachable`] if it no longer responds at its registered address, or if the
+    /// [`CliError::Unreachable`] if it no longer responds at its registered address, or if the
     /// specified masters do not know it.
-    pub async fn services_url(&self) -> Result<String, Failure> {
+    pub async fn services_url(&self) -> Result<String, CliError> {
         match &self.services {
             Some(url) => Ok(url.clone()),
-            None => discover::framework(self, Peer::Services, "services", 8080).await,
+            None => discover::framework(self, PeerComponent::Services, "services", 8080).await,
         }
     }
 
@@ -48,38 +48,38 @@ impl ClusterClient {
     ///
     /// # Errors
     /// As [`Self::services_url`].
-    pub async fn batch_url(&self) -> Result<String, Failure> {
+    pub async fn batch_url(&self) -> Result<String, CliError> {
         match &self.batch {
             Some(url) => Ok(url.clone()),
-            None => discover::framework(self, Peer::Batch, "batch", 9618).await,
+            None => discover::framework(self, PeerComponent::Batch, "batch", 9618).await,
         }
     }
 
     /// A client of the master's operator API.
-    pub async fn operator(&self) -> anyhow::Result<OperatorClient<Leader>> {
+    pub async fn operator(&self) -> anyhow::Result<OperatorClient<LeaderChannel>> {
         Ok(self.find_operator().await?)
     }
 
     /// A client of the master's operator API, with a typed error for callers that must report the
     /// cause.
-    pub async fn find_operator(&self) -> Result<OperatorClient<Leader>, Failure> {
+    pub async fn find_operator(&self) -> Result<OperatorClient<LeaderChannel>, CliError> {
         let operator = OperatorClient::new(self.leader().await?);
         Ok(operator.max_decoding_message_size(allotment_proto::ANSWER_LEN_MAX))
     }
 
     /// A client of the leading master's membership API.
-    pub async fn leading_master(&self) -> anyhow::Result<MastersClient<Leader>> {
+    pub async fn leading_master(&self) -> anyhow::Result<MastersClient<LeaderChannel>> {
         Ok(MastersClient::new(self.leader().await?))
     }
 
     /// A connection to the leader of the one cluster that all masters belong to.
-    pub async fn leader(&self) -> Result<Leader, Failure> {
-        Leader::find(&self.masters, self.on_note).await
+    pub async fn leader(&self) -> Result<LeaderChannel, CliError> {
+        LeaderChannel::find(&self.masters, self.on_note).await
     }
 
     /// Converts the status of a failed call to the master into an error for the user.
     pub fn refused(&self, status: &tonic::Status) -> anyhow::Error {
-        rpc::refused(Peer::Master, &self.master, status)
+        rpc::call_error(PeerComponent::Master, &self.master, status)
     }
 }
 

@@ -16,42 +16,42 @@ use tokio::net::TcpStream;
 
 use crate::clock;
 use crate::cluster::{ClusterClient, base_url};
-use crate::failure::Failure;
-use crate::leader::{Leader, RETRY_TIMEOUT};
-use crate::rpc::Peer;
+use crate::failure::CliError;
+use crate::leader::{LeaderChannel, RETRY_TIMEOUT};
+use crate::rpc::PeerComponent;
 
 /// How long the masters may take to respond before the default address is used.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for a disconnected framework. A restart takes less.
 const RETURN_TIMEOUT: Duration = Duration::from_secs(3);
 /// The interval between two queries.
-const PAUSE: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The timeout for connecting to an old address.
-const TRY_TIMEOUT: Duration = Duration::from_millis(500);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A framework's address as the masters know it.
 #[derive(Debug, PartialEq)]
-enum Known {
+enum FrameworkAddress {
     /// It is connected and has this address.
-    Here(String),
+    Connected(String),
     /// It had this address when it was last connected.
-    Before(String),
+    Previous(String),
     /// No address is registered.
-    Nothing,
+    Unknown,
 }
 
 /// The address of the framework `name`. If no master was specified and none responds or knows the
 /// framework, returns the default on this machine.
 ///
 /// # Errors
-/// [`Failure::Unreachable`] if it is registered but no longer responds, or if the specified masters
-/// do not respond or do not know it.
+/// [`CliError::Unreachable`] if it is registered but no longer responds, or if the specified
+/// masters do not respond or do not know it.
 pub async fn framework(
     ctx: &ClusterClient,
-    peer: Peer,
+    peer: PeerComponent,
     name: &str,
     port: u16,
-) -> Result<String, Failure> {
+) -> Result<String, CliError> {
     if ctx.is_named {
         return find(&mut ctx.find_operator().await?, ctx, peer, name).await;
     }
@@ -60,52 +60,56 @@ pub async fn framework(
     let Ok(Ok(mut operator)) = operator else {
         return Ok(default);
     };
-    match ask(&mut operator, name).await {
-        Ok(Known::Nothing) | Err(_) => Ok(default),
+    match query_address(&mut operator, name).await {
+        Ok(FrameworkAddress::Unknown) | Err(_) => Ok(default),
         Ok(_) => find(&mut operator, ctx, peer, name).await,
     }
 }
 
 /// Asks the masters for the framework's address, waiting briefly for one that is restarting.
 async fn find(
-    operator: &mut OperatorClient<Leader>,
+    operator: &mut OperatorClient<LeaderChannel>,
     ctx: &ClusterClient,
-    peer: Peer,
+    peer: PeerComponent,
     name: &str,
-) -> Result<String, Failure> {
-    let begun = clock::now();
+) -> Result<String, CliError> {
+    let start = clock::now();
     loop {
-        let known = ask(operator, name).await;
-        let known = known.map_err(|cause| Peer::Master.unreachable(&ctx.master, &cause))?;
-        let (place, cause) = match known {
-            Known::Here(url) => return Ok(url),
-            Known::Before(url) if answers(&url).await => return Ok(url),
-            Known::Before(url) => (
+        let known = query_address(operator, name).await;
+        let known =
+            known.map_err(|cause| PeerComponent::Master.unreachable(&ctx.master, &cause))?;
+        let (address, cause) = match known {
+            FrameworkAddress::Connected(url) => return Ok(url),
+            FrameworkAddress::Previous(url) if is_listening(&url).await => return Ok(url),
+            FrameworkAddress::Previous(url) => (
                 url,
                 "it has not responded there since it disconnected from the master".to_owned(),
             ),
-            Known::Nothing => (
+            FrameworkAddress::Unknown => (
                 format!("an address registered with {}", ctx.master),
                 format!("no framework named {name:?} is registered there"),
             ),
         };
-        if begun.elapsed() >= RETURN_TIMEOUT {
-            return Err(peer.unreachable(&place, &cause));
+        if start.elapsed() >= RETURN_TIMEOUT {
+            return Err(peer.unreachable(&address, &cause));
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-async fn ask(operator: &mut OperatorClient<Leader>, name: &str) -> Result<Known, String> {
+async fn query_address(
+    operator: &mut OperatorClient<LeaderChannel>,
+    name: &str,
+) -> Result<FrameworkAddress, String> {
     let listed = operator.list_frameworks(ListFrameworksRequest {});
     match tokio::time::timeout(RETRY_TIMEOUT, listed).await {
-        Ok(Ok(listed)) => Ok(known(&listed.into_inner().frameworks, name)),
+        Ok(Ok(listed)) => Ok(address_of(&listed.into_inner().frameworks, name)),
         Ok(Err(status)) => Err(status.message().to_owned()),
         Err(_) => Err(format!("no response within {} s", RETRY_TIMEOUT.as_secs())),
     }
 }
 
-fn known(frameworks: &[FrameworkView], name: &str) -> Known {
+fn address_of(frameworks: &[FrameworkView], name: &str) -> FrameworkAddress {
     let named = frameworks.iter().filter(|f| f.name == name);
     let serving = named.filter_map(|f| Some((f, f.webui_url.as_deref().map(base_url)?)));
     // Prefer the connected one, and otherwise the most recently connected.
@@ -116,17 +120,19 @@ fn known(frameworks: &[FrameworkView], name: &str) -> Known {
             .then(a.since.total_cmp(&b.since))
     });
     match best {
-        Some((framework, url)) if framework.state == "connected" => Known::Here(url),
-        Some((_, url)) => Known::Before(url),
-        None => Known::Nothing,
+        Some((framework, url)) if framework.state == "connected" => {
+            FrameworkAddress::Connected(url)
+        }
+        Some((_, url)) => FrameworkAddress::Previous(url),
+        None => FrameworkAddress::Unknown,
     }
 }
 
 /// Whether `http://host:port` accepts connections.
-async fn answers(url: &str) -> bool {
-    let place = url.split_once("://").map_or(url, |(_, place)| place);
-    let place = place.split('/').next().unwrap_or(place);
-    let tried = tokio::time::timeout(TRY_TIMEOUT, TcpStream::connect(place)).await;
+async fn is_listening(url: &str) -> bool {
+    let address = url.split_once("://").map_or(url, |(_, address)| address);
+    let address = address.split('/').next().unwrap_or(address);
+    let tried = tokio::time::timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await;
     matches!(tried, Ok(Ok(_)))
 }
 
@@ -145,17 +151,23 @@ mod tests {
     }
 
     #[test]
-    fn the_connected_framework_counts_and_else_the_one_that_was_there_last() {
+    fn the_connected_framework_is_preferred_over_the_last_seen() {
         let old = framework("batch", "disconnected", 1.0, Some("http://a:1/"));
         let newer = framework("batch", "disconnected", 2.0, Some("http://a:2"));
         let silent = framework("batch", "connected", 3.0, None);
         let other = framework("services", "connected", 4.0, Some("http://a:4"));
         let here = framework("batch", "connected", 0.5, Some("http://a:3"));
         let mut all = vec![other];
-        assert_eq!(known(&all, "batch"), Known::Nothing);
+        assert_eq!(address_of(&all, "batch"), FrameworkAddress::Unknown);
         all.extend([newer, old, silent]);
-        assert_eq!(known(&all, "batch"), Known::Before("http://a:2".to_owned()));
+        assert_eq!(
+            address_of(&all, "batch"),
+            FrameworkAddress::Previous("http://a:2".to_owned())
+        );
         all.push(here);
-        assert_eq!(known(&all, "batch"), Known::Here("http://a:3".to_owned()));
+        assert_eq!(
+            address_of(&all, "batch"),
+            FrameworkAddress::Connected("http://a:3".to_owned())
+        );
     }
 }

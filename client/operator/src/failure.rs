@@ -4,7 +4,7 @@ use std::fmt;
 
 /// Errors that have an exit code of their own; every other error exits with 1.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Failure {
+pub enum CliError {
     /// A flag, an argument or an input file is wrong and nothing was done.
     #[error("{0}")]
     Usage(String),
@@ -16,7 +16,7 @@ pub enum Failure {
     Unreachable(String),
 }
 
-impl Failure {
+impl CliError {
     /// The exit code.
     pub const fn code(&self) -> u8 {
         match self {
@@ -29,7 +29,7 @@ impl Failure {
 
 /// Makes a usage error: contradictory settings are wrong usage, not a failure.
 pub fn usage(error: impl fmt::Display) -> anyhow::Error {
-    Failure::Usage(error.to_string()).into()
+    CliError::Usage(error.to_string()).into()
 }
 
 /// Whether the error means that the reader of the output closed the pipe.

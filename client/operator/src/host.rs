@@ -7,7 +7,7 @@ use anyhow::Context as _;
 use crate::failure::usage;
 
 /// The directory for a component's persistent state (XDG base directory specification).
-pub fn state_folder(role: &str) -> anyhow::Result<PathBuf> {
+pub fn state_directory(role: &str) -> anyhow::Result<PathBuf> {
     let absolute = |name| {
         std::env::var_os(name)
             .map(PathBuf::from)
@@ -32,11 +32,11 @@ pub fn hostname() -> String {
 }
 
 /// Creates a directory and its parents.
-pub fn make_folder(folder: &std::path::Path) -> anyhow::Result<()> {
-    std::fs::create_dir_all(folder).with_context(|| {
+pub fn create_directory(directory: &std::path::Path) -> anyhow::Result<()> {
+    std::fs::create_dir_all(directory).with_context(|| {
         format!(
             "cannot create the directory {}; choose a writable one",
-            folder.display()
+            directory.display()
         )
     })
 }

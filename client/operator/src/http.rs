@@ -13,9 +13,9 @@ use hyper::body::Incoming;
 use hyper::{Method, Request, Response, StatusCode};
 use serde::de::DeserializeOwned;
 
-use crate::failure::Failure;
+use crate::failure::CliError;
 use crate::message;
-use crate::rpc::{ANSWER_TIMEOUT, Peer};
+use crate::rpc::{ANSWER_TIMEOUT, PeerComponent};
 
 /// The largest response that is read into memory. A listing of 100,000 jobs fits.
 const BODY_LEN_MAX: usize = 256 * 1024 * 1024;
@@ -25,7 +25,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A response with its complete body.
 #[derive(Debug, Clone)]
-pub struct Reply {
+pub struct RestResponse {
     /// Its status.
     pub status: StatusCode,
     /// Its body.
@@ -46,10 +46,10 @@ pub struct HttpStatusError {
 pub fn is_temporary(error: &anyhow::Error) -> bool {
     let status = error.downcast_ref().map(|it: &HttpStatusError| it.status);
     status == Some(StatusCode::SERVICE_UNAVAILABLE)
-        || matches!(error.downcast_ref(), Some(Failure::Unreachable(_)))
+        || matches!(error.downcast_ref(), Some(CliError::Unreachable(_)))
 }
 
-impl Reply {
+impl RestResponse {
     /// The body as JSON.
     pub fn json<T: DeserializeOwned>(&self) -> anyhow::Result<T> {
         serde_json::from_slice(&self.body).with_context(|| {
@@ -66,16 +66,16 @@ impl Reply {
         if self.status.is_success() {
             return Ok(self);
         }
-        let said = self.sentence();
+        let server_message = self.error_message();
         Err(match self.status {
-            StatusCode::NOT_FOUND if message::is_bare_unknown_app(&said) => {
-                Failure::NotFound(format!("{said}; see `allot app list`")).into()
+            StatusCode::NOT_FOUND if message::is_bare_unknown_app(&server_message) => {
+                CliError::NotFound(format!("{server_message}; see `allot app list`")).into()
             }
-            StatusCode::NOT_FOUND => Failure::NotFound(said).into(),
-            status if status.is_client_error() => Failure::Usage(said).into(),
+            StatusCode::NOT_FOUND => CliError::NotFound(server_message).into(),
+            status if status.is_client_error() => CliError::Usage(server_message).into(),
             status => HttpStatusError {
                 status,
-                message: said,
+                message: server_message,
             }
             .into(),
         })
@@ -83,7 +83,7 @@ impl Reply {
 
     /// The server's message: `message` (and Marathon's `details`) of a JSON body, or else the
     /// body's text.
-    fn sentence(&self) -> String {
+    fn error_message(&self) -> String {
         let text = || String::from_utf8_lossy(&self.body).trim().to_owned();
         let Ok(json) = serde_json::from_slice::<serde_json::Value>(&self.body) else {
             return Some(text())
@@ -111,16 +111,16 @@ impl Reply {
 
 /// Sends a request and reads the whole response, whatever its status. `url` is absolute.
 pub async fn request(
-    peer: Peer,
+    peer: PeerComponent,
     method: Method,
     url: &str,
     body: Option<Bytes>,
-) -> anyhow::Result<Reply> {
+) -> anyhow::Result<RestResponse> {
     read(open(peer, method, url, body).await?, url).await
 }
 
 /// Reads the whole response from `url`.
-pub async fn read(response: Response<Incoming>, url: &str) -> anyhow::Result<Reply> {
+pub async fn read(response: Response<Incoming>, url: &str) -> anyhow::Result<RestResponse> {
     let status = response.status();
     let deployment = response.headers().get("marathon-deployment-id");
     let deployment = deployment.and_then(|id| Some(id.to_str().ok()?.to_owned()));
@@ -129,7 +129,7 @@ pub async fn read(response: Response<Incoming>, url: &str) -> anyhow::Result<Rep
         .await
         .map_err(|error| anyhow::anyhow!("the response from {url} was interrupted: {error}"))?
         .to_bytes();
-    Ok(Reply {
+    Ok(RestResponse {
         status,
         body,
         deployment,
@@ -138,7 +138,7 @@ pub async fn read(response: Response<Incoming>, url: &str) -> anyhow::Result<Rep
 
 /// Sends a request and returns the response with a streaming body. A request body is sent as JSON.
 pub async fn open(
-    peer: Peer,
+    peer: PeerComponent,
     method: Method,
     url: &str,
     body: Option<Bytes>,
@@ -155,13 +155,13 @@ pub async fn open(
 
 /// As [`open`], with the method and headers of `request`, and a time limit for the response.
 pub async fn send(
-    peer: Peer,
+    peer: PeerComponent,
     request: http::request::Builder,
     url: &str,
     body: Option<Bytes>,
     timeout: Duration,
 ) -> anyhow::Result<Response<Incoming>> {
-    let wrong = |why: &str| Failure::Usage(format!("{url:?} {why}; use http://host:port"));
+    let wrong = |why: &str| CliError::Usage(format!("{url:?} {why}; use http://host:port"));
     let uri: hyper::Uri = url.parse().map_err(|_| wrong("is not a valid URL"))?;
     if uri.scheme_str() != Some("http") {
         return Err(wrong("is not plain HTTP").into());
@@ -170,7 +170,7 @@ pub async fn send(
     let host = host.trim_start_matches('[').trim_end_matches(']');
     let base = format!("http://{}", uri.authority().map_or("", |a| a.as_str()));
     let credentials = Credentials::of_process();
-    let credentials = credentials.map_err(|error| Failure::Usage(error.to_string()))?;
+    let credentials = credentials.map_err(|error| CliError::Usage(error.to_string()))?;
     let connecting = credentials.open(peer.kind(), host, uri.port_u16().unwrap_or(80));
     let stream = match tokio::time::timeout(CONNECT_TIMEOUT, connecting).await {
         Ok(Ok(stream)) => stream,
@@ -180,7 +180,7 @@ pub async fn send(
             return Err(peer.unreachable(&base, &cause).into());
         }
     };
-    let broke =
+    let connection_failed =
         |error: hyper::Error| peer.unreachable(&base, &format!("the connection failed ({error})"));
     let request = request
         .uri(uri.path_and_query().map_or("/", |p| p.as_str()))
@@ -192,13 +192,13 @@ pub async fn send(
         request
     };
     let request = request.body(body.unwrap_or_default().into())?;
-    let asking = allotment_security::http::ask(Box::pin(stream), request);
-    let answer = tokio::time::timeout(timeout, asking).await;
+    let pending = allotment_security::http::ask(Box::pin(stream), request);
+    let answer = tokio::time::timeout(timeout, pending).await;
     let answer = answer.map_err(|_| {
         let cause = format!("no response within {} s", timeout.as_secs());
         peer.unreachable(&base, &cause)
     })?;
-    Ok(answer.map_err(broke)?)
+    Ok(answer.map_err(connection_failed)?)
 }
 
 #[cfg(test)]
@@ -208,7 +208,7 @@ mod tests {
     #[test]
     fn the_status_decides_about_a_retry_whatever_the_message_says() {
         let is_retried = |status, message: &'static str| {
-            let reply = Reply {
+            let reply = RestResponse {
                 status,
                 deployment: None,
                 body: message.into(),
@@ -221,8 +221,8 @@ mod tests {
     }
 
     #[test]
-    fn marathons_validation_details_end_up_in_the_sentence() {
-        let reply = Reply {
+    fn marathons_validation_details_appear_in_the_error() {
+        let reply = RestResponse {
             status: StatusCode::UNPROCESSABLE_ENTITY,
             deployment: None,
             body: Bytes::from_static(
@@ -234,6 +234,9 @@ mod tests {
             error.to_string(),
             "Object is not valid (/cpus: got -1, expected 0 or more)"
         );
-        assert_eq!(error.downcast_ref::<Failure>().map(Failure::code), Some(2));
+        assert_eq!(
+            error.downcast_ref::<CliError>().map(CliError::code),
+            Some(2)
+        );
     }
 }

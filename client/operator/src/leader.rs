@@ -21,8 +21,8 @@ use tonic::codegen::{Service, StdError};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use crate::failure::Failure;
-use crate::master::agree;
+use crate::failure::CliError;
+use crate::master::check_same_cluster;
 use crate::{clock, rpc};
 
 /// How long a call is retried: enough for many elections, or for the restart of a single master.
@@ -31,7 +31,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// A channel for calls with a single request message.
 #[derive(Debug, Clone)]
-pub struct Leader {
+pub struct LeaderChannel {
     masters: Arc<[String]>,
     channel: Arc<Mutex<Channel>>,
 }
@@ -43,17 +43,17 @@ enum Interrupted {
     MaybeApplied,
 }
 
-impl Leader {
+impl LeaderChannel {
     /// Connects to the leader, and renews the user's certificate if that is due.
     ///
     /// # Errors
     /// No master leads, or the masters belong to different clusters.
-    pub async fn find(masters: &[String], note: fn(&str)) -> Result<Self, Failure> {
-        let (found, agreed) = tokio::join!(rpc::find_leader(masters), agree(masters));
+    pub async fn find(masters: &[String], note: fn(&str)) -> Result<Self, CliError> {
+        let (found, agreed) = tokio::join!(rpc::find_leader(masters), check_same_cluster(masters));
         agreed?;
         let found = found?;
         let credentials = Credentials::of_process();
-        let credentials = credentials.map_err(|error| Failure::Usage(error.to_string()))?;
+        let credentials = credentials.map_err(|error| CliError::Usage(error.to_string()))?;
         let channel = match updates::apply(credentials, &found.channel, found.answer.as_ref()).await
         {
             Ok(false) => found.channel,
@@ -73,7 +73,7 @@ impl Leader {
     async fn send(self, request: Request<Body>) -> Result<Response<Body>, StdError> {
         let (head, body) = request.into_parts();
         let body = body.collect().await?.to_bytes();
-        let begun = clock::now();
+        let start = clock::now();
         loop {
             let channel = self.channel.lock().await.clone();
             let outcome = attempt(channel, head.clone(), body.clone()).await;
@@ -85,7 +85,7 @@ impl Leader {
             };
             match interrupted {
                 None => return Ok(outcome?),
-                Some(Interrupted::MaybeApplied) if !is_repeatable(head.uri.path()) => {
+                Some(Interrupted::MaybeApplied) if !is_idempotent(head.uri.path()) => {
                     return Err(Box::new(Status::unknown(
                         "the leader failed before it responded, so the change may have been \
                          applied; check before you repeat the command",
@@ -94,7 +94,7 @@ impl Leader {
                 Some(_) => {}
             }
             loop {
-                if begun.elapsed() > RETRY_TIMEOUT {
+                if start.elapsed() > RETRY_TIMEOUT {
                     return Ok(outcome?);
                 }
                 tokio::time::sleep(RETRY_PAUSE).await;
@@ -119,11 +119,12 @@ async fn attempt(
 }
 
 fn of_status(status: &Status) -> Option<Interrupted> {
-    let says = |words| status.message().starts_with(words);
+    let starts_with = |words| status.message().starts_with(words);
     match status.code() {
-        Code::FailedPrecondition if says(NOT_LEADING) => Some(Interrupted::NotApplied),
+        Code::FailedPrecondition if starts_with(NOT_LEADING) => Some(Interrupted::NotApplied),
         Code::Unavailable
-            if says("the master is stopping") || says("the master lost leadership") =>
+            if starts_with("the master is stopping")
+                || starts_with("the master lost leadership") =>
         {
             Some(Interrupted::MaybeApplied)
         }
@@ -145,7 +146,7 @@ fn of_transport(error: &(dyn Error + 'static)) -> Option<Interrupted> {
 }
 
 /// Whether a method is idempotent: it only reads, or sets a value regardless of the previous one.
-fn is_repeatable(path: &str) -> bool {
+fn is_idempotent(path: &str) -> bool {
     let method = path.rsplit('/').next().unwrap_or_default();
     let sets = [
         "SetWeight",
@@ -160,7 +161,7 @@ fn is_repeatable(path: &str) -> bool {
         || sets.contains(&method)
 }
 
-impl Service<Request<Body>> for Leader {
+impl Service<Request<Body>> for LeaderChannel {
     type Response = Response<Body>;
     type Error = StdError;
     type Future = BoxFuture<'static, Result<Response<Body>, StdError>>;
@@ -179,16 +180,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_that_may_have_been_applied_is_repeated_only_if_that_is_harmless() {
+    fn a_possibly_applied_change_is_retried_only_if_idempotent() {
         for method in [
             "Operator/Reserve",
             "Operator/KillTask",
             "Access/Change",
             "Masters/Change",
         ] {
-            assert!(!is_repeatable(&format!("/allot.v1.{method}")), "{method}");
+            assert!(!is_idempotent(&format!("/allot.v1.{method}")), "{method}");
         }
-        assert!(is_repeatable("/allot.v1.Operator/SetWeight"));
+        assert!(is_idempotent("/allot.v1.Operator/SetWeight"));
         let rejected = Status::failed_precondition(format!("{NOT_LEADING}; the leader is b:1"));
         assert_eq!(of_status(&rejected), Some(Interrupted::NotApplied));
         let older = Status::unavailable("the master is stopping; connect again");

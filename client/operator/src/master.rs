@@ -9,9 +9,9 @@ use allotment_client::members;
 use allotment_proto::allot::masters_client::MastersClient;
 use allotment_proto::allot::{GetMasterStatusRequest, MasterStatus, MasterView};
 
-pub use self::agree::agree;
-use crate::failure::Failure;
-use crate::rpc::{self, Peer};
+pub use self::agree::check_same_cluster;
+use crate::failure::CliError;
+use crate::rpc::{self, PeerComponent};
 use crate::{ClusterClient, base_url};
 
 pub async fn masters(ctx: &ClusterClient) -> anyhow::Result<Vec<MasterView>> {
@@ -28,7 +28,7 @@ pub const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MasterStatusError {
     #[error(transparent)]
-    Connect(#[from] Failure),
+    Connect(#[from] CliError),
     #[error("{0}")]
     Rejected(String),
     #[error("no response within {} s", STATUS_TIMEOUT.as_secs())]
@@ -37,7 +37,7 @@ pub enum MasterStatusError {
 
 pub async fn status_of(url: &str) -> Result<MasterStatus, MasterStatusError> {
     let asked = async {
-        let channel = rpc::connect(Peer::Master, url).await?;
+        let channel = rpc::connect(PeerComponent::Master, url).await?;
         let mut client = MastersClient::new(channel);
         let answer = client.get_status(GetMasterStatusRequest {}).await;
         answer
@@ -49,19 +49,21 @@ pub async fn status_of(url: &str) -> Result<MasterStatus, MasterStatusError> {
 }
 
 /// Each member of a cluster, with its status or the error from querying it.
-pub type Answers = Vec<(MasterView, Result<MasterStatus, MasterStatusError>)>;
+pub type MasterStatusResults = Vec<(MasterView, Result<MasterStatus, MasterStatusError>)>;
 
 /// The status of the first master that responds, and of every master that it lists.
 ///
 /// # Errors
 /// No master responds, or they belong to different clusters.
-pub async fn statuses(ctx: &ClusterClient) -> Result<(MasterStatus, Answers), Failure> {
-    agree(&ctx.masters).await?;
-    let mut found = Err(Failure::Usage("no master is specified".to_owned()));
+pub async fn statuses(
+    ctx: &ClusterClient,
+) -> Result<(MasterStatus, MasterStatusResults), CliError> {
+    check_same_cluster(&ctx.masters).await?;
+    let mut found = Err(CliError::Usage("no master is specified".to_owned()));
     for master in &ctx.masters {
         found = status_of(master)
             .await
-            .map_err(|error| Failure::Unreachable(error.to_string()));
+            .map_err(|error| CliError::Unreachable(error.to_string()));
         if found.is_ok() {
             break;
         }

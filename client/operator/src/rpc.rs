@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use allotment_client::channel::{endpoint, innermost};
 use allotment_client::leader as search;
-use allotment_client::{Found, NoAnswer, Seeker};
-use allotment_security::{Credentials, Kind};
+use allotment_client::{FoundLeader, NoAnswer, Seeker};
+use allotment_security::{Credentials, PrincipalKind};
 use tonic::transport::Channel;
 
-use crate::failure::Failure;
+use crate::failure::CliError;
 
 /// Long enough for a busy, distant master, and short enough for a user to wait.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -25,7 +25,7 @@ const KEEP_ALIVE: Duration = Duration::from_secs(20);
 
 /// The component that a command tried to reach, for the error message when it does not respond.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Peer {
+pub enum PeerComponent {
     Master,
     Agent,
     Services,
@@ -38,30 +38,30 @@ pub enum Peer {
     Framework,
 }
 
-impl Peer {
+impl PeerComponent {
     /// The identity kind that its certificate must have, in a secured cluster.
-    pub const fn kind(self) -> Kind {
+    pub const fn kind(self) -> PrincipalKind {
         match self {
-            Self::Master => Kind::Master,
-            Self::Agent => Kind::Agent,
+            Self::Master => PrincipalKind::Master,
+            Self::Agent => PrincipalKind::Agent,
             Self::Services
             | Self::Batch
             | Self::Spark
             | Self::Pools
             | Self::Functions
             | Self::Kubernetes
-            | Self::Framework => Kind::Program,
+            | Self::Framework => PrincipalKind::Program,
         }
     }
 
     /// The error for a peer that does not respond at `url`.
-    pub fn unreachable(self, url: &str, cause: &str) -> Failure {
-        let (who, advice) = self.described();
-        Failure::Unreachable(format!("cannot reach {who} at {url}: {cause}; {advice}"))
+    pub fn unreachable(self, url: &str, cause: &str) -> CliError {
+        let (name, advice) = self.name_and_advice();
+        CliError::Unreachable(format!("cannot reach {name} at {url}: {cause}; {advice}"))
     }
 
     /// The peer's name, and advice for when it is unreachable.
-    const fn described(self) -> (&'static str, &'static str) {
+    const fn name_and_advice(self) -> (&'static str, &'static str) {
         match self {
             Self::Master => (
                 "the master",
@@ -106,57 +106,61 @@ impl Peer {
 /// Opens a channel to `url`.
 ///
 /// # Errors
-/// [`Failure::Usage`] if `url` is invalid, [`Failure::Unreachable`] if the peer does not respond.
-pub async fn connect(peer: Peer, url: &str) -> Result<Channel, Failure> {
+/// [`CliError::Usage`] if `url` is invalid, [`CliError::Unreachable`] if the peer does not respond.
+pub async fn connect(peer: PeerComponent, url: &str) -> Result<Channel, CliError> {
     connect_with_timeout(peer, url, ANSWER_TIMEOUT).await
 }
 
 /// As [`connect`], with a time limit for each response.
 pub async fn connect_with_timeout(
-    peer: Peer,
+    peer: PeerComponent,
     url: &str,
     limit: Duration,
-) -> Result<Channel, Failure> {
-    let no_address = |why: &str| {
-        Failure::Usage(format!(
+) -> Result<Channel, CliError> {
+    let invalid_address = |why: &str| {
+        CliError::Usage(format!(
             "{url:?} is not a valid address ({why}); use http://host:port"
         ))
     };
     let endpoint = endpoint(url, CONNECT_TIMEOUT, KEEP_ALIVE)
-        .map_err(|error| no_address(&error.to_string()))?;
+        .map_err(|error| invalid_address(&error.to_string()))?;
     match endpoint.uri().scheme_str() {
         Some("http") | None => {}
-        Some(scheme) => return Err(no_address(&format!("the scheme {scheme} is not supported"))),
+        Some(scheme) => {
+            return Err(invalid_address(&format!(
+                "the scheme {scheme} is not supported"
+            )));
+        }
     }
     let endpoint = endpoint.timeout(limit);
     let credentials = Credentials::of_process();
-    let credentials = credentials.map_err(|error| Failure::Usage(error.to_string()))?;
+    let credentials = credentials.map_err(|error| CliError::Usage(error.to_string()))?;
     let connected = credentials.connect(&endpoint, peer.kind()).await;
     connected.map_err(|error| peer.unreachable(url, &innermost(&error)))
 }
 
 /// The leader search of a CLI command, with errors written for its user.
 #[derive(Debug)]
-pub struct Person;
+pub struct CliLeaderSeeker;
 
-impl Seeker for Person {
-    type Error = Failure;
+impl Seeker for CliLeaderSeeker {
+    type Error = CliError;
 
     const ANSWER_TIMEOUT: Duration = ANSWER_TIMEOUT;
 
-    async fn connect(&self, url: &str) -> Result<Channel, Failure> {
-        connect(Peer::Master, url).await
+    async fn connect(&self, url: &str) -> Result<Channel, CliError> {
+        connect(PeerComponent::Master, url).await
     }
 
-    fn unanswered(&self, url: &str, why: NoAnswer) -> Failure {
+    fn unanswered(&self, url: &str, why: NoAnswer) -> CliError {
         match why {
-            NoAnswer::Refused(status) => Peer::Master.unreachable(url, status.message()),
-            NoAnswer::Late => Peer::Master.unreachable(url, TIMED_OUT),
+            NoAnswer::Refused(status) => PeerComponent::Master.unreachable(url, status.message()),
+            NoAnswer::Late => PeerComponent::Master.unreachable(url, TIMED_OUT),
         }
     }
 
-    fn nobody(&self, url: &str) -> Failure {
-        Failure::Unreachable(format!(
+    fn nobody(&self, url: &str) -> CliError {
+        CliError::Unreachable(format!(
             "no leader is elected, according to {url}: a majority of the masters must be running \
              and able to reach each other; see `allot master check`"
         ))
@@ -166,8 +170,8 @@ impl Seeker for Person {
 /// Opens a channel to the leader, through the first of `masters` that knows it.
 ///
 /// # Errors
-/// [`Failure::Usage`] if an address is invalid, [`Failure::Unreachable`] if there is no leader.
-pub async fn leader(masters: &[String]) -> Result<Channel, Failure> {
+/// [`CliError::Usage`] if an address is invalid, [`CliError::Unreachable`] if there is no leader.
+pub async fn leader(masters: &[String]) -> Result<Channel, CliError> {
     Ok(find_leader(masters).await?.channel)
 }
 
@@ -175,45 +179,45 @@ pub async fn leader(masters: &[String]) -> Result<Channel, Failure> {
 ///
 /// # Errors
 /// As [`leader`].
-pub async fn find_leader(masters: &[String]) -> Result<Found, Failure> {
+pub async fn find_leader(masters: &[String]) -> Result<FoundLeader, CliError> {
     let mut failures = Vec::new();
     for master in masters {
-        match search::find(&mut Person, master).await {
+        match search::find(&mut CliLeaderSeeker, master).await {
             Ok(found) => return Ok(found),
             Err(failure) => failures.push(failure),
         }
     }
-    Err(all_of(failures))
+    Err(combine_failures(failures))
 }
 
 /// Combines the errors of several masters, with the advice only once.
-fn all_of(mut failures: Vec<Failure>) -> Failure {
+fn combine_failures(mut failures: Vec<CliError>) -> CliError {
     // An invalid address must be fixed first.
     if let Some(wrong) = failures
-        .extract_if(.., |f| matches!(f, Failure::Usage(_)))
+        .extract_if(.., |f| matches!(f, CliError::Usage(_)))
         .next()
     {
         return wrong;
     }
-    let advice = format!("; {}", Peer::Master.described().1);
+    let advice = format!("; {}", PeerComponent::Master.name_and_advice().1);
     let Some(last) = failures.pop() else {
-        return Failure::Usage("no master is specified; pass --master host:port".to_owned());
+        return CliError::Usage("no master is specified; pass --master host:port".to_owned());
     };
     let mut text = String::new();
     for failure in failures {
-        let said = failure.to_string();
-        text += said.strip_suffix(&advice).unwrap_or(&said);
+        let message = failure.to_string();
+        text += message.strip_suffix(&advice).unwrap_or(&message);
         text += "; ";
     }
-    Failure::Unreachable(text + &last.to_string())
+    CliError::Unreachable(text + &last.to_string())
 }
 
 /// Converts the status of a failed call into an error for the user.
-pub fn refused(peer: Peer, url: &str, status: &tonic::Status) -> anyhow::Error {
+pub fn call_error(peer: PeerComponent, url: &str, status: &tonic::Status) -> anyhow::Error {
     let message = status.message().to_owned();
     match status.code() {
-        tonic::Code::NotFound => Failure::NotFound(message).into(),
-        tonic::Code::InvalidArgument => Failure::Usage(message).into(),
+        tonic::Code::NotFound => CliError::NotFound(message).into(),
+        tonic::Code::InvalidArgument => CliError::Usage(message).into(),
         tonic::Code::Unavailable => peer.unreachable(url, &message).into(),
         tonic::Code::Cancelled if message == TIMED_OUT => {
             let cause = format!("no response within {} s", ANSWER_TIMEOUT.as_secs());
@@ -232,8 +236,8 @@ mod tests {
 
     #[test]
     fn every_master_that_does_not_answer_is_named_and_the_advice_comes_once() {
-        let away = |url| Peer::Master.unreachable(url, "Connection refused");
-        let text = all_of(vec![
+        let away = |url| PeerComponent::Master.unreachable(url, "Connection refused");
+        let text = combine_failures(vec![
             away("http://a:1"),
             away("http://b:1"),
             away("http://c:1"),
@@ -244,7 +248,10 @@ mod tests {
             "{text}"
         );
         assert_eq!(text.matches("start one with").count(), 1, "{text}");
-        let wrong = Failure::Usage("no address".to_owned());
-        assert_eq!(all_of(vec![wrong.clone(), away("http://a:1")]), wrong);
+        let wrong = CliError::Usage("no address".to_owned());
+        assert_eq!(
+            combine_failures(vec![wrong.clone(), away("http://a:1")]),
+            wrong
+        );
     }
 }

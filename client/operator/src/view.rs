@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use allotment_proto::allot::ResourcesView;
 
-use crate::failure::Failure;
+use crate::failure::CliError;
 
 /// The amount of `name`, reserved or not; zero when absent.
 pub fn scalar(view: &ResourcesView, name: &str) -> f64 {
@@ -16,13 +16,13 @@ pub fn scalar(view: &ResourcesView, name: &str) -> f64 {
 /// Finds an object by its exact id or name, or else by a unique id prefix.
 ///
 /// # Errors
-/// [`Failure::NotFound`] if nothing matches, [`Failure::Usage`] if several do.
+/// [`CliError::NotFound`] if nothing matches, [`CliError::Usage`] if several do.
 pub fn pick<'a, T>(
     kind: &str,
     asked: &str,
     things: &'a [T],
     names: impl Fn(&T) -> (&str, &str),
-) -> Result<&'a T, Failure> {
+) -> Result<&'a T, CliError> {
     let exact: Vec<&T> = things
         .iter()
         .filter(|thing| {
@@ -47,13 +47,13 @@ pub fn pick<'a, T>(
                 0 | 6.. => String::new(),
                 _ => format!(" among {}", Vec::from_iter(known).join(", ")),
             };
-            Err(Failure::NotFound(format!(
+            Err(CliError::NotFound(format!(
                 "{kind} {asked:?} not found{known}; see `allot {kind} list`"
             )))
         }
         several => {
             let ids: Vec<_> = several.iter().take(5).map(|thing| names(thing).0).collect();
-            Err(Failure::Usage(format!(
+            Err(CliError::Usage(format!(
                 "{asked:?} matches {} {kind}s ({}{}); use a longer id prefix",
                 several.len(),
                 ids.join(", "),
@@ -102,7 +102,7 @@ pub fn clock(unix_seconds: f64) -> String {
 mod tests {
     use super::*;
 
-    fn find(asked: &str) -> Result<&'static (&'static str, &'static str), Failure> {
+    fn find(asked: &str) -> Result<&'static (&'static str, &'static str), CliError> {
         const THINGS: &[(&str, &str)] = &[("a-1", "web"), ("a-12", "db"), ("b-1", "db")];
         pick("node", asked, THINGS, |thing| *thing)
     }

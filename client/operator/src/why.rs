@@ -9,8 +9,8 @@ use tonic::transport::Channel;
 
 use crate::ClusterClient;
 use crate::apps::{self, AppsRequest};
-use crate::failure::Failure;
-use crate::rpc::{self, Peer};
+use crate::failure::CliError;
+use crate::rpc::{self, PeerComponent};
 
 /// The services framework's explanation of an app.
 #[derive(Debug, Serialize, Deserialize)]
@@ -31,17 +31,17 @@ pub async fn why_job(
     (cluster, proc): (u32, Option<u32>),
 ) -> anyhow::Result<(JobId, WhyJobResponse)> {
     let url = ctx.batch_url().await?;
-    let refused = |status: tonic::Status| rpc::refused(Peer::Batch, &url, &status);
-    let mut batch = BatchClient::new(rpc::connect(Peer::Batch, &url).await?)
+    let refused = |status: tonic::Status| rpc::call_error(PeerComponent::Batch, &url, &status);
+    let mut batch = BatchClient::new(rpc::connect(PeerComponent::Batch, &url).await?)
         .max_decoding_message_size(allotment_proto::MESSAGE_LEN_MAX);
     let proc = match proc {
         Some(proc) => proc,
         None => {
-            waiting_in(&mut batch, cluster)
+            first_waiting_job(&mut batch, cluster)
                 .await
                 .map_err(refused)?
                 .ok_or_else(|| {
-                    Failure::NotFound(format!(
+                    CliError::NotFound(format!(
                         "cluster {cluster} has no unfinished job; see `allot job history`"
                     ))
                 })?
@@ -55,7 +55,7 @@ pub async fn why_job(
 }
 
 /// The first job of the cluster that is not running, else the first that is.
-async fn waiting_in(
+async fn first_waiting_job(
     batch: &mut BatchClient<Channel>,
     cluster: u32,
 ) -> Result<Option<JobView>, tonic::Status> {

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use allotment_proto::allot::{IdentifyRequest, SigningScope};
-use allotment_security::Certified;
+use allotment_security::PeerCertificate;
 use allotment_security::sigv4::{self, EXPIRED, Signature, UNKNOWN_KEY};
 use allotment_types::Timestamp;
 use bytes::Bytes;
@@ -15,15 +15,15 @@ use http::{Method, Uri};
 use tokio::sync::watch;
 use tonic::Status;
 
-use super::{AuthContext, IdentifyError, NO_MASTER, News, answered};
+use super::{AuthContext, IdentifyError, IdentityUpdate, NO_MASTER, first_response};
 
 /// A request whose access key exists and whose signature is yet to be verified.
 pub struct SignedRequest<'a> {
-    door: &'a AuthContext,
+    auth: &'a AuthContext,
     method: &'a Method,
     signature: Signature<'a>,
     scope: SigningScope,
-    said: watch::Receiver<News>,
+    updates: watch::Receiver<IdentityUpdate>,
     /// The cache entry that this request created. It stays only if the signature is valid:
     /// otherwise a key's id alone could fill the cache with invented regions.
     unproven: Option<Vec<u8>>,
@@ -36,7 +36,7 @@ impl AuthContext {
         let certified = self.peer.as_ref().map(|peer| &peer.certified);
         // `Guard::of_headers` ignores the header of a request that an untrusted peer forwarded.
         let is_ignored = self.authorization.is_none() && head.headers.contains_key(super::ASKED_BY);
-        matches!(certified, None | Some(Certified::Nobody))
+        matches!(certified, None | Some(PeerCertificate::Nobody))
             && !is_ignored
             && sigv4::is_signed(head)
             && self.guard.credentials.are_there()
@@ -59,19 +59,19 @@ impl AuthContext {
             region: signature.scope.region.to_owned(),
             service: signature.scope.service.to_owned(),
         };
-        let (said, unproven) = self.guard.ask(IdentifyRequest {
+        let (updates, unproven) = self.guard.identify(IdentifyRequest {
             signing: Some(scope.clone()),
             ..IdentifyRequest::default()
         });
         let mut request = SignedRequest {
-            door: self,
+            auth: self,
             method: &head.method,
             signature,
             scope,
-            said,
+            updates,
             unproven,
         };
-        answered(&mut request.said).await?;
+        first_response(&mut request.updates).await?;
         request.signing_key()?;
         Ok(request)
     }
@@ -83,8 +83,8 @@ fn denied(why: impl std::fmt::Display) -> Status {
 
 impl SignedRequest<'_> {
     fn signing_key(&self) -> Result<Bytes, Status> {
-        let why = match &*self.said.borrow() {
-            Some(Ok(said)) => match (&said.signing_key, said.caller.name()) {
+        let why = match &*self.updates.borrow() {
+            Some(Ok(identified)) => match (&identified.signing_key, identified.caller.name()) {
                 (Some(key), _) => return Ok(key.clone()),
                 (None, Some(_)) => format!(
                     "{EXPIRED}: its date {} is more than a day from the masters' time; correct \
@@ -113,10 +113,10 @@ impl SignedRequest<'_> {
         let verified = self.signature.verify(&key, self.method, uri, body);
         verified.map_err(denied)?;
         self.unproven = None;
-        self.door.note(&self.said);
+        self.auth.record_caller(&self.updates);
         Ok(AuthContext {
             signer: Some(Arc::new(std::mem::take(&mut self.scope))),
-            ..self.door.clone()
+            ..self.auth.clone()
         })
     }
 }
@@ -124,7 +124,7 @@ impl SignedRequest<'_> {
 impl Drop for SignedRequest<'_> {
     fn drop(&mut self) {
         if let Some(key) = &self.unproven {
-            self.door.guard.known().remove(key);
+            self.auth.guard.cache().remove(key);
         }
     }
 }

@@ -108,9 +108,9 @@ impl Codec {
         if bytes.len() <= SMALL {
             return self.decode(&bytes);
         }
-        let turn = DECODING.acquire().await;
+        let permit = DECODING.acquire().await;
         let decode = move || {
-            let _turn = turn;
+            let _permit = permit;
             self.decode(&bytes)
         };
         let decoded = tokio::task::spawn_blocking(decode).await;

@@ -7,16 +7,16 @@ use allotment_client::enroll::{EnrollmentRequest, enroll, leader_known_to};
 use allotment_proto::allot;
 use allotment_proto::allot::access_client::AccessClient;
 use allotment_proto::allot::change_access_request::Change;
-use allotment_security::{Certified, Credentials, Kind, Peer};
+use allotment_security::{Credentials, Peer, PeerCertificate, PrincipalKind};
 use tonic::transport::Channel;
 
 /// The address of every caller.
 pub(crate) const FROM: &str = "127.0.0.7:4000";
 
-pub(crate) struct Cluster {
-    pub(crate) master: allotment_master::Running,
+pub(crate) struct SecuredTestMaster {
+    pub(crate) master: allotment_master::RunningMaster,
     pub(crate) admin: AccessClient<Channel>,
-    _folder: tempfile::TempDir,
+    _directory: tempfile::TempDir,
 }
 
 /// Repeats `look` until it finds something.
@@ -30,24 +30,24 @@ pub(crate) async fn eventually<T>(what: &str, mut look: impl AsyncFnMut() -> Opt
     panic!("never came true: {what}");
 }
 
-impl Cluster {
+impl SecuredTestMaster {
     pub(crate) async fn start() -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let config = allotment_master::Config {
+        let directory = tempfile::tempdir().unwrap();
+        let config = allotment_master::MasterConfig {
             listen: ([127, 0, 0, 1], 0).into(),
-            data_dir: folder.path().to_owned(),
+            data_dir: directory.path().to_owned(),
             secure: true,
-            ..allotment_master::Config::default()
+            ..allotment_master::MasterConfig::default()
         };
         let master = allotment_master::start(config).await.unwrap();
         let channel = eventually("the administrator is let in", async || {
-            let admin = Credentials::read(&folder.path().join("admin.pem")).ok()?;
+            let admin = Credentials::read(&directory.path().join("admin.pem")).ok()?;
             leader_known_to(&admin).await.ok()
         });
         Self {
             master,
             admin: AccessClient::new(channel.await),
-            _folder: folder,
+            _directory: directory,
         }
     }
 
@@ -61,7 +61,12 @@ impl Cluster {
     }
 
     /// Adds a user or service account, and enrolls it.
-    pub(crate) async fn add(&self, kind: Kind, name: &str, rights: &[&str]) -> Credentials {
+    pub(crate) async fn add(
+        &self,
+        kind: PrincipalKind,
+        name: &str,
+        rights: &[&str],
+    ) -> Credentials {
         let token = self.change(Change::MakeToken(allot::MakeToken {
             kind: kind.to_string(),
             name: Some(name.to_owned()),
@@ -82,6 +87,8 @@ pub(crate) fn peer(credentials: Option<&Credentials>) -> Peer {
     Peer {
         address: FROM.parse().unwrap(),
         is_encrypted: true,
-        certified: identity.map_or(Certified::Nobody, |who| Certified::Somebody(Arc::new(who))),
+        certified: identity.map_or(PeerCertificate::Nobody, |who| {
+            PeerCertificate::Somebody(Arc::new(who))
+        }),
     }
 }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use allotment_client::guard::{ASKED_BY, AuthContext, Guard};
 use allotment_proto::allot;
 use allotment_proto::allot::change_access_request::Change;
-use allotment_security::verify::Worthless;
-use allotment_security::{Certified, Credentials, Kind, Object, Peer, Right};
+use allotment_security::verify::InvalidCertificate;
+use allotment_security::{Credentials, Object, Peer, PeerCertificate, PrincipalKind, Right};
 use axum::body::Body;
 use axum::response::{IntoResponse as _, Response};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
@@ -14,29 +14,33 @@ use futures_util::{FutureExt as _, StreamExt as _, stream};
 use http::{HeaderMap, StatusCode};
 use tonic::Code;
 
-use crate::cluster::{Cluster, FROM, eventually, peer};
+use crate::cluster::{FROM, SecuredTestMaster, eventually, peer};
 
 /// A cluster with the guard of the service account `web`, and a user with a role.
-struct Site {
-    cluster: Cluster,
+struct GuardTestSite {
+    cluster: SecuredTestMaster,
     web: Credentials,
     guard: Guard,
     alice: Credentials,
 }
 
-impl Site {
+impl GuardTestSite {
     async fn start() -> Self {
-        let cluster = Cluster::start().await;
-        let web = cluster.add(Kind::Program, "web", &["operate"]).await;
+        let cluster = SecuredTestMaster::start().await;
+        let web = cluster
+            .add(PrincipalKind::Program, "web", &["operate"])
+            .await;
         Self {
-            alice: cluster.add(Kind::User, "alice", &["run:eng"]).await,
+            alice: cluster
+                .add(PrincipalKind::User, "alice", &["run:eng"])
+                .await,
             guard: Guard::new(web.clone()),
             web,
             cluster,
         }
     }
 
-    fn door(&self, who: &Credentials) -> AuthContext {
+    fn auth_context(&self, who: &Credentials) -> AuthContext {
         self.guard.door(Some(&peer(Some(who))), None)
     }
 
@@ -52,12 +56,12 @@ impl Site {
     /// The auth context of a request after the holder of `by` has forwarded it.
     fn forwarded(
         &self,
-        door: &AuthContext,
+        auth: &AuthContext,
         by: &Credentials,
         authorization: Option<&str>,
     ) -> AuthContext {
         let mut headers = HeaderMap::new();
-        headers.insert(ASKED_BY, door.asked_by().unwrap());
+        headers.insert(ASKED_BY, auth.asked_by().unwrap());
         if let Some(authorization) = authorization {
             headers.insert("authorization", authorization.parse().unwrap());
         }
@@ -79,33 +83,33 @@ fn of_alice(right: &str) -> allot::ChangeRights {
     }
 }
 
-async fn runs_in(door: &AuthContext, role: &str) -> Result<(), Code> {
-    let checked = door.may_in(Right::Run, Object::Role(role)).await;
+async fn runs_in(auth: &AuthContext, role: &str) -> Result<(), Code> {
+    let checked = auth.may_in(Right::Run, Object::Role(role)).await;
     checked.map_err(|status| status.code())
 }
 
-async fn name_at(door: &AuthContext) -> Option<String> {
-    door.caller().await.unwrap().name().map(ToOwned::to_owned)
+async fn name_at(auth: &AuthContext) -> Option<String> {
+    auth.caller().await.unwrap().name().map(ToOwned::to_owned)
 }
 
 #[tokio::test]
 async fn without_credentials_everything_is_allowed() {
-    let door = Guard::new(Credentials::none()).door(None, None);
-    assert!(!door.caller().await.unwrap().is_limited());
-    door.may_in(Right::Administer, Object::Cluster)
+    let auth = Guard::new(Credentials::none()).door(None, None);
+    assert!(!auth.caller().await.unwrap().is_limited());
+    auth.may_in(Right::Administer, Object::Cluster)
         .await
         .unwrap();
-    let pass = door.may(Right::Operate, "framework", "task").await.unwrap();
+    let pass = auth.may(Right::Operate, "framework", "task").await.unwrap();
     assert!(pass.is_over().now_or_never().is_none());
 }
 
 #[tokio::test]
 async fn a_certificate_has_its_owners_permissions_and_follows_their_changes() {
-    let site = Site::start().await;
-    let door = site.door(&site.alice);
-    assert_eq!(name_at(&door).await.unwrap(), "alice");
-    assert_eq!(runs_in(&door, "eng/data").await, Ok(()));
-    let denied = door
+    let site = GuardTestSite::start().await;
+    let auth = site.auth_context(&site.alice);
+    assert_eq!(name_at(&auth).await.unwrap(), "alice");
+    assert_eq!(runs_in(&auth, "eng/data").await, Ok(()));
+    let denied = auth
         .may_in(Right::Run, Object::Role("ops"))
         .await
         .unwrap_err();
@@ -116,45 +120,45 @@ async fn a_certificate_has_its_owners_permissions_and_follows_their_changes() {
         .change(Change::Grant(of_alice("run:ops")))
         .await;
     eventually("the grant arrives", async || {
-        runs_in(&door, "ops").await.ok()
+        runs_in(&auth, "ops").await.ok()
     })
     .await;
     site.cluster
         .change(Change::Remove("alice".to_owned()))
         .await;
     let removed = eventually("the removal arrives", async || {
-        runs_in(&door, "eng").await.err()
+        runs_in(&auth, "eng").await.err()
     });
     assert_eq!(removed.await, Code::Unauthenticated);
 }
 
 #[tokio::test]
 async fn only_the_right_password_authenticates_and_no_password_saves_a_bad_certificate() {
-    let site = Site::start().await;
+    let site = GuardTestSite::start().await;
     let (password, nobody) = (site.password().await, peer(None));
-    let door = site.guard.door(Some(&nobody), Some(&password));
-    assert_eq!(runs_in(&door, "eng").await, Ok(()));
-    assert!(!door.is_certified());
+    let auth = site.guard.door(Some(&nobody), Some(&password));
+    assert_eq!(runs_in(&auth, "eng").await, Ok(()));
+    assert!(!auth.is_certified());
 
     let foreign = Peer {
-        certified: Certified::Worthless(Arc::new(Worthless::Foreign)),
+        certified: PeerCertificate::Worthless(Arc::new(InvalidCertificate::Foreign)),
         ..peer(None)
     };
-    for door in [
+    for auth in [
         site.guard.door(Some(&nobody), None),
         site.guard
             .door(Some(&nobody), Some(&basic("alice", "wrong"))),
         site.guard.door(Some(&foreign), Some(&password)),
     ] {
-        assert_eq!(runs_in(&door, "eng").await, Err(Code::Unauthenticated));
+        assert_eq!(runs_in(&auth, "eng").await, Err(Code::Unauthenticated));
     }
 }
 
 #[tokio::test]
 async fn a_standby_forwards_its_callers_permissions_and_never_its_own() {
-    let site = Site::start().await;
-    assert_eq!(runs_in(&site.door(&site.web), "ops").await, Ok(()));
-    let certified = site.forwarded(&site.door(&site.alice), &site.web, None);
+    let site = GuardTestSite::start().await;
+    assert_eq!(runs_in(&site.auth_context(&site.web), "ops").await, Ok(()));
+    let certified = site.forwarded(&site.auth_context(&site.alice), &site.web, None);
     assert_eq!(name_at(&certified).await.unwrap(), "alice");
     assert_eq!(
         runs_in(&certified, "ops").await,
@@ -169,22 +173,25 @@ async fn a_standby_forwards_its_callers_permissions_and_never_its_own() {
 }
 
 #[tokio::test]
-async fn nobody_but_a_standby_speaks_for_others() {
-    let site = Site::start().await;
-    let (door, password) = (site.door(&site.alice), site.password().await);
-    for (kind, name) in [(Kind::User, "bob"), (Kind::Program, "other")] {
+async fn only_a_standby_may_forward_for_other_callers() {
+    let site = GuardTestSite::start().await;
+    let (auth, password) = (site.auth_context(&site.alice), site.password().await);
+    for (kind, name) in [
+        (PrincipalKind::User, "bob"),
+        (PrincipalKind::Program, "other"),
+    ] {
         let stranger = site.cluster.add(kind, name, &["operate"]).await;
-        let forwarded = site.forwarded(&door, &stranger, Some(&password));
+        let forwarded = site.forwarded(&auth, &stranger, Some(&password));
         assert_eq!(name_at(&forwarded).await, None);
         assert_eq!(runs_in(&forwarded, "eng").await, Err(Code::Unauthenticated));
     }
 }
 
 #[tokio::test]
-async fn a_pass_for_a_task_ends_with_the_permission() {
-    let site = Site::start().await;
-    let door = site.door(&site.alice);
-    let denied = door
+async fn a_permit_for_a_task_ends_with_the_permission() {
+    let site = GuardTestSite::start().await;
+    let auth = site.auth_context(&site.alice);
+    let denied = auth
         .may(Right::View, "framework", "task")
         .await
         .unwrap_err();
@@ -193,7 +200,7 @@ async fn a_pass_for_a_task_ends_with_the_permission() {
         .change(Change::Grant(of_alice("operate")))
         .await;
     let pass = eventually("the grant arrives", async || {
-        door.may(Right::View, "framework", "task").await.ok()
+        auth.may(Right::View, "framework", "task").await.ok()
     });
     let mut over = Box::pin(pass.await.is_over());
     assert!((&mut over).now_or_never().is_none());
@@ -205,12 +212,12 @@ async fn a_pass_for_a_task_ends_with_the_permission() {
 
 #[tokio::test]
 async fn a_streamed_response_is_aborted_when_its_caller_loses_a_permission() {
-    let site = Site::start().await;
-    let door = site.door(&site.alice);
-    assert_eq!(runs_in(&door, "eng").await, Ok(()));
+    let site = GuardTestSite::start().await;
+    let auth = site.auth_context(&site.alice);
+    assert_eq!(runs_in(&auth, "eng").await, Ok(()));
     let endless = stream::iter([Ok::<_, std::io::Error>("first")]).chain(stream::pending());
     let response = Response::new(Body::from_stream(endless));
-    let response = door.finish("GET /events", false, response).await;
+    let response = auth.finish("GET /events", false, response).await;
     let mut body = response.into_body().into_data_stream();
     assert_eq!(body.next().await.unwrap().unwrap(), "first");
     site.cluster
@@ -222,15 +229,15 @@ async fn a_streamed_response_is_aborted_when_its_caller_loses_a_permission() {
 
 #[tokio::test]
 async fn changes_and_denials_are_audited_and_reads_are_not() {
-    let site = Site::start().await;
+    let site = GuardTestSite::start().await;
     for (call, is_change, status) in [
         ("read", false, StatusCode::OK),
         ("change", true, StatusCode::OK),
         ("denial", false, StatusCode::FORBIDDEN),
     ] {
-        let door = site.door(&site.alice);
-        door.about("widget");
-        door.finish(call, is_change, (status, "why").into_response())
+        let auth = site.auth_context(&site.alice);
+        auth.about("widget");
+        auth.finish(call, is_change, (status, "why").into_response())
             .await;
     }
     let request = allot::ReadAuditRequest {
@@ -258,9 +265,12 @@ async fn changes_and_denials_are_audited_and_reads_are_not() {
 
 #[tokio::test]
 async fn without_a_master_known_callers_keep_their_permissions_and_new_ones_are_rejected() {
-    let site = Site::start().await;
-    let bob = site.cluster.add(Kind::User, "bob", &["run:eng"]).await;
-    let (known, new) = (site.door(&site.alice), site.door(&bob));
+    let site = GuardTestSite::start().await;
+    let bob = site
+        .cluster
+        .add(PrincipalKind::User, "bob", &["run:eng"])
+        .await;
+    let (known, new) = (site.auth_context(&site.alice), site.auth_context(&bob));
     assert_eq!(runs_in(&known, "eng").await, Ok(()));
     site.cluster.master.stop().await;
     let rejected = new.caller().await.unwrap_err();

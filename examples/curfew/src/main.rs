@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use allotment_allocator::Allocator;
 use allotment_example_curfew::{Curfew, Rules};
-use allotment_master::Config;
+use allotment_master::MasterConfig;
 use anyhow::Context as _;
 
 #[tokio::main]
@@ -14,15 +14,15 @@ async fn main() -> anyhow::Result<()> {
         .next()
         .unwrap_or_else(|| r#"{"roles": ["batch"], "from_hour": 8, "to_hour": 20}"#.to_owned());
     let port = args.next().map_or(Ok(5050), |port| port.parse());
-    let mut config = Config {
+    let mut config = MasterConfig {
         listen: SocketAddr::new(
             IpAddr::V4(Ipv4Addr::LOCALHOST),
             port.context("the second argument is the port")?,
         ),
-        ..Config::default()
+        ..MasterConfig::default()
     };
-    if let Some(folder) = args.next() {
-        config.data_dir = folder.into();
+    if let Some(directory) = args.next() {
+        config.data_dir = directory.into();
     }
     let rules = Rules::parse(&settings)?;
     // Whenever this master begins to decide, it begins with a module that knows nothing yet.

@@ -63,11 +63,11 @@ fn hours_that_make_no_curfew_are_refused_with_both() {
 
 #[tokio::test]
 async fn a_master_with_the_module_serves_in_a_few_lines() {
-    let folder = tempfile::tempdir().unwrap();
-    let config = allotment_master::Config {
+    let directory = tempfile::tempdir().unwrap();
+    let config = allotment_master::MasterConfig {
         listen: "127.0.0.1:0".parse().unwrap(),
-        data_dir: folder.path().to_owned(),
-        ..allotment_master::Config::default()
+        data_dir: directory.path().to_owned(),
+        ..allotment_master::MasterConfig::default()
     };
     let rules = rules("\"batch\"");
     let master = allotment_master::start_with(config, move || Box::new(Curfew::new(rules.clone())))

@@ -13,48 +13,51 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Streaming};
 
 use super::BATCH;
-use crate::home::Home;
+use crate::home::ClusterBinding;
 use crate::{channel, leader};
 
-pub(super) type Events = Box<ReadyChunks<Streaming<scheduler::Event>>>;
-pub(super) type Opened = Result<Events, NotOpened>;
+pub(super) type SchedulerEventStream = Box<ReadyChunks<Streaming<scheduler::Event>>>;
+pub(super) type LinkOpenResult = Result<SchedulerEventStream, LinkOpenError>;
 
 /// The reason why a stream could not be opened.
-pub(super) struct NotOpened {
+pub(super) struct LinkOpenError {
     pub(super) reason: String,
     /// The master rejected the credentials or the permissions.
     pub(super) is_denied: bool,
 }
 
 /// The stream to a master.
-pub(super) enum Link {
+pub(super) enum SchedulerLink {
     Closed,
     Opening {
         connection: u64,
         out: mpsc::Sender<scheduler::Call>,
-        opening: Pin<Box<dyn Future<Output = Opened> + Send>>,
+        opening: Pin<Box<dyn Future<Output = LinkOpenResult> + Send>>,
     },
     Open {
         connection: u64,
-        place: String,
+        address: String,
         out: mpsc::Sender<scheduler::Call>,
-        stream: Events,
+        stream: SchedulerEventStream,
     },
 }
 
 /// An event of the link.
-pub(super) enum Heard {
-    Opened(Opened),
+pub(super) enum SchedulerLinkEvent {
+    Opened(LinkOpenResult),
     Batch(Vec<Result<scheduler::Event, tonic::Status>>),
     End,
 }
 
-impl Link {
-    pub(super) async fn next(&mut self) -> Heard {
+impl SchedulerLink {
+    pub(super) async fn next(&mut self) -> SchedulerLinkEvent {
         match self {
             Self::Closed => std::future::pending().await,
-            Self::Opening { opening, .. } => Heard::Opened(opening.await),
-            Self::Open { stream, .. } => stream.next().await.map_or(Heard::End, Heard::Batch),
+            Self::Opening { opening, .. } => SchedulerLinkEvent::Opened(opening.await),
+            Self::Open { stream, .. } => stream
+                .next()
+                .await
+                .map_or(SchedulerLinkEvent::End, SchedulerLinkEvent::Batch),
         }
     }
 
@@ -70,11 +73,11 @@ impl Link {
 pub(super) async fn open(
     master: &str,
     masters: &[String],
-    home: &Home,
+    home: &ClusterBinding,
     calls: mpsc::Receiver<scheduler::Call>,
-) -> Opened {
-    let entered = leader::enter(master, masters, home).await;
-    let (leader, term) = entered.map_err(|error| NotOpened {
+) -> LinkOpenResult {
+    let found = leader::connect_in_cluster(master, masters, home).await;
+    let (leader, term) = found.map_err(|error| LinkOpenError {
         reason: error.to_string(),
         is_denied: false,
     })?;
@@ -88,10 +91,10 @@ pub(super) async fn open(
     match client.connect(request).await {
         Ok(response) => Ok(Box::new(response.into_inner().ready_chunks(BATCH))),
         Err(status) => {
-            let place = leader.url.strip_prefix("http://").unwrap_or(&leader.url);
+            let address = leader.url.strip_prefix("http://").unwrap_or(&leader.url);
             let text = channel::status_text(&status);
-            Err(NotOpened {
-                reason: format!("master {place} rejected the subscription: {text}"),
+            Err(LinkOpenError {
+                reason: format!("master {address} rejected the subscription: {text}"),
                 is_denied: matches!(
                     status.code(),
                     Code::Unauthenticated | Code::PermissionDenied

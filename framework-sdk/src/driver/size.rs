@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn as_many_tasks_go_as_a_master_takes_and_the_framework_hears_of_the_others() {
+    fn tasks_that_do_not_fit_are_removed_and_reported() {
         let mut call = accept((0..10).map(|id| task(id, 10)).collect());
         let refused = shrink(&mut call);
         assert_eq!(states(&refused), [TaskState::TaskDropped; 4]);
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn one_task_that_no_master_takes_does_not_cost_the_others_their_launch() {
+    fn one_oversized_task_does_not_prevent_the_other_launches() {
         let mut call = accept(vec![task(0, 1), task(1, 70), task(2, 1)]);
         assert_eq!(states(&shrink(&mut call)), [TaskState::TaskError]);
         let launch = call.accept.unwrap().operations.remove(0).launch.unwrap();

@@ -24,7 +24,7 @@ pub(super) fn own(url: String) -> allot::Candidate {
 }
 
 /// Whether `other` ran in the same boot and pid namespace, so that its pid is meaningful here.
-pub(super) fn is_neighbour(own: &allot::Candidate, other: &allot::Candidate) -> bool {
+pub(super) fn shares_pid_space(own: &allot::Candidate, other: &allot::Candidate) -> bool {
     let known = own.boot_id.is_some() && own.pid_namespace.is_some();
     known && own.boot_id == other.boot_id && own.pid_namespace == other.pid_namespace
 }
@@ -37,7 +37,7 @@ pub(super) fn is_dead(own: &allot::Candidate, other: &allot::Candidate) -> bool 
     let Some(number) = i32::try_from(pid).ok().filter(|pid| *pid > 0) else {
         return false;
     };
-    if !is_neighbour(own, other) {
+    if !shares_pid_space(own, other) {
         return false;
     }
     // Sends no signal, and only tests whether the pid exists. `/proc` may hide other users'
@@ -49,12 +49,12 @@ pub(super) fn is_dead(own: &allot::Candidate, other: &allot::Candidate) -> bool 
     stat(pid).is_some_and(|stat| stat.started != started || stat.ended)
 }
 
-struct Stat {
+struct CandidateProcessStat {
     started: u64,
     ended: bool,
 }
 
-fn stat(pid: u32) -> Option<Stat> {
+fn stat(pid: u32) -> Option<CandidateProcessStat> {
     let text = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     // The name is in parentheses and may contain anything, including parentheses.
     let (_, rest) = text.rsplit_once(')')?;
@@ -62,7 +62,7 @@ fn stat(pid: u32) -> Option<Stat> {
     // The third field is the state. A zombie has exited and waits to be reaped.
     let ended = matches!(fields.next()?, "Z" | "X" | "x");
     let started = fields.nth(18)?.parse().ok()?;
-    Some(Stat { started, ended })
+    Some(CandidateProcessStat { started, ended })
 }
 
 fn boot_id() -> Option<String> {
@@ -82,7 +82,7 @@ mod tests {
     #[test]
     fn a_living_process_is_not_dead() {
         let me = own("http://a:1".to_owned());
-        assert!(is_neighbour(&me, &me));
+        assert!(shares_pid_space(&me, &me));
         assert!(!is_dead(&me, &me));
     }
 
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_that_another_process_has_now_tells_that_the_first_is_dead() {
+    fn a_reused_pid_means_that_the_first_process_is_dead() {
         let me = own("http://a:1".to_owned());
         let other = allot::Candidate {
             started: me.started.map(|ticks| ticks + 1),

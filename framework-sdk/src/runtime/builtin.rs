@@ -13,14 +13,14 @@ use serde_json::json;
 use super::explanation::{Query, Report};
 use super::metrics::Metrics;
 use super::process::{Leader, Process, Status};
-use super::routes::{Access, Kind, Routes};
+use super::routes::{Access, Routes, RuntimeRouteKind};
 use super::service::Service;
 use crate::security::Caller;
 
 /// Adds `/health` and `/v1/why`, and `/metrics` unless the framework has its own.
 pub(super) fn add<S: Service>(mut routes: Routes<S>) -> Routes<S> {
     if !routes.has("/metrics") {
-        let rule = (Access::PerObject, S::METRICS, Kind::Route);
+        let rule = (Access::PerObject, S::METRICS, RuntimeRouteKind::Route);
         routes = routes.add("/metrics", rule, get(metrics::<S>));
     }
     routes
@@ -49,7 +49,7 @@ async fn metrics<S: Service>(State(process): State<Arc<Process<S>>>) -> Metrics 
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Why {
+struct WhyQueryParameters {
     subject: Option<String>,
 }
 
@@ -57,7 +57,7 @@ async fn why<S: Service>(
     State(process): State<Arc<Process<S>>>,
     leader: Leader<S>,
     caller: Option<Extension<Caller>>,
-    extract::Query(Why { subject }): extract::Query<Why>,
+    extract::Query(WhyQueryParameters { subject }): extract::Query<WhyQueryParameters>,
 ) -> Response {
     let caller = caller.map_or_else(|| Caller::anonymous(Vec::new()), |Extension(caller)| caller);
     match S::explain(&process, &leader, Query { subject, caller }).await {

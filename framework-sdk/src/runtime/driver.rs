@@ -20,15 +20,15 @@ use tokio::task::JoinSet;
 use tracing::{debug, info, warn};
 
 pub use self::context::Context;
-use self::pending::{Deferred, Mark, Origin, Pending};
+use self::pending::{BatchMark, BatchOrigin, Deferred, PendingCommit};
 use super::framework::{Framework, Input, InputOf, RequestId};
-use super::handle::{MESSAGES_MAX, Message, Reply};
+use super::handle::{MESSAGES_MAX, RuntimeMessage, RuntimeReplySender};
 use super::process::{Leader, Process, Status};
 use super::service::Service;
 use super::storage::{Storage, StorageError};
 use crate::clock::wall_clock;
 use crate::store::limits::LimitError;
-use crate::{Ending, Event, Scheduler};
+use crate::{Event, Scheduler, SubscriptionEnd};
 
 /// How long a clean stop waits for the last commits.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(3);
@@ -37,33 +37,33 @@ const BACKLOG_MAX: usize = 100_000;
 
 /// The reason why a term ended or did not start.
 #[derive(Debug)]
-pub(super) enum End {
+pub(super) enum LeaderTermEnd {
     Stopped,
     /// Another process is the leader, or may be.
     Lost(String),
     /// Another process holds the storage's lock.
     Locked(String),
     /// An operator asked for another leader, and waits for the response.
-    Abdicated(Reply<()>),
+    Abdicated(RuntimeReplySender<()>),
     /// A request's records did not fit, and its client got an error. The core must be loaded again.
     RequestRejected(LimitError),
     /// Other records did not fit, and may not fit the next time either.
     Unwritable(String),
 }
 
-type Written<S> = (
+type CommitCompletion<S> = (
     <S as Service>::Storage,
     Result<Option<(usize, LimitError)>, StorageError>,
 );
 
 /// A commit in flight, and the effects that wait for it.
-struct Commit<S: Service> {
-    write: BoxFuture<'static, Written<S>>,
-    marks: Vec<Mark>,
+struct CommitInFlight<S: Service> {
+    write: BoxFuture<'static, CommitCompletion<S>>,
+    marks: Vec<BatchMark>,
     then: Vec<Deferred<S::Framework>>,
 }
 
-pub(super) struct Driver<S: Service> {
+pub(super) struct RuntimeDriver<S: Service> {
     process: Arc<Process<S>>,
     context: Context<S>,
     edge: S::Edge,
@@ -71,13 +71,13 @@ pub(super) struct Driver<S: Service> {
     leader: Option<Leader<S>>,
     is_subscribed: bool,
     suspects: Arc<BTreeSet<AgentId>>,
-    messages: mpsc::Receiver<Message<S::Framework>>,
+    messages: mpsc::Receiver<RuntimeMessage<S::Framework>>,
     /// `None` while `commit` has it.
     storage: Option<S::Storage>,
-    commit: Option<Commit<S>>,
+    commit: Option<CommitInFlight<S>>,
     maintain_at: Option<Timestamp>,
     /// Stepped and not yet committed.
-    pending: Pending<S::Framework>,
+    pending: PendingCommit<S::Framework>,
     last_stepped: RequestId,
 }
 
@@ -101,11 +101,11 @@ fn subscribe<S: Service>(
     )?)
 }
 
-impl<S: Service> Driver<S> {
+impl<S: Service> RuntimeDriver<S> {
     pub(super) fn new(
         process: Arc<Process<S>>,
         (core, storage, edge): (S::Framework, S::Storage, S::Edge),
-        (leader, messages): (Leader<S>, mpsc::Receiver<Message<S::Framework>>),
+        (leader, messages): (Leader<S>, mpsc::Receiver<RuntimeMessage<S::Framework>>),
         tasks: JoinSet<()>,
     ) -> anyhow::Result<Self> {
         let scheduler = subscribe(&process, core.id().cloned())?;
@@ -122,7 +122,7 @@ impl<S: Service> Driver<S> {
                 .map(|delay| wall_clock() + delay),
             storage: Some(storage),
             commit: None,
-            pending: Pending::default(),
+            pending: PendingCommit::default(),
             last_stepped: 0,
         })
     }
@@ -133,19 +133,19 @@ impl<S: Service> Driver<S> {
     /// The reason why no process of this framework can continue.
     pub(super) async fn run(
         mut self,
-        interrupted: Pin<&mut (impl Future<Output = End> + Send)>,
-    ) -> anyhow::Result<End> {
+        interrupted: Pin<&mut (impl Future<Output = LeaderTermEnd> + Send)>,
+    ) -> anyhow::Result<LeaderTermEnd> {
         if S::Storage::IS_LOCKED {
             self.start_serving();
         }
         let end = match self.serve(interrupted).await {
             Ok(end) => Ok(end),
-            Err(StorageError::Taken(reason)) => Ok(End::Lost(reason)),
+            Err(StorageError::Taken(reason)) => Ok(LeaderTermEnd::Lost(reason)),
             Err(StorageError::Fatal(error)) => Err(error),
         };
         let (reason, may_write) = match &end {
-            Ok(End::Lost(reason)) => (reason.as_str(), S::Storage::IS_LOCKED),
-            Ok(End::RequestRejected(_) | End::Unwritable(_)) => {
+            Ok(LeaderTermEnd::Lost(reason)) => (reason.as_str(), S::Storage::IS_LOCKED),
+            Ok(LeaderTermEnd::RequestRejected(_) | LeaderTermEnd::Unwritable(_)) => {
                 ("this process is loading its state again", true)
             }
             Ok(_) => ("this process gave up leadership", true),
@@ -169,8 +169,8 @@ impl<S: Service> Driver<S> {
 
     async fn serve(
         &mut self,
-        mut interrupted: Pin<&mut (impl Future<Output = End> + Send)>,
-    ) -> Result<End, StorageError> {
+        mut interrupted: Pin<&mut (impl Future<Output = LeaderTermEnd> + Send)>,
+    ) -> Result<LeaderTermEnd, StorageError> {
         let (mut events, mut messages) = (Vec::new(), Vec::new());
         loop {
             let deadline = self.context.core.next_deadline();
@@ -188,7 +188,7 @@ impl<S: Service> Driver<S> {
                     return Err(error.into());
                 },
                 _ = self.messages.recv_many(&mut messages, MESSAGES_MAX), if has_room => {}
-                Ok(()) = calls.room(), if !self.context.unsent.is_empty() => {}
+                Ok(()) = calls.wait_for_capacity(), if !self.context.unsent.is_empty() => {}
                 () = std::future::ready(()), if !self.context.inputs.is_empty() => {}
                 () = sleep_until(wake_at) => {}
             }
@@ -231,8 +231,8 @@ impl<S: Service> Driver<S> {
                 self.context.inputs.push(Input::Tick);
             }
             self.step(now);
-            if let Some(asked) = abdication {
-                return Ok(End::Abdicated(asked));
+            if let Some(reply) = abdication {
+                return Ok(LeaderTermEnd::Abdicated(reply));
             }
             self.persist().await;
         }
@@ -247,12 +247,12 @@ impl<S: Service> Driver<S> {
     fn on_event(&mut self, now: Timestamp, event: Event) -> Result<(), StorageError> {
         log(&event);
         match (&event, event.ending()) {
-            (Event::Error(_), Some(Ending::FailedOver)) => {
+            (Event::Error(_), Some(SubscriptionEnd::FailedOver)) => {
                 let reason = "another process subscribed as this framework";
                 return Err(StorageError::Taken(reason.to_owned()));
             }
             // A removal while subscribed is an operator's decision, and stops the process.
-            (Event::Error(reason), Some(Ending::Removed)) if !self.is_subscribed => {
+            (Event::Error(reason), Some(SubscriptionEnd::Removed)) if !self.is_subscribed => {
                 warn!(
                     reason,
                     "the framework was removed; subscribing as a new one"
@@ -289,9 +289,13 @@ impl<S: Service> Driver<S> {
     }
 
     /// Returns the reply to an abdication, if the message is one.
-    fn on_message(&mut self, now: Timestamp, message: Message<S::Framework>) -> Option<Reply<()>> {
+    fn on_message(
+        &mut self,
+        now: Timestamp,
+        message: RuntimeMessage<S::Framework>,
+    ) -> Option<RuntimeReplySender<()>> {
         match message {
-            Message::Request {
+            RuntimeMessage::Request {
                 request,
                 reply,
                 stream,
@@ -299,21 +303,23 @@ impl<S: Service> Driver<S> {
                 let id = self.context.expect_response(now, reply, stream);
                 self.push(Input::Request(id, request));
             }
-            Message::Notices(notices) => notices.into_iter().for_each(|it| self.context.notify(it)),
-            Message::Read(read) => {
+            RuntimeMessage::Notices(notices) => {
+                notices.into_iter().for_each(|it| self.context.notify(it))
+            }
+            RuntimeMessage::Read(read) => {
                 self.step(now);
                 let release = read(&mut self.context.core);
                 self.pending.deferred.extend(release.map(Deferred::Release));
             }
-            Message::Update(change) => {
+            RuntimeMessage::Update(change) => {
                 self.step(now);
                 let release = change(&mut self.context.core);
                 self.push(Input::Tick);
                 let inputs = std::mem::take(&mut self.context.inputs);
-                self.step_batch(now, inputs, Origin::Update);
+                self.step_batch(now, inputs, BatchOrigin::Update);
                 self.pending.deferred.extend(release.map(Deferred::Release));
             }
-            Message::Abdicate(asked) => return Some(asked),
+            RuntimeMessage::Abdicate(asked) => return Some(asked),
         }
         None
     }
@@ -328,22 +334,27 @@ impl<S: Service> Driver<S> {
     fn step(&mut self, now: Timestamp) {
         let inputs = std::mem::take(&mut self.context.inputs);
         if !S::Storage::HAS_LIMITS {
-            return self.step_batch(now, inputs, Origin::Background);
+            return self.step_batch(now, inputs, BatchOrigin::Background);
         }
         let mut others = Vec::new();
         for input in inputs {
             if let Input::Request(id, _) = input {
-                self.step_batch(now, std::mem::take(&mut others), Origin::Background);
-                self.step_batch(now, vec![input], Origin::Request(id));
+                self.step_batch(now, std::mem::take(&mut others), BatchOrigin::Background);
+                self.step_batch(now, vec![input], BatchOrigin::Request(id));
                 self.last_stepped = id;
             } else {
                 others.push(input);
             }
         }
-        self.step_batch(now, others, Origin::Background);
+        self.step_batch(now, others, BatchOrigin::Background);
     }
 
-    fn step_batch(&mut self, now: Timestamp, inputs: Vec<InputOf<S::Framework>>, origin: Origin) {
+    fn step_batch(
+        &mut self,
+        now: Timestamp,
+        inputs: Vec<InputOf<S::Framework>>,
+        origin: BatchOrigin,
+    ) {
         if !inputs.is_empty() {
             let results = self.context.core.step_all(now, inputs);
             self.pending.add(results, origin, self.last_stepped);
@@ -357,7 +368,7 @@ impl<S: Service> Driver<S> {
             return;
         };
         let n_records = self.pending.n_records();
-        let Pending {
+        let PendingCommit {
             batches,
             marks,
             deferred: mut then,
@@ -386,14 +397,14 @@ impl<S: Service> Driver<S> {
             }
             (storage, result)
         });
-        self.commit = Some(Commit { write, marks, then });
+        self.commit = Some(CommitInFlight { write, marks, then });
     }
 
     /// Returns the end of the term, if the storage rejected a batch.
     async fn on_committed(
         &mut self,
-        (storage, result): Written<S>,
-    ) -> Result<Option<End>, StorageError> {
+        (storage, result): CommitCompletion<S>,
+    ) -> Result<Option<LeaderTermEnd>, StorageError> {
         let commit = self.commit.take().map(|commit| (commit.marks, commit.then));
         let (marks, then) = commit.unwrap_or_default();
         if let Some((index, error)) = result? {
@@ -440,7 +451,7 @@ impl<S: Service> Driver<S> {
             self.persist().await;
         }
         let calls = self.context.scheduler.handle();
-        while !self.context.unsent.is_empty() && calls.room().await.is_ok() {
+        while !self.context.unsent.is_empty() && calls.wait_for_capacity().await.is_ok() {
             self.context.send_calls();
         }
         Ok(())
@@ -448,7 +459,7 @@ impl<S: Service> Driver<S> {
 }
 
 /// The result of the commit in flight. Never returns if there is none.
-async fn completion<S: Service>(commit: &mut Option<Commit<S>>) -> Written<S> {
+async fn completion<S: Service>(commit: &mut Option<CommitInFlight<S>>) -> CommitCompletion<S> {
     match commit {
         Some(commit) => commit.write.as_mut().await,
         None => std::future::pending().await,

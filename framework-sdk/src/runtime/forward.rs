@@ -17,7 +17,7 @@ use hyper_util::rt::{TokioExecutor, TokioTimer};
 
 use super::config::Config;
 use super::failure::Failure;
-use crate::security::{ASKED_BY, AuthContext, Kind, Pool, sigv4};
+use crate::security::{ASKED_BY, AuthContext, Pool, PrincipalKind, sigv4};
 
 /// A leader that takes longer to accept a connection is suspended, partitioned or dead.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -67,7 +67,7 @@ pub async fn read_body(headers: &HeaderMap, body: Body, limit: usize) -> Result<
 }
 
 /// The reason why the leader did not respond.
-pub(super) enum Unanswered {
+pub(super) enum ForwardError {
     /// It never got the request.
     NotReached(Failure),
     Failed(Failure),
@@ -88,7 +88,7 @@ fn bad_gateway(message: String) -> Failure {
 
 impl Forwarder {
     pub(super) fn new(config: &Config, url: &str, via: &'static str) -> Self {
-        let dial = config.credentials.dial(Kind::Program);
+        let dial = config.credentials.dial(PrincipalKind::Program);
         let dial = dial.within(CONNECT_TIMEOUT);
         let mut http2 = Client::builder(TokioExecutor::new());
         http2
@@ -109,18 +109,18 @@ impl Forwarder {
     pub(super) fn send<'a>(
         &'a self,
         leader: &'a str,
-        door: &'a AuthContext,
+        auth: &'a AuthContext,
         (head, target): (&'a Parts, &'a Uri),
         body: Bytes,
-    ) -> BoxFuture<'a, Result<Response, Unanswered>> {
+    ) -> BoxFuture<'a, Result<Response, ForwardError>> {
         Box::pin(async move {
-            let place = host_and_port(leader);
+            let address = host_and_port(leader);
             let via = HeaderValue::try_from(format!("1.1 {}", self.here)).ok();
             let mut earlier = head.headers.get_all(&self.via).iter();
             if earlier.any(|earlier| Some(earlier) == via.as_ref()) {
-                return Err(Unanswered::Failed(bad_gateway(format!(
+                return Err(ForwardError::Failed(bad_gateway(format!(
                     "Detected proxying loop: this request already came through {}, which forwards to \
-                     {place}; check the --advertise URLs",
+                     {address}; check the --advertise URLs",
                     self.here
                 ))));
             }
@@ -130,7 +130,7 @@ impl Forwarder {
                 let why = format!(
                     "the leader's URL {leader:?} is invalid ({error}); check its --advertise"
                 );
-                Unanswered::Failed(bad_gateway(why))
+                ForwardError::Failed(bad_gateway(why))
             })?;
             request.method_mut().clone_from(&head.method);
             let headers = request.headers_mut();
@@ -143,7 +143,7 @@ impl Forwarder {
                 headers.extend(host.map(|host| (header::HOST, host)));
             }
             // Without it the leader would see this process as the caller.
-            let caller = door.asked_by();
+            let caller = auth.asked_by();
             headers.insert(ASKED_BY, caller.unwrap_or(HeaderValue::from_static("")));
             let pool = if is_grpc(&head.headers) {
                 headers.insert(header::TE, HeaderValue::from_static("trailers"));
@@ -156,26 +156,26 @@ impl Forwarder {
             let mut response = match response {
                 Ok(Ok(response)) => response,
                 Ok(Err(error)) if error.is_connect() => {
-                    return Err(Unanswered::NotReached(bad_gateway(format!(
-                        "the leader at {place} cannot be reached from the standby at {}; try again \
+                    return Err(ForwardError::NotReached(bad_gateway(format!(
+                        "the leader at {address} cannot be reached from the standby at {}; try again \
                          when its lease has expired and another process has taken over",
                         self.here
                     ))));
                 }
                 Ok(Err(_)) => {
-                    return Err(Unanswered::Failed(bad_gateway(format!(
-                        "the connection to the leader at {place} broke: the request may have been \
+                    return Err(ForwardError::Failed(bad_gateway(format!(
+                        "the connection to the leader at {address} broke: the request may have been \
                          applied, so check before retrying"
                     ))));
                 }
                 Err(_) => {
                     let why = format!(
-                        "the leader at {place} did not respond within {} s: the request may still be \
+                        "the leader at {address} did not respond within {} s: the request may still be \
                          applied, so check before retrying",
                         limit.as_secs()
                     );
                     let failure = Failure::new(StatusCode::GATEWAY_TIMEOUT, why);
-                    return Err(Unanswered::Failed(failure));
+                    return Err(ForwardError::Failed(failure));
                 }
             };
             self.relay(response.headers_mut(), via);

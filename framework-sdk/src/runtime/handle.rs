@@ -17,25 +17,25 @@ const CHUNKS_MAX: usize = 16 * 1024;
 
 /// Delivers a result to its caller once the state that it was read from is durable, or else the
 /// reason why that state never will be.
-pub(super) type Release = Box<dyn FnOnce(Result<(), Failure>) + Send>;
-pub(super) type Reply<T> = oneshot::Sender<Result<T, Failure>>;
-type Read<F> = Box<dyn FnOnce(&mut F) -> Option<Release> + Send>;
+pub(super) type DurabilityCallback = Box<dyn FnOnce(Result<(), Failure>) + Send>;
+pub(super) type RuntimeReplySender<T> = oneshot::Sender<Result<T, Failure>>;
+type CoreAccess<F> = Box<dyn FnOnce(&mut F) -> Option<DurabilityCallback> + Send>;
 
-pub(super) enum Message<F: Framework> {
+pub(super) enum RuntimeMessage<F: Framework> {
     Request {
         request: F::Request,
-        reply: Reply<F::Response>,
+        reply: RuntimeReplySender<F::Response>,
         stream: Option<mpsc::Sender<Bytes>>,
     },
     Notices(Vec<F::Notice>),
-    Read(Read<F>),
-    Update(Read<F>),
-    Abdicate(Reply<()>),
+    Read(CoreAccess<F>),
+    Update(CoreAccess<F>),
+    Abdicate(RuntimeReplySender<()>),
 }
 
 /// A handle to the core of one term of leadership. Every call fails once the term has ended.
 pub struct Handle<F: Framework> {
-    messages: mpsc::Sender<Message<F>>,
+    messages: mpsc::Sender<RuntimeMessage<F>>,
     timeout: Option<Duration>,
 }
 
@@ -55,7 +55,7 @@ impl<F: Framework> std::fmt::Debug for Handle<F> {
 }
 
 impl<F: Framework> Handle<F> {
-    pub(super) fn new(timeout: Option<Duration>) -> (Self, mpsc::Receiver<Message<F>>) {
+    pub(super) fn new(timeout: Option<Duration>) -> (Self, mpsc::Receiver<RuntimeMessage<F>>) {
         let (messages, received) = mpsc::channel(MESSAGES_MAX);
         (Self { messages, timeout }, received)
     }
@@ -67,7 +67,7 @@ impl<F: Framework> Handle<F> {
     /// have been applied. 400, 413 or 507 if its records exceed a [limit](crate::store::limits).
     pub async fn ask(&self, request: F::Request) -> Result<F::Response, Failure> {
         let stream = None;
-        self.send(|reply| Message::Request {
+        self.send(|reply| RuntimeMessage::Request {
             request,
             reply,
             stream,
@@ -85,7 +85,7 @@ impl<F: Framework> Handle<F> {
     ) -> Result<(F::Response, mpsc::Receiver<Bytes>), Failure> {
         let (stream, chunks) = mpsc::channel(CHUNKS_MAX);
         let stream = Some(stream);
-        let response = self.send(|reply| Message::Request {
+        let response = self.send(|reply| RuntimeMessage::Request {
             request,
             reply,
             stream,
@@ -95,7 +95,7 @@ impl<F: Framework> Handle<F> {
 
     /// Sends notices to the core. They are dropped if the term has ended.
     pub async fn notify(&self, notices: Vec<F::Notice>) {
-        let _ended = self.messages.send(Message::Notices(notices)).await;
+        let _ended = self.messages.send(RuntimeMessage::Notices(notices)).await;
     }
 
     /// Reads the core, and returns the result once everything that it saw is durable.
@@ -132,9 +132,9 @@ impl<F: Framework> Handle<F> {
         change: impl FnOnce(&mut F) -> T + Send + 'static,
     ) -> Result<T, Failure> {
         self.send(|reply| {
-            Message::Update(Box::new(move |core| {
+            RuntimeMessage::Update(Box::new(move |core| {
                 let value = change(core);
-                let release: Release =
+                let release: DurabilityCallback =
                     Box::new(move |is_durable| drop(reply.send(is_durable.map(|()| value))));
                 Some(release)
             }))
@@ -151,7 +151,7 @@ impl<F: Framework> Handle<F> {
         read: impl FnOnce(&F) -> T + Send + 'static,
     ) -> Result<T, Failure> {
         self.send(|reply| {
-            Message::Read(Box::new(move |core| {
+            RuntimeMessage::Read(Box::new(move |core| {
                 let _gone = reply.send(Ok(read(core)));
                 None
             }))
@@ -173,7 +173,7 @@ impl<F: Framework> Handle<F> {
     /// # Errors
     /// The term has already ended.
     pub async fn abdicate(&self) -> Result<(), Failure> {
-        self.send(Message::Abdicate).await
+        self.send(RuntimeMessage::Abdicate).await
     }
 
     async fn read<T: Send + 'static, U: Send + 'static>(
@@ -182,9 +182,9 @@ impl<F: Framework> Handle<F> {
         then: impl FnOnce(T) -> U + Send + 'static,
     ) -> Result<U, Failure> {
         self.send(|reply| {
-            Message::Read(Box::new(move |core| {
+            RuntimeMessage::Read(Box::new(move |core| {
                 let value = read(core);
-                let release: Release =
+                let release: DurabilityCallback =
                     Box::new(move |is_durable| drop(reply.send(is_durable.map(|()| then(value)))));
                 Some(release)
             }))
@@ -192,7 +192,10 @@ impl<F: Framework> Handle<F> {
         .await
     }
 
-    async fn send<T>(&self, message: impl FnOnce(Reply<T>) -> Message<F>) -> Result<T, Failure> {
+    async fn send<T>(
+        &self,
+        message: impl FnOnce(RuntimeReplySender<T>) -> RuntimeMessage<F>,
+    ) -> Result<T, Failure> {
         let (reply, response) = oneshot::channel();
         let message = message(reply);
         let exchange = async {

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tracing::{info, warn};
 
-use super::driver::{Driver, End};
+use super::driver::{LeaderTermEnd, RuntimeDriver};
 use super::framework::{Framework, Start};
 use super::handle::Handle;
 use super::process::{Leader, Process, Status};
@@ -22,12 +22,12 @@ use crate::clock::wall_clock;
 use crate::{Election, ElectionConfig, LeaderState, default_role};
 
 /// How long a process with a locked storage waits for the election before the lock alone decides.
-const VERDICT_TIMEOUT: Duration = Duration::from_secs(5);
+const ELECTION_RESULT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often a lock that another process holds is tried.
 const LOCK_RETRY: Duration = Duration::from_millis(200);
 /// How long a process with a locked storage waits after it stepped down, so that others can take
 /// over.
-const LOCK_COURTESY: Duration = Duration::from_secs(1);
+const LOCK_STEP_DOWN_PAUSE: Duration = Duration::from_secs(1);
 /// The first and the longest pause before the state is loaded again after it could not be written.
 const RELOAD: ExponentialBackoff =
     ExponentialBackoff::new(Duration::from_millis(500), Duration::from_secs(30));
@@ -46,19 +46,19 @@ pub(super) async fn run<S: Service>(
     stop: watch::Receiver<bool>,
 ) -> anyhow::Result<()> {
     let config = &process.config;
-    let terms = ElectionConfig {
+    let election_config = ElectionConfig {
         key: config.election_key.clone(),
         lease: config.leader_lease,
         url: process.url.clone(),
         alone: config.alone,
     };
-    let mut election = Election::start(process.store.clone(), terms);
-    let result = take_part(process, location, &mut election, &stop).await;
+    let mut election = Election::start(process.store.clone(), election_config);
+    let result = participate(process, location, &mut election, &stop).await;
     election.leave().await;
     result
 }
 
-async fn take_part<S: Service>(
+async fn participate<S: Service>(
     process: &Arc<Process<S>>,
     location: &LocationOf<S>,
     election: &mut Election,
@@ -66,7 +66,7 @@ async fn take_part<S: Service>(
 ) -> anyhow::Result<()> {
     let is_locked = S::Storage::IS_LOCKED;
     // A standby must not touch a locked storage, so it first waits for the election's result.
-    let mut retry = is_locked.then_some(VERDICT_TIMEOUT);
+    let mut retry = is_locked.then_some(ELECTION_RESULT_TIMEOUT);
     let (mut is_unwritable, mut reload_pause) = (false, RELOAD.first);
     loop {
         tokio::select! {
@@ -93,16 +93,19 @@ async fn take_part<S: Service>(
                     process.set_obstacle(None);
                 }
                 let end = lead(process, location, election, stop).await;
-                let end =
-                    end.or_else(|error| exceeded_limit(&error).map(End::Unwritable).ok_or(error));
-                let asked = match end? {
+                let end = end.or_else(|error| {
+                    exceeded_limit(&error)
+                        .map(LeaderTermEnd::Unwritable)
+                        .ok_or(error)
+                });
+                let reply = match end? {
                     // This process stays elected: a standby would fail in the same way.
-                    End::RequestRejected(error) => {
+                    LeaderTermEnd::RequestRejected(error) => {
                         warn!(%error, "a request does not fit the store; loading the state again");
                         retry = Some(Duration::ZERO);
                         continue;
                     }
-                    End::Unwritable(limit) => {
+                    LeaderTermEnd::Unwritable(limit) => {
                         reload_pause = match process.obstacle() {
                             Some(_) => RELOAD.after(reload_pause),
                             None => RELOAD.first,
@@ -111,25 +114,25 @@ async fn take_part<S: Service>(
                         (is_unwritable, retry) = (true, Some(reload_pause));
                         continue;
                     }
-                    End::Stopped => return Ok(()),
-                    End::Locked(reason) => {
+                    LeaderTermEnd::Stopped => return Ok(()),
+                    LeaderTermEnd::Locked(reason) => {
                         process.set_blocked(&reason);
                         retry = Some(LOCK_RETRY);
                         continue;
                     }
-                    End::Lost(reason) => {
+                    LeaderTermEnd::Lost(reason) => {
                         warn!(reason, "leadership lost");
                         None
                     }
-                    End::Abdicated(asked) => Some(asked),
+                    LeaderTermEnd::Abdicated(reply) => Some(reply),
                 };
                 // Another process may have taken the storage without being elected.
                 let was_elected = election.abdicate().await;
-                if let Some(asked) = asked {
-                    let _gone = asked.send(Ok(()));
+                if let Some(reply) = reply {
+                    let _gone = reply.send(Ok(()));
                 }
                 if is_locked && !matches!(election.standing(), LeaderState::Follows(_)) {
-                    tokio::time::sleep(LOCK_COURTESY).await;
+                    tokio::time::sleep(LOCK_STEP_DOWN_PAUSE).await;
                 }
                 // Otherwise the election changed during the term, and it reports each change only
                 // once.
@@ -184,7 +187,7 @@ async fn lead<S: Service>(
     location: &LocationOf<S>,
     election: &mut Election,
     stop: &watch::Receiver<bool>,
-) -> anyhow::Result<End> {
+) -> anyhow::Result<LeaderTermEnd> {
     let is_locked = S::Storage::IS_LOCKED;
     // While a lock is retried, `/health` keeps the reason.
     if !is_locked || matches!(*process.status().borrow(), Status::Standby(_)) {
@@ -192,8 +195,8 @@ async fn lead<S: Service>(
     }
     let mut interrupted = std::pin::pin!(async {
         tokio::select! {
-            reason = deposed(election, is_locked) => End::Lost(reason),
-            () = stop_requested(stop.clone()) => End::Stopped,
+            reason = deposed(election, is_locked) => LeaderTermEnd::Lost(reason),
+            () = stop_requested(stop.clone()) => LeaderTermEnd::Stopped,
         }
     });
     let driver = tokio::select! {
@@ -212,8 +215,8 @@ async fn lead<S: Service>(
                 never = stable => never,
             }
         }
-        Err(StorageError::Taken(reason)) if is_locked => Ok(End::Locked(reason)),
-        Err(StorageError::Taken(reason)) => Ok(End::Lost(reason)),
+        Err(StorageError::Taken(reason)) if is_locked => Ok(LeaderTermEnd::Locked(reason)),
+        Err(StorageError::Taken(reason)) => Ok(LeaderTermEnd::Lost(reason)),
         Err(StorageError::Fatal(error)) => Err(error),
     }
 }
@@ -221,13 +224,13 @@ async fn lead<S: Service>(
 async fn load<S: Service>(
     process: &Arc<Process<S>>,
     location: &LocationOf<S>,
-) -> Result<Driver<S>, StorageError> {
-    let opening = StorageContext {
+) -> Result<RuntimeDriver<S>, StorageError> {
+    let context = StorageContext {
         store: &process.store,
         role: &process.role,
         on_wait: &|reason| process.set_blocked(reason),
     };
-    let (mut storage, mut stored) = S::Storage::open(location, opening).await?;
+    let (mut storage, mut stored) = S::Storage::open(location, context).await?;
     let (handle, messages) = Handle::new(process.config.response_timeout);
     let mut tasks = JoinSet::new();
     let term = Term {
@@ -251,7 +254,7 @@ async fn load<S: Service>(
     let state = Arc::new(state);
     let leader = Leader { handle, state };
     let process = Arc::clone(process);
-    Ok(Driver::new(
+    Ok(RuntimeDriver::new(
         process,
         (core, storage, edge),
         (leader, messages),

@@ -76,7 +76,7 @@ impl IntoResponse for Metrics {
 
 /// The runtime's counters, which every framework has.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Counters {
+pub(super) struct RuntimeCounters {
     pub(super) requests: Counter,
     pub(super) refusals: Counter,
     pub(super) commits: Counter,
@@ -84,7 +84,7 @@ pub(super) struct Counters {
     pub(super) rejections: Counter,
 }
 
-impl Counters {
+impl RuntimeCounters {
     pub(super) fn values(&self, leads: bool) -> [Metric; 6] {
         let counter = |name, help, counter: &Counter| Metric::counter(name, help, counter.get());
         [

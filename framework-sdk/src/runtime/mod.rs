@@ -38,6 +38,8 @@ pub mod volumes;
 pub use anyhow;
 pub use axum;
 
+/// The former name of [`OriginalTarget`].
+pub use self::OriginalTarget as Target;
 pub use self::basic::{Action, Api, Basic};
 pub use self::config::{Config, StartError};
 pub use self::descriptor::{Descriptor, Launch};
@@ -49,7 +51,7 @@ pub use self::framework::{Framework, Input, InputOf, RequestId, Start, StepOf};
 pub use self::handle::Handle;
 pub use self::metrics::{Metric, Metrics};
 pub use self::process::{Leader, Location, Process, Status};
-pub use self::routes::{Access, Audit, Routes, Scope, Target};
+pub use self::routes::{Access, Audit, OriginalTarget, Routes, Scope};
 pub use self::running::{Running, serve};
 pub use self::service::{Service, Term};
 pub use self::storage::{

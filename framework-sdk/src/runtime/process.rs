@@ -14,7 +14,7 @@ use super::config::{Config, StartError};
 use super::failure::Failure;
 use super::forward::Forwarder;
 use super::handle::Handle;
-use super::metrics::{Counters, Metrics};
+use super::metrics::{Metrics, RuntimeCounters};
 use super::service::Service;
 use crate::default_role::DefaultRole;
 use crate::security::Guard;
@@ -52,7 +52,7 @@ pub struct Process<S: Service> {
     /// Authenticates callers.
     pub guard: Guard,
     pub(super) role: DefaultRole,
-    pub(super) counters: Counters,
+    pub(super) counters: RuntimeCounters,
     pub(super) forwarder: Forwarder,
     status: watch::Sender<Status>,
     leader: Mutex<Option<Leader<S>>>,
@@ -95,7 +95,7 @@ impl<S: Service> Process<S> {
             store,
             guard: Guard::new(config.credentials.clone()),
             role: DefaultRole::new(role, config.role_if_new.clone()),
-            counters: Counters::default(),
+            counters: RuntimeCounters::default(),
             forwarder: Forwarder::new(&config, &url, S::VIA),
             status: watch::Sender::new(waiting),
             leader: Mutex::default(),

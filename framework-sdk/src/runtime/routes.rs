@@ -14,7 +14,7 @@ use http::{StatusCode, Uri};
 use tonic::codegen::Service as _;
 
 use super::failure::Failure;
-use super::forward::{Unanswered, read_body};
+use super::forward::{ForwardError, read_body};
 use super::process::{Leader, Location, Process, Status};
 use super::service::Service;
 use super::signature;
@@ -60,7 +60,7 @@ pub enum Audit {
 
 /// The kind of a route, which determines how it is audited.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Kind {
+pub(super) enum RuntimeRouteKind {
     Route,
     Call,
     Rpc(Audit),
@@ -76,19 +76,19 @@ pub struct Routes<S: Service> {
     paths: Vec<String>,
 }
 
-struct Rule<S: Service> {
+struct RouteRule<S: Service> {
     process: Arc<Process<S>>,
     path: String,
     access: Access,
     scope: Scope,
-    kind: Kind,
+    kind: RuntimeRouteKind,
 }
 
 /// A request's URI before its path was trimmed. Every request has it as an extension.
 #[derive(Debug, Clone)]
-pub struct Target(pub Uri);
+pub struct OriginalTarget(pub Uri);
 
-impl Target {
+impl OriginalTarget {
     pub(super) fn of(head: &Parts) -> &Uri {
         head.extensions.get().map_or(&head.uri, |Self(uri)| uri)
     }
@@ -105,28 +105,48 @@ impl<S: Service> Routes<S> {
 
     /// Adds a route that the leader answers. Its handlers can extract [`Leader`].
     pub fn route(self, path: &str, access: Access, handlers: Handlers<S>) -> Self {
-        self.add(path, (access, Scope::Leader, Kind::Route), handlers)
+        self.add(
+            path,
+            (access, Scope::Leader, RuntimeRouteKind::Route),
+            handlers,
+        )
     }
 
     /// Like [`Self::route`], but only denied requests go to the audit log. Use it for frequent
     /// requests that change no configuration, since every record waits for a master.
     pub fn call(self, path: &str, access: Access, handlers: Handlers<S>) -> Self {
-        self.add(path, (access, Scope::Leader, Kind::Call), handlers)
+        self.add(
+            path,
+            (access, Scope::Leader, RuntimeRouteKind::Call),
+            handlers,
+        )
     }
 
     /// Adds a route that every process answers itself.
     pub fn local(self, path: &str, access: Access, handlers: Handlers<S>) -> Self {
-        self.add(path, (access, Scope::Process, Kind::Route), handlers)
+        self.add(
+            path,
+            (access, Scope::Process, RuntimeRouteKind::Route),
+            handlers,
+        )
     }
 
     /// Adds a gRPC method, such as `/allot.v1.Batch/SubmitJobs`, that the leader answers.
     pub fn rpc(self, path: &str, access: Access, audit: Audit, handlers: Handlers<S>) -> Self {
-        self.add(path, (access, Scope::Leader, Kind::Rpc(audit)), handlers)
+        self.add(
+            path,
+            (access, Scope::Leader, RuntimeRouteKind::Rpc(audit)),
+            handlers,
+        )
     }
 
     /// Lets the leader answer all other paths.
     pub fn fallback(mut self, access: Access, handlers: Handlers<S>) -> Self {
-        let handlers = self.guarded("", (access, Scope::Leader, Kind::Route), handlers);
+        let handlers = self.guarded(
+            "",
+            (access, Scope::Leader, RuntimeRouteKind::Route),
+            handlers,
+        );
         let handlers = handlers.with_state::<()>(Arc::clone(&self.process));
         self.router = self.router.fallback_service(handlers);
         self
@@ -139,7 +159,7 @@ impl<S: Service> Routes<S> {
     pub(super) fn add(
         mut self,
         path: &str,
-        rule: (Access, Scope, Kind),
+        rule: (Access, Scope, RuntimeRouteKind),
         handlers: Handlers<S>,
     ) -> Self {
         let handlers = self.guarded(path, rule, handlers);
@@ -151,10 +171,10 @@ impl<S: Service> Routes<S> {
     fn guarded(
         &self,
         path: &str,
-        (access, scope, kind): (Access, Scope, Kind),
+        (access, scope, kind): (Access, Scope, RuntimeRouteKind),
         handlers: Handlers<S>,
     ) -> Handlers<S> {
-        let rule = Rule {
+        let rule = RouteRule {
             process: Arc::clone(&self.process),
             path: path.to_owned(),
             access,
@@ -194,7 +214,7 @@ impl<S: Service> Routes<S> {
 }
 
 fn trim_path(head: &mut Parts) {
-    head.extensions.insert(Target(head.uri.clone()));
+    head.extensions.insert(OriginalTarget(head.uri.clone()));
     let trimmed = head.uri.path().trim_matches('/');
     if trimmed.len() + 1 == head.uri.path().len() {
         return;
@@ -207,7 +227,7 @@ fn trim_path(head: &mut Parts) {
 
 /// Runs before the handlers of every route.
 async fn guard<S: Service>(
-    State(rule): State<Arc<Rule<S>>>,
+    State(rule): State<Arc<RouteRule<S>>>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     request: Request,
     next: Next,
@@ -224,34 +244,34 @@ async fn guard<S: Service>(
         let why = "this request contains a secret, so it needs TLS: use https";
         return render(Failure::new(StatusCode::UPGRADE_REQUIRED, why));
     }
-    let mut door = process.guard.of_headers(Some(&peer), &head.headers);
+    let mut auth = process.guard.of_headers(Some(&peer), &head.headers);
     if S::SIGV4
-        && door.is_signed(&head)
+        && auth.is_signed(&head)
         && let Err(failure) = signature::require_tls(&peer)
     {
         return render(failure);
     }
     let mut leader = None;
     if rule.scope == Scope::Leader {
-        match forward(process, &door, &head, &mut body).await {
-            Ok(Forwarded::No(here)) => leader = Some(here),
+        match forward(process, &auth, &head, &mut body).await {
+            Ok(ForwardOutcome::No(here)) => leader = Some(here),
             // The leader has audited it.
-            Ok(Forwarded::Yes(response)) => return response,
+            Ok(ForwardOutcome::Yes(response)) => return response,
             Err(failure) => return render(failure),
         }
     }
     let (call, is_change) = rule.audited(&head, is_rpc);
     let response = match rule
-        .authorize(leader, &mut door, &mut head, &mut body)
+        .authorize(leader, &mut auth, &mut head, &mut body)
         .await
     {
         Ok(()) => next.run(Request::from_parts(head, body)).await,
         Err(failure) => render(failure),
     };
-    door.finish(&call, is_change, response).await
+    auth.finish(&call, is_change, response).await
 }
 
-enum Forwarded<S: Service> {
+enum ForwardOutcome<S: Service> {
     Yes(Response),
     No(Leader<S>),
 }
@@ -260,15 +280,15 @@ enum Forwarded<S: Service> {
 /// the request.
 async fn forward<S: Service>(
     process: &Process<S>,
-    door: &AuthContext,
+    auth: &AuthContext,
     head: &Parts,
     body: &mut Body,
-) -> Result<Forwarded<S>, Failure> {
-    let target = Target::of(head);
+) -> Result<ForwardOutcome<S>, Failure> {
+    let target = OriginalTarget::of(head);
     let mut unreached = Vec::new();
     loop {
         let url = match process.locate().await? {
-            Location::Here(leader) => return Ok(Forwarded::No(leader)),
+            Location::Here(leader) => return Ok(ForwardOutcome::No(leader)),
             Location::There(url) => url,
         };
         if let Some(at) = unreached.iter().position(|(dead, _)| *dead == url) {
@@ -279,12 +299,12 @@ async fn forward<S: Service>(
         *body = Body::from(bytes.clone());
         match process
             .forwarder
-            .send(&url, door, (head, target), bytes)
+            .send(&url, auth, (head, target), bytes)
             .await
         {
-            Ok(response) => return Ok(Forwarded::Yes(response)),
-            Err(Unanswered::Failed(failure)) => return Err(failure),
-            Err(Unanswered::NotReached(failure)) => {
+            Ok(response) => return Ok(ForwardOutcome::Yes(response)),
+            Err(ForwardError::Failed(failure)) => return Err(failure),
+            Err(ForwardError::NotReached(failure)) => {
                 let dead = Status::Standby(url.clone());
                 process.wait_until(|status| *status != dead).await;
                 unreached.push((url, failure));
@@ -293,7 +313,7 @@ async fn forward<S: Service>(
     }
 }
 
-impl<S: Service> Rule<S> {
+impl<S: Service> RouteRule<S> {
     /// The call's name in the audit log, and whether it is recorded even if it is allowed.
     fn audited(&self, head: &Parts, is_rpc: bool) -> (String, bool) {
         let path = match self.access {
@@ -301,14 +321,16 @@ impl<S: Service> Rule<S> {
             _ => head.uri.path(),
         };
         match self.kind {
-            Kind::Rpc(audit) => {
+            RuntimeRouteKind::Rpc(audit) => {
                 let method = path.rsplit('.').next().unwrap_or(path);
                 (method.to_owned(), audit == Audit::Always)
             }
             // An unknown method. A declared HTTP route is audited whatever its content type is.
-            Kind::Route if is_rpc && self.access == Access::Public => (path.to_owned(), false),
-            Kind::Route => (format!("{} {path}", head.method), !head.method.is_safe()),
-            Kind::Call => (format!("{} {path}", head.method), false),
+            RuntimeRouteKind::Route if is_rpc && self.access == Access::Public => {
+                (path.to_owned(), false)
+            }
+            RuntimeRouteKind::Route => (format!("{} {path}", head.method), !head.method.is_safe()),
+            RuntimeRouteKind::Call => (format!("{} {path}", head.method), false),
         }
     }
 
@@ -316,26 +338,26 @@ impl<S: Service> Rule<S> {
     async fn authorize(
         &self,
         leader: Option<Leader<S>>,
-        door: &mut AuthContext,
+        auth: &mut AuthContext,
         head: &mut Parts,
         body: &mut Body,
     ) -> Result<(), Failure> {
         if let Some(leader) = leader {
             let is_open = matches!(self.access, Access::Public | Access::Token);
-            if S::SIGV4 && !is_open && door.is_signed(head) {
-                *door = signature::verify(door, head, body, S::BODY_LEN_MAX).await?;
+            if S::SIGV4 && !is_open && auth.is_signed(head) {
+                *auth = signature::verify(auth, head, body, S::BODY_LEN_MAX).await?;
             }
-            *door = S::authenticate(&self.process, &leader.state, head, door.clone())?;
+            *auth = S::authenticate(&self.process, &leader.state, head, auth.clone())?;
             head.extensions.insert(leader);
         }
-        head.extensions.insert(door.clone());
+        head.extensions.insert(auth.clone());
         let (right, object) = match self.access {
             Access::Public | Access::Token => return Ok(()),
             Access::Role(right) => (right, Object::Role(self.process.role().as_str())),
             Access::Cluster(right) => (right, Object::Cluster),
             Access::PerObject => (Right::View, Object::Something),
         };
-        let caller = door.caller().await?;
+        let caller = auth.caller().await?;
         let allowed = caller.may(right, object);
         allowed.map_err(|why| Failure::denied(&caller, &why))?;
         head.extensions.insert(caller);

@@ -117,9 +117,9 @@ pub trait Service: Sized + Send + Sync + 'static {
         _process: &Process<Self>,
         _state: &Self::State,
         _request: &Parts,
-        door: AuthContext,
+        auth: AuthContext,
     ) -> Result<AuthContext, Failure> {
-        Ok(door)
+        Ok(auth)
     }
 
     /// Answers a request before routing and authentication, for quirks of a protocol.

@@ -7,7 +7,7 @@ use http::request::Parts;
 use super::failure::Failure;
 use super::forward::read_body;
 use super::process::Process;
-use super::routes::Target;
+use super::routes::OriginalTarget;
 use super::service::Service;
 use crate::clock::wall_clock;
 use crate::security::{AuthContext, Peer};
@@ -25,29 +25,29 @@ impl<S: Service> Process<S> {
     /// [`EXPIRED`](crate::security::sigv4::EXPIRED), or 503 if no master responds.
     pub async fn verify_signature(
         &self,
-        door: AuthContext,
+        auth: AuthContext,
         head: &Parts,
         body: &[u8],
     ) -> Result<AuthContext, Failure> {
-        if !door.is_signed(head) {
-            return Ok(door);
+        if !auth.is_signed(head) {
+            return Ok(auth);
         }
-        let signed = door.signed(head, wall_clock()).await?;
-        Ok(signed.verify(Target::of(head), body)?)
+        let signed = auth.signed(head, wall_clock()).await?;
+        Ok(signed.verify(OriginalTarget::of(head), body)?)
     }
 }
 
 /// Verifies a request that [is signed](AuthContext::is_signed), and puts its body back. An unknown key is
 /// rejected before the body is read.
 pub(super) async fn verify(
-    door: &AuthContext,
+    auth: &AuthContext,
     head: &Parts,
     body: &mut Body,
     limit: usize,
 ) -> Result<AuthContext, Failure> {
-    let signed = door.signed(head, wall_clock()).await?;
+    let signed = auth.signed(head, wall_clock()).await?;
     let bytes = read_body(&head.headers, std::mem::take(body), limit).await?;
-    let owner = signed.verify(Target::of(head), &bytes)?;
+    let owner = signed.verify(OriginalTarget::of(head), &bytes)?;
     *body = Body::from(bytes);
     Ok(owner)
 }

@@ -72,7 +72,7 @@ pub trait Storage: Sized + Send + 'static {
     /// Takes the storage over and reads it.
     fn open(
         location: &Self::Location,
-        opening: StorageContext<'_>,
+        context: StorageContext<'_>,
     ) -> impl Future<Output = Result<(Self, Self::Stored), StorageError>> + Send;
 
     /// Makes the groups durable. Each group is atomic, and none is durable before an earlier one.
@@ -139,14 +139,14 @@ impl<R: Into<KeyValue> + Send + 'static> Storage for Replicated<R> {
 
     async fn open(
         (): &(),
-        opening: StorageContext<'_>,
+        context: StorageContext<'_>,
     ) -> Result<(Self, Self::Stored), StorageError> {
-        let (mut fence, mut entries) = Fence::open(opening.store.clone(), opening.on_wait).await?;
-        if let Some(name) = opening.role.choose_from(&mut entries) {
+        let (mut fence, mut entries) = Fence::open(context.store.clone(), context.on_wait).await?;
+        if let Some(name) = context.role.choose_from(&mut entries) {
             let choice = (default_role::KEY.to_owned(), Some(name));
             fence.write_groups(vec![vec![choice]]).await?;
         }
-        let keys = opening.store.runtime_keys.clone();
+        let keys = context.store.runtime_keys.clone();
         let usage = Usage::of(&entries);
         let named = |(key, value)| Some((keys.to_name(key)?, value));
         let mut entries: Entries = entries.into_iter().filter_map(named).collect();

@@ -13,7 +13,7 @@ use futures_util::{Stream, StreamExt};
 use tonic::transport::Channel;
 
 use super::{FileChunk, Position, Sandbox, SandboxEntry, SandboxError, Window};
-use crate::cluster::{Cluster, Place};
+use crate::cluster::{AgentLocation, Cluster};
 use crate::config::ConfigError;
 
 /// The reason why a sandbox of an agent could not be read.
@@ -102,10 +102,10 @@ impl Sandboxes {
         SandboxesError,
     > {
         let read = |sandbox: Sandbox| async move {
-            let pieces = sandbox.read(framework, task, path, window).await?;
-            Ok(pieces.map(|piece| piece.map_err(SandboxesError::from)))
+            let chunks = sandbox.read(framework, task, path, window).await?;
+            Ok(chunks.map(|chunk| chunk.map_err(SandboxesError::from)))
         };
-        self.at(agent, read).await
+        self.call_agent(agent, read).await
     }
 
     /// Streams a file as it grows. See [`Sandbox::follow`].
@@ -125,10 +125,10 @@ impl Sandboxes {
         SandboxesError,
     > {
         let follow = |sandbox: Sandbox| async move {
-            let pieces = sandbox.follow(framework, task, path, from).await?;
-            Ok(pieces.map(|piece| piece.map_err(SandboxesError::from)))
+            let chunks = sandbox.follow(framework, task, path, from).await?;
+            Ok(chunks.map(|chunk| chunk.map_err(SandboxesError::from)))
         };
-        self.at(agent, follow).await
+        self.call_agent(agent, follow).await
     }
 
     /// The entries of a directory of a task's sandbox; "" is its root.
@@ -143,7 +143,7 @@ impl Sandboxes {
         path: &str,
     ) -> Result<Vec<SandboxEntry>, SandboxesError> {
         let list = |sandbox: Sandbox| async move { sandbox.list(framework, task, path).await };
-        self.at(agent, list).await
+        self.call_agent(agent, list).await
     }
 
     /// The beginning of a file as text, at most `len_max` bytes. Invalid UTF-8 is replaced.
@@ -173,22 +173,22 @@ impl Sandboxes {
         &self,
         agent: &AgentId,
     ) -> Result<ContainersClient<Channel>, SandboxesError> {
-        let place = self.cluster.place(agent).await;
-        let place = place.map_err(|error| SandboxesError::Away(error.to_string()))?;
-        let place = place.ok_or_else(|| {
+        let location = self.cluster.locate_agent(agent).await;
+        let location = location.map_err(|error| SandboxesError::Away(error.to_string()))?;
+        let location = location.ok_or_else(|| {
             SandboxesError::Gone(format!("agent {agent} was removed from the cluster"))
         })?;
-        let channel = crate::channel::connect(&place.url, "agent", "allot agent").await;
+        let channel = crate::channel::connect(&location.url, "agent", "allot agent").await;
         let channel = channel.map_err(|error| SandboxesError::Away(error.to_string()))?;
         let client = ContainersClient::new(channel);
         Ok(client.max_decoding_message_size(allotment_proto::MESSAGE_LEN_MAX))
     }
 
     /// Sends a request to the agent's cached address, and if that fails, to its current one.
-    async fn at<T, F>(
+    async fn call_agent<T, F>(
         &self,
         agent: &AgentId,
-        question: impl Fn(Sandbox) -> F,
+        request: impl Fn(Sandbox) -> F,
     ) -> Result<T, SandboxesError>
     where
         F: Future<Output = Result<T, SandboxError>>,
@@ -196,13 +196,13 @@ impl Sandboxes {
         let known = self.found().get(agent).cloned();
         if let Some(sandbox) = known {
             // An error may come from another agent that now has this address.
-            if let Ok(answer) = question(sandbox).await {
+            if let Ok(answer) = request(sandbox).await {
                 return Ok(answer);
             }
             self.found().remove(agent);
         }
-        let place = match self.cluster.place(agent).await {
-            Ok(Some(place)) => place,
+        let location = match self.cluster.locate_agent(agent).await {
+            Ok(Some(location)) => location,
             Ok(None) => {
                 return Err(SandboxesError::Gone(format!(
                     "agent {agent} was permanently removed from the cluster, along with its \
@@ -215,17 +215,17 @@ impl Sandboxes {
                 )));
             }
         };
-        let asked = async {
-            let sandbox = Sandbox::connect(&place.url).await?;
-            let answer = question(sandbox.clone()).await?;
+        let attempt = async {
+            let sandbox = Sandbox::connect(&location.url).await?;
+            let answer = request(sandbox.clone()).await?;
             Ok((sandbox, answer))
         };
-        match asked.await {
+        match attempt.await {
             Ok((sandbox, answer)) => {
                 self.found().insert(agent.clone(), sandbox);
                 Ok(answer)
             }
-            Err(error) => Err(judged(agent, &place, error)),
+            Err(error) => Err(classify_error(agent, &location, error)),
         }
     }
 
@@ -236,15 +236,19 @@ impl Sandboxes {
 }
 
 /// Classifies an agent's error by the agent's state on the master.
-fn judged(agent: &AgentId, place: &Place, error: SandboxError) -> SandboxesError {
-    if place.is_registered {
+fn classify_error(
+    agent: &AgentId,
+    location: &AgentLocation,
+    error: SandboxError,
+) -> SandboxesError {
+    if location.is_registered {
         return error.into();
     }
     // The address is from its last registration, so another process may be responding there now.
     SandboxesError::Away(format!(
         "agent {agent} is disconnected (state on the master: {}); at its last known address: \
          {error}",
-        place.state
+        location.state
     ))
 }
 
@@ -253,19 +257,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_agent_itself_may_say_that_a_file_is_not_there() {
+    fn only_a_registered_agent_can_report_a_missing_file() {
         let agent: AgentId = "A1".parse().unwrap();
         let missing = SandboxError::NotFound("no task t".to_owned());
-        let mut place = Place {
+        let mut location = AgentLocation {
             url: "http://127.0.0.1:1".to_owned(),
             is_registered: true,
             state: "registered".to_owned(),
         };
-        let said = judged(&agent, &place, missing.clone());
+        let said = classify_error(&agent, &location, missing.clone());
         assert_eq!(said, SandboxesError::NotFound("no task t".to_owned()));
-        place.is_registered = false;
-        place.state = "disconnected".to_owned();
-        let said = judged(&agent, &place, missing);
+        location.is_registered = false;
+        location.state = "disconnected".to_owned();
+        let said = classify_error(&agent, &location, missing);
         assert!(said.is_temporary(), "{said}");
         assert!(said.to_string().contains("master: disconnected"), "{said}");
     }

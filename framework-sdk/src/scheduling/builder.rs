@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use allotment_proto::mesos::{CheckInfo, DiscoveryInfo, HealthCheck};
-use allotment_types::{Name, Resources, TaskId};
+use allotment_types::{ResourceName, Resources, TaskId};
 use serde::{Deserialize, Serialize};
 
 use crate::api::{Command, Task, Uri};
@@ -132,7 +132,7 @@ impl TaskBuilder {
     }
 
     /// Lets the task use up to this much CPU or memory (MiB) above its request. It may be infinite.
-    pub fn limit(mut self, resource: Name, amount: f64) -> Self {
+    pub fn limit(mut self, resource: ResourceName, amount: f64) -> Self {
         self.extras.limits.insert(resource, amount);
         self
     }
@@ -252,7 +252,7 @@ impl TaskBuilder {
                 (self.task.env).insert(format!("PORT{index}"), port.to_string());
             }
             let ports = crate::Ranges::new(ports.into_iter().map(|port| (port, port)));
-            (self.task.resources).add(&Resources::EMPTY.with_ranges(Name::PORTS, ports));
+            (self.task.resources).add(&Resources::EMPTY.with_ranges(ResourceName::PORTS, ports));
         }
         self
     }

@@ -14,7 +14,7 @@ use crate::api::Unavailability;
 /// was cancelled meanwhile.
 const REPEATED_WITHIN: Duration = Duration::from_secs(30);
 /// How long a response stays in force before the master asks again.
-const ASK_AGAIN: Duration = Duration::from_secs(30);
+const RESPONSE_FILTER: Duration = Duration::from_secs(30);
 
 /// A request to leave an agent.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,7 +42,7 @@ pub enum VacateReply {
 }
 
 #[derive(Debug)]
-struct Window {
+struct VacateWindow {
     window: Unavailability,
     due_at: Timestamp,
     is_due: bool,
@@ -51,7 +51,7 @@ struct Window {
     forget_at: Option<Timestamp>,
 }
 
-impl Window {
+impl VacateWindow {
     fn ends(&self) -> Option<Timestamp> {
         let back = self.window.duration.map(|lasts| self.window.start + lasts);
         back.into_iter().chain(self.forget_at).min()
@@ -60,21 +60,21 @@ impl Window {
 
 /// The open requests.
 #[derive(Debug, Default)]
-pub(super) struct Maintenance {
-    windows: BTreeMap<AgentId, Window>,
+pub(super) struct OpenVacateRequests {
+    windows: BTreeMap<AgentId, VacateWindow>,
 }
 
 /// The delay until the master should ask again after a response: at the start of the lead time at
 /// the latest.
 pub(super) fn ask_again(now: Timestamp, due_at: Timestamp) -> Duration {
     if now < due_at {
-        due_at.since(now).min(ASK_AGAIN)
+        due_at.since(now).min(RESPONSE_FILTER)
     } else {
-        ASK_AGAIN
+        RESPONSE_FILTER
     }
 }
 
-impl Maintenance {
+impl OpenVacateRequests {
     /// Keeps a request open. `offer` is absent for one that an earlier process had.
     pub(super) fn keep(
         &mut self,
@@ -82,7 +82,7 @@ impl Maintenance {
         offer: Option<OfferId>,
         due_at: Timestamp,
     ) {
-        let window = Window {
+        let window = VacateWindow {
             window: request.window,
             due_at,
             is_due: request.is_due,

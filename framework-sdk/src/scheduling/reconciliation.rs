@@ -15,20 +15,20 @@ use crate::api::{TaskState, Update};
 /// The first and the longest delay between two reconciliations of a task.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
-const KILL_AGAIN: Duration = Duration::from_secs(20);
+const KILL_RETRY_INTERVAL: Duration = Duration::from_secs(20);
 /// The maximum number of tasks in one reconciliation request. An id has up to 255 bytes.
-const ASKED_MAX: usize = 5000;
+const RECONCILE_TASKS_MAX: usize = 5000;
 /// Each task lengthens the interval of full reconciliations, which bounds their rate of updates.
 const INTERVAL_PER_TASK: Duration = Duration::from_millis(10);
 
 #[derive(Debug)]
 struct Unconfirmed {
     agent: AgentId,
-    ask_at: Timestamp,
+    reconcile_at: Timestamp,
 }
 
 #[derive(Debug)]
-struct PendingKill {
+struct UnconfirmedKill {
     agent: Option<AgentId>,
     grace: Option<Duration>,
     /// Its agent is unreachable, so it is forgotten instead of repeated. Until then it keeps the
@@ -36,7 +36,7 @@ struct PendingKill {
     is_paused: bool,
 }
 
-impl PendingKill {
+impl UnconfirmedKill {
     fn call(&self, task: &TaskId) -> SchedulingCall {
         SchedulingCall::Kill {
             task: task.clone(),
@@ -50,11 +50,11 @@ impl PendingKill {
 pub(super) struct Reconciler {
     unconfirmed: BTreeMap<TaskId, Unconfirmed>,
     /// When to check for overdue responses, and the delay after that.
-    ask_at: Option<Timestamp>,
+    retry_at: Option<Timestamp>,
     pause: Duration,
     /// The next full reconciliation. There is none while the framework has no tasks.
     full_at: Option<Timestamp>,
-    kills: BTreeMap<TaskId, PendingKill>,
+    kills: BTreeMap<TaskId, UnconfirmedKill>,
     kill_at: Option<Timestamp>,
 }
 
@@ -62,16 +62,22 @@ fn earlier(deadline: &mut Option<Timestamp>, at: Timestamp) {
     *deadline = Some(deadline.map_or(at, |known| known.min(at)));
 }
 
-fn ask(tasks: &[(TaskId, AgentId)], calls: &mut Vec<SchedulingCall>) {
-    let parts = tasks.chunks(ASKED_MAX);
+fn push_reconcile_calls(tasks: &[(TaskId, AgentId)], calls: &mut Vec<SchedulingCall>) {
+    let parts = tasks.chunks(RECONCILE_TASKS_MAX);
     calls.extend(parts.map(|part| SchedulingCall::Reconcile(part.to_vec())));
 }
 
 impl Reconciler {
     /// Reconciles a task at this time, unless an update arrives first.
-    pub(super) fn expect(&mut self, task: TaskId, agent: AgentId, ask_at: Timestamp) {
-        self.unconfirmed.insert(task, Unconfirmed { agent, ask_at });
-        earlier(&mut self.ask_at, ask_at);
+    pub(super) fn expect(&mut self, task: TaskId, agent: AgentId, reconcile_at: Timestamp) {
+        self.unconfirmed.insert(
+            task,
+            Unconfirmed {
+                agent,
+                reconcile_at,
+            },
+        );
+        earlier(&mut self.retry_at, reconcile_at);
     }
 
     /// A framework may use the id of a task that it has killed again.
@@ -81,15 +87,15 @@ impl Reconciler {
     }
 
     /// The time of the next reconciliation of a task that got no conclusive response.
-    pub(super) fn next_question(&self, now: Timestamp) -> Timestamp {
+    pub(super) fn next_retry(&self, now: Timestamp) -> Timestamp {
         now + self.pause.max(PAUSE_MIN)
     }
 
     /// Reconciles all unconfirmed tasks in this turn.
-    pub(super) fn doubt_launches(&mut self, now: Timestamp) {
+    pub(super) fn reconcile_launches(&mut self, now: Timestamp) {
         for task in self.unconfirmed.values_mut() {
-            task.ask_at = now;
-            self.ask_at = Some(now);
+            task.reconcile_at = now;
+            self.retry_at = Some(now);
         }
     }
 
@@ -128,7 +134,7 @@ impl Reconciler {
         };
         let is_new = self.kills.get(task).is_none_or(|it| is_stricter(it.grace));
         if is_new {
-            let kill = PendingKill {
+            let kill = UnconfirmedKill {
                 agent,
                 grace,
                 is_paused: false,
@@ -150,11 +156,11 @@ impl Reconciler {
         interval: Duration,
         calls: &mut Vec<SchedulingCall>,
     ) {
-        ask(&tasks, calls);
+        push_reconcile_calls(&tasks, calls);
         calls.push(SchedulingCall::Reconcile(Vec::new()));
         let by_size = INTERVAL_PER_TASK * u32::try_from(tasks.len()).unwrap_or(u32::MAX);
         self.full_at = (!tasks.is_empty()).then(|| now + interval.max(by_size));
-        (self.ask_at, self.pause) = (None, PAUSE_MIN);
+        (self.retry_at, self.pause) = (None, PAUSE_MIN);
         self.unconfirmed.clear();
         for (task, agent) in tasks {
             self.expect(task, agent, now + PAUSE_MIN);
@@ -163,29 +169,34 @@ impl Reconciler {
 
     /// Retries the reconciliations and kills that are overdue.
     pub(super) fn repeat(&mut self, now: Timestamp, calls: &mut Vec<SchedulingCall>) {
-        if self.ask_at.is_some_and(|at| at <= now) {
+        if self.retry_at.is_some_and(|at| at <= now) {
             self.pause = ExponentialBackoff::new(PAUSE_MIN, PAUSE_MAX).after(self.pause);
             let mut overdue = Vec::new();
             for (id, task) in &mut self.unconfirmed {
-                if task.ask_at <= now {
-                    task.ask_at = now + self.pause;
+                if task.reconcile_at <= now {
+                    task.reconcile_at = now + self.pause;
                     overdue.push((id.clone(), task.agent.clone()));
                 }
             }
-            ask(&overdue, calls);
-            let next = self.unconfirmed.values().map(|task| task.ask_at).min();
-            self.ask_at = next.map(|at| at.max(now + PAUSE_MIN));
+            push_reconcile_calls(&overdue, calls);
+            let next = self
+                .unconfirmed
+                .values()
+                .map(|task| task.reconcile_at)
+                .min();
+            self.retry_at = next.map(|at| at.max(now + PAUSE_MIN));
         }
         if self.kill_at.take_if(|at| *at <= now).is_some() {
             self.kills.retain(|_, kill| !kill.is_paused);
             calls.extend(self.kills.iter().map(|(task, kill)| kill.call(task)));
         }
-        self.ask_at.take_if(|_| self.unconfirmed.is_empty());
-        self.kill_at = (!self.kills.is_empty()).then(|| self.kill_at.unwrap_or(now + KILL_AGAIN));
+        self.retry_at.take_if(|_| self.unconfirmed.is_empty());
+        self.kill_at =
+            (!self.kills.is_empty()).then(|| self.kill_at.unwrap_or(now + KILL_RETRY_INTERVAL));
     }
 
     pub(super) fn next_deadline(&self) -> Option<Timestamp> {
-        let times = [self.ask_at, self.full_at, self.kill_at];
+        let times = [self.retry_at, self.full_at, self.kill_at];
         times.into_iter().flatten().min()
     }
 }

@@ -13,7 +13,7 @@ use allotment_types::{Role, Timestamp};
 /// slot.
 const ROLES_MAX: usize = 1000;
 /// How long a change must stay without a rejection to count as accepted.
-const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+const REJECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(super) struct SubscribedRoles {
@@ -74,7 +74,7 @@ impl SubscribedRoles {
     }
 
     /// Whether the role should be added.
-    pub(super) fn lacks(&self, role: &Role) -> bool {
+    pub(super) fn is_missing(&self, role: &Role) -> bool {
         !self.current.contains(role) && !self.refused.contains_key(role)
     }
 
@@ -101,7 +101,7 @@ impl SubscribedRoles {
         }
         self.current.retain(|role| !group.contains(role));
         self.n_expected = std::mem::take(&mut self.n_changes).saturating_sub(1);
-        (self.answered_at, self.is_paused) = (now + ANSWER_WITHIN, true);
+        (self.answered_at, self.is_paused) = (now + REJECTION_TIMEOUT, true);
         self.is_in_doubt = !group.is_empty();
         let mut group = Vec::from_iter(group);
         if group.len() > 1 {
@@ -144,7 +144,7 @@ impl SubscribedRoles {
         }
         self.added.extend(roles.difference(&self.current).cloned());
         self.n_changes += usize::from(!self.added.is_empty());
-        (self.answered_at, self.was_ever_changed) = (now + ANSWER_WITHIN, true);
+        (self.answered_at, self.was_ever_changed) = (now + REJECTION_TIMEOUT, true);
         self.current = roles;
         Some(self.current.iter().cloned().collect())
     }

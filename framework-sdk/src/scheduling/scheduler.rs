@@ -7,7 +7,7 @@ use allotment_proto::pools;
 use allotment_types::{AgentId, OfferId, Role, TaskId, Timestamp};
 
 use super::calls::SchedulingCall;
-use super::maintenance::{self, Maintenance, VacateRequest};
+use super::maintenance::{self, OpenVacateRequests, VacateRequest};
 use super::offers::{OfferSet, OpenOffer};
 use super::reconciliation::{self, Reconciler};
 use super::roles::SubscribedRoles;
@@ -80,7 +80,7 @@ pub struct OfferScheduler {
     pub(super) place_at: Option<Timestamp>,
     /// By filter. They follow the statement, or the master would offer them again for old demand.
     pub(super) declined: BTreeMap<Duration, Vec<OfferId>>,
-    pub(super) maintenance: Maintenance,
+    pub(super) maintenance: OpenVacateRequests,
     pub(super) reconciler: Reconciler,
     pub(super) calls: Vec<SchedulingCall>,
 }
@@ -105,7 +105,7 @@ impl OfferScheduler {
             offers: OfferSet::default(),
             place_at: None,
             declined: BTreeMap::new(),
-            maintenance: Maintenance::default(),
+            maintenance: OpenVacateRequests::default(),
             reconciler: Reconciler::default(),
             calls: Vec::new(),
         }
@@ -202,7 +202,7 @@ impl OfferScheduler {
     /// or tries a refused one again.
     pub fn add_role(&mut self, role: &Role) {
         self.roles.retry(role);
-        self.are_roles_stale |= self.roles.lacks(role);
+        self.are_roles_stale |= self.roles.is_missing(role);
     }
 
     /// The master's message, if it does not permit this role.
@@ -312,7 +312,7 @@ impl OfferScheduler {
 
     /// Reconciles a task again soon, because its latest update was inconclusive.
     pub fn ask_again(&mut self, task: &TaskId, agent: &AgentId) {
-        let ask_at = self.reconciler.next_question(self.now);
+        let ask_at = self.reconciler.next_retry(self.now);
         self.reconciler.expect(task.clone(), agent.clone(), ask_at);
     }
 

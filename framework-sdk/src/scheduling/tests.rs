@@ -9,7 +9,7 @@ use crate::api::{Event, InverseOffer, Offer, Source, TaskState, Unavailability, 
 use crate::{AgentId, Role, TaskId, Timestamp};
 
 /// Launches one-core tasks while `waiting` has any for the offer's role.
-struct Counter {
+struct CountingWorkload {
     now: Timestamp,
     scheduler: OfferScheduler,
     waiting: BTreeMap<Role, usize>,
@@ -32,7 +32,7 @@ const fn secs(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
 }
 
-impl Workload for Counter {
+impl Workload for CountingWorkload {
     fn scheduler(&mut self) -> &mut OfferScheduler {
         &mut self.scheduler
     }
@@ -74,7 +74,7 @@ impl Workload for Counter {
     }
 }
 
-impl Counter {
+impl CountingWorkload {
     fn new() -> Self {
         let mut counter = Self {
             now: Timestamp::from_secs(1000),
@@ -163,7 +163,7 @@ fn names(calls: &[SchedulingCall]) -> String {
 
 #[test]
 fn offers_are_wanted_only_while_work_waits_and_filters_end_with_new_work() {
-    let mut counter = Counter::new();
+    let mut counter = CountingWorkload::new();
     assert_eq!(counter.scheduler.next_deadline(), None);
     assert_eq!(names(&counter.want("*", 2)), "Demand Revive");
     assert_eq!(names(&counter.want("*", 3)), "Demand");
@@ -179,7 +179,7 @@ fn offers_are_wanted_only_while_work_waits_and_filters_end_with_new_work() {
 
 #[test]
 fn the_rest_of_a_full_call_comes_back_at_once() {
-    let mut counter = Counter::new();
+    let mut counter = CountingWorkload::new();
     counter.want("*", 600);
     let calls = counter.offer("O1", "cpus:1000");
     assert!(
@@ -190,7 +190,7 @@ fn the_rest_of_a_full_call_comes_back_at_once() {
 
 #[test]
 fn a_held_offer_is_placed_again_at_its_deadline_unless_it_is_rescinded() {
-    let mut counter = Counter::new();
+    let mut counter = CountingWorkload::new();
     counter.hold_for = Some(secs(3));
     counter.want("*", 5);
     assert_eq!(counter.offer("O1", "cpus:1"), []);
@@ -204,8 +204,8 @@ fn a_held_offer_is_placed_again_at_its_deadline_unless_it_is_rescinded() {
 }
 
 #[test]
-fn a_silent_task_is_asked_about_with_growing_pauses() {
-    let mut counter = Counter::new();
+fn a_silent_task_is_reconciled_with_backoff() {
+    let mut counter = CountingWorkload::new();
     let task = counter.launch_one();
     let question = [SchedulingCall::Reconcile(counter.tasks())];
     assert_eq!(counter.tick(), (secs(30), question.to_vec()));
@@ -219,7 +219,7 @@ fn a_silent_task_is_asked_about_with_growing_pauses() {
 
 #[test]
 fn a_kill_is_repeated_until_the_task_has_ended_but_not_while_it_is_unreachable() {
-    let mut counter = Counter::new();
+    let mut counter = CountingWorkload::new();
     let task = counter.launch_one();
     counter.update(&task, TaskState::TaskRunning);
     let mut kill = |grace| {
@@ -241,7 +241,7 @@ fn a_kill_is_repeated_until_the_task_has_ended_but_not_while_it_is_unreachable()
 
 #[test]
 fn a_request_to_vacate_returns_when_the_lead_time_begins() {
-    let mut counter = Counter::new();
+    let mut counter = CountingWorkload::new();
     let agent: AgentId = "A1".parse().unwrap();
     let request = Event::InverseOffers(vec![InverseOffer {
         id: "I1".parse().unwrap(),
@@ -273,7 +273,11 @@ fn a_request_to_vacate_returns_when_the_lead_time_begins() {
 }
 
 /// Plays a master that rejects each set with a forbidden role, and returns the last that it took.
-fn settle_roles(counter: &mut Counter, calls: Vec<SchedulingCall>, forbidden: &[&str]) -> String {
+fn settle_roles(
+    counter: &mut CountingWorkload,
+    calls: Vec<SchedulingCall>,
+    forbidden: &[&str],
+) -> String {
     let (mut accepted, mut calls) = (String::new(), std::collections::VecDeque::from(calls));
     for _ in 0..1000 {
         match calls.pop_front() {
@@ -302,7 +306,7 @@ fn refused_roles_are_found_without_reading_the_rejection() {
         let forbidden: Vec<&str> = (0..5).filter(is_forbidden).map(|at| all[at]).collect();
         let allowed = all.iter().filter(|name| !forbidden.contains(name));
         let expected = allowed.fold("*".to_owned(), |text, name| text + " " + name);
-        let mut counter = Counter::new();
+        let mut counter = CountingWorkload::new();
         let calls = all.iter().flat_map(|name| counter.want(name, 1)).collect();
         assert_eq!(settle_roles(&mut counter, calls, &forbidden), expected);
         let is_refused = |name: &&str| counter.scheduler.role_refusal(&role(name)).is_some();
@@ -315,7 +319,7 @@ fn refused_roles_are_found_without_reading_the_rejection() {
 
 #[test]
 fn a_role_whose_permission_was_revoked_is_given_up_instead_of_the_new_one() {
-    let mut counter = Counter::new();
+    let mut counter = CountingWorkload::new();
     let calls = counter.want("old", 1);
     assert_eq!(settle_roles(&mut counter, calls, &[]), "* old");
     counter.now = counter.now + secs(60);

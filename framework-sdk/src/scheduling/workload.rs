@@ -224,7 +224,7 @@ fn receive(workload: &mut dyn Workload, now: Timestamp, event: Event) {
                 None => return,
             },
             // The rejection does not identify the launch, but reconciliation does.
-            Some(CallType::Accept) => return scheduler.reconciler.doubt_launches(now),
+            Some(CallType::Accept) => return scheduler.reconciler.reconcile_launches(now),
             _ => return,
         },
     };
@@ -367,7 +367,7 @@ fn update_roles(workload: &mut dyn Workload, now: Timestamp) -> bool {
     let scheduler = workload.scheduler();
     let is_needed = std::mem::take(&mut scheduler.are_roles_stale)
         || scheduler.roles.is_due(now)
-        || (scheduler.statements.active.iter()).any(|role| scheduler.roles.lacks(role));
+        || (scheduler.statements.active.iter()).any(|role| scheduler.roles.is_missing(role));
     if !is_needed {
         return false;
     }

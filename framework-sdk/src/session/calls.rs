@@ -6,7 +6,7 @@ use allotment_proto::mesos::task_status::{Reason, Source};
 use allotment_proto::scheduler;
 use allotment_types::{AgentId, OfferId, Resources, Role, Timestamp};
 
-use super::connection::Link;
+use super::connection::SessionLink;
 use super::{Effect, Session};
 use crate::api::{Call, Event, Operation, Task, Update};
 use crate::carve;
@@ -42,7 +42,7 @@ impl Session {
 
     /// Stores the framework's new roles and offer requirements, for this subscription and later
     /// ones.
-    fn want(&mut self, roles: &[Role], wants: &OfferRequirements) {
+    fn set_requirements(&mut self, roles: &[Role], wants: &OfferRequirements) {
         self.roles = roles.to_vec();
         self.wants = wants.clone();
         self.info.roles = roles.iter().map(|role| role.as_str().to_owned()).collect();
@@ -70,7 +70,7 @@ impl Session {
     }
 
     pub(super) fn on_call(&mut self, now: Timestamp, mut call: Call, out: &mut Vec<Effect>) {
-        if matches!(self.link, Link::Ended) {
+        if matches!(self.link, SessionLink::Ended) {
             return;
         }
         if let Call::Accept { offers, tasks, .. } = &mut call {
@@ -95,7 +95,7 @@ impl Session {
                     return;
                 }
                 for (agent, task) in launches(&call) {
-                    self.launched.add(&task.id, agent);
+                    self.unconfirmed.add(&task.id, agent);
                 }
             }
             Call::Decline { offers, .. } => {
@@ -116,7 +116,7 @@ impl Session {
                     return self.end(out);
                 }
             }
-            Call::Update { roles, wants } => self.want(roles, wants),
+            Call::Update { roles, wants } => self.set_requirements(roles, wants),
             Call::Kill { .. }
             | Call::Message { .. }
             | Call::ShutdownExecutor { .. }
@@ -137,7 +137,7 @@ impl Session {
         }
         if subscribed {
             if let Call::Reconcile(tasks) = &mut call {
-                self.launched.ask(now, tasks);
+                self.unconfirmed.on_reconcile(now, tasks);
             }
             self.send(&call, out);
         }

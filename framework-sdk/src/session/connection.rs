@@ -15,13 +15,13 @@ const RECONNECT: ExponentialBackoff = ExponentialBackoff::new(BACKOFF_MIN, BACKO
 /// The backoff drops one step for each such period that a subscription lasted. A leader change
 /// every few seconds should not cause a backoff, but a master that drops every subscription at once
 /// should.
-const FORGIVEN_AFTER: Duration = Duration::from_secs(1);
+const BACKOFF_DECAY_PERIOD: Duration = Duration::from_secs(1);
 /// The maximum number of distinct disconnection reasons reported between two subscriptions.
-const TOLD_MAX: usize = 64;
+const REPORTED_REASONS_MAX: usize = 64;
 
 /// The connection state of the session.
 #[derive(Debug)]
-pub(super) enum Link {
+pub(super) enum SessionLink {
     /// Between connections.
     Waiting { until: Timestamp },
     /// SUBSCRIBE was sent, or is about to be.
@@ -40,8 +40,8 @@ pub(super) enum Link {
 impl Session {
     pub(super) fn on_tick(&mut self, now: Timestamp, out: &mut Vec<Effect>) {
         match self.link {
-            Link::Waiting { until } if until <= now => self.connect(now, out),
-            Link::Subscribing { until, .. } if until <= now => {
+            SessionLink::Waiting { until } if until <= now => self.connect(now, out),
+            SessionLink::Subscribing { until, .. } if until <= now => {
                 out.push(Effect::Disconnect);
                 let reason = format!(
                     "master {} accepted the connection but did not answer SUBSCRIBE within {} s; \
@@ -49,9 +49,9 @@ impl Session {
                     self.master_name(),
                     SUBSCRIBE_TIMEOUT.as_secs()
                 );
-                self.lost(now, reason, out);
+                self.on_connection_lost(now, reason, out);
             }
-            Link::Subscribed {
+            SessionLink::Subscribed {
                 silent_at,
                 heartbeat,
                 ..
@@ -63,20 +63,20 @@ impl Session {
                     self.master_name(),
                     (heartbeat * HEARTBEATS_MISSED_MAX).as_secs_f64()
                 );
-                self.lost(now, reason, out);
+                self.on_connection_lost(now, reason, out);
             }
-            Link::Subscribed { .. } => {
-                let unanswered = self.launched.ask_again(now);
+            SessionLink::Subscribed { .. } => {
+                let unanswered = self.unconfirmed.retry_due(now);
                 self.reconcile(unanswered, out);
             }
-            Link::Waiting { .. } | Link::Subscribing { .. } | Link::Ended => {}
+            SessionLink::Waiting { .. } | SessionLink::Subscribing { .. } | SessionLink::Ended => {}
         }
     }
 
     fn connect(&mut self, now: Timestamp, out: &mut Vec<Effect>) {
         self.connections += 1;
         let connection = self.connections;
-        self.link = Link::Subscribing {
+        self.link = SessionLink::Subscribing {
             connection,
             until: now + SUBSCRIBE_TIMEOUT,
         };
@@ -119,51 +119,58 @@ impl Session {
         if self.tearing_down && clean && self.is_subscribed() {
             return self.end(out);
         }
-        self.lost(now, reason, out);
+        self.on_connection_lost(now, reason, out);
     }
 
     /// Handles a lost connection: invalidates what depended on it, and schedules the next attempt.
-    pub(super) fn lost(&mut self, now: Timestamp, reason: String, out: &mut Vec<Effect>) {
+    pub(super) fn on_connection_lost(
+        &mut self,
+        now: Timestamp,
+        reason: String,
+        out: &mut Vec<Effect>,
+    ) {
         self.offers.clear();
         let until = match self.link {
-            Link::Subscribed { since, .. } => {
-                let forgiven = now.since(since).as_secs() / FORGIVEN_AFTER.as_secs();
-                let forgiven = u32::try_from(forgiven).unwrap_or(u32::MAX);
-                self.broken = self.broken.saturating_sub(forgiven);
-                self.told.clear();
+            SessionLink::Subscribed { since, .. } => {
+                let decay = now.since(since).as_secs() / BACKOFF_DECAY_PERIOD.as_secs();
+                let decay = u32::try_from(decay).unwrap_or(u32::MAX);
+                self.broken_subscriptions = self.broken_subscriptions.saturating_sub(decay);
+                self.reported_reasons.clear();
                 // The same master is tried first, because a broken stream does not mean that it
                 // failed. Jitter keeps many frameworks from reconnecting at the same instant.
-                let pause = RECONNECT.delay(self.broken);
-                self.broken = self.broken.saturating_add(1);
-                now + self.spread(pause)
+                let pause = RECONNECT.delay(self.broken_subscriptions);
+                self.broken_subscriptions = self.broken_subscriptions.saturating_add(1);
+                now + self.jittered(pause)
             }
-            Link::Waiting { .. } | Link::Subscribing { .. } | Link::Ended => {
+            SessionLink::Waiting { .. } | SessionLink::Subscribing { .. } | SessionLink::Ended => {
                 self.failures = self.failures.saturating_add(1);
                 self.master = (self.master + 1) % self.masters.len().max(1);
                 let masters = u32::try_from(self.masters.len().max(1)).unwrap_or(1);
                 if self.failures.is_multiple_of(masters) {
                     let rounds = (self.failures / masters).saturating_sub(1);
                     let pause = RECONNECT.delay(rounds);
-                    now + self.spread(pause)
+                    now + self.jittered(pause)
                 } else {
                     now
                 }
             }
         };
-        self.link = Link::Waiting { until };
-        if self.told.len() < TOLD_MAX && self.told.insert(reason.clone()) {
+        self.link = SessionLink::Waiting { until };
+        if self.reported_reasons.len() < REPORTED_REASONS_MAX
+            && self.reported_reasons.insert(reason.clone())
+        {
             out.push(Effect::Deliver(Event::Disconnected { reason }));
         }
     }
 
     /// A random duration between half of `pause` and all of it.
-    fn spread(&mut self, pause: Duration) -> Duration {
+    fn jittered(&mut self, pause: Duration) -> Duration {
         let part = u32::try_from(self.jitter.next_u64() >> 32).unwrap_or(u32::MAX) >> 8;
         pause / 2 + (pause / 2).mul_f64(f64::from(part) / f64::from(1u32 << 24))
     }
 
     pub(super) fn end(&mut self, out: &mut Vec<Effect>) {
-        self.link = Link::Ended;
+        self.link = SessionLink::Ended;
         self.offers.clear();
         out.push(Effect::Disconnect);
         out.push(Effect::End);

@@ -8,7 +8,7 @@ use allotment_proto::mesos::TaskState;
 use allotment_proto::{mesos, scheduler};
 use allotment_types::{AgentId, FrameworkId, OfferId, TaskId, Timestamp};
 
-use super::connection::Link;
+use super::connection::SessionLink;
 use super::{Effect, HEARTBEATS_MISSED_MAX, Session};
 use crate::api::{Call, Event};
 use crate::wire;
@@ -22,7 +22,7 @@ impl Session {
         out: &mut Vec<Effect>,
     ) {
         use scheduler::event::Type;
-        if let Link::Subscribed {
+        if let SessionLink::Subscribed {
             heartbeat,
             silent_at,
             ..
@@ -103,7 +103,7 @@ impl Session {
                 }
             }
             Type::InverseOffers => match event.inverse_offers {
-                Some(asked) => self.on_inverse_offers(&asked.inverse_offers, out),
+                Some(inverse) => self.on_inverse_offers(&inverse.inverse_offers, out),
                 None => out.push(no_body(kind)),
             },
             Type::RescindInverseOffer => match event
@@ -162,7 +162,7 @@ impl Session {
                     "master {} cannot be trusted: {problem}; check which cluster it belongs to",
                     self.master_name()
                 );
-                return self.lost(now, reason, out);
+                return self.on_connection_lost(now, reason, out);
             }
         };
         let domain = subscribed
@@ -177,13 +177,13 @@ impl Session {
             });
         self.framework = Some(framework.clone());
         self.failures = 0;
-        self.link = Link::Subscribed {
+        self.link = SessionLink::Subscribed {
             connection,
             since: now,
             heartbeat,
             silent_at: now + heartbeat * HEARTBEATS_MISSED_MAX,
         };
-        self.told.clear();
+        self.reported_reasons.clear();
         out.push(Effect::Deliver(Event::Subscribed { framework }));
         if self.tearing_down {
             self.send(&Call::Teardown, out);
@@ -203,8 +203,8 @@ impl Session {
 
     /// Reconciles every task whose launch may have been lost.
     fn reconcile_launched(&mut self, now: Timestamp, out: &mut Vec<Effect>) {
-        let doubted = self.launched.doubt_all(now);
-        self.reconcile(doubted, out);
+        let unconfirmed = self.unconfirmed.reconcile_all(now);
+        self.reconcile(unconfirmed, out);
     }
 
     pub(super) fn reconcile(&self, tasks: Vec<(TaskId, Option<AgentId>)>, out: &mut Vec<Effect>) {
@@ -244,12 +244,12 @@ impl Session {
             out.push(no_body(scheduler::event::Type::Offers));
             return;
         };
-        let mut good = Vec::with_capacity(offers.offers.len());
+        let mut valid = Vec::with_capacity(offers.offers.len());
         for mut offer in offers.offers {
             match wire::offer(&framework, &self.roles, &mut offer) {
                 Ok(offer) => {
                     self.offers.add(now, &offer);
-                    good.push(offer);
+                    valid.push(offer);
                 }
                 Err(problem) => {
                     out.push(Effect::Refused(format!("{problem}; it was declined")));
@@ -264,21 +264,21 @@ impl Session {
                 }
             }
         }
-        if !good.is_empty() || has_plan {
-            out.push(Effect::Deliver(Event::Offers(good)));
+        if !valid.is_empty() || has_plan {
+            out.push(Effect::Deliver(Event::Offers(valid)));
         }
     }
 
-    fn on_inverse_offers(&self, asked: &[mesos::InverseOffer], out: &mut Vec<Effect>) {
-        let mut good = Vec::with_capacity(asked.len());
-        for wire in asked {
+    fn on_inverse_offers(&self, inverse: &[mesos::InverseOffer], out: &mut Vec<Effect>) {
+        let mut valid = Vec::with_capacity(inverse.len());
+        for wire in inverse {
             match wire::wants::inverse_offer(wire) {
-                Ok(offer) => good.push(offer),
+                Ok(offer) => valid.push(offer),
                 Err(problem) => out.push(Effect::Refused(problem.to_string())),
             }
         }
-        if !good.is_empty() {
-            out.push(Effect::Deliver(Event::InverseOffers(good)));
+        if !valid.is_empty() {
+            out.push(Effect::Deliver(Event::InverseOffers(valid)));
         }
     }
 
@@ -298,20 +298,21 @@ impl Session {
         // An unreachable task stays unconfirmed: its agent may return without it, and only
         // reconciliation would reveal that.
         if update.state != TaskState::TaskUnreachable {
-            self.launched.heard(&update.task);
+            self.unconfirmed.on_update(&update.task);
         }
         if let Some(uuid) = &update.uuid
             && self.acknowledged.contains(&update.task, uuid)
         {
-            if let Some(again) = update.acknowledgement() {
-                self.send(&again, out);
+            if let Some(acknowledgement) = update.acknowledgement() {
+                self.send(&acknowledgement, out);
             }
             return;
         }
         self.track_readiness(&update, out);
         self.data
             .track(&update, lifecycle, addresses.first().copied());
-        self.data.keep(&update, data, addresses, check, failed_step);
+        self.data
+            .insert(&update, data, addresses, check, failed_step);
         out.push(Effect::Deliver(Event::Update(update)));
     }
 

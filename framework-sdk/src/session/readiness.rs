@@ -14,10 +14,10 @@ use crate::api::Update;
 const TASKS_MAX: usize = 10_000;
 
 /// The latest decision for each task that has not ended.
-pub(super) type Decisions = BTreeMap<TaskId, Decision>;
+pub(super) type ReadinessDecisions = BTreeMap<TaskId, ReadinessDecision>;
 
 #[derive(Debug)]
-pub(super) struct Decision {
+pub(super) struct ReadinessDecision {
     is_ready: bool,
     /// The master has reported the task as running. Before that, a new leader may not know it.
     is_known: bool,
@@ -26,7 +26,7 @@ pub(super) struct Decision {
 impl Session {
     pub(super) fn on_readiness(&mut self, tasks: &[(TaskId, bool)], out: &mut Vec<Effect>) {
         for (task, is_ready) in tasks {
-            let fresh = Decision {
+            let fresh = ReadinessDecision {
                 is_ready: *is_ready,
                 is_known: false,
             };

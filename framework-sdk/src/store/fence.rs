@@ -13,7 +13,7 @@ use allotment_types::ExponentialBackoff;
 use tracing::warn;
 
 use super::limits::wire_len;
-use super::{Entry, Expected, Store, StoreError, StoreOp};
+use super::{Expected, Store, StoreError, StoreKeyEntry, StoreOp};
 
 /// The key of the fence.
 pub const EPOCH: &str = "epoch";
@@ -155,7 +155,7 @@ impl Fence {
         }
     }
 
-    fn wrote(&self, entry: &Entry) -> bool {
+    fn wrote(&self, entry: &StoreKeyEntry) -> bool {
         entry.value.starts_with(self.process.as_bytes())
     }
 }
@@ -190,7 +190,7 @@ fn pack(groups: Vec<Vec<(String, Option<Vec<u8>>)>>) -> Vec<Vec<StoreOp>> {
 /// The operations that make a fenced framework load its state again. Commit them together with a
 /// change from outside, which its leader would otherwise not see: the leader can then write nothing
 /// more, and a new election follows. Empty for a namespace without [`EPOCH`] among its `entries`.
-pub fn reload_ops(entries: &[Entry]) -> Vec<StoreOp> {
+pub fn reload_ops(entries: &[StoreKeyEntry]) -> Vec<StoreOp> {
     if entries.iter().all(|entry| entry.key != EPOCH) {
         return Vec::new();
     }

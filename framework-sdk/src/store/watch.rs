@@ -8,14 +8,14 @@ use allotment_proto::allot::store_watch_event::Event as Told;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
-use super::{Entry, StoreError};
+use super::{StoreError, StoreKeyEntry};
 use crate::channel;
 
 /// An event that a watcher receives.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WatchEvent {
     /// An entry that existed when the watch began, or was written since.
-    Put(Entry),
+    Put(StoreKeyEntry),
     /// A key was deleted, or its lease expired.
     Deleted {
         /// The key.
@@ -31,7 +31,7 @@ pub enum WatchEvent {
 #[derive(Debug)]
 pub struct Watch {
     events: Streaming<allot::StoreWatchEvent>,
-    heard: VecDeque<WatchEvent>,
+    buffered: VecDeque<WatchEvent>,
 }
 
 impl Watch {
@@ -40,7 +40,7 @@ impl Watch {
     /// # Errors
     /// [`StoreError::Unavailable`]: the watch has ended, because the master is no longer the leader or this reader was too slow. Watch again. The new watch starts with the current entries, so keys deleted in between are missing without an event.
     pub async fn next(&mut self) -> Result<WatchEvent, StoreError> {
-        if let Some(event) = self.heard.pop_front() {
+        if let Some(event) = self.buffered.pop_front() {
             return Ok(event);
         }
         loop {
@@ -87,6 +87,6 @@ pub(super) async fn open(
         first.ok_or_else(|| Status::unavailable("the watch closed before it was established"))?;
     Ok(Watch {
         events,
-        heard: event(first).into_iter().collect(),
+        buffered: event(first).into_iter().collect(),
     })
 }

@@ -3,7 +3,7 @@
 use allotment_types::Timestamp;
 
 use super::outcome::{TaskOutcome, TaskResult};
-use super::table::{StopReason, TaskAttempt, TaskPhase, TaskRow, TaskTable};
+use super::table::{KeyedTaskRow, StopReason, TaskAttempt, TaskPhase, TaskTable};
 use crate::runtime::{Explanation, RECENT};
 
 /// The most waiting classes, and the most delayed tasks, in one list.
@@ -46,7 +46,7 @@ impl TaskTable {
         queued.chain(delayed).chain(recent).collect()
     }
 
-    fn explain_row(&self, now: Timestamp, kind: &str, row: &TaskRow) -> Explanation {
+    fn explain_row(&self, now: Timestamp, kind: &str, row: &KeyedTaskRow) -> Explanation {
         let ((state, headline, next), since) = match &row.progress.phase {
             TaskPhase::Waiting(ready) => (self.diagnose_wait(now, row, *ready), now.min(*ready)),
             TaskPhase::Launched(attempt) => (diagnose_attempt(now, row, attempt), attempt.launched),
@@ -71,7 +71,7 @@ impl TaskTable {
         }
     }
 
-    fn diagnose_wait(&self, now: Timestamp, row: &TaskRow, ready: Timestamp) -> Diagnosis {
+    fn diagnose_wait(&self, now: Timestamp, row: &KeyedTaskRow, ready: Timestamp) -> Diagnosis {
         let waiting = |cause: String, next: &str| ("waiting", cause, next.to_owned());
         let (role, restricted_until) = (self.role_of(row), row.restricted_until(ready));
         let reason = (row.class.as_ref()).and_then(|class| self.scheduler.wait_reason(class));
@@ -104,7 +104,7 @@ impl TaskTable {
     }
 }
 
-fn diagnose_attempt(now: Timestamp, row: &TaskRow, attempt: &TaskAttempt) -> Diagnosis {
+fn diagnose_attempt(now: Timestamp, row: &KeyedTaskRow, attempt: &TaskAttempt) -> Diagnosis {
     let (task, host) = (&attempt.task, &attempt.hostname);
     let (state, cause) = match (attempt.unreachable_since, attempt.stop) {
         (Some(since), _) => {

@@ -11,7 +11,7 @@ use std::time::Duration;
 use allotment_types::{AgentId, Role, TaskId};
 
 use super::queue::{QueuePosition, TaskClass};
-use super::table::{FRAMEWORK, TaskAttempt, TaskPhase, TaskRow, TaskTable};
+use super::table::{FRAMEWORK, KeyedTaskRow, TaskAttempt, TaskPhase, TaskTable};
 use crate::scheduling::{
     OfferScheduler, OfferSet, OpenOffer, SchedulingEvent, VacateReply, VacateRequest, Waiting,
     Workload, task_id,
@@ -71,7 +71,7 @@ impl Workload for TaskTable {
 
     fn tasks(&self) -> Vec<(TaskId, AgentId)> {
         let rows = self.by_task.values().filter_map(|key| self.rows.get(key));
-        let attempts = rows.filter_map(TaskRow::attempt);
+        let attempts = rows.filter_map(KeyedTaskRow::attempt);
         (attempts.map(|it| (it.task.clone(), it.agent.clone()))).collect()
     }
 
@@ -102,7 +102,7 @@ impl Workload for TaskTable {
 }
 
 impl TaskTable {
-    fn first_of(&self, class: &str) -> Option<(&TaskClass, &TaskRow)> {
+    fn first_of(&self, class: &str) -> Option<(&TaskClass, &KeyedTaskRow)> {
         let class = self.queue.classes.get(class)?;
         Some((class, self.rows.get(class.tasks.values().next()?)?))
     }

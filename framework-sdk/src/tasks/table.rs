@@ -78,7 +78,7 @@ pub(super) struct TaskProgress {
 }
 
 #[derive(Debug)]
-pub(super) struct TaskRow {
+pub(super) struct KeyedTaskRow {
     pub(super) definition: KeyedTask,
     stored_len: usize,
     pub(super) progress: TaskProgress,
@@ -87,7 +87,7 @@ pub(super) struct TaskRow {
     timer: Option<Timestamp>,
 }
 
-impl TaskRow {
+impl KeyedTaskRow {
     pub(super) const fn attempt(&self) -> Option<&TaskAttempt> {
         match &self.progress.phase {
             TaskPhase::Launched(attempt) => Some(attempt),
@@ -129,7 +129,7 @@ pub(super) struct TaskTable {
     pub(super) random: Random,
     pub(super) framework: Option<FrameworkId>,
     pub(super) scheduler: OfferScheduler,
-    pub(super) rows: BTreeMap<String, TaskRow>,
+    pub(super) rows: BTreeMap<String, KeyedTaskRow>,
     pub(super) queue: TaskQueue,
     /// The key of each current attempt, and the keys that have one on each agent.
     pub(super) by_task: BTreeMap<TaskId, String>,
@@ -186,7 +186,7 @@ impl TaskTable {
         self.next_sequence = self.next_sequence.max(progress.sequence + 1);
         self.stored_len += stored_len;
         let key = definition.key.clone();
-        let row = TaskRow {
+        let row = KeyedTaskRow {
             definition,
             stored_len,
             progress,
@@ -212,7 +212,7 @@ impl TaskTable {
             let n_tasks = self.rows.len();
             return Err(SubmitError::Full { key, n_tasks });
         }
-        let attempt = before.and_then(TaskRow::attempt).cloned();
+        let attempt = before.and_then(KeyedTaskRow::attempt).cloned();
         self.remove(&key);
         self.add(definition, len, None);
         self.records.extend([record]);
@@ -225,7 +225,7 @@ impl TaskTable {
         Ok(())
     }
 
-    fn remove(&mut self, key: &String) -> Option<TaskRow> {
+    fn remove(&mut self, key: &String) -> Option<KeyedTaskRow> {
         self.unindex(key);
         let row = self.rows.remove(key)?;
         self.stored_len -= row.stored_len;
@@ -274,7 +274,7 @@ impl TaskTable {
         self.index(key);
     }
 
-    pub(super) fn role_of<'a>(&'a self, row: &'a TaskRow) -> &'a Role {
+    pub(super) fn role_of<'a>(&'a self, row: &'a KeyedTaskRow) -> &'a Role {
         (row.definition.role.as_ref()).unwrap_or_else(|| self.scheduler.role())
     }
 

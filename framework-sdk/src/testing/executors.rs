@@ -7,20 +7,20 @@ use allotment_types::{AgentId, ExecutorId, Resources, TaskId};
 use crate::api::Executor;
 
 #[derive(Debug)]
-struct Running {
+struct HarnessExecutor {
     executor: Executor,
     tasks: BTreeSet<TaskId>,
     /// It exits when its last task has ended.
-    is_leaving: bool,
+    exits_when_idle: bool,
 }
 
 /// The running executors, by agent.
 #[derive(Debug, Default)]
-pub(super) struct Executors(BTreeMap<(AgentId, ExecutorId), Running>);
+pub(super) struct HarnessExecutors(BTreeMap<(AgentId, ExecutorId), HarnessExecutor>);
 
-impl Executors {
+impl HarnessExecutors {
     /// Adds a task to `executor`. A new executor takes its resources from `pool`.
-    pub(super) fn enter(
+    pub(super) fn add_task(
         &mut self,
         agent: &AgentId,
         executor: &Executor,
@@ -38,10 +38,10 @@ impl Executors {
                     "executor {id} requests {needs} but the offers contain only {pool}"
                 );
                 pool.subtract(needs);
-                Running {
+                HarnessExecutor {
                     executor: executor.clone(),
                     tasks: BTreeSet::new(),
-                    is_leaving: executor.command.is_none(),
+                    exits_when_idle: executor.command.is_none(),
                 }
             });
         assert!(
@@ -54,7 +54,7 @@ impl Executors {
 
     /// Removes a task that has ended. Returns its executor's resources if the executor exited with
     /// it.
-    pub(super) fn leave(&mut self, agent: &AgentId, task: &TaskId) -> Option<Resources> {
+    pub(super) fn remove_task(&mut self, agent: &AgentId, task: &TaskId) -> Option<Resources> {
         let (key, running) = self
             .0
             .iter_mut()
@@ -71,7 +71,7 @@ impl Executors {
         executor: &ExecutorId,
     ) -> Option<Resources> {
         let key = (agent.clone(), executor.clone());
-        self.0.get_mut(&key)?.is_leaving = true;
+        self.0.get_mut(&key)?.exits_when_idle = true;
         self.exit(&key)
     }
 
@@ -81,7 +81,7 @@ impl Executors {
 
     fn exit(&mut self, key: &(AgentId, ExecutorId)) -> Option<Resources> {
         let running = self.0.get(key)?;
-        if !running.is_leaving || !running.tasks.is_empty() {
+        if !running.exits_when_idle || !running.tasks.is_empty() {
             return None;
         }
         Some(self.0.remove(key)?.executor.resources)

@@ -7,9 +7,9 @@ use allotment_types::{AgentId, OfferId, Resources};
 /// Outstanding offers. An offer left at the end of a test would starve a real cluster, so dropping
 /// them panics and names the first.
 #[derive(Debug, Default)]
-pub(super) struct Held(BTreeMap<OfferId, (AgentId, Resources)>);
+pub(super) struct HarnessOffers(BTreeMap<OfferId, (AgentId, Resources)>);
 
-impl Held {
+impl HarnessOffers {
     pub(super) fn add(&mut self, offer: OfferId, agent: AgentId, resources: Resources) {
         self.0.insert(offer, (agent, resources));
     }
@@ -36,7 +36,7 @@ impl Held {
     }
 }
 
-impl Drop for Held {
+impl Drop for HarnessOffers {
     fn drop(&mut self) {
         if std::thread::panicking() {
             return;

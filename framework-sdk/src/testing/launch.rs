@@ -2,16 +2,16 @@
 
 use allotment_types::{AgentId, Resources, Timestamp};
 
-use super::{Harness, Launched, rules};
+use super::{Harness, HarnessTask, rules};
 use crate::api::{Call, Command, Event, Executor, Task, TaskState};
 use crate::carve;
 
 /// How tasks are launched.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Launch<'a> {
+pub(super) enum HarnessLaunchMode<'a> {
     /// Plain amounts may come from reserved resources.
     Carved,
-    AsAsked,
+    Exact,
     /// As a group, in this executor.
     Group(&'a Executor),
 }
@@ -22,13 +22,13 @@ impl<F: FnMut(Timestamp, Event) -> Vec<Call>> Harness<F> {
         agent: &AgentId,
         pool: &mut Resources,
         tasks: Vec<Task>,
-        launch: Launch<'_>,
+        launch: HarnessLaunchMode<'_>,
     ) {
         for mut task in tasks {
             let id = task.id.clone();
             let group = match launch {
-                Launch::Group(executor) => Some(executor),
-                Launch::Carved | Launch::AsAsked => None,
+                HarnessLaunchMode::Group(executor) => Some(executor),
+                HarnessLaunchMode::Carved | HarnessLaunchMode::Exact => None,
             };
             if let Some(reason) = rules::refusal(&task, group) {
                 panic!("task {id} cannot be launched: {reason}");
@@ -43,9 +43,9 @@ impl<F: FnMut(Timestamp, Event) -> Vec<Call>> Harness<F> {
                 _ => group,
             };
             if let Some(executor) = own {
-                self.executors.enter(agent, executor, &id, pool);
+                self.executors.add_task(agent, executor, &id, pool);
             }
-            if matches!(launch, Launch::Carved)
+            if matches!(launch, HarnessLaunchMode::Carved)
                 && let Some(taken) = carve(&mut pool.clone(), &task.resources)
             {
                 task.resources = taken;
@@ -56,7 +56,7 @@ impl<F: FnMut(Timestamp, Event) -> Vec<Call>> Harness<F> {
                 task.resources
             );
             pool.subtract(&task.resources);
-            let launched = Launched {
+            let launched = HarnessTask {
                 agent: agent.clone(),
                 task,
                 state: TaskState::TaskStaging,

@@ -14,26 +14,26 @@ const RESEND: ExponentialBackoff =
     ExponentialBackoff::new(Duration::from_secs(10), Duration::from_secs(600));
 
 #[derive(Debug)]
-struct Waiting {
+struct HarnessPendingUpdate {
     update: Update,
-    again_at: Timestamp,
+    retry_at: Timestamp,
     pause: Duration,
     is_repeated: bool,
 }
 
 /// The unacknowledged updates, by uuid, which is the order of their creation.
 #[derive(Debug, Default)]
-pub(super) struct Updates {
-    waiting: BTreeMap<Bytes, Waiting>,
+pub(super) struct HarnessUpdates {
+    waiting: BTreeMap<Bytes, HarnessPendingUpdate>,
     /// Updates that were acknowledged after several deliveries. Each delivery may be acknowledged.
     settled: BTreeSet<Bytes>,
 }
 
-impl Updates {
+impl HarnessUpdates {
     pub(super) fn add(&mut self, now: Timestamp, uuid: Bytes, update: &Update) {
-        let waiting = Waiting {
+        let waiting = HarnessPendingUpdate {
             update: update.clone(),
-            again_at: now + RESEND.first,
+            retry_at: now + RESEND.first,
             pause: RESEND.first,
             is_repeated: false,
         };
@@ -65,18 +65,18 @@ impl Updates {
 
     /// The updates that agents retry now: the oldest of each task. With `all`, those that are not
     /// due yet are included.
-    pub(super) fn again(&mut self, now: Timestamp, all: bool) -> Vec<Update> {
+    pub(super) fn retries(&mut self, now: Timestamp, all: bool) -> Vec<Update> {
         let mut seen = BTreeSet::new();
-        let mut told = Vec::new();
+        let mut retried = Vec::new();
         for waiting in self.waiting.values_mut() {
             let is_first = seen.insert(waiting.update.task.clone());
-            if is_first && (all || waiting.again_at <= now) {
+            if is_first && (all || waiting.retry_at <= now) {
                 waiting.pause = RESEND.after(waiting.pause);
-                waiting.again_at = now + waiting.pause;
+                waiting.retry_at = now + waiting.pause;
                 waiting.is_repeated = true;
-                told.push(waiting.update.clone());
+                retried.push(waiting.update.clone());
             }
         }
-        told
+        retried
     }
 }

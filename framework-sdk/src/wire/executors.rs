@@ -122,7 +122,7 @@ fn duration(duration: Duration) -> mesos::DurationInfo {
 /// # Errors
 /// A message that describes the defect.
 pub(crate) fn message(wire: scheduler::event::Message) -> Result<Event, MalformedEvent> {
-    news(
+    executor_event(
         &wire.agent_id,
         &wire.executor_id,
         ExecutorEvent::Message(wire.data),
@@ -136,7 +136,7 @@ pub(crate) fn message(wire: scheduler::event::Message) -> Result<Event, Malforme
 pub(crate) fn failure(wire: &scheduler::event::Failure) -> Result<Event, MalformedEvent> {
     let agent = wire.agent_id.as_ref().ok_or(MalformedEvent::NoAgent)?;
     match &wire.executor_id {
-        Some(executor) => news(agent, executor, ExecutorEvent::Ended(wire.status)),
+        Some(executor) => executor_event(agent, executor, ExecutorEvent::Ended(wire.status)),
         None => {
             let agent = AgentId::try_from(agent).map_err(MalformedEvent::id)?;
             Ok(Event::AgentLost(agent))
@@ -144,7 +144,7 @@ pub(crate) fn failure(wire: &scheduler::event::Failure) -> Result<Event, Malform
     }
 }
 
-fn news(
+fn executor_event(
     agent: &mesos::AgentId,
     executor: &mesos::ExecutorId,
     news: ExecutorEvent,

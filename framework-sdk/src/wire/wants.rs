@@ -6,7 +6,7 @@ use allotment_proto::mesos::offer::operation;
 use allotment_proto::scheduler::attribute_constraint::{self, predicate, selector};
 use allotment_proto::scheduler::offer_constraints::{RoleConstraints, role_constraints};
 use allotment_proto::{allot, convert, mesos, scheduler};
-use allotment_types::{AgentId, Fixed, Name, OfferId, Role, Timestamp};
+use allotment_types::{AgentId, Fixed, OfferId, ResourceName, Role, Timestamp};
 
 use crate::api::{InverseOffer, Operation, Unavailability};
 use crate::wants::{
@@ -69,7 +69,7 @@ fn constraint(constraint: &Constraint) -> scheduler::AttributeConstraint {
 /// Converts the minimum offer sizes.
 pub(crate) fn offer_filters(wants: &OfferRequirements) -> BTreeMap<String, mesos::OfferFilters> {
     use mesos::offer_filters::{MinAllocatableResources, ResourceQuantities};
-    let quantities = |amounts: &BTreeMap<Name, Fixed>| ResourceQuantities {
+    let quantities = |amounts: &BTreeMap<ResourceName, Fixed>| ResourceQuantities {
         quantities: amounts
             .iter()
             .map(|(name, amount)| {
@@ -78,7 +78,7 @@ pub(crate) fn offer_filters(wants: &OfferRequirements) -> BTreeMap<String, mesos
             })
             .collect(),
     };
-    let filters = |bundles: &Vec<BTreeMap<Name, Fixed>>| mesos::OfferFilters {
+    let filters = |bundles: &Vec<BTreeMap<ResourceName, Fixed>>| mesos::OfferFilters {
         min_allocatable_resources: Some(MinAllocatableResources {
             quantities: bundles.iter().map(quantities).collect(),
         }),

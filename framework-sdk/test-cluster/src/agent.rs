@@ -3,20 +3,21 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use allotment_agent::core::shared::SharedOrder;
+use allotment_agent::core::shared::SharedVolumeCommand;
 use allotment_agent::core::{
-    Checkpoint, ContainerId, Core, Effect, ExecutorSettings, ExitPolicy, Input, Launch, LogBound,
-    Outcome, Probe, Probed, Record, Settings,
+    AgentCore, AgentCoreSettings, AgentEffect, AgentInput, CheckProbe, CheckProbeResult,
+    Checkpoint, ContainerId, ContainerLaunch, ContainerOutcome, ExecutorSettings, ExitPolicy,
+    LogBound, Record,
 };
-use allotment_master::core::Input as MasterInput;
+use allotment_master::core::MasterInput;
 use allotment_proto::allot::{self, agent_message, master_message};
 use allotment_proto::attributes::Attributes;
 use allotment_proto::mesos::agent_info::Feature;
 use allotment_types::{AgentId, Timestamp};
 
-use crate::network::{Connection, Network, Packet, Peer, paced};
+use crate::network::{VirtualConnection, VirtualNetwork, VirtualPacket, VirtualPeer, paced};
 use crate::parse;
-use crate::tasks::{Behavior, Tasks};
+use crate::tasks::{Behavior, LaunchedTaskLog};
 
 const SIGKILL: i32 = 9;
 const SIGTERM: i32 = 15;
@@ -25,14 +26,14 @@ const EXIT_DELAY: Duration = Duration::from_millis(20);
 
 /// Describes an agent, in the syntax of the flags of `allot agent`.
 #[derive(Debug, Clone)]
-pub struct AgentSpec(Settings);
+pub struct TestAgentSpec(AgentCoreSettings);
 
-impl AgentSpec {
+impl TestAgentSpec {
     /// An agent with resources such as `cpus:4;mem:4096;ports:[31000-31999]`.
     #[track_caller]
     pub fn new(hostname: &str, resources: &str) -> Self {
-        let defaults = allotment_agent::Config::default();
-        Self(Settings {
+        let defaults = allotment_agent::AgentConfig::default();
+        Self(AgentCoreSettings {
             hostname: hostname.to_owned(),
             address: (hostname.to_owned(), 5051),
             ip: None,
@@ -50,7 +51,7 @@ impl AgentSpec {
             work_dir: "/work".to_owned(),
             environment: Vec::new(),
             tasks_outlive_agent: true,
-            log_bound: LogBound {
+            log_limit: LogBound {
                 size_max: None,
                 files_max: 0,
             },
@@ -78,15 +79,15 @@ impl AgentSpec {
 }
 
 #[derive(Debug)]
-struct Container {
-    /// Its index in [`Tasks`]. Executors and hooks have none.
+struct VirtualContainer {
+    /// Its index in [`LaunchedTaskLog`]. Executors and hooks have none.
     task: Option<usize>,
     behavior: Behavior,
     starts_at: Option<Timestamp>,
-    ends: Option<(Timestamp, Outcome)>,
+    ends: Option<(Timestamp, ContainerOutcome)>,
 }
 
-impl Container {
+impl VirtualContainer {
     fn next_deadline(&self) -> Option<Timestamp> {
         let ends_at = self.ends.as_ref().map(|(at, _)| *at);
         self.starts_at.into_iter().chain(ends_at).min()
@@ -94,28 +95,28 @@ impl Container {
 }
 
 #[derive(Debug)]
-pub(crate) struct Agent {
-    peer: Peer,
-    settings: Settings,
+pub(crate) struct VirtualAgent {
+    peer: VirtualPeer,
+    settings: AgentCoreSettings,
     /// `None` while the machine is off.
-    core: Option<Core>,
+    core: Option<AgentCore>,
     disk: Vec<Record>,
     /// With the core's number for it.
-    connection: Option<(Connection, u64)>,
-    containers: BTreeMap<ContainerId, Container>,
+    connection: Option<(VirtualConnection, u64)>,
+    containers: BTreeMap<ContainerId, VirtualContainer>,
     /// Results of effects, which the next tick delivers.
-    results: VecDeque<Input>,
+    results: VecDeque<AgentInput>,
     last_tick: Timestamp,
     /// The latest id, also while the machine is off.
     pub(crate) id: Option<AgentId>,
 }
 
-impl Agent {
-    pub(crate) fn new(index: usize, AgentSpec(mut settings): AgentSpec) -> Self {
+impl VirtualAgent {
+    pub(crate) fn new(index: usize, TestAgentSpec(mut settings): TestAgentSpec) -> Self {
         let host = u32::try_from(index + 1).unwrap_or(0);
         settings.ip = Some(std::net::Ipv4Addr::from_bits(0x0a00_0000 + host).into());
         Self {
-            peer: Peer::Agent(index),
+            peer: VirtualPeer::Agent(index),
             settings,
             core: None,
             disk: Vec::new(),
@@ -140,7 +141,7 @@ impl Agent {
     }
 
     /// Starts the machine from its disk, unless it runs.
-    pub(crate) fn boot(&mut self, network: &mut Network, tasks: &mut Tasks) {
+    pub(crate) fn boot(&mut self, network: &mut VirtualNetwork, tasks: &mut LaunchedTaskLog) {
         if self.core.is_some() {
             return;
         }
@@ -150,12 +151,12 @@ impl Agent {
         }
         for earlier in checkpoint.containers() {
             let message = "the machine was restarted".to_owned();
-            let ended = ended(earlier.container, Outcome::Restarted { message });
+            let ended = ended(earlier.container, ContainerOutcome::Restarted { message });
             self.results.push_back(ended);
         }
         let seed = network.random.next_u64();
         self.settings.boot_id = format!("boot-{seed}");
-        let (core, step) = Core::recover(self.settings.clone(), checkpoint, seed, network.now)
+        let (core, step) = AgentCore::recover(self.settings.clone(), checkpoint, seed, network.now)
             .unwrap_or_else(|error| panic!("agent {} cannot start: {error}", self.hostname()));
         self.disk = core.snapshot();
         self.core = Some(core);
@@ -163,7 +164,7 @@ impl Agent {
     }
 
     /// Cuts the power: containers end, and the master is not notified.
-    pub(crate) fn power_off(&mut self, now: Timestamp, tasks: &mut Tasks) {
+    pub(crate) fn power_off(&mut self, now: Timestamp, tasks: &mut LaunchedTaskLog) {
         (self.core, self.connection) = (None, None);
         self.results.clear();
         for container in std::mem::take(&mut self.containers).into_values() {
@@ -184,11 +185,14 @@ impl Agent {
     pub(crate) fn next_deadline(&self) -> Option<Timestamp> {
         let own = paced(self.core.as_ref()?.next_deadline(), self.last_tick);
         let result = self.results.front().map(|_| Timestamp::ZERO);
-        let containers = self.containers.values().map(Container::next_deadline);
+        let containers = self
+            .containers
+            .values()
+            .map(VirtualContainer::next_deadline);
         containers.chain([own, result]).flatten().min()
     }
 
-    pub(crate) fn on_tick(&mut self, network: &mut Network, tasks: &mut Tasks) {
+    pub(crate) fn on_tick(&mut self, network: &mut VirtualNetwork, tasks: &mut LaunchedTaskLog) {
         let now = network.now;
         self.last_tick = now;
         self.containers.retain(|id, container| {
@@ -202,7 +206,7 @@ impl Agent {
                     container.ends = Some((now + after, exited(Some(code), None)));
                 }
                 tasks.on_started(container.task, now);
-                self.results.push_back(Input::Started {
+                self.results.push_back(AgentInput::Started {
                     container: id.clone(),
                     pid: 1,
                     address: None,
@@ -213,25 +217,25 @@ impl Agent {
         for input in std::mem::take(&mut self.results) {
             self.step(input, network, tasks);
         }
-        self.step(Input::Tick, network, tasks);
+        self.step(AgentInput::Tick, network, tasks);
     }
 
     pub(crate) fn on_packet(
         &mut self,
-        (connection, packet): (Connection, Packet),
-        network: &mut Network,
-        tasks: &mut Tasks,
+        (connection, packet): (VirtualConnection, VirtualPacket),
+        network: &mut VirtualNetwork,
+        tasks: &mut LaunchedTaskLog,
     ) {
         let Some((_, session)) = self.connection.filter(|(own, _)| *own == connection) else {
             return;
         };
         let input = match packet {
-            Packet::Opened => Input::Connected { session },
-            Packet::Closed { .. } => {
+            VirtualPacket::Opened => AgentInput::Connected { session },
+            VirtualPacket::Closed { .. } => {
                 self.connection = None;
-                Input::Disconnected { session }
+                AgentInput::Disconnected { session }
             }
-            Packet::Message(message) => {
+            VirtualPacket::Message(message) => {
                 match &message.message {
                     Some(master_message::Message::Launch(launch)) => {
                         tasks.on_launch(launch, self.hostname(), network.now);
@@ -242,14 +246,21 @@ impl Agent {
                     _ => {}
                 }
                 let message = *message;
-                Input::Master { session, message }
+                AgentInput::Master { session, message }
             }
-            Packet::ToMaster(_) | Packet::Event(_) => unreachable!("not for an agent"),
+            VirtualPacket::ToMaster(_) | VirtualPacket::Event(_) => {
+                unreachable!("not for an agent")
+            }
         };
         self.step(input, network, tasks);
     }
 
-    pub(crate) fn step(&mut self, input: Input, network: &mut Network, tasks: &mut Tasks) {
+    pub(crate) fn step(
+        &mut self,
+        input: AgentInput,
+        network: &mut VirtualNetwork,
+        tasks: &mut LaunchedTaskLog,
+    ) {
         if let Some(core) = &mut self.core {
             let effects = core.step(network.now, input);
             self.disk.extend(effects.persist);
@@ -257,49 +268,55 @@ impl Agent {
         }
     }
 
-    fn perform(&mut self, effects: Vec<Effect>, network: &mut Network, tasks: &mut Tasks) {
+    fn perform(
+        &mut self,
+        effects: Vec<AgentEffect>,
+        network: &mut VirtualNetwork,
+        tasks: &mut LaunchedTaskLog,
+    ) {
         let now = network.now;
         for effect in effects {
             match effect {
-                Effect::Connect { session, .. } => {
+                AgentEffect::Connect { session, .. } => {
                     self.disconnect(network);
                     self.connection = Some((network.connect(self.peer), session));
                 }
-                Effect::Disconnect { session, .. } if self.is_current(session) => {
+                AgentEffect::Disconnect { session, .. } if self.is_current(session) => {
                     self.disconnect(network);
                 }
-                Effect::Send { session, message } if self.is_current(session) => {
+                AgentEffect::Send { session, message } if self.is_current(session) => {
                     self.send(*message, network);
                 }
-                Effect::Start(launch) => self.start(*launch, now, tasks),
-                Effect::Terminate(container) => self.signal(&container, SIGTERM, now),
-                Effect::Destroy(container) => self.signal(&container, SIGKILL, now),
-                Effect::Probe {
+                AgentEffect::Start(launch) => self.start(*launch, now, tasks),
+                AgentEffect::Terminate(container) => self.signal(&container, SIGTERM, now),
+                AgentEffect::Destroy(container) => self.signal(&container, SIGKILL, now),
+                AgentEffect::Probe {
                     container,
-                    which,
+                    kind,
                     probe,
                     ..
                 } => {
                     let task = self.containers.get(&container).and_then(|it| it.task);
                     let probed = probed(&probe, tasks.is_healthy(task));
-                    self.results.push_back(Input::Probed {
+                    self.results.push_back(AgentInput::Probed {
                         container,
-                        which,
+                        kind,
                         probed,
                     });
                 }
-                Effect::Shared {
+                AgentEffect::Shared {
                     run,
-                    order: SharedOrder::Replace(files),
+                    command: SharedVolumeCommand::Replace(files),
                 } => {
                     let answer = allot::FilesReplaced {
                         volume: files.volume,
                         id: files.id,
                         error: None,
                     };
-                    self.results.push_back(Input::FilesReplaced { run, answer });
+                    self.results
+                        .push_back(AgentInput::FilesReplaced { run, answer });
                 }
-                Effect::Stopped => {
+                AgentEffect::Stopped => {
                     self.disconnect(network);
                     return self.power_off(now, tasks);
                 }
@@ -313,13 +330,13 @@ impl Agent {
         self.connection.is_some_and(|(_, own)| own == session)
     }
 
-    fn disconnect(&mut self, network: &mut Network) {
+    fn disconnect(&mut self, network: &mut VirtualNetwork) {
         if let Some((connection, _)) = self.connection.take() {
             network.close(connection);
         }
     }
 
-    fn send(&self, mut message: allot::AgentMessage, network: &mut Network) {
+    fn send(&self, mut message: allot::AgentMessage, network: &mut VirtualNetwork) {
         // As the agent's edge does.
         if let Some(agent_message::Message::Register(register)) = &mut message.message {
             use Feature::{Groups, ResizeVolume, Startup, Wrapper};
@@ -332,7 +349,7 @@ impl Agent {
         }
     }
 
-    fn start(&mut self, launch: Launch, now: Timestamp, tasks: &mut Tasks) {
+    fn start(&mut self, launch: ContainerLaunch, now: Timestamp, tasks: &mut LaunchedTaskLog) {
         let sandbox = &launch.sandbox;
         let task = sandbox.task().filter(|_| launch.nested.is_none());
         let task = task.and_then(|task| tasks.find(&sandbox.framework, task, self.hostname()));
@@ -344,9 +361,9 @@ impl Agent {
         let at = now + behavior.start_delay;
         let ends = behavior.launch_error.clone().map(|message| {
             let step = allot::LaunchStep::Other;
-            (at, Outcome::NotStarted { step, message })
+            (at, ContainerOutcome::NotStarted { step, message })
         });
-        let container = Container {
+        let container = VirtualContainer {
             task,
             behavior,
             starts_at: ends.is_none().then_some(at),
@@ -367,20 +384,20 @@ impl Agent {
     }
 }
 
-fn probed(probe: &Probe, is_healthy: bool) -> Probed {
+fn probed(probe: &CheckProbe, is_healthy: bool) -> CheckProbeResult {
     match probe {
-        Probe::Command(_) => Probed::Exited {
+        CheckProbe::Command(_) => CheckProbeResult::Exited {
             code: i32::from(!is_healthy),
             output: String::new(),
         },
-        _ if !is_healthy => Probed::Refused,
-        Probe::Http { .. } => Probed::Http(200),
-        Probe::Tcp { .. } | Probe::Request(_) => Probed::Connected,
+        _ if !is_healthy => CheckProbeResult::Refused,
+        CheckProbe::Http { .. } => CheckProbeResult::Http(200),
+        CheckProbe::Tcp { .. } | CheckProbe::Request(_) => CheckProbeResult::Connected,
     }
 }
 
-fn exited(code: Option<i32>, signal: Option<i32>) -> Outcome {
-    Outcome::Exited {
+fn exited(code: Option<i32>, signal: Option<i32>) -> ContainerOutcome {
+    ContainerOutcome::Exited {
         exit: allot::TaskExit {
             code,
             signal,
@@ -392,8 +409,8 @@ fn exited(code: Option<i32>, signal: Option<i32>) -> Outcome {
     }
 }
 
-fn ended(container: ContainerId, outcome: Outcome) -> Input {
-    Input::Ended {
+fn ended(container: ContainerId, outcome: ContainerOutcome) -> AgentInput {
+    AgentInput::Ended {
         container,
         outcome,
         sandbox: allot::SandboxSummary::default(),

@@ -5,12 +5,12 @@ use std::time::Duration;
 use allotment_types::{AgentId, Timestamp};
 
 use crate::MasterConfig;
-use crate::agent::{Agent, AgentSpec};
+use crate::agent::{TestAgentSpec, VirtualAgent};
 use crate::faults::Injector;
-use crate::master::Master;
-use crate::network::{Connection, Network, Packet, Peer};
-use crate::process::{AnyProcess, World};
-use crate::tasks::Tasks;
+use crate::master::VirtualMaster;
+use crate::network::{VirtualConnection, VirtualNetwork, VirtualPacket, VirtualPeer};
+use crate::process::{AnyProcess, ProcessEnvironment};
+use crate::tasks::LaunchedTaskLog;
 
 /// The environment variable that selects one seed.
 const SEED_VARIABLE: &str = "ALLOT_TEST_SEED";
@@ -31,11 +31,11 @@ pub fn seeds(n: u64) -> impl Iterator<Item = u64> {
 pub struct TestCluster {
     seed: u64,
     started_at: Timestamp,
-    pub(crate) network: Network,
-    pub(crate) master: Master,
-    pub(crate) agents: Vec<Agent>,
+    pub(crate) network: VirtualNetwork,
+    pub(crate) master: VirtualMaster,
+    pub(crate) agents: Vec<VirtualAgent>,
     pub(crate) processes: Vec<Box<dyn AnyProcess>>,
-    pub(crate) tasks: Tasks,
+    pub(crate) tasks: LaunchedTaskLog,
     pub(crate) injector: Injector,
 }
 
@@ -49,15 +49,15 @@ impl TestCluster {
 
     /// The same with your own timeouts. Settings for sockets, disks and security are ignored.
     pub fn with_master(seed: u64, config: MasterConfig) -> Self {
-        let network = Network::new(seed);
+        let network = VirtualNetwork::new(seed);
         Self {
             seed,
             started_at: network.now,
-            master: Master::new(config, network.now),
+            master: VirtualMaster::new(config, network.now),
             network,
             agents: Vec::new(),
             processes: Vec::new(),
-            tasks: Tasks::new(),
+            tasks: LaunchedTaskLog::new(),
             injector: Injector::new(seed),
         }
     }
@@ -69,9 +69,9 @@ impl TestCluster {
 
     /// Starts an agent, and runs until it is registered. Host names must be unique.
     #[track_caller]
-    pub fn add_agent(&mut self, spec: AgentSpec) -> AgentId {
+    pub fn add_agent(&mut self, spec: TestAgentSpec) -> AgentId {
         let index = self.agents.len();
-        let mut agent = Agent::new(index, spec);
+        let mut agent = VirtualAgent::new(index, spec);
         let hostname = agent.hostname().to_owned();
         assert!(
             self.agents.iter().all(|it| it.hostname() != hostname),
@@ -157,24 +157,27 @@ impl TestCluster {
         true
     }
 
-    pub(crate) fn deliver(&mut self, (connection, packet): (Connection, Packet)) {
+    pub(crate) fn deliver(&mut self, (connection, packet): (VirtualConnection, VirtualPacket)) {
         match (packet, connection.peer) {
-            (Packet::ToMaster(input), _) => {
+            (VirtualPacket::ToMaster(input), _) => {
                 self.master.on_input(connection, *input, &mut self.network);
             }
-            (packet, Peer::Agent(index)) => {
+            (packet, VirtualPeer::Agent(index)) => {
                 let agent = &mut self.agents[index];
                 agent.on_packet((connection, packet), &mut self.network, &mut self.tasks);
             }
-            (packet, Peer::Framework(index)) => {
+            (packet, VirtualPeer::Framework(index)) => {
                 let (process, mut world) = self.process(index);
                 process.on_packet(connection, packet, &mut world);
             }
         }
     }
 
-    pub(crate) fn process(&mut self, index: usize) -> (&mut dyn AnyProcess, World<'_>) {
-        let world = World {
+    pub(crate) fn process(
+        &mut self,
+        index: usize,
+    ) -> (&mut dyn AnyProcess, ProcessEnvironment<'_>) {
+        let world = ProcessEnvironment {
             network: &mut self.network,
             master: &mut self.master,
             tasks: &self.tasks.all,

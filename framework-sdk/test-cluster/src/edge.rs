@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use allotment_framework_sdk::runtime::{Action, Failure, Framework, InputOf, RequestId};
 use allotment_framework_sdk::{Call, ExecutorData, Extras, Timestamp};
-use allotment_master::core::{Reply, Request};
+use allotment_master::core::{MasterReply, MasterRequest};
 use allotment_proto::allot::{AgentView, DemandView, RoleView};
 
 use crate::LaunchedTask;
-use crate::process::World;
+use crate::process::ProcessEnvironment;
 
 /// Performs a framework's effects. It outlives crashes, so it can also play the systems that the
 /// framework talks to.
-pub trait Edge: 'static {
+pub trait TestEdge: 'static {
     /// The core under test.
     type Framework: Framework;
 
@@ -23,14 +23,14 @@ pub trait Edge: 'static {
     /// Runs at every start, and returns the settings for [`Framework::load`]; see `Service::lead`.
     fn start(
         &mut self,
-        context: &mut Context<'_, Self::Framework>,
+        context: &mut TestEdgeContext<'_, Self::Framework>,
     ) -> <Self::Framework as Framework>::Settings;
 
     /// Performs one effect, after the records of its step are durable.
     fn perform(
         &mut self,
         effect: <Self::Framework as Framework>::Effect,
-        context: &mut Context<'_, Self::Framework>,
+        context: &mut TestEdgeContext<'_, Self::Framework>,
     );
 
     /// Notices that the core gets directly before `input`; see `Service::annotate`.
@@ -42,7 +42,7 @@ pub trait Edge: 'static {
     }
 }
 
-/// The [`Edge`] of a framework whose effects are [`Action`]s.
+/// The [`TestEdge`] of a framework whose effects are [`Action`]s.
 pub struct Actions<F: Framework>(F::Settings);
 
 impl<F: Framework> Actions<F> {
@@ -52,17 +52,17 @@ impl<F: Framework> Actions<F> {
     }
 }
 
-impl<F> Edge for Actions<F>
+impl<F> TestEdge for Actions<F>
 where
     F: Framework<Settings: Clone, Effect = Action<<F as Framework>::Response>>,
 {
     type Framework = F;
 
-    fn start(&mut self, _: &mut Context<'_, F>) -> F::Settings {
+    fn start(&mut self, _: &mut TestEdgeContext<'_, F>) -> F::Settings {
         self.0.clone()
     }
 
-    fn perform(&mut self, action: F::Effect, context: &mut Context<'_, F>) {
+    fn perform(&mut self, action: F::Effect, context: &mut TestEdgeContext<'_, F>) {
         match action {
             Action::Call(call, extras) => context.call_with(call, extras),
             Action::Respond(id, response) => context.respond(id, response),
@@ -80,16 +80,16 @@ impl<F: Framework> std::fmt::Debug for Actions<F> {
 pub(crate) type Responses<F> =
     BTreeMap<RequestId, Option<Result<<F as Framework>::Response, Failure>>>;
 
-/// The operations available to an [`Edge`]. Calls and notices are dropped while the framework is
-/// down.
-pub struct Context<'a, F: Framework> {
-    pub(crate) world: World<'a>,
+/// The operations available to an [`TestEdge`]. Calls and notices are dropped while the framework
+/// is down.
+pub struct TestEdgeContext<'a, F: Framework> {
+    pub(crate) world: ProcessEnvironment<'a>,
     pub(crate) responses: &'a mut Responses<F>,
     pub(crate) calls: Vec<(Call, Extras)>,
     pub(crate) notices: Vec<(Duration, F::Notice)>,
 }
 
-impl<F: Framework> Context<'_, F> {
+impl<F: Framework> TestEdgeContext<'_, F> {
     /// The virtual time.
     pub const fn now(&self) -> Timestamp {
         self.world.network.now
@@ -134,34 +134,34 @@ impl<F: Framework> Context<'_, F> {
 
     /// The master's agents, or `None` during a failover.
     pub fn agents(&mut self) -> Option<Vec<AgentView>> {
-        match self.ask(Request::ListAgents)? {
-            Reply::Agents(agents) => Some(agents),
+        match self.ask(MasterRequest::ListAgents)? {
+            MasterReply::Agents(agents) => Some(agents),
             _ => None,
         }
     }
 
     /// The master's roles, or `None` during a failover.
     pub fn roles(&mut self) -> Option<Vec<RoleView>> {
-        match self.ask(Request::ListRoles)? {
-            Reply::Roles(roles) => Some(roles),
+        match self.ask(MasterRequest::ListRoles)? {
+            MasterReply::Roles(roles) => Some(roles),
             _ => None,
         }
     }
 
     /// The cluster's waiting work, or `None` during a failover.
     pub fn demand(&mut self) -> Option<DemandView> {
-        match self.ask(Request::GetDemand)? {
-            Reply::Demand(demand) => Some(demand),
+        match self.ask(MasterRequest::GetDemand)? {
+            MasterReply::Demand(demand) => Some(demand),
             _ => None,
         }
     }
 
-    fn ask(&mut self, request: Request) -> Option<Reply> {
+    fn ask(&mut self, request: MasterRequest) -> Option<MasterReply> {
         self.world.master.ask(request, self.world.network)?.ok()
     }
 }
 
-impl<F: Framework> std::fmt::Debug for Context<'_, F> {
+impl<F: Framework> std::fmt::Debug for TestEdgeContext<'_, F> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Context").finish_non_exhaustive()
     }

@@ -6,8 +6,8 @@ use std::time::Duration;
 use allotment_proto::allot::set_agent_request::Activity;
 use allotment_types::{Random, Timestamp};
 
-use crate::network::{Peer, between, index_below};
-use crate::{CrashPoint, Edge, FrameworkHandle, TestCluster};
+use crate::network::{VirtualPeer, between, index_below};
+use crate::{FrameworkCrashPoint, FrameworkHandle, TestCluster, TestEdge};
 
 /// How often the end of a drain is tried while no master leads.
 const MASTER_RETRY: Duration = Duration::from_millis(100);
@@ -15,8 +15,8 @@ const MASTER_RETRY: Duration = Duration::from_millis(100);
 /// A kind of random fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Fault {
-    /// A framework crashes at a random [`CrashPoint`], and starts again.
+pub enum TestClusterFault {
+    /// A framework crashes at a random [`FrameworkCrashPoint`], and starts again.
     FrameworkCrash,
     /// A framework cannot reach the master.
     FrameworkPartition,
@@ -35,7 +35,7 @@ pub enum Fault {
 #[non_exhaustive]
 pub struct Faults {
     /// The kinds to draw from.
-    pub kinds: Vec<Fault>,
+    pub kinds: Vec<TestClusterFault>,
     /// The mean time between two faults.
     pub interval: Duration,
     /// The longest time that one lasts.
@@ -45,7 +45,7 @@ pub struct Faults {
 impl Faults {
     /// One of these every 10 s, for up to 40 s. That is longer than a master waits for an agent,
     /// and shorter than the default failover timeout of a framework.
-    pub fn of(kinds: &[Fault]) -> Self {
+    pub fn of(kinds: &[TestClusterFault]) -> Self {
         Self {
             kinds: kinds.to_vec(),
             interval: Duration::from_secs(10),
@@ -56,19 +56,19 @@ impl Faults {
     /// As [`Self::of`] with every kind.
     pub fn all() -> Self {
         Self::of(&[
-            Fault::FrameworkCrash,
-            Fault::FrameworkPartition,
-            Fault::MasterFailover,
-            Fault::AgentReboot,
-            Fault::AgentPartition,
-            Fault::Drain,
+            TestClusterFault::FrameworkCrash,
+            TestClusterFault::FrameworkPartition,
+            TestClusterFault::MasterFailover,
+            TestClusterFault::AgentReboot,
+            TestClusterFault::AgentPartition,
+            TestClusterFault::Drain,
         ])
     }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Repair {
-    Heal(Peer),
+    Heal(VirtualPeer),
     Boot(usize),
     Activate(usize),
 }
@@ -101,10 +101,10 @@ impl Injector {
 
 impl TestCluster {
     /// Crashes a framework. After the downtime it is loaded from what it has committed.
-    pub fn crash<E: Edge>(
+    pub fn crash<E: TestEdge>(
         &mut self,
         framework: FrameworkHandle<E>,
-        point: CrashPoint,
+        point: FrameworkCrashPoint,
         downtime: Duration,
     ) {
         let (process, mut world) = self.process(framework.index);
@@ -112,19 +112,20 @@ impl TestCluster {
     }
 
     /// Starts a framework again at once, whether it runs, has crashed or has exited.
-    pub fn restart<E: Edge>(&mut self, framework: FrameworkHandle<E>) {
+    pub fn restart<E: TestEdge>(&mut self, framework: FrameworkHandle<E>) {
         self.typed_mut(framework).0.exit_reason = None;
-        self.crash(framework, CrashPoint::Now, Duration::ZERO);
+        self.crash(framework, FrameworkCrashPoint::Now, Duration::ZERO);
     }
 
     /// Cuts a framework off from the master, until [`Self::heal_framework`].
-    pub fn partition_framework<E: Edge>(&mut self, framework: FrameworkHandle<E>) {
-        self.network.partition(Peer::Framework(framework.index));
+    pub fn partition_framework<E: TestEdge>(&mut self, framework: FrameworkHandle<E>) {
+        self.network
+            .partition(VirtualPeer::Framework(framework.index));
     }
 
     /// Ends a framework's partition.
-    pub fn heal_framework<E: Edge>(&mut self, framework: FrameworkHandle<E>) {
-        self.heal(Peer::Framework(framework.index));
+    pub fn heal_framework<E: TestEdge>(&mut self, framework: FrameworkHandle<E>) {
+        self.heal(VirtualPeer::Framework(framework.index));
     }
 
     /// Crashes the master. After the downtime another one starts from the registry.
@@ -149,7 +150,7 @@ impl TestCluster {
     pub fn stop_agent(&mut self, hostname: &str) {
         let (index, stop) = (
             self.agent_index(hostname),
-            allotment_agent::core::Input::Stop,
+            allotment_agent::core::AgentInput::Stop,
         );
         self.agents[index].step(stop, &mut self.network, &mut self.tasks);
     }
@@ -165,13 +166,13 @@ impl TestCluster {
     #[track_caller]
     pub fn partition_agent(&mut self, hostname: &str) {
         let index = self.agent_index(hostname);
-        self.network.partition(Peer::Agent(index));
+        self.network.partition(VirtualPeer::Agent(index));
     }
 
     /// Ends an agent's partition.
     #[track_caller]
     pub fn heal_agent(&mut self, hostname: &str) {
-        self.heal(Peer::Agent(self.agent_index(hostname)));
+        self.heal(VirtualPeer::Agent(self.agent_index(hostname)));
     }
 
     /// Injects random faults while time passes, until [`Self::stop_faults`].
@@ -225,8 +226,8 @@ impl TestCluster {
     }
 
     /// Returns a description, or `None` if the fault is not possible now.
-    fn inject(&mut self, kind: Fault, duration: Duration) -> Option<String> {
-        use CrashPoint::{AfterCommit, DuringCommit, Now};
+    fn inject(&mut self, kind: TestClusterFault, duration: Duration) -> Option<String> {
+        use FrameworkCrashPoint::{AfterCommit, DuringCommit, Now};
         let random = &mut self.injector.random;
         let agent = index_below(random, self.agents.len());
         let process = index_below(random, self.processes.len());
@@ -234,32 +235,32 @@ impl TestCluster {
         let hostname = self.agents.get(agent).map(|it| it.hostname().to_owned());
         let name = self.processes.get(process).map(|it| it.name().to_owned());
         let (description, repair) = match kind {
-            Fault::FrameworkCrash => {
+            TestClusterFault::FrameworkCrash => {
                 let description = format!("{} crashes ({point:?})", name?);
                 let (process, mut world) = self.process(process);
                 process.crash(point, duration, &mut world);
                 return Some(description);
             }
-            Fault::MasterFailover => {
+            TestClusterFault::MasterFailover => {
                 self.fail_over_master(duration);
                 return Some("no master leads".to_owned());
             }
-            Fault::FrameworkPartition => {
-                let (name, peer) = (name?, Peer::Framework(process));
+            TestClusterFault::FrameworkPartition => {
+                let (name, peer) = (name?, VirtualPeer::Framework(process));
                 self.network.partition(peer);
                 (format!("{name} is partitioned"), Repair::Heal(peer))
             }
-            Fault::AgentPartition => {
-                let (hostname, peer) = (hostname?, Peer::Agent(agent));
+            TestClusterFault::AgentPartition => {
+                let (hostname, peer) = (hostname?, VirtualPeer::Agent(agent));
                 self.network.partition(peer);
                 (format!("{hostname} is partitioned"), Repair::Heal(peer))
             }
-            Fault::AgentReboot => {
+            TestClusterFault::AgentReboot => {
                 let hostname = hostname?;
                 self.power_off_agent(&hostname);
                 (format!("{hostname} is off"), Repair::Boot(agent))
             }
-            Fault::Drain => {
+            TestClusterFault::Drain => {
                 let hostname = hostname.filter(|_| self.agents[agent].id.is_some())?;
                 let request = self.activity(&hostname, Activity::Drained, Some(duration / 2));
                 self.master.ask(request, &mut self.network)?.ok()?;
@@ -284,7 +285,7 @@ impl TestCluster {
         }
     }
 
-    fn heal(&mut self, peer: Peer) {
+    fn heal(&mut self, peer: VirtualPeer) {
         for packet in self.network.heal(peer) {
             self.deliver(packet);
         }

@@ -11,15 +11,17 @@ use allotment_framework_sdk::security::Caller;
 use allotment_framework_sdk::{Call, Config, Event, Extras, FrameworkId};
 
 use crate::cluster::CONNECT_TIMEOUT;
-use crate::process::{Process, World};
-use crate::{Actions, Context, Edge, KeyValueStore, LaunchedTask, Storage, TestCluster};
+use crate::process::{ProcessEnvironment, VirtualProcess};
+use crate::{
+    Actions, KeyValueStore, LaunchedTask, TestCluster, TestEdge, TestEdgeContext, TestStorage,
+};
 
 /// How long a request waits for a leader, and then for its response: the runtime's defaults.
 const LEADER_WAIT: Duration = Duration::from_secs(2);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
-type RequestOf<E> = <<E as Edge>::Framework as Framework>::Request;
-type OutcomeOf<E> = Result<<<E as Edge>::Framework as Framework>::Response, Failure>;
+type RequestOf<E> = <<E as TestEdge>::Framework as Framework>::Request;
+type OutcomeOf<E> = Result<<<E as TestEdge>::Framework as Framework>::Response, Failure>;
 
 /// Names a framework of a [`TestCluster`], across its crashes.
 pub struct FrameworkHandle<E> {
@@ -63,14 +65,14 @@ impl TestCluster {
 
     /// As [`Self::add_framework`], for any effects and any storage.
     #[track_caller]
-    pub fn add_framework_with<E: Edge>(
+    pub fn add_framework_with<E: TestEdge>(
         &mut self,
         config: Config,
         edge: E,
-        storage: impl Storage<E::Framework>,
+        storage: impl TestStorage<E::Framework>,
     ) -> FrameworkHandle<E> {
         let (index, name) = (self.processes.len(), config.name.clone());
-        let process = Process::new(index, config, edge, Box::new(storage));
+        let process = VirtualProcess::new(index, config, edge, Box::new(storage));
         self.processes.push(Box::new(process));
         let edge = PhantomData;
         let framework = FrameworkHandle { index, edge };
@@ -87,7 +89,7 @@ impl TestCluster {
     /// # Errors
     /// As in the runtime: 503 if the framework is down, crashes or does not answer within 15 s,
     /// and 413 or 507 if the request's records exceed a limit.
-    pub fn request<E: Edge>(
+    pub fn request<E: TestEdge>(
         &mut self,
         framework: FrameworkHandle<E>,
         request: RequestOf<E>,
@@ -104,7 +106,7 @@ impl TestCluster {
     }
 
     /// Sends a request without waiting. Get its outcome with [`Self::take_response`].
-    pub fn send<E: Edge>(
+    pub fn send<E: TestEdge>(
         &mut self,
         framework: FrameworkHandle<E>,
         request: RequestOf<E>,
@@ -114,12 +116,12 @@ impl TestCluster {
     }
 
     /// Whether [`Self::take_response`] has an outcome for this request.
-    pub fn is_answered<E: Edge>(&self, framework: FrameworkHandle<E>, id: RequestId) -> bool {
+    pub fn is_answered<E: TestEdge>(&self, framework: FrameworkHandle<E>, id: RequestId) -> bool {
         matches!(self.typed(framework).responses.get(&id), Some(Some(_)))
     }
 
     /// The outcome of a request, once; see [`Self::request`]. `None` while it waits.
-    pub fn take_response<E: Edge>(
+    pub fn take_response<E: TestEdge>(
         &mut self,
         framework: FrameworkHandle<E>,
         id: RequestId,
@@ -131,7 +133,7 @@ impl TestCluster {
     }
 
     /// Gives the core a notice in its next turn. It is dropped if the framework is down.
-    pub fn notify<E: Edge>(
+    pub fn notify<E: TestEdge>(
         &mut self,
         framework: FrameworkHandle<E>,
         notice: <E::Framework as Framework>::Notice,
@@ -141,7 +143,7 @@ impl TestCluster {
 
     /// What `allot why` shows an administrator for a subject, or for everything that waits.
     #[track_caller]
-    pub fn explain<E: Edge>(
+    pub fn explain<E: TestEdge>(
         &mut self,
         framework: FrameworkHandle<E>,
         subject: Option<&str>,
@@ -155,12 +157,12 @@ impl TestCluster {
     }
 
     /// The core, which may be ahead of its storage. `None` while the framework is down.
-    pub fn core<E: Edge>(&self, framework: FrameworkHandle<E>) -> Option<&E::Framework> {
+    pub fn core<E: TestEdge>(&self, framework: FrameworkHandle<E>) -> Option<&E::Framework> {
         self.typed(framework).running.as_ref().map(|it| &it.core)
     }
 
     /// The state that the framework has committed.
-    pub fn stored<E: Edge>(
+    pub fn stored<E: TestEdge>(
         &self,
         framework: FrameworkHandle<E>,
     ) -> <E::Framework as Framework>::Stored {
@@ -168,74 +170,77 @@ impl TestCluster {
     }
 
     /// The framework's edge.
-    pub fn edge<E: Edge>(&self, framework: FrameworkHandle<E>) -> &E {
+    pub fn edge<E: TestEdge>(&self, framework: FrameworkHandle<E>) -> &E {
         &self.typed(framework).edge
     }
 
     /// Changes the framework's edge, which may send calls and notices.
-    pub fn with_edge<E: Edge, T>(
+    pub fn with_edge<E: TestEdge, T>(
         &mut self,
         framework: FrameworkHandle<E>,
-        run: impl FnOnce(&mut E, &mut Context<'_, E::Framework>) -> T,
+        run: impl FnOnce(&mut E, &mut TestEdgeContext<'_, E::Framework>) -> T,
     ) -> T {
         let (process, mut world) = self.typed_mut(framework);
         process.with_edge(&mut world, run)
     }
 
     /// The id of the framework's latest subscription.
-    pub fn framework_id<E: Edge>(&self, framework: FrameworkHandle<E>) -> Option<&FrameworkId> {
+    pub fn framework_id<E: TestEdge>(&self, framework: FrameworkHandle<E>) -> Option<&FrameworkId> {
         self.typed(framework).id.as_ref()
     }
 
     /// The [running tasks](Self::running_tasks) of the framework's latest subscription.
-    pub fn running_tasks_of<E: Edge>(&self, framework: FrameworkHandle<E>) -> Vec<&LaunchedTask> {
+    pub fn running_tasks_of<E: TestEdge>(
+        &self,
+        framework: FrameworkHandle<E>,
+    ) -> Vec<&LaunchedTask> {
         let id = self.framework_id(framework);
         let own = self.running_tasks().filter(|it| Some(&it.framework) == id);
         own.collect()
     }
 
     /// Whether the framework's session is connected, as far as it knows.
-    pub fn is_subscribed<E: Edge>(&self, framework: FrameworkHandle<E>) -> bool {
+    pub fn is_subscribed<E: TestEdge>(&self, framework: FrameworkHandle<E>) -> bool {
         let running = self.typed(framework).running.as_ref();
         running.is_some_and(|it| it.session.is_subscribed())
     }
 
     /// Whether requests reach the core.
-    pub fn is_serving<E: Edge>(&self, framework: FrameworkHandle<E>) -> bool {
+    pub fn is_serving<E: TestEdge>(&self, framework: FrameworkHandle<E>) -> bool {
         let running = self.typed(framework).running.as_ref();
         running.is_some_and(|it| it.is_serving)
     }
 
     /// How often the core was loaded.
-    pub fn n_starts<E: Edge>(&self, framework: FrameworkHandle<E>) -> usize {
+    pub fn n_starts<E: TestEdge>(&self, framework: FrameworkHandle<E>) -> usize {
         self.typed(framework).n_starts
     }
 
     /// The reason why the process exited by itself, for example after its removal.
     /// [`Self::restart`] starts it again.
-    pub fn exit_reason<E: Edge>(&self, framework: FrameworkHandle<E>) -> Option<&str> {
+    pub fn exit_reason<E: TestEdge>(&self, framework: FrameworkHandle<E>) -> Option<&str> {
         self.typed(framework).exit_reason.as_deref()
     }
 
     /// Every call that the framework has made, in order.
-    pub fn calls<E: Edge>(&self, framework: FrameworkHandle<E>) -> &[(Call, Extras)] {
+    pub fn calls<E: TestEdge>(&self, framework: FrameworkHandle<E>) -> &[(Call, Extras)] {
         &self.typed(framework).calls
     }
 
     /// Every event that its sessions have delivered, in order.
-    pub fn events<E: Edge>(&self, framework: FrameworkHandle<E>) -> &[Event] {
+    pub fn events<E: TestEdge>(&self, framework: FrameworkHandle<E>) -> &[Event] {
         &self.typed(framework).events
     }
 
-    fn typed<E: Edge>(&self, framework: FrameworkHandle<E>) -> &Process<E> {
+    fn typed<E: TestEdge>(&self, framework: FrameworkHandle<E>) -> &VirtualProcess<E> {
         let process: &dyn Any = self.processes[framework.index].as_ref();
         process.downcast_ref().expect(FOREIGN_HANDLE)
     }
 
-    pub(crate) fn typed_mut<E: Edge>(
+    pub(crate) fn typed_mut<E: TestEdge>(
         &mut self,
         framework: FrameworkHandle<E>,
-    ) -> (&mut Process<E>, World<'_>) {
+    ) -> (&mut VirtualProcess<E>, ProcessEnvironment<'_>) {
         let (process, world) = self.process(framework.index);
         let process: &mut dyn Any = process;
         (process.downcast_mut().expect(FOREIGN_HANDLE), world)

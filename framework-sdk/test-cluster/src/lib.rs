@@ -38,16 +38,16 @@ mod process;
 mod storage;
 mod tasks;
 
-pub use allotment_master::Config as MasterConfig;
+pub use allotment_master::MasterConfig;
 
-pub use self::agent::AgentSpec;
+pub use self::agent::TestAgentSpec;
 pub use self::cluster::{TestCluster, seeds};
-pub use self::edge::{Actions, Context, Edge};
-pub use self::faults::{Fault, Faults};
+pub use self::edge::{Actions, TestEdge, TestEdgeContext};
+pub use self::faults::{Faults, TestClusterFault};
 pub use self::frameworks::FrameworkHandle;
-pub use self::load::{Load, LoadCore, LoadHandle};
-pub use self::process::CrashPoint;
-pub use self::storage::{Fold, KeyValueStore, Storage};
+pub use self::load::{CompetingLoad, LoadCore, LoadHandle};
+pub use self::process::FrameworkCrashPoint;
+pub use self::storage::{Fold, KeyValueStore, TestStorage};
 pub use self::tasks::{Behavior, LaunchedTask};
 
 /// Parses a literal of a test.

@@ -21,14 +21,14 @@ const TASK_PREFIX: &str = "task/";
 
 /// Describes a framework that keeps a number of identical tasks running or waiting.
 #[derive(Debug, Clone)]
-pub struct Load {
+pub struct CompetingLoad {
     role: Role,
     resources: Resources,
     count: usize,
     run_time: Option<Duration>,
 }
 
-impl Load {
+impl CompetingLoad {
     /// `count` tasks in this role, each with resources such as `cpus:1;mem:128`. They run until
     /// they are killed.
     #[track_caller]
@@ -55,7 +55,7 @@ pub type LoadHandle = FrameworkHandle<Actions<LoadCore>>;
 impl TestCluster {
     /// Starts a competing framework, and runs until it has subscribed.
     #[track_caller]
-    pub fn add_load(&mut self, load: Load) -> LoadHandle {
+    pub fn add_load(&mut self, load: CompetingLoad) -> LoadHandle {
         let config = Config {
             name: format!("load-{}", self.processes.len()),
             roles: vec![load.role.clone()],
@@ -66,10 +66,10 @@ impl TestCluster {
     }
 }
 
-/// The core of a [`Load`].
+/// The core of a [`CompetingLoad`].
 #[derive(Debug)]
 pub struct LoadCore {
-    load: Load,
+    load: CompetingLoad,
     id: Option<FrameworkId>,
     tasks: BTreeSet<TaskId>,
     random: Random,
@@ -137,7 +137,7 @@ impl LoadCore {
 }
 
 impl Framework for LoadCore {
-    type Settings = Load;
+    type Settings = CompetingLoad;
     type Stored = Entries;
     type Request = usize;
     type Response = ();
@@ -145,7 +145,7 @@ impl Framework for LoadCore {
     type Record = KeyValue;
     type Effect = Action<()>;
 
-    fn load(mut load: Load, start: Start, stored: Entries) -> anyhow::Result<Self> {
+    fn load(mut load: CompetingLoad, start: Start, stored: Entries) -> anyhow::Result<Self> {
         let (mut id, mut tasks) = (None, BTreeSet::new());
         for (key, value) in stored {
             let value = String::from_utf8(value)?;

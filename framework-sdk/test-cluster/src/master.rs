@@ -4,37 +4,38 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use allotment_allocator::Drf;
-use allotment_master::core::registry::Registry;
+use allotment_master::core::registry::MasterRegistry;
 use allotment_master::core::{
-    Core, CoreConfig, Detection, Effect, Input, Refusal, Reply, Request, RequestId,
+    CoreConfig, CoreRequestId, DetectionConfig, MasterCore, MasterEffect, MasterInput, MasterReply,
+    MasterRequest, MasterRequestError,
 };
-use allotment_master::{Config, FailureDetection};
+use allotment_master::{FailureDetection, MasterConfig};
 use allotment_proto::{convert, mesos};
 use allotment_types::Timestamp;
 
-use crate::network::{Connection, Network, Packet, Peer, paced};
+use crate::network::{VirtualConnection, VirtualNetwork, VirtualPacket, VirtualPeer, paced};
 
 /// A full check costs as much as many steps, and a broken invariant stays broken.
 const STEPS_PER_CHECK: u32 = 32;
 
 #[derive(Debug)]
-pub(crate) struct Master {
-    config: Config,
-    registry: Registry,
+pub(crate) struct VirtualMaster {
+    config: MasterConfig,
+    registry: MasterRegistry,
     /// `None` during a failover.
-    core: Option<Core>,
+    core: Option<MasterCore>,
     starts_at: Timestamp,
     n_starts: u32,
     last_tick: Timestamp,
-    connections: BTreeSet<Connection>,
+    connections: BTreeSet<VirtualConnection>,
     n_unchecked: u32,
 }
 
-impl Master {
-    pub(crate) fn new(config: Config, now: Timestamp) -> Self {
+impl VirtualMaster {
+    pub(crate) fn new(config: MasterConfig, now: Timestamp) -> Self {
         let mut master = Self {
             config,
-            registry: Registry::default(),
+            registry: MasterRegistry::default(),
             core: None,
             starts_at: now,
             n_starts: 0,
@@ -67,7 +68,7 @@ impl Master {
             agent_ping_interval: given.agent_ping_interval,
             agent_ping_misses: given.agent_ping_misses,
             agent_timeout: given.agent_timeout,
-            detection: Detection {
+            detection: DetectionConfig {
                 announces: true,
                 is_fast: given.failure_detection == FailureDetection::Fast,
             },
@@ -78,10 +79,15 @@ impl Master {
             network: given.network.clone(),
         };
         let allocator = Box::new(Drf::default());
-        self.core = Some(Core::new(config, now, self.registry.clone(), allocator));
+        self.core = Some(MasterCore::new(
+            config,
+            now,
+            self.registry.clone(),
+            allocator,
+        ));
     }
 
-    pub(crate) fn crash(&mut self, downtime: Duration, network: &mut Network) {
+    pub(crate) fn crash(&mut self, downtime: Duration, network: &mut VirtualNetwork) {
         self.check();
         self.core = None;
         self.starts_at = network.now + downtime;
@@ -97,22 +103,27 @@ impl Master {
         }
     }
 
-    pub(crate) fn on_tick(&mut self, network: &mut Network) {
+    pub(crate) fn on_tick(&mut self, network: &mut VirtualNetwork) {
         self.start(network.now);
         self.last_tick = network.now;
-        self.step(Input::Tick, network);
+        self.step(MasterInput::Tick, network);
     }
 
-    pub(crate) fn on_input(&mut self, connection: Connection, input: Input, network: &mut Network) {
+    pub(crate) fn on_input(
+        &mut self,
+        connection: VirtualConnection,
+        input: MasterInput,
+        network: &mut VirtualNetwork,
+    ) {
         let is_open = match input {
-            Input::AgentOpened { .. } | Input::FrameworkOpened { .. } => {
+            MasterInput::AgentOpened { .. } | MasterInput::FrameworkOpened { .. } => {
                 if !self.is_up() {
                     return reset(connection, network);
                 }
-                network.send(connection, Packet::Opened);
+                network.send(connection, VirtualPacket::Opened);
                 self.connections.insert(connection)
             }
-            Input::AgentClosed { .. } | Input::FrameworkClosed { .. } => {
+            MasterInput::AgentClosed { .. } | MasterInput::FrameworkClosed { .. } => {
                 self.connections.remove(&connection)
             }
             _ => self.connections.contains(&connection),
@@ -125,23 +136,27 @@ impl Master {
     /// `None` during a failover.
     pub(crate) fn ask(
         &mut self,
-        request: Request,
-        network: &mut Network,
-    ) -> Option<Result<Reply, Refusal>> {
-        let id = RequestId(0);
-        self.step(Input::Request { id, request }, network)
+        request: MasterRequest,
+        network: &mut VirtualNetwork,
+    ) -> Option<Result<MasterReply, MasterRequestError>> {
+        let id = CoreRequestId(0);
+        self.step(MasterInput::Request { id, request }, network)
     }
 
     /// Checks the invariants, if anything has happened since the last check.
     pub(crate) fn check(&mut self) {
         if std::mem::take(&mut self.n_unchecked) > 0
-            && let Some(Err(broken)) = self.core.as_ref().map(Core::check)
+            && let Some(Err(broken)) = self.core.as_ref().map(MasterCore::check)
         {
             panic!("an invariant of the master is broken: {broken}");
         }
     }
 
-    fn step(&mut self, input: Input, network: &mut Network) -> Option<Result<Reply, Refusal>> {
+    fn step(
+        &mut self,
+        input: MasterInput,
+        network: &mut VirtualNetwork,
+    ) -> Option<Result<MasterReply, MasterRequestError>> {
         let effects = self.core.as_mut()?.step(network.now, input);
         for record in effects.persist {
             self.registry.apply(record);
@@ -149,23 +164,30 @@ impl Master {
         let mut answer = None;
         for effect in effects.then {
             let (conn, packet) = match effect {
-                Effect::ToFramework { conn, event } => (conn, Packet::Event(event)),
-                Effect::ToAgent { conn, message } => (conn, Packet::Message(Box::new(message))),
-                Effect::CloseFramework { conn, reason } | Effect::CloseAgent { conn, reason } => {
-                    let clean = true;
-                    (conn, Packet::Closed { reason, clean })
+                MasterEffect::ToFramework { conn, event } => (conn, VirtualPacket::Event(event)),
+                MasterEffect::ToAgent { conn, message } => {
+                    (conn, VirtualPacket::Message(Box::new(message)))
                 }
-                Effect::Reply { reply, .. } => {
+                MasterEffect::CloseFramework { conn, reason }
+                | MasterEffect::CloseAgent { conn, reason } => {
+                    let clean = true;
+                    (conn, VirtualPacket::Closed { reason, clean })
+                }
+                MasterEffect::Reply { reply, .. } => {
                     answer = Some(reply);
                     continue;
                 }
-                Effect::Publish(_) | Effect::StoreChanged(_) | Effect::Changed(_) => continue,
+                MasterEffect::Publish(_)
+                | MasterEffect::StoreChanged(_)
+                | MasterEffect::Changed(_) => continue,
             };
             // The smallest key with this id.
-            let peer = Peer::Agent(0);
-            let found = self.connections.range(Connection { id: conn, peer }..);
+            let peer = VirtualPeer::Agent(0);
+            let found = self
+                .connections
+                .range(VirtualConnection { id: conn, peer }..);
             if let Some(connection) = found.copied().next().filter(|it| it.id == conn) {
-                if matches!(packet, Packet::Closed { .. }) {
+                if matches!(packet, VirtualPacket::Closed { .. }) {
                     self.connections.remove(&connection);
                 }
                 network.send(connection, packet);
@@ -179,7 +201,7 @@ impl Master {
     }
 }
 
-fn reset(connection: Connection, network: &mut Network) {
+fn reset(connection: VirtualConnection, network: &mut VirtualNetwork) {
     let (reason, clean) = ("the master is down".to_owned(), false);
-    network.send(connection, Packet::Closed { reason, clean });
+    network.send(connection, VirtualPacket::Closed { reason, clean });
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use allotment_master::core::{ConnId, Input};
+use allotment_master::core::{ConnId, MasterInput};
 use allotment_proto::{allot, scheduler};
 use allotment_types::{Random, Timestamp};
 
@@ -14,20 +14,20 @@ const LATENCY_MAX: Duration = Duration::from_millis(3);
 
 /// The master's counterpart on a connection, by its index in the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Peer {
+pub(crate) enum VirtualPeer {
     Agent(usize),
     Framework(usize),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Connection {
+pub(crate) struct VirtualConnection {
     pub(crate) id: ConnId,
-    pub(crate) peer: Peer,
+    pub(crate) peer: VirtualPeer,
 }
 
 #[derive(Debug)]
-pub(crate) enum Packet {
-    ToMaster(Box<Input>),
+pub(crate) enum VirtualPacket {
+    ToMaster(Box<MasterInput>),
     Opened,
     Event(Box<scheduler::Event>),
     Message(Box<allot::MasterMessage>),
@@ -35,18 +35,18 @@ pub(crate) enum Packet {
 }
 
 #[derive(Debug)]
-pub(crate) struct Network {
+pub(crate) struct VirtualNetwork {
     pub(crate) now: Timestamp,
     pub(crate) random: Random,
     last_number: u64,
-    in_flight: BTreeMap<(Timestamp, u64), (Connection, Packet)>,
+    in_flight: BTreeMap<(Timestamp, u64), (VirtualConnection, VirtualPacket)>,
     /// The latest arrival for each peer, towards the master and from it.
-    arrivals: BTreeMap<(Peer, bool), Timestamp>,
+    arrivals: BTreeMap<(VirtualPeer, bool), Timestamp>,
     /// The partitioned peers, with the packets that TCP would deliver once they are back.
-    held: BTreeMap<Peer, Vec<(Connection, Packet)>>,
+    held: BTreeMap<VirtualPeer, Vec<(VirtualConnection, VirtualPacket)>>,
 }
 
-impl Network {
+impl VirtualNetwork {
     pub(crate) const fn new(seed: u64) -> Self {
         Self {
             now: START,
@@ -62,33 +62,40 @@ impl Network {
         between(&mut self.random, LATENCY_MIN, LATENCY_MAX)
     }
 
-    pub(crate) fn connect(&mut self, peer: Peer) -> Connection {
+    pub(crate) fn connect(&mut self, peer: VirtualPeer) -> VirtualConnection {
         self.last_number += 1;
         let conn = ConnId(self.last_number);
-        let connection = Connection { id: conn, peer };
+        let connection = VirtualConnection { id: conn, peer };
         match peer {
-            Peer::Agent(_) => self.send_up(connection, Input::AgentOpened { conn }),
-            Peer::Framework(_) => self.send_up(connection, Input::FrameworkOpened { conn }),
+            VirtualPeer::Agent(_) => self.send_up(connection, MasterInput::AgentOpened { conn }),
+            VirtualPeer::Framework(_) => {
+                self.send_up(connection, MasterInput::FrameworkOpened { conn })
+            }
         }
         connection
     }
 
     /// Closes a connection from the peer's side.
-    pub(crate) fn close(&mut self, connection: Connection) {
+    pub(crate) fn close(&mut self, connection: VirtualConnection) {
         let conn = connection.id;
         match connection.peer {
-            Peer::Agent(_) => self.send_up(connection, Input::AgentClosed { conn }),
-            Peer::Framework(_) => self.send_up(connection, Input::FrameworkClosed { conn }),
+            VirtualPeer::Agent(_) => self.send_up(connection, MasterInput::AgentClosed { conn }),
+            VirtualPeer::Framework(_) => {
+                self.send_up(connection, MasterInput::FrameworkClosed { conn })
+            }
         }
     }
 
-    pub(crate) fn send_up(&mut self, connection: Connection, input: Input) {
-        self.send(connection, Packet::ToMaster(Box::new(input)));
+    pub(crate) fn send_up(&mut self, connection: VirtualConnection, input: MasterInput) {
+        self.send(connection, VirtualPacket::ToMaster(Box::new(input)));
     }
 
-    pub(crate) fn send(&mut self, connection: Connection, packet: Packet) {
+    pub(crate) fn send(&mut self, connection: VirtualConnection, packet: VirtualPacket) {
         let at = self.now + self.latency();
-        let direction = (connection.peer, matches!(packet, Packet::ToMaster(_)));
+        let direction = (
+            connection.peer,
+            matches!(packet, VirtualPacket::ToMaster(_)),
+        );
         let arrival = self.arrivals.entry(direction).or_default();
         *arrival = at.max(*arrival);
         self.last_number += 1;
@@ -101,7 +108,7 @@ impl Network {
     }
 
     /// The next packet that has arrived.
-    pub(crate) fn receive(&mut self) -> Option<(Connection, Packet)> {
+    pub(crate) fn receive(&mut self) -> Option<(VirtualConnection, VirtualPacket)> {
         while self.next_arrival()? <= self.now {
             let (_, (connection, packet)) = self.in_flight.pop_first()?;
             match self.held.get_mut(&connection.peer) {
@@ -112,16 +119,16 @@ impl Network {
         None
     }
 
-    pub(crate) fn partition(&mut self, peer: Peer) {
+    pub(crate) fn partition(&mut self, peer: VirtualPeer) {
         self.held.entry(peer).or_default();
     }
 
-    pub(crate) fn is_partitioned(&self, peer: Peer) -> bool {
+    pub(crate) fn is_partitioned(&self, peer: VirtualPeer) -> bool {
         self.held.contains_key(&peer)
     }
 
     /// Ends a partition. Returns the packets to deliver before any other.
-    pub(crate) fn heal(&mut self, peer: Peer) -> Vec<(Connection, Packet)> {
+    pub(crate) fn heal(&mut self, peer: VirtualPeer) -> Vec<(VirtualConnection, VirtualPacket)> {
         self.held.remove(&peer).unwrap_or_default()
     }
 }

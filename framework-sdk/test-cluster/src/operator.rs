@@ -2,20 +2,23 @@
 
 use std::time::Duration;
 
-use allotment_master::core::{Reply, Request};
+use allotment_master::core::{MasterReply, MasterRequest};
 use allotment_proto::allot::set_agent_request::Activity;
 use allotment_proto::allot::{self, AgentView, FrameworkView, TaskView};
 use allotment_proto::convert::amounts_view;
 use allotment_types::{Resources, TaskId, Timestamp};
 
-use crate::{Edge, FrameworkHandle, TestCluster, parse};
+use crate::{FrameworkHandle, TestCluster, TestEdge, parse};
 
 impl TestCluster {
     /// Sets a role's weight.
     #[track_caller]
     pub fn set_weight(&mut self, role: &str, weight: f64) {
         let role = role.to_owned();
-        self.operate(Request::SetWeight(allot::SetWeightRequest { role, weight }));
+        self.operate(MasterRequest::SetWeight(allot::SetWeightRequest {
+            role,
+            weight,
+        }));
     }
 
     /// Replaces a role's quota. Guarantees and limits are like `cpus:4;mem:4096`, or empty.
@@ -25,7 +28,7 @@ impl TestCluster {
             let scalars: Vec<_> = resources.scalars().collect();
             amounts_view(scalars.iter().map(|(name, amount)| (*name, amount)))
         };
-        self.operate(Request::SetQuota(allot::SetQuotaRequest {
+        self.operate(MasterRequest::SetQuota(allot::SetQuotaRequest {
             role: role.to_owned(),
             guarantees: amounts(parse(guarantees)),
             limits: amounts(parse(limits)),
@@ -38,7 +41,7 @@ impl TestCluster {
     pub fn set_preemption(&mut self, after: Option<Duration>) {
         let after_seconds = after.map(|after| after.as_secs_f64());
         let request = allot::SetPreemptionRequest { after_seconds };
-        self.operate(Request::SetPreemption(request));
+        self.operate(MasterRequest::SetPreemption(request));
     }
 
     /// Stops offering an agent and kills its tasks. With a deadline, frameworks get inverse offers
@@ -69,33 +72,39 @@ impl TestCluster {
         start: Timestamp,
         duration: Option<Duration>,
     ) {
-        self.operate(Request::SetMaintenance(allot::SetMaintenanceRequest {
-            agent: self.agent_id(hostname).to_string(),
-            start: Some(start.as_secs_f64()),
-            duration_seconds: duration.map(|duration| duration.as_secs_f64()),
-        }));
+        self.operate(MasterRequest::SetMaintenance(
+            allot::SetMaintenanceRequest {
+                agent: self.agent_id(hostname).to_string(),
+                start: Some(start.as_secs_f64()),
+                duration_seconds: duration.map(|duration| duration.as_secs_f64()),
+            },
+        ));
     }
 
     /// Cancels an agent's maintenance window.
     #[track_caller]
     pub fn cancel_maintenance(&mut self, hostname: &str) {
-        self.operate(Request::SetMaintenance(allot::SetMaintenanceRequest {
-            agent: self.agent_id(hostname).to_string(),
-            ..Default::default()
-        }));
+        self.operate(MasterRequest::SetMaintenance(
+            allot::SetMaintenanceRequest {
+                agent: self.agent_id(hostname).to_string(),
+                ..Default::default()
+            },
+        ));
     }
 
     /// Marks an agent as gone, as `allot agent remove` does.
     #[track_caller]
     pub fn remove_agent(&mut self, hostname: &str) {
         let agent = self.agent_id(hostname).to_string();
-        self.operate(Request::RemoveAgent(allot::RemoveAgentRequest { agent }));
+        self.operate(MasterRequest::RemoveAgent(allot::RemoveAgentRequest {
+            agent,
+        }));
     }
 
     /// Kills a task without its framework, as `allot task kill` does.
     #[track_caller]
     pub fn kill_task(&mut self, id: &TaskId) {
-        self.operate(Request::KillTask(allot::KillTaskRequest {
+        self.operate(MasterRequest::KillTask(allot::KillTaskRequest {
             task_id: id.to_string(),
             framework_id: None,
         }));
@@ -103,26 +112,26 @@ impl TestCluster {
 
     /// Removes a framework and kills its tasks.
     #[track_caller]
-    pub fn remove_framework<E: Edge>(&mut self, framework: FrameworkHandle<E>) {
+    pub fn remove_framework<E: TestEdge>(&mut self, framework: FrameworkHandle<E>) {
         let framework_id = self.framework_view(framework).id;
         let request = allot::RemoveFrameworkRequest { framework_id };
-        self.operate(Request::RemoveFramework(request));
+        self.operate(MasterRequest::RemoveFramework(request));
     }
 
     /// The master's view of an agent, with its free resources and the answers to inverse offers.
     #[track_caller]
     pub fn agent_view(&mut self, hostname: &str) -> AgentView {
-        match self.operate(Request::GetAgent(self.agent_id(hostname))) {
-            Reply::Agent(agent) => *agent,
+        match self.operate(MasterRequest::GetAgent(self.agent_id(hostname))) {
+            MasterReply::Agent(agent) => *agent,
             other => unreachable!("{other:?}"),
         }
     }
 
     /// The master's view of a framework, with its live tasks and outstanding offers.
     #[track_caller]
-    pub fn framework_view<E: Edge>(&mut self, framework: FrameworkHandle<E>) -> FrameworkView {
+    pub fn framework_view<E: TestEdge>(&mut self, framework: FrameworkHandle<E>) -> FrameworkView {
         let id = self.framework_id(framework).map(ToString::to_string);
-        let Reply::Frameworks(all) = self.operate(Request::ListFrameworks) else {
+        let MasterReply::Frameworks(all) = self.operate(MasterRequest::ListFrameworks) else {
             unreachable!("the master answered another request");
         };
         match all.into_iter().find(|it| Some(&it.id) == id.as_ref()) {
@@ -134,8 +143,8 @@ impl TestCluster {
     /// The master's view of the live tasks.
     #[track_caller]
     pub fn task_views(&mut self) -> Vec<TaskView> {
-        match self.operate(Request::ListTasks(allot::ListTasksRequest::default())) {
-            Reply::Tasks(tasks) => tasks,
+        match self.operate(MasterRequest::ListTasks(allot::ListTasksRequest::default())) {
+            MasterReply::Tasks(tasks) => tasks,
             other => unreachable!("{other:?}"),
         }
     }
@@ -146,8 +155,8 @@ impl TestCluster {
         hostname: &str,
         activity: Activity,
         deadline: Option<Duration>,
-    ) -> Request {
-        Request::SetAgent(allot::SetAgentRequest {
+    ) -> MasterRequest {
+        MasterRequest::SetAgent(allot::SetAgentRequest {
             agent: self.agent_id(hostname).to_string(),
             activity: activity.into(),
             grace_seconds: None,
@@ -156,7 +165,7 @@ impl TestCluster {
     }
 
     #[track_caller]
-    fn operate(&mut self, request: Request) -> Reply {
+    fn operate(&mut self, request: MasterRequest) -> MasterReply {
         match self.master.ask(request, &mut self.network) {
             Some(Ok(reply)) => reply,
             Some(Err(refusal)) => panic!("the master rejected the request: {refusal}"),

@@ -6,7 +6,7 @@ use allotment_framework_sdk::runtime::{Entries, Framework, KeyValue};
 use allotment_framework_sdk::store::limits::{Cause, LimitError, Usage};
 
 /// The durable state of `F`. [`KeyValueStore`] and [`Fold`] cover most frameworks.
-pub trait Storage<F: Framework>: 'static {
+pub trait TestStorage<F: Framework>: 'static {
     /// The state that [`Framework::load`] gets.
     fn load(&self) -> F::Stored;
 
@@ -59,7 +59,7 @@ impl KeyValueStore {
     }
 }
 
-impl<F: Framework<Stored = Entries, Record: Into<KeyValue>>> Storage<F> for KeyValueStore {
+impl<F: Framework<Stored = Entries, Record: Into<KeyValue>>> TestStorage<F> for KeyValueStore {
     fn load(&self) -> Entries {
         self.entries.clone().into_iter().collect()
     }
@@ -98,7 +98,7 @@ impl<Stored, Record> Fold<Stored, Record> {
     }
 }
 
-impl<F: Framework<Stored: Clone>> Storage<F> for Fold<F::Stored, F::Record> {
+impl<F: Framework<Stored: Clone>> TestStorage<F> for Fold<F::Stored, F::Record> {
     fn load(&self) -> F::Stored {
         self.stored.clone()
     }

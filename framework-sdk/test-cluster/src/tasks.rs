@@ -145,12 +145,12 @@ impl LaunchedTask {
     }
 }
 
-pub(crate) struct Tasks {
+pub(crate) struct LaunchedTaskLog {
     pub(crate) all: Vec<LaunchedTask>,
     behavior: Box<dyn FnMut(&LaunchedTask) -> Behavior>,
 }
 
-impl Tasks {
+impl LaunchedTaskLog {
     pub(crate) fn new() -> Self {
         Self {
             all: Vec::new(),

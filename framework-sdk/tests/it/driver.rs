@@ -1,6 +1,6 @@
 //! The driver against a real tonic server in the same process; see `fake_master`.
 
-use crate::fake_master::{FakeMaster, Stream1, event, update};
+use crate::fake_master::{FakeMaster, FakeMasterStream, event, update};
 use allotment_framework_sdk::{Call, Config, Event, LaunchStep, Scheduler};
 use allotment_proto::scheduler::{call, event};
 use tonic::Status;
@@ -14,11 +14,11 @@ fn config(masters: &[String]) -> Config {
     }
 }
 
-async fn subscribed() -> (FakeMaster, Stream1, Scheduler) {
+async fn subscribed() -> (FakeMaster, FakeMasterStream, Scheduler) {
     subscribed_with_heartbeat(15.0).await
 }
 
-async fn subscribed_with_heartbeat(seconds: f64) -> (FakeMaster, Stream1, Scheduler) {
+async fn subscribed_with_heartbeat(seconds: f64) -> (FakeMaster, FakeMasterStream, Scheduler) {
     let mut master = FakeMaster::start().await;
     let mut scheduler = Scheduler::connect(config(&[master.address.to_string()])).unwrap();
     let mut stream = master.stream().await;
@@ -63,7 +63,7 @@ async fn a_dead_master_is_named_and_the_next_one_is_used() {
 }
 
 #[tokio::test]
-async fn a_server_that_is_no_master_is_told_apart() {
+async fn a_server_that_is_not_a_master_is_recognized() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let other = tonic::transport::Server::builder()
@@ -112,7 +112,7 @@ async fn the_failed_step_of_a_launch_comes_with_its_update() {
     ]) {
         let mut event = update("t", number);
         event.update.as_mut().unwrap().status.failed_step = sent;
-        stream.says(event).await;
+        stream.send(event).await;
         let Some(Event::Update(update)) = scheduler.next().await else {
             panic!("no update");
         };
@@ -146,10 +146,10 @@ async fn a_silent_master_is_left_after_five_heartbeats() {
 #[tokio::test]
 async fn garbage_does_not_end_the_subscription() {
     let (_master, stream, mut scheduler) = subscribed().await;
-    stream.says(event(event::Type::Offers)).await;
-    stream.says(event(event::Type::Unknown)).await;
-    stream.says(update("no/id", 1)).await;
-    stream.says(update("t1", 2)).await;
+    stream.send(event(event::Type::Offers)).await;
+    stream.send(event(event::Type::Unknown)).await;
+    stream.send(update("no/id", 1)).await;
+    stream.send(update("t1", 2)).await;
     match scheduler.next().await {
         Some(Event::Update(update)) => assert_eq!(update.task.as_str(), "t1"),
         other => panic!("no update but {other:?}"),
@@ -169,7 +169,7 @@ async fn a_slow_framework_holds_the_master_back_and_loses_nothing() {
             if let Some(update) = &mut event.update {
                 update.status.message = Some(text.clone());
             }
-            stream.says(event).await;
+            stream.send(event).await;
         }
         stream
     });
@@ -208,7 +208,7 @@ async fn calls_arrive_in_order_also_when_they_come_in_a_flood() {
         }
     });
     for number in 0..n {
-        let kill = stream.hears().await.kill.unwrap();
+        let kill = stream.receive().await.kill.unwrap();
         assert_eq!(kill.task_id.value, format!("t{number}"));
     }
     calling.await.unwrap();
@@ -217,39 +217,39 @@ async fn calls_arrive_in_order_also_when_they_come_in_a_flood() {
 }
 
 #[tokio::test]
-async fn a_stop_says_the_last_calls_and_closes_the_stream_in_good_order() {
+async fn a_stop_sends_the_last_calls_and_closes_the_stream_cleanly() {
     let (_master, mut stream, scheduler) = subscribed().await;
     scheduler.call(Call::Suppress).await.unwrap();
     scheduler.call(Call::Revive).await.unwrap();
     let stopping = tokio::spawn(scheduler.stop());
-    assert_eq!(stream.hears().await.r#type(), call::Type::Suppress);
-    assert_eq!(stream.hears().await.r#type(), call::Type::Revive);
+    assert_eq!(stream.receive().await.r#type(), call::Type::Suppress);
+    assert_eq!(stream.receive().await.r#type(), call::Type::Revive);
     assert_eq!(stream.calls.message().await.unwrap(), None);
     drop(stream);
     stopping.await.unwrap();
 }
 
 #[tokio::test]
-async fn after_a_teardown_nothing_more_comes() {
+async fn no_events_follow_a_teardown() {
     let (_master, mut stream, mut scheduler) = subscribed().await;
     let handle = scheduler.handle();
     handle.call(Call::Teardown).await.unwrap();
-    assert_eq!(stream.hears().await.r#type(), call::Type::Teardown);
+    assert_eq!(stream.receive().await.r#type(), call::Type::Teardown);
     drop(stream);
     assert_eq!(scheduler.next().await, None);
     assert!(handle.call(Call::Revive).await.is_err());
 }
 
 #[tokio::test]
-async fn a_teardown_that_the_master_confirms_with_a_status_is_over_at_once() {
+async fn a_teardown_confirmed_with_a_status_ends_at_once() {
     let (mut master, mut stream, mut scheduler) = subscribed().await;
     scheduler.call(Call::Teardown).await.unwrap();
-    assert_eq!(stream.hears().await.r#type(), call::Type::Teardown);
+    assert_eq!(stream.receive().await.r#type(), call::Type::Teardown);
     let status = Status::failed_precondition("it sent TEARDOWN");
     stream.events.send(Err(status)).await.unwrap();
     drop(stream);
     assert_eq!(scheduler.next().await, None);
-    assert!(!master.was_asked_again());
+    assert!(!master.has_new_stream());
 }
 
 #[tokio::test]

@@ -9,23 +9,26 @@ use allotment_proto::allot;
 use prost::Message as _;
 
 /// Long enough for a loaded machine. Nothing here takes a second.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 const KEY: &str = "leader";
 
-pub(crate) async fn master(folder: &std::path::Path, port: u16) -> allotment_master::Running {
-    let config = allotment_master::Config {
+pub(crate) async fn master(
+    directory: &std::path::Path,
+    port: u16,
+) -> allotment_master::RunningMaster {
+    let config = allotment_master::MasterConfig {
         listen: ([127, 0, 0, 1], port).into(),
-        data_dir: folder.to_owned(),
-        ..allotment_master::Config::default()
+        data_dir: directory.to_owned(),
+        ..allotment_master::MasterConfig::default()
     };
     allotment_master::start(config).await.unwrap()
 }
 
-pub(crate) fn store(master: &allotment_master::Running) -> Store {
+pub(crate) fn store(master: &allotment_master::RunningMaster) -> Store {
     Store::new(&[master.url().to_owned()], "tested").unwrap()
 }
 
-fn terms(name: &str, lease: Duration) -> ElectionConfig {
+fn election_config(name: &str, lease: Duration) -> ElectionConfig {
     ElectionConfig {
         key: KEY.to_owned(),
         lease,
@@ -46,7 +49,7 @@ async fn becomes(election: &mut Election, wanted: impl Fn(&LeaderState) -> bool)
             election.changed().await;
         }
     };
-    let waited = tokio::time::timeout(PATIENCE, waited).await;
+    let waited = tokio::time::timeout(TEST_TIMEOUT, waited).await;
     waited.unwrap_or_else(|_| panic!("it stays at {:?}", election.standing()))
 }
 
@@ -64,9 +67,9 @@ async fn follows(election: &mut Election, name: &str) {
 }
 
 #[tokio::test]
-async fn a_watch_begins_with_what_is_there_and_misses_nothing() {
-    let folder = tempfile::tempdir().unwrap();
-    let master = master(folder.path(), 0).await;
+async fn a_watch_starts_with_existing_entries_and_misses_nothing() {
+    let directory = tempfile::tempdir().unwrap();
+    let master = master(directory.path(), 0).await;
     let store = store(&master);
     let writer = tokio::spawn({
         let store = store.clone();
@@ -86,7 +89,10 @@ async fn a_watch_begins_with_what_is_there_and_misses_nothing() {
     let mut values: Vec<u32> = Vec::new();
     let mut caught_up = false;
     let deleted_at = loop {
-        match tokio::time::timeout(PATIENCE, watch.next()).await.unwrap() {
+        match tokio::time::timeout(TEST_TIMEOUT, watch.next())
+            .await
+            .unwrap()
+        {
             Ok(WatchEvent::Put(entry)) => {
                 assert_eq!(entry.key, "a/n");
                 let value = std::str::from_utf8(&entry.value).unwrap();
@@ -108,17 +114,19 @@ async fn a_watch_begins_with_what_is_there_and_misses_nothing() {
     assert_eq!(values, (first..200).collect::<Vec<_>>());
     assert_eq!(deleted_at, writer.await.unwrap());
     master.stop().await;
-    let ended = tokio::time::timeout(PATIENCE, watch.next()).await.unwrap();
+    let ended = tokio::time::timeout(TEST_TIMEOUT, watch.next())
+        .await
+        .unwrap();
     assert!(ended.unwrap_err().is_temporary());
 }
 
 #[tokio::test]
 async fn one_leads_and_when_it_leaves_the_other_does() {
-    let folder = tempfile::tempdir().unwrap();
-    let master = master(folder.path(), 0).await;
-    let mut a = Election::start(store(&master), terms("a", LONG));
+    let directory = tempfile::tempdir().unwrap();
+    let master = master(directory.path(), 0).await;
+    let mut a = Election::start(store(&master), election_config("a", LONG));
     leads(&mut a).await;
-    let mut b = Election::start(store(&master), terms("b", LONG));
+    let mut b = Election::start(store(&master), election_config("b", LONG));
     follows(&mut b, "a").await;
     a.leave().await;
     leads(&mut b).await;
@@ -130,11 +138,11 @@ async fn one_leads_and_when_it_leaves_the_other_does() {
 
 #[tokio::test]
 async fn a_leader_that_abdicates_follows_the_next_one() {
-    let folder = tempfile::tempdir().unwrap();
-    let master = master(folder.path(), 0).await;
-    let mut a = Election::start(store(&master), terms("a", LONG));
+    let directory = tempfile::tempdir().unwrap();
+    let master = master(directory.path(), 0).await;
+    let mut a = Election::start(store(&master), election_config("a", LONG));
     leads(&mut a).await;
-    let mut b = Election::start(store(&master), terms("b", LONG));
+    let mut b = Election::start(store(&master), election_config("b", LONG));
     follows(&mut b, "a").await;
     assert!(!b.abdicate().await, "it does not lead");
     assert!(a.abdicate().await);
@@ -144,13 +152,13 @@ async fn a_leader_that_abdicates_follows_the_next_one() {
 }
 
 #[tokio::test]
-async fn a_leader_that_is_not_heard_of_loses_the_key_with_its_lease() {
-    let folder = tempfile::tempdir().unwrap();
-    let master = master(folder.path(), 0).await;
+async fn a_silent_leader_loses_the_key_when_its_lease_expires() {
+    let directory = tempfile::tempdir().unwrap();
+    let master = master(directory.path(), 0).await;
     let lease = Duration::from_millis(600);
-    let mut a = Election::start(store(&master), terms("a", lease));
+    let mut a = Election::start(store(&master), election_config("a", lease));
     leads(&mut a).await;
-    let mut b = Election::start(store(&master), terms("b", lease));
+    let mut b = Election::start(store(&master), election_config("b", lease));
     follows(&mut b, "a").await;
     // Dropped without leaving the election.
     drop(a);
@@ -159,11 +167,14 @@ async fn a_leader_that_is_not_heard_of_loses_the_key_with_its_lease() {
 }
 
 #[tokio::test]
-async fn a_leader_that_cannot_renew_knows_that_it_leads_no_more_and_leads_again_later() {
-    let folder = tempfile::tempdir().unwrap();
-    let first = master(folder.path(), 0).await;
+async fn a_leader_that_cannot_renew_steps_down_and_leads_again_later() {
+    let directory = tempfile::tempdir().unwrap();
+    let first = master(directory.path(), 0).await;
     let port = first.url().rsplit_once(':').unwrap().1.parse().unwrap();
-    let mut a = Election::start(store(&first), terms("a", Duration::from_millis(600)));
+    let mut a = Election::start(
+        store(&first),
+        election_config("a", Duration::from_millis(600)),
+    );
     leads(&mut a).await;
     first.stop().await;
     let lost = becomes(&mut a, |s| *s != LeaderState::Leads).await;
@@ -171,22 +182,22 @@ async fn a_leader_that_cannot_renew_knows_that_it_leads_no_more_and_leads_again_
         panic!("{lost:?}");
     };
     assert!(reason.contains("lease"), "{reason}");
-    let second = master(folder.path(), port).await;
+    let second = master(directory.path(), port).await;
     leads(&mut a).await;
     second.stop().await;
 }
 
 #[tokio::test]
 async fn leadership_outlasts_a_restart_of_the_master_within_its_lease() {
-    let folder = tempfile::tempdir().unwrap();
-    let first = master(folder.path(), 0).await;
+    let directory = tempfile::tempdir().unwrap();
+    let first = master(directory.path(), 0).await;
     let port = first.url().rsplit_once(':').unwrap().1.parse().unwrap();
-    let mut a = Election::start(store(&first), terms("a", LONG));
+    let mut a = Election::start(store(&first), election_config("a", LONG));
     leads(&mut a).await;
     let before = store(&first).list(KEY).await.unwrap();
     first.stop().await;
-    let second = master(folder.path(), port).await;
-    let mut b = Election::start(store(&second), terms("b", LONG));
+    let second = master(directory.path(), port).await;
+    let mut b = Election::start(store(&second), election_config("b", LONG));
     follows(&mut b, "a").await;
     assert_eq!(a.standing(), LeaderState::Leads);
     assert_eq!(store(&second).list(KEY).await.unwrap(), before);
@@ -206,24 +217,24 @@ async fn left_behind(store: &Store, change: impl Fn(&mut allot::Candidate)) {
 
 #[tokio::test]
 async fn nobody_waits_for_the_lease_of_a_process_that_is_certainly_dead() {
-    let folder = tempfile::tempdir().unwrap();
-    let master = master(folder.path(), 0).await;
+    let directory = tempfile::tempdir().unwrap();
+    let master = master(directory.path(), 0).await;
     let store = store(&master);
-    let mut a = Election::start(store.clone(), terms("a", LONG));
+    let mut a = Election::start(store.clone(), election_config("a", LONG));
     leads(&mut a).await;
     drop(a);
     left_behind(&store, |c| c.started = c.started.map(|ticks| ticks - 1)).await;
-    let mut b = Election::start(store.clone(), terms("b", LONG));
+    let mut b = Election::start(store.clone(), election_config("b", LONG));
     leads(&mut b).await;
     drop(b);
 
     left_behind(&store, |c| c.boot_id = Some("another machine".to_owned())).await;
-    let mut c = Election::start(store.clone(), terms("c", LONG));
+    let mut c = Election::start(store.clone(), election_config("c", LONG));
     follows(&mut c, "b").await;
     // Unless it knows that no other candidate exists.
     let alone = ElectionConfig {
         alone: true,
-        ..terms("d", LONG)
+        ..election_config("d", LONG)
     };
     let mut d = Election::start(store, alone);
     leads(&mut d).await;

@@ -35,8 +35,8 @@ async fn epoch(store: &Store) -> (String, u64) {
 
 #[tokio::test]
 async fn a_successor_reads_the_last_value_of_each_key_and_no_internal_keys() {
-    let folder = tempfile::tempdir().unwrap();
-    let master = master(folder.path(), 0).await;
+    let directory = tempfile::tempdir().unwrap();
+    let master = master(directory.path(), 0).await;
     let store = store(&master);
     store.commit(&[StoreOp::put(LEADER, "me")]).await.unwrap();
     assert_eq!(inherited(&store).await, [""; 0]);
@@ -50,8 +50,8 @@ async fn a_successor_reads_the_last_value_of_each_key_and_no_internal_keys() {
 
 #[tokio::test]
 async fn a_replaced_process_writes_nothing() {
-    let folder = tempfile::tempdir().unwrap();
-    let master = master(folder.path(), 0).await;
+    let directory = tempfile::tempdir().unwrap();
+    let master = master(directory.path(), 0).await;
     let store = store(&master);
     let old = open(&store).await.write(vec![put("a", "1")]).await.unwrap();
     let new = open(&store).await;
@@ -66,8 +66,8 @@ async fn a_replaced_process_writes_nothing() {
 
 #[tokio::test]
 async fn of_processes_that_take_over_at_once_exactly_one_can_write() {
-    let folder = tempfile::tempdir().unwrap();
-    let master = master(folder.path(), 0).await;
+    let directory = tempfile::tempdir().unwrap();
+    let master = master(directory.path(), 0).await;
     let stores = [(); 4].map(|()| store(&master));
     let fences = futures_util::future::join_all(stores.iter().map(open)).await;
     let mut written = Vec::new();
@@ -83,8 +83,8 @@ async fn of_processes_that_take_over_at_once_exactly_one_can_write() {
 
 #[tokio::test]
 async fn a_commit_whose_answer_was_lost_is_neither_repeated_nor_taken_for_a_takeover() {
-    let folder = tempfile::tempdir().unwrap();
-    let master = master(folder.path(), 0).await;
+    let directory = tempfile::tempdir().unwrap();
+    let master = master(directory.path(), 0).await;
     let store = store(&master);
     let fence = open(&store).await;
     // The store after a first attempt whose response the fence did not receive.
@@ -101,8 +101,8 @@ async fn a_commit_whose_answer_was_lost_is_neither_repeated_nor_taken_for_a_take
 
 #[tokio::test]
 async fn opening_and_writing_wait_for_a_master() {
-    let folder = tempfile::tempdir().unwrap();
-    let first = master(folder.path(), 0).await;
+    let directory = tempfile::tempdir().unwrap();
+    let first = master(directory.path(), 0).await;
     let port = first.url().rsplit(':').next().unwrap().parse().unwrap();
     let store = store(&first);
     first.stop().await;
@@ -111,22 +111,22 @@ async fn opening_and_writing_wait_for_a_master() {
     let opening = Fence::open(store.clone(), |_| waits.notify_one());
     let (opened, second) = tokio::join!(opening, async {
         waits.notified().await;
-        master(folder.path(), port).await
+        master(directory.path(), port).await
     });
     second.stop().await;
 
     let mut writing = Box::pin(opened.unwrap().0.write(vec![put("a", "1")]));
     let early = tokio::time::timeout(Duration::from_millis(200), &mut writing).await;
     assert!(early.is_err(), "it returned without a master: {early:?}");
-    let _third = master(folder.path(), port).await;
+    let _third = master(directory.path(), port).await;
     writing.await.unwrap();
     assert_eq!(inherited(&store).await, ["a=1"]);
 }
 
 #[tokio::test]
 async fn a_write_that_exceeds_one_message_is_stored_completely() {
-    let folder = tempfile::tempdir().unwrap();
-    let master = master(folder.path(), 0).await;
+    let directory = tempfile::tempdir().unwrap();
+    let master = master(directory.path(), 0).await;
     let store = store(&master);
     let records: Vec<_> = (0..=MESSAGE_LEN_MAX / VALUE_LEN_MAX)
         .map(|n| (format!("{n:03}"), vec![b'x'; VALUE_LEN_MAX]))
@@ -142,8 +142,8 @@ async fn a_write_that_exceeds_one_message_is_stored_completely() {
 
 #[tokio::test]
 async fn a_value_that_the_store_never_takes_is_an_error_and_is_not_retried() {
-    let folder = tempfile::tempdir().unwrap();
-    let master = master(folder.path(), 0).await;
+    let directory = tempfile::tempdir().unwrap();
+    let master = master(directory.path(), 0).await;
     let store = store(&master);
     let large = ("large".to_owned(), Some(vec![0; VALUE_LEN_MAX + 1]));
     let error = open(&store)

@@ -142,8 +142,8 @@ fn an_executor_holds_its_own_resources_until_it_exits() {
 
 #[test]
 fn updates_that_are_not_acknowledged_come_again() {
-    let heard: Rc<RefCell<Vec<Update>>> = Rc::default();
-    let (log, mut launched) = (heard.clone(), false);
+    let received: Rc<RefCell<Vec<Update>>> = Rc::default();
+    let (log, mut launched) = (received.clone(), false);
     let mut cluster = Harness::new(move |_now, event| match event {
         Event::Offers(offers) => {
             let mut tasks = if launched {
@@ -168,16 +168,16 @@ fn updates_that_are_not_acknowledged_come_again() {
     cluster.offer();
     cluster.running("t");
     cluster.advance(Duration::from_secs(9));
-    assert_eq!(heard.borrow().len(), 1);
+    assert_eq!(received.borrow().len(), 1);
     cluster.advance(Duration::from_secs(1));
-    assert_eq!(heard.borrow().len(), 2);
+    assert_eq!(received.borrow().len(), 2);
     cluster.disconnected();
     cluster.subscribed();
-    assert_eq!(heard.borrow().len(), 3);
+    assert_eq!(received.borrow().len(), 3);
     // Each delivery may be acknowledged. The retries stop after the first acknowledgement.
-    for update in heard.take() {
+    for update in received.take() {
         cluster.perform(Vec::from_iter(update.acknowledgement()));
     }
     cluster.advance(Duration::from_secs(3600));
-    assert!(heard.borrow().is_empty() && cluster.unacknowledged().is_empty());
+    assert!(received.borrow().is_empty() && cluster.unacknowledged().is_empty());
 }

@@ -4,17 +4,17 @@
 use crate::scripted::{ScriptedAgent, master};
 use allotment_framework_sdk::api::TaskState;
 use allotment_framework_sdk::{
-    Command, Config, Ending, Event, Expected, Scheduler, Store, StoreError, StoreOp, Task,
+    Command, Config, Event, Expected, Scheduler, Store, StoreError, StoreOp, SubscriptionEnd, Task,
 };
 use allotment_proto::allot::master_message;
 use allotment_types::FrameworkId;
 
-fn port(master: &allotment_master::Running) -> u16 {
+fn port(master: &allotment_master::RunningMaster) -> u16 {
     let (_, port) = master.url().rsplit_once(':').unwrap();
     port.parse().unwrap()
 }
 
-fn config(master: &allotment_master::Running, id: Option<FrameworkId>) -> Config {
+fn config(master: &allotment_master::RunningMaster, id: Option<FrameworkId>) -> Config {
     Config {
         framework_id: id,
         failover_timeout: std::time::Duration::from_secs(60),
@@ -42,8 +42,8 @@ fn task(id: &str) -> Task {
 
 #[tokio::test]
 async fn a_task_goes_from_offer_to_acknowledged_end() {
-    let folder = tempfile::tempdir().unwrap();
-    let master = master(folder.path(), 0).await;
+    let directory = tempfile::tempdir().unwrap();
+    let master = master(directory.path(), 0).await;
     let mut agent = ScriptedAgent::register(&master, "cpus:4; mem:1024").await;
     let mut scheduler = Scheduler::connect(config(&master, None)).unwrap();
     let framework = subscribed(&mut scheduler).await;
@@ -73,7 +73,7 @@ async fn a_task_goes_from_offer_to_acknowledged_end() {
             .call(update.acknowledgement().unwrap())
             .await
             .unwrap();
-        match agent.hears().await {
+        match agent.receive().await {
             master_message::Message::Acknowledge(ack) => assert_eq!(ack.uuid, vec![uuid; 16]),
             other => panic!("no acknowledgement but {other:?}"),
         }
@@ -83,9 +83,9 @@ async fn a_task_goes_from_offer_to_acknowledged_end() {
 }
 
 #[tokio::test]
-async fn a_launch_on_an_offer_that_is_gone_ends_in_dropped_and_never_in_silence() {
-    let folder = tempfile::tempdir().unwrap();
-    let master = master(folder.path(), 0).await;
+async fn a_launch_on_a_stale_offer_is_reported_as_dropped() {
+    let directory = tempfile::tempdir().unwrap();
+    let master = master(directory.path(), 0).await;
     let agent = ScriptedAgent::register(&master, "cpus:4; mem:1024").await;
     let mut scheduler = Scheduler::connect(config(&master, None)).unwrap();
     subscribed(&mut scheduler).await;
@@ -119,49 +119,49 @@ async fn a_launch_on_an_offer_that_is_gone_ends_in_dropped_and_never_in_silence(
 
 #[tokio::test]
 async fn the_id_and_the_subscription_survive_a_restart_of_the_master() {
-    let folder = tempfile::tempdir().unwrap();
-    let first = master(folder.path(), 0).await;
+    let directory = tempfile::tempdir().unwrap();
+    let first = master(directory.path(), 0).await;
     let port = port(&first);
     let mut scheduler = Scheduler::connect(config(&first, None)).unwrap();
     let id = subscribed(&mut scheduler).await;
     first.stop().await;
-    let second = master(folder.path(), port).await;
+    let second = master(directory.path(), port).await;
     assert_eq!(subscribed(&mut scheduler).await, id);
     second.stop().await;
 }
 
 #[tokio::test]
-async fn a_framework_that_comes_back_with_its_id_is_the_same_and_the_old_one_is_told() {
-    let folder = tempfile::tempdir().unwrap();
-    let master = master(folder.path(), 0).await;
+async fn a_framework_that_resubscribes_with_its_id_replaces_the_old_instance() {
+    let directory = tempfile::tempdir().unwrap();
+    let master = master(directory.path(), 0).await;
     let mut old = Scheduler::connect(config(&master, None)).unwrap();
     let id = subscribed(&mut old).await;
     let mut new = Scheduler::connect(config(&master, Some(id.clone()))).unwrap();
     assert_eq!(subscribed(&mut new).await, id);
     let ending = old.next().await.and_then(|event| event.ending());
-    assert_eq!(ending, Some(Ending::FailedOver));
+    assert_eq!(ending, Some(SubscriptionEnd::FailedOver));
     assert_eq!(old.next().await, None);
     master.stop().await;
 }
 
 #[tokio::test]
-async fn the_id_of_a_framework_that_was_torn_down_is_worth_nothing() {
-    let folder = tempfile::tempdir().unwrap();
-    let master = master(folder.path(), 0).await;
+async fn the_id_of_a_torn_down_framework_is_invalid() {
+    let directory = tempfile::tempdir().unwrap();
+    let master = master(directory.path(), 0).await;
     let mut scheduler = Scheduler::connect(config(&master, None)).unwrap();
     let id = subscribed(&mut scheduler).await;
     scheduler.teardown().await;
     let mut again = Scheduler::connect(config(&master, Some(id))).unwrap();
     let ending = again.next().await.and_then(|event| event.ending());
-    assert_eq!(ending, Some(Ending::Removed));
+    assert_eq!(ending, Some(SubscriptionEnd::Removed));
     assert_eq!(again.next().await, None);
     master.stop().await;
 }
 
 #[tokio::test]
-async fn the_store_keeps_what_it_acknowledged_and_tells_who_was_faster() {
-    let folder = tempfile::tempdir().unwrap();
-    let first = master(folder.path(), 0).await;
+async fn the_store_persists_commits_and_reports_conflicts() {
+    let directory = tempfile::tempdir().unwrap();
+    let first = master(directory.path(), 0).await;
     let port = port(&first);
     let store = Store::new(&[first.url().to_owned()], "tested").unwrap();
     let create = StoreOp::put("a/1", "x").expecting(Expected::Absent);
@@ -185,7 +185,7 @@ async fn the_store_keeps_what_it_acknowledged_and_tells_who_was_faster() {
     first.stop().await;
     let unreachable = store.list("").await.unwrap_err();
     assert!(unreachable.is_temporary(), "{unreachable}");
-    let second = master(folder.path(), port).await;
+    let second = master(directory.path(), port).await;
     let entries = store.list("a/").await.unwrap();
     assert_eq!(entries.len(), 1);
     assert_eq!((&*entries[0].key, &*entries[0].value), ("a/1", &b"x"[..]));

@@ -11,10 +11,10 @@ use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Request, Response, Status};
 
 /// The sandbox service of an agent that has one task, `t`, whose `stdout` is the agent's name.
-struct Port(&'static str);
+struct FakeSandboxService(&'static str);
 
 #[tonic::async_trait]
-impl Sandbox for Port {
+impl Sandbox for FakeSandboxService {
     type ReadStream =
         futures_util::stream::Iter<std::vec::IntoIter<Result<allot::SandboxChunk, Status>>>;
 
@@ -42,19 +42,19 @@ impl Sandbox for Port {
 }
 
 /// A server that listens at an address until it is stopped.
-struct Served {
+struct FakeSandboxServer {
     url: String,
     stop: oneshot::Sender<()>,
     server: tokio::task::JoinHandle<()>,
 }
 
-impl Served {
+impl FakeSandboxServer {
     async fn start(name: &'static str) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let (stop, stopped) = oneshot::channel::<()>();
         let server = tonic::transport::Server::builder()
-            .add_service(SandboxServer::new(Port(name)))
+            .add_service(SandboxServer::new(FakeSandboxService(name)))
             .serve_with_incoming_shutdown(TcpListenerStream::new(listener), async {
                 let _ = stopped.await;
             });
@@ -69,12 +69,12 @@ impl Served {
     }
 }
 
-struct Reader {
+struct SandboxTestReader {
     sandboxes: Sandboxes,
     agent: AgentId,
 }
 
-impl Reader {
+impl SandboxTestReader {
     async fn reads(&self, task: &str) -> Result<String, SandboxesError> {
         let framework: FrameworkId = "F1".parse().unwrap();
         let task: TaskId = task.parse().unwrap();
@@ -85,16 +85,16 @@ impl Reader {
     }
 }
 
-const HAS: &str = "cpus:1; mem:64";
+const AGENT_RESOURCES: &str = "cpus:1; mem:64";
 
 #[tokio::test]
 async fn an_agent_that_came_back_elsewhere_is_found_there() {
-    let folder = tempfile::tempdir().unwrap();
-    let master = master(folder.path(), 0).await;
-    let before = Served::start("before").await;
-    let agent = ScriptedAgent::register_at(&master, HAS, &before.url, None).await;
+    let directory = tempfile::tempdir().unwrap();
+    let master = master(directory.path(), 0).await;
+    let before = FakeSandboxServer::start("before").await;
+    let agent = ScriptedAgent::register_at(&master, AGENT_RESOURCES, &before.url, None).await;
     let id = agent.id.clone();
-    let reader = Reader {
+    let reader = SandboxTestReader {
         sandboxes: Sandboxes::new(&[master.url().to_owned()]).unwrap(),
         agent: id.value.parse().unwrap(),
     };
@@ -110,8 +110,8 @@ async fn an_agent_that_came_back_elsewhere_is_found_there() {
     let away = reader.reads("t").await.unwrap_err();
     assert!(away.is_temporary(), "{away}");
 
-    let after = Served::start("after").await;
-    let agent = ScriptedAgent::register_at(&master, HAS, &after.url, Some(id)).await;
+    let after = FakeSandboxServer::start("after").await;
+    let agent = ScriptedAgent::register_at(&master, AGENT_RESOURCES, &after.url, Some(id)).await;
     assert_eq!(reader.reads("t").await.unwrap(), "after");
 
     agent.unregisters().await;
@@ -122,25 +122,25 @@ async fn an_agent_that_came_back_elsewhere_is_found_there() {
 }
 
 #[tokio::test]
-async fn another_agent_at_the_old_address_is_not_believed() {
-    let folder = tempfile::tempdir().unwrap();
-    let master = master(folder.path(), 0).await;
-    let other = Served::start("another").await;
-    let agent = ScriptedAgent::register_at(&master, HAS, &other.url, None).await;
-    let reader = Reader {
+async fn another_agent_at_the_old_address_is_not_trusted() {
+    let directory = tempfile::tempdir().unwrap();
+    let master = master(directory.path(), 0).await;
+    let other = FakeSandboxServer::start("another").await;
+    let agent = ScriptedAgent::register_at(&master, AGENT_RESOURCES, &other.url, None).await;
+    let reader = SandboxTestReader {
         sandboxes: Sandboxes::new(&[master.url().to_owned()]).unwrap(),
         agent: agent.id.value.parse().unwrap(),
     };
     drop(agent);
     // The master may notice a moment later. Until then, "not found" is attributed to the agent
     // itself.
-    let said = loop {
+    let error = loop {
         match reader.reads("of-the-agent-that-left").await.unwrap_err() {
             SandboxesError::NotFound(_) => tokio::task::yield_now().await,
-            said => break said,
+            error => break error,
         }
     };
-    assert!(said.is_temporary(), "{said}");
+    assert!(error.is_temporary(), "{error}");
     master.stop().await;
 }
 

@@ -10,14 +10,14 @@ use allotment_framework_sdk::{Call, Command, Config, Event, Task};
 use allotment_proto::{convert, mesos, scheduler};
 use allotment_types::{AgentId, Timestamp};
 
-struct Story {
+struct SessionScenario {
     session: Session,
     now: Timestamp,
     connection: u64,
-    seen: Vec<Effect>,
+    effects: Vec<Effect>,
 }
 
-impl Story {
+impl SessionScenario {
     fn new(masters: &[&str]) -> Self {
         let config = Config {
             masters: masters.iter().map(ToString::to_string).collect(),
@@ -28,7 +28,7 @@ impl Story {
             session: Session::new(&config, 7).unwrap(),
             now: Timestamp::from_secs(100),
             connection: 0,
-            seen: Vec::new(),
+            effects: Vec::new(),
         }
     }
 
@@ -36,14 +36,14 @@ impl Story {
     fn subscribed() -> Self {
         let mut story = Self::new(&["m1:1"]);
         story.connects_to("m1:1");
-        story.hears(subscribed("F1"));
+        story.receives(subscribed("F1"));
         story.delivers_subscribed("F1");
         story
     }
 
     fn input(&mut self, input: Input) {
-        assert!(self.seen.is_empty(), "not looked at: {:?}", self.seen);
-        self.seen = self.session.step(self.now, input).then;
+        assert!(self.effects.is_empty(), "not looked at: {:?}", self.effects);
+        self.effects = self.session.step(self.now, input).then;
     }
 
     /// Advances time to the next deadline.
@@ -61,7 +61,7 @@ impl Story {
         (attempt.process, attempt.number)
     }
 
-    fn hears(&mut self, event: scheduler::Event) {
+    fn receives(&mut self, event: scheduler::Event) {
         let connection = self.connection;
         let event = Box::new(event);
         self.input(Input::Received { connection, event });
@@ -75,38 +75,38 @@ impl Story {
         });
     }
 
-    fn says(&mut self, call: Call) {
+    fn calls(&mut self, call: Call) {
         self.input(Input::Call(call));
     }
 
-    fn see(&mut self) -> Effect {
-        assert!(!self.seen.is_empty(), "nothing was asked");
-        self.seen.remove(0)
+    fn next_effect(&mut self) -> Effect {
+        assert!(!self.effects.is_empty(), "nothing was asked");
+        self.effects.remove(0)
     }
 
     /// A session whose stream broke when `t1` was sent, and that has reconnected.
-    fn with_a_launch_in_doubt() -> Self {
+    fn with_an_unconfirmed_launch() -> Self {
         let mut s = Self::subscribed();
         s.offered("O1");
-        s.says(accept("O1", "t1"));
+        s.calls(accept("O1", "t1"));
         assert!(s.sends().accept.is_some());
         s.breaks(false);
         s.delivers_disconnected();
         s.connects_to("m1:1");
-        s.hears(subscribed("F1"));
+        s.receives(subscribed("F1"));
         s.delivers_subscribed("F1");
         s
     }
 
     fn nothing_else(&mut self) {
-        assert_eq!(self.seen, []);
+        assert_eq!(self.effects, []);
     }
 
     /// Ticks until the session requests a connection. Returns the delay before it, and the
     /// SUBSCRIBE.
     fn connects_to(&mut self, expected: &str) -> (Duration, scheduler::Call) {
         let waited = self.tick();
-        match self.see() {
+        match self.next_effect() {
             Effect::Connect {
                 connection,
                 master,
@@ -121,7 +121,7 @@ impl Story {
     }
 
     fn delivers_subscribed(&mut self, id: &str) {
-        match self.see() {
+        match self.next_effect() {
             Effect::Deliver(Event::Subscribed { framework }) => {
                 assert_eq!(framework.as_str(), id);
             }
@@ -130,29 +130,32 @@ impl Story {
     }
 
     fn delivers_disconnected(&mut self) -> String {
-        match self.see() {
+        match self.next_effect() {
             Effect::Deliver(Event::Disconnected { reason }) => reason,
             other => panic!("not disconnected but {other:?}"),
         }
     }
 
     fn refuses(&mut self) -> String {
-        match self.see() {
+        match self.next_effect() {
             Effect::Refused(reason) => reason,
             other => panic!("not refused but {other:?}"),
         }
     }
 
     fn sends(&mut self) -> scheduler::Call {
-        match self.see() {
+        match self.next_effect() {
             Effect::Send(call) => *call,
             other => panic!("nothing sent but {other:?}"),
         }
     }
 
     fn offered(&mut self, id: &str) {
-        self.hears(offers(vec![offer(id, "F1", "cpus:4; mem:1024")]));
-        assert!(matches!(self.see(), Effect::Deliver(Event::Offers(_))));
+        self.receives(offers(vec![offer(id, "F1", "cpus:4; mem:1024")]));
+        assert!(matches!(
+            self.next_effect(),
+            Effect::Deliver(Event::Offers(_))
+        ));
     }
 }
 
@@ -242,10 +245,10 @@ fn accept(offer: &str, task: &str) -> Call {
 
 #[test]
 fn a_new_framework_subscribes_without_an_id_and_again_with_the_one_it_was_given() {
-    let mut s = Story::new(&["m1:1"]);
+    let mut s = SessionScenario::new(&["m1:1"]);
     let (_, subscribe) = s.connects_to("m1:1");
     assert_eq!(subscribe.framework_id, None);
-    s.hears(subscribed("F1"));
+    s.receives(subscribed("F1"));
     s.delivers_subscribed("F1");
     s.breaks(false);
     s.delivers_disconnected();
@@ -257,8 +260,8 @@ fn a_new_framework_subscribes_without_an_id_and_again_with_the_one_it_was_given(
 }
 
 #[test]
-fn every_master_is_tried_before_the_pause_and_each_reason_is_told_once() {
-    let mut s = Story::new(&["m1:1", "m2:2"]);
+fn every_master_is_tried_before_the_backoff_and_each_reason_is_reported_once() {
+    let mut s = SessionScenario::new(&["m1:1", "m2:2"]);
     let mut reasons = 0;
     let mut pauses = Vec::new();
     for _round in 0..12 {
@@ -270,8 +273,8 @@ fn every_master_is_tried_before_the_pause_and_each_reason_is_told_once() {
                 reason: format!("cannot reach {master}"),
                 clean: false,
             });
-            reasons += s.seen.len();
-            s.seen.clear();
+            reasons += s.effects.len();
+            s.effects.clear();
         }
     }
     assert_eq!(reasons, 2);
@@ -284,13 +287,13 @@ fn every_master_is_tried_before_the_pause_and_each_reason_is_told_once() {
 
 /// The delays before each of ten reconnections, if every subscription lasts this long.
 fn pauses_after_subscriptions_of(life: Duration) -> Vec<Duration> {
-    let mut s = Story::subscribed();
+    let mut s = SessionScenario::subscribed();
     let again = |_| {
         s.now = s.now + life;
         s.breaks(false);
         s.delivers_disconnected();
         let (pause, _) = s.connects_to("m1:1");
-        s.hears(subscribed("F1"));
+        s.receives(subscribed("F1"));
         s.delivers_subscribed("F1");
         pause
     };
@@ -307,7 +310,7 @@ fn leaders_that_change_every_few_seconds_are_followed_without_delay() {
 }
 
 #[test]
-fn a_master_that_drops_every_subscription_at_once_is_asked_ever_less_often() {
+fn a_master_that_drops_every_subscription_at_once_causes_backoff() {
     let pauses = pauses_after_subscriptions_of(Duration::from_millis(10));
     assert!(pauses.iter().all(|pause| *pause <= BACKOFF_MAX));
     assert!(*pauses.last().unwrap() >= BACKOFF_MAX / 2, "{pauses:?}");
@@ -320,7 +323,7 @@ fn two_seeds_do_not_come_back_in_the_same_instant() {
             name: "story".to_owned(),
             ..Config::default()
         };
-        let mut s = Story::subscribed();
+        let mut s = SessionScenario::subscribed();
         s.session = Session::new(&config, seed).unwrap();
         s.connects_to("127.0.0.1:5050");
         s.breaks(false);
@@ -333,10 +336,10 @@ fn two_seeds_do_not_come_back_in_the_same_instant() {
 
 #[test]
 fn a_master_that_does_not_answer_subscribe_is_given_up() {
-    let mut s = Story::new(&["m1:1", "m2:2"]);
+    let mut s = SessionScenario::new(&["m1:1", "m2:2"]);
     s.connects_to("m1:1");
     assert_eq!(s.tick(), SUBSCRIBE_TIMEOUT);
-    assert_eq!(s.see(), Effect::Disconnect);
+    assert_eq!(s.next_effect(), Effect::Disconnect);
     let reason = s.delivers_disconnected();
     assert!(
         reason.contains("m1:1") && reason.contains("SUBSCRIBE"),
@@ -347,11 +350,11 @@ fn a_master_that_does_not_answer_subscribe_is_given_up() {
 
 #[test]
 fn five_missed_heartbeats_end_the_connection_and_any_event_counts_as_one() {
-    let mut s = Story::subscribed();
+    let mut s = SessionScenario::subscribed();
     s.now = s.now + Duration::from_secs(9);
-    s.hears(event(scheduler::event::Type::Heartbeat));
+    s.receives(event(scheduler::event::Type::Heartbeat));
     assert_eq!(s.tick(), Duration::from_secs(10));
-    assert_eq!(s.see(), Effect::Disconnect);
+    assert_eq!(s.next_effect(), Effect::Disconnect);
     let reason = s.delivers_disconnected();
     assert!(reason.contains("sent nothing for 10 s"), "{reason}");
     s.nothing_else();
@@ -359,38 +362,38 @@ fn five_missed_heartbeats_end_the_connection_and_any_event_counts_as_one() {
 
 #[test]
 fn an_acknowledged_update_that_comes_again_is_acknowledged_again_and_not_delivered() {
-    let mut s = Story::subscribed();
-    s.hears(update("t1", TaskState::TaskRunning, 1));
-    let Effect::Deliver(Event::Update(first)) = s.see() else {
+    let mut s = SessionScenario::subscribed();
+    s.receives(update("t1", TaskState::TaskRunning, 1));
+    let Effect::Deliver(Event::Update(first)) = s.next_effect() else {
         panic!("the update was not delivered");
     };
-    s.says(first.acknowledgement().unwrap());
+    s.calls(first.acknowledgement().unwrap());
     s.sends();
-    s.hears(update("t1", TaskState::TaskRunning, 1));
+    s.receives(update("t1", TaskState::TaskRunning, 1));
     let again = s.sends().acknowledge.unwrap();
     assert_eq!(again.uuid, vec![1; 16]);
     s.nothing_else();
-    s.hears(update("t1", TaskState::TaskFinished, 2));
-    assert!(matches!(s.see(), Effect::Deliver(Event::Update(_))));
+    s.receives(update("t1", TaskState::TaskFinished, 2));
+    assert!(matches!(s.next_effect(), Effect::Deliver(Event::Update(_))));
 }
 
 #[test]
 fn an_update_that_was_not_acknowledged_comes_again() {
-    let mut s = Story::subscribed();
+    let mut s = SessionScenario::subscribed();
     for _ in 0..2 {
-        s.hears(update("t1", TaskState::TaskRunning, 1));
-        assert!(matches!(s.see(), Effect::Deliver(Event::Update(_))));
+        s.receives(update("t1", TaskState::TaskRunning, 1));
+        assert!(matches!(s.next_effect(), Effect::Deliver(Event::Update(_))));
     }
 }
 
 #[test]
-fn a_launch_without_a_connection_is_dropped_aloud() {
-    let mut s = Story::subscribed();
+fn a_launch_without_a_connection_is_reported_as_dropped() {
+    let mut s = SessionScenario::subscribed();
     s.offered("O1");
     s.breaks(false);
     s.delivers_disconnected();
-    s.says(accept("O1", "t1"));
-    let Effect::Deliver(Event::Update(dropped)) = s.see() else {
+    s.calls(accept("O1", "t1"));
+    let Effect::Deliver(Event::Update(dropped)) = s.next_effect() else {
         panic!("the launch vanished");
     };
     assert_eq!(dropped.state, TaskState::TaskDropped);
@@ -399,16 +402,16 @@ fn a_launch_without_a_connection_is_dropped_aloud() {
 }
 
 #[test]
-fn a_launch_on_an_offer_from_before_the_reconnection_is_dropped_aloud() {
-    let mut s = Story::subscribed();
+fn a_launch_on_an_offer_from_before_the_reconnection_is_reported_as_dropped() {
+    let mut s = SessionScenario::subscribed();
     s.offered("O1");
     s.breaks(false);
     s.delivers_disconnected();
     s.connects_to("m1:1");
-    s.hears(subscribed("F1"));
+    s.receives(subscribed("F1"));
     s.delivers_subscribed("F1");
-    s.says(accept("O1", "t1"));
-    let Effect::Deliver(Event::Update(dropped)) = s.see() else {
+    s.calls(accept("O1", "t1"));
+    let Effect::Deliver(Event::Update(dropped)) = s.next_effect() else {
         panic!("the launch vanished");
     };
     assert_eq!(dropped.reason, Some(Reason::InvalidOffers));
@@ -417,19 +420,19 @@ fn a_launch_on_an_offer_from_before_the_reconnection_is_dropped_aloud() {
 
 #[test]
 fn a_launch_in_flight_when_the_stream_broke_is_reconciled() {
-    let mut s = Story::subscribed();
+    let mut s = SessionScenario::subscribed();
     s.offered("O1");
-    s.says(accept("O1", "t1"));
+    s.calls(accept("O1", "t1"));
     assert!(s.sends().accept.is_some());
     s.offered("O2");
-    s.says(accept("O2", "t2"));
+    s.calls(accept("O2", "t2"));
     assert!(s.sends().accept.is_some());
-    s.hears(update("t2", TaskState::TaskRunning, 1));
-    s.see();
+    s.receives(update("t2", TaskState::TaskRunning, 1));
+    s.next_effect();
     s.breaks(false);
     s.delivers_disconnected();
     s.connects_to("m1:1");
-    s.hears(subscribed("F1"));
+    s.receives(subscribed("F1"));
     s.delivers_subscribed("F1");
     let asked = s.sends().reconcile.unwrap().tasks;
     assert_eq!(asked.len(), 1);
@@ -438,88 +441,88 @@ fn a_launch_in_flight_when_the_stream_broke_is_reconciled() {
 }
 
 #[test]
-fn a_launch_in_doubt_is_asked_about_again_until_the_master_answers() {
-    let mut s = Story::with_a_launch_in_doubt();
+fn an_unconfirmed_launch_is_reconciled_until_the_master_responds() {
+    let mut s = SessionScenario::with_an_unconfirmed_launch();
     assert!(s.sends().reconcile.is_some());
     // The master is alive, but does not report the task until its agent reregisters.
     let since = s.now;
     let mut asked_at = Vec::new();
     for _ in 0..40 {
         s.now = s.now + Duration::from_secs(1);
-        s.hears(event(scheduler::event::Type::Heartbeat));
+        s.receives(event(scheduler::event::Type::Heartbeat));
         s.input(Input::Tick);
-        if !s.seen.is_empty() {
+        if !s.effects.is_empty() {
             let asked = s.sends().reconcile.unwrap().tasks;
             assert_eq!(asked[0].task_id.value, "t1");
             asked_at.push(s.now.since(since).as_secs());
         }
     }
     assert_eq!(asked_at, [5, 15, 35]);
-    s.hears(update("t1", TaskState::TaskRunning, 1));
-    s.see();
+    s.receives(update("t1", TaskState::TaskRunning, 1));
+    s.next_effect();
     s.now = s.now + Duration::from_secs(600);
-    s.hears(event(scheduler::event::Type::Heartbeat));
+    s.receives(event(scheduler::event::Type::Heartbeat));
     s.input(Input::Tick);
     s.nothing_else();
 }
 
 #[test]
-fn a_launch_in_doubt_keeps_its_agent_and_is_asked_about_until_that_is_back() {
-    let mut s = Story::with_a_launch_in_doubt();
+fn an_unconfirmed_launch_keeps_its_agent_and_is_reconciled_until_it_returns() {
+    let mut s = SessionScenario::with_an_unconfirmed_launch();
     let asked = s.sends().reconcile.unwrap().tasks;
     assert!(asked[0].agent_id.is_some());
     // The framework's own reconciliation names no agent, and must not make the session forget it.
-    s.says(Call::Reconcile(vec![("t1".parse().unwrap(), None)]));
+    s.calls(Call::Reconcile(vec![("t1".parse().unwrap(), None)]));
     assert_eq!(s.sends().reconcile.unwrap().tasks, asked);
-    s.hears(update("t1", TaskState::TaskUnreachable, 1));
-    s.see();
+    s.receives(update("t1", TaskState::TaskUnreachable, 1));
+    s.next_effect();
     s.now = s.now + Duration::from_secs(5);
     s.input(Input::Tick);
     assert_eq!(s.sends().reconcile.unwrap().tasks, asked);
-    s.hears(update("t1", TaskState::TaskGone, 2));
-    s.see();
+    s.receives(update("t1", TaskState::TaskGone, 2));
+    s.next_effect();
     s.now = s.now + Duration::from_secs(600);
-    s.hears(event(scheduler::event::Type::Heartbeat));
+    s.receives(event(scheduler::event::Type::Heartbeat));
     s.input(Input::Tick);
     s.nothing_else();
 }
 
 #[test]
-fn what_a_framework_asks_after_its_restart_is_asked_again_until_the_master_answers() {
-    let mut s = Story::subscribed();
+fn a_frameworks_reconciliation_is_retried_until_the_master_responds() {
+    let mut s = SessionScenario::subscribed();
     let asked = ["t1", "t2"].map(|task| (task.parse().unwrap(), None));
-    s.says(Call::Reconcile(asked.into()));
+    s.calls(Call::Reconcile(asked.into()));
     assert_eq!(s.sends().reconcile.unwrap().tasks.len(), 2);
-    s.hears(update("t2", TaskState::TaskRunning, 1));
-    s.see();
+    s.receives(update("t2", TaskState::TaskRunning, 1));
+    s.next_effect();
     // The other task's agent has not yet reregistered with a master that was also restarted.
     s.now = s.now + Duration::from_secs(5);
     s.input(Input::Tick);
     let again = s.sends().reconcile.unwrap().tasks;
     assert_eq!(again.len(), 1);
     assert_eq!(again[0].task_id.value, "t1");
-    s.hears(update("t1", TaskState::TaskGone, 2));
-    s.see();
+    s.receives(update("t1", TaskState::TaskGone, 2));
+    s.next_effect();
     s.now = s.now + Duration::from_secs(600);
-    s.hears(event(scheduler::event::Type::Heartbeat));
+    s.receives(event(scheduler::event::Type::Heartbeat));
     s.input(Input::Tick);
     s.nothing_else();
 }
 
 #[test]
-fn a_rejected_accept_is_told_and_its_launch_reconciled() {
-    let mut s = Story::subscribed();
+fn a_rejected_accept_is_reported_and_its_launch_reconciled() {
+    let mut s = SessionScenario::subscribed();
     s.offered("O1");
-    s.says(accept("O1", "t1"));
+    s.calls(accept("O1", "t1"));
     s.sends();
     let mut rejected = event(scheduler::event::Type::CallRejected);
     rejected.call_rejected = Some(Box::new(scheduler::event::CallRejected {
         call: scheduler::call::Type::Accept.into(),
         message: "no".to_owned(),
     }));
-    s.hears(rejected);
+    s.receives(rejected);
     assert_eq!(
-        s.see(),
+        s.next_effect(),
         Effect::Deliver(Event::Rejected {
             call: "ACCEPT".to_owned(),
             message: "no".to_owned(),
@@ -530,18 +533,18 @@ fn a_rejected_accept_is_told_and_its_launch_reconciled() {
 }
 
 #[test]
-fn an_offer_with_absurd_resources_is_given_back_and_the_others_are_delivered() {
-    let mut s = Story::subscribed();
+fn an_offer_with_invalid_resources_is_declined_and_the_others_are_delivered() {
+    let mut s = SessionScenario::subscribed();
     let mut bad = offer("O1", "F1", "cpus:1");
     bad.resources[0].scalar = Some(mesos::value::Scalar { value: -3.0 });
     let foreign = offer("O2", "F9", "cpus:1");
-    s.hears(offers(vec![bad, foreign, offer("O3", "F1", "cpus:1")]));
+    s.receives(offers(vec![bad, foreign, offer("O3", "F1", "cpus:1")]));
     for (id, word) in [("O1", "cpus"), ("O2", "F9")] {
         let reason = s.refuses();
         assert!(reason.contains(id) && reason.contains(word), "{reason}");
         assert_eq!(s.sends().decline.unwrap().offer_ids[0].value, id);
     }
-    let Effect::Deliver(Event::Offers(good)) = s.see() else {
+    let Effect::Deliver(Event::Offers(good)) = s.next_effect() else {
         panic!("the good offer was lost");
     };
     assert_eq!(good.len(), 1);
@@ -551,7 +554,7 @@ fn an_offer_with_absurd_resources_is_given_back_and_the_others_are_delivered() {
 
 #[test]
 fn malformed_events_change_nothing() {
-    let mut s = Story::subscribed();
+    let mut s = SessionScenario::subscribed();
     for kind in [
         scheduler::event::Type::Unknown,
         scheduler::event::Type::Offers,
@@ -562,20 +565,20 @@ fn malformed_events_change_nothing() {
         scheduler::event::Type::InverseOffers,
         scheduler::event::Type::Message,
     ] {
-        s.hears(event(kind));
+        s.receives(event(kind));
         s.refuses();
         s.nothing_else();
     }
-    s.hears(update("a/b", TaskState::TaskRunning, 1));
+    s.receives(update("a/b", TaskState::TaskRunning, 1));
     assert!(s.refuses().contains("contains '/'"));
-    s.hears(subscribed("F1"));
+    s.receives(subscribed("F1"));
     assert!(s.refuses().contains("twice"));
     assert!(s.session.is_subscribed());
 }
 
 #[test]
 fn events_of_an_earlier_connection_are_ignored() {
-    let mut s = Story::subscribed();
+    let mut s = SessionScenario::subscribed();
     let old = s.connection;
     s.breaks(false);
     s.delivers_disconnected();
@@ -595,31 +598,31 @@ fn events_of_an_earlier_connection_are_ignored() {
 
 #[test]
 fn a_master_of_another_cluster_is_left() {
-    let mut s = Story::subscribed();
+    let mut s = SessionScenario::subscribed();
     s.breaks(false);
     s.delivers_disconnected();
     s.connects_to("m1:1");
-    s.hears(subscribed("F2"));
-    assert_eq!(s.see(), Effect::Disconnect);
+    s.receives(subscribed("F2"));
+    assert_eq!(s.next_effect(), Effect::Disconnect);
     let reason = s.delivers_disconnected();
     assert!(reason.contains("F2") && reason.contains("F1"), "{reason}");
 }
 
 #[test]
-fn a_wish_for_offers_between_subscribe_and_its_answer_is_not_lost() {
-    let mut s = Story::new(&["m1:1"]);
-    s.says(Call::Suppress);
+fn a_revive_between_subscribe_and_its_response_is_not_lost() {
+    let mut s = SessionScenario::new(&["m1:1"]);
+    s.calls(Call::Suppress);
     s.connects_to("m1:1");
-    s.says(Call::Revive);
-    s.hears(subscribed("F1"));
+    s.calls(Call::Revive);
+    s.receives(subscribed("F1"));
     s.delivers_subscribed("F1");
     assert_eq!(s.sends().r#type(), scheduler::call::Type::Revive);
 }
 
 #[test]
 fn suppressing_survives_a_reconnection() {
-    let mut s = Story::subscribed();
-    s.says(Call::Suppress);
+    let mut s = SessionScenario::subscribed();
+    s.calls(Call::Suppress);
     s.sends();
     s.breaks(false);
     s.delivers_disconnected();
@@ -629,69 +632,69 @@ fn suppressing_survives_a_reconnection() {
 
 #[test]
 fn a_teardown_ends_the_session_once_the_master_closed_the_stream() {
-    let mut s = Story::subscribed();
-    s.says(Call::Teardown);
+    let mut s = SessionScenario::subscribed();
+    s.calls(Call::Teardown);
     assert_eq!(s.sends().r#type(), scheduler::call::Type::Teardown);
     s.nothing_else();
     s.breaks(true);
-    assert_eq!(s.see(), Effect::Disconnect);
-    assert_eq!(s.see(), Effect::End);
+    assert_eq!(s.next_effect(), Effect::Disconnect);
+    assert_eq!(s.next_effect(), Effect::End);
     assert_eq!(s.session.next_deadline(), None);
 }
 
 #[test]
-fn a_teardown_that_a_broken_stream_swallowed_is_said_again() {
-    let mut s = Story::subscribed();
-    s.says(Call::Teardown);
+fn a_teardown_lost_with_a_stream_is_sent_again() {
+    let mut s = SessionScenario::subscribed();
+    s.calls(Call::Teardown);
     s.sends();
     s.breaks(false);
     s.delivers_disconnected();
     s.connects_to("m1:1");
-    s.hears(subscribed("F1"));
+    s.receives(subscribed("F1"));
     s.delivers_subscribed("F1");
     assert_eq!(s.sends().r#type(), scheduler::call::Type::Teardown);
     let mut gone = event(scheduler::event::Type::Error);
     gone.error = Some(scheduler::event::Error {
         message: "Framework has been removed".to_owned(),
     });
-    s.hears(gone);
-    assert_eq!(s.see(), Effect::Disconnect);
-    assert_eq!(s.see(), Effect::End);
+    s.receives(gone);
+    assert_eq!(s.next_effect(), Effect::Disconnect);
+    assert_eq!(s.next_effect(), Effect::End);
     s.nothing_else();
 }
 
 #[test]
 fn an_error_event_is_final() {
-    let mut s = Story::subscribed();
+    let mut s = SessionScenario::subscribed();
     let mut failed_over = event(scheduler::event::Type::Error);
     failed_over.error = Some(scheduler::event::Error {
         message: "Framework failed over".to_owned(),
     });
-    s.hears(failed_over);
+    s.receives(failed_over);
     assert_eq!(
-        s.see(),
+        s.next_effect(),
         Effect::Deliver(Event::Error("Framework failed over".to_owned()))
     );
-    assert_eq!(s.see(), Effect::Disconnect);
-    assert_eq!(s.see(), Effect::End);
+    assert_eq!(s.next_effect(), Effect::Disconnect);
+    assert_eq!(s.next_effect(), Effect::End);
     assert_eq!(s.session.next_deadline(), None);
-    s.says(Call::Revive);
+    s.calls(Call::Revive);
     s.nothing_else();
 }
 
 #[test]
-fn the_author_hears_of_an_offer_that_nobody_answered() {
-    let mut s = Story::subscribed();
+fn an_unanswered_offer_causes_a_warning() {
+    let mut s = SessionScenario::subscribed();
     s.offered("O1");
     s.offered("O2");
-    s.says(Call::Decline {
+    s.calls(Call::Decline {
         offers: vec!["O1".parse().unwrap()],
         refuse_for: None,
     });
     s.sends();
     for (pause, told) in [(9, false), (1, true), (60, false)] {
         s.now = s.now + Duration::from_secs(pause);
-        s.hears(event(scheduler::event::Type::Heartbeat));
+        s.receives(event(scheduler::event::Type::Heartbeat));
         let warning = s.session.take_warning();
         assert_eq!(warning.is_some(), told, "{warning:?}");
         if let Some(warning) = warning {
@@ -703,30 +706,30 @@ fn the_author_hears_of_an_offer_that_nobody_answered() {
 
 #[test]
 fn what_an_executor_sent_is_there_until_its_update_is_acknowledged() {
-    let mut s = Story::subscribed();
+    let mut s = SessionScenario::subscribed();
     let mut running = update("t", TaskState::TaskRunning, 7);
     running.update.as_mut().unwrap().status.data = Some("port 8080".into());
-    s.hears(running);
-    let Effect::Deliver(Event::Update(running)) = s.see() else {
+    s.receives(running);
+    let Effect::Deliver(Event::Update(running)) = s.next_effect() else {
         panic!("no update");
     };
     let data = s.session.executor_data();
     assert_eq!(data.of(&running).unwrap(), "port 8080");
-    s.says(running.acknowledgement().unwrap());
+    s.calls(running.acknowledgement().unwrap());
     s.sends();
     assert_eq!(data.of(&running), None);
 }
 
 #[test]
 fn plain_tasks_are_served_from_what_is_reserved_first() {
-    let mut s = Story::subscribed();
+    let mut s = SessionScenario::subscribed();
     let mut held = event(scheduler::event::Type::Offers);
     held.offers = Some(scheduler::event::Offers {
         offers: vec![offer("O1", "F1", "cpus(eng):1; cpus:2; mem:64")],
     });
-    s.hears(held);
-    assert!(matches!(s.see(), Effect::Deliver(Event::Offers(_))));
-    s.says(Call::Accept {
+    s.receives(held);
+    assert!(matches!(s.next_effect(), Effect::Deliver(Event::Offers(_))));
+    s.calls(Call::Accept {
         agent: "A1".parse().unwrap(),
         offers: vec!["O1".parse().unwrap()],
         tasks: vec![allotment_framework_sdk::Task::new(
@@ -747,7 +750,7 @@ fn plain_tasks_are_served_from_what_is_reserved_first() {
 #[test]
 fn demands_and_wants_reach_the_wire_and_wants_outlive_the_connection() {
     use allotment_framework_sdk::wants::{Constraint, Constraints};
-    let mut s = Story::subscribed();
+    let mut s = SessionScenario::subscribed();
     let role: allotment_types::Role = "db".parse().unwrap();
     let group = vec![Constraint::attribute_is("rack", "r7")];
     let mut wants = allotment_framework_sdk::OfferRequirements::default();
@@ -755,7 +758,7 @@ fn demands_and_wants_reach_the_wire_and_wants_outlive_the_connection() {
     wants
         .constraints
         .insert(role.clone(), Constraints { groups });
-    s.says(Call::Update {
+    s.calls(Call::Update {
         roles: vec![role.clone()],
         wants,
     });
@@ -763,7 +766,7 @@ fn demands_and_wants_reach_the_wire_and_wants_outlive_the_connection() {
     assert_eq!(update.framework_info.roles, ["db"]);
     assert_eq!(update.framework_info.id.unwrap().value, "F1");
     assert!(update.offer_constraints.is_some());
-    s.says(Call::Demand {
+    s.calls(Call::Demand {
         role,
         demand: Some(allotment_framework_sdk::Demand {
             bundle: "cpus:2; ports:[1-3]".parse().unwrap(),
@@ -786,37 +789,38 @@ fn demands_and_wants_reach_the_wire_and_wants_outlive_the_connection() {
 }
 
 #[test]
-fn every_subscribe_says_whose_and_which_it_is() {
-    let mut story = Story::new(&["m1:1"]);
+fn every_subscribe_has_its_process_and_attempt_number() {
+    let mut story = SessionScenario::new(&["m1:1"]);
     let (_, first) = story.connects_to("m1:1");
-    assert_eq!(Story::attempt_of(&first), (7, 1));
+    assert_eq!(SessionScenario::attempt_of(&first), (7, 1));
     story.breaks(false);
-    story.seen.clear();
+    story.effects.clear();
     let (_, second) = story.connects_to("m1:1");
-    assert_eq!(Story::attempt_of(&second), (7, 2));
+    assert_eq!(SessionScenario::attempt_of(&second), (7, 2));
     // A master's response to a late SUBSCRIBE arrives on a stale stream, which is ignored.
     story.input(Input::Closed {
         connection: 1,
         reason: "this is SUBSCRIBE number 1".to_owned(),
         clean: true,
     });
-    story.hears(subscribed("F1"));
+    story.receives(subscribed("F1"));
     story.delivers_subscribed("F1");
 }
 
 #[test]
 fn readiness_is_repeated_after_a_reconnection_until_the_task_ends() {
-    let said = |story: &mut Story| {
-        let sent = std::mem::take(&mut story.seen)
-            .into_iter()
-            .filter_map(|effect| match effect {
-                Effect::Send(call) => call.readiness,
-                _ => None,
-            });
+    let said = |story: &mut SessionScenario| {
+        let sent =
+            std::mem::take(&mut story.effects)
+                .into_iter()
+                .filter_map(|effect| match effect {
+                    Effect::Send(call) => call.readiness,
+                    _ => None,
+                });
         sent.map(|said| format!("{:?} {:?}", said.ready, said.not_ready))
             .collect::<Vec<_>>()
     };
-    let hears = |story: &mut Story, task: &str, state: TaskState| {
+    let hears = |story: &mut SessionScenario, task: &str, state: TaskState| {
         let status = mesos::TaskStatus {
             task_id: mesos::TaskId {
                 value: task.to_owned(),
@@ -824,25 +828,25 @@ fn readiness_is_repeated_after_a_reconnection_until_the_task_ends() {
             state: state.into(),
             ..Default::default()
         };
-        story.hears(scheduler::Event {
+        story.receives(scheduler::Event {
             r#type: Some(scheduler::event::Type::Update.into()),
             update: Some(scheduler::event::Update { status }),
             ..Default::default()
         });
         said(story)
     };
-    let mut story = Story::subscribed();
+    let mut story = SessionScenario::subscribed();
     let (call, extras) =
         Call::readiness([("a".parse().unwrap(), true), ("b".parse().unwrap(), false)]);
-    story.seen = story.session.call_with(story.now, call, &extras).then;
-    assert_eq!(story.seen.len(), 1);
+    story.effects = story.session.call_with(story.now, call, &extras).then;
+    assert_eq!(story.effects.len(), 1);
     assert_eq!(said(&mut story), [r#"["a"] ["b"]"#]);
     assert!(hears(&mut story, "b", TaskState::TaskKilled).is_empty());
 
     story.breaks(false);
-    story.seen.clear();
+    story.effects.clear();
     story.connects_to("m1:1");
-    story.hears(subscribed("F1"));
+    story.receives(subscribed("F1"));
     assert_eq!(said(&mut story), [r#"["a"] []"#]);
     for (state, n_calls) in [
         (TaskState::TaskRunning, 1),

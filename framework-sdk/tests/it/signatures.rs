@@ -7,7 +7,7 @@ use allotment_client::enroll::{EnrollmentRequest, enroll, leader_known_to};
 use allotment_framework_sdk::runtime::*;
 use allotment_framework_sdk::security::sigv4::{self, AccessKey, EXPIRED, MISMATCH, UNKNOWN_KEY};
 use allotment_framework_sdk::security::{
-    AuthContext, Caller, Credentials, Kind, Material, Pool, Right,
+    AuthContext, Caller, Credentials, Material, Pool, PrincipalKind, Right,
 };
 use allotment_framework_sdk::{self as sdk, FrameworkId, Timestamp};
 use allotment_proto::allot;
@@ -22,9 +22,9 @@ use http_body_util::BodyExt as _;
 use tonic::transport::Channel;
 
 /// A framework that answers with its caller and the request's body.
-struct Echo;
+struct CallerEchoFramework;
 
-impl Framework for Echo {
+impl Framework for CallerEchoFramework {
     type Settings = ();
     type Stored = Entries;
     type Request = ();
@@ -50,7 +50,7 @@ impl Framework for Echo {
     }
 }
 
-impl Service for Echo {
+impl Service for CallerEchoFramework {
     type Framework = Self;
     type Storage = Replicated;
     type Edge = ();
@@ -63,7 +63,7 @@ impl Service for Echo {
         let echo =
             async |Extension(caller): Extension<Caller>, body: String| format!("{caller} {body}");
         async fn public(
-            State(process): State<Arc<Process<Echo>>>,
+            State(process): State<Arc<Process<CallerEchoFramework>>>,
             Extension(door): Extension<AuthContext>,
             head: Parts,
             body: String,
@@ -96,9 +96,9 @@ async fn eventually<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> 
 }
 
 #[derive(Clone)]
-struct Client(AccessClient<Channel>);
+struct AccessKeyTestClient(AccessClient<Channel>);
 
-impl Client {
+impl AccessKeyTestClient {
     async fn of(credentials: &Credentials) -> Self {
         Self(AccessClient::new(
             leader_known_to(credentials).await.unwrap(),
@@ -113,7 +113,7 @@ impl Client {
         done.into_inner().token.unwrap_or_default()
     }
 
-    async fn add(&mut self, kind: Kind, name: &str, rights: &[&str]) -> Credentials {
+    async fn add(&mut self, kind: PrincipalKind, name: &str, rights: &[&str]) -> Credentials {
         let token = self.change(Change::MakeToken(allot::MakeToken {
             kind: kind.to_string(),
             name: Some(name.to_owned()),
@@ -180,8 +180,10 @@ impl Client {
     }
 }
 
-async fn start_master(directory: &std::path::Path) -> (allotment_master::Running, Credentials) {
-    let config = allotment_master::Config {
+async fn start_master(
+    directory: &std::path::Path,
+) -> (allotment_master::RunningMaster, Credentials) {
+    let config = allotment_master::MasterConfig {
         listen: ([127, 0, 0, 1], 0).into(),
         data_dir: directory.to_owned(),
         secure: true,
@@ -236,8 +238,10 @@ fn signed_requests_act_as_the_keys_owner_until_it_is_revoked() {
 async fn signed_requests() {
     let directory = tempfile::tempdir().unwrap();
     let (master, admin) = start_master(directory.path()).await;
-    let mut admin = Client::of(&admin).await;
-    let own = admin.add(Kind::Program, "echo", &["run", "as:*"]).await;
+    let mut admin = AccessKeyTestClient::of(&admin).await;
+    let own = admin
+        .add(PrincipalKind::Program, "echo", &["run", "as:*"])
+        .await;
     own.clone().use_for_process();
     let mut config = Config::new(
         sdk::Config::new(master.url(), "echo"),
@@ -245,13 +249,19 @@ async fn signed_requests() {
     );
     config.subscription.roles = vec!["echo".parse().unwrap()];
     config.credentials = own.clone();
-    let mut leader = serve(Echo, (), config.clone()).await.unwrap();
+    let mut leader = serve(CallerEchoFramework, (), config.clone())
+        .await
+        .unwrap();
     assert!(leader.serves().await);
-    let mut standby = serve(Echo, (), config).await.unwrap();
+    let mut standby = serve(CallerEchoFramework, (), config).await.unwrap();
     assert!(standby.serves().await);
 
-    let alice = admin.add(Kind::User, "alice", &["run:echo"]).await;
-    let key = Client::of(&alice).await.create(None).await.unwrap();
+    let alice = admin.add(PrincipalKind::User, "alice", &["run:echo"]).await;
+    let key = AccessKeyTestClient::of(&alice)
+        .await
+        .create(None)
+        .await
+        .unwrap();
     // As a function's worker: it knows the CA and has no certificate.
     let roots = own.material().unwrap().roots;
     let anonymous = Credentials::new(Material {
@@ -259,7 +269,7 @@ async fn signed_requests() {
         ..Default::default()
     })
     .unwrap();
-    let pool = Pool::new(anonymous.dial(Kind::Program));
+    let pool = Pool::new(anonymous.dial(PrincipalKind::Program));
     let call = format!("{}/call/arn%3Af/?b=%20&a", standby.url());
     let public = format!("{}/public", standby.url());
     for url in [&call, &public, &format!("{}/call/f", leader.url())] {
@@ -326,7 +336,7 @@ async fn signed_requests() {
         .await;
     becomes(&key, "lacks the permission run:echo").await;
     admin.change(Change::Remove("alice".to_owned())).await;
-    admin.add(Kind::User, "alice", &["run:echo"]).await;
+    admin.add(PrincipalKind::User, "alice", &["run:echo"]).await;
     becomes(&key, UNKNOWN_KEY).await;
     let key = admin.create(Some("alice")).await.unwrap();
     assert_eq!(send(&pool, &call, &key, "lambda", now()).await.0, 200);
@@ -345,9 +355,12 @@ async fn signed_requests() {
 async fn keys_are_private_bounded_and_survive_a_restart_and_a_new_ca() {
     let directory = tempfile::tempdir().unwrap();
     let (master, admin) = start_master(directory.path()).await;
-    let mut admin = Client::of(&admin).await;
-    let mut alice = Client::of(&admin.add(Kind::User, "alice", &["operate"]).await).await;
-    let mut small = Client::of(&admin.add(Kind::Program, "small", &["run:a"]).await).await;
+    let mut admin = AccessKeyTestClient::of(&admin).await;
+    let mut alice =
+        AccessKeyTestClient::of(&admin.add(PrincipalKind::User, "alice", &["operate"]).await).await;
+    let mut small =
+        AccessKeyTestClient::of(&admin.add(PrincipalKind::Program, "small", &["run:a"]).await)
+            .await;
     let key = admin.create(Some("small")).await.unwrap();
     for _ in 0..10 {
         alice.create(None).await.unwrap();
@@ -378,8 +391,9 @@ async fn keys_are_private_bounded_and_survive_a_restart_and_a_new_ca() {
     assert_eq!(found.unwrap().code(), Some(1));
 
     let (_master, admin) = start_master(directory.path()).await;
-    let mut admin = Client::of(&admin).await;
-    let mut framework = Client::of(&admin.add(Kind::Program, "large", &["run"]).await).await;
+    let mut admin = AccessKeyTestClient::of(&admin).await;
+    let mut framework =
+        AccessKeyTestClient::of(&admin.add(PrincipalKind::Program, "large", &["run"]).await).await;
     let scope = sigv4::Scope {
         date,
         region: "r",

@@ -22,14 +22,14 @@ const ID: Singleton<FrameworkId> = Singleton::new("id");
 const POISON: &str = "poison";
 
 /// Writes values of the given lengths, and responds with the lengths of all that it has.
-struct Notes {
+struct NotesFramework {
     id: Option<FrameworkId>,
     lens: BTreeMap<String, usize>,
     /// A record that was made outside of a step.
     unsaved: Option<KeyValue>,
 }
 
-impl Framework for Notes {
+impl Framework for NotesFramework {
     type Settings = ();
     type Stored = Entries;
     type Request = Vec<(String, Option<usize>)>;
@@ -80,7 +80,7 @@ impl Framework for Notes {
     }
 }
 
-impl Api for Notes {
+impl Api for NotesFramework {
     const NAME: &'static str = "tested";
 
     fn routes(routes: Routes<Basic<Self>>) -> Routes<Basic<Self>> {
@@ -102,13 +102,13 @@ impl Api for Notes {
     }
 }
 
-struct Site {
-    master: allotment_master::Running,
+struct StorageTestSite {
+    master: allotment_master::RunningMaster,
     store: Store,
     _directory: tempfile::TempDir,
 }
 
-impl Site {
+impl StorageTestSite {
     async fn new() -> Self {
         let directory = tempfile::tempdir().unwrap();
         let master = master(directory.path(), 0).await;
@@ -120,11 +120,11 @@ impl Site {
     }
 
     async fn start(&self) -> Running {
-        let subscription = Config::new(self.master.url(), Notes::NAME);
+        let subscription = Config::new(self.master.url(), NotesFramework::NAME);
         let mut config = runtime::Config::new(subscription, ([127, 0, 0, 1], 0).into());
         config.role_if_new = "notes".parse().ok();
         config.response_timeout = None;
-        let service = Basic::<Notes>::default();
+        let service = Basic::<NotesFramework>::default();
         runtime::serve(service, (), config).await.unwrap()
     }
 
@@ -191,7 +191,7 @@ fn values(prefix: &str, n: usize, len: usize) -> Value {
 
 #[tokio::test]
 async fn a_request_beyond_a_limit_fails_and_leaves_nothing() {
-    let site = Site::new().await;
+    let site = StorageTestSite::new().await;
     let leader = site.start().await;
     assert_eq!(change(&leader, json!([["kept", 1]])).await.0, 200);
     let standby = site.start().await;
@@ -221,7 +221,7 @@ async fn a_request_beyond_a_limit_fails_and_leaves_nothing() {
 
 #[tokio::test]
 async fn a_direct_update_beyond_a_limit_fails_too() {
-    let site = Site::new().await;
+    let site = StorageTestSite::new().await;
     let process = site.start().await;
     for (len, status) in [("1", 200), ("1100000", 413)] {
         let response = until(&process, ("POST /update", len), |it| it != 503).await;
@@ -233,7 +233,7 @@ async fn a_direct_update_beyond_a_limit_fails_too() {
 
 #[tokio::test]
 async fn concurrent_requests_are_stored_exactly_if_they_succeed() {
-    let site = Site::new().await;
+    let site = StorageTestSite::new().await;
     let process = site.start().await;
     let mut expected = BTreeMap::new();
     for round in 0..5 {
@@ -258,7 +258,7 @@ async fn concurrent_requests_are_stored_exactly_if_they_succeed() {
 
 #[tokio::test]
 async fn a_full_namespace_rejects_growth_and_accepts_deletions() {
-    let site = Site::new().await;
+    let site = StorageTestSite::new().await;
     let process = site.start().await;
     // Each request is the largest group that is allowed, less its keys and overhead.
     for prefix in ["a", "b", "c"] {
@@ -286,7 +286,7 @@ async fn a_full_namespace_rejects_growth_and_accepts_deletions() {
 
 #[tokio::test]
 async fn a_step_that_never_fits_is_reported_and_retried_until_an_operator_acts() {
-    let site = Site::new().await;
+    let site = StorageTestSite::new().await;
     site.store
         .commit(&[StoreOp::put(POISON, "")])
         .await
@@ -302,7 +302,7 @@ async fn a_step_that_never_fits_is_reported_and_retried_until_an_operator_acts()
 
 #[tokio::test]
 async fn records_may_have_the_names_of_the_runtimes_keys() {
-    let site = Site::new().await;
+    let site = StorageTestSite::new().await;
     let first = site.start().await;
     let all = json!({ "leader": 1, "epoch": 2, "default-role": 3, "allot.record/leader": 4 });
     let changes = all.as_object().unwrap().iter().map(|it| json!(it));
@@ -319,7 +319,7 @@ async fn records_may_have_the_names_of_the_runtimes_keys() {
 
 #[tokio::test]
 async fn the_state_of_an_earlier_version_opens_and_its_process_is_fenced() {
-    let site = Site::new().await;
+    let site = StorageTestSite::new().await;
     let (old, _) = Fence::open(site.store.clone(), |_| {}).await.unwrap();
     let record = |key: &str| vec![(key.to_owned(), Some(b"1".to_vec()))];
     let old = old.write(record("early")).await.unwrap();
@@ -332,7 +332,7 @@ async fn the_state_of_an_earlier_version_opens_and_its_process_is_fenced() {
 #[tokio::test]
 async fn health_fails_while_the_leader_key_holds_something_else() {
     for value in ["{\"command\": \"true\"}", ""] {
-        let site = Site::new().await;
+        let site = StorageTestSite::new().await;
         site.store
             .commit(&[StoreOp::put("leader", value)])
             .await

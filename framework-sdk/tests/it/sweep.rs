@@ -22,12 +22,12 @@ fn task(id: &str) -> Task {
     )
 }
 
-type Core = Rc<RefCell<Sweep>>;
+type SharedSweep = Rc<RefCell<Sweep>>;
 
 fn cluster(
     tasks: &[&str],
 ) -> (
-    Core,
+    SharedSweep,
     Harness<impl FnMut(Timestamp, Event) -> Vec<Call> + use<>>,
 ) {
     let sweep = Rc::new(RefCell::new(Sweep::default()));
@@ -57,7 +57,7 @@ fn as_many_tasks_run_as_fit_and_the_rest_when_there_is_room_again() {
 }
 
 #[test]
-fn a_failure_is_tried_three_times_and_then_told() {
+fn a_failing_task_is_tried_three_times_and_then_reported() {
     let (sweep, mut cluster) = cluster(&["0"]);
     for id in ["0", "0+", "0++"] {
         assert!(sweep.borrow().ended.is_empty());

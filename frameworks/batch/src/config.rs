@@ -18,7 +18,7 @@ pub const FAILOVER_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
 /// The settings of a batch framework process.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Config {
+pub struct BatchConfig {
     /// The listen address. Port 0 selects a free port.
     pub listen: SocketAddr,
     /// The directory for the queue and its history, created if missing. If several processes share
@@ -69,7 +69,7 @@ pub struct Config {
     pub credentials: Credentials,
 }
 
-impl Default for Config {
+impl Default for BatchConfig {
     fn default() -> Self {
         Self {
             listen: SocketAddr::from(([127, 0, 0, 1], 9618)),
@@ -99,7 +99,7 @@ impl Default for Config {
     }
 }
 
-impl From<Launch> for Config {
+impl From<Launch> for BatchConfig {
     fn from(launch: Launch) -> Self {
         let hostname = nix::unistd::gethostname()
             .ok()
@@ -121,15 +121,15 @@ impl From<Launch> for Config {
     }
 }
 
-/// The reason why a [`Config`] is invalid.
+/// The reason why a [`BatchConfig`] is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ConfigError {
+pub enum BatchConfigError {
     /// The default memory is zero, which would mean no limit.
     #[error("default_memory_mib is 0; jobs without a memory request need at least 1 MiB")]
     NoMemory,
     /// `queue_max` is out of range.
     #[error("queue_max is {given} but must be between 1 and {max}")]
-    Queue {
+    QueueMaxOutOfRange {
         /// The configured value.
         given: u64,
         /// The largest accepted value.
@@ -140,19 +140,19 @@ pub enum ConfigError {
     Lease(#[from] LeaseError),
 }
 
-impl Config {
+impl BatchConfig {
     /// Runs the checks that need no access to the machine.
     ///
     /// # Errors
-    /// [`ConfigError`], with the offending values.
-    pub fn validate(&self) -> Result<(), ConfigError> {
+    /// [`BatchConfigError`], with the offending values.
+    pub fn validate(&self) -> Result<(), BatchConfigError> {
         const QUEUE_LIMIT: u64 = 10_000_000;
         if self.default_memory_mib == 0 {
-            return Err(ConfigError::NoMemory);
+            return Err(BatchConfigError::NoMemory);
         }
         check_lease(self.leader_lease)?;
         if self.queue_max == 0 || self.queue_max > QUEUE_LIMIT {
-            return Err(ConfigError::Queue {
+            return Err(BatchConfigError::QueueMaxOutOfRange {
                 given: self.queue_max,
                 max: QUEUE_LIMIT,
             });

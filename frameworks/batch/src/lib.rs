@@ -5,10 +5,10 @@
 //! - [`core`]: the queue as a pure state machine.
 //! - [`dag`]: DAGMan-compatible workflows.
 //! - [`store`]: persistent state and event logs.
-//! - [`config`]: configuration.
+//! - [`config`]: the settings.
 //! - `edge`: the I/O around the queue, launched by [`start`]: gRPC, HTTP and output transfer.
 //! - `owner`: file access with the permissions of a job's owner.
-//! - [`pieces`]: chunked file transfer to and from remote submitters.
+//! - [`stream_chunks`]: chunked file transfer to and from remote submitters.
 
 pub mod client;
 pub mod condor;
@@ -23,7 +23,7 @@ pub mod submit;
 pub mod table;
 
 pub use allotment_framework_sdk::runtime::{Running, StartError};
-pub use config::{Config, ConfigError};
+pub use config::{BatchConfig, BatchConfigError};
 pub use edge::chirp::{CHIRP_CA_VARIABLE, CHIRP_VARIABLE};
 pub use edge::rights::USER_HEADER;
 pub use edge::service::{DESCRIPTOR, start};

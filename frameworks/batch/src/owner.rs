@@ -69,15 +69,15 @@ pub(crate) fn open(user: Option<&JobUser>, path: &Path, flags: OFlags) -> io::Re
 
 /// Opens a regular file for reading.
 pub(crate) fn read(user: Option<&JobUser>, path: &Path) -> io::Result<File> {
-    regular(user, open(user, path, OFlags::RDONLY)?)
+    require_regular_file(user, open(user, path, OFlags::RDONLY)?)
 }
 
 /// Returns a file that was opened as `user` if it is a regular file, and an error otherwise.
-pub(crate) fn regular(user: Option<&JobUser>, file: File) -> io::Result<File> {
+pub(crate) fn require_regular_file(user: Option<&JobUser>, file: File) -> io::Result<File> {
     // Reject `/proc`: a thread can read more about its own process than its user is allowed to.
-    let is_ours =
+    let is_procfs =
         user.is_some() && rustix::fs::fstatfs(&file)?.f_type == rustix::fs::PROC_SUPER_MAGIC;
-    if is_ours || !file.metadata()?.is_file() {
+    if is_procfs || !file.metadata()?.is_file() {
         return Err(io::Error::other("not a regular file"));
     }
     Ok(file)

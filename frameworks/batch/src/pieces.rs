@@ -8,24 +8,24 @@ use std::path::{Path, PathBuf};
 use allotment_proto::allot::FilePiece;
 
 /// The maximum number of file bytes in one chunk.
-pub const PIECE: usize = 1024 * 1024;
+pub const CHUNK_BYTES_MAX: usize = 1024 * 1024;
 /// The maximum directory depth that is sent, because symlinks can form cycles.
 const DEPTH_MAX: usize = 64;
 
 /// An iterator over the chunks of a file or directory tree. A directory precedes its contents.
 /// Symlinks are followed.
 #[derive(Debug)]
-pub struct Pieces {
+pub struct FileChunks {
     /// The entries still to visit: local path, transfer name and depth.
-    open: Vec<(PathBuf, String, usize)>,
+    pending: Vec<(PathBuf, String, usize)>,
     file: Option<(File, FilePiece)>,
 }
 
-impl Pieces {
+impl FileChunks {
     /// Iterates over the file or directory at `path`, sending it as `name`.
     pub fn new(path: &str, name: &str) -> Self {
         Self {
-            open: vec![(path.into(), name.trim_end_matches('/').to_owned(), 0)],
+            pending: vec![(path.into(), name.trim_end_matches('/').to_owned(), 0)],
             file: None,
         }
     }
@@ -34,8 +34,12 @@ impl Pieces {
         loop {
             if let Some((file, piece)) = self.file.take() {
                 let mut data = Vec::new();
-                if (&file).take(PIECE as u64).read_to_end(&mut data)? == PIECE {
-                    let offset = Some(piece.offset() + PIECE as u64);
+                if (&file)
+                    .take(CHUNK_BYTES_MAX as u64)
+                    .read_to_end(&mut data)?
+                    == CHUNK_BYTES_MAX
+                {
+                    let offset = Some(piece.offset() + CHUNK_BYTES_MAX as u64);
                     self.file = Some((
                         file,
                         FilePiece {
@@ -49,7 +53,7 @@ impl Pieces {
                     ..piece
                 }));
             }
-            let Some((path, name, depth)) = self.open.pop() else {
+            let Some((path, name, depth)) = self.pending.pop() else {
                 return Ok(None);
             };
             let found = match fs::metadata(&path) {
@@ -72,7 +76,7 @@ impl Pieces {
                 for entry in fs::read_dir(&path)? {
                     let entry = entry?;
                     let name = format!("{}/{}", piece.path, entry.file_name().to_string_lossy());
-                    self.open.push((entry.path(), name, depth + 1));
+                    self.pending.push((entry.path(), name, depth + 1));
                 }
                 return Ok(Some(FilePiece {
                     folder: Some(true),
@@ -83,7 +87,7 @@ impl Pieces {
     }
 }
 
-impl Iterator for Pieces {
+impl Iterator for FileChunks {
     type Item = io::Result<FilePiece>;
 
     fn next(&mut self) -> Option<Self::Item> {
@@ -110,7 +114,7 @@ pub fn write(piece: &FilePiece, path: &Path) -> io::Result<bool> {
         return Err(io::Error::other("an earlier chunk is missing"));
     }
     file.write_all_at(piece.data(), piece.offset())?;
-    let is_last = piece.data().len() < PIECE;
+    let is_last = piece.data().len() < CHUNK_BYTES_MAX;
     if is_last {
         file.set_permissions(Permissions::from_mode(piece.mode & 0o777 | 0o400))?;
         file.sync_all()?;

@@ -29,11 +29,11 @@ use redb::{
 
 use crate::core::event_log::TEXT_MAX;
 use crate::core::job::JobKey;
-use crate::core::record::{Durable, Record};
-use load::{ACCOUNT, FACTORY, FORMAT, FORMAT_KEY, FORMAT_PLAIN};
-use logs::{Logs, OutboxText, restore_text};
+use crate::core::record::{QueueRecord, StoredQueue};
+use load::{ACCOUNT_PREFIX, FACTORY_PREFIX, FORMAT, FORMAT_KEY, FORMAT_PLAIN};
+use logs::{EventLogFiles, OutboxText, restore_text};
 
-pub use reader::{Past, Reader};
+pub use reader::{HistoryJob, HistoryReader};
 
 const META: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("meta");
 const CLUSTERS: TableDefinition<'_, u32, &[u8]> = TableDefinition::new("clusters");
@@ -45,12 +45,12 @@ const HISTORY: TableDefinition<'_, (u32, u32), &[u8]> = TableDefinition::new("hi
 const ORDER: TableDefinition<'_, u64, (u32, u32)> = TableDefinition::new("order");
 /// The finished jobs that are left in the queue. They stay in `HISTORY` when they are pruned from
 /// `ORDER`.
-const LEFT: TableDefinition<'_, u64, (u32, u32)> = TableDefinition::new("left");
+const LEFT_IN_QUEUE: TableDefinition<'_, u64, (u32, u32)> = TableDefinition::new("left");
 /// Event-log text that may not be in its file yet.
 const OUTBOX: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("outbox");
 
 /// The file that holds the id of the Allotment cluster.
-const CLUSTER: &str = "cluster";
+const CLUSTER_ID_FILE: &str = "cluster";
 const FRAMEWORK: &str = "framework";
 const NEXT_CLUSTER: &str = "next_cluster";
 
@@ -62,7 +62,7 @@ const OUTBOX_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// The data directory cannot be used, or a write failed.
 #[derive(Debug, thiserror::Error)]
-pub enum StoreError {
+pub enum QueueStoreError {
     /// Another process holds the directory's lock.
     #[error("{} is in use by another process; stop it or choose another directory", .0.display())]
     InUse(PathBuf),
@@ -89,7 +89,7 @@ pub enum StoreError {
         "the queue has format {found}, and this version of Allotment reads up to format \
          {FORMAT}; start the version that wrote it or a later one, or choose another directory"
     )]
-    Newer {
+    NewerFormat {
         /// The stored format version.
         found: u32,
     },
@@ -97,7 +97,7 @@ pub enum StoreError {
     #[error(
         "the database contains a {kind} that cannot be read ({source}); restore it from a backup"
     )]
-    Damaged {
+    Corrupt {
         /// The kind of record.
         kind: &'static str,
         /// The decoding error.
@@ -105,19 +105,19 @@ pub enum StoreError {
     },
 }
 
-impl StoreError {
+impl QueueStoreError {
     /// Whether another process has the database open, which may be temporary.
     pub fn is_in_use(&self) -> bool {
         match self {
             Self::InUse(_) => true,
             Self::Database { source, .. } => matches!(**source, redb::Error::DatabaseAlreadyOpen),
-            Self::Io { .. } | Self::Newer { .. } | Self::Damaged { .. } => false,
+            Self::Io { .. } | Self::NewerFormat { .. } | Self::Corrupt { .. } => false,
         }
     }
 }
 
-fn database<E: Into<redb::Error>>(what: &'static str) -> impl FnOnce(E) -> StoreError {
-    move |error| StoreError::Database {
+fn database_error<E: Into<redb::Error>>(what: &'static str) -> impl FnOnce(E) -> QueueStoreError {
+    move |error| QueueStoreError::Database {
         what,
         source: Box::new(error.into()),
     }
@@ -128,39 +128,39 @@ const READ: &str = "cannot read the queue's database";
 
 /// The write side of the queue's database. There is one per process.
 #[derive(Debug)]
-pub struct Store {
+pub struct QueueStore {
     db: Arc<Database>,
     history_max: u64,
     history_len: u64,
     live: BTreeSet<u32>,
-    logs: Logs,
+    logs: EventLogFiles,
     next_text: u64,
     /// The outbox entries that were written to their files but not yet synced, by file.
     unsynced: BTreeMap<String, Vec<u64>>,
     unsynced_bytes: usize,
     /// The outbox entries that are not yet written, by file and in order.
-    owed: BTreeMap<String, VecDeque<u64>>,
+    unwritten: BTreeMap<String, VecDeque<u64>>,
     /// Held for as long as the process uses the directory.
     _lock: File,
 }
 
-impl Store {
-    /// Returns the name of the queue in `folder`, which identifies it in leader election. Creates
-    /// the name and the directory if they are missing.
+impl QueueStore {
+    /// Returns the name of the queue in `directory`, which identifies it in leader election.
+    /// Creates the name and the directory if they are missing.
     ///
     /// # Errors
-    /// [`StoreError::Io`].
-    pub fn name(folder: &Path) -> Result<String, StoreError> {
+    /// [`QueueStoreError::Io`].
+    pub fn name(directory: &Path) -> Result<String, QueueStoreError> {
         let io = |what, path: &Path| {
             let path = path.to_owned();
-            move |source| StoreError::Io { what, path, source }
+            move |source| QueueStoreError::Io { what, path, source }
         };
-        std::fs::create_dir_all(folder).map_err(io("cannot create", folder))?;
-        let path = folder.join("name");
+        std::fs::create_dir_all(directory).map_err(io("cannot create", directory))?;
+        let path = directory.join("name");
         if !path.exists() {
             // A hard link is atomic and the first of several processes wins, even over NFS.
             let name = uuid::Uuid::new_v4().to_string();
-            let draft = folder.join(format!("name-{name}"));
+            let draft = directory.join(format!("name-{name}"));
             std::fs::write(&draft, &name).map_err(io("cannot write", &draft))?;
             let linked = std::fs::hard_link(&draft, &path);
             std::fs::remove_file(&draft).map_err(io("cannot remove", &draft))?;
@@ -175,42 +175,48 @@ impl Store {
         Ok(name.trim().to_owned())
     }
 
-    /// The id of the cluster that the queue in `folder` belongs to, if known. It is stored outside
-    /// the database because standbys need it too.
-    pub fn cluster(folder: &Path) -> Option<String> {
-        let text = std::fs::read_to_string(folder.join(CLUSTER)).ok()?;
+    /// The id of the cluster that the queue in `directory` belongs to, if known. It is stored
+    /// outside the database because standbys need it too.
+    pub fn cluster(directory: &Path) -> Option<String> {
+        let text = std::fs::read_to_string(directory.join(CLUSTER_ID_FILE)).ok()?;
         Some(text.trim().to_owned()).filter(|id| !id.is_empty())
     }
 
-    /// Persists the id of the cluster that the queue in `folder` belongs to.
+    /// Persists the id of the cluster that the queue in `directory` belongs to.
     ///
     /// # Errors
-    /// [`StoreError::Io`].
-    pub fn keep_cluster(folder: &Path, cluster: &str) -> Result<(), StoreError> {
-        if Self::cluster(folder).as_deref() == Some(cluster) {
+    /// [`QueueStoreError::Io`].
+    pub fn persist_cluster_id(directory: &Path, cluster: &str) -> Result<(), QueueStoreError> {
+        if Self::cluster(directory).as_deref() == Some(cluster) {
             return Ok(());
         }
-        let (file, fresh) = (folder.join(CLUSTER), folder.join("cluster.new"));
+        let (file, fresh) = (
+            directory.join(CLUSTER_ID_FILE),
+            directory.join("cluster.new"),
+        );
         let written = std::fs::write(&fresh, cluster);
         let written = written.and_then(|()| std::fs::rename(&fresh, &file));
-        written.map_err(|source| StoreError::Io {
+        written.map_err(|source| QueueStoreError::Io {
             what: "cannot write",
             path: file,
             source,
         })
     }
 
-    /// Opens the database in `folder`, writes pending event-log text and loads the queue.
+    /// Opens the database in `directory`, writes pending event-log text and loads the queue.
     ///
     /// # Errors
-    /// [`StoreError`]: the database is in use, not writable, corrupt, or from a later version.
-    pub fn open(folder: &Path, history_max: u64) -> Result<(Self, Durable), StoreError> {
+    /// [`QueueStoreError`]: the database is in use, not writable, corrupt, or from a later version.
+    pub fn open(
+        directory: &Path,
+        history_max: u64,
+    ) -> Result<(Self, StoredQueue), QueueStoreError> {
         let io = |what, path: &Path| {
             let path = path.to_owned();
-            move |source| StoreError::Io { what, path, source }
+            move |source| QueueStoreError::Io { what, path, source }
         };
-        std::fs::create_dir_all(folder).map_err(io("cannot create", folder))?;
-        let path = folder.join("lock");
+        std::fs::create_dir_all(directory).map_err(io("cannot create", directory))?;
+        let path = directory.join("lock");
         let lock = OpenOptions::new()
             .create(true)
             .truncate(false)
@@ -219,16 +225,18 @@ impl Store {
             .map_err(io("cannot open", &path))?;
         match lock.try_lock() {
             Ok(()) => {}
-            Err(TryLockError::WouldBlock) => return Err(StoreError::InUse(folder.to_owned())),
+            Err(TryLockError::WouldBlock) => {
+                return Err(QueueStoreError::InUse(directory.to_owned()));
+            }
             Err(TryLockError::Error(source)) => return Err(io("cannot lock", &path)(source)),
         }
         let db = Database::builder()
             .set_cache_size(CACHE_BYTES)
-            .create(folder.join("queue.redb"))
-            .map_err(database("cannot open the queue's database"))?;
+            .create(directory.join("queue.redb"))
+            .map_err(database_error("cannot open the queue's database"))?;
         // The database holds every user's environment variables. Errors are ignored: a file system
         // without permissions has no other users.
-        let path = folder.join("queue.redb");
+        let path = directory.join("queue.redb");
         let _ = std::fs::metadata(&path).and_then(|found| {
             std::fs::set_permissions(
                 &path,
@@ -240,38 +248,38 @@ impl Store {
             history_max,
             history_len: 0,
             live: BTreeSet::new(),
-            logs: Logs::default(),
+            logs: EventLogFiles::default(),
             next_text: 0,
             unsynced: BTreeMap::new(),
             unsynced_bytes: 0,
-            owed: BTreeMap::new(),
+            unwritten: BTreeMap::new(),
             _lock: lock,
         };
         store.check_format()?;
-        store.make_tables()?;
-        store.finish_logs()?;
+        store.create_tables()?;
+        store.recover_logs()?;
         let durable = store.load()?;
         Ok((store, durable))
     }
 
     /// Returns a handle for history queries.
-    pub fn reader(&self) -> Reader {
-        Reader {
+    pub fn reader(&self) -> HistoryReader {
+        HistoryReader {
             db: Arc::clone(&self.db),
-            large: Arc::default(),
+            cached_cluster: Arc::default(),
         }
     }
 
     /// Persists `records` atomically and appends their event-log text.
     ///
     /// # Errors
-    /// [`StoreError`]. None of the records takes effect in that case.
-    pub fn commit(&mut self, records: Vec<Record>) -> Result<(), StoreError> {
+    /// [`QueueStoreError`]. None of the records takes effect in that case.
+    pub fn commit(&mut self, records: Vec<QueueRecord>) -> Result<(), QueueStoreError> {
         let mut texts: BTreeMap<String, Vec<OutboxText>> = BTreeMap::new();
-        let mut txn = self.db.begin_write().map_err(database(WRITE))?;
+        let mut txn = self.db.begin_write().map_err(database_error(WRITE))?;
         // One fsync per turn. All replies and messages are sent after it.
         txn.set_durability(Durability::Immediate)
-            .map_err(database(WRITE))?;
+            .map_err(database_error(WRITE))?;
         let mut ended = Vec::new();
         let written: Result<(), redb::Error> = (|| {
             let mut meta = txn.open_table(META)?;
@@ -287,60 +295,61 @@ impl Store {
             }
             for record in records {
                 match record {
-                    Record::NextCluster(next) => {
+                    QueueRecord::NextCluster(next) => {
                         meta.insert(NEXT_CLUSTER, next.to_be_bytes().as_slice())?;
                     }
-                    Record::Framework(Some(id)) => {
+                    QueueRecord::Framework(Some(id)) => {
                         meta.insert(FRAMEWORK, id.as_str().as_bytes())?;
                     }
-                    Record::Framework(None) => {
+                    QueueRecord::Framework(None) => {
                         meta.remove(FRAMEWORK)?;
                     }
-                    Record::Cluster(id, stored) => {
+                    QueueRecord::Cluster(id, stored) => {
                         clusters.insert(id, stored.encode_to_vec().as_slice())?;
                         live.insert(id, ())?;
                         self.live.insert(id);
                     }
-                    Record::Factory(id, stored) => {
-                        let key = format!("{FACTORY}{id}");
+                    QueueRecord::Factory(id, stored) => {
+                        let key = format!("{FACTORY_PREFIX}{id}");
                         meta.insert(key.as_str(), stored.encode_to_vec().as_slice())?;
                     }
-                    Record::Job(key, stored) => {
+                    QueueRecord::Job(key, stored) => {
                         jobs.insert(pair(key), stored.encode_to_vec().as_slice())?;
                     }
-                    Record::Ended(key, stored) => {
+                    QueueRecord::Ended(key, stored) => {
                         jobs.remove(pair(key))?;
                         history.insert(pair(key), stored.encode_to_vec().as_slice())?;
                         order.insert(stored.sequence, pair(key))?;
                         self.history_len += 1;
                         if stored.left {
-                            txn.open_table(LEFT)?.insert(stored.sequence, pair(key))?;
+                            txn.open_table(LEFT_IN_QUEUE)?
+                                .insert(stored.sequence, pair(key))?;
                         }
                     }
-                    Record::Dismissed(key, sequence) => {
-                        let was_left = txn.open_table(LEFT)?.remove(sequence)?.is_some();
+                    QueueRecord::Dismissed(key, sequence) => {
+                        let was_left = txn.open_table(LEFT_IN_QUEUE)?.remove(sequence)?.is_some();
                         // A job that is too old for the history is pruned next.
                         if was_left && order.insert(sequence, pair(key))?.is_none() {
                             self.history_len += 1;
                         }
                     }
-                    Record::ClusterEnded(id) => {
+                    QueueRecord::ClusterEnded(id) => {
                         live.remove(id)?;
-                        meta.remove(format!("{FACTORY}{id}").as_str())?;
+                        meta.remove(format!("{FACTORY_PREFIX}{id}").as_str())?;
                         ended.push(id);
                     }
-                    Record::Account(name, stored) => {
-                        let key = format!("{ACCOUNT}{name}");
+                    QueueRecord::Account(name, stored) => {
+                        let key = format!("{ACCOUNT_PREFIX}{name}");
                         meta.insert(key.as_str(), stored.encode_to_vec().as_slice())?;
                     }
-                    Record::Log { path, text, user } => {
+                    QueueRecord::Log { path, text, user } => {
                         let row = OutboxText {
                             path,
                             user,
                             text,
                             offset: 0,
                         };
-                        let rows = texts.entry(row.log()).or_default();
+                        let rows = texts.entry(row.log_key()).or_default();
                         match rows.last_mut().filter(|last| last.text.len() < TEXT_MAX) {
                             Some(last) => last.text.push_str(&row.text),
                             None => rows.push(row),
@@ -350,22 +359,24 @@ impl Store {
             }
             Ok(())
         })();
-        written.map_err(database(WRITE))?;
+        written.map_err(database_error(WRITE))?;
         for id in ended {
             self.live.remove(&id);
         }
-        self.prune(&txn).map_err(database(WRITE))?;
-        let synced = self.forget_synced(&txn).map_err(database(WRITE))?;
-        let texts = self.put_outbox(&txn, texts).map_err(database(WRITE))?;
-        txn.commit().map_err(database(WRITE))?;
+        self.prune(&txn).map_err(database_error(WRITE))?;
+        let synced = self.sync_logs_if_due(&txn).map_err(database_error(WRITE))?;
+        let texts = self
+            .put_outbox(&txn, texts)
+            .map_err(database_error(WRITE))?;
+        txn.commit().map_err(database_error(WRITE))?;
         if let Some(failed) = synced {
             self.unsynced_bytes = 0;
             for (path, sequences) in std::mem::take(&mut self.unsynced) {
                 if failed.contains(&path) {
                     // The retry detects text that did reach the file and does not write it again.
-                    let owed = self.owed.entry(path).or_default();
+                    let unwritten = self.unwritten.entry(path).or_default();
                     for sequence in sequences.into_iter().rev() {
-                        owed.push_front(sequence);
+                        unwritten.push_front(sequence);
                     }
                 }
             }
@@ -378,61 +389,61 @@ impl Store {
 
     /// Appends a text to its log file, or queues it behind earlier texts that could not be written.
     fn append(&mut self, sequence: u64, row: &OutboxText) {
-        if let Some(owed) = self.owed.get_mut(&row.log()) {
-            return owed.push_back(sequence);
+        if let Some(unwritten) = self.unwritten.get_mut(&row.log_key()) {
+            return unwritten.push_back(sequence);
         }
         match self.logs.append(row) {
-            Ok(()) => self.written(sequence, row),
+            Ok(()) => self.mark_written(sequence, row),
             Err(error) => {
-                let path = row.log();
+                let path = row.log_key();
                 tracing::warn!(path, %error, "cannot write the event log; retrying");
-                self.owed.insert(path, VecDeque::from([sequence]));
+                self.unwritten.insert(path, VecDeque::from([sequence]));
             }
         }
     }
 
-    fn written(&mut self, sequence: u64, row: &OutboxText) {
-        let unsynced = self.unsynced.entry(row.log()).or_default();
+    fn mark_written(&mut self, sequence: u64, row: &OutboxText) {
+        let unsynced = self.unsynced.entry(row.log_key()).or_default();
         unsynced.push(sequence);
         self.unsynced_bytes += row.text.len();
     }
 
     /// Whether any event-log text is waiting for a retry.
-    pub fn owes_logs(&self) -> bool {
-        !self.owed.is_empty()
+    pub fn has_unwritten_logs(&self) -> bool {
+        !self.unwritten.is_empty()
     }
 
     /// Retries the event-log writes that failed.
     ///
     /// # Errors
-    /// [`StoreError`] if the database fails. A log that is still not writable is not an error.
-    pub fn write_owed_logs(&mut self) -> Result<(), StoreError> {
-        for (path, mut sequences) in std::mem::take(&mut self.owed) {
+    /// [`QueueStoreError`] if the database fails. A log that is still not writable is not an error.
+    pub fn retry_unwritten_logs(&mut self) -> Result<(), QueueStoreError> {
+        for (path, mut sequences) in std::mem::take(&mut self.unwritten) {
             while let Some(sequence) = sequences.front().copied() {
                 if let Some(row) = self.outbox_row(sequence)? {
                     if restore_text(&row).is_err() {
                         break;
                     }
-                    self.written(sequence, &row);
+                    self.mark_written(sequence, &row);
                 }
                 sequences.pop_front();
             }
             if sequences.is_empty() {
                 tracing::info!(path, "the event log is up to date again");
             } else {
-                self.owed.insert(path, sequences);
+                self.unwritten.insert(path, sequences);
             }
         }
         Ok(())
     }
 
-    fn outbox_row(&self, sequence: u64) -> Result<Option<OutboxText>, StoreError> {
+    fn outbox_row(&self, sequence: u64) -> Result<Option<OutboxText>, QueueStoreError> {
         let read: Result<Option<Vec<u8>>, redb::Error> = (|| {
             let txn = self.db.begin_read()?;
             let row = txn.open_table(OUTBOX)?.get(sequence)?;
             Ok(row.map(|row| row.value().to_vec()))
         })();
-        let row = read.map_err(database(READ))?;
+        let row = read.map_err(database_error(READ))?;
         row.map(|row| decode("log text", &row)).transpose()
     }
 
@@ -461,7 +472,7 @@ impl Store {
 
     /// Once enough text has accumulated, syncs the log files and removes their texts from the
     /// outbox. Returns the files that failed to sync, or `None` if no sync was due.
-    fn forget_synced(
+    fn sync_logs_if_due(
         &mut self,
         txn: &WriteTransaction,
     ) -> Result<Option<BTreeSet<String>>, redb::Error> {
@@ -490,7 +501,7 @@ impl Store {
         let mut clusters = txn.open_table(CLUSTERS)?;
         let mut history = txn.open_table(HISTORY)?;
         let mut order = txn.open_table(ORDER)?;
-        let left = txn.open_table(LEFT)?;
+        let left = txn.open_table(LEFT_IN_QUEUE)?;
         let mut touched = BTreeSet::new();
         for _ in 0..PRUNED_PER_TURN {
             if self.history_len <= self.history_max {
@@ -518,7 +529,7 @@ impl Store {
         Ok(())
     }
 
-    fn make_tables(&mut self) -> Result<(), StoreError> {
+    fn create_tables(&mut self) -> Result<(), QueueStoreError> {
         let made: Result<u64, redb::Error> = (|| {
             let txn = self.db.begin_write()?;
             let mut meta = txn.open_table(META)?;
@@ -530,18 +541,18 @@ impl Store {
             txn.open_table(LIVE)?;
             txn.open_table(JOBS)?;
             txn.open_table(HISTORY)?;
-            txn.open_table(LEFT)?;
+            txn.open_table(LEFT_IN_QUEUE)?;
             let history = txn.open_table(ORDER)?.len()?;
             txn.open_table(OUTBOX)?;
             txn.commit()?;
             Ok(history)
         })();
-        self.history_len = made.map_err(database(WRITE))?;
+        self.history_len = made.map_err(database_error(WRITE))?;
         Ok(())
     }
 
     /// Crash recovery: writes each text in the outbox to its log file unless it is already there.
-    fn finish_logs(&mut self) -> Result<(), StoreError> {
+    fn recover_logs(&mut self) -> Result<(), QueueStoreError> {
         let rows: Result<Vec<(u64, Vec<u8>)>, redb::Error> = (|| {
             let txn = self.db.begin_read()?;
             let outbox = txn.open_table(OUTBOX)?;
@@ -552,37 +563,40 @@ impl Store {
             }
             Ok(rows)
         })();
-        let rows = rows.map_err(database(READ))?;
+        let rows = rows.map_err(database_error(READ))?;
         if rows.is_empty() {
             return Ok(());
         }
-        let mut owed = BTreeSet::new();
+        let mut unwritten = BTreeSet::new();
         for (sequence, row) in rows {
             self.next_text = sequence + 1;
             let row: OutboxText = decode("log text", &row)?;
-            if let Some(waiting) = self.owed.get_mut(&row.log()) {
+            if let Some(waiting) = self.unwritten.get_mut(&row.log_key()) {
                 waiting.push_back(sequence);
-                owed.insert(sequence);
+                unwritten.insert(sequence);
             } else if let Err(error) = restore_text(&row) {
-                let path = row.log();
+                let path = row.log_key();
                 tracing::warn!(path, %error, "cannot write pending events to the event log; retrying");
-                self.owed.insert(path, VecDeque::from([sequence]));
-                owed.insert(sequence);
+                self.unwritten.insert(path, VecDeque::from([sequence]));
+                unwritten.insert(sequence);
             }
         }
         let cleared: Result<(), redb::Error> = (|| {
             let txn = self.db.begin_write()?;
             txn.open_table(OUTBOX)?
-                .retain(|sequence, _| owed.contains(&sequence))?;
+                .retain(|sequence, _| unwritten.contains(&sequence))?;
             txn.commit()?;
             Ok(())
         })();
-        cleared.map_err(database(WRITE))
+        cleared.map_err(database_error(WRITE))
     }
 }
 
-fn decode<T: prost::Message + Default>(kind: &'static str, bytes: &[u8]) -> Result<T, StoreError> {
-    T::decode(bytes).map_err(|source| StoreError::Damaged { kind, source })
+fn decode<T: prost::Message + Default>(
+    kind: &'static str,
+    bytes: &[u8],
+) -> Result<T, QueueStoreError> {
+    T::decode(bytes).map_err(|source| QueueStoreError::Corrupt { kind, source })
 }
 
 fn pair(key: JobKey) -> (u32, u32) {

@@ -88,7 +88,7 @@ pub fn fill_spec(spec: &mut JobSpec, words: &[&str]) {
 }
 
 /// Counts the placeholders in a job description.
-pub fn marks(spec: &JobSpec) -> usize {
+pub fn count_marks(spec: &JobSpec) -> usize {
     let mut spec = spec.clone();
     texts(&mut spec).map(|t| t.matches(MARK).count()).sum()
 }
@@ -105,7 +105,7 @@ pub enum JobTableError {
 
 /// A table with an index of its rows.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Table {
+pub struct IndexedJobTable {
     first: u32,
     patterns: Vec<JobSpec>,
     rows: Bytes,
@@ -115,7 +115,7 @@ pub struct Table {
 
 /// One job of a table.
 #[derive(Debug, Clone, Copy)]
-pub struct Row<'a> {
+pub struct JobTableRow<'a> {
     /// The index of its pattern.
     pub index: usize,
     /// The job's changes to the template, with placeholders.
@@ -123,7 +123,7 @@ pub struct Row<'a> {
     words: &'a str,
 }
 
-impl<'a> Row<'a> {
+impl<'a> JobTableRow<'a> {
     /// The values of its placeholders.
     pub fn words(&self) -> Vec<&'a str> {
         self.words.split_terminator(' ').collect()
@@ -139,7 +139,7 @@ fn parse(row: &str) -> Option<(usize, &str)> {
     Some((index.parse().ok()?, words))
 }
 
-impl Table {
+impl IndexedJobTable {
     /// Validates and indexes a table.
     ///
     /// # Errors
@@ -180,13 +180,13 @@ impl Table {
     }
 
     /// The row of job `proc`, if this table has it.
-    pub fn row(&self, proc: u32) -> Option<Row<'_>> {
+    pub fn row(&self, proc: u32) -> Option<JobTableRow<'_>> {
         let at = proc.checked_sub(self.first)? as usize;
         let end = *self.ends.get(at)? as usize;
         let start = at.checked_sub(1).and_then(|before| self.ends.get(before));
         let bytes = self.rows.get(start.map_or(0, |n| *n as usize)..end - 1)?;
         let (index, words) = parse(std::str::from_utf8(bytes).ok()?)?;
-        Some(Row {
+        Some(JobTableRow {
             index,
             pattern: self.patterns.get(index)?,
             words,

@@ -10,7 +10,7 @@ use anyhow::{Context as _, anyhow, bail, ensure};
 use zip::write::SimpleFileOptions;
 use zip::{ZipArchive, ZipWriter};
 
-use crate::detect::{Files, runtime_of};
+use crate::detect::{DetectedCodeFiles, runtime_of};
 
 /// The largest archive. Lambda's limit.
 pub const ARCHIVE_LEN_MAX: usize = 50 * 1024 * 1024;
@@ -176,14 +176,14 @@ pub fn pack(path: &Path) -> anyhow::Result<Vec<u8>> {
 ///
 /// # Errors
 /// It is damaged, too large, or has a path or link that leaves its directory.
-pub fn check(archive: &[u8]) -> anyhow::Result<Files> {
-    let (mut files, mut room) = (Files::new(), SOURCES_LEN_MAX);
+pub fn check(archive: &[u8]) -> anyhow::Result<DetectedCodeFiles> {
+    let (mut files, mut room) = (DetectedCodeFiles::new(), SOURCES_LEN_MAX);
     read(Cursor::new(archive), |path, entry| {
         let (name, mut text) = (path.display().to_string(), Vec::new());
         match entry {
-            Entry::Directory => return Ok(()),
-            Entry::Link(_) => {}
-            Entry::File(contents, _) => {
+            CodeArchiveEntry::Directory => return Ok(()),
+            CodeArchiveEntry::Link(_) => {}
+            CodeArchiveEntry::File(contents, _) => {
                 if !name.contains('/') && runtime_of(&name).is_some() {
                     room -= contents.take(room).read_to_end(&mut text)? as u64;
                 }
@@ -203,9 +203,9 @@ pub(crate) fn unpack(archive: &Path, directory: &Path) -> anyhow::Result<()> {
         let path = directory.join(path);
         path.parent().map_or(Ok(()), fs::create_dir_all)?;
         match entry {
-            Entry::Directory => fs::create_dir_all(path),
-            Entry::Link(target) => std::os::unix::fs::symlink(target, path),
-            Entry::File(contents, mode) => {
+            CodeArchiveEntry::Directory => fs::create_dir_all(path),
+            CodeArchiveEntry::Link(target) => std::os::unix::fs::symlink(target, path),
+            CodeArchiveEntry::File(contents, mode) => {
                 let mut options = File::options();
                 let mut file = options.write(true).create_new(true).mode(mode).open(path)?;
                 io::copy(contents, &mut file).map(drop)
@@ -214,7 +214,7 @@ pub(crate) fn unpack(archive: &Path, directory: &Path) -> anyhow::Result<()> {
     })
 }
 
-enum Entry<'a> {
+enum CodeArchiveEntry<'a> {
     Directory,
     Link(&'a Path),
     /// With its permissions.
@@ -238,7 +238,7 @@ pub fn enclosed(path: &Path) -> Option<PathBuf> {
 /// Visits all entries. No entry lies below a link or a file, so none is written through a link.
 fn read(
     archive: impl Read + Seek,
-    mut visit: impl FnMut(&Path, Entry<'_>) -> io::Result<()>,
+    mut visit: impl FnMut(&Path, CodeArchiveEntry<'_>) -> io::Result<()>,
 ) -> anyhow::Result<()> {
     let mut zip = ZipArchive::new(archive)?;
     ensure!(
@@ -272,7 +272,7 @@ fn read(
             format!("Unzipped size must be smaller than {UNPACKED_LEN_MAX} bytes")
         })?;
         let visited = if is_directory {
-            visit(&path, Entry::Directory)
+            visit(&path, CodeArchiveEntry::Directory)
         } else if entry.is_symlink() {
             let target = io::read_to_string(entry.take(LINK_LEN_MAX))?;
             let stays = enclosed(&path.with_file_name(&target)).is_some();
@@ -280,7 +280,7 @@ fn read(
                 stays,
                 "the link {name:?} to {target:?} leaves its directory"
             );
-            visit(&path, Entry::Link(Path::new(&target)))
+            visit(&path, CodeArchiveEntry::Link(Path::new(&target)))
         } else {
             // Archives from Windows have no execute permissions.
             let is_executable = entry.unix_mode().is_some_and(|mode| mode & 0o111 != 0);
@@ -290,7 +290,7 @@ fn read(
                 0o644
             };
             let mut contents = (&mut entry).take(len + 1);
-            let visited = visit(&path, Entry::File(&mut contents, mode));
+            let visited = visit(&path, CodeArchiveEntry::File(&mut contents, mode));
             ensure!(
                 contents.limit() > 0,
                 "the entry {name:?} is larger than it declares"

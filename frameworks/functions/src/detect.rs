@@ -11,7 +11,7 @@ const USUAL: [&str; 3] = ["lambda_handler", "handler", "lambdaHandler"];
 const NODE: [&str; 3] = ["js", "mjs", "cjs"];
 
 /// The files of an archive, with the text of the sources at its top; see [`crate::archive::check`].
-pub type Files = BTreeMap<String, String>;
+pub type DetectedCodeFiles = BTreeMap<String, String>;
 
 /// Why code does not show its handler or runtime.
 #[derive(Debug, thiserror::Error)]
@@ -68,7 +68,7 @@ fn defined(line: &str) -> Option<&str> {
 }
 
 /// The runtime that can load `handler`, if its module is among the files.
-fn runtime(files: &Files, handler: &str) -> Option<&'static str> {
+fn runtime(files: &DetectedCodeFiles, handler: &str) -> Option<&'static str> {
     let python = handler
         .rsplit_once('.')
         .map(|(module, _)| module.replace('.', "/"));
@@ -84,7 +84,7 @@ fn runtime(files: &Files, handler: &str) -> Option<&'static str> {
 }
 
 /// The only handler in the files. It is empty for a `bootstrap`.
-fn handler(files: &Files) -> Result<String, HandlerDetectionError> {
+fn handler(files: &DetectedCodeFiles) -> Result<String, HandlerDetectionError> {
     if files.contains_key("bootstrap") {
         return Ok(String::new());
     }
@@ -120,7 +120,7 @@ fn handler(files: &Files) -> Result<String, HandlerDetectionError> {
 /// # Errors
 /// The code does not show which to use.
 pub fn complete(
-    files: &Files,
+    files: &DetectedCodeFiles,
     definition: &mut Definition,
     given_runtime: Option<&str>,
     given_handler: Option<&str>,
@@ -159,7 +159,7 @@ pub fn complete(
 mod tests {
     use super::*;
 
-    fn files(all: &[(&str, &str)]) -> Files {
+    fn files(all: &[(&str, &str)]) -> DetectedCodeFiles {
         all.iter()
             .map(|(name, text)| ((*name).into(), (*text).into()))
             .collect()

@@ -10,7 +10,7 @@ use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
 
 use crate::definition::ACCOUNT;
-use crate::trigger::{Format, Http};
+use crate::trigger::{GatewayPayloadFormat, Http};
 
 /// Gives a function's pages an origin of their own, so that their scripts cannot use the visitor's
 /// credentials for the cluster.
@@ -35,7 +35,7 @@ pub(crate) enum GatewayResponseError {
 
 /// A route that matches a request.
 #[derive(Debug)]
-pub(crate) struct Match {
+pub(crate) struct RouteMatch {
     /// The route with the highest rank is used.
     pub(crate) rank: (Vec<u8>, bool),
     pub(crate) route: Http,
@@ -44,7 +44,7 @@ pub(crate) struct Match {
 
 /// A request below an API.
 #[derive(Debug)]
-pub(crate) struct Call<'a> {
+pub(crate) struct GatewayRequest<'a> {
     pub(crate) api: &'a str,
     pub(crate) method: &'a Method,
     pub(crate) path: &'a str,
@@ -58,7 +58,7 @@ pub(crate) struct Call<'a> {
 }
 
 /// Matches a route. Literal segments rank above parameters, and those above `{greedy+}`.
-pub(crate) fn matches(route: &Http, method: &Method, path: &str) -> Option<Match> {
+pub(crate) fn matches(route: &Http, method: &Method, path: &str) -> Option<RouteMatch> {
     let named = route.method.as_deref().filter(|name| *name != "ANY");
     if named.is_some_and(|name| name != method.as_str()) {
         return None;
@@ -88,7 +88,7 @@ pub(crate) fn matches(route: &Http, method: &Method, path: &str) -> Option<Match
         rank.push(0);
     }
     let (rank, route) = ((rank, named.is_some()), route.clone());
-    Some(Match {
+    Some(RouteMatch {
         rank,
         route,
         parameters,
@@ -125,7 +125,7 @@ fn title_case(name: &str) -> String {
 }
 
 /// The event for a request.
-pub(crate) fn event(call: &Call<'_>, found: &Match) -> Value {
+pub(crate) fn event(call: &GatewayRequest<'_>, found: &RouteMatch) -> Value {
     let route = &found.route;
     // The cluster's credentials never reach a function.
     let is_private = |name: &HeaderName, value: &HeaderValue| {
@@ -146,8 +146,8 @@ pub(crate) fn event(call: &Call<'_>, found: &Match) -> Value {
         .filter(|(name, value)| !is_private(name, value));
     let mut headers = grouped(headers.map(|(name, value)| {
         let name = match route.format {
-            Format::V1 => title_case(name.as_str()),
-            Format::V2 => name.to_string(),
+            GatewayPayloadFormat::V1 => title_case(name.as_str()),
+            GatewayPayloadFormat::V2 => name.to_string(),
         };
         (name, String::from_utf8_lossy(value.as_bytes()).into_owned())
     }));
@@ -164,7 +164,7 @@ pub(crate) fn event(call: &Call<'_>, found: &Match) -> Value {
         jiff::Timestamp::from_millisecond(millis.try_into().unwrap_or(0)).unwrap_or_default();
     let time = time.strftime("%d/%b/%Y:%H:%M:%S +0000").to_string();
     let (method, agent) = (call.method.as_str(), text(header::USER_AGENT));
-    if route.format == Format::V1 {
+    if route.format == GatewayPayloadFormat::V1 {
         let resource = route.path.as_deref().unwrap_or("/{proxy+}");
         return json!({
             "resource": resource, "path": call.path, "httpMethod": method,
@@ -224,16 +224,16 @@ fn plain(value: &Value) -> String {
 
 /// The response for a function's result.
 pub(crate) fn response(
-    format: Format,
+    format: GatewayPayloadFormat,
     result: &[u8],
 ) -> Result<Response<Vec<u8>>, GatewayResponseError> {
     let result: Value =
         serde_json::from_slice(result).map_err(|_| GatewayResponseError::NotJson)?;
     let mut response = match (result.get("statusCode"), format) {
         (Some(status), _) => explicit(status, &result)?,
-        (None, Format::V1) => return Err(GatewayResponseError::MissingStatus),
-        (None, Format::V2) if result.is_null() => Response::new(b"null".to_vec()),
-        (None, Format::V2) => Response::new(plain(&result).into_bytes()),
+        (None, GatewayPayloadFormat::V1) => return Err(GatewayResponseError::MissingStatus),
+        (None, GatewayPayloadFormat::V2) if result.is_null() => Response::new(b"null".to_vec()),
+        (None, GatewayPayloadFormat::V2) => Response::new(plain(&result).into_bytes()),
     };
     let headers = response.headers_mut();
     for name in [
@@ -333,10 +333,13 @@ mod tests {
     #[test]
     fn results_become_responses_and_cannot_inject_headers() {
         let of = |format, result: Value| response(format, result.to_string().as_bytes());
-        assert_eq!(of(Format::V2, json!("hello")).unwrap().body(), b"hello");
-        assert!(of(Format::V1, json!("hello")).is_err());
+        assert_eq!(
+            of(GatewayPayloadFormat::V2, json!("hello")).unwrap().body(),
+            b"hello"
+        );
+        assert!(of(GatewayPayloadFormat::V1, json!("hello")).is_err());
         let result = json!({"statusCode": 201, "cookies": ["a=1", "b=2"], "body": "/w==", "isBase64Encoded": true});
-        let made = of(Format::V2, result).unwrap();
+        let made = of(GatewayPayloadFormat::V2, result).unwrap();
         assert_eq!(
             (made.status().as_u16(), &made.body()[..]),
             (201, &[255][..])
@@ -344,7 +347,7 @@ mod tests {
         assert_eq!(made.headers().get_all("set-cookie").iter().count(), 2);
         assert!(
             of(
-                Format::V2,
+                GatewayPayloadFormat::V2,
                 json!({"statusCode": 200, "headers": {"a": "1\r\nb: 2"}})
             )
             .is_err()

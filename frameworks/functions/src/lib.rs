@@ -24,4 +24,4 @@ pub mod schedule;
 pub mod trigger;
 pub mod worker;
 
-pub use edge::{Config, DESCRIPTOR, IDLE_TIMEOUT, LogPage, PORT, start};
+pub use edge::{DESCRIPTOR, FunctionsConfig, IDLE_TIMEOUT, LogPage, PORT, start};

@@ -5,7 +5,7 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use allotment_framework_sdk::security::{Credentials, Kind, Pool};
+use allotment_framework_sdk::security::{Credentials, Pool, PrincipalKind};
 use axum::body::Body;
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use futures_util::StreamExt as _;
@@ -24,13 +24,13 @@ pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(15);
 
 /// One message, in either direction.
 #[derive(Clone, PartialEq, prost::Message)]
-pub(crate) struct Frame {
+pub(crate) struct LinkFrame {
     /// Work. A worker gets its next batch only after it has answered or returned the last.
     #[prost(message, repeated, tag = "1")]
-    pub(crate) items: Vec<Item>,
+    pub(crate) items: Vec<CallItem>,
     /// Results. A worker sends them in the order of its batch.
     #[prost(message, repeated, tag = "2")]
-    pub(crate) outcomes: Vec<Outcome>,
+    pub(crate) outcomes: Vec<CallOutcome>,
     /// From a worker: how many items at the end of its batch it will not start.
     #[prost(uint64, tag = "3")]
     pub(crate) returned: u64,
@@ -51,12 +51,12 @@ pub(crate) struct Frame {
     pub(crate) error: Option<String>,
     /// To a map, once a second.
     #[prost(message, optional, tag = "9")]
-    pub(crate) status: Option<Status>,
+    pub(crate) status: Option<MapFunctionStatus>,
 }
 
 /// One call.
 #[derive(Clone, PartialEq, prost::Message)]
-pub(crate) struct Item {
+pub(crate) struct CallItem {
     /// Its position in a map.
     #[prost(uint64, tag = "1")]
     pub(crate) index: u64,
@@ -72,7 +72,7 @@ pub(crate) struct Item {
 
 /// The result of one call.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Outcome {
+pub struct CallOutcome {
     /// Its position in a map.
     #[prost(uint64, tag = "1")]
     pub index: u64,
@@ -89,7 +89,7 @@ pub struct Outcome {
 
 /// The state of a map's function.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Status {
+pub struct MapFunctionStatus {
     /// Its running workers.
     #[prost(uint64, tag = "1")]
     pub workers: u64,
@@ -115,7 +115,7 @@ impl From<CommandInput> for Bytes {
     }
 }
 
-impl Item {
+impl CallItem {
     /// An error message as Lambda words it for this call.
     pub(crate) fn attributed(&self, message: &str) -> String {
         match self.request_id.as_str() {
@@ -125,7 +125,7 @@ impl Item {
     }
 }
 
-impl Outcome {
+impl CallOutcome {
     /// About how many bytes it takes.
     pub(crate) const fn len(&self) -> usize {
         self.payload.len() + self.log.len() + 16
@@ -164,7 +164,7 @@ impl Outcome {
     }
 }
 
-impl Frame {
+impl LinkFrame {
     pub(crate) fn to_bytes(&self) -> Bytes {
         let len = self.encoded_len();
         let mut bytes = BytesMut::with_capacity(len + 4);
@@ -188,7 +188,7 @@ impl Frames {
     }
 
     /// The next frame; `None` once the stream has ended, broken or is malformed. Cancel safe.
-    pub(crate) async fn next(&mut self) -> Option<Frame> {
+    pub(crate) async fn next(&mut self) -> Option<LinkFrame> {
         loop {
             if let Some(prefix) = self.buffer.first_chunk() {
                 let len = u32::from_be_bytes(*prefix) as usize;
@@ -197,7 +197,7 @@ impl Frames {
                 }
                 if self.buffer.len() >= len + 4 {
                     self.buffer.advance(4);
-                    return Frame::decode(self.buffer.split_to(len).freeze()).ok();
+                    return LinkFrame::decode(self.buffer.split_to(len).freeze()).ok();
                 }
             }
             let data = self.body.frame().await?.ok()?.into_data();
@@ -229,12 +229,12 @@ pub enum LinkError {
 
 /// The client's end.
 #[derive(Debug)]
-pub(crate) struct Link {
+pub(crate) struct FunctionLink {
     sender: mpsc::Sender<Bytes>,
     pub(crate) frames: Frames,
 }
 
-impl Link {
+impl FunctionLink {
     /// Connects to `path` on the framework at `url`, or on the leader to which it redirects.
     pub(crate) async fn open(
         credentials: &Credentials,
@@ -245,7 +245,7 @@ impl Link {
             url: url.to_owned(),
             cause,
         };
-        let pool = Pool::new(credentials.dial(Kind::Program).within(SILENCE_MAX));
+        let pool = Pool::new(credentials.dial(PrincipalKind::Program).within(SILENCE_MAX));
         let mut target = format!("{url}{path}");
         for _ in 0..2 {
             let (sender, receiver) = mpsc::channel::<Bytes>(16);
@@ -284,7 +284,7 @@ impl Link {
     }
 
     /// Returns false if the link is broken.
-    pub(crate) async fn send(&mut self, frame: &Frame) -> bool {
+    pub(crate) async fn send(&mut self, frame: &LinkFrame) -> bool {
         self.sender
             .send_timeout(frame.to_bytes(), SILENCE_MAX)
             .await

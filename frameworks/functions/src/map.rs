@@ -11,13 +11,16 @@ use bytes::Bytes;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use crate::link::{BATCH_LEN, Frame, Item, Link, LinkError, Outcome, SILENCE_MAX, Status};
+use crate::link::{
+    BATCH_LEN, CallItem, CallOutcome, FunctionLink, LinkError, LinkFrame, MapFunctionStatus,
+    SILENCE_MAX,
+};
 
 /// The most inputs of one map that the framework holds.
 pub(crate) const WINDOW_MAX: usize = 16_384;
 /// The client adds inputs while they have less than this together.
 pub(crate) const WINDOW_LEN: usize = 32 * 1024 * 1024;
-/// The most inputs in one message of [`Map::run`]'s channel.
+/// The most inputs in one message of [`MapRun::run`]'s channel.
 pub const CHUNK_MAX: usize = 1024;
 /// Only the last input of a message may take it beyond this size.
 pub const CHUNK_LEN: usize = BATCH_LEN;
@@ -29,7 +32,7 @@ const RECONNECT_PAUSE: Duration = Duration::from_millis(200);
 
 /// One input.
 #[derive(Debug)]
-pub struct Input<L> {
+pub struct MapInput<L> {
     /// The caller's name for it.
     pub label: L,
     /// At most [`crate::definition::PAYLOAD_LEN_MAX`] bytes.
@@ -44,14 +47,14 @@ pub trait Consumer<L> {
     ///
     /// # Errors
     /// The consumer's own.
-    fn on_results(&mut self, results: Vec<(L, Outcome)>) -> anyhow::Result<()>;
+    fn on_results(&mut self, results: Vec<(L, CallOutcome)>) -> anyhow::Result<()>;
     /// Takes the number of inputs with a final result so far, and the latest status.
-    fn on_progress(&mut self, finished: u64, status: &Status);
+    fn on_progress(&mut self, finished: u64, status: &MapFunctionStatus);
 }
 
 /// A map that is about to run.
 #[derive(Debug)]
-pub struct Map<'a> {
+pub struct MapRun<'a> {
     /// The caller's credentials.
     pub credentials: &'a Credentials,
     /// The function's name.
@@ -61,16 +64,16 @@ pub struct Map<'a> {
 }
 
 #[derive(Debug)]
-struct Slot<L> {
-    input: Input<L>,
+struct MapWindowSlot<L> {
+    input: MapInput<L>,
     failures: u32,
-    outcome: Option<Outcome>,
+    outcome: Option<CallOutcome>,
 }
 
 /// The inputs from the first one without a delivered result onwards. Pure.
 #[derive(Debug)]
-struct Window<L> {
-    slots: VecDeque<Slot<L>>,
+struct MapWindow<L> {
+    slots: VecDeque<MapWindowSlot<L>>,
     first: u64,
     /// The indexes to send.
     unsent: Vec<u64>,
@@ -79,7 +82,7 @@ struct Window<L> {
     results_len: u64,
 }
 
-impl<L> Window<L> {
+impl<L> MapWindow<L> {
     const fn new() -> Self {
         Self {
             slots: VecDeque::new(),
@@ -98,22 +101,22 @@ impl<L> Window<L> {
         len + CHUNK_MAX <= WINDOW_MAX && (len as u64) < by_results && self.inputs_len < WINDOW_LEN
     }
 
-    fn push(&mut self, input: Input<L>) {
+    fn push(&mut self, input: MapInput<L>) {
         self.unsent.push(self.first + self.slots.len() as u64);
         self.inputs_len += input.payload.len();
-        self.slots.push_back(Slot {
+        self.slots.push_back(MapWindowSlot {
             input,
             failures: 0,
             outcome: None,
         });
     }
 
-    fn slot(&mut self, index: u64) -> Option<&mut Slot<L>> {
+    fn slot(&mut self, index: u64) -> Option<&mut MapWindowSlot<L>> {
         self.slots
             .get_mut(index.checked_sub(self.first)?.try_into().ok()?)
     }
 
-    fn on_outcome(&mut self, outcome: Outcome, retries: u32) {
+    fn on_outcome(&mut self, outcome: CallOutcome, retries: u32) {
         let Some(slot) = self
             .slot(outcome.index)
             .filter(|slot| slot.outcome.is_none())
@@ -140,29 +143,29 @@ impl<L> Window<L> {
         self.unsent = open.map(|(index, _)| index).collect();
     }
 
-    fn take_frames(&mut self) -> Vec<Frame> {
-        let (mut frames, mut len) = (Vec::<Frame>::new(), BATCH_LEN);
+    fn take_frames(&mut self) -> Vec<LinkFrame> {
+        let (mut frames, mut len) = (Vec::<LinkFrame>::new(), BATCH_LEN);
         for index in std::mem::take(&mut self.unsent) {
             let Some(payload) = self.slot(index).map(|slot| slot.input.payload.clone()) else {
                 continue;
             };
             if len >= BATCH_LEN {
-                frames.push(Frame::default());
+                frames.push(LinkFrame::default());
                 len = 0;
             }
             len += payload.len();
             if let Some(frame) = frames.last_mut() {
-                frame.items.push(Item {
+                frame.items.push(CallItem {
                     index,
                     payload,
-                    ..Item::default()
+                    ..CallItem::default()
                 });
             }
         }
         frames
     }
 
-    fn take_results(&mut self) -> Vec<(L, Outcome)> {
+    fn take_results(&mut self) -> Vec<(L, CallOutcome)> {
         let n = self
             .slots
             .iter()
@@ -175,7 +178,7 @@ impl<L> Window<L> {
     }
 }
 
-impl Map<'_> {
+impl MapRun<'_> {
     /// Runs until every input has a result. An error in `inputs` ends the map after the results of
     /// the inputs before it.
     ///
@@ -183,11 +186,12 @@ impl Map<'_> {
     /// The function is missing or cannot start, or the framework stays unreachable.
     pub async fn run<L>(
         &self,
-        mut inputs: mpsc::Receiver<anyhow::Result<Vec<Input<L>>>>,
+        mut inputs: mpsc::Receiver<anyhow::Result<Vec<MapInput<L>>>>,
         consumer: &mut impl Consumer<L>,
     ) -> anyhow::Result<()> {
         let mut link = self.open(consumer).await?;
-        let (mut window, mut status, mut end) = (Window::new(), Status::default(), None);
+        let (mut window, mut status, mut end) =
+            (MapWindow::new(), MapFunctionStatus::default(), None);
         let (mut heard, mut has_started) = (Instant::now(), false);
         loop {
             if window.slots.is_empty()
@@ -204,7 +208,7 @@ impl Map<'_> {
                     None => end = Some(Ok(())),
                 },
                 frame = link.frames.next() => match frame {
-                    Some(Frame { error: Some(error), .. }) => anyhow::bail!(error),
+                    Some(LinkFrame { error: Some(error), .. }) => anyhow::bail!(error),
                     Some(frame) => {
                         for outcome in frame.outcomes {
                             window.on_outcome(outcome, self.retries);
@@ -231,16 +235,16 @@ impl Map<'_> {
         }
     }
 
-    async fn open<L>(&self, consumer: &mut impl Consumer<L>) -> anyhow::Result<Link> {
+    async fn open<L>(&self, consumer: &mut impl Consumer<L>) -> anyhow::Result<FunctionLink> {
         let path = format!("/v1/functions/{}/map", self.function);
-        Ok(Link::open(self.credentials, &consumer.url().await?, &path).await?)
+        Ok(FunctionLink::open(self.credentials, &consumer.url().await?, &path).await?)
     }
 
     async fn reopen<L>(
         &self,
         finished: u64,
         consumer: &mut impl Consumer<L>,
-    ) -> anyhow::Result<Link> {
+    ) -> anyhow::Result<FunctionLink> {
         let give_up = Instant::now() + OUTAGE_MAX;
         loop {
             tokio::time::sleep(RECONNECT_PAUSE).await;
@@ -256,7 +260,7 @@ impl Map<'_> {
             let problem = Some("the functions framework is unavailable; reconnecting".to_owned());
             consumer.on_progress(
                 finished,
-                &Status {
+                &MapFunctionStatus {
                     workers: 0,
                     problem,
                 },
@@ -265,7 +269,7 @@ impl Map<'_> {
     }
 }
 
-async fn send_all(link: &mut Link, frames: Vec<Frame>) -> bool {
+async fn send_all(link: &mut FunctionLink, frames: Vec<LinkFrame>) -> bool {
     for frame in frames {
         if !link.send(&frame).await {
             return false;
@@ -281,10 +285,10 @@ mod tests {
     #[test]
     fn each_result_is_delivered_once_and_in_order_despite_failures_and_lost_links() {
         let mut random = fastrand::Rng::with_seed(7);
-        let (mut window, mut sent, mut delivered, mut next) = (Window::new(), vec![], vec![], 0);
+        let (mut window, mut sent, mut delivered, mut next) = (MapWindow::new(), vec![], vec![], 0);
         while delivered.len() < 40_000 {
             while window.has_room() && next < 40_000 {
-                window.push(Input {
+                window.push(MapInput {
                     label: next,
                     payload: Bytes::from_static(b"1"),
                 });
@@ -306,10 +310,10 @@ mod tests {
                 let is_error =
                     index == 5 || index % 7 == 0 && window.slot(index).unwrap().failures < 2;
                 window.on_outcome(
-                    Outcome {
+                    CallOutcome {
                         index,
                         is_error,
-                        ..Outcome::default()
+                        ..CallOutcome::default()
                     },
                     2,
                 );

@@ -3,9 +3,9 @@
 use std::ffi::OsString;
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 
-type Replacement = fn(&[u8]) -> &[u8];
+type ReplacementFn = fn(&[u8]) -> &[u8];
 
-const STRINGS: [(&str, Replacement); 5] = [
+const STRINGS: [(&str, ReplacementFn); 5] = [
     ("{}", |input| input),
     ("{.}", without_extension),
     ("{/}", base_name),

@@ -12,7 +12,7 @@ use http::{Method, Request, StatusCode};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 
-use crate::core::{ENTRIES_MAX, Entries, Entry};
+use crate::core::{ENTRIES_MAX, WatchedListing, WatchedObjectVersion};
 use crate::definition::REGION;
 use crate::trigger::s3_endpoint;
 
@@ -68,17 +68,17 @@ pub struct Bucket {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Page {
+struct S3ListPage {
     /// Required, so that no other document passes for an empty bucket.
     is_truncated: bool,
     next_continuation_token: Option<String>,
     #[serde(default)]
-    contents: Vec<Object>,
+    contents: Vec<S3Object>,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Object {
+struct S3Object {
     key: String,
     size: u64,
     last_modified: String,
@@ -139,12 +139,12 @@ impl Bucket {
     }
 
     /// All objects whose keys start with `prefix`.
-    pub(crate) async fn list(&self, prefix: &str) -> Result<Entries, S3BucketError> {
-        let (mut entries, mut rest) = (Entries::new(), String::new());
+    pub(crate) async fn list(&self, prefix: &str) -> Result<WatchedListing, S3BucketError> {
+        let (mut entries, mut rest) = (WatchedListing::new(), String::new());
         // Servers may return short pages, and a faulty one may never end.
         for _ in 0..ENTRIES_MAX / 100 {
             let page = self.page(prefix, &rest).await?;
-            entries.extend(page.contents.into_iter().map(Object::into_entry));
+            entries.extend(page.contents.into_iter().map(S3Object::into_entry));
             match page.next_continuation_token.filter(|_| page.is_truncated) {
                 _ if entries.len() > ENTRIES_MAX => break,
                 Some(token) => {
@@ -163,16 +163,19 @@ impl Bucket {
     }
 
     /// The object with this key, in the form that a listing gives it.
-    pub(crate) async fn find(&self, key: &str) -> Result<Option<(String, Entry)>, S3BucketError> {
+    pub(crate) async fn find(
+        &self,
+        key: &str,
+    ) -> Result<Option<(String, WatchedObjectVersion)>, S3BucketError> {
         let page = self.page(key, "&max-keys=1").await?;
         Ok(page
             .contents
             .into_iter()
             .find(|it| it.key == key)
-            .map(Object::into_entry))
+            .map(S3Object::into_entry))
     }
 
-    async fn page(&self, prefix: &str, rest: &str) -> Result<Page, S3BucketError> {
+    async fn page(&self, prefix: &str, rest: &str) -> Result<S3ListPage, S3BucketError> {
         let query = format!(
             "?list-type=2&prefix={}{rest}",
             utf8_percent_encode(prefix, UNRESERVED)
@@ -228,9 +231,9 @@ impl Bucket {
     }
 }
 
-impl Object {
-    fn into_entry(self) -> (String, Entry) {
-        let entry = Entry {
+impl S3Object {
+    fn into_entry(self) -> (String, WatchedObjectVersion) {
+        let entry = WatchedObjectVersion {
             size: self.size,
             modified: self.last_modified,
             etag: self.e_tag.trim_matches('"').to_owned(),

@@ -63,12 +63,12 @@ pub struct Http {
     /// Requests need no authentication.
     pub public: bool,
     /// The format of events and results.
-    pub format: Format,
+    pub format: GatewayPayloadFormat,
 }
 
 /// A payload format of API Gateway.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Format {
+pub enum GatewayPayloadFormat {
     /// REST APIs.
     #[serde(rename = "1.0")]
     V1,

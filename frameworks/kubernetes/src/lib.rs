@@ -16,7 +16,7 @@ pub mod installer;
 pub mod plane;
 mod spec;
 
-pub use edge::{Config, Login, start};
+pub use edge::{KubernetesConfig, KubernetesLogin, start};
 
 /// The framework's name, and the role, app group and secret path of the control plane.
 pub const NAME: &str = "kubernetes";

@@ -4,9 +4,9 @@
 //! starts and stops machines through providers. Its state is in the masters' store.
 //!
 //! - [`core`]: all decisions, pure.
-//! - [`Config`], [`start`]: the process around it.
+//! - [`PoolsConfig`], [`start`]: the process around it.
 
 pub mod core;
 mod edge;
 
-pub use edge::{Config, DESCRIPTOR, PORT, start};
+pub use edge::{DESCRIPTOR, PORT, PoolsConfig, start};

@@ -1,6 +1,6 @@
 //! The framework behind `allot run`: one task, launched once.
 //!
-//! - [`once`]: which offer to use and how far the task is, without sockets.
+//! - [`run_once`]: which offer to use and how far the task is, without sockets.
 //! - [`ports`]: ports of the agent that lead to it.
 //! - `waiting`: why it does not run yet. [`queries`]: requests to the master about it.
 //! - [`defaults`]: the caller's role and Unix account.

@@ -14,14 +14,14 @@ use allotment_framework_sdk::scheduling::{
 use allotment_framework_sdk::{Task, Update};
 use allotment_types::{AgentId, Role, TaskId};
 
-use super::ports::{self, Published};
+use super::ports::{self, PublishedRunPort};
 
 /// The key of the task's demand.
 pub const DEMAND: &str = "task";
 
 /// The lifecycle stage of the task.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Stage {
+pub enum RunStage {
     /// No offer has fitted yet.
     Waiting,
     /// Launched on the agent that serves at this URL.
@@ -37,12 +37,12 @@ pub enum Stage {
 
 /// Runs one task once.
 #[derive(Debug)]
-pub struct Once {
+pub struct SingleTaskScheduler {
     scheduler: OfferScheduler,
     task: Task,
     host_user: Option<String>,
     /// The agent ports to publish for the task.
-    ports: Vec<Published>,
+    ports: Vec<PublishedRunPort>,
     /// Messages with the addresses of the published ports, until they are shown.
     reached: Vec<String>,
     run_time: RunTime,
@@ -50,14 +50,14 @@ pub struct Once {
     agent: Option<AgentId>,
     base_id: String,
     launches: u32,
-    stage: Stage,
+    stage: RunStage,
     is_killed: bool,
 }
 
-impl Once {
+impl SingleTaskScheduler {
     pub fn new(
         (task, host_user): (Task, Option<String>),
-        ports: Vec<Published>,
+        ports: Vec<PublishedRunPort>,
         run_time: RunTime,
         role: Role,
     ) -> Self {
@@ -73,12 +73,12 @@ impl Once {
             run_time,
             agent: None,
             launches: 0,
-            stage: Stage::Waiting,
+            stage: RunStage::Waiting,
             is_killed: false,
         }
     }
 
-    pub fn stage(&self) -> &Stage {
+    pub fn stage(&self) -> &RunStage {
         &self.stage
     }
 
@@ -94,16 +94,16 @@ impl Once {
         self.run_time
     }
 
-    pub fn ports(&self) -> &[Published] {
+    pub fn ports(&self) -> &[PublishedRunPort] {
         &self.ports
     }
 
     /// Takes the messages about published ports. They are returned only once, and only while the
     /// task runs.
-    pub fn reached(&mut self) -> Vec<String> {
+    pub fn port_messages(&mut self) -> Vec<String> {
         match self.stage {
-            Stage::Running { .. } => std::mem::take(&mut self.reached),
-            Stage::Waiting | Stage::Launched { .. } | Stage::Ended { .. } => Vec::new(),
+            RunStage::Running { .. } => std::mem::take(&mut self.reached),
+            RunStage::Waiting | RunStage::Launched { .. } | RunStage::Ended { .. } => Vec::new(),
         }
     }
 
@@ -118,11 +118,14 @@ impl Once {
     }
 
     fn is_waiting(&self) -> bool {
-        self.stage == Stage::Waiting && !self.is_killed
+        self.stage == RunStage::Waiting && !self.is_killed
     }
 
     const fn is_live(&self) -> bool {
-        matches!(self.stage, Stage::Launched { .. } | Stage::Running { .. })
+        matches!(
+            self.stage,
+            RunStage::Launched { .. } | RunStage::Running { .. }
+        )
     }
 
     fn on_update(&mut self, update: Update) {
@@ -131,8 +134,8 @@ impl Once {
         }
         match (&self.stage, update.state) {
             // The offer was gone before the task started: it never ran, so it may run elsewhere.
-            (Stage::Launched { .. }, TaskState::TaskDropped) if !self.is_killed => {
-                self.stage = Stage::Waiting;
+            (RunStage::Launched { .. }, TaskState::TaskDropped) if !self.is_killed => {
+                self.stage = RunStage::Waiting;
                 let next = format!("{}.{}", self.base_id, self.launches + 1);
                 // Appending a dot and a number keeps the ID well-formed.
                 if let Ok(id) = TaskId::parse(&next) {
@@ -140,31 +143,31 @@ impl Once {
                 }
                 self.scheduler.all_demand_changed();
             }
-            (Stage::Launched { agent_url }, TaskState::TaskRunning) => {
-                self.stage = Stage::Running {
+            (RunStage::Launched { agent_url }, TaskState::TaskRunning) => {
+                self.stage = RunStage::Running {
                     agent_url: agent_url.clone(),
                 };
             }
             // The last update is acknowledged after the output is copied. A pool keeps the agent
             // until then.
-            (Stage::Launched { agent_url } | Stage::Running { agent_url }, _)
+            (RunStage::Launched { agent_url } | RunStage::Running { agent_url }, _)
                 if update.is_terminal() =>
             {
-                self.stage = Stage::Ended {
+                self.stage = RunStage::Ended {
                     agent_url: Some(agent_url.clone()),
                     update: Box::new(update),
                 };
                 return;
             }
-            (Stage::Ended { .. }, _) if update.is_terminal() => return,
-            (Stage::Waiting | Stage::Launched { .. } | Stage::Running { .. }, _)
-            | (Stage::Ended { .. }, _) => {}
+            (RunStage::Ended { .. }, _) if update.is_terminal() => return,
+            (RunStage::Waiting | RunStage::Launched { .. } | RunStage::Running { .. }, _)
+            | (RunStage::Ended { .. }, _) => {}
         }
         self.scheduler.acknowledge(&update);
     }
 }
 
-impl Workload for Once {
+impl Workload for SingleTaskScheduler {
     fn scheduler(&mut self) -> &mut OfferScheduler {
         &mut self.scheduler
     }
@@ -195,7 +198,7 @@ impl Workload for Once {
                 offer.launch(task);
                 (self.agent, self.reached) = (Some(offer.agent.clone()), reached);
                 self.launches += 1;
-                self.stage = Stage::Launched {
+                self.stage = RunStage::Launched {
                     agent_url: offer.agent_url.clone(),
                 };
             }
@@ -223,15 +226,15 @@ mod tests {
     use std::cell::RefCell;
     use std::rc::Rc;
 
-    type Shared = Rc<RefCell<Once>>;
+    type SharedSingleTaskScheduler = Rc<RefCell<SingleTaskScheduler>>;
 
-    fn calls(once: &Shared, now: Timestamp) -> Vec<Call> {
+    fn calls(once: &SharedSingleTaskScheduler, now: Timestamp) -> Vec<Call> {
         let calls = once.borrow_mut().finish_turn(now).into_iter();
         calls.map(|call| call.into_parts().0).collect()
     }
 
     fn cluster() -> (
-        Shared,
+        SharedSingleTaskScheduler,
         Harness<impl FnMut(Timestamp, Event) -> Vec<Call> + use<>>,
     ) {
         with_ports(&[])
@@ -240,13 +243,13 @@ mod tests {
     fn with_ports(
         ports: &[&str],
     ) -> (
-        Shared,
+        SharedSingleTaskScheduler,
         Harness<impl FnMut(Timestamp, Event) -> Vec<Call> + use<>>,
     ) {
         let ports = ports.iter().map(|text| ports::parse(text).unwrap());
         let needs = "cpus:2; mem:64".parse().unwrap();
         let task = Task::new("t".parse().unwrap(), needs, Command::Shell("x".to_owned()));
-        let once = Rc::new(RefCell::new(Once::new(
+        let once = Rc::new(RefCell::new(SingleTaskScheduler::new(
             (task, None),
             ports.collect(),
             RunTime::Unknown,
@@ -262,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_fitting_offer_is_used_and_all_others_are_given_back() {
+    fn the_first_fitting_offer_is_used_and_the_rest_declined() {
         let (once, mut cluster) = cluster();
         cluster.agent("small", "cpus:1; mem:1024");
         cluster.agent("big", "cpus:4; mem:1024");
@@ -273,9 +276,9 @@ mod tests {
         assert!(cluster.is_suppressed());
         cluster.running("t");
         let agent_url = "http://big:5051".to_owned();
-        assert_eq!(*once.borrow().stage(), Stage::Running { agent_url });
+        assert_eq!(*once.borrow().stage(), RunStage::Running { agent_url });
         cluster.finished("t");
-        assert!(matches!(once.borrow().stage(), Stage::Ended { .. }));
+        assert!(matches!(once.borrow().stage(), RunStage::Ended { .. }));
         assert_eq!(
             cluster.unacknowledged().len(),
             1,
@@ -284,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn a_launch_that_came_too_late_is_tried_again_under_a_new_id() {
+    fn a_dropped_launch_is_retried_with_a_new_id() {
         let (_once, mut cluster) = cluster();
         cluster.agent("big", "cpus:4; mem:1024");
         cluster.offer();
@@ -295,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn a_kill_that_a_broken_connection_swallowed_is_said_again() {
+    fn a_kill_lost_with_the_connection_is_resent() {
         let (once, mut cluster) = cluster();
         cluster.agent("big", "cpus:4; mem:1024");
         cluster.offer();
@@ -325,18 +328,18 @@ mod tests {
         let (once, mut cluster) = with_ports(&["8080:80", "443"]);
         cluster.agent("other", "cpus:4; mem:1024; ports:[31000-31009]");
         cluster.offer();
-        assert_eq!(*once.borrow().stage(), Stage::Waiting);
+        assert_eq!(*once.borrow().stage(), RunStage::Waiting);
         cluster.agent("web", "cpus:4; mem:1024; ports:[8080-8081, 31000-31009]");
         cluster.offer();
         cluster.running("t");
         let mut once = once.borrow_mut();
         assert_eq!(
-            once.reached(),
+            once.port_messages(),
             [
                 "port 80 is published at web:8080",
                 "port 443 is published at web:31000"
             ]
         );
-        assert!(once.reached().is_empty(), "it is told once");
+        assert!(once.port_messages().is_empty(), "it is told once");
     }
 }

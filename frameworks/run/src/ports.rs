@@ -9,11 +9,11 @@ use allotment_framework_sdk::{Command, Offer, Task};
 use allotment_proto::allot::{AgentView, ResourcesView};
 use allotment_proto::mesos::container_info::docker_info;
 use allotment_proto::mesos::{Parameter, network_info};
-use allotment_types::{Name, Ranges, Resources};
+use allotment_types::{Ranges, ResourceName, Resources};
 
 /// A port of the command that is published on a port of the agent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Published {
+pub struct PublishedRunPort {
     /// The agent's port, or `None` for any offered port.
     host: Option<u16>,
     port: u16,
@@ -23,11 +23,11 @@ pub struct Published {
 }
 
 /// The task's resource requirements, including its ports.
-pub fn shape(task: &Task, wanted: &[Published]) -> Shape {
+pub fn shape(task: &Task, wanted: &[PublishedRunPort]) -> Shape {
     let mut shape = Shape::new(
         task.resources
             .clone()
-            .with_ranges(Name::PORTS, fixed(wanted)),
+            .with_ranges(ResourceName::PORTS, fixed(wanted)),
     );
     shape.any_ports = wanted
         .iter()
@@ -38,7 +38,7 @@ pub fn shape(task: &Task, wanted: &[Published]) -> Shape {
 }
 
 /// Reads `[[ADDRESS:]HOST:]PORT[/PROTOCOL]` as `docker run` does.
-pub fn parse(text: &str) -> Result<Published, String> {
+pub fn parse(text: &str) -> Result<PublishedRunPort, String> {
     let (numbers, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
     let udp = match protocol {
         "tcp" => false,
@@ -63,7 +63,7 @@ pub fn parse(text: &str) -> Result<Published, String> {
             "{text:?} is not a valid port; use a form such as 8080:80"
         )),
     };
-    Ok(Published {
+    Ok(PublishedRunPort {
         host: match host.unwrap_or_default() {
             "" | "0" => None,
             host => Some(number(host)?),
@@ -76,7 +76,7 @@ pub fn parse(text: &str) -> Result<Published, String> {
 
 /// Returns `task` with ports from the offer, and a message with the address of each published port.
 /// Returns `None` if the offer is too small.
-pub fn fit(task: &Task, wanted: &[Published], offer: &Offer) -> Option<(Task, Vec<String>)> {
+pub fn fit(task: &Task, wanted: &[PublishedRunPort], offer: &Offer) -> Option<(Task, Vec<String>)> {
     if !offer.resources.contains(&task.resources) {
         return None;
     }
@@ -104,13 +104,15 @@ pub fn fit(task: &Task, wanted: &[Published], offer: &Offer) -> Option<(Task, Ve
         taken.push((host, *port));
     }
     if let Command::InContainer { container, .. } = &mut task.command {
-        map(container, &taken);
+        add_port_mappings(container, &taken);
     }
     let held = taken
         .iter()
         .map(|(host, _)| (u64::from(*host), u64::from(*host)));
-    task.resources = task.resources.with_ranges(Name::PORTS, Ranges::new(held));
-    let told = taken.iter().map(|(host, published)| {
+    task.resources = task
+        .resources
+        .with_ranges(ResourceName::PORTS, Ranges::new(held));
+    let messages = taken.iter().map(|(host, published)| {
         let protocol = if published.udp { "/udp" } else { "" };
         let port = published.port;
         let at = format!("{}:{host}", offer.hostname);
@@ -119,18 +121,18 @@ pub fn fit(task: &Task, wanted: &[Published], offer: &Offer) -> Option<(Task, Ve
         });
         format!("port {port}{protocol} is published at {at}")
     });
-    Some((task, told.collect()))
+    Some((task, messages.collect()))
 }
 
 /// The agent ports that were requested by number.
-fn fixed(wanted: &[Published]) -> Ranges {
+fn fixed(wanted: &[PublishedRunPort]) -> Ranges {
     let fixed = wanted.iter().filter_map(|port| port.host.map(u64::from));
     Ranges::new(fixed.map(|port| (port, port)))
 }
 
 /// Adds the port mappings to the container.
-fn map(container: &mut ContainerInfo, taken: &[(u16, Published)]) {
-    let protocol = |port: &Published| port.udp.then(|| "udp".to_owned());
+fn add_port_mappings(container: &mut ContainerInfo, taken: &[(u16, PublishedRunPort)]) {
+    let protocol = |port: &PublishedRunPort| port.udp.then(|| "udp".to_owned());
     if let Some(docker) = &mut container.docker {
         let mappings = taken.iter().map(|(host, port)| docker_info::PortMapping {
             host_port: (*host).into(),
@@ -161,25 +163,27 @@ fn map(container: &mut ContainerInfo, taken: &[(u16, Published)]) {
 
 /// Explains why these agents cannot provide the requested ports, and which ports they offer.
 /// Returns `None` if an agent can.
-pub fn lacking<'a>(
-    wanted: &[Published],
+pub fn explain_missing_ports<'a>(
+    wanted: &[PublishedRunPort],
     agents: impl Iterator<Item = &'a AgentView> + Clone,
 ) -> Option<String> {
     let fixed = fixed(wanted);
     let open = u64::try_from(wanted.iter().filter(|port| port.host.is_none()).count());
     let needed = open.unwrap_or(u64::MAX).saturating_add(fixed.count());
     let has = |ports: &Ranges| ports.contains(&fixed) && ports.count() >= needed;
-    let free = |agent: &AgentView| of(&agent.free).union(&of(&agent.offered));
+    let free = |agent: &AgentView| ports_of(&agent.free).union(&ports_of(&agent.offered));
     if wanted.is_empty() || agents.clone().any(|agent| has(&free(agent))) {
         return None;
     }
-    if agents.clone().any(|agent| has(&of(&agent.total))) {
+    if agents.clone().any(|agent| has(&ports_of(&agent.total))) {
         return Some(format!(
             "other tasks are using the requested ports ({})",
             numbers(&fixed, needed)
         ));
     }
-    let all = agents.fold(Ranges::EMPTY, |all, agent| all.union(&of(&agent.total)));
+    let all = agents.fold(Ranges::EMPTY, |all, agent| {
+        all.union(&ports_of(&agent.total))
+    });
     let Some((first, _)) = all.iter().next() else {
         return Some("no agent offers ports; start one with --resources 'ports:[8080]'".to_owned());
     };
@@ -202,7 +206,7 @@ fn numbers(fixed: &Ranges, needed: u64) -> String {
 }
 
 /// Extracts the ports from the master's view of resources.
-fn of(view: &ResourcesView) -> Ranges {
+fn ports_of(view: &ResourcesView) -> Ranges {
     let ports = view.ranges.iter().filter(|range| range.name == "ports");
     ports.fold(Ranges::EMPTY, |all, range| {
         let read: Result<Resources, _> = format!("ports:{}", range.value).parse();
@@ -215,12 +219,12 @@ mod tests {
     use super::*;
     use allotment_proto::convert::resources_view;
 
-    fn published(texts: &[&str]) -> Vec<Published> {
+    fn published(texts: &[&str]) -> Vec<PublishedRunPort> {
         texts.iter().map(|text| parse(text).unwrap()).collect()
     }
 
     #[test]
-    fn ports_are_typed_as_for_docker() {
+    fn ports_use_docker_syntax() {
         for (text, host, port, udp) in [
             ("8080:80", Some(8080), 80, false),
             ("53:53/udp", Some(53), 53, true),
@@ -231,7 +235,7 @@ mod tests {
         ] {
             assert_eq!(
                 parse(text),
-                Ok(Published {
+                Ok(PublishedRunPort {
                     host,
                     port,
                     udp,
@@ -262,7 +266,7 @@ mod tests {
         };
         let wanted = published(&["127.0.0.1:8080:80", "[::1]::53/udp", "81"]);
         let taken: Vec<_> = [8080, 31000, 31001].into_iter().zip(wanted).collect();
-        map(&mut container, &taken);
+        add_port_mappings(&mut container, &taken);
         let parameters = container.docker.unwrap().parameters;
         let values: Vec<_> = parameters.iter().map(|one| &one.value).collect();
         assert_eq!(values, ["127.0.0.1:8080:80/tcp", "[::1]:31000:53/udp"]);
@@ -277,12 +281,12 @@ mod tests {
     }
 
     #[test]
-    fn who_wants_a_port_that_nobody_offers_hears_which_are_offered() {
+    fn an_unavailable_port_is_explained_with_the_offered_ports() {
         let agents = [
             agent("ports:[31000-31009]", "ports:[31000-31008]"),
             agent("ports:[31005-32000]", "ports:[31005-32000]"),
         ];
-        let told = |texts: &[&str]| lacking(&published(texts), agents.iter());
+        let told = |texts: &[&str]| explain_missing_ports(&published(texts), agents.iter());
         assert_eq!(told(&[]), None);
         assert_eq!(told(&["80", "31001:81"]), None);
         assert_eq!(
@@ -291,10 +295,10 @@ mod tests {
              [31000-32000]: choose one, as in `-p 31000:80`, or accept any with `-p 80`"
         );
         let taken = [agent("ports:[80-80]", "cpus:1")];
-        let told = lacking(&published(&["80:80"]), taken.iter()).unwrap();
+        let told = explain_missing_ports(&published(&["80:80"]), taken.iter()).unwrap();
         assert!(told.contains("other tasks are using"), "{told}");
         let none = [agent("cpus:1", "cpus:1")];
-        let told = lacking(&published(&["80"]), none.iter()).unwrap();
+        let told = explain_missing_ports(&published(&["80"]), none.iter()).unwrap();
         assert!(told.contains("no agent offers ports"), "{told}");
     }
 }

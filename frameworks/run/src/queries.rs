@@ -7,7 +7,7 @@ use allotment_operator::{ClusterClient, message};
 use allotment_proto::allot::{GetAgentRequest, ListAgentsRequest, WaitReason, WhyRequest};
 use allotment_types::AgentId;
 
-use crate::once::{DEMAND, Once};
+use crate::once::{DEMAND, SingleTaskScheduler};
 use crate::waiting;
 
 const EXPLAIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -17,7 +17,7 @@ const LOCATE_TIMEOUT: Duration = Duration::from_secs(1);
 pub async fn reasons(
     ctx: &ClusterClient,
     scheduler: &Scheduler,
-    once: &Once,
+    once: &SingleTaskScheduler,
 ) -> anyhow::Result<String> {
     // For these kinds the agent list gives a better explanation, unless the advice concerns pools.
     let says_more = |reason: &&WaitReason| {

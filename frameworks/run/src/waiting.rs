@@ -4,16 +4,21 @@
 use allotment_framework_sdk::demand::RunTime;
 use allotment_operator::view;
 use allotment_proto::allot::AgentView;
-use allotment_types::{Name, Resources};
+use allotment_types::{ResourceName, Resources};
 
-use super::ports::{self, Published};
+use super::ports::{self, PublishedRunPort};
 
-/// Explains in one sentence why `asked` is not yet offered, given the master's view of the agents.
-pub(crate) fn explain(asked: &Resources, wanted: &[Published], agents: &[AgentView]) -> String {
-    let asks = format!("waiting for an offer of {}", amounts(asked));
+/// Explains in one sentence why `requested` is not yet offered, given the master's view of the
+/// agents.
+pub(crate) fn explain(
+    requested: &Resources,
+    wanted: &[PublishedRunPort],
+    agents: &[AgentView],
+) -> String {
+    let asks = format!("waiting for an offer of {}", amounts(requested));
     let offered = agents.iter().filter(|agent| is_offered(agent));
     if offered.clone().next().is_some()
-        && let Some(lack) = ports::lacking(wanted, offered)
+        && let Some(lack) = ports::explain_missing_ports(wanted, offered)
     {
         return format!("{asks}: {lack}");
     }
@@ -21,16 +26,16 @@ pub(crate) fn explain(asked: &Resources, wanted: &[Published], agents: &[AgentVi
         .iter()
         .filter(|agent| is_offered(agent))
         .min_by(|a, b| {
-            let (a, b) = (lacks(asked, a), lacks(asked, b));
+            let (a, b) = (deficits(requested, a), deficits(requested, b));
             score(&a).total_cmp(&score(&b))
         });
     let Some(nearest) = ranked else {
         return match agents.len() {
             0 => format!("{asks}: the cluster has no agents; start one with `allot agent`"),
             n => {
-                let has_room = |agent: &&AgentView| lacks(asked, agent).is_empty();
-                let resting = agents.iter().filter(|agent| agent.state == REGISTERED);
-                match resting.clone().find(has_room) {
+                let has_room = |agent: &&AgentView| deficits(requested, agent).is_empty();
+                let registered = agents.iter().filter(|agent| agent.state == REGISTERED);
+                match registered.clone().find(has_room) {
                     Some(AgentView {
                         hostname,
                         reason: Some(reason),
@@ -54,7 +59,7 @@ pub(crate) fn explain(asked: &Resources, wanted: &[Published], agents: &[AgentVi
         };
     };
     let place = format!("{} ({})", nearest.hostname, nearest.id);
-    let lacking = lacks(asked, nearest);
+    let lacking = deficits(requested, nearest);
     if lacking.is_empty() {
         return format!(
             "{asks}: agent {place} has room, so an offer should arrive shortly, unless another \
@@ -62,7 +67,7 @@ pub(crate) fn explain(asked: &Resources, wanted: &[Published], agents: &[AgentVi
         );
     }
     let fits_empty = |agent: &AgentView| {
-        asked
+        requested
             .scalars()
             .all(|(name, amount)| view::scalar(&agent.total, name.as_str()) >= amount.as_f64())
     };
@@ -90,7 +95,7 @@ pub(crate) fn explain(asked: &Resources, wanted: &[Published], agents: &[AgentVi
 
 /// The sentence for a task whose declared run time outlasts every agent.
 pub(crate) fn outlasts(
-    asked: &Resources,
+    requested: &Resources,
     run_time: RunTime,
     agents: &[AgentView],
 ) -> Option<String> {
@@ -107,39 +112,39 @@ pub(crate) fn outlasts(
         format!(
             "waiting for an offer of {}: every agent leaves before its run time has passed; lower \
              --run-time, or add an agent with a longer lifetime",
-            amounts(asked)
+            amounts(requested)
         )
     })
 }
 
 /// Whether any agent could run the task immediately.
-pub(crate) fn has_room(asked: &Resources, agents: &[AgentView]) -> bool {
+pub(crate) fn has_room(requested: &Resources, agents: &[AgentView]) -> bool {
     let mut offered = agents.iter().filter(|agent| is_offered(agent));
-    offered.any(|agent| lacks(asked, agent).is_empty())
+    offered.any(|agent| deficits(requested, agent).is_empty())
 }
 
 const REGISTERED: &str = "registered";
 
 /// Whether the master offers this agent's resources.
 fn is_offered(agent: &AgentView) -> bool {
-    let rests = matches!(agent.activity(), "draining" | "drained" | "deactivated");
+    let is_inactive = matches!(agent.activity(), "draining" | "drained" | "deactivated");
     let is_full = agent
         .host
         .as_ref()
         .is_some_and(|host| host.disk_full.is_some());
-    agent.state == REGISTERED && !rests && !is_full
+    agent.state == REGISTERED && !is_inactive && !is_full
 }
 
-struct Lack {
-    name: Name,
+struct ResourceDeficit {
+    name: ResourceName,
     missing: f64,
     free: f64,
     /// The fraction of the request that is missing.
-    part: f64,
+    fraction: f64,
 }
 
-fn lacks(asked: &Resources, agent: &AgentView) -> Vec<Lack> {
-    asked
+fn deficits(requested: &Resources, agent: &AgentView) -> Vec<ResourceDeficit> {
+    requested
         .scalars()
         .filter_map(|(name, amount)| {
             // Offered resources count as free, including those offered to this task: they return
@@ -149,18 +154,18 @@ fn lacks(asked: &Resources, agent: &AgentView) -> Vec<Lack> {
                 .iter()
                 .fold(0.0, |all, part| all + part);
             let missing = amount.as_f64() - free;
-            (missing > 0.0).then(|| Lack {
+            (missing > 0.0).then(|| ResourceDeficit {
                 name: name.clone(),
                 missing,
                 free,
-                part: missing / amount.as_f64(),
+                fraction: missing / amount.as_f64(),
             })
         })
         .collect()
 }
 
-fn score(lacks: &[Lack]) -> f64 {
-    lacks.iter().map(|lack| lack.part).sum()
+fn score(lacks: &[ResourceDeficit]) -> f64 {
+    lacks.iter().map(|lack| lack.fraction).sum()
 }
 
 pub(crate) fn amounts(resources: &Resources) -> String {
@@ -172,7 +177,7 @@ pub(crate) fn amounts(resources: &Resources) -> String {
 }
 
 /// `cpus 1.5`, `mem 64 MiB`.
-fn amount(name: &Name, value: f64) -> String {
+fn amount(name: &ResourceName, value: f64) -> String {
     let value = match name.as_str() {
         "mem" | "disk" => view::mib(value),
         _ => view::short(value),
@@ -196,29 +201,29 @@ mod tests {
         }
     }
 
-    fn told(agents: &[AgentView]) -> String {
+    fn explanation(agents: &[AgentView]) -> String {
         explain(&"cpus:4; mem:64".parse().unwrap(), &[], agents)
     }
 
     #[test]
     fn an_empty_cluster_says_how_to_get_an_agent() {
         assert_eq!(
-            told(&[]),
+            explanation(&[]),
             "waiting for an offer of cpus 4 and mem 64 MiB: the cluster has no agents; start one \
              with `allot agent`"
         );
     }
 
     #[test]
-    fn an_agent_that_rests_has_no_room() {
+    fn an_inactive_agent_has_no_room() {
         let mut drained = agent("big", "cpus:8; mem:1024", "cpus:8; mem:1024");
         drained.activity = Some("drained".to_owned());
-        let asked = "cpus:4; mem:64".parse().unwrap();
-        assert!(!has_room(&asked, &[drained.clone()]));
-        let text = told(&[drained.clone()]);
+        let requested = "cpus:4; mem:64".parse().unwrap();
+        assert!(!has_room(&requested, &[drained.clone()]));
+        let text = explanation(&[drained.clone()]);
         assert!(text.ends_with("is drained; `allot node activate id-big` resumes its offers"));
         let small = agent("small", "cpus:5; mem:1024", "cpus:1; mem:1024");
-        assert!(told(&[drained, small]).contains("closest match, agent small"));
+        assert!(explanation(&[drained, small]).contains("closest match, agent small"));
     }
 
     #[test]
@@ -226,7 +231,7 @@ mod tests {
         let far = agent("far", "cpus:8; mem:1024", "cpus:0; mem:0");
         let near = agent("near", "cpus:8; mem:1024", "cpus:3.5; mem:1024");
         assert_eq!(
-            told(&[far, near]),
+            explanation(&[far, near]),
             "waiting for an offer of cpus 4 and mem 64 MiB: the closest match, agent near \
              (id-near), lacks cpus 0.5 (free cpus 3.5 of cpus 8)"
         );
@@ -235,7 +240,7 @@ mod tests {
     #[test]
     fn never_fitting_is_told_apart_from_not_fitting_now() {
         let small = agent("small", "cpus:2; mem:1024", "cpus:2; mem:1024");
-        let text = told(&[small]);
+        let text = explanation(&[small]);
         assert!(
             text.contains("will never fit") && text.contains("lacks cpus 2"),
             "{text}"
@@ -243,10 +248,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_on_offer_is_not_lacking() {
+    fn offered_resources_count_as_free() {
         let mut small = agent("small", "cpus:6; mem:32", "cpus:0; mem:0");
         small.offered = resources_view(&"cpus:6; mem:32".parse().unwrap());
-        let text = told(&[small]);
+        let text = explanation(&[small]);
         assert!(
             text.contains("lacks mem 32 MiB (free mem 32 MiB of mem 32 MiB); request less"),
             "{text}"
@@ -254,8 +259,8 @@ mod tests {
     }
 
     #[test]
-    fn room_that_was_not_offered_yet_is_said() {
+    fn free_resources_not_yet_offered_are_reported() {
         let roomy = agent("roomy", "cpus:8; mem:1024", "cpus:8; mem:1024");
-        assert!(told(&[roomy]).contains("roomy (id-roomy) has room"));
+        assert!(explanation(&[roomy]).contains("roomy (id-roomy) has room"));
     }
 }

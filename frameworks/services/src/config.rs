@@ -14,7 +14,7 @@ use crate::core::options::SHUTDOWN_DELAY_MAX;
 
 /// Settings of one services process.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Config {
+pub struct ServicesConfig {
     /// The master's URL, for example `http://127.0.0.1:5050`.
     pub master: String,
     /// The address to listen on.
@@ -70,7 +70,7 @@ pub struct Config {
     pub credentials: Credentials,
 }
 
-impl Default for Config {
+impl Default for ServicesConfig {
     fn default() -> Self {
         Self {
             master: "http://127.0.0.1:5050".to_owned(),
@@ -102,7 +102,7 @@ impl Default for Config {
     }
 }
 
-impl From<Launch> for Config {
+impl From<Launch> for ServicesConfig {
     fn from(launch: Launch) -> Self {
         Self {
             master: launch.masters.join(","),
@@ -122,7 +122,7 @@ impl From<Launch> for Config {
 
 /// An invalid setting.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ConfigError {
+pub enum ServicesConfigError {
     /// The master's address is not a URL.
     #[error("master {master:?} is not an http:// URL; use a URL such as http://127.0.0.1:5050")]
     Master {
@@ -172,14 +172,14 @@ pub enum ConfigError {
     },
 }
 
-impl Config {
+impl ServicesConfig {
     /// Checks the settings and their relations.
     ///
     /// # Errors
-    /// A [`ConfigError`] for the first invalid setting.
-    pub fn validate(&self) -> Result<(), ConfigError> {
+    /// A [`ServicesConfigError`] for the first invalid setting.
+    pub fn validate(&self) -> Result<(), ServicesConfigError> {
         if !self.master.starts_with("http://") || self.master.len() <= "http://".len() {
-            return Err(ConfigError::Master {
+            return Err(ServicesConfigError::Master {
                 master: self.master.clone(),
             });
         }
@@ -187,21 +187,21 @@ impl Config {
             && (!given.starts_with("http://") || given.len() <= "http://".len())
         {
             let given = given.clone();
-            return Err(ConfigError::Advertised { given });
+            return Err(ServicesConfigError::Advertised { given });
         }
         check_lease(self.leader_lease)?;
         if self.service_port_min == 0 || self.service_port_min > self.service_port_max {
-            return Err(ConfigError::ServicePorts {
+            return Err(ServicesConfigError::ServicePorts {
                 min: self.service_port_min,
                 max: self.service_port_max,
             });
         }
         if self.name.is_empty() {
-            return Err(ConfigError::Name);
+            return Err(ServicesConfigError::Name);
         }
         if self.shutdown_delay > SHUTDOWN_DELAY_MAX {
             let given = self.shutdown_delay;
-            return Err(ConfigError::ShutdownDelay { given });
+            return Err(ServicesConfigError::ShutdownDelay { given });
         }
         for (what, value) in [
             ("launch_timeout", self.launch_timeout),
@@ -209,7 +209,7 @@ impl Config {
             ("reconcile_interval", self.reconcile_interval),
         ] {
             if value < Duration::from_millis(1) {
-                return Err(ConfigError::Zero { what });
+                return Err(ServicesConfigError::Zero { what });
             }
         }
         Ok(())
@@ -222,15 +222,15 @@ mod tests {
 
     #[test]
     fn the_defaults_work() {
-        assert_eq!(Config::default().validate(), Ok(()));
+        assert_eq!(ServicesConfig::default().validate(), Ok(()));
     }
 
     #[test]
     fn a_backwards_port_range_names_both_ends() {
-        let config = Config {
+        let config = ServicesConfig {
             service_port_min: 20,
             service_port_max: 10,
-            ..Config::default()
+            ..ServicesConfig::default()
         };
         let error = config.validate().unwrap_err().to_string();
         assert!(error.contains("20") && error.contains("10"), "{error}");

@@ -3,8 +3,8 @@
 //! - [`core`]: all decisions, as a pure state machine: apps, versions, deployments, instances,
 //!   offers, backoff, health and the reasons why an app waits.
 //! - [`compose`]: converts Compose files to groups of apps, on the client side.
-//! - [`Config`], [`start`], [`start_with`], [`Running`]: the process around the core (HTTP, the
-//!   session with the master, the replicated store, probes, the clock).
+//! - [`ServicesConfig`], [`start`], [`start_with`], [`Running`]: the process around the core (HTTP,
+//!   the session with the master, the replicated store, probes, the clock).
 //!
 //! The process keeps nothing on disk. Its state is in the masters' store under the framework's
 //! name, so another process can take over. Several processes may run: one leads, and the others
@@ -17,5 +17,5 @@ pub mod core;
 mod edge;
 
 pub use allotment_framework_sdk::runtime::{Running, StartError};
-pub use config::{Config, ConfigError};
+pub use config::{ServicesConfig, ServicesConfigError};
 pub use edge::{DESCRIPTOR, start, start_with};

@@ -13,7 +13,7 @@ pub const PORT: u16 = 7070;
 
 /// Settings of one process.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Config {
+pub struct SparkConfig {
     /// The addresses of the masters.
     pub masters: Vec<String>,
     /// Where to listen; port 0 picks a free one.
@@ -46,7 +46,7 @@ pub struct Config {
     pub credentials: Credentials,
 }
 
-impl Default for Config {
+impl Default for SparkConfig {
     fn default() -> Self {
         Self {
             masters: vec!["http://127.0.0.1:5050".to_owned()],
@@ -66,7 +66,7 @@ impl Default for Config {
     }
 }
 
-impl From<Launch> for Config {
+impl From<Launch> for SparkConfig {
     fn from(launch: Launch) -> Self {
         // On one machine all storage is shared.
         let shared = launch.data_dir.to_str().filter(|_| launch.is_local);
@@ -88,7 +88,7 @@ impl From<Launch> for Config {
 
 /// Invalid settings.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ConfigError {
+pub enum SparkConfigError {
     /// The advertised address is not a URL.
     #[error(
         "the advertised address {0:?} is invalid; use an http://host:port URL at which clients \
@@ -106,21 +106,21 @@ pub enum ConfigError {
     Framework(#[from] allotment_framework_sdk::ConfigError),
 }
 
-impl Config {
+impl SparkConfig {
     /// Validates the settings.
     ///
     /// # Errors
     /// Returns the first invalid setting.
-    pub fn validate(&self) -> Result<(), ConfigError> {
+    pub fn validate(&self) -> Result<(), SparkConfigError> {
         if let Some(url) = &self.advertised_url
             && url.strip_prefix("http://").is_none_or(str::is_empty)
         {
-            return Err(ConfigError::Advertised(url.clone()));
+            return Err(SparkConfigError::Advertised(url.clone()));
         }
         if let Some(shared) = &self.shared
             && !(shared.starts_with('/') || shared.contains("://"))
         {
-            return Err(ConfigError::Shared(shared.clone()));
+            return Err(SparkConfigError::Shared(shared.clone()));
         }
         check_lease(self.leader_lease)?;
         Ok(self.subscription().validate()?)

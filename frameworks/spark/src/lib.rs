@@ -4,7 +4,7 @@
 //! routes and turns each pod into a task, so Spark runs unmodified.
 //!
 //! - [`core`]: all decisions, as a pure state machine.
-//! - [`Config`], [`start`], [`Running`]: the process around it. It stores nothing on disk: its
+//! - [`SparkConfig`], [`start`], [`Running`]: the process around it. It stores nothing on disk: its
 //!   state is in the masters' store, and one of several processes with the same name is the leader.
 
 pub mod core;
@@ -13,5 +13,5 @@ mod config;
 mod edge;
 
 pub use allotment_framework_sdk::runtime::{Running, StartError};
-pub use config::{Config, ConfigError, PORT};
-pub use edge::{DESCRIPTOR, Site, start};
+pub use config::{PORT, SparkConfig, SparkConfigError};
+pub use edge::{DESCRIPTOR, SparkSiteSettings, start};

@@ -15,4 +15,7 @@ mod resource;
 pub mod template;
 
 pub use name::StackName;
-pub use resource::{Job, Key, Kind, OWNER_LABEL, Quota, Resource, Stack, Team};
+pub use resource::{
+    OWNER_LABEL, Resource, Stack, StackJob, StackQuota, StackResourceKey, StackResourceKind,
+    StackTeam,
+};

@@ -23,7 +23,7 @@ pub const POOL: &str = "pool ";
 /// What a placeholder stands for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Placeholder<'a> {
-    /// One value of a secret, by its id in [`Values`].
+    /// One value of a secret, by its id in [`PlaceholderValues`].
     Secret(&'a str),
     /// An input that was not given. A template with one can be planned, but not applied.
     Input(&'a str),
@@ -116,7 +116,7 @@ fn map_texts(value: &Value, change: &impl Fn(&str) -> String) -> Value {
 /// Each value of a secret has its own id, `NAME.NUMBER`. So a changed secret changes the
 /// definitions that use it, and an old revision still names the old value.
 #[derive(Clone, Default)]
-pub struct Values {
+pub struct PlaceholderValues {
     secrets: BTreeMap<String, String>,
     /// The id of each name and value.
     ids: BTreeMap<(String, String), String>,
@@ -127,13 +127,13 @@ pub struct Values {
     pub facts: BTreeMap<String, String>,
 }
 
-impl fmt::Debug for Values {
+impl fmt::Debug for PlaceholderValues {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_list().entries(self.secrets.keys()).finish()
     }
 }
 
-impl Values {
+impl PlaceholderValues {
     /// With the secrets of earlier applies, by id.
     pub fn new(secrets: BTreeMap<String, String>) -> Self {
         let mut values = Self::default();

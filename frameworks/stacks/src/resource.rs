@@ -5,9 +5,9 @@ use std::fmt;
 
 use allotment_framework_sdk::Role;
 use allotment_functions::definition::{Code, Definition};
-use allotment_pools::core::Spec;
+use allotment_pools::core::PoolSpec;
 use allotment_services::core::answer::Warning;
-use allotment_services::core::app::App;
+use allotment_services::core::app::AppDefinition;
 use allotment_services::core::parse;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -21,12 +21,12 @@ pub const OWNER_LABEL: &str = "ALLOT_STACK";
 /// The kinds of resources, with the type of their definitions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Kind {
-    /// [`Team`].
+pub enum StackResourceKind {
+    /// [`StackTeam`].
     Team,
-    /// [`Quota`].
+    /// [`StackQuota`].
     Quota,
-    /// The pools' [`Spec`].
+    /// The pools' [`PoolSpec`].
     Pool,
     /// `{"server": URL}`.
     Bucket,
@@ -34,18 +34,18 @@ pub enum Kind {
     App,
     /// The functions' [`Definition`].
     Function,
-    /// [`Job`].
+    /// [`StackJob`].
     Job,
 }
 
-impl fmt::Display for Kind {
+impl fmt::Display for StackResourceKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(&format!("{self:?}").to_lowercase())
     }
 }
 
 /// What identifies a resource in the cluster.
-pub type Key = (Kind, String);
+pub type StackResourceKey = (StackResourceKind, String);
 
 /// One resource that a stack creates.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -53,7 +53,7 @@ pub struct Resource {
     /// Its name in the template.
     pub id: String,
     /// Its kind.
-    pub kind: Kind,
+    pub kind: StackResourceKind,
     /// Its name in the cluster.
     pub name: String,
     /// Its definition, with [placeholders](crate::placeholder).
@@ -78,14 +78,14 @@ pub struct Stack {
 
 /// A team.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Team {
+pub struct StackTeam {
     /// `None`: members are managed with `allot team`.
     pub members: Option<BTreeSet<String>>,
 }
 
 /// The share of a role.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Quota {
+pub struct StackQuota {
     /// By resource; memory and disk in MiB.
     pub limit: BTreeMap<String, f64>,
     /// The guarantee, in the same units.
@@ -94,7 +94,7 @@ pub struct Quota {
     pub weight: f64,
 }
 
-impl Default for Quota {
+impl Default for StackQuota {
     /// The quota of a role for which nothing is set.
     fn default() -> Self {
         Self {
@@ -108,7 +108,7 @@ impl Default for Quota {
 /// Batch jobs that run once for each definition.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Job {
+pub struct StackJob {
     /// The text of a submit file, instead of all other fields.
     pub submit: Option<String>,
     /// The program and its arguments. Empty: the image's.
@@ -137,7 +137,7 @@ pub struct Job {
 ///
 /// # Errors
 /// One sentence for each problem.
-pub(crate) fn parse_app(spec: &Value) -> Result<(App, Vec<Warning>), Vec<String>> {
+pub(crate) fn parse_app(spec: &Value) -> Result<(AppDefinition, Vec<Warning>), Vec<String>> {
     // Only the server knows its role, so the one that the app names is assumed.
     let accepted = spec["acceptedResourceRoles"]
         .as_array()
@@ -171,7 +171,7 @@ pub(crate) fn parse_app(spec: &Value) -> Result<(App, Vec<Warning>), Vec<String>
 
 impl Resource {
     /// What identifies it in the cluster.
-    pub fn key(&self) -> Key {
+    pub fn key(&self) -> StackResourceKey {
         (self.kind, self.name.clone())
     }
 
@@ -226,9 +226,14 @@ impl Resource {
         let spec = &self.spec;
         let first_line = |text: &str| format!("{:.60}", text.lines().next().unwrap_or_default());
         let parts: Vec<String> = match self.kind {
-            Kind::Team => self.typed::<Team>().members.into_iter().flatten().collect(),
-            Kind::Quota => {
-                let quota: Quota = self.typed();
+            StackResourceKind::Team => self
+                .typed::<StackTeam>()
+                .members
+                .into_iter()
+                .flatten()
+                .collect(),
+            StackResourceKind::Quota => {
+                let quota: StackQuota = self.typed();
                 let amounts = [("limit", quota.limit), ("guarantee", quota.guarantee)];
                 let amounts = amounts.into_iter().filter(|(_, all)| !all.is_empty());
                 let amounts = amounts.map(|(what, all)| {
@@ -239,8 +244,8 @@ impl Resource {
                     .chain([format!("weight {}", quota.weight)])
                     .collect()
             }
-            Kind::Pool => {
-                let Spec {
+            StackResourceKind::Pool => {
+                let PoolSpec {
                     min,
                     max,
                     provider,
@@ -251,12 +256,12 @@ impl Resource {
                     "{min} to {max} agents of {resources} on {provider}"
                 )]
             }
-            Kind::Bucket => spec["server"]
+            StackResourceKind::Bucket => spec["server"]
                 .as_str()
                 .map(str::to_owned)
                 .into_iter()
                 .collect(),
-            Kind::App => {
+            StackResourceKind::App => {
                 let image = spec["container"]["docker"]["image"].as_str();
                 let what = image
                     .or_else(|| spec["cmd"].as_str())
@@ -267,7 +272,7 @@ impl Resource {
                 let runs = format!("{instances} × {}", first_line(what.unwrap_or_default()));
                 [runs].into_iter().chain(published).collect()
             }
-            Kind::Function => {
+            StackResourceKind::Function => {
                 let function: Definition = self.typed();
                 let what = match function.code {
                     Code::Image { name, .. } => name,
@@ -278,8 +283,8 @@ impl Resource {
                     .chain(function.triggers.iter().map(ToString::to_string))
                     .collect()
             }
-            Kind::Job => {
-                let job: Job = self.typed();
+            StackResourceKind::Job => {
+                let job: StackJob = self.typed();
                 let what = job
                     .submit
                     .map_or_else(|| job.command.join(" "), |_| "submit file".into());

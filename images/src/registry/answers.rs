@@ -21,8 +21,8 @@ pub(super) enum Challenge {
 impl Challenge {
     /// The preferred supported challenge in a response.
     pub(super) fn of(headers: &HeaderMap) -> Option<Self> {
-        let said = headers.get_all(header::WWW_AUTHENTICATE).iter();
-        let mut found: Vec<Self> = said
+        let values = headers.get_all(header::WWW_AUTHENTICATE).iter();
+        let mut found: Vec<Self> = values
             .filter_map(|value| Self::parse(value.to_str().ok()?))
             .collect();
         found.sort_by_key(|challenge| *challenge == Self::Basic);
@@ -67,9 +67,9 @@ fn parameter(text: &str, name: &str) -> Option<String> {
 
 /// A token server's response.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Token {
+pub(super) struct RegistryToken {
     pub(super) value: String,
-    pub(super) lives: Option<Duration>,
+    pub(super) lifetime: Option<Duration>,
 }
 
 /// Why a token server's response is unusable.
@@ -81,23 +81,24 @@ pub(super) enum TokenResponseError {
     NoToken,
 }
 
-impl Token {
+impl RegistryToken {
     /// Parses a token response.
     ///
     /// # Errors
     /// The text contains no token.
     pub(super) fn read(text: &[u8]) -> Result<Self, TokenResponseError> {
         #[derive(Deserialize)]
-        struct Given {
+        struct TokenResponse {
             token: Option<String>,
             access_token: Option<String>,
             expires_in: Option<u64>,
         }
-        let given: Given = serde_json::from_slice(text).map_err(TokenResponseError::InvalidJson)?;
+        let given: TokenResponse =
+            serde_json::from_slice(text).map_err(TokenResponseError::InvalidJson)?;
         let value = given.token.or(given.access_token);
         Ok(Self {
             value: value.ok_or(TokenResponseError::NoToken)?,
-            lives: given.expires_in.map(Duration::from_secs),
+            lifetime: given.expires_in.map(Duration::from_secs),
         })
     }
 }
@@ -111,10 +112,10 @@ pub(super) fn retry_after(headers: &HeaderMap) -> Option<Duration> {
 /// The tags in a response to `tags/list`.
 pub(super) fn tags_in(text: &[u8]) -> Vec<String> {
     #[derive(Deserialize)]
-    struct List {
+    struct TagListResponse {
         tags: Option<Vec<String>>,
     }
-    let list: Option<List> = serde_json::from_slice(text).ok();
+    let list: Option<TagListResponse> = serde_json::from_slice(text).ok();
     list.and_then(|list| list.tags).unwrap_or_default()
 }
 
@@ -137,14 +138,15 @@ mod tests {
 
     #[test]
     fn a_challenge_is_read_as_registries_write_it() {
-        let said = "Bearer realm=\"https://auth.example/token?x=1\",service=\"reg\",scope=\"repository:a/b:pull,push\"";
-        let of = |said: &[&'static str]| Challenge::of(&headers(header::WWW_AUTHENTICATE, said));
+        let values = "Bearer realm=\"https://auth.example/token?x=1\",service=\"reg\",scope=\"repository:a/b:pull,push\"";
+        let of =
+            |values: &[&'static str]| Challenge::of(&headers(header::WWW_AUTHENTICATE, values));
         let bearer = Challenge::Bearer {
             realm: "https://auth.example/token?x=1".to_owned(),
             service: Some("reg".to_owned()),
             scope: Some("repository:a/b:pull,push".to_owned()),
         };
-        assert_eq!(of(&["Basic realm=\"r\"", said]), Some(bearer));
+        assert_eq!(of(&["Basic realm=\"r\"", values]), Some(bearer));
         assert_eq!(of(&["basic"]), Some(Challenge::Basic));
         // Some registries omit the service and the scope.
         assert!(matches!(
@@ -156,12 +158,12 @@ mod tests {
 
     #[test]
     fn tokens_have_two_names() {
-        let token = Token::read(br#"{"access_token": "t", "expires_in": 300}"#).unwrap();
+        let token = RegistryToken::read(br#"{"access_token": "t", "expires_in": 300}"#).unwrap();
         assert_eq!(
-            (token.value.as_str(), token.lives),
+            (token.value.as_str(), token.lifetime),
             ("t", Some(Duration::from_secs(300)))
         );
-        assert!(Token::read(b"{}").is_err() && Token::read(b"<html>").is_err());
+        assert!(RegistryToken::read(b"{}").is_err() && RegistryToken::read(b"<html>").is_err());
     }
 
     #[test]

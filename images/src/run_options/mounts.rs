@@ -4,7 +4,7 @@ use super::{RunOptionError, RunOptions, flag, is_word, size};
 
 /// The value of `volume`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Volume {
+pub struct DockerVolumeOption {
     /// The location of the volume's files.
     pub source: VolumeSource,
     /// The mount point, an absolute path.
@@ -15,7 +15,7 @@ pub struct Volume {
     pub populate: bool,
 }
 
-/// Where the files of a [`Volume`] are.
+/// Where the files of a [`DockerVolumeOption`] are.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum VolumeSource {
     /// In a new directory for each task.
@@ -26,7 +26,7 @@ pub enum VolumeSource {
     Host(String),
 }
 
-impl std::str::FromStr for Volume {
+impl std::str::FromStr for DockerVolumeOption {
     type Err = RunOptionError;
 
     /// Reads `[SOURCE:]PATH[:OPTIONS]`.
@@ -41,7 +41,7 @@ impl std::str::FromStr for Volume {
     }
 }
 
-impl Volume {
+impl DockerVolumeOption {
     fn new(source: Option<&str>, path: &str, options: &str) -> Result<Self, RunOptionError> {
         let source = source.map_or(Ok(VolumeSource::Anonymous), volume_source)?;
         let mut volume = Self {
@@ -110,10 +110,13 @@ impl RunOptions {
         let options = options.join(",");
         match kind {
             "tmpfs" => self.tmpfs.push(tmpfs(&format!("{path}:{options}"))?),
-            "volume" if source.is_empty() => self.volumes.push(Volume::new(None, path, &options)?),
-            "volume" | "bind" => self
+            "volume" if source.is_empty() => self
                 .volumes
-                .push(Volume::new(Some(source), path, &options)?),
+                .push(DockerVolumeOption::new(None, path, &options)?),
+            "volume" | "bind" => {
+                self.volumes
+                    .push(DockerVolumeOption::new(Some(source), path, &options)?)
+            }
             _ => {
                 return Err(RunOptionError::UnsupportedMountType {
                     kind: kind.to_owned(),

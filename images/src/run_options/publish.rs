@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 /// The value of `publish`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Publish {
+pub struct PublishOption {
     /// `None`: all addresses.
     pub host_ip: Option<IpAddr>,
     /// `None` matches any host port.
@@ -14,7 +14,7 @@ pub struct Publish {
     text: String,
 }
 
-impl Publish {
+impl PublishOption {
     /// Reads `[[HOSTIP:][HOSTPORT]:]CONTAINERPORT[/PROTOCOL]`.
     pub(super) fn parse(text: &str) -> Option<Self> {
         let (ports, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
@@ -44,7 +44,7 @@ impl Publish {
     }
 
     /// Whether it applies to the mapping of this host port and container port.
-    pub fn names(&self, (host, container): (u16, u16), is_udp: bool) -> bool {
+    pub fn applies_to(&self, (host, container): (u16, u16), is_udp: bool) -> bool {
         (self.container_port, self.is_udp) == (container, is_udp)
             && self.host_port.is_none_or(|own| own == host)
     }

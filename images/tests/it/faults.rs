@@ -5,11 +5,13 @@ use std::collections::VecDeque;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-use allotment_images::layer::Limits;
+use allotment_images::layer::LayerLimits;
 use allotment_images::login::{DockerConfig, Logins};
-use allotment_images::store::Store;
-use allotment_images::web::{Body, WebTransportError};
-use allotment_images::{Images, Name, PullError, Registries, Tags, Web};
+use allotment_images::store::ImageStore;
+use allotment_images::web::{HttpResponseBody, WebTransportError};
+use allotment_images::{
+    DownloadClient, ImagePuller, ImageReference, PullError, RegistrySettings, TagResolver,
+};
 use bytes::Bytes;
 use futures_util::{FutureExt, stream};
 use http::{Request, Response, header};
@@ -20,8 +22,9 @@ use ring::digest::{SHA256, digest};
 use crate::require_root;
 
 /// The received requests: URL, authorization and byte range.
-type Heard = Arc<Mutex<Vec<(String, Option<String>, Option<String>)>>>;
-type Reply = Box<dyn Fn(&str, Option<&str>) -> Option<Response<Body>> + Send + Sync>;
+type RequestLog = Arc<Mutex<Vec<(String, Option<String>, Option<String>)>>>;
+type ResponseOverride =
+    Box<dyn Fn(&str, Option<&str>) -> Option<Response<HttpResponseBody>> + Send + Sync>;
 
 fn hash(text: &[u8]) -> String {
     let hash = digest(&SHA256, text);
@@ -33,13 +36,13 @@ fn hash(text: &[u8]) -> String {
     format!("sha256:{hex}")
 }
 
-fn full(text: impl Into<Bytes>) -> Body {
+fn full(text: impl Into<Bytes>) -> HttpResponseBody {
     Full::new(text.into())
         .map_err(|never| match never {})
         .boxed()
 }
 
-fn status(code: u16, headers: &[(&str, &str)]) -> Response<Body> {
+fn status(code: u16, headers: &[(&str, &str)]) -> Response<HttpResponseBody> {
     let mut response = Response::builder().status(code);
     for (name, value) in headers {
         response = response.header(*name, *value);
@@ -48,13 +51,13 @@ fn status(code: u16, headers: &[(&str, &str)]) -> Response<Body> {
 }
 
 /// An image with one file, as its registry stores it.
-struct Made {
+struct ScriptedImage {
     manifest: String,
     config: String,
     layer: Vec<u8>,
 }
 
-impl Made {
+impl ScriptedImage {
     fn new() -> Self {
         let mut tar = tar::Builder::new(Vec::new());
         // Start with a global header, as `git archive` does. Every pull here must skip it.
@@ -88,7 +91,7 @@ impl Made {
     }
 
     /// The response of a healthy registry.
-    fn answer(&self, url: &str, range: Option<&str>) -> Response<Body> {
+    fn answer(&self, url: &str, range: Option<&str>) -> Response<HttpResponseBody> {
         let from: usize = range.map_or(0, |range| range[6..range.len() - 1].parse().unwrap());
         let text = if url.contains("/manifests/") {
             self.manifest.clone().into_bytes()
@@ -105,9 +108,13 @@ impl Made {
 }
 
 /// An HTTP client for which `special` can override the registry's responses.
-fn web(heard: &Heard, special: Reply) -> Web {
-    let (heard, made, special) = (Arc::clone(heard), Arc::new(Made::new()), Arc::new(special));
-    Web::new(move |request: Request<Full<Bytes>>| {
+fn web(requests: &RequestLog, special: ResponseOverride) -> DownloadClient {
+    let (requests, made, special) = (
+        Arc::clone(requests),
+        Arc::new(ScriptedImage::new()),
+        Arc::new(special),
+    );
+    DownloadClient::new(move |request: Request<Full<Bytes>>| {
         let of = |name: header::HeaderName| {
             let value = request.headers().get(name)?;
             Some(value.to_str().unwrap().to_owned())
@@ -117,7 +124,7 @@ fn web(heard: &Heard, special: Reply) -> Web {
             of(header::AUTHORIZATION),
             of(header::RANGE),
         );
-        heard
+        requests
             .lock()
             .unwrap()
             .push((url.clone(), who.clone(), range.clone()));
@@ -127,12 +134,12 @@ fn web(heard: &Heard, special: Reply) -> Web {
     })
 }
 
-fn images(web: Web, folder: &Path, registries: Registries) -> Images {
-    let store = Arc::new(Store::open(folder).unwrap());
-    Images::new(web, registries, store, Limits::default())
+fn images(web: DownloadClient, directory: &Path, registries: RegistrySettings) -> ImagePuller {
+    let store = Arc::new(ImageStore::open(directory).unwrap());
+    ImagePuller::new(web, registries, store, LayerLimits::default())
 }
 
-fn name() -> Name {
+fn name() -> ImageReference {
     "reg.example/app:1".parse().unwrap()
 }
 
@@ -140,16 +147,16 @@ fn name() -> Name {
 #[ignore = "needs root"]
 async fn a_registry_that_asks_to_wait_is_waited_for() {
     require_root();
-    let (heard, folder) = (Heard::default(), tempfile::tempdir().unwrap());
+    let (requests, directory) = (RequestLog::default(), tempfile::tempdir().unwrap());
     let limits = Mutex::new(VecDeque::from([429, 503]));
     let special = move |_: &str, _: Option<&str>| {
         let code = limits.lock().unwrap().pop_front()?;
         Some(status(code, &[("retry-after", "30")]))
     };
     let images = images(
-        web(&heard, Box::new(special)),
-        folder.path(),
-        Registries::default(),
+        web(&requests, Box::new(special)),
+        directory.path(),
+        RegistrySettings::default(),
     );
     let began = tokio::time::Instant::now();
     images.pull(&name(), false).await.unwrap();
@@ -157,16 +164,16 @@ async fn a_registry_that_asks_to_wait_is_waited_for() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nobody_waits_for_hours() {
-    let (heard, folder) = (Heard::default(), tempfile::tempdir().unwrap());
+async fn an_excessive_retry_after_fails_the_pull() {
+    let (requests, directory) = (RequestLog::default(), tempfile::tempdir().unwrap());
     let special = |_: &str, _: Option<&str>| Some(status(429, &[("retry-after", "7200")]));
     let images = images(
-        web(&heard, Box::new(special)),
-        folder.path(),
-        Registries::default(),
+        web(&requests, Box::new(special)),
+        directory.path(),
+        RegistrySettings::default(),
     );
     let error = images.pull(&name(), false).await.unwrap_err();
-    assert!(matches!(error, PullError::TooMany { .. }), "{error}");
+    assert!(matches!(error, PullError::RateLimited { .. }), "{error}");
     assert!(
         error.is_temporary() && error.to_string().contains("7200 s"),
         "{error}"
@@ -175,10 +182,10 @@ async fn nobody_waits_for_hours() {
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn a_broken_transfer_goes_on_where_it_stopped() {
+async fn a_broken_transfer_is_resumed() {
     require_root();
-    let (heard, folder) = (Heard::default(), tempfile::tempdir().unwrap());
-    let layer = Made::new().layer;
+    let (requests, directory) = (RequestLog::default(), tempfile::tempdir().unwrap());
+    let layer = ScriptedImage::new().layer;
     let (digest, broken) = (hash(&layer), Mutex::new(false));
     let special = move |url: &str, _: Option<&str>| {
         if !url.contains(&digest) || std::mem::replace(&mut *broken.lock().unwrap(), true) {
@@ -189,21 +196,21 @@ async fn a_broken_transfer_goes_on_where_it_stopped() {
         Some(Response::new(BodyExt::boxed(StreamBody::new(frames))))
     };
     let images = images(
-        web(&heard, Box::new(special)),
-        folder.path(),
-        Registries::default(),
+        web(&requests, Box::new(special)),
+        directory.path(),
+        RegistrySettings::default(),
     );
     images.pull(&name(), false).await.unwrap();
-    let heard = heard.lock().unwrap();
-    assert_eq!(heard.last().unwrap().2.as_deref(), Some("bytes=100000-"));
+    let requests = requests.lock().unwrap();
+    assert_eq!(requests.last().unwrap().2.as_deref(), Some("bytes=100000-"));
 }
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn a_token_is_bought_once_and_shown_to_the_registry_alone() {
+async fn a_token_is_fetched_once_and_sent_only_to_the_registry() {
     require_root();
-    let (heard, folder) = (Heard::default(), tempfile::tempdir().unwrap());
-    let config = folder.path().join("config.json");
+    let (requests, directory) = (RequestLog::default(), tempfile::tempdir().unwrap());
+    let config = directory.path().join("config.json");
     std::fs::write(
         &config,
         r#"{"auths": {"reg.example": {"username": "u", "password": "p"}}}"#,
@@ -225,19 +232,19 @@ async fn a_token_is_bought_once_and_shown_to_the_registry_alone() {
         Some(_) => None,
     };
     let logins = Logins::File(config);
-    let registries = Registries {
+    let registries = RegistrySettings {
         logins,
-        ..Registries::default()
+        ..RegistrySettings::default()
     };
     let images = images(
-        web(&heard, Box::new(special)),
-        &folder.path().join("i"),
+        web(&requests, Box::new(special)),
+        &directory.path().join("i"),
         registries,
     );
     images.pull(&name(), false).await.unwrap();
-    let heard = heard.lock().unwrap();
+    let requests = requests.lock().unwrap();
     let to = |host: &str| {
-        heard
+        requests
             .iter()
             .filter(|(url, ..)| url.starts_with(host))
             .collect::<Vec<_>>()
@@ -260,20 +267,28 @@ async fn a_token_is_bought_once_and_shown_to_the_registry_alone() {
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn mirrors_come_first_and_the_registry_has_the_last_word() {
+async fn mirrors_are_tried_before_the_registry() {
     require_root();
-    let (heard, folder) = (Heard::default(), tempfile::tempdir().unwrap());
+    let (requests, directory) = (RequestLog::default(), tempfile::tempdir().unwrap());
     let special =
         |url: &str, _: Option<&str>| url.contains("empty.example").then(|| status(404, &[]));
     let mirrors = vec!["empty.example".to_owned(), "127.0.0.1:7".to_owned()];
-    let registries = Registries {
+    let registries = RegistrySettings {
         mirrors: [("reg.example".to_owned(), mirrors)].into(),
-        ..Registries::default()
+        ..RegistrySettings::default()
     };
-    let images = images(web(&heard, Box::new(special)), folder.path(), registries);
+    let images = images(
+        web(&requests, Box::new(special)),
+        directory.path(),
+        registries,
+    );
     images.pull(&name(), false).await.unwrap();
-    let heard = heard.lock().unwrap();
-    let first: Vec<&str> = heard.iter().take(2).map(|(url, ..)| url.as_str()).collect();
+    let requests = requests.lock().unwrap();
+    let first: Vec<&str> = requests
+        .iter()
+        .take(2)
+        .map(|(url, ..)| url.as_str())
+        .collect();
     let expected = [
         "https://empty.example/v2/app/manifests/1?ns=reg.example",
         "http://127.0.0.1:7/v2/app/manifests/1?ns=reg.example",
@@ -283,27 +298,27 @@ async fn mirrors_come_first_and_the_registry_has_the_last_word() {
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn images_that_share_a_layer_and_come_at_once_bring_it_once() {
+async fn concurrent_pulls_download_a_shared_layer_once() {
     require_root();
-    let (heard, folder) = (Heard::default(), tempfile::tempdir().unwrap());
+    let (requests, directory) = (RequestLog::default(), tempfile::tempdir().unwrap());
     let images = images(
-        web(&heard, Box::new(|_, _| None)),
-        folder.path(),
-        Registries::default(),
+        web(&requests, Box::new(|_, _| None)),
+        directory.path(),
+        RegistrySettings::default(),
     );
-    let names: Vec<Name> = (0..10)
+    let names: Vec<ImageReference> = (0..10)
         .map(|n| format!("reg.example/app{n}").parse().unwrap())
         .collect();
     let all = futures_util::future::join_all(names.iter().map(|name| images.pull(name, false)));
     for pulled in all.await {
         assert_eq!(pulled.unwrap().layers.len(), 1);
     }
-    let layer = hash(&Made::new().layer);
-    let heard = heard.lock().unwrap();
-    let brought = heard.iter().filter(|(url, ..)| url.contains(&layer));
+    let layer = hash(&ScriptedImage::new().layer);
+    let requests = requests.lock().unwrap();
+    let brought = requests.iter().filter(|(url, ..)| url.contains(&layer));
     assert_eq!(brought.count(), 1);
     assert_eq!(
-        std::fs::read_dir(folder.path().join("parts"))
+        std::fs::read_dir(directory.path().join("parts"))
             .unwrap()
             .count(),
         0
@@ -312,19 +327,19 @@ async fn images_that_share_a_layer_and_come_at_once_bring_it_once() {
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn many_who_ask_at_once_cause_one_pull() {
+async fn concurrent_requests_cause_one_pull() {
     require_root();
-    let (heard, folder) = (Heard::default(), tempfile::tempdir().unwrap());
+    let (requests, directory) = (RequestLog::default(), tempfile::tempdir().unwrap());
     let images = images(
-        web(&heard, Box::new(|_, _| None)),
-        folder.path(),
-        Registries::default(),
+        web(&requests, Box::new(|_, _| None)),
+        directory.path(),
+        RegistrySettings::default(),
     );
     let name = name();
     let all = futures_util::future::join_all((0..20).map(|_| images.pull(&name, false))).await;
     assert!(all.iter().all(Result::is_ok));
     assert_eq!(
-        heard.lock().unwrap().len(),
+        requests.lock().unwrap().len(),
         3,
         "manifest, configuration, layer"
     );
@@ -335,9 +350,9 @@ async fn many_who_ask_at_once_cause_one_pull() {
 #[ignore = "needs root"]
 async fn a_cached_private_image_needs_credentials_that_its_registry_accepts() {
     require_root();
-    let (folder, heard) = (tempfile::tempdir().unwrap(), Heard::default());
+    let (directory, requests) = (tempfile::tempdir().unwrap(), RequestLog::default());
     let web = web(
-        &heard,
+        &requests,
         Box::new(|url, who| {
             if url.contains("copycat.example") {
                 // This registry knows the digests, but has no blob.
@@ -348,7 +363,7 @@ async fn a_cached_private_image_needs_credentials_that_its_registry_accepts() {
             (!is_known).then(|| status(401, &[("www-authenticate", "Basic realm=\"r\"")]))
         }),
     );
-    let agent = images(web, folder.path(), Registries::default());
+    let agent = images(web, directory.path(), RegistrySettings::default());
     let team = |user: &str| {
         let config =
             format!(r#"{{"auths":{{"reg.example":{{"username":"{user}","password":"secret"}}}}}}"#);
@@ -368,23 +383,23 @@ async fn a_cached_private_image_needs_credentials_that_its_registry_accepts() {
         team("c").pull(&name(), false).await.unwrap().layers,
         image.layers
     );
-    heard.lock().unwrap().clear();
+    requests.lock().unwrap().clear();
     for user in ["a", "c"] {
         team(user).pull(&name(), false).await.unwrap();
     }
-    assert_eq!(*heard.lock().unwrap(), []);
+    assert_eq!(*requests.lock().unwrap(), []);
 }
 
 #[tokio::test]
 #[ignore = "needs root"]
 async fn a_pulled_image_survives_sweeps_until_it_is_dropped() {
     require_root();
-    let folder = tempfile::tempdir().unwrap();
-    let web = web(&Heard::default(), Box::new(|_, _| None));
-    let images = images(web, folder.path(), Registries::default());
+    let directory = tempfile::tempdir().unwrap();
+    let web = web(&RequestLog::default(), Box::new(|_, _| None));
+    let images = images(web, directory.path(), RegistrySettings::default());
     // Downloaded, cached, and confirmed by the registry.
-    for anew in [false, false, true] {
-        let pulled = images.pull(&name(), anew).await.unwrap();
+    for force in [false, false, true] {
+        let pulled = images.pull(&name(), force).await.unwrap();
         assert_eq!(images.store().sweep(0), []);
         let layer = images.store().layers_dir().join(&pulled.layers[0]);
         let files = std::fs::read_dir(layer).unwrap();
@@ -395,13 +410,13 @@ async fn a_pulled_image_survives_sweeps_until_it_is_dropped() {
 }
 
 /// A registry with the mirror `mirror.example`.
-fn mirrored(web: Web) -> Tags {
+fn mirrored(web: DownloadClient) -> TagResolver {
     let mirrors = vec!["mirror.example".to_owned()];
-    let registries = Registries {
+    let registries = RegistrySettings {
         mirrors: [("reg.example".to_owned(), mirrors)].into(),
-        ..Registries::default()
+        ..RegistrySettings::default()
     };
-    Tags::new(web, registries)
+    TagResolver::new(web, registries)
 }
 
 #[tokio::test(start_paused = true)]
@@ -409,7 +424,7 @@ async fn a_dead_mirror_is_tried_once() {
     for (fault, virtual_seconds) in [("refuses", 0), ("503", 0), ("hangs", 5)] {
         let hosts = Arc::new(Mutex::new(Vec::new()));
         let log = Arc::clone(&hosts);
-        let tags = mirrored(Web::new(move |request| {
+        let tags = mirrored(DownloadClient::new(move |request| {
             let host = request.uri().host().unwrap().to_owned();
             log.lock().unwrap().push(host.clone());
             async move {
@@ -442,9 +457,9 @@ async fn a_mirror_is_tried_again_while_its_registry_is_down() {
         };
         Some(status(code, &[]))
     };
-    let tags = mirrored(web(&Heard::default(), Box::new(special)));
+    let tags = mirrored(web(&RequestLog::default(), Box::new(special)));
     let digest = tags.digest(&name()).await.unwrap();
-    assert_eq!(digest, hash(Made::new().manifest.as_bytes()));
+    assert_eq!(digest, hash(ScriptedImage::new().manifest.as_bytes()));
 }
 
 #[tokio::test(start_paused = true)]
@@ -462,8 +477,10 @@ async fn a_token_server_is_retried_only_for_temporary_errors() {
             );
             who.is_none().then(|| status(401, &[challenge]))
         };
-        let web = web(&Heard::default(), Box::new(special));
-        Tags::new(web, Registries::default()).digest(&name()).await
+        let web = web(&RequestLog::default(), Box::new(special));
+        TagResolver::new(web, RegistrySettings::default())
+            .digest(&name())
+            .await
     };
     digest(&[503, 429]).await.unwrap();
     let down = digest(&[503; 5]).await.unwrap_err();
@@ -481,14 +498,19 @@ async fn only_loopback_gets_plaintext_and_may_still_require_tls() {
         ("localhost.example", &["https"]),
         ("127.example", &["https"]),
     ] {
-        let heard = Heard::default();
+        let requests = RequestLog::default();
         let special =
             |url: &str, _: Option<&str>| url.starts_with("http:").then(|| status(400, &[]));
-        let tags = Tags::new(web(&heard, Box::new(special)), Registries::default());
+        let tags = TagResolver::new(
+            web(&requests, Box::new(special)),
+            RegistrySettings::default(),
+        );
         let name = format!("{registry}/app:1").parse().unwrap();
         tags.digest(&name).await.unwrap();
-        let heard = heard.lock().unwrap();
-        let used = heard.iter().filter_map(|(url, ..)| url.split(':').next());
+        let requests = requests.lock().unwrap();
+        let used = requests
+            .iter()
+            .filter_map(|(url, ..)| url.split(':').next());
         assert_eq!(used.collect::<Vec<_>>(), schemes, "{registry}");
     }
 }

@@ -10,9 +10,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use allotment_images::login::Logins;
-use allotment_images::store::Store;
+use allotment_images::store::ImageStore;
 use allotment_images::web::WebTransportError;
-use allotment_images::{Images, Name, PullError, Registries, Web};
+use allotment_images::{DownloadClient, ImagePuller, ImageReference, PullError, RegistrySettings};
 use futures_util::FutureExt;
 use http_body_util::BodyExt;
 use hyper_util::client::legacy::Client;
@@ -21,54 +21,54 @@ use hyper_util::rt::TokioExecutor;
 use crate::require_root;
 
 /// A local registry process, killed on drop.
-struct Registry {
+struct LocalDockerRegistry {
     child: Child,
-    folder: tempfile::TempDir,
+    directory: tempfile::TempDir,
     port: u16,
 }
 
-impl Drop for Registry {
+impl Drop for LocalDockerRegistry {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-fn run(program: &str, arguments: &[&str], folder: &Path) {
+fn run(program: &str, arguments: &[&str], directory: &Path) {
     let output = Command::new(program)
         .args(arguments)
-        .current_dir(folder)
+        .current_dir(directory)
         .output()
         .unwrap();
     let said = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(output.status.success(), "{program} {arguments:?}: {said}");
 }
 
-impl Registry {
+impl LocalDockerRegistry {
     /// Starts a registry. `more` is additional configuration, such as authentication.
     fn start(more: &str) -> Self {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let port = TcpListener::bind("127.0.0.1:0")
             .unwrap()
             .local_addr()
             .unwrap()
             .port();
-        let data = folder.path().join("data");
+        let data = directory.path().join("data");
         let config = format!(
             "version: 0.1\nlog: {{level: error}}\nstorage: {{filesystem: {{rootdirectory: {}}}}}\nhttp: {{addr: \"127.0.0.1:{port}\"}}\n{more}\n",
             data.display()
         );
-        fs::write(folder.path().join("config.yml"), config).unwrap();
+        fs::write(directory.path().join("config.yml"), config).unwrap();
         let child = Command::new("docker-registry")
             .args(["serve", "config.yml"])
-            .current_dir(folder.path())
+            .current_dir(directory.path())
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn()
             .unwrap();
         let registry = Self {
             child,
-            folder,
+            directory,
             port,
         };
         for _ in 0..200 {
@@ -81,10 +81,10 @@ impl Registry {
     }
 
     fn path(&self) -> &Path {
-        self.folder.path()
+        self.directory.path()
     }
 
-    fn name(&self, name: &str) -> Name {
+    fn name(&self, name: &str) -> ImageReference {
         format!("127.0.0.1:{}/{name}", self.port).parse().unwrap()
     }
 
@@ -99,8 +99,8 @@ impl Registry {
     /// Builds an image of two layers. The second changes, deletes and hides files of the first.
     fn make(&self) {
         let (lower, upper) = (self.path().join("lower"), self.path().join("upper"));
-        for folder in ["usr/bin", "opt/old", "etc"] {
-            fs::create_dir_all(lower.join(folder)).unwrap();
+        for directory in ["usr/bin", "opt/old", "etc"] {
+            fs::create_dir_all(lower.join(directory)).unwrap();
         }
         symlink("usr/bin", lower.join("bin")).unwrap();
         for file in ["usr/bin/tool", "opt/gone", "opt/old/a", "etc/kept"] {
@@ -163,9 +163,9 @@ impl Registry {
     }
 }
 
-fn web() -> Web {
+fn web() -> DownloadClient {
     let client = Client::builder(TokioExecutor::new()).build_http();
-    Web::new(move |request| {
+    DownloadClient::new(move |request| {
         let asked = client.request(request);
         let answered = asked.map(|answer| {
             let answer = answer.map_err(WebTransportError::new)?;
@@ -175,18 +175,18 @@ fn web() -> Web {
     })
 }
 
-fn images(folder: &Path, registries: Registries) -> Images {
-    let store = Arc::new(Store::open(&folder.join("images")).unwrap());
-    Images::new(
+fn images(directory: &Path, registries: RegistrySettings) -> ImagePuller {
+    let store = Arc::new(ImageStore::open(&directory.join("images")).unwrap());
+    ImagePuller::new(
         web(),
         registries,
         store,
-        allotment_images::layer::Limits::default(),
+        allotment_images::layer::LayerLimits::default(),
     )
 }
 
 /// The output of a command that inspects an image's mounted layers.
-fn seen(images: &Images, layers: &[String], command: &str) -> String {
+fn seen(images: &ImagePuller, layers: &[String], command: &str) -> String {
     let options = format!("lowerdir={}", layers.join(":"));
     let script = format!("mount -t overlay overlay -o {options} /mnt && cd /mnt && {command}");
     let output = Command::new("unshare")
@@ -201,13 +201,13 @@ fn seen(images: &Images, layers: &[String], command: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root, docker-registry, skopeo and umoci"]
-async fn an_image_is_here_as_its_makers_meant_it() {
+async fn a_pulled_image_has_the_expected_contents() {
     require_root();
-    let registry = Registry::start("");
+    let registry = LocalDockerRegistry::start("");
     registry.make();
     registry.push("app", "team/app:1", &[]);
-    let folder = tempfile::tempdir().unwrap();
-    let images = images(folder.path(), Registries::default());
+    let directory = tempfile::tempdir().unwrap();
+    let images = images(directory.path(), RegistrySettings::default());
     let image = images
         .pull(&registry.name("team/app:1"), false)
         .await
@@ -266,14 +266,14 @@ skopeo copy --dest-tls-verify=false --dest-compress-format zstd --format oci dir
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root, docker-registry, skopeo and umoci"]
-async fn of_several_platforms_this_one_comes_and_zstd_is_unpacked() {
+async fn the_host_platform_is_selected_and_zstd_is_unpacked() {
     require_root();
-    let registry = Registry::start("");
+    let registry = LocalDockerRegistry::start("");
     registry.make();
     let address = format!("127.0.0.1:{}", registry.port);
     run("sh", &["-c", BUILT, &address], registry.path());
-    let folder = tempfile::tempdir().unwrap();
-    let images = images(folder.path(), Registries::default());
+    let directory = tempfile::tempdir().unwrap();
+    let images = images(directory.path(), RegistrySettings::default());
     let image = images.pull(&registry.name("all:1"), false).await.unwrap();
     let here = match std::env::consts::ARCH {
         "aarch64" => "arm64",
@@ -292,13 +292,13 @@ async fn of_several_platforms_this_one_comes_and_zstd_is_unpacked() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root, docker-registry, skopeo and umoci"]
-async fn what_cannot_be_had_is_told_with_the_way_on() {
+async fn pull_errors_name_the_cause_and_the_fix() {
     require_root();
-    let registry = Registry::start("");
+    let registry = LocalDockerRegistry::start("");
     registry.make();
     registry.push("app", "team/app:1", &[]);
-    let folder = tempfile::tempdir().unwrap();
-    let images = images(folder.path(), Registries::default());
+    let directory = tempfile::tempdir().unwrap();
+    let images = images(directory.path(), RegistrySettings::default());
     let fails = async |name: &str| images.pull(&registry.name(name), false).await.unwrap_err();
     let tag = fails("team/app:2").await;
     assert!(
@@ -326,18 +326,18 @@ async fn what_cannot_be_had_is_told_with_the_way_on() {
     bytes[middle] ^= 1;
     fs::write(&largest, bytes).unwrap();
     let damaged = fails("team/app:1").await;
-    assert!(matches!(damaged, PullError::Damaged { .. }), "{damaged}");
+    assert!(matches!(damaged, PullError::Corrupt { .. }), "{damaged}");
     assert!(images.store().list().is_empty());
 }
 
-fn largest(folder: &Path) -> PathBuf {
+fn largest(directory: &Path) -> PathBuf {
     let mut found = Vec::new();
-    let mut folders = vec![folder.to_owned()];
-    while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(folder).unwrap() {
+    let mut directories = vec![directory.to_owned()];
+    while let Some(directory) = directories.pop() {
+        for entry in fs::read_dir(directory).unwrap() {
             let path = entry.unwrap().path();
             if path.is_dir() {
-                folders.push(path);
+                directories.push(path);
             } else {
                 found.push((fs::metadata(&path).unwrap().len(), path));
             }
@@ -348,11 +348,11 @@ fn largest(folder: &Path) -> PathBuf {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root, docker-registry, skopeo and umoci"]
-async fn a_password_is_shown_to_who_asks_for_it() {
+async fn basic_authentication_is_sent_when_challenged() {
     require_root();
     // user `u`, password `p`, by bcrypt.
-    let folder = tempfile::tempdir().unwrap();
-    let htpasswd = folder.path().join("htpasswd");
+    let directory = tempfile::tempdir().unwrap();
+    let htpasswd = directory.path().join("htpasswd");
     fs::write(
         &htpasswd,
         "u:$2y$05$Nc2dkqYjQNkhSfQHPxzjBOjtqzMmgsnDqvXHFn5YYQvqyoDySm3bG\n",
@@ -362,14 +362,14 @@ async fn a_password_is_shown_to_who_asks_for_it() {
         "auth: {{htpasswd: {{realm: r, path: {}}}}}",
         htpasswd.display()
     );
-    let registry = Registry::start(&auth);
-    let without = images(&folder.path().join("a"), Registries::default());
+    let registry = LocalDockerRegistry::start(&auth);
+    let without = images(&directory.path().join("a"), RegistrySettings::default());
     let error = without
         .pull(&registry.name("team/app:1"), false)
         .await
         .unwrap_err();
     assert!(matches!(error, PullError::Refused { .. }), "{error}");
-    let config = folder.path().join("config.json");
+    let config = directory.path().join("config.json");
     let host = format!("127.0.0.1:{}", registry.port);
     fs::write(
         &config,
@@ -378,10 +378,10 @@ async fn a_password_is_shown_to_who_asks_for_it() {
     .unwrap();
     let logins = Logins::File(config);
     let with = images(
-        &folder.path().join("b"),
-        Registries {
+        &directory.path().join("b"),
+        RegistrySettings {
             logins,
-            ..Registries::default()
+            ..RegistrySettings::default()
         },
     );
     let error = with

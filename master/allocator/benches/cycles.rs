@@ -13,8 +13,8 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use allotment_allocator::{
-    AgentSpec, Allocation, Allocator, Capabilities, Drf, FrameworkSpec, Grant, Recovery, RoleSpec,
-    Settings,
+    AgentSpec, Allocation, Allocator, AllocatorSettings, Capabilities, Drf, FrameworkSpec, Grant,
+    Recovery, RoleSpec,
 };
 use allotment_types::{AgentId, FrameworkId, Role, Timestamp};
 use criterion::{Criterion, criterion_group, criterion_main};
@@ -24,7 +24,7 @@ const FRAMEWORKS: usize = 100;
 const NOW: Timestamp = Timestamp::from_secs(1);
 
 fn cluster() -> Drf {
-    let mut module = Drf::new(Settings::default());
+    let mut module = Drf::new(AllocatorSettings::default());
     for n in 0..FRAMEWORKS {
         let spec = FrameworkSpec {
             roles: BTreeMap::from([(Role::star(), RoleSpec::default())]),

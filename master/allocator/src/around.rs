@@ -6,9 +6,9 @@ use std::fmt;
 use allotment_types::{AgentId, FrameworkId, Resources, Role, Timestamp};
 
 use crate::{
-    AgentReport, AgentSpec, Allocator, Amounts, ConvertError, Demand, FrameworkSpec, Grant, Hole,
-    Kept, Pending, PlanSettings, Quota, Recovery, Restrictions, RoleReport, Round, Share,
-    Unavailability, UnderWay, Unoffered,
+    AccumulationProgress, AgentReport, AgentSpec, Allocator, Amounts, ConvertError, Demand,
+    FrameworkSpec, Grant, Hole, PendingTasks, PlanSettings, Quota, Recovery, Restrictions,
+    RoleReport, Round, RoundProgress, Share, Unavailability, Unoffered,
 };
 
 /// Declares [`Around`], whose methods mirror [`Allocator`] and delegate to the inner module, and
@@ -104,7 +104,7 @@ around! {
     tell suppress(framework: &FrameworkId, roles: &BTreeSet<Role>);
     tell revive(framework: &FrameworkId, roles: &BTreeSet<Role>);
     tell set_demand(framework: &FrameworkId, role: &Role, demand: Option<Demand>);
-    tell set_pending(framework: &FrameworkId, role: &Role, pending: Option<Vec<Pending>>);
+    tell set_pending(framework: &FrameworkId, role: &Role, pending: Option<Vec<PendingTasks>>);
     tell set_weight(role: &Role, weight_thousandths: u64);
     tell set_quota(role: &Role, quota: Quota);
     tell restrict(restrictions: &Restrictions);
@@ -118,15 +118,15 @@ around! {
     ask explain(now: Timestamp, framework: &FrameworkId) -> Vec<Unoffered>;
     ask explain_role(role: &Role) -> Option<RoleReport>;
     ask explain_agent(now: Timestamp, agent: &AgentId) -> Option<AgentReport>;
-    ask under_way() -> Option<UnderWay>;
+    ask under_way() -> Option<RoundProgress>;
     ask role_share(role: &Role) -> Share;
     ask framework_share(framework: &FrameworkId) -> Share;
     ask weight(role: &Role) -> u64;
     ask quota(role: &Role) -> Quota;
     ask consumed(role: &Role) -> Amounts;
-    ask pending(role: &Role) -> Vec<Pending>;
+    ask pending(role: &Role) -> Vec<PendingTasks>;
     ask holes() -> Vec<Hole>;
-    ask kept() -> Vec<Kept>;
+    ask kept() -> Vec<AccumulationProgress>;
     ask free(agent: &AgentId) -> Resources;
     ask held(agent: &AgentId) -> Vec<Grant>;
 }

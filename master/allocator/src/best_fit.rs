@@ -7,99 +7,126 @@
 
 use std::cmp::Ordering;
 
-use crate::Settings;
-use crate::engine::{Books, Engine, Flow, Phase, Policy, SizeInfo, Slot};
+use crate::AllocatorSettings;
+use crate::engine::{
+    AllocationPhase, AllocationPolicy, AllocatorEngine, AllocatorState, SlabSlot, TaskSizeInfo,
+    WalkControl,
+};
 
 /// The module `best-fit`.
-pub type BestFit = Engine<Fit>;
+pub type BestFit = AllocatorEngine<BestFitPolicy>;
 
 /// The policy that orders clients by oldest demand, then by least recently served.
 #[derive(Debug, Default)]
-pub struct Fit {
+pub struct BestFitPolicy {
     /// The clients that accept offers, in order, valid for the call and grant count in `as_of`.
-    line: Vec<Slot>,
+    queue: Vec<SlabSlot>,
     as_of: Option<(u64, u64)>,
 }
 
+/// The former name of [`BestFitPolicy`].
+pub use self::BestFitPolicy as Fit;
+
 impl BestFit {
     /// A module with these settings.
-    pub fn new(settings: Settings) -> Self {
-        Self::with_policy(settings, Fit::default())
+    pub fn new(settings: AllocatorSettings) -> Self {
+        Self::with_policy(settings, BestFitPolicy::default())
     }
 }
 
-impl Policy for Fit {
+impl AllocationPolicy for BestFitPolicy {
     fn order(
         &mut self,
-        books: &Books,
-        _: Phase,
-        _: Slot,
-        mut visit: impl FnMut(Slot, Slot) -> Flow,
+        state: &AllocatorState,
+        _: AllocationPhase,
+        _: SlabSlot,
+        mut visit: impl FnMut(SlabSlot, SlabSlot) -> WalkControl,
     ) {
-        self.bring_up_to_date(books);
-        for client in &self.line {
-            if visit(*client, books.role_slot(*client)) == Flow::Stop {
+        self.refresh_queue(state);
+        for client in &self.queue {
+            if visit(*client, state.role_slot(*client)) == WalkControl::Stop {
                 return;
             }
         }
     }
 
-    fn first(&self, books: &Books, mut eligible: impl FnMut(Slot) -> bool) -> Option<Slot> {
-        let takers = books.all_takers().filter(|client| eligible(*client));
-        takers.min_by(|a, b| before(books, *a, *b))
+    fn first(
+        &self,
+        state: &AllocatorState,
+        mut eligible: impl FnMut(SlabSlot) -> bool,
+    ) -> Option<SlabSlot> {
+        let candidates = state
+            .all_active_clients()
+            .filter(|client| eligible(*client));
+        candidates.min_by(|a, b| compare_last_served(state, *a, *b))
     }
 
-    fn is_owed(&self, books: &Books, client: Slot, other: Slot, _: &SizeInfo) -> bool {
-        !books.is_kept_something(client) && age(books, client) < age(books, other)
+    fn deserves_accumulation(
+        &self,
+        state: &AllocatorState,
+        client: SlabSlot,
+        other: SlabSlot,
+        _: &TaskSizeInfo,
+    ) -> bool {
+        !state.has_accumulation(client) && age(state, client) < age(state, other)
     }
 
-    fn compare_owed(&self, books: &Books, left: Slot, right: Slot) -> Ordering {
-        age(books, left).cmp(&age(books, right))
+    fn compare_beneficiaries(
+        &self,
+        state: &AllocatorState,
+        left: SlabSlot,
+        right: SlabSlot,
+    ) -> Ordering {
+        age(state, left).cmp(&age(state, right))
     }
 
-    fn asked_first(&self, books: &Books) -> Vec<Slot> {
-        let mut asking: Vec<(u64, Slot)> = books.asking().collect();
-        asking.sort_unstable();
-        asking.into_iter().map(|(_, client)| client).collect()
+    fn priority_demands(&self, state: &AllocatorState) -> Vec<SlabSlot> {
+        let mut with_demand: Vec<(u64, SlabSlot)> = state.clients_with_demand().collect();
+        with_demand.sort_unstable();
+        with_demand.into_iter().map(|(_, client)| client).collect()
     }
 }
 
-impl Fit {
+impl BestFitPolicy {
     /// Updates the cached order. After a single grant only its recipient moves, to the end.
-    fn bring_up_to_date(&mut self, books: &Books) {
-        let now = (books.call(), books.n_grants());
+    fn refresh_queue(&mut self, state: &AllocatorState) {
+        let now = (state.call_number(), state.n_grants());
         if self.as_of == Some(now) {
             return;
         }
         let one_more = self.as_of == Some((now.0, now.1.wrapping_sub(1)));
         self.as_of = Some(now);
         let served = self
-            .line
+            .queue
             .iter()
-            .position(|client| books.served(*client) == now.1);
+            .position(|client| state.last_grant(*client) == now.1);
         if one_more && let Some(at) = served {
-            let client = self.line.remove(at);
-            if books.is_taker(client) {
-                let at = self
-                    .line
-                    .partition_point(|other| before(books, *other, client) == Ordering::Less);
-                self.line.insert(at, client);
+            let client = self.queue.remove(at);
+            if state.is_active_client(client) {
+                let at = self.queue.partition_point(|other| {
+                    compare_last_served(state, *other, client) == Ordering::Less
+                });
+                self.queue.insert(at, client);
             }
             return;
         }
-        self.line = books.all_takers().collect();
-        self.line.sort_by(|a, b| before(books, *a, *b));
+        self.queue = state.all_active_clients().collect();
+        self.queue
+            .sort_by(|a, b| compare_last_served(state, *a, *b));
     }
 }
 
 /// The sort key: oldest demand first, then least recently served.
-fn age(books: &Books, client: Slot) -> (u64, u64) {
-    let asked = books.demand_number(client);
-    (asked.unwrap_or(u64::MAX), books.served(client))
+fn age(state: &AllocatorState, client: SlabSlot) -> (u64, u64) {
+    let demand_sequence = state.demand_number(client);
+    (
+        demand_sequence.unwrap_or(u64::MAX),
+        state.last_grant(client),
+    )
 }
 
 /// Orders the least recently served client first.
-fn before(books: &Books, left: Slot, right: Slot) -> Ordering {
-    let key = |client| (books.served(client), books.names(client));
+fn compare_last_served(state: &AllocatorState, left: SlabSlot, right: SlabSlot) -> Ordering {
+    let key = |client| (state.last_grant(client), state.names(client));
     key(left).cmp(&key(right))
 }

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use crate::Common;
+use crate::CommonSettings;
 
 /// The settings of the built-in modules, described in `docs/design/allocation.md`.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Settings {
+pub struct AllocatorSettings {
     /// The settings common to all modules.
-    pub common: Common,
+    pub common: CommonSettings,
     /// The order in which agents are offered.
     pub placement: Placement,
     /// The seed for all random choices. The same seed and inputs give the same offers on every
@@ -31,10 +31,13 @@ pub struct Settings {
     pub hole_timeout: Duration,
 }
 
-impl Default for Settings {
+/// The former name of [`AllocatorSettings`].
+pub use self::AllocatorSettings as Settings;
+
+impl Default for AllocatorSettings {
     fn default() -> Self {
         Self {
-            common: Common::default(),
+            common: CommonSettings::default(),
             placement: Placement::default(),
             seed: 0,
             // One or two declines may be chance; three indicate that the framework does not want

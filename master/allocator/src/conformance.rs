@@ -32,7 +32,7 @@ use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use self::history::Step;
-use self::world::World;
+use self::world::ConformanceWorld;
 use crate::Allocator;
 
 /// The number and length of the histories to test.
@@ -98,7 +98,7 @@ pub fn find_violation(make: impl Fn() -> Box<dyn Allocator>, effort: Effort) -> 
             return Some(Violation { seed, history, law });
         }
     }
-    let starving = calmly(|| patience::starving(&make))?;
+    let starving = calmly(|| patience::check_no_starvation(&make))?;
     Some(Violation {
         seed: effort.seed,
         history: Vec::new(),
@@ -109,18 +109,18 @@ pub fn find_violation(make: impl Fn() -> Box<dyn Allocator>, effort: Effort) -> 
 /// Replays the steps against two instances of the module, which must make identical decisions.
 fn play(make: &impl Fn() -> Box<dyn Allocator>, steps: &[Step]) -> Result<(), String> {
     let (mut module, mut twin) = (make(), make());
-    let mut world = World::default();
+    let mut world = ConformanceWorld::default();
     for step in steps {
         for fact in world.facts(step) {
-            let told = fact.tell(&mut *module);
-            let told_twin = fact.tell(&mut *twin);
-            if told != told_twin {
+            let response = fact.tell(&mut *module);
+            let twin_response = fact.tell(&mut *twin);
+            if response != twin_response {
                 return Err(format!(
                     "the same history produced different decisions on a second \
-                     run:\n{told:?}\nand\n{told_twin:?}"
+                     run:\n{response:?}\nand\n{twin_response:?}"
                 ));
             }
-            world.record(&fact, &told, &*module)?;
+            world.record(&fact, &response, &*module)?;
         }
     }
     world.wind_up(&mut *module)

@@ -87,7 +87,7 @@ pub fn pattern(pattern: &str) -> Result<Regex, PatternError> {
 
 /// The properties of an agent that constraints can test.
 #[derive(Debug, Clone, Copy)]
-pub struct Described<'a> {
+pub struct AgentProperties<'a> {
     /// Its host name.
     pub hostname: &'a str,
     /// Its attributes.
@@ -96,16 +96,19 @@ pub struct Described<'a> {
     pub domain: Option<&'a FaultDomain>,
 }
 
+/// The former name of [`AgentProperties`].
+pub use self::AgentProperties as Described;
+
 impl Constraints {
     /// Whether the agent satisfies the constraints.
-    pub fn wants(&self, agent: Described<'_>) -> bool {
+    pub fn wants(&self, agent: AgentProperties<'_>) -> bool {
         let mut groups = self.groups.iter();
         groups.any(|group| group.iter().all(|constraint| constraint.holds(agent)))
     }
 
     /// The first failing constraint of the group that gets farthest. `None` if the agent satisfies
     /// the constraints.
-    pub fn failing(&self, agent: Described<'_>) -> Option<String> {
+    pub fn failing(&self, agent: AgentProperties<'_>) -> Option<String> {
         let mut farthest: Option<(usize, &Constraint)> = None;
         for group in &self.groups {
             let at = group.iter().position(|c| !c.holds(agent))?;
@@ -122,7 +125,7 @@ impl Constraints {
 
 impl Constraint {
     /// Whether the agent satisfies this constraint.
-    pub fn holds(&self, agent: Described<'_>) -> bool {
+    pub fn holds(&self, agent: AgentProperties<'_>) -> bool {
         let found: Vec<Option<&str>> = match &self.selector {
             Selector::Hostname => vec![Some(agent.hostname)],
             Selector::Region => agent
@@ -209,7 +212,7 @@ mod tests {
                 value: AttributeValue::Scalar(Fixed::units(3)),
             },
         ];
-        let agent = Described {
+        let agent = AgentProperties {
             hostname: "node-7",
             attributes: &attributes,
             domain: None,
@@ -222,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn absent_selectors_meet_the_negative_conditions_alone() {
+    fn absent_values_satisfy_only_negative_predicates() {
         let rack = || Selector::Attribute("rack".to_owned());
         assert!(holds(
             rack(),
@@ -242,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn attributes_that_are_no_text_always_match() {
+    fn non_text_attributes_always_match() {
         let level = || Selector::Attribute("level".to_owned());
         assert!(holds(level(), Predicate::Equals("x".to_owned())));
         assert!(holds(level(), Predicate::NotEquals("3".to_owned())));
@@ -269,7 +272,7 @@ mod tests {
             name: "y".to_owned(),
             value: AttributeValue::Text(String::new()),
         };
-        let agent = Described {
+        let agent = AgentProperties {
             hostname: "h",
             attributes: &[y],
             domain: None,

@@ -3,41 +3,51 @@
 //! Ghodsi et al., NSDI 2011, made hierarchical and weighted as in Mesos (`sorter/drf`).
 //! `docs/design/allocation.md` says what is decided and in which order.
 
-use crate::Settings;
-use crate::engine::{Books, Engine, Flow, Phase, Policy, Slot, View};
+use crate::AllocatorSettings;
+use crate::engine::{
+    AllocationPhase, AllocationPolicy, AllocatorEngine, AllocatorState, ChildFilter, SlabSlot,
+    WalkControl,
+};
 
 /// The default module.
-pub type Drf = Engine<Shares>;
+pub type Drf = AllocatorEngine<DrfPolicy>;
 
 /// The policy that serves the lowest dominant share first.
 #[derive(Debug, Default)]
-pub struct Shares;
+pub struct DrfPolicy;
+
+/// The former name of [`DrfPolicy`].
+pub use self::DrfPolicy as Shares;
 
 impl Drf {
     /// A module with these settings.
-    pub fn new(settings: Settings) -> Self {
-        Self::with_policy(settings, Shares)
+    pub fn new(settings: AllocatorSettings) -> Self {
+        Self::with_policy(settings, DrfPolicy)
     }
 }
 
 impl Default for Drf {
     fn default() -> Self {
-        Self::new(Settings::default())
+        Self::new(AllocatorSettings::default())
     }
 }
 
-impl Policy for Shares {
+impl AllocationPolicy for DrfPolicy {
     fn order(
         &mut self,
-        books: &Books,
-        phase: Phase,
-        agent: Slot,
-        mut visit: impl FnMut(Slot, Slot) -> Flow,
+        state: &AllocatorState,
+        phase: AllocationPhase,
+        agent: SlabSlot,
+        mut visit: impl FnMut(SlabSlot, SlabSlot) -> WalkControl,
     ) {
-        books.walk(View::of(books, phase, agent), &mut visit);
+        state.walk(ChildFilter::for_phase(state, phase, agent), &mut visit);
     }
 
-    fn first(&self, books: &Books, eligible: impl FnMut(Slot) -> bool) -> Option<Slot> {
-        books.first_by_share(eligible)
+    fn first(
+        &self,
+        state: &AllocatorState,
+        eligible: impl FnMut(SlabSlot) -> bool,
+    ) -> Option<SlabSlot> {
+        state.first_by_share(eligible)
     }
 }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use allotment_types::{AgentId, Fixed, FrameworkId, Name, Resources, Role, Timestamp};
+use allotment_types::{AgentId, Fixed, FrameworkId, ResourceName, Resources, Role, Timestamp};
 
 use crate::{Amounts, Grant, Hole, Quota, Share, Unavailability};
 
@@ -86,7 +86,7 @@ pub enum Unoffered {
         /// The role that has the limit.
         limited: Role,
         /// The resource name.
-        name: Name,
+        name: ResourceName,
         /// The limit.
         limit: Fixed,
         /// The amount charged to the limit.
@@ -99,7 +99,7 @@ pub enum Unoffered {
         /// The framework's role.
         role: Role,
         /// The resource name.
-        name: Name,
+        name: ResourceName,
         /// The free amount in the cluster.
         available: Fixed,
         /// The part of that amount that is held back.
@@ -345,7 +345,7 @@ pub struct RoleReport {
     /// The unsatisfied part of its guarantee.
     pub unsatisfied: Amounts,
     /// The usage of its own limits and of its ancestors' limits.
-    pub rooms: Vec<Room>,
+    pub rooms: Vec<LimitUsage>,
     /// Up to ten sibling roles that are served before it, the nearest one last.
     pub before: Vec<(Role, Share)>,
     /// The total number of siblings served before it.
@@ -358,16 +358,19 @@ pub struct RoleReport {
 
 /// A quota limit and its current usage.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Room {
+pub struct LimitUsage {
     /// The role that has the limit.
     pub role: Role,
     /// The resource name.
-    pub name: Name,
+    pub name: ResourceName,
     /// The limit.
     pub limit: Fixed,
     /// The amount charged to the limit.
     pub consumed: Fixed,
 }
+
+/// The former name of [`LimitUsage`].
+pub use self::LimitUsage as Room;
 
 /// The allocation state of a framework in one role.
 #[derive(Debug, Clone, PartialEq)]

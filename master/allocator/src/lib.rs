@@ -37,16 +37,24 @@ use std::fmt;
 
 use allotment_types::{AgentId, FrameworkId, Resources, Role, Timestamp};
 
+/// The former name of [`AllocatorEngine`].
+pub use self::AllocatorEngine as Engine;
+/// The former name of [`AllocatorSettings`].
+pub use self::AllocatorSettings as Settings;
+/// The former name of [`LimitUsage`].
+pub use self::LimitUsage as Room;
+/// The former name of [`ModuleConstructor`].
+pub use self::ModuleConstructor as Make;
 pub use around::Around;
 pub use best_fit::BestFit;
-pub use config::{Placement, Settings};
+pub use config::{AllocatorSettings, Placement};
 pub use constraint::Constraints;
 pub use drf::Drf;
-pub use engine::Engine;
+pub use engine::AllocatorEngine;
 pub use explain::{
-    AgentReport, ClientReport, OfferEligibility, RoleReport, Room, Standing, Unoffered,
+    AgentReport, ClientReport, LimitUsage, OfferEligibility, RoleReport, Standing, Unoffered,
 };
-pub use modules::{Make, ModuleError, Modules};
+pub use modules::{ModuleConstructor, ModuleError, Modules};
 pub use planning::{PlanSettings, Restrictions};
 pub use random::RandomSorter;
 pub use spec::*;
@@ -130,12 +138,12 @@ pub trait Allocator: fmt::Debug + Send {
         &mut self,
         _framework: &FrameworkId,
         _role: &Role,
-        _pending: Option<Vec<Pending>>,
+        _pending: Option<Vec<PendingTasks>>,
     ) {
     }
 
     /// The pending tasks reported by frameworks that accept offers in this role or its descendants.
-    fn pending(&self, _role: &Role) -> Vec<Pending> {
+    fn pending(&self, _role: &Role) -> Vec<PendingTasks> {
         Vec::new()
     }
 
@@ -201,7 +209,7 @@ pub trait Allocator: fmt::Debug + Send {
 
     /// The progress of the round that the last call left unfinished. `None` if there is none, or if
     /// the module does not report progress.
-    fn under_way(&self) -> Option<UnderWay> {
+    fn under_way(&self) -> Option<RoundProgress> {
         None
     }
 
@@ -225,7 +233,7 @@ pub trait Allocator: fmt::Debug + Send {
     fn holes(&self) -> Vec<Hole>;
 
     /// The current accumulations with their progress. Empty if the module does not report progress.
-    fn kept(&self) -> Vec<Kept> {
+    fn kept(&self) -> Vec<AccumulationProgress> {
         Vec::new()
     }
 

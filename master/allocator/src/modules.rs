@@ -7,17 +7,22 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use allotment_types::{FaultDomain, Fixed, Name};
+use allotment_types::{FaultDomain, Fixed, ResourceName};
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::{Allocator, Amounts, BestFit, Common, Drf, Placement, RandomSorter, Settings};
+use crate::{
+    Allocator, AllocatorSettings, Amounts, BestFit, CommonSettings, Drf, Placement, RandomSorter,
+};
 
 /// Creates an empty module. Called each time a master starts leading.
-pub type Make = Arc<dyn Fn() -> Box<dyn Allocator> + Send + Sync>;
+pub type ModuleConstructor = Arc<dyn Fn() -> Box<dyn Allocator> + Send + Sync>;
+
+/// The former name of [`ModuleConstructor`].
+pub use self::ModuleConstructor as Make;
 
 /// Validates a configuration and returns a constructor for modules that use it.
-pub type Factory = fn(&Value) -> Result<Make, ModuleError>;
+pub type Factory = fn(&Value) -> Result<ModuleConstructor, ModuleError>;
 
 /// The name of the default module.
 pub const DEFAULT: &str = "drf";
@@ -89,7 +94,7 @@ impl Modules {
     ///
     /// # Errors
     /// [`ModuleError`], with the requested and the available names.
-    pub fn make(&self, name: &str, config: &Value) -> Result<Make, ModuleError> {
+    pub fn make(&self, name: &str, config: &Value) -> Result<ModuleConstructor, ModuleError> {
         let Some(factory) = self.0.get(name) else {
             let known: Vec<&str> = self.names().collect();
             return Err(ModuleError::Unknown {
@@ -104,7 +109,7 @@ impl Modules {
 /// The JSON configuration of the built-in modules. Omitted fields keep their defaults.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-struct Config {
+struct ModuleConfig {
     /// The smallest bundles worth an offer, such as `[{"cpus": 0.01}, {"mem": 32}]`.
     min_allocatable: Option<Vec<BTreeMap<String, f64>>>,
     /// Names that do not count in shares, such as `["gpus"]`.
@@ -136,14 +141,14 @@ struct Config {
 ///
 /// # Errors
 /// [`ModuleError`] if the configuration is malformed or invalid.
-pub fn settings(config: &Value) -> Result<Settings, ModuleError> {
+pub fn settings(config: &Value) -> Result<AllocatorSettings, ModuleError> {
     let config = match config {
-        Value::Null => Config::default(),
-        config => Config::deserialize(config).map_err(ModuleError::Unreadable)?,
+        Value::Null => ModuleConfig::default(),
+        config => ModuleConfig::deserialize(config).map_err(ModuleError::Unreadable)?,
     };
-    let defaults = Settings::default();
-    let settings = Settings {
-        common: Common {
+    let defaults = AllocatorSettings::default();
+    let settings = AllocatorSettings {
+        common: CommonSettings {
             min_allocatable: match &config.min_allocatable {
                 Some(bundles) => bundles.iter().map(amounts).collect::<Result<_, _>>()?,
                 None => defaults.common.min_allocatable,
@@ -172,8 +177,11 @@ fn secs(given: Option<u64>, default: Duration) -> Duration {
     given.map_or(default, Duration::from_secs)
 }
 
-fn names(given: Vec<String>) -> BTreeSet<Name> {
-    given.iter().map(|name| Name::from(name.as_str())).collect()
+fn names(given: Vec<String>) -> BTreeSet<ResourceName> {
+    given
+        .iter()
+        .map(|name| ResourceName::from(name.as_str()))
+        .collect()
 }
 
 fn amounts(given: &BTreeMap<String, f64>) -> Result<Amounts, ModuleError> {
@@ -181,7 +189,7 @@ fn amounts(given: &BTreeMap<String, f64>) -> Result<Amounts, ModuleError> {
         let amount = Fixed::from_f64(*amount).map_err(|e| {
             ModuleError::Invalid(format!("min_allocatable of {name} is {amount}: {e}"))
         })?;
-        Ok((Name::from(name.as_str()), amount))
+        Ok((ResourceName::from(name.as_str()), amount))
     };
     given.iter().map(amount).collect()
 }
@@ -204,31 +212,31 @@ fn placement(name: &str) -> Result<Placement, ModuleError> {
     }
 }
 
-fn validate(settings: &Settings) -> Result<(), ModuleError> {
-    let refuse = |reason: String| Err(ModuleError::Invalid(reason));
+fn validate(settings: &AllocatorSettings) -> Result<(), ModuleError> {
+    let reject = |reason: String| Err(ModuleError::Invalid(reason));
     if settings.decline_patience == 0 {
-        return refuse(
+        return reject(
             "decline_patience is 0, which would permanently deprioritize every framework; it \
              must be 1 or more"
                 .to_owned(),
         );
     }
     if settings.round_looks == 0 {
-        return refuse(
+        return reject(
             "round_looks is 0, so no allocation round could finish; it must be 1 or more"
                 .to_owned(),
         );
     }
-    let keeps = settings.holes_per_role > 0 && settings.kept_percent > 0;
-    if keeps && settings.hole_timeout.is_zero() {
-        return refuse(
+    let accumulates = settings.holes_per_role > 0 && settings.kept_percent > 0;
+    if accumulates && settings.hole_timeout.is_zero() {
+        return reject(
             "hole_timeout_secs is 0, so no resources could be held for large tasks; increase it, \
              or set kept_percent to 0"
                 .to_owned(),
         );
     }
     if settings.kept_percent > 100 {
-        return refuse(format!(
+        return reject(format!(
             "kept_percent is {}, more than the whole cluster; it must be 0 to 100",
             settings.kept_percent
         ));
@@ -253,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn the_shipped_modules_are_made_by_name() {
+    fn built_in_modules_are_created_by_name() {
         let modules = Modules::default();
         assert_eq!(
             modules.names().collect::<Vec<_>>(),
@@ -272,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_out_keeps_its_default() {
+    fn omitted_fields_keep_their_defaults() {
         let settings = settings(&json!({
             "placement": "pack",
             "min_allocatable": [{"cpus": 1, "mem": 64}],
@@ -280,24 +288,24 @@ mod tests {
             "domain": "eu/a",
         }))
         .expect("valid");
-        let expected = Settings {
+        let expected = AllocatorSettings {
             placement: Placement::Pack,
             aside_for: Duration::from_secs(5),
-            common: Common {
+            common: CommonSettings {
                 min_allocatable: vec![Amounts::from([
-                    (Name::CPUS, Fixed::units(1)),
-                    (Name::MEM, Fixed::units(64)),
+                    (ResourceName::CPUS, Fixed::units(1)),
+                    (ResourceName::MEM, Fixed::units(64)),
                 ])],
                 domain: Some("eu/a".parse().expect("a region and a zone")),
-                ..Common::default()
+                ..CommonSettings::default()
             },
-            ..Settings::default()
+            ..AllocatorSettings::default()
         };
         assert_eq!(settings, expected);
     }
 
     #[test]
-    fn what_cannot_be_meant_is_refused_with_the_values() {
+    fn invalid_settings_are_rejected_with_their_values() {
         assert!(refused(&json!({"placment": "pack"})).contains("unknown field `placment`"));
         assert!(refused(&json!({"domain": "eu"})).contains("region/zone"));
         assert!(refused(&json!({"placement": "best"})).contains("\"best\"; it must be rotate"));

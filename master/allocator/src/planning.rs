@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use allotment_types::{AgentId, FrameworkId, Name, Resources, Role};
+use allotment_types::{AgentId, FrameworkId, ResourceName, Resources, Role};
 
 /// The settings of a module that the planner follows.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -15,7 +15,7 @@ pub struct PlanSettings {
     /// How long a reservation waits for tasks that may never end.
     pub hold_timeout: Duration,
     /// Resource names that do not count in shares.
-    pub share_excluded: BTreeSet<Name>,
+    pub share_excluded: BTreeSet<ResourceName>,
 }
 
 /// The resources that a module must withhold from its offers.

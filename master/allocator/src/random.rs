@@ -4,69 +4,75 @@
 //! the round, the agent and the phase, so the same inputs give the same offers on every machine.
 //! Everything else follows `docs/design/allocation.md`.
 
-use crate::Settings;
+use crate::AllocatorSettings;
 use allotment_types::random::{Random, mix};
 
-use crate::engine::{Books, Branch, Engine, Flow, Phase, Policy, ROOT, Slot, View};
+use crate::engine::{
+    AllocationPhase, AllocationPolicy, AllocatorEngine, AllocatorState, ChildFilter, ROOT,
+    RoleBranch, SlabSlot, WalkControl,
+};
 
 /// The module `random`.
-pub type RandomSorter = Engine<Chance>;
+pub type RandomSorter = AllocatorEngine<RandomPolicy>;
 
 /// The policy that serves clients in random order.
 #[derive(Debug, Default)]
-pub struct Chance;
+pub struct RandomPolicy;
+
+/// The former name of [`RandomPolicy`].
+pub use self::RandomPolicy as Chance;
 
 impl RandomSorter {
     /// A module with these settings.
-    pub fn new(settings: Settings) -> Self {
-        Self::with_policy(settings, Chance)
+    pub fn new(settings: AllocatorSettings) -> Self {
+        Self::with_policy(settings, RandomPolicy)
     }
 }
 
-impl Policy for Chance {
+impl AllocationPolicy for RandomPolicy {
     fn order(
         &mut self,
-        books: &Books,
-        phase: Phase,
-        agent: Slot,
-        mut visit: impl FnMut(Slot, Slot) -> Flow,
+        state: &AllocatorState,
+        phase: AllocationPhase,
+        agent: SlabSlot,
+        mut visit: impl FnMut(SlabSlot, SlabSlot) -> WalkControl,
     ) {
-        let mut lots = Lots::new(books, phase, agent);
-        draw_below(
-            books,
-            &mut lots,
+        let mut sampler = WeightedSampler::new(state, phase, agent);
+        visit_subtree(
+            state,
+            &mut sampler,
             ROOT,
-            View::of(books, phase, agent),
+            ChildFilter::for_phase(state, phase, agent),
             &mut visit,
         );
     }
 
-    fn first(&self, _: &Books, _: impl FnMut(Slot) -> bool) -> Option<Slot> {
+    fn first(&self, _: &AllocatorState, _: impl FnMut(SlabSlot) -> bool) -> Option<SlabSlot> {
         None
     }
 }
 
 /// Visits the subtree of a role in weighted random order. Returns whether to stop.
-fn draw_below(
-    books: &Books,
-    lots: &mut Lots,
-    role: Slot,
-    view: View,
-    visit: &mut impl FnMut(Slot, Slot) -> Flow,
+fn visit_subtree(
+    state: &AllocatorState,
+    sampler: &mut WeightedSampler,
+    role: SlabSlot,
+    view: ChildFilter,
+    visit: &mut impl FnMut(SlabSlot, SlabSlot) -> WalkControl,
 ) -> bool {
-    let (view, mut branches) = books.branches(role, view);
-    while let Some(branch) = lots.take(&mut branches) {
+    let (view, mut branches) = state.branches(role, view);
+    while let Some(branch) = sampler.take(&mut branches) {
         match branch {
-            Branch::Role(slot) => {
-                if draw_below(books, lots, slot, view, visit) {
+            RoleBranch::Role(slot) => {
+                if visit_subtree(state, sampler, slot, view, visit) {
                     return true;
                 }
             }
-            Branch::Leaf => {
-                let clients = books.clients_in(role).map(|client| (client, 1));
-                let mut clients: Vec<(Slot, u64)> = clients.collect();
-                while let Some(client) = lots.take(&mut clients) {
-                    if visit(client, role) == Flow::Stop {
+            RoleBranch::Leaf => {
+                let clients = state.clients_in(role).map(|client| (client, 1));
+                let mut clients: Vec<(SlabSlot, u64)> = clients.collect();
+                while let Some(client) = sampler.take(&mut clients) {
+                    if visit(client, role) == WalkControl::Stop {
                         return true;
                     }
                 }
@@ -78,17 +84,17 @@ fn draw_below(
 
 /// A deterministic random sampler.
 #[derive(Debug)]
-struct Lots(Random);
+struct WeightedSampler(Random);
 
-impl Lots {
-    fn new(books: &Books, phase: Phase, agent: Slot) -> Self {
+impl WeightedSampler {
+    fn new(books: &AllocatorState, phase: AllocationPhase, agent: SlabSlot) -> Self {
         let phase = match phase {
-            Phase::Guarantees => 1,
-            Phase::FairShare => 2,
+            AllocationPhase::Guarantees => 1,
+            AllocationPhase::FairShare => 2,
         };
         let seeds = [
             books.seed(),
-            books.round(),
+            books.round_number(),
             books.registration(agent),
             books.n_grants(),
             phase,
@@ -110,13 +116,13 @@ impl Lots {
         if total == 0 {
             return None;
         }
-        let mut lot = self.below(total);
+        let mut draw = self.below(total);
         let at = from.iter().position(|(_, weight)| {
             let weight = u128::from(*weight);
-            if lot < weight {
+            if draw < weight {
                 return true;
             }
-            lot -= weight;
+            draw -= weight;
             false
         })?;
         Some(from.swap_remove(at).0)

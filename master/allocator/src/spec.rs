@@ -5,13 +5,13 @@ use std::fmt;
 use std::time::Duration;
 
 use allotment_types::{
-    AgentId, Attribute, FaultDomain, Fixed, FrameworkId, Name, Resources, Role, Timestamp,
+    AgentId, Attribute, FaultDomain, Fixed, FrameworkId, ResourceName, Resources, Role, Timestamp,
 };
 
 use crate::constraint::Constraints;
 
 /// Scalar amounts by resource name, summed over all lots.
-pub type Amounts = BTreeMap<Name, Fixed>;
+pub type Amounts = BTreeMap<ResourceName, Fixed>;
 
 /// The minimum offer size: an offer must contain all amounts of at least one entry.
 ///
@@ -77,12 +77,15 @@ pub struct Demand {
 /// This does not change offers. It sets how much to accumulate on an agent when the framework has
 /// less than others and its tasks are larger than what is freed at one time.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Pending {
+pub struct PendingTasks {
     /// The needs of one task: amounts, and the number of ports (as the amount of `ports`).
     pub bundle: Amounts,
     /// The number of tasks.
     pub count: u32,
 }
+
+/// The former name of [`PendingTasks`].
+pub use self::PendingTasks as Pending;
 
 /// The description of an agent that a module needs.
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -196,13 +199,13 @@ impl Round {
 
 /// The progress of a round that needs more than one call of `allocate`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct UnderWay {
+pub struct RoundProgress {
     /// Calls so far.
     pub calls: u64,
     /// The number of evaluations after which a call starts no more work.
     pub looks_per_call: u64,
     /// The current phase.
-    pub part: Part,
+    pub part: RoundPhase,
     /// The number of agents that this phase has processed, or of clients if the phase iterates over
     /// clients.
     pub done: usize,
@@ -210,9 +213,12 @@ pub struct UnderWay {
     pub of: usize,
 }
 
+/// The former name of [`RoundProgress`].
+pub use self::RoundProgress as UnderWay;
+
 /// The phases of a round, in order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Part {
+pub enum RoundPhase {
     /// Satisfies role guarantees, agent by agent.
     Guarantees,
     /// Places demands ahead of fair share, client by client.
@@ -223,13 +229,16 @@ pub enum Part {
     Holes,
 }
 
-impl fmt::Display for UnderWay {
+/// The former name of [`RoundPhase`].
+pub use self::RoundPhase as Part;
+
+impl fmt::Display for RoundProgress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (part, what) = match self.part {
-            Part::Guarantees => ("guarantees", "agents"),
-            Part::Demands => ("demands", "frameworks"),
-            Part::FairShare => ("fair share", "agents"),
-            Part::Holes => ("holes", "frameworks"),
+            RoundPhase::Guarantees => ("guarantees", "agents"),
+            RoundPhase::Demands => ("demands", "frameworks"),
+            RoundPhase::FairShare => ("fair share", "agents"),
+            RoundPhase::Holes => ("holes", "frameworks"),
         };
         let calls = if self.calls == 1 { "call" } else { "calls" };
         write!(
@@ -261,7 +270,7 @@ pub type Hole = Accumulation;
 
 /// An accumulation and its progress.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Kept {
+pub struct AccumulationProgress {
     /// The accumulation.
     pub accumulation: Accumulation,
     /// The part of the bundle accumulated so far.
@@ -269,6 +278,9 @@ pub struct Kept {
     /// When the accumulation started.
     pub since: Timestamp,
 }
+
+/// The former name of [`AccumulationProgress`].
+pub use self::AccumulationProgress as Kept;
 
 /// Why resources could not be converted.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -317,11 +329,11 @@ impl Share {
 
 /// Settings that every module shares.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Common {
+pub struct CommonSettings {
     /// The smallest bundle worth an offer (Mesos: cpus 0.01 or 32 MB of mem).
     pub min_allocatable: MinAllocatable,
     /// Names that do not count in shares (Mesos: `fair_sharing_excluded_resource_names`).
-    pub share_excluded: BTreeSet<Name>,
+    pub share_excluded: BTreeSet<ResourceName>,
     /// Whether agents with GPUs are withheld from frameworks without the capability (Mesos:
     /// `filter_gpu_resources`).
     pub filter_gpus: bool,
@@ -330,12 +342,15 @@ pub struct Common {
     pub domain: Option<FaultDomain>,
 }
 
-impl Default for Common {
+/// The former name of [`CommonSettings`].
+pub use self::CommonSettings as Common;
+
+impl Default for CommonSettings {
     fn default() -> Self {
         Self {
             min_allocatable: vec![
-                Amounts::from([(Name::CPUS, Fixed::from_thousandths(10))]),
-                Amounts::from([(Name::MEM, Fixed::units(32))]),
+                Amounts::from([(ResourceName::CPUS, Fixed::from_thousandths(10))]),
+                Amounts::from([(ResourceName::MEM, Fixed::units(32))]),
             ],
             share_excluded: BTreeSet::new(),
             filter_gpus: true,

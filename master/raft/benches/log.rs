@@ -9,8 +9,10 @@
 
 use std::time::Duration;
 
-use allotment_raft::store::{DiskFolder, First, Folder, MemoryFolder, Store};
-use allotment_raft::{Config, Effect, Input, Member};
+use allotment_raft::store::{
+    DiskDirectory, InitialRaftState, MemoryDirectory, RaftStore, StoreDirectory,
+};
+use allotment_raft::{RaftEffect, RaftMember, RaftMemberConfig, RaftMemberInput};
 use allotment_types::Timestamp;
 use bytes::Bytes;
 use criterion::{Criterion, criterion_group, criterion_main};
@@ -18,16 +20,16 @@ use criterion::{Criterion, criterion_group, criterion_main};
 const RECORDS: usize = 64;
 const RECORD_LEN: usize = 256;
 
-struct Log {
-    member: Member,
-    store: Store,
+struct BenchLog {
+    member: RaftMember,
+    store: RaftStore,
 }
 
-impl Log {
-    fn new(folder: Box<dyn Folder>) -> Self {
-        let first = First::alone(1, "bench:1", Bytes::new());
-        let (store, recovered) = Store::create(folder, Some(first)).unwrap();
-        let config = Config {
+impl BenchLog {
+    fn new(directory: Box<dyn StoreDirectory>) -> Self {
+        let first = InitialRaftState::single_member(1, "bench:1", Bytes::new());
+        let (store, recovered) = RaftStore::create(directory, Some(first)).unwrap();
+        let config = RaftMemberConfig {
             id: 1,
             tick: Duration::from_millis(50),
             election_ticks: 12,
@@ -35,35 +37,35 @@ impl Log {
             compact_bytes: 16 * 1024 * 1024,
             keep_bytes: 4 * 1024 * 1024,
         };
-        let (member, effects) = Member::new(config, Timestamp::ZERO, recovered).unwrap();
+        let (member, effects) = RaftMember::new(config, Timestamp::ZERO, recovered).unwrap();
         let mut log = Self { member, store };
         log.perform(effects);
         log
     }
 
-    fn step(&mut self, input: Input) -> Vec<Effect> {
+    fn step(&mut self, input: RaftMemberInput) -> Vec<RaftEffect> {
         self.member.step(Timestamp::ZERO, input)
     }
 
     /// Performs the member's effects, and returns the number of records that were committed.
-    fn perform(&mut self, mut effects: Vec<Effect>) -> usize {
+    fn perform(&mut self, mut effects: Vec<RaftEffect>) -> usize {
         let mut committed = 0;
         while !effects.is_empty() {
             let mut writes = Vec::new();
             let mut next = Vec::new();
             for effect in effects {
                 match effect {
-                    Effect::Write(write) => writes.push(write),
-                    Effect::MakeSnapshot => {
-                        next.extend(self.step(Input::SnapshotMade(Bytes::new())))
+                    RaftEffect::Write(write) => writes.push(write),
+                    RaftEffect::MakeSnapshot => {
+                        next.extend(self.step(RaftMemberInput::SnapshotMade(Bytes::new())))
                     }
-                    Effect::Apply { .. } => committed += 1,
+                    RaftEffect::Apply { .. } => committed += 1,
                     _ => {}
                 }
             }
             if let Some(last) = writes.last() {
                 self.store.write(&writes).unwrap();
-                next.extend(self.step(Input::Persisted(last.number)));
+                next.extend(self.step(RaftMemberInput::Persisted(last.number)));
             }
             effects = next;
         }
@@ -73,7 +75,7 @@ impl Log {
     fn commit(&mut self, record: &Bytes) {
         let mut effects = Vec::new();
         for _ in 0..RECORDS {
-            effects.extend(self.step(Input::Propose(record.clone())));
+            effects.extend(self.step(RaftMemberInput::Propose(record.clone())));
         }
         assert_eq!(self.perform(effects), RECORDS);
     }
@@ -82,11 +84,11 @@ impl Log {
 fn commits(criterion: &mut Criterion) {
     let record = Bytes::from(vec![7; RECORD_LEN]);
     let mut group = criterion.benchmark_group("commit 64 records");
-    let mut log = Log::new(Box::new(MemoryFolder::default()));
+    let mut log = BenchLog::new(Box::new(MemoryDirectory::default()));
     group.bench_function("in memory", |bench| bench.iter(|| log.commit(&record)));
-    let folder = tempfile::Builder::new().prefix("bench-").tempdir_in(".");
-    let folder = folder.unwrap();
-    let mut log = Log::new(Box::new(DiskFolder::open(folder.path()).unwrap()));
+    let directory = tempfile::Builder::new().prefix("bench-").tempdir_in(".");
+    let directory = directory.unwrap();
+    let mut log = BenchLog::new(Box::new(DiskDirectory::open(directory.path()).unwrap()));
     group.bench_function("on disk", |bench| bench.iter(|| log.commit(&record)));
     group.finish();
 }

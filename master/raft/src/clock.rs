@@ -28,15 +28,15 @@ impl GroupClock {
     }
 
     /// Adopts the time `group` that the leader reported.
-    pub(crate) fn on_leader(&mut self, now: Timestamp, group: Timestamp) {
+    pub(crate) fn on_leader_time(&mut self, now: Timestamp, group: Timestamp) {
         self.group = group;
         self.local = now;
     }
 
     /// Advances the clock to at least `group`, a time found in the log.
-    pub(crate) fn on_past(&mut self, now: Timestamp, group: Timestamp) {
+    pub(crate) fn on_logged_time(&mut self, now: Timestamp, group: Timestamp) {
         if self.at(now) < group {
-            self.on_leader(now, group);
+            self.on_leader_time(now, group);
         }
     }
 }
@@ -46,14 +46,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_follower_goes_on_with_its_leaders_time() {
+    fn a_follower_continues_from_its_leaders_time() {
         let secs = Timestamp::from_secs;
         let mut clock = GroupClock::new(secs(5000));
-        clock.on_leader(secs(5010), secs(100));
+        clock.on_leader_time(secs(5010), secs(100));
         assert_eq!(clock.at(secs(5013)), secs(103));
-        clock.on_past(secs(5013), secs(50));
+        clock.on_logged_time(secs(5013), secs(50));
         assert_eq!(clock.at(secs(5013)), secs(103));
-        clock.on_past(secs(5013), secs(500));
+        clock.on_logged_time(secs(5013), secs(500));
         assert_eq!(clock.at(secs(5014)), secs(501));
     }
 }

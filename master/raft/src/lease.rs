@@ -16,47 +16,47 @@ use allotment_types::Timestamp;
 
 /// The outstanding lease requests, and the duration of the lease that each one grants.
 #[derive(Debug)]
-pub(crate) struct Lease {
+pub(crate) struct LeaseRequests {
     span: Duration,
-    asked: VecDeque<(u64, Timestamp)>,
+    outstanding: VecDeque<(u64, Timestamp)>,
     next: u64,
 }
 
-impl Lease {
+impl LeaseRequests {
     pub(crate) fn new(tick: Duration, election_ticks: u32) -> Self {
         Self {
             span: tick * election_ticks.saturating_sub(1) * 9 / 10,
-            asked: VecDeque::new(),
+            outstanding: VecDeque::new(),
             next: 0,
         }
     }
 
     /// Creates a lease request to send now, which the response echoes. It also carries the `group`
     /// time.
-    pub(crate) fn ask(&mut self, now: Timestamp, group: Timestamp) -> Vec<u8> {
+    pub(crate) fn request(&mut self, now: Timestamp, group: Timestamp) -> Vec<u8> {
         self.next += 1;
-        self.asked.push_back((self.next, now));
-        let mut question = self.next.to_le_bytes().to_vec();
-        question.extend_from_slice(&group.as_nanos().to_le_bytes());
-        question
+        self.outstanding.push_back((self.next, now));
+        let mut context = self.next.to_le_bytes().to_vec();
+        context.extend_from_slice(&group.as_nanos().to_le_bytes());
+        context
     }
 
     /// The group's time in a lease request.
-    pub(crate) fn time_in(question: &[u8]) -> Option<Timestamp> {
-        let nanos = question.get(8..16)?.try_into().ok()?;
+    pub(crate) fn time_in(context: &[u8]) -> Option<Timestamp> {
+        let nanos = context.get(8..16)?.try_into().ok()?;
         Some(Timestamp::from_nanos(u64::from_le_bytes(nanos)))
     }
 
     /// Handles a request that a quorum acknowledged, and returns the new expiry of the lease.
-    pub(crate) fn on_answer(&mut self, question: &[u8]) -> Option<Timestamp> {
-        let number = u64::from_le_bytes(question.get(..8)?.try_into().ok()?);
+    pub(crate) fn on_quorum_ack(&mut self, context: &[u8]) -> Option<Timestamp> {
+        let number = u64::from_le_bytes(context.get(..8)?.try_into().ok()?);
         let mut found = None;
-        while let Some((asked, at)) = self.asked.front().copied() {
-            if asked > number {
+        while let Some((sent, at)) = self.outstanding.front().copied() {
+            if sent > number {
                 break;
             }
-            self.asked.pop_front();
-            if asked == number {
+            self.outstanding.pop_front();
+            if sent == number {
                 found = Some(at + self.span);
             }
         }
@@ -64,13 +64,13 @@ impl Lease {
     }
 
     /// The expiry of a lease that begins now.
-    pub(crate) fn beginning(&self, now: Timestamp) -> Timestamp {
+    pub(crate) fn expiry_from(&self, now: Timestamp) -> Timestamp {
         now + self.span
     }
 
     /// Discards the outstanding requests. Call it when the term changes.
     pub(crate) fn reset(&mut self) {
-        self.asked.clear();
+        self.outstanding.clear();
     }
 }
 
@@ -79,17 +79,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lease_counts_from_the_question_and_not_from_the_answer() {
-        let mut lease = Lease::new(Duration::from_millis(50), 12);
-        let question = lease.ask(Timestamp::from_millis(1000), Timestamp::from_secs(7));
-        let later = lease.ask(Timestamp::from_millis(1100), Timestamp::from_secs(8));
-        assert_eq!(Lease::time_in(&later), Some(Timestamp::from_secs(8)));
+    fn a_lease_counts_from_the_request_and_not_from_the_response() {
+        let mut lease = LeaseRequests::new(Duration::from_millis(50), 12);
+        let context = lease.request(Timestamp::from_millis(1000), Timestamp::from_secs(7));
+        let later = lease.request(Timestamp::from_millis(1100), Timestamp::from_secs(8));
         assert_eq!(
-            lease.on_answer(&question),
+            LeaseRequests::time_in(&later),
+            Some(Timestamp::from_secs(8))
+        );
+        assert_eq!(
+            lease.on_quorum_ack(&context),
             Some(Timestamp::from_millis(1495))
         );
-        assert_eq!(lease.on_answer(&question), None);
+        assert_eq!(lease.on_quorum_ack(&context), None);
         lease.reset();
-        assert_eq!(lease.on_answer(&later), None);
+        assert_eq!(lease.on_quorum_ack(&later), None);
     }
 }

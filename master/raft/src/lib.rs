@@ -18,5 +18,7 @@ pub mod members;
 pub mod store;
 pub mod wire;
 
-pub use member::{Config, Effect, Input, Member, MemberError, Standing, Write};
-pub use members::{Change, ChangeError, MemberInfo, Members};
+pub use member::{
+    MemberError, MemberStatus, RaftEffect, RaftMember, RaftMemberConfig, RaftMemberInput, RaftWrite,
+};
+pub use members::{ChangeError, MemberInfo, MembershipChange, RaftMembers};

@@ -10,7 +10,7 @@ use raft::eraftpb::{ConfState, Entry, HardState, Snapshot};
 use raft::{Error, GetEntriesContext, RaftState, Result, Storage, StorageError};
 
 #[derive(Debug)]
-pub(crate) struct Log {
+pub(crate) struct MemoryRaftLog {
     hard_state: HardState,
     conf_state: ConfState,
     /// The index and term of the entry before the first one here.
@@ -20,14 +20,14 @@ pub(crate) struct Log {
     /// The snapshot to send to members that are too far behind.
     snapshot: Option<Snapshot>,
     /// A snapshot was requested, and there is none.
-    wanted: Cell<bool>,
+    is_snapshot_requested: Cell<bool>,
 }
 
 fn size(entry: &Entry) -> usize {
     entry.data.len() + entry.context.len() + 32
 }
 
-impl Log {
+impl MemoryRaftLog {
     /// `base` and `conf_state` are the snapshot's.
     pub(crate) fn new(
         mut hard_state: HardState,
@@ -46,7 +46,7 @@ impl Log {
             bytes: entries.iter().map(size).sum(),
             entries: entries.into(),
             snapshot: None,
-            wanted: Cell::new(false),
+            is_snapshot_requested: Cell::new(false),
         }
     }
 
@@ -59,15 +59,15 @@ impl Log {
     }
 
     /// The position of an index in `entries`.
-    fn place(&self, index: u64) -> Option<usize> {
-        let place = index.checked_sub(self.base.0 + 1)?;
-        usize::try_from(place).ok()
+    fn position(&self, index: u64) -> Option<usize> {
+        let position = index.checked_sub(self.base.0 + 1)?;
+        usize::try_from(position).ok()
     }
 
     /// Appends entries. Each replaces any entry with its index, and all later ones.
     pub(crate) fn append(&mut self, entries: &[Entry]) {
         for entry in entries {
-            let keep = self.place(entry.index).unwrap_or(0);
+            let keep = self.position(entry.index).unwrap_or(0);
             while self.entries.len() > keep {
                 if let Some(gone) = self.entries.pop_back() {
                     self.bytes -= size(&gone);
@@ -80,12 +80,12 @@ impl Log {
 
     /// The entries after `index`.
     pub(crate) fn after(&self, index: u64) -> Vec<Entry> {
-        let from = self.place(index + 1).unwrap_or(0);
+        let from = self.position(index + 1).unwrap_or(0);
         self.entries.iter().skip(from).cloned().collect()
     }
 
     /// Discards the entries up to `index`.
-    pub(crate) fn forget(&mut self, index: u64) {
+    pub(crate) fn discard_up_to(&mut self, index: u64) {
         while let Some(first) = self.entries.front() {
             if first.index > index {
                 break;
@@ -107,7 +107,7 @@ impl Log {
             excess = excess.saturating_sub(size(entry));
             upto = entry.index;
         }
-        self.forget(upto);
+        self.discard_up_to(upto);
     }
 
     /// A snapshot from the leader replaces everything.
@@ -130,12 +130,12 @@ impl Log {
     }
 
     /// Whether a snapshot was requested since the last call.
-    pub(crate) fn take_wanted(&self) -> bool {
-        self.wanted.take()
+    pub(crate) fn take_snapshot_request(&self) -> bool {
+        self.is_snapshot_requested.take()
     }
 }
 
-impl Storage for Log {
+impl Storage for MemoryRaftLog {
     fn initial_state(&self) -> Result<RaftState> {
         Ok(RaftState::new(
             self.hard_state.clone(),
@@ -150,7 +150,7 @@ impl Storage for Log {
         max_size: impl Into<Option<u64>>,
         _context: GetEntriesContext,
     ) -> Result<Vec<Entry>> {
-        let (Some(from), Some(to)) = (self.place(low), self.place(high)) else {
+        let (Some(from), Some(to)) = (self.position(low), self.position(high)) else {
             return Err(Error::Store(StorageError::Compacted));
         };
         if to > self.entries.len() || from > to {
@@ -173,11 +173,11 @@ impl Storage for Log {
         if index == self.base.0 {
             return Ok(self.base.1);
         }
-        let place = self
-            .place(index)
+        let position = self
+            .position(index)
             .ok_or(Error::Store(StorageError::Compacted))?;
         self.entries
-            .get(place)
+            .get(position)
             .map(|entry| entry.term)
             .ok_or(Error::Store(StorageError::Unavailable))
     }
@@ -196,7 +196,7 @@ impl Storage for Log {
                 Ok(snapshot.clone())
             }
             _ => {
-                self.wanted.set(true);
+                self.is_snapshot_requested.set(true);
                 Err(Error::Store(StorageError::SnapshotTemporarilyUnavailable))
             }
         }
@@ -216,13 +216,14 @@ mod tests {
         }
     }
 
-    fn terms(log: &Log) -> Vec<(u64, u64)> {
+    fn terms(log: &MemoryRaftLog) -> Vec<(u64, u64)> {
         log.entries.iter().map(|e| (e.index, e.term)).collect()
     }
 
     #[test]
     fn a_conflicting_entry_replaces_all_that_follow() {
-        let mut log = Log::new(HardState::default(), ConfState::default(), (1, 1), vec![]);
+        let mut log =
+            MemoryRaftLog::new(HardState::default(), ConfState::default(), (1, 1), vec![]);
         log.append(&[entry(2, 1), entry(3, 1), entry(4, 1)]);
         log.append(&[entry(3, 2)]);
         assert_eq!(terms(&log), [(2, 1), (3, 2)]);
@@ -231,8 +232,9 @@ mod tests {
     }
 
     #[test]
-    fn compaction_keeps_a_little_for_those_who_lag() {
-        let mut log = Log::new(HardState::default(), ConfState::default(), (1, 1), vec![]);
+    fn compaction_keeps_recent_entries_for_lagging_members() {
+        let mut log =
+            MemoryRaftLog::new(HardState::default(), ConfState::default(), (1, 1), vec![]);
         log.append(&(2..=9).map(|i| entry(i, 1)).collect::<Vec<_>>());
         log.compact(7, 4 * 132);
         assert_eq!(terms(&log), [(6, 1), (7, 1), (8, 1), (9, 1)]);

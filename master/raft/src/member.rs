@@ -1,8 +1,8 @@
 //! One member of the Raft group, as a state machine from inputs to effects.
 //!
-//! The edge performs every [`Effect`] in order and immediately. Anything that must wait for the
-//! disk is held back here until [`Input::Persisted`]. So the edge may keep many writes in flight,
-//! and writes that wait together become one group commit.
+//! The edge performs every [`RaftEffect`] in order and immediately. Anything that must wait for the
+//! disk is held back here until [`RaftMemberInput::Persisted`]. So the edge may keep many writes in
+//! flight, and writes that wait together become one group commit.
 //!
 //! It adds to `raft`'s own `RawNode`:
 //! - Election timeouts come from a seed, so that a run can be repeated.
@@ -26,15 +26,15 @@ use raft::eraftpb::{ConfState, Entry, Message, MessageType, Snapshot};
 use raft::{RawNode, SnapshotStatus, StateRole, Storage as _};
 
 use crate::clock::GroupClock;
-use crate::lease::Lease;
-use crate::log::Log;
-use crate::members::{Change, Members};
-use crate::store::Recovered;
+use crate::lease::LeaseRequests;
+use crate::log::MemoryRaftLog;
+use crate::members::{MembershipChange, RaftMembers};
+use crate::store::RecoveredRaftState;
 use crate::wire;
 
-pub use inspect::{BackupFrame, Peer, Role, Standing};
-pub use io::{Config, Effect, Input, MemberError, Write};
-use persist::Outstanding;
+pub use inspect::{BackupFrame, MemberStatus, RaftPeerStatus, RaftRole};
+pub use io::{MemberError, RaftEffect, RaftMemberConfig, RaftMemberInput, RaftWrite};
+use persist::OutstandingWrite;
 
 /// How many ticks pass between two rounds of heartbeats.
 const HEARTBEAT_TICKS: u64 = 2;
@@ -44,36 +44,36 @@ const SNAPSHOT_TICKS: u64 = 600;
 const MESSAGE_BYTES: u64 = 1024 * 1024;
 
 /// One member of the Raft group.
-pub struct Member {
-    config: Config,
-    node: RawNode<Log>,
-    members: Members,
+pub struct RaftMember {
+    config: RaftMemberConfig,
+    node: RawNode<MemoryRaftLog>,
+    members: RaftMembers,
     /// The voters as of the last entry applied.
     voters: ConfState,
     applied: u64,
-    outstanding: VecDeque<Outstanding>,
+    outstanding: VecDeque<OutstandingWrite>,
     next_write: u64,
-    lease: Lease,
+    lease: LeaseRequests,
     clock: GroupClock,
-    /// The term for which the application received `Effect::Lead`.
+    /// The term for which the application received `RaftEffect::Lead`.
     leading: Option<u64>,
     /// The term whose leadership this member transferred.
     resigned: Option<u64>,
-    /// The term and leader last reported to the application in `Effect::Follow`.
+    /// The term and leader last reported to the application in `RaftEffect::Follow`.
     following: Option<(u64, Option<u64>)>,
     last_tick: Timestamp,
     ticks: u64,
-    timeouts: Timeouts,
+    timeouts: ElectionTimeouts,
     /// The index, term, voters and members of the snapshot that the application is creating.
-    making: Option<(u64, u64, ConfState, Members)>,
+    pending_snapshot: Option<(u64, u64, ConfState, RaftMembers)>,
     /// The tick at which the snapshot for lagging members was created.
-    offered: u64,
+    snapshot_offered_at: u64,
     snapshot_bytes: usize,
     snapshot_index: u64,
     failed: bool,
 }
 
-impl std::fmt::Debug for Member {
+impl std::fmt::Debug for RaftMember {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Member")
             .field("id", &self.config.id)
@@ -88,10 +88,10 @@ impl std::fmt::Debug for Member {
 ///
 /// The members' ticks and last received heartbeats are slightly apart, and a vote request that
 /// comes too early is ignored.
-const LATE_TICKS: usize = 2;
+const ELECTION_MARGIN_TICKS: usize = 2;
 /// The gap between the election timeouts of two followers. It is longer than an election takes
 /// unless disks are slow.
-const TURN_TICKS: usize = 3;
+const STAGGER_TICKS: usize = 3;
 
 /// Election timeouts. raft-rs would draw them from a generator that cannot be seeded.
 ///
@@ -99,20 +99,20 @@ const TURN_TICKS: usize = 3;
 /// election starts late, and occasionally two start at the same instant, split the vote and wait
 /// again.
 #[derive(Debug)]
-struct Timeouts {
+struct ElectionTimeouts {
     random: Random,
     /// The term, role and turn that the timeout was chosen for. It is chosen again when one of them
     /// changes.
-    of: (u64, StateRole, Option<usize>),
+    chosen_for: (u64, StateRole, Option<usize>),
     ticks: usize,
 }
 
-impl Timeouts {
+impl ElectionTimeouts {
     /// Sets the timeout of a follower that has `turn` other followers before it.
-    fn take_turn(&mut self, election_ticks: usize, turn: usize) {
-        let turn = turn.saturating_mul(TURN_TICKS);
+    fn stagger(&mut self, election_ticks: usize, turn: usize) {
+        let turn = turn.saturating_mul(STAGGER_TICKS);
         let latest = election_ticks.saturating_mul(2).saturating_sub(1);
-        self.ticks = (election_ticks + LATE_TICKS)
+        self.ticks = (election_ticks + ELECTION_MARGIN_TICKS)
             .saturating_add(turn)
             .min(latest);
     }
@@ -123,23 +123,23 @@ impl Timeouts {
     }
 }
 
-impl Member {
+impl RaftMember {
     /// Creates a member at `now` from the state that its store recovered, and returns its initial
     /// effects.
     ///
     /// # Errors
     /// [`MemberError`] if the store is inconsistent.
     pub fn new(
-        config: Config,
+        config: RaftMemberConfig,
         now: Timestamp,
-        recovered: Recovered,
-    ) -> Result<(Self, Vec<Effect>), MemberError> {
+        recovered: RecoveredRaftState,
+    ) -> Result<(Self, Vec<RaftEffect>), MemberError> {
         let snapshot = recovered.snapshot.as_ref().map(Snapshot::get_metadata);
         let (base, voters) = snapshot.map_or_else(
             || ((0, 0), ConfState::default()),
             |meta| ((meta.index, meta.term), meta.get_conf_state().clone()),
         );
-        let log = Log::new(
+        let log = MemoryRaftLog::new(
             recovered.hard_state,
             voters.clone(),
             base,
@@ -162,25 +162,25 @@ impl Member {
         let node = RawNode::new(&raft_config, log, &logger)
             .map_err(|error| MemberError::Raft(error.to_string()))?;
         let mut member = Self {
-            members: Members::default(),
+            members: RaftMembers::default(),
             voters,
             applied: base.0,
             outstanding: VecDeque::new(),
             next_write: 1,
-            lease: Lease::new(config.tick, config.election_ticks),
+            lease: LeaseRequests::new(config.tick, config.election_ticks),
             clock: GroupClock::new(now),
             leading: None,
             resigned: None,
             following: None,
             last_tick: now,
             ticks: 0,
-            timeouts: Timeouts {
+            timeouts: ElectionTimeouts {
                 random: Random::new(config.seed),
-                of: (u64::MAX, StateRole::Follower, None),
+                chosen_for: (u64::MAX, StateRole::Follower, None),
                 ticks: election_tick,
             },
-            making: None,
-            offered: 0,
+            pending_snapshot: None,
+            snapshot_offered_at: 0,
             snapshot_bytes: 0,
             snapshot_index: base.0,
             failed: false,
@@ -191,8 +191,8 @@ impl Member {
         if let Some(snapshot) = recovered.snapshot {
             member.restore(&snapshot, &mut out);
         }
-        member.settle_timeout();
-        if member.is_alone() {
+        member.update_election_timeout();
+        if member.is_sole_voter() {
             // A sole voter needs no other votes, so it does not wait for a timeout.
             member.campaign();
         }
@@ -200,7 +200,7 @@ impl Member {
         Ok((member, out))
     }
 
-    /// When [`Input::Tick`] is due.
+    /// When [`RaftMemberInput::Tick`] is due.
     pub fn next_deadline(&self) -> Timestamp {
         self.last_tick + self.config.tick
     }
@@ -211,23 +211,23 @@ impl Member {
     }
 
     /// Advances the group's clock to at least `group`, a time found in the log.
-    pub fn on_past_time(&mut self, now: Timestamp, group: Timestamp) {
-        self.clock.on_past(now, group);
+    pub fn on_logged_time(&mut self, now: Timestamp, group: Timestamp) {
+        self.clock.on_logged_time(now, group);
     }
 
     /// Processes one input. `now` starts at the machine's time and is monotonic from then on.
-    pub fn step(&mut self, now: Timestamp, input: Input) -> Vec<Effect> {
+    pub fn step(&mut self, now: Timestamp, input: RaftMemberInput) -> Vec<RaftEffect> {
         let mut out = Vec::new();
         if self.failed {
             return out;
         }
         match input {
-            Input::Tick => self.on_tick(now),
-            Input::Message(message) => self.on_message(now, *message, &mut out),
-            Input::Propose(data) => self.on_propose(data, &mut out),
-            Input::Persisted(number) => self.on_persisted(number, &mut out),
-            Input::Unreachable(id) => self.node.report_unreachable(id),
-            Input::SnapshotSent { to, delivered } => {
+            RaftMemberInput::Tick => self.on_tick(now),
+            RaftMemberInput::Message(message) => self.on_message(now, *message, &mut out),
+            RaftMemberInput::Propose(data) => self.on_propose(data, &mut out),
+            RaftMemberInput::Persisted(number) => self.on_persisted(number, &mut out),
+            RaftMemberInput::Unreachable(id) => self.node.report_unreachable(id),
+            RaftMemberInput::SnapshotSent { to, delivered } => {
                 let status = if delivered {
                     SnapshotStatus::Finish
                 } else {
@@ -235,15 +235,15 @@ impl Member {
                 };
                 self.node.report_snapshot(to, status);
             }
-            Input::SnapshotMade(data) => self.on_snapshot_made(data, &mut out),
-            Input::Resign => self.on_resign(),
+            RaftMemberInput::SnapshotMade(data) => self.on_snapshot_made(data, &mut out),
+            RaftMemberInput::Resign => self.on_resign(),
         }
         self.drain(now, &mut out);
         out
     }
 
     /// Whether this member is the only voter.
-    fn is_alone(&self) -> bool {
+    fn is_sole_voter(&self) -> bool {
         self.node.raft.prs().is_singleton() && self.node.raft.promotable()
     }
 
@@ -261,47 +261,54 @@ impl Member {
         self.last_tick = now;
         self.ticks += 1;
         self.node.tick();
-        if self.node.raft.state == StateRole::Follower && self.is_alone() {
+        if self.node.raft.state == StateRole::Follower && self.is_sole_voter() {
             self.campaign();
         }
         if self.leading.is_some() {
             if self.ticks.is_multiple_of(HEARTBEAT_TICKS) {
-                self.ask_for_lease(now);
+                self.request_lease(now);
             }
             self.promote_learners();
         }
-        if self.node.store().has_snapshot() && self.ticks > self.offered + SNAPSHOT_TICKS {
+        if self.node.store().has_snapshot()
+            && self.ticks > self.snapshot_offered_at + SNAPSHOT_TICKS
+        {
             self.node.mut_store().offer_snapshot(None);
         }
     }
 
-    fn ask_for_lease(&mut self, now: Timestamp) {
-        if !self.is_alone() {
-            let question = self.lease.ask(now, self.clock.at(now));
-            self.node.read_index(question);
+    fn request_lease(&mut self, now: Timestamp) {
+        if !self.is_sole_voter() {
+            let context = self.lease.request(now, self.clock.at(now));
+            self.node.read_index(context);
         }
     }
 
-    fn on_message(&mut self, now: Timestamp, message: allot::RaftMessage, out: &mut Vec<Effect>) {
+    fn on_message(
+        &mut self,
+        now: Timestamp,
+        message: allot::RaftMessage,
+        out: &mut Vec<RaftEffect>,
+    ) {
         let (from, to) = (message.from, message.to);
         let message = match wire::message_from_wire(message) {
             Ok(message) => message,
-            Err(error) => return out.push(Effect::Refused(error.to_string())),
+            Err(error) => return out.push(RaftEffect::MessageRejected(error.to_string())),
         };
         if to != self.config.id || from == self.config.id || from == 0 {
             let text =
                 format!("received a misrouted message from member {from:x} to member {to:x}");
-            return out.push(Effect::Refused(text));
+            return out.push(RaftEffect::MessageRejected(text));
         }
         if self.members.removed.contains(&from) {
             return;
         }
-        let fresh = self.ticks < u64::from(self.config.election_ticks);
+        let just_started = self.ticks < u64::from(self.config.election_ticks);
         match message.get_msg_type() {
             // A transfer is exempt: a member that transfers its leadership ends its own lease
             // first.
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote
-                if fresh && message.context != raft::CAMPAIGN_TRANSFER =>
+                if just_started && message.context != raft::CAMPAIGN_TRANSFER =>
             {
                 return;
             }
@@ -315,8 +322,8 @@ impl Member {
                     let had = message.commit;
                     return self.fail(MemberError::LostEntries { last, had }, out);
                 }
-                if let Some(group) = Lease::time_in(&message.context) {
-                    self.clock.on_leader(now, group);
+                if let Some(group) = LeaseRequests::time_in(&message.context) {
+                    self.clock.on_leader_time(now, group);
                 }
             }
             _ => {}
@@ -326,10 +333,10 @@ impl Member {
         let _ = self.node.step(message);
     }
 
-    fn on_propose(&mut self, data: Bytes, out: &mut Vec<Effect>) {
+    fn on_propose(&mut self, data: Bytes, out: &mut Vec<RaftEffect>) {
         let led = self.leading.is_some();
         if !led || self.node.propose(Vec::new(), data.into()).is_err() {
-            out.push(Effect::Dropped);
+            out.push(RaftEffect::Dropped);
         }
     }
 
@@ -368,7 +375,7 @@ impl Member {
     }
 
     /// Reports to the application whether it is the leader, if that changed.
-    fn announce(&mut self, now: Timestamp, out: &mut Vec<Effect>) {
+    fn announce(&mut self, now: Timestamp, out: &mut Vec<RaftEffect>) {
         self.step_down();
         let raft = &self.node.raft;
         let term = raft.term;
@@ -380,11 +387,11 @@ impl Member {
                 self.leading = Some(term);
                 self.following = None;
                 self.lease.reset();
-                out.push(Effect::Lead { term });
-                if self.is_alone() {
-                    out.push(Effect::Lease(Timestamp::MAX));
+                out.push(RaftEffect::Lead { term });
+                if self.is_sole_voter() {
+                    out.push(RaftEffect::Lease(Timestamp::MAX));
                 }
-                self.ask_for_lease(now);
+                self.request_lease(now);
             }
             return;
         }
@@ -392,39 +399,39 @@ impl Member {
         if self.leading.take().is_some() || self.following != Some((term, leader)) {
             self.following = Some((term, leader));
             self.lease.reset();
-            out.push(Effect::Follow { term, leader });
+            out.push(RaftEffect::Follow { term, leader });
         }
     }
 
     /// Replaces the timeout that raft-rs draws whenever its role or term changes. A member's turn
     /// also changes with the voters.
-    fn settle_timeout(&mut self) {
+    fn update_election_timeout(&mut self) {
         let raft = &mut self.node.raft;
         let turn = (raft.state == StateRole::Follower)
-            .then(|| turn(&self.voters.voters, raft.leader_id, self.config.id))
+            .then(|| succession_rank(&self.voters.voters, raft.leader_id, self.config.id))
             .flatten();
         let now = (raft.term, raft.state, turn);
-        if self.timeouts.of != now {
-            self.timeouts.of = now;
+        if self.timeouts.chosen_for != now {
+            self.timeouts.chosen_for = now;
             let election_ticks = raft.election_timeout();
             match turn {
-                Some(turn) => self.timeouts.take_turn(election_ticks, turn),
+                Some(turn) => self.timeouts.stagger(election_ticks, turn),
                 None => self.timeouts.draw(election_ticks),
             }
         }
         raft.set_randomized_election_timeout(self.timeouts.ticks);
     }
 
-    fn fail(&mut self, error: MemberError, out: &mut Vec<Effect>) {
+    fn fail(&mut self, error: MemberError, out: &mut Vec<RaftEffect>) {
         self.failed = true;
         self.leading = None;
-        out.push(Effect::Failed(error));
+        out.push(RaftEffect::Failed(error));
     }
 }
 
 /// The number of voters between the leader and `me`, with the ids ordered on a ring. `None` if
 /// either is not a voter.
-fn turn(voters: &[u64], leader: u64, me: u64) -> Option<usize> {
+fn succession_rank(voters: &[u64], leader: u64, me: u64) -> Option<usize> {
     if !voters.contains(&leader) || !voters.contains(&me) {
         return None;
     }
@@ -434,23 +441,23 @@ fn turn(voters: &[u64], leader: u64, me: u64) -> Option<usize> {
     Some(others.filter(|id| behind(**id) < behind(me)).count())
 }
 
-fn send(message: &Message) -> Effect {
-    Effect::Send(Box::new(wire::message_to_wire(message)))
+fn send(message: &Message) -> RaftEffect {
+    RaftEffect::Send(Box::new(wire::message_to_wire(message)))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::turn;
+    use super::succession_rank;
 
     #[test]
-    fn followers_take_turns_in_the_order_of_a_ring_that_begins_with_their_leader() {
+    fn followers_are_ranked_on_a_ring_that_starts_at_the_leader() {
         let voters = [3, 9, 14];
-        let turns = |leader| voters.map(|me| turn(&voters, leader, me));
+        let turns = |leader| voters.map(|me| succession_rank(&voters, leader, me));
         assert_eq!(turns(3), [Some(0), Some(0), Some(1)]);
         assert_eq!(turns(9)[0], Some(1));
         assert_eq!(turns(9)[2], Some(0));
         assert_eq!(turns(14)[..2], [Some(0), Some(1)]);
-        assert_eq!(turn(&voters, 3, 4), None, "a learner");
-        assert_eq!(turn(&voters, 0, 3), None, "nobody leads");
+        assert_eq!(succession_rank(&voters, 3, 4), None, "a learner");
+        assert_eq!(succession_rank(&voters, 0, 3), None, "nobody leads");
     }
 }

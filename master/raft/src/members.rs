@@ -18,7 +18,7 @@ pub struct MemberInfo {
 
 /// All members, including learners.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Members {
+pub struct RaftMembers {
     /// The members, by id.
     pub members: BTreeMap<u64, MemberInfo>,
     /// The ids of recently removed members, oldest first.
@@ -27,7 +27,7 @@ pub struct Members {
 
 /// A membership change.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Change {
+pub enum MembershipChange {
     /// Adds a member as a learner. It is promoted automatically unless `keep_learner` is set.
     Add {
         /// The new member's id.
@@ -94,7 +94,7 @@ pub enum ChangeError {
     },
 }
 
-impl Change {
+impl MembershipChange {
     pub(crate) fn to_wire(&self) -> allot::MemberChange {
         use allot::member_change::Kind;
         let (kind, id, address, keep_learner) = match self {
@@ -137,26 +137,26 @@ impl Change {
     }
 }
 
-impl Members {
-    pub(crate) fn apply(&mut self, change: &Change) {
+impl RaftMembers {
+    pub(crate) fn apply(&mut self, change: &MembershipChange) {
         match change {
-            Change::Add { id, info } => {
+            MembershipChange::Add { id, info } => {
                 self.removed.retain(|removed| removed != id);
                 self.members.insert(*id, info.clone());
             }
-            Change::Promote(id) => {
+            MembershipChange::Promote(id) => {
                 if let Some(member) = self.members.get_mut(id) {
                     member.keep_learner = false;
                 }
             }
-            Change::Remove(id) => {
+            MembershipChange::Remove(id) => {
                 self.members.remove(id);
                 self.removed.push(*id);
                 if self.removed.len() > REMOVED_KEPT {
                     self.removed.remove(0);
                 }
             }
-            Change::Move { id, address } => {
+            MembershipChange::Move { id, address } => {
                 if let Some(member) = self.members.get_mut(id) {
                     member.address.clone_from(address);
                 }
@@ -165,7 +165,7 @@ impl Members {
     }
 
     /// The id of the member at `address`.
-    pub fn at(&self, address: &str) -> Option<u64> {
+    pub fn id_at(&self, address: &str) -> Option<u64> {
         let mut all = self.members.iter();
         all.find(|(_, member)| member.address == address)
             .map(|(id, _)| *id)

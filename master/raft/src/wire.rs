@@ -13,7 +13,7 @@ pub const MESSAGE_LEN_MAX: usize = 1024 * 1024 * 1024;
 
 /// The reason why a message was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum WireError {
+pub enum RaftWireError {
     /// Not a message that one member may send to another.
     #[error("a Raft message of kind {0} must not come from another member")]
     Kind(u32),
@@ -41,11 +41,11 @@ pub(crate) fn entry_to_wire(entry: &Entry) -> allot::RaftEntry {
     }
 }
 
-pub(crate) fn entry_from_wire(entry: allot::RaftEntry) -> Result<Entry, WireError> {
+pub(crate) fn entry_from_wire(entry: allot::RaftEntry) -> Result<Entry, RaftWireError> {
     let kind = match entry.kind {
         0 => EntryType::EntryNormal,
         1 => EntryType::EntryConfChange,
-        other => return Err(WireError::EntryKind(other)),
+        other => return Err(RaftWireError::EntryKind(other)),
     };
     Ok(Entry {
         entry_type: kind,
@@ -105,9 +105,9 @@ pub(crate) fn snapshot_to_wire(snapshot: &Snapshot) -> allot::RaftSnapshot {
     }
 }
 
-pub(crate) fn snapshot_from_wire(snapshot: allot::RaftSnapshot) -> Result<Snapshot, WireError> {
+pub(crate) fn snapshot_from_wire(snapshot: allot::RaftSnapshot) -> Result<Snapshot, RaftWireError> {
     if snapshot.index == 0 || snapshot.membership.voters.is_empty() {
-        return Err(WireError::Snapshot);
+        return Err(RaftWireError::Snapshot);
     }
     let mut meta = SnapshotMetadata {
         index: snapshot.index,
@@ -146,7 +146,7 @@ pub(crate) fn message_to_wire(message: &Message) -> allot::RaftMessage {
 }
 
 /// Whether a message is a response to a request from its recipient.
-pub fn is_answer(message: &allot::RaftMessage) -> bool {
+pub fn is_response(message: &allot::RaftMessage) -> bool {
     const KINDS: [MessageType; 4] = [
         MessageType::MsgAppendResponse,
         MessageType::MsgHeartbeatResponse,
@@ -157,7 +157,7 @@ pub fn is_answer(message: &allot::RaftMessage) -> bool {
 }
 
 /// Checks everything that can be checked without knowing the member's state.
-pub(crate) fn message_from_wire(message: allot::RaftMessage) -> Result<Message, WireError> {
+pub(crate) fn message_from_wire(message: allot::RaftMessage) -> Result<Message, RaftWireError> {
     let kind = match message.kind {
         3 => MessageType::MsgAppend,
         4 => MessageType::MsgAppendResponse,
@@ -170,19 +170,19 @@ pub(crate) fn message_from_wire(message: allot::RaftMessage) -> Result<Message, 
         17 => MessageType::MsgRequestPreVote,
         18 => MessageType::MsgRequestPreVoteResponse,
         // Local messages, and proposals and reads, which are not forwarded.
-        other => return Err(WireError::Kind(other)),
+        other => return Err(RaftWireError::Kind(other)),
     };
     let index = message.index.unwrap_or_default();
     let mut entries = Vec::with_capacity(message.entries.len());
     for (entry, expected) in message.entries.into_iter().zip(index.saturating_add(1)..) {
         if entry.index != expected {
-            return Err(WireError::Entries { after: index });
+            return Err(RaftWireError::Entries { after: index });
         }
         entries.push(entry_from_wire(entry)?);
     }
     let snapshot = message.snapshot.map(snapshot_from_wire).transpose()?;
     if snapshot.is_none() && kind == MessageType::MsgSnapshot {
-        return Err(WireError::Snapshot);
+        return Err(RaftWireError::Snapshot);
     }
     let mut made = Message {
         msg_type: kind,
@@ -211,7 +211,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_message_survives_the_way_there_and_back() {
+    fn a_message_round_trips() {
         let mut message = Message {
             msg_type: MessageType::MsgAppend,
             to: 2,
@@ -234,12 +234,15 @@ mod tests {
     }
 
     #[test]
-    fn what_a_member_may_not_say_is_refused() {
+    fn invalid_messages_are_rejected() {
         let mut message = message_to_wire(&Message {
             msg_type: MessageType::MsgPropose,
             ..Message::default()
         });
-        assert_eq!(message_from_wire(message.clone()), Err(WireError::Kind(2)));
+        assert_eq!(
+            message_from_wire(message.clone()),
+            Err(RaftWireError::Kind(2))
+        );
         message.kind = 3;
         message.index = Some(4);
         message.entries = vec![allot::RaftEntry {
@@ -247,9 +250,9 @@ mod tests {
             ..Default::default()
         }];
         let error = message_from_wire(message.clone());
-        assert_eq!(error, Err(WireError::Entries { after: 4 }));
+        assert_eq!(error, Err(RaftWireError::Entries { after: 4 }));
         message.kind = 7;
         message.entries.clear();
-        assert_eq!(message_from_wire(message), Err(WireError::Snapshot));
+        assert_eq!(message_from_wire(message), Err(RaftWireError::Snapshot));
     }
 }

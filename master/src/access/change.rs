@@ -8,26 +8,26 @@ use allotment_proto::allot::{
 };
 use allotment_security::identity::{check_name, split_generation};
 use allotment_security::rights::ANONYMOUS;
-use allotment_security::{Grant, Kind, sealed};
+use allotment_security::{Grant, PrincipalKind, sealed};
 use allotment_types::Timestamp;
 
 use super::AccessChangeError;
-use super::{Access, GROUP, oidc};
+use super::{AccessControl, GROUP, oidc};
 
 /// The default lifetime of a token.
-const TOKEN_LIFE: Duration = Duration::from_secs(24 * 3600);
+const TOKEN_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 /// The maximum lifetime of a token. One that never expires ends up forgotten in some file.
-const TOKEN_LIFE_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
+const TOKEN_LIFETIME_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 /// How many tokens, principals and removed names the table holds: it is one value of the store.
 const ROWS_MAX: usize = 5000;
 
 /// The longest name of a provider's group.
-const GROUP_MAX: usize = 200;
+const GROUP_NAME_MAX: usize = 200;
 
 /// The inputs that the edge prepares for a change, because pure code cannot generate random numbers
 /// or spend time hashing passwords.
 #[derive(Debug, Clone, Default)]
-pub struct Fresh {
+pub struct AccessChangeInputs {
     /// The id and secret of a new token.
     pub token: (String, String),
     /// The hash of the password that was given.
@@ -35,21 +35,21 @@ pub struct Fresh {
     /// A new CA, signed by the current one.
     pub authority: Option<AuthorityRecord>,
     /// The clients that recently connected in plaintext.
-    pub clear: Vec<String>,
+    pub plaintext_clients: Vec<String>,
     /// The cluster's client secret at an OpenID provider, sealed.
     pub client_secret: Option<bytes::Bytes>,
 }
 
 /// The result of a change.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Done {
+pub struct AccessChangeOutcome {
     /// A message for the operator.
     pub message: String,
     /// Whether a token was created from the supplied id and secret.
     pub made_token: bool,
 }
 
-impl Done {
+impl AccessChangeOutcome {
     pub(super) fn new(message: impl Into<String>) -> Self {
         Self {
             message: message.into(),
@@ -58,14 +58,14 @@ impl Done {
     }
 }
 
-fn read(rights: &[String]) -> Result<Vec<String>, AccessChangeError> {
+fn normalize_permissions(rights: &[String]) -> Result<Vec<String>, AccessChangeError> {
     let read = rights.iter().map(|right| right.parse::<Grant>());
     read.map(|grant| grant.map(|grant| grant.to_string()))
         .collect::<Result<_, _>>()
         .map_err(|reason| AccessChangeError::InvalidPermission { reason })
 }
 
-impl Access {
+impl AccessControl {
     /// Applies a change requested by `by`, atomically.
     ///
     /// # Errors
@@ -75,12 +75,12 @@ impl Access {
         change: Change,
         by: &str,
         now: Timestamp,
-        fresh: Fresh,
-    ) -> Result<Done, AccessChangeError> {
+        inputs: AccessChangeInputs,
+    ) -> Result<AccessChangeOutcome, AccessChangeError> {
         let mut changed = self.clone();
-        let done = changed.apply(change, by, now, fresh)?;
+        let outcome = changed.apply(change, by, now, inputs)?;
         *self = changed;
-        Ok(done)
+        Ok(outcome)
     }
 
     fn apply(
@@ -88,8 +88,8 @@ impl Access {
         change: Change,
         by: &str,
         now: Timestamp,
-        fresh: Fresh,
-    ) -> Result<Done, AccessChangeError> {
+        inputs: AccessChangeInputs,
+    ) -> Result<AccessChangeOutcome, AccessChangeError> {
         if !self.is_secured() && !matches!(change, Change::Secure(_)) {
             return Err(AccessChangeError::NotSecured);
         }
@@ -98,22 +98,24 @@ impl Access {
         match change {
             Change::Secure(_) if self.is_secured() => Err(AccessChangeError::AlreadySecured),
             Change::Secure(_) => {
-                let authority = fresh.authority.ok_or(AccessChangeError::MissingNewCa)?;
-                *self = Self::begin(authority, true);
-                Ok(Done::new(
+                let authority = inputs.authority.ok_or(AccessChangeError::MissingNewCa)?;
+                *self = Self::with_first_ca(authority, true);
+                Ok(AccessChangeOutcome::new(
                     "created the cluster's CA; plaintext and unauthenticated requests are \
                      accepted until you run `allot secure require`",
                 ))
             }
-            Change::Require(require) => self.require(require.force(), &fresh.clear),
-            Change::MakeToken(make) => self.make_token(make, by, now, fresh),
+            Change::Require(require) => {
+                self.require_authentication(require.force(), &inputs.plaintext_clients)
+            }
+            Change::MakeToken(make) => self.make_token(make, by, now, inputs),
             Change::RemoveToken(id) => {
                 let before = self.table.tokens.len();
                 self.table.tokens.retain(|token| token.id != id);
                 if self.table.tokens.len() == before {
                     return Err(AccessChangeError::TokenNotFound { id });
                 }
-                Ok(Done::new(format!("token {id} is revoked")))
+                Ok(AccessChangeOutcome::new(format!("token {id} is revoked")))
             }
             Change::Grant(rights) => self.grant(&rights, now),
             Change::Revoke(rights) => self.revoke(&rights),
@@ -126,23 +128,26 @@ impl Access {
                     return Err(AccessChangeError::PasswordNotAllowed);
                 }
                 if set.password.is_some() {
-                    principal.password = fresh.password;
-                    return Ok(Done::new(format!("{} has a new password", set.name)));
+                    principal.password = inputs.password;
+                    return Ok(AccessChangeOutcome::new(format!(
+                        "{} has a new password",
+                        set.name
+                    )));
                 }
-                let (_, secret) = &fresh.token;
+                let (_, secret) = &inputs.token;
                 principal.token = Some(sealed::hash(secret).into());
-                Ok(Done {
+                Ok(AccessChangeOutcome {
                     message: format!("{} has a new token; earlier ones are revoked", set.name),
                     made_token: true,
                 })
             }
             Change::Rotate(_) => {
-                let authority = fresh.authority.ok_or(AccessChangeError::MissingNewCa)?;
+                let authority = inputs.authority.ok_or(AccessChangeError::MissingNewCa)?;
                 let id = authority.id.clone();
                 self.table.authorities.insert(0, authority);
                 // Existing tokens carry the old CA's fingerprint.
                 let n_tokens = std::mem::take(&mut self.table.tokens).len();
-                Ok(Done::new(format!(
+                Ok(AccessChangeOutcome::new(format!(
                     "CA {id} now signs all new certificates, and {n_tokens} join tokens were \
                      revoked. Running components renew their certificates now, and users with \
                      their next command; when `allot ca holders` lists no holders, run `allot ca \
@@ -150,19 +155,19 @@ impl Access {
                 )))
             }
             Change::Retire(id) | Change::ForceRetire(id) => self.retire(&id),
-            Change::ForgetHolder(name) => self.forget_holder(&name).map(Done::new),
+            Change::ForgetHolder(name) => self.forget_holder(&name).map(AccessChangeOutcome::new),
             // This changes nothing in the table; the holder of the CA key answers it.
             Change::RequestCertificate(_) => Err(AccessChangeError::MissingSigningRequest),
             Change::Certify(certify) => {
-                let signs = self.table.authorities.first_mut();
-                signs.ok_or(AccessChangeError::NoCa)?.certified = certify.chain;
-                Ok(Done::new(
+                let signing_ca = self.table.authorities.first_mut();
+                signing_ca.ok_or(AccessChangeError::NoCa)?.certified = certify.chain;
+                Ok(AccessChangeOutcome::new(
                     "clients that trust the CA that signed this cluster's CA will also trust its \
                      certificates: those of the masters in a minute, others as they are renewed, \
                      within 45 days",
                 ))
             }
-            Change::TrustIssuer(trust) => self.trust(trust, fresh.client_secret),
+            Change::TrustIssuer(trust) => self.trust(trust, inputs.client_secret),
             Change::ForgetIssuer(issuer) => self.distrust(&issuer),
         }
     }
@@ -175,14 +180,18 @@ impl Access {
         })
     }
 
-    fn require(&mut self, force: bool, clear: &[String]) -> Result<Done, AccessChangeError> {
-        if !clear.is_empty() && !force {
+    fn require_authentication(
+        &mut self,
+        force: bool,
+        plaintext_clients: &[String],
+    ) -> Result<AccessChangeOutcome, AccessChangeError> {
+        if !plaintext_clients.is_empty() && !force {
             return Err(AccessChangeError::PlaintextClients {
-                clients: clear.join(", "),
+                clients: plaintext_clients.join(", "),
             });
         }
         self.principal_mut(ANONYMOUS)?.rights.clear();
-        Ok(Done::new(
+        Ok(AccessChangeOutcome::new(
             "plaintext and unauthenticated requests are now rejected; to undo this, run `allot \
              user grant anonymous administer`",
         ))
@@ -193,51 +202,52 @@ impl Access {
         make: MakeToken,
         by: &str,
         now: Timestamp,
-        fresh: Fresh,
-    ) -> Result<Done, AccessChangeError> {
-        let kind: Kind = make
+        inputs: AccessChangeInputs,
+    ) -> Result<AccessChangeOutcome, AccessChangeError> {
+        let kind: PrincipalKind = make
             .kind
             .parse()
             .map_err(|reason| AccessChangeError::InvalidKind { reason })?;
-        let rights = read(&make.rights)?;
-        let life = make.seconds.map_or(TOKEN_LIFE, Duration::from_secs);
-        if life.is_zero() || life > TOKEN_LIFE_MAX {
+        let rights = normalize_permissions(&make.rights)?;
+        let lifetime = make.seconds.map_or(TOKEN_LIFETIME, Duration::from_secs);
+        if lifetime.is_zero() || lifetime > TOKEN_LIFETIME_MAX {
             return Err(AccessChangeError::TokenLifetime);
         }
         if self.table.tokens.len() >= ROWS_MAX || self.table.principals.len() >= ROWS_MAX {
-            return Err(full());
+            return Err(table_full_message());
         }
         match (kind, &make.name) {
             (_, Some(name)) => check_new_name(name)?,
-            (Kind::User | Kind::Program, None) => {
+            (PrincipalKind::User | PrincipalKind::Program, None) => {
                 return Err(AccessChangeError::NameRequired { kind });
             }
-            (Kind::Agent | Kind::Master, None) => {}
+            (PrincipalKind::Agent | PrincipalKind::Master, None) => {}
         }
-        if let (Kind::User | Kind::Program, Some(name)) = (kind, &make.name) {
-            self.know(kind, name, rights, now)?;
+        if let (PrincipalKind::User | PrincipalKind::Program, Some(name)) = (kind, &make.name) {
+            self.ensure_principal(kind, name, rights, now)?;
         } else if !rights.is_empty() {
             return Err(AccessChangeError::PermissionsNotAllowed { kind });
         }
         if let Some(name) = &make.name {
             self.table.removed.retain(|removed| removed != name);
         }
-        let (id, secret) = fresh.token;
+        let (id, secret) = inputs.token;
         // A person redeems a token once; a machine token is shared by many machines.
-        let single = matches!(kind, Kind::User | Kind::Program) || make.name.is_some();
+        let single =
+            matches!(kind, PrincipalKind::User | PrincipalKind::Program) || make.name.is_some();
         self.table.tokens.push(TokenRecord {
             id,
             secret: sealed::hash(&secret).into(),
             kind: kind.to_string(),
             name: make.name.clone(),
-            ends_at: (now + life).as_millis() / 1000,
+            ends_at: (now + lifetime).as_millis() / 1000,
             uses_left: make.uses.or_else(|| single.then_some(1)),
             made_by: by.to_owned(),
         });
-        let whom = make.name.as_deref().unwrap_or("its holder");
-        Ok(Done {
+        let holder = make.name.as_deref().unwrap_or("its holder");
+        Ok(AccessChangeOutcome {
             message: format!(
-                "created a token that enrolls {whom} as {}",
+                "created a token that enrolls {holder} as {}",
                 with_article(kind)
             ),
             made_token: true,
@@ -249,21 +259,21 @@ impl Access {
     ///
     /// # Errors
     /// The token is not a master token, or a user presents it.
-    pub fn with_master(
+    pub fn enroll_with_master_token(
         &mut self,
-        made: Kind,
-        kind: Kind,
+        token_kind: PrincipalKind,
+        kind: PrincipalKind,
         name: Option<&str>,
         now: Timestamp,
     ) -> Result<bool, AccessChangeError> {
-        if made != Kind::Master || kind == Kind::User {
+        if token_kind != PrincipalKind::Master || kind == PrincipalKind::User {
             return Err(AccessChangeError::WrongTokenKind {
-                actual: with_article(made),
+                actual: with_article(token_kind),
                 requested: with_article(kind),
                 kind,
             });
         }
-        if kind != Kind::Program {
+        if kind != PrincipalKind::Program {
             return Ok(false);
         }
         let name = name.ok_or(AccessChangeError::ServiceAccountNameRequired)?;
@@ -271,14 +281,14 @@ impl Access {
         let before = self.table.principals.clone();
         let rights = allotment_proto::pools::service_permissions(name);
         let rights = rights.map(ToOwned::to_owned).to_vec();
-        self.know(kind, name, rights, now)?;
+        self.ensure_principal(kind, name, rights, now)?;
         Ok(self.table.principals != before)
     }
 
     /// Adds a principal. An existing one keeps its permissions and gains these.
-    fn know(
+    fn ensure_principal(
         &mut self,
-        kind: Kind,
+        kind: PrincipalKind,
         name: &str,
         rights: Vec<String>,
         now: Timestamp,
@@ -310,52 +320,58 @@ impl Access {
 
     pub(super) fn grant(
         &mut self,
-        asked: &ChangeRights,
+        request: &ChangeRights,
         now: Timestamp,
-    ) -> Result<Done, AccessChangeError> {
-        let rights = read(&asked.rights)?;
-        let group = group_of(&asked.name);
-        if group.is_some() && self.principal_mut(&asked.name).is_err() {
-            if group.is_none_or(|group| group.is_empty() || group.len() > GROUP_MAX) {
-                return Err(AccessChangeError::GroupNameLength { limit: GROUP_MAX });
+    ) -> Result<AccessChangeOutcome, AccessChangeError> {
+        let rights = normalize_permissions(&request.rights)?;
+        let group = group_of(&request.name);
+        if group.is_some() && self.principal_mut(&request.name).is_err() {
+            if group.is_none_or(|group| group.is_empty() || group.len() > GROUP_NAME_MAX) {
+                return Err(AccessChangeError::GroupNameLength {
+                    limit: GROUP_NAME_MAX,
+                });
             }
             if self.table.principals.len() >= ROWS_MAX {
-                return Err(full());
+                return Err(table_full_message());
             }
             self.table.principals.push(PrincipalRecord {
-                name: asked.name.clone(),
+                name: request.name.clone(),
                 kind: GROUP.to_owned(),
                 made_at: now.as_millis() / 1000,
                 ..PrincipalRecord::default()
             });
         }
-        let principal = self.principal_mut(&asked.name)?;
+        let principal = self.principal_mut(&request.name)?;
         principal.rights.extend(rights);
         principal.rights.sort_unstable();
         principal.rights.dedup();
-        Ok(may(principal))
+        Ok(permissions_outcome(principal))
     }
 
-    fn revoke(&mut self, asked: &ChangeRights) -> Result<Done, AccessChangeError> {
-        let rights = read(&asked.rights)?;
-        let principal = self.principal_mut(&asked.name)?;
+    fn revoke(&mut self, request: &ChangeRights) -> Result<AccessChangeOutcome, AccessChangeError> {
+        let rights = normalize_permissions(&request.rights)?;
+        let principal = self.principal_mut(&request.name)?;
         if let Some(right) = rights
             .iter()
             .find(|right| !principal.rights.contains(right))
         {
             return Err(AccessChangeError::NotGranted {
-                name: asked.name.clone(),
+                name: request.name.clone(),
                 permission: right.clone(),
-                granted: shown(&principal.rights),
+                granted: format_permissions(&principal.rights),
             });
         }
         principal.rights.retain(|right| !rights.contains(right));
-        let done = may(principal);
-        self.keep_an_administrator()?;
-        Ok(done)
+        let outcome = permissions_outcome(principal);
+        self.check_administrator_remains()?;
+        Ok(outcome)
     }
 
-    fn remove(&mut self, name: String, seconds: u64) -> Result<Done, AccessChangeError> {
+    fn remove(
+        &mut self,
+        name: String,
+        seconds: u64,
+    ) -> Result<AccessChangeOutcome, AccessChangeError> {
         if name == ANONYMOUS {
             return Err(AccessChangeError::RemoveAnonymous);
         }
@@ -372,9 +388,9 @@ impl Access {
             .tokens
             .retain(|token| token.name.as_ref() != Some(&name));
         self.table.access_keys.retain(|key| key.view.owner != name);
-        let was_there = self.table.principals.len() < before;
-        self.keep_an_administrator()?;
-        if is_group && !was_there {
+        let existed = self.table.principals.len() < before;
+        self.check_administrator_remains()?;
+        if is_group && !existed {
             return Err(AccessChangeError::GroupNotFound { name });
         }
         if !is_group {
@@ -382,20 +398,20 @@ impl Access {
             let revoked = self.table.revocations.entry(name.clone()).or_default();
             (revoked.generation, revoked.at) = (revoked.generation.saturating_add(1), seconds);
         }
-        if !was_there && !self.table.removed.contains(&name) {
+        if !existed && !self.table.removed.contains(&name) {
             // This is an agent's certificate; agents are not listed as principals.
             if self.table.removed.len() >= ROWS_MAX {
                 self.table.removed.remove(0);
             }
             self.table.removed.push(name.clone());
         }
-        Ok(Done::new(format!(
+        Ok(AccessChangeOutcome::new(format!(
             "{name} is removed, and all their credentials are revoked permanently"
         )))
     }
 
     /// Checks that an administrator remains, so that the last change can be undone.
-    fn keep_an_administrator(&self) -> Result<(), AccessChangeError> {
+    fn check_administrator_remains(&self) -> Result<(), AccessChangeError> {
         let all = Grant::Do(
             allotment_security::Right::Administer,
             allotment_security::rights::Scope::Cluster,
@@ -412,14 +428,14 @@ impl Access {
         Err(AccessChangeError::LastAdministrator)
     }
 
-    fn retire(&mut self, id: &str) -> Result<Done, AccessChangeError> {
+    fn retire(&mut self, id: &str) -> Result<AccessChangeOutcome, AccessChangeError> {
         let at = self.table.authorities.iter().position(|a| a.id == id);
         match at {
             None => Err(AccessChangeError::CaNotFound { id: id.to_owned() }),
             Some(0) => Err(AccessChangeError::CaActive { id: id.to_owned() }),
             Some(at) => {
                 self.table.authorities.remove(at);
-                Ok(Done::new(format!(
+                Ok(AccessChangeOutcome::new(format!(
                     "CA {id} and its certificates are no longer trusted"
                 )))
             }
@@ -440,7 +456,7 @@ fn check_new_name(name: &str) -> Result<(), AccessChangeError> {
     Ok(())
 }
 
-fn full() -> AccessChangeError {
+fn table_full_message() -> AccessChangeError {
     AccessChangeError::TableFull { limit: ROWS_MAX }
 }
 
@@ -449,16 +465,16 @@ fn group_of(name: &str) -> Option<&str> {
     name.strip_prefix(GROUP)?.strip_prefix(':')
 }
 
-fn with_article(kind: Kind) -> &'static str {
+fn with_article(kind: PrincipalKind) -> &'static str {
     match kind {
-        Kind::Master => "a master",
-        Kind::Agent => "an agent",
-        Kind::Program => "a program",
-        Kind::User => "a user",
+        PrincipalKind::Master => "a master",
+        PrincipalKind::Agent => "an agent",
+        PrincipalKind::Program => "a program",
+        PrincipalKind::User => "a user",
     }
 }
 
-fn shown(rights: &[String]) -> String {
+fn format_permissions(rights: &[String]) -> String {
     if rights.is_empty() {
         "none".to_owned()
     } else {
@@ -466,10 +482,10 @@ fn shown(rights: &[String]) -> String {
     }
 }
 
-fn may(principal: &PrincipalRecord) -> Done {
-    Done::new(format!(
+fn permissions_outcome(principal: &PrincipalRecord) -> AccessChangeOutcome {
+    AccessChangeOutcome::new(format!(
         "permissions of {}: {}",
         principal.name,
-        shown(&principal.rights)
+        format_permissions(&principal.rights)
     ))
 }

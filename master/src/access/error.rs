@@ -1,6 +1,6 @@
 //! Errors of changes to the access table.
 
-use allotment_security::Kind;
+use allotment_security::PrincipalKind;
 use allotment_security::rights::ANONYMOUS;
 
 use super::jwt::KeySetError;
@@ -39,9 +39,9 @@ pub enum AccessChangeError {
     )]
     TokenLifetime,
     #[error("a {kind} requires a name; specify one")]
-    NameRequired { kind: Kind },
+    NameRequired { kind: PrincipalKind },
     #[error("a {kind} needs no permissions: it has the ones it needs built in")]
-    PermissionsNotAllowed { kind: Kind },
+    PermissionsNotAllowed { kind: PrincipalKind },
     #[error(
         "the token is for {actual}, not for {requested}; create one with `allot token add \
          {kind}`"
@@ -49,7 +49,7 @@ pub enum AccessChangeError {
     WrongTokenKind {
         actual: &'static str,
         requested: &'static str,
-        kind: Kind,
+        kind: PrincipalKind,
     },
     #[error("a service account requires a name; specify one")]
     ServiceAccountNameRequired,

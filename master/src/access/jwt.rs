@@ -32,7 +32,7 @@ pub enum KeySetError {
 
 /// The claims of a valid token.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Claims {
+pub struct OidcClaims {
     /// The value of the provider's name claim.
     pub name: String,
     /// From `groups` and `wlcg.groups`, without leading slashes.
@@ -43,7 +43,7 @@ pub struct Claims {
 
 /// What a token is used for, which decides its audience.
 #[derive(Debug, Clone, Copy)]
-pub enum Purpose<'a> {
+pub enum OidcTokenPurpose<'a> {
     /// It came in an `Authorization` header.
     Bearer,
     /// It is the ID token of a login, which sent this nonce.
@@ -52,7 +52,7 @@ pub enum Purpose<'a> {
 
 /// Why a token is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Invalid {
+pub enum OidcTokenError {
     /// The provider may have rotated its keys.
     #[error("the OIDC token is not signed with a known key of its provider; get a new one")]
     Signature,
@@ -61,8 +61,8 @@ pub enum Invalid {
     Other(String),
 }
 
-fn invalid(what: impl Into<String>) -> Invalid {
-    Invalid::Other(what.into())
+fn invalid(what: impl Into<String>) -> OidcTokenError {
+    OidcTokenError::Other(what.into())
 }
 
 /// A provider's options, with defaults for those that older versions stored none of.
@@ -79,7 +79,7 @@ pub fn options(issuer: &IssuerRecord) -> &IssuerOptions {
 pub fn issuer_of<'a>(
     token: &str,
     issuers: &'a [IssuerRecord],
-) -> Result<&'a IssuerRecord, Invalid> {
+) -> Result<&'a IssuerRecord, OidcTokenError> {
     if token.len() > TOKEN_MAX {
         return Err(invalid(format!("is longer than {TOKEN_MAX} bytes")));
     }
@@ -101,18 +101,20 @@ pub fn issuer_of<'a>(
 pub fn validate(
     token: &str,
     (issuer, keys): (&IssuerRecord, &str),
-    purpose: Purpose<'_>,
+    purpose: OidcTokenPurpose<'_>,
     now: Timestamp,
-) -> Result<Claims, Invalid> {
+) -> Result<OidcClaims, OidcTokenError> {
     let options = options(issuer);
     let mut audiences = vec![issuer.audience.as_str()];
     match purpose {
-        Purpose::Bearer => audiences.extend(options.any_audience().then_some(ANY_AUDIENCE)),
-        Purpose::Login(_) => audiences = vec![options.client_id()],
+        OidcTokenPurpose::Bearer => {
+            audiences.extend(options.any_audience().then_some(ANY_AUDIENCE))
+        }
+        OidcTokenPurpose::Login(_) => audiences = vec![options.client_id()],
     }
     let claims = verified(token, (&issuer.issuer, keys), &audiences)?;
     check_times(&claims, options.clock_skew_seconds(), now)?;
-    if let Purpose::Login(Some(nonce)) = purpose
+    if let OidcTokenPurpose::Login(Some(nonce)) = purpose
         && claims["nonce"] != nonce
     {
         return Err(invalid("belongs to another login"));
@@ -129,7 +131,7 @@ pub fn validate(
     let groups = lists.into_iter().flatten().flatten();
     let groups =
         groups.filter_map(|group| Some(group.as_str()?.trim_start_matches('/').to_owned()));
-    Ok(Claims {
+    Ok(OidcClaims {
         name: name.to_owned(),
         groups: groups.collect(),
         issued_at: claims["iat"].as_u64().or_else(|| claims["nbf"].as_u64()),
@@ -140,7 +142,7 @@ fn verified(
     token: &str,
     (issuer, keys): (&str, &str),
     audiences: &[&str],
-) -> Result<Value, Invalid> {
+) -> Result<Value, OidcTokenError> {
     super::signatures::install();
     let header = jsonwebtoken::decode_header(token).map_err(|_| invalid("is malformed"))?;
     let mut validation = Validation::new(header.alg);
@@ -161,10 +163,10 @@ fn verified(
             Err(_) => return Err(invalid("is malformed")),
         }
     }
-    Err(Invalid::Signature)
+    Err(OidcTokenError::Signature)
 }
 
-fn check_times(claims: &Value, skew: u32, now: Timestamp) -> Result<(), Invalid> {
+fn check_times(claims: &Value, skew: u32, now: Timestamp) -> Result<(), OidcTokenError> {
     let (seconds, skew) = (now.as_secs_f64(), f64::from(skew));
     let time = |name: &str| claims[name].as_f64();
     let expires = time("exp").ok_or_else(|| invalid("has no expiry time"))?;

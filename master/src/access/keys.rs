@@ -4,7 +4,7 @@
 use allotment_proto::allot::{AccessKeyRecord, AccessKeyView};
 use allotment_security::{Caller, Object, Right};
 
-use super::Access;
+use super::AccessControl;
 
 /// Enough for several machines and a rotation.
 const KEYS_PER_OWNER_MAX: usize = 10;
@@ -33,14 +33,14 @@ fn manages(caller: &Caller, key: &AccessKeyView) -> bool {
     caller.name() == Some(&key.owner) || caller.can(Right::Administer, Object::Cluster)
 }
 
-impl Access {
+impl AccessControl {
     /// Adds a key.
     ///
     /// # Errors
     /// Its owner is no user or service account, or a limit is reached.
     pub fn add_access_key(&mut self, key: AccessKeyRecord) -> Result<(), AddAccessKeyError> {
         let owner = &key.view.owner;
-        if self.named(owner).is_none() {
+        if self.by_name(owner).is_none() {
             return Err(AddAccessKeyError::UnknownOwner {
                 owner: owner.clone(),
             });
@@ -80,6 +80,6 @@ impl Access {
             .access_keys
             .iter()
             .find(|key| key.view.id == id)?;
-        Some((key, self.named(&key.view.owner)?))
+        Some((key, self.by_name(&key.view.owner)?))
     }
 }

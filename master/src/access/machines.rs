@@ -5,14 +5,14 @@
 
 use allotment_proto::allot::MakeToken;
 use allotment_proto::pools::{CERTIFICATE_PREFIX, MACHINES_MAX};
-use allotment_security::Kind;
+use allotment_security::PrincipalKind;
 use allotment_types::Timestamp;
 
-use super::Access;
 use super::AccessChangeError;
-use super::change::Fresh;
+use super::AccessControl;
+use super::change::AccessChangeInputs;
 
-impl Access {
+impl AccessControl {
     /// Lists a machine and creates its single-use token, which replaces an earlier one.
     ///
     /// # Errors
@@ -23,7 +23,7 @@ impl Access {
         seconds: u64,
         by: &str,
         now: Timestamp,
-        fresh: Fresh,
+        fresh: AccessChangeInputs,
     ) -> Result<(), AccessChangeError> {
         let name = format!("{CERTIFICATE_PREFIX}{machine}");
         self.table.machines.retain(|listed| listed != machine);
@@ -38,7 +38,7 @@ impl Access {
             of != name && !is_spent && token.ends_at > now.as_millis() / 1000
         });
         let token = MakeToken {
-            kind: Kind::Agent.to_string(),
+            kind: PrincipalKind::Agent.to_string(),
             name: Some(name),
             rights: Vec::new(),
             seconds: Some(seconds),

@@ -26,7 +26,7 @@ use allotment_proto::allot::{AccessTable, AuthorityRecord, PrincipalRecord, Toke
 use allotment_security::authority::hex;
 use allotment_security::identity::{certificate_name, split_generation};
 use allotment_security::rights::{ANONYMOUS, Scope};
-use allotment_security::{Caller, Denied, Grant, Identity, Kind, Right, sealed};
+use allotment_security::{Caller, Denied, Grant, Identity, PrincipalKind, Right, sealed};
 use allotment_types::Timestamp;
 use bytes::Bytes;
 use prost::Message as _;
@@ -51,18 +51,18 @@ const NAMESPACES_MAX: usize = 1000;
 
 /// The access table. If it is empty, the cluster is not secured and every caller has full access.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub struct Access {
+pub struct AccessControl {
     table: AccessTable,
 }
 
-fn everything() -> Vec<Grant> {
+fn all_permissions() -> Vec<Grant> {
     vec![
         Grant::Do(Right::Administer, Scope::Cluster),
         Grant::RunAs("*".to_owned()),
     ]
 }
 
-fn grants(rights: &[String]) -> Vec<Grant> {
+fn parse_grants(rights: &[String]) -> Vec<Grant> {
     // Only permissions that parsed successfully are ever stored.
     rights
         .iter()
@@ -70,7 +70,7 @@ fn grants(rights: &[String]) -> Vec<Grant> {
         .collect()
 }
 
-impl Access {
+impl AccessControl {
     /// Decodes the table from its stored form.
     ///
     /// # Errors
@@ -86,10 +86,10 @@ impl Access {
     }
 
     /// The initial table of a cluster that gets a CA. The user [`ADMIN`] has all permissions, and
-    /// with `takes_anybody` so do unauthenticated callers.
-    pub fn begin(authority: AuthorityRecord, takes_anybody: bool) -> Self {
+    /// with `allow_anonymous` so do unauthenticated callers.
+    pub fn with_first_ca(authority: AuthorityRecord, allow_anonymous: bool) -> Self {
         let made_at = authority.made_at;
-        let all: Vec<String> = everything().iter().map(ToString::to_string).collect();
+        let all: Vec<String> = all_permissions().iter().map(ToString::to_string).collect();
         let principal = |name: &str, kind: &str, rights| PrincipalRecord {
             name: name.to_owned(),
             kind: kind.to_owned(),
@@ -97,14 +97,14 @@ impl Access {
             made_at,
             ..PrincipalRecord::default()
         };
-        let anonymous = if takes_anybody {
+        let anonymous = if allow_anonymous {
             all.clone()
         } else {
             Vec::new()
         };
         let principals = vec![
             principal(ANONYMOUS, ANONYMOUS, anonymous),
-            principal(ADMIN, Kind::User.as_str(), all),
+            principal(ADMIN, PrincipalKind::User.as_str(), all),
         ];
         Self {
             table: AccessTable {
@@ -121,7 +121,7 @@ impl Access {
     }
 
     /// Whether unauthenticated callers still have full access.
-    pub fn takes_anybody(&self) -> bool {
+    pub fn allows_anonymous_admin(&self) -> bool {
         !self.is_secured()
             || self
                 .anonymous()
@@ -147,7 +147,11 @@ impl Access {
             return Caller::anybody();
         }
         let found = self.principal(ANONYMOUS);
-        Caller::anonymous(found.map(|found| grants(&found.rights)).unwrap_or_default())
+        Caller::anonymous(
+            found
+                .map(|found| parse_grants(&found.rights))
+                .unwrap_or_default(),
+        )
     }
 
     fn principal(&self, name: &str) -> Option<&PrincipalRecord> {
@@ -159,8 +163,10 @@ impl Access {
     ///
     /// # Errors
     /// The principal has since been removed.
-    pub fn certified(&self, identity: &Identity) -> Result<Caller, Denied> {
-        if let (Kind::User, Some(id)) = (identity.kind, identity.name.strip_prefix(oidc::SESSION)) {
+    pub fn by_certificate(&self, identity: &Identity) -> Result<Caller, Denied> {
+        if let (PrincipalKind::User, Some(id)) =
+            (identity.kind, identity.name.strip_prefix(oidc::SESSION))
+        {
             return self.by_session(id);
         }
         let (name, generation) = split_generation(&identity.name);
@@ -169,22 +175,23 @@ impl Access {
                 "{identity} was removed from the cluster, which revoked these credentials; ask an \
                  administrator for a new token (`allot {} add`)",
                 match identity.kind {
-                    Kind::User => "user",
-                    Kind::Master | Kind::Agent | Kind::Program => "token",
+                    PrincipalKind::User => "user",
+                    PrincipalKind::Master | PrincipalKind::Agent | PrincipalKind::Program =>
+                        "token",
                 }
             ))
         };
         match identity.kind {
-            Kind::Master => Ok(Caller::of(identity, everything())),
+            PrincipalKind::Master => Ok(Caller::of(identity, all_permissions())),
             _ if generation != self.generation(name) => Err(removed()),
-            Kind::Agent if self.table.removed.iter().any(|r| r == name) => Err(removed()),
-            Kind::Agent if self.is_released(name) => Err(removed()),
-            Kind::Agent => Ok(Caller::of(identity, Vec::new())),
-            Kind::Program | Kind::User => {
+            PrincipalKind::Agent if self.table.removed.iter().any(|r| r == name) => Err(removed()),
+            PrincipalKind::Agent if self.is_released(name) => Err(removed()),
+            PrincipalKind::Agent => Ok(Caller::of(identity, Vec::new())),
+            PrincipalKind::Program | PrincipalKind::User => {
                 let found = self.principal(name);
                 let found = found.filter(|found| found.kind == identity.kind.as_str());
                 let found = found.ok_or_else(removed)?;
-                Ok(Caller::of(identity, grants(&found.rights)))
+                Ok(Caller::of(identity, parse_grants(&found.rights)))
             }
         }
     }
@@ -208,7 +215,7 @@ impl Access {
             let hashed = principal.token.as_deref().unwrap_or_default();
             name.is_none_or(|name| name == principal.name) && sealed::is_of(token, hashed)
         })?;
-        self.named(&found.name)
+        self.by_name(&found.name)
     }
 
     /// The password hash of a principal.
@@ -217,10 +224,10 @@ impl Access {
     }
 
     /// The caller for a user or service account that has authenticated in some other way.
-    pub fn named(&self, name: &str) -> Option<Caller> {
+    pub fn by_name(&self, name: &str) -> Option<Caller> {
         let found = self.principal(name)?;
         let kind = found.kind.parse().ok()?;
-        Some(Caller::new(kind, name, grants(&found.rights)))
+        Some(Caller::new(kind, name, parse_grants(&found.rights)))
     }
 
     /// Redeems a join token. Returns the kind and name that it grants, and whether the table
@@ -233,27 +240,27 @@ impl Access {
         id: &str,
         secret: &str,
         now: Timestamp,
-    ) -> Result<(Kind, Option<String>, bool), Denied> {
+    ) -> Result<(PrincipalKind, Option<String>, bool), Denied> {
         let seconds = now.as_millis() / 1000;
         let mut tokens = self.table.tokens.iter_mut();
         let found = tokens.find(|token| token.id == id && sealed::is_of(secret, &token.secret));
-        let worthless = |why: &str| {
+        let invalid = |reason: &str| {
             Denied::because(format!(
-                "the token {id} {why}; an administrator can create another with `allot token \
+                "the token {id} {reason}; an administrator can create another with `allot token \
                  add`, or `allot user add` for a person"
             ))
         };
         let Some(token) = found else {
-            return Err(worthless("does not belong to this cluster, or was removed"));
+            return Err(invalid("does not belong to this cluster, or was removed"));
         };
         if token.ends_at <= seconds {
             let ended = Timestamp::from_secs(token.ends_at).utc();
-            return Err(worthless(&format!("expired at {ended}")));
+            return Err(invalid(&format!("expired at {ended}")));
         }
         let kind = token.kind.parse().map_err(Denied::because)?;
         let name = token.name.clone();
         match &mut token.uses_left {
-            Some(0) => Err(worthless("has no uses left")),
+            Some(0) => Err(invalid("has no uses left")),
             Some(left) => {
                 *left -= 1;
                 Ok((kind, name, true))
@@ -266,7 +273,7 @@ impl Access {
     ///
     /// # Errors
     /// It belongs to, or is reserved for, another principal, or the namespace limit is reached.
-    pub fn owns(&self, caller: &Caller, namespace: &str) -> Result<bool, Denied> {
+    pub fn owns_namespace(&self, caller: &Caller, namespace: &str) -> Result<bool, Denied> {
         if caller.can(Right::Administer, allotment_security::Object::Cluster) {
             return Ok(true);
         }
@@ -297,12 +304,12 @@ impl Access {
             || self.principal(namespace).is_some();
         is_known
             && caller.name() != Some(namespace)
-            && caller.kind() == Some(Kind::User)
+            && caller.kind() == Some(PrincipalKind::User)
             && !caller.can(Right::Run, allotment_security::Object::Cluster)
     }
 
     /// Records the caller as the owner of a namespace.
-    pub fn own(&mut self, caller: &Caller, namespace: &str) {
+    pub fn claim_namespace(&mut self, caller: &Caller, namespace: &str) {
         let name = caller.name().unwrap_or(ANONYMOUS).to_owned();
         self.table.namespaces.insert(namespace.to_owned(), name);
     }

@@ -1,14 +1,14 @@
 //! Trusted OpenID providers, the users that they identify, and login sessions.
 
 use allotment_proto::allot::{IssuerRecord, PrincipalRecord, SessionRecord, TrustIssuer};
-use allotment_security::{Caller, Denied, Kind, sealed};
+use allotment_security::{Caller, Denied, PrincipalKind, sealed};
 use allotment_types::Timestamp;
 use bytes::Bytes;
 
 use super::AccessChangeError;
-use super::change::Done;
-use super::jwt::{self, Claims};
-use super::{ADMIN, Access, GROUP, grants};
+use super::change::AccessChangeOutcome;
+use super::jwt::{self, OidcClaims};
+use super::{ADMIN, AccessControl, GROUP, parse_grants};
 
 /// Starts the certificate name of a session. A provider's user names need not be valid in one.
 pub const SESSION: &str = "session+";
@@ -44,7 +44,7 @@ pub fn check_url(url: &str) -> Result<(), ProviderUrlError> {
     }
 }
 
-impl Access {
+impl AccessControl {
     /// The trusted providers.
     pub fn issuers(&self) -> &[IssuerRecord] {
         &self.table.issuers
@@ -54,7 +54,7 @@ impl Access {
         &mut self,
         trust: TrustIssuer,
         client_secret: Option<Bytes>,
-    ) -> Result<Done, AccessChangeError> {
+    ) -> Result<AccessChangeOutcome, AccessChangeError> {
         check_url(&trust.issuer)?;
         let n_keys = jwt::check_keys(&trust.keys)?;
         let record = IssuerRecord {
@@ -76,7 +76,7 @@ impl Access {
                 session: options.session_seconds(),
             });
         }
-        let done = Done::new(format!(
+        let done = AccessChangeOutcome::new(format!(
             "{issuer} is trusted with {n_keys} keys; users are named by the claim `{}`",
             options.name_claim()
         ));
@@ -85,7 +85,10 @@ impl Access {
         Ok(done)
     }
 
-    pub(super) fn distrust(&mut self, issuer: &str) -> Result<Done, AccessChangeError> {
+    pub(super) fn distrust(
+        &mut self,
+        issuer: &str,
+    ) -> Result<AccessChangeOutcome, AccessChangeError> {
         let before = self.table.issuers.len();
         self.table.issuers.retain(|known| known.issuer != issuer);
         if self.table.issuers.len() == before {
@@ -94,7 +97,7 @@ impl Access {
             });
         }
         self.table.sessions.retain(|open| open.issuer != issuer);
-        Ok(Done::new(format!(
+        Ok(AccessChangeOutcome::new(format!(
             "{issuer} is no longer trusted, and its sessions have ended"
         )))
     }
@@ -103,7 +106,7 @@ impl Access {
     ///
     /// # Errors
     /// They have no permissions here, or were removed after the token was issued.
-    pub fn by_claims(&self, issuer: &IssuerRecord, claims: &Claims) -> Result<Caller, Denied> {
+    pub fn by_claims(&self, issuer: &IssuerRecord, claims: &OidcClaims) -> Result<Caller, Denied> {
         let name = &claims.name;
         // Users can often choose the values of other claims.
         if name == ADMIN && jwt::options(issuer).name_claim() != "sub" {
@@ -127,7 +130,7 @@ impl Access {
     fn provider_user(&self, name: &str, groups: &[String]) -> Result<Caller, Denied> {
         let groups: Vec<_> = groups.iter().filter_map(|name| self.group(name)).collect();
         let known = self.principal(name);
-        let is_user = known.is_none_or(|known| known.kind == Kind::User.as_str());
+        let is_user = known.is_none_or(|known| known.kind == PrincipalKind::User.as_str());
         if !is_user || known.is_none() && groups.is_empty() {
             return Err(Denied::because(format!(
                 "user {name:?} has no permissions here; an administrator can run `allot user add \
@@ -138,7 +141,11 @@ impl Access {
         let mut rights: Vec<String> = rights.cloned().collect();
         rights.sort_unstable();
         rights.dedup();
-        Ok(Caller::new(Kind::User, name, grants(&rights)))
+        Ok(Caller::new(
+            PrincipalKind::User,
+            name,
+            parse_grants(&rights),
+        ))
     }
 
     /// Starts a session after a login, and returns its end. `cookie` is a browser's secret.
@@ -147,7 +154,7 @@ impl Access {
     /// As [`Self::by_claims`].
     pub fn start_session(
         &mut self,
-        (issuer, claims): (&IssuerRecord, &Claims),
+        (issuer, claims): (&IssuerRecord, &OidcClaims),
         (id, cookie): (&str, Option<&str>),
         now: Timestamp,
     ) -> Result<u64, Denied> {

@@ -4,11 +4,11 @@
 //! key names the principal and the machine, so a renewal replaces its predecessor's record.
 
 use allotment_proto::allot::{AuthorityRecord, HolderView};
-use allotment_security::Kind;
+use allotment_security::PrincipalKind;
 use allotment_security::identity::split_generation;
 
 use super::AccessChangeError;
-use super::{ADMIN, Access, fingerprint};
+use super::{ADMIN, AccessControl, fingerprint};
 
 /// The prefix of the keys of certificate records.
 pub const PREFIX: &str = "certificate/";
@@ -22,9 +22,9 @@ const LOCKED_OUT_MAX: usize = 1000;
 
 /// The record of a principal's latest certificate on one machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Issued {
+pub struct IssuedCertificate {
     /// The principal's kind.
-    pub kind: Kind,
+    pub kind: PrincipalKind,
     /// The principal's name.
     pub name: String,
     /// Empty for agents, whose names are unique, and for clients that do not send it.
@@ -33,10 +33,12 @@ pub struct Issued {
     pub authority: String,
 }
 
-impl Issued {
+impl IssuedCertificate {
     /// A record for a certificate that a client on `machine` requested.
-    pub fn new(kind: Kind, name: &str, machine: Option<&str>, authority: &str) -> Self {
-        let machine = machine.filter(|_| kind != Kind::Agent).unwrap_or_default();
+    pub fn new(kind: PrincipalKind, name: &str, machine: Option<&str>, authority: &str) -> Self {
+        let machine = machine
+            .filter(|_| kind != PrincipalKind::Agent)
+            .unwrap_or_default();
         let plain = |c: &char| c.is_ascii_alphanumeric() || ".-_".contains(*c);
         Self {
             kind,
@@ -53,7 +55,7 @@ impl Issued {
 
     /// The same record without a machine. Its key is the prefix of all the principal's records.
     #[must_use]
-    pub fn unplaced(&self) -> Self {
+    pub fn without_machine(&self) -> Self {
         Self {
             machine: String::new(),
             ..self.clone()
@@ -67,7 +69,7 @@ impl Issued {
         if is_known || existing.len() < MACHINES_MAX {
             self
         } else {
-            self.unplaced()
+            self.without_machine()
         }
     }
 
@@ -85,16 +87,16 @@ impl Issued {
 
 /// The leader's information about certificates, apart from the table.
 #[derive(Debug, Default)]
-pub struct Census {
+pub struct CertificateCensus {
     /// All records.
-    pub issued: Vec<Issued>,
+    pub issued: Vec<IssuedCertificate>,
     /// The certificate name and the host name of each agent in the registry.
     pub agents: Vec<(String, String)>,
     /// The addresses of the masters that have not confirmed the current CA.
     pub stale_masters: Vec<String>,
 }
 
-fn holder(kind: Kind, name: &str, machine: &str, authority: Option<&str>) -> HolderView {
+fn holder(kind: PrincipalKind, name: &str, machine: &str, authority: Option<&str>) -> HolderView {
     HolderView {
         kind: kind.to_string(),
         name: name.to_owned(),
@@ -104,7 +106,7 @@ fn holder(kind: Kind, name: &str, machine: &str, authority: Option<&str>) -> Hol
     }
 }
 
-impl Access {
+impl AccessControl {
     /// The fingerprints of the trusted CAs. The first one signs.
     pub fn fingerprints(&self) -> Vec<String> {
         self.authorities().iter().map(fingerprint).collect()
@@ -117,13 +119,13 @@ impl Access {
 
     /// The principals that have, or may have, a certificate of a CA that is trusted but no longer
     /// signs.
-    pub fn holders(&self, census: &Census) -> Vec<HolderView> {
+    pub fn holders(&self, census: &CertificateCensus) -> Vec<HolderView> {
         let old = self.authorities().get(1..).unwrap_or_default();
         if old.is_empty() {
             return Vec::new();
         }
         let is_old = |id: &str| old.iter().any(|authority| authority.id == id);
-        let mut records = std::collections::BTreeMap::<_, Vec<&Issued>>::new();
+        let mut records = std::collections::BTreeMap::<_, Vec<&IssuedCertificate>>::new();
         for issued in &census.issued {
             let (principal, generation) = split_generation(&issued.name);
             if generation == self.generation(principal) {
@@ -135,17 +137,17 @@ impl Access {
         }
         let masters = census.stale_masters.iter();
         let mut holders: Vec<_> = masters
-            .map(|at| holder(Kind::Master, at, "", None))
+            .map(|at| holder(PrincipalKind::Master, at, "", None))
             .collect();
         let removed = self.removed();
         let is_locked_out = |name: &str| self.locked_out().iter().any(|h| h.name == name);
         for (name, host) in &census.agents {
             let record = records
-                .get(&(Kind::Agent, &**name))
+                .get(&(PrincipalKind::Agent, &**name))
                 .and_then(|all| all.first());
             let authority = record.map(|issued| &*issued.authority);
             if authority.is_none_or(is_old) && !removed.contains(&**name) && !is_locked_out(name) {
-                holders.push(holder(Kind::Agent, name, host, authority));
+                holders.push(holder(PrincipalKind::Agent, name, host, authority));
             }
         }
         let has_gaps = !old.iter().all(AuthorityRecord::tracked);
@@ -174,7 +176,7 @@ impl Access {
         &mut self,
         id: &str,
         force: bool,
-        census: &Census,
+        census: &CertificateCensus,
     ) -> Result<(), AccessChangeError> {
         if !self.authorities().iter().skip(1).any(|old| old.id == id) {
             // The retirement itself explains this.
@@ -185,7 +187,9 @@ impl Access {
         if !holders.is_empty() && !force {
             return Err(still_in_use(id, &holders));
         }
-        holders.retain(|h| h.kind == Kind::Agent.as_str() || h.kind == Kind::Program.as_str());
+        holders.retain(|h| {
+            h.kind == PrincipalKind::Agent.as_str() || h.kind == PrincipalKind::Program.as_str()
+        });
         for mut holder in holders {
             holder.locked_out = true;
             self.table.locked_out.push(holder);
@@ -195,10 +199,10 @@ impl Access {
     }
 
     /// Records that a component has a certificate again. Returns whether it was locked out.
-    pub fn readmit(&mut self, issued: &Issued) -> bool {
+    pub fn readmit(&mut self, issued: &IssuedCertificate) -> bool {
         let before = self.table.locked_out.len();
         self.table.locked_out.retain(|holder| {
-            let here = issued.kind == Kind::Agent
+            let here = issued.kind == PrincipalKind::Agent
                 || holder
                     .machine
                     .as_ref()
@@ -247,13 +251,13 @@ mod tests {
 
     use super::*;
 
-    fn rotated(tracked: bool) -> Access {
+    fn rotated(tracked: bool) -> AccessControl {
         let authority = |id: &str, tracked| AuthorityRecord {
             id: id.to_owned(),
             tracked: Some(tracked),
             ..AuthorityRecord::default()
         };
-        let mut access = Access::begin(authority("old", tracked), false);
+        let mut access = AccessControl::with_first_ca(authority("old", tracked), false);
         access.table.authorities.insert(0, authority("new", true));
         for (kind, name) in [("program", "services"), ("user", "user1")] {
             access.table.principals.push(PrincipalRecord {
@@ -272,10 +276,12 @@ mod tests {
     #[test]
     fn a_standby_that_has_not_renewed_blocks_the_retirement_and_is_then_locked_out() {
         let mut access = rotated(true);
-        let services = |machine, ca| Issued::new(Kind::Program, "services", Some(machine), ca);
-        let census = Census {
+        let services = |machine, ca| {
+            IssuedCertificate::new(PrincipalKind::Program, "services", Some(machine), ca)
+        };
+        let census = CertificateCensus {
             issued: vec![services("two", "new"), services("three", "old")],
-            ..Census::default()
+            ..CertificateCensus::default()
         };
         let refused = access
             .prepare_retirement("old", false, &census)
@@ -293,9 +299,9 @@ mod tests {
 
     #[test]
     fn without_records_every_known_principal_and_agent_is_a_holder() {
-        let census = Census {
+        let census = CertificateCensus {
             agents: vec![("one-a1".to_owned(), "one".to_owned())],
-            ..Census::default()
+            ..CertificateCensus::default()
         };
         let holders = rotated(false).holders(&census);
         assert_eq!(names(&holders), ["one-a1", "services", "user1"]);
@@ -304,7 +310,9 @@ mod tests {
 
     #[test]
     fn one_principal_cannot_add_records_without_limit() {
-        let on = |n: usize| Issued::new(Kind::User, "user1", Some(&format!("m{n}")), "ca");
+        let on = |n: usize| {
+            IssuedCertificate::new(PrincipalKind::User, "user1", Some(&format!("m{n}")), "ca")
+        };
         let existing: Vec<_> = (0..MACHINES_MAX).map(on).collect();
         assert_eq!(on(3).bounded(&existing), on(3));
         assert_eq!(on(99).bounded(&existing).key(), "certificate/user/user1/");
@@ -312,7 +320,7 @@ mod tests {
 
     #[test]
     fn a_record_survives_the_store_whatever_the_machine_is_called() {
-        let issued = Issued::new(Kind::User, "user1", Some("a/b\n"), "ca");
-        assert_eq!(Issued::parse(&issued.key(), b"ca"), Some(issued));
+        let issued = IssuedCertificate::new(PrincipalKind::User, "user1", Some("a/b\n"), "ca");
+        assert_eq!(IssuedCertificate::parse(&issued.key(), b"ca"), Some(issued));
     }
 }

@@ -18,18 +18,18 @@ pub(super) fn install() {
 }
 
 fn verifier(algorithm: &Algorithm, key: &DecodingKey) -> Result<Box<dyn JwtVerifier>> {
-    Ok(Box::new(PublicKey(*algorithm, key.clone())))
+    Ok(Box::new(RingVerifier(*algorithm, key.clone())))
 }
 
-struct PublicKey(Algorithm, DecodingKey);
+struct RingVerifier(Algorithm, DecodingKey);
 
-impl JwtVerifier for PublicKey {
+impl JwtVerifier for RingVerifier {
     fn algorithm(&self) -> Algorithm {
         self.0
     }
 }
 
-impl Verifier<Vec<u8>> for PublicKey {
+impl Verifier<Vec<u8>> for RingVerifier {
     fn verify(&self, message: &[u8], signature: &Vec<u8>) -> std::result::Result<(), Error> {
         let verified = match self.1.kind() {
             DecodingKeyKind::RsaModulusExponent { n, e } => {

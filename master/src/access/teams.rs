@@ -6,9 +6,9 @@ use allotment_proto::allot::{ChangeRights, TeamMembers};
 use allotment_security::{accounts, teams};
 use allotment_types::Timestamp;
 
-use super::Access;
 use super::AccessChangeError;
-use super::change::Done;
+use super::AccessControl;
+use super::change::AccessChangeOutcome;
 
 const TEAMS_MAX: usize = 1000;
 /// With its prefix, a team's Unix account fits into 32 characters.
@@ -42,7 +42,7 @@ fn rights_of(team: &str) -> Vec<String> {
     teams::grants(team).map(|grant| grant.to_string()).to_vec()
 }
 
-impl Access {
+impl AccessControl {
     /// The names of all teams.
     pub fn teams(&self) -> &[String] {
         &self.table.teams
@@ -52,7 +52,7 @@ impl Access {
         &mut self,
         asked: TeamMembers,
         now: Timestamp,
-    ) -> Result<Done, AccessChangeError> {
+    ) -> Result<AccessChangeOutcome, AccessChangeError> {
         let TeamMembers { team, members } = asked;
         check_name(&team)?;
         if let Err(at) = self.table.teams.binary_search(&team) {
@@ -73,14 +73,17 @@ impl Access {
             rights.push(QUEUE.to_owned());
             self.grant(&ChangeRights { name, rights }, now)?;
         }
-        Ok(Done::new(format!(
+        Ok(AccessChangeOutcome::new(format!(
             "team {team}: role and accounting group {team}, apps and secrets below /{team}, Unix \
              user {}",
             teams::account(&team)
         )))
     }
 
-    pub(super) fn remove_team(&mut self, asked: &TeamMembers) -> Result<Done, AccessChangeError> {
+    pub(super) fn remove_team(
+        &mut self,
+        asked: &TeamMembers,
+    ) -> Result<AccessChangeOutcome, AccessChangeError> {
         let TeamMembers { team, members } = asked;
         if !self.table.teams.contains(team) {
             return Err(AccessChangeError::TeamNotFound { team: team.clone() });
@@ -112,7 +115,7 @@ impl Access {
                 principal.rights.retain(|right| right != QUEUE);
             }
         }
-        Ok(Done::new(if members.is_empty() {
+        Ok(AccessChangeOutcome::new(if members.is_empty() {
             format!("team {team} is removed; its apps, jobs, secrets and quota remain")
         } else {
             format!("removed from team {team}: {}", members.join(", "))

@@ -8,13 +8,13 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ring::rand::SystemRandom;
 use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _};
 
-use super::change::{Done, Fresh};
+use super::change::{AccessChangeInputs, AccessChangeOutcome};
 use super::*;
 
 const NOW: Timestamp = Timestamp::from_secs(1_800_000_000);
 
-fn secured() -> Access {
-    Access::begin(
+fn secured() -> AccessControl {
+    AccessControl::with_first_ca(
         AuthorityRecord {
             tracked: None,
             id: "a1".to_owned(),
@@ -24,11 +24,11 @@ fn secured() -> Access {
     )
 }
 
-fn change(access: &mut Access, change: Change) -> Result<Done, String> {
-    let fresh = Fresh {
+fn change(access: &mut AccessControl, change: Change) -> Result<AccessChangeOutcome, String> {
+    let fresh = AccessChangeInputs {
         token: ("id".to_owned(), "secret".to_owned()),
-        clear: vec!["agent old".to_owned()],
-        ..Fresh::default()
+        plaintext_clients: vec!["agent old".to_owned()],
+        ..AccessChangeInputs::default()
     };
     access
         .change(change, "user admin", NOW, fresh)
@@ -51,7 +51,7 @@ fn rights(name: &str, rights: &[&str]) -> ChangeRights {
     }
 }
 
-fn identity(kind: Kind, name: &str) -> Identity {
+fn identity(kind: PrincipalKind, name: &str) -> Identity {
     Identity {
         cluster: "c".to_owned(),
         kind,
@@ -60,26 +60,26 @@ fn identity(kind: Kind, name: &str) -> Identity {
 }
 
 #[test]
-fn everybody_goes_on_until_proof_is_required() {
-    let open = Access::default();
-    assert!(open.takes_anybody() && !open.anonymous().is_limited());
+fn anonymous_access_continues_until_authentication_is_required() {
+    let open = AccessControl::default();
+    assert!(open.allows_anonymous_admin() && !open.anonymous().is_limited());
     let mut access = secured();
-    assert!(access.takes_anybody());
+    assert!(access.allows_anonymous_admin());
     let refused = change(&mut access, Change::Require(RequireProof::default()));
     assert!(refused.unwrap_err().contains("agent old"));
     let force = Some(true);
     change(&mut access, Change::Require(RequireProof { force })).unwrap();
-    assert!(!access.takes_anybody());
+    assert!(!access.allows_anonymous_admin());
     assert!(!access.anonymous().can(Right::View, Object::Something));
     // The table survives encoding and decoding.
-    assert_eq!(Access::decode(access.encode()).unwrap(), access);
+    assert_eq!(AccessControl::decode(access.encode()).unwrap(), access);
 }
 
 #[test]
-fn a_token_makes_somebody_once_and_says_why_it_does_not_again() {
+fn token_enrolls_once_and_explains_later_rejections() {
     let mut access = secured();
     change(&mut access, token("user", Some("alice"), &["run:eng"])).unwrap();
-    let alice = (Kind::User, Some("alice".to_owned()), true);
+    let alice = (PrincipalKind::User, Some("alice".to_owned()), true);
     assert!(
         access
             .redeem("id", "Secret", NOW)
@@ -100,7 +100,7 @@ fn a_token_makes_somebody_once_and_says_why_it_does_not_again() {
     for _ in 0..3 {
         assert_eq!(
             access.redeem("id", "secret", NOW),
-            Ok((Kind::Agent, None, false))
+            Ok((PrincipalKind::Agent, None, false))
         );
     }
     let later = NOW + std::time::Duration::from_secs(86_400);
@@ -114,12 +114,12 @@ fn a_token_makes_somebody_once_and_says_why_it_does_not_again() {
 }
 
 #[test]
-fn rights_follow_the_table_and_not_the_certificate() {
+fn permissions_come_from_the_table_not_the_certificate() {
     let mut access = secured();
     change(&mut access, token("user", Some("alice"), &["run:eng"])).unwrap();
-    let alice = identity(Kind::User, "alice");
-    let can = |access: &Access| {
-        let caller = access.certified(&alice).unwrap();
+    let alice = identity(PrincipalKind::User, "alice");
+    let can = |access: &AccessControl| {
+        let caller = access.by_certificate(&alice).unwrap();
         caller.can(Right::Run, Object::Role("eng"))
     };
     assert!(can(&access));
@@ -130,28 +130,28 @@ fn rights_follow_the_table_and_not_the_certificate() {
     change(&mut access, Change::Grant(rights("alice", &["operate"]))).unwrap();
     assert!(can(&access));
     change(&mut access, Change::Remove("alice".to_owned())).unwrap();
-    let gone = access.certified(&alice).unwrap_err().to_string();
+    let gone = access.by_certificate(&alice).unwrap_err().to_string();
     assert!(gone.contains("allot user add"), "{gone}");
     // A service account with that name is a different principal.
     change(&mut access, token("program", Some("alice"), &["run"])).unwrap();
-    assert!(access.certified(&alice).is_err());
+    assert!(access.by_certificate(&alice).is_err());
 }
 
 #[test]
-fn a_stolen_key_of_an_agent_is_worth_nothing_after_its_removal() {
+fn removing_an_agent_revokes_its_certificate() {
     let mut access = secured();
-    let agent = identity(Kind::Agent, "n1-ab12");
-    assert!(access.certified(&agent).is_ok());
+    let agent = identity(PrincipalKind::Agent, "n1-ab12");
+    assert!(access.by_certificate(&agent).is_ok());
     change(&mut access, Change::Remove("n1-ab12".to_owned())).unwrap();
-    assert!(access.certified(&agent).is_err());
+    assert!(access.by_certificate(&agent).is_err());
     change(&mut access, token("agent", Some("n1-ab12"), &[])).unwrap();
-    assert!(access.certified(&agent).is_err());
-    let rejoined = identity(Kind::Agent, &access.certificate_name("n1-ab12"));
-    assert!(access.certified(&rejoined).is_ok());
+    assert!(access.by_certificate(&agent).is_err());
+    let rejoined = identity(PrincipalKind::Agent, &access.certificate_name("n1-ab12"));
+    assert!(access.by_certificate(&rejoined).is_ok());
 }
 
 #[test]
-fn the_last_who_administers_stays() {
+fn last_administrator_cannot_be_removed() {
     let mut access = secured();
     change(
         &mut access,
@@ -190,23 +190,23 @@ fn a_token_is_a_password_too() {
 }
 
 #[test]
-fn a_namespace_is_whose_it_was_first() {
+fn namespace_belongs_to_its_first_user() {
     let mut access = secured();
     change(&mut access, token("program", Some("web"), &["run"])).unwrap();
     change(&mut access, token("program", Some("jobs"), &["run"])).unwrap();
-    let [web, jobs] = ["web", "jobs"].map(|name| access.named(name).unwrap());
-    assert_eq!(access.owns(&web, "state"), Ok(false));
-    access.own(&web, "state");
-    assert_eq!(access.owns(&web, "state"), Ok(true));
-    assert!(access.owns(&jobs, "state").is_err());
+    let [web, jobs] = ["web", "jobs"].map(|name| access.by_name(name).unwrap());
+    assert_eq!(access.owns_namespace(&web, "state"), Ok(false));
+    access.claim_namespace(&web, "state");
+    assert_eq!(access.owns_namespace(&web, "state"), Ok(true));
+    assert!(access.owns_namespace(&jobs, "state").is_err());
 }
 
 /// An OpenID provider that signs any given claims.
-struct Provider {
+struct FakeOidcSigner {
     key: EcdsaKeyPair,
 }
 
-impl Provider {
+impl FakeOidcSigner {
     fn new() -> Self {
         let random = SystemRandom::new();
         let algorithm = &ECDSA_P256_SHA256_FIXED_SIGNING;
@@ -239,15 +239,20 @@ impl Provider {
     }
 }
 
-fn claims(token: &str, issuers: &[IssuerRecord]) -> Result<jwt::Claims, String> {
+fn claims(token: &str, issuers: &[IssuerRecord]) -> Result<jwt::OidcClaims, String> {
     let issuer = jwt::issuer_of(token, issuers).map_err(|why| why.to_string())?;
-    let claims = jwt::validate(token, (issuer, &issuer.keys), jwt::Purpose::Bearer, NOW);
+    let claims = jwt::validate(
+        token,
+        (issuer, &issuer.keys),
+        jwt::OidcTokenPurpose::Bearer,
+        NOW,
+    );
     claims.map_err(|why| why.to_string())
 }
 
 #[test]
 fn options_choose_the_name_claim_the_audience_and_the_clock_skew() {
-    let provider = Provider::new();
+    let provider = FakeOidcSigner::new();
     let name = |options: IssuerOptions, rest: &str| {
         let issuer = IssuerRecord {
             options: Some(options),
@@ -281,14 +286,22 @@ fn options_choose_the_name_claim_the_audience_and_the_clock_skew() {
 
 #[test]
 fn credentials_of_a_removed_name_stay_revoked_when_it_is_added_again() {
-    for kind in [Kind::User, Kind::Program, Kind::Agent] {
+    for kind in [
+        PrincipalKind::User,
+        PrincipalKind::Program,
+        PrincipalKind::Agent,
+    ] {
         let mut access = secured();
         let mut earlier = Vec::new();
         for _ in 0..3 {
             change(&mut access, token(kind.as_str(), Some("one"), &[])).unwrap();
             let current = identity(kind, &access.certificate_name("one"));
-            assert_eq!(access.certified(&current).unwrap().name(), Some("one"));
-            assert!(earlier.iter().all(|old| access.certified(old).is_err()));
+            assert_eq!(access.by_certificate(&current).unwrap().name(), Some("one"));
+            assert!(
+                earlier
+                    .iter()
+                    .all(|old| access.by_certificate(old).is_err())
+            );
             change(&mut access, Change::Remove("one".to_owned())).unwrap();
             earlier.push(current);
         }
@@ -300,9 +313,9 @@ fn credentials_of_a_removed_name_stay_revoked_when_it_is_added_again() {
 
 #[test]
 fn a_session_ends_when_it_expires_or_its_user_is_removed() {
-    let (mut access, issuer) = (secured(), Provider::new().trusted());
+    let (mut access, issuer) = (secured(), FakeOidcSigner::new().trusted());
     change(&mut access, Change::Grant(rights("group:eng", &["view"]))).unwrap();
-    let claims = jwt::Claims {
+    let claims = jwt::OidcClaims {
         name: "idp|1".to_owned(),
         groups: vec!["eng".to_owned()],
         issued_at: Some(1_799_999_000),
@@ -316,15 +329,15 @@ fn a_session_ends_when_it_expires_or_its_user_is_removed() {
     change(&mut access, Change::Remove("idp|1".to_owned())).unwrap();
     assert!(
         access
-            .certified(&identity(Kind::User, "session+s1"))
+            .by_certificate(&identity(PrincipalKind::User, "session+s1"))
             .is_err()
     );
     assert!(access.by_claims(&issuer, &claims).is_err());
 }
 
 #[test]
-fn a_token_of_a_provider_must_say_everything_and_be_signed_by_its_key() {
-    let provider = Provider::new();
+fn oidc_token_needs_all_claims_and_a_valid_signature() {
+    let provider = FakeOidcSigner::new();
     let issuers = [provider.trusted()];
     assert_eq!(jwt::check_keys(&issuers[0].keys).unwrap(), 1);
     assert!(jwt::check_keys(r#"{"keys":[]}"#).is_err());
@@ -345,7 +358,7 @@ fn a_token_of_a_provider_must_say_everything_and_be_signed_by_its_key() {
         provider.sign(head, &body.replace("1799999990", "1800000061")),
         provider.sign(head, &body.replace("\"allotment\"", "\"other\"")),
         provider.sign(head, &body.replace("iam.example", "evil.example")),
-        Provider::new().sign(head, body),
+        FakeOidcSigner::new().sign(head, body),
         good.replace('.', ""),
     ];
     for token in wrong {
@@ -357,8 +370,8 @@ fn a_token_of_a_provider_must_say_everything_and_be_signed_by_its_key() {
 }
 
 #[test]
-fn a_group_of_a_provider_brings_its_rights_to_everybody_in_it() {
-    let provider = Provider::new();
+fn oidc_group_permissions_apply_to_all_members() {
+    let provider = FakeOidcSigner::new();
     let mut access = secured();
     let trusted = provider.trusted();
     let trust = allotment_proto::allot::TrustIssuer {
@@ -375,7 +388,7 @@ fn a_group_of_a_provider_brings_its_rights_to_everybody_in_it() {
         provider.sign(r#"{"alg":"ES256"}"#, &body)
     };
     let carol = token("carol", r#""wlcg.groups":["/cms/users"]"#);
-    let may = |access: &Access, token: &str, role: &str| {
+    let may = |access: &AccessControl, token: &str, role: &str| {
         let claims = claims(token, access.issuers()).unwrap();
         let caller = access.by_claims(&access.issuers()[0], &claims);
         caller.map(|caller| caller.can(Right::Run, Object::Role(role)))

@@ -12,11 +12,11 @@ use allotment_proto::allot::Attempt;
 ///
 /// To exceed it, more processes of one framework would have to be started and killed, each with its
 /// first message still in flight, within the lifetime of a dead connection.
-const REPLACED_KEPT: usize = 8;
+const REPLACED_MAX: usize = 8;
 
 /// The reason why an attempt is rejected as stale.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Late {
+pub(super) enum StaleAttempt {
     /// The same process has made a newer attempt.
     Older {
         /// The number of the newest attempt.
@@ -28,24 +28,29 @@ pub(super) enum Late {
 
 /// The SUBSCRIBEs of one framework, or the registrations of one agent.
 #[derive(Debug, Default)]
-pub(super) struct Attempts {
+pub(super) struct ConnectionAttempts {
     newest: Option<Attempt>,
     /// The processes that were replaced, oldest first.
     replaced: VecDeque<u64>,
 }
 
-impl Attempts {
+impl ConnectionAttempts {
     /// Whether the newest attempt came from this process.
-    pub(super) fn is_of(&self, process: u64) -> bool {
+    pub(super) fn is_from_process(&self, process: u64) -> bool {
         self.newest.is_some_and(|newest| newest.process == process)
     }
 
-    /// Checks whether this attempt may take over. A replaced process may not while `taken` is true.
+    /// Checks whether this attempt may take over. A replaced process may not while `is_connected`
+    /// is true.
     ///
     /// # Errors
-    /// [`Late`]. A caller without attempt information, such as a Mesos client, is never rejected:
-    /// the last one to arrive wins.
-    pub(super) fn check(&self, attempt: Option<&Attempt>, taken: bool) -> Result<(), Late> {
+    /// [`StaleAttempt`]. A caller without attempt information, such as a Mesos client, is never
+    /// rejected: the last one to arrive wins.
+    pub(super) fn check(
+        &self,
+        attempt: Option<&Attempt>,
+        is_connected: bool,
+    ) -> Result<(), StaleAttempt> {
         let Some(attempt) = attempt else {
             return Ok(());
         };
@@ -53,12 +58,12 @@ impl Attempts {
             Some(newest) if newest.process == attempt.process => {
                 if attempt.number <= newest.number {
                     let newest = newest.number;
-                    return Err(Late::Older { newest });
+                    return Err(StaleAttempt::Older { newest });
                 }
             }
             Some(_) | None => {
-                if taken && self.replaced.contains(&attempt.process) {
-                    return Err(Late::Replaced);
+                if is_connected && self.replaced.contains(&attempt.process) {
+                    return Err(StaleAttempt::Replaced);
                 }
             }
         }
@@ -66,13 +71,13 @@ impl Attempts {
     }
 
     /// Records that this attempt has taken over.
-    pub(super) fn take(&mut self, attempt: Option<Attempt>) {
+    pub(super) fn accept(&mut self, attempt: Option<Attempt>) {
         let process = attempt.map(|attempt| attempt.process);
         let before = std::mem::replace(&mut self.newest, attempt);
         self.replaced.retain(|replaced| Some(*replaced) != process);
         if let Some(before) = before.filter(|before| Some(before.process) != process) {
             self.replaced.push_back(before.process);
-            if self.replaced.len() > REPLACED_KEPT {
+            if self.replaced.len() > REPLACED_MAX {
                 self.replaced.pop_front();
             }
         }
@@ -87,49 +92,52 @@ mod tests {
         Attempt { process, number }
     }
 
-    fn after(all: &[(u64, u64)]) -> Attempts {
-        let mut attempts = Attempts::default();
+    fn after(all: &[(u64, u64)]) -> ConnectionAttempts {
+        let mut attempts = ConnectionAttempts::default();
         for (process, number) in all {
-            attempts.take(Some(attempt(*process, *number)));
+            attempts.accept(Some(attempt(*process, *number)));
         }
         attempts
     }
 
     #[test]
-    fn of_one_process_the_highest_number_wins_whenever_it_comes() {
+    fn highest_attempt_of_a_process_wins_in_any_order() {
         let attempts = after(&[(7, 3)]);
         assert_eq!(attempts.check(Some(&attempt(7, 4)), true), Ok(()));
         for number in [2, 3] {
             for connected in [true, false] {
                 let late = attempts.check(Some(&attempt(7, number)), connected);
-                assert_eq!(late, Err(Late::Older { newest: 3 }));
+                assert_eq!(late, Err(StaleAttempt::Older { newest: 3 }));
             }
         }
     }
 
     #[test]
-    fn a_process_that_gave_way_comes_back_only_when_nobody_is_there() {
+    fn replaced_process_returns_only_if_no_other_is_connected() {
         let attempts = after(&[(7, 3), (8, 1)]);
         let back = attempt(7, 4);
-        assert_eq!(attempts.check(Some(&back), true), Err(Late::Replaced));
+        assert_eq!(
+            attempts.check(Some(&back), true),
+            Err(StaleAttempt::Replaced)
+        );
         assert_eq!(attempts.check(Some(&back), false), Ok(()));
         let attempts = after(&[(7, 3), (8, 1), (7, 4)]);
         assert_eq!(attempts.check(Some(&attempt(7, 5)), true), Ok(()));
         assert_eq!(
             attempts.check(Some(&attempt(8, 2)), true),
-            Err(Late::Replaced)
+            Err(StaleAttempt::Replaced)
         );
     }
 
     #[test]
-    fn who_says_nothing_of_itself_takes_over_as_in_mesos() {
+    fn caller_without_an_attempt_takes_over_as_in_mesos() {
         let mut attempts = after(&[(7, 3)]);
         assert_eq!(attempts.check(None, true), Ok(()));
-        attempts.take(None);
-        assert!(!attempts.is_of(7));
+        attempts.accept(None);
+        assert!(!attempts.is_from_process(7));
         assert_eq!(
             attempts.check(Some(&attempt(7, 4)), true),
-            Err(Late::Replaced)
+            Err(StaleAttempt::Replaced)
         );
     }
 }

@@ -2,15 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use allotment_types::{AgentId, FrameworkId, Name, Resources, Role};
+use allotment_types::{AgentId, FrameworkId, ResourceName, Resources, Role};
 
-use super::Core;
 use super::CoreInvariantError;
-use super::agents::agent::Agent;
-use super::agents::executors::Executor;
-use super::tally::Tally;
+use super::MasterCore;
+use super::agents::agent::MasterAgent;
+use super::agents::executors::MasterExecutor;
+use super::tally::ScalarTotals;
 
-impl Core {
+impl MasterCore {
     /// Checks that the state is consistent. This scans the whole state.
     ///
     /// On every agent, offered + allocated + free must equal its total. Every index must match the
@@ -40,7 +40,7 @@ impl Core {
 
     fn check_agents<'a>(
         &self,
-        agents: impl Iterator<Item = (&'a AgentId, &'a Agent)>,
+        agents: impl Iterator<Item = (&'a AgentId, &'a MasterAgent)>,
     ) -> Result<(), CoreInvariantError> {
         for (id, agent) in agents {
             let mut rest = agent.capacity();
@@ -75,10 +75,10 @@ impl Core {
                         id: id.clone(),
                     });
                 }
-                if found.holds && (found.is_terminal() || !agent.is_allocatable()) {
+                if found.holds_resources && (found.is_terminal() || !agent.is_allocatable()) {
                     return Err(CoreInvariantError::TaskHoldsResources { task: task.clone() });
                 }
-                if found.holds {
+                if found.holds_resources {
                     take(format!("task {task}"), &found.grant.resources)?;
                     allocated.add(&found.grant.resources);
                 } else if !found.is_terminal() && agent.is_allocatable() {
@@ -134,7 +134,7 @@ impl Core {
 
     fn check_frameworks(&self) -> Result<(), CoreInvariantError> {
         for (id, framework) in &self.frameworks {
-            let mut held: BTreeMap<_, (Tally, Tally)> = BTreeMap::new();
+            let mut held: BTreeMap<_, (ScalarTotals, ScalarTotals)> = BTreeMap::new();
             for (task_id, task) in &framework.tasks {
                 let key = (id.clone(), task_id.clone());
                 if !self
@@ -153,15 +153,15 @@ impl Core {
                         framework: task.grant.framework.clone(),
                     });
                 }
-                if task.holds {
+                if task.holds_resources {
                     let sums = held.entry(&task.grant.role).or_default();
                     sums.0.add(&task.grant.resources);
                 }
             }
-            let mut executors: BTreeMap<&AgentId, Vec<&Executor>> = BTreeMap::new();
+            let mut executors: BTreeMap<&AgentId, Vec<&MasterExecutor>> = BTreeMap::new();
             for (agent_id, agent) in &self.agents {
-                let theirs = agent.executors.iter().filter(|(key, _)| key.0 == *id);
-                for (_, executor) in theirs {
+                let own_executors = agent.executors.iter().filter(|(key, _)| key.0 == *id);
+                for (_, executor) in own_executors {
                     let sums = held.entry(&executor.grant.role).or_default();
                     sums.0.add(&executor.grant.resources);
                     executors.entry(agent_id).or_default().push(executor);
@@ -182,15 +182,16 @@ impl Core {
             }
             let roles: BTreeSet<_> = held.keys().copied().chain(framework.held.keys()).collect();
             for role in roles {
-                let kept = framework.held.get(role);
-                let kept = kept.map(|h| (h.allocated.to_resources(), h.offered.to_resources()));
+                let recorded = framework.held.get(role);
+                let recorded =
+                    recorded.map(|h| (h.allocated.to_resources(), h.offered.to_resources()));
                 let derived = held.get(role);
                 let derived = derived.map(|(a, o)| (a.to_resources(), o.to_resources()));
-                if kept.clone().unwrap_or_default() != derived.clone().unwrap_or_default() {
+                if recorded.clone().unwrap_or_default() != derived.clone().unwrap_or_default() {
                     return Err(CoreInvariantError::FrameworkTotals {
                         id: id.clone(),
                         role: role.clone(),
-                        recorded: kept.map(Box::new),
+                        recorded: recorded.map(Box::new),
                         derived: derived.map(Box::new),
                     });
                 }
@@ -203,7 +204,7 @@ impl Core {
                     actual: n_executors,
                 });
             }
-            if framework.is_over() {
+            if framework.is_fully_removed() {
                 return Err(CoreInvariantError::RemovedFrameworkRemains { id: id.clone() });
             }
         }
@@ -253,13 +254,13 @@ impl Core {
     /// resources.
     fn check_allocator<'a>(
         &self,
-        agents: impl Iterator<Item = (&'a AgentId, &'a Agent)>,
+        agents: impl Iterator<Item = (&'a AgentId, &'a MasterAgent)>,
     ) -> Result<(), CoreInvariantError> {
         for (id, agent) in agents.filter(|(_, agent)| agent.is_allocatable()) {
             let mut expected: BTreeMap<(FrameworkId, Role), Resources> = BTreeMap::new();
             let tasks = agent.tasks.iter().filter_map(|(framework, task)| {
                 let task = self.frameworks.get(framework)?.tasks.get(task)?;
-                task.holds.then_some(&task.grant)
+                task.holds_resources.then_some(&task.grant)
             });
             let offers = agent.offers.iter().filter_map(|n| self.offers.get(*n));
             let executors = agent.executors.values().map(|executor| &executor.grant);
@@ -281,16 +282,16 @@ impl Core {
                 held.subtract(unbacked);
             }
             expected.retain(|_, held| !held.is_empty());
-            let told: BTreeMap<(FrameworkId, Role), Resources> = self
+            let reported: BTreeMap<(FrameworkId, Role), Resources> = self
                 .allocator
                 .held(id)
                 .into_iter()
                 .map(|grant| ((grant.framework, grant.role), grant.resources))
                 .collect();
-            if told != expected {
+            if reported != expected {
                 return Err(CoreInvariantError::AllocatorHeld {
                     id: id.clone(),
-                    reported: told,
+                    reported,
                     expected,
                 });
             }
@@ -311,7 +312,7 @@ impl Core {
     fn check_limits(&self) -> Result<(), CoreInvariantError> {
         for (role, quota) in &self.shares.quotas {
             let consumed = self.allocator.consumed(role);
-            let over = |name: &Name| {
+            let over = |name: &ResourceName| {
                 let used = consumed.get(name).copied().unwrap_or_default();
                 quota.limits.get(name).is_some_and(|limit| used > *limit)
             };

@@ -7,33 +7,34 @@ use allotment_proto::scheduler;
 use allotment_proto::scheduler::call::Type;
 use allotment_types::{AgentId, FrameworkId};
 
-use super::Core;
+use super::MasterCore;
 use super::frameworks::error::SchedulerCallError;
-use super::io::{ConnId, Input, Refusal, Reply, Request};
+use super::io::{ConnId, MasterInput, MasterReply, MasterRequest, MasterRequestError};
 use super::offers::inverse;
-use super::timers::Timer;
+use super::timers::MasterTimer;
 
-impl Core {
+impl MasterCore {
     /// Routes an input.
-    pub(super) fn on_input(&mut self, input: Input) {
+    pub(super) fn on_input(&mut self, input: MasterInput) {
         match input {
             // See `on_timer` below, and the components that have their own deadlines.
-            Input::Tick => self.on_tick(),
+            MasterInput::Tick => self.on_tick(),
             // frameworks/subscribe.rs
-            Input::FrameworkOpened { conn } => self.on_framework_opened(conn),
+            MasterInput::FrameworkOpened { conn } => self.on_framework_opened(conn),
             // frameworks/calls.rs identifies the caller, then calls `on_call` below.
-            Input::FrameworkCall { conn, call } => self.on_framework_call(conn, call),
+            MasterInput::FrameworkCall { conn, call } => self.on_framework_call(conn, call),
             // frameworks/removal.rs
-            Input::FrameworkClosed { conn } => self.on_framework_closed(conn),
+            MasterInput::FrameworkClosed { conn } => self.on_framework_closed(conn),
             // agents/liveness.rs
-            Input::AgentOpened { conn } => self.on_agent_opened(conn),
-            Input::AgentClosed { conn } => self.on_agent_closed(conn),
-            // agents/register.rs identifies the sender, then calls `on_said` below.
-            Input::AgentMessage { conn, message } => self.on_agent_message(conn, message),
+            MasterInput::AgentOpened { conn } => self.on_agent_opened(conn),
+            MasterInput::AgentClosed { conn } => self.on_agent_closed(conn),
+            // agents/register.rs identifies the sender, then calls `on_registered_agent_message`
+            // below.
+            MasterInput::AgentMessage { conn, message } => self.on_agent_message(conn, message),
             // network/
-            Input::Masters { addresses } => self.network.on_masters(&addresses),
+            MasterInput::Masters { addresses } => self.network.on_masters(&addresses),
             // See below: requests from operators and store clients.
-            Input::Request { id, request } => {
+            MasterInput::Request { id, request } => {
                 let reply = self.on_request(request);
                 self.out.reply(id, reply);
             }
@@ -41,7 +42,12 @@ impl Core {
     }
 
     /// Routes a message of a registered agent.
-    pub(super) fn on_said(&mut self, conn: ConnId, agent: &AgentId, said: Said) {
+    pub(super) fn on_registered_agent_message(
+        &mut self,
+        conn: ConnId,
+        agent: &AgentId,
+        said: Said,
+    ) {
         match said {
             // tasks/updates.rs
             Said::Update(update) => self.on_status_update(conn, agent, update),
@@ -147,12 +153,22 @@ impl Core {
             Type::AcceptInverseOffers => {
                 let accept = call.accept_inverse_offers.ok_or_else(missing)?;
                 let (offers, filters) = (&accept.inverse_offer_ids, accept.filters.as_ref());
-                self.on_inverse_answer(id, offers, filters, inverse::Said::Accepted);
+                self.on_inverse_answer(
+                    id,
+                    offers,
+                    filters,
+                    inverse::InverseOfferDecision::Accepted,
+                );
             }
             Type::DeclineInverseOffers => {
                 let decline = call.decline_inverse_offers.ok_or_else(missing)?;
                 let (offers, filters) = (&decline.inverse_offer_ids, decline.filters.as_ref());
-                self.on_inverse_answer(id, offers, filters, inverse::Said::Declined);
+                self.on_inverse_answer(
+                    id,
+                    offers,
+                    filters,
+                    inverse::InverseOfferDecision::Declined,
+                );
             }
             // frameworks/feedback.rs
             Type::AcknowledgeOperationStatus => {
@@ -160,8 +176,8 @@ impl Core {
                 self.on_acknowledge_operation(id, &acknowledged)?;
             }
             Type::ReconcileOperations => {
-                let asked = call.reconcile_operations.ok_or_else(missing)?;
-                self.on_reconcile_operations(id, asked.operations);
+                let request = call.reconcile_operations.ok_or_else(missing)?;
+                self.on_reconcile_operations(id, request.operations);
             }
             Type::Unknown => {
                 return Err(SchedulerCallError::UnknownType);
@@ -171,84 +187,97 @@ impl Core {
     }
 
     /// Routes a request from an operator, the web UI or a store client.
-    fn on_request(&mut self, request: Request) -> Result<Reply, Refusal> {
-        let done = |()| Reply::Done;
-        let agent = |view| Reply::Agent(Box::new(view));
+    fn on_request(&mut self, request: MasterRequest) -> Result<MasterReply, MasterRequestError> {
+        let done = |()| MasterReply::Done;
+        let agent = |view| MasterReply::Agent(Box::new(view));
         match request {
             // views/
-            Request::GetCluster => Ok(Reply::Cluster(self.cluster_view())),
-            Request::ListAgents => Ok(Reply::Agents(self.agent_views())),
-            Request::GetAgent(id) => self.agent_view_of(&id).map(agent),
-            Request::ListFrameworks => Ok(Reply::Frameworks(self.framework_views())),
-            Request::ListTasks(request) => self.task_views(&request).map(Reply::Tasks),
-            Request::ListRoles => Ok(Reply::Roles(self.role_views())),
-            Request::Why(request) => self.why(&request).map(Reply::Why),
-            Request::Metrics => Ok(Reply::Metrics(Box::new(self.metrics()))),
-            Request::Survey(survey) => self.survey(&survey).map(Reply::Surveyed),
+            MasterRequest::GetCluster => Ok(MasterReply::Cluster(self.cluster_view())),
+            MasterRequest::ListAgents => Ok(MasterReply::Agents(self.agent_views())),
+            MasterRequest::GetAgent(id) => self.agent_view_of(&id).map(agent),
+            MasterRequest::ListFrameworks => Ok(MasterReply::Frameworks(self.framework_views())),
+            MasterRequest::ListTasks(request) => self.task_views(&request).map(MasterReply::Tasks),
+            MasterRequest::ListRoles => Ok(MasterReply::Roles(self.role_views())),
+            MasterRequest::Why(request) => self.why(&request).map(MasterReply::Why),
+            MasterRequest::Metrics => Ok(MasterReply::Metrics(Box::new(self.metrics()))),
+            MasterRequest::Survey(survey) => {
+                self.handle_ui_query(&survey).map(MasterReply::Surveyed)
+            }
             // state/
-            Request::State(query) => Ok(Reply::State(Box::new(self.state_page(query)))),
-            Request::Observe(query) => {
+            MasterRequest::State(query) => Ok(MasterReply::State(Box::new(self.state_page(query)))),
+            MasterRequest::Observe(query) => {
                 self.n_observers += 1;
-                Ok(Reply::State(Box::new(self.state_page(query))))
+                Ok(MasterReply::State(Box::new(self.state_page(query))))
             }
-            Request::Unobserve => {
+            MasterRequest::Unobserve => {
                 self.n_observers = self.n_observers.saturating_sub(1);
-                Ok(Reply::Done)
+                Ok(MasterReply::Done)
             }
-            Request::GetFramework(id) => self.get_framework(&id),
+            MasterRequest::GetFramework(id) => self.get_framework(&id),
             // frameworks/calls.rs
-            Request::FrameworkCall(conn, call) => self.on_awaited_call(conn, *call).map(done),
+            MasterRequest::FrameworkCall(conn, call) => self.on_awaited_call(conn, *call).map(done),
             // operator/machines.rs, operator/command.rs
-            Request::GetMaintenance => Ok(self.get_maintenance()),
-            Request::Command(command) => self.on_command(command).map(done),
+            MasterRequest::GetMaintenance => Ok(self.get_maintenance()),
+            MasterRequest::Command(command) => self.on_command(command).map(done),
             // routing/accounting.rs
-            Request::GetUsage(request) => {
-                self.select_usage(request).map(Box::new).map(Reply::Usage)
-            }
+            MasterRequest::GetUsage(request) => self
+                .select_usage(request)
+                .map(Box::new)
+                .map(MasterReply::Usage),
             // routing/demand.rs
-            Request::SyncPools(request) => self.sync_pools(*request).map(Reply::Pools),
+            MasterRequest::SyncPools(request) => self.sync_pools(*request).map(MasterReply::Pools),
             // network/view.rs
-            Request::GetNetwork(request) => Ok(Reply::Network(Box::new(
+            MasterRequest::GetNetwork(request) => Ok(MasterReply::Network(Box::new(
                 self.network.network_view(self.tables(), &request),
             ))),
             // out.rs
-            Request::Events(request) => Ok(Reply::Events(if request.replay {
+            MasterRequest::Events(request) => Ok(MasterReply::Events(if request.replay {
                 self.out.recent_events()
             } else {
                 Vec::new()
             })),
             // frameworks/calls.rs, frameworks/removal.rs
-            Request::KillTask(request) => self.operator_kill(&request).map(done),
-            Request::RemoveFramework(request) => self.operator_remove(&request).map(done),
-            // agents/gone.rs
-            Request::RemoveAgent(request) => self.operator_remove_agent(&request).map(done),
-            // operator/shares/
-            Request::SetWeight(request) => {
-                let set = self.operator_set_weight(&request);
-                set.map(|role| Reply::Role(Box::new(role)))
+            MasterRequest::KillTask(request) => self.operator_kill(&request).map(done),
+            MasterRequest::RemoveFramework(request) => {
+                self.operator_remove_framework(&request).map(done)
             }
-            Request::SetQuota(request) => {
+            // agents/gone.rs
+            MasterRequest::RemoveAgent(request) => self.operator_remove_agent(&request).map(done),
+            // operator/shares/
+            MasterRequest::SetWeight(request) => {
+                let set = self.operator_set_weight(&request);
+                set.map(|role| MasterReply::Role(Box::new(role)))
+            }
+            MasterRequest::SetQuota(request) => {
                 let set = self.operator_set_quota(&request);
-                set.map(|quota| Reply::Quota(Box::new(quota)))
+                set.map(|quota| MasterReply::Quota(Box::new(quota)))
             }
             // demand/operator.rs, routing/demand.rs
-            Request::GetDemand => Ok(Reply::Demand(self.demand.demand_view(self.planning_view()))),
-            Request::SetPreemption(request) => {
-                self.operator_set_preemption(request).map(Reply::Demand)
-            }
+            MasterRequest::GetDemand => Ok(MasterReply::Demand(
+                self.demand.demand_view(self.planning_view()),
+            )),
+            MasterRequest::SetPreemption(request) => self
+                .operator_set_preemption(request)
+                .map(MasterReply::Demand),
             // operator/maintenance.rs
-            Request::SetAgent(request) => self.operator_set_agent(&request).map(agent),
-            Request::SetMaintenance(request) => self.operator_set_maintenance(&request).map(agent),
-            // operator/reserve.rs
-            Request::Reserve(request) => self.operator_reserve(request).map(agent),
-            Request::Unreserve(request) => self.operator_unreserve(request).map(agent),
-            // routing/store.rs
-            Request::StoreCommit(request) => self.on_store_commit(request).map(Reply::Committed),
-            Request::StoreWatch(request) => {
-                let watched = self.store.watch(request);
-                watched.map(|(entries, version)| Reply::Watched { entries, version })
+            MasterRequest::SetAgent(request) => self.operator_set_agent(&request).map(agent),
+            MasterRequest::SetMaintenance(request) => {
+                self.operator_set_maintenance(&request).map(agent)
             }
-            Request::StoreList(request) => Ok(Reply::Entries(self.store.list(&request))),
+            // operator/reserve.rs
+            MasterRequest::Reserve(request) => self.operator_reserve(request).map(agent),
+            MasterRequest::Unreserve(request) => self.operator_unreserve(request).map(agent),
+            // routing/store.rs
+            MasterRequest::StoreCommit(request) => {
+                self.on_store_commit(request).map(MasterReply::Committed)
+            }
+            MasterRequest::StoreWatch(request) => {
+                let watched = self.store.watch(request);
+                watched.map(|(entries, version)| MasterReply::Watched { entries, version })
+            }
+            MasterRequest::StoreList(request) => {
+                Ok(MasterReply::Entries(self.store.list(&request)))
+            }
         }
     }
 
@@ -265,36 +294,36 @@ impl Core {
         }
     }
 
-    fn on_timer(&mut self, timer: Timer) {
+    fn on_timer(&mut self, timer: MasterTimer) {
         match timer {
             // frameworks/subscribe.rs
-            Timer::FrameworkMute(conn) => self.on_framework_mute(conn),
-            Timer::Heartbeat(conn) => self.on_heartbeat(conn),
+            MasterTimer::SubscribeTimeout(conn) => self.on_subscribe_timeout(conn),
+            MasterTimer::Heartbeat(conn) => self.on_heartbeat(conn),
             // frameworks/removal.rs
-            Timer::Failover(id) => self.on_failover_timeout(&id),
+            MasterTimer::Failover(id) => self.on_failover_timeout(&id),
             // agents/liveness.rs
-            Timer::AgentMute(conn) => self.on_agent_mute(conn),
-            Timer::Ping(conn) => self.on_ping_due(conn),
-            Timer::AgentSilent(id) => self.on_agent_silent(&id),
-            Timer::AgentForgotten(id) => self.on_agent_forgotten(&id),
+            MasterTimer::RegisterTimeout(conn) => self.on_register_timeout(conn),
+            MasterTimer::Ping(conn) => self.on_ping_due(conn),
+            MasterTimer::AgentTimeout(id) => self.on_agent_timeout(&id),
+            MasterTimer::ForgetAgent(id) => self.on_forget_agent_due(&id),
             // agents/detection.rs
-            Timer::ReviewAgents => self.on_review_agents(),
+            MasterTimer::ReviewAgents => self.on_review_agents(),
             // agents/responsiveness.rs
-            Timer::Answer(conn, at) => self.on_answer_due(conn, at),
+            MasterTimer::ResponseTimeout(conn, at) => self.on_response_timeout(conn, at),
             // routing/accounting.rs
-            Timer::UsageCommit => self.commit_usage(),
+            MasterTimer::UsageCommit => self.commit_usage(),
             // offers/events.rs
-            Timer::OfferNews(id) => self.on_offer_news_due(&id),
+            MasterTimer::OfferSummary(id) => self.on_offer_events_due(&id),
             // frameworks/feedback.rs
-            Timer::RepeatOperations => self.on_repeat_operations(),
+            MasterTimer::ResendOperationStatuses => self.on_repeat_operations(),
             // agents/gone.rs
-            Timer::Drained(id) => self.on_drained(&id),
+            MasterTimer::Drained(id) => self.on_drained(&id),
             // routing/network.rs
-            Timer::NetworkReport(conn) => self.on_network_report_overdue(conn),
+            MasterTimer::NetworkReport(conn) => self.on_network_report_overdue(conn),
             // operator/
-            Timer::DrainDeadline(id) => self.drain(&id),
-            Timer::MaintenanceOver(id) => self.on_maintenance_over(&id),
-            Timer::RecoveryOver => self.on_recovery_over(),
+            MasterTimer::DrainDeadline(id) => self.drain(&id),
+            MasterTimer::MaintenanceOver(id) => self.on_maintenance_ended(&id),
+            MasterTimer::RecoveryOver => self.on_recovery_timeout(),
         }
     }
 }

@@ -1,9 +1,11 @@
-//! The error of [`Core::check`](super::Core::check).
+//! The error of [`MasterCore::check`](super::MasterCore::check).
 
 use std::collections::BTreeMap;
 
 use allotment_proto::convert::ResourceError;
-use allotment_types::{AgentId, ExecutorId, Fixed, FrameworkId, Name, Resources, Role, TaskId};
+use allotment_types::{
+    AgentId, ExecutorId, Fixed, FrameworkId, ResourceName, Resources, Role, TaskId,
+};
 
 use super::ConnId;
 
@@ -127,7 +129,7 @@ pub enum CoreInvariantError {
     LimitExceeded {
         number: u64,
         role: Role,
-        name: Name,
+        name: ResourceName,
         consumed: Option<Fixed>,
         limit: Option<Fixed>,
     },

@@ -6,7 +6,7 @@ use allotment_proto::{allot, mesos, scheduler};
 use allotment_types::{AgentId, FrameworkId};
 
 use super::registry::{StoreRecord, StoredEntry};
-use super::state::{Change, FrameworkRow, State, StateQuery};
+use super::state::{MasterFrameworkRow, MasterStateChange, MasterStatePage, StateQuery};
 
 /// Identifies a connection of a framework or an agent. The edge never reuses a number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -14,12 +14,12 @@ pub struct ConnId(pub u64);
 
 /// Identifies a request that awaits its reply. The edge never reuses a number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct RequestId(pub u64);
+pub struct CoreRequestId(pub u64);
 
 /// An input to the core.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Input {
-    /// Time has passed; see [`super::Core::next_deadline`].
+pub enum MasterInput {
+    /// Time has passed; see [`super::MasterCore::next_deadline`].
     Tick,
     /// A framework opened a stream.
     FrameworkOpened {
@@ -63,15 +63,15 @@ pub enum Input {
     /// An operator or a store client sent a request.
     Request {
         /// The id to reply to.
-        id: RequestId,
+        id: CoreRequestId,
         /// The request.
-        request: Request,
+        request: MasterRequest,
     },
 }
 
 /// An action for the edge to perform once the records of the same step are durable.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Effect {
+pub enum MasterEffect {
     /// Send an event to a framework.
     ToFramework {
         /// Its connection.
@@ -103,21 +103,21 @@ pub enum Effect {
     /// Answer a request.
     Reply {
         /// The request being answered.
-        to: RequestId,
+        to: CoreRequestId,
         /// The answer.
-        reply: Result<Reply, Refusal>,
+        reply: Result<MasterReply, MasterRequestError>,
     },
     /// Publish an event to all watchers.
     Publish(Arc<allot::ClusterEvent>),
     /// Publish a store commit to the watchers of its keys.
     StoreChanged(Arc<StoreRecord>),
-    /// Send a change to the observers; see [`Request::Observe`].
-    Changed(Arc<Change>),
+    /// Send a change to the observers; see [`MasterRequest::Observe`].
+    Changed(Arc<MasterStateChange>),
 }
 
 /// A request from an operator or a store client.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Request {
+pub enum MasterRequest {
     /// The cluster's summary figures.
     GetCluster,
     /// Every agent.
@@ -160,22 +160,23 @@ pub enum Request {
     Unreserve(allot::ReserveRequest),
     /// Explain the state of a framework, role, agent or task.
     Why(allot::WhyRequest),
-    /// The recent events; from then on the edge forwards every [`Effect::Publish`].
+    /// The recent events; from then on the edge forwards every [`MasterEffect::Publish`].
     Events(allot::EventsRequest),
     /// Change the key-value store.
     StoreCommit(allot::StoreCommitRequest),
     /// Read the key-value store.
     StoreList(allot::StoreListRequest),
     /// The initial entries for a watcher. After the reply, the edge forwards every
-    /// [`Effect::StoreChanged`] to it.
+    /// [`MasterEffect::StoreChanged`] to it.
     StoreWatch(allot::StoreWatchRequest),
     /// Numbers for `/metrics`.
     Metrics,
     /// Rows for the web UI.
-    Survey(super::rows::Survey),
+    Survey(super::rows::UiQuery),
     /// One page of the cluster's state.
     State(StateQuery),
-    /// Like `State`, and adds an observer. [`Effect::Changed`] is emitted while there are any.
+    /// Like `State`, and adds an observer. [`MasterEffect::Changed`] is emitted while there are
+    /// any.
     Observe(StateQuery),
     /// Removes an observer.
     Unobserve,
@@ -186,62 +187,62 @@ pub enum Request {
     /// The maintenance schedule and status, by machine.
     GetMaintenance,
     /// A change that Mesos' operator API defines.
-    Command(super::Command),
+    Command(super::MesosOperatorCommand),
 }
 
-/// The answer to a [`Request`].
+/// The answer to a [`MasterRequest`].
 #[derive(Debug, Clone, PartialEq)]
-pub enum Reply {
+pub enum MasterReply {
     /// The waiting tasks and the preemption setting.
     Demand(allot::DemandView),
-    /// To [`Request::SyncPools`].
+    /// To [`MasterRequest::SyncPools`].
     Pools(allot::SyncPoolsResponse),
-    /// To [`Request::GetCluster`].
+    /// To [`MasterRequest::GetCluster`].
     Cluster(allot::ClusterView),
-    /// To [`Request::ListAgents`].
+    /// To [`MasterRequest::ListAgents`].
     Agents(Vec<allot::AgentView>),
-    /// To [`Request::ListFrameworks`].
+    /// To [`MasterRequest::ListFrameworks`].
     Frameworks(Vec<allot::FrameworkView>),
-    /// To [`Request::ListTasks`].
+    /// To [`MasterRequest::ListTasks`].
     Tasks(Vec<allot::TaskView>),
-    /// To [`Request::ListRoles`].
+    /// To [`MasterRequest::ListRoles`].
     Roles(Vec<allot::RoleView>),
-    /// To [`Request::GetUsage`].
-    Usage(Box<super::accounting::Selection>),
-    /// To [`Request::GetNetwork`].
+    /// To [`MasterRequest::GetUsage`].
+    Usage(Box<super::accounting::UsageSelection>),
+    /// To [`MasterRequest::GetNetwork`].
     Network(Box<allot::NetworkView>),
     /// To requests that return no data.
     Done,
     /// To requests that change a role.
     Role(Box<allot::RoleView>),
-    /// To [`Request::SetQuota`].
+    /// To [`MasterRequest::SetQuota`].
     Quota(Box<allot::SetQuotaResponse>),
-    /// To [`Request::GetAgent`], and to requests that change an agent.
+    /// To [`MasterRequest::GetAgent`], and to requests that change an agent.
     Agent(Box<allot::AgentView>),
-    /// To [`Request::Why`].
+    /// To [`MasterRequest::Why`].
     Why(allot::WhyResponse),
-    /// To [`Request::Events`]: the past events to send first.
+    /// To [`MasterRequest::Events`]: the past events to send first.
     Events(Vec<Arc<allot::ClusterEvent>>),
-    /// To [`Request::StoreCommit`]: the version of every key written.
+    /// To [`MasterRequest::StoreCommit`]: the version of every key written.
     Committed(u64),
-    /// To [`Request::StoreList`], in key order.
+    /// To [`MasterRequest::StoreList`], in key order.
     Entries(Vec<(Arc<str>, StoredEntry)>),
-    /// To [`Request::StoreWatch`].
+    /// To [`MasterRequest::StoreWatch`].
     Watched {
         /// In key order.
         entries: Vec<(Arc<str>, StoredEntry)>,
         /// The version of the latest commit.
         version: u64,
     },
-    /// To [`Request::Metrics`].
-    Metrics(Box<super::Metrics>),
-    /// To [`Request::Survey`].
-    Surveyed(super::rows::Surveyed),
-    /// To [`Request::State`] and [`Request::Observe`].
-    State(Box<State>),
-    /// To [`Request::GetFramework`].
-    Framework(Box<FrameworkRow>),
-    /// To [`Request::GetMaintenance`].
+    /// To [`MasterRequest::Metrics`].
+    Metrics(Box<super::MasterMetrics>),
+    /// To [`MasterRequest::Survey`].
+    Surveyed(super::rows::UiQueryReply),
+    /// To [`MasterRequest::State`] and [`MasterRequest::Observe`].
+    State(Box<MasterStatePage>),
+    /// To [`MasterRequest::GetFramework`].
+    Framework(Box<MasterFrameworkRow>),
+    /// To [`MasterRequest::GetMaintenance`].
     Maintenance(
         mesos::maintenance::Schedule,
         mesos::maintenance::ClusterStatus,
@@ -250,7 +251,7 @@ pub enum Reply {
 
 /// Why a request was refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum MasterRequestError {
     /// The named object does not exist.
     #[error("{0}")]
     NotFound(String),

@@ -1,6 +1,7 @@
 //! The master as a state machine: facts in, effects out; no socket, clock or randomness.
 //!
-//! - `dispatch`: where each input goes; begin there. [`io`]: inputs and effects. `out`: what one step has decided so far. `timers`: what is due.
+//! - `dispatch`: where each input goes; begin there. [`io`]: inputs and effects. `out`: what one
+//!   step has decided so far. `timers`: what is due.
 //! - `agents`, `frameworks`, `offers`, `tasks`: each from its beginning to its end.
 //! - `demand`: what waits; reservation, backfill and preemption for it.
 //! - [`network`]: the endpoint table, from which agents resolve names and balance load.
@@ -9,7 +10,7 @@
 //! - [`registry`]: what is durable. `store`: the key-value store in it.
 //! - [`accounting`]: allocated and used resource hours.
 //! - `routing`: calls the components (`offers`, `demand`, `network`, `store`, `accounting`), which
-//!   cannot see [`Core`], and carries out their decisions. `tables`: their read-only input.
+//!   cannot see [`MasterCore`], and carries out their decisions. `tables`: their read-only input.
 //! - `attempts`: which of several subscriptions or registrations is the newest.
 //! - `check`: the invariants.
 //!
@@ -46,47 +47,50 @@ use allotment_allocator::Allocator;
 use allotment_proto::mesos;
 use allotment_types::{AgentId, Effects, FrameworkId, Timestamp};
 
-use agents::agent::{Agent, AgentState};
-pub use agents::detection::Detection;
-use agents::detection::Detector;
-use agents::gone::Gone;
+use agents::agent::{AgentState, MasterAgent};
+pub use agents::detection::DetectionConfig;
+use agents::detection::FailureDetector;
+use agents::gone::GoneAgents;
 use agents::liveness;
-use agents::register::Session;
-use demand::Demand;
-use frameworks::feedback::Feedback;
-use frameworks::framework::{Checked, Framework, FrameworkState};
+use agents::register::AgentSession;
+use demand::ClusterDemand;
+use frameworks::feedback::OperationFeedbackIndex;
+use frameworks::framework::{FrameworkState, MasterFramework, ValidatedFrameworkInfo};
 pub use invariant_error::CoreInvariantError;
-pub use io::{ConnId, Effect, Input, Refusal, Reply, Request, RequestId};
-use network::Network;
+pub use io::{
+    ConnId, CoreRequestId, MasterEffect, MasterInput, MasterReply, MasterRequest,
+    MasterRequestError,
+};
+use network::MasterNetworkState;
 pub use network::NetworkConfig;
 
-use offers::{OfferTiming, Offers};
-pub use operator::command::Command;
-use operator::machines::Machines;
+use offers::{OfferTiming, OfferTracker};
+pub use operator::command::MesosOperatorCommand;
+use operator::machines::MachineMaintenanceSchedule;
 use operator::maintenance;
-use operator::recovery::Recovery;
-use operator::shares::Shares;
-use out::{About, Out};
-use registry::{Record, Registry};
-use store::Store;
+use operator::recovery::AllocationRecoveryWait;
+use operator::shares::RoleWeightsAndQuotas;
+use out::{EventSubject, StepOutput};
+use registry::{MasterRegistry, RegistryRecord};
+use store::RegistryKvStore;
 use tables::ClusterTables;
-use tally::Tally;
+use tally::ScalarTotals;
 use tasks::task;
-use timers::{Timer, Timers};
+use timers::{MasterTimer, MasterTimers};
 pub(crate) use views::activity::ActivityCounts;
-pub use views::metrics::{Counters, Metrics, NetworkMetrics};
+pub use views::metrics::{MasterCounters, MasterMetrics, NetworkMetrics};
 pub use views::rows;
 
 /// How long a new connection may take to subscribe or register.
-const FIRST_WORD: Duration = Duration::from_secs(15);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// How many removed frameworks are remembered with their tasks (Mesos: 50).
-const COMPLETED_KEPT: usize = 50;
+const COMPLETED_FRAMEWORKS_MAX: usize = 50;
 
 /// How many ids of removed frameworks are barred from subscribing again.
-const TOMBSTONES_KEPT: usize = 1000;
+const TOMBSTONES_MAX: usize = 1000;
 
-/// The core's configuration; see [`super::Config`] for the meaning of each setting.
+/// The core's configuration; see [`super::MasterConfig`] for the meaning of each setting.
 #[derive(Debug, Clone, PartialEq)]
 pub struct CoreConfig {
     /// The master's description, as sent to frameworks. Its `id` identifies this run of the master
@@ -101,7 +105,7 @@ pub struct CoreConfig {
     /// How long an agent may be silent.
     pub agent_timeout: Duration,
     /// How suspect agents are handled.
-    pub detection: Detection,
+    pub detection: DetectionConfig,
     /// How long an offer stays valid.
     pub offer_timeout: Duration,
     /// The minimum time between two rounds.
@@ -117,72 +121,72 @@ pub struct CoreConfig {
 
 /// A removed framework, with the tasks it ran.
 #[derive(Debug)]
-struct Completed {
+struct CompletedFramework {
     id: FrameworkId,
     name: String,
-    row: state::FrameworkRow,
+    row: state::MasterFrameworkRow,
     ended: VecDeque<task::EndedTask>,
 }
 
 /// The master's state.
 #[derive(Debug)]
-pub struct Core {
+pub struct MasterCore {
     config: CoreConfig,
     started_at: Timestamp,
     allocator: Box<dyn Allocator>,
-    out: Out,
-    timers: Timers,
-    frameworks: BTreeMap<FrameworkId, Framework>,
+    out: StepOutput,
+    timers: MasterTimers,
+    frameworks: BTreeMap<FrameworkId, MasterFramework>,
     /// Connections of frameworks; `None` until they subscribe.
     framework_conns: BTreeMap<ConnId, Option<FrameworkId>>,
-    agents: BTreeMap<AgentId, Agent>,
+    agents: BTreeMap<AgentId, MasterAgent>,
     /// Connections of agents; `None` until they register.
-    agent_conns: BTreeMap<ConnId, Option<Session>>,
+    agent_conns: BTreeMap<ConnId, Option<AgentSession>>,
     /// Agents that operators removed.
-    gone: Gone,
-    detector: Detector,
-    offers: Offers,
-    feedback: Feedback,
-    machines: Machines,
-    network: Network,
-    /// How many subscribers of the operator API want [`Effect::Changed`].
+    gone_agents: GoneAgents,
+    failure_detector: FailureDetector,
+    offers: OfferTracker,
+    operation_feedback: OperationFeedbackIndex,
+    machines: MachineMaintenanceSchedule,
+    network: MasterNetworkState,
+    /// How many subscribers of the operator API want [`MasterEffect::Changed`].
     n_observers: usize,
-    demand: Demand,
-    shares: Shares,
+    demand: ClusterDemand,
+    shares: RoleWeightsAndQuotas,
     /// Set while offers are paused after a restart.
-    recovery: Option<Recovery>,
-    store: Store,
-    accounting: accounting::Accounting,
-    completed: VecDeque<Completed>,
+    recovery: Option<AllocationRecoveryWait>,
+    store: RegistryKvStore,
+    accounting: accounting::UsageAccounting,
+    completed_frameworks: VecDeque<CompletedFramework>,
     /// The resource usage of recently ended tasks, oldest first.
-    runs: VecDeque<rows::Run>,
+    recent_runs: VecDeque<rows::TaskRunRecord>,
     /// Ids that may not subscribe again, oldest first.
     tombstones: VecDeque<FrameworkId>,
-    barred: BTreeSet<FrameworkId>,
+    barred_frameworks: BTreeSet<FrameworkId>,
     next_framework: u64,
     next_agent: u64,
 }
 
-impl Core {
+impl MasterCore {
     /// Creates a master that starts at `now` and recovers its state from the registry.
     pub fn new(
         config: CoreConfig,
         now: Timestamp,
-        mut registry: Registry,
+        mut registry: MasterRegistry,
         allocator: Box<dyn Allocator>,
     ) -> Self {
-        let store = Store::new(
+        let store = RegistryKvStore::new(
             std::mem::take(&mut registry.store),
             registry.store_version,
             now,
         );
         let mut core = Self {
-            network: Network::new(
+            network: MasterNetworkState::new(
                 &config.network,
                 config.info.port,
                 store.entries(network::NAMESPACE),
             ),
-            offers: Offers::new(
+            offers: OfferTracker::new(
                 &config.info.id,
                 OfferTiming {
                     timeout: config.offer_timeout,
@@ -190,29 +194,31 @@ impl Core {
                     interval: config.allocation_interval,
                 },
             ),
-            demand: Demand::new(registry.preemption.as_ref(), config.preempt_after),
+            demand: ClusterDemand::new(registry.preemption.as_ref(), config.preempt_after),
             config,
             started_at: now,
             allocator,
-            out: Out::new(now),
-            timers: Timers::default(),
+            out: StepOutput::new(now),
+            timers: MasterTimers::default(),
             frameworks: BTreeMap::new(),
             framework_conns: BTreeMap::new(),
             agents: BTreeMap::new(),
             agent_conns: BTreeMap::new(),
-            gone: Gone::default(),
-            detector: Detector::default(),
-            feedback: Feedback::default(),
-            machines: Machines::new(registry.machines.clone().unwrap_or_default()),
+            gone_agents: GoneAgents::default(),
+            failure_detector: FailureDetector::default(),
+            operation_feedback: OperationFeedbackIndex::default(),
+            machines: MachineMaintenanceSchedule::new(
+                registry.machines.clone().unwrap_or_default(),
+            ),
             n_observers: 0,
-            shares: Shares::from_registry(&registry),
+            shares: RoleWeightsAndQuotas::from_registry(&registry),
             recovery: None,
             store,
-            accounting: accounting::Accounting::default(),
-            completed: VecDeque::new(),
-            runs: VecDeque::new(),
+            accounting: accounting::UsageAccounting::default(),
+            completed_frameworks: VecDeque::new(),
+            recent_runs: VecDeque::new(),
             tombstones: VecDeque::new(),
-            barred: BTreeSet::new(),
+            barred_frameworks: BTreeSet::new(),
             next_framework: 0,
             next_agent: 0,
         };
@@ -227,14 +233,15 @@ impl Core {
         }
         removed.sort_unstable();
         for (_, id) in removed {
-            core.barred.insert(id.clone());
+            core.barred_frameworks.insert(id.clone());
             core.tombstones.push_back(id);
         }
         for (id, record) in registry.agents {
             match record.gone_since {
-                Some(since) => core
-                    .gone
-                    .add(id, Timestamp::from_nanos(since), record.is_banned()),
+                Some(since) => {
+                    core.gone_agents
+                        .add(id, Timestamp::from_nanos(since), record.is_banned())
+                }
                 None => core.recover_agent(id, record),
             }
         }
@@ -242,10 +249,10 @@ impl Core {
             core.recover_maintenance(id, record);
         }
         core.recover_network();
-        core.hold_off();
+        core.pause_for_recovery();
         core.out.publish(
             "master-started",
-            About::default(),
+            EventSubject::default(),
             format!(
                 "master {} started; it recovered {} agents and {} frameworks from the registry",
                 core.config.info.id,
@@ -263,7 +270,7 @@ impl Core {
     fn recover_framework(&mut self, id: FrameworkId, record: registry::FrameworkRecord) {
         // The record was valid when it was written. If it no longer is, the framework must
         // subscribe again.
-        let Ok(checked) = Checked::new(&record.info) else {
+        let Ok(checked) = ValidatedFrameworkInfo::new(&record.info) else {
             return;
         };
         let now = self.out.now;
@@ -271,13 +278,14 @@ impl Core {
         let since = record.disconnected_since.map_or(now, Timestamp::from_nanos);
         let since = since.min(now);
         // The master's own downtime does not count against the framework.
-        let until = (since + checked.failover_timeout).max(now + self.return_timeout());
+        let until =
+            (since + checked.failover_timeout).max(now + self.framework_reconnect_timeout());
         let state = FrameworkState::Recovered { since, until };
-        let mut framework = Framework::new(id.clone(), record.info, checked, state);
+        let mut framework = MasterFramework::new(id.clone(), record.info, checked, state);
         framework.registered = true;
         self.allocator.add_framework(&id, framework.spec());
         self.allocator.deactivate_framework(&id);
-        self.timers.set(until, Timer::Failover(id.clone()));
+        self.timers.set(until, MasterTimer::Failover(id.clone()));
         self.frameworks.insert(id, framework);
     }
 
@@ -287,19 +295,21 @@ impl Core {
             Some(since) => {
                 let since = Timestamp::from_nanos(since).min(now);
                 // Give frameworks time to return and ask about its tasks.
-                let forgotten = (since + liveness::EMPTY_KEPT).max(now + self.return_timeout());
+                let forget_at = (since + liveness::EMPTY_AGENT_RETENTION)
+                    .max(now + self.framework_reconnect_timeout());
                 self.timers
-                    .set(forgotten, Timer::AgentForgotten(id.clone()));
+                    .set(forget_at, MasterTimer::ForgetAgent(id.clone()));
                 AgentState::Unreachable { since }
             }
             None => {
                 let until = now + self.config.agent_timeout;
-                self.timers.set(until, Timer::AgentSilent(id.clone()));
+                self.timers
+                    .set(until, MasterTimer::AgentTimeout(id.clone()));
                 self.review_agents_soon();
                 AgentState::Recovering { since: now, until }
             }
         };
-        let mut agent = Agent::new(id.clone(), record.info, record.url, state);
+        let mut agent = MasterAgent::new(id.clone(), record.info, record.url, state);
         agent.version = record.version;
         agent.operations = record.operations;
         // So that its next registration is listed as a re-registration.
@@ -311,20 +321,25 @@ impl Core {
     fn recover_maintenance(&mut self, id: &AgentId, record: &registry::MaintenanceRecord) {
         if let Some(agent) = self.agents.get_mut(id) {
             agent.maintenance = maintenance::MaintenanceState::from_record(record);
-            if let Some(at) = agent.maintenance.back_at() {
-                self.timers.set(at, Timer::MaintenanceOver(id.clone()));
+            if let Some(at) = agent.maintenance.window_end() {
+                self.timers
+                    .set(at, MasterTimer::MaintenanceOver(id.clone()));
             }
             if let Some(at) = agent.maintenance.drain.deadline {
-                self.timers.set(at, Timer::DrainDeadline(id.clone()));
+                self.timers.set(at, MasterTimer::DrainDeadline(id.clone()));
             }
         }
     }
 
     /// Processes one input.
     ///
-    /// Allocation rounds and timers run only on [`Input::Tick`]. Send one whenever
+    /// Allocation rounds and timers run only on [`MasterInput::Tick`]. Send one whenever
     /// [`Self::next_deadline`] is reached, at the latest after the inputs that were already queued.
-    pub fn step(&mut self, now: Timestamp, input: Input) -> Effects<Record, Effect> {
+    pub fn step(
+        &mut self,
+        now: Timestamp,
+        input: MasterInput,
+    ) -> Effects<RegistryRecord, MasterEffect> {
         self.out.now = self.out.now.max(now);
         self.offers.begin_step();
         self.on_input(input);
@@ -335,7 +350,7 @@ impl Core {
         self.out.take()
     }
 
-    /// When the next [`Input::Tick`] matters; may lie in the past when a round is due.
+    /// When the next [`MasterInput::Tick`] matters; may lie in the past when a round is due.
     pub fn next_deadline(&self) -> Option<Timestamp> {
         let round = self.next_round();
         let (timer, offer) = (self.timers.next(), self.offers.next_expiry());

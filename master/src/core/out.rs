@@ -7,27 +7,27 @@ use allotment_proto::allot::master_message::Message;
 use allotment_proto::{allot, mesos, scheduler};
 use allotment_types::{AgentId, Effects, FrameworkId, TaskId, Timestamp};
 
-use super::io::{ConnId, Effect, Refusal, Reply, RequestId};
-use super::registry::{Record, StoreRecord};
-use super::state::Change;
+use super::io::{ConnId, CoreRequestId, MasterEffect, MasterReply, MasterRequestError};
+use super::registry::{RegistryRecord, StoreRecord};
+use super::state::MasterStateChange;
 use super::views::activity::ActivityCounts;
-use super::views::metrics::Counters;
+use super::views::metrics::MasterCounters;
 
 /// The number of events retained for replay.
-const EVENTS_KEPT: usize = 10_000;
+const EVENTS_MAX: usize = 10_000;
 /// The number of offer events retained. They have their own buffer so that they do not evict rarer
 /// events.
-const OFFER_EVENTS_KEPT: usize = 1000;
+const OFFER_EVENTS_MAX: usize = 1000;
 
 /// The ids an event is about.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct About<'a> {
+pub(super) struct EventSubject<'a> {
     pub(super) agent: Option<&'a AgentId>,
     pub(super) framework: Option<&'a FrameworkId>,
     pub(super) task: Option<&'a TaskId>,
 }
 
-impl<'a> About<'a> {
+impl<'a> EventSubject<'a> {
     pub(super) fn agent(agent: &'a AgentId) -> Self {
         Self {
             agent: Some(agent),
@@ -46,21 +46,21 @@ impl<'a> About<'a> {
 /// Collects the outcome of a step; also holds what belongs to every step: the time, the ring of
 /// recent events and the counters.
 #[derive(Debug)]
-pub(super) struct Out {
+pub(super) struct StepOutput {
     pub(super) now: Timestamp,
-    pub(super) counters: Counters,
+    pub(super) counters: MasterCounters,
     pub(super) activity: ActivityCounts,
-    effects: Effects<Record, Effect>,
+    effects: Effects<RegistryRecord, MasterEffect>,
     events: VecDeque<Arc<allot::ClusterEvent>>,
     offer_events: VecDeque<Arc<allot::ClusterEvent>>,
     sequence: u64,
 }
 
-impl Out {
+impl StepOutput {
     pub(super) fn new(now: Timestamp) -> Self {
         Self {
             now,
-            counters: Counters::default(),
+            counters: MasterCounters::default(),
             activity: ActivityCounts::default(),
             effects: Effects::none(),
             events: VecDeque::new(),
@@ -69,39 +69,41 @@ impl Out {
         }
     }
 
-    pub(super) fn take(&mut self) -> Effects<Record, Effect> {
+    pub(super) fn take(&mut self) -> Effects<RegistryRecord, MasterEffect> {
         std::mem::take(&mut self.effects)
     }
 
-    pub(super) fn persist(&mut self, record: Record) {
+    pub(super) fn persist(&mut self, record: RegistryRecord) {
         self.effects.persist.push(record);
     }
 
     pub(super) fn send_framework(&mut self, conn: ConnId, event: scheduler::Event) {
         let event = Box::new(event);
-        self.effects.then.push(Effect::ToFramework { conn, event });
+        self.effects
+            .then
+            .push(MasterEffect::ToFramework { conn, event });
     }
 
     pub(super) fn close_framework(&mut self, conn: ConnId, reason: String) {
         self.effects
             .then
-            .push(Effect::CloseFramework { conn, reason });
+            .push(MasterEffect::CloseFramework { conn, reason });
     }
 
     /// Sends the final ERROR and ends the stream.
     pub(super) fn fail_framework(&mut self, conn: ConnId, message: String) {
-        self.error(conn, message.clone());
+        self.send_error(conn, message.clone());
         self.close_framework(conn, message);
     }
 
     /// Sends the final ERROR. The caller closes the stream.
-    pub(super) fn error(&mut self, conn: ConnId, message: String) {
+    pub(super) fn send_error(&mut self, conn: ConnId, message: String) {
         let mut event = event_of(scheduler::event::Type::Error);
         event.error = Some(scheduler::event::Error { message });
         self.send_framework(conn, event);
     }
 
-    pub(super) fn update(&mut self, conn: ConnId, status: mesos::TaskStatus) {
+    pub(super) fn send_update(&mut self, conn: ConnId, status: mesos::TaskStatus) {
         let mut event = event_of(scheduler::event::Type::Update);
         event.update = Some(scheduler::event::Update { status });
         self.counters.updates_sent += 1;
@@ -129,43 +131,63 @@ impl Out {
             // The term is filled in outside the core, which does not know it.
             term: None,
         };
-        self.effects.then.push(Effect::ToAgent { conn, message });
+        self.effects
+            .then
+            .push(MasterEffect::ToAgent { conn, message });
     }
 
     pub(super) fn close_agent(&mut self, conn: ConnId, reason: String) {
-        self.effects.then.push(Effect::CloseAgent { conn, reason });
+        self.effects
+            .then
+            .push(MasterEffect::CloseAgent { conn, reason });
     }
 
-    pub(super) fn reply(&mut self, to: RequestId, reply: Result<Reply, Refusal>) {
-        self.effects.then.push(Effect::Reply { to, reply });
+    pub(super) fn reply(
+        &mut self,
+        to: CoreRequestId,
+        reply: Result<MasterReply, MasterRequestError>,
+    ) {
+        self.effects.then.push(MasterEffect::Reply { to, reply });
     }
 
     pub(super) fn store_changed(&mut self, change: StoreRecord) {
         self.effects
             .then
-            .push(Effect::StoreChanged(Arc::new(change)));
+            .push(MasterEffect::StoreChanged(Arc::new(change)));
     }
 
-    pub(super) fn changed(&mut self, change: Change) {
-        self.effects.then.push(Effect::Changed(Arc::new(change)));
+    pub(super) fn changed(&mut self, change: MasterStateChange) {
+        self.effects
+            .then
+            .push(MasterEffect::Changed(Arc::new(change)));
     }
 
-    pub(super) fn publish(&mut self, kind: impl Into<String>, about: About<'_>, message: String) {
-        let event = self.event(kind.into(), about, message);
-        keep(&mut self.events, EVENTS_KEPT, &event);
-        self.effects.then.push(Effect::Publish(event));
+    pub(super) fn publish(
+        &mut self,
+        kind: impl Into<String>,
+        subject: EventSubject<'_>,
+        message: String,
+    ) {
+        let event = self.event(kind.into(), subject, message);
+        push_bounded(&mut self.events, EVENTS_MAX, &event);
+        self.effects.then.push(MasterEffect::Publish(event));
     }
 
-    pub(super) fn publish_offers(&mut self, kind: &str, about: About<'_>, message: String) {
-        let event = self.event(kind.to_owned(), about, message);
-        keep(&mut self.offer_events, OFFER_EVENTS_KEPT, &event);
-        self.effects.then.push(Effect::Publish(event));
+    pub(super) fn publish_offers(
+        &mut self,
+        kind: &str,
+        subject: EventSubject<'_>,
+        message: String,
+    ) {
+        let event = self.event(kind.to_owned(), subject, message);
+        push_bounded(&mut self.offer_events, OFFER_EVENTS_MAX, &event);
+        self.effects.then.push(MasterEffect::Publish(event));
     }
 
     fn event(
         &mut self,
         kind: String,
-        about: About<'_>,
+        subject: EventSubject<'_>,
         message: String,
     ) -> Arc<allot::ClusterEvent> {
         self.sequence += 1;
@@ -173,9 +195,9 @@ impl Out {
             sequence: self.sequence,
             time: self.now.as_secs_f64(),
             kind,
-            agent_id: about.agent.map(|id| id.as_str().to_owned()),
-            framework_id: about.framework.map(|id| id.as_str().to_owned()),
-            task_id: about.task.map(|id| id.as_str().to_owned()),
+            agent_id: subject.agent.map(|id| id.as_str().to_owned()),
+            framework_id: subject.framework.map(|id| id.as_str().to_owned()),
+            task_id: subject.task.map(|id| id.as_str().to_owned()),
             message,
         })
     }
@@ -202,7 +224,7 @@ impl Out {
     }
 }
 
-fn keep(
+fn push_bounded(
     ring: &mut VecDeque<Arc<allot::ClusterEvent>>,
     max: usize,
     event: &Arc<allot::ClusterEvent>,

@@ -15,7 +15,7 @@ pub const FORMAT: u64 = 1;
 
 /// A change of the registry. Applying a record is idempotent.
 #[derive(Clone, PartialEq, prost::Oneof)]
-pub enum Record {
+pub enum RegistryRecord {
     /// An agent was admitted or changed.
     #[prost(message, tag = "1")]
     Agent(AgentRecord),
@@ -213,17 +213,17 @@ pub struct StoredEntry {
 }
 
 /// The keys of one namespace.
-pub type Namespace = BTreeMap<Arc<str>, StoredEntry>;
+pub type StoreNamespace = BTreeMap<Arc<str>, StoredEntry>;
 
 /// The state that results from applying all records so far.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub struct Registry {
+pub struct MasterRegistry {
     /// Admitted agents.
     pub agents: BTreeMap<AgentId, AgentRecord>,
     /// Registered and recently removed frameworks.
     pub frameworks: BTreeMap<FrameworkId, FrameworkRecord>,
     /// The key-value store.
-    pub store: BTreeMap<Arc<str>, Namespace>,
+    pub store: BTreeMap<Arc<str>, StoreNamespace>,
     /// The version of the latest commit to the store.
     pub store_version: u64,
     /// Weights other than 1, in thousandths.
@@ -238,64 +238,64 @@ pub struct Registry {
     pub machines: Option<MachinesRecord>,
 }
 
-impl Registry {
+impl MasterRegistry {
     /// Applies a record. A record with malformed ids is ignored; the core never writes one.
-    pub fn apply(&mut self, record: Record) {
+    pub fn apply(&mut self, record: RegistryRecord) {
         match record {
-            Record::Agent(agent) => {
+            RegistryRecord::Agent(agent) => {
                 let id = agent.info.id.as_ref().map(AgentId::try_from);
                 if let Some(Ok(id)) = id {
                     self.agents.insert(id, agent);
                 }
             }
-            Record::AgentRemoved(id) => {
+            RegistryRecord::AgentRemoved(id) => {
                 if let Ok(id) = AgentId::parse(&id) {
                     self.agents.remove(&id);
                     self.maintenance.remove(&id);
                 }
             }
-            Record::Framework(framework) => {
+            RegistryRecord::Framework(framework) => {
                 let id = framework.info.id.as_ref().map(FrameworkId::try_from);
                 if let Some(Ok(id)) = id {
                     self.frameworks.insert(id, framework);
                 }
             }
-            Record::FrameworkForgotten(id) => {
+            RegistryRecord::FrameworkForgotten(id) => {
                 if let Ok(id) = FrameworkId::parse(&id) {
                     self.frameworks.remove(&id);
                 }
             }
-            Record::Weight(weight) => {
+            RegistryRecord::Weight(weight) => {
                 if weight.thousandths == 1000 {
                     self.weights.remove(&weight.role);
                 } else {
                     self.weights.insert(weight.role, weight.thousandths);
                 }
             }
-            Record::Preemption(record) => self.preemption = Some(record),
-            Record::Machines(record) => {
+            RegistryRecord::Preemption(record) => self.preemption = Some(record),
+            RegistryRecord::Machines(record) => {
                 self.machines = Some(record).filter(|record| !record.windows.is_empty());
             }
-            Record::Quota(quota) => {
+            RegistryRecord::Quota(quota) => {
                 if quota.guarantees.is_empty() && quota.limits.is_empty() {
                     self.quotas.remove(&quota.role);
                 } else {
                     self.quotas.insert(quota.role.clone(), quota);
                 }
             }
-            Record::Maintenance(record) => {
+            RegistryRecord::Maintenance(record) => {
                 if let Ok(id) = AgentId::parse(&record.agent) {
-                    let usual = !record.deactivated
+                    let is_default = !record.deactivated
                         && !record.draining
                         && record.unavailable_from.is_none();
-                    if usual {
+                    if is_default {
                         self.maintenance.remove(&id);
                     } else {
                         self.maintenance.insert(id, record);
                     }
                 }
             }
-            Record::Store(commit) => {
+            RegistryRecord::Store(commit) => {
                 let version = commit.version;
                 self.store_version = self.store_version.max(version);
                 let namespace = self
@@ -325,7 +325,7 @@ impl Registry {
     }
 
     /// Records that reproduce this registry when applied.
-    pub fn into_records(self) -> Vec<Record> {
+    pub fn into_records(self) -> Vec<RegistryRecord> {
         // By name, so that a new field cannot be forgotten here.
         let Self {
             agents,
@@ -339,11 +339,11 @@ impl Registry {
             machines,
         } = self;
         let mut records = Vec::new();
-        records.extend(agents.into_values().map(Record::Agent));
-        records.extend(frameworks.into_values().map(Record::Framework));
+        records.extend(agents.into_values().map(RegistryRecord::Agent));
+        records.extend(frameworks.into_values().map(RegistryRecord::Framework));
         for (namespace, entries) in store {
             records.extend(entries.into_iter().map(|(key, entry)| {
-                Record::Store(StoreRecord {
+                RegistryRecord::Store(StoreRecord {
                     namespace: namespace.to_string(),
                     version: entry.version,
                     changes: vec![StoreChange {
@@ -354,14 +354,15 @@ impl Registry {
                 })
             }));
         }
-        let weight = |(role, thousandths)| Record::Weight(WeightRecord { role, thousandths });
+        let weight =
+            |(role, thousandths)| RegistryRecord::Weight(WeightRecord { role, thousandths });
         records.extend(weights.into_iter().map(weight));
-        records.extend(preemption.map(Record::Preemption));
-        records.extend(quotas.into_values().map(Record::Quota));
-        records.extend(maintenance.into_values().map(Record::Maintenance));
-        records.extend(machines.map(Record::Machines));
+        records.extend(preemption.map(RegistryRecord::Preemption));
+        records.extend(quotas.into_values().map(RegistryRecord::Quota));
+        records.extend(maintenance.into_values().map(RegistryRecord::Maintenance));
+        records.extend(machines.map(RegistryRecord::Machines));
         // The latest commit may have deleted its keys, and its version must not be reused.
-        records.push(Record::Store(StoreRecord {
+        records.push(RegistryRecord::Store(StoreRecord {
             namespace: String::new(),
             version: store_version,
             changes: Vec::new(),

@@ -7,23 +7,23 @@ use std::collections::BTreeMap;
 
 use allotment_types::{AgentId, FrameworkId, TaskId, Timestamp};
 
-use super::agents::agent::Agent;
-use super::frameworks::framework::Framework;
-use super::tasks::task::Task;
+use super::agents::agent::MasterAgent;
+use super::frameworks::framework::MasterFramework;
+use super::tasks::task::MasterTask;
 
 /// The agents, frameworks and tasks at the time `now`.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ClusterTables<'a> {
     pub(super) now: Timestamp,
-    pub(super) agents: &'a BTreeMap<AgentId, Agent>,
-    pub(super) frameworks: &'a BTreeMap<FrameworkId, Framework>,
+    pub(super) agents: &'a BTreeMap<AgentId, MasterAgent>,
+    pub(super) frameworks: &'a BTreeMap<FrameworkId, MasterFramework>,
 }
 
 impl<'a> ClusterTables<'a> {
     pub(super) const fn new(
         now: Timestamp,
-        agents: &'a BTreeMap<AgentId, Agent>,
-        frameworks: &'a BTreeMap<FrameworkId, Framework>,
+        agents: &'a BTreeMap<AgentId, MasterAgent>,
+        frameworks: &'a BTreeMap<FrameworkId, MasterFramework>,
     ) -> Self {
         Self {
             now,
@@ -32,7 +32,7 @@ impl<'a> ClusterTables<'a> {
         }
     }
 
-    pub(super) fn task(self, framework: &FrameworkId, task: &TaskId) -> Option<&'a Task> {
+    pub(super) fn task(self, framework: &FrameworkId, task: &TaskId) -> Option<&'a MasterTask> {
         self.frameworks.get(framework)?.tasks.get(task)
     }
 

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use allotment_types::{Fixed, Name, Resources};
+use allotment_types::{Fixed, ResourceName, Resources};
 
 /// A running sum of scalars.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Tally(BTreeMap<Name, u64>);
+pub(super) struct ScalarTotals(BTreeMap<ResourceName, u64>);
 
-impl Tally {
+impl ScalarTotals {
     pub(super) fn add(&mut self, resources: &Resources) {
         for (name, amount) in resources.scalars() {
             match self.0.get_mut(name) {
@@ -42,7 +42,7 @@ impl Tally {
         self.0.is_empty()
     }
 
-    pub(super) fn get(&self, name: &Name) -> u64 {
+    pub(super) fn get(&self, name: &ResourceName) -> u64 {
         self.0.get(name).copied().unwrap_or(0)
     }
 

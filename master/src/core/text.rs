@@ -3,7 +3,7 @@
 use allotment_types::{Resources, Timestamp};
 
 /// The maximum number of agents or tasks that a sentence lists by name. The rest are only counted.
-pub(super) const NAMED: usize = 3;
+pub(super) const LISTED_NAMES_MAX: usize = 3;
 
 /// Makes external text safe to include in a message: bounds its length and escapes control
 /// characters.
@@ -30,7 +30,7 @@ pub(super) fn shortened(text: &str, max: usize) -> String {
 
 /// Formats resources for a sentence. Long lists, such as the port ranges left free by a thousand
 /// tasks, are cut to their first few items.
-pub(super) fn brief(resources: &Resources) -> String {
+pub(super) fn format_resources_brief(resources: &Resources) -> String {
     const FEW: usize = 3;
     let text = resources.to_string();
     let mut parts = text.split_inclusive(['[', ']']);
@@ -55,7 +55,7 @@ pub(super) fn brief(resources: &Resources) -> String {
 }
 
 /// `1 task holds`, `2 tasks hold`.
-pub(super) fn holders(n: usize, what: &str) -> String {
+pub(super) fn format_holders(n: usize, what: &str) -> String {
     match n {
         1 => format!("1 {what} holds"),
         n => format!("{n} {what}s hold"),
@@ -63,7 +63,7 @@ pub(super) fn holders(n: usize, what: &str) -> String {
 }
 
 /// Formats a time span as `3 s` or `5 min`, in whole units. Below one second it uses milliseconds.
-pub(super) fn span(from: Timestamp, to: Timestamp) -> String {
+pub(super) fn format_span(from: Timestamp, to: Timestamp) -> String {
     let duration = to.since(from);
     let seconds = duration.as_secs();
     match seconds {
@@ -80,8 +80,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn long_lists_are_cut_and_nothing_else() {
-        let print = |text: &str| brief(&text.parse().unwrap());
+    fn only_long_lists_are_truncated() {
+        let print = |text: &str| format_resources_brief(&text.parse().unwrap());
         for whole in [
             "cpus:1; mem:32; ports:[1-2, 5-6]",
             "cpus(web):1; ports:[1-2, 5-6, 8-9, 11-12]",

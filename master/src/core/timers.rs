@@ -8,35 +8,35 @@ use super::io::ConnId;
 
 /// A scheduled action. Its handler checks whether it is still relevant.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Timer {
+pub(super) enum MasterTimer {
     /// A framework's connection has not subscribed.
-    FrameworkMute(ConnId),
+    SubscribeTimeout(ConnId),
     /// An agent's connection has not registered.
-    AgentMute(ConnId),
+    RegisterTimeout(ConnId),
     /// A heartbeat to a framework is due.
     Heartbeat(ConnId),
     /// A ping to an agent is due.
     Ping(ConnId),
     /// An agent must have responded by this time.
-    Answer(ConnId, Timestamp),
+    ResponseTimeout(ConnId, Timestamp),
     /// A disconnected framework's failover timeout expires.
     Failover(FrameworkId),
     /// The summary event about a framework's offers is due.
-    OfferNews(FrameworkId),
+    OfferSummary(FrameworkId),
     /// Usage reports are waiting to be committed.
     UsageCommit,
     /// A disconnected or recovering agent's timeout expires.
-    AgentSilent(AgentId),
+    AgentTimeout(AgentId),
     /// Missing agents are reviewed.
     ReviewAgents,
     /// An unreachable agent is removed from the registry.
-    AgentForgotten(AgentId),
+    ForgetAgent(AgentId),
     /// An agent's maintenance window ends.
     MaintenanceOver(AgentId),
     /// The wait for agents after a restart ends.
     RecoveryOver,
     /// Unacknowledged operation statuses are sent again.
-    RepeatOperations,
+    ResendOperationStatuses,
     /// An agent that is to be marked as gone after its drain has no tasks left.
     Drained(AgentId),
     /// A drain kills the tasks that are left.
@@ -46,14 +46,14 @@ pub(super) enum Timer {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Timers(BTreeSet<(Timestamp, Timer)>);
+pub(super) struct MasterTimers(BTreeSet<(Timestamp, MasterTimer)>);
 
-impl Timers {
-    pub(super) fn set(&mut self, at: Timestamp, timer: Timer) {
+impl MasterTimers {
+    pub(super) fn set(&mut self, at: Timestamp, timer: MasterTimer) {
         self.0.insert((at, timer));
     }
 
-    pub(super) fn cancel(&mut self, at: Timestamp, timer: Timer) {
+    pub(super) fn cancel(&mut self, at: Timestamp, timer: MasterTimer) {
         self.0.remove(&(at, timer));
     }
 
@@ -61,7 +61,7 @@ impl Timers {
         self.0.first().map(|(at, _)| *at)
     }
 
-    pub(super) fn pop_due(&mut self, now: Timestamp) -> Option<Timer> {
+    pub(super) fn pop_due(&mut self, now: Timestamp) -> Option<MasterTimer> {
         if self.next()? > now {
             return None;
         }

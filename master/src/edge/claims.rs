@@ -18,16 +18,18 @@ use allotment_security::Peer;
 use tokio::sync::mpsc;
 use tonic::Request;
 
-use super::masters::{number, text};
-use super::replica::{ADDRESS, CLUSTER, Credentials, Line, TO, ToReplica, connect};
+use super::masters::{metadata_hex, metadata_text};
+use super::replica::{
+    ADDRESS, CLUSTER, MasterCredentials, MasterTransport, TO, ToReplica, connect,
+};
 
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The minimum interval between two checks. A skipped caller will connect again.
-const PAUSE: Duration = Duration::from_millis(200);
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Evidence that another running cluster lists this master as a member.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Claim {
+pub(super) struct MembershipClaim {
     /// The other cluster's id.
     pub(super) cluster: String,
     /// The other cluster's leader, as `host:port`.
@@ -35,58 +37,60 @@ pub(super) struct Claim {
     /// The other cluster's remaining masters, as comma-separated `host:port`.
     pub(super) masters: String,
     /// This master's address in the other cluster.
-    pub(super) here: String,
+    pub(super) address: String,
 }
 
 /// Checks Raft connections from other clusters, one at a time.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Claims {
-    looking: Arc<AtomicBool>,
+pub(super) struct MembershipClaimChecker {
+    is_checking: Arc<AtomicBool>,
 }
 
-impl Claims {
+impl MembershipClaimChecker {
     /// If the Raft request comes from another cluster, checks whether that cluster lists this
     /// master as a member.
-    pub(super) fn look_into<T>(
+    pub(super) fn check_caller<T>(
         &self,
         request: &Request<T>,
-        ours: &Credentials,
+        local: &MasterCredentials,
         replica: mpsc::Sender<ToReplica>,
     ) {
         let metadata = request.metadata();
-        let port = text(metadata, ADDRESS)
+        let port = metadata_text(metadata, ADDRESS)
             .rsplit_once(':')
             .and_then(|(_, port)| port.parse().ok());
         let caller = request.extensions().get::<Peer>().map(|peer| peer.address);
         let (Some(caller), Some(port)) = (caller, port) else {
             return;
         };
-        if text(metadata, CLUSTER) == ours.cluster_id || self.looking.swap(true, Ordering::AcqRel) {
+        if metadata_text(metadata, CLUSTER) == local.cluster_id
+            || self.is_checking.swap(true, Ordering::AcqRel)
+        {
             return;
         }
-        let (to, line) = (number(metadata, TO), ours.line.clone());
-        let ours = ours.cluster_id.clone();
-        let looking = Arc::clone(&self.looking);
+        let (to, transport) = (metadata_hex(metadata, TO), local.transport.clone());
+        let local = local.cluster_id.clone();
+        let is_checking = Arc::clone(&self.is_checking);
         tokio::spawn(async move {
-            if let Some(status) = status_of(SocketAddr::new(caller.ip(), port), &line).await
-                && let Some(claim) = claim(&status, to, &ours)
+            if let Some(status) = status_of(SocketAddr::new(caller.ip(), port), &transport).await
+                && let Some(claim) = claim(&status, to, &local)
             {
                 // The send fails only when the master is stopping.
                 let _ = replica.send(ToReplica::Claimed(claim)).await;
             }
-            tokio::time::sleep(PAUSE).await;
-            looking.store(false, Ordering::Release);
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            is_checking.store(false, Ordering::Release);
         });
     }
 }
 
-async fn status_of(at: SocketAddr, line: &Line) -> Option<MasterStatus> {
-    let asked = async {
-        let mut client = connect(&at.to_string(), line).await.ok()?;
-        let answer = client.get_status(GetMasterStatusRequest {}).await;
-        Some(answer.ok()?.into_inner())
+async fn status_of(at: SocketAddr, transport: &MasterTransport) -> Option<MasterStatus> {
+    let request = async {
+        let mut client = connect(&at.to_string(), transport).await.ok()?;
+        let response = client.get_status(GetMasterStatusRequest {}).await;
+        Some(response.ok()?.into_inner())
     };
-    tokio::time::timeout(ANSWER_TIMEOUT, asked).await.ok()?
+    tokio::time::timeout(STATUS_TIMEOUT, request).await.ok()?
 }
 
 /// Builds a claim from another cluster's status, where `to` is the member id under which that
@@ -94,19 +98,19 @@ async fn status_of(at: SocketAddr, line: &Line) -> Option<MasterStatus> {
 ///
 /// Returns `None` while that cluster has no leader, because it then does nothing that this cluster
 /// could interfere with.
-fn claim(status: &MasterStatus, to: u64, ours: &str) -> Option<Claim> {
-    let here = status.masters.iter().find(|master| master.id == to)?;
+fn claim(status: &MasterStatus, to: u64, local_cluster: &str) -> Option<MembershipClaim> {
+    let member = status.masters.iter().find(|master| master.id == to)?;
     let leader = status.masters.iter().find(|master| master.leader)?;
-    if status.cluster_id == ours || leader.id == to {
+    if status.cluster_id == local_cluster || leader.id == to {
         return None;
     }
     let others = status.masters.iter().filter(|master| master.id != to);
     let others: Vec<&str> = others.map(|master| master.address.as_str()).collect();
-    Some(Claim {
+    Some(MembershipClaim {
         cluster: status.cluster_id.clone(),
         leader: leader.address.clone(),
         masters: others.join(","),
-        here: here.address.clone(),
+        address: member.address.clone(),
     })
 }
 
@@ -117,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_cluster_that_works_and_counts_this_master_has_a_claim() {
+    fn claim_requires_a_leader_and_membership() {
         let master = |id: u64, leader| MasterView {
             id,
             address: format!("m{id}:1"),
@@ -130,7 +134,7 @@ mod tests {
             ..Default::default()
         };
         let found = claim(&status, 1, "ours").unwrap();
-        assert_eq!((&*found.masters, &*found.here), ("m2:1,m3:1", "m1:1"));
+        assert_eq!((&*found.masters, &*found.address), ("m2:1,m3:1", "m1:1"));
         assert_eq!(found.leader, "m2:1");
         assert_eq!(claim(&status, 4, "ours"), None);
         assert_eq!(claim(&status, 1, "theirs"), None);

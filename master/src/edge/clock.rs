@@ -7,12 +7,12 @@ use allotment_types::Timestamp;
 /// A clock that starts at the wall-clock time and then advances monotonically, so that stepping the
 /// system clock moves no deadline.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Clock {
+pub(super) struct MasterClock {
     started: Instant,
     epoch: Timestamp,
 }
 
-impl Clock {
+impl MasterClock {
     #[expect(clippy::disallowed_methods, reason = "the edge's clock")]
     pub(super) fn start() -> Self {
         let since_epoch = SystemTime::now()

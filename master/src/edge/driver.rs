@@ -15,56 +15,59 @@ use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
 use tracing::{debug, info, warn};
 
-use super::RunError;
-use super::clock::Clock;
+use super::MasterRunError;
+use super::clock::MasterClock;
 use super::masters::not_leading;
-use super::outbox::{Outbox, Overflow};
-use super::pace::Pace;
-use super::replica::{Lease, News, ToReplica};
-use super::store::{StoreNews, Watcher, Watchers};
+use super::outbox::{OutboxOverflow, PeerOutbox};
+use super::pace::ProposalBatcher;
+use super::replica::{LeaderLease, ReplicaEvent, ToReplica};
+use super::store::{StoreKeyWatcher, StoreKeyWatchers, StoreWatchUpdate};
 use super::timings::{Statistics, Timings};
 use crate::config::FailureDetection;
-use crate::core::registry::Record;
-use crate::core::state::{Change, StateQuery};
-use crate::core::{ConnId, Core, CoreConfig, Effect, Input, Refusal, Reply, Request, RequestId};
-use crate::replica::leadership::{Leadership, Proposal};
+use crate::core::registry::RegistryRecord;
+use crate::core::state::{MasterStateChange, StateQuery};
+use crate::core::{
+    ConnId, CoreConfig, CoreRequestId, MasterCore, MasterEffect, MasterInput, MasterReply,
+    MasterRequest, MasterRequestError,
+};
+use crate::replica::leadership::{Leadership, RegistryProposal};
 
 /// The maximum number of inputs in one iteration, which share one write and one allocation round.
-const TURN_MAX: usize = 512;
+const BATCH_MAX: usize = 512;
 /// The capacity of the input queue. When it is full, the tasks that read from peers block, which
 /// applies backpressure to the peers.
 pub(super) const QUEUE_MAX: usize = 4096;
 /// An iteration that takes longer than this is logged as a warning.
-const TURN_SLOW: Duration = Duration::from_millis(500);
+const SLOW_ITERATION: Duration = Duration::from_millis(500);
 /// The maximum number of operator event streams. The oldest is dropped to admit a new one.
 const WATCHERS_MAX: usize = 1000;
 
-pub(super) type Answer = Result<Reply, Refusal>;
-type Observer = Outbox<Arc<Change>>;
-type Step = Effects<Record, Effect>;
-type Done = oneshot::Sender<()>;
+pub(super) type CoreReplyResult = Result<MasterReply, MasterRequestError>;
+type ChangeObserver = PeerOutbox<Arc<MasterStateChange>>;
+type CoreStepEffects = Effects<RegistryRecord, MasterEffect>;
+type StopAckSender = oneshot::Sender<()>;
 
 /// An input to the event loop.
 #[derive(Debug)]
-pub(super) enum Event {
+pub(super) enum CoreLoopEvent {
     /// A framework's stream opened.
-    Framework(ConnId, Outbox<scheduler::Event>),
+    Framework(ConnId, PeerOutbox<scheduler::Event>),
     /// An agent's stream opened.
-    Agent(ConnId, Outbox<allot::MasterMessage>),
+    Agent(ConnId, PeerOutbox<allot::MasterMessage>),
     /// An input for the core.
-    Input(Box<Input>),
+    Input(Box<MasterInput>),
     /// A request and the channel for its reply.
-    Ask(Request, oneshot::Sender<Answer>),
+    Request(MasterRequest, oneshot::Sender<CoreReplyResult>),
     /// An operator subscribes to cluster events.
-    Watch(allot::EventsRequest, Outbox<Arc<allot::ClusterEvent>>),
+    Watch(allot::EventsRequest, PeerOutbox<Arc<allot::ClusterEvent>>),
     /// A framework watches keys of the store.
-    StoreWatch(allot::StoreWatchRequest, Outbox<StoreNews>),
+    StoreWatch(allot::StoreWatchRequest, PeerOutbox<StoreWatchUpdate>),
     /// A subscriber of Mesos' operator API requests the first page of the state, and all later
     /// changes.
     Observe {
         query: StateQuery,
-        outbox: Observer,
-        answer: oneshot::Sender<Answer>,
+        outbox: ChangeObserver,
+        answer: oneshot::Sender<CoreReplyResult>,
     },
     /// A request for the metrics that the loop keeps.
     Statistics(oneshot::Sender<Statistics>),
@@ -73,115 +76,120 @@ pub(super) enum Event {
 }
 
 #[derive(Debug)]
-enum Waiting {
-    Answer(oneshot::Sender<Answer>),
+enum PendingReply {
+    Answer(oneshot::Sender<CoreReplyResult>),
     /// A subscriber to past and future events.
-    Watcher(Outbox<Arc<allot::ClusterEvent>>),
+    Watcher(PeerOutbox<Arc<allot::ClusterEvent>>),
     /// A reader of past events only.
-    Reader(Outbox<Arc<allot::ClusterEvent>>),
+    Reader(PeerOutbox<Arc<allot::ClusterEvent>>),
     /// A watcher of the store's current entries and future changes.
-    Store(Watcher),
+    Store(StoreKeyWatcher),
     /// An operator API subscriber, which receives the reply and all later changes.
-    Observer(Observer, oneshot::Sender<Answer>),
+    Observer(ChangeObserver, oneshot::Sender<CoreReplyResult>),
 }
 
 /// Creates the allocation module each time this master becomes the leader.
-type Make = Box<dyn Fn() -> Box<dyn Allocator> + Send + Sync>;
+type AllocatorFactory = Box<dyn Fn() -> Box<dyn Allocator> + Send + Sync>;
 
-pub(super) struct Driver {
-    clock: Clock,
+pub(super) struct CoreLoop {
+    clock: MasterClock,
     /// The configuration from which a new core is built for each leadership.
     config: CoreConfig,
     detection: FailureDetection,
-    make: Make,
+    make_allocator: AllocatorFactory,
     leadership: Option<Leadership>,
-    lease: Lease,
+    lease: LeaderLease,
     replica: mpsc::Sender<ToReplica>,
-    pace: Pace,
+    proposals: ProposalBatcher,
     timings: Timings,
-    frameworks: BTreeMap<ConnId, Outbox<scheduler::Event>>,
-    agents: BTreeMap<ConnId, Outbox<allot::MasterMessage>>,
-    watchers: Vec<Outbox<Arc<allot::ClusterEvent>>>,
-    store_watchers: Watchers,
-    observers: Vec<Observer>,
-    waiting: BTreeMap<RequestId, Waiting>,
+    frameworks: BTreeMap<ConnId, PeerOutbox<scheduler::Event>>,
+    agents: BTreeMap<ConnId, PeerOutbox<allot::MasterMessage>>,
+    watchers: Vec<PeerOutbox<Arc<allot::ClusterEvent>>>,
+    store_watchers: StoreKeyWatchers,
+    observers: Vec<ChangeObserver>,
+    pending_replies: BTreeMap<CoreRequestId, PendingReply>,
     next_request: u64,
     /// Inputs that the loop generated itself, for the next iteration.
-    own: Vec<Input>,
+    internal_inputs: Vec<MasterInput>,
 }
 
 /// The reason that the loop woke up.
-enum Woken {
-    News(Option<News>),
+enum LoopWakeup {
+    Replica(Option<ReplicaEvent>),
     Events(usize),
     Due,
 }
 
-impl Driver {
+impl CoreLoop {
     pub(super) fn new(
-        clock: Clock,
+        clock: MasterClock,
         (config, detection): (CoreConfig, FailureDetection),
-        make: Make,
-        lease: Lease,
+        make_allocator: AllocatorFactory,
+        lease: LeaderLease,
         replica: mpsc::Sender<ToReplica>,
     ) -> Self {
         Self {
             clock,
             config,
             detection,
-            make,
+            make_allocator,
             leadership: None,
             lease,
             replica,
-            pace: Pace::default(),
+            proposals: ProposalBatcher::default(),
             timings: Timings::default(),
             frameworks: BTreeMap::new(),
             agents: BTreeMap::new(),
             watchers: Vec::new(),
-            store_watchers: Watchers::default(),
+            store_watchers: StoreKeyWatchers::default(),
             observers: Vec::new(),
-            waiting: BTreeMap::new(),
+            pending_replies: BTreeMap::new(),
             next_request: 0,
-            own: Vec::new(),
+            internal_inputs: Vec::new(),
         }
     }
 
     /// Runs until a shutdown is requested or the replica exits.
     pub(super) async fn run(
         mut self,
-        mut events: mpsc::Receiver<Event>,
-        mut news: mpsc::UnboundedReceiver<News>,
-    ) -> Result<(), RunError> {
-        let mut batch = Vec::with_capacity(TURN_MAX);
+        mut events: mpsc::Receiver<CoreLoopEvent>,
+        mut replica_events: mpsc::UnboundedReceiver<ReplicaEvent>,
+    ) -> Result<(), MasterRunError> {
+        let mut batch = Vec::with_capacity(BATCH_MAX);
         loop {
-            let acts = self.leadership.is_none() || self.may_act();
+            let can_act = self.leadership.is_none() || self.has_valid_lease();
             // Without a valid lease, no input is processed until the lease is renewed or leadership
             // is lost.
-            let takes = acts && self.leadership.as_ref().is_none_or(Leadership::has_room);
-            let nap = if takes { self.nap() } else { None };
-            let woken = if takes && !self.own.is_empty() {
-                Woken::Due
+            let accepts_input =
+                can_act && self.leadership.as_ref().is_none_or(Leadership::has_room);
+            let timeout = if accepts_input {
+                self.time_to_deadline()
+            } else {
+                None
+            };
+            let wakeup = if accepts_input && !self.internal_inputs.is_empty() {
+                LoopWakeup::Due
             } else {
                 tokio::select! {
                     biased;
-                    said = news.recv() => Woken::News(said),
-                    n = events.recv_many(&mut batch, TURN_MAX), if takes => Woken::Events(n),
-                    () = tokio::time::sleep(nap.unwrap_or_default()), if nap.is_some() => Woken::Due,
+                    replica_event = replica_events.recv() => LoopWakeup::Replica(replica_event),
+                    n = events.recv_many(&mut batch, BATCH_MAX), if accepts_input => LoopWakeup::Events(n),
+                    () = tokio::time::sleep(timeout.unwrap_or_default()), if timeout.is_some() => LoopWakeup::Due,
                 }
             };
-            match woken {
+            match wakeup {
                 // The component that exited reports the reason itself.
-                Woken::News(None) | Woken::Events(0) => return Ok(()),
-                Woken::News(Some(said)) => {
-                    self.hear(said);
-                    while let Ok(said) = news.try_recv() {
-                        self.hear(said);
+                LoopWakeup::Replica(None) | LoopWakeup::Events(0) => return Ok(()),
+                LoopWakeup::Replica(Some(replica_event)) => {
+                    self.on_replica_event(replica_event);
+                    while let Ok(replica_event) = replica_events.try_recv() {
+                        self.on_replica_event(replica_event);
                     }
                     self.persist(Effects::none()).await;
                     self.perform_ready();
                 }
-                Woken::Events(_) | Woken::Due => {
-                    if let Some(done) = self.turn(&mut batch).await {
+                LoopWakeup::Events(_) | LoopWakeup::Due => {
+                    if let Some(done) = self.process_batch(&mut batch).await {
                         // Dropping the outboxes closes every peer's stream.
                         drop(self);
                         // The caller may have stopped waiting.
@@ -195,14 +203,14 @@ impl Driver {
 
     /// Processes one batch. Returns the acknowledgement channel if the batch contained a shutdown
     /// request.
-    async fn turn(&mut self, batch: &mut Vec<Event>) -> Option<Done> {
+    async fn process_batch(&mut self, batch: &mut Vec<CoreLoopEvent>) -> Option<StopAckSender> {
         let now = self.clock.now();
         let n_events = batch.len();
         let (effects, stop) = self.step(now, batch);
         self.persist(effects).await;
         self.perform_ready();
         let took = self.clock.now().since(now);
-        if took > TURN_SLOW && stop.is_none() {
+        if took > SLOW_ITERATION && stop.is_none() {
             warn!(?took, n_events, "slow iteration of the master's event loop");
         }
         stop
@@ -210,12 +218,12 @@ impl Driver {
 
     /// Proposes this iteration's records, and those that were held back, for replication. The
     /// effects are held until the records are committed.
-    async fn persist(&mut self, effects: Step) {
+    async fn persist(&mut self, effects: CoreStepEffects) {
         if let Some(leadership) = &mut self.leadership {
-            self.pace.hold(leadership.hold(effects));
+            self.proposals.hold(leadership.hold(effects));
         }
-        while let Some(next) = self.pace.next() {
-            let Proposal {
+        while let Some(next) = self.proposals.next() {
+            let RegistryProposal {
                 epoch,
                 sequence,
                 records,
@@ -234,38 +242,42 @@ impl Driver {
     }
 
     /// The time until the core's next deadline.
-    fn nap(&self) -> Option<Duration> {
+    fn time_to_deadline(&self) -> Option<Duration> {
         let leadership = self.leadership.as_ref()?;
         let at = leadership.core.next_deadline()?;
         Some(leadership.machine_time(at).since(self.clock.now()))
     }
 
     /// Steps the core with all queued inputs, then with a tick if a deadline is due.
-    fn step(&mut self, now: Timestamp, batch: &mut Vec<Event>) -> (Step, Option<Done>) {
+    fn step(
+        &mut self,
+        now: Timestamp,
+        batch: &mut Vec<CoreLoopEvent>,
+    ) -> (CoreStepEffects, Option<StopAckSender>) {
         let mut effects = Effects::none();
-        let own = std::mem::take(&mut self.own);
+        let internal_inputs = std::mem::take(&mut self.internal_inputs);
         let time = self
             .leadership
             .as_ref()
             .map(|leadership| leadership.time_at(now));
         if let (Some(leadership), Some(time)) = (&mut self.leadership, time) {
-            for input in own {
+            for input in internal_inputs {
                 effects.append(leadership.core.step(time, input));
             }
         }
         let mut stop = None;
         for event in batch.drain(..) {
-            if let Event::Stop(done) = event {
+            if let CoreLoopEvent::Stop(done) = event {
                 stop = Some(done);
                 break;
             }
-            effects.append(self.take_in(now, event));
+            effects.append(self.on_event(now, event));
         }
         if let (Some(leadership), Some(time)) = (&mut self.leadership, time)
             && leadership.core.next_deadline().is_some_and(|at| at <= time)
         {
             let (rounds, start) = (leadership.core.activity().rounds, self.clock.now());
-            effects.append(leadership.core.step(time, Input::Tick));
+            effects.append(leadership.core.step(time, MasterInput::Tick));
             let activity = leadership.core.activity();
             if activity.rounds > rounds {
                 // The core's time does not advance during an iteration.
@@ -277,9 +289,9 @@ impl Driver {
         (effects, stop)
     }
 
-    fn hear(&mut self, news: News) {
-        match news {
-            News::Lead {
+    fn on_replica_event(&mut self, event: ReplicaEvent) {
+        match event {
+            ReplicaEvent::Lead {
                 epoch,
                 term,
                 registry,
@@ -291,54 +303,56 @@ impl Driver {
                 config.info.id = uuid::Uuid::new_v4().to_string();
                 super::defaults::apply(&mut config, self.detection, &registry);
                 let start = self.clock.now();
-                let core = Core::new(config, time.0, *registry, (self.make)());
+                let core = MasterCore::new(config, time.0, *registry, (self.make_allocator)());
                 self.timings = Timings::default();
                 self.timings.recovery = self.clock.now().since(start);
-                self.pace = Pace::default();
+                self.proposals = ProposalBatcher::default();
                 self.leadership = Some(Leadership::new(core, term, epoch, time));
             }
-            News::Follow => self.abdicate(),
-            News::Committed { epoch, sequence } => {
+            ReplicaEvent::Follow => self.step_down(),
+            ReplicaEvent::Committed { epoch, sequence } => {
                 if let Some(leadership) = &mut self.leadership {
                     leadership.on_committed(epoch, sequence);
                     if epoch == leadership.epoch {
-                        self.pace.on_committed(sequence);
+                        self.proposals.on_committed(sequence);
                         self.timings.on_committed(self.clock.now(), sequence);
                     }
                 }
             }
-            News::Masters(addresses) => self.own.push(Input::Masters { addresses }),
-            News::Lease => {}
+            ReplicaEvent::Masters(addresses) => self
+                .internal_inputs
+                .push(MasterInput::Masters { addresses }),
+            ReplicaEvent::LeaseRenewed => {}
         }
     }
 
     /// Drops the core with all its pending effects and messages.
-    fn abdicate(&mut self) {
+    fn step_down(&mut self) {
         self.leadership = None;
-        self.pace = Pace::default();
-        self.own.clear();
+        self.proposals = ProposalBatcher::default();
+        self.internal_inputs.clear();
         let why = || {
             Status::unavailable("this master is no longer the leader; connect to the new leader")
         };
         for outbox in std::mem::take(&mut self.frameworks).into_values() {
-            outbox.cut(why());
+            outbox.abort(why());
         }
         for outbox in std::mem::take(&mut self.agents).into_values() {
-            outbox.cut(why());
+            outbox.abort(why());
         }
         for outbox in std::mem::take(&mut self.watchers) {
-            outbox.cut(why());
+            outbox.abort(why());
         }
-        self.store_watchers.cut(why);
+        self.store_watchers.abort_all(why);
         for outbox in std::mem::take(&mut self.observers) {
-            outbox.cut(why());
+            outbox.abort(why());
         }
         // Dropping the reply channels signals to callers that the outcome is unknown.
-        self.waiting.clear();
+        self.pending_replies.clear();
     }
 
     /// Whether this master holds a valid lease, so that no other master can be the leader.
-    fn may_act(&self) -> bool {
+    fn has_valid_lease(&self) -> bool {
         let now = self.clock.now();
         let leadership = self.leadership.as_ref();
         leadership.is_some_and(|leadership| self.lease.is_valid(leadership.epoch, now))
@@ -346,7 +360,7 @@ impl Driver {
 
     /// Performs the effects of committed records while the lease is valid.
     fn perform_ready(&mut self) {
-        while self.may_act() {
+        while self.has_valid_lease() {
             let ready = self.leadership.as_mut().and_then(Leadership::next_ready);
             let Some(effects) = ready else {
                 return;
@@ -357,31 +371,35 @@ impl Driver {
         }
     }
 
-    fn take_in(&mut self, now: Timestamp, event: Event) -> Step {
+    fn on_event(&mut self, now: Timestamp, event: CoreLoopEvent) -> CoreStepEffects {
         let Some(leadership) = &mut self.leadership else {
-            refuse(event);
+            reject_not_leader(event);
             return Effects::none();
         };
         let time = leadership.time_at(now);
         match event {
-            Event::Framework(conn, outbox) => {
+            CoreLoopEvent::Framework(conn, outbox) => {
                 self.frameworks.insert(conn, outbox);
-                leadership.core.step(time, Input::FrameworkOpened { conn })
+                leadership
+                    .core
+                    .step(time, MasterInput::FrameworkOpened { conn })
             }
-            Event::Agent(conn, outbox) => {
+            CoreLoopEvent::Agent(conn, outbox) => {
                 self.agents.insert(conn, outbox);
-                leadership.core.step(time, Input::AgentOpened { conn })
+                leadership
+                    .core
+                    .step(time, MasterInput::AgentOpened { conn })
             }
-            Event::Input(input) => {
+            CoreLoopEvent::Input(input) => {
                 // A peer that closed its sending half has sent everything, so the stream ends
                 // cleanly.
                 match &*input {
-                    Input::FrameworkClosed { conn } => {
+                    MasterInput::FrameworkClosed { conn } => {
                         if let Some(outbox) = self.frameworks.remove(conn) {
                             outbox.end(Ok(()));
                         }
                     }
-                    Input::AgentClosed { conn } => {
+                    MasterInput::AgentClosed { conn } => {
                         if let Some(outbox) = self.agents.remove(conn) {
                             outbox.end(Ok(()));
                         }
@@ -390,77 +408,87 @@ impl Driver {
                 }
                 leadership.core.step(time, *input)
             }
-            Event::Ask(request, answer) => self.ask(time, request, Waiting::Answer(answer)),
-            Event::Watch(request, outbox) => {
+            CoreLoopEvent::Request(request, answer) => {
+                self.submit_request(time, request, PendingReply::Answer(answer))
+            }
+            CoreLoopEvent::Watch(request, outbox) => {
                 let waiting = if request.follow.unwrap_or(true) {
-                    Waiting::Watcher(outbox)
+                    PendingReply::Watcher(outbox)
                 } else {
-                    Waiting::Reader(outbox)
+                    PendingReply::Reader(outbox)
                 };
-                self.ask(time, Request::Events(request), waiting)
+                self.submit_request(time, MasterRequest::Events(request), waiting)
             }
-            Event::StoreWatch(request, outbox) => {
-                let waiting = Waiting::Store(Watcher::new(&request, outbox));
-                self.ask(time, Request::StoreWatch(request), waiting)
+            CoreLoopEvent::StoreWatch(request, outbox) => {
+                let waiting = PendingReply::Store(StoreKeyWatcher::new(&request, outbox));
+                self.submit_request(time, MasterRequest::StoreWatch(request), waiting)
             }
-            Event::Observe {
+            CoreLoopEvent::Observe {
                 query,
                 outbox,
                 answer,
-            } => self.ask(
+            } => self.submit_request(
                 time,
-                Request::Observe(query),
-                Waiting::Observer(outbox, answer),
+                MasterRequest::Observe(query),
+                PendingReply::Observer(outbox, answer),
             ),
-            Event::Statistics(answer) => {
+            CoreLoopEvent::Statistics(answer) => {
                 // The client may have gone away.
                 let _ = answer.send(Statistics {
                     timings: self.timings.clone(),
                     activity: leadership.core.activity().clone(),
                     offered: leadership.core.offered_scalars(),
-                    proposals_queued: self.pace.n_uncommitted() as u64,
+                    proposals_queued: self.proposals.n_uncommitted() as u64,
                 });
                 Effects::none()
             }
-            Event::Stop(_) => Effects::none(),
+            CoreLoopEvent::Stop(_) => Effects::none(),
         }
     }
 
-    fn ask(&mut self, time: Timestamp, request: Request, waiting: Waiting) -> Step {
+    fn submit_request(
+        &mut self,
+        time: Timestamp,
+        request: MasterRequest,
+        waiting: PendingReply,
+    ) -> CoreStepEffects {
         let Some(leadership) = &mut self.leadership else {
             return Effects::none();
         };
-        let id = RequestId(self.next_request);
+        let id = CoreRequestId(self.next_request);
         self.next_request += 1;
-        self.waiting.insert(id, waiting);
-        leadership.core.step(time, Input::Request { id, request })
+        self.pending_replies.insert(id, waiting);
+        leadership
+            .core
+            .step(time, MasterInput::Request { id, request })
     }
 
-    fn perform(&mut self, effect: Effect) {
+    fn perform(&mut self, effect: MasterEffect) {
         match effect {
-            Effect::ToFramework { conn, event } => {
+            MasterEffect::ToFramework { conn, event } => {
                 let Some(outbox) = self.frameworks.get(&conn) else {
                     return;
                 };
                 let bytes = event.encoded_len();
-                if !is_readable(bytes) {
+                if !is_within_size_limit(bytes) {
                     return;
                 }
-                if outbox.push(*event, bytes) == Err(Overflow) {
+                if outbox.push(*event, bytes) == Err(OutboxOverflow) {
                     warn!(
                         conn = conn.0,
                         "disconnecting a framework that reads too slowly"
                     );
                     self.frameworks.remove(&conn);
-                    self.own.push(Input::FrameworkClosed { conn });
+                    self.internal_inputs
+                        .push(MasterInput::FrameworkClosed { conn });
                 }
             }
-            Effect::CloseFramework { conn, reason } => {
+            MasterEffect::CloseFramework { conn, reason } => {
                 if let Some(outbox) = self.frameworks.remove(&conn) {
                     outbox.end(Err(Status::failed_precondition(reason)));
                 }
             }
-            Effect::ToAgent { conn, mut message } => {
+            MasterEffect::ToAgent { conn, mut message } => {
                 let Some(outbox) = self.agents.get(&conn) else {
                     return;
                 };
@@ -468,58 +496,60 @@ impl Driver {
                 // leader.
                 message.term = self.leadership.as_ref().map(|leadership| leadership.term);
                 let bytes = message.encoded_len();
-                if !is_readable(bytes) {
+                if !is_within_size_limit(bytes) {
                     return;
                 }
-                if outbox.push(message, bytes) == Err(Overflow) {
+                if outbox.push(message, bytes) == Err(OutboxOverflow) {
                     warn!(
                         conn = conn.0,
                         "disconnecting an agent that reads too slowly"
                     );
                     self.agents.remove(&conn);
-                    self.own.push(Input::AgentClosed { conn });
+                    self.internal_inputs.push(MasterInput::AgentClosed { conn });
                 }
             }
-            Effect::CloseAgent { conn, reason } => {
+            MasterEffect::CloseAgent { conn, reason } => {
                 if let Some(outbox) = self.agents.remove(&conn) {
                     outbox.end(Err(Status::failed_precondition(reason)));
                 }
             }
-            Effect::Reply { to, reply } => self.answer(to, reply),
-            Effect::Publish(event) => self.publish(&event),
-            Effect::StoreChanged(change) => self.store_watchers.show(&change),
-            Effect::Changed(change) => {
+            MasterEffect::Reply { to, reply } => self.send_reply(to, reply),
+            MasterEffect::Publish(event) => self.publish(&event),
+            MasterEffect::StoreChanged(change) => self.store_watchers.notify(&change),
+            MasterEffect::Changed(change) => {
                 let size = super::mesos::size_of_change(&change);
-                self.keep_observers(|o| !o.is_gone() && o.push(Arc::clone(&change), size).is_ok());
+                self.retain_observers(|o| {
+                    !o.is_gone() && o.push(Arc::clone(&change), size).is_ok()
+                });
             }
         }
     }
 
-    fn answer(&mut self, to: RequestId, reply: Answer) {
-        match self.waiting.remove(&to) {
-            Some(Waiting::Answer(waiting)) => {
+    fn send_reply(&mut self, to: CoreRequestId, reply: CoreReplyResult) {
+        match self.pending_replies.remove(&to) {
+            Some(PendingReply::Answer(waiting)) => {
                 // The caller may have disconnected.
                 let _ = waiting.send(reply);
             }
-            Some(Waiting::Watcher(outbox)) => {
-                show_past(&outbox, reply);
+            Some(PendingReply::Watcher(outbox)) => {
+                send_past_events(&outbox, reply);
                 self.watchers.retain(|watcher| !watcher.is_gone());
                 if self.watchers.len() >= WATCHERS_MAX {
                     self.watchers.remove(0);
                 }
                 self.watchers.push(outbox);
             }
-            Some(Waiting::Reader(outbox)) => {
-                show_past(&outbox, reply);
+            Some(PendingReply::Reader(outbox)) => {
+                send_past_events(&outbox, reply);
                 outbox.end(Ok(()));
             }
-            Some(Waiting::Store(watcher)) => self.store_watchers.add(watcher, reply),
-            Some(Waiting::Observer(outbox, waiting)) => {
+            Some(PendingReply::Store(watcher)) => self.store_watchers.add(watcher, reply),
+            Some(PendingReply::Observer(outbox, waiting)) => {
                 // If the subscriber has disconnected, this is detected at the next change.
                 let _ = waiting.send(reply);
-                self.keep_observers(|observer| !observer.is_gone());
+                self.retain_observers(|observer| !observer.is_gone());
                 let mut is_full = self.observers.len() >= WATCHERS_MAX;
-                self.keep_observers(|_| !std::mem::take(&mut is_full));
+                self.retain_observers(|_| !std::mem::take(&mut is_full));
                 self.observers.push(outbox);
             }
             None => {}
@@ -527,13 +557,14 @@ impl Driver {
     }
 
     /// Drops the observers that do not match `keep`, and notifies the core.
-    fn keep_observers(&mut self, keep: impl FnMut(&Observer) -> bool) {
+    fn retain_observers(&mut self, keep: impl FnMut(&ChangeObserver) -> bool) {
         let before = self.observers.len();
         self.observers.retain(keep);
         for _ in self.observers.len()..before {
-            let (id, request) = (RequestId(self.next_request), Request::Unobserve);
+            let (id, request) = (CoreRequestId(self.next_request), MasterRequest::Unobserve);
             self.next_request += 1;
-            self.own.push(Input::Request { id, request });
+            self.internal_inputs
+                .push(MasterInput::Request { id, request });
         }
     }
 
@@ -557,7 +588,7 @@ impl Driver {
 ///
 /// The core generates no longer message, but it forwards those of others. Sending one would break
 /// the receiver's stream again on every retry.
-fn is_readable(bytes: usize) -> bool {
+fn is_within_size_limit(bytes: usize) -> bool {
     if bytes > MESSAGE_LEN_MAX {
         warn!(
             bytes,
@@ -568,8 +599,8 @@ fn is_readable(bytes: usize) -> bool {
 }
 
 /// Queues the requested past events.
-fn show_past(outbox: &Outbox<Arc<allot::ClusterEvent>>, reply: Answer) {
-    let Ok(Reply::Events(past)) = reply else {
+fn send_past_events(outbox: &PeerOutbox<Arc<allot::ClusterEvent>>, reply: CoreReplyResult) {
+    let Ok(MasterReply::Events(past)) = reply else {
         return;
     };
     for event in past {
@@ -580,17 +611,17 @@ fn show_past(outbox: &Outbox<Arc<allot::ClusterEvent>>, reply: Answer) {
 }
 
 /// Rejects an event that was queued just before this master lost leadership.
-fn refuse(event: Event) {
+fn reject_not_leader(event: CoreLoopEvent) {
     match event {
-        Event::Framework(_, outbox) => outbox.end(Err(not_leading(None))),
-        Event::Agent(_, outbox) => outbox.end(Err(not_leading(None))),
-        Event::Watch(_, outbox) => outbox.end(Err(not_leading(None))),
-        Event::StoreWatch(_, outbox) => outbox.end(Err(not_leading(None))),
+        CoreLoopEvent::Framework(_, outbox) => outbox.end(Err(not_leading(None))),
+        CoreLoopEvent::Agent(_, outbox) => outbox.end(Err(not_leading(None))),
+        CoreLoopEvent::Watch(_, outbox) => outbox.end(Err(not_leading(None))),
+        CoreLoopEvent::StoreWatch(_, outbox) => outbox.end(Err(not_leading(None))),
         // Dropping the reply channel signals that the outcome is unknown.
-        Event::Ask(_, _)
-        | Event::Observe { .. }
-        | Event::Input(_)
-        | Event::Statistics(_)
-        | Event::Stop(_) => {}
+        CoreLoopEvent::Request(_, _)
+        | CoreLoopEvent::Observe { .. }
+        | CoreLoopEvent::Input(_)
+        | CoreLoopEvent::Statistics(_)
+        | CoreLoopEvent::Stop(_) => {}
     }
 }

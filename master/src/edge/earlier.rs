@@ -9,7 +9,7 @@ use prost::Message;
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 
 use super::folder::RegistryError;
-use crate::core::registry::{AgentRecord, FORMAT, FrameworkRecord, Registry, StoredEntry};
+use crate::core::registry::{AgentRecord, FORMAT, FrameworkRecord, MasterRegistry, StoredEntry};
 
 const FILE: &str = "registry.redb";
 
@@ -18,11 +18,11 @@ const AGENTS: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("agents");
 const FRAMEWORKS: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("frameworks");
 const STORE: TableDefinition<'_, (&str, &str), &[u8]> = TableDefinition::new("store");
 
-/// The path of the legacy registry in `folder`, if there is one.
-pub(super) fn find(folder: &Path) -> Result<Option<PathBuf>, RegistryError> {
-    let file = folder.join(FILE);
+/// The path of the legacy registry in `directory`, if there is one.
+pub(super) fn find(directory: &Path) -> Result<Option<PathBuf>, RegistryError> {
+    let file = directory.join(FILE);
     match file.try_exists() {
-        Ok(there) => Ok(there.then_some(file)),
+        Ok(exists) => Ok(exists.then_some(file)),
         Err(source) => Err(RegistryError::Folder {
             folder: file,
             source,
@@ -31,7 +31,7 @@ pub(super) fn find(folder: &Path) -> Result<Option<PathBuf>, RegistryError> {
 }
 
 /// Reads the whole legacy registry.
-pub(super) fn read(file: &Path) -> Result<Registry, RegistryError> {
+pub(super) fn read(file: &Path) -> Result<MasterRegistry, RegistryError> {
     // redb may panic on pages that were corrupted externally.
     let read = std::panic::catch_unwind(AssertUnwindSafe(|| read_all(file)));
     let read = read.unwrap_or_else(|_| Err("its pages are inconsistent".to_owned()));
@@ -44,7 +44,7 @@ pub(super) fn read(file: &Path) -> Result<Registry, RegistryError> {
 }
 
 /// Renames the file, so that it is preserved but never read again.
-pub(super) fn set_aside(file: &Path) -> Result<(), RegistryError> {
+pub(super) fn mark_imported(file: &Path) -> Result<(), RegistryError> {
     let aside = file.with_extension("redb.imported");
     std::fs::rename(file, aside).map_err(|source| RegistryError::Folder {
         folder: file.to_owned(),
@@ -56,13 +56,13 @@ fn text(error: impl Into<redb::Error>) -> String {
     error.into().to_string()
 }
 
-fn read_all(file: &Path) -> Result<Registry, String> {
+fn read_all(file: &Path) -> Result<MasterRegistry, String> {
     let database = Database::builder()
         .set_check_integrity_on_open(true)
         .open(file)
         .map_err(text)?;
     let transaction = database.begin_read().map_err(text)?;
-    let mut registry = Registry::default();
+    let mut registry = MasterRegistry::default();
     let meta = transaction.open_table(META).map_err(text)?;
     let number = |key| {
         let value = meta.get(key).map_err(text)?;
@@ -108,10 +108,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_earlier_registry_is_read_whole_and_a_damaged_one_refused() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join(FILE);
-        assert_eq!(find(folder.path()).unwrap(), None);
+    fn legacy_registry_is_imported_and_a_corrupt_one_rejected() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join(FILE);
+        assert_eq!(find(directory.path()).unwrap(), None);
         let database = Database::create(&file).unwrap();
         let transaction = database.begin_write().unwrap();
         {
@@ -130,7 +130,7 @@ mod tests {
         }
         transaction.commit().unwrap();
         drop(database);
-        let registry = read(&find(folder.path()).unwrap().unwrap()).unwrap();
+        let registry = read(&find(directory.path()).unwrap().unwrap()).unwrap();
         assert_eq!(registry.store["web"]["k"].version, 3);
         assert_eq!(registry.store_version, 4);
         let mut bytes = std::fs::read(&file).unwrap();
@@ -142,7 +142,7 @@ mod tests {
                 .to_string()
                 .contains("registry.redb")
         );
-        set_aside(&file).unwrap();
-        assert_eq!(find(folder.path()).unwrap(), None);
+        mark_imported(&file).unwrap();
+        assert_eq!(find(directory.path()).unwrap(), None);
     }
 }

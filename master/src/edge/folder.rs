@@ -6,24 +6,26 @@ use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-use allotment_raft::store::{DiskFolder, First, Recovered, Store, StoreError};
+use allotment_raft::store::{
+    DiskDirectory, InitialRaftState, RaftStore, RaftStoreError, RecoveredRaftState,
+};
 use serde::{Deserialize, Serialize};
 
 use super::earlier;
-use crate::core::registry::Registry;
+use crate::core::registry::MasterRegistry;
 use crate::replica::entry;
 
 const IDENTITY_FILE: &str = "member.json";
 const SECRET_FILE: &str = "secret";
-const LOG_FOLDER: &str = "raft";
+const LOG_DIRECTORY: &str = "raft";
 /// The log of a cluster that was bootstrapped by mistake.
-const MISBEGUN_FOLDER: &str = "raft.misbegun";
+const DISCARDED_LOG_DIRECTORY: &str = "raft.misbegun";
 /// A shorter secret could be guessed.
 const SECRET_LEN_MIN: usize = 16;
 
 /// The size in bytes of the log and the snapshot in a data directory. Blocks.
 pub(super) fn registry_bytes(data_dir: &Path) -> u64 {
-    let files = std::fs::read_dir(data_dir.join(LOG_FOLDER))
+    let files = std::fs::read_dir(data_dir.join(LOG_DIRECTORY))
         .into_iter()
         .flatten();
     // Compaction may delete a file meanwhile.
@@ -67,7 +69,7 @@ pub enum RegistryError {
         folder: PathBuf,
         /// The underlying error, with the file, the position and a remedy.
         #[source]
-        source: StoreError,
+        source: RaftStoreError,
     },
     /// A backup or a legacy registry cannot be read.
     #[error("cannot read {}: {what}", file.display())]
@@ -121,7 +123,7 @@ fn advice(error: &std::io::Error) -> &'static str {
 /// The cluster and member that a data directory belongs to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Identity {
+pub(super) struct MemberIdentity {
     pub(super) cluster_id: String,
     /// The member id in hexadecimal, as the CLI prints it.
     id: String,
@@ -132,7 +134,7 @@ pub(super) struct Identity {
     pub(super) succeeds: Vec<String>,
 }
 
-impl Identity {
+impl MemberIdentity {
     pub(super) fn new(
         cluster_id: &str,
         id: u64,
@@ -148,7 +150,7 @@ impl Identity {
     }
 
     /// Sets the predecessor clusters, whose agents and frameworks now belong to this cluster.
-    pub(super) fn succeeding(mut self, clusters: Vec<String>) -> Self {
+    pub(super) fn with_predecessors(mut self, clusters: Vec<String>) -> Self {
         self.succeeds = clusters;
         self
     }
@@ -169,40 +171,41 @@ impl Identity {
 
 /// The member identity, Raft log and recovered state of an open data directory.
 #[derive(Debug)]
-pub(super) struct Home {
-    pub(super) identity: Identity,
-    pub(super) store: Store,
-    pub(super) recovered: Recovered,
+pub(super) struct MemberDiskState {
+    pub(super) identity: MemberIdentity,
+    pub(super) store: RaftStore,
+    pub(super) recovered: RecoveredRaftState,
 }
 
 /// Makes the registry inaccessible to other users, even if an earlier version left it readable. The
 /// directory itself may be shared, so its mode is unchanged.
-fn make_private(folder: &Path) -> std::io::Result<()> {
-    let log = std::fs::read_dir(folder.join(LOG_FOLDER))
+fn make_private(directory: &Path) -> std::io::Result<()> {
+    let log = std::fs::read_dir(directory.join(LOG_DIRECTORY))
         .into_iter()
         .flatten();
     let log = log.flatten().map(|entry| entry.path());
-    let own = [LOG_FOLDER, "registry.redb", "registry.redb.imported"].map(|name| folder.join(name));
+    let own =
+        [LOG_DIRECTORY, "registry.redb", "registry.redb.imported"].map(|name| directory.join(name));
     log.chain(own)
         .try_for_each(|path| allotment_security::private::restrict(&path))
 }
 
 /// A data directory, locked exclusively for the lifetime of this value.
 #[derive(Debug)]
-pub(super) struct Folder {
+pub(super) struct MasterDataDir {
     path: PathBuf,
     _lock: File,
 }
 
-impl Folder {
+impl MasterDataDir {
     pub(super) fn lock(path: &Path) -> Result<Self, RegistryError> {
-        let refuse = |source| RegistryError::Folder {
+        let to_error = |source| RegistryError::Folder {
             folder: path.to_owned(),
             source,
         };
-        std::fs::create_dir_all(path).map_err(refuse)?;
-        make_private(path).map_err(refuse)?;
-        let file = File::create(path.join("master.lock")).map_err(refuse)?;
+        std::fs::create_dir_all(path).map_err(to_error)?;
+        make_private(path).map_err(to_error)?;
+        let file = File::create(path.join("master.lock")).map_err(to_error)?;
         match allotment_types::lock_soon(&file) {
             Ok(()) => Ok(Self {
                 path: path.to_owned(),
@@ -211,50 +214,57 @@ impl Folder {
             Err(TryLockError::WouldBlock) => Err(RegistryError::InUse {
                 folder: path.to_owned(),
             }),
-            Err(TryLockError::Error(source)) => Err(refuse(source)),
+            Err(TryLockError::Error(source)) => Err(to_error(source)),
         }
     }
 
-    fn log_folder(&self) -> PathBuf {
-        self.path.join(LOG_FOLDER)
+    fn log_directory(&self) -> PathBuf {
+        self.path.join(LOG_DIRECTORY)
     }
 
-    fn open_log(&self) -> Result<Box<DiskFolder>, RegistryError> {
-        let folder = self.log_folder();
-        DiskFolder::open(&folder)
+    fn open_log(&self) -> Result<Box<DiskDirectory>, RegistryError> {
+        let directory = self.log_directory();
+        DiskDirectory::open(&directory)
             .map(Box::new)
-            .map_err(|source| RegistryError::Folder { folder, source })
+            .map_err(|source| RegistryError::Folder {
+                folder: directory,
+                source,
+            })
     }
 
-    fn refuse_store(&self) -> impl FnOnce(StoreError) -> RegistryError + use<> {
-        let folder = self.log_folder();
-        move |source| RegistryError::Store { folder, source }
+    fn map_store_error(&self) -> impl FnOnce(RaftStoreError) -> RegistryError + use<> {
+        let directory = self.log_directory();
+        move |source| RegistryError::Store {
+            folder: directory,
+            source,
+        }
     }
 
     /// Loads the state of an earlier run. Returns `None` for a new directory.
-    pub(super) fn open(&self) -> Result<Option<Home>, RegistryError> {
-        if !self.log_folder().exists() {
+    pub(super) fn open(&self) -> Result<Option<MemberDiskState>, RegistryError> {
+        if !self.log_directory().exists() {
             return Ok(None);
         }
         let log = self.open_log()?;
-        let Some((store, recovered)) = Store::open(log).map_err(self.refuse_store())? else {
+        let Some((store, recovered)) = RaftStore::open(log).map_err(self.map_store_error())? else {
             return Ok(None);
         };
-        Ok(Some(Home {
+        Ok(Some(MemberDiskState {
             identity: self.identity()?,
             store,
             recovered,
         }))
     }
 
-    fn identity(&self) -> Result<Identity, RegistryError> {
+    fn identity(&self) -> Result<MemberIdentity, RegistryError> {
         let file = self.path.join(IDENTITY_FILE);
         let damaged = |what: String| RegistryError::Identity {
             file: file.clone(),
             what,
         };
         let text = std::fs::read_to_string(&file).map_err(|e| damaged(e.to_string()))?;
-        let identity: Identity = serde_json::from_str(&text).map_err(|e| damaged(e.to_string()))?;
+        let identity: MemberIdentity =
+            serde_json::from_str(&text).map_err(|e| damaged(e.to_string()))?;
         if identity.id() == 0 {
             return Err(damaged(format!(
                 "{:?} is not a valid member id",
@@ -266,65 +276,75 @@ impl Folder {
 
     /// Bootstraps a single-member cluster from the legacy registry if there is one, and otherwise
     /// from `first`.
-    pub(super) fn begin_alone(
+    pub(super) fn bootstrap(
         &self,
         address: &str,
-        first: Registry,
-    ) -> Result<Home, RegistryError> {
+        first: MasterRegistry,
+    ) -> Result<MemberDiskState, RegistryError> {
         let old = earlier::find(&self.path)?;
         let registry = match &old {
             Some(file) => earlier::read(file)?,
             None => first,
         };
         let state = entry::encode_registry(registry, allotment_types::Timestamp::ZERO);
-        let home = self.begin_with(address, state, Vec::new())?;
+        let member_state = self.bootstrap_from(address, state, Vec::new())?;
         if let Some(file) = old {
-            earlier::set_aside(&file)?;
+            earlier::mark_imported(&file)?;
         }
-        Ok(home)
+        Ok(member_state)
     }
 
     /// Bootstraps a single-member cluster from an encoded registry, as the successor of the
     /// clusters in `succeeds`.
-    fn begin_with(
+    fn bootstrap_from(
         &self,
         address: &str,
         state: bytes::Bytes,
         succeeds: Vec<String>,
-    ) -> Result<Home, RegistryError> {
+    ) -> Result<MemberDiskState, RegistryError> {
         let cluster_id = uuid::Uuid::new_v4().to_string();
         let id = new_id();
-        let identity = Identity::new(&cluster_id, id, [(id, address.to_owned())]);
-        let identity = identity.succeeding(succeeds);
-        self.begin(identity, Some(First::alone(id, address, state)))
+        let identity = MemberIdentity::new(&cluster_id, id, [(id, address.to_owned())]);
+        let identity = identity.with_predecessors(succeeds);
+        self.init_member(
+            identity,
+            Some(InitialRaftState::single_member(id, address, state)),
+        )
     }
 
     /// Initializes the directory for a member that joins an existing cluster.
-    pub(super) fn begin_joined(&self, identity: Identity) -> Result<Home, RegistryError> {
-        self.begin(identity, None)
+    pub(super) fn init_joined(
+        &self,
+        identity: MemberIdentity,
+    ) -> Result<MemberDiskState, RegistryError> {
+        self.init_member(identity, None)
     }
 
-    fn begin(&self, identity: Identity, first: Option<First>) -> Result<Home, RegistryError> {
+    fn init_member(
+        &self,
+        identity: MemberIdentity,
+        first: Option<InitialRaftState>,
+    ) -> Result<MemberDiskState, RegistryError> {
         // Write the identity first: a log without an identity would be unusable.
         self.write_identity(&identity)?;
         let log = self.open_log()?;
-        let (store, recovered) = Store::create(log, first).map_err(self.refuse_store())?;
-        Ok(Home {
+        let (store, recovered) = RaftStore::create(log, first).map_err(self.map_store_error())?;
+        Ok(MemberDiskState {
             identity,
             store,
             recovered,
         })
     }
 
-    fn write_identity(&self, identity: &Identity) -> Result<(), RegistryError> {
+    fn write_identity(&self, identity: &MemberIdentity) -> Result<(), RegistryError> {
         let text = serde_json::to_string_pretty(identity).unwrap_or_default();
         self.write(IDENTITY_FILE, &text)
     }
 
     /// Records that the agents and frameworks of `cluster` now belong to this directory's cluster.
-    pub(super) fn succeed(
+    pub(super) fn add_predecessor(
         &self,
-        identity: &mut Identity,
+        identity: &mut MemberIdentity,
         cluster: &str,
     ) -> Result<(), RegistryError> {
         if identity.cluster_id == cluster || identity.succeeds.iter().any(|c| c == cluster) {
@@ -336,23 +356,27 @@ impl Folder {
 
     /// Resets the directory, because its cluster was bootstrapped by mistake and is empty. The most
     /// recent such log is preserved.
-    pub(super) fn unbegin(&self) -> Result<(), RegistryError> {
-        let aside = self.path.join(MISBEGUN_FOLDER);
+    pub(super) fn discard_bootstrap(&self) -> Result<(), RegistryError> {
+        let aside = self.path.join(DISCARDED_LOG_DIRECTORY);
         let moved = match std::fs::remove_dir_all(&aside) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error),
-            _ => std::fs::rename(self.log_folder(), &aside),
+            _ => std::fs::rename(self.log_directory(), &aside),
         };
-        let folder = aside;
-        moved.map_err(|source| RegistryError::Folder { folder, source })
+        let directory = aside;
+        moved.map_err(|source| RegistryError::Folder {
+            folder: directory,
+            source,
+        })
     }
 
     /// Renames the log of a removed member, so that the directory can be initialized again.
-    pub(super) fn set_aside(&self, home: Home) -> Result<(), RegistryError> {
-        let aside = self
-            .path
-            .join(format!("{LOG_FOLDER}.removed-{}", home.identity.id));
-        drop(home);
-        std::fs::rename(self.log_folder(), &aside).map_err(|source| RegistryError::Folder {
+    pub(super) fn archive_log(&self, member_state: MemberDiskState) -> Result<(), RegistryError> {
+        let aside = self.path.join(format!(
+            "{LOG_DIRECTORY}.removed-{}",
+            member_state.identity.id
+        ));
+        drop(member_state);
+        std::fs::rename(self.log_directory(), &aside).map_err(|source| RegistryError::Folder {
             folder: aside.clone(),
             source,
         })
@@ -361,15 +385,18 @@ impl Folder {
     /// Returns the given secret, or else the stored one.
     pub(super) fn secret(&self, given: Option<&str>) -> Result<Option<String>, RegistryError> {
         let file = self.path.join(SECRET_FILE);
-        let kept = match std::fs::read_to_string(&file) {
+        let stored = match std::fs::read_to_string(&file) {
             Ok(text) => Some(text),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
             Err(source) => {
-                let folder = file;
-                return Err(RegistryError::Folder { folder, source });
+                let directory = file;
+                return Err(RegistryError::Folder {
+                    folder: directory,
+                    source,
+                });
             }
         };
-        let Some(secret) = given.map(ToOwned::to_owned).or_else(|| kept.clone()) else {
+        let Some(secret) = given.map(ToOwned::to_owned).or_else(|| stored.clone()) else {
             return Ok(None);
         };
         let secret = secret.trim().to_owned();
@@ -377,14 +404,14 @@ impl Folder {
             let len = secret.len();
             return Err(RegistryError::Secret { len });
         }
-        if kept.is_none_or(|kept| kept.trim() != secret) {
+        if stored.is_none_or(|stored| stored.trim() != secret) {
             self.write(SECRET_FILE, &secret)?;
         }
         Ok(Some(secret))
     }
 
     /// Returns the secret, generating one if there is none, so that other masters can join.
-    pub(super) fn make_secret(&self, given: Option<&str>) -> Result<String, RegistryError> {
+    pub(super) fn ensure_secret(&self, given: Option<&str>) -> Result<String, RegistryError> {
         if let Some(secret) = self.secret(given)? {
             return Ok(secret);
         }
@@ -397,16 +424,16 @@ impl Folder {
 }
 
 /// Creates the masters' secret in the data directory of a master that has none.
-pub(super) fn create_secret(folder: &Path) -> Result<String, RegistryError> {
+pub(super) fn create_secret(directory: &Path) -> Result<String, RegistryError> {
     let random = || uuid::Uuid::new_v4().simple().to_string();
     let secret = format!("{}{}", random(), random());
-    write_private(folder, SECRET_FILE, &secret)?;
+    write_private(directory, SECRET_FILE, &secret)?;
     Ok(secret)
 }
 
 /// Atomically writes a small file that only its owner can read.
-fn write_private(folder: &Path, name: &str, text: &str) -> Result<(), RegistryError> {
-    let (file, unfinished) = (folder.join(name), folder.join(format!("{name}.new")));
+fn write_private(directory: &Path, name: &str, text: &str) -> Result<(), RegistryError> {
+    let (file, unfinished) = (directory.join(name), directory.join(format!("{name}.new")));
     let written = OpenOptions::new()
         .write(true)
         .create(true)
@@ -419,7 +446,7 @@ fn write_private(folder: &Path, name: &str, text: &str) -> Result<(), RegistryEr
             opened.sync_all()
         })
         .and_then(|()| std::fs::rename(&unfinished, &file))
-        .and_then(|()| File::open(folder)?.sync_all());
+        .and_then(|()| File::open(directory)?.sync_all());
     written.map_err(|source| RegistryError::Folder {
         folder: file,
         source,
@@ -442,21 +469,22 @@ pub(super) fn new_id() -> u64 {
 /// [`RegistryError`] if the directory is in use or already holds a registry, or the backup is
 /// corrupt.
 pub fn restore(data_dir: &Path, backup: Vec<u8>, address: &str) -> Result<(), RegistryError> {
-    let folder = Folder::lock(data_dir)?;
+    let directory = MasterDataDir::lock(data_dir)?;
     let occupied = || RegistryError::Occupied {
         folder: data_dir.to_owned(),
     };
-    if folder.open()?.is_some() || earlier::find(data_dir)?.is_some() {
+    if directory.open()?.is_some() || earlier::find(data_dir)?.is_some() {
         return Err(occupied());
     }
     let damaged = |what| RegistryError::Earlier {
         file: PathBuf::from("the backup"),
         what,
     };
-    let (state, clusters) = First::of_backup(backup).map_err(|error| damaged(error.to_string()))?;
+    let (state, clusters) =
+        InitialRaftState::decode_backup(backup).map_err(|error| damaged(error.to_string()))?;
     // Validate now: a registry that cannot be decoded could not be served later.
     entry::decode_registry(state.clone()).map_err(|error| damaged(error.to_string()))?;
-    folder.begin_with(address, state, clusters)?;
+    directory.bootstrap_from(address, state, clusters)?;
     Ok(())
 }
 
@@ -465,26 +493,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_remembers_who_it_is_and_its_secret() {
+    fn data_dir_persists_identity_and_secret() {
         let dir = tempfile::tempdir().unwrap();
-        let folder = Folder::lock(dir.path()).unwrap();
-        assert!(folder.open().unwrap().is_none());
-        assert_eq!(folder.secret(None).unwrap(), None);
-        let made = folder
-            .begin_alone("a:1", Registry::default())
+        let directory = MasterDataDir::lock(dir.path()).unwrap();
+        assert!(directory.open().unwrap().is_none());
+        assert_eq!(directory.secret(None).unwrap(), None);
+        let made = directory
+            .bootstrap("a:1", MasterRegistry::default())
             .unwrap()
             .identity;
-        let secret = folder.make_secret(None).unwrap();
+        let secret = directory.ensure_secret(None).unwrap();
         assert!(matches!(
-            Folder::lock(dir.path()),
+            MasterDataDir::lock(dir.path()),
             Err(RegistryError::InUse { .. })
         ));
-        drop(folder);
-        let folder = Folder::lock(dir.path()).unwrap();
-        assert_eq!(folder.open().unwrap().unwrap().identity, made);
-        assert_eq!(folder.secret(None).unwrap(), Some(secret));
+        drop(directory);
+        let directory = MasterDataDir::lock(dir.path()).unwrap();
+        assert_eq!(directory.open().unwrap().unwrap().identity, made);
+        assert_eq!(directory.secret(None).unwrap(), Some(secret));
         assert!(matches!(
-            folder.secret(Some("short")),
+            directory.secret(Some("short")),
             Err(RegistryError::Secret { len: 5 })
         ));
     }

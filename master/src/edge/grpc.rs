@@ -11,7 +11,7 @@ use allotment_proto::allot::operator_server::OperatorServer;
 use allotment_proto::allot::store_server::StoreServer;
 use allotment_proto::session::{HEIR, LOST, OF_CLUSTER, SPREAD, TERM};
 use allotment_proto::{CALL_LEN_MAX, MESSAGE_LEN_MAX, allot};
-use allotment_security::{Caller, Kind, Object, Right};
+use allotment_security::{Caller, Object, PrincipalKind, Right};
 use futures_util::Stream;
 use prost::Message as _;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -21,40 +21,40 @@ use tonic::service::Routes;
 use tonic::{Code, Request as Wire, Response, Status, Streaming};
 use tracing::warn;
 
-use super::access::gate::Call;
-use super::access::{Published, Security};
-use super::driver::{Answer, Event};
-use super::handover::Handover;
-use super::masters::{MastersService, decided, not_leading, text};
-use super::outbox::{Bound, Outgoing, outbox};
-use super::replica::{Credentials, RETURNS_PER_SEC, View};
-use crate::core::{ConnId, Input, Refusal, Reply, Request};
+use super::access::gate::AuthenticatedCall;
+use super::access::{PublishedAccessTable, Security};
+use super::driver::{CoreLoopEvent, CoreReplyResult};
+use super::handover::LeaderHandover;
+use super::masters::{MastersService, metadata_text, not_leading, wait_for_leader};
+use super::outbox::{OutboxLimits, OutboxStream, outbox};
+use super::replica::{LeadershipView, MasterCredentials, REREGISTRATIONS_PER_SEC};
+use crate::core::{ConnId, MasterInput, MasterReply, MasterRequest, MasterRequestError};
 
 /// Implements the services that the event loop handles while this master is the leader.
 #[derive(Debug, Clone)]
 pub(super) struct CoreService {
-    pub(super) events: mpsc::Sender<Event>,
+    pub(super) events: mpsc::Sender<CoreLoopEvent>,
     next_conn: Arc<AtomicU64>,
-    view: watch::Receiver<View>,
+    view: watch::Receiver<LeadershipView>,
     pub(super) address: Arc<str>,
     cluster: Arc<str>,
-    departures: Arc<Departures>,
-    pub(super) handover: Handover,
-    pub(super) table: watch::Receiver<Arc<Published>>,
+    redirect_pacer: Arc<RedirectPacer>,
+    pub(super) handover: LeaderHandover,
+    pub(super) table: watch::Receiver<Arc<PublishedAccessTable>>,
 }
 
 /// Staggers the redirection of agents that waited here when another master was elected, so that
 /// they do not all reach the new leader at once.
 #[derive(Debug, Default)]
-struct Departures(Mutex<Option<Instant>>);
+struct RedirectPacer(Mutex<Option<Instant>>);
 
-impl Departures {
+impl RedirectPacer {
     /// The time at which the next agent may be redirected.
     fn next(&self) -> Instant {
         let mut latest = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
         // Evenly spaced, which allows twice the rate of agents that choose a random delay.
-        let free = latest.map(|at| at + Duration::from_secs(1) / (2 * RETURNS_PER_SEC));
+        let free = latest.map(|at| at + Duration::from_secs(1) / (2 * REREGISTRATIONS_PER_SEC));
         let at = free.map_or(now, |free| free.max(now));
         *latest = Some(at);
         at
@@ -63,12 +63,12 @@ impl Departures {
 
 /// How long an agent may wait here for this master to become the leader: the time of a few
 /// elections.
-const AWAITED: Duration = Duration::from_secs(3);
+const LEADER_WAIT_MAX: Duration = Duration::from_secs(3);
 
 pub(super) type BoxStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 /// How long the response headers wait for the first message, so that both are sent together.
-const FIRST_WORD: Duration = Duration::from_secs(1);
+const FIRST_MESSAGE_WAIT: Duration = Duration::from_secs(1);
 
 pub(super) fn stopping() -> Status {
     Status::unavailable("the master is stopping; connect again")
@@ -76,9 +76,9 @@ pub(super) fn stopping() -> Status {
 
 impl CoreService {
     pub(super) fn new(
-        events: mpsc::Sender<Event>,
-        view: watch::Receiver<View>,
-        credentials: &Credentials,
+        events: mpsc::Sender<CoreLoopEvent>,
+        view: watch::Receiver<LeadershipView>,
+        credentials: &MasterCredentials,
         security: &Security,
     ) -> Self {
         Self {
@@ -87,20 +87,20 @@ impl CoreService {
             view,
             address: credentials.address.as_str().into(),
             cluster: credentials.cluster_id.as_str().into(),
-            departures: Arc::default(),
-            handover: Handover::default(),
+            redirect_pacer: Arc::default(),
+            handover: LeaderHandover::default(),
             table: security.table.clone(),
         }
     }
 
     /// Checks leadership, but first holds an agent that lost its leader until the election is
     /// decided. If this master wins, all agents and their task reports are already here.
-    pub(super) async fn open_soon(&self, metadata: &MetadataMap) -> Result<(), Status> {
-        let lost = text(metadata, LOST);
+    pub(super) async fn wait_for_leadership(&self, metadata: &MetadataMap) -> Result<(), Status> {
+        let lost = metadata_text(metadata, LOST);
         if lost.is_empty() {
-            return self.open();
+            return self.ensure_leader();
         }
-        let cluster = text(metadata, OF_CLUSTER);
+        let cluster = metadata_text(metadata, OF_CLUSTER);
         if cluster != &*self.cluster {
             let shown: String = cluster.chars().take(100).collect();
             return Err(Status::failed_precondition(format!(
@@ -109,41 +109,41 @@ impl CoreService {
                 self.cluster
             )));
         }
-        let view = decided(&self.view, &self.address, lost, AWAITED).await;
+        let view = wait_for_leader(&self.view, &self.address, lost, LEADER_WAIT_MAX).await;
         if !view.leading {
-            tokio::time::sleep_until(self.departures.next()).await;
+            tokio::time::sleep_until(self.redirect_pacer.next()).await;
         }
-        self.open()
+        self.ensure_leader()
     }
 
     /// Rejects a stream that was opened for an earlier term: the client has abandoned it, and its
     /// messages are stale. A stream without a term is accepted.
-    pub(super) fn meant_for_now(&self, metadata: &MetadataMap) -> Result<(), Status> {
-        let named = text(metadata, TERM);
+    pub(super) fn check_term(&self, metadata: &MetadataMap) -> Result<(), Status> {
+        let requested_term = metadata_text(metadata, TERM);
         let term = self.view.borrow().term;
-        if named.is_empty() || named == term.to_string() {
+        if requested_term.is_empty() || requested_term == term.to_string() {
             return Ok(());
         }
-        let named: String = named.chars().take(20).collect();
+        let requested_term: String = requested_term.chars().take(20).collect();
         Err(Status::failed_precondition(format!(
-            "this stream was opened for leadership term {named}, but the current term is {term}; \
+            "this stream was opened for leadership term {requested_term}, but the current term is {term}; \
              look up the leader again"
         )))
     }
 
     /// The metadata that an agent needs for failover if this master is lost.
-    fn succession(&self) -> MetadataMap {
+    fn failover_metadata(&self) -> MetadataMap {
         let view = self.view.borrow();
         let mut metadata = MetadataMap::new();
-        let mut tell = |name, value: String| {
+        let mut insert = |name, value: String| {
             // Addresses and numbers are ASCII.
             if let Ok(value) = value.parse() {
                 metadata.insert(name, value);
             }
         };
         if let Some(successor) = &view.successor {
-            tell(HEIR, successor.clone());
-            tell(SPREAD, view.spread_seconds().to_string());
+            insert(HEIR, successor.clone());
+            insert(SPREAD, view.spread_seconds().to_string());
         }
         metadata
     }
@@ -157,7 +157,7 @@ impl CoreService {
 
     /// Fails unless this master is the leader, so that a follower accepts no input and takes no
     /// action.
-    pub(super) fn open(&self) -> Result<(), Status> {
+    pub(super) fn ensure_leader(&self) -> Result<(), Status> {
         match self.leader_elsewhere() {
             Some(leader) => Err(not_leading(leader.as_deref())),
             None => Ok(()),
@@ -172,51 +172,52 @@ impl CoreService {
             .add_service(StoreServer::new(self).max_decoding_message_size(MESSAGE_LEN_MAX))
     }
 
-    pub(super) fn conn(&self) -> ConnId {
+    pub(super) fn next_conn_id(&self) -> ConnId {
         ConnId(self.next_conn.fetch_add(1, Ordering::Relaxed))
     }
 
-    pub(super) async fn ask(&self, request: Request) -> Result<Reply, Status> {
-        self.exchange(|answer| Event::Ask(request, answer)).await
+    pub(super) async fn request(&self, request: MasterRequest) -> Result<MasterReply, Status> {
+        self.exchange(|reply_sender| CoreLoopEvent::Request(request, reply_sender))
+            .await
     }
 
     /// Sends an event to the loop and waits for the reply.
     pub(super) async fn exchange(
         &self,
-        event: impl FnOnce(oneshot::Sender<Answer>) -> Event,
-    ) -> Result<Reply, Status> {
-        self.open()?;
+        event: impl FnOnce(oneshot::Sender<CoreReplyResult>) -> CoreLoopEvent,
+    ) -> Result<MasterReply, Status> {
+        self.ensure_leader()?;
         let _admitted = self.handover.admit().ok_or_else(|| not_leading(None))?;
-        let (answer, answered) = oneshot::channel();
+        let (reply_sender, reply_receiver) = oneshot::channel();
         self.events
-            .send(event(answer))
+            .send(event(reply_sender))
             .await
             .map_err(|_| stopping())?;
-        let reply = answered.await.map_err(|_| {
+        let reply = reply_receiver.await.map_err(|_| {
             Status::unavailable("the master lost leadership before it responded; connect again")
         })?;
-        reply.map_err(refused)
+        reply.map_err(refusal_status)
     }
 
     /// Reads from a peer until either side closes the stream or the peer's access is revoked.
-    pub(super) fn read<T: Send + 'static, F: Future<Output = Input> + Send>(
+    pub(super) fn spawn_reader<T: Send + 'static, F: Future<Output = MasterInput> + Send>(
         &self,
         mut from: Streaming<T>,
-        (mut dead, shut_out): (
+        (mut dropped, revoked): (
             oneshot::Receiver<()>,
             impl Future<Output = Status> + Send + 'static,
         ),
-        said: impl Fn(T) -> F + Send + 'static,
-        closed: Input,
+        to_input: impl Fn(T) -> F + Send + 'static,
+        closed: MasterInput,
     ) {
         let events = self.events.clone();
-        let mut shut_out = Box::pin(shut_out);
+        let mut revoked = Box::pin(revoked);
         tokio::spawn(async move {
             loop {
                 let message = tokio::select! {
                     message = from.message() => message,
-                    _ = &mut dead => break,
-                    _ = &mut shut_out => break,
+                    _ = &mut dropped => break,
+                    _ = &mut revoked => break,
                 };
                 let message = match message {
                     Ok(Some(message)) => message,
@@ -230,73 +231,73 @@ impl CoreService {
                         break;
                     }
                 };
-                let input = said(message);
-                let event = Event::Input(Box::new(input.await));
+                let input = to_input(message);
+                let event = CoreLoopEvent::Input(Box::new(input.await));
                 if events.send(event).await.is_err() {
                     return;
                 }
             }
             // If the loop has exited, there is nothing to notify.
-            let _ = events.send(Event::Input(Box::new(closed))).await;
+            let _ = events.send(CoreLoopEvent::Input(Box::new(closed))).await;
         });
     }
 }
 
 /// Converts a rejection from the core to a gRPC status.
-pub(super) fn refused(refusal: Refusal) -> Status {
+pub(super) fn refusal_status(refusal: MasterRequestError) -> Status {
     match refusal {
-        Refusal::NotFound(message) => Status::not_found(message),
-        Refusal::Invalid(message) => Status::invalid_argument(message),
-        Refusal::Precondition(message) => Status::failed_precondition(message),
-        Refusal::Conflict(conflict) => {
+        MasterRequestError::NotFound(message) => Status::not_found(message),
+        MasterRequestError::Invalid(message) => Status::invalid_argument(message),
+        MasterRequestError::Precondition(message) => Status::failed_precondition(message),
+        MasterRequestError::Conflict(conflict) => {
             let details = conflict.encode_to_vec().into();
-            let message = Refusal::Conflict(conflict).to_string();
+            let message = MasterRequestError::Conflict(conflict).to_string();
             Status::with_details(Code::Aborted, message, details)
         }
-        Refusal::Exhausted(message) => Status::resource_exhausted(message),
+        MasterRequestError::Exhausted(message) => Status::resource_exhausted(message),
     }
 }
 
 /// The error for a reply from the core whose type does not match the request.
-pub(super) fn mismatch() -> Status {
+pub(super) fn reply_mismatch() -> Status {
     Status::internal("the master's response does not match the request; this is a bug")
 }
 
 #[tonic::async_trait]
 impl Agent for CoreService {
-    type ConnectStream = Outgoing<allot::MasterMessage>;
+    type ConnectStream = OutboxStream<allot::MasterMessage>;
 
     async fn connect(
         &self,
         request: Wire<Streaming<allot::AgentMessage>>,
     ) -> Result<Response<Self::ConnectStream>, Status> {
-        self.open_soon(request.metadata()).await?;
-        self.meant_for_now(request.metadata())?;
-        let conn = self.conn();
-        let (outbox, outgoing, dead) = outbox(Bound::PEER);
-        let opened = Event::Agent(conn, outbox);
+        self.wait_for_leadership(request.metadata()).await?;
+        self.check_term(request.metadata())?;
+        let conn = self.next_conn_id();
+        let (outbox, outgoing, dropped) = outbox(OutboxLimits::PEER);
+        let opened = CoreLoopEvent::Agent(conn, outbox);
         self.events.send(opened).await.map_err(|_| stopping())?;
-        let call = Call::of(&request);
+        let call = AuthenticatedCall::of(&request);
         let certificate = call.caller.name().map(ToOwned::to_owned);
         // An agent without a certificate stays for as long as anonymous callers may run tasks.
         let is_admitted = |now: &Caller| match now.kind() {
-            Some(Kind::Agent) => Ok(()),
+            Some(PrincipalKind::Agent) => Ok(()),
             _ => now.may(Right::Run, Object::Something),
         };
-        let shut_out = async move { call.until(is_admitted).await };
-        let said = move |mut message: allot::AgentMessage| {
+        let revoked = async move { call.until_revoked(is_admitted).await };
+        let to_input = move |mut message: allot::AgentMessage| {
             if let Some(Said::Register(register)) = &mut message.message {
                 register.agent.certificate.clone_from(&certificate);
             }
-            std::future::ready(Input::AgentMessage { conn, message })
+            std::future::ready(MasterInput::AgentMessage { conn, message })
         };
-        let closed = Input::AgentClosed { conn };
-        self.read(request.into_inner(), (dead, shut_out), said, closed);
+        let closed = MasterInput::AgentClosed { conn };
+        self.spawn_reader(request.into_inner(), (dropped, revoked), to_input, closed);
         // An agent registers immediately, so waiting lets the headers and the reply share one
         // packet.
-        let _ = tokio::time::timeout(FIRST_WORD, outgoing.begun()).await;
+        let _ = tokio::time::timeout(FIRST_MESSAGE_WAIT, outgoing.wait_for_first_item()).await;
         let mut response = Response::new(outgoing);
-        *response.metadata_mut() = self.succession();
+        *response.metadata_mut() = self.failover_metadata();
         Ok(response)
     }
 }
@@ -306,8 +307,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn agents_that_waited_in_vain_leave_one_after_the_other() {
-        let departures = Departures::default();
+    fn waiting_agents_are_redirected_one_at_a_time() {
+        let departures = RedirectPacer::default();
         let first = departures.next();
         let last = (0..20_000).map(|_| departures.next()).last();
         assert!(last >= Some(first + Duration::from_secs(1)));

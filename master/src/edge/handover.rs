@@ -8,7 +8,7 @@ use std::sync::Arc;
 use tokio::sync::{RwLock, RwLockReadGuard, watch};
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-enum Phase {
+enum HandoverPhase {
     #[default]
     Serving,
     Draining,
@@ -17,12 +17,12 @@ enum Phase {
 
 /// Shared by the services and by the code that stops the master.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Handover {
-    phase: watch::Sender<Phase>,
+pub(super) struct LeaderHandover {
+    phase: watch::Sender<HandoverPhase>,
     in_flight: Arc<RwLock<()>>,
 }
 
-impl Handover {
+impl LeaderHandover {
     /// Admits a request until the guard is dropped. Returns `None` once the handover has begun.
     pub(super) fn admit(&self) -> Option<RwLockReadGuard<'_, ()>> {
         let admitted = self.in_flight.try_read().ok()?;
@@ -30,7 +30,7 @@ impl Handover {
     }
 
     pub(super) fn has_begun(&self) -> bool {
-        *self.phase.borrow() != Phase::Serving
+        *self.phase.borrow() != HandoverPhase::Serving
     }
 
     pub(super) async fn begun(&self) {
@@ -38,7 +38,7 @@ impl Handover {
         let _ = self
             .phase
             .subscribe()
-            .wait_for(|phase| *phase != Phase::Serving)
+            .wait_for(|phase| *phase != HandoverPhase::Serving)
             .await;
     }
 
@@ -46,19 +46,19 @@ impl Handover {
         let _ = self
             .phase
             .subscribe()
-            .wait_for(|phase| *phase == Phase::Ended)
+            .wait_for(|phase| *phase == HandoverPhase::Ended)
             .await;
     }
 
     /// Stops admitting requests, and waits for those in flight.
     pub(super) async fn drain(&self) {
-        self.phase.send_replace(Phase::Draining);
+        self.phase.send_replace(HandoverPhase::Draining);
         drop(self.in_flight.write().await);
     }
 
     /// Releases the clients that wait here for a leader, because the server is about to close.
     pub(super) fn end(&self) {
-        self.phase.send_replace(Phase::Ended);
+        self.phase.send_replace(HandoverPhase::Ended);
     }
 }
 
@@ -70,7 +70,7 @@ mod tests {
 
     #[tokio::test]
     async fn draining_waits_for_admitted_requests_and_rejects_new_ones() {
-        let handover = Handover::default();
+        let handover = LeaderHandover::default();
         let admitted = handover.admit().unwrap();
         let mut draining = Box::pin(handover.drain());
         assert!((&mut draining).now_or_never().is_none());

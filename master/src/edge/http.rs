@@ -25,14 +25,14 @@ use super::access::{AccessService, sign_in};
 use super::grpc::CoreService;
 use super::masters::MastersService;
 use super::schedulers::Schedulers;
-use super::{Visitor, mesos, role_metrics};
-use crate::core::{Counters, Metrics, Reply, Request};
+use super::{HttpVisitor, mesos, role_metrics};
+use crate::core::{MasterCounters, MasterMetrics, MasterReply, MasterRequest};
 
 pub(super) fn router(
     schedulers: Schedulers,
     masters: MastersService,
     access: AccessService,
-    api: mesos::Api,
+    api: mesos::MesosApi,
 ) -> Router {
     let service = access.core.clone();
     let grpc = service.clone().routes(masters);
@@ -46,10 +46,10 @@ pub(super) fn router(
         .route("/redirect", any(redirect))
         .with_state(service.clone());
     // The gRPC services reject calls themselves, with the leader's address in the status.
-    let to_leader = axum::middleware::from_fn_with_state(service, to_leader);
+    let to_leader = axum::middleware::from_fn_with_state(service, redirect_unless_leader);
     // Mesos' paths have prefixes and aliases, which a router cannot express.
     let mesos = axum::middleware::from_fn_with_state(Arc::new(api), mesos::serve);
-    let rest = any(nothing_here)
+    let rest = any(not_found)
         .layer::<_, Infallible>(to_leader)
         .layer(mesos);
     grpc.merge(pages).fallback_service(rest)
@@ -60,7 +60,7 @@ pub(super) fn is_grpc(request: &HttpRequest) -> bool {
     kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
 }
 
-async fn to_leader(
+async fn redirect_unless_leader(
     State(service): State<CoreService>,
     request: HttpRequest,
     next: Next,
@@ -70,11 +70,11 @@ async fn to_leader(
     }
     match service.leader_elsewhere() {
         None => next.run(request).await,
-        Some(leader) => elsewhere(leader.as_deref(), request.uri()),
+        Some(leader) => leader_redirect(leader.as_deref(), request.uri()),
     }
 }
 
-pub(super) fn elsewhere(leader: Option<&str>, uri: &Uri) -> Response {
+pub(super) fn leader_redirect(leader: Option<&str>, uri: &Uri) -> Response {
     let Some(leader) = leader else {
         let message = "this master is not the leader, and no leader is currently known\n";
         return (StatusCode::SERVICE_UNAVAILABLE, message).into_response();
@@ -91,15 +91,15 @@ pub(super) fn elsewhere(leader: Option<&str>, uri: &Uri) -> Response {
 /// Mesos' `/redirect`: every master redirects to the leader.
 async fn redirect(State(service): State<CoreService>) -> Response {
     match service.leader_elsewhere() {
-        Some(leader) => elsewhere(leader.as_deref(), &Uri::from_static("/")),
+        Some(leader) => leader_redirect(leader.as_deref(), &Uri::from_static("/")),
         None => {
-            let here = [(header::LOCATION, format!("//{}/", service.address))];
-            (here, "this master is the leader\n").into_response()
+            let location = [(header::LOCATION, format!("//{}/", service.address))];
+            (location, "this master is the leader\n").into_response()
         }
     }
 }
 
-async fn nothing_here(request: HttpRequest) -> Response {
+async fn not_found(request: HttpRequest) -> Response {
     if is_grpc(&request) {
         let message = format!(
             "this master does not implement the method {}",
@@ -111,27 +111,27 @@ async fn nothing_here(request: HttpRequest) -> Response {
     (StatusCode::NOT_FOUND, message).into_response()
 }
 
-async fn metrics(State(service): State<CoreService>, visitor: Visitor) -> Response {
+async fn metrics(State(service): State<CoreService>, visitor: HttpVisitor) -> Response {
     if service.leader_elsewhere().is_some() {
-        return page(render_follower());
+        return metrics_response(render_follower());
     }
-    let reading = match service.ask(Request::Metrics).await {
-        Ok(Reply::Metrics(reading)) => reading,
+    let snapshot = match service.request(MasterRequest::Metrics).await {
+        Ok(MasterReply::Metrics(snapshot)) => snapshot,
         Ok(_) => return StatusCode::INTERNAL_SERVER_ERROR.into_response(),
         Err(status) => {
             let message = status.message().to_owned();
             return (StatusCode::SERVICE_UNAVAILABLE, message).into_response();
         }
     };
-    let mut roles = match service.ask(Request::ListRoles).await {
-        Ok(Reply::Roles(roles)) => roles,
+    let mut roles = match service.request(MasterRequest::ListRoles).await {
+        Ok(MasterReply::Roles(roles)) => roles,
         _ => Vec::new(),
     };
     roles.retain(|role| visitor.caller.can(Right::View, Object::Role(&role.name)));
-    page(render(&reading, &roles))
+    metrics_response(render(&snapshot, &roles))
 }
 
-fn page(text: Result<String, std::fmt::Error>) -> Response {
+fn metrics_response(text: Result<String, std::fmt::Error>) -> Response {
     match text {
         Ok(text) => {
             let kind = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -153,7 +153,7 @@ fn render_follower() -> Result<String, std::fmt::Error> {
 
 /// Uses Mesos' names with `_` in place of `/`. Counters end in `_total`, as the text format
 /// requires.
-fn render(metrics: &Metrics, roles: &[RoleView]) -> Result<String, std::fmt::Error> {
+fn render(metrics: &MasterMetrics, roles: &[RoleView]) -> Result<String, std::fmt::Error> {
     let mut registry = Registry::default();
     role_metrics::register(&mut registry, roles);
     register_cluster_gauges(&mut registry, metrics);
@@ -165,7 +165,7 @@ fn render(metrics: &Metrics, roles: &[RoleView]) -> Result<String, std::fmt::Err
 }
 
 /// Registers the master's uptime and the numbers of agents, frameworks, offers, services and tasks.
-fn register_cluster_gauges(registry: &mut Registry, metrics: &Metrics) {
+fn register_cluster_gauges(registry: &mut Registry, metrics: &MasterMetrics) {
     let mut gauge = |name: String, help: &str, value: f64| {
         registry.register(name, help, ConstGauge::new(value));
     };
@@ -244,7 +244,7 @@ fn register_cluster_gauges(registry: &mut Registry, metrics: &Metrics) {
 }
 
 /// Registers the total, allocated amount and allocated fraction of each resource.
-fn register_resource_gauges(registry: &mut Registry, metrics: &Metrics) {
+fn register_resource_gauges(registry: &mut Registry, metrics: &MasterMetrics) {
     let mut gauge = |name: String, help: &str, value: f64| {
         registry.register(name, help, ConstGauge::new(value));
     };
@@ -273,8 +273,8 @@ fn register_resource_gauges(registry: &mut Registry, metrics: &Metrics) {
 }
 
 /// Registers the counters. The pattern is exhaustive, so that a new counter cannot be forgotten.
-fn register_counters(registry: &mut Registry, counters: &Counters) {
-    let Counters {
+fn register_counters(registry: &mut Registry, counters: &MasterCounters) {
+    let MasterCounters {
         tasks_launched,
         tasks_finished,
         tasks_failed,
@@ -294,7 +294,7 @@ fn register_counters(registry: &mut Registry, counters: &Counters) {
         offers_expired,
         allocation_runs,
         allocation_runs_unfinished,
-        allocation_looks,
+        allocation_evaluations,
         agent_registrations,
         agent_reregistrations,
         agents_unreachable,
@@ -362,7 +362,7 @@ fn register_counters(registry: &mut Registry, counters: &Counters) {
         (
             "allocator_looks",
             "Framework-agent evaluations by the allocator",
-            allocation_looks,
+            allocation_evaluations,
         ),
         (
             "master_slave_registrations",

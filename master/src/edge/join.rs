@@ -4,24 +4,24 @@ use std::time::Duration;
 
 use allotment_proto::allot;
 use allotment_proto::session::LEADER;
-use allotment_raft::Members;
+use allotment_raft::RaftMembers;
 use futures_util::future::join_all;
 use tonic::{Code, Request};
 use tracing::info;
 
-use super::folder::{Folder, Home, Identity, RegistryError, new_id};
-use super::replica::{Credentials, Line, connect};
+use super::folder::{MasterDataDir, MemberDiskState, MemberIdentity, RegistryError, new_id};
+use super::replica::{MasterCredentials, MasterTransport, connect};
 
 /// How long a new master retries its join request.
-const PATIENCE: Duration = Duration::from_secs(30);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// The members must commit the change, which takes a few milliseconds if a quorum is up.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-const PAUSE: Duration = Duration::from_millis(300);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_millis(300);
 /// How long to wait for a master's status. A master that is itself waiting to join does not
 /// respond.
-const LOOK_TIMEOUT: Duration = Duration::from_secs(2);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum number of redirects, because the leader may change while they are followed.
-const HOPS_MAX: usize = 4;
+const REDIRECTS_MAX: usize = 4;
 
 /// The reason that a master could not join.
 #[derive(Debug, thiserror::Error)]
@@ -58,109 +58,115 @@ pub enum JoinError {
 
 /// Joins the cluster as a new member, or resumes as the member recorded in the data directory.
 pub(super) async fn join(
-    folder: &Folder,
-    known: Option<Home>,
+    directory: &MasterDataDir,
+    known: Option<MemberDiskState>,
     masters: &[String],
     address: &str,
     secret: Option<String>,
-    line: Line,
-) -> Result<Home, JoinError> {
+    transport: MasterTransport,
+) -> Result<MemberDiskState, JoinError> {
     if secret.is_none() {
         return Err(JoinError::NoSecret);
     }
-    let identity = known.as_ref().map(|home| &home.identity);
-    let mut credentials = Credentials {
+    let identity = known.as_ref().map(|member_state| &member_state.identity);
+    let mut credentials = MasterCredentials {
         cluster_id: identity.map_or_else(String::new, |i| i.cluster_id.clone()),
         secret,
-        id: identity.map_or_else(new_id, Identity::id),
+        id: identity.map_or_else(new_id, MemberIdentity::id),
         address: address.to_owned(),
-        succeeds: Vec::new(),
-        line,
+        predecessor_clusters: Vec::new(),
+        transport,
     };
-    let asked = ask(&credentials, masters).await;
-    match (known, asked) {
-        (Some(home), Ok(answer)) if answer.removed => {
+    let result = request_join(&credentials, masters).await;
+    match (known, result) {
+        (Some(member_state), Ok(response)) if response.removed => {
             info!("this master was removed; moving its log aside and joining as a new member");
-            folder.set_aside(home)?;
+            directory.archive_log(member_state)?;
             credentials.id = new_id();
             credentials.cluster_id = String::new();
-            let answer = ask(&credentials, masters).await?;
-            Ok(folder.begin_joined(identity_in(&answer))?)
+            let response = request_join(&credentials, masters).await?;
+            Ok(directory.init_joined(identity_in(&response))?)
         }
-        (Some(home), Ok(_)) => Ok(home),
+        (Some(member_state), Ok(_)) => Ok(member_state),
         // A member may start while the others are down, because they may be waiting for it.
-        (Some(home), Err(JoinError::Unreachable { .. })) => Ok(home),
+        (Some(member_state), Err(JoinError::Unreachable { .. })) => Ok(member_state),
         (Some(_), Err(error)) => Err(error),
-        (None, answer) => Ok(folder.begin_joined(identity_in(&answer?))?),
+        (None, response) => Ok(directory.init_joined(identity_in(&response?))?),
     }
 }
 
-fn identity_in(answer: &allot::JoinResponse) -> Identity {
-    let members = Members::from_wire(answer.members.clone()).members;
+fn identity_in(response: &allot::JoinResponse) -> MemberIdentity {
+    let members = RaftMembers::from_wire(response.members.clone()).members;
     let members = members.into_iter().map(|(id, m)| (id, m.address));
-    Identity::new(&answer.cluster_id, answer.id, members).succeeding(answer.succeeds.clone())
+    MemberIdentity::new(&response.cluster_id, response.id, members)
+        .with_predecessors(response.succeeds.clone())
 }
 
 /// Whether any of these masters, other than the one at `address`, belongs to a cluster.
-pub(super) async fn is_anybody(masters: &[String], address: &str, line: &Line) -> bool {
+pub(super) async fn cluster_exists(
+    masters: &[String],
+    address: &str,
+    transport: &MasterTransport,
+) -> bool {
     let others = masters.iter().filter(|master| *master != address);
-    let asked = others.map(async |master| {
-        let mut client = connect(master, line).await.ok()?;
-        let answer = client.get_status(allot::GetMasterStatusRequest {}).await;
-        answer.ok()
+    let probe = others.map(async |master| {
+        let mut client = connect(master, transport).await.ok()?;
+        let response = client.get_status(allot::GetMasterStatusRequest {}).await;
+        response.ok()
     });
-    let asked = asked.map(|asked| tokio::time::timeout(LOOK_TIMEOUT, asked));
-    let answers = join_all(asked).await;
-    answers.iter().any(|answer| matches!(answer, Ok(Some(_))))
+    let probe = probe.map(|probe| tokio::time::timeout(STATUS_TIMEOUT, probe));
+    let responses = join_all(probe).await;
+    responses
+        .iter()
+        .any(|response| matches!(response, Ok(Some(_))))
 }
 
-async fn ask(
-    credentials: &Credentials,
+async fn request_join(
+    credentials: &MasterCredentials,
     masters: &[String],
 ) -> Result<allot::JoinResponse, JoinError> {
     // A restarting member does not wait for the others, because they may be down too.
-    let patience = if credentials.cluster_id.is_empty() {
-        PATIENCE
+    let timeout = if credentials.cluster_id.is_empty() {
+        JOIN_TIMEOUT
     } else {
-        PAUSE
+        RETRY_DELAY
     };
     let mut reason = "no master was specified".to_owned();
-    let asking = async {
+    let attempts = async {
         loop {
             for master in masters {
-                match ask_one(credentials, master).await {
-                    Ok(answer) => return Ok(answer),
+                match request_join_from(credentials, master).await {
+                    Ok(response) => return Ok(response),
                     Err(JoinError::Unreachable { reason: why }) => reason = why,
                     Err(error) => return Err(error),
                 }
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     };
-    match tokio::time::timeout(patience, asking).await {
+    match tokio::time::timeout(timeout, attempts).await {
         Ok(outcome) => outcome,
         Err(_) => Err(JoinError::Unreachable { reason }),
     }
 }
 
-async fn ask_one(
-    credentials: &Credentials,
+async fn request_join_from(
+    credentials: &MasterCredentials,
     master: &str,
 ) -> Result<allot::JoinResponse, JoinError> {
     let mut at = master.to_owned();
-    for _ in 0..HOPS_MAX {
+    for _ in 0..REDIRECTS_MAX {
         if at == credentials.address {
             // This is stale information from before this master lost its data directory. The others
             // will detect that shortly.
             let reason = "the other masters report this master as the leader".to_owned();
             return Err(JoinError::Unreachable { reason });
         }
-        let mut client =
-            connect(&at, &credentials.line)
-                .await
-                .map_err(|error| JoinError::Unreachable {
-                    reason: error.to_string(),
-                })?;
+        let mut client = connect(&at, &credentials.transport)
+            .await
+            .map_err(|error| JoinError::Unreachable {
+                reason: error.to_string(),
+            })?;
         let cluster_id = Some(credentials.cluster_id.clone()).filter(|id| !id.is_empty());
         let mut request = Request::new(allot::JoinRequest {
             id: credentials.id,
@@ -168,8 +174,8 @@ async fn ask_one(
             cluster_id,
         });
         credentials.sign(&mut request, None);
-        let status = match tokio::time::timeout(ANSWER_TIMEOUT, client.join(request)).await {
-            Ok(Ok(answer)) => return Ok(answer.into_inner()),
+        let status = match tokio::time::timeout(RESPONSE_TIMEOUT, client.join(request)).await {
+            Ok(Ok(response)) => return Ok(response.into_inner()),
             Ok(Err(status)) => status,
             Err(_) => {
                 let reason = format!("master {at} did not respond");

@@ -12,9 +12,9 @@ use std::time::Duration;
 use allotment_proto::allot::masters_server::{Masters, MastersServer};
 use allotment_proto::session::{LEADER, NOT_LEADING};
 use allotment_proto::{MESSAGE_LEN_MAX, VERSION, allot};
-use allotment_raft::member::Role;
+use allotment_raft::member::RaftRole;
 use allotment_raft::members::MemberInfo;
-use allotment_raft::{Change, ChangeError, Input};
+use allotment_raft::{ChangeError, MembershipChange, RaftMemberInput};
 use allotment_security::authority::hex;
 use allotment_security::{Object, Right, sealed};
 use bytes::Bytes;
@@ -24,14 +24,15 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::access::gate::Call;
-use super::claims::Claims;
+use super::access::gate::AuthenticatedCall;
+use super::claims::MembershipClaimChecker;
 use super::folder::new_id;
-use super::handover::Handover;
+use super::handover::LeaderHandover;
 use super::replica::frames;
-use super::replica::frames::Pieces;
+use super::replica::frames::FrameAssembler;
 use super::replica::{
-    ADDRESS, ANSWERS, CLUSTER, Credentials, FROM, Handle, Overview, SECRET, TO, ToReplica, View,
+    ADDRESS, ANSWERS, CLUSTER, FROM, LeadershipView, MasterCredentials, ReplicaHandle,
+    ReplicaOverview, SECRET, TO, ToReplica,
 };
 
 /// The longest that a leader lookup may wait here.
@@ -43,17 +44,17 @@ const HOLD_MAX: Duration = Duration::from_secs(60);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum number of Raft responses queued for one master. Further ones are dropped, as a
 /// network might drop them.
-const ANSWERS_MAX: usize = 1024;
+const RAFT_RESPONSES_MAX: usize = 1024;
 /// The size of a backup chunk.
 const CHUNK_LEN: usize = 256 * 1024;
 
 /// The implementation of the `Masters` service.
 #[derive(Debug, Clone)]
 pub(super) struct MastersService {
-    handle: Handle,
-    credentials: Credentials,
-    claims: Claims,
-    handover: Handover,
+    handle: ReplicaHandle,
+    credentials: MasterCredentials,
+    claims: MembershipClaimChecker,
+    handover: LeaderHandover,
     data_dir: Arc<Path>,
 }
 
@@ -61,19 +62,19 @@ pub(super) struct MastersService {
 /// the current view, even after a timeout.
 ///
 /// `unlike` is `host:port`, with or without `http://`.
-pub(super) async fn decided(
-    view: &watch::Receiver<View>,
+pub(super) async fn wait_for_leader(
+    view: &watch::Receiver<LeadershipView>,
     me: &str,
     unlike: &str,
     wait: Duration,
-) -> View {
+) -> LeadershipView {
     let unlike = unlike.strip_prefix("http://").unwrap_or(unlike);
-    let other = |view: &View| {
+    let other = |view: &LeadershipView| {
         let leader = view.leader.as_deref();
         leader.is_some_and(|leader| leader != me && leader != unlike)
     };
-    let mut sees = view.clone();
-    let found = sees.wait_for(|view| view.leading || other(view));
+    let mut receiver = view.clone();
+    let found = receiver.wait_for(|view| view.leading || other(view));
     // An error means that the master is stopping and the view will not change again.
     let _ = tokio::time::timeout(wait, found).await;
     view.borrow().clone()
@@ -98,36 +99,36 @@ pub(super) fn not_leading(leader: Option<&str>) -> Status {
 }
 
 /// Compares in constant time, wherever the secrets differ.
-fn same_secret(given: &[u8], ours: &[u8]) -> bool {
-    let mut differs = u8::from(given.len() != ours.len());
-    for (at, byte) in ours.iter().enumerate() {
+fn same_secret(given: &[u8], expected: &[u8]) -> bool {
+    let mut differs = u8::from(given.len() != expected.len());
+    for (at, byte) in expected.iter().enumerate() {
         differs |= byte ^ given.get(at).copied().unwrap_or_default();
     }
     std::hint::black_box(differs) == 0
 }
 
-pub(super) fn text<'a>(metadata: &'a MetadataMap, name: &str) -> &'a str {
+pub(super) fn metadata_text<'a>(metadata: &'a MetadataMap, name: &str) -> &'a str {
     metadata
         .get(name)
         .and_then(|value| value.to_str().ok())
         .unwrap_or_default()
 }
 
-pub(super) fn number(metadata: &MetadataMap, name: &str) -> u64 {
-    u64::from_str_radix(text(metadata, name), 16).unwrap_or_default()
+pub(super) fn metadata_hex(metadata: &MetadataMap, name: &str) -> u64 {
+    u64::from_str_radix(metadata_text(metadata, name), 16).unwrap_or_default()
 }
 
 impl MastersService {
     pub(super) fn new(
-        handle: Handle,
-        credentials: Credentials,
-        handover: Handover,
+        handle: ReplicaHandle,
+        credentials: MasterCredentials,
+        handover: LeaderHandover,
         data_dir: &Path,
     ) -> Self {
         Self {
             handle,
             credentials,
-            claims: Claims::default(),
+            claims: MembershipClaimChecker::default(),
             handover,
             data_dir: data_dir.into(),
         }
@@ -153,7 +154,7 @@ impl MastersService {
     }
 
     /// Returns when the revision differs from `known`, or this master loses leadership.
-    async fn revised(&self, known: &str) {
+    async fn wait_for_revision_change(&self, known: &str) {
         let (mut view, mut table) = (self.handle.view.clone(), self.handle.table.clone());
         loop {
             table.mark_unchanged();
@@ -175,7 +176,7 @@ impl MastersService {
     /// Reports on this master's disk and certificate.
     async fn host_report(&self) -> Option<allot::HostReport> {
         let data_dir = Arc::clone(&self.data_dir);
-        let credentials = self.credentials.line.certificates.clone();
+        let credentials = self.credentials.transport.certificates.clone();
         let measure = move || allotment_client::host::report(&data_dir, &credentials);
         tokio::task::spawn_blocking(measure).await.ok()
     }
@@ -187,7 +188,10 @@ impl MastersService {
                 "this master is standalone; start it with --bootstrap to let others join",
             ));
         };
-        if !same_secret(text(metadata, SECRET).as_bytes(), secret.as_bytes()) {
+        if !same_secret(
+            metadata_text(metadata, SECRET).as_bytes(),
+            secret.as_bytes(),
+        ) {
             return Err(Status::permission_denied(
                 "the secret does not match this cluster's; pass the `secret` file from a \
                  master's data directory with --secret-file",
@@ -201,13 +205,13 @@ impl MastersService {
         sent.map_err(|_| stopping())
     }
 
-    async fn overview(&self) -> Result<Overview, Status> {
-        let (answer, answered) = oneshot::channel();
-        self.send(ToReplica::Inspect(answer)).await?;
-        answered.await.map_err(|_| stopping())
+    async fn overview(&self) -> Result<ReplicaOverview, Status> {
+        let (reply_sender, reply_receiver) = oneshot::channel();
+        self.send(ToReplica::Inspect(reply_sender)).await?;
+        reply_receiver.await.map_err(|_| stopping())
     }
 
-    fn refused(&self, error: &ChangeError) -> Status {
+    fn change_error_status(&self, error: &ChangeError) -> Status {
         match error {
             ChangeError::NotLeader => not_leading(self.handle.view.borrow().leader.as_deref()),
             ChangeError::Busy | ChangeError::Behind { .. } => {
@@ -222,10 +226,10 @@ impl MastersService {
     }
 
     /// Submits a membership change and waits until it is committed.
-    async fn change(&self, change: Change) -> Result<(), Status> {
-        let (answer, answered) = oneshot::channel();
-        self.send(ToReplica::Change(change, answer)).await?;
-        let outcome = tokio::time::timeout(CHANGE_TIMEOUT, answered).await;
+    async fn change(&self, change: MembershipChange) -> Result<(), Status> {
+        let (reply_sender, reply_receiver) = oneshot::channel();
+        self.send(ToReplica::Change(change, reply_sender)).await?;
+        let outcome = tokio::time::timeout(CHANGE_TIMEOUT, reply_receiver).await;
         let outcome = outcome
             .map_err(|_| {
                 Status::deadline_exceeded(
@@ -234,11 +238,11 @@ impl MastersService {
                 )
             })?
             .map_err(|_| stopping())?;
-        outcome.map_err(|error| self.refused(&error))
+        outcome.map_err(|error| self.change_error_status(&error))
     }
 
     /// Finds a member by id or address.
-    async fn named(&self, name: &str) -> Result<(u64, String), Status> {
+    async fn find_member(&self, name: &str) -> Result<(u64, String), Status> {
         let overview = self.overview().await?;
         let number = u64::from_str_radix(name, 16).ok();
         let mut all = overview.addresses.into_iter();
@@ -263,7 +267,7 @@ impl MastersService {
             keep_learner: add.keep_learner,
         };
         let id = new_id();
-        self.change(Change::Add { id, info }).await?;
+        self.change(MembershipChange::Add { id, info }).await?;
         Ok(format!(
             "master {address} was added as a learner; start it on that host with `allot master \
              --join` and the secret"
@@ -271,12 +275,12 @@ impl MastersService {
     }
 
     /// Forwards the Raft messages of a stream until it ends. Call it only after [`Self::admit`].
-    async fn listen(
+    async fn receive_raft_frames(
         &self,
         mut frames: Streaming<allot::RaftFrame>,
         from: u64,
     ) -> Result<(), Status> {
-        let mut pieces = Pieces::default();
+        let mut pieces = FrameAssembler::default();
         while let Some(frame) = frames.message().await? {
             let Some(message) = pieces.add(frame)? else {
                 continue;
@@ -285,7 +289,7 @@ impl MastersService {
                 let text = "the sender of a Raft message does not match its stream";
                 return Err(Status::invalid_argument(text));
             }
-            self.send(ToReplica::Raft(Input::Message(Box::new(message))))
+            self.send(ToReplica::Raft(RaftMemberInput::Message(Box::new(message))))
                 .await?;
         }
         Ok(())
@@ -321,24 +325,25 @@ impl Masters for MastersService {
         let me = self.credentials.address.as_str();
         let mut view = if let Some(known) = &request.revision {
             // Without a change, the response is the same as before.
-            let _ = tokio::time::timeout(wait.min(HOLD_MAX), self.revised(known)).await;
+            let _ = tokio::time::timeout(wait.min(HOLD_MAX), self.wait_for_revision_change(known))
+                .await;
             self.handle.view.borrow().clone()
         } else {
             if self.handover.has_begun() {
                 let mut view = self.handle.view.clone();
-                let resigned = view.wait_for(|view| !view.leading || view.alone);
+                let resigned = view.wait_for(|view| !view.leading || view.is_sole_voter);
                 let _ = tokio::time::timeout(wait.min(super::RESIGN_GRACE), resigned).await;
             }
             tokio::select! {
                 biased;
-                view = decided(&self.handle.view, me, unlike, wait.min(WAIT_MAX)) => view,
+                view = wait_for_leader(&self.handle.view, me, unlike, wait.min(WAIT_MAX)) => view,
                 () = self.handover.ended() => return Err(stopping()),
             }
         };
         let is_resigning = view.leading && self.handover.has_begun();
         // A waiting caller treats "no leader" as a lost quorum. After an error it tries the other
         // masters.
-        if is_resigning && !view.alone && !wait.is_zero() && request.revision.is_none() {
+        if is_resigning && !view.is_sole_voter && !wait.is_zero() && request.revision.is_none() {
             return Err(stopping());
         }
         view.leading &= !is_resigning;
@@ -353,7 +358,7 @@ impl Masters for MastersService {
             masters,
             authorities,
             revision: Some(revision),
-            succeeds: self.credentials.succeeds.clone(),
+            succeeds: self.credentials.predecessor_clusters.clone(),
         }))
     }
 
@@ -361,7 +366,7 @@ impl Masters for MastersService {
         &self,
         request: Request<allot::GetMasterStatusRequest>,
     ) -> Result<Response<allot::MasterStatus>, Status> {
-        let may_view = Call::of(&request)
+        let may_view = AuthenticatedCall::of(&request)
             .caller
             .can(Right::View, Object::Something);
         let host = if may_view {
@@ -370,35 +375,32 @@ impl Masters for MastersService {
             None
         };
         let locked_out = self.handle.table.borrow().access.locked_out().len();
-        let Overview {
-            standing,
-            addresses,
-        } = self.overview().await?;
+        let ReplicaOverview { status, addresses } = self.overview().await?;
         let me = self.credentials.id;
         let address_of = |id: u64| addresses.get(&id).cloned().unwrap_or_default();
-        let masters = standing.peers.iter().map(|peer| allot::MasterView {
+        let masters = status.peers.iter().map(|peer| allot::MasterView {
             id: peer.id,
             address: address_of(peer.id),
             role: if peer.voter { "voter" } else { "learner" }.to_owned(),
-            leader: standing.leader == Some(peer.id),
+            leader: status.leader == Some(peer.id),
             matched: peer.progress.map(|(matched, _)| matched),
             active: peer.progress.map(|(_, active)| active),
         });
-        let role = match standing.role {
-            Role::Leader => "leader",
-            Role::Follower => "follower",
-            Role::Candidate => "candidate",
-            Role::Learner => "learner",
+        let role = match status.role {
+            RaftRole::Leader => "leader",
+            RaftRole::Follower => "follower",
+            RaftRole::Candidate => "candidate",
+            RaftRole::Learner => "learner",
         };
         Ok(Response::new(allot::MasterStatus {
             cluster_id: self.credentials.cluster_id.clone(),
             id: me,
             address: address_of(me),
             role: role.to_owned(),
-            term: standing.term,
-            leader: standing.leader.map(address_of).filter(|a| !a.is_empty()),
-            committed: standing.committed,
-            last: standing.last,
+            term: status.term,
+            leader: status.leader.map(address_of).filter(|a| !a.is_empty()),
+            committed: status.committed,
+            last: status.last,
             masters: masters.collect(),
             version: VERSION.to_owned(),
             joinable: self.credentials.secret.is_some(),
@@ -413,13 +415,13 @@ impl Masters for MastersService {
     ) -> Result<Response<allot::JoinResponse>, Status> {
         self.admit(request.metadata())?;
         let join = request.into_inner();
-        if let Some(theirs) = &join.cluster_id
-            && *theirs != self.credentials.cluster_id
+        if let Some(joiner_cluster) = &join.cluster_id
+            && *joiner_cluster != self.credentials.cluster_id
         {
             return Err(Status::permission_denied(format!(
                 "the data directory belongs to cluster {}, but this is cluster {}; move the \
                  directory aside to join this cluster",
-                theirs.chars().take(100).collect::<String>(),
+                joiner_cluster.chars().take(100).collect::<String>(),
                 self.credentials.cluster_id
             )));
         }
@@ -429,14 +431,14 @@ impl Masters for MastersService {
             ));
         }
         let address = checked_address(&join.address)?;
-        let (answer, answered) = oneshot::channel();
+        let (reply_sender, reply_receiver) = oneshot::channel();
         self.send(ToReplica::Join {
             id: join.id,
             address,
-            answer,
+            answer: reply_sender,
         })
         .await?;
-        let joined = tokio::time::timeout(CHANGE_TIMEOUT, answered).await;
+        let joined = tokio::time::timeout(CHANGE_TIMEOUT, reply_receiver).await;
         let joined = joined
             .map_err(|_| {
                 Status::unavailable(
@@ -444,13 +446,13 @@ impl Masters for MastersService {
                 )
             })?
             .map_err(|_| stopping())?
-            .map_err(|error| self.refused(&error))?;
+            .map_err(|error| self.change_error_status(&error))?;
         Ok(Response::new(allot::JoinResponse {
             cluster_id: self.credentials.cluster_id.clone(),
             id: joined.id,
             members: joined.members.to_wire(),
             removed: joined.removed,
-            succeeds: self.credentials.succeeds.clone(),
+            succeeds: self.credentials.predecessor_clusters.clone(),
         }))
     }
 
@@ -468,19 +470,19 @@ impl Masters for MastersService {
         let message = match request.into_inner().change {
             Some(Asked::Add(add)) => self.add(add).await?,
             Some(Asked::Remove(name)) => {
-                let (id, address) = self.named(&name).await?;
+                let (id, address) = self.find_member(&name).await?;
                 if id == self.credentials.id {
                     return Err(Status::failed_precondition(format!(
                         "master {address} is the leader; stop it so that another master takes \
                          over, then remove it"
                     )));
                 }
-                MastersService::change(self, Change::Remove(id)).await?;
+                MastersService::change(self, MembershipChange::Remove(id)).await?;
                 format!("master {address} is no longer a member")
             }
             Some(Asked::Promote(name)) => {
-                let (id, address) = self.named(&name).await?;
-                MastersService::change(self, Change::Promote(id)).await?;
+                let (id, address) = self.find_member(&name).await?;
+                MastersService::change(self, MembershipChange::Promote(id)).await?;
                 format!("master {address} is now a voter")
             }
             None => {
@@ -499,11 +501,14 @@ impl Masters for MastersService {
         // This precedes the check of the secret, because a master that lost its data directory has
         // a different secret.
         let replica = self.handle.inbox.clone();
-        self.claims.look_into(&request, &self.credentials, replica);
+        self.claims
+            .check_caller(&request, &self.credentials, replica);
         let metadata = request.metadata();
         self.admit(metadata)?;
-        let (from, to) = (number(metadata, FROM), number(metadata, TO));
-        if text(metadata, CLUSTER) != self.credentials.cluster_id || to != self.credentials.id {
+        let (from, to) = (metadata_hex(metadata, FROM), metadata_hex(metadata, TO));
+        if metadata_text(metadata, CLUSTER) != self.credentials.cluster_id
+            || to != self.credentials.id
+        {
             return Err(Status::permission_denied(
                 "the request was meant for a different master; check the addresses",
             ));
@@ -513,17 +518,17 @@ impl Masters for MastersService {
                 "that master was removed from the cluster; start it with --join to rejoin",
             ));
         }
-        let (answers, stream) = mpsc::channel(ANSWERS_MAX);
-        self.send(ToReplica::Heard {
+        let (answers, stream) = mpsc::channel(RAFT_RESPONSES_MAX);
+        self.send(ToReplica::PeerConnected {
             from,
             // An older version does not send its address, so the address in the log is used.
-            address: checked_address(text(metadata, ADDRESS)).ok(),
+            address: checked_address(metadata_text(metadata, ADDRESS)).ok(),
             answers: metadata.contains_key(ANSWERS).then(|| answers.downgrade()),
         })
         .await?;
         let (masters, frames) = (self.clone(), request.into_inner());
         tokio::spawn(async move {
-            let listened = masters.listen(frames, from).await;
+            let listened = masters.receive_raft_frames(frames, from).await;
             // The sender may have disconnected.
             let _ = answers.send(listened.map(|()| frames::end())).await;
         });
@@ -542,9 +547,9 @@ impl Masters for MastersService {
                 return Err(not_leading(view.leader.as_deref()));
             }
         }
-        let (answer, answered) = oneshot::channel();
-        self.send(ToReplica::Backup(answer)).await?;
-        let mut bytes = Bytes::from(answered.await.map_err(|_| stopping())?);
+        let (reply_sender, reply_receiver) = oneshot::channel();
+        self.send(ToReplica::Backup(reply_sender)).await?;
+        let mut bytes = Bytes::from(reply_receiver.await.map_err(|_| stopping())?);
         let (chunks, stream) = mpsc::channel(4);
         tokio::spawn(async move {
             while !bytes.is_empty() {
@@ -564,21 +569,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_whole_secret_opens() {
-        let ours = b"0123456789abcdef";
-        assert!(same_secret(ours, ours));
+    fn only_the_exact_secret_matches() {
+        let expected = b"0123456789abcdef";
+        assert!(same_secret(expected, expected));
         for wrong in [
             &b""[..],
             b"0123456789abcde",
             b"0123456789abcdeg",
             b"0123456789abcdef0",
         ] {
-            assert!(!same_secret(wrong, ours));
+            assert!(!same_secret(wrong, expected));
         }
     }
 
     #[test]
-    fn a_master_is_named_by_host_and_port() {
+    fn master_address_requires_host_and_port() {
         assert_eq!(checked_address("http://a:5050/").unwrap(), "a:5050");
         for wrong in ["a", "a:0", ":1", "a b:1", "a:1,b:2", "a:99999"] {
             assert!(checked_address(wrong).is_err(), "{wrong}");

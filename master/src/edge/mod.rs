@@ -45,7 +45,7 @@ use allotment_proto::VERSION;
 use allotment_proto::convert::domain_to_wire;
 use allotment_proto::mesos::{Address, MasterInfo};
 use allotment_raft::MemberError;
-use allotment_raft::store::StoreError;
+use allotment_raft::store::RaftStoreError;
 use allotment_security::{Credentials, Incoming, Invitation};
 use axum::Router;
 use axum::middleware::from_fn_with_state;
@@ -54,22 +54,25 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tonic::transport::Server;
 
-use super::config::{Config, ConfigError, FailureDetection};
-use super::core::{CoreConfig, Detection};
-use access::audit::Audit;
+use super::config::{FailureDetection, MasterConfig, MasterConfigError};
+use super::core::{CoreConfig, DetectionConfig};
+use access::audit::MasterAuditLog;
 use access::gate::gate;
-use access::keeper::{Keeper, Keys};
+use access::keeper::{MasterCertificateRenewer, MasterSealingKeys};
 use access::{AccessService, Security};
-use clock::Clock;
-use driver::{Driver, Event};
-use folder::{Folder, Home};
+use clock::MasterClock;
+use driver::{CoreLoop, CoreLoopEvent};
+use folder::{MasterDataDir, MemberDiskState};
 pub use folder::{RegistryError, restore};
 use grpc::CoreService;
-use handover::Handover;
+use handover::LeaderHandover;
 pub use join::JoinError;
 use masters::MastersService;
-pub use mount::{Mount, Visitor};
-use replica::{Credentials as Membership, Handle, Line, Parts, RaftThread, ToReplica};
+pub use mount::{HttpVisitor, WebUiMount};
+use replica::{
+    MasterCredentials as Membership, MasterTransport, RaftThread, ReplicaHandle, ReplicaLoopParts,
+    ToReplica,
+};
 use schedulers::Schedulers;
 
 /// Windows of 1 MiB per stream and 4 MiB per connection let a burst of launches or updates through
@@ -89,10 +92,10 @@ const STOP_GRACE: Duration = Duration::from_secs(2);
 
 /// An error that prevents a master from starting.
 #[derive(Debug, thiserror::Error)]
-pub enum StartError {
+pub enum MasterStartError {
     /// The settings are inconsistent.
     #[error("invalid master configuration")]
-    Config(#[source] ConfigError),
+    Config(#[source] MasterConfigError),
     /// The registry cannot be used.
     #[error(transparent)]
     Registry(#[from] RegistryError),
@@ -116,15 +119,18 @@ pub enum StartError {
     Died(String),
 }
 
+/// The former name of [`MasterStartError`].
+pub use self::MasterStartError as StartError;
+
 /// The reason that a running master stopped on its own.
 #[derive(Debug, thiserror::Error)]
-pub enum RunError {
+pub enum MasterRunError {
     /// The registry log cannot be written.
     #[error(
         "the master stopped because it cannot write its registry; fix the disk and restart it: \
          no acknowledged write is lost"
     )]
-    Log(#[source] StoreError),
+    Log(#[source] RaftStoreError),
     /// This master's copy of the registry conflicts with those of the other masters.
     #[error("the master stopped because its copy of the registry cannot be trusted")]
     Member(#[source] MemberError),
@@ -158,21 +164,27 @@ pub enum RunError {
     Died(String),
 }
 
+/// The former name of [`MasterRunError`].
+pub use self::MasterRunError as RunError;
+
 /// A running master. Dropping it stops the master immediately, like a crash.
 #[derive(Debug)]
-pub struct Running {
+pub struct RunningMaster {
     url: String,
     secret: Option<String>,
-    events: mpsc::Sender<Event>,
-    handle: Handle,
-    handover: Handover,
+    events: mpsc::Sender<CoreLoopEvent>,
+    handle: ReplicaHandle,
+    handover: LeaderHandover,
     shutdown: Option<oneshot::Sender<()>>,
-    core: JoinHandle<Result<(), RunError>>,
-    replica: JoinHandle<Result<(), RunError>>,
+    core: JoinHandle<Result<(), MasterRunError>>,
+    replica: JoinHandle<Result<(), MasterRunError>>,
     server: JoinHandle<Result<(), tonic::transport::Error>>,
-    keeper: JoinHandle<()>,
+    certificate_renewer: JoinHandle<()>,
     _raft: RaftThread,
 }
+
+/// The former name of [`RunningMaster`].
+pub use self::RunningMaster as Running;
 
 /// Starts a master with the default allocation module, and returns once it is serving.
 ///
@@ -180,9 +192,9 @@ pub struct Running {
 /// report the leader.
 ///
 /// # Errors
-/// [`StartError`] if the settings are inconsistent, the port is in use, the data directory is
+/// [`MasterStartError`] if the settings are inconsistent, the port is in use, the data directory is
 /// unusable or the cluster cannot be joined.
-pub async fn start(config: Config) -> Result<Running, StartError> {
+pub async fn start(config: MasterConfig) -> Result<RunningMaster, MasterStartError> {
     start_with(config, || Box::new(Drf::default())).await
 }
 
@@ -192,9 +204,9 @@ pub async fn start(config: Config) -> Result<Running, StartError> {
 /// # Errors
 /// See [`start`].
 pub async fn start_with(
-    config: Config,
+    config: MasterConfig,
     make: impl Fn() -> Box<dyn Allocator> + Send + Sync + 'static,
-) -> Result<Running, StartError> {
+) -> Result<RunningMaster, MasterStartError> {
     start_with_page(config, Box::new(make), |_| Router::new()).await
 }
 
@@ -204,38 +216,39 @@ pub async fn start_with(
 /// # Errors
 /// See [`start`].
 pub async fn start_with_page(
-    config: Config,
+    config: MasterConfig,
     make: Box<dyn Fn() -> Box<dyn Allocator> + Send + Sync>,
-    page: impl FnOnce(Mount) -> Router,
-) -> Result<Running, StartError> {
+    page: impl FnOnce(WebUiMount) -> Router,
+) -> Result<RunningMaster, MasterStartError> {
     let (mount, serve) = prepare_boxed(config, make).await?;
     serve(page(mount)).await
 }
 
 /// Starts the server of a prepared master, given the web UI's routes.
-type Serve = Box<dyn FnOnce(Router) -> BoxFuture<'static, Result<Running, StartError>> + Send>;
+type StartServerFn =
+    Box<dyn FnOnce(Router) -> BoxFuture<'static, Result<RunningMaster, MasterStartError>> + Send>;
 
 /// Neither generic nor `async`, so that the server is compiled here and not in each caller's crate.
 fn prepare_boxed(
-    config: Config,
+    config: MasterConfig,
     make: Box<dyn Fn() -> Box<dyn Allocator> + Send + Sync>,
-) -> BoxFuture<'static, Result<(Mount, Serve), StartError>> {
+) -> BoxFuture<'static, Result<(WebUiMount, StartServerFn), MasterStartError>> {
     Box::pin(prepare(config, make))
 }
 
 async fn prepare(
-    config: Config,
+    config: MasterConfig,
     make: Box<dyn Fn() -> Box<dyn Allocator> + Send + Sync>,
-) -> Result<(Mount, Serve), StartError> {
-    config.validate().map_err(StartError::Config)?;
+) -> Result<(WebUiMount, StartServerFn), MasterStartError> {
+    config.validate().map_err(MasterStartError::Config)?;
     let mut config = config;
-    let Opened {
-        folder,
-        found,
+    let OpenedDataDir {
+        directory,
+        member_state,
         mut secret,
         certificates,
     } = open(&config).await?;
-    let bind = |source| StartError::Bind {
+    let bind = |source| MasterStartError::Bind {
         listen: config.listen,
         source,
     };
@@ -243,14 +256,14 @@ async fn prepare(
     let bound = listener.local_addr().map_err(bind)?;
     let host = advertised_host(&config, bound);
     let address = format!("{host}:{}", bound.port());
-    let hosts = hosts(&host, bound.ip());
+    let hosts = certificate_hosts(&host, bound.ip());
     if let Some(invitation) = config.invitation.take() {
-        if found.is_none() {
-            secret = enroll(&folder, &invitation, &certificates, &hosts).await?;
+        if member_state.is_none() {
+            secret = enroll(&directory, &invitation, &certificates, &hosts).await?;
         }
         config.join = invitation.masters;
     }
-    if found.is_none() && certificates.are_there() {
+    if member_state.is_none() && certificates.are_there() {
         // The data directory was lost. The addresses of the cluster's masters are stored with the
         // certificate.
         let known = certificates.material().map(|held| held.masters);
@@ -260,28 +273,37 @@ async fn prepare(
             .filter(|master| *master != address);
         config.join.extend(known);
     }
-    let line = Line {
-        speaks_clear: Arc::new(AtomicBool::new(!certificates.are_there())),
+    let transport = MasterTransport {
+        allows_plaintext: Arc::new(AtomicBool::new(!certificates.are_there())),
         certificates: certificates.clone(),
     };
-    let begins = config.join.is_empty()
+    let should_bootstrap = config.join.is_empty()
         || (config.bootstrap || config.secure)
-            && found.is_none()
-            && !join::is_anybody(&config.join, &address, &line).await;
-    let mut home = match found {
+            && member_state.is_none()
+            && !join::cluster_exists(&config.join, &address, &transport).await;
+    let mut home = match member_state {
         Some(home) if config.join.is_empty() => home,
-        None if begins => folder.begin_alone(&address, defaults::first_registry(&config))?,
-        found => {
+        None if should_bootstrap => {
+            directory.bootstrap(&address, defaults::initial_registry(&config))?
+        }
+        member_state => {
             let (masters, secret) = (&config.join, secret.clone());
-            let joined = join::join(&folder, found, masters, &address, secret, line.clone());
-            joined.await.map_err(StartError::Join)?
+            let joined = join::join(
+                &directory,
+                member_state,
+                masters,
+                &address,
+                secret,
+                transport.clone(),
+            );
+            joined.await.map_err(MasterStartError::Join)?
         }
     };
     if let Some(cluster) = &config.succeeds {
-        folder.succeed(&mut home.identity, cluster)?;
+        directory.add_predecessor(&mut home.identity, cluster)?;
     }
     let secret = if config.bootstrap || config.secure {
-        Some(folder.make_secret(config.secret.as_deref())?)
+        Some(directory.ensure_secret(config.secret.as_deref())?)
     } else {
         secret
     };
@@ -289,60 +311,60 @@ async fn prepare(
     if let Some(secret) = &secret {
         certificates.share_tickets(secret);
     }
-    let clock = Clock::start();
+    let clock = MasterClock::start();
     let credentials = Membership {
         cluster_id: home.identity.cluster_id.clone(),
         secret: secret.clone(),
         id: home.identity.id(),
         address: address.clone(),
-        succeeds: home.identity.succeeds.clone(),
-        line: line.clone(),
+        predecessor_clusters: home.identity.succeeds.clone(),
+        transport: transport.clone(),
     };
-    let parts = Parts {
+    let parts = ReplicaLoopParts {
         clock,
-        folder,
+        directory,
         home,
         credentials: credentials.clone(),
         election_timeout: config.election_timeout,
-        beside_others: config.bootstrap || !bound.ip().is_loopback(),
+        may_have_other_cluster: config.bootstrap || !bound.ip().is_loopback(),
     };
     let raft = RaftThread::start().map_err(|source| RegistryError::Thread { source })?;
-    let (replica, handle, news) = raft.within(|| replica::prepare(parts))?;
-    let alone = handle.view.borrow().alone;
+    let (replica, handle, replica_events) = raft.within(|| replica::prepare(parts))?;
+    let alone = handle.view.borrow().is_sole_voter;
     let replica = raft.spawn(replica.run());
     let (events, queue) = mpsc::channel(driver::QUEUE_MAX);
-    let driver = Driver::new(
+    let driver = CoreLoop::new(
         clock,
         (core_config(&config, &host, bound), config.failure_detection),
         make,
         handle.lease.clone(),
         handle.inbox.clone(),
     );
-    let core = tokio::spawn(driver.run(queue, news));
+    let core = tokio::spawn(driver.run(queue, replica_events));
 
-    let (shutdown, asked_to_stop) = oneshot::channel::<()>();
-    let audit = Audit::open(&config.data_dir);
+    let (shutdown, shutdown_requested) = oneshot::channel::<()>();
+    let audit = MasterAuditLog::open(&config.data_dir);
     let security = Security::new(handle.table.clone(), certificates.clone(), audit)
         .with_plaintext_from(&config.mesos_plaintext_from);
     let service = CoreService::new(events.clone(), handle.view.clone(), &credentials, &security);
     let access = AccessService {
         core: service.clone(),
         security: security.clone(),
-        keys: Keys {
+        keys: MasterSealingKeys {
             cluster: credentials.cluster_id.clone(),
             secret: secret.clone(),
-            made: Arc::new((config.data_dir.clone(), tokio::sync::OnceCell::new())),
+            generated_secret: Arc::new((config.data_dir.clone(), tokio::sync::OnceCell::new())),
         },
         view: handle.view.clone(),
     };
-    let keeper = Keeper {
+    let renewer = MasterCertificateRenewer {
         service: access.clone(),
         view: handle.view.clone(),
-        folder: config.data_dir.clone(),
+        directory: config.data_dir.clone(),
         hosts,
         name: format!("{:x}", credentials.id),
-        secures: config.secure,
-        speaks_clear: line.speaks_clear,
+        should_create_ca: config.secure,
+        allows_plaintext: transport.allows_plaintext,
     };
     let handover = service.handover.clone();
     let masters = MastersService::new(
@@ -353,20 +375,21 @@ async fn prepare(
     );
     let gate = from_fn_with_state(security.clone(), gate);
     let schedulers = Schedulers::new(access.clone(), &config.rate_limits);
-    let api = mesos::Api::new(
+    let api = mesos::MesosApi::new(
         schedulers.clone(),
         handle.inbox.clone(),
         &config,
         (&host, bound),
     );
-    let relay = relay::RelayService::server(service.clone(), relay::Ports::new(&config, &host));
+    let relay =
+        relay::RelayService::server(service.clone(), relay::RelayPorts::new(&config, &host));
     let routes = http::router(schedulers, masters, access, api);
     let gated = routes.route_service(relay::PATH, relay).layer(gate.clone());
-    let mount = Mount {
+    let mount = WebUiMount {
         core: service,
         security,
         view: handle.view.clone(),
-        gated: gated.clone(),
+        authenticated_routes: gated.clone(),
     };
     let serve = move |page: Router| async move {
         let router = gated.merge(page.layer(gate));
@@ -381,10 +404,10 @@ async fn prepare(
             .add_routes(routes)
             .serve_with_incoming_shutdown(incoming, async {
                 // Dropping the sender stops the server, too.
-                let _ = asked_to_stop.await;
+                let _ = shutdown_requested.await;
             });
         let server = tokio::spawn(serving);
-        let mut running = Running {
+        let mut running = RunningMaster {
             url: format!("http://{address}"),
             secret,
             events,
@@ -394,10 +417,10 @@ async fn prepare(
             core,
             replica,
             server,
-            keeper: tokio::spawn(keeper.run()),
+            certificate_renewer: tokio::spawn(renewer.run()),
             _raft: raft,
         };
-        if alone && let Err(error) = running.led().await {
+        if alone && let Err(error) = running.wait_for_leadership().await {
             running.close_port().await;
             return Err(error);
         }
@@ -410,41 +433,41 @@ async fn prepare(
 const CERTIFICATE_FILE: &str = "credentials.pem";
 
 /// The locked data directory and its contents.
-struct Opened {
-    folder: Folder,
-    found: Option<Home>,
+struct OpenedDataDir {
+    directory: MasterDataDir,
+    member_state: Option<MemberDiskState>,
     secret: Option<String>,
     certificates: Credentials,
 }
 
-async fn open(config: &Config) -> Result<Opened, StartError> {
+async fn open(config: &MasterConfig) -> Result<OpenedDataDir, MasterStartError> {
     let (data_dir, given) = (config.data_dir.clone(), config.secret.clone());
     let file = config.credentials.clone();
     let file = file.unwrap_or_else(|| data_dir.join(CERTIFICATE_FILE));
     let opened = tokio::task::spawn_blocking(move || {
-        let folder = Folder::lock(&data_dir)?;
-        let secret = folder.secret(given.as_deref())?;
-        let found = folder.open()?;
+        let directory = MasterDataDir::lock(&data_dir)?;
+        let secret = directory.secret(given.as_deref())?;
+        let member_state = directory.open()?;
         let certificates = match Credentials::read(&file) {
             Ok(certificates) => certificates,
             // A new certificate is issued as soon as the registry is loaded.
             Err(_) => Credentials::kept_in(&file),
         };
-        Ok(Opened {
-            folder,
-            found,
+        Ok(OpenedDataDir {
+            directory,
+            member_state,
             secret,
             certificates,
         })
     });
     opened
         .await
-        .map_err(|join| StartError::Died(join.to_string()))?
-        .map_err(StartError::Registry)
+        .map_err(|join| MasterStartError::Died(join.to_string()))?
+        .map_err(MasterStartError::Registry)
 }
 
 /// The hostnames and addresses to include in this master's certificate.
-fn hosts(host: &str, bound: IpAddr) -> Vec<String> {
+fn certificate_hosts(host: &str, bound: IpAddr) -> Vec<String> {
     let mut hosts = vec![
         host.to_owned(),
         "localhost".to_owned(),
@@ -460,25 +483,25 @@ fn hosts(host: &str, bound: IpAddr) -> Vec<String> {
 
 /// Presents a join token to obtain a certificate and the masters' shared secret.
 async fn enroll(
-    folder: &Folder,
+    directory: &MasterDataDir,
     invitation: &Invitation,
     certificates: &Credentials,
     hosts: &[String],
-) -> Result<Option<String>, StartError> {
-    let refused = |why: String| StartError::Join(JoinError::Token(why));
-    let newcomer = EnrollmentRequest {
+) -> Result<Option<String>, MasterStartError> {
+    let refused = |why: String| MasterStartError::Join(JoinError::Token(why));
+    let request = EnrollmentRequest {
         hosts: hosts.to_vec(),
         name: None,
     };
-    let enrolled = allotment_client::enroll::enroll(invitation, newcomer).await;
+    let enrolled = allotment_client::enroll::enroll(invitation, request).await;
     let enrolled = enrolled.map_err(refused)?;
     let secret = enrolled.secret.ok_or_else(|| {
         refused("it is not a master token; create one with `allot token add master`".to_owned())
     })?;
-    let kept = folder.secret(Some(&secret))?;
+    let stored_secret = directory.secret(Some(&secret))?;
     let renewed = certificates.renew(enrolled.material);
     renewed.map_err(|error| refused(error.to_string()))?;
-    Ok(kept)
+    Ok(stored_secret)
 }
 
 /// The listen backlog, as large as the kernel allows (`net.core.somaxconn`).
@@ -498,7 +521,7 @@ fn listen(address: SocketAddr) -> std::io::Result<tokio::net::TcpListener> {
     socket.listen(BACKLOG)
 }
 
-fn advertised_host(config: &Config, address: SocketAddr) -> String {
+fn advertised_host(config: &MasterConfig, address: SocketAddr) -> String {
     if let Some(hostname) = &config.hostname {
         return hostname.clone();
     }
@@ -509,7 +532,7 @@ fn advertised_host(config: &Config, address: SocketAddr) -> String {
     }
 }
 
-fn core_config(config: &Config, host: &str, address: SocketAddr) -> CoreConfig {
+fn core_config(config: &MasterConfig, host: &str, address: SocketAddr) -> CoreConfig {
     let ip = match address.ip() {
         IpAddr::V4(ip) if !ip.is_unspecified() => ip,
         IpAddr::V4(_) | IpAddr::V6(_) => Ipv4Addr::LOCALHOST,
@@ -537,7 +560,7 @@ fn core_config(config: &Config, host: &str, address: SocketAddr) -> CoreConfig {
         agent_ping_interval: config.agent_ping_interval,
         agent_ping_misses: config.agent_ping_misses,
         agent_timeout: config.agent_timeout,
-        detection: Detection {
+        detection: DetectionConfig {
             announces: true,
             is_fast: config.failure_detection == FailureDetection::Fast,
         },
@@ -549,7 +572,7 @@ fn core_config(config: &Config, host: &str, address: SocketAddr) -> CoreConfig {
     }
 }
 
-impl Running {
+impl RunningMaster {
     /// The master's URL, `http://host:port`.
     pub fn url(&self) -> &str {
         &self.url
@@ -566,12 +589,12 @@ impl Running {
     }
 
     /// Waits until this master is the leader.
-    async fn led(&mut self) -> Result<(), StartError> {
+    async fn wait_for_leadership(&mut self) -> Result<(), MasterStartError> {
         let mut view = self.handle.view.clone();
         tokio::select! {
             // An error means that the replica exited, which the other arm reports.
             Ok(_) = view.wait_for(|view| view.leading) => Ok(()),
-            ended = &mut self.replica => Err(StartError::Died(match ended {
+            ended = &mut self.replica => Err(MasterStartError::Died(match ended {
                 Ok(Ok(())) => "its replica stopped".to_owned(),
                 Ok(Err(error)) => error.to_string(),
                 Err(join) => join.to_string(),
@@ -588,7 +611,7 @@ impl Running {
         let _ = tokio::time::timeout(DRAIN_GRACE, self.handover.drain()).await;
         self.resign().await;
         let (done, stopped) = oneshot::channel();
-        if self.events.send(Event::Stop(done)).await.is_ok() {
+        if self.events.send(CoreLoopEvent::Stop(done)).await.is_ok() {
             // An error means that the event loop has already exited.
             let _ = stopped.await;
         }
@@ -620,11 +643,11 @@ impl Running {
     /// Transfers leadership, so that the other masters need not wait for an election timeout.
     async fn resign(&self) {
         let mut view = self.handle.view.clone();
-        let others = {
+        let has_successors = {
             let view = view.borrow();
-            view.leading && !view.alone
+            view.leading && !view.is_sole_voter
         };
-        if !others || self.handle.inbox.send(ToReplica::Resign).await.is_err() {
+        if !has_successors || self.handle.inbox.send(ToReplica::Resign).await.is_err() {
             return;
         }
         // Clients that wait here are redirected to the successor. Without a successor, this master
@@ -635,17 +658,17 @@ impl Running {
     }
 
     /// Waits until the master stops on its own, and returns the reason.
-    pub async fn wait(&mut self) -> RunError {
-        let why = |ended: Result<Result<(), RunError>, tokio::task::JoinError>| match ended {
+    pub async fn wait(&mut self) -> MasterRunError {
+        let why = |ended: Result<Result<(), MasterRunError>, tokio::task::JoinError>| match ended {
             Ok(Ok(())) => None,
             Ok(Err(error)) => Some(error),
-            Err(join) => Some(RunError::Died(join.to_string())),
+            Err(join) => Some(MasterRunError::Died(join.to_string())),
         };
         tokio::select! {
             // Prefer the replica's error: the core's loop exits whenever the replica does.
             biased;
             ended = &mut self.replica => {
-                why(ended).unwrap_or_else(|| RunError::Died("its replica stopped".to_owned()))
+                why(ended).unwrap_or_else(|| MasterRunError::Died("its replica stopped".to_owned()))
             }
             ended = &mut self.core => match why(ended) {
                 Some(error) => error,
@@ -653,25 +676,25 @@ impl Running {
                 // reason.
                 None => match tokio::time::timeout(STOP_GRACE, &mut self.replica).await {
                     Ok(ended) => why(ended)
-                        .unwrap_or_else(|| RunError::Died("its replica stopped".to_owned())),
-                    Err(_) => RunError::Died("its event loop stopped".to_owned()),
+                        .unwrap_or_else(|| MasterRunError::Died("its replica stopped".to_owned())),
+                    Err(_) => MasterRunError::Died("its event loop stopped".to_owned()),
                 },
             },
             ended = &mut self.server => match ended {
-                Ok(Ok(())) => RunError::Died("its server stopped".to_owned()),
-                Ok(Err(error)) => RunError::Died(error.to_string()),
-                Err(join) => RunError::Died(join.to_string()),
+                Ok(Ok(())) => MasterRunError::Died("its server stopped".to_owned()),
+                Ok(Err(error)) => MasterRunError::Died(error.to_string()),
+                Err(join) => MasterRunError::Died(join.to_string()),
             },
         }
     }
 }
 
-impl Drop for Running {
+impl Drop for RunningMaster {
     fn drop(&mut self) {
         self.handover.end();
         self.core.abort();
         self.replica.abort();
         self.server.abort();
-        self.keeper.abort();
+        self.certificate_renewer.abort();
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use allotment_proto::allot;
 use allotment_proto::allot::operator_client::OperatorClient;
-use allotment_security::{Caller, Certified, Credentials, Peer};
+use allotment_security::{Caller, Credentials, Peer, PeerCertificate};
 use axum::Router;
 use axum::extract::FromRequestParts;
 use http::request::Parts;
@@ -14,27 +14,27 @@ use tokio::sync::watch;
 use tonic::Status;
 
 use super::access::Security;
-use super::access::gate::Call;
+use super::access::gate::AuthenticatedCall;
 use super::clock;
-use super::grpc::{CoreService, mismatch};
-use super::replica::View;
-use crate::core::rows::{Survey, Surveyed};
-use crate::core::{Reply, Request};
+use super::grpc::{CoreService, reply_mismatch};
+use super::replica::LeadershipView;
+use crate::core::rows::{UiQuery, UiQueryReply};
+use crate::core::{MasterReply, MasterRequest};
 
 /// The handle through which the in-process web UI accesses the master.
 #[derive(Debug, Clone)]
-pub struct Mount {
+pub struct WebUiMount {
     pub(super) core: CoreService,
     pub(super) security: Security,
-    pub(super) view: watch::Receiver<View>,
+    pub(super) view: watch::Receiver<LeadershipView>,
     /// The master's own routes, behind the authentication middleware.
-    pub(super) gated: Router,
+    pub(super) authenticated_routes: Router,
 }
 
 /// The sender of an HTTP request. Under `/ui`, the sender has the `view` permission on at least one
 /// object.
 #[derive(Clone)]
-pub struct Visitor {
+pub struct HttpVisitor {
     /// The sender's identity and permissions.
     pub caller: Caller,
     peer: Option<Peer>,
@@ -42,57 +42,58 @@ pub struct Visitor {
     has_session: bool,
 }
 
-impl std::fmt::Debug for Visitor {
+impl std::fmt::Debug for HttpVisitor {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Visitor({})", self.caller)
     }
 }
 
-impl<S: Sync> FromRequestParts<S> for Visitor {
+impl<S: Sync> FromRequestParts<S> for HttpVisitor {
     type Rejection = StatusCode;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, StatusCode> {
-        let call = parts.extensions.get::<Arc<Call>>();
-        let said = parts.headers.get(header::AUTHORIZATION);
+        let call = parts.extensions.get::<Arc<AuthenticatedCall>>();
+        let header_value = parts.headers.get(header::AUTHORIZATION);
         Ok(Self {
             caller: call.ok_or(StatusCode::UNAUTHORIZED)?.caller.clone(),
             has_session: super::access::sign_in::has_cookie(&parts.headers),
             peer: parts.extensions.get().cloned(),
-            authorization: said.and_then(|said| Some(said.to_str().ok()?.to_owned())),
+            authorization: header_value
+                .and_then(|header_value| Some(header_value.to_str().ok()?.to_owned())),
         })
     }
 }
 
-impl Visitor {
+impl HttpVisitor {
     /// Whether the visitor signed in with a session, which they can end.
     pub const fn has_session(&self) -> bool {
         self.has_session
     }
 
-    /// Builds a request for [`Mount::operator`] on the visitor's behalf. It is authorized and
+    /// Builds a request for [`WebUiMount::operator`] on the visitor's behalf. It is authorized and
     /// audited as the visitor's own request.
     pub fn asks<T>(&self, message: T) -> tonic::Request<T> {
         let mut request = tonic::Request::new(message);
         if let Some(peer) = &self.peer {
             request.extensions_mut().insert(peer.clone());
         }
-        if let Some(Ok(said)) = self.authorization.as_deref().map(str::parse) {
-            request.metadata_mut().insert("authorization", said);
+        if let Some(Ok(header_value)) = self.authorization.as_deref().map(str::parse) {
+            request.metadata_mut().insert("authorization", header_value);
         }
         request
     }
 }
 
-impl Mount {
+impl WebUiMount {
     /// Queries rows for the whole cluster. The web UI must filter them by the visitor's
     /// permissions.
     ///
     /// # Errors
     /// This master is not the leader, or the task does not exist.
-    pub async fn survey(&self, survey: Survey) -> Result<Surveyed, Status> {
-        match self.core.ask(Request::Survey(survey)).await? {
-            Reply::Surveyed(surveyed) => Ok(surveyed),
-            _ => Err(mismatch()),
+    pub async fn survey(&self, query: UiQuery) -> Result<UiQueryReply, Status> {
+        match self.core.request(MasterRequest::Survey(query)).await? {
+            MasterReply::Surveyed(reply) => Ok(reply),
+            _ => Err(reply_mismatch()),
         }
     }
 
@@ -105,15 +106,15 @@ impl Mount {
             replay: true,
             follow: Some(false),
         };
-        match self.core.ask(Request::Events(past)).await? {
-            Reply::Events(events) => Ok(events),
-            _ => Err(mismatch()),
+        match self.core.request(MasterRequest::Events(past)).await? {
+            MasterReply::Events(events) => Ok(events),
+            _ => Err(reply_mismatch()),
         }
     }
 
-    /// A client of the operator API, for requests on behalf of a [`Visitor`].
+    /// A client of the operator API, for requests on behalf of a [`HttpVisitor`].
     pub fn operator(&self) -> OperatorClient<Router> {
-        OperatorClient::new(self.gated.clone())
+        OperatorClient::new(self.authenticated_routes.clone())
     }
 
     /// Returns `None` if this master is the leader, and otherwise the leader's `host:port` if it is
@@ -141,12 +142,13 @@ impl Mount {
     /// The cluster's CA is unusable.
     pub fn on_behalf(
         &self,
-        visitor: &Visitor,
+        visitor: &HttpVisitor,
         audience: Option<&str>,
     ) -> Result<(Credentials, Option<String>), Status> {
-        let in_the_clear = audience.is_none() && self.security.published().access.takes_anybody();
-        let held = self.security.certificates.material();
-        let Some(mut trust) = held.filter(|_| !in_the_clear) else {
+        let is_plaintext =
+            audience.is_none() && self.security.published().access.allows_anonymous_admin();
+        let material = self.security.certificates.material();
+        let Some(mut trust) = material.filter(|_| !is_plaintext) else {
             return Ok((Credentials::none(), None));
         };
         trust.key.clear();
@@ -154,7 +156,7 @@ impl Mount {
         let trust = Credentials::new(trust).map_err(|why| Status::internal(why.to_string()))?;
         let peer = visitor.peer.as_ref();
         let mut proof = allot::IdentifyRequest::default();
-        if let Some(Certified::Somebody(identity)) = peer.map(|peer| &peer.certified) {
+        if let Some(PeerCertificate::Somebody(identity)) = peer.map(|peer| &peer.certified) {
             proof.kind = Some(identity.kind.to_string());
             proof.name = Some(identity.name.clone());
         } else {
@@ -162,7 +164,7 @@ impl Mount {
             proof.address = peer.map(|peer| peer.address.ip().to_string());
         }
         let vouchers = &self.security.vouchers;
-        let voucher = audience.map(|audience| vouchers.give(clock::now(), proof, audience));
+        let voucher = audience.map(|audience| vouchers.issue(clock::now(), proof, audience));
         Ok((trust, voucher))
     }
 }

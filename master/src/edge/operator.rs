@@ -14,26 +14,29 @@ use allotment_types::AgentId;
 use futures_util::StreamExt as _;
 use tonic::{Request as Wire, Response, Status};
 
-use super::access::gate::{Call, denied};
-use super::driver::Event;
-use super::grpc::{BoxStream, CoreService, mismatch, stopping};
-use super::outbox::{Bound, outbox};
-use crate::core::{Reply, Request};
+use super::access::gate::{AuthenticatedCall, denied};
+use super::driver::CoreLoopEvent;
+use super::grpc::{BoxStream, CoreService, reply_mismatch, stopping};
+use super::outbox::{OutboxLimits, outbox};
+use crate::core::{MasterReply, MasterRequest};
 
 /// Whether the caller may view at least one of these roles.
-fn sees<'a>(call: &Call, mut roles: impl Iterator<Item = &'a String>) -> bool {
+fn can_view_any_role<'a>(
+    call: &AuthenticatedCall,
+    mut roles: impl Iterator<Item = &'a String>,
+) -> bool {
     roles.any(|role| call.caller.can(Right::View, Object::Role(role)))
 }
 
-fn sees_task(call: &Call, task: &allot::TaskView) -> bool {
+fn can_view_task(call: &AuthenticatedCall, task: &allot::TaskView) -> bool {
     let owner = task.owner.as_deref();
     (call.caller).can_access_task(Right::View, &task.id, &task.role, owner)
 }
 
 /// The parent role, whose operators control the shares of its children.
-pub(super) fn above(role: &str) -> Object<'_> {
-    let above = role.rsplit_once('/').map(|(above, _)| above);
-    above.map_or(Object::Cluster, Object::Role)
+pub(super) fn parent_scope(role: &str) -> Object<'_> {
+    let parent = role.rsplit_once('/').map(|(parent, _)| parent);
+    parent.map_or(Object::Cluster, Object::Role)
 }
 
 /// The role that a resource is reserved for.
@@ -43,39 +46,46 @@ pub(super) fn reserved_for(resource: &mesos::Resource) -> &str {
 }
 
 impl CoreService {
-    async fn change_agent(&self, request: Request) -> Result<Response<allot::AgentView>, Status> {
-        match self.ask(request).await? {
-            Reply::Agent(agent) => Ok(Response::new(*agent)),
-            _ => Err(mismatch()),
+    async fn change_agent(
+        &self,
+        request: MasterRequest,
+    ) -> Result<Response<allot::AgentView>, Status> {
+        match self.request(request).await? {
+            MasterReply::Agent(agent) => Ok(Response::new(*agent)),
+            _ => Err(reply_mismatch()),
         }
     }
 
     async fn frameworks(&self) -> Result<Vec<allot::FrameworkView>, Status> {
-        match self.ask(Request::ListFrameworks).await? {
-            Reply::Frameworks(frameworks) => Ok(frameworks),
-            _ => Err(mismatch()),
+        match self.request(MasterRequest::ListFrameworks).await? {
+            MasterReply::Frameworks(frameworks) => Ok(frameworks),
+            _ => Err(reply_mismatch()),
         }
     }
 
-    async fn tasks(&self, asked: allot::ListTasksRequest) -> Result<Vec<allot::TaskView>, Status> {
-        match self.ask(Request::ListTasks(asked)).await? {
-            Reply::Tasks(tasks) => Ok(tasks),
-            _ => Err(mismatch()),
+    async fn tasks(&self, query: allot::ListTasksRequest) -> Result<Vec<allot::TaskView>, Status> {
+        match self.request(MasterRequest::ListTasks(query)).await? {
+            MasterReply::Tasks(tasks) => Ok(tasks),
+            _ => Err(reply_mismatch()),
         }
     }
 
     /// Requires a permission in the role of every matching task.
-    async fn may_kill(&self, call: &Call, kill: &allot::KillTaskRequest) -> Result<(), Status> {
-        call.about(format!("task {}", kill.task_id));
+    async fn may_kill(
+        &self,
+        call: &AuthenticatedCall,
+        kill: &allot::KillTaskRequest,
+    ) -> Result<(), Status> {
+        call.set_audit_object(format!("task {}", kill.task_id));
         if call.caller.can(Right::Run, Object::Cluster) {
             return Ok(());
         }
-        let asked = allot::ListTasksRequest {
+        let query = allot::ListTasksRequest {
             framework_id: kill.framework_id.clone(),
             task_id: Some(kill.task_id.clone()),
             ..allot::ListTasksRequest::default()
         };
-        let tasks = self.tasks(asked).await?;
+        let tasks = self.tasks(query).await?;
         if tasks.is_empty() {
             return Err(Status::not_found(format!(
                 "active task {:.200} not found; see `allot task list`",
@@ -95,29 +105,33 @@ impl CoreService {
     }
 
     /// Checks that a caller who can view only part of the cluster may see this explanation.
-    async fn may_hear(&self, call: &Call, why: &allot::WhyResponse) -> Result<(), Status> {
+    async fn may_view_explanation(
+        &self,
+        call: &AuthenticatedCall,
+        why: &allot::WhyResponse,
+    ) -> Result<(), Status> {
         if call.caller.can(Right::View, Object::Cluster) || why.kind == "agent" {
             return Ok(());
         }
-        let asked = allot::ListTasksRequest {
+        let query = allot::ListTasksRequest {
             task_id: Some(why.id.clone()),
             ended: true,
             ..allot::ListTasksRequest::default()
         };
-        let is_seen = match why.kind.as_str() {
-            "role" => sees(call, std::iter::once(&why.id)),
+        let is_visible = match why.kind.as_str() {
+            "role" => can_view_any_role(call, std::iter::once(&why.id)),
             "framework" => {
                 let all = self.frameworks().await?;
                 all.iter()
-                    .any(|f| f.id == why.id && sees(call, f.roles.iter()))
+                    .any(|f| f.id == why.id && can_view_any_role(call, f.roles.iter()))
             }
             "task" => {
-                let tasks = self.tasks(asked).await?;
-                tasks.iter().any(|task| sees_task(call, task))
+                let tasks = self.tasks(query).await?;
+                tasks.iter().any(|task| can_view_task(call, task))
             }
             _ => false,
         };
-        if is_seen {
+        if is_visible {
             return Ok(());
         }
         call.may(Right::View, Object::Cluster)
@@ -130,9 +144,9 @@ impl Operator for CoreService {
         &self,
         _: Wire<allot::GetClusterRequest>,
     ) -> Result<Response<allot::ClusterView>, Status> {
-        match self.ask(Request::GetCluster).await? {
-            Reply::Cluster(view) => Ok(Response::new(view)),
-            _ => Err(mismatch()),
+        match self.request(MasterRequest::GetCluster).await? {
+            MasterReply::Cluster(view) => Ok(Response::new(view)),
+            _ => Err(reply_mismatch()),
         }
     }
 
@@ -140,9 +154,9 @@ impl Operator for CoreService {
         &self,
         _: Wire<allot::ListAgentsRequest>,
     ) -> Result<Response<allot::ListAgentsResponse>, Status> {
-        match self.ask(Request::ListAgents).await? {
-            Reply::Agents(agents) => Ok(Response::new(allot::ListAgentsResponse { agents })),
-            _ => Err(mismatch()),
+        match self.request(MasterRequest::ListAgents).await? {
+            MasterReply::Agents(agents) => Ok(Response::new(allot::ListAgentsResponse { agents })),
+            _ => Err(reply_mismatch()),
         }
     }
 
@@ -152,9 +166,9 @@ impl Operator for CoreService {
     ) -> Result<Response<allot::AgentView>, Status> {
         let id = AgentId::parse(&request.into_inner().agent_id)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
-        match self.ask(Request::GetAgent(id)).await? {
-            Reply::Agent(agent) => Ok(Response::new(*agent)),
-            _ => Err(mismatch()),
+        match self.request(MasterRequest::GetAgent(id)).await? {
+            MasterReply::Agent(agent) => Ok(Response::new(*agent)),
+            _ => Err(reply_mismatch()),
         }
     }
 
@@ -171,9 +185,9 @@ impl Operator for CoreService {
         &self,
         request: Wire<allot::ListTasksRequest>,
     ) -> Result<Response<allot::ListTasksResponse>, Status> {
-        let call = Call::of(&request);
+        let call = AuthenticatedCall::of(&request);
         let mut tasks = self.tasks(request.into_inner()).await?;
-        tasks.retain(|task| sees_task(&call, task));
+        tasks.retain(|task| can_view_task(&call, task));
         Ok(Response::new(allot::ListTasksResponse { tasks }))
     }
 
@@ -181,13 +195,14 @@ impl Operator for CoreService {
         &self,
         request: Wire<allot::GetUsageRequest>,
     ) -> Result<Response<allot::UsageView>, Status> {
-        let call = Call::of(&request);
+        let call = AuthenticatedCall::of(&request);
         let request = request.into_inner();
         if let Some(role) = &request.role {
             call.may(Right::View, Object::Role(role))?;
         }
-        let Reply::Usage(selection) = self.ask(Request::GetUsage(request)).await? else {
-            return Err(mismatch());
+        let MasterReply::Usage(selection) = self.request(MasterRequest::GetUsage(request)).await?
+        else {
+            return Err(reply_mismatch());
         };
         let is_visible = move |role: &str| call.caller.can(Right::View, Object::Role(role));
         let view = tokio::task::spawn_blocking(|| selection.summarize(is_visible)).await;
@@ -199,13 +214,13 @@ impl Operator for CoreService {
         &self,
         request: Wire<allot::ListRolesRequest>,
     ) -> Result<Response<allot::ListRolesResponse>, Status> {
-        let call = Call::of(&request);
-        match self.ask(Request::ListRoles).await? {
-            Reply::Roles(mut roles) => {
-                roles.retain(|role| sees(&call, std::iter::once(&role.name)));
+        let call = AuthenticatedCall::of(&request);
+        match self.request(MasterRequest::ListRoles).await? {
+            MasterReply::Roles(mut roles) => {
+                roles.retain(|role| can_view_any_role(&call, std::iter::once(&role.name)));
                 Ok(Response::new(allot::ListRolesResponse { roles }))
             }
-            _ => Err(mismatch()),
+            _ => Err(reply_mismatch()),
         }
     }
 
@@ -213,10 +228,10 @@ impl Operator for CoreService {
         &self,
         request: Wire<allot::KillTaskRequest>,
     ) -> Result<Response<allot::KillTaskResponse>, Status> {
-        let call = Call::of(&request);
+        let call = AuthenticatedCall::of(&request);
         let request = request.into_inner();
         self.may_kill(&call, &request).await?;
-        self.ask(Request::KillTask(request)).await?;
+        self.request(MasterRequest::KillTask(request)).await?;
         Ok(Response::new(allot::KillTaskResponse {}))
     }
 
@@ -224,19 +239,19 @@ impl Operator for CoreService {
         &self,
         request: Wire<allot::RemoveFrameworkRequest>,
     ) -> Result<Response<allot::RemoveFrameworkResponse>, Status> {
-        let call = Call::of(&request);
+        let call = AuthenticatedCall::of(&request);
         let request = request.into_inner();
         let id = &request.framework_id;
-        call.about(format!("framework {id}"));
+        call.set_audit_object(format!("framework {id}"));
         if !call.caller.can(Right::Run, Object::Cluster) {
-            let mut meant = self.frameworks().await?;
-            meant.retain(|f| f.id == *id || f.name == *id);
-            if meant.is_empty() {
+            let mut matching = self.frameworks().await?;
+            matching.retain(|f| f.id == *id || f.name == *id);
+            if matching.is_empty() {
                 return Err(Status::not_found(format!(
                     "no framework has the full id or name {id:.200}; see `allot framework list`"
                 )));
             }
-            for framework in meant {
+            for framework in matching {
                 let is_own = framework.principal.as_deref() == call.caller.name();
                 let mut roles = framework.roles.iter();
                 let shares_all = roles.all(|role| call.caller.can(Right::Run, Object::Role(role)));
@@ -249,7 +264,8 @@ impl Operator for CoreService {
                 }
             }
         }
-        self.ask(Request::RemoveFramework(request)).await?;
+        self.request(MasterRequest::RemoveFramework(request))
+            .await?;
         Ok(Response::new(allot::RemoveFrameworkResponse {}))
     }
 
@@ -257,10 +273,10 @@ impl Operator for CoreService {
         &self,
         request: Wire<allot::RemoveAgentRequest>,
     ) -> Result<Response<allot::RemoveAgentResponse>, Status> {
-        let call = Call::of(&request);
+        let call = AuthenticatedCall::of(&request);
         let request = request.into_inner();
-        call.about(format!("agent {}", request.agent));
-        self.ask(Request::RemoveAgent(request)).await?;
+        call.set_audit_object(format!("agent {}", request.agent));
+        self.request(MasterRequest::RemoveAgent(request)).await?;
         Ok(Response::new(allot::RemoveAgentResponse {}))
     }
 
@@ -268,13 +284,13 @@ impl Operator for CoreService {
         &self,
         request: Wire<allot::SetWeightRequest>,
     ) -> Result<Response<allot::RoleView>, Status> {
-        let call = Call::of(&request);
+        let call = AuthenticatedCall::of(&request);
         let request = request.into_inner();
-        call.about(format!("role {}", request.role));
-        call.may(Right::Operate, above(&request.role))?;
-        match self.ask(Request::SetWeight(request)).await? {
-            Reply::Role(role) => Ok(Response::new(*role)),
-            _ => Err(mismatch()),
+        call.set_audit_object(format!("role {}", request.role));
+        call.may(Right::Operate, parent_scope(&request.role))?;
+        match self.request(MasterRequest::SetWeight(request)).await? {
+            MasterReply::Role(role) => Ok(Response::new(*role)),
+            _ => Err(reply_mismatch()),
         }
     }
 
@@ -282,9 +298,9 @@ impl Operator for CoreService {
         &self,
         request: Wire<allot::GetDemandRequest>,
     ) -> Result<Response<allot::DemandView>, Status> {
-        let call = Call::of(&request);
-        let Reply::Demand(mut view) = self.ask(Request::GetDemand).await? else {
-            return Err(mismatch());
+        let call = AuthenticatedCall::of(&request);
+        let MasterReply::Demand(mut view) = self.request(MasterRequest::GetDemand).await? else {
+            return Err(reply_mismatch());
         };
         view.waiting
             .retain(|waiting| call.caller.can(Right::View, Object::Role(&waiting.role)));
@@ -296,11 +312,11 @@ impl Operator for CoreService {
         request: Wire<allot::SetPreemptionRequest>,
     ) -> Result<Response<allot::DemandView>, Status> {
         match self
-            .ask(Request::SetPreemption(request.into_inner()))
+            .request(MasterRequest::SetPreemption(request.into_inner()))
             .await?
         {
-            Reply::Demand(view) => Ok(Response::new(view)),
-            _ => Err(mismatch()),
+            MasterReply::Demand(view) => Ok(Response::new(view)),
+            _ => Err(reply_mismatch()),
         }
     }
 
@@ -308,13 +324,13 @@ impl Operator for CoreService {
         &self,
         request: Wire<allot::SetQuotaRequest>,
     ) -> Result<Response<allot::SetQuotaResponse>, Status> {
-        let call = Call::of(&request);
+        let call = AuthenticatedCall::of(&request);
         let request = request.into_inner();
-        call.about(format!("role {}", request.role));
-        call.may(Right::Operate, above(&request.role))?;
-        match self.ask(Request::SetQuota(request)).await? {
-            Reply::Quota(set) => Ok(Response::new(*set)),
-            _ => Err(mismatch()),
+        call.set_audit_object(format!("role {}", request.role));
+        call.may(Right::Operate, parent_scope(&request.role))?;
+        match self.request(MasterRequest::SetQuota(request)).await? {
+            MasterReply::Quota(set) => Ok(Response::new(*set)),
+            _ => Err(reply_mismatch()),
         }
     }
 
@@ -322,57 +338,61 @@ impl Operator for CoreService {
         &self,
         request: Wire<allot::SetAgentRequest>,
     ) -> Result<Response<allot::AgentView>, Status> {
-        let call = Call::of(&request);
+        let call = AuthenticatedCall::of(&request);
         let request = request.into_inner();
-        call.about(format!("agent {}", request.agent));
-        self.change_agent(Request::SetAgent(request)).await
+        call.set_audit_object(format!("agent {}", request.agent));
+        self.change_agent(MasterRequest::SetAgent(request)).await
     }
 
     async fn set_maintenance(
         &self,
         request: Wire<allot::SetMaintenanceRequest>,
     ) -> Result<Response<allot::AgentView>, Status> {
-        let call = Call::of(&request);
+        let call = AuthenticatedCall::of(&request);
         let request = request.into_inner();
-        call.about(format!("agent {}", request.agent));
-        self.change_agent(Request::SetMaintenance(request)).await
+        call.set_audit_object(format!("agent {}", request.agent));
+        self.change_agent(MasterRequest::SetMaintenance(request))
+            .await
     }
 
     async fn reserve(
         &self,
         request: Wire<allot::ReserveRequest>,
     ) -> Result<Response<allot::AgentView>, Status> {
-        let call = Call::of(&request);
+        let call = AuthenticatedCall::of(&request);
         let request = request.into_inner();
         for resource in &request.resources {
-            call.may(Right::Operate, above(reserved_for(resource)))?;
+            call.may(Right::Operate, parent_scope(reserved_for(resource)))?;
         }
-        self.change_agent(Request::Reserve(request)).await
+        self.change_agent(MasterRequest::Reserve(request)).await
     }
 
     async fn unreserve(
         &self,
         request: Wire<allot::ReserveRequest>,
     ) -> Result<Response<allot::AgentView>, Status> {
-        let call = Call::of(&request);
+        let call = AuthenticatedCall::of(&request);
         let request = request.into_inner();
         for resource in &request.resources {
-            call.may(Right::Operate, above(reserved_for(resource)))?;
+            call.may(Right::Operate, parent_scope(reserved_for(resource)))?;
         }
-        self.change_agent(Request::Unreserve(request)).await
+        self.change_agent(MasterRequest::Unreserve(request)).await
     }
 
     async fn why(
         &self,
         request: Wire<allot::WhyRequest>,
     ) -> Result<Response<allot::WhyResponse>, Status> {
-        let call = Call::of(&request);
-        match self.ask(Request::Why(request.into_inner())).await? {
-            Reply::Why(why) => {
-                self.may_hear(&call, &why).await?;
+        let call = AuthenticatedCall::of(&request);
+        match self
+            .request(MasterRequest::Why(request.into_inner()))
+            .await?
+        {
+            MasterReply::Why(why) => {
+                self.may_view_explanation(&call, &why).await?;
                 Ok(Response::new(why))
             }
-            _ => Err(mismatch()),
+            _ => Err(reply_mismatch()),
         }
     }
 
@@ -380,10 +400,12 @@ impl Operator for CoreService {
         &self,
         request: Wire<allot::GetNetworkRequest>,
     ) -> Result<Response<allot::NetworkView>, Status> {
-        let call = Call::of(&request);
-        let Reply::Network(mut view) = self.ask(Request::GetNetwork(request.into_inner())).await?
+        let call = AuthenticatedCall::of(&request);
+        let MasterReply::Network(mut view) = self
+            .request(MasterRequest::GetNetwork(request.into_inner()))
+            .await?
         else {
-            return Err(mismatch());
+            return Err(reply_mismatch());
         };
         let sees = |task: &str, role: &str, owner: Option<&str>| {
             call.caller.can_access_task(Right::View, task, role, owner)
@@ -406,11 +428,11 @@ impl Operator for CoreService {
         &self,
         request: Wire<allot::EventsRequest>,
     ) -> Result<Response<Self::EventsStream>, Status> {
-        self.open()?;
-        let call = Call::of(&request);
+        self.ensure_leader()?;
+        let call = AuthenticatedCall::of(&request);
         call.may(Right::View, Object::Cluster)?;
-        let (outbox, outgoing, _) = outbox(Bound::WATCHER);
-        let watch = Event::Watch(request.into_inner(), outbox);
+        let (outbox, outgoing, _) = outbox(OutboxLimits::WATCHER);
+        let watch = CoreLoopEvent::Watch(request.into_inner(), outbox);
         self.events.send(watch).await.map_err(|_| stopping())?;
         let events = outgoing.map(|event| event.map(Arc::unwrap_or_clone));
         Ok(Response::new(Box::pin(events)))

@@ -14,12 +14,12 @@ use tonic::Status;
 
 /// The limits of a peer's queue.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Bound {
+pub(super) struct OutboxLimits {
     pub(super) items: usize,
     pub(super) bytes: usize,
 }
 
-impl Bound {
+impl OutboxLimits {
     /// Large enough to reconcile 50,000 tasks, for a minute of a busy agent's launches, and for
     /// twice the data that the core allows in flight to one agent.
     pub(super) const PEER: Self = Self {
@@ -34,7 +34,7 @@ impl Bound {
 }
 
 #[derive(Debug)]
-struct State<T> {
+struct OutboxState<T> {
     queue: VecDeque<(T, usize)>,
     bytes: usize,
     /// Set when the loop closes the stream. An `Err` is sent to the peer after the queued items.
@@ -44,35 +44,37 @@ struct State<T> {
     gone: bool,
 }
 
-type Shared<T> = Arc<Mutex<State<T>>>;
+type SharedOutboxState<T> = Arc<Mutex<OutboxState<T>>>;
 
-fn lock<T>(shared: &Shared<T>) -> MutexGuard<'_, State<T>> {
+fn lock<T>(shared: &SharedOutboxState<T>) -> MutexGuard<'_, OutboxState<T>> {
     // Nothing here panics while it holds the lock.
     shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The sending half, held by the event loop.
 #[derive(Debug)]
-pub(super) struct Outbox<T> {
-    shared: Shared<T>,
-    bound: Bound,
+pub(super) struct PeerOutbox<T> {
+    shared: SharedOutboxState<T>,
+    bound: OutboxLimits,
 }
 
 /// The receiving half: the stream that tonic sends to the peer.
 #[derive(Debug)]
-pub(super) struct Outgoing<T> {
-    shared: Shared<T>,
+pub(super) struct OutboxStream<T> {
+    shared: SharedOutboxState<T>,
     /// Dropped with this stream, which ends the task that reads from the peer.
     _alive: oneshot::Sender<()>,
 }
 
 /// The queue was full, so the peer is disconnected.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Overflow;
+pub(super) struct OutboxOverflow;
 
 /// Creates a queue. The returned oneshot receiver resolves when the peer's half is dropped.
-pub(super) fn outbox<T>(bound: Bound) -> (Outbox<T>, Outgoing<T>, oneshot::Receiver<()>) {
-    let shared = Arc::new(Mutex::new(State {
+pub(super) fn outbox<T>(
+    bound: OutboxLimits,
+) -> (PeerOutbox<T>, OutboxStream<T>, oneshot::Receiver<()>) {
+    let shared = Arc::new(Mutex::new(OutboxState {
         queue: VecDeque::new(),
         bytes: 0,
         end: None,
@@ -80,17 +82,17 @@ pub(super) fn outbox<T>(bound: Bound) -> (Outbox<T>, Outgoing<T>, oneshot::Recei
         gone: false,
     }));
     let (alive, dead) = oneshot::channel();
-    let outgoing = Outgoing {
+    let outgoing = OutboxStream {
         shared: Arc::clone(&shared),
         _alive: alive,
     };
-    (Outbox { shared, bound }, outgoing, dead)
+    (PeerOutbox { shared, bound }, outgoing, dead)
 }
 
-impl<T> Outbox<T> {
+impl<T> PeerOutbox<T> {
     /// Queues an item of about `bytes`; on overflow drops the queue and ends the stream with
     /// RESOURCE_EXHAUSTED.
-    pub(super) fn push(&self, item: T, bytes: usize) -> Result<(), Overflow> {
+    pub(super) fn push(&self, item: T, bytes: usize) -> Result<(), OutboxOverflow> {
         let mut state = lock(&self.shared);
         if state.gone || state.end.is_some() {
             return Ok(());
@@ -108,7 +110,7 @@ impl<T> Outbox<T> {
             state.bytes = 0;
             state.end = Some(Err(Status::resource_exhausted(message)));
             wake(&mut state);
-            return Err(Overflow);
+            return Err(OutboxOverflow);
         }
         state.queue.push_back((item, bytes));
         state.bytes += bytes;
@@ -126,7 +128,7 @@ impl<T> Outbox<T> {
     }
 
     /// Ends the stream immediately and discards the queued items.
-    pub(super) fn cut(&self, why: Status) {
+    pub(super) fn abort(&self, why: Status) {
         let mut state = lock(&self.shared);
         state.queue = VecDeque::new();
         state.bytes = 0;
@@ -140,7 +142,7 @@ impl<T> Outbox<T> {
     }
 }
 
-impl<T> Drop for Outbox<T> {
+impl<T> Drop for PeerOutbox<T> {
     fn drop(&mut self) {
         self.end(Err(Status::unavailable(
             "the master is stopping; connect again",
@@ -148,7 +150,7 @@ impl<T> Drop for Outbox<T> {
     }
 }
 
-fn wake<T>(state: &mut State<T>) {
+fn wake<T>(state: &mut OutboxState<T>) {
     if let Some(waker) = state.waker.take() {
         waker.wake();
     }
@@ -156,22 +158,22 @@ fn wake<T>(state: &mut State<T>) {
 
 /// Reports whether a stream is still open, without keeping it open.
 #[derive(Debug)]
-pub(super) struct Probe<T>(Shared<T>);
+pub(super) struct OutboxProbe<T>(SharedOutboxState<T>);
 
-impl<T> Probe<T> {
+impl<T> OutboxProbe<T> {
     pub(super) fn is_open(&self) -> bool {
         let state = lock(&self.0);
         state.end.is_none() && !state.gone
     }
 }
 
-impl<T> Outgoing<T> {
-    pub(super) fn probe(&self) -> Probe<T> {
-        Probe(Arc::clone(&self.shared))
+impl<T> OutboxStream<T> {
+    pub(super) fn probe(&self) -> OutboxProbe<T> {
+        OutboxProbe(Arc::clone(&self.shared))
     }
 
     /// Waits until an item is queued or the stream has ended.
-    pub(super) async fn begun(&self) {
+    pub(super) async fn wait_for_first_item(&self) {
         std::future::poll_fn(|cx| {
             let mut state = lock(&self.shared);
             if !state.queue.is_empty() || state.end.is_some() {
@@ -184,7 +186,7 @@ impl<T> Outgoing<T> {
     }
 }
 
-impl<T> Stream for Outgoing<T> {
+impl<T> Stream for OutboxStream<T> {
     type Item = Result<T, Status>;
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
@@ -206,7 +208,7 @@ impl<T> Stream for Outgoing<T> {
     }
 }
 
-impl<T> Drop for Outgoing<T> {
+impl<T> Drop for OutboxStream<T> {
     fn drop(&mut self) {
         let mut state = lock(&self.shared);
         state.gone = true;
@@ -220,12 +222,12 @@ mod tests {
     use super::*;
     use futures_util::{FutureExt, StreamExt};
 
-    const SMALL: Bound = Bound {
+    const SMALL: OutboxLimits = OutboxLimits {
         items: 2,
         bytes: 10,
     };
 
-    async fn drain(mut outgoing: Outgoing<u8>) -> Vec<Result<u8, tonic::Code>> {
+    async fn drain(mut outgoing: OutboxStream<u8>) -> Vec<Result<u8, tonic::Code>> {
         let mut all = Vec::new();
         while let Some(item) = outgoing.next().await {
             all.push(item.map_err(|status| status.code()));
@@ -234,30 +236,30 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_peer_that_reads_too_slowly_is_cut_off_with_a_reason() {
+    async fn slow_peer_is_disconnected_with_a_reason() {
         for sizes in [[1, 1, 1], [1, 9, 1]] {
             let (outbox, outgoing, _dead) = outbox(SMALL);
             let results: Vec<_> = sizes.iter().map(|size| outbox.push(7, *size)).collect();
-            assert_eq!(results, [Ok(()), Ok(()), Err(Overflow)]);
+            assert_eq!(results, [Ok(()), Ok(()), Err(OutboxOverflow)]);
             assert_eq!(drain(outgoing).await, [Err(tonic::Code::ResourceExhausted)]);
         }
     }
 
     #[tokio::test]
-    async fn a_stream_has_begun_with_its_first_item_or_its_end() {
+    async fn wait_returns_on_first_item_or_end() {
         for say in [
-            |outbox: &Outbox<u8>| outbox.push(1, 1).unwrap(),
-            |outbox: &Outbox<u8>| outbox.end(Ok(())),
+            |outbox: &PeerOutbox<u8>| outbox.push(1, 1).unwrap(),
+            |outbox: &PeerOutbox<u8>| outbox.end(Ok(())),
         ] {
             let (outbox, outgoing, _dead) = outbox(SMALL);
-            assert!(outgoing.begun().now_or_never().is_none());
+            assert!(outgoing.wait_for_first_item().now_or_never().is_none());
             say(&outbox);
-            outgoing.begun().await;
+            outgoing.wait_for_first_item().await;
         }
     }
 
     #[tokio::test]
-    async fn what_was_queued_arrives_before_the_end() {
+    async fn queued_items_are_delivered_before_the_end() {
         let (outbox, outgoing, _dead) = outbox(SMALL);
         outbox.push(1, 1).unwrap();
         outbox.end(Err(Status::aborted("over")));

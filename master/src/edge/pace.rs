@@ -6,43 +6,43 @@
 
 use std::collections::VecDeque;
 
-use crate::replica::leadership::{PROPOSAL_BYTES, Proposal};
+use crate::replica::leadership::{PROPOSAL_BYTES, RegistryProposal};
 
 /// One proposal being written and one in transit, so that neither the disk nor the network is idle.
-const UNDER_WAY_MAX: usize = 2;
+const IN_FLIGHT_MAX: usize = 2;
 
 /// The proposals of one leadership, in order.
 #[derive(Debug, Default)]
-pub(super) struct Pace {
+pub(super) struct ProposalBatcher {
     /// The last sequence number of each proposal in flight.
-    under_way: VecDeque<u64>,
-    held: VecDeque<Proposal>,
+    in_flight: VecDeque<u64>,
+    held: VecDeque<RegistryProposal>,
 }
 
-impl Pace {
-    pub(super) fn hold(&mut self, proposals: Vec<Proposal>) {
+impl ProposalBatcher {
+    pub(super) fn hold(&mut self, proposals: Vec<RegistryProposal>) {
         self.held.extend(proposals);
     }
 
     /// Records that everything up to `sequence` is committed.
     pub(super) fn on_committed(&mut self, sequence: u64) {
-        while self.under_way.front().is_some_and(|last| *last <= sequence) {
-            self.under_way.pop_front();
+        while self.in_flight.front().is_some_and(|last| *last <= sequence) {
+            self.in_flight.pop_front();
         }
     }
 
     /// The number of proposals that are held or in flight.
     pub(super) fn n_uncommitted(&self) -> usize {
-        self.held.len() + self.under_way.len()
+        self.held.len() + self.in_flight.len()
     }
 
     /// The next proposal to send, if the limit allows one.
-    pub(super) fn next(&mut self) -> Option<Proposal> {
-        if self.under_way.len() >= UNDER_WAY_MAX {
+    pub(super) fn next(&mut self) -> Option<RegistryProposal> {
+        if self.in_flight.len() >= IN_FLIGHT_MAX {
             return None;
         }
         let mut proposal = self.held.pop_front()?;
-        let fits = |proposal: &Proposal, next: &Proposal| {
+        let fits = |proposal: &RegistryProposal, next: &RegistryProposal| {
             proposal.bytes.saturating_add(next.bytes) <= PROPOSAL_BYTES
         };
         while self.held.front().is_some_and(|next| fits(&proposal, next))
@@ -52,7 +52,7 @@ impl Pace {
             proposal.bytes += next.bytes;
             proposal.records.extend(next.records);
         }
-        self.under_way.push_back(proposal.sequence);
+        self.in_flight.push_back(proposal.sequence);
         Some(proposal)
     }
 }
@@ -60,34 +60,34 @@ impl Pace {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::registry::{Record, StoreRecord};
+    use crate::core::registry::{RegistryRecord, StoreRecord};
 
-    fn proposal(sequence: u64, bytes: usize) -> Proposal {
+    fn proposal(sequence: u64, bytes: usize) -> RegistryProposal {
         let record = StoreRecord {
             namespace: "n".to_owned(),
             version: sequence,
             changes: Vec::new(),
         };
-        Proposal {
+        RegistryProposal {
             epoch: 1,
             sequence,
-            records: vec![Record::Store(record)],
+            records: vec![RegistryRecord::Store(record)],
             bytes,
         }
     }
 
-    fn versions(proposal: Option<Proposal>) -> Vec<u64> {
+    fn versions(proposal: Option<RegistryProposal>) -> Vec<u64> {
         let records = proposal.into_iter().flat_map(|proposal| proposal.records);
         let version = |record| match record {
-            Record::Store(store) => store.version,
+            RegistryRecord::Store(store) => store.version,
             _ => 0,
         };
         records.map(version).collect()
     }
 
     #[test]
-    fn what_comes_while_two_are_under_way_becomes_one() {
-        let mut pace = Pace::default();
+    fn proposals_merge_while_two_are_in_flight() {
+        let mut pace = ProposalBatcher::default();
         for sequence in 1..=2 {
             pace.hold(vec![proposal(sequence, 10)]);
             assert_eq!(versions(pace.next()), [sequence]);
@@ -106,8 +106,8 @@ mod tests {
     }
 
     #[test]
-    fn none_grows_beyond_what_one_entry_should_carry() {
-        let mut pace = Pace::default();
+    fn merged_proposals_respect_the_size_limit() {
+        let mut pace = ProposalBatcher::default();
         let half = PROPOSAL_BYTES / 2;
         pace.hold((1..=3).map(|sequence| proposal(sequence, half)).collect());
         pace.hold(vec![proposal(4, PROPOSAL_BYTES * 3), proposal(5, 1)]);

@@ -9,47 +9,50 @@ use tokio::sync::oneshot;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::access::AccessService;
-use super::access::gate::Call;
-use super::access::streams::{Subscription, admit};
-use super::clock::Clock;
-use super::driver::Event;
+use super::access::gate::AuthenticatedCall;
+use super::access::streams::{AuthorizedSubscription, admit};
+use super::clock::MasterClock;
+use super::driver::CoreLoopEvent;
 use super::grpc::{CoreService, stopping};
-use super::outbox::{Bound, Outgoing, outbox};
-use crate::core::{ConnId, Input};
+use super::outbox::{OutboxLimits, OutboxStream, outbox};
+use crate::core::{ConnId, MasterInput};
 use crate::rate_limits::{CapacityExceeded, RateLimits, Throttle};
 
 #[derive(Debug, Clone)]
 pub(super) struct Schedulers {
     access: AccessService,
-    throttle: Option<Arc<(Clock, Mutex<Throttle>)>>,
+    throttle: Option<Arc<(MasterClock, Mutex<Throttle>)>>,
 }
 
 /// One event stream of a framework.
 #[derive(Debug)]
-pub(super) struct Connection {
+pub(super) struct SchedulerConnection {
     pub(super) conn: ConnId,
     /// The request that opened the stream.
-    pub(super) opener: Arc<Call>,
-    pub(super) subscription: Subscription,
+    pub(super) opener: Arc<AuthenticatedCall>,
+    pub(super) subscription: AuthorizedSubscription,
 }
 
-impl Connection {
+impl SchedulerConnection {
     /// Returns when the subscriber's credentials or permissions no longer suffice.
     pub(super) async fn revoked(self: Arc<Self>) -> Status {
-        self.opener.until(|now| self.subscription.allows(now)).await
+        self.opener
+            .until_revoked(|now| self.subscription.allows(now))
+            .await
     }
 }
 
 /// A new connection, its events, and a receiver that resolves when those are dropped.
-pub(super) type Opened = (
-    Arc<Connection>,
-    Outgoing<scheduler::Event>,
+pub(super) type OpenedSchedulerStream = (
+    Arc<SchedulerConnection>,
+    OutboxStream<scheduler::Event>,
     oneshot::Receiver<()>,
 );
 
 impl Schedulers {
     pub(super) fn new(access: AccessService, limits: &RateLimits) -> Self {
-        let throttle = Throttle::new(limits).map(|t| Arc::new((Clock::start(), Mutex::new(t))));
+        let throttle =
+            Throttle::new(limits).map(|t| Arc::new((MasterClock::start(), Mutex::new(t))));
         Self { access, throttle }
     }
 
@@ -61,25 +64,31 @@ impl Schedulers {
         &self.access.core
     }
 
-    pub(super) async fn open(&self, opener: Arc<Call>) -> Result<Opened, Status> {
-        let conn = self.core().conn();
-        let (outbox, outgoing, dropped) = outbox(Bound::PEER);
-        let opened = Event::Framework(conn, outbox);
+    pub(super) async fn open(
+        &self,
+        opener: Arc<AuthenticatedCall>,
+    ) -> Result<OpenedSchedulerStream, Status> {
+        let conn = self.core().next_conn_id();
+        let (outbox, outgoing, dropped) = outbox(OutboxLimits::PEER);
+        let opened = CoreLoopEvent::Framework(conn, outbox);
         self.core()
             .events
             .send(opened)
             .await
             .map_err(|_| stopping())?;
-        let connection = Connection {
+        let connection = SchedulerConnection {
             conn,
             opener,
-            subscription: Subscription::default(),
+            subscription: AuthorizedSubscription::default(),
         };
         Ok((Arc::new(connection), outgoing, dropped))
     }
 
     /// Waits until the rate limit allows another call. As in Mesos, SUBSCRIBE is exempt.
-    pub(super) async fn wait_for_turn(&self, from: &Connection) -> Result<(), CapacityExceeded> {
+    pub(super) async fn wait_for_turn(
+        &self,
+        from: &SchedulerConnection,
+    ) -> Result<(), CapacityExceeded> {
         let Some((clock, throttle)) = self.throttle.as_deref() else {
             return Ok(());
         };
@@ -96,13 +105,13 @@ impl Schedulers {
     /// Authorizes a call and prepares it for the core. `request` is the request that carried it.
     pub(super) async fn prepare(
         &self,
-        from: &Connection,
-        request: &Call,
+        from: &SchedulerConnection,
+        request: &AuthenticatedCall,
         call: scheduler::Call,
     ) -> scheduler::Call {
         let has_mesos_semantics = from.subscription.has_mesos_semantics();
         let mut call = admit(request, call, has_mesos_semantics);
-        from.subscription.note(&call);
+        from.subscription.record(&call);
         // Shared frameworks may read every secret, so their users' input must not be able to
         // trigger such a read.
         if has_mesos_semantics && call.accept.is_some() {
@@ -114,19 +123,19 @@ impl Schedulers {
 
 #[tonic::async_trait]
 impl Scheduler for Schedulers {
-    type ConnectStream = Outgoing<scheduler::Event>;
+    type ConnectStream = OutboxStream<scheduler::Event>;
 
     async fn connect(
         &self,
         request: Request<Streaming<scheduler::Call>>,
     ) -> Result<Response<Self::ConnectStream>, Status> {
-        self.core().open()?;
-        self.core().meant_for_now(request.metadata())?;
-        let (connection, outgoing, dropped) = self.open(Call::of(&request)).await?;
+        self.core().ensure_leader()?;
+        self.core().check_term(request.metadata())?;
+        let (connection, outgoing, dropped) = self.open(AuthenticatedCall::of(&request)).await?;
         let conn = connection.conn;
         let revoked = Arc::clone(&connection).revoked();
         let shared = Arc::new((self.clone(), connection));
-        let said = move |call| {
+        let to_input = move |call| {
             let shared = Arc::clone(&shared);
             async move {
                 let (schedulers, from) = &*shared;
@@ -135,12 +144,12 @@ impl Scheduler for Schedulers {
                     tokio::time::sleep(full.retry_after).await;
                 }
                 let call = schedulers.prepare(from, &from.opener, call).await;
-                Input::FrameworkCall { conn, call }
+                MasterInput::FrameworkCall { conn, call }
             }
         };
-        let closed = Input::FrameworkClosed { conn };
+        let closed = MasterInput::FrameworkClosed { conn };
         self.core()
-            .read(request.into_inner(), (dropped, revoked), said, closed);
+            .spawn_reader(request.into_inner(), (dropped, revoked), to_input, closed);
         Ok(Response::new(outgoing))
     }
 }

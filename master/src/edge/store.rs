@@ -9,17 +9,17 @@ use std::sync::Arc;
 use allotment_proto::allot;
 use allotment_proto::allot::store_server::Store;
 use allotment_proto::allot::store_watch_event::Event as Told;
-use allotment_security::{Kind, Object, Right};
+use allotment_security::{Object, PrincipalKind, Right};
 use futures_util::StreamExt as _;
 use tonic::{Request as Wire, Response, Status};
 
-use super::access::gate::{Call, denied};
-use super::driver::{Answer, Event};
-use super::grpc::{BoxStream, CoreService, mismatch, refused, stopping};
-use super::outbox::{Bound, Outbox, outbox};
-use crate::access::{Access, NAMESPACE, SECRETS_NAMESPACE};
+use super::access::gate::{AuthenticatedCall, denied};
+use super::driver::{CoreLoopEvent, CoreReplyResult};
+use super::grpc::{BoxStream, CoreService, refusal_status, reply_mismatch, stopping};
+use super::outbox::{OutboxLimits, PeerOutbox, outbox};
+use crate::access::{AccessControl, NAMESPACE, SECRETS_NAMESPACE};
 use crate::core::registry::{StoreRecord, StoredEntry};
-use crate::core::{Reply, Request};
+use crate::core::{MasterReply, MasterRequest};
 
 /// The maximum number of concurrent watches.
 ///
@@ -27,7 +27,7 @@ use crate::core::{Reply, Request};
 /// rejected, because existing clients depend on theirs.
 const WATCHERS_MAX: usize = 1000;
 
-impl Bound {
+impl OutboxLimits {
     /// Enough for several seconds of the busiest store. The values share their memory with the
     /// store.
     pub(super) const STORE_WATCHER: Self = Self {
@@ -38,28 +38,31 @@ impl Bound {
 
 /// An item in a watcher's queue. It is converted to messages when it is read.
 #[derive(Debug)]
-pub(super) enum StoreNews {
+pub(super) enum StoreWatchUpdate {
     /// The current entries. They are bounded by the size of a namespace and share their memory with
     /// it.
-    Present(Vec<(Arc<str>, StoredEntry)>, u64),
+    Snapshot(Vec<(Arc<str>, StoredEntry)>, u64),
     /// A commit that changed some of the watched keys.
     Changed(Arc<StoreRecord>, Arc<str>),
 }
 
 /// One watch on a key prefix in a namespace.
 #[derive(Debug)]
-pub(super) struct Watcher {
+pub(super) struct StoreKeyWatcher {
     namespace: String,
     prefix: Arc<str>,
-    outbox: Outbox<StoreNews>,
+    outbox: PeerOutbox<StoreWatchUpdate>,
 }
 
 /// All open watches.
 #[derive(Debug, Default)]
-pub(super) struct Watchers(Vec<Watcher>);
+pub(super) struct StoreKeyWatchers(Vec<StoreKeyWatcher>);
 
-impl Watcher {
-    pub(super) fn new(request: &allot::StoreWatchRequest, outbox: Outbox<StoreNews>) -> Self {
+impl StoreKeyWatcher {
+    pub(super) fn new(
+        request: &allot::StoreWatchRequest,
+        outbox: PeerOutbox<StoreWatchUpdate>,
+    ) -> Self {
         Self {
             namespace: request.namespace.clone(),
             prefix: request.prefix.as_str().into(),
@@ -72,19 +75,19 @@ impl Watcher {
         self.outbox.end(Err(why));
     }
 
-    fn concerns(&self, change: &StoreRecord) -> bool {
-        let here = |key: &str| key.starts_with(&*self.prefix);
-        self.namespace == change.namespace && change.changes.iter().any(|c| here(&c.key))
+    fn is_affected_by(&self, change: &StoreRecord) -> bool {
+        let has_prefix = |key: &str| key.starts_with(&*self.prefix);
+        self.namespace == change.namespace && change.changes.iter().any(|c| has_prefix(&c.key))
     }
 }
 
-impl Watchers {
+impl StoreKeyWatchers {
     /// Registers a watcher, with the core's reply as its initial state.
-    pub(super) fn add(&mut self, watcher: Watcher, answer: Answer) {
-        let (entries, version) = match answer {
-            Ok(Reply::Watched { entries, version }) => (entries, version),
-            Ok(_) => return watcher.end(mismatch()),
-            Err(refusal) => return watcher.end(refused(refusal)),
+    pub(super) fn add(&mut self, watcher: StoreKeyWatcher, reply: CoreReplyResult) {
+        let (entries, version) = match reply {
+            Ok(MasterReply::Watched { entries, version }) => (entries, version),
+            Ok(_) => return watcher.end(reply_mismatch()),
+            Err(refusal) => return watcher.end(refusal_status(refusal)),
         };
         self.0.retain(|watcher| !watcher.outbox.is_gone());
         if self.0.len() >= WATCHERS_MAX {
@@ -94,30 +97,32 @@ impl Watchers {
             )));
         }
         // An empty queue has room.
-        let _ = watcher.outbox.push(StoreNews::Present(entries, version), 0);
+        let _ = watcher
+            .outbox
+            .push(StoreWatchUpdate::Snapshot(entries, version), 0);
         self.0.push(watcher);
     }
 
     /// Sends a commit to the watchers of the keys that it changes.
-    pub(super) fn show(&mut self, change: &Arc<StoreRecord>) {
+    pub(super) fn notify(&mut self, change: &Arc<StoreRecord>) {
         self.0.retain(|watcher| {
             if watcher.outbox.is_gone() {
                 return false;
             }
-            if !watcher.concerns(change) {
+            if !watcher.is_affected_by(change) {
                 return true;
             }
             let values = change.changes.iter().flat_map(|change| &change.value);
             let bytes = values.map(|value| value.len()).sum();
-            let news = StoreNews::Changed(Arc::clone(change), Arc::clone(&watcher.prefix));
-            watcher.outbox.push(news, bytes) == Ok(())
+            let update = StoreWatchUpdate::Changed(Arc::clone(change), Arc::clone(&watcher.prefix));
+            watcher.outbox.push(update, bytes) == Ok(())
         });
     }
 
     /// Aborts all watches.
-    pub(super) fn cut(&mut self, why: impl Fn() -> Status) {
+    pub(super) fn abort_all(&mut self, why: impl Fn() -> Status) {
         for watcher in self.0.drain(..) {
-            watcher.outbox.cut(why());
+            watcher.outbox.abort(why());
         }
     }
 }
@@ -131,23 +136,23 @@ fn entry(key: String, entry: StoredEntry) -> allot::StoreEntry {
 }
 
 /// Converts a queued item to watch events.
-fn told(news: StoreNews) -> BoxStream<allot::StoreWatchEvent> {
+fn watch_events(update: StoreWatchUpdate) -> BoxStream<allot::StoreWatchEvent> {
     let message = |event| Ok(allot::StoreWatchEvent { event: Some(event) });
-    match news {
-        StoreNews::Present(entries, version) => {
+    match update {
+        StoreWatchUpdate::Snapshot(entries, version) => {
             let mark = Told::Mark(allot::StoreMark { version });
             let entries = entries.into_iter();
-            let present = entries.map(|(key, held)| Told::Entry(entry(key.to_string(), held)));
+            let present = entries.map(|(key, stored)| Told::Entry(entry(key.to_string(), stored)));
             let all = present.chain(std::iter::once(mark)).map(message);
             Box::pin(futures_util::stream::iter(all))
         }
-        StoreNews::Changed(record, prefix) => {
+        StoreWatchUpdate::Changed(record, prefix) => {
             let version = record.version;
-            let concerned = record
+            let watched = record
                 .changes
                 .iter()
                 .filter(|change| change.key.starts_with(&*prefix));
-            let told: Vec<_> = concerned
+            let events: Vec<_> = watched
                 .map(|change| {
                     let key = change.key.clone();
                     message(match &change.value {
@@ -160,7 +165,7 @@ fn told(news: StoreNews) -> BoxStream<allot::StoreWatchEvent> {
                     })
                 })
                 .collect();
-            Box::pin(futures_util::stream::iter(told))
+            Box::pin(futures_util::stream::iter(events))
         }
     }
 }
@@ -194,7 +199,7 @@ fn describe(request: &allot::StoreCommitRequest) -> String {
 }
 
 /// A key or prefix of a team needs `run:/TEAM`. All others, with the team `-`, need an administrator.
-fn may_use_stacks(call: &Call, key: &str) -> Result<(), Status> {
+fn may_use_stacks(call: &AuthenticatedCall, key: &str) -> Result<(), Status> {
     let mut parts = key.splitn(3, '/').skip(1);
     let allowed = match (parts.next(), parts.next()) {
         (Some(team), Some(_)) if team.starts_with(|c: char| c.is_ascii_lowercase()) => {
@@ -211,9 +216,9 @@ impl CoreService {
     ///
     /// An unowned namespace is claimed by the first caller who writes to it, or who reads it
     /// without cluster-wide `run`: a watch must not outlive another caller's claim.
-    async fn owns(
+    async fn check_namespace_owner(
         &self,
-        call: &Call,
+        call: &AuthenticatedCall,
         namespace: &str,
         keys: &[&str],
         writes: bool,
@@ -222,7 +227,7 @@ impl CoreService {
         if namespace.is_empty() {
             return call.may(Right::Administer, Object::Cluster);
         }
-        call.about(format!("namespace {namespace}"));
+        call.set_audit_object(format!("namespace {namespace}"));
         if namespace == STACKS_NAMESPACE {
             return keys.iter().try_for_each(|key| may_use_stacks(call, key));
         }
@@ -234,17 +239,21 @@ impl CoreService {
         if !call.caller.is_limited() {
             return Ok(());
         }
-        let access = |table: &Access| table.owns(&call.caller, namespace).map_err(denied);
+        let access = |table: &AccessControl| {
+            table
+                .owns_namespace(&call.caller, namespace)
+                .map_err(denied)
+        };
         let only_reads = !writes && call.caller.can(Right::Run, Object::Cluster);
         if access(&self.table.borrow().access)? || only_reads {
             return Ok(());
         }
-        let own = |table: &mut Access| {
-            let is_his = access(table)?;
-            if !is_his {
-                table.own(&call.caller, namespace);
+        let own = |table: &mut AccessControl| {
+            let is_owner = access(table)?;
+            if !is_owner {
+                table.claim_namespace(&call.caller, namespace);
             }
-            Ok(((), !is_his))
+            Ok(((), !is_owner))
         };
         self.update(own).await
     }
@@ -256,22 +265,25 @@ impl Store for CoreService {
         &self,
         request: Wire<allot::StoreCommitRequest>,
     ) -> Result<Response<allot::StoreCommitResponse>, Status> {
-        let call = Call::of(&request);
+        let call = AuthenticatedCall::of(&request);
         let request = request.into_inner();
         // Service accounts renew their leases all the time, and so does `allot stack`.
         let is_renewal = request.namespace == STACKS_NAMESPACE
             && matches!(&request.operations[..], [op] if op.key.starts_with("lease/") && op.lease_ms.is_some() && op.expected_version() > 0);
-        if call.caller.kind() == Some(Kind::User) && !is_renewal {
+        if call.caller.kind() == Some(PrincipalKind::User) && !is_renewal {
             call.audit();
             if request.namespace != STACKS_NAMESPACE {
-                call.about(describe(&request));
+                call.set_audit_object(describe(&request));
             }
         }
         let keys: Vec<&str> = request.operations.iter().map(|op| &*op.key).collect();
-        self.owns(&call, &request.namespace, &keys, true).await?;
-        match self.ask(Request::StoreCommit(request)).await? {
-            Reply::Committed(version) => Ok(Response::new(allot::StoreCommitResponse { version })),
-            _ => Err(mismatch()),
+        self.check_namespace_owner(&call, &request.namespace, &keys, true)
+            .await?;
+        match self.request(MasterRequest::StoreCommit(request)).await? {
+            MasterReply::Committed(version) => {
+                Ok(Response::new(allot::StoreCommitResponse { version }))
+            }
+            _ => Err(reply_mismatch()),
         }
     }
 
@@ -281,24 +293,25 @@ impl Store for CoreService {
         &self,
         request: Wire<allot::StoreListRequest>,
     ) -> Result<Response<Self::ListStream>, Status> {
-        let call = Call::of(&request);
+        let call = AuthenticatedCall::of(&request);
         let request = request.into_inner();
         // A framework's values can be confidential. Those of stacks have only placeholders.
-        if call.caller.kind() == Some(Kind::User) && request.namespace != STACKS_NAMESPACE {
+        if call.caller.kind() == Some(PrincipalKind::User) && request.namespace != STACKS_NAMESPACE
+        {
             call.audit();
         }
         let lists_namespaces = request.namespace.is_empty();
-        self.owns(&call, &request.namespace, &[&request.prefix], false)
+        self.check_namespace_owner(&call, &request.namespace, &[&request.prefix], false)
             .await?;
-        match self.ask(Request::StoreList(request)).await? {
-            Reply::Entries(mut entries) => {
+        match self.request(MasterRequest::StoreList(request)).await? {
+            MasterReply::Entries(mut entries) => {
                 entries
                     .retain(|(key, _)| !lists_namespaces || !MASTERS_NAMESPACES.contains(&&**key));
                 let entries = entries.into_iter();
-                let entries = entries.map(|(key, held)| Ok(entry(key.to_string(), held)));
+                let entries = entries.map(|(key, stored)| Ok(entry(key.to_string(), stored)));
                 Ok(Response::new(Box::pin(futures_util::stream::iter(entries))))
             }
-            _ => Err(mismatch()),
+            _ => Err(reply_mismatch()),
         }
     }
 
@@ -308,16 +321,16 @@ impl Store for CoreService {
         &self,
         request: Wire<allot::StoreWatchRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        self.open()?;
-        let call = Call::of(&request);
+        self.ensure_leader()?;
+        let call = AuthenticatedCall::of(&request);
         let request = request.into_inner();
-        self.owns(&call, &request.namespace, &[&request.prefix], false)
+        self.check_namespace_owner(&call, &request.namespace, &[&request.prefix], false)
             .await?;
-        let (outbox, outgoing, _) = outbox(Bound::STORE_WATCHER);
-        let watch = Event::StoreWatch(request, outbox);
+        let (outbox, outgoing, _) = outbox(OutboxLimits::STORE_WATCHER);
+        let watch = CoreLoopEvent::StoreWatch(request, outbox);
         self.events.send(watch).await.map_err(|_| stopping())?;
-        let messages = outgoing.flat_map(|news| match news {
-            Ok(news) => told(news),
+        let messages = outgoing.flat_map(|update| match update {
+            Ok(update) => watch_events(update),
             Err(status) => Box::pin(futures_util::stream::iter([Err(status)])),
         });
         Ok(Response::new(Box::pin(messages)))
@@ -330,19 +343,19 @@ mod tests {
     use crate::core::registry::StoreChange;
     use tonic::Code;
 
-    use super::super::outbox::Outgoing;
+    use super::super::outbox::OutboxStream;
 
-    fn watcher(bound: Bound) -> (Watcher, Outgoing<StoreNews>) {
+    fn watcher(bound: OutboxLimits) -> (StoreKeyWatcher, OutboxStream<StoreWatchUpdate>) {
         let request = allot::StoreWatchRequest {
             namespace: "web".to_owned(),
             prefix: "a/".to_owned(),
         };
         let (outbox, outgoing, _) = outbox(bound);
-        (Watcher::new(&request, outbox), outgoing)
+        (StoreKeyWatcher::new(&request, outbox), outgoing)
     }
 
-    fn present() -> Answer {
-        Ok(Reply::Watched {
+    fn present() -> CoreReplyResult {
+        Ok(MasterReply::Watched {
             entries: Vec::new(),
             version: 0,
         })
@@ -362,19 +375,19 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_watcher_hears_of_its_keys_alone_and_one_that_is_too_slow_is_ended() {
-        let (first, mut outgoing) = watcher(Bound {
+    async fn watcher_receives_only_its_keys_and_slow_watcher_is_closed() {
+        let (first, mut outgoing) = watcher(OutboxLimits {
             items: 2,
             bytes: 1024,
         });
-        let mut watchers = Watchers::default();
+        let mut watchers = StoreKeyWatchers::default();
         watchers.add(first, present());
-        watchers.show(&change("other", &["a/1"]));
-        watchers.show(&change("web", &["b/1"]));
-        watchers.show(&change("web", &["b/1", "a/1"]));
-        let present = told(outgoing.next().await.unwrap().unwrap());
+        watchers.notify(&change("other", &["a/1"]));
+        watchers.notify(&change("web", &["b/1"]));
+        watchers.notify(&change("web", &["b/1", "a/1"]));
+        let present = watch_events(outgoing.next().await.unwrap().unwrap());
         assert_eq!(present.count().await, 1, "the mark");
-        let changed: Vec<_> = told(outgoing.next().await.unwrap().unwrap())
+        let changed: Vec<_> = watch_events(outgoing.next().await.unwrap().unwrap())
             .collect()
             .await;
         let deleted = Told::Deleted(allot::StoreDeletion {
@@ -384,7 +397,7 @@ mod tests {
         let heard: Vec<_> = changed.into_iter().map(|m| m.unwrap().event).collect();
         assert_eq!(heard, [Some(deleted)]);
         for _ in 0..3 {
-            watchers.show(&change("web", &["a/1"]));
+            watchers.notify(&change("web", &["a/1"]));
         }
         let end = outgoing.next().await.unwrap().unwrap_err();
         assert_eq!(end.code(), Code::ResourceExhausted);
@@ -392,21 +405,21 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn watches_are_bounded_and_those_that_went_away_make_room() {
-        let mut watchers = Watchers::default();
+    async fn watches_are_limited_and_closed_ones_free_their_slot() {
+        let mut watchers = StoreKeyWatchers::default();
         let mut open: Vec<_> = (0..WATCHERS_MAX)
             .map(|_| {
-                let (watcher, outgoing) = watcher(Bound::STORE_WATCHER);
+                let (watcher, outgoing) = watcher(OutboxLimits::STORE_WATCHER);
                 watchers.add(watcher, present());
                 outgoing
             })
             .collect();
-        let (one_more, mut outgoing) = watcher(Bound::STORE_WATCHER);
+        let (one_more, mut outgoing) = watcher(OutboxLimits::STORE_WATCHER);
         watchers.add(one_more, present());
         let refused = outgoing.next().await.unwrap().unwrap_err();
         assert_eq!(refused.code(), Code::ResourceExhausted);
         open.pop();
-        let (one_more, mut outgoing) = watcher(Bound::STORE_WATCHER);
+        let (one_more, mut outgoing) = watcher(OutboxLimits::STORE_WATCHER);
         watchers.add(one_more, present());
         assert!(outgoing.next().await.unwrap().is_ok());
     }

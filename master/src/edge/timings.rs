@@ -24,9 +24,9 @@ const PERCENTILES: [(&str, usize); 8] = [
 
 /// The latest durations of one kind of work, oldest first.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Timer(VecDeque<Duration>);
+pub(super) struct DurationSamples(VecDeque<Duration>);
 
-impl Timer {
+impl DurationSamples {
     pub(super) fn record(&mut self, took: Duration) {
         if self.0.len() == SAMPLES_MAX {
             self.0.pop_front();
@@ -57,11 +57,11 @@ impl Timer {
 pub(super) struct Timings {
     /// Building the core from the registry.
     pub(super) recovery: Duration,
-    pub(super) round: Timer,
+    pub(super) round: DurationSamples,
     /// From the request for a round to its start.
-    pub(super) round_wait: Timer,
+    pub(super) round_wait: DurationSamples,
     /// From a proposal to its commit.
-    pub(super) commit: Timer,
+    pub(super) commit: DurationSamples,
     /// The last sequence number and the start of each uncommitted proposal.
     proposed: VecDeque<(u64, Timestamp)>,
 }
@@ -96,7 +96,7 @@ pub(super) struct Statistics {
 mod tests {
     use super::*;
 
-    fn rounded(timer: &Timer) -> String {
+    fn rounded(timer: &DurationSamples) -> String {
         let all = timer.metrics("t").into_iter();
         let all: Vec<_> = all.map(|(name, n)| format!("{name}={n:.0}")).collect();
         all.join(" ")
@@ -104,7 +104,7 @@ mod tests {
 
     #[test]
     fn percentiles_cover_the_latest_samples() {
-        let mut timer = Timer::default();
+        let mut timer = DurationSamples::default();
         for millis in (1..=1500).rev() {
             timer.record(Duration::from_millis(millis));
         }

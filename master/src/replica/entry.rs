@@ -4,11 +4,11 @@ use allotment_types::Timestamp;
 use bytes::Bytes;
 use prost::Message;
 
-use crate::core::registry::{FORMAT, Record, Registry};
+use crate::core::registry::{FORMAT, MasterRegistry, RegistryRecord};
 
 /// One proposal of a leader.
 #[derive(Clone, PartialEq, Message)]
-pub struct Entry {
+pub struct RegistryLogEntry {
     /// The leadership of the proposing master, by that master's own count.
     #[prost(uint64, required, tag = "1")]
     pub epoch: u64,
@@ -20,20 +20,20 @@ pub struct Entry {
     pub time: u64,
     /// The changes to the registry.
     #[prost(message, repeated, tag = "4")]
-    pub records: Vec<Boxed>,
+    pub records: Vec<RecordEnvelope>,
 }
 
 /// A record wrapped in its own message.
 #[derive(Clone, PartialEq, Message)]
-pub struct Boxed {
+pub struct RecordEnvelope {
     /// `None` if a later version wrote a record that this one does not know.
-    #[prost(oneof = "Record", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
-    pub record: Option<Record>,
+    #[prost(oneof = "RegistryRecord", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
+    pub record: Option<RegistryRecord>,
 }
 
 /// The whole registry.
 #[derive(Clone, PartialEq, Message)]
-pub struct Snapshot {
+pub struct RegistrySnapshot {
     /// The [`FORMAT`] of the master that wrote it.
     #[prost(uint64, required, tag = "1")]
     pub format: u64,
@@ -42,7 +42,7 @@ pub struct Snapshot {
     pub time: u64,
     /// The records that rebuild the registry.
     #[prost(message, repeated, tag = "3")]
-    pub records: Vec<Boxed>,
+    pub records: Vec<RecordEnvelope>,
 }
 
 /// The reason why an entry or a snapshot cannot be decoded.
@@ -65,13 +65,13 @@ pub enum EntryError {
     UnknownRecord,
 }
 
-fn boxed(record: Record) -> Boxed {
-    Boxed {
+fn wrap_record(record: RegistryRecord) -> RecordEnvelope {
+    RecordEnvelope {
         record: Some(record),
     }
 }
 
-fn unboxed(records: Vec<Boxed>) -> Result<Vec<Record>, EntryError> {
+fn unwrap_records(records: Vec<RecordEnvelope>) -> Result<Vec<RegistryRecord>, EntryError> {
     let records = records.into_iter().map(|boxed| boxed.record);
     records
         .collect::<Option<_>>()
@@ -79,12 +79,12 @@ fn unboxed(records: Vec<Boxed>) -> Result<Vec<Record>, EntryError> {
 }
 
 /// Encodes a log entry.
-pub fn encode(epoch: u64, sequence: u64, time: Timestamp, records: Vec<Record>) -> Bytes {
-    let entry = Entry {
+pub fn encode(epoch: u64, sequence: u64, time: Timestamp, records: Vec<RegistryRecord>) -> Bytes {
+    let entry = RegistryLogEntry {
         epoch,
         sequence,
         time: time.as_nanos(),
-        records: records.into_iter().map(boxed).collect(),
+        records: records.into_iter().map(wrap_record).collect(),
     };
     entry.encode_to_vec().into()
 }
@@ -93,18 +93,27 @@ pub fn encode(epoch: u64, sequence: u64, time: Timestamp, records: Vec<Record>) 
 ///
 /// # Errors
 /// [`EntryError`].
-pub fn decode(data: Bytes) -> Result<(u64, u64, Timestamp, Vec<Record>), EntryError> {
-    let entry = Entry::decode(data)?;
+pub fn decode(data: Bytes) -> Result<(u64, u64, Timestamp, Vec<RegistryRecord>), EntryError> {
+    let entry = RegistryLogEntry::decode(data)?;
     let time = Timestamp::from_nanos(entry.time);
-    Ok((entry.epoch, entry.sequence, time, unboxed(entry.records)?))
+    Ok((
+        entry.epoch,
+        entry.sequence,
+        time,
+        unwrap_records(entry.records)?,
+    ))
 }
 
 /// Encodes a snapshot. This is slow for a large registry, so do not call it on the loop.
-pub fn encode_registry(registry: Registry, time: Timestamp) -> Bytes {
-    let snapshot = Snapshot {
+pub fn encode_registry(registry: MasterRegistry, time: Timestamp) -> Bytes {
+    let snapshot = RegistrySnapshot {
         format: FORMAT,
         time: time.as_nanos(),
-        records: registry.into_records().into_iter().map(boxed).collect(),
+        records: registry
+            .into_records()
+            .into_iter()
+            .map(wrap_record)
+            .collect(),
     };
     snapshot.encode_to_vec().into()
 }
@@ -113,17 +122,17 @@ pub fn encode_registry(registry: Registry, time: Timestamp) -> Bytes {
 ///
 /// # Errors
 /// [`EntryError`].
-pub fn decode_registry(data: Bytes) -> Result<(Registry, Timestamp), EntryError> {
-    let mut registry = Registry::default();
+pub fn decode_registry(data: Bytes) -> Result<(MasterRegistry, Timestamp), EntryError> {
+    let mut registry = MasterRegistry::default();
     if data.is_empty() {
         return Ok((registry, Timestamp::ZERO));
     }
-    let snapshot = Snapshot::decode(data)?;
+    let snapshot = RegistrySnapshot::decode(data)?;
     if snapshot.format > FORMAT {
         let found = snapshot.format;
         return Err(EntryError::Newer { found });
     }
-    for record in unboxed(snapshot.records)? {
+    for record in unwrap_records(snapshot.records)? {
         registry.apply(record);
     }
     Ok((registry, Timestamp::from_nanos(snapshot.time)))
@@ -138,21 +147,21 @@ mod tests {
     };
     use allotment_proto::mesos;
 
-    fn records() -> Vec<Record> {
+    fn records() -> Vec<RegistryRecord> {
         let change = |key: &str, value: Option<&'static [u8]>| StoreChange {
             key: key.to_owned(),
             value: value.map(Bytes::from_static),
             lease_ms: value.map(|_| 5000),
         };
         let commit = |version, changes| {
-            Record::Store(StoreRecord {
+            RegistryRecord::Store(StoreRecord {
                 namespace: "services".to_owned(),
                 version,
                 changes,
             })
         };
         vec![
-            Record::Agent(AgentRecord {
+            RegistryRecord::Agent(AgentRecord {
                 info: mesos::AgentInfo {
                     id: Some(mesos::AgentId {
                         value: "a-S0".to_owned(),
@@ -164,8 +173,8 @@ mod tests {
                 unreachable_since: Some(3),
                 ..Default::default()
             }),
-            Record::AgentRemoved("a-S1".to_owned()),
-            Record::Framework(FrameworkRecord {
+            RegistryRecord::AgentRemoved("a-S1".to_owned()),
+            RegistryRecord::Framework(FrameworkRecord {
                 info: mesos::FrameworkInfo {
                     id: Some(mesos::FrameworkId {
                         value: "f-0".to_owned(),
@@ -175,24 +184,26 @@ mod tests {
                 disconnected_since: Some(4),
                 removed_at: None,
             }),
-            Record::FrameworkForgotten("f-1".to_owned()),
+            RegistryRecord::FrameworkForgotten("f-1".to_owned()),
             commit(7, vec![change("a", Some(b"1")), change("b", Some(b"2"))]),
             commit(9, vec![change("b", None)]),
-            Record::Weight(WeightRecord {
+            RegistryRecord::Weight(WeightRecord {
                 role: "web".to_owned(),
                 thousandths: 2500,
             }),
-            Record::Preemption(crate::core::registry::PreemptionRecord { after_ms: Some(5) }),
-            Record::Machines(crate::core::registry::MachinesRecord {
+            RegistryRecord::Preemption(crate::core::registry::PreemptionRecord {
+                after_ms: Some(5),
+            }),
+            RegistryRecord::Machines(crate::core::registry::MachinesRecord {
                 windows: vec![mesos::maintenance::Window::default()],
                 down: vec![mesos::MachineId::default()],
             }),
-            Record::Quota(QuotaRecord {
+            RegistryRecord::Quota(QuotaRecord {
                 role: "web".to_owned(),
                 guarantees: [("cpus".to_owned(), 4000)].into(),
                 limits: [("mem".to_owned(), 64_000)].into(),
             }),
-            Record::Maintenance(MaintenanceRecord {
+            RegistryRecord::Maintenance(MaintenanceRecord {
                 agent: "a-S0".to_owned(),
                 draining: true,
                 grace: Some(5),
@@ -202,19 +213,19 @@ mod tests {
     }
 
     /// A new kind of record breaks this match. Add an example to `records` and its tag to
-    /// [`Boxed`].
-    fn tag(record: &Record) -> u32 {
+    /// [`RecordEnvelope`].
+    fn tag(record: &RegistryRecord) -> u32 {
         match record {
-            Record::Agent(_) => 1,
-            Record::AgentRemoved(_) => 2,
-            Record::Framework(_) => 3,
-            Record::FrameworkForgotten(_) => 4,
-            Record::Store(_) => 5,
-            Record::Weight(_) => 6,
-            Record::Quota(_) => 7,
-            Record::Maintenance(_) => 8,
-            Record::Preemption(_) => 9,
-            Record::Machines(_) => 10,
+            RegistryRecord::Agent(_) => 1,
+            RegistryRecord::AgentRemoved(_) => 2,
+            RegistryRecord::Framework(_) => 3,
+            RegistryRecord::FrameworkForgotten(_) => 4,
+            RegistryRecord::Store(_) => 5,
+            RegistryRecord::Weight(_) => 6,
+            RegistryRecord::Quota(_) => 7,
+            RegistryRecord::Maintenance(_) => 8,
+            RegistryRecord::Preemption(_) => 9,
+            RegistryRecord::Machines(_) => 10,
         }
     }
 
@@ -229,8 +240,8 @@ mod tests {
     }
 
     #[test]
-    fn a_registry_survives_its_snapshot_with_the_version_of_what_was_deleted() {
-        let mut registry = Registry::default();
+    fn a_snapshot_round_trips_including_the_versions_of_deleted_keys() {
+        let mut registry = MasterRegistry::default();
         for record in records() {
             registry.apply(record);
         }
@@ -247,19 +258,19 @@ mod tests {
     }
 
     #[test]
-    fn what_a_later_version_wrote_is_refused_rather_than_guessed_at() {
-        let newer = Snapshot {
+    fn data_from_a_later_version_is_rejected() {
+        let newer = RegistrySnapshot {
             format: FORMAT + 1,
             time: 0,
             records: vec![],
         };
         let error = decode_registry(newer.encode_to_vec().into());
         assert_eq!(error, Err(EntryError::Newer { found: FORMAT + 1 }));
-        let entry = Entry {
+        let entry = RegistryLogEntry {
             epoch: 1,
             sequence: 1,
             time: 0,
-            records: vec![Boxed { record: None }],
+            records: vec![RecordEnvelope { record: None }],
         };
         let error = decode(entry.encode_to_vec().into());
         assert_eq!(error, Err(EntryError::UnknownRecord));

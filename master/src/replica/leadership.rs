@@ -10,9 +10,9 @@ use std::collections::VecDeque;
 use allotment_types::{Effects, Timestamp};
 use prost::Message as _;
 
-use super::entry::Boxed;
-use crate::core::registry::Record;
-use crate::core::{Core, Effect};
+use super::entry::RecordEnvelope;
+use crate::core::registry::RegistryRecord;
+use crate::core::{MasterCore, MasterEffect};
 
 /// The maximum number of turns that wait for their records. Beyond it the loop accepts no more
 /// input.
@@ -22,13 +22,13 @@ pub(crate) const PROPOSAL_BYTES: usize = 1024 * 1024;
 
 /// A proposal for the replica.
 #[derive(Debug)]
-pub struct Proposal {
+pub struct RegistryProposal {
     /// The leadership that makes the proposal.
     pub epoch: u64,
     /// Increases within the leadership.
     pub sequence: u64,
     /// The records, committed atomically.
-    pub records: Vec<Record>,
+    pub records: Vec<RegistryRecord>,
     /// Their encoded length.
     pub bytes: usize,
 }
@@ -37,7 +37,7 @@ pub struct Proposal {
 #[derive(Debug)]
 pub struct Leadership {
     /// The state machine that makes the decisions.
-    pub core: Core,
+    pub core: MasterCore,
     /// Raft's term.
     pub term: u64,
     /// Identifies this leadership.
@@ -47,13 +47,13 @@ pub struct Leadership {
     proposed: u64,
     committed: u64,
     /// Each proposal to wait for, with the effects to perform once it commits.
-    waiting: VecDeque<(u64, Vec<Effect>)>,
+    waiting: VecDeque<(u64, Vec<MasterEffect>)>,
 }
 
 impl Leadership {
     /// Creates a leadership that begins at `time`: the group's time, and the machine's time at the
     /// same moment.
-    pub fn new(core: Core, term: u64, epoch: u64, time: (Timestamp, Timestamp)) -> Self {
+    pub fn new(core: MasterCore, term: u64, epoch: u64, time: (Timestamp, Timestamp)) -> Self {
         Self {
             core,
             term,
@@ -86,12 +86,15 @@ impl Leadership {
     }
 
     /// Queues the effects of a turn, and returns the proposals for its records.
-    pub fn hold(&mut self, effects: Effects<Record, Effect>) -> Vec<Proposal> {
+    pub fn hold(
+        &mut self,
+        effects: Effects<RegistryRecord, MasterEffect>,
+    ) -> Vec<RegistryProposal> {
         let Effects { persist, then } = effects;
         let mut proposals = Vec::new();
-        for (records, bytes) in in_portions(persist) {
+        for (records, bytes) in split_into_batches(persist) {
             self.proposed += 1;
-            proposals.push(Proposal {
+            proposals.push(RegistryProposal {
                 epoch: self.epoch,
                 sequence: self.proposed,
                 records,
@@ -112,7 +115,7 @@ impl Leadership {
     }
 
     /// The oldest effects whose records are committed.
-    pub fn next_ready(&mut self) -> Option<Vec<Effect>> {
+    pub fn next_ready(&mut self) -> Option<Vec<MasterEffect>> {
         let (sequence, _) = self.waiting.front()?;
         if *sequence > self.committed {
             return None;
@@ -122,25 +125,25 @@ impl Leadership {
 }
 
 /// Splits records into batches that fit into one log entry, each with its encoded length.
-fn in_portions(records: Vec<Record>) -> Vec<(Vec<Record>, usize)> {
-    let mut portions = Vec::new();
-    let mut portion = Vec::new();
+fn split_into_batches(records: Vec<RegistryRecord>) -> Vec<(Vec<RegistryRecord>, usize)> {
+    let mut batches = Vec::new();
+    let mut batch = Vec::new();
     let mut bytes = 0;
     for record in records {
-        let boxed = Boxed {
+        let boxed = RecordEnvelope {
             record: Some(record),
         };
         let len = boxed.encoded_len();
-        if bytes + len > PROPOSAL_BYTES && !portion.is_empty() {
-            portions.push((std::mem::take(&mut portion), std::mem::take(&mut bytes)));
+        if bytes + len > PROPOSAL_BYTES && !batch.is_empty() {
+            batches.push((std::mem::take(&mut batch), std::mem::take(&mut bytes)));
         }
         bytes += len;
-        portion.extend(boxed.record);
+        batch.extend(boxed.record);
     }
-    if !portion.is_empty() {
-        portions.push((portion, bytes));
+    if !batch.is_empty() {
+        batches.push((batch, bytes));
     }
-    portions
+    batches
 }
 
 #[cfg(test)]
@@ -148,8 +151,8 @@ mod tests {
     use super::*;
     use crate::core::registry::{StoreChange, StoreRecord};
 
-    fn record(len: usize) -> Record {
-        Record::Store(StoreRecord {
+    fn record(len: usize) -> RegistryRecord {
+        RegistryRecord::Store(StoreRecord {
             namespace: "n".to_owned(),
             version: 1,
             changes: vec![StoreChange {
@@ -162,14 +165,14 @@ mod tests {
 
     #[test]
     fn a_large_turn_becomes_several_proposals_in_order() {
-        let sizes = |portions: Vec<(Vec<Record>, usize)>| {
+        let sizes = |portions: Vec<(Vec<RegistryRecord>, usize)>| {
             let sizes = portions.iter().map(|(records, _)| records.len());
             sizes.collect::<Vec<_>>()
         };
-        assert_eq!(sizes(in_portions(vec![])), [0; 0]);
-        assert_eq!(sizes(in_portions(vec![record(10), record(10)])), [2]);
+        assert_eq!(sizes(split_into_batches(vec![])), [0; 0]);
+        assert_eq!(sizes(split_into_batches(vec![record(10), record(10)])), [2]);
         let large = PROPOSAL_BYTES * 2;
         let many = vec![record(10), record(large), record(10), record(10)];
-        assert_eq!(sizes(in_portions(many)), [1, 1, 2]);
+        assert_eq!(sizes(split_into_batches(many)), [1, 1, 2]);
     }
 }

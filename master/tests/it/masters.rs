@@ -5,7 +5,9 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use allotment_master::{Config, RegistryError, RunError, Running, StartError, restore, start};
+use allotment_master::{
+    MasterConfig, MasterRunError, MasterStartError, RegistryError, RunningMaster, restore, start,
+};
 use allotment_proto::allot::agent_client::AgentClient;
 use allotment_proto::allot::agent_message::Message as FromAgent;
 use allotment_proto::allot::master_message::Message as FromMaster;
@@ -23,56 +25,56 @@ use tonic::{Code, Request, Status, Streaming};
 use crate::port::free_port;
 
 /// Long enough for a slow machine; only a failing test waits for it.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 const SECRET: &str = "a-secret-that-tests-share";
 
-fn config(folder: &Path) -> Config {
-    Config {
+fn config(directory: &Path) -> MasterConfig {
+    MasterConfig {
         listen: SocketAddr::from(([127, 0, 0, 1], free_port())),
-        data_dir: folder.to_owned(),
+        data_dir: directory.to_owned(),
         secret: Some(SECRET.to_owned()),
-        ..Config::default()
+        ..MasterConfig::default()
     }
 }
 
-fn address(master: &Running) -> String {
+fn address(master: &RunningMaster) -> String {
     master.url().trim_start_matches("http://").to_owned()
 }
 
-async fn begin(folder: &Path) -> Running {
-    let config = Config {
+async fn bootstrap(directory: &Path) -> RunningMaster {
+    let config = MasterConfig {
         bootstrap: true,
-        ..config(folder)
+        ..config(directory)
     };
     start(config).await.unwrap()
 }
 
-async fn join(folder: &Path, to: &Running) -> Running {
-    let config = Config {
+async fn join(directory: &Path, to: &RunningMaster) -> RunningMaster {
+    let config = MasterConfig {
         join: vec![address(to)],
-        ..config(folder)
+        ..config(directory)
     };
     start(config).await.unwrap()
 }
 
 /// Restarts a dropped master as soon as its last write has finished.
-async fn again(folder: &Path, join: Vec<String>) -> Running {
+async fn restart(directory: &Path, join: Vec<String>) -> RunningMaster {
     let started = async {
         loop {
-            let config = Config {
+            let config = MasterConfig {
                 join: join.clone(),
-                ..config(folder)
+                ..config(directory)
             };
             match start(config).await {
                 Ok(master) => return master,
-                Err(StartError::Registry(RegistryError::InUse { .. })) => {
+                Err(MasterStartError::Registry(RegistryError::InUse { .. })) => {
                     tokio::time::sleep(Duration::from_millis(20)).await;
                 }
                 Err(error) => panic!("{error}"),
             }
         }
     };
-    tokio::time::timeout(PATIENCE, started).await.unwrap()
+    tokio::time::timeout(TEST_TIMEOUT, started).await.unwrap()
 }
 
 async fn channel(url: &str) -> Channel {
@@ -80,24 +82,24 @@ async fn channel(url: &str) -> Channel {
     endpoint.connect().await.unwrap()
 }
 
-async fn masters(master: &Running) -> MastersClient<Channel> {
+async fn masters(master: &RunningMaster) -> MastersClient<Channel> {
     MastersClient::new(channel(master.url()).await)
 }
 
-async fn status(master: &Running) -> allot::MasterStatus {
+async fn status(master: &RunningMaster) -> allot::MasterStatus {
     let mut client = masters(master).await;
     let asked = client.get_status(allot::GetMasterStatusRequest {}).await;
     asked.unwrap().into_inner()
 }
 
 /// Waits until the status of `master` satisfies the predicate.
-async fn until(master: &Running, what: impl Fn(&allot::MasterStatus) -> bool) {
+async fn wait_for_status(master: &RunningMaster, what: impl Fn(&allot::MasterStatus) -> bool) {
     let waited = async {
         while !what(&status(master).await) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    if tokio::time::timeout(PATIENCE, waited).await.is_err() {
+    if tokio::time::timeout(TEST_TIMEOUT, waited).await.is_err() {
         panic!("not so: {:#?}", status(master).await);
     }
 }
@@ -107,7 +109,7 @@ fn voters(status: &allot::MasterStatus) -> usize {
 }
 
 /// Waits until one of these masters is the leader, and returns its URL.
-async fn leader_of(masters_left: &[&Running]) -> String {
+async fn leader_of(masters_left: &[&RunningMaster]) -> String {
     let found = async {
         loop {
             for master in masters_left {
@@ -123,7 +125,7 @@ async fn leader_of(masters_left: &[&Running]) -> String {
             }
         }
     };
-    tokio::time::timeout(PATIENCE, found).await.unwrap()
+    tokio::time::timeout(TEST_TIMEOUT, found).await.unwrap()
 }
 
 async fn put(url: &str, key: &str, value: &'static str) -> Result<u64, Status> {
@@ -154,17 +156,17 @@ async fn keys(url: &str) -> Vec<String> {
     keys
 }
 
-fn folders() -> [tempfile::TempDir; 3] {
+fn directories() -> [tempfile::TempDir; 3] {
     std::array::from_fn(|_| tempfile::tempdir().unwrap())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_leader_acknowledged_is_there_under_the_next_one() {
-    let [a, b, c] = folders();
-    let first = begin(a.path()).await;
+async fn acknowledged_writes_survive_a_leader_change() {
+    let [a, b, c] = directories();
+    let first = bootstrap(a.path()).await;
     let second = join(b.path(), &first).await;
     let third = join(c.path(), &first).await;
-    until(&first, |status| voters(status) == 3).await;
+    wait_for_status(&first, |status| voters(status) == 3).await;
     put(first.url(), "before", "1").await.unwrap();
     drop(first);
     let leader = leader_of(&[&second, &third]).await;
@@ -172,9 +174,9 @@ async fn what_a_leader_acknowledged_is_there_under_the_next_one() {
     put(&leader, "after", "2").await.unwrap();
 
     // Restarted on its directory at another port, it catches up and announces its new address.
-    let first = again(a.path(), Vec::new()).await;
+    let first = restart(a.path(), Vec::new()).await;
     let here = address(&first);
-    until(&first, |status| {
+    wait_for_status(&first, |status| {
         status.masters.iter().any(|m| m.address == here) && status.leader.is_some()
     })
     .await;
@@ -190,11 +192,11 @@ async fn what_a_leader_acknowledged_is_there_under_the_next_one() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_sends_everybody_to_the_leader() {
-    let [a, b, _] = folders();
-    let first = begin(a.path()).await;
+async fn a_follower_redirects_clients_to_the_leader() {
+    let [a, b, _] = directories();
+    let first = bootstrap(a.path()).await;
     let second = join(b.path(), &first).await;
-    until(&second, |status| status.leader.is_some()).await;
+    wait_for_status(&second, |status| status.leader.is_some()).await;
     let refused = put(second.url(), "k", "v").await.unwrap_err();
     assert_eq!(refused.code(), Code::FailedPrecondition);
     let leader = refused.metadata().get("allot-leader").unwrap();
@@ -228,12 +230,12 @@ async fn get(url: &str, path: &str) -> (u16, String) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_exchanged_disk_and_a_removed_master_come_back_as_new_members() {
-    let [a, b, c] = folders();
-    let first = begin(a.path()).await;
+async fn a_replaced_disk_and_a_removed_master_rejoin_as_new_members() {
+    let [a, b, c] = directories();
+    let first = bootstrap(a.path()).await;
     let second = join(b.path(), &first).await;
     let third = join(c.path(), &first).await;
-    until(&first, |status| voters(status) == 3).await;
+    wait_for_status(&first, |status| voters(status) == 3).await;
     put(first.url(), "k", "v").await.unwrap();
 
     // The same address, with an empty directory.
@@ -241,13 +243,13 @@ async fn an_exchanged_disk_and_a_removed_master_come_back_as_new_members() {
     let old = status(&third).await.id;
     third.stop().await;
     let empty = tempfile::tempdir().unwrap();
-    let third = Config {
+    let third = MasterConfig {
         listen: place,
         join: vec![address(&first)],
         ..config(empty.path())
     };
     let third = start(third).await.unwrap();
-    until(&first, |status| {
+    wait_for_status(&first, |status| {
         voters(status) == 3 && status.masters.iter().all(|m| m.id != old)
     })
     .await;
@@ -261,24 +263,26 @@ async fn an_exchanged_disk_and_a_removed_master_come_back_as_new_members() {
         change: Some(change),
     };
     client.change(change).await.unwrap();
-    let ended = tokio::time::timeout(PATIENCE, second.wait()).await.unwrap();
-    assert!(matches!(ended, RunError::Removed), "{ended}");
+    let ended = tokio::time::timeout(TEST_TIMEOUT, second.wait())
+        .await
+        .unwrap();
+    assert!(matches!(ended, MasterRunError::Removed), "{ended}");
     drop(second);
-    until(&first, |status| voters(status) == 2).await;
-    let second = again(b.path(), vec![address(&first)]).await;
-    until(&first, |status| voters(status) == 3).await;
+    wait_for_status(&first, |status| voters(status) == 2).await;
+    let second = restart(b.path(), vec![address(&first)]).await;
+    wait_for_status(&first, |status| voters(status) == 3).await;
     drop(first);
     let leader = leader_of(&[&second, &third]).await;
     assert_eq!(keys(&leader).await, ["k"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_master_that_lost_its_folder_ends_before_it_serves_a_cluster_of_its_own() {
-    let [a, b, c] = folders();
-    let first = begin(a.path()).await;
+async fn a_master_that_lost_its_directory_exits_before_serving_a_new_cluster() {
+    let [a, b, c] = directories();
+    let first = bootstrap(a.path()).await;
     let second = join(b.path(), &first).await;
     let third = join(c.path(), &first).await;
-    until(&first, |status| voters(status) == 3).await;
+    wait_for_status(&first, |status| voters(status) == 3).await;
     let cluster = status(&first).await.cluster_id;
     let place = address(&first).parse().unwrap();
     first.stop().await;
@@ -286,7 +290,7 @@ async fn a_master_that_lost_its_folder_ends_before_it_serves_a_cluster_of_its_ow
 
     // The same command line, but with an empty directory and a different secret.
     let empty = tempfile::tempdir().unwrap();
-    let lost = |join: Vec<String>, secret: &str| Config {
+    let lost = |join: Vec<String>, secret: &str| MasterConfig {
         listen: place,
         bootstrap: true,
         join,
@@ -307,14 +311,14 @@ async fn a_master_that_lost_its_folder_ends_before_it_serves_a_cluster_of_its_ow
     let all = vec![place.to_string(), address(&second), address(&third)];
     let first = start(lost(all, SECRET)).await.unwrap();
     assert_eq!(status(&first).await.cluster_id, cluster);
-    until(&second, |status| voters(status) == 3).await;
+    wait_for_status(&second, |status| voters(status) == 3).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bootstrap_beside_join_begins_a_cluster_when_nobody_is_there() {
-    let [a, b, _] = folders();
+async fn bootstrap_with_join_starts_a_cluster_if_no_master_responds() {
+    let [a, b, _] = directories();
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let alone = Config {
+    let alone = MasterConfig {
         bootstrap: true,
         // One address is silent, like a master that waits to join, and nothing listens at the
         // other.
@@ -325,16 +329,16 @@ async fn bootstrap_beside_join_begins_a_cluster_when_nobody_is_there() {
         ..config(a.path())
     };
     let first = start(alone).await.unwrap();
-    until(&first, |status| status.role == "leader").await;
+    wait_for_status(&first, |status| status.role == "leader").await;
     let second = join(b.path(), &first).await;
-    until(&second, |status| voters(status) == 2).await;
+    wait_for_status(&second, |status| voters(status) == 2).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_master_noted_as_a_learner_has_the_registry_and_votes_only_once_promoted() {
+async fn a_learner_replicates_the_registry_and_votes_only_once_promoted() {
     use allot::change_masters_request::Change;
-    let [a, b, _] = folders();
-    let first = begin(a.path()).await;
+    let [a, b, _] = directories();
+    let first = bootstrap(a.path()).await;
     put(first.url(), "k", "v").await.unwrap();
     let listen = SocketAddr::from(([127, 0, 0, 1], free_port()));
     let change = async |change| {
@@ -348,14 +352,14 @@ async fn a_master_noted_as_a_learner_has_the_registry_and_votes_only_once_promot
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, changed).await.unwrap();
+        tokio::time::timeout(TEST_TIMEOUT, changed).await.unwrap();
     };
     change(Change::Add(allot::AddMaster {
         address: listen.to_string(),
         keep_learner: true,
     }))
     .await;
-    let second = Config {
+    let second = MasterConfig {
         listen,
         join: vec![address(&first)],
         ..config(b.path())
@@ -365,20 +369,20 @@ async fn a_master_noted_as_a_learner_has_the_registry_and_votes_only_once_promot
         let learner = status.masters.iter().find(|m| m.role == "learner");
         learner.is_some_and(|m| m.matched.is_some_and(|at| at >= status.committed))
     };
-    until(&first, learned).await;
+    wait_for_status(&first, learned).await;
     put(first.url(), "l", "v").await.unwrap();
-    until(&first, learned).await;
+    wait_for_status(&first, learned).await;
     assert_eq!(voters(&status(&first).await), 1);
 
     change(Change::Promote(listen.to_string())).await;
-    until(&second, |status| voters(status) == 2).await;
+    wait_for_status(&second, |status| voters(status) == 2).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn strangers_and_members_of_other_clusters_are_refused() {
-    let [a, b, c] = folders();
-    let first = begin(a.path()).await;
-    let stranger = Config {
+async fn masters_without_the_secret_or_from_other_clusters_are_rejected() {
+    let [a, b, c] = directories();
+    let first = bootstrap(a.path()).await;
+    let stranger = MasterConfig {
         join: vec![address(&first)],
         secret: Some("some-other-secret-text".to_owned()),
         ..config(b.path())
@@ -400,8 +404,8 @@ async fn strangers_and_members_of_other_clusters_are_refused() {
     assert_eq!(refused.code(), Code::PermissionDenied);
 
     // The correct secret, but the directory of another cluster.
-    begin(c.path()).await.stop().await;
-    let other = Config {
+    bootstrap(c.path()).await.stop().await;
+    let other = MasterConfig {
         join: vec![address(&first)],
         ..config(c.path())
     };
@@ -413,8 +417,8 @@ async fn strangers_and_members_of_other_clusters_are_refused() {
 }
 
 /// Opens a Raft stream to `master` as the member `from`. Returns the sender and the responses.
-async fn speak(
-    master: &Running,
+async fn open_raft_stream(
+    master: &RunningMaster,
     from: u64,
 ) -> (mpsc::Sender<allot::RaftFrame>, Streaming<allot::RaftFrame>) {
     let to = status(master).await;
@@ -441,9 +445,9 @@ fn framed(message: &allot::RaftMessage) -> allot::RaftFrame {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_master_is_answered_by_the_stream_on_which_it_asks() {
-    let [a, _, _] = folders();
-    let first = begin(a.path()).await;
+async fn raft_responses_use_the_requesters_stream() {
+    let [a, _, _] = directories();
+    let first = bootstrap(a.path()).await;
     // Nothing listens at this address, so the member is reachable only through its own stream.
     let add = allot::AddMaster {
         address: "127.0.0.1:9".to_owned(),
@@ -470,7 +474,7 @@ async fn a_master_is_answered_by_the_stream_on_which_it_asks() {
         term: 1,
         ..Default::default()
     };
-    let (said, mut heard) = speak(&first, learner).await;
+    let (said, mut heard) = open_raft_stream(&first, learner).await;
     said.send(framed(&heartbeat)).await.unwrap();
     let answer = heard.message().await.unwrap().unwrap();
     assert!(answer.last);
@@ -484,7 +488,7 @@ async fn a_master_is_answered_by_the_stream_on_which_it_asks() {
     assert_eq!(end, Some(allot::RaftFrame::default()));
     assert_eq!(heard.message().await.unwrap(), None);
 
-    let (said, mut heard) = speak(&first, learner).await;
+    let (said, mut heard) = open_raft_stream(&first, learner).await;
     let of_another = allot::RaftMessage {
         from: learner ^ 1,
         ..heartbeat
@@ -495,9 +499,9 @@ async fn a_master_is_answered_by_the_stream_on_which_it_asks() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backup_becomes_a_new_cluster_with_all_that_was_there() {
-    let [a, b, _] = folders();
-    let first = begin(a.path()).await;
+async fn a_backup_restores_all_state_into_a_new_cluster() {
+    let [a, b, _] = directories();
+    let first = bootstrap(a.path()).await;
     put(first.url(), "k", "v").await.unwrap();
     let mut client = masters(&first).await;
     let mut chunks = client.backup(allot::BackupRequest {}).await.unwrap();
@@ -514,14 +518,14 @@ async fn a_backup_becomes_a_new_cluster_with_all_that_was_there() {
     restore(b.path(), backup.clone(), "127.0.0.1:1").unwrap();
     let twice = restore(b.path(), backup, "127.0.0.1:1");
     assert!(matches!(twice, Err(RegistryError::Occupied { .. })));
-    let restored = again(b.path(), Vec::new()).await;
+    let restored = restart(b.path(), Vec::new()).await;
     assert_eq!(keys(restored.url()).await, ["k"]);
     let ids = (status(&first).await, status(&restored).await);
     assert_ne!(ids.0.cluster_id, ids.1.cluster_id);
     // A component of the old cluster belongs to the new one, whichever master it connects to.
     let c = tempfile::tempdir().unwrap();
     restored.stop().await;
-    let restored = Config {
+    let restored = MasterConfig {
         bootstrap: true,
         succeeds: Some("4b6f1d3e-1111-4222-8333-444455556666".to_owned()),
         ..config(b.path())
@@ -578,12 +582,12 @@ async fn register(url: &str, lost: Option<[&str; 2]>) -> Result<(String, FromMas
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn agents_wait_at_the_successor_of_a_lost_leader_until_it_leads() {
-    let [a, b, c] = folders();
-    let first = begin(a.path()).await;
+    let [a, b, c] = directories();
+    let first = bootstrap(a.path()).await;
     let second = join(b.path(), &first).await;
     let third = join(c.path(), &first).await;
     for master in [&first, &second, &third] {
-        until(master, |status| voters(status) == 3).await;
+        wait_for_status(master, |status| voters(status) == 3).await;
     }
     let cluster = status(&first).await.cluster_id;
     let (successor, _) = register(first.url(), None).await.unwrap();

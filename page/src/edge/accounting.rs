@@ -8,14 +8,14 @@ use http::header;
 use serde::Deserialize;
 use serde_json::json;
 
-use super::Visit;
-use super::problem::{Answer, Problem};
+use super::WebUiRequest;
+use super::problem::{WebUiError, WebUiResult};
 use crate::model::csv::usage_csv;
-use crate::model::listing::Filter;
+use crate::model::listing::ListFilter;
 
 /// A [`GetUsageRequest`] as query parameters.
 #[derive(Debug, Deserialize)]
-pub(super) struct Params {
+pub(super) struct UsageQueryParams {
     since: Option<u64>,
     until: Option<u64>,
     /// Separated by commas.
@@ -26,7 +26,10 @@ pub(super) struct Params {
     framework: Option<String>,
 }
 
-async fn fetch(Visit { page, visitor }: Visit, params: Params) -> Result<UsageView, Problem> {
+async fn fetch(
+    WebUiRequest { page, visitor }: WebUiRequest,
+    params: UsageQueryParams,
+) -> Result<UsageView, WebUiError> {
     let request = visitor.asks(GetUsageRequest {
         since: params.since,
         until: params.until,
@@ -43,10 +46,10 @@ async fn fetch(Visit { page, visitor }: Visit, params: Params) -> Result<UsageVi
 }
 
 pub(super) async fn list(
-    visit: Visit,
-    Query(params): Query<Params>,
-    Query(filter): Query<Filter>,
-) -> Answer {
+    visit: WebUiRequest,
+    Query(params): Query<UsageQueryParams>,
+    Query(filter): Query<ListFilter>,
+) -> WebUiResult {
     let view = fetch(visit, params).await?;
     let mut page = filter.page(&view.rows, |row| json!(row));
     page["since"] = json!(view.since);
@@ -57,7 +60,10 @@ pub(super) async fn list(
     Ok(Json(page))
 }
 
-pub(super) async fn csv(visit: Visit, Query(params): Query<Params>) -> Result<Response, Problem> {
+pub(super) async fn csv(
+    visit: WebUiRequest,
+    Query(params): Query<UsageQueryParams>,
+) -> Result<Response, WebUiError> {
     let headers = [
         (header::CONTENT_TYPE, "text/csv; charset=utf-8"),
         (

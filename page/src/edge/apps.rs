@@ -10,18 +10,18 @@ use bytes::Bytes;
 use http::{Method, Uri, header};
 use serde_json::{Value, json};
 
-use super::Visit;
-use super::problem::{Answer, Problem};
+use super::WebUiRequest;
+use super::problem::{WebUiError, WebUiResult};
 use super::remote::{items, text};
-use crate::model::listing::{Filter, passes};
+use crate::model::listing::{ListFilter, passes};
 
 /// Proxies Marathon's API, which the browser may not call at another origin.
 pub(super) async fn marathon(
-    visit: Visit,
+    visit: WebUiRequest,
     method: Method,
     uri: Uri,
     body: Bytes,
-) -> Result<Response, Problem> {
+) -> Result<Response, WebUiError> {
     let target = uri.path_and_query().map_or("", |target| target.as_str());
     let services = visit.framework("services").await?;
     let (status, body) = services
@@ -73,7 +73,7 @@ fn pod_row(pod: &Value) -> Value {
     }))
 }
 
-async fn rows(visit: &Visit) -> Result<Vec<Value>, Problem> {
+async fn rows(visit: &WebUiRequest) -> Result<Vec<Value>, WebUiError> {
     let services = visit.framework("services").await?;
     let list = AppsRequest::list();
     let (apps, pods, why) = tokio::join!(
@@ -96,8 +96,8 @@ async fn rows(visit: &Visit) -> Result<Vec<Value>, Problem> {
     Ok(rows.into_values().collect())
 }
 
-pub(super) async fn list(visit: Visit, Query(filter): Query<Filter>) -> Answer {
-    let own = visit.page.copies.of(&visit.visitor.caller);
+pub(super) async fn list(visit: WebUiRequest, Query(filter): Query<ListFilter>) -> WebUiResult {
+    let own = visit.page.caches.for_caller(&visit.visitor.caller);
     let rows = own.apps.get(rows(&visit)).await?;
     let matched = rows.iter().filter(|row| {
         let fields = ["id", "state", "labels"].map(|field| text(&row[field]));

@@ -7,24 +7,24 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use http::{HeaderMap, StatusCode, Uri, header};
 
-use super::problem::Problem;
+use super::problem::WebUiError;
 
 const FILES: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/web.rs"));
 
 /// In a debug build, `ALLOT_PAGE_FOLDER` names a directory to read instead, so that edits show on
 /// reload.
 fn content(name: &str) -> Option<Vec<u8>> {
-    let (name, held) = FILES.iter().find(|(known, _)| *known == name)?;
+    let (name, embedded) = FILES.iter().find(|(known, _)| *known == name)?;
     match std::env::var_os("ALLOT_PAGE_FOLDER").filter(|_| cfg!(debug_assertions)) {
-        Some(folder) => std::fs::read(std::path::Path::new(&folder).join(name)).ok(),
-        None => Some(held.to_vec()),
+        Some(directory) => std::fs::read(std::path::Path::new(&directory).join(name)).ok(),
+        None => Some(embedded.to_vec()),
     }
 }
 
-pub(super) async fn file(uri: Uri, asked: HeaderMap) -> Result<Response, Problem> {
+pub(super) async fn file(uri: Uri, request_headers: HeaderMap) -> Result<Response, WebUiError> {
     let name = uri.path().trim_start_matches("/ui/");
     let name = if name.is_empty() { "index.html" } else { name };
-    let missing = || Problem::new(StatusCode::NOT_FOUND, "not found; open /ui/");
+    let missing = || WebUiError::new(StatusCode::NOT_FOUND, "not found; open /ui/");
     let content = content(name).ok_or_else(missing)?;
     let kind = match name.rsplit('.').next() {
         Some("html") => "text/html; charset=utf-8",
@@ -39,18 +39,20 @@ pub(super) async fn file(uri: Uri, asked: HeaderMap) -> Result<Response, Problem
         (header::VARY, "accept-encoding"),
         (header::ETAG, &tag),
     ];
-    let says = |name, part: &str| {
-        let value = asked.get(name).and_then(|value| value.to_str().ok());
+    let header_contains = |name, part: &str| {
+        let value = request_headers
+            .get(name)
+            .and_then(|value| value.to_str().ok());
         value.is_some_and(|value| value.contains(part))
     };
-    if says(header::IF_NONE_MATCH, &tag) {
+    if header_contains(header::IF_NONE_MATCH, &tag) {
         return Ok((StatusCode::NOT_MODIFIED, headers).into_response());
     }
-    if !says(header::ACCEPT_ENCODING, "gzip") {
+    if !header_contains(header::ACCEPT_ENCODING, "gzip") {
         return Ok((headers, content).into_response());
     }
     let mut packer = GzEncoder::new(Vec::new(), Compression::default());
     let packed = packer.write_all(&content).and_then(|()| packer.finish());
-    let packed = packed.map_err(Problem::bug)?;
+    let packed = packed.map_err(WebUiError::bug)?;
     Ok((headers, [(header::CONTENT_ENCODING, "gzip")], packed).into_response())
 }

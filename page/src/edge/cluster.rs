@@ -14,14 +14,14 @@ use serde_json::json;
 use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
 
-use super::Visit;
-use super::copies::{TaskName, lock};
-use super::problem::{Answer, Problem};
-use crate::model::listing::{Filter, passes};
-use crate::model::replay::{Past, Proposal, compare};
+use super::WebUiRequest;
+use super::copies::{WebTaskQuery, lock};
+use super::problem::{WebUiError, WebUiResult};
+use crate::model::listing::{ListFilter, passes};
+use crate::model::replay::{RecentActivity, ReplayProposal, compare};
 use crate::model::{self, attention};
 
-pub(super) async fn overview(Visit { page, visitor }: Visit) -> Answer {
+pub(super) async fn overview(WebUiRequest { page, visitor }: WebUiRequest) -> WebUiResult {
     let mut shown = model::overview::overview(&*page.summary().await?, &visitor.caller);
     shown["masters"] = json!(page.master.masters());
     shown["has_session"] = json!(visitor.has_session());
@@ -31,22 +31,25 @@ pub(super) async fn overview(Visit { page, visitor }: Visit) -> Answer {
 }
 
 #[derive(Debug, Deserialize)]
-pub(super) struct Curve {
+pub(super) struct HistoryQuery {
     resource: String,
     seconds: u64,
 }
 
-pub(super) async fn history(Visit { page, visitor }: Visit, Query(curve): Query<Curve>) -> Answer {
+pub(super) async fn history(
+    WebUiRequest { page, visitor }: WebUiRequest,
+    Query(curve): Query<HistoryQuery>,
+) -> WebUiResult {
     let span = Duration::from_secs(curve.seconds);
-    let history = lock(&page.copies.history);
+    let history = lock(&page.caches.history);
     Ok(Json(history.curves(&curve.resource, span, &visitor.caller)))
 }
 
-pub(super) async fn map(visit: Visit) -> Answer {
+pub(super) async fn map(visit: WebUiRequest) -> WebUiResult {
     Ok(Json(model::agents::map(&visit.page.agents().await?)))
 }
 
-pub(super) async fn agents(visit: Visit, Query(filter): Query<Filter>) -> Answer {
+pub(super) async fn agents(visit: WebUiRequest, Query(filter): Query<ListFilter>) -> WebUiResult {
     Ok(Json(model::agents::list(
         &visit.page.agents().await?,
         &filter,
@@ -54,14 +57,22 @@ pub(super) async fn agents(visit: Visit, Query(filter): Query<Filter>) -> Answer
 }
 
 #[derive(Debug, Deserialize)]
-pub(super) struct Subject {
+pub(super) struct SubjectQuery {
     id: String,
     kind: Option<String>,
 }
 
-pub(super) async fn agent(Visit { page, visitor }: Visit, Query(named): Query<Subject>) -> Answer {
-    let asked = visitor.asks(GetAgentRequest { agent_id: named.id });
-    let view = page.master.operator().get_agent(asked).await?.into_inner();
+pub(super) async fn agent(
+    WebUiRequest { page, visitor }: WebUiRequest,
+    Query(named): Query<SubjectQuery>,
+) -> WebUiResult {
+    let request = visitor.asks(GetAgentRequest { agent_id: named.id });
+    let view = page
+        .master
+        .operator()
+        .get_agent(request)
+        .await?
+        .into_inner();
     let agents = page.agents().await?;
     let row = agents.iter().find(|agent| agent.id.as_str() == view.id);
     Ok(Json(
@@ -69,16 +80,22 @@ pub(super) async fn agent(Visit { page, visitor }: Visit, Query(named): Query<Su
     ))
 }
 
-pub(super) async fn why(Visit { page, visitor }: Visit, Query(named): Query<Subject>) -> Answer {
-    let asked = visitor.asks(WhyRequest {
+pub(super) async fn why(
+    WebUiRequest { page, visitor }: WebUiRequest,
+    Query(named): Query<SubjectQuery>,
+) -> WebUiResult {
+    let request = visitor.asks(WhyRequest {
         subject: named.id,
         kind: named.kind,
     });
-    let why = page.master.operator().why(asked).await?;
+    let why = page.master.operator().why(request).await?;
     Ok(Json(json!(why.into_inner())))
 }
 
-pub(super) async fn tasks(Visit { page, visitor }: Visit, Query(filter): Query<Filter>) -> Answer {
+pub(super) async fn tasks(
+    WebUiRequest { page, visitor }: WebUiRequest,
+    Query(filter): Query<ListFilter>,
+) -> WebUiResult {
     let live = page.live().await?;
     let ended = if filter.state.is_empty() {
         Arc::default()
@@ -88,10 +105,10 @@ pub(super) async fn tasks(Visit { page, visitor }: Visit, Query(filter): Query<F
     // Do not block a thread that serves the master's connections.
     let listed =
         spawn_blocking(move || model::tasks::list([&live, &ended], &visitor.caller, &filter));
-    listed.await.map(Json).map_err(Problem::bug)
+    listed.await.map(Json).map_err(WebUiError::bug)
 }
 
-pub(super) async fn task(visit: Visit, Query(named): Query<TaskName>) -> Answer {
+pub(super) async fn task(visit: WebUiRequest, Query(named): Query<WebTaskQuery>) -> WebUiResult {
     let task = visit.task(&named).await?;
     let mut shown = model::tasks::detail(&task);
     let (view, caller) = (&task.view, &visit.visitor.caller);
@@ -101,7 +118,10 @@ pub(super) async fn task(visit: Visit, Query(named): Query<TaskName>) -> Answer 
 }
 
 /// Lists events, newest first. Offer events are included only if `state` requests them.
-pub(super) async fn events(Visit { page, visitor }: Visit, Query(filter): Query<Filter>) -> Answer {
+pub(super) async fn events(
+    WebUiRequest { page, visitor }: WebUiRequest,
+    Query(filter): Query<ListFilter>,
+) -> WebUiResult {
     visitor.caller.may(Right::View, Object::Cluster)?;
     let events = page.events().await?;
     let matched = events.iter().rev().filter(|event| {
@@ -116,26 +136,26 @@ pub(super) async fn events(Visit { page, visitor }: Visit, Query(filter): Query<
 }
 
 pub(super) async fn replay(
-    Visit { page, visitor }: Visit,
-    Json(proposal): Json<Proposal>,
-) -> Answer {
+    WebUiRequest { page, visitor }: WebUiRequest,
+    Json(proposal): Json<ReplayProposal>,
+) -> WebUiResult {
     visitor.caller.may(Right::View, Object::Cluster)?;
     let simulate = page.simulator.ok_or_else(|| {
         let why = "this master has no simulator; build it with `router_with_simulator`";
-        Problem::new(StatusCode::NOT_IMPLEMENTED, why)
+        WebUiError::new(StatusCode::NOT_IMPLEMENTED, why)
     })?;
-    let turn = Arc::clone(&page.laboratory)
+    let permit = Arc::clone(&page.replay_permits)
         .try_acquire_owned()
         .map_err(|_| {
             let why = "another replay is running; try again in a moment";
-            Problem::new(StatusCode::TOO_MANY_REQUESTS, why)
+            WebUiError::new(StatusCode::TOO_MANY_REQUESTS, why)
         })?;
     let (agents, live) = (page.agents().await?, page.live().await?);
     let (ended, summary) = (page.runs().await?, page.summary().await?);
-    let (done, played) = oneshot::channel();
+    let (done, result) = oneshot::channel();
     // Use a dedicated thread, so that a stopping master does not wait for it.
-    let playing = std::thread::Builder::new().spawn(move || {
-        let past = Past {
+    let thread = std::thread::Builder::new().spawn(move || {
+        let past = RecentActivity {
             summary: &summary,
             agents: &agents,
             live: &live,
@@ -143,13 +163,13 @@ pub(super) async fn replay(
             allocator: (&page.settings.allocator, &page.settings.allocator_config),
         };
         let compared = compare(past, proposal, simulate);
-        drop(turn);
+        drop(permit);
         let _gone = done.send(compared);
     });
-    playing.map_err(Problem::bug)?;
-    played
+    thread.map_err(WebUiError::bug)?;
+    result
         .await
-        .map_err(Problem::bug)?
+        .map_err(WebUiError::bug)?
         .map(Json)
-        .map_err(Problem::invalid)
+        .map_err(WebUiError::invalid)
 }

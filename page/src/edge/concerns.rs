@@ -5,47 +5,47 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use allotment_framework_sdk::runtime::{Explanation, Report};
-use allotment_master::core::rows::FrameworkRow;
+use allotment_master::core::rows::UiFrameworkRow;
 use axum::Json;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use http::{Method, StatusCode};
 use serde_json::Value;
 
-use super::Visit;
-use super::copies::TaskName;
-use super::problem::{Answer, Problem};
-use super::sandbox::last_words;
-use crate::model::attention::{self, Concern};
+use super::WebUiRequest;
+use super::copies::WebTaskQuery;
+use super::problem::{WebUiError, WebUiResult};
+use super::sandbox::last_stderr_line;
+use crate::model::attention::{self, AttentionItem};
 use crate::model::words::sentence;
 
 /// How long the list waits for the frameworks.
-const PATIENCE: Duration = Duration::from_secs(5);
+const FRAMEWORK_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum number of frameworks queried, in order of subscription. The master reports on the
 /// others.
-const ASKED_MAX: usize = 100;
+const QUERIED_MAX: usize = 100;
 /// The number of failed tasks per framework whose last error line is fetched, and the timeout for
 /// that.
 const QUOTED_MAX: usize = 10;
 const QUOTE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A framework's response.
-enum Told {
+enum FrameworkWhyResponse {
     /// All of the framework's items that the visitor may see.
-    Concerns(Vec<Concern>),
+    Concerns(Vec<AttentionItem>),
     /// The framework has no `/v1/why`.
-    Nothing,
+    Unsupported,
     /// The framework does not respond, for this reason.
-    Silent(String),
+    Unresponsive(String),
 }
 
-pub(super) async fn all(visit: Visit) -> Answer {
-    let own = visit.page.copies.of(&visit.visitor.caller);
+pub(super) async fn all(visit: WebUiRequest) -> WebUiResult {
+    let own = visit.page.caches.for_caller(&visit.visitor.caller);
     let gathered = own.attention.get(gather(&visit)).await?;
     Ok(Json(Value::clone(&gathered)))
 }
 
-async fn gather(visit: &Visit) -> Result<Value, Problem> {
+async fn gather(visit: &WebUiRequest) -> Result<Value, WebUiError> {
     let page = &visit.page;
     let (summary, agents, ended) = (
         page.summary().await?,
@@ -57,17 +57,22 @@ async fn gather(visit: &Visit) -> Result<Value, Problem> {
         .filter(|f| f.state == "connected" && f.url.is_some())
         .collect();
     serving.sort_by_key(|framework| framework.since);
-    serving.truncate(ASKED_MAX);
-    let responses = join_all(serving.iter().map(|framework| ask(visit, framework))).await;
-    let (mut told, mut explaining) = (Vec::new(), BTreeSet::new());
+    serving.truncate(QUERIED_MAX);
+    let responses = join_all(
+        serving
+            .iter()
+            .map(|framework| query_framework(visit, framework)),
+    )
+    .await;
+    let (mut reported, mut explaining) = (Vec::new(), BTreeSet::new());
     for (framework, response) in serving.into_iter().zip(responses) {
         match response {
-            Told::Concerns(concerns) => {
+            FrameworkWhyResponse::Concerns(concerns) => {
                 explaining.insert(framework.name.as_str());
-                told.extend(concerns);
+                reported.extend(concerns);
             }
-            Told::Nothing => {}
-            Told::Silent(why) => told.push(Concern {
+            FrameworkWhyResponse::Unsupported => {}
+            FrameworkWhyResponse::Unresponsive(why) => reported.push(AttentionItem {
                 headline: sentence(&format!("cannot get the status of its workloads: {why}")),
                 next: "Check that it is running and that the master can reach its address."
                     .to_owned(),
@@ -77,39 +82,46 @@ async fn gather(visit: &Visit) -> Result<Value, Problem> {
     }
     let caller = &visit.visitor.caller;
     let own = attention::of_cluster((&summary, &explaining), &agents, &ended, caller);
-    Ok(attention::folded([own, told].concat()))
+    Ok(attention::folded([own, reported].concat()))
 }
 
-async fn ask(visit: &Visit, framework: &FrameworkRow) -> Told {
+async fn query_framework(visit: &WebUiRequest, framework: &UiFrameworkRow) -> FrameworkWhyResponse {
     let request = async {
         let remote = visit.remote(framework)?;
         remote.send(Method::GET, "/v1/why", Bytes::new()).await
     };
-    match tokio::time::timeout(PATIENCE, request).await {
+    match tokio::time::timeout(FRAMEWORK_TIMEOUT, request).await {
         Ok(Ok((StatusCode::OK, body))) => match serde_json::from_slice(&body) {
-            Ok(Report { items }) => Told::Concerns(concerns(visit, framework, items).await),
-            Err(_) => Told::Nothing,
+            Ok(Report { items }) => {
+                FrameworkWhyResponse::Concerns(concerns(visit, framework, items).await)
+            }
+            Err(_) => FrameworkWhyResponse::Unsupported,
         },
-        Ok(Ok((StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN, _))) => Told::Concerns(Vec::new()),
+        Ok(Ok((StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN, _))) => {
+            FrameworkWhyResponse::Concerns(Vec::new())
+        }
         Ok(Ok((status, body))) if status.is_server_error() => {
             let body: Value = serde_json::from_slice(&body).unwrap_or_default();
-            Told::Silent(
+            FrameworkWhyResponse::Unresponsive(
                 body["message"]
                     .as_str()
                     .map_or_else(|| format!("HTTP {status}"), str::to_owned),
             )
         }
-        Ok(Ok(_)) => Told::Nothing,
-        Ok(Err(problem)) => Told::Silent(problem.message),
-        Err(_) => Told::Silent(format!("no response within {} s", PATIENCE.as_secs())),
+        Ok(Ok(_)) => FrameworkWhyResponse::Unsupported,
+        Ok(Err(problem)) => FrameworkWhyResponse::Unresponsive(problem.message),
+        Err(_) => FrameworkWhyResponse::Unresponsive(format!(
+            "no response within {} s",
+            FRAMEWORK_TIMEOUT.as_secs()
+        )),
     }
 }
 
 async fn concerns(
-    visit: &Visit,
-    framework: &FrameworkRow,
+    visit: &WebUiRequest,
+    framework: &UiFrameworkRow,
     items: Vec<Explanation>,
-) -> Vec<Concern> {
+) -> Vec<AttentionItem> {
     let (mut concerns, mut quotes) = (Vec::new(), Vec::new());
     for (at, mut item) in items.into_iter().enumerate() {
         if let Some(id) = item
@@ -117,17 +129,17 @@ async fn concerns(
             .take()
             .filter(|_| quotes.len() < QUOTED_MAX)
         {
-            let task = TaskName {
+            let task = WebTaskQuery {
                 id,
                 framework: None,
             };
-            let quote = async move { Some((at, last_words(visit, &task).await?)) };
+            let quote = async move { Some((at, last_stderr_line(visit, &task).await?)) };
             quotes.push(tokio::time::timeout(QUOTE_TIMEOUT, quote));
         }
         concerns.push(attention::of_explanation(framework, item));
     }
-    for (at, said) in join_all(quotes).await.into_iter().flatten().flatten() {
-        concerns[at].said = said;
+    for (at, last_line) in join_all(quotes).await.into_iter().flatten().flatten() {
+        concerns[at].said = last_line;
     }
     concerns
 }

@@ -4,7 +4,9 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use allotment_master::core::rows::{AgentRow, Run, Summary, Survey, Surveyed, TaskDetail, TaskRow};
+use allotment_master::core::rows::{
+    ClusterSummary, TaskDetail, TaskRunRecord, UiAgentRow, UiQuery, UiQueryReply, UiTaskRow,
+};
 use allotment_proto::allot::ClusterEvent;
 use allotment_security::teams::{TaskScope, app_of_task};
 use allotment_security::{Caller, Right};
@@ -12,52 +14,52 @@ use allotment_types::{FrameworkId, TaskId};
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::cached::Cached;
-use super::problem::Problem;
-use super::{Page, Visit};
-use crate::model::history::{self, History};
+use super::cached::AdaptiveCache;
+use super::problem::WebUiError;
+use super::{WebUiRequest, WebUiState};
+use crate::model::history::{self, AllocationHistory};
 
 #[derive(Debug, Default)]
-pub(super) struct Copies {
-    summary: Cached<Summary>,
-    agents: Cached<Vec<AgentRow>>,
-    live: Cached<Vec<TaskRow>>,
-    ended: Cached<Vec<TaskRow>>,
-    events: Cached<Vec<Arc<ClusterEvent>>>,
+pub(super) struct WebUiCaches {
+    summary: AdaptiveCache<ClusterSummary>,
+    agents: AdaptiveCache<Vec<UiAgentRow>>,
+    live: AdaptiveCache<Vec<UiTaskRow>>,
+    ended: AdaptiveCache<Vec<UiTaskRow>>,
+    events: AdaptiveCache<Vec<Arc<ClusterEvent>>>,
     /// The per-caller caches, keyed by name and permissions.
-    personal: Mutex<BTreeMap<String, Arc<Personal>>>,
-    pub(super) history: Mutex<History>,
+    per_caller: Mutex<BTreeMap<String, Arc<CallerCaches>>>,
+    pub(super) history: Mutex<AllocationHistory>,
 }
 
 /// The frameworks' cached responses for one caller.
 #[derive(Debug, Default)]
-pub(super) struct Personal {
-    pub(super) attention: Cached<Value>,
-    pub(super) apps: Cached<Vec<Value>>,
+pub(super) struct CallerCaches {
+    pub(super) attention: AdaptiveCache<Value>,
+    pub(super) apps: AdaptiveCache<Vec<Value>>,
 }
 
 pub(super) fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
     shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn mismatch() -> Problem {
-    Problem::bug("unexpected response from the master")
+fn mismatch() -> WebUiError {
+    WebUiError::bug("unexpected response from the master")
 }
 
-impl Copies {
-    pub(super) fn of(&self, caller: &Caller) -> Arc<Personal> {
+impl WebUiCaches {
+    pub(super) fn for_caller(&self, caller: &Caller) -> Arc<CallerCaches> {
         Arc::clone(
-            lock(&self.personal)
+            lock(&self.per_caller)
                 .entry(format!("{caller:?}"))
                 .or_default(),
         )
     }
 
     /// Invalidates the caches after a change, so that the caller sees it immediately.
-    pub(super) fn forget(&self, caller: &Caller) {
-        lock(&self.personal).remove(&format!("{caller:?}"));
-        self.summary.forget();
-        self.agents.forget();
+    pub(super) fn invalidate(&self, caller: &Caller) {
+        lock(&self.per_caller).remove(&format!("{caller:?}"));
+        self.summary.invalidate();
+        self.agents.invalidate();
     }
 
     fn expire(&self) {
@@ -65,81 +67,84 @@ impl Copies {
         self.live.expire();
         self.ended.expire();
         self.events.expire();
-        lock(&self.personal).retain(|_, own| !(own.attention.expire() & own.apps.expire()));
+        lock(&self.per_caller).retain(|_, own| !(own.attention.expire() & own.apps.expire()));
     }
 }
 
-impl Page {
+impl WebUiState {
     /// Records history samples for as long as the master runs.
-    pub(super) async fn keep_history(self: Arc<Self>) {
+    pub(super) async fn record_history(self: Arc<Self>) {
         let mut ended = std::pin::pin!(self.master.ended());
         while tokio::time::timeout(history::INTERVAL, &mut ended)
             .await
             .is_err()
         {
             if let Ok(summary) = self.summary().await {
-                lock(&self.copies.history).record(&summary);
+                lock(&self.caches.history).record(&summary);
             }
-            self.copies.expire();
+            self.caches.expire();
             self.shells.end_abandoned();
         }
     }
 
-    pub(super) async fn summary(&self) -> Result<Arc<Summary>, Problem> {
+    pub(super) async fn summary(&self) -> Result<Arc<ClusterSummary>, WebUiError> {
         let fetch = async {
-            match self.master.survey(Survey::Summary).await? {
-                Surveyed::Summary(summary) => Ok(*summary),
+            match self.master.survey(UiQuery::Summary).await? {
+                UiQueryReply::Summary(summary) => Ok(*summary),
                 _ => Err(mismatch()),
             }
         };
-        self.copies.summary.get(fetch).await
+        self.caches.summary.get(fetch).await
     }
 
-    pub(super) async fn agents(&self) -> Result<Arc<Vec<AgentRow>>, Problem> {
+    pub(super) async fn agents(&self) -> Result<Arc<Vec<UiAgentRow>>, WebUiError> {
         let fetch = async {
-            let mut all: Vec<AgentRow> = Vec::new();
+            let mut all: Vec<UiAgentRow> = Vec::new();
             loop {
-                let next = Survey::Agents(all.last().map(|last| last.id.clone()));
+                let next = UiQuery::Agents(all.last().map(|last| last.id.clone()));
                 match self.master.survey(next).await? {
-                    Surveyed::Agents(slice) if slice.is_empty() => return Ok(all),
-                    Surveyed::Agents(slice) => all.extend(slice),
+                    UiQueryReply::Agents(slice) if slice.is_empty() => return Ok(all),
+                    UiQueryReply::Agents(slice) => all.extend(slice),
                     _ => return Err(mismatch()),
                 }
             }
         };
-        self.copies.agents.get(fetch).await
+        self.caches.agents.get(fetch).await
     }
 
-    async fn tasks(&self, next: fn(Option<&TaskRow>) -> Survey) -> Result<Vec<TaskRow>, Problem> {
+    async fn tasks(
+        &self,
+        next: fn(Option<&UiTaskRow>) -> UiQuery,
+    ) -> Result<Vec<UiTaskRow>, WebUiError> {
         let mut all = Vec::new();
         loop {
             match self.master.survey(next(all.last())).await? {
-                Surveyed::Tasks(slice) if slice.is_empty() => return Ok(all),
-                Surveyed::Tasks(slice) => all.extend(slice),
+                UiQueryReply::Tasks(slice) if slice.is_empty() => return Ok(all),
+                UiQueryReply::Tasks(slice) => all.extend(slice),
                 _ => return Err(mismatch()),
             }
         }
     }
 
-    pub(super) async fn live(&self) -> Result<Arc<Vec<TaskRow>>, Problem> {
-        let fetch =
-            self.tasks(|last| Survey::Tasks(last.map(|t| (t.run.framework.clone(), t.id.clone()))));
-        self.copies.live.get(fetch).await
+    pub(super) async fn live(&self) -> Result<Arc<Vec<UiTaskRow>>, WebUiError> {
+        let fetch = self
+            .tasks(|last| UiQuery::Tasks(last.map(|t| (t.run.framework.clone(), t.id.clone()))));
+        self.caches.live.get(fetch).await
     }
 
-    pub(super) async fn ended(&self) -> Result<Arc<Vec<TaskRow>>, Problem> {
-        let fetch = self.tasks(|last| Survey::Ended(last.map(|t| t.run.framework.clone())));
-        self.copies.ended.get(fetch).await
+    pub(super) async fn ended(&self) -> Result<Arc<Vec<UiTaskRow>>, WebUiError> {
+        let fetch = self.tasks(|last| UiQuery::Ended(last.map(|t| t.run.framework.clone())));
+        self.caches.ended.get(fetch).await
     }
 
-    pub(super) async fn events(&self) -> Result<Arc<Vec<Arc<ClusterEvent>>>, Problem> {
+    pub(super) async fn events(&self) -> Result<Arc<Vec<Arc<ClusterEvent>>>, WebUiError> {
         let fetch = async { Ok(self.master.events().await?) };
-        self.copies.events.get(fetch).await
+        self.caches.events.get(fetch).await
     }
 
-    pub(super) async fn runs(&self) -> Result<Vec<Run>, Problem> {
-        match self.master.survey(Survey::Runs).await? {
-            Surveyed::Runs(runs) => Ok(runs),
+    pub(super) async fn runs(&self) -> Result<Vec<TaskRunRecord>, WebUiError> {
+        match self.master.survey(UiQuery::Runs).await? {
+            UiQueryReply::Runs(runs) => Ok(runs),
             _ => Err(mismatch()),
         }
     }
@@ -147,19 +152,23 @@ impl Page {
 
 /// A task, as identified in a URL.
 #[derive(Debug, Deserialize)]
-pub(super) struct TaskName {
+pub(super) struct WebTaskQuery {
     pub(super) id: String,
     /// Needed only where two frameworks have a task of that id.
     pub(super) framework: Option<String>,
 }
 
-impl Visit {
+impl WebUiRequest {
     /// Looks up a task, and checks that the visitor may see it.
-    pub(super) async fn task(&self, named: &TaskName) -> Result<Box<TaskDetail>, Problem> {
+    pub(super) async fn task(&self, named: &WebTaskQuery) -> Result<Box<TaskDetail>, WebUiError> {
         let framework = named.framework.as_deref().map(FrameworkId::parse);
-        let framework = framework.transpose().map_err(Problem::invalid)?;
-        let id = TaskId::parse(&named.id).map_err(Problem::invalid)?;
-        let Surveyed::Task(task) = self.page.master.survey(Survey::Task(framework, id)).await?
+        let framework = framework.transpose().map_err(WebUiError::invalid)?;
+        let id = TaskId::parse(&named.id).map_err(WebUiError::invalid)?;
+        let UiQueryReply::Task(task) = self
+            .page
+            .master
+            .survey(UiQuery::Task(framework, id))
+            .await?
         else {
             return Err(mismatch());
         };

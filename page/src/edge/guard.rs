@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use allotment_master::Visitor;
+use allotment_master::HttpVisitor;
 use allotment_security::{Peer, origin};
 use axum::Json;
 use axum::extract::{Request, State};
@@ -12,7 +12,7 @@ use axum::response::{IntoResponse as _, Redirect, Response};
 use http::{HeaderValue, StatusCode, header};
 use serde_json::json;
 
-use super::Page;
+use super::WebUiState;
 
 /// The content security policy: no external resources, nothing inline, and no conversion of strings
 /// to markup.
@@ -21,21 +21,22 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; i
     require-trusted-types-for 'script'; trusted-types 'none'";
 
 pub(super) async fn guard(
-    State(page): State<Arc<Page>>,
-    visitor: Visitor,
+    State(page): State<Arc<WebUiState>>,
+    visitor: HttpVisitor,
     request: Request,
     next: Next,
 ) -> Response {
     let changes = !request.method().is_safe() && !request.uri().path().contains("/shell");
     let peer = request.extensions().get::<Peer>();
     let is_encrypted = peer.is_some_and(|peer| peer.is_encrypted);
-    let refusal = foreign(&page, &request, is_encrypted).or_else(|| elsewhere(&page, &request));
+    let refusal = reject_foreign_origin(&page, &request, is_encrypted)
+        .or_else(|| redirect_to_leader(&page, &request));
     let mut response = match refusal {
         Some(refusal) => refusal,
         None => next.run(request).await,
     };
     if changes && response.status().is_success() {
-        page.copies.forget(&visitor.caller);
+        page.caches.invalidate(&visitor.caller);
     }
     // An anonymous visitor is prompted to authenticate when attempting a change.
     let is_denied = matches!(response.status().as_u16(), 401 | 403);
@@ -59,7 +60,11 @@ pub(super) async fn guard(
     response
 }
 
-fn foreign(page: &Page, request: &Request, is_encrypted: bool) -> Option<Response> {
+fn reject_foreign_origin(
+    page: &WebUiState,
+    request: &Request,
+    is_encrypted: bool,
+) -> Option<Response> {
     let hosts = &page.settings.hosts;
     // Every browser sends a `User-Agent` header, and `allot` does not.
     if !is_encrypted
@@ -80,7 +85,7 @@ fn foreign(page: &Page, request: &Request, is_encrypted: bool) -> Option<Respons
 
 /// A follower redirects the browser to the leader. While there is no leader, it serves the UI,
 /// which reports that.
-fn elsewhere(page: &Page, request: &Request) -> Option<Response> {
+fn redirect_to_leader(page: &WebUiState, request: &Request) -> Option<Response> {
     let leader = page.master.leader_elsewhere()?;
     let path = request.uri().path();
     if path.starts_with("/ui/api/") {

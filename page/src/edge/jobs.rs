@@ -9,10 +9,10 @@ use serde::Deserialize;
 use serde_json::json;
 use tonic::transport::Channel;
 
-use super::Visit;
-use super::problem::{Answer, Problem};
-use super::remote::Remote;
-use crate::model::listing::Filter;
+use super::WebUiRequest;
+use super::problem::{WebUiError, WebUiResult};
+use super::remote::RemoteComponent;
+use crate::model::listing::ListFilter;
 
 /// The number of jobs per page.
 const ROWS: u32 = 100;
@@ -23,7 +23,7 @@ const OUTPUT_READ: u64 = 16 << 20;
 /// Selects a job, a cluster, or all jobs.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Jobs {
+pub(super) struct JobsQuery {
     cluster: Option<u32>,
     proc: Option<u32>,
     /// `idle`, `running`, `held`, or `ended`.
@@ -33,13 +33,13 @@ pub(super) struct Jobs {
     stderr: bool,
 }
 
-impl Jobs {
-    fn one(&self) -> Result<JobId, Problem> {
+impl JobsQuery {
+    fn one(&self) -> Result<JobId, WebUiError> {
         let named = self
             .cluster
             .zip(self.proc)
             .map(|(cluster, proc)| JobId { cluster, proc });
-        named.ok_or_else(|| Problem::invalid("no job is specified; set cluster and proc"))
+        named.ok_or_else(|| WebUiError::invalid("no job is specified; set cluster and proc"))
     }
 
     fn selection(&self) -> Option<JobSelection> {
@@ -52,24 +52,24 @@ impl Jobs {
     }
 }
 
-struct Queue {
-    batch: Remote,
+struct BatchQueueClient {
+    batch: RemoteComponent,
     client: BatchClient<Channel>,
 }
 
-impl Queue {
-    async fn of(visit: &Visit) -> Result<Self, Problem> {
+impl BatchQueueClient {
+    async fn of(visit: &WebUiRequest) -> Result<Self, WebUiError> {
         let batch = visit.framework("batch").await?;
         let client =
             BatchClient::new(batch.channel().await?).max_decoding_message_size(ANSWER_LEN_MAX);
         Ok(Self { batch, client })
     }
 
-    async fn clusters(&mut self) -> Result<Vec<JobClusterView>, Problem> {
-        let asked = self.batch.asks(allot::ListClustersRequest::default());
+    async fn clusters(&mut self) -> Result<Vec<JobClusterView>, WebUiError> {
+        let request = self.batch.request(allot::ListClustersRequest::default());
         Ok(self
             .client
-            .list_clusters(asked)
+            .list_clusters(request)
             .await?
             .into_inner()
             .clusters)
@@ -78,21 +78,21 @@ impl Queue {
     /// A page of jobs, and the cursor of the next page.
     async fn jobs(
         &mut self,
-        jobs: &Jobs,
+        jobs: &JobsQuery,
         limit: u32,
-    ) -> Result<(Vec<JobView>, Option<u64>), Problem> {
+    ) -> Result<(Vec<JobView>, Option<u64>), WebUiError> {
         if jobs.state.as_deref() == Some("ended") {
-            let asked = self.batch.asks(allot::ListHistoryRequest {
+            let request = self.batch.request(allot::ListHistoryRequest {
                 selection: jobs.selection(),
                 before: jobs.after,
                 limit: Some(limit),
                 ..Default::default()
             });
-            let page = self.client.list_history(asked).await?.into_inner();
+            let page = self.client.list_history(request).await?.into_inner();
             return Ok((page.jobs, page.next_before.filter(|_| page.more)));
         }
         let after = jobs.after.and_then(|proc| u32::try_from(proc).ok());
-        let asked = self.batch.asks(allot::ListJobsRequest {
+        let request = self.batch.request(allot::ListJobsRequest {
             selection: jobs.selection(),
             states: jobs.state.iter().cloned().collect(),
             after: jobs
@@ -102,7 +102,7 @@ impl Queue {
             limit: Some(limit),
             ..Default::default()
         });
-        let page = self.client.list_jobs(asked).await?.into_inner();
+        let page = self.client.list_jobs(request).await?.into_inner();
         let next = page
             .jobs
             .last()
@@ -111,18 +111,18 @@ impl Queue {
         Ok((page.jobs, next))
     }
 
-    async fn why(&mut self, job: JobId) -> Result<allot::WhyJobResponse, Problem> {
-        let asked = self.batch.asks(allot::ShowJobRequest { job });
-        Ok(self.client.why_job(asked).await?.into_inner())
+    async fn why(&mut self, job: JobId) -> Result<allot::WhyJobResponse, WebUiError> {
+        let request = self.batch.request(allot::ShowJobRequest { job });
+        Ok(self.client.why_job(request).await?.into_inner())
     }
 }
 
 pub(super) async fn clusters(
-    visit: Visit,
-    Query(filter): Query<Filter>,
-    Query(jobs): Query<Jobs>,
-) -> Answer {
-    let mut clusters = Queue::of(&visit).await?.clusters().await?;
+    visit: WebUiRequest,
+    Query(filter): Query<ListFilter>,
+    Query(jobs): Query<JobsQuery>,
+) -> WebUiResult {
+    let mut clusters = BatchQueueClient::of(&visit).await?.clusters().await?;
     clusters.retain(|c| {
         let in_state = match filter.state.as_str() {
             "idle" => c.idle,
@@ -140,37 +140,46 @@ pub(super) async fn clusters(
     Ok(Json(filter.page(&clusters, |cluster| json!(cluster))))
 }
 
-pub(super) async fn list(visit: Visit, Query(jobs): Query<Jobs>) -> Answer {
-    let (rows, next) = Queue::of(&visit).await?.jobs(&jobs, ROWS).await?;
+pub(super) async fn list(visit: WebUiRequest, Query(jobs): Query<JobsQuery>) -> WebUiResult {
+    let (rows, next) = BatchQueueClient::of(&visit)
+        .await?
+        .jobs(&jobs, ROWS)
+        .await?;
     Ok(Json(json!({ "rows": rows, "next": next })))
 }
 
-pub(super) async fn job(visit: Visit, Query(jobs): Query<Jobs>) -> Answer {
+pub(super) async fn job(visit: WebUiRequest, Query(jobs): Query<JobsQuery>) -> WebUiResult {
     Ok(Json(json!(
-        Queue::of(&visit).await?.why(jobs.one()?).await?
+        BatchQueueClient::of(&visit).await?.why(jobs.one()?).await?
     )))
 }
 
 #[derive(Debug, Deserialize)]
-pub(super) struct Graph {
+pub(super) struct DagQuery {
     /// The cluster of the DAGMan job, or of one of its nodes.
     cluster: u32,
 }
 
-pub(super) async fn dag(visit: Visit, Query(Graph { cluster }): Query<Graph>) -> Answer {
-    let Queue { batch, mut client } = Queue::of(&visit).await?;
-    let dag = client.show_dag(batch.asks(allot::ShowDagRequest { cluster }));
+pub(super) async fn dag(
+    visit: WebUiRequest,
+    Query(DagQuery { cluster }): Query<DagQuery>,
+) -> WebUiResult {
+    let BatchQueueClient { batch, mut client } = BatchQueueClient::of(&visit).await?;
+    let dag = client.show_dag(batch.request(allot::ShowDagRequest { cluster }));
     Ok(Json(json!(dag.await?.into_inner())))
 }
 
-pub(super) async fn output(visit: Visit, Query(jobs): Query<Jobs>) -> Answer {
-    let Queue { batch, mut client } = Queue::of(&visit).await?;
-    let asked = allot::ReadJobLogRequest {
+pub(super) async fn output(visit: WebUiRequest, Query(jobs): Query<JobsQuery>) -> WebUiResult {
+    let BatchQueueClient { batch, mut client } = BatchQueueClient::of(&visit).await?;
+    let request = allot::ReadJobLogRequest {
         job: jobs.one()?,
         stderr: jobs.stderr,
         follow: false,
     };
-    let mut chunks = client.read_job_log(batch.asks(asked)).await?.into_inner();
+    let mut chunks = client
+        .read_job_log(batch.request(request))
+        .await?
+        .into_inner();
     let (mut end, mut read) = (Vec::new(), 0);
     while read < OUTPUT_READ
         && let Some(chunk) = chunks.message().await?
@@ -186,30 +195,30 @@ pub(super) async fn output(visit: Visit, Query(jobs): Query<Jobs>) -> Answer {
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Action {
+pub(super) enum WebJobAction {
     Hold,
     Release,
     Remove,
 }
 
 pub(super) async fn act(
-    visit: Visit,
-    Query(jobs): Query<Jobs>,
-    Json(action): Json<Action>,
-) -> Answer {
+    visit: WebUiRequest,
+    Query(jobs): Query<JobsQuery>,
+    Json(action): Json<WebJobAction>,
+) -> WebUiResult {
     let selection = jobs
         .selection()
-        .ok_or_else(|| Problem::invalid("no cluster is specified"))?;
-    let Queue { batch, mut client } = Queue::of(&visit).await?;
-    let asked = batch.asks(allot::JobActionRequest {
+        .ok_or_else(|| WebUiError::invalid("no cluster is specified"))?;
+    let BatchQueueClient { batch, mut client } = BatchQueueClient::of(&visit).await?;
+    let request = batch.request(allot::JobActionRequest {
         selection,
         reason: None,
         ..allot::JobActionRequest::default()
     });
     let done = match action {
-        Action::Hold => client.hold_jobs(asked).await,
-        Action::Release => client.release_jobs(asked).await,
-        Action::Remove => client.remove_jobs(asked).await,
+        WebJobAction::Hold => client.hold_jobs(request).await,
+        WebJobAction::Release => client.release_jobs(request).await,
+        WebJobAction::Remove => client.remove_jobs(request).await,
     };
     Ok(Json(json!({ "changed": done?.into_inner().changed })))
 }

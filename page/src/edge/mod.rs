@@ -28,7 +28,7 @@ mod spark;
 
 use std::sync::Arc;
 
-use allotment_master::{Mount, Visitor};
+use allotment_master::{HttpVisitor, WebUiMount};
 use axum::Router;
 use axum::extract::FromRequestParts;
 use axum::middleware::from_fn_with_state;
@@ -43,7 +43,7 @@ use crate::model::replay::Simulator;
 
 /// The web UI's settings, supplied by its master.
 #[derive(Debug, Clone)]
-pub struct Settings {
+pub struct WebUiSettings {
     /// The host names under which browsers may open the UI without TLS, in addition to IP addresses
     /// and `localhost`.
     pub hosts: Vec<String>,
@@ -55,54 +55,61 @@ pub struct Settings {
 
 /// The state shared by all requests.
 #[derive(Debug)]
-struct Page {
-    master: Mount,
-    settings: Settings,
-    copies: copies::Copies,
-    shells: shell::Shells,
+struct WebUiState {
+    master: WebUiMount,
+    settings: WebUiSettings,
+    caches: copies::WebUiCaches,
+    shells: shell::WebShells,
     simulator: Option<Simulator>,
     /// Allows one replay at a time, since a replay occupies a core of the master's machine.
-    laboratory: Arc<Semaphore>,
+    replay_permits: Arc<Semaphore>,
 }
 
 /// The context of one request: the shared state and the caller.
 #[derive(Debug)]
-struct Visit {
-    page: Arc<Page>,
-    visitor: Visitor,
+struct WebUiRequest {
+    page: Arc<WebUiState>,
+    visitor: HttpVisitor,
 }
 
-impl FromRequestParts<Arc<Page>> for Visit {
+impl FromRequestParts<Arc<WebUiState>> for WebUiRequest {
     type Rejection = StatusCode;
 
-    async fn from_request_parts(parts: &mut Parts, page: &Arc<Page>) -> Result<Self, StatusCode> {
+    async fn from_request_parts(
+        parts: &mut Parts,
+        page: &Arc<WebUiState>,
+    ) -> Result<Self, StatusCode> {
         Ok(Self {
             page: Arc::clone(page),
-            visitor: Visitor::from_request_parts(parts, page).await?,
+            visitor: HttpVisitor::from_request_parts(parts, page).await?,
         })
     }
 }
 
 /// The web UI without what-if replays, for [`allotment_master::start_with_page`].
-pub fn router(master: Mount, settings: Settings) -> Router {
+pub fn router(master: WebUiMount, settings: WebUiSettings) -> Router {
     routes(master, settings, None)
 }
 
 /// The whole web UI, for [`allotment_master::start_with_page`].
-pub fn router_with_simulator(master: Mount, settings: Settings, simulator: Simulator) -> Router {
+pub fn router_with_simulator(
+    master: WebUiMount,
+    settings: WebUiSettings,
+    simulator: Simulator,
+) -> Router {
     routes(master, settings, Some(simulator))
 }
 
-fn routes(master: Mount, settings: Settings, simulator: Option<Simulator>) -> Router {
-    let page = Arc::new(Page {
+fn routes(master: WebUiMount, settings: WebUiSettings, simulator: Option<Simulator>) -> Router {
+    let page = Arc::new(WebUiState {
         master,
         settings,
-        copies: copies::Copies::default(),
-        shells: shell::Shells::default(),
+        caches: copies::WebUiCaches::default(),
+        shells: shell::WebShells::default(),
         simulator,
-        laboratory: Arc::new(Semaphore::new(1)),
+        replay_permits: Arc::new(Semaphore::new(1)),
     });
-    tokio::spawn(Arc::clone(&page).keep_history());
+    tokio::spawn(Arc::clone(&page).record_history());
     let home = get(async || Redirect::temporary("/ui/"));
     Router::new()
         .route("/", home.clone())

@@ -9,15 +9,15 @@ use axum::extract::Query;
 use serde::Deserialize;
 use serde_json::json;
 
-use super::Visit;
-use super::copies::TaskName;
-use super::problem::{Answer, Problem};
+use super::WebUiRequest;
+use super::copies::WebTaskQuery;
+use super::problem::{WebUiError, WebUiResult};
 use crate::model::words::amounts;
 
 /// Sets an agent's activity or, without one, sets or clears its maintenance window.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct AgentOrder {
+pub(super) struct AgentChangeRequest {
     agent: String,
     activity: Option<String>,
     start: Option<f64>,
@@ -26,52 +26,58 @@ pub(super) struct AgentOrder {
     deadline_seconds: Option<f64>,
 }
 
-pub(super) async fn agent(Visit { page, visitor }: Visit, Json(order): Json<AgentOrder>) -> Answer {
+pub(super) async fn agent(
+    WebUiRequest { page, visitor }: WebUiRequest,
+    Json(change): Json<AgentChangeRequest>,
+) -> WebUiResult {
     let mut operator = page.master.operator();
-    let AgentOrder {
+    let AgentChangeRequest {
         agent,
         activity,
         start,
         duration_seconds,
         deadline_seconds,
-    } = order;
+    } = change;
     let view = if let Some(activity) = activity {
         let activity = Activity::from_str_name(&activity)
             .unwrap_or_default()
             .into();
-        let asked = SetAgentRequest {
+        let request = SetAgentRequest {
             agent,
             activity,
             grace_seconds: None,
             deadline_seconds,
         };
-        operator.set_agent(visitor.asks(asked)).await?
+        operator.set_agent(visitor.asks(request)).await?
     } else {
-        let asked = SetMaintenanceRequest {
+        let request = SetMaintenanceRequest {
             agent,
             start,
             duration_seconds,
         };
-        operator.set_maintenance(visitor.asks(asked)).await?
+        operator.set_maintenance(visitor.asks(request)).await?
     };
     Ok(Json(json!(view.into_inner())))
 }
 
-pub(super) async fn kill(Visit { page, visitor }: Visit, Query(task): Query<TaskName>) -> Answer {
-    let asked = KillTaskRequest {
+pub(super) async fn kill(
+    WebUiRequest { page, visitor }: WebUiRequest,
+    Query(task): Query<WebTaskQuery>,
+) -> WebUiResult {
+    let request = KillTaskRequest {
         task_id: task.id,
         framework_id: task.framework,
     };
     page.master
         .operator()
-        .kill_task(visitor.asks(asked))
+        .kill_task(visitor.asks(request))
         .await?;
     Ok(Json(json!({})))
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum RoleOrder {
+pub(super) enum RoleChangeRequest {
     Weight {
         role: String,
         weight: f64,
@@ -83,30 +89,33 @@ pub(super) enum RoleOrder {
     },
 }
 
-pub(super) async fn role(Visit { page, visitor }: Visit, Json(order): Json<RoleOrder>) -> Answer {
+pub(super) async fn role(
+    WebUiRequest { page, visitor }: WebUiRequest,
+    Json(change): Json<RoleChangeRequest>,
+) -> WebUiResult {
     let mut operator = page.master.operator();
-    let scalars = |typed: &str| amounts(typed).map_err(Problem::invalid);
-    let warnings = match order {
-        RoleOrder::Weight { role, weight } => {
+    let scalars = |typed: &str| amounts(typed).map_err(WebUiError::invalid);
+    let warnings = match change {
+        RoleChangeRequest::Weight { role, weight } => {
             operator
                 .set_weight(visitor.asks(SetWeightRequest { role, weight }))
                 .await?;
             Vec::new()
         }
-        RoleOrder::Quota {
+        RoleChangeRequest::Quota {
             role,
             guarantee,
             limit,
         } => {
             let (guarantees, limits) = (scalars(&guarantee)?, scalars(&limit)?);
-            let asked = SetQuotaRequest {
+            let request = SetQuotaRequest {
                 role,
                 guarantees,
                 limits,
                 force: None,
             };
             operator
-                .set_quota(visitor.asks(asked))
+                .set_quota(visitor.asks(request))
                 .await?
                 .into_inner()
                 .warnings

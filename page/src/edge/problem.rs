@@ -8,15 +8,15 @@ use serde_json::{Value, json};
 use tonic::{Code, Status};
 
 /// The result type of most routes.
-pub(super) type Answer = Result<Json<Value>, Problem>;
+pub(super) type WebUiResult = Result<Json<Value>, WebUiError>;
 
 #[derive(Debug, Clone)]
-pub(super) struct Problem {
+pub(super) struct WebUiError {
     pub(super) status: StatusCode,
     pub(super) message: String,
 }
 
-impl Problem {
+impl WebUiError {
     pub(super) fn new(status: StatusCode, message: impl ToString) -> Self {
         let message = message.to_string();
         Self { status, message }
@@ -32,7 +32,7 @@ impl Problem {
     }
 }
 
-impl From<Status> for Problem {
+impl From<Status> for WebUiError {
     fn from(status: Status) -> Self {
         let code = match status.code() {
             Code::NotFound => StatusCode::NOT_FOUND,
@@ -46,13 +46,13 @@ impl From<Status> for Problem {
     }
 }
 
-impl From<Denied> for Problem {
+impl From<Denied> for WebUiError {
     fn from(why: Denied) -> Self {
         Self::new(StatusCode::FORBIDDEN, why)
     }
 }
 
-impl IntoResponse for Problem {
+impl IntoResponse for WebUiError {
     fn into_response(self) -> Response {
         (self.status, Json(json!({ "message": self.message }))).into_response()
     }

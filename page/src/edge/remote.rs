@@ -6,36 +6,36 @@
 use std::time::Duration;
 
 use allotment_client::channel::{endpoint, innermost};
-use allotment_master::core::rows::{FrameworkRow, Summary, TaskDetail};
+use allotment_master::core::rows::{ClusterSummary, TaskDetail, UiFrameworkRow};
 use allotment_security::http::ask;
-use allotment_security::{Credentials, Kind};
+use allotment_security::{Credentials, PrincipalKind};
 use axum::body::{Body, to_bytes};
 use bytes::Bytes;
 use http::{Method, StatusCode, Uri, header};
 use serde_json::Value;
 use tonic::transport::Channel;
 
-use super::Visit;
-use super::problem::Problem;
+use super::WebUiRequest;
+use super::problem::WebUiError;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The response size limit, enough for the definitions of some ten thousand apps.
 const ANSWER_LEN_MAX: usize = 64 << 20;
 
 #[derive(Debug)]
-pub(super) struct Remote {
+pub(super) struct RemoteComponent {
     /// The name used in error messages.
     name: String,
     url: String,
-    kind: Kind,
-    trust: Credentials,
-    voucher: Option<String>,
+    kind: PrincipalKind,
+    credentials: Credentials,
+    delegation_token: Option<String>,
 }
 
 /// The framework with this name and a URL. If there are several, prefers the one whose certificate
 /// has the same name.
-fn serving<'a>(summary: &'a Summary, name: &str) -> Option<&'a FrameworkRow> {
+fn serving<'a>(summary: &'a ClusterSummary, name: &str) -> Option<&'a UiFrameworkRow> {
     let named = summary
         .frameworks
         .iter()
@@ -49,69 +49,71 @@ fn serving<'a>(summary: &'a Summary, name: &str) -> Option<&'a FrameworkRow> {
     })
 }
 
-impl Visit {
-    pub(super) async fn framework(&self, name: &str) -> Result<Remote, Problem> {
+impl WebUiRequest {
+    pub(super) async fn framework(&self, name: &str) -> Result<RemoteComponent, WebUiError> {
         let summary = self.page.summary().await?;
         let found = serving(&summary, name).ok_or_else(|| {
             let why =
                 format!("no framework named {name} is registered; start it with `allot {name}`");
-            Problem::new(StatusCode::NOT_FOUND, why)
+            WebUiError::new(StatusCode::NOT_FOUND, why)
         })?;
         self.remote(found)
     }
 
-    pub(super) fn remote(&self, found: &FrameworkRow) -> Result<Remote, Problem> {
+    pub(super) fn remote(&self, found: &UiFrameworkRow) -> Result<RemoteComponent, WebUiError> {
         let audience = found.principal.as_deref();
-        let (trust, voucher) = self.page.master.on_behalf(&self.visitor, audience)?;
+        let (credentials, delegation_token) =
+            self.page.master.on_behalf(&self.visitor, audience)?;
         let url = found.url.clone().unwrap_or_default();
-        Ok(Remote {
+        Ok(RemoteComponent {
             name: found.name.clone(),
             url,
-            kind: Kind::Program,
-            trust,
-            voucher,
+            kind: PrincipalKind::Program,
+            credentials,
+            delegation_token,
         })
     }
 
-    pub(super) fn agent_of(&self, task: &TaskDetail) -> Result<Remote, Problem> {
+    pub(super) fn agent_of(&self, task: &TaskDetail) -> Result<RemoteComponent, WebUiError> {
         let audience = task.agent_certificate.as_deref();
-        let (trust, voucher) = self.page.master.on_behalf(&self.visitor, audience)?;
+        let (credentials, delegation_token) =
+            self.page.master.on_behalf(&self.visitor, audience)?;
         let name = format!("agent {}", task.view.hostname);
         let url = task.view.agent_url.clone();
-        Ok(Remote {
+        Ok(RemoteComponent {
             name,
             url,
-            kind: Kind::Agent,
-            trust,
-            voucher,
+            kind: PrincipalKind::Agent,
+            credentials,
+            delegation_token,
         })
     }
 }
 
-impl Remote {
-    fn away(&self, cause: &(dyn std::error::Error + 'static)) -> Problem {
+impl RemoteComponent {
+    fn unreachable_error(&self, cause: &(dyn std::error::Error + 'static)) -> WebUiError {
         let why = format!(
             "{} does not respond at {}: {}",
             self.name,
             self.url,
             innermost(cause)
         );
-        Problem::new(StatusCode::BAD_GATEWAY, why)
+        WebUiError::new(StatusCode::BAD_GATEWAY, why)
     }
 
-    pub(super) async fn channel(&self) -> Result<Channel, Problem> {
-        let endpoint = endpoint(&self.url, CONNECT_TIMEOUT, ANSWER_TIMEOUT);
+    pub(super) async fn channel(&self) -> Result<Channel, WebUiError> {
+        let endpoint = endpoint(&self.url, CONNECT_TIMEOUT, RESPONSE_TIMEOUT);
         let endpoint = endpoint
-            .map_err(|why| self.away(&why))?
-            .timeout(ANSWER_TIMEOUT);
-        let connected = self.trust.connect(&endpoint, self.kind).await;
-        connected.map_err(|why| self.away(&why))
+            .map_err(|why| self.unreachable_error(&why))?
+            .timeout(RESPONSE_TIMEOUT);
+        let connected = self.credentials.connect(&endpoint, self.kind).await;
+        connected.map_err(|why| self.unreachable_error(&why))
     }
 
     /// Builds a request for a call over [`Self::channel`].
-    pub(super) fn asks<T>(&self, message: T) -> tonic::Request<T> {
+    pub(super) fn request<T>(&self, message: T) -> tonic::Request<T> {
         let mut request = tonic::Request::new(message);
-        if let Some(Ok(voucher)) = self.voucher.as_deref().map(str::parse) {
+        if let Some(Ok(voucher)) = self.delegation_token.as_deref().map(str::parse) {
             request.metadata_mut().insert("authorization", voucher);
         }
         request
@@ -123,19 +125,23 @@ impl Remote {
         method: Method,
         target: &str,
         body: Bytes,
-    ) -> Result<(StatusCode, Bytes), Problem> {
-        let asking = async {
+    ) -> Result<(StatusCode, Bytes), WebUiError> {
+        let exchange = async {
             let uri: Uri = self.url.parse()?;
-            let place = uri.authority().ok_or("the address has no host")?;
-            let port = place.port_u16().unwrap_or(80);
-            let stream = Box::pin(self.trust.open(self.kind, place.host(), port).await?);
+            let authority = uri.authority().ok_or("the address has no host")?;
+            let port = authority.port_u16().unwrap_or(80);
+            let stream = Box::pin(
+                self.credentials
+                    .open(self.kind, authority.host(), port)
+                    .await?,
+            );
             let mut request = http::Request::builder()
                 .method(method)
                 .uri(target)
-                .header(header::HOST, place.as_str())
+                .header(header::HOST, authority.as_str())
                 .header(header::ACCEPT, "application/json")
                 .header(header::CONTENT_TYPE, "application/json");
-            if let Some(voucher) = &self.voucher {
+            if let Some(voucher) = &self.delegation_token {
                 request = request.header(header::AUTHORIZATION, voucher);
             }
             let answer = ask(stream, request.body(Body::from(body))?).await?;
@@ -143,25 +149,25 @@ impl Remote {
             let body = to_bytes(Body::new(answer.into_body()), ANSWER_LEN_MAX).await?;
             Ok::<_, axum::BoxError>((status, body))
         };
-        let answer = tokio::time::timeout(ANSWER_TIMEOUT, asking).await;
+        let answer = tokio::time::timeout(RESPONSE_TIMEOUT, exchange).await;
         answer
-            .map_err(|why| self.away(&why))?
-            .map_err(|why| self.away(&*why))
+            .map_err(|why| self.unreachable_error(&why))?
+            .map_err(|why| self.unreachable_error(&*why))
     }
 
-    pub(super) async fn get(&self, target: &str) -> Result<Value, Problem> {
+    pub(super) async fn get(&self, target: &str) -> Result<Value, WebUiError> {
         self.call(Method::GET, target).await
     }
 
-    /// Sends a request without a body. An error status becomes a [`Problem`].
-    pub(super) async fn call(&self, method: Method, target: &str) -> Result<Value, Problem> {
+    /// Sends a request without a body. An error status becomes a [`WebUiError`].
+    pub(super) async fn call(&self, method: Method, target: &str) -> Result<Value, WebUiError> {
         let (status, body) = self.send(method, target, Bytes::new()).await?;
         let read = serde_json::from_slice::<Value>(&body);
         if status.is_success() {
-            return read.map_err(|why| self.away(&why));
+            return read.map_err(|why| self.unreachable_error(&why));
         }
         let (read, text) = (read.unwrap_or_default(), String::from_utf8_lossy(&body));
-        Err(Problem::new(
+        Err(WebUiError::new(
             status,
             read["message"].as_str().unwrap_or(&text),
         ))

@@ -15,11 +15,11 @@ use serde_json::json;
 use tonic::Streaming;
 use tonic::transport::Channel;
 
-use super::Visit;
-use super::copies::TaskName;
-use super::problem::{Answer, Problem};
-use super::remote::Remote;
-use crate::model::listing::Filter;
+use super::WebUiRequest;
+use super::copies::WebTaskQuery;
+use super::problem::{WebUiError, WebUiResult};
+use super::remote::RemoteComponent;
+use crate::model::listing::ListFilter;
 use crate::model::words::escaped;
 
 /// The most bytes of a file in one response. A reader that is further behind skips ahead.
@@ -28,7 +28,7 @@ const TAIL_LEN: u64 = 64 << 10;
 /// A position in a sandbox file.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Place {
+pub(super) struct SandboxFileQuery {
     path: String,
     /// The reader's offset, and which of the rotated files with this name it refers to.
     offset: u64,
@@ -36,7 +36,7 @@ pub(super) struct Place {
 }
 
 #[derive(Debug, Serialize)]
-struct Tail {
+struct FileTail {
     text: String,
     /// Whether earlier content was skipped.
     skipped: bool,
@@ -45,14 +45,14 @@ struct Tail {
     file: String,
 }
 
-struct Sandbox {
-    agent: Remote,
+struct RemoteSandbox {
+    agent: RemoteComponent,
     client: SandboxClient<Channel>,
     task: TaskView,
 }
 
-impl Sandbox {
-    async fn of(visit: &Visit, named: &TaskName) -> Result<Self, Problem> {
+impl RemoteSandbox {
+    async fn of(visit: &WebUiRequest, named: &WebTaskQuery) -> Result<Self, WebUiError> {
         let task = visit.task(named).await?;
         let agent = visit.agent_of(&task)?;
         let client = SandboxClient::new(agent.channel().await?);
@@ -63,13 +63,13 @@ impl Sandbox {
         })
     }
 
-    async fn list(&mut self, path: &str) -> Result<Vec<SandboxEntry>, Problem> {
-        let asked = self.agent.asks(SandboxListRequest {
+    async fn list(&mut self, path: &str) -> Result<Vec<SandboxEntry>, WebUiError> {
+        let request = self.agent.request(SandboxListRequest {
             framework_id: self.task.framework_id.clone(),
             task_id: self.task.id.clone(),
             path: path.to_owned(),
         });
-        Ok(self.client.list(asked).await?.into_inner().entries)
+        Ok(self.client.list(request).await?.into_inner().entries)
     }
 
     async fn read(
@@ -77,8 +77,8 @@ impl Sandbox {
         path: &str,
         offset: u64,
         length: Option<u64>,
-    ) -> Result<Streaming<SandboxChunk>, Problem> {
-        let asked = self.agent.asks(SandboxReadRequest {
+    ) -> Result<Streaming<SandboxChunk>, WebUiError> {
+        let request = self.agent.request(SandboxReadRequest {
             framework_id: self.task.framework_id.clone(),
             task_id: self.task.id.clone(),
             path: path.to_owned(),
@@ -86,26 +86,30 @@ impl Sandbox {
             length,
             ..SandboxReadRequest::default()
         });
-        Ok(self.client.read(asked).await?.into_inner())
+        Ok(self.client.read(request).await?.into_inner())
     }
 
-    async fn tail(&mut self, place: &Place) -> Result<Tail, Problem> {
-        let (folder, name) = place.path.rsplit_once('/').unwrap_or(("", &place.path));
-        let entries = self.list(folder).await?;
+    async fn tail(&mut self, position: &SandboxFileQuery) -> Result<FileTail, WebUiError> {
+        let (directory, name) = position
+            .path
+            .rsplit_once('/')
+            .unwrap_or(("", &position.path));
+        let entries = self.list(directory).await?;
         let entry = entries
             .iter()
             .find(|entry| entry.name == name)
             .ok_or_else(|| {
                 let why = format!(
                     "file {:?} not found in the task's sandbox; it may not exist yet",
-                    place.path
+                    position.path
                 );
-                Problem::new(StatusCode::NOT_FOUND, why)
+                WebUiError::new(StatusCode::NOT_FOUND, why)
             })?;
-        let goes_on = place.file == Some(entry.file()) && place.offset <= entry.size_bytes;
-        let from = if goes_on { place.offset } else { 0 };
+        let is_continuation =
+            position.file == Some(entry.file()) && position.offset <= entry.size_bytes;
+        let from = if is_continuation { position.offset } else { 0 };
         let from = from.max(entry.size_bytes.saturating_sub(TAIL_LEN));
-        let mut chunks = self.read(&place.path, from, Some(TAIL_LEN)).await?;
+        let mut chunks = self.read(&position.path, from, Some(TAIL_LEN)).await?;
         let mut bytes = Vec::new();
         while (bytes.len() as u64) < TAIL_LEN
             && let Some(chunk) = chunks.message().await?
@@ -118,9 +122,9 @@ impl Sandbox {
             .last()
             .map_or(0, |last| last.invalid().len());
         bytes.truncate(bytes.len() - unfinished);
-        Ok(Tail {
+        Ok(FileTail {
             text: String::from_utf8_lossy(&bytes).into_owned(),
-            skipped: from != place.offset,
+            skipped: from != position.offset,
             offset: from + bytes.len() as u64,
             file: entry.file().to_string(),
         })
@@ -128,15 +132,15 @@ impl Sandbox {
 }
 
 /// The last line that a task wrote on stderr, if the visitor may read it.
-pub(super) async fn last_words(visit: &Visit, named: &TaskName) -> Option<String> {
-    let place = Place {
+pub(super) async fn last_stderr_line(visit: &WebUiRequest, named: &WebTaskQuery) -> Option<String> {
+    let position = SandboxFileQuery {
         path: "stderr".to_owned(),
-        ..Place::default()
+        ..SandboxFileQuery::default()
     };
-    let tail = Sandbox::of(visit, named)
+    let tail = RemoteSandbox::of(visit, named)
         .await
         .ok()?
-        .tail(&place)
+        .tail(&position)
         .await
         .ok()?;
     Some(
@@ -150,15 +154,18 @@ pub(super) async fn last_words(visit: &Visit, named: &TaskName) -> Option<String
     )
 }
 
-pub(super) async fn usage(visit: Visit, Query(named): Query<TaskName>) -> Answer {
+pub(super) async fn usage(visit: WebUiRequest, Query(named): Query<WebTaskQuery>) -> WebUiResult {
     get_usage(&visit, &named, "").await
 }
 
-pub(super) async fn usage_history(visit: Visit, Query(named): Query<TaskName>) -> Answer {
+pub(super) async fn usage_history(
+    visit: WebUiRequest,
+    Query(named): Query<WebTaskQuery>,
+) -> WebUiResult {
     get_usage(&visit, &named, "/history").await
 }
 
-async fn get_usage(visit: &Visit, named: &TaskName, suffix: &str) -> Answer {
+async fn get_usage(visit: &WebUiRequest, named: &WebTaskQuery, suffix: &str) -> WebUiResult {
     let task = visit.task(named).await?;
     let target = format!(
         "/usage/{}/{}{suffix}",
@@ -169,36 +176,42 @@ async fn get_usage(visit: &Visit, named: &TaskName, suffix: &str) -> Answer {
 }
 
 pub(super) async fn files(
-    visit: Visit,
-    Query(named): Query<TaskName>,
-    Query(place): Query<Place>,
-    Query(filter): Query<Filter>,
-) -> Answer {
-    let entries = Sandbox::of(&visit, &named).await?.list(&place.path).await?;
+    visit: WebUiRequest,
+    Query(named): Query<WebTaskQuery>,
+    Query(position): Query<SandboxFileQuery>,
+    Query(filter): Query<ListFilter>,
+) -> WebUiResult {
+    let entries = RemoteSandbox::of(&visit, &named)
+        .await?
+        .list(&position.path)
+        .await?;
     Ok(Json(filter.page(&entries, |entry| json!(entry))))
 }
 
 pub(super) async fn tail(
-    visit: Visit,
-    Query(named): Query<TaskName>,
-    Query(place): Query<Place>,
-) -> Answer {
-    let tail = Sandbox::of(&visit, &named).await?.tail(&place).await?;
+    visit: WebUiRequest,
+    Query(named): Query<WebTaskQuery>,
+    Query(position): Query<SandboxFileQuery>,
+) -> WebUiResult {
+    let tail = RemoteSandbox::of(&visit, &named)
+        .await?
+        .tail(&position)
+        .await?;
     Ok(Json(json!(tail)))
 }
 
 /// Always served as an attachment, so that a task's output never becomes a page or a script of this
 /// origin.
 pub(super) async fn download(
-    visit: Visit,
-    Query(named): Query<TaskName>,
-    Query(place): Query<Place>,
-) -> Result<Response, Problem> {
-    let chunks = Sandbox::of(&visit, &named)
+    visit: WebUiRequest,
+    Query(named): Query<WebTaskQuery>,
+    Query(position): Query<SandboxFileQuery>,
+) -> Result<Response, WebUiError> {
+    let chunks = RemoteSandbox::of(&visit, &named)
         .await?
-        .read(&place.path, 0, None)
+        .read(&position.path, 0, None)
         .await?;
-    let name = escaped(place.path.rsplit('/').next().unwrap_or_default());
+    let name = escaped(position.path.rsplit('/').next().unwrap_or_default());
     let headers = [
         (header::CONTENT_TYPE, "application/octet-stream".to_owned()),
         (

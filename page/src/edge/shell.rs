@@ -21,9 +21,9 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-use super::Visit;
-use super::copies::{TaskName, lock};
-use super::problem::{Answer, Problem};
+use super::WebUiRequest;
+use super::copies::{WebTaskQuery, lock};
+use super::problem::{WebUiError, WebUiResult};
 use crate::model::terminal::shown;
 
 /// The limit across all visitors. Each shell uses up to 8 MiB for its scrollback.
@@ -31,37 +31,37 @@ const SHELLS_MAX: usize = 32;
 const SCROLLBACK: usize = 1000;
 const SIDE_MAX: u16 = 200;
 /// How long a poll waits for a change before the browser repeats it.
-const WAIT: Duration = Duration::from_secs(20);
+const POLL_TIMEOUT: Duration = Duration::from_secs(20);
 /// A shell that has not been accessed for this long is closed.
-const ABANDONED: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const SHELL: &str = "command -v bash >/dev/null && exec bash; exec sh";
 
 /// The shells that are open, by a random id.
 #[derive(Default)]
-pub(super) struct Shells(Mutex<BTreeMap<String, Shell>>);
+pub(super) struct WebShells(Mutex<BTreeMap<String, WebShell>>);
 
-impl std::fmt::Debug for Shells {
+impl std::fmt::Debug for WebShells {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Shells")
     }
 }
 
-struct Shell {
+struct WebShell {
     owner: Caller,
-    looked_at: Instant,
+    last_access_at: Instant,
     keys: mpsc::Sender<ExecInput>,
-    terminal: watch::Sender<Terminal>,
+    terminal: watch::Sender<WebShellTerminal>,
     /// The task that holds the call to the agent. Aborting it ends the shell.
     reader: tokio::task::AbortHandle,
 }
 
-impl Drop for Shell {
+impl Drop for WebShell {
     fn drop(&mut self) {
         self.reader.abort();
     }
 }
 
-struct Terminal {
+struct WebShellTerminal {
     parser: vt100::Parser,
     /// Incremented on every change.
     version: u64,
@@ -69,55 +69,55 @@ struct Terminal {
     end: Option<String>,
 }
 
-fn change(terminal: &watch::Sender<Terminal>, how: impl FnOnce(&mut Terminal)) {
+fn change(terminal: &watch::Sender<WebShellTerminal>, how: impl FnOnce(&mut WebShellTerminal)) {
     terminal.send_modify(|terminal| {
         how(terminal);
         terminal.version += 1;
     });
 }
 
-impl Shells {
+impl WebShells {
     pub(super) fn end_abandoned(&self) {
-        lock(&self.0).retain(|_, shell| shell.looked_at.elapsed() < ABANDONED);
+        lock(&self.0).retain(|_, shell| shell.last_access_at.elapsed() < IDLE_TIMEOUT);
     }
 }
 
-impl Visit {
+impl WebUiRequest {
     fn shell(
         &self,
         id: &str,
-    ) -> Result<(mpsc::Sender<ExecInput>, watch::Sender<Terminal>), Problem> {
+    ) -> Result<(mpsc::Sender<ExecInput>, watch::Sender<WebShellTerminal>), WebUiError> {
         let mut shells = lock(&self.page.shells.0);
         let own = shells
             .get_mut(id)
             .filter(|shell| shell.owner == self.visitor.caller);
         let shell = own.ok_or_else(ended)?;
-        shell.looked_at = Instant::now();
+        shell.last_access_at = Instant::now();
         Ok((shell.keys.clone(), shell.terminal.clone()))
     }
 }
 
-fn ended() -> Problem {
-    Problem::new(StatusCode::NOT_FOUND, "this shell has exited; open another")
+fn ended() -> WebUiError {
+    WebUiError::new(StatusCode::NOT_FOUND, "this shell has exited; open another")
 }
 
 #[derive(Debug, Deserialize)]
-pub(super) struct Window {
+pub(super) struct ShellWindowSize {
     rows: NonZeroU16,
     columns: NonZeroU16,
 }
 
 pub(super) async fn open(
-    visit: Visit,
-    Query(named): Query<TaskName>,
-    Json(window): Json<Window>,
-) -> Answer {
-    let Window { rows, columns } = window;
+    visit: WebUiRequest,
+    Query(named): Query<WebTaskQuery>,
+    Json(window): Json<ShellWindowSize>,
+) -> WebUiResult {
+    let ShellWindowSize { rows, columns } = window;
     if rows.max(columns).get() > SIDE_MAX {
         let why = format!(
             "a window of {rows} by {columns} is too large; the limit is {SIDE_MAX} for each side"
         );
-        return Err(Problem::invalid(why));
+        return Err(WebUiError::invalid(why));
     }
     let task = visit.task(&named).await?;
     let agent = visit.agent_of(&task)?;
@@ -139,17 +139,21 @@ pub(super) async fn open(
     // While the shell reads nothing, the browser's post waits.
     let (keys, typed) = mpsc::channel(4);
     let input = Some(Input::Start(start));
-    keys.send(ExecInput { input }).await.map_err(Problem::bug)?;
+    keys.send(ExecInput { input })
+        .await
+        .map_err(WebUiError::bug)?;
     let mut client = ContainersClient::new(agent.channel().await?);
-    let output = client.exec(agent.asks(ReceiverStream::new(typed))).await?;
-    let terminal = watch::Sender::new(Terminal {
+    let output = client
+        .exec(agent.request(ReceiverStream::new(typed)))
+        .await?;
+    let terminal = watch::Sender::new(WebShellTerminal {
         parser: vt100::Parser::new(rows, columns, SCROLLBACK),
         version: 1,
         end: None,
     });
-    let shell = Shell {
+    let shell = WebShell {
         owner: visit.visitor.caller,
-        looked_at: Instant::now(),
+        last_access_at: Instant::now(),
         keys,
         reader: tokio::spawn(read(output.into_inner(), terminal.clone())).abort_handle(),
         terminal,
@@ -160,22 +164,22 @@ pub(super) async fn open(
             "the limit of {SHELLS_MAX} open shells is reached; close one, or use `allot task \
                  exec`"
         );
-        return Err(Problem::new(StatusCode::TOO_MANY_REQUESTS, why));
+        return Err(WebUiError::new(StatusCode::TOO_MANY_REQUESTS, why));
     }
     let id = uuid::Uuid::new_v4().to_string();
     shells.insert(id.clone(), shell);
     Ok(Json(json!({ "id": id })))
 }
 
-async fn read(mut output: Streaming<ExecOutput>, terminal: watch::Sender<Terminal>) {
+async fn read(mut output: Streaming<ExecOutput>, terminal: watch::Sender<WebShellTerminal>) {
     let end = loop {
-        match output.message().await.map(|said| said?.output) {
+        match output.message().await.map(|message| message?.output) {
             Ok(Some(Output::Stdout(bytes) | Output::Stderr(bytes))) => {
-                let begun = Instant::now();
+                let started_at = Instant::now();
                 change(&terminal, |terminal| terminal.parser.process(&bytes));
                 // Throttle, so that a program such as `yes` uses at most a tenth of one of the
                 // master's cores.
-                tokio::time::sleep(begun.elapsed() * 9).await;
+                tokio::time::sleep(started_at.elapsed() * 9).await;
             }
             Ok(Some(Output::Started(_))) => {}
             Ok(Some(Output::Exited(_)) | None) => break "The shell has exited.".to_owned(),
@@ -186,18 +190,18 @@ async fn read(mut output: Streaming<ExecOutput>, terminal: watch::Sender<Termina
 }
 
 #[derive(Debug, Deserialize)]
-pub(super) struct Seen {
+pub(super) struct ScreenVersionQuery {
     version: u64,
 }
 
 pub(super) async fn screen(
-    visit: Visit,
+    visit: WebUiRequest,
     Path(id): Path<String>,
-    Query(seen): Query<Seen>,
-) -> Answer {
+    Query(seen): Query<ScreenVersionQuery>,
+) -> WebUiResult {
     let mut terminal = visit.shell(&id)?.1.subscribe();
     let changed = terminal.wait_for(|terminal| terminal.version > seen.version);
-    drop(tokio::time::timeout(WAIT, changed).await);
+    drop(tokio::time::timeout(POLL_TIMEOUT, changed).await);
     let terminal = terminal.borrow();
     let mut screen = shown(terminal.parser.screen());
     screen["version"] = json!(terminal.version);
@@ -207,22 +211,22 @@ pub(super) async fn screen(
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Typed {
+pub(super) enum WebShellInput {
     Keys(String),
     /// The number of rows to scroll back.
     Scroll(isize),
 }
 
 pub(super) async fn input(
-    visit: Visit,
+    visit: WebUiRequest,
     Path(id): Path<String>,
-    Json(typed): Json<Typed>,
-) -> Answer {
+    Json(typed): Json<WebShellInput>,
+) -> WebUiResult {
     let (keys, terminal) = visit.shell(&id)?;
     let back = terminal.borrow().parser.screen().scrollback();
     let wanted = match typed {
-        Typed::Scroll(rows) => back.saturating_add_signed(rows),
-        Typed::Keys(text) => {
+        WebShellInput::Scroll(rows) => back.saturating_add_signed(rows),
+        WebShellInput::Keys(text) => {
             let input = Some(Input::Stdin(text.into()));
             keys.send(ExecInput { input }).await.map_err(|_| ended())?;
             0
@@ -234,7 +238,7 @@ pub(super) async fn input(
     Ok(Json(json!({})))
 }
 
-pub(super) async fn close(visit: Visit, Path(id): Path<String>) -> Answer {
+pub(super) async fn close(visit: WebUiRequest, Path(id): Path<String>) -> WebUiResult {
     visit.shell(&id)?;
     lock(&visit.page.shells.0).remove(&id);
     Ok(Json(json!({})))

@@ -7,22 +7,22 @@ use http::Method;
 use serde::Deserialize;
 use serde_json::json;
 
-use super::Visit;
-use super::problem::{Answer, Problem};
+use super::WebUiRequest;
+use super::problem::{WebUiError, WebUiResult};
 use super::remote::text;
 
 #[derive(Debug, Deserialize)]
-pub(super) struct Application {
+pub(super) struct SparkApplicationQuery {
     id: String,
 }
 
-impl Application {
-    fn path(&self) -> Result<String, Problem> {
+impl SparkApplicationQuery {
+    fn path(&self) -> Result<String, WebUiError> {
         // Ids are Kubernetes names, and the framework does not decode its paths.
         let is_valid = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
         let id = &self.id;
         if id.is_empty() || !id.chars().all(is_valid) {
-            return Err(Problem::invalid(format!(
+            return Err(WebUiError::invalid(format!(
                 "invalid application id {id:?}: see `allot spark list --all`"
             )));
         }
@@ -30,12 +30,15 @@ impl Application {
     }
 }
 
-pub(super) async fn list(visit: Visit) -> Answer {
+pub(super) async fn list(visit: WebUiRequest) -> WebUiResult {
     let spark = visit.framework("spark").await?;
     spark.get("/v1/applications").await.map(Json)
 }
 
-pub(super) async fn show(visit: Visit, Query(named): Query<Application>) -> Answer {
+pub(super) async fn show(
+    visit: WebUiRequest,
+    Query(named): Query<SparkApplicationQuery>,
+) -> WebUiResult {
     let app = visit.framework("spark").await?.get(&named.path()?).await?;
     let may_run = visit
         .visitor
@@ -44,7 +47,10 @@ pub(super) async fn show(visit: Visit, Query(named): Query<Application>) -> Answ
     Ok(Json(json!({ "app": app, "may_run": may_run })))
 }
 
-pub(super) async fn kill(visit: Visit, Query(named): Query<Application>) -> Answer {
+pub(super) async fn kill(
+    visit: WebUiRequest,
+    Query(named): Query<SparkApplicationQuery>,
+) -> WebUiResult {
     let spark = visit.framework("spark").await?;
     spark.call(Method::DELETE, &named.path()?).await.map(Json)
 }

@@ -2,39 +2,39 @@
 
 use std::cmp::Ordering;
 
-use allotment_master::core::rows::AgentRow;
+use allotment_master::core::rows::UiAgentRow;
 use allotment_types::Fixed;
 use serde_json::{Value, json};
 
-use super::listing::{Filter, passes};
+use super::listing::{ListFilter, passes};
 
 /// The maximum number of cells in the map. Beyond it, a cell represents several agents.
 const CELLS_MAX: usize = 600;
 
 /// An agent's state in one word: its problem if it has one, otherwise the activity that operators
 /// set.
-pub(crate) fn state(agent: &AgentRow) -> &'static str {
+pub(crate) fn state(agent: &UiAgentRow) -> &'static str {
     match (agent.state, agent.condition) {
         ("unreachable", _) => agent.state,
         (_, Some(condition)) => condition,
         ("registered", None) => agent.activity,
-        (away, None) => away,
+        (other, None) => other,
     }
 }
 
 /// The used fraction of the agent's most used resource.
-fn load(agent: &AgentRow) -> f64 {
+fn load(agent: &UiAgentRow) -> f64 {
     let part = |used: Fixed, all: Fixed| used.as_f64() / all.as_f64().max(f64::EPSILON);
     let (used, all) = (agent.allocated, agent.total);
     part(used.cpus, all.cpus).max(part(used.mem, all.mem))
 }
 
-fn by_name(a: &AgentRow, b: &AgentRow) -> Ordering {
+fn by_name(a: &UiAgentRow, b: &UiAgentRow) -> Ordering {
     (&a.hostname, &a.id).cmp(&(&b.hostname, &b.id))
 }
 
-pub(crate) fn list(agents: &[AgentRow], filter: &Filter) -> Value {
-    let matches = |agent: &&AgentRow| {
+pub(crate) fn list(agents: &[UiAgentRow], filter: &ListFilter) -> Value {
+    let matches = |agent: &&UiAgentRow| {
         let attributes = agent.attributes.join(" ");
         let fields = [
             agent.id.as_str(),
@@ -44,7 +44,7 @@ pub(crate) fn list(agents: &[AgentRow], filter: &Filter) -> Value {
         ];
         passes(&filter.state, state(agent)) && filter.text.are_in(&fields)
     };
-    let mut matched: Vec<&AgentRow> = agents.iter().filter(matches).collect();
+    let mut matched: Vec<&UiAgentRow> = agents.iter().filter(matches).collect();
     filter.order(&mut matched, &|a, b| {
         let first = match filter.sort.as_str() {
             "fullest" => load(b).total_cmp(&load(a)),
@@ -67,12 +67,12 @@ pub(crate) fn list(agents: &[AgentRow], filter: &Filter) -> Value {
 }
 
 /// All agents, sorted by name. A cell names the least healthy of the agents that it represents.
-pub(crate) fn map(agents: &[AgentRow]) -> Value {
-    let mut sorted: Vec<&AgentRow> = agents.iter().collect();
+pub(crate) fn map(agents: &[UiAgentRow]) -> Value {
+    let mut sorted: Vec<&UiAgentRow> = agents.iter().collect();
     sorted.sort_unstable_by(|a, b| by_name(a, b));
     let each = agents.len().div_ceil(CELLS_MAX).max(1);
     let cells = sorted.chunks(each).filter_map(|cell| {
-        let fine = |a: &&&AgentRow| (a.state == "registered", a.activity == "active");
+        let fine = |a: &&&UiAgentRow| (a.state == "registered", a.activity == "active");
         let worst = cell.iter().min_by_key(fine)?;
         let load = cell.iter().map(|agent| load(agent)).sum::<f64>() / cell.len() as f64;
         Some(json!({

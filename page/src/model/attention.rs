@@ -5,14 +5,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use allotment_framework_sdk::runtime::{Explanation, RECENT};
-use allotment_master::core::rows::{AgentRow, FrameworkRow, Summary, TaskRow};
+use allotment_master::core::rows::{ClusterSummary, UiAgentRow, UiFrameworkRow, UiTaskRow};
 use allotment_security::Caller;
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::listing::ROWS;
 use super::words::{counted, sentence, size};
-use super::{agents, sees, tasks};
+use super::{agents, can_view_role, tasks};
 
 /// Up to this many items with the same reason are listed individually. More are folded into one
 /// row.
@@ -20,7 +20,7 @@ const UNFOLDED_MAX: usize = 3;
 
 /// One waiting or failing item.
 #[derive(Debug, Clone, Default, Serialize)]
-pub(crate) struct Concern {
+pub(crate) struct AttentionItem {
     pub(crate) state: String,
     /// The screen that shows the details of `id`.
     pub(crate) kind: String,
@@ -48,7 +48,7 @@ fn rank(state: &str) -> u8 {
     }
 }
 
-pub(crate) fn of_agent(agent: &AgentRow) -> Option<Concern> {
+pub(crate) fn of_agent(agent: &UiAgentRow) -> Option<AttentionItem> {
     const LOOK: &str = "Check the machine, its network and its `allot agent` process.";
     const ACTIVATE: &str = "Activate it to resume offers.";
     let state = agents::state(agent);
@@ -80,7 +80,7 @@ pub(crate) fn of_agent(agent: &AgentRow) -> Option<Concern> {
         ),
         _ => ("An operator drained it.", ACTIVATE),
     };
-    Some(Concern {
+    Some(AttentionItem {
         state: state.to_owned(),
         kind: "agent".to_owned(),
         id: agent.id.to_string(),
@@ -89,25 +89,25 @@ pub(crate) fn of_agent(agent: &AgentRow) -> Option<Concern> {
         headline: headline.to_owned(),
         next: next.to_owned(),
         since: (agent.state != "registered").then(|| agent.since.as_secs_f64()),
-        ..Concern::default()
+        ..AttentionItem::default()
     })
 }
 
 /// A concern about a whole framework, without its reason.
-pub(crate) fn about(framework: &FrameworkRow, state: &str) -> Concern {
-    Concern {
+pub(crate) fn about(framework: &UiFrameworkRow, state: &str) -> AttentionItem {
+    AttentionItem {
         state: state.to_owned(),
         kind: "framework".to_owned(),
         id: framework.id.to_string(),
         name: framework.name.clone(),
         extent: counted(framework.n_tasks, "task"),
-        ..Concern::default()
+        ..AttentionItem::default()
     }
 }
 
 /// One item of a framework's `/v1/why`.
-pub(crate) fn of_explanation(framework: &FrameworkRow, item: Explanation) -> Concern {
-    Concern {
+pub(crate) fn of_explanation(framework: &UiFrameworkRow, item: Explanation) -> AttentionItem {
+    AttentionItem {
         state: item.state,
         kind: item.kind,
         framework: framework.id.to_string(),
@@ -121,13 +121,17 @@ pub(crate) fn of_explanation(framework: &FrameworkRow, item: Explanation) -> Con
         headline: sentence(&item.headline),
         next: sentence(&item.next),
         since: item.since,
-        ..Concern::default()
+        ..AttentionItem::default()
     }
 }
 
-fn of_framework(framework: &FrameworkRow, explains: bool, agents: &[AgentRow]) -> Option<Concern> {
+fn of_framework(
+    framework: &UiFrameworkRow,
+    explains: bool,
+    agents: &[UiAgentRow],
+) -> Option<AttentionItem> {
     if framework.state != "connected" {
-        return Some(Concern {
+        return Some(AttentionItem {
             headline: "It is disconnected from the master and cannot start tasks.".to_owned(),
             next: "Restart it before its failover timeout expires and its tasks are killed."
                 .to_owned(),
@@ -135,12 +139,12 @@ fn of_framework(framework: &FrameworkRow, explains: bool, agents: &[AgentRow]) -
             ..about(framework, framework.state)
         });
     }
-    let (asked, since) = framework.waits.filter(|_| !explains)?;
+    let (requested, since) = framework.oldest_waiting.filter(|_| !explains)?;
     let active = agents.iter().filter(|a| agents::state(a) == "active");
-    let large = active.filter(|a| a.total.cpus >= asked.cpus && a.total.mem >= asked.mem);
-    let has_room = |a: &&AgentRow| {
-        a.total.cpus.saturating_sub(a.allocated.cpus) >= asked.cpus
-            && a.total.mem.saturating_sub(a.allocated.mem) >= asked.mem
+    let large = active.filter(|a| a.total.cpus >= requested.cpus && a.total.mem >= requested.mem);
+    let has_room = |a: &&UiAgentRow| {
+        a.total.cpus.saturating_sub(a.allocated.cpus) >= requested.cpus
+            && a.total.mem.saturating_sub(a.allocated.mem) >= requested.mem
     };
     let (why, next) = match (large.clone().count(), large.filter(has_room).count()) {
         (0, _) => (
@@ -162,17 +166,17 @@ fn of_framework(framework: &FrameworkRow, explains: bool, agents: &[AgentRow]) -
             "Open it to see which frameworks have priority, or which quota applies.",
         ),
     };
-    Some(Concern {
-        headline: format!("Requests {}; {why}.", size(asked)),
+    Some(AttentionItem {
+        headline: format!("Requests {}; {why}.", size(requested)),
         next: next.to_owned(),
         since: Some(since.as_secs_f64()),
         ..about(framework, "waiting")
     })
 }
 
-fn of_failure(task: &TaskRow) -> Concern {
+fn of_failure(task: &UiTaskRow) -> AttentionItem {
     let state = task.state.as_str_name();
-    Concern {
+    AttentionItem {
         state: "failed".to_owned(),
         kind: "task".to_owned(),
         id: task.id.to_string(),
@@ -181,19 +185,19 @@ fn of_failure(task: &TaskRow) -> Concern {
         headline: sentence(task.message.as_deref().unwrap_or(state)),
         next: "Open it to see its logs.".to_owned(),
         since: Some(task.run.changed_at.as_secs_f64()),
-        ..Concern::default()
+        ..AttentionItem::default()
     }
 }
 
 /// The items that the master knows and `caller` may see. The frameworks named in `explaining`
 /// report their own work.
 pub(crate) fn of_cluster(
-    (summary, explaining): (&Summary, &BTreeSet<&str>),
-    agents: &[AgentRow],
-    ended: &[TaskRow],
+    (summary, explaining): (&ClusterSummary, &BTreeSet<&str>),
+    agents: &[UiAgentRow],
+    ended: &[UiTaskRow],
     caller: &Caller,
-) -> Vec<Concern> {
-    let recovering = (summary.n_awaited > 0).then(|| Concern {
+) -> Vec<AttentionItem> {
+    let recovering = (summary.n_awaited > 0).then(|| AttentionItem {
         state: "recovering".to_owned(),
         kind: "agents".to_owned(),
         name: "the master".to_owned(),
@@ -203,17 +207,21 @@ pub(crate) fn of_cluster(
         ),
         next: "Check the agents that have not reregistered.".to_owned(),
         since: Some(summary.started_at.as_secs_f64()),
-        ..Concern::default()
+        ..AttentionItem::default()
     });
-    let is_seen = |f: &&FrameworkRow| f.roles.iter().any(|role| sees(caller, role.as_str()));
+    let is_seen = |f: &&UiFrameworkRow| {
+        f.roles
+            .iter()
+            .any(|role| can_view_role(caller, role.as_str()))
+    };
     let frameworks = summary.frameworks.iter().filter(is_seen);
     let failed = ended.iter().rev().filter(|task| {
         tasks::has_failed(task.state)
             && summary.now.since(task.run.changed_at) < RECENT
             && !explaining.contains(&*task.framework_name)
-            && super::sees_task(caller, task)
+            && super::can_view_task(caller, task)
     });
-    let mut all: Vec<Concern> = recovering.into_iter().collect();
+    let mut all: Vec<AttentionItem> = recovering.into_iter().collect();
     all.extend(agents.iter().filter_map(of_agent));
     all.extend(frameworks.filter_map(|framework| {
         of_framework(framework, explaining.contains(&*framework.name), agents)
@@ -223,9 +231,9 @@ pub(crate) fn of_cluster(
 }
 
 /// Sorts by severity, and folds many items with the same reason into one row.
-pub(crate) fn folded(concerns: Vec<Concern>) -> Value {
+pub(crate) fn folded(concerns: Vec<AttentionItem>) -> Value {
     let total: usize = concerns.iter().map(|concern| 1 + concern.more).sum();
-    let mut by_reason: BTreeMap<_, Vec<Concern>> = BTreeMap::new();
+    let mut by_reason: BTreeMap<_, Vec<AttentionItem>> = BTreeMap::new();
     for concern in concerns {
         let reason = (concern.kind.clone(), concern.headline.clone());
         by_reason.entry(reason).or_default().push(concern);

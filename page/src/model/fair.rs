@@ -6,9 +6,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use allotment_master::core::rows::{FrameworkRow, Summary};
+use allotment_master::core::rows::{ClusterSummary, UiFrameworkRow};
 use allotment_proto::allot::{RoleView, ScalarView};
-use allotment_types::{Name, Resources};
+use allotment_types::{ResourceName, Resources};
 
 /// Dominant shares, 0 to 1.
 #[derive(Debug, Default)]
@@ -20,41 +20,41 @@ pub(super) struct FairShares<'a> {
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Claim {
+struct ShareClaim {
     weight: f64,
-    least: f64,
-    most: f64,
+    min: f64,
+    max: f64,
 }
 
-impl Claim {
+impl ShareClaim {
     const PLAIN: Self = Self {
         weight: 1.0,
-        least: 0.0,
-        most: 1.0,
+        min: 0.0,
+        max: 1.0,
     };
 
     fn of(role: &RoleView, total: &Resources) -> Self {
         let dominant = |amounts: &[ScalarView]| {
             let parts = amounts.iter().filter_map(|amount| {
-                let all = total.scalar(&Name::from(amount.name.as_str()));
+                let all = total.scalar(&ResourceName::from(amount.name.as_str()));
                 (!all.is_zero()).then(|| amount.value / all.as_f64())
             });
             parts.reduce(f64::max)
         };
         Self {
             weight: role.weight,
-            least: dominant(&role.guarantees).unwrap_or(0.0).min(1.0),
-            most: dominant(&role.limits).unwrap_or(1.0),
+            min: dominant(&role.guarantees).unwrap_or(0.0).min(1.0),
+            max: dominant(&role.limits).unwrap_or(1.0),
         }
     }
 
     fn at(self, level: f64) -> f64 {
-        (level * self.weight).min(self.most).max(self.least)
+        (level * self.weight).min(self.max).max(self.min)
     }
 }
 
 /// The share for a weight of 1 at which the claims use up `whole`.
-fn level(claims: &[Claim], whole: f64) -> f64 {
+fn level(claims: &[ShareClaim], whole: f64) -> f64 {
     // No weight is below a thousandth.
     let (mut low, mut high) = (0.0, 1000.0);
     for _ in 0..60 {
@@ -69,10 +69,10 @@ fn level(claims: &[Claim], whole: f64) -> f64 {
 }
 
 impl<'a> FairShares<'a> {
-    pub(super) fn of(summary: &'a Summary) -> Self {
+    pub(super) fn of(summary: &'a ClusterSummary) -> Self {
         let set = summary.roles.iter();
-        let set: BTreeMap<&str, Claim> = set
-            .map(|role| (role.name.as_str(), Claim::of(role, &summary.total)))
+        let set: BTreeMap<&str, ShareClaim> = set
+            .map(|role| (role.name.as_str(), ShareClaim::of(role, &summary.total)))
             .collect();
         let mut n_members: BTreeMap<&str, f64> = BTreeMap::new();
         let mut below: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
@@ -86,15 +86,15 @@ impl<'a> FairShares<'a> {
                 role = above;
             }
         }
-        let claim = |role: &str| set.get(role).copied().unwrap_or(Claim::PLAIN);
+        let claim = |role: &str| set.get(role).copied().unwrap_or(ShareClaim::PLAIN);
         let mut shares = Self::default();
         // A role sorts before its descendants.
         for (role, children) in below {
-            let own = Claim {
+            let own = ShareClaim {
                 weight: claim(role).weight,
-                ..Claim::PLAIN
+                ..ShareClaim::PLAIN
             };
-            let mut claims: Vec<Claim> = children.iter().map(|child| claim(child)).collect();
+            let mut claims: Vec<ShareClaim> = children.iter().map(|child| claim(child)).collect();
             claims.extend(n_members.contains_key(role).then_some(own));
             let level = level(&claims, shares.roles.get(role).copied().unwrap_or(1.0));
             for child in children {
@@ -112,7 +112,7 @@ impl<'a> FairShares<'a> {
         self.roles.get(role).copied()
     }
 
-    pub(super) fn of_framework(&self, framework: &FrameworkRow) -> Option<f64> {
+    pub(super) fn of_framework(&self, framework: &UiFrameworkRow) -> Option<f64> {
         let roles = framework.competes_in.iter();
         let parts = roles.filter_map(|role| self.members.get(role.as_str()).copied());
         parts.reduce(|sum, part| sum + part)

@@ -3,17 +3,17 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use allotment_master::core::rows::Summary;
+use allotment_master::core::rows::ClusterSummary;
 use allotment_security::Caller;
-use allotment_types::{Name, Timestamp};
+use allotment_types::{ResourceName, Timestamp};
 use serde_json::{Value, json};
 
-use super::{amount, sees};
+use super::{amount, can_view_role};
 
 /// The time between two samples.
 pub(crate) const INTERVAL: Duration = Duration::from_secs(5);
 /// How long a sample is retained.
-pub(crate) const KEPT: Duration = Duration::from_secs(6 * 3600);
+pub(crate) const RETENTION: Duration = Duration::from_secs(6 * 3600);
 /// The number of largest roles that are shown separately: one per colour.
 const ROLES_MAX: usize = 6;
 /// The most kinds of resources in a sample.
@@ -23,12 +23,12 @@ const POINTS_MAX: usize = 240;
 
 /// Samples, oldest first.
 #[derive(Debug, Default)]
-pub(crate) struct History(VecDeque<(Timestamp, Vec<Level>)>);
+pub(crate) struct AllocationHistory(VecDeque<(Timestamp, Vec<ResourceSample>)>);
 
 /// One resource at one time.
 #[derive(Debug)]
-struct Level {
-    resource: Name,
+struct ResourceSample {
+    resource: ResourceName,
     total: f64,
     allocated: f64,
     offered: f64,
@@ -44,17 +44,17 @@ fn largest(mut roles: Vec<(&str, f64)>) -> Vec<(String, f64)> {
         .collect()
 }
 
-impl History {
-    pub(crate) fn record(&mut self, summary: &Summary) {
+impl AllocationHistory {
+    pub(crate) fn record(&mut self, summary: &ClusterSummary) {
         let stale = self
             .0
-            .partition_point(|(at, _)| *at + KEPT < summary.now || *at < summary.started_at);
+            .partition_point(|(at, _)| *at + RETENTION < summary.now || *at < summary.started_at);
         self.0.drain(..stale);
         let resources = summary.total.scalars().take(RESOURCES_MAX);
         let levels = resources.map(|(name, total)| {
             let roles = summary.roles.iter();
             let roles = roles.map(|r| (&*r.name, amount(&r.allocated.scalars, name.as_str())));
-            Level {
+            ResourceSample {
                 resource: name.clone(),
                 total: total.as_f64(),
                 allocated: summary.allocated.scalar(name).as_f64(),
@@ -69,13 +69,13 @@ impl History {
     pub(crate) fn curves(&self, resource: &str, span: Duration, caller: &Caller) -> Value {
         let end = self.0.back().map_or(Timestamp::ZERO, |(at, _)| *at);
         let recent = self.0.iter().filter(|(at, _)| end.since(*at) <= span);
-        let is_meant = |level: &&Level| level.resource.as_str() == resource;
-        let samples: Vec<(Timestamp, Option<&Level>)> = recent
+        let is_meant = |level: &&ResourceSample| level.resource.as_str() == resource;
+        let samples: Vec<(Timestamp, Option<&ResourceSample>)> = recent
             .map(|(at, levels)| (*at, levels.iter().find(is_meant)))
             .collect();
         let points = || samples.chunks(samples.len().div_ceil(POINTS_MAX).max(1));
-        let curve = |of: &dyn Fn(&Level) -> f64| -> Vec<f64> {
-            let mean = |point: &[(Timestamp, Option<&Level>)]| {
+        let curve = |of: &dyn Fn(&ResourceSample) -> f64| -> Vec<f64> {
+            let mean = |point: &[(Timestamp, Option<&ResourceSample>)]| {
                 let sum: f64 = point.iter().map(|(_, level)| level.map_or(0.0, of)).sum();
                 (sum / point.len() as f64 * 1000.0).round() / 1000.0
             };
@@ -86,7 +86,7 @@ impl History {
         for (role, held) in levels.flat_map(|level| &level.roles) {
             *sums.entry(role).or_default() += held;
         }
-        sums.retain(|role, _| sees(caller, role));
+        sums.retain(|role, _| can_view_role(caller, role));
         let roles = largest(sums.into_iter().collect()).into_iter();
         let roles = roles.map(|(role, _)| {
             let held = curve(&|level| {

@@ -13,8 +13,8 @@ const WORDS_MAX: usize = 8;
 /// The rows requested. All filters must match, and an empty one matches everything.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct Filter {
-    pub(crate) text: Words,
+pub(crate) struct ListFilter {
+    pub(crate) text: SearchWords,
     pub(crate) state: String,
     pub(crate) sort: String,
     pub(crate) agent: String,
@@ -26,9 +26,9 @@ pub(crate) struct Filter {
 /// Search words that must all occur, ignoring case.
 #[derive(Debug, Default, Deserialize)]
 #[serde(try_from = "String")]
-pub(crate) struct Words(Vec<String>);
+pub(crate) struct SearchWords(Vec<String>);
 
-impl TryFrom<String> for Words {
+impl TryFrom<String> for SearchWords {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
@@ -43,7 +43,7 @@ impl TryFrom<String> for Words {
     }
 }
 
-impl Words {
+impl SearchWords {
     pub(crate) fn are_in(&self, fields: &[&str]) -> bool {
         if self.0.is_empty() {
             return true;
@@ -57,7 +57,7 @@ pub(crate) fn passes(wanted: &str, found: &str) -> bool {
     wanted.is_empty() || wanted == found
 }
 
-impl Filter {
+impl ListFilter {
     /// The first row of the page. Falls back to the last page if the list has become shorter than
     /// `skip`.
     fn first(&self, matched: usize) -> usize {

@@ -21,17 +21,17 @@ pub(crate) mod terminal;
 mod tests;
 pub(crate) mod words;
 
-use allotment_master::core::rows::TaskRow;
+use allotment_master::core::rows::UiTaskRow;
 use allotment_proto::allot::ScalarView;
 use allotment_security::{Caller, Object, Right};
 
 /// Whether the caller may view this role.
-pub(crate) fn sees(caller: &Caller, role: &str) -> bool {
+pub(crate) fn can_view_role(caller: &Caller, role: &str) -> bool {
     caller.can(Right::View, Object::Role(role))
 }
 
 /// Whether the caller may see a task.
-pub(crate) fn sees_task(caller: &Caller, task: &TaskRow) -> bool {
+pub(crate) fn can_view_task(caller: &Caller, task: &UiTaskRow) -> bool {
     let (id, role) = (task.id.as_str(), task.run.role.as_str());
     caller.can_access_task(Right::View, id, role, task.owner.as_deref())
 }

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use allotment_master::core::rows::Summary;
+use allotment_master::core::rows::ClusterSummary;
 use allotment_security::Caller;
 use serde_json::{Value, json};
 
 use super::fair::FairShares;
-use super::{amount, sees, words};
+use super::{amount, can_view_role, words};
 
-pub(crate) fn overview(summary: &Summary, caller: &Caller) -> Value {
+pub(crate) fn overview(summary: &ClusterSummary, caller: &Caller) -> Value {
     let fair = FairShares::of(summary);
     let names: BTreeSet<_> = summary.total.scalars().map(|(name, _)| name).collect();
     let resources = names.into_iter().map(|name| {
@@ -34,16 +34,19 @@ pub(crate) fn overview(summary: &Summary, caller: &Caller) -> Value {
             "mem": framework.allocated.mem().as_f64(),
             "share": framework.share,
             "fair": fair.of_framework(framework),
-            "waits": framework.waits.map(|(size, _)| words::size(size)),
+            "waits": framework.oldest_waiting.map(|(size, _)| words::size(size)),
         })
     });
-    let roles = summary.roles.iter().filter(|role| sees(caller, &role.name));
+    let roles = summary
+        .roles
+        .iter()
+        .filter(|role| can_view_role(caller, &role.name));
     let roles = roles.map(|role| {
         json!({
             "name": role.name,
             "weight": role.weight,
-            "guarantee": words::typed(&role.guarantees),
-            "limit": words::typed(&role.limits),
+            "guarantee": words::format_quota(&role.guarantees),
+            "limit": words::format_quota(&role.limits),
             "cpus": amount(&role.allocated.scalars, "cpus"),
             "mem": amount(&role.allocated.scalars, "mem"),
             "share": role.dominant_share,
@@ -54,7 +57,7 @@ pub(crate) fn overview(summary: &Summary, caller: &Caller) -> Value {
         "now": summary.now.as_secs_f64(),
         "visitor": caller.name(),
         "agents": summary.n_agents,
-        "answering": summary.n_answering,
+        "answering": summary.n_responding,
         "tasks": summary.frameworks.iter().map(|f| f.n_tasks).sum::<usize>(),
         "resources": resources.collect::<Vec<_>>(),
         "frameworks": frameworks.collect::<Vec<_>>(),

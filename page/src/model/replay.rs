@@ -9,14 +9,16 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use allotment_master::core::rows::{AgentRow, RUNS_KEPT, Run, Size, Summary, TaskRow};
+use allotment_master::core::rows::{
+    ClusterSummary, CpuMemSize, RUN_HISTORY_MAX, TaskRunRecord, UiAgentRow, UiTaskRow,
+};
 use allotment_proto::convert::is_terminal;
 use allotment_types::Timestamp;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::history::KEPT;
-use super::words::{amounts, typed};
+use super::history::RETENTION;
+use super::words::{amounts, format_quota};
 
 /// For a larger cluster, only every nth agent and task is replayed, with that fraction of each
 /// quota, so that the master's process does not simulate for minutes.
@@ -69,7 +71,7 @@ struct ReplaySample {
 /// The proposed changes.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Proposal {
+pub(crate) struct ReplayProposal {
     /// How far back to replay.
     pub(crate) seconds: u64,
     pub(crate) allocator: String,
@@ -89,36 +91,36 @@ pub(crate) struct RoleRule {
 
 /// The master's records of the last hours.
 #[derive(Debug)]
-pub(crate) struct Past<'a> {
-    pub(crate) summary: &'a Summary,
-    pub(crate) agents: &'a [AgentRow],
-    pub(crate) live: &'a [TaskRow],
-    pub(crate) ended: Vec<Run>,
+pub(crate) struct RecentActivity<'a> {
+    pub(crate) summary: &'a ClusterSummary,
+    pub(crate) agents: &'a [UiAgentRow],
+    pub(crate) live: &'a [UiTaskRow],
+    pub(crate) ended: Vec<TaskRunRecord>,
     /// The allocation module, and its settings.
     pub(crate) allocator: (&'a str, &'a Value),
 }
 
 /// Machines and tasks, in the form of a scenario file and its traces.
 #[derive(Debug)]
-struct Recording {
+struct ReplayRecording {
     from: Timestamp,
     time: Duration,
     one_in: usize,
-    machines: BTreeMap<Size, usize>,
+    machines: BTreeMap<CpuMemSize, usize>,
     /// The trace of each role.
     traces: BTreeMap<String, String>,
     n_tasks: usize,
 }
 
-impl Recording {
-    fn of(past: Past<'_>, span: Duration) -> Result<Self, ReplayComparisonError> {
+impl ReplayRecording {
+    fn of(past: RecentActivity<'_>, span: Duration) -> Result<Self, ReplayComparisonError> {
         let now = past.summary.now;
         let mut runs = past.ended;
-        let mut from = Timestamp::ZERO + now.since(Timestamp::ZERO + span.min(KEPT));
-        if runs.len() >= RUNS_KEPT {
+        let mut from = Timestamp::ZERO + now.since(Timestamp::ZERO + span.min(RETENTION));
+        if runs.len() >= RUN_HISTORY_MAX {
             from = from.max(runs[0].changed_at);
         }
-        runs.extend(past.live.iter().map(|task| Run {
+        runs.extend(past.live.iter().map(|task| TaskRunRecord {
             changed_at: if is_terminal(task.state) {
                 task.run.changed_at
             } else {
@@ -126,12 +128,12 @@ impl Recording {
             },
             ..task.run.clone()
         }));
-        let there = past
+        let reachable = past
             .agents
             .iter()
             .filter(|agent| agent.state != "unreachable");
-        let mut sizes: Vec<Size> = there.map(|agent| agent.total).collect();
-        sizes.retain(|size| *size != Size::default());
+        let mut sizes: Vec<CpuMemSize> = reachable.map(|agent| agent.total).collect();
+        sizes.retain(|size| *size != CpuMemSize::default());
         sizes.sort_unstable();
         let one_in = sizes.len().div_ceil(AGENTS_MAX).max(1);
         let mut machines = BTreeMap::new();
@@ -139,8 +141,8 @@ impl Recording {
             *machines.entry(size).or_default() += 1;
         }
         runs.retain(|run| {
-            let fits = |size: &Size| size.cpus >= run.size.cpus && size.mem >= run.size.mem;
-            run.changed_at > from && run.size != Size::default() && machines.keys().any(fits)
+            let fits = |size: &CpuMemSize| size.cpus >= run.size.cpus && size.mem >= run.size.mem;
+            run.changed_at > from && run.size != CpuMemSize::default() && machines.keys().any(fits)
         });
         let first = runs.iter().map(|run| run.wanted_at).min();
         let from = from.max(first.ok_or(ReplayComparisonError::NoTasks)?);
@@ -152,12 +154,12 @@ impl Recording {
             let head = || "submit_s,tasks,duration_s,cpus,mem_mib\n".to_owned();
             let trace = traces.entry(run.role.to_string()).or_insert_with(head);
             let at = run.wanted_at.since(from).as_secs_f64();
-            let lasts = run
+            let duration = run
                 .changed_at
                 .since(run.launched_at.max(from))
                 .as_secs_f64();
-            let Size { cpus, mem } = run.size;
-            let _infallible = writeln!(trace, "{at:.3},1,{lasts:.3},{cpus},{mem}");
+            let CpuMemSize { cpus, mem } = run.size;
+            let _infallible = writeln!(trace, "{at:.3},1,{duration:.3},{cpus},{mem}");
         }
         Ok(Self {
             from,
@@ -171,11 +173,11 @@ impl Recording {
 
     /// The scenario line for a guarantee or a limit, or nothing if there are no amounts.
     fn quota(&self, key: &str, typed: &str) -> Result<String, ReplayComparisonError> {
-        let played = amounts(typed)?.into_iter();
-        let played = played.filter(|a| a.name == "cpus" || a.name == "mem");
+        let replayed = amounts(typed)?.into_iter();
+        let replayed = replayed.filter(|a| a.name == "cpus" || a.name == "mem");
         // A scenario treats 0 as unset.
         let part = |amount: f64| (amount / self.one_in as f64).max(0.001);
-        let parts = played.map(|a| format!("{}:{:.3}", a.name, part(a.value)));
+        let parts = replayed.map(|a| format!("{}:{:.3}", a.name, part(a.value)));
         Ok(match parts.collect::<Vec<_>>().join(";").as_str() {
             "" => String::new(),
             amounts => format!("{key} = \"{amounts}\"\n"),
@@ -191,7 +193,7 @@ impl Recording {
         let mut file = format!("time = \"{time}s\"\npatience = \"{time}s\"\n");
         // A JSON string is also a TOML string.
         file += &format!("allocator = {}\n", json!(allocator));
-        for (Size { cpus, mem }, count) in &self.machines {
+        for (CpuMemSize { cpus, mem }, count) in &self.machines {
             file +=
                 &format!("[[agents]]\ncount = {count}\nresources = \"cpus:{cpus};mem:{mem}\"\n");
         }
@@ -238,22 +240,22 @@ impl Recording {
 /// # Errors
 /// Fails with a message if there is nothing to replay, or if the proposal is invalid.
 pub(crate) fn compare(
-    past: Past<'_>,
-    proposal: Proposal,
+    past: RecentActivity<'_>,
+    proposal: ReplayProposal,
     simulate: Simulator,
 ) -> Result<Value, ReplayComparisonError> {
     let (allocator, config) = past.allocator;
     let rules = past.summary.roles.iter().map(|role| RoleRule {
         name: role.name.clone(),
         weight: role.weight,
-        guarantee: typed(&role.guarantees),
-        limit: typed(&role.limits),
+        guarantee: format_quota(&role.guarantees),
+        limit: format_quota(&role.limits),
     });
     let today: Vec<RoleRule> = rules.collect();
     let all = today.iter().cloned().chain(proposal.roles);
     let proposed: BTreeMap<_, _> = all.map(|rule| (rule.name.clone(), rule)).collect();
     let proposed: Vec<RoleRule> = proposed.into_values().collect();
-    let recording = Recording::of(past, Duration::from_secs(proposal.seconds))?;
+    let recording = ReplayRecording::of(past, Duration::from_secs(proposal.seconds))?;
     let play = |roles: &[RoleRule], allocator: &str| {
         let scenario = recording.scenario(roles, allocator)?;
         simulate(&scenario, &recording.traces, config)

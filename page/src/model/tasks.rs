@@ -2,13 +2,13 @@
 
 use std::cmp::Ordering;
 
-use allotment_master::core::rows::{TaskDetail, TaskRow};
+use allotment_master::core::rows::{TaskDetail, UiTaskRow};
 use allotment_proto::convert::is_terminal;
 use allotment_proto::mesos::TaskState;
 use allotment_security::Caller;
 use serde_json::{Value, json};
 
-use super::listing::{Filter, passes};
+use super::listing::{ListFilter, passes};
 use super::words::sentence;
 
 /// `running` for `TASK_RUNNING` and `task-running`.
@@ -23,7 +23,7 @@ pub(crate) fn has_failed(state: TaskState) -> bool {
 }
 
 /// Lists tasks. Terminal tasks are included only on request, and then newest first.
-pub(crate) fn list(lists: [&[TaskRow]; 2], caller: &Caller, filter: &Filter) -> Value {
+pub(crate) fn list(lists: [&[UiTaskRow]; 2], caller: &Caller, filter: &ListFilter) -> Value {
     let in_state = |state: TaskState| match filter.state.as_str() {
         "" => !is_terminal(state),
         "all" => true,
@@ -31,13 +31,13 @@ pub(crate) fn list(lists: [&[TaskRow]; 2], caller: &Caller, filter: &Filter) -> 
         "failed" => has_failed(state),
         named => named == word(state.as_str_name()),
     };
-    let matches = |task: &&TaskRow| {
+    let matches = |task: &&UiTaskRow| {
         let role = task.run.role.as_str();
         passes(&filter.agent, task.agent.as_str())
             && passes(&filter.framework, task.run.framework.as_str())
             && passes(&filter.role, role)
             && in_state(task.state)
-            && super::sees_task(caller, task)
+            && super::can_view_task(caller, task)
             && filter.text.are_in(&[
                 task.id.as_str(),
                 &task.name,
@@ -47,7 +47,7 @@ pub(crate) fn list(lists: [&[TaskRow]; 2], caller: &Caller, filter: &Filter) -> 
                 role,
             ])
     };
-    let mut matched: Vec<&TaskRow> = lists.into_iter().flatten().filter(matches).collect();
+    let mut matched: Vec<&UiTaskRow> = lists.into_iter().flatten().filter(matches).collect();
     filter.order(&mut matched, &|a, b| {
         let first = match (filter.sort.as_str(), filter.state.as_str()) {
             ("cores", _) => b.run.size.cpus.cmp(&a.run.size.cpus),
@@ -77,8 +77,10 @@ pub(crate) fn list(lists: [&[TaskRow]; 2], caller: &Caller, filter: &Filter) -> 
 pub(crate) fn detail(task: &TaskDetail) -> Value {
     let view = &task.view;
     let state = word(&view.state);
-    let told = task.events.iter().map(|e| (e.time, word(&e.kind)));
-    let mut steps: Vec<(f64, String)> = told.filter(|(at, _)| *at > view.launched_at).collect();
+    let from_events = task.events.iter().map(|e| (e.time, word(&e.kind)));
+    let mut steps: Vec<(f64, String)> = from_events
+        .filter(|(at, _)| *at > view.launched_at)
+        .collect();
     // Events expire, but these three steps are always known.
     let launched = (view.launched_at, "staging".to_owned());
     let running = task

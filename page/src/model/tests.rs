@@ -2,28 +2,30 @@
 
 use std::time::Duration;
 
-use allotment_master::core::rows::{AgentRow, FrameworkRow, Run, Size, Summary, TaskRow};
+use allotment_master::core::rows::{
+    ClusterSummary, CpuMemSize, TaskRunRecord, UiAgentRow, UiFrameworkRow, UiTaskRow,
+};
 use allotment_proto::allot::{RoleView, ScalarView};
 use allotment_proto::convert::resources_view;
 use allotment_proto::mesos::TaskState;
-use allotment_security::{Caller, Kind};
+use allotment_security::{Caller, PrincipalKind};
 use allotment_types::{AgentId, Fixed, FrameworkId, Resources, Role, TaskId, Timestamp};
 use serde_json::{Value, json};
 
 use super::fair::FairShares;
-use super::history::History;
-use super::replay::{Past, compare};
+use super::history::AllocationHistory;
+use super::replay::{RecentActivity, compare};
 use super::{agents, attention, tasks};
 
-fn cores(n: u64) -> Size {
-    Size {
+fn cores(n: u64) -> CpuMemSize {
+    CpuMemSize {
         cpus: Fixed::units(n),
         mem: Fixed::units(n * 100),
     }
 }
 
-fn agent(number: usize, state: &'static str) -> AgentRow {
-    AgentRow {
+fn agent(number: usize, state: &'static str) -> UiAgentRow {
+    UiAgentRow {
         id: AgentId::parse(&format!("a{number}")).unwrap(),
         hostname: format!("host-{number}").into(),
         state,
@@ -38,8 +40,8 @@ fn agent(number: usize, state: &'static str) -> AgentRow {
 }
 
 /// A task that was pending from the start and ran for a minute.
-fn run(role: &str, launched: u64) -> Run {
-    Run {
+fn run(role: &str, launched: u64) -> TaskRunRecord {
+    TaskRunRecord {
         framework: FrameworkId::parse("f").unwrap(),
         role: Role::parse(role).unwrap(),
         size: cores(1),
@@ -49,8 +51,8 @@ fn run(role: &str, launched: u64) -> Run {
     }
 }
 
-fn task(number: u64, role: &str, state: TaskState) -> TaskRow {
-    TaskRow {
+fn task(number: u64, role: &str, state: TaskState) -> UiTaskRow {
+    UiTaskRow {
         id: TaskId::parse(&format!("t{number:04}")).unwrap(),
         name: "Größe".to_owned(),
         framework_name: "own".into(),
@@ -64,8 +66,8 @@ fn task(number: u64, role: &str, state: TaskState) -> TaskRow {
 }
 
 /// One framework that competes in each of these roles.
-fn summary(roles: &[(&str, f64)]) -> Summary {
-    let framework = |(name, _): &(&str, f64)| FrameworkRow {
+fn summary(roles: &[(&str, f64)]) -> ClusterSummary {
+    let framework = |(name, _): &(&str, f64)| UiFrameworkRow {
         id: FrameworkId::parse("f").unwrap(),
         name: "own".to_owned(),
         state: "connected",
@@ -74,7 +76,7 @@ fn summary(roles: &[(&str, f64)]) -> Summary {
         principal: None,
         roles: vec![Role::parse(name).unwrap()],
         competes_in: vec![Role::parse(name).unwrap()],
-        waits: None,
+        oldest_waiting: None,
         n_tasks: 0,
         allocated: Resources::EMPTY,
         share: 0.0,
@@ -85,26 +87,30 @@ fn summary(roles: &[(&str, f64)]) -> Summary {
         allocated: resources_view(&"cpus:2".parse().unwrap()),
         ..RoleView::default()
     };
-    Summary {
+    ClusterSummary {
         now: Timestamp::from_secs(600),
         total: "cpus:100;mem:1000".parse().unwrap(),
         frameworks: roles.iter().map(framework).collect(),
         roles: roles.iter().map(role).collect(),
-        ..Summary::default()
+        ..ClusterSummary::default()
     }
 }
 
 fn of_eng() -> Caller {
-    Caller::new(Kind::User, "alice", vec!["view:eng".parse().unwrap()])
+    Caller::new(
+        PrincipalKind::User,
+        "alice",
+        vec!["view:eng".parse().unwrap()],
+    )
 }
 
 #[test]
-fn a_list_is_filtered_before_it_is_cut_and_shows_what_one_may_see() {
+fn a_list_is_filtered_before_paging_and_respects_permissions() {
     let role = |n: u64| if n.is_multiple_of(4) { "eng" } else { "ops" };
     let live = (0..1000)
         .rev()
         .map(|n| task(n, role(n), TaskState::TaskRunning));
-    let live: Vec<TaskRow> = live.collect();
+    let live: Vec<UiTaskRow> = live.collect();
     let ended = [
         task(2000, "eng", TaskState::TaskLost),
         task(2001, "eng", TaskState::TaskKilled),
@@ -127,8 +133,8 @@ fn a_list_is_filtered_before_it_is_cut_and_shows_what_one_may_see() {
 }
 
 #[test]
-fn many_agents_with_one_trouble_are_one_row_and_none_is_hidden_on_the_map() {
-    let mut all: Vec<AgentRow> = (0..10_000).map(|n| agent(n, "registered")).collect();
+fn agents_with_the_same_problem_share_a_row_and_stay_visible_on_the_map() {
+    let mut all: Vec<UiAgentRow> = (0..10_000).map(|n| agent(n, "registered")).collect();
     all[..40]
         .iter_mut()
         .for_each(|agent| agent.activity = "drained");
@@ -145,7 +151,7 @@ fn many_agents_with_one_trouble_are_one_row_and_none_is_hidden_on_the_map() {
 
 #[test]
 fn fair_shares_follow_weights_down_the_tree_within_quotas() {
-    let percent = |summary: &Summary| -> Vec<f64> {
+    let percent = |summary: &ClusterSummary| -> Vec<f64> {
         let fair = FairShares::of(summary);
         let shares = summary.frameworks.iter().flat_map(|f| fair.of_framework(f));
         shares.map(|share| (share * 100.0).round()).collect()
@@ -167,7 +173,10 @@ fn fair_shares_follow_weights_down_the_tree_within_quotas() {
 
 #[test]
 fn history_keeps_six_hours_and_names_only_roles_that_one_may_see() {
-    let (mut history, mut summary) = (History::default(), summary(&[("eng", 1.0), ("ops", 1.0)]));
+    let (mut history, mut summary) = (
+        AllocationHistory::default(),
+        summary(&[("eng", 1.0), ("ops", 1.0)]),
+    );
     for minute in 0..=600 {
         summary.now = Timestamp::from_secs(minute * 60);
         history.record(&summary);
@@ -180,7 +189,7 @@ fn history_keeps_six_hours_and_names_only_roles_that_one_may_see() {
 /// Two teams each had half of every machine for ten minutes, and always wanted more.
 fn replayed(n_agents: usize, eng: Value) -> Result<Value, String> {
     let minutes = (0..10).flat_map(|minute| vec![minute * 60; 4 * n_agents]);
-    let past = Past {
+    let past = RecentActivity {
         summary: &summary(&[("eng", 1.0), ("ops", 1.0)]),
         agents: &(0..n_agents)
             .map(|n| agent(n, "registered"))
@@ -224,7 +233,7 @@ fn a_large_cluster_is_replayed_in_part_with_that_part_of_each_quota() {
 }
 
 #[test]
-fn a_proposal_that_makes_no_sense_is_refused_with_a_sentence() {
+fn an_invalid_proposal_is_rejected_with_a_message() {
     assert!(replayed(1, rule(0.0, "")).unwrap_err().contains("weight 0"));
     assert!(
         replayed(1, rule(1.0, "four"))

@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use allotment_master::core::rows::Size;
+use allotment_master::core::rows::CpuMemSize;
 use allotment_proto::allot::ScalarView;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
@@ -24,7 +24,7 @@ pub(crate) fn counted(n: impl Display, what: &str) -> String {
 }
 
 /// `2 cores and 512 MiB`.
-pub(crate) fn size(size: Size) -> String {
+pub(crate) fn size(size: CpuMemSize) -> String {
     format!("{} and {} MiB", counted(size.cpus, "core"), size.mem)
 }
 
@@ -44,18 +44,18 @@ pub fn escaped(name: &str) -> String {
 }
 
 /// A quota as `allot role quota set` takes it: `cpus=4,mem=1024`.
-pub(crate) fn typed(amounts: &[ScalarView]) -> String {
+pub(crate) fn format_quota(amounts: &[ScalarView]) -> String {
     let parts = amounts.iter().map(|a| format!("{}={}", a.name, a.value));
     parts.collect::<Vec<_>>().join(",")
 }
 
-/// Parses the output of [`typed`], or the form `cpus:4;mem:1024`.
+/// Parses the output of [`format_quota`], or the form `cpus:4;mem:1024`.
 pub(crate) fn amounts(text: &str) -> Result<Vec<ScalarView>, QuotaTextError> {
     let one = |part: &str| {
         let (name, value) = part.split_once(['=', ':'])?;
         let (name, value) = (name.trim().to_owned(), value.trim().parse::<f64>().ok()?);
-        let makes_sense = !name.is_empty() && value.is_finite() && value >= 0.0;
-        makes_sense.then_some(ScalarView {
+        let is_valid = !name.is_empty() && value.is_finite() && value >= 0.0;
+        is_valid.then_some(ScalarView {
             name,
             value,
             lot: None,

@@ -245,8 +245,8 @@ fn volume_from_wire(
         ));
     }
     let path = &volume.container_path;
-    let climbs = path.split('/').any(|part| part == "..");
-    if path.is_empty() || climbs || path.chars().any(char::is_control) {
+    let has_parent_component = path.split('/').any(|part| part == "..");
+    if path.is_empty() || has_parent_component || path.chars().any(char::is_control) {
         return Err(LotError::Volume(
             "whose container_path is empty or contains `..` or control characters",
         ));
@@ -262,7 +262,7 @@ fn volume_from_wire(
 /// Writes `lot` into `wire`, its reservations as a stack.
 pub(super) fn write_lot(lot: &Lot, wire: &mut mesos::Resource) {
     wire.reservations = lot.reservations().iter().map(reservation_to_wire).collect();
-    write_rest(lot, wire);
+    write_disk_and_flags(lot, wire);
 }
 
 /// Writes `lot` into `wire`, with its reservation as `role` and `reservation`. Returns whether that
@@ -281,11 +281,11 @@ pub(super) fn write_old_lot(lot: &Lot, wire: &mut mesos::Resource) -> bool {
         }
         [_, _, ..] => return false,
     }
-    write_rest(lot, wire);
+    write_disk_and_flags(lot, wire);
     true
 }
 
-fn write_rest(lot: &Lot, wire: &mut mesos::Resource) {
+fn write_disk_and_flags(lot: &Lot, wire: &mut mesos::Resource) {
     wire.disk = lot.disk().map(|disk| Box::new(disk_to_wire(disk)));
     wire.revocable = lot
         .is_revocable()

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem::discriminant;
 
 use allotment_types::resources::AmountError;
-use allotment_types::{Fixed, Name, Ranges, Resources, Value};
+use allotment_types::{Fixed, Ranges, ResourceName, ResourceValue, Resources};
 
 use super::lots::{self, LotError};
 use crate::mesos;
@@ -101,7 +101,7 @@ pub fn resources_from_wire(wire: &[mesos::Resource]) -> Result<Resources, Resour
             source,
         })?;
         let value = value_from_wire(resource)?;
-        let key = Name::from(name.as_str());
+        let key = ResourceName::from(name.as_str());
         let held = sum.iter().find(|(held, _, _)| **held == key);
         if held.is_some_and(|(_, _, v)| discriminant(v) != discriminant(&value)) {
             return Err(ResourceError::MixedTypes { name: name.clone() });
@@ -119,29 +119,31 @@ pub fn resources_from_wire(wire: &[mesos::Resource]) -> Result<Resources, Resour
 ///
 /// # Errors
 /// [`ResourceError`], naming the resource.
-pub fn amounts_from_wire(wire: &[mesos::Resource]) -> Result<BTreeMap<Name, Fixed>, ResourceError> {
+pub fn amounts_from_wire(
+    wire: &[mesos::Resource],
+) -> Result<BTreeMap<ResourceName, Fixed>, ResourceError> {
     let resources = resources_from_wire(wire)?;
     let mut amounts = BTreeMap::new();
     for (name, lot, value) in resources.iter() {
-        let refuse = |what| ResourceError::NoAmount {
+        let not_an_amount = |what| ResourceError::NoAmount {
             name: name.as_str().to_owned(),
             what,
         };
         if !lot.is_plain() {
-            return Err(refuse("reserved, a volume, revocable or shared"));
+            return Err(not_an_amount("reserved, a volume, revocable or shared"));
         }
         let amount = match value {
-            Value::Scalar(amount) => *amount,
+            ResourceValue::Scalar(amount) => *amount,
             // Only the count matters, not the specific numbers.
-            Value::Ranges(ranges) => Fixed::units(ranges.count().min(Fixed::MAX_UNITS)),
-            Value::Set(_) => return Err(refuse("a set")),
+            ResourceValue::Ranges(ranges) => Fixed::units(ranges.count().min(Fixed::MAX_UNITS)),
+            ResourceValue::Set(_) => return Err(not_an_amount("a set")),
         };
         amounts.insert(name.clone(), amount);
     }
     Ok(amounts)
 }
 
-fn value_from_wire(resource: &mesos::Resource) -> Result<Value, ResourceError> {
+fn value_from_wire(resource: &mesos::Resource) -> Result<ResourceValue, ResourceError> {
     let name = || resource.name.clone();
     let missing = |kind| ResourceError::NoValue { name: name(), kind };
     let bounded = |pieces: usize| {
@@ -164,7 +166,7 @@ fn value_from_wire(resource: &mesos::Resource) -> Result<Value, ResourceError> {
                 name: name(),
                 source,
             })?;
-            Ok(Value::Scalar(amount))
+            Ok(ResourceValue::Scalar(amount))
         }
         mesos::value::Type::Ranges => {
             let ranges = resource.ranges.as_ref().ok_or_else(|| missing("ranges"))?;
@@ -177,14 +179,14 @@ fn value_from_wire(resource: &mesos::Resource) -> Result<Value, ResourceError> {
                     end,
                 });
             }
-            Ok(Value::Ranges(Ranges::new(
+            Ok(ResourceValue::Ranges(Ranges::new(
                 ranges.range.iter().map(|r| (r.begin, r.end)),
             )))
         }
         mesos::value::Type::Set => {
             let set = resource.set.as_ref().ok_or_else(|| missing("a set"))?;
             bounded(set.item.len())?;
-            Ok(Value::Set(
+            Ok(ResourceValue::Set(
                 set.item.iter().cloned().collect::<BTreeSet<_>>(),
             ))
         }
@@ -213,7 +215,11 @@ pub fn resources_to_old_wire(resources: &Resources, role: Option<&str>) -> Vec<m
     written.collect()
 }
 
-fn value_to_wire(name: &Name, value: &Value, role: Option<&str>) -> mesos::Resource {
+fn value_to_wire(
+    name: &ResourceName,
+    value: &ResourceValue,
+    role: Option<&str>,
+) -> mesos::Resource {
     let mut wire = mesos::Resource {
         name: name.as_str().to_owned(),
         allocation_info: role.map(|role| mesos::resource::AllocationInfo {
@@ -222,13 +228,13 @@ fn value_to_wire(name: &Name, value: &Value, role: Option<&str>) -> mesos::Resou
         ..Default::default()
     };
     match value {
-        Value::Scalar(amount) => {
+        ResourceValue::Scalar(amount) => {
             wire.set_type(mesos::value::Type::Scalar);
             wire.scalar = Some(mesos::value::Scalar {
                 value: amount.as_f64(),
             });
         }
-        Value::Ranges(ranges) => {
+        ResourceValue::Ranges(ranges) => {
             wire.set_type(mesos::value::Type::Ranges);
             let range = ranges
                 .iter()
@@ -237,7 +243,7 @@ fn value_to_wire(name: &Name, value: &Value, role: Option<&str>) -> mesos::Resou
                 range: range.collect(),
             });
         }
-        Value::Set(items) => {
+        ResourceValue::Set(items) => {
             wire.set_type(mesos::value::Type::Set);
             wire.set = Some(mesos::value::Set {
                 item: items.iter().cloned().collect(),
@@ -264,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn absurd_amounts_are_refused_by_name() {
+    fn invalid_amount_errors_name_the_resource() {
         for value in [-1.0, f64::NAN, f64::INFINITY, 1e300] {
             let mut wire = resources_to_wire(&"cpus:1".parse().unwrap(), None);
             wire[0].scalar = Some(mesos::value::Scalar { value });
@@ -309,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn what_masters_hold_by_the_hundred_thousand_is_small() {
+    fn resource_and_task_messages_are_small() {
         // A vector first reserves room for four elements, which must stay within the sizes that
         // memory allocators serve quickly.
         assert!(size_of::<mesos::Resource>() <= 256);
@@ -358,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn what_contradicts_itself_is_refused_in_words() {
+    fn inconsistent_resources_are_rejected_with_a_message() {
         let refused = |change: &dyn Fn(&mut mesos::Resource), wire: mesos::Resource| {
             let mut wire = wire;
             change(&mut wire);

@@ -1,6 +1,6 @@
 //! Resource views for display and for scripts.
 
-use allotment_types::{Fixed, Name, Resources, Value};
+use allotment_types::{Fixed, ResourceName, ResourceValue, Resources};
 
 use crate::allot;
 
@@ -12,14 +12,14 @@ pub fn resources_view(resources: &Resources) -> allot::ResourcesView {
         let name = name.as_str().to_owned();
         let lot = (!lot.is_plain()).then(|| lot.to_string());
         match value {
-            Value::Scalar(amount) => {
+            ResourceValue::Scalar(amount) => {
                 view.scalars.push(allot::ScalarView {
                     name,
                     value: amount.as_f64(),
                     lot,
                 });
             }
-            Value::Ranges(_) | Value::Set(_) => {
+            ResourceValue::Ranges(_) | ResourceValue::Set(_) => {
                 view.ranges.push(allot::RangesView {
                     name,
                     value: value.to_string(),
@@ -33,9 +33,9 @@ pub fn resources_view(resources: &Resources) -> allot::ResourcesView {
 
 /// Converts amounts for display.
 pub fn amounts_view<'a>(
-    amounts: impl IntoIterator<Item = (&'a Name, &'a Fixed)>,
+    amounts: impl IntoIterator<Item = (&'a ResourceName, &'a Fixed)>,
 ) -> Vec<allot::ScalarView> {
-    let view = |(name, amount): (&Name, &Fixed)| allot::ScalarView {
+    let view = |(name, amount): (&ResourceName, &Fixed)| allot::ScalarView {
         name: name.as_str().to_owned(),
         value: amount.as_f64(),
         lot: None,

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use allotment_types::{Fixed, Lot, Ranges, Resources, Role, Value};
+use allotment_types::{Fixed, Lot, Ranges, ResourceValue, Resources, Role};
 
 use super::Object;
 use crate::{convert, mesos};
@@ -13,7 +13,7 @@ use crate::{convert, mesos};
 /// The resources that are listed even if their amount is zero.
 const STANDARD: [&str; 4] = ["cpus", "disk", "gpus", "mem"];
 
-enum Sum<'a> {
+enum LegacyResourceSum<'a> {
     Scalar(Fixed),
     Ranges(Ranges),
     Set(BTreeSet<&'a str>),
@@ -76,24 +76,30 @@ fn reserving_roles(resources: &Resources) -> BTreeSet<&Role> {
 
 fn sums(object: &mut Object<'_>, resources: &Resources, includes: impl Fn(&Lot) -> bool) {
     let mut standard = [Fixed::ZERO; STANDARD.len()];
-    let mut others: BTreeMap<(&str, bool), Sum<'_>> = BTreeMap::new();
+    let mut others: BTreeMap<(&str, bool), LegacyResourceSum<'_>> = BTreeMap::new();
     for (name, lot, value) in resources.iter().filter(|(_, lot, _)| includes(lot)) {
         let key = (name.as_str(), lot.is_revocable());
         let at = STANDARD.iter().position(|known| key == (*known, false));
-        if let (Some(at), Value::Scalar(amount)) = (at, value) {
+        if let (Some(at), ResourceValue::Scalar(amount)) = (at, value) {
             standard[at] = standard[at].saturating_add(*amount);
             continue;
         }
         let sum = match (others.remove(&key), value) {
-            (Some(Sum::Scalar(sum)), Value::Scalar(more)) => Sum::Scalar(sum.saturating_add(*more)),
-            (Some(Sum::Ranges(sum)), Value::Ranges(more)) => Sum::Ranges(sum.union(more)),
-            (Some(Sum::Set(mut sum)), Value::Set(more)) => {
-                sum.extend(more.iter().map(String::as_str));
-                Sum::Set(sum)
+            (Some(LegacyResourceSum::Scalar(sum)), ResourceValue::Scalar(more)) => {
+                LegacyResourceSum::Scalar(sum.saturating_add(*more))
             }
-            (_, Value::Scalar(amount)) => Sum::Scalar(*amount),
-            (_, Value::Ranges(ranges)) => Sum::Ranges(ranges.clone()),
-            (_, Value::Set(items)) => Sum::Set(items.iter().map(String::as_str).collect()),
+            (Some(LegacyResourceSum::Ranges(sum)), ResourceValue::Ranges(more)) => {
+                LegacyResourceSum::Ranges(sum.union(more))
+            }
+            (Some(LegacyResourceSum::Set(mut sum)), ResourceValue::Set(more)) => {
+                sum.extend(more.iter().map(String::as_str));
+                LegacyResourceSum::Set(sum)
+            }
+            (_, ResourceValue::Scalar(amount)) => LegacyResourceSum::Scalar(*amount),
+            (_, ResourceValue::Ranges(ranges)) => LegacyResourceSum::Ranges(ranges.clone()),
+            (_, ResourceValue::Set(items)) => {
+                LegacyResourceSum::Set(items.iter().map(String::as_str).collect())
+            }
         };
         others.insert(key, sum);
     }
@@ -103,9 +109,9 @@ fn sums(object: &mut Object<'_>, resources: &Resources, includes: impl Fn(&Lot) 
     for ((name, is_revocable), sum) in others {
         let name = format!("{name}{}", if is_revocable { "_revocable" } else { "" });
         match sum {
-            Sum::Scalar(amount) => object.field(&name, amount.as_f64()),
-            Sum::Ranges(ranges) => object.field(&name, ranges_text(ranges.iter())),
-            Sum::Set(items) => object.field(&name, set_text(items.into_iter())),
+            LegacyResourceSum::Scalar(amount) => object.field(&name, amount.as_f64()),
+            LegacyResourceSum::Ranges(ranges) => object.field(&name, ranges_text(ranges.iter())),
+            LegacyResourceSum::Set(items) => object.field(&name, set_text(items.into_iter())),
         };
     }
 }

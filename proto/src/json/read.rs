@@ -11,8 +11,10 @@ use serde::de::{self, DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visit
 use serde_json::value::RawValue;
 
 use super::BodyError;
-use super::schema::{Encoding, Field, Integer, Kind, Label, Shape};
-use super::wire::Path;
+use super::schema::{
+    FieldCardinality, FieldSchema, Integer, IntegerEncoding, MessageSchema, ProtoFieldType,
+};
+use super::wire::ProtoFieldPath;
 
 /// The length of a nested message is written afterwards, as a varint padded to this many bytes.
 const LENGTH_BYTES: usize = 5;
@@ -22,15 +24,18 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
-pub(super) fn to_protobuf(shape: &'static Shape, json: &[u8]) -> Result<Vec<u8>, BodyError> {
+pub(super) fn to_protobuf(
+    shape: &'static MessageSchema,
+    json: &[u8],
+) -> Result<Vec<u8>, BodyError> {
     let json = json.strip_prefix(b"\xef\xbb\xbf").unwrap_or(json);
-    let mut output = Output {
+    let mut output = ProtobufWriter {
         bytes: Vec::with_capacity(json.len()),
-        path: Path::default(),
+        path: ProtoFieldPath::default(),
         error: None,
     };
     let mut input = serde_json::Deserializer::from_slice(json);
-    let read = input.deserialize_map(Root(&mut output, shape));
+    let read = input.deserialize_map(RootMessageVisitor(&mut output, shape));
     match read.and_then(|()| input.end()) {
         Ok(()) => Ok(output.bytes),
         Err(syntax) => Err(output.error.unwrap_or_else(|| {
@@ -40,27 +45,27 @@ pub(super) fn to_protobuf(shape: &'static Shape, json: &[u8]) -> Result<Vec<u8>,
     }
 }
 
-struct Output {
+struct ProtobufWriter {
     bytes: Vec<u8>,
-    path: Path,
+    path: ProtoFieldPath,
     /// Serde's errors carry only text.
     error: Option<BodyError>,
 }
 
-impl Output {
+impl ProtobufWriter {
     fn fields<'de, A: MapAccess<'de>>(
         &mut self,
-        shape: &'static Shape,
+        shape: &'static MessageSchema,
         mut object: A,
     ) -> Result<(), A::Error> {
         while let Some(field) = object.next_key_seed(FieldName(shape))? {
             // Unknown fields are from a newer client.
             let Some(field) = field else {
-                object.next_value_seed(Skip)?;
+                object.next_value_seed(SkipJsonValue)?;
                 continue;
             };
             self.path.0.push((&field.name, None));
-            object.next_value_seed(Slot::new(self, field, field.label))?;
+            object.next_value_seed(FieldValueVisitor::new(self, field, field.label))?;
             self.path.0.pop();
         }
         Ok(())
@@ -106,9 +111,9 @@ impl Output {
 }
 
 /// The outermost message.
-struct Root<'a>(&'a mut Output, &'static Shape);
+struct RootMessageVisitor<'a>(&'a mut ProtobufWriter, &'static MessageSchema);
 
-impl<'de> Visitor<'de> for Root<'_> {
+impl<'de> Visitor<'de> for RootMessageVisitor<'_> {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -120,10 +125,10 @@ impl<'de> Visitor<'de> for Root<'_> {
     }
 }
 
-struct FieldName(&'static Shape);
+struct FieldName(&'static MessageSchema);
 
 impl<'de> DeserializeSeed<'de> for FieldName {
-    type Value = Option<&'static Field>;
+    type Value = Option<&'static FieldSchema>;
 
     fn deserialize<D: Deserializer<'de>>(self, input: D) -> Result<Self::Value, D::Error> {
         input.deserialize_str(self)
@@ -131,27 +136,31 @@ impl<'de> DeserializeSeed<'de> for FieldName {
 }
 
 impl Visitor<'_> for FieldName {
-    type Value = Option<&'static Field>;
+    type Value = Option<&'static FieldSchema>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a field name")
     }
 
     fn visit_str<E>(self, name: &str) -> Result<Self::Value, E> {
-        Ok(self.0.named(name))
+        Ok(self.0.field_by_name(name))
     }
 }
 
 /// The value of a field, or one entry of its list.
-struct Slot<'a> {
-    output: &'a mut Output,
-    field: &'static Field,
+struct FieldValueVisitor<'a> {
+    output: &'a mut ProtobufWriter,
+    field: &'static FieldSchema,
     /// An entry of a list counts as optional.
-    label: Label,
+    label: FieldCardinality,
 }
 
-impl<'a> Slot<'a> {
-    const fn new(output: &'a mut Output, field: &'static Field, label: Label) -> Self {
+impl<'a> FieldValueVisitor<'a> {
+    const fn new(
+        output: &'a mut ProtobufWriter,
+        field: &'static FieldSchema,
+        label: FieldCardinality,
+    ) -> Self {
         Self {
             output,
             field,
@@ -161,13 +170,13 @@ impl<'a> Slot<'a> {
 
     fn reject<E: de::Error>(self, found: impl fmt::Display) -> Result<(), E> {
         let expected = match &self.field.kind {
-            Kind::Bool => "true or false",
-            Kind::Double | Kind::Float => "a number",
-            Kind::Integer(_) => "an integer in its range",
-            Kind::String => "a string",
-            Kind::Bytes => "a string in base64",
-            Kind::Enum(_) => "the name of a known value",
-            Kind::Message(_) => "an object",
+            ProtoFieldType::Bool => "true or false",
+            ProtoFieldType::Double | ProtoFieldType::Float => "a number",
+            ProtoFieldType::Integer(_) => "an integer in its range",
+            ProtoFieldType::String => "a string",
+            ProtoFieldType::Bytes => "a string in base64",
+            ProtoFieldType::Enum(_) => "the name of a known value",
+            ProtoFieldType::Message(_) => "an object",
         };
         self.output.error = Some(BodyError::Field {
             field: self.output.path.text(),
@@ -179,7 +188,7 @@ impl<'a> Slot<'a> {
 
     fn number<E: de::Error>(self, value: i128) -> Result<(), E> {
         match self.field.kind {
-            Kind::Integer(kind) => self.integer(kind, value),
+            ProtoFieldType::Integer(kind) => self.integer(kind, value),
             #[expect(clippy::cast_precision_loss, reason = "the field is a floating point")]
             _ => self.visit_f64(value as f64),
         }
@@ -197,12 +206,12 @@ impl<'a> Slot<'a> {
         };
         let number = self.field.number;
         match kind.encoding {
-            Encoding::Varint => self.output.varint(number, bits),
-            Encoding::ZigZag => {
+            IntegerEncoding::Varint => self.output.varint(number, bits),
+            IntegerEncoding::ZigZag => {
                 let sign = (bits.cast_signed() >> 63).cast_unsigned();
                 self.output.varint(number, (bits << 1) ^ sign);
             }
-            Encoding::Fixed => {
+            IntegerEncoding::Fixed => {
                 let len = if kind.is_wide { 8 } else { 4 };
                 self.output.fixed(number, &bits.to_le_bytes()[..len]);
             }
@@ -211,11 +220,13 @@ impl<'a> Slot<'a> {
     }
 }
 
-impl<'de> DeserializeSeed<'de> for Slot<'_> {
+impl<'de> DeserializeSeed<'de> for FieldValueVisitor<'_> {
     type Value = ();
 
     fn deserialize<D: Deserializer<'de>>(self, input: D) -> Result<(), D::Error> {
-        if !matches!(self.field.kind, Kind::Double) || self.label == Label::Repeated {
+        if !matches!(self.field.kind, ProtoFieldType::Double)
+            || self.label == FieldCardinality::Repeated
+        {
             return input.deserialize_any(self);
         }
         // The standard library parses a double exactly, and serde_json by default does not.
@@ -228,7 +239,7 @@ impl<'de> DeserializeSeed<'de> for Slot<'_> {
     }
 }
 
-impl<'de> Visitor<'de> for Slot<'_> {
+impl<'de> Visitor<'de> for FieldValueVisitor<'_> {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -241,7 +252,7 @@ impl<'de> Visitor<'de> for Slot<'_> {
     }
 
     fn visit_bool<E: de::Error>(self, value: bool) -> Result<(), E> {
-        if !matches!(self.field.kind, Kind::Bool) {
+        if !matches!(self.field.kind, ProtoFieldType::Bool) {
             return self.reject(value);
         }
         self.output.varint(self.field.number, value.into());
@@ -260,10 +271,10 @@ impl<'de> Visitor<'de> for Slot<'_> {
     fn visit_f64<E: de::Error>(self, value: f64) -> Result<(), E> {
         let number = self.field.number;
         match self.field.kind {
-            Kind::Double => self.output.fixed(number, &value.to_le_bytes()),
-            Kind::Float => self.output.fixed(number, &(value as f32).to_le_bytes()),
+            ProtoFieldType::Double => self.output.fixed(number, &value.to_le_bytes()),
+            ProtoFieldType::Float => self.output.fixed(number, &(value as f32).to_le_bytes()),
             // Clients write `5.0` or `1.8e18` if they compute with floating points.
-            Kind::Integer(kind) if value.fract() == 0.0 => {
+            ProtoFieldType::Integer(kind) if value.fract() == 0.0 => {
                 return self.integer(kind, value as i128);
             }
             _ => return self.reject(value),
@@ -274,11 +285,11 @@ impl<'de> Visitor<'de> for Slot<'_> {
     fn visit_str<E: de::Error>(self, text: &str) -> Result<(), E> {
         let number = self.field.number;
         match &self.field.kind {
-            Kind::String => {
+            ProtoFieldType::String => {
                 self.output.delimited(number, text.as_bytes());
                 return Ok(());
             }
-            Kind::Bytes => {
+            ProtoFieldType::Bytes => {
                 // Python's and Ruby's encoders add line breaks.
                 let mut encoded = text.as_bytes().to_vec();
                 encoded.retain(|byte| !byte.is_ascii_whitespace());
@@ -287,22 +298,22 @@ impl<'de> Visitor<'de> for Slot<'_> {
                     return Ok(());
                 }
             }
-            Kind::Enum(values) => {
+            ProtoFieldType::Enum(values) => {
                 if let Some((value, _)) = values.iter().find(|(_, name)| name == text) {
                     self.output
                         .varint(number, i64::from(*value).cast_unsigned());
                     return Ok(());
                 }
-                if self.label != Label::Required {
+                if self.label != FieldCardinality::Required {
                     return Ok(());
                 }
             }
-            Kind::Bool => {
+            ProtoFieldType::Bool => {
                 if let Ok(value) = text.parse() {
                     return self.visit_bool(value);
                 }
             }
-            Kind::Double | Kind::Float | Kind::Integer(_) => {
+            ProtoFieldType::Double | ProtoFieldType::Float | ProtoFieldType::Integer(_) => {
                 if let Ok(value) = text.parse() {
                     return self.number(value);
                 }
@@ -310,20 +321,23 @@ impl<'de> Visitor<'de> for Slot<'_> {
                     return self.visit_f64(value);
                 }
             }
-            Kind::Message(_) => {}
+            ProtoFieldType::Message(_) => {}
         }
         self.reject(format_args!("{text:?}"))
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<(), A::Error> {
-        if !matches!(self.label, Label::Repeated | Label::Map) {
+        if !matches!(
+            self.label,
+            FieldCardinality::Repeated | FieldCardinality::Map
+        ) {
             return self.reject("a list");
         }
         for position in 0.. {
             if let Some((_, at)) = self.output.path.0.last_mut() {
                 *at = Some(position);
             }
-            let entry = Slot::new(self.output, self.field, Label::Optional);
+            let entry = FieldValueVisitor::new(self.output, self.field, FieldCardinality::Optional);
             if list.next_element_seed(entry)?.is_none() {
                 break;
             }
@@ -332,11 +346,11 @@ impl<'de> Visitor<'de> for Slot<'_> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<(), A::Error> {
-        let Kind::Message(inner) = self.field.kind else {
+        let ProtoFieldType::Message(inner) = self.field.kind else {
             return self.reject("an object");
         };
         let (number, shape) = (self.field.number, inner.shape());
-        let (Label::Map, [key, value]) = (self.label, shape.fields.as_slice()) else {
+        let (FieldCardinality::Map, [key, value]) = (self.label, shape.fields.as_slice()) else {
             return (self.output).nested(number, |output| output.fields(shape, object));
         };
         // All maps of Mesos' messages have strings as keys.
@@ -346,7 +360,11 @@ impl<'de> Visitor<'de> for Slot<'_> {
             self.output.nested(number, |output| {
                 output.delimited(key.number, name.as_bytes());
                 let before = output.bytes.len();
-                object.next_value_seed(Slot::new(output, value, Label::Optional))?;
+                object.next_value_seed(FieldValueVisitor::new(
+                    output,
+                    value,
+                    FieldCardinality::Optional,
+                ))?;
                 has_value = output.bytes.len() > before;
                 Ok::<(), A::Error>(())
             })?;
@@ -359,9 +377,9 @@ impl<'de> Visitor<'de> for Slot<'_> {
 }
 
 /// Skips a value. Unlike serde's `IgnoredAny`, it is subject to the parser's depth limit.
-struct Skip;
+struct SkipJsonValue;
 
-impl<'de> DeserializeSeed<'de> for Skip {
+impl<'de> DeserializeSeed<'de> for SkipJsonValue {
     type Value = ();
 
     fn deserialize<D: Deserializer<'de>>(self, input: D) -> Result<(), D::Error> {
@@ -377,7 +395,7 @@ macro_rules! skip_scalars {
     };
 }
 
-impl<'de> Visitor<'de> for Skip {
+impl<'de> Visitor<'de> for SkipJsonValue {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -13,30 +13,30 @@ const DEPRECATED: [&str; 2] = ["mesos.v1.Resource.role", "mesos.v1.FrameworkInfo
 
 #[derive(Debug, Default)]
 pub(super) struct Schema {
-    shapes: Vec<Shape>,
+    shapes: Vec<MessageSchema>,
     by_name: BTreeMap<String, usize>,
 }
 
 /// One message type.
 #[derive(Debug)]
-pub(super) struct Shape {
+pub(super) struct MessageSchema {
     pub(super) name: String,
     /// Sorted by number.
-    pub(super) fields: Vec<Field>,
+    pub(super) fields: Vec<FieldSchema>,
 }
 
 #[derive(Debug)]
-pub(super) struct Field {
+pub(super) struct FieldSchema {
     pub(super) number: u32,
     pub(super) name: String,
-    pub(super) kind: Kind,
-    pub(super) label: Label,
+    pub(super) kind: ProtoFieldType,
+    pub(super) label: FieldCardinality,
     /// The JSON that is written when the field is not set.
     pub(super) default: Option<Vec<u8>>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Label {
+pub(super) enum FieldCardinality {
     Optional,
     Required,
     Repeated,
@@ -45,7 +45,7 @@ pub(super) enum Label {
 }
 
 #[derive(Debug)]
-pub(super) enum Kind {
+pub(super) enum ProtoFieldType {
     Bool,
     Double,
     Float,
@@ -53,18 +53,18 @@ pub(super) enum Kind {
     String,
     Bytes,
     Enum(Vec<(i32, String)>),
-    Message(ShapeId),
+    Message(MessageSchemaId),
 }
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Integer {
     pub(super) is_signed: bool,
     pub(super) is_wide: bool,
-    pub(super) encoding: Encoding,
+    pub(super) encoding: IntegerEncoding,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Encoding {
+pub(super) enum IntegerEncoding {
     Varint,
     ZigZag,
     Fixed,
@@ -72,10 +72,10 @@ pub(super) enum Encoding {
 
 /// An index into [`SCHEMA`].
 #[derive(Debug, Clone, Copy)]
-pub(super) struct ShapeId(usize);
+pub(super) struct MessageSchemaId(usize);
 
-impl ShapeId {
-    pub(super) fn shape(self) -> &'static Shape {
+impl MessageSchemaId {
+    pub(super) fn shape(self) -> &'static MessageSchema {
         &SCHEMA.shapes[self.0]
     }
 }
@@ -85,71 +85,74 @@ impl Schema {
         let names = pool.all_messages().map(|m| m.full_name().to_owned());
         let by_name: BTreeMap<String, usize> = names.zip(0..).collect();
         let shapes = pool.all_messages().map(|message| {
-            let mut fields: Vec<Field> = message.fields().map(|f| field(&f, &by_name)).collect();
+            let mut fields: Vec<FieldSchema> =
+                message.fields().map(|f| field(&f, &by_name)).collect();
             fields.sort_by_key(|field| field.number);
             let name = message.full_name().to_owned();
-            Shape { name, fields }
+            MessageSchema { name, fields }
         });
         let shapes = shapes.collect();
         Self { shapes, by_name }
     }
 
-    pub(super) fn shape(&self, full_name: &str) -> Option<&Shape> {
+    pub(super) fn shape(&self, full_name: &str) -> Option<&MessageSchema> {
         self.shapes.get(*self.by_name.get(full_name)?)
     }
 }
 
-impl Shape {
+impl MessageSchema {
     /// A field and its position.
-    pub(super) fn numbered(&self, number: u32) -> Option<(usize, &Field)> {
+    pub(super) fn field_by_number(&self, number: u32) -> Option<(usize, &FieldSchema)> {
         let found = self.fields.binary_search_by_key(&number, |f| f.number);
         found.ok().map(|at| (at, &self.fields[at]))
     }
 
-    pub(super) fn named(&self, name: &str) -> Option<&Field> {
+    pub(super) fn field_by_name(&self, name: &str) -> Option<&FieldSchema> {
         self.fields.iter().find(|field| field.name == name)
     }
 }
 
-fn field(field: &FieldDescriptor, shapes: &BTreeMap<String, usize>) -> Field {
+fn field(field: &FieldDescriptor, shapes: &BTreeMap<String, usize>) -> FieldSchema {
     let integer = |is_signed, is_wide, encoding| {
-        Kind::Integer(Integer {
+        ProtoFieldType::Integer(Integer {
             is_signed,
             is_wide,
             encoding,
         })
     };
     let kind = match field.kind() {
-        Reflected::Bool => Kind::Bool,
-        Reflected::Double => Kind::Double,
-        Reflected::Float => Kind::Float,
-        Reflected::Int32 => integer(true, false, Encoding::Varint),
-        Reflected::Int64 => integer(true, true, Encoding::Varint),
-        Reflected::Uint32 => integer(false, false, Encoding::Varint),
-        Reflected::Uint64 => integer(false, true, Encoding::Varint),
-        Reflected::Sint32 => integer(true, false, Encoding::ZigZag),
-        Reflected::Sint64 => integer(true, true, Encoding::ZigZag),
-        Reflected::Fixed32 => integer(false, false, Encoding::Fixed),
-        Reflected::Fixed64 => integer(false, true, Encoding::Fixed),
-        Reflected::Sfixed32 => integer(true, false, Encoding::Fixed),
-        Reflected::Sfixed64 => integer(true, true, Encoding::Fixed),
-        Reflected::String => Kind::String,
-        Reflected::Bytes => Kind::Bytes,
+        Reflected::Bool => ProtoFieldType::Bool,
+        Reflected::Double => ProtoFieldType::Double,
+        Reflected::Float => ProtoFieldType::Float,
+        Reflected::Int32 => integer(true, false, IntegerEncoding::Varint),
+        Reflected::Int64 => integer(true, true, IntegerEncoding::Varint),
+        Reflected::Uint32 => integer(false, false, IntegerEncoding::Varint),
+        Reflected::Uint64 => integer(false, true, IntegerEncoding::Varint),
+        Reflected::Sint32 => integer(true, false, IntegerEncoding::ZigZag),
+        Reflected::Sint64 => integer(true, true, IntegerEncoding::ZigZag),
+        Reflected::Fixed32 => integer(false, false, IntegerEncoding::Fixed),
+        Reflected::Fixed64 => integer(false, true, IntegerEncoding::Fixed),
+        Reflected::Sfixed32 => integer(true, false, IntegerEncoding::Fixed),
+        Reflected::Sfixed64 => integer(true, true, IntegerEncoding::Fixed),
+        Reflected::String => ProtoFieldType::String,
+        Reflected::Bytes => ProtoFieldType::Bytes,
         Reflected::Enum(values) => {
             let values = values.values().map(|v| (v.number(), v.name().to_owned()));
-            Kind::Enum(values.collect())
+            ProtoFieldType::Enum(values.collect())
         }
-        Reflected::Message(message) => Kind::Message(ShapeId(shapes[message.full_name()])),
+        Reflected::Message(message) => {
+            ProtoFieldType::Message(MessageSchemaId(shapes[message.full_name()]))
+        }
     };
     let label = match field.cardinality() {
-        Cardinality::Repeated if field.is_map() => Label::Map,
-        Cardinality::Repeated => Label::Repeated,
-        Cardinality::Required => Label::Required,
-        Cardinality::Optional => Label::Optional,
+        Cardinality::Repeated if field.is_map() => FieldCardinality::Map,
+        Cardinality::Repeated => FieldCardinality::Repeated,
+        Cardinality::Required => FieldCardinality::Required,
+        Cardinality::Optional => FieldCardinality::Optional,
     };
     let declared = field.field_descriptor_proto().default_value.as_deref();
     let declared = declared.filter(|_| !DEPRECATED.contains(&field.full_name()));
-    Field {
+    FieldSchema {
         number: field.number(),
         name: field.name().to_owned(),
         default: declared.map(|text| default(text, &kind)),
@@ -159,12 +162,19 @@ fn field(field: &FieldDescriptor, shapes: &BTreeMap<String, usize>) -> Field {
 }
 
 /// The JSON for a default as the `.proto` file declares it.
-fn default(text: &str, kind: &Kind) -> Vec<u8> {
+fn default(text: &str, kind: &ProtoFieldType) -> Vec<u8> {
     let mut json = Vec::new();
     match kind {
-        Kind::Bool | Kind::Integer(_) => json.extend_from_slice(text.as_bytes()),
-        Kind::Double | Kind::Float => text.parse::<f64>().unwrap_or_default().write(&mut json),
-        Kind::String | Kind::Bytes | Kind::Enum(_) | Kind::Message(_) => text.write(&mut json),
+        ProtoFieldType::Bool | ProtoFieldType::Integer(_) => {
+            json.extend_from_slice(text.as_bytes())
+        }
+        ProtoFieldType::Double | ProtoFieldType::Float => {
+            text.parse::<f64>().unwrap_or_default().write(&mut json)
+        }
+        ProtoFieldType::String
+        | ProtoFieldType::Bytes
+        | ProtoFieldType::Enum(_)
+        | ProtoFieldType::Message(_) => text.write(&mut json),
     }
     json
 }

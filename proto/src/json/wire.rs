@@ -6,23 +6,25 @@ use prost::encoding::decode_varint;
 
 /// A field's value before its type is known.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Raw<'a> {
+pub(super) enum RawFieldValue<'a> {
     /// A varint, or the bits of a fixed-size value.
     Number(u64),
     Bytes(&'a [u8]),
 }
 
 /// Takes the first field off `bytes`. Returns `None` if it is malformed, or a group.
-pub(super) fn take<'a>(bytes: &mut &'a [u8]) -> Option<(u32, Raw<'a>)> {
+pub(super) fn take<'a>(bytes: &mut &'a [u8]) -> Option<(u32, RawFieldValue<'a>)> {
     let key = u32::try_from(decode_varint(bytes).ok()?).ok()?;
     let value = match key & 7 {
-        0 => Raw::Number(decode_varint(bytes).ok()?),
-        1 => Raw::Number(u64::from_le_bytes(bytes.split_off(..8)?.try_into().ok()?)),
+        0 => RawFieldValue::Number(decode_varint(bytes).ok()?),
+        1 => RawFieldValue::Number(u64::from_le_bytes(bytes.split_off(..8)?.try_into().ok()?)),
         2 => {
             let len = usize::try_from(decode_varint(bytes).ok()?).ok()?;
-            Raw::Bytes(bytes.split_off(..len)?)
+            RawFieldValue::Bytes(bytes.split_off(..len)?)
         }
-        5 => Raw::Number(u32::from_le_bytes(bytes.split_off(..4)?.try_into().ok()?).into()),
+        5 => {
+            RawFieldValue::Number(u32::from_le_bytes(bytes.split_off(..4)?.try_into().ok()?).into())
+        }
         _ => return None,
     };
     Some((key >> 3, value))
@@ -37,9 +39,9 @@ pub(super) fn enum_name(values: &[(i32, String)], number: u64) -> Option<&str> {
 
 /// The fields from the outermost message to the current one, with positions in lists.
 #[derive(Debug, Default)]
-pub(super) struct Path(pub(super) Vec<(&'static str, Option<usize>)>);
+pub(super) struct ProtoFieldPath(pub(super) Vec<(&'static str, Option<usize>)>);
 
-impl Path {
+impl ProtoFieldPath {
     /// For example `accept.operations[0].launch`.
     pub(super) fn text(&self) -> String {
         let mut text = String::new();

@@ -10,7 +10,9 @@ use prost::{Message, Name};
 use mesos::health_check::HttpCheckInfo;
 
 /// The result of decoding a message, which must be the same for both encodings.
-fn verdict<M: Message + Name + Default + PartialEq + Debug>(message: &M) -> Result<(), BodyError> {
+fn decode_both_encodings<M: Message + Name + Default + PartialEq + Debug>(
+    message: &M,
+) -> Result<(), BodyError> {
     let from_json = json::decode::<M>(&json::encode(message));
     let from_protobuf = json::decode_protobuf::<M>(&message.encode_to_vec());
     assert_eq!(from_json.as_ref().err(), from_protobuf.as_ref().err());
@@ -31,8 +33,8 @@ fn revive(n_roles: usize) -> scheduler::Call {
 
 #[test]
 fn a_list_has_a_limit() {
-    assert_eq!(verdict(&revive(LIST_MAX)), Ok(()));
-    let over = verdict(&revive(LIST_MAX + 1));
+    assert_eq!(decode_both_encodings(&revive(LIST_MAX)), Ok(()));
+    let over = decode_both_encodings(&revive(LIST_MAX + 1));
     assert_eq!(over, too_large("revive.roles[100000]"));
 }
 
@@ -43,7 +45,7 @@ fn a_map_has_the_limit_of_a_list() {
         limits: (0..=LIST_MAX).map(entry).collect(),
         ..Default::default()
     };
-    assert_eq!(verdict(&quota), too_large("limits[100000]"));
+    assert_eq!(decode_both_encodings(&quota), too_large("limits[100000]"));
 }
 
 #[test]
@@ -84,9 +86,9 @@ fn the_values_of_a_body_have_a_limit() {
         network_infos: vec![network; 10],
         ..Default::default()
     };
-    assert_eq!(verdict(&status), Ok(()));
+    assert_eq!(decode_both_encodings(&status), Ok(()));
     status.executor_pid = Some(1);
-    assert_eq!(verdict(&status), too_large("executor_pid"));
+    assert_eq!(decode_both_encodings(&status), too_large("executor_pid"));
 }
 
 #[test]
@@ -98,8 +100,8 @@ fn messages_nest_64_levels_deep() {
         };
         (0..depth).fold(mesos::ContainerId::default(), child)
     };
-    assert_eq!(verdict(&nested(64)), Ok(()));
-    let error = verdict(&nested(65)).unwrap_err().to_string();
+    assert_eq!(decode_both_encodings(&nested(64)), Ok(()));
+    let error = decode_both_encodings(&nested(65)).unwrap_err().to_string();
     assert!(error.contains("more than 64 levels deep"), "{error}");
 }
 

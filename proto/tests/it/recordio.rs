@@ -1,12 +1,12 @@
 //! RecordIO gives the same records and errors wherever the stream is split.
 
-use allotment_proto::recordio::{Reader, RecordError, frame};
+use allotment_proto::recordio::{RecordError, RecordIoReader, frame};
 
 const MAX: usize = 12;
 
 /// The records up to the first error.
 fn read(pieces: &[&[u8]]) -> (Vec<Vec<u8>>, Option<RecordError>) {
-    let (mut reader, mut records) = (Reader::new(MAX), Vec::new());
+    let (mut reader, mut records) = (RecordIoReader::new(MAX), Vec::new());
     for piece in pieces {
         reader.extend(piece);
         loop {
@@ -67,7 +67,7 @@ fn a_long_record_is_rejected_before_its_bytes_arrive() {
 
 #[test]
 fn the_largest_length_does_not_overflow_a_reader_without_a_limit() {
-    let mut reader = Reader::new(usize::MAX);
+    let mut reader = RecordIoReader::new(usize::MAX);
     reader.extend(format!("{}\na", usize::MAX).as_bytes());
     assert_eq!(reader.take(), Ok(None));
 }

@@ -19,14 +19,14 @@ const CACHE_LEN_MAX: usize = 4096;
 const NOT_FOUND: i32 = 2;
 
 /// The line that `getent` printed, `None` for an unknown key, or an error message.
-type Answer = Result<Option<String>, String>;
-type Cache = BTreeMap<(&'static str, String), (Timestamp, Answer)>;
+type GetentResult = Result<Option<String>, String>;
+type GetentCache = BTreeMap<(&'static str, String), (Timestamp, GetentResult)>;
 
 #[derive(Debug)]
 pub(super) struct Getent {
     /// The program and its first arguments.
     command: &'static [&'static str],
-    cache: Mutex<Cache>,
+    cache: Mutex<GetentCache>,
 }
 
 impl Getent {
@@ -46,12 +46,12 @@ impl Getent {
         {
             return Ok(None);
         }
-        let Some(line) = self.ask("passwd", name).map_err(io::Error::other)? else {
+        let Some(line) = self.lookup("passwd", name).map_err(io::Error::other)? else {
             return Ok(None);
         };
         let mut account = parse_passwd(&line)
             .ok_or_else(|| io::Error::other(format!("getent printed an invalid entry {line:?}")))?;
-        let line = self.ask("initgroups", &account.name);
+        let line = self.lookup("initgroups", &account.name);
         let line = line.map_err(io::Error::other)?.unwrap_or_default();
         let groups = line.strip_prefix(&account.name).unwrap_or_default();
         let groups = groups.split_whitespace().filter_map(|gid| gid.parse().ok());
@@ -64,11 +64,11 @@ impl Getent {
 
     /// The name for an id in the database `passwd` or `group`.
     pub(super) fn name(&self, database: &'static str, id: u32) -> Option<String> {
-        let line = self.ask(database, &id.to_string()).ok()??;
+        let line = self.lookup(database, &id.to_string()).ok()??;
         Some(line.split_once(':')?.0.to_owned())
     }
 
-    fn ask(&self, database: &'static str, key: &str) -> Answer {
+    fn lookup(&self, database: &'static str, key: &str) -> GetentResult {
         let key = (database, key.to_owned());
         let now = clock::now();
         if let Some((at, answer)) = self.cache().get(&key)
@@ -127,7 +127,7 @@ impl Getent {
         }
     }
 
-    fn cache(&self) -> MutexGuard<'_, Cache> {
+    fn cache(&self) -> MutexGuard<'_, GetentCache> {
         self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -11,9 +11,9 @@ use rustix::thread::{Gid, Uid, set_thread_groups, set_thread_res_gid, set_thread
 use super::Account;
 
 /// A root thread's group and supplementary groups. Dropping it restores them, and root.
-struct Before(Gid, Vec<Gid>);
+struct RootCredentialsGuard(Gid, Vec<Gid>);
 
-impl Drop for Before {
+impl Drop for RootCredentialsGuard {
     fn drop(&mut self) {
         let back = set_thread_res_uid(None, Uid::ROOT, None)
             .and_then(|()| set_thread_res_gid(None, self.0, None))
@@ -44,7 +44,7 @@ pub fn act_as<T>(account: Option<&Account>, work: impl FnOnce() -> io::Result<T>
     }
     let own = getgroups()?.into_iter();
     let own = own.map(|gid| Gid::from_raw(gid.as_raw()));
-    let _before = Before(Gid::from_raw(getegid().as_raw()), own.collect());
+    let _before = RootCredentialsGuard(Gid::from_raw(getegid().as_raw()), own.collect());
     let groups: Vec<Gid> = account.groups.iter().copied().map(Gid::from_raw).collect();
     set_thread_groups(&groups)?;
     set_thread_res_gid(None, Gid::from_raw(account.gid), None)?;

@@ -13,7 +13,7 @@ const ENCODED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'_')
     .remove(b'~');
 
-pub(super) struct Request<'a> {
+pub(super) struct CanonicalRequest<'a> {
     pub(super) method: &'a Method,
     pub(super) uri: &'a Uri,
     pub(super) headers: &'a HeaderMap,
@@ -23,7 +23,7 @@ pub(super) struct Request<'a> {
     pub(super) body_hash: &'a str,
 }
 
-impl Request<'_> {
+impl CanonicalRequest<'_> {
     pub(super) fn with_query(&self, query: &str) -> Vec<u8> {
         let path = match self.service {
             "s3" => self.uri.path().to_owned(),

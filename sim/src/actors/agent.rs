@@ -8,14 +8,14 @@ use allotment_types::{AgentId, FrameworkId, Resources, TaskId, Timestamp};
 use bytes::Bytes;
 
 use super::agent_core::RealAgent;
-use super::agent_model::Machine;
+use super::agent_model::AgentModel;
 
 /// Identifies a task across frameworks.
-pub(crate) type Key = (FrameworkId, TaskId);
+pub(crate) type SimTaskKey = (FrameworkId, TaskId);
 
 /// An effect of an agent on the simulated world.
 #[derive(Debug)]
-pub(crate) enum Act {
+pub(crate) enum AgentAction {
     /// Open a stream to the master.
     Connect,
     /// Close the stream.
@@ -23,20 +23,23 @@ pub(crate) enum Act {
     /// Send a message on the stream.
     Send(Box<AgentMessage>),
     /// A container started.
-    Started { key: Key, resources: Resources },
+    Started {
+        key: SimTaskKey,
+        resources: Resources,
+    },
     /// A container ended.
-    Ended { key: Key },
+    Ended { key: SimTaskKey },
     /// The task produced its next status update.
-    Updated { key: Key, uuid: Bytes },
+    Updated { key: SimTaskKey, uuid: Bytes },
     /// The update was lost in a power failure and need not be delivered.
-    Withdrawn { key: Key, uuid: Bytes },
+    Withdrawn { key: SimTaskKey, uuid: Bytes },
 }
 
 /// One agent with its containers.
 #[derive(Debug)]
 pub(crate) enum AgentActor {
     /// A minimal implementation of the agent protocol.
-    Model(Box<Machine>),
+    Model(Box<AgentModel>),
     /// The agent's core, with simulated containers.
     Real(Box<RealAgent>),
 }
@@ -83,7 +86,7 @@ impl AgentActor {
     }
 
     /// Powers off the machine, which ends everything running on it.
-    pub(crate) fn lose_power(&mut self, now: Timestamp, down: Duration) -> Vec<Act> {
+    pub(crate) fn lose_power(&mut self, now: Timestamp, down: Duration) -> Vec<AgentAction> {
         match self {
             Self::Model(_) => Vec::new(),
             Self::Real(agent) => agent.lose_power(now, down),
@@ -129,7 +132,7 @@ impl AgentActor {
     }
 
     /// Handles the timers that are due.
-    pub(crate) fn on_tick(&mut self, now: Timestamp) -> Vec<Act> {
+    pub(crate) fn on_tick(&mut self, now: Timestamp) -> Vec<AgentAction> {
         match self {
             Self::Model(machine) => machine.on_tick(now),
             Self::Real(agent) => agent.on_tick(now),
@@ -137,7 +140,7 @@ impl AgentActor {
     }
 
     /// Handles the opening of the stream to the master.
-    pub(crate) fn on_connected(&mut self, now: Timestamp) -> Vec<Act> {
+    pub(crate) fn on_connected(&mut self, now: Timestamp) -> Vec<AgentAction> {
         match self {
             Self::Model(machine) => machine.on_connected(),
             Self::Real(agent) => agent.on_connected(now),
@@ -145,7 +148,7 @@ impl AgentActor {
     }
 
     /// Handles the closing of the stream to the master.
-    pub(crate) fn on_closed(&mut self, now: Timestamp) -> Vec<Act> {
+    pub(crate) fn on_closed(&mut self, now: Timestamp) -> Vec<AgentAction> {
         match self {
             Self::Model(machine) => {
                 machine.on_closed(now);
@@ -156,7 +159,11 @@ impl AgentActor {
     }
 
     /// Handles a message from the master.
-    pub(crate) fn on_message(&mut self, now: Timestamp, message: MasterMessage) -> Vec<Act> {
+    pub(crate) fn on_message(
+        &mut self,
+        now: Timestamp,
+        message: MasterMessage,
+    ) -> Vec<AgentAction> {
         match self {
             Self::Model(machine) => machine.on_message(now, message),
             Self::Real(agent) => agent.on_message(now, message),

@@ -12,15 +12,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use allotment_agent::core::{
-    Checkpoint, ContainerId, Core, Effect, Input, Launch, Outcome, Owner, Probed, Record, Settings,
-    Which, outlasts_power,
+    AgentCore, AgentCoreSettings, AgentEffect, AgentInput, CheckKind, CheckProbeResult, Checkpoint,
+    ContainerId, ContainerLaunch, ContainerOutcome, Record, SandboxOwner, must_survive_power_loss,
 };
 use allotment_proto::allot::{MasterMessage, SandboxSummary, TaskExit, agent_message};
 use allotment_types::{AgentId, FrameworkId, Resources, TaskId, Timestamp};
 use bytes::Bytes;
 use fastrand::Rng;
 
-use super::agent::{Act, Key};
+use super::agent::{AgentAction, SimTaskKey};
 use super::agent_setup::{lifetime, machine_resources, settings, warm_up};
 use crate::faults::injected_bug::InjectedBug;
 use crate::rng;
@@ -29,34 +29,34 @@ const SIGKILL: i32 = 9;
 const SIGTERM: i32 = 15;
 
 #[derive(Debug)]
-struct Container {
-    key: Key,
+struct SimContainer {
+    key: SimTaskKey,
     resources: Resources,
     lifetime: Option<Duration>,
     /// The exit code if the command ends by itself.
     exit_code: i32,
-    deaf_to_sigterm: bool,
+    ignores_sigterm: bool,
     running: bool,
     /// The warm-up time after the start, and the time at which the warm-up ends.
     warm_up: Duration,
     warm_at: Timestamp,
     /// The outcome in the container's journal, if it ended while the agent was down.
-    ended: Option<Outcome>,
+    ended: Option<ContainerOutcome>,
     /// The container's next event.
-    next: Option<(Timestamp, Next)>,
+    next: Option<(Timestamp, ContainerEvent)>,
 }
 
 #[derive(Debug, Clone)]
-enum Next {
+enum ContainerEvent {
     Starts,
-    Ends(Outcome),
+    Ends(ContainerOutcome),
 }
 
 /// One agent.
 #[derive(Debug)]
 pub(crate) struct RealAgent {
-    core: Core,
-    settings: Settings,
+    core: AgentCore,
+    settings: AgentCoreSettings,
     total: Resources,
     rng: Rng,
     /// The records on disk, and how many of them survive a power loss.
@@ -64,21 +64,21 @@ pub(crate) struct RealAgent {
     n_durable: usize,
     n_boots: u32,
     /// While the process is down, the time at which it restarts.
-    returns_at: Option<Timestamp>,
+    restarts_at: Option<Timestamp>,
     /// If set, the process crashes between its next write and that write's effects, and stays down
     /// this long.
     crash_after_persist: Option<Duration>,
     session: u64,
-    containers: BTreeMap<ContainerId, Container>,
+    containers: BTreeMap<ContainerId, SimContainer>,
     /// The probes in flight, with their predetermined results.
-    probes: BTreeMap<(Timestamp, u64), (ContainerId, Which, Probed)>,
+    probes: BTreeMap<(Timestamp, u64), (ContainerId, CheckKind, CheckProbeResult)>,
     n_probes: u64,
     /// All containers ever launched.
-    begun: BTreeSet<ContainerId>,
+    launched: BTreeSet<ContainerId>,
     /// Updates that were sent at least once.
     sent: BTreeSet<Bytes>,
     /// The fraction of self-terminating commands that fail.
-    failures: f64,
+    failure_rate: f64,
     bug: InjectedBug,
 }
 
@@ -99,16 +99,16 @@ impl RealAgent {
             records: Vec::new(),
             n_durable: 0,
             n_boots: 0,
-            returns_at: None,
+            restarts_at: None,
             crash_after_persist: None,
             session: 0,
             containers: BTreeMap::new(),
             probes: BTreeMap::new(),
             n_probes: 0,
             bug,
-            begun: BTreeSet::new(),
+            launched: BTreeSet::new(),
             sent: BTreeSet::new(),
-            failures: 0.1,
+            failure_rate: 0.1,
         }
     }
 
@@ -121,7 +121,7 @@ impl RealAgent {
         self.core = recovered(&self.settings, &[], self.rng.u64(..), now).0;
         self.records.clear();
         self.n_durable = 0;
-        self.returns_at = None;
+        self.restarts_at = None;
         self.crash_after_persist = None;
         self.containers.clear();
     }
@@ -139,7 +139,7 @@ impl RealAgent {
 
     /// The agent's address while its process runs.
     pub(crate) fn address(&self) -> Option<String> {
-        self.returns_at.is_none().then(|| self.settings.url())
+        self.restarts_at.is_none().then(|| self.settings.url())
     }
 
     pub(crate) fn id(&self) -> Option<AgentId> {
@@ -151,7 +151,7 @@ impl RealAgent {
     }
 
     pub(crate) fn is_registered(&self) -> bool {
-        self.returns_at.is_none() && self.core.overview().registered
+        self.restarts_at.is_none() && self.core.overview().registered
     }
 
     pub(crate) fn updates_pending(&self) -> usize {
@@ -161,7 +161,7 @@ impl RealAgent {
     pub(crate) fn next_deadline(&self) -> Option<Timestamp> {
         let containers = self.containers.values();
         let events = containers.filter_map(|c| c.next.as_ref().map(|(at, _)| *at));
-        let own = match self.returns_at {
+        let own = match self.restarts_at {
             Some(at) => Some(at),
             None => self.core.next_deadline(),
         };
@@ -174,18 +174,18 @@ impl RealAgent {
     pub(crate) fn crash(&mut self, now: Timestamp, down: Duration, torn: bool) {
         if torn {
             self.crash_after_persist = Some(down);
-        } else if self.returns_at.is_none() {
-            self.returns_at = Some(now + down);
+        } else if self.restarts_at.is_none() {
+            self.restarts_at = Some(now + down);
         }
     }
 
     /// Powers off the machine and reboots it after `down`.
-    pub(crate) fn lose_power(&mut self, now: Timestamp, down: Duration) -> Vec<Act> {
-        self.returns_at = Some(now + down);
+    pub(crate) fn lose_power(&mut self, now: Timestamp, down: Duration) -> Vec<AgentAction> {
+        self.restarts_at = Some(now + down);
         self.crash_after_persist = None;
         self.n_boots += 1;
         self.settings.boot_id = format!("boot-{}", self.n_boots);
-        let mut acts = Vec::new();
+        let mut actions = Vec::new();
         for record in self.records.split_off(self.n_durable) {
             // An update that was sent but not synced to disk may never be resent.
             if let Record::Progress(progress) = record
@@ -196,21 +196,21 @@ impl RealAgent {
             {
                 for uuid in progress.pending.into_iter().filter_map(|s| s.uuid) {
                     let key = (framework.clone(), task.clone());
-                    acts.push(Act::Withdrawn { key, uuid });
+                    actions.push(AgentAction::Withdrawn { key, uuid });
                 }
             }
         }
         for container in std::mem::take(&mut self.containers).into_values() {
             if container.running {
-                acts.push(Act::Ended { key: container.key });
+                actions.push(AgentAction::Ended { key: container.key });
             }
         }
-        acts
+        actions
     }
 
     /// Starts a new process that recovers from the disk.
-    fn returns(&mut self, now: Timestamp, acts: &mut Vec<Act>) {
-        self.returns_at = None;
+    fn restart(&mut self, now: Timestamp, actions: &mut Vec<AgentAction>) {
+        self.restarts_at = None;
         self.probes.clear();
         if self.bug == InjectedBug::GraceForgotten {
             for record in &mut self.records {
@@ -224,7 +224,7 @@ impl RealAgent {
         self.core = core;
         self.records = self.core.snapshot();
         self.n_durable = self.records.len();
-        self.perform(now, effects, acts);
+        self.perform(now, effects, actions);
         // The launcher reports every container that the agent knows, and kills all others.
         let left: Vec<ContainerId> = self.containers.keys().cloned().collect();
         for id in left.iter().filter(|id| !known.contains(id)) {
@@ -235,34 +235,34 @@ impl RealAgent {
             let (running, ended) = found.map_or((false, None), |c| (c.running, c.ended.clone()));
             if let Some(outcome) = ended {
                 self.containers.remove(&id);
-                self.tell_end(now, id, outcome, acts);
+                self.report_end(now, id, outcome, actions);
             } else if running {
                 let container = id.clone();
                 self.step(
                     now,
-                    Input::Started {
+                    AgentInput::Started {
                         container,
                         pid: 1,
                         address: None,
                     },
-                    acts,
+                    actions,
                 );
             } else if found.is_none() {
-                let outcome = if self.begun.contains(&id) {
+                let outcome = if self.launched.contains(&id) {
                     let message = "its init process exited".to_owned();
-                    Outcome::Lost { message }
+                    ContainerOutcome::Lost { message }
                 } else {
-                    Outcome::NeverBegun
+                    ContainerOutcome::NeverStarted
                 };
-                self.tell_end(now, id, outcome, acts);
+                self.report_end(now, id, outcome, actions);
             }
         }
     }
 
-    pub(crate) fn on_tick(&mut self, now: Timestamp) -> Vec<Act> {
-        let mut acts = Vec::new();
-        if self.returns_at.is_some_and(|at| at <= now) {
-            self.returns(now, &mut acts);
+    pub(crate) fn on_tick(&mut self, now: Timestamp) -> Vec<AgentAction> {
+        let mut actions = Vec::new();
+        if self.restarts_at.is_some_and(|at| at <= now) {
+            self.restart(now, &mut actions);
         }
         let due: Vec<ContainerId> = self
             .containers
@@ -275,29 +275,31 @@ impl RealAgent {
                 continue;
             };
             match container.next.take() {
-                Some((_, Next::Starts)) => self.on_starts(now, &id, &mut acts),
-                Some((_, Next::Ends(outcome))) => self.on_ends(now, &id, outcome, &mut acts),
+                Some((_, ContainerEvent::Starts)) => self.on_starts(now, &id, &mut actions),
+                Some((_, ContainerEvent::Ends(outcome))) => {
+                    self.on_ends(now, &id, outcome, &mut actions)
+                }
                 None => {}
             }
         }
         while let Some(entry) = self.probes.first_entry()
             && entry.key().0 <= now
         {
-            let (container, which, probed) = entry.remove();
-            let input = Input::Probed {
+            let (container, kind, probed) = entry.remove();
+            let input = AgentInput::Probed {
                 container,
-                which,
+                kind,
                 probed,
             };
-            self.step(now, input, &mut acts);
+            self.step(now, input, &mut actions);
         }
-        if self.returns_at.is_none() && self.core.next_deadline().is_some_and(|at| at <= now) {
-            self.step(now, Input::Tick, &mut acts);
+        if self.restarts_at.is_none() && self.core.next_deadline().is_some_and(|at| at <= now) {
+            self.step(now, AgentInput::Tick, &mut actions);
         }
-        acts
+        actions
     }
 
-    fn on_starts(&mut self, now: Timestamp, id: &ContainerId, acts: &mut Vec<Act>) {
+    fn on_starts(&mut self, now: Timestamp, id: &ContainerId, actions: &mut Vec<AgentAction>) {
         let Some(container) = self.containers.get_mut(id) else {
             return;
         };
@@ -309,150 +311,169 @@ impl RealAgent {
                 code: Some(code),
                 ..TaskExit::default()
             };
-            (now + lifetime, Next::Ends(exited(exit)))
+            (now + lifetime, ContainerEvent::Ends(exited(exit)))
         });
-        acts.push(Act::Started {
+        actions.push(AgentAction::Started {
             key: container.key.clone(),
             resources: container.resources.clone(),
         });
         // A quarter of the containers have an image, and report pull progress first.
         if id.as_str().ends_with(['0', '1', '2', '3']) {
             let (container, message) = (id.clone(), "pulling an image".to_owned());
-            self.step(now, Input::Preparing { container, message }, acts);
+            self.step(now, AgentInput::Preparing { container, message }, actions);
         }
         let container = id.clone();
         self.step(
             now,
-            Input::Started {
+            AgentInput::Started {
                 container,
                 pid: 1,
                 address: None,
             },
-            acts,
+            actions,
         );
     }
 
-    fn on_ends(&mut self, now: Timestamp, id: &ContainerId, outcome: Outcome, acts: &mut Vec<Act>) {
+    fn on_ends(
+        &mut self,
+        now: Timestamp,
+        id: &ContainerId,
+        outcome: ContainerOutcome,
+        actions: &mut Vec<AgentAction>,
+    ) {
         let Some(container) = self.containers.get_mut(id) else {
             return;
         };
         if std::mem::replace(&mut container.running, false) {
             let key = container.key.clone();
-            acts.push(Act::Ended { key });
+            actions.push(AgentAction::Ended { key });
         }
-        if self.returns_at.is_some() {
+        if self.restarts_at.is_some() {
             container.ended = Some(outcome);
         } else {
             self.containers.remove(id);
-            self.tell_end(now, id.clone(), outcome, acts);
+            self.report_end(now, id.clone(), outcome, actions);
         }
     }
 
-    fn tell_end(
+    fn report_end(
         &mut self,
         now: Timestamp,
         container: ContainerId,
-        outcome: Outcome,
-        acts: &mut Vec<Act>,
+        outcome: ContainerOutcome,
+        actions: &mut Vec<AgentAction>,
     ) {
-        let input = Input::Ended {
+        let input = AgentInput::Ended {
             container,
             outcome,
             sandbox: SandboxSummary::default(),
         };
-        self.step(now, input, acts);
+        self.step(now, input, actions);
     }
 
-    pub(crate) fn on_connected(&mut self, now: Timestamp) -> Vec<Act> {
+    pub(crate) fn on_connected(&mut self, now: Timestamp) -> Vec<AgentAction> {
         let session = self.session;
-        self.stepped(now, Input::Connected { session })
+        self.stepped(now, AgentInput::Connected { session })
     }
 
-    pub(crate) fn on_closed(&mut self, now: Timestamp) -> Vec<Act> {
+    pub(crate) fn on_closed(&mut self, now: Timestamp) -> Vec<AgentAction> {
         let session = self.session;
-        self.stepped(now, Input::Disconnected { session })
+        self.stepped(now, AgentInput::Disconnected { session })
     }
 
-    pub(crate) fn on_message(&mut self, now: Timestamp, message: MasterMessage) -> Vec<Act> {
+    pub(crate) fn on_message(
+        &mut self,
+        now: Timestamp,
+        message: MasterMessage,
+    ) -> Vec<AgentAction> {
         let session = self.session;
-        self.stepped(now, Input::Master { session, message })
+        self.stepped(now, AgentInput::Master { session, message })
     }
 
-    fn stepped(&mut self, now: Timestamp, input: Input) -> Vec<Act> {
-        let mut acts = Vec::new();
-        self.step(now, input, &mut acts);
-        acts
+    fn stepped(&mut self, now: Timestamp, input: AgentInput) -> Vec<AgentAction> {
+        let mut actions = Vec::new();
+        self.step(now, input, &mut actions);
+        actions
     }
 
-    fn step(&mut self, now: Timestamp, input: Input, acts: &mut Vec<Act>) {
-        if self.returns_at.is_some() {
+    fn step(&mut self, now: Timestamp, input: AgentInput, actions: &mut Vec<AgentAction>) {
+        if self.restarts_at.is_some() {
             // The process is down, so the input is lost.
             return;
         }
         let effects = self.core.step(now, input);
         if !effects.persist.is_empty() {
-            let forced = effects.persist.iter().any(outlasts_power);
+            let forced = effects.persist.iter().any(must_survive_power_loss);
             self.records.extend(effects.persist);
             if forced {
                 self.n_durable = self.records.len();
             }
             if let Some(down) = self.crash_after_persist.take() {
-                self.returns_at = Some(now + down);
-                acts.push(Act::Disconnect);
+                self.restarts_at = Some(now + down);
+                actions.push(AgentAction::Disconnect);
                 return;
             }
         }
-        self.perform(now, effects.then, acts);
+        self.perform(now, effects.then, actions);
     }
 
-    fn perform(&mut self, now: Timestamp, effects: Vec<Effect>, acts: &mut Vec<Act>) {
+    fn perform(
+        &mut self,
+        now: Timestamp,
+        effects: Vec<AgentEffect>,
+        actions: &mut Vec<AgentAction>,
+    ) {
         for effect in effects {
             match effect {
-                Effect::Connect { session, .. } => {
+                AgentEffect::Connect { session, .. } => {
                     self.session = session;
-                    acts.push(Act::Connect);
+                    actions.push(AgentAction::Connect);
                 }
-                Effect::Disconnect { session, .. } => {
+                AgentEffect::Disconnect { session, .. } => {
                     if session == self.session {
-                        acts.push(Act::Disconnect);
+                        actions.push(AgentAction::Disconnect);
                     }
                 }
-                Effect::Send { session, message } => {
+                AgentEffect::Send { session, message } => {
                     if session == self.session {
-                        self.note_update(&message, acts);
-                        acts.push(Act::Send(message));
+                        self.record_update(&message, actions);
+                        actions.push(AgentAction::Send(message));
                     }
                 }
-                Effect::Start(launch) => self.start(now, *launch),
-                Effect::Terminate(container) => self.signal(now, &container, SIGTERM),
-                Effect::Destroy(container) => self.signal(now, &container, SIGKILL),
-                Effect::Probe {
+                AgentEffect::Start(launch) => self.start(now, *launch),
+                AgentEffect::Terminate(container) => self.signal(now, &container, SIGTERM),
+                AgentEffect::Destroy(container) => self.signal(now, &container, SIGKILL),
+                AgentEffect::Probe {
                     container,
-                    which,
+                    kind,
                     timeout,
                     ..
-                } => self.probe(now, container, which, timeout),
-                Effect::Release(_)
-                | Effect::Collect { .. }
-                | Effect::MakeVolume { .. }
-                | Effect::DestroyVolume { .. }
+                } => self.probe(now, container, kind, timeout),
+                AgentEffect::Release(_)
+                | AgentEffect::Collect { .. }
+                | AgentEffect::MakeVolume { .. }
+                | AgentEffect::DestroyVolume { .. }
                 // No simulated framework has executors.
-                | Effect::Resize { .. }
-                | Effect::AnswerExecutor { .. }
-                | Effect::ToExecutor { .. }
-                | Effect::CloseExecutor { .. }
-                | Effect::AnswerNested { .. }
-                | Effect::RemoveNestedSandbox { .. }
-                | Effect::Shared { .. }
-                | Effect::ReleaseNetwork(_)
-                | Effect::Warn(_)
-                | Effect::Stopped => {}
+                | AgentEffect::Resize { .. }
+                | AgentEffect::AnswerExecutor { .. }
+                | AgentEffect::ToExecutor { .. }
+                | AgentEffect::CloseExecutor { .. }
+                | AgentEffect::AnswerNested { .. }
+                | AgentEffect::RemoveNestedSandbox { .. }
+                | AgentEffect::Shared { .. }
+                | AgentEffect::ReleaseNetwork(_)
+                | AgentEffect::Warn(_)
+                | AgentEffect::Stopped => {}
             }
         }
     }
 
     /// Records an update when it is first sent. The core sends updates in order, one at a time.
-    fn note_update(&mut self, message: &allotment_proto::allot::AgentMessage, acts: &mut Vec<Act>) {
+    fn record_update(
+        &mut self,
+        message: &allotment_proto::allot::AgentMessage,
+        actions: &mut Vec<AgentAction>,
+    ) {
         let Some(agent_message::Message::Update(update)) = &message.message else {
             return;
         };
@@ -461,14 +482,14 @@ impl RealAgent {
             && let Ok(framework) = FrameworkId::try_from(&update.framework_id)
             && let Ok(task) = TaskId::try_from(&update.status.task_id)
         {
-            acts.push(Act::Updated {
+            actions.push(AgentAction::Updated {
                 key: (framework, task),
                 uuid: uuid.clone(),
             });
         }
     }
 
-    fn start(&mut self, now: Timestamp, launch: Launch) {
+    fn start(&mut self, now: Timestamp, launch: ContainerLaunch) {
         let preparing = rng::between(
             &mut self.rng,
             Duration::from_millis(1),
@@ -477,31 +498,37 @@ impl RealAgent {
         let fate = if self.rng.f64() < 0.01 {
             let message = "the sandbox's disk is full".to_owned();
             let step = allotment_proto::allot::LaunchStep::Other;
-            Next::Ends(Outcome::NotStarted { step, message })
+            ContainerEvent::Ends(ContainerOutcome::NotStarted { step, message })
         } else {
-            Next::Starts
+            ContainerEvent::Starts
         };
-        let Owner::Task(task) = launch.sandbox.owner else {
+        let SandboxOwner::Task(task) = launch.sandbox.owner else {
             unreachable!("no simulated framework has executors");
         };
-        let container = Container {
+        let container = SimContainer {
             key: (launch.sandbox.framework, task),
             resources: launch.resources,
             lifetime: lifetime(&launch.argv),
             warm_up: warm_up(&launch.argv).unwrap_or_default(),
             warm_at: now,
-            exit_code: i32::from(self.rng.f64() < self.failures),
-            deaf_to_sigterm: self.rng.f64() < 0.1,
+            exit_code: i32::from(self.rng.f64() < self.failure_rate),
+            ignores_sigterm: self.rng.f64() < 0.1,
             running: false,
             ended: None,
             next: Some((now + preparing, fate)),
         };
-        self.begun.insert(launch.container.clone());
+        self.launched.insert(launch.container.clone());
         self.containers.insert(launch.container, container);
     }
 
     /// Simulates a check command that reports whether the task has finished warming up.
-    fn probe(&mut self, now: Timestamp, container: ContainerId, which: Which, timeout: Duration) {
+    fn probe(
+        &mut self,
+        now: Timestamp,
+        container: ContainerId,
+        which: CheckKind,
+        timeout: Duration,
+    ) {
         let max = Duration::from_millis(200);
         let takes = rng::between(&mut self.rng, Duration::from_millis(1), max);
         let unlimited = timeout == Duration::MAX;
@@ -513,14 +540,17 @@ impl RealAgent {
         let (takes, probed) = match self.containers.get(&container) {
             _ if timeout < takes => {
                 let why = format!("no response within {timeout:?}");
-                (timeout, Probed::Failed(why))
+                (timeout, CheckProbeResult::Failed(why))
             }
             Some(found) => {
                 let cold = i32::from(now < found.warm_at);
                 let output = String::new();
-                (takes, Probed::Exited { code: cold, output })
+                (takes, CheckProbeResult::Exited { code: cold, output })
             }
-            None => (takes, Probed::NotMade("it is exiting".to_owned())),
+            None => (
+                takes,
+                CheckProbeResult::NotAttempted("it is exiting".to_owned()),
+            ),
         };
         self.n_probes += 1;
         let key = (now + takes, self.n_probes);
@@ -531,7 +561,7 @@ impl RealAgent {
         let Some(container) = self.containers.get_mut(id) else {
             return;
         };
-        if signal == SIGTERM && container.deaf_to_sigterm {
+        if signal == SIGTERM && container.ignores_sigterm {
             return;
         }
         let dying = rng::between(
@@ -543,7 +573,7 @@ impl RealAgent {
         if container
             .next
             .as_ref()
-            .is_some_and(|(next, what)| matches!(what, Next::Ends(_)) && *next <= at)
+            .is_some_and(|(next, what)| matches!(what, ContainerEvent::Ends(_)) && *next <= at)
         {
             return;
         }
@@ -551,18 +581,18 @@ impl RealAgent {
             signal: Some(signal),
             ..TaskExit::default()
         };
-        container.next = Some((at, Next::Ends(exited(exit))));
+        container.next = Some((at, ContainerEvent::Ends(exited(exit))));
     }
 }
 
 /// Recovers a core from records. Returns it with its initial effects and the containers that it
 /// knows.
 fn recovered(
-    settings: &Settings,
+    settings: &AgentCoreSettings,
     records: &[Record],
     seed: u64,
     now: Timestamp,
-) -> (Core, Vec<Effect>, BTreeSet<ContainerId>) {
+) -> (AgentCore, Vec<AgentEffect>, BTreeSet<ContainerId>) {
     let mut checkpoint = Checkpoint::default();
     for record in records {
         // A record about a task whose own record was lost is ignored.
@@ -570,14 +600,14 @@ fn recovered(
     }
     let known = checkpoint.containers().into_iter().map(|c| c.container);
     let known = known.collect();
-    match Core::recover(settings.clone(), checkpoint, seed, now) {
+    match AgentCore::recover(settings.clone(), checkpoint, seed, now) {
         Ok((core, step)) => (core, step.then, known),
         Err(shrunk) => unreachable!("a simulated agent's resources must not change: {shrunk}"),
     }
 }
 
-fn exited(exit: TaskExit) -> Outcome {
-    Outcome::Exited {
+fn exited(exit: TaskExit) -> ContainerOutcome {
+    ContainerOutcome::Exited {
         exit,
         memory: None,
         disk_full: false,

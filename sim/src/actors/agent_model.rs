@@ -1,8 +1,8 @@
 //! A model of an agent: the agent's side of the protocol, with containers that are modelled only by
 //! their outcomes.
 //!
-//! [`Machine`] implements exactly the contract in `allot/v1/agent.proto` and decides nothing else.
-//! A task's behaviour is read from its command (`sleep SECONDS`, `sleep infinity`).
+//! [`AgentModel`] implements exactly the contract in `allot/v1/agent.proto` and decides nothing
+//! else. A task's behaviour is read from its command (`sleep SECONDS`, `sleep infinity`).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -15,7 +15,7 @@ use allotment_types::{AgentId, FrameworkId, Resources, TaskId, Timestamp};
 use bytes::Bytes;
 use fastrand::Rng;
 
-use super::agent::{Act, Key};
+use super::agent::{AgentAction, SimTaskKey};
 
 /// The initial and maximum retry intervals of an unacknowledged update (Mesos: 10 s doubling to 10
 /// min).
@@ -23,64 +23,64 @@ const RETRY: ExponentialBackoff =
     ExponentialBackoff::new(Duration::from_secs(10), Duration::from_secs(600));
 
 /// The interval between attempts to connect to the master.
-const RECONNECT: Duration = Duration::from_secs(1);
+const RECONNECT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The time from a kill until the container ends.
-const DYING: Duration = Duration::from_millis(200);
+const KILL_DURATION: Duration = Duration::from_millis(200);
 
 #[derive(Debug)]
-struct Update {
+struct ModelStatusUpdate {
     status: mesos::TaskStatus,
     retry_at: Timestamp,
-    pause: Duration,
+    retry_interval: Duration,
 }
 
 #[derive(Debug)]
-struct Task {
+struct ModelTask {
     info: mesos::TaskInfo,
     state: TaskState,
     /// When the container ends, and in which state. `None` if it has ended or runs until it is
     /// killed.
     ends: Option<(Timestamp, TaskState)>,
     /// The unacknowledged updates, oldest first. Only the first has been sent.
-    updates: VecDeque<Update>,
+    updates: VecDeque<ModelStatusUpdate>,
 }
 
 #[derive(Debug, PartialEq)]
-enum Link {
+enum ModelMasterLink {
     Down {
         retry_at: Timestamp,
     },
     Opening,
     Registered {
-        deaf_at: Timestamp,
-        patience: Duration,
+        ping_deadline: Timestamp,
+        ping_timeout: Duration,
     },
 }
 
 /// One agent.
 #[derive(Debug)]
-pub(crate) struct Machine {
+pub(crate) struct AgentModel {
     name: String,
     total: Resources,
     rng: Rng,
     id: Option<AgentId>,
-    link: Link,
+    link: ModelMasterLink,
     n_sessions: u64,
-    tasks: BTreeMap<Key, Task>,
+    tasks: BTreeMap<SimTaskKey, ModelTask>,
     frameworks: BTreeMap<FrameworkId, mesos::FrameworkInfo>,
     /// The times of container exits and retries, ordered so that finding the next one is cheap.
-    alarms: BTreeSet<(Timestamp, Key)>,
+    alarms: BTreeSet<(Timestamp, SimTaskKey)>,
 }
 
-impl Machine {
+impl AgentModel {
     pub(crate) fn new(name: String, total: Resources, rng: Rng, starts_at: Timestamp) -> Self {
         Self {
             name,
             total,
             rng,
             id: None,
-            link: Link::Down {
+            link: ModelMasterLink::Down {
                 retry_at: starts_at,
             },
             n_sessions: 0,
@@ -99,7 +99,7 @@ impl Machine {
     }
 
     pub(crate) fn is_registered(&self) -> bool {
-        matches!(self.link, Link::Registered { .. })
+        matches!(self.link, ModelMasterLink::Registered { .. })
     }
 
     pub(crate) fn updates_pending(&self) -> usize {
@@ -109,37 +109,39 @@ impl Machine {
     /// When [`Self::on_tick`] is due.
     pub(crate) fn next_deadline(&self) -> Option<Timestamp> {
         let link = match self.link {
-            Link::Down { retry_at } => Some(retry_at),
-            Link::Opening => None,
-            Link::Registered { deaf_at, .. } => Some(deaf_at),
+            ModelMasterLink::Down { retry_at } => Some(retry_at),
+            ModelMasterLink::Opening => None,
+            ModelMasterLink::Registered { ping_deadline, .. } => Some(ping_deadline),
         };
         let alarm = self.alarms.first().map(|(at, _)| *at);
         link.into_iter().chain(alarm).min()
     }
 
-    pub(crate) fn on_tick(&mut self, now: Timestamp) -> Vec<Act> {
-        let mut acts = Vec::new();
+    pub(crate) fn on_tick(&mut self, now: Timestamp) -> Vec<AgentAction> {
+        let mut actions = Vec::new();
         match self.link {
-            Link::Down { retry_at } if retry_at <= now => {
-                self.link = Link::Opening;
-                acts.push(Act::Connect);
+            ModelMasterLink::Down { retry_at } if retry_at <= now => {
+                self.link = ModelMasterLink::Opening;
+                actions.push(AgentAction::Connect);
             }
-            Link::Registered { deaf_at, .. } if deaf_at <= now => {
-                acts.push(Act::Disconnect);
+            ModelMasterLink::Registered { ping_deadline, .. } if ping_deadline <= now => {
+                actions.push(AgentAction::Disconnect);
                 self.on_closed(now);
             }
-            Link::Down { .. } | Link::Opening | Link::Registered { .. } => {}
+            ModelMasterLink::Down { .. }
+            | ModelMasterLink::Opening
+            | ModelMasterLink::Registered { .. } => {}
         }
         while let Some((at, key)) = self.alarms.first().cloned()
             && at <= now
         {
             self.alarms.pop_first();
-            self.on_alarm(now, &key, &mut acts);
+            self.on_alarm(now, &key, &mut actions);
         }
-        acts
+        actions
     }
 
-    fn on_alarm(&mut self, now: Timestamp, key: &Key, acts: &mut Vec<Act>) {
+    fn on_alarm(&mut self, now: Timestamp, key: &SimTaskKey, actions: &mut Vec<AgentAction>) {
         let Some(task) = self.tasks.get_mut(key) else {
             return;
         };
@@ -147,18 +149,18 @@ impl Machine {
             && at <= now
         {
             task.ends = None;
-            acts.push(Act::Ended { key: key.clone() });
-            self.update(now, key, how, acts);
+            actions.push(AgentAction::Ended { key: key.clone() });
+            self.update(now, key, how, actions);
             return;
         }
         let due = task.updates.front().is_some_and(|u| u.retry_at <= now);
         if due {
-            self.send_first(now, key, acts);
+            self.send_first(now, key, actions);
         }
     }
 
     /// Registers with the master once the stream is open.
-    pub(crate) fn on_connected(&mut self) -> Vec<Act> {
+    pub(crate) fn on_connected(&mut self) -> Vec<AgentAction> {
         self.n_sessions += 1;
         let info = mesos::AgentInfo {
             hostname: self.name.clone(),
@@ -193,25 +195,33 @@ impl Machine {
     }
 
     pub(crate) fn on_closed(&mut self, now: Timestamp) {
-        self.link = Link::Down {
-            retry_at: now + RECONNECT,
+        self.link = ModelMasterLink::Down {
+            retry_at: now + RECONNECT_INTERVAL,
         };
     }
 
-    pub(crate) fn on_message(&mut self, now: Timestamp, message: MasterMessage) -> Vec<Act> {
+    pub(crate) fn on_message(
+        &mut self,
+        now: Timestamp,
+        message: MasterMessage,
+    ) -> Vec<AgentAction> {
         use master_message::Message as M;
-        let mut acts = Vec::new();
-        if let Link::Registered { deaf_at, patience } = &mut self.link {
-            *deaf_at = now + *patience;
+        let mut actions = Vec::new();
+        if let ModelMasterLink::Registered {
+            ping_deadline,
+            ping_timeout,
+        } = &mut self.link
+        {
+            *ping_deadline = now + *ping_timeout;
         }
         match message.message {
-            Some(M::Registered(registered)) => self.on_registered(now, &registered, &mut acts),
+            Some(M::Registered(registered)) => self.on_registered(now, &registered, &mut actions),
             Some(M::Rejected(_)) => {
                 // The master no longer knows this agent: start over as a new agent, without tasks.
                 self.id = None;
                 for (key, task) in std::mem::take(&mut self.tasks) {
                     if !convert::is_terminal(task.state) {
-                        acts.push(Act::Ended { key });
+                        actions.push(AgentAction::Ended { key });
                     }
                 }
                 self.alarms.clear();
@@ -221,7 +231,7 @@ impl Machine {
                     self.total = total;
                 }
             }
-            Some(M::Launch(launch)) => self.on_launch(now, launch, &mut acts),
+            Some(M::Launch(launch)) => self.on_launch(now, launch, &mut actions),
             Some(M::Kill(kill)) => {
                 if let Some(key) = key(&kill.framework_id, &kill.task_id) {
                     self.kill(now, &key);
@@ -229,19 +239,19 @@ impl Machine {
             }
             Some(M::Acknowledge(ack)) => {
                 if let Some(key) = key(&ack.framework_id, &ack.task_id) {
-                    self.on_acknowledge(now, &key, &ack.uuid, &mut acts);
+                    self.on_acknowledge(now, &key, &ack.uuid, &mut actions);
                 }
             }
             Some(M::ShutdownFramework(shutdown)) => {
                 if let Ok(framework) = FrameworkId::try_from(&shutdown.framework_id) {
-                    self.on_shutdown(&framework, &mut acts);
+                    self.on_shutdown(&framework, &mut actions);
                 }
             }
             Some(M::Ping(ping)) => {
                 let pong = allot::Pong {
                     sequence: ping.sequence,
                 };
-                acts.push(send(agent_message::Message::Pong(pong)));
+                actions.push(send(agent_message::Message::Pong(pong)));
             }
             Some(
                 M::ExecutorMessage(_)
@@ -251,28 +261,29 @@ impl Machine {
             )
             | None => {}
         }
-        acts
+        actions
     }
 
     fn on_registered(
         &mut self,
         now: Timestamp,
         registered: &allot::Registered,
-        acts: &mut Vec<Act>,
+        actions: &mut Vec<AgentAction>,
     ) {
         self.id = AgentId::try_from(&registered.agent_id).ok();
-        let patience = Duration::from_secs_f64(registered.ping_timeout_seconds.clamp(1.0, 3600.0));
-        self.link = Link::Registered {
-            deaf_at: now + patience,
-            patience,
+        let ping_timeout =
+            Duration::from_secs_f64(registered.ping_timeout_seconds.clamp(1.0, 3600.0));
+        self.link = ModelMasterLink::Registered {
+            ping_deadline: now + ping_timeout,
+            ping_timeout,
         };
-        let keys: Vec<Key> = self.tasks.keys().cloned().collect();
+        let keys: Vec<SimTaskKey> = self.tasks.keys().cloned().collect();
         for key in keys {
-            self.send_first(now, &key, acts);
+            self.send_first(now, &key, actions);
         }
     }
 
-    fn on_launch(&mut self, now: Timestamp, launch: allot::Launch, acts: &mut Vec<Act>) {
+    fn on_launch(&mut self, now: Timestamp, launch: allot::Launch, actions: &mut Vec<AgentAction>) {
         let Some(Ok(framework)) = launch.framework.id.as_ref().map(FrameworkId::try_from) else {
             return;
         };
@@ -290,33 +301,33 @@ impl Machine {
                 self.alarms.insert((at, key.clone()));
             }
             let resources = convert::resources_from_wire(&info.resources).unwrap_or_default();
-            let task = Task {
+            let task = ModelTask {
                 info,
                 state: TaskState::TaskStaging,
                 ends,
                 updates: VecDeque::new(),
             };
             self.tasks.insert(key.clone(), task);
-            acts.push(Act::Started {
+            actions.push(AgentAction::Started {
                 key: key.clone(),
                 resources,
             });
-            self.update(now, &key, TaskState::TaskRunning, acts);
+            self.update(now, &key, TaskState::TaskRunning, actions);
         }
     }
 
-    fn kill(&mut self, now: Timestamp, key: &Key) {
+    fn kill(&mut self, now: Timestamp, key: &SimTaskKey) {
         if let Some(task) = self.tasks.get_mut(key)
             && !convert::is_terminal(task.state)
         {
-            let at = now + DYING;
+            let at = now + KILL_DURATION;
             task.ends = Some((at, TaskState::TaskKilled));
             self.alarms.insert((at, key.clone()));
         }
     }
 
-    fn on_shutdown(&mut self, framework: &FrameworkId, acts: &mut Vec<Act>) {
-        let gone: Vec<Key> = self
+    fn on_shutdown(&mut self, framework: &FrameworkId, actions: &mut Vec<AgentAction>) {
+        let gone: Vec<SimTaskKey> = self
             .tasks
             .keys()
             .filter(|(f, _)| f == framework)
@@ -326,13 +337,19 @@ impl Machine {
             if let Some(task) = self.tasks.remove(&key)
                 && !convert::is_terminal(task.state)
             {
-                acts.push(Act::Ended { key });
+                actions.push(AgentAction::Ended { key });
             }
         }
         self.frameworks.remove(framework);
     }
 
-    fn on_acknowledge(&mut self, now: Timestamp, key: &Key, uuid: &Bytes, acts: &mut Vec<Act>) {
+    fn on_acknowledge(
+        &mut self,
+        now: Timestamp,
+        key: &SimTaskKey,
+        uuid: &Bytes,
+        actions: &mut Vec<AgentAction>,
+    ) {
         let Some(task) = self.tasks.get_mut(key) else {
             return;
         };
@@ -346,12 +363,18 @@ impl Machine {
                 self.tasks.remove(key);
             }
         } else {
-            self.send_first(now, key, acts);
+            self.send_first(now, key, actions);
         }
     }
 
     /// Queues a status update. It is sent once the earlier ones are acknowledged.
-    fn update(&mut self, now: Timestamp, key: &Key, state: TaskState, acts: &mut Vec<Act>) {
+    fn update(
+        &mut self,
+        now: Timestamp,
+        key: &SimTaskKey,
+        state: TaskState,
+        actions: &mut Vec<AgentAction>,
+    ) {
         let uuid = Bytes::copy_from_slice(&self.rng.u128(..).to_be_bytes());
         let agent_id = self.id.as_ref().map(Into::into);
         let Some(task) = self.tasks.get_mut(key) else {
@@ -367,22 +390,22 @@ impl Machine {
             uuid: Some(uuid.clone()),
             ..Default::default()
         };
-        task.updates.push_back(Update {
+        task.updates.push_back(ModelStatusUpdate {
             status,
             retry_at: Timestamp::MAX,
-            pause: RETRY.first,
+            retry_interval: RETRY.first,
         });
         let alone = task.updates.len() == 1;
-        acts.push(Act::Updated {
+        actions.push(AgentAction::Updated {
             key: key.clone(),
             uuid,
         });
         if alone {
-            self.send_first(now, key, acts);
+            self.send_first(now, key, actions);
         }
     }
 
-    fn send_first(&mut self, now: Timestamp, key: &Key, acts: &mut Vec<Act>) {
+    fn send_first(&mut self, now: Timestamp, key: &SimTaskKey, actions: &mut Vec<AgentAction>) {
         if !self.is_registered() {
             return;
         }
@@ -394,10 +417,10 @@ impl Machine {
             return;
         };
         self.alarms.remove(&(update.retry_at, key.clone()));
-        update.retry_at = now + update.pause;
-        update.pause = RETRY.after(update.pause);
+        update.retry_at = now + update.retry_interval;
+        update.retry_interval = RETRY.after(update.retry_interval);
         self.alarms.insert((update.retry_at, key.clone()));
-        acts.push(send(agent_message::Message::Update(allot::StatusUpdate {
+        actions.push(send(agent_message::Message::Update(allot::StatusUpdate {
             framework_id: (&key.0).into(),
             status: update.status.clone(),
             latest_state,
@@ -405,13 +428,13 @@ impl Machine {
     }
 }
 
-fn send(message: agent_message::Message) -> Act {
-    Act::Send(Box::new(AgentMessage {
+fn send(message: agent_message::Message) -> AgentAction {
+    AgentAction::Send(Box::new(AgentMessage {
         message: Some(message),
     }))
 }
 
-fn key(framework: &mesos::FrameworkId, task: &mesos::TaskId) -> Option<Key> {
+fn key(framework: &mesos::FrameworkId, task: &mesos::TaskId) -> Option<SimTaskKey> {
     Some((
         FrameworkId::try_from(framework).ok()?,
         TaskId::try_from(task).ok()?,

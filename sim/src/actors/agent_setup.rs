@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use allotment_agent::core::{ExecutorSettings, LogBound, Settings};
-use allotment_types::{Fixed, Name, Ranges, Resources};
+use allotment_agent::core::{AgentCoreSettings, ExecutorSettings, LogBound};
+use allotment_types::{Fixed, Ranges, ResourceName, Resources};
 
 /// How long `sleep SECONDS` runs, directly or in a shell, or `None` for a task that runs until it
 /// is killed.
@@ -25,13 +25,13 @@ pub(crate) fn warm_up(argv: &[String]) -> Option<Duration> {
 /// ports.
 pub(crate) fn machine_resources(cpus: u64) -> Resources {
     Resources::cpus_mem(Fixed::units(cpus), Fixed::units(cpus * 2048))
-        .with_ranges(Name::PORTS, Ranges::new([(31_000, 31_099)]))
+        .with_ranges(ResourceName::PORTS, Ranges::new([(31_000, 31_099)]))
 }
 
 /// The settings of a machine's agent.
-pub(crate) fn settings(name: &str, total: &Resources) -> Settings {
-    let defaults = allotment_agent::Config::default();
-    Settings {
+pub(crate) fn settings(name: &str, total: &Resources) -> AgentCoreSettings {
+    let defaults = allotment_agent::AgentConfig::default();
+    AgentCoreSettings {
         hostname: name.to_owned(),
         address: (name.to_owned(), 5051),
         ip: None,
@@ -49,7 +49,7 @@ pub(crate) fn settings(name: &str, total: &Resources) -> Settings {
         work_dir: "/sim".to_owned(),
         environment: Vec::new(),
         tasks_outlive_agent: true,
-        log_bound: LogBound {
+        log_limit: LogBound {
             size_max: None,
             files_max: 0,
         },

@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use allotment_batch::core::framework::Request;
+use allotment_batch::core::framework::QueueRequest;
 use allotment_batch::core::job::JobKey;
 use allotment_batch::core::{
-    Action, Core, Durable, Effect, Effects, Input as Notice, Record, Settings, TransferProblem,
+    JobAction, OutputTransferError, QueueCore, QueueEffect, QueueEffects, QueueInput as Notice,
+    QueueRecord, QueueSettings, StoredQueue,
 };
 use allotment_framework_sdk::runtime::{Framework, Input, InputOf, Start};
 use allotment_framework_sdk::{Call, Event, Update};
@@ -16,18 +17,18 @@ use allotment_proto::mesos::task_status::Reason;
 use allotment_types::{FrameworkId, Role, TaskId, Timestamp};
 use fastrand::Rng;
 
-use super::framework::Deed;
+use super::framework::FrameworkAction;
 use crate::error::{BrokenInvariant, broken};
-use crate::faults::CrashPoint;
+use crate::faults::SimCrashPoint;
 use crate::faults::injected_bug::InjectedBug;
 use crate::rng;
 
 /// The framework and its user.
 #[derive(Debug)]
-pub(crate) struct Batch {
-    core: Core,
+pub(crate) struct BatchActor {
+    core: QueueCore,
     rng: Rng,
-    durable: Durable,
+    durable: StoredQueue,
     /// The launched runs that have not been reported as terminal, by job, from the user's point of
     /// view.
     runs: BTreeMap<String, TaskId>,
@@ -41,22 +42,22 @@ pub(crate) struct Batch {
     /// Whether the submitted jobs produce output.
     pub(crate) has_output: bool,
     /// When the user next checks for held jobs to release.
-    look_at: Timestamp,
+    held_check_at: Timestamp,
     /// The point at which the process crashes in its next step that writes.
-    die_at: Option<CrashPoint>,
+    die_at: Option<SimCrashPoint>,
     /// Whether the process has crashed in a step and not yet restarted.
     dead: bool,
     bug: InjectedBug,
 }
 
 /// How often the user checks for jobs that are held because their container could not be started.
-const LOOK: Duration = Duration::from_secs(60);
+const HELD_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// HTCondor's `JobStatus` and `HoldReasonCode` for a job whose container could not be started.
 const HELD: u32 = 5;
 const CANNOT_START: u32 = 6;
 
-impl Batch {
+impl BatchActor {
     /// A user who submits `clusters` clusters of jobs within `busy`.
     pub(crate) fn new(seed: u64, clusters: usize, busy: Duration, bug: InjectedBug) -> Self {
         let mut rng = rng::stream(seed, "jobs");
@@ -68,9 +69,9 @@ impl Batch {
             })
             .collect();
         script.sort_by_key(|(at, ..)| *at);
-        let durable = Durable::default();
+        let durable = StoredQueue::default();
         Self {
-            core: Core::recover(settings(&mut rng), durable.clone(), Timestamp::ZERO),
+            core: QueueCore::recover(settings(&mut rng), durable.clone(), Timestamp::ZERO),
             rng,
             durable,
             runs: BTreeMap::new(),
@@ -79,7 +80,7 @@ impl Batch {
             submitted: 0,
             job_cpus_milli: 400,
             has_output: false,
-            look_at: Timestamp::ZERO + LOOK,
+            held_check_at: Timestamp::ZERO + HELD_CHECK_INTERVAL,
             die_at: None,
             dead: false,
             bug,
@@ -101,7 +102,7 @@ impl Batch {
         self.core.counts().launched
     }
 
-    pub(crate) fn die_at(&mut self, at: CrashPoint) {
+    pub(crate) fn die_at(&mut self, at: SimCrashPoint) {
         self.die_at = Some(at);
     }
 
@@ -109,21 +110,24 @@ impl Batch {
         let script = self.script.front().map(|(at, ..)| *at);
         script
             .into_iter()
-            .chain([self.look_at])
+            .chain([self.held_check_at])
             .chain(self.core.next_deadline())
             .min()
     }
 
-    pub(crate) fn on_tick(&mut self, now: Timestamp) -> Result<Vec<Deed>, BrokenInvariant> {
-        let mut deeds = Vec::new();
+    pub(crate) fn on_tick(
+        &mut self,
+        now: Timestamp,
+    ) -> Result<Vec<FrameworkAction>, BrokenInvariant> {
+        let mut actions = Vec::new();
         while let Some((at, jobs, runs)) = self.script.front().copied()
             && at <= now
         {
             self.script.pop_front();
             let next_cluster = self.durable.next_cluster;
             let request = submission(jobs, runs, self.job_cpus_milli, self.has_output);
-            let input = Input::Request(0, Request::Submit(request));
-            deeds.extend(self.step(now, input)?);
+            let input = Input::Request(0, QueueRequest::Submit(request));
+            actions.extend(self.step(now, input)?);
             if self.dead && self.durable.next_cluster == next_cluster {
                 // There was no response and the jobs are not in the queue, so the user resubmits.
                 self.script.push_front((at, jobs, runs));
@@ -131,19 +135,19 @@ impl Batch {
                 self.submitted += jobs;
             }
             if self.dead {
-                return Ok(deeds);
+                return Ok(actions);
             }
         }
-        if self.look_at <= now {
-            self.look_at = now + LOOK;
+        if self.held_check_at <= now {
+            self.held_check_at = now + HELD_CHECK_INTERVAL;
             if self.core.len() > self.core.idle() + self.core.running() {
-                deeds.extend(self.step(now, release_all())?);
+                actions.extend(self.step(now, release_all())?);
             }
         }
         if self.core.next_deadline().is_some_and(|at| at <= now) {
-            deeds.extend(self.step(now, Input::Tick)?);
+            actions.extend(self.step(now, Input::Tick)?);
         }
-        Ok(deeds)
+        Ok(actions)
     }
 
     pub(crate) fn on_plan(&mut self, now: Timestamp, plan: allotment_framework_sdk::Plan) {
@@ -154,11 +158,11 @@ impl Batch {
         &mut self,
         now: Timestamp,
         event: &Event,
-    ) -> Result<Vec<Deed>, BrokenInvariant> {
+    ) -> Result<Vec<FrameworkAction>, BrokenInvariant> {
         if let Event::Update(update) = event
             && !self.dead
         {
-            self.on_heard(update);
+            self.on_update(update);
         }
         let input = match event.clone() {
             Event::Update(mut update) => {
@@ -180,71 +184,82 @@ impl Batch {
         now: Timestamp,
         task: TaskId,
         gone: bool,
-    ) -> Result<Vec<Deed>, BrokenInvariant> {
+    ) -> Result<Vec<FrameworkAction>, BrokenInvariant> {
         let outcome = if gone {
             let why = "its machine was reinstalled".to_owned();
-            Err(TransferProblem::Gone(why))
+            Err(OutputTransferError::Gone(why))
         } else {
             Ok(())
         };
         self.step(now, Input::Notice(Notice::Transferred { task, outcome }))
     }
 
-    fn step(&mut self, now: Timestamp, input: InputOf<Core>) -> Result<Vec<Deed>, BrokenInvariant> {
+    fn step(
+        &mut self,
+        now: Timestamp,
+        input: InputOf<QueueCore>,
+    ) -> Result<Vec<FrameworkAction>, BrokenInvariant> {
         if self.dead {
             return Ok(Vec::new());
         }
-        let Effects { persist, mut then } = Framework::step(&mut self.core, now, input);
-        let mut deeds = Vec::new();
+        let QueueEffects { persist, mut then } = Framework::step(&mut self.core, now, input);
+        let mut actions = Vec::new();
         if self.bug == InjectedBug::BatchActsEarly {
-            let (calls, others) = then.into_iter().partition(|e| matches!(e, Effect::Call(_)));
-            deeds = self.perform(calls)?;
+            let (calls, others) = then
+                .into_iter()
+                .partition(|e| matches!(e, QueueEffect::Call(_)));
+            actions = self.perform(calls)?;
             then = others;
         }
         let dies = self.die_at.filter(|_| !persist.is_empty());
-        if dies != Some(CrashPoint::BeforeSync) {
+        if dies != Some(SimCrashPoint::BeforeSync) {
             for record in persist {
                 self.write(record)?;
             }
         }
         if dies.is_some() {
             self.dead = true;
-            deeds.push(Deed::Die);
-            return Ok(deeds);
+            actions.push(FrameworkAction::Die);
+            return Ok(actions);
         }
-        deeds.extend(self.perform(then)?);
-        Ok(deeds)
+        actions.extend(self.perform(then)?);
+        Ok(actions)
     }
 
-    fn perform(&mut self, effects: Vec<Effect>) -> Result<Vec<Deed>, BrokenInvariant> {
-        let mut deeds = Vec::new();
+    fn perform(
+        &mut self,
+        effects: Vec<QueueEffect>,
+    ) -> Result<Vec<FrameworkAction>, BrokenInvariant> {
+        let mut actions = Vec::new();
         for effect in effects {
             match effect {
-                Effect::CallWith(call, extras) => deeds.push(Deed::CallWith(call, extras)),
-                Effect::Call(call) => {
-                    self.on_launch(&call)?;
-                    deeds.push(Deed::Call(call));
+                QueueEffect::CallWith(call, extras) => {
+                    actions.push(FrameworkAction::CallWith(call, extras))
                 }
-                Effect::Transfer(transfer) => {
+                QueueEffect::Call(call) => {
+                    self.on_launch(&call)?;
+                    actions.push(FrameworkAction::Call(call));
+                }
+                QueueEffect::Transfer(transfer) => {
                     let max = Duration::from_secs(20);
                     let takes = rng::between(&mut self.rng, Duration::from_millis(1), max);
-                    deeds.push(Deed::Fetch {
+                    actions.push(FrameworkAction::Fetch {
                         run: (transfer.agent, transfer.task),
                         takes,
                     });
                 }
-                Effect::Reply(_, answer) => {
-                    if let allotment_batch::core::Answer::Refused(refusal) = answer {
+                QueueEffect::Reply(_, answer) => {
+                    if let allotment_batch::core::QueueReply::Refused(refusal) = answer {
                         return Err(broken!("the queue accepts a valid submission: {refusal}"));
                     }
                 }
-                Effect::Ended(_)
-                | Effect::Dropped(..)
-                | Effect::RunOver(_)
-                | Effect::Discard(_) => {}
+                QueueEffect::Ended(_)
+                | QueueEffect::Dropped(..)
+                | QueueEffect::RunEnded(_)
+                | QueueEffect::Discard(_) => {}
             }
         }
-        Ok(deeds)
+        Ok(actions)
     }
 
     /// Checks that every launched task is persisted, and that a running job is not relaunched
@@ -278,32 +293,32 @@ impl Batch {
         Ok(())
     }
 
-    fn on_heard(&mut self, update: &Update) {
-        let away = matches!(
+    fn on_update(&mut self, update: &Update) {
+        let is_unreachable = matches!(
             update.state,
             TaskState::TaskUnreachable | TaskState::TaskUnknown
         );
         let job = job_of(&update.task);
-        if (update.is_terminal() || away) && self.runs.get(job) == Some(&update.task) {
+        if (update.is_terminal() || is_unreachable) && self.runs.get(job) == Some(&update.task) {
             self.runs.remove(job);
         }
     }
 
     /// Applies a record to the database, as `allotment_batch::store` does.
-    fn write(&mut self, record: Record) -> Result<(), BrokenInvariant> {
+    fn write(&mut self, record: QueueRecord) -> Result<(), BrokenInvariant> {
         match record {
-            Record::Job(..) if self.bug == InjectedBug::BatchForgetsJobs => {}
-            Record::Framework(_) if self.bug == InjectedBug::IdForgotten => {}
-            Record::NextCluster(next) => self.durable.next_cluster = next,
-            Record::Framework(id) => self.durable.framework = id,
-            Record::Cluster(id, stored) => {
+            QueueRecord::Job(..) if self.bug == InjectedBug::BatchForgetsJobs => {}
+            QueueRecord::Framework(_) if self.bug == InjectedBug::IdForgotten => {}
+            QueueRecord::NextCluster(next) => self.durable.next_cluster = next,
+            QueueRecord::Framework(id) => self.durable.framework = id,
+            QueueRecord::Cluster(id, stored) => {
                 self.durable.clusters.retain(|(known, _)| *known != id);
                 self.durable.clusters.push((id, *stored));
             }
-            Record::Factory(id, stored) => {
+            QueueRecord::Factory(id, stored) => {
                 self.durable.factories.insert(id, *stored);
             }
-            Record::Job(key, stored) => {
+            QueueRecord::Job(key, stored) => {
                 // A container that cannot start is the only failure here that a retry would not
                 // fix.
                 if stored.status == HELD && stored.hold_code != CANNOT_START {
@@ -315,7 +330,7 @@ impl Batch {
                 }
                 self.durable.jobs.insert(key, *stored);
             }
-            Record::Ended(key, end) => {
+            QueueRecord::Ended(key, end) => {
                 if !self.recorded.insert(key) {
                     return Err(broken!(
                         "a batch job is recorded as complete once: {key} completed twice"
@@ -325,14 +340,14 @@ impl Batch {
                 self.durable.ended.insert(key, (end.removed, end.success));
                 self.durable.next_sequence = end.sequence + 1;
             }
-            Record::ClusterEnded(id) => {
+            QueueRecord::ClusterEnded(id) => {
                 self.durable.clusters.retain(|(known, _)| *known != id);
                 self.durable.ended.retain(|key, _| key.cluster != id);
             }
-            Record::Account(name, stored) => {
+            QueueRecord::Account(name, stored) => {
                 self.durable.accounts.insert(name, *stored);
             }
-            Record::Log { .. } | Record::Dismissed(..) => {}
+            QueueRecord::Log { .. } | QueueRecord::Dismissed(..) => {}
         }
         Ok(())
     }
@@ -372,24 +387,24 @@ fn job_of(task: &TaskId) -> &str {
     task.rsplit_once('.').map_or(task, |(job, _)| job)
 }
 
-fn release_all() -> InputOf<Core> {
+fn release_all() -> InputOf<QueueCore> {
     let all = allot::JobSelection {
         all: Some(true),
         ..allot::JobSelection::default()
     };
     Input::Request(
         0,
-        Request::Act {
-            action: Action::Release,
+        QueueRequest::Act {
+            action: JobAction::Release,
             selection: all,
             reason: None,
         },
     )
 }
 
-pub(crate) fn settings(rng: &mut Rng) -> Settings {
-    Settings {
-        kept: "/kept".to_owned(),
+pub(crate) fn settings(rng: &mut Rng) -> QueueSettings {
+    QueueSettings {
+        spool_dir: "/kept".to_owned(),
         maps: Default::default(),
         hostname: "submit".to_owned(),
         default_memory_mib: 64,
@@ -400,7 +415,7 @@ pub(crate) fn settings(rng: &mut Rng) -> Settings {
         container_user: None,
         limits: std::collections::BTreeMap::new(),
         unreachable_grace: std::time::Duration::ZERO,
-        sharing: allotment_batch::core::sharing::Sharing::default(),
+        sharing: allotment_batch::core::sharing::FileSharing::default(),
     }
 }
 

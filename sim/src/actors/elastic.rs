@@ -8,18 +8,18 @@ use allotment_framework_sdk::{Call, Event, Offer, Update};
 use allotment_proto::mesos::TaskState;
 use allotment_types::{AgentId, Resources, TaskId, Timestamp};
 
-use super::task_kinds::Make;
+use super::task_kinds::TaskProfile;
 use crate::error::{BrokenInvariant, broken};
 
 /// The interval at which tasks not confirmed as running are reconciled. A master that waits for an
 /// agent to re-register does not answer, so once is not enough (Mesos: `reconciliation.md`).
-const RECONCILE: Duration = Duration::from_secs(60);
+const RECONCILE_INTERVAL: Duration = Duration::from_secs(60);
 /// The minimum interval before a kill is repeated.
-const KILL_AGAIN: Duration = Duration::from_secs(5);
+const KILL_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A change in a framework's demand.
 #[derive(Debug, Clone)]
-pub(crate) enum Demand {
+pub(crate) enum DemandChange {
     /// A batch job: one task of each length.
     Job(Vec<Duration>),
     /// A service that should have this many instances from now on.
@@ -30,12 +30,12 @@ pub(crate) enum Demand {
 struct PendingTask {
     /// The task's job, or `None` for an instance of the service.
     job: Option<usize>,
-    lasts: Option<Duration>,
+    duration: Option<Duration>,
     since: Timestamp,
 }
 
 #[derive(Debug, Clone)]
-struct Running {
+struct ElasticTask {
     pending: PendingTask,
     agent: AgentId,
     up: bool,
@@ -52,7 +52,7 @@ struct Running {
 
 /// The submission and completion times of one job.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct JobTimes {
+pub(crate) struct ElasticJobTimes {
     pub(crate) submitted: Timestamp,
     pub(crate) done: Option<Timestamp>,
     pub(crate) tasks: usize,
@@ -61,14 +61,14 @@ pub(crate) struct JobTimes {
 
 /// A framework that runs as many of its tasks as it can.
 #[derive(Debug, Clone)]
-pub(crate) struct Elastic {
+pub(crate) struct ElasticFramework {
     prefix: String,
     needs: Resources,
     /// Future demand changes, earliest first.
-    script: VecDeque<(Timestamp, Demand)>,
+    script: VecDeque<(Timestamp, DemandChange)>,
     waiting: VecDeque<PendingTask>,
-    running: BTreeMap<TaskId, Running>,
-    jobs: Vec<JobTimes>,
+    running: BTreeMap<TaskId, ElasticTask>,
+    jobs: Vec<ElasticJobTimes>,
     /// For each instance, the time from being requested until it ran.
     waits: Vec<Duration>,
     instances_wanted: usize,
@@ -76,12 +76,16 @@ pub(crate) struct Elastic {
     launched: u64,
     reconcile_at: Timestamp,
     /// The profile of the tasks launched from now on.
-    pub(crate) make: Make,
+    pub(crate) task_profile: TaskProfile,
 }
 
-impl Elastic {
+impl ElasticFramework {
     /// Every task requests `needs` and is named `PREFIX-NUMBER`.
-    pub(crate) fn new(prefix: &str, needs: Resources, script: Vec<(Timestamp, Demand)>) -> Self {
+    pub(crate) fn new(
+        prefix: &str,
+        needs: Resources,
+        script: Vec<(Timestamp, DemandChange)>,
+    ) -> Self {
         Self {
             prefix: prefix.to_owned(),
             needs,
@@ -93,13 +97,13 @@ impl Elastic {
             instances_wanted: 0,
             suppressed: true,
             launched: 0,
-            reconcile_at: Timestamp::ZERO + RECONCILE,
-            make: Make::Plain,
+            reconcile_at: Timestamp::ZERO + RECONCILE_INTERVAL,
+            task_profile: TaskProfile::Plain,
         }
     }
 
     /// The jobs submitted so far.
-    pub(crate) fn jobs(&self) -> &[JobTimes] {
+    pub(crate) fn jobs(&self) -> &[ElasticJobTimes] {
         &self.jobs
     }
 
@@ -120,7 +124,7 @@ impl Elastic {
 
     /// Instances that run.
     pub(crate) fn instances_up(&self) -> usize {
-        let up = |r: &&Running| r.up && !r.killed && r.pending.job.is_none();
+        let up = |r: &&ElasticTask| r.up && !r.killed && r.pending.job.is_none();
         self.running.values().filter(up).count()
     }
 
@@ -131,7 +135,7 @@ impl Elastic {
     }
 
     /// Whether all scripted demand changes have been applied.
-    pub(crate) fn script_is_over(&self) -> bool {
+    pub(crate) fn is_script_finished(&self) -> bool {
         self.script.is_empty()
     }
 
@@ -142,22 +146,22 @@ impl Elastic {
             && let Some((_, demand)) = self.script.pop_front()
         {
             match demand {
-                Demand::Job(tasks) => self.on_job(now, &tasks),
-                Demand::Instances(wanted) => self.on_scale(now, wanted, &mut calls),
+                DemandChange::Job(tasks) => self.on_job(now, &tasks),
+                DemandChange::Instances(wanted) => self.on_scale(now, wanted, &mut calls),
             }
         }
         if self.reconcile_at <= now {
-            self.reconcile_at = now + RECONCILE;
+            self.reconcile_at = now + RECONCILE_INTERVAL;
             self.reconcile(
                 |running| !running.up || running.killed || !running.confirmed,
                 &mut calls,
             );
         }
-        self.ask(&mut calls);
+        self.revive_or_suppress(&mut calls);
         calls
     }
 
-    fn reconcile(&self, wanted: impl Fn(&Running) -> bool, calls: &mut Vec<Call>) {
+    fn reconcile(&self, wanted: impl Fn(&ElasticTask) -> bool, calls: &mut Vec<Call>) {
         let tasks: Vec<_> = self
             .running
             .iter()
@@ -172,7 +176,7 @@ impl Elastic {
 
     fn on_job(&mut self, now: Timestamp, tasks: &[Duration]) {
         let job = self.jobs.len();
-        self.jobs.push(JobTimes {
+        self.jobs.push(ElasticJobTimes {
             submitted: now,
             done: None,
             tasks: tasks.len(),
@@ -180,7 +184,7 @@ impl Elastic {
         });
         self.waiting.extend(tasks.iter().map(|lasts| PendingTask {
             job: Some(job),
-            lasts: Some(*lasts),
+            duration: Some(*lasts),
             since: now,
         }));
     }
@@ -190,15 +194,15 @@ impl Elastic {
         let alive = self.running.values().filter(|r| !r.killed).count() + self.waiting.len();
         let pending = PendingTask {
             job: None,
-            lasts: None,
+            duration: None,
             since: now,
         };
         self.waiting
             .extend(std::iter::repeat_n(pending, wanted.saturating_sub(alive)));
         let mut surplus = alive.saturating_sub(wanted);
-        let unborn = surplus.min(self.waiting.len());
-        self.waiting.truncate(self.waiting.len() - unborn);
-        surplus -= unborn;
+        let unlaunched = surplus.min(self.waiting.len());
+        self.waiting.truncate(self.waiting.len() - unlaunched);
+        surplus -= unlaunched;
         let to_kill = self.running.iter_mut().rev().filter(|(_, r)| !r.killed);
         for (task, running) in to_kill.take(surplus) {
             running.killed = true;
@@ -211,7 +215,7 @@ impl Elastic {
     }
 
     /// Revives offers when tasks are waiting, and suppresses them otherwise.
-    fn ask(&mut self, calls: &mut Vec<Call>) {
+    fn revive_or_suppress(&mut self, calls: &mut Vec<Call>) {
         let idle = self.waiting.is_empty();
         if idle != self.suppressed {
             self.suppressed = idle;
@@ -237,13 +241,13 @@ impl Elastic {
                 for offer in offers {
                     calls.push(self.on_offer(offer));
                 }
-                self.ask(&mut calls);
+                self.revive_or_suppress(&mut calls);
             }
             Event::Update(update) => {
                 self.on_update(now, update);
                 calls.extend(update.acknowledgement());
                 self.kill_again(now, update, &mut calls);
-                self.ask(&mut calls);
+                self.revive_or_suppress(&mut calls);
             }
             Event::Disconnected { .. } => {
                 for running in self.running.values_mut() {
@@ -275,10 +279,10 @@ impl Elastic {
             };
             let number = self.launched;
             let task = self
-                .make
-                .task(id.clone(), &self.needs, pending.lasts, number);
+                .task_profile
+                .task(id.clone(), &self.needs, pending.duration, number);
             tasks.push(task);
-            let running = Running {
+            let running = ElasticTask {
                 pending,
                 agent: offer.agent.clone(),
                 up: false,
@@ -363,7 +367,7 @@ impl Elastic {
             && update.state == TaskState::TaskRunning
             && running.kill_again_at <= now
         {
-            running.kill_again_at = now + KILL_AGAIN;
+            running.kill_again_at = now + KILL_RETRY_INTERVAL;
             calls.push(Call::Kill {
                 task: update.task.clone(),
                 agent: Some(running.agent.clone()),

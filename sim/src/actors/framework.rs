@@ -3,23 +3,23 @@
 use std::time::Duration;
 
 use allotment_framework_sdk::{Call, Event, Extras, Plan, Task};
-use allotment_master::core::registry::Registry;
+use allotment_master::core::registry::MasterRegistry;
 use allotment_proto::allot;
 use allotment_types::{AgentId, FrameworkId, TaskId, Timestamp};
 
-use super::batch::Batch;
-use super::elastic::Elastic;
+use super::batch::BatchActor;
+use super::elastic::ElasticFramework;
 use super::services;
-use super::services::Services;
-use super::spark::{self, Spark};
-use super::task_kinds::Make;
+use super::services::ServicesActor;
+use super::spark::{self, SparkActor};
+use super::task_kinds::TaskProfile;
 use crate::error::BrokenInvariant;
-use crate::experiments::lab::Tenant;
-use crate::faults::CrashPoint;
+use crate::experiments::lab::ScenarioTenant;
+use crate::faults::SimCrashPoint;
 
 /// An effect of a framework on the simulated world.
 #[derive(Debug)]
-pub(crate) enum Deed {
+pub(crate) enum FrameworkAction {
     /// Send this call to the master.
     Call(Call),
     /// Send this call with extras.
@@ -40,15 +40,15 @@ pub(crate) enum Deed {
 #[derive(Debug)]
 pub(crate) enum FrameworkActor {
     /// A minimal framework.
-    Elastic(Box<Elastic>),
+    Elastic(Box<ElasticFramework>),
     /// The services framework's core; its state lives in the masters' store.
-    Services(Box<Services>),
+    Services(Box<ServicesActor>),
     /// The batch framework's core; its state lives in a database of its own.
-    Batch(Box<Batch>),
+    Batch(Box<BatchActor>),
     /// The Spark framework's core; its state lives in the masters' store.
-    Spark(Box<Spark>),
+    Spark(Box<SparkActor>),
     /// A framework of a scenario file.
-    Tenant(Box<Tenant>),
+    Tenant(Box<ScenarioTenant>),
 }
 
 impl FrameworkActor {
@@ -64,7 +64,10 @@ impl FrameworkActor {
     }
 
     /// Handles the timers that are due.
-    pub(crate) fn on_tick(&mut self, now: Timestamp) -> Result<Vec<Deed>, BrokenInvariant> {
+    pub(crate) fn on_tick(
+        &mut self,
+        now: Timestamp,
+    ) -> Result<Vec<FrameworkAction>, BrokenInvariant> {
         match self {
             Self::Elastic(actor) => Ok(calls(actor.on_tick(now))),
             Self::Services(actor) => actor.on_tick(now),
@@ -89,7 +92,7 @@ impl FrameworkActor {
         &mut self,
         now: Timestamp,
         event: &Event,
-    ) -> Result<Vec<Deed>, BrokenInvariant> {
+    ) -> Result<Vec<FrameworkAction>, BrokenInvariant> {
         match self {
             Self::Elastic(actor) => Ok(calls(actor.on_event(now, event))),
             Self::Services(actor) => actor.on_event(now, event),
@@ -100,7 +103,10 @@ impl FrameworkActor {
     }
 
     /// Handles the completion of a commit.
-    pub(crate) fn on_stored(&mut self, now: Timestamp) -> Result<Vec<Deed>, BrokenInvariant> {
+    pub(crate) fn on_stored(
+        &mut self,
+        now: Timestamp,
+    ) -> Result<Vec<FrameworkAction>, BrokenInvariant> {
         match self {
             Self::Services(actor) => actor.on_stored(now),
             Self::Spark(actor) => actor.on_stored(now),
@@ -114,7 +120,7 @@ impl FrameworkActor {
         now: Timestamp,
         task: TaskId,
         gone: bool,
-    ) -> Result<Vec<Deed>, BrokenInvariant> {
+    ) -> Result<Vec<FrameworkAction>, BrokenInvariant> {
         match self {
             Self::Batch(actor) => actor.on_fetched(now, task, gone),
             Self::Elastic(_) | Self::Services(_) | Self::Spark(_) | Self::Tenant(_) => {
@@ -124,7 +130,7 @@ impl FrameworkActor {
     }
 
     /// Makes the process crash in its next step that writes.
-    pub(crate) fn die_at(&mut self, at: CrashPoint) {
+    pub(crate) fn die_at(&mut self, at: SimCrashPoint) {
         match self {
             Self::Elastic(_) | Self::Tenant(_) => {}
             Self::Services(actor) => actor.die_at(at),
@@ -145,7 +151,7 @@ impl FrameworkActor {
     pub(crate) fn restart(
         &mut self,
         now: Timestamp,
-        registry: &Registry,
+        registry: &MasterRegistry,
     ) -> Result<Option<FrameworkId>, BrokenInvariant> {
         match self {
             Self::Elastic(_) | Self::Tenant(_) => Ok(None),
@@ -157,14 +163,14 @@ impl FrameworkActor {
 
     /// Checks that a framework backed by the masters' store has persisted the tasks that it is
     /// launching.
-    pub(crate) fn check_kept(
+    pub(crate) fn check_persisted(
         &self,
         launched: &[Task],
-        registry: &Registry,
+        registry: &MasterRegistry,
     ) -> Result<(), BrokenInvariant> {
         match self {
-            Self::Services(_) => services::check_kept(launched, registry),
-            Self::Spark(_) => spark::check_kept(launched, registry),
+            Self::Services(_) => services::check_persisted(launched, registry),
+            Self::Spark(_) => spark::check_persisted(launched, registry),
             Self::Elastic(_) | Self::Batch(_) | Self::Tenant(_) => Ok(()),
         }
     }
@@ -182,7 +188,7 @@ impl FrameworkActor {
 
     /// The batch framework, if this is it.
     #[cfg(test)]
-    pub(crate) fn batch(&self) -> Option<&Batch> {
+    pub(crate) fn batch(&self) -> Option<&BatchActor> {
         match self {
             Self::Batch(actor) => Some(actor),
             Self::Elastic(_) | Self::Services(_) | Self::Spark(_) | Self::Tenant(_) => None,
@@ -190,7 +196,7 @@ impl FrameworkActor {
     }
 
     /// The Spark framework, if this is it.
-    pub(crate) fn spark(&self) -> Option<&Spark> {
+    pub(crate) fn spark(&self) -> Option<&SparkActor> {
         match self {
             Self::Spark(actor) => Some(actor),
             Self::Elastic(_) | Self::Services(_) | Self::Batch(_) | Self::Tenant(_) => None,
@@ -198,7 +204,7 @@ impl FrameworkActor {
     }
 
     /// The elastic framework, if this is one.
-    pub(crate) fn elastic(&self) -> Option<&Elastic> {
+    pub(crate) fn elastic(&self) -> Option<&ElasticFramework> {
         match self {
             Self::Elastic(actor) => Some(actor),
             Self::Services(_) | Self::Spark(_) | Self::Batch(_) | Self::Tenant(_) => None,
@@ -206,16 +212,16 @@ impl FrameworkActor {
     }
 
     /// Sets the profile of future tasks, if the framework's users can choose it.
-    pub(crate) fn makes(&mut self, make: Make) {
+    pub(crate) fn set_task_profile(&mut self, profile: TaskProfile) {
         match self {
-            Self::Elastic(actor) => actor.make = make,
-            Self::Batch(actor) => actor.has_output = make == Make::Output,
+            Self::Elastic(actor) => actor.task_profile = profile,
+            Self::Batch(actor) => actor.has_output = profile == TaskProfile::Output,
             Self::Services(_) | Self::Spark(_) | Self::Tenant(_) => {}
         }
     }
 
     /// The scenario file's framework, if this is one.
-    pub(crate) fn tenant(&self) -> Option<&Tenant> {
+    pub(crate) fn tenant(&self) -> Option<&ScenarioTenant> {
         match self {
             Self::Tenant(actor) => Some(actor),
             Self::Elastic(_) | Self::Services(_) | Self::Spark(_) | Self::Batch(_) => None,
@@ -223,6 +229,6 @@ impl FrameworkActor {
     }
 }
 
-fn calls(calls: Vec<Call>) -> Vec<Deed> {
-    calls.into_iter().map(Deed::Call).collect()
+fn calls(calls: Vec<Call>) -> Vec<FrameworkAction> {
+    calls.into_iter().map(FrameworkAction::Call).collect()
 }

@@ -6,18 +6,21 @@ use std::time::Duration;
 
 use allotment_framework_sdk::runtime::{Framework, Input, InputOf, Start};
 use allotment_framework_sdk::{Event, Task};
-use allotment_master::core::registry::Registry;
+use allotment_master::core::registry::MasterRegistry;
 use allotment_proto::allot;
-use allotment_services::core::health::Outcome;
-use allotment_services::core::{Core, Effect, Input as Notice, Record, Request, Settings};
+use allotment_services::core::health::HealthProbeOutcome;
+use allotment_services::core::{
+    ServicesCore, ServicesEffect, ServicesInput as Notice, ServicesRecord, ServicesRequest,
+    ServicesSettings,
+};
 use allotment_types::{Effects, FrameworkId, Role, TaskId, Timestamp};
 use bytes::Bytes;
 use fastrand::Rng;
 use serde_json::{Value, json};
 
-use super::framework::Deed;
+use super::framework::FrameworkAction;
 use crate::error::{BrokenInvariant, broken};
-use crate::faults::CrashPoint;
+use crate::faults::SimCrashPoint;
 use crate::faults::injected_bug::InjectedBug;
 use crate::rng;
 
@@ -54,36 +57,36 @@ enum AppChange {
 
 /// The framework and its user.
 #[derive(Debug)]
-pub(crate) struct Services {
-    core: Core,
-    settings: Settings,
+pub(crate) struct ServicesActor {
+    core: ServicesCore,
+    settings: ServicesSettings,
     rng: Rng,
     script: VecDeque<(Timestamp, AppChange)>,
     /// The desired instance count of each app. Deleted and uncreated apps have no entry.
     wanted: BTreeMap<usize, usize>,
     /// The unanswered requests, with the change that each makes if it succeeds.
-    asked: BTreeMap<u64, AppChange>,
+    pending_requests: BTreeMap<u64, AppChange>,
     next_request: u64,
     /// The output of steps that has not been written yet.
-    queued: Effects<Record, Effect>,
+    queued: Effects<ServicesRecord, ServicesEffect>,
     /// The contents of the store, including the write in progress.
     stored: BTreeMap<String, Value>,
     /// Effects whose records are being written.
-    writing: Option<Vec<Effect>>,
+    writing: Option<Vec<ServicesEffect>>,
     probes: BTreeMap<(Timestamp, u64), (TaskId, usize)>,
     next_probe: u64,
     /// The point at which the process crashes in its next step that writes.
-    die_at: Option<CrashPoint>,
+    die_at: Option<SimCrashPoint>,
     bug: InjectedBug,
 }
 
-impl Services {
+impl ServicesActor {
     /// A user with a few apps who makes `changes` changes within `busy`.
     pub(crate) fn new(seed: u64, changes: usize, busy: Duration, bug: InjectedBug) -> Self {
         let mut rng = rng::stream(seed, "services");
-        let settings = Settings {
+        let settings = ServicesSettings {
             role: Role::parse("services").unwrap_or_else(|_| Role::star()),
-            ..Settings::from(&allotment_services::Config::default())
+            ..ServicesSettings::from(&allotment_services::ServicesConfig::default())
         };
         let mut script: Vec<(Timestamp, AppChange)> = Vec::new();
         for app in 0..N_APPS {
@@ -115,12 +118,12 @@ impl Services {
         }
         script.sort_by_key(|(at, _)| *at);
         Self {
-            core: Core::new(settings.clone(), rng.u64(..)),
+            core: ServicesCore::new(settings.clone(), rng.u64(..)),
             settings,
             rng,
             script: script.into(),
             wanted: BTreeMap::new(),
-            asked: BTreeMap::new(),
+            pending_requests: BTreeMap::new(),
             next_request: 0,
             queued: Effects::none(),
             stored: BTreeMap::new(),
@@ -132,7 +135,7 @@ impl Services {
         }
     }
 
-    pub(crate) fn die_at(&mut self, at: CrashPoint) {
+    pub(crate) fn die_at(&mut self, at: SimCrashPoint) {
         self.die_at = Some(at);
     }
 
@@ -146,7 +149,10 @@ impl Services {
             .min()
     }
 
-    pub(crate) fn on_tick(&mut self, now: Timestamp) -> Result<Vec<Deed>, BrokenInvariant> {
+    pub(crate) fn on_tick(
+        &mut self,
+        now: Timestamp,
+    ) -> Result<Vec<FrameworkAction>, BrokenInvariant> {
         while let Some((at, _)) = self.script.front()
             && *at <= now
             && let Some((_, change)) = self.script.pop_front()
@@ -154,7 +160,7 @@ impl Services {
             let id = self.next_request;
             self.next_request += 1;
             let request = request(&change);
-            self.asked.insert(id, change);
+            self.pending_requests.insert(id, change);
             self.step(now, Input::Request(id, request));
         }
         while let Some(entry) = self.probes.first_entry()
@@ -162,9 +168,9 @@ impl Services {
         {
             let (task, check) = entry.remove();
             let outcome = if self.rng.f64() < 0.97 {
-                Outcome::Status(200)
+                HealthProbeOutcome::Status(200)
             } else {
-                Outcome::Failed("timed out".to_owned())
+                HealthProbeOutcome::Failed("timed out".to_owned())
             };
             let probed = Notice::Probed {
                 task,
@@ -187,29 +193,32 @@ impl Services {
         &mut self,
         now: Timestamp,
         event: &Event,
-    ) -> Result<Vec<Deed>, BrokenInvariant> {
+    ) -> Result<Vec<FrameworkAction>, BrokenInvariant> {
         self.step(now, Input::Event(event.clone()));
         self.flush(now)
     }
 
-    pub(crate) fn on_stored(&mut self, now: Timestamp) -> Result<Vec<Deed>, BrokenInvariant> {
-        if self.die_at == Some(CrashPoint::AfterSync) {
-            return Ok(vec![Deed::Die]);
+    pub(crate) fn on_stored(
+        &mut self,
+        now: Timestamp,
+    ) -> Result<Vec<FrameworkAction>, BrokenInvariant> {
+        if self.die_at == Some(SimCrashPoint::AfterSync) {
+            return Ok(vec![FrameworkAction::Die]);
         }
         let effects = self.writing.take().unwrap_or_default();
-        let mut deeds = self.perform(now, effects)?;
-        deeds.extend(self.flush(now)?);
-        Ok(deeds)
+        let mut actions = self.perform(now, effects)?;
+        actions.extend(self.flush(now)?);
+        Ok(actions)
     }
 
-    fn step(&mut self, now: Timestamp, input: InputOf<Core>) {
+    fn step(&mut self, now: Timestamp, input: InputOf<ServicesCore>) {
         let effects = Framework::step(&mut self.core, now, input);
         self.queued.append(effects);
     }
 
     /// Starts writing the queued records, or performs the queued effects if there is nothing to
     /// write.
-    fn flush(&mut self, now: Timestamp) -> Result<Vec<Deed>, BrokenInvariant> {
+    fn flush(&mut self, now: Timestamp) -> Result<Vec<FrameworkAction>, BrokenInvariant> {
         if self.writing.is_some() {
             return Ok(Vec::new());
         }
@@ -222,8 +231,8 @@ impl Services {
         } else {
             (Vec::new(), then)
         };
-        if self.die_at == Some(CrashPoint::BeforeSync) {
-            return Ok(early.into_iter().chain([Deed::Die]).collect());
+        if self.die_at == Some(SimCrashPoint::BeforeSync) {
+            return Ok(early.into_iter().chain([FrameworkAction::Die]).collect());
         }
         self.writing = Some(then);
         let mut merged: BTreeMap<String, Option<Vec<u8>>> = BTreeMap::new();
@@ -245,7 +254,7 @@ impl Services {
                 expected_version: None,
                 lease_ms: None,
             });
-        let commit = Deed::Commit(allot::StoreCommitRequest {
+        let commit = FrameworkAction::Commit(allot::StoreCommitRequest {
             namespace: NAMESPACE.to_owned(),
             operations: operations.collect(),
         });
@@ -255,19 +264,21 @@ impl Services {
     fn perform(
         &mut self,
         now: Timestamp,
-        effects: Vec<Effect>,
-    ) -> Result<Vec<Deed>, BrokenInvariant> {
-        let mut deeds = Vec::new();
+        effects: Vec<ServicesEffect>,
+    ) -> Result<Vec<FrameworkAction>, BrokenInvariant> {
+        let mut actions = Vec::new();
         for effect in effects {
             match effect {
-                Effect::CallWith(call, extras) => deeds.push(Deed::CallWith(call, extras)),
-                Effect::Call(call) => deeds.push(Deed::Call(call)),
-                Effect::Answer { id, answer } => {
-                    let change = self.asked.remove(&id);
+                ServicesEffect::CallWith(call, extras) => {
+                    actions.push(FrameworkAction::CallWith(call, extras))
+                }
+                ServicesEffect::Call(call) => actions.push(FrameworkAction::Call(call)),
+                ServicesEffect::Respond { id, answer } => {
+                    let change = self.pending_requests.remove(&id);
                     if answer.status == 503 {
                         // No master is reachable: the user tries again.
                         if let Some(change) = change {
-                            self.ask_at(now + Duration::from_secs(5), change);
+                            self.schedule_change(now + Duration::from_secs(5), change);
                         }
                         continue;
                     }
@@ -280,12 +291,12 @@ impl Services {
                     if let Some(change) = change
                         && (answer.status < 300 || gone)
                     {
-                        self.agreed(now, &change);
+                        self.on_accepted(now, &change);
                     }
                 }
                 // There are no registries and no listeners here.
-                Effect::AskTag { .. } | Effect::Tell(_) => {}
-                Effect::Probe(probe) => {
+                ServicesEffect::ResolveTag { .. } | ServicesEffect::Publish(_) => {}
+                ServicesEffect::Probe(probe) => {
                     let max = Duration::from_millis(200);
                     let at = now + rng::between(&mut self.rng, Duration::from_millis(1), max);
                     self.next_probe += 1;
@@ -294,15 +305,15 @@ impl Services {
                 }
             }
         }
-        Ok(deeds)
+        Ok(actions)
     }
 
-    fn ask_at(&mut self, at: Timestamp, change: AppChange) {
+    fn schedule_change(&mut self, at: Timestamp, change: AppChange) {
         self.script.push_back((at, change));
         self.script.make_contiguous().sort_by_key(|(at, _)| *at);
     }
 
-    fn agreed(&mut self, now: Timestamp, change: &AppChange) {
+    fn on_accepted(&mut self, now: Timestamp, change: &AppChange) {
         match *change {
             AppChange::Create { app, instances } | AppChange::Scale { app, instances } => {
                 self.wanted.insert(app, instances);
@@ -316,7 +327,7 @@ impl Services {
                 if is_stuck {
                     let delay =
                         rng::between(&mut self.rng, Duration::ZERO, Duration::from_secs(20));
-                    self.ask_at(now + delay, AppChange::Fix);
+                    self.schedule_change(now + delay, AppChange::Fix);
                 }
             }
             AppChange::Restart { .. } | AppChange::Fix => {}
@@ -331,7 +342,7 @@ impl Services {
     pub(crate) fn restart(
         &mut self,
         now: Timestamp,
-        registry: &Registry,
+        registry: &MasterRegistry,
     ) -> Result<Option<FrameworkId>, BrokenInvariant> {
         let namespace = registry.store.get(NAMESPACE);
         let entries = namespace
@@ -351,7 +362,7 @@ impl Services {
         self.die_at = None;
         self.probes.clear();
         // Unanswered requests are repeated, as a user would repeat them.
-        for (_, change) in std::mem::take(&mut self.asked).into_iter().rev() {
+        for (_, change) in std::mem::take(&mut self.pending_requests).into_iter().rev() {
             self.script.push_front((Timestamp::ZERO, change));
         }
         Ok(self.core.framework().cloned())
@@ -377,10 +388,13 @@ impl Services {
 }
 
 /// Checks that every launched task is persisted, so that a restarted process would know it.
-pub(crate) fn check_kept(launched: &[Task], registry: &Registry) -> Result<(), BrokenInvariant> {
+pub(crate) fn check_persisted(
+    launched: &[Task],
+    registry: &MasterRegistry,
+) -> Result<(), BrokenInvariant> {
     let entries = registry.store.get(NAMESPACE).into_iter().flatten();
     let instances = entries.filter(|(key, _)| key.starts_with("instance/"));
-    let kept: BTreeSet<String> = instances
+    let persisted: BTreeSet<String> = instances
         .filter_map(|(_, entry)| {
             let instance: Value = serde_json::from_slice(&entry.value).ok()?;
             Some(instance["task"]["id"].as_str()?.to_owned())
@@ -388,7 +402,7 @@ pub(crate) fn check_kept(launched: &[Task], registry: &Registry) -> Result<(), B
         .collect();
     match launched
         .iter()
-        .find(|task| !kept.contains(task.id.as_str()))
+        .find(|task| !persisted.contains(task.id.as_str()))
     {
         Some(task) => Err(broken!(
             "nothing is sent before it is durable: services launches task {}, which has no \
@@ -467,10 +481,10 @@ fn definition(app: usize, instances: usize) -> Value {
     body
 }
 
-fn request(change: &AppChange) -> Request {
+fn request(change: &AppChange) -> ServicesRequest {
     match change {
         // PUT is idempotent, so the request can be repeated.
-        AppChange::Create { app, instances } => Request::PutApp {
+        AppChange::Create { app, instances } => ServicesRequest::PutApp {
             id: id(app),
             body: definition(*app, *instances),
             force: true,
@@ -490,32 +504,32 @@ fn request(change: &AppChange) -> Request {
                 }
                 body
             });
-            Request::PutApps {
+            ServicesRequest::PutApps {
                 body: apps.collect(),
                 force: true,
                 partial: true,
                 must_exist: false,
             }
         }
-        AppChange::Fix => Request::PutApp {
+        AppChange::Fix => ServicesRequest::PutApp {
             id: id(&0),
             body: json!({ "mem": 64 }),
             force: true,
             partial: true,
             must_exist: true,
         },
-        AppChange::Scale { app, instances } => Request::PutApp {
+        AppChange::Scale { app, instances } => ServicesRequest::PutApp {
             id: id(app),
             body: json!({ "instances": instances }),
             force: true,
             partial: true,
             must_exist: true,
         },
-        AppChange::Restart { app } => Request::Restart {
+        AppChange::Restart { app } => ServicesRequest::Restart {
             id: id(app),
             force: true,
         },
-        AppChange::Delete { app } => Request::DeleteApp {
+        AppChange::Delete { app } => ServicesRequest::DeleteApp {
             id: id(app),
             force: true,
         },

@@ -7,16 +7,16 @@ use allotment_framework_sdk::api::{CommandInfo, HealthCheck, health_check};
 use allotment_framework_sdk::{Command, Task};
 use allotment_types::{Resources, TaskId};
 
-/// The maximum warm-up time of [`Make::SlowStart`], in seconds: half of the grace period.
+/// The maximum warm-up time of [`TaskProfile::SlowStart`], in seconds: half of the grace period.
 const WARM_UP_MAX: u64 = 30;
-/// The number of large tasks under [`Make::Large`], and the size of their environment. Those on one
-/// machine together exceed the message size limit.
+/// The number of large tasks under [`TaskProfile::Large`], and the size of their environment. Those
+/// on one machine together exceed the message size limit.
 const LARGE_TASKS: u64 = 24;
 const LARGE_LEN: usize = 3 * 1024 * 1024;
 
 /// The profile of a framework's tasks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) enum Make {
+pub(crate) enum TaskProfile {
     /// Tasks start immediately and have no health check.
     #[default]
     Plain,
@@ -28,7 +28,7 @@ pub(crate) enum Make {
     Output,
 }
 
-impl fmt::Display for Make {
+impl fmt::Display for TaskProfile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Plain => "plain",
@@ -39,23 +39,24 @@ impl fmt::Display for Make {
     }
 }
 
-impl Make {
+impl TaskProfile {
     /// Builds a framework's task number `number`, with the given run time.
     pub(crate) fn task(
         self,
         id: TaskId,
         needs: &Resources,
-        lasts: Option<Duration>,
+        duration: Option<Duration>,
         number: u64,
     ) -> Task {
-        let lasts = lasts.map_or_else(|| "infinity".to_owned(), |d| d.as_secs_f64().to_string());
+        let duration =
+            duration.map_or_else(|| "infinity".to_owned(), |d| d.as_secs_f64().to_string());
         let line = match self {
-            Self::SlowStart => format!("warm-up {}; sleep {lasts}", number % WARM_UP_MAX),
-            Self::Plain | Self::Large | Self::Output => format!("sleep {lasts}"),
+            Self::SlowStart => format!("warm-up {}; sleep {duration}", number % WARM_UP_MAX),
+            Self::Plain | Self::Large | Self::Output => format!("sleep {duration}"),
         };
         let mut task = Task::new(id, needs.clone(), Command::Shell(line));
         match self {
-            Self::SlowStart => task.health_check = Some(patient_check()),
+            Self::SlowStart => task.health_check = Some(slow_start_health_check()),
             Self::Large if number <= LARGE_TASKS => {
                 let value = "x".repeat(LARGE_LEN);
                 task.env.insert("LARGE".to_owned(), value);
@@ -68,7 +69,7 @@ impl Make {
 
 /// A health check that kills the task after one failure outside the grace period, and has no
 /// timeout.
-fn patient_check() -> HealthCheck {
+fn slow_start_health_check() -> HealthCheck {
     HealthCheck {
         r#type: Some(health_check::Type::Command.into()),
         command: Some(CommandInfo {

@@ -5,35 +5,35 @@ use std::ops::{Deref, DerefMut};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use allotment_allocator::{
-    AgentReport, AgentSpec, Allocator, Amounts, ConvertError, Demand, FrameworkSpec, Grant, Hole,
-    Kept, Pending, PlanSettings, Quota, Recovery, Restrictions, RoleReport, Round, Share,
-    Unavailability, UnderWay, Unoffered,
+    AccumulationProgress, AgentReport, AgentSpec, Allocator, Amounts, ConvertError, Demand,
+    FrameworkSpec, Grant, Hole, PendingTasks, PlanSettings, Quota, Recovery, Restrictions,
+    RoleReport, Round, RoundProgress, Share, Unavailability, Unoffered,
 };
-use allotment_master::Config;
+use allotment_master::MasterConfig;
 use allotment_types::{AgentId, FrameworkId, Resources, Role, Timestamp};
 
 use crate::faults::injected_bug::InjectedBug;
 
 /// A shared handle to an allocator.
 #[derive(Debug, Clone)]
-pub(crate) struct Watched {
-    inner: Arc<Mutex<Inner>>,
+pub(crate) struct InstrumentedAllocator {
+    inner: Arc<Mutex<InstrumentedAllocatorState>>,
     bug: InjectedBug,
     /// Whether changed agents are tracked for the checks.
     checked: bool,
 }
 
 #[derive(Debug)]
-struct Inner {
+struct InstrumentedAllocatorState {
     module: Box<dyn Allocator>,
     /// The agents that were updated or allocated from since the last check.
     touched: BTreeSet<AgentId>,
 }
 
 /// Exclusive access to the module.
-struct Module<'a>(MutexGuard<'a, Inner>);
+struct AllocatorGuard<'a>(MutexGuard<'a, InstrumentedAllocatorState>);
 
-impl Deref for Module<'_> {
+impl Deref for AllocatorGuard<'_> {
     type Target = dyn Allocator;
 
     fn deref(&self) -> &Self::Target {
@@ -41,17 +41,17 @@ impl Deref for Module<'_> {
     }
 }
 
-impl DerefMut for Module<'_> {
+impl DerefMut for AllocatorGuard<'_> {
     fn deref_mut(&mut self) -> &mut Self::Target {
         &mut *self.0.module
     }
 }
 
-impl Watched {
+impl InstrumentedAllocator {
     /// With `checked`, changed agents are tracked.
     pub(crate) fn new(module: Box<dyn Allocator>, bug: InjectedBug, checked: bool) -> Self {
         Self {
-            inner: Arc::new(Mutex::new(Inner {
+            inner: Arc::new(Mutex::new(InstrumentedAllocatorState {
                 module,
                 touched: BTreeSet::new(),
             })),
@@ -65,12 +65,12 @@ impl Watched {
         std::mem::take(&mut self.module().0.touched)
     }
 
-    fn module(&self) -> Module<'_> {
-        Module(self.inner.lock().unwrap_or_else(PoisonError::into_inner))
+    fn module(&self) -> AllocatorGuard<'_> {
+        AllocatorGuard(self.inner.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Locks the module for an update to an agent, and marks the agent as changed.
-    fn about(&self, agent: &AgentId) -> Module<'_> {
+    fn module_for_agent(&self, agent: &AgentId) -> AllocatorGuard<'_> {
         let mut module = self.module();
         if self.checked && !module.0.touched.contains(agent) {
             module.0.touched.insert(agent.clone());
@@ -79,7 +79,7 @@ impl Watched {
     }
 }
 
-impl Allocator for Watched {
+impl Allocator for InstrumentedAllocator {
     fn add_framework(&mut self, framework: &FrameworkId, spec: FrameworkSpec) {
         self.module().add_framework(framework, spec);
     }
@@ -93,20 +93,20 @@ impl Allocator for Watched {
     }
 
     fn add_agent(&mut self, agent: &AgentId, spec: AgentSpec) {
-        self.about(agent).add_agent(agent, spec);
+        self.module_for_agent(agent).add_agent(agent, spec);
     }
 
     fn set_agent_active(&mut self, agent: &AgentId, active: bool) {
         let active = active || self.bug == InjectedBug::InactiveAgentOffered;
-        self.about(agent).set_agent_active(agent, active);
+        self.module_for_agent(agent).set_agent_active(agent, active);
     }
 
     fn remove_agent(&mut self, agent: &AgentId) {
-        self.about(agent).remove_agent(agent);
+        self.module_for_agent(agent).remove_agent(agent);
     }
 
     fn recover(&mut self, now: Timestamp, agent: &AgentId, grant: &Grant, recovery: Recovery) {
-        let mut module = self.about(agent);
+        let mut module = self.module_for_agent(agent);
         match (self.bug, recovery) {
             (InjectedBug::FreedTwice, _) => {
                 module.recover(now, agent, grant, Recovery::Ended);
@@ -114,7 +114,7 @@ impl Allocator for Watched {
             }
             (InjectedBug::FreedNever, _) => {}
             (InjectedBug::SilenceForgiven, Recovery::Declined { refuse_for, .. })
-                if refuse_for >= Config::default().offer_timeout =>
+                if refuse_for >= MasterConfig::default().offer_timeout =>
             {
                 module.recover(now, agent, grant, Recovery::Rescinded);
             }
@@ -153,14 +153,20 @@ impl Allocator for Watched {
         from: &Resources,
         to: &Resources,
     ) -> Result<(), ConvertError> {
-        self.about(agent).convert(agent, holder, from, to)
+        self.module_for_agent(agent)
+            .convert(agent, holder, from, to)
     }
 
     fn set_demand(&mut self, framework: &FrameworkId, role: &Role, demand: Option<Demand>) {
         self.module().set_demand(framework, role, demand);
     }
 
-    fn set_pending(&mut self, framework: &FrameworkId, role: &Role, tasks: Option<Vec<Pending>>) {
+    fn set_pending(
+        &mut self,
+        framework: &FrameworkId,
+        role: &Role,
+        tasks: Option<Vec<PendingTasks>>,
+    ) {
         self.module().set_pending(framework, role, tasks);
     }
 
@@ -183,7 +189,7 @@ impl Allocator for Watched {
     }
 
     fn grant(&mut self, agent: &AgentId, grant: &Grant) -> bool {
-        self.about(agent).grant(agent, grant)
+        self.module_for_agent(agent).grant(agent, grant)
     }
 
     fn pause(&mut self) {
@@ -206,11 +212,11 @@ impl Allocator for Watched {
         self.module().holes()
     }
 
-    fn pending(&self, role: &Role) -> Vec<Pending> {
+    fn pending(&self, role: &Role) -> Vec<PendingTasks> {
         self.module().pending(role)
     }
 
-    fn kept(&self) -> Vec<Kept> {
+    fn kept(&self) -> Vec<AccumulationProgress> {
         self.module().kept()
     }
 
@@ -248,7 +254,7 @@ impl Allocator for Watched {
         self.module().explain_agent(now, agent)
     }
 
-    fn under_way(&self) -> Option<UnderWay> {
+    fn under_way(&self) -> Option<RoundProgress> {
         self.module().under_way()
     }
 

@@ -8,16 +8,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use allotment_allocator::Allocator;
-use allotment_master::core::Input;
+use allotment_master::core::MasterInput;
 use allotment_proto::allot::{agent_message, master_message};
 use allotment_proto::{allot, convert, mesos, scheduler};
 use allotment_types::{AgentId, Fixed, FrameworkId, Resources, TaskId, Timestamp};
 
-use crate::actors::agent::Key;
+use crate::actors::agent::SimTaskKey;
 use crate::error::{BrokenInvariant, broken};
 
 #[derive(Debug)]
-struct Offered {
+struct LedgerOffer {
     framework: FrameworkId,
     role: String,
     resources: Resources,
@@ -26,28 +26,28 @@ struct Offered {
 
 /// Resources of an offer that a framework left unanswered.
 #[derive(Debug)]
-struct Withheld {
+struct ExpiredOfferFilter {
     resources: Resources,
     until: Timestamp,
 }
 
 #[derive(Debug)]
-struct Used {
+struct LedgerTask {
     role: String,
     resources: Resources,
 }
 
 #[derive(Debug, Default)]
-struct Account {
+struct AgentLedgerAccount {
     total: Resources,
-    offers: BTreeMap<String, Offered>,
-    tasks: BTreeMap<Key, Used>,
+    offers: BTreeMap<String, LedgerOffer>,
+    tasks: BTreeMap<SimTaskKey, LedgerTask>,
 }
 
 /// The part of a master input that the ledger needs. Most inputs are pings and ticks, and cloning
 /// each would cost more than the accounting.
 #[derive(Debug)]
-pub(crate) enum Heard {
+pub(crate) enum LedgerInput {
     /// A framework accepts or declines.
     Answer { stream: u64, offers: Vec<String> },
     /// A framework revives offers.
@@ -58,7 +58,10 @@ pub(crate) enum Heard {
         register: Box<allot::Register>,
     },
     /// A task on an agent reached a terminal state. The task is `None` if its IDs are invalid.
-    Ended { stream: u64, task: Option<Key> },
+    Ended {
+        stream: u64,
+        task: Option<SimTaskKey>,
+    },
     /// An agent leaves permanently.
     Unregister { stream: u64 },
     /// A framework's stream closed.
@@ -67,11 +70,11 @@ pub(crate) enum Heard {
     AgentGone { stream: u64 },
 }
 
-impl Heard {
+impl LedgerInput {
     /// Returns `None` for inputs that change no account.
-    pub(crate) fn of(input: &Input) -> Option<Self> {
+    pub(crate) fn of(input: &MasterInput) -> Option<Self> {
         match input {
-            Input::FrameworkCall { conn, call } => {
+            MasterInput::FrameworkCall { conn, call } => {
                 if call.r#type() == scheduler::call::Type::Revive {
                     return Some(Self::Revive { stream: conn.0 });
                 }
@@ -82,14 +85,14 @@ impl Heard {
                     offers: named.iter().map(|id| id.value.clone()).collect(),
                 })
             }
-            Input::AgentMessage { conn, message } => Self::of_message(conn.0, message),
-            Input::FrameworkClosed { conn } => Some(Self::FrameworkGone { stream: conn.0 }),
-            Input::AgentClosed { conn } => Some(Self::AgentGone { stream: conn.0 }),
-            Input::Tick
-            | Input::FrameworkOpened { .. }
-            | Input::AgentOpened { .. }
-            | Input::Masters { .. }
-            | Input::Request { .. } => None,
+            MasterInput::AgentMessage { conn, message } => Self::of_message(conn.0, message),
+            MasterInput::FrameworkClosed { conn } => Some(Self::FrameworkGone { stream: conn.0 }),
+            MasterInput::AgentClosed { conn } => Some(Self::AgentGone { stream: conn.0 }),
+            MasterInput::Tick
+            | MasterInput::FrameworkOpened { .. }
+            | MasterInput::AgentOpened { .. }
+            | MasterInput::Masters { .. }
+            | MasterInput::Request { .. } => None,
         }
     }
 
@@ -120,8 +123,8 @@ impl Heard {
 
 /// Offers and tasks per agent, as seen on the master's streams.
 #[derive(Debug, Default)]
-pub(crate) struct Ledger {
-    accounts: BTreeMap<AgentId, Account>,
+pub(crate) struct ResourceLedger {
+    accounts: BTreeMap<AgentId, AgentLedgerAccount>,
     agents: BTreeMap<u64, AgentId>,
     frameworks: BTreeMap<u64, FrameworkId>,
     /// Registrations that the master has not answered yet.
@@ -133,10 +136,10 @@ pub(crate) struct Ledger {
     /// The lifetime of an offer, and the resources withheld from frameworks that let an offer
     /// expire.
     offer_timeout: Duration,
-    withheld: BTreeMap<(FrameworkId, AgentId), Withheld>,
+    withheld: BTreeMap<(FrameworkId, AgentId), ExpiredOfferFilter>,
 }
 
-impl Ledger {
+impl ResourceLedger {
     /// An empty ledger for a cluster with these role limits and this offer timeout.
     pub(crate) fn new(limits: BTreeMap<String, u64>, offer_timeout: Duration) -> Self {
         Self {
@@ -148,9 +151,9 @@ impl Ledger {
     }
 
     /// Records an input that the master received.
-    pub(crate) fn on_heard(&mut self, heard: Heard) {
-        match heard {
-            Heard::Answer { stream, offers } => {
+    pub(crate) fn on_input(&mut self, input: LedgerInput) {
+        match input {
+            LedgerInput::Answer { stream, offers } => {
                 let Some(framework) = self.frameworks.get(&stream).cloned() else {
                     return;
                 };
@@ -158,29 +161,29 @@ impl Ledger {
                     self.take_offers(|name, offer| *name == id && offer.framework == framework);
                 }
             }
-            Heard::Revive { stream } => {
+            LedgerInput::Revive { stream } => {
                 if let Some(framework) = self.frameworks.get(&stream) {
                     self.withheld.retain(|(to, _), _| to != framework);
                 }
             }
-            Heard::Register { stream, register } => {
+            LedgerInput::Register { stream, register } => {
                 self.registering.insert(stream, *register);
             }
-            Heard::Ended { stream, task } => {
+            LedgerInput::Ended { stream, task } => {
                 if let Some(account) = self.account_of(stream)
                     && let Some(key) = task
                 {
                     account.tasks.remove(&key);
                 }
             }
-            Heard::Unregister { stream } => {
+            LedgerInput::Unregister { stream } => {
                 if let Some(agent) = self.agents.remove(&stream) {
                     self.accounts.remove(&agent);
                     self.touched.insert(agent);
                 }
             }
-            Heard::FrameworkGone { stream } => self.on_framework_gone(stream),
-            Heard::AgentGone { stream } => self.on_agent_gone(stream),
+            LedgerInput::FrameworkGone { stream } => self.on_framework_gone(stream),
+            LedgerInput::AgentGone { stream } => self.on_agent_gone(stream),
         }
     }
 
@@ -201,7 +204,7 @@ impl Ledger {
             self.frameworks.insert(stream, id);
         }
         if let Some(rescind) = &event.rescind {
-            self.note_silence(now, &rescind.offer_id.value);
+            self.record_expiry(now, &rescind.offer_id.value);
             self.take_offers(|name, _| *name == rescind.offer_id.value);
         }
         for offer in event.offers.iter().flat_map(|o| &o.offers) {
@@ -211,13 +214,13 @@ impl Ledger {
     }
 
     /// Records whether a rescinded offer had timed out.
-    fn note_silence(&mut self, now: Timestamp, offer: &str) {
+    fn record_expiry(&mut self, now: Timestamp, offer: &str) {
         let mut accounts = self.accounts.iter();
         let found = accounts.find_map(|(agent, a)| Some((agent, a.offers.get(offer)?)));
         if let Some((agent, offered)) = found
             && now.since(offered.since) >= self.offer_timeout
         {
-            let withheld = Withheld {
+            let withheld = ExpiredOfferFilter {
                 resources: offered.resources.clone(),
                 until: now + self.offer_timeout,
             };
@@ -265,7 +268,7 @@ impl Ledger {
             .accounts
             .get_mut(&agent)
             .ok_or_else(|| broken!("offer {id} is for agent {agent}, which is not registered"))?;
-        let left = account.left()?;
+        let left = account.remaining()?;
         if !left.contains(&resources) {
             return Err(broken!(
                 "offered + allocated + free = total: offer {id} holds {resources} of agent \
@@ -275,7 +278,7 @@ impl Ledger {
         }
         let role = role_of(&offer.resources);
         let has_cpus = resources.cpus() > Fixed::ZERO;
-        let offered = Offered {
+        let offered = LedgerOffer {
             framework,
             role: role.clone(),
             resources,
@@ -321,7 +324,7 @@ impl Ledger {
     ///
     /// # Errors
     /// Fails if the message changes the agent's total amounts.
-    pub(crate) fn on_order(
+    pub(crate) fn on_agent_bound_message(
         &mut self,
         stream: u64,
         message: &allot::MasterMessage,
@@ -345,7 +348,7 @@ impl Ledger {
                 for task in &launch.tasks {
                     if let Ok(id) = TaskId::try_from(&task.task_id) {
                         let key = (framework.clone(), id);
-                        account.tasks.insert(key, Used::of(task));
+                        account.tasks.insert(key, LedgerTask::of(task));
                     }
                 }
             }
@@ -382,7 +385,7 @@ impl Ledger {
             .filter(|record| !convert::is_terminal(record.state()))
             .filter_map(|record| {
                 let key = key(&record.framework_id, &record.task.task_id)?;
-                Some((key, Used::of(&record.task)))
+                Some((key, LedgerTask::of(&record.task)))
             })
             .collect();
     }
@@ -438,14 +441,14 @@ impl Ledger {
     }
 
     /// Tasks that should be alive on an agent.
-    pub(crate) fn tasks(&self, agent: &AgentId) -> Vec<Key> {
+    pub(crate) fn tasks(&self, agent: &AgentId) -> Vec<SimTaskKey> {
         let account = self.accounts.get(agent);
         account
             .map(|a| a.tasks.keys().cloned().collect())
             .unwrap_or_default()
     }
 
-    fn account_of(&mut self, stream: u64) -> Option<&mut Account> {
+    fn account_of(&mut self, stream: u64) -> Option<&mut AgentLedgerAccount> {
         let agent = self.agents.get(&stream)?;
         if !self.touched.contains(agent) {
             self.touched.insert(agent.clone());
@@ -453,7 +456,7 @@ impl Ledger {
         self.accounts.get_mut(agent)
     }
 
-    fn take_offers(&mut self, gone: impl Fn(&String, &Offered) -> bool) {
+    fn take_offers(&mut self, gone: impl Fn(&String, &LedgerOffer) -> bool) {
         for (agent, account) in &mut self.accounts {
             let before = account.offers.len();
             account.offers.retain(|name, offer| !gone(name, offer));
@@ -464,7 +467,7 @@ impl Ledger {
     }
 }
 
-impl Account {
+impl AgentLedgerAccount {
     fn compare(&self, agent: &AgentId, allocator: &dyn Allocator) -> Result<(), BrokenInvariant> {
         let free = allocator.free(agent);
         let mut held = Resources::EMPTY;
@@ -481,7 +484,7 @@ impl Account {
                 self.total
             ));
         }
-        let left = self.left()?;
+        let left = self.remaining()?;
         if left != free {
             return Err(broken!(
                 "offered + allocated + free = total: on agent {agent} the allocator has {free} \
@@ -493,7 +496,7 @@ impl Account {
     }
 
     /// The resources that are neither offered nor in use.
-    fn left(&self) -> Result<Resources, BrokenInvariant> {
+    fn remaining(&self) -> Result<Resources, BrokenInvariant> {
         let mut left = self.total.clone();
         let offered = self.offers.values().map(|o| &o.resources);
         for resources in offered.chain(self.tasks.values().map(|task| &task.resources)) {
@@ -511,7 +514,7 @@ impl Account {
     }
 }
 
-impl Used {
+impl LedgerTask {
     fn of(task: &mesos::TaskInfo) -> Self {
         Self {
             role: role_of(&task.resources),
@@ -529,7 +532,7 @@ fn role_of(resources: &[mesos::Resource]) -> String {
     roles.next().unwrap_or_default()
 }
 
-fn key(framework: &mesos::FrameworkId, task: &mesos::TaskId) -> Option<Key> {
+fn key(framework: &mesos::FrameworkId, task: &mesos::TaskId) -> Option<SimTaskKey> {
     Some((
         FrameworkId::try_from(framework).ok()?,
         TaskId::try_from(task).ok()?,

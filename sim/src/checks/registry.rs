@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use allotment_master::core::registry::{Record, Registry};
+use allotment_master::core::registry::{MasterRegistry, RegistryRecord};
 use allotment_types::{FrameworkId, Timestamp};
 
 use crate::error::{BrokenInvariant, broken};
@@ -19,9 +19,9 @@ pub(crate) struct RegistryChecks {
     /// The term of the latest leadership.
     term: u64,
     /// The registry with all acknowledged writes applied.
-    promised: Registry,
+    promised: MasterRegistry,
     /// The latest leader's unacknowledged proposals, oldest first.
-    proposed: VecDeque<Vec<Record>>,
+    proposed: VecDeque<Vec<RegistryRecord>>,
     /// The number of the latest leader's proposals that were acknowledged.
     acknowledged: u64,
     /// The time of the latest acknowledgement.
@@ -41,7 +41,7 @@ impl RegistryChecks {
     }
 
     /// The registry with all acknowledged writes applied.
-    pub(crate) fn promised(&self) -> &Registry {
+    pub(crate) fn acknowledged_registry(&self) -> &MasterRegistry {
         &self.promised
     }
 
@@ -64,26 +64,26 @@ impl RegistryChecks {
     /// state, or when it lacks a framework whose subscription was acknowledged.
     pub(crate) fn on_lead(
         &mut self,
-        place: usize,
+        index: usize,
         term: u64,
-        registry: &Registry,
+        registry: &MasterRegistry,
     ) -> Result<(), BrokenInvariant> {
-        if let Some(other) = self.leaders.insert(term, place) {
+        if let Some(other) = self.leaders.insert(term, index) {
             return Err(broken!(
                 "a term has one leader, elected once: master {other} was the leader in term \
-                 {term}, and now master {place} becomes its leader"
+                 {term}, and now master {index} becomes its leader"
             ));
         }
         if self.is_superseded(term) {
             return Ok(());
         }
-        let lacks = difference(&self.promised, registry);
+        let mismatch = difference(&self.promised, registry);
         while self.promised != *registry {
             let Some(records) = self.proposed.pop_front() else {
                 return Err(broken!(
-                    "an acknowledged registry write survives: master {place} starts term {term} \
+                    "an acknowledged registry write survives: master {index} starts term {term} \
                      with a registry that matches no acknowledged or proposed state; compared \
-                     with the acknowledged state, {lacks}"
+                     with the acknowledged state, {mismatch}"
                 ));
             };
             for record in records {
@@ -93,7 +93,7 @@ impl RegistryChecks {
         let known = |id: &&FrameworkId| self.promised.frameworks.contains_key(*id);
         if let Some(lost) = self.subscribed.iter().find(|id| !known(id)) {
             return Err(broken!(
-                "an acknowledged registry write survives: master {place} starts term {term} \
+                "an acknowledged registry write survives: master {index} starts term {term} \
                  without framework {lost}, whose subscription was acknowledged"
             ));
         }
@@ -104,7 +104,7 @@ impl RegistryChecks {
     }
 
     /// Records a proposal by the leader of `term`.
-    pub(crate) fn on_proposed(&mut self, term: u64, records: &[Record]) {
+    pub(crate) fn on_proposed(&mut self, term: u64, records: &[RegistryRecord]) {
         if term == self.term {
             self.proposed.push_back(records.to_vec());
         }
@@ -132,54 +132,54 @@ impl RegistryChecks {
     ///
     /// # Errors
     /// Fails if they differ.
-    pub(crate) fn check_copy(
+    pub(crate) fn check_replica(
         &self,
         now: Timestamp,
-        place: usize,
-        copy: &Registry,
+        index: usize,
+        copy: &MasterRegistry,
     ) -> Result<(), BrokenInvariant> {
         if *copy == self.promised || now.since(self.acknowledged_at) < LAG_MAX {
             return Ok(());
         }
         Err(broken!(
-            "views converge: the registry on master {place} differs from the acknowledged one; {}",
+            "views converge: the registry on master {index} differs from the acknowledged one; {}",
             difference(&self.promised, copy)
         ))
     }
 }
 
 /// Briefly describes a difference between two registries.
-fn difference(promised: &Registry, found: &Registry) -> String {
+fn difference(expected: &MasterRegistry, found: &MasterRegistry) -> String {
     fn of<K: Ord + std::fmt::Debug, V: PartialEq>(
         what: &str,
-        promised: &BTreeMap<K, V>,
+        expected: &BTreeMap<K, V>,
         found: &BTreeMap<K, V>,
     ) -> Option<String> {
-        let missing = promised.iter().find(|(key, _)| !found.contains_key(key));
-        let beyond = found.iter().find(|(key, _)| !promised.contains_key(key));
+        let missing = expected.iter().find(|(key, _)| !found.contains_key(key));
+        let beyond = found.iter().find(|(key, _)| !expected.contains_key(key));
         let other = found
             .iter()
-            .find(|(key, value)| promised.get(key).is_some_and(|v| v != *value));
-        let told = missing.map(|(key, _)| format!("{what} {key:?} is missing"));
-        let told = told.or_else(|| beyond.map(|(key, _)| format!("{what} {key:?} is unexpected")));
-        told.or_else(|| other.map(|(key, _)| format!("{what} {key:?} differs")))
+            .find(|(key, value)| expected.get(key).is_some_and(|v| v != *value));
+        let text = missing.map(|(key, _)| format!("{what} {key:?} is missing"));
+        let text = text.or_else(|| beyond.map(|(key, _)| format!("{what} {key:?} is unexpected")));
+        text.or_else(|| other.map(|(key, _)| format!("{what} {key:?} differs")))
     }
-    of("agent", &promised.agents, &found.agents)
-        .or_else(|| of("framework", &promised.frameworks, &found.frameworks))
-        .or_else(|| of("namespace", &promised.store, &found.store))
-        .or_else(|| of("the weight of", &promised.weights, &found.weights))
-        .or_else(|| of("the quota of", &promised.quotas, &found.quotas))
+    of("agent", &expected.agents, &found.agents)
+        .or_else(|| of("framework", &expected.frameworks, &found.frameworks))
+        .or_else(|| of("namespace", &expected.store, &found.store))
+        .or_else(|| of("the weight of", &expected.weights, &found.weights))
+        .or_else(|| of("the quota of", &expected.quotas, &found.quotas))
         .or_else(|| {
             of(
                 "the maintenance state of",
-                &promised.maintenance,
+                &expected.maintenance,
                 &found.maintenance,
             )
         })
         .unwrap_or_else(|| {
             format!(
                 "the store is at version {}, not {}",
-                found.store_version, promised.store_version
+                found.store_version, expected.store_version
             )
         })
 }
@@ -189,13 +189,13 @@ mod tests {
     use super::*;
     use allotment_master::core::registry::WeightRecord;
 
-    fn weight(thousandths: u64) -> Vec<Record> {
+    fn weight(thousandths: u64) -> Vec<RegistryRecord> {
         let role = "web".to_owned();
-        vec![Record::Weight(WeightRecord { role, thousandths })]
+        vec![RegistryRecord::Weight(WeightRecord { role, thousandths })]
     }
 
-    fn after(weights: &[u64]) -> Registry {
-        let mut registry = Registry::default();
+    fn after(weights: &[u64]) -> MasterRegistry {
+        let mut registry = MasterRegistry::default();
         for thousandths in weights {
             for record in weight(*thousandths) {
                 registry.apply(record);
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn the_next_leader_may_know_what_was_not_acknowledged_but_must_know_what_was() {
+    fn the_next_leader_must_have_acknowledged_writes_and_may_have_others() {
         for known in [vec![1500], vec![1500, 2000]] {
             assert_eq!(registry_checks().on_lead(1, 3, &after(&known)), Ok(()));
         }
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn a_framework_that_was_told_that_it_is_subscribed_is_known_to_the_next_leader() {
+    fn the_next_leader_knows_every_acknowledged_subscription() {
         let mut registry_checks = registry_checks();
         registry_checks.on_subscribed(FrameworkId::parse("F1").unwrap());
         let lost = registry_checks.on_lead(1, 3, &after(&[1500])).unwrap_err();
@@ -233,11 +233,11 @@ mod tests {
     }
 
     #[test]
-    fn nobody_leads_in_the_term_of_another_or_twice_in_its_own() {
-        for (place, term) in [(1, 2), (0, 2)] {
+    fn a_term_has_one_leader_elected_once() {
+        for (index, term) in [(1, 2), (0, 2)] {
             assert!(
                 registry_checks()
-                    .on_lead(place, term, &after(&[1500]))
+                    .on_lead(index, term, &after(&[1500]))
                     .is_err()
             );
         }
@@ -252,19 +252,19 @@ mod tests {
     }
 
     #[test]
-    fn what_an_old_leader_still_hopes_for_counts_for_nothing() {
+    fn proposals_of_a_former_leader_are_ignored() {
         let mut registry_checks = registry_checks();
         registry_checks.on_lead(1, 3, &after(&[1500])).unwrap();
         registry_checks.on_proposed(2, &weight(2000));
         registry_checks.on_committed(Timestamp::ZERO, 2, 3);
         let later = Timestamp::from_secs(60);
         assert_eq!(
-            registry_checks.check_copy(later, 1, &after(&[1500])),
+            registry_checks.check_replica(later, 1, &after(&[1500])),
             Ok(())
         );
         assert!(
             registry_checks
-                .check_copy(later, 0, &after(&[2000]))
+                .check_replica(later, 0, &after(&[2000]))
                 .is_err()
         );
     }

@@ -9,11 +9,11 @@ use allotment_proto::mesos::task_status::Reason;
 use allotment_types::{FrameworkId, Resources, TaskId};
 use bytes::Bytes;
 
-use crate::actors::agent::Key;
+use crate::actors::agent::SimTaskKey;
 use crate::error::{BrokenInvariant, broken};
 
 #[derive(Debug, Default)]
-struct Story {
+struct TaskHistory {
     /// The index in the scenario of the framework that launched the task.
     launched_by: Option<usize>,
     started: bool,
@@ -22,7 +22,7 @@ struct Story {
     /// The emitted updates that were lost in a power failure and need not be delivered.
     withdrawn: BTreeSet<Bytes>,
     /// The index of the latest emitted update that the framework received.
-    heard: Option<usize>,
+    last_received: Option<usize>,
     /// The latest state that the framework knows.
     state: Option<TaskState>,
     /// The machine that it was sent to.
@@ -32,15 +32,15 @@ struct Story {
     lost: bool,
     /// Whether the current leader reported the task as unreachable, and so must report its later
     /// states. A leader that only answers that the agent is unreachable never knew the task.
-    owed: bool,
+    is_update_owed: bool,
 }
 
 /// Every task of a run.
 #[derive(Debug, Default)]
 pub(crate) struct TaskChecks {
-    stories: BTreeMap<TaskId, Story>,
+    histories: BTreeMap<TaskId, TaskHistory>,
     /// The tasks running on each machine.
-    running: BTreeMap<usize, BTreeMap<Key, Resources>>,
+    running: BTreeMap<usize, BTreeMap<SimTaskKey, Resources>>,
     pub(crate) started: u64,
     pub(crate) ended: u64,
 }
@@ -53,11 +53,11 @@ impl TaskChecks {
         task: &TaskId,
         machine: Option<usize>,
     ) -> Result<(), BrokenInvariant> {
-        let story = self.stories.entry(task.clone()).or_default();
-        story.machine = machine;
+        let history = self.histories.entry(task.clone()).or_default();
+        history.machine = machine;
         // The machine was reimaged since the offer, so the launch is never delivered.
-        story.lost |= machine.is_none();
-        match story.launched_by.replace(framework) {
+        history.lost |= machine.is_none();
+        match history.launched_by.replace(framework) {
             None => Ok(()),
             Some(_) => Err(broken!(
                 "task id {task} is launched a second time by a framework"
@@ -70,11 +70,11 @@ impl TaskChecks {
         &mut self,
         machine: usize,
         total: &Resources,
-        key: &Key,
+        key: &SimTaskKey,
         resources: &Resources,
     ) -> Result<(), BrokenInvariant> {
-        let story = self.stories.entry(key.1.clone()).or_default();
-        if std::mem::replace(&mut story.started, true) {
+        let history = self.histories.entry(key.1.clone()).or_default();
+        if std::mem::replace(&mut history.started, true) {
             return Err(broken!(
                 "a task id is started at most once: task {} started again on machine {machine}",
                 key.1
@@ -99,7 +99,7 @@ impl TaskChecks {
     }
 
     /// Records that a container ended.
-    pub(crate) fn on_ended(&mut self, machine: usize, key: &Key) {
+    pub(crate) fn on_ended(&mut self, machine: usize, key: &SimTaskKey) {
         if let Some(running) = self.running.get_mut(&machine) {
             running.remove(key);
         }
@@ -114,53 +114,53 @@ impl TaskChecks {
     /// Records that a machine may have lost its latest records, so the final states of its tasks
     /// may never be reported.
     pub(crate) fn on_forgotten(&mut self, machine: usize) {
-        for story in self.stories.values_mut() {
-            story.lost |= story.machine == Some(machine);
+        for history in self.histories.values_mut() {
+            history.lost |= history.machine == Some(machine);
         }
     }
 
     /// Records a new leader, which knows no tasks of agents that have not re-registered. Frameworks
     /// were already notified of unreachable tasks and are owed no further update.
     pub(crate) fn on_new_master(&mut self) {
-        for story in self.stories.values_mut() {
-            story.owed = false;
+        for history in self.histories.values_mut() {
+            history.is_update_owed = false;
         }
     }
 
     /// Every task that runs, in the order of machines.
-    pub(crate) fn running(&self) -> Vec<Key> {
+    pub(crate) fn running(&self) -> Vec<SimTaskKey> {
         let running = self.running.values();
         running.flat_map(|tasks| tasks.keys().cloned()).collect()
     }
 
     /// A machine emitted the next update of a task.
-    pub(crate) fn on_emitted(&mut self, key: &Key, uuid: Bytes) {
-        let story = self.stories.entry(key.1.clone()).or_default();
-        story.emitted.push(uuid);
+    pub(crate) fn on_emitted(&mut self, key: &SimTaskKey, uuid: Bytes) {
+        let history = self.histories.entry(key.1.clone()).or_default();
+        history.emitted.push(uuid);
     }
 
     /// Records that an emitted update was lost.
-    pub(crate) fn on_withdrawn(&mut self, key: &Key, uuid: &Bytes) {
-        if let Some(story) = self.stories.get_mut(&key.1) {
-            story.withdrawn.insert(uuid.clone());
+    pub(crate) fn on_withdrawn(&mut self, key: &SimTaskKey, uuid: &Bytes) {
+        if let Some(history) = self.histories.get_mut(&key.1) {
+            history.withdrawn.insert(uuid.clone());
         }
     }
 
     /// Checks an update that a framework received.
-    pub(crate) fn on_heard(
+    pub(crate) fn on_update_received(
         &mut self,
         framework: usize,
         update: &Update,
     ) -> Result<(), BrokenInvariant> {
         let task = &update.task;
-        if update.uuid.is_none() && !self.stories.contains_key(task) {
+        if update.uuid.is_none() && !self.histories.contains_key(task) {
             // The framework crashed between persisting and sending the launch, and then reconciled.
             return Ok(());
         }
-        let story = self
-            .stories
+        let history = self
+            .histories
             .get_mut(task)
-            .filter(|story| story.launched_by == Some(framework))
+            .filter(|history| history.launched_by == Some(framework))
             .ok_or_else(|| {
                 broken!(
                     "a framework sees only its own offers and tasks: framework {framework} \
@@ -168,7 +168,7 @@ impl TaskChecks {
                 )
             })?;
         if let Some(uuid) = &update.uuid {
-            let place = story
+            let index = history
                 .emitted
                 .iter()
                 .position(|u| u == uuid)
@@ -178,26 +178,26 @@ impl TaskChecks {
                          sent"
                     )
                 })?;
-            let mut next = story.heard.map_or(0, |heard| heard + 1);
-            while next < place
-                && story
+            let mut next = history.last_received.map_or(0, |received| received + 1);
+            while next < index
+                && history
                     .emitted
                     .get(next)
-                    .is_some_and(|skipped| story.withdrawn.contains(skipped))
+                    .is_some_and(|skipped| history.withdrawn.contains(skipped))
             {
                 next += 1;
             }
-            if place + 1 < next && story.lost {
+            if index + 1 < next && history.lost {
                 // The machine lost the acknowledgement of this update.
                 return Ok(());
             }
-            if place > next || place + 1 < next {
+            if index > next || index + 1 < next {
                 return Err(broken!(
-                    "updates of a task arrive in order: update {place} of task {task} arrived \
+                    "updates of a task arrive in order: update {index} of task {task} arrived \
                      when update {next} was expected"
                 ));
             }
-            story.heard = Some(place);
+            history.last_received = Some(index);
         }
         if update.is_terminal() && update.reason == Some(Reason::TaskHealthCheckStatusUpdated) {
             // Every task here is healthy well within its grace period, and from then on.
@@ -207,13 +207,13 @@ impl TaskChecks {
                 update.message.as_deref().unwrap_or_default()
             ));
         }
-        let said_gone = matches!(
+        let is_reported_gone = matches!(
             update.state,
             TaskState::TaskGone | TaskState::TaskDropped | TaskState::TaskLost
         );
-        if said_gone
-            && !story.lost
-            && let Some(machine) = story.machine
+        if is_reported_gone
+            && !history.lost
+            && let Some(machine) = history.machine
             && let Some(running) = self.running.get(&machine)
             && running.keys().any(|(_, running)| running == task)
         {
@@ -223,16 +223,16 @@ impl TaskChecks {
                 update.state.as_str_name()
             ));
         }
-        let over = story.state.is_some_and(is_terminal);
-        if story.lost && over && !update.is_terminal() {
+        let was_terminal = history.state.is_some_and(is_terminal);
+        if history.lost && was_terminal && !update.is_terminal() {
             // The machine lost acknowledged state, and a new master trusts its report.
             return Ok(());
         }
-        if update.is_terminal() && !over {
+        if update.is_terminal() && !was_terminal {
             self.ended += 1;
         }
-        story.state = Some(update.state);
-        story.owed |= update.state == TaskState::TaskUnreachable
+        history.state = Some(update.state);
+        history.is_update_owed |= update.state == TaskState::TaskUnreachable
             && update.reason == Some(Reason::AgentRemoved);
         Ok(())
     }
@@ -240,8 +240,8 @@ impl TaskChecks {
     /// The number of started tasks of each framework, by its index in the scenario.
     pub(crate) fn started_per_framework(&self) -> Vec<u64> {
         let mut counts = Vec::new();
-        for story in self.stories.values().filter(|story| story.started) {
-            let Some(framework) = story.launched_by else {
+        for history in self.histories.values().filter(|history| history.started) {
+            let Some(framework) = history.launched_by else {
                 continue;
             };
             if counts.len() <= framework {
@@ -264,7 +264,7 @@ impl TaskChecks {
     }
 
     /// Tasks that run on a machine.
-    pub(crate) fn on_machine(&self, machine: usize) -> Vec<Key> {
+    pub(crate) fn on_machine(&self, machine: usize) -> Vec<SimTaskKey> {
         let running = self.running.get(&machine);
         running
             .map(|r| r.keys().cloned().collect())
@@ -276,8 +276,8 @@ impl TaskChecks {
         for (machine, running) in &self.running {
             let mut tasks = running.keys().map(|(_, task)| task);
             let left = tasks.find(|task| {
-                let story = self.stories.get(*task);
-                story.is_some_and(|story| story.launched_by == Some(framework))
+                let history = self.histories.get(*task);
+                history.is_some_and(|history| history.launched_by == Some(framework))
             });
             if let Some(task) = left {
                 return Err(broken!(
@@ -293,25 +293,26 @@ impl TaskChecks {
     /// as terminal, or is running and was reported as running.
     pub(crate) fn check_settled(
         &self,
-        there: impl Fn(usize) -> bool,
+        is_present: impl Fn(usize) -> bool,
     ) -> Result<(), BrokenInvariant> {
         let alive: BTreeMap<&TaskId, &FrameworkId> = self
             .running
             .values()
             .flat_map(|running| running.keys().map(|(framework, task)| (task, framework)))
             .collect();
-        for (task, story) in &self.stories {
-            let Some(framework) = story.launched_by else {
+        for (task, history) in &self.histories {
+            let Some(framework) = history.launched_by else {
                 return Err(broken!(
                     "task {task} started although no framework launched it"
                 ));
             };
-            if !there(framework) {
+            if !is_present(framework) {
                 continue;
             }
             let lives = alive.contains_key(task);
-            match story.state {
-                Some(TaskState::TaskUnreachable) if (story.lost || !story.owed) && !lives => {}
+            match history.state {
+                Some(TaskState::TaskUnreachable)
+                    if (history.lost || !history.is_update_owed) && !lives => {}
                 Some(state) if is_terminal(state) && lives => {
                     return Err(broken!(
                         "views converge: task {task} is running, but framework {framework} \

@@ -4,15 +4,15 @@ use std::collections::BTreeSet;
 
 use fastrand::Rng;
 
-use super::cluster::Cluster;
+use super::cluster::ContentionCluster;
 use super::mixes::probe;
-use super::users::Kind::{App, Job};
+use super::users::UserWorkKind::{App, Job};
 
 /// Two turnovers of the short jobs, or the default preemption delay.
-const PATIENCE: f64 = 95.0;
+const START_TIMEOUT: f64 = 95.0;
 
 /// Follows the first piece of advice in the text, and returns its name.
-fn follow(c: &mut Cluster, text: &str) -> String {
+fn follow(c: &mut ContentionCluster, text: &str) -> String {
     let phrases = [
         "`allot role ",
         "wait: ",
@@ -43,7 +43,7 @@ fn following_the_advice_makes_the_task_start() {
     let mut followed = BTreeSet::new();
     for seed in super::seeds().flat_map(|seed| seed * 7..seed * 7 + 7) {
         let rng = &mut Rng::with_seed(seed);
-        let (mut c, mut work) = (Cluster::new(seed, &[8, 8, 8]), probe(rng));
+        let (mut c, mut work) = (ContentionCluster::new(seed, &[8, 8, 8]), probe(rng));
         c.operate("weight prod 0.5");
         let mut filler = Job.of("filler", 200, 1).lasting(0, rng.bool());
         match seed % 7 {
@@ -63,14 +63,14 @@ fn following_the_advice_makes_the_task_start() {
             }
             5 => {
                 c.submit(&Job.of("long", 24, 1));
-                c.pass(1.0);
+                c.advance(1.0);
                 c.operate("quota set prod --guarantee cpus=8");
             }
             _ => filler.avoids = rng.bool().then_some(0),
         }
-        c.pass(1.0);
+        c.advance(1.0);
         for seconds in [19, 31, 45] {
-            c.submit(&super::users::Work {
+            c.submit(&super::users::TestWorkload {
                 count: 6,
                 seconds,
                 ..filler.clone()
@@ -78,13 +78,13 @@ fn following_the_advice_makes_the_task_start() {
         }
         filler.seconds = 40;
         c.submit(&filler);
-        c.pass(10.0 + 20.0 * rng.f64());
+        c.advance(10.0 + 20.0 * rng.f64());
         let job = c.submit(&work);
         if !c.starts_within("probe", 1, 1.5) {
             let text = c.why(&work, job);
             println!("seed {seed}: {work:?}: {text}");
             followed.insert(follow(&mut c, &text));
-            c.expect_start("probe", 1, PATIENCE);
+            c.expect_start("probe", 1, START_TIMEOUT);
         }
     }
     assert_eq!(

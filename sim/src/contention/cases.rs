@@ -5,36 +5,36 @@ use std::collections::BTreeSet;
 use fastrand::Rng;
 use serde_json::json;
 
-use super::cluster::Cluster;
-use super::users::Kind::{App, Executors, Job};
-use super::users::{SLACK, Work};
+use super::cluster::ContentionCluster;
+use super::users::UserWorkKind::{App, Executors, Job};
+use super::users::{SLACK, TestWorkload};
 
 /// The longest of the short jobs, with the allowed latency.
 const TURNOVER: f64 = 45.0 + SLACK;
 /// The preemption delay of these tests, with the allowed latency.
 const PREEMPTED: f64 = 5.0 + SLACK;
 
-fn empty() -> Cluster {
-    Cluster::new(1, &[8, 8, 8])
+fn empty() -> ContentionCluster {
+    ContentionCluster::new(1, &[8, 8, 8])
 }
 
-fn with_short_jobs(mut c: Cluster) -> Cluster {
+fn with_short_jobs(mut c: ContentionCluster) -> ContentionCluster {
     c.queue_jobs(&mut Rng::with_seed(1), &Job.of("filler", 400, 1), &[1]);
-    c.pass(50.5);
+    c.advance(50.5);
     c
 }
 
 /// Jobs of an hour borrow the guarantee of role `prod`.
-fn with_lent_guarantee(mut c: Cluster, cores: u64) -> Cluster {
+fn with_lent_guarantee(mut c: ContentionCluster, cores: u64) -> ContentionCluster {
     c.operate("preemption on --after 5");
     c.operate(&format!("quota set prod --guarantee cpus={cores}"));
     c.submit(&Job.of("filler", 100, 1));
-    c.pass(10.0);
+    c.advance(10.0);
     assert_eq!(c.cores_of(""), 24, "the guarantee is lent out");
     c
 }
 
-fn agents_of(c: &Cluster, name: &str) -> BTreeSet<usize> {
+fn agents_of(c: &ContentionCluster, name: &str) -> BTreeSet<usize> {
     c.named(name).map(|run| run.agent).collect()
 }
 
@@ -46,7 +46,7 @@ fn wide_work_of_any_framework_starts_among_narrow_jobs() {
             let job = c.submit(&kind.of("wide", 1, cpus));
             assert!(job.is_none_or(|job| c.frameworks.batch.ahead_of(job) == Some(0)));
             c.expect_start("wide", 1, TURNOVER);
-            c.pass(0.3);
+            c.advance(0.3);
             assert!(c.victims().is_empty() && c.cores_of("") == 24);
         }
     }
@@ -56,13 +56,13 @@ fn wide_work_of_any_framework_starts_among_narrow_jobs() {
 fn the_true_count_is_stated() {
     let mut c = empty();
     c.submit(&Job.of("filler", 116, 1));
-    c.pass(1.0);
+    c.advance(1.0);
     assert_eq!(c.demand()[0].count, 92);
 }
 
 #[test]
 fn only_jobs_that_end_in_time_are_backfilled() {
-    let mut c = Cluster::new(1, &[8]);
+    let mut c = ContentionCluster::new(1, &[8]);
     for (name, cpus, seconds, is_declared) in [
         ("first", 4, 100, true),
         ("wide", 8, 10, true),
@@ -71,7 +71,7 @@ fn only_jobs_that_end_in_time_are_backfilled() {
         ("short", 1, 50, true),
     ] {
         c.submit(&Job.of(name, 1, cpus).lasting(seconds, is_declared));
-        c.pass(0.1);
+        c.advance(0.1);
     }
     c.expect_start("short", 1, SLACK);
     c.expect_start("wide", 1, 100.0 + SLACK);
@@ -80,7 +80,7 @@ fn only_jobs_that_end_in_time_are_backfilled() {
 
 #[test]
 fn a_reservation_behind_a_long_job_gains_another_agent() {
-    let mut c = Cluster::new(1, &[8, 8]);
+    let mut c = ContentionCluster::new(1, &[8, 8]);
     c.submit(&Job.of("long", 1, 8));
     let mut c = with_short_jobs(c);
     c.submit(&Job.of("wide", 1, 8));
@@ -89,8 +89,8 @@ fn a_reservation_behind_a_long_job_gains_another_agent() {
 
 #[test]
 fn jobs_that_cannot_start_do_not_take_the_reservation() {
-    let mut c = Cluster::new(1, &[8, 8]);
-    c.submit(&Work {
+    let mut c = ContentionCluster::new(1, &[8, 8]);
+    c.submit(&TestWorkload {
         avoids: Some(1),
         ..Job.of("picky", 500, 4)
     });
@@ -103,12 +103,12 @@ fn jobs_that_cannot_start_do_not_take_the_reservation() {
 #[test]
 fn the_nodes_of_a_parallel_job_start_together() {
     let mut c = with_short_jobs(empty());
-    c.submit(&Work {
+    c.submit(&TestWorkload {
         nodes: 3,
         ..Job.of("mpi", 1, 6)
     });
     c.expect_start("mpi", 1, TURNOVER);
-    c.pass(0.05);
+    c.advance(0.05);
     assert_eq!(agents_of(&c, "mpi").len(), 3);
 }
 
@@ -121,7 +121,7 @@ fn a_replacement_may_exceed_the_share() {
     c.restart_app(&app);
     c.expect_start("web", 4, TURNOVER);
     c.expect_start("web", 6, 2.0 * SLACK);
-    c.pass(SLACK);
+    c.advance(SLACK);
     assert_eq!(c.cores_of("services"), 12);
 }
 
@@ -158,15 +158,15 @@ fn an_app_that_is_too_large_is_reported_and_skipped() {
             "{answer}"
         );
     }
-    c.pass(1.0);
+    c.advance(1.0);
     assert!(c.put_app(&App.of("web", 1, 8).team("prod"), "")["warnings"].is_null());
     c.expect_start("web", 1, PREEMPTED);
     assert_eq!(c.victims().len(), 8);
 }
 
 #[test]
-fn the_youngest_job_goes_before_older_jobs_and_services() {
-    let mut c = Cluster::new(1, &[3]);
+fn the_youngest_job_is_preempted_before_older_jobs_and_services() {
+    let mut c = ContentionCluster::new(1, &[3]);
     for work in [
         Job.of("old", 1, 1),
         Job.of("young", 1, 1),
@@ -174,7 +174,7 @@ fn the_youngest_job_goes_before_older_jobs_and_services() {
             .with(json!({ "upgradeStrategy": { "minimumHealthCapacity": 0 } })),
     ] {
         c.submit(&work);
-        c.pass(10.0);
+        c.advance(10.0);
     }
     c.operate("preemption on --after 5");
     c.operate("quota set prod --guarantee cpus=3");
@@ -188,17 +188,17 @@ fn the_youngest_job_goes_before_older_jobs_and_services() {
 
 #[test]
 fn an_app_is_never_preempted_below_its_minimum_capacity() {
-    let mut c = Cluster::new(1, &[5]);
+    let mut c = ContentionCluster::new(1, &[5]);
     c.submit(&App.of("only", 1, 1));
     c.submit(
         &App.of("web", 4, 1)
             .with(json!({ "upgradeStrategy": { "minimumHealthCapacity": 0.5 } })),
     );
-    c.pass(1.0);
+    c.advance(1.0);
     c.operate("preemption on --after 5");
     c.operate("quota set prod --guarantee cpus=5");
     c.submit(&Job.of("urgent", 5, 1).team("prod"));
-    c.pass(120.0);
+    c.advance(120.0);
     assert_eq!(c.cores_of("prod"), 2);
     assert!(c.victims().len() == 2 && c.victims().iter().all(|run| run.name.starts_with("web")));
 }
@@ -209,7 +209,7 @@ fn eight_tasks_preempt_in_one_round() {
         let mut c = with_lent_guarantee(empty(), 8);
         c.submit(&kind.of("urgent", 10, 1).team("prod"));
         c.expect_start("urgent", 8, PREEMPTED);
-        c.pass(60.0);
+        c.advance(60.0);
         assert_eq!(c.victims().len(), 8, "{kind:?}");
     }
 }
@@ -221,7 +221,7 @@ fn a_guarantee_is_not_lent_to_tasks_that_cannot_be_preempted() {
     c.operate("quota set prod --guarantee cpus=16");
     let mut c = with_short_jobs(c);
     c.submit(&App.of("web", 12, 1));
-    c.pass(2.0 * TURNOVER);
+    c.advance(2.0 * TURNOVER);
     assert_eq!(c.cores_of("services"), 8);
     c.submit(&Job.of("urgent", 16, 1).team("prod"));
     c.expect_start("urgent", 16, PREEMPTED);
@@ -248,7 +248,7 @@ fn one_limit_covers_a_teams_apps_jobs_and_spark() {
             &Job.of("jobs", 100, 1).team("lab"),
             &[1],
         );
-        c.pass(1.0);
+        c.advance(1.0);
         c.submit(&App.of("web", 1, 2).team("lab"));
         c.submit(&Executors.of("etl", 4, 1).team("lab"));
         c.expect_start("web", 1, TURNOVER);
@@ -267,9 +267,9 @@ fn weights_divide_the_cluster_between_teams_of_one_queue() {
         &Job.of("jobs", 100, 1).team("lab"),
         &[4],
     );
-    c.pass(120.0);
+    c.advance(120.0);
     let samples = (0..200).map(|_| {
-        c.pass(1.0);
+        c.advance(1.0);
         c.cores_of("lab")
     });
     let mean = samples.sum::<u64>() as f64 / 200.0;
@@ -279,10 +279,10 @@ fn weights_divide_the_cluster_between_teams_of_one_queue() {
 #[test]
 fn a_spark_driver_is_admitted_only_with_room_for_an_executor() {
     for cores in [&[2][..], &[1, 1]] {
-        let mut c = Cluster::new(1, cores);
+        let mut c = ContentionCluster::new(1, cores);
         let apps = ["one", "two"].map(|name| Executors.of(name, 1, 1).lasting(30, false));
         apps.iter().for_each(|app| c.create_pod(app, "driver", 0));
-        c.pass(10.0);
+        c.advance(10.0);
         assert_eq!(c.runs.len(), 1);
         assert!(c.why(&apps[1], None).contains("room for an executor"));
         c.submit(&apps[0]);
@@ -295,7 +295,7 @@ fn a_spark_driver_is_admitted_only_with_room_for_an_executor() {
 fn instances_and_executors_are_spread() {
     for seed in super::seeds() {
         for kind in [App, Executors] {
-            let mut c = Cluster::new(seed, &[8, 8, 8]);
+            let mut c = ContentionCluster::new(seed, &[8, 8, 8]);
             c.operate(
                 [
                     "weight lab 1",
@@ -317,10 +317,10 @@ fn an_app_with_a_volume_starts_at_once_beside_another_app() {
     for seed in 0..4 {
         for cores in [2, 8] {
             for (other, pause) in [("api", 0.0), ("web", 0.0), ("api", 0.004), ("web", 0.01)] {
-                let mut c = Cluster::new(seed, &[cores]);
+                let mut c = ContentionCluster::new(seed, &[cores]);
                 let both = [db.clone(), App.of(other, 1, 1)];
                 c.submit(&both[(seed % 2) as usize]);
-                c.pass(pause);
+                c.advance(pause);
                 c.submit(&both[1 - (seed % 2) as usize]);
                 c.expect_start("", 2, 0.5);
             }
@@ -335,12 +335,12 @@ fn an_app_with_a_volume_gets_room_on_the_agent_with_its_data() {
     let mut c = with_lent_guarantee(empty(), 4);
     c.submit(&db);
     c.expect_start("db", 1, PREEMPTED);
-    c.pass(1.0);
-    c.submit(&Work {
+    c.advance(1.0);
+    c.submit(&TestWorkload {
         count: 0,
         ..db.clone()
     });
-    c.pass(10.0);
+    c.advance(10.0);
     c.submit(&db);
     c.expect_start("db", 2, PREEMPTED);
     assert_eq!((agents_of(&c, "db").len(), c.victims().len()), (1, 8));
@@ -348,7 +348,7 @@ fn an_app_with_a_volume_gets_room_on_the_agent_with_its_data() {
 
 #[test]
 fn a_large_executor_starts_among_small_ones_of_its_role() {
-    let mut c = Cluster::new(1, &[4]);
+    let mut c = ContentionCluster::new(1, &[4]);
     let small = Executors.of("small", 1, 1);
     (0..40).for_each(|n| {
         c.create_pod(
@@ -357,7 +357,7 @@ fn a_large_executor_starts_among_small_ones_of_its_role() {
             n,
         )
     });
-    c.pass(1.0);
+    c.advance(1.0);
     c.submit(&Executors.of("large", 1, 3));
     c.expect_start("large", 1, TURNOVER);
 }

@@ -5,31 +5,34 @@ use std::time::Duration;
 
 use allotment_allocator::Drf;
 use allotment_framework_sdk::session;
-use allotment_master::core::{ConnId, Core, CoreConfig, Effect, Input, Reply, Request, RequestId};
+use allotment_master::core::{
+    ConnId, CoreConfig, CoreRequestId, MasterCore, MasterEffect, MasterInput, MasterReply,
+    MasterRequest,
+};
 use allotment_proto::allot::agent_message::Message as Says;
 use allotment_proto::allot::master_message::Message;
 use allotment_proto::{allot, mesos};
-use allotment_types::{Fixed, Name, Resources, TaskId, Timestamp};
+use allotment_types::{Fixed, ResourceName, Resources, TaskId, Timestamp};
 use fastrand::Rng;
 
-use super::frameworks::Frameworks;
-use crate::actors::agent::Act;
-use crate::actors::agent_model::{Machine, lifetime};
+use super::frameworks::ContentionFrameworks;
+use crate::actors::agent::AgentAction;
+use crate::actors::agent_model::{AgentModel, lifetime};
 use crate::actors::agent_setup::machine_resources;
-use crate::queue::Queue;
+use crate::queue::SimEventQueue;
 
 /// Agents' connections are numbered from here; those of frameworks from 0.
 const FIRST_AGENT: usize = 100;
 
-enum Packet {
-    Up(Box<Input>),
-    Down(Box<Effect>),
+enum ContentionPacket {
+    Up(Box<MasterInput>),
+    Down(Box<MasterEffect>),
     Wake,
 }
 
 /// One task. Times are in seconds.
 #[derive(Debug, Clone)]
-pub(super) struct Run {
+pub(super) struct ContentionTaskRun {
     pub(super) name: String,
     pub(super) role: String,
     pub(super) agent: usize,
@@ -41,25 +44,25 @@ pub(super) struct Run {
     pub(super) preempted_at: Option<f64>,
 }
 
-pub(super) struct Cluster {
-    queue: Queue<Packet>,
+pub(super) struct ContentionCluster {
+    queue: SimEventQueue<ContentionPacket>,
     rng: Rng,
     /// The last arrival on each connection and direction, which keeps messages in order.
     arrivals: BTreeMap<(u64, bool), Timestamp>,
-    master: Core,
-    pub(super) agents: Vec<Machine>,
+    master: MasterCore,
+    pub(super) agents: Vec<AgentModel>,
     /// The agents that have not been stopped.
     running: BTreeSet<usize>,
     /// The attributes and the lifetime of the agents that have any.
     declared: BTreeMap<usize, (Vec<mesos::Attribute>, Option<f64>)>,
-    pub(super) frameworks: Frameworks,
-    pub(super) runs: BTreeMap<TaskId, Run>,
+    pub(super) frameworks: ContentionFrameworks,
+    pub(super) runs: BTreeMap<TaskId, ContentionTaskRun>,
 }
 
-impl Cluster {
+impl ContentionCluster {
     /// Agents `m0`, `m1`, … with these numbers of cores.
     pub(super) fn new(seed: u64, cores: &[u64]) -> Self {
-        let defaults = allotment_master::Config::default();
+        let defaults = allotment_master::MasterConfig::default();
         let config = CoreConfig {
             info: mesos::MasterInfo {
                 id: "m".to_owned(),
@@ -69,7 +72,7 @@ impl Cluster {
             agent_ping_interval: defaults.agent_ping_interval,
             agent_ping_misses: defaults.agent_ping_misses,
             agent_timeout: defaults.agent_timeout,
-            detection: allotment_master::core::Detection::default(),
+            detection: allotment_master::core::DetectionConfig::default(),
             offer_timeout: defaults.offer_timeout,
             allocation_coalesce: defaults.allocation_coalesce,
             allocation_interval: defaults.allocation_interval,
@@ -77,10 +80,10 @@ impl Cluster {
             network: defaults.network,
         };
         let mut cluster = Self {
-            queue: Queue::default(),
+            queue: SimEventQueue::default(),
             rng: Rng::with_seed(seed),
             arrivals: BTreeMap::new(),
-            master: Core::new(
+            master: MasterCore::new(
                 config,
                 Timestamp::ZERO,
                 Default::default(),
@@ -89,16 +92,16 @@ impl Cluster {
             agents: Vec::new(),
             running: BTreeSet::new(),
             declared: BTreeMap::new(),
-            frameworks: Frameworks::new(seed),
+            frameworks: ContentionFrameworks::new(seed),
             runs: BTreeMap::new(),
         };
         cores.iter().for_each(|cores| cluster.add_agent(*cores));
-        cluster.pass(1.0);
+        cluster.advance(1.0);
         cluster
     }
 
     pub(super) fn add_agent(&mut self, cores: u64) {
-        let total = machine_resources(cores).with_scalar(Name::DISK, Fixed::units(10_000));
+        let total = machine_resources(cores).with_scalar(ResourceName::DISK, Fixed::units(10_000));
         self.start_agent(format!("m{}", self.agents.len()), total, Vec::new(), None);
     }
 
@@ -112,7 +115,7 @@ impl Cluster {
     ) -> usize {
         let (agent, rng) = (self.agents.len(), self.rng.fork());
         self.agents
-            .push(Machine::new(hostname, total, rng, self.queue.now()));
+            .push(AgentModel::new(hostname, total, rng, self.queue.now()));
         self.running.insert(agent);
         self.declared.insert(agent, (attributes, lifetime_seconds));
         agent
@@ -125,11 +128,14 @@ impl Cluster {
             let message = Some(Says::Unregister(allot::Unregister {}));
             self.perform(
                 agent,
-                vec![Act::Send(Box::new(allot::AgentMessage { message }))],
+                vec![AgentAction::Send(Box::new(allot::AgentMessage { message }))],
             );
         }
         self.running.remove(&agent);
-        self.send(conn, Packet::Up(Box::new(Input::AgentClosed { conn })));
+        self.send(
+            conn,
+            ContentionPacket::Up(Box::new(MasterInput::AgentClosed { conn })),
+        );
         for run in self.runs.values_mut().filter(|run| run.agent == agent) {
             run.end.get_or_insert(now);
         }
@@ -143,11 +149,11 @@ impl Cluster {
         self.queue.now().as_secs_f64()
     }
 
-    pub(super) fn pass(&mut self, seconds: f64) {
+    pub(super) fn advance(&mut self, seconds: f64) {
         let end = self.queue.now() + Duration::from_secs_f64(seconds);
         while self.queue.now() < end {
             for (conn, input) in std::mem::take(&mut self.frameworks.outbox) {
-                self.send(conn, Packet::Up(Box::new(input)));
+                self.send(conn, ContentionPacket::Up(Box::new(input)));
             }
             let deadlines = self
                 .running
@@ -159,23 +165,23 @@ impl Cluster {
                     .flatten()
                     .fold(end, Timestamp::min)
                     .max(self.queue.now()),
-                Packet::Wake,
+                ContentionPacket::Wake,
             );
             let packet = self.queue.pop_until(end).unwrap();
             self.queue.cancel(wake);
             self.frameworks.now = self.queue.now();
             match packet {
-                Packet::Up(input) => drop(self.step_master(*input)),
-                Packet::Down(effect) => self.deliver(*effect),
-                Packet::Wake => self.tick(),
+                ContentionPacket::Up(input) => drop(self.step_master(*input)),
+                ContentionPacket::Down(effect) => self.deliver(*effect),
+                ContentionPacket::Wake => self.tick(),
             }
         }
         self.master.check().unwrap();
     }
 
-    pub(super) fn ask(&mut self, request: Request) -> Reply {
-        self.step_master(Input::Request {
-            id: RequestId(0),
+    pub(super) fn request(&mut self, request: MasterRequest) -> MasterReply {
+        self.step_master(MasterInput::Request {
+            id: CoreRequestId(0),
             request,
         })
         .unwrap()
@@ -184,30 +190,30 @@ impl Cluster {
     fn tick(&mut self) {
         let now = self.queue.now();
         if self.master.next_deadline().is_some_and(|at| at <= now) {
-            self.step_master(Input::Tick);
+            self.step_master(MasterInput::Tick);
             self.master.check_some(&Default::default()).unwrap();
         }
         for agent in self.running.clone() {
-            let acts = self.agents[agent].on_tick(now);
-            self.perform(agent, acts);
+            let actions = self.agents[agent].on_tick(now);
+            self.perform(agent, actions);
         }
         self.frameworks.tick();
     }
 
-    fn send(&mut self, conn: ConnId, packet: Packet) {
+    fn send(&mut self, conn: ConnId, packet: ContentionPacket) {
         let last = self
             .arrivals
-            .entry((conn.0, matches!(packet, Packet::Up(_))))
+            .entry((conn.0, matches!(packet, ContentionPacket::Up(_))))
             .or_default();
         *last = (*last).max(self.queue.now() + Duration::from_micros(self.rng.u64(100..5000)));
         self.queue.at(*last, packet);
     }
 
-    fn step_master(&mut self, input: Input) -> Option<Reply> {
+    fn step_master(&mut self, input: MasterInput) -> Option<MasterReply> {
         let mut answer = None;
-        let is_tick = input == Input::Tick;
+        let is_tick = input == MasterInput::Tick;
         for effect in self.master.step(self.queue.now(), input).then {
-            if let Effect::ToAgent { message, .. } = &effect
+            if let MasterEffect::ToAgent { message, .. } = &effect
                 && let Some(Message::Kill(kill)) = &message.message
                 && is_tick
             {
@@ -217,7 +223,7 @@ impl Cluster {
                     .unwrap()
                     .preempted_at = Some(now);
             }
-            if let Effect::ToAgent { message, conn } = &effect
+            if let MasterEffect::ToAgent { message, conn } = &effect
                 && let Some(Message::Launch(launch)) = &message.message
             {
                 launch
@@ -226,13 +232,14 @@ impl Cluster {
                     .for_each(|task| self.record(index(*conn) - FIRST_AGENT, task));
             }
             match effect {
-                Effect::ToFramework { conn, .. } | Effect::ToAgent { conn, .. } => {
-                    self.send(conn, Packet::Down(Box::new(effect)))
+                MasterEffect::ToFramework { conn, .. } | MasterEffect::ToAgent { conn, .. } => {
+                    self.send(conn, ContentionPacket::Down(Box::new(effect)))
                 }
-                Effect::Reply { reply, .. } => answer = Some(reply.unwrap()),
-                Effect::CloseAgent { conn, .. }
+                MasterEffect::Reply { reply, .. } => answer = Some(reply.unwrap()),
+                MasterEffect::CloseAgent { conn, .. }
                     if !self.running.contains(&(index(conn) - FIRST_AGENT)) => {}
-                Effect::CloseAgent { reason, .. } | Effect::CloseFramework { reason, .. } => {
+                MasterEffect::CloseAgent { reason, .. }
+                | MasterEffect::CloseFramework { reason, .. } => {
                     panic!("closed: {reason}")
                 }
                 _ => {}
@@ -242,7 +249,7 @@ impl Cluster {
     }
 
     fn record(&mut self, agent: usize, task: &mesos::TaskInfo) {
-        let run = Run {
+        let run = ContentionTaskRun {
             name: task.name.clone(),
             role: task.resources[0]
                 .allocation_info
@@ -264,36 +271,36 @@ impl Cluster {
             .insert(TaskId::try_from(&task.task_id).unwrap(), run);
     }
 
-    fn deliver(&mut self, effect: Effect) {
+    fn deliver(&mut self, effect: MasterEffect) {
         match effect {
-            Effect::ToFramework { conn, event } => self.frameworks.step_session(
+            MasterEffect::ToFramework { conn, event } => self.frameworks.step_session(
                 index(conn),
                 session::Input::Received {
                     connection: 1,
                     event,
                 },
             ),
-            Effect::ToAgent { conn, message } => {
+            MasterEffect::ToAgent { conn, message } => {
                 let agent = index(conn) - FIRST_AGENT;
                 if self.running.contains(&agent) {
-                    let acts = self.agents[agent].on_message(self.queue.now(), message);
-                    self.perform(agent, acts);
+                    let actions = self.agents[agent].on_message(self.queue.now(), message);
+                    self.perform(agent, actions);
                 }
             }
             other => panic!("{other:?} is no message"),
         }
     }
 
-    fn perform(&mut self, agent: usize, acts: Vec<Act>) {
+    fn perform(&mut self, agent: usize, actions: Vec<AgentAction>) {
         let conn = ConnId((FIRST_AGENT + agent) as u64);
-        for act in acts {
+        for act in actions {
             match act {
-                Act::Connect => {
-                    self.step_master(Input::AgentOpened { conn });
-                    let acts = self.agents[agent].on_connected();
-                    self.perform(agent, acts);
+                AgentAction::Connect => {
+                    self.step_master(MasterInput::AgentOpened { conn });
+                    let actions = self.agents[agent].on_connected();
+                    self.perform(agent, actions);
                 }
-                Act::Send(mut message) => {
+                AgentAction::Send(mut message) => {
                     if let Some(Says::Register(register)) = &mut message.message {
                         (register.agent.attributes, register.remaining_seconds) =
                             self.declared[&agent].clone();
@@ -301,10 +308,12 @@ impl Cluster {
                     let message = *message;
                     self.send(
                         conn,
-                        Packet::Up(Box::new(Input::AgentMessage { conn, message })),
+                        ContentionPacket::Up(Box::new(MasterInput::AgentMessage { conn, message })),
                     );
                 }
-                Act::Ended { key } => self.runs.get_mut(&key.1).unwrap().end = Some(self.now()),
+                AgentAction::Ended { key } => {
+                    self.runs.get_mut(&key.1).unwrap().end = Some(self.now())
+                }
                 _ => {}
             }
         }

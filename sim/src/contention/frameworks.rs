@@ -3,7 +3,7 @@
 use allotment_batch::core as batch;
 use allotment_framework_sdk::session::{self, Session, Step};
 use allotment_framework_sdk::{Call, Config, Event, Extras};
-use allotment_master::core::{ConnId, Input};
+use allotment_master::core::{ConnId, MasterInput};
 use allotment_services::core as services;
 use allotment_spark::core as spark;
 use allotment_types::{Role, TaskId, Timestamp};
@@ -13,18 +13,18 @@ const SERVICES: usize = 0;
 const BATCH: usize = 1;
 const SPARK: usize = 2;
 
-pub(super) struct Frameworks {
+pub(super) struct ContentionFrameworks {
     pub(super) now: Timestamp,
-    pub(super) outbox: Vec<(ConnId, Input)>,
+    pub(super) outbox: Vec<(ConnId, MasterInput)>,
     sessions: [Session; 3],
-    services: services::Core,
-    pub(super) batch: batch::Core,
-    spark: spark::Core,
+    services: services::ServicesCore,
+    pub(super) batch: batch::QueueCore,
+    spark: spark::SparkCore,
     /// While this is set, output transfers wait here.
     pub(super) held_transfers: Option<Vec<TaskId>>,
 }
 
-impl Frameworks {
+impl ContentionFrameworks {
     pub(super) fn new(seed: u64) -> Self {
         let role = |name| Role::parse(name).unwrap();
         let session = |name| {
@@ -38,7 +38,7 @@ impl Frameworks {
             )
             .unwrap()
         };
-        let config = allotment_services::Config {
+        let config = allotment_services::ServicesConfig {
             role: role("services"),
             // No load balancer follows the instances here.
             shutdown_delay: std::time::Duration::ZERO,
@@ -48,13 +48,13 @@ impl Frameworks {
             now: Timestamp::ZERO,
             outbox: Vec::new(),
             sessions: ["services", "batch", "spark"].map(session),
-            services: services::Core::new((&config).into(), seed),
-            batch: batch::Core::recover(
+            services: services::ServicesCore::new((&config).into(), seed),
+            batch: batch::QueueCore::recover(
                 crate::actors::batch::settings(&mut fastrand::Rng::with_seed(seed)),
                 Default::default(),
                 Timestamp::ZERO,
             ),
-            spark: spark::Core::new(role("spark"), seed, Timestamp::ZERO),
+            spark: spark::SparkCore::new(role("spark"), seed, Timestamp::ZERO),
             held_transfers: None,
         }
     }
@@ -78,13 +78,13 @@ impl Frameworks {
         let is_due = |deadline: Option<Timestamp>| deadline.is_some_and(|at| at <= now);
         (0..3).for_each(|at| self.step_session(at, session::Input::Tick));
         if is_due(self.services.next_deadline()) {
-            self.step_services(services::Input::Tick);
+            self.step_services(services::ServicesInput::Tick);
         }
         if is_due(self.batch.next_deadline()) {
-            self.step_batch(batch::Input::Tick);
+            self.step_batch(batch::QueueInput::Tick);
         }
         if is_due(self.spark.next_deadline()) {
-            self.step_spark(spark::Input::Tick);
+            self.step_spark(spark::SparkInput::Tick);
         }
     }
 
@@ -104,8 +104,8 @@ impl Frameworks {
             match effect {
                 session::Effect::Connect { subscribe, .. } => self.outbox.extend(
                     [
-                        Input::FrameworkOpened { conn },
-                        Input::FrameworkCall {
+                        MasterInput::FrameworkOpened { conn },
+                        MasterInput::FrameworkCall {
                             conn,
                             call: *subscribe,
                         },
@@ -114,7 +114,7 @@ impl Frameworks {
                 ),
                 session::Effect::Send(call) => self
                     .outbox
-                    .push((conn, Input::FrameworkCall { conn, call: *call })),
+                    .push((conn, MasterInput::FrameworkCall { conn, call: *call })),
                 session::Effect::Deliver(event)
                     if !matches!(event, Event::Rejected { .. } | Event::Error(_)) =>
                 {
@@ -129,22 +129,22 @@ impl Frameworks {
         let plan = self.sessions[at].plan();
         match at {
             SERVICES => {
-                self.step_services(services::Input::Plan(plan));
-                self.step_services(services::Input::Event(event));
+                self.step_services(services::ServicesInput::Plan(plan));
+                self.step_services(services::ServicesInput::Event(event));
             }
             SPARK => {
-                self.step_spark(spark::Input::Plan(plan));
-                self.step_spark(spark::Input::Event(event));
+                self.step_spark(spark::SparkInput::Plan(plan));
+                self.step_spark(spark::SparkInput::Event(event));
             }
             _ => {
-                self.step_batch(batch::Input::Plan(plan));
+                self.step_batch(batch::QueueInput::Plan(plan));
                 self.step_batch(match event {
-                    Event::Subscribed { framework } => batch::Input::Subscribed(framework),
-                    Event::Offers(offers) => batch::Input::Offers(offers),
-                    Event::Rescinded(offer) => batch::Input::Rescinded(offer),
-                    Event::Update(update) => batch::Input::Update(update),
-                    Event::AgentLost(agent) => batch::Input::AgentLost(agent),
-                    Event::InverseOffers(asked) => batch::Input::InverseOffers(asked),
+                    Event::Subscribed { framework } => batch::QueueInput::Subscribed(framework),
+                    Event::Offers(offers) => batch::QueueInput::Offers(offers),
+                    Event::Rescinded(offer) => batch::QueueInput::Rescinded(offer),
+                    Event::Update(update) => batch::QueueInput::Update(update),
+                    Event::AgentLost(agent) => batch::QueueInput::AgentLost(agent),
+                    Event::InverseOffers(asked) => batch::QueueInput::InverseOffers(asked),
                     Event::InverseRescinded(_) => return,
                     other => panic!("batch: {other:?}"),
                 });
@@ -153,13 +153,17 @@ impl Frameworks {
     }
 
     /// Steps the services core and returns the body of its response.
-    pub(super) fn step_services(&mut self, input: services::Input) -> Value {
+    pub(super) fn step_services(&mut self, input: services::ServicesInput) -> Value {
         let mut body = Value::Null;
         for effect in self.services.step(self.now, input).then {
             match effect {
-                services::Effect::Call(call) => self.call(SERVICES, call, &Extras::default()),
-                services::Effect::CallWith(call, extras) => self.call(SERVICES, call, &extras),
-                services::Effect::Answer { answer, .. } => {
+                services::ServicesEffect::Call(call) => {
+                    self.call(SERVICES, call, &Extras::default())
+                }
+                services::ServicesEffect::CallWith(call, extras) => {
+                    self.call(SERVICES, call, &extras)
+                }
+                services::ServicesEffect::Respond { answer, .. } => {
                     assert!(answer.status < 300, "{answer:?}");
                     body = answer.body.unwrap_or_default();
                 }
@@ -170,17 +174,17 @@ impl Frameworks {
     }
 
     /// Returns the number of a submitted cluster.
-    pub(super) fn step_batch(&mut self, input: batch::Input) -> Option<u32> {
+    pub(super) fn step_batch(&mut self, input: batch::QueueInput) -> Option<u32> {
         let (mut cluster, mut transfers) = (None, Vec::new());
         for effect in self.batch.step(self.now, input).then {
             match effect {
-                batch::Effect::Call(call) => self.call(BATCH, call, &Extras::default()),
-                batch::Effect::CallWith(call, extras) => self.call(BATCH, call, &extras),
-                batch::Effect::Reply(_, batch::Answer::Submitted(clusters)) => {
+                batch::QueueEffect::Call(call) => self.call(BATCH, call, &Extras::default()),
+                batch::QueueEffect::CallWith(call, extras) => self.call(BATCH, call, &extras),
+                batch::QueueEffect::Reply(_, batch::QueueReply::Submitted(clusters)) => {
                     cluster = Some(clusters[0].cluster)
                 }
-                batch::Effect::Reply(_, answer) => panic!("{answer:?}"),
-                batch::Effect::Transfer(transfer) => transfers.push(transfer.task),
+                batch::QueueEffect::Reply(_, answer) => panic!("{answer:?}"),
+                batch::QueueEffect::Transfer(transfer) => transfers.push(transfer.task),
                 _ => {}
             }
         }
@@ -188,7 +192,7 @@ impl Frameworks {
             held.append(&mut transfers);
         }
         for task in transfers {
-            self.step_batch(batch::Input::Transferred {
+            self.step_batch(batch::QueueInput::Transferred {
                 task,
                 outcome: Ok(()),
             });
@@ -197,13 +201,13 @@ impl Frameworks {
     }
 
     /// Steps the Spark core and returns the body of its response.
-    pub(super) fn step_spark(&mut self, input: spark::Input) -> Value {
+    pub(super) fn step_spark(&mut self, input: spark::SparkInput) -> Value {
         let mut body = Value::Null;
         for effect in self.spark.step(self.now, input).then {
             match effect {
-                spark::Effect::Call(call) => self.call(SPARK, call, &Extras::default()),
-                spark::Effect::CallWith(call, extras) => self.call(SPARK, call, &extras),
-                spark::Effect::Answer(_, answer) => {
+                spark::SparkEffect::Call(call) => self.call(SPARK, call, &Extras::default()),
+                spark::SparkEffect::CallWith(call, extras) => self.call(SPARK, call, &extras),
+                spark::SparkEffect::Answer(_, answer) => {
                     assert!(answer.status < 300, "{answer:?}");
                     body = answer.body;
                 }

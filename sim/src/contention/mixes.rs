@@ -2,17 +2,17 @@
 
 use fastrand::Rng;
 
-use super::cluster::Cluster;
+use super::cluster::ContentionCluster;
 use super::seeds;
-use super::users::Kind::{App, Executors, Job};
-use super::users::{SLACK, Work};
+use super::users::UserWorkKind::{App, Executors, Job};
+use super::users::{SLACK, TestWorkload};
 
 /// A cluster that an app, a Spark application and the jobs of up to three users keep full.
-pub(super) fn busy(rng: &mut Rng, is_declared: bool, commands: &[String]) -> Cluster {
+pub(super) fn busy(rng: &mut Rng, is_declared: bool, commands: &[String]) -> ContentionCluster {
     let cores: Vec<u64> = (0..rng.usize(3..=6))
         .map(|_| rng.choice([8, 8, 12, 16]).unwrap())
         .collect();
-    let mut c = Cluster::new(rng.u64(..1 << 32), &cores);
+    let mut c = ContentionCluster::new(rng.u64(..1 << 32), &cores);
     c.operate(&format!("weight red {}", rng.u8(2..=3)));
     c.operate(&format!("quota set blue --limit cpus={}", rng.u8(4..=16)));
     commands.iter().for_each(|command| c.operate(command));
@@ -22,7 +22,7 @@ pub(super) fn busy(rng: &mut Rng, is_declared: bool, commands: &[String]) -> Clu
             .of("etl", rng.u32(0..=4), rng.u64(1..=2))
             .lasting(rng.u64(10..=25), false),
     );
-    c.pass(1.0);
+    c.advance(1.0);
     let widths: [&[u64]; 3] = [&[1], &[1, 1, 1, 2], &[1, 1, 1, 1, 2, 2, 4]];
     for user in 0..rng.usize(1..=3) {
         let team = [None, Some("red"), Some("blue")][rng.usize(..if user == 0 { 2 } else { 3 })];
@@ -36,13 +36,13 @@ pub(super) fn busy(rng: &mut Rng, is_declared: bool, commands: &[String]) -> Clu
                     *rng.choice(widths).unwrap(),
                 )
                 .lasting(rng.u64(3..=9) * 5 + rng.u64(0..2), is_declared);
-            c.submit(&Work {
+            c.submit(&TestWorkload {
                 team,
                 avoids,
                 ..work
             });
         }
-        c.submit(&Work {
+        c.submit(&TestWorkload {
             team,
             avoids,
             ..Job
@@ -50,21 +50,21 @@ pub(super) fn busy(rng: &mut Rng, is_declared: bool, commands: &[String]) -> Clu
                 .lasting(37, is_declared)
         });
     }
-    c.pass(30.0 + 30.0 * rng.f64());
+    c.advance(30.0 + 30.0 * rng.f64());
     c
 }
 
 /// One task of any framework, in a role that has none.
-pub(super) fn probe(rng: &mut Rng) -> Work {
+pub(super) fn probe(rng: &mut Rng) -> TestWorkload {
     let kind = rng.choice([Job, App, Executors]).unwrap();
-    Work {
+    TestWorkload {
         avoids: (kind != Executors && rng.bool()).then(|| rng.usize(..3)),
         ..kind.of("probe", 1, rng.u64(1..=8)).team("prod")
     }
 }
 
 /// For each agent, the remaining time of its longest task; infinite where the work cannot run.
-fn longest_remaining(c: &Cluster, work: &Work) -> Vec<f64> {
+fn longest_remaining(c: &ContentionCluster, work: &TestWorkload) -> Vec<f64> {
     let remaining = |agent| {
         let ending = || {
             c.live()
@@ -90,12 +90,12 @@ fn wait_of_probe(seed: u64, is_declared: bool) -> (f64, f64, f64) {
         )
     } else {
         // The hardest case: a whole agent of three, each of which runs eight jobs.
-        let mut c = Cluster::new(seed, &[8, 8, 8]);
+        let mut c = ContentionCluster::new(seed, &[8, 8, 8]);
         c.queue_jobs(rng, &Job.of("filler", 200, 1).lasting(0, is_declared), &[1]);
-        c.pass(5.0 + 60.0 * rng.f64());
+        c.advance(5.0 + 60.0 * rng.f64());
         (
             c,
-            Work {
+            TestWorkload {
                 cpus: 8,
                 ..probe(rng)
             },
@@ -103,7 +103,7 @@ fn wait_of_probe(seed: u64, is_declared: bool) -> (f64, f64, f64) {
     };
     // The probe is next in line only if no earlier job has a reservation.
     while (0..c.agents.len()).any(|agent| c.is_reserved(agent)) {
-        c.pass(0.7);
+        c.advance(0.7);
     }
     let mut bounds = longest_remaining(&c, &work);
     bounds.retain(|bound| bound.is_finite());
@@ -150,7 +150,7 @@ fn without_run_times_the_next_task_waits_only_for_tasks_that_already_run() {
 
 #[test]
 #[ignore = "slow"]
-fn guaranteed_tasks_start_after_the_delay_and_no_victim_dies_in_vain() {
+fn guaranteed_tasks_start_after_the_delay_without_needless_preemption() {
     let mut n_victims = 0;
     for seed in seeds() {
         println!("seed {seed}");
@@ -168,7 +168,7 @@ fn guaranteed_tasks_start_after_the_delay_and_no_victim_dies_in_vain() {
         let since = c.now();
         c.submit(&work);
         c.expect_start("probe", work.count as usize, f64::from(delay) + SLACK);
-        c.pass(10.0);
+        c.advance(10.0);
         for victim in c.victims() {
             let at = victim.preempted_at.unwrap();
             assert!(
@@ -216,7 +216,7 @@ fn the_cluster_stays_allocated_while_fitting_work_waits() {
             .map(|agent| agent.total().cpus().whole())
             .sum();
         let samples = (0..200).map(|_| {
-            c.pass(0.77);
+            c.advance(0.77);
             c.cores_of("")
         });
         shares.push((samples.sum::<u64>() as f64 / (200 * total) as f64, seed));

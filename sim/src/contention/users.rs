@@ -1,20 +1,20 @@
 //! What users and operators do to the cluster, and what they observe.
 
 use allotment_batch::core::{self as batch, job::JobKey};
-use allotment_master::core::{Reply, Request};
+use allotment_master::core::{MasterReply, MasterRequest};
 use allotment_proto::allot;
 use allotment_services::core as services;
 use allotment_spark::core as spark;
 use fastrand::Rng;
 use serde_json::{Value, json};
 
-use super::cluster::{Cluster, Run};
+use super::cluster::{ContentionCluster, ContentionTaskRun};
 
 /// The latency that the bounds allow, in seconds.
 pub(super) const SLACK: f64 = 2.0;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(super) enum Kind {
+pub(super) enum UserWorkKind {
     Job,
     App,
     Executors,
@@ -22,8 +22,8 @@ pub(super) enum Kind {
 
 /// Identical tasks of any of the frameworks.
 #[derive(Debug, Clone)]
-pub(super) struct Work {
-    pub(super) kind: Kind,
+pub(super) struct TestWorkload {
+    pub(super) kind: UserWorkKind,
     /// The prefix of the task names, and the owner of jobs.
     pub(super) name: String,
     pub(super) team: Option<&'static str>,
@@ -40,9 +40,9 @@ pub(super) struct Work {
     pub(super) fields: Value,
 }
 
-impl Kind {
-    pub(super) fn of(self, name: &str, count: u32, cpus: u64) -> Work {
-        Work {
+impl UserWorkKind {
+    pub(super) fn of(self, name: &str, count: u32, cpus: u64) -> TestWorkload {
+        TestWorkload {
             kind: self,
             name: name.to_owned(),
             team: None,
@@ -57,7 +57,7 @@ impl Kind {
     }
 }
 
-impl Work {
+impl TestWorkload {
     pub(super) fn team(self, team: &'static str) -> Self {
         Self {
             team: Some(team),
@@ -82,21 +82,21 @@ impl Work {
     }
 }
 
-impl Cluster {
+impl ContentionCluster {
     /// Returns the first job, if the work is jobs.
-    pub(super) fn submit(&mut self, work: &Work) -> Option<JobKey> {
+    pub(super) fn submit(&mut self, work: &TestWorkload) -> Option<JobKey> {
         match work.kind {
-            Kind::Job => return Some(self.submit_jobs(work)),
-            Kind::App => drop(self.put_app(work, "")),
-            Kind::Executors => (0..work.count).for_each(|n| {
+            UserWorkKind::Job => return Some(self.submit_jobs(work)),
+            UserWorkKind::App => drop(self.put_app(work, "")),
+            UserWorkKind::Executors => (0..work.count).for_each(|n| {
                 self.create_pod(work, "executor", n);
-                self.pass(0.004);
+                self.advance(0.004);
             }),
         }
         None
     }
 
-    fn submit_jobs(&mut self, work: &Work) -> JobKey {
+    fn submit_jobs(&mut self, work: &TestWorkload) -> JobKey {
         let mut request = crate::actors::batch::submission(
             work.count,
             std::time::Duration::from_secs(work.seconds),
@@ -119,16 +119,16 @@ impl Cluster {
         JobKey {
             cluster: self
                 .frameworks
-                .step_batch(batch::Input::Submit { ticket: 0, request })
+                .step_batch(batch::QueueInput::Submit { ticket: 0, request })
                 .unwrap(),
             proc: 0,
         }
     }
 
     /// Queues jobs of 15 to 45 s with these widths.
-    pub(super) fn queue_jobs(&mut self, rng: &mut Rng, like: &Work, widths: &[u64]) {
+    pub(super) fn queue_jobs(&mut self, rng: &mut Rng, like: &TestWorkload, widths: &[u64]) {
         for _ in 0..like.count {
-            self.submit(&Work {
+            self.submit(&TestWorkload {
                 count: 1,
                 cpus: *rng.choice(widths).unwrap(),
                 seconds: rng.u64(15..=45),
@@ -137,7 +137,7 @@ impl Cluster {
         }
     }
 
-    pub(super) fn put_app(&mut self, work: &Work, query: &str) -> Value {
+    pub(super) fn put_app(&mut self, work: &TestWorkload, query: &str) -> Value {
         let mut app = json!({ "cmd": "sleep infinity", "cpus": work.cpus, "mem": 64, "instances": work.count });
         if let Some(team) = work.team {
             app["role"] = json!(team);
@@ -151,18 +151,18 @@ impl Cluster {
         self.rest("PUT", &work.path(), query, &app.to_string())
     }
 
-    pub(super) fn restart_app(&mut self, work: &Work) {
+    pub(super) fn restart_app(&mut self, work: &TestWorkload) {
         self.rest("POST", &format!("{}/restart", work.path()), "", "");
     }
 
     fn rest(&mut self, method: &str, path: &str, query: &str, body: &str) -> Value {
         let request = services::request::read(method, path, query, body.as_bytes()).unwrap();
         self.frameworks
-            .step_services(services::Input::Request { id: 0, request })
+            .step_services(services::ServicesInput::Request { id: 0, request })
     }
 
     /// Creates a pod, and watches its application as a live driver does.
-    pub(super) fn create_pod(&mut self, work: &Work, kind: &str, n: u32) {
+    pub(super) fn create_pod(&mut self, work: &TestWorkload, kind: &str, n: u32) {
         let pod = json!({
             "metadata": { "name": format!("{}-{kind}-{n}", work.name), "labels": { "spark-app-selector": work.name, "spark-role": kind } },
             "spec": { "containers": [{ "command": ["sleep", work.seconds.to_string()], "resources": { "requests": { "cpu": work.cpus.to_string(), "memory": "512Mi" } } }] },
@@ -183,45 +183,46 @@ impl Cluster {
                 &"spark".parse().unwrap(),
             )
             .unwrap();
-            self.frameworks.step_spark(spark::Input::Request(
+            self.frameworks.step_spark(spark::SparkInput::Request(
                 0,
-                spark::Request::Spark(scope, action),
+                spark::SparkRequest::Spark(scope, action),
             ));
         }
     }
 
     /// The response of the work's framework to `allot why`.
-    pub(super) fn why(&mut self, work: &Work, job: Option<JobKey>) -> String {
+    pub(super) fn why(&mut self, work: &TestWorkload, job: Option<JobKey>) -> String {
         match work.kind {
-            Kind::Job => self
+            UserWorkKind::Job => self
                 .frameworks
                 .batch
                 .wait_reason(job.unwrap())
                 .map(|reason| format!("{}; {}", reason.cause, reason.advice))
                 .unwrap_or_default(),
-            Kind::Executors => self.frameworks.step_spark(spark::Input::Request(
+            UserWorkKind::Executors => self.frameworks.step_spark(spark::SparkInput::Request(
                 0,
-                spark::Request::Show(work.name.clone()),
+                spark::SparkRequest::Show(work.name.clone()),
             ))["lines"]
                 .to_string(),
-            Kind::App => {
-                let rooms =
-                    self.agents
-                        .iter()
-                        .enumerate()
-                        .map(|(at, agent)| services::why::AgentRoom {
-                            id: agent.id().unwrap().to_string(),
-                            hostname: format!("m{at}"),
-                            active: true,
-                            place: services::constraint::Place::new(&format!("m{at}"), &[]),
-                            total: agent.total().clone(),
-                            free: agent.total().clone().with_scalar(
-                                allotment_types::Name::CPUS,
-                                allotment_types::Fixed::units(self.idle_on(at)),
-                            ),
-                        });
+            UserWorkKind::App => {
+                let rooms = self.agents.iter().enumerate().map(|(at, agent)| {
+                    services::why::AgentCapacity {
+                        id: agent.id().unwrap().to_string(),
+                        hostname: format!("m{at}"),
+                        active: true,
+                        attributes: services::constraint::ConstraintFields::new(
+                            &format!("m{at}"),
+                            &[],
+                        ),
+                        total: agent.total().clone(),
+                        free: agent.total().clone().with_scalar(
+                            allotment_types::ResourceName::CPUS,
+                            allotment_types::Fixed::units(self.idle_on(at)),
+                        ),
+                    }
+                });
                 self.frameworks
-                    .step_services(services::Input::Agents(rooms.collect()));
+                    .step_services(services::ServicesInput::Agents(rooms.collect()));
                 self.rest("GET", &format!("{}/why", work.path()), "", "")["lines"].to_string()
             }
         }
@@ -249,51 +250,54 @@ impl Cluster {
                 })
                 .collect()
         };
-        self.ask(match words[..] {
-            ["weight", role, weight] => Request::SetWeight(allot::SetWeightRequest {
+        self.request(match words[..] {
+            ["weight", role, weight] => MasterRequest::SetWeight(allot::SetWeightRequest {
                 role: role.to_owned(),
                 weight: weight.parse().unwrap(),
             }),
-            ["quota", "set", role, ..] => Request::SetQuota(allot::SetQuotaRequest {
+            ["quota", "set", role, ..] => MasterRequest::SetQuota(allot::SetQuotaRequest {
                 role: role.to_owned(),
                 guarantees: amounts("--guarantee"),
                 limits: amounts("--limit"),
                 force: None,
             }),
-            ["preemption", "on", ..] => Request::SetPreemption(allot::SetPreemptionRequest {
+            ["preemption", "on", ..] => MasterRequest::SetPreemption(allot::SetPreemptionRequest {
                 after_seconds: flag("--after").unwrap_or("30").parse().ok(),
             }),
             _ => panic!("unknown command {command}"),
         });
-        self.pass(0.05);
+        self.advance(0.05);
     }
 
     pub(super) fn demand(&mut self) -> Vec<allot::WaitingView> {
-        let Reply::Demand(view) = self.ask(Request::GetDemand) else {
+        let MasterReply::Demand(view) = self.request(MasterRequest::GetDemand) else {
             panic!("no demand")
         };
         view.waiting
     }
 
     pub(super) fn is_reserved(&mut self, agent: usize) -> bool {
-        let reply = self.ask(Request::Why(allot::WhyRequest {
+        let reply = self.request(MasterRequest::Why(allot::WhyRequest {
             subject: format!("m{agent}"),
             kind: None,
         }));
         format!("{reply:?}").contains("is reserved for")
     }
 
-    pub(super) fn named<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a Run> {
+    pub(super) fn named<'a>(
+        &'a self,
+        name: &'a str,
+    ) -> impl Iterator<Item = &'a ContentionTaskRun> {
         self.runs
             .values()
             .filter(move |run| run.name.starts_with(name))
     }
 
-    pub(super) fn live(&self) -> impl Iterator<Item = &Run> {
+    pub(super) fn live(&self) -> impl Iterator<Item = &ContentionTaskRun> {
         self.runs.values().filter(|run| run.end.is_none())
     }
 
-    pub(super) fn victims(&self) -> Vec<&Run> {
+    pub(super) fn victims(&self) -> Vec<&ContentionTaskRun> {
         self.runs
             .values()
             .filter(|run| run.preempted_at.is_some())
@@ -321,7 +325,7 @@ impl Cluster {
     pub(super) fn starts_within(&mut self, name: &str, count: usize, seconds: f64) -> bool {
         let end = self.now() + seconds;
         while self.named(name).count() < count && self.now() + 0.25 <= end {
-            self.pass(0.25);
+            self.advance(0.25);
         }
         self.named(name).count() >= count
     }

@@ -10,13 +10,13 @@ pub(crate) const TOP: f64 = 60.0;
 pub(crate) const GAP: f64 = 80.0;
 
 /// One chart: its position and the ranges of its axes.
-pub(crate) struct Panel {
+pub(crate) struct ChartPanel {
     pub(crate) y: f64,
     pub(crate) x_max: f64,
     pub(crate) y_max: f64,
 }
 
-impl Panel {
+impl ChartPanel {
     fn at(&self, x: f64, y: f64) -> (f64, f64) {
         let width = WIDTH - LEFT - RIGHT;
         (
@@ -100,7 +100,7 @@ pub(crate) fn heading(svg: &mut String, text: &str) {
 }
 
 /// Draws a legend entry.
-pub(crate) fn key(svg: &mut String, x: f64, y: f64, colour: &str, name: &str) {
+pub(crate) fn legend_entry(svg: &mut String, x: f64, y: f64, colour: &str, name: &str) {
     let _ = writeln!(
         svg,
         "<rect x=\"{x}\" y=\"{y}\" width=\"14\" height=\"12\" fill=\"{colour}\"/>\
@@ -122,7 +122,7 @@ mod tests {
     use super::decimals;
 
     #[test]
-    fn ticks_are_told_apart() {
+    fn tick_labels_are_distinct() {
         let steps = [1.0, 0.5, 0.2, 10.0, 0.05, 2.0];
         assert_eq!(steps.map(decimals), [0, 1, 1, 0, 2, 0]);
     }

@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-use allotment_master::core::registry::Record;
-use allotment_master::core::{ConnId, Effect, Input};
+use allotment_master::core::registry::RegistryRecord;
+use allotment_master::core::{ConnId, MasterEffect, MasterInput};
 use allotment_proto::allot::{MasterMessage, agent_message, master_message};
 use allotment_proto::mesos::TaskState;
 use allotment_proto::mesos::task_status::Reason;
@@ -179,7 +179,7 @@ impl InjectedBug {
 }
 
 /// Deterministically selects one in `n` names.
-fn unlucky(name: &[u8], n: u8) -> bool {
+fn is_selected(name: &[u8], n: u8) -> bool {
     let sum = name
         .iter()
         .fold(7_u8, |sum, byte| sum.wrapping_mul(31).wrapping_add(*byte));
@@ -188,11 +188,11 @@ fn unlucky(name: &[u8], n: u8) -> bool {
 
 /// A task description of the maximum size. It is built lazily, so that it does not bloat the
 /// binary.
-static AS_LONG_AS_MAY_BE: LazyLock<Bytes> = LazyLock::new(|| vec![0; TASK_LEN_MAX].into());
+static MAX_SIZE_TASK_DATA: LazyLock<Bytes> = LazyLock::new(|| vec![0; TASK_LEN_MAX].into());
 
 /// Applies an injected bug to the master's streams.
 #[derive(Debug, Default)]
-pub(crate) struct Saboteur {
+pub(crate) struct BugInjector {
     bug: InjectedBug,
     /// The first update of each task, for [`InjectedBug::OldUpdateAgain`].
     first: BTreeMap<String, Box<scheduler::Event>>,
@@ -201,7 +201,7 @@ pub(crate) struct Saboteur {
 /// The kind of a Raft message that answers a request for a vote.
 const VOTE: u32 = 6;
 
-impl Saboteur {
+impl BugInjector {
     pub(crate) fn new(bug: InjectedBug) -> Self {
         Self {
             bug,
@@ -209,16 +209,20 @@ impl Saboteur {
         }
     }
 
-    /// Transforms an effect according to the bug. `stranger` finds another connection of the same
-    /// kind.
+    /// Transforms an effect according to the bug. `other_connection` finds another connection of
+    /// the same kind.
     pub(crate) fn effects(
         &mut self,
-        effect: Effect,
-        stranger: impl Fn(ConnId) -> Option<ConnId>,
-    ) -> Vec<Effect> {
+        effect: MasterEffect,
+        other_connection: impl Fn(ConnId) -> Option<ConnId>,
+    ) -> Vec<MasterEffect> {
         match effect {
-            Effect::ToFramework { conn, event } => self.event_to_framework(conn, event, stranger),
-            Effect::ToAgent { conn, message } => self.order_to_agent(conn, message, stranger),
+            MasterEffect::ToFramework { conn, event } => {
+                self.event_to_framework(conn, event, other_connection)
+            }
+            MasterEffect::ToAgent { conn, message } => {
+                self.message_to_agent(conn, message, other_connection)
+            }
             other => vec![other],
         }
     }
@@ -227,8 +231,8 @@ impl Saboteur {
         &mut self,
         conn: ConnId,
         event: Box<scheduler::Event>,
-        stranger: impl Fn(ConnId) -> Option<ConnId>,
-    ) -> Vec<Effect> {
+        other_connection: impl Fn(ConnId) -> Option<ConnId>,
+    ) -> Vec<MasterEffect> {
         let status = event.update.as_ref().map(|update| &update.status);
         let lost = match self.bug {
             InjectedBug::RescindForgotten => event.rescind.is_some(),
@@ -249,10 +253,10 @@ impl Saboteur {
         if self.bug == InjectedBug::OfferToStranger
             && let Some(offers) = &event.offers
             && let Some(offer) = offers.offers.first()
-            && unlucky(offer.id.value.as_bytes(), 8)
-            && let Some(conn) = stranger(conn)
+            && is_selected(offer.id.value.as_bytes(), 8)
+            && let Some(conn) = other_connection(conn)
         {
-            return vec![Effect::ToFramework { conn, event }];
+            return vec![MasterEffect::ToFramework { conn, event }];
         }
         if self.bug == InjectedBug::OldUpdateAgain
             && let Some(status) = status.filter(|status| status.uuid.is_some())
@@ -261,27 +265,29 @@ impl Saboteur {
             let first = first.or_insert_with(|| event.clone()).clone();
             if convert::is_terminal(status.state()) {
                 return vec![
-                    Effect::ToFramework { conn, event },
-                    Effect::ToFramework { conn, event: first },
+                    MasterEffect::ToFramework { conn, event },
+                    MasterEffect::ToFramework { conn, event: first },
                 ];
             }
         }
-        vec![Effect::ToFramework { conn, event }]
+        vec![MasterEffect::ToFramework { conn, event }]
     }
 
-    fn order_to_agent(
+    fn message_to_agent(
         &self,
         conn: ConnId,
         message: MasterMessage,
-        stranger: impl Fn(ConnId) -> Option<ConnId>,
-    ) -> Vec<Effect> {
+        other_connection: impl Fn(ConnId) -> Option<ConnId>,
+    ) -> Vec<MasterEffect> {
         use master_message::Message as M;
         let lost = match (self.bug, &message.message) {
-            (InjectedBug::AcknowledgementLost, Some(M::Acknowledge(ack))) => unlucky(&ack.uuid, 8),
-            (InjectedBug::KillLost, Some(M::Kill(kill))) => {
-                unlucky(kill.task_id.value.as_bytes(), 2)
+            (InjectedBug::AcknowledgementLost, Some(M::Acknowledge(ack))) => {
+                is_selected(&ack.uuid, 8)
             }
-            (InjectedBug::LaunchLost, Some(M::Launch(launch))) => has_unlucky_task(launch),
+            (InjectedBug::KillLost, Some(M::Kill(kill))) => {
+                is_selected(kill.task_id.value.as_bytes(), 2)
+            }
+            (InjectedBug::LaunchLost, Some(M::Launch(launch))) => has_selected_task(launch),
             (InjectedBug::ShutdownForgotten, Some(M::ShutdownFramework(_))) => true,
             _ => false,
         };
@@ -290,26 +296,26 @@ impl Saboteur {
         }
         if self.bug == InjectedBug::LaunchDoubled
             && let Some(M::Launch(launch)) = &message.message
-            && has_unlucky_task(launch)
-            && let Some(second) = stranger(conn)
+            && has_selected_task(launch)
+            && let Some(second) = other_connection(conn)
         {
             return vec![
-                Effect::ToAgent {
+                MasterEffect::ToAgent {
                     conn,
                     message: message.clone(),
                 },
-                Effect::ToAgent {
+                MasterEffect::ToAgent {
                     conn: second,
                     message,
                 },
             ];
         }
-        vec![Effect::ToAgent { conn, message }]
+        vec![MasterEffect::ToAgent { conn, message }]
     }
 
     /// The acknowledgement that the master fabricates instead of forwarding an update.
-    pub(crate) fn swallows(&self, input: &Input) -> Option<Effect> {
-        let Input::AgentMessage { conn, message } = input else {
+    pub(crate) fn fabricated_acknowledgement(&self, input: &MasterInput) -> Option<MasterEffect> {
+        let MasterInput::AgentMessage { conn, message } = input else {
             return None;
         };
         let Some(agent_message::Message::Update(update)) = &message.message else {
@@ -319,8 +325,8 @@ impl Saboteur {
         let uuid = status.uuid.clone()?;
         let chosen = self.bug == InjectedBug::UpdateSwallowed
             && convert::is_terminal(status.state())
-            && unlucky(status.task_id.value.as_bytes(), 8);
-        chosen.then(|| Effect::ToAgent {
+            && is_selected(status.task_id.value.as_bytes(), 8);
+        chosen.then(|| MasterEffect::ToAgent {
             conn: *conn,
             message: MasterMessage {
                 term: None,
@@ -334,15 +340,17 @@ impl Saboteur {
     }
 
     /// Whether the master's I/O layer drops this input.
-    pub(crate) fn ignores(&self, input: &Input) -> bool {
+    pub(crate) fn ignores(&self, input: &MasterInput) -> bool {
         match self.bug {
-            InjectedBug::FrameworkLossUnnoticed => matches!(input, Input::FrameworkClosed { .. }),
+            InjectedBug::FrameworkLossUnnoticed => {
+                matches!(input, MasterInput::FrameworkClosed { .. })
+            }
             _ => false,
         }
     }
 
     /// Alters a framework's call before the master receives it.
-    pub(crate) fn hears_call(&self, call: &mut scheduler::Call) {
+    pub(crate) fn alter_call(&self, call: &mut scheduler::Call) {
         if self.bug == InjectedBug::LateSubscribeHeard
             && let Some(subscribe) = &mut call.subscribe
         {
@@ -356,7 +364,7 @@ impl Saboteur {
     }
 
     /// Alters an agent's message before the master receives it.
-    pub(crate) fn hears_agent(&self, message: &mut allot::AgentMessage) {
+    pub(crate) fn alter_agent_message(&self, message: &mut allot::AgentMessage) {
         if self.bug == InjectedBug::LateRegistrationHeard
             && let Some(agent_message::Message::Register(register)) = &mut message.message
         {
@@ -365,17 +373,17 @@ impl Saboteur {
     }
 
     /// Whether a record reaches the disk.
-    pub(crate) fn writes(&self, record: &Record) -> bool {
+    pub(crate) fn writes(&self, record: &RegistryRecord) -> bool {
         match self.bug {
-            InjectedBug::StoreWriteLost => !matches!(record, Record::Store(_)),
-            InjectedBug::AgentWriteLost => !matches!(record, Record::Agent(_)),
-            InjectedBug::FrameworkWriteLost => !matches!(record, Record::Framework(_)),
+            InjectedBug::StoreWriteLost => !matches!(record, RegistryRecord::Store(_)),
+            InjectedBug::AgentWriteLost => !matches!(record, RegistryRecord::Agent(_)),
+            InjectedBug::FrameworkWriteLost => !matches!(record, RegistryRecord::Framework(_)),
             _ => true,
         }
     }
 
     /// Whether an agent sends this message, which may also be altered.
-    pub(crate) fn says(&self, message: &mut allot::AgentMessage) -> bool {
+    pub(crate) fn lets_agent_send(&self, message: &mut allot::AgentMessage) -> bool {
         match (self.bug, &mut message.message) {
             (InjectedBug::TaskHidden, Some(agent_message::Message::Register(register))) => {
                 register.tasks.pop();
@@ -383,21 +391,21 @@ impl Saboteur {
             }
             (InjectedBug::TasksToldWhole, Some(agent_message::Message::Register(register))) => {
                 for record in &mut register.tasks {
-                    record.task.data = Some(AS_LONG_AS_MAY_BE.clone());
+                    record.task.data = Some(MAX_SIZE_TASK_DATA.clone());
                 }
                 true
             }
             (InjectedBug::EndUnreported, Some(agent_message::Message::Update(update))) => {
                 let status: &mesos::TaskStatus = &update.status;
                 !(convert::is_terminal(status.state())
-                    && unlucky(status.task_id.value.as_bytes(), 8))
+                    && is_selected(status.task_id.value.as_bytes(), 8))
             }
             _ => true,
         }
     }
 
     /// Alters a message between masters.
-    pub(crate) fn votes(&self, message: &mut allot::RaftMessage) {
+    pub(crate) fn alter_raft_message(&self, message: &mut allot::RaftMessage) {
         if self.bug == InjectedBug::VoteGrantedTwice && message.kind == VOTE {
             message.reject = None;
         }
@@ -405,7 +413,7 @@ impl Saboteur {
 
     /// Whether an agent starts a task twice.
     pub(crate) fn starts_twice(&self, task: &str) -> bool {
-        self.bug == InjectedBug::StartedTwice && unlucky(task.as_bytes(), 8)
+        self.bug == InjectedBug::StartedTwice && is_selected(task.as_bytes(), 8)
     }
 
     pub(crate) fn is(&self, bug: InjectedBug) -> bool {
@@ -413,7 +421,7 @@ impl Saboteur {
     }
 }
 
-fn has_unlucky_task(launch: &allot::Launch) -> bool {
+fn has_selected_task(launch: &allot::Launch) -> bool {
     let mut tasks = launch.tasks.iter();
-    tasks.any(|task| unlucky(task.task_id.value.as_bytes(), 8))
+    tasks.any(|task| is_selected(task.task_id.value.as_bytes(), 8))
 }

@@ -11,12 +11,12 @@ pub(super) mod shrink;
 use std::fmt;
 use std::time::Duration;
 
-use super::actors::task_kinds::Make;
-use super::network::streams::{Peer, Way};
+use super::actors::task_kinds::TaskProfile;
+use super::network::streams::{SimPeer, StreamDirection};
 
 /// The point in a step at which a process crashes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum CrashPoint {
+pub(crate) enum SimCrashPoint {
     /// Between two steps.
     Idle,
     /// In the next step that writes, before the write is durable. The records are lost and no
@@ -31,35 +31,35 @@ pub(crate) enum CrashPoint {
 
 /// The master that a fault targets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Whom {
+pub(crate) enum MasterTarget {
     /// The leader at the time of the fault.
     Leader,
     /// The master with this index.
-    Place(usize),
+    Index(usize),
 }
 
-impl fmt::Display for Whom {
+impl fmt::Display for MasterTarget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Leader => f.write_str("the leading master"),
-            Self::Place(place) => write!(f, "master {place}"),
+            Self::Index(index) => write!(f, "master {index}"),
         }
     }
 }
 
 /// A process that can be replaced by one of another version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Node {
+pub(crate) enum UpgradeTarget {
     /// A master, by its index.
     Master(usize),
     /// An agent or a framework.
-    Peer(Peer),
+    Peer(SimPeer),
 }
 
-impl fmt::Display for Node {
+impl fmt::Display for UpgradeTarget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Master(place) => write!(f, "master {place}"),
+            Self::Master(index) => write!(f, "master {index}"),
             Self::Peer(peer) => write!(f, "{peer}"),
         }
     }
@@ -67,7 +67,7 @@ impl fmt::Display for Node {
 
 /// A disruption of a machine that is running tasks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Blow {
+pub(crate) enum MachineDisruption {
     /// Its agent stops and restarts after the given time.
     Restart(Duration),
     /// Its agent stops and restarts on another port.
@@ -76,22 +76,22 @@ pub(crate) enum Blow {
     Drain(Duration),
 }
 
-impl Blow {
+impl MachineDisruption {
     /// The fault that applies this disruption to `machine`.
-    pub(crate) fn on(self, machine: usize) -> Fault {
+    pub(crate) fn on(self, machine: usize) -> SimFault {
         match self {
-            Self::Restart(down) => Fault::AgentCrash {
+            Self::Restart(down) => SimFault::AgentCrash {
                 machine,
                 down,
                 torn: false,
             },
-            Self::Move(down) => Fault::AgentMoves { machine, down },
-            Self::Drain(lasts) => Fault::OperatorDrains { machine, lasts },
+            Self::Move(down) => SimFault::AgentMoves { machine, down },
+            Self::Drain(lasts) => SimFault::OperatorDrains { machine, lasts },
         }
     }
 }
 
-impl fmt::Display for Blow {
+impl fmt::Display for MachineDisruption {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Restart(down) => write!(f, "agent stops for {down:.1?}"),
@@ -103,66 +103,75 @@ impl fmt::Display for Blow {
 
 /// One injected fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Fault {
+pub(crate) enum SimFault {
     /// A stream breaks and loses the messages in flight. Each end notices within two seconds.
-    CutStream(Peer),
+    CutStream(SimPeer),
     /// One or both directions between the masters and a peer are blocked for a while. Neither end
     /// is notified: messages in flight are held and delivered when the partition heals.
     Partition {
-        peer: Peer,
+        peer: SimPeer,
         /// If set, only this master is partitioned from the peer.
-        from: Option<Whom>,
+        from: Option<MasterTarget>,
         to_master: bool,
         from_master: bool,
         lasts: Duration,
     },
     /// The peer's end of a stream breaks and the peer reconnects, while its messages on the old
     /// stream reach the master late.
-    HalfOpen { peer: Peer, lasts: Duration },
+    HalfOpen { peer: SimPeer, lasts: Duration },
     /// A peer's stream breaks, and its next SUBSCRIBE or registration is delayed so that the
     /// following one arrives first.
-    LateReturn { peer: Peer, lasts: Duration },
+    DelayedReconnect { peer: SimPeer, lasts: Duration },
     /// The peer's network repeatedly goes down and up.
-    Flapping(Peer),
+    Flapping(SimPeer),
     /// Every message takes many times as long, for a while.
     SlowNetwork(Duration),
     /// For a while, some messages that the protocol retries are lost and some are duplicated.
     Lossy(Duration),
     /// A peer reads nothing for a while. The master disconnects it if too many messages queue up.
-    SlowReader { peer: Peer, lasts: Duration },
+    SlowReader { peer: SimPeer, lasts: Duration },
     /// A master crashes, losing or tearing its write in progress. It later restarts from its
     /// durable state, with a wall clock that may have jumped.
     MasterCrash {
-        master: Whom,
-        at: CrashPoint,
+        master: MasterTarget,
+        at: SimCrashPoint,
         down: Duration,
         clock_jumps: i32,
     },
     /// All masters lose power.
     MastersCrash { down: Duration, clock_jumps: i32 },
     /// A master is paused for a while (SIGSTOP), and believes that no time has passed.
-    MasterPause { master: Whom, lasts: Duration },
+    MasterPause {
+        master: MasterTarget,
+        lasts: Duration,
+    },
     /// A master cannot receive from the other masters, send to them, or both. Peers may be affected
     /// too.
     MasterCut {
-        master: Whom,
-        hears: bool,
-        is_heard: bool,
+        master: MasterTarget,
+        can_receive: bool,
+        can_send: bool,
         /// Whether agents and frameworks are also cut off.
         peers: bool,
         lasts: Duration,
     },
     /// A master's disk is replaced, either while the process runs or after a sudden loss. An
     /// operator removes the member, and a new one joins in its place.
-    MasterReplaced { master: Whom, running: bool },
+    MasterReplaced { master: MasterTarget, running: bool },
     /// An operator asks the leading master to step down.
     Resign,
     /// Every write to a master's disk is slow for a while.
-    SlowDisk { master: Whom, lasts: Duration },
+    SlowDisk {
+        master: MasterTarget,
+        lasts: Duration,
+    },
     /// A master's disk is full for a while: every write fails and terminates the master.
-    FullDisk { master: Whom, lasts: Duration },
+    FullDisk {
+        master: MasterTarget,
+        lasts: Duration,
+    },
     /// A framework's process crashes and restarts.
-    FrameworkCrash { framework: usize, at: CrashPoint },
+    FrameworkCrash { framework: usize, at: SimCrashPoint },
     /// A framework's process exits permanently.
     FrameworkLeaves(usize),
     /// An operator removes a framework.
@@ -176,7 +185,7 @@ pub(crate) enum Fault {
         lasts: Duration,
     },
     /// An operator changes the weight of a framework's role.
-    OperatorWeighs { framework: usize, weight: u8 },
+    OperatorSetsWeight { framework: usize, weight: u8 },
     /// An operator drains a machine for a while.
     OperatorDrains { machine: usize, lasts: Duration },
     /// An agent's process crashes and later restarts, while its containers keep running. With
@@ -191,26 +200,32 @@ pub(crate) enum Fault {
     /// An agent stops and later restarts on another port.
     AgentMoves { machine: usize, down: Duration },
     /// Sets the profile of a framework's future tasks.
-    Makes { framework: usize, make: Make },
+    SetTaskProfile {
+        framework: usize,
+        profile: TaskProfile,
+    },
     /// Disrupts the machine on which the framework's next task starts, `after` that start.
-    Ambush {
+    DisruptAfterTaskStart {
         framework: usize,
         after: Duration,
-        blow: Blow,
+        disruption: MachineDisruption,
     },
     /// A framework ignores the offers that it receives for a while.
     ForgetsOffers { framework: usize, lasts: Duration },
     /// A master loses its disk and is bootstrapped again, so it starts a separate cluster. An
     /// operator later repairs this.
-    OtherCluster { master: Whom, lasts: Duration },
+    OtherCluster {
+        master: MasterTarget,
+        lasts: Duration,
+    },
     /// A machine is reimaged under its old name. It loses its tasks and its ID, and its size
     /// changes.
     Reimage { machine: usize, cpus: u64 },
     /// A process that ran an older version is replaced by one of the current version.
-    Upgrade(Node),
+    Upgrade(UpgradeTarget),
 }
 
-impl fmt::Display for Fault {
+impl fmt::Display for SimFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::CutStream(peer) => write!(f, "the stream of {peer} breaks"),
@@ -236,10 +251,10 @@ impl fmt::Display for Fault {
                 f,
                 "{peer} reconnects on a new stream, and the old stream is delayed by {lasts:.1?}"
             ),
-            Self::LateReturn { peer, lasts } => {
+            Self::DelayedReconnect { peer, lasts } => {
                 let word = match peer {
-                    Peer::Framework(_) => "SUBSCRIBE",
-                    Peer::Agent(_) => "registration",
+                    SimPeer::Framework(_) => "SUBSCRIBE",
+                    SimPeer::Agent(_) => "registration",
                 };
                 write!(
                     f,
@@ -268,19 +283,19 @@ impl fmt::Display for Fault {
             }
             Self::MasterCut {
                 master,
-                hears,
-                is_heard,
+                can_receive,
+                can_send,
                 peers,
                 lasts,
             } => {
-                let whom = if *peers { "all peers" } else { "other masters" };
-                let what = match (hears, is_heard) {
+                let others = if *peers { "all peers" } else { "other masters" };
+                let what = match (can_receive, can_send) {
                     (false, false) => "cannot send to or receive from",
                     (true, false) => "can receive from but not send to",
                     (false, true) => "can send to but not receive from",
                     (true, true) => "is not cut off from",
                 };
-                write!(f, "{master} {what} {whom} for {lasts:.1?}")
+                write!(f, "{master} {what} {others} for {lasts:.1?}")
             }
             Self::MasterReplaced { master, running } => {
                 let how = if *running { "replaced" } else { "lost" };
@@ -308,7 +323,7 @@ impl fmt::Display for Fault {
                 "an operator limits the role of framework {framework} to {cpus} cpus for \
                  {lasts:.1?}"
             ),
-            Self::OperatorWeighs { framework, weight } => write!(
+            Self::OperatorSetsWeight { framework, weight } => write!(
                 f,
                 "an operator gives the role of framework {framework} weight {weight}"
             ),
@@ -333,16 +348,16 @@ impl fmt::Display for Fault {
                 f,
                 "the agent of machine {machine} stops for {down:.1?} and restarts on another port"
             ),
-            Self::Makes { framework, make } => {
-                write!(f, "new tasks of framework {framework} are {make}")
+            Self::SetTaskProfile { framework, profile } => {
+                write!(f, "new tasks of framework {framework} are {profile}")
             }
-            Self::Ambush {
+            Self::DisruptAfterTaskStart {
                 framework,
                 after,
-                blow,
+                disruption,
             } => write!(
                 f,
-                "{after:.1?} after the next start of a task of framework {framework} its {blow}"
+                "{after:.1?} after the next start of a task of framework {framework} its {disruption}"
             ),
             Self::ForgetsOffers { framework, lasts } => {
                 write!(
@@ -363,7 +378,7 @@ impl fmt::Display for Fault {
     }
 }
 
-impl fmt::Display for CrashPoint {
+impl fmt::Display for SimCrashPoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Idle => f.write_str("between two steps"),
@@ -383,10 +398,14 @@ fn jump(f: &mut fmt::Formatter<'_>, seconds: i32) -> fmt::Result {
     }
 }
 
-impl Fault {
+impl SimFault {
     /// The directions that a partition blocks.
-    pub(crate) fn ways(to_master: bool, from_master: bool) -> impl Iterator<Item = Way> {
-        let up = to_master.then_some(Way::ToMaster);
-        up.into_iter().chain(from_master.then_some(Way::FromMaster))
+    pub(crate) fn blocked_directions(
+        to_master: bool,
+        from_master: bool,
+    ) -> impl Iterator<Item = StreamDirection> {
+        let up = to_master.then_some(StreamDirection::ToMaster);
+        up.into_iter()
+            .chain(from_master.then_some(StreamDirection::FromMaster))
     }
 }

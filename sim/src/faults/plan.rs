@@ -4,14 +4,14 @@ use std::fmt;
 
 use allotment_types::Timestamp;
 
-use super::Fault;
+use super::SimFault;
 use super::draw as luck;
 use crate::cluster_setup;
 use crate::scenario::Scenario;
 
 /// A cluster, its load and its faults.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Plan {
+pub(crate) struct RunPlan {
     pub(crate) agents: usize,
     /// Which frameworks are present.
     pub(crate) frameworks: [bool; cluster_setup::FRAMEWORKS],
@@ -20,10 +20,10 @@ pub(crate) struct Plan {
     /// The number of changes that the users of services make.
     pub(crate) scalings: usize,
     /// The faults, earliest first.
-    pub(crate) faults: Vec<(Timestamp, Fault)>,
+    pub(crate) faults: Vec<(Timestamp, SimFault)>,
 }
 
-impl Plan {
+impl RunPlan {
     /// The scenario's full plan, with the faults derived from the seed.
     pub(crate) fn drawn(seed: u64, scenario: &Scenario) -> Self {
         Self {
@@ -36,7 +36,7 @@ impl Plan {
     }
 }
 
-impl fmt::Display for Plan {
+impl fmt::Display for RunPlan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names: Vec<String> = self
             .frameworks

@@ -1,9 +1,9 @@
 //! Shrinks a failing run to fewer faults, frameworks, machines and jobs while it still violates the
 //! same invariant. Also replays a seed to verify that it is deterministic.
 
-use super::plan::Plan;
-use crate::report::{Report, Violation};
-use crate::run::{play, run_seed};
+use super::plan::RunPlan;
+use crate::report::{InvariantViolation, SeedReport};
+use crate::run::{run_plan, run_seed};
 use crate::scenario::Scenario;
 use crate::trace::TraceDepth;
 
@@ -35,7 +35,7 @@ pub struct Divergence {
 ///
 /// # Errors
 /// [`Divergence`] at the first line that differs.
-pub fn replay(seed: u64, scenario: &Scenario) -> Result<Report, Divergence> {
+pub fn replay(seed: u64, scenario: &Scenario) -> Result<SeedReport, Divergence> {
     let full = Scenario {
         trace: TraceDepth::Full,
         ..scenario.clone()
@@ -62,15 +62,15 @@ pub fn replay(seed: u64, scenario: &Scenario) -> Result<Report, Divergence> {
 
 /// The seed's violation after shrinking, with the relevant lines of its trace. Returns `None` if
 /// the seed is clean.
-pub fn shrink(seed: u64, scenario: &Scenario) -> Option<Violation> {
-    let mut search = Search {
+pub fn shrink(seed: u64, scenario: &Scenario) -> Option<InvariantViolation> {
+    let mut search = ShrinkSearch {
         seed,
         scenario,
         runs: 0,
         kind: String::new(),
     };
-    let plan = Plan::drawn(seed, scenario);
-    let first = play(seed, scenario, &plan).violation?;
+    let plan = RunPlan::drawn(seed, scenario);
+    let first = run_plan(seed, scenario, &plan).violation?;
     search.kind = kind(&first.invariant).to_owned();
     let mut plan = plan;
     // Faults after the violation cannot have caused it.
@@ -85,10 +85,10 @@ pub fn shrink(seed: u64, scenario: &Scenario) -> Option<Violation> {
         trace: TraceDepth::Full,
         ..scenario.clone()
     };
-    let report = play(seed, &full, &plan);
+    let report = run_plan(seed, &full, &plan);
     let violation = report.violation.unwrap_or(first);
-    Some(Violation {
-        tail: about(&violation.invariant, &report.trace),
+    Some(InvariantViolation {
+        tail: relevant_lines(&violation.invariant, &report.trace),
         shrunk: true,
         ..violation
     })
@@ -99,26 +99,26 @@ fn kind(invariant: &str) -> &str {
     invariant.split(':').next().unwrap_or(invariant)
 }
 
-struct Search<'a> {
+struct ShrinkSearch<'a> {
     seed: u64,
     scenario: &'a Scenario,
     runs: u32,
     kind: String,
 }
 
-impl Search<'_> {
+impl ShrinkSearch<'_> {
     /// Whether the smaller plan violates the same invariant.
-    fn still_fails(&mut self, plan: &Plan) -> bool {
+    fn still_fails(&mut self, plan: &RunPlan) -> bool {
         if self.runs >= RUNS_MAX {
             return false;
         }
         self.runs += 1;
-        let violation = play(self.seed, self.scenario, plan).violation;
+        let violation = run_plan(self.seed, self.scenario, plan).violation;
         violation.is_some_and(|violation| kind(&violation.invariant) == self.kind)
     }
 
     /// Leaves out halves, then quarters, then single faults (Zeller's delta debugging).
-    fn without_faults(&mut self, mut plan: Plan) -> Plan {
+    fn without_faults(&mut self, mut plan: RunPlan) -> RunPlan {
         let mut size = plan.faults.len();
         while size > 0 {
             let mut from = 0;
@@ -137,7 +137,7 @@ impl Search<'_> {
         plan
     }
 
-    fn without_frameworks(&mut self, mut plan: Plan) -> Plan {
+    fn without_frameworks(&mut self, mut plan: RunPlan) -> RunPlan {
         for i in 0..plan.frameworks.len() {
             let mut smaller = plan.clone();
             if let Some(present) = smaller.frameworks.get_mut(i) {
@@ -151,7 +151,11 @@ impl Search<'_> {
     }
 
     /// Halves a number while the run still fails, then decrements it.
-    fn with_fewer(&mut self, mut plan: Plan, of: impl Fn(&mut Plan) -> &mut usize) -> Plan {
+    fn with_fewer(
+        &mut self,
+        mut plan: RunPlan,
+        of: impl Fn(&mut RunPlan) -> &mut usize,
+    ) -> RunPlan {
         for halve in [true, false] {
             loop {
                 let mut smaller = plan.clone();
@@ -176,7 +180,7 @@ impl Search<'_> {
 }
 
 /// The trace lines that mention the violation's subjects, and the last lines before it.
-fn about(invariant: &str, trace: &str) -> Vec<String> {
+fn relevant_lines(invariant: &str, trace: &str) -> Vec<String> {
     let subjects: Vec<&str> = invariant
         .split(|c: char| !(c.is_ascii_alphanumeric() || "-._".contains(c)))
         .map(|word| word.trim_matches('.'))
@@ -211,12 +215,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_story_keeps_the_lines_about_its_subject_and_the_last_ones() {
+    fn the_excerpt_keeps_lines_about_the_subject_and_the_last_lines() {
         let mut trace = String::from("launch eb-000007\nsomething else\nend eb-000007\n");
         for i in 0..20 {
             trace += &format!("step {i}\n");
         }
-        let story = about("a task id is started at most once: task eb-000007.", &trace);
+        let story = relevant_lines("a task id is started at most once: task eb-000007.", &trace);
         assert_eq!(story[..3], ["launch eb-000007", "…", "end eb-000007"]);
         assert_eq!(story.len(), 4 + LAST_LINES);
         assert_eq!(story.last().map(String::as_str), Some("step 19"));

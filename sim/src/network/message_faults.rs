@@ -8,70 +8,70 @@
 use allotment_proto::allot::{agent_message, master_message};
 use allotment_proto::scheduler;
 
-use super::streams::{Down, Up};
+use super::streams::{DownstreamMessage, UpstreamMessage};
 
 /// The faults allowed for a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct May {
-    pub(crate) be_lost: bool,
-    pub(crate) come_twice: bool,
+pub(crate) struct AllowedMessageFaults {
+    pub(crate) may_be_lost: bool,
+    pub(crate) can_be_duplicated: bool,
 }
 
-const NOTHING: May = May {
-    be_lost: false,
-    come_twice: false,
+const NOTHING: AllowedMessageFaults = AllowedMessageFaults {
+    may_be_lost: false,
+    can_be_duplicated: false,
 };
-const BOTH: May = May {
-    be_lost: true,
-    come_twice: true,
+const BOTH: AllowedMessageFaults = AllowedMessageFaults {
+    may_be_lost: true,
+    can_be_duplicated: true,
 };
-const BE_LOST: May = May {
-    be_lost: true,
-    come_twice: false,
+const LOSS: AllowedMessageFaults = AllowedMessageFaults {
+    may_be_lost: true,
+    can_be_duplicated: false,
 };
-const COME_TWICE: May = May {
-    be_lost: false,
-    come_twice: true,
+const DUPLICATION: AllowedMessageFaults = AllowedMessageFaults {
+    may_be_lost: false,
+    can_be_duplicated: true,
 };
 
-pub(crate) fn of_up(up: &Up) -> May {
+pub(crate) fn of_up(up: &UpstreamMessage) -> AllowedMessageFaults {
     match up {
-        Up::Opened | Up::Closed => NOTHING,
-        Up::Call(call) => match call.r#type() {
+        UpstreamMessage::Opened | UpstreamMessage::Closed => NOTHING,
+        UpstreamMessage::Call(call) => match call.r#type() {
             scheduler::call::Type::Acknowledge | scheduler::call::Type::Reconcile => BOTH,
-            scheduler::call::Type::Kill => COME_TWICE,
+            scheduler::call::Type::Kill => DUPLICATION,
             _ => NOTHING,
         },
-        Up::Message(message) => match &message.message {
+        UpstreamMessage::Message(message) => match &message.message {
             Some(agent_message::Message::Update(_)) => BOTH,
-            Some(agent_message::Message::Pong(_)) => BE_LOST,
+            Some(agent_message::Message::Pong(_)) => LOSS,
             Some(_) | None => NOTHING,
         },
     }
 }
 
-pub(crate) fn of_down(down: &Down) -> May {
+pub(crate) fn of_down(down: &DownstreamMessage) -> AllowedMessageFaults {
     match down {
-        Down::Closed { .. } => NOTHING,
-        Down::Event(event) => {
+        DownstreamMessage::Closed { .. } => NOTHING,
+        DownstreamMessage::Event(event) => {
             if let Some(update) = &event.update {
                 // Updates that the master generates itself are sent only once.
                 return if update.status.uuid.is_some() {
                     BOTH
                 } else {
-                    COME_TWICE
+                    DUPLICATION
                 };
             }
             if event.offers.is_some() || event.rescind.is_some() {
-                return BE_LOST;
+                return LOSS;
             }
             NOTHING
         }
-        Down::Message(message) => match &message.message {
+        DownstreamMessage::Message(message) => match &message.message {
             Some(master_message::Message::Acknowledge(_)) => BOTH,
-            Some(master_message::Message::Ping(_)) => BE_LOST,
+            Some(master_message::Message::Ping(_)) => LOSS,
             Some(master_message::Message::Launch(_) | master_message::Message::Kill(_)) => {
-                COME_TWICE
+                DUPLICATION
             }
             Some(_) | None => NOTHING,
         },

@@ -9,24 +9,24 @@
 use allotment_proto::allot::{AgentMessage, MasterMessage, agent_message, master_message};
 use allotment_proto::scheduler::{Call, Event, call};
 
-use super::streams::{Down, Up};
+use super::streams::{DownstreamMessage, UpstreamMessage};
 
 /// The message as an older version sends or receives it, or `None` if it is dropped.
-pub(crate) fn older_up(mut up: Up) -> Option<Up> {
+pub(crate) fn older_up(mut up: UpstreamMessage) -> Option<UpstreamMessage> {
     let known = match &mut up {
-        Up::Opened | Up::Closed => true,
-        Up::Call(call) => older_call(call),
-        Up::Message(message) => older_report(message),
+        UpstreamMessage::Opened | UpstreamMessage::Closed => true,
+        UpstreamMessage::Call(call) => older_call(call),
+        UpstreamMessage::Message(message) => older_agent_message(message),
     };
     known.then_some(up)
 }
 
 /// The message as an older version sends or receives it, or `None` if it is dropped.
-pub(crate) fn older_down(mut down: Down) -> Option<Down> {
+pub(crate) fn older_down(mut down: DownstreamMessage) -> Option<DownstreamMessage> {
     let known = match &mut down {
-        Down::Closed { .. } => true,
-        Down::Event(event) => older_event(event),
-        Down::Message(message) => older_order(message),
+        DownstreamMessage::Closed { .. } => true,
+        DownstreamMessage::Event(event) => older_event(event),
+        DownstreamMessage::Message(message) => older_master_message(message),
     };
     known.then_some(down)
 }
@@ -66,7 +66,7 @@ fn older_event(event: &mut Event) -> bool {
         && event.update_operation_status.is_none()
 }
 
-fn older_report(message: &mut AgentMessage) -> bool {
+fn older_agent_message(message: &mut AgentMessage) -> bool {
     use agent_message::Message as M;
     match &mut message.message {
         Some(
@@ -88,7 +88,7 @@ fn older_report(message: &mut AgentMessage) -> bool {
     }
 }
 
-fn older_order(message: &mut MasterMessage) -> bool {
+fn older_master_message(message: &mut MasterMessage) -> bool {
     use master_message::Message as M;
     match &mut message.message {
         Some(
@@ -125,7 +125,7 @@ mod tests {
     use allotment_proto::{allot, mesos, scheduler};
 
     #[test]
-    fn an_older_version_hears_an_offer_without_what_came_since_and_no_inverse_offer() {
+    fn an_older_version_receives_no_newer_offer_fields_or_inverse_offers() {
         let offer = mesos::Offer {
             unavailability: Some(mesos::Unavailability::default()),
             ..Default::default()
@@ -136,7 +136,9 @@ mod tests {
             }),
             ..Default::default()
         };
-        let Some(Down::Event(heard)) = older_down(Down::Event(Box::new(event))) else {
+        let Some(DownstreamMessage::Event(heard)) =
+            older_down(DownstreamMessage::Event(Box::new(event)))
+        else {
             panic!("nothing is left of an offer");
         };
         assert!(heard.offers.unwrap().offers[0].unavailability.is_none());
@@ -144,7 +146,7 @@ mod tests {
             inverse_offers: Some(scheduler::event::InverseOffers::default()),
             ..Default::default()
         };
-        assert!(older_down(Down::Event(Box::new(inverse))).is_none());
+        assert!(older_down(DownstreamMessage::Event(Box::new(inverse))).is_none());
     }
 
     #[test]
@@ -157,7 +159,9 @@ mod tests {
         let message = AgentMessage {
             message: Some(agent_message::Message::Register(register)),
         };
-        let Some(Up::Message(said)) = older_up(Up::Message(Box::new(message))) else {
+        let Some(UpstreamMessage::Message(said)) =
+            older_up(UpstreamMessage::Message(Box::new(message)))
+        else {
             panic!("nothing is left of a registration");
         };
         match said.message {

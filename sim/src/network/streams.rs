@@ -16,14 +16,14 @@ use crate::rng;
 
 /// The other end of a stream to the master.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Peer {
+pub(crate) enum SimPeer {
     /// An agent, by its index in the scenario.
     Agent(usize),
     /// A framework, by its index in the scenario.
     Framework(usize),
 }
 
-impl fmt::Display for Peer {
+impl fmt::Display for SimPeer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Agent(i) => write!(f, "machine {i}"),
@@ -34,14 +34,14 @@ impl fmt::Display for Peer {
 
 /// One direction of a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Way {
+pub(crate) enum StreamDirection {
     ToMaster,
     FromMaster,
 }
 
 /// What a stream carries to the master.
 #[derive(Debug, Clone)]
-pub(crate) enum Up {
+pub(crate) enum UpstreamMessage {
     Opened,
     Call(Box<scheduler::Call>),
     Message(Box<allot::AgentMessage>),
@@ -50,7 +50,7 @@ pub(crate) enum Up {
 
 /// What a stream carries from the master.
 #[derive(Debug, Clone)]
-pub(crate) enum Down {
+pub(crate) enum DownstreamMessage {
     Event(Box<scheduler::Event>),
     Message(Box<allot::MasterMessage>),
     Closed { reason: String, clean: bool },
@@ -58,16 +58,16 @@ pub(crate) enum Down {
 
 /// The scope of a network partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Wall {
+pub(crate) enum PartitionScope {
     /// A peer is cut off from all masters.
-    Peer(Peer),
+    Peer(SimPeer),
     /// A master, by its index, is cut off from all peers.
     Master(usize),
     /// One peer is cut off from one master.
-    Between(Peer, usize),
+    Between(SimPeer, usize),
 }
 
-impl fmt::Display for Wall {
+impl fmt::Display for PartitionScope {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Peer(peer) => write!(f, "between {peer} and the masters"),
@@ -78,8 +78,8 @@ impl fmt::Display for Wall {
 }
 
 #[derive(Debug)]
-struct Stream {
-    peer: Peer,
+struct SimStream {
+    peer: SimPeer,
     /// The index of the master at the other end, or `None` while the peer searches for the leader.
     master: Option<usize>,
     /// Whether this end is still open.
@@ -93,26 +93,26 @@ struct Stream {
     /// Whether this stream delivers nothing to the master, regardless of the peer's other streams.
     stalled: bool,
     /// Whether the master has received a message on this stream.
-    spoken: bool,
+    has_delivered: bool,
     /// The messages held by a partition or a stall.
-    held_up: VecDeque<Up>,
-    held_down: VecDeque<Down>,
+    held_up: VecDeque<UpstreamMessage>,
+    held_down: VecDeque<DownstreamMessage>,
 }
 
 /// Every stream of the cluster.
 #[derive(Debug)]
-pub(crate) struct Net {
+pub(crate) struct SimNetwork {
     rng: Rng,
     delay: (Duration, Duration),
     /// Multiplies delays while the network is slow.
     pub(crate) slowness: u32,
-    streams: BTreeMap<u64, Stream>,
+    streams: BTreeMap<u64, SimStream>,
     next: u64,
     /// For each partition scope and direction, the number of faults that block it.
-    blocked: BTreeMap<(Wall, Way), u32>,
+    blocked: BTreeMap<(PartitionScope, StreamDirection), u32>,
 }
 
-impl Net {
+impl SimNetwork {
     pub(crate) fn new(rng: Rng, delay: (Duration, Duration)) -> Self {
         Self {
             rng,
@@ -130,10 +130,10 @@ impl Net {
     }
 
     /// Opens a stream for `peer`, not yet connected to a master. Stream numbers are never reused.
-    pub(crate) fn open(&mut self, now: Timestamp, peer: Peer) -> u64 {
+    pub(crate) fn open(&mut self, now: Timestamp, peer: SimPeer) -> u64 {
         let number = self.next;
         self.next += 1;
-        let stream = Stream {
+        let stream = SimStream {
             peer,
             master: None,
             master_open: true,
@@ -142,7 +142,7 @@ impl Net {
             up_at: now,
             down_at: now,
             stalled: false,
-            spoken: false,
+            has_delivered: false,
             held_up: VecDeque::new(),
             held_down: VecDeque::new(),
         };
@@ -218,62 +218,68 @@ impl Net {
     }
 
     /// The peer of a stream that is not yet connected to a master.
-    pub(crate) fn seeker(&self, number: u64) -> Option<Peer> {
+    pub(crate) fn unconnected_peer(&self, number: u64) -> Option<SimPeer> {
         let stream = self.streams.get(&number)?;
         (stream.master.is_none() && stream.peer_open).then_some(stream.peer)
     }
 
     /// Blocks one direction of a partition scope, including future streams.
-    pub(crate) fn block(&mut self, wall: Wall, way: Way) {
-        *self.blocked.entry((wall, way)).or_default() += 1;
+    pub(crate) fn block(&mut self, scope: PartitionScope, direction: StreamDirection) {
+        *self.blocked.entry((scope, direction)).or_default() += 1;
     }
 
     /// Removes one block, and returns the streams that may have held messages.
-    pub(crate) fn unblock(&mut self, wall: Wall, way: Way) -> Vec<u64> {
-        if let Some(blocks) = self.blocked.get_mut(&(wall, way)) {
+    pub(crate) fn unblock(
+        &mut self,
+        scope: PartitionScope,
+        direction: StreamDirection,
+    ) -> Vec<u64> {
+        if let Some(blocks) = self.blocked.get_mut(&(scope, direction)) {
             *blocks -= 1;
             if *blocks == 0 {
-                self.blocked.remove(&(wall, way));
+                self.blocked.remove(&(scope, direction));
             }
         }
-        let behind = |s: &Stream| match wall {
-            Wall::Peer(peer) => s.peer == peer,
-            Wall::Master(master) => s.master == Some(master),
-            Wall::Between(peer, master) => s.peer == peer && s.master == Some(master),
+        let behind = |s: &SimStream| match scope {
+            PartitionScope::Peer(peer) => s.peer == peer,
+            PartitionScope::Master(master) => s.master == Some(master),
+            PartitionScope::Between(peer, master) => s.peer == peer && s.master == Some(master),
         };
         let held = self.streams.iter().filter(|(_, s)| behind(s));
         held.map(|(number, _)| *number).collect()
     }
 
     /// Whether a stream can be opened, which needs both directions.
-    pub(crate) fn is_reachable(&self, peer: Peer, master: usize) -> bool {
-        let ways = [Way::ToMaster, Way::FromMaster];
-        !ways.iter().any(|way| self.is_blocked(peer, master, *way))
+    pub(crate) fn is_reachable(&self, peer: SimPeer, master: usize) -> bool {
+        let directions = [StreamDirection::ToMaster, StreamDirection::FromMaster];
+        !directions
+            .iter()
+            .any(|direction| self.is_blocked(peer, master, *direction))
     }
 
-    fn is_blocked(&self, peer: Peer, master: usize, way: Way) -> bool {
+    fn is_blocked(&self, peer: SimPeer, master: usize, direction: StreamDirection) -> bool {
         if self.blocked.is_empty() {
             return false;
         }
-        let walls = [
-            Wall::Peer(peer),
-            Wall::Master(master),
-            Wall::Between(peer, master),
+        let scopes = [
+            PartitionScope::Peer(peer),
+            PartitionScope::Master(master),
+            PartitionScope::Between(peer, master),
         ];
-        walls
+        scopes
             .iter()
-            .any(|wall| self.blocked.contains_key(&(*wall, way)))
+            .any(|scope| self.blocked.contains_key(&(*scope, direction)))
     }
 
     /// Whether messages on this stream are held in this direction.
-    fn holds(&self, stream: &Stream, way: Way) -> bool {
+    fn holds(&self, stream: &SimStream, direction: StreamDirection) -> bool {
         match stream.master {
             Some(master) => {
-                (way == Way::ToMaster && stream.stalled)
-                    || self.is_blocked(stream.peer, master, way)
+                (direction == StreamDirection::ToMaster && stream.stalled)
+                    || self.is_blocked(stream.peer, master, direction)
             }
             // Until the stream is connected, only the peer sends.
-            None => way == Way::ToMaster,
+            None => direction == StreamDirection::ToMaster,
         }
     }
 
@@ -285,18 +291,19 @@ impl Net {
     }
 
     /// Returns a message to the master if it can pass, and otherwise holds it.
-    pub(crate) fn pass_up(&mut self, number: u64, up: Up) -> Option<Up> {
+    pub(crate) fn pass_up(&mut self, number: u64, up: UpstreamMessage) -> Option<UpstreamMessage> {
         let held = self
             .streams
             .get(&number)
-            .is_some_and(|stream| self.holds(stream, Way::ToMaster));
+            .is_some_and(|stream| self.holds(stream, StreamDirection::ToMaster));
         match self.streams.get_mut(&number) {
             Some(stream) if held => {
                 stream.held_up.push_back(up);
                 None
             }
             Some(stream) => {
-                stream.spoken |= matches!(up, Up::Call(_) | Up::Message(_));
+                stream.has_delivered |=
+                    matches!(up, UpstreamMessage::Call(_) | UpstreamMessage::Message(_));
                 Some(up)
             }
             None => Some(up),
@@ -304,16 +311,20 @@ impl Net {
     }
 
     /// Whether the master has received the first message on this stream.
-    pub(crate) fn has_spoken(&self, number: u64) -> bool {
-        self.streams.get(&number).is_some_and(|s| s.spoken)
+    pub(crate) fn has_delivered(&self, number: u64) -> bool {
+        self.streams.get(&number).is_some_and(|s| s.has_delivered)
     }
 
     /// Returns a message to the peer if it can pass, and otherwise holds it.
-    pub(crate) fn pass_down(&mut self, number: u64, down: Down) -> Option<Down> {
+    pub(crate) fn pass_down(
+        &mut self,
+        number: u64,
+        down: DownstreamMessage,
+    ) -> Option<DownstreamMessage> {
         let held = self
             .streams
             .get(&number)
-            .is_some_and(|stream| self.holds(stream, Way::FromMaster));
+            .is_some_and(|stream| self.holds(stream, StreamDirection::FromMaster));
         match self.streams.get_mut(&number) {
             Some(stream) if held => {
                 stream.held_down.push_back(down);
@@ -329,9 +340,9 @@ impl Net {
     }
 
     /// Takes the held messages to the master, if they are no longer blocked.
-    pub(crate) fn released_up(&mut self, number: u64) -> VecDeque<Up> {
+    pub(crate) fn released_up(&mut self, number: u64) -> VecDeque<UpstreamMessage> {
         match self.streams.get(&number) {
-            Some(stream) if !self.holds(stream, Way::ToMaster) => {}
+            Some(stream) if !self.holds(stream, StreamDirection::ToMaster) => {}
             Some(_) | None => return VecDeque::new(),
         }
         let stream = self.streams.get_mut(&number);
@@ -339,9 +350,9 @@ impl Net {
     }
 
     /// Takes the held messages to the peer, if they are no longer blocked.
-    pub(crate) fn released_down(&mut self, number: u64) -> VecDeque<Down> {
+    pub(crate) fn released_down(&mut self, number: u64) -> VecDeque<DownstreamMessage> {
         match self.streams.get(&number) {
-            Some(stream) if !self.holds(stream, Way::FromMaster) => {}
+            Some(stream) if !self.holds(stream, StreamDirection::FromMaster) => {}
             Some(_) | None => return VecDeque::new(),
         }
         let stream = self.streams.get_mut(&number);
@@ -349,14 +360,14 @@ impl Net {
     }
 
     /// Whether a message that arrives at the master's end is delivered.
-    pub(crate) fn heard_by_master(&self, number: u64, closing: bool) -> bool {
+    pub(crate) fn is_delivered_to_master(&self, number: u64, closing: bool) -> bool {
         self.streams
             .get(&number)
             .is_some_and(|s| s.master_open && (closing || !s.cut))
     }
 
     /// The peer that receives a message arriving at its end, if any.
-    pub(crate) fn heard_by_peer(&self, number: u64, closing: bool) -> Option<Peer> {
+    pub(crate) fn receiving_peer(&self, number: u64, closing: bool) -> Option<SimPeer> {
         self.streams
             .get(&number)
             .filter(|s| s.peer_open && (closing || !s.cut))
@@ -364,7 +375,7 @@ impl Net {
     }
 
     /// The stream's peer.
-    pub(crate) fn peer(&self, number: u64) -> Option<Peer> {
+    pub(crate) fn peer(&self, number: u64) -> Option<SimPeer> {
         self.streams.get(&number).map(|s| s.peer)
     }
 
@@ -390,23 +401,24 @@ impl Net {
     }
 
     /// The intact streams to this master, in the order of their opening.
-    pub(crate) fn whole(&self, master: usize) -> Vec<u64> {
+    pub(crate) fn intact_streams(&self, master: usize) -> Vec<u64> {
         self.streams
             .iter()
-            .filter(|(_, s)| s.master == Some(master) && s.is_whole())
+            .filter(|(_, s)| s.master == Some(master) && s.is_intact())
             .map(|(number, _)| *number)
             .collect()
     }
 
     /// The newest stream of another peer of the same kind to the same master, for injected bugs.
-    pub(crate) fn stranger(&self, number: u64) -> Option<u64> {
+    pub(crate) fn other_stream(&self, number: u64) -> Option<u64> {
         let of = self.streams.get(&number)?;
-        let alike = |other: Peer| match (of.peer, other) {
-            (Peer::Agent(i), Peer::Agent(j)) | (Peer::Framework(i), Peer::Framework(j)) => i != j,
+        let alike = |other: SimPeer| match (of.peer, other) {
+            (SimPeer::Agent(i), SimPeer::Agent(j))
+            | (SimPeer::Framework(i), SimPeer::Framework(j)) => i != j,
             _ => false,
         };
         let mut streams = self.streams.iter().rev();
-        let found = streams.find(|(_, s)| alike(s.peer) && s.master == of.master && s.is_whole());
+        let found = streams.find(|(_, s)| alike(s.peer) && s.master == of.master && s.is_intact());
         found.map(|(number, _)| *number)
     }
 
@@ -421,8 +433,8 @@ impl Net {
     }
 }
 
-impl Stream {
-    fn is_whole(&self) -> bool {
+impl SimStream {
+    fn is_intact(&self) -> bool {
         !self.cut && self.master_open && self.peer_open
     }
 }
@@ -434,8 +446,8 @@ mod tests {
     #[test]
     fn messages_of_one_stream_never_overtake_each_other() {
         let delays = (Duration::ZERO, Duration::from_secs(1));
-        let mut net = Net::new(rng::stream(3, "net"), delays);
-        let stream = net.open(Timestamp::ZERO, Peer::Agent(0));
+        let mut net = SimNetwork::new(rng::stream(3, "net"), delays);
+        let stream = net.open(Timestamp::ZERO, SimPeer::Agent(0));
         let mut last = Timestamp::ZERO;
         for i in 0..100 {
             let now = Timestamp::from_millis(i);
@@ -446,38 +458,40 @@ mod tests {
     }
 
     #[test]
-    fn what_is_held_by_a_partition_goes_on_in_order_when_it_heals() {
-        let mut net = Net::new(rng::stream(3, "net"), (Duration::ZERO, Duration::ZERO));
-        let peer = Peer::Agent(0);
-        let wall = Wall::Peer(peer);
+    fn held_messages_are_delivered_in_order_when_a_partition_heals() {
+        let mut net = SimNetwork::new(rng::stream(3, "net"), (Duration::ZERO, Duration::ZERO));
+        let peer = SimPeer::Agent(0);
+        let scope = PartitionScope::Peer(peer);
         let stream = net.open(Timestamp::ZERO, peer);
         net.connect(stream, 1);
-        net.block(wall, Way::ToMaster);
-        net.block(wall, Way::ToMaster);
+        net.block(scope, StreamDirection::ToMaster);
+        net.block(scope, StreamDirection::ToMaster);
         assert!(!net.is_reachable(peer, 1));
-        assert!(net.pass_up(stream, Up::Opened).is_none());
-        assert!(net.pass_up(stream, Up::Closed).is_none());
-        let down = Down::Closed {
+        assert!(net.pass_up(stream, UpstreamMessage::Opened).is_none());
+        assert!(net.pass_up(stream, UpstreamMessage::Closed).is_none());
+        let down = DownstreamMessage::Closed {
             reason: String::new(),
             clean: true,
         };
         assert!(net.pass_down(stream, down).is_some(), "one way only");
-        assert_eq!(net.unblock(wall, Way::ToMaster), [stream]);
+        assert_eq!(net.unblock(scope, StreamDirection::ToMaster), [stream]);
         assert!(net.released_up(stream).is_empty(), "another fault holds it");
-        net.unblock(wall, Way::ToMaster);
+        net.unblock(scope, StreamDirection::ToMaster);
         let released = net.released_up(stream);
-        assert!(matches!(released.front(), Some(Up::Opened)));
-        assert!(matches!(released.back(), Some(Up::Closed)));
+        assert!(matches!(released.front(), Some(UpstreamMessage::Opened)));
+        assert!(matches!(released.back(), Some(UpstreamMessage::Closed)));
     }
 
     #[test]
-    fn what_is_in_flight_when_a_stream_is_cut_is_lost() {
-        let mut net = Net::new(rng::stream(3, "net"), (Duration::ZERO, Duration::ZERO));
-        let stream = net.open(Timestamp::ZERO, Peer::Framework(0));
+    fn cutting_a_stream_loses_messages_in_flight() {
+        let mut net = SimNetwork::new(rng::stream(3, "net"), (Duration::ZERO, Duration::ZERO));
+        let stream = net.open(Timestamp::ZERO, SimPeer::Framework(0));
         assert!(net.send_up(Timestamp::ZERO, stream).is_some());
         let noticed = net.cut(Timestamp::ZERO, stream, Duration::from_secs(1));
         assert!(noticed.is_some());
-        assert!(!net.heard_by_master(stream, false) && net.heard_by_master(stream, true));
+        assert!(
+            !net.is_delivered_to_master(stream, false) && net.is_delivered_to_master(stream, true)
+        );
         assert_eq!(net.send_down(Timestamp::ZERO, stream), None);
     }
 }

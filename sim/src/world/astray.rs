@@ -9,50 +9,50 @@ use std::time::Duration;
 
 use allotment_proto::allot::GetLeaderResponse;
 
-use super::faults::Relief;
-use super::group::Goal;
-use super::{Checked, World};
+use super::faults::FaultRecovery;
+use super::group::MembershipGoal;
+use super::{InvariantResult, SimWorld};
 use crate::error::broken;
 use crate::faults::injected_bug::InjectedBug;
-use crate::network::streams::Peer;
+use crate::network::streams::SimPeer;
 
-impl World {
-    pub(super) fn go_astray(&mut self, master: usize, lasts: Duration) {
+impl SimWorld {
+    pub(super) fn start_separate_cluster(&mut self, master: usize, lasts: Duration) {
         let now = self.now();
-        if !self.is_whole() || self.masters.len() < 3 {
+        if !self.is_group_healthy() || self.masters.len() < 3 {
             self.trace
                 .note(now, || "skipped: another master is missing".to_owned());
             return;
         }
         self.crash_master(master, None);
         if let Some(node) = self.masters.get_mut(master) {
-            node.astray = true;
-            self.relieve(lasts, Relief::BroughtHome(master));
+            node.in_separate_cluster = true;
+            self.schedule_recovery(lasts, FaultRecovery::BroughtHome(master));
         }
     }
 
     /// The other masters claim their member, and an operator makes it rejoin them.
-    pub(super) fn bring_home(&mut self, master: usize) {
+    pub(super) fn rejoin_cluster(&mut self, master: usize) {
         if let Some(node) = self.masters.get_mut(master) {
-            node.astray = false;
+            node.in_separate_cluster = false;
             let old = node.id;
-            self.want(Goal::Leave(old));
-            self.want(Goal::Renew(master));
-            self.want(Goal::Join(master));
+            self.add_goal(MembershipGoal::Leave(old));
+            self.add_goal(MembershipGoal::Renew(master));
+            self.add_goal(MembershipGoal::Join(master));
         }
     }
 
     /// Checks a peer that asked a master of another cluster for the leader.
-    pub(super) fn on_stranger(&self, peer: Peer, master: usize) -> Checked {
+    pub(super) fn on_foreign_leader(&self, peer: SimPeer, master: usize) -> InvariantResult {
         let belongs = match peer {
-            Peer::Agent(i) => self.machines.get(i).is_some_and(|m| m.actor.id().is_some()),
-            Peer::Framework(i) => self.frameworks.get(i).is_some_and(|f| f.id.is_some()),
+            SimPeer::Agent(i) => self.machines.get(i).is_some_and(|m| m.actor.id().is_some()),
+            SimPeer::Framework(i) => self.frameworks.get(i).is_some_and(|f| f.id.is_some()),
         };
         let answer = GetLeaderResponse {
             cluster_id: "another".to_owned(),
             ..GetLeaderResponse::default()
         };
-        let follows = answer.serves("ours") || self.saboteur.is(InjectedBug::StrangerFollowed);
+        let follows = answer.serves("ours") || self.bug_injector.is(InjectedBug::StrangerFollowed);
         if belongs && follows {
             return Err(broken!(
                 "no peer follows a master of another cluster: {peer} connected to master {master}"

@@ -5,19 +5,19 @@
 
 use std::time::Duration;
 
-use allotment_master::replica::Input;
-use allotment_raft::Input as RaftInput;
+use allotment_master::replica::ReplicaInput;
+use allotment_raft::RaftMemberInput as RaftInput;
 use allotment_types::Timestamp;
 use fastrand::Rng;
 
-use super::{Checked, Happening, World};
+use super::{InvariantResult, SimWorld, WorldEvent};
 use crate::error::broken;
-use crate::faults::CrashPoint;
+use crate::faults::SimCrashPoint;
 use crate::faults::injected_bug::InjectedBug;
 use crate::rng;
 
 /// How long a master with a full disk stays down before it is restarted.
-const RESTART: Duration = Duration::from_secs(2);
+const RESTART_DELAY: Duration = Duration::from_secs(2);
 /// How long a disk that acknowledges early keeps a write in its cache.
 const CACHED: Duration = Duration::from_secs(5);
 /// The maximum number of bytes of an unfinished write that may reach the disk.
@@ -25,13 +25,13 @@ const TORN_MAX: usize = 4096;
 
 /// The condition of a master's disk.
 #[derive(Debug)]
-pub(super) struct Disk {
+pub(super) struct SimMasterDisk {
     rng: Rng,
     pub(super) slow_until: Timestamp,
     pub(super) full_until: Timestamp,
 }
 
-impl Disk {
+impl SimMasterDisk {
     pub(super) fn new(rng: Rng) -> Self {
         Self {
             rng,
@@ -55,9 +55,9 @@ impl Disk {
     }
 }
 
-impl World {
+impl SimWorld {
     /// Starts writing the queued records, unless the disk is busy.
-    pub(super) fn start_write(&mut self, master: usize) -> Checked {
+    pub(super) fn start_write(&mut self, master: usize) -> InvariantResult {
         let now = self.now();
         let Some(node) = self.masters.get_mut(master) else {
             return Ok(());
@@ -71,31 +71,31 @@ impl World {
         if now < node.disk.full_until {
             self.trace
                 .note(now, || format!("the disk of master {master} is full"));
-            self.crash_master(master, Some(RESTART));
+            self.crash_master(master, Some(RESTART_DELAY));
             return Ok(());
         }
         process.writing = std::mem::take(&mut process.writes);
         if process.leadership.is_some()
-            && let Some((CrashPoint::BeforeSync, down)) = node.crash
+            && let Some((SimCrashPoint::BeforeSync, down)) = node.crash
         {
             self.crash_master(master, Some(down));
             return Ok(());
         }
         let run = node.runs;
         let mut at = now + node.disk.duration(now);
-        let cached = self.saboteur.is(InjectedBug::AcknowledgedUnwritten);
+        let cached = self.bug_injector.is(InjectedBug::AcknowledgedUnwritten);
         if cached {
             at = at + CACHED;
         }
-        self.queue.at(at, Happening::Written { master, run });
+        self.queue.at(at, WorldEvent::Written { master, run });
         if cached {
-            self.tell_written(master)?;
+            self.report_written(master)?;
         }
         Ok(())
     }
 
     /// Handles the completion of a write by this run of a master.
-    pub(super) fn on_written(&mut self, master: usize, run: u32) -> Checked {
+    pub(super) fn on_written(&mut self, master: usize, run: u32) -> InvariantResult {
         let Some(node) = self.masters.get_mut(master).filter(|node| node.runs == run) else {
             return Ok(());
         };
@@ -106,14 +106,14 @@ impl World {
             return Err(broken!("an available disk is writable: {error}"));
         }
         if process.leadership.is_some()
-            && let Some((CrashPoint::AfterSync, down)) = node.crash
+            && let Some((SimCrashPoint::AfterSync, down)) = node.crash
         {
             process.writing.clear();
             self.crash_master(master, Some(down));
             return Ok(());
         }
-        if !self.saboteur.is(InjectedBug::AcknowledgedUnwritten) {
-            self.tell_written(master)?;
+        if !self.bug_injector.is(InjectedBug::AcknowledgedUnwritten) {
+            self.report_written(master)?;
         }
         if let Some(process) = self.process(master) {
             process.writing.clear();
@@ -122,10 +122,12 @@ impl World {
         self.turn(master)
     }
 
-    fn tell_written(&mut self, master: usize) -> Checked {
+    fn report_written(&mut self, master: usize) -> InvariantResult {
         let number = self.process(master).and_then(|p| p.writing.last());
         match number.map(|write| write.number) {
-            Some(number) => self.step_replica(master, Input::Raft(RaftInput::Persisted(number))),
+            Some(number) => {
+                self.step_replica(master, ReplicaInput::Raft(RaftInput::Persisted(number)))
+            }
             None => Ok(()),
         }
     }
@@ -138,11 +140,11 @@ impl World {
         if let Some(process) = &mut node.process
             && !process.writing.is_empty()
         {
-            node.folder.break_sync();
+            node.directory.break_sync();
             // The write is meant to fail.
             let _ = process.store.write(&process.writing);
         }
         let (keep, torn) = node.disk.torn();
-        node.folder.crash(keep, torn);
+        node.directory.crash(keep, torn);
     }
 }

@@ -5,35 +5,37 @@ use std::time::Duration;
 
 use allotment_master::replica;
 
-use super::group::Goal;
-use super::operators::{Order, Undo};
-use super::{Checked, Happening, Part, World};
-use crate::actors::task_kinds::Make;
+use super::group::MembershipGoal;
+use super::operators::{OperatorUndo, SimOperatorRequest};
+use super::{InvariantResult, SimComponent, SimWorld, WorldEvent};
+use crate::actors::task_kinds::TaskProfile;
 use crate::faults::injected_bug::InjectedBug;
-use crate::faults::{CrashPoint, Fault, Whom};
-use crate::network::streams::{Down, Peer, Up, Wall, Way};
+use crate::faults::{MasterTarget, SimCrashPoint, SimFault};
+use crate::network::streams::{
+    DownstreamMessage, PartitionScope, SimPeer, StreamDirection, UpstreamMessage,
+};
 
 /// The end of a fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Relief {
+pub(super) enum FaultRecovery {
     /// Message delays return to normal.
     FastNetwork,
     /// Messages are no longer lost or duplicated.
     Lossless,
     /// One direction of a partition heals.
-    Unblock(Wall, Way),
+    Unblock(PartitionScope, StreamDirection),
     /// The link from one master to another heals.
     Heal(usize, usize),
     /// A paused master resumes.
     Resume(usize),
     /// A slow reader resumes reading.
-    Reads(Peer),
+    Reads(SimPeer),
     /// The peer's end of a half open stream breaks.
     PeerReset(u64),
     /// The messages held on a half-open stream are delivered, followed by its close.
     Unstall(u64),
     /// An operator reverts a request.
-    Order(Undo),
+    Order(OperatorUndo),
     /// A master restarts from its durable state.
     MasterBack(usize),
     /// A master that leads a separate cluster rejoins the original one.
@@ -46,160 +48,171 @@ pub(super) enum Relief {
 /// this one is low so that runs reach it.
 const UNREAD_MAX: usize = 100;
 
-impl World {
-    pub(super) fn on_fault(&mut self, fault: Fault) -> Checked {
+impl SimWorld {
+    pub(super) fn on_fault(&mut self, fault: SimFault) -> InvariantResult {
         let now = self.now();
         self.faults += 1;
         self.trace.note_fault(now, || fault.to_string());
         match fault {
-            Fault::CutStream(peer) => self.cut_peer(peer, Duration::from_secs(2)),
-            Fault::Partition {
+            SimFault::CutStream(peer) => self.cut_peer(peer, Duration::from_secs(2)),
+            SimFault::Partition {
                 peer,
                 from,
                 to_master,
                 from_master,
                 lasts,
             } => {
-                let wall = match from {
-                    Some(whom) => Wall::Between(peer, self.place_of(whom)),
-                    None => Wall::Peer(peer),
+                let scope = match from {
+                    Some(target) => PartitionScope::Between(peer, self.master_index(target)),
+                    None => PartitionScope::Peer(peer),
                 };
-                for way in Fault::ways(to_master, from_master) {
-                    self.net.block(wall, way);
-                    self.relieve(lasts, Relief::Unblock(wall, way));
+                for direction in SimFault::blocked_directions(to_master, from_master) {
+                    self.net.block(scope, direction);
+                    self.schedule_recovery(lasts, FaultRecovery::Unblock(scope, direction));
                 }
             }
-            Fault::HalfOpen { peer, lasts } => {
+            SimFault::HalfOpen { peer, lasts } => {
                 let stream = self.stream_of(peer);
-                let may = |stream: &u64| self.net.has_spoken(*stream) || self.counts_attempts(peer);
+                let may =
+                    |stream: &u64| self.net.has_delivered(*stream) || self.counts_attempts(peer);
                 if let Some(stream) = stream.filter(may) {
                     self.half_open(stream, lasts);
                 }
             }
-            Fault::LateReturn { peer, lasts } => {
+            SimFault::DelayedReconnect { peer, lasts } => {
                 if self.counts_attempts(peer) {
                     self.late.insert(peer, lasts);
                     self.cut_peer(peer, Duration::from_secs(2));
                 }
             }
-            Fault::Flapping(peer) => {
+            SimFault::Flapping(peer) => {
                 for i in 0..6 {
                     let at = now + Duration::from_millis(1700) * i;
-                    self.queue.at(at, Happening::Cut(peer));
+                    self.queue.at(at, WorldEvent::Cut(peer));
                 }
             }
-            Fault::SlowNetwork(lasts) => {
+            SimFault::SlowNetwork(lasts) => {
                 self.net.slowness = 50;
-                self.relieve(lasts, Relief::FastNetwork);
+                self.schedule_recovery(lasts, FaultRecovery::FastNetwork);
             }
-            Fault::Lossy(lasts) => {
+            SimFault::Lossy(lasts) => {
                 self.lossy += 1;
-                self.relieve(lasts, Relief::Lossless);
+                self.schedule_recovery(lasts, FaultRecovery::Lossless);
             }
-            Fault::SlowReader { peer, lasts } => {
-                self.net.block(Wall::Peer(peer), Way::FromMaster);
-                self.relieve(lasts, Relief::Reads(peer));
+            SimFault::SlowReader { peer, lasts } => {
+                self.net
+                    .block(PartitionScope::Peer(peer), StreamDirection::FromMaster);
+                self.schedule_recovery(lasts, FaultRecovery::Reads(peer));
             }
-            Fault::MasterCrash {
+            SimFault::MasterCrash {
                 master,
                 at,
                 down,
                 clock_jumps,
-            } => self.on_master_crash(self.place_of(master), at, down, clock_jumps),
-            Fault::MastersCrash { down, clock_jumps } => {
+            } => self.on_master_crash(self.master_index(master), at, down, clock_jumps),
+            SimFault::MastersCrash { down, clock_jumps } => {
                 for master in 0..self.masters.len() {
-                    self.on_master_crash(master, CrashPoint::Idle, down, clock_jumps);
+                    self.on_master_crash(master, SimCrashPoint::Idle, down, clock_jumps);
                 }
             }
-            Fault::MasterPause { master, lasts } => self.pause(self.place_of(master), lasts),
-            Fault::MasterCut {
+            SimFault::MasterPause { master, lasts } => self.pause(self.master_index(master), lasts),
+            SimFault::MasterCut {
                 master,
-                hears,
-                is_heard,
+                can_receive,
+                can_send,
                 peers,
                 lasts,
-            } => self.isolate(self.place_of(master), (hears, is_heard), peers, lasts),
-            Fault::MasterReplaced { master, running } => {
-                self.replace(self.place_of(master), running)?;
+            } => self.isolate(
+                self.master_index(master),
+                (can_receive, can_send),
+                peers,
+                lasts,
+            ),
+            SimFault::MasterReplaced { master, running } => {
+                self.replace(self.master_index(master), running)?;
             }
-            Fault::Resign => {
-                if let Some(leader) = self.acting() {
-                    if self.saboteur.is(InjectedBug::LedTwice) {
+            SimFault::Resign => {
+                if let Some(leader) = self.acting_leader() {
+                    if self.bug_injector.is(InjectedBug::LedTwice) {
                         return self.lead_twice(leader);
                     }
-                    let input = allotment_raft::Input::Resign;
-                    self.step_replica(leader, replica::Input::Raft(input))?;
+                    let input = allotment_raft::RaftMemberInput::Resign;
+                    self.step_replica(leader, replica::ReplicaInput::Raft(input))?;
                     self.turn(leader)?;
                 }
             }
-            Fault::SlowDisk { master, lasts } => {
-                let place = self.place_of(master);
-                if let Some(node) = self.masters.get_mut(place) {
+            SimFault::SlowDisk { master, lasts } => {
+                let index = self.master_index(master);
+                if let Some(node) = self.masters.get_mut(index) {
                     node.disk.slow_until = now + lasts;
                 }
             }
-            Fault::FullDisk { master, lasts } => {
-                let place = self.place_of(master);
-                if let Some(node) = self.masters.get_mut(place) {
+            SimFault::FullDisk { master, lasts } => {
+                let index = self.master_index(master);
+                if let Some(node) = self.masters.get_mut(index) {
                     node.disk.full_until = now + lasts;
                 }
             }
-            Fault::FrameworkCrash { framework, at } => self.on_framework_crash(framework, at)?,
-            Fault::FrameworkLeaves(i) => self.leave(i),
-            Fault::OperatorRemoves(i) => self.operator_removes(i)?,
-            Fault::OperatorKills(pick) => self.operator_kills(pick)?,
-            Fault::OperatorLimits {
+            SimFault::FrameworkCrash { framework, at } => self.on_framework_crash(framework, at)?,
+            SimFault::FrameworkLeaves(i) => self.leave(i),
+            SimFault::OperatorRemoves(i) => self.operator_removes(i)?,
+            SimFault::OperatorKills(pick) => self.operator_kills(pick)?,
+            SimFault::OperatorLimits {
                 framework,
                 cpus,
                 lasts,
             } => {
-                self.order(Order::Limit(framework, Some(cpus)));
-                self.relieve(lasts, Relief::Order(Undo::Limit(framework)));
+                self.queue_operator_request(SimOperatorRequest::Limit(framework, Some(cpus)));
+                self.schedule_recovery(lasts, FaultRecovery::Order(OperatorUndo::Limit(framework)));
             }
-            Fault::OperatorWeighs { framework, weight } => {
-                self.order(Order::Weight(framework, weight));
+            SimFault::OperatorSetsWeight { framework, weight } => {
+                self.queue_operator_request(SimOperatorRequest::Weight(framework, weight));
             }
-            Fault::OperatorDrains { machine, lasts } => {
+            SimFault::OperatorDrains { machine, lasts } => {
                 let agent = self.machines.get(machine).and_then(|node| node.actor.id());
                 if let Some(agent) = agent {
-                    self.order(Order::Drain(agent));
-                    self.relieve(lasts, Relief::Order(Undo::Drains));
+                    self.queue_operator_request(SimOperatorRequest::Drain(agent));
+                    self.schedule_recovery(lasts, FaultRecovery::Order(OperatorUndo::Drains));
                 }
             }
-            Fault::AgentCrash {
+            SimFault::AgentCrash {
                 machine,
                 down,
                 torn,
             } => self.crash_agent(machine, down, torn),
-            Fault::AgentMoves { machine, down } => {
+            SimFault::AgentMoves { machine, down } => {
                 if let Some(node) = self.machines.get_mut(machine) {
                     node.actor.move_port();
                 }
                 self.crash_agent(machine, down, false);
             }
-            Fault::Makes { framework, make } => {
-                self.measured |= make == Make::Large;
+            SimFault::SetTaskProfile { framework, profile } => {
+                self.checks_message_size |= profile == TaskProfile::Large;
                 if let Some(node) = self.frameworks.get_mut(framework) {
-                    node.actor.makes(make);
+                    node.actor.set_task_profile(profile);
                 }
             }
-            Fault::Ambush {
+            SimFault::DisruptAfterTaskStart {
                 framework,
                 after,
-                blow,
-            } => self.ambushes.push((framework, after, blow)),
-            Fault::ForgetsOffers { framework, lasts } => {
+                disruption,
+            } => self
+                .pending_disruptions
+                .push((framework, after, disruption)),
+            SimFault::ForgetsOffers { framework, lasts } => {
                 if let Some(node) = self.frameworks.get_mut(framework) {
                     node.forgets_until = now + lasts;
                     // The fix for such a bug involves restarting the framework.
-                    let cut = Happening::Cut(Peer::Framework(framework));
+                    let cut = WorldEvent::Cut(SimPeer::Framework(framework));
                     self.queue.at(now + lasts, cut);
                 }
             }
-            Fault::OtherCluster { master, lasts } => self.go_astray(self.place_of(master), lasts),
-            Fault::PowerLoss { machine, down } => self.lose_power(machine, down)?,
-            Fault::Reimage { machine, cpus } => self.reimage(machine, cpus),
-            Fault::Upgrade(node) => self.upgrade(node)?,
+            SimFault::OtherCluster { master, lasts } => {
+                self.start_separate_cluster(self.master_index(master), lasts)
+            }
+            SimFault::PowerLoss { machine, down } => self.lose_power(machine, down)?,
+            SimFault::Reimage { machine, cpus } => self.reimage(machine, cpus),
+            SimFault::Upgrade(node) => self.upgrade(node)?,
         }
         Ok(())
     }
@@ -207,40 +220,43 @@ impl World {
     /// Breaks the peer's end soon, and delivers the stream's messages later.
     pub(super) fn half_open(&mut self, stream: u64, lasts: Duration) {
         self.net.stall(stream, true);
-        self.relieve(lasts / 4, Relief::PeerReset(stream));
-        self.relieve(lasts, Relief::Unstall(stream));
+        self.schedule_recovery(lasts / 4, FaultRecovery::PeerReset(stream));
+        self.schedule_recovery(lasts, FaultRecovery::Unstall(stream));
     }
 
-    pub(super) fn relieve(&mut self, after: Duration, relief: Relief) {
-        self.queue.at(self.now() + after, Happening::Relief(relief));
+    pub(super) fn schedule_recovery(&mut self, after: Duration, relief: FaultRecovery) {
+        self.queue
+            .at(self.now() + after, WorldEvent::FaultEnded(relief));
     }
 
-    pub(super) fn on_relief(&mut self, relief: Relief) -> Checked {
+    pub(super) fn on_recovery(&mut self, relief: FaultRecovery) -> InvariantResult {
         let now = self.now();
         self.trace.note(now, || format!("relief: {relief:?}"));
         match relief {
-            Relief::FastNetwork => self.net.slowness = 1,
-            Relief::Lossless => self.lossy = self.lossy.saturating_sub(1),
-            Relief::Unblock(wall, way) => return self.unblock(wall, way),
-            Relief::Reads(peer) => return self.unblock(Wall::Peer(peer), Way::FromMaster),
-            Relief::Heal(from, to) => self.mesh.heal(from, to),
-            Relief::Resume(master) => return self.resume(master),
-            Relief::PeerReset(stream) => {
-                let closed = Down::Closed {
+            FaultRecovery::FastNetwork => self.net.slowness = 1,
+            FaultRecovery::Lossless => self.lossy = self.lossy.saturating_sub(1),
+            FaultRecovery::Unblock(scope, direction) => return self.unblock(scope, direction),
+            FaultRecovery::Reads(peer) => {
+                return self.unblock(PartitionScope::Peer(peer), StreamDirection::FromMaster);
+            }
+            FaultRecovery::Heal(from, to) => self.mesh.heal(from, to),
+            FaultRecovery::Resume(master) => return self.resume(master),
+            FaultRecovery::PeerReset(stream) => {
+                let closed = DownstreamMessage::Closed {
                     reason: "connection reset".to_owned(),
                     clean: false,
                 };
                 return self.on_down(stream, closed);
             }
-            Relief::Unstall(stream) => {
+            FaultRecovery::Unstall(stream) => {
                 self.net.stall(stream, false);
                 self.release(stream)?;
-                return self.on_up(stream, Up::Closed);
+                return self.on_up(stream, UpstreamMessage::Closed);
             }
-            Relief::Order(undo) => self.undo(undo),
-            Relief::MasterBack(master) => return self.start_master(master),
-            Relief::BroughtHome(master) => self.bring_home(master),
-            Relief::Farewell(master, run) => {
+            FaultRecovery::Order(undo) => self.undo(undo),
+            FaultRecovery::MasterBack(master) => return self.start_master(master),
+            FaultRecovery::BroughtHome(master) => self.rejoin_cluster(master),
+            FaultRecovery::Farewell(master, run) => {
                 if self
                     .masters
                     .get(master)
@@ -253,14 +269,14 @@ impl World {
         Ok(())
     }
 
-    fn unblock(&mut self, wall: Wall, way: Way) -> Checked {
-        for stream in self.net.unblock(wall, way) {
+    fn unblock(&mut self, scope: PartitionScope, direction: StreamDirection) -> InvariantResult {
+        for stream in self.net.unblock(scope, direction) {
             self.release(stream)?;
         }
         Ok(())
     }
 
-    pub(super) fn release(&mut self, stream: u64) -> Checked {
+    pub(super) fn release(&mut self, stream: u64) -> InvariantResult {
         for up in self.net.released_up(stream) {
             self.on_up(stream, up)?;
         }
@@ -271,7 +287,7 @@ impl World {
     }
 
     /// Disconnects a peer with too many queued messages, as the master's I/O layer does.
-    pub(super) fn bound_unread(&mut self, stream: u64) -> Checked {
+    pub(super) fn bound_unread(&mut self, stream: u64) -> InvariantResult {
         if self.net.n_held_down(stream) <= UNREAD_MAX {
             return Ok(());
         }
@@ -284,17 +300,17 @@ impl World {
     }
 
     /// The index of the master that a fault targets.
-    fn place_of(&self, whom: Whom) -> usize {
-        match whom {
-            Whom::Place(place) => place,
-            Whom::Leader => self.acting().unwrap_or_default(),
+    fn master_index(&self, target: MasterTarget) -> usize {
+        match target {
+            MasterTarget::Index(index) => index,
+            MasterTarget::Leader => self.acting_leader().unwrap_or_default(),
         }
     }
 
     pub(super) fn on_master_crash(
         &mut self,
         master: usize,
-        at: CrashPoint,
+        at: SimCrashPoint,
         down: Duration,
         clock_jumps: i32,
     ) {
@@ -306,7 +322,9 @@ impl World {
         };
         node.clock_jumps = clock_jumps;
         match at {
-            CrashPoint::BeforeSync | CrashPoint::AfterSync | CrashPoint::AfterEffects(_)
+            SimCrashPoint::BeforeSync
+            | SimCrashPoint::AfterSync
+            | SimCrashPoint::AfterEffects(_)
                 if process.leadership.is_some() =>
             {
                 node.crash = Some((at, down));
@@ -321,13 +339,13 @@ impl World {
             && node.is_up()
         {
             node.paused = Some((now, VecDeque::new()));
-            self.relieve(lasts, Relief::Resume(master));
+            self.schedule_recovery(lasts, FaultRecovery::Resume(master));
         }
     }
 
     /// Resumes a paused master. It continues its interrupted work before it handles the held
     /// events.
-    fn resume(&mut self, master: usize) -> Checked {
+    fn resume(&mut self, master: usize) -> InvariantResult {
         let now = self.now();
         let Some(node) = self.masters.get_mut(master) else {
             return Ok(());
@@ -335,14 +353,14 @@ impl World {
         let Some((since, held)) = node.paused.take() else {
             return Ok(());
         };
-        if self.saboteur.is(InjectedBug::LeaseFrozen)
+        if self.bug_injector.is(InjectedBug::LeaseFrozen)
             && let Some(process) = &mut node.process
         {
             process.lease.1 = process.lease.1 + now.since(since);
         }
         self.turn(master)?;
-        for happening in held {
-            self.happen(happening)?;
+        for event in held {
+            self.on_event(event)?;
         }
         self.turn(master)
     }
@@ -350,31 +368,31 @@ impl World {
     fn isolate(
         &mut self,
         master: usize,
-        (hears, is_heard): (bool, bool),
+        (can_receive, can_send): (bool, bool),
         peers: bool,
         lasts: Duration,
     ) {
         for other in (0..self.masters.len()).filter(|other| *other != master) {
-            let ways = [(!hears, other, master), (!is_heard, master, other)];
-            for (_, from, to) in ways.into_iter().filter(|(cut, ..)| *cut) {
+            let links = [(!can_receive, other, master), (!can_send, master, other)];
+            for (_, from, to) in links.into_iter().filter(|(cut, ..)| *cut) {
                 self.mesh.cut(from, to);
-                self.relieve(lasts, Relief::Heal(from, to));
+                self.schedule_recovery(lasts, FaultRecovery::Heal(from, to));
             }
         }
         if peers {
-            let wall = Wall::Master(master);
-            for way in Fault::ways(!hears, !is_heard) {
-                self.net.block(wall, way);
-                self.relieve(lasts, Relief::Unblock(wall, way));
+            let scope = PartitionScope::Master(master);
+            for direction in SimFault::blocked_directions(!can_receive, !can_send) {
+                self.net.block(scope, direction);
+                self.schedule_recovery(lasts, FaultRecovery::Unblock(scope, direction));
             }
         }
     }
 
     /// Replaces a member's disk, one at a time: a group that loses a majority of its disks is lost,
     /// and no invariant could be expected of it.
-    fn replace(&mut self, master: usize, running: bool) -> Checked {
+    fn replace(&mut self, master: usize, running: bool) -> InvariantResult {
         let now = self.now();
-        if !self.is_whole() || self.masters.len() < 3 {
+        if !self.is_group_healthy() || self.masters.len() < 3 {
             self.trace
                 .note(now, || "skipped: another master is missing".to_owned());
             return Ok(());
@@ -385,24 +403,24 @@ impl World {
         if !running {
             self.crash_master(master, None);
         }
-        if self.saboteur.is(InjectedBug::DiskEmptied) {
+        if self.bug_injector.is(InjectedBug::DiskEmptied) {
             return self.renew_as(master, old);
         }
-        self.want(Goal::Leave(old));
-        self.want(Goal::Renew(master));
-        self.want(Goal::Join(master));
+        self.add_goal(MembershipGoal::Leave(old));
+        self.add_goal(MembershipGoal::Renew(master));
+        self.add_goal(MembershipGoal::Join(master));
         Ok(())
     }
 
-    fn on_framework_crash(&mut self, i: usize, at: CrashPoint) -> Checked {
+    fn on_framework_crash(&mut self, i: usize, at: SimCrashPoint) -> InvariantResult {
         match at {
-            CrashPoint::BeforeSync | CrashPoint::AfterSync => {
+            SimCrashPoint::BeforeSync | SimCrashPoint::AfterSync => {
                 if let Some(node) = self.frameworks.get_mut(i) {
                     node.actor.die_at(at);
                 }
                 Ok(())
             }
-            CrashPoint::Idle | CrashPoint::AfterEffects(_) => self.kill_framework(i),
+            SimCrashPoint::Idle | SimCrashPoint::AfterEffects(_) => self.kill_framework(i),
         }
     }
 
@@ -434,19 +452,19 @@ impl World {
         if let Some(stream) = stream {
             self.peer_closes(stream);
         }
-        self.rearm(Part::Machine(machine));
+        self.rearm(SimComponent::Machine(machine));
     }
 
-    fn lose_power(&mut self, machine: usize, down: Duration) -> Checked {
+    fn lose_power(&mut self, machine: usize, down: Duration) -> InvariantResult {
         let now = self.now();
-        self.cut_peer(Peer::Agent(machine), Duration::from_secs(20));
+        self.cut_peer(SimPeer::Agent(machine), Duration::from_secs(20));
         let Some(node) = self.machines.get_mut(machine) else {
             return Ok(());
         };
         node.stream = None;
-        let acts = node.actor.lose_power(node.clock.local(now), down);
+        let actions = node.actor.lose_power(node.clock.local(now), down);
         self.task_checks.on_forgotten(machine);
-        self.perform_acts(machine, acts)
+        self.perform_agent_actions(machine, actions)
     }
 
     fn reimage(&mut self, i: usize, cpus: u64) {
@@ -460,17 +478,17 @@ impl World {
             self.cut(stream, Duration::from_secs(2));
         }
         self.task_checks.on_reimaged(i);
-        self.rearm(Part::Machine(i));
+        self.rearm(SimComponent::Machine(i));
     }
 
-    fn stream_of(&self, peer: Peer) -> Option<u64> {
+    fn stream_of(&self, peer: SimPeer) -> Option<u64> {
         match peer {
-            Peer::Agent(i) => self.machines.get(i).and_then(|m| m.stream),
-            Peer::Framework(i) => self.frameworks.get(i).and_then(|f| f.link.map(|l| l.1)),
+            SimPeer::Agent(i) => self.machines.get(i).and_then(|m| m.stream),
+            SimPeer::Framework(i) => self.frameworks.get(i).and_then(|f| f.link.map(|l| l.1)),
         }
     }
 
-    pub(super) fn cut_peer(&mut self, peer: Peer, noticed_within: Duration) {
+    pub(super) fn cut_peer(&mut self, peer: SimPeer, noticed_within: Duration) {
         if let Some(stream) = self.stream_of(peer) {
             self.cut(stream, noticed_within);
         }
@@ -479,12 +497,13 @@ impl World {
     pub(super) fn cut(&mut self, stream: u64, noticed_within: Duration) {
         let now = self.now();
         if let Some((master, peer)) = self.net.cut(now, stream, noticed_within) {
-            self.queue.at(master, Happening::Up(stream, Up::Closed));
-            let closed = Down::Closed {
+            self.queue
+                .at(master, WorldEvent::Up(stream, UpstreamMessage::Closed));
+            let closed = DownstreamMessage::Closed {
                 reason: "connection reset".to_owned(),
                 clean: false,
             };
-            self.queue.at(peer, Happening::Down(stream, closed));
+            self.queue.at(peer, WorldEvent::Down(stream, closed));
         }
     }
 }

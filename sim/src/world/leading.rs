@@ -2,24 +2,28 @@
 //! durable and no other master can lead.
 
 use allotment_master::core as master;
-use allotment_master::replica::Input;
-use allotment_master::replica::leadership::{Leadership, Proposal};
+use allotment_master::replica::ReplicaInput;
+use allotment_master::replica::leadership::{Leadership, RegistryProposal};
 use allotment_types::Effects;
 
-use super::masters::Process;
-use super::{Checked, World};
-use crate::checks::ledger::Heard;
+use super::masters::SimMasterProcess;
+use super::{InvariantResult, SimWorld};
+use crate::checks::ledger::LedgerInput;
 use crate::error::broken;
-use crate::faults::CrashPoint;
+use crate::faults::SimCrashPoint;
 use crate::faults::injected_bug::InjectedBug;
 
-impl World {
-    pub(super) fn step_core(&mut self, master: usize, input: master::Input) -> Checked {
-        if self.saboteur.ignores(&input) {
+impl SimWorld {
+    pub(super) fn step_core(
+        &mut self,
+        master: usize,
+        input: master::MasterInput,
+    ) -> InvariantResult {
+        if self.bug_injector.ignores(&input) {
             return Ok(());
         }
-        if let Some(made_up) = self.saboteur.swallows(&input) {
-            return self.master_effect(master, made_up);
+        if let Some(fabricated) = self.bug_injector.fabricated_acknowledgement(&input) {
+            return self.master_effect(master, fabricated);
         }
         let now = self.now();
         let Some(node) = self.masters.get_mut(master) else {
@@ -33,25 +37,27 @@ impl World {
             return Ok(());
         };
         let time = leadership.time_at(local);
-        let heard = self.checked.then(|| Heard::of(&input));
+        let ledger_input = self.checked.then(|| LedgerInput::of(&input));
         let Effects { mut persist, then } = leadership.core.step(time, input);
         process.stepped = true;
-        if let Some(heard) = heard {
-            process.turns.push_back((heard, !then.is_empty()));
+        if let Some(ledger_input) = ledger_input {
+            process
+                .unrecorded_inputs
+                .push_back((ledger_input, !then.is_empty()));
         }
-        persist.retain(|record| self.saboteur.writes(record));
-        let early = self.saboteur.is(InjectedBug::ToldBeforeWritten);
-        let (now_told, then) = if early {
+        persist.retain(|record| self.bug_injector.writes(record));
+        let early = self.bug_injector.is(InjectedBug::ToldBeforeWritten);
+        let (early_effects, then) = if early {
             (then, Vec::new())
         } else {
             (Vec::new(), then)
         };
         let term = leadership.term;
         let proposals = leadership.hold(Effects { persist, then });
-        for effect in now_told {
+        for effect in early_effects {
             self.master_effect(master, effect)?;
         }
-        for Proposal {
+        for RegistryProposal {
             epoch,
             sequence,
             records,
@@ -59,7 +65,7 @@ impl World {
         } in proposals
         {
             self.registry_checks.on_proposed(term, &records);
-            let input = Input::Propose {
+            let input = ReplicaInput::Propose {
                 epoch,
                 sequence,
                 records,
@@ -70,7 +76,7 @@ impl World {
     }
 
     /// Performs the committed effects while no other master can lead.
-    pub(super) fn act(&mut self, master: usize) -> Checked {
+    pub(super) fn act(&mut self, master: usize) -> InvariantResult {
         while self.may_act(master) {
             let Some(process) = self.process(master) else {
                 break;
@@ -78,34 +84,35 @@ impl World {
             let Some(effects) = process.leadership.as_mut().and_then(Leadership::next_ready) else {
                 break;
             };
-            self.hear_turns(master, false);
-            self.check_alone(master)?;
+            self.feed_ledger(master, false);
+            self.check_single_leader(master)?;
             self.perform_core(master, effects)?;
         }
-        let settled = |p: &Process| p.leadership.as_ref().is_some_and(Leadership::is_settled);
+        let settled =
+            |p: &SimMasterProcess| p.leadership.as_ref().is_some_and(Leadership::is_settled);
         if self.process(master).is_some_and(|p| settled(p)) {
-            self.hear_turns(master, true);
+            self.feed_ledger(master, true);
         }
         Ok(())
     }
 
     /// Passes the ledger the inputs that precede the effects being sent now, or all inputs.
-    fn hear_turns(&mut self, master: usize, all: bool) {
+    fn feed_ledger(&mut self, master: usize, all: bool) {
         let Some(process) = self.process(master) else {
             return;
         };
-        while let Some((heard, tells)) = process.turns.pop_front() {
-            if let Some(heard) = heard {
-                process.ledger.on_heard(heard);
+        while let Some((ledger_input, has_effects)) = process.unrecorded_inputs.pop_front() {
+            if let Some(ledger_input) = ledger_input {
+                process.ledger.on_input(ledger_input);
             }
-            if tells && !all {
+            if has_effects && !all {
                 break;
             }
         }
     }
 
     /// Checks that no other master has a valid lease, and that no later term has had a leader.
-    fn check_alone(&self, master: usize) -> Checked {
+    fn check_single_leader(&self, master: usize) -> InvariantResult {
         let process = self.masters.get(master).and_then(|it| it.process.as_ref());
         if let Some(leadership) = process.and_then(|it| it.leadership.as_ref())
             && self.registry_checks.is_superseded(leadership.term)
@@ -126,10 +133,14 @@ impl World {
         }
     }
 
-    fn perform_core(&mut self, master: usize, effects: Vec<master::Effect>) -> Checked {
+    fn perform_core(
+        &mut self,
+        master: usize,
+        effects: Vec<master::MasterEffect>,
+    ) -> InvariantResult {
         let crash = self.masters.get(master).and_then(|node| node.crash);
         let enough = match crash {
-            Some((CrashPoint::AfterEffects(n), down)) if effects.len() > usize::from(n) => {
+            Some((SimCrashPoint::AfterEffects(n), down)) if effects.len() > usize::from(n) => {
                 Some((usize::from(n), down))
             }
             _ => None,

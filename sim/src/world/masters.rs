@@ -9,25 +9,25 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use allotment_allocator::Allocator;
-use allotment_master::core::registry::Registry;
-use allotment_master::core::{self as master, Core, CoreConfig, RequestId};
+use allotment_master::core::registry::MasterRegistry;
+use allotment_master::core::{self as master, CoreConfig, CoreRequestId, MasterCore};
 use allotment_master::replica::leadership::Leadership;
-use allotment_master::replica::{Effect, Input, Replica, entry};
+use allotment_master::replica::{RegistryReplica, ReplicaEffect, ReplicaInput, entry};
 use allotment_proto::mesos;
-use allotment_raft::store::{MemoryFolder, Store};
-use allotment_raft::{Input as RaftInput, Write};
+use allotment_raft::store::{MemoryDirectory, RaftStore};
+use allotment_raft::{RaftMemberInput as RaftInput, RaftWrite};
 use allotment_types::Timestamp;
 
-use super::disk::Disk;
-use super::faults::Relief;
-use super::{Checked, Happening, Part, World};
-use crate::checks::allocator::Watched;
-use crate::checks::ledger::{Heard, Ledger};
-use crate::clock::Clock;
+use super::disk::SimMasterDisk;
+use super::faults::FaultRecovery;
+use super::{InvariantResult, SimComponent, SimWorld, WorldEvent};
+use crate::checks::allocator::InstrumentedAllocator;
+use crate::checks::ledger::{LedgerInput, ResourceLedger};
+use crate::clock::SkewedClock;
 use crate::error::broken;
-use crate::faults::CrashPoint;
+use crate::faults::SimCrashPoint;
 use crate::faults::injected_bug::InjectedBug;
-use crate::queue::Ticket;
+use crate::queue::EventHandle;
 use crate::rng;
 
 /// The election timeout in ticks, as in the real master.
@@ -42,45 +42,45 @@ const KEEP_BYTES: usize = 4 * 1024;
 pub(super) struct MasterNode {
     /// The ID of the member that owns the disk.
     pub(super) id: u64,
-    pub(super) folder: MemoryFolder,
-    pub(super) process: Option<Process>,
+    pub(super) directory: MemoryDirectory,
+    pub(super) process: Option<SimMasterProcess>,
     /// The number of processes started so far.
     pub(super) runs: u32,
     /// While the process is paused: since when, and the events held for it.
-    pub(super) paused: Option<(Timestamp, VecDeque<Happening>)>,
-    pub(super) clock: Clock,
+    pub(super) paused: Option<(Timestamp, VecDeque<WorldEvent>)>,
+    pub(super) clock: SkewedClock,
     /// How far its clock jumps at the next restart, in seconds.
     pub(super) clock_jumps: i32,
-    pub(super) disk: Disk,
+    pub(super) disk: SimMasterDisk,
     /// The point at which it next crashes while leading, and how long it stays down.
-    pub(super) crash: Option<(CrashPoint, Duration)>,
-    pub(super) wake: Option<Ticket>,
+    pub(super) crash: Option<(SimCrashPoint, Duration)>,
+    pub(super) wake: Option<EventHandle>,
     /// Whether it leads a separate cluster. Only its responses to leader lookups are simulated.
-    pub(super) astray: bool,
+    pub(super) in_separate_cluster: bool,
     /// Whether it runs the older version of the wire protocol and the records.
     pub(super) older: bool,
 }
 
 /// A running master process.
-pub(super) struct Process {
-    pub(super) replica: Replica,
-    pub(super) store: Store,
+pub(super) struct SimMasterProcess {
+    pub(super) replica: RegistryReplica,
+    pub(super) store: RaftStore,
     /// The writes queued for the disk, and the writes in progress.
-    pub(super) writes: Vec<Write>,
-    pub(super) writing: Vec<Write>,
+    pub(super) writes: Vec<RaftWrite>,
+    pub(super) writing: Vec<RaftWrite>,
     /// The epoch of the leadership that holds the lease, and its expiry on the master's clock.
     pub(super) lease: (u64, Timestamp),
     pub(super) leadership: Option<Leadership>,
-    pub(super) allocator: Watched,
+    pub(super) allocator: InstrumentedAllocator,
     /// The offers and launches of this leadership.
-    pub(super) ledger: Ledger,
+    pub(super) ledger: ResourceLedger,
     /// The handled inputs not yet passed to the ledger, each with whether it has effects. The
     /// ledger follows what is sent, and their effects are still held back.
-    pub(super) turns: VecDeque<(Option<Heard>, bool)>,
+    pub(super) unrecorded_inputs: VecDeque<(Option<LedgerInput>, bool)>,
     /// The inputs queued for the core.
-    pub(super) backlog: VecDeque<master::Input>,
+    pub(super) backlog: VecDeque<master::MasterInput>,
     /// The commits that await a reply, each with its framework and process number.
-    pub(super) commits: BTreeMap<RequestId, (usize, u64)>,
+    pub(super) commits: BTreeMap<CoreRequestId, (usize, u64)>,
     /// Whether the core has handled an input since the accounts were last compared.
     pub(super) stepped: bool,
     /// The steps since the last full comparison of the accounts.
@@ -88,19 +88,19 @@ pub(super) struct Process {
 }
 
 impl MasterNode {
-    pub(super) fn new(seed: u64, place: usize, clock: Clock) -> Self {
+    pub(super) fn new(seed: u64, index: usize, clock: SkewedClock) -> Self {
         Self {
-            id: u64::try_from(place).unwrap_or(u64::MAX).saturating_add(1),
-            folder: MemoryFolder::default(),
+            id: u64::try_from(index).unwrap_or(u64::MAX).saturating_add(1),
+            directory: MemoryDirectory::default(),
             process: None,
             runs: 0,
             paused: None,
             clock,
             clock_jumps: 0,
-            disk: Disk::new(rng::stream(seed, &format!("disk-{place}"))),
+            disk: SimMasterDisk::new(rng::stream(seed, &format!("disk-{index}"))),
             crash: None,
             wake: None,
-            astray: false,
+            in_separate_cluster: false,
             older: false,
         }
     }
@@ -116,7 +116,7 @@ impl MasterNode {
     }
 }
 
-impl Process {
+impl SimMasterProcess {
     /// Whether this process's core holds a valid lease now.
     fn may_act(&self, local: Timestamp) -> bool {
         let (epoch, until) = self.lease;
@@ -126,8 +126,8 @@ impl Process {
     }
 }
 
-impl World {
-    pub(super) fn process(&mut self, master: usize) -> Option<&mut Process> {
+impl SimWorld {
+    pub(super) fn process(&mut self, master: usize) -> Option<&mut SimMasterProcess> {
         self.masters.get_mut(master)?.process.as_mut()
     }
 
@@ -139,12 +139,13 @@ impl World {
         let Some(process) = &node.process else {
             return false;
         };
-        let careless = self.saboteur.is(InjectedBug::LeaseIgnored) && process.leadership.is_some();
-        careless || process.may_act(node.clock.local(self.now()))
+        let ignores_lease =
+            self.bug_injector.is(InjectedBug::LeaseIgnored) && process.leadership.is_some();
+        ignores_lease || process.may_act(node.clock.local(self.now()))
     }
 
     /// The master that leads and may act, if there is one.
-    pub(super) fn acting(&self) -> Option<usize> {
+    pub(super) fn acting_leader(&self) -> Option<usize> {
         (0..self.masters.len()).find(|master| self.may_act(*master))
     }
 
@@ -154,12 +155,12 @@ impl World {
         if process.leadership.is_some() {
             return Some(master);
         }
-        let leader = process.replica.member().standing().leader?;
+        let leader = process.replica.member().status().leader?;
         self.masters.iter().position(|node| node.id == leader)
     }
 
     /// Starts a master's process, which recovers from its disk.
-    pub(super) fn start_master(&mut self, master: usize) -> Checked {
+    pub(super) fn start_master(&mut self, master: usize) -> InvariantResult {
         let now = self.now();
         let tick = self.tick;
         let Some(node) = self.masters.get_mut(master) else {
@@ -171,14 +172,14 @@ impl World {
         node.runs += 1;
         node.paused = None;
         node.clock = node.clock.jumped(std::mem::take(&mut node.clock_jumps));
-        let opened = Store::open(Box::new(node.folder.clone()));
+        let opened = RaftStore::open(Box::new(node.directory.clone()));
         let opened = opened.map_err(|error| {
             broken!("a disk is readable after a crash: master {master}: {error}")
         })?;
         let Some((store, recovered)) = opened else {
             return Err(broken!("the disk of master {master} holds a store"));
         };
-        let config = allotment_raft::Config {
+        let config = allotment_raft::RaftMemberConfig {
             id: node.id,
             tick,
             election_ticks: ELECTION_TICKS,
@@ -186,10 +187,10 @@ impl World {
             compact_bytes: COMPACT_BYTES,
             keep_bytes: KEEP_BYTES,
         };
-        let made = Replica::new(config, node.clock.local(now), recovered);
+        let made = RegistryReplica::new(config, node.clock.local(now), recovered);
         let (replica, effects) =
             made.map_err(|error| broken!("a master keeps running: master {master}: {error}"))?;
-        node.process = Some(Process {
+        node.process = Some(SimMasterProcess {
             replica,
             store,
             writes: Vec::new(),
@@ -197,8 +198,8 @@ impl World {
             lease: (0, Timestamp::ZERO),
             leadership: None,
             allocator: self.idle.clone(),
-            ledger: Ledger::default(),
-            turns: VecDeque::new(),
+            ledger: ResourceLedger::default(),
+            unrecorded_inputs: VecDeque::new(),
             backlog: VecDeque::new(),
             commits: BTreeMap::new(),
             stepped: false,
@@ -226,34 +227,36 @@ impl World {
         if let Some(ticket) = node.wake.take() {
             self.queue.cancel(ticket);
         }
-        for stream in self.net.whole(master) {
+        for stream in self.net.intact_streams(master) {
             self.cut(stream, Duration::from_millis(50));
         }
         for (framework, process) in commits.unwrap_or_default().into_values() {
             self.answer_store(framework, process, false);
         }
         if let Some(down) = down {
-            self.queue
-                .at(now + down, Happening::Relief(Relief::MasterBack(master)));
+            self.queue.at(
+                now + down,
+                WorldEvent::FaultEnded(FaultRecovery::MasterBack(master)),
+            );
         }
     }
 
     /// Handles a deadline of the replica or of the core.
-    pub(super) fn wake_master(&mut self, master: usize) -> Checked {
+    pub(super) fn wake_master(&mut self, master: usize) -> InvariantResult {
         let now = self.now();
         let Some(node) = self.masters.get_mut(master) else {
             return Ok(());
         };
         node.wake = None;
         let local = node.clock.local(now);
-        let due = |p: &Process| p.replica.next_deadline() <= local;
+        let due = |p: &SimMasterProcess| p.replica.next_deadline() <= local;
         if node.process.as_ref().is_some_and(due) {
-            self.step_replica(master, Input::Raft(RaftInput::Tick))?;
+            self.step_replica(master, ReplicaInput::Raft(RaftInput::Tick))?;
         }
         self.turn(master)
     }
 
-    pub(super) fn step_replica(&mut self, master: usize, input: Input) -> Checked {
+    pub(super) fn step_replica(&mut self, master: usize, input: ReplicaInput) -> InvariantResult {
         let now = self.now();
         let Some(node) = self.masters.get_mut(master) else {
             return Ok(());
@@ -266,7 +269,11 @@ impl World {
         self.perform_replica(master, effects)
     }
 
-    pub(super) fn perform_replica(&mut self, master: usize, effects: Vec<Effect>) -> Checked {
+    pub(super) fn perform_replica(
+        &mut self,
+        master: usize,
+        effects: Vec<ReplicaEffect>,
+    ) -> InvariantResult {
         let now = self.now();
         for effect in effects {
             // The previous effect may have crashed the master.
@@ -278,44 +285,45 @@ impl World {
                 return Ok(());
             };
             match effect {
-                Effect::Send(message) => self.send_raft(master, message),
-                Effect::Write(write) => {
+                ReplicaEffect::Send(message) => self.send_raft(master, message),
+                ReplicaEffect::Write(write) => {
                     process.writes.push(write);
                     self.start_write(master)?;
                 }
-                Effect::Encode(mut registry, time) => {
-                    if self.saboteur.is(InjectedBug::SnapshotIncomplete) {
+                ReplicaEffect::Encode(mut registry, time) => {
+                    if self.bug_injector.is(InjectedBug::SnapshotIncomplete) {
                         registry.agents.pop_last();
                     }
                     let state = entry::encode_registry(*registry, time);
                     let at = now + Duration::from_millis(20);
-                    self.queue.at(at, Happening::Encoded { master, run, state });
+                    self.queue
+                        .at(at, WorldEvent::Encoded { master, run, state });
                 }
-                Effect::Lead {
+                ReplicaEffect::Lead {
                     epoch,
                     term,
                     registry,
                     time,
                 } => self.on_lead(master, epoch, term, *registry, time)?,
-                Effect::Follow => {
+                ReplicaEffect::Follow => {
                     process.lease.1 = Timestamp::ZERO;
-                    self.abdicate(master);
+                    self.step_down(master);
                 }
-                Effect::Committed { epoch, sequence } => {
+                ReplicaEffect::Committed { epoch, sequence } => {
                     if let Some(leadership) = &mut process.leadership {
                         leadership.on_committed(epoch, sequence);
                         self.registry_checks
                             .on_committed(now, leadership.term, sequence);
                     }
                 }
-                Effect::Lease(until) => process.lease.1 = until,
-                Effect::Changed => self.on_members_changed(master),
-                Effect::Refused(reason) => {
+                ReplicaEffect::Lease(until) => process.lease.1 = until,
+                ReplicaEffect::Changed => self.on_members_changed(master),
+                ReplicaEffect::MessageRejected(reason) => {
                     return Err(broken!(
                         "masters can decode each other's messages: {reason}"
                     ));
                 }
-                Effect::Failed(error) => {
+                ReplicaEffect::Failed(error) => {
                     return Err(broken!("a master keeps running: master {master}: {error}"));
                 }
             }
@@ -329,9 +337,9 @@ impl World {
         master: usize,
         epoch: u64,
         term: u64,
-        registry: Registry,
+        registry: MasterRegistry,
         time: Timestamp,
-    ) -> Checked {
+    ) -> InvariantResult {
         let now = self.now();
         self.trace.note(now, || {
             format!("master {master} is the leader in term {term}")
@@ -348,7 +356,7 @@ impl World {
             version: Some(allotment_proto::VERSION.to_owned()),
             ..Default::default()
         };
-        let defaults = allotment_master::Config::default();
+        let defaults = allotment_master::MasterConfig::default();
         let offer_timeout = self.offer_timeout.unwrap_or(defaults.offer_timeout);
         let config = CoreConfig {
             info,
@@ -356,16 +364,16 @@ impl World {
             agent_ping_interval: defaults.agent_ping_interval,
             agent_ping_misses: defaults.agent_ping_misses,
             agent_timeout: defaults.agent_timeout,
-            detection: allotment_master::core::Detection::default(),
+            detection: allotment_master::core::DetectionConfig::default(),
             offer_timeout,
             allocation_coalesce: defaults.allocation_coalesce,
             allocation_interval: defaults.allocation_interval,
             preempt_after: defaults.preempt_after,
             network: defaults.network,
         };
-        let allocator = Watched::new(self.module.build(), self.bug, self.checked);
+        let allocator = InstrumentedAllocator::new(self.module.build(), self.bug, self.checked);
         let module = Box::new(allocator.clone()) as Box<dyn Allocator>;
-        let core = Core::new(config, time, registry, module);
+        let core = MasterCore::new(config, time, registry, module);
         let Some(node) = self.masters.get_mut(master) else {
             return Ok(());
         };
@@ -376,15 +384,15 @@ impl World {
         process.leadership = Some(Leadership::new(core, term, epoch, (time, local)));
         process.lease.0 = epoch;
         process.allocator = allocator;
-        process.ledger = Ledger::new(self.limits.clone(), offer_timeout);
-        process.turns.clear();
+        process.ledger = ResourceLedger::new(self.limits.clone(), offer_timeout);
+        process.unrecorded_inputs.clear();
         process.backlog.clear();
         Ok(())
     }
 
     /// For an injected bug: the leader steps down and starts another leadership in the same term,
     /// from the applied state.
-    pub(super) fn lead_twice(&mut self, master: usize) -> Checked {
+    pub(super) fn lead_twice(&mut self, master: usize) -> InvariantResult {
         let now = self.now();
         let Some(node) = self.masters.get(master) else {
             return Ok(());
@@ -396,17 +404,17 @@ impl World {
         let Some(leadership) = &process.leadership else {
             return Ok(());
         };
-        let again = Effect::Lead {
+        let again = ReplicaEffect::Lead {
             epoch: leadership.epoch,
             term: leadership.term,
             registry: Box::new(process.replica.registry().clone()),
             time: leadership.time_at(local),
         };
-        self.perform_replica(master, vec![Effect::Follow, again])
+        self.perform_replica(master, vec![ReplicaEffect::Follow, again])
     }
 
     /// Drops the core and all of its pending inputs and effects.
-    fn abdicate(&mut self, master: usize) {
+    fn step_down(&mut self, master: usize) {
         let now = self.now();
         self.trace
             .note(now, || format!("master {master} is no longer the leader"));
@@ -415,9 +423,9 @@ impl World {
         };
         process.leadership = None;
         process.backlog.clear();
-        process.turns.clear();
+        process.unrecorded_inputs.clear();
         let commits = std::mem::take(&mut process.commits);
-        for stream in self.net.whole(master) {
+        for stream in self.net.intact_streams(master) {
             self.master_closes(
                 stream,
                 "this master is no longer the leader".to_owned(),
@@ -430,7 +438,11 @@ impl World {
     }
 
     /// Queues an input for the core, if this master leads.
-    pub(super) fn put(&mut self, master: usize, input: master::Input) -> Checked {
+    pub(super) fn enqueue_input(
+        &mut self,
+        master: usize,
+        input: master::MasterInput,
+    ) -> InvariantResult {
         if let Some(process) = self.process(master)
             && process.leadership.is_some()
         {
@@ -441,7 +453,7 @@ impl World {
 
     /// Performs committed effects and handles queued inputs, as far as the lease and capacity
     /// allow.
-    pub(super) fn turn(&mut self, master: usize) -> Checked {
+    pub(super) fn turn(&mut self, master: usize) -> InvariantResult {
         loop {
             self.act(master)?;
             if !self.may_act(master) {
@@ -466,18 +478,18 @@ impl World {
             let due = leadership.core.next_deadline().is_some_and(|at| at <= time);
             let input = match process.backlog.pop_front() {
                 Some(input) => input,
-                None if due && !self.forgets_time() => master::Input::Tick,
+                None if due && !self.are_timers_broken() => master::MasterInput::Tick,
                 None => break,
             };
             self.step_core(master, input)?;
         }
-        self.rearm(Part::Master(master));
+        self.rearm(SimComponent::Master(master));
         Ok(())
     }
 
     /// Whether the injected bug has stopped the master's timers.
-    pub(super) fn forgets_time(&self) -> bool {
-        self.saboteur.is(InjectedBug::TimersForgotten) && self.now() > Timestamp::from_secs(200)
+    pub(super) fn are_timers_broken(&self) -> bool {
+        self.bug_injector.is(InjectedBug::TimersForgotten) && self.now() > Timestamp::from_secs(200)
     }
 
     /// The master's next deadline.
@@ -490,7 +502,7 @@ impl World {
             .as_ref()
             .filter(|leadership| leadership.has_room());
         if let Some(leadership) =
-            leadership.filter(|_| self.may_act(master) && !self.forgets_time())
+            leadership.filter(|_| self.may_act(master) && !self.are_timers_broken())
             && let Some(core) = leadership.core.next_deadline()
         {
             at = at.min(leadership.machine_time(core));

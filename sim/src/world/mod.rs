@@ -24,7 +24,7 @@ use std::time::Duration;
 use allotment_allocator::Allocator;
 use allotment_framework_sdk::Config;
 use allotment_framework_sdk::session::{self, Session};
-use allotment_master::core::RequestId;
+use allotment_master::core::CoreRequestId;
 use allotment_proto::allot;
 use allotment_types::{AgentId, FrameworkId, Resources, Timestamp};
 use bytes::Bytes;
@@ -32,29 +32,29 @@ use fastrand::Rng;
 
 use super::actors::agent::AgentActor;
 use super::actors::agent_core::RealAgent;
-use super::actors::agent_model::Machine;
-use super::actors::elastic::Elastic;
+use super::actors::agent_model::AgentModel;
+use super::actors::elastic::ElasticFramework;
 use super::actors::framework::FrameworkActor;
-use super::actors::spark::Spark;
-use super::checks::allocator::Watched;
+use super::actors::spark::SparkActor;
+use super::checks::allocator::InstrumentedAllocator;
 use super::checks::registry::RegistryChecks;
 use super::checks::tasks::TaskChecks;
-use super::clock::Clock;
-use super::experiments::lab::Tenant;
-use super::faults::injected_bug::{InjectedBug, Saboteur};
-use super::faults::{Blow, Fault};
-use super::module::Module;
-use super::network::streams::{Down, Net, Peer, Up};
-use super::queue::{Queue, Ticket};
+use super::clock::SkewedClock;
+use super::experiments::lab::ScenarioTenant;
+use super::faults::injected_bug::{BugInjector, InjectedBug};
+use super::faults::{MachineDisruption, SimFault};
+use super::module::AllocatorSetup;
+use super::network::streams::{DownstreamMessage, SimNetwork, SimPeer, UpstreamMessage};
+use super::queue::{EventHandle, SimEventQueue};
 use super::rng;
-use super::trace::Trace;
+use super::trace::RunTrace;
 use crate::error::{BrokenInvariant, SimulationError, broken};
-use faults::Relief;
-use group::{Goal, Mesh};
+use faults::FaultRecovery;
+use group::{MasterMesh, MembershipGoal};
 use masters::MasterNode;
-use operators::Order;
-use outputs::Fetch;
-pub(crate) use setup::{FAILOVER_TIMEOUT, Seat, Setup};
+use operators::SimOperatorRequest;
+use outputs::OutputFetch;
+pub(crate) use setup::{FAILOVER_TIMEOUT, FrameworkSlot, WorldSetup};
 
 /// More events than this at one instant indicate a loop that makes no progress.
 const SAME_INSTANT_MAX: u64 = 200_000;
@@ -68,19 +68,19 @@ const DRIFT_MAX: i32 = 10_000;
 
 /// A scheduled event.
 #[derive(Debug)]
-enum Happening {
+enum WorldEvent {
     /// A component's deadline is due.
-    Wake(Part),
+    Wake(SimComponent),
     /// A message reaches the master over a stream.
-    Up(u64, Up),
+    Up(u64, UpstreamMessage),
     /// A message reaches the peer's end of a stream.
-    Down(u64, Down),
+    Down(u64, DownstreamMessage),
     /// A fault starts.
-    Fault(Fault),
+    Fault(SimFault),
     /// A fault ends.
-    Relief(Relief),
+    FaultEnded(FaultRecovery),
     /// The stream of this peer breaks.
-    Cut(Peer),
+    Cut(SimPeer),
     /// The stream's peer looks up the leader. The second field is the attempt number.
     Seek(u64, u32),
     /// The write of this run of a master is durable.
@@ -97,19 +97,19 @@ enum Happening {
         message: Box<allot::RaftMessage>,
     },
     /// A run of a master receives the result of something that it sent.
-    Told {
+    RaftFeedback {
         master: usize,
         run: u32,
-        input: allotment_raft::Input,
+        input: allotment_raft::RaftMemberInput,
     },
     /// The operator of the masters works on its next goal.
     Operate,
     /// The operator of the cluster works on its next request.
     Administer,
     /// The framework's process with this number starts, as soon as it can read its persisted state.
-    FrameworkBack(usize, u64),
+    FrameworkRestart(usize, u64),
     /// A commit reaches the master, from this framework's process of that number.
-    StoreAsked(usize, u64),
+    StoreRequested(usize, u64),
     /// The response to a commit arrives.
     StoreAnswered {
         framework: usize,
@@ -117,14 +117,14 @@ enum Happening {
         done: bool,
     },
     /// A job's output transfer completes, if its agent is available.
-    Fetched(Fetch),
+    Fetched(OutputFetch),
     /// Samples the utilisation.
     Sample,
 }
 
 /// A component that has deadlines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Part {
+enum SimComponent {
     Master(usize),
     Machine(usize),
     Framework(usize),
@@ -133,8 +133,8 @@ enum Part {
 struct MachineNode {
     actor: AgentActor,
     stream: Option<u64>,
-    wake: Option<Ticket>,
-    clock: Clock,
+    wake: Option<EventHandle>,
+    clock: SkewedClock,
     /// The latest term in which a master sent it a message.
     term: u64,
     /// Whether it runs the older version of the wire protocol.
@@ -151,14 +151,14 @@ struct FrameworkNode {
     commit: Option<allot::StoreCommitRequest>,
     /// The session's connection number, and the corresponding stream.
     link: Option<(u64, u64)>,
-    wake: Option<Ticket>,
+    wake: Option<EventHandle>,
     id: Option<FrameworkId>,
     /// When it last received a successful message from a master.
-    heard_at: Timestamp,
+    last_contact_at: Timestamp,
     /// Until this time, it ignores the offers that it receives.
     forgets_until: Timestamp,
     /// Whether its process has crashed and not yet restarted.
-    away: bool,
+    is_down: bool,
     /// Whether its process exited permanently, or never existed.
     gone: bool,
     /// Whether an operator removed it.
@@ -168,28 +168,28 @@ struct FrameworkNode {
 }
 
 /// The cluster.
-pub(crate) struct World {
+pub(crate) struct SimWorld {
     seed: u64,
-    queue: Queue<Happening>,
-    net: Net,
-    mesh: Mesh,
-    pub(crate) trace: Trace,
+    queue: SimEventQueue<WorldEvent>,
+    net: SimNetwork,
+    mesh: MasterMesh,
+    pub(crate) trace: RunTrace,
     masters: Vec<MasterNode>,
     /// The Raft tick interval.
     tick: Duration,
-    module: Module,
+    module: AllocatorSetup,
     offer_timeout: Option<Duration>,
     bug: InjectedBug,
     /// An allocation module for masters that do not lead.
-    idle: Watched,
+    idle: InstrumentedAllocator,
     registry_checks: RegistryChecks,
     /// The goals of the masters' operator, in order.
-    goals: VecDeque<Goal>,
+    goals: VecDeque<MembershipGoal>,
     next_request: u64,
     /// The cluster operators' requests, in order. The first may be in flight, with its request ID
     /// and its age in polls.
-    orders: VecDeque<Order>,
-    ordered: Option<(RequestId, u32)>,
+    operator_requests: VecDeque<SimOperatorRequest>,
+    request_in_flight: Option<(CoreRequestId, u32)>,
     /// The drained agents, earliest first.
     drained: VecDeque<AgentId>,
     /// The core limit of each role, as acknowledged to operators.
@@ -198,25 +198,25 @@ pub(crate) struct World {
     frameworks: Vec<FrameworkNode>,
     pub(crate) task_checks: TaskChecks,
     checked: bool,
-    saboteur: Saboteur,
+    bug_injector: BugInjector,
     instant: (Timestamp, u64),
     pub(crate) faults: u64,
     /// The number of active faults that drop and duplicate messages.
     lossy: u32,
     /// The delay of each of these peers' next stream.
-    late: BTreeMap<Peer, Duration>,
+    late: BTreeMap<SimPeer, Duration>,
     /// The disruptions, with their delays, that await the start of a framework's next task.
-    ambushes: Vec<(usize, Duration, Blow)>,
+    pending_disruptions: Vec<(usize, Duration, MachineDisruption)>,
     /// Whether messages can be large enough that their size must be checked.
-    measured: bool,
-    mischief: Rng,
+    checks_message_size: bool,
+    fault_rng: Rng,
     sample_every: Option<Duration>,
-    pub(crate) samples: Vec<Sample>,
+    pub(crate) samples: Vec<UtilizationSample>,
 }
 
 /// The cluster at one instant.
 #[derive(Debug, Clone)]
-pub(crate) struct Sample {
+pub(crate) struct UtilizationSample {
     pub(crate) at: Timestamp,
     pub(crate) in_use: Resources,
     /// Per framework, the desired and the running instances.
@@ -225,10 +225,10 @@ pub(crate) struct Sample {
     pub(crate) waiting: usize,
 }
 
-type Checked = Result<(), BrokenInvariant>;
+type InvariantResult = Result<(), BrokenInvariant>;
 
-impl World {
-    pub(crate) fn new(setup: Setup) -> Result<Self, SimulationError> {
+impl SimWorld {
+    pub(crate) fn new(setup: WorldSetup) -> Result<Self, SimulationError> {
         let seed = setup.seed;
         let mut skews = rng::stream(seed, "clocks");
         let mut starts = rng::stream(seed, "starts");
@@ -240,7 +240,7 @@ impl World {
             let actor = if setup.real_agents {
                 AgentActor::Real(Box::new(RealAgent::new(&name, total, rng, at, setup.bug)))
             } else {
-                AgentActor::Model(Box::new(Machine::new(name, total, rng, at)))
+                AgentActor::Model(Box::new(AgentModel::new(name, total, rng, at)))
             };
             MachineNode {
                 actor,
@@ -253,12 +253,12 @@ impl World {
         });
         let machines = machines.collect();
         let mut frameworks = Vec::new();
-        for (i, seat) in setup.frameworks.into_iter().enumerate() {
+        for (i, slot) in setup.frameworks.into_iter().enumerate() {
             let config = Config {
-                name: seat.name,
-                roles: vec![seat.role],
-                failover_timeout: seat.failover_timeout,
-                suppressed: seat.suppressed,
+                name: slot.name,
+                roles: vec![slot.role],
+                failover_timeout: slot.failover_timeout,
+                suppressed: slot.suppressed,
                 ..Config::default()
             };
             let jitter = rng::stream(seed, &format!("session-{i}")).u64(..);
@@ -266,31 +266,31 @@ impl World {
             frameworks.push(FrameworkNode {
                 config,
                 session,
-                actor: seat.actor,
+                actor: slot.actor,
                 process: 0,
                 commit: None,
                 link: None,
                 wake: None,
                 id: None,
-                heard_at: Timestamp::ZERO,
+                last_contact_at: Timestamp::ZERO,
                 forgets_until: Timestamp::ZERO,
-                away: false,
-                gone: seat.absent,
+                is_down: false,
+                gone: slot.absent,
                 removed: false,
                 older: false,
             });
         }
         let mut clocks = rng::stream(seed, "master-clocks");
         let masters = (0..setup.masters)
-            .map(|place| MasterNode::new(seed, place, skewed(&mut clocks, 60)))
+            .map(|index| MasterNode::new(seed, index, skewed(&mut clocks, 60)))
             .collect();
-        let idle = Watched::new(setup.module.build(), InjectedBug::None, false);
+        let idle = InstrumentedAllocator::new(setup.module.build(), InjectedBug::None, false);
         let mut world = Self {
             seed,
-            queue: Queue::default(),
-            net: Net::new(rng::stream(seed, "net"), setup.delay),
-            mesh: Mesh::default(),
-            trace: Trace::new(setup.trace),
+            queue: SimEventQueue::default(),
+            net: SimNetwork::new(rng::stream(seed, "net"), setup.delay),
+            mesh: MasterMesh::default(),
+            trace: RunTrace::new(setup.trace),
             masters,
             tick: setup.election_timeout / masters::ELECTION_TICKS,
             module: setup.module,
@@ -300,31 +300,31 @@ impl World {
             registry_checks: RegistryChecks::default(),
             goals: VecDeque::new(),
             next_request: 0,
-            orders: VecDeque::new(),
-            ordered: None,
+            operator_requests: VecDeque::new(),
+            request_in_flight: None,
             drained: VecDeque::new(),
             limits: BTreeMap::new(),
             machines,
             frameworks,
             task_checks: TaskChecks::default(),
             checked: setup.checked,
-            saboteur: Saboteur::new(setup.bug),
+            bug_injector: BugInjector::new(setup.bug),
             instant: (Timestamp::ZERO, 0),
             faults: 0,
             lossy: 0,
             late: BTreeMap::new(),
-            ambushes: Vec::new(),
-            measured: false,
-            mischief: rng::stream(seed, "mischief"),
+            pending_disruptions: Vec::new(),
+            checks_message_size: false,
+            fault_rng: rng::stream(seed, "mischief"),
             sample_every: None,
             samples: Vec::new(),
         };
-        world.found_group()?;
+        world.bootstrap_group()?;
         for i in 0..world.machines.len() {
-            world.rearm(Part::Machine(i));
+            world.rearm(SimComponent::Machine(i));
         }
         for i in 0..world.frameworks.len() {
-            world.rearm(Part::Framework(i));
+            world.rearm(SimComponent::Framework(i));
         }
         Ok(world)
     }
@@ -333,22 +333,24 @@ impl World {
         self.queue.now()
     }
 
-    pub(crate) fn actors(&self) -> impl Iterator<Item = &Elastic> {
+    pub(crate) fn actors(&self) -> impl Iterator<Item = &ElasticFramework> {
         self.frameworks.iter().filter_map(|f| f.actor.elastic())
     }
 
-    pub(crate) fn spark(&self) -> Option<&Spark> {
+    pub(crate) fn spark(&self) -> Option<&SparkActor> {
         self.frameworks.iter().find_map(|f| f.actor.spark())
     }
 
-    pub(crate) fn tenants(&self) -> impl Iterator<Item = &Tenant> {
+    pub(crate) fn tenants(&self) -> impl Iterator<Item = &ScenarioTenant> {
         self.frameworks.iter().filter_map(|f| f.actor.tenant())
     }
 
     #[cfg(test)]
     pub(crate) fn batch_jobs_launched(&self) -> u64 {
         let batches = self.frameworks.iter().filter_map(|f| f.actor.batch());
-        batches.map(super::actors::batch::Batch::n_launched).sum()
+        batches
+            .map(super::actors::batch::BatchActor::n_launched)
+            .sum()
     }
 
     /// The machines that the master knows, with their resources.
@@ -359,7 +361,9 @@ impl World {
 
     /// The leader's allocation module, for queries, or an empty module if there is no leader.
     pub(crate) fn allocator(&self) -> &dyn Allocator {
-        let leader = self.acting().and_then(|master| self.masters.get(master));
+        let leader = self
+            .acting_leader()
+            .and_then(|master| self.masters.get(master));
         let process = leader.and_then(|node| node.process.as_ref());
         process.map_or(&self.idle, |process| &process.allocator)
     }
@@ -368,26 +372,26 @@ impl World {
     pub(crate) fn batch_is_done(&self) -> bool {
         self.spark().is_none_or(|spark| spark.n_unfinished() == 0)
             && self.actors().all(|actor| {
-                actor.script_is_over() && actor.jobs().iter().all(|job| job.done.is_some())
+                actor.is_script_finished() && actor.jobs().iter().all(|job| job.done.is_some())
             })
     }
 
-    pub(crate) fn schedule(&mut self, at: Timestamp, fault: Fault) {
-        self.queue.at(at, Happening::Fault(fault));
+    pub(crate) fn schedule(&mut self, at: Timestamp, fault: SimFault) {
+        self.queue.at(at, WorldEvent::Fault(fault));
     }
 
     pub(crate) fn sample_every(&mut self, every: Duration) {
         self.sample_every = Some(every);
-        self.queue.at(self.queue.now(), Happening::Sample);
+        self.queue.at(self.queue.now(), WorldEvent::Sample);
     }
 
     /// Runs until `end`, or until an invariant is violated.
-    pub(crate) fn run_until(&mut self, end: Timestamp) -> Checked {
-        while let Some(happening) = self.queue.pop_until(end) {
+    pub(crate) fn run_until(&mut self, end: Timestamp) -> InvariantResult {
+        while let Some(event) = self.queue.pop_until(end) {
             self.trace.step();
             if self.checked && self.trace.steps() > STEPS_MAX {
                 return Err(broken!(
-                    "work is bounded: more than {STEPS_MAX} events, the last one {happening:?}"
+                    "work is bounded: more than {STEPS_MAX} events, the last one {event:?}"
                 ));
             }
             if self.instant.0 == self.now() {
@@ -395,13 +399,13 @@ impl World {
                 if self.instant.1 > SAME_INSTANT_MAX {
                     return Err(broken!(
                         "time advances: more than {SAME_INSTANT_MAX} events happened at one \
-                         instant, the last one {happening:?}"
+                         instant, the last one {event:?}"
                     ));
                 }
             } else {
                 self.instant = (self.now(), 0);
             }
-            self.happen(happening)?;
+            self.on_event(event)?;
             if self.checked {
                 self.check()?;
             }
@@ -410,20 +414,20 @@ impl World {
     }
 
     /// Holds events for a paused process until it resumes.
-    fn held_by_pause(&mut self, happening: Happening) -> Option<Happening> {
-        let at = match &happening {
-            Happening::Wake(Part::Master(master))
-            | Happening::Written { master, .. }
-            | Happening::Encoded { master, .. }
-            | Happening::Told { master, .. } => Some(*master),
-            Happening::Up(stream, _) => self.net.master(*stream),
-            Happening::Raft { message, .. } => {
+    fn held_by_pause(&mut self, event: WorldEvent) -> Option<WorldEvent> {
+        let at = match &event {
+            WorldEvent::Wake(SimComponent::Master(master))
+            | WorldEvent::Written { master, .. }
+            | WorldEvent::Encoded { master, .. }
+            | WorldEvent::RaftFeedback { master, .. } => Some(*master),
+            WorldEvent::Up(stream, _) => self.net.master(*stream),
+            WorldEvent::Raft { message, .. } => {
                 self.masters.iter().position(|node| node.id == message.to)
             }
             _ => None,
         };
         let Some(at) = at else {
-            return Some(happening);
+            return Some(event);
         };
         match self
             .masters
@@ -431,49 +435,51 @@ impl World {
             .map(|node| (&mut node.paused, &mut node.wake))
         {
             Some((Some((_, held)), wake)) => {
-                if matches!(happening, Happening::Wake(_)) {
+                if matches!(event, WorldEvent::Wake(_)) {
                     *wake = None;
                 }
-                held.push_back(happening);
+                held.push_back(event);
                 None
             }
-            _ => Some(happening),
+            _ => Some(event),
         }
     }
 
-    fn happen(&mut self, happening: Happening) -> Checked {
-        let Some(happening) = self.held_by_pause(happening) else {
+    fn on_event(&mut self, event: WorldEvent) -> InvariantResult {
+        let Some(event) = self.held_by_pause(event) else {
             return Ok(());
         };
-        match happening {
-            Happening::Wake(part) => self.wake(part),
-            Happening::Up(stream, up) => self.on_up(stream, up),
-            Happening::Down(stream, down) => self.on_down(stream, down),
-            Happening::Fault(fault) => self.on_fault(fault),
-            Happening::Relief(relief) => self.on_relief(relief),
-            Happening::Cut(peer) => {
+        match event {
+            WorldEvent::Wake(component) => self.wake(component),
+            WorldEvent::Up(stream, up) => self.on_up(stream, up),
+            WorldEvent::Down(stream, down) => self.on_down(stream, down),
+            WorldEvent::Fault(fault) => self.on_fault(fault),
+            WorldEvent::FaultEnded(relief) => self.on_recovery(relief),
+            WorldEvent::Cut(peer) => {
                 self.cut_peer(peer, Duration::from_millis(500));
                 Ok(())
             }
-            Happening::Seek(stream, tries) => self.on_seek(stream, tries),
-            Happening::Written { master, run } => self.on_written(master, run),
-            Happening::Encoded { master, run, state } => {
-                let made = allotment_raft::Input::SnapshotMade(state);
-                self.on_told(master, run, made)
+            WorldEvent::Seek(stream, tries) => self.on_seek(stream, tries),
+            WorldEvent::Written { master, run } => self.on_written(master, run),
+            WorldEvent::Encoded { master, run, state } => {
+                let made = allotment_raft::RaftMemberInput::SnapshotMade(state);
+                self.on_raft_feedback(master, run, made)
             }
-            Happening::Raft { from, message } => self.on_raft(from, message),
-            Happening::Told { master, run, input } => self.on_told(master, run, input),
-            Happening::Operate => self.operate(),
-            Happening::Administer => self.administer(),
-            Happening::FrameworkBack(i, process) => self.framework_begins(i, process),
-            Happening::StoreAsked(i, process) => self.on_store_asked(i, process),
-            Happening::StoreAnswered {
+            WorldEvent::Raft { from, message } => self.on_raft(from, message),
+            WorldEvent::RaftFeedback { master, run, input } => {
+                self.on_raft_feedback(master, run, input)
+            }
+            WorldEvent::Operate => self.operate(),
+            WorldEvent::Administer => self.administer(),
+            WorldEvent::FrameworkRestart(i, process) => self.start_framework(i, process),
+            WorldEvent::StoreRequested(i, process) => self.on_commit_received(i, process),
+            WorldEvent::StoreAnswered {
                 framework,
                 process,
                 done,
             } => self.on_store_answered(framework, process, done),
-            Happening::Fetched(fetch) => self.on_fetched(fetch),
-            Happening::Sample => {
+            WorldEvent::Fetched(fetch) => self.on_fetched(fetch),
+            WorldEvent::Sample => {
                 self.sample();
                 Ok(())
             }
@@ -481,40 +487,40 @@ impl World {
     }
 
     fn sample(&mut self) {
-        let instances = |actor: &Elastic| (actor.instances_wanted(), actor.instances_up());
-        self.samples.push(Sample {
+        let instances = |actor: &ElasticFramework| (actor.instances_wanted(), actor.instances_up());
+        self.samples.push(UtilizationSample {
             at: self.now(),
             in_use: self.task_checks.in_use(),
             instances: self.actors().map(instances).collect(),
             waiting: self
                 .actors()
-                .map(Elastic::waiting)
-                .chain(self.spark().map(Spark::waiting))
+                .map(ElasticFramework::waiting)
+                .chain(self.spark().map(SparkActor::waiting))
                 .sum(),
         });
         if let Some(every) = self.sample_every {
-            self.queue.at(self.now() + every, Happening::Sample);
+            self.queue.at(self.now() + every, WorldEvent::Sample);
         }
     }
 
-    fn wake(&mut self, part: Part) -> Checked {
+    fn wake(&mut self, component: SimComponent) -> InvariantResult {
         let now = self.now();
-        match part {
-            Part::Master(master) => self.wake_master(master),
-            Part::Machine(i) => {
+        match component {
+            SimComponent::Master(master) => self.wake_master(master),
+            SimComponent::Machine(i) => {
                 let Some(node) = self.machines.get_mut(i) else {
                     return Ok(());
                 };
                 node.wake = None;
                 let acts = node.actor.on_tick(node.clock.local(now));
-                self.perform_acts(i, acts)
+                self.perform_agent_actions(i, acts)
             }
-            Part::Framework(i) => {
+            SimComponent::Framework(i) => {
                 let Some(node) = self.frameworks.get_mut(i) else {
                     return Ok(());
                 };
                 node.wake = None;
-                if node.gone || node.away {
+                if node.gone || node.is_down {
                     return Ok(());
                 }
                 let mut inputs = Vec::new();
@@ -522,8 +528,8 @@ impl World {
                     inputs.push((session::Input::Tick, None));
                 }
                 if node.actor.next_deadline().is_some_and(|at| at <= now) {
-                    let deeds = node.actor.on_tick(now)?;
-                    inputs.extend(self.calls_among(i, deeds)?);
+                    let actions = node.actor.on_tick(now)?;
+                    inputs.extend(self.perform_framework_actions(i, actions)?);
                 }
                 self.session_steps(i, inputs)
             }
@@ -532,22 +538,22 @@ impl World {
 
     /// Schedules a component's next deadline. An early wake-up is harmless, so the existing one is
     /// kept if the deadline moved later.
-    fn rearm(&mut self, part: Part) {
+    fn rearm(&mut self, component: SimComponent) {
         let now = self.now();
-        let (deadline, held) = match part {
-            Part::Master(master) => {
+        let (deadline, held) = match component {
+            SimComponent::Master(master) => {
                 let held = self.masters.get(master).and_then(|node| node.wake);
                 (self.master_deadline(master), held)
             }
-            Part::Machine(i) => match self.machines.get(i) {
+            SimComponent::Machine(i) => match self.machines.get(i) {
                 Some(node) => {
                     let deadline = node.actor.next_deadline();
                     (deadline.map(|at| node.clock.global(at)), node.wake)
                 }
                 None => return,
             },
-            Part::Framework(i) => match self.frameworks.get(i) {
-                Some(node) if node.gone || node.away => return,
+            SimComponent::Framework(i) => match self.frameworks.get(i) {
+                Some(node) if node.gone || node.is_down => return,
                 Some(node) => {
                     let session = node.session.next_deadline();
                     let actor = node.actor.next_deadline();
@@ -565,19 +571,19 @@ impl World {
         if let Some(ticket) = held {
             self.queue.cancel(ticket);
         }
-        let ticket = Some(self.queue.at(at, Happening::Wake(part)));
-        match part {
-            Part::Master(master) => {
+        let ticket = Some(self.queue.at(at, WorldEvent::Wake(component)));
+        match component {
+            SimComponent::Master(master) => {
                 if let Some(node) = self.masters.get_mut(master) {
                     node.wake = ticket;
                 }
             }
-            Part::Machine(i) => {
+            SimComponent::Machine(i) => {
                 if let Some(node) = self.machines.get_mut(i) {
                     node.wake = ticket;
                 }
             }
-            Part::Framework(i) => {
+            SimComponent::Framework(i) => {
                 if let Some(node) = self.frameworks.get_mut(i) {
                     node.wake = ticket;
                 }
@@ -587,7 +593,7 @@ impl World {
 }
 
 /// A clock with a random skew of at most `seconds`, and a small drift.
-fn skewed(rng: &mut Rng, seconds: i32) -> Clock {
-    let clock = Clock::off_by(rng.i32(-seconds..=seconds));
+fn skewed(rng: &mut Rng, seconds: i32) -> SkewedClock {
+    let clock = SkewedClock::off_by(rng.i32(-seconds..=seconds));
     clock.drifting(rng.i32(-DRIFT_MAX..=DRIFT_MAX))
 }

@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use allotment_types::{AgentId, TaskId};
 
-use super::{Checked, Happening, World};
+use super::{InvariantResult, SimWorld, WorldEvent};
 use crate::faults::injected_bug::InjectedBug;
 
 /// The retry interval for an unavailable agent.
-const AGAIN: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The transfer of one run's output.
 #[derive(Debug, Clone)]
-pub(super) struct Fetch {
+pub(super) struct OutputFetch {
     framework: usize,
     /// The framework's process number.
     process: u64,
@@ -22,29 +22,30 @@ pub(super) struct Fetch {
     address: Option<String>,
 }
 
-impl World {
+impl SimWorld {
     /// Starts an output transfer for a framework.
     pub(super) fn fetch(&mut self, i: usize, (agent, task): (AgentId, TaskId), takes: Duration) {
-        let fetch = Fetch {
+        let fetch = OutputFetch {
             framework: i,
             process: self.frameworks.get(i).map_or(0, |node| node.process),
             address: self.address_of(&agent).flatten(),
             agent,
             task,
         };
-        self.queue.at(self.now() + takes, Happening::Fetched(fetch));
+        self.queue
+            .at(self.now() + takes, WorldEvent::Fetched(fetch));
     }
 
     /// The agent's current address, if it is serving. The outer `None` means that the agent no
     /// longer exists.
     fn address_of(&self, agent: &AgentId) -> Option<Option<String>> {
         let mut machines = self.machines.iter();
-        let there = machines.find(|node| node.actor.id().as_ref() == Some(agent))?;
-        Some(there.actor.address())
+        let machine = machines.find(|node| node.actor.id().as_ref() == Some(agent))?;
+        Some(machine.actor.address())
     }
 
     /// Completes a transfer once its duration has passed, or retries if the agent is unavailable.
-    pub(super) fn on_fetched(&mut self, fetch: Fetch) -> Checked {
+    pub(super) fn on_fetched(&mut self, fetch: OutputFetch) -> InvariantResult {
         let now = self.now();
         let found = self.address_of(&fetch.agent);
         let i = fetch.framework;
@@ -53,14 +54,15 @@ impl World {
             return Ok(());
         };
         let moved =
-            self.saboteur.is(InjectedBug::AddressKept) && found != Some(fetch.address.clone());
+            self.bug_injector.is(InjectedBug::AddressKept) && found != Some(fetch.address.clone());
         let gone = found.is_none();
         if !gone && (moved || found.flatten().is_none()) {
-            self.queue.at(now + AGAIN, Happening::Fetched(fetch));
+            self.queue
+                .at(now + RETRY_INTERVAL, WorldEvent::Fetched(fetch));
             return Ok(());
         }
-        let deeds = node.actor.on_fetched(now, fetch.task, gone)?;
-        let inputs = self.calls_among(i, deeds)?;
+        let actions = node.actor.on_fetched(now, fetch.task, gone)?;
+        let inputs = self.perform_framework_actions(i, actions)?;
         self.session_steps(i, inputs)
     }
 }

@@ -5,34 +5,34 @@ use std::time::Duration;
 
 use allotment_framework_sdk::{Call, Event, Extras, session};
 
-use super::{Checked, Happening, Part, World};
-use crate::actors::agent::{Act, Key};
-use crate::actors::framework::Deed;
+use super::{InvariantResult, SimComponent, SimWorld, WorldEvent};
+use crate::actors::agent::{AgentAction, SimTaskKey};
+use crate::actors::framework::FrameworkAction;
 use crate::error::{BrokenInvariant, broken};
-use crate::faults::Blow;
+use crate::faults::MachineDisruption;
 use crate::network::message_faults;
 use crate::network::message_size;
-use crate::network::streams::{Down, Peer, Up};
+use crate::network::streams::{DownstreamMessage, SimPeer, UpstreamMessage};
 use crate::words;
 
 /// How many times a peer retries the leader lookup, and the pause between attempts. They span a few
 /// elections, as in the real clients.
-const SEEK_TRIES: u32 = 16;
-const SEEK_PAUSE: Duration = Duration::from_millis(250);
+const LEADER_LOOKUP_ATTEMPTS: u32 = 16;
+const LEADER_LOOKUP_INTERVAL: Duration = Duration::from_millis(250);
 
 /// An input of a session, and the extras of a call.
-pub(super) type SessionInput = (session::Input, Option<Extras>);
+pub(super) type SimSessionInput = (session::Input, Option<Extras>);
 
-impl World {
-    pub(super) fn on_down(&mut self, stream: u64, down: Down) -> Checked {
+impl SimWorld {
+    pub(super) fn on_down(&mut self, stream: u64, down: DownstreamMessage) -> InvariantResult {
         let Some(down) = self.net.pass_down(stream, down) else {
             return self.bound_unread(stream);
         };
-        let closing = matches!(down, Down::Closed { .. });
-        let Some(peer) = self.net.heard_by_peer(stream, closing) else {
+        let closing = matches!(down, DownstreamMessage::Closed { .. });
+        let Some(peer) = self.net.receiving_peer(stream, closing) else {
             return Ok(());
         };
-        let Some(down) = self.as_said_down(stream, down) else {
+        let Some(down) = self.as_sent_down(stream, down) else {
             return Ok(());
         };
         let now = self.now();
@@ -47,13 +47,13 @@ impl World {
             self.net.closed_at_peer(stream);
         }
         match peer {
-            Peer::Agent(i) => {
+            SimPeer::Agent(i) => {
                 let Some(node) = self.machines.get_mut(i) else {
                     return Ok(());
                 };
                 let local = node.clock.local(now);
-                let acts = match down {
-                    Down::Message(message) if node.stream == Some(stream) => {
+                let actions = match down {
+                    DownstreamMessage::Message(message) if node.stream == Some(stream) => {
                         let term = message.term.unwrap_or_default();
                         if term < node.term {
                             return Err(broken!(
@@ -65,8 +65,8 @@ impl World {
                         node.term = term;
                         node.actor.on_message(local, *message)
                     }
-                    Down::Message(_) => Vec::new(),
-                    Down::Closed { .. } => {
+                    DownstreamMessage::Message(_) => Vec::new(),
+                    DownstreamMessage::Closed { .. } => {
                         if node.stream == Some(stream) {
                             node.stream = None;
                             node.actor.on_closed(local)
@@ -74,29 +74,31 @@ impl World {
                             Vec::new()
                         }
                     }
-                    Down::Event(_) => Vec::new(),
+                    DownstreamMessage::Event(_) => Vec::new(),
                 };
-                self.perform_acts(i, acts)
+                self.perform_agent_actions(i, actions)
             }
-            Peer::Framework(i) => {
+            SimPeer::Framework(i) => {
                 let link = self.frameworks.get(i).and_then(|f| f.link);
                 let Some((connection, _)) = link.filter(|(_, current)| *current == stream) else {
                     return Ok(());
                 };
-                if let Down::Event(event) = &down
+                if let DownstreamMessage::Event(event) = &down
                     && event.error.is_none()
                     && let Some(node) = self.frameworks.get_mut(i)
                 {
-                    node.heard_at = now;
+                    node.last_contact_at = now;
                 }
                 let input = match down {
-                    Down::Event(event) => session::Input::Received { connection, event },
-                    Down::Closed { reason, clean } => session::Input::Closed {
+                    DownstreamMessage::Event(event) => {
+                        session::Input::Received { connection, event }
+                    }
+                    DownstreamMessage::Closed { reason, clean } => session::Input::Closed {
                         connection,
                         reason,
                         clean,
                     },
-                    Down::Message(_) => return Ok(()),
+                    DownstreamMessage::Message(_) => return Ok(()),
                 };
                 self.session_steps(i, vec![(input, None)])
             }
@@ -104,62 +106,66 @@ impl World {
     }
 
     /// Opens a stream to the leader. It closes again if there is no leader for too long.
-    pub(super) fn open(&mut self, peer: Peer) -> u64 {
+    pub(super) fn open(&mut self, peer: SimPeer) -> u64 {
         let now = self.now();
         let stream = self.net.open(now, peer);
         if let Some(lasts) = self.late.remove(&peer) {
             self.half_open(stream, lasts);
         }
-        self.up(stream, Up::Opened);
+        self.send_up(stream, UpstreamMessage::Opened);
         let at = now + self.net.delay();
-        self.queue.at(at, Happening::Seek(stream, 0));
+        self.queue.at(at, WorldEvent::Seek(stream, 0));
         stream
     }
 
     /// Like the real clients, a peer asks any reachable master for the leader, and connects to it.
-    pub(super) fn on_seek(&mut self, stream: u64, tries: u32) -> Checked {
-        let Some(peer) = self.net.seeker(stream) else {
+    pub(super) fn on_seek(&mut self, stream: u64, tries: u32) -> InvariantResult {
+        let Some(peer) = self.net.unconnected_peer(stream) else {
             self.net.closed_at_master(stream);
             return Ok(());
         };
         let answers = |world: &Self, master: usize| {
             let node = world.masters.get(master);
-            node.is_some_and(|node| node.is_up() || node.astray)
+            node.is_some_and(|node| node.is_up() || node.in_separate_cluster)
                 && world.net.is_reachable(peer, master)
         };
         let n = self.masters.len().max(1);
-        let first = self.mischief.usize(0..n);
-        let asked = (0..n)
+        let first = self.fault_rng.usize(0..n);
+        let queried = (0..n)
             .map(|i| (first + i) % n)
             .find(|master| answers(self, *master));
-        let is_astray = |master: &usize| self.masters.get(*master).is_some_and(|n| n.astray);
-        if let Some(stranger) = asked.filter(is_astray) {
-            self.on_stranger(peer, stranger)?;
+        let is_foreign = |master: &usize| {
+            self.masters
+                .get(*master)
+                .is_some_and(|n| n.in_separate_cluster)
+        };
+        if let Some(foreign_master) = queried.filter(is_foreign) {
+            self.on_foreign_leader(peer, foreign_master)?;
         }
-        let leader = asked.and_then(|master| self.believed_leader(master));
+        let leader = queried.and_then(|master| self.believed_leader(master));
         if let Some(leader) = leader.filter(|leader| answers(self, *leader)) {
             self.net.connect(stream, leader);
             return self.release(stream);
         }
         let now = self.now();
-        if tries < SEEK_TRIES {
-            let seek = Happening::Seek(stream, tries + 1);
-            self.queue.at(now + SEEK_PAUSE, seek);
+        if tries < LEADER_LOOKUP_ATTEMPTS {
+            let seek = WorldEvent::Seek(stream, tries + 1);
+            self.queue.at(now + LEADER_LOOKUP_INTERVAL, seek);
         } else if let Some(at) = self.net.close_by_master(now, stream) {
-            let closed = Down::Closed {
+            let closed = DownstreamMessage::Closed {
                 reason: "no master is currently the leader".to_owned(),
                 clean: false,
             };
-            self.queue.at(at, Happening::Down(stream, closed));
+            self.queue.at(at, WorldEvent::Down(stream, closed));
         }
         Ok(())
     }
 
-    pub(super) fn up(&mut self, stream: u64, up: Up) {
-        let Some(up) = self.as_said_up(stream, up) else {
+    pub(super) fn send_up(&mut self, stream: u64, up: UpstreamMessage) {
+        let Some(up) = self.as_sent_up(stream, up) else {
             return;
         };
-        if self.measured && !message_size::fits_up(&up) {
+        if self.checks_message_size && !message_size::fits_up(&up) {
             return self.cut(stream, Duration::ZERO);
         }
         let n_copies = self.copies(message_faults::of_up(&up));
@@ -175,93 +181,102 @@ impl World {
                     self.trace
                         .note(now, || format!("duplicated: {}", words::up(&up)));
                 }
-                self.queue.at(at, Happening::Up(stream, up));
+                self.queue.at(at, WorldEvent::Up(stream, up));
             }
         }
     }
 
     /// How many copies of a message arrive: one, unless messages are being lost and duplicated.
-    pub(super) fn copies(&mut self, may: message_faults::May) -> u32 {
+    pub(super) fn copies(&mut self, allowed: message_faults::AllowedMessageFaults) -> u32 {
         if self.lossy == 0 {
             return 1;
         }
-        match self.mischief.u8(0..6) {
-            0 if may.be_lost => 0,
-            1 if may.come_twice => 2,
+        match self.fault_rng.u8(0..6) {
+            0 if allowed.may_be_lost => 0,
+            1 if allowed.can_be_duplicated => 2,
             _ => 1,
         }
     }
 
     pub(super) fn peer_closes(&mut self, stream: u64) {
         if let Some(at) = self.net.close_by_peer(self.now(), stream) {
-            self.queue.at(at, Happening::Up(stream, Up::Closed));
+            self.queue
+                .at(at, WorldEvent::Up(stream, UpstreamMessage::Closed));
         }
     }
 
-    pub(super) fn perform_acts(&mut self, i: usize, acts: Vec<Act>) -> Checked {
+    pub(super) fn perform_agent_actions(
+        &mut self,
+        i: usize,
+        actions: Vec<AgentAction>,
+    ) -> InvariantResult {
         let now = self.now();
-        for act in acts {
+        for action in actions {
             let Some(node) = self.machines.get_mut(i) else {
                 break;
             };
-            match act {
-                Act::Connect => {
-                    let stream = self.open(Peer::Agent(i));
+            match action {
+                AgentAction::Connect => {
+                    let stream = self.open(SimPeer::Agent(i));
                     let Some(node) = self.machines.get_mut(i) else {
                         break;
                     };
                     node.stream = Some(stream);
                     let local = node.clock.local(now);
                     let register = node.actor.on_connected(local);
-                    self.perform_acts(i, register)?;
+                    self.perform_agent_actions(i, register)?;
                 }
-                Act::Disconnect => {
+                AgentAction::Disconnect => {
                     if let Some(stream) = node.stream.take() {
                         self.peer_closes(stream);
                     }
                 }
-                Act::Send(mut message) => {
-                    if self.saboteur.says(&mut message)
+                AgentAction::Send(mut message) => {
+                    if self.bug_injector.lets_agent_send(&mut message)
                         && let Some(stream) = node.stream
                     {
-                        self.up(stream, Up::Message(message));
+                        self.send_up(stream, UpstreamMessage::Message(message));
                     }
                 }
-                Act::Started { key, resources } => {
+                AgentAction::Started { key, resources } => {
                     let total = node.actor.total().clone();
                     self.task_checks.on_started(i, &total, &key, &resources)?;
-                    if self.saboteur.starts_twice(key.1.as_str()) {
+                    if self.bug_injector.starts_twice(key.1.as_str()) {
                         self.task_checks.on_started(i, &total, &key, &resources)?;
                     }
-                    self.spring_ambush(i, &key);
+                    self.trigger_disruption(i, &key);
                 }
-                Act::Ended { key } => self.task_checks.on_ended(i, &key),
-                Act::Updated { key, uuid } => {
+                AgentAction::Ended { key } => self.task_checks.on_ended(i, &key),
+                AgentAction::Updated { key, uuid } => {
                     if self.checked {
                         self.task_checks.on_emitted(&key, uuid);
                     }
                 }
-                Act::Withdrawn { key, uuid } => self.task_checks.on_withdrawn(&key, &uuid),
+                AgentAction::Withdrawn { key, uuid } => self.task_checks.on_withdrawn(&key, &uuid),
             }
         }
-        self.rearm(Part::Machine(i));
+        self.rearm(SimComponent::Machine(i));
         Ok(())
     }
 
     /// Schedules a pending disruption for the machine on which a task has just started.
-    fn spring_ambush(&mut self, machine: usize, (framework, _): &Key) {
-        let is_its = |(i, ..): &(usize, Duration, Blow)| {
+    fn trigger_disruption(&mut self, machine: usize, (framework, _): &SimTaskKey) {
+        let targets_framework = |(i, ..): &(usize, Duration, MachineDisruption)| {
             let node = self.frameworks.get(*i);
             node.is_some_and(|node| node.id.as_ref() == Some(framework))
         };
-        if let Some(found) = self.ambushes.iter().position(is_its) {
-            let (_, after, blow) = self.ambushes.remove(found);
+        if let Some(found) = self.pending_disruptions.iter().position(targets_framework) {
+            let (_, after, disruption) = self.pending_disruptions.remove(found);
             let at = self.now() + after;
-            self.queue.at(at, Happening::Fault(blow.on(machine)));
+            self.queue.at(at, WorldEvent::Fault(disruption.on(machine)));
         }
     }
 
-    pub(super) fn session_steps(&mut self, i: usize, inputs: Vec<SessionInput>) -> Checked {
+    pub(super) fn session_steps(
+        &mut self,
+        i: usize,
+        inputs: Vec<SimSessionInput>,
+    ) -> InvariantResult {
         let now = self.now();
         let mut inputs: VecDeque<_> = inputs.into();
         let Some(process) = self.frameworks.get(i).map(|node| node.process) else {
@@ -285,7 +300,7 @@ impl World {
                 inputs.extend(self.session_effect(i, effect)?);
             }
         }
-        self.rearm(Part::Framework(i));
+        self.rearm(SimComponent::Framework(i));
         Ok(())
     }
 
@@ -293,7 +308,7 @@ impl World {
         &mut self,
         i: usize,
         effect: session::Effect,
-    ) -> Result<Vec<SessionInput>, BrokenInvariant> {
+    ) -> Result<Vec<SimSessionInput>, BrokenInvariant> {
         let now = self.now();
         let link = self.frameworks.get(i).and_then(|f| f.link);
         match effect {
@@ -302,11 +317,11 @@ impl World {
                 subscribe,
                 ..
             } => {
-                let stream = self.open(Peer::Framework(i));
+                let stream = self.open(SimPeer::Framework(i));
                 if let Some(node) = self.frameworks.get_mut(i) {
                     node.link = Some((connection, stream));
                 }
-                self.up(stream, Up::Call(subscribe));
+                self.send_up(stream, UpstreamMessage::Call(subscribe));
             }
             session::Effect::Disconnect => {
                 if let Some((_, stream)) = link {
@@ -315,7 +330,7 @@ impl World {
             }
             session::Effect::Send(call) => {
                 if let Some((_, stream)) = link {
-                    self.up(stream, Up::Call(call));
+                    self.send_up(stream, UpstreamMessage::Call(call));
                 }
             }
             session::Effect::Deliver(event) => return self.deliver(i, &event),
@@ -333,7 +348,7 @@ impl World {
         &mut self,
         i: usize,
         event: &Event,
-    ) -> Result<Vec<SessionInput>, BrokenInvariant> {
+    ) -> Result<Vec<SimSessionInput>, BrokenInvariant> {
         let now = self.now();
         match event {
             Event::Subscribed { framework } => {
@@ -346,7 +361,9 @@ impl World {
                     }
                 }
             }
-            Event::Update(update) if self.checked => self.task_checks.on_heard(i, update)?,
+            Event::Update(update) if self.checked => {
+                self.task_checks.on_update_received(i, update)?
+            }
             Event::Offers(_)
                 if self
                     .frameworks
@@ -355,7 +372,7 @@ impl World {
             {
                 return Ok(Vec::new());
             }
-            Event::Error(_) if self.is_removed(i) || self.was_away_too_long(i) => {
+            Event::Error(_) if self.is_removed(i) || self.exceeded_failover_timeout(i) => {
                 if let Some(node) = self.frameworks.get_mut(i) {
                     node.gone = true;
                 }
@@ -385,16 +402,16 @@ impl World {
         if matches!(event, Event::Subscribed { .. } | Event::Offers(_)) {
             node.actor.on_plan(now, node.session.plan());
         }
-        let deeds = node.actor.on_event(now, event)?;
-        self.calls_among(i, deeds)
+        let actions = node.actor.on_event(now, event)?;
+        self.perform_framework_actions(i, actions)
     }
 
     /// Whether a framework was disconnected for longer than its failover timeout, and so is
     /// permanently rejected. The masters' clocks drift by up to one per cent.
-    fn was_away_too_long(&self, i: usize) -> bool {
+    fn exceeded_failover_timeout(&self, i: usize) -> bool {
         self.frameworks.get(i).is_some_and(|node| {
-            let away = self.now().since(node.heard_at);
-            away > node.config.failover_timeout.mul_f64(0.98)
+            let disconnected_for = self.now().since(node.last_contact_at);
+            disconnected_for > node.config.failover_timeout.mul_f64(0.98)
         })
     }
 
@@ -403,15 +420,15 @@ impl World {
     }
 
     /// Performs an actor's actions, and returns its calls as inputs for the session.
-    pub(super) fn calls_among(
+    pub(super) fn perform_framework_actions(
         &mut self,
         i: usize,
-        deeds: Vec<Deed>,
-    ) -> Result<Vec<SessionInput>, BrokenInvariant> {
+        actions: Vec<FrameworkAction>,
+    ) -> Result<Vec<SimSessionInput>, BrokenInvariant> {
         let mut inputs = Vec::new();
-        for deed in deeds {
-            match deed {
-                Deed::Call(call) => {
+        for action in actions {
+            match action {
+                FrameworkAction::Call(call) => {
                     if self.checked
                         && let Call::Accept { agent, tasks, .. } = &call
                     {
@@ -421,34 +438,37 @@ impl World {
                             self.task_checks.on_launch(i, &task.id, machine)?;
                         }
                         if let Some(node) = self.frameworks.get(i) {
-                            node.actor
-                                .check_kept(tasks, self.registry_checks.promised())?;
+                            node.actor.check_persisted(
+                                tasks,
+                                self.registry_checks.acknowledged_registry(),
+                            )?;
                         }
                     }
                     inputs.push((session::Input::Call(call), None));
                 }
-                Deed::CallWith(call, extras) => {
-                    let checked = self.calls_among(i, vec![Deed::Call(call)])?;
+                FrameworkAction::CallWith(call, extras) => {
+                    let checked =
+                        self.perform_framework_actions(i, vec![FrameworkAction::Call(call)])?;
                     inputs.extend(
                         checked
                             .into_iter()
                             .map(|(call, _)| (call, Some(extras.clone()))),
                     );
                 }
-                Deed::Fetch { run, takes } => self.fetch(i, run, takes),
-                Deed::Die => {
+                FrameworkAction::Fetch { run, takes } => self.fetch(i, run, takes),
+                FrameworkAction::Die => {
                     // The calls made before the crash are still sent.
                     self.session_steps(i, inputs)?;
                     self.kill_framework(i)?;
                     return Ok(Vec::new());
                 }
-                Deed::Commit(request) => {
+                FrameworkAction::Commit(request) => {
                     let Some(node) = self.frameworks.get_mut(i) else {
                         continue;
                     };
                     node.commit = Some(request);
                     let process = node.process;
-                    self.ask_store(i, process, Duration::ZERO);
+                    self.send_commit(i, process, Duration::ZERO);
                 }
             }
         }

@@ -5,29 +5,29 @@ use std::time::Duration;
 use allotment_master::core::{self as master, ConnId};
 use allotment_types::FrameworkId;
 
-use super::{Checked, Happening, World};
+use super::{InvariantResult, SimWorld, WorldEvent};
 use crate::network::message_faults;
 use crate::network::message_size;
-use crate::network::streams::{Down, Peer, Up};
+use crate::network::streams::{DownstreamMessage, SimPeer, UpstreamMessage};
 use crate::words;
 
-impl World {
-    pub(super) fn on_up(&mut self, stream: u64, up: Up) -> Checked {
+impl SimWorld {
+    pub(super) fn on_up(&mut self, stream: u64, up: UpstreamMessage) -> InvariantResult {
         let Some(up) = self.net.pass_up(stream, up) else {
             return Ok(());
         };
         let Some(master) = self.net.master(stream) else {
             return Ok(());
         };
-        let closing = matches!(up, Up::Closed);
+        let closing = matches!(up, UpstreamMessage::Closed);
         if self.process(master).is_none() {
             self.net.closed_at_master(stream);
             return Ok(());
         }
-        if !self.net.heard_by_master(stream, closing) {
+        if !self.net.is_delivered_to_master(stream, closing) {
             return Ok(());
         }
-        let Some(up) = self.as_heard_up(stream, up) else {
+        let Some(up) = self.as_received_up(stream, up) else {
             return Ok(());
         };
         let peer = self.net.peer(stream);
@@ -48,51 +48,55 @@ impl World {
             return Ok(());
         }
         let conn = ConnId(stream);
-        let framework = matches!(peer, Some(Peer::Framework(_)));
+        let framework = matches!(peer, Some(SimPeer::Framework(_)));
         let input = match up {
-            Up::Opened if framework => master::Input::FrameworkOpened { conn },
-            Up::Opened => master::Input::AgentOpened { conn },
-            Up::Call(mut call) => {
-                self.saboteur.hears_call(&mut call);
-                master::Input::FrameworkCall { conn, call: *call }
+            UpstreamMessage::Opened if framework => master::MasterInput::FrameworkOpened { conn },
+            UpstreamMessage::Opened => master::MasterInput::AgentOpened { conn },
+            UpstreamMessage::Call(mut call) => {
+                self.bug_injector.alter_call(&mut call);
+                master::MasterInput::FrameworkCall { conn, call: *call }
             }
-            Up::Message(mut message) => {
-                self.saboteur.hears_agent(&mut message);
-                master::Input::AgentMessage {
+            UpstreamMessage::Message(mut message) => {
+                self.bug_injector.alter_agent_message(&mut message);
+                master::MasterInput::AgentMessage {
                     conn,
                     message: *message,
                 }
             }
-            Up::Closed => {
+            UpstreamMessage::Closed => {
                 self.net.closed_at_master(stream);
                 if framework {
-                    master::Input::FrameworkClosed { conn }
+                    master::MasterInput::FrameworkClosed { conn }
                 } else {
-                    master::Input::AgentClosed { conn }
+                    master::MasterInput::AgentClosed { conn }
                 }
             }
         };
-        self.put(master, input)
+        self.enqueue_input(master, input)
     }
 
-    pub(super) fn master_effect(&mut self, master: usize, effect: master::Effect) -> Checked {
+    pub(super) fn master_effect(
+        &mut self,
+        master: usize,
+        effect: master::MasterEffect,
+    ) -> InvariantResult {
         let net = &self.net;
         let effects = self
-            .saboteur
-            .effects(effect, |conn| net.stranger(conn.0).map(ConnId));
+            .bug_injector
+            .effects(effect, |conn| net.other_stream(conn.0).map(ConnId));
         for effect in effects {
             self.perform_effect(master, effect)?;
         }
         Ok(())
     }
 
-    fn perform_effect(&mut self, master: usize, effect: master::Effect) -> Checked {
+    fn perform_effect(&mut self, master: usize, effect: master::MasterEffect) -> InvariantResult {
         let (now, checked) = (self.now(), self.checked);
         let Some(process) = self.process(master) else {
             return Ok(());
         };
         match effect {
-            master::Effect::ToFramework { conn, event } => {
+            master::MasterEffect::ToFramework { conn, event } => {
                 if checked {
                     process.ledger.on_event(now, conn.0, &event)?;
                 }
@@ -101,43 +105,43 @@ impl World {
                 {
                     self.registry_checks.on_subscribed(id);
                 }
-                self.down(conn.0, Down::Event(event));
+                self.send_down(conn.0, DownstreamMessage::Event(event));
             }
-            master::Effect::ToAgent { conn, mut message } => {
+            master::MasterEffect::ToAgent { conn, mut message } => {
                 // Fencing: agents that have seen a later leader reject messages from an older one.
                 message.term = process
                     .leadership
                     .as_ref()
                     .map(|leadership| leadership.term);
                 if checked {
-                    process.ledger.on_order(conn.0, &message)?;
+                    process.ledger.on_agent_bound_message(conn.0, &message)?;
                 }
-                self.down(conn.0, Down::Message(Box::new(message)));
+                self.send_down(conn.0, DownstreamMessage::Message(Box::new(message)));
             }
-            master::Effect::CloseFramework { conn, reason } => {
+            master::MasterEffect::CloseFramework { conn, reason } => {
                 process.ledger.on_framework_gone(conn.0);
                 self.master_closes(conn.0, reason, true);
             }
-            master::Effect::CloseAgent { conn, reason } => {
+            master::MasterEffect::CloseAgent { conn, reason } => {
                 process.ledger.on_agent_gone(conn.0);
                 self.master_closes(conn.0, reason, true);
             }
-            master::Effect::Reply { to, reply } => self.on_reply(master, to, reply)?,
-            master::Effect::Publish(_)
-            | master::Effect::StoreChanged(_)
-            | master::Effect::Changed(_) => {}
+            master::MasterEffect::Reply { to, reply } => self.on_reply(master, to, reply)?,
+            master::MasterEffect::Publish(_)
+            | master::MasterEffect::StoreChanged(_)
+            | master::MasterEffect::Changed(_) => {}
         }
         Ok(())
     }
 
-    pub(super) fn down(&mut self, stream: u64, down: Down) {
-        if self.measured && !message_size::fits_down(&down) {
+    pub(super) fn send_down(&mut self, stream: u64, down: DownstreamMessage) {
+        if self.checks_message_size && !message_size::fits_down(&down) {
             return self.cut(stream, Duration::ZERO);
         }
-        let mut may = message_faults::of_down(&down);
-        may.be_lost = may.be_lost && self.lossy > 0 && self.will_be_repeated(&down);
+        let mut allowed = message_faults::of_down(&down);
+        allowed.may_be_lost = allowed.may_be_lost && self.lossy > 0 && self.will_be_repeated(&down);
         let mut left = Some(down);
-        let n_copies = self.copies(may);
+        let n_copies = self.copies(allowed);
         for copy in 0..n_copies {
             let last = copy + 1 == n_copies;
             // An OFFERS event may be megabytes, so the last copy is moved instead of cloned.
@@ -150,14 +154,14 @@ impl World {
                     self.trace
                         .note(now, || format!("duplicated: {}", words::down(&down)));
                 }
-                self.queue.at(at, Happening::Down(stream, down));
+                self.queue.at(at, WorldEvent::Down(stream, down));
             }
         }
     }
 
     /// Whether a lost message would be retried. Only the originating agent retries an update.
-    fn will_be_repeated(&self, down: &Down) -> bool {
-        let Down::Event(event) = down else {
+    fn will_be_repeated(&self, down: &DownstreamMessage) -> bool {
+        let DownstreamMessage::Event(event) = down else {
             return true;
         };
         let Some(agent) = event
@@ -167,15 +171,15 @@ impl World {
         else {
             return true;
         };
-        let is_its = |id: &allotment_types::AgentId| id.as_str() == agent.value;
+        let is_sender = |id: &allotment_types::AgentId| id.as_str() == agent.value;
         let mut machines = self.machines.iter();
-        machines.any(|node| node.actor.id().as_ref().is_some_and(is_its))
+        machines.any(|node| node.actor.id().as_ref().is_some_and(is_sender))
     }
 
     pub(super) fn master_closes(&mut self, stream: u64, reason: String, clean: bool) {
         if let Some(at) = self.net.close_by_master(self.now(), stream) {
-            let closed = Down::Closed { reason, clean };
-            self.queue.at(at, Happening::Down(stream, closed));
+            let closed = DownstreamMessage::Closed { reason, clean };
+            self.queue.at(at, WorldEvent::Down(stream, closed));
         }
     }
 }

@@ -7,11 +7,11 @@ use allotment_types::{Resources, Role};
 use crate::actors::framework::FrameworkActor;
 use crate::error::SimulationError;
 use crate::faults::injected_bug::InjectedBug;
-use crate::module::Module;
+use crate::module::AllocatorSetup;
 use crate::trace::TraceDepth;
 
 /// A framework and how it subscribes.
-pub(crate) struct Seat {
+pub(crate) struct FrameworkSlot {
     pub(crate) name: String,
     pub(crate) role: Role,
     /// Whether it subscribes with offers suppressed.
@@ -26,7 +26,7 @@ pub(crate) struct Seat {
 /// The default failover timeout of simulated frameworks.
 pub(crate) const FAILOVER_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 
-impl Seat {
+impl FrameworkSlot {
     /// A framework in a role of its own name, with offers suppressed.
     pub(crate) fn own_role(name: &str, actor: FrameworkActor) -> Result<Self, SimulationError> {
         Ok(Self {
@@ -41,14 +41,14 @@ impl Seat {
 }
 
 /// How a world is set up.
-pub(crate) struct Setup {
+pub(crate) struct WorldSetup {
     pub(crate) seed: u64,
     pub(crate) masters: usize,
     /// How long a master must be silent before another is elected.
     pub(crate) election_timeout: Duration,
     pub(crate) machines: Vec<Resources>,
-    pub(crate) frameworks: Vec<Seat>,
-    pub(crate) module: Module,
+    pub(crate) frameworks: Vec<FrameworkSlot>,
+    pub(crate) module: AllocatorSetup,
     /// The offer timeout, or `None` for the master's default.
     pub(crate) offer_timeout: Option<Duration>,
     pub(crate) delay: (Duration, Duration),

@@ -6,21 +6,22 @@ use allotment_framework_sdk::Config;
 use allotment_framework_sdk::session::Session;
 use allotment_master::core as master;
 
-use super::masters::Process;
-use super::{Checked, Happening, Part, World};
+use super::masters::SimMasterProcess;
+use super::{InvariantResult, SimComponent, SimWorld, WorldEvent};
 use crate::error::broken;
-use crate::network::streams::Peer;
+use crate::network::streams::SimPeer;
 use crate::rng;
 
-impl World {
-    pub(super) fn ask_store(&mut self, framework: usize, process: u64, pause: Duration) {
+impl SimWorld {
+    pub(super) fn send_commit(&mut self, framework: usize, process: u64, pause: Duration) {
         let at = self.now() + pause + self.net.delay();
-        self.queue.at(at, Happening::StoreAsked(framework, process));
+        self.queue
+            .at(at, WorldEvent::StoreRequested(framework, process));
     }
 
     pub(super) fn answer_store(&mut self, framework: usize, process: u64, done: bool) {
         let at = self.now() + self.net.delay();
-        let answered = Happening::StoreAnswered {
+        let answered = WorldEvent::StoreAnswered {
             framework,
             process,
             done,
@@ -28,7 +29,7 @@ impl World {
         self.queue.at(at, answered);
     }
 
-    pub(super) fn on_store_asked(&mut self, framework: usize, process: u64) -> Checked {
+    pub(super) fn on_commit_received(&mut self, framework: usize, process: u64) -> InvariantResult {
         let node = self.frameworks.get(framework);
         let Some(request) = node
             .filter(|node| node.process == process)
@@ -36,7 +37,7 @@ impl World {
         else {
             return Ok(());
         };
-        let peer = Peer::Framework(framework);
+        let peer = SimPeer::Framework(framework);
         let leads = |world: &Self, master: &usize| {
             let node = world.masters.get(*master);
             node.is_some_and(|node| {
@@ -49,33 +50,34 @@ impl World {
         };
         let leader = (0..self.masters.len()).find(|master| leads(self, master));
         let id = self.next_request();
-        let Some((leader, there)) = leader.and_then(|m| Some((m, self.process(m)?))) else {
+        let Some((leader, leader_process)) = leader.and_then(|m| Some((m, self.process(m)?)))
+        else {
             self.answer_store(framework, process, false);
             return Ok(());
         };
-        there.commits.insert(id, (framework, process));
-        self.put(
+        leader_process.commits.insert(id, (framework, process));
+        self.enqueue_input(
             leader,
-            master::Input::Request {
+            master::MasterInput::Request {
                 id,
-                request: master::Request::StoreCommit(request),
+                request: master::MasterRequest::StoreCommit(request),
             },
         )
     }
 
-    pub(super) fn next_request(&mut self) -> master::RequestId {
+    pub(super) fn next_request(&mut self) -> master::CoreRequestId {
         self.next_request += 1;
-        master::RequestId(self.next_request)
+        master::CoreRequestId(self.next_request)
     }
 
     pub(super) fn on_reply(
         &mut self,
         master: usize,
-        to: master::RequestId,
-        reply: Result<master::Reply, master::Refusal>,
-    ) -> Checked {
-        if self.ordered.is_some_and(|(id, _)| id == to) {
-            self.on_ordered(reply.is_ok());
+        to: master::CoreRequestId,
+        reply: Result<master::MasterReply, master::MasterRequestError>,
+    ) -> InvariantResult {
+        if self.request_in_flight.is_some_and(|(id, _)| id == to) {
+            self.on_operator_reply(reply.is_ok());
             return Ok(());
         }
         let waits = self.process(master).and_then(|p| p.commits.remove(&to));
@@ -96,7 +98,7 @@ impl World {
         framework: usize,
         process: u64,
         done: bool,
-    ) -> Checked {
+    ) -> InvariantResult {
         let now = self.now();
         self.trace.note(now, || {
             let what = if done { "is durable" } else { "failed" };
@@ -108,24 +110,24 @@ impl World {
             return Ok(());
         };
         if !done {
-            self.ask_store(framework, process, Duration::from_millis(500));
+            self.send_commit(framework, process, Duration::from_millis(500));
             return Ok(());
         }
         node.commit = None;
         let deeds = node.actor.on_stored(now)?;
-        let inputs = self.calls_among(framework, deeds)?;
+        let inputs = self.perform_framework_actions(framework, deeds)?;
         self.session_steps(framework, inputs)
     }
 
     /// Crashes a framework's process, losing its memory, and starts another.
-    pub(super) fn kill_framework(&mut self, i: usize) -> Checked {
+    pub(super) fn kill_framework(&mut self, i: usize) -> InvariantResult {
         let Some(node) = self.frameworks.get_mut(i) else {
             return Ok(());
         };
-        if node.gone || node.away || !node.actor.keeps_state() {
+        if node.gone || node.is_down || !node.actor.keeps_state() {
             return Ok(());
         }
-        node.away = true;
+        node.is_down = true;
         node.process += 1;
         node.commit = None;
         let (process, wake, link) = (node.process, node.wake.take(), node.link.take());
@@ -135,19 +137,22 @@ impl World {
         if let Some((_, stream)) = link {
             self.peer_closes(stream);
         }
-        self.framework_begins(i, process)
+        self.start_framework(i, process)
     }
 
     /// Starts a framework's new process from its persisted state. State in the masters' store is
     /// read from the leader.
-    pub(super) fn framework_begins(&mut self, i: usize, process: u64) -> Checked {
+    pub(super) fn start_framework(&mut self, i: usize, process: u64) -> InvariantResult {
         let now = self.now();
-        let leader = self.acting().and_then(|master| self.masters.get(master));
-        let there = leader.and_then(|node| node.process.as_ref());
+        let leader = self
+            .acting_leader()
+            .and_then(|master| self.masters.get(master));
+        let leader_process = leader.and_then(|node| node.process.as_ref());
         // Wait for the old process's commits in flight, which the new process must see.
-        let under_way = |p: &&Process| p.commits.values().any(|(framework, _)| *framework == i);
-        let registry = there
-            .filter(|p| !under_way(p))
+        let has_commit_in_flight =
+            |p: &&SimMasterProcess| p.commits.values().any(|(framework, _)| *framework == i);
+        let registry = leader_process
+            .filter(|p| !has_commit_in_flight(p))
             .map(|p| p.replica.registry());
         let Some(node) = self
             .frameworks
@@ -158,7 +163,7 @@ impl World {
         };
         let Some(registry) = registry else {
             let at = now + Duration::from_millis(500);
-            self.queue.at(at, Happening::FrameworkBack(i, process));
+            self.queue.at(at, WorldEvent::FrameworkRestart(i, process));
             return Ok(());
         };
         let id = node.actor.restart(now, registry);
@@ -168,8 +173,8 @@ impl World {
         };
         let name = rng::stream(self.seed, &format!("session-{i}-{process}")).u64(..);
         node.session = Session::new(&config, name).map_err(|error| broken!("{error}"))?;
-        node.away = false;
-        self.rearm(Part::Framework(i));
+        node.is_down = false;
+        self.rearm(SimComponent::Framework(i));
         Ok(())
     }
 }

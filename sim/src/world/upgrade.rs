@@ -2,51 +2,53 @@
 
 use std::time::Duration;
 
-use super::{Checked, World};
+use super::{InvariantResult, SimWorld};
 use crate::faults::injected_bug::InjectedBug;
-use crate::faults::{CrashPoint, Node};
+use crate::faults::{SimCrashPoint, UpgradeTarget};
 use crate::network::older_version;
-use crate::network::streams::{Down, Peer, Up};
+use crate::network::streams::{DownstreamMessage, SimPeer, UpstreamMessage};
 
 /// How long a process is down while it is replaced.
-const DOWN: Duration = Duration::from_secs(2);
+const DOWNTIME: Duration = Duration::from_secs(2);
 
-impl World {
+impl SimWorld {
     /// Makes this process run the older version until it is upgraded.
-    pub(crate) fn begin_older(&mut self, node: Node) {
+    pub(crate) fn start_on_older_version(&mut self, node: UpgradeTarget) {
         if let Some(older) = self.older(node) {
             *older = true;
         }
     }
 
-    fn older(&mut self, node: Node) -> Option<&mut bool> {
+    fn older(&mut self, node: UpgradeTarget) -> Option<&mut bool> {
         match node {
-            Node::Master(i) => self.masters.get_mut(i).map(|node| &mut node.older),
-            Node::Peer(Peer::Agent(i)) => self.machines.get_mut(i).map(|node| &mut node.older),
-            Node::Peer(Peer::Framework(i)) => {
+            UpgradeTarget::Master(i) => self.masters.get_mut(i).map(|node| &mut node.older),
+            UpgradeTarget::Peer(SimPeer::Agent(i)) => {
+                self.machines.get_mut(i).map(|node| &mut node.older)
+            }
+            UpgradeTarget::Peer(SimPeer::Framework(i)) => {
                 self.frameworks.get_mut(i).map(|node| &mut node.older)
             }
         }
     }
 
-    pub(super) fn upgrade(&mut self, node: Node) -> Checked {
+    pub(super) fn upgrade(&mut self, node: UpgradeTarget) -> InvariantResult {
         if let Some(older) = self.older(node) {
             *older = false;
         }
         match node {
-            Node::Master(i) => self.on_master_crash(i, CrashPoint::Idle, DOWN, 0),
-            Node::Peer(Peer::Agent(i)) => {
-                if self.saboteur.is(InjectedBug::UpgradeForgets)
+            UpgradeTarget::Master(i) => self.on_master_crash(i, SimCrashPoint::Idle, DOWNTIME, 0),
+            UpgradeTarget::Peer(SimPeer::Agent(i)) => {
+                if self.bug_injector.is(InjectedBug::UpgradeForgets)
                     && let Some(node) = self.machines.get_mut(i)
                 {
                     node.actor.forget_records();
                 }
-                self.crash_agent(i, DOWN, false);
+                self.crash_agent(i, DOWNTIME, false);
             }
             // Stateless frameworks have no process to replace, so they only reconnect.
-            Node::Peer(peer @ Peer::Framework(i)) => {
+            UpgradeTarget::Peer(peer @ SimPeer::Framework(i)) => {
                 self.kill_framework(i)?;
-                self.cut_peer(peer, DOWN);
+                self.cut_peer(peer, DOWNTIME);
             }
         }
         Ok(())
@@ -62,14 +64,14 @@ impl World {
     /// The older version cannot. There, a SUBSCRIBE that arrives after that of the next stream ends
     /// a framework, as in Mesos, and a late registration implies that the agent's latest tasks are
     /// gone.
-    pub(super) fn counts_attempts(&self, peer: Peer) -> bool {
+    pub(super) fn counts_attempts(&self, peer: SimPeer) -> bool {
         self.masters_are_upgraded() && !self.is_older(Some(peer))
     }
 
-    fn is_older(&self, peer: Option<Peer>) -> bool {
+    fn is_older(&self, peer: Option<SimPeer>) -> bool {
         match peer {
-            Some(Peer::Agent(i)) => self.machines.get(i).is_some_and(|node| node.older),
-            Some(Peer::Framework(i)) => self.frameworks.get(i).is_some_and(|node| node.older),
+            Some(SimPeer::Agent(i)) => self.machines.get(i).is_some_and(|node| node.older),
+            Some(SimPeer::Framework(i)) => self.frameworks.get(i).is_some_and(|node| node.older),
             None => false,
         }
     }
@@ -80,7 +82,7 @@ impl World {
     }
 
     /// A message as the stream's peer sends it, given its version.
-    pub(super) fn as_said_up(&self, stream: u64, up: Up) -> Option<Up> {
+    pub(super) fn as_sent_up(&self, stream: u64, up: UpstreamMessage) -> Option<UpstreamMessage> {
         if self.is_older(self.net.peer(stream)) {
             return older_version::older_up(up);
         }
@@ -88,7 +90,11 @@ impl World {
     }
 
     /// A message as the stream's master decodes it, given its version.
-    pub(super) fn as_heard_up(&self, stream: u64, up: Up) -> Option<Up> {
+    pub(super) fn as_received_up(
+        &self,
+        stream: u64,
+        up: UpstreamMessage,
+    ) -> Option<UpstreamMessage> {
         if self.is_older_master(stream) {
             return older_version::older_up(up);
         }
@@ -96,7 +102,11 @@ impl World {
     }
 
     /// A message as the stream's master sends it and its peer decodes it, given their versions.
-    pub(super) fn as_said_down(&self, stream: u64, down: Down) -> Option<Down> {
+    pub(super) fn as_sent_down(
+        &self,
+        stream: u64,
+        down: DownstreamMessage,
+    ) -> Option<DownstreamMessage> {
         if self.is_older_master(stream) || self.is_older(self.net.peer(stream)) {
             return older_version::older_down(down);
         }

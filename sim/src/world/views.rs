@@ -1,17 +1,17 @@
 //! Compares all views of the cluster: after each step, and once the cluster has settled.
 
-use super::{Checked, World};
-use crate::checks::ledger::Ledger;
+use super::{InvariantResult, SimWorld};
+use crate::checks::ledger::ResourceLedger;
 use crate::error::{BrokenInvariant, broken};
 
 /// All accounts are compared after this many steps of a master. After other steps, only those of
 /// the changed agents are.
 const FULL_CHECK_EVERY: u32 = 64;
 
-impl World {
+impl SimWorld {
     /// Compares the accounts of the master, the allocation module and the simulator, whenever a
     /// leader has sent everything that it decided.
-    pub(super) fn check(&mut self) -> Checked {
+    pub(super) fn check(&mut self) -> InvariantResult {
         for node in &mut self.masters {
             let Some(process) = &mut node.process else {
                 continue;
@@ -43,19 +43,19 @@ impl World {
     }
 
     /// Checks that all views of the cluster agree after the settling period.
-    pub(crate) fn check_settled(&self) -> Checked {
+    pub(crate) fn check_settled(&self) -> InvariantResult {
         let ledger = self.check_masters()?;
-        let there = |i: usize| self.frameworks.get(i).is_some_and(|node| !node.gone);
-        self.task_checks.check_settled(there)?;
+        let is_present = |i: usize| self.frameworks.get(i).is_some_and(|node| !node.gone);
+        self.task_checks.check_settled(is_present)?;
         for (i, node) in self.machines.iter().enumerate() {
             let Some(id) = node.actor.id().filter(|_| node.actor.is_registered()) else {
                 return Err(broken!("views converge: machine {i} is not registered"));
             };
-            let (runs, books) = (self.task_checks.on_machine(i), ledger.tasks(&id));
-            if runs != books {
+            let (runs, recorded) = (self.task_checks.on_machine(i), ledger.tasks(&id));
+            if runs != recorded {
                 return Err(broken!(
                     "views converge: machine {i} runs {runs:?}, but the master's state lists \
-                     {books:?}"
+                     {recorded:?}"
                 ));
             }
             let pending = node.actor.updates_pending();
@@ -81,20 +81,22 @@ impl World {
 
     /// Checks that all masters run with the same registry and that one leads. Returns the leader's
     /// ledger.
-    fn check_masters(&self) -> Result<&Ledger, BrokenInvariant> {
-        for (place, node) in self.masters.iter().enumerate() {
+    fn check_masters(&self) -> Result<&ResourceLedger, BrokenInvariant> {
+        for (index, node) in self.masters.iter().enumerate() {
             let Some(process) = node.process.as_ref().filter(|_| node.is_up()) else {
-                return Err(broken!("views converge: master {place} is not running"));
+                return Err(broken!("views converge: master {index} is not running"));
             };
             self.registry_checks
-                .check_copy(self.now(), place, process.replica.registry())?;
+                .check_replica(self.now(), index, process.replica.registry())?;
         }
         if let Some(goal) = self.goals.front() {
             return Err(broken!(
                 "views converge: an operator still waits for {goal:?}"
             ));
         }
-        let leader = self.acting().and_then(|master| self.masters.get(master));
+        let leader = self
+            .acting_leader()
+            .and_then(|master| self.masters.get(master));
         let process = leader.and_then(|node| node.process.as_ref());
         let process = process.ok_or_else(|| broken!("views converge: no master is the leader"))?;
         Ok(&process.ledger)

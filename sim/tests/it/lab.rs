@@ -6,7 +6,7 @@ fn parse(text: &str) -> Result<LabScenario, ScenarioError> {
     LabScenario::parse(text, |path| Err(format!("there is no {path}")))
 }
 
-fn refused(text: &str) -> String {
+fn rejection(text: &str) -> String {
     parse(text).expect_err("it makes no sense").to_string()
 }
 
@@ -27,21 +27,21 @@ duration = { exponential = "20s" }
 "#;
 
 #[test]
-fn unknown_keys_and_nonsense_are_refused_with_both_values() {
-    let typo = refused(&with("[[frameworks]]\nname = \"a\"\ndurations = \"5s\""));
+fn unknown_keys_and_invalid_values_are_rejected_with_both_values() {
+    let typo = rejection(&with("[[frameworks]]\nname = \"a\"\ndurations = \"5s\""));
     assert!(
         typo.contains("durations") && typo.contains("duration"),
         "{typo}"
     );
 
     let large = LOAD.replace("cpus:1", "cpus:8");
-    let large = refused(&with(&format!("[[frameworks]]\nname = \"a\"\n{large}")));
+    let large = rejection(&with(&format!("[[frameworks]]\nname = \"a\"\n{large}")));
     assert!(
         large.contains("cpus:8") && large.contains("cpus:4"),
         "{large}"
     );
 
-    let two = refused(&with(&format!(
+    let two = rejection(&with(&format!(
         "[[frameworks]]\nname = \"a\"\nworkload = \"omega-batch\"\n{LOAD}"
     )));
     assert!(
@@ -49,7 +49,7 @@ fn unknown_keys_and_nonsense_are_refused_with_both_values() {
         "{two}"
     );
 
-    let picky = refused(&with(&format!(
+    let picky = rejection(&with(&format!(
         "[[frameworks]]\nname = \"a\"\nat_least = \"cpus:2\"\n{LOAD}"
     )));
     assert!(
@@ -57,24 +57,24 @@ fn unknown_keys_and_nonsense_are_refused_with_both_values() {
         "{picky}"
     );
 
-    let none = refused(&with("[[frameworks]]\nname = \"a\""));
+    let none = rejection(&with("[[frameworks]]\nname = \"a\""));
     assert!(none.contains("has no load"), "{none}");
 
     let text = with(&format!("[[frameworks]]\nname = \"a\"\n{LOAD}"));
-    let sample = refused(&format!("sample = \"1h\"\n{text}"));
+    let sample = rejection(&format!("sample = \"1h\"\n{text}"));
     assert!(sample.contains("1h") && sample.contains("10m"), "{sample}");
 
-    let weight = refused(&format!("{text}\n[[roles]]\nname = \"a\"\nweight = 0"));
+    let weight = rejection(&format!("{text}\n[[roles]]\nname = \"a\"\nweight = 0"));
     assert!(weight.contains("weight 0"), "{weight}");
 
     let quota = "[[roles]]\nname = \"a\"\nlimit = \"cpus:2\"\nguarantee = \"cpus:3\"";
-    let quota = refused(&format!("{text}\n{quota}"));
+    let quota = rejection(&format!("{text}\n{quota}"));
     assert!(
         quota.contains("cpus:3") && quota.contains("cpus:2"),
         "{quota}"
     );
 
-    let trace = refused(&with("[[frameworks]]\nname = \"a\"\ntrace = \"jobs.csv\""));
+    let trace = rejection(&with("[[frameworks]]\nname = \"a\"\ntrace = \"jobs.csv\""));
     assert!(trace.contains("there is no jobs.csv"), "{trace}");
 
     let text = format!("allocator = \"lottery\"\n{text}");
@@ -126,7 +126,7 @@ fn a_role_of_weight_two_gets_two_thirds_and_the_index_says_that_it_is_fair() {
 }
 
 #[test]
-fn who_holds_offers_and_uses_none_is_seen_in_the_report() {
+fn the_report_shows_offers_held_without_use() {
     let text = with(&format!(
         "[[frameworks]]\nname = \"worker\"\n{LOAD}\n\
          [[frameworks]]\nname = \"hoarder\"\npolicy = \"idle\"\nholds_offers = true"
@@ -142,17 +142,17 @@ fn who_holds_offers_and_uses_none_is_seen_in_the_report() {
 }
 
 #[test]
-fn the_examples_that_ship_can_be_played() {
-    let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples/scenarios");
+fn the_shipped_examples_run() {
+    let directory = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples/scenarios");
     let mut played = 0;
-    for entry in std::fs::read_dir(&folder).expect("the folder ships") {
+    for entry in std::fs::read_dir(&directory).expect("the folder ships") {
         let path = entry.expect("an entry").path();
         if path.extension().is_none_or(|extension| extension != "toml") {
             continue;
         }
         let text = std::fs::read_to_string(&path).expect("it can be read");
         let scenario = LabScenario::parse(&text, |trace| {
-            std::fs::read_to_string(folder.join(trace)).map_err(|error| error.to_string())
+            std::fs::read_to_string(directory.join(trace)).map_err(|error| error.to_string())
         });
         scenario.unwrap_or_else(|error| panic!("{}: {error}", path.display()));
         played += 1;

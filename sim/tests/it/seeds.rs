@@ -3,10 +3,10 @@
 use std::ops::Range;
 
 use allotment_sim::{
-    InjectedBug, Report, SPARK_SEEDS, Scenario, TraceDepth, replay, run_seed, run_seeds, shrink,
+    InjectedBug, SPARK_SEEDS, Scenario, SeedReport, TraceDepth, replay, run_seed, run_seeds, shrink,
 };
 
-fn assert_clean(report: &Report) {
+fn assert_clean(report: &SeedReport) {
     if let Some(violation) = &report.violation {
         panic!("{violation}");
     }
@@ -90,7 +90,7 @@ fn seeds_that_found_something_stay_clean() {
 }
 
 #[test]
-fn a_violation_is_told_with_its_seed_and_all_left_out_that_it_does_not_need() {
+fn a_violation_is_reported_shrunk_and_with_its_seed() {
     let scenario = Scenario {
         bug: InjectedBug::FreedTwice,
         ..Scenario::default()

@@ -1,6 +1,6 @@
 //! Takes plain amounts from an offer that also contains reserved resources.
 
-use super::{Fixed, Lot, Name, Ranges, Resources, Value};
+use super::{Fixed, Lot, Ranges, ResourceName, ResourceValue, Resources};
 
 /// Takes the requested plain amounts from `pool`, using the most specifically reserved resources
 /// first.
@@ -18,18 +18,18 @@ pub fn carve(pool: &mut Resources, asked: &Resources) -> Option<Resources> {
     }
     rest.subtract(&taken);
     for (name, _, value) in asked.plain().iter() {
-        let mut lacking = value.clone();
-        for lot in lots_of(&rest, name) {
-            let Some(part) = rest.get(name, &lot).and_then(|held| part(held, &lacking)) else {
+        let mut missing = value.clone();
+        for lot in substitute_lots(&rest, name) {
+            let Some(part) = rest.get(name, &lot).and_then(|held| part(held, &missing)) else {
                 continue;
             };
-            lacking = less(&lacking, &part);
+            missing = less(&missing, &part);
             let part = Resources::EMPTY.with(name.clone(), lot, part);
             rest.subtract(&part);
             taken.add(&part);
         }
         if !Resources::EMPTY
-            .with(name.clone(), Lot::PLAIN, lacking)
+            .with(name.clone(), Lot::PLAIN, missing)
             .is_empty()
         {
             return None;
@@ -41,7 +41,7 @@ pub fn carve(pool: &mut Resources, asked: &Resources) -> Option<Resources> {
 
 /// The lots of `name` that can substitute for plain resources, the most specifically reserved
 /// first.
-fn lots_of(pool: &Resources, name: &Name) -> Vec<Lot> {
+fn substitute_lots(pool: &Resources, name: &ResourceName) -> Vec<Lot> {
     let usable = |lot: &Lot| lot.disk().is_none() && !lot.is_revocable();
     let mut lots: Vec<Lot> = pool
         .iter()
@@ -53,30 +53,36 @@ fn lots_of(pool: &Resources, name: &Name) -> Vec<Lot> {
 }
 
 /// The part of `held` that satisfies `wanted`, or `None` if that is empty.
-fn part(held: &Value, wanted: &Value) -> Option<Value> {
+fn part(held: &ResourceValue, wanted: &ResourceValue) -> Option<ResourceValue> {
     let part = match (held, wanted) {
-        (Value::Scalar(held), Value::Scalar(wanted)) => Value::Scalar(*held.min(wanted)),
-        (Value::Ranges(held), Value::Ranges(wanted)) => {
-            Value::Ranges(held.difference(&held.difference(wanted)))
+        (ResourceValue::Scalar(held), ResourceValue::Scalar(wanted)) => {
+            ResourceValue::Scalar(*held.min(wanted))
         }
-        (Value::Set(held), Value::Set(wanted)) => {
-            Value::Set(held.intersection(wanted).cloned().collect())
+        (ResourceValue::Ranges(held), ResourceValue::Ranges(wanted)) => {
+            ResourceValue::Ranges(held.difference(&held.difference(wanted)))
+        }
+        (ResourceValue::Set(held), ResourceValue::Set(wanted)) => {
+            ResourceValue::Set(held.intersection(wanted).cloned().collect())
         }
         _ => return None,
     };
     let empty = [
-        Value::Scalar(Fixed::ZERO),
-        Value::Ranges(Ranges::EMPTY),
-        Value::Set(std::collections::BTreeSet::new()),
+        ResourceValue::Scalar(Fixed::ZERO),
+        ResourceValue::Ranges(Ranges::EMPTY),
+        ResourceValue::Set(std::collections::BTreeSet::new()),
     ];
     (!empty.contains(&part)).then_some(part)
 }
 
-fn less(value: &Value, part: &Value) -> Value {
+fn less(value: &ResourceValue, part: &ResourceValue) -> ResourceValue {
     match (value, part) {
-        (Value::Scalar(value), Value::Scalar(part)) => Value::Scalar(value.saturating_sub(*part)),
-        (Value::Ranges(value), Value::Ranges(part)) => Value::Ranges(value.difference(part)),
-        (Value::Set(value), Value::Set(part)) => Value::Set(value - part),
+        (ResourceValue::Scalar(value), ResourceValue::Scalar(part)) => {
+            ResourceValue::Scalar(value.saturating_sub(*part))
+        }
+        (ResourceValue::Ranges(value), ResourceValue::Ranges(part)) => {
+            ResourceValue::Ranges(value.difference(part))
+        }
+        (ResourceValue::Set(value), ResourceValue::Set(part)) => ResourceValue::Set(value - part),
         _ => value.clone(),
     }
 }
@@ -101,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn too_little_takes_nothing() {
+    fn insufficient_pool_is_left_unchanged() {
         let before = resources("cpus:1; cpus(eng):1; mem:64");
         let mut pool = before.clone();
         assert_eq!(carve(&mut pool, &resources("cpus:2; mem:65")), None);
@@ -109,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_disk_does_not_stand_in_for_sandbox_disk() {
+    fn path_disk_does_not_substitute_for_sandbox_disk() {
         let root = "/mnt/a".to_owned();
         let source = Some(super::super::DiskSource::Path { root });
         let path = Lot::PLAIN.with(|info| info.disk.get_or_insert_default().source = source);

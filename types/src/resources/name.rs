@@ -5,9 +5,9 @@ use std::fmt;
 
 /// The name of a kind of resource: `cpus`, `mem`, `disk`, `gpus`, `ports` or a custom one.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Name(Cow<'static, str>);
+pub struct ResourceName(Cow<'static, str>);
 
-impl Name {
+impl ResourceName {
     /// Cores.
     pub const CPUS: Self = Self(Cow::Borrowed("cpus"));
     /// MiB of memory.
@@ -33,7 +33,7 @@ impl Name {
     }
 }
 
-impl From<&str> for Name {
+impl From<&str> for ResourceName {
     fn from(name: &str) -> Self {
         match name {
             "cpus" => Self::CPUS,
@@ -46,13 +46,13 @@ impl From<&str> for Name {
     }
 }
 
-impl fmt::Display for Name {
+impl fmt::Display for ResourceName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
 }
 
-impl fmt::Debug for Name {
+impl fmt::Debug for ResourceName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }

@@ -1,16 +1,16 @@
 //! Revocable `cpus`, the one resource that agents oversubscribe.
 
-use super::{Fixed, Lot, Name, Resources, Value};
+use super::{Fixed, Lot, ResourceName, ResourceValue, Resources};
 
-fn is_revocable_cpu(name: &Name, lot: &Lot) -> bool {
-    lot.is_revocable() && *name == Name::CPUS
+fn is_revocable_cpu(name: &ResourceName, lot: &Lot) -> bool {
+    lot.is_revocable() && *name == ResourceName::CPUS
 }
 
 impl Resources {
     /// This many revocable cores and nothing else.
     pub fn from_revocable_cpus(cpus: Fixed) -> Self {
         let lot = Lot::PLAIN.with(|lot| lot.revocable = true);
-        Self::EMPTY.with(Name::CPUS, lot, Value::Scalar(cpus))
+        Self::EMPTY.with(ResourceName::CPUS, lot, ResourceValue::Scalar(cpus))
     }
 
     /// The number of revocable cores.

@@ -1,7 +1,7 @@
 //! Sanity checks for resources that parse but that no machine can have. They are most likely typos,
 //! and an agent that accepted them would not offer the intended resource.
 
-use super::{Fixed, Name, Resources, Value};
+use super::{Fixed, ResourceName, ResourceValue, Resources};
 
 const PORT_MAX: u64 = 65_535;
 
@@ -30,15 +30,15 @@ impl Resources {
 }
 
 /// Checks one resource.
-pub(super) fn check(name: &Name, value: &Value) -> Result<(), String> {
+pub(super) fn check(name: &ResourceName, value: &ResourceValue) -> Result<(), String> {
     let known = name.as_str();
-    if let Some(meant) = meant(known) {
+    if let Some(meant) = intended_name(known) {
         return Err(format!(
             "{known:?} is not a standard resource name; use `{meant}`"
         ));
     }
     match (known, value) {
-        ("ports", Value::Ranges(ranges)) => {
+        ("ports", ResourceValue::Ranges(ranges)) => {
             let impossible = |(begin, end): &(u64, u64)| *begin == 0 || *end > PORT_MAX;
             match ranges.iter().find(impossible) {
                 Some((begin, end)) => Err(format!(
@@ -47,13 +47,13 @@ pub(super) fn check(name: &Name, value: &Value) -> Result<(), String> {
                 None => Ok(()),
             }
         }
-        ("ports", Value::Scalar(_) | Value::Set(_)) => {
+        ("ports", ResourceValue::Scalar(_) | ResourceValue::Set(_)) => {
             Err("ports must be ranges, such as `[31000-32000]`".to_owned())
         }
-        ("gpus", Value::Scalar(amount)) if *amount != Fixed::units(amount.whole()) => Err(format!(
-            "{amount} is not a valid GPU count; give a whole number"
-        )),
-        ("cpus" | "mem" | "disk" | "gpus", Value::Ranges(_) | Value::Set(_)) => {
+        ("gpus", ResourceValue::Scalar(amount)) if *amount != Fixed::units(amount.whole()) => Err(
+            format!("{amount} is not a valid GPU count; give a whole number"),
+        ),
+        ("cpus" | "mem" | "disk" | "gpus", ResourceValue::Ranges(_) | ResourceValue::Set(_)) => {
             Err(format!("{known} is a scalar; give a number"))
         }
         _ => Ok(()),
@@ -62,10 +62,10 @@ pub(super) fn check(name: &Name, value: &Value) -> Result<(), String> {
 
 /// The standard name that `name` is probably a mistake for. `None` for the standard names
 /// themselves and for custom names.
-fn meant(name: &str) -> Option<&'static str> {
+fn intended_name(name: &str) -> Option<&'static str> {
     let lower = name.trim().to_ascii_lowercase();
     let known = ALIASES.iter().find(|(known, aliases)| {
-        lower == *known || aliases.contains(&lower.as_str()) || is_slip(&lower, known)
+        lower == *known || aliases.contains(&lower.as_str()) || is_typo(&lower, known)
     });
     known
         .map(|(known, _)| *known)
@@ -73,7 +73,7 @@ fn meant(name: &str) -> Option<&'static str> {
 }
 
 /// Whether `typed` is `meant` with two adjacent letters swapped or one letter doubled.
-fn is_slip(typed: &str, meant: &str) -> bool {
+fn is_typo(typed: &str, meant: &str) -> bool {
     let letters: Vec<char> = meant.chars().collect();
     (0..letters.len()).any(|at| {
         let mut swapped = letters.clone();
@@ -86,7 +86,7 @@ fn is_slip(typed: &str, meant: &str) -> bool {
             .get_mut(at..)
             .into_iter()
             .for_each(|rest| rest.rotate_right(1));
-        let is = |slip: &[char]| slip.iter().copied().eq(typed.chars());
+        let is = |typo: &[char]| typo.iter().copied().eq(typed.chars());
         is(&swapped) || is(&doubled)
     })
 }
@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slip_is_named_and_a_kind_of_ones_own_is_taken() {
+    fn typos_are_reported_and_custom_names_accepted() {
         for (typed, known) in [
             ("cpu", "cpus"),
             ("CPUs", "cpus"),
@@ -109,7 +109,7 @@ mod tests {
             ("gpu", "gpus"),
             ("prots", "ports"),
         ] {
-            assert_eq!(meant(typed), Some(known), "{typed}");
+            assert_eq!(intended_name(typed), Some(known), "{typed}");
         }
         for own in [
             "cpus",
@@ -122,12 +122,12 @@ mod tests {
             "m",
             "posts",
         ] {
-            assert_eq!(meant(own), None, "{own}");
+            assert_eq!(intended_name(own), None, "{own}");
         }
     }
 
     #[test]
-    fn what_no_machine_has_is_refused_with_what_was_meant() {
+    fn impossible_resources_are_rejected_with_a_hint() {
         for (text, told) in [
             ("cpu:4; memory:512", "`cpus`"),
             ("ports:[31000-99999]", "31000-99999"),

@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn units_are_read_however_they_are_written() {
+    fn all_unit_spellings_are_parsed() {
         for text in [
             "16g",
             "16G",

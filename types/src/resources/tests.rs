@@ -16,7 +16,7 @@ fn text_survives_a_round_trip() {
 }
 
 #[test]
-fn amounts_that_no_machine_has_are_refused() {
+fn impossible_amounts_are_rejected() {
     for text in [
         "cpus:-1",
         "cpus:NaN",
@@ -72,7 +72,7 @@ fn a_tenth_added_ten_times_is_exactly_one() {
 }
 
 #[test]
-fn a_shortfall_says_what_was_asked_and_what_was_there() {
+fn shortfall_reports_requested_and_available() {
     let lacks = resources("cpus:2; mem:64").shortfalls(&resources("cpus:4; mem:32; gpus:1"));
     let lines: Vec<String> = lacks.iter().map(Shortfall::to_string).collect();
     assert_eq!(
@@ -105,10 +105,10 @@ proptest! {
 
     #[test]
     fn what_is_added_can_be_taken_away(a in any_ranges(), cpus in 0_u64..9999) {
-        let free = Resources::EMPTY.with_ranges(Name::PORTS, Ranges::new([(100, 200)]));
+        let free = Resources::EMPTY.with_ranges(ResourceName::PORTS, Ranges::new([(100, 200)]));
         let more = Resources::EMPTY
-            .with_scalar(Name::CPUS, Fixed::from_thousandths(cpus))
-            .with_ranges(Name::PORTS, a);
+            .with_scalar(ResourceName::CPUS, Fixed::from_thousandths(cpus))
+            .with_ranges(ResourceName::PORTS, a);
         let both = free.plus(&more);
         prop_assert!(both.contains(&free) && both.contains(&more));
         prop_assert_eq!(both.minus(&more), free);

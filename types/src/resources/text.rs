@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use super::{Fixed, Lot, Name, Ranges, Resources, Value, bytes, sense};
+use super::{Fixed, Lot, Ranges, ResourceName, ResourceValue, Resources, bytes, sense};
 use crate::Role;
 
 impl fmt::Display for Resources {
@@ -52,23 +52,23 @@ impl FromStr for Resources {
             .map(str::trim)
             .filter(|part| !part.is_empty())
         {
-            let refuse = |reason: String| ParseError {
+            let invalid = |reason: String| ParseError {
                 part: part.to_owned(),
                 reason,
             };
             let (name, value) = part
                 .split_once(':')
-                .ok_or_else(|| refuse("the `:` is missing".to_owned()))?;
+                .ok_or_else(|| invalid("the `:` is missing".to_owned()))?;
             let (name, value) = (name.trim(), value.trim());
             if name.is_empty() {
-                return Err(refuse("the name is empty".to_owned()));
+                return Err(invalid("the name is empty".to_owned()));
             }
-            let (name, lot) = parse_name(name).map_err(refuse)?;
+            let (name, lot) = parse_name(name).map_err(invalid)?;
             if resources.get(&name, &lot).is_some() {
-                return Err(refuse(format!("{name}{lot} is given twice")));
+                return Err(invalid(format!("{name}{lot} is given twice")));
             }
-            let value = parse_value(&name, value).map_err(refuse)?;
-            sense::check(&name, &value).map_err(refuse)?;
+            let value = parse_value(&name, value).map_err(invalid)?;
+            sense::check(&name, &value).map_err(invalid)?;
             resources = resources.with(name, lot, value);
         }
         Ok(resources)
@@ -76,13 +76,13 @@ impl FromStr for Resources {
 }
 
 /// `cpus` or `cpus(role)`.
-fn parse_name(text: &str) -> Result<(Name, Lot), String> {
+fn parse_name(text: &str) -> Result<(ResourceName, Lot), String> {
     let Some((name, rest)) = text.split_once('(') else {
         if let Some(odd) = text.find(['[', '{', '<']) {
             let odd = &text[odd..];
             return Err(format!("{odd:?} is not allowed after a name"));
         }
-        return Ok((Name::from(text), Lot::PLAIN));
+        return Ok((ResourceName::from(text), Lot::PLAIN));
     };
     let role = rest
         .strip_suffix(')')
@@ -97,10 +97,10 @@ fn parse_name(text: &str) -> Result<(Name, Lot), String> {
     } else {
         Lot::reserved_statically(role)
     };
-    Ok((Name::from(name), lot))
+    Ok((ResourceName::from(name), lot))
 }
 
-fn parse_value(name: &Name, text: &str) -> Result<Value, String> {
+fn parse_value(name: &ResourceName, text: &str) -> Result<ResourceValue, String> {
     if let Some(inner) = text.strip_prefix('[').and_then(|t| t.strip_suffix(']')) {
         let mut ranges = Vec::new();
         for range in inner.split(',').map(str::trim).filter(|r| !r.is_empty()) {
@@ -114,21 +114,23 @@ fn parse_value(name: &Name, text: &str) -> Result<Value, String> {
             }
             ranges.push((begin, end));
         }
-        return Ok(Value::Ranges(Ranges::new(ranges)));
+        return Ok(ResourceValue::Ranges(Ranges::new(ranges)));
     }
     if let Some(inner) = text.strip_prefix('{').and_then(|t| t.strip_suffix('}')) {
         let items = inner
             .split(',')
             .map(|i| i.trim().to_owned())
             .filter(|i| !i.is_empty());
-        return Ok(Value::Set(items.collect()));
+        return Ok(ResourceValue::Set(items.collect()));
     }
-    let is_size = [Name::MEM, Name::DISK].contains(name);
+    let is_size = [ResourceName::MEM, ResourceName::DISK].contains(name);
     if is_size && let Some(bytes) = bytes(text) {
         let thousandths = u128::from(bytes) * 1000 / (1 << 20);
         let amount = u64::try_from(thousandths).map(Fixed::from_thousandths);
         return match amount {
-            Ok(amount) if amount <= Fixed::units(Fixed::MAX_UNITS) => Ok(Value::Scalar(amount)),
+            Ok(amount) if amount <= Fixed::units(Fixed::MAX_UNITS) => {
+                Ok(ResourceValue::Scalar(amount))
+            }
             _ => Err(format!("{text} is too large")),
         };
     }
@@ -141,6 +143,6 @@ fn parse_value(name: &Name, text: &str) -> Result<Value, String> {
         format!("{text:?} is not a number{or}")
     })?;
     Fixed::from_f64(number)
-        .map(Value::Scalar)
+        .map(ResourceValue::Scalar)
         .map_err(|e| e.to_string())
 }

@@ -10,7 +10,7 @@ use super::{Fixed, Ranges};
 /// The value of one resource: a scalar, ranges or a set.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Value {
+pub enum ResourceValue {
     /// An amount, such as cores or MiB.
     Scalar(Fixed),
     /// Ranges of numbers, such as ports.
@@ -19,7 +19,7 @@ pub enum Value {
     Set(BTreeSet<String>),
 }
 
-impl Value {
+impl ResourceValue {
     pub(super) fn is_empty(&self) -> bool {
         match self {
             Self::Scalar(amount) => amount.is_zero(),
@@ -50,15 +50,15 @@ impl Value {
 
     pub(super) fn contains(&self, other: &Self) -> bool {
         match (self, other) {
-            (Self::Scalar(mine), Self::Scalar(theirs)) => mine >= theirs,
-            (Self::Ranges(mine), Self::Ranges(theirs)) => mine.contains(theirs),
-            (Self::Set(mine), Self::Set(theirs)) => mine.is_superset(theirs),
+            (Self::Scalar(mine), Self::Scalar(required)) => mine >= required,
+            (Self::Ranges(mine), Self::Ranges(required)) => mine.contains(required),
+            (Self::Set(mine), Self::Set(required)) => mine.is_superset(required),
             _ => false,
         }
     }
 }
 
-impl fmt::Display for Value {
+impl fmt::Display for ResourceValue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Scalar(amount) => amount.fmt(f),

@@ -36,7 +36,7 @@ impl Resources {
     /// The missing resources, if the configuration now declares too little.
     pub fn reapplied_to(&self, declared: &Self) -> Result<Self, Self> {
         let mut total = declared.clone();
-        let mut lacking = Self::EMPTY;
+        let mut missing = Self::EMPTY;
         for (name, lot, value) in self.iter() {
             let before = lot.declared();
             if before == *lot {
@@ -47,13 +47,13 @@ impl Resources {
                 total.subtract(&source);
                 total.add(&Self::EMPTY.with(name.clone(), lot.clone(), value.clone()));
             } else {
-                lacking.add(&source);
+                missing.add(&source);
             }
         }
-        if lacking.is_empty() {
+        if missing.is_empty() {
             Ok(total)
         } else {
-            Err(lacking)
+            Err(missing)
         }
     }
 
@@ -107,12 +107,12 @@ impl Resources {
     /// A user may mount a volume at a path of their own, and it remains the same volume (Mesos
     /// compares volumes without `DiskInfo.volume`).
     #[must_use]
-    pub fn naming_volumes_of(&self, there: &Self) -> Self {
+    pub fn naming_volumes_of(&self, reference: &Self) -> Self {
         if self.volumes().next().is_none() {
             return self.clone();
         }
         self.relotted(|lot| {
-            let known = there.volumes().map(|(known, _)| known);
+            let known = reference.volumes().map(|(known, _)| known);
             let same = known.into_iter().find(|known| is_same_volume(lot, known));
             same.unwrap_or(lot).clone()
         })
@@ -132,17 +132,17 @@ fn is_same_volume(one: &Lot, other: &Lot) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Fixed, Name};
+    use crate::{Fixed, ResourceName};
 
     fn volume(path: &str) -> Resources {
         Resources::EMPTY
-            .with_scalar(Name::DISK, Fixed::units(64))
+            .with_scalar(ResourceName::DISK, Fixed::units(64))
             .reserved(&Role::parse("web").unwrap(), None)
             .as_volume("data", path, None)
     }
 
     #[test]
-    fn what_was_made_at_run_time_is_made_again_on_what_the_settings_declare() {
+    fn reservations_and_volumes_are_reapplied_to_declared_resources() {
         let kept = volume("data").plus(&"cpus:2; disk:36; mem(web):5".parse().unwrap());
         assert_eq!(
             kept.declared(),

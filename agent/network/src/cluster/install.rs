@@ -7,14 +7,17 @@ use std::sync::Arc;
 use allotment_proto::allot::NetworkReport;
 use tracing::{info, warn};
 
-use super::Cluster;
-use super::dns::Server;
-use super::journal::Journal;
+use super::ClusterNetworkState;
+use super::dns::ClusterDnsServer;
+use super::journal::EndpointJournal;
 use super::published::Listeners;
 use super::routes::Routing;
-use super::table::{Frontend, Table, Touched, range, subnet};
-use crate::kernel::{Balancer, Changes, Closed, Frame, Member, Netfilter};
-use crate::networks::{Agent, lock};
+use super::table::{BalancerFrontend, EndpointTableChanges, LocalEndpointTable, range, subnet};
+use crate::kernel::{
+    BalancerSetMember, BalancerTableLayout, Changes, ClosedContainerTable, Netfilter,
+    NftBalancerState,
+};
+use crate::networks::{NetworkManager, lock};
 use crate::subnet::Subnet;
 
 /// The maximum number of problems in a report.
@@ -22,7 +25,7 @@ const PROBLEMS_MAX: usize = 16;
 
 /// A component of the cluster network, which can have one problem at a time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Part {
+pub(super) enum ClusterNetworkComponent {
     Subnet,
     Rules,
     Dns,
@@ -33,27 +36,27 @@ pub(super) enum Part {
 
 /// The state that is installed on the host.
 #[derive(Debug)]
-pub(super) struct Installed {
-    pub(super) journal: Journal,
+pub(super) struct InstalledHostNetwork {
+    pub(super) journal: EndpointJournal,
     pub(super) listeners: Listeners,
     /// The agent's subnet, once its gateway exists.
     pub(super) subnet: Option<Subnet>,
     pub(super) routing: Routing,
-    pub(super) dns: Option<Server>,
+    pub(super) dns: Option<ClusterDnsServer>,
     /// The fixed part of the balancer's table, or `None` if the table must be replaced.
-    pub(super) frame: Option<Frame>,
-    balancer: Balancer,
+    pub(super) frame: Option<BalancerTableLayout>,
+    balancer: NftBalancerState,
     trusted: BTreeSet<Ipv4Addr>,
     /// `None` if its table must be replaced.
-    pub(super) closed: Option<Closed>,
+    pub(super) closed: Option<ClosedContainerTable>,
     pub(super) netfilter: Netfilter,
-    pub(super) problems: BTreeMap<Part, String>,
+    pub(super) problems: BTreeMap<ClusterNetworkComponent, String>,
     pub(super) tunnel_problems: Vec<String>,
     pub(super) has_left: bool,
 }
 
-impl Installed {
-    pub(super) fn new(journal: Journal) -> Self {
+impl InstalledHostNetwork {
+    pub(super) fn new(journal: EndpointJournal) -> Self {
         Self {
             journal,
             listeners: Listeners::default(),
@@ -61,7 +64,7 @@ impl Installed {
             routing: Routing::default(),
             dns: None,
             frame: None,
-            balancer: Balancer::default(),
+            balancer: NftBalancerState::default(),
             trusted: BTreeSet::new(),
             closed: None,
             netfilter: Netfilter::default(),
@@ -71,7 +74,7 @@ impl Installed {
         }
     }
 
-    pub(super) fn note(&mut self, part: Part, problem: Option<String>) {
+    pub(super) fn set_problem(&mut self, part: ClusterNetworkComponent, problem: Option<String>) {
         match problem {
             Some(problem) => self.problems.insert(part, problem),
             None => self.problems.remove(&part),
@@ -79,14 +82,14 @@ impl Installed {
     }
 }
 
-impl Cluster {
+impl ClusterNetworkState {
     /// Installs what `touched` names, and whatever is missing altogether.
     pub(super) fn install(
         &self,
-        agent: &Arc<Agent>,
-        host: &mut Installed,
-        table: &Table,
-        touched: &Touched,
+        agent: &Arc<NetworkManager>,
+        host: &mut InstalledHostNetwork,
+        table: &LocalEndpointTable,
+        touched: &EndpointTableChanges,
     ) {
         if host.has_left {
             return;
@@ -94,7 +97,7 @@ impl Cluster {
         host.listeners.update(table, touched.frontends.iter());
         if let Some(own) = host.subnet {
             if touched.has_peers {
-                let place = (&agent.names, agent.store.folder());
+                let place = (&agent.names, agent.store.directory());
                 host.routing.update(place, table, own, self.address());
             }
             self.start_dns(agent, host, own);
@@ -107,41 +110,43 @@ impl Cluster {
                     error.desc()
                 )
             });
-            host.note(Part::Rules, rules);
+            host.set_problem(ClusterNetworkComponent::Rules, rules);
             forget_connections(host, own, touched);
             self.keep_standby(host);
         }
         self.report(host);
     }
 
-    fn start_dns(&self, agent: &Arc<Agent>, host: &mut Installed, own: Subnet) {
+    fn start_dns(&self, agent: &Arc<NetworkManager>, host: &mut InstalledHostNetwork, own: Subnet) {
         if host.dns.is_some() {
             return;
         }
         let source = Arc::new(Arc::downgrade(agent));
-        let started = Server::start(own.at(1), source, agent.store.folder());
+        let started = ClusterDnsServer::start(own.at(1), source, agent.store.directory());
         let problem = started.as_ref().err();
         let problem = problem.map(|error| format!("cannot serve DNS on {}: {error}", own.at(1)));
-        host.note(Part::Dns, problem);
+        host.set_problem(ClusterNetworkComponent::Dns, problem);
         host.dns = started.ok();
         host.note_firewall();
     }
 
-    fn keep_standby(&self, host: &mut Installed) {
+    fn keep_standby(&self, host: &mut InstalledHostNetwork) {
         let Some(dns) = host.dns.as_mut().filter(|_| host.frame.is_some()) else {
             return;
         };
         let failed = dns.standby.keep_running(&self.settings.standby).err();
         let problem = failed.map(|error| format!("cannot start the standby DNS server: {error}"));
-        host.note(Part::Standby, problem);
+        host.set_problem(ClusterNetworkComponent::Standby, problem);
     }
 
     /// Publishes the state for containers and for the master, and logs new problems.
-    pub(super) fn report(&self, host: &Installed) {
+    pub(super) fn report(&self, host: &InstalledHostNetwork) {
         let is_usable = host.dns.is_some()
             && host.frame.is_some()
-            && !host.problems.contains_key(&Part::Firewall);
-        *lock(&self.offer) = super::Offer {
+            && !host
+                .problems
+                .contains_key(&ClusterNetworkComponent::Firewall);
+        *lock(&self.offer) = super::ContainerNetworkDefaults {
             resolver: host.subnet.filter(|_| is_usable).map(|own| own.at(1)),
             mtu: host.routing.tunnel.map(|(_, mtu)| mtu),
         };
@@ -164,14 +169,14 @@ impl Cluster {
     }
 }
 
-impl Installed {
+impl InstalledHostNetwork {
     fn note_firewall(&mut self) {
         let problem = self.netfilter.closed_input().unwrap_or_default();
-        self.note(Part::Firewall, problem);
+        self.set_problem(ClusterNetworkComponent::Firewall, problem);
     }
 
     /// Detects rules that a change of the host's firewall has removed or blocked.
-    pub(super) fn inspect(&mut self, agent: &Agent) {
+    pub(super) fn inspect(&mut self, agent: &NetworkManager) {
         if self.frame.is_some() && self.netfilter.has_balancer(&agent.names) == Ok(false) {
             info!("the nftables rules of the load balancer were removed; recreating them");
             self.frame = None;
@@ -186,19 +191,19 @@ impl Installed {
     }
 }
 
-fn vip_ranges(table: &Table) -> Vec<Subnet> {
+fn vip_ranges(table: &LocalEndpointTable) -> Vec<Subnet> {
     let ranges = table.settings.iter().flat_map(|all| &all.vip_ranges);
     ranges.map(subnet).collect()
 }
 
 fn balance(
-    agent: &Agent,
-    host: &mut Installed,
-    table: &Table,
+    agent: &NetworkManager,
+    host: &mut InstalledHostNetwork,
+    table: &LocalEndpointTable,
     own: Subnet,
-    touched: &Touched,
+    touched: &EndpointTableChanges,
 ) -> nix::Result<()> {
-    let frame = Frame {
+    let frame = BalancerTableLayout {
         subnet: own,
         vip_ranges: vip_ranges(table),
         tunnel_port: host.routing.tunnel.map(|(tunnel, _)| tunnel.port),
@@ -208,7 +213,7 @@ fn balance(
     if touched.has_peers {
         let now: BTreeSet<Ipv4Addr> = host.routing.peers.values().copied().collect();
         let changed = host.trusted.symmetric_difference(&now);
-        peers.extend(changed.map(|peer| (Member::Peer(*peer), now.contains(peer))));
+        peers.extend(changed.map(|peer| (BalancerSetMember::Peer(*peer), now.contains(peer))));
         host.trusted = now;
     }
     if host.frame.as_ref() == Some(&frame) {
@@ -226,7 +231,10 @@ fn balance(
     }
     host.frame = None;
     let mut all = changes(host, table, own, &table.all_frontends());
-    let peers = host.trusted.iter().map(|peer| (Member::Peer(*peer), true));
+    let peers = host
+        .trusted
+        .iter()
+        .map(|peer| (BalancerSetMember::Peer(*peer), true));
     all.members.extend(peers);
     host.netfilter
         .balance(&agent.names, &mut host.balancer, Some(&frame), all)?;
@@ -242,29 +250,34 @@ fn for_kernel(socket: SocketAddrV4, own: Subnet) -> SocketAddrV4 {
     }
 }
 
-fn changes(host: &Installed, table: &Table, own: Subnet, all: &BTreeSet<Frontend>) -> Changes {
+fn changes(
+    host: &InstalledHostNetwork,
+    table: &LocalEndpointTable,
+    own: Subnet,
+    all: &BTreeSet<BalancerFrontend>,
+) -> Changes {
     let mut changes = Changes::default();
     for &frontend in all {
         let is_served = match frontend {
-            Frontend::Published {
+            BalancerFrontend::Published {
                 address: Some(_), ..
             } => continue,
-            Frontend::Published {
+            BalancerFrontend::Published {
                 address: None,
                 protocol,
                 port,
             } => {
                 // A port that another program holds is not redirected.
                 let is_bound = host.listeners.is_bound(frontend);
-                let member = Member::Port(protocol, port);
+                let member = BalancerSetMember::Port(protocol, port);
                 changes.members.push((member, is_bound));
                 is_bound
             }
-            Frontend::AllPorts(_) | Frontend::Port { .. } => true,
+            BalancerFrontend::AllPorts(_) | BalancerFrontend::Port { .. } => true,
         };
         let vip = frontend
             .vip()
-            .map(|vip| (Member::Vip(vip), table.has_vip(vip)));
+            .map(|vip| (BalancerSetMember::Vip(vip), table.has_vip(vip)));
         changes.members.extend(vip);
         let backends = is_served.then(|| table.backends(frontend));
         let backends = backends.into_iter().flatten();
@@ -276,13 +289,13 @@ fn changes(host: &Installed, table: &Table, own: Subnet, all: &BTreeSet<Frontend
 
 /// Updates the table of closed containers.
 pub(super) fn close(
-    agent: &Agent,
-    host: &mut Installed,
-    table: &Table,
-    touched: &Touched,
+    agent: &NetworkManager,
+    host: &mut InstalledHostNetwork,
+    table: &LocalEndpointTable,
+    touched: &EndpointTableChanges,
 ) -> nix::Result<()> {
-    let closed = Closed {
-        containers: lock(&agent.books).closed(),
+    let closed = ClosedContainerTable {
+        containers: lock(&agent.assignments).closed(),
         vip_ranges: vip_ranges(table),
     };
     if host.closed.as_ref() == Some(&closed) {
@@ -301,7 +314,11 @@ pub(super) fn close(
 }
 
 /// Moves UDP clients off withdrawn backends. TCP connections end only with their container.
-fn forget_connections(host: &mut Installed, own: Subnet, touched: &Touched) {
+fn forget_connections(
+    host: &mut InstalledHostNetwork,
+    own: Subnet,
+    touched: &EndpointTableChanges,
+) {
     // If these fail, the entries expire by themselves.
     for &backend in &touched.withdrawn {
         let backend = for_kernel(backend, own);

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use allotment_proto::allot::NetworkUpdate;
 use prost::Message;
 
-use super::table::{Table, Touched};
+use super::table::{EndpointTableChanges, LocalEndpointTable};
 use crate::kernel;
 
 const FILE: &str = "endpoints";
@@ -18,13 +18,13 @@ const FILE: &str = "endpoints";
 const COMPACT_MIN: usize = 1 << 20;
 
 /// Reads the table. A truncated update is ignored.
-pub(super) fn read(folder: &Path) -> Table {
-    let mut table = Table::default();
-    let bytes = fs::read(folder.join(FILE)).unwrap_or_default();
+pub(super) fn read(directory: &Path) -> LocalEndpointTable {
+    let mut table = LocalEndpointTable::default();
+    let bytes = fs::read(directory.join(FILE)).unwrap_or_default();
     let header = header().ok();
     if let Some(mut rest) = header.and_then(|header| bytes.strip_prefix(header.as_bytes())) {
         while let Ok(update) = NetworkUpdate::decode_length_delimited(&mut rest) {
-            table.apply(update, &mut Touched::default());
+            table.apply(update, &mut EndpointTableChanges::default());
         }
     }
     table
@@ -43,22 +43,22 @@ pub(super) fn encode(updates: &[NetworkUpdate]) -> Vec<u8> {
 
 /// The writer of the file.
 #[derive(Debug)]
-pub(super) struct Journal {
+pub(super) struct EndpointJournal {
     path: PathBuf,
     /// The open file, with the number of bytes that may still be appended.
     open: Option<(File, usize)>,
 }
 
-impl Journal {
-    pub(super) fn new(folder: &Path) -> Self {
+impl EndpointJournal {
+    pub(super) fn new(directory: &Path) -> Self {
         Self {
-            path: folder.join(FILE),
+            path: directory.join(FILE),
             open: None,
         }
     }
 
     /// Records the `encoded` updates, which `table` already reflects.
-    pub(super) fn append(&mut self, encoded: &[u8], table: &Table) -> io::Result<()> {
+    pub(super) fn append(&mut self, encoded: &[u8], table: &LocalEndpointTable) -> io::Result<()> {
         self.open = Some(match self.open.take() {
             Some((mut file, room)) if encoded.len() <= room => {
                 file.write_all(encoded)?;

@@ -25,27 +25,27 @@ use allotment_proto::allot::{NetworkReport, NetworkUpdate};
 use tokio::sync::watch;
 
 pub use dns::standby_main;
-use install::{Installed, Part};
-use journal::Journal;
-use probe::Prober;
-use table::{Table, Touched, range, subnet};
+use install::{ClusterNetworkComponent, InstalledHostNetwork};
+use journal::EndpointJournal;
+use probe::TunnelProber;
+use table::{EndpointTableChanges, LocalEndpointTable, range, subnet};
 
 use crate::error::KernelNetworkError;
-use crate::kernel::{self, Routes};
-use crate::names::Names;
-use crate::networks::{Agent, blocking, lock};
+use crate::kernel::{self, HostRoutes};
+use crate::names::AgentNetworkNames;
+use crate::networks::{NetworkManager, blocking, lock};
 use crate::request::ClusterSettings;
-use crate::store::Store;
+use crate::store::NetworkStateStore;
 use crate::subnet::Subnet;
 
 /// How often peers are probed and failed steps are retried.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a container waits for the master to assign a subnet. An older master never does.
-const ASSIGNMENT_PATIENCE: Duration = Duration::from_secs(2);
+const ASSIGNMENT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The DNS server and MTU for new containers.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Offer {
+pub(crate) struct ContainerNetworkDefaults {
     pub(crate) resolver: Option<Ipv4Addr>,
     pub(crate) mtu: Option<u32>,
 }
@@ -53,13 +53,13 @@ pub(crate) struct Offer {
 /// The agent's cluster network state. Lock `installed` before `table`, and both before the agent's
 /// assignments.
 #[derive(Debug)]
-pub(crate) struct Cluster {
+pub(crate) struct ClusterNetworkState {
     settings: ClusterSettings,
     /// The subnet of an earlier agent, if this one could take it again.
     recorded: Option<Subnet>,
-    installed: Mutex<Installed>,
-    table: RwLock<Table>,
-    offer: Mutex<Offer>,
+    installed: Mutex<InstalledHostNetwork>,
+    table: RwLock<LocalEndpointTable>,
+    offer: Mutex<ContainerNetworkDefaults>,
     /// A framework has declared services.
     has_zones: AtomicBool,
     pub(crate) report: watch::Sender<NetworkReport>,
@@ -67,12 +67,12 @@ pub(crate) struct Cluster {
     assigned: watch::Sender<Option<Option<Subnet>>>,
 }
 
-impl Cluster {
+impl ClusterNetworkState {
     /// Starts from the table that an earlier agent left during this boot. Blocks.
-    pub(crate) fn open(settings: ClusterSettings, store: &Store, pool: Subnet) -> Self {
-        let folder = store.folder();
-        let table = journal::read(folder);
-        let routes = Routes::read(&Names::of(folder)).unwrap_or_default();
+    pub(crate) fn open(settings: ClusterSettings, store: &NetworkStateStore, pool: Subnet) -> Self {
+        let directory = store.directory();
+        let table = journal::read(directory);
+        let routes = HostRoutes::read(&AgentNetworkNames::of(directory)).unwrap_or_default();
         let routed = routes.foreign.iter().chain(&routes.other_agents);
         let routed = routed.filter(|route| route.length() >= pool.length() && route.overlaps(pool));
         let mut routed: Vec<Subnet> = routed
@@ -95,7 +95,7 @@ impl Cluster {
         Self {
             settings,
             recorded,
-            installed: Mutex::new(Installed::new(Journal::new(folder))),
+            installed: Mutex::new(InstalledHostNetwork::new(EndpointJournal::new(directory))),
             assigned: watch::Sender::new(assigned(&table)),
             has_zones: AtomicBool::new(!table.zones().is_empty()),
             table: RwLock::new(table),
@@ -116,7 +116,7 @@ impl Cluster {
         self.settings.address.filter(|own| !own.is_loopback())
     }
 
-    pub(crate) fn offer(&self) -> Offer {
+    pub(crate) fn container_defaults(&self) -> ContainerNetworkDefaults {
         *lock(&self.offer)
     }
 
@@ -137,7 +137,7 @@ impl Cluster {
         if self.address().is_some() {
             let mut assigned = self.assigned.subscribe();
             let answered = assigned.wait_for(Option::is_some);
-            let is_late = tokio::time::timeout(ASSIGNMENT_PATIENCE, answered)
+            let is_late = tokio::time::timeout(ASSIGNMENT_TIMEOUT, answered)
                 .await
                 .is_err();
             // Later containers do not wait again.
@@ -146,15 +146,15 @@ impl Cluster {
         }
     }
 
-    fn table(&self) -> RwLockReadGuard<'_, Table> {
+    fn table(&self) -> RwLockReadGuard<'_, LocalEndpointTable> {
         self.table.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Applies updates of the master. Blocks.
-    fn apply(&self, agent: &Arc<Agent>, updates: Vec<NetworkUpdate>) {
+    fn apply(&self, agent: &Arc<NetworkManager>, updates: Vec<NetworkUpdate>) {
         let host = &mut *lock(&self.installed);
         let encoded = journal::encode(&updates);
-        let mut touched = Touched::default();
+        let mut touched = EndpointTableChanges::default();
         let mut table = self.table.write().unwrap_or_else(PoisonError::into_inner);
         for update in updates {
             touched.has_peers |= update.settings.is_some();
@@ -170,7 +170,7 @@ impl Cluster {
     }
 
     /// The table is kept on disk only while something on this host depends on it.
-    fn record(&self, host: &mut Installed, encoded: &[u8], table: &Table) {
+    fn record(&self, host: &mut InstalledHostNetwork, encoded: &[u8], table: &LocalEndpointTable) {
         if host.has_left || host.subnet.is_none() && host.listeners.is_empty() {
             return host.journal.remove();
         }
@@ -178,18 +178,18 @@ impl Cluster {
         let problem = failed.map(|error| {
             format!("cannot save the endpoint table: {error}; check the work directory's disk")
         });
-        host.note(Part::Journal, problem);
+        host.set_problem(ClusterNetworkComponent::Journal, problem);
     }
 
     /// Installs the whole table, with rules and routes if the agent has a gateway. Blocks.
-    pub(crate) fn activate(&self, agent: &Arc<Agent>, own: Option<Subnet>) {
+    pub(crate) fn activate(&self, agent: &Arc<NetworkManager>, own: Option<Subnet>) {
         let (host, table) = (&mut *lock(&self.installed), self.table());
         host.subnet = own;
-        host.note(Part::Subnet, None);
-        let touched = Touched {
+        host.set_problem(ClusterNetworkComponent::Subnet, None);
+        let touched = EndpointTableChanges {
             frontends: table.all_frontends(),
             has_peers: true,
-            ..Touched::default()
+            ..EndpointTableChanges::default()
         };
         host.listeners.update(&table, touched.frontends.iter());
         if host.listeners.refused().next().is_some() {
@@ -201,12 +201,12 @@ impl Cluster {
     }
 
     /// Applies a change of the agent's closed containers. Blocks.
-    pub(crate) fn close(&self, agent: &Agent) -> Result<(), KernelNetworkError> {
+    pub(crate) fn close(&self, agent: &NetworkManager) -> Result<(), KernelNetworkError> {
         let (host, table) = (&mut *lock(&self.installed), self.table());
         if host.has_left {
             return Ok(());
         }
-        install::close(agent, host, &table, &Touched::default()).map_err(|error| {
+        install::close(agent, host, &table, &EndpointTableChanges::default()).map_err(|error| {
             KernelNetworkError::Call {
                 action: "close the container to other teams with nftables",
                 error,
@@ -215,21 +215,21 @@ impl Cluster {
     }
 
     /// Restores what a change of the host's firewall has removed. Blocks.
-    pub(crate) fn mend(&self, agent: &Arc<Agent>) {
+    pub(crate) fn repair(&self, agent: &Arc<NetworkManager>) {
         let (host, table) = (&mut *lock(&self.installed), self.table());
         host.inspect(agent);
-        self.install(agent, host, &table, &Touched::default());
+        self.install(agent, host, &table, &EndpointTableChanges::default());
     }
 
     /// Retries failed steps. Blocks.
-    fn retry(&self, agent: &Arc<Agent>) {
+    fn retry(&self, agent: &Arc<NetworkManager>) {
         let (host, table) = (&mut *lock(&self.installed), self.table());
         let has_lost_tunnel =
             host.routing.tunnel.is_some() && !kernel::has_link(&agent.names.tunnel());
-        let touched = Touched {
+        let touched = EndpointTableChanges {
             frontends: host.listeners.refused().collect(),
             has_peers: has_lost_tunnel || !host.routing.problems.is_empty(),
-            ..Touched::default()
+            ..EndpointTableChanges::default()
         };
         self.install(agent, host, &table, &touched);
     }
@@ -246,29 +246,29 @@ impl Cluster {
     }
 }
 
-fn assigned(table: &Table) -> Option<Option<Subnet>> {
+fn assigned(table: &LocalEndpointTable) -> Option<Option<Subnet>> {
     let settings = table.settings.as_ref()?;
     Some(settings.subnet.as_ref().map(subnet))
 }
 
-impl dns::Source for Weak<Agent> {
-    fn with_table(&self, read: &mut dyn FnMut(&Table)) {
+impl dns::DnsDataSource for Weak<NetworkManager> {
+    fn with_table(&self, read: &mut dyn FnMut(&LocalEndpointTable)) {
         if let Some(cluster) = self.upgrade().as_ref().and_then(|own| own.cluster.as_ref()) {
             read(&cluster.table());
         }
     }
 
     fn search_of(&self, client: IpAddr) -> Vec<String> {
-        let search = |agent: Arc<Agent>| lock(&agent.books).search_of(client);
+        let search = |agent: Arc<NetworkManager>| lock(&agent.assignments).search_of(client);
         self.upgrade().map(search).unwrap_or_default()
     }
 }
 
-impl Agent {
+impl NetworkManager {
     /// Runs blocking `work` on the cluster network, if the agent takes part in it.
     pub(crate) async fn with_cluster<T: Send + 'static>(
         self: &Arc<Self>,
-        work: impl FnOnce(&Cluster, &Arc<Self>) -> T + Send + 'static,
+        work: impl FnOnce(&ClusterNetworkState, &Arc<Self>) -> T + Send + 'static,
     ) -> Option<T> {
         self.cluster.as_ref()?;
         let agent = self.clone();
@@ -285,14 +285,14 @@ impl Agent {
 
     /// Creates the gateway if the agent needs one even without containers.
     pub(crate) async fn join(self: &Arc<Self>) {
-        let is_due = |own: &Cluster| own.is_eager() && own.assigned().is_some();
+        let is_due = |own: &ClusterNetworkState| own.is_eager() && own.assigned().is_some();
         if self.range.initialized() || !self.cluster.as_ref().is_some_and(is_due) {
             return;
         }
         if let Err(problem) = self.range().await {
-            let note = move |cluster: &Cluster, _: &Arc<Self>| {
+            let note = move |cluster: &ClusterNetworkState, _: &Arc<Self>| {
                 let host = &mut *lock(&cluster.installed);
-                host.note(Part::Subnet, Some(problem.to_string()));
+                host.set_problem(ClusterNetworkComponent::Subnet, Some(problem.to_string()));
                 cluster.report(host);
             };
             self.with_cluster(note).await;
@@ -301,13 +301,13 @@ impl Agent {
 
     /// Probes the tunnel and retries what has failed, until the agent is dropped.
     pub(crate) async fn upkeep(agent: Weak<Self>) {
-        let mut prober = Prober::default();
+        let mut prober = TunnelProber::default();
         loop {
             tokio::time::sleep(UPKEEP_INTERVAL).await;
             let Some(strong) = agent.upgrade() else {
                 return;
             };
-            let retry = |cluster: &Cluster, agent: &Arc<Self>| {
+            let retry = |cluster: &ClusterNetworkState, agent: &Arc<Self>| {
                 cluster.retry(agent);
                 let routing = &lock(&cluster.installed).routing;
                 Some((routing.tunnel?, routing.peers.clone()))
@@ -320,7 +320,7 @@ impl Agent {
             let Some(strong) = agent.upgrade() else {
                 return;
             };
-            let note = |cluster: &Cluster, _: &Arc<Self>| {
+            let note = |cluster: &ClusterNetworkState, _: &Arc<Self>| {
                 let host = &mut *lock(&cluster.installed);
                 host.tunnel_problems = problems;
                 cluster.report(host);

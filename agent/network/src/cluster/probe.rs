@@ -12,7 +12,7 @@ use tokio::net::UdpSocket;
 use crate::kernel::Tunnel;
 use crate::subnet::Subnet;
 
-const PATIENCE: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The number of peers probed per round in rotation, plus up to as many that failed earlier.
 const PER_ROUND: usize = 4;
 /// The number of consecutive failures that is reported as a problem.
@@ -21,20 +21,20 @@ const FAILURES_MIN: u32 = 3;
 const HEADERS: usize = 28;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Failure {
+enum TunnelProbeFailure {
     Silent,
     /// Small packets pass.
     LosesLargePackets,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Prober {
+pub(super) struct TunnelProber {
     turn: usize,
     /// Failing peers, with the number of consecutive failures.
-    failing: BTreeMap<Subnet, (Failure, u32)>,
+    failing: BTreeMap<Subnet, (TunnelProbeFailure, u32)>,
 }
 
-impl Prober {
+impl TunnelProber {
     /// Probes some peers, and returns the problems with all of them.
     pub(super) async fn round(
         &mut self,
@@ -55,15 +55,15 @@ impl Prober {
             self.failing.extend(now);
         }
         let problems = self.failing.iter().filter(|(_, (_, n))| *n >= FAILURES_MIN);
-        let describe = |(peer, (failure, _)): (&Subnet, &(Failure, u32))| {
+        let describe = |(peer, (failure, _)): (&Subnet, &(TunnelProbeFailure, u32))| {
             let address = peers.get(peer)?;
             Some(match failure {
-                Failure::Silent => format!(
+                TunnelProbeFailure::Silent => format!(
                     "the tunnel to the agent at {address} is blocked, or that host is down; allow \
                      UDP port {} between the agents",
                     tunnel.port
                 ),
-                Failure::LosesLargePackets => format!(
+                TunnelProbeFailure::LosesLargePackets => format!(
                     "the tunnel to the agent at {address} loses packets of {mtu} bytes; give the \
                      hosts' interfaces the MTU of the network between them, and reboot them"
                 ),
@@ -80,7 +80,7 @@ fn in_turn(mut all: Vec<Subnet>, turn: usize) -> Vec<Subnet> {
     all
 }
 
-async fn probe(own: Ipv4Addr, peer: Ipv4Addr, mtu: u32) -> Option<Failure> {
+async fn probe(own: Ipv4Addr, peer: Ipv4Addr, mtu: u32) -> Option<TunnelProbeFailure> {
     let full = (mtu as usize).min(usize::from(u16::MAX) - 100);
     let (small, large) = tokio::join!(
         is_answered(own, peer, 0),
@@ -88,8 +88,8 @@ async fn probe(own: Ipv4Addr, peer: Ipv4Addr, mtu: u32) -> Option<Failure> {
     );
     match (small, large) {
         (_, Some(())) => None,
-        (Some(()), None) => Some(Failure::LosesLargePackets),
-        (None, None) => Some(Failure::Silent),
+        (Some(()), None) => Some(TunnelProbeFailure::LosesLargePackets),
+        (None, None) => Some(TunnelProbeFailure::Silent),
     }
 }
 
@@ -103,6 +103,6 @@ async fn is_answered(own: Ipv4Addr, peer: Ipv4Addr, length: usize) -> Option<()>
     let socket = UdpSocket::bind((own, 0)).await.ok()?;
     socket.connect((peer, 53)).await.ok()?;
     socket.send(&bytes).await.ok()?;
-    let answered = tokio::time::timeout(PATIENCE, socket.recv(&mut bytes)).await;
+    let answered = tokio::time::timeout(PROBE_TIMEOUT, socket.recv(&mut bytes)).await;
     answered.ok()?.ok().map(drop)
 }

@@ -6,22 +6,26 @@ use std::net::{IpAddr, SocketAddr};
 
 use nix::errno::Errno;
 
-use super::table::{Frontend, Table};
-use crate::ports::{Bound, Purpose, Served, Targets, holder};
-use crate::request::PortMapping;
+use super::table::{BalancerFrontend, LocalEndpointTable};
+use crate::ports::{AbortOnDropTask, BoundPort, ProxyTraffic, Targets, holder};
+use crate::request::HostPortMapping;
 
 #[derive(Debug, Default)]
 pub(super) struct Listeners {
-    bound: BTreeMap<Frontend, (Targets, Served)>,
+    bound: BTreeMap<BalancerFrontend, (Targets, AbortOnDropTask)>,
     /// With the problem, or `None` if another agent of this host serves the port.
-    refused: BTreeMap<Frontend, Option<String>>,
+    refused: BTreeMap<BalancerFrontend, Option<String>>,
 }
 
 impl Listeners {
     /// Updates the sockets of these frontends to match the table.
-    pub(super) fn update<'a>(&mut self, table: &Table, all: impl Iterator<Item = &'a Frontend>) {
+    pub(super) fn update<'a>(
+        &mut self,
+        table: &LocalEndpointTable,
+        all: impl Iterator<Item = &'a BalancerFrontend>,
+    ) {
         for &frontend in all {
-            let Frontend::Published {
+            let BalancerFrontend::Published {
                 address,
                 protocol,
                 port,
@@ -39,13 +43,13 @@ impl Listeners {
                 targets.set(backends.collect());
                 continue;
             }
-            let port = PortMapping {
+            let port = HostPortMapping {
                 host_port: port,
                 container_port: port,
                 protocol,
                 host_ip: address.map(IpAddr::V4),
             };
-            let bound = match Bound::try_publish(port) {
+            let bound = match BoundPort::try_publish(port) {
                 Ok(bound) => bound,
                 Err(error) => {
                     // Finding the holder reads much of `/proc`, so a retry keeps the reason.
@@ -56,13 +60,13 @@ impl Listeners {
             };
             let targets = Targets::default();
             targets.set(backends.collect());
-            let served = bound.serve(targets.clone(), Purpose::Any);
+            let served = bound.serve(targets.clone(), ProxyTraffic::Any);
             self.bound.insert(frontend, (targets, served));
             self.refused.remove(&frontend);
         }
     }
 
-    pub(super) fn is_bound(&self, frontend: Frontend) -> bool {
+    pub(super) fn is_bound(&self, frontend: BalancerFrontend) -> bool {
         self.bound.contains_key(&frontend)
     }
 
@@ -70,7 +74,7 @@ impl Listeners {
         self.bound.is_empty() && self.refused.is_empty()
     }
 
-    pub(super) fn refused(&self) -> impl Iterator<Item = Frontend> {
+    pub(super) fn refused(&self) -> impl Iterator<Item = BalancerFrontend> {
         self.refused.keys().copied()
     }
 
@@ -79,7 +83,12 @@ impl Listeners {
     }
 }
 
-fn problem(table: &Table, service: &str, port: PortMapping, error: Errno) -> Option<String> {
+fn problem(
+    table: &LocalEndpointTable,
+    service: &str,
+    port: HostPortMapping,
+    error: Errno,
+) -> Option<String> {
     let cause = match error {
         Errno::EADDRINUSE => {
             let holder = holder::name(port);

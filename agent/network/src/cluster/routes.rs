@@ -6,9 +6,9 @@ use std::path::Path;
 
 use nix::errno::Errno;
 
-use super::table::{Table, subnet};
-use crate::kernel::{self, Routes, Tunnel};
-use crate::names::Names;
+use super::table::{LocalEndpointTable, subnet};
+use crate::kernel::{self, HostRoutes, Tunnel};
+use crate::names::AgentNetworkNames;
 use crate::subnet::Subnet;
 
 /// Describes the tunnel that exists, so that the next agent can keep it.
@@ -30,8 +30,8 @@ impl Routing {
     /// `own` is the agent's subnet, and `address` its host's.
     pub(super) fn update(
         &mut self,
-        (names, folder): (&Names, &Path),
-        table: &Table,
+        (names, directory): (&AgentNetworkNames, &Path),
+        table: &LocalEndpointTable,
         own: Subnet,
         address: Option<Ipv4Addr>,
     ) {
@@ -45,8 +45,8 @@ impl Routing {
             address,
             port,
         });
-        self.open(names, folder, wanted);
-        let routed = Routes::read(names).and_then(|routes| {
+        self.open(names, directory, wanted);
+        let routed = HostRoutes::read(names).and_then(|routes| {
             let ranges = settings.vip_ranges.iter().map(subnet);
             self.route_vips(names, own, ranges, &routes)?;
             self.route_peers(names, table, &routes)
@@ -57,7 +57,7 @@ impl Routing {
         }
     }
 
-    fn open(&mut self, names: &Names, folder: &Path, wanted: Option<Tunnel>) {
+    fn open(&mut self, names: &AgentNetworkNames, directory: &Path, wanted: Option<Tunnel>) {
         let name = names.tunnel();
         let exists = kernel::has_link(&name);
         if self.tunnel.map(|(tunnel, _)| tunnel) == wanted && exists == wanted.is_some() {
@@ -67,7 +67,7 @@ impl Routing {
         let described = wanted.map_or_else(String::new, |tunnel| {
             format!("{} {}:{}\n", tunnel.subnet, tunnel.address, tunnel.port)
         });
-        let file = folder.join(FILE);
+        let file = directory.join(FILE);
         if exists && std::fs::read_to_string(&file).ok().as_ref() != Some(&described) {
             let failed = kernel::remove_links(std::slice::from_ref(&name)).err();
             self.problems.extend(failed.map(|error| error.to_string()));
@@ -100,10 +100,10 @@ impl Routing {
 
     fn route_vips(
         &mut self,
-        names: &Names,
+        names: &AgentNetworkNames,
         own: Subnet,
         ranges: impl Iterator<Item = Subnet>,
-        routes: &Routes,
+        routes: &HostRoutes,
     ) -> Result<(), Errno> {
         let mut wanted = BTreeSet::new();
         for range in ranges {
@@ -122,7 +122,12 @@ impl Routing {
         Ok(())
     }
 
-    fn route_peers(&mut self, names: &Names, table: &Table, routes: &Routes) -> Result<(), Errno> {
+    fn route_peers(
+        &mut self,
+        names: &AgentNetworkNames,
+        table: &LocalEndpointTable,
+        routes: &HostRoutes,
+    ) -> Result<(), Errno> {
         let Some((tunnel, _)) = self.tunnel else {
             return Ok(());
         };
@@ -157,7 +162,7 @@ impl Routing {
 }
 
 /// A route of the host that a route to `range` would compete with.
-fn overlap(range: Subnet, routes: &Routes) -> Option<Subnet> {
+fn overlap(range: Subnet, routes: &HostRoutes) -> Option<Subnet> {
     let mut foreign = routes.foreign.iter().copied();
     foreign.find(|route| {
         route.length() >= range.length().min(OVERLAP_LENGTH_MIN) && route.overlaps(range)

@@ -17,7 +17,7 @@ use crate::subnet::Subnet;
 
 /// An address that clients connect to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Frontend {
+pub(crate) enum BalancerFrontend {
     /// A virtual IP, with the client's port passed on.
     AllPorts(Ipv4Addr),
     Port {
@@ -33,7 +33,7 @@ pub(crate) enum Frontend {
     },
 }
 
-impl Frontend {
+impl BalancerFrontend {
     fn read(wire: &NetworkFrontend) -> Option<Self> {
         let (address, port) = (Ipv4Addr::from(wire.address), wire.port.try_into().ok()?);
         let protocol = match wire.is_udp() {
@@ -78,15 +78,15 @@ pub(super) fn range(subnet: Subnet) -> Ipv4Range {
 
 /// A secondary index from a value to the keys of the rows that have it.
 #[derive(Debug)]
-pub(super) struct Index<K>(BTreeMap<K, BTreeSet<String>>);
+pub(super) struct EndpointTableIndex<K>(BTreeMap<K, BTreeSet<String>>);
 
-impl<K> Default for Index<K> {
+impl<K> Default for EndpointTableIndex<K> {
     fn default() -> Self {
         Self(BTreeMap::new())
     }
 }
 
-impl<K: Ord> Index<K> {
+impl<K: Ord> EndpointTableIndex<K> {
     fn set(&mut self, value: K, key: &str, is_present: bool) {
         if is_present {
             self.0.entry(value).or_default().insert(key.to_owned());
@@ -113,8 +113,8 @@ impl<K: Ord> Index<K> {
 
 /// The parts of the table that updates may have changed.
 #[derive(Debug, Default)]
-pub(super) struct Touched {
-    pub(super) frontends: BTreeSet<Frontend>,
+pub(super) struct EndpointTableChanges {
+    pub(super) frontends: BTreeSet<BalancerFrontend>,
     /// Containers, each with its team.
     pub(super) members: BTreeSet<(String, Ipv4Addr)>,
     pub(super) has_peers: bool,
@@ -126,7 +126,7 @@ pub(super) struct Touched {
 
 /// The rows, with indexes.
 #[derive(Debug, Default)]
-pub(crate) struct Table {
+pub(crate) struct LocalEndpointTable {
     pub(super) settings: Option<NetworkSettings>,
     pub(super) peers: BTreeMap<String, NetworkPeer>,
     pub(super) endpoints: BTreeMap<String, NetworkEndpoint>,
@@ -134,23 +134,23 @@ pub(crate) struct Table {
     pub(super) records: BTreeMap<String, NetworkRecord>,
     stale_peers: BTreeSet<String>,
     stale_endpoints: BTreeSet<String>,
-    by_agent: Index<String>,
+    by_agent: EndpointTableIndex<String>,
     /// Endpoints by every name under which they appear.
-    pub(super) by_name: Index<String>,
-    pub(super) by_frontend: Index<Frontend>,
-    pub(super) by_member: Index<(String, Ipv4Addr)>,
-    pub(super) services_by_name: Index<String>,
+    pub(super) by_name: EndpointTableIndex<String>,
+    pub(super) by_frontend: EndpointTableIndex<BalancerFrontend>,
+    pub(super) by_member: EndpointTableIndex<(String, Ipv4Addr)>,
+    pub(super) services_by_name: EndpointTableIndex<String>,
     /// Services by their published ports, and by their virtual IP with all ports.
-    pub(super) services_by_frontend: Index<Frontend>,
+    pub(super) services_by_frontend: EndpointTableIndex<BalancerFrontend>,
     pub(super) parents: Parents,
     /// A container has a row for each of its tasks, and for each declared service that it is in.
-    by_address: Index<u32>,
+    by_address: EndpointTableIndex<u32>,
     /// Addresses that have lost a row with backends, while another row still has them.
     former_backends: BTreeSet<u32>,
 }
 
-impl Table {
-    pub(super) fn apply(&mut self, update: NetworkUpdate, touched: &mut Touched) {
+impl LocalEndpointTable {
+    pub(super) fn apply(&mut self, update: NetworkUpdate, touched: &mut EndpointTableChanges) {
         let is_complete = update.complete();
         if update.reset() {
             self.stale_peers = self.peers.keys().cloned().collect();
@@ -202,7 +202,12 @@ impl Table {
         }
     }
 
-    fn put_service(&mut self, name: &str, new: Option<NetworkService>, touched: &mut Touched) {
+    fn put_service(
+        &mut self,
+        name: &str,
+        new: Option<NetworkService>,
+        touched: &mut EndpointTableChanges,
+    ) {
         let old = self.services.remove(name);
         for (service, is_present) in [(&old, false), (&new, true)] {
             let Some(service) = service else { continue };
@@ -210,8 +215,10 @@ impl Table {
                 self.services_by_name.set(alias.clone(), name, is_present);
                 self.parents.set(alias, is_present);
             }
-            let vip = service.vip.map(|vip| Frontend::AllPorts(vip.into()));
-            let published = service.published.iter().filter_map(Frontend::read);
+            let vip = service
+                .vip
+                .map(|vip| BalancerFrontend::AllPorts(vip.into()));
+            let published = service.published.iter().filter_map(BalancerFrontend::read);
             for frontend in published.chain(vip) {
                 self.services_by_frontend.set(frontend, name, is_present);
                 touched.frontends.insert(frontend);
@@ -220,7 +227,12 @@ impl Table {
         self.services.extend(new.map(|new| (name.to_owned(), new)));
     }
 
-    fn put_endpoint(&mut self, id: &str, mut new: Option<NetworkEndpoint>, touched: &mut Touched) {
+    fn put_endpoint(
+        &mut self,
+        id: &str,
+        mut new: Option<NetworkEndpoint>,
+        touched: &mut EndpointTableChanges,
+    ) {
         self.stale_endpoints.remove(id);
         let old = self.endpoints.remove(id);
         if let Some(new) = &mut new {
@@ -238,7 +250,12 @@ impl Table {
         self.endpoints.extend(new.map(|new| (id.to_owned(), new)));
     }
 
-    fn note_end(&mut self, old: &NetworkEndpoint, new: Option<&NetworkEndpoint>, to: &mut Touched) {
+    fn note_end(
+        &mut self,
+        old: &NetworkEndpoint,
+        new: Option<&NetworkEndpoint>,
+        to: &mut EndpointTableChanges,
+    ) {
         if old.ready() && !new.is_some_and(NetworkEndpoint::ready) {
             let may_be_udp = |front: &NetworkFrontend| front.is_udp() || front.port == 0;
             let backends = old.backends.iter().filter(|one| may_be_udp(&one.frontend));
@@ -256,7 +273,12 @@ impl Table {
         }
     }
 
-    fn index(&mut self, endpoint: &NetworkEndpoint, is_present: bool, touched: &mut Touched) {
+    fn index(
+        &mut self,
+        endpoint: &NetworkEndpoint,
+        is_present: bool,
+        touched: &mut EndpointTableChanges,
+    ) {
         let id = &endpoint.id;
         self.by_agent.set(endpoint.agent_id.clone(), id, is_present);
         let srv = endpoint.srv.iter();
@@ -279,7 +301,7 @@ impl Table {
         }
     }
 
-    fn put_peer(&mut self, id: &str, new: Option<NetworkPeer>, touched: &mut Touched) {
+    fn put_peer(&mut self, id: &str, new: Option<NetworkPeer>, touched: &mut EndpointTableChanges) {
         let id = id.to_owned();
         self.stale_peers.remove(&id);
         let stale = self.by_agent.keys(&id);
@@ -390,13 +412,14 @@ impl Table {
     }
 
     /// The ready backends of a frontend, in a stable order.
-    pub(super) fn backends(&self, frontend: Frontend) -> Vec<SocketAddrV4> {
+    pub(super) fn backends(&self, frontend: BalancerFrontend) -> Vec<SocketAddrV4> {
         let endpoints = self.by_frontend.keys(&frontend);
         let endpoints = endpoints.filter_map(|id| self.endpoints.get(id));
         let mut found = BTreeSet::new();
         for endpoint in endpoints.filter(|endpoint| endpoint.ready()) {
             let backends = endpoint.backends.iter();
-            let own = backends.filter(|one| Frontend::read(&one.frontend) == Some(frontend));
+            let own =
+                backends.filter(|one| BalancerFrontend::read(&one.frontend) == Some(frontend));
             found.extend(own.filter_map(|one| self.socket(endpoint, one.port, one.host_port)));
         }
         found.into_iter().collect()
@@ -404,14 +427,15 @@ impl Table {
 
     /// Whether a service has this virtual IP, or an endpoint is a backend of it.
     pub(super) fn has_vip(&self, vip: Ipv4Addr) -> bool {
-        let frontend = |protocol, port| Frontend::Port {
+        let frontend = |protocol, port| BalancerFrontend::Port {
             vip,
             protocol,
             port,
         };
         let ports = frontend(Protocol::Tcp, 0)..=frontend(Protocol::Udp, !0);
-        self.services_by_frontend.has(&Frontend::AllPorts(vip))
-            || self.by_frontend.has(&Frontend::AllPorts(vip))
+        self.services_by_frontend
+            .has(&BalancerFrontend::AllPorts(vip))
+            || self.by_frontend.has(&BalancerFrontend::AllPorts(vip))
             || self.by_frontend.0.range(ports).next().is_some()
     }
 
@@ -423,13 +447,13 @@ impl Table {
     }
 
     /// Every frontend of a service or an endpoint.
-    pub(super) fn all_frontends(&self) -> BTreeSet<Frontend> {
+    pub(super) fn all_frontends(&self) -> BTreeSet<BalancerFrontend> {
         let declared = self.services_by_frontend.values();
         declared.chain(self.by_frontend.values()).copied().collect()
     }
 }
 
-fn frontends(endpoint: &NetworkEndpoint) -> impl Iterator<Item = Frontend> {
+fn frontends(endpoint: &NetworkEndpoint) -> impl Iterator<Item = BalancerFrontend> {
     let backends = endpoint.backends.iter();
-    backends.filter_map(|backend| Frontend::read(&backend.frontend))
+    backends.filter_map(|backend| BalancerFrontend::read(&backend.frontend))
 }

@@ -11,9 +11,9 @@ use allotment_proto::allot::{
 use hickory_proto::op::{Message, MessageType, OpCode, Query};
 use hickory_proto::rr::{Name, RecordType};
 
-use super::dns::answer::{Client, Decision, decide, with_addresses};
-use super::journal::{self, Journal};
-use super::table::{Frontend, Table, Touched};
+use super::dns::answer::{DnsQueryClient, DnsQueryDecision, decide, with_addresses};
+use super::journal::{self, EndpointJournal};
+use super::table::{BalancerFrontend, EndpointTableChanges, LocalEndpointTable};
 use crate::request::Protocol;
 use rows::{endpoint, endpoints, on_vip, published};
 
@@ -47,8 +47,8 @@ fn web(agent: u8, n: u8) -> NetworkEndpoint {
 }
 
 /// The table of agent 1. Agent 3 has no tunnel.
-fn table(rows: impl IntoIterator<Item = NetworkEndpoint>) -> Table {
-    let mut table = Table::default();
+fn table(rows: impl IntoIterator<Item = NetworkEndpoint>) -> LocalEndpointTable {
+    let mut table = LocalEndpointTable::default();
     let names = [
         "web.shop.f.allot",
         "example.com.f.allot",
@@ -60,30 +60,35 @@ fn table(rows: impl IntoIterator<Item = NetworkEndpoint>) -> Table {
         endpoints: rows.into_iter().collect(),
         ..rows::reset(1)
     };
-    table.apply(update, &mut Touched::default());
+    table.apply(update, &mut EndpointTableChanges::default());
     table
 }
 
-fn ask_over(protocol: Protocol, table: &Table, name: &str, kind: RecordType) -> Option<Message> {
+fn ask_over(
+    protocol: Protocol,
+    table: &LocalEndpointTable,
+    name: &str,
+    kind: RecordType,
+) -> Option<Message> {
     let mut query = Message::new(0, MessageType::Query, OpCode::Query);
     query.add_query(Query::query(Name::from_ascii(name).unwrap(), kind));
-    let client = Client {
+    let client = DnsQueryClient {
         protocol,
         search: &["shop.f.allot".to_owned(), "f.allot".to_owned()],
         gateway: Ipv4Addr::new(10, 213, 1, 1),
     };
     match decide(table, &query.to_vec().unwrap(), &client) {
-        Decision::Respond(bytes) => Some(Message::from_vec(&bytes).unwrap()),
-        Decision::Forward(_) => None,
-        Decision::Resolve(query, lookup) => {
+        DnsQueryDecision::Respond(bytes) => Some(Message::from_vec(&bytes).unwrap()),
+        DnsQueryDecision::Forward(_) => None,
+        DnsQueryDecision::Resolve(query, lookup) => {
             let found = (&lookup, [Ipv4Addr::new(192, 0, 2, 99)].into());
             Some(Message::from_vec(&with_addresses(&query, found, &client)).unwrap())
         }
-        Decision::Ignore => panic!("{name} was ignored"),
+        DnsQueryDecision::Ignore => panic!("{name} was ignored"),
     }
 }
 
-fn ask(table: &Table, name: &str, kind: RecordType) -> String {
+fn ask(table: &LocalEndpointTable, name: &str, kind: RecordType) -> String {
     let Some(response) = ask_over(Protocol::Udp, table, name, kind) else {
         return "forwarded".to_owned();
     };
@@ -123,7 +128,7 @@ fn names_resolve_to_ready_endpoints_at_an_address_that_is_reachable() {
     ] {
         assert_eq!(ask(&table, name, kind), expected, "{name}");
     }
-    let backends = table.backends(Frontend::Published {
+    let backends = table.backends(BalancerFrontend::Published {
         address: None,
         protocol: Protocol::Tcp,
         port: 8082,
@@ -164,7 +169,7 @@ fn a_zone_is_answered_without_forwarding_and_aliases_are_followed() {
     };
     update.settings.as_mut().unwrap().zones = vec!["zone".to_owned()];
     let mut table = table([]);
-    table.apply(update.clone(), &mut Touched::default());
+    table.apply(update.clone(), &mut EndpointTableChanges::default());
     for (name, kind, expected) in [
         ("web.ns.zone.", A, "NoError, 10.214.0.1"),
         ("web.ns.zone.", AAAA, "NoError"),
@@ -195,7 +200,7 @@ fn a_zone_is_answered_without_forwarding_and_aliases_are_followed() {
         complete: Some(true),
         ..rows::reset(1)
     };
-    table.apply(nothing, &mut Touched::default());
+    table.apply(nothing, &mut EndpointTableChanges::default());
     assert_eq!(ask(&table, "ns.zone.", A), "NXDomain");
 }
 
@@ -212,7 +217,7 @@ fn connections_to_a_container_end_only_with_the_last_of_its_rows() {
             removed_endpoints: vec![id.to_owned()],
             ..NetworkUpdate::default()
         };
-        let mut touched = Touched::default();
+        let mut touched = EndpointTableChanges::default();
         table.apply(update, &mut touched);
         assert_eq!(touched.exited.len(), n_exited, "{id}");
     }
@@ -237,7 +242,7 @@ fn damaged_queries_get_no_response_or_one_with_their_id() {
     let mut query = Message::new(7, MessageType::Query, OpCode::Query);
     let name = Name::from_ascii("_web._tcp.f.mesos.").unwrap();
     query.add_query(Query::query(name, RecordType::SRV));
-    let client = Client {
+    let client = DnsQueryClient {
         protocol: Protocol::Udp,
         search: &[],
         gateway: Ipv4Addr::LOCALHOST,
@@ -249,7 +254,7 @@ fn damaged_queries_get_no_response_or_one_with_their_id() {
         let place = random.usize(2..bytes.len());
         bytes[place] = random.u8(..);
         bytes.resize(random.usize(..2 * bytes.len()), 0);
-        if let Decision::Respond(response) = decide(&table, &bytes, &client) {
+        if let DnsQueryDecision::Respond(response) = decide(&table, &bytes, &client) {
             assert_eq!(Message::from_vec(&response).unwrap().metadata.id, 7);
             n_responses += 1;
         }
@@ -261,8 +266,8 @@ fn damaged_queries_get_no_response_or_one_with_their_id() {
 fn a_new_leader_replaces_the_rows_of_each_agent_when_it_returns() {
     let mut table = table([web(1, 2), web(1, 3), web(2, 2)]);
     let mut apply = |update| {
-        table.apply(update, &mut Touched::default());
-        format!("{:?}", table.backends(Frontend::AllPorts(VIP)))
+        table.apply(update, &mut EndpointTableChanges::default());
+        format!("{:?}", table.backends(BalancerFrontend::AllPorts(VIP)))
     };
     let undecided = |n| NetworkEndpoint {
         ready: None,
@@ -283,12 +288,12 @@ fn a_new_leader_replaces_the_rows_of_each_agent_when_it_returns() {
 
 #[test]
 fn the_journal_rebuilds_the_table_and_every_changed_frontend_is_touched() {
-    let folder = tempfile::tempdir().unwrap();
-    let (mut table, mut journal) = (table([]), Journal::new(folder.path()));
+    let directory = tempfile::tempdir().unwrap();
+    let (mut table, mut journal) = (table([]), EndpointJournal::new(directory.path()));
     let mut random = fastrand::Rng::with_seed(37);
     let frontends = [
-        Frontend::AllPorts(VIP),
-        Frontend::Published {
+        BalancerFrontend::AllPorts(VIP),
+        BalancerFrontend::Published {
             address: None,
             protocol: Protocol::Tcp,
             port: 8082,
@@ -310,12 +315,15 @@ fn the_journal_rebuilds_the_table_and_every_changed_frontend_is_touched() {
             _ => update = endpoints([row]),
         }
         let before = frontends.map(|frontend| table.backends(frontend));
-        let (encoded, mut touched) = (journal::encode(&[update.clone()]), Touched::default());
+        let (encoded, mut touched) = (
+            journal::encode(&[update.clone()]),
+            EndpointTableChanges::default(),
+        );
         table.apply(update, &mut touched);
         for (frontend, before) in frontends.into_iter().zip(before) {
             assert!(touched.frontends.contains(&frontend) || table.backends(frontend) == before);
         }
         journal.append(&encoded, &table).unwrap();
-        assert_eq!(journal::read(folder.path()).snapshot(), table.snapshot());
+        assert_eq!(journal::read(directory.path()).snapshot(), table.snapshot());
     }
 }

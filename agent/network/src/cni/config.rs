@@ -11,13 +11,13 @@ use crate::error::{CniConfigError, CniError, CniParseError};
 
 /// A network and its plugins, in order.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Config {
+pub(crate) struct CniNetworkConfig {
     pub(crate) name: String,
     pub(crate) version: String,
     pub(crate) plugins: Vec<Map<String, Value>>,
 }
 
-impl Config {
+impl CniNetworkConfig {
     pub(crate) fn has_capability(&self, capability: &str) -> bool {
         let has = |plugin: &Map<String, Value>| {
             let capabilities = plugin.get("capabilities");
@@ -27,7 +27,7 @@ impl Config {
     }
 }
 
-impl FromStr for Config {
+impl FromStr for CniNetworkConfig {
     type Err = CniParseError;
 
     /// Parses a plugin list, or a single plugin in the older format.
@@ -62,13 +62,13 @@ impl FromStr for Config {
 
 /// The contents of the operator's configuration directory.
 #[derive(Debug, Default)]
-pub(crate) struct Folder {
-    pub(crate) networks: BTreeMap<String, Config>,
+pub(crate) struct CniConfigDirectory {
+    pub(crate) networks: BTreeMap<String, CniNetworkConfig>,
     /// Unusable files, each with the reason.
-    pub(crate) wrong: Vec<CniConfigError>,
+    pub(crate) errors: Vec<CniConfigError>,
 }
 
-impl Folder {
+impl CniConfigDirectory {
     /// The names of the available networks, with the built-in ones first.
     pub(crate) fn names(&self) -> Vec<String> {
         let own = ["bridge", "none", "host"].map(str::to_owned);
@@ -82,26 +82,26 @@ impl Folder {
     /// # Errors
     /// A message that lists the available networks, and the invalid files that might have defined
     /// this one.
-    pub(crate) fn take(mut self, name: &str) -> Result<Config, CniError> {
+    pub(crate) fn take(mut self, name: &str) -> Result<CniNetworkConfig, CniError> {
         if let Some(config) = self.networks.remove(name) {
             return Ok(config);
         }
         Err(CniError::UnknownNetwork {
             name: name.to_owned(),
             available: self.names(),
-            skipped: self.wrong,
+            skipped: self.errors,
         })
     }
 
     /// Reads the directory on every use, so that new files apply immediately. If two files define
     /// the same network, the first by file name wins, as in other runtimes.
-    pub(crate) fn read(folder: &Path) -> Self {
+    pub(crate) fn read(directory: &Path) -> Self {
         let mut read = Self::default();
-        let entries = match std::fs::read_dir(folder) {
+        let entries = match std::fs::read_dir(directory) {
             Ok(entries) => entries,
             Err(error) => {
-                let path = folder.to_owned();
-                read.wrong
+                let path = directory.to_owned();
+                read.errors
                     .push(CniConfigError::ReadDirectory { path, error });
                 return read;
             }
@@ -115,14 +115,14 @@ impl Folder {
         for file in files.iter().filter(|file| is_config(file)) {
             match read_config(file) {
                 Ok(config) => drop(read.networks.entry(config.name.clone()).or_insert(config)),
-                Err(error) => read.wrong.push(error),
+                Err(error) => read.errors.push(error),
             }
         }
         read
     }
 }
 
-fn read_config(file: &Path) -> Result<Config, CniConfigError> {
+fn read_config(file: &Path) -> Result<CniNetworkConfig, CniConfigError> {
     let path = file.to_owned();
     match std::fs::read_to_string(file) {
         Ok(text) => text
@@ -139,19 +139,19 @@ mod tests {
     #[test]
     fn both_forms_are_read() {
         let list = r#"{"name": "n", "cniVersion": "1.0.0", "plugins": [{"type": "ptp"}]}"#;
-        let config: Config = list.parse().unwrap();
+        let config: CniNetworkConfig = list.parse().unwrap();
         assert_eq!(
             (config.version.as_str(), config.plugins.len()),
             ("1.0.0", 1)
         );
         let single = r#"{"name": "n", "type": "ptp", "capabilities": {"portMappings": true}}"#;
-        let config: Config = single.parse().unwrap();
+        let config: CniNetworkConfig = single.parse().unwrap();
         assert_eq!(config.version, "0.1.0");
         assert!(config.has_capability("portMappings") && !config.has_capability("mac"));
     }
 
     #[test]
-    fn a_wrong_file_says_what_it_lacks() {
+    fn an_invalid_file_reports_what_is_missing() {
         for (text, lacks) in [
             ("[]", "not a JSON object"),
             ("{}", "\"name\""),
@@ -160,16 +160,16 @@ mod tests {
             (r#"{"name": "n", "plugins": [7]}"#, "\"type\""),
             (r#"{"name": "n", "plugins": [{"type": 7}]}"#, "\"type\""),
         ] {
-            let why = text.parse::<Config>().unwrap_err().to_string();
+            let why = text.parse::<CniNetworkConfig>().unwrap_err().to_string();
             assert!(why.contains(lacks), "{text}: {why}");
         }
     }
 
     #[test]
-    fn the_first_file_with_a_name_counts_and_wrong_ones_are_told() {
-        let folder = tempfile::tempdir().unwrap();
+    fn the_first_file_per_name_wins_and_invalid_files_are_reported() {
+        let directory = tempfile::tempdir().unwrap();
         let write =
-            |name: &str, text: &str| std::fs::write(folder.path().join(name), text).unwrap();
+            |name: &str, text: &str| std::fs::write(directory.path().join(name), text).unwrap();
         write("20-b.conf", r#"{"name": "n", "type": "second"}"#);
         write(
             "10-a.conflist",
@@ -177,7 +177,7 @@ mod tests {
         );
         write("30.json", "{");
         write("README", "nothing");
-        let read = Folder::read(folder.path());
+        let read = CniConfigDirectory::read(directory.path());
         assert_eq!(read.networks["n"].plugins[0]["type"], "first");
         assert_eq!(read.names(), ["bridge", "none", "host", "n"]);
         let refusal = read.take("m").unwrap_err().to_string();
@@ -188,7 +188,7 @@ mod tests {
             "{refusal}"
         );
         assert!(
-            Folder::read(Path::new("/nowhere")).wrong[0]
+            CniConfigDirectory::read(Path::new("/nowhere")).errors[0]
                 .to_string()
                 .contains("/nowhere")
         );

@@ -18,16 +18,16 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-pub(crate) use config::{Config, Folder};
-use plugin::{Call, Command};
+pub(crate) use config::{CniConfigDirectory, CniNetworkConfig};
+use plugin::{CniCommand, CniPluginCall};
 
 use crate::error::CniError;
-use crate::request::{Dns, PortMapping, Request};
+use crate::request::{Dns, HostPortMapping, NetworkAttachRequest};
 
 /// One container in one of the operator's networks.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Attachment {
-    config: Config,
+    config: CniNetworkConfig,
     /// Passed to plugins that have the matching capability.
     runtime: Map<String, Value>,
     /// Passed to all plugins.
@@ -45,17 +45,17 @@ impl Attachment {
     /// # Errors
     /// A plugin is in none of the plugin directories.
     pub(crate) fn plan(
-        config: Config,
-        request: &Request,
-        folders: &[PathBuf],
+        config: CniNetworkConfig,
+        request: &NetworkAttachRequest,
+        plugin_dirs: &[PathBuf],
     ) -> Result<Self, CniError> {
         for plugin in &config.plugins {
-            plugin::find(plugin::name(plugin), folders)?;
+            plugin::find(plugin::name(plugin), plugin_dirs)?;
         }
         Ok(Self::new(config, request))
     }
 
-    fn new(config: Config, request: &Request) -> Self {
+    fn new(config: CniNetworkConfig, request: &NetworkAttachRequest) -> Self {
         let mut runtime = Map::new();
         runtime.insert("portMappings".to_owned(), port_mappings(&request.ports));
         if let Some(hostname) = &request.hostname {
@@ -80,16 +80,16 @@ impl Attachment {
         &mut self,
         container: &str,
         namespace: BorrowedFd<'_>,
-        folders: &[PathBuf],
+        plugin_dirs: &[PathBuf],
     ) -> Result<(), CniError> {
         let mut result = None;
         for plugin in &self.config.plugins {
             let input = self.input(plugin, result.as_ref());
-            let call = Call::new(
-                Command::Add,
+            let call = CniPluginCall::new(
+                CniCommand::Add,
                 container,
                 Some(namespace.as_raw_fd()),
-                folders,
+                plugin_dirs,
             );
             result = call.run(plugin, &input).await?;
         }
@@ -105,18 +105,18 @@ impl Attachment {
         &self,
         container: &str,
         namespace: Option<BorrowedFd<'_>>,
-        folders: &[PathBuf],
+        plugin_dirs: &[PathBuf],
     ) -> Result<(), CniError> {
         if self.result.is_none() {
             // The previous agent may have been killed while plugins were running, and they may have
             // survived it.
-            orphans::end(container).await;
+            orphans::kill_all(container).await;
         }
         let mut outcome = Ok(());
         for plugin in self.config.plugins.iter().rev() {
             let input = self.input(plugin, self.result.as_ref());
             let namespace = namespace.map(|namespace| namespace.as_raw_fd());
-            let call = Call::new(Command::Remove, container, namespace, folders);
+            let call = CniPluginCall::new(CniCommand::Remove, container, namespace, plugin_dirs);
             outcome = outcome.and(call.run(plugin, &input).await.map(drop));
         }
         outcome
@@ -188,8 +188,8 @@ fn address_of(text: &Value) -> Option<IpAddr> {
     address.parse().ok()
 }
 
-fn port_mappings(ports: &[PortMapping]) -> Value {
-    let mapping = |port: &PortMapping| {
+fn port_mappings(ports: &[HostPortMapping]) -> Value {
+    let mapping = |port: &HostPortMapping| {
         let mut mapping = json!({
             "hostPort": port.host_port,
             "containerPort": port.container_port,
@@ -204,10 +204,10 @@ fn port_mappings(ports: &[PortMapping]) -> Value {
 }
 
 /// The framework's network info, in the place where Mesos' plugins expect it.
-fn mesos_args(network: &str, request: &Request) -> Value {
+fn mesos_args(network: &str, request: &NetworkAttachRequest) -> Value {
     let label = |(key, value): (&String, &String)| json!({"key": key, "value": value});
     let labels: Vec<Value> = request.labels.iter().map(label).collect();
-    let mapping = |port: &PortMapping| {
+    let mapping = |port: &HostPortMapping| {
         json!({
             "host_port": port.host_port,
             "container_port": port.container_port,
@@ -225,13 +225,13 @@ fn mesos_args(network: &str, request: &Request) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::request::{Network, Protocol};
+    use crate::request::{Protocol, RequestedNetwork};
 
     fn attachment(config: &str) -> Attachment {
-        let request = Request {
+        let request = NetworkAttachRequest {
             container: "c".to_owned(),
-            network: Network::Named("n".to_owned()),
-            ports: vec![PortMapping {
+            network: RequestedNetwork::Named("n".to_owned()),
+            ports: vec![HostPortMapping {
                 host_port: 8080,
                 container_port: 80,
                 protocol: Protocol::Tcp,
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plugin_hears_its_configuration_the_previous_result_and_what_it_is_capable_of() {
+    fn a_plugin_receives_its_config_the_previous_result_and_its_capability_args() {
         let attachment = attachment(
             r#"{"cniVersion": "1.0.0", "name": "n", "plugins": [
                 {"type": "bridge", "mtu": 1400},

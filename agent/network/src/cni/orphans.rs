@@ -8,16 +8,16 @@ use nix::unistd::Pid;
 
 /// Kills all plugins running for a container. Every plugin has the container's name in its
 /// environment, and passes it to the plugins that it calls.
-pub(super) async fn end(container: &str) {
+pub(super) async fn kill_all(container: &str) {
     const TRIES: u32 = 100;
     const PAUSE: Duration = Duration::from_millis(10);
     // One scan is not enough: a process in the middle of `exec` shows no environment.
-    const QUIET_LOOKS: u32 = 2;
+    const EMPTY_SCANS: u32 = 2;
     let mut quiet = 0;
     for _ in 0..TRIES {
         let working = working_for(container);
         quiet = if working.is_empty() { quiet + 1 } else { 0 };
-        if quiet == QUIET_LOOKS {
+        if quiet == EMPTY_SCANS {
             return;
         }
         for process in working {
@@ -45,7 +45,7 @@ mod tests {
     use std::process::Command;
 
     #[tokio::test]
-    async fn those_who_work_for_one_container_are_ended() {
+    async fn the_plugins_of_one_container_are_killed() {
         let start = |container: &str| {
             let mut plugin = Command::new("sleep");
             plugin.arg("60").env("CNI_CONTAINERID", container);
@@ -57,7 +57,7 @@ mod tests {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         let ending = std::thread::spawn(move || ended.wait().unwrap());
-        end(mine).await;
+        kill_all(mine).await;
         assert!(!ending.join().unwrap().success());
         assert_eq!(working_for(other).len(), 1);
         left.kill().unwrap();

@@ -11,7 +11,7 @@ use tokio::io::AsyncWriteExt;
 use crate::error::CniError;
 
 /// Longer than any plugin needs unless it hangs. Some wait for a DHCP server.
-const PATIENCE: Duration = Duration::from_secs(60);
+const PLUGIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A plugin can ask to be retried.
 const TRIES: u32 = 5;
@@ -19,33 +19,33 @@ const PAUSE: Duration = Duration::from_millis(500);
 const TRY_AGAIN: u64 = 11;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Command {
+pub(super) enum CniCommand {
     Add,
     Remove,
 }
 
 #[derive(Debug)]
-pub(super) struct Call<'a> {
-    command: Command,
+pub(super) struct CniPluginCall<'a> {
+    command: CniCommand,
     container: &'a str,
     /// Empty if the namespace no longer exists. Plugins then remove their state outside of it.
     namespace: String,
-    folders: &'a [PathBuf],
+    plugin_dirs: &'a [PathBuf],
 }
 
-impl<'a> Call<'a> {
+impl<'a> CniPluginCall<'a> {
     pub(super) fn new(
-        command: Command,
+        command: CniCommand,
         container: &'a str,
         namespace: Option<RawFd>,
-        folders: &'a [PathBuf],
+        plugin_dirs: &'a [PathBuf],
     ) -> Self {
         let path = |fd| format!("/proc/{}/fd/{fd}", std::process::id());
         Self {
             command,
             container,
             namespace: namespace.map(path).unwrap_or_default(),
-            folders,
+            plugin_dirs,
         }
     }
 
@@ -56,7 +56,7 @@ impl<'a> Call<'a> {
         input: &Value,
     ) -> Result<Option<Value>, CniError> {
         let name = name(plugin);
-        let program = find(name, self.folders)?;
+        let program = find(name, self.plugin_dirs)?;
         let mut tries = 0;
         loop {
             tries += 1;
@@ -65,26 +65,26 @@ impl<'a> Call<'a> {
             if output.status.success() {
                 return Ok(answer);
             }
-            let wants_time = |answer: &Value| answer["code"].as_u64() == Some(TRY_AGAIN);
-            if tries == TRIES || !answer.as_ref().is_some_and(wants_time) {
-                return Err(complaint(name, answer.as_ref(), &output));
+            let wants_retry = |answer: &Value| answer["code"].as_u64() == Some(TRY_AGAIN);
+            if tries == TRIES || !answer.as_ref().is_some_and(wants_retry) {
+                return Err(failure_message(name, answer.as_ref(), &output));
             }
             tokio::time::sleep(PAUSE).await;
         }
     }
 
     async fn start(&self, name: &str, program: &Path, input: &str) -> Result<Output, CniError> {
-        let folders = std::env::join_paths(self.folders).unwrap_or_default();
+        let plugin_dirs = std::env::join_paths(self.plugin_dirs).unwrap_or_default();
         let command = match self.command {
-            Command::Add => "ADD",
-            Command::Remove => "DEL",
+            CniCommand::Add => "ADD",
+            CniCommand::Remove => "DEL",
         };
         let mut child = tokio::process::Command::new(program)
             .env("CNI_COMMAND", command)
             .env("CNI_CONTAINERID", self.container)
             .env("CNI_NETNS", &self.namespace)
             .env("CNI_IFNAME", "eth0")
-            .env("CNI_PATH", folders)
+            .env("CNI_PATH", plugin_dirs)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
@@ -102,14 +102,14 @@ impl<'a> Call<'a> {
             }
             child.wait_with_output().await
         };
-        match tokio::time::timeout(PATIENCE, talk).await {
+        match tokio::time::timeout(PLUGIN_TIMEOUT, talk).await {
             Ok(output) => output.map_err(|error| CniError::Wait {
                 plugin: name.to_owned(),
                 error,
             }),
             Err(_) => Err(CniError::TimedOut {
                 plugin: name.to_owned(),
-                seconds: PATIENCE.as_secs(),
+                seconds: PLUGIN_TIMEOUT.as_secs(),
             }),
         }
     }
@@ -122,31 +122,31 @@ pub(super) fn name(plugin: &Map<String, Value>) -> &str {
 }
 
 /// Finds the plugin's executable.
-pub(super) fn find(name: &str, folders: &[PathBuf]) -> Result<PathBuf, CniError> {
+pub(super) fn find(name: &str, plugin_dirs: &[PathBuf]) -> Result<PathBuf, CniError> {
     // Paths are rejected: plugins come only from the operator's directories.
     let is_name = !name.is_empty() && !name.contains('/');
-    let mut places = folders.iter().map(|folder| folder.join(name));
+    let mut places = plugin_dirs.iter().map(|directory| directory.join(name));
     places
         .find(|place| is_name && place.is_file())
         .ok_or_else(|| CniError::NotInstalled {
             plugin: name.to_owned(),
-            directories: folders.to_vec(),
+            directories: plugin_dirs.to_vec(),
         })
 }
 
-fn complaint(name: &str, answer: Option<&Value>, output: &Output) -> CniError {
+fn failure_message(name: &str, answer: Option<&Value>, output: &Output) -> CniError {
     let word = |field: &str| answer.and_then(|answer| answer[field].as_str());
     let words: Vec<&str> = ["msg", "details"].into_iter().filter_map(word).collect();
-    let said = words.join("; ");
+    let message = words.join("; ");
     let errors = String::from_utf8_lossy(&output.stderr);
-    let said = match (said.is_empty(), errors.trim()) {
-        (false, _) => said,
+    let message = match (message.is_empty(), errors.trim()) {
+        (false, _) => message,
         (true, "") => output.status.to_string(),
         (true, errors) => errors.to_owned(),
     };
     CniError::Failed {
         plugin: name.to_owned(),
-        message: said,
+        message,
     }
 }
 
@@ -155,17 +155,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_plugin_is_a_name_in_the_operators_folders_and_no_path() {
-        let folder = tempfile::tempdir().unwrap();
-        let plugins = folder.path().join("plugins");
+    fn a_plugin_is_found_by_name_and_not_by_path() {
+        let directory = tempfile::tempdir().unwrap();
+        let plugins = directory.path().join("plugins");
         std::fs::create_dir(&plugins).unwrap();
         std::fs::write(plugins.join("bridge"), "").unwrap();
-        std::fs::write(folder.path().join("any"), "").unwrap();
-        let folders = [plugins.clone()];
-        assert_eq!(find("bridge", &folders).unwrap(), plugins.join("bridge"));
+        std::fs::write(directory.path().join("any"), "").unwrap();
+        let plugin_dirs = [plugins.clone()];
+        assert_eq!(
+            find("bridge", &plugin_dirs).unwrap(),
+            plugins.join("bridge")
+        );
         for name in ["../any", "/bin/sh", "", ".", "..", "./bridge"] {
             assert!(
-                find(name, &folders)
+                find(name, &plugin_dirs)
                     .unwrap_err()
                     .to_string()
                     .contains("not installed"),

@@ -5,9 +5,9 @@ use super::numbers::LIST_ELEM;
 
 /// A list of attributes under construction.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Attributes(Vec<u8>);
+pub(super) struct NetlinkAttributes(Vec<u8>);
 
-impl Attributes {
+impl NetlinkAttributes {
     pub(super) fn as_bytes(&self) -> &[u8] {
         &self.0
     }
@@ -77,9 +77,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_written_is_found_and_halves_are_not() {
-        let inner = Attributes::default().number(7, 1);
-        let all = Attributes::default().text(1, "abc").nest(2, &inner);
+    fn written_attributes_are_found_and_truncated_ones_are_not() {
+        let inner = NetlinkAttributes::default().number(7, 1);
+        let all = NetlinkAttributes::default().text(1, "abc").nest(2, &inner);
         assert_eq!(find(all.as_bytes(), 1).and_then(text), Some("abc"));
         let nested = find(all.as_bytes(), 2).unwrap();
         assert_eq!(find(nested, 7), Some(&[0, 0, 0, 1][..]));

@@ -20,15 +20,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
 
-use super::netlink::Message;
+use super::netlink::NetlinkRequest;
 use super::nft::{
-    Element, Expression, Expression::*, Field, Hook, Register::*, Type, Verb, chain, element_lists,
-    empty_chain, message, plain_chain, port, remove_set, replace_table, rule, table, transaction,
-    typed_set,
+    Element, NftChainHook, NftExpression, NftExpression::*, NftFieldType, NftOperation,
+    PacketField, Register::*, chain, element_lists, empty_chain, message, plain_chain, port,
+    remove_set, replace_table, rule, table, transaction, typed_set,
 };
 use super::tunnel;
-use crate::cluster::table::Frontend;
-use crate::names::{EVERY, Names};
+use crate::cluster::table::BalancerFrontend;
+use crate::names::{AgentNetworkNames, LINK_PREFIX};
 use crate::request::Protocol;
 use crate::subnet::Subnet;
 
@@ -43,7 +43,7 @@ const ITSELF: &str = "itself";
 
 /// The fixed part of the table.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Frame {
+pub(crate) struct BalancerTableLayout {
     pub(crate) subnet: Subnet,
     pub(crate) vip_ranges: Vec<Subnet>,
     pub(crate) tunnel_port: Option<u16>,
@@ -53,7 +53,7 @@ pub(crate) struct Frame {
 
 /// An element of one of the table's sets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Member {
+pub(crate) enum BalancerSetMember {
     Vip(Ipv4Addr),
     Port(Protocol, u16),
     /// The host address of an agent that may use the tunnel.
@@ -63,14 +63,14 @@ pub(crate) enum Member {
 /// The changes of one transaction. A frontend without backends is removed.
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
-    pub(crate) frontends: Vec<(Frontend, Vec<SocketAddrV4>)>,
+    pub(crate) frontends: Vec<(BalancerFrontend, Vec<SocketAddrV4>)>,
     /// Each with whether it is present from now on.
-    pub(crate) members: Vec<(Member, bool)>,
+    pub(crate) members: Vec<(BalancerSetMember, bool)>,
 }
 
 /// The kinds of frontend, in the order in which they are matched.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Kind {
+enum FrontendKind {
     Port,
     AllPorts,
     Published,
@@ -78,20 +78,25 @@ enum Kind {
 
 /// The map for frontends of one kind with this many backends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Map(Kind, u32);
+struct BackendMap(FrontendKind, u32);
 
 /// The current contents of the table, from which the next transaction is computed.
 #[derive(Debug, Default)]
-pub(crate) struct Balancer {
-    frontends: BTreeMap<Frontend, Vec<SocketAddrV4>>,
+pub(crate) struct NftBalancerState {
+    frontends: BTreeMap<BalancerFrontend, Vec<SocketAddrV4>>,
     /// The number of frontends in each.
-    maps: BTreeMap<Map, usize>,
-    members: BTreeSet<Member>,
+    maps: BTreeMap<BackendMap, usize>,
+    members: BTreeSet<BalancerSetMember>,
 }
 
-impl Balancer {
+impl NftBalancerState {
     /// Replaces the table.
-    pub(super) fn whole(&mut self, names: &Names, frame: &Frame, all: Changes) -> Vec<Message> {
+    pub(super) fn whole(
+        &mut self,
+        names: &AgentNetworkNames,
+        frame: &BalancerTableLayout,
+        all: Changes,
+    ) -> Vec<NetlinkRequest> {
         *self = Self::default();
         let mut messages = fixed_part(names, frame);
         messages.extend(self.messages(&names.balancer(), all));
@@ -99,7 +104,11 @@ impl Balancer {
     }
 
     /// The messages that apply `changes`. Empty if nothing differs.
-    pub(super) fn change(&mut self, names: &Names, changes: Changes) -> Vec<Message> {
+    pub(super) fn change(
+        &mut self,
+        names: &AgentNetworkNames,
+        changes: Changes,
+    ) -> Vec<NetlinkRequest> {
         let messages = self.messages(&names.balancer(), changes);
         if messages.is_empty() {
             return messages;
@@ -107,8 +116,8 @@ impl Balancer {
         transaction(messages)
     }
 
-    fn messages(&mut self, table: &str, changes: Changes) -> Vec<Message> {
-        let before: BTreeSet<Map> = self.maps.keys().copied().collect();
+    fn messages(&mut self, table: &str, changes: Changes) -> Vec<NetlinkRequest> {
+        let before: BTreeSet<BackendMap> = self.maps.keys().copied().collect();
         let mut removed: BTreeMap<String, Vec<Element>> = BTreeMap::new();
         let mut added = removed.clone();
         for (frontend, backends) in changes.frontends {
@@ -140,13 +149,16 @@ impl Balancer {
         for map in self.maps.keys().filter(|map| !before.contains(map)) {
             messages.extend([map.create(table), map.rule(table)]);
         }
-        for (verb, sets) in [(Verb::DeleteElements, removed), (Verb::NewElements, added)] {
+        for (verb, sets) in [
+            (NftOperation::DeleteElements, removed),
+            (NftOperation::NewElements, added),
+        ] {
             for (set, elements) in sets {
                 messages.extend(element_lists(verb, table, &set, &elements));
             }
         }
         if self.maps.values().filter(|n| **n == 0).count() > EMPTY_MAPS_MAX {
-            messages.extend(Kind::ALL.map(|kind| empty_chain(table, kind.name())));
+            messages.extend(FrontendKind::ALL.map(|kind| empty_chain(table, kind.name())));
             let empty = self.maps.iter().filter(|(_, n)| **n == 0);
             messages.extend(empty.map(|(map, _)| remove_set(table, &map.name())));
             self.maps.retain(|_, n_frontends| *n_frontends > 0);
@@ -156,7 +168,7 @@ impl Balancer {
     }
 }
 
-impl Member {
+impl BalancerSetMember {
     fn element(self) -> (&'static str, Element) {
         let (set, key) = match self {
             Self::Vip(address) => (VIPS, vec![address.octets()]),
@@ -172,34 +184,34 @@ fn field(protocol: Protocol) -> [u8; 4] {
 }
 
 /// The map of a frontend, and one entry for each backend.
-fn entries(frontend: Frontend, backends: &[SocketAddrV4]) -> (Map, Vec<Element>) {
+fn entries(frontend: BalancerFrontend, backends: &[SocketAddrV4]) -> (BackendMap, Vec<Element>) {
     let (kind, key) = match frontend {
-        Frontend::AllPorts(vip) => (Kind::AllPorts, vec![vip.octets()]),
-        Frontend::Port {
+        BalancerFrontend::AllPorts(vip) => (FrontendKind::AllPorts, vec![vip.octets()]),
+        BalancerFrontend::Port {
             vip,
             protocol,
             port: number,
         } => (
-            Kind::Port,
+            FrontendKind::Port,
             vec![vip.octets(), field(protocol), port(number)],
         ),
-        Frontend::Published {
+        BalancerFrontend::Published {
             protocol,
             port: number,
             ..
-        } => (Kind::Published, vec![field(protocol), port(number)]),
+        } => (FrontendKind::Published, vec![field(protocol), port(number)]),
     };
     let entry = |(index, backend): (u32, &SocketAddrV4)| {
         let mut value = vec![backend.ip().octets()];
-        value.extend((kind != Kind::AllPorts).then(|| port(backend.port())));
+        value.extend((kind != FrontendKind::AllPorts).then(|| port(backend.port())));
         ([&key[..], &[index.to_ne_bytes()]].concat(), Some(value))
     };
     let n_backends = u32::try_from(backends.len()).unwrap_or(u32::MAX);
     let entries = (0..).zip(backends).map(entry);
-    (Map(kind, n_backends), entries.collect())
+    (BackendMap(kind, n_backends), entries.collect())
 }
 
-impl Kind {
+impl FrontendKind {
     const ALL: [Self; 3] = [Self::Port, Self::AllPorts, Self::Published];
 
     /// The name of its chain.
@@ -212,29 +224,32 @@ impl Kind {
     }
 }
 
-impl Map {
+impl BackendMap {
     fn name(self) -> String {
         format!("{}_{}", self.0.name(), self.1)
     }
 
-    fn create(self, table: &str) -> Message {
-        use Type::{Address, Number, Port, Protocol};
-        let (key, value): (&[Type], &[Type]) = match self.0 {
-            Kind::Port => (&[Address, Protocol, Port, Number], &[Address, Port]),
-            Kind::AllPorts => (&[Address, Number], &[Address]),
-            Kind::Published => (&[Protocol, Port, Number], &[Address, Port]),
+    fn create(self, table: &str) -> NetlinkRequest {
+        use NftFieldType::{Address, Number, Port, Protocol};
+        let (key, value): (&[NftFieldType], &[NftFieldType]) = match self.0 {
+            FrontendKind::Port => (&[Address, Protocol, Port, Number], &[Address, Port]),
+            FrontendKind::AllPorts => (&[Address, Number], &[Address]),
+            FrontendKind::Published => (&[Protocol, Port, Number], &[Address, Port]),
         };
         typed_set(table, &self.name(), key, Some(value))
     }
 
-    fn rule(self, table: &str) -> Message {
-        let (address, protocol) = (Field::Destination(4), Field::TransportProtocol);
+    fn rule(self, table: &str) -> NetlinkRequest {
+        let (address, protocol) = (PacketField::Destination(4), PacketField::TransportProtocol);
         let (key, redirect) = match self.0 {
-            Kind::Port => (vec![address, protocol, Field::DestinationPort], Redirect),
-            Kind::AllPorts => (vec![address], RedirectAddress),
-            Kind::Published => (vec![protocol, Field::DestinationPort], Redirect),
+            FrontendKind::Port => (
+                vec![address, protocol, PacketField::DestinationPort],
+                Redirect,
+            ),
+            FrontendKind::AllPorts => (vec![address], RedirectAddress),
+            FrontendKind::Published => (vec![protocol, PacketField::DestinationPort], Redirect),
         };
-        let key = key.into_iter().chain([Field::Random(self.1)]);
+        let key = key.into_iter().chain([PacketField::Random(self.1)]);
         let loads = key.zip([First, Second, Third, Fourth]);
         let mut steps: Vec<_> = loads.map(|(field, to)| Load(field, to)).collect();
         steps.extend([LookUp(self.name().into()), redirect]);
@@ -243,19 +258,34 @@ impl Map {
 }
 
 /// Everything but the maps of backends and the elements of sets.
-fn fixed_part(names: &Names, frame: &Frame) -> Vec<Message> {
+fn fixed_part(names: &AgentNetworkNames, frame: &BalancerTableLayout) -> Vec<NetlinkRequest> {
     let name = &names.balancer();
     let mut messages = replace_table(name);
     messages.extend([
-        typed_set(name, VIPS, &[Type::Address], None),
-        typed_set(name, PEERS, &[Type::Address], None),
-        typed_set(name, PORTS, &[Type::Protocol, Type::Port], None),
-        typed_set(name, ITSELF, &[Type::Address, Type::Address], None),
+        typed_set(name, VIPS, &[NftFieldType::Address], None),
+        typed_set(name, PEERS, &[NftFieldType::Address], None),
+        typed_set(
+            name,
+            PORTS,
+            &[NftFieldType::Protocol, NftFieldType::Port],
+            None,
+        ),
+        typed_set(
+            name,
+            ITSELF,
+            &[NftFieldType::Address, NftFieldType::Address],
+            None,
+        ),
     ]);
-    messages.extend(Kind::ALL.map(|kind| plain_chain(name, kind.name())));
+    messages.extend(FrontendKind::ALL.map(|kind| plain_chain(name, kind.name())));
     let containers = (2..=254).map(|place| frame.subnet.at(place).octets());
     let pairs: Vec<Element> = containers.map(|own| (vec![own, own], None)).collect();
-    messages.extend(element_lists(Verb::NewElements, name, ITSELF, &pairs));
+    messages.extend(element_lists(
+        NftOperation::NewElements,
+        name,
+        ITSELF,
+        &pairs,
+    ));
     let chains = [
         ("spoofing", "filter", 0, -300, vec![drop_spoofed(names)]),
         ("prerouting", "nat", 0, -101, redirect(Some(names), frame)),
@@ -266,7 +296,7 @@ fn fixed_part(names: &Names, frame: &Frame) -> Vec<Message> {
         ("refuse", "filter", 3, 0, refuse(&to_vip())),
     ];
     for (hooked, kind, number, priority, rules) in chains {
-        let hook = Hook {
+        let hook = NftChainHook {
             kind,
             number,
             priority,
@@ -277,17 +307,17 @@ fn fixed_part(names: &Names, frame: &Frame) -> Vec<Message> {
     messages
 }
 
-pub(super) fn question(names: &Names) -> Message {
-    message(Verb::GetTable, &table(&names.balancer()))
+pub(super) fn table_query(names: &AgentNetworkNames) -> NetlinkRequest {
+    message(NftOperation::GetTable, &table(&names.balancer()))
 }
 
-type Rule = Vec<Expression>;
+type NftRuleSteps = Vec<NftExpression>;
 
-fn is(field: Field, bytes: impl Into<Vec<u8>>) -> Rule {
-    vec![Load(field, First), Begins(bytes.into())]
+fn is(field: PacketField, bytes: impl Into<Vec<u8>>) -> NftRuleSteps {
+    vec![Load(field, First), StartsWith(bytes.into())]
 }
 
-fn is_not(field: Field, bytes: impl Into<Vec<u8>>) -> Rule {
+fn is_not(field: PacketField, bytes: impl Into<Vec<u8>>) -> NftRuleSteps {
     vec![Load(field, First), Differs(bytes.into())]
 }
 
@@ -295,26 +325,30 @@ fn exactly(link: &str) -> Vec<u8> {
     [link.as_bytes(), &[0]].concat()
 }
 
-fn to_port(protocol: Protocol, number: u16) -> Rule {
-    let protocol = is(Field::TransportProtocol, [protocol.number()]);
-    [protocol, is(Field::DestinationPort, number.to_be_bytes())].concat()
+fn to_port(protocol: Protocol, number: u16) -> NftRuleSteps {
+    let protocol = is(PacketField::TransportProtocol, [protocol.number()]);
+    [
+        protocol,
+        is(PacketField::DestinationPort, number.to_be_bytes()),
+    ]
+    .concat()
 }
 
-fn to_vip() -> Rule {
-    vec![Load(Field::Destination(4), First), IsIn(VIPS)]
+fn to_vip() -> NftRuleSteps {
+    vec![Load(PacketField::Destination(4), First), IsIn(VIPS)]
 }
 
-fn to_published_port(port: Field) -> Rule {
-    let protocol = Load(Field::TransportProtocol, First);
+fn to_published_port(port: PacketField) -> NftRuleSteps {
+    let protocol = Load(PacketField::TransportProtocol, First);
     vec![protocol, Load(port, Second), IsIn(PORTS)]
 }
 
 /// The client connected to a published port or a host port, and not to a virtual IP.
-pub(super) fn came_through_port(vip_ranges: &[Subnet]) -> Rule {
-    let mut steps = Expression::is_redirected();
+pub(super) fn came_through_port(vip_ranges: &[Subnet]) -> NftRuleSteps {
+    let mut steps = NftExpression::is_redirected();
     for range in vip_ranges {
         steps.extend([
-            Load(Field::OriginalDestination, First),
+            Load(PacketField::OriginalDestination, First),
             Mask(u32::from_ne_bytes(range.netmask().octets())),
             Differs(range.at(0).octets().into()),
         ]);
@@ -323,38 +357,38 @@ pub(super) fn came_through_port(vip_ranges: &[Subnet]) -> Rule {
 }
 
 /// Closed groups and the tunnel trust source addresses, so a container may use only its own.
-fn drop_spoofed(names: &Names) -> Rule {
+fn drop_spoofed(names: &AgentNetworkNames) -> NftRuleSteps {
     [
-        is(Field::LinkIn, names.links()),
-        is_not(Field::LinkIn, exactly(&names.tunnel())),
-        is(Field::LinkOfSource, [0; 4]),
+        is(PacketField::LinkIn, names.links()),
+        is_not(PacketField::LinkIn, exactly(&names.tunnel())),
+        is(PacketField::LinkOfSource, [0; 4]),
         vec![Drop],
     ]
     .concat()
 }
 
 /// For packets that arrive on the agent's `links` and others, or else for those of the host.
-fn redirect(links: Option<&Names>, frame: &Frame) -> Vec<Rule> {
+fn redirect(links: Option<&AgentNetworkNames>, frame: &BalancerTableLayout) -> Vec<NftRuleSteps> {
     const THIS_MACHINE: u32 = 2;
     let gateway = frame.subnet.at(1);
     let dns = |&(protocol, number): &(Protocol, u16)| {
         let to = RedirectTo(SocketAddrV4::new(gateway, number));
-        let asked = is(Field::Destination(4), gateway.octets());
+        let asked = is(PacketField::Destination(4), gateway.octets());
         [asked, to_port(protocol, 53), vec![to]].concat()
     };
-    let own = links.map(|names| is(Field::LinkIn, names.links()));
+    let own = links.map(|names| is(PacketField::LinkIn, names.links()));
     let to_service = [own.unwrap_or_default(), to_vip()].concat();
-    let balance = |kind: Kind| [&to_service[..], &[Jump(kind.name())]].concat();
-    let mut rules: Vec<Rule> = frame.dns.iter().map(dns).collect();
+    let balance = |kind: FrontendKind| [&to_service[..], &[Jump(kind.name())]].concat();
+    let mut rules: Vec<NftRuleSteps> = frame.dns.iter().map(dns).collect();
     rules.extend([
-        balance(Kind::Port),
-        balance(Kind::AllPorts),
+        balance(FrontendKind::Port),
+        balance(FrontendKind::AllPorts),
         [
-            to_published_port(Field::DestinationPort),
+            to_published_port(PacketField::DestinationPort),
             // Packets of 127.0.0.0/8 cannot leave the host, so the agent's proxy serves them.
-            is_not(Field::Destination(1), [127]),
-            is(Field::DestinationKind, THIS_MACHINE.to_ne_bytes()),
-            vec![Jump(Kind::Published.name())],
+            is_not(PacketField::Destination(1), [127]),
+            is(PacketField::DestinationKind, THIS_MACHINE.to_ne_bytes()),
+            vec![Jump(FrontendKind::Published.name())],
         ]
         .concat(),
     ]);
@@ -362,24 +396,29 @@ fn redirect(links: Option<&Names>, frame: &Frame) -> Vec<Rule> {
 }
 
 /// Replies must return through this host. Containers keep their address on the way to a virtual IP.
-fn masquerade(names: &Names, frame: &Frame) -> Vec<Rule> {
-    let as_gateway = || vec![SpeakAs(frame.subnet.at(1))];
-    let into_tunnel = || is(Field::LinkOut, exactly(&names.tunnel()));
+fn masquerade(names: &AgentNetworkNames, frame: &BalancerTableLayout) -> Vec<NftRuleSteps> {
+    let as_gateway = || vec![SourceNat(frame.subnet.at(1))];
+    let into_tunnel = || is(PacketField::LinkOut, exactly(&names.tunnel()));
     let to_itself = vec![
-        Load(Field::Source(4), First),
-        Load(Field::Destination(4), Second),
+        Load(PacketField::Source(4), First),
+        Load(PacketField::Destination(4), Second),
         IsIn(ITSELF),
     ];
     let through_port = || came_through_port(&frame.vip_ranges);
     vec![
         [to_itself, as_gateway()].concat(),
-        [into_tunnel(), is_not(Field::LinkIn, EVERY), as_gateway()].concat(),
+        [
+            into_tunnel(),
+            is_not(PacketField::LinkIn, LINK_PREFIX),
+            as_gateway(),
+        ]
+        .concat(),
         [into_tunnel(), through_port(), as_gateway()].concat(),
         [
-            is_not(Field::LinkOut, EVERY),
-            is_not(Field::LinkOut, exactly("lo")),
+            is_not(PacketField::LinkOut, LINK_PREFIX),
+            is_not(PacketField::LinkOut, exactly("lo")),
             through_port(),
-            to_published_port(Field::OriginalDestinationPort),
+            to_published_port(PacketField::OriginalDestinationPort),
             vec![Masquerade],
         ]
         .concat(),
@@ -387,49 +426,53 @@ fn masquerade(names: &Names, frame: &Frame) -> Vec<Rule> {
 }
 
 /// Without this, the clients of a service without backends would wait for a timeout.
-fn refuse(condition: &[Expression]) -> Vec<Rule> {
-    let tcp = is(Field::TransportProtocol, [Protocol::Tcp.number()]);
+fn refuse(condition: &[NftExpression]) -> Vec<NftRuleSteps> {
+    let tcp = is(PacketField::TransportProtocol, [Protocol::Tcp.number()]);
     vec![
         [condition, &tcp, &[ResetConnection]].concat(),
         [condition, &[RejectPort]].concat(),
     ]
 }
 
-fn filter_input(frame: &Frame) -> Vec<Rule> {
+fn filter_input(frame: &BalancerTableLayout) -> Vec<NftRuleSteps> {
     let mut rules = Vec::new();
     if let Some(number) = frame.tunnel_port {
         // Other programs may use the same port with other network identifiers.
         let own = is(
-            Field::TunnelId,
+            PacketField::TunnelId,
             &tunnel::id(frame.subnet).to_be_bytes()[1..],
         );
-        let stranger = vec![Load(Field::Source(4), First), IsNotIn(PEERS.into()), Drop];
+        let stranger = vec![
+            Load(PacketField::Source(4), First),
+            IsNotIn(PEERS.into()),
+            Drop,
+        ];
         rules.push([to_port(Protocol::Udp, number), own, stranger].concat());
     }
-    rules.push([Expression::is_established(), vec![Return]].concat());
+    rules.push([NftExpression::is_established(), vec![Return]].concat());
     for &(protocol, number) in &frame.dns {
         let steps = [
-            is(Field::Destination(4), frame.subnet.at(1).octets()),
+            is(PacketField::Destination(4), frame.subnet.at(1).octets()),
             to_port(protocol, number),
-            is_not(Field::LinkIn, EVERY),
-            is_not(Field::LinkIn, exactly("lo")),
+            is_not(PacketField::LinkIn, LINK_PREFIX),
+            is_not(PacketField::LinkIn, exactly("lo")),
             vec![Drop],
         ];
         rules.push(steps.concat());
     }
     let unserved = [
-        to_published_port(Field::DestinationPort),
-        is_not(Field::Destination(1), [127]),
+        to_published_port(PacketField::DestinationPort),
+        is_not(PacketField::Destination(1), [127]),
     ];
     rules.extend(refuse(&unserved.concat()));
     rules
 }
 
-fn filter_forward(frame: &Frame) -> Vec<Rule> {
+fn filter_forward(frame: &BalancerTableLayout) -> Vec<NftRuleSteps> {
     // A container leaves the host with the agent's address, which peers trust.
     let forged = frame.tunnel_port.map(|number| {
-        let to_peer = vec![Load(Field::Destination(4), First), IsIn(PEERS), Drop];
-        let from_container = is(Field::LinkIn, EVERY);
+        let to_peer = vec![Load(PacketField::Destination(4), First), IsIn(PEERS), Drop];
+        let from_container = is(PacketField::LinkIn, LINK_PREFIX);
         [to_port(Protocol::Udp, number), from_container, to_peer].concat()
     });
     forged.into_iter().chain(refuse(&to_vip())).collect()

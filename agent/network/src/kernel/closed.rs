@@ -18,60 +18,66 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use super::balancer::came_through_port;
-use super::netlink::Message;
+use super::netlink::NetlinkRequest;
 use super::nft::{
-    Element, Expression, Expression::*, Field, Hook, Register::First, Type, Verb, chain,
-    element_lists, message, replace_table, rule, table, transaction, typed_set,
+    Element, NftChainHook, NftExpression, NftExpression::*, NftFieldType, NftOperation,
+    PacketField, Register::First, chain, element_lists, message, replace_table, rule, table,
+    transaction, typed_set,
 };
-use crate::names::Names;
+use crate::names::AgentNetworkNames;
 use crate::subnet::Subnet;
 
 /// The contents of the table.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Closed {
+pub(crate) struct ClosedContainerTable {
     /// This agent's closed containers, by team.
     pub(crate) containers: BTreeMap<String, BTreeSet<Ipv4Addr>>,
     pub(crate) vip_ranges: Vec<Subnet>,
 }
 
-impl Closed {
+impl ClosedContainerTable {
     /// Replaces the table. `members` gives the addresses of a team's containers on all agents.
     pub(super) fn whole(
         &self,
-        names: &Names,
+        names: &AgentNetworkNames,
         members: impl Fn(&str) -> Vec<Ipv4Addr>,
-    ) -> Vec<Message> {
+    ) -> Vec<NetlinkRequest> {
         let name = &names.closed();
         let mut messages = replace_table(name);
         if self.containers.is_empty() {
-            messages.push(message(Verb::DeleteTable, &table(name)));
+            messages.push(message(NftOperation::DeleteTable, &table(name)));
             return transaction(messages);
         }
-        let hook = Hook {
+        let hook = NftChainHook {
             kind: "filter",
             number: 2,
             priority: 0,
         };
         messages.push(chain(name, "forward", hook));
         let from_host = vec![
-            Load(Field::Source(4), First),
+            Load(PacketField::Source(4), First),
             Mask(u32::from_ne_bytes([0, 0, 0, 255])),
-            Begins(vec![0, 0, 0, 1]),
+            StartsWith(vec![0, 0, 0, 1]),
         ];
         let through_port = came_through_port(&self.vip_ranges);
-        for admitted in [Expression::is_established(), from_host, through_port] {
+        for admitted in [NftExpression::is_established(), from_host, through_port] {
             messages.push(rule(name, "forward", &[admitted, vec![Return]].concat()));
         }
         for (index, (team, containers)) in self.containers.iter().enumerate() {
             let set = set_name(index);
-            messages.push(typed_set(name, &set, &[Type::Address], None));
+            messages.push(typed_set(name, &set, &[NftFieldType::Address], None));
             let elements: Vec<Element> = members(team).into_iter().map(element).collect();
-            messages.extend(element_lists(Verb::NewElements, name, &set, &elements));
+            messages.extend(element_lists(
+                NftOperation::NewElements,
+                name,
+                &set,
+                &elements,
+            ));
             for container in containers {
                 let steps = [
-                    Load(Field::Destination(4), First),
-                    Begins(container.octets().into()),
-                    Load(Field::Source(4), First),
+                    Load(PacketField::Destination(4), First),
+                    StartsWith(container.octets().into()),
+                    Load(PacketField::Source(4), First),
                     IsNotIn(set.clone().into()),
                     Drop,
                 ];
@@ -82,7 +88,11 @@ impl Closed {
     }
 
     /// Adds addresses to their teams (`true`) or removes them. Empty if no team is closed here.
-    pub(super) fn change(&self, names: &Names, members: &[(&str, Ipv4Addr, bool)]) -> Vec<Message> {
+    pub(super) fn change(
+        &self,
+        names: &AgentNetworkNames,
+        members: &[(&str, Ipv4Addr, bool)],
+    ) -> Vec<NetlinkRequest> {
         let mut messages = Vec::new();
         for (index, team) in self.containers.keys().enumerate() {
             let own = members.iter().filter(|member| member.0 == team);
@@ -90,7 +100,10 @@ impl Closed {
             let all: Vec<Element> = own.clone().map(|member| element(member.1)).collect();
             let gone = own.filter(|member| !member.2);
             let gone: Vec<Element> = gone.map(|member| element(member.1)).collect();
-            for (verb, elements) in [(Verb::NewElements, all), (Verb::DeleteElements, gone)] {
+            for (verb, elements) in [
+                (NftOperation::NewElements, all),
+                (NftOperation::DeleteElements, gone),
+            ] {
                 let set = set_name(index);
                 messages.extend(element_lists(verb, &names.closed(), &set, &elements));
             }
@@ -102,8 +115,8 @@ impl Closed {
     }
 }
 
-pub(super) fn question(names: &Names) -> Message {
-    message(Verb::GetTable, &table(&names.closed()))
+pub(super) fn table_query(names: &AgentNetworkNames) -> NetlinkRequest {
+    message(NftOperation::GetTable, &table(&names.closed()))
 }
 
 fn set_name(index: usize) -> String {

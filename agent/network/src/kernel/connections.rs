@@ -7,8 +7,8 @@ use std::net::Ipv4Addr;
 
 use nix::errno::Errno;
 
-use super::attributes::{Attributes, find};
-use super::netlink::{ACK, Message, REQUEST, Socket};
+use super::attributes::{NetlinkAttributes, find};
+use super::netlink::{ACK, NetlinkRequest, NetlinkSocket, REQUEST};
 use super::nft::IPV4;
 use super::numbers::*;
 
@@ -26,73 +26,78 @@ const BY_DESTINATION_PORT: u32 = 1 << 5;
 ///
 /// Otherwise packets of earlier clients would still be sent to a container that has exited, and
 /// connected clients would hang instead of being reset.
-pub(super) fn forget_answers(socket: &mut Socket, address: Ipv4Addr) -> Result<(), Errno> {
+pub(super) fn forget_answers(socket: &mut NetlinkSocket, address: Ipv4Addr) -> Result<(), Errno> {
     let source = address.octets();
-    let which =
-        Attributes::default().nest(TUPLE_IP, &Attributes::default().bytes(IP_V4_SRC, &source));
-    let is_meant = |answers: &[u8]| {
-        let ip = find(answers, TUPLE_IP)?;
+    let tuple = NetlinkAttributes::default().nest(
+        TUPLE_IP,
+        &NetlinkAttributes::default().bytes(IP_V4_SRC, &source),
+    );
+    let is_match = |reply: &[u8]| {
+        let ip = find(reply, TUPLE_IP)?;
         Some(find(ip, IP_V4_SRC)? == source)
     };
-    forget(socket, (TUPLE_REPLY, &which, BY_SOURCE), is_meant)
+    forget(socket, (TUPLE_REPLY, &tuple, BY_SOURCE), is_match)
 }
 
 /// Deletes the UDP flows whose replies come from `address` and `port`, or from any port.
 ///
 /// A client that keeps sending would otherwise stay with a backend that was withdrawn.
 pub(super) fn forget_flows(
-    socket: &mut Socket,
+    socket: &mut NetlinkSocket,
     address: Ipv4Addr,
     port: Option<u16>,
 ) -> Result<(), Errno> {
     const UDP: [u8; 1] = [17];
     let (source, port) = (address.octets(), port.map(u16::to_be_bytes));
-    let mut protocol = Attributes::default().bytes(PROTO_NUM, &UDP);
+    let mut protocol = NetlinkAttributes::default().bytes(PROTO_NUM, &UDP);
     let mut by = BY_SOURCE | BY_PROTOCOL;
     if let Some(port) = &port {
         protocol = protocol.bytes(PROTO_SRC_PORT, port);
         by |= BY_SOURCE_PORT;
     }
-    let which = Attributes::default()
-        .nest(TUPLE_IP, &Attributes::default().bytes(IP_V4_SRC, &source))
+    let tuple = NetlinkAttributes::default()
+        .nest(
+            TUPLE_IP,
+            &NetlinkAttributes::default().bytes(IP_V4_SRC, &source),
+        )
         .nest(TUPLE_PROTO, &protocol);
-    let is_meant = |answers: &[u8]| {
-        let (ip, protocol) = (find(answers, TUPLE_IP)?, find(answers, TUPLE_PROTO)?);
+    let is_match = |reply: &[u8]| {
+        let (ip, protocol) = (find(reply, TUPLE_IP)?, find(reply, TUPLE_PROTO)?);
         let from = find(protocol, PROTO_SRC_PORT)?;
         let is_flow = find(ip, IP_V4_SRC)? == source && find(protocol, PROTO_NUM)? == UDP;
         Some(is_flow && port.is_none_or(|port| from == port))
     };
-    forget(socket, (TUPLE_REPLY, &which, by), is_meant)
+    forget(socket, (TUPLE_REPLY, &tuple, by), is_match)
 }
 
 /// Deletes the UDP flows to a port.
 ///
 /// Otherwise a client that started sending before the port was published would never reach the
 /// container.
-pub(super) fn forget_datagrams(socket: &mut Socket, port: u16) -> Result<(), Errno> {
+pub(super) fn forget_datagrams(socket: &mut NetlinkSocket, port: u16) -> Result<(), Errno> {
     const UDP: [u8; 1] = [17];
     let port = port.to_be_bytes();
-    let protocol = Attributes::default()
+    let protocol = NetlinkAttributes::default()
         .bytes(PROTO_NUM, &UDP)
         .bytes(PROTO_DST_PORT, &port);
-    let which = Attributes::default().nest(TUPLE_PROTO, &protocol);
-    let is_meant = |asks: &[u8]| {
-        let protocol = find(asks, TUPLE_PROTO)?;
+    let tuple = NetlinkAttributes::default().nest(TUPLE_PROTO, &protocol);
+    let is_match = |original: &[u8]| {
+        let protocol = find(original, TUPLE_PROTO)?;
         Some(find(protocol, PROTO_NUM)? == UDP && find(protocol, PROTO_DST_PORT)? == port)
     };
     let by = BY_PROTOCOL | BY_DESTINATION_PORT;
-    forget(socket, (TUPLE_ORIG, &which, by), is_meant)
+    forget(socket, (TUPLE_ORIG, &tuple, by), is_match)
 }
 
 /// Deletes the entries whose tuple in the direction `side` matches.
 fn forget(
-    socket: &mut Socket,
-    (side, which, by): (u16, &Attributes, u32),
-    is_meant: impl Fn(&[u8]) -> Option<bool>,
+    socket: &mut NetlinkSocket,
+    (side, tuple, by): (u16, &NetlinkAttributes, u32),
+    is_match: impl Fn(&[u8]) -> Option<bool>,
 ) -> Result<(), Errno> {
-    let filter = Attributes::default().bytes(side, &by.to_ne_bytes());
-    let all = Attributes::default()
-        .nest(side, which)
+    let filter = NetlinkAttributes::default().bytes(side, &by.to_ne_bytes());
+    let all = NetlinkAttributes::default()
+        .nest(side, tuple)
         .nest(FILTER, &filter);
     match socket.request(&[message(DELETE, &all)]) {
         Err(Errno::EINVAL | Errno::EOPNOTSUPP) => {}
@@ -100,15 +105,15 @@ fn forget(
     }
     let delete = |connection: &Vec<u8>| {
         let attributes = connection.get(HEADER..)?;
-        let asks = find(attributes, TUPLE_ORIG)?;
+        let original = find(attributes, TUPLE_ORIG)?;
         // Even older kernels ignore the filter and list everything.
-        let is_meant = is_meant(find(attributes, side)?)?;
-        let one = Attributes::default().nested_bytes(TUPLE_ORIG, asks);
-        is_meant.then(|| message(DELETE, &one))
+        let is_match = is_match(find(attributes, side)?)?;
+        let one = NetlinkAttributes::default().nested_bytes(TUPLE_ORIG, original);
+        is_match.then(|| message(DELETE, &one))
     };
     let connections = socket.list_all(message(GET, &all))?;
-    let deletions: Vec<Message> = connections.iter().filter_map(delete).collect();
-    for some in deletions.chunks(AT_ONCE) {
+    let deletions: Vec<NetlinkRequest> = connections.iter().filter_map(delete).collect();
+    for some in deletions.chunks(BATCH_SIZE) {
         match socket.request(some) {
             // The entry has already expired.
             Err(Errno::ENOENT) => {}
@@ -122,11 +127,11 @@ const GET: u16 = 1;
 const DELETE: u16 = 2;
 
 /// The batch size. More responses than this would not fit into the socket's buffer.
-const AT_ONCE: usize = 64;
+const BATCH_SIZE: usize = 64;
 
-fn message(verb: u16, attributes: &Attributes) -> Message {
+fn message(verb: u16, attributes: &NetlinkAttributes) -> NetlinkRequest {
     const CONNECTIONS: u16 = 1 << 8;
-    Message {
+    NetlinkRequest {
         kind: CONNECTIONS | verb,
         flags: REQUEST | ACK,
         payload: [&[IPV4, 0, 0, 0][..], attributes.as_bytes()].concat(),

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::net::{Ipv4Addr, SocketAddrV4};
 
-use super::attributes::Attributes;
+use super::attributes::NetlinkAttributes;
 use super::nft::IPV4;
 use super::numbers::*;
 
@@ -19,7 +19,7 @@ pub(super) enum Register {
 
 /// A field of a packet or of its connection.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Field {
+pub(super) enum PacketField {
     /// Whether the destination is this machine (2) or elsewhere.
     DestinationKind,
     TransportProtocol,
@@ -45,10 +45,10 @@ pub(super) enum Field {
 
 /// A step of a rule. Evaluation stops at the first step that does not match.
 #[derive(Debug, Clone)]
-pub(super) enum Expression {
-    Load(Field, Register),
+pub(super) enum NftExpression {
+    Load(PacketField, Register),
     /// Matches if the loaded value begins with these bytes.
-    Begins(Vec<u8>),
+    StartsWith(Vec<u8>),
     Differs(Vec<u8>),
     /// Keeps these bits of the loaded value, in host byte order.
     Mask(u32),
@@ -63,7 +63,7 @@ pub(super) enum Expression {
     RedirectAddress,
     RedirectTo(SocketAddrV4),
     /// Source NAT to this address. Replies are translated back.
-    SpeakAs(Ipv4Addr),
+    SourceNat(Ipv4Addr),
     /// Source NAT to the address of the outgoing link.
     Masquerade,
     ResetConnection,
@@ -75,26 +75,26 @@ pub(super) enum Expression {
     Accept,
 }
 
-impl Expression {
+impl NftExpression {
     /// The packet belongs to a connection that has been answered.
     pub(super) fn is_established() -> Vec<Self> {
         const ESTABLISHED_OR_RELATED: u32 = 2 | 4;
-        Self::has_bits(Field::ConnectionState, ESTABLISHED_OR_RELATED)
+        Self::has_bits(PacketField::ConnectionState, ESTABLISHED_OR_RELATED)
     }
 
     /// The destination of its connection is translated.
     pub(super) fn is_redirected() -> Vec<Self> {
         const REDIRECTED: u32 = 32;
-        Self::has_bits(Field::ConnectionStatus, REDIRECTED)
+        Self::has_bits(PacketField::ConnectionStatus, REDIRECTED)
     }
 
-    fn has_bits(field: Field, bits: u32) -> Vec<Self> {
+    fn has_bits(field: PacketField, bits: u32) -> Vec<Self> {
         let load = Self::Load(field, Register::First);
         vec![load, Self::Mask(bits), Self::Differs(vec![0; 4])]
     }
 
     /// Encodes the step as one or more elements of a rule's expression list.
-    pub(super) fn attributes(&self) -> Vec<Attributes> {
+    pub(super) fn attributes(&self) -> Vec<NetlinkAttributes> {
         const EQUAL: u32 = 0;
         const NOT_EQUAL: u32 = 1;
         const JUMP: i32 = -3;
@@ -103,7 +103,7 @@ impl Expression {
         const ACCEPT: i32 = 1;
         let one = match self {
             Self::Load(field, register) => load(*field, *register as u32),
-            Self::Begins(bytes) => compare(EQUAL, bytes),
+            Self::StartsWith(bytes) => compare(EQUAL, bytes),
             Self::Differs(bytes) => compare(NOT_EQUAL, bytes),
             Self::Mask(bits) => mask(*bits),
             Self::IsIn(set) => expression("lookup", look_up(set)),
@@ -113,32 +113,35 @@ impl Expression {
             }
             Self::LookUp(map) => expression("lookup", look_up(map).number(LOOKUP_DREG, FIRST)),
             Self::Redirect => {
-                let to = nat(Side::Destination).number(NAT_REG_PROTO_MIN, SECOND);
+                let to = nat(NatSide::Destination).number(NAT_REG_PROTO_MIN, SECOND);
                 expression("nat", to)
             }
-            Self::RedirectAddress => expression("nat", nat(Side::Destination)),
+            Self::RedirectAddress => expression("nat", nat(NatSide::Destination)),
             Self::RedirectTo(to) => {
-                let value = |bytes: &[u8]| Attributes::default().bytes(DATA_VALUE, bytes);
+                let value = |bytes: &[u8]| NetlinkAttributes::default().bytes(DATA_VALUE, bytes);
                 let address = put(FIRST, &value(&to.ip().octets()));
                 let port = put(SECOND, &value(&to.port().to_be_bytes()));
                 return [vec![address, port], Self::Redirect.attributes()].concat();
             }
-            Self::SpeakAs(address) => {
-                let address = Attributes::default().bytes(DATA_VALUE, &address.octets());
-                return vec![put(FIRST, &address), expression("nat", nat(Side::Source))];
+            Self::SourceNat(address) => {
+                let address = NetlinkAttributes::default().bytes(DATA_VALUE, &address.octets());
+                return vec![
+                    put(FIRST, &address),
+                    expression("nat", nat(NatSide::Source)),
+                ];
             }
-            Self::Masquerade => expression("masq", Attributes::default()),
+            Self::Masquerade => expression("masq", NetlinkAttributes::default()),
             Self::ResetConnection => {
                 const TCP_RESET: u32 = 1;
                 expression(
                     "reject",
-                    Attributes::default().number(REJECT_TYPE, TCP_RESET),
+                    NetlinkAttributes::default().number(REJECT_TYPE, TCP_RESET),
                 )
             }
             Self::RejectPort => {
                 const UNREACHABLE: u32 = 0;
                 const PORT: u8 = 3;
-                let icmp = Attributes::default().number(REJECT_TYPE, UNREACHABLE);
+                let icmp = NetlinkAttributes::default().number(REJECT_TYPE, UNREACHABLE);
                 expression("reject", icmp.bytes(REJECT_ICMP_CODE, &[PORT]))
             }
             Self::Jump(chain) => verdict(JUMP, Some(chain)),
@@ -153,13 +156,13 @@ impl Expression {
 const FIRST: u32 = Register::First as u32;
 const SECOND: u32 = Register::Second as u32;
 
-fn expression(name: &str, data: Attributes) -> Attributes {
-    let expression = Attributes::default().text(EXPR_NAME, name);
+fn expression(name: &str, data: NetlinkAttributes) -> NetlinkAttributes {
+    let expression = NetlinkAttributes::default().text(EXPR_NAME, name);
     expression.nest(EXPR_DATA, &data)
 }
 
-fn load(field: Field, register: u32) -> Attributes {
-    let none = Attributes::default;
+fn load(field: PacketField, register: u32) -> NetlinkAttributes {
+    let none = NetlinkAttributes::default;
     let meta = |key| {
         let meta = none().number(META_KEY, key).number(META_DREG, register);
         expression("meta", meta)
@@ -190,17 +193,17 @@ fn load(field: Field, register: u32) -> Attributes {
     const NETWORK: u32 = 1;
     const TRANSPORT: u32 = 2;
     match field {
-        Field::DestinationKind => {
+        PacketField::DestinationKind => {
             const ADDRESS_TYPE: u32 = 3;
             const OF_DESTINATION: u32 = 2;
             route(ADDRESS_TYPE, OF_DESTINATION)
         }
-        Field::LinkOfSource => {
+        PacketField::LinkOfSource => {
             const LINK: u32 = 1;
             const OF_SOURCE_AND_INCOMING_LINK: u32 = 1 | 8;
             route(LINK, OF_SOURCE_AND_INCOMING_LINK)
         }
-        Field::Random(modulus) => {
+        PacketField::Random(modulus) => {
             const RANDOM: u32 = 1;
             let number = none()
                 .number(NG_DREG, register)
@@ -208,31 +211,34 @@ fn load(field: Field, register: u32) -> Attributes {
                 .number(NG_TYPE, RANDOM);
             expression("numgen", number)
         }
-        Field::OriginalDestination => original(20),
-        Field::OriginalDestinationPort => original(12),
-        Field::TunnelId => packet(TRANSPORT, 12, 3),
-        Field::TransportProtocol => meta(16),
-        Field::LinkIn => meta(6),
-        Field::LinkOut => meta(7),
-        Field::ConnectionState => connection(0),
-        Field::ConnectionStatus => connection(2),
-        Field::Source(length) => packet(NETWORK, 12, u32::from(length)),
-        Field::Destination(length) => packet(NETWORK, 16, u32::from(length)),
-        Field::DestinationPort => packet(TRANSPORT, 2, 2),
+        PacketField::OriginalDestination => original(20),
+        PacketField::OriginalDestinationPort => original(12),
+        PacketField::TunnelId => packet(TRANSPORT, 12, 3),
+        PacketField::TransportProtocol => meta(16),
+        PacketField::LinkIn => meta(6),
+        PacketField::LinkOut => meta(7),
+        PacketField::ConnectionState => connection(0),
+        PacketField::ConnectionStatus => connection(2),
+        PacketField::Source(length) => packet(NETWORK, 12, u32::from(length)),
+        PacketField::Destination(length) => packet(NETWORK, 16, u32::from(length)),
+        PacketField::DestinationPort => packet(TRANSPORT, 2, 2),
     }
 }
 
-fn compare(operator: u32, bytes: &[u8]) -> Attributes {
-    let compare = Attributes::default()
+fn compare(operator: u32, bytes: &[u8]) -> NetlinkAttributes {
+    let compare = NetlinkAttributes::default()
         .number(CMP_SREG, FIRST)
         .number(CMP_OP, operator)
-        .nest(CMP_DATA, &Attributes::default().bytes(DATA_VALUE, bytes));
+        .nest(
+            CMP_DATA,
+            &NetlinkAttributes::default().bytes(DATA_VALUE, bytes),
+        );
     expression("cmp", compare)
 }
 
-fn mask(bits: u32) -> Attributes {
-    let value = |bits: u32| Attributes::default().bytes(DATA_VALUE, &bits.to_ne_bytes());
-    let mask = Attributes::default()
+fn mask(bits: u32) -> NetlinkAttributes {
+    let value = |bits: u32| NetlinkAttributes::default().bytes(DATA_VALUE, &bits.to_ne_bytes());
+    let mask = NetlinkAttributes::default()
         .number(BITWISE_SREG, FIRST)
         .number(BITWISE_DREG, FIRST)
         .number(BITWISE_LEN, 4)
@@ -241,36 +247,39 @@ fn mask(bits: u32) -> Attributes {
     expression("bitwise", mask)
 }
 
-fn look_up(set: &str) -> Attributes {
-    let question = Attributes::default().number(LOOKUP_SREG, FIRST);
+fn look_up(set: &str) -> NetlinkAttributes {
+    let question = NetlinkAttributes::default().number(LOOKUP_SREG, FIRST);
     question.text(LOOKUP_SET, set)
 }
 
 /// The address that NAT replaces.
 #[derive(Debug, Clone, Copy)]
 #[repr(u32)]
-enum Side {
+enum NatSide {
     Source = 0,
     Destination = 1,
 }
 
-fn nat(side: Side) -> Attributes {
-    Attributes::default()
+fn nat(side: NatSide) -> NetlinkAttributes {
+    NetlinkAttributes::default()
         .number(NAT_TYPE, side as u32)
         .number(NAT_FAMILY, u32::from(IPV4))
         .number(NAT_REG_ADDR_MIN, FIRST)
 }
 
-fn put(register: u32, data: &Attributes) -> Attributes {
-    let put = Attributes::default().number(IMMEDIATE_DREG, register);
+fn put(register: u32, data: &NetlinkAttributes) -> NetlinkAttributes {
+    let put = NetlinkAttributes::default().number(IMMEDIATE_DREG, register);
     expression("immediate", put.nest(IMMEDIATE_DATA, data))
 }
 
-fn verdict(code: i32, chain: Option<&str>) -> Attributes {
+fn verdict(code: i32, chain: Option<&str>) -> NetlinkAttributes {
     const VERDICT: u32 = 0;
-    let mut code = Attributes::default().bytes(VERDICT_CODE, &code.to_be_bytes());
+    let mut code = NetlinkAttributes::default().bytes(VERDICT_CODE, &code.to_be_bytes());
     if let Some(chain) = chain {
         code = code.text(VERDICT_CHAIN, chain);
     }
-    put(VERDICT, &Attributes::default().nest(DATA_VERDICT, &code))
+    put(
+        VERDICT,
+        &NetlinkAttributes::default().nest(DATA_VERDICT, &code),
+    )
 }

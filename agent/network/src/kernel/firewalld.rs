@@ -4,7 +4,7 @@
 use std::io;
 use std::process::{Command, Stdio};
 
-use crate::names::Names;
+use crate::names::AgentNetworkNames;
 
 /// The agent's interfaces could not be added to the zone `trusted`.
 #[derive(Debug, thiserror::Error)]
@@ -30,13 +30,13 @@ enum FirewallCmdError {
 ///
 /// # Errors
 /// What failed, and the command for the operator.
-pub(super) fn trust(names: &Names) -> Result<(), FirewalldTrustError> {
+pub(super) fn trust(names: &AgentNetworkNames) -> Result<(), FirewalldTrustError> {
     let flag = format!("--add-interface={}+", names.links());
     run(&flag).map_err(|error| FirewalldTrustError { flag, error })
 }
 
 /// Undoes [`trust`]. Blocks.
-pub(super) fn distrust(names: &Names) {
+pub(super) fn distrust(names: &AgentNetworkNames) {
     if let Err(why) = run(&format!("--remove-interface={}+", names.links())) {
         tracing::warn!(
             why = why.to_string(),

@@ -6,17 +6,18 @@
 
 use nix::errno::Errno;
 
-use super::attributes::{Attributes, each, find, text};
-use super::netlink::{CREATE, Message, Socket};
+use super::attributes::{NetlinkAttributes, each, find, text};
+use super::netlink::{CREATE, NetlinkRequest, NetlinkSocket};
 use super::nft::{
-    Expression::{self, *},
-    Field, IPV4,
+    IPV4,
+    NftExpression::{self, *},
+    NftOperation, PacketField,
     Register::First,
-    Verb, message_about, steps_of, table, transaction,
+    message_about, steps_of, table, transaction,
 };
 use super::numbers::*;
 use super::{firewalld, guard};
-use crate::names::{EVERY, Names};
+use crate::names::{AgentNetworkNames, LINK_PREFIX};
 
 /// The length of `struct nfgenmsg`, before the attributes.
 const HEADER: usize = 4;
@@ -76,10 +77,10 @@ impl Chain {
         self.drops_by_policy || rules.iter().any(|rule| drops_all(rule) == Some(true))
     }
 
-    fn rules(&self, socket: &mut Socket) -> Result<Vec<Vec<u8>>, Errno> {
+    fn rules(&self, socket: &mut NetlinkSocket) -> Result<Vec<Vec<u8>>, Errno> {
         socket.list_all(message_about(
             self.family,
-            Verb::GetRules,
+            NftOperation::GetRules,
             &self.address(),
             0,
         ))
@@ -91,11 +92,11 @@ impl Chain {
         let chain = format!("{family} {} {}", self.table, self.name);
         format!(
             "the chain {chain} drops container traffic; to allow it, run: nft insert rule \
-             {chain} iifname \"{EVERY}*\" accept, and the same with oifname"
+             {chain} iifname \"{LINK_PREFIX}*\" accept, and the same with oifname"
         )
     }
 
-    fn address(&self) -> Attributes {
+    fn address(&self) -> NetlinkAttributes {
         table(&self.table).text(RULE_CHAIN, &self.name)
     }
 }
@@ -119,11 +120,14 @@ fn drops_all(rule: &[u8]) -> Option<bool> {
 }
 
 /// Lets container traffic through, and returns advice for the operator.
-pub(super) fn open(socket: &mut Socket, names: &Names) -> Result<Vec<String>, Errno> {
+pub(super) fn open(
+    socket: &mut NetlinkSocket,
+    names: &AgentNetworkNames,
+) -> Result<Vec<String>, Errno> {
     let mut advice = Vec::new();
     for chain in chains(socket)? {
         let rules = chain.rules(socket)?;
-        if !chain.drops(&rules) || !ours(&rules, names).is_empty() {
+        if !chain.drops(&rules) || !own_rule_handles(&rules, names).is_empty() {
             continue;
         }
         if !chain.is_managed() {
@@ -134,9 +138,11 @@ pub(super) fn open(socket: &mut Socket, names: &Names) -> Result<Vec<String>, Er
                 advice.extend(failed.map(|error| error.to_string()));
             }
         } else {
-            let outgoing = (!chain.is_input).then_some(Field::LinkOut);
-            let links = [Field::LinkIn].into_iter().chain(outgoing);
-            socket.request(&transaction(links.map(|link| pass(&chain, names, link))))?;
+            let outgoing = (!chain.is_input).then_some(PacketField::LinkOut);
+            let links = [PacketField::LinkIn].into_iter().chain(outgoing);
+            socket.request(&transaction(
+                links.map(|link| accept_rule(&chain, names, link)),
+            ))?;
         }
     }
     Ok(advice)
@@ -145,7 +151,7 @@ pub(super) fn open(socket: &mut Socket, names: &Names) -> Result<Vec<String>, Er
 /// The chains that drop forwarded packets by default and that the agent does not change, each with
 /// the fix. `None` if the firewall cannot be read, which takes root. Blocks.
 pub fn firewall_advice() -> Option<Vec<String>> {
-    let socket = &mut Socket::netfilter().ok()?;
+    let socket = &mut NetlinkSocket::netfilter().ok()?;
     let mut advice = Vec::new();
     for chain in chains(socket).ok()? {
         if !chain.is_managed() && chain.drops(&chain.rules(socket).ok()?) {
@@ -156,15 +162,15 @@ pub fn firewall_advice() -> Option<Vec<String>> {
 }
 
 /// Undoes [`open`].
-pub(super) fn close(socket: &mut Socket, names: &Names) -> Result<(), Errno> {
+pub(super) fn close(socket: &mut NetlinkSocket, names: &AgentNetworkNames) -> Result<(), Errno> {
     for chain in chains(socket)?.into_iter().filter(Chain::is_managed) {
-        let rules = ours(&chain.rules(socket)?, names);
+        let rules = own_rule_handles(&chain.rules(socket)?, names);
         if rules.is_empty() {
             continue;
         }
         let delete = rules.iter().map(|rule| {
             let rule = chain.address().bytes(RULE_HANDLE, rule);
-            message_about(chain.family, Verb::DeleteRule, &rule, 0)
+            message_about(chain.family, NftOperation::DeleteRule, &rule, 0)
         });
         socket.request(&transaction(delete))?;
     }
@@ -175,9 +181,14 @@ pub(super) fn close(socket: &mut Socket, names: &Names) -> Result<(), Errno> {
 }
 
 /// Whether firewalld's table exists and accepts changes only from firewalld.
-fn is_firewalld_locked(socket: &mut Socket) -> Result<bool, Errno> {
+fn is_firewalld_locked(socket: &mut NetlinkSocket) -> Result<bool, Errno> {
     const OWNER: u32 = 2;
-    let question = message_about(INET, Verb::GetTable, &Attributes::default(), 0);
+    let question = message_about(
+        INET,
+        NftOperation::GetTable,
+        &NetlinkAttributes::default(),
+        0,
+    );
     let is_locked = |entry: &Vec<u8>| {
         let attributes = entry.get(HEADER..)?;
         let flags = u32::from_be_bytes(*find(attributes, TABLE_FLAGS)?.first_chunk()?);
@@ -188,8 +199,13 @@ fn is_firewalld_locked(socket: &mut Socket) -> Result<bool, Errno> {
 }
 
 /// Whether a rule of firewalld names the agent's links. Cheaper than asking `firewall-cmd`.
-fn is_in_a_zone(socket: &mut Socket, names: &Names) -> Result<bool, Errno> {
-    let rules = socket.list_all(message_about(INET, Verb::GetRules, &table(FIREWALLD), 0))?;
+fn is_in_a_zone(socket: &mut NetlinkSocket, names: &AgentNetworkNames) -> Result<bool, Errno> {
+    let rules = socket.list_all(message_about(
+        INET,
+        NftOperation::GetRules,
+        &table(FIREWALLD),
+        0,
+    ))?;
     let links = names.links();
     let mut parts = rules.iter().flat_map(|rule| rule.windows(links.len()));
     Ok(parts.any(|part| part == links.as_bytes()))
@@ -197,21 +213,28 @@ fn is_in_a_zone(socket: &mut Socket, names: &Names) -> Result<bool, Errno> {
 
 /// An operator's chain that keeps containers from the host, with the fix. A table that names the
 /// agents' links anywhere is assumed to admit them.
-pub(super) fn closed_input(socket: &mut Socket) -> Result<Option<String>, Errno> {
+pub(super) fn closed_input(socket: &mut NetlinkSocket) -> Result<Option<String>, Errno> {
     for chain in all_chains(socket)? {
         if !chain.is_input || chain.is_firewalld() || !chain.drops(&chain.rules(socket)?) {
             continue;
         }
-        let question = message_about(chain.family, Verb::GetRules, &table(&chain.table), 0);
+        let question = message_about(
+            chain.family,
+            NftOperation::GetRules,
+            &table(&chain.table),
+            0,
+        );
         let rules = socket.list_all(question)?;
-        let mut parts = rules.iter().flat_map(|rule| rule.windows(EVERY.len()));
-        if !parts.any(|part| part == EVERY.as_bytes()) {
+        let mut parts = rules
+            .iter()
+            .flat_map(|rule| rule.windows(LINK_PREFIX.len()));
+        if !parts.any(|part| part == LINK_PREFIX.as_bytes()) {
             let family = if chain.family == IPV4 { "ip" } else { "inet" };
             let chain = format!("{family} {} {}", chain.table, chain.name);
             return Ok(Some(format!(
                 "new containers cannot resolve the cluster's names, because the chain {chain} \
                  drops their queries; to allow them, run: nft insert rule {chain} iifname \
-                 \"{EVERY}*\" accept"
+                 \"{LINK_PREFIX}*\" accept"
             )));
         }
     }
@@ -219,15 +242,20 @@ pub(super) fn closed_input(socket: &mut Socket) -> Result<Option<String>, Errno>
 }
 
 /// The chains that filter forwarded packets, and firewalld's for packets to the host.
-fn chains(socket: &mut Socket) -> Result<Vec<Chain>, Errno> {
+fn chains(socket: &mut NetlinkSocket) -> Result<Vec<Chain>, Errno> {
     let mut chains = all_chains(socket)?;
     chains.retain(|chain| !chain.is_input || chain.is_firewalld());
     Ok(chains)
 }
 
-fn all_chains(socket: &mut Socket) -> Result<Vec<Chain>, Errno> {
+fn all_chains(socket: &mut NetlinkSocket) -> Result<Vec<Chain>, Errno> {
     const ALL: u8 = 0;
-    let question = message_about(ALL, Verb::GetChains, &Attributes::default(), 0);
+    let question = message_about(
+        ALL,
+        NftOperation::GetChains,
+        &NetlinkAttributes::default(),
+        0,
+    );
     let chains = socket.list_all(question)?;
     Ok(chains
         .iter()
@@ -236,7 +264,7 @@ fn all_chains(socket: &mut Socket) -> Result<Vec<Chain>, Errno> {
 }
 
 /// The handles of this agent's rules in another program's chain.
-fn ours(rules: &[Vec<u8>], names: &Names) -> Vec<Vec<u8>> {
+fn own_rule_handles(rules: &[Vec<u8>], names: &AgentNetworkNames) -> Vec<Vec<u8>> {
     let comment = comment(names);
     let handle = |rule: &Vec<u8>| {
         let attributes = rule.get(HEADER..)?;
@@ -247,14 +275,14 @@ fn ours(rules: &[Vec<u8>], names: &Names) -> Vec<Vec<u8>> {
 }
 
 /// An accept rule, inserted at the start of the chain.
-fn pass(chain: &Chain, names: &Names, link: Field) -> Message {
-    let steps: [Expression; 3] = [Load(link, First), Begins(names.links().into()), Accept];
+fn accept_rule(chain: &Chain, names: &AgentNetworkNames, link: PacketField) -> NetlinkRequest {
+    let steps: [NftExpression; 3] = [Load(link, First), StartsWith(names.links().into()), Accept];
     let rule = steps_of(&chain.table, &chain.name, &steps).bytes(RULE_USERDATA, &comment(names));
-    message_about(chain.family, Verb::NewRule, &rule, CREATE)
+    message_about(chain.family, NftOperation::NewRule, &rule, CREATE)
 }
 
 /// A rule comment in the format that `nft` writes and displays.
-fn comment(names: &Names) -> Vec<u8> {
+fn comment(names: &AgentNetworkNames) -> Vec<u8> {
     let text = [names.agent().as_bytes(), &[0]].concat();
     let length = u8::try_from(text.len()).unwrap_or(u8::MAX);
     [&[0, length][..], &text].concat()

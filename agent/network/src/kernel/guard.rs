@@ -17,14 +17,14 @@
 
 use std::net::Ipv4Addr;
 
-use super::attributes::Attributes;
-use super::netlink::Message;
+use super::attributes::NetlinkAttributes;
+use super::netlink::NetlinkRequest;
 use super::nft::{
-    Expression, Expression::*, Field, Hook, Register::First, Type, Verb, chain, empty_chain,
-    message, rule, table, transaction, typed_set,
+    NftChainHook, NftExpression, NftExpression::*, NftFieldType, NftOperation, PacketField,
+    Register::First, chain, empty_chain, message, rule, table, transaction, typed_set,
 };
 use super::numbers::*;
-use crate::names::EVERY;
+use crate::names::LINK_PREFIX;
 
 pub(super) const TABLE: &str = "allot-forward";
 const CHAIN: &str = "forward";
@@ -32,59 +32,73 @@ const PLUGGED: &str = "plugged";
 
 /// A change of the table.
 #[derive(Debug)]
-pub(crate) enum Guard<'a> {
+pub(crate) enum ForwardingGuardChange<'a> {
     /// Creates it if necessary, and lets these addresses pass in addition to other agents'.
     Install(&'a [Ipv4Addr]),
     Withdraw(Ipv4Addr),
     Remove,
 }
 
-pub(super) fn question() -> Message {
-    message(Verb::GetTable, &table(TABLE))
+pub(super) fn table_query() -> NetlinkRequest {
+    message(NftOperation::GetTable, &table(TABLE))
 }
 
-pub(super) fn messages(change: &Guard<'_>) -> Vec<Message> {
+pub(super) fn messages(change: &ForwardingGuardChange<'_>) -> Vec<NetlinkRequest> {
     transaction(match change {
-        Guard::Install(addresses) => install(addresses),
-        Guard::Withdraw(address) => vec![element(Verb::DeleteElements, *address)],
-        Guard::Remove => vec![message(Verb::DeleteTable, &table(TABLE))],
+        ForwardingGuardChange::Install(addresses) => install(addresses),
+        ForwardingGuardChange::Withdraw(address) => {
+            vec![element(NftOperation::DeleteElements, *address)]
+        }
+        ForwardingGuardChange::Remove => vec![message(NftOperation::DeleteTable, &table(TABLE))],
     })
 }
 
-fn install(addresses: &[Ipv4Addr]) -> Vec<Message> {
-    let hook = Hook {
+fn install(addresses: &[Ipv4Addr]) -> Vec<NetlinkRequest> {
+    let hook = NftChainHook {
         kind: "filter",
         number: 2,
         priority: 0,
     };
     let mut messages = vec![
-        message(Verb::NewTable, &table(TABLE)),
-        typed_set(TABLE, PLUGGED, &[Type::Address], None),
+        message(NftOperation::NewTable, &table(TABLE)),
+        typed_set(TABLE, PLUGGED, &[NftFieldType::Address], None),
         chain(TABLE, CHAIN, hook),
         empty_chain(TABLE, CHAIN),
     ];
     let rules = [
-        vec![Load(Field::LinkIn, First), Begins(EVERY.into()), Accept],
-        vec![Load(Field::LinkOut, First), Begins(EVERY.into()), Accept],
-        vec![Load(Field::Source(4), First), IsIn(PLUGGED), Accept],
-        vec![Load(Field::Destination(4), First), IsIn(PLUGGED), Accept],
-        [Expression::is_redirected(), vec![Accept]].concat(),
+        vec![
+            Load(PacketField::LinkIn, First),
+            StartsWith(LINK_PREFIX.into()),
+            Accept,
+        ],
+        vec![
+            Load(PacketField::LinkOut, First),
+            StartsWith(LINK_PREFIX.into()),
+            Accept,
+        ],
+        vec![Load(PacketField::Source(4), First), IsIn(PLUGGED), Accept],
+        vec![
+            Load(PacketField::Destination(4), First),
+            IsIn(PLUGGED),
+            Accept,
+        ],
+        [NftExpression::is_redirected(), vec![Accept]].concat(),
         vec![Drop],
     ];
     messages.extend(rules.iter().map(|steps| rule(TABLE, CHAIN, steps)));
     messages.extend(
         addresses
             .iter()
-            .map(|address| element(Verb::NewElements, *address)),
+            .map(|address| element(NftOperation::NewElements, *address)),
     );
     messages
 }
 
-fn element(verb: Verb, address: Ipv4Addr) -> Message {
-    let key = Attributes::default().bytes(DATA_VALUE, &address.octets());
-    let element = Attributes::default().nest(SET_ELEM_KEY, &key);
+fn element(verb: NftOperation, address: Ipv4Addr) -> NetlinkRequest {
+    let key = NetlinkAttributes::default().bytes(DATA_VALUE, &address.octets());
+    let element = NetlinkAttributes::default().nest(SET_ELEM_KEY, &key);
     let list = table(TABLE)
         .text(SET_ELEM_LIST_SET, PLUGGED)
-        .nest(SET_ELEM_LIST_ELEMENTS, &Attributes::list([element]));
+        .nest(SET_ELEM_LIST_ELEMENTS, &NetlinkAttributes::list([element]));
     message(verb, &list)
 }

@@ -21,7 +21,7 @@ use netlink_packet_route::route::{
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage as Route};
 use nix::errno::Errno;
 
-use super::netlink::{CREATE, EXCLUSIVE, Message, REPLACE, Socket};
+use super::netlink::{CREATE, EXCLUSIVE, NetlinkRequest, NetlinkSocket, REPLACE};
 use super::rtnetlink::{link_attributes, request, routes};
 use crate::subnet::Subnet;
 
@@ -30,7 +30,7 @@ const INSIDE: &str = "eth0";
 
 /// The parameters of one container's link.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Link {
+pub(crate) struct ContainerLink {
     /// The name of the host's end.
     pub(crate) name: String,
     pub(crate) address: Ipv4Addr,
@@ -45,25 +45,25 @@ pub(crate) struct Link {
 /// other containers' links are destroyed. The code therefore sends few messages, in few round
 /// trips.
 pub(super) fn connect(
-    link: &Link,
-    inside: &mut Socket,
-    outside: &mut Socket,
+    link: &ContainerLink,
+    inside: &mut NetlinkSocket,
+    outside: &mut NetlinkSocket,
     machine: BorrowedFd<'_>,
 ) -> Result<(), Errno> {
     let mtu = super::uplink::mtu(outside)?.min(link.mtu_max.unwrap_or(u32::MAX));
     inside.request(&[loopback_up(), pair(link, mtu, machine)])?;
-    let far = outside.number_of(&link.name)?;
+    let far = outside.link_index(&link.name)?;
     outside.request(&[
         set_up(&link.name),
         neighbour(link.address, far),
-        route(Some(link.address), Via::Link(far), link.gateway),
+        route(Some(link.address), NextHop::Link(far), link.gateway),
     ])?;
-    let near = inside.number_of(INSIDE)?;
+    let near = inside.link_index(INSIDE)?;
     let mut state = inside.exchange(&[
         state_of(INSIDE),
         address(link.address, link.gateway, 32, near),
         neighbour(link.gateway, near),
-        route(None, Via::Gateway(link.gateway), link.address),
+        route(None, NextHop::Gateway(link.gateway), link.address),
     ])?;
     // The container's end came up first. Until the kernel has noticed the peer, it drops the
     // container's packets, and senders retry only after a second. Since Linux 6.8, the query itself
@@ -82,7 +82,7 @@ pub(super) fn connect(
 const TRIES: u32 = 200;
 const PAUSE: Duration = Duration::from_millis(1);
 
-fn state_of(link: &str) -> Message {
+fn state_of(link: &str) -> NetlinkRequest {
     request(&Route::GetLink(named(link)), 0)
 }
 
@@ -93,12 +93,12 @@ fn is_up(answers: &[Vec<u8>]) -> bool {
 
 /// Creates the pair. The container's end is up immediately, but the peer can only be brought up
 /// afterwards.
-fn pair(link: &Link, mtu: u32, machine: BorrowedFd<'_>) -> Message {
+fn pair(link: &ContainerLink, mtu: u32, machine: BorrowedFd<'_>) -> NetlinkRequest {
     let end = |name, address| {
         let mut end = named(name);
         let own = [
             LinkAttribute::Mtu(mtu),
-            LinkAttribute::Address(hardware(address)),
+            LinkAttribute::Address(mac_address(address)),
         ];
         end.attributes.extend(own);
         end
@@ -126,12 +126,12 @@ fn up(mut link: LinkMessage) -> LinkMessage {
 }
 
 /// Creates a link that is up.
-pub(super) fn new_link(mut link: LinkMessage, kind: Vec<LinkInfo>) -> Message {
+pub(super) fn new_link(mut link: LinkMessage, kind: Vec<LinkInfo>) -> NetlinkRequest {
     link.attributes.push(LinkAttribute::LinkInfo(kind));
     request(&Route::NewLink(up(link)), CREATE | EXCLUSIVE)
 }
 
-fn set_up(link: &str) -> Message {
+fn set_up(link: &str) -> NetlinkRequest {
     request(&Route::SetLink(up(named(link))), 0)
 }
 
@@ -139,25 +139,25 @@ fn set_up(link: &str) -> Message {
 ///
 /// An explicitly set address is also left alone by udev, which otherwise changes the addresses of
 /// new links while they are in use.
-pub(super) fn hardware(address: Ipv4Addr) -> Vec<u8> {
+pub(super) fn mac_address(address: Ipv4Addr) -> Vec<u8> {
     // The second bit of the first byte marks the address as locally administered.
     [&[0x0a, 0x58][..], &address.octets()].concat()
 }
 
-pub(super) fn neighbour(address: Ipv4Addr, link: u32) -> Message {
+pub(super) fn neighbour(address: Ipv4Addr, link: u32) -> NetlinkRequest {
     let mut message = NeighbourMessage::default();
     message.header.family = AddressFamily::Inet;
     message.header.ifindex = link;
     message.header.state = NeighbourState::Permanent;
     message.attributes = vec![
         NeighbourAttribute::Destination(NeighbourAddress::Inet(address)),
-        NeighbourAttribute::LinkLayerAddress(hardware(address)),
+        NeighbourAttribute::LinkLayerAddress(mac_address(address)),
     ];
     request(&Route::NewNeighbour(message), CREATE | REPLACE)
 }
 
 /// Gives a link an address, and a route to `other` or to all of its range.
-fn address(own: Ipv4Addr, other: Ipv4Addr, length: u8, link: u32) -> Message {
+fn address(own: Ipv4Addr, other: Ipv4Addr, length: u8, link: u32) -> NetlinkRequest {
     let mut message = AddressMessage::default();
     message.header.family = AddressFamily::Inet;
     message.header.prefix_len = length;
@@ -170,17 +170,17 @@ fn address(own: Ipv4Addr, other: Ipv4Addr, length: u8, link: u32) -> Message {
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Via {
+enum NextHop {
     Link(u32),
     Gateway(Ipv4Addr),
 }
 
 /// A route to one address, or the default route, with `own` as the preferred source address.
-fn route(to: Option<Ipv4Addr>, via: Via, own: Ipv4Addr) -> Message {
+fn route(to: Option<Ipv4Addr>, via: NextHop, own: Ipv4Addr) -> NetlinkRequest {
     let inet = RouteAddress::Inet;
     let (scope, next) = match via {
-        Via::Link(link) => (RouteScope::Link, RouteAttribute::Oif(link)),
-        Via::Gateway(gateway) => (RouteScope::Universe, RouteAttribute::Gateway(inet(gateway))),
+        NextHop::Link(link) => (RouteScope::Link, RouteAttribute::Oif(link)),
+        NextHop::Gateway(gateway) => (RouteScope::Universe, RouteAttribute::Gateway(inet(gateway))),
     };
     let mut message = RouteMessage::default();
     message.header = RouteHeader {
@@ -199,13 +199,13 @@ fn route(to: Option<Ipv4Addr>, via: Via, own: Ipv4Addr) -> Message {
 }
 
 /// Brings up loopback, which is down in a new namespace.
-pub(super) fn loopback_up() -> Message {
+pub(super) fn loopback_up() -> NetlinkRequest {
     set_up("lo")
 }
 
 /// Creates the agent's own link: a bridge without ports, which holds the gateway's address and
 /// shows other agents that the range is taken.
-pub(super) fn hold(socket: &mut Socket, name: &str, subnet: Subnet) -> Result<(), Errno> {
+pub(super) fn hold(socket: &mut NetlinkSocket, name: &str, subnet: Subnet) -> Result<(), Errno> {
     match socket.request(&[new_link(
         named(name),
         vec![LinkInfo::Kind(InfoKind::Bridge)],
@@ -213,13 +213,13 @@ pub(super) fn hold(socket: &mut Socket, name: &str, subnet: Subnet) -> Result<()
         Ok(()) | Err(Errno::EEXIST) => {}
         refused => return refused,
     }
-    let link = socket.number_of(name)?;
+    let link = socket.link_index(name)?;
     let gateway = subnet.at(1);
     socket.request(&[address(gateway, gateway, subnet.length(), link)])
 }
 
 /// The names of all links.
-pub(super) fn names(socket: &mut Socket) -> Result<Vec<String>, Errno> {
+pub(super) fn names(socket: &mut NetlinkSocket) -> Result<Vec<String>, Errno> {
     let links = socket.list_all(request(&Route::GetLink(LinkMessage::default()), 0))?;
     let name = |link: &Vec<u8>| {
         link_attributes(link).find_map(|attribute| match attribute {
@@ -231,7 +231,7 @@ pub(super) fn names(socket: &mut Socket) -> Result<Vec<String>, Errno> {
 }
 
 /// All destinations that the host routes, in any table: networks and its own addresses.
-pub(super) fn routed(socket: &mut Socket) -> Result<Vec<Subnet>, Errno> {
+pub(super) fn routed(socket: &mut NetlinkSocket) -> Result<Vec<Subnet>, Errno> {
     let subnet = |route: &RouteMessage| {
         let length = route.header.destination_prefix_length;
         route
@@ -251,24 +251,24 @@ pub(super) fn routed(socket: &mut Socket) -> Result<Vec<Subnet>, Errno> {
 ///
 /// Each removal waits about 15 ms until no processor references the link. Links removed as a group
 /// share that wait.
-pub(super) fn remove(socket: &mut Socket, names: &[String]) -> Result<(), Errno> {
-    const DOOMED: u32 = 0xa110_7000;
+pub(super) fn remove(socket: &mut NetlinkSocket, names: &[String]) -> Result<(), Errno> {
+    const REMOVAL_GROUP: u32 = 0xa110_7000;
     let doomed = |mut link: LinkMessage| {
-        link.attributes.push(LinkAttribute::Group(DOOMED));
+        link.attributes.push(LinkAttribute::Group(REMOVAL_GROUP));
         link
     };
     let into_group = |name: &String| request(&Route::SetLink(doomed(named(name))), 0);
     // More responses than this would not fit into the socket's buffer.
-    const AT_ONCE: usize = 64;
-    for some in names.chunks(AT_ONCE) {
-        let messages: Vec<Message> = some.iter().map(into_group).collect();
-        gone_is_fine(socket.request(&messages))?;
+    const BATCH_SIZE: usize = 64;
+    for some in names.chunks(BATCH_SIZE) {
+        let messages: Vec<NetlinkRequest> = some.iter().map(into_group).collect();
+        ignore_missing(socket.request(&messages))?;
     }
     let group = doomed(LinkMessage::default());
-    gone_is_fine(socket.request(&[request(&Route::DelLink(group), 0)]))
+    ignore_missing(socket.request(&[request(&Route::DelLink(group), 0)]))
 }
 
-fn gone_is_fine(removed: Result<(), Errno>) -> Result<(), Errno> {
+fn ignore_missing(removed: Result<(), Errno>) -> Result<(), Errno> {
     match removed {
         Err(Errno::ENODEV) => Ok(()),
         removed => removed,

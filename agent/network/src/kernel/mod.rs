@@ -1,8 +1,9 @@
 //! Kernel configuration: namespaces, links, routes and rules.
 //!
-//! Most functions block. The agent's own links and rules are named by [`Names`]. Only two other
-//! things are changed: the host's IP forwarding setting with its [`Guard`], and the chains of
-//! `iptables` and firewalld if they drop forwarded packets.
+//! Most functions block. The agent's own links and rules are named by [`AgentNetworkNames`]. Only
+//! two other things are changed: the host's IP forwarding setting with its
+//! [`ForwardingGuardChange`], and the chains of `iptables` and firewalld if they drop forwarded
+//! packets.
 
 mod attributes;
 mod balancer;
@@ -31,42 +32,44 @@ use std::time::Duration;
 
 use nix::errno::Errno;
 
-pub(crate) use balancer::{Balancer, Changes, Frame, Member};
-pub(crate) use closed::Closed;
+pub(crate) use balancer::{BalancerSetMember, BalancerTableLayout, Changes, NftBalancerState};
+pub(crate) use closed::ClosedContainerTable;
 pub use firewalls::firewall_advice;
-pub(crate) use guard::Guard;
-pub(crate) use links::Link;
-use netlink::{Message, Socket};
+pub(crate) use guard::ForwardingGuardChange;
+pub(crate) use links::ContainerLink;
+use netlink::{NetlinkRequest, NetlinkSocket};
 use tokio::sync::oneshot;
-pub(crate) use tunnel::{Routes, Tunnel, route_vips};
-pub(crate) use watch::Watch;
+pub(crate) use tunnel::{HostRoutes, Tunnel, route_vips};
+pub(crate) use watch::NftablesWatch;
 
-use crate::books::Published;
+use crate::books::PublishedHostPort;
 use crate::error::KernelNetworkError;
-use crate::names::{EVERY, Names};
+use crate::names::{AgentNetworkNames, LINK_PREFIX};
 use crate::subnet::Subnet;
 
 /// Creates a namespace with loopback and, optionally, a link to the host.
-pub(crate) async fn isolate(link: Option<Link>) -> Result<OwnedFd, KernelNetworkError> {
-    let made = on_a_thread(move || namespace::enter(link.as_ref())).await;
+pub(crate) async fn isolate(link: Option<ContainerLink>) -> Result<OwnedFd, KernelNetworkError> {
+    let made = on_dedicated_thread(move || namespace::enter(link.as_ref())).await;
     made.unwrap_or(Err(KernelNetworkError::Spawn))
 }
 
 /// Prepares the calling process's new network namespace for use by programs.
-pub(crate) fn furnish() -> Result<(), Errno> {
-    namespace::furnish()
+pub(crate) fn set_up_namespace() -> Result<(), Errno> {
+    namespace::set_up_current()
 }
 
 /// Returns the namespace if no trace of its earlier use remains. The processes that used it must
 /// not have been able to reconfigure it.
-pub(crate) async fn if_quiet(namespace: OwnedFd) -> Option<OwnedFd> {
-    let look = move || namespace::is_quiet(namespace.as_fd()).then_some(namespace);
-    on_a_thread(look).await.flatten()
+pub(crate) async fn if_reusable(namespace: OwnedFd) -> Option<OwnedFd> {
+    let look = move || namespace::has_no_sockets(namespace.as_fd()).then_some(namespace);
+    on_dedicated_thread(look).await.flatten()
 }
 
 /// Runs `work` on a thread that exits afterwards, because the thread may be left in another
 /// namespace.
-async fn on_a_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+async fn on_dedicated_thread<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Option<T> {
     let (done, result) = oneshot::channel();
     let thread = std::thread::Builder::new().name("allot-network".to_owned());
     let started = thread.spawn(move || drop(done.send(work())));
@@ -77,29 +80,32 @@ async fn on_a_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stati
 /// Takes a /24 of `pool` that this host does not route yet, preferring the previous subnet if it is
 /// still free.
 pub(crate) fn take_subnet(
-    names: &Names,
+    names: &AgentNetworkNames,
     pool: Subnet,
-    kept: Option<Subnet>,
+    preferred: Option<Subnet>,
     start: u32,
 ) -> Result<Subnet, KernelNetworkError> {
-    let _alone = take_turns();
-    let said = |error: Errno| KernelNetworkError::Call {
+    let _host_lock = lock_host();
+    let route_error = |error: Errno| KernelNetworkError::Call {
         action: "read this machine's routes",
         error,
     };
-    let mut socket = Socket::route().map_err(said)?;
-    let routed = links::routed(&mut socket).map_err(said)?;
-    let kept = kept.filter(|kept| kept.is_free(pool, &routed));
-    let subnet = kept.or_else(|| pool.free_part(&routed, start));
+    let mut socket = NetlinkSocket::route().map_err(route_error)?;
+    let routed = links::routed(&mut socket).map_err(route_error)?;
+    let preferred = preferred.filter(|preferred| preferred.is_free(pool, &routed));
+    let subnet = preferred.or_else(|| pool.free_part(&routed, start));
     let subnet = subnet.ok_or(KernelNetworkError::NoFreeSubnet { pool })?;
     hold_subnet(names, subnet)?;
     Ok(subnet)
 }
 
 /// Assigns the subnet's gateway address to the host.
-pub(crate) fn hold_subnet(names: &Names, subnet: Subnet) -> Result<(), KernelNetworkError> {
-    let held =
-        Socket::route().and_then(|mut socket| links::hold(&mut socket, names.agent(), subnet));
+pub(crate) fn hold_subnet(
+    names: &AgentNetworkNames,
+    subnet: Subnet,
+) -> Result<(), KernelNetworkError> {
+    let held = NetlinkSocket::route()
+        .and_then(|mut socket| links::hold(&mut socket, names.agent(), subnet));
     held.map_err(|error| KernelNetworkError::CreateInterface {
         name: names.agent().to_owned(),
         error,
@@ -110,7 +116,7 @@ pub(crate) fn hold_subnet(names: &Names, subnet: Subnet) -> Result<(), KernelNet
 ///
 /// The lock is an abstract socket name. The kernel scopes these to a network namespace, and
 /// releases them when their process exits.
-pub(crate) fn take_turns() -> Option<UnixListener> {
+pub(crate) fn lock_host() -> Option<UnixListener> {
     const WAIT: Duration = Duration::from_millis(2);
     const TRIES: u32 = 1000;
     let address = SocketAddr::from_abstract_name("allotment-network").ok()?;
@@ -143,8 +149,8 @@ pub(crate) fn instance() -> std::io::Result<String> {
 
 /// Whether any agent of this host has a link.
 pub(crate) fn has_agent_links() -> Result<bool, Errno> {
-    let all = links::names(&mut Socket::route()?)?;
-    Ok(all.iter().any(|link| link.starts_with(EVERY)))
+    let all = links::names(&mut NetlinkSocket::route()?)?;
+    Ok(all.iter().any(|link| link.starts_with(LINK_PREFIX)))
 }
 
 pub(crate) fn has_link(name: &str) -> bool {
@@ -152,8 +158,8 @@ pub(crate) fn has_link(name: &str) -> bool {
 }
 
 /// The agent's links on this machine.
-pub(crate) fn links(names: &Names) -> Result<Vec<String>, KernelNetworkError> {
-    let all = Socket::route().and_then(|mut socket| links::names(&mut socket));
+pub(crate) fn links(names: &AgentNetworkNames) -> Result<Vec<String>, KernelNetworkError> {
+    let all = NetlinkSocket::route().and_then(|mut socket| links::names(&mut socket));
     let mut all = all.map_err(|error| KernelNetworkError::Call {
         action: "list this machine's network interfaces",
         error,
@@ -166,7 +172,7 @@ pub(crate) fn remove_links(links: &[String]) -> Result<(), KernelNetworkError> {
     if links.is_empty() {
         return Ok(());
     }
-    let removed = Socket::route().and_then(|mut socket| links::remove(&mut socket, links));
+    let removed = NetlinkSocket::route().and_then(|mut socket| links::remove(&mut socket, links));
     removed.map_err(|error| KernelNetworkError::RemoveInterfaces {
         names: links.to_vec(),
         error,
@@ -175,11 +181,11 @@ pub(crate) fn remove_links(links: &[String]) -> Result<(), KernelNetworkError> {
 
 /// A change of the agent's table.
 #[derive(Debug)]
-pub(crate) enum Rules<'a> {
+pub(crate) enum NftTableChange<'a> {
     /// Recreates the table.
-    Whole(Subnet, &'a [Published]),
-    Publish(&'a [Published]),
-    Withdraw(&'a [Published]),
+    Whole(Subnet, &'a [PublishedHostPort]),
+    Publish(&'a [PublishedHostPort]),
+    Withdraw(&'a [PublishedHostPort]),
     /// Removes it, and the tables of the cluster network.
     None,
     /// Removes only the load balancer's table.
@@ -190,45 +196,49 @@ pub(crate) enum Rules<'a> {
 ///
 /// It stays open, because closing it waits about 10 ms until no processor references removed rules.
 #[derive(Debug, Default)]
-pub(crate) struct Netfilter(Option<Socket>);
+pub(crate) struct Netfilter(Option<NetlinkSocket>);
 
 impl Netfilter {
     /// Changes the agent's table in one transaction.
     ///
     /// # Errors
     /// `ENOENT` if the table or an entry to withdraw does not exist.
-    pub(crate) fn change(&mut self, names: &Names, rules: &Rules<'_>) -> Result<(), Errno> {
-        let messages: Vec<Message> = match rules {
-            Rules::Whole(subnet, published) => rules::whole(names, *subnet, published),
-            Rules::Publish(published) => rules::publish(names, published),
-            Rules::Withdraw(published) => rules::withdraw(names, published),
-            Rules::None => {
+    pub(crate) fn change(
+        &mut self,
+        names: &AgentNetworkNames,
+        rules: &NftTableChange<'_>,
+    ) -> Result<(), Errno> {
+        let messages: Vec<NetlinkRequest> = match rules {
+            NftTableChange::Whole(subnet, published) => rules::whole(names, *subnet, published),
+            NftTableChange::Publish(published) => rules::publish(names, published),
+            NftTableChange::Withdraw(published) => rules::withdraw(names, published),
+            NftTableChange::None => {
                 rules::remove(&[names.agent().to_owned(), names.balancer(), names.closed()])
             }
-            Rules::NoBalancer => rules::remove(&[names.balancer()]),
+            NftTableChange::NoBalancer => rules::remove(&[names.balancer()]),
         };
-        self.ask(|socket| socket.request(&messages))
+        self.with_socket(|socket| socket.request(&messages))
     }
 
-    pub(crate) fn is_there(&mut self, names: &Names) -> Result<bool, Errno> {
-        self.has_table(rules::question(names))
+    pub(crate) fn has_agent_table(&mut self, names: &AgentNetworkNames) -> Result<bool, Errno> {
+        self.has_table(rules::table_query(names))
     }
 
     /// Changes the table that limits forwarding, in one transaction.
-    pub(crate) fn change_guard(&mut self, change: &Guard<'_>) -> Result<(), Errno> {
-        self.ask(|socket| socket.request(&guard::messages(change)))
+    pub(crate) fn change_guard(&mut self, change: &ForwardingGuardChange<'_>) -> Result<(), Errno> {
+        self.with_socket(|socket| socket.request(&guard::messages(change)))
     }
 
     pub(crate) fn has_guard(&mut self) -> Result<bool, Errno> {
-        self.has_table(guard::question())
+        self.has_table(guard::table_query())
     }
 
     /// Changes the load balancer in one transaction, or replaces it if a `frame` is given.
     pub(crate) fn balance(
         &mut self,
-        names: &Names,
-        balancer: &mut Balancer,
-        frame: Option<&Frame>,
+        names: &AgentNetworkNames,
+        balancer: &mut NftBalancerState,
+        frame: Option<&BalancerTableLayout>,
         changes: Changes,
     ) -> Result<(), Errno> {
         self.commit(&match frame {
@@ -237,15 +247,15 @@ impl Netfilter {
         })
     }
 
-    pub(crate) fn has_balancer(&mut self, names: &Names) -> Result<bool, Errno> {
-        self.has_table(balancer::question(names))
+    pub(crate) fn has_balancer(&mut self, names: &AgentNetworkNames) -> Result<bool, Errno> {
+        self.has_table(balancer::table_query(names))
     }
 
     /// Replaces the table of closed containers.
     pub(crate) fn close(
         &mut self,
-        names: &Names,
-        closed: &Closed,
+        names: &AgentNetworkNames,
+        closed: &ClosedContainerTable,
         members: impl Fn(&str) -> Vec<Ipv4Addr>,
     ) -> Result<(), Errno> {
         self.commit(&closed.whole(names, members))
@@ -254,31 +264,31 @@ impl Netfilter {
     /// Grants (`true`) or revokes containers' access to the closed containers of their team.
     pub(crate) fn admit(
         &mut self,
-        names: &Names,
-        closed: &Closed,
+        names: &AgentNetworkNames,
+        closed: &ClosedContainerTable,
         members: &[(&str, Ipv4Addr, bool)],
     ) -> Result<(), Errno> {
         self.commit(&closed.change(names, members))
     }
 
-    pub(crate) fn has_closed(&mut self, names: &Names) -> Result<bool, Errno> {
-        self.has_table(closed::question(names))
+    pub(crate) fn has_closed(&mut self, names: &AgentNetworkNames) -> Result<bool, Errno> {
+        self.has_table(closed::table_query(names))
     }
 
     /// Why containers cannot reach the host's DNS server, with the fix.
     pub(crate) fn closed_input(&mut self) -> Result<Option<String>, Errno> {
-        self.ask(firewalls::closed_input)
+        self.with_socket(firewalls::closed_input)
     }
 
-    fn commit(&mut self, transaction: &[Message]) -> Result<(), Errno> {
+    fn commit(&mut self, transaction: &[NetlinkRequest]) -> Result<(), Errno> {
         if transaction.is_empty() {
             return Ok(());
         }
-        self.ask(|socket| socket.request(transaction))
+        self.with_socket(|socket| socket.request(transaction))
     }
 
-    fn has_table(&mut self, question: Message) -> Result<bool, Errno> {
-        match self.ask(|socket| socket.exchange(&[question])) {
+    fn has_table(&mut self, question: NetlinkRequest) -> Result<bool, Errno> {
+        match self.with_socket(|socket| socket.exchange(&[question])) {
             Ok(_) => Ok(true),
             Err(Errno::ENOENT) => Ok(false),
             Err(error) => Err(error),
@@ -287,23 +297,29 @@ impl Netfilter {
 
     /// Lets container traffic through the host's other firewalls, or returns advice on how to do
     /// so.
-    pub(crate) fn pass_others(&mut self, names: &Names) -> Result<Vec<String>, Errno> {
-        self.ask(|socket| firewalls::open(socket, names))
+    pub(crate) fn open_other_firewalls(
+        &mut self,
+        names: &AgentNetworkNames,
+    ) -> Result<Vec<String>, Errno> {
+        self.with_socket(|socket| firewalls::open(socket, names))
     }
 
-    pub(crate) fn leave_others(&mut self, names: &Names) -> Result<(), Errno> {
-        self.ask(|socket| firewalls::close(socket, names))
+    pub(crate) fn restore_other_firewalls(
+        &mut self,
+        names: &AgentNetworkNames,
+    ) -> Result<(), Errno> {
+        self.with_socket(|socket| firewalls::close(socket, names))
     }
 
     /// Deletes the conntrack entries of a container's clients, so that their next packet starts a
     /// new flow.
     pub(crate) fn forget_answers(&mut self, address: Ipv4Addr) -> Result<(), Errno> {
-        self.ask(|socket| connections::forget_answers(socket, address))
+        self.with_socket(|socket| connections::forget_answers(socket, address))
     }
 
     /// Deletes the conntrack entries of UDP flows to a host port.
     pub(crate) fn forget_datagrams(&mut self, port: u16) -> Result<(), Errno> {
-        self.ask(|socket| connections::forget_datagrams(socket, port))
+        self.with_socket(|socket| connections::forget_datagrams(socket, port))
     }
 
     /// Deletes the conntrack entries of UDP flows that an address answers, from one port or from
@@ -313,13 +329,16 @@ impl Netfilter {
         address: Ipv4Addr,
         port: Option<u16>,
     ) -> Result<(), Errno> {
-        self.ask(|socket| connections::forget_flows(socket, address, port))
+        self.with_socket(|socket| connections::forget_flows(socket, address, port))
     }
 
-    fn ask<T>(&mut self, ask: impl FnOnce(&mut Socket) -> Result<T, Errno>) -> Result<T, Errno> {
+    fn with_socket<T>(
+        &mut self,
+        ask: impl FnOnce(&mut NetlinkSocket) -> Result<T, Errno>,
+    ) -> Result<T, Errno> {
         let mut socket = match self.0.take() {
             Some(socket) => socket,
-            None => Socket::netfilter()?,
+            None => NetlinkSocket::netfilter()?,
         };
         // After an error the socket may hold unread responses, so it is not reused.
         let answer = ask(&mut socket)?;

@@ -6,8 +6,8 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use nix::errno::Errno;
 use nix::sched::{CloneFlags, setns, unshare};
 
-use super::links::{self, Link};
-use super::netlink::Socket;
+use super::links::{self, ContainerLink};
+use super::netlink::NetlinkSocket;
 use crate::error::KernelNetworkError;
 
 /// The network namespace of the thread that opens this path.
@@ -23,29 +23,29 @@ const SETTINGS: [(&str, &str); 2] = [
 /// Creates a namespace with loopback and, optionally, a link to the host.
 ///
 /// The calling thread stays in the new namespace, so it must exit afterwards.
-pub(super) fn enter(link: Option<&Link>) -> Result<OwnedFd, KernelNetworkError> {
+pub(super) fn enter(link: Option<&ContainerLink>) -> Result<OwnedFd, KernelNetworkError> {
     // Both are opened before `unshare`, so they keep referring to the host's namespace.
-    let mut machine = Socket::route().map_err(not_made)?;
+    let mut machine = NetlinkSocket::route().map_err(creation_error)?;
     let machine_namespace = open()?;
-    unshare(CloneFlags::CLONE_NEWNET).map_err(not_made)?;
+    unshare(CloneFlags::CLONE_NEWNET).map_err(creation_error)?;
     let namespace = open()?;
-    set();
-    let mut inside = Socket::route().map_err(not_made)?;
+    apply_sysctls();
+    let mut inside = NetlinkSocket::route().map_err(creation_error)?;
     let connected = match link {
         None => inside.request(&[links::loopback_up()]),
         Some(link) => connect(link, &mut inside, &mut machine, machine_namespace.as_fd()),
     };
-    connected.map_err(not_connected)?;
+    connected.map_err(connection_error)?;
     Ok(namespace)
 }
 
 /// Configures the calling process's new namespace as a container expects.
-pub(super) fn furnish() -> Result<(), Errno> {
-    set();
-    Socket::route()?.request(&[links::loopback_up()])
+pub(super) fn set_up_current() -> Result<(), Errno> {
+    apply_sysctls();
+    NetlinkSocket::route()?.request(&[links::loopback_up()])
 }
 
-fn set() {
+fn apply_sysctls() {
     for (setting, value) in SETTINGS {
         // Missing on some kernels, and read-only in some containers.
         let _ = std::fs::write(setting, value);
@@ -55,7 +55,7 @@ fn set() {
 /// Whether no socket is left in a namespace, not even one of a connection that is still closing.
 ///
 /// The calling thread is in it afterwards.
-pub(super) fn is_quiet(namespace: BorrowedFd<'_>) -> bool {
+pub(super) fn has_no_sockets(namespace: BorrowedFd<'_>) -> bool {
     let read = |file| std::fs::read_to_string(format!("/proc/thread-self/net/{file}"));
     setns(namespace, CloneFlags::CLONE_NEWNET).is_ok()
         && read("sockstat").is_ok_and(|counts| has_no_socket(&counts))
@@ -73,9 +73,9 @@ fn has_no_socket(counts: &str) -> bool {
 }
 
 fn connect(
-    link: &Link,
-    inside: &mut Socket,
-    machine: &mut Socket,
+    link: &ContainerLink,
+    inside: &mut NetlinkSocket,
+    machine: &mut NetlinkSocket,
     machine_namespace: BorrowedFd<'_>,
 ) -> Result<(), Errno> {
     match links::connect(link, inside, machine, machine_namespace) {
@@ -96,7 +96,7 @@ fn open() -> Result<OwnedFd, KernelNetworkError> {
     Ok(file.into())
 }
 
-fn not_made(error: Errno) -> KernelNetworkError {
+fn creation_error(error: Errno) -> KernelNetworkError {
     match error {
         Errno::EPERM => KernelNetworkError::NotPermitted,
         error => KernelNetworkError::Call {
@@ -106,7 +106,7 @@ fn not_made(error: Errno) -> KernelNetworkError {
     }
 }
 
-fn not_connected(error: Errno) -> KernelNetworkError {
+fn connection_error(error: Errno) -> KernelNetworkError {
     KernelNetworkError::Call {
         action: "connect a container's network to this machine",
         error,

@@ -23,13 +23,13 @@ const HEADER: usize = 16;
 
 /// One message, without its header.
 #[derive(Debug, Clone)]
-pub(super) struct Message {
+pub(super) struct NetlinkRequest {
     pub(super) kind: u16,
     pub(super) flags: u16,
     pub(super) payload: Vec<u8>,
 }
 
-impl Message {
+impl NetlinkRequest {
     fn write(&self, sequence: u32, to: &mut Vec<u8>) {
         let mut header = NetlinkHeader::default();
         header.length = u32::try_from(HEADER + self.payload.len()).unwrap_or(u32::MAX);
@@ -46,12 +46,12 @@ impl Message {
 
 /// A netlink socket, bound to the network namespace in which it was opened.
 #[derive(Debug)]
-pub(super) struct Socket {
+pub(super) struct NetlinkSocket {
     socket: OwnedFd,
     sent: u32,
 }
 
-impl Socket {
+impl NetlinkSocket {
     /// A socket for links, addresses and routes.
     pub(super) fn route() -> Result<Self, Errno> {
         Self::open(SockProtocol::NetlinkRoute)
@@ -83,27 +83,27 @@ impl Socket {
     ///
     /// # Errors
     /// The first error. The other messages were applied, unless they form one transaction.
-    pub(super) fn request(&mut self, messages: &[Message]) -> Result<(), Errno> {
+    pub(super) fn request(&mut self, messages: &[NetlinkRequest]) -> Result<(), Errno> {
         self.exchange(messages).map(drop)
     }
 
     /// Sends all messages in one batch, and returns the bodies of the responses.
     ///
     /// # Errors
-    /// As with [`Socket::request`].
-    pub(super) fn exchange(&mut self, messages: &[Message]) -> Result<Vec<Vec<u8>>, Errno> {
+    /// As with [`NetlinkSocket::request`].
+    pub(super) fn exchange(&mut self, messages: &[NetlinkRequest]) -> Result<Vec<Vec<u8>>, Errno> {
         let first = self.send(messages)?;
-        let wants_answer = |message: &&Message| message.flags & ACK != 0;
+        let wants_answer = |message: &&NetlinkRequest| message.flags & ACK != 0;
         let mut n_missing = messages.iter().filter(wants_answer).count();
         let mut outcome = Ok(());
-        let mut told = Vec::new();
+        let mut bodies = Vec::new();
         while n_missing > 0 {
             for part in parts(&self.receive()?) {
                 if part.sequence < first {
                     continue;
                 }
                 if part.kind != ERROR {
-                    told.push(part.body);
+                    bodies.push(part.body);
                     continue;
                 }
                 let message = messages.get((part.sequence - first) as usize);
@@ -117,13 +117,13 @@ impl Socket {
                 }
             }
         }
-        outcome.map(|()| told)
+        outcome.map(|()| bodies)
     }
 
     /// Dumps all objects of one kind and returns their bodies.
-    pub(super) fn list_all(&mut self, mut question: Message) -> Result<Vec<Vec<u8>>, Errno> {
-        question.flags = REQUEST | DUMP;
-        let first = self.send(&[question])?;
+    pub(super) fn list_all(&mut self, mut query: NetlinkRequest) -> Result<Vec<Vec<u8>>, Errno> {
+        query.flags = REQUEST | DUMP;
+        let first = self.send(&[query])?;
         let mut entries = Vec::new();
         loop {
             for part in parts(&self.receive()?) {
@@ -138,13 +138,13 @@ impl Socket {
     }
 
     /// The index of a link. This takes no kernel lock.
-    pub(super) fn number_of(&self, link: &str) -> Result<u32, Errno> {
+    pub(super) fn link_index(&self, link: &str) -> Result<u32, Errno> {
         let number = rustix::net::netdevice::name_to_index(&self.socket, link);
         number.map_err(|error| Errno::from_raw(error.raw_os_error()))
     }
 
     /// Sends the messages and returns the first one's sequence number.
-    fn send(&mut self, messages: &[Message]) -> Result<u32, Errno> {
+    fn send(&mut self, messages: &[NetlinkRequest]) -> Result<u32, Errno> {
         let first = self.sent;
         let mut bytes = Vec::new();
         for message in messages {
@@ -174,20 +174,20 @@ impl Socket {
 
 /// One message from the kernel.
 #[derive(Debug)]
-struct Part {
+struct NetlinkReply {
     kind: u16,
     sequence: u32,
     body: Vec<u8>,
 }
 
 /// Splits a received buffer into messages.
-fn parts(mut bytes: &[u8]) -> Vec<Part> {
+fn parts(mut bytes: &[u8]) -> Vec<NetlinkReply> {
     let mut parts = Vec::new();
     while bytes.len() >= HEADER {
         // Not `new_checked`, which would drop a truncated error message.
         let header = NetlinkBuffer::new(bytes);
         let length = (header.length() as usize).clamp(HEADER, bytes.len());
-        parts.push(Part {
+        parts.push(NetlinkReply {
             kind: header.message_type(),
             sequence: header.sequence_number(),
             body: bytes[HEADER..length].to_vec(),

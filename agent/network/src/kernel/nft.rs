@@ -2,15 +2,15 @@
 //!
 //! `nft --debug=netlink list ruleset` shows the expressions that rules are made of.
 
-use super::attributes::Attributes;
-pub(super) use super::expression::{Expression, Field, Register};
-use super::netlink::{ACK, CREATE, Message, REQUEST};
+use super::attributes::NetlinkAttributes;
+pub(super) use super::expression::{NftExpression, PacketField, Register};
+use super::netlink::{ACK, CREATE, NetlinkRequest, REQUEST};
 use super::numbers::*;
 
 /// An operation on a table or its contents.
 #[derive(Debug, Clone, Copy)]
 #[repr(u16)]
-pub(super) enum Verb {
+pub(super) enum NftOperation {
     NewTable = 0,
     GetTable = 1,
     DeleteTable = 2,
@@ -34,10 +34,13 @@ pub(super) const IPV4: u8 = 2;
 /// Appends new rules after the existing ones.
 pub(super) const APPEND: u16 = 0x800;
 
-pub(super) fn message(verb: Verb, attributes: &Attributes) -> Message {
+pub(super) fn message(verb: NftOperation, attributes: &NetlinkAttributes) -> NetlinkRequest {
     let flags = match verb {
-        Verb::NewRule => CREATE | APPEND,
-        Verb::NewTable | Verb::NewChain | Verb::NewSet | Verb::NewElements => CREATE,
+        NftOperation::NewRule => CREATE | APPEND,
+        NftOperation::NewTable
+        | NftOperation::NewChain
+        | NftOperation::NewSet
+        | NftOperation::NewElements => CREATE,
         _ => 0,
     };
     message_about(IPV4, verb, attributes, flags)
@@ -45,11 +48,11 @@ pub(super) fn message(verb: Verb, attributes: &Attributes) -> Message {
 
 pub(super) fn message_about(
     family: u8,
-    verb: Verb,
-    attributes: &Attributes,
+    verb: NftOperation,
+    attributes: &NetlinkAttributes,
     flags: u16,
-) -> Message {
-    Message {
+) -> NetlinkRequest {
+    NetlinkRequest {
         kind: u16::from(NFTABLES) << 8 | verb as u16,
         flags: REQUEST | ACK | flags,
         payload: [&[family, 0, 0, 0][..], attributes.as_bytes()].concat(),
@@ -57,10 +60,12 @@ pub(super) fn message_about(
 }
 
 /// Wraps the messages in an atomic transaction.
-pub(super) fn transaction(messages: impl IntoIterator<Item = Message>) -> Vec<Message> {
+pub(super) fn transaction(
+    messages: impl IntoIterator<Item = NetlinkRequest>,
+) -> Vec<NetlinkRequest> {
     const BEGIN: u16 = 16;
     const END: u16 = 17;
-    let edge = |kind| Message {
+    let edge = |kind| NetlinkRequest {
         kind,
         flags: REQUEST,
         payload: vec![0, 0, 0, NFTABLES],
@@ -71,28 +76,32 @@ pub(super) fn transaction(messages: impl IntoIterator<Item = Message>) -> Vec<Me
     all
 }
 
-pub(super) fn table(name: &str) -> Attributes {
-    Attributes::default().text(TABLE_NAME, name)
+pub(super) fn table(name: &str) -> NetlinkAttributes {
+    NetlinkAttributes::default().text(TABLE_NAME, name)
 }
 
 /// Makes a table empty, whether it exists or not.
-pub(super) fn replace_table(name: &str) -> Vec<Message> {
+pub(super) fn replace_table(name: &str) -> Vec<NetlinkRequest> {
     // Deleting a missing table would fail, so it is created first.
-    let verbs = [Verb::NewTable, Verb::DeleteTable, Verb::NewTable];
+    let verbs = [
+        NftOperation::NewTable,
+        NftOperation::DeleteTable,
+        NftOperation::NewTable,
+    ];
     verbs.map(|verb| message(verb, &table(name))).into()
 }
 
 /// The hook at which the kernel evaluates a chain.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Hook {
+pub(super) struct NftChainHook {
     pub(super) kind: &'static str,
     pub(super) number: u32,
     pub(super) priority: i32,
 }
 
-pub(super) fn chain(table: &str, name: &str, hook: Hook) -> Message {
+pub(super) fn chain(table: &str, name: &str, hook: NftChainHook) -> NetlinkRequest {
     const ACCEPT: u32 = 1;
-    let place = Attributes::default()
+    let place = NetlinkAttributes::default()
         .number(HOOK_HOOKNUM, hook.number)
         .bytes(HOOK_PRIORITY, &hook.priority.to_be_bytes());
     let chain = self::table(table)
@@ -100,25 +109,31 @@ pub(super) fn chain(table: &str, name: &str, hook: Hook) -> Message {
         .text(CHAIN_TYPE, hook.kind)
         .number(CHAIN_POLICY, ACCEPT)
         .nest(CHAIN_HOOK, &place);
-    message(Verb::NewChain, &chain)
+    message(NftOperation::NewChain, &chain)
 }
 
 /// A chain that others jump to.
-pub(super) fn plain_chain(table: &str, name: &str) -> Message {
-    message(Verb::NewChain, &self::table(table).text(CHAIN_NAME, name))
+pub(super) fn plain_chain(table: &str, name: &str) -> NetlinkRequest {
+    message(
+        NftOperation::NewChain,
+        &self::table(table).text(CHAIN_NAME, name),
+    )
 }
 
 /// Deletes all rules of a chain.
-pub(super) fn empty_chain(table: &str, name: &str) -> Message {
-    message(Verb::DeleteRule, &self::table(table).text(RULE_CHAIN, name))
+pub(super) fn empty_chain(table: &str, name: &str) -> NetlinkRequest {
+    message(
+        NftOperation::DeleteRule,
+        &self::table(table).text(RULE_CHAIN, name),
+    )
 }
 
-pub(super) fn rule(table: &str, chain: &str, steps: &[Expression]) -> Message {
-    message(Verb::NewRule, &steps_of(table, chain, steps))
+pub(super) fn rule(table: &str, chain: &str, steps: &[NftExpression]) -> NetlinkRequest {
+    message(NftOperation::NewRule, &steps_of(table, chain, steps))
 }
 
-pub(super) fn steps_of(table: &str, chain: &str, steps: &[Expression]) -> Attributes {
-    let steps = Attributes::list(steps.iter().flat_map(Expression::attributes));
+pub(super) fn steps_of(table: &str, chain: &str, steps: &[NftExpression]) -> NetlinkAttributes {
+    let steps = NetlinkAttributes::list(steps.iter().flat_map(NftExpression::attributes));
     let rule = self::table(table).text(RULE_CHAIN, chain);
     rule.nest(RULE_EXPRESSIONS, &steps)
 }
@@ -126,7 +141,7 @@ pub(super) fn steps_of(table: &str, chain: &str, steps: &[Expression]) -> Attrib
 /// The field types of set elements, as `nft` shows them.
 #[derive(Debug, Clone, Copy)]
 #[repr(u32)]
-pub(super) enum Type {
+pub(super) enum NftFieldType {
     Address = 7,
     Protocol = 12,
     Port = 13,
@@ -135,13 +150,18 @@ pub(super) enum Type {
 }
 
 /// The type and length of several fields concatenated into one key.
-fn joined(fields: &[Type]) -> (u32, u32) {
-    let add = |(kind, length), field: &Type| (kind << 6 | *field as u32, length + 4);
+fn joined(fields: &[NftFieldType]) -> (u32, u32) {
+    let add = |(kind, length), field: &NftFieldType| (kind << 6 | *field as u32, length + 4);
     fields.iter().fold((0, 0), add)
 }
 
 /// A set whose elements have the fields `key`, or a map from `key` to `value`.
-pub(super) fn typed_set(table: &str, name: &str, key: &[Type], value: Option<&[Type]>) -> Message {
+pub(super) fn typed_set(
+    table: &str,
+    name: &str,
+    key: &[NftFieldType],
+    value: Option<&[NftFieldType]>,
+) -> NetlinkRequest {
     const MAP: u32 = 8;
     let flags = if value.is_some() { MAP } else { 0 };
     let (kind, length) = joined(key);
@@ -155,18 +175,21 @@ pub(super) fn typed_set(table: &str, name: &str, key: &[Type], value: Option<&[T
     if let Some((kind, length)) = value.map(joined) {
         set = set.number(SET_DATA_TYPE, kind).number(SET_DATA_LEN, length);
     }
-    message(Verb::NewSet, &set)
+    message(NftOperation::NewSet, &set)
 }
 
-pub(super) fn remove_set(table: &str, name: &str) -> Message {
-    message(Verb::DeleteSet, &self::table(table).text(SET_NAME, name))
+pub(super) fn remove_set(table: &str, name: &str) -> NetlinkRequest {
+    message(
+        NftOperation::DeleteSet,
+        &self::table(table).text(SET_NAME, name),
+    )
 }
 
 /// The fields of an element, each padded to four bytes.
-pub(super) type Fields = Vec<[u8; 4]>;
+pub(super) type NftElementFields = Vec<[u8; 4]>;
 
 /// A key, and its value if the set is a map.
-pub(super) type Element = (Fields, Option<Fields>);
+pub(super) type Element = (NftElementFields, Option<NftElementFields>);
 
 pub(super) fn port(port: u16) -> [u8; 4] {
     let [high, low] = port.to_be_bytes();
@@ -175,23 +198,25 @@ pub(super) fn port(port: u16) -> [u8; 4] {
 
 /// Adds or removes elements.
 pub(super) fn element_lists(
-    verb: Verb,
+    verb: NftOperation,
     table: &str,
     set: &str,
     elements: &[Element],
-) -> Vec<Message> {
+) -> Vec<NetlinkRequest> {
     /// Keeps the elements of one message below 64 KiB.
     const ELEMENTS_MAX: usize = 500;
-    let data = |fields: &Fields| Attributes::default().bytes(DATA_VALUE, fields.as_flattened());
+    let data = |fields: &NftElementFields| {
+        NetlinkAttributes::default().bytes(DATA_VALUE, fields.as_flattened())
+    };
     let element = |(key, value): &Element| {
-        let element = Attributes::default().nest(SET_ELEM_KEY, &data(key));
+        let element = NetlinkAttributes::default().nest(SET_ELEM_KEY, &data(key));
         match value {
             Some(value) => element.nest(SET_ELEM_DATA, &data(value)),
             None => element,
         }
     };
     let list = |part: &[Element]| {
-        let elements = Attributes::list(part.iter().map(element));
+        let elements = NetlinkAttributes::list(part.iter().map(element));
         let all = self::table(table)
             .text(SET_ELEM_LIST_SET, set)
             .nest(SET_ELEM_LIST_ELEMENTS, &elements);

@@ -8,12 +8,12 @@ use netlink_packet_route::route::RouteMessage;
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 use nix::errno::Errno;
 
-use super::netlink::{ACK, Message, REQUEST, Socket};
+use super::netlink::{ACK, NetlinkRequest, NetlinkSocket, REQUEST};
 
-pub(super) fn request(message: &RouteNetlinkMessage, flags: u16) -> Message {
+pub(super) fn request(message: &RouteNetlinkMessage, flags: u16) -> NetlinkRequest {
     let mut payload = vec![0; NetlinkSerializable::buffer_len(message)];
     message.serialize(&mut payload);
-    Message {
+    NetlinkRequest {
         kind: message.message_type(),
         flags: REQUEST | ACK | flags,
         payload,
@@ -30,7 +30,7 @@ pub(super) fn link_attributes(link: &[u8]) -> impl Iterator<Item = LinkAttribute
 }
 
 /// The IPv4 routes of all tables.
-pub(super) fn routes(socket: &mut Socket) -> Result<Vec<RouteMessage>, Errno> {
+pub(super) fn routes(socket: &mut NetlinkSocket) -> Result<Vec<RouteMessage>, Errno> {
     let mut question = RouteMessage::default();
     question.header.address_family = AddressFamily::Inet;
     let routes = socket.list_all(request(&RouteNetlinkMessage::GetRoute(question), 0))?;

@@ -6,13 +6,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use super::netlink::Message;
+use super::netlink::NetlinkRequest;
 use super::nft::{
-    Element, Expression, Expression::*, Field, Hook, Register::*, Type, Verb, chain, element_lists,
-    message, port, replace_table, rule, table, transaction, typed_set,
+    Element, NftChainHook, NftExpression, NftExpression::*, NftFieldType, NftOperation,
+    PacketField, Register::*, chain, element_lists, message, port, replace_table, rule, table,
+    transaction, typed_set,
 };
-use crate::books::Published;
-use crate::names::{EVERY, Names};
+use crate::books::PublishedHostPort;
+use crate::names::{AgentNetworkNames, LINK_PREFIX};
 use crate::request::Protocol;
 use crate::subnet::Subnet;
 
@@ -52,13 +53,27 @@ const fn bound_ports(protocol: Protocol) -> &'static str {
 /// ```
 ///
 /// `bound_udp` and its rules mirror `bound_tcp`.
-pub(super) fn whole(names: &Names, subnet: Subnet, published: &[Published]) -> Vec<Message> {
+pub(super) fn whole(
+    names: &AgentNetworkNames,
+    subnet: Subnet,
+    published: &[PublishedHostPort],
+) -> Vec<NetlinkRequest> {
     let name = names.agent();
-    let socket = &[Type::Address, Type::Port];
+    let socket = &[NftFieldType::Address, NftFieldType::Port];
     let mut messages = replace_table(name);
     messages.extend([
-        typed_set(name, PORTS, &[Type::Protocol, Type::Port], Some(socket)),
-        typed_set(name, ITSELF, &[Type::Address, Type::Address], None),
+        typed_set(
+            name,
+            PORTS,
+            &[NftFieldType::Protocol, NftFieldType::Port],
+            Some(socket),
+        ),
+        typed_set(
+            name,
+            ITSELF,
+            &[NftFieldType::Address, NftFieldType::Address],
+            None,
+        ),
     ]);
     let mut redirects = vec![redirect()];
     for protocol in [Protocol::Tcp, Protocol::Udp] {
@@ -74,12 +89,12 @@ pub(super) fn whole(names: &Names, subnet: Subnet, published: &[Published]) -> V
             "nat",
             4,
             100,
-            vec![answer_itself(subnet), leave(subnet)],
+            vec![hairpin(subnet), masquerade_outgoing(subnet)],
         ),
-        ("forward", "filter", 2, 0, vec![keep_out(names)]),
+        ("forward", "filter", 2, 0, vec![drop_unpublished(names)]),
     ];
     for (hooked, kind, number, priority, rules) in chains {
-        let hook = Hook {
+        let hook = NftChainHook {
             kind,
             number,
             priority,
@@ -87,31 +102,42 @@ pub(super) fn whole(names: &Names, subnet: Subnet, published: &[Published]) -> V
         messages.push(chain(name, hooked, hook));
         messages.extend(rules.iter().map(|steps| rule(name, hooked, steps)));
     }
-    messages.extend(change(Verb::NewElements, name, published));
+    messages.extend(change(NftOperation::NewElements, name, published));
     transaction(messages)
 }
 
 /// A query for whether the table exists.
-pub(super) fn question(names: &Names) -> Message {
-    message(Verb::GetTable, &table(names.agent()))
+pub(super) fn table_query(names: &AgentNetworkNames) -> NetlinkRequest {
+    message(NftOperation::GetTable, &table(names.agent()))
 }
 
-pub(super) fn remove(tables: &[String]) -> Vec<Message> {
+pub(super) fn remove(tables: &[String]) -> Vec<NetlinkRequest> {
     // Deleting a missing table would fail, so it is created first.
-    let remove =
-        |name: &String| [Verb::NewTable, Verb::DeleteTable].map(|v| message(v, &table(name)));
+    let remove = |name: &String| {
+        [NftOperation::NewTable, NftOperation::DeleteTable].map(|v| message(v, &table(name)))
+    };
     transaction(tables.iter().flat_map(remove))
 }
 
-pub(super) fn publish(names: &Names, published: &[Published]) -> Vec<Message> {
-    transaction(change(Verb::NewElements, names.agent(), published))
+pub(super) fn publish(
+    names: &AgentNetworkNames,
+    published: &[PublishedHostPort],
+) -> Vec<NetlinkRequest> {
+    transaction(change(NftOperation::NewElements, names.agent(), published))
 }
 
-pub(super) fn withdraw(names: &Names, published: &[Published]) -> Vec<Message> {
-    transaction(change(Verb::DeleteElements, names.agent(), published))
+pub(super) fn withdraw(
+    names: &AgentNetworkNames,
+    published: &[PublishedHostPort],
+) -> Vec<NetlinkRequest> {
+    transaction(change(
+        NftOperation::DeleteElements,
+        names.agent(),
+        published,
+    ))
 }
 
-fn change(verb: Verb, table: &str, published: &[Published]) -> Vec<Message> {
+fn change(verb: NftOperation, table: &str, published: &[PublishedHostPort]) -> Vec<NetlinkRequest> {
     let mut maps: BTreeMap<&str, Vec<Element>> = BTreeMap::new();
     for one in published {
         let protocol = one.port.protocol;
@@ -137,77 +163,77 @@ fn change(verb: Verb, table: &str, published: &[Published]) -> Vec<Message> {
 }
 
 /// Redirects traffic for a published host port to its container.
-fn redirect() -> Vec<Expression> {
+fn redirect() -> Vec<NftExpression> {
     const THIS_MACHINE: u32 = 2;
     vec![
-        Load(Field::DestinationKind, First),
-        Begins(THIS_MACHINE.to_ne_bytes().to_vec()),
-        Load(Field::TransportProtocol, First),
-        Load(Field::DestinationPort, Second),
+        Load(PacketField::DestinationKind, First),
+        StartsWith(THIS_MACHINE.to_ne_bytes().to_vec()),
+        Load(PacketField::TransportProtocol, First),
+        Load(PacketField::DestinationPort, Second),
         LookUp(PORTS.into()),
         Redirect,
     ]
 }
 
 /// The same for ports that are published on one address.
-fn redirect_bound(protocol: Protocol) -> Vec<Expression> {
+fn redirect_bound(protocol: Protocol) -> Vec<NftExpression> {
     vec![
-        Load(Field::TransportProtocol, First),
-        Begins(vec![protocol.number()]),
-        Load(Field::Destination(4), First),
-        Load(Field::DestinationPort, Second),
+        Load(PacketField::TransportProtocol, First),
+        StartsWith(vec![protocol.number()]),
+        Load(PacketField::Destination(4), First),
+        Load(PacketField::DestinationPort, Second),
         LookUp(bound_ports(protocol).into()),
         Redirect,
     ]
 }
 
 /// Packets of 127.0.0.0/8 cannot leave the host, so they are left to the proxy.
-fn keep_loopback() -> Vec<Expression> {
+fn keep_loopback() -> Vec<NftExpression> {
     vec![
-        Load(Field::Destination(1), First),
-        Begins(vec![127]),
+        Load(PacketField::Destination(1), First),
+        StartsWith(vec![127]),
         Return,
     ]
 }
 
 /// Hairpin NAT. A container that connects to itself through a host port would otherwise reject
 /// packets that arrive from outside with its own address.
-fn answer_itself(subnet: Subnet) -> Vec<Expression> {
+fn hairpin(subnet: Subnet) -> Vec<NftExpression> {
     vec![
-        Load(Field::Source(4), First),
-        Load(Field::Destination(4), Second),
+        Load(PacketField::Source(4), First),
+        Load(PacketField::Destination(4), Second),
         IsIn(ITSELF),
-        SpeakAs(subnet.at(1)),
+        SourceNat(subnet.at(1)),
     ]
 }
 
 /// Other hosts have no route to containers, so outgoing traffic is masqueraded.
-fn leave(subnet: Subnet) -> Vec<Expression> {
+fn masquerade_outgoing(subnet: Subnet) -> Vec<NftExpression> {
     vec![
-        Load(Field::Source(3), First),
-        Begins(subnet.at(0).octets()[..3].to_vec()),
-        Load(Field::LinkOut, First),
-        Differs(EVERY.into()),
+        Load(PacketField::Source(3), First),
+        StartsWith(subnet.at(0).octets()[..3].to_vec()),
+        Load(PacketField::LinkOut, First),
+        Differs(LINK_PREFIX.into()),
         Masquerade,
     ]
 }
 
 /// Neighbouring hosts that route a container's packets to this host can reach only published ports.
-fn keep_out(names: &Names) -> Vec<Expression> {
+fn drop_unpublished(names: &AgentNetworkNames) -> Vec<NftExpression> {
     const NEW: u32 = 8;
     const REDIRECTED: u32 = 32;
     let nothing = 0_u32.to_ne_bytes().to_vec();
     vec![
-        Load(Field::LinkOut, First),
-        Begins(names.links().into()),
-        Load(Field::LinkIn, First),
-        Differs(EVERY.into()),
-        Load(Field::ConnectionState, First),
+        Load(PacketField::LinkOut, First),
+        StartsWith(names.links().into()),
+        Load(PacketField::LinkIn, First),
+        Differs(LINK_PREFIX.into()),
+        Load(PacketField::ConnectionState, First),
         Mask(NEW),
         Differs(nothing.clone()),
-        Load(Field::ConnectionStatus, First),
+        Load(PacketField::ConnectionStatus, First),
         Mask(REDIRECTED),
-        Begins(nothing),
+        StartsWith(nothing),
         Drop,
     ]
 }

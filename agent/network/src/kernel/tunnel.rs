@@ -17,11 +17,11 @@ use netlink_packet_route::route::{
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage as Route};
 use nix::errno::Errno;
 
-use super::links::{hardware, named, neighbour, new_link};
-use super::netlink::{CREATE, REPLACE, Socket};
+use super::links::{mac_address, named, neighbour, new_link};
+use super::netlink::{CREATE, NetlinkSocket, REPLACE};
 use super::rtnetlink::{request, routes};
 use super::uplink;
-use crate::names::{EVERY, Names};
+use crate::names::{AgentNetworkNames, LINK_PREFIX};
 use crate::subnet::Subnet;
 
 /// The outer IP, UDP, VXLAN and inner Ethernet headers.
@@ -42,9 +42,9 @@ pub(crate) struct Tunnel {
 
 impl Tunnel {
     /// Creates the device unless it exists, and returns its MTU.
-    pub(crate) fn open(self, names: &Names) -> Result<u32, Errno> {
-        let socket = &mut Socket::route()?;
-        let underlay = link_with(self.address).and_then(|link| socket.number_of(&link).ok());
+    pub(crate) fn open(self, names: &AgentNetworkNames) -> Result<u32, Errno> {
+        let socket = &mut NetlinkSocket::route()?;
+        let underlay = link_with(self.address).and_then(|link| socket.link_index(&link).ok());
         let underlay = underlay.and_then(|index| uplink::mtu_of(socket, index));
         let underlay = underlay.ok_or(Errno::EADDRNOTAVAIL)?;
         let mtu = underlay.min(uplink::mtu(socket)?).saturating_sub(OVERHEAD);
@@ -52,7 +52,7 @@ impl Tunnel {
         let mut link = named(&name);
         link.attributes.extend([
             LinkAttribute::Mtu(mtu),
-            LinkAttribute::Address(hardware(self.subnet.at(1))),
+            LinkAttribute::Address(mac_address(self.subnet.at(1))),
         ]);
         let data = InfoData::Vxlan(vec![
             InfoVxlan::Id(id(self.subnet)),
@@ -67,18 +67,18 @@ impl Tunnel {
         }
         // Only with several agents on a host can a reply take another device than the request.
         let _ = std::fs::write(format!("/proc/sys/net/ipv4/conf/{name}/rp_filter"), "2");
-        let index = socket.number_of(&name)?;
+        let index = socket.link_index(&name)?;
         uplink::mtu_of(socket, index).ok_or(Errno::ENODEV)
     }
 
     /// Routes each subnet to the agent at its address, or removes its route.
     pub(crate) fn route(
         self,
-        names: &Names,
+        names: &AgentNetworkNames,
         peers: &[(Subnet, Option<Ipv4Addr>)],
     ) -> Result<(), Errno> {
-        let socket = &mut Socket::route()?;
-        let link = socket.number_of(&names.tunnel())?;
+        let socket = &mut NetlinkSocket::route()?;
+        let link = socket.link_index(&names.tunnel())?;
         for &(subnet, address) in peers {
             let gateway = subnet.at(1);
             let mut route = route(subnet, link, self.subnet);
@@ -132,7 +132,7 @@ fn forwarding_entry(subnet: Subnet, address: Ipv4Addr, link: u32) -> NeighbourMe
     entry.header.state = NeighbourState::Permanent;
     entry.header.flags = NeighbourFlags::Own;
     entry.attributes = vec![
-        NeighbourAttribute::LinkLayerAddress(hardware(subnet.at(1))),
+        NeighbourAttribute::LinkLayerAddress(mac_address(subnet.at(1))),
         NeighbourAttribute::Destination(NeighbourAddress::Inet(address)),
         NeighbourAttribute::Vni(id(subnet)),
     ];
@@ -162,13 +162,13 @@ fn route(to: Subnet, link: u32, own: Subnet) -> RouteMessage {
 
 /// Lets a host without a default route send to these virtual IPs, or undoes that.
 pub(crate) fn route_vips(
-    names: &Names,
+    names: &AgentNetworkNames,
     own: Subnet,
     range: Subnet,
     is_wanted: bool,
 ) -> Result<(), Errno> {
-    let socket = &mut Socket::route()?;
-    let route = route(range, socket.number_of(names.agent())?, own);
+    let socket = &mut NetlinkSocket::route()?;
+    let route = route(range, socket.link_index(names.agent())?, own);
     socket.request(&[match is_wanted {
         true => request(&Route::NewRoute(route), CREATE | REPLACE),
         false => request(&Route::DelRoute(route), 0),
@@ -177,7 +177,7 @@ pub(crate) fn route_vips(
 
 /// The destinations that the host routes.
 #[derive(Debug, Default)]
-pub(crate) struct Routes {
+pub(crate) struct HostRoutes {
     /// Routed through a link that belongs to no agent.
     pub(crate) foreign: BTreeSet<Subnet>,
     /// Through another agent's links.
@@ -186,15 +186,15 @@ pub(crate) struct Routes {
     pub(crate) tunnel: BTreeSet<Subnet>,
 }
 
-impl Routes {
-    pub(crate) fn read(names: &Names) -> Result<Self, Errno> {
+impl HostRoutes {
+    pub(crate) fn read(names: &AgentNetworkNames) -> Result<Self, Errno> {
         let links = nix::net::if_::if_nameindex()?;
         let name = |index: u32| {
             let link = links.iter().find(|link| link.index() == index)?;
             link.name().to_str().ok()
         };
         let mut found = Self::default();
-        for route in routes(&mut Socket::route()?)? {
+        for route in routes(&mut NetlinkSocket::route()?)? {
             let (mut to, mut link) = (None, "");
             for attribute in &route.attributes {
                 match attribute {
@@ -206,7 +206,7 @@ impl Routes {
             let set = match link {
                 link if link == names.tunnel() => &mut found.tunnel,
                 link if link.starts_with(names.agent()) => continue,
-                link if link.starts_with(EVERY) => &mut found.other_agents,
+                link if link.starts_with(LINK_PREFIX) => &mut found.other_agents,
                 _ => &mut found.foreign,
             };
             set.extend(to.map(|to| Subnet::around(to, route.header.destination_prefix_length)));

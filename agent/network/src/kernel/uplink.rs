@@ -7,7 +7,7 @@ use netlink_packet_route::link::{LinkAttribute, LinkMessage};
 use netlink_packet_route::route::{RouteAttribute, RouteMetric, RouteType};
 use nix::errno::Errno;
 
-use super::netlink::Socket;
+use super::netlink::NetlinkSocket;
 use super::rtnetlink::{link_attributes, request, routes};
 
 /// For a host without a default route.
@@ -16,7 +16,7 @@ const ETHERNET: u32 = 1500;
 const MAX: u32 = 65_535;
 
 /// The smallest MTU among the default routes of all tables, where VPNs keep theirs.
-pub(super) fn mtu(socket: &mut Socket) -> Result<u32, Errno> {
+pub(super) fn mtu(socket: &mut NetlinkSocket) -> Result<u32, Errno> {
     let mut all = Vec::new();
     for route in routes(socket)? {
         // OpenVPN overrides the default route with two of length 1.
@@ -46,7 +46,7 @@ pub(super) fn mtu(socket: &mut Socket) -> Result<u32, Errno> {
 }
 
 /// The MTU of a link, which may be gone by now.
-pub(super) fn mtu_of(socket: &mut Socket, index: u32) -> Option<u32> {
+pub(super) fn mtu_of(socket: &mut NetlinkSocket, index: u32) -> Option<u32> {
     let mut link = LinkMessage::default();
     link.header.index = index;
     let question = request(&RouteNetlinkMessage::GetLink(link), 0);

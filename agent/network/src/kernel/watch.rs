@@ -12,9 +12,9 @@ use tokio::net::UdpSocket;
 /// A netlink socket. It is wrapped as a UDP socket because Tokio polls all sockets alike, but has
 /// safe types for only a few.
 #[derive(Debug)]
-pub(crate) struct Watch(UdpSocket);
+pub(crate) struct NftablesWatch(UdpSocket);
 
-impl Watch {
+impl NftablesWatch {
     pub(crate) fn new() -> io::Result<Self> {
         // The seventh group of `linux/netfilter/nfnetlink.h`.
         const NFTABLES: u32 = 1 << 6;
@@ -29,9 +29,9 @@ impl Watch {
     pub(crate) async fn changed(&self) -> io::Result<()> {
         self.0.readable().await?;
         // The state is read afterwards, so truncating the notifications loses nothing.
-        let mut news = [0; 64];
+        let mut notification = [0; 64];
         loop {
-            match self.0.try_recv(&mut news) {
+            match self.0.try_recv(&mut notification) {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(()),
                 // The kernel dropped notifications because there were too many.
                 Err(error) if error.raw_os_error() == Some(Errno::ENOBUFS as i32) => {}

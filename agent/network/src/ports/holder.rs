@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-use crate::request::{PortMapping, Protocol};
+use crate::request::{HostPortMapping, Protocol};
 
 /// The holder, such as "nginx (process 4711)". Reads much of `/proc`, so use it only for errors.
-pub(crate) fn name(port: PortMapping) -> String {
+pub(crate) fn name(port: HostPortMapping) -> String {
     let unknown = "another process";
     let tables = match port.protocol {
         Protocol::Tcp => ["tcp", "tcp6"],
@@ -20,7 +20,7 @@ pub(crate) fn name(port: PortMapping) -> String {
 }
 
 /// The sockets that a table of `/proc/net` shows at that port, by inode.
-fn sockets(table: &str, port: PortMapping) -> Vec<u64> {
+fn sockets(table: &str, port: HostPortMapping) -> Vec<u64> {
     const LISTENS: &str = "0A";
     let socket = |line: &str| {
         let fields: Vec<&str> = line.split_whitespace().collect();
@@ -52,8 +52,8 @@ fn program(sockets: &[u64]) -> Option<String> {
         let id: u32 = entry.file_name().to_str()?.parse().ok()?;
         Some((id, entry.path()))
     });
-    let (id, folder) = processes.find(|(_, folder)| holds(folder).is_some())?;
-    let name = std::fs::read_to_string(folder.join("comm")).ok()?;
+    let (id, directory) = processes.find(|(_, directory)| holds(directory).is_some())?;
+    let name = std::fs::read_to_string(directory.join("comm")).ok()?;
     Some(format!("{} (process {id})", name.trim()))
 }
 
@@ -67,7 +67,7 @@ mod tests {
    0: 0100007F:1F90 00000000:0000 0A 00000000:00000000 00:00000000 00000000     0        0 41 1
    1: 0100007F:1F90 0100007F:D431 01 00000000:00000000 00:00000000 00000000     0        0 42 1
    2: 00000000:0050 00000000:0000 0A 00000000:00000000 00:00000000 00000000     0        0 43 1";
-        let port = PortMapping {
+        let port = HostPortMapping {
             host_port: 8080,
             container_port: 80,
             protocol: Protocol::Tcp,

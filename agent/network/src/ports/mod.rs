@@ -24,56 +24,56 @@ use tokio::task::JoinHandle;
 pub(crate) use targets::Targets;
 
 use crate::error::HostPortError;
-use crate::request::{PortMapping, Protocol};
+use crate::request::{HostPortMapping, Protocol};
 
 /// A bound socket that is not served yet.
 #[derive(Debug)]
-pub(crate) enum Bound {
+pub(crate) enum BoundPort {
     Tcp(TcpListener),
     Udp(UdpSocket),
 }
 
 /// The kind of traffic that a port receives.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Purpose {
+pub(crate) enum ProxyTraffic {
     Any,
     /// DNS queries. Each comes from its own port and has one response.
-    Names,
+    Dns,
 }
 
 /// A task that runs until this handle is dropped, such as the proxy for a socket.
 #[derive(Debug)]
-pub(crate) struct Served(JoinHandle<()>);
+pub(crate) struct AbortOnDropTask(JoinHandle<()>);
 
-impl Served {
+impl AbortOnDropTask {
     pub(crate) fn new(task: JoinHandle<()>) -> Self {
         Self(task)
     }
 
     /// Stops the task, and returns when the port is free again.
-    pub(crate) async fn end(mut self) {
+    pub(crate) async fn stop(mut self) {
         self.0.abort();
         let _ = (&mut self.0).await;
     }
 }
 
-impl Drop for Served {
+impl Drop for AbortOnDropTask {
     fn drop(&mut self) {
         self.0.abort();
     }
 }
 
-impl Bound {
+impl BoundPort {
     /// Binds a host port.
     ///
     /// # Errors
     /// A message that names the port's current holder.
-    pub(crate) fn publish(port: PortMapping) -> Result<Self, HostPortError> {
-        Self::try_publish(port).map_err(|error| refusal(port, error))
+    pub(crate) fn publish(port: HostPortMapping) -> Result<Self, HostPortError> {
+        Self::try_publish(port).map_err(|error| bind_error(port, error))
     }
 
     /// The same, with the system's error.
-    pub(crate) fn try_publish(port: PortMapping) -> Result<Self, Errno> {
+    pub(crate) fn try_publish(port: HostPortMapping) -> Result<Self, Errno> {
         Self::ready(try_take(port)?, port.protocol)
     }
 
@@ -91,7 +91,7 @@ impl Bound {
                 Ok(Self::Tcp(listener))
             }
             Protocol::Udp => {
-                udp::tell_where_to(&socket)?;
+                udp::enable_packet_info(&socket)?;
                 let socket = UdpSocket::from_std(socket.into()).map_err(failed)?;
                 Ok(Self::Udp(socket))
             }
@@ -99,11 +99,11 @@ impl Bound {
     }
 
     /// Starts proxying. Traffic that arrived since the port was bound has been queued.
-    pub(crate) fn serve(self, to: impl Into<Targets>, purpose: Purpose) -> Served {
+    pub(crate) fn serve(self, to: impl Into<Targets>, purpose: ProxyTraffic) -> AbortOnDropTask {
         let to = to.into();
-        Served::new(match self {
-            Self::Tcp(listener) => tokio::spawn(tcp::pass_on(listener, to)),
-            Self::Udp(socket) => tokio::spawn(udp::pass_on(socket, to, purpose)),
+        AbortOnDropTask::new(match self {
+            Self::Tcp(listener) => tokio::spawn(tcp::proxy(listener, to)),
+            Self::Udp(socket) => tokio::spawn(udp::proxy(socket, to, purpose)),
         })
     }
 }
@@ -112,11 +112,11 @@ impl Bound {
 ///
 /// # Errors
 /// A message that names the port's current holder.
-pub(crate) fn take(port: PortMapping) -> Result<OwnedFd, HostPortError> {
-    try_take(port).map_err(|error| refusal(port, error))
+pub(crate) fn take(port: HostPortMapping) -> Result<OwnedFd, HostPortError> {
+    try_take(port).map_err(|error| bind_error(port, error))
 }
 
-fn try_take(port: PortMapping) -> Result<OwnedFd, Errno> {
+fn try_take(port: HostPortMapping) -> Result<OwnedFd, Errno> {
     if let Some(ip) = port.host_ip {
         return open(SocketAddr::new(ip, port.host_port), port.protocol);
     }
@@ -131,7 +131,7 @@ fn try_take(port: PortMapping) -> Result<OwnedFd, Errno> {
     }
 }
 
-fn refusal(port: PortMapping, error: Errno) -> HostPortError {
+fn bind_error(port: HostPortMapping, error: Errno) -> HostPortError {
     match error {
         Errno::EADDRINUSE => HostPortError::InUse {
             port,

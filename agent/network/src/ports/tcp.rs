@@ -15,7 +15,7 @@ const CONNECTIONS_MAX: usize = 1024;
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// Proxies incoming connections to `to`. Dropping this future closes them.
-pub(super) async fn pass_on(listener: TcpListener, to: Targets) {
+pub(super) async fn proxy(listener: TcpListener, to: Targets) {
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {
@@ -29,13 +29,15 @@ pub(super) async fn pass_on(listener: TcpListener, to: Targets) {
 }
 
 /// The first of the targets that accepts a connection.
-async fn reach(to: &Targets) -> Option<TcpStream> {
+async fn connect_to_target(to: &Targets) -> Option<TcpStream> {
     /// The connect timeout for each target but the last. It allows for one retransmission.
-    const PATIENCE: Duration = Duration::from_secs(2);
+    const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
     let candidates = to.next();
     let (last, others) = candidates.split_last()?;
     for other in others {
-        if let Ok(Ok(server)) = tokio::time::timeout(PATIENCE, TcpStream::connect(other)).await {
+        if let Ok(Ok(server)) =
+            tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(other)).await
+        {
             return Some(server);
         }
     }
@@ -43,7 +45,7 @@ async fn reach(to: &Targets) -> Option<TcpStream> {
 }
 
 async fn connect(mut client: TcpStream, to: Targets) {
-    let Some(mut server) = reach(&to).await else {
+    let Some(mut server) = connect_to_target(&to).await else {
         // Reset, so that the client sees a refused connection and not an empty response.
         let _ = client.set_zero_linger();
         return;

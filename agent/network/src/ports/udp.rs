@@ -18,16 +18,16 @@ use nix::sys::socket::{
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
 
-use super::{Purpose, Targets};
+use super::{ProxyTraffic, Targets};
 
 /// The maximum number of concurrent clients for one port. Datagrams of further clients are dropped.
 const CLIENTS_MAX: usize = 1024;
 
 /// How long a client's flow is kept after the last response.
-fn patience(purpose: Purpose) -> Duration {
+fn idle_timeout(purpose: ProxyTraffic) -> Duration {
     Duration::from_secs(match purpose {
-        Purpose::Any => 60,
-        Purpose::Names => 5,
+        ProxyTraffic::Any => 60,
+        ProxyTraffic::Dns => 5,
     })
 }
 
@@ -36,13 +36,13 @@ const DATAGRAM_MAX: usize = 64 << 10;
 /// A client, and the host address that it sends to. Responses must come from that address, or the
 /// client ignores them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Client {
+struct UdpProxyClient {
     address: SocketAddr,
     reached: Option<Ipv6Addr>,
 }
 
 /// Makes the kernel report each datagram's destination address.
-pub(super) fn tell_where_to(socket: &impl AsFd) -> Result<(), Errno> {
+pub(super) fn enable_packet_info(socket: &impl AsFd) -> Result<(), Errno> {
     match setsockopt(socket, sockopt::Ipv6RecvPacketInfo, &true) {
         // An IPv4-only socket. Responses use the route's source address.
         Err(Errno::ENOPROTOOPT | Errno::EOPNOTSUPP) => Ok(()),
@@ -51,8 +51,8 @@ pub(super) fn tell_where_to(socket: &impl AsFd) -> Result<(), Errno> {
 }
 
 /// Forwards datagrams to `to` and responses back, until this future is dropped.
-pub(super) async fn pass_on(socket: UdpSocket, to: Targets, purpose: Purpose) {
-    let mut servers: BTreeMap<Client, Arc<UdpSocket>> = BTreeMap::new();
+pub(super) async fn proxy(socket: UdpSocket, to: Targets, purpose: ProxyTraffic) {
+    let mut servers: BTreeMap<UdpProxyClient, Arc<UdpSocket>> = BTreeMap::new();
     let mut answers = FuturesUnordered::new();
     loop {
         tokio::select! {
@@ -66,7 +66,7 @@ pub(super) async fn pass_on(socket: UdpSocket, to: Targets, purpose: Purpose) {
                     }
                     let Some(target) = to.next().first().copied() else { continue };
                     let Ok(server) = connect(target).await else { continue };
-                    answers.push(answer(&socket, server.clone(), client, patience(purpose)));
+                    answers.push(forward_responses(&socket, server.clone(), client, idle_timeout(purpose)));
                     servers.insert(client, server);
                 }
                 if let Some(server) = servers.get(&client) {
@@ -96,13 +96,13 @@ async fn connect(to: SocketAddr) -> io::Result<Arc<UdpSocket>> {
 }
 
 /// Forwards responses to a client, and returns the client once they stop.
-async fn answer(
+async fn forward_responses(
     socket: &UdpSocket,
     server: Arc<UdpSocket>,
-    client: Client,
-    patience: Duration,
-) -> (Client, Arc<UdpSocket>) {
-    while let Ok(Ok(())) = tokio::time::timeout(patience, server.readable()).await {
+    client: UdpProxyClient,
+    timeout: Duration,
+) -> (UdpProxyClient, Arc<UdpSocket>) {
+    while let Ok(Ok(())) = tokio::time::timeout(timeout, server.readable()).await {
         // Allocated per response, so that a thousand idle clients need no buffers.
         let mut datagram = vec![0; DATAGRAM_MAX];
         // An error means that the target is not listening yet.
@@ -114,16 +114,16 @@ async fn answer(
 }
 
 /// The next datagram and its sender.
-async fn receive(socket: &UdpSocket) -> io::Result<(Vec<u8>, Client)> {
+async fn receive(socket: &UdpSocket) -> io::Result<(Vec<u8>, UdpProxyClient)> {
     socket.readable().await?;
     let mut datagram = vec![0; DATAGRAM_MAX];
     let receive = || {
         let mut parts = [IoSliceMut::new(&mut datagram)];
-        let mut told = nix::cmsg_space!(in6_pktinfo);
+        let mut control = nix::cmsg_space!(in6_pktinfo);
         let flags = MsgFlags::empty();
         let fd = socket.as_raw_fd();
-        let received = recvmsg::<SockaddrStorage>(fd, &mut parts, Some(&mut told), flags)?;
-        let reached = received.cmsgs()?.find_map(|told| match told {
+        let received = recvmsg::<SockaddrStorage>(fd, &mut parts, Some(&mut control), flags)?;
+        let reached = received.cmsgs()?.find_map(|control| match control {
             ControlMessageOwned::Ipv6PacketInfo(to) => Some(Ipv6Addr::from(to.ipi6_addr.s6_addr)),
             _ => None,
         });
@@ -132,7 +132,7 @@ async fn receive(socket: &UdpSocket) -> io::Result<(Vec<u8>, Client)> {
             .as_ref()
             .and_then(address)
             .ok_or(Errno::EINVAL)?;
-        Ok((received.bytes, Client { address, reached }))
+        Ok((received.bytes, UdpProxyClient { address, reached }))
     };
     let (length, client) = socket.async_io(Interest::READABLE, receive).await?;
     datagram.truncate(length);
@@ -145,7 +145,7 @@ fn address(address: &SockaddrStorage) -> Option<SocketAddr> {
     v4().or_else(v6)
 }
 
-async fn send(socket: &UdpSocket, datagram: &[u8], client: &Client) -> io::Result<usize> {
+async fn send(socket: &UdpSocket, datagram: &[u8], client: &UdpProxyClient) -> io::Result<usize> {
     let from = client.reached.map(|from| in6_pktinfo {
         ipi6_addr: in6_addr {
             s6_addr: from.octets(),

@@ -7,10 +7,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use allotment_network::{Network, Networks, Protocol};
+use allotment_network::{Networks, Protocol, RequestedNetwork};
 use tokio::task::JoinSet;
 
-use crate::support::{self, CLIENT, MACHINE, Site, needs_root, request};
+use crate::support::{self, CLIENT, MACHINE, NetworkTestSite, needs_root, request};
 
 const BOTH: [Protocol; 2] = [Protocol::Tcp, Protocol::Udp];
 
@@ -18,11 +18,14 @@ const BOTH: [Protocol; 2] = [Protocol::Tcp, Protocol::Udp];
 #[ignore = "needs root, iproute2 and nftables"]
 fn a_published_port_is_reached_from_everywhere() {
     needs_root();
-    let site = Site::new();
+    let site = NetworkTestSite::new();
     let networks = site.open(&[]);
-    let web = site.container(&networks, request("web", Network::Bridge, &[(8080, 80)]));
-    let other = site.container(&networks, request("other", Network::Bridge, &[]));
-    let gateway = site.wait(networks.attach(request("third", Network::Bridge, &[])));
+    let web = site.container(
+        &networks,
+        request("web", RequestedNetwork::Bridge, &[(8080, 80)]),
+    );
+    let other = site.container(&networks, request("other", RequestedNetwork::Bridge, &[]));
+    let gateway = site.wait(networks.attach(request("third", RequestedNetwork::Bridge, &[])));
     let gateway = gateway.unwrap().gateway.unwrap();
     let mut local = vec![IpAddr::V4(Ipv4Addr::LOCALHOST)];
     if Path::new("/proc/net/if_inet6").exists() {
@@ -61,11 +64,14 @@ fn a_published_port_is_reached_from_everywhere() {
 
 #[test]
 #[ignore = "needs root, iproute2 and nftables"]
-fn containers_reach_others_as_the_machine_and_are_reached_by_published_ports_alone() {
+fn containers_are_masqueraded_and_reachable_only_by_published_ports() {
     needs_root();
-    let site = Site::new();
+    let site = NetworkTestSite::new();
     let networks = site.open(&[]);
-    let web = site.container(&networks, request("web", Network::Bridge, &[(8080, 80)]));
+    let web = site.container(
+        &networks,
+        request("web", RequestedNetwork::Bridge, &[(8080, 80)]),
+    );
     site.client.greet(80);
     site.client
         .sh(&format!("ip route add {}/32 via {MACHINE}", web.address));
@@ -79,9 +85,12 @@ fn containers_reach_others_as_the_machine_and_are_reached_by_published_ports_alo
 #[ignore = "needs root, iproute2 and nftables"]
 fn an_operator_may_choose_the_clients_of_a_port() {
     needs_root();
-    let site = Site::new();
+    let site = NetworkTestSite::new();
     let networks = site.open(&[]);
-    let _web = site.container(&networks, request("web", Network::Bridge, &[(31005, 80)]));
+    let _web = site.container(
+        &networks,
+        request("web", RequestedNetwork::Bridge, &[(31005, 80)]),
+    );
     assert_eq!(site.client.ask(Protocol::Tcp, MACHINE, 31005), Some(CLIENT));
     // The example from the networks design page, in which the client is allowed.
     let page = include_str!("../../../../docs/design/networks.md");
@@ -96,16 +105,19 @@ fn an_operator_may_choose_the_clients_of_a_port() {
 
 #[test]
 #[ignore = "needs root, iproute2 and nftables"]
-fn the_table_is_what_its_page_says() {
+fn the_table_matches_its_documentation() {
     needs_root();
-    let site = Site::new();
+    let site = NetworkTestSite::new();
     let networks = site.open(&[]);
     assert_eq!(
         site.machine.sh("nft list ruleset"),
         "",
         "nothing before the first container"
     );
-    let web = site.container(&networks, request("web", Network::Bridge, &[(8080, 80)]));
+    let web = site.container(
+        &networks,
+        request("web", RequestedNetwork::Bridge, &[(8080, 80)]),
+    );
     let IpAddr::V4(address) = web.address else {
         panic!("{}", web.address)
     };
@@ -183,11 +195,14 @@ fn the_table_is_what_its_page_says() {
 
 #[test]
 #[ignore = "needs root, iproute2 and nftables"]
-fn an_emptied_firewall_keeps_nobody_away_and_is_filled_again() {
+fn a_flushed_firewall_blocks_no_client_and_is_restored() {
     needs_root();
-    let site = Site::new();
+    let site = NetworkTestSite::new();
     let networks = site.open(&[]);
-    let web = site.container(&networks, request("web", Network::Bridge, &[(8080, 80)]));
+    let web = site.container(
+        &networks,
+        request("web", RequestedNetwork::Bridge, &[(8080, 80)]),
+    );
     site.client.greet(80);
     site.machine.sh("nft flush ruleset");
     for protocol in BOTH {
@@ -206,10 +221,11 @@ fn an_emptied_firewall_keeps_nobody_away_and_is_filled_again() {
 #[ignore = "needs root, iproute2 and nftables"]
 fn a_port_that_is_taken_is_refused_with_the_name_of_its_holder() {
     needs_root();
-    let site = Site::new();
+    let site = NetworkTestSite::new();
     let networks = site.open(&[]);
-    let ask =
-        |name, port| site.wait(networks.attach(request(name, Network::Bridge, &[(port, 80)])));
+    let ask = |name, port| {
+        site.wait(networks.attach(request(name, RequestedNetwork::Bridge, &[(port, 80)])))
+    };
     let _held = site
         .machine
         .run(|| TcpListener::bind("127.0.0.1:8080").unwrap());
@@ -225,7 +241,8 @@ fn a_port_that_is_taken_is_refused_with_the_name_of_its_holder() {
         refusal.contains("8081/tcp") && refusal.contains("container web"),
         "{refusal}"
     );
-    let refusal = site.wait(networks.attach(request("x", Network::Named("x".into()), &[])));
+    let refusal =
+        site.wait(networks.attach(request("x", RequestedNetwork::Named("x".into()), &[])));
     let refusal = refusal.unwrap_err().to_string();
     assert!(
         refusal.starts_with("network x not found on this agent; available networks: bridge"),
@@ -234,7 +251,7 @@ fn a_port_that_is_taken_is_refused_with_the_name_of_its_holder() {
     let n_links = |n| site.links().len() == n;
     site.until("the refused containers' links are gone", || n_links(2));
     // A port is offered again while its last container is still being cleaned up.
-    let next = networks.attach(request("two", Network::Bridge, &[(8081, 80)]));
+    let next = networks.attach(request("two", RequestedNetwork::Bridge, &[(8081, 80)]));
     let (next, ()) = site.wait(async { tokio::join!(next, networks.detach("web")) });
     assert!(next.is_ok(), "{next:?}");
 }
@@ -243,13 +260,13 @@ fn a_port_that_is_taken_is_refused_with_the_name_of_its_holder() {
 #[ignore = "needs root, iproute2 and nftables"]
 fn without_a_network_a_container_has_loopback_alone() {
     needs_root();
-    let site = Site::new();
+    let site = NetworkTestSite::new();
     let networks = site.open(&[]);
     let attached = site
-        .wait(networks.attach(request("alone", Network::None, &[])))
+        .wait(networks.attach(request("alone", RequestedNetwork::None, &[])))
         .unwrap();
     assert!(attached.addresses.is_empty() && attached.gateway.is_none());
-    let namespace = support::Namespace(attached.namespace);
+    let namespace = support::TestNetworkNamespace(attached.namespace);
     let links = namespace.sh("ip -o link");
     assert_eq!(
         links.lines().filter(|line| line.contains("UP")).count(),
@@ -269,10 +286,10 @@ fn without_a_network_a_container_has_loopback_alone() {
 #[ignore = "needs root, iproute2 and nftables"]
 fn clients_of_a_container_that_is_gone_reach_the_next_one() {
     needs_root();
-    let site = Site::new();
+    let site = NetworkTestSite::new();
     let networks = site.open(&[]);
     let ports = [(8080, 80), (8081, 81)];
-    let web = site.container(&networks, request("web", Network::Bridge, &ports));
+    let web = site.container(&networks, request("web", RequestedNetwork::Bridge, &ports));
     let _silent = web
         .namespace
         .run(|| TcpListener::bind("0.0.0.0:81").unwrap());
@@ -297,7 +314,10 @@ fn clients_of_a_container_that_is_gone_reach_the_next_one() {
         steady.recv(&mut answer).unwrap_err().kind(),
         ErrorKind::ConnectionRefused
     );
-    let _next = site.container(&networks, request("next", Network::Bridge, &[(8080, 80)]));
+    let _next = site.container(
+        &networks,
+        request("next", RequestedNetwork::Bridge, &[(8080, 80)]),
+    );
     steady.send(b"?").unwrap();
     let length = steady.recv(&mut answer).unwrap();
     assert_eq!(answer[..length], *CLIENT.to_string().as_bytes());
@@ -305,13 +325,16 @@ fn clients_of_a_container_that_is_gone_reach_the_next_one() {
 
 #[test]
 #[ignore = "needs root, iproute2, nftables and iptables"]
-fn other_firewalls_let_containers_through_or_are_told_of() {
+fn other_firewalls_are_opened_or_reported() {
     needs_root();
-    let site = Site::new();
+    let site = NetworkTestSite::new();
     // As Docker leaves it.
     site.machine.sh("iptables -P FORWARD DROP");
     let networks = site.open(&[]);
-    let web = site.container(&networks, request("web", Network::Bridge, &[(8080, 80)]));
+    let web = site.container(
+        &networks,
+        request("web", RequestedNetwork::Bridge, &[(8080, 80)]),
+    );
     site.client.greet(80);
     let reached = || {
         let there = site.client.ask(Protocol::Tcp, MACHINE, 8080) == Some(CLIENT);
@@ -348,21 +371,21 @@ fn other_firewalls_let_containers_through_or_are_told_of() {
 #[ignore = "needs root, iproute2 and nftables"]
 fn agents_of_one_machine_leave_each_other_alone() {
     needs_root();
-    let site = Site::new();
+    let site = NetworkTestSite::new();
     let pool = "10.213.8.0/23".parse().unwrap();
     let open = |name: &str| {
-        let mut settings = support::settings(&site.folder.path().join(name));
+        let mut settings = support::settings(&site.directory.path().join(name));
         settings.pool = pool;
         async move { Networks::open(settings, &BTreeSet::new()).await }
     };
     let [a, b, c] = ["a", "b", "c"].map(|name| site.wait(open(name)).unwrap());
     // Both choose a range concurrently, and only two are available.
-    let ask = |port| request("web", Network::Bridge, &[(port, 80)]);
+    let ask = |port| request("web", RequestedNetwork::Bridge, &[(port, 80)]);
     let both = async { tokio::join!(a.attach(ask(8080)), b.attach(ask(8081))) };
     let (one, two) = site.wait(both);
     let [one, two] = [one, two].map(|attached| {
         let attached = attached.unwrap();
-        let namespace = support::Namespace(attached.namespace);
+        let namespace = support::TestNetworkNamespace(attached.namespace);
         namespace.greet(80);
         (namespace, attached.addresses[0])
     });
@@ -384,13 +407,13 @@ fn agents_of_one_machine_leave_each_other_alone() {
 #[ignore = "needs root, iproute2 and nftables"]
 fn two_hundred_containers_are_connected_at_once() {
     needs_root();
-    let site = Site::new();
+    let site = NetworkTestSite::new();
     let networks = Arc::new(site.open(&[]));
     let all = site.wait(async {
         let mut all = JoinSet::new();
         for n in 0..200 {
             let networks = networks.clone();
-            let request = request(&n.to_string(), Network::Bridge, &[(9000 + n, 80)]);
+            let request = request(&n.to_string(), RequestedNetwork::Bridge, &[(9000 + n, 80)]);
             all.spawn(async move { (n, networks.attach(request).await.unwrap()) });
         }
         all.join_all().await
@@ -398,7 +421,7 @@ fn two_hundred_containers_are_connected_at_once() {
     let addresses: BTreeSet<IpAddr> = all.iter().map(|(_, one)| one.addresses[0]).collect();
     assert_eq!(addresses.len(), 200);
     let (port, attached) = &all[7];
-    let namespace = support::Namespace(attached.namespace.try_clone().unwrap());
+    let namespace = support::TestNetworkNamespace(attached.namespace.try_clone().unwrap());
     namespace.greet(80);
     let reached = site.client.ask(Protocol::Tcp, MACHINE, 9000 + port);
     assert_eq!(reached, Some(CLIENT));

@@ -5,25 +5,27 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::time::Duration;
 
-use allotment_network::{ClusterSettings, Network, Networks, Protocol, Scope};
+use allotment_network::{ClusterSettings, NetworkScope, Networks, Protocol, RequestedNetwork};
 use allotment_proto::allot::{NetworkBackend, NetworkEndpoint, NetworkPeer, NetworkUpdate};
 
 use crate::support::rows::{self, endpoint, endpoints, on_vip, published};
-use crate::support::{Container, Namespace, Site, needs_root, request, settings};
+use crate::support::{
+    NetworkTestContainer, NetworkTestSite, TestNetworkNamespace, needs_root, request, settings,
+};
 
 const VIP: Ipv4Addr = Ipv4Addr::new(10, 214, 0, 1);
 const BOTH: [Protocol; 2] = [Protocol::Tcp, Protocol::Udp];
 
-struct Host {
+struct ClusterTestHost {
     number: u8,
     networks: Option<Networks>,
-    site: Site,
+    site: NetworkTestSite,
 }
 
 /// Hosts 1 and 2 are 198.51.100.1 and .2. Each has its own outside client.
-struct Cluster([Host; 2]);
+struct TwoHostCluster([ClusterTestHost; 2]);
 
-impl Host {
+impl ClusterTestHost {
     fn address(&self) -> Ipv4Addr {
         Ipv4Addr::new(198, 51, 100, self.number)
     }
@@ -33,7 +35,7 @@ impl Host {
     }
 
     fn start(&mut self, live: &[&str]) {
-        let mut settings = settings(self.site.folder.path());
+        let mut settings = settings(self.site.directory.path());
         settings.cluster = Some(ClusterSettings {
             address: Some(self.address()),
             is_root: true,
@@ -51,9 +53,9 @@ impl Host {
         self.site.wait(self.networks().follow(vec![update]));
     }
 
-    fn container(&self, name: &str, closed_for: Option<&str>) -> (Container, Ipv4Addr) {
-        let mut request = request(name, Network::Bridge, &[]);
-        request.scope = Scope {
+    fn container(&self, name: &str, closed_for: Option<&str>) -> (NetworkTestContainer, Ipv4Addr) {
+        let mut request = request(name, RequestedNetwork::Bridge, &[]);
+        request.scope = NetworkScope {
             search: vec!["services.allot".to_owned()],
             closed_for: closed_for.map(str::to_owned),
         };
@@ -81,13 +83,13 @@ impl Host {
     }
 }
 
-impl Cluster {
+impl TwoHostCluster {
     fn new() -> Self {
         needs_root();
-        let mut hosts = [1, 2].map(|number| Host {
+        let mut hosts = [1, 2].map(|number| ClusterTestHost {
             number,
             networks: None,
-            site: Site::new(),
+            site: NetworkTestSite::new(),
         });
         let other = hosts[1].site.machine.path();
         let wire = format!("ip link add lan type veth peer name lan netns {other}");
@@ -102,15 +104,15 @@ impl Cluster {
         }
         let cluster = Self(hosts);
         let ports = [published(8082, false), published(8082, true)];
-        cluster.tell(&NetworkUpdate {
-            peers: cluster.0.iter().map(Host::peer).collect(),
+        cluster.send_update(&NetworkUpdate {
+            peers: cluster.0.iter().map(ClusterTestHost::peer).collect(),
             services: vec![rows::service("web.services.allot", VIP, &ports)],
             ..NetworkUpdate::default()
         });
         cluster
     }
 
-    fn tell(&self, update: &NetworkUpdate) {
+    fn send_update(&self, update: &NetworkUpdate) {
         self.0.iter().for_each(|host| host.follow(update.clone()));
     }
 }
@@ -124,13 +126,13 @@ fn web(address: Ipv4Addr) -> NetworkEndpoint {
     endpoint(address, &frontends)
 }
 
-fn refusal(from: &Namespace, to: impl Into<SocketAddr> + Send) -> ErrorKind {
+fn refusal(from: &TestNetworkNamespace, to: impl Into<SocketAddr> + Send) -> ErrorKind {
     let connect = || TcpStream::connect_timeout(&to.into(), Duration::from_secs(5));
     from.run(connect).unwrap_err().kind()
 }
 
 /// Answers each datagram on port 81 with `name`.
-fn introduce(container: &Container, name: &'static str) {
+fn answer_with_name(container: &NetworkTestContainer, name: &'static str) {
     let bind = || UdpSocket::bind("0.0.0.0:81").unwrap();
     let socket = container.namespace.run(bind);
     std::thread::spawn(move || {
@@ -140,7 +142,7 @@ fn introduce(container: &Container, name: &'static str) {
     });
 }
 
-fn flow(from: &Namespace) -> impl Fn() -> Option<String> + use<> {
+fn flow(from: &TestNetworkNamespace) -> impl Fn() -> Option<String> + use<> {
     let socket = from.run(|| UdpSocket::bind("0.0.0.0:0").unwrap());
     socket.connect((VIP, 81)).unwrap();
     let patience = Some(Duration::from_secs(5));
@@ -155,7 +157,7 @@ fn flow(from: &Namespace) -> impl Fn() -> Option<String> + use<> {
 #[test]
 #[ignore = "needs root, iproute2 and nftables"]
 fn containers_hosts_and_outside_clients_reach_a_service_on_another_host() {
-    let cluster = Cluster::new();
+    let cluster = TwoHostCluster::new();
     let [one, two] = &cluster.0;
     let ((client, own), (server, address)) = (one.container("c", None), two.container("s", None));
     let (outside, uplink) = (&one.site.client, crate::support::MACHINE);
@@ -166,9 +168,9 @@ fn containers_hosts_and_outside_clients_reach_a_service_on_another_host() {
         refusal(outside, (uplink, 8082)),
         ErrorKind::ConnectionRefused
     );
-    cluster.tell(&endpoints([web(address)]));
+    cluster.send_update(&endpoints([web(address)]));
     for protocol in BOTH {
-        let seen = |from: &Namespace, to: IpAddr, port| from.ask(protocol, to, port);
+        let seen = |from: &TestNetworkNamespace, to: IpAddr, port| from.ask(protocol, to, port);
         let (own, gateway) = (Some(own.into()), Some(one.gateway().into()));
         assert_eq!(seen(&client.namespace, address.into(), 80), own);
         assert_eq!(seen(&client.namespace, VIP.into(), 80), own);
@@ -192,7 +194,7 @@ fn containers_hosts_and_outside_clients_reach_a_service_on_another_host() {
 #[test]
 #[ignore = "needs root, iproute2 and nftables"]
 fn a_published_port_reaches_a_backend_on_another_hosts_network() {
-    let cluster = Cluster::new();
+    let cluster = TwoHostCluster::new();
     let [one, two] = &cluster.0;
     two.site.machine.greet(31000);
     let backend = |frontend| NetworkBackend {
@@ -200,7 +202,7 @@ fn a_published_port_reaches_a_backend_on_another_hosts_network() {
         port: None,
         host_port: Some(31000),
     };
-    cluster.tell(&endpoints([NetworkEndpoint {
+    cluster.send_update(&endpoints([NetworkEndpoint {
         address: None,
         backends: [published(8082, false), on_vip(VIP, 80)]
             .map(backend)
@@ -220,15 +222,15 @@ fn a_published_port_reaches_a_backend_on_another_hosts_network() {
 #[ignore = "needs root, iproute2 and nftables"]
 fn an_agent_on_loopback_serves_declared_services_to_its_host_and_containers() {
     needs_root();
-    let site = Site::new();
-    let mut settings = settings(site.folder.path());
+    let site = NetworkTestSite::new();
+    let mut settings = settings(site.directory.path());
     settings.cluster = Some(ClusterSettings {
         address: None,
         is_root: true,
         standby: Vec::new(),
     });
     let networks = site.wait(Networks::open(settings, &BTreeSet::new()));
-    let host = Host {
+    let host = ClusterTestHost {
         number: 1,
         networks: Some(networks.unwrap()),
         site,
@@ -266,7 +268,7 @@ fn an_agent_on_loopback_serves_declared_services_to_its_host_and_containers() {
     let machine = &host.site.machine;
     machine.greet(6443);
     assert!(machine.ask(Protocol::Tcp, api, 443).is_some());
-    let scope = Scope::default();
+    let scope = NetworkScope::default();
     let dns = host.networks().cluster_dns(&scope);
     assert_eq!(host.site.wait(dns).unwrap().servers, [host.gateway()]);
 
@@ -297,15 +299,15 @@ fn an_agent_on_loopback_serves_declared_services_to_its_host_and_containers() {
 #[test]
 #[ignore = "needs root, iproute2 and nftables"]
 fn a_withdrawn_backend_keeps_its_connections_and_loses_its_udp_flows() {
-    let cluster = Cluster::new();
+    let cluster = TwoHostCluster::new();
     let [one, two] = &cluster.0;
     let (client, _) = one.container("c", None);
     let ((old, first), (new, second)) = (two.container("old", None), one.container("new", None));
-    introduce(&old, "old");
-    introduce(&new, "new");
+    answer_with_name(&old, "old");
+    answer_with_name(&new, "new");
     let ask = flow(&client.namespace);
     assert_eq!(ask(), None);
-    cluster.tell(&endpoints([web(first)]));
+    cluster.send_update(&endpoints([web(first)]));
     assert_eq!(ask().unwrap(), "old");
     let listener = old
         .namespace
@@ -315,12 +317,12 @@ fn a_withdrawn_backend_keeps_its_connections_and_loses_its_udp_flows() {
         .run(|| TcpStream::connect((VIP, 82)).unwrap());
     let (mut accepted, _) = listener.accept().unwrap();
 
-    cluster.tell(&endpoints([web(second)]));
+    cluster.send_update(&endpoints([web(second)]));
     let reached = (0..40).map(|_| flow(&client.namespace)().unwrap());
     assert_eq!(reached.collect::<BTreeSet<_>>().len(), 2);
 
     let ready = Some(false);
-    cluster.tell(&endpoints([NetworkEndpoint {
+    cluster.send_update(&endpoints([NetworkEndpoint {
         ready,
         ..web(first)
     }]));
@@ -328,7 +330,7 @@ fn a_withdrawn_backend_keeps_its_connections_and_loses_its_udp_flows() {
     stream.write_all(b"!").unwrap();
     accepted.read_exact(&mut [0]).unwrap();
 
-    cluster.tell(&NetworkUpdate {
+    cluster.send_update(&NetworkUpdate {
         removed_endpoints: vec![first.to_string()],
         ..NetworkUpdate::default()
     });
@@ -340,7 +342,7 @@ fn a_withdrawn_backend_keeps_its_connections_and_loses_its_udp_flows() {
 #[test]
 #[ignore = "needs root, iproute2 and nftables"]
 fn scaling_through_many_sizes_leaves_few_maps() {
-    let cluster = Cluster::new();
+    let cluster = TwoHostCluster::new();
     let [one, _] = &cluster.0;
     let rules = || one.site.machine.sh("nft -a list ruleset");
     let table = |rules: String| Some(rules.lines().find(|line| line.contains("-lb"))?.to_owned());
@@ -358,10 +360,10 @@ fn scaling_through_many_sizes_leaves_few_maps() {
 #[test]
 #[ignore = "needs root, iproute2 and nftables"]
 fn a_closed_container_admits_its_team_hosts_and_published_ports() {
-    let cluster = Cluster::new();
+    let cluster = TwoHostCluster::new();
     let [one, two] = &cluster.0;
     let (_closed, address) = two.container("closed", Some("a"));
-    cluster.tell(&endpoints([web(address)]));
+    cluster.send_update(&endpoints([web(address)]));
     for host in [one, two] {
         let ((mate, own), (other, foreign)) =
             (host.container("m", None), host.container("o", None));
@@ -370,7 +372,7 @@ fn a_closed_container_admits_its_team_hosts_and_published_ports() {
             team,
             ..endpoint(foreign, &[])
         };
-        cluster.tell(&endpoints([endpoint(own, &[]), stranger]));
+        cluster.send_update(&endpoints([endpoint(own, &[]), stranger]));
         for to in [address, VIP] {
             assert!(mate.namespace.ask(Protocol::Tcp, to, 80).is_some());
             assert!(host.site.machine.ask(Protocol::Tcp, to, 80).is_some());
@@ -391,11 +393,11 @@ fn a_closed_container_admits_its_team_hosts_and_published_ports() {
 #[test]
 #[ignore = "needs root, iproute2 and nftables"]
 fn balancing_survives_a_restart_and_leaving_removes_everything() {
-    let mut cluster = Cluster::new();
+    let mut cluster = TwoHostCluster::new();
     let (_server, address) = cluster.0[1].container("s", None);
-    cluster.tell(&endpoints([web(address)]));
+    cluster.send_update(&endpoints([web(address)]));
     let one = &mut cluster.0[0];
-    let works = |host: &Host| {
+    let works = |host: &ClusterTestHost| {
         let outside = &host.site.client;
         outside
             .ask(Protocol::Tcp, crate::support::MACHINE, 8082)
@@ -433,8 +435,8 @@ fn balancing_survives_a_restart_and_leaving_removes_everything() {
 
 #[test]
 #[ignore = "needs root, iproute2 and nftables"]
-fn what_does_not_work_is_reported_until_it_does() {
-    let cluster = Cluster::new();
+fn problems_are_reported_until_they_are_fixed() {
+    let cluster = TwoHostCluster::new();
     let [one, two] = &cluster.0;
     let taken = one
         .site

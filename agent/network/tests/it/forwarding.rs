@@ -2,15 +2,17 @@
 
 use std::net::Ipv4Addr;
 
-use allotment_network::{Network, Networks, Protocol};
+use allotment_network::{Networks, Protocol, RequestedNetwork};
 
-use crate::support::{CLIENT, MACHINE, Namespace, Site, needs_root, request, settings};
+use crate::support::{
+    CLIENT, MACHINE, NetworkTestSite, TestNetworkNamespace, needs_root, request, settings,
+};
 
 const BEHIND: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 2);
 
 /// A site whose client routes a second network through the machine, and a server in that network.
-fn site(forwarding: &str) -> (Site, Namespace) {
-    let (site, server) = (Site::new(), Namespace::new());
+fn site(forwarding: &str) -> (NetworkTestSite, TestNetworkNamespace) {
+    let (site, server) = (NetworkTestSite::new(), TestNetworkNamespace::new());
     site.machine.sh(&format!(
         "echo {forwarding} > /proc/sys/net/ipv4/ip_forward
          ip link add second type veth peer name second netns {}
@@ -26,11 +28,11 @@ fn site(forwarding: &str) -> (Site, Namespace) {
     (site, server)
 }
 
-fn routes(site: &Site) -> bool {
+fn routes(site: &NetworkTestSite) -> bool {
     site.client.ask(Protocol::Tcp, BEHIND, 80).is_some()
 }
 
-fn forwarding(site: &Site) -> String {
+fn forwarding(site: &NetworkTestSite) -> String {
     site.machine.sh("cat /proc/sys/net/ipv4/ip_forward")
 }
 
@@ -40,7 +42,10 @@ fn only_container_traffic_is_forwarded() {
     needs_root();
     let (site, _server) = site("0");
     let networks = site.open(&[]);
-    let web = site.container(&networks, request("web", Network::Bridge, &[(8080, 80)]));
+    let web = site.container(
+        &networks,
+        request("web", RequestedNetwork::Bridge, &[(8080, 80)]),
+    );
     let check = || {
         assert!(web.namespace.ask(Protocol::Tcp, BEHIND, 80).is_some());
         assert_eq!(site.client.ask(Protocol::Tcp, MACHINE, 8080), Some(CLIENT));
@@ -66,7 +71,7 @@ fn a_router_stays_a_router() {
     needs_root();
     let (site, _server) = site("1");
     let networks = site.open(&[]);
-    let _web = site.container(&networks, request("web", Network::Bridge, &[]));
+    let _web = site.container(&networks, request("web", RequestedNetwork::Bridge, &[]));
     assert!(routes(&site));
     site.wait(networks.leave());
     assert!(routes(&site));
@@ -78,10 +83,10 @@ fn the_last_agent_of_a_host_disables_forwarding() {
     needs_root();
     let (site, _server) = site("0");
     let first = site.open(&[]);
-    let _one = site.container(&first, request("one", Network::Bridge, &[]));
-    let settings = settings(&site.folder.path().join("second"));
+    let _one = site.container(&first, request("one", RequestedNetwork::Bridge, &[]));
+    let settings = settings(&site.directory.path().join("second"));
     let second = site.wait(Networks::open(settings, &[].into())).unwrap();
-    let two = site.container(&second, request("two", Network::Bridge, &[]));
+    let two = site.container(&second, request("two", RequestedNetwork::Bridge, &[]));
     site.wait(first.leave());
     assert!(two.namespace.ask(Protocol::Tcp, BEHIND, 80).is_some());
     assert!(!routes(&site));

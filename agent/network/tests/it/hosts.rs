@@ -2,9 +2,9 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use allotment_network::{Network, Protocol, Request, firewall_advice};
+use allotment_network::{NetworkAttachRequest, Protocol, RequestedNetwork, firewall_advice};
 
-use crate::support::{CLIENT, MACHINE, Site, needs_root, request};
+use crate::support::{CLIENT, MACHINE, NetworkTestSite, needs_root, request};
 
 const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 const SECOND: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 9));
@@ -13,7 +13,7 @@ const SECOND: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 9));
 #[ignore = "needs root, iproute2 and nftables"]
 fn containers_get_the_mtu_of_the_uplink() {
     needs_root();
-    let site = Site::new();
+    let site = NetworkTestSite::new();
     let networks = site.open(&[]);
     let two_paths = "ip route replace default nexthop via 192.0.2.2 nexthop via 192.0.2.3";
     for (change, mtu) in [
@@ -25,7 +25,7 @@ fn containers_get_the_mtu_of_the_uplink() {
     ] {
         site.machine.sh(change);
         let name = format!("c{mtu}");
-        let container = site.container(&networks, request(&name, Network::Bridge, &[]));
+        let container = site.container(&networks, request(&name, RequestedNetwork::Bridge, &[]));
         let link = container.namespace.sh("ip -o link show eth0");
         assert!(link.contains(&format!(" mtu {mtu} ")), "{change}: {link}");
     }
@@ -56,11 +56,14 @@ fn containers_pass_a_final_reject_and_the_host_stays_closed() {
     needs_root();
     let iptables = "iptables -A INPUT -i wire -j REJECT; iptables -A FORWARD -j REJECT";
     for firewall in [FIREWALLD, iptables] {
-        let site = Site::new();
+        let site = NetworkTestSite::new();
         site.machine.sh(firewall);
         let before = site.machine.sh("nft -s list ruleset");
         let networks = site.open(&[]);
-        let web = site.container(&networks, request("web", Network::Bridge, &[(8080, 80)]));
+        let web = site.container(
+            &networks,
+            request("web", RequestedNetwork::Bridge, &[(8080, 80)]),
+        );
         site.client.greet(80);
         site.machine.greet(5051);
         let works = || {
@@ -82,7 +85,7 @@ fn containers_pass_a_final_reject_and_the_host_stays_closed() {
 #[ignore = "needs root, iproute2 and nftables"]
 fn an_operators_final_reject_is_reported() {
     needs_root();
-    let site = Site::new();
+    let site = NetworkTestSite::new();
     let advice = |rule: &str| {
         let chain = "add chain inet site out { type filter hook forward priority 0; }";
         let script = format!("nft 'add table inet site; {chain}; add rule inet site out {rule}'");
@@ -93,7 +96,7 @@ fn an_operators_final_reject_is_reported() {
     assert!(advice("counter drop")[0].contains("nft insert rule inet site out"));
 }
 
-fn on(host_ip: IpAddr, mut request: Request) -> Request {
+fn on(host_ip: IpAddr, mut request: NetworkAttachRequest) -> NetworkAttachRequest {
     for port in &mut request.ports {
         port.host_ip = Some(host_ip);
     }
@@ -104,11 +107,11 @@ fn on(host_ip: IpAddr, mut request: Request) -> Request {
 #[ignore = "needs root, iproute2 and nftables"]
 fn a_port_on_one_address_is_closed_on_the_others_across_a_restart() {
     needs_root();
-    let site = Site::new();
+    let site = NetworkTestSite::new();
     site.machine
         .sh(&format!("ip addr add {SECOND}/24 dev wire"));
     let networks = site.open(&[]);
-    let bridge = |name, port| request(name, Network::Bridge, &[(port, 80)]);
+    let bridge = |name, port| request(name, RequestedNetwork::Bridge, &[(port, 80)]);
     let _local = site.container(&networks, on(LOOPBACK, bridge("local", 8080)));
     let _second = site.container(&networks, on(SECOND, bridge("second", 8081)));
     let check = || {

@@ -6,27 +6,27 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::process::Command;
 
-use allotment_network::{Network, Networks, Protocol};
+use allotment_network::{Networks, Protocol, RequestedNetwork};
 
-use crate::support::{Namespace, Site, needs_root, request, settings};
+use crate::support::{NetworkTestSite, TestNetworkNamespace, needs_root, request, settings};
 
 /// The environment variable that makes this test binary run on the test host, with its own
 /// `resolv.conf`.
-const FOLDER: &str = "ALLOT_TEST_RESOLVER_FOLDER";
+const DIRECTORY_VARIABLE: &str = "ALLOT_TEST_RESOLVER_FOLDER";
 
 #[test]
 #[ignore = "needs root, iproute2 and nftables"]
 fn a_server_on_loopback_is_asked_through_the_gateway() {
     needs_root();
-    if let Some(folder) = std::env::var_os(FOLDER) {
-        return ask(Path::new(&folder));
+    if let Some(directory) = std::env::var_os(DIRECTORY_VARIABLE) {
+        return ask(Path::new(&directory));
     }
-    let site = Site::new();
-    let folder = site.folder.path();
+    let site = NetworkTestSite::new();
+    let directory = site.directory.path();
     let file = "nameserver 127.0.0.1\nsearch example\n";
-    std::fs::write(folder.join("resolv.conf"), file).unwrap();
+    std::fs::write(directory.join("resolv.conf"), file).unwrap();
     let script = format!(
-        "mount --bind ${FOLDER}/resolv.conf /etc/resolv.conf
+        "mount --bind ${DIRECTORY_VARIABLE}/resolv.conf /etc/resolv.conf
          behind=/run/systemd/resolve/resolv.conf
          [ ! -e $behind ] || mount --bind /dev/null $behind
          exec $0 resolver::a_server_on_loopback_is_asked_through_the_gateway --exact --ignored --nocapture"
@@ -35,27 +35,27 @@ fn a_server_on_loopback_is_asked_through_the_gateway() {
         let mut machine = Command::new("unshare");
         machine.args(["-m", "sh", "-ec", &script]);
         machine.arg(std::env::current_exe().unwrap());
-        machine.env(FOLDER, folder).output().unwrap()
+        machine.env(DIRECTORY_VARIABLE, directory).output().unwrap()
     });
     let said = String::from_utf8_lossy(&output.stdout);
     assert!(said.contains("ok. 1 passed"), "{output:?}");
 }
 
-fn ask(folder: &Path) {
+fn ask(directory: &Path) {
     let here = File::open("/proc/thread-self/ns/net").unwrap();
-    Namespace(here.into()).greet_at(SocketAddr::from((Ipv4Addr::LOCALHOST, 53)));
+    TestNetworkNamespace(here.into()).greet_at(SocketAddr::from((Ipv4Addr::LOCALHOST, 53)));
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let (_networks, attached) = runtime.block_on(async {
-        let networks = Networks::open(settings(folder), &BTreeSet::new()).await;
+        let networks = Networks::open(settings(directory), &BTreeSet::new()).await;
         let networks = networks.unwrap();
-        let request = request("web", Network::Bridge, &[]);
+        let request = request("web", RequestedNetwork::Bridge, &[]);
         let attached = networks.attach(request).await.unwrap();
         (networks, attached)
     });
     let gateway = attached.gateway.unwrap();
     assert_eq!(attached.dns.servers, [gateway]);
     assert_eq!(attached.dns.search, ["example"]);
-    let container = Namespace(attached.namespace);
+    let container = TestNetworkNamespace(attached.namespace);
     for protocol in [Protocol::Tcp, Protocol::Udp] {
         let asked_as = container.ask(protocol, gateway, 53);
         assert_eq!(asked_as, Some(Ipv4Addr::LOCALHOST.into()), "{protocol}");

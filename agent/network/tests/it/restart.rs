@@ -10,20 +10,25 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
-use allotment_network::{Network, Networks, Protocol};
+use allotment_network::{Networks, Protocol, RequestedNetwork};
 use tokio::task::JoinSet;
 
-use crate::support::{CLIENT, MACHINE, Namespace, Site, needs_root, request, settings};
+use crate::support::{
+    CLIENT, MACHINE, NetworkTestSite, TestNetworkNamespace, needs_root, request, settings,
+};
 
 #[test]
 #[ignore = "needs root, iproute2, nftables and iptables"]
-fn an_agent_that_leaves_for_good_leaves_nothing() {
+fn an_agent_that_leaves_permanently_cleans_up_everything() {
     needs_root();
-    let site = Site::new();
+    let site = NetworkTestSite::new();
     site.machine.sh("iptables -P FORWARD DROP");
     let before = site.machine.sh("nft list ruleset");
     let networks = site.open(&[]);
-    let _web = site.container(&networks, request("web", Network::Bridge, &[(8080, 80)]));
+    let _web = site.container(
+        &networks,
+        request("web", RequestedNetwork::Bridge, &[(8080, 80)]),
+    );
     site.machine.sh("iptables -P FORWARD ACCEPT");
     site.wait(networks.leave());
     assert!(site.links().is_empty(), "{:?}", site.links());
@@ -32,23 +37,26 @@ fn an_agent_that_leaves_for_good_leaves_nothing() {
 }
 
 /// The environment variable that makes this test binary act as an agent.
-const FOLDER: &str = "ALLOT_TEST_NETWORK_FOLDER";
+const DIRECTORY_VARIABLE: &str = "ALLOT_TEST_NETWORK_FOLDER";
 
 #[test]
 #[ignore = "needs root, iproute2 and nftables"]
 fn containers_that_still_run_keep_their_network_and_others_leave_nothing() {
     needs_root();
-    let site = Site::new();
+    let site = NetworkTestSite::new();
     let networks = site.open(&[]);
     let ports = [(8080, 80), (8082, 82)];
-    let web = site.container(&networks, request("web", Network::Bridge, &ports));
+    let web = site.container(&networks, request("web", RequestedNetwork::Bridge, &ports));
     let listener = web
         .namespace
         .run(|| TcpListener::bind("0.0.0.0:82").unwrap());
     let connect = || TcpStream::connect((MACHINE, 8082)).unwrap();
     let mut client = site.client.run(connect);
     let (mut server, _) = listener.accept().unwrap();
-    let old = site.container(&networks, request("old", Network::Bridge, &[(8081, 80)]));
+    let old = site.container(
+        &networks,
+        request("old", RequestedNetwork::Bridge, &[(8081, 80)]),
+    );
     drop(networks);
     // No agent is running, but links and rules keep working.
     assert_eq!(site.client.ask(Protocol::Tcp, MACHINE, 8080), Some(CLIENT));
@@ -68,7 +76,10 @@ fn containers_that_still_run_keep_their_network_and_others_leave_nothing() {
         assert_eq!(site.client.ask(protocol, MACHINE, 8081), None);
     }
     assert_eq!(site.links().len(), 2, "{:?}", site.links());
-    let new = site.container(&networks, request("new", Network::Bridge, &[(8081, 80)]));
+    let new = site.container(
+        &networks,
+        request("new", RequestedNetwork::Bridge, &[(8081, 80)]),
+    );
     assert!(new.address != web.address && new.address != old.address);
     drop(networks);
 
@@ -79,8 +90,8 @@ fn containers_that_still_run_keep_their_network_and_others_leave_nothing() {
 
 /// The body of the agent subprocess. It runs until it is killed, and prints each completed step.
 #[expect(clippy::print_stdout, reason = "the test reads these lines")]
-fn be_an_agent(folder: &Path) {
-    let settings = settings(folder);
+fn be_an_agent(directory: &Path) {
+    let settings = settings(directory);
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(async {
         let networks = Arc::new(Networks::open(settings, &BTreeSet::new()).await.unwrap());
@@ -91,7 +102,7 @@ fn be_an_agent(folder: &Path) {
                 for n in 0.. {
                     let name = format!("{worker}-{n}");
                     let ports = [(9000 + 1000 * worker + n, 80)];
-                    let request = request(&name, Network::Bridge, &ports);
+                    let request = request(&name, RequestedNetwork::Bridge, &ports);
                     let attached = networks.attach(request).await.unwrap();
                     println!("\n+ {name} {}", attached.namespace.as_raw_fd());
                     if n % 3 == 2 {
@@ -110,10 +121,10 @@ fn be_an_agent(folder: &Path) {
 #[ignore = "needs root, iproute2 and nftables"]
 fn an_agent_may_be_killed_at_any_instant() {
     needs_root();
-    if let Some(folder) = std::env::var_os(FOLDER) {
-        return be_an_agent(Path::new(&folder));
+    if let Some(directory) = std::env::var_os(DIRECTORY_VARIABLE) {
+        return be_an_agent(Path::new(&directory));
     }
-    let site = Site::new();
+    let site = NetworkTestSite::new();
     // The shared infrastructure is set up before the first container. Afterwards, four containers
     // are attached at a time.
     let early = [4, 8, 12, 16, 20, 24].map(|milliseconds| (milliseconds, 0));
@@ -123,7 +134,7 @@ fn an_agent_may_be_killed_at_any_instant() {
             let mut agent = Command::new(std::env::current_exe().unwrap());
             agent.arg("restart::an_agent_may_be_killed_at_any_instant");
             agent.args(["--exact", "--ignored", "--nocapture"]);
-            agent.env(FOLDER, site.folder.path());
+            agent.env(DIRECTORY_VARIABLE, site.directory.path());
             agent.stdout(Stdio::piped()).spawn().unwrap()
         });
         let mut said = BufReader::new(agent.stdout.take().unwrap()).lines();
@@ -136,7 +147,7 @@ fn an_agent_may_be_killed_at_any_instant() {
                     // Hold the namespace open, or it would disappear with its agent.
                     let path = format!("/proc/{process}/fd/{fd}");
                     if let Ok(namespace) = File::open(path) {
-                        live.insert(name.to_owned(), Namespace(namespace.into()));
+                        live.insert(name.to_owned(), TestNetworkNamespace(namespace.into()));
                     }
                 }
                 ["-", name] => drop(live.remove(name)),

@@ -6,27 +6,27 @@ use std::net::{IpAddr, TcpListener};
 use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
 
-use allotment_network::{Attached, Network, Networks, Protocol};
+use allotment_network::{AttachedNetwork, Networks, Protocol, RequestedNetwork};
 use nix::sys::stat::fstat;
 
-use crate::support::{CLIENT, MACHINE, Namespace, Site, needs_root, request};
+use crate::support::{CLIENT, MACHINE, NetworkTestSite, TestNetworkNamespace, needs_root, request};
 
 fn number(namespace: &OwnedFd) -> u64 {
     fstat(namespace).unwrap().st_ino
 }
 
-fn connect(site: &Site, networks: &Networks, container: &str) -> Attached {
-    let request = request(container, Network::Bridge, &[(8080, 80)]);
+fn connect(site: &NetworkTestSite, networks: &Networks, container: &str) -> AttachedNetwork {
+    let request = request(container, RequestedNetwork::Bridge, &[(8080, 80)]);
     site.wait(networks.attach(request)).unwrap()
 }
 
 #[test]
 #[ignore = "needs root, iproute2 and nftables"]
-fn a_network_serves_again_unless_something_is_left_in_it() {
+fn a_namespace_is_reused_unless_a_socket_is_left_in_it() {
     needs_root();
-    let site = Site::new();
+    let site = NetworkTestSite::new();
     let networks = site.open(&[]);
-    let address = |attached: &Attached| attached.addresses[0];
+    let address = |attached: &AttachedNetwork| attached.addresses[0];
 
     let began = Instant::now();
     let clean = connect(&site, &networks, "clean");
@@ -34,7 +34,8 @@ fn a_network_serves_again_unless_something_is_left_in_it() {
     let busy = connect(&site, &networks, "busy");
     let busy_number = number(&busy.namespace);
     let busy_address: IpAddr = address(&busy);
-    let listener = Namespace(busy.namespace).run(|| TcpListener::bind("0.0.0.0:80").unwrap());
+    let listener =
+        TestNetworkNamespace(busy.namespace).run(|| TcpListener::bind("0.0.0.0:80").unwrap());
     site.wait(networks.detach_unchanged("busy"));
     // An address is reused only after all others.
     for n in 2..253 {
@@ -48,7 +49,7 @@ fn a_network_serves_again_unless_something_is_left_in_it() {
     // On a very slow machine the spare namespace has expired by now.
     let is_slow = began.elapsed() > Duration::from_secs(25);
     assert!(is_slow || number(&next.namespace) == number(&clean.namespace));
-    Namespace(next.namespace).greet(80);
+    TestNetworkNamespace(next.namespace).greet(80);
     assert_eq!(site.client.ask(Protocol::Tcp, MACHINE, 8080), Some(CLIENT));
     site.wait(networks.detach("next"));
 

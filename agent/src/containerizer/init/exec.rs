@@ -15,15 +15,15 @@ use nix::sys::prctl;
 use nix::sys::stat::fstat;
 use nix::unistd::{Gid, Pid, Uid, fchown, getpid};
 
-use super::super::isolators::see_own_processes;
+use super::super::isolators::remount_proc;
 use super::super::protocol::journal::JOURNAL_FD;
-use super::super::protocol::report::Report;
+use super::super::protocol::report::InitReport;
 use super::super::sys;
-use super::super::sys::{ChildStack, Stage, Streams, TaskPlan};
-use super::logs::{Bound, Logs};
+use super::super::sys::{ChildStack, SpawnStage, TaskPlan, TaskStreams};
+use super::logs::{LogStreamSettings, TaskLogs};
 use super::process::{
-    DESTROY, Ordered, REPORT_FD, Reach, append, be_born, last_report, launcher_is_gone,
-    number_outside, watch,
+    DESTROY, REPORT_FD, SignalPolicy, SignalScope, append, host_pid, last_report, launcher_is_gone,
+    record_init_start, watch,
 };
 
 /// The parameters of one exec init.
@@ -37,13 +37,13 @@ pub(in super::super) struct ExecInit {
     /// into the container's PID namespace.
     pub(in super::super) namespaces: CloneFlags,
     pub(in super::super) task: TaskPlan,
-    pub(in super::super) stdio: Stdio,
-    pub(in super::super) life: Life,
+    pub(in super::super) stdio: ExecStdio,
+    pub(in super::super) lifetime: ExecLifetime,
 }
 
 /// The program's standard streams.
 #[derive(Debug)]
-pub(in super::super) enum Stdio {
+pub(in super::super) enum ExecStdio {
     /// Streams whose other ends another process holds.
     Passed {
         /// Stdin, stdout and stderr.
@@ -54,69 +54,75 @@ pub(in super::super) enum Stdio {
     /// Empty stdin; stdout and stderr go to files in the program's sandbox.
     Logged {
         /// The empty stdin.
-        nothing: OwnedFd,
-        folder: OwnedFd,
-        bounds: [Bound; 2],
+        empty_stdin: OwnedFd,
+        directory: OwnedFd,
+        log_settings: [LogStreamSettings; 2],
     },
 }
 
-impl Stdio {
+impl ExecStdio {
     fn descriptors(&self) -> Vec<RawFd> {
         match self {
             Self::Passed { streams, .. } => streams.iter().map(AsRawFd::as_raw_fd).collect(),
             Self::Logged {
-                nothing, folder, ..
-            } => vec![nothing.as_raw_fd(), folder.as_raw_fd()],
+                empty_stdin,
+                directory,
+                ..
+            } => vec![empty_stdin.as_raw_fd(), directory.as_raw_fd()],
         }
     }
 }
 
 /// How long an exec init lives, unless its program or its container exits first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in super::super) enum Life {
+pub(in super::super) enum ExecLifetime {
     /// As long as the launcher.
     Session,
     /// As long as any other container. Its reports are also written to the journal.
     Container {
         /// Whether it survives the launcher.
-        outlives: bool,
+        outlives_launcher: bool,
     },
 }
 
 impl ExecInit {
     /// Runs the exec init; never returns to the launcher's code.
     pub(in super::super) fn run(self, stack: &mut ChildStack) -> ! {
-        let (uuid, life) = (self.uuid, self.life);
+        let (uuid, lifetime) = (self.uuid, self.lifetime);
         let in_pid_namespace = self.namespaces.contains(CloneFlags::CLONE_NEWPID);
         // As in an init, this happens before the launcher's lock is closed with its other
         // descriptors.
-        let entered = match life {
-            Life::Session => Ok(()),
-            Life::Container { .. } => number_outside(in_pid_namespace)
-                .and_then(|pid| be_born(uuid, pid, false))
-                .map_err(|errno| (Stage::Journal, errno)),
+        let entered = match lifetime {
+            ExecLifetime::Session => Ok(()),
+            ExecLifetime::Container { .. } => host_pid(in_pid_namespace)
+                .and_then(|pid| record_init_start(uuid, pid, false))
+                .map_err(|errno| (SpawnStage::Journal, errno)),
         };
-        let mut kept = vec![0, 1, 2, REPORT_FD, self.container.as_raw_fd()];
-        kept.extend(self.stdio.descriptors());
-        kept.extend(self.task.descriptors());
-        if life != Life::Session {
-            kept.push(JOURNAL_FD);
+        let mut kept_fds = vec![0, 1, 2, REPORT_FD, self.container.as_raw_fd()];
+        kept_fds.extend(self.stdio.descriptors());
+        kept_fds.extend(self.task.descriptors());
+        if lifetime != ExecLifetime::Session {
+            kept_fds.push(JOURNAL_FD);
         }
-        sys::close_all_but(kept);
-        let _ = prctl::set_name(match life {
-            Life::Session => c"allot-session",
-            Life::Container { .. } => c"allot-nested",
+        sys::close_all_but(kept_fds);
+        let _ = prctl::set_name(match lifetime {
+            ExecLifetime::Session => c"allot-session",
+            ExecLifetime::Container { .. } => c"allot-nested",
         });
         let _ = prctl::set_child_subreaper(true);
-        if life != (Life::Container { outlives: true }) {
+        if lifetime
+            != (ExecLifetime::Container {
+                outlives_launcher: true,
+            })
+        {
             let _ = prctl::set_pdeathsig(DESTROY);
             if launcher_is_gone() {
                 sys::exit_now(1);
             }
         }
-        let report = |report: Report| {
+        let report = |report: InitReport| {
             let record = report.encode(uuid);
-            if life != Life::Session {
+            if lifetime != ExecLifetime::Session {
                 // Write the journal first, for a later launcher.
                 let _ = append(JOURNAL_FD, &record);
             }
@@ -125,18 +131,18 @@ impl ExecInit {
         };
         match entered.and_then(|()| self.start(stack)) {
             Ok((main, mut logs)) => {
-                report(Report::Started);
-                let reach = reach();
-                let ordered = Ordered {
+                report(InitReport::Started);
+                let scope = signal_scope();
+                let signal_policy = SignalPolicy {
                     only_outside: in_pid_namespace,
                     stop_signal: None,
                 };
-                let ended = watch(main, reach, ordered, logs.as_mut());
+                let ended = watch(main, scope, signal_policy, logs.as_mut());
                 report(last_report(ended, logs.as_mut()));
                 sys::exit_now(0)
             }
             Err((stage, errno)) => {
-                report(Report::Failed {
+                report(InitReport::Failed {
                     stage: stage as i32,
                     errno: errno as i32,
                 });
@@ -147,24 +153,24 @@ impl ExecInit {
 
     /// Starts the program. Only the program holds the streams afterwards, so their other ends see
     /// EOF once it and all its descendants have exited.
-    fn start(self, stack: &mut ChildStack) -> Result<(Pid, Option<Logs>), (Stage, Errno)> {
+    fn start(self, stack: &mut ChildStack) -> Result<(Pid, Option<TaskLogs>), (SpawnStage, Errno)> {
         let rest = self.namespaces - CloneFlags::CLONE_NEWPID;
         if !rest.is_empty() {
-            setns(self.container.as_fd(), rest).map_err(|errno| (Stage::Enter, errno))?;
+            setns(self.container.as_fd(), rest).map_err(|errno| (SpawnStage::Enter, errno))?;
         }
         let owner = self.task.owner();
         let mut logs = None;
         let (streams, terminal) = match self.stdio {
-            Stdio::Passed { streams, terminal } => (streams, terminal),
-            Stdio::Logged {
-                nothing,
-                folder,
-                bounds,
+            ExecStdio::Passed { streams, terminal } => (streams, terminal),
+            ExecStdio::Logged {
+                empty_stdin,
+                directory,
+                log_settings,
             } => {
-                let opened = Logs::open_in(&folder, owner, bounds);
-                let (opened, [out, err]) = opened.map_err(|errno| (Stage::Output, errno))?;
+                let opened = TaskLogs::open_in(&directory, owner, log_settings);
+                let (opened, [out, err]) = opened.map_err(|errno| (SpawnStage::Output, errno))?;
                 logs = Some(opened);
-                ([nothing, out, err], false)
+                ([empty_stdin, out, err], false)
             }
         };
         let [input, output, error] = &streams;
@@ -182,24 +188,24 @@ impl ExecInit {
                 // Lets the program open its terminal by name.
                 let _ = fchown(input, Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid)));
             }
-            Streams::Terminal(input.as_raw_fd())
+            TaskStreams::Terminal(input.as_raw_fd())
         } else {
-            Streams::All([input.as_raw_fd(), output.as_raw_fd(), error.as_raw_fd()])
+            TaskStreams::All([input.as_raw_fd(), output.as_raw_fd(), error.as_raw_fd()])
         };
         Ok((sys::spawn_task(&self.task, given, stack)?, logs))
     }
 }
 
 /// How this process can signal the program's processes.
-fn reach() -> Reach {
+fn signal_scope() -> SignalScope {
     // In a PID namespace without its own `/proc`, the listed PIDs refer to different processes
     // here. Mounting another `/proc` may not be possible either.
     let is_listed = || {
         fs::read_link("/proc/self").is_ok_and(|link| link.to_str() == Some(&getpid().to_string()))
     };
-    if is_listed() || see_own_processes().is_ok() && is_listed() {
-        Reach::GroupAndTree
+    if is_listed() || remount_proc().is_ok() && is_listed() {
+        SignalScope::GroupAndTree
     } else {
-        Reach::Group
+        SignalScope::Group
     }
 }

@@ -26,7 +26,7 @@ const CHUNKS_PER_TURN: usize = 4;
 
 /// The size limit and file settings of one stream.
 #[derive(Debug, Clone, Copy, Default)]
-pub(in super::super) struct Bound {
+pub(in super::super) struct LogStreamSettings {
     /// The size limit in bytes; 0 for none.
     pub(in super::super) size_max: u64,
     pub(in super::super) files_max: u32,
@@ -38,17 +38,17 @@ pub(in super::super) struct Bound {
 
 /// The captured output of one task.
 #[derive(Debug)]
-pub(in super::super) struct Logs {
-    streams: Vec<Stream>,
+pub(in super::super) struct TaskLogs {
+    streams: Vec<CapturedStream>,
     /// The task's side of its terminal. Holding it open here keeps the terminal alive whatever the
     /// task does with its own descriptors.
     terminal: Option<OwnedFd>,
 }
 
 #[derive(Debug)]
-struct Stream {
+struct CapturedStream {
     name: &'static str,
-    bound: Bound,
+    settings: LogStreamSettings,
     directory: OwnedFd,
     owner: Option<(Uid, Gid)>,
     pipe: OwnedFd,
@@ -57,37 +57,40 @@ struct Stream {
     /// Whether the pipe has reached EOF or failed.
     ended: bool,
     /// Why some output could not be written.
-    lost: Option<Errno>,
+    write_error: Option<Errno>,
 }
 
 /// The write ends of a task's output pipes.
-pub(super) type Ends = [OwnedFd; 2];
+pub(super) type PipeWriteEnds = [OwnedFd; 2];
 
-impl Logs {
+impl TaskLogs {
     /// Opens files and pipes in a sandbox that belongs to `owner`.
     pub(in super::super) fn open(
         sandbox: &CStr,
         owner: Option<(u32, u32)>,
-        bounds: [Bound; 2],
-    ) -> Result<(Self, Ends), Errno> {
-        Self::open_in(&folder(sandbox)?, owner, bounds)
+        settings: [LogStreamSettings; 2],
+    ) -> Result<(Self, PipeWriteEnds), Errno> {
+        Self::open_in(&open_sandbox(sandbox)?, owner, settings)
     }
 
     /// Like `open`, for a sandbox directory that is already open.
     pub(super) fn open_in(
         sandbox: &OwnedFd,
         owner: Option<(u32, u32)>,
-        bounds: [Bound; 2],
-    ) -> Result<(Self, Ends), Errno> {
+        bounds: [LogStreamSettings; 2],
+    ) -> Result<(Self, PipeWriteEnds), Errno> {
         let owner = ids(owner);
-        let open = |name, bound| {
+        let open = |name, settings| {
             let (pipe, end) = pipe2(OFlag::O_CLOEXEC)?;
             fcntl(&pipe, FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
             if let Some((uid, gid)) = owner {
                 // Lets the task open /dev/stdout.
                 fchown(&end, Some(uid), Some(gid))?;
             }
-            Ok((Stream::open(name, sandbox, owner, bound, pipe)?, end))
+            Ok((
+                CapturedStream::open(name, sandbox, owner, settings, pipe)?,
+                end,
+            ))
         };
         let [stdout, stderr] = bounds;
         let names = if stdout.is_hidden { HIDDEN } else { PLAIN };
@@ -107,34 +110,35 @@ impl Logs {
 
     /// Opens a terminal, with the init's side at the given descriptor number, and files in a
     /// sandbox that belongs to `owner`. All terminal output goes to `stdout`.
-    pub(super) fn of_terminal(
+    pub(super) fn open_terminal(
         sandbox: &CStr,
         owner: Option<(u32, u32)>,
-        [bound, _]: [Bound; 2],
-        (size, ours): (WindowSize, RawFd),
+        [settings, _]: [LogStreamSettings; 2],
+        (size, master_fd): (WindowSize, RawFd),
     ) -> Result<(Self, RawFd), Errno> {
         let owner = ids(owner);
         let opened = sys::open_terminal(size)
             .map_err(|error| Errno::from_raw(error.raw_os_error().unwrap_or(nix::libc::EIO)))?;
         let (pipe, low) = opened;
         // Move the task's side first: it may have the descriptor number that the init's side needs.
-        let theirs = sys::dup_above(low.as_fd(), 10)?;
+        let task_side = sys::dup_above(low.as_fd(), 10)?;
         drop(low);
-        sys::park_fd(pipe, ours)?;
-        let pipe = sys::adopt_fd(ours)?;
+        sys::move_fd_to(pipe, master_fd)?;
+        let pipe = sys::adopt_fd(master_fd)?;
         if let Some((uid, gid)) = owner {
             // Lets the task open its terminal by name.
-            fchown(&theirs, Some(uid), Some(gid))?;
+            fchown(&task_side, Some(uid), Some(gid))?;
         }
-        let stream = Stream::open("stdout", &folder(sandbox)?, owner, bound, pipe)?;
+        let stream =
+            CapturedStream::open("stdout", &open_sandbox(sandbox)?, owner, settings, pipe)?;
         // Create an empty `stderr` for readers that expect the file.
         create(stream.directory.as_fd(), "stderr", owner)?;
-        let number = theirs.as_raw_fd();
+        let task_fd = task_side.as_raw_fd();
         let logs = Self {
             streams: vec![stream],
-            terminal: Some(theirs),
+            terminal: Some(task_side),
         };
-        Ok((logs, number))
+        Ok((logs, task_fd))
     }
 
     /// The pipes to poll.
@@ -162,33 +166,33 @@ impl Logs {
     }
 
     /// Why a stream that should be complete is not. Rotated streams drop output anyway.
-    pub(super) fn lost(&self) -> Option<Errno> {
-        let whole = self.streams.iter().filter(|s| s.bound.size_max == 0);
-        whole.filter_map(|stream| stream.lost).next()
+    pub(super) fn write_error(&self) -> Option<Errno> {
+        let whole = self.streams.iter().filter(|s| s.settings.size_max == 0);
+        whole.filter_map(|stream| stream.write_error).next()
     }
 }
 
-impl Stream {
+impl CapturedStream {
     /// Opens the file `name`, which receives the data from `pipe`.
     fn open(
         name: &'static str,
         sandbox: &OwnedFd,
         owner: Option<(Uid, Gid)>,
-        bound: Bound,
+        settings: LogStreamSettings,
         pipe: OwnedFd,
     ) -> Result<Self, Errno> {
         let directory = sandbox.try_clone().map_err(|_| Errno::EMFILE)?;
         let file = create(directory.as_fd(), name, owner)?;
         Ok(Self {
             name,
-            bound,
+            settings,
             directory,
             owner,
             pipe,
             file,
             len: 0,
             ended: false,
-            lost: None,
+            write_error: None,
         })
     }
 
@@ -204,7 +208,7 @@ impl Stream {
                 false
             }
             Ok(n) => {
-                self.keep(chunk.get(..n).unwrap_or_default());
+                self.write_output(chunk.get(..n).unwrap_or_default());
                 true
             }
             Err(Errno::EINTR) => true,
@@ -216,18 +220,18 @@ impl Stream {
         }
     }
 
-    fn keep(&mut self, mut bytes: &[u8]) {
+    fn write_output(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
-            let mut now = bytes;
-            if self.bound.size_max > 0 {
-                if self.len >= self.bound.size_max {
+            let mut part = bytes;
+            if self.settings.size_max > 0 {
+                if self.len >= self.settings.size_max {
                     self.rotate();
                 }
-                let room = self.bound.size_max.saturating_sub(self.len).max(1);
+                let room = self.settings.size_max.saturating_sub(self.len).max(1);
                 let room = usize::try_from(room).unwrap_or(usize::MAX);
-                now = bytes.get(..room).unwrap_or(bytes);
+                part = bytes.get(..room).unwrap_or(bytes);
             }
-            match self.file.write(now) {
+            match self.file.write(part) {
                 Ok(n) if n > 0 => {
                     self.len += n as u64;
                     bytes = bytes.get(n..).unwrap_or_default();
@@ -237,7 +241,7 @@ impl Stream {
                 // might block others too.
                 other => {
                     let errno = other.err().and_then(|error| error.raw_os_error());
-                    self.lost = Some(errno.map_or(Errno::EIO, Errno::from_raw));
+                    self.write_error = Some(errno.map_or(Errno::EIO, Errno::from_raw));
                     return;
                 }
             }
@@ -249,7 +253,7 @@ impl Stream {
     fn rotate(&mut self) {
         let older = |n: u32| format!("{}.{n}", self.name);
         let directory = self.directory.as_fd();
-        for n in (1..self.bound.files_max).rev() {
+        for n in (1..self.settings.files_max).rev() {
             let _ = renameat(
                 directory,
                 older(n).as_str(),
@@ -257,7 +261,7 @@ impl Stream {
                 older(n + 1).as_str(),
             );
         }
-        let moved = if self.bound.files_max == 0 {
+        let moved = if self.settings.files_max == 0 {
             unlinkat(directory, self.name, UnlinkatFlags::NoRemoveDir)
         } else {
             renameat(directory, self.name, directory, older(1).as_str())
@@ -279,7 +283,7 @@ fn ids(owner: Option<(u32, u32)>) -> Option<(Uid, Gid)> {
 }
 
 /// Opens a sandbox directory for creating files in it.
-fn folder(sandbox: &CStr) -> Result<OwnedFd, Errno> {
+fn open_sandbox(sandbox: &CStr) -> Result<OwnedFd, Errno> {
     let flags = OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
     openat(AT_FDCWD, sandbox, flags, Mode::empty())
 }
@@ -325,7 +329,7 @@ fn open_volume(
 }
 
 /// The raw descriptors of the pipes' write ends, for a child that cannot own them.
-pub(in super::super) fn numbers(ends: &Ends) -> [RawFd; 2] {
+pub(in super::super) fn raw_fds(ends: &PipeWriteEnds) -> [RawFd; 2] {
     let [out, err] = ends;
     [out.as_raw_fd(), err.as_raw_fd()]
 }

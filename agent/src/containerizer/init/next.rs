@@ -6,49 +6,49 @@ use std::os::fd::{OwnedFd, RawFd};
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg};
 use prost::Message;
 
-use super::super::protocol::messages::{Launch, NEXT_LEN_MAX, Next};
+use super::super::protocol::messages::{InitReuseRequest, LaunchRequest, NEXT_LEN_MAX};
 use super::super::sys;
-use super::super::sys::Entrance;
+use super::super::sys::CgroupJoinHandle;
 
 /// The journal, the lock, a cgroup for each of six controllers, `/tmp` and the sandbox.
-const PASSED_MAX: usize = 10;
+const PASSED_FDS_MAX: usize = 10;
 
 /// The next container of a reusable init, as received from the launcher.
 #[derive(Debug)]
-pub(super) struct Arrived {
-    pub(super) launch: Launch,
-    pub(super) entrances: Vec<Entrance>,
+pub(super) struct ReceivedLaunch {
+    pub(super) launch: LaunchRequest,
+    pub(super) cgroup_handles: Vec<CgroupJoinHandle>,
     pub(super) journal: OwnedFd,
     pub(super) lock: OwnedFd,
     pub(super) trees: Vec<OwnedFd>,
 }
 
 /// Waits for the next container. Returns `None` if the init is no longer needed.
-pub(super) fn wait(orders: RawFd) -> Option<Arrived> {
+pub(super) fn wait(channel_fd: RawFd) -> Option<ReceivedLaunch> {
     let mut buffer = vec![0; NEXT_LEN_MAX];
-    let mut control = nix::cmsg_space!([RawFd; PASSED_MAX]);
+    let mut control = nix::cmsg_space!([RawFd; PASSED_FDS_MAX]);
     let mut parts = [IoSliceMut::new(&mut buffer)];
     let flags = MsgFlags::MSG_CMSG_CLOEXEC;
     // All signals are blocked, so only the launcher's exit interrupts this call.
-    let received = recvmsg::<()>(orders, &mut parts, Some(&mut control), flags).ok()?;
-    let mut passed = Vec::with_capacity(PASSED_MAX);
+    let received = recvmsg::<()>(channel_fd, &mut parts, Some(&mut control), flags).ok()?;
+    let mut passed = Vec::with_capacity(PASSED_FDS_MAX);
     for control in received.cmsgs().ok()? {
-        if let ControlMessageOwned::ScmRights(numbers) = control {
-            let received = numbers.into_iter().map(sys::adopt_fd);
+        if let ControlMessageOwned::ScmRights(fds) = control {
+            let received = fds.into_iter().map(sys::adopt_fd);
             passed.extend(received.filter_map(Result::ok));
         }
     }
     let n = received.bytes;
     let mut passed = passed.into_iter();
     let (journal, lock) = (passed.next()?, passed.next()?);
-    let Next {
+    let InitReuseRequest {
         launch,
         n_entrances,
-    } = Next::decode(buffer.get(..n)?).ok()?;
-    let entrances = (0..n_entrances).map(|_| passed.next().map(Entrance::Open));
-    Some(Arrived {
+    } = InitReuseRequest::decode(buffer.get(..n)?).ok()?;
+    let cgroup_handles = (0..n_entrances).map(|_| passed.next().map(CgroupJoinHandle::Open));
+    Some(ReceivedLaunch {
         launch,
-        entrances: entrances.collect::<Option<_>>()?,
+        cgroup_handles: cgroup_handles.collect::<Option<_>>()?,
         journal,
         lock,
         trees: passed.collect(),

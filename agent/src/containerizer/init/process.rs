@@ -11,17 +11,17 @@ use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::unistd::{Pid, getpid, write};
 
 use super::super::protocol::journal::JOURNAL_FD;
-use super::super::protocol::report::{Born, Report};
+use super::super::protocol::report::{InitIdentity, InitReport};
 use super::super::sys;
-use super::super::sys::{Reaped, Stage, Usage, Wait};
-use super::logs::Logs;
+use super::super::sys::{ReapedChild, ReapedUsage, SpawnStage, WaitMode};
+use super::logs::TaskLogs;
 use super::tree;
 
 /// The descriptor at which the launcher places the write end of the report pipe.
 pub(in super::super) const REPORT_FD: RawFd = 3;
 
 /// The descriptor of a reusable init's socket to the launcher.
-pub(super) const ORDERS_FD: RawFd = JOURNAL_FD + 1;
+pub(super) const CHANNEL_FD: RawFd = JOURNAL_FD + 1;
 
 /// The descriptor of the init's side of its task's terminal.
 pub(in super::super) const TERMINAL_FD: RawFd = JOURNAL_FD + 2;
@@ -30,7 +30,7 @@ pub(in super::super) const TERMINAL_FD: RawFd = JOURNAL_FD + 2;
 pub(in super::super) const SHARED_PID_FD: RawFd = JOURNAL_FD + 3;
 
 /// The descriptor of the mount namespace from which each container of a reusable init starts.
-pub(in super::super) const LASTING_MOUNTS_FD: RawFd = JOURNAL_FD + 4;
+pub(in super::super) const BASE_MOUNTS_FD: RawFd = JOURNAL_FD + 4;
 
 /// Asks an init to pass SIGTERM on to its whole tree.
 pub(in super::super) const TERMINATE: Signal = Signal::SIGTERM;
@@ -39,7 +39,7 @@ pub(in super::super) const DESTROY: Signal = Signal::SIGINT;
 
 /// How an init signals all processes that its program has started.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Reach {
+pub(super) enum SignalScope {
     /// The init is PID 1 of its own namespace and signals every other process in it.
     Namespace,
     /// It signals its descendants.
@@ -53,7 +53,7 @@ pub(super) enum Reach {
 
 /// How an init handles the signals that it receives as commands.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Ordered {
+pub(super) struct SignalPolicy {
     /// Whether to ignore signals from processes inside its PID namespace.
     pub(super) only_outside: bool,
     /// The signal that stops the program, sent to the main process only; `None`: every process gets
@@ -61,7 +61,7 @@ pub(super) struct Ordered {
     pub(super) stop_signal: Option<i32>,
 }
 
-impl Reach {
+impl SignalScope {
     /// Forwards SIGTERM.
     fn terminate(self, main: Pid) {
         match self {
@@ -87,9 +87,9 @@ impl Reach {
 }
 
 /// Reaps every child that has exited. Returns false if no children remain.
-pub(in super::super) fn reap_ended(mut on_ended: impl FnMut(&Reaped)) -> bool {
+pub(in super::super) fn reap_ended(mut on_ended: impl FnMut(&ReapedChild)) -> bool {
     loop {
-        match sys::reap(Wait::Poll) {
+        match sys::reap(WaitMode::Poll) {
             Ok(Some(reaped)) => on_ended(&reaped),
             Ok(None) => return true,
             Err(_) => return false,
@@ -101,16 +101,16 @@ pub(in super::super) fn reap_ended(mut on_ended: impl FnMut(&Reaped)) -> bool {
 /// wait status of `main` and the total resource usage.
 pub(super) fn watch(
     main: Pid,
-    reach: Reach,
-    ordered: Ordered,
-    mut logs: Option<&mut Logs>,
-) -> (i32, Usage) {
+    scope: SignalScope,
+    policy: SignalPolicy,
+    mut logs: Option<&mut TaskLogs>,
+) -> (i32, ReapedUsage) {
     let mut signals = SigSet::empty();
     for signal in [Signal::SIGCHLD, TERMINATE, DESTROY] {
         signals.add(signal);
     }
     let mut main_status = None;
-    let mut usage = Usage::default();
+    let mut usage = ReapedUsage::default();
     loop {
         let any_left = reap_ended(|reaped| {
             usage.add(&reaped.usage);
@@ -126,11 +126,11 @@ pub(super) fn watch(
         if let Some(status) = main_status {
             // As with Mesos' command executor, a task ends with its main process, and its remaining
             // processes are killed. This repeats to catch processes forked in the meantime.
-            reach.kill(main);
-            if matches!(reach, Reach::Group) {
+            scope.kill(main);
+            if matches!(scope, SignalScope::Group) {
                 return (status, usage);
             }
-            if let Ok(Some(reaped)) = sys::reap(Wait::Block) {
+            if let Ok(Some(reaped)) = sys::reap(WaitMode::Block) {
                 usage.add(&reaped.usage);
             }
             continue;
@@ -146,31 +146,34 @@ pub(super) fn watch(
             continue;
         };
         // A sender outside this PID namespace appears as PID 0.
-        let counts = !ordered.only_outside || sender == 0;
-        if signal == TERMINATE as i32 && counts {
-            match ordered.stop_signal {
-                Some(signal) => sys::kill_number(main, signal),
-                None => reach.terminate(main),
+        let is_accepted = !policy.only_outside || sender == 0;
+        if signal == TERMINATE as i32 && is_accepted {
+            match policy.stop_signal {
+                Some(signal) => sys::kill_by_number(main, signal),
+                None => scope.terminate(main),
             }
-        } else if signal == DESTROY as i32 && counts {
-            reach.kill(main);
+        } else if signal == DESTROY as i32 && is_accepted {
+            scope.kill(main);
         }
     }
 }
 
 /// Writes a program's remaining output and builds its exit report. The program does not count as
 /// successful if part of its output is missing.
-pub(super) fn last_report((status, usage): (i32, Usage), logs: Option<&mut Logs>) -> Report {
+pub(super) fn last_report(
+    (status, usage): (i32, ReapedUsage),
+    logs: Option<&mut TaskLogs>,
+) -> InitReport {
     let lost = logs.and_then(|logs| {
         logs.drain();
-        logs.lost()
+        logs.write_error()
     });
     match lost {
-        Some(errno) if status == 0 => Report::Failed {
-            stage: Stage::Logs as i32,
+        Some(errno) if status == 0 => InitReport::Failed {
+            stage: SpawnStage::Logs as i32,
             errno: errno as i32,
         },
-        _ => Report::Ended { status, usage },
+        _ => InitReport::Ended { status, usage },
     }
 }
 
@@ -189,19 +192,23 @@ pub(super) fn launcher_is_gone() -> bool {
 
 /// This process's PID in the host's namespace. Call it before leaving the launcher's mount
 /// namespace.
-pub(super) fn number_outside(in_pid_namespace: bool) -> Result<i32, Errno> {
+pub(super) fn host_pid(in_pid_namespace: bool) -> Result<i32, Errno> {
     if !in_pid_namespace {
         return Ok(getpid().as_raw());
     }
     // `/proc` is still the launcher's.
     let link = std::fs::read_link("/proc/self").ok();
-    let number = link.and_then(|link| link.to_str()?.parse().ok());
-    number.ok_or(Errno::ESRCH)
+    let pid = link.and_then(|link| link.to_str()?.parse().ok());
+    pid.ok_or(Errno::ESRCH)
 }
 
 /// Records this process in the journal as the init of a container.
-pub(super) fn be_born(container: u128, pid: i32, pid_namespace: bool) -> Result<(), Errno> {
-    let born = Report::Born(Born {
+pub(super) fn record_init_start(
+    container: u128,
+    pid: i32,
+    pid_namespace: bool,
+) -> Result<(), Errno> {
+    let born = InitReport::InitStarted(InitIdentity {
         pid,
         since_boot: sys::since_boot(),
         pid_namespace,
@@ -210,7 +217,7 @@ pub(super) fn be_born(container: u128, pid: i32, pid_namespace: bool) -> Result<
 }
 
 /// Copies the task's output until one of the blocked `signals` is pending.
-fn pump_until_signal(signals: &SigSet, logs: &mut Logs) -> Result<(), Errno> {
+fn pump_until_signal(signals: &SigSet, logs: &mut TaskLogs) -> Result<(), Errno> {
     let flags = SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK;
     let arrival = SignalFd::with_flags(signals, flags)?;
     loop {

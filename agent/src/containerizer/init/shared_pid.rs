@@ -12,8 +12,8 @@ use super::super::sys;
 use super::process::reap_ended;
 
 /// Runs the namespace's init: reaps orphans until the namespace is no longer needed.
-pub(in super::super) fn be_first(held: OwnedFd) -> ! {
-    sys::close_all_but(vec![0, 1, 2, held.as_raw_fd()]);
+pub(in super::super) fn run_shared_pid_init(liveness_pipe: OwnedFd) -> ! {
+    sys::close_all_but(vec![0, 1, 2, liveness_pipe.as_raw_fd()]);
     let _ = prctl::set_name(c"allot-pod");
     // As for any init, processes in the namespace must not access this program's file or memory.
     let _ = prctl::set_dumpable(false);
@@ -25,16 +25,16 @@ pub(in super::super) fn be_first(held: OwnedFd) -> ! {
     };
     loop {
         let mut waiting = [
-            PollFd::new(held.as_fd(), PollFlags::POLLIN),
+            PollFd::new(liveness_pipe.as_fd(), PollFlags::POLLIN),
             PollFd::new(signals.as_fd(), PollFlags::POLLIN),
         ];
         let polled = poll(&mut waiting, PollTimeout::NONE);
-        let [held, _] = waiting;
+        let [liveness_pipe, _] = waiting;
         match polled {
             Err(Errno::EINTR) => continue,
             // Nothing is ever written to the pipe, so it becomes readable only when all writers
             // have closed it.
-            Ok(_) if held.any() != Some(true) => {}
+            Ok(_) if liveness_pipe.any() != Some(true) => {}
             Ok(_) | Err(_) => sys::exit_now(0),
         }
         while let Ok(Some(_)) = signals.read_signal() {}

@@ -17,32 +17,32 @@ use nix::sys::signal::Signal;
 use nix::sys::stat::Mode;
 use nix::unistd::{Pid, getppid, sethostname};
 
-use super::super::isolators::{Mounts, UserNamespace, take_again};
+use super::super::isolators::{Mounts, UserNamespace, clone_reopened};
 use super::super::protocol::journal::JOURNAL_FD;
 use super::super::protocol::messages;
-use super::super::protocol::messages::Launch;
+use super::super::protocol::messages::LaunchRequest;
 use super::super::protocol::plan::{startup, task_plan};
-use super::super::protocol::report::Report;
+use super::super::protocol::report::InitReport;
 use super::super::sys;
-use super::super::sys::{ChildStack, Stage, Streams, TaskPlan, WindowSize};
+use super::super::sys::{ChildStack, SpawnStage, TaskPlan, TaskStreams, WindowSize};
 use super::logs;
-use super::logs::{Bound, Logs};
+use super::logs::{LogStreamSettings, TaskLogs};
 use super::next;
-use super::next::Arrived;
+use super::next::ReceivedLaunch;
 use super::process::{
-    DESTROY, LASTING_MOUNTS_FD, ORDERS_FD, Ordered, REPORT_FD, Reach, SHARED_PID_FD, TERMINAL_FD,
-    append, be_born, last_report, launcher_is_gone, number_outside, watch,
+    BASE_MOUNTS_FD, CHANNEL_FD, DESTROY, REPORT_FD, SHARED_PID_FD, SignalPolicy, SignalScope,
+    TERMINAL_FD, append, host_pid, last_report, launcher_is_gone, record_init_start, watch,
 };
-use super::sealed::Sealed;
+use super::sealed::SealedInit;
 
 /// The parameters and state of one container's init.
 #[derive(Debug)]
-pub(in super::super) struct Init {
+pub(in super::super) struct ContainerInit {
     /// The container's uuid, for reports.
     pub(in super::super) container: u128,
     pub(in super::super) task: TaskPlan,
     /// The settings of stdout and stderr.
-    pub(in super::super) logs: [Bound; 2],
+    pub(in super::super) logs: [LogStreamSettings; 2],
     /// The mounts that the init sets up first; `None` if the container uses the host's mounts.
     pub(in super::super) mounts: Option<Mounts>,
     /// The user namespace that the init creates first if the agent is not root.
@@ -67,106 +67,108 @@ pub(in super::super) struct Init {
     /// The soft and hard limits on open files for tasks.
     pub(in super::super) open_files: (u64, u64),
     /// The socket on which the next container arrives; `None`: this init is not reused.
-    pub(in super::super) orders: Option<OwnedFd>,
+    pub(in super::super) reuse_channel: Option<OwnedFd>,
     /// The namespaces that are recreated for each container.
-    pub(in super::super) renewed: CloneFlags,
+    pub(in super::super) recreated_namespaces: CloneFlags,
     /// Set from its second container on, if its containers share their mounts.
-    pub(in super::super) sealed: Option<Sealed>,
+    pub(in super::super) sealed: Option<SealedInit>,
     /// This process's PID in the host's namespace, once it is known.
-    pub(in super::super) number: Option<i32>,
+    pub(in super::super) host_pid: Option<i32>,
 }
 
 /// The stdout and stderr settings of a launch.
-pub(in super::super) fn bounds(launch: &Launch) -> [Bound; 2] {
-    let bound = |size_max, files_max| Bound {
+pub(in super::super) fn log_settings(launch: &LaunchRequest) -> [LogStreamSettings; 2] {
+    let bound = |size_max, files_max| LogStreamSettings {
         size_max,
         files_max,
         to_stdout: false,
         is_hidden: launch.logs.as_ref().is_some_and(|logs| logs.are_hidden),
     };
-    let of = |logs: &messages::Logs| {
+    let of = |logs: &messages::LaunchLogLimits| {
         [
             bound(logs.stdout_size_max, logs.stdout_files_max),
             bound(logs.stderr_size_max, logs.stderr_files_max),
         ]
     };
     let [stdout, mut stderr] = launch.logs.as_ref().map(of).unwrap_or_default();
-    let asked = launch.confinement.as_ref();
-    stderr.to_stdout = asked.is_some_and(|asked| asked.stderr_to_stdout);
+    let confinement = launch.confinement.as_ref();
+    stderr.to_stdout = confinement.is_some_and(|confinement| confinement.stderr_to_stdout);
     [stdout, stderr]
 }
 
-impl Init {
+impl ContainerInit {
     /// Runs the init; never returns to the launcher's code.
     pub(in super::super) fn run(mut self, stack: &mut ChildStack) -> ! {
         // This precedes closing the launcher's lock with its other descriptors, so the next holder
         // of the lock finds every init in the journal.
-        let born = self.enter_journal();
+        let recorded = self.enter_journal();
         let may_seal = (self.mounts.as_ref())
-            .is_some_and(|mounts| Sealed::is_possible(mounts, self.task.hardening()));
-        let apart = self.enter_user_namespace();
+            .is_some_and(|mounts| SealedInit::is_possible(mounts, self.task.hardening()));
+        let entered = self.enter_user_namespace();
         // The network comes before the mounts, because some mounted files describe it.
-        let mounted = apart.and_then(|()| self.enter_network());
+        let mounted = entered.and_then(|()| self.enter_network());
         // Volumes arrive as descriptors, so they are mounted before the descriptors are closed.
         let mounted = mounted.and_then(|()| self.mount());
-        let mut kept = vec![0, 1, 2, REPORT_FD, JOURNAL_FD];
-        kept.extend(self.task.descriptors());
-        let orders = self.orders.take();
-        let mut serves_again = orders.is_some_and(|fd| sys::park_fd(fd, ORDERS_FD).is_ok());
-        if serves_again {
-            kept.push(ORDERS_FD);
+        let mut kept_fds = vec![0, 1, 2, REPORT_FD, JOURNAL_FD];
+        kept_fds.extend(self.task.descriptors());
+        let channel = self.reuse_channel.take();
+        let mut is_reusable = channel.is_some_and(|fd| sys::move_fd_to(fd, CHANNEL_FD).is_ok());
+        if is_reusable {
+            kept_fds.push(CHANNEL_FD);
         }
-        let mounted = mounted.map(|lasting| {
-            if let Some(lasting) = lasting {
-                serves_again &= sys::park_fd(lasting, LASTING_MOUNTS_FD).is_ok();
-                kept.push(LASTING_MOUNTS_FD);
+        let mounted = mounted.map(|base_mounts| {
+            if let Some(base_mounts) = base_mounts {
+                is_reusable &= sys::move_fd_to(base_mounts, BASE_MOUNTS_FD).is_ok();
+                kept_fds.push(BASE_MOUNTS_FD);
             }
         });
         if let Some(shared_pid) = &self.shared_pid {
             // No descriptor that is still needed has that number.
             let _ = shared_pid
                 .try_clone()
-                .map(|shared_pid| sys::park_fd(shared_pid, SHARED_PID_FD));
-            kept.push(SHARED_PID_FD);
+                .map(|shared_pid| sys::move_fd_to(shared_pid, SHARED_PID_FD));
+            kept_fds.push(SHARED_PID_FD);
         }
         // Most importantly, this closes the launcher's socket, which must close when the launcher
         // dies.
-        sys::close_all_but(kept);
-        let isolated = born.map_err(|errno| (Stage::Journal, errno)).and(mounted);
-        let begun = isolated.and_then(|()| self.start(stack));
-        serves_again &= self.serve(begun);
-        while serves_again && let Some(arrived) = next::wait(ORDERS_FD) {
-            let begun = self
-                .take(arrived, may_seal)
+        sys::close_all_but(kept_fds);
+        let isolated = recorded
+            .map_err(|errno| (SpawnStage::Journal, errno))
+            .and(mounted);
+        let started = isolated.and_then(|()| self.start(stack));
+        is_reusable &= self.supervise(started);
+        while is_reusable && let Some(received) = next::wait(CHANNEL_FD) {
+            let started = self
+                .reuse_for(received, may_seal)
                 .and_then(|()| self.spawn(stack));
-            serves_again = self.serve(begun);
+            is_reusable = self.supervise(started);
         }
         sys::exit_now(0)
     }
 
-    fn enter_user_namespace(&mut self) -> Result<(), (Stage, Errno)> {
+    fn enter_user_namespace(&mut self) -> Result<(), (SpawnStage, Errno)> {
         let Some(namespace) = self.user_namespace.take() else {
             return Ok(());
         };
-        let failed = |errno| (Stage::UserNamespace, errno);
+        let failed = |errno| (SpawnStage::UserNamespace, errno);
         namespace.enter().map_err(failed)?;
         if let Some(wrapper) = self.task.wrapper() {
-            let protected = wrapper.protect(take_again);
-            protected.map_err(|errno| (Stage::Wrapper, errno))?;
+            let protected = wrapper.protect(clone_reopened);
+            protected.map_err(|errno| (SpawnStage::Wrapper, errno))?;
         }
         if let Some(mounts) = &mut self.mounts {
-            mounts.take_inside()?;
+            mounts.clone_in_namespace()?;
         }
-        namespace.serve()
+        namespace.spawn_port_proxy()
     }
 
-    fn enter_network(&mut self) -> Result<(), (Stage, Errno)> {
-        let failed = |errno| (Stage::Network, errno);
+    fn enter_network(&mut self) -> Result<(), (SpawnStage, Errno)> {
+        let failed = |errno| (SpawnStage::Network, errno);
         if let Some(network) = self.network.take() {
             setns(network, CloneFlags::CLONE_NEWNET).map_err(failed)?;
         }
         if let Some(ipc) = self.ipc.take() {
-            setns(ipc, CloneFlags::CLONE_NEWIPC).map_err(|errno| (Stage::Enter, errno))?;
+            setns(ipc, CloneFlags::CLONE_NEWIPC).map_err(|errno| (SpawnStage::Enter, errno))?;
         }
         if let Some(name) = &self.hostname {
             sethostname(name).map_err(failed)?;
@@ -176,56 +178,56 @@ impl Init {
 
     /// Sets up the container's mounts. If this init is reusable, returns the mount namespace with
     /// the mounts that outlast the container.
-    fn mount(&mut self) -> Result<Option<OwnedFd>, (Stage, Errno)> {
+    fn mount(&mut self) -> Result<Option<OwnedFd>, (SpawnStage, Errno)> {
         let Some(mounts) = &mut self.mounts else {
             return Ok(None);
         };
-        mounts.put_up_lasting()?;
-        let mut lasting = None;
-        if self.orders.is_some() {
-            let failed = |errno| (Stage::Mount, errno);
+        mounts.mount_base()?;
+        let mut base_mounts = None;
+        if self.reuse_channel.is_some() {
+            let failed = |errno| (SpawnStage::Mount, errno);
             let flags = OFlag::O_RDONLY | OFlag::O_CLOEXEC;
             let namespace = open("/proc/self/ns/mnt", flags, Mode::empty()).map_err(failed)?;
             unshare(CloneFlags::CLONE_NEWNS).map_err(failed)?;
-            lasting = Some(namespace);
+            base_mounts = Some(namespace);
         }
-        mounts.put_up_own()?;
-        mounts.let_go();
-        Ok(lasting)
+        mounts.mount_per_container()?;
+        mounts.close_trees();
+        Ok(base_mounts)
     }
 
     /// Supervises a container until it exits, or exits if it failed to start. Returns whether this
     /// init can be reused.
-    fn serve(&mut self, begun: Result<(Pid, Logs), (Stage, Errno)>) -> bool {
-        self.task.close_entrances();
-        match begun {
+    fn supervise(&mut self, started: Result<(Pid, TaskLogs), (SpawnStage, Errno)>) -> bool {
+        self.task.close_launch_fds();
+        match started {
             Ok((main, mut logs)) => {
-                self.report(Report::Started);
-                let reach = if self.pid_namespace {
-                    Reach::Namespace
+                self.report(InitReport::Started);
+                let scope = if self.pid_namespace {
+                    SignalScope::Namespace
                 } else {
-                    Reach::Tree
+                    SignalScope::Tree
                 };
-                let ordered = Ordered {
+                let signal_policy = SignalPolicy {
                     only_outside: self.is_in_pid_namespace(),
                     stop_signal: self.stop_signal,
                 };
-                let ended = watch(main, reach, ordered, Some(&mut logs));
+                let ended = watch(main, scope, signal_policy, Some(&mut logs));
                 let report = last_report(ended, Some(&mut logs));
-                let is_spoiled = self.sealed.as_ref().is_some_and(Sealed::is_spoiled);
-                if is_spoiled {
+                let is_tainted = self.sealed.as_ref().is_some_and(SealedInit::is_tainted);
+                if is_tainted {
                     // Close the socket before the report, after which the launcher may send the
                     // next container.
-                    drop(sys::adopt_fd(ORDERS_FD));
+                    drop(sys::adopt_fd(CHANNEL_FD));
                 }
                 self.report(report);
-                if matches!(report, Report::Failed { .. }) {
+                if matches!(report, InitReport::Failed { .. }) {
                     sys::exit_now(1)
                 }
-                !is_spoiled
+                !is_tainted
             }
             Err((stage, errno)) => {
-                self.report(Report::Failed {
+                self.report(InitReport::Failed {
                     stage: stage as i32,
                     errno: errno as i32,
                 });
@@ -235,50 +237,54 @@ impl Init {
     }
 
     /// Becomes the init of another container with the same isolation as the previous one.
-    fn take(&mut self, arrived: Arrived, may_seal: bool) -> Result<(), (Stage, Errno)> {
-        let Arrived {
+    fn reuse_for(
+        &mut self,
+        received: ReceivedLaunch,
+        may_seal: bool,
+    ) -> Result<(), (SpawnStage, Errno)> {
+        let ReceivedLaunch {
             launch,
-            entrances,
+            cgroup_handles,
             journal,
             lock,
             trees,
-        } = arrived;
+        } = received;
         // The journal may have been replaced by another file.
-        let _ = sys::park_fd(journal, JOURNAL_FD);
+        let _ = sys::move_fd_to(journal, JOURNAL_FD);
         let uuid = uuid::Uuid::try_parse(&launch.name).map(|id| id.as_u128());
-        self.container = uuid.map_err(|_| (Stage::Journal, Errno::EINVAL))?;
-        self.logs = bounds(&launch);
+        self.container = uuid.map_err(|_| (SpawnStage::Journal, Errno::EINVAL))?;
+        self.logs = log_settings(&launch);
         // The launcher has already built the same plan and would have rejected an invalid one.
         let mut hardening = self.task.hardening().clone();
         if may_seal && self.sealed.is_none() {
-            self.sealed = Some(Sealed::new(&mut hardening)?);
-            self.renewed &= CloneFlags::CLONE_NEWIPC;
+            self.sealed = Some(SealedInit::new(&mut hardening)?);
+            self.recreated_namespaces &= CloneFlags::CLONE_NEWIPC;
             self.mounts = None;
         }
         self.task = task_plan(
             &launch,
-            entrances,
+            cgroup_handles,
             self.open_files,
             !self.pid_namespace,
             hardening,
         )
-        .and_then(|task| Ok(task.starting_with(startup(&launch)?)))
-        .map_err(|_| (Stage::Exec, Errno::EINVAL))?;
+        .and_then(|task| Ok(task.with_startup(startup(&launch)?)))
+        .map_err(|_| (SpawnStage::Exec, Errno::EINVAL))?;
         self.enter_journal()
-            .map_err(|errno| (Stage::Journal, errno))?;
+            .map_err(|errno| (SpawnStage::Journal, errno))?;
         drop(lock);
-        let failed = |errno| (Stage::Mount, errno);
+        let failed = |errno| (SpawnStage::Mount, errno);
         if self.mounts.is_some() {
-            setns(sys::borrow_fd(LASTING_MOUNTS_FD), CloneFlags::CLONE_NEWNS).map_err(failed)?;
+            setns(sys::borrow_fd(BASE_MOUNTS_FD), CloneFlags::CLONE_NEWNS).map_err(failed)?;
         }
-        if !self.renewed.is_empty() {
-            unshare(self.renewed).map_err(failed)?;
+        if !self.recreated_namespaces.is_empty() {
+            unshare(self.recreated_namespaces).map_err(failed)?;
         }
         if let Some(mounts) = &mut self.mounts {
             let sandbox = Path::new(OsStr::from_bytes(&launch.directory));
-            mounts.take(trees.into_iter(), sandbox);
-            mounts.put_up_own()?;
-            mounts.let_go();
+            mounts.adopt_trees(trees.into_iter(), sandbox);
+            mounts.mount_per_container()?;
+            mounts.close_trees();
         }
         Ok(())
     }
@@ -286,15 +292,15 @@ impl Init {
     /// Records this init in the journal. An init that the next launcher could not find must not
     /// start anything.
     fn enter_journal(&mut self) -> Result<(), Errno> {
-        let pid = match self.number {
+        let pid = match self.host_pid {
             Some(number) => number,
-            None => number_outside(self.is_in_pid_namespace())?,
+            None => host_pid(self.is_in_pid_namespace())?,
         };
-        self.number = Some(pid);
-        be_born(self.container, pid, self.pid_namespace)
+        self.host_pid = Some(pid);
+        record_init_start(self.container, pid, self.pid_namespace)
     }
 
-    fn start(&self, stack: &mut ChildStack) -> Result<(Pid, Logs), (Stage, Errno)> {
+    fn start(&self, stack: &mut ChildStack) -> Result<(Pid, TaskLogs), (SpawnStage, Errno)> {
         let _ = prctl::set_name(c"allot-init");
         if self.bound_to.is_some() {
             // Killing PID 1 of a namespace kills all its other processes.
@@ -314,7 +320,7 @@ impl Init {
             let _ = prctl::set_child_subreaper(true);
             if self
                 .bound_to
-                .is_some_and(|launcher| self.has_lost(launcher))
+                .is_some_and(|launcher| self.launcher_has_exited(launcher))
             {
                 sys::exit_now(1);
             }
@@ -329,7 +335,7 @@ impl Init {
     }
 
     /// Whether the launcher exited before this process requested the parent-death signal.
-    fn has_lost(&self, launcher: Pid) -> bool {
+    fn launcher_has_exited(&self, launcher: Pid) -> bool {
         if self.shared_pid.is_some() {
             // Inside a PID namespace, any parent outside it has PID 0.
             launcher_is_gone()
@@ -338,23 +344,23 @@ impl Init {
         }
     }
 
-    fn spawn(&self, stack: &mut ChildStack) -> Result<(Pid, Logs), (Stage, Errno)> {
+    fn spawn(&self, stack: &mut ChildStack) -> Result<(Pid, TaskLogs), (SpawnStage, Errno)> {
         if let Some(size) = self.terminal {
             let place = (size, TERMINAL_FD);
             let (directory, owner) = (self.task.directory(), self.task.owner());
-            let (logs, terminal) = Logs::of_terminal(directory, owner, self.logs, place)
-                .map_err(|errno| (Stage::Output, errno))?;
-            let main = sys::spawn_task(&self.task, Streams::Terminal(terminal), stack)?;
+            let (logs, terminal) = TaskLogs::open_terminal(directory, owner, self.logs, place)
+                .map_err(|errno| (SpawnStage::Output, errno))?;
+            let main = sys::spawn_task(&self.task, TaskStreams::Terminal(terminal), stack)?;
             return Ok((main, logs));
         }
-        let (logs, ends) = Logs::open(self.task.directory(), self.task.owner(), self.logs)
-            .map_err(|errno| (Stage::Output, errno))?;
-        let streams = Streams::Outputs(logs::numbers(&ends));
+        let (logs, ends) = TaskLogs::open(self.task.directory(), self.task.owner(), self.logs)
+            .map_err(|errno| (SpawnStage::Output, errno))?;
+        let streams = TaskStreams::Outputs(logs::raw_fds(&ends));
         let main = sys::spawn_task(&self.task, streams, stack)?;
         Ok((main, logs))
     }
 
-    fn report(&self, report: Report) {
+    fn report(&self, report: InitReport) {
         let record = report.encode(self.container);
         // Write the journal first, for a later launcher. Space was reserved; if the write still
         // fails, the current launcher receives the report anyway.

@@ -11,25 +11,25 @@ use std::path::Path;
 
 use nix::sys::eventfd::{EfdFlags, EventFd};
 
-use super::cgroups::{Group, Short};
+use super::cgroups::{ContainerCgroups, OomCause};
 use super::controller::{Controller, write_existing};
-use super::{Isolators, Version, memory};
+use super::{ActiveIsolators, CgroupVersion, memory};
 
 /// Counts the OOM notifications of one cgroup. It uses no thread, because the launcher forks and
 /// must stay single-threaded.
 #[derive(Debug)]
-struct Ear {
+struct OomEventCounter {
     event: EventFd,
     n: u64,
 }
 
-impl Ear {
-    fn of(group: &Path) -> io::Result<Self> {
+impl OomEventCounter {
+    fn register(group: &Path) -> io::Result<Self> {
         let flags = EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK;
         let event = EventFd::from_value_and_flags(0, flags)?;
         let control = fs::File::open(group.join("memory.oom_control"))?;
-        let order = format!("{} {}", event.as_raw_fd(), control.as_raw_fd());
-        write_existing(&group.join("cgroup.event_control"), &order)?;
+        let registration = format!("{} {}", event.as_raw_fd(), control.as_raw_fd());
+        write_existing(&group.join("cgroup.event_control"), &registration)?;
         Ok(Self { event, n: 0 })
     }
 
@@ -42,64 +42,75 @@ impl Ear {
 
 /// The OOM notifications that came from cgroups above an agent's containers.
 #[derive(Debug, Default)]
-pub(super) struct Above(Option<Ear>);
+pub(super) struct AncestorOomEvents(Option<OomEventCounter>);
 
-impl Above {
+impl AncestorOomEvents {
     fn count(&mut self) -> u64 {
-        self.0.as_mut().map_or(0, Ear::count)
+        self.0.as_mut().map_or(0, OomEventCounter::count)
     }
 }
 
 /// The OOM notifications of one container. Its descriptor is readable when one is pending.
 #[derive(Debug)]
-pub(in super::super) struct Alarm {
-    ear: Ear,
+pub(in super::super) struct OomMonitor {
+    events: OomEventCounter,
     /// The number of ancestor notifications when monitoring started.
-    above: u64,
+    n_ancestor_events: u64,
     /// The cause of an OOM kill before monitoring started, as far as the cgroup's counters show.
-    before: Option<Short>,
+    earlier_cause: Option<OomCause>,
 }
 
-impl AsFd for Alarm {
+impl AsFd for OomMonitor {
     fn as_fd(&self) -> BorrowedFd<'_> {
-        self.ear.event.as_fd()
+        self.events.event.as_fd()
     }
 }
 
-impl Isolators {
+impl ActiveIsolators {
     /// Starts monitoring a container's memory limit; `None` if no monitoring is needed.
-    pub(in super::super) fn alarm(&mut self, group: &Group) -> io::Result<Option<Alarm>> {
-        let Some((Version::V1, path)) = &group.memory else {
+    pub(in super::super) fn monitor_oom(
+        &mut self,
+        group: &ContainerCgroups,
+    ) -> io::Result<Option<OomMonitor>> {
+        let Some((CgroupVersion::V1, path)) = &group.memory else {
             return Ok(None);
         };
-        if self.above.0.is_none() {
-            let ours = self.host.cgroups.root_of(Controller::Memory);
+        if self.ancestor_ooms.0.is_none() {
+            let agent_cgroup = self.host.cgroups.root_of(Controller::Memory);
             // If this fails, every notification is attributed to the container.
-            self.above.0 = Ear::of(ours).ok();
+            self.ancestor_ooms.0 = OomEventCounter::register(agent_cgroup).ok();
         }
-        let above = self.above.count();
-        let ear = Ear::of(path)?;
-        let before = memory::short(Version::V1, path);
-        Ok(Some(Alarm { ear, above, before }))
+        let n_ancestor_events = self.ancestor_ooms.count();
+        let events = OomEventCounter::register(path)?;
+        let earlier_cause = memory::oom_cause(CgroupVersion::V1, path);
+        Ok(Some(OomMonitor {
+            events,
+            n_ancestor_events,
+            earlier_cause,
+        }))
     }
 
     /// Whether the container or the machine ran out of memory when the kernel killed one of the
     /// container's processes.
-    pub(in super::super) fn who_was_short(&mut self, alarm: &mut Alarm) -> Short {
-        if let Some(short) = alarm.before {
-            return short;
+    pub(in super::super) fn oom_cause(&mut self, monitor: &mut OomMonitor) -> OomCause {
+        if let Some(cause) = monitor.earlier_cause {
+            return cause;
         }
-        if self.is_own(alarm) {
-            Short::Container
+        if self.hit_own_limit(monitor) {
+            OomCause::Container
         } else {
-            Short::Machine
+            OomCause::Machine
         }
     }
 
     /// Whether the limit of the container itself was hit.
-    pub(in super::super) fn is_own(&mut self, alarm: &mut Alarm) -> bool {
+    pub(in super::super) fn hit_own_limit(&mut self, monitor: &mut OomMonitor) -> bool {
         // Read in this order, because the kernel notifies ancestors before descendants.
-        let heard = alarm.ear.count();
-        heard > self.above.count().saturating_sub(alarm.above)
+        let n_events = monitor.events.count();
+        n_events
+            > self
+                .ancestor_ooms
+                .count()
+                .saturating_sub(monitor.n_ancestor_events)
     }
 }

@@ -4,10 +4,10 @@
 //! Not a default: it needs a disk scheduler that supports weights (BFQ on v1), and on v1 it costs
 //! one more cgroup for each launch.
 
-use super::super::protocol::messages::Launch;
+use super::super::protocol::messages::LaunchRequest;
 use super::controller::{Controller, disk_weight};
 use super::error::{IsolateError, IsolatorProbeError};
-use super::{Host, Isolate, IsolationSpec, Setting};
+use super::{CgroupSetting, Isolate, IsolationSpec, IsolatorHost};
 use crate::isolation::Isolator;
 
 #[derive(Debug)]
@@ -18,21 +18,25 @@ impl Isolate for Blkio {
         Isolator::CgroupsBlkio
     }
 
-    fn probe(&mut self, host: &mut Host) -> Result<String, IsolatorProbeError> {
+    fn probe(&mut self, host: &mut IsolatorHost) -> Result<String, IsolatorProbeError> {
         let (version, at) = host.cgroups.add(Controller::Blkio)?;
         let file = disk_weight(version);
         // Child cgroups have the file, but the root of a hierarchy may not.
-        if !host.cgroups.offers(Controller::Blkio, file) {
-            host.cgroups.drop(Controller::Blkio);
+        if !host.cgroups.has_file(Controller::Blkio, file) {
+            host.cgroups.remove_controller(Controller::Blkio);
             return Err(IsolatorProbeError::NoDiskWeight { file });
         }
         Ok(format!("I/O weight proportional to cpus ({at})"))
     }
 
-    fn isolate(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), IsolateError> {
+    fn isolate(
+        &mut self,
+        launch: &LaunchRequest,
+        spec: &mut IsolationSpec,
+    ) -> Result<(), IsolateError> {
         // 100 is the kernel's default weight: one core's worth.
         let weight = (launch.cpus_milli / 10).clamp(1, 1000);
-        spec.settings.push(Setting::DiskWeight(weight));
+        spec.settings.push(CgroupSetting::DiskWeight(weight));
         Ok(())
     }
 }

@@ -3,24 +3,24 @@
 
 use std::fs;
 
-use super::super::protocol::messages::{Launch, SetUp};
+use super::super::protocol::messages::{LaunchRequest, LauncherSetup};
 use super::super::sys;
 use super::error::{IsolateError, IsolatorProbeError, LastCapabilityError};
-use super::{Host, Isolate, IsolationSpec};
+use super::{Isolate, IsolationSpec, IsolatorHost};
 use crate::core::Confinement;
 use crate::isolation::{self, Isolator, capability_names};
 
 /// `CAP_SETPCAP`.
 const SETPCAP: u64 = 1 << 8;
 
-const NET_RAW: u64 = isolation::Capabilities::NET_RAW.bits();
+const NET_RAW: u64 = isolation::LinuxCapabilities::NET_RAW.bits();
 
 /// The capabilities that have an effect in a container's user namespace: the default set,
 /// `DAC_READ_SEARCH`, `SYS_PTRACE` and `SYS_ADMIN`.
-const NAMESPACED: u64 = isolation::Capabilities::DEFAULT.bits() | 1 << 2 | 1 << 19 | 1 << 21;
+const NAMESPACED: u64 = isolation::LinuxCapabilities::DEFAULT.bits() | 1 << 2 | 1 << 19 | 1 << 21;
 
 #[derive(Debug)]
-pub(super) struct Capabilities {
+pub(super) struct CapabilitiesIsolator {
     /// The most capabilities that tasks may gain.
     bounding: u64,
     /// The initial capabilities of a root task that requests none.
@@ -34,8 +34,8 @@ pub(super) struct Capabilities {
     images_ping: bool,
 }
 
-impl Capabilities {
-    pub(super) fn new(set_up: &SetUp) -> Self {
+impl CapabilitiesIsolator {
+    pub(super) fn new(set_up: &LauncherSetup) -> Self {
         Self {
             bounding: set_up.bounding_capabilities,
             effective: set_up.effective_capabilities,
@@ -50,50 +50,50 @@ impl Capabilities {
     ///
     /// # Errors
     /// The reason, as a clause.
-    pub(super) fn in_user_namespace(set_up: &SetUp) -> Result<Self, LastCapabilityError> {
+    pub(super) fn in_user_namespace(set_up: &LauncherSetup) -> Result<Self, LastCapabilityError> {
         Ok(Self {
             own: u64::MAX,
-            last: last()?,
+            last: last_capability()?,
             inherited: u64::MAX,
             ..Self::new(set_up)
         })
     }
 
-    fn of(&self, launch: &Launch) -> Result<sys::Capabilities, IsolateError> {
-        let wish = launch.confinement.as_ref();
-        let asked = wish.and_then(|c| c.effective_capabilities);
-        let bounding = wish.and_then(|c| c.bounding_capabilities);
-        let given = self.bounding & self.own;
+    fn for_launch(&self, launch: &LaunchRequest) -> Result<sys::TaskCapabilities, IsolateError> {
+        let confinement = launch.confinement.as_ref();
+        let requested = confinement.and_then(|c| c.effective_capabilities);
+        let bounding = confinement.and_then(|c| c.bounding_capabilities);
+        let allowed = self.bounding & self.own;
         // It has no effect in a user namespace. But the kernel refuses to execute a `ping` whose
         // file capability is not in the bounding set, even though it could use an ICMP socket.
         let harmless = launch.id_map.as_ref().map_or(0, |_| NET_RAW);
         let ping = match self.images_ping && launch.is_in_image() {
-            true => NET_RAW & given,
+            true => NET_RAW & allowed,
             false => 0,
         };
         let default = self.effective | ping | harmless;
         let default = default & bounding.unwrap_or(u64::MAX);
-        let effective = asked.unwrap_or(default);
-        let added = match wish.map_or(0, |c| c.added_capabilities) {
-            Confinement::UNLIMITED => given,
+        let effective = requested.unwrap_or(default);
+        let added = match confinement.map_or(0, |c| c.added_capabilities) {
+            Confinement::UNLIMITED => allowed,
             some => some,
         };
-        let dropped = wish.map_or(0, |c| c.dropped_capabilities);
+        let dropped = confinement.map_or(0, |c| c.dropped_capabilities);
         // As in Docker, a task that drops all capabilities has only those that it adds.
         let effective = (effective & !dropped) | added;
         let bounding = bounding.map(|bounding| (bounding & !dropped) | added);
         // As in Mesos, if only one set is given, it is used for both.
         let bounding = bounding.unwrap_or(effective);
-        let beyond = (bounding | effective) & !given & !harmless;
-        if beyond != 0 {
+        let disallowed = (bounding | effective) & !allowed & !harmless;
+        if disallowed != 0 {
             return Err(IsolateError::CapabilitiesNotAllowed {
-                capabilities: beyond,
+                capabilities: disallowed,
             });
         }
-        let by_name = wish
+        let by_name = confinement
             .map(|c| c.added_capabilities)
             .filter(|added| *added != Confinement::UNLIMITED);
-        let ineffective = (asked.unwrap_or(0) | by_name.unwrap_or(0)) & !NAMESPACED;
+        let ineffective = (requested.unwrap_or(0) | by_name.unwrap_or(0)) & !NAMESPACED;
         if launch.id_map.is_some() && ineffective != 0 {
             return Err(IsolateError::CapabilitiesIneffective {
                 capabilities: ineffective,
@@ -103,9 +103,9 @@ impl Capabilities {
         let ambient = if root {
             effective != bounding
         } else {
-            asked.is_some_and(|asked| asked != 0)
+            requested.is_some_and(|requested| requested != 0)
         };
-        Ok(sys::Capabilities {
+        Ok(sys::TaskCapabilities {
             bounding,
             effective,
             ambient,
@@ -120,12 +120,12 @@ impl Capabilities {
     }
 }
 
-impl Isolate for Capabilities {
+impl Isolate for CapabilitiesIsolator {
     fn isolator(&self) -> Isolator {
         Isolator::LinuxCapabilities
     }
 
-    fn probe(&mut self, _host: &mut Host) -> Result<String, IsolatorProbeError> {
+    fn probe(&mut self, _host: &mut IsolatorHost) -> Result<String, IsolatorProbeError> {
         let status =
             fs::read_to_string("/proc/self/status").map_err(|error| IsolatorProbeError::Read {
                 path: "/proc/self/status".into(),
@@ -138,18 +138,18 @@ impl Isolate for Capabilities {
         if self.own & SETPCAP == 0 {
             return Err(IsolatorProbeError::CannotDropCapabilities);
         }
-        self.last = last()?;
+        self.last = last_capability()?;
         self.effective &= self.own & self.bounding;
         // Set the bounding set once for all containers: it is inherited, and this process executes
         // no program. Otherwise each launch would need forty system calls.
-        let all = sys::Capabilities {
+        let all = sys::TaskCapabilities {
             bounding: self.bounding,
             effective: 0,
             ambient: false,
             last: self.last,
             inherited: u64::MAX,
         };
-        all.bound()
+        all.apply_bounding_set()
             .map_err(|errno| IsolatorProbeError::BoundingSet { errno })?;
         Ok(format!(
             "root is limited to {}",
@@ -157,18 +157,26 @@ impl Isolate for Capabilities {
         ))
     }
 
-    fn isolate(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), IsolateError> {
-        spec.hardening.capabilities = Some(self.of(launch)?);
+    fn isolate(
+        &mut self,
+        launch: &LaunchRequest,
+        spec: &mut IsolationSpec,
+    ) -> Result<(), IsolateError> {
+        spec.hardening.capabilities = Some(self.for_launch(launch)?);
         Ok(())
     }
 
-    fn enter(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), IsolateError> {
+    fn enter(
+        &mut self,
+        launch: &LaunchRequest,
+        spec: &mut IsolationSpec,
+    ) -> Result<(), IsolateError> {
         self.isolate(launch, spec)
     }
 }
 
 /// The highest capability of this kernel.
-fn last() -> Result<u32, LastCapabilityError> {
+fn last_capability() -> Result<u32, LastCapabilityError> {
     fs::read_to_string("/proc/sys/kernel/cap_last_cap")
         .ok()
         .and_then(|text| text.trim().parse().ok())
@@ -179,10 +187,10 @@ fn last() -> Result<u32, LastCapabilityError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::containerizer::protocol::messages::User;
+    use crate::containerizer::protocol::messages::LaunchUser;
 
-    fn isolator() -> Capabilities {
-        Capabilities {
+    fn isolator() -> CapabilitiesIsolator {
+        CapabilitiesIsolator {
             bounding: 0b1111,
             effective: 0b0011,
             own: !0,
@@ -192,9 +200,9 @@ mod tests {
         }
     }
 
-    fn asking(uid: u32, effective: Option<u64>, bounding: Option<u64>) -> Launch {
-        Launch {
-            user: Some(User {
+    fn launch_requesting(uid: u32, effective: Option<u64>, bounding: Option<u64>) -> LaunchRequest {
+        LaunchRequest {
+            user: Some(LaunchUser {
                 uid,
                 ..Default::default()
             }),
@@ -208,23 +216,27 @@ mod tests {
     }
 
     #[test]
-    fn who_asks_for_nothing_has_the_default_and_can_gain_no_more() {
-        let given = isolator().of(&asking(0, None, None)).unwrap();
+    fn task_without_request_gets_the_default_and_cannot_gain_more() {
+        let given = isolator()
+            .for_launch(&launch_requesting(0, None, None))
+            .unwrap();
         assert_eq!((given.bounding, given.effective), (0b0011, 0b0011));
         assert!(!given.ambient);
     }
 
     #[test]
-    fn what_is_asked_for_is_given_up_to_the_operators_bound() {
-        let given = isolator().of(&asking(1000, Some(0b0100), None)).unwrap();
+    fn requested_capabilities_are_granted_up_to_the_operators_limit() {
+        let given = isolator()
+            .for_launch(&launch_requesting(1000, Some(0b0100), None))
+            .unwrap();
         assert_eq!((given.bounding, given.effective), (0b0100, 0b0100));
         assert!(given.ambient);
         let given = isolator()
-            .of(&asking(0, Some(0b0001), Some(0b1001)))
+            .for_launch(&launch_requesting(0, Some(0b0001), Some(0b1001)))
             .unwrap();
         assert!(given.ambient);
         let refused = isolator()
-            .of(&asking(0, Some(1 << 21), None))
+            .for_launch(&launch_requesting(0, Some(1 << 21), None))
             .unwrap_err()
             .to_string();
         assert!(refused.contains("SYS_ADMIN"), "{refused}");

@@ -11,10 +11,10 @@ use nix::errno::Errno;
 use nix::mount::{MsFlags, mount};
 
 use super::super::sys;
-use super::super::sys::Refuses;
-use super::cgroups::Group;
+use super::super::sys::MountRestriction;
+use super::cgroups::ContainerCgroups;
 use super::hierarchy;
-use super::root::{number, open_place};
+use super::root::{open_mount_point, to_errno};
 
 const TOP: &str = "/sys/fs/cgroup";
 
@@ -29,7 +29,7 @@ pub(super) struct CgroupView {
 
 /// A view whose groups are detached mounts.
 #[derive(Debug)]
-pub(super) struct Opened<'a> {
+pub(super) struct DetachedCgroupView<'a> {
     view: &'a CgroupView,
     trees: Vec<(&'a Path, OwnedFd)>,
 }
@@ -41,7 +41,7 @@ impl CgroupView {
         let v2 = hierarchy::unified().filter(|mount| mount == Path::new(TOP));
         let hierarchies = match v2 {
             Some(mount) => vec![(mount, vec![String::new()])],
-            None => hierarchy::of_v1(),
+            None => hierarchy::v1_mounts(),
         };
         let group = |(mount, controllers): (PathBuf, Vec<String>)| {
             // The entry of v2 has an empty name.
@@ -63,7 +63,7 @@ impl CgroupView {
     }
 
     /// The view of a container with these groups.
-    pub(super) fn with(&self, own: Option<&Group>) -> Self {
+    pub(super) fn with(&self, own: Option<&ContainerCgroups>) -> Self {
         let mut view = self.clone();
         for (mount, group) in &mut view.groups {
             let mut paths = own.iter().flat_map(|own| &own.paths);
@@ -75,18 +75,18 @@ impl CgroupView {
     }
 
     /// Clones the cgroups' mounts while the host's mounts are still visible.
-    pub(super) fn open(&self) -> Result<Opened<'_>, Errno> {
+    pub(super) fn open(&self) -> Result<DetachedCgroupView<'_>, Errno> {
         let mut trees = Vec::with_capacity(self.groups.len());
         for (mount, group) in &self.groups {
-            let tree = sys::clone_tree(File::open(group).map_err(number)?.as_fd())?;
-            sys::restrict(tree.as_fd(), Refuses::Writes)?;
+            let tree = sys::clone_tree(File::open(group).map_err(to_errno)?.as_fd())?;
+            sys::restrict(tree.as_fd(), MountRestriction::ReadOnly)?;
             trees.push((mount.as_path(), tree));
         }
-        Ok(Opened { view: self, trees })
+        Ok(DetachedCgroupView { view: self, trees })
     }
 }
 
-impl Opened<'_> {
+impl DetachedCgroupView<'_> {
     /// Mounts the groups in the container's `/sys`.
     pub(super) fn mount(&self) -> Result<(), Errno> {
         let has_v1 = self.trees.iter().any(|(mount, _)| *mount != Path::new(TOP));
@@ -94,14 +94,14 @@ impl Opened<'_> {
             let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
             mount(Some("tmpfs"), TOP, Some("tmpfs"), flags, Some("mode=755"))?;
         }
-        for (place, tree) in &self.trees {
-            sys::attach(tree.as_fd(), open_place(place, true)?.as_fd())?;
+        for (mount_point, tree) in &self.trees {
+            sys::attach(tree.as_fd(), open_mount_point(mount_point, true)?.as_fd())?;
         }
         if has_v1 {
             for (target, link) in &self.view.links {
-                symlink(target, link).map_err(number)?;
+                symlink(target, link).map_err(to_errno)?;
             }
-            sys::restrict_path(c"/sys/fs/cgroup", Refuses::Writes)?;
+            sys::restrict_path(c"/sys/fs/cgroup", MountRestriction::ReadOnly)?;
         }
         Ok(())
     }

@@ -16,24 +16,25 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
 
-use super::super::sys::Entrance;
-use super::controller::{Controller, Setting, write_existing};
+use super::super::sys::CgroupJoinHandle;
+use super::controller::{CgroupSetting, Controller, write_existing};
 use super::error::CgroupSetupError;
 use super::hierarchy::{self, lists, unified};
 use super::library::{self, is_populated, kill_members};
 use super::spares;
-use super::spares::Spares;
+use super::spares::SpareCgroups;
 use super::spec::IsolationSpec;
-use super::{Version, memory};
+use super::{CgroupVersion, memory};
 
 /// Allotment's top-level cgroup in every hierarchy.
-const OURS: Top = Top {
+const TOP_CGROUP: TopLevelCgroup = TopLevelCgroup {
     name: "allotment",
     unit: "allot-tasks.service",
 };
-/// The idle-priority sibling of [`OURS`]. Inside `OURS`, revocable containers would use up its share
-/// of the machine, and ordinary containers would then wait behind processes outside of it.
-const REVOCABLE: Top = Top {
+/// The idle-priority sibling of [`TOP_CGROUP`]. Inside `TOP_CGROUP`, revocable containers would use
+/// up its share of the machine, and ordinary containers would then wait behind processes outside of
+/// it.
+const REVOCABLE: TopLevelCgroup = TopLevelCgroup {
     name: "allotment-revocable",
     unit: "allot-revocable-tasks.service",
 };
@@ -43,21 +44,21 @@ const HOLDER: &str = "holder";
 
 /// A top-level cgroup that contains the cgroups of all agents.
 #[derive(Debug, Clone, Copy)]
-struct Top {
+struct TopLevelCgroup {
     name: &'static str,
     /// The delegated unit that it is in, which `allot-agent.service` starts in the root slice.
     unit: &'static str,
 }
 
-impl Top {
+impl TopLevelCgroup {
     /// Its possible paths in the hierarchy at `mount`: in its unit, and at the root.
-    fn places(self, mount: &Path) -> [PathBuf; 2] {
+    fn candidate_paths(self, mount: &Path) -> [PathBuf; 2] {
         [mount.join(self.unit).join(self.name), mount.join(self.name)]
     }
 
     /// Its path for new containers. On v1, systemd does not manage every hierarchy.
-    fn place(self, mount: &Path) -> PathBuf {
-        let [delegated, at_root] = self.places(mount);
+    fn path(self, mount: &Path) -> PathBuf {
+        let [delegated, at_root] = self.candidate_paths(mount);
         if mount.join(self.unit).is_dir() {
             delegated
         } else {
@@ -69,7 +70,7 @@ impl Top {
 /// One mounted hierarchy and the controllers that the agent uses in it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Hierarchy {
-    version: Version,
+    version: CgroupVersion,
     mount: PathBuf,
     /// `allotment/<agent>`, below the mount or the delegated unit.
     root: PathBuf,
@@ -83,36 +84,36 @@ pub(super) struct Cgroups {
     hierarchies: Vec<Hierarchy>,
     /// This agent's cgroups from an earlier run, including those in hierarchies that are no longer
     /// used. That run's containers may still be in them.
-    earlier: Vec<(Version, PathBuf)>,
+    earlier: Vec<(CgroupVersion, PathBuf)>,
     /// This agent's group below [`REVOCABLE`], once a container has needed it.
     idle_root: Option<PathBuf>,
-    spares: Spares,
+    spares: SpareCgroups,
 }
 
 /// The cgroups of one container, one per hierarchy.
 #[derive(Debug)]
-pub(in super::super) struct Group {
-    pub(super) paths: Vec<(Version, PathBuf)>,
-    pub(super) memory: Option<(Version, PathBuf)>,
+pub(in super::super) struct ContainerCgroups {
+    pub(super) paths: Vec<(CgroupVersion, PathBuf)>,
+    pub(super) memory: Option<(CgroupVersion, PathBuf)>,
     pub(super) limit_bytes: u64,
     /// The settings that were written to the cgroups.
-    pub(super) settings: Vec<Setting>,
+    pub(super) settings: Vec<CgroupSetting>,
     /// Whether the cgroups may be reused for another container ([`super::spares`]).
-    pub(super) may_keep: bool,
+    pub(super) is_reusable: bool,
 }
 
 /// The memory controller's report on a terminated container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in super::super) struct MemoryVerdict {
+pub(in super::super) struct MemoryReport {
     /// The cause, if the kernel's OOM killer killed a process.
-    pub(in super::super) short: Option<Short>,
+    pub(in super::super) oom_cause: Option<OomCause>,
     pub(in super::super) limit_bytes: u64,
     pub(in super::super) peak_bytes: Option<u64>,
 }
 
 /// The cause of an OOM kill.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in super::super) enum Short {
+pub(in super::super) enum OomCause {
     /// The container reached its own limit.
     Container,
     /// The machine, or a cgroup above this agent's, ran out of memory.
@@ -127,18 +128,21 @@ impl Cgroups {
             hierarchies: Vec::new(),
             earlier: Vec::new(),
             idle_root: None,
-            spares: Spares::default(),
+            spares: SpareCgroups::default(),
         }
     }
 
     /// The cgroups of one agent. Initially there are only those that an earlier run left.
-    pub(super) fn of(agent: &str) -> Self {
-        let v1 = hierarchy::of_v1().into_iter();
-        let mounts = v1.map(|(mount, _)| (Version::V1, mount));
-        let mounts = mounts.chain(unified().map(|mount| (Version::V2, mount)));
+    pub(super) fn for_agent(agent: &str) -> Self {
+        let v1 = hierarchy::v1_mounts().into_iter();
+        let mounts = v1.map(|(mount, _)| (CgroupVersion::V1, mount));
+        let mounts = mounts.chain(unified().map(|mount| (CgroupVersion::V2, mount)));
         let earlier = mounts
             .flat_map(|(version, mount)| {
-                let tops = [OURS.places(&mount), REVOCABLE.places(&mount)];
+                let tops = [
+                    TOP_CGROUP.candidate_paths(&mount),
+                    REVOCABLE.candidate_paths(&mount),
+                ];
                 tops.into_iter()
                     .flatten()
                     .map(move |top| (version, top.join(agent)))
@@ -149,18 +153,18 @@ impl Cgroups {
             hierarchies: Vec::new(),
             earlier: earlier.collect(),
             idle_root: None,
-            spares: Spares::default(),
+            spares: SpareCgroups::default(),
         }
     }
 
     /// The cgroups that an earlier run created for a container, if any.
-    pub(super) fn adopt(&self, container: &str) -> Option<Group> {
-        let mut group = Group {
+    pub(super) fn adopt(&self, container: &str) -> Option<ContainerCgroups> {
+        let mut group = ContainerCgroups {
             paths: Vec::with_capacity(self.earlier.len()),
             memory: None,
             limit_bytes: 0,
             settings: Vec::new(),
-            may_keep: false,
+            is_reusable: false,
         };
         for (version, root) in &self.earlier {
             let path = root.join(container);
@@ -184,11 +188,11 @@ impl Cgroups {
     pub(super) fn add(
         &mut self,
         controller: Controller,
-    ) -> Result<(Version, String), CgroupSetupError> {
+    ) -> Result<(CgroupVersion, String), CgroupSetupError> {
         let (version, mount) = find(controller).ok_or_else(|| CgroupSetupError::NoHierarchy {
             controller: controller.v1(),
         })?;
-        let top = OURS.place(&mount);
+        let top = TOP_CGROUP.path(&mount);
         let root = top.join(&self.agent);
         let mut hierarchy = Hierarchy {
             version,
@@ -206,15 +210,15 @@ impl Cgroups {
             None => self.hierarchies.push(hierarchy),
         }
         let version_name = match version {
-            Version::V1 => "v1",
-            Version::V2 => "v2",
+            CgroupVersion::V1 => "v1",
+            CgroupVersion::V2 => "v2",
         };
         let below = top.parent().unwrap_or(&top).display();
         Ok((version, format!("cgroup {version_name}, {below}")))
     }
 
     /// Stops using a controller that was added.
-    pub(super) fn drop(&mut self, controller: Controller) {
+    pub(super) fn remove_controller(&mut self, controller: Controller) {
         for hierarchy in &mut self.hierarchies {
             hierarchy.controllers.retain(|known| *known != controller);
             if hierarchy.controllers.is_empty() {
@@ -234,7 +238,7 @@ impl Cgroups {
     }
 
     /// Whether a group in the hierarchy of a controller has this file.
-    pub(super) fn offers(&self, controller: Controller, file: &str) -> bool {
+    pub(super) fn has_file(&self, controller: Controller, file: &str) -> bool {
         self.root_of(controller).join(file).exists()
     }
 
@@ -247,8 +251,8 @@ impl Cgroups {
         &mut self,
         container: &str,
         spec: &IsolationSpec,
-        is_out_of_reach: bool,
-    ) -> Result<Option<Group>, CgroupSetupError> {
+        is_protected: bool,
+    ) -> Result<Option<ContainerCgroups>, CgroupSetupError> {
         if self.hierarchies.is_empty() {
             return Ok(None);
         }
@@ -256,17 +260,17 @@ impl Cgroups {
             let cpu = self.hierarchies.iter().find(|h| h.has_cpu());
             self.idle_root = cpu.map(|h| h.prepare_idle(&self.agent)).transpose()?;
         }
-        let reusable = is_out_of_reach && !spec.idle_priority;
+        let reusable = is_protected && !spec.idle_priority;
         if reusable && let Some(group) = self.spares.take(container, &spec.settings) {
             return Ok(Some(group));
         }
-        let may_keep = |h: &Hierarchy| spares::may_keep(h.version, &spec.settings);
-        let mut group = Group {
+        let may_keep = |h: &Hierarchy| spares::is_reusable(h.version, &spec.settings);
+        let mut group = ContainerCgroups {
             paths: Vec::with_capacity(self.hierarchies.len()),
             memory: None,
             limit_bytes: spec.memory_limit_bytes.unwrap_or(0),
             settings: spec.settings.clone(),
-            may_keep: reusable && self.hierarchies.iter().all(may_keep),
+            is_reusable: reusable && self.hierarchies.iter().all(may_keep),
         };
         for hierarchy in &self.hierarchies {
             let path = match &self.idle_root {
@@ -278,11 +282,11 @@ impl Cgroups {
                 return Err(CgroupSetupError::io("create the cgroup", path, error));
             }
             group.paths.push((hierarchy.version, path.clone()));
-            let ours = spec
+            let applicable = spec
                 .settings
                 .iter()
                 .filter(|setting| hierarchy.controllers.contains(&setting.controller()));
-            for setting in ours {
+            for setting in applicable {
                 if let Err(error) = setting.write(hierarchy.version, &path) {
                     group.remove();
                     return Err(CgroupSetupError::io(
@@ -301,13 +305,13 @@ impl Cgroups {
 
     /// Keeps the unmodified cgroups of a terminated container for reuse. Returns them if they are
     /// not kept.
-    pub(super) fn keep(&mut self, group: Group) -> Option<Group> {
+    pub(super) fn keep_for_reuse(&mut self, group: ContainerCgroups) -> Option<ContainerCgroups> {
         self.spares.keep(group)
     }
 
     /// Removes spare cgroups that have been idle too long. Returns those that the kernel cannot
     /// remove yet.
-    pub(super) fn trim(&mut self) -> Vec<Group> {
+    pub(super) fn trim(&mut self) -> Vec<ContainerCgroups> {
         self.spares.trim()
     }
 
@@ -366,7 +370,7 @@ impl Hierarchy {
 
     /// Creates the agent's group below [`REVOCABLE`], with the same controllers, and returns it.
     fn prepare_idle(&self, agent: &str) -> Result<PathBuf, CgroupSetupError> {
-        let top = REVOCABLE.place(&self.mount);
+        let top = REVOCABLE.path(&self.mount);
         let idle = Self {
             root: top.join(agent),
             ..self.clone()
@@ -376,9 +380,9 @@ impl Hierarchy {
         }
         // Kernels without idle groups get the minimum weight.
         let lowest = match self.version {
-            _ if top.join("cpu.idle").exists() => Setting::CpuIdle,
-            Version::V1 => Setting::CpuShares(2),
-            Version::V2 => Setting::CpuShares(1),
+            _ if top.join("cpu.idle").exists() => CgroupSetting::CpuIdle,
+            CgroupVersion::V1 => CgroupSetting::CpuShares(2),
+            CgroupVersion::V2 => CgroupSetting::CpuShares(1),
         };
         library::update(&lowest, self.version, &top)
             .map_err(|error| CgroupSetupError::io("lower the priority of", &top, error))?;
@@ -389,7 +393,7 @@ impl Hierarchy {
     fn prepare(&self, controller: Controller) -> Result<(), CgroupSetupError> {
         let made = library::create(controller, self.version, &self.root);
         made.map_err(|error| CgroupSetupError::io("create", &self.root, error))?;
-        let (Version::V2, Some(name)) = (self.version, controller.v2()) else {
+        let (CgroupVersion::V2, Some(name)) = (self.version, controller.v2()) else {
             return Ok(());
         };
         // The mount or the delegated unit. The agent must not change anything above it.
@@ -423,29 +427,32 @@ impl Hierarchy {
 /// Removes an agent's cgroup in one hierarchy, and its parent if no other agent uses that.
 fn tear_down(root: &Path) {
     let _ = library::remove(root);
-    if let Some(ours) = root.parent() {
-        let _ = library::remove(ours);
+    if let Some(parent) = root.parent() {
+        let _ = library::remove(parent);
     }
 }
 
-impl Group {
+impl ContainerCgroups {
     /// The files through which a process moves itself into these cgroups.
-    pub(in super::super) fn entrances(&self) -> Vec<Entrance> {
-        let entrance = |group| CString::new(entrance(group).into_os_string().into_encoded_bytes());
-        let paths = self.paths.iter().filter_map(|group| entrance(group).ok());
-        paths.map(Entrance::Path).collect()
+    pub(in super::super) fn join_handles(&self) -> Vec<CgroupJoinHandle> {
+        let join_path =
+            |group| CString::new(join_file(group).into_os_string().into_encoded_bytes());
+        let paths = self.paths.iter().filter_map(|group| join_path(group).ok());
+        paths.map(CgroupJoinHandle::Path).collect()
     }
 
     /// Opens the files through which a process moves itself into these cgroups.
     ///
     /// # Errors
     /// The file that could not be opened and why, as a clause.
-    pub(in super::super) fn open_entrances(&self) -> Result<Vec<Entrance>, CgroupSetupError> {
-        let open = |group: &(Version, PathBuf)| {
-            let file = entrance(group);
+    pub(in super::super) fn open_join_handles(
+        &self,
+    ) -> Result<Vec<CgroupJoinHandle>, CgroupSetupError> {
+        let open = |group: &(CgroupVersion, PathBuf)| {
+            let file = join_file(group);
             let opened = OpenOptions::new().write(true).open(&file);
             opened
-                .map(|file| Entrance::Open(file.into()))
+                .map(|file| CgroupJoinHandle::Open(file.into()))
                 .map_err(|error| CgroupSetupError::Open { path: file, error })
         };
         self.paths.iter().map(open).collect()
@@ -454,14 +461,14 @@ impl Group {
     /// Whether the launcher must act when the memory limit is hit. On v2 the kernel kills the whole
     /// cgroup by itself.
     pub(in super::super) const fn needs_watch(&self) -> bool {
-        matches!(&self.memory, Some((Version::V1, _)))
+        matches!(&self.memory, Some((CgroupVersion::V1, _)))
     }
 
     /// The container's memory limit, peak usage and OOM status.
-    pub(in super::super) fn memory_verdict(&self) -> Option<MemoryVerdict> {
+    pub(in super::super) fn memory_report(&self) -> Option<MemoryReport> {
         let (version, path) = self.memory.as_ref()?;
-        Some(MemoryVerdict {
-            short: memory::short(*version, path),
+        Some(MemoryReport {
+            oom_cause: memory::oom_cause(*version, path),
             limit_bytes: self.limit_bytes,
             peak_bytes: memory::peak_bytes(*version, path),
         })
@@ -484,8 +491,8 @@ impl Group {
     }
 
     /// Updates a setting. If the kernel rejects it, the old value stays.
-    pub(super) fn change(&mut self, setting: &Setting) {
-        self.may_keep = false;
+    pub(super) fn change(&mut self, setting: &CgroupSetting) {
+        self.is_reusable = false;
         for (version, path) in &self.paths {
             let _ = library::update(setting, *version, path);
         }
@@ -516,25 +523,25 @@ impl Group {
 
 /// The file for joining a cgroup. v1's `tasks` moves one thread and needs no lock over all
 /// processes; v2 has only `cgroup.procs`.
-fn entrance((version, group): &(Version, PathBuf)) -> PathBuf {
+fn join_file((version, group): &(CgroupVersion, PathBuf)) -> PathBuf {
     group.join(match version {
-        Version::V1 => "tasks",
-        Version::V2 => "cgroup.procs",
+        CgroupVersion::V1 => "tasks",
+        CgroupVersion::V2 => "cgroup.procs",
     })
 }
 
 /// The hierarchy of a controller. v1 is chosen if it has the controller, because the kernel
 /// attaches a controller to only one version.
-fn find(controller: Controller) -> Option<(Version, PathBuf)> {
-    let mut v1 = hierarchy::of_v1().into_iter();
+fn find(controller: Controller) -> Option<(CgroupVersion, PathBuf)> {
+    let mut v1 = hierarchy::v1_mounts().into_iter();
     let has_it = |all: &Vec<String>| all.iter().any(|one| one == controller.v1());
     if let Some((mount, _)) = v1.find(|(_, controllers)| has_it(controllers)) {
-        return Some((Version::V1, mount));
+        return Some((CgroupVersion::V1, mount));
     }
     let mount = unified()?;
     let offers = |name| lists(&mount, "cgroup.controllers", name);
     let found = controller.v2().is_none_or(offers);
-    found.then_some((Version::V2, mount))
+    found.then_some((CgroupVersion::V2, mount))
 }
 
 pub(super) fn subgroups(root: &Path) -> Vec<PathBuf> {
@@ -556,19 +563,19 @@ mod tests {
     fn groups_are_at_the_root_unless_their_unit_is_delegated() {
         let mount = tempfile::tempdir().unwrap();
         let mount = mount.path();
-        assert_eq!(OURS.place(mount), mount.join("allotment"));
-        fs::create_dir(mount.join(OURS.unit)).unwrap();
+        assert_eq!(TOP_CGROUP.path(mount), mount.join("allotment"));
+        fs::create_dir(mount.join(TOP_CGROUP.unit)).unwrap();
         assert_eq!(
-            OURS.place(mount),
+            TOP_CGROUP.path(mount),
             mount.join("allot-tasks.service/allotment")
         );
-        assert_eq!(REVOCABLE.place(mount), mount.join("allotment-revocable"));
+        assert_eq!(REVOCABLE.path(mount), mount.join("allotment-revocable"));
     }
 
     #[test]
     fn the_agents_unit_starts_the_delegated_units() {
         let unit = include_str!("../../../../packaging/systemd/allot-agent.service");
-        for top in [OURS, REVOCABLE] {
+        for top in [TOP_CGROUP, REVOCABLE] {
             assert!(unit.contains(&format!("--unit={}", top.unit)), "{top:?}");
         }
     }

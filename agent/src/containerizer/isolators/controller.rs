@@ -5,7 +5,7 @@ use std::fs::OpenOptions;
 use std::io::{self, Write};
 use std::path::Path;
 
-use super::Version;
+use super::CgroupVersion;
 
 /// A cgroup controller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,7 +46,7 @@ impl Controller {
 
 /// One cgroup setting.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in super::super) enum Setting {
+pub(in super::super) enum CgroupSetting {
     /// A share of contended cores, on the scale of the cgroup version.
     CpuShares(u64),
     /// Run only when sibling groups leave a core idle (Linux 5.15 and later).
@@ -59,7 +59,7 @@ pub(in super::super) enum Setting {
     /// The memory that the container can rely on under memory pressure.
     MemoryRequestBytes(u64),
     /// On v2, an OOM kill takes all processes of the cgroup.
-    EndsTogether,
+    OomKillsGroup,
     Processes(u64),
     /// In the kernel's notation, such as `0-3,7`.
     Cores(String),
@@ -68,14 +68,14 @@ pub(in super::super) enum Setting {
     DiskWeight(u64),
 }
 
-impl Setting {
+impl CgroupSetting {
     pub(super) const fn controller(&self) -> Controller {
         match self {
             Self::CpuShares(_) | Self::CpuIdle | Self::CpuQuotaUs(_) => Controller::Cpu,
             Self::MemoryBytes(_)
             | Self::SwapBytes(_)
             | Self::MemoryRequestBytes(_)
-            | Self::EndsTogether => Controller::Memory,
+            | Self::OomKillsGroup => Controller::Memory,
             Self::Processes(_) => Controller::Pids,
             Self::Cores(_) | Self::MemoryNodes(_) => Controller::Cpuset,
             Self::DiskWeight(_) => Controller::Blkio,
@@ -87,7 +87,7 @@ impl Setting {
     const fn is_optional(&self) -> bool {
         matches!(
             self,
-            Self::SwapBytes(_) | Self::MemoryRequestBytes(_) | Self::EndsTogether
+            Self::SwapBytes(_) | Self::MemoryRequestBytes(_) | Self::OomKillsGroup
         )
     }
 
@@ -96,26 +96,26 @@ impl Setting {
     ///
     /// # Errors
     /// The file and value that could not be written, and why.
-    pub(super) fn write(&self, version: Version, group: &Path) -> io::Result<()> {
-        let (file, text) = self.written(version);
+    pub(super) fn write(&self, version: CgroupVersion, group: &Path) -> io::Result<()> {
+        let (file, text) = self.file_and_value(version);
         match write_existing(&group.join(file), &text) {
             Err(error) if self.is_optional() && error.kind() == io::ErrorKind::NotFound => Ok(()),
-            written => written.map_err(|error| self.refused(version, &error)),
+            written => written.map_err(|error| self.write_error(version, &error)),
         }
     }
 
     /// Adds the file and the value to the kernel's error.
-    pub(super) fn refused(&self, version: Version, error: &io::Error) -> io::Error {
-        let (file, text) = self.written(version);
+    pub(super) fn write_error(&self, version: CgroupVersion, error: &io::Error) -> io::Error {
+        let (file, text) = self.file_and_value(version);
         let what = format!("cannot write {text:?} to {file}: {error}");
         io::Error::new(error.kind(), what)
     }
 
     /// The file name and the value to write.
-    pub(super) fn written(&self, version: Version) -> (&'static str, String) {
+    pub(super) fn file_and_value(&self, version: CgroupVersion) -> (&'static str, String) {
         let named = |v1, v2| match version {
-            Version::V1 => v1,
-            Version::V2 => v2,
+            CgroupVersion::V1 => v1,
+            CgroupVersion::V2 => v2,
         };
         match self {
             Self::CpuShares(shares) => (named("cpu.shares", "cpu.weight"), shares.to_string()),
@@ -131,7 +131,7 @@ impl Setting {
                 let file = named("memory.soft_limit_in_bytes", "memory.low");
                 (file, n.to_string())
             }
-            Self::EndsTogether => ("memory.oom.group", "1".to_owned()),
+            Self::OomKillsGroup => ("memory.oom.group", "1".to_owned()),
             Self::Processes(most) => ("pids.max", most.to_string()),
             Self::Cores(cores) => ("cpuset.cpus", cores.clone()),
             Self::MemoryNodes(nodes) => ("cpuset.mems", nodes.clone()),
@@ -141,10 +141,10 @@ impl Setting {
 }
 
 /// The file with a group's weight on disks.
-pub(super) const fn disk_weight(version: Version) -> &'static str {
+pub(super) const fn disk_weight(version: CgroupVersion) -> &'static str {
     match version {
-        Version::V1 => "blkio.bfq.weight",
-        Version::V2 => "io.weight",
+        CgroupVersion::V1 => "blkio.bfq.weight",
+        CgroupVersion::V2 => "io.weight",
     }
 }
 

@@ -4,10 +4,10 @@
 //! operator enables it for all tasks or the task sets a limit. A container with revocable cpus runs
 //! at idle priority.
 
-use super::super::protocol::messages::Launch;
+use super::super::protocol::messages::LaunchRequest;
 use super::controller::Controller;
 use super::error::{IsolateError, IsolatorProbeError};
-use super::{Host, Isolate, IsolationSpec, Setting, Version};
+use super::{CgroupSetting, CgroupVersion, Isolate, IsolationSpec, IsolatorHost};
 use crate::core::Confinement;
 use crate::isolation::Isolator;
 
@@ -23,7 +23,7 @@ const QUOTA_MIN_US: u64 = 1_000;
 
 #[derive(Debug)]
 pub(super) struct Cpu {
-    version: Version,
+    version: CgroupVersion,
     /// Whether every task's request is also its hard limit (Mesos' `--cgroups_enable_cfs`).
     quota_for_all: bool,
 }
@@ -31,13 +31,13 @@ pub(super) struct Cpu {
 impl Cpu {
     pub(super) fn new(quota_for_all: bool) -> Self {
         Self {
-            version: Version::V1,
+            version: CgroupVersion::V1,
             quota_for_all,
         }
     }
 
     /// The task's hard limit, in thousandths of a core.
-    fn ceiling(&self, launch: &Launch) -> Option<u64> {
+    fn ceiling(&self, launch: &LaunchRequest) -> Option<u64> {
         match launch.confinement.as_ref().and_then(|c| c.cpus_limit_milli) {
             Some(Confinement::UNLIMITED) => None,
             Some(limit) => Some(limit),
@@ -51,7 +51,7 @@ impl Isolate for Cpu {
         Isolator::CgroupsCpu
     }
 
-    fn probe(&mut self, host: &mut Host) -> Result<String, IsolatorProbeError> {
+    fn probe(&mut self, host: &mut IsolatorHost) -> Result<String, IsolatorProbeError> {
         let (version, at) = host.cgroups.add(Controller::Cpu)?;
         self.version = version;
         let quota = if self.quota_for_all {
@@ -62,24 +62,28 @@ impl Isolate for Cpu {
         Ok(format!("{quota} ({at})"))
     }
 
-    fn isolate(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), IsolateError> {
+    fn isolate(
+        &mut self,
+        launch: &LaunchRequest,
+        spec: &mut IsolationSpec,
+    ) -> Result<(), IsolateError> {
         spec.idle_priority = launch.is_revocable();
         spec.settings.push(share(self.version, launch.cpus_milli));
         if let Some(milli) = self.ceiling(launch) {
             let quota = (milli.saturating_mul(PERIOD_US) / 1000).max(QUOTA_MIN_US);
-            spec.settings.push(Setting::CpuQuotaUs(quota));
+            spec.settings.push(CgroupSetting::CpuQuotaUs(quota));
         }
         Ok(())
     }
 }
 
-fn share(version: Version, cpus_milli: u64) -> Setting {
+fn share(version: CgroupVersion, cpus_milli: u64) -> CgroupSetting {
     let shares = cpus_milli.saturating_mul(1024).div_euclid(1000);
     let shares = shares.clamp(SHARES_MIN, CPU_SHARES_V1_MAX);
-    Setting::CpuShares(match version {
-        Version::V1 => shares,
+    CgroupSetting::CpuShares(match version {
+        CgroupVersion::V1 => shares,
         // The kernel's mapping of [2, 262144] onto [1, 10000], as runc and systemd do it.
-        Version::V2 => 1 + (shares - 2) * (CPU_WEIGHT_V2_MAX - 1) / (CPU_SHARES_V1_MAX - 2),
+        CgroupVersion::V2 => 1 + (shares - 2) * (CPU_WEIGHT_V2_MAX - 1) / (CPU_SHARES_V1_MAX - 2),
     })
 }
 
@@ -90,19 +94,22 @@ mod tests {
     #[test]
     fn shares_follow_cpus_within_the_kernels_bounds() {
         let shares = |version, cpus_milli, expected| {
-            assert_eq!(share(version, cpus_milli), Setting::CpuShares(expected));
+            assert_eq!(
+                share(version, cpus_milli),
+                CgroupSetting::CpuShares(expected)
+            );
         };
-        shares(Version::V1, 1500, 1536);
-        shares(Version::V1, 0, 10);
-        shares(Version::V1, u64::MAX, 262_144);
-        shares(Version::V2, 1000, 39);
-        shares(Version::V2, u64::MAX, 10_000);
+        shares(CgroupVersion::V1, 1500, 1536);
+        shares(CgroupVersion::V1, 0, 10);
+        shares(CgroupVersion::V1, u64::MAX, 262_144);
+        shares(CgroupVersion::V2, 1000, 39);
+        shares(CgroupVersion::V2, u64::MAX, 10_000);
     }
 
     #[test]
-    fn a_ceiling_holds_for_who_names_a_limit_or_for_all() {
+    fn quota_applies_to_tasks_with_a_limit_or_to_all() {
         let ceiling = |quota_for_all, cpus_limit_milli| {
-            let launch = Launch {
+            let launch = LaunchRequest {
                 cpus_milli: 500,
                 confinement: Some(Box::new(Confinement {
                     cpus_limit_milli,
@@ -117,10 +124,13 @@ mod tests {
         assert_eq!(ceiling(false, None), None);
         assert_eq!(
             ceiling(false, Some(1500)),
-            Some(Setting::CpuQuotaUs(150_000))
+            Some(CgroupSetting::CpuQuotaUs(150_000))
         );
-        assert_eq!(ceiling(true, None), Some(Setting::CpuQuotaUs(50_000)));
+        assert_eq!(ceiling(true, None), Some(CgroupSetting::CpuQuotaUs(50_000)));
         assert_eq!(ceiling(true, Some(Confinement::UNLIMITED)), None);
-        assert_eq!(ceiling(false, Some(0)), Some(Setting::CpuQuotaUs(1000)));
+        assert_eq!(
+            ceiling(false, Some(0)),
+            Some(CgroupSetting::CpuQuotaUs(1000))
+        );
     }
 }

@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::PathBuf;
 
-use super::super::protocol::messages::Launch;
+use super::super::protocol::messages::LaunchRequest;
 use super::controller::Controller;
 use super::error::{IsolateError, IsolatorProbeError};
-use super::{Host, Isolate, IsolationSpec, Setting, Version, library};
+use super::{CgroupSetting, CgroupVersion, Isolate, IsolationSpec, IsolatorHost, library};
 use crate::isolation::Isolator;
 
 type Cores = BTreeSet<u32>;
@@ -19,24 +19,24 @@ type Cores = BTreeSet<u32>;
 pub(super) struct Cpuset {
     /// This agent's cgroup, the parent of the containers' cgroups.
     root: PathBuf,
-    version: Option<Version>,
+    version: Option<CgroupVersion>,
     memory_nodes: String,
     /// Revocable containers run on all cores, including those that others own.
     all_cores: Cores,
-    cores: Pool,
+    cores: CorePool,
 }
 
 /// The assignment of cores to containers.
 #[derive(Debug, Default)]
-struct Pool {
+struct CorePool {
     free: Cores,
     owned: BTreeMap<String, Cores>,
     sharing: BTreeSet<String>,
 }
 
-impl Pool {
+impl CorePool {
     /// Assigns cores to a new container.
-    fn take(&mut self, container: &str, cpus_milli: u64) -> Result<Cores, IsolateError> {
+    fn assign(&mut self, container: &str, cpus_milli: u64) -> Result<Cores, IsolateError> {
         let whole = cpus_milli / 1000;
         if whole == 0 || !cpus_milli.is_multiple_of(1000) {
             if self.free.is_empty() {
@@ -47,11 +47,11 @@ impl Pool {
         }
         let wanted = usize::try_from(whole).unwrap_or(usize::MAX);
         // Containers that share cores need at least one to run on.
-        let kept = usize::from(!self.sharing.is_empty());
-        if self.free.len() < wanted.saturating_add(kept) {
+        let n_reserved = usize::from(!self.sharing.is_empty());
+        if self.free.len() < wanted.saturating_add(n_reserved) {
             return Err(IsolateError::TooFewCores {
                 wanted,
-                available: self.free.len().saturating_sub(kept),
+                available: self.free.len().saturating_sub(n_reserved),
             });
         }
         // Assign the highest cores first, because the kernel does its own work on core 0.
@@ -62,7 +62,7 @@ impl Pool {
     }
 
     /// Releases a container's cores. Returns whether it had exclusive ones.
-    fn give_back(&mut self, container: &str) -> bool {
+    fn release(&mut self, container: &str) -> bool {
         self.sharing.remove(container);
         let Some(cores) = self.owned.remove(container) else {
             return false;
@@ -77,24 +77,24 @@ impl Isolate for Cpuset {
         Isolator::CgroupsCpuset
     }
 
-    fn probe(&mut self, host: &mut Host) -> Result<String, IsolatorProbeError> {
+    fn probe(&mut self, host: &mut IsolatorHost) -> Result<String, IsolatorProbeError> {
         let (version, at) = host.cgroups.add(Controller::Cpuset)?;
         self.version = Some(version);
         self.root = host.cgroups.root_of(Controller::Cpuset).to_owned();
         // On v1 the configured values are the effective ones. On v2 they may not be available, so
         // read the effective files.
-        let had = if version == Version::V1 {
+        let suffix = if version == CgroupVersion::V1 {
             ""
         } else {
             ".effective"
         };
-        let said = |what| {
-            let file = self.root.join(format!("cpuset.{what}{had}"));
+        let read_cpuset = |what| {
+            let file = self.root.join(format!("cpuset.{what}{suffix}"));
             fs::read_to_string(&file)
                 .map_err(|error| IsolatorProbeError::Read { path: file, error })
         };
-        let cpus = said("cpus")?;
-        let memory_nodes = said("mems")?;
+        let cpus = read_cpuset("cpus")?;
+        let memory_nodes = read_cpuset("mems")?;
         self.memory_nodes = memory_nodes.trim().to_owned();
         self.all_cores = parse(&cpus);
         self.cores.free.clone_from(&self.all_cores);
@@ -107,26 +107,30 @@ impl Isolate for Cpuset {
         ))
     }
 
-    fn isolate(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), IsolateError> {
-        let had = self.cores.free.len();
+    fn isolate(
+        &mut self,
+        launch: &LaunchRequest,
+        spec: &mut IsolationSpec,
+    ) -> Result<(), IsolateError> {
+        let n_free_before = self.cores.free.len();
         let cores = if launch.is_revocable() {
             self.all_cores.clone()
         } else {
-            self.cores.take(&launch.name, launch.cpus_milli)?
+            self.cores.assign(&launch.name, launch.cpus_milli)?
         };
-        if self.cores.free.len() != had {
+        if self.cores.free.len() != n_free_before {
             self.move_sharing();
         }
-        if self.version == Some(Version::V1) {
+        if self.version == Some(CgroupVersion::V1) {
             spec.settings
-                .push(Setting::MemoryNodes(self.memory_nodes.clone()));
+                .push(CgroupSetting::MemoryNodes(self.memory_nodes.clone()));
         }
-        spec.settings.push(Setting::Cores(print(&cores)));
+        spec.settings.push(CgroupSetting::Cores(print(&cores)));
         Ok(())
     }
 
     fn cleanup(&mut self, container: &str) {
-        if self.cores.give_back(container) {
+        if self.cores.release(container) {
             self.move_sharing();
         }
     }
@@ -134,10 +138,10 @@ impl Isolate for Cpuset {
 
 impl Cpuset {
     fn move_sharing(&self) {
-        let cores = Setting::Cores(print(&self.cores.free));
+        let cores = CgroupSetting::Cores(print(&self.cores.free));
         for container in &self.cores.sharing {
             // A container that is exiting may no longer have a cgroup.
-            let _ = library::update(&cores, Version::V1, &self.root.join(container));
+            let _ = library::update(&cores, CgroupVersion::V1, &self.root.join(container));
         }
     }
 }
@@ -160,35 +164,35 @@ fn print(cores: &Cores) -> String {
 mod tests {
     use super::*;
 
-    fn pool(cores: &str) -> Pool {
-        Pool {
+    fn pool(cores: &str) -> CorePool {
+        CorePool {
             free: parse(cores),
-            ..Pool::default()
+            ..CorePool::default()
         }
     }
 
     #[test]
     fn whole_cores_are_owned_and_the_rest_is_shared() {
         let mut pool = pool("0-3\n");
-        assert_eq!(pool.take("a", 2000).unwrap(), parse("2-3"));
-        assert_eq!(pool.take("b", 500).unwrap(), parse("0-1"));
+        assert_eq!(pool.assign("a", 2000).unwrap(), parse("2-3"));
+        assert_eq!(pool.assign("b", 500).unwrap(), parse("0-1"));
         // One core must remain for the sharing containers.
-        assert_eq!(pool.take("c", 1000).unwrap(), parse("1"));
+        assert_eq!(pool.assign("c", 1000).unwrap(), parse("1"));
         assert!(
-            pool.take("d", 1000)
+            pool.assign("d", 1000)
                 .unwrap_err()
                 .to_string()
                 .contains("1 exclusive cores")
         );
-        assert!(pool.give_back("a"));
-        assert_eq!(pool.take("e", 1500).unwrap(), parse("0,2-3"));
-        assert!(!pool.give_back("e"));
+        assert!(pool.release("a"));
+        assert_eq!(pool.assign("e", 1500).unwrap(), parse("0,2-3"));
+        assert!(!pool.release("e"));
     }
 
     #[test]
-    fn nobody_shares_what_is_owned() {
+    fn exclusive_cores_are_not_shared() {
         let mut pool = pool("0,1");
-        pool.take("a", 2000).unwrap();
-        assert!(pool.take("b", 100).is_err());
+        pool.assign("a", 2000).unwrap();
+        assert!(pool.assign("b", 100).is_err());
     }
 }

@@ -14,13 +14,13 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::stat::{Mode, SFlag, makedev, mknod, umask};
 
 use super::super::protocol::device::Device;
-use super::super::protocol::messages::Launch;
+use super::super::protocol::messages::LaunchRequest;
 use super::super::sys;
-use super::super::sys::{Hardening, Refuses};
+use super::super::sys::{Hardening, MountRestriction};
 use super::error::{IsolateError, IsolatorProbeError};
-use super::root::{number, open_place};
+use super::root::{open_mount_point, to_errno};
 use super::spec::Mounts;
-use super::{Host, Isolate, IsolationSpec};
+use super::{Isolate, IsolationSpec, IsolatorHost};
 use crate::isolation::Isolator;
 
 /// Name, major and minor number.
@@ -55,7 +55,7 @@ impl Isolate for Devices {
         Isolator::LinuxDevices
     }
 
-    fn probe(&mut self, host: &mut Host) -> Result<String, IsolatorProbeError> {
+    fn probe(&mut self, host: &mut IsolatorHost) -> Result<String, IsolatorProbeError> {
         if !host.own_mounts {
             return Err(IsolatorProbeError::NeedsFilesystemIsolator);
         }
@@ -68,7 +68,11 @@ impl Isolate for Devices {
         ))
     }
 
-    fn isolate(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), IsolateError> {
+    fn isolate(
+        &mut self,
+        launch: &LaunchRequest,
+        spec: &mut IsolationSpec,
+    ) -> Result<(), IsolateError> {
         let dev = OwnDev {
             requested: launch.devices.clone(),
             can_create: false,
@@ -106,8 +110,10 @@ pub(super) struct OwnDev {
 
 impl OwnDev {
     /// Records whether a task with these privileges could create a device file for a host disk.
-    pub(super) fn guard_against(&mut self, rights: &Hardening) {
-        self.can_create = rights.capabilities.is_none_or(|c| c.bounding & MKNOD != 0);
+    pub(super) fn guard_against(&mut self, hardening: &Hardening) {
+        self.can_create = hardening
+            .capabilities
+            .is_none_or(|c| c.bounding & MKNOD != 0);
     }
 
     /// Mounts it writable, with empty mount points.
@@ -132,16 +138,19 @@ impl OwnDev {
     /// Mounts it read-only over the current `/dev`, whose mounts it keeps.
     pub(super) fn replace_shared(&self) -> Result<(), Errno> {
         let take = |path: &'static str| -> Result<(&str, OwnedFd), Errno> {
-            let directory = File::open(path).map_err(number)?;
+            let directory = File::open(path).map_err(to_errno)?;
             Ok((path, sys::clone_tree(directory.as_fd())?))
         };
         let present = MOUNTS.into_iter().filter(|path| Path::new(path).is_dir());
         let kept: Vec<_> = present.map(take).collect::<Result<_, _>>()?;
         self.mount()?;
         for (path, tree) in kept {
-            sys::attach(tree.as_fd(), open_place(Path::new(path), true)?.as_fd())?;
+            sys::attach(
+                tree.as_fd(),
+                open_mount_point(Path::new(path), true)?.as_fd(),
+            )?;
         }
-        sys::restrict_path(c"/dev", Refuses::Writes)
+        sys::restrict_path(c"/dev", MountRestriction::ReadOnly)
     }
 
     fn fill(&self) -> Result<(), Errno> {
@@ -175,10 +184,10 @@ impl OwnDev {
             }
         }
         if self.can_create {
-            sys::restrict_path(c"/dev", Refuses::Powers)?;
+            sys::restrict_path(c"/dev", MountRestriction::NoSuidNoDev)?;
         }
         for (to, name) in LINKS {
-            symlink(to, dev.join(name)).map_err(number)?;
+            symlink(to, dev.join(name)).map_err(to_errno)?;
         }
         Ok(())
     }

@@ -147,7 +147,7 @@ pub(crate) enum IsolateError {
     SeccompArchitecture(#[from] SeccompArchitectureError),
     #[error(transparent)]
     Ports(#[from] HostPortError),
-    #[error("{}", isolator.lacks(feature))]
+    #[error("{}", isolator.inactive_message(feature))]
     IsolatorMissing {
         isolator: Isolator,
         feature: &'static str,

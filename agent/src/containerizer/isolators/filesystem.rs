@@ -18,15 +18,15 @@ use nix::fcntl::{AT_FDCWD, OFlag, OpenHow, ResolveFlag, openat2};
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 
-use super::super::protocol::messages::Launch;
+use super::super::protocol::messages::LaunchRequest;
 use super::super::sys;
-use super::super::sys::{Hardening, Refuses, Stage};
+use super::super::sys::{Hardening, MountRestriction, SpawnStage};
 use super::cgroup_view::CgroupView;
-use super::cgroups::Group;
+use super::cgroups::ContainerCgroups;
 use super::error::{IsolateError, IsolatorProbeError};
-use super::root::{RootFs, number};
-use super::spec::{IsolationSpec, Mounts, Target};
-use super::{Host, Isolate, id_mapped, namespaces, populate, root, secret};
+use super::root::{RootFs, to_errno};
+use super::spec::{IsolationSpec, MountTarget, Mounts};
+use super::{Isolate, IsolatorHost, id_mapped, namespaces, populate, root, secret};
 use crate::isolation::Isolator;
 
 /// Kernel settings that root can change without any capability, and so escape isolation
@@ -62,20 +62,20 @@ impl Isolate for Filesystem {
         Isolator::FilesystemLinux
     }
 
-    fn probe(&mut self, host: &mut Host) -> Result<String, IsolatorProbeError> {
+    fn probe(&mut self, host: &mut IsolatorHost) -> Result<String, IsolatorProbeError> {
         let flags = CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWPID;
         let trial = || {
-            let put_up = take_mounts()
-                .and_then(|()| own_proc())
+            let mounted = make_mounts_slave()
+                .and_then(|()| mount_proc())
                 .and_then(|()| protect_proc());
-            put_up.map_or_else(|errno| errno as i32, |()| 0)
+            mounted.map_or_else(|errno| errno as i32, |()| 0)
         };
         namespaces::try_once(flags, trial).map_err(|error| match error.reported_errno() {
             Some(errno) => IsolatorProbeError::PrivateProc { errno },
             None => error.into(),
         })?;
         unshare(CloneFlags::CLONE_NEWNS)
-            .and_then(|()| take_mounts())
+            .and_then(|()| make_mounts_slave())
             .map_err(|errno| IsolatorProbeError::MountNamespace { errno })?;
         host.own_mounts = true;
         Ok(if self.own_tmp {
@@ -85,11 +85,15 @@ impl Isolate for Filesystem {
         })
     }
 
-    fn isolate(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), IsolateError> {
+    fn isolate(
+        &mut self,
+        launch: &LaunchRequest,
+        spec: &mut IsolationSpec,
+    ) -> Result<(), IsolateError> {
         spec.namespaces |= CloneFlags::CLONE_NEWNS;
         let is_root = launch.user.as_ref().is_none_or(|user| user.uid == 0);
-        let asked = launch.confinement.as_ref();
-        let shm_bytes = asked.and_then(|c| c.shm_bytes);
+        let confinement = launch.confinement.as_ref();
+        let shm_bytes = confinement.and_then(|c| c.shm_bytes);
         let has_pids = spec.namespaces.contains(CloneFlags::CLONE_NEWPID);
         let mut mounts = Mounts {
             own_proc: has_pids || launch.pod.is_some(),
@@ -103,7 +107,7 @@ impl Isolate for Filesystem {
                 .map(|path| OsStr::from_bytes(path).into()),
             dev: None,
             root: None,
-            taken_inside: false,
+            cloned_by_init: false,
         };
         if let Some(root) = &launch.root {
             spec.id_mapped = launch
@@ -117,12 +121,12 @@ impl Isolate for Filesystem {
             mounts.root = Some(root);
             // The image's root mounts its own `/proc` and `/sys`.
             mounts.own_proc = false;
-            if !asked.is_some_and(|c| c.host_ipc) {
+            if !confinement.is_some_and(|c| c.host_ipc) {
                 mounts.shm_bytes = shm_bytes.or(Some(SHM_BYTES));
             }
         } else {
             spec.hardening.sys_read_only = is_root;
-            if self.own_tmp || asked.is_some_and(|c| c.prefers_private_tmp) {
+            if self.own_tmp || confinement.is_some_and(|c| c.prefers_private_tmp) {
                 mounts.tmp = Some(own_tmp(launch)?);
             }
         }
@@ -132,14 +136,14 @@ impl Isolate for Filesystem {
 }
 
 /// Moves this process into a new mount namespace with a `/proc` for its current PID namespace.
-pub(in super::super) fn see_own_processes() -> Result<(), Errno> {
+pub(in super::super) fn remount_proc() -> Result<(), Errno> {
     unshare(CloneFlags::CLONE_NEWNS)?;
-    take_mounts()?;
-    own_proc()
+    make_mounts_slave()?;
+    mount_proc()
 }
 
 /// Makes all mounts slaves: the host's new mounts still propagate in, and none propagate out.
-pub(super) fn take_mounts() -> Result<(), Errno> {
+pub(super) fn make_mounts_slave() -> Result<(), Errno> {
     let nothing: Option<&str> = None;
     mount(
         nothing,
@@ -150,7 +154,7 @@ pub(super) fn take_mounts() -> Result<(), Errno> {
     )
 }
 
-fn own_proc() -> Result<(), Errno> {
+fn mount_proc() -> Result<(), Errno> {
     let nothing: Option<&str> = None;
     mount(
         Some("proc"),
@@ -169,18 +173,18 @@ fn protect_proc() -> Result<(), Errno> {
             Err(Errno::ENOENT) => continue,
             other => other?,
         }
-        sys::restrict_path(path, Refuses::Writes)?;
+        sys::restrict_path(path, MountRestriction::ReadOnly)?;
     }
     Ok(())
 }
 
 /// Prepares the directory that becomes `/tmp`, and the sandbox too if it is below the host's
 /// `/tmp`.
-fn own_tmp(launch: &Launch) -> Result<OwnTmp, IsolateError> {
+fn own_tmp(launch: &LaunchRequest) -> Result<PrivateTmp, IsolateError> {
     let sandbox = sandbox_path(launch);
-    let folder = sandbox.join(TMP);
-    let made = (|| -> io::Result<OwnTmp> {
-        if let Err(error) = fs::create_dir(&folder)
+    let directory = sandbox.join(TMP);
+    let made = (|| -> io::Result<PrivateTmp> {
+        if let Err(error) = fs::create_dir(&directory)
             && error.kind() != io::ErrorKind::AlreadyExists
         {
             return Err(error);
@@ -190,12 +194,12 @@ fn own_tmp(launch: &Launch) -> Result<OwnTmp, IsolateError> {
         let opened = File::options()
             .read(true)
             .custom_flags(no_link)
-            .open(&folder)?;
+            .open(&directory)?;
         opened.set_permissions(fs::Permissions::from_mode(0o1777))?;
         let tree =
             |path: &Path| -> io::Result<_> { Ok(sys::clone_tree(File::open(path)?.as_fd())?) };
         let below = sandbox.strip_prefix("/tmp").ok();
-        Ok(OwnTmp {
+        Ok(PrivateTmp {
             tree: sys::clone_tree(opened.as_fd())?,
             sandbox: match below {
                 Some(_) => Some((tree(sandbox)?, sandbox.to_owned())),
@@ -208,12 +212,12 @@ fn own_tmp(launch: &Launch) -> Result<OwnTmp, IsolateError> {
 
 /// The detached mounts for a container's private `/tmp`.
 #[derive(Debug)]
-pub(super) struct OwnTmp {
+pub(super) struct PrivateTmp {
     tree: OwnedFd,
     sandbox: Option<(OwnedFd, PathBuf)>,
 }
 
-fn sandbox_path(launch: &Launch) -> &Path {
+fn sandbox_path(launch: &LaunchRequest) -> &Path {
     Path::new(OsStr::from_bytes(&launch.directory))
 }
 
@@ -221,16 +225,16 @@ impl Mounts {
     /// Adds the parts that depend on the other isolators' results.
     pub(super) fn complete(
         &mut self,
-        rights: &Hardening,
+        hardening: &Hardening,
         view: &CgroupView,
-        group: Option<&Group>,
+        group: Option<&ContainerCgroups>,
     ) {
         if let Some(root) = &mut self.root {
             root.cgroups = Some(view.with(group));
         }
         let of_image = self.root.as_mut().and_then(|root| root.dev.as_mut());
         if let Some(dev) = of_image.or(self.dev.as_mut()) {
-            dev.guard_against(rights);
+            dev.guard_against(hardening);
         }
     }
 
@@ -239,8 +243,8 @@ impl Mounts {
     ///
     /// # Errors
     /// The failed stage and the errno.
-    pub(in super::super) fn take_inside(&mut self) -> Result<(), (Stage, Errno)> {
-        if !self.taken_inside {
+    pub(in super::super) fn clone_in_namespace(&mut self) -> Result<(), (SpawnStage, Errno)> {
+        if !self.cloned_by_init {
             return Ok(());
         }
         for volume in &mut self.volumes {
@@ -248,16 +252,17 @@ impl Mounts {
                 volume
                     .tree
                     .try_clone()
-                    .map_err(number)
+                    .map_err(to_errno)
                     .and_then(secret::file_of)
             } else {
-                let tree = root::take_again(&volume.tree);
-                tree.and_then(|tree| sys::restrict(tree.as_fd(), volume.refuses).map(|()| tree))
+                let tree = root::clone_reopened(&volume.tree);
+                tree.and_then(|tree| sys::restrict(tree.as_fd(), volume.restriction).map(|()| tree))
             };
-            volume.tree = taken.map_err(|errno| (Stage::Volume, errno))?;
+            volume.tree = taken.map_err(|errno| (SpawnStage::Volume, errno))?;
         }
         if let Some(root) = &mut self.root {
-            root.take_inside().map_err(|errno| (Stage::Root, errno))?;
+            root.clone_in_namespace()
+                .map_err(|errno| (SpawnStage::Root, errno))?;
         }
         Ok(())
     }
@@ -267,19 +272,19 @@ impl Mounts {
     ///
     /// # Errors
     /// The failed stage and the errno.
-    pub(in super::super) fn put_up_lasting(&self) -> Result<(), (Stage, Errno)> {
+    pub(in super::super) fn mount_base(&self) -> Result<(), (SpawnStage, Errno)> {
         let at = |stage| move |errno| (stage, errno);
         if let Some(root) = &self.root {
             root.enter()?;
         }
         if self.own_proc {
-            own_proc().map_err(at(Stage::Mount))?;
+            mount_proc().map_err(at(SpawnStage::Mount))?;
         }
         if self.protect_proc {
-            protect_proc().map_err(at(Stage::Mount))?;
+            protect_proc().map_err(at(SpawnStage::Mount))?;
         }
         if let Some(directory) = &self.account_files {
-            mount_account_files(directory).map_err(at(Stage::Mount))?;
+            mount_account_files(directory).map_err(at(SpawnStage::Mount))?;
         }
         Ok(())
     }
@@ -288,25 +293,26 @@ impl Mounts {
     ///
     /// # Errors
     /// The failed stage and the errno.
-    pub(in super::super) fn put_up_own(&self) -> Result<(), (Stage, Errno)> {
+    pub(in super::super) fn mount_per_container(&self) -> Result<(), (SpawnStage, Errno)> {
         let at = |stage| move |errno| (stage, errno);
         if let Some(dev) = &self.dev {
-            dev.replace_shared().map_err(at(Stage::Devices))?;
+            dev.replace_shared().map_err(at(SpawnStage::Devices))?;
         }
         if let Some(bytes) = self.shm_bytes {
             let owner = self.root.as_ref().and_then(RootFs::owner);
-            let mounted = sys::with_file_owner(owner, || own_shm(bytes));
+            let mounted = sys::with_file_owner(owner, || mount_shm(bytes));
             mounted
                 .and_then(|mounted| mounted)
-                .map_err(at(Stage::Mount))?;
+                .map_err(at(SpawnStage::Mount))?;
         }
         if let Some(tmp) = &self.tmp {
-            tmp.put_up().map_err(at(Stage::Mount))?;
+            tmp.mount().map_err(at(SpawnStage::Mount))?;
         }
         // Before any volume hides a part of the image.
         for volume in &self.volumes {
-            if let (Some(directory), Target::Image(path)) = (&volume.populate, &volume.target) {
-                populate::if_empty(directory.as_fd(), path).map_err(at(Stage::Populate))?;
+            if let (Some(directory), MountTarget::Image(path)) = (&volume.populate, &volume.target)
+            {
+                populate::if_empty(directory.as_fd(), path).map_err(at(SpawnStage::Populate))?;
             }
         }
         let own_devices = self
@@ -314,36 +320,38 @@ impl Mounts {
             .as_ref()
             .map(RootFs::own_devices)
             .unwrap_or_default();
-        let open_target = |target: &Target, directory| match (target, &self.root) {
-            (Target::Image(path), Some(root)) => {
+        let open_target = |target: &MountTarget, directory| match (target, &self.root) {
+            (MountTarget::Image(path), Some(root)) => {
                 root.creating((path, &own_devices), || open_target(target, directory))
             }
             _ => open_target(target, directory),
         };
         for volume in &self.volumes {
             if volume.is_secret {
-                let place = open_target(&volume.target, false).map_err(at(Stage::Volume))?;
-                secret::put(volume.tree.as_fd(), place.as_fd()).map_err(at(Stage::Volume))?;
+                let mount_point =
+                    open_target(&volume.target, false).map_err(at(SpawnStage::Volume))?;
+                secret::put(volume.tree.as_fd(), mount_point.as_fd())
+                    .map_err(at(SpawnStage::Volume))?;
                 continue;
             }
             let directory = super::volumes::is_directory(volume.tree.as_fd());
-            let target = open_target(&volume.target, directory).map_err(at(Stage::Volume))?;
-            sys::attach(volume.tree.as_fd(), target.as_fd()).map_err(at(Stage::Volume))?;
+            let target = open_target(&volume.target, directory).map_err(at(SpawnStage::Volume))?;
+            sys::attach(volume.tree.as_fd(), target.as_fd()).map_err(at(SpawnStage::Volume))?;
         }
         if let Some(root) = &self.root {
-            root.close()?;
+            root.finish()?;
         }
         Ok(())
     }
 
-    /// Whether [`Self::put_up_own`] mounts anything.
+    /// Whether [`Self::mount_per_container`] mounts anything.
     pub(in super::super) fn has_own(&self) -> bool {
-        self.shape()
-            .is_none_or(|shape| shape.own_tmp || shape.shm_bytes.is_some())
+        self.layout()
+            .is_none_or(|layout| layout.own_tmp || layout.shm_bytes.is_some())
     }
 
     /// Closes the descriptors of the mounted trees.
-    pub(in super::super) fn let_go(&mut self) {
+    pub(in super::super) fn close_trees(&mut self) {
         self.tmp = None;
         self.volumes.clear();
         self.root = None;
@@ -351,9 +359,9 @@ impl Mounts {
 
     /// The mount settings that must be equal for all containers of a reused init; `None` if this
     /// container has mounts that are unique to it.
-    pub(in super::super) fn shape(&self) -> Option<Shape> {
+    pub(in super::super) fn layout(&self) -> Option<MountLayout> {
         let is_plain = self.volumes.is_empty() && self.root.is_none() && self.dev.is_none();
-        is_plain.then_some(Shape {
+        is_plain.then_some(MountLayout {
             own_proc: self.own_proc,
             protect_proc: self.protect_proc,
             shm_bytes: self.shm_bytes,
@@ -373,12 +381,12 @@ impl Mounts {
 
     /// Adopts the [`trees`](Self::trees) received from another process, for the container in
     /// `sandbox`.
-    pub(in super::super) fn take(
+    pub(in super::super) fn adopt_trees(
         &mut self,
         mut trees: impl Iterator<Item = OwnedFd>,
         sandbox: &Path,
     ) {
-        self.tmp = trees.next().map(|tree| OwnTmp {
+        self.tmp = trees.next().map(|tree| PrivateTmp {
             tree,
             sandbox: trees.next().map(|tree| (tree, sandbox.to_owned())),
         });
@@ -387,7 +395,7 @@ impl Mounts {
 
 /// The mount settings that containers must have in common to share an init.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in super::super) struct Shape {
+pub(in super::super) struct MountLayout {
     account_files: Option<PathBuf>,
     own_proc: bool,
     protect_proc: bool,
@@ -395,16 +403,16 @@ pub(in super::super) struct Shape {
     own_tmp: bool,
 }
 
-impl OwnTmp {
-    fn put_up(&self) -> Result<(), Errno> {
-        let place = |path: &Path| {
+impl PrivateTmp {
+    fn mount(&self) -> Result<(), Errno> {
+        let open_path = |path: &Path| {
             let how = OpenHow::new().flags(OFlag::O_PATH | OFlag::O_CLOEXEC);
             openat2(AT_FDCWD, path, how)
         };
-        sys::attach(self.tree.as_fd(), place(Path::new("/tmp"))?.as_fd())?;
+        sys::attach(self.tree.as_fd(), open_path(Path::new("/tmp"))?.as_fd())?;
         if let Some((tree, path)) = &self.sandbox {
-            fs::create_dir_all(path).map_err(number)?;
-            sys::attach(tree.as_fd(), place(path)?.as_fd())?;
+            fs::create_dir_all(path).map_err(to_errno)?;
+            sys::attach(tree.as_fd(), open_path(path)?.as_fd())?;
         }
         Ok(())
     }
@@ -420,7 +428,7 @@ fn mount_account_files(directory: &Path) -> Result<(), Errno> {
     Ok(())
 }
 
-fn own_shm(bytes: u64) -> Result<(), Errno> {
+fn mount_shm(bytes: u64) -> Result<(), Errno> {
     let size = if bytes == 0 {
         String::new()
     } else {
@@ -437,11 +445,11 @@ fn own_shm(bytes: u64) -> Result<(), Errno> {
 
 /// Opens a volume's mount point in this namespace. Symlinks are not followed in paths that a task
 /// could have prepared, so the mount point is the one that was checked (runc's CVE-2021-30465).
-fn open_target(target: &Target, directory: bool) -> Result<OwnedFd, Errno> {
+fn open_target(target: &MountTarget, directory: bool) -> Result<OwnedFd, Errno> {
     let resolve = ResolveFlag::RESOLVE_NO_MAGICLINKS;
     let flags = OFlag::O_PATH | OFlag::O_CLOEXEC;
     match target {
-        Target::Sandbox { sandbox, path } => {
+        MountTarget::Sandbox { sandbox, path } => {
             let root = openat2(
                 AT_FDCWD,
                 sandbox,
@@ -450,8 +458,8 @@ fn open_target(target: &Target, directory: bool) -> Result<OwnedFd, Errno> {
             let resolve = resolve | ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_SYMLINKS;
             openat2(&root, path, OpenHow::new().flags(flags).resolve(resolve))
         }
-        Target::Image(path) => root::open_place(path, directory),
-        Target::Machine(path) => {
+        MountTarget::Image(path) => root::open_mount_point(path, directory),
+        MountTarget::Host(path) => {
             openat2(AT_FDCWD, path, OpenHow::new().flags(flags).resolve(resolve))
         }
     }

@@ -9,11 +9,11 @@ use std::collections::BTreeMap;
 
 use nix::libc;
 
-use super::super::sys::Instruction;
+use super::super::sys::BpfInstruction;
 
 /// The filter's action for a system call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Answer {
+pub(super) enum SeccompAction {
     /// `EPERM`.
     Refuse,
     /// `EPERM` when its first argument has any of these bits.
@@ -21,7 +21,7 @@ pub(super) enum Answer {
     /// `ENOSYS`, as from a kernel that is too old.
     Missing,
     /// Report success without executing the call.
-    Pretend,
+    FakeSuccess,
 }
 
 /// The offsets of the call number, the architecture and the first argument in
@@ -46,152 +46,155 @@ const fn architecture() -> Option<u32> {
 
 /// The target of a jump.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Goal {
+enum JumpTarget {
     Next,
     At(usize),
     Allow,
-    To(Answer),
+    To(SeccompAction),
 }
 
 #[derive(Debug)]
-enum Step {
+enum BpfStep {
     Load(u32),
     Test {
         comparison: u32,
         operand: u32,
-        if_true: Goal,
-        if_false: Goal,
+        if_true: JumpTarget,
+        if_false: JumpTarget,
     },
-    Jump(Goal),
+    Jump(JumpTarget),
     Return(u32),
 }
 
 /// Builds the program; `None` if this architecture is unsupported.
 ///
-/// Calls are allowed unless `answers` lists them. Calls of another architecture (32-bit programs)
+/// Calls are allowed unless `actions` lists them. Calls of another architecture (32-bit programs)
 /// fail with `ENOSYS`.
-pub(super) fn filter(answers: &BTreeMap<i64, Answer>) -> Option<Vec<Instruction>> {
-    let table: Vec<(u32, Answer)> = answers
+pub(super) fn filter(actions: &BTreeMap<i64, SeccompAction>) -> Option<Vec<BpfInstruction>> {
+    let table: Vec<(u32, SeccompAction)> = actions
         .iter()
-        .filter_map(|(number, answer)| Some((u32::try_from(*number).ok()?, *answer)))
+        .filter_map(|(number, action)| Some((u32::try_from(*number).ok()?, *action)))
         .collect();
-    let missing = Goal::To(Answer::Missing);
+    let missing = JumpTarget::To(SeccompAction::Missing);
     let mut steps = vec![
-        Step::Load(ARCHITECTURE),
-        Step::Test {
+        BpfStep::Load(ARCHITECTURE),
+        BpfStep::Test {
             comparison: libc::BPF_JEQ,
             operand: architecture()?,
-            if_true: Goal::Next,
+            if_true: JumpTarget::Next,
             if_false: missing,
         },
-        Step::Load(NUMBER),
+        BpfStep::Load(NUMBER),
     ];
     if cfg!(target_arch = "x86_64") {
-        steps.push(Step::Test {
+        steps.push(BpfStep::Test {
             comparison: libc::BPF_JGE,
             operand: X32,
             if_true: missing,
-            if_false: Goal::Next,
+            if_false: JumpTarget::Next,
         });
     }
     tree(&table, &mut steps);
     assemble(steps)
 }
 
-fn tree(table: &[(u32, Answer)], steps: &mut Vec<Step>) {
+fn tree(table: &[(u32, SeccompAction)], steps: &mut Vec<BpfStep>) {
     let (left, right) = table.split_at(table.len() / 2);
     match (right.first(), table.len()) {
         (Some((pivot, _)), 4..) => {
             let test = steps.len();
-            steps.push(Step::Jump(Goal::Next));
+            steps.push(BpfStep::Jump(JumpTarget::Next));
             tree(left, steps);
-            let right_at = Goal::At(steps.len());
-            steps[test] = Step::Test {
+            let right_at = JumpTarget::At(steps.len());
+            steps[test] = BpfStep::Test {
                 comparison: libc::BPF_JGE,
                 operand: *pivot,
                 if_true: right_at,
-                if_false: Goal::Next,
+                if_false: JumpTarget::Next,
             };
             tree(right, steps);
         }
         _ => {
-            for (number, answer) in table {
-                let found = Goal::To(*answer);
-                steps.push(Step::Test {
+            for (number, action) in table {
+                let found = JumpTarget::To(*action);
+                steps.push(BpfStep::Test {
                     comparison: libc::BPF_JEQ,
                     operand: *number,
                     if_true: found,
-                    if_false: Goal::Next,
+                    if_false: JumpTarget::Next,
                 });
             }
-            steps.push(Step::Jump(Goal::Allow));
+            steps.push(BpfStep::Jump(JumpTarget::Allow));
         }
     }
 }
 
 /// Appends the actions' instructions and resolves jump targets to offsets; `None` if a jump is too
 /// long.
-fn assemble(mut steps: Vec<Step>) -> Option<Vec<Instruction>> {
+fn assemble(mut steps: Vec<BpfStep>) -> Option<Vec<BpfInstruction>> {
     let refused = libc::SECCOMP_RET_ERRNO | libc::EPERM.unsigned_abs();
     let missing = libc::SECCOMP_RET_ERRNO | libc::ENOSYS.unsigned_abs();
-    let mut ends: Vec<(Goal, usize)> = Vec::new();
-    for (goal, value) in [
-        (Goal::Allow, libc::SECCOMP_RET_ALLOW),
-        (Goal::To(Answer::Refuse), refused),
-        (Goal::To(Answer::Missing), missing),
-        (Goal::To(Answer::Pretend), libc::SECCOMP_RET_ERRNO),
+    let mut ends: Vec<(JumpTarget, usize)> = Vec::new();
+    for (target, value) in [
+        (JumpTarget::Allow, libc::SECCOMP_RET_ALLOW),
+        (JumpTarget::To(SeccompAction::Refuse), refused),
+        (JumpTarget::To(SeccompAction::Missing), missing),
+        (
+            JumpTarget::To(SeccompAction::FakeSuccess),
+            libc::SECCOMP_RET_ERRNO,
+        ),
     ] {
-        ends.push((goal, steps.len()));
-        steps.push(Step::Return(value));
+        ends.push((target, steps.len()));
+        steps.push(BpfStep::Return(value));
     }
     let flags: std::collections::BTreeSet<u32> = steps
         .iter()
         .filter_map(|step| match step {
-            Step::Test {
-                if_true: Goal::To(Answer::RefuseFlag(bits)),
+            BpfStep::Test {
+                if_true: JumpTarget::To(SeccompAction::RefuseFlag(bits)),
                 ..
             } => Some(*bits),
             _ => None,
         })
         .collect();
     for bits in flags {
-        ends.push((Goal::To(Answer::RefuseFlag(bits)), steps.len()));
-        steps.push(Step::Load(ARGUMENT));
-        let refuse = Step::Test {
+        ends.push((JumpTarget::To(SeccompAction::RefuseFlag(bits)), steps.len()));
+        steps.push(BpfStep::Load(ARGUMENT));
+        let refuse = BpfStep::Test {
             comparison: libc::BPF_JSET,
             operand: bits,
-            if_true: Goal::Next,
-            if_false: Goal::At(steps.len() + 2),
+            if_true: JumpTarget::Next,
+            if_false: JumpTarget::At(steps.len() + 2),
         };
         steps.push(refuse);
-        steps.push(Step::Return(refused));
-        steps.push(Step::Return(libc::SECCOMP_RET_ALLOW));
+        steps.push(BpfStep::Return(refused));
+        steps.push(BpfStep::Return(libc::SECCOMP_RET_ALLOW));
     }
-    let distance = |from: usize, goal: Goal| -> Option<usize> {
-        let to = match goal {
-            Goal::Next => from + 1,
-            Goal::At(place) => place,
-            Goal::Allow | Goal::To(_) => ends.iter().find(|(end, _)| *end == goal)?.1,
+    let distance = |from: usize, target: JumpTarget| -> Option<usize> {
+        let to = match target {
+            JumpTarget::Next => from + 1,
+            JumpTarget::At(place) => place,
+            JumpTarget::Allow | JumpTarget::To(_) => ends.iter().find(|(end, _)| *end == target)?.1,
         };
         to.checked_sub(from + 1)
     };
     let instructions = steps.iter().enumerate().map(|(at, step)| {
         Some(match step {
-            Step::Load(from) => {
+            BpfStep::Load(from) => {
                 instruction(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, 0, *from)
             }
-            Step::Return(value) => instruction(libc::BPF_RET | libc::BPF_K, 0, 0, *value),
-            Step::Jump(goal) => {
-                let distance = u32::try_from(distance(at, *goal)?).ok()?;
+            BpfStep::Return(value) => instruction(libc::BPF_RET | libc::BPF_K, 0, 0, *value),
+            BpfStep::Jump(target) => {
+                let distance = u32::try_from(distance(at, *target)?).ok()?;
                 instruction(libc::BPF_JMP | libc::BPF_JA, 0, 0, distance)
             }
-            Step::Test {
+            BpfStep::Test {
                 comparison: test,
                 operand: k,
                 if_true: yes,
                 if_false: no,
             } => {
-                let near = |goal| u8::try_from(distance(at, goal)?).ok();
+                let near = |target| u8::try_from(distance(at, target)?).ok();
                 let code = libc::BPF_JMP | *test | libc::BPF_K;
                 instruction(code, near(*yes)?, near(*no)?, *k)
             }
@@ -200,13 +203,13 @@ fn assemble(mut steps: Vec<Step>) -> Option<Vec<Instruction>> {
     instructions.collect()
 }
 
-fn instruction(code: u32, jt: u8, jf: u8, k: u32) -> Instruction {
+fn instruction(code: u32, jt: u8, jf: u8, k: u32) -> BpfInstruction {
     #[expect(
         clippy::cast_possible_truncation,
         reason = "operation codes are 16 bits, whatever the constants' type"
     )]
     let code = code as u16;
-    Instruction { code, jt, jf, k }
+    BpfInstruction { code, jt, jf, k }
 }
 
 #[cfg(test)]
@@ -214,7 +217,7 @@ mod tests {
     use super::*;
 
     /// Runs the program as the kernel does.
-    fn ask(program: &[Instruction], architecture: u32, number: u32, argument: u32) -> u32 {
+    fn evaluate(program: &[BpfInstruction], architecture: u32, number: u32, argument: u32) -> u32 {
         let (mut at, mut held) = (0, 0);
         loop {
             let i = program[at];
@@ -243,31 +246,35 @@ mod tests {
     }
 
     #[test]
-    fn every_call_gets_its_answer_and_all_others_are_allowed() {
+    fn listed_calls_get_their_action_and_others_are_allowed() {
         const EPERM: u32 = libc::SECCOMP_RET_ERRNO | 1;
         const ENOSYS: u32 = libc::SECCOMP_RET_ERRNO | 38;
         for n in 0..60 {
-            let mut answers: BTreeMap<i64, Answer> =
-                (0..n).map(|i| (i * 7 + 3, Answer::Refuse)).collect();
-            answers.insert(56, Answer::RefuseFlag(0x10));
-            answers.insert(435, Answer::Missing);
-            answers.insert(90, Answer::Pretend);
-            let program = filter(&answers).unwrap();
+            let mut actions: BTreeMap<i64, SeccompAction> =
+                (0..n).map(|i| (i * 7 + 3, SeccompAction::Refuse)).collect();
+            actions.insert(56, SeccompAction::RefuseFlag(0x10));
+            actions.insert(435, SeccompAction::Missing);
+            actions.insert(90, SeccompAction::FakeSuccess);
+            let program = filter(&actions).unwrap();
             let here = architecture().unwrap();
             for number in 0..500 {
-                let expected = match answers.get(&i64::from(number)) {
-                    Some(Answer::Refuse) => EPERM,
-                    Some(Answer::Missing) => ENOSYS,
-                    Some(Answer::Pretend) => libc::SECCOMP_RET_ERRNO,
-                    Some(Answer::RefuseFlag(_)) | None => libc::SECCOMP_RET_ALLOW,
+                let expected = match actions.get(&i64::from(number)) {
+                    Some(SeccompAction::Refuse) => EPERM,
+                    Some(SeccompAction::Missing) => ENOSYS,
+                    Some(SeccompAction::FakeSuccess) => libc::SECCOMP_RET_ERRNO,
+                    Some(SeccompAction::RefuseFlag(_)) | None => libc::SECCOMP_RET_ALLOW,
                 };
-                assert_eq!(ask(&program, here, number, 0), expected, "{n} {number}");
+                assert_eq!(
+                    evaluate(&program, here, number, 0),
+                    expected,
+                    "{n} {number}"
+                );
             }
-            assert_eq!(ask(&program, here, 56, 0x11), EPERM);
-            assert_eq!(ask(&program, here, 56, 0x01), libc::SECCOMP_RET_ALLOW);
-            assert_eq!(ask(&program, here ^ 1, 1000, 0), ENOSYS);
+            assert_eq!(evaluate(&program, here, 56, 0x11), EPERM);
+            assert_eq!(evaluate(&program, here, 56, 0x01), libc::SECCOMP_RET_ALLOW);
+            assert_eq!(evaluate(&program, here ^ 1, 1000, 0), ENOSYS);
             if cfg!(target_arch = "x86_64") {
-                assert_eq!(ask(&program, here, X32 + 1, 0), ENOSYS);
+                assert_eq!(evaluate(&program, here, X32 + 1, 0), ENOSYS);
             }
         }
     }

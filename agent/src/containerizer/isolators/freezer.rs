@@ -4,10 +4,10 @@
 //! Not a default: a PID namespace is killed as a whole, and on v2 every cgroup can be frozen and
 //! killed without a controller (`cgroup.kill`). It is for agents without PID namespaces on v1.
 
-use super::super::protocol::messages::Launch;
+use super::super::protocol::messages::LaunchRequest;
 use super::controller::Controller;
 use super::error::{IsolateError, IsolatorProbeError};
-use super::{Host, Isolate, IsolationSpec, Version};
+use super::{CgroupVersion, Isolate, IsolationSpec, IsolatorHost};
 use crate::isolation::Isolator;
 
 #[derive(Debug)]
@@ -18,15 +18,19 @@ impl Isolate for Freezer {
         Isolator::CgroupsFreezer
     }
 
-    fn probe(&mut self, host: &mut Host) -> Result<String, IsolatorProbeError> {
+    fn probe(&mut self, host: &mut IsolatorHost) -> Result<String, IsolatorProbeError> {
         let (version, at) = host.cgroups.add(Controller::Freezer)?;
         Ok(match version {
-            Version::V1 => format!("containers are frozen before they are killed ({at})"),
-            Version::V2 => format!("all processes of a container are killed at once ({at})"),
+            CgroupVersion::V1 => format!("containers are frozen before they are killed ({at})"),
+            CgroupVersion::V2 => format!("all processes of a container are killed at once ({at})"),
         })
     }
 
-    fn isolate(&mut self, _launch: &Launch, _spec: &mut IsolationSpec) -> Result<(), IsolateError> {
+    fn isolate(
+        &mut self,
+        _launch: &LaunchRequest,
+        _spec: &mut IsolationSpec,
+    ) -> Result<(), IsolateError> {
         // The cgroup needs no settings.
         Ok(())
     }

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use cgroups_rs::fs::hierarchies::{UNIFIED_MOUNTPOINT, is_cgroup2_unified_mode, mountinfo_self};
 
 /// The mounted hierarchies of v1, each with its controllers.
-pub(super) fn of_v1() -> Vec<(PathBuf, Vec<String>)> {
+pub(super) fn v1_mounts() -> Vec<(PathBuf, Vec<String>)> {
     let mounts = mountinfo_self().into_iter();
     mounts.map(|m| (m.mount_point, m.super_opts)).collect()
 }
@@ -40,7 +40,7 @@ pub(super) fn lists(group: &Path, file: &str, word: &str) -> bool {
 }
 
 /// The number in a cgroup file; `None` if the file is missing or there is no limit (`max`).
-pub(super) fn number(group: &Path, file: &str) -> Option<u64> {
+pub(super) fn read_number(group: &Path, file: &str) -> Option<u64> {
     read(group, file)?.trim().parse().ok()
 }
 

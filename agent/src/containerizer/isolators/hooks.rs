@@ -17,9 +17,9 @@ use nix::errno::Errno;
 use nix::sched::{CloneFlags, setns, unshare};
 use serde_json::json;
 
-use super::super::protocol::device::Hook;
+use super::super::protocol::device::OciHook;
 use super::super::sys;
-use super::root::{number, open_place};
+use super::root::{open_mount_point, to_errno};
 
 const POLLS_PER_SECOND: u64 = 200;
 
@@ -37,15 +37,15 @@ impl HostMounts {
 
     /// Runs `hooks` for the container whose root this process is in. `bundle` is its directory on the
     /// host.
-    pub(super) fn run(&self, hooks: &[Hook], bundle: &Path) -> Result<(), Errno> {
+    pub(super) fn run(&self, hooks: &[OciHook], bundle: &Path) -> Result<(), Errno> {
         let own = current()?;
-        let tree = sys::clone_tree(open_place(Path::new("/"), true)?.as_fd())?;
+        let tree = sys::clone_tree(open_mount_point(Path::new("/"), true)?.as_fd())?;
         setns(&self.0, CloneFlags::CLONE_NEWNS)?;
         let root = bundle.join("root");
-        sys::attach(tree.as_fd(), open_place(&root, true)?.as_fd())?;
+        sys::attach(tree.as_fd(), open_mount_point(&root, true)?.as_fd())?;
         let config = json!({"ociVersion": "1.0.2", "root": {"path": root}});
-        fs::write(bundle.join("config.json"), config.to_string()).map_err(number)?;
-        let pid = fs::read_link("/proc/self").map_err(number)?;
+        fs::write(bundle.join("config.json"), config.to_string()).map_err(to_errno)?;
+        let pid = fs::read_link("/proc/self").map_err(to_errno)?;
         let state = json!({
             "ociVersion": "1.0.2",
             "id": bundle.file_name().map(|name| name.to_string_lossy()),
@@ -54,17 +54,17 @@ impl HostMounts {
             "bundle": bundle,
         });
         for hook in hooks {
-            run(hook, &state.to_string()).map_err(number)?;
+            run(hook, &state.to_string()).map_err(to_errno)?;
         }
         setns(own, CloneFlags::CLONE_NEWNS)
     }
 }
 
 fn current() -> Result<OwnedFd, Errno> {
-    Ok(File::open("/proc/self/ns/mnt").map_err(number)?.into())
+    Ok(File::open("/proc/self/ns/mnt").map_err(to_errno)?.into())
 }
 
-fn run(hook: &Hook, state: &str) -> io::Result<()> {
+fn run(hook: &OciHook, state: &str) -> io::Result<()> {
     let mut command = Command::new(&hook.path);
     if let Some((name, arguments)) = hook.args.split_first() {
         command.arg0(name).args(arguments);

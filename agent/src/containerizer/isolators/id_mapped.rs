@@ -31,16 +31,16 @@ pub(super) fn create(id_map: &IdMap) -> Result<OwnedFd, IsolateError> {
 
 /// Forks a temporary process, because a namespace needs one until it has been opened.
 fn try_create(id_map: &IdMap) -> io::Result<OwnedFd> {
-    let (waits, ends) = pipe2(OFlag::O_CLOEXEC)?;
+    let (read_end, write_end) = pipe2(OFlag::O_CLOEXEC)?;
     let Fork::Parent(pid) = sys::fork_into(CloneFlags::CLONE_NEWUSER)? else {
-        sys::close_all_but(vec![waits.as_raw_fd()]);
-        let _ = read(&waits, &mut [0]);
+        sys::close_all_but(vec![read_end.as_raw_fd()]);
+        let _ = read(&read_end, &mut [0]);
         sys::exit_now(0)
     };
     let opened = fs::write(format!("/proc/{pid}/uid_map"), id_map.uids.lines())
         .and_then(|()| fs::write(format!("/proc/{pid}/gid_map"), id_map.gids.lines()))
         .and_then(|()| File::open(format!("/proc/{pid}/ns/user")));
-    drop(ends);
+    drop(write_end);
     waitpid(pid, None)?;
     Ok(sys::dup_above(opened?.as_fd(), FIRST_FREE_FD)?)
 }

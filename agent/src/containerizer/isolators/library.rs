@@ -18,17 +18,17 @@ use cgroups_rs::fs::{Cgroup, Controller as _, Hierarchy, MaxValue, Subsystem};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::Version;
-use super::controller::{Controller, Setting};
+use super::CgroupVersion;
+use super::controller::{CgroupSetting, Controller};
 
 /// The groups below a directory, as a hierarchy without controllers.
 ///
 /// It calls itself v2 on both versions, because only then is `Cgroup::delete` a single `rmdir`. On
 /// v1 it would sleep between retries and remove empty subgroups, which may be another agent's.
 #[derive(Debug, Clone)]
-struct Below(PathBuf);
+struct SubtreeHierarchy(PathBuf);
 
-impl Hierarchy for Below {
+impl Hierarchy for SubtreeHierarchy {
     fn subsystems(&self) -> Vec<Subsystem> {
         Vec::new()
     }
@@ -52,20 +52,28 @@ impl Hierarchy for Below {
 }
 
 fn load(group: &Path) -> Cgroup {
-    let parent = Below(group.parent().unwrap_or(group).to_owned());
+    let parent = SubtreeHierarchy(group.parent().unwrap_or(group).to_owned());
     // The crate panics on a name that is not UTF-8.
     let name = group.file_name().unwrap_or_default().to_string_lossy();
     Cgroup::load(Box::new(parent), &*name)
 }
 
 /// One of the crate's controllers for a group.
-fn at<C>(new: fn(PathBuf, PathBuf, bool) -> C, version: Version, group: &Path) -> C {
-    new(group.to_owned(), PathBuf::new(), version == Version::V2)
+fn controller_at<C>(
+    new: fn(PathBuf, PathBuf, bool) -> C,
+    version: CgroupVersion,
+    group: &Path,
+) -> C {
+    new(
+        group.to_owned(),
+        PathBuf::new(),
+        version == CgroupVersion::V2,
+    )
 }
 
 /// A controller for the files that all cgroups have, on both versions.
-fn any(group: &Path) -> PidController {
-    at(PidController::new, Version::V1, group)
+fn generic_controller(group: &Path) -> PidController {
+    controller_at(PidController::new, CgroupVersion::V1, group)
 }
 
 /// The kernel's error, which the crate would print in its debug form.
@@ -78,10 +86,14 @@ fn cause(error: Error) -> io::Error {
 }
 
 /// Creates a group and those above it. A cpuset of v1 gets its parent's cores and memory nodes.
-pub(super) fn create(controller: Controller, version: Version, group: &Path) -> io::Result<()> {
+pub(super) fn create(
+    controller: Controller,
+    version: CgroupVersion,
+    group: &Path,
+) -> io::Result<()> {
     match controller {
-        Controller::Cpuset => at(CpuSetController::new, version, group).create(),
-        _ => any(group).create(),
+        Controller::Cpuset => controller_at(CpuSetController::new, version, group).create(),
+        _ => generic_controller(group).create(),
     }
     .map_err(cause)
 }
@@ -91,47 +103,60 @@ pub(super) fn create(controller: Controller, version: Version, group: &Path) -> 
 pub(super) fn enable(controller: &str, top: &Path, group: &Path) {
     // The crate enables controllers in the ancestors of the group that it creates.
     let child = group.strip_prefix(top).unwrap_or(group).join("probe");
-    let (top, controllers) = (Below(top.to_owned()), vec![controller.to_owned()]);
+    let (top, controllers) = (
+        SubtreeHierarchy(top.to_owned()),
+        vec![controller.to_owned()],
+    );
     let child = Cgroup::new_with_specified_controllers(Box::new(top), child, Some(controllers));
     let _ = child.and_then(|child| child.delete());
 }
 
 /// Changes a setting of an existing group.
-pub(super) fn update(setting: &Setting, version: Version, group: &Path) -> io::Result<()> {
+pub(super) fn update(
+    setting: &CgroupSetting,
+    version: CgroupVersion,
+    group: &Path,
+) -> io::Result<()> {
     let signed = |number: &u64| i64::try_from(*number).unwrap_or(i64::MAX);
-    let cpu = || at(CpuController::new, version, group);
-    let cpuset = || at(CpuSetController::new, version, group);
+    let cpu = || controller_at(CpuController::new, version, group);
+    let cpuset = || controller_at(CpuSetController::new, version, group);
     let updated = match setting {
-        Setting::CpuShares(shares) => cpu().set_shares(*shares),
-        Setting::CpuQuotaUs(us) => cpu().set_cfs_quota(signed(us)),
-        Setting::MemoryBytes(n) => memory(version, group).set_limit(signed(n)),
-        Setting::SwapBytes(n) => memory(version, group).set_memswap_limit(signed(n)),
-        Setting::MemoryRequestBytes(n) => memory(version, group).set_soft_limit(signed(n)),
-        Setting::Processes(most) => any(group).set_pid_max(MaxValue::Value(signed(most))),
-        Setting::Cores(cores) => cpuset().set_cpus(cores),
-        Setting::MemoryNodes(nodes) => cpuset().set_mems(nodes),
+        CgroupSetting::CpuShares(shares) => cpu().set_shares(*shares),
+        CgroupSetting::CpuQuotaUs(us) => cpu().set_cfs_quota(signed(us)),
+        CgroupSetting::MemoryBytes(n) => memory(version, group).set_limit(signed(n)),
+        CgroupSetting::SwapBytes(n) => memory(version, group).set_memswap_limit(signed(n)),
+        CgroupSetting::MemoryRequestBytes(n) => memory(version, group).set_soft_limit(signed(n)),
+        CgroupSetting::Processes(most) => {
+            generic_controller(group).set_pid_max(MaxValue::Value(signed(most)))
+        }
+        CgroupSetting::Cores(cores) => cpuset().set_cpus(cores),
+        CgroupSetting::MemoryNodes(nodes) => cpuset().set_mems(nodes),
         // The crate lacks these files.
-        Setting::CpuIdle | Setting::EndsTogether | Setting::DiskWeight(_) => {
+        CgroupSetting::CpuIdle | CgroupSetting::OomKillsGroup | CgroupSetting::DiskWeight(_) => {
             return setting.write(version, group);
         }
     };
-    updated.map_err(|error| setting.refused(version, &cause(error)))
+    updated.map_err(|error| setting.write_error(version, &cause(error)))
 }
 
 /// The memory controller of a group, for its statistics.
-pub(super) fn memory(version: Version, group: &Path) -> MemController {
-    at(MemController::new, version, group)
+pub(super) fn memory(version: CgroupVersion, group: &Path) -> MemController {
+    controller_at(MemController::new, version, group)
 }
 
 /// Whether any process is inside.
 pub(super) fn is_populated(group: &Path) -> bool {
-    !any(group).procs().is_empty()
+    !generic_controller(group).procs().is_empty()
 }
 
 /// Moves the processes of `group` to its child `leaf`.
 pub(super) fn move_members(group: &Path, leaf: &str) -> io::Result<()> {
-    let leaf = any(&group.join(leaf));
-    for member in any(group).procs().iter().filter(|member| member.pid > 0) {
+    let leaf = generic_controller(&group.join(leaf));
+    for member in generic_controller(group)
+        .procs()
+        .iter()
+        .filter(|member| member.pid > 0)
+    {
         leaf.create().map_err(cause)?;
         leaf.add_task_by_tgid(member).map_err(cause)?;
     }
@@ -144,7 +169,7 @@ pub(super) fn kill_members(group: &Path) {
     if load(group).kill().is_ok() {
         return;
     }
-    let freezer = at(FreezerController::new, Version::V1, group);
+    let freezer = controller_at(FreezerController::new, CgroupVersion::V1, group);
     let frozen = freezer.freeze().is_ok();
     for CgroupPid { pid } in freezer.procs() {
         // PID 0 represents processes in namespaces that are not visible, and would signal this
@@ -166,7 +191,7 @@ pub(super) fn remove(group: &Path) -> io::Result<()> {
 
 /// Removes a group with its subgroups, and waits up to 150 ms for processes that are exiting.
 pub(super) fn remove_tree(group: &Path) -> io::Result<()> {
-    any(group).delete().map_err(cause)
+    generic_controller(group).delete().map_err(cause)
 }
 
 #[cfg(test)]
@@ -178,21 +203,21 @@ mod tests {
     #[test]
     fn the_crate_and_the_launch_path_write_the_same_files() {
         let settings = [
-            Setting::CpuShares(7),
-            Setting::CpuQuotaUs(5000),
-            Setting::MemoryBytes(1 << 30),
-            Setting::SwapBytes(0),
-            Setting::MemoryRequestBytes(1 << 20),
-            Setting::Processes(9),
-            Setting::Cores("0-3".to_owned()),
-            Setting::MemoryNodes("1".to_owned()),
+            CgroupSetting::CpuShares(7),
+            CgroupSetting::CpuQuotaUs(5000),
+            CgroupSetting::MemoryBytes(1 << 30),
+            CgroupSetting::SwapBytes(0),
+            CgroupSetting::MemoryRequestBytes(1 << 20),
+            CgroupSetting::Processes(9),
+            CgroupSetting::Cores("0-3".to_owned()),
+            CgroupSetting::MemoryNodes("1".to_owned()),
         ];
-        for version in [Version::V1, Version::V2] {
+        for version in [CgroupVersion::V1, CgroupVersion::V2] {
             for setting in &settings {
                 let group = tempfile::tempdir().unwrap();
                 fs::write(group.path().join("cpu.max"), "max 100000").unwrap();
                 update(setting, version, group.path()).unwrap();
-                let (file, text) = setting.written(version);
+                let (file, text) = setting.file_and_value(version);
                 let found = fs::read_to_string(group.path().join(file)).unwrap();
                 assert_eq!(found.trim_end_matches(" 100000"), text, "{file}");
             }
@@ -201,7 +226,11 @@ mod tests {
 
     #[test]
     fn an_error_names_the_file_the_value_and_the_reason() {
-        let error = update(&Setting::Processes(9), Version::V2, Path::new("/nowhere"));
+        let error = update(
+            &CgroupSetting::Processes(9),
+            CgroupVersion::V2,
+            Path::new("/nowhere"),
+        );
         assert_eq!(
             error.unwrap_err().to_string(),
             "cannot write \"9\" to pids.max: No such file or directory (os error 2)"
@@ -212,7 +241,7 @@ mod tests {
     fn only_the_removal_of_a_tree_takes_subgroups_with_it() {
         let top = tempfile::tempdir().unwrap();
         let group = top.path().join("ours");
-        create(Controller::Cpu, Version::V1, &group.join("other")).unwrap();
+        create(Controller::Cpu, CgroupVersion::V1, &group.join("other")).unwrap();
         assert!(remove(&group).is_err() && group.join("other").exists());
         remove_tree(&group).unwrap();
         assert_eq!(remove(&group).unwrap_err().kind(), io::ErrorKind::NotFound);

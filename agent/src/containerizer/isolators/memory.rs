@@ -4,18 +4,18 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use super::super::protocol::messages::Launch;
-use super::cgroups::{Short, subgroups};
+use super::super::protocol::messages::LaunchRequest;
+use super::cgroups::{OomCause, subgroups};
 use super::controller::Controller;
 use super::error::{IsolateError, IsolatorProbeError};
-use super::hierarchy::{count, number, read};
-use super::{Host, Isolate, IsolationSpec, Setting, Version, library};
+use super::hierarchy::{count, read, read_number};
+use super::{CgroupSetting, CgroupVersion, Isolate, IsolationSpec, IsolatorHost, library};
 use crate::core::Confinement;
 use crate::isolation::Isolator;
 
 #[derive(Debug, Default)]
-pub(super) struct Memory {
-    version: Option<Version>,
+pub(super) struct MemoryIsolator {
+    version: Option<CgroupVersion>,
     /// This agent's cgroup, the parent of the containers' cgroups.
     root: PathBuf,
     /// The protected bytes of each container (v2). Loaded from the cgroups at the first launch,
@@ -23,12 +23,12 @@ pub(super) struct Memory {
     protected: Option<BTreeMap<String, u64>>,
 }
 
-impl Isolate for Memory {
+impl Isolate for MemoryIsolator {
     fn isolator(&self) -> Isolator {
         Isolator::CgroupsMem
     }
 
-    fn probe(&mut self, host: &mut Host) -> Result<String, IsolatorProbeError> {
+    fn probe(&mut self, host: &mut IsolatorHost) -> Result<String, IsolatorProbeError> {
         let (version, at) = host.cgroups.add(Controller::Memory)?;
         self.version = Some(version);
         self.root = host.cgroups.root_of(Controller::Memory).to_owned();
@@ -37,14 +37,18 @@ impl Isolate for Memory {
         ))
     }
 
-    fn isolate(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), IsolateError> {
+    fn isolate(
+        &mut self,
+        launch: &LaunchRequest,
+        spec: &mut IsolationSpec,
+    ) -> Result<(), IsolateError> {
         let Some(version) = self.version else {
             return Ok(());
         };
         let confinement = launch.confinement.as_ref();
         let request = confinement.and_then(|c| c.memory_request_bytes);
         spec.memory_limit_bytes = Some(launch.memory_bytes);
-        if version == Version::V2
+        if version == CgroupVersion::V2
             && let Some(bytes) = protection(launch.memory_bytes, request)
         {
             self.protect(&launch.name, bytes);
@@ -58,12 +62,12 @@ impl Isolate for Memory {
         if let Some(protected) = &mut self.protected
             && protected.remove(container).is_some()
         {
-            self.protect_above();
+            self.protect_ancestors();
         }
     }
 }
 
-impl Memory {
+impl MemoryIsolator {
     fn protect(&mut self, container: &str, bytes: u64) {
         let root = &self.root;
         let protected = self.protected.get_or_insert_with(|| {
@@ -74,29 +78,33 @@ impl Memory {
         let known = protected.entry(container.to_owned()).or_default();
         // An executor's limit never shrinks, and neither does its protection.
         *known = bytes.max(*known);
-        self.protect_above();
+        self.protect_ancestors();
     }
 
     /// Sets each ancestor's protection to exactly the sum of its children's. A cgroup's protection
     /// only takes effect if its ancestors have it too.
-    fn protect_above(&self) {
+    fn protect_ancestors(&self) {
         let sum = self.protected.iter().flatten().map(|(_, bytes)| bytes);
         let sum = sum.fold(0, |sum: u64, bytes| sum.saturating_add(*bytes));
         let protect = |group: &Path, bytes| {
-            let _ = library::update(&Setting::MemoryRequestBytes(bytes), Version::V2, group);
+            let _ = library::update(
+                &CgroupSetting::MemoryRequestBytes(bytes),
+                CgroupVersion::V2,
+                group,
+            );
         };
         protect(&self.root, sum);
-        if let Some(ours) = self.root.parent() {
-            let agents = subgroups(ours);
+        if let Some(top) = self.root.parent() {
+            let agents = subgroups(top);
             let agents = agents.iter().map(|agent| low(agent));
-            protect(ours, agents.fold(0, u64::saturating_add));
+            protect(top, agents.fold(0, u64::saturating_add));
         }
     }
 }
 
 /// The protected memory of a v2 cgroup, in bytes.
 fn low(group: &Path) -> u64 {
-    number(group, "memory.low").unwrap_or(0)
+    read_number(group, "memory.low").unwrap_or(0)
 }
 
 /// The protected memory of a container on v2: its request, which defaults to its limit.
@@ -107,32 +115,32 @@ fn protection(limit_bytes: u64, request: Option<u64>) -> Option<u64> {
 
 /// `request` is set if it differs from the limit. Under memory pressure, v1 reclaims first from
 /// cgroups above their soft limit, and v2 spares those below their protection.
-fn settings(version: Version, limit_bytes: u64, request: Option<u64>) -> Vec<Setting> {
+fn settings(version: CgroupVersion, limit_bytes: u64, request: Option<u64>) -> Vec<CgroupSetting> {
     let mut settings = match version {
         // A new group has no limit.
         _ if limit_bytes == Confinement::UNLIMITED => Vec::new(),
         // No swapping past the limit.
-        Version::V1 => vec![
-            Setting::MemoryBytes(limit_bytes),
-            Setting::SwapBytes(limit_bytes),
+        CgroupVersion::V1 => vec![
+            CgroupSetting::MemoryBytes(limit_bytes),
+            CgroupSetting::SwapBytes(limit_bytes),
         ],
-        Version::V2 => vec![
-            Setting::MemoryBytes(limit_bytes),
-            Setting::SwapBytes(0),
+        CgroupVersion::V2 => vec![
+            CgroupSetting::MemoryBytes(limit_bytes),
+            CgroupSetting::SwapBytes(0),
             // The kernel kills the whole cgroup. On v1 the launcher must do that.
-            Setting::EndsTogether,
+            CgroupSetting::OomKillsGroup,
         ],
     };
     let request = match version {
-        Version::V1 => request,
-        Version::V2 => protection(limit_bytes, request),
+        CgroupVersion::V1 => request,
+        CgroupVersion::V2 => protection(limit_bytes, request),
     };
-    settings.extend(request.map(Setting::MemoryRequestBytes));
+    settings.extend(request.map(CgroupSetting::MemoryRequestBytes));
     settings
 }
 
 /// The cgroup's limit in bytes; `None` if it does not belong to the memory controller.
-pub(super) fn limit_bytes(version: Version, group: &Path) -> Option<u64> {
+pub(super) fn limit_bytes(version: CgroupVersion, group: &Path) -> Option<u64> {
     if !group.join("memory.stat").exists() {
         return None;
     }
@@ -142,21 +150,21 @@ pub(super) fn limit_bytes(version: Version, group: &Path) -> Option<u64> {
 }
 
 /// The kernel invokes the OOM killer only for allocations of at most eight pages.
-const KILLED_FOR_BYTES: u64 = 32 << 10;
+const OOM_ALLOCATION_BYTES_MAX: u64 = 32 << 10;
 
 /// The cause of an OOM kill in the cgroup; `None` if there was no kill.
 ///
 /// v1 does not report the cause directly. A cgroup that never reached its limit did not cause it,
 /// and one that did may have been filled with page cache only. Monitoring the notifications
 /// ([`super::alarm`]) gives a definite answer.
-pub(super) fn short(version: Version, group: &Path) -> Option<Short> {
+pub(super) fn oom_cause(version: CgroupVersion, group: &Path) -> Option<OomCause> {
     let file = match version {
-        Version::V1 => "memory.oom_control",
-        Version::V2 => "memory.events",
+        CgroupVersion::V1 => "memory.oom_control",
+        CgroupVersion::V2 => "memory.events",
     };
     let events = read(group, file)?;
-    judge(count(&events, "oom_kill"), || match version {
-        Version::V1 => {
+    classify_oom(count(&events, "oom_kill"), || match version {
+        CgroupVersion::V1 => {
             // Whichever of the two limits is reached first counts. Their failure counters are
             // unusable: Linux 6.18 leaves them at zero if both limits are equal.
             let controller = library::memory(version, group);
@@ -165,35 +173,35 @@ pub(super) fn short(version: Version, group: &Path) -> Option<Short> {
             is_reached(limit(memory.limit_in_bytes), memory.max_usage_in_bytes)
                 || is_reached(limit(swap.limit_in_bytes), swap.max_usage_in_bytes)
         }
-        Version::V2 => count(&events, "oom") != Some(0),
+        CgroupVersion::V2 => count(&events, "oom") != Some(0),
     })
 }
 
 /// Whether usage ever reached the limit. A limit of 0 means that the kernel has none.
 const fn is_reached(limit_bytes: u64, peak_bytes: u64) -> bool {
-    limit_bytes > 0 && peak_bytes.saturating_add(KILLED_FOR_BYTES) > limit_bytes
+    limit_bytes > 0 && peak_bytes.saturating_add(OOM_ALLOCATION_BYTES_MAX) > limit_bytes
 }
 
 /// Derives the cause from the number of OOM kills and whether the limit was reached.
-fn judge(kills: Option<u64>, reached: impl FnOnce() -> bool) -> Option<Short> {
+fn classify_oom(kills: Option<u64>, reached: impl FnOnce() -> bool) -> Option<OomCause> {
     if kills? == 0 {
         return None;
     }
     Some(if reached() {
-        Short::Container
+        OomCause::Container
     } else {
-        Short::Machine
+        OomCause::Machine
     })
 }
 
 /// The cgroup's peak memory usage, in bytes; `None` if the kernel does not report it (v2 before
 /// Linux 5.19).
-pub(super) fn peak_bytes(version: Version, group: &Path) -> Option<u64> {
+pub(super) fn peak_bytes(version: CgroupVersion, group: &Path) -> Option<u64> {
     let file = match version {
-        Version::V1 => "memory.max_usage_in_bytes",
-        Version::V2 => "memory.peak",
+        CgroupVersion::V1 => "memory.max_usage_in_bytes",
+        CgroupVersion::V2 => "memory.peak",
     };
-    number(group, file)
+    read_number(group, file)
 }
 
 #[cfg(test)]
@@ -203,26 +211,26 @@ mod tests {
     #[test]
     fn a_limit_above_the_request_leaves_the_request_as_the_soft_limit() {
         assert_eq!(
-            settings(Version::V1, 200, Some(100)),
+            settings(CgroupVersion::V1, 200, Some(100)),
             [
-                Setting::MemoryBytes(200),
-                Setting::SwapBytes(200),
-                Setting::MemoryRequestBytes(100)
+                CgroupSetting::MemoryBytes(200),
+                CgroupSetting::SwapBytes(200),
+                CgroupSetting::MemoryRequestBytes(100)
             ]
         );
         assert_eq!(
-            settings(Version::V2, Confinement::UNLIMITED, Some(100)),
-            [Setting::MemoryRequestBytes(100)]
+            settings(CgroupVersion::V2, Confinement::UNLIMITED, Some(100)),
+            [CgroupSetting::MemoryRequestBytes(100)]
         );
-        let settings = settings(Version::V2, 200, None);
-        assert!(settings.contains(&Setting::MemoryRequestBytes(200)));
+        let settings = settings(CgroupVersion::V2, 200, None);
+        assert!(settings.contains(&CgroupSetting::MemoryRequestBytes(200)));
     }
 
     #[test]
     fn a_kill_is_the_containers_fault_only_if_it_reached_its_limit() {
-        assert_eq!(judge(Some(1), || true), Some(Short::Container));
-        assert_eq!(judge(Some(1), || false), Some(Short::Machine));
-        assert_eq!(judge(Some(0), || true), None);
+        assert_eq!(classify_oom(Some(1), || true), Some(OomCause::Container));
+        assert_eq!(classify_oom(Some(1), || false), Some(OomCause::Machine));
+        assert_eq!(classify_oom(Some(0), || true), None);
         assert!(is_reached(64 << 20, 64 << 20));
         assert!(!is_reached(64 << 20, 60 << 20));
         assert!(!is_reached(0, 0));

@@ -70,19 +70,19 @@ use std::os::fd::OwnedFd;
 
 use nix::unistd::geteuid;
 
-use super::protocol::messages::{Isolating, Launch, SetUp};
+use super::protocol::messages::{IsolatorProbe, LaunchRequest, LauncherSetup};
 use super::sys::Hardening;
 use crate::isolation::Isolator;
-use alarm::Above;
-pub(super) use alarm::Alarm;
+use alarm::AncestorOomEvents;
+pub(super) use alarm::OomMonitor;
 use cgroup_view::CgroupView;
-use cgroups::{Cgroups, Group};
-use controller::Setting;
+use cgroups::{Cgroups, ContainerCgroups};
+use controller::CgroupSetting;
 use error::{IsolateError, IsolatorProbeError, RootlessProbeError};
-pub(super) use filesystem::{Shape, see_own_processes};
+pub(super) use filesystem::{MountLayout, remount_proc};
 pub(super) use id_mapped::user_namespace_of;
-pub(super) use root::take_again;
-use rootless::Rootless;
+pub(super) use root::clone_reopened;
+use rootless::RootlessIsolator;
 pub(super) use rootless::UserNamespace;
 pub(super) use spec::{IsolationSpec, Mounts};
 #[cfg(feature = "benchmarks")]
@@ -90,14 +90,14 @@ pub use trial::CgroupTrial;
 
 /// The cgroup version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Version {
+pub(super) enum CgroupVersion {
     V1,
     V2,
 }
 
 /// The host state that isolators share.
 #[derive(Debug)]
-pub(super) struct Host {
+pub(super) struct IsolatorHost {
     cgroups: Cgroups,
     /// Whether the launcher, and with it every container, has a private mount namespace.
     own_mounts: bool,
@@ -114,20 +114,28 @@ trait Isolate: fmt::Debug {
     ///
     /// # Errors
     /// The reason why it is unsupported, as a clause.
-    fn probe(&mut self, host: &mut Host) -> Result<String, IsolatorProbeError>;
+    fn probe(&mut self, host: &mut IsolatorHost) -> Result<String, IsolatorProbeError>;
 
     /// Adds this container's settings to `spec`.
     ///
     /// # Errors
     /// A sentence that explains why the container's request cannot be met.
-    fn isolate(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), IsolateError>;
+    fn isolate(
+        &mut self,
+        launch: &LaunchRequest,
+        spec: &mut IsolationSpec,
+    ) -> Result<(), IsolateError>;
 
     /// Adds the settings for an additional process in a running container. `launch` holds the
     /// requests of the container's task.
     ///
     /// # Errors
     /// A sentence that explains why the request cannot be met.
-    fn enter(&mut self, _launch: &Launch, _spec: &mut IsolationSpec) -> Result<(), IsolateError> {
+    fn enter(
+        &mut self,
+        _launch: &LaunchRequest,
+        _spec: &mut IsolationSpec,
+    ) -> Result<(), IsolateError> {
         Ok(())
     }
 
@@ -137,25 +145,25 @@ trait Isolate: fmt::Debug {
 
 /// The isolators that the operator selected and this machine supports.
 #[derive(Debug)]
-pub(super) struct Isolators {
-    host: Host,
+pub(super) struct ActiveIsolators {
+    host: IsolatorHost,
     active: Vec<Box<dyn Isolate>>,
-    above: Above,
+    ancestor_ooms: AncestorOomEvents,
     cgroup_view: CgroupView,
     /// Support for rootless containers, or the reason why they are unavailable.
-    rootless: Result<Rootless, RootlessProbeError>,
+    rootless: Result<RootlessIsolator, RootlessProbeError>,
 }
 
-impl Isolators {
+impl ActiveIsolators {
     /// An empty set of isolators.
     pub(super) fn none() -> Self {
         Self {
-            host: Host {
+            host: IsolatorHost {
                 cgroups: Cgroups::none(),
                 own_mounts: false,
             },
             active: Vec::new(),
-            above: Above::default(),
+            ancestor_ooms: AncestorOomEvents::default(),
             cgroup_view: CgroupView::default(),
             rootless: Err(RootlessProbeError::NotSetUp),
         }
@@ -163,9 +171,12 @@ impl Isolators {
 
     /// Probes the selected isolators and returns each one's result. Also kills the containers that
     /// an earlier run left in this agent's cgroups, except the `spared`.
-    pub(super) fn set_up(set_up: &SetUp, spared: &BTreeSet<String>) -> (Self, Vec<Isolating>) {
-        let mut host = Host {
-            cgroups: Cgroups::of(&set_up.agent),
+    pub(super) fn set_up(
+        set_up: &LauncherSetup,
+        spared: &BTreeSet<String>,
+    ) -> (Self, Vec<IsolatorProbe>) {
+        let mut host = IsolatorHost {
+            cgroups: Cgroups::for_agent(&set_up.agent),
             own_mounts: false,
         };
         let mut active: Vec<Box<dyn Isolate>> = Vec::new();
@@ -174,7 +185,7 @@ impl Isolators {
             if !set_up.isolators.iter().any(|n| n == isolator.name()) {
                 continue;
             }
-            let mut isolating = Isolating {
+            let mut isolating = IsolatorProbe {
                 name: isolator.name().to_owned(),
                 ..Default::default()
             };
@@ -194,12 +205,12 @@ impl Isolators {
         let rootless = if geteuid().is_root() {
             Err(RootlessProbeError::RunsAsRoot)
         } else {
-            Rootless::probe(set_up)
+            RootlessIsolator::probe(set_up)
         };
         let isolators = Self {
             host,
             active,
-            above: Above::default(),
+            ancestor_ooms: AncestorOomEvents::default(),
             cgroup_view: CgroupView::of_host(),
             rootless,
         };
@@ -212,18 +223,18 @@ impl Isolators {
     /// A sentence that explains why the container cannot be created.
     pub(super) fn prepare(
         &mut self,
-        launch: &Launch,
+        launch: &LaunchRequest,
         shared: Vec<OwnedFd>,
-    ) -> Result<(IsolationSpec, Option<Group>), IsolateError> {
+    ) -> Result<(IsolationSpec, Option<ContainerCgroups>), IsolateError> {
         let mut spec = IsolationSpec::of(launch);
         self.rootless(launch)?
             .map_or(Ok(()), |rootless| rootless.isolate(launch, &mut spec))?;
         for isolator in &mut self.active {
             isolator.isolate(launch, &mut spec)?;
         }
-        self.refuse_what_nobody_gives(launch)?;
+        self.reject_unsupported_requests(launch)?;
         shared::add(launch, shared, &mut spec)?;
-        let is_out_of_reach = spares::are_out_of_reach(&spec);
+        let is_out_of_reach = spares::are_protected(&spec);
         let group = (self.host.cgroups).create(&launch.name, &spec, is_out_of_reach)?;
         if let Some(mounts) = &mut spec.mounts {
             mounts.complete(&spec.hardening, &self.cgroup_view, group.as_ref());
@@ -235,7 +246,7 @@ impl Isolators {
     ///
     /// # Errors
     /// A sentence that explains why the request cannot be met.
-    pub(super) fn enter(&mut self, launch: &Launch) -> Result<Hardening, IsolateError> {
+    pub(super) fn enter(&mut self, launch: &LaunchRequest) -> Result<Hardening, IsolateError> {
         let mut spec = IsolationSpec::of(launch);
         self.rootless(launch)?
             .map_or(Ok(()), |rootless| rootless.enter(launch, &mut spec))?;
@@ -247,7 +258,10 @@ impl Isolators {
 
     /// The isolator that gives a container its own image, network or host name on a non-root agent;
     /// `None` if the launch does not need it.
-    fn rootless(&mut self, launch: &Launch) -> Result<Option<&mut Rootless>, IsolateError> {
+    fn rootless(
+        &mut self,
+        launch: &LaunchRequest,
+    ) -> Result<Option<&mut RootlessIsolator>, IsolateError> {
         match (&launch.rootless, &mut self.rootless) {
             (None, _) => Ok(None),
             (Some(_), Ok(rootless)) => Ok(Some(rootless)),
@@ -256,19 +270,19 @@ impl Isolators {
     }
 
     /// The cgroups that an earlier run created for a container, if any.
-    pub(super) fn adopt(&self, container: &str) -> Option<Group> {
+    pub(super) fn adopt(&self, container: &str) -> Option<ContainerCgroups> {
         self.host.cgroups.adopt(container)
     }
 
     /// Keeps the unmodified cgroups of a terminated container for reuse. Returns them if they are
     /// not kept.
-    pub(super) fn keep(&mut self, group: Group) -> Option<Group> {
-        self.host.cgroups.keep(group)
+    pub(super) fn keep_for_reuse(&mut self, group: ContainerCgroups) -> Option<ContainerCgroups> {
+        self.host.cgroups.keep_for_reuse(group)
     }
 
     /// Removes spare cgroups that have been idle too long. Returns those that the kernel cannot
     /// remove yet.
-    pub(super) fn trim(&mut self) -> Vec<Group> {
+    pub(super) fn trim(&mut self) -> Vec<ContainerCgroups> {
         self.host.cgroups.trim()
     }
 
@@ -300,7 +314,7 @@ impl Isolators {
 
     /// Fails the launch if it requests a feature whose isolator is inactive. Requested isolation is
     /// never silently omitted.
-    fn refuse_what_nobody_gives(&self, launch: &Launch) -> Result<(), IsolateError> {
+    fn reject_unsupported_requests(&self, launch: &LaunchRequest) -> Result<(), IsolateError> {
         let own_name = launch.hostname.as_ref();
         let own_name = own_name.map(|_| ("its own host name", Isolator::NamespacesUts));
         let image = launch.root.as_ref();
@@ -308,24 +322,25 @@ impl Isolators {
         let sysctls = launch.root.iter().flat_map(|root| &root.sysctls);
         let ipc = sysctls.filter(|sysctl| !sysctl.name.starts_with("net."));
         let ipc = ipc.map(|_| ("an IPC sysctl", Isolator::NamespacesIpc));
-        let confinement = launch.confinement.iter().flat_map(|c| c.wishes());
-        for (wish, isolator) in confinement.chain(own_name).chain(image).chain(ipc) {
-            let otherwise = launch.rootless.is_some() && Rootless::stands_for(isolator);
-            if !self.has(isolator) && !otherwise {
-                return Err(IsolateError::IsolatorMissing {
-                    isolator,
-                    feature: wish,
-                });
+        let confinement = launch
+            .confinement
+            .iter()
+            .flat_map(|c| c.required_isolators());
+        for (feature, isolator) in confinement.chain(own_name).chain(image).chain(ipc) {
+            let provided_by_rootless =
+                launch.rootless.is_some() && RootlessIsolator::replaces(isolator);
+            if !self.has(isolator) && !provided_by_rootless {
+                return Err(IsolateError::IsolatorMissing { isolator, feature });
             }
         }
         Ok(())
     }
 }
 
-fn make(isolator: Isolator, set_up: &SetUp) -> Option<Box<dyn Isolate>> {
+fn make(isolator: Isolator, set_up: &LauncherSetup) -> Option<Box<dyn Isolate>> {
     Some(match isolator {
         Isolator::CgroupsCpu => Box::new(cpu::Cpu::new(set_up.cfs_quota)),
-        Isolator::CgroupsMem => Box::new(memory::Memory::default()),
+        Isolator::CgroupsMem => Box::new(memory::MemoryIsolator::default()),
         Isolator::CgroupsPids => Box::new(pids::Pids),
         Isolator::CgroupsCpuset => Box::new(cpuset::Cpuset::default()),
         Isolator::CgroupsBlkio => Box::new(blkio::Blkio),
@@ -335,14 +350,14 @@ fn make(isolator: Isolator, set_up: &SetUp) -> Option<Box<dyn Isolate>> {
         Isolator::NamespacesUts => Box::new(namespaces::UTS),
         Isolator::FilesystemLinux => Box::new(filesystem::Filesystem::new(set_up.own_tmp)),
         Isolator::LinuxDevices => Box::new(devices::Devices),
-        Isolator::LinuxCapabilities => Box::new(capabilities::Capabilities::new(set_up)),
+        Isolator::LinuxCapabilities => Box::new(capabilities::CapabilitiesIsolator::new(set_up)),
         Isolator::LinuxNnp => Box::new(nnp::NoNewPrivileges {
             exempts_images: set_up.allow_privilege_escalation,
         }),
-        Isolator::LinuxSeccomp => Box::new(seccomp::Seccomp::default()),
+        Isolator::LinuxSeccomp => Box::new(seccomp::SeccompIsolator::default()),
         Isolator::PosixRlimits => Box::new(rlimits::Rlimits),
         Isolator::VolumeHostPath | Isolator::VolumeSandboxPath => {
-            Box::new(volumes::Volumes::new(isolator, set_up))
+            Box::new(volumes::VolumeIsolator::new(isolator, set_up))
         }
         Isolator::DiskDu => return None,
     })

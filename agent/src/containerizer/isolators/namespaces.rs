@@ -5,49 +5,53 @@
 
 use nix::sched::CloneFlags;
 
-use super::super::protocol::messages::Launch;
+use super::super::protocol::messages::LaunchRequest;
 use super::super::sys;
 use super::super::sys::Fork;
 use super::error::{IsolateError, IsolatorProbeError, NamespaceProbeError};
-use super::{Host, Isolate, IsolationSpec};
+use super::{Isolate, IsolationSpec, IsolatorHost};
 use crate::isolation::Isolator;
 
 #[derive(Debug)]
-pub(super) struct Namespace {
+pub(super) struct NamespaceIsolator {
     isolator: Isolator,
     flag: CloneFlags,
     enforces: &'static str,
 }
 
-pub(super) const PID: Namespace = Namespace {
+pub(super) const PID: NamespaceIsolator = NamespaceIsolator {
     isolator: Isolator::NamespacesPid,
     flag: CloneFlags::CLONE_NEWPID,
     enforces: "a container sees only its own processes, and they are killed together",
 };
 
-pub(super) const IPC: Namespace = Namespace {
+pub(super) const IPC: NamespaceIsolator = NamespaceIsolator {
     isolator: Isolator::NamespacesIpc,
     flag: CloneFlags::CLONE_NEWIPC,
     enforces: "private System V IPC and message queues",
 };
 
-pub(super) const UTS: Namespace = Namespace {
+pub(super) const UTS: NamespaceIsolator = NamespaceIsolator {
     isolator: Isolator::NamespacesUts,
     flag: CloneFlags::CLONE_NEWUTS,
     enforces: "private host name",
 };
 
-impl Isolate for Namespace {
+impl Isolate for NamespaceIsolator {
     fn isolator(&self) -> Isolator {
         self.isolator
     }
 
-    fn probe(&mut self, _host: &mut Host) -> Result<String, IsolatorProbeError> {
+    fn probe(&mut self, _host: &mut IsolatorHost) -> Result<String, IsolatorProbeError> {
         try_once(self.flag, || 0)?;
         Ok(self.enforces.to_owned())
     }
 
-    fn isolate(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), IsolateError> {
+    fn isolate(
+        &mut self,
+        launch: &LaunchRequest,
+        spec: &mut IsolationSpec,
+    ) -> Result<(), IsolateError> {
         let shared = match self.isolator {
             Isolator::NamespacesIpc => launch.confinement.as_ref().is_some_and(|c| c.host_ipc),
             // The container uses its pod's or the host's namespace, which already exists.
@@ -72,7 +76,7 @@ pub(super) fn try_once(
     match sys::fork_into(flags) {
         Err(errno) => Err(NamespaceProbeError::Fork { errno }),
         Ok(Fork::Child) => sys::exit_now(trial()),
-        Ok(Fork::Parent(_)) => match sys::reap(sys::Wait::Block) {
+        Ok(Fork::Parent(_)) => match sys::reap(sys::WaitMode::Block) {
             Ok(Some(reaped)) if reaped.status == 0 => Ok(()),
             Ok(Some(reaped)) => Err(NamespaceProbeError::Exited {
                 code: Some(reaped.status >> 8),

@@ -1,10 +1,10 @@
 //! `linux/nnp`: neither set-user-id programs nor file capabilities give a task more privileges
 //! (`no_new_privs`; Nomad's CVE-2019-14803).
 
-use super::super::protocol::messages::Launch;
+use super::super::protocol::messages::LaunchRequest;
 use super::super::sys;
 use super::error::{IsolateError, IsolatorProbeError};
-use super::{Host, Isolate, IsolationSpec, namespaces};
+use super::{Isolate, IsolationSpec, IsolatorHost, namespaces};
 use crate::isolation::Isolator;
 use nix::sched::CloneFlags;
 
@@ -19,7 +19,7 @@ impl Isolate for NoNewPrivileges {
         Isolator::LinuxNnp
     }
 
-    fn probe(&mut self, _host: &mut Host) -> Result<String, IsolatorProbeError> {
+    fn probe(&mut self, _host: &mut IsolatorHost) -> Result<String, IsolatorProbeError> {
         let trial = || sys::try_filter(None).map_or_else(|errno| errno as i32, |()| 0);
         namespaces::try_once(CloneFlags::empty(), trial)
             .map_err(|_| IsolatorProbeError::NoNewPrivsUnsupported)?;
@@ -30,12 +30,20 @@ impl Isolate for NoNewPrivileges {
         Ok(format!("setuid programs gain no privileges{except}"))
     }
 
-    fn isolate(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), IsolateError> {
+    fn isolate(
+        &mut self,
+        launch: &LaunchRequest,
+        spec: &mut IsolationSpec,
+    ) -> Result<(), IsolateError> {
         spec.hardening.no_new_privs |= !(self.exempts_images && launch.is_in_image());
         Ok(())
     }
 
-    fn enter(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), IsolateError> {
+    fn enter(
+        &mut self,
+        launch: &LaunchRequest,
+        spec: &mut IsolationSpec,
+    ) -> Result<(), IsolateError> {
         self.isolate(launch, spec)
     }
 }

@@ -1,9 +1,9 @@
 //! `cgroups/pids`: confines a fork bomb to its task.
 
-use super::super::protocol::messages::Launch;
+use super::super::protocol::messages::LaunchRequest;
 use super::controller::Controller;
 use super::error::{IsolateError, IsolatorProbeError};
-use super::{Host, Isolate, IsolationSpec, Setting};
+use super::{CgroupSetting, Isolate, IsolationSpec, IsolatorHost};
 use crate::isolation::Isolator;
 
 #[derive(Debug)]
@@ -14,15 +14,19 @@ impl Isolate for Pids {
         Isolator::CgroupsPids
     }
 
-    fn probe(&mut self, host: &mut Host) -> Result<String, IsolatorProbeError> {
+    fn probe(&mut self, host: &mut IsolatorHost) -> Result<String, IsolatorProbeError> {
         let (_, at) = host.cgroups.add(Controller::Pids)?;
         Ok(format!("a limit on processes and threads ({at})"))
     }
 
-    fn isolate(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), IsolateError> {
-        let asked = launch.confinement.as_ref().and_then(|c| c.pids_limit);
-        let limit = launch.pids_max.min(asked.unwrap_or(u64::MAX));
-        spec.settings.push(Setting::Processes(limit));
+    fn isolate(
+        &mut self,
+        launch: &LaunchRequest,
+        spec: &mut IsolationSpec,
+    ) -> Result<(), IsolateError> {
+        let requested = launch.confinement.as_ref().and_then(|c| c.pids_limit);
+        let limit = launch.pids_max.min(requested.unwrap_or(u64::MAX));
+        spec.settings.push(CgroupSetting::Processes(limit));
         Ok(())
     }
 }

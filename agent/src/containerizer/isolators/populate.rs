@@ -15,7 +15,7 @@ use rustix::fs::{
     Timespec, Timestamps, Uid,
 };
 
-use super::root::number;
+use super::root::to_errno;
 
 const READ: OFlags = OFlags::RDONLY.union(OFlags::CLOEXEC);
 const DIRECTORY: OFlags = READ.union(OFlags::DIRECTORY);
@@ -23,7 +23,7 @@ const DIRECTORY: OFlags = READ.union(OFlags::DIRECTORY);
 /// Copies the image's directory `path` into `volume`, unless that has files. Call it in the
 /// container's root, before any volume is mounted.
 pub(super) fn if_empty(volume: BorrowedFd<'_>, path: &Path) -> Result<(), Errno> {
-    try_if_empty(volume, path).map_err(number)
+    try_if_empty(volume, path).map_err(to_errno)
 }
 
 fn try_if_empty(volume: BorrowedFd<'_>, path: &Path) -> io::Result<()> {
@@ -51,10 +51,10 @@ fn try_if_empty(volume: BorrowedFd<'_>, path: &Path) -> io::Result<()> {
         let own = fs::fstat(&volume)?;
         (top.st_uid, top.st_gid) = (own.st_uid, own.st_gid);
     }
-    let mut open = vec![Level::new(source, volume, top)?];
+    let mut open = vec![DirectoryCopy::new(source, volume, top)?];
     while let Some(level) = open.last_mut() {
         let Some(entry) = level.entries.next().transpose()? else {
-            set_metadata(level.to.as_fd(), &level.found)?;
+            set_metadata(level.to.as_fd(), &level.metadata)?;
             open.pop();
             continue;
         };
@@ -67,28 +67,28 @@ fn try_if_empty(volume: BorrowedFd<'_>, path: &Path) -> io::Result<()> {
 }
 
 /// A directory that is being copied.
-struct Level {
+struct DirectoryCopy {
     entries: Dir,
     from: OwnedFd,
     to: OwnedFd,
     /// The source's metadata, which is applied to the copy last.
-    found: Stat,
+    metadata: Stat,
 }
 
-impl Level {
-    fn new(from: OwnedFd, to: OwnedFd, found: Stat) -> io::Result<Self> {
+impl DirectoryCopy {
+    fn new(from: OwnedFd, to: OwnedFd, metadata: Stat) -> io::Result<Self> {
         Ok(Self {
             entries: Dir::read_from(&from)?,
             from,
             to,
-            found,
+            metadata,
         })
     }
 
     /// Copies one entry; a directory is returned empty. Device files and sockets are skipped.
     fn copy(&self, name: &CStr) -> io::Result<Option<Self>> {
-        let found = fs::statat(&self.from, name, AtFlags::SYMLINK_NOFOLLOW)?;
-        let kind = FileType::from_raw_mode(found.st_mode);
+        let metadata = fs::statat(&self.from, name, AtFlags::SYMLINK_NOFOLLOW)?;
+        let kind = FileType::from_raw_mode(metadata.st_mode);
         if kind == FileType::Symlink {
             fs::symlinkat(
                 fs::readlinkat(&self.from, name, Vec::new())?,
@@ -109,20 +109,23 @@ impl Level {
         if kind == FileType::Directory {
             fs::mkdirat(&self.to, name, Mode::RWXU)?;
             let to = fs::openat2(&self.to, name, DIRECTORY, Mode::empty(), here)?;
-            return Self::new(from, to, found).map(Some);
+            return Self::new(from, to, metadata).map(Some);
         }
         let create = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
         let mut to = File::from(fs::openat(&self.to, name, create, Mode::RUSR | Mode::WUSR)?);
         io::copy(&mut File::from(from), &mut to)?;
-        set_metadata(to.as_fd(), &found)?;
+        set_metadata(to.as_fd(), &metadata)?;
         Ok(None)
     }
 }
 
-fn set_metadata(file: BorrowedFd<'_>, found: &Stat) -> io::Result<()> {
-    let (uid, gid) = (Uid::from_raw(found.st_uid), Gid::from_raw(found.st_gid));
+fn set_metadata(file: BorrowedFd<'_>, metadata: &Stat) -> io::Result<()> {
+    let (uid, gid) = (
+        Uid::from_raw(metadata.st_uid),
+        Gid::from_raw(metadata.st_gid),
+    );
     let time = Timespec {
-        tv_sec: found.st_mtime,
+        tv_sec: metadata.st_mtime,
         tv_nsec: 0,
     };
     let times = Timestamps {
@@ -130,7 +133,7 @@ fn set_metadata(file: BorrowedFd<'_>, found: &Stat) -> io::Result<()> {
         last_modification: time,
     };
     let set = fs::fchown(file, Some(uid), Some(gid))
-        .and_then(|()| fs::fchmod(file, Mode::from_raw_mode(found.st_mode)))
+        .and_then(|()| fs::fchmod(file, Mode::from_raw_mode(metadata.st_mode)))
         .and_then(|()| fs::futimens(file, &times));
     match set {
         // The file systems of some volume plugins have fixed owners.

@@ -4,20 +4,24 @@
 //! CPU shares change immediately. As in Mesos, the memory limit only grows: an executor frees a
 //! task's memory at its own pace and must not be killed for that.
 
-use super::super::protocol::messages::{Launch, Resize};
-use super::Isolators;
-use super::cgroups::Group;
+use super::super::protocol::messages::{LaunchRequest, ResizeRequest};
+use super::ActiveIsolators;
+use super::cgroups::ContainerCgroups;
 use super::controller::Controller;
 use super::spec::IsolationSpec;
 use crate::isolation::Isolator;
 
-impl Isolators {
+impl ActiveIsolators {
     /// Changes a container's limits. A setting that the kernel rejects keeps its old value.
-    pub(in super::super) fn resize(&mut self, resize: &Resize, group: Option<&mut Group>) {
+    pub(in super::super) fn resize(
+        &mut self,
+        resize: &ResizeRequest,
+        group: Option<&mut ContainerCgroups>,
+    ) {
         let Some(group) = group else {
             return;
         };
-        let launch = Launch {
+        let launch = LaunchRequest {
             name: group.name(),
             cpus_milli: resize.cpus_milli,
             memory_bytes: resize.memory_bytes,

@@ -2,10 +2,10 @@
 
 use allotment_proto::mesos::r_limit_info::r_limit::Type;
 
-use super::super::protocol::messages::Launch;
+use super::super::protocol::messages::LaunchRequest;
 use super::super::sys::RlimitKind as Kind;
 use super::error::{IsolateError, IsolatorProbeError};
-use super::{Host, Isolate, IsolationSpec};
+use super::{Isolate, IsolationSpec, IsolatorHost};
 use crate::isolation::Isolator;
 
 #[derive(Debug)]
@@ -16,26 +16,34 @@ impl Isolate for Rlimits {
         Isolator::PosixRlimits
     }
 
-    fn probe(&mut self, _host: &mut Host) -> Result<String, IsolatorProbeError> {
+    fn probe(&mut self, _host: &mut IsolatorHost) -> Result<String, IsolatorProbeError> {
         Ok("rlimits that tasks request".to_owned())
     }
 
-    fn isolate(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), IsolateError> {
-        let asked = launch.confinement.iter().flat_map(|c| &c.rlimits);
-        for limit in asked {
+    fn isolate(
+        &mut self,
+        launch: &LaunchRequest,
+        spec: &mut IsolationSpec,
+    ) -> Result<(), IsolateError> {
+        let requested = launch.confinement.iter().flat_map(|c| &c.rlimits);
+        for limit in requested {
             let kind = Type::try_from(limit.kind).unwrap_or_default();
-            let kind = kernels(kind).ok_or(IsolateError::UnknownRlimit { kind })?;
+            let kind = kernel_resource(kind).ok_or(IsolateError::UnknownRlimit { kind })?;
             spec.hardening.rlimits.push((kind, limit.soft, limit.hard));
         }
         Ok(())
     }
 
-    fn enter(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), IsolateError> {
+    fn enter(
+        &mut self,
+        launch: &LaunchRequest,
+        spec: &mut IsolationSpec,
+    ) -> Result<(), IsolateError> {
         self.isolate(launch, spec)
     }
 }
 
-fn kernels(kind: Type) -> Option<Kind> {
+fn kernel_resource(kind: Type) -> Option<Kind> {
     use nix::libc;
     Some(match kind {
         Type::Unknown => return None,

@@ -13,7 +13,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, symlink};
 use std::path::{Path, PathBuf};
 
-use allotment_images::layer::Rights;
+use allotment_images::layer::UnpackPrivileges;
 use nix::errno::Errno;
 use nix::fcntl::AT_FDCWD;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
@@ -21,10 +21,10 @@ use nix::sys::stat::{fstat, stat};
 use nix::unistd::{chdir, pivot_root};
 
 use super::super::protocol::id_map::IdMap;
-use super::super::protocol::messages::{Launch, Root};
+use super::super::protocol::messages::{LaunchRequest, RootFsSpec};
 use super::super::sys;
-use super::super::sys::{Refuses, Stage};
-use super::cgroup_view::{CgroupView, Opened};
+use super::super::sys::{MountRestriction, SpawnStage};
+use super::cgroup_view::{CgroupView, DetachedCgroupView};
 use super::devices::OwnDev;
 use super::error::IsolateError;
 use super::hooks::HostMounts;
@@ -45,11 +45,11 @@ const SANDBOX_PATH: [&str; 3] = ["/mnt", "/mnt/mesos", SANDBOX];
 /// The data that an init needs to make an image its container's root.
 #[derive(Debug)]
 pub(super) struct RootFs {
-    root: Root,
+    root: RootFsSpec,
     working_dir: Option<PathBuf>,
     /// The mounts from the host, each with its mount point and its restrictions.
-    trees: Vec<(OwnedFd, PathBuf, Option<Refuses>)>,
-    rights: Rights,
+    trees: Vec<(OwnedFd, PathBuf, Option<MountRestriction>)>,
+    privileges: UnpackPrivileges,
     /// Set if its host user is not root, with an id-mapped mount of the layers.
     id_mapped: Option<(IdMap, OwnedFd)>,
     host_ipc: bool,
@@ -69,54 +69,56 @@ impl RootFs {
     /// # Errors
     /// A message that names the path and the cause.
     pub(super) fn open(
-        launch: &Launch,
-        root: &Root,
+        launch: &LaunchRequest,
+        root: &RootFsSpec,
         user_namespace: Option<BorrowedFd<'_>>,
     ) -> Result<Self, IsolateError> {
         let sandbox = Path::new(OsStr::from_bytes(&launch.directory));
         let layers = Path::new(OsStr::from_bytes(&root.layers_dir));
-        let folder = layers.join(&root.folder);
-        let rights = match launch.rootless {
-            Some(_) => Rights::User,
-            None => Rights::Root,
+        let directory = layers.join(&root.folder);
+        let privileges = match launch.rootless {
+            Some(_) => UnpackPrivileges::User,
+            None => UnpackPrivileges::Root,
         };
-        let kernels: &[(&str, Option<Refuses>)] = match rights {
-            Rights::Root => &[("/dev", None)],
+        let kernel_mounts: &[(&str, Option<MountRestriction>)] = match privileges {
+            UnpackPrivileges::Root => &[("/dev", None)],
             // Mounting new instances of these requires privileges over the host's PID and network
             // namespaces.
-            Rights::User => &[
+            UnpackPrivileges::User => &[
                 ("/proc", None),
-                ("/sys", Some(Refuses::Writes)),
+                ("/sys", Some(MountRestriction::ReadOnly)),
                 ("/dev", None),
             ],
         };
-        let refuses = root.read_only.then_some(Refuses::Writes);
+        let restriction = root.read_only.then_some(MountRestriction::ReadOnly);
         let accounts = ACCOUNT_FILES.into_iter().filter(|_| root.has_accounts);
         let own = OWN_FILES.into_iter().chain(accounts);
-        let own = own.map(|file| (folder.join(file), format!("/{file}"), refuses));
+        let own = own.map(|file| (directory.join(file), format!("/{file}"), restriction));
         let host_ipc = launch.confinement.as_ref().is_some_and(|c| c.host_ipc);
         let of_ipc = [("/dev/shm", None)];
-        let of_ipc = of_ipc.iter().filter(|_| host_ipc && rights == Rights::Root);
-        let kernels = kernels.iter().chain(of_ipc);
-        let kernels = kernels.filter(|(path, _)| Path::new(path).is_dir());
-        let wanted = kernels
-            .map(|(path, refuses)| (PathBuf::from(path), (*path).to_owned(), *refuses))
+        let of_ipc = of_ipc
+            .iter()
+            .filter(|_| host_ipc && privileges == UnpackPrivileges::Root);
+        let kernel_mounts = kernel_mounts.iter().chain(of_ipc);
+        let kernel_mounts = kernel_mounts.filter(|(path, _)| Path::new(path).is_dir());
+        let wanted = kernel_mounts
+            .map(|(path, restriction)| (PathBuf::from(path), (*path).to_owned(), *restriction))
             .chain([(sandbox.to_owned(), SANDBOX.to_owned(), None)])
             .chain(own);
         let mut trees = Vec::new();
-        for (from, to, refuses) in wanted {
+        for (from, to, restriction) in wanted {
             let opened = File::open(&from).map_err(|error| IsolateError::OpenForRoot {
                 path: from.clone(),
                 error,
             })?;
-            let tree = match rights {
-                Rights::User => Ok(opened.into()),
-                Rights::Root => {
-                    sys::clone_tree(opened.as_fd()).and_then(|tree| restricted(tree, refuses))
+            let tree = match privileges {
+                UnpackPrivileges::User => Ok(opened.into()),
+                UnpackPrivileges::Root => {
+                    sys::clone_tree(opened.as_fd()).and_then(|tree| restricted(tree, restriction))
                 }
             };
             let tree = tree.map_err(|errno| IsolateError::MountInRoot { path: from, errno })?;
-            trees.push((tree, to.into(), refuses));
+            trees.push((tree, to.into(), restriction));
         }
         let id_mapped = match launch.id_map.as_deref().zip(user_namespace) {
             Some((id_map, namespace)) => {
@@ -130,7 +132,7 @@ impl RootFs {
             root: root.clone(),
             working_dir: launch.working_dir.as_ref().map(PathBuf::from),
             trees,
-            rights,
+            privileges,
             dev: None,
             cgroups: None,
             init_is_first: false,
@@ -141,7 +143,7 @@ impl RootFs {
     /// Replaces the launcher's `/dev`.
     pub(super) fn use_dev(&mut self, dev: OwnDev) {
         self.trees
-            .retain(|(_, place, _)| place != Path::new("/dev"));
+            .retain(|(_, mount_point, _)| mount_point != Path::new("/dev"));
         self.dev = Some(dev);
     }
 
@@ -149,9 +151,9 @@ impl RootFs {
     ///
     /// # Errors
     /// The errno of the failed call.
-    pub(super) fn take_inside(&mut self) -> Result<(), Errno> {
-        for (tree, _, refuses) in &mut self.trees {
-            *tree = restricted(take_again(tree)?, *refuses)?;
+    pub(super) fn clone_in_namespace(&mut self) -> Result<(), Errno> {
+        for (tree, _, restriction) in &mut self.trees {
+            *tree = restricted(clone_reopened(tree)?, *restriction)?;
         }
         Ok(())
     }
@@ -161,25 +163,26 @@ impl RootFs {
     ///
     /// # Errors
     /// The failed stage and the errno.
-    pub(super) fn enter(&self) -> Result<(), (Stage, Errno)> {
-        let at = |errno| (Stage::Root, errno);
+    pub(super) fn enter(&self) -> Result<(), (SpawnStage, Errno)> {
+        let at = |errno| (SpawnStage::Root, errno);
         if !self.root.hooks.is_empty() {
             let _ = self.host_mounts.set(HostMounts::keep().map_err(at)?);
         }
         let cgroups = self.cgroups.as_ref();
-        let cgroups = cgroups.filter(|_| self.rights == Rights::Root);
+        let cgroups = cgroups.filter(|_| self.privileges == UnpackPrivileges::Root);
         let cgroups = cgroups.map(CgroupView::open).transpose().map_err(at)?;
         let directory = self
             .open_directory()
-            .map_err(|errno| (Stage::ImageDirectory, errno))?;
+            .map_err(|errno| (SpawnStage::ImageDirectory, errno))?;
         let stage = directory
             .as_ref()
-            .map_or(Stage::Root, |_| Stage::ImageDirectory);
-        self.change(directory).map_err(|errno| (stage, errno))?;
+            .map_or(SpawnStage::Root, |_| SpawnStage::ImageDirectory);
+        self.pivot(directory).map_err(|errno| (stage, errno))?;
         sys::with_file_owner(self.owner(), || self.populate(cgroups.as_ref())).map_err(at)??;
         for sysctl in &self.root.sysctls {
             let path = Path::new("/proc/sys").join(sysctl.name.replace('.', "/"));
-            fs::write(path, &sysctl.value).map_err(|error| (Stage::Sysctl, number(error)))?;
+            fs::write(path, &sysctl.value)
+                .map_err(|error| (SpawnStage::Sysctl, to_errno(error)))?;
         }
         Ok(())
     }
@@ -195,9 +198,9 @@ impl RootFs {
         let tmpfs = self.root.tmpfs.iter().map(|tmpfs| tmpfs.path.as_str());
         let shm = (!self.host_ipc).then_some("/dev/shm");
         let dev = self.dev.as_ref().map(|_| "/dev");
-        let places = tmpfs.chain(shm).chain(dev).chain(["/"]);
-        places
-            .filter_map(|place| Some(fs::metadata(place).ok()?.dev()))
+        let mount_points = tmpfs.chain(shm).chain(dev).chain(["/"]);
+        mount_points
+            .filter_map(|mount_point| Some(fs::metadata(mount_point).ok()?.dev()))
             .collect()
     }
 
@@ -220,46 +223,60 @@ impl RootFs {
     }
 
     /// Sets up the standard mounts in the new root.
-    fn populate(&self, cgroups: Option<&Opened<'_>>) -> Result<(), (Stage, Errno)> {
-        let at = |errno| (Stage::Root, errno);
-        let quiet = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
+    fn populate(
+        &self,
+        cgroups: Option<&DetachedCgroupView<'_>>,
+    ) -> Result<(), (SpawnStage, Errno)> {
+        let at = |errno| (SpawnStage::Root, errno);
+        let restricted_flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
         let nothing: Option<&str> = None;
         let sandbox = SANDBOX_PATH.iter().filter(|_| self.id_mapped.is_some());
-        for place in ["/proc", "/sys", "/dev"]
+        for mount_point in ["/proc", "/sys", "/dev"]
             .iter()
             .chain(sandbox)
             .map(Path::new)
         {
             // A later mount could change where a link leads.
-            if place.is_symlink() {
-                fs::remove_file(place).map_err(number).map_err(at)?;
+            if mount_point.is_symlink() {
+                fs::remove_file(mount_point).map_err(to_errno).map_err(at)?;
             }
-            make_dir(place).map_err(at)?;
+            make_dir(mount_point).map_err(at)?;
         }
-        if self.rights == Rights::Root {
-            mount(Some("proc"), "/proc", Some("proc"), quiet, nothing).map_err(at)?;
-            let read_only = quiet | MsFlags::MS_RDONLY;
+        if self.privileges == UnpackPrivileges::Root {
+            mount(
+                Some("proc"),
+                "/proc",
+                Some("proc"),
+                restricted_flags,
+                nothing,
+            )
+            .map_err(at)?;
+            let read_only = restricted_flags | MsFlags::MS_RDONLY;
             mount(Some("sysfs"), "/sys", Some("sysfs"), read_only, nothing).map_err(at)?;
         }
-        cgroups.map(Opened::mount).transpose().map_err(at)?;
+        cgroups
+            .map(DetachedCgroupView::mount)
+            .transpose()
+            .map_err(at)?;
         if let Some(dev) = &self.dev {
-            dev.mount().map_err(|errno| (Stage::Devices, errno))?;
+            dev.mount().map_err(|errno| (SpawnStage::Devices, errno))?;
         }
-        for (tree, place, _) in &self.trees {
-            let place =
-                open_place(place, super::volumes::is_directory(tree.as_fd())).map_err(at)?;
-            sys::attach(tree.as_fd(), place.as_fd()).map_err(at)?;
+        for (tree, mount_point, _) in &self.trees {
+            let mount_point =
+                open_mount_point(mount_point, super::volumes::is_directory(tree.as_fd()))
+                    .map_err(at)?;
+            sys::attach(tree.as_fd(), mount_point.as_fd()).map_err(at)?;
         }
         if Path::new("/dev/pts").is_dir() {
             devices::mount_terminals().map_err(at)?;
         }
-        let may_mount_queues = !self.host_ipc || self.rights == Rights::Root;
+        let may_mount_queues = !self.host_ipc || self.privileges == UnpackPrivileges::Root;
         if may_mount_queues && Path::new("/dev/mqueue").is_dir() {
             mount(
                 Some("mqueue"),
                 "/dev/mqueue",
                 Some("mqueue"),
-                quiet,
+                restricted_flags,
                 nothing,
             )
             .map_err(at)?;
@@ -273,27 +290,28 @@ impl RootFs {
             // The image may have a file there.
             let _ = make_dir(Path::new(directory));
         }
-        if let Some(folder) = &self.working_dir {
-            make_dir(folder).map_err(|errno| (Stage::WorkingDir, errno))?;
+        if let Some(dir) = &self.working_dir {
+            make_dir(dir).map_err(|errno| (SpawnStage::WorkingDir, errno))?;
         }
         Ok(())
     }
 
     /// Finishes the root after all mounts are in place.
-    pub(super) fn close(&self) -> Result<(), (Stage, Errno)> {
+    pub(super) fn finish(&self) -> Result<(), (SpawnStage, Errno)> {
         if self.id_mapped.is_some() && !self.has_sandbox_in_place() {
-            return Err((Stage::Sandbox, Errno::EBUSY));
+            return Err((SpawnStage::Sandbox, Errno::EBUSY));
         }
         if let Some(host) = self.host_mounts.get() {
             let layers_dir = Path::new(OsStr::from_bytes(&self.root.layers_dir));
             let ran = host.run(&self.root.hooks, &layers_dir.join(&self.root.folder));
-            ran.map_err(|errno| (Stage::Hook, errno))?;
+            ran.map_err(|errno| (SpawnStage::Hook, errno))?;
         }
         if self.init_is_first {
-            link_main_streams().map_err(|errno| (Stage::Mount, errno))?;
+            link_main_streams().map_err(|errno| (SpawnStage::Mount, errno))?;
         }
         if self.root.read_only {
-            sys::restrict_path(c"/", Refuses::Writes).map_err(|errno| (Stage::Root, errno))?;
+            sys::restrict_path(c"/", MountRestriction::ReadOnly)
+                .map_err(|errno| (SpawnStage::Root, errno))?;
         }
         Ok(())
     }
@@ -305,7 +323,7 @@ impl RootFs {
         let tree = self
             .trees
             .iter()
-            .find(|(_, place, _)| place == Path::new(sandbox));
+            .find(|(_, mount_point, _)| mount_point == Path::new(sandbox));
         let (Some(Ok(tree)), Ok(there)) = (tree.map(|(tree, ..)| fstat(tree)), stat(sandbox))
         else {
             return false;
@@ -324,15 +342,15 @@ impl RootFs {
         self.root.directory.as_deref().map(open).transpose()
     }
 
-    fn change(&self, directory: Option<File>) -> Result<(), Errno> {
+    fn pivot(&self, directory: Option<File>) -> Result<(), Errno> {
         let layers_dir = Path::new(OsStr::from_bytes(&self.root.layers_dir));
         if let Some((_, layers)) = &self.id_mapped {
-            sys::attach(layers.as_fd(), open_place(layers_dir, true)?.as_fd())?;
+            sys::attach(layers.as_fd(), open_mount_point(layers_dir, true)?.as_fd())?;
         }
         // Use paths relative to the layers directory: the kernel truncates long option lists, and
         // the work directory may have any name.
         chdir(layers_dir)?;
-        let folder = &self.root.folder;
+        let dir = &self.root.folder;
         // An image may contain a device file for one of the host's disks.
         let mut flags = MsFlags::MS_NODEV;
         let mut top = String::new();
@@ -341,11 +359,11 @@ impl RootFs {
             top = format!("/proc/self/fd/{}:", directory.as_raw_fd());
         }
         let options = format!(
-            "lowerdir={top}{},upperdir={folder}/upper,workdir={folder}/work{}",
+            "lowerdir={top}{},upperdir={dir}/upper,workdir={dir}/work{}",
             self.root.layers.join(":"),
-            self.rights.overlay_options()
+            self.privileges.overlay_options()
         );
-        let merged = format!("{folder}/root");
+        let merged = format!("{dir}/root");
         mount(
             Some("overlay"),
             merged.as_str(),
@@ -364,7 +382,7 @@ impl RootFs {
 /// Makes `/proc/1/fd/N` the streams of the next process, which is the main one. Under Docker that is
 /// process 1, and cron jobs and health checks write their logs there.
 fn link_main_streams() -> Result<(), Errno> {
-    let load = fs::read_to_string("/proc/loadavg").map_err(number)?;
+    let load = fs::read_to_string("/proc/loadavg").map_err(to_errno)?;
     let last = load.split_whitespace().last();
     let last: u32 = last.and_then(|pid| pid.parse().ok()).ok_or(Errno::EINVAL)?;
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
@@ -377,14 +395,14 @@ fn link_main_streams() -> Result<(), Errno> {
     )?;
     for fd in 0..3 {
         let main = format!("/proc/{}/fd/{fd}", last + 1);
-        symlink(main, format!("/proc/1/fd/{fd}")).map_err(number)?;
+        symlink(main, format!("/proc/1/fd/{fd}")).map_err(to_errno)?;
     }
-    sys::restrict_path(c"/proc/1/fd", Refuses::Writes)
+    sys::restrict_path(c"/proc/1/fd", MountRestriction::ReadOnly)
 }
 
-fn restricted(tree: OwnedFd, refuses: Option<Refuses>) -> Result<OwnedFd, Errno> {
-    if let Some(refuses) = refuses {
-        sys::restrict(tree.as_fd(), refuses)?;
+fn restricted(tree: OwnedFd, restriction: Option<MountRestriction>) -> Result<OwnedFd, Errno> {
+    if let Some(restriction) = restriction {
+        sys::restrict(tree.as_fd(), restriction)?;
     }
     Ok(tree)
 }
@@ -394,17 +412,17 @@ fn restricted(tree: OwnedFd, refuses: Option<Refuses>) -> Result<OwnedFd, Errno>
 ///
 /// # Errors
 /// The errno of the failed call.
-pub(in super::super) fn take_again(opened: &OwnedFd) -> Result<OwnedFd, Errno> {
-    let path = fs::read_link(format!("/proc/self/fd/{}", opened.as_raw_fd())).map_err(number)?;
+pub(in super::super) fn clone_reopened(opened: &OwnedFd) -> Result<OwnedFd, Errno> {
+    let path = fs::read_link(format!("/proc/self/fd/{}", opened.as_raw_fd())).map_err(to_errno)?;
     let mut how = OpenOptions::new();
-    let place = how.read(true).custom_flags(nix::libc::O_PATH).open(path);
-    let place = place.map_err(number)?;
+    let mount_point = how.read(true).custom_flags(nix::libc::O_PATH).open(path);
+    let mount_point = mount_point.map_err(to_errno)?;
     // A running container may have replaced the path with a symlink.
-    let (before, now) = (fstat(opened)?, fstat(&place)?);
+    let (before, now) = (fstat(opened)?, fstat(&mount_point)?);
     if (before.st_dev, before.st_ino) != (now.st_dev, now.st_ino) {
         return Err(Errno::ESTALE);
     }
-    sys::clone_tree(place.as_fd())
+    sys::clone_tree(mount_point.as_fd())
 }
 
 /// Creates a directory and its parents, following any symlinks.
@@ -412,13 +430,14 @@ pub(super) fn make_dir(path: &Path) -> Result<(), Errno> {
     match fs::create_dir_all(path) {
         Err(_) if is_dangling(path) => fs::remove_file(path)
             .and_then(|()| fs::create_dir(path))
-            .map_err(number),
+            .map_err(to_errno),
         // Such as `/var/run`, in an image without `/run`.
         Err(error) => {
             let link = path.ancestors().find(|above| is_dangling(above));
             let target = link.and_then(|link| Some(link.parent()?.join(link.read_link().ok()?)));
-            let made = fs::create_dir_all(target.ok_or_else(|| number(error))?);
-            made.and_then(|()| fs::create_dir_all(path)).map_err(number)
+            let made = fs::create_dir_all(target.ok_or_else(|| to_errno(error))?);
+            made.and_then(|()| fs::create_dir_all(path))
+                .map_err(to_errno)
         }
         Ok(()) => Ok(()),
     }
@@ -431,7 +450,7 @@ fn is_dangling(path: &Path) -> bool {
 }
 
 /// Opens a mount point, creating it if it is missing.
-pub(super) fn open_place(path: &Path, directory: bool) -> Result<OwnedFd, Errno> {
+pub(super) fn open_mount_point(path: &Path, directory: bool) -> Result<OwnedFd, Errno> {
     if directory {
         make_dir(path)?;
     } else if !path.exists() {
@@ -439,15 +458,15 @@ pub(super) fn open_place(path: &Path, directory: bool) -> Result<OwnedFd, Errno>
             make_dir(parent)?;
         }
         if is_dangling(path) {
-            fs::remove_file(path).map_err(number)?;
+            fs::remove_file(path).map_err(to_errno)?;
         }
-        File::create_new(path).map_err(number)?;
+        File::create_new(path).map_err(to_errno)?;
     }
     let mut how = OpenOptions::new();
     how.read(true).custom_flags(nix::libc::O_PATH);
-    how.open(path).map(OwnedFd::from).map_err(number)
+    how.open(path).map(OwnedFd::from).map_err(to_errno)
 }
 
-pub(super) fn number(error: std::io::Error) -> Errno {
+pub(super) fn to_errno(error: std::io::Error) -> Errno {
     Errno::from_raw(error.raw_os_error().unwrap_or(nix::libc::EIO))
 }

@@ -10,23 +10,23 @@ use std::io::{Read, Write};
 use std::os::fd::RawFd;
 use std::process::{Child, Command, Stdio};
 
-use allotment_network::apart::{PortProxies, furnish};
-use allotment_network::{PortMapping, Protocol};
+use allotment_network::apart::{PortProxies, set_up_namespace};
+use allotment_network::{HostPortMapping, Protocol};
 use nix::errno::Errno;
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::prctl;
 use nix::sys::signal::Signal;
 use nix::unistd::{getegid, geteuid, getpid};
 
-use super::super::protocol::messages::{Launch, Port, SetUp};
+use super::super::protocol::messages::{LaunchRequest, LauncherSetup, RootlessPort};
 use super::super::sys;
-use super::super::sys::{Fork, Stage};
-use super::capabilities::Capabilities;
+use super::super::sys::{Fork, SpawnStage};
+use super::capabilities::CapabilitiesIsolator;
 use super::error::{IsolateError, RootlessProbeError};
-use super::filesystem::{SHM_BYTES, take_mounts};
-use super::root::{RootFs, number};
+use super::filesystem::{SHM_BYTES, make_mounts_slave};
+use super::root::{RootFs, to_errno};
 use super::spec::{IsolationSpec, Mounts};
-use super::volumes::Volumes;
+use super::volumes::VolumeIsolator;
 use super::{Isolate, namespaces};
 use crate::isolation::Isolator;
 
@@ -37,17 +37,17 @@ const NAMESPACES: CloneFlags = CloneFlags::CLONE_NEWNS
 
 /// The isolator for rootless containers.
 #[derive(Debug)]
-pub(super) struct Rootless {
-    capabilities: Capabilities,
-    host_paths: Volumes,
+pub(super) struct RootlessIsolator {
+    capabilities: CapabilitiesIsolator,
+    host_paths: VolumeIsolator,
 }
 
-impl Rootless {
+impl RootlessIsolator {
     /// Checks whether this machine allows unprivileged users to run such containers.
     ///
     /// # Errors
     /// The reason why not, as a clause.
-    pub(super) fn probe(set_up: &SetUp) -> Result<Self, RootlessProbeError> {
+    pub(super) fn probe(set_up: &LauncherSetup) -> Result<Self, RootlessProbeError> {
         let wanted = Isolator::FilesystemLinux;
         if !set_up.isolators.iter().any(|name| name == wanted.name()) {
             return Err(RootlessProbeError::IsolatorDisabled { isolator: wanted });
@@ -58,15 +58,15 @@ impl Rootless {
                 gid: 0,
                 namespaces: NAMESPACES | CloneFlags::CLONE_NEWNET,
                 proxies: PortProxies::default(),
-                way_out: None,
+                slirp_program: None,
             };
             namespace.enter().map_or_else(|errno| errno as i32, |()| 0)
         };
         namespaces::try_once(CloneFlags::empty(), trial)
             .map_err(|cause| RootlessProbeError::UserNamespaces { cause })?;
         Ok(Self {
-            capabilities: Capabilities::in_user_namespace(set_up)?,
-            host_paths: Volumes::new(Isolator::VolumeHostPath, set_up),
+            capabilities: CapabilitiesIsolator::in_user_namespace(set_up)?,
+            host_paths: VolumeIsolator::new(Isolator::VolumeHostPath, set_up),
         })
     }
 
@@ -76,23 +76,23 @@ impl Rootless {
     /// A sentence that explains why the request cannot be met.
     pub(super) fn isolate(
         &mut self,
-        launch: &Launch,
+        launch: &LaunchRequest,
         spec: &mut IsolationSpec,
     ) -> Result<(), IsolateError> {
-        let Some(asked) = &launch.rootless else {
+        let Some(requested) = &launch.rootless else {
             return Ok(());
         };
         let host_ipc = launch.confinement.as_ref().is_some_and(|c| c.host_ipc);
         let mut own = NAMESPACES;
         own.set(CloneFlags::CLONE_NEWIPC, !host_ipc);
-        own.set(CloneFlags::CLONE_NEWNET, asked.network);
-        let ports: Vec<PortMapping> = asked.ports.iter().filter_map(mapping).collect();
+        own.set(CloneFlags::CLONE_NEWNET, requested.network);
+        let ports: Vec<HostPortMapping> = requested.ports.iter().filter_map(mapping).collect();
         spec.user_namespace = Some(UserNamespace {
-            uid: asked.uid,
-            gid: asked.gid,
+            uid: requested.uid,
+            gid: requested.gid,
             namespaces: own,
-            proxies: PortProxies::take(&ports)?,
-            way_out: asked.way_out.clone(),
+            proxies: PortProxies::bind(&ports)?,
+            slirp_program: requested.way_out.clone(),
         });
         self.capabilities.isolate(launch, spec)?;
         let root = launch.root.as_ref();
@@ -110,7 +110,7 @@ impl Rootless {
             account_files: None,
             dev: None,
             root,
-            taken_inside: true,
+            cloned_by_init: true,
         });
         self.host_paths.isolate(launch, spec)
     }
@@ -121,7 +121,7 @@ impl Rootless {
     /// A sentence that explains why the request cannot be met.
     pub(super) fn enter(
         &mut self,
-        launch: &Launch,
+        launch: &LaunchRequest,
         spec: &mut IsolationSpec,
     ) -> Result<(), IsolateError> {
         match launch.rootless {
@@ -131,7 +131,7 @@ impl Rootless {
     }
 
     /// Whether rootless mode provides the features of this isolator.
-    pub(super) const fn stands_for(isolator: Isolator) -> bool {
+    pub(super) const fn replaces(isolator: Isolator) -> bool {
         matches!(
             isolator,
             Isolator::FilesystemLinux
@@ -143,8 +143,8 @@ impl Rootless {
     }
 }
 
-fn mapping(port: &Port) -> Option<PortMapping> {
-    Some(PortMapping {
+fn mapping(port: &RootlessPort) -> Option<HostPortMapping> {
+    Some(HostPortMapping {
         host_ip: port.host_ip.as_deref().map(str::parse).transpose().ok()?,
         host_port: port.host.try_into().ok()?,
         container_port: port.container.try_into().ok()?,
@@ -166,7 +166,7 @@ pub(in super::super) struct UserNamespace {
     /// The host ports that are forwarded into its network.
     proxies: PortProxies,
     /// The program that provides outbound connectivity.
-    way_out: Option<String>,
+    slirp_program: Option<String>,
 }
 
 impl UserNamespace {
@@ -177,7 +177,7 @@ impl UserNamespace {
             gid: 0,
             namespaces: CloneFlags::CLONE_NEWNS,
             proxies: PortProxies::default(),
-            way_out: None,
+            slirp_program: None,
         }
     }
 
@@ -187,7 +187,11 @@ impl UserNamespace {
     /// The errno of the failed call.
     pub(in super::super) fn enter(&self) -> Result<(), Errno> {
         // Start the helper outside the namespace, where it has the host's network.
-        let mut way_out = self.way_out.as_deref().map(WayOut::begin).transpose()?;
+        let mut slirp = self
+            .slirp_program
+            .as_deref()
+            .map(SlirpProcess::spawn)
+            .transpose()?;
         let (uid, gid) = (geteuid(), getegid());
         unshare(CloneFlags::CLONE_NEWUSER | self.namespaces)?;
         let maps = [
@@ -198,27 +202,27 @@ impl UserNamespace {
             ("gid_map", format!("{} {gid} 1", self.gid)),
         ];
         for (file, text) in maps {
-            fs::write(format!("/proc/self/{file}"), text).map_err(number)?;
+            fs::write(format!("/proc/self/{file}"), text).map_err(to_errno)?;
         }
-        take_mounts()?;
+        make_mounts_slave()?;
         if self.namespaces.contains(CloneFlags::CLONE_NEWNET) {
-            furnish()?;
+            set_up_namespace()?;
         }
-        way_out.as_mut().map_or(Ok(()), WayOut::connect)
+        slirp.as_mut().map_or(Ok(()), SlirpProcess::connect)
     }
 
     /// Starts a process that forwards connections to the container's ports and exits with this one.
     ///
     /// # Errors
     /// The failed stage and the errno.
-    pub(in super::super) fn serve(self) -> Result<(), (Stage, Errno)> {
+    pub(in super::super) fn spawn_port_proxy(self) -> Result<(), (SpawnStage, Errno)> {
         let proxies = self.proxies;
         if proxies.is_empty() {
             return Ok(());
         }
         match sys::fork_into(CloneFlags::empty()) {
             Ok(Fork::Parent(_)) => Ok(()),
-            Err(errno) => Err((Stage::Network, errno)),
+            Err(errno) => Err((SpawnStage::Network, errno)),
             Ok(Fork::Child) => {
                 let _ = prctl::set_pdeathsig(Signal::SIGKILL);
                 let _ = prctl::set_name(c"allot-ports");
@@ -233,15 +237,15 @@ impl UserNamespace {
 
 /// A `slirp4netns` process, which forwards a container's outbound traffic as the agent's user.
 #[derive(Debug)]
-struct WayOut(Child);
+struct SlirpProcess(Child);
 
 /// Waits for the network namespace, and ignores the signals that ask the container to stop.
 const SCRIPT: &str = "trap '' TERM INT; read -r _ && exec \"$0\" --configure --mtu=65520 \
                       --disable-host-loopback --ready-fd=1 \"$1\" eth0";
 
-impl WayOut {
+impl SlirpProcess {
     /// Starts the helper for the network namespace that this process is about to create.
-    fn begin(program: &str) -> Result<Self, Errno> {
+    fn spawn(program: &str) -> Result<Self, Errno> {
         let child = Command::new("/bin/sh")
             .args(["-c", SCRIPT, program])
             .arg(getpid().to_string())
@@ -249,15 +253,15 @@ impl WayOut {
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
             .spawn();
-        child.map(Self).map_err(number)
+        child.map(Self).map_err(to_errno)
     }
 
     /// Returns when the network has outbound connectivity.
     fn connect(&mut self) -> Result<(), Errno> {
         let Self(child) = self;
         // The helper proceeds when it reads this newline.
-        let told = child.stdin.take().map(|mut input| input.write_all(b"\n"));
-        told.transpose().map_err(number)?;
+        let written = child.stdin.take().map(|mut input| input.write_all(b"\n"));
+        written.transpose().map_err(to_errno)?;
         let mut ready = [0];
         let answer = child
             .stdout

@@ -12,12 +12,12 @@ use std::rc::Rc;
 use nix::libc;
 use nix::sched::CloneFlags;
 
-use super::super::protocol::messages::Launch;
+use super::super::protocol::messages::LaunchRequest;
 use super::super::sys;
-use super::super::sys::Instruction;
+use super::super::sys::BpfInstruction;
 use super::error::{IsolateError, IsolatorProbeError, SeccompArchitectureError};
-use super::filter::{Answer, filter};
-use super::{Host, Isolate, IsolationSpec, namespaces};
+use super::filter::{SeccompAction, filter};
+use super::{Isolate, IsolationSpec, IsolatorHost, namespaces};
 use crate::isolation::Isolator;
 
 /// The crate `libc` lacks it for musl on aarch64.
@@ -27,7 +27,7 @@ const SYS_KEXEC_FILE_LOAD: i64 = 294;
 const SYS_KEXEC_FILE_LOAD: i64 = libc::SYS_kexec_file_load;
 
 /// The calls that are always denied.
-const NEVER: [i64; 11] = [
+const ALWAYS_DENIED: [i64; 11] = [
     libc::SYS_add_key,
     libc::SYS_io_uring_enter,
     libc::SYS_io_uring_register,
@@ -94,7 +94,7 @@ const SYS_ADMIN: u32 = 21;
 /// servers that drop root and installers that change file owners.
 ///
 /// Their purpose, to keep other users out, is met there anyway.
-const OF_ROOT: &[i64] = &[
+const OWNERSHIP_CALLS: &[i64] = &[
     #[cfg(target_arch = "x86_64")]
     libc::SYS_chown,
     #[cfg(target_arch = "x86_64")]
@@ -117,13 +117,16 @@ const OF_ROOT: &[i64] = &[
 const ONE_USER: u64 = 1 << 63;
 
 #[derive(Debug, Default)]
-pub(super) struct Seccomp {
+pub(super) struct SeccompIsolator {
     /// The compiled filters, keyed by a task's guarding capabilities and [`ONE_USER`].
-    filters: BTreeMap<u64, Rc<[Instruction]>>,
+    filters: BTreeMap<u64, Rc<[BpfInstruction]>>,
 }
 
-impl Seccomp {
-    fn filter(&mut self, capabilities: u64) -> Result<Rc<[Instruction]>, SeccompArchitectureError> {
+impl SeccompIsolator {
+    fn filter(
+        &mut self,
+        capabilities: u64,
+    ) -> Result<Rc<[BpfInstruction]>, SeccompArchitectureError> {
         let guarding = GUARDED
             .iter()
             .fold(0, |mask, (number, _)| mask | 1_u64 << number);
@@ -131,7 +134,7 @@ impl Seccomp {
         if let Some(known) = self.filters.get(&key) {
             return Ok(Rc::clone(known));
         }
-        let filter: Rc<[Instruction]> = filter(&answers(key))
+        let filter: Rc<[BpfInstruction]> = filter(&actions(key))
             .ok_or(SeccompArchitectureError)?
             .into();
         self.filters.insert(key, Rc::clone(&filter));
@@ -139,12 +142,12 @@ impl Seccomp {
     }
 }
 
-impl Isolate for Seccomp {
+impl Isolate for SeccompIsolator {
     fn isolator(&self) -> Isolator {
         Isolator::LinuxSeccomp
     }
 
-    fn probe(&mut self, _host: &mut Host) -> Result<String, IsolatorProbeError> {
+    fn probe(&mut self, _host: &mut IsolatorHost) -> Result<String, IsolatorProbeError> {
         let filter = self.filter(0)?;
         let trial = || sys::try_filter(Some(&filter)).map_or_else(|errno| errno as i32, |()| 0);
         namespaces::try_once(CloneFlags::empty(), trial)
@@ -152,13 +155,17 @@ impl Isolate for Seccomp {
         let guarded: usize = GUARDED.iter().map(|(_, calls)| calls.len()).sum();
         Ok(format!(
             "{} system calls and user namespaces are blocked",
-            NEVER.len() + guarded
+            ALWAYS_DENIED.len() + guarded
         ))
     }
 
-    fn isolate(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), IsolateError> {
-        let wish = launch.confinement.as_ref();
-        if wish.is_some_and(|c| c.seccomp_unconfined) {
+    fn isolate(
+        &mut self,
+        launch: &LaunchRequest,
+        spec: &mut IsolationSpec,
+    ) -> Result<(), IsolateError> {
+        let confinement = launch.confinement.as_ref();
+        if confinement.is_some_and(|c| c.seccomp_unconfined) {
             return Ok(());
         }
         // Without the capabilities isolator, root has all capabilities.
@@ -176,33 +183,41 @@ impl Isolate for Seccomp {
         Ok(())
     }
 
-    fn enter(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), IsolateError> {
+    fn enter(
+        &mut self,
+        launch: &LaunchRequest,
+        spec: &mut IsolationSpec,
+    ) -> Result<(), IsolateError> {
         self.isolate(launch, spec)
     }
 }
 
 /// The actions for all calls that a task with these capabilities may not simply make.
-fn answers(capabilities: u64) -> BTreeMap<i64, Answer> {
+fn actions(capabilities: u64) -> BTreeMap<i64, SeccompAction> {
     let guarded = GUARDED
         .iter()
         .filter(|(number, _)| capabilities & (1 << number) == 0)
         .flat_map(|(_, calls)| calls.iter());
-    let mut answers: BTreeMap<i64, Answer> = NEVER
+    let mut actions: BTreeMap<i64, SeccompAction> = ALWAYS_DENIED
         .iter()
         .chain(guarded)
-        .map(|call| (*call, Answer::Refuse))
+        .map(|call| (*call, SeccompAction::Refuse))
         .collect();
     if capabilities & (1 << SYS_ADMIN) == 0 {
-        let flag = Answer::RefuseFlag(libc::CLONE_NEWUSER.unsigned_abs());
-        answers.extend([(libc::SYS_clone, flag), (libc::SYS_unshare, flag)]);
+        let flag = SeccompAction::RefuseFlag(libc::CLONE_NEWUSER.unsigned_abs());
+        actions.extend([(libc::SYS_clone, flag), (libc::SYS_unshare, flag)]);
         // The flags of `clone3` are in memory, which a filter cannot read. The C library then falls
         // back to `clone`, as under Docker.
-        answers.insert(libc::SYS_clone3, Answer::Missing);
+        actions.insert(libc::SYS_clone3, SeccompAction::Missing);
     }
     if capabilities & ONE_USER != 0 {
-        answers.extend(OF_ROOT.iter().map(|call| (*call, Answer::Pretend)));
+        actions.extend(
+            OWNERSHIP_CALLS
+                .iter()
+                .map(|call| (*call, SeccompAction::FakeSuccess)),
+        );
     }
-    answers
+    actions
 }
 
 #[cfg(test)]
@@ -210,8 +225,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_task_with_powers_has_a_shorter_list_of_refusals() {
-        let mut seccomp = Seccomp::default();
+    fn task_with_capabilities_has_fewer_denied_calls() {
+        let mut seccomp = SeccompIsolator::default();
         let plain = seccomp.filter(0).unwrap().len();
         let administers = seccomp.filter(1 << SYS_ADMIN).unwrap().len();
         assert!(administers < plain, "{administers} {plain}");

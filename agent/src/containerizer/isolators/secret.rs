@@ -21,7 +21,7 @@ const NAME: &str = "secret";
 
 /// A temporary mount point for that file system. The kernel cannot clone a single file from a
 /// detached mount.
-const ASIDE: &str = "/proc";
+const TEMPORARY_MOUNT_POINT: &str = "/proc";
 
 /// Creates a detached file system that contains only the secret's file.
 ///
@@ -32,10 +32,14 @@ pub(super) fn file(secret: &[u8]) -> Result<OwnedFd, VolumeMountError> {
         let context = fsopen("tmpfs", FsOpenFlags::FSOPEN_CLOEXEC)?;
         fsconfig_set_string(context.as_fd(), "mode", "0755")?;
         fsconfig_create(context.as_fd())?;
-        let quiet = MountAttrFlags::MOUNT_ATTR_NOSUID
+        let restricted_flags = MountAttrFlags::MOUNT_ATTR_NOSUID
             | MountAttrFlags::MOUNT_ATTR_NODEV
             | MountAttrFlags::MOUNT_ATTR_NOEXEC;
-        let mount = fsmount(context.as_fd(), FsMountFlags::FSMOUNT_CLOEXEC, quiet)?;
+        let mount = fsmount(
+            context.as_fd(),
+            FsMountFlags::FSMOUNT_CLOEXEC,
+            restricted_flags,
+        )?;
         let flags = OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY | OFlags::CLOEXEC;
         let file = openat(&mount, NAME, flags, Mode::from_raw_mode(0o444))?;
         let written = File::from(file).write_all(secret);
@@ -77,11 +81,12 @@ pub(super) fn file_of(text: OwnedFd) -> Result<OwnedFd, Errno> {
 /// Mounts the secret's file from such a file system at `place`, in this mount namespace.
 pub(super) fn put(tree: BorrowedFd<'_>, place: BorrowedFd<'_>) -> Result<(), Errno> {
     let errno = |error: Error| Errno::from_raw(error.raw_os_error());
-    let folder = OFlags::PATH | OFlags::CLOEXEC;
-    let aside = rustix::fs::open(ASIDE, folder, Mode::empty()).map_err(errno)?;
-    sys::attach(tree, aside.as_fd())?;
-    let file = openat(tree, NAME, folder, Mode::empty()).map_err(errno);
+    let path_flags = OFlags::PATH | OFlags::CLOEXEC;
+    let temporary =
+        rustix::fs::open(TEMPORARY_MOUNT_POINT, path_flags, Mode::empty()).map_err(errno)?;
+    sys::attach(tree, temporary.as_fd())?;
+    let file = openat(tree, NAME, path_flags, Mode::empty()).map_err(errno);
     let file = file.and_then(|file| sys::clone_tree(file.as_fd()));
-    umount2(ASIDE, MntFlags::MNT_DETACH)?;
+    umount2(TEMPORARY_MOUNT_POINT, MntFlags::MNT_DETACH)?;
     sys::attach(file?.as_fd(), place)
 }

@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 
 use nix::sched::CloneFlags;
 
-use super::super::protocol::messages::Launch;
+use super::super::protocol::messages::LaunchRequest;
 use super::super::sys;
-use super::super::sys::Refuses;
+use super::super::sys::MountRestriction;
 use super::error::VolumeMountError;
-use super::spec::{IsolationSpec, Mounted, Target};
-use super::volumes::{is_directory, refusals, target_of};
-use crate::core::confinement::Source;
+use super::spec::{IsolationSpec, MountTarget, PreparedVolume};
+use super::volumes::{is_directory, mount_restriction, target_of};
+use crate::core::confinement::MountSource;
 
 const SHM: &str = "/dev/shm";
 
@@ -22,49 +22,54 @@ const SHM: &str = "/dev/shm";
 /// # Errors
 /// A message with the cause.
 pub(super) fn add(
-    launch: &Launch,
+    launch: &LaunchRequest,
     passed: Vec<OwnedFd>,
     spec: &mut IsolationSpec,
 ) -> Result<(), VolumeMountError> {
-    let (Some(asked), Some(mounts)) = (&launch.confinement, &mut spec.mounts) else {
+    let (Some(confinement), Some(mounts)) = (&launch.confinement, &mut spec.mounts) else {
         return Ok(());
     };
-    let taken_inside = mounts.taken_inside;
-    let mounted = |tree: OwnedFd, target, refuses| {
+    let taken_inside = mounts.cloned_by_init;
+    let mounted = |tree: OwnedFd, target, restriction| {
         if !taken_inside {
-            sys::restrict(tree.as_fd(), refuses)
+            sys::restrict(tree.as_fd(), restriction)
                 .map_err(|errno| VolumeMountError::MountShared { errno })?;
         }
-        Ok::<_, VolumeMountError>(Mounted {
+        Ok::<_, VolumeMountError>(PreparedVolume {
             tree,
             target,
-            refuses,
+            restriction,
             is_secret: false,
             populate: None,
         })
     };
     let mut passed = passed.into_iter();
-    for volume in &asked.volumes {
-        if matches!(volume.source, Some(Source::Shared(_))) {
+    for volume in &confinement.volumes {
+        if matches!(volume.source, Some(MountSource::Shared(_))) {
             let tree = passed.next();
             let tree = tree.ok_or(VolumeMountError::SharedNotReceived)?;
             let target = target_of(launch, volume, is_directory(tree.as_fd()))?;
             mounts
                 .volumes
-                .push(mounted(tree, target, refusals(volume))?);
+                .push(mounted(tree, target, mount_restriction(volume))?);
         }
     }
     if let (Some(namespace), Some(shm)) = (passed.next(), passed.next()) {
         spec.namespaces -= CloneFlags::CLONE_NEWIPC;
         spec.ipc = Some(namespace);
-        let mut paths = asked.volumes.iter().map(|v| Path::new(&v.container_path));
-        if asked.shm_bytes.is_none() && !paths.any(|path| path == Path::new(SHM)) {
+        let mut paths = confinement
+            .volumes
+            .iter()
+            .map(|v| Path::new(&v.container_path));
+        if confinement.shm_bytes.is_none() && !paths.any(|path| path == Path::new(SHM)) {
             let target = match launch.root {
-                Some(_) => Target::Image(PathBuf::from(SHM)),
-                None => Target::Machine(PathBuf::from(SHM)),
+                Some(_) => MountTarget::Image(PathBuf::from(SHM)),
+                None => MountTarget::Host(PathBuf::from(SHM)),
             };
             mounts.shm_bytes = None;
-            mounts.volumes.push(mounted(shm, target, Refuses::Powers)?);
+            mounts
+                .volumes
+                .push(mounted(shm, target, MountRestriction::NoSuidNoDev)?);
         }
     }
     mounts.volumes.sort_by_key(|mounted| mounted.target.depth());

@@ -6,42 +6,42 @@
 //! container needs only one there.
 //!
 //! All that remains of the previous container is page cache that is still charged to them: at most
-//! [`LEFT_BYTES_MAX`], which the kernel reclaims before a limit is hit.
+//! [`RESIDUAL_BYTES_MAX`], which the kernel reclaims before a limit is hit.
 
 use std::fs;
 use std::path::Path;
 
-use super::Version;
-use super::cgroups::Group;
-use super::controller::{Controller, Setting, write_existing};
-use super::hierarchy::{number, read};
+use super::CgroupVersion;
+use super::cgroups::ContainerCgroups;
+use super::controller::{CgroupSetting, Controller, write_existing};
+use super::hierarchy::{read, read_number};
 use super::spec::IsolationSpec;
 
 /// The maximum number of spare cgroup sets.
-const WAITING_MAX: usize = 64;
+const SPARES_MAX: usize = 64;
 /// How many launcher retries a spare is kept for: about one second.
-const PATIENCE: u32 = 20;
+const IDLE_RETRIES_MAX: u32 = 20;
 /// The most memory that may still be charged to a spare cgroup. The kernel charges 256 KiB for each
 /// core in advance.
-const LEFT_BYTES_MAX: u64 = 2 << 20;
+const RESIDUAL_BYTES_MAX: u64 = 2 << 20;
 /// The remaining charge must also not exceed the limit divided by this.
-const LEFT_PART_MAX: u64 = 16;
+const RESIDUAL_LIMIT_DIVISOR: u64 = 16;
 
 /// Cgroups that have no container.
 #[derive(Debug, Default)]
-pub(super) struct Spares {
+pub(super) struct SpareCgroups {
     /// The spares, newest last, each with the number of retries that it has waited.
-    waiting: Vec<(Group, u32)>,
+    waiting: Vec<(ContainerCgroups, u32)>,
 }
 
-impl Spares {
+impl SpareCgroups {
     pub(super) const fn is_empty(&self) -> bool {
         self.waiting.is_empty()
     }
 
     /// Keeps the cgroups of a terminated container. Returns them if they are not kept.
-    pub(super) fn keep(&mut self, group: Group) -> Option<Group> {
-        if self.waiting.len() >= WAITING_MAX || !group.is_as_new() {
+    pub(super) fn keep(&mut self, group: ContainerCgroups) -> Option<ContainerCgroups> {
+        if self.waiting.len() >= SPARES_MAX || !group.is_clean() {
             return Some(group);
         }
         self.waiting.push((group, 0));
@@ -49,8 +49,12 @@ impl Spares {
     }
 
     /// Takes spare cgroups with exactly these settings and renames them for `container`.
-    pub(super) fn take(&mut self, container: &str, settings: &[Setting]) -> Option<Group> {
-        let fits = |(group, _): &(Group, u32)| group.settings == settings;
+    pub(super) fn take(
+        &mut self,
+        container: &str,
+        settings: &[CgroupSetting],
+    ) -> Option<ContainerCgroups> {
+        let fits = |(group, _): &(ContainerCgroups, u32)| group.settings == settings;
         let found = self.waiting.iter().rposition(fits)?;
         let (mut group, _) = self.waiting.remove(found);
         if group.rename(container) {
@@ -63,12 +67,12 @@ impl Spares {
 
     /// Removes the spares that have been idle too long. Returns those that the kernel cannot
     /// remove.
-    pub(super) fn trim(&mut self) -> Vec<Group> {
+    pub(super) fn trim(&mut self) -> Vec<ContainerCgroups> {
         let mut left = Vec::new();
         let waiting = std::mem::take(&mut self.waiting);
-        for (mut group, n_looks) in waiting {
-            if n_looks + 1 < PATIENCE {
-                self.waiting.push((group, n_looks + 1));
+        for (mut group, n_retries) in waiting {
+            if n_retries + 1 < IDLE_RETRIES_MAX {
+                self.waiting.push((group, n_retries + 1));
             } else if !group.remove() {
                 left.push(group);
             }
@@ -78,7 +82,7 @@ impl Spares {
 }
 
 /// Whether a container with this isolation can neither modify its cgroups nor create child cgroups.
-pub(super) fn are_out_of_reach(spec: &IsolationSpec) -> bool {
+pub(super) fn are_protected(spec: &IsolationSpec) -> bool {
     let hardening = &spec.hardening;
     let as_root = hardening.sys_read_only && hardening.denies_sys_admin();
     let as_user = !hardening.sys_read_only && hardening.no_new_privs;
@@ -87,15 +91,15 @@ pub(super) fn are_out_of_reach(spec: &IsolationSpec) -> bool {
 
 /// Whether cgroups with these settings may be reused. Cpusets may not, because they change while in
 /// use.
-pub(super) fn may_keep(version: Version, settings: &[Setting]) -> bool {
-    let is_steady = |setting: &Setting| setting.controller() != Controller::Cpuset;
-    version == Version::V1 && settings.iter().all(is_steady)
+pub(super) fn is_reusable(version: CgroupVersion, settings: &[CgroupSetting]) -> bool {
+    let is_steady = |setting: &CgroupSetting| setting.controller() != Controller::Cpuset;
+    version == CgroupVersion::V1 && settings.iter().all(is_steady)
 }
 
-impl Group {
+impl ContainerCgroups {
     /// Whether the cgroups have no processes and almost no charged memory.
-    fn is_as_new(&self) -> bool {
-        let is_deserted = |path: &Path| read(path, "tasks").is_some_and(|t| t.is_empty());
+    fn is_clean(&self) -> bool {
+        let has_no_tasks = |path: &Path| read(path, "tasks").is_some_and(|t| t.is_empty());
         // Every process joins all of the cgroups, and reading one counter is cheaper than a process
         // list for each.
         let is_empty = || {
@@ -103,24 +107,24 @@ impl Group {
             match paths
                 .clone()
                 .rev()
-                .find_map(|path| number(path, "pids.current"))
+                .find_map(|path| read_number(path, "pids.current"))
             {
                 Some(processes) => processes == 0,
-                None => paths.all(|path| is_deserted(path)),
+                None => paths.all(|path| has_no_tasks(path)),
             }
         };
-        self.may_keep
+        self.is_reusable
             && is_empty()
             && self
                 .memory
                 .as_ref()
-                .is_none_or(|(_, path)| self.is_light(path))
+                .is_none_or(|(_, path)| self.has_low_charge(path))
     }
 
     /// Whether little memory is charged to the cgroup. Also resets its peak counters.
-    fn is_light(&self, path: &Path) -> bool {
-        let charged = number(path, "memory.usage_in_bytes");
-        let left_max = LEFT_BYTES_MAX.min(self.limit_bytes / LEFT_PART_MAX);
+    fn has_low_charge(&self, path: &Path) -> bool {
+        let charged = read_number(path, "memory.usage_in_bytes");
+        let left_max = RESIDUAL_BYTES_MAX.min(self.limit_bytes / RESIDUAL_LIMIT_DIVISOR);
         // Not every kernel counts swap.
         let _ = write_existing(&path.join("memory.memsw.max_usage_in_bytes"), "0");
         charged.is_some_and(|bytes| bytes <= left_max)

@@ -5,11 +5,11 @@ use std::path::PathBuf;
 
 use nix::sched::CloneFlags;
 
-use super::super::protocol::messages::Launch;
-use super::super::sys::{Hardening, Refuses};
-use super::controller::Setting;
+use super::super::protocol::messages::LaunchRequest;
+use super::super::sys::{Hardening, MountRestriction};
+use super::controller::CgroupSetting;
 use super::devices::OwnDev;
-use super::filesystem::OwnTmp;
+use super::filesystem::PrivateTmp;
 use super::root::RootFs;
 use super::rootless::UserNamespace;
 
@@ -19,7 +19,7 @@ pub(in super::super) struct IsolationSpec {
     /// The namespaces to create for the container.
     pub(in super::super) namespaces: CloneFlags,
     /// The cgroup settings, written in this order within each controller.
-    pub(super) settings: Vec<Setting>,
+    pub(super) settings: Vec<CgroupSetting>,
     /// It runs only when the rest of the machine leaves a core idle.
     pub(super) idle_priority: bool,
     /// The memory usage in bytes above which the container is killed; `None` if no limit is
@@ -39,10 +39,10 @@ pub(in super::super) struct IsolationSpec {
 
 impl IsolationSpec {
     /// The initial spec of a container, before any isolator adds to it.
-    pub(super) fn of(launch: &Launch) -> Self {
+    pub(super) fn of(launch: &LaunchRequest) -> Self {
         let mut spec = Self::default();
-        let asked = launch.confinement.as_ref();
-        spec.hardening.no_new_privs = asked.is_some_and(|c| c.no_new_privileges);
+        let confinement = launch.confinement.as_ref();
+        spec.hardening.no_new_privs = confinement.is_some_and(|c| c.no_new_privileges);
         spec
     }
 }
@@ -69,8 +69,8 @@ pub(in super::super) struct Mounts {
     pub(super) own_proc: bool,
     pub(super) protect_proc: bool,
     pub(super) shm_bytes: Option<u64>,
-    pub(super) tmp: Option<OwnTmp>,
-    pub(super) volumes: Vec<Mounted>,
+    pub(super) tmp: Option<PrivateTmp>,
+    pub(super) volumes: Vec<PreparedVolume>,
     /// A directory whose `passwd` and `group` replace those in `/etc`.
     pub(super) account_files: Option<PathBuf>,
     /// Set if it gets a `/dev` of its own and has no image.
@@ -79,16 +79,16 @@ pub(in super::super) struct Mounts {
     pub(super) root: Option<RootFs>,
     /// Whether the launcher can only open the sources, so that the container's init must clone
     /// their mounts.
-    pub(super) taken_inside: bool,
+    pub(super) cloned_by_init: bool,
 }
 
 /// An opened and validated volume with its mount point.
 #[derive(Debug)]
-pub(super) struct Mounted {
+pub(super) struct PreparedVolume {
     pub(super) tree: OwnedFd,
-    pub(super) target: Target,
+    pub(super) target: MountTarget,
     /// The mount's restrictions.
-    pub(super) refuses: Refuses,
+    pub(super) restriction: MountRestriction,
     /// Whether the tree is an in-memory file system with one file, which is the volume.
     pub(super) is_secret: bool,
     /// Its directory, writable, if it is to receive the image's files.
@@ -97,11 +97,11 @@ pub(super) struct Mounted {
 
 /// A volume's mount point.
 #[derive(Debug)]
-pub(super) enum Target {
+pub(super) enum MountTarget {
     /// A path relative to the sandbox.
     Sandbox { sandbox: PathBuf, path: PathBuf },
     /// An absolute path.
-    Machine(PathBuf),
+    Host(PathBuf),
     /// An absolute path in an image, created if it is missing.
     Image(PathBuf),
 }

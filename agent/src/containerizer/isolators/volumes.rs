@@ -17,27 +17,27 @@ use nix::sys::statfs::{
 };
 use nix::unistd::{Gid, Uid, fchownat};
 
-use super::super::protocol::messages::{Launch, SetUp};
+use super::super::protocol::messages::{LaunchRequest, LauncherSetup};
 use super::super::sys;
-use super::super::sys::Refuses;
+use super::super::sys::MountRestriction;
 use super::error::{HostTargetError, IsolateError, IsolatorProbeError, VolumeMountError};
-use super::spec::{Mounted, Target};
-use super::{Host, Isolate, IsolationSpec, secret};
-use crate::core::confinement::{Source, Volume};
+use super::spec::{MountTarget, PreparedVolume};
+use super::{Isolate, IsolationSpec, IsolatorHost, secret};
+use crate::core::confinement::{ContainerVolume, MountSource};
 use crate::core::image::SANDBOX;
 use crate::isolation::Isolator;
 
 /// The isolator for one kind of volume.
 #[derive(Debug)]
-pub(super) struct Volumes {
+pub(super) struct VolumeIsolator {
     isolator: Isolator,
     /// The host directories that tasks may mount from.
     host_paths: Vec<PathBuf>,
     mounts: bool,
 }
 
-impl Volumes {
-    pub(super) fn new(isolator: Isolator, set_up: &SetUp) -> Self {
+impl VolumeIsolator {
+    pub(super) fn new(isolator: Isolator, set_up: &LauncherSetup) -> Self {
         Self {
             isolator,
             host_paths: set_up.host_path_volumes.iter().map(PathBuf::from).collect(),
@@ -45,33 +45,36 @@ impl Volumes {
         }
     }
 
-    fn is_mine(&self, volume: &Volume) -> bool {
+    fn handles(&self, volume: &ContainerVolume) -> bool {
         match volume.source {
-            Some(Source::Host(_)) => self.isolator == Isolator::VolumeHostPath,
-            Some(Source::Sandbox(_) | Source::Parent(_) | Source::Persistent(_)) => {
+            Some(MountSource::Host(_)) => self.isolator == Isolator::VolumeHostPath,
+            Some(MountSource::Sandbox(_) | MountSource::Parent(_) | MountSource::Persistent(_)) => {
                 self.isolator == Isolator::VolumeSandboxPath
             }
             Some(
-                Source::Secret(_) | Source::Named(_) | Source::Driver(_) | Source::External(_),
+                MountSource::Secret(_)
+                | MountSource::Named(_)
+                | MountSource::Driver(_)
+                | MountSource::External(_),
             ) => self.isolator == Isolator::VolumeSandboxPath,
-            Some(Source::Shared(_)) | None => false,
+            Some(MountSource::Shared(_)) | None => false,
         }
     }
 
     fn add(
         &self,
-        launch: &Launch,
-        volume: &Volume,
+        launch: &LaunchRequest,
+        volume: &ContainerVolume,
         spec: &mut IsolationSpec,
     ) -> Result<(), VolumeMountError> {
-        let owner = Owner::of(launch);
+        let owner = MountPointOwner::of(launch);
         let sandbox_path = bytes_to_path(&launch.directory);
-        let sandbox =
-            folder(&sandbox_path).map_err(|errno| VolumeMountError::OpenSandbox { errno })?;
-        let taken_inside = spec.mounts.as_ref().is_some_and(|m| m.taken_inside);
+        let sandbox = open_directory(&sandbox_path)
+            .map_err(|errno| VolumeMountError::OpenSandbox { errno })?;
+        let cloned_by_init = spec.mounts.as_ref().is_some_and(|m| m.cloned_by_init);
         let (source, path, is_secret) = match &volume.source {
-            Some(Source::Secret(secret)) => {
-                let file = if taken_inside {
+            Some(MountSource::Secret(secret)) => {
+                let file = if cloned_by_init {
                     secret::text(secret)
                 } else {
                     secret::file(secret)
@@ -88,23 +91,23 @@ impl Volumes {
             return link(volume, sandbox.as_fd(), &path, owner);
         };
         let target = target_of(launch, volume, !is_secret && is_directory(source.as_fd()))?;
-        let refuses = refusals(volume);
+        let restriction = mount_restriction(volume);
         let populate = volume.populate.then(|| source.try_clone()).transpose();
         let populate = populate.map_err(|error| VolumeMountError::DuplicateDescriptor {
             path: path.clone(),
             error,
         })?;
-        let tree = if is_secret || taken_inside {
+        let tree = if is_secret || cloned_by_init {
             source
         } else {
             sys::clone_tree(source.as_fd())
-                .and_then(|tree| sys::restrict(tree.as_fd(), refuses).map(|()| tree))
+                .and_then(|tree| sys::restrict(tree.as_fd(), restriction).map(|()| tree))
                 .map_err(|errno| VolumeMountError::Mount { path, errno })?
         };
-        mounts.volumes.push(Mounted {
+        mounts.volumes.push(PreparedVolume {
             tree,
             target,
-            refuses,
+            restriction,
             is_secret,
             populate,
         });
@@ -115,35 +118,35 @@ impl Volumes {
 
     fn open_source(
         &self,
-        launch: &Launch,
-        volume: &Volume,
+        launch: &LaunchRequest,
+        volume: &ContainerVolume,
         sandbox: BorrowedFd<'_>,
         sandbox_path: &Path,
     ) -> Result<(OwnedFd, PathBuf), VolumeMountError> {
-        let owner = Owner::of(launch);
+        let owner = MountPointOwner::of(launch);
         match &volume.source {
-            Some(Source::Host(path)) => {
+            Some(MountSource::Host(path)) => {
                 let path = Path::new(path);
                 Ok((
                     self.open_host(path, launch.host_user().as_ref())?,
                     path.to_owned(),
                 ))
             }
-            Some(Source::Sandbox(path)) => open_in_sandbox(sandbox, sandbox_path, path, owner),
-            Some(Source::Parent(path)) => {
+            Some(MountSource::Sandbox(path)) => open_in_sandbox(sandbox, sandbox_path, path, owner),
+            Some(MountSource::Parent(path)) => {
                 // `<executor's sandbox>/containers/<container>`.
                 let executors = sandbox_path.ancestors().nth(2).unwrap_or(sandbox_path);
-                let parent = folder(executors)
+                let parent = open_directory(executors)
                     .map_err(|errno| VolumeMountError::OpenExecutorSandbox { errno })?;
                 open_in_sandbox(parent.as_fd(), executors, path, owner)
             }
-            Some(Source::Persistent(path)) => {
+            Some(MountSource::Persistent(path)) => {
                 let path = Path::new(path);
-                let opened =
-                    folder(path).map_err(|errno| VolumeMountError::OpenPersistent { errno })?;
+                let opened = open_directory(path)
+                    .map_err(|errno| VolumeMountError::OpenPersistent { errno })?;
                 Ok((opened, path.to_owned()))
             }
-            Some(Source::Driver(path)) => {
+            Some(MountSource::Driver(path)) => {
                 let how = OpenHow::new().flags(OFlag::O_PATH | OFlag::O_CLOEXEC);
                 let opened = openat2(AT_FDCWD, path.as_str(), how).map_err(|errno| {
                     VolumeMountError::OpenDriverFile {
@@ -154,7 +157,10 @@ impl Volumes {
                 Ok((opened, path.into()))
             }
             Some(
-                Source::Secret(_) | Source::Named(_) | Source::External(_) | Source::Shared(_),
+                MountSource::Secret(_)
+                | MountSource::Named(_)
+                | MountSource::External(_)
+                | MountSource::Shared(_),
             )
             | None => Err(VolumeMountError::NoSource),
         }
@@ -177,7 +183,7 @@ impl Volumes {
                 path: path.to_owned(),
                 allowed: self.host_paths.clone(),
             })?;
-        let opened = folder(root)
+        let opened = open_directory(root)
             .and_then(|root| sys::with_fs_user(user, || open_or_make(root.as_fd(), below))?);
         let opened = opened.map_err(|errno| match errno {
             Errno::EXDEV | Errno::ELOOP => VolumeMountError::HostPathEscapes {
@@ -192,7 +198,7 @@ impl Volumes {
                 errno,
             },
         })?;
-        if is_kernels(opened.as_fd()) {
+        if is_kernel_fs(opened.as_fd()) {
             return Err(VolumeMountError::HostPathOnKernelFs {
                 path: path.to_owned(),
             });
@@ -201,12 +207,12 @@ impl Volumes {
     }
 }
 
-impl Isolate for Volumes {
+impl Isolate for VolumeIsolator {
     fn isolator(&self) -> Isolator {
         self.isolator
     }
 
-    fn probe(&mut self, host: &mut Host) -> Result<String, IsolatorProbeError> {
+    fn probe(&mut self, host: &mut IsolatorHost) -> Result<String, IsolatorProbeError> {
         self.mounts = host.own_mounts;
         match (self.isolator, self.mounts) {
             (Isolator::VolumeHostPath, false) => Err(IsolatorProbeError::NeedsFilesystemIsolator),
@@ -215,17 +221,17 @@ impl Isolate for Volumes {
             }
             (Isolator::VolumeHostPath, true) => {
                 for root in &self.host_paths {
-                    folder(root).map_err(|errno| IsolatorProbeError::HostPathRoot {
+                    open_directory(root).map_err(|errno| IsolatorProbeError::HostPathRoot {
                         path: root.clone(),
                         errno,
                     })?;
                 }
-                let folders: Vec<String> = self
+                let directories: Vec<String> = self
                     .host_paths
                     .iter()
                     .map(|root| root.display().to_string())
                     .collect();
-                Ok(format!("host paths under {}", folders.join(", ")))
+                Ok(format!("host paths under {}", directories.join(", ")))
             }
             (_, true) => Ok("sandbox directories mounted at other paths".to_owned()),
             (_, false) => {
@@ -234,9 +240,13 @@ impl Isolate for Volumes {
         }
     }
 
-    fn isolate(&mut self, launch: &Launch, spec: &mut IsolationSpec) -> Result<(), IsolateError> {
+    fn isolate(
+        &mut self,
+        launch: &LaunchRequest,
+        spec: &mut IsolationSpec,
+    ) -> Result<(), IsolateError> {
         let volumes = launch.confinement.iter().flat_map(|c| &c.volumes);
-        for volume in volumes.filter(|volume| self.is_mine(volume)) {
+        for volume in volumes.filter(|volume| self.handles(volume)) {
             self.add(launch, volume, spec)?;
         }
         Ok(())
@@ -246,26 +256,32 @@ impl Isolate for Volumes {
 /// A volume's mount point. In the sandbox it is created, as a directory if `directory` is set and
 /// otherwise as a file.
 pub(super) fn target_of(
-    launch: &Launch,
-    volume: &Volume,
+    launch: &LaunchRequest,
+    volume: &ContainerVolume,
     directory: bool,
-) -> Result<Target, VolumeMountError> {
+) -> Result<MountTarget, VolumeMountError> {
     let target = Path::new(&volume.container_path);
     if target.is_absolute() && launch.root.is_some() {
-        return Ok(Target::Image(target.to_owned()));
+        return Ok(MountTarget::Image(target.to_owned()));
     }
     if target.is_absolute() {
-        check_machine_target(target)?;
-        return Ok(Target::Machine(target.to_owned()));
+        check_host_target(target)?;
+        return Ok(MountTarget::Host(target.to_owned()));
     }
     let sandbox = bytes_to_path(&launch.directory);
-    let made = folder(&sandbox)
-        .and_then(|sandbox| make_below(sandbox.as_fd(), target, directory, Owner::of(launch)));
+    let made = open_directory(&sandbox).and_then(|sandbox| {
+        make_below(
+            sandbox.as_fd(),
+            target,
+            directory,
+            MountPointOwner::of(launch),
+        )
+    });
     made.map_err(|errno| VolumeMountError::MountPoint {
         path: target.to_owned(),
         errno,
     })?;
-    Ok(Target::Sandbox {
+    Ok(MountTarget::Sandbox {
         sandbox: match &launch.root {
             Some(_) => PathBuf::from(SANDBOX),
             None => sandbox,
@@ -274,18 +290,18 @@ pub(super) fn target_of(
     })
 }
 
-pub(super) const fn refusals(volume: &Volume) -> Refuses {
+pub(super) const fn mount_restriction(volume: &ContainerVolume) -> MountRestriction {
     if volume.read_only {
-        Refuses::WritesAndPowers
+        MountRestriction::ReadOnlyNoSuidNoDev
     } else {
-        Refuses::Powers
+        MountRestriction::NoSuidNoDev
     }
 }
 
-impl Target {
+impl MountTarget {
     pub(super) fn depth(&self) -> usize {
         match self {
-            Self::Sandbox { path, .. } | Self::Machine(path) | Self::Image(path) => {
+            Self::Sandbox { path, .. } | Self::Host(path) | Self::Image(path) => {
                 path.components().count()
             }
         }
@@ -294,23 +310,23 @@ impl Target {
 
 /// The owner of new directories.
 #[derive(Debug, Clone, Copy)]
-struct Owner(Option<(u32, u32)>);
+struct MountPointOwner(Option<(u32, u32)>);
 
-impl Owner {
-    fn of(launch: &Launch) -> Self {
+impl MountPointOwner {
+    fn of(launch: &LaunchRequest) -> Self {
         Self(match &launch.id_map {
             Some(id_map) => Some((id_map.uids.host, id_map.gids.host)),
             None => launch.user.as_ref().map(|user| (user.uid, user.gid)),
         })
     }
 
-    fn take(self, folder: BorrowedFd<'_>, name: &Path) -> Result<(), Errno> {
+    fn chown(self, directory: BorrowedFd<'_>, name: &Path) -> Result<(), Errno> {
         let Some((uid, gid)) = self.0 else {
             return Ok(());
         };
         let (uid, gid) = (Uid::from_raw(uid), Gid::from_raw(gid));
         fchownat(
-            folder,
+            directory,
             name,
             Some(uid),
             Some(gid),
@@ -323,7 +339,7 @@ fn bytes_to_path(bytes: &[u8]) -> PathBuf {
     PathBuf::from(std::ffi::OsStr::from_bytes(bytes))
 }
 
-fn folder(path: &Path) -> Result<OwnedFd, Errno> {
+fn open_directory(path: &Path) -> Result<OwnedFd, Errno> {
     let flags = OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
     openat2(AT_FDCWD, path, OpenHow::new().flags(flags))
 }
@@ -352,10 +368,10 @@ fn open_or_make(root: BorrowedFd<'_>, path: &Path) -> Result<OwnedFd, Errno> {
             return Ok(opened);
         }
         // A new directory in a cgroup hierarchy would be a new cgroup.
-        if is_kernels(opened.as_fd()) {
+        if is_kernel_fs(opened.as_fd()) {
             break;
         }
-        return make_below(opened.as_fd(), missing, true, Owner(None));
+        return make_below(opened.as_fd(), missing, true, MountPointOwner(None));
     }
     Err(Errno::ENOENT)
 }
@@ -366,7 +382,7 @@ fn make_below(
     root: BorrowedFd<'_>,
     path: &Path,
     directory: bool,
-    owner: Owner,
+    owner: MountPointOwner,
 ) -> Result<OwnedFd, Errno> {
     let resolve = ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_SYMLINKS;
     let open = |at: BorrowedFd<'_>, name: &Path| {
@@ -382,7 +398,7 @@ fn make_below(
                 Err(Errno::EEXIST) => {}
                 other => {
                     other?;
-                    owner.take(at.as_fd(), name)?;
+                    owner.chown(at.as_fd(), name)?;
                 }
             }
         } else {
@@ -395,7 +411,7 @@ fn make_below(
                 Err(Errno::EEXIST) => {}
                 other => {
                     other?;
-                    owner.take(at.as_fd(), name)?;
+                    owner.chown(at.as_fd(), name)?;
                 }
             }
         }
@@ -412,7 +428,7 @@ pub(super) fn is_directory(fd: BorrowedFd<'_>) -> bool {
 
 /// Whether this is on a kernel file system such as `/proc` or `/sys` (runc's CVE-2025-31133 and
 /// related ones).
-fn is_kernels(fd: BorrowedFd<'_>) -> bool {
+fn is_kernel_fs(fd: BorrowedFd<'_>) -> bool {
     let Ok(stat) = fstatfs(fd) else {
         return true;
     };
@@ -425,7 +441,7 @@ fn is_kernels(fd: BorrowedFd<'_>) -> bool {
     .contains(&stat.filesystem_type())
 }
 
-fn check_machine_target(path: &Path) -> Result<(), VolumeMountError> {
+fn check_host_target(path: &Path) -> Result<(), VolumeMountError> {
     let refuse = |cause| {
         let path = path.to_owned();
         Err(VolumeMountError::HostTarget { path, cause })
@@ -438,7 +454,7 @@ fn check_machine_target(path: &Path) -> Result<(), VolumeMountError> {
     }
     match openat2(AT_FDCWD, path, how) {
         Err(errno) => refuse(HostTargetError::Open { errno }),
-        Ok(place) if is_kernels(place.as_fd()) => refuse(HostTargetError::KernelFs),
+        Ok(place) if is_kernel_fs(place.as_fd()) => refuse(HostTargetError::KernelFs),
         Ok(_) => Ok(()),
     }
 }
@@ -448,7 +464,7 @@ fn open_in_sandbox(
     sandbox: BorrowedFd<'_>,
     sandbox_path: &Path,
     path: &str,
-    owner: Owner,
+    owner: MountPointOwner,
 ) -> Result<(OwnedFd, PathBuf), VolumeMountError> {
     let path = Path::new(path);
     let opened = open_below(sandbox, path).or_else(|_| make_below(sandbox, path, true, owner));
@@ -460,10 +476,10 @@ fn open_in_sandbox(
 }
 
 fn link(
-    volume: &Volume,
+    volume: &ContainerVolume,
     sandbox: BorrowedFd<'_>,
     source: &Path,
-    owner: Owner,
+    owner: MountPointOwner,
 ) -> Result<(), VolumeMountError> {
     let target = Path::new(&volume.container_path);
     if volume.read_only || target.is_absolute() {
@@ -482,7 +498,7 @@ fn link(
             return Ok(());
         }
         nix::unistd::symlinkat(source, &parent, Path::new(name))?;
-        owner.take(parent.as_fd(), Path::new(name))
+        owner.chown(parent.as_fd(), Path::new(name))
     })();
     placed.map_err(|errno| VolumeMountError::MountPoint {
         path: target.to_owned(),
@@ -497,8 +513,8 @@ mod tests {
 
     use super::*;
 
-    fn volumes(roots: &[&Path]) -> Volumes {
-        Volumes {
+    fn volumes(roots: &[&Path]) -> VolumeIsolator {
+        VolumeIsolator {
             isolator: Isolator::VolumeHostPath,
             host_paths: roots.iter().map(|root| (*root).to_owned()).collect(),
             mounts: false,
@@ -506,11 +522,11 @@ mod tests {
     }
 
     #[test]
-    fn only_what_lies_below_an_open_folder_can_be_mounted() {
-        let folder = tempfile::tempdir().unwrap();
-        let open = folder.path().join("open");
+    fn only_paths_below_an_allowed_directory_can_be_mounted() {
+        let directory = tempfile::tempdir().unwrap();
+        let open = directory.path().join("open");
         fs::create_dir(&open).unwrap();
-        fs::create_dir(folder.path().join("closed")).unwrap();
+        fs::create_dir(directory.path().join("closed")).unwrap();
         symlink("../closed", open.join("out")).unwrap();
         symlink("/etc", open.join("etc")).unwrap();
         fs::create_dir(open.join("in")).unwrap();
@@ -524,7 +540,7 @@ mod tests {
             (open.join("out"), "resolves outside"),
             (open.join("etc"), "resolves outside"),
             (open.join("out/new"), "resolves outside"),
-            (folder.path().join("closed"), "--host-path-volumes"),
+            (directory.path().join("closed"), "--host-path-volumes"),
             (PathBuf::from("/etc"), "--host-path-volumes"),
         ] {
             let error = volumes.open_host(&bad, None).unwrap_err().to_string();
@@ -533,7 +549,7 @@ mod tests {
     }
 
     #[test]
-    fn the_kernels_own_files_are_no_volumes() {
+    fn kernel_file_systems_are_rejected_as_volumes() {
         let error = volumes(&[Path::new("/")])
             .open_host(Path::new("/proc/sys"), None)
             .unwrap_err()
@@ -544,38 +560,43 @@ mod tests {
     #[test]
     fn without_mounts_a_volume_is_a_link_that_cannot_be_read_only() {
         let sandbox = tempfile::tempdir().unwrap();
-        let root = folder(sandbox.path()).unwrap();
-        let mut volume = Volume {
+        let root = open_directory(sandbox.path()).unwrap();
+        let mut volume = ContainerVolume {
             container_path: "deep/data".to_owned(),
             read_only: false,
             populate: false,
-            source: Some(Source::Sandbox("kept".to_owned())),
+            source: Some(MountSource::Sandbox("kept".to_owned())),
         };
         let volumes = volumes(&[]);
         let (_, path) = volumes
-            .open_source(&Launch::default(), &volume, root.as_fd(), sandbox.path())
+            .open_source(
+                &LaunchRequest::default(),
+                &volume,
+                root.as_fd(),
+                sandbox.path(),
+            )
             .unwrap();
         fs::write(path.join("file"), "").unwrap();
-        link(&volume, root.as_fd(), &path, Owner(None)).unwrap();
+        link(&volume, root.as_fd(), &path, MountPointOwner(None)).unwrap();
         assert!(sandbox.path().join("deep/data/file").exists());
         volume.read_only = true;
-        let refused = link(&volume, root.as_fd(), &path, Owner(None))
+        let refused = link(&volume, root.as_fd(), &path, MountPointOwner(None))
             .unwrap_err()
             .to_string();
         assert!(refused.contains("filesystem/linux"), "{refused}");
     }
 
     #[test]
-    fn a_place_is_made_without_following_links() {
+    fn mount_point_is_created_without_following_links() {
         let sandbox = tempfile::tempdir().unwrap();
-        let root = folder(sandbox.path()).unwrap();
+        let root = open_directory(sandbox.path()).unwrap();
         symlink("/etc", sandbox.path().join("link")).unwrap();
-        let make = |path| make_below(root.as_fd(), Path::new(path), true, Owner(None));
+        let make = |path| make_below(root.as_fd(), Path::new(path), true, MountPointOwner(None));
         make("a/b").unwrap();
         assert!(sandbox.path().join("a/b").is_dir());
         assert_eq!(make("link/x").unwrap_err(), Errno::ELOOP);
         assert!(!Path::new("/etc/x").exists());
-        let file = make_below(root.as_fd(), Path::new("c/d"), false, Owner(None));
+        let file = make_below(root.as_fd(), Path::new("c/d"), false, MountPointOwner(None));
         assert!(!is_directory(file.unwrap().as_fd()));
     }
 }

@@ -11,11 +11,11 @@ use nix::sys::socket::{ControlMessage, MsgFlags, sendmsg};
 
 use super::super::init::process::TERMINAL_FD;
 use super::super::sys;
-use super::Launcher;
+use super::LauncherProcess;
 use super::error::TerminalLookupError;
 use super::exec::is_alive;
 
-impl Launcher {
+impl LauncherProcess {
     /// Sends the terminal of a container's task, or an error message, through the socket that came
     /// with the request.
     pub(in super::super) fn attach(&mut self, container: u64) {
@@ -47,7 +47,7 @@ impl Launcher {
     }
 
     fn send_terminal(&mut self, terminal: Result<OwnedFd, TerminalLookupError>) {
-        let Some(socket) = self.sessions.passed() else {
+        let Some(socket) = self.sessions.received_fds() else {
             return;
         };
         let flags = MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_NOSIGNAL;
@@ -59,8 +59,8 @@ impl Launcher {
                 sendmsg::<()>(socket.as_raw_fd(), &parts, &control, flags, None)
             }
             Err(error) => {
-                let sentence = error.to_string();
-                let parts = [IoSlice::new(sentence.as_bytes())];
+                let message = error.to_string();
+                let parts = [IoSlice::new(message.as_bytes())];
                 sendmsg::<()>(socket.as_raw_fd(), &parts, &[], flags, None)
             }
         };

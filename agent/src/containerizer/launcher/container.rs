@@ -7,15 +7,15 @@ use nix::sys::epoll::{Epoll, EpollEvent, EpollFlags};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::super::isolators::cgroups::Group;
-use super::super::isolators::{Alarm, Isolators};
-use super::super::protocol::plan::Program;
+use super::super::isolators::cgroups::ContainerCgroups;
+use super::super::isolators::{ActiveIsolators, OomMonitor};
+use super::super::protocol::plan::ProgramDescription;
 use super::super::sys;
-use super::super::sys::Usage;
-use super::pool::Orders;
+use super::super::sys::ReapedUsage;
+use super::pool::InitChannel;
 
 /// One container, from its launch until it terminates.
-pub(in super::super) struct Container {
+pub(in super::super) struct LaunchedContainer {
     pub(in super::super) init: Pid,
     pub(in super::super) uuid: u128,
     /// Whether its init is PID 1 of its own namespace.
@@ -23,24 +23,24 @@ pub(in super::super) struct Container {
     /// The executor run whose PID namespace it shares.
     pub(in super::super) shared_pid: Option<u128>,
     /// The uuid of its parent container, if it is nested.
-    pub(in super::super) beside: Option<u128>,
+    pub(in super::super) parent: Option<u128>,
     /// The channel to its init, if that can be reused afterwards.
-    pub(in super::super) orders: Option<Orders>,
+    pub(in super::super) reuse_channel: Option<InitChannel>,
     /// Set if an earlier launcher started it. Holds a pidfd for its init while that is alive.
     pub(in super::super) recovered: Option<Option<OwnedFd>>,
     /// The number of the journal file that records it.
-    pub(in super::super) file: u64,
+    pub(in super::super) journal_file: u64,
     /// Whether the agent does not know this container.
     pub(super) disowned: bool,
-    pub(in super::super) group: Option<Group>,
+    pub(in super::super) group: Option<ContainerCgroups>,
     pub(super) memory_watch: MemoryWatch,
     /// Whether its own memory limit was hit: the kernel reported that before killing, or the
     /// launcher killed first.
     pub(super) memory_exceeded: bool,
-    pub(in super::super) program: Program,
+    pub(in super::super) program: ProgramDescription,
     pub(in super::super) started: bool,
     pub(in super::super) failure: Option<(i32, i32)>,
-    pub(in super::super) ended: Option<(i32, Usage)>,
+    pub(in super::super) ended: Option<(i32, ReapedUsage)>,
     /// Set while it is being destroyed: the number of retries so far.
     pub(super) destroying: Option<u32>,
 }
@@ -53,10 +53,10 @@ pub(super) enum MemoryWatch {
     /// their cgroups then show whether the limit was hit.
     Later(u32),
     /// The descriptor becomes readable when this limit or an ancestor's is hit.
-    On(Alarm),
+    On(OomMonitor),
 }
 
-impl Container {
+impl LaunchedContainer {
     pub(super) const fn is_unwatched(&self) -> bool {
         matches!(self.memory_watch, MemoryWatch::Later(_))
     }
@@ -68,7 +68,7 @@ impl Container {
     /// Sends a signal to its init, and never to another process that reuses the PID.
     pub(in super::super) fn signal(&mut self, signal: Signal) -> Result<(), Errno> {
         // Do not reuse the init: the signal could arrive when it already serves another container.
-        self.orders = None;
+        self.reuse_channel = None;
         match &self.recovered {
             // A child keeps its PID until it is reaped.
             None => kill(self.init, signal),
@@ -80,14 +80,14 @@ impl Container {
 
 /// Monitors a container's memory limit. If no descriptor is available, the kernel still enforces
 /// the limit, and the container's exit reports it.
-pub(in super::super) fn watch(
+pub(in super::super) fn watch_memory(
     epoll: &Epoll,
-    isolators: &mut Isolators,
-    group: &Group,
+    isolators: &mut ActiveIsolators,
+    group: &ContainerCgroups,
     id: u64,
 ) -> MemoryWatch {
     let event = EpollEvent::new(EpollFlags::EPOLLIN, id);
-    match isolators.alarm(group) {
+    match isolators.monitor_oom(group) {
         Ok(Some(watch)) if epoll.add(&watch, event).is_ok() => MemoryWatch::On(watch),
         _ => MemoryWatch::Off,
     }

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use nix::errno::Errno;
 
 use super::super::isolators::error::{CgroupSetupError, IsolateError};
-use super::super::protocol::messages::ENDING;
+use super::super::protocol::messages::TASK_EXITING;
 use super::super::protocol::plan::{TaskPlanError, wrapper_failure};
 
 /// Why the launcher cannot start a container, or a session in one.
@@ -38,7 +38,7 @@ pub(crate) enum ContainerSpawnError {
     #[error("its executor's PID namespace no longer exists")]
     PidNamespaceGone,
     /// The container to enter has exited or is being destroyed.
-    #[error("{ENDING}")]
+    #[error("{TASK_EXITING}")]
     Exiting,
     #[error("cannot inspect the container's namespaces: {error}")]
     InspectNamespaces { error: io::Error },
@@ -51,7 +51,7 @@ pub(crate) enum ContainerSpawnError {
 /// Why the launcher cannot hand out a container's terminal.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum TerminalLookupError {
-    #[error("{ENDING}")]
+    #[error("{TASK_EXITING}")]
     Exiting,
     #[error("the container has no terminals")]
     CannotAllocate,

@@ -20,21 +20,23 @@ use nix::sys::prctl;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::super::init::exec::{ExecInit, Life, Stdio};
+use super::super::init::exec::{ExecInit, ExecLifetime, ExecStdio};
 use super::super::init::process::DESTROY;
-use super::super::init::task::bounds;
+use super::super::init::task::log_settings;
 use super::super::init::tree;
-use super::super::isolators::cgroups::Group;
+use super::super::isolators::cgroups::ContainerCgroups;
 use super::super::isolators::user_namespace_of;
-use super::super::protocol::messages::{ENDING, Enter, Failed, Launch, Left, news};
-use super::super::protocol::plan::{Program, failure_message, task_plan};
-use super::super::protocol::report::Report;
+use super::super::protocol::messages::{
+    EnterRequest, LaunchFailed, LaunchRequest, SessionExited, TASK_EXITING, news,
+};
+use super::super::protocol::plan::{ProgramDescription, failure_message, task_plan};
+use super::super::protocol::report::InitReport;
 use super::super::sys;
 use super::super::sys::Fork;
-use super::Launcher;
-use super::container::Container;
+use super::LauncherProcess;
+use super::container::LaunchedContainer;
 use super::error::ContainerSpawnError;
-use super::start::Begun;
+use super::start::SpawnedContainer;
 
 /// The number of retries after which an exec init that does not exit is killed.
 const CLOSE_RETRIES: u32 = 40;
@@ -51,20 +53,20 @@ const NAMESPACES: [(&str, CloneFlags); 6] = [
 
 /// The launcher's table of sessions.
 #[derive(Debug, Default)]
-pub(in super::super) struct Sessions {
+pub(in super::super) struct LauncherSessions {
     /// Received descriptors that belong to requests which are about to be read.
     passed: VecDeque<OwnedFd>,
-    open: BTreeMap<u64, Session>,
+    open: BTreeMap<u64, LauncherSession>,
     by_uuid: BTreeMap<u128, u64>,
     by_pid: BTreeMap<i32, u64>,
 }
 
 #[derive(Debug)]
-struct Session {
+struct LauncherSession {
     exec_init: Pid,
     uuid: u128,
     container: u64,
-    program: Program,
+    program: ProgramDescription,
     started: bool,
     failure: Option<(i32, i32)>,
     ended: Option<i32>,
@@ -72,14 +74,14 @@ struct Session {
     closing: Option<u32>,
 }
 
-impl Sessions {
+impl LauncherSessions {
     /// Queues descriptors that were received over the socket.
-    pub(in super::super) fn pass(&mut self, descriptors: impl IntoIterator<Item = OwnedFd>) {
+    pub(in super::super) fn push_fds(&mut self, descriptors: impl IntoIterator<Item = OwnedFd>) {
         self.passed.extend(descriptors);
     }
 
     /// Takes the descriptor that came with the current request.
-    pub(in super::super) fn passed(&mut self) -> Option<OwnedFd> {
+    pub(in super::super) fn received_fds(&mut self) -> Option<OwnedFd> {
         self.passed.pop_front()
     }
 
@@ -139,7 +141,7 @@ impl Sessions {
     }
 
     /// Kills every session of a container that has ended.
-    pub(super) fn kill_those_of(&mut self, container: u64) {
+    pub(super) fn kill_for_container(&mut self, container: u64) {
         for session in self.open.values_mut() {
             if session.container == container {
                 session.closing.get_or_insert(0);
@@ -149,20 +151,20 @@ impl Sessions {
     }
 
     /// Handles a report from an exec init.
-    fn on_report(&mut self, uuid: u128, report: Report) -> Option<news::Kind> {
+    fn on_report(&mut self, uuid: u128, report: InitReport) -> Option<news::Kind> {
         let id = self.by_uuid.get(&uuid)?;
         let session = self.open.get_mut(id)?;
         match report {
-            Report::Born(_) => None,
-            Report::Started => {
+            InitReport::InitStarted(_) => None,
+            InitReport::Started => {
                 session.started = true;
                 Some(news::Kind::Entered(*id))
             }
-            Report::Failed { stage, errno } => {
+            InitReport::Failed { stage, errno } => {
                 session.failure = Some((stage, errno));
                 None
             }
-            Report::Ended { status, .. } => {
+            InitReport::Ended { status, .. } => {
                 session.ended = Some(status);
                 None
             }
@@ -175,14 +177,16 @@ impl Sessions {
         let session = self.open.remove(&id)?;
         self.by_uuid.remove(&session.uuid);
         Some(match session.failure {
-            Some((stage, errno)) => news::Kind::Refused(Failed::new(
+            Some((stage, errno)) => news::Kind::Refused(LaunchFailed::new(
                 id,
                 failure_message(&session.program, stage, errno),
             )),
             // It was killed with the container before its program started.
-            None if !session.started => news::Kind::Refused(Failed::new(id, ENDING.to_owned())),
+            None if !session.started => {
+                news::Kind::Refused(LaunchFailed::new(id, TASK_EXITING.to_owned()))
+            }
             // An exec init that was killed reports nothing.
-            None => news::Kind::Left(Left {
+            None => news::Kind::Left(SessionExited {
                 session: id,
                 status: session.ended.unwrap_or(libc::SIGKILL),
             }),
@@ -190,7 +194,7 @@ impl Sessions {
     }
 }
 
-impl Session {
+impl LauncherSession {
     fn close(&self) {
         // A child keeps its PID until it is reaped.
         let _ = kill(self.exec_init, DESTROY);
@@ -203,23 +207,26 @@ impl Session {
     }
 }
 
-impl Launcher {
+impl LauncherProcess {
     /// Starts a program in a running container.
-    pub(in super::super) fn enter(&mut self, enter: Enter) {
+    pub(in super::super) fn enter(&mut self, enter: EnterRequest) {
         let streams = self.sessions.take_streams();
         let id = enter.session;
         let entered = streams.and_then(|streams| self.try_enter(enter, streams));
         if let Err(error) = entered {
-            self.tell(news::Kind::Refused(Failed::new(id, error.to_string())));
+            self.queue_event(news::Kind::Refused(LaunchFailed::new(
+                id,
+                error.to_string(),
+            )));
         }
     }
 
     fn try_enter(
         &mut self,
-        enter: Enter,
+        enter: EnterRequest,
         streams: [OwnedFd; 3],
     ) -> Result<(), ContainerSpawnError> {
-        let Enter {
+        let EnterRequest {
             session,
             name,
             launch,
@@ -231,16 +238,16 @@ impl Launcher {
                 name,
             })?
             .as_u128();
-        let stdio = Stdio::Passed { streams, terminal };
-        let exec_init = self.exec_init(uuid, launch.id, &launch, stdio, Life::Session)?;
+        let stdio = ExecStdio::Passed { streams, terminal };
+        let exec_init = self.exec_init(uuid, launch.id, &launch, stdio, ExecLifetime::Session)?;
         let exec_init = self.fork_exec_init(exec_init)?;
         self.sessions.by_pid.insert(exec_init.as_raw(), session);
         self.sessions.by_uuid.insert(uuid, session);
-        let entry = Session {
+        let entry = LauncherSession {
             exec_init,
             uuid,
             container: launch.id,
-            program: Program::of(&launch),
+            program: ProgramDescription::of(&launch),
             started: false,
             failure: None,
             ended: None,
@@ -255,9 +262,9 @@ impl Launcher {
         &mut self,
         uuid: u128,
         container: u64,
-        launch: &Launch,
-        stdio: Stdio,
-        life: Life,
+        launch: &LaunchRequest,
+        stdio: ExecStdio,
+        lifetime: ExecLifetime,
     ) -> Result<ExecInit, ContainerSpawnError> {
         let container = self
             .containers
@@ -265,7 +272,7 @@ impl Launcher {
             .filter(|container| container.can_be_entered())
             .ok_or(ContainerSpawnError::Exiting)?;
         // Do not reuse the init: the added program may still be running after the task has exited.
-        container.orders = None;
+        container.reuse_channel = None;
         let container_uuid = container.uuid;
         let handle = container
             .handle()
@@ -276,34 +283,37 @@ impl Launcher {
         if !is_alive(&handle) {
             return Err(ContainerSpawnError::Exiting);
         }
-        let around = self.group_around(container_uuid);
-        let entrances = around.map_or_else(|| Ok(Vec::new()), Group::open_entrances)?;
+        let cgroups = self.enclosing_cgroups(container_uuid);
+        let cgroup_handles =
+            cgroups.map_or_else(|| Ok(Vec::new()), ContainerCgroups::open_join_handles)?;
         let hardening = self.isolators.enter(launch)?;
-        let task = task_plan(launch, entrances, self.open_files, true, hardening)?;
+        let task = task_plan(launch, cgroup_handles, self.open_files, true, hardening)?;
         let user_namespace = match launch.id_map {
             Some(_) => Some(
-                self.user_namespace_around(container_uuid)
+                self.enclosing_user_namespace(container_uuid)
                     .ok_or(ContainerSpawnError::Exiting)?,
             ),
             None => None,
         };
         let is_on_host = !launch.is_in_image();
-        let task = task.entering(user_namespace).refusing_links(is_on_host);
+        let task = task
+            .with_user_namespace(user_namespace)
+            .refusing_links(is_on_host);
         Ok(ExecInit {
             uuid,
             container: handle,
             namespaces,
             task,
             stdio,
-            life,
+            lifetime,
         })
     }
 
     /// The user namespace of the outermost ancestor of the container with this uuid.
-    fn user_namespace_around(&self, uuid: u128) -> Option<OwnedFd> {
+    fn enclosing_user_namespace(&self, uuid: u128) -> Option<OwnedFd> {
         let container = self.containers.values().find(|c| c.uuid == uuid)?;
-        if let Some(parent) = container.beside {
-            return self.user_namespace_around(parent);
+        if let Some(parent) = container.parent {
+            return self.enclosing_user_namespace(parent);
         }
         let handle = container.handle().ok()?;
         let namespace = user_namespace_of(container.init).ok()?;
@@ -311,49 +321,49 @@ impl Launcher {
     }
 
     /// The cgroups of the container with this uuid, or of its nearest ancestor that has any.
-    fn group_around(&self, mut uuid: u128) -> Option<&Group> {
+    fn enclosing_cgroups(&self, mut uuid: u128) -> Option<&ContainerCgroups> {
         loop {
             let container = self.containers.values().find(|c| c.uuid == uuid)?;
             if let Some(group) = &container.group {
                 return Some(group);
             }
-            uuid = container.beside?;
+            uuid = container.parent?;
         }
     }
 
     /// Starts a nested container in the running container with this number. It is recorded in the
     /// journal and can survive this launcher.
-    pub(super) fn begin_beside(
+    pub(super) fn start_nested(
         &mut self,
-        launch: &Launch,
+        launch: &LaunchRequest,
         uuid: u128,
-        (parent, folder): (u64, OwnedFd),
-    ) -> Result<Begun, ContainerSpawnError> {
+        (parent, directory): (u64, OwnedFd),
+    ) -> Result<SpawnedContainer, ContainerSpawnError> {
         // Use the host's `/dev/null`, because the container's could be anything.
-        let nothing = File::open("/dev/null");
-        let nothing = nothing.map_err(|error| ContainerSpawnError::OpenDevNull { error })?;
-        let stdio = Stdio::Logged {
-            nothing: nothing.into(),
-            folder,
-            bounds: bounds(launch),
+        let null = File::open("/dev/null");
+        let null = null.map_err(|error| ContainerSpawnError::OpenDevNull { error })?;
+        let stdio = ExecStdio::Logged {
+            empty_stdin: null.into(),
+            directory,
+            log_settings: log_settings(launch),
         };
-        let life = Life::Container {
-            outlives: self.outlive,
+        let lifetime = ExecLifetime::Container {
+            outlives_launcher: self.containers_outlive,
         };
-        let exec_init = self.exec_init(uuid, parent, launch, stdio, life)?;
+        let exec_init = self.exec_init(uuid, parent, launch, stdio, lifetime)?;
         let init = self.fork_exec_init(exec_init)?;
         let beside = self.containers.get(&parent).map(|parent| parent.uuid);
-        Ok(Begun {
+        Ok(SpawnedContainer {
             init,
-            orders: None,
+            reuse_channel: None,
             group: None,
-            beside,
+            parent: beside,
         })
     }
 
     /// Kills all containers nested in this one, which has terminated.
-    pub(super) fn kill_those_in(&mut self, uuid: u128) {
-        for (_, id) in self.inside.range((uuid, 0)..=(uuid, u64::MAX)) {
+    pub(super) fn kill_nested(&mut self, uuid: u128) {
+        for (_, id) in self.nested.range((uuid, 0)..=(uuid, u64::MAX)) {
             let Some(container) = self.containers.get_mut(id) else {
                 continue;
             };
@@ -370,7 +380,7 @@ impl Launcher {
     fn fork_exec_init(&mut self, exec_init: ExecInit) -> Result<Pid, ContainerSpawnError> {
         let enters_pids = exec_init.namespaces.contains(CloneFlags::CLONE_NEWPID);
         let forked = if enters_pids {
-            fork_beside(&exec_init.container, CloneFlags::empty())
+            fork_into_pid_namespace(&exec_init.container, CloneFlags::empty())
         } else {
             sys::fork_into(CloneFlags::empty())
         };
@@ -384,24 +394,27 @@ impl Launcher {
     }
 
     /// Handles a report from a session's exec init.
-    pub(super) fn on_session_report(&mut self, uuid: u128, report: Report) {
+    pub(super) fn on_session_report(&mut self, uuid: u128, report: InitReport) {
         if let Some(kind) = self.sessions.on_report(uuid, report) {
-            self.tell(kind);
+            self.queue_event(kind);
         }
     }
 
     /// Handles the exit of a child that is not a container's init.
     pub(super) fn on_exec_init_reaped(&mut self, pid: i32) {
         if let Some(kind) = self.sessions.on_reaped(pid) {
-            self.tell(kind);
+            self.queue_event(kind);
         }
     }
 }
 
 /// Forks into the pid namespace of a process and into new `namespaces`; the child is not dumpable.
-pub(super) fn fork_beside(process: &OwnedFd, namespaces: CloneFlags) -> Result<Fork, Errno> {
-    let number = |error: io::Error| Errno::from_raw(error.raw_os_error().unwrap_or(libc::EIO));
-    let own = File::open("/proc/self/ns/pid").map_err(number)?;
+pub(super) fn fork_into_pid_namespace(
+    process: &OwnedFd,
+    namespaces: CloneFlags,
+) -> Result<Fork, Errno> {
+    let to_errno = |error: io::Error| Errno::from_raw(error.raw_os_error().unwrap_or(libc::EIO));
+    let own = File::open("/proc/self/ns/pid").map_err(to_errno)?;
     // Root in the container can see the child before the child can protect itself, so this
     // program's file and memory must already be inaccessible (runc's CVE-2019-5736).
     let dumpable = prctl::get_dumpable().unwrap_or(true);
@@ -420,7 +433,7 @@ pub(super) fn fork_beside(process: &OwnedFd, namespaces: CloneFlags) -> Result<F
     forked
 }
 
-impl Container {
+impl LaunchedContainer {
     pub(super) fn can_be_entered(&self) -> bool {
         self.started && self.ended.is_none() && self.destroying.is_none()
     }
@@ -446,8 +459,8 @@ pub(super) fn is_alive(handle: &OwnedFd) -> bool {
 pub(super) fn foreign_namespaces(pid: Pid) -> io::Result<CloneFlags> {
     let mut foreign = CloneFlags::empty();
     for (name, flag) in NAMESPACES {
-        let of = |whose: &str| {
-            let namespace = fs::metadata(format!("/proc/{whose}/ns/{name}"))?;
+        let of = |process: &str| {
+            let namespace = fs::metadata(format!("/proc/{process}/ns/{name}"))?;
             Ok::<_, io::Error>((namespace.dev(), namespace.ino()))
         };
         if of(&pid.to_string())? != of("self")? {

@@ -8,16 +8,18 @@ use nix::unistd::{getpid, read};
 
 use super::super::init::process::reap_ended;
 use super::super::init::tree;
-use super::super::isolators::cgroups::{MemoryVerdict, Short};
-use super::super::protocol::messages::{Ended, Failed, Gone, Started, news};
+use super::super::isolators::cgroups::{MemoryReport, OomCause};
+use super::super::protocol::messages::{
+    ContainerExited, ContainerGone, ContainerStarted, LaunchFailed, news,
+};
 use super::super::protocol::plan::failure_message;
-use super::super::protocol::report::Report;
+use super::super::protocol::report::InitReport;
 use super::super::sys;
-use super::super::sys::{Stage, Usage, Wait};
-use super::Launcher;
-use super::container::{Container, MemoryWatch};
+use super::super::sys::{ReapedUsage, SpawnStage, WaitMode};
+use super::LauncherProcess;
+use super::container::{LaunchedContainer, MemoryWatch};
 
-impl Launcher {
+impl LauncherProcess {
     /// Reaps exited inits and reports their tasks' outcomes.
     pub(in super::super) fn reap(&mut self) {
         while let Ok(Some(_)) = self.children.read_signal() {}
@@ -29,7 +31,7 @@ impl Launcher {
         // An init writes its report before it exits, so the report is in the pipe after reaping.
         self.read_reports();
         for pid in others {
-            self.idle.forget(pid);
+            self.idle_inits.forget(pid);
             self.on_exec_init_reaped(pid);
         }
         for (id, own_usage) in ended {
@@ -47,7 +49,7 @@ impl Launcher {
                 Ok(_) | Err(_) => return,
             };
             let (records, _) = self.buffer.get(..n).unwrap_or_default().as_chunks();
-            let reports: Vec<_> = records.iter().filter_map(Report::decode).collect();
+            let reports: Vec<_> = records.iter().filter_map(InitReport::decode).collect();
             for (uuid, report) in reports {
                 match self.by_uuid.get(&uuid) {
                     Some(id) => self.on_report(*id, report),
@@ -60,19 +62,19 @@ impl Launcher {
         }
     }
 
-    fn on_report(&mut self, id: u64, report: Report) {
+    fn on_report(&mut self, id: u64, report: InitReport) {
         let Some(container) = self.containers.get_mut(&id) else {
             return;
         };
         match report {
-            Report::Born(_) => {}
-            Report::Started => {
+            InitReport::InitStarted(_) => {}
+            InitReport::Started => {
                 container.started = true;
                 let pid = container.init.as_raw();
-                self.tell(news::Kind::Started(Started { id, pid }));
+                self.queue_event(news::Kind::Started(ContainerStarted { id, pid }));
             }
-            Report::Failed { stage, errno } => container.failure = Some((stage, errno)),
-            Report::Ended { status, usage } => {
+            InitReport::Failed { stage, errno } => container.failure = Some((stage, errno)),
+            InitReport::Ended { status, usage } => {
                 container.ended = Some((status, usage));
                 self.free_init(id);
             }
@@ -84,7 +86,7 @@ impl Launcher {
         let Some(container) = self.containers.get_mut(&id) else {
             return;
         };
-        let Some(orders) = container.orders.take() else {
+        let Some(channel) = container.reuse_channel.take() else {
             return;
         };
         let init = container.init;
@@ -92,24 +94,29 @@ impl Launcher {
             // The init exits, which finishes its container.
             return;
         }
-        self.idle.add(init, orders);
+        self.idle_inits.add(init, channel);
         self.by_pid.remove(&init.as_raw());
         if let Some(container) = self.containers.remove(&id) {
-            self.finish(id, container, &Usage::default());
+            self.finish(id, container, &ReapedUsage::default());
         }
     }
 
     /// Reports a task's outcome and cleans up after its container. `own_usage` is the resource
     /// usage of the init.
-    pub(super) fn finish(&mut self, id: u64, mut container: Container, own_usage: &Usage) {
-        let verdict = self.memory_verdict(&mut container);
+    pub(super) fn finish(
+        &mut self,
+        id: u64,
+        mut container: LaunchedContainer,
+        own_usage: &ReapedUsage,
+    ) {
+        let memory = self.memory_report(&mut container);
         self.by_uuid.remove(&container.uuid);
         let name = uuid::Uuid::from_u128(container.uuid).to_string();
         self.isolators.cleanup(&name);
-        self.sessions.kill_those_of(id);
-        self.kill_those_in(container.uuid);
-        if let Some(parent) = container.beside {
-            self.inside.remove(&(parent, id));
+        self.sessions.kill_for_container(id);
+        self.kill_nested(container.uuid);
+        if let Some(parent) = container.parent {
+            self.nested.remove(&(parent, id));
         }
         if let Some(shared_pid) = container.shared_pid {
             self.leave_shared_pid(shared_pid);
@@ -118,11 +125,11 @@ impl Launcher {
             // The init was killed, so its descendants have become the launcher's children.
             self.kill_orphans();
         }
-        let short = verdict.and_then(|verdict| verdict.short);
+        let oom_cause = memory.and_then(|memory| memory.oom_cause);
         let undisturbed = container.ended.is_some() && container.destroying.is_none();
-        let as_it_was = undisturbed && short.is_none();
+        let is_clean = undisturbed && oom_cause.is_none();
         let group = match container.group.take() {
-            Some(group) if as_it_was => self.isolators.keep(group),
+            Some(group) if is_clean => self.isolators.keep_for_reuse(group),
             group => group,
         };
         // The cgroups are usually empty, and then there is nothing to kill.
@@ -138,19 +145,22 @@ impl Launcher {
             return;
         }
         let unexplained =
-            container.ended.is_none() && container.destroying.is_none() && short.is_none();
+            container.ended.is_none() && container.destroying.is_none() && oom_cause.is_none();
         let kind = match container.failure {
-            Some((stage, errno)) if short.is_none() => news::Kind::Failed(Failed {
+            Some((stage, errno)) if oom_cause.is_none() => news::Kind::Failed(LaunchFailed {
                 id,
                 message: failure_message(&container.program, stage, errno),
-                of_image: [Stage::Root as i32, Stage::ImageDirectory as i32].contains(&stage),
+                of_image: [SpawnStage::Root as i32, SpawnStage::ImageDirectory as i32]
+                    .contains(&stage),
             }),
-            None if container.recovered.is_some() && unexplained => news::Kind::Gone(Gone {
-                id,
-                never_begun: false,
-            }),
+            None if container.recovered.is_some() && unexplained => {
+                news::Kind::Gone(ContainerGone {
+                    id,
+                    never_begun: false,
+                })
+            }
             None if !container.started && container.destroying.is_none() => {
-                news::Kind::Failed(Failed {
+                news::Kind::Failed(LaunchFailed {
                     id,
                     message: format!(
                         "the container's init process exited before it could run {:?}; the \
@@ -165,34 +175,34 @@ impl Launcher {
                 let (status, usage) = container.ended.unwrap_or((libc::SIGKILL, *own_usage));
                 let nanos =
                     |duration: Duration| u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
-                news::Kind::Ended(Ended {
+                news::Kind::Ended(ContainerExited {
                     id,
                     status,
                     user_cpu_ns: nanos(usage.user),
                     system_cpu_ns: nanos(usage.system),
                     max_rss_bytes: usage.max_rss_bytes,
-                    memory_limit_bytes: short.and(verdict).map(|v| v.limit_bytes),
-                    memory_peak_bytes: verdict.and_then(|v| v.peak_bytes),
-                    machine_was_short: short == Some(Short::Machine),
+                    memory_limit_bytes: oom_cause.and(memory).map(|v| v.limit_bytes),
+                    memory_peak_bytes: memory.and_then(|v| v.peak_bytes),
+                    machine_was_short: oom_cause == Some(OomCause::Machine),
                 })
             }
         };
-        self.tell(kind);
+        self.queue_event(kind);
     }
 
     /// Stops monitoring a terminated container's memory limit and returns the memory report.
-    fn memory_verdict(&mut self, container: &mut Container) -> Option<MemoryVerdict> {
+    fn memory_report(&mut self, container: &mut LaunchedContainer) -> Option<MemoryReport> {
         let watch = std::mem::replace(&mut container.memory_watch, MemoryWatch::Off);
-        let mut verdict = container.group.as_ref()?.memory_verdict()?;
-        if let MemoryWatch::On(mut alarm) = watch
-            && verdict.short.is_some()
+        let mut memory = container.group.as_ref()?.memory_report()?;
+        if let MemoryWatch::On(mut monitor) = watch
+            && memory.oom_cause.is_some()
         {
-            verdict.short = Some(self.isolators.who_was_short(&mut alarm));
+            memory.oom_cause = Some(self.isolators.oom_cause(&mut monitor));
         }
         if container.memory_exceeded {
-            verdict.short = Some(Short::Container);
+            memory.oom_cause = Some(OomCause::Container);
         }
-        Some(verdict)
+        Some(memory)
     }
 
     /// Kills every child that is neither an init nor an exec init, with all its descendants.
@@ -202,12 +212,12 @@ impl Launcher {
             .keys()
             .copied()
             .chain(self.sessions.pids())
-            .chain(self.idle.pids())
+            .chain(self.idle_inits.pids())
             .chain(self.shared_pids.pids())
             .collect();
         while !tree::descendants(getpid(), &inits).is_empty() {
             tree::kill_tree(getpid(), &inits);
-            match sys::reap(Wait::Block) {
+            match sys::reap(WaitMode::Block) {
                 // An init was reaped here, so its container must be finished too. Its report, if
                 // any, is in the pipe.
                 Ok(Some(reaped)) if self.by_pid.contains_key(&reaped.pid.as_raw()) => {

@@ -47,29 +47,31 @@ use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg};
 use nix::unistd::{pipe2, setsid};
 
-use super::init::process::{DESTROY, LASTING_MOUNTS_FD, REPORT_FD, TERMINATE};
-use super::isolators::Isolators;
-use super::isolators::cgroups::{Group, Short};
-use super::protocol::journal::{JOURNAL_FD, Journal};
-use super::protocol::messages::{Failed, Inbox, News, Order, Ready, SetUp};
-use super::protocol::messages::{news, order, put};
+use super::init::process::{BASE_MOUNTS_FD, DESTROY, REPORT_FD, TERMINATE};
+use super::isolators::ActiveIsolators;
+use super::isolators::cgroups::{ContainerCgroups, OomCause};
+use super::protocol::journal::{ContainerJournal, JOURNAL_FD};
+use super::protocol::messages::{
+    LaunchFailed, LauncherEvent, LauncherReady, LauncherRequest, LauncherSetup, MessageBuffer,
+};
+use super::protocol::messages::{encode_framed, news, order};
 use super::protocol::report;
 use super::sys;
 use super::sys::ChildStack;
-use container::{Container, MemoryWatch, watch};
-use exec::Sessions;
-use pool::Idle;
-use recover::{TakenOver, Unreleased};
+use container::{LaunchedContainer, MemoryWatch, watch_memory};
+use exec::LauncherSessions;
+use pool::IdleInitPool;
+use recover::{LockedJournal, UnreleasedContainers};
 use shared_pid::SharedPids;
 
 /// How many requests are handled before other events are checked, so that reaping keeps up with
 /// forking.
-const ORDERS_PER_TURN: usize = 16;
+const REQUESTS_PER_TURN: usize = 16;
 /// The size of one read: a whole number of report records.
 const BUFFER_LEN: usize = 16 * 1024 / report::LEN * report::LEN;
 /// The retry interval for inits without a PID namespace that have not killed their trees yet, and
 /// for cgroups that could not be removed.
-const RETRY: Duration = Duration::from_millis(50);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// The number of retries after which a container's memory limit is monitored.
 const WATCH_RETRIES: u32 = 1;
 /// The number of retries after which an init that does not exit is killed.
@@ -89,7 +91,7 @@ pub(super) const TOKEN_RECOVERED: u64 = 1 << 63;
 /// The calling process must do nothing else and must not have started any thread.
 #[must_use]
 pub fn launcher_main(socket_fd: i32) -> i32 {
-    match Launcher::new(socket_fd).and_then(|mut launcher| launcher.run()) {
+    match LauncherProcess::new(socket_fd).and_then(|mut launcher| launcher.run()) {
         Ok(()) => 0,
         Err(error) => {
             // The launcher inherits the agent's standard error, which is the only way left to
@@ -100,9 +102,9 @@ pub fn launcher_main(socket_fd: i32) -> i32 {
     }
 }
 
-pub(super) struct Launcher {
+pub(super) struct LauncherProcess {
     socket: UnixStream,
-    inbox: Inbox,
+    inbox: MessageBuffer,
     /// The read buffer. It is not on the stack, because after each fork every page that is written
     /// again costs a fault.
     pub(super) buffer: Box<[u8]>,
@@ -117,29 +119,29 @@ pub(super) struct Launcher {
     pub(super) open_files: (u64, u64),
     pub(super) agent_gone: bool,
     /// Whether containers survive the launcher.
-    pub(super) outlive: bool,
+    pub(super) containers_outlive: bool,
     /// Held until exit, so that no other launcher starts containers meanwhile.
     pub(super) lock: Option<File>,
-    pub(super) journal: Option<Journal>,
-    pub(super) isolators: Isolators,
-    pub(super) containers: BTreeMap<u64, Container>,
+    pub(super) journal: Option<ContainerJournal>,
+    pub(super) isolators: ActiveIsolators,
+    pub(super) containers: BTreeMap<u64, LaunchedContainer>,
     /// The nested containers, each as its parent's uuid and its own number.
-    pub(super) inside: BTreeSet<(u128, u64)>,
-    pub(super) sessions: Sessions,
+    pub(super) nested: BTreeSet<(u128, u64)>,
+    pub(super) sessions: LauncherSessions,
     pub(super) shared_pids: SharedPids,
     pub(super) by_uuid: BTreeMap<u128, u64>,
     pub(super) by_pid: BTreeMap<i32, u64>,
     /// Inits without a container.
-    pub(super) idle: Idle,
+    pub(super) idle_inits: IdleInitPool,
     /// Opened before the launcher leaves the mount namespace that its executable belongs to.
     pub(super) own_program: nix::Result<sys::OwnProgram>,
     /// The containers whose exit the agent has not persisted yet.
-    pub(super) unreleased: Unreleased,
+    pub(super) unreleased: UnreleasedContainers,
     /// The cgroups that the kernel could not remove yet.
-    pub(super) leftover_groups: Vec<Group>,
+    pub(super) leftover_groups: Vec<ContainerCgroups>,
 }
 
-impl Launcher {
+impl LauncherProcess {
     fn new(socket_fd: i32) -> io::Result<Self> {
         let _ = prctl::set_name(&CString::new(NAME).unwrap_or_default());
         // Only the agent handles a Ctrl-C on its terminal.
@@ -157,16 +159,16 @@ impl Launcher {
         } else {
             drop(given);
         }
-        sys::park_fd(null.into(), 0)?;
+        sys::move_fd_to(null.into(), 0)?;
         // Reserve this descriptor number for the journal.
-        sys::park_fd(File::open("/dev/null")?.into(), JOURNAL_FD)?;
+        sys::move_fd_to(File::open("/dev/null")?.into(), JOURNAL_FD)?;
         let (read_end, write_end) = pipe2(OFlag::O_CLOEXEC | OFlag::O_NONBLOCK)?;
         let reports = sys::dup_above(read_end.as_fd(), 10)?;
         let write_end = sys::dup_above(write_end.as_fd(), 10)?;
         drop(read_end);
         // Inits wait when the pipe is full, rather than lose a report.
         nix::fcntl::fcntl(&write_end, nix::fcntl::FcntlArg::F_SETFL(OFlag::empty()))?;
-        sys::park_fd(write_end, REPORT_FD)?;
+        sys::move_fd_to(write_end, REPORT_FD)?;
         socket.set_nonblocking(true)?;
         let mut chld = SigSet::empty();
         chld.add(Signal::SIGCHLD);
@@ -179,7 +181,7 @@ impl Launcher {
         epoll.add(&children, readable(TOKEN_CHILDREN))?;
         // An init puts descriptors on these numbers, so nothing that it inherits may have them.
         while let Ok(null) = File::open("/dev/null")
-            && null.as_raw_fd() <= LASTING_MOUNTS_FD
+            && null.as_raw_fd() <= BASE_MOUNTS_FD
         {
             let _ = null.into_raw_fd();
         }
@@ -188,7 +190,7 @@ impl Launcher {
         let _ = setrlimit(Resource::RLIMIT_NOFILE, open_files.1, open_files.1);
         Ok(Self {
             socket,
-            inbox: Inbox::default(),
+            inbox: MessageBuffer::default(),
             buffer: vec![0; BUFFER_LEN].into(),
             outbox: Vec::new(),
             waits_to_send: false,
@@ -198,17 +200,17 @@ impl Launcher {
             stack: ChildStack::new(),
             open_files,
             agent_gone: false,
-            outlive: false,
+            containers_outlive: false,
             lock: None,
             journal: None,
-            isolators: Isolators::none(),
+            isolators: ActiveIsolators::none(),
             containers: BTreeMap::new(),
-            inside: BTreeSet::new(),
-            sessions: Sessions::default(),
+            nested: BTreeSet::new(),
+            sessions: LauncherSessions::default(),
             shared_pids: SharedPids::default(),
             by_uuid: BTreeMap::new(),
             by_pid: BTreeMap::new(),
-            idle: Idle::default(),
+            idle_inits: IdleInitPool::default(),
             own_program: sys::OwnProgram::open(),
             unreleased: BTreeMap::new(),
             leftover_groups: Vec::new(),
@@ -217,16 +219,16 @@ impl Launcher {
 
     fn run(&mut self) -> io::Result<()> {
         let mut events = [EpollEvent::empty(); 64];
-        let mut more_orders = false;
+        let mut more_requests = false;
         let mut busy_turns = 0;
         while !(self.agent_gone
             && self.sessions.is_empty()
-            && (self.outlive || self.containers.is_empty()))
+            && (self.containers_outlive || self.containers.is_empty()))
         {
-            let timeout = if more_orders {
+            let timeout = if more_requests {
                 EpollTimeout::ZERO
             } else if self.needs_retry() {
-                EpollTimeout::try_from(RETRY).unwrap_or(EpollTimeout::ZERO)
+                EpollTimeout::try_from(RETRY_INTERVAL).unwrap_or(EpollTimeout::ZERO)
             } else {
                 EpollTimeout::NONE
             };
@@ -237,7 +239,7 @@ impl Launcher {
             // Under load the timeout never expires, so a fixed number of busy turns counts as one
             // timeout.
             busy_turns = if n_ready == 0 { 0 } else { busy_turns + 1 };
-            let idle = (n_ready == 0 && !more_orders) || busy_turns % 256 == 255;
+            let idle = (n_ready == 0 && !more_requests) || busy_turns % 256 == 255;
             let (mut has_reports, mut has_exits) = (false, false);
             for event in events.iter().take(n_ready) {
                 match event.data() {
@@ -247,7 +249,7 @@ impl Launcher {
                     token if token & TOKEN_RECOVERED != 0 => {
                         self.on_recovered_ended(token & !TOKEN_RECOVERED);
                     }
-                    id => self.on_memory_alarm(id),
+                    id => self.on_oom_event(id),
                 }
             }
             // `wait4` visits every child, so it is not called for each request.
@@ -259,7 +261,7 @@ impl Launcher {
             if idle {
                 self.retry();
             }
-            more_orders = self.obey()?;
+            more_requests = self.handle_requests()?;
             self.send();
         }
         if self.containers.is_empty() {
@@ -284,9 +286,9 @@ impl Launcher {
         let n = match received {
             Ok(message) => {
                 for control in message.cmsgs().into_iter().flatten() {
-                    if let ControlMessageOwned::ScmRights(numbers) = control {
-                        let passed = numbers.into_iter().map(sys::adopt_fd);
-                        self.sessions.pass(passed.filter_map(Result::ok));
+                    if let ControlMessageOwned::ScmRights(fds) = control {
+                        let passed = fds.into_iter().map(sys::adopt_fd);
+                        self.sessions.push_fds(passed.filter_map(Result::ok));
                     }
                 }
                 message.bytes
@@ -307,10 +309,10 @@ impl Launcher {
         self.agent_gone = true;
         self.outbox.clear();
         let _ = self.epoll.delete(&self.socket);
-        self.idle.clear();
+        self.idle_inits.clear();
         // The sessions' clients were connected through the agent.
         self.sessions.close_all();
-        if self.outlive {
+        if self.containers_outlive {
             return;
         }
         let all: Vec<u64> = self.containers.keys().copied().collect();
@@ -320,9 +322,9 @@ impl Launcher {
     }
 
     /// Handles a batch of requests. Returns true if more may be pending.
-    fn obey(&mut self) -> io::Result<bool> {
-        for _ in 0..ORDERS_PER_TURN {
-            let order: Option<Order> = self.inbox.next().map_err(io::Error::other)?;
+    fn handle_requests(&mut self) -> io::Result<bool> {
+        for _ in 0..REQUESTS_PER_TURN {
+            let order: Option<LauncherRequest> = self.inbox.next().map_err(io::Error::other)?;
             let Some(order) = order else {
                 return Ok(false);
             };
@@ -334,7 +336,10 @@ impl Launcher {
                 Some(order::Kind::Launch(launch)) => {
                     let id = launch.id;
                     if let Err(error) = self.launch(launch) {
-                        self.tell(news::Kind::Failed(Failed::new(id, error.to_string())));
+                        self.queue_event(news::Kind::Failed(LaunchFailed::new(
+                            id,
+                            error.to_string(),
+                        )));
                     }
                 }
                 Some(order::Kind::Terminate(id)) => {
@@ -359,18 +364,18 @@ impl Launcher {
         Ok(true)
     }
 
-    fn set_up(&mut self, set_up: &SetUp) {
-        let mut ready = Ready::default();
-        let folder = Path::new(OsStr::from_bytes(&set_up.journal));
-        let taken_over = match TakenOver::of(folder) {
+    fn set_up(&mut self, set_up: &LauncherSetup) {
+        let mut ready = LauncherReady::default();
+        let directory = Path::new(OsStr::from_bytes(&set_up.journal));
+        let taken_over = match LockedJournal::acquire(directory) {
             Ok(taken_over) => taken_over,
             Err(error) => {
                 ready.refused = Some(error.to_string());
-                return self.tell(news::Kind::Ready(ready));
+                return self.queue_event(news::Kind::Ready(ready));
             }
         };
-        self.outlive = set_up.outlive;
-        let (isolators, found) = Isolators::set_up(set_up, &recover::names(set_up));
+        self.containers_outlive = set_up.outlive;
+        let (isolators, found) = ActiveIsolators::set_up(set_up, &recover::names(set_up));
         self.isolators = isolators;
         ready.isolators = found;
         ready.n_damaged = taken_over.n_damaged();
@@ -378,10 +383,10 @@ impl Launcher {
         self.lock = Some(lock);
         self.journal = Some(journal);
         // The agent expects `Ready` before all other events.
-        let news = std::mem::take(&mut self.outbox);
+        let queued = std::mem::take(&mut self.outbox);
         ready.n_unknown = self.recover_all(&set_up.recover, past);
-        let recovered = std::mem::replace(&mut self.outbox, news);
-        self.tell(news::Kind::Ready(ready));
+        let recovered = std::mem::replace(&mut self.outbox, queued);
+        self.queue_event(news::Kind::Ready(ready));
         self.outbox.extend(recovered);
     }
 
@@ -400,10 +405,10 @@ impl Launcher {
             else {
                 continue;
             };
-            container.memory_watch = watch(&self.epoll, &mut self.isolators, group, *id);
+            container.memory_watch = watch_memory(&self.epoll, &mut self.isolators, group, *id);
             // This also detects a limit that was hit before monitoring started.
-            let short = group.memory_verdict().and_then(|verdict| verdict.short);
-            if short == Some(Short::Container) {
+            let cause = group.memory_report().and_then(|report| report.oom_cause);
+            if cause == Some(OomCause::Container) {
                 hit.push(*id);
             }
         }
@@ -413,10 +418,10 @@ impl Launcher {
     }
 
     /// Handles an OOM notification, caused by this container's limit or by an ancestor's.
-    fn on_memory_alarm(&mut self, id: u64) {
+    fn on_oom_event(&mut self, id: u64) {
         if let Some(container) = self.containers.get_mut(&id)
             && let MemoryWatch::On(alarm) = &mut container.memory_watch
-            && self.isolators.is_own(alarm)
+            && self.isolators.hit_own_limit(alarm)
         {
             self.on_memory_limit(id);
         }
@@ -441,13 +446,13 @@ impl Launcher {
 
     fn release(&mut self, id: u64) {
         if let (Some(file), Some(journal)) = (self.unreleased.remove(&id), &mut self.journal) {
-            journal.leave(file);
+            journal.release(file);
         }
     }
 
     fn needs_retry(&self) -> bool {
         !self.leftover_groups.is_empty()
-            || !self.idle.is_empty()
+            || !self.idle_inits.is_empty()
             || self.isolators.has_spares()
             || self.sessions.needs_retry()
             || self
@@ -458,13 +463,13 @@ impl Launcher {
 
     /// Retries unfinished kills and failed cgroup removals, and runs other periodic work.
     fn retry(&mut self) {
-        self.idle.trim();
+        self.idle_inits.trim();
         self.leftover_groups.append(&mut self.isolators.trim());
         self.leftover_groups.retain_mut(|group| {
             group.kill_members();
             !group.remove()
         });
-        self.look_for_starts();
+        self.poll_recovered_starts();
         self.watch_limits();
         self.sessions.retry();
         for container in self.containers.values_mut() {
@@ -482,9 +487,9 @@ impl Launcher {
         }
     }
 
-    pub(super) fn tell(&mut self, kind: news::Kind) {
+    pub(super) fn queue_event(&mut self, kind: news::Kind) {
         if !self.agent_gone {
-            put(&News { kind: Some(kind) }, &mut self.outbox);
+            encode_framed(&LauncherEvent { kind: Some(kind) }, &mut self.outbox);
         }
     }
 

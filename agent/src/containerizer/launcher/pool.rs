@@ -24,27 +24,30 @@ use nix::sys::socket::{
 use nix::unistd::Pid;
 use prost::Message;
 
-use super::super::isolators::{IsolationSpec, Shape};
-use super::super::protocol::messages::{Launch, NEXT_LEN_MAX, Next, User};
+use super::super::isolators::{IsolationSpec, MountLayout};
+use super::super::protocol::messages::{InitReuseRequest, LaunchRequest, LaunchUser, NEXT_LEN_MAX};
 use super::super::sys::Hardening;
 
 /// The maximum number of idle inits.
 const IDLE_MAX: usize = 64;
 /// How many launcher retries an idle init is kept for: about one second.
-const PATIENCE: u32 = 20;
+const IDLE_RETRIES_MAX: u32 = 20;
 /// The properties that all containers of one init must have in common.
 #[derive(Debug, Clone, PartialEq)]
-pub(in super::super) struct Kind {
+pub(in super::super) struct InitCompatibilityKey {
     framework: String,
-    user: Option<User>,
+    user: Option<LaunchUser>,
     namespaces: CloneFlags,
-    mounts: Option<Shape>,
+    mounts: Option<MountLayout>,
     hardening: Hardening,
 }
 
-impl Kind {
+impl InitCompatibilityKey {
     /// The key of a container; `None` if its init cannot be reused.
-    pub(in super::super) fn of(launch: &Launch, isolation: &IsolationSpec) -> Option<Self> {
+    pub(in super::super) fn for_launch(
+        launch: &LaunchRequest,
+        isolation: &IsolationSpec,
+    ) -> Option<Self> {
         let terminal = launch.confinement.as_ref().and_then(|c| c.terminal);
         let own = launch.network
             || launch.hostname.is_some()
@@ -56,7 +59,7 @@ impl Kind {
             return None;
         }
         let mounts = match &isolation.mounts {
-            Some(mounts) => Some(mounts.shape()?),
+            Some(mounts) => Some(mounts.layout()?),
             None => None,
         };
         Some(Self {
@@ -71,40 +74,40 @@ impl Kind {
 
 /// The launcher's end of the socket to a reusable init.
 #[derive(Debug)]
-pub(in super::super) struct Orders {
+pub(in super::super) struct InitChannel {
     socket: OwnedFd,
-    kind: Kind,
+    key: InitCompatibilityKey,
 }
 
-impl Orders {
+impl InitChannel {
     /// Creates the socket pair between the launcher and an init. Returns `None` on failure, and the
     /// init is then used only once.
-    pub(in super::super) fn new(kind: Kind) -> Option<(Self, OwnedFd)> {
+    pub(in super::super) fn new(key: InitCompatibilityKey) -> Option<(Self, OwnedFd)> {
         // Preserve message boundaries, so that a request arrives with its descriptors or not at
         // all.
         let flags = SockFlag::SOCK_CLOEXEC;
-        let (socket, theirs) =
+        let (socket, init_end) =
             socketpair(AddressFamily::Unix, SockType::SeqPacket, None, flags).ok()?;
-        Some((Self { socket, kind }, theirs))
+        Some((Self { socket, key }, init_end))
     }
 }
 
 /// The inits that wait for a container.
 #[derive(Debug, Default)]
-pub(in super::super) struct Idle {
+pub(in super::super) struct IdleInitPool {
     /// The idle inits, newest last, each with the number of retries that it has waited.
-    waiting: Vec<(Pid, Orders, u32)>,
+    waiting: Vec<(Pid, InitChannel, u32)>,
 }
 
-impl Idle {
+impl IdleInitPool {
     pub(in super::super) const fn is_empty(&self) -> bool {
         self.waiting.is_empty()
     }
 
-    pub(in super::super) fn has(&self, kind: &Kind) -> bool {
+    pub(in super::super) fn has(&self, key: &InitCompatibilityKey) -> bool {
         self.waiting
             .iter()
-            .any(|(_, orders, _)| orders.kind == *kind)
+            .any(|(_, channel, _)| channel.key == *key)
     }
 
     pub(in super::super) fn pids(&self) -> impl Iterator<Item = i32> {
@@ -112,37 +115,37 @@ impl Idle {
     }
 
     /// Adds an idle init. If the pool is full, the oldest one is dropped.
-    pub(in super::super) fn add(&mut self, init: Pid, orders: Orders) {
+    pub(in super::super) fn add(&mut self, init: Pid, channel: InitChannel) {
         if self.waiting.len() >= IDLE_MAX {
             self.waiting.remove(0);
         }
-        self.waiting.push((init, orders, 0));
+        self.waiting.push((init, channel, 0));
     }
 
-    /// Hands a container to an idle init, with the descriptors that [`Next`] lists. The launcher's
-    /// lock is held until the container is recorded in the journal.
-    pub(in super::super) fn give(
+    /// Hands a container to an idle init, with the descriptors that [`InitReuseRequest`] lists. The
+    /// launcher's lock is held until the container is recorded in the journal.
+    pub(in super::super) fn assign(
         &mut self,
-        kind: &Kind,
-        next: &Next,
+        key: &InitCompatibilityKey,
+        next: &InitReuseRequest,
         passed: &[RawFd],
-    ) -> Option<(Pid, Orders)> {
+    ) -> Option<(Pid, InitChannel)> {
         if self.waiting.is_empty() || next.encoded_len() > NEXT_LEN_MAX {
             return None;
         }
         let bytes = next.encode_to_vec();
-        let of_kind = |(_, orders, _): &(Pid, Orders, u32)| orders.kind == *kind;
-        while let Some(found) = self.waiting.iter().rposition(of_kind) {
-            let (pid, orders, n_looks) = self.waiting.remove(found);
+        let has_key = |(_, channel, _): &(Pid, InitChannel, u32)| channel.key == *key;
+        while let Some(found) = self.waiting.iter().rposition(has_key) {
+            let (pid, channel, n_retries) = self.waiting.remove(found);
             let parts = [IoSlice::new(&bytes)];
             let control = [ControlMessage::ScmRights(passed)];
             let flags = MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_NOSIGNAL;
-            match sendmsg::<()>(orders.socket.as_raw_fd(), &parts, &control, flags, None) {
-                Ok(_) => return Some((pid, orders)),
+            match sendmsg::<()>(channel.socket.as_raw_fd(), &parts, &control, flags, None) {
+                Ok(_) => return Some((pid, channel)),
                 // The init was killed. It is reaped like any other child.
                 Err(Errno::EPIPE | Errno::ECONNRESET) => {}
                 Err(_) => {
-                    self.waiting.push((pid, orders, n_looks));
+                    self.waiting.push((pid, channel, n_retries));
                     return None;
                 }
             }
@@ -152,9 +155,9 @@ impl Idle {
 
     /// Drops the inits that have been idle too long, which makes them exit.
     pub(in super::super) fn trim(&mut self) {
-        self.waiting.retain_mut(|(_, _, n_looks)| {
-            *n_looks += 1;
-            *n_looks < PATIENCE
+        self.waiting.retain_mut(|(_, _, n_retries)| {
+            *n_retries += 1;
+            *n_retries < IDLE_RETRIES_MAX
         });
     }
 

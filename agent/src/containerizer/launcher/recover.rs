@@ -17,66 +17,68 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, getpid};
 
 use super::super::protocol::journal;
-use super::super::protocol::journal::{Journal, Past, Trace};
-use super::super::protocol::messages::{Gone, Recover, SetUp, Started, news};
-use super::super::protocol::plan::Program;
+use super::super::protocol::journal::{ContainerJournal, ContainerJournalEntry, JournalHistory};
+use super::super::protocol::messages::{
+    ContainerGone, ContainerStarted, LauncherSetup, RecoverRequest, news,
+};
+use super::super::protocol::plan::ProgramDescription;
 use super::super::sys;
 use super::container;
-use super::container::{Container, MemoryWatch};
+use super::container::{LaunchedContainer, MemoryWatch};
 use super::error::JournalTakeoverError;
-use super::{Launcher, NAME, TOKEN_RECOVERED};
+use super::{LauncherProcess, NAME, TOKEN_RECOVERED};
 
 const LOCK: &str = "launcher.lock";
 /// The number of lock attempts after which an earlier launcher is killed. Normally it exits within
 /// milliseconds of its agent.
-const PATIENCE: u32 = 2500;
-const LOOK_AGAIN: Duration = Duration::from_millis(2);
+const LOCK_ATTEMPTS_BEFORE_KILL: u32 = 2500;
+const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The journal directory, locked by this launcher, and the records that earlier launchers left in
 /// it.
 #[derive(Debug)]
-pub(super) struct TakenOver {
+pub(super) struct LockedJournal {
     pub(in super::super) lock: File,
-    pub(in super::super) journal: Journal,
-    past: Past,
+    pub(in super::super) journal: ContainerJournal,
+    history: JournalHistory,
 }
 
-impl TakenOver {
+impl LockedJournal {
     /// Waits until no earlier launcher can start containers, and reads the journal.
     ///
     /// # Errors
     /// The cause, as a clause.
-    pub(in super::super) fn of(folder: &Path) -> Result<Self, JournalTakeoverError> {
+    pub(in super::super) fn acquire(directory: &Path) -> Result<Self, JournalTakeoverError> {
         let failed = |error| JournalTakeoverError::Unusable {
-            path: folder.to_owned(),
+            path: directory.to_owned(),
             error,
         };
-        let lock = take_lock(folder)?;
+        let lock = take_lock(directory)?;
         let boot_id = boot_id().map_err(failed)?;
-        let past = journal::read(folder, boot_id).map_err(failed)?;
-        let journal = Journal::begin(folder, boot_id, &past).map_err(failed)?;
+        let history = journal::read(directory, boot_id).map_err(failed)?;
+        let journal = ContainerJournal::create(directory, boot_id, &history).map_err(failed)?;
         Ok(Self {
             lock,
             journal,
-            past,
+            history,
         })
     }
 
     /// Records that could not be read.
     pub(in super::super) const fn n_damaged(&self) -> u64 {
-        self.past.n_damaged
+        self.history.n_damaged
     }
 
     /// Splits this into the lock, the journal and the earlier launchers' records.
-    pub(super) fn into_parts(self) -> (File, Journal, Past) {
-        (self.lock, self.journal, self.past)
+    pub(super) fn into_parts(self) -> (File, ContainerJournal, JournalHistory) {
+        (self.lock, self.journal, self.history)
     }
 }
 
 /// Takes the lock that only one launcher of a work directory holds. It is released when that
 /// launcher has exited, along with every fork that has not yet recorded itself in the journal.
-fn take_lock(folder: &Path) -> Result<File, JournalTakeoverError> {
-    let path = folder.join(LOCK);
+fn take_lock(directory: &Path) -> Result<File, JournalTakeoverError> {
+    let path = directory.join(LOCK);
     let failed = |error| JournalTakeoverError::Lock {
         path: path.clone(),
         error,
@@ -88,7 +90,7 @@ fn take_lock(folder: &Path) -> Result<File, JournalTakeoverError> {
         .write(true)
         .open(&path)
         .map_err(failed)?;
-    for look in 0..2 * PATIENCE {
+    for attempt in 0..2 * LOCK_ATTEMPTS_BEFORE_KILL {
         match file.try_lock() {
             Ok(()) => {
                 file.set_len(0).map_err(failed)?;
@@ -99,7 +101,7 @@ fn take_lock(folder: &Path) -> Result<File, JournalTakeoverError> {
             Err(TryLockError::WouldBlock) => {}
             Err(TryLockError::Error(error)) => return Err(failed(error)),
         }
-        if look == PATIENCE {
+        if attempt == LOCK_ATTEMPTS_BEFORE_KILL {
             let mut holder = String::new();
             let read = file
                 .rewind()
@@ -110,7 +112,7 @@ fn take_lock(folder: &Path) -> Result<File, JournalTakeoverError> {
                 let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
             }
         }
-        thread::sleep(LOOK_AGAIN);
+        thread::sleep(LOCK_RETRY_INTERVAL);
     }
     Err(JournalTakeoverError::StillLocked { path })
 }
@@ -130,7 +132,7 @@ fn boot_id() -> io::Result<u128> {
 }
 
 /// The names of the containers that are to be kept.
-pub(in super::super) fn names(set_up: &SetUp) -> BTreeSet<String> {
+pub(in super::super) fn names(set_up: &LauncherSetup) -> BTreeSet<String> {
     set_up
         .recover
         .iter()
@@ -138,36 +140,40 @@ pub(in super::super) fn names(set_up: &SetUp) -> BTreeSet<String> {
         .collect()
 }
 
-impl Trace {
+impl ContainerJournalEntry {
     /// A pidfd for the container's init, if that is alive.
-    fn alive(&self) -> Option<OwnedFd> {
+    fn open_if_alive(&self) -> Option<OwnedFd> {
         // Once its exit is recorded, nothing of the container is left, and its init may serve
         // another one.
-        let over = self.ended.is_some() || self.failed.is_some();
-        let born = self.born.filter(|_| self.of_this_boot && !over)?;
+        let has_terminated = self.ended.is_some() || self.failed.is_some();
+        let born = self.init.filter(|_| self.of_this_boot && !has_terminated)?;
         let process = sys::pidfd_open(born.pid).ok()?;
         // Check this after opening the pidfd, which refers to whichever process has the PID at that
         // moment.
-        sys::began_by(born.pid, born.since_boot).then_some(process)
+        sys::started_by(born.pid, born.since_boot).then_some(process)
     }
 }
 
-impl Launcher {
+impl LauncherProcess {
     /// Recovers the containers that the agent wants and kills all others. Returns how many of the
     /// others were alive.
-    pub(super) fn recover_all(&mut self, wanted: &[Recover], mut past: Past) -> u64 {
+    pub(super) fn recover_all(
+        &mut self,
+        wanted: &[RecoverRequest],
+        mut history: JournalHistory,
+    ) -> u64 {
         for recover in wanted {
             let uuid = uuid::Uuid::try_parse(&recover.name).map(|id| id.as_u128());
-            let trace = uuid.ok().and_then(|id| past.containers.remove(&id));
-            self.recover(recover, trace, past.n_damaged > 0);
+            let entry = uuid.ok().and_then(|id| history.containers.remove(&id));
+            self.recover(recover, entry, history.n_damaged > 0);
         }
         let mut n_unknown = 0;
         // Above every number that an agent assigns.
         let mut id = u64::MAX / 4;
-        for (uuid, trace) in std::mem::take(&mut past.containers) {
-            if let Some(process) = trace.alive() {
+        for (uuid, entry) in std::mem::take(&mut history.containers) {
+            if let Some(process) = entry.open_if_alive() {
                 let name = uuid::Uuid::from_u128(uuid).to_string();
-                self.watch_recovered(id, &name, uuid, &trace, process);
+                self.watch_recovered(id, &name, uuid, &entry, process);
                 self.disown(id);
                 self.destroy(id);
                 id += 1;
@@ -175,20 +181,25 @@ impl Launcher {
             }
         }
         if let Some(journal) = &self.journal {
-            journal.tidy(&past);
+            journal.remove_unused(&history);
         }
         n_unknown
     }
 
-    fn recover(&mut self, recover: &Recover, trace: Option<Trace>, damaged: bool) {
-        let Recover {
+    fn recover(
+        &mut self,
+        recover: &RecoverRequest,
+        entry: Option<ContainerJournalEntry>,
+        damaged: bool,
+    ) {
+        let RecoverRequest {
             id,
             name,
             parent,
             beside,
         } = recover;
         let uuid = uuid::Uuid::try_parse(name).map_or(0, |id| id.as_u128());
-        let Some(trace) = trace else {
+        let Some(entry) = entry else {
             // The container may have started if records are damaged or its cgroups have processes.
             let group = self.isolators.adopt(name);
             let populated = group.as_ref().is_some_and(|group| group.is_populated());
@@ -196,18 +207,18 @@ impl Launcher {
                 self.leftover_groups.push(group);
             }
             let never_begun = !damaged && !populated;
-            return self.tell(news::Kind::Gone(Gone {
+            return self.queue_event(news::Kind::Gone(ContainerGone {
                 id: *id,
                 never_begun,
             }));
         };
         if let Some(journal) = &mut self.journal {
-            journal.hold(trace.file);
+            journal.hold(entry.file);
         }
-        self.unreleased.insert(*id, trace.file);
-        match trace.alive() {
+        self.unreleased.insert(*id, entry.file);
+        match entry.open_if_alive() {
             Some(process) => {
-                self.watch_recovered(*id, name, uuid, &trace, process);
+                self.watch_recovered(*id, name, uuid, &entry, process);
                 let uuid_of = |name: &Option<String>| {
                     let uuid = uuid::Uuid::try_parse(name.as_deref()?).ok()?;
                     Some(uuid.as_u128())
@@ -216,14 +227,14 @@ impl Launcher {
                     && !container.pid_namespace
                 {
                     container.shared_pid = uuid_of(parent);
-                    container.beside = uuid_of(beside);
-                    self.inside
-                        .extend(container.beside.map(|parent| (parent, *id)));
+                    container.parent = uuid_of(beside);
+                    self.nested
+                        .extend(container.parent.map(|parent| (parent, *id)));
                 }
             }
             None => {
-                let container = self.recovered(name, uuid, &trace, None);
-                self.finish(*id, container, &sys::Usage::default());
+                let container = self.recovered(name, uuid, &entry, None);
+                self.finish(*id, container, &sys::ReapedUsage::default());
             }
         }
     }
@@ -232,27 +243,27 @@ impl Launcher {
         &self,
         name: &str,
         uuid: u128,
-        trace: &Trace,
+        entry: &ContainerJournalEntry,
         process: Option<OwnedFd>,
-    ) -> Container {
-        let born = trace.born;
-        Container {
+    ) -> LaunchedContainer {
+        let born = entry.init;
+        LaunchedContainer {
             init: Pid::from_raw(born.map_or(0, |born| born.pid)),
             uuid,
             pid_namespace: born.is_some_and(|born| born.pid_namespace),
             shared_pid: None,
-            beside: None,
-            orders: None,
+            parent: None,
+            reuse_channel: None,
             recovered: Some(process),
-            file: trace.file,
+            journal_file: entry.file,
             disowned: false,
             group: self.isolators.adopt(name),
             memory_watch: MemoryWatch::Off,
             memory_exceeded: false,
-            program: Program::unknown(),
-            started: trace.started,
-            failure: trace.failed,
-            ended: trace.ended,
+            program: ProgramDescription::unknown(),
+            started: entry.started,
+            failure: entry.failed,
+            ended: entry.ended,
             destroying: None,
         }
     }
@@ -262,19 +273,20 @@ impl Launcher {
         id: u64,
         name: &str,
         uuid: u128,
-        trace: &Trace,
+        entry: &ContainerJournalEntry,
         process: OwnedFd,
     ) {
         let event = EpollEvent::new(EpollFlags::EPOLLIN, id | TOKEN_RECOVERED);
         let watched = self.epoll.add(&process, event);
-        let mut container = self.recovered(name, uuid, trace, Some(process));
+        let mut container = self.recovered(name, uuid, entry, Some(process));
         if let Some(group) = &container.group {
-            container.memory_watch = container::watch(&self.epoll, &mut self.isolators, group, id);
+            container.memory_watch =
+                container::watch_memory(&self.epoll, &mut self.isolators, group, id);
         }
         let (started, pid) = (container.started, container.init.as_raw());
         self.containers.insert(id, container);
         if started {
-            self.tell(news::Kind::Started(Started { id, pid }));
+            self.queue_event(news::Kind::Started(ContainerStarted { id, pid }));
         }
         if watched.is_err() {
             // Out of descriptors: the container's exit could not be detected, so kill it now.
@@ -284,15 +296,15 @@ impl Launcher {
 
     /// Handles the exit of a recovered container's init.
     pub(super) fn on_recovered_ended(&mut self, id: u64) {
-        self.look_again(id);
+        self.reread_journal(id);
         if let Some(container) = self.containers.remove(&id) {
-            self.finish(id, container, &sys::Usage::default());
+            self.finish(id, container, &sys::ReapedUsage::default());
         }
     }
 
     /// Polls the journal for recovered containers that had not started their programs yet. They
     /// report the start only there.
-    pub(super) fn look_for_starts(&mut self) {
+    pub(super) fn poll_recovered_starts(&mut self) {
         let waiting: Vec<u64> = self
             .containers
             .iter()
@@ -300,24 +312,24 @@ impl Launcher {
             .map(|(id, _)| *id)
             .collect();
         for id in waiting {
-            self.look_again(id);
+            self.reread_journal(id);
         }
     }
 
-    fn look_again(&mut self, id: u64) {
+    fn reread_journal(&mut self, id: u64) {
         let (Some(container), Some(journal)) = (self.containers.get_mut(&id), &self.journal) else {
             return;
         };
-        let Some(trace) = journal.trace(container.file, container.uuid) else {
+        let Some(entry) = journal.read_entry(container.journal_file, container.uuid) else {
             return;
         };
-        let starts = trace.started && !container.started;
-        container.started = trace.started;
-        container.failure = trace.failed;
-        container.ended = trace.ended;
+        let starts = entry.started && !container.started;
+        container.started = entry.started;
+        container.failure = entry.failed;
+        container.ended = entry.ended;
         let pid = container.init.as_raw();
         if starts && !container.disowned {
-            self.tell(news::Kind::Started(Started { id, pid }));
+            self.queue_event(news::Kind::Started(ContainerStarted { id, pid }));
         }
     }
 
@@ -330,4 +342,4 @@ impl Launcher {
 }
 
 /// The journal file of each container, by container number.
-pub(super) type Unreleased = BTreeMap<u64, u64>;
+pub(super) type UnreleasedContainers = BTreeMap<u64, u64>;

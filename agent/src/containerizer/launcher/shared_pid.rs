@@ -18,10 +18,10 @@ use nix::sched::CloneFlags;
 use nix::unistd::{Pid, pipe2};
 
 use super::super::init::process::SHARED_PID_FD;
-use super::super::init::shared_pid::be_first;
+use super::super::init::shared_pid::run_shared_pid_init;
 use super::super::sys;
 use super::super::sys::Fork;
-use super::Launcher;
+use super::LauncherProcess;
 use super::error::ContainerSpawnError;
 use super::exec::{foreign_namespaces, is_alive};
 
@@ -37,7 +37,7 @@ pub(super) struct SharedPid {
     /// Its first process, if that is a child of this launcher.
     first: Option<Pid>,
     /// The write end of the pipe that keeps the first process alive.
-    hold: OwnedFd,
+    keepalive: OwnedFd,
 }
 
 impl SharedPids {
@@ -48,7 +48,7 @@ impl SharedPids {
     }
 }
 
-impl Launcher {
+impl LauncherProcess {
     /// The namespace of the executor run `name`, created if necessary. Returns a pidfd for a
     /// process in it and the pipe that keeps it alive.
     ///
@@ -58,19 +58,18 @@ impl Launcher {
         &mut self,
         name: u128,
     ) -> Result<(OwnedFd, OwnedFd), ContainerSpawnError> {
-        let there = self.shared_pids.0.get(&name);
-        if !there.is_some_and(|shared_pid| is_alive(&shared_pid.process)) {
+        let existing = self.shared_pids.0.get(&name);
+        if !existing.is_some_and(|shared_pid| is_alive(&shared_pid.process)) {
             let shared_pid = match self.find_shared_pid(name) {
                 Some(shared_pid) => shared_pid,
-                None => {
-                    begin().map_err(|errno| ContainerSpawnError::CreatePidNamespace { errno })?
-                }
+                None => create_namespace()
+                    .map_err(|errno| ContainerSpawnError::CreatePidNamespace { errno })?,
             };
             self.shared_pids.0.insert(name, shared_pid);
         }
         let copies = self.shared_pids.0.get(&name).map(|shared_pid| {
             let process = shared_pid.process.try_clone()?;
-            Ok::<_, std::io::Error>((process, shared_pid.hold.try_clone()?))
+            Ok::<_, std::io::Error>((process, shared_pid.keepalive.try_clone()?))
         });
         match copies {
             Some(Ok(copies)) => Ok(copies),
@@ -93,7 +92,7 @@ impl Launcher {
             if !own.contains(CloneFlags::CLONE_NEWPID) {
                 return None;
             }
-            let hold = OpenOptions::new()
+            let keepalive = OpenOptions::new()
                 .write(true)
                 .custom_flags(OFlag::O_CLOEXEC.bits())
                 .open(format!("/proc/{}/fd/{SHARED_PID_FD}", member.init))
@@ -102,7 +101,7 @@ impl Launcher {
             is_alive(&process).then(|| SharedPid {
                 process,
                 first: None,
-                hold: hold.into(),
+                keepalive: keepalive.into(),
             })
         })
     }
@@ -117,14 +116,14 @@ impl Launcher {
 }
 
 /// Creates a namespace.
-fn begin() -> Result<SharedPid, Errno> {
-    let (theirs, ours) = pipe2(OFlag::O_CLOEXEC)?;
+fn create_namespace() -> Result<SharedPid, Errno> {
+    let (read_end, write_end) = pipe2(OFlag::O_CLOEXEC)?;
     match sys::fork_into(CloneFlags::CLONE_NEWPID)? {
-        Fork::Child => be_first(theirs),
+        Fork::Child => run_shared_pid_init(read_end),
         Fork::Parent(pid) => Ok(SharedPid {
             process: sys::pidfd_open(pid.as_raw())?,
             first: Some(pid),
-            hold: sys::dup_above(ours.as_fd(), 10)?,
+            keepalive: sys::dup_above(write_end.as_fd(), 10)?,
         }),
     }
 }

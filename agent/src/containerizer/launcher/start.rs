@@ -6,23 +6,26 @@ use nix::errno::Errno;
 use nix::sched::CloneFlags;
 use nix::unistd::{Pid, getpid};
 
-use super::super::init::task::{Init, bounds};
-use super::super::isolators::cgroups::Group;
+use super::super::init::task::{ContainerInit, log_settings};
+use super::super::isolators::cgroups::ContainerCgroups;
 use super::super::isolators::{IsolationSpec, Mounts};
 use super::super::protocol::journal::JOURNAL_FD;
-use super::super::protocol::messages::{Launch, Next};
-use super::super::protocol::plan::{Program, startup, task_plan, wrap};
+use super::super::protocol::messages::{InitReuseRequest, LaunchRequest};
+use super::super::protocol::plan::{ProgramDescription, startup, task_plan, wrap};
 use super::super::sys;
-use super::super::sys::{Entrance, Fork, Wrapper};
-use super::Launcher;
-use super::container::{Container, MemoryWatch};
+use super::super::sys::{CgroupJoinHandle, Fork, TaskWrapper};
+use super::LauncherProcess;
+use super::container::{LaunchedContainer, MemoryWatch};
 use super::error::ContainerSpawnError;
-use super::exec::fork_beside;
-use super::pool::{Kind, Orders};
+use super::exec::fork_into_pid_namespace;
+use super::pool::{InitChannel, InitCompatibilityKey};
 
-impl Launcher {
+impl LauncherProcess {
     /// Starts one container under an init.
-    pub(in super::super) fn launch(&mut self, launch: Launch) -> Result<(), ContainerSpawnError> {
+    pub(in super::super) fn launch(
+        &mut self,
+        launch: LaunchRequest,
+    ) -> Result<(), ContainerSpawnError> {
         let id = launch.id;
         let uuid = uuid::Uuid::try_parse(&launch.name)
             .map_err(|_| ContainerSpawnError::InvalidUuid {
@@ -32,10 +35,10 @@ impl Launcher {
             .as_u128();
         let beside = match launch.beside {
             Some(number) => {
-                let folder = self.sessions.passed();
+                let directory = self.sessions.received_fds();
                 Some((
                     number,
-                    folder.ok_or(ContainerSpawnError::NotReceived {
+                    directory.ok_or(ContainerSpawnError::NotReceived {
                         what: "the container's file descriptor",
                     })?,
                 ))
@@ -43,17 +46,16 @@ impl Launcher {
             None => None,
         };
         // Take the descriptor before anything can fail, because it belongs to this request only.
-        let network = match launch.network {
-            true => Some(
-                self.sessions
-                    .passed()
-                    .ok_or(ContainerSpawnError::NotReceived {
+        let network =
+            match launch.network {
+                true => Some(self.sessions.received_fds().ok_or(
+                    ContainerSpawnError::NotReceived {
                         what: "the container's network namespace",
-                    })?,
-            ),
-            false => None,
-        };
-        let shared = (0..launch.n_shared).map(|_| self.sessions.passed());
+                    },
+                )?),
+                false => None,
+            };
+        let shared = (0..launch.n_shared).map(|_| self.sessions.received_fds());
         let shared: Option<Vec<OwnedFd>> = shared.collect();
         let shared = shared.ok_or(ContainerSpawnError::NotReceived {
             what: "the container's shared volumes",
@@ -64,35 +66,35 @@ impl Launcher {
             None => launch.pod.as_deref().map(run_uuid).transpose()?,
         };
         let journal = self.journal.as_mut().ok_or(ContainerSpawnError::NotSetUp)?;
-        let file = journal
-            .enter()
+        let journal_file = journal
+            .reserve()
             .map_err(|error| ContainerSpawnError::Journal { error })?;
-        let begun = match beside {
-            Some(beside) => self.begin_beside(&launch, uuid, beside),
-            None => self.begin(&launch, uuid, (network, shared)),
+        let spawned = match beside {
+            Some(beside) => self.start_nested(&launch, uuid, beside),
+            None => self.start_isolated(&launch, uuid, (network, shared)),
         };
-        let Begun {
+        let SpawnedContainer {
             init,
-            orders,
+            reuse_channel: channel,
             group,
-            beside,
-        } = match begun {
-            Ok(begun) => begun,
+            parent: beside,
+        } = match spawned {
+            Ok(spawned) => spawned,
             Err(error) => {
                 self.isolators.cleanup(&launch.name);
                 if let Some(shared_pid) = shared_pid {
                     self.leave_shared_pid(shared_pid);
                 }
                 if let Some(journal) = &mut self.journal {
-                    journal.leave(file);
+                    journal.release(journal_file);
                 }
                 return Err(error);
             }
         };
         self.by_pid.insert(init.as_raw(), id);
         self.by_uuid.insert(uuid, id);
-        self.unreleased.insert(id, file);
-        let container = Container {
+        self.unreleased.insert(id, journal_file);
+        let container = LaunchedContainer {
             init,
             uuid,
             pid_namespace: self.isolators.pid_namespaces()
@@ -100,10 +102,10 @@ impl Launcher {
                 && shared_pid.is_none()
                 && beside.is_none(),
             shared_pid,
-            beside,
-            orders,
+            parent: beside,
+            reuse_channel: channel,
             recovered: None,
-            file,
+            journal_file,
             disowned: false,
             memory_watch: match &group {
                 Some(group) if group.needs_watch() => MemoryWatch::Later(0),
@@ -111,31 +113,31 @@ impl Launcher {
             },
             group,
             memory_exceeded: false,
-            program: Program::of(&launch),
+            program: ProgramDescription::of(&launch),
             started: false,
             failure: None,
             ended: None,
             destroying: None,
         };
-        self.inside
-            .extend(container.beside.map(|parent| (parent, id)));
+        self.nested
+            .extend(container.parent.map(|parent| (parent, id)));
         self.containers.insert(id, container);
         Ok(())
     }
 
-    fn begin(
+    fn start_isolated(
         &mut self,
-        launch: &Launch,
+        launch: &LaunchRequest,
         uuid: u128,
         (network, shared): (Option<OwnedFd>, Vec<OwnedFd>),
-    ) -> Result<Begun, ContainerSpawnError> {
+    ) -> Result<SpawnedContainer, ContainerSpawnError> {
         let (isolation, mut group) = self.isolators.prepare(launch, shared)?;
-        match self.begin_behind(launch, uuid, (isolation, network), group.as_ref()) {
-            Ok((init, orders)) => Ok(Begun {
+        match self.spawn_init(launch, uuid, (isolation, network), group.as_ref()) {
+            Ok((init, channel)) => Ok(SpawnedContainer {
                 init,
-                orders,
+                reuse_channel: channel,
                 group,
-                beside: None,
+                parent: None,
             }),
             Err(error) => {
                 if let Some(group) = &mut group {
@@ -146,20 +148,20 @@ impl Launcher {
         }
     }
 
-    fn wrapper(&self, launch: &Launch) -> Result<Wrapper, Errno> {
+    fn wrapper(&self, launch: &LaunchRequest) -> Result<TaskWrapper, Errno> {
         let program = self.own_program.as_ref().map_err(|errno| *errno)?;
         program.wrapper(launch.root.is_some())
     }
 
-    fn begin_behind(
+    fn spawn_init(
         &mut self,
-        launch: &Launch,
+        launch: &LaunchRequest,
         uuid: u128,
         (isolation, network): (IsolationSpec, Option<OwnedFd>),
-        group: Option<&Group>,
-    ) -> Result<(Pid, Option<Orders>), ContainerSpawnError> {
+        group: Option<&ContainerCgroups>,
+    ) -> Result<(Pid, Option<InitChannel>), ContainerSpawnError> {
         let terminal = launch.confinement.as_ref().and_then(|c| c.terminal);
-        let kind = Kind::of(launch, &isolation);
+        let key = InitCompatibilityKey::for_launch(launch, &isolation);
         let shared_pid = match launch.pod.as_deref().map(run_uuid).transpose()? {
             Some(shared_pid) => Some(self.shared_pid(shared_pid)?),
             None => None,
@@ -167,50 +169,53 @@ impl Launcher {
         let pid_namespace = isolation.namespaces.contains(CloneFlags::CLONE_NEWPID);
         let (shared_process, shared_pid) = shared_pid.unzip();
         let startup = startup(launch)?;
-        let follows = kind.as_ref().filter(|kind| self.idle.has(kind));
+        let reusable_key = key.as_ref().filter(|key| self.idle_inits.has(key));
         // Open the cgroup files in advance: under an image they are not at the same paths. They may
         // also be read-only for a reused init, and for the second attempt at startup steps.
-        let opens = launch.root.is_some() || follows.is_some() || startup.is_some();
-        let entrances = match group {
-            Some(group) if opens => group.open_entrances()?,
-            Some(group) => group.entrances(),
+        let opens = launch.root.is_some() || reusable_key.is_some() || startup.is_some();
+        let cgroup_handles = match group {
+            Some(group) if opens => group.open_join_handles()?,
+            Some(group) => group.join_handles(),
             None => Vec::new(),
         };
-        let opened: Vec<_> = entrances.iter().filter_map(Entrance::descriptor).collect();
+        let opened: Vec<_> = cgroup_handles
+            .iter()
+            .filter_map(CgroupJoinHandle::descriptor)
+            .collect();
         let mut task = task_plan(
             launch,
-            entrances,
+            cgroup_handles,
             self.open_files,
             !pid_namespace,
             isolation.hardening,
         )?
-        .starting_with(startup)
-        .entering(isolation.id_mapped);
+        .with_startup(startup)
+        .with_user_namespace(isolation.id_mapped);
         if !launch.wrapper().is_empty() {
             let wrapper = self
                 .wrapper(launch)
                 .map_err(|errno| ContainerSpawnError::Wrapper { errno })?;
             task = wrap(task, launch, wrapper)?;
         }
-        if let Some(kind) = follows
+        if let Some(key) = reusable_key
             && let Some(lock) = &self.lock
         {
-            let next = Next {
+            let next = InitReuseRequest {
                 launch: launch.clone(),
                 n_entrances: opened.len() as u64,
             };
             let mut passed = vec![JOURNAL_FD, lock.as_raw_fd()];
             passed.extend(opened);
             passed.extend(isolation.mounts.iter().flat_map(Mounts::trees));
-            if let Some((init, orders)) = self.idle.give(kind, &next, &passed) {
-                return Ok((init, Some(orders)));
+            if let Some((init, channel)) = self.idle_inits.assign(key, &next, &passed) {
+                return Ok((init, Some(channel)));
             }
         }
-        let (ours, theirs) = kind.and_then(Orders::new).unzip();
-        let init = Init {
+        let (launcher_end, init_end) = key.and_then(InitChannel::new).unzip();
+        let init = ContainerInit {
             container: uuid,
             task,
-            logs: bounds(launch),
+            logs: log_settings(launch),
             terminal: terminal.map(Into::into),
             mounts: isolation.mounts,
             user_namespace: isolation.user_namespace,
@@ -224,20 +229,20 @@ impl Launcher {
             },
             pid_namespace,
             shared_pid,
-            bound_to: (!self.outlive).then(getpid),
+            bound_to: (!self.containers_outlive).then(getpid),
             open_files: self.open_files,
-            orders: theirs,
-            renewed: isolation.namespaces - CloneFlags::CLONE_NEWPID,
+            reuse_channel: init_end,
+            recreated_namespaces: isolation.namespaces - CloneFlags::CLONE_NEWPID,
             sealed: None,
-            number: None,
+            host_pid: None,
         };
         let forked = match shared_process {
-            Some(process) => fork_beside(&process, isolation.namespaces),
+            Some(process) => fork_into_pid_namespace(&process, isolation.namespaces),
             None => sys::fork_into(isolation.namespaces),
         };
         match forked {
             Ok(Fork::Child) => init.run(&mut self.stack),
-            Ok(Fork::Parent(pid)) => Ok((pid, ours)),
+            Ok(Fork::Parent(pid)) => Ok((pid, launcher_end)),
             Err(errno) => Err(ContainerSpawnError::Fork { errno }),
         }
     }
@@ -254,10 +259,10 @@ fn run_uuid(name: &str) -> Result<u128, ContainerSpawnError> {
 }
 
 /// A container that has an init.
-pub(super) struct Begun {
+pub(super) struct SpawnedContainer {
     pub(in super::super) init: Pid,
-    pub(in super::super) orders: Option<Orders>,
-    pub(in super::super) group: Option<Group>,
+    pub(in super::super) reuse_channel: Option<InitChannel>,
+    pub(in super::super) group: Option<ContainerCgroups>,
     /// The uuid of its parent container, if it is nested.
-    pub(in super::super) beside: Option<u128>,
+    pub(in super::super) parent: Option<u128>,
 }

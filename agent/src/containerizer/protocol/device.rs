@@ -18,7 +18,7 @@ pub(in super::super) struct Device {
 
 /// A program of the host that prepares a container's root file system: an OCI hook.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub(in super::super) struct Hook {
+pub(in super::super) struct OciHook {
     #[prost(string, tag = "1")]
     pub(in super::super) path: String,
     /// `argv[0]` first.

@@ -2,7 +2,7 @@
 //!
 //! The container's main user and group are its host user and that user's primary group. All other
 //! ids below 65,536 lie in a range of host ids that only this host user's containers use. In a
-//! group with shared volumes, root takes the main user's place (`Image::maps_root`).
+//! group with shared volumes, root takes the main user's place (`ContainerImageSpec::maps_root`).
 
 use prost::Message;
 use serde::{Deserialize, Serialize};
@@ -20,7 +20,7 @@ pub(in super::super) const RANGE_LEN: u32 = 1 << 16;
 
 /// The mapping of either uids or gids.
 #[derive(Clone, Copy, PartialEq, Eq, Message, Serialize, Deserialize)]
-pub(in super::super) struct Mapping {
+pub(in super::super) struct IdMapping {
     /// The main id, inside the container.
     #[prost(uint32, tag = "1")]
     pub(in super::super) main: u32,
@@ -32,7 +32,7 @@ pub(in super::super) struct Mapping {
     pub(in super::super) base: u32,
 }
 
-impl Mapping {
+impl IdMapping {
     /// The host id of an id in the container; `None` if the container cannot use that id.
     pub(in super::super) fn host_id(self, inside: u32) -> Option<u32> {
         if inside == self.main {
@@ -66,9 +66,9 @@ impl Mapping {
 #[derive(Clone, PartialEq, Eq, Message, Serialize, Deserialize)]
 pub(in super::super) struct IdMap {
     #[prost(message, required, tag = "1")]
-    pub(in super::super) uids: Mapping,
+    pub(in super::super) uids: IdMapping,
     #[prost(message, required, tag = "2")]
-    pub(in super::super) gids: Mapping,
+    pub(in super::super) gids: IdMapping,
     /// The host user's groups, by host ids.
     #[prost(uint32, repeated, tag = "3")]
     pub(in super::super) host_groups: Vec<u32>,
@@ -123,7 +123,7 @@ mod tests {
             (65_535, "65535 1000 1\n0 100000 65535\n"),
             (70_000, "70000 1000 1\n0 100000 65536\n"),
         ] {
-            let mapping = Mapping {
+            let mapping = IdMapping {
                 main,
                 host: 1000,
                 base: 100_000,

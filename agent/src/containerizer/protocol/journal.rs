@@ -18,9 +18,9 @@ use std::path::{Path, PathBuf};
 use nix::fcntl::{FallocateFlags, fallocate};
 
 use super::super::sys;
-use super::super::sys::Usage;
+use super::super::sys::ReapedUsage;
 use super::report;
-use super::report::{Born, LEN, Report};
+use super::report::{InitIdentity, InitReport, LEN};
 
 /// The descriptor of the journal in every init.
 pub(in super::super) const JOURNAL_FD: RawFd = 4;
@@ -33,45 +33,49 @@ const MAGIC: &[u8; 8] = b"ALLOTJNL";
 /// The journal files of this launcher, and those of earlier launchers that still have unreleased
 /// containers.
 #[derive(Debug)]
-pub(in super::super) struct Journal {
-    folder: PathBuf,
+pub(in super::super) struct ContainerJournal {
+    directory: PathBuf,
     boot_id: u128,
     number: u64,
-    n_begun: usize,
+    n_reserved: usize,
     /// How many containers in each file are not released yet.
     open: BTreeMap<u64, usize>,
 }
 
 /// The journal's records of one container.
 #[derive(Debug, Clone, Default)]
-pub(in super::super) struct Trace {
+pub(in super::super) struct ContainerJournalEntry {
     /// The number of the file that holds them.
     pub(in super::super) file: u64,
     /// Whether they were written since the machine's last boot.
     pub(in super::super) of_this_boot: bool,
-    pub(in super::super) born: Option<Born>,
+    pub(in super::super) init: Option<InitIdentity>,
     pub(in super::super) started: bool,
     pub(in super::super) failed: Option<(i32, i32)>,
-    pub(in super::super) ended: Option<(i32, Usage)>,
+    pub(in super::super) ended: Option<(i32, ReapedUsage)>,
 }
 
 /// The contents of earlier launchers' journal files.
 #[derive(Debug, Default)]
-pub(in super::super) struct Past {
-    pub(in super::super) containers: BTreeMap<u128, Trace>,
+pub(in super::super) struct JournalHistory {
+    pub(in super::super) containers: BTreeMap<u128, ContainerJournalEntry>,
     /// Records that could not be read.
     pub(in super::super) n_damaged: u64,
     numbers: Vec<u64>,
 }
 
-impl Journal {
+impl ContainerJournal {
     /// Starts a new file after those in `past`. Inits forked from now on inherit it.
-    pub(in super::super) fn begin(folder: &Path, boot_id: u128, past: &Past) -> io::Result<Self> {
+    pub(in super::super) fn create(
+        directory: &Path,
+        boot_id: u128,
+        past: &JournalHistory,
+    ) -> io::Result<Self> {
         let mut journal = Self {
-            folder: folder.to_owned(),
+            directory: directory.to_owned(),
             boot_id,
             number: past.numbers.last().map_or(0, |last| last + 1),
-            n_begun: 0,
+            n_reserved: 0,
             open: BTreeMap::new(),
         };
         journal.open_file()?;
@@ -86,25 +90,25 @@ impl Journal {
             MAGIC,
             &self.boot_id.to_le_bytes(),
         ];
-        for (place, byte) in header.iter_mut().zip(parts.into_iter().flatten()) {
-            *place = *byte;
+        for (slot, byte) in header.iter_mut().zip(parts.into_iter().flatten()) {
+            *slot = *byte;
         }
-        report::seal(&mut header);
+        report::write_checksum(&mut header);
         let mut file = File::options()
             .create(true)
             .append(true)
-            .open(path(&self.folder, self.number))?;
+            .open(path(&self.directory, self.number))?;
         file.write_all(&header)?;
         // If the file system cannot reserve space, a full disk may lose an exit status.
         let _ = fallocate(&file, FallocateFlags::FALLOC_FL_KEEP_SIZE, 0, RESERVED);
-        sys::park_fd(file.into(), JOURNAL_FD)?;
-        self.n_begun = 0;
+        sys::move_fd_to(file.into(), JOURNAL_FD)?;
+        self.n_reserved = 0;
         Ok(())
     }
 
     /// Reserves a slot for a container that is about to start. Returns the number of its file.
-    pub(in super::super) fn enter(&mut self) -> io::Result<u64> {
-        if self.n_begun >= CONTAINERS_MAX {
+    pub(in super::super) fn reserve(&mut self) -> io::Result<u64> {
+        if self.n_reserved >= CONTAINERS_MAX {
             let full = self.number;
             self.number += 1;
             if let Err(error) = self.open_file() {
@@ -112,10 +116,10 @@ impl Journal {
                 return Err(error);
             }
             if !self.open.contains_key(&full) {
-                let _ = fs::remove_file(path(&self.folder, full));
+                let _ = fs::remove_file(path(&self.directory, full));
             }
         }
-        self.n_begun += 1;
+        self.n_reserved += 1;
         self.hold(self.number);
         Ok(self.number)
     }
@@ -127,7 +131,7 @@ impl Journal {
 
     /// Releases a container of this file, because its exit is persisted elsewhere or it never
     /// started.
-    pub(in super::super) fn leave(&mut self, file: u64) {
+    pub(in super::super) fn release(&mut self, file: u64) {
         let Some(n) = self.open.get_mut(&file) else {
             return;
         };
@@ -135,32 +139,36 @@ impl Journal {
         if *n == 0 {
             self.open.remove(&file);
             if file != self.number {
-                let _ = fs::remove_file(path(&self.folder, file));
+                let _ = fs::remove_file(path(&self.directory, file));
             }
         }
     }
 
     /// Removes earlier launchers' files that have no unreleased containers.
-    pub(in super::super) fn tidy(&self, past: &Past) {
+    pub(in super::super) fn remove_unused(&self, past: &JournalHistory) {
         for number in &past.numbers {
             if !self.open.contains_key(number) {
-                let _ = fs::remove_file(path(&self.folder, *number));
+                let _ = fs::remove_file(path(&self.directory, *number));
             }
         }
     }
 
     /// Reads a container's current records from one file.
-    pub(in super::super) fn trace(&self, file: u64, container: u128) -> Option<Trace> {
-        let mut past = Past::default();
-        read_file(&self.folder, file, self.boot_id, &mut past).ok()?;
+    pub(in super::super) fn read_entry(
+        &self,
+        file: u64,
+        container: u128,
+    ) -> Option<ContainerJournalEntry> {
+        let mut past = JournalHistory::default();
+        read_file(&self.directory, file, self.boot_id, &mut past).ok()?;
         past.containers.remove(&container)
     }
 }
 
 /// Reads every journal file in the directory.
-pub(in super::super) fn read(folder: &Path, boot_id: u128) -> io::Result<Past> {
-    let mut past = Past::default();
-    for entry in fs::read_dir(folder)? {
+pub(in super::super) fn read(directory: &Path, boot_id: u128) -> io::Result<JournalHistory> {
+    let mut past = JournalHistory::default();
+    for entry in fs::read_dir(directory)? {
         let name = entry?.file_name();
         let number = name.to_str().and_then(|name| name.strip_suffix(".journal"));
         let number = number.and_then(|number| number.parse::<u64>().ok());
@@ -168,15 +176,20 @@ pub(in super::super) fn read(folder: &Path, boot_id: u128) -> io::Result<Past> {
     }
     past.numbers.sort_unstable();
     for number in past.numbers.clone() {
-        if read_file(folder, number, boot_id, &mut past).is_err() {
+        if read_file(directory, number, boot_id, &mut past).is_err() {
             past.n_damaged += 1;
         }
     }
     Ok(past)
 }
 
-fn read_file(folder: &Path, number: u64, boot_id: u128, past: &mut Past) -> io::Result<()> {
-    let bytes = fs::read(path(folder, number))?;
+fn read_file(
+    directory: &Path,
+    number: u64,
+    boot_id: u128,
+    past: &mut JournalHistory,
+) -> io::Result<()> {
+    let bytes = fs::read(path(directory, number))?;
     if bytes.is_empty() {
         // The launcher ran out of space or exited before the first write, so the file never had
         // records.
@@ -188,29 +201,29 @@ fn read_file(folder: &Path, number: u64, boot_id: u128, past: &mut Past) -> io::
         None => (None, slots),
     };
     let boot = header
-        .filter(|header| report::is_sealed(header) && header.get(8..16) == Some(MAGIC))
+        .filter(|header| report::has_valid_checksum(header) && header.get(8..16) == Some(MAGIC))
         .and_then(|header| Some(u128::from_le_bytes(header.get(16..32)?.try_into().ok()?)));
     past.n_damaged += u64::from(boot.is_none()) + u64::from(!rest.is_empty());
     for record in records {
-        let Some((container, report)) = Report::decode(record) else {
+        let Some((container, report)) = InitReport::decode(record) else {
             past.n_damaged += 1;
             continue;
         };
-        let trace = past.containers.entry(container).or_default();
-        trace.file = number;
-        trace.of_this_boot = boot == Some(boot_id);
+        let entry = past.containers.entry(container).or_default();
+        entry.file = number;
+        entry.of_this_boot = boot == Some(boot_id);
         match report {
-            Report::Born(born) => trace.born = Some(born),
-            Report::Started => trace.started = true,
-            Report::Failed { stage, errno } => trace.failed = Some((stage, errno)),
-            Report::Ended { status, usage } => trace.ended = Some((status, usage)),
+            InitReport::InitStarted(born) => entry.init = Some(born),
+            InitReport::Started => entry.started = true,
+            InitReport::Failed { stage, errno } => entry.failed = Some((stage, errno)),
+            InitReport::Ended { status, usage } => entry.ended = Some((status, usage)),
         }
     }
     Ok(())
 }
 
-fn path(folder: &Path, number: u64) -> PathBuf {
-    folder.join(format!("{number}.journal"))
+fn path(directory: &Path, number: u64) -> PathBuf {
+    directory.join(format!("{number}.journal"))
 }
 
 #[cfg(test)]
@@ -218,12 +231,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_that_was_never_begun_is_no_damage_and_half_a_header_is() {
-        let folder = tempfile::tempdir().unwrap();
-        fs::write(path(folder.path(), 3), "").unwrap();
-        let past = read(folder.path(), 1).unwrap();
+    fn empty_file_is_not_damage_but_a_partial_header_is() {
+        let directory = tempfile::tempdir().unwrap();
+        fs::write(path(directory.path(), 3), "").unwrap();
+        let past = read(directory.path(), 1).unwrap();
         assert_eq!((past.n_damaged, &past.numbers[..]), (0, &[3][..]));
-        fs::write(path(folder.path(), 3), "ALLOT").unwrap();
-        assert_ne!(read(folder.path(), 1).unwrap().n_damaged, 0);
+        fs::write(path(directory.path(), 3), "ALLOT").unwrap();
+        assert_ne!(read(directory.path(), 1).unwrap().n_damaged, 0);
     }
 }

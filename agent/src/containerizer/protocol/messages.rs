@@ -3,7 +3,7 @@
 
 use prost::Message;
 
-use super::device::{Device, Hook};
+use super::device::{Device, OciHook};
 use super::id_map::IdMap;
 use crate::core::Confinement;
 use crate::core::docker::{Sysctl, Tmpfs};
@@ -18,11 +18,11 @@ const LEN_MAX: usize = allotment_proto::MESSAGE_LEN_MAX;
 pub(in super::super) const NEXT_LEN_MAX: usize = 16 * 1024;
 
 /// The error for a container in which nothing more can be started.
-pub(in super::super) const ENDING: &str = "the task has exited or is exiting";
+pub(in super::super) const TASK_EXITING: &str = "the task has exited or is exiting";
 
 /// A request from the agent to the launcher.
 #[derive(Clone, PartialEq, Message)]
-pub(in super::super) struct Order {
+pub(in super::super) struct LauncherRequest {
     #[prost(oneof = "order::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 20")]
     pub(in super::super) kind: Option<order::Kind>,
 }
@@ -33,10 +33,10 @@ pub(in super::super) mod order {
     pub(crate) enum Kind {
         /// Sent once, before all others; answered by `Ready`.
         #[prost(message, tag = "1")]
-        SetUp(super::SetUp),
+        SetUp(super::LauncherSetup),
         /// Answered by `Started` or `Failed`, and after `Started` by `Ended`.
         #[prost(message, tag = "2")]
-        Launch(super::Launch),
+        Launch(super::LaunchRequest),
         /// Send SIGTERM to all processes in this container.
         #[prost(uint64, tag = "3")]
         Terminate(u64),
@@ -49,7 +49,7 @@ pub(in super::super) mod order {
         /// Answered by `Entered` or `Refused`, and after `Entered` by `Left`. Three descriptors are
         /// attached: the program's stdin, stdout and stderr.
         #[prost(message, tag = "6")]
-        Enter(super::Enter),
+        Enter(super::EnterRequest),
         /// Send SIGKILL to all processes in this session.
         #[prost(uint64, tag = "7")]
         CloseSession(u64),
@@ -62,13 +62,13 @@ pub(in super::super) mod order {
         OpenTerminal(u64),
         /// Change a container's resource limits.
         #[prost(message, tag = "20")]
-        Resize(super::Resize),
+        Resize(super::ResizeRequest),
     }
 }
 
 /// The launcher's configuration.
 #[derive(Clone, PartialEq, Message)]
-pub(in super::super) struct SetUp {
+pub(in super::super) struct LauncherSetup {
     /// The agent's component of its cgroup paths.
     #[prost(string, tag = "1")]
     pub(in super::super) agent: String,
@@ -101,12 +101,12 @@ pub(in super::super) struct SetUp {
     pub(in super::super) outlive: bool,
     /// The containers that an earlier launcher may have started. All others are killed.
     #[prost(message, repeated, tag = "12")]
-    pub(in super::super) recover: Vec<Recover>,
+    pub(in super::super) recover: Vec<RecoverRequest>,
 }
 
 /// A container of an earlier launcher; answered by `Started`, `Failed`, `Ended` or `Gone`.
 #[derive(Clone, PartialEq, Message)]
-pub(in super::super) struct Recover {
+pub(in super::super) struct RecoverRequest {
     /// The agent's number for it in this run.
     #[prost(uint64, tag = "1")]
     pub(in super::super) id: u64,
@@ -122,7 +122,7 @@ pub(in super::super) struct Recover {
 
 /// A request to launch one container.
 #[derive(Clone, PartialEq, Message)]
-pub(in super::super) struct Launch {
+pub(in super::super) struct LaunchRequest {
     /// The agent's number for it; never used twice in one run.
     #[prost(uint64, tag = "1")]
     pub(in super::super) id: u64,
@@ -141,7 +141,7 @@ pub(in super::super) struct Launch {
     pub(in super::super) directory: Vec<u8>,
     /// Absent: the launcher's own. With `id_map`, these are ids inside the container.
     #[prost(message, optional, tag = "7")]
-    pub(in super::super) user: Option<User>,
+    pub(in super::super) user: Option<LaunchUser>,
     #[prost(uint64, tag = "8")]
     pub(in super::super) cpus_milli: u64,
     #[prost(uint64, tag = "9")]
@@ -163,10 +163,10 @@ pub(in super::super) struct Launch {
     pub(in super::super) beside: Option<u64>,
     /// Absent: its output is not rotated.
     #[prost(message, optional, tag = "20")]
-    pub(in super::super) logs: Option<Logs>,
+    pub(in super::super) logs: Option<LaunchLogLimits>,
     /// Its root file system; absent: the host's.
     #[prost(message, optional, boxed, tag = "21")]
-    pub(in super::super) root: Option<Box<Root>>,
+    pub(in super::super) root: Option<Box<RootFsSpec>>,
     /// Whether it has its own network. The namespace's descriptor is attached to the request.
     #[prost(bool, tag = "22")]
     pub(in super::super) network: bool,
@@ -184,7 +184,7 @@ pub(in super::super) struct Launch {
     pub(in super::super) stop_signal: i32,
     /// Set if the agent is not root and the container needs its own image, network or host name.
     #[prost(message, optional, boxed, tag = "26")]
-    pub(in super::super) rootless: Option<Box<Rootless>>,
+    pub(in super::super) rootless: Option<Box<RootlessSpec>>,
     /// Set if it has an image and its host user is not root.
     #[prost(message, optional, boxed, tag = "27")]
     pub(in super::super) id_map: Option<Box<IdMap>>,
@@ -196,7 +196,7 @@ pub(in super::super) struct Launch {
     pub(in super::super) devices: Vec<Device>,
 }
 
-impl Launch {
+impl LaunchRequest {
     /// Whether it has an image, or is an additional program in a container that has one.
     pub(in super::super) fn is_in_image(&self) -> bool {
         self.root.is_some() || self.directory.starts_with(SANDBOX.as_bytes())
@@ -231,7 +231,7 @@ impl Launch {
 
 /// The user namespace settings of a rootless container.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub(in super::super) struct Rootless {
+pub(in super::super) struct RootlessSpec {
     /// The user that its programs see. On the host they run as the agent's user.
     #[prost(uint32, tag = "1")]
     pub(in super::super) uid: u32,
@@ -242,7 +242,7 @@ pub(in super::super) struct Rootless {
     pub(in super::super) network: bool,
     /// The host ports that are forwarded into that network.
     #[prost(message, repeated, tag = "4")]
-    pub(in super::super) ports: Vec<Port>,
+    pub(in super::super) ports: Vec<RootlessPort>,
     /// The program that gives that network outbound connectivity; absent: it has none.
     #[prost(string, optional, tag = "5")]
     pub(in super::super) way_out: Option<String>,
@@ -250,7 +250,7 @@ pub(in super::super) struct Rootless {
 
 /// A published port.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub(in super::super) struct Port {
+pub(in super::super) struct RootlessPort {
     #[prost(uint32, tag = "1")]
     pub(in super::super) host: u32,
     #[prost(uint32, tag = "2")]
@@ -264,7 +264,7 @@ pub(in super::super) struct Port {
 
 /// The root file system of a container with an image.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub(in super::super) struct Root {
+pub(in super::super) struct RootFsSpec {
     /// The directory that holds the layers.
     #[prost(bytes = "vec", tag = "1")]
     pub(in super::super) layers_dir: Vec<u8>,
@@ -287,7 +287,7 @@ pub(in super::super) struct Root {
     pub(in super::super) directories: Vec<String>,
     /// Run in order, once everything is mounted.
     #[prost(message, repeated, tag = "7")]
-    pub(in super::super) hooks: Vec<Hook>,
+    pub(in super::super) hooks: Vec<OciHook>,
     /// A directory of the host that lies on top of the layers. It is opened as the host user.
     #[prost(string, optional, tag = "9")]
     pub(in super::super) directory: Option<String>,
@@ -301,9 +301,9 @@ pub(in super::super) struct Root {
 /// Attached descriptors: the journal, the launcher's lock, the files through which its task joins
 /// its cgroups and, for a container with a private `/tmp`, that directory and its sandbox.
 #[derive(Clone, PartialEq, Message)]
-pub(in super::super) struct Next {
+pub(in super::super) struct InitReuseRequest {
     #[prost(message, required, tag = "1")]
-    pub(in super::super) launch: Launch,
+    pub(in super::super) launch: LaunchRequest,
     /// The number of attached cgroup files.
     #[prost(uint64, tag = "2")]
     pub(in super::super) n_entrances: u64,
@@ -311,7 +311,7 @@ pub(in super::super) struct Next {
 
 /// A request to start an additional program in a running container.
 #[derive(Clone, PartialEq, Message)]
-pub(in super::super) struct Enter {
+pub(in super::super) struct EnterRequest {
     /// The agent's number for it; never used twice in one run.
     #[prost(uint64, tag = "1")]
     pub(in super::super) session: u64,
@@ -321,7 +321,7 @@ pub(in super::super) struct Enter {
     /// The container's launch request, with this program in place of its own; `id` is the
     /// container's number.
     #[prost(message, required, tag = "3")]
-    pub(in super::super) launch: Launch,
+    pub(in super::super) launch: LaunchRequest,
     /// Whether the three descriptors are the same terminal.
     #[prost(bool, tag = "4")]
     pub(in super::super) terminal: bool,
@@ -329,7 +329,7 @@ pub(in super::super) struct Enter {
 
 /// The limits of a task's stdout and stderr. Sizes are in bytes, 0 for no limit.
 #[derive(Clone, Copy, PartialEq, Message)]
-pub(in super::super) struct Logs {
+pub(in super::super) struct LaunchLogLimits {
     #[prost(uint64, tag = "1")]
     pub(in super::super) stdout_size_max: u64,
     #[prost(uint32, tag = "2")]
@@ -345,7 +345,7 @@ pub(in super::super) struct Logs {
 
 /// The new resource limits of a running container.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
-pub(in super::super) struct Resize {
+pub(in super::super) struct ResizeRequest {
     #[prost(uint64, tag = "1")]
     pub(in super::super) id: u64,
     #[prost(uint64, tag = "2")]
@@ -356,7 +356,7 @@ pub(in super::super) struct Resize {
 
 /// The user that a task runs as.
 #[derive(Clone, PartialEq, Message)]
-pub(in super::super) struct User {
+pub(in super::super) struct LaunchUser {
     #[prost(uint32, tag = "1")]
     pub(in super::super) uid: u32,
     #[prost(uint32, tag = "2")]
@@ -367,7 +367,7 @@ pub(in super::super) struct User {
 
 /// An event from the launcher to the agent.
 #[derive(Clone, PartialEq, Message)]
-pub(in super::super) struct News {
+pub(in super::super) struct LauncherEvent {
     #[prost(oneof = "news::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
     pub(in super::super) kind: Option<news::Kind>,
 }
@@ -377,32 +377,32 @@ pub(in super::super) mod news {
     #[derive(Clone, PartialEq, prost::Oneof)]
     pub(crate) enum Kind {
         #[prost(message, tag = "1")]
-        Ready(super::Ready),
+        Ready(super::LauncherReady),
         #[prost(message, tag = "2")]
-        Started(super::Started),
+        Started(super::ContainerStarted),
         #[prost(message, tag = "3")]
-        Failed(super::Failed),
+        Failed(super::LaunchFailed),
         #[prost(message, tag = "4")]
-        Ended(super::Ended),
+        Ended(super::ContainerExited),
         #[prost(message, tag = "5")]
-        Gone(super::Gone),
+        Gone(super::ContainerGone),
         /// The program of this session has started.
         #[prost(uint64, tag = "6")]
         Entered(u64),
         /// The program of a session could not be started; `id` is the session.
         #[prost(message, tag = "7")]
-        Refused(super::Failed),
+        Refused(super::LaunchFailed),
         #[prost(message, tag = "8")]
-        Left(super::Left),
+        Left(super::SessionExited),
     }
 }
 
 /// The result of the launcher's setup.
 #[derive(Clone, PartialEq, Message)]
-pub(in super::super) struct Ready {
+pub(in super::super) struct LauncherReady {
     /// The probe result of each requested isolator.
     #[prost(message, repeated, tag = "3")]
-    pub(in super::super) isolators: Vec<Isolating>,
+    pub(in super::super) isolators: Vec<IsolatorProbe>,
     /// The reason why no container can be started at all.
     #[prost(string, optional, tag = "10")]
     pub(in super::super) refused: Option<String>,
@@ -416,7 +416,7 @@ pub(in super::super) struct Ready {
 
 /// The probe result of one isolator. Exactly one of the two clauses is set.
 #[derive(Clone, PartialEq, Message)]
-pub(in super::super) struct Isolating {
+pub(in super::super) struct IsolatorProbe {
     #[prost(string, tag = "1")]
     pub(in super::super) name: String,
     /// What it enforces.
@@ -429,7 +429,7 @@ pub(in super::super) struct Isolating {
 
 /// A container of an earlier launcher that no longer exists and whose exit status is unknown.
 #[derive(Clone, PartialEq, Message)]
-pub(in super::super) struct Gone {
+pub(in super::super) struct ContainerGone {
     #[prost(uint64, tag = "1")]
     pub(in super::super) id: u64,
     /// Whether it certainly never started.
@@ -439,7 +439,7 @@ pub(in super::super) struct Gone {
 
 /// The container's program has started.
 #[derive(Clone, PartialEq, Message)]
-pub(in super::super) struct Started {
+pub(in super::super) struct ContainerStarted {
     #[prost(uint64, tag = "1")]
     pub(in super::super) id: u64,
     /// The host PID of the container's init.
@@ -449,7 +449,7 @@ pub(in super::super) struct Started {
 
 /// The program could not be started; nothing is left of the container.
 #[derive(Clone, PartialEq, Message)]
-pub(in super::super) struct Failed {
+pub(in super::super) struct LaunchFailed {
     #[prost(uint64, tag = "1")]
     pub(in super::super) id: u64,
     /// One sentence without a full stop.
@@ -460,7 +460,7 @@ pub(in super::super) struct Failed {
     pub(in super::super) of_image: bool,
 }
 
-impl Failed {
+impl LaunchFailed {
     pub(in super::super) const fn new(id: u64, message: String) -> Self {
         Self {
             id,
@@ -472,7 +472,7 @@ impl Failed {
 
 /// A session's program and all its descendants have exited.
 #[derive(Clone, PartialEq, Message)]
-pub(in super::super) struct Left {
+pub(in super::super) struct SessionExited {
     #[prost(uint64, tag = "1")]
     pub(in super::super) session: u64,
     /// As `wait` returns it.
@@ -482,7 +482,7 @@ pub(in super::super) struct Left {
 
 /// The program has exited; nothing is left of the container.
 #[derive(Clone, PartialEq, Message)]
-pub(in super::super) struct Ended {
+pub(in super::super) struct ContainerExited {
     #[prost(uint64, tag = "1")]
     pub(in super::super) id: u64,
     /// As `wait` returns it.
@@ -506,7 +506,7 @@ pub(in super::super) struct Ended {
 }
 
 /// Appends one message with its length.
-pub(in super::super) fn put(message: &impl Message, out: &mut Vec<u8>) {
+pub(in super::super) fn encode_framed(message: &impl Message, out: &mut Vec<u8>) {
     // Senders keep messages far below 4 GiB, and the reader checks again.
     let len = u32::try_from(message.encoded_len()).unwrap_or(u32::MAX);
     out.extend_from_slice(&len.to_le_bytes());
@@ -515,28 +515,30 @@ pub(in super::super) fn put(message: &impl Message, out: &mut Vec<u8>) {
 
 /// Received bytes that have not been decoded yet.
 #[derive(Debug, Default)]
-pub(in super::super) struct Inbox {
+pub(in super::super) struct MessageBuffer {
     bytes: Vec<u8>,
     read: usize,
 }
 
 /// Why received bytes are not a valid message.
 #[derive(Debug, thiserror::Error)]
-pub(in super::super) enum WireError {
+pub(in super::super) enum LauncherWireError {
     #[error("received a message of {len} bytes; the limit is {LEN_MAX}")]
     TooLong { len: usize },
     #[error("a message cannot be decoded")]
     Decode(#[from] prost::DecodeError),
 }
 
-impl Inbox {
+impl MessageBuffer {
     /// Appends what was received.
     pub(in super::super) fn extend(&mut self, bytes: &[u8]) {
         self.bytes.extend_from_slice(bytes);
     }
 
     /// The next complete message, if there is one.
-    pub(in super::super) fn next<M: Message + Default>(&mut self) -> Result<Option<M>, WireError> {
+    pub(in super::super) fn next<M: Message + Default>(
+        &mut self,
+    ) -> Result<Option<M>, LauncherWireError> {
         let open = self.bytes.get(self.read..).unwrap_or_default();
         let Some((len, rest)) = open.split_first_chunk::<4>() else {
             self.compact();
@@ -544,7 +546,7 @@ impl Inbox {
         };
         let len = u32::from_le_bytes(*len) as usize;
         if len > LEN_MAX {
-            return Err(WireError::TooLong { len });
+            return Err(LauncherWireError::TooLong { len });
         }
         let Some(body) = rest.get(..len) else {
             self.compact();
@@ -570,18 +572,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_come_out_whole_however_they_were_cut() {
+    fn messages_are_reassembled_from_any_split() {
         let mut bytes = Vec::new();
         for id in 0..3 {
             let message = "x".repeat(300);
-            let kind = Some(news::Kind::Failed(Failed::new(id, message)));
-            put(&News { kind }, &mut bytes);
+            let kind = Some(news::Kind::Failed(LaunchFailed::new(id, message)));
+            encode_framed(&LauncherEvent { kind }, &mut bytes);
         }
-        let mut inbox = Inbox::default();
+        let mut inbox = MessageBuffer::default();
         let mut ids = Vec::new();
         for byte in bytes {
             inbox.extend(&[byte]);
-            while let Some(news) = inbox.next::<News>().unwrap() {
+            while let Some(news) = inbox.next::<LauncherEvent>().unwrap() {
                 match news.kind {
                     Some(news::Kind::Failed(failed)) => ids.push(failed.id),
                     other => panic!("{other:?}"),
@@ -592,9 +594,9 @@ mod tests {
     }
 
     #[test]
-    fn an_absurd_length_is_refused_before_memory_is_taken() {
-        let mut inbox = Inbox::default();
+    fn oversized_length_is_rejected_before_allocating() {
+        let mut inbox = MessageBuffer::default();
         inbox.extend(&u32::MAX.to_le_bytes());
-        assert!(inbox.next::<News>().is_err());
+        assert!(inbox.next::<LauncherEvent>().is_err());
     }
 }

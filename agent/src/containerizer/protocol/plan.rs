@@ -6,11 +6,12 @@ use std::ffi::CString;
 use nix::errno::Errno;
 
 use super::super::sys::{
-    Credentials, Entrance, Hardening, Stage, Startup, TaskPlan, WindowSize, Wrapper,
+    CgroupJoinHandle, Hardening, SpawnStage, StartupSteps, TaskCredentials, TaskPlan, TaskWrapper,
+    WindowSize,
 };
 use super::id_map::UnmappedUserError;
-use super::messages::Launch;
-use crate::core::confinement::Terminal;
+use super::messages::LaunchRequest;
+use crate::core::confinement::TerminalDimensions;
 use crate::core::image::SANDBOX;
 
 /// Why a launch cannot be converted into the arguments of its system calls.
@@ -24,8 +25,8 @@ pub(crate) enum TaskPlanError {
 
 /// Prepares everything that is needed to start the task.
 pub(in super::super) fn task_plan(
-    launch: &Launch,
-    cgroups: Vec<Entrance>,
+    launch: &LaunchRequest,
+    cgroups: Vec<CgroupJoinHandle>,
     open_files: (u64, u64),
     die_with_init: bool,
     mut hardening: Hardening,
@@ -38,52 +39,52 @@ pub(in super::super) fn task_plan(
         .find_map(|variable| variable.strip_prefix("PATH="))
         .unwrap_or("/usr/local/bin:/usr/bin:/bin");
     let programs = if launch.program.contains('/') {
-        vec![text("the program", launch.program.as_bytes())?]
+        vec![c_string("the program", launch.program.as_bytes())?]
     } else {
         path.split(':')
             .map(|directory| {
                 let directory = if directory.is_empty() { "." } else { directory };
-                text(
+                c_string(
                     "the program",
                     format!("{directory}/{}", launch.program).as_bytes(),
                 )
             })
             .collect::<Result<_, _>>()?
     };
-    let mut argv = texts("an argument", &launch.argv)?;
+    let mut argv = c_strings("an argument", &launch.argv)?;
     if argv.is_empty() {
-        argv.push(text("the program", launch.program.as_bytes())?);
+        argv.push(c_string("the program", launch.program.as_bytes())?);
     }
     let directory = match &launch.root {
         Some(_) => SANDBOX.as_bytes(),
         None => &launch.directory,
     };
     let working_dir = launch.working_dir.as_ref();
-    let working_dir = working_dir.map(|path| text("the working directory", path.as_bytes()));
+    let working_dir = working_dir.map(|path| c_string("the working directory", path.as_bytes()));
     Ok(TaskPlan::new(
         cgroups,
         (
-            text("the sandbox path", directory)?,
+            c_string("the sandbox path", directory)?,
             working_dir.transpose()?,
         ),
         programs,
         argv,
-        texts("an environment variable", &launch.env)?,
+        c_strings("an environment variable", &launch.env)?,
         credentials(launch)?,
         open_files,
         die_with_init,
         hardening,
     )
-    .reading(input(launch)?))
+    .with_stdin(input(launch)?))
 }
 
-fn text(what: &'static str, bytes: &[u8]) -> Result<CString, TaskPlanError> {
+fn c_string(what: &'static str, bytes: &[u8]) -> Result<CString, TaskPlanError> {
     CString::new(bytes).map_err(|_| TaskPlanError::NulByte { what })
 }
 
-fn texts(what: &'static str, list: &[String]) -> Result<Vec<CString>, TaskPlanError> {
+fn c_strings(what: &'static str, list: &[String]) -> Result<Vec<CString>, TaskPlanError> {
     list.iter()
-        .map(|item| text(what, item.as_bytes()))
+        .map(|item| c_string(what, item.as_bytes()))
         .collect()
 }
 
@@ -91,15 +92,15 @@ fn texts(what: &'static str, list: &[String]) -> Result<Vec<CString>, TaskPlanEr
 /// have none.
 pub(in super::super) fn wrap(
     task: TaskPlan,
-    launch: &Launch,
-    wrapper: Wrapper,
+    launch: &LaunchRequest,
+    wrapper: TaskWrapper,
 ) -> Result<TaskPlan, TaskPlanError> {
     let mut argv = wrapper.command();
     argv.extend_from_slice(launch.wrapper());
     argv.push(launch.program.clone());
     argv.extend(launch.argv.iter().skip(1).cloned());
-    let env = texts("an environment variable", &wrapper.environment(&launch.env))?;
-    Ok(task.wrapped(wrapper, texts("an argument", &argv)?, env))
+    let env = c_strings("an environment variable", &wrapper.environment(&launch.env))?;
+    Ok(task.wrapped(wrapper, c_strings("an argument", &argv)?, env))
 }
 
 /// The error message for a task's wrapper that could not be started.
@@ -112,12 +113,14 @@ pub(in super::super) fn wrapper_failure(errno: Errno) -> String {
 }
 
 /// The steps before the container's main program. Additional programs in the container have none.
-pub(in super::super) fn startup(launch: &Launch) -> Result<Option<Box<Startup>>, TaskPlanError> {
-    let asked = launch.confinement.as_ref();
-    let startup = asked.and_then(|asked| {
+pub(in super::super) fn startup(
+    launch: &LaunchRequest,
+) -> Result<Option<Box<StartupSteps>>, TaskPlanError> {
+    let confinement = launch.confinement.as_ref();
+    let startup = confinement.and_then(|confinement| {
         let task = (&*launch.directory, &*launch.program, &*launch.env);
-        let steps = asked.startup.as_ref()?;
-        Some(Startup::new(steps, asked.stderr_to_stdout, task).map(Box::new))
+        let steps = confinement.startup.as_ref()?;
+        Some(StartupSteps::new(steps, confinement.stderr_to_stdout, task).map(Box::new))
     });
     let startup = startup.transpose();
     startup.map_err(|_| TaskPlanError::NulByte {
@@ -125,7 +128,7 @@ pub(in super::super) fn startup(launch: &Launch) -> Result<Option<Box<Startup>>,
     })
 }
 
-fn credentials(launch: &Launch) -> Result<Option<Credentials>, TaskPlanError> {
+fn credentials(launch: &LaunchRequest) -> Result<Option<TaskCredentials>, TaskPlanError> {
     let Some(user) = &launch.user else {
         return Ok(None);
     };
@@ -134,7 +137,7 @@ fn credentials(launch: &Launch) -> Result<Option<Credentials>, TaskPlanError> {
         None => (user.uid, user.gid, user.groups.clone()),
     };
     let inside = launch.id_map.is_some().then_some((user.uid, user.gid));
-    Ok(Some(Credentials {
+    Ok(Some(TaskCredentials {
         uid,
         gid,
         groups,
@@ -143,7 +146,7 @@ fn credentials(launch: &Launch) -> Result<Option<Credentials>, TaskPlanError> {
 }
 
 /// The sandbox file that the task reads as stdin.
-fn input(launch: &Launch) -> Result<Option<CString>, TaskPlanError> {
+fn input(launch: &LaunchRequest) -> Result<Option<CString>, TaskPlanError> {
     let name = launch.confinement.as_ref().and_then(|c| c.stdin.as_deref());
     let name = name.map(CString::new).transpose();
     name.map_err(|_| TaskPlanError::NulByte {
@@ -151,8 +154,8 @@ fn input(launch: &Launch) -> Result<Option<CString>, TaskPlanError> {
     })
 }
 
-impl From<Terminal> for WindowSize {
-    fn from(size: Terminal) -> Self {
+impl From<TerminalDimensions> for WindowSize {
+    fn from(size: TerminalDimensions) -> Self {
         // Larger sizes were rejected when the task was planned.
         let side = |n: u32| u16::try_from(n).unwrap_or(u16::MAX);
         Self {
@@ -164,14 +167,14 @@ impl From<Terminal> for WindowSize {
 
 /// A description of a container's program, for error messages.
 #[derive(Debug, Clone)]
-pub(in super::super) struct Program {
+pub(in super::super) struct ProgramDescription {
     name: String,
     in_image: bool,
     id_mapped: bool,
 }
 
-impl Program {
-    pub(in super::super) fn of(launch: &Launch) -> Self {
+impl ProgramDescription {
+    pub(in super::super) fn of(launch: &LaunchRequest) -> Self {
         Self {
             name: launch.program.clone(),
             in_image: launch.root.is_some(),
@@ -190,16 +193,20 @@ impl Program {
 }
 
 /// The error message for a task that could not be started.
-pub(in super::super) fn failure_message(program: &Program, stage: i32, errno: i32) -> String {
-    let Program {
+pub(in super::super) fn failure_message(
+    program: &ProgramDescription,
+    stage: i32,
+    errno: i32,
+) -> String {
+    let ProgramDescription {
         name: program,
         in_image,
         id_mapped,
     } = program;
     let errno = Errno::from_raw(errno);
     let why = errno.desc();
-    match Stage::from_number(stage) {
-        Some(Stage::Exec) => {
+    match SpawnStage::from_number(stage) {
+        Some(SpawnStage::Exec) => {
             let advice = match errno {
                 Errno::ENOENT if *in_image => {
                     "; the image lacks this file, or the interpreter in its first line"
@@ -214,72 +221,72 @@ pub(in super::super) fn failure_message(program: &Program, stage: i32, errno: i3
             };
             format!("cannot run {program:?}: {why}{advice}")
         }
-        Some(Stage::Output) if errno == Errno::EACCES => format!(
+        Some(SpawnStage::Output) if errno == Errno::EACCES => format!(
             "cannot open the standard streams in the sandbox: {why}; give the task's host user \
              access to those files"
         ),
-        Some(Stage::Output) => format!(
+        Some(SpawnStage::Output) => format!(
             "cannot open stdout and stderr in the sandbox: {why}; free space on the agent's disk"
         ),
-        Some(Stage::Logs) => format!(
+        Some(SpawnStage::Logs) => format!(
             "{program:?} exited with status 0, but part of its stdout or stderr could not be \
              written: {why}; free space on the agent's disk and run the task again"
         ),
-        Some(Stage::Devices) => format!("cannot create the container's /dev: {why}"),
-        Some(Stage::Populate) => format!(
+        Some(SpawnStage::Devices) => format!("cannot create the container's /dev: {why}"),
+        Some(SpawnStage::Populate) => format!(
             "cannot copy the image's files into an empty volume: {why}; free space on the \
              volume's disk, or mount it with the option nocopy"
         ),
-        Some(Stage::Sysctl) => format!(
+        Some(SpawnStage::Sysctl) => format!(
             "cannot set a sysctl of the container: {why}; check the name and value of each \
              `sysctl` parameter"
         ),
-        Some(Stage::Hook) => format!(
+        Some(SpawnStage::Hook) => format!(
             "a hook of the GPU's CDI specification failed: {why}; see the agent's log, and \
              generate the specification again"
         ),
-        Some(Stage::Root) if *id_mapped => format!(
+        Some(SpawnStage::Root) if *id_mapped => format!(
             "cannot make the image the container's root: {why}; a host user other than root needs \
              Linux 5.19 or later and a work directory on ext4, xfs or btrfs; upgrade the agent's \
              host, or set the task's host user to root"
         ),
-        Some(Stage::Root) => format!(
+        Some(SpawnStage::Root) => format!(
             "cannot make the image the container's root: {why}; the agent's work directory must \
              be on a file system that overlayfs can write to, such as ext4 or xfs"
         ),
-        Some(Stage::ImageDirectory) => format!(
+        Some(SpawnStage::ImageDirectory) => format!(
             "cannot mount the image directory: {why}; it must be readable by the task's host user, \
              on a file system that overlayfs supports, and must not contain the agent's work directory"
         ),
-        Some(Stage::Wrapper) => wrapper_failure(errno),
-        Some(Stage::Network) => format!("cannot enter the container's network: {why}"),
-        Some(Stage::WorkingDir) => {
+        Some(SpawnStage::Wrapper) => wrapper_failure(errno),
+        Some(SpawnStage::Network) => format!("cannot enter the container's network: {why}"),
+        Some(SpawnStage::WorkingDir) => {
             format!("cannot start {program:?} in its working directory: {why}")
         }
-        Some(Stage::UserNamespace) => {
+        Some(SpawnStage::UserNamespace) => {
             format!("cannot create a user namespace for the container: {why}")
         }
-        Some(Stage::Sandbox) => {
+        Some(SpawnStage::Sandbox) => {
             format!("a volume covers the sandbox at {SANDBOX}; mount it elsewhere")
         }
-        Some(Stage::Directory) => format!("cannot enter the sandbox: {why}"),
-        Some(Stage::Cgroup) => format!("cannot put {program:?} into its cgroups: {why}"),
-        Some(Stage::Credentials) => format!("cannot switch to the task's user: {why}"),
-        Some(Stage::Mount) => {
+        Some(SpawnStage::Directory) => format!("cannot enter the sandbox: {why}"),
+        Some(SpawnStage::Cgroup) => format!("cannot put {program:?} into its cgroups: {why}"),
+        Some(SpawnStage::Credentials) => format!("cannot switch to the task's user: {why}"),
+        Some(SpawnStage::Mount) => {
             format!("cannot mount the container's own /proc, /dev/shm or /tmp: {why}")
         }
-        Some(Stage::Journal) => format!(
+        Some(SpawnStage::Journal) => format!(
             "cannot record the container in the journal: {why}; free space on the agent's disk"
         ),
-        Some(Stage::Enter) => format!("cannot enter the container: {why}"),
-        Some(Stage::Volume) => format!("cannot mount a volume: {why}"),
-        Some(Stage::Sys) => format!("cannot make /sys read-only: {why}"),
-        Some(Stage::Capabilities) => format!("cannot set the task's capabilities: {why}"),
-        Some(Stage::Seccomp) => format!("cannot filter the task's system calls: {why}"),
-        Some(Stage::Limits) => {
+        Some(SpawnStage::Enter) => format!("cannot enter the container: {why}"),
+        Some(SpawnStage::Volume) => format!("cannot mount a volume: {why}"),
+        Some(SpawnStage::Sys) => format!("cannot make /sys read-only: {why}"),
+        Some(SpawnStage::Capabilities) => format!("cannot set the task's capabilities: {why}"),
+        Some(SpawnStage::Seccomp) => format!("cannot filter the task's system calls: {why}"),
+        Some(SpawnStage::Limits) => {
             format!("cannot set the task's rlimits: {why}; do not exceed the agent's own limits")
         }
-        Some(Stage::Session | Stage::Clone) | None => {
+        Some(SpawnStage::Session | SpawnStage::Clone) | None => {
             format!("cannot start a process for {program:?}: {why}")
         }
     }
@@ -290,8 +297,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bare_program_is_looked_for_along_the_tasks_own_path() {
-        let launch = Launch {
+    fn bare_program_is_searched_in_the_tasks_path() {
+        let launch = LaunchRequest {
             program: "x".to_owned(),
             env: vec!["PATH=/wrong".to_owned(), "PATH=/a::/b".to_owned()],
             ..Default::default()
@@ -301,8 +308,8 @@ mod tests {
     }
 
     #[test]
-    fn a_nul_byte_is_refused_with_a_sentence() {
-        let launch = Launch {
+    fn nul_byte_is_rejected_with_a_message() {
+        let launch = LaunchRequest {
             program: "x".to_owned(),
             argv: vec!["a\0b".to_owned()],
             ..Default::default()

@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use super::super::sys::Usage;
+use super::super::sys::ReapedUsage;
 
 /// The length of every record in bytes.
 pub(in super::super) const LEN: usize = 64;
@@ -16,21 +16,21 @@ const VERSION: u8 = 1;
 
 /// An event in a container.
 #[derive(Debug, Clone, Copy)]
-pub(in super::super) enum Report {
+pub(in super::super) enum InitReport {
     /// The init has started.
-    Born(Born),
+    InitStarted(InitIdentity),
     /// The task's program has started.
     Started,
-    /// The program could not be started: the [`super::super::sys::Stage`] that failed, and the
+    /// The program could not be started: the [`super::super::sys::SpawnStage`] that failed, and the
     /// errno.
     Failed { stage: i32, errno: i32 },
     /// The main process exited with this wait status and every other process is gone.
-    Ended { status: i32, usage: Usage },
+    Ended { status: i32, usage: ReapedUsage },
 }
 
 /// The identity of a container's init process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in super::super) struct Born {
+pub(in super::super) struct InitIdentity {
     /// Its PID in the host's namespace.
     pub(in super::super) pid: i32,
     /// The time since boot at which it was recorded. A process with the same PID that started later
@@ -40,18 +40,18 @@ pub(in super::super) struct Born {
     pub(in super::super) pid_namespace: bool,
 }
 
-impl Report {
+impl InitReport {
     /// Encodes this report for the container with this uuid.
     pub(in super::super) fn encode(&self, container: u128) -> [u8; LEN] {
         let nanos = |duration: Duration| u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
-        let none = Usage::default();
-        let (kind, flags, a, b, usage): (u8, u16, i32, i32, Usage) = match *self {
-            Self::Born(born) => {
-                let since = Usage {
-                    user: born.since_boot,
+        let none = ReapedUsage::default();
+        let (kind, flags, a, b, usage): (u8, u16, i32, i32, ReapedUsage) = match *self {
+            Self::InitStarted(init) => {
+                let since = ReapedUsage {
+                    user: init.since_boot,
                     ..none
                 };
-                (4, born.pid_namespace.into(), born.pid, 0, since)
+                (4, init.pid_namespace.into(), init.pid, 0, since)
             }
             Self::Started => (1, 0, 0, 0, none),
             Self::Failed { stage, errno } => (2, 0, stage, errno, none),
@@ -70,16 +70,16 @@ impl Report {
             &usage.max_rss_bytes.to_le_bytes(),
         ];
         let bytes = parts.into_iter().flatten();
-        for (place, byte) in record.iter_mut().zip(bytes) {
-            *place = *byte;
+        for (slot, byte) in record.iter_mut().zip(bytes) {
+            *slot = *byte;
         }
-        seal(&mut record);
+        write_checksum(&mut record);
         record
     }
 
     /// Decodes a record; `None` if it is invalid.
     pub(in super::super) fn decode(record: &[u8; LEN]) -> Option<(u128, Self)> {
-        if !is_sealed(record) || record.get(4) != Some(&VERSION) {
+        if !has_valid_checksum(record) || record.get(4) != Some(&VERSION) {
             return None;
         }
         let word = |at: usize| -> Option<u64> {
@@ -96,13 +96,13 @@ impl Report {
             },
             3 => Self::Ended {
                 status: half(24)?,
-                usage: Usage {
+                usage: ReapedUsage {
                     user: Duration::from_nanos(word(32)?),
                     system: Duration::from_nanos(word(40)?),
                     max_rss_bytes: word(48)?,
                 },
             },
-            4 => Self::Born(Born {
+            4 => Self::InitStarted(InitIdentity {
                 pid: half(24)?,
                 since_boot: Duration::from_nanos(word(32)?),
                 pid_namespace: record.get(6)? & 1 == 1,
@@ -115,14 +115,14 @@ impl Report {
 }
 
 /// Puts the checksum of the rest into the first four bytes.
-pub(super) fn seal(record: &mut [u8; LEN]) {
+pub(super) fn write_checksum(record: &mut [u8; LEN]) {
     if let Some((sum, rest)) = record.split_first_chunk_mut::<4>() {
         *sum = crc32fast::hash(rest).to_le_bytes();
     }
 }
 
 /// Whether the first four bytes are the checksum of the rest.
-pub(super) fn is_sealed(record: &[u8; LEN]) -> bool {
+pub(super) fn has_valid_checksum(record: &[u8; LEN]) -> bool {
     record
         .split_first_chunk::<4>()
         .is_some_and(|(sum, rest)| crc32fast::hash(rest) == u32::from_le_bytes(*sum))
@@ -132,21 +132,21 @@ pub(super) fn is_sealed(record: &[u8; LEN]) -> bool {
 mod tests {
     use super::*;
 
-    fn reports() -> [Report; 4] {
-        let usage = Usage {
+    fn reports() -> [InitReport; 4] {
+        let usage = ReapedUsage {
             user: Duration::from_micros(12_345),
             system: Duration::from_secs(7),
             max_rss_bytes: 1 << 40,
         };
         [
-            Report::Born(Born {
+            InitReport::InitStarted(InitIdentity {
                 pid: 4_000_000,
                 since_boot: Duration::from_millis(1_234_567),
                 pid_namespace: true,
             }),
-            Report::Started,
-            Report::Failed { stage: 7, errno: 2 },
-            Report::Ended {
+            InitReport::Started,
+            InitReport::Failed { stage: 7, errno: 2 },
+            InitReport::Ended {
                 status: 0x0300,
                 usage,
             },
@@ -156,27 +156,27 @@ mod tests {
     #[test]
     fn a_record_reads_back_as_it_was_written() {
         for report in reports() {
-            let (container, read) = Report::decode(&report.encode(u128::MAX - 1)).unwrap();
+            let (container, read) = InitReport::decode(&report.encode(u128::MAX - 1)).unwrap();
             assert_eq!(container, u128::MAX - 1);
             assert_eq!(format!("{read:?}"), format!("{report:?}"));
         }
-        assert!(Report::decode(&[0; LEN]).is_none());
+        assert!(InitReport::decode(&[0; LEN]).is_none());
     }
 
     #[test]
-    fn a_record_with_any_bit_turned_is_none() {
+    fn record_with_any_bit_flipped_is_rejected() {
         let record = reports()[3].encode(7);
         for bit in 0..LEN * 8 {
             let mut damaged = record;
             damaged[bit / 8] ^= 1 << (bit % 8);
-            assert!(Report::decode(&damaged).is_none(), "bit {bit}");
+            assert!(InitReport::decode(&damaged).is_none(), "bit {bit}");
         }
     }
 
     /// Records written by version 1, in hexadecimal. They must not change while an agent can be
     /// upgraded over tasks that version 1 started.
     #[test]
-    fn the_first_version_is_read_for_ever() {
+    fn version_1_records_stay_readable() {
         let golden = [
             "ce575755010401000700000000000000000000000000000000093d0000000000\
              c06fed711f010000000000000000000000000000000000000000000000000000",
@@ -189,7 +189,7 @@ mod tests {
                 let pair = std::str::from_utf8(pair).unwrap();
                 *place = u8::from_str_radix(pair, 16).unwrap();
             }
-            Report::decode(&record).unwrap()
+            InitReport::decode(&record).unwrap()
         });
         assert_eq!(
             format!("{read:?}"),

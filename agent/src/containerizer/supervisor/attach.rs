@@ -13,20 +13,20 @@ use std::time::Duration;
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg};
 use tokio::io::Interest;
 
-use super::super::protocol::messages::ENDING;
+use super::super::protocol::messages::TASK_EXITING;
 use super::super::sys;
 use super::error::SessionOpenError;
-use super::exec::{SessionInput, Sessions};
-use super::handle::Order;
-use super::terminal::Terminal;
+use super::exec::{SessionStarter, SessionStdin};
+use super::handle::ContainerizerCommand;
+use super::terminal::PtyMaster;
 use crate::core::ContainerId;
 
 /// The maximum length of the launcher's error message.
-const SENTENCE_MAX: usize = 1024;
+const ERROR_LEN_MAX: usize = 1024;
 /// The timeout for the launcher's reply.
-const PATIENCE: Duration = Duration::from_secs(10);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
-impl Sessions {
+impl SessionStarter {
     /// The input of the terminal of a container's task.
     ///
     /// # Errors
@@ -34,33 +34,35 @@ impl Sessions {
     pub(crate) async fn attach(
         &self,
         container: ContainerId,
-    ) -> Result<SessionInput, SessionOpenError> {
+    ) -> Result<SessionStdin, SessionOpenError> {
         let terminal = self
-            .terminal(|socket| Order::Attach(container, socket))
+            .terminal(|socket| ContainerizerCommand::Attach(container, socket))
             .await?;
-        let terminal = Terminal::of(terminal).map_err(failed)?;
-        Ok(SessionInput::Terminal(Arc::new(terminal)))
+        let terminal = PtyMaster::from_fd(terminal).map_err(failed)?;
+        Ok(SessionStdin::Terminal(Arc::new(terminal)))
     }
 
     /// Sends `order` to the launcher and returns the agent's side of the terminal in its reply.
     pub(super) async fn terminal(
         &self,
-        order: impl FnOnce(OwnedFd) -> Order,
+        order: impl FnOnce(OwnedFd) -> ContainerizerCommand,
     ) -> Result<OwnedFd, SessionOpenError> {
-        let (ours, theirs) = UnixStream::pair().map_err(failed)?;
-        ours.set_nonblocking(true).map_err(failed)?;
-        let ours = tokio::net::UnixStream::from_std(ours).map_err(failed)?;
-        self.orders
-            .send(order(theirs.into()))
+        let (agent_end, launcher_end) = UnixStream::pair().map_err(failed)?;
+        agent_end.set_nonblocking(true).map_err(failed)?;
+        let agent_end = tokio::net::UnixStream::from_std(agent_end).map_err(failed)?;
+        self.commands
+            .send(order(launcher_end.into()))
             .await
             .map_err(|_| SessionOpenError::AgentStopping)?;
-        let answer = ours.async_io(Interest::READABLE, || receive(&ours));
-        let answer = tokio::time::timeout(PATIENCE, answer)
+        let reply = agent_end.async_io(Interest::READABLE, || receive(&agent_end));
+        let reply = tokio::time::timeout(REPLY_TIMEOUT, reply)
             .await
-            .map_err(|_| SessionOpenError::LauncherTimeout { timeout: PATIENCE })?;
-        match answer.map_err(failed)? {
-            Answer::Terminal(terminal) => Ok(terminal),
-            Answer::Refused(message) => Err(SessionOpenError::Refused { message }),
+            .map_err(|_| SessionOpenError::LauncherTimeout {
+                timeout: REPLY_TIMEOUT,
+            })?;
+        match reply.map_err(failed)? {
+            TerminalReply::Terminal(terminal) => Ok(terminal),
+            TerminalReply::Refused(message) => Err(SessionOpenError::Refused { message }),
         }
     }
 }
@@ -69,29 +71,29 @@ fn failed(error: io::Error) -> SessionOpenError {
     SessionOpenError::Terminal { error }
 }
 
-enum Answer {
+enum TerminalReply {
     Terminal(OwnedFd),
     Refused(String),
 }
 
-fn receive(socket: &tokio::net::UnixStream) -> io::Result<Answer> {
-    let mut buffer = [0; SENTENCE_MAX];
+fn receive(socket: &tokio::net::UnixStream) -> io::Result<TerminalReply> {
+    let mut buffer = [0; ERROR_LEN_MAX];
     let mut control = nix::cmsg_space!([RawFd; 1]);
     let mut parts = [IoSliceMut::new(&mut buffer)];
     let flags = MsgFlags::MSG_CMSG_CLOEXEC | MsgFlags::MSG_DONTWAIT;
     let received = recvmsg::<()>(socket.as_raw_fd(), &mut parts, Some(&mut control), flags)?;
     for control in received.cmsgs()? {
-        if let ControlMessageOwned::ScmRights(numbers) = control
-            && let Some(number) = numbers.first()
+        if let ControlMessageOwned::ScmRights(fds) = control
+            && let Some(fd) = fds.first()
         {
-            return Ok(Answer::Terminal(sys::adopt_fd(*number)?));
+            return Ok(TerminalReply::Terminal(sys::adopt_fd(*fd)?));
         }
     }
     let n = received.bytes;
-    let sentence = String::from_utf8_lossy(buffer.get(..n).unwrap_or_default());
-    Ok(Answer::Refused(if sentence.is_empty() {
-        ENDING.to_owned()
+    let message = String::from_utf8_lossy(buffer.get(..n).unwrap_or_default());
+    Ok(TerminalReply::Refused(if message.is_empty() {
+        TASK_EXITING.to_owned()
     } else {
-        sentence.into_owned()
+        message.into_owned()
     }))
 }

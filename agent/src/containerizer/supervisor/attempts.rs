@@ -6,13 +6,13 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use super::launch_error::LaunchError;
-use super::user::User;
-use crate::core::Launch;
+use super::user::ContainerUser;
+use crate::core::ContainerLaunch;
 
 /// Prepares the sandbox of an earlier attempt for the next. Returns false if there is none.
 ///
 /// The task has had write access to it, so only names directly in it are touched.
-pub(super) fn reuse_sandbox(sandbox: &Path, launch: &Launch) -> io::Result<bool> {
+pub(super) fn reuse_sandbox(sandbox: &Path, launch: &ContainerLaunch) -> io::Result<bool> {
     let Some(attempt) = launch.attempt.as_ref().filter(|_| sandbox.is_dir()) else {
         return Ok(false);
     };
@@ -46,9 +46,12 @@ fn keep_previous(sandbox: &Path, name: &str) {
 }
 
 /// Enforces `Lifecycle.non_root` for the user that the image resolved.
-pub(super) fn check_non_root(launch: &Launch, user: &User) -> Result<(), LaunchError> {
+pub(super) fn check_non_root(
+    launch: &ContainerLaunch,
+    user: &ContainerUser,
+) -> Result<(), LaunchError> {
     let switched = user.switch.as_ref().map(|(uid, ..)| *uid);
-    let uid = switched.or_else(|| user.seems.map(|(uid, _)| uid));
+    let uid = switched.or_else(|| user.apparent_ids.map(|(uid, _)| uid));
     let uid = uid.unwrap_or_else(|| nix::unistd::geteuid().as_raw());
     if uid == 0 && launch.attempt.as_ref().is_some_and(|own| own.non_root) {
         return Err(LaunchError::RunsAsRoot);

@@ -11,17 +11,17 @@ use serde::Deserialize;
 /// The changes that a container needs for a device.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(super) struct Edits {
+pub(super) struct CdiEdits {
     /// `NAME=value` each.
     pub(super) env: Vec<String>,
-    pub(super) device_nodes: Vec<Node>,
-    pub(super) mounts: Vec<Mount>,
-    pub(super) hooks: Vec<Hook>,
+    pub(super) device_nodes: Vec<CdiDeviceNode>,
+    pub(super) mounts: Vec<CdiMount>,
+    pub(super) hooks: Vec<CdiHook>,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(super) struct Node {
+pub(super) struct CdiDeviceNode {
     pub(super) path: String,
     pub(super) host_path: Option<String>,
     #[serde(rename = "type")]
@@ -32,7 +32,7 @@ pub(super) struct Node {
 
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Mount {
+pub(super) struct CdiMount {
     pub(super) host_path: String,
     pub(super) container_path: String,
     #[serde(default)]
@@ -41,7 +41,7 @@ pub(super) struct Mount {
 
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Hook {
+pub(super) struct CdiHook {
     pub(super) hook_name: String,
     pub(super) path: String,
     #[serde(default)]
@@ -53,44 +53,44 @@ pub(super) struct Hook {
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Specification {
+struct CdiSpecification {
     kind: String,
-    devices: Vec<Entry>,
+    devices: Vec<CdiDevice>,
     #[serde(default)]
-    container_edits: Edits,
+    container_edits: CdiEdits,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Entry {
+struct CdiDevice {
     name: String,
-    container_edits: Edits,
+    container_edits: CdiEdits,
 }
 
 /// The GPUs of one vendor.
 #[derive(Debug)]
-pub(super) struct Gpus {
+pub(super) struct VendorGpus {
     /// The edits for a container with any of the GPUs.
-    pub(super) common: Edits,
+    pub(super) common: CdiEdits,
     /// The edits for each GPU, in the order of their numbers.
-    pub(super) each: Vec<Edits>,
+    pub(super) each: Vec<CdiEdits>,
 }
 
 /// The numbered devices of the kind `VENDOR/gpu`; `None` if no specification has any. Blocks.
 ///
 /// # Errors
 /// A specification cannot be read, or there are GPUs of several vendors.
-pub(super) fn gpus(directories: &[PathBuf]) -> Result<Option<Gpus>, DeviceGrantError> {
+pub(super) fn gpus(directories: &[PathBuf]) -> Result<Option<VendorGpus>, DeviceGrantError> {
     let mut by_kind = BTreeMap::new();
     for path in directories.iter().flat_map(|directory| files(directory)) {
         let specification =
             read(&path).map_err(|cause| DeviceGrantError::ReadCdi { path, cause })?;
         let entries = specification.devices.into_iter();
-        let numbered: BTreeMap<u32, Edits> = entries
+        let numbered: BTreeMap<u32, CdiEdits> = entries
             .filter_map(|entry| Some((entry.name.parse().ok()?, entry.container_edits)))
             .collect();
         if specification.kind.ends_with("/gpu") && !numbered.is_empty() {
-            let gpus = Gpus {
+            let gpus = VendorGpus {
                 common: specification.container_edits,
                 each: numbered.into_values().collect(),
             };
@@ -112,7 +112,7 @@ fn files(directory: &Path) -> Vec<PathBuf> {
     files
 }
 
-fn read(path: &Path) -> Result<Specification, CdiReadError> {
+fn read(path: &Path) -> Result<CdiSpecification, CdiReadError> {
     let text = fs::read_to_string(path)?;
     let text = text.trim_start_matches('\u{feff}');
     if path

@@ -5,13 +5,13 @@ use std::path::PathBuf;
 
 use tokio::task::AbortHandle;
 
-use super::super::protocol::messages::{Recover, Resize};
-use super::provision::Provided;
+use super::super::protocol::messages::{RecoverRequest, ResizeRequest};
+use super::provision::ProvisionedResources;
 use crate::core::{ContainerId, Nesting};
 
 /// The containers, by the number under which the launcher knows them.
 #[derive(Debug, Default)]
-pub(in super::super) struct Live {
+pub(in super::super) struct LiveContainers {
     n_numbers: u64,
     numbers: BTreeMap<ContainerId, u64>,
     containers: BTreeMap<u64, LiveContainer>,
@@ -25,7 +25,7 @@ pub(in super::super) struct LiveContainer {
     /// The run of the default executor that it belongs to.
     run: Option<ContainerId>,
     /// Its parent container, if it is nested.
-    beside: Option<ContainerId>,
+    parent: Option<ContainerId>,
     /// Set while files are fetched.
     pub(super) fetch: Option<AbortHandle>,
     /// Whether it was sent to a launcher, in this run or an earlier one.
@@ -38,24 +38,24 @@ pub(in super::super) struct LiveContainer {
     /// The limit and the usage in bytes, once its sandbox has exceeded the limit.
     pub(super) disk_exceeded: Option<(u64, u64)>,
     /// The strongest action requested so far, for resending to a new launcher.
-    pub(in super::super) asked: Asked,
+    pub(in super::super) requested: RequestedAction,
     /// Its new resource limits, if they changed before it was launched.
-    pub(super) resized: Option<Resize>,
+    pub(super) resized: Option<ResizeRequest>,
     /// Whether an image or a network was requested for it or has been provided.
     pub(super) is_provisioned: bool,
     /// The image and network that were provided.
-    pub(super) provided: Option<Provided>,
+    pub(super) provided: Option<ProvisionedResources>,
 }
 
 /// The action requested for a container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(in super::super) enum Asked {
+pub(in super::super) enum RequestedAction {
     Run,
     Terminate,
     Destroy,
 }
 
-impl Live {
+impl LiveContainers {
     /// Adds a container, which may already be launched.
     pub(in super::super) fn add(
         &mut self,
@@ -71,14 +71,14 @@ impl Live {
             id: id.clone(),
             sandbox,
             run: run.cloned(),
-            beside: nested.map(|nesting| nesting.parent.clone()),
+            parent: nested.map(|nesting| nesting.parent.clone()),
             fetch: None,
             launched,
             ended: false,
             disk_limit_bytes: None,
             disk_used_bytes: None,
             disk_exceeded: None,
-            asked: Asked::Run,
+            requested: RequestedAction::Run,
             resized: None,
             is_provisioned: false,
             provided: None,
@@ -109,7 +109,11 @@ impl Live {
     }
 
     /// Records the size of a sandbox; true if its container runs and exceeds `limit`.
-    pub(super) fn note_disk(&mut self, id: &ContainerId, (limit, used): (u64, u64)) -> bool {
+    pub(super) fn record_disk_usage(
+        &mut self,
+        id: &ContainerId,
+        (limit, used): (u64, u64),
+    ) -> bool {
         let Some((_, container)) = self.get(id).filter(|(_, container)| !container.ended) else {
             return false;
         };
@@ -128,9 +132,9 @@ impl Live {
     }
 
     /// Records the action requested for a container, before it is carried out.
-    pub(in super::super) fn ask(&mut self, id: &ContainerId, asked: Asked) {
+    pub(in super::super) fn request(&mut self, id: &ContainerId, action: RequestedAction) {
         if let Some((_, container)) = self.get(id) {
-            container.asked = container.asked.max(asked);
+            container.requested = container.requested.max(action);
         }
     }
 
@@ -147,33 +151,33 @@ impl Live {
     }
 
     /// Removes all containers.
-    pub(in super::super) fn take(&mut self) -> impl Iterator<Item = LiveContainer> + use<> {
+    pub(in super::super) fn drain(&mut self) -> impl Iterator<Item = LiveContainer> + use<> {
         self.numbers.clear();
         std::mem::take(&mut self.containers).into_values()
     }
 
     /// The containers that a launcher must recover. This includes those whose exit is not persisted
     /// yet, which the journal must keep until then.
-    pub(super) fn to_recover(&self) -> Vec<Recover> {
+    pub(super) fn to_recover(&self) -> Vec<RecoverRequest> {
         let launched = self.containers.iter().filter(|(_, c)| c.launched);
         launched
-            .map(|(number, container)| Recover {
+            .map(|(number, container)| RecoverRequest {
                 id: *number,
                 name: container.id.as_str().to_owned(),
                 parent: container.run.as_ref().map(|id| id.as_str().to_owned()),
-                beside: container.beside.as_ref().map(|id| id.as_str().to_owned()),
+                beside: container.parent.as_ref().map(|id| id.as_str().to_owned()),
             })
             .collect()
     }
 
     /// The actions requested for running containers, for a launcher that may not have received
     /// them.
-    pub(in super::super) fn asked(&self) -> Vec<(u64, Asked)> {
+    pub(in super::super) fn requested_actions(&self) -> Vec<(u64, RequestedAction)> {
         let running = self
             .containers
             .iter()
             .filter(|(_, c)| c.launched && !c.ended);
-        running.map(|(number, c)| (*number, c.asked)).collect()
+        running.map(|(number, c)| (*number, c.requested)).collect()
     }
 
     /// The containers whose launch was in transit when the launcher was lost: neither launched nor

@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 
 use nix::sys::stat::makedev;
 
-use super::super::protocol::device::{Device, Hook};
-use super::cdi::{self, Edits, Gpus, Node};
+use super::super::protocol::device::{Device, OciHook};
+use super::cdi::{self, CdiDeviceNode, CdiEdits, VendorGpus};
 use super::error::DeviceGrantError;
-use crate::core::Launch;
-use crate::core::confinement::{Source, Volume, is_inside};
-use crate::core::gpus::{Assigned, CUDA_DEVICES, VARIABLES};
+use crate::core::ContainerLaunch;
+use crate::core::confinement::{ContainerVolume, MountSource, is_inside};
+use crate::core::gpus::{AssignedGpus, CUDA_DEVICES, VARIABLES};
 use crate::isolation::IsolatorSettings;
 
 /// The devices that every user of an NVIDIA GPU needs.
@@ -29,9 +29,9 @@ const HOOK_SECONDS: u64 = 60;
 
 /// The device files and hooks that the launcher must set up for a container.
 #[derive(Debug, Default)]
-pub(crate) struct Granted {
+pub(crate) struct GrantedDevices {
     pub(super) devices: Vec<Device>,
-    pub(super) hooks: Vec<Hook>,
+    pub(super) hooks: Vec<OciHook>,
 }
 
 /// Finds a container's devices, and adds their mounts and variables to `launch`. Without `isolated`,
@@ -40,11 +40,11 @@ pub(crate) struct Granted {
 /// # Errors
 /// A device is missing or not allowed.
 pub(super) fn grant(
-    launch: &mut Launch,
+    launch: &mut ContainerLaunch,
     settings: &IsolatorSettings,
     isolated: bool,
-) -> Result<Granted, DeviceGrantError> {
-    let mut granted = Granted::default();
+) -> Result<GrantedDevices, DeviceGrantError> {
+    let mut granted = GrantedDevices::default();
     if launch.nested.is_some() {
         return Ok(granted);
     }
@@ -68,7 +68,7 @@ pub(super) fn grant(
         {
             granted.apply(edits, launch)?;
         }
-        let names = of_job(&assigned, &settings.job_gpus)?;
+        let names = job_gpu_names(&assigned, &settings.job_gpus)?;
         for variable in VARIABLES {
             set(launch, variable, &names);
         }
@@ -78,8 +78,8 @@ pub(super) fn grant(
         return Ok(granted);
     };
     let numbers = match assigned {
-        Assigned::Numbers(numbers) => numbers,
-        Assigned::All => (0..gpus.each.len()).collect(),
+        AssignedGpus::Numbers(numbers) => numbers,
+        AssignedGpus::All => (0..gpus.each.len()).collect(),
     };
     granted.apply(&gpus.common, launch)?;
     for number in &numbers {
@@ -98,8 +98,8 @@ pub(super) fn grant(
 }
 
 /// The names of the assigned GPUs among those of the agent's batch job.
-fn of_job(assigned: &Assigned, job: &[String]) -> Result<String, DeviceGrantError> {
-    let Assigned::Numbers(numbers) = assigned else {
+fn job_gpu_names(assigned: &AssignedGpus, job: &[String]) -> Result<String, DeviceGrantError> {
+    let AssignedGpus::Numbers(numbers) = assigned else {
         return Ok(job.join(","));
     };
     let names: Option<Vec<&str>> = numbers.iter().map(|n| Some(&**job.get(*n)?)).collect();
@@ -108,9 +108,13 @@ fn of_job(assigned: &Assigned, job: &[String]) -> Result<String, DeviceGrantErro
         .ok_or(DeviceGrantError::MoreGpusThanJob { count: job.len() })
 }
 
-impl Granted {
+impl GrantedDevices {
     /// A task without an image has the host's driver already, and gets only the device files.
-    fn apply(&mut self, edits: &Edits, launch: &mut Launch) -> Result<(), DeviceGrantError> {
+    fn apply(
+        &mut self,
+        edits: &CdiEdits,
+        launch: &mut ContainerLaunch,
+    ) -> Result<(), DeviceGrantError> {
         for node in &edits.device_nodes {
             self.devices.push(device_of(node)?);
         }
@@ -120,11 +124,11 @@ impl Granted {
         for (name, value) in edits.env.iter().filter_map(|entry| entry.split_once('=')) {
             set(launch, name, value);
         }
-        let mounts = edits.mounts.iter().map(|mount| Volume {
+        let mounts = edits.mounts.iter().map(|mount| ContainerVolume {
             container_path: mount.container_path.clone(),
             read_only: mount.options.iter().any(|option| option == "ro"),
             populate: false,
-            source: Some(Source::Driver(mount.host_path.clone())),
+            source: Some(MountSource::Driver(mount.host_path.clone())),
         });
         launch.confinement.volumes.extend(mounts);
         for hook in &edits.hooks {
@@ -133,7 +137,7 @@ impl Granted {
                     name: hook.hook_name.clone(),
                 });
             }
-            self.hooks.push(Hook {
+            self.hooks.push(OciHook {
                 path: hook.path.clone(),
                 args: hook.args.clone(),
                 env: hook.env.clone(),
@@ -144,7 +148,7 @@ impl Granted {
     }
 }
 
-fn set(launch: &mut Launch, name: &str, value: &str) {
+fn set(launch: &mut ContainerLaunch, name: &str, value: &str) {
     launch.environment.retain(|(known, _)| known != name);
     launch.environment.push((name.to_owned(), value.to_owned()));
 }
@@ -180,7 +184,7 @@ fn device(host: &Path, path: &str) -> Result<Device, DeviceGrantError> {
     })
 }
 
-fn device_of(node: &Node) -> Result<Device, DeviceGrantError> {
+fn device_of(node: &CdiDeviceNode) -> Result<Device, DeviceGrantError> {
     if !node.path.strip_prefix("/dev/").is_some_and(is_inside) {
         return Err(DeviceGrantError::CdiDeviceOutsideDev {
             path: node.path.clone(),
@@ -198,20 +202,20 @@ fn device_of(node: &Node) -> Result<Device, DeviceGrantError> {
 }
 
 /// The NVIDIA devices of a host without a CDI specification.
-fn nvidia(dev: &Path) -> Option<Gpus> {
-    let edits = |names: Vec<String>| Edits {
+fn nvidia(dev: &Path) -> Option<VendorGpus> {
+    let edits = |names: Vec<String>| CdiEdits {
         device_nodes: (names.into_iter())
-            .map(|name| Node {
+            .map(|name| CdiDeviceNode {
                 path: format!("/dev/{name}"),
                 host_path: Some(dev.join(name).to_string_lossy().into_owned()),
-                ..Node::default()
+                ..CdiDeviceNode::default()
             })
             .collect(),
-        ..Edits::default()
+        ..CdiEdits::default()
     };
     let numbers = crate::gpus::nvidia_numbers(dev);
     let common = NVIDIA_COMMON.iter().filter(|name| dev.join(name).exists());
-    (!numbers.is_empty()).then(|| Gpus {
+    (!numbers.is_empty()).then(|| VendorGpus {
         common: edits(common.map(|name| (*name).to_owned()).collect()),
         each: (numbers.iter())
             .map(|number| edits(vec![format!("nvidia{number}")]))
@@ -227,11 +231,14 @@ mod tests {
     fn in_a_batch_job_tasks_get_only_the_gpus_of_the_job() {
         let job = ["2".to_owned(), "GPU-c4a6".to_owned()];
         assert_eq!(
-            of_job(&Assigned::Numbers(vec![1]), &job).unwrap(),
+            job_gpu_names(&AssignedGpus::Numbers(vec![1]), &job).unwrap(),
             "GPU-c4a6"
         );
-        assert_eq!(of_job(&Assigned::All, &job).unwrap(), "2,GPU-c4a6");
-        assert!(of_job(&Assigned::Numbers(vec![0, 2]), &job).is_err());
+        assert_eq!(
+            job_gpu_names(&AssignedGpus::All, &job).unwrap(),
+            "2,GPU-c4a6"
+        );
+        assert!(job_gpu_names(&AssignedGpus::Numbers(vec![0, 2]), &job).is_err());
     }
 
     #[test]

@@ -15,14 +15,14 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 
-use super::containers::Live;
-use super::handle::Order;
+use super::containers::LiveContainers;
+use super::handle::ContainerizerCommand;
 use super::provision::Provisioner;
 
 /// Periodically measures every sandbox that has a limit, one at a time.
 pub(in super::super) async fn watch(
-    live: Arc<Mutex<Live>>,
-    orders: mpsc::Sender<Order>,
+    live: Arc<Mutex<LiveContainers>>,
+    commands: mpsc::Sender<ContainerizerCommand>,
     provisioner: Provisioner,
     interval: Duration,
 ) {
@@ -34,10 +34,12 @@ pub(in super::super) async fn watch(
             .with_disk_limit();
         for (id, sandbox, limit, has_image) in limited {
             // Changes to the image's files count towards the limit too.
-            let changes = has_image.then(|| provisioner.changes(&id));
+            let changes = has_image.then(|| provisioner.upper_dir(&id));
             let measure = move || {
-                let folders = std::iter::once(&sandbox).chain(&changes);
-                folders.map(|folder| used_bytes(folder)).sum::<u64>()
+                let directories = std::iter::once(&sandbox).chain(&changes);
+                directories
+                    .map(|directory| used_bytes(directory))
+                    .sum::<u64>()
             };
             let Ok(used) = spawn_blocking(measure).await else {
                 continue;
@@ -45,12 +47,16 @@ pub(in super::super) async fn watch(
             let exceeds = live
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)
-                .note_disk(&id, (limit, used));
+                .record_disk_usage(&id, (limit, used));
             if !exceeds {
                 continue;
             }
             tracing::info!(container = %id, limit, used, "a sandbox exceeds its disk limit");
-            if orders.send(Order::Destroy(id)).await.is_err() {
+            if commands
+                .send(ContainerizerCommand::Destroy(id))
+                .await
+                .is_err()
+            {
                 return;
             }
         }
@@ -59,16 +65,16 @@ pub(in super::super) async fn watch(
 
 /// The disk space that a directory uses on its own file system, in bytes of allocated blocks. Hard
 /// links to one file count once.
-fn used_bytes(folder: &Path) -> u64 {
-    let Ok(root) = fs::symlink_metadata(folder) else {
+fn used_bytes(directory: &Path) -> u64 {
+    let Ok(root) = fs::symlink_metadata(directory) else {
         return 0;
     };
     let mut seen = BTreeSet::new();
-    let mut open: Vec<PathBuf> = vec![folder.to_owned()];
+    let mut open: Vec<PathBuf> = vec![directory.to_owned()];
     let mut used = 0_u64;
-    while let Some(folder) = open.pop() {
+    while let Some(directory) = open.pop() {
         // A directory that is unreadable or was just deleted is not counted.
-        let Ok(entries) = fs::read_dir(&folder) else {
+        let Ok(entries) = fs::read_dir(&directory) else {
             continue;
         };
         for entry in entries.flatten() {
@@ -96,16 +102,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn links_lead_nowhere_and_second_names_cost_nothing() {
-        let folder = tempfile::tempdir().unwrap();
+    fn symlinks_are_not_followed_and_hard_links_count_once() {
+        let directory = tempfile::tempdir().unwrap();
         let data = vec![1; 100_000];
-        fs::create_dir(folder.path().join("deep")).unwrap();
-        fs::write(folder.path().join("deep/file"), &data).unwrap();
-        let before = used_bytes(folder.path());
+        fs::create_dir(directory.path().join("deep")).unwrap();
+        fs::write(directory.path().join("deep/file"), &data).unwrap();
+        let before = used_bytes(directory.path());
         assert!(before >= 100_000, "{before}");
-        fs::hard_link(folder.path().join("deep/file"), folder.path().join("same")).unwrap();
-        std::os::unix::fs::symlink("/usr", folder.path().join("usr")).unwrap();
-        let after = used_bytes(folder.path());
+        fs::hard_link(
+            directory.path().join("deep/file"),
+            directory.path().join("same"),
+        )
+        .unwrap();
+        std::os::unix::fs::symlink("/usr", directory.path().join("usr")).unwrap();
+        let after = used_bytes(directory.path());
         assert!(after < before + 20_000, "{before} {after}");
     }
 }

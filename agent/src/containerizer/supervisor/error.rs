@@ -85,7 +85,7 @@ fn sandbox_advice(error: &io::Error) -> &'static str {
 /// Why a container cannot get its devices or GPUs.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DeviceGrantError {
-    #[error("{}", Isolator::LinuxDevices.lacks("a device at a different path in the container"))]
+    #[error("{}", Isolator::LinuxDevices.inactive_message("a device at a different path in the container"))]
     NeedsDevicesIsolator,
     #[error(
         "the device {path} is missing on this agent or not allowed for tasks; the \
@@ -149,7 +149,7 @@ pub(crate) enum CdiReadError {
 /// Why an image cannot be pulled, opened or made into a container's root file system.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ImageProvisionError {
-    #[error("{}", Isolator::FilesystemLinux.lacks("an image"))]
+    #[error("{}", Isolator::FilesystemLinux.inactive_message("an image"))]
     NeedsFilesystemIsolator,
     #[error("cannot read the task's registry credentials: {error}")]
     TaskLogin { error: serde_json::Error },

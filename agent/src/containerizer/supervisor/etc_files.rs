@@ -7,9 +7,9 @@ use std::path::Path;
 use allotment_images::run_options::HOST_GATEWAY;
 use allotment_network::Dns;
 
-use crate::core::Launch;
-use crate::core::confinement::{Source, Volume};
-use crate::core::network::Network;
+use crate::core::ContainerLaunch;
+use crate::core::confinement::{ContainerVolume, MountSource};
+use crate::core::network::ContainerNetworkSpec;
 
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 
@@ -21,17 +21,17 @@ const STANDARD_HOSTS: &str = "127.0.0.1\tlocalhost\n\
                               ff02::2\tip6-allrouters\n";
 
 /// Files that a container finds in `/etc`.
-pub(super) struct Files {
+pub(super) struct EtcFiles {
     pub(super) hostname: String,
     /// The name and contents of each.
     pub(super) texts: [(&'static str, String); 3],
 }
 
-impl Files {
+impl EtcFiles {
     /// `addresses` and `dns` are those of the container's own network, if it has one. Blocks.
     pub(super) fn of(
         hostname: Option<&str>,
-        network: &Network,
+        network: &ContainerNetworkSpec,
         (addresses, gateway): (Option<&[IpAddr]>, Option<IpAddr>),
         dns: Option<Dns>,
     ) -> Self {
@@ -71,7 +71,7 @@ impl Files {
                 ("hostname", format!("{hostname}\n")),
                 (
                     "resolv.conf",
-                    overridden(&resolv, &asked_dns(network, &resolv)),
+                    overridden(&resolv, &requested_dns(network, &resolv)),
                 ),
             ],
             hostname,
@@ -80,40 +80,40 @@ impl Files {
 }
 
 /// Whether the host's `resolv.conf` can be covered for a task without an image. Blocks.
-pub(super) fn can_cover_resolv_conf(launch: &Launch) -> bool {
+pub(super) fn can_cover_resolv_conf(launch: &ContainerLaunch) -> bool {
     let mut volumes = launch.confinement.volumes.iter();
     !volumes.any(|volume| Path::new(RESOLV_CONF).starts_with(&volume.container_path))
         && Path::new(RESOLV_CONF).is_file()
 }
 
 /// A `resolv.conf` for a task without an image.
-pub(super) fn resolv_conf_volume(dns: &Dns) -> Volume {
-    Volume {
+pub(super) fn resolv_conf_volume(dns: &Dns) -> ContainerVolume {
+    ContainerVolume {
         container_path: RESOLV_CONF.to_owned(),
         read_only: true,
         populate: false,
-        source: Some(Source::Secret(resolv(dns).into_bytes())),
+        source: Some(MountSource::Secret(resolv(dns).into_bytes())),
     }
 }
 
 /// The DNS settings that replace lines of `resolv`, the file that the container would otherwise
 /// have.
-fn asked_dns(network: &Network, resolv: &str) -> Dns {
-    let mut asked = network.dns.clone();
-    let has_domains = asked.search.iter().any(|domain| domain != ".");
-    if network.keeps_search && has_domains && asked.servers.is_empty() {
+fn requested_dns(network: &ContainerNetworkSpec, resolv: &str) -> Dns {
+    let mut requested = network.dns.clone();
+    let has_domains = requested.search.iter().any(|domain| domain != ".");
+    if network.keeps_search && has_domains && requested.servers.is_empty() {
         let lines = resolv.lines().map(str::split_whitespace);
         let mut searches = lines.filter_map(|mut words| {
             matches!(words.next(), Some("search" | "domain")).then_some(words)
         });
         for domain in searches.next_back().into_iter().flatten() {
-            let mut known = asked.search.iter().chain(&network.scope.search);
+            let mut known = requested.search.iter().chain(&network.scope.search);
             if !known.any(|known| known == domain) {
-                asked.search.push(domain.to_owned());
+                requested.search.push(domain.to_owned());
             }
         }
     }
-    asked
+    requested
 }
 
 fn own_hosts(hostname: &str, domain: Option<&str>, addresses: &[IpAddr]) -> String {
@@ -145,15 +145,15 @@ fn resolv(dns: &Dns) -> String {
 }
 
 /// Servers, search domains and options each replace only their own lines of a `resolv.conf`.
-fn overridden(text: &str, asked: &Dns) -> String {
+fn overridden(text: &str, requested: &Dns) -> String {
     let is_kept = |line: &&str| match line.split_whitespace().next() {
-        Some("nameserver") => asked.servers.is_empty(),
-        Some("search" | "domain") => asked.search.is_empty(),
-        Some("options") => asked.options.is_empty(),
+        Some("nameserver") => requested.servers.is_empty(),
+        Some("search" | "domain") => requested.search.is_empty(),
+        Some("options") => requested.options.is_empty(),
         _ => true,
     };
     let kept = text.lines().filter(is_kept).map(|line| format!("{line}\n"));
-    kept.collect::<String>() + &resolv(asked)
+    kept.collect::<String>() + &resolv(requested)
 }
 
 #[cfg(test)]
@@ -177,15 +177,18 @@ mod tests {
 
     #[test]
     fn a_task_of_a_group_searches_its_own_domains_and_then_the_hosts() {
-        let mut network = Network {
+        let mut network = ContainerNetworkSpec {
             keeps_search: true,
-            ..Network::default()
+            ..ContainerNetworkSpec::default()
         };
         network.dns.search = vec!["svc.zone".to_owned(), "b".to_owned()];
         network.scope.search = vec!["f.allot".to_owned()];
         let usual = "nameserver 10.213.0.1\nsearch f.allot a b\n";
-        assert_eq!(asked_dns(&network, usual).search, ["svc.zone", "b", "a"]);
+        assert_eq!(
+            requested_dns(&network, usual).search,
+            ["svc.zone", "b", "a"]
+        );
         network.dns.servers = vec![[192, 0, 2, 1].into()];
-        assert_eq!(asked_dns(&network, usual).search, ["svc.zone", "b"]);
+        assert_eq!(requested_dns(&network, usual).search, ["svc.zone", "b"]);
     }
 }

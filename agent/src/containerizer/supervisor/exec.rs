@@ -18,10 +18,10 @@ use tokio::task::spawn_blocking;
 
 pub(crate) use super::super::sys::WindowSize;
 use super::error::SessionOpenError;
-use super::handle::Order;
-use super::terminal::Terminal;
-use super::user::User;
-use crate::core::Launch;
+use super::handle::ContainerizerCommand;
+use super::terminal::PtyMaster;
+use super::user::ContainerUser;
+use crate::core::ContainerLaunch;
 
 /// The number of bytes read at a time.
 const CHUNK_LEN: usize = 32 * 1024;
@@ -33,7 +33,7 @@ const END_OF_INPUT: &[u8] = &[4];
 
 /// The standard streams of a session's program.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Stdio {
+pub(crate) enum SessionStdio {
     /// Empty stdin, and one pipe for stdout and stderr.
     Captured,
     /// One pipe for each stream. Without `stdin`, the input is empty.
@@ -53,36 +53,36 @@ pub(in super::super) enum SessionEvent {
     /// Its program could not be started; holds the error message.
     Refused(String),
     /// Its program and all descendants have exited; holds the wait status.
-    Left(i32),
+    Exited(i32),
     /// It was killed with the launcher, or there is no launcher.
     Lost,
 }
 
 /// The writer for the stdin of a session's program.
 #[derive(Debug)]
-pub(crate) enum SessionInput {
+pub(crate) enum SessionStdin {
     None,
     Pipe(pipe::Sender),
-    Terminal(Arc<Terminal>),
+    Terminal(Arc<PtyMaster>),
 }
 
 /// The output and exit status of a session's program. Dropping this closes the session.
 #[derive(Debug)]
 pub(crate) struct SessionOutput {
-    outputs: Outputs,
+    outputs: SessionOutputStreams,
     events: mpsc::Receiver<SessionEvent>,
     /// Whether any output stream still has a writer.
     open: bool,
-    left: Option<i32>,
+    exit_status: Option<i32>,
 }
 
 /// The next output or the final status of a session.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Heard {
+pub(crate) enum SessionOutputEvent {
     /// Output from its program.
-    Wrote(Source, Bytes),
+    Output(OutputStreamKind, Bytes),
     /// Its program exited with this wait status, and all its output has been delivered.
-    Left(i32),
+    Exited(i32),
     /// Its program could not be started; holds the error message.
     Refused(String),
     /// It was killed with the launcher, or there is no launcher.
@@ -90,33 +90,33 @@ pub(crate) enum Heard {
 }
 
 #[derive(Debug)]
-enum Outputs {
+enum SessionOutputStreams {
     Pipes {
         stdout: Option<pipe::Receiver>,
         stderr: Option<pipe::Receiver>,
     },
-    Terminal(Option<Arc<Terminal>>),
+    Terminal(Option<Arc<PtyMaster>>),
 }
 
 /// One of a program's output streams.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Source {
+pub(crate) enum OutputStreamKind {
     Stdout,
     Stderr,
 }
 
 /// An additional program in a running container.
 #[derive(Debug)]
-pub(crate) struct Session {
-    pub(crate) input: SessionInput,
+pub(crate) struct ExecSession {
+    pub(crate) input: SessionStdin,
     pub(crate) output: SessionOutput,
 }
 
 /// A request to start a session.
 #[derive(Debug)]
-pub(crate) struct Entering {
-    pub(in super::super) launch: Launch,
-    pub(in super::super) user: User,
+pub(crate) struct SessionStartRequest {
+    pub(in super::super) launch: ContainerLaunch,
+    pub(in super::super) user: ContainerUser,
     pub(in super::super) streams: [OwnedFd; 3],
     pub(in super::super) terminal: bool,
     pub(in super::super) events: mpsc::Sender<SessionEvent>,
@@ -124,12 +124,12 @@ pub(crate) struct Entering {
 
 /// Starts sessions; cheap to clone.
 #[derive(Debug, Clone)]
-pub(crate) struct Sessions {
-    pub(in super::super) orders: mpsc::Sender<Order>,
+pub(crate) struct SessionStarter {
+    pub(in super::super) commands: mpsc::Sender<ContainerizerCommand>,
     pub(super) switch_user: bool,
 }
 
-impl Sessions {
+impl SessionStarter {
     /// Starts the program of `launch` in its container, which must be running.
     ///
     /// # Errors
@@ -137,94 +137,100 @@ impl Sessions {
     /// as events.
     pub(crate) async fn enter(
         &self,
-        launch: Launch,
-        stdio: Stdio,
-    ) -> Result<Session, SessionOpenError> {
+        launch: ContainerLaunch,
+        stdio: SessionStdio,
+    ) -> Result<ExecSession, SessionOpenError> {
         // The users of a container with an image are already recorded.
         let name = launch.user.clone().filter(|_| launch.image.is_none());
         let switch_user = self.switch_user;
-        let user = spawn_blocking(move || User::find(name.as_deref(), switch_user)).await??;
+        let user =
+            spawn_blocking(move || ContainerUser::find(name.as_deref(), switch_user)).await??;
         let failed = |error| SessionOpenError::Streams { error };
         let terminal = match stdio {
             // If the container cannot supply one, a host terminal works too, without a name there.
-            Stdio::Terminal(_) => {
-                let order = |socket| Order::OpenTerminal(launch.container.clone(), socket);
+            SessionStdio::Terminal(_) => {
+                let order =
+                    |socket| ContainerizerCommand::OpenTerminal(launch.container.clone(), socket);
                 self.terminal(order).await.ok()
             }
-            Stdio::Captured | Stdio::Pipes { .. } => None,
+            SessionStdio::Captured | SessionStdio::Pipes { .. } => None,
         };
         let (input, outputs, streams) = open(stdio, terminal).map_err(failed)?;
-        let (events, said) = mpsc::channel(EVENTS_MAX);
-        let entering = Entering {
+        let (events, event_receiver) = mpsc::channel(EVENTS_MAX);
+        let request = SessionStartRequest {
             launch,
             user,
             streams,
-            terminal: matches!(stdio, Stdio::Terminal(_)),
+            terminal: matches!(stdio, SessionStdio::Terminal(_)),
             events,
         };
-        self.order(entering).await?;
+        self.send_request(request).await?;
         let output = SessionOutput {
             outputs,
-            events: said,
+            events: event_receiver,
             open: true,
-            left: None,
+            exit_status: None,
         };
-        Ok(Session { input, output })
+        Ok(ExecSession { input, output })
     }
 
-    async fn order(&self, entering: Entering) -> Result<(), SessionOpenError> {
-        let order = Order::Enter(Box::new(entering));
-        let sent = self.orders.send(order).await;
+    async fn send_request(&self, request: SessionStartRequest) -> Result<(), SessionOpenError> {
+        let order = ContainerizerCommand::Enter(Box::new(request));
+        let sent = self.commands.send(order).await;
         sent.map_err(|_| SessionOpenError::AgentStopping)
     }
 }
 
 /// Creates the agent's and the program's ends of the streams.
 fn open(
-    stdio: Stdio,
+    stdio: SessionStdio,
     terminal: Option<OwnedFd>,
-) -> io::Result<(SessionInput, Outputs, [OwnedFd; 3])> {
-    let nothing = || std::fs::File::open("/dev/null").map(OwnedFd::from);
+) -> io::Result<(SessionStdin, SessionOutputStreams, [OwnedFd; 3])> {
+    let null = || std::fs::File::open("/dev/null").map(OwnedFd::from);
     let reading = || -> io::Result<_> {
-        let (ours, theirs) = pipe2(OFlag::O_CLOEXEC)?;
-        Ok((pipe::Receiver::from_owned_fd(ours)?, theirs))
+        let (agent_end, program_end) = pipe2(OFlag::O_CLOEXEC)?;
+        Ok((pipe::Receiver::from_owned_fd(agent_end)?, program_end))
     };
     Ok(match stdio {
-        Stdio::Captured => {
+        SessionStdio::Captured => {
             let (stdout, out) = reading()?;
             let err = out.try_clone()?;
-            let output = Outputs::Pipes {
+            let output = SessionOutputStreams::Pipes {
                 stdout: Some(stdout),
                 stderr: None,
             };
-            (SessionInput::None, output, [nothing()?, out, err])
+            (SessionStdin::None, output, [null()?, out, err])
         }
-        Stdio::Pipes { stdin } => {
+        SessionStdio::Pipes { stdin } => {
             let ((stdout, out), (stderr, err)) = (reading()?, reading()?);
-            let output = Outputs::Pipes {
+            let output = SessionOutputStreams::Pipes {
                 stdout: Some(stdout),
                 stderr: Some(stderr),
             };
-            let (input, theirs) = if stdin {
-                let (theirs, ours) = pipe2(OFlag::O_CLOEXEC)?;
-                let ours = pipe::Sender::from_owned_fd(ours)?;
-                (SessionInput::Pipe(ours), theirs)
+            let (input, program_end) = if stdin {
+                let (program_end, agent_end) = pipe2(OFlag::O_CLOEXEC)?;
+                let agent_end = pipe::Sender::from_owned_fd(agent_end)?;
+                (SessionStdin::Pipe(agent_end), program_end)
             } else {
-                (SessionInput::None, nothing()?)
+                (SessionStdin::None, null()?)
             };
-            (input, output, [theirs, out, err])
+            (input, output, [program_end, out, err])
         }
-        Stdio::Terminal(size) => {
-            let (terminal, theirs) = Terminal::open(terminal, size)?;
+        SessionStdio::Terminal(size) => {
+            let (terminal, program_end) = PtyMaster::open(terminal, size)?;
             let terminal = Arc::new(terminal);
-            let streams = [theirs.try_clone()?, theirs.try_clone()?, theirs];
-            let output = Outputs::Terminal(Some(Arc::clone(&terminal)));
-            (SessionInput::Terminal(terminal), output, streams)
+            let streams = [
+                program_end.try_clone()?,
+                program_end.try_clone()?,
+                program_end,
+            ];
+            let output = SessionOutputStreams::Terminal(Some(Arc::clone(&terminal)));
+            (SessionStdin::Terminal(terminal), output, streams)
         }
     })
 }
 
-impl SessionInput {
+impl SessionStdin {
     /// Writes bytes and returns when the program's pipe or terminal has accepted them. An error
     /// means that the program no longer reads.
     pub(crate) async fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
@@ -258,33 +264,35 @@ impl SessionOutput {
     ///
     /// # Errors
     /// The reason why it will never start.
-    pub(crate) async fn started(&mut self) -> Result<(), Heard> {
+    pub(crate) async fn started(&mut self) -> Result<(), SessionOutputEvent> {
         match self.events.recv().await {
             Some(SessionEvent::Started) => Ok(()),
-            Some(SessionEvent::Refused(why)) => Err(Heard::Refused(why)),
-            Some(SessionEvent::Left(_) | SessionEvent::Lost) | None => Err(Heard::Lost),
+            Some(SessionEvent::Refused(why)) => Err(SessionOutputEvent::Refused(why)),
+            Some(SessionEvent::Exited(_) | SessionEvent::Lost) | None => {
+                Err(SessionOutputEvent::Lost)
+            }
         }
     }
 
-    /// The next event. Every event except `Wrote` is the last. Cancel-safe.
-    pub(crate) async fn next(&mut self) -> Heard {
+    /// The next event. Every event except `Output` is the last. Cancel-safe.
+    pub(crate) async fn next(&mut self) -> SessionOutputEvent {
         loop {
-            if let Some(status) = self.left {
-                return match self.outputs.rest() {
-                    Some((source, bytes)) => Heard::Wrote(source, bytes),
-                    None => Heard::Left(status),
+            if let Some(status) = self.exit_status {
+                return match self.outputs.read_remaining() {
+                    Some((source, bytes)) => SessionOutputEvent::Output(source, bytes),
+                    None => SessionOutputEvent::Exited(status),
                 };
             }
             tokio::select! {
                 biased;
                 event = self.events.recv() => match event {
                     Some(SessionEvent::Started) => {}
-                    Some(SessionEvent::Left(status)) => self.left = Some(status),
-                    Some(SessionEvent::Refused(why)) => return Heard::Refused(why),
-                    Some(SessionEvent::Lost) | None => return Heard::Lost,
+                    Some(SessionEvent::Exited(status)) => self.exit_status = Some(status),
+                    Some(SessionEvent::Refused(why)) => return SessionOutputEvent::Refused(why),
+                    Some(SessionEvent::Lost) | None => return SessionOutputEvent::Lost,
                 },
                 chunk = self.outputs.next(), if self.open => match chunk {
-                    Some((source, bytes)) => return Heard::Wrote(source, bytes),
+                    Some((source, bytes)) => return SessionOutputEvent::Output(source, bytes),
                     None => self.open = false,
                 },
             }
@@ -292,20 +300,20 @@ impl SessionOutput {
     }
 }
 
-impl Outputs {
+impl SessionOutputStreams {
     /// The next output; `None` when all writers are gone. Cancel-safe.
-    async fn next(&mut self) -> Option<(Source, Bytes)> {
+    async fn next(&mut self) -> Option<(OutputStreamKind, Bytes)> {
         loop {
             let (source, read) = match self {
                 Self::Terminal(None) => return None,
-                Self::Terminal(Some(terminal)) => (Source::Stdout, terminal.read().await),
+                Self::Terminal(Some(terminal)) => (OutputStreamKind::Stdout, terminal.read().await),
                 Self::Pipes { stdout, stderr } => {
                     if stdout.is_none() && stderr.is_none() {
                         return None;
                     }
                     tokio::select! {
-                        read = read(stdout) => (Source::Stdout, read),
-                        read = read(stderr) => (Source::Stderr, read),
+                        read = read(stdout) => (OutputStreamKind::Stdout, read),
+                        read = read(stderr) => (OutputStreamKind::Stderr, read),
                     }
                 }
             };
@@ -318,12 +326,12 @@ impl Outputs {
 
     /// Reads the remaining output without waiting, after the writers have exited; `None` if there
     /// is none.
-    fn rest(&mut self) -> Option<(Source, Bytes)> {
-        for source in [Source::Stdout, Source::Stderr] {
+    fn read_remaining(&mut self) -> Option<(OutputStreamKind, Bytes)> {
+        for source in [OutputStreamKind::Stdout, OutputStreamKind::Stderr] {
             let read = match (&*self, source) {
-                (Self::Terminal(Some(terminal)), Source::Stdout) => terminal.read_now(),
-                (Self::Pipes { stdout, .. }, Source::Stdout) => try_read(stdout.as_ref()),
-                (Self::Pipes { stderr, .. }, Source::Stderr) => try_read(stderr.as_ref()),
+                (Self::Terminal(Some(terminal)), OutputStreamKind::Stdout) => terminal.read_now(),
+                (Self::Pipes { stdout, .. }, OutputStreamKind::Stdout) => try_read(stdout.as_ref()),
+                (Self::Pipes { stderr, .. }, OutputStreamKind::Stderr) => try_read(stderr.as_ref()),
                 (Self::Terminal(_), _) => continue,
             };
             if let Some(bytes) = read.ok().filter(|bytes| !bytes.is_empty()) {
@@ -333,11 +341,11 @@ impl Outputs {
         None
     }
 
-    fn end(&mut self, source: Source) {
+    fn end(&mut self, source: OutputStreamKind) {
         match (self, source) {
             (Self::Terminal(terminal), _) => *terminal = None,
-            (Self::Pipes { stdout, .. }, Source::Stdout) => *stdout = None,
-            (Self::Pipes { stderr, .. }, Source::Stderr) => *stderr = None,
+            (Self::Pipes { stdout, .. }, OutputStreamKind::Stdout) => *stdout = None,
+            (Self::Pipes { stderr, .. }, OutputStreamKind::Stderr) => *stderr = None,
         }
     }
 }

@@ -32,31 +32,31 @@ use tokio::task::spawn_blocking;
 
 use super::error::VolumeFilesReplaceError;
 use crate::core::ContainerId;
-use crate::core::shared::Replacement;
-pub(super) use open::Opened;
-use storage::Storage;
+use crate::core::shared::FilesReplacement;
+pub(super) use open::OpenedSharedVolumes;
+use storage::GroupVolumeStorage;
 
 /// The shared volumes of all executors.
 #[derive(Debug)]
 pub(super) struct GroupVolumes {
     directory: PathBuf,
-    groups: Mutex<BTreeMap<String, Arc<Group>>>,
+    groups: Mutex<BTreeMap<String, Arc<ExecutorVolumes>>>,
     n_replacements: AtomicU64,
 }
 
 /// The shared volumes of one executor run. Lock `state` before `replaced`.
 #[derive(Debug)]
-pub(super) struct Group {
-    storage: Storage,
+pub(super) struct ExecutorVolumes {
+    storage: GroupVolumeStorage,
     /// Held while a container's volumes are prepared, which can take long for a persistent one.
-    state: Mutex<State>,
+    state: Mutex<ExecutorVolumesState>,
     /// Held while files are written. It has the number of each volume's latest replacement, and is
     /// `None` once the volumes are removed.
     replaced: Mutex<Option<BTreeMap<String, u64>>>,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct ExecutorVolumesState {
     is_removed: bool,
     /// The persistent volumes whose owner and mode have been set.
     claimed: BTreeSet<String>,
@@ -74,9 +74,9 @@ impl GroupVolumes {
     }
 
     /// Call it before the executor's end is known, so that late work cannot undo the removal.
-    pub(super) fn group(&self, run: &str) -> Arc<Group> {
-        let new = || Group {
-            storage: Storage::new(&self.directory, run),
+    pub(super) fn group(&self, run: &str) -> Arc<ExecutorVolumes> {
+        let new = || ExecutorVolumes {
+            storage: GroupVolumeStorage::new(&self.directory, run),
             state: Mutex::default(),
             replaced: Mutex::new(Some(BTreeMap::new())),
         };
@@ -92,7 +92,7 @@ impl GroupVolumes {
     pub(super) fn replace(
         &self,
         run: &ContainerId,
-        new: Replacement,
+        new: FilesReplacement,
     ) -> impl Future<Output = FilesReplaced> + use<> {
         let group = self.group(run.as_str());
         let number = self.n_replacements.fetch_add(1, Ordering::Relaxed);
@@ -106,7 +106,7 @@ impl GroupVolumes {
     }
 
     /// The blocking work that removes the volumes of a run.
-    pub(super) fn removing(&self, run: &str) -> impl FnOnce() + use<> {
+    pub(super) fn removal_job(&self, run: &str) -> impl FnOnce() + use<> {
         let (group, run) = (self.group(run), run.to_owned());
         lock(&self.groups).remove(&run);
         move || {
@@ -128,9 +128,9 @@ impl GroupVolumes {
     }
 }
 
-impl Group {
+impl ExecutorVolumes {
     /// Blocks.
-    fn replace(&self, number: u64, new: Replacement) -> Result<(), VolumeFilesReplaceError> {
+    fn replace(&self, number: u64, new: FilesReplacement) -> Result<(), VolumeFilesReplaceError> {
         let mut replaced = lock(&self.replaced);
         let latest = replaced
             .as_mut()
@@ -153,14 +153,14 @@ fn lock<T>(guarded: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// The host ids that own new files and directories in a volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Owner {
+struct VolumeFileOwner {
     uid: u32,
     gid: u32,
     /// Whether `gid` represents the executor's `fs_group`.
     is_fs_group: bool,
 }
 
-impl Owner {
+impl VolumeFileOwner {
     /// The mode of a directory that every user can write to.
     const fn open_mode(self) -> u32 {
         if self.is_fs_group { 0o2777 } else { 0o777 }

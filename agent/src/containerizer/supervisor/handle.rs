@@ -9,17 +9,17 @@ use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 
-use super::Supervisor;
-use super::containers::Live;
-use super::devices::Granted;
-use super::exec::{Entering, Sessions};
+use super::LauncherSupervisor;
+use super::containers::LiveContainers;
+use super::devices::GrantedDevices;
+use super::exec::{SessionStartRequest, SessionStarter};
 use super::launch_error::LaunchError;
 use super::permissions;
-use super::process::{Launcher, LauncherError};
-use super::provision::{Provided, Provisioner};
-use super::user::User;
+use super::process::{LauncherConnection, LauncherError};
+use super::provision::{ProvisionedResources, Provisioner};
+use super::user::ContainerUser;
 use crate::config::{Isolation, Isolator, IsolatorSettings, LauncherCommand};
-use crate::core::{ContainerId, Earlier, Input, Launch};
+use crate::core::{AgentInput, ContainerId, ContainerLaunch, RecoveredContainer};
 use crate::fetcher::Fetcher;
 
 /// The capacity of the command queue. The core's loop waits when it is full; the launcher's events
@@ -28,7 +28,7 @@ const QUEUE_LEN: usize = 1024;
 
 /// The containerizer's configuration.
 #[derive(Debug, Clone)]
-pub(crate) struct Settings {
+pub(crate) struct ContainerizerSettings {
     pub(crate) launcher: LauncherCommand,
     pub(crate) isolation: Isolation,
     /// The agent's component of cgroup paths.
@@ -43,7 +43,7 @@ pub(crate) struct Settings {
     pub(crate) tasks_outlive_agent: bool,
 }
 
-impl Settings {
+impl ContainerizerSettings {
     /// Whether sandboxes are measured and tasks that exceed their disk limit are killed.
     pub(super) fn limits_disk(&self) -> bool {
         self.isolation.wanted().contains(&Isolator::DiskDu) && self.isolators.enforce_disk_quota
@@ -52,18 +52,21 @@ impl Settings {
 
 /// A command from the core to the containerizer.
 #[derive(Debug)]
-pub(crate) enum Order {
-    Start(Box<Launch>),
+pub(crate) enum ContainerizerCommand {
+    Start(Box<ContainerLaunch>),
     Terminate(ContainerId),
     Destroy(ContainerId),
     /// The container's exit has been persisted.
     Release(ContainerId),
     /// Change a container's resource limits.
-    Resize(Resize),
+    Resize(ContainerResize),
     /// Fetching and provisioning for a container have finished or failed.
-    Fetched(Box<Prepared>, Result<Option<Box<Provided>>, LaunchError>),
+    Fetched(
+        Box<PreparedContainer>,
+        Result<Option<Box<ProvisionedResources>>, LaunchError>,
+    ),
     /// Start an additional program in a running container.
-    Enter(Box<Entering>),
+    Enter(Box<SessionStartRequest>),
     /// This session no longer has a receiver.
     CloseSession(u64),
     /// Send the terminal of this container's task through the socket.
@@ -74,7 +77,7 @@ pub(crate) enum Order {
 
 /// The new resource limits of a running container.
 #[derive(Debug)]
-pub(crate) struct Resize {
+pub(crate) struct ContainerResize {
     pub(crate) container: ContainerId,
     pub(crate) cpus_milli: u64,
     pub(crate) memory_bytes: u64,
@@ -84,30 +87,30 @@ pub(crate) struct Resize {
 
 /// A container with its sandbox.
 #[derive(Debug)]
-pub(crate) struct Prepared {
-    pub(in super::super) launch: Launch,
-    pub(in super::super) user: User,
+pub(crate) struct PreparedContainer {
+    pub(in super::super) launch: ContainerLaunch,
+    pub(in super::super) user: ContainerUser,
     pub(in super::super) sandbox: PathBuf,
-    pub(super) granted: Granted,
+    pub(super) devices: GrantedDevices,
     /// For a nested container, its open sandbox directory, in which files are created.
-    pub(in super::super) folder: Option<OwnedFd>,
+    pub(in super::super) sandbox_fd: Option<OwnedFd>,
 }
 
 /// How the agent reaches a container's port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Reached {
+pub(crate) enum PortRoute {
     /// On this machine's loopback address.
-    Here,
+    Loopback,
     At(IpAddr),
     /// On the loopback address, through a published port.
-    By(allotment_network::PortMapping),
+    Published(allotment_network::HostPortMapping),
 }
 
 /// A running containerizer.
 #[derive(Debug)]
 pub(crate) struct Containerizer {
-    orders: mpsc::Sender<Order>,
-    live: Arc<Mutex<Live>>,
+    commands: mpsc::Sender<ContainerizerCommand>,
+    live: Arc<Mutex<LiveContainers>>,
     switch_user: bool,
     /// Stops the supervisor when it is used or dropped.
     stop: oneshot::Sender<()>,
@@ -115,24 +118,24 @@ pub(crate) struct Containerizer {
     /// The isolators that are active.
     pub(crate) isolation: Vec<Isolator>,
     /// For each requested isolator, what it enforces or why it is unavailable.
-    pub(crate) found: Vec<(Isolator, Result<String, String>)>,
+    pub(crate) probes: Vec<(Isolator, Result<String, String>)>,
 }
 
 impl Containerizer {
     /// Starts a launcher, which recovers the containers of an earlier run. Container events are
     /// sent to `inputs`.
     pub(crate) async fn start(
-        settings: Settings,
-        earlier: Vec<Earlier>,
-        inputs: mpsc::Sender<Input>,
+        settings: ContainerizerSettings,
+        earlier: Vec<RecoveredContainer>,
+        inputs: mpsc::Sender<AgentInput>,
     ) -> Result<Self, LauncherError> {
         let (work_dir, running) = (settings.work_dir.clone(), earlier.clone());
         let _ = tokio::task::spawn_blocking(move || permissions::secure(&work_dir, &running)).await;
-        let mut live = Live::default();
+        let mut live = LiveContainers::default();
         for container in earlier {
             let mut sandbox = settings.work_dir.join(&container.sandbox);
             if let Some(nesting) = &container.nested {
-                sandbox.push(nesting.folder());
+                sandbox.push(nesting.directory());
             }
             let within = (container.run.as_ref(), container.nested.as_ref());
             live.add(&container.container, sandbox, true, within);
@@ -146,69 +149,72 @@ impl Containerizer {
             }
         }
         let wanted: Vec<Isolator> = settings.isolation.wanted().into_iter().collect();
-        let (launcher, mut found) = Launcher::start(&settings, &wanted, live.to_recover()).await?;
-        found.extend(agents_own(&wanted));
-        let missing: Vec<(Isolator, String)> = found
+        let (launcher, mut probes) =
+            LauncherConnection::start(&settings, &wanted, live.to_recover()).await?;
+        probes.extend(in_agent_isolators(&wanted));
+        let missing: Vec<(Isolator, String)> = probes
             .iter()
-            .filter_map(|(isolator, said)| Some((*isolator, said.clone().err()?)))
+            .filter_map(|(isolator, probe)| Some((*isolator, probe.clone().err()?)))
             .collect();
-        let insisted = missing
+        let required = missing
             .iter()
-            .find(|(i, _)| settings.isolation.insists_on(*i));
-        if let Some((isolator, reason)) = insisted {
+            .find(|(i, _)| settings.isolation.requires(*i));
+        if let Some((isolator, reason)) = required {
             let (isolator, reason) = (*isolator, reason.clone());
-            launcher.end().await;
+            launcher.shut_down().await;
             return Err(LauncherError::Isolation {
                 wanted: settings.isolation.clone(),
                 isolator,
                 reason,
             });
         }
-        for (isolator, said) in &found {
-            match said {
+        for (isolator, probe) in &probes {
+            match probe {
                 Ok(enforces) => tracing::info!(%isolator, %enforces, "isolator active"),
                 Err(reason) => tracing::info!(%isolator, %reason, "isolator missing"),
             }
         }
-        let isolation: Vec<Isolator> = found
+        let isolation: Vec<Isolator> = probes
             .iter()
-            .filter_map(|(isolator, said)| said.is_ok().then_some(*isolator))
+            .filter_map(|(isolator, probe)| probe.is_ok().then_some(*isolator))
             .collect();
-        let (orders, order_queue) = mpsc::channel(QUEUE_LEN);
+        let (commands, command_queue) = mpsc::channel(QUEUE_LEN);
         let (stop, stopped) = oneshot::channel();
         let switch_user = settings.switch_user;
-        let supervisor = Supervisor::new(settings, isolation.clone(), live, inputs, orders.clone());
+        let supervisor =
+            LauncherSupervisor::new(settings, isolation.clone(), live, inputs, commands.clone());
         Ok(Self {
-            orders,
+            commands,
             live: supervisor.live(),
             switch_user,
             stop,
-            supervisor: tokio::spawn(supervisor.run(launcher, order_queue, stopped)),
+            supervisor: tokio::spawn(supervisor.run(launcher, command_queue, stopped)),
             isolation,
-            found,
+            probes,
         })
     }
 
     /// Queues a command.
-    pub(crate) async fn order(&self, order: Order) {
+    pub(crate) async fn send(&self, command: ContainerizerCommand) {
         // This fails only if the supervisor is gone, and then the agent is stopping.
-        let _ = self.orders.send(order).await;
+        let _ = self.commands.send(command).await;
     }
 
     /// How to reach a container's port; `None` if it is unreachable.
-    pub(crate) fn address(&self, id: &ContainerId, port: u16) -> Option<Reached> {
+    pub(crate) fn address(&self, id: &ContainerId, port: u16) -> Option<PortRoute> {
         let mut live = self.live.lock().unwrap_or_else(PoisonError::into_inner);
         let provided = live.get(id).and_then(|(_, c)| c.provided.as_ref());
         match provided {
-            Some(provided) if provided.is_alone => None,
-            Some(Provided {
-                apart: Some(apart), ..
-            }) => apart.published(port).map(Reached::By),
-            Some(Provided {
+            Some(provided) if provided.is_unreachable => None,
+            Some(ProvisionedResources {
+                rootless_network: Some(apart),
+                ..
+            }) => apart.published(port).map(PortRoute::Published),
+            Some(ProvisionedResources {
                 address: Some(address),
                 ..
-            }) => Some(Reached::At(*address)),
-            _ => Some(Reached::Here),
+            }) => Some(PortRoute::At(*address)),
+            _ => Some(PortRoute::Loopback),
         }
     }
 
@@ -225,9 +231,9 @@ impl Containerizer {
     }
 
     /// A handle that starts additional programs in running containers.
-    pub(crate) fn sessions(&self) -> Sessions {
-        Sessions {
-            orders: self.orders.clone(),
+    pub(crate) fn sessions(&self) -> SessionStarter {
+        SessionStarter {
+            commands: self.commands.clone(),
             switch_user: self.switch_user,
         }
     }
@@ -240,7 +246,7 @@ impl Containerizer {
 }
 
 /// The isolators that run in the agent itself and need no support from the machine.
-fn agents_own(wanted: &[Isolator]) -> Vec<(Isolator, Result<String, String>)> {
+fn in_agent_isolators(wanted: &[Isolator]) -> Vec<(Isolator, Result<String, String>)> {
     wanted
         .iter()
         .filter(|isolator| **isolator == Isolator::DiskDu)

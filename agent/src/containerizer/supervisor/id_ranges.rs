@@ -17,13 +17,13 @@ const FIRST: u32 = 1 << 31;
 const N_RANGES: u32 = (1 << 15) - 1;
 
 /// The first id of each range, by the host user's uid.
-type Assigned = BTreeMap<u32, u32>;
+type AssignedIdRanges = BTreeMap<u32, u32>;
 
 #[derive(Debug)]
 pub(super) struct IdRanges {
     file: PathBuf,
     /// Read on first use.
-    assigned: Mutex<Option<Assigned>>,
+    assigned: Mutex<Option<AssignedIdRanges>>,
 }
 
 impl IdRanges {
@@ -65,14 +65,14 @@ impl IdRanges {
         Ok(base)
     }
 
-    fn read(&self) -> io::Result<Assigned> {
+    fn read(&self) -> io::Result<AssignedIdRanges> {
         match fs::read(&self.file) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Assigned::new()),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(AssignedIdRanges::new()),
             other => Ok(serde_json::from_slice(&other?)?),
         }
     }
 
-    fn write(&self, assigned: &Assigned) -> io::Result<()> {
+    fn write(&self, assigned: &AssignedIdRanges) -> io::Result<()> {
         let draft = self.file.with_extension("new");
         let mut file = File::create(&draft)?;
         file.write_all(&serde_json::to_vec(assigned)?)?;
@@ -83,7 +83,7 @@ impl IdRanges {
 }
 
 /// The search starts at a range derived from the uid, so that agents normally agree.
-fn choose(uid: u32, assigned: &Assigned) -> Option<u32> {
+fn choose(uid: u32, assigned: &AssignedIdRanges) -> Option<u32> {
     let taken: BTreeSet<u32> = assigned.values().copied().collect();
     (0..N_RANGES)
         .map(|step| FIRST + (uid % N_RANGES + step) % N_RANGES * RANGE_LEN)

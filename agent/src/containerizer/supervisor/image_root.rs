@@ -7,39 +7,41 @@ use std::path::Path;
 use std::sync::Arc;
 
 use allotment_images::apptainer;
-use allotment_images::process::{Asked, Identity, ImageProcessError, Process, group_id, identity};
+use allotment_images::process::{
+    ImageProcess, ImageProcessError, ImageUser, RequestedCommand, group_id, identity,
+};
 use allotment_images::run_options::mount_point;
-use allotment_images::store::{Pin, Root, Store};
+use allotment_images::store::{ImagePin, ImageRootLayers, ImageStore};
 use nix::unistd::{Gid, Uid, chown};
 use serde::{Deserialize, Serialize};
 
-use super::super::protocol::id_map::{IdMap, Mapping, RANGE_LEN};
+use super::super::protocol::id_map::{IdMap, IdMapping, RANGE_LEN};
 use super::super::protocol::messages;
 use super::error::ImageProvisionError;
-use super::etc_files::Files;
+use super::etc_files::EtcFiles;
 use super::id_ranges::IdRanges;
-use super::path_image::{self, Contents, Inspected};
+use super::path_image::{self, ImageContents, InspectedImage};
 use super::rootless::is_rootless;
-use super::user::User;
-use crate::core::confinement::Volume;
+use super::user::ContainerUser;
+use crate::core::confinement::ContainerVolume;
 use crate::core::docker::anonymous;
-use crate::core::image::{Image, ImageName, SANDBOX};
-use crate::core::{ContainerId, Launch};
+use crate::core::image::{ContainerImageSpec, ImageName, SANDBOX};
+use crate::core::{ContainerId, ContainerLaunch};
 
 /// A container's image.
 #[derive(Debug)]
-pub(super) struct Provisioned {
-    pub(super) root: Root,
-    pub(super) record: Record,
+pub(super) struct ProvisionedImage {
+    pub(super) root: ImageRootLayers,
+    pub(super) record: ContainerImageRecord,
     /// `None` for a directory.
-    _pin: Option<Pin>,
+    _pin: Option<ImagePin>,
 }
 
 /// The persisted description of a container's image.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(super) struct Record {
+pub(super) struct ContainerImageRecord {
     image: String,
-    pub(super) process: Process,
+    pub(super) process: ImageProcess,
     uid: u32,
     gid: u32,
     groups: Vec<u32>,
@@ -59,10 +61,10 @@ pub(super) struct Record {
     shell: Option<String>,
 }
 
-impl Record {
-    pub(super) fn user(&self) -> User {
+impl ContainerImageRecord {
+    pub(super) fn user(&self) -> ContainerUser {
         let ids = (self.uid, self.gid, self.groups.clone());
-        User::in_image(self.home.clone(), ids, self.id_map.clone())
+        ContainerUser::in_image(self.home.clone(), ids, self.id_map.clone())
     }
 
     /// The program and argv that start a command with the image's variables.
@@ -104,75 +106,75 @@ impl Record {
 }
 
 /// Creates the directories of a container with an image, and sets the owner of its sandbox. Blocks.
-pub(super) fn make(
-    (store, id_ranges): (&Arc<Store>, &IdRanges),
-    (contents, asked): (&Contents, &Image),
-    host_user: &User,
-    (folder, sandbox): (&Path, &Path),
-    files: &Files,
-) -> Result<Provisioned, ImageProvisionError> {
+pub(super) fn provision_image(
+    (store, id_ranges): (&Arc<ImageStore>, &IdRanges),
+    (contents, requested): (&ImageContents, &ContainerImageSpec),
+    host_user: &ContainerUser,
+    (directory, sandbox): (&Path, &Path),
+    files: &EtcFiles,
+) -> Result<ProvisionedImage, ImageProvisionError> {
     let (root, pin, image) = match contents {
-        Contents::Stored(image) => {
+        ImageContents::Stored(image) => {
             let gone = || ImageProvisionError::Deleted {
-                image: asked.name.to_string(),
+                image: requested.name.to_string(),
             };
             let (root, pin) = store.pin(&image.id).ok_or_else(gone)?;
             (root, Some(pin), Some(image))
         }
-        Contents::Directory(_) => (store.bare_root().map_err(not_made)?, None, None),
+        ImageContents::Directory(_) => (store.bare_root().map_err(directory_error)?, None, None),
     };
     let mut process = image.map(|image| image.process.clone()).unwrap_or_default();
-    let inspected = match &asked.name {
+    let inspected = match &requested.name {
         ImageName::Registry(_) => None,
         ImageName::Path(path) => {
             process.env = apptainer::variables(path);
             Some(inspect(contents, &root, host_user)?)
         }
     };
-    let Identity {
+    let ImageUser {
         uid,
         gid,
         groups,
         home,
     } = match &inspected {
-        Some(Inspected {
+        Some(InspectedImage {
             ids: (uid, gid, groups),
             ..
-        }) => Identity {
+        }) => ImageUser {
             uid: *uid,
             gid: *gid,
             groups: groups.clone(),
             home: SANDBOX.to_owned(),
         },
         None => {
-            let user = asked.user.as_deref().unwrap_or(&process.user);
-            identity_in(&root, (user, &process.user), &asked.groups).map_err(|cause| {
+            let user = requested.user.as_deref().unwrap_or(&process.user);
+            identity_in(&root, (user, &process.user), &requested.groups).map_err(|cause| {
                 ImageProvisionError::Identity {
-                    image: asked.name.to_string(),
+                    image: requested.name.to_string(),
                     cause,
                 }
             })?
         }
     };
-    if let Some(entrypoint) = &asked.entrypoint {
+    if let Some(entrypoint) = &requested.entrypoint {
         process.entrypoint.clone_from(entrypoint);
         process.cmd.clear();
     }
     let of_image = (!process.working_dir.is_empty()).then_some(&process.working_dir);
-    let otherwise = if asked.in_sandbox { SANDBOX } else { "/" };
-    let working_dir = asked.working_dir.as_ref().or(of_image);
+    let otherwise = if requested.in_sandbox { SANDBOX } else { "/" };
+    let working_dir = requested.working_dir.as_ref().or(of_image);
     let working_dir = working_dir.map_or(otherwise, String::as_str).to_owned();
     let id_map = match host_user.switch.clone() {
         Some((host_uid, host_gid, host_groups)) => {
             let base = id_ranges.base_of(host_uid)?;
-            let (uid, gid) = host_users_ids(asked, (uid, gid));
+            let (uid, gid) = host_users_ids(requested, (uid, gid));
             Some(IdMap {
-                uids: Mapping {
+                uids: IdMapping {
                     main: uid,
                     host: host_uid,
                     base,
                 },
-                gids: Mapping {
+                gids: IdMapping {
                     main: gid,
                     host: host_gid,
                     base,
@@ -182,11 +184,11 @@ pub(super) fn make(
         }
         None => None,
     };
-    let record = Record {
+    let record = ContainerImageRecord {
         id_map,
         hostname: Some(files.hostname.clone()),
         image: image.map(|image| image.id.clone()).unwrap_or_default(),
-        directory: image.is_none().then(|| asked.name.to_string()),
+        directory: image.is_none().then(|| requested.name.to_string()),
         shell: inspected.as_ref().and_then(|found| found.shell.clone()),
         process,
         uid,
@@ -197,33 +199,33 @@ pub(super) fn make(
     };
     let written = (|| -> io::Result<()> {
         for part in ["upper", "work", "root", "etc"] {
-            fs::create_dir_all(folder.join(part))?;
+            fs::create_dir_all(directory.join(part))?;
         }
         for (name, text) in &files.texts {
-            fs::write(folder.join("etc").join(name), text)?;
+            fs::write(directory.join("etc").join(name), text)?;
         }
         for (name, text) in inspected.iter().flat_map(|found| &found.accounts) {
-            fs::write(folder.join("etc").join(name), text)?;
+            fs::write(directory.join("etc").join(name), text)?;
         }
-        let give = |path: &Path, (uid, gid)| {
+        let set_owner = |path: &Path, (uid, gid)| {
             chown(path, Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid)))
         };
         if let Some(id_map) = &record.id_map {
-            give(&folder.join("upper"), id_map.root())?;
+            set_owner(&directory.join("upper"), id_map.root())?;
             for (name, _) in &files.texts {
-                give(&folder.join("etc").join(name), id_map.root())?;
+                set_owner(&directory.join("etc").join(name), id_map.root())?;
             }
             let main = id_map.uids.host_id(uid).zip(id_map.gids.host_id(gid));
-            if let Some(main) = main.filter(|_| asked.maps_root) {
-                give(sandbox, main)?;
+            if let Some(main) = main.filter(|_| requested.maps_root) {
+                set_owner(sandbox, main)?;
             }
         } else if !is_rootless() {
-            give(sandbox, (uid, gid))?;
+            set_owner(sandbox, (uid, gid))?;
         }
-        fs::write(folder.join("record"), serde_json::to_vec(&record)?)
+        fs::write(directory.join("record"), serde_json::to_vec(&record)?)
     })();
-    written.map_err(not_made)?;
-    Ok(Provisioned {
+    written.map_err(directory_error)?;
+    Ok(ProvisionedImage {
         root,
         record,
         _pin: pin,
@@ -232,30 +234,30 @@ pub(super) fn make(
 
 /// The uid and gid in a container that map to its host user. An id outside the range cannot be
 /// mapped in any other way, so it is chosen even if the image `maps_root`.
-fn host_users_ids(asked: &Image, (uid, gid): (u32, u32)) -> (u32, u32) {
-    if !asked.maps_root {
+fn host_users_ids(requested: &ContainerImageSpec, (uid, gid): (u32, u32)) -> (u32, u32) {
+    if !requested.maps_root {
         return (uid, gid);
     }
     let large = |id: u32| (id >= RANGE_LEN).then_some(id);
-    let gid = large(gid).or_else(|| large(asked.fs_group?));
+    let gid = large(gid).or_else(|| large(requested.fs_group?));
     (large(uid).unwrap_or(0), gid.unwrap_or(0))
 }
 
-fn not_made(error: io::Error) -> ImageProvisionError {
+fn directory_error(error: io::Error) -> ImageProvisionError {
     ImageProvisionError::CreateDirectories { error }
 }
 
 /// Reads an image that was specified by its path, and has at most one layer. Blocks.
 fn inspect(
-    contents: &Contents,
-    root: &Root,
-    user: &User,
-) -> Result<Inspected, ImageProvisionError> {
+    contents: &ImageContents,
+    root: &ImageRootLayers,
+    user: &ContainerUser,
+) -> Result<InspectedImage, ImageProvisionError> {
     match contents {
-        Contents::Directory(directory) => path_image::inspect(directory, user),
-        Contents::Stored(_) => {
+        ImageContents::Directory(directory) => path_image::inspect(directory, user),
+        ImageContents::Stored(_) => {
             let layer = root.layers.first().map_or("", String::as_str);
-            let layer = File::open(root.layers_dir.join(layer)).map_err(not_made)?;
+            let layer = File::open(root.layers_dir.join(layer)).map_err(directory_error)?;
             path_image::inspect(&layer, user)
         }
     }
@@ -264,10 +266,10 @@ fn inspect(
 /// Resolves a user of the image, with additional `groups`. `:GROUP` is the image's `default` user
 /// with another group. Blocks.
 fn identity_in(
-    root: &Root,
+    root: &ImageRootLayers,
     (user, default): (&str, &str),
     groups: &[String],
-) -> Result<Identity, ImageProcessError> {
+) -> Result<ImageUser, ImageProcessError> {
     let known = root.text("etc/group");
     let default = default.split(':').next().filter(|_| user.starts_with(':'));
     let user = format!("{}{user}", default.unwrap_or_default());
@@ -282,10 +284,11 @@ fn identity_in(
     Ok(found)
 }
 
-impl Provisioned {
+impl ProvisionedImage {
     /// Recovers the image of an earlier run's container from its directory. Blocks.
-    pub(super) fn recover(store: &Arc<Store>, folder: &Path) -> Option<Self> {
-        let record: Record = serde_json::from_slice(&fs::read(folder.join("record")).ok()?).ok()?;
+    pub(super) fn recover(store: &Arc<ImageStore>, directory: &Path) -> Option<Self> {
+        let record: ContainerImageRecord =
+            serde_json::from_slice(&fs::read(directory.join("record")).ok()?).ok()?;
         let (root, pin) = match record.directory {
             Some(_) => (store.bare_root().ok()?, None),
             None => store
@@ -307,7 +310,7 @@ impl Provisioned {
 
     /// Keeps the image's `VOLUME`s writable on a read-only root. On a writable one they are plain
     /// directories, which saves the copy.
-    pub(super) fn add_volumes(&self, launch: &mut Launch) {
+    pub(super) fn add_volumes(&self, launch: &mut ContainerLaunch) {
         let Some(image) = launch.image.as_ref().filter(|image| image.read_only) else {
             return;
         };
@@ -322,7 +325,7 @@ impl Provisioned {
             let mounted = volumes.iter().map(|volume| &volume.container_path);
             let mut mounted = mounted.chain(image.tmpfs.iter().map(|tmpfs| &tmpfs.path));
             if !mounted.any(|other| Path::new(other) == Path::new(&path)) {
-                volumes.push(Volume {
+                volumes.push(ContainerVolume {
                     source: Some(anonymous(&path)),
                     container_path: path,
                     read_only: false,
@@ -337,15 +340,23 @@ impl Provisioned {
     ///
     /// # Errors
     /// The image has no such user.
-    pub(super) fn user(&self, asked: Option<&Image>) -> Result<User, ImageProcessError> {
-        let asked = asked.filter(|image| matches!(image.name, ImageName::Registry(_)));
-        let Some((user, asked)) = asked.and_then(|image| Some((image.user.as_ref()?, image)))
+    pub(super) fn user(
+        &self,
+        requested: Option<&ContainerImageSpec>,
+    ) -> Result<ContainerUser, ImageProcessError> {
+        let requested = requested.filter(|image| matches!(image.name, ImageName::Registry(_)));
+        let Some((user, requested)) =
+            requested.and_then(|image| Some((image.user.as_ref()?, image)))
         else {
             return Ok(self.record.user());
         };
-        let identity = identity_in(&self.root, (user, &self.record.process.user), &asked.groups)?;
+        let identity = identity_in(
+            &self.root,
+            (user, &self.record.process.user),
+            &requested.groups,
+        )?;
         let ids = (identity.uid, identity.gid, identity.groups);
-        Ok(User::in_image(
+        Ok(ContainerUser::in_image(
             identity.home,
             ids,
             self.record.id_map.clone(),
@@ -353,19 +364,23 @@ impl Provisioned {
     }
 
     /// The root file system description for the launcher.
-    pub(super) fn to_wire(&self, container: &ContainerId, asked: &Image) -> messages::Root {
-        messages::Root {
+    pub(super) fn to_wire(
+        &self,
+        container: &ContainerId,
+        requested: &ContainerImageSpec,
+    ) -> messages::RootFsSpec {
+        messages::RootFsSpec {
             layers_dir: self.root.layers_dir.as_os_str().as_encoded_bytes().to_vec(),
             layers: self.root.layers.clone(),
             // Both directories are in the work directory.
             folder: format!("../../roots/{container}"),
-            read_only: asked.read_only,
-            tmpfs: asked.tmpfs.clone(),
-            sysctls: asked.sysctls.clone(),
+            read_only: requested.read_only,
+            tmpfs: requested.tmpfs.clone(),
+            sysctls: requested.sysctls.clone(),
             directories: self.volumes().collect(),
             hooks: Vec::new(),
             directory: self.record.directory.clone(),
-            has_accounts: matches!(asked.name, ImageName::Path(_)),
+            has_accounts: matches!(requested.name, ImageName::Path(_)),
         }
     }
 
@@ -375,15 +390,15 @@ impl Provisioned {
     /// The image specifies no program.
     pub(super) fn command(
         &self,
-        image: &Image,
+        image: &ContainerImageSpec,
         arguments: &[String],
     ) -> Result<Vec<String>, ImageProcessError> {
         // Only containers of type MESOS start in their sandbox, and only they follow Mesos' rules.
-        let asked = if image.in_sandbox {
-            Asked::Arguments(arguments)
+        let requested = if image.in_sandbox {
+            RequestedCommand::Arguments(arguments)
         } else {
-            Asked::Words(arguments)
+            RequestedCommand::Words(arguments)
         };
-        self.record.process.command(asked)
+        self.record.process.command(requested)
     }
 }

@@ -7,12 +7,12 @@ use allotment_images::process::ImageProcessError;
 use allotment_proto::allot::LaunchStep;
 use tokio::task::JoinError;
 
-use super::super::protocol::messages::ENDING;
+use super::super::protocol::messages::TASK_EXITING;
 use super::error::{
     DeviceGrantError, HostUserError, ImageProvisionError, NetworkProvisionError,
     SandboxCreateError, VolumeProvisionError,
 };
-use crate::core::Outcome;
+use crate::core::ContainerOutcome;
 use crate::core::confinement::ConfinementError;
 use crate::fetcher::FetchUrisError;
 
@@ -56,7 +56,7 @@ pub(crate) enum LaunchError {
     )]
     RunsAsRoot,
     /// The parent of a nested container is not running.
-    #[error("{ENDING}")]
+    #[error("{TASK_EXITING}")]
     ParentExiting,
     #[error("stopped before it was started")]
     Stopped,
@@ -78,7 +78,7 @@ impl LaunchError {
     }
 }
 
-impl From<LaunchError> for Outcome {
+impl From<LaunchError> for ContainerOutcome {
     fn from(error: LaunchError) -> Self {
         let (step, message) = (error.step(), error.to_string());
         Self::NotStarted { step, message }

@@ -71,45 +71,45 @@ use tokio::io::AsyncWriteExt;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::protocol::messages;
-use super::protocol::messages::{order, put};
+use super::protocol::messages::{encode_framed, order};
 use crate::config::Isolator;
-use crate::core::{ContainerId, Input, Outcome};
-use containers::{Asked, Live, LiveContainer};
+use crate::core::{AgentInput, ContainerId, ContainerOutcome};
+use containers::{LiveContainer, LiveContainers, RequestedAction};
 use exec::SessionEvent;
-use handle::{Order, Settings};
-use process::Launcher;
-use sessions::{OpenSessions, say_of};
+use handle::{ContainerizerCommand, ContainerizerSettings};
+use process::LauncherConnection;
+use sessions::{OpenSessions, send_session_event};
 use volume_owner::VolumeOwners;
 
 const RESTART_WAIT: Duration = Duration::from_secs(1);
 
 /// The agent's side of the launcher.
 #[derive(Debug)]
-pub(super) struct Supervisor {
-    settings: Settings,
+pub(super) struct LauncherSupervisor {
+    settings: ContainerizerSettings,
     isolation: Vec<Isolator>,
-    live: Arc<Mutex<Live>>,
+    live: Arc<Mutex<LiveContainers>>,
     sessions: Mutex<OpenSessions>,
-    inputs: mpsc::Sender<Input>,
+    inputs: mpsc::Sender<AgentInput>,
     /// The queue to which fetches report their results.
-    orders: mpsc::Sender<Order>,
+    commands: mpsc::Sender<ContainerizerCommand>,
     fetches: Arc<Semaphore>,
     volume_owners: VolumeOwners,
 }
 
 /// Why the supervisor stopped using a launcher.
-enum Over {
+enum LauncherStopReason {
     Stop,
     Lost(String),
 }
 
-impl Supervisor {
+impl LauncherSupervisor {
     pub(super) fn new(
-        settings: Settings,
+        settings: ContainerizerSettings,
         isolation: Vec<Isolator>,
-        live: Live,
-        inputs: mpsc::Sender<Input>,
-        orders: mpsc::Sender<Order>,
+        live: LiveContainers,
+        inputs: mpsc::Sender<AgentInput>,
+        commands: mpsc::Sender<ContainerizerCommand>,
     ) -> Self {
         let live = Arc::new(Mutex::new(live));
         Self {
@@ -120,80 +120,84 @@ impl Supervisor {
             live,
             sessions: Mutex::default(),
             inputs,
-            orders,
+            commands,
         }
     }
 
     /// The shared table of containers.
-    pub(super) fn live(&self) -> Arc<Mutex<Live>> {
+    pub(super) fn live(&self) -> Arc<Mutex<LiveContainers>> {
         Arc::clone(&self.live)
     }
 
     /// Runs until `stopped` fires or its sender is dropped.
     pub(super) async fn run(
         self,
-        mut launcher: Launcher,
-        mut orders: mpsc::Receiver<Order>,
+        mut launcher: LauncherConnection,
+        mut commands: mpsc::Receiver<ContainerizerCommand>,
         mut stopped: oneshot::Receiver<()>,
     ) {
         loop {
-            let over = {
-                let Launcher {
+            let stop_reason = {
+                let LauncherConnection {
                     read, write, inbox, ..
                 } = &mut launcher;
                 tokio::select! {
-                    _ = &mut stopped => Over::Stop,
-                    reason = self.write(write, &mut orders) => Over::Lost(reason),
-                    reason = self.read(read, inbox) => Over::Lost(reason),
-                    () = self.watch_disks() => Over::Stop,
+                    _ = &mut stopped => LauncherStopReason::Stop,
+                    reason = self.write_requests(write, &mut commands) => LauncherStopReason::Lost(reason),
+                    reason = self.read_events(read, inbox) => LauncherStopReason::Lost(reason),
+                    () = self.watch_disks() => LauncherStopReason::Stop,
                 }
             };
-            let reason = match over {
-                Over::Stop => {
-                    self.open_sessions().lose();
-                    return launcher.end().await;
+            let reason = match stop_reason {
+                LauncherStopReason::Stop => {
+                    self.open_sessions().lose_all();
+                    return launcher.shut_down().await;
                 }
-                Over::Lost(reason) => reason,
+                LauncherStopReason::Lost(reason) => reason,
             };
-            let status = launcher.how_it_ended().await;
-            self.open_sessions().lose();
+            let status = launcher.exit_description().await;
+            self.open_sessions().lose_all();
             if self.settings.tasks_outlive_agent {
                 tracing::error!(%reason, %status, "the launcher exited; starting a new one");
-                self.give_up_stranded();
+                self.fail_stranded();
             } else {
                 tracing::error!(%reason, %status, "the launcher exited, which killed every container");
                 self.lose_all(&status);
             }
             launcher = loop {
                 let recover = self.lock().to_recover();
-                match Launcher::start(&self.settings, &self.isolation, recover).await {
+                match LauncherConnection::start(&self.settings, &self.isolation, recover).await {
                     // The isolators promised at registration must be active, or nothing is started.
-                    Ok((again, found)) if found.iter().all(|(_, said)| said.is_ok()) => {
-                        break again;
+                    Ok((restarted, found)) if found.iter().all(|(_, probe)| probe.is_ok()) => {
+                        break restarted;
                     }
-                    Ok((again, found)) => {
+                    Ok((restarted, found)) => {
                         tracing::error!(?found, "the new launcher cannot isolate tasks");
-                        again.end().await;
+                        restarted.shut_down().await;
                     }
                     Err(error) => tracing::error!(%error, "cannot start a new launcher"),
                 }
                 tokio::select! {
                     _ = &mut stopped => return,
-                    () = self.refuse_for(RESTART_WAIT, &mut orders) => {}
+                    () = self.reject_commands_for(RESTART_WAIT, &mut commands) => {}
                 }
             };
-            self.ask_again(&mut launcher).await;
+            self.resend_kills(&mut launcher).await;
         }
     }
 
     /// Resends to a new launcher the kill requests that the previous one may not have received.
-    async fn ask_again(&self, launcher: &mut Launcher) {
+    async fn resend_kills(&self, launcher: &mut LauncherConnection) {
         let mut bytes = Vec::new();
-        for (number, asked) in self.lock().asked() {
-            match asked {
-                Asked::Run => {}
-                Asked::Terminate => put_order(order::Kind::Terminate(number), &mut bytes),
-                Asked::Destroy => put_order(order::Kind::Destroy(number), &mut bytes),
+        for (number, desired) in self.lock().requested_actions() {
+            match desired {
+                RequestedAction::Run => {}
+                RequestedAction::Terminate => {
+                    encode_request(order::Kind::Terminate(number), &mut bytes)
+                }
+                RequestedAction::Destroy => {
+                    encode_request(order::Kind::Destroy(number), &mut bytes)
+                }
             }
         }
         // If the write fails, this launcher is gone too, which the next iteration detects.
@@ -201,33 +205,42 @@ impl Supervisor {
     }
 
     /// Reports containers whose launch requests never reached the launcher as never started.
-    fn give_up_stranded(&self) {
+    fn fail_stranded(&self) {
         let stranded = self.lock().stranded();
         for id in stranded {
-            self.end_before_launch(&id, Outcome::NeverBegun);
+            self.end_before_launch(&id, ContainerOutcome::NeverStarted);
         }
     }
 
     /// Handles commands for `wait` while there is no launcher, failing those that need one.
-    async fn refuse_for(&self, wait: Duration, orders: &mut mpsc::Receiver<Order>) {
+    async fn reject_commands_for(
+        &self,
+        wait: Duration,
+        commands: &mut mpsc::Receiver<ContainerizerCommand>,
+    ) {
         let wait = tokio::time::sleep(wait);
         tokio::pin!(wait);
         loop {
-            let order = tokio::select! {
+            let command = tokio::select! {
                 () = &mut wait => return,
-                order = orders.recv() => order,
+                order = commands.recv() => order,
             };
-            match order {
+            match command {
                 None => return,
-                Some(Order::Start(launch)) => {
+                Some(ContainerizerCommand::Start(launch)) => {
                     let outcome = launch_error::LaunchError::NoLauncher.into();
-                    self.say_ended(launch.container, outcome, PathBuf::new());
+                    self.report_ended(launch.container, outcome, PathBuf::new());
                 }
-                Some(Order::Enter(entering)) => say_of(&entering.events, SessionEvent::Lost),
-                Some(order) => {
-                    self.note(&order);
-                    if let Order::Fetched(prepared, _) = order {
-                        self.end_before_launch(&prepared.launch.container, Outcome::NeverBegun);
+                Some(ContainerizerCommand::Enter(entering)) => {
+                    send_session_event(&entering.events, SessionEvent::Lost)
+                }
+                Some(command) => {
+                    self.record_command(&command);
+                    if let ContainerizerCommand::Fetched(prepared, _) = command {
+                        self.end_before_launch(
+                            &prepared.launch.container,
+                            ContainerOutcome::NeverStarted,
+                        );
                     }
                 }
             }
@@ -235,7 +248,7 @@ impl Supervisor {
     }
 
     fn lose_all(&self, status: &str) {
-        let lost: Vec<LiveContainer> = self.lock().take().collect();
+        let lost: Vec<LiveContainer> = self.lock().drain().collect();
         for container in lost {
             if let Some(fetch) = container.fetch {
                 fetch.abort();
@@ -247,7 +260,11 @@ impl Supervisor {
                 "The agent's launcher process exited ({status}), which killed all its tasks; \
                  they can be started again"
             );
-            self.say_ended(container.id, Outcome::Lost { message }, container.sandbox);
+            self.report_ended(
+                container.id,
+                ContainerOutcome::Lost { message },
+                container.sandbox,
+            );
         }
     }
 
@@ -261,7 +278,7 @@ impl Supervisor {
         let provisioner = self.settings.provisioner.clone();
         disk::watch(
             Arc::clone(&self.live),
-            self.orders.clone(),
+            self.commands.clone(),
             provisioner,
             interval,
         )
@@ -272,13 +289,13 @@ impl Supervisor {
         self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, Live> {
+    fn lock(&self) -> std::sync::MutexGuard<'_, LiveContainers> {
         // Nothing panics while the lock is held, and even then the table would be consistent.
         self.live.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Terminates a container that was never sent to the launcher.
-    fn end_before_launch(&self, id: &ContainerId, outcome: Outcome) {
+    fn end_before_launch(&self, id: &ContainerId, outcome: ContainerOutcome) {
         let sandbox = {
             let mut live = self.lock();
             let Some((_, container)) = live.get(id) else {
@@ -292,14 +309,14 @@ impl Supervisor {
             }
             if container.is_provisioned {
                 let provided = container.provided.take();
-                self.settings.provisioner.take_back(id, provided);
+                self.settings.provisioner.release(id, provided);
             }
             container.sandbox.clone()
         };
-        self.say_ended(id.clone(), outcome, sandbox);
+        self.report_ended(id.clone(), outcome, sandbox);
     }
 }
 
-fn put_order(kind: order::Kind, bytes: &mut Vec<u8>) {
-    put(&messages::Order { kind: Some(kind) }, bytes);
+fn encode_request(kind: order::Kind, bytes: &mut Vec<u8>) {
+    encode_framed(&messages::LauncherRequest { kind: Some(kind) }, bytes);
 }

@@ -16,8 +16,8 @@ use nix::unistd::{Gid, Uid, fchownat};
 
 use super::error::SandboxCreateError;
 use super::sandbox::CONTAINERS;
-use super::user::User;
-use crate::core::{Launch, Nesting};
+use super::user::ContainerUser;
+use crate::core::{ContainerLaunch, Nesting};
 
 /// The location of a nested container's sandbox.
 #[derive(Debug, Clone)]
@@ -35,10 +35,10 @@ pub(crate) struct NestedSandbox {
 /// A message with the path and the cause.
 pub(in super::super) fn make(
     work_dir: &Path,
-    launch: &Launch,
-    user: &User,
+    launch: &ContainerLaunch,
+    user: &ContainerUser,
 ) -> Result<(PathBuf, OwnedFd), SandboxCreateError> {
-    let root = work_dir.join(launch.sandbox.folder(&launch.agent));
+    let root = work_dir.join(launch.sandbox.directory(&launch.agent));
     let path = launch.nested.as_ref().map(|nesting| nesting.path.clone());
     let nested = NestedSandbox {
         root,
@@ -69,7 +69,7 @@ impl NestedSandbox {
     }
 
     /// Opens the directory that contains its sandbox. Returns its name and that directory.
-    fn place(&self) -> Result<(&str, OwnedFd), Errno> {
+    fn open_parent(&self) -> Result<(&str, OwnedFd), Errno> {
         let (name, above) = self.path.split_last().ok_or(Errno::EINVAL)?;
         let flags = OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
         let mut parent = openat2(AT_FDCWD, &self.root, OpenHow::new().flags(flags))?;
@@ -86,22 +86,22 @@ impl NestedSandbox {
     }
 
     /// Creates its sandbox.
-    fn make(&self, user: &User) -> Result<OwnedFd, Errno> {
-        let (name, containers) = self.place()?;
+    fn make(&self, user: &ContainerUser) -> Result<OwnedFd, Errno> {
+        let (name, containers) = self.open_parent()?;
         mkdirat(&containers, name, Mode::from_bits_truncate(0o755))?;
         let flags = OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
-        let folder = beneath(&containers, name, flags, Mode::empty())?;
+        let directory = beneath(&containers, name, flags, Mode::empty())?;
         if let Some((uid, gid, _)) = &user.switch {
             let (uid, gid) = (Uid::from_raw(*uid), Gid::from_raw(*gid));
             let flags = AtFlags::AT_EMPTY_PATH;
-            fchownat(&folder, "", Some(uid), Some(gid), flags)?;
+            fchownat(&directory, "", Some(uid), Some(gid), flags)?;
         }
-        Ok(folder)
+        Ok(directory)
     }
 
     /// Removes its sandbox.
     pub(crate) fn remove(&self) -> io::Result<()> {
-        let (name, containers) = match self.place() {
+        let (name, containers) = match self.open_parent() {
             // It was removed with its parent's sandbox.
             Err(Errno::ENOENT) => return Ok(()),
             other => other?,
@@ -114,10 +114,10 @@ impl NestedSandbox {
     }
 }
 
-fn beneath(folder: &OwnedFd, name: &str, flags: OFlag, mode: Mode) -> Result<OwnedFd, Errno> {
+fn beneath(directory: &OwnedFd, name: &str, flags: OFlag, mode: Mode) -> Result<OwnedFd, Errno> {
     let resolve = ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_SYMLINKS;
     let how = OpenHow::new().flags(flags).mode(mode).resolve(resolve);
-    openat2(folder, name, how)
+    openat2(directory, name, how)
 }
 
 #[cfg(test)]
@@ -126,14 +126,17 @@ mod tests {
 
     use super::*;
 
-    fn nobody() -> User {
-        User::default()
+    fn nobody() -> ContainerUser {
+        ContainerUser::default()
     }
 
     #[test]
-    fn a_nested_sandbox_lies_in_its_parents_and_no_link_leads_out_of_there() {
-        let folder = tempfile::tempdir().unwrap();
-        let (parent, outside) = (folder.path().join("sandbox"), folder.path().join("outside"));
+    fn nested_sandbox_is_inside_its_parents_and_symlinks_cannot_escape() {
+        let directory = tempfile::tempdir().unwrap();
+        let (parent, outside) = (
+            directory.path().join("sandbox"),
+            directory.path().join("outside"),
+        );
         fs::create_dir(&parent).unwrap();
         fs::create_dir(&outside).unwrap();
         let nested = |path: &[&str]| NestedSandbox {

@@ -10,35 +10,41 @@ use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 
 use super::super::protocol::messages;
-use super::super::protocol::messages::{Failed, Gone, Inbox, News, news};
-use super::Supervisor;
-use super::containers::Live;
+use super::super::protocol::messages::{
+    ContainerGone, LaunchFailed, LauncherEvent, MessageBuffer, news,
+};
+use super::LauncherSupervisor;
+use super::containers::LiveContainers;
 use super::exec::{SessionEvent, code_or_signal};
 use super::launch_error::LaunchError;
 use super::sandbox::{disk_is_full, summary};
-use crate::core::{ContainerId, Input, OutOfMemory, Outcome};
+use crate::core::{AgentInput, ContainerId, ContainerOutcome, OutOfMemory};
 
 /// A terminated container with its outcome and sandbox.
-type Ending = (ContainerId, Outcome, PathBuf);
+type TerminatedContainer = (ContainerId, ContainerOutcome, PathBuf);
 
-impl Supervisor {
+impl LauncherSupervisor {
     /// Forwards the launcher's events until the connection ends. Returns the reason.
-    pub(super) async fn read(&self, socket: &mut OwnedReadHalf, inbox: &mut Inbox) -> String {
+    pub(super) async fn read_events(
+        &self,
+        socket: &mut OwnedReadHalf,
+        inbox: &mut MessageBuffer,
+    ) -> String {
         let mut buffer = vec![0; 64 * 1024];
         loop {
             let mut inputs = Vec::new();
             let mut ended = Vec::new();
             loop {
-                match inbox.next::<News>() {
-                    Ok(Some(News { kind: Some(kind) })) => {
-                        self.on_news(kind, &mut inputs, &mut ended)
+                match inbox.next::<LauncherEvent>() {
+                    Ok(Some(LauncherEvent { kind: Some(kind) })) => {
+                        self.on_launcher_event(kind, &mut inputs, &mut ended)
                     }
-                    Ok(Some(News { kind: None })) => {}
+                    Ok(Some(LauncherEvent { kind: None })) => {}
                     Ok(None) => break,
                     Err(error) => return error.to_string(),
                 }
             }
-            say(self.inputs.clone(), inputs, ended).await;
+            send_inputs(self.inputs.clone(), inputs, ended).await;
             match socket.read(&mut buffer).await {
                 Ok(0) => return "it closed its socket".to_owned(),
                 Ok(n) => inbox.extend(buffer.get(..n).unwrap_or_default()),
@@ -47,31 +53,36 @@ impl Supervisor {
         }
     }
 
-    fn on_news(&self, kind: news::Kind, started: &mut Vec<Input>, ended: &mut Vec<Ending>) {
+    fn on_launcher_event(
+        &self,
+        kind: news::Kind,
+        started: &mut Vec<AgentInput>,
+        ended: &mut Vec<TerminatedContainer>,
+    ) {
         let mut live = self.lock();
         match kind {
             news::Kind::Ready(_) => {}
-            news::Kind::Started(news) => {
-                if let Some(container) = live.running(news.id) {
+            news::Kind::Started(event) => {
+                if let Some(container) = live.running(event.id) {
                     let shared = self.settings.provisioner.shared_networks();
-                    shared.find_namespace(container.id.as_str(), news.pid);
+                    shared.find_namespace(container.id.as_str(), event.pid);
                     let provided = container.provided.as_ref();
-                    started.push(Input::Started {
+                    started.push(AgentInput::Started {
                         container: container.id.clone(),
-                        pid: news.pid,
+                        pid: event.pid,
                         address: provided.and_then(|provided| provided.address),
                     });
                 }
             }
             news::Kind::Entered(session) => {
-                self.open_sessions().say(session, SessionEvent::Started);
+                self.open_sessions().notify(session, SessionEvent::Started);
             }
-            news::Kind::Refused(Failed { id, message, .. }) => {
+            news::Kind::Refused(LaunchFailed { id, message, .. }) => {
                 self.open_sessions().end(id, SessionEvent::Refused(message));
             }
-            news::Kind::Left(left) => {
+            news::Kind::Left(exited) => {
                 self.open_sessions()
-                    .end(left.session, SessionEvent::Left(left.status));
+                    .end(exited.session, SessionEvent::Exited(exited.status));
             }
             news::Kind::Failed(failed) => {
                 let step = if failed.of_image {
@@ -81,35 +92,43 @@ impl Supervisor {
                 };
                 let message = failed.message;
                 let error = LaunchError::Launcher { step, message };
-                self.end(&mut live, failed.id, error.into(), ended);
+                self.record_exit(&mut live, failed.id, error.into(), ended);
             }
-            news::Kind::Ended(news) => self.end(&mut live, news.id, outcome(&news), ended),
-            news::Kind::Gone(Gone { id, never_begun }) => {
+            news::Kind::Ended(event) => {
+                self.record_exit(&mut live, event.id, outcome(&event), ended)
+            }
+            news::Kind::Gone(ContainerGone { id, never_begun }) => {
                 let outcome = if never_begun {
-                    Outcome::NeverBegun
+                    ContainerOutcome::NeverStarted
                 } else {
                     let message =
                         "The container's init process was killed while the agent was down, so \
                          the task's exit status is unknown"
                             .to_owned();
-                    Outcome::Lost { message }
+                    ContainerOutcome::Lost { message }
                 };
-                self.end(&mut live, id, outcome, ended);
+                self.record_exit(&mut live, id, outcome, ended);
             }
         }
     }
 
     /// Records a container's exit, which may be reported twice.
-    fn end(&self, live: &mut Live, number: u64, mut outcome: Outcome, ended: &mut Vec<Ending>) {
+    fn record_exit(
+        &self,
+        live: &mut LiveContainers,
+        number: u64,
+        mut outcome: ContainerOutcome,
+        ended: &mut Vec<TerminatedContainer>,
+    ) {
         if let Some(container) = live.running(number) {
             container.ended = true;
-            if let Outcome::Exited { disk, .. } = &mut outcome {
+            if let ContainerOutcome::Exited { disk, .. } = &mut outcome {
                 *disk = container.disk_exceeded;
             }
             if container.is_provisioned {
                 let provided = container.provided.take();
                 let provisioner = &self.settings.provisioner;
-                provisioner.take_back(&container.id, provided);
+                provisioner.release(&container.id, provided);
             }
             ended.push((container.id.clone(), outcome, container.sandbox.clone()));
         }
@@ -117,15 +136,24 @@ impl Supervisor {
 
     /// Reports a container's exit from a separate task. The core's loop may be waiting for room in
     /// the command queue while its own input queue is full.
-    pub(super) fn say_ended(&self, container: ContainerId, outcome: Outcome, sandbox: PathBuf) {
+    pub(super) fn report_ended(
+        &self,
+        container: ContainerId,
+        outcome: ContainerOutcome,
+        sandbox: PathBuf,
+    ) {
         let inputs = self.inputs.clone();
-        tokio::spawn(say(inputs, Vec::new(), vec![(container, outcome, sandbox)]));
+        tokio::spawn(send_inputs(
+            inputs,
+            Vec::new(),
+            vec![(container, outcome, sandbox)],
+        ));
     }
 }
 
-fn outcome(ended: &messages::Ended) -> Outcome {
+fn outcome(ended: &messages::ContainerExited) -> ContainerOutcome {
     let (code, signal) = code_or_signal(ended.status);
-    Outcome::Exited {
+    ContainerOutcome::Exited {
         exit: allot::TaskExit {
             code,
             signal,
@@ -146,7 +174,11 @@ fn outcome(ended: &messages::Ended) -> Outcome {
 
 /// Sends inputs to the core. All starts precede all exits, which keeps the order for a container
 /// that did both.
-async fn say(inputs: mpsc::Sender<Input>, started: Vec<Input>, ended: Vec<Ending>) {
+async fn send_inputs(
+    inputs: mpsc::Sender<AgentInput>,
+    started: Vec<AgentInput>,
+    ended: Vec<TerminatedContainer>,
+) {
     for input in started {
         let _ = inputs.send(input).await;
     }
@@ -157,19 +189,19 @@ async fn say(inputs: mpsc::Sender<Input>, started: Vec<Input>, ended: Vec<Ending
         ended
             .into_iter()
             .map(|(container, mut outcome, sandbox)| {
-                if let Outcome::Exited {
+                if let ContainerOutcome::Exited {
                     exit, disk_full, ..
                 } = &mut outcome
                 {
                     *disk_full = exit.code != Some(0) && disk_is_full(&sandbox);
                 }
-                Input::Ended {
+                AgentInput::Ended {
                     container,
                     outcome,
                     sandbox: summary(&sandbox),
                 }
             })
-            .collect::<Vec<Input>>()
+            .collect::<Vec<AgentInput>>()
     });
     for input in summed.await.unwrap_or_default() {
         let _ = inputs.send(input).await;

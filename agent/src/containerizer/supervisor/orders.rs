@@ -14,90 +14,101 @@ use tokio::task::spawn_blocking;
 
 use super::super::protocol::messages;
 use super::super::protocol::messages::order;
-use super::containers::Asked;
+use super::containers::RequestedAction;
 use super::error::HostUserError;
 use super::etc_files::can_cover_resolv_conf;
-use super::exec::{Entering, SessionEvent};
-use super::handle::{Order, Prepared, Resize};
+use super::exec::{SessionEvent, SessionStartRequest};
+use super::handle::{ContainerResize, ContainerizerCommand, PreparedContainer};
 use super::launch_error::LaunchError;
-use super::outgoing::Outgoing;
-use super::provision::Provided;
+use super::outgoing::LauncherOutbox;
+use super::provision::ProvisionedResources;
 use super::rootless::is_rootless;
 use super::sandbox::make_sandbox;
-use super::sessions::say_of;
+use super::sessions::send_session_event;
 use super::staging::is_provisioned;
-use super::user::User;
-use super::volume_owner::Use;
-use super::{Supervisor, devices, named_volumes, nested, put_order, rootless};
+use super::user::ContainerUser;
+use super::volume_owner::VolumeUse;
+use super::{LauncherSupervisor, devices, encode_request, named_volumes, nested, rootless};
 use crate::config::Isolator;
 use crate::core::image::SANDBOX;
-use crate::core::{ContainerId, Launch, Outcome};
+use crate::core::{ContainerId, ContainerLaunch, ContainerOutcome};
 
 /// How many commands are handled before anything is written to the launcher.
 const BATCH_LEN: usize = 64;
 
-enum Prepare {
-    Ready(Box<Prepared>),
-    Fetch(Box<Prepared>),
+enum PreparedCommand {
+    Ready(Box<PreparedContainer>),
+    Fetch(Box<PreparedContainer>),
     Failed(ContainerId, LaunchError),
-    Other(Order),
+    Other(ContainerizerCommand),
 }
 
-impl Supervisor {
+impl LauncherSupervisor {
     /// Carries out commands until writing to the launcher fails. Returns the reason.
-    pub(super) async fn write(
+    pub(super) async fn write_requests(
         &self,
         socket: &mut OwnedWriteHalf,
-        orders: &mut mpsc::Receiver<Order>,
+        commands: &mut mpsc::Receiver<ContainerizerCommand>,
     ) -> String {
         let mut batch = Vec::with_capacity(BATCH_LEN);
         loop {
             batch.clear();
             // Never closed: the supervisor holds a sender itself.
-            orders.recv_many(&mut batch, BATCH_LEN).await;
-            let mut out = Outgoing::default();
-            for order in &batch {
-                self.note(order);
-                if let Order::Release(id) = order
+            commands.recv_many(&mut batch, BATCH_LEN).await;
+            let mut out = LauncherOutbox::default();
+            for command in &batch {
+                self.record_command(command);
+                if let ContainerizerCommand::Release(id) = command
                     && let Some((number, _)) = self.lock().remove(id)
                 {
-                    put_order(order::Kind::Release(number), &mut out.bytes);
+                    encode_request(order::Kind::Release(number), &mut out.bytes);
                 }
             }
-            for order in self.prepare(&mut batch).await {
-                match order {
-                    Prepare::Ready(prepared) => self.launch(*prepared, None, &mut out),
-                    Prepare::Fetch(prepared) => self.fetch(prepared),
-                    Prepare::Failed(container, error) => self.fail(&container, error),
-                    Prepare::Other(Order::Terminate(id)) => {
+            for command in self.prepare(&mut batch).await {
+                match command {
+                    PreparedCommand::Ready(prepared) => self.launch(*prepared, None, &mut out),
+                    PreparedCommand::Fetch(prepared) => self.fetch(prepared),
+                    PreparedCommand::Failed(container, error) => self.fail(&container, error),
+                    PreparedCommand::Other(ContainerizerCommand::Terminate(id)) => {
                         if let Some((number, container)) = self.lock().get(&id)
                             && container.launched
                         {
-                            put_order(order::Kind::Terminate(number), &mut out.bytes);
+                            encode_request(order::Kind::Terminate(number), &mut out.bytes);
                         }
                     }
-                    Prepare::Other(Order::Destroy(id)) => self.destroy(&id, &mut out.bytes),
-                    Prepare::Other(Order::Fetched(prepared, Ok(provided))) => {
+                    PreparedCommand::Other(ContainerizerCommand::Destroy(id)) => {
+                        self.destroy(&id, &mut out.bytes)
+                    }
+                    PreparedCommand::Other(ContainerizerCommand::Fetched(
+                        prepared,
+                        Ok(provided),
+                    )) => {
                         self.launch(*prepared, provided.map(|p| *p), &mut out);
                     }
-                    Prepare::Other(Order::Fetched(prepared, Err(error))) => {
+                    PreparedCommand::Other(ContainerizerCommand::Fetched(prepared, Err(error))) => {
                         self.fail(&prepared.launch.container, error);
                     }
-                    Prepare::Other(Order::Enter(entering)) => self.enter(*entering, &mut out),
-                    Prepare::Other(Order::CloseSession(session)) => {
+                    PreparedCommand::Other(ContainerizerCommand::Enter(entering)) => {
+                        self.enter(*entering, &mut out)
+                    }
+                    PreparedCommand::Other(ContainerizerCommand::CloseSession(session)) => {
                         if self.open_sessions().contains(session) {
-                            put_order(order::Kind::CloseSession(session), &mut out.bytes);
+                            encode_request(order::Kind::CloseSession(session), &mut out.bytes);
                         }
                     }
                     // If there is nothing to attach to, the requester sees its socket closed.
-                    Prepare::Other(Order::Attach(id, socket)) => {
-                        self.ask_for_terminal((&id, socket), order::Kind::Attach, &mut out);
+                    PreparedCommand::Other(ContainerizerCommand::Attach(id, socket)) => {
+                        self.request_terminal((&id, socket), order::Kind::Attach, &mut out);
                     }
-                    Prepare::Other(Order::OpenTerminal(id, socket)) => {
-                        self.ask_for_terminal((&id, socket), order::Kind::OpenTerminal, &mut out);
+                    PreparedCommand::Other(ContainerizerCommand::OpenTerminal(id, socket)) => {
+                        self.request_terminal((&id, socket), order::Kind::OpenTerminal, &mut out);
                     }
-                    Prepare::Other(Order::Resize(resize)) => self.resize(&resize, &mut out.bytes),
-                    Prepare::Other(Order::Start(_) | Order::Release(_)) => {}
+                    PreparedCommand::Other(ContainerizerCommand::Resize(resize)) => {
+                        self.resize(&resize, &mut out.bytes)
+                    }
+                    PreparedCommand::Other(
+                        ContainerizerCommand::Start(_) | ContainerizerCommand::Release(_),
+                    ) => {}
                 }
             }
             if let Err(error) = out.send(socket).await {
@@ -106,40 +117,40 @@ impl Supervisor {
         }
     }
 
-    fn ask_for_terminal(
+    fn request_terminal(
         &self,
         (id, socket): (&ContainerId, OwnedFd),
-        order: fn(u64) -> order::Kind,
-        out: &mut Outgoing,
+        request: fn(u64) -> order::Kind,
+        out: &mut LauncherOutbox,
     ) {
         if let Some((number, container)) = self.lock().get(id)
             && container.launched
         {
-            out.pass([socket]);
-            put_order(order(number), &mut out.bytes);
+            out.attach_fds([socket]);
+            encode_request(request(number), &mut out.bytes);
         }
     }
 
     /// Records a command in the container table before it is attempted. The launcher may be lost at
     /// any moment, which cancels this loop.
-    pub(super) fn note(&self, order: &Order) {
+    pub(super) fn record_command(&self, command: &ContainerizerCommand) {
         let mut live = self.lock();
-        match order {
-            Order::Start(launch) => {
+        match command {
+            ContainerizerCommand::Start(launch) => {
                 let nested = launch.nested.as_ref();
                 // A nested container shares its parent's PID namespace.
                 let run = launch.sandbox.run().filter(|_| nested.is_none());
                 live.add(&launch.container, PathBuf::new(), false, (run, nested));
             }
-            Order::Terminate(id) => live.ask(id, Asked::Terminate),
-            Order::Destroy(id) => live.ask(id, Asked::Destroy),
-            Order::Release(_)
-            | Order::Resize(_)
-            | Order::Enter(_)
-            | Order::CloseSession(_)
-            | Order::Attach(..)
-            | Order::OpenTerminal(..) => {}
-            Order::Fetched(prepared, _) => {
+            ContainerizerCommand::Terminate(id) => live.request(id, RequestedAction::Terminate),
+            ContainerizerCommand::Destroy(id) => live.request(id, RequestedAction::Destroy),
+            ContainerizerCommand::Release(_)
+            | ContainerizerCommand::Resize(_)
+            | ContainerizerCommand::Enter(_)
+            | ContainerizerCommand::CloseSession(_)
+            | ContainerizerCommand::Attach(..)
+            | ContainerizerCommand::OpenTerminal(..) => {}
+            ContainerizerCommand::Fetched(prepared, _) => {
                 if let Some((_, container)) = live.get(&prepared.launch.container) {
                     container.fetch = None;
                 }
@@ -148,10 +159,13 @@ impl Supervisor {
     }
 
     /// Creates the sandboxes of a batch on a blocking thread, preserving the order of the commands.
-    async fn prepare(&self, batch: &mut Vec<Order>) -> Vec<Prepare> {
+    async fn prepare(&self, batch: &mut Vec<ContainerizerCommand>) -> Vec<PreparedCommand> {
         let batch = std::mem::take(batch);
-        if !batch.iter().any(|order| matches!(order, Order::Start(_))) {
-            return batch.into_iter().map(Prepare::Other).collect();
+        if !batch
+            .iter()
+            .any(|command| matches!(command, ContainerizerCommand::Start(_)))
+        {
+            return batch.into_iter().map(PreparedCommand::Other).collect();
         }
         let (work_dir, switch_user) = (self.settings.work_dir.clone(), self.settings.switch_user);
         let needed = [Isolator::FilesystemLinux, Isolator::VolumeSandboxPath];
@@ -162,8 +176,8 @@ impl Supervisor {
         let serves_names = networks.is_some_and(|networks| networks.may_serve_names());
         let prepared = spawn_blocking(move || {
             let mut users = BTreeMap::new();
-            let prepare = |order| match order {
-                Order::Start(mut launch) => {
+            let prepare = |command| match command {
+                ContainerizerCommand::Start(mut launch) => {
                     launch.network.resolves_names = launch.network.resolves_names
                         && (serves_names || launch.network.own.is_some())
                         && (launch.image.is_some() || can_mount && can_cover_resolv_conf(&launch));
@@ -176,7 +190,7 @@ impl Supervisor {
                     let user = users.entry(key).or_insert_with(find).clone();
                     let made = user.map_err(LaunchError::User).and_then(|user| {
                         check_host_pid(&launch, isolators.allow_host_pid)?;
-                        let granted = devices::grant(&mut launch, &isolators, hides_devices)?;
+                        let devices = devices::grant(&mut launch, &isolators, hides_devices)?;
                         named_volumes::resolve(&mut launch, &work_dir, &user);
                         if can_mount && user.switch.is_some() && !launch.volumes.is_empty() {
                             // A symlink would need permission to traverse the directory of all
@@ -184,36 +198,36 @@ impl Supervisor {
                             let mounted = launch.mount_volumes(&work_dir.to_string_lossy());
                             mounted.map_err(|cause| LaunchError::PersistentVolumes { cause })?;
                         }
-                        let (sandbox, folder) = if launch.nested.is_some() {
-                            let (sandbox, folder) = nested::make(&work_dir, &launch, &user)?;
-                            (sandbox, Some(folder))
+                        let (sandbox, sandbox_fd) = if launch.nested.is_some() {
+                            let (sandbox, sandbox_fd) = nested::make(&work_dir, &launch, &user)?;
+                            (sandbox, Some(sandbox_fd))
                         } else {
                             (make_sandbox(&work_dir, &launch, &user)?, None)
                         };
-                        Ok((user, sandbox, folder, granted))
+                        Ok((user, sandbox, sandbox_fd, devices))
                     });
                     match made {
-                        Ok((user, sandbox, folder, granted)) => {
-                            let prepared = Box::new(Prepared {
+                        Ok((user, sandbox, sandbox_fd, devices)) => {
+                            let prepared = Box::new(PreparedContainer {
                                 launch: *launch,
                                 user,
                                 sandbox,
-                                granted,
-                                folder,
+                                devices,
+                                sandbox_fd,
                             });
                             let is_plain = prepared.launch.uris.is_empty()
                                 && !is_provisioned(&prepared.launch)
-                                && Use::all(&prepared.launch, &work_dir).is_empty();
+                                && VolumeUse::all(&prepared.launch, &work_dir).is_empty();
                             if is_plain {
-                                Prepare::Ready(prepared)
+                                PreparedCommand::Ready(prepared)
                             } else {
-                                Prepare::Fetch(prepared)
+                                PreparedCommand::Fetch(prepared)
                             }
                         }
-                        Err(error) => Prepare::Failed(launch.container, error),
+                        Err(error) => PreparedCommand::Failed(launch.container, error),
                     }
                 }
-                other => Prepare::Other(other),
+                other => PreparedCommand::Other(other),
             };
             batch.into_iter().map(prepare).collect()
         });
@@ -221,20 +235,25 @@ impl Supervisor {
     }
 
     /// Encodes the launch request for the launcher.
-    fn launch(&self, prepared: Prepared, provided: Option<Provided>, out: &mut Outgoing) {
-        let Prepared {
+    fn launch(
+        &self,
+        prepared: PreparedContainer,
+        provided: Option<ProvisionedResources>,
+        out: &mut LauncherOutbox,
+    ) {
+        let PreparedContainer {
             launch,
             user,
             sandbox,
-            granted,
-            folder,
+            devices,
+            sandbox_fd,
         } = prepared;
         let mut live = self.lock();
         let parent = launch.nested.as_ref().map(|nesting| {
             let parent = live.get(&nesting.parent);
             parent.filter(|(_, container)| container.launched && !container.ended)
         });
-        let beside = match parent {
+        let parent_number = match parent {
             Some(None) => {
                 drop(live);
                 return self.fail(&launch.container, LaunchError::ParentExiting);
@@ -250,17 +269,17 @@ impl Supervisor {
             return;
         }
         container.provided = provided;
-        let order = if beside.is_some() {
-            let around = live.get(launch.top_container());
-            let provided = around.and_then(|(_, container)| container.provided.as_ref());
-            self.inside(number, &launch, (&user, &sandbox), provided)
+        let request = if parent_number.is_some() {
+            let top = live.get(launch.top_container());
+            let provided = top.and_then(|(_, container)| container.provided.as_ref());
+            self.to_wire_in_container(number, &launch, (&user, &sandbox), provided)
         } else {
             let provided = container.provided.as_ref();
             super::attempts::check_non_root(&launch, &user)
                 .and_then(|()| self.to_wire(number, &launch, (&user, &sandbox), provided))
         };
-        let mut order = match order {
-            Ok(order) => order,
+        let mut request = match request {
+            Ok(request) => request,
             Err(error) => {
                 drop(live);
                 return self.fail(&launch.container, error);
@@ -270,22 +289,22 @@ impl Supervisor {
             return;
         };
         if let Some(provided) = &mut container.provided {
-            provided.keeps_network = self.keeps_network(&launch);
+            provided.is_network_reusable = self.leaves_network_unchanged(&launch);
         }
         container.launched = true;
         container.sandbox.clone_from(&sandbox);
         container.disk_limit_bytes = launch
             .confinement
             .disk_limit_bytes
-            .filter(|_| self.settings.limits_disk() && beside.is_none());
-        order.beside = beside;
-        order.devices = granted.devices;
-        if let Some(root) = &mut order.root {
-            root.hooks = granted.hooks;
+            .filter(|_| self.settings.limits_disk() && parent_number.is_none());
+        request.beside = parent_number;
+        request.devices = devices.devices;
+        if let Some(root) = &mut request.root {
+            root.hooks = devices.hooks;
         }
         if let Some(provided) = &mut container.provided {
             let mut passed = Vec::from_iter(provided.namespace.take());
-            order.network = !passed.is_empty();
+            request.network = !passed.is_empty();
             let shared = std::mem::take(&mut provided.volumes);
             passed.extend(
                 shared
@@ -293,35 +312,38 @@ impl Supervisor {
                     .into_iter()
                     .chain(shared.ipc.into_iter().flatten()),
             );
-            order.n_shared = passed.len() as u64 - u64::from(order.network);
+            request.n_shared = passed.len() as u64 - u64::from(request.network);
             if !passed.is_empty() {
-                out.pass(passed);
+                out.attach_fds(passed);
             }
         }
-        if let Some(folder) = folder {
-            out.pass([folder]);
+        if let Some(sandbox_fd) = sandbox_fd {
+            out.attach_fds([sandbox_fd]);
         }
-        put_order(order::Kind::Launch(order), &mut out.bytes);
+        encode_request(order::Kind::Launch(request), &mut out.bytes);
         if let Some(resized) = container.resized.take() {
-            put_order(order::Kind::Resize(resized), &mut out.bytes);
+            encode_request(order::Kind::Resize(resized), &mut out.bytes);
         }
     }
 
     /// Whether no process of a container can change its network or remain in it after the container
     /// exits.
-    fn keeps_network(&self, launch: &Launch) -> bool {
+    fn leaves_network_unchanged(&self, launch: &ContainerLaunch) -> bool {
         const NET_ADMIN: u64 = 1 << 12;
-        let asked = &launch.confinement;
-        let own = [asked.effective_capabilities, asked.bounding_capabilities];
+        let confinement = &launch.confinement;
+        let own = [
+            confinement.effective_capabilities,
+            confinement.bounding_capabilities,
+        ];
         let given = self.settings.isolators.effective_capabilities.bits();
-        let may = own.iter().flatten().fold(given, |all, set| all | set);
+        let possible = own.iter().flatten().fold(given, |all, set| all | set);
         let needed = [
             Isolator::NamespacesPid,
             Isolator::FilesystemLinux,
             Isolator::LinuxCapabilities,
         ];
-        (may | asked.added_capabilities) & NET_ADMIN == 0
-            && !asked.host_pid
+        (possible | confinement.added_capabilities) & NET_ADMIN == 0
+            && !confinement.host_pid
             && launch.image.iter().all(|image| image.sysctls.is_empty())
             && needed
                 .iter()
@@ -335,10 +357,10 @@ impl Supervisor {
     fn to_wire(
         &self,
         id: u64,
-        launch: &Launch,
-        (user, sandbox): (&User, &Path),
-        provided: Option<&Provided>,
-    ) -> Result<messages::Launch, LaunchError> {
+        launch: &ContainerLaunch,
+        (user, sandbox): (&ContainerUser, &Path),
+        provided: Option<&ProvisionedResources>,
+    ) -> Result<messages::LaunchRequest, LaunchError> {
         let image = provided.and_then(|provided| provided.image.as_ref());
         let variable = |(name, value)| format!("{name}={value}");
         let are_hidden = launch.hides_output_files();
@@ -348,14 +370,15 @@ impl Supervisor {
                 let env = image.record.environment(&launch.environment, has_terminal);
                 env.iter().map(variable).collect()
             }
-            None => machines_env(launch, user, sandbox),
+            None => host_env(launch, user, sandbox),
         };
         env.retain(|it| !it.starts_with(output_files::HIDE_VARIABLE));
-        let asked = launch.image.as_deref();
-        let own_program = asked.and_then(|asked| Some((asked, asked.arguments.as_ref()?)));
+        let requested = launch.image.as_deref();
+        let own_program =
+            requested.and_then(|requested| Some((requested, requested.arguments.as_ref()?)));
         let (program, argv) = match (image, own_program) {
-            (Some(image), Some((asked, arguments))) => {
-                let argv = image.command(asked, arguments)?;
+            (Some(image), Some((requested, arguments))) => {
+                let argv = image.command(requested, arguments)?;
                 (argv.first().cloned().unwrap_or_default(), argv)
             }
             _ => (launch.program.clone(), launch.argv.clone()),
@@ -364,7 +387,7 @@ impl Supervisor {
             Some(image) => image.record.wrap((program, argv), &launch.environment),
             None => (program, argv),
         };
-        Ok(messages::Launch {
+        Ok(messages::LaunchRequest {
             id,
             name: launch.container.as_str().to_owned(),
             program,
@@ -374,13 +397,13 @@ impl Supervisor {
             user: user
                 .switch
                 .clone()
-                .map(|(uid, gid, groups)| messages::User { uid, gid, groups }),
+                .map(|(uid, gid, groups)| messages::LaunchUser { uid, gid, groups }),
             cpus_milli: launch.resources.cpus().thousandths(),
             memory_bytes: launch.memory_bytes,
             pids_max: self.settings.pids_max,
             framework: launch.sandbox.framework.as_str().to_owned(),
             beside: None,
-            logs: (launch.logs.are_set() || are_hidden).then(|| messages::Logs {
+            logs: (launch.logs.are_set() || are_hidden).then(|| messages::LaunchLogLimits {
                 are_hidden,
                 stdout_size_max: launch.logs.stdout.size_max.unwrap_or(0),
                 stdout_files_max: launch.logs.stdout.files_max,
@@ -395,56 +418,56 @@ impl Supervisor {
             confinement: Some(Box::new(launch.confinement.clone())),
             root: image
                 .zip(launch.image.as_ref())
-                .map(|(image, asked)| Box::new(image.to_wire(&launch.container, asked))),
+                .map(|(image, requested)| Box::new(image.to_wire(&launch.container, requested))),
             network: false,
             n_shared: 0,
             hostname: provided.and_then(|provided| provided.hostname.clone()),
             working_dir: image.map(|image| image.record.working_dir.clone()),
             stop_signal: image.map_or(0, |image| {
-                let asked = asked.and_then(|asked| asked.stop_signal);
+                let requested = requested.and_then(|requested| requested.stop_signal);
                 let named = || signal_number(&image.record.process.stop_signal);
-                asked.or_else(named).unwrap_or(libc::SIGTERM)
+                requested.or_else(named).unwrap_or(libc::SIGTERM)
             }),
             devices: Vec::new(),
             id_map: user.id_map.clone().map(Box::new),
             account_files: user
                 .account_files(&self.settings.work_dir)
                 .map(|path| path.into_os_string().into_encoded_bytes()),
-            rootless: provided
-                .filter(|_| is_rootless())
-                .map(|provided| Box::new(rootless::to_wire(user, provided.apart.as_ref()))),
+            rootless: provided.filter(|_| is_rootless()).map(|provided| {
+                Box::new(rootless::to_wire(user, provided.rootless_network.as_ref()))
+            }),
         })
     }
 
     /// Like `to_wire`, for an additional program in a container whose image and network already
     /// exist.
-    fn inside(
+    fn to_wire_in_container(
         &self,
         id: u64,
-        launch: &Launch,
-        (user, sandbox): (&User, &Path),
-        provided: Option<&Provided>,
-    ) -> Result<messages::Launch, LaunchError> {
+        launch: &ContainerLaunch,
+        (user, sandbox): (&ContainerUser, &Path),
+        provided: Option<&ProvisionedResources>,
+    ) -> Result<messages::LaunchRequest, LaunchError> {
         let Some(image) = provided.and_then(|provided| provided.image.as_ref()) else {
             return self.to_wire(id, launch, (user, sandbox), None);
         };
         let user = image.user(launch.image.as_deref())?;
-        let mut order = self.to_wire(id, launch, (&user, sandbox), provided)?;
-        let folder = launch.nested.as_ref().map(|nesting| nesting.folder());
-        let folder = folder.map(|folder| format!("{SANDBOX}/{folder}"));
-        if folder.is_some() {
-            order.working_dir = None;
+        let mut request = self.to_wire(id, launch, (&user, sandbox), provided)?;
+        let directory = launch.nested.as_ref().map(|nesting| nesting.directory());
+        let directory = directory.map(|directory| format!("{SANDBOX}/{directory}"));
+        if directory.is_some() {
+            request.working_dir = None;
         }
-        order.directory = folder.unwrap_or_else(|| SANDBOX.to_owned()).into_bytes();
-        order.root = None;
-        order.hostname = None;
-        order.stop_signal = 0;
-        Ok(order)
+        request.directory = directory.unwrap_or_else(|| SANDBOX.to_owned()).into_bytes();
+        request.root = None;
+        request.hostname = None;
+        request.stop_signal = 0;
+        Ok(request)
     }
 
     /// Applies new resource limits. For a container that is not launched yet, they are sent after
     /// its launch.
-    fn resize(&self, resize: &Resize, bytes: &mut Vec<u8>) {
+    fn resize(&self, resize: &ContainerResize, bytes: &mut Vec<u8>) {
         let mut live = self.lock();
         let Some((id, container)) = live.get(&resize.container) else {
             return;
@@ -452,15 +475,15 @@ impl Supervisor {
         container.disk_limit_bytes = resize
             .disk_limit_bytes
             .filter(|_| self.settings.limits_disk());
-        let order = messages::Resize {
+        let request = messages::ResizeRequest {
             id,
             cpus_milli: resize.cpus_milli,
             memory_bytes: resize.memory_bytes,
         };
         if container.launched {
-            put_order(order::Kind::Resize(order), bytes);
+            encode_request(order::Kind::Resize(request), bytes);
         } else {
-            container.resized = Some(order);
+            container.resized = Some(request);
         }
     }
 
@@ -471,7 +494,7 @@ impl Supervisor {
                 return;
             };
             if container.launched {
-                put_order(order::Kind::Destroy(number), bytes);
+                encode_request(order::Kind::Destroy(number), bytes);
                 return;
             }
         }
@@ -479,14 +502,14 @@ impl Supervisor {
     }
 
     /// Sends the launcher a request to start an additional program in a running container.
-    fn enter(&self, entering: Entering, out: &mut Outgoing) {
-        let Entering {
+    fn enter(&self, start: SessionStartRequest, out: &mut LauncherOutbox) {
+        let SessionStartRequest {
             launch,
             user,
             streams,
             terminal,
             events,
-        } = entering;
+        } = start;
         let mut live = self.lock();
         let running = live
             .get(&launch.container)
@@ -495,53 +518,61 @@ impl Supervisor {
         let Some((number, sandbox)) = running else {
             drop(live);
             let why = "the task has not started yet or has exited".to_owned();
-            return say_of(&events, SessionEvent::Refused(why));
+            return send_session_event(&events, SessionEvent::Refused(why));
         };
-        let around = live.get(launch.top_container());
-        let provided = around.and_then(|(_, container)| container.provided.as_ref());
-        let order = self.inside(number, &launch, (&user, &sandbox), provided);
+        let top = live.get(launch.top_container());
+        let provided = top.and_then(|(_, container)| container.provided.as_ref());
+        let request = self.to_wire_in_container(number, &launch, (&user, &sandbox), provided);
         drop(live);
-        let order = match order {
-            Ok(order) => order,
-            Err(error) => return say_of(&events, SessionEvent::Refused(error.to_string())),
+        let request = match request {
+            Ok(request) => request,
+            Err(error) => {
+                return send_session_event(&events, SessionEvent::Refused(error.to_string()));
+            }
         };
         let session = self.open_sessions().add(events.clone());
-        let enter = messages::Enter {
+        let enter = messages::EnterRequest {
             session,
             name: uuid::Uuid::new_v4().to_string(),
-            launch: order,
+            launch: request,
             terminal,
         };
-        out.pass(streams);
-        put_order(order::Kind::Enter(enter), &mut out.bytes);
-        let orders = self.orders.clone();
+        out.attach_fds(streams);
+        encode_request(order::Kind::Enter(enter), &mut out.bytes);
+        let commands = self.commands.clone();
         tokio::spawn(async move {
             events.closed().await;
-            let _ = orders.send(Order::CloseSession(session)).await;
+            let _ = commands
+                .send(ContainerizerCommand::CloseSession(session))
+                .await;
         });
     }
 
     pub(super) fn fail(&self, id: &ContainerId, error: impl Into<LaunchError>) {
-        self.end_before_launch(id, Outcome::from(error.into()));
+        self.end_before_launch(id, ContainerOutcome::from(error.into()));
     }
 }
 
 /// Looks up the host user of a container. Blocks.
-fn host_user(launch: &Launch, switch_user: bool, work_dir: &Path) -> Result<User, HostUserError> {
+fn host_user(
+    launch: &ContainerLaunch,
+    switch_user: bool,
+    work_dir: &Path,
+) -> Result<ContainerUser, HostUserError> {
     let name = launch.user.as_deref();
     if launch.image.is_none() {
-        let user = User::find(name, switch_user)?;
+        let user = ContainerUser::find(name, switch_user)?;
         user.write_account_files(work_dir)?;
         return Ok(user);
     }
-    match User::find_for_image(name, switch_user) {
+    match ContainerUser::find_for_image(name, switch_user) {
         // Older versions started the parent container without a host user.
-        Err(_) if launch.nested.is_some() => User::find(None, switch_user),
+        Err(_) if launch.nested.is_some() => ContainerUser::find(None, switch_user),
         found => found,
     }
 }
 
-fn check_host_pid(launch: &Launch, is_allowed: bool) -> Result<(), LaunchError> {
+fn check_host_pid(launch: &ContainerLaunch, is_allowed: bool) -> Result<(), LaunchError> {
     if launch.confinement.host_pid && !is_allowed && launch.nested.is_none() {
         return Err(LaunchError::HostPidNotAllowed);
     }
@@ -549,7 +580,7 @@ fn check_host_pid(launch: &Launch, is_allowed: bool) -> Result<(), LaunchError> 
 }
 
 /// The environment of a program that runs without an image.
-fn machines_env(launch: &Launch, user: &User, sandbox: &Path) -> Vec<String> {
+fn host_env(launch: &ContainerLaunch, user: &ContainerUser, sandbox: &Path) -> Vec<String> {
     // A dynamic account has no home directory.
     let home = if user.is_dynamic {
         sandbox.to_string_lossy()

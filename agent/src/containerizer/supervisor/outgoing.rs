@@ -9,15 +9,15 @@ use tokio::net::unix::OwnedWriteHalf;
 
 /// The data that is about to be sent.
 #[derive(Debug, Default)]
-pub(super) struct Outgoing {
+pub(super) struct LauncherOutbox {
     pub(in super::super) bytes: Vec<u8>,
     /// Descriptors, each with the offset of the byte that carries it.
     passed: Vec<(usize, Vec<OwnedFd>)>,
 }
 
-impl Outgoing {
+impl LauncherOutbox {
     /// Attaches descriptors to the bytes that are appended next.
-    pub(in super::super) fn pass(&mut self, descriptors: impl Into<Vec<OwnedFd>>) {
+    pub(in super::super) fn attach_fds(&mut self, descriptors: impl Into<Vec<OwnedFd>>) {
         self.passed.push((self.bytes.len(), descriptors.into()));
     }
 
@@ -40,8 +40,8 @@ impl Outgoing {
 
 /// Sends one byte with descriptors.
 async fn send_with(socket: &OwnedWriteHalf, byte: &[u8], passed: &[OwnedFd]) -> io::Result<()> {
-    let numbers: Vec<RawFd> = passed.iter().map(AsRawFd::as_raw_fd).collect();
-    let control = [ControlMessage::ScmRights(&numbers)];
+    let fds: Vec<RawFd> = passed.iter().map(AsRawFd::as_raw_fd).collect();
+    let control = [ControlMessage::ScmRights(&fds)];
     let socket = socket.as_ref();
     let send = || {
         let parts = [IoSlice::new(byte)];

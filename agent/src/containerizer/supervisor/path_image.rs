@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 
-use allotment_images::Pulled;
+use allotment_images::PinnedImage;
 use allotment_images::apptainer::{self, ENVIRONMENT, SHELLS};
 use allotment_images::import::Importer;
 use allotment_security::accounts;
@@ -15,9 +15,9 @@ use tokio::task::spawn_blocking;
 
 use super::super::sys;
 use super::error::{ImageProvisionError, PathImageError};
-use super::user::User;
+use super::user::ContainerUser;
 use crate::core::image::SANDBOX;
-use crate::fetcher::Switch;
+use crate::fetcher::FetchUser;
 
 /// The most that is read of an image's `passwd` and `group`.
 const ACCOUNTS_LEN_MAX: u64 = 4 << 20;
@@ -25,9 +25,9 @@ const ACCOUNTS_LEN_MAX: u64 = 4 << 20;
 /// The files of an image.
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "there is one per launch")]
-pub(super) enum Contents {
+pub(super) enum ImageContents {
     /// In the store.
-    Stored(Pulled),
+    Stored(PinnedImage),
     /// In a directory of the host, which the host user opened.
     Directory(File),
 }
@@ -39,8 +39,8 @@ pub(super) enum Contents {
 pub(super) async fn open(
     importer: &Importer,
     (path, sandbox): (&str, &Path),
-    user: Option<Switch>,
-) -> Result<Contents, ImageProvisionError> {
+    user: Option<FetchUser>,
+) -> Result<ImageContents, ImageProvisionError> {
     let failed = |cause| ImageProvisionError::Path {
         path: path.to_owned(),
         cause: Box::new(cause),
@@ -61,10 +61,10 @@ pub(super) async fn open(
     if kind.is_file() {
         let imported = importer.import(file, uid, apptainer::name(path)).await;
         imported
-            .map(Contents::Stored)
+            .map(ImageContents::Stored)
             .map_err(|error| failed(error.into()))
     } else if kind.is_dir() && path.starts_with('/') {
-        Ok(Contents::Directory(file))
+        Ok(ImageContents::Directory(file))
     } else {
         Err(failed(PathImageError::UnsupportedFileType))
     }
@@ -81,11 +81,11 @@ pub(super) fn explain(errno: Errno) -> String {
 
 /// The properties of such an image that a container needs.
 #[derive(Debug)]
-pub(super) struct Inspected {
+pub(super) struct InspectedImage {
     /// The shell that loads the image's variables; `None` if it has none, or no shell.
     pub(super) shell: Option<String>,
     /// The host user, who is also the user in the container.
-    pub(super) ids: Switch,
+    pub(super) ids: FetchUser,
     /// The image's `passwd` and `group`, with that user.
     pub(super) accounts: [(&'static str, String); 2],
 }
@@ -94,7 +94,10 @@ pub(super) struct Inspected {
 ///
 /// # Errors
 /// The agent cannot act as that user.
-pub(super) fn inspect(root: &File, user: &User) -> Result<Inspected, ImageProvisionError> {
+pub(super) fn inspect(
+    root: &File,
+    user: &ContainerUser,
+) -> Result<InspectedImage, ImageProvisionError> {
     let open = |path: &str, flags| {
         let how = OpenHow::new()
             .flags(flags | OFlag::O_CLOEXEC)
@@ -137,7 +140,7 @@ pub(super) fn inspect(root: &File, user: &User) -> Result<Inspected, ImageProvis
     } else {
         apptainer::with_entry(&group, &format!("{name}:x:{gid}:"))
     };
-    Ok(Inspected {
+    Ok(InspectedImage {
         shell: shell.map(str::to_owned),
         ids: (uid, gid, vec![gid]),
         accounts: [

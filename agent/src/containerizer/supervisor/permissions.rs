@@ -25,12 +25,12 @@ use rustix::io::Errno;
 use super::named_volumes::NAMED_VOLUMES;
 use super::user::ACCOUNTS;
 use super::volume_owner;
-use crate::core::Earlier;
+use crate::core::RecoveredContainer;
 
 /// Only the owner has access.
 pub(super) const PRIVATE: u32 = 0o700;
 /// Others can traverse the directory but not list it.
-pub(super) const PASSAGE: u32 = 0o711;
+pub(super) const TRAVERSABLE: u32 = 0o711;
 
 /// The attribute that holds an ACL: a version, then entries of tag, permissions and id (`acl(5)`).
 pub(super) const ACL: &str = "system.posix_acl_access";
@@ -55,7 +55,7 @@ pub(super) fn set_mode(path: &Path, mode: u32) -> io::Result<()> {
 pub(super) fn make_private(directory: &Path) -> io::Result<bool> {
     if let Some(parent) = directory.parent() {
         DirBuilder::new()
-            .mode(PASSAGE)
+            .mode(TRAVERSABLE)
             .recursive(true)
             .create(parent)?;
     }
@@ -97,7 +97,7 @@ fn admit_group(directory: &Path, gid: u32) -> io::Result<bool> {
     });
     let found = fs::metadata(directory)?;
     if found.mode() & 0o777 == 0o710 && found.gid() != gid {
-        set_mode(directory, PASSAGE)?;
+        set_mode(directory, TRAVERSABLE)?;
     } else if found.mode() & 0o777 == PRIVATE {
         std::os::unix::fs::chown(directory, None, Some(gid))?;
         set_mode(directory, 0o710)?;
@@ -153,7 +153,7 @@ pub(super) fn encode_acl(entries: impl IntoIterator<Item = AclEntry>) -> Vec<u8>
 
 /// Applies the permissions at startup, also to what older versions created. The `running`
 /// containers keep their access. Blocks.
-pub(super) fn secure(work_dir: &Path, running: &[Earlier]) {
+pub(super) fn secure(work_dir: &Path, running: &[RecoveredContainer]) {
     for name in [
         "images",
         "roots",
@@ -198,7 +198,7 @@ fn secure_sandboxes(directory: &Path, depth: usize) -> io::Result<()> {
         }
         // Last, so that an interrupted walk is repeated.
         if is_listable(directory) {
-            set_mode(directory, PASSAGE)?;
+            set_mode(directory, TRAVERSABLE)?;
         }
     } else if is_listable(directory) {
         let mut owners = BTreeSet::new();
@@ -220,8 +220,8 @@ fn secure_sandboxes(directory: &Path, depth: usize) -> io::Result<()> {
 }
 
 /// Only a running task without an image can have a link to a volume.
-fn secure_volumes(work_dir: &Path, running: &[Earlier]) -> io::Result<()> {
-    let has_image = |container: &Earlier| {
+fn secure_volumes(work_dir: &Path, running: &[RecoveredContainer]) -> io::Result<()> {
+    let has_image = |container: &RecoveredContainer| {
         let root = work_dir.join("roots").join(container.container.as_str());
         root.join("record").exists()
     };
@@ -246,8 +246,8 @@ fn secure_volumes(work_dir: &Path, running: &[Earlier]) -> io::Result<()> {
         }
         restrict_to(&role, &owners)?;
     }
-    set_mode(&roles, PASSAGE)?;
-    set_mode(&work_dir.join("volumes"), PASSAGE)
+    set_mode(&roles, TRAVERSABLE)?;
+    set_mode(&work_dir.join("volumes"), TRAVERSABLE)
 }
 
 /// Makes a directory private except for these users, who keep their access throughout.

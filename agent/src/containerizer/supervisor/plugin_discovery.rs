@@ -9,10 +9,10 @@ use anyhow::{Context as _, bail, ensure};
 use serde_json::Value;
 use tokio::net::{TcpStream, UnixStream};
 
-use crate::provisioning::PluginPlaces;
+use crate::provisioning::VolumePluginPaths;
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Plugin {
+pub(super) enum VolumePlugin {
     /// A process of the host behind a Unix socket.
     Unix(PathBuf),
     /// A process of the host behind `host:port`.
@@ -27,26 +27,22 @@ pub(super) enum Plugin {
     },
 }
 
-impl Plugin {
+impl VolumePlugin {
     /// Searches again at each call, because plugins can be added and removed while the agent runs.
-    pub(super) fn find(places: &PluginPlaces, driver: &str) -> anyhow::Result<Self> {
+    pub(super) fn find(paths: &VolumePluginPaths, driver: &str) -> anyhow::Result<Self> {
         ensure!(
-            !places.dirs.is_empty(),
+            !paths.dirs.is_empty(),
             "volume plugins are disabled on this agent; start it with --volume-plugins-dir"
         );
-        for dir in &places.dirs {
+        for dir in &paths.dirs {
             if let Some(plugin) = legacy(dir, driver)? {
                 return Ok(plugin);
             }
-            if let Some(plugin) = managed(dir, &places.docker_root, driver)? {
+            if let Some(plugin) = managed(dir, &paths.docker_root, driver)? {
                 return Ok(plugin);
             }
         }
-        let dirs: Vec<_> = places
-            .dirs
-            .iter()
-            .map(|dir| dir.to_string_lossy())
-            .collect();
+        let dirs: Vec<_> = paths.dirs.iter().map(|dir| dir.to_string_lossy()).collect();
         bail!(
             "no plugin listens at {driver}.sock, and none is named {driver}, in {}; start or enable \
              the plugin, or add its directory with --volume-plugins-dir",
@@ -94,7 +90,7 @@ impl Plugin {
 }
 
 /// `NAME.sock`, `NAME.spec` or `NAME.json`, in `dir` or in its subdirectory `NAME`.
-fn legacy(dir: &Path, driver: &str) -> anyhow::Result<Option<Plugin>> {
+fn legacy(dir: &Path, driver: &str) -> anyhow::Result<Option<VolumePlugin>> {
     if !is_file_name(driver) {
         return Ok(None);
     }
@@ -104,7 +100,7 @@ fn legacy(dir: &Path, driver: &str) -> anyhow::Result<Option<Plugin>> {
         files.into_iter().find(|file| file.exists())
     };
     if let Some(socket) = file("sock") {
-        return Ok(Some(Plugin::Unix(socket)));
+        return Ok(Some(VolumePlugin::Unix(socket)));
     }
     let (file, address) = if let Some(spec) = file("spec") {
         let text = fs::read_to_string(&spec);
@@ -122,8 +118,8 @@ fn legacy(dir: &Path, driver: &str) -> anyhow::Result<Option<Plugin>> {
         return Ok(None);
     };
     Ok(Some(match address.split_once("://") {
-        Some(("unix", socket)) => Plugin::Unix(socket.into()),
-        Some(("tcp" | "http", host)) => Plugin::Tcp(host.trim_end_matches('/').to_owned()),
+        Some(("unix", socket)) => VolumePlugin::Unix(socket.into()),
+        Some(("tcp" | "http", host)) => VolumePlugin::Tcp(host.trim_end_matches('/').to_owned()),
         _ => bail!(
             "{} has the invalid address {address:?}; write unix:///PATH or tcp://HOST:PORT",
             file.display()
@@ -133,7 +129,7 @@ fn legacy(dir: &Path, driver: &str) -> anyhow::Result<Option<Plugin>> {
 
 /// The plugin in a subdirectory `ID` of `dir` whose name or alias is `driver`, or else the only one
 /// whose socket is `DRIVER.sock`.
-fn managed(dir: &Path, docker_root: &Path, driver: &str) -> anyhow::Result<Option<Plugin>> {
+fn managed(dir: &Path, docker_root: &Path, driver: &str) -> anyhow::Result<Option<VolumePlugin>> {
     let own_socket = format!("{driver}.sock");
     let mut by_socket = Vec::new();
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
@@ -149,7 +145,7 @@ fn managed(dir: &Path, docker_root: &Path, driver: &str) -> anyhow::Result<Optio
         let described = &config["plugin"];
         let socket = described["Config"]["Interface"]["Socket"].as_str();
         let propagated = described["Config"]["PropagatedMount"].as_str();
-        let plugin = Plugin::Managed {
+        let plugin = VolumePlugin::Managed {
             socket: entry.path().join(socket.unwrap_or(&own_socket)),
             home,
             propagated: propagated
@@ -186,9 +182,9 @@ mod tests {
 
     use super::*;
 
-    struct Host(tempfile::TempDir);
+    struct TestPluginHost(tempfile::TempDir);
 
-    impl Host {
+    impl TestPluginHost {
         fn write(&self, path: &str, text: &str) -> PathBuf {
             let path = self.0.path().join(path);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
@@ -206,18 +202,18 @@ mod tests {
             );
         }
 
-        fn find(&self, driver: &str) -> Result<Plugin, String> {
-            let places = PluginPlaces {
+        fn find(&self, driver: &str) -> Result<VolumePlugin, String> {
+            let paths = VolumePluginPaths {
                 dirs: ["run", "etc"].map(|dir| self.0.path().join(dir)).into(),
                 docker_root: self.0.path().join("docker"),
             };
-            Plugin::find(&places, driver).map_err(|error| format!("{error:#}"))
+            VolumePlugin::find(&paths, driver).map_err(|error| format!("{error:#}"))
         }
     }
 
     #[test]
     fn a_managed_plugins_mount_points_are_below_dockers_data_root() {
-        let host = Host(tempfile::tempdir().unwrap());
+        let host = TestPluginHost(tempfile::tempdir().unwrap());
         host.install("1a", "acme/disks:latest");
         let on_host = |driver, path| {
             let path = host
@@ -262,16 +258,19 @@ mod tests {
 
     #[test]
     fn legacy_plugins_are_found_by_socket_spec_and_json() {
-        let host = Host(tempfile::tempdir().unwrap());
+        let host = TestPluginHost(tempfile::tempdir().unwrap());
         let socket = host.write("run/a/a.sock", "");
-        assert_eq!(host.find("a"), Ok(Plugin::Unix(socket)));
+        assert_eq!(host.find("a"), Ok(VolumePlugin::Unix(socket)));
         host.write("etc/b.spec", "unix:///b.sock\n");
-        assert_eq!(host.find("b"), Ok(Plugin::Unix("/b.sock".into())));
+        assert_eq!(host.find("b"), Ok(VolumePlugin::Unix("/b.sock".into())));
         host.write(
             "etc/c.json",
             r#"{"Name": "c", "Addr": "tcp://127.0.0.1:9"}"#,
         );
-        assert_eq!(host.find("c"), Ok(Plugin::Tcp("127.0.0.1:9".to_owned())));
+        assert_eq!(
+            host.find("c"),
+            Ok(VolumePlugin::Tcp("127.0.0.1:9".to_owned()))
+        );
         host.write("etc/d.spec", "https://127.0.0.1:9");
         assert!(host.find("d").unwrap_err().contains("tcp://HOST:PORT"));
         assert!(host.find("e").unwrap_err().contains("e.sock"));

@@ -9,8 +9,8 @@ use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::process::{Child, Command};
 
 use super::super::protocol::messages;
-use super::super::protocol::messages::{Inbox, News, news, order, put};
-use super::handle::Settings;
+use super::super::protocol::messages::{LauncherEvent, MessageBuffer, encode_framed, news, order};
+use super::handle::ContainerizerSettings;
 use crate::config::{Isolation, Isolator, LauncherCommand};
 
 /// The journal's directory, relative to the work directory.
@@ -57,23 +57,23 @@ pub enum LauncherError {
 
 /// A launcher process and the socket to it.
 #[derive(Debug)]
-pub(in super::super) struct Launcher {
+pub(in super::super) struct LauncherConnection {
     child: Child,
     pub(in super::super) read: OwnedReadHalf,
     pub(in super::super) write: OwnedWriteHalf,
-    pub(in super::super) inbox: Inbox,
+    pub(in super::super) inbox: MessageBuffer,
 }
 
 /// For each isolator, what it enforces or why it is unavailable.
-pub(super) type Found = Vec<(Isolator, Result<String, String>)>;
+pub(super) type IsolatorProbes = Vec<(Isolator, Result<String, String>)>;
 
-impl Launcher {
+impl LauncherConnection {
     /// Starts a launcher and waits until it is ready. It recovers the containers in `recover`.
     pub(in super::super) async fn start(
-        settings: &Settings,
+        settings: &ContainerizerSettings,
         isolation: &[Isolator],
-        recover: Vec<messages::Recover>,
-    ) -> Result<(Self, Found), LauncherError> {
+        recover: Vec<messages::RecoverRequest>,
+    ) -> Result<(Self, IsolatorProbes), LauncherError> {
         let LauncherCommand { program, args } = &settings.launcher;
         let spawn_error = |source| LauncherError::Spawn {
             program: program.clone(),
@@ -84,25 +84,26 @@ impl Launcher {
             reason,
         };
         // As standard input the socket reaches the launcher and no other child of this process.
-        let (ours, theirs) = std::os::unix::net::UnixStream::pair().map_err(spawn_error)?;
+        let (agent_end, launcher_end) =
+            std::os::unix::net::UnixStream::pair().map_err(spawn_error)?;
         let child = Command::new(program)
             .args(args)
             .args(["--socket-fd", "0"])
-            .stdin(Stdio::from(std::os::fd::OwnedFd::from(theirs)))
+            .stdin(Stdio::from(std::os::fd::OwnedFd::from(launcher_end)))
             .stdout(Stdio::null())
             .spawn()
             .map_err(spawn_error)?;
-        ours.set_nonblocking(true).map_err(spawn_error)?;
-        let (read, write) = tokio::net::UnixStream::from_std(ours)
+        agent_end.set_nonblocking(true).map_err(spawn_error)?;
+        let (read, write) = tokio::net::UnixStream::from_std(agent_end)
             .map_err(spawn_error)?
             .into_split();
         let mut launcher = Self {
             child,
             read,
             write,
-            inbox: Inbox::default(),
+            inbox: MessageBuffer::default(),
         };
-        let set_up = messages::SetUp {
+        let set_up = messages::LauncherSetup {
             agent: settings.cgroup.clone(),
             isolators: isolation.iter().map(|i| i.name().to_owned()).collect(),
             cfs_quota: settings.isolators.cgroups_enable_cfs,
@@ -120,8 +121,8 @@ impl Launcher {
             recover,
         };
         let mut bytes = Vec::new();
-        put(
-            &messages::Order {
+        encode_framed(
+            &messages::LauncherRequest {
                 kind: Some(order::Kind::SetUp(set_up)),
             },
             &mut bytes,
@@ -142,7 +143,7 @@ impl Launcher {
             .map_err(|_| not_ready(format!("it did not respond within {SET_UP_TIMEOUT:?}")))?
             .map_err(not_ready)?;
         if let Some(clause) = ready.refused {
-            launcher.end().await;
+            launcher.shut_down().await;
             return Err(not_ready(clause));
         }
         if ready.n_unknown > 0 {
@@ -157,15 +158,15 @@ impl Launcher {
                 "the container journal is corrupt; containers missing from it are treated as lost"
             );
         }
-        let found = ready.isolators.into_iter().filter_map(|isolating| {
+        let found = ready.isolators.into_iter().filter_map(|probe| {
             let isolator = Isolator::ALL
                 .into_iter()
-                .find(|isolator| isolator.name() == isolating.name)?;
-            let said = match (isolating.enforces, isolating.missing) {
+                .find(|isolator| isolator.name() == probe.name)?;
+            let result = match (probe.enforces, probe.missing) {
                 (Some(enforces), _) => Ok(enforces),
                 (None, missing) => Err(missing.unwrap_or_default()),
             };
-            Some((isolator, said))
+            Some((isolator, result))
         });
         Ok((launcher, found.collect()))
     }
@@ -174,9 +175,10 @@ impl Launcher {
     async fn next(&mut self) -> Result<Option<news::Kind>, String> {
         let mut buffer = vec![0; 64 * 1024];
         loop {
-            let news: Option<News> = self.inbox.next().map_err(|error| error.to_string())?;
-            if let Some(news) = news {
-                return Ok(news.kind);
+            let event: Option<LauncherEvent> =
+                self.inbox.next().map_err(|error| error.to_string())?;
+            if let Some(event) = event {
+                return Ok(event.kind);
             }
             match self.read.read(&mut buffer).await {
                 Ok(0) => return Err("it exited".to_owned()),
@@ -187,7 +189,7 @@ impl Launcher {
     }
 
     /// Closes the socket, which makes the launcher exit, and waits for the exit.
-    pub(in super::super) async fn end(self) {
+    pub(in super::super) async fn shut_down(self) {
         let Self {
             mut child,
             read,
@@ -205,7 +207,7 @@ impl Launcher {
 
     /// Describes the launcher's exit status. A launcher that does not exit is killed, so that
     /// another can replace it.
-    pub(super) async fn how_it_ended(&mut self) -> String {
+    pub(super) async fn exit_description(&mut self) -> String {
         match tokio::time::timeout(Duration::from_secs(1), self.child.wait()).await {
             Ok(Ok(status)) => status.to_string(),
             Ok(Err(error)) => error.to_string(),

@@ -25,49 +25,50 @@ use std::time::Duration;
 use allotment_images::import::Importer;
 use allotment_images::login::DockerConfig;
 use allotment_images::remove::remove_all;
-use allotment_images::store::Store;
-use allotment_images::{Images, Name, Unpacker, layer};
+use allotment_images::store::ImageStore;
+use allotment_images::{ImagePuller, ImageReference, LayerUnpacker, layer};
 use allotment_network::{
-    ClusterSettings, ContainerNetworkError, Network as Kind, Networks, Request,
+    ClusterSettings, ContainerNetworkError, NetworkAttachRequest, Networks,
+    RequestedNetwork as Kind,
 };
 use futures_util::TryFutureExt;
 use tokio::sync::{OnceCell, mpsc};
 use tokio::task::{JoinSet, spawn_blocking};
 
 use super::error::{ImageProvisionError, NetworkProvisionError};
-use super::etc_files::{self, Files};
-use super::group_volumes::{Group, GroupVolumes, Opened};
+use super::etc_files::{self, EtcFiles};
+use super::group_volumes::{ExecutorVolumes, GroupVolumes, OpenedSharedVolumes};
 use super::id_ranges::IdRanges;
-use super::image_root::{self, Provisioned};
+use super::image_root::{self, ProvisionedImage};
 use super::launch_error::LaunchError;
-use super::path_image::{self, Contents};
-use super::rootless::{Apart, is_rootless};
+use super::path_image::{self, ImageContents};
+use super::rootless::{RootlessNetwork, is_rootless};
 use super::shared_networks::SharedNetworks;
-use super::user::User;
+use super::user::ContainerUser;
 use super::volume_plugins::VolumePlugins;
-use crate::core::image::{Image, ImageName};
-use crate::core::shared::SharedOrder;
-use crate::core::{ContainerId, Input, Launch};
-use crate::outcomes::Outcomes;
+use crate::core::image::{ContainerImageSpec, ImageName};
+use crate::core::shared::SharedVolumeCommand;
+use crate::core::{AgentInput, ContainerId, ContainerLaunch};
+use crate::outcomes::OutcomeCounters;
 use crate::provisioning::ProvisionSettings;
 
 /// The interval between progress reports to the core.
-const NEWS_INTERVAL: Duration = Duration::from_secs(2);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Provides containers with images and networks, and releases them afterwards.
 #[derive(Debug, Clone)]
-pub(crate) struct Provisioner(Arc<Inner>);
+pub(crate) struct Provisioner(Arc<ProvisionerState>);
 
 #[derive(Debug)]
-struct Inner {
-    images: Images,
+struct ProvisionerState {
+    images: ImagePuller,
     importer: Importer,
     images_max: u64,
-    networks: allotment_network::Settings,
+    networks: allotment_network::AgentNetworkSettings,
     /// Opened at the start for the cluster network, or else for the first container that needs it.
     opened: OnceCell<Result<Networks, Arc<ContainerNetworkError>>>,
     roots: PathBuf,
-    root_removals: Outcomes,
+    root_removals: OutcomeCounters,
     id_ranges: IdRanges,
     shared: SharedNetworks,
     plugins: VolumePlugins,
@@ -82,20 +83,20 @@ struct Inner {
 
 /// The image, network and volumes provided to one container.
 #[derive(Debug)]
-pub(crate) struct Provided {
-    pub(super) image: Option<Provisioned>,
+pub(crate) struct ProvisionedResources {
+    pub(super) image: Option<ProvisionedImage>,
     /// The network namespace for its init; `None` once that has it.
     pub(super) namespace: Option<OwnedFd>,
     pub(super) address: Option<IpAddr>,
     pub(super) hostname: Option<String>,
     /// Whether its network is unreachable from the agent.
-    pub(super) is_alone: bool,
+    pub(super) is_unreachable: bool,
     /// Whether it could not change its network, so that the next container may reuse that.
-    pub(super) keeps_network: bool,
+    pub(super) is_network_reusable: bool,
     /// Its network on an agent that is not root; `None`: the host's.
-    pub(super) apart: Option<Apart>,
+    pub(super) rootless_network: Option<RootlessNetwork>,
     /// Its shared volumes, until the launcher has them.
-    pub(super) volumes: Opened,
+    pub(super) volumes: OpenedSharedVolumes,
 }
 
 impl Provisioner {
@@ -105,31 +106,32 @@ impl Provisioner {
     /// An I/O error.
     pub(crate) fn open(
         work_dir: &Path,
-        (settings, unpacker, cluster): (&ProvisionSettings, Unpacker, Option<ClusterSettings>),
-        web: allotment_images::Web,
+        (settings, unpacker, cluster): (&ProvisionSettings, LayerUnpacker, Option<ClusterSettings>),
+        web: allotment_images::DownloadClient,
         mut live: BTreeSet<String>,
     ) -> io::Result<Self> {
         let roots = work_dir.join("roots");
         fs::create_dir_all(&roots)?;
-        let root_removals = Outcomes::default();
+        let root_removals = OutcomeCounters::default();
         for entry in fs::read_dir(&roots)? {
             let entry = entry?;
             if !live.contains(&*entry.file_name().to_string_lossy()) {
                 remove(&entry.path(), &root_removals);
             }
         }
-        let store = Arc::new(Store::open(&work_dir.join("images"))?);
-        let limits = layer::Limits::default();
+        let store = Arc::new(ImageStore::open(&work_dir.join("images"))?);
+        let limits = layer::LayerLimits::default();
         let bytes = limits.bytes.min(settings.images_max);
-        let importer = Importer::new(Arc::clone(&store), layer::Limits { bytes, ..limits });
+        let importer = Importer::new(Arc::clone(&store), layer::LayerLimits { bytes, ..limits });
         let shared = SharedNetworks::recover(&roots, &live);
         live.extend(shared.names());
         let plugins = VolumePlugins {
-            places: settings.volume_plugins.clone(),
+            paths: settings.volume_plugins.clone(),
             records: work_dir.join("external"),
         };
-        Ok(Self(Arc::new(Inner {
-            images: Images::new(web, settings.registries(), store, limits).unpacked_by(unpacker),
+        Ok(Self(Arc::new(ProvisionerState {
+            images: ImagePuller::new(web, settings.registries(), store, limits)
+                .unpacked_by(unpacker),
             importer,
             images_max: settings.images_max,
             networks: settings.networks(&work_dir.join("network"), cluster),
@@ -147,36 +149,36 @@ impl Provisioner {
     }
 
     /// The images of this agent.
-    pub(crate) fn images(&self) -> &Images {
+    pub(crate) fn images(&self) -> &ImagePuller {
         &self.0.images
     }
 
     /// Recovers what was provided to a container of an earlier run.
-    pub(super) async fn recover(&self, container: &ContainerId) -> Option<Provided> {
+    pub(super) async fn recover(&self, container: &ContainerId) -> Option<ProvisionedResources> {
         let name = container.as_str();
-        let image = Provisioned::recover(self.0.images.store(), &self.0.roots.join(name));
+        let image = ProvisionedImage::recover(self.0.images.store(), &self.0.roots.join(name));
         let shared = self.0.shared.of(name).map(|(network, _)| network);
-        let had_networks = self.0.networks.folder.exists();
+        let had_networks = self.0.networks.directory.exists();
         let address = if had_networks {
             let networks = self.networks().await.ok();
             networks.and_then(|networks| networks.address(shared.as_deref().unwrap_or(name)))
         } else {
             None
         };
-        let apart = Apart::read(&self.0.roots.join(name));
+        let rootless_network = RootlessNetwork::read(&self.0.roots.join(name));
         let has_more = shared.is_some() || self.0.plugins.records.join(name).exists();
-        if image.is_none() && address.is_none() && apart.is_none() && !has_more {
+        if image.is_none() && address.is_none() && rootless_network.is_none() && !has_more {
             return None;
         }
-        Some(Provided {
+        Some(ProvisionedResources {
             image,
             namespace: None,
             address,
             hostname: None,
-            is_alone: false,
-            keeps_network: false,
-            volumes: Opened::default(),
-            apart,
+            is_unreachable: false,
+            is_network_reusable: false,
+            volumes: OpenedSharedVolumes::default(),
+            rootless_network,
         })
     }
 
@@ -192,7 +194,7 @@ impl Provisioner {
 
     /// Registers a container that is about to be provisioned, so that its shared network stays
     /// until it has joined.
-    pub(super) fn await_container(&self, launch: &Launch) {
+    pub(super) fn expect_container(&self, launch: &ContainerLaunch) {
         if let Some(executor) = &launch.network.of_executor {
             self.0
                 .shared
@@ -210,13 +212,13 @@ impl Provisioner {
 
     /// Lets the network of a default executor's run end with its last container.
     pub(crate) fn release_network(&self, run: &ContainerId) {
-        let Some(deserted) = self.0.shared.release(run.as_str()) else {
+        let Some(unused_network) = self.0.shared.release(run.as_str()) else {
             return;
         };
         let this = self.clone();
         self.cleanups().spawn(async move {
             if let Some(networks) = this.opened_networks() {
-                networks.detach(&deserted).await;
+                networks.detach(&unused_network).await;
             }
         });
     }
@@ -228,10 +230,10 @@ impl Provisioner {
     /// The step that failed, with a message.
     pub(super) async fn provide(
         &self,
-        launch: &mut Launch,
-        (user, sandbox): (&mut User, &Path),
-        news: &mpsc::Sender<Input>,
-    ) -> Result<Provided, LaunchError> {
+        launch: &mut ContainerLaunch,
+        (user, sandbox): (&mut ContainerUser, &Path),
+        inputs: &mpsc::Sender<AgentInput>,
+    ) -> Result<ProvisionedResources, LaunchError> {
         let host_user = user.clone();
         if launch.image.is_some() && host_user.switch.is_some() {
             check_host_ports(launch)?;
@@ -239,15 +241,16 @@ impl Provisioner {
         let container = launch.container.as_str();
         let image = match &launch.image {
             Some(image) => {
-                let contents = self.contents((&launch.container, image), (user, sandbox), news);
+                let contents = self.contents((&launch.container, image), (user, sandbox), inputs);
                 Some((contents.await?, image))
             }
             None => None,
         };
-        if let (Some((Contents::Stored(pulled), asked)), Some(_)) = (&image, &launch.attempt)
-            && let ImageName::Registry(name) = &asked.name
+        if let (Some((ImageContents::Stored(pulled), requested)), Some(_)) =
+            (&image, &launch.attempt)
+            && let ImageName::Registry(name) = &requested.name
         {
-            let resolved = Input::ImageResolved {
+            let resolved = AgentInput::ImageResolved {
                 container: launch.container.clone(),
                 image_id: format!(
                     "{}/{}@{}",
@@ -256,21 +259,21 @@ impl Provisioner {
                     pulled.digest
                 ),
             };
-            let _ = news.send(resolved).await;
+            let _ = inputs.send(resolved).await;
         }
         let network = &launch.network;
         let shared = self.0.shared.of(container);
         let owner = shared.as_ref().map_or(container, |(name, _)| name);
-        let apart = match is_rootless() {
+        let rootless_network = match is_rootless() {
             true if shared.as_ref().is_some_and(|(_, n_members)| *n_members > 1) => {
                 return Err(NetworkProvisionError::SharingNeedsRoot.into());
             }
-            true => Apart::of(network)?,
+            true => RootlessNetwork::of(network)?,
             false => None,
         };
         let attached = match &network.own {
             Some(own) if !is_rootless() => {
-                let request = Request {
+                let request = NetworkAttachRequest {
                     container: owner.to_owned(),
                     network: own.clone(),
                     ports: network.ports.clone(),
@@ -278,9 +281,9 @@ impl Provisioner {
                     labels: network.labels.clone(),
                     scope: network.scope.clone(),
                 };
-                let (networks, folder) = (self.networks().await?, self.0.roots.join(container));
+                let (networks, directory) = (self.networks().await?, self.0.roots.join(container));
                 Some(match shared {
-                    Some(_) => self.0.shared.attach(networks, request, &folder).await?,
+                    Some(_) => self.0.shared.attach(networks, request, &directory).await?,
                     None => networks
                         .attach(request)
                         .await
@@ -305,20 +308,20 @@ impl Provisioner {
             .filter(|_| image.is_none() && network.resolves_names);
         let resolv_conf = resolv_conf.map(etc_files::resolv_conf_volume);
         let image = match image {
-            Some((image, asked)) => {
+            Some((image, requested)) => {
                 let dns = attached.as_ref().map(|attached| attached.dns.clone());
                 let dns = dns.or(cluster_dns);
-                let dns = dns.or_else(|| apart.as_ref().and_then(Apart::dns));
+                let dns = dns.or_else(|| rootless_network.as_ref().and_then(RootlessNetwork::dns));
                 let own = attached.as_ref().map(|attached| &attached.addresses[..]);
                 let gateway = attached.as_ref().and_then(|attached| attached.gateway);
-                let files = Files::of(hostname.as_deref(), network, (own, gateway), dns);
+                let files = EtcFiles::of(hostname.as_deref(), network, (own, gateway), dns);
                 let root = self.0.roots.join(container);
                 let this = self.clone();
-                let (asked, sandbox) = (asked.clone(), sandbox.to_owned());
+                let (requested, sandbox) = (requested.clone(), sandbox.to_owned());
                 let made = spawn_blocking(move || {
-                    image_root::make(
+                    image_root::provision_image(
                         (this.0.images.store(), &this.0.id_ranges),
-                        (&image, &asked),
+                        (&image, &requested),
                         &host_user,
                         (&root, &sandbox),
                         &files,
@@ -328,8 +331,8 @@ impl Provisioner {
             }
             None => None,
         };
-        if let Some(apart) = &apart {
-            let written = apart.write(&self.0.roots.join(container));
+        if let Some(rootless_network) = &rootless_network {
+            let written = rootless_network.write(&self.0.roots.join(container));
             written.map_err(|error| NetworkProvisionError::RecordPorts { error })?;
         }
         launch.confinement.volumes.extend(resolv_conf);
@@ -344,12 +347,12 @@ impl Provisioner {
             image.add_volumes(launch);
         }
         let address = attached.as_ref().and_then(|a| a.addresses.first().copied());
-        Ok(Provided {
+        Ok(ProvisionedResources {
             image,
-            is_alone: attached.is_some() && address.is_none(),
-            keeps_network: false,
-            volumes: Opened::default(),
-            apart,
+            is_unreachable: attached.is_some() && address.is_none(),
+            is_network_reusable: false,
+            volumes: OpenedSharedVolumes::default(),
+            rootless_network,
             namespace: attached.map(|attached| attached.namespace),
             address,
             hostname,
@@ -359,18 +362,18 @@ impl Provisioner {
     /// Pulls or opens an image.
     async fn contents(
         &self,
-        (container, image): (&ContainerId, &Image),
-        (user, sandbox): (&User, &Path),
-        news: &mpsc::Sender<Input>,
-    ) -> Result<Contents, ImageProvisionError> {
+        (container, image): (&ContainerId, &ContainerImageSpec),
+        (user, sandbox): (&ContainerUser, &Path),
+        inputs: &mpsc::Sender<AgentInput>,
+    ) -> Result<ImageContents, ImageProvisionError> {
         let contents = match &image.name {
             ImageName::Registry(name) => {
-                Contents::Stored(self.pull((container, image, name), news).await?)
+                ImageContents::Stored(self.pull((container, image, name), inputs).await?)
             }
             ImageName::Path(path) => {
                 let opening =
                     path_image::open(&self.0.importer, (path, sandbox), user.switch.clone());
-                reporting(opening, (container, news), || format!("unpacking {path}")).await?
+                with_progress(opening, (container, inputs), || format!("unpacking {path}")).await?
             }
         };
         self.sweep();
@@ -379,9 +382,9 @@ impl Provisioner {
 
     async fn pull(
         &self,
-        (container, image, name): (&ContainerId, &Image, &Name),
-        news: &mpsc::Sender<Input>,
-    ) -> Result<allotment_images::Pulled, ImageProvisionError> {
+        (container, image, name): (&ContainerId, &ContainerImageSpec, &ImageReference),
+        inputs: &mpsc::Sender<AgentInput>,
+    ) -> Result<allotment_images::PinnedImage, ImageProvisionError> {
         let images = match &image.login {
             None => self.0.images.clone(),
             Some(login) => {
@@ -397,7 +400,12 @@ impl Provisioner {
                 images.progress(name).unwrap_or_default()
             )
         };
-        let pulled = reporting(images.pull(name, image.anew), (container, news), progress).await;
+        let pulled = with_progress(
+            images.pull(name, image.force_pull),
+            (container, inputs),
+            progress,
+        )
+        .await;
         pulled.map_err(|error| ImageProvisionError::Pull(Box::new(error)))
     }
 
@@ -414,21 +422,23 @@ impl Provisioner {
     }
 
     /// Releases everything that was provided to a terminated container.
-    pub(super) fn take_back(&self, container: &ContainerId, provided: Option<Provided>) {
+    pub(super) fn release(&self, container: &ContainerId, provided: Option<ProvisionedResources>) {
         let (this, name) = (self.clone(), container.as_str().to_owned());
-        let keeps_network = provided.as_ref().is_some_and(|p| p.keeps_network);
-        let deserted = self.0.shared.leave(&name);
+        let is_network_reusable = provided.as_ref().is_some_and(|p| p.is_network_reusable);
+        let unused_network = self.0.shared.leave(&name);
         let mut cleanups = self.cleanups();
         // Drop the cleanups that have finished.
         while cleanups.try_join_next().is_some() {}
         cleanups.spawn(async move {
             match this.0.opened.get() {
-                Some(Ok(networks)) if keeps_network => networks.detach_unchanged(&name).await,
+                Some(Ok(networks)) if is_network_reusable => networks.detach_unchanged(&name).await,
                 Some(Ok(networks)) => networks.detach(&name).await,
                 Some(Err(_)) | None => {}
             }
-            if let (Some(Ok(networks)), Some(deserted)) = (this.0.opened.get(), deserted) {
-                networks.detach(&deserted).await;
+            if let (Some(Ok(networks)), Some(unused_network)) =
+                (this.0.opened.get(), unused_network)
+            {
+                networks.detach(&unused_network).await;
             }
             this.0.plugins.unmount(&name).await;
             let (root, removals) = (this.0.roots.join(&name), this.root_removals());
@@ -441,7 +451,7 @@ impl Provisioner {
     }
 
     /// The shared volumes that a container needs.
-    pub(super) fn volumes_of(&self, launch: &Launch) -> Option<Arc<Group>> {
+    pub(super) fn volumes_of(&self, launch: &ContainerLaunch) -> Option<Arc<ExecutorVolumes>> {
         let run = launch.sandbox.run().filter(|_| launch.uses_shared())?;
         Some(self.0.volumes.group(run.as_str()))
     }
@@ -450,18 +460,18 @@ impl Provisioner {
     pub(crate) fn change_volumes(
         &self,
         run: ContainerId,
-        order: SharedOrder,
-        inputs: &mpsc::Sender<Input>,
+        command: SharedVolumeCommand,
+        inputs: &mpsc::Sender<AgentInput>,
     ) {
-        match order {
-            SharedOrder::Replace(new) => {
+        match command {
+            SharedVolumeCommand::Replace(new) => {
                 let (replaced, inputs) = (self.0.volumes.replace(&run, *new), inputs.clone());
                 tokio::spawn(async move {
                     let answer = replaced.await;
-                    let _ = inputs.send(Input::FilesReplaced { run, answer }).await;
+                    let _ = inputs.send(AgentInput::FilesReplaced { run, answer }).await;
                 });
             }
-            SharedOrder::Remove => self.remove_volumes(run.as_str()),
+            SharedVolumeCommand::Remove => self.remove_volumes(run.as_str()),
         }
     }
 
@@ -475,7 +485,7 @@ impl Provisioner {
     fn remove_volumes(&self, run: &str) {
         let mut cleanups = self.cleanups();
         while cleanups.try_join_next().is_some() {}
-        cleanups.spawn_blocking(self.0.volumes.removing(run));
+        cleanups.spawn_blocking(self.0.volumes.removal_job(run));
     }
 
     fn cleanups(&self) -> MutexGuard<'_, JoinSet<()>> {
@@ -485,13 +495,13 @@ impl Provisioner {
 
     /// Opens the networks of an earlier run and cleans up after containers that exited in the
     /// meantime.
-    pub(crate) async fn tidy(&self) {
+    pub(crate) async fn clean_up_earlier_run(&self) {
         for container in self.0.left_mounted.clone() {
             let this = self.clone();
             self.cleanups()
                 .spawn(async move { this.0.plugins.unmount(&container).await });
         }
-        if (self.0.networks.cluster.is_some() || self.0.networks.folder.exists())
+        if (self.0.networks.cluster.is_some() || self.0.networks.directory.exists())
             && let Err(error) = self.networks().await
         {
             tracing::warn!(%error, "cannot set up container networks");
@@ -499,7 +509,7 @@ impl Provisioner {
     }
 
     /// Removes everything except images from the machine, when the agent shuts down permanently.
-    pub(crate) async fn leave(&self) {
+    pub(crate) async fn shut_down(&self) {
         let cleanups = std::mem::take(&mut *self.cleanups());
         cleanups.join_all().await;
         if let Some(Ok(networks)) = self.0.opened.get() {
@@ -508,36 +518,36 @@ impl Provisioner {
     }
 
     /// Counts the deletions of containers' root file systems.
-    pub(crate) fn root_removals(&self) -> Outcomes {
+    pub(crate) fn root_removals(&self) -> OutcomeCounters {
         self.0.root_removals.clone()
     }
 
     /// The directory with a container's changes to its image.
-    pub(super) fn changes(&self, container: &ContainerId) -> PathBuf {
+    pub(super) fn upper_dir(&self, container: &ContainerId) -> PathBuf {
         self.0.roots.join(container.as_str()).join("upper")
     }
 }
 
 /// Awaits `work`, and meanwhile reports its `progress` to the core.
-async fn reporting<T>(
+async fn with_progress<T>(
     work: impl Future<Output = T>,
-    (container, news): (&ContainerId, &mpsc::Sender<Input>),
+    (container, inputs): (&ContainerId, &mpsc::Sender<AgentInput>),
     progress: impl Fn() -> String,
 ) -> T {
     tokio::pin!(work);
     loop {
         tokio::select! {
             done = &mut work => return done,
-            () = tokio::time::sleep(NEWS_INTERVAL) => {
+            () = tokio::time::sleep(PROGRESS_INTERVAL) => {
                 let (container, message) = (container.clone(), progress());
-                let _ = news.send(Input::Preparing { container, message }).await;
+                let _ = inputs.send(AgentInput::Preparing { container, message }).await;
             }
         }
     }
 }
 
 /// Capabilities in a user namespace do not apply to the host's network.
-fn check_host_ports(launch: &Launch) -> Result<(), NetworkProvisionError> {
+fn check_host_ports(launch: &ContainerLaunch) -> Result<(), NetworkProvisionError> {
     let lowest = launch.resources.ports().numbers().next();
     let Some(lowest) = lowest.filter(|port| *port < 1024 && launch.network.own.is_none()) else {
         return Ok(());
@@ -550,10 +560,10 @@ fn check_host_ports(launch: &Launch) -> Result<(), NetworkProvisionError> {
     Err(NetworkProvisionError::PrivilegedPort { port: lowest })
 }
 
-fn remove(folder: &Path, removals: &Outcomes) {
-    let removed = remove_all(folder);
+fn remove(directory: &Path, removals: &OutcomeCounters) {
+    let removed = remove_all(directory);
     removals.count(&removed);
     if let Err(error) = removed {
-        tracing::warn!(folder = %folder.display(), %error, "cannot remove a container's root file system");
+        tracing::warn!(folder = %directory.display(), %error, "cannot remove a container's root file system");
     }
 }

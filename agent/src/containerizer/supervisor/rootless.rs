@@ -5,31 +5,31 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 use std::sync::Once;
 
-use allotment_network::{Dns, Network as Kind, PortMapping, Protocol};
+use allotment_network::{Dns, HostPortMapping, Protocol, RequestedNetwork as Kind};
 use nix::unistd::geteuid;
 use serde::{Deserialize, Serialize};
 
 use super::super::protocol::messages;
 use super::error::NetworkProvisionError;
-use super::user::User;
-use crate::core::network::Network;
+use super::user::ContainerUser;
+use crate::core::network::ContainerNetworkSpec;
 
 /// The name of the network's record in the container's directory.
 const RECORD: &str = "network";
 
 /// The program that gives such a network outbound connectivity, if it is installed.
-const WAY_OUT: &str = "slirp4netns";
+const SLIRP_PROGRAM: &str = "slirp4netns";
 
 /// The device that the program needs.
 const TUN: &str = "/dev/net/tun";
 
 /// The address of the program's DNS forwarder inside a container.
-const NAMES: Ipv4Addr = Ipv4Addr::new(10, 0, 2, 3);
+const SLIRP_DNS: Ipv4Addr = Ipv4Addr::new(10, 0, 2, 3);
 
 /// An unconnected network namespace, and the host ports that are forwarded into it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Apart {
-    ports: Vec<PortMapping>,
+pub(super) struct RootlessNetwork {
+    ports: Vec<HostPortMapping>,
     /// The program that gives it outbound connectivity.
     way_out: Option<String>,
 }
@@ -39,12 +39,14 @@ pub(super) fn is_rootless() -> bool {
     !geteuid().is_root()
 }
 
-impl Apart {
+impl RootlessNetwork {
     /// The rootless network for a container that requests `network`; `None`: the host's.
     ///
     /// # Errors
     /// A message if the requested network needs root.
-    pub(super) fn of(network: &Network) -> Result<Option<Self>, NetworkProvisionError> {
+    pub(super) fn of(
+        network: &ContainerNetworkSpec,
+    ) -> Result<Option<Self>, NetworkProvisionError> {
         static SAID: Once = Once::new();
         match &network.own {
             None => Ok(None),
@@ -53,11 +55,11 @@ impl Apart {
             }
             Some(Kind::None) => Ok(Some(Self::default())),
             Some(Kind::Bridge) => {
-                let way_out = installed(WAY_OUT).filter(|_| may_make_links());
+                let way_out = find_in_path(SLIRP_PROGRAM).filter(|_| can_open_tun());
                 if way_out.is_none() {
                     SAID.call_once(|| {
                         tracing::warn!(
-                            "this agent does not run as root and cannot use {WAY_OUT}: \
+                            "this agent does not run as root and cannot use {SLIRP_PROGRAM}: \
                              containers with their own network are reachable on their published \
                              ports, but have no outbound connectivity; install it and let users \
                              open {TUN}, run the agent as root, or give them the host's network"
@@ -75,54 +77,57 @@ impl Apart {
     /// Its DNS settings; `None` if it has no outbound connectivity.
     pub(super) fn dns(&self) -> Option<Dns> {
         self.way_out.as_ref().map(|_| Dns {
-            servers: vec![NAMES.into()],
+            servers: vec![SLIRP_DNS.into()],
             ..Dns::default()
         })
     }
 
     /// Persists it for the agent's next run. Blocks.
-    pub(super) fn write(&self, folder: &Path) -> std::io::Result<()> {
-        fs::create_dir_all(folder)?;
-        fs::write(folder.join(RECORD), serde_json::to_vec(self)?)
+    pub(super) fn write(&self, directory: &Path) -> std::io::Result<()> {
+        fs::create_dir_all(directory)?;
+        fs::write(directory.join(RECORD), serde_json::to_vec(self)?)
     }
 
     /// Reads the record of an earlier run. Blocks.
-    pub(super) fn read(folder: &Path) -> Option<Self> {
-        serde_json::from_slice(&fs::read(folder.join(RECORD)).ok()?).ok()
+    pub(super) fn read(directory: &Path) -> Option<Self> {
+        serde_json::from_slice(&fs::read(directory.join(RECORD)).ok()?).ok()
     }
 
     /// The host port that is forwarded to a TCP port of the container.
-    pub(super) fn published(&self, port: u16) -> Option<PortMapping> {
-        let leads = |mapping: &&PortMapping| {
+    pub(super) fn published(&self, port: u16) -> Option<HostPortMapping> {
+        let matches_port = |mapping: &&HostPortMapping| {
             mapping.protocol == Protocol::Tcp && mapping.container_port == port
         };
-        self.ports.iter().find(leads).copied()
+        self.ports.iter().find(matches_port).copied()
     }
 }
 
 /// The launcher's rootless settings for a container that runs as `user`.
-pub(super) fn to_wire(user: &User, apart: Option<&Apart>) -> messages::Rootless {
+pub(super) fn to_wire(
+    user: &ContainerUser,
+    network: Option<&RootlessNetwork>,
+) -> messages::RootlessSpec {
     let own = (geteuid().as_raw(), nix::unistd::getegid().as_raw());
-    let (uid, gid) = user.seems.unwrap_or(own);
-    let ports = apart.iter().flat_map(|apart| &apart.ports);
-    messages::Rootless {
+    let (uid, gid) = user.apparent_ids.unwrap_or(own);
+    let ports = network.iter().flat_map(|network| &network.ports);
+    messages::RootlessSpec {
         uid,
         gid,
-        network: apart.is_some(),
+        network: network.is_some(),
         ports: ports
-            .map(|port| messages::Port {
+            .map(|port| messages::RootlessPort {
                 host: port.host_port.into(),
                 container: port.container_port.into(),
                 udp: port.protocol == Protocol::Udp,
                 host_ip: port.host_ip.map(|ip| ip.to_string()),
             })
             .collect(),
-        way_out: apart.and_then(|apart| apart.way_out.clone()),
+        way_out: network.and_then(|network| network.way_out.clone()),
     }
 }
 
 /// Whether the TUN device, which `slirp4netns` needs, can be opened.
-fn may_make_links() -> bool {
+fn can_open_tun() -> bool {
     fs::OpenOptions::new()
         .read(true)
         .write(true)
@@ -131,11 +136,11 @@ fn may_make_links() -> bool {
 }
 
 /// Finds a program in this process's `PATH`.
-fn installed(program: &str) -> Option<String> {
+fn find_in_path(program: &str) -> Option<String> {
     let path = std::env::var_os("PATH")?;
-    let mut places = std::env::split_paths(&path).map(|folder| folder.join(program));
-    let place = places.find(|place| place.is_file())?;
-    place.into_os_string().into_string().ok()
+    let mut candidates = std::env::split_paths(&path).map(|directory| directory.join(program));
+    let candidate = candidates.find(|candidate| candidate.is_file())?;
+    candidate.into_os_string().into_string().ok()
 }
 
 #[cfg(test)]
@@ -144,13 +149,13 @@ mod tests {
 
     #[test]
     fn a_check_of_a_containers_port_goes_to_the_published_one() {
-        let port = |host_port, container_port, protocol| PortMapping {
+        let port = |host_port, container_port, protocol| HostPortMapping {
             host_port,
             container_port,
             protocol,
             host_ip: None,
         };
-        let network = Network {
+        let network = ContainerNetworkSpec {
             own: Some(Kind::Bridge),
             ports: vec![
                 port(31000, 80, Protocol::Udp),
@@ -158,14 +163,17 @@ mod tests {
             ],
             ..Default::default()
         };
-        let apart = Apart::of(&network).unwrap().unwrap();
+        let apart = RootlessNetwork::of(&network).unwrap().unwrap();
         assert_eq!(
             (apart.published(80), apart.published(81)),
             (Some(network.ports[1]), None)
         );
-        let folder = tempfile::tempdir().unwrap();
-        apart.write(folder.path()).unwrap();
-        assert_eq!(Apart::read(folder.path()), Some(apart));
-        assert_eq!(Apart::of(&Network::default()).unwrap(), None);
+        let directory = tempfile::tempdir().unwrap();
+        apart.write(directory.path()).unwrap();
+        assert_eq!(RootlessNetwork::read(directory.path()), Some(apart));
+        assert_eq!(
+            RootlessNetwork::of(&ContainerNetworkSpec::default()).unwrap(),
+            None
+        );
     }
 }

@@ -15,8 +15,8 @@ use nix::unistd::{Gid, Uid, chown};
 
 use super::error::SandboxCreateError;
 use super::permissions;
-use super::user::User;
-use crate::core::{Launch, Owner};
+use super::user::ContainerUser;
+use crate::core::{ContainerLaunch, SandboxOwner};
 pub(crate) use volumes::{destroy_volume, make_volume};
 
 /// The most files that a summary lists.
@@ -28,11 +28,11 @@ const FILES_MAX: usize = 100;
 /// A message with the path and the cause.
 pub(crate) fn make_sandbox(
     work_dir: &Path,
-    launch: &Launch,
-    user: &User,
+    launch: &ContainerLaunch,
+    user: &ContainerUser,
 ) -> Result<PathBuf, SandboxCreateError> {
-    let task = work_dir.join(launch.sandbox.runs_below(&launch.agent));
-    let sandbox = work_dir.join(launch.sandbox.folder(&launch.agent));
+    let task = work_dir.join(launch.sandbox.own_executor_directory(&launch.agent));
+    let sandbox = work_dir.join(launch.sandbox.directory(&launch.agent));
     let make = || -> io::Result<()> {
         if super::attempts::reuse_sandbox(&sandbox, launch)? {
             return Ok(());
@@ -51,14 +51,14 @@ pub(crate) fn make_sandbox(
                 }
             }
         }
-        if let Owner::Nested { parent, .. } = &launch.sandbox.owner {
+        if let SandboxOwner::Nested { parent, .. } = &launch.sandbox.owner {
             // This directory stays the agent's, so that no task can put a symlink where directories
             // are created next.
             let executors = runs.join(parent.as_str());
             make_dir(&executors)?;
             make_dir(&executors.join(CONTAINERS))?;
             make_dir(&executors.join(TASKS))?;
-            name_latest(&runs, parent.as_str())?;
+            link_latest(&runs, parent.as_str())?;
         }
         // An image's other users, such as a web server's workers, need to read it.
         let mode = if launch.image.is_some() {
@@ -68,15 +68,18 @@ pub(crate) fn make_sandbox(
         };
         DirBuilder::new().mode(mode).create(&sandbox)?;
         for volume in &launch.volumes {
-            link_volume(&work_dir.join(&volume.folder), &sandbox.join(&volume.path))?;
+            link_volume(
+                &work_dir.join(&volume.directory),
+                &sandbox.join(&volume.path),
+            )?;
         }
-        own(&sandbox, user)?;
-        if let Owner::Nested { task, parent, .. } = &launch.sandbox.owner {
+        chown_to_user(&sandbox, user)?;
+        if let SandboxOwner::Nested { task, parent, .. } = &launch.sandbox.owner {
             let name = runs.join(parent.as_str()).join(TASKS).join(task.as_str());
             let target = format!("../{CONTAINERS}/{}", launch.sandbox.container);
-            return link_anew(&target, &name);
+            return replace_link(&target, &name);
         }
-        name_latest(&runs, launch.container.as_str())
+        link_latest(&runs, launch.container.as_str())
     };
     // The garbage collector may remove an empty directory between two steps.
     let made = match make() {
@@ -99,27 +102,31 @@ pub(crate) const TASKS: &str = "tasks";
 pub(crate) const CONTAINERS: &str = "containers";
 
 /// Creates a directory unless it exists.
-fn make_dir(folder: &Path) -> io::Result<()> {
-    match fs::create_dir(folder) {
+fn make_dir(directory: &Path) -> io::Result<()> {
+    match fs::create_dir(directory) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
         other => other,
     }
 }
 
 /// Makes the container's user the owner of a directory.
-fn own(folder: &Path, user: &User) -> io::Result<()> {
+fn chown_to_user(directory: &Path, user: &ContainerUser) -> io::Result<()> {
     if let Some((uid, gid, _)) = &user.switch {
-        chown(folder, Some(Uid::from_raw(*uid)), Some(Gid::from_raw(*gid)))?;
+        chown(
+            directory,
+            Some(Uid::from_raw(*uid)),
+            Some(Gid::from_raw(*gid)),
+        )?;
     }
     Ok(())
 }
 
-fn name_latest(runs: &Path, run: &str) -> io::Result<()> {
-    link_anew(run, &runs.join("latest"))
+fn link_latest(runs: &Path, run: &str) -> io::Result<()> {
+    replace_link(run, &runs.join("latest"))
 }
 
 /// Creates a symlink, replacing an existing one.
-fn link_anew(target: &str, link: &Path) -> io::Result<()> {
+fn replace_link(target: &str, link: &Path) -> io::Result<()> {
     match symlink(target, link) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {
             match fs::remove_file(link) {
@@ -190,8 +197,8 @@ pub(crate) fn disk_is_full(sandbox: &Path) -> bool {
 }
 
 /// Deletes a sandbox and the parent directories that have become empty.
-pub(crate) fn remove_sandbox(work_dir: &Path, folder: &str) -> io::Result<()> {
-    let sandbox = work_dir.join(folder);
+pub(crate) fn remove_sandbox(work_dir: &Path, directory: &str) -> io::Result<()> {
+    let sandbox = work_dir.join(directory);
     remove_all(&sandbox)?;
     if let Some(runs) = sandbox.parent() {
         let latest = runs.join("latest");
@@ -200,8 +207,8 @@ pub(crate) fn remove_sandbox(work_dir: &Path, folder: &str) -> io::Result<()> {
         }
         // Go up to the task's and the framework's directories. Removal fails for one that is not
         // empty.
-        for folder in runs.ancestors().take(4) {
-            if fs::remove_dir(folder).is_err() {
+        for directory in runs.ancestors().take(4) {
+            if fs::remove_dir(directory).is_err() {
                 break;
             }
         }
@@ -215,15 +222,15 @@ mod tests {
 
     #[test]
     fn a_summary_names_top_level_files_in_order_and_follows_no_links() {
-        let folder = tempfile::tempdir().unwrap();
-        let write = |name: &str, text: &str| fs::write(folder.path().join(name), text).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let write = |name: &str, text: &str| fs::write(directory.path().join(name), text).unwrap();
         write("stdout", "12345");
         write("stderr", "");
         write("b", "22");
         write("a", "1");
-        fs::create_dir(folder.path().join("sub")).unwrap();
-        symlink("/etc/passwd", folder.path().join("link")).unwrap();
-        let summary = summary(folder.path());
+        fs::create_dir(directory.path().join("sub")).unwrap();
+        symlink("/etc/passwd", directory.path().join("link")).unwrap();
+        let summary = summary(directory.path());
         let files: Vec<(&str, u64)> = summary
             .files
             .iter()
@@ -235,16 +242,16 @@ mod tests {
     }
 
     #[test]
-    fn removing_the_last_sandbox_of_a_task_removes_its_folder_too() {
+    fn removing_the_last_sandbox_of_a_task_removes_its_directory_too() {
         let work_dir = tempfile::tempdir().unwrap();
         let task = work_dir.path().join("slaves/A/frameworks/F/executors/t");
         fs::create_dir_all(task.join("runs/c1")).unwrap();
         fs::create_dir_all(task.join("runs/c2")).unwrap();
         symlink("c2", task.join("runs/latest")).unwrap();
-        let folder = "slaves/A/frameworks/F/executors/t/runs";
-        remove_sandbox(work_dir.path(), &format!("{folder}/c1")).unwrap();
+        let directory = "slaves/A/frameworks/F/executors/t/runs";
+        remove_sandbox(work_dir.path(), &format!("{directory}/c1")).unwrap();
         assert!(task.join("runs/latest").exists());
-        remove_sandbox(work_dir.path(), &format!("{folder}/c2")).unwrap();
+        remove_sandbox(work_dir.path(), &format!("{directory}/c2")).unwrap();
         assert!(!task.exists());
     }
 }

@@ -9,7 +9,7 @@ use allotment_images::login::DockerConfig;
 use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
 
 use super::error::{FetchedLoginError, ImageProvisionError};
-use crate::core::image::{Image, ImageName, LOGIN_LEN_MAX};
+use crate::core::image::{ContainerImageSpec, ImageName, LOGIN_LEN_MAX};
 
 /// Where Docker looks in its home directory, which under Mesos is the sandbox.
 const FILES: [&str; 2] = [".docker/config.json", ".dockercfg"];
@@ -18,7 +18,10 @@ const FILES: [&str; 2] = [".docker/config.json", ".dockercfg"];
 ///
 /// # Errors
 /// The file is there but cannot be used.
-pub(super) fn adopt(image: &mut Image, sandbox: &Path) -> Result<(), ImageProvisionError> {
+pub(super) fn adopt(
+    image: &mut ContainerImageSpec,
+    sandbox: &Path,
+) -> Result<(), ImageProvisionError> {
     let (ImageName::Registry(pulled), None, Ok(sandbox)) =
         (&image.name, &image.login, File::open(sandbox))
     else {

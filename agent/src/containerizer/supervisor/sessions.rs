@@ -25,27 +25,27 @@ impl OpenSessions {
         self.by_number.contains_key(&session)
     }
 
-    pub(super) fn say(&self, session: u64, event: SessionEvent) {
+    pub(super) fn notify(&self, session: u64, event: SessionEvent) {
         if let Some(events) = self.by_number.get(&session) {
-            say_of(events, event);
+            send_session_event(events, event);
         }
     }
 
     pub(super) fn end(&mut self, session: u64, event: SessionEvent) {
-        self.say(session, event);
+        self.notify(session, event);
         self.by_number.remove(&session);
     }
 
     /// Reports every session as lost, because the launcher is gone.
-    pub(super) fn lose(&mut self) {
+    pub(super) fn lose_all(&mut self) {
         for (_, events) in std::mem::take(&mut self.by_number) {
-            say_of(&events, SessionEvent::Lost);
+            send_session_event(&events, SessionEvent::Lost);
         }
     }
 }
 
 /// Sends an event to a session's owner, which may be gone. The queue always has room, because a
 /// session has few events.
-pub(super) fn say_of(events: &mpsc::Sender<SessionEvent>, event: SessionEvent) {
+pub(super) fn send_session_event(events: &mpsc::Sender<SessionEvent>, event: SessionEvent) {
     let _ = events.try_send(event);
 }

@@ -10,7 +10,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use allotment_network::{Attached, Networks, Request};
+use allotment_network::{AttachedNetwork, NetworkAttachRequest, Networks};
 use tokio::sync::OnceCell;
 
 use super::error::NetworkProvisionError;
@@ -21,18 +21,18 @@ const RECORD: &str = "shares";
 
 /// Networks that several containers are in, each by the name of their executor's container.
 #[derive(Debug, Default)]
-pub(crate) struct SharedNetworks(Mutex<BTreeMap<String, Shared>>);
+pub(crate) struct SharedNetworks(Mutex<BTreeMap<String, SharedNetwork>>);
 
 #[derive(Debug, Default)]
-struct Shared {
+struct SharedNetwork {
     members: BTreeSet<String>,
     /// Whether it is kept even without members.
     is_held: bool,
     /// An earlier agent may have attached it.
     is_recovered: bool,
     /// The namespace of a member that has outlived that agent.
-    found: Option<OwnedFd>,
-    attached: Arc<OnceCell<Attached>>,
+    recovered_namespace: Option<OwnedFd>,
+    attached: Arc<OnceCell<AttachedNetwork>>,
 }
 
 impl SharedNetworks {
@@ -78,8 +78,8 @@ impl SharedNetworks {
     /// Keeps the namespace of a recovered member, whose first process is `init`, for later members.
     pub(super) fn find_namespace(&self, container: &str, init: i32) {
         let mut all = self.lock();
-        let is_wanted = |own: &&mut Shared| {
-            own.is_recovered && own.found.is_none() && own.members.contains(container)
+        let is_wanted = |own: &&mut SharedNetwork| {
+            own.is_recovered && own.recovered_namespace.is_none() && own.members.contains(container)
         };
         let Some(shared) = all.values_mut().find(is_wanted) else {
             return;
@@ -89,7 +89,7 @@ impl SharedNetworks {
         // The process may have just exited, and its PID may have been reused.
         let namespace = File::open(format!("/proc/{init}/ns/net")).ok();
         let namespace = namespace.filter(|own| inode(own) != of_host.as_ref().and_then(inode));
-        shared.found = namespace.map(OwnedFd::from);
+        shared.recovered_namespace = namespace.map(OwnedFd::from);
     }
 
     pub(super) fn names(&self) -> Vec<String> {
@@ -118,20 +118,26 @@ impl SharedNetworks {
     pub(super) async fn attach(
         &self,
         networks: &Networks,
-        request: Request,
-        folder: &Path,
-    ) -> Result<Attached, NetworkProvisionError> {
+        request: NetworkAttachRequest,
+        directory: &Path,
+    ) -> Result<AttachedNetwork, NetworkProvisionError> {
         let cell = self
             .lock()
             .get(&request.container)
             .map(|shared| Arc::clone(&shared.attached));
         let cell = cell.ok_or(NetworkProvisionError::GroupExited)?;
         let failed = |error| NetworkProvisionError::EnterGroupNetwork { error };
-        std::fs::create_dir_all(folder).map_err(failed)?;
-        std::fs::write(folder.join(RECORD), &request.container).map_err(failed)?;
+        std::fs::create_dir_all(directory).map_err(failed)?;
+        std::fs::write(directory.join(RECORD), &request.container).map_err(failed)?;
         let attach = async || {
             let earlier = self.lock().get(&request.container).and_then(|shared| {
-                let found = || shared.found.as_ref().map(OwnedFd::try_clone).transpose();
+                let found = || {
+                    shared
+                        .recovered_namespace
+                        .as_ref()
+                        .map(OwnedFd::try_clone)
+                        .transpose()
+                };
                 shared.is_recovered.then(found)
             });
             if let Some(found) = earlier
@@ -145,7 +151,7 @@ impl SharedNetworks {
                 .map_err(NetworkProvisionError::Attach)
         };
         let attached = cell.get_or_try_init(attach).await?;
-        Ok(Attached {
+        Ok(AttachedNetwork {
             namespace: attached.namespace.try_clone().map_err(failed)?,
             addresses: attached.addresses.clone(),
             gateway: attached.gateway,
@@ -155,19 +161,19 @@ impl SharedNetworks {
 
     /// Removes a terminated container. Returns the network's name if it is now unused.
     pub(super) fn leave(&self, container: &str) -> Option<String> {
-        let mut deserted = None;
+        let mut unused = None;
         self.lock().retain(|name, shared| {
             shared.members.remove(container);
             let stays = shared.is_held || !shared.members.is_empty();
             if !stays {
-                deserted = Some(name.clone());
+                unused = Some(name.clone());
             }
             stays
         });
-        deserted
+        unused
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Shared>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, SharedNetwork>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

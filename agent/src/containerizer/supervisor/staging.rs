@@ -6,21 +6,21 @@ use std::sync::Arc;
 use tokio::task::spawn_blocking;
 
 use super::error::ImageProvisionError;
-use super::handle::{Order, Prepared};
+use super::handle::{ContainerizerCommand, PreparedContainer};
 use super::launch_error::LaunchError;
 use super::rootless::is_rootless;
-use super::user::User;
-use super::volume_owner::{Use, chown_tree};
-use super::{Supervisor, sandbox_login};
+use super::user::ContainerUser;
+use super::volume_owner::{VolumeUse, chown_tree};
+use super::{LauncherSupervisor, sandbox_login};
 use crate::config::Isolator;
-use crate::core::Launch;
+use crate::core::ContainerLaunch;
 
-impl Supervisor {
+impl LauncherSupervisor {
     /// Stages a container in a separate task, which sends the result to the command queue.
-    pub(super) fn fetch(&self, prepared: Box<Prepared>) {
+    pub(super) fn fetch(&self, prepared: Box<PreparedContainer>) {
         let needed = Isolator::FilesystemLinux;
-        let in_vain = !is_rootless() && !self.isolation.contains(&needed);
-        if prepared.launch.image.is_some() && in_vain {
+        let is_unsupported = !is_rootless() && !self.isolation.contains(&needed);
+        if prepared.launch.image.is_some() && is_unsupported {
             let error = ImageProvisionError::NeedsFilesystemIsolator;
             return self.fail(&prepared.launch.container, error);
         }
@@ -31,7 +31,7 @@ impl Supervisor {
         if container.ended {
             return;
         }
-        let (fetcher, orders) = (self.settings.fetcher.clone(), self.orders.clone());
+        let (fetcher, commands) = (self.settings.fetcher.clone(), self.commands.clone());
         let fetches = Arc::clone(&self.fetches);
         let sandbox = prepared.sandbox.clone();
         container.sandbox.clone_from(&sandbox);
@@ -40,16 +40,16 @@ impl Supervisor {
             .is_provisioned
             .then(|| self.settings.provisioner.clone());
         if let Some(provisioner) = &provisioner {
-            provisioner.await_container(&prepared.launch);
+            provisioner.expect_container(&prepared.launch);
         }
         let inputs = self.inputs.clone();
-        let volumes = Use::all(&prepared.launch, &self.settings.work_dir);
+        let volumes = VolumeUse::all(&prepared.launch, &self.settings.work_dir);
         let owners = self.volume_owners.clone();
         let group = self.settings.provisioner.volumes_of(&prepared.launch);
         let task = tokio::spawn(async move {
             let mut prepared = prepared;
             let fetched = async {
-                let Prepared { launch, user, .. } = &mut *prepared;
+                let PreparedContainer { launch, user, .. } = &mut *prepared;
                 let has_files = !launch.uris.is_empty();
                 if launch.attempt.as_ref().is_some_and(|own| own.is_restart) {
                     launch.uris.clear();
@@ -85,7 +85,7 @@ impl Supervisor {
                     launch.set_container_ip(given.address);
                     provided = Some(Box::new(given));
                     if fetched_by.is_none() && !launch.uris.is_empty() {
-                        hand_over(&sandbox, user).await?;
+                        chown_fetched_files(&sandbox, user).await?;
                     }
                 }
                 for volume in volumes {
@@ -106,14 +106,16 @@ impl Supervisor {
                 Ok::<_, LaunchError>(provided)
             };
             let fetched = fetched.await;
-            let _ = orders.send(Order::Fetched(prepared, fetched)).await;
+            let _ = commands
+                .send(ContainerizerCommand::Fetched(prepared, fetched))
+                .await;
         });
         container.fetch = Some(task.abort_handle());
     }
 }
 
 /// Makes the image's main user the owner of the files that root fetched.
-async fn hand_over(sandbox: &Path, user: &User) -> Result<(), LaunchError> {
+async fn chown_fetched_files(sandbox: &Path, user: &ContainerUser) -> Result<(), LaunchError> {
     let Some((uid, gid, _)) = user.on_host() else {
         return Ok(());
     };
@@ -125,7 +127,7 @@ async fn hand_over(sandbox: &Path, user: &User) -> Result<(), LaunchError> {
 
 /// Whether a container needs an image, its own network or host name, the cluster's DNS server, or
 /// external or shared volumes.
-pub(super) fn is_provisioned(launch: &Launch) -> bool {
+pub(super) fn is_provisioned(launch: &ContainerLaunch) -> bool {
     let network = &launch.network;
     let own = launch.uses_shared()
         || launch.image.is_some()

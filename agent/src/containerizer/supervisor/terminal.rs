@@ -14,24 +14,26 @@ const CHUNK_LEN: usize = 32 * 1024;
 
 /// The master side of a pseudo terminal.
 #[derive(Debug)]
-pub(crate) struct Terminal(AsyncFd<OwnedFd>);
+pub(crate) struct PtyMaster(AsyncFd<OwnedFd>);
 
-impl Terminal {
+impl PtyMaster {
     /// Sets up the given new terminal, or else one of the host. Also returns the program's side.
     pub(in super::super) fn open(
-        ours: Option<OwnedFd>,
+        master: Option<OwnedFd>,
         size: WindowSize,
     ) -> io::Result<(Self, OwnedFd)> {
-        let (ours, theirs) = match ours {
-            Some(ours) => sys::program_side(&ours, size).map(|theirs| (ours, theirs))?,
+        let (master, program_side) = match master {
+            Some(master) => {
+                sys::program_side(&master, size).map(|program_side| (master, program_side))?
+            }
             None => sys::open_terminal(size)?,
         };
-        Ok((Self::of(ours)?, theirs))
+        Ok((Self::from_fd(master)?, program_side))
     }
 
     /// Wraps a terminal that is already open and non-blocking.
-    pub(in super::super) fn of(ours: OwnedFd) -> io::Result<Self> {
-        Ok(Self(sys::watch(ours)?))
+    pub(in super::super) fn from_fd(master: OwnedFd) -> io::Result<Self> {
+        Ok(Self(sys::watch(master)?))
     }
 
     /// Sets the window size. Programs on the terminal receive SIGWINCH.

@@ -10,20 +10,20 @@ use nix::unistd::geteuid;
 
 use super::super::protocol::id_map::IdMap;
 use super::error::HostUserError;
-use crate::fetcher::Switch;
+use crate::fetcher::FetchUser;
 
 /// In the work directory: `passwd` and `group` for each dynamic account.
 pub(super) const ACCOUNTS: &str = "accounts";
 
 /// The user that a task runs as.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct User {
+pub(crate) struct ContainerUser {
     pub(crate) name: String,
     pub(crate) home: String,
     /// Set if the task must switch to this user. With `id_map`, these are ids inside the container.
-    pub(crate) switch: Option<Switch>,
+    pub(crate) switch: Option<FetchUser>,
     /// The uid and gid that the task sees, on an agent that cannot switch users.
-    pub(crate) seems: Option<(u32, u32)>,
+    pub(crate) apparent_ids: Option<(u32, u32)>,
     /// It is a user of an image.
     pub(super) has_image: bool,
     /// Set in an image whose host user is not root.
@@ -32,18 +32,18 @@ pub(crate) struct User {
     pub(super) is_dynamic: bool,
 }
 
-impl User {
+impl ContainerUser {
     /// The user of a program in an image. Without root, this is the agent's own user, which appears
     /// with the given ids.
     pub(super) fn in_image(
         home: String,
-        (uid, gid, groups): Switch,
+        (uid, gid, groups): FetchUser,
         id_map: Option<IdMap>,
     ) -> Self {
         let is_root = geteuid().is_root();
         Self {
             home,
-            seems: (!is_root).then_some((uid, gid)),
+            apparent_ids: (!is_root).then_some((uid, gid)),
             switch: is_root.then_some((uid, gid, groups)),
             has_image: true,
             id_map,
@@ -116,7 +116,7 @@ impl User {
 
     /// The agent's own user.
     fn own() -> &'static Self {
-        static OWN: OnceLock<User> = OnceLock::new();
+        static OWN: OnceLock<ContainerUser> = OnceLock::new();
         OWN.get_or_init(|| {
             let name = accounts::current_user();
             let account = accounts::by_name(&name).ok().flatten();
@@ -140,7 +140,7 @@ impl User {
     }
 
     /// The host ids with which files are accessed for it; `None`: the agent's own.
-    pub(super) fn on_host(&self) -> Option<Switch> {
+    pub(super) fn on_host(&self) -> Option<FetchUser> {
         self.id_map
             .as_ref()
             .map(IdMap::host_user)

@@ -27,13 +27,13 @@ const XATTR_LEN_MAX: usize = 1 << 16;
 /// The top directory's comment holds the volume's owner record. Other programs ignore comments.
 const COMMENT: &str = "comment";
 
-type Extensions = Vec<(String, Vec<u8>)>;
+type PaxExtensions = Vec<(String, Vec<u8>)>;
 
 fn invalid(message: impl Into<String>) -> io::Error {
     io::Error::new(ErrorKind::InvalidData, message.into())
 }
 
-fn xattrs(path: &Path, buffer: &mut [u8]) -> io::Result<Extensions> {
+fn xattrs(path: &Path, buffer: &mut [u8]) -> io::Result<PaxExtensions> {
     let len = match llistxattr(path, &mut *buffer) {
         Err(Errno::NOTSUP) => 0,
         other => other?,
@@ -105,12 +105,12 @@ pub(super) fn pack(top: &Path, record: Option<Vec<u8>>, out: &mut dyn Write) -> 
 
 /// The attributes of one file.
 #[derive(Debug)]
-struct Attributes {
+struct ArchivedAttributes {
     header: Header,
-    extensions: Extensions,
+    extensions: PaxExtensions,
 }
 
-impl Attributes {
+impl ArchivedAttributes {
     fn of(entry: &mut Entry<'_, &mut dyn Read>) -> io::Result<Self> {
         let mut extensions = Vec::new();
         for extension in entry.pax_extensions()?.into_iter().flatten() {
@@ -162,9 +162,9 @@ impl Attributes {
 /// The directories of an unpacked archive. They get their attributes last, because those may forbid
 /// adding or moving files.
 #[derive(Debug, Default)]
-pub(super) struct Directories(BTreeMap<PathBuf, Attributes>);
+pub(super) struct UnpackedDirectories(BTreeMap<PathBuf, ArchivedAttributes>);
 
-impl Directories {
+impl UnpackedDirectories {
     pub(super) fn owner_record(&self) -> Option<&[u8]> {
         let mut extensions = self.0.get(Path::new(""))?.extensions.iter();
         Some(&extensions.find(|(key, _)| key == COMMENT)?.1)
@@ -193,9 +193,9 @@ fn checked_name(top: &Path, given: &Path) -> io::Result<PathBuf> {
 }
 
 /// Unpacks into an empty directory.
-pub(super) fn unpack(input: &mut dyn Read, top: &Path) -> io::Result<Directories> {
+pub(super) fn unpack(input: &mut dyn Read, top: &Path) -> io::Result<UnpackedDirectories> {
     let mut archive = Archive::new(input);
-    let mut directories = Directories::default();
+    let mut directories = UnpackedDirectories::default();
     for entry in archive.entries()? {
         let mut entry = entry?;
         let kind = entry.header().entry_type();
@@ -203,7 +203,7 @@ pub(super) fn unpack(input: &mut dyn Read, top: &Path) -> io::Result<Directories
             continue;
         }
         let name = checked_name(top, &entry.path()?)?;
-        let (path, attributes) = (top.join(&name), Attributes::of(&mut entry)?);
+        let (path, attributes) = (top.join(&name), ArchivedAttributes::of(&mut entry)?);
         // A directory that the archive does not list belongs to the owner of its first file.
         for parent in name.ancestors().skip(1) {
             if directories.0.contains_key(parent) {
@@ -214,7 +214,7 @@ pub(super) fn unpack(input: &mut dyn Read, top: &Path) -> io::Result<Directories
             header.set_mode(0o755);
             directories
                 .0
-                .insert(parent.to_owned(), Attributes { header, extensions });
+                .insert(parent.to_owned(), ArchivedAttributes { header, extensions });
         }
         match kind {
             EntryType::Directory => {

@@ -23,18 +23,18 @@ use rustix::fs::{CWD, Dir, FileType, Mode, OFlags, Stat, fstat, openat};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::super::protocol::id_map::{Mapping, RANGE_LEN};
-use super::containers::Live;
+use super::super::protocol::id_map::{IdMapping, RANGE_LEN};
+use super::containers::LiveContainers;
 use super::error::VolumeProvisionError;
-use super::user::User;
+use super::user::ContainerUser;
 use super::{permissions, sandbox, volume_seal};
-use crate::core::confinement::Source;
+use crate::core::confinement::MountSource;
 use crate::core::volumes::is_mount_root;
-use crate::core::{ContainerId, Launch};
+use crate::core::{ContainerId, ContainerLaunch};
 
 /// One use of a persistent volume.
 #[derive(Debug, Clone)]
-pub(super) struct Use {
+pub(super) struct VolumeUse {
     volume: PathBuf,
     /// The task reaches it through a link instead of a mount.
     is_linked: bool,
@@ -42,21 +42,21 @@ pub(super) struct Use {
     is_shared: bool,
 }
 
-impl Use {
+impl VolumeUse {
     /// The persistent volumes of a container, without external ones.
-    pub(super) fn all(launch: &Launch, work_dir: &Path) -> Vec<Self> {
+    pub(super) fn all(launch: &ContainerLaunch, work_dir: &Path) -> Vec<Self> {
         let linked = launch.volumes.iter().map(|volume| Self {
-            volume: work_dir.join(&volume.folder),
+            volume: work_dir.join(&volume.directory),
             is_linked: true,
             read_only: false,
-            is_shared: launch.shares(&work_dir.join(&volume.folder), work_dir),
+            is_shared: launch.shares(&work_dir.join(&volume.directory), work_dir),
         });
         let mounted = launch
             .confinement
             .volumes
             .iter()
             .filter_map(|volume| match &volume.source {
-                Some(Source::Persistent(path)) => Some(Self {
+                Some(MountSource::Persistent(path)) => Some(Self {
                     volume: path.into(),
                     is_linked: false,
                     read_only: volume.read_only,
@@ -73,14 +73,14 @@ impl Use {
 
 /// The uids or gids that the files of a volume have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-struct Ids {
+struct VolumeIds {
     /// The host user's.
     host: u32,
     /// The mapping of the last image; `None`: its ids were host ids, or there was no image.
-    image: Option<Mapping>,
+    image: Option<IdMapping>,
 }
 
-impl Ids {
+impl VolumeIds {
     /// The id that a file gets when the volume passes from `self` to `next`. The mapping is
     /// idempotent, so an interrupted change can be run again.
     fn shift(self, next: Self, id: u32) -> u32 {
@@ -99,9 +99,9 @@ impl Ids {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-struct Record {
-    uids: Ids,
-    gids: Ids,
+struct VolumeOwnerRecord {
+    uids: VolumeIds,
+    gids: VolumeIds,
     is_linked: bool,
     /// The last container that could write to it.
     writer: Option<String>,
@@ -111,16 +111,16 @@ struct Record {
 #[derive(Debug, Clone)]
 pub(super) struct VolumeOwners {
     work_dir: PathBuf,
-    live: Arc<Mutex<Live>>,
-    turns: Arc<Mutex<BTreeMap<PathBuf, Arc<Mutex<()>>>>>,
+    live: Arc<Mutex<LiveContainers>>,
+    locks: Arc<Mutex<BTreeMap<PathBuf, Arc<Mutex<()>>>>>,
 }
 
 impl VolumeOwners {
-    pub(super) fn new(work_dir: &Path, live: Arc<Mutex<Live>>) -> Self {
+    pub(super) fn new(work_dir: &Path, live: Arc<Mutex<LiveContainers>>) -> Self {
         Self {
             work_dir: work_dir.to_owned(),
             live,
-            turns: Arc::default(),
+            locks: Arc::default(),
         }
     }
 
@@ -130,17 +130,17 @@ impl VolumeOwners {
     /// A message if the volume is sealed or its owner cannot be changed.
     pub(super) fn claim(
         &self,
-        used: &Use,
+        used: &VolumeUse,
         container: &ContainerId,
-        user: &User,
+        user: &ContainerUser,
     ) -> Result<(), VolumeProvisionError> {
         volume_seal::check(&self.work_dir, &used.volume)?;
-        let turn = {
-            let mut turns = self.turns.lock().unwrap_or_else(PoisonError::into_inner);
-            turns.retain(|_, turn| Arc::strong_count(turn) > 1);
-            Arc::clone(turns.entry(used.volume.clone()).or_default())
+        let lock = {
+            let mut locks = self.locks.lock().unwrap_or_else(PoisonError::into_inner);
+            locks.retain(|_, lock| Arc::strong_count(lock) > 1);
+            Arc::clone(locks.entry(used.volume.clone()).or_default())
         };
-        let _turn = turn.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = lock.lock().unwrap_or_else(PoisonError::into_inner);
         self.try_claim(used, container, user)
             .map_err(|error| VolumeProvisionError::ChangeOwner {
                 path: used.volume.clone(),
@@ -150,8 +150,8 @@ impl VolumeOwners {
 
     /// How a group uses a volume. Groups of one host user need no ACLs to share it, so it has those
     /// only where other tasks have shared it that way. Blocks.
-    pub(super) fn use_by_group(&self, volume: &Path) -> Use {
-        Use {
+    pub(super) fn use_by_group(&self, volume: &Path) -> VolumeUse {
+        VolumeUse {
             volume: volume.to_owned(),
             is_linked: false,
             read_only: false,
@@ -159,7 +159,12 @@ impl VolumeOwners {
         }
     }
 
-    fn try_claim(&self, used: &Use, container: &ContainerId, user: &User) -> io::Result<()> {
+    fn try_claim(
+        &self,
+        used: &VolumeUse,
+        container: &ContainerId,
+        user: &ContainerUser,
+    ) -> io::Result<()> {
         let volume = &used.volume;
         sandbox::volumes::prepare(&self.work_dir, volume)?;
         let is_mount = is_mount_root(volume);
@@ -172,7 +177,7 @@ impl VolumeOwners {
             return Ok(());
         };
         if used.is_linked && !is_mount {
-            self.open_passage(volume, (uid, gid))?;
+            self.allow_traversal(volume, (uid, gid))?;
         }
         if is_shared {
             return Ok(());
@@ -181,27 +186,29 @@ impl VolumeOwners {
             std::os::unix::fs::chown(volume, Some(uid), Some(gid))?;
         }
         let path = record_path(&self.work_dir, volume);
-        let record: Option<Record> = read(&path);
+        let record: Option<VolumeOwnerRecord> = read(&path);
         let is_root_image = user.has_image && user.id_map.is_none();
         let last = match &record {
             Some(record) if self.is_running(record.writer.as_deref()) => return Ok(()),
             Some(record) => [record.uids, record.gids],
             // Files of root pass to an image's other main user, as under Mesos.
             None if is_root_image => match fs::metadata(volume)?.uid() {
-                0 if uid != 0 && !used.read_only => [0, 0].map(|host| Ids { host, image: None }),
+                0 if uid != 0 && !used.read_only => {
+                    [0, 0].map(|host| VolumeIds { host, image: None })
+                }
                 _ => return Ok(()),
             },
             // The owner of an image's volume may be any of its users.
-            None if user.id_map.is_some() => [uid, gid].map(|host| Ids { host, image: None }),
+            None if user.id_map.is_some() => [uid, gid].map(|host| VolumeIds { host, image: None }),
             None => {
                 let top = fs::metadata(volume)?;
-                [top.uid(), top.gid()].map(|host| Ids { host, image: None })
+                [top.uid(), top.gid()].map(|host| VolumeIds { host, image: None })
             }
         };
         let images = match &user.id_map {
             Some(id_map) => [Some(id_map.uids), Some(id_map.gids)],
             None if is_root_image => [uid, gid].map(|main| {
-                Some(Mapping {
+                Some(IdMapping {
                     main,
                     host: main,
                     base: 0,
@@ -210,9 +217,9 @@ impl VolumeOwners {
             None => last.map(|ids| ids.image),
         };
         let [uids, gids] =
-            [(uid, images[0]), (gid, images[1])].map(|(host, image)| Ids { host, image });
+            [(uid, images[0]), (gid, images[1])].map(|(host, image)| VolumeIds { host, image });
         if last != [uids, gids] {
-            let next = [uids, gids].map(|ids| Ids {
+            let next = [uids, gids].map(|ids| VolumeIds {
                 image: ids.image.filter(|_| user.has_image),
                 ..ids
             });
@@ -223,7 +230,7 @@ impl VolumeOwners {
         if is_root_image {
             return forget(&self.work_dir, volume);
         }
-        let record = Record {
+        let record = VolumeOwnerRecord {
             uids,
             gids,
             is_linked: used.is_linked,
@@ -234,7 +241,7 @@ impl VolumeOwners {
 
     /// Lets a user reach a volume through a symlink. Other users of symlinks traverse the same
     /// directory, so every volume in it is closed to them.
-    fn open_passage(&self, volume: &Path, user: (u32, u32)) -> io::Result<()> {
+    fn allow_traversal(&self, volume: &Path, user: (u32, u32)) -> io::Result<()> {
         let role = volume.parent().ok_or(ErrorKind::InvalidInput)?;
         for sibling in permissions::directories_in(role) {
             if !shared::close(&self.work_dir, &sibling)? {
@@ -262,7 +269,7 @@ pub(super) fn is_unused(volume: &Path) -> bool {
 
 /// Whether a running task may reach this volume through a link.
 pub(super) fn may_be_linked(work_dir: &Path, volume: &Path) -> bool {
-    read::<Record>(&record_path(work_dir, volume)).is_none_or(|record| record.is_linked)
+    read::<VolumeOwnerRecord>(&record_path(work_dir, volume)).is_none_or(|record| record.is_linked)
 }
 
 /// Deletes the record of a volume.
@@ -349,10 +356,10 @@ pub(super) fn walk(
 mod tests {
     use super::*;
 
-    fn image(main: u32, host: u32, base: u32) -> Ids {
-        Ids {
+    fn image(main: u32, host: u32, base: u32) -> VolumeIds {
+        VolumeIds {
             host,
-            image: Some(Mapping { main, host, base }),
+            image: Some(IdMapping { main, host, base }),
         }
     }
 
@@ -360,7 +367,7 @@ mod tests {
     fn files_keep_their_owner_as_the_container_sees_it() {
         const A: u32 = 1 << 31;
         const B: u32 = A + RANGE_LEN;
-        let unmapped = Ids {
+        let unmapped = VolumeIds {
             host: 1000,
             image: None,
         };
@@ -392,7 +399,7 @@ mod tests {
             (
                 "no image",
                 unmapped,
-                Ids {
+                VolumeIds {
                     host: 7,
                     image: None,
                 },

@@ -15,22 +15,22 @@ use http_body_util::{BodyExt, Limited};
 use serde_json::{Value, json};
 
 use super::error::VolumeProvisionError;
-use super::plugin_discovery::Plugin;
+use super::plugin_discovery::VolumePlugin;
 use super::volume_owner::is_unused;
-use crate::core::confinement::Source;
-use crate::core::{Launch, external};
-use crate::fetcher::Switch;
-use crate::provisioning::PluginPlaces;
+use crate::core::confinement::MountSource;
+use crate::core::{ContainerLaunch, external};
+use crate::fetcher::FetchUser;
+use crate::provisioning::VolumePluginPaths;
 
 /// Attaching a cloud disk takes up to about a minute.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(120);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A response holds only a path or an error message.
-const ANSWER_LEN_MAX: usize = 64 * 1024;
+const RESPONSE_LEN_MAX: usize = 64 * 1024;
 
 #[derive(Debug)]
 pub(super) struct VolumePlugins {
-    pub(super) places: PluginPlaces,
+    pub(super) paths: VolumePluginPaths,
     /// Holds a file for each container with volumes.
     pub(super) records: PathBuf,
 }
@@ -40,35 +40,35 @@ impl VolumePlugins {
     /// the host.
     pub(super) async fn mount(
         &self,
-        launch: &mut Launch,
-        host_user: Option<&Switch>,
+        launch: &mut ContainerLaunch,
+        host_user: Option<&FetchUser>,
     ) -> Result<(), VolumeProvisionError> {
         let container = launch.container.as_str();
-        let mut asked = Vec::new();
+        let mut recorded = Vec::new();
         let volumes = &mut launch.confinement.volumes;
         let n_described = volumes.len();
-        volumes.extend(external::of(&launch.environment)?);
+        volumes.extend(external::from_environment(&launch.environment)?);
         let is_docker = launch.image.as_ref().is_some_and(|image| !image.in_sandbox);
         for (at, volume) in volumes.iter_mut().enumerate() {
-            let Some(Source::External(external)) = &volume.source else {
+            let Some(MountSource::External(external)) = &volume.source else {
                 continue;
             };
             let (driver, name) = (&external.driver, &external.name);
             let mounted = async {
-                let plugin = Plugin::find(&self.places, driver)?;
+                let plugin = VolumePlugin::find(&self.paths, driver)?;
                 let by_name = json!({ "Name": name });
                 if call(&plugin, "Get", &by_name).await.is_err() {
                     let create = json!({ "Name": name, "Opts": external.options });
                     call(&plugin, "Create", &create).await?;
                 }
-                asked.push((driver.clone(), name.clone()));
+                recorded.push((driver.clone(), name.clone()));
                 super::permissions::make_private(&self.records)?;
-                fs::write(self.records.join(container), serde_json::to_vec(&asked)?)?;
+                fs::write(self.records.join(container), serde_json::to_vec(&recorded)?)?;
                 let mount = json!({ "Name": name, "ID": container });
-                let answer = call(&plugin, "Mount", &mount).await?;
-                plugin.on_host(answer["Mountpoint"].as_str().unwrap_or_default())
+                let response = call(&plugin, "Mount", &mount).await?;
+                plugin.on_host(response["Mountpoint"].as_str().unwrap_or_default())
             };
-            let place =
+            let host_path =
                 mounted
                     .await
                     .map_err(|error| VolumeProvisionError::ExternalUnavailable {
@@ -77,13 +77,13 @@ impl VolumePlugins {
                         error,
                     })?;
             if let Some((uid, gid, _)) = host_user.filter(|_| !volume.read_only)
-                && is_unused(Path::new(&place))
-                && let Err(error) = chown(&place, Some(*uid), Some(*gid))
+                && is_unused(Path::new(&host_path))
+                && let Err(error) = chown(&host_path, Some(*uid), Some(*gid))
             {
                 tracing::warn!(driver, name, %error, "cannot change the owner of a new external volume to its task's user");
             }
             volume.populate |= is_docker && at >= n_described;
-            volume.source = Some(Source::Persistent(place));
+            volume.source = Some(MountSource::Persistent(host_path));
         }
         Ok(())
     }
@@ -95,17 +95,23 @@ impl VolumePlugins {
             return;
         };
         let volumes: Vec<(String, String)> = serde_json::from_slice(&bytes).unwrap_or_default();
-        let mut is_open = false;
+        let mut needs_retry = false;
         for (driver, name) in volumes {
             let unmount = json!({ "Name": name, "ID": container });
-            let unmounted =
-                async { call(&Plugin::find(&self.places, &driver)?, "Unmount", &unmount).await };
+            let unmounted = async {
+                call(
+                    &VolumePlugin::find(&self.paths, &driver)?,
+                    "Unmount",
+                    &unmount,
+                )
+                .await
+            };
             if let Err(error) = unmounted.await {
-                is_open |= !error.is::<Refused>();
+                needs_retry |= !error.is::<VolumePluginError>();
                 tracing::warn!(driver, name, %error, "an external volume may still be mounted");
             }
         }
-        if !is_open {
+        if !needs_retry {
             let _ = fs::remove_file(record);
         }
     }
@@ -118,27 +124,31 @@ impl VolumePlugins {
     }
 }
 
-async fn call(plugin: &Plugin, what: &str, body: &Value) -> anyhow::Result<Value> {
-    let asked = async {
+async fn call(plugin: &VolumePlugin, method: &str, body: &Value) -> anyhow::Result<Value> {
+    let exchange = async {
         let stream = plugin.connect().await?;
-        let request = http::Request::post(format!("/VolumeDriver.{what}"))
+        let request = http::Request::post(format!("/VolumeDriver.{method}"))
             .header(http::header::HOST, "plugin")
             .header(http::header::CONTENT_TYPE, "application/json")
             .body(Body::from(body.to_string()))?;
         let (head, body) = ask(stream, request).await?.into_parts();
-        let body = Limited::new(body, ANSWER_LEN_MAX).collect().await;
+        let body = Limited::new(body, RESPONSE_LEN_MAX).collect().await;
         let body = body.map_err(|error| anyhow::anyhow!(error))?.to_bytes();
-        let answer: Value = serde_json::from_slice(&body).unwrap_or_default();
-        match answer["Err"].as_str() {
-            Some(said) if !said.is_empty() => Err(Refused(said.to_owned()).into()),
-            _ if !head.status.is_success() => Err(Refused(head.status.to_string()).into()),
-            _ => Ok(answer),
+        let response: Value = serde_json::from_slice(&body).unwrap_or_default();
+        match response["Err"].as_str() {
+            Some(message) if !message.is_empty() => {
+                Err(VolumePluginError(message.to_owned()).into())
+            }
+            _ if !head.status.is_success() => {
+                Err(VolumePluginError(head.status.to_string()).into())
+            }
+            _ => Ok(response),
         }
     };
-    let answered = tokio::time::timeout(ANSWER_TIMEOUT, asked).await;
+    let answered = tokio::time::timeout(RESPONSE_TIMEOUT, exchange).await;
     answered.context("the plugin did not respond")?
 }
 
 #[derive(Debug, thiserror::Error)]
 #[error("the plugin returned an error: {0}")]
-struct Refused(String);
+struct VolumePluginError(String);

@@ -25,7 +25,7 @@ pub(crate) fn with_fs_user<T>(
     let Some((uid, gid, groups)) = user else {
         return Ok(work());
     };
-    let _restore = Restore::current()?;
+    let _restore = FsUserGuard::current()?;
     act_as(*uid, *gid, groups)?;
     Ok(work())
 }
@@ -48,14 +48,14 @@ pub(in super::super) fn with_file_owner<T>(
 }
 
 /// Restores a thread's user when it is dropped.
-struct Restore {
+struct FsUserGuard {
     uid: u32,
     gid: u32,
     groups: Vec<u32>,
     dumpable: bool,
 }
 
-impl Restore {
+impl FsUserGuard {
     fn current() -> Result<Self, Errno> {
         // An invalid id changes nothing, and the calls return the current one.
         Ok(Self {
@@ -67,7 +67,7 @@ impl Restore {
     }
 }
 
-impl Drop for Restore {
+impl Drop for FsUserGuard {
     fn drop(&mut self) {
         if act_as(self.uid, self.gid, &self.groups).is_err() {
             // The thread would otherwise do other work with this user's permissions.

@@ -6,12 +6,12 @@ use std::rc::Rc;
 
 use nix::errno::Errno;
 
-use super::mounts::{MountAttr, Refuses};
+use super::mounts::{MountAttr, MountRestriction};
 
 /// One instruction of a system call filter, as the kernel's `struct sock_filter`.
 #[repr(C)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in super::super) struct Instruction {
+pub(in super::super) struct BpfInstruction {
     pub(in super::super) code: u16,
     pub(in super::super) jt: u8,
     pub(in super::super) jf: u8,
@@ -27,9 +27,9 @@ pub(in super::super) struct Hardening {
     pub(in super::super) cgroup_namespace: bool,
     /// Kind, soft and hard limit, as `setrlimit` takes them.
     pub(in super::super) rlimits: Vec<(RlimitKind, u64, u64)>,
-    pub(in super::super) capabilities: Option<Capabilities>,
+    pub(in super::super) capabilities: Option<TaskCapabilities>,
     pub(in super::super) no_new_privs: bool,
-    pub(in super::super) seccomp: Option<Rc<[Instruction]>>,
+    pub(in super::super) seccomp: Option<Rc<[BpfInstruction]>>,
 }
 
 impl Hardening {
@@ -43,7 +43,7 @@ impl Hardening {
 
 /// The capabilities of a task, one bit each by their Linux numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in super::super) struct Capabilities {
+pub(in super::super) struct TaskCapabilities {
     /// The capabilities that it may ever gain.
     pub(in super::super) bounding: u64,
     /// Its initial capabilities.
@@ -86,7 +86,7 @@ pub(super) fn prctl(option: libc::c_int, a: c_ulong, b: c_ulong) -> Result<(), E
 /// Makes `/sys` and everything below it read-only in this mount namespace.
 #[expect(unsafe_code, reason = "mount_setattr has no safe wrapper")]
 pub(in super::super) fn make_sys_read_only() -> Result<(), Errno> {
-    static ATTR: MountAttr = MountAttr::new(Refuses::Writes);
+    static ATTR: MountAttr = MountAttr::new(MountRestriction::ReadOnly);
     // SAFETY: the path and the attributes are constants; the size is the true one.
     Errno::result(unsafe {
         libc::syscall(
@@ -119,10 +119,10 @@ pub(super) fn set_rlimit(kind: RlimitKind, soft: u64, hard: u64) -> Result<(), E
     Errno::result(unsafe { libc::setrlimit(kind, &raw const limit) }).map(drop)
 }
 
-impl Capabilities {
+impl TaskCapabilities {
     /// Reduces the bounding set and arranges to keep the ambient capabilities. Call it before
     /// changing the user.
-    pub(in super::super) fn bound(&self) -> Result<(), Errno> {
+    pub(in super::super) fn apply_bounding_set(&self) -> Result<(), Errno> {
         if self.ambient {
             prctl(libc::PR_SET_SECUREBITS, SECBIT_NOROOT, 0)?;
             prctl(libc::PR_SET_KEEPCAPS, 1, 0)?;
@@ -138,7 +138,7 @@ impl Capabilities {
     /// Sets the capability sets. Call it after changing the user: a non-root user has lost all
     /// capabilities by then unless they were kept.
     #[expect(unsafe_code, reason = "capset has no safe wrapper")]
-    pub(super) fn settle(&self, root: bool) -> Result<(), Errno> {
+    pub(super) fn apply_sets(&self, root: bool) -> Result<(), Errno> {
         if !root && !self.ambient {
             return Ok(());
         }
@@ -178,7 +178,7 @@ pub(super) fn forbid_new_privileges() -> Result<(), Errno> {
 
 /// Installs a system call filter permanently; needs `CAP_SYS_ADMIN` or [`forbid_new_privileges`].
 #[expect(unsafe_code, reason = "seccomp has no safe wrapper")]
-pub(in super::super) fn install_filter(filter: &[Instruction]) -> Result<(), Errno> {
+pub(in super::super) fn install_filter(filter: &[BpfInstruction]) -> Result<(), Errno> {
     let program = libc::sock_fprog {
         len: libc::c_ushort::try_from(filter.len()).map_err(|_| Errno::EINVAL)?,
         filter: filter.as_ptr().cast_mut().cast(),
@@ -198,7 +198,7 @@ pub(in super::super) fn install_filter(filter: &[Instruction]) -> Result<(), Err
 
 /// Checks whether this process can do what `linux/nnp` and `linux/seccomp` need. Call it in a
 /// disposable fork.
-pub(in super::super) fn try_filter(filter: Option<&[Instruction]>) -> Result<(), Errno> {
+pub(in super::super) fn try_filter(filter: Option<&[BpfInstruction]>) -> Result<(), Errno> {
     forbid_new_privileges()?;
     filter.map_or(Ok(()), install_filter)
 }

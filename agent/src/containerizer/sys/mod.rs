@@ -32,19 +32,21 @@ mod wrapper;
 
 pub(super) use fs_user::with_file_owner;
 pub(crate) use fs_user::with_fs_user;
-pub(super) use harden::{Capabilities, Hardening, Instruction, RlimitKind, try_filter};
+pub(super) use harden::{BpfInstruction, Hardening, RlimitKind, TaskCapabilities, try_filter};
 pub(super) use harden::{install_filter, make_sys_read_only};
 pub(super) use image_path::open_image;
 pub(super) use mounts::{
-    Refuses, attach, clone_tree, map_ids, restrict, restrict_path, stop_propagation,
+    MountRestriction, attach, clone_tree, map_ids, restrict, restrict_path, stop_propagation,
 };
-pub(super) use pidfd::{began_by, pidfd_getfd, pidfd_kill, pidfd_open, since_boot};
-pub(super) use spawn::{ChildStack, Credentials, Entrance, Stage, Streams, TaskPlan, spawn_task};
-pub(super) use startup::Startup;
+pub(super) use pidfd::{pidfd_getfd, pidfd_kill, pidfd_open, since_boot, started_by};
+pub(super) use spawn::{
+    CgroupJoinHandle, ChildStack, SpawnStage, TaskCredentials, TaskPlan, TaskStreams, spawn_task,
+};
+pub(super) use startup::StartupSteps;
 pub(crate) use terminal::WindowSize;
 pub(super) use terminal::{is_terminal, open_terminal, program_side, resize_terminal};
 pub use wrapper::restore_wrapped_task;
-pub(super) use wrapper::{OwnProgram, Wrapper};
+pub(super) use wrapper::{OwnProgram, TaskWrapper};
 
 /// Takes ownership of a descriptor that this process was started with.
 ///
@@ -72,7 +74,7 @@ pub(super) fn borrow_fd(fd: RawFd) -> BorrowedFd<'static> {
     unsafe_code,
     reason = "descriptor numbers are fixed for container inits"
 )]
-pub(super) fn park_fd(fd: OwnedFd, to: RawFd) -> Result<(), Errno> {
+pub(super) fn move_fd_to(fd: OwnedFd, to: RawFd) -> Result<(), Errno> {
     if fd.as_raw_fd() == to {
         let _ = fd.into_raw_fd();
         return Ok(());
@@ -84,11 +86,11 @@ pub(super) fn park_fd(fd: OwnedFd, to: RawFd) -> Result<(), Errno> {
     Ok(())
 }
 
-/// Duplicates `fd` to a number of at least `least`, closed on exec.
+/// Duplicates `fd` to a number of at least `min`, closed on exec.
 #[expect(unsafe_code, reason = "F_DUPFD_CLOEXEC returns a bare number")]
-pub(super) fn dup_above(fd: BorrowedFd<'_>, least: RawFd) -> Result<OwnedFd, Errno> {
+pub(super) fn dup_above(fd: BorrowedFd<'_>, min: RawFd) -> Result<OwnedFd, Errno> {
     // SAFETY: fcntl(F_DUPFD_CLOEXEC) has no memory arguments.
-    let copy = Errno::result(unsafe { libc::fcntl(fd.as_raw_fd(), libc::F_DUPFD_CLOEXEC, least) })?;
+    let copy = Errno::result(unsafe { libc::fcntl(fd.as_raw_fd(), libc::F_DUPFD_CLOEXEC, min) })?;
     // SAFETY: the kernel just created the descriptor, so nothing else owns it.
     Ok(unsafe { OwnedFd::from_raw_fd(copy) })
 }
@@ -186,7 +188,7 @@ pub(super) fn fork_into(namespaces: CloneFlags) -> Result<Fork, Errno> {
 /// Sends a signal by number, because real-time signals have no name. The child must not have been
 /// reaped.
 #[expect(unsafe_code, reason = "nix knows named signals alone")]
-pub(super) fn kill_number(child: Pid, signal: c_int) {
+pub(super) fn kill_by_number(child: Pid, signal: c_int) {
     // SAFETY: the call has no memory arguments.
     let _ = unsafe { libc::kill(child.as_raw(), signal) };
 }
@@ -203,22 +205,22 @@ pub(super) fn exit_now(status: c_int) -> ! {
 
 /// An exited child, with the resource usage of it and its reaped descendants.
 #[derive(Debug)]
-pub(super) struct Reaped {
+pub(super) struct ReapedChild {
     pub(super) pid: Pid,
     /// As `wait` returns it.
     pub(super) status: c_int,
-    pub(super) usage: Usage,
+    pub(super) usage: ReapedUsage,
 }
 
 /// CPU time and peak resident size.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Usage {
+pub(super) struct ReapedUsage {
     pub(super) user: Duration,
     pub(super) system: Duration,
     pub(super) max_rss_bytes: u64,
 }
 
-impl Usage {
+impl ReapedUsage {
     fn from_raw(raw: &libc::rusage) -> Self {
         let duration = |time: libc::timeval| {
             Duration::from_secs(u64::try_from(time.tv_sec).unwrap_or(0))
@@ -243,7 +245,7 @@ impl Usage {
 
 /// Whether waiting may block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Wait {
+pub(super) enum WaitMode {
     Block,
     Poll,
 }
@@ -251,10 +253,10 @@ pub(super) enum Wait {
 /// Reaps one exited child. Returns `None` if none has exited yet, and `ECHILD` if there are no
 /// children.
 #[expect(unsafe_code, reason = "wait4 has no safe wrapper")]
-pub(super) fn reap(wait: Wait) -> Result<Option<Reaped>, Errno> {
+pub(super) fn reap(wait: WaitMode) -> Result<Option<ReapedChild>, Errno> {
     let options = match wait {
-        Wait::Block => 0,
-        Wait::Poll => libc::WNOHANG,
+        WaitMode::Block => 0,
+        WaitMode::Poll => libc::WNOHANG,
     };
     let mut status: c_int = 0;
     // SAFETY: a zeroed rusage is a valid one.
@@ -268,10 +270,10 @@ pub(super) fn reap(wait: Wait) -> Result<Option<Reaped>, Errno> {
             break pid?;
         }
     };
-    Ok((pid != 0).then(|| Reaped {
+    Ok((pid != 0).then(|| ReapedChild {
         pid: Pid::from_raw(pid),
         status,
-        usage: Usage::from_raw(&usage),
+        usage: ReapedUsage::from_raw(&usage),
     }))
 }
 

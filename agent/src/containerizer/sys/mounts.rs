@@ -18,13 +18,13 @@ const ID_MAPPED: u64 = 0x10_0000;
 
 /// The restrictions of a mount.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in super::super) enum Refuses {
+pub(in super::super) enum MountRestriction {
     /// The mount is read-only.
-    Writes,
+    ReadOnly,
     /// Set-user-id programs and device files have no effect.
-    Powers,
+    NoSuidNoDev,
     /// Both restrictions.
-    WritesAndPowers,
+    ReadOnlyNoSuidNoDev,
 }
 
 /// As the kernel's `struct mount_attr`.
@@ -38,11 +38,11 @@ pub(super) struct MountAttr {
 }
 
 impl MountAttr {
-    pub(super) const fn new(refuses: Refuses) -> Self {
-        let set = match refuses {
-            Refuses::Writes => READ_ONLY,
-            Refuses::Powers => NO_SETUID | NO_DEVICES,
-            Refuses::WritesAndPowers => READ_ONLY | NO_SETUID | NO_DEVICES,
+    pub(super) const fn new(restriction: MountRestriction) -> Self {
+        let set = match restriction {
+            MountRestriction::ReadOnly => READ_ONLY,
+            MountRestriction::NoSuidNoDev => NO_SETUID | NO_DEVICES,
+            MountRestriction::ReadOnlyNoSuidNoDev => READ_ONLY | NO_SETUID | NO_DEVICES,
         };
         Self {
             set,
@@ -72,8 +72,11 @@ pub(in super::super) fn clone_tree(place: BorrowedFd<'_>) -> Result<OwnedFd, Err
 }
 
 /// Applies a restriction to a mount and all mounts below it.
-pub(in super::super) fn restrict(tree: BorrowedFd<'_>, refuses: Refuses) -> Result<(), Errno> {
-    set_attributes(tree, MountAttr::new(refuses))
+pub(in super::super) fn restrict(
+    tree: BorrowedFd<'_>,
+    restriction: MountRestriction,
+) -> Result<(), Errno> {
+    set_attributes(tree, MountAttr::new(restriction))
 }
 
 /// Keeps a detached tree from exchanging later mounts with the one that it was copied from.
@@ -124,8 +127,11 @@ fn set_attributes(tree: BorrowedFd<'_>, attr: MountAttr) -> Result<(), Errno> {
 
 /// Applies a restriction to the mount at `path` only.
 #[expect(unsafe_code, reason = "mount_setattr has no safe wrapper")]
-pub(in super::super) fn restrict_path(path: &CStr, refuses: Refuses) -> Result<(), Errno> {
-    let attr = MountAttr::new(refuses);
+pub(in super::super) fn restrict_path(
+    path: &CStr,
+    restriction: MountRestriction,
+) -> Result<(), Errno> {
+    let attr = MountAttr::new(restriction);
     // SAFETY: both pointers are to live values; the size is the true one.
     Errno::result(unsafe {
         libc::syscall(

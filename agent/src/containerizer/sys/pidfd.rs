@@ -50,7 +50,7 @@ pub(in super::super) fn pidfd_kill(process: BorrowedFd<'_>, signal: Signal) -> R
 }
 
 /// Whether the process with this PID had already started at `instant`, measured by [`since_boot`].
-pub(in super::super) fn began_by(pid: i32, instant: Duration) -> bool {
+pub(in super::super) fn started_by(pid: i32, instant: Duration) -> bool {
     let Ok(stat) = fs::read_to_string(format!("/proc/{pid}/stat")) else {
         return false;
     };

@@ -11,13 +11,13 @@ use nix::unistd::{Pid, chdir, fchdir};
 use super::exit_now;
 use super::harden;
 use super::harden::Hardening;
-use super::startup::{self, Memory, Startup};
-use super::wrapper::Wrapper;
+use super::startup::{self, ChildMemory, StartupSteps};
+use super::wrapper::TaskWrapper;
 
 /// At which step the start of a task failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(i32)]
-pub(in super::super) enum Stage {
+pub(in super::super) enum SpawnStage {
     Cgroup = 1,
     Session,
     Directory,
@@ -47,7 +47,7 @@ pub(in super::super) enum Stage {
     Wrapper,
 }
 
-impl Stage {
+impl SpawnStage {
     /// The stage of this number.
     pub(in super::super) fn from_number(number: i32) -> Option<Self> {
         [
@@ -86,7 +86,7 @@ impl Stage {
 
 /// The user that a task runs as, by host ids.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in super::super) struct Credentials {
+pub(in super::super) struct TaskCredentials {
     pub(in super::super) uid: u32,
     pub(in super::super) gid: u32,
     pub(in super::super) groups: Vec<u32>,
@@ -96,14 +96,14 @@ pub(in super::super) struct Credentials {
 
 /// A file that moves its writer into a cgroup when `0` is written to it.
 #[derive(Debug)]
-pub(in super::super) enum Entrance {
+pub(in super::super) enum CgroupJoinHandle {
     /// Opened by the child.
     Path(CString),
     /// Opened in advance, because the child can no longer open cgroup files for writing.
     Open(OwnedFd),
 }
 
-impl Entrance {
+impl CgroupJoinHandle {
     /// Its descriptor, if it is open.
     pub(in super::super) fn descriptor(&self) -> Option<c_int> {
         match self {
@@ -115,7 +115,7 @@ impl Entrance {
 
 /// A program's standard streams.
 #[derive(Debug, Clone, Copy)]
-pub(in super::super) enum Streams {
+pub(in super::super) enum TaskStreams {
     /// These descriptors as stdout and stderr. Stdin is empty unless the plan names a file.
     Outputs([c_int; 2]),
     /// These descriptors as stdin, stdout and stderr.
@@ -128,7 +128,7 @@ pub(in super::super) enum Streams {
 /// it.
 #[derive(Debug)]
 pub(in super::super) struct TaskPlan {
-    cgroups: Vec<Entrance>,
+    cgroups: Vec<CgroupJoinHandle>,
     directory: CString,
     /// The working directory, if it is not the sandbox.
     working_dir: Option<CString>,
@@ -136,20 +136,20 @@ pub(in super::super) struct TaskPlan {
     programs: Vec<CString>,
     argv: Vec<CString>,
     env: Vec<CString>,
-    credentials: Option<Credentials>,
+    credentials: Option<TaskCredentials>,
     open_files: (u64, u64),
     /// Whether to die with the container's init. Needed if no PID namespace ensures that.
     die_with_init: bool,
     hardening: Hardening,
     /// The sandbox file to use as stdin if no other is given; `None`: empty input.
     stdin: Option<CString>,
-    /// Entered if [`Credentials::inside`] is set.
+    /// Entered if [`TaskCredentials::inside`] is set.
     user_namespace: Option<OwnedFd>,
     /// No link is followed on the way to `directory`.
     refuses_links: bool,
-    startup: Option<Box<Startup>>,
+    startup: Option<Box<StartupSteps>>,
     /// Executed instead of `programs`.
-    wrapper: Option<Wrapper>,
+    wrapper: Option<TaskWrapper>,
 }
 
 /// A null-terminated array of pointers to C strings, as the kernel expects.
@@ -165,12 +165,12 @@ fn pointers<'a>(texts: impl IntoIterator<Item = &'a CString>) -> Vec<Cell<*const
 impl TaskPlan {
     #[expect(clippy::too_many_arguments, reason = "one private caller, plain data")]
     pub(in super::super) fn new(
-        cgroups: Vec<Entrance>,
+        cgroups: Vec<CgroupJoinHandle>,
         (directory, working_dir): (CString, Option<CString>),
         programs: Vec<CString>,
         argv: Vec<CString>,
         env: Vec<CString>,
-        credentials: Option<Credentials>,
+        credentials: Option<TaskCredentials>,
         open_files: (u64, u64),
         die_with_init: bool,
         hardening: Hardening,
@@ -195,19 +195,19 @@ impl TaskPlan {
     }
 
     /// Sets a file of the sandbox as standard input.
-    pub(in super::super) fn reading(self, stdin: Option<CString>) -> Self {
+    pub(in super::super) fn with_stdin(self, stdin: Option<CString>) -> Self {
         Self { stdin, ..self }
     }
 
     /// Sets the steps that run before the program.
-    pub(in super::super) fn starting_with(self, startup: Option<Box<Startup>>) -> Self {
+    pub(in super::super) fn with_startup(self, startup: Option<Box<StartupSteps>>) -> Self {
         Self { startup, ..self }
     }
 
     /// Sets a wrapper, whose arguments and environment replace the task's.
     pub(in super::super) fn wrapped(
         self,
-        wrapper: Wrapper,
+        wrapper: TaskWrapper,
         argv: Vec<CString>,
         env: Vec<CString>,
     ) -> Self {
@@ -220,12 +220,12 @@ impl TaskPlan {
     }
 
     /// Its wrapper, until it runs.
-    pub(in super::super) const fn wrapper(&self) -> Option<&Wrapper> {
+    pub(in super::super) const fn wrapper(&self) -> Option<&TaskWrapper> {
         self.wrapper.as_ref()
     }
 
     /// Sets the container's user namespace.
-    pub(in super::super) fn entering(self, user_namespace: Option<OwnedFd>) -> Self {
+    pub(in super::super) fn with_user_namespace(self, user_namespace: Option<OwnedFd>) -> Self {
         Self {
             user_namespace,
             ..self
@@ -258,15 +258,15 @@ impl TaskPlan {
 
     /// Descriptors that have to stay open until it is started.
     pub(in super::super) fn descriptors(&self) -> impl Iterator<Item = c_int> {
-        let cgroups = self.cgroups.iter().filter_map(Entrance::descriptor);
-        let wrapper = self.wrapper.iter().flat_map(Wrapper::descriptors);
+        let cgroups = self.cgroups.iter().filter_map(CgroupJoinHandle::descriptor);
+        let wrapper = self.wrapper.iter().flat_map(TaskWrapper::descriptors);
         cgroups
             .chain(wrapper)
             .chain(self.user_namespace.iter().map(AsRawFd::as_raw_fd))
     }
 
     /// Closes the files of its cgroups and its wrapper, once it runs.
-    pub(in super::super) fn close_entrances(&mut self) {
+    pub(in super::super) fn close_launch_fds(&mut self) {
         self.cgroups = Vec::new();
         self.wrapper = None;
     }
@@ -290,17 +290,17 @@ impl ChildStack {
 }
 
 /// The data that the child reads between clone and exec, and the slot for its failure.
-struct Handover<'a> {
+struct SpawnContext<'a> {
     plan: &'a TaskPlan,
-    streams: Streams,
+    streams: TaskStreams,
     argv: &'a [Cell<*const c_char>],
     /// The arguments for `/bin/sh`, for scripts without a `#!` line. Slot 1 is filled in with the
     /// program.
     shell_argv: &'a [Cell<*const c_char>],
     env: &'a [Cell<*const c_char>],
     /// A child with borrowed memory sets it to ask for its own.
-    memory: Cell<Memory>,
-    failure: Cell<Option<(Stage, i32)>>,
+    memory: Cell<ChildMemory>,
+    failure: Cell<Option<(SpawnStage, i32)>>,
 }
 
 const SHELL: &CStr = c"/bin/sh";
@@ -318,9 +318,9 @@ const SHELL: &CStr = c"/bin/sh";
 )]
 pub(in super::super) fn spawn_task(
     plan: &TaskPlan,
-    streams: Streams,
+    streams: TaskStreams,
     stack: &mut ChildStack,
-) -> Result<Pid, (Stage, Errno)> {
+) -> Result<Pid, (SpawnStage, Errno)> {
     let argv = pointers(&plan.argv);
     let env = pointers(&plan.env);
     let shell_argv: Vec<Cell<*const c_char>> = [SHELL.as_ptr(), std::ptr::null()]
@@ -328,49 +328,48 @@ pub(in super::super) fn spawn_task(
         .map(Cell::new)
         .chain(argv.iter().skip(1).cloned())
         .collect();
-    let handover = Handover {
+    let context = SpawnContext {
         plan,
         streams,
         argv: &argv,
         shell_argv: &shell_argv,
         env: &env,
-        memory: Cell::new(Memory::Borrowed),
+        memory: Cell::new(ChildMemory::Borrowed),
         failure: Cell::new(None),
     };
     // SAFETY: one past the end of the allocation, rounded down for the ABI.
     let top = unsafe { stack.0.as_mut_ptr().add(stack.0.capacity() & !15) };
     // SAFETY: CLONE_VFORK suspends this thread (the only one) until the child has executed the
-    // program or exited, so the borrowed stack, `handover` and everything it points to stay
-    // alive and unaliased for as long as the child uses them. The child runs `child_main`, which
-    // only makes async-signal-safe calls and never returns. All signals are blocked, so no
-    // handler can run on the shared memory.
-    // Without CLONE_VM, the child has a copy of all this instead.
+    // program or exited, so the borrowed stack, `context` and everything it points to stay alive
+    // and unaliased for as long as the child uses them. The child runs `child_main`, which only
+    // makes async-signal-safe calls and never returns. All signals are blocked, so no handler can
+    // run on the shared memory. Without CLONE_VM, the child has a copy of all this instead.
     let clone = |flags| unsafe {
         libc::clone(
             child_main,
             top.cast(),
             flags | libc::SIGCHLD,
-            (&raw const handover).cast_mut().cast(),
+            (&raw const context).cast_mut().cast(),
         )
     };
     let mut pid = clone(libc::CLONE_VM | libc::CLONE_VFORK);
-    if handover.memory.get() == Memory::Own {
+    if context.memory.get() == ChildMemory::Own {
         // The first child has exited and is reaped with the task's processes.
         pid = clone(0);
     }
-    let pid = Errno::result(pid).map_err(|errno| (Stage::Clone, errno))?;
-    match handover.failure.get() {
+    let pid = Errno::result(pid).map_err(|errno| (SpawnStage::Clone, errno))?;
+    match context.failure.get() {
         None => Ok(Pid::from_raw(pid)),
         Some((stage, errno)) => Err((stage, Errno::from_raw(errno))),
     }
 }
 
-extern "C" fn child_main(handover: *mut c_void) -> c_int {
+extern "C" fn child_main(context: *mut c_void) -> c_int {
     #[expect(unsafe_code, reason = "clone passes its argument as a bare pointer")]
-    // SAFETY: `spawn_task` passes a pointer to a live `Handover` and is suspended meanwhile.
-    let handover: &Handover<'_> = unsafe { &*handover.cast::<Handover<'_>>() };
-    let stage = become_task(handover);
-    handover.failure.set(Some((stage, Errno::last_raw())));
+    // SAFETY: `spawn_task` passes a pointer to a live `SpawnContext` and is suspended meanwhile.
+    let context: &SpawnContext<'_> = unsafe { &*context.cast::<SpawnContext<'_>>() };
+    let stage = become_task(context);
+    context.failure.set(Some((stage, Errno::last_raw())));
     exit_now(127)
 }
 
@@ -379,29 +378,31 @@ extern "C" fn child_main(handover: *mut c_void) -> c_int {
     unsafe_code,
     reason = "between clone and exec only bare system calls are safe"
 )]
-fn become_task(handover: &Handover<'_>) -> Stage {
-    let plan = handover.plan;
+fn become_task(context: &SpawnContext<'_>) -> SpawnStage {
+    let plan = context.plan;
     // SAFETY (all blocks of this function): the pointers are to NUL-terminated strings and
-    // null-terminated arrays of `plan` and `handover`, alive until exec; the calls are
+    // null-terminated arrays of `plan` and `context`, alive until exec; the calls are
     // async-signal-safe and act on this process alone, because descriptors, directory, signal
     // handlers, credentials and limits are not shared with the parent (no CLONE_FILES, CLONE_FS,
     // CLONE_SIGHAND, CLONE_THREAD). The credential calls are made bare because the C library's
     // wrappers walk a list of threads.
-    for entrance in &plan.cgroups {
+    for handle in &plan.cgroups {
         // `tasks` (v1) takes one thread and so spares the kernel a lock over all processes; this
         // child is one thread.
         let moved = unsafe {
-            let fd = match entrance {
-                Entrance::Path(path) => libc::open(path.as_ptr(), libc::O_WRONLY | libc::O_CLOEXEC),
-                Entrance::Open(fd) => fd.as_raw_fd(),
+            let fd = match handle {
+                CgroupJoinHandle::Path(path) => {
+                    libc::open(path.as_ptr(), libc::O_WRONLY | libc::O_CLOEXEC)
+                }
+                CgroupJoinHandle::Open(fd) => fd.as_raw_fd(),
             };
             // Those that were open already are closed on exec.
             fd >= 0
                 && libc::write(fd, c"0".as_ptr().cast(), 1) == 1
-                && (matches!(entrance, Entrance::Open(_)) || libc::close(fd) == 0)
+                && (matches!(handle, CgroupJoinHandle::Open(_)) || libc::close(fd) == 0)
         };
         if !moved {
-            return Stage::Cgroup;
+            return SpawnStage::Cgroup;
         }
     }
     let hardening = &plan.hardening;
@@ -409,14 +410,14 @@ fn become_task(handover: &Handover<'_>) -> Stage {
         && !plan.cgroups.is_empty()
         && unsafe { libc::unshare(libc::CLONE_NEWCGROUP) } != 0
     {
-        return Stage::Cgroup;
+        return SpawnStage::Cgroup;
     }
     // This must follow joining the cgroups, which happens through `/sys`.
     if hardening.sys_read_only && harden::make_sys_read_only().is_err() {
-        return Stage::Sys;
+        return SpawnStage::Sys;
     }
     if unsafe { libc::setsid() } < 0 {
-        return Stage::Session;
+        return SpawnStage::Session;
     }
     let is_id_mapped = plan
         .credentials
@@ -424,20 +425,20 @@ fn become_task(handover: &Handover<'_>) -> Stage {
         .is_some_and(|user| user.inside.is_some());
     // As root, because the user may have no permission for the directories above the sandbox.
     if !is_id_mapped && !enter_sandbox(plan) {
-        return Stage::Directory;
+        return SpawnStage::Directory;
     }
     if let Some(user) = &plan.credentials {
         // Its input may be a volume, so it is opened as the user.
         if super::act_as(user.uid, user.gid, &user.groups).is_err() {
-            return Stage::Credentials;
+            return SpawnStage::Credentials;
         }
     }
     if is_id_mapped && !enter_sandbox(plan) {
-        return Stage::Directory;
+        return SpawnStage::Directory;
     }
     unsafe { libc::umask(0o022) };
-    if !direct_input(handover) || !direct_outputs(handover) {
-        return Stage::Output;
+    if !redirect_input(context) || !redirect_outputs(context) {
+        return SpawnStage::Output;
     }
     let enter_working_dir = || {
         let directory = plan.working_dir.as_ref();
@@ -449,11 +450,11 @@ fn become_task(handover: &Handover<'_>) -> Stage {
         rlim_max: plan.open_files.1,
     };
     if unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &raw const limit) } != 0 {
-        return Stage::Limits;
+        return SpawnStage::Limits;
     }
     for (kind, soft, hard) in &hardening.rlimits {
         if harden::set_rlimit(*kind, *soft, *hard).is_err() {
-            return Stage::Limits;
+            return SpawnStage::Limits;
         }
     }
     let mut ids = None;
@@ -467,7 +468,7 @@ fn become_task(handover: &Handover<'_>) -> Stage {
                     && libc::syscall(libc::SYS_setresuid, 0, 0, 0) == 0
             };
             if !entered {
-                return Stage::UserNamespace;
+                return SpawnStage::UserNamespace;
             }
         }
         ids = user.inside.or(Some((user.uid, user.gid)));
@@ -476,20 +477,20 @@ fn become_task(handover: &Handover<'_>) -> Stage {
         // As in Docker, it is enough that the container's root can enter it.
         unsafe { libc::syscall(libc::SYS_setfsuid, 0) };
         if !enter_working_dir() {
-            return Stage::WorkingDir;
+            return SpawnStage::WorkingDir;
         }
     }
     let install_filter = || hardening.seccomp.as_deref().map(harden::install_filter);
     // Without `no_new_privs`, only a process that still has CAP_SYS_ADMIN may install a filter.
     if !hardening.no_new_privs && matches!(install_filter(), Some(Err(_))) {
-        return Stage::Seccomp;
+        return SpawnStage::Seccomp;
     }
     let bounded = hardening
         .capabilities
         .as_ref()
-        .map_or(Ok(()), |c| c.bound());
+        .map_or(Ok(()), |c| c.apply_bounding_set());
     if bounded.is_err() {
-        return Stage::Capabilities;
+        return SpawnStage::Capabilities;
     }
     if let Some((uid, gid)) = ids {
         let became = unsafe {
@@ -497,16 +498,16 @@ fn become_task(handover: &Handover<'_>) -> Stage {
                 && libc::syscall(libc::SYS_setresuid, uid, uid, uid) == 0
         };
         if !became {
-            return Stage::Credentials;
+            return SpawnStage::Credentials;
         }
     }
     let root = ids.is_none_or(|(uid, _)| uid == 0);
     let settled = hardening
         .capabilities
         .as_ref()
-        .map_or(Ok(()), |c| c.settle(root));
+        .map_or(Ok(()), |c| c.apply_sets(root));
     if settled.is_err() {
-        return Stage::Capabilities;
+        return SpawnStage::Capabilities;
     }
     if plan.die_with_init {
         // After the credentials, whose change clears it.
@@ -528,26 +529,26 @@ fn become_task(handover: &Handover<'_>) -> Stage {
     if hardening.no_new_privs
         && (harden::forbid_new_privileges().is_err() || matches!(install_filter(), Some(Err(_))))
     {
-        return Stage::Seccomp;
+        return SpawnStage::Seccomp;
     }
     if let Some(wrapper) = &plan.wrapper {
-        unsafe { wrapper.execute(handover.argv.as_ptr().cast(), handover.env.as_ptr().cast()) };
+        unsafe { wrapper.execute(context.argv.as_ptr().cast(), context.env.as_ptr().cast()) };
         return match Errno::last() {
-            Errno::E2BIG => Stage::Exec,
-            _ => Stage::Wrapper,
+            Errno::E2BIG => SpawnStage::Exec,
+            _ => SpawnStage::Wrapper,
         };
     }
     if let Some(startup) = &plan.startup {
-        start_up(handover, startup);
+        start_up(context, startup);
     }
-    execute(handover, &plan.programs);
-    Stage::Exec
+    execute(context, &plan.programs);
+    SpawnStage::Exec
 }
 
 /// Performs the task's own steps and executes its program. A failure is the task's exit.
-fn start_up(handover: &Handover<'_>, startup: &Startup) -> ! {
-    let Some(done) = startup.perform(handover.memory.get()) else {
-        handover.memory.set(Memory::Own);
+fn start_up(context: &SpawnContext<'_>, startup: &StartupSteps) -> ! {
+    let Some(done) = startup.perform(context.memory.get()) else {
+        context.memory.set(ChildMemory::Own);
         exit_now(0)
     };
     let replace = |list: &[Cell<_>], at: usize, text: &CString| {
@@ -556,14 +557,14 @@ fn start_up(handover: &Handover<'_>, startup: &Startup) -> ! {
         }
     };
     if let Some((at, variable)) = done.variable {
-        replace(handover.env, *at, variable);
+        replace(context.env, *at, variable);
     }
     match done.local_program {
         Some(program) => {
-            replace(handover.argv, 0, program);
-            execute(handover, std::slice::from_ref(program));
+            replace(context.argv, 0, program);
+            execute(context, std::slice::from_ref(program));
         }
-        None => execute(handover, &handover.plan.programs),
+        None => execute(context, &context.plan.programs),
     }
     done.fail_to_execute(Errno::last())
 }
@@ -586,22 +587,22 @@ fn enter_sandbox(plan: &TaskPlan) -> bool {
     unsafe_code,
     reason = "between clone and exec only bare system calls are safe"
 )]
-fn direct_input(handover: &Handover<'_>) -> bool {
+fn redirect_input(context: &SpawnContext<'_>) -> bool {
     // SAFETY (all blocks of this function): as in `become_task`.
-    match handover.streams {
-        Streams::Outputs(_) => unsafe {
+    match context.streams {
+        TaskStreams::Outputs(_) => unsafe {
             // Do not follow a symlink, which could lead to a file that the task may not read, and
             // do not block on a pipe.
-            let (path, flags) = match &handover.plan.stdin {
+            let (path, flags) = match &context.plan.stdin {
                 Some(name) => (name.as_ptr(), libc::O_NOFOLLOW | libc::O_NONBLOCK),
                 None => (c"/dev/null".as_ptr(), 0),
             };
             let input = libc::open(path, libc::O_RDONLY | libc::O_CLOEXEC | flags);
             input >= 0 && libc::dup2(input, 0) >= 0
         },
-        Streams::All([input, ..]) => unsafe { libc::dup2(input, 0) >= 0 },
+        TaskStreams::All([input, ..]) => unsafe { libc::dup2(input, 0) >= 0 },
         // This process leads a session of its own by now.
-        Streams::Terminal(terminal) => unsafe {
+        TaskStreams::Terminal(terminal) => unsafe {
             libc::dup2(terminal, 0) >= 0 && libc::ioctl(0, libc::TIOCSCTTY, 0) == 0
         },
     }
@@ -612,10 +613,10 @@ fn direct_input(handover: &Handover<'_>) -> bool {
     unsafe_code,
     reason = "between clone and exec only bare system calls are safe"
 )]
-fn direct_outputs(handover: &Handover<'_>) -> bool {
-    let (out, err) = match handover.streams {
-        Streams::Outputs([out, err]) | Streams::All([_, out, err]) => (out, err),
-        Streams::Terminal(terminal) => (terminal, terminal),
+fn redirect_outputs(context: &SpawnContext<'_>) -> bool {
+    let (out, err) = match context.streams {
+        TaskStreams::Outputs([out, err]) | TaskStreams::All([_, out, err]) => (out, err),
+        TaskStreams::Terminal(terminal) => (terminal, terminal),
     };
     // SAFETY: as in `become_task`.
     unsafe { libc::dup2(out, 1) >= 0 && libc::dup2(err, 2) >= 0 }
@@ -626,14 +627,14 @@ fn direct_outputs(handover: &Handover<'_>) -> bool {
     unsafe_code,
     reason = "execve has no safe wrapper that allocates nothing"
 )]
-fn execute(handover: &Handover<'_>, programs: &[CString]) {
-    let mut telling = libc::ENOENT;
+fn execute(context: &SpawnContext<'_>, programs: &[CString]) {
+    let mut errno = libc::ENOENT;
     let alone = programs.len() == 1;
     for program in programs {
         // SAFETY: as in `become_task`. An execve that finds nothing costs a new address space.
         if !alone && unsafe { libc::access(program.as_ptr(), libc::F_OK) } != 0 {
             if Errno::last_raw() == libc::EACCES {
-                telling = libc::EACCES;
+                errno = libc::EACCES;
             }
             continue;
         }
@@ -641,28 +642,28 @@ fn execute(handover: &Handover<'_>, programs: &[CString]) {
         unsafe {
             libc::execve(
                 program.as_ptr(),
-                handover.argv.as_ptr().cast(),
-                handover.env.as_ptr().cast(),
+                context.argv.as_ptr().cast(),
+                context.env.as_ptr().cast(),
             )
         };
         match Errno::last_raw() {
             libc::ENOENT | libc::ENOTDIR => {}
             // Found but not permitted. A later directory may have another; otherwise this is the
             // error.
-            libc::EACCES => telling = libc::EACCES,
-            libc::ENOEXEC if handover.plan.startup.is_some() && startup::is_binary(program) => {
+            libc::EACCES => errno = libc::EACCES,
+            libc::ENOEXEC if context.plan.startup.is_some() && startup::is_binary(program) => {
                 return Errno::ENOEXEC.set();
             }
             libc::ENOEXEC => {
-                if let Some(slot) = handover.shell_argv.get(1) {
+                if let Some(slot) = context.shell_argv.get(1) {
                     slot.set(program.as_ptr());
                 }
                 // SAFETY: as above.
                 unsafe {
                     libc::execve(
                         SHELL.as_ptr(),
-                        handover.shell_argv.as_ptr().cast(),
-                        handover.env.as_ptr().cast(),
+                        context.shell_argv.as_ptr().cast(),
+                        context.env.as_ptr().cast(),
                     )
                 };
                 return;
@@ -670,5 +671,5 @@ fn execute(handover: &Handover<'_>, programs: &[CString]) {
             _ => return,
         }
     }
-    Errno::set_raw(telling);
+    Errno::set_raw(errno);
 }

@@ -1,5 +1,6 @@
 //! The steps of `ContainerInfo.startup`, performed by the task's process after it has dropped its
-//! privileges and before it executes the program. Nothing here allocates except [`Startup::new`].
+//! privileges and before it executes the program. Nothing here allocates except
+//! [`StartupSteps::new`].
 //!
 //! The process usually borrows the memory of its init, which is suspended meanwhile. It then must
 //! neither wait for a named pipe nor keep a file of `/proc`: `/proc/self/mem` would be the init's
@@ -30,15 +31,15 @@ const FILE_MODE: Mode = Mode::from_bits_truncate(0o666);
 
 /// The steps of one task, as C strings.
 #[derive(Debug)]
-pub(in super::super) struct Startup {
+pub(in super::super) struct StartupSteps {
     /// The working directory with `/.` appended, which only a searchable directory has.
     directory: Option<CString>,
     stdin: Option<CString>,
-    stdout: Option<Output>,
-    stderr: Option<Output>,
+    stdout: Option<StartupOutput>,
+    stderr: Option<StartupOutput>,
     stderr_to_stdout: bool,
     remove_prefix: Option<String>,
-    link: Option<Link>,
+    link: Option<TmpdirLink>,
     files: Vec<(CString, bytes::Bytes)>,
     /// The program as the task names it.
     program: CString,
@@ -48,14 +49,14 @@ pub(in super::super) struct Startup {
 }
 
 #[derive(Debug)]
-struct Output {
+struct StartupOutput {
     path: CString,
     directory: CString,
     keep: bool,
 }
 
 #[derive(Debug)]
-struct Link {
+struct TmpdirLink {
     directory: CString,
     name: CString,
     target: CString,
@@ -66,15 +67,15 @@ struct Link {
 
 /// Whether the process shares its init's memory or has its own copy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Memory {
+pub(super) enum ChildMemory {
     Borrowed,
     Own,
 }
 
 /// The state after the steps are done, when the process is in its working directory.
 #[derive(Debug)]
-pub(super) struct Done<'a> {
-    startup: &'a Startup,
+pub(super) struct CompletedStartup<'a> {
+    startup: &'a StartupSteps,
     sandbox: Option<OwnedFd>,
     /// An entry of the environment to replace.
     pub(super) variable: Option<&'a (usize, CString)>,
@@ -91,67 +92,67 @@ fn split(path: &str) -> (&str, &str) {
     }
 }
 
-impl Startup {
+impl StartupSteps {
     /// Prepares the steps for a task with this sandbox, program and environment.
     pub(in super::super) fn new(
-        asked: &allot::Startup,
+        requested: &allot::Startup,
         stderr_to_stdout: bool,
         (sandbox, program, env): (&[u8], &str, &[String]),
     ) -> Result<Self, NulError> {
-        let output = |asked: &allot::startup::Output| {
-            Ok(Output {
-                path: CString::new(&*asked.path)?,
-                directory: CString::new(split(&asked.path).0)?,
-                keep: asked.keep(),
+        let output = |requested: &allot::startup::Output| {
+            Ok(StartupOutput {
+                path: CString::new(&*requested.path)?,
+                directory: CString::new(split(&requested.path).0)?,
+                keep: requested.keep(),
             })
         };
         let tmpdir = (env.iter().enumerate().rev())
             .find_map(|(at, variable)| Some((at, variable.strip_prefix("TMPDIR=")?)));
-        let link = asked.tmpdir_link.as_ref().zip(tmpdir);
-        let link = link.map(|(asked, (at, target))| {
-            let (directory, name) = split(&asked.path);
-            Ok(Link {
+        let link = requested.tmpdir_link.as_ref().zip(tmpdir);
+        let link = link.map(|(requested, (at, target))| {
+            let (directory, name) = split(&requested.path);
+            Ok(TmpdirLink {
                 directory: CString::new(directory)?,
                 name: CString::new(name)?,
                 target: CString::new(target)?,
-                prune: asked.prune(),
-                variable: (at, CString::new(format!("TMPDIR={}", asked.path))?),
+                prune: requested.prune(),
+                variable: (at, CString::new(format!("TMPDIR={}", requested.path))?),
             })
         });
-        let directory = asked.directory.as_deref();
-        let local_program = (asked.local_program() && !program.starts_with('/')).then(|| {
+        let directory = requested.directory.as_deref();
+        let local_program = (requested.local_program() && !program.starts_with('/')).then(|| {
             let name = program.strip_prefix("./").unwrap_or(program);
             let directory = directory.map_or(sandbox, str::as_bytes);
             CString::new([directory, b"/", name.as_bytes()].concat())
         });
         let file = |f: &allot::startup::File| Ok((CString::new(&*f.name)?, f.content.clone()));
-        let stderr = asked.stderr.as_ref().filter(|_| !stderr_to_stdout);
+        let stderr = requested.stderr.as_ref().filter(|_| !stderr_to_stdout);
         Ok(Self {
             directory: (directory.map(|path| CString::new(format!("{path}/.")))).transpose()?,
-            stdin: asked.stdin.as_deref().map(CString::new).transpose()?,
-            stdout: asked.stdout.as_ref().map(output).transpose()?,
+            stdin: requested.stdin.as_deref().map(CString::new).transpose()?,
+            stdout: requested.stdout.as_ref().map(output).transpose()?,
             stderr: stderr.map(output).transpose()?,
             stderr_to_stdout,
-            remove_prefix: asked.remove_prefix.clone(),
+            remove_prefix: requested.remove_prefix.clone(),
             link: link.transpose()?,
-            files: asked.files.iter().map(file).collect::<Result<_, _>>()?,
+            files: requested.files.iter().map(file).collect::<Result<_, _>>()?,
             program: CString::new(program)?,
             local_program: local_program.transpose()?,
-            failure_prefix: asked.failure_prefix.clone(),
+            failure_prefix: requested.failure_prefix.clone(),
         })
     }
 
     /// Performs the steps, starting in the sandbox, and exits if one fails. `None`: they need
-    /// [`Memory::Own`], and can be repeated.
-    pub(super) fn perform(&self, memory: Memory) -> Option<Done<'_>> {
+    /// [`ChildMemory::Own`], and can be repeated.
+    pub(super) fn perform(&self, memory: ChildMemory) -> Option<CompletedStartup<'_>> {
         // The task's paths could reach the init's descriptors through `/proc/self/fd`.
         close_from(3);
-        if memory == Memory::Own {
+        if memory == ChildMemory::Own {
             // The memory is a copy of the init's until exec, which resets this flag.
             let _ = prctl::set_dumpable(false);
         }
         let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
-        let mut done = Done {
+        let mut done = CompletedStartup {
             startup: self,
             sandbox: open(c".", flags, Mode::empty()).ok(),
             variable: None,
@@ -183,8 +184,8 @@ impl Startup {
         Some(done)
     }
 
-    fn redirect(&self, done: &Done<'_>, memory: Memory) -> Option<()> {
-        let is_borrowed = memory == Memory::Borrowed;
+    fn redirect(&self, done: &CompletedStartup<'_>, memory: ChildMemory) -> Option<()> {
+        let is_borrowed = memory == ChildMemory::Borrowed;
         let outputs = self.stdout.iter().chain(&self.stderr);
         let mut paths = self.stdin.iter().chain(outputs.map(|output| &output.path));
         if is_borrowed && paths.any(|path| is_a(path, libc::S_IFIFO)) {
@@ -226,7 +227,7 @@ impl Startup {
     }
 }
 
-impl Output {
+impl StartupOutput {
     fn flags(&self) -> OFlag {
         let mut flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_APPEND;
         flags.set(OFlag::O_TRUNC, !self.keep);
@@ -234,7 +235,7 @@ impl Output {
     }
 }
 
-impl Link {
+impl TmpdirLink {
     fn create(&self) -> nix::Result<()> {
         let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
         let open = || open(&*self.directory, flags, Mode::empty());
@@ -253,7 +254,7 @@ impl Link {
     }
 }
 
-impl Done<'_> {
+impl CompletedStartup<'_> {
     /// Exits after the program could not be executed, with the status of a shell unless the
     /// program or its interpreter is missing or not executable.
     pub(super) fn fail_to_execute(&self, errno: Errno) -> ! {
@@ -269,11 +270,11 @@ impl Done<'_> {
         {
             self.fail("interpreter", path, path);
         }
-        complain("program", program, errno);
+        print_failure("program", program, errno);
         exit_now(if errno == Errno::ENOENT { 127 } else { 126 })
     }
 
-    /// [`Self::fail`] for [`Startup::directory`].
+    /// [`Self::fail`] for [`StartupSteps::directory`].
     fn fail_in(&self, directory: &CStr) -> ! {
         let errno = match Errno::last() {
             Errno::ENOENT => Errno::ENOENT,
@@ -301,7 +302,7 @@ impl Done<'_> {
             write_file(self.sandbox.as_ref()?.as_fd(), name, &[]).ok()
         });
         if marked.is_none() {
-            complain(step, path, errno);
+            print_failure(step, path, errno);
         }
         exit_now(1)
     }
@@ -311,7 +312,7 @@ fn reason(path: &CStr) -> Errno {
     stat(path).map_or(Errno::ENOENT, |_| Errno::EACCES)
 }
 
-fn complain(step: &str, path: &CStr, errno: Errno) {
+fn print_failure(step: &str, path: &CStr, errno: Errno) {
     let parts: [&[u8]; 7] = [
         b"cannot start the task: ",
         step.as_bytes(),

@@ -22,23 +22,23 @@ pub(crate) struct WindowSize {
 
 /// Opens a terminal. Returns the non-blocking master side and the program's side.
 pub(in super::super) fn open_terminal(size: WindowSize) -> io::Result<(OwnedFd, OwnedFd)> {
-    let ours = openpt(FLAGS)?;
-    let theirs = program_side(&ours, size)?;
-    Ok((ours, theirs))
+    let master = openpt(FLAGS)?;
+    let peer = program_side(&master, size)?;
+    Ok((master, peer))
 }
 
 /// Opens the program's side of a new terminal, and makes the master side non-blocking.
-pub(in super::super) fn program_side(ours: &OwnedFd, size: WindowSize) -> io::Result<OwnedFd> {
-    unlockpt(ours)?;
-    let theirs = ioctl_tiocgptpeer(ours, FLAGS)?;
-    resize_terminal(ours, size)?;
-    rustix::fs::fcntl_setfl(ours, rustix::fs::OFlags::NONBLOCK)?;
-    Ok(theirs)
+pub(in super::super) fn program_side(master: &OwnedFd, size: WindowSize) -> io::Result<OwnedFd> {
+    unlockpt(master)?;
+    let peer = ioctl_tiocgptpeer(master, FLAGS)?;
+    resize_terminal(master, size)?;
+    rustix::fs::fcntl_setfl(master, rustix::fs::OFlags::NONBLOCK)?;
+    Ok(peer)
 }
 
 /// Whether this is the master side of a terminal.
-pub(in super::super) fn is_terminal(ours: impl AsFd) -> bool {
-    ptsname(ours, Vec::new()).is_ok()
+pub(in super::super) fn is_terminal(master: impl AsFd) -> bool {
+    ptsname(master, Vec::new()).is_ok()
 }
 
 /// Sets the window size. Programs on the terminal receive SIGWINCH.

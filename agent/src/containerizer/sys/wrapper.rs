@@ -18,7 +18,7 @@ use nix::sys::prctl;
 use nix::sys::stat::{Mode, fstat};
 use nix::unistd::geteuid;
 
-use super::{Refuses, clone_tree, close_from, dup_above, park_fd, restrict};
+use super::{MountRestriction, clone_tree, close_from, dup_above, move_fd_to, restrict};
 
 /// Marks a wrapper's environment, and starts the names of the task's variables that are hidden
 /// from the loader.
@@ -52,7 +52,7 @@ impl OwnProgram {
     }
 
     /// The wrapper of one task.
-    pub(in super::super) fn wrapper(&self, is_in_image: bool) -> Result<Wrapper, Errno> {
+    pub(in super::super) fn wrapper(&self, is_in_image: bool) -> Result<TaskWrapper, Errno> {
         // Without an image the task sees the host's files anyway, and the host's loader finds them.
         let needed = self
             .files
@@ -62,7 +62,7 @@ impl OwnProgram {
         if let Some(errno) = unprotected.filter(|_| geteuid().is_root()) {
             return Err(errno);
         }
-        let mut wrapper = Wrapper {
+        let mut wrapper = TaskWrapper {
             files: Vec::new(),
             exposed: Vec::new(),
         };
@@ -79,16 +79,16 @@ impl OwnProgram {
 }
 
 fn read_only(mount: OwnedFd) -> Result<OwnedFd, Errno> {
-    restrict(mount.as_fd(), Refuses::Writes).map(|()| mount)
+    restrict(mount.as_fd(), MountRestriction::ReadOnly).map(|()| mount)
 }
 
 /// The paths of the loader and then of the libraries in this process.
 #[expect(unsafe_code, reason = "dl_iterate_phdr has no safe wrapper")]
 fn shared_objects() -> Vec<CString> {
-    type Objects = Vec<(u64, CString)>;
+    type LoadedObjects = Vec<(u64, CString)>;
     extern "C" fn add(info: *mut libc::dl_phdr_info, _: usize, objects: *mut c_void) -> c_int {
         // SAFETY: the C library passes a valid entry, and `objects` is the vector below.
-        let (info, objects) = unsafe { (&*info, &mut *objects.cast::<Objects>()) };
+        let (info, objects) = unsafe { (&*info, &mut *objects.cast::<LoadedObjects>()) };
         if !info.dlpi_name.is_null() {
             // SAFETY: the name is a C string that outlives this call.
             let name = unsafe { CStr::from_ptr(info.dlpi_name) };
@@ -98,7 +98,7 @@ fn shared_objects() -> Vec<CString> {
     }
     // SAFETY: the call has no memory arguments.
     let loader = unsafe { libc::getauxval(libc::AT_BASE) };
-    let mut objects = Objects::new();
+    let mut objects = LoadedObjects::new();
     if loader != 0 {
         // SAFETY: `add` uses the pointer only during the call.
         unsafe { libc::dl_iterate_phdr(Some(add), (&raw mut objects).cast()) };
@@ -111,13 +111,13 @@ fn shared_objects() -> Vec<CString> {
 
 /// The descriptors through which one task's wrapper is executed, in the order of [`OwnProgram`].
 #[derive(Debug)]
-pub(in super::super) struct Wrapper {
+pub(in super::super) struct TaskWrapper {
     files: Vec<OwnedFd>,
     /// The indices of those that the task of a rootless agent could write to.
     exposed: Vec<usize>,
 }
 
-impl Wrapper {
+impl TaskWrapper {
     /// The arguments that precede the program's own.
     pub(in super::super) fn command(&self) -> Vec<String> {
         let program = match &self.files[..] {
@@ -157,7 +157,7 @@ impl Wrapper {
     ) -> Result<(), Errno> {
         for file in self.exposed.iter().filter_map(|at| self.files.get(*at)) {
             match take_again(file) {
-                Ok(mount) => park_fd(read_only(mount)?, file.as_raw_fd())?,
+                Ok(mount) => move_fd_to(read_only(mount)?, file.as_raw_fd())?,
                 // An upgrade has replaced it: nothing will start from it again, and the kernel
                 // rejects writes to a program that runs.
                 Err(_) if fstat(file)?.st_nlink == 0 => {}

@@ -6,9 +6,11 @@ use std::net::IpAddr;
 use allotment_proto::executor::{self, call};
 use allotment_types::{ExecutorId, FrameworkId};
 
-use super::super::executor::{Custom, Executor, ExecutorKey, Kind};
-use super::super::{ContainerId, Core};
-use super::CallRefusal;
+use super::super::executor::{
+    AgentExecutor, AgentExecutorKey, AgentExecutorKind, CustomExecutorState,
+};
+use super::super::{AgentCore, ContainerId};
+use super::ExecutorCallError;
 
 /// A custom executor that may call without its token.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,22 +23,23 @@ pub struct TokenlessExecutor {
     pub address: Option<IpAddr>,
 }
 
-impl Core {
+impl AgentCore {
     /// The custom executors that have not subscribed with their token.
     pub fn tokenless_executors(&self) -> Vec<TokenlessExecutor> {
         let tokenless = self.custom_executors().filter(|(_, c)| !c.sends_token);
-        let describe = |(executor, custom): (&Executor, &Custom)| TokenlessExecutor {
-            container: executor.container.clone(),
-            init: custom.init,
-            address: custom.address,
-        };
+        let describe =
+            |(executor, custom): (&AgentExecutor, &CustomExecutorState)| TokenlessExecutor {
+                container: executor.container.clone(),
+                init: custom.init,
+                address: custom.address,
+            };
         tokenless.map(describe).collect()
     }
 
-    fn custom_executors(&self) -> impl Iterator<Item = (&Executor, &Custom)> {
+    fn custom_executors(&self) -> impl Iterator<Item = (&AgentExecutor, &CustomExecutorState)> {
         self.executors.values().filter_map(|e| match &e.kind {
-            Kind::Custom(custom) => Some((e, &**custom)),
-            Kind::Default => None,
+            AgentExecutorKind::Custom(custom) => Some((e, &**custom)),
+            AgentExecutorKind::Default => None,
         })
     }
 
@@ -46,46 +49,47 @@ impl Core {
         call: &executor::Call,
         token: Option<&str>,
         from: Option<&ContainerId>,
-    ) -> Result<ExecutorKey, CallRefusal> {
-        let invalid = |error: allotment_types::IdError| CallRefusal::Invalid(error.to_string());
+    ) -> Result<AgentExecutorKey, ExecutorCallError> {
+        let invalid =
+            |error: allotment_types::IdError| ExecutorCallError::Invalid(error.to_string());
         let framework = FrameworkId::try_from(&call.framework_id).map_err(invalid)?;
         let id = ExecutorId::try_from(&call.executor_id).map_err(invalid)?;
         let key = (framework, id);
-        let Some(Executor {
-            kind: Kind::Custom(custom),
+        let Some(AgentExecutor {
+            kind: AgentExecutorKind::Custom(custom),
             container,
             ..
         }) = self.executors.get(&key)
         else {
-            return Err(CallRefusal::Invalid(format!(
+            return Err(ExecutorCallError::Invalid(format!(
                 "executor {} of framework {} is not on this agent; it may have been shut down",
                 key.1, key.0
             )));
         };
         match (token, from) {
-            (Some(token), _) if same(token, &custom.token) => {}
+            (Some(token), _) if constant_time_eq(token, &custom.token) => {}
             (Some(token), _) => return Err(self.wrong_token(&key.1, token)),
             (None, _) if !self.settings.executors.authenticate => {}
             (None, Some(from)) if from != container => {
-                return Err(CallRefusal::Forbidden(format!(
+                return Err(ExecutorCallError::Forbidden(format!(
                     "the call comes from the container of another executor than {}; send \
                      MESOS_EXECUTOR_ID from your own environment",
                     key.1
                 )));
             }
             (None, Some(_)) if !custom.sends_token => {}
-            (None, _) => return Err(CallRefusal::unauthenticated()),
+            (None, _) => return Err(ExecutorCallError::unauthenticated()),
         }
         match call.r#type() {
             call::Type::Subscribe => {
-                if let Some(custom) = self.executors.get_mut(&key).and_then(Executor::custom) {
+                if let Some(custom) = self.executors.get_mut(&key).and_then(AgentExecutor::custom) {
                     custom.sends_token |= token.is_some();
                 }
             }
             call::Type::Heartbeat => {}
             _ if custom.subscribed => {}
             _ => {
-                return Err(CallRefusal::Forbidden(format!(
+                return Err(ExecutorCallError::Forbidden(format!(
                     "executor {} is not subscribed; SUBSCRIBE first",
                     key.1
                 )));
@@ -95,20 +99,23 @@ impl Core {
     }
 
     /// As in Mesos, another executor's token is forbidden, and any other is unauthenticated.
-    fn wrong_token(&self, executor: &ExecutorId, token: &str) -> CallRefusal {
+    fn wrong_token(&self, executor: &ExecutorId, token: &str) -> ExecutorCallError {
         let message = format!(
             "the token does not belong to executor {executor}; send \
              MESOS_EXECUTOR_AUTHENTICATION_TOKEN from its own environment"
         );
-        if self.custom_executors().any(|(_, c)| same(token, &c.token)) {
-            CallRefusal::Forbidden(message)
+        if self
+            .custom_executors()
+            .any(|(_, c)| constant_time_eq(token, &c.token))
+        {
+            ExecutorCallError::Forbidden(message)
         } else {
-            CallRefusal::Unauthorized(message)
+            ExecutorCallError::Unauthorized(message)
         }
     }
 }
 
-impl CallRefusal {
+impl ExecutorCallError {
     /// For a call that has no token and is not known to come from a tokenless executor.
     pub(crate) fn unauthenticated() -> Self {
         Self::Unauthorized(
@@ -121,7 +128,7 @@ impl CallRefusal {
 }
 
 /// Compares in constant time.
-fn same(given: &str, token: &str) -> bool {
+fn constant_time_eq(given: &str, token: &str) -> bool {
     let differences = given.bytes().zip(token.bytes()).map(|(a, b)| a ^ b);
     given.len() == token.len() && differences.fold(0, |all, one| all | one) == 0
 }

@@ -10,19 +10,21 @@ use allotment_proto::mesos::{self, TaskState};
 use allotment_types::{ExecutorId, FrameworkId, TaskId, Timestamp};
 use prost::Message;
 
-use super::super::executor::{Executor, ExecutorKey, Kind, Phase, event_of};
-use super::super::task::{Host, Taken, UPDATE_LEN_MAX, Verdict};
-use super::super::{Core, Effect, Key, Step, send};
-use super::{CallRefusal, MESSAGE_DATA_MAX, kill_event, say};
+use super::super::executor::{
+    AgentExecutor, AgentExecutorKey, AgentExecutorKind, CustomExecutorPhase, event_of,
+};
+use super::super::task::{ExecutorUpdateResult, TaskHost, TaskVerdict, UPDATE_LEN_MAX};
+use super::super::{AgentCore, AgentEffect, AgentStep, AgentTaskKey, send};
+use super::{ExecutorCallError, MESSAGE_DATA_MAX, kill_event, send_to_executor};
 
-impl Core {
+impl AgentCore {
     pub(in super::super) fn on_subscribe(
         &mut self,
         now: Timestamp,
-        key: &ExecutorKey,
+        key: &AgentExecutorKey,
         number: u64,
         subscribe: call::Subscribe,
-        step: &mut Step,
+        step: &mut AgentStep,
     ) {
         let agent_info = self.agent_info();
         let framework_info = self.frameworks.get(&key.0).map(|known| known.info.clone());
@@ -47,16 +49,17 @@ impl Core {
         };
         if let Some(former) = custom.stream.replace(number) {
             // As in Mesos, the newer subscription replaces the older one.
-            step.then.push(Effect::CloseExecutor { number: former });
+            step.then
+                .push(AgentEffect::CloseExecutor { number: former });
             self.executor_streams.remove(&former);
         }
         custom.due_at = None;
         custom.changed = true;
         let first = !std::mem::replace(&mut custom.subscribed, true);
-        let ending = matches!(custom.phase, Phase::ShuttingDown { .. });
+        let ending = matches!(custom.phase, CustomExecutorPhase::ShuttingDown { .. });
         self.executor_streams.insert(number, key.clone());
-        say(step, number, subscribed);
-        let heard: BTreeSet<String> = subscribe
+        send_to_executor(step, number, subscribed);
+        let received: BTreeSet<String> = subscribe
             .unacknowledged_tasks
             .iter()
             .map(|task| task.task_id.value.clone())
@@ -64,34 +67,34 @@ impl Core {
         for update in subscribe.unacknowledged_updates {
             if let Err(refusal) = self.on_executor_update(now, key, update.status, step) {
                 self.counts.invalid_updates += 1;
-                step.then.push(Effect::Warn(format!(
+                step.then.push(AgentEffect::Warn(format!(
                     "rejected a status update that executor {} sent with its subscription: \
                      {refusal}",
                     key.1
                 )));
             }
         }
-        self.drop_unheard(now, key, &heard, step);
+        self.drop_undelivered(now, key, &received, step);
         if ending {
-            say(step, number, event_of(event::Type::Shutdown));
+            send_to_executor(step, number, event_of(event::Type::Shutdown));
         } else if first && idle {
             let message = "it subscribed after all its tasks had been killed".to_owned();
             self.shut_down(now, key, Some((Reason::ExecutorTerminated, message)), step);
         } else {
             self.repeat_kills(key, number, step);
-            self.deliver(now, key, step);
+            self.send_queued_tasks(now, key, step);
         }
         self.settle_executor(now, key, step);
     }
 
     /// Drops the tasks that were sent to the executor but never reached it. Resending them might
     /// start them twice.
-    pub(super) fn drop_unheard(
+    pub(super) fn drop_undelivered(
         &mut self,
         now: Timestamp,
-        key: &ExecutorKey,
-        heard: &BTreeSet<String>,
-        step: &mut Step,
+        key: &AgentExecutorKey,
+        received: &BTreeSet<String>,
+        step: &mut AgentStep,
     ) {
         let state = self.state_of_loss(&key.0, TaskState::TaskDropped);
         for id in self.tasks_of(key) {
@@ -102,34 +105,34 @@ impl Core {
             let staging = task.state() == TaskState::TaskStaging;
             let lost = task.in_executor().is_some_and(|hosted| hosted.sent)
                 && staging
-                && !heard.contains(id.as_str());
+                && !received.contains(id.as_str());
             if lost {
-                let verdict = Verdict::new(
+                let terminal = TaskVerdict::new(
                     state,
                     Some(Reason::AgentRestarted),
                     "The connection to the executor was lost before it received the task"
                         .to_owned(),
                 );
-                task.end_hosted(now, &verdict, &mut self.random);
+                task.end_hosted(now, &terminal, &mut self.random);
                 self.counts.add(state);
-                self.on_hosted_over(&task_key, step);
+                self.on_hosted_terminated(&task_key, step);
                 self.settle(now, &task_key, step);
             }
         }
     }
 
-    pub(super) fn repeat_kills(&self, key: &ExecutorKey, number: u64, step: &mut Step) {
+    pub(super) fn repeat_kills(&self, key: &AgentExecutorKey, number: u64, step: &mut AgentStep) {
         for id in self.tasks_of(key) {
             if let Some(task) = self.tasks.get(&(key.0.clone(), id.clone()))
-                && let Host::Executor(hosted) = task.host()
+                && let TaskHost::Executor(hosted) = task.host()
                 && let (true, Some(policy)) = (hosted.sent, &hosted.kill)
             {
-                say(step, number, kill_event(&id, *policy));
+                send_to_executor(step, number, kill_event(&id, *policy));
             }
         }
     }
 
-    pub(super) fn tasks_of(&self, key: &ExecutorKey) -> Vec<TaskId> {
+    pub(super) fn tasks_of(&self, key: &AgentExecutorKey) -> Vec<TaskId> {
         let tasks = self.executors.get(key).map(|executor| &executor.tasks);
         tasks.into_iter().flatten().cloned().collect()
     }
@@ -137,10 +140,10 @@ impl Core {
     pub(in super::super) fn on_executor_update(
         &mut self,
         now: Timestamp,
-        key: &ExecutorKey,
+        key: &AgentExecutorKey,
         status: mesos::TaskStatus,
-        step: &mut Step,
-    ) -> Result<(), CallRefusal> {
+        step: &mut AgentStep,
+    ) -> Result<(), ExecutorCallError> {
         let id = check_update(key, &status)?;
         let uuid = status.uuid.clone().unwrap_or_default();
         let Some(executor) = self.executors.get_mut(key) else {
@@ -151,7 +154,7 @@ impl Core {
             return Ok(());
         };
         if !has && !custom.may_have_had(&id) {
-            return Err(CallRefusal::Invalid(format!(
+            return Err(ExecutorCallError::Invalid(format!(
                 "executor {} has no task {id}; it may report on its own tasks only",
                 key.1
             )));
@@ -159,26 +162,26 @@ impl Core {
         let (stream, pid) = (custom.stream, custom.pid());
         let address = custom.address.or(self.settings.ip);
         let evicted = custom
-            .fate
+            .kill_reason
             .as_ref()
-            .is_some_and(|fate| fate.reason == Reason::ContainerPreempted);
+            .is_some_and(|kill_reason| kill_reason.reason == Reason::ContainerPreempted);
         let task_key = (key.0.clone(), id.clone());
         let task = self.tasks.get_mut(&task_key).filter(|_| has);
         if let Some(task) = task {
-            let mut status = task.complete(now, status, (pid, address), &mut self.random);
+            let mut status = task.complete_status(now, status, (pid, address), &mut self.random);
             let state = status.state();
             if evicted && state == TaskState::TaskKilled {
                 // The executor does not know why it was shut down.
                 status.set_reason(Reason::ContainerPreempted);
             }
-            match task.take_update(status) {
-                Taken::News if is_terminal(state) => {
+            match task.on_executor_update(status) {
+                ExecutorUpdateResult::Accepted if is_terminal(state) => {
                     self.counts.add(state);
-                    self.on_hosted_over(&task_key, step);
+                    self.on_hosted_terminated(&task_key, step);
                 }
-                Taken::News | Taken::Known => {}
-                Taken::TooMany => {
-                    return Err(CallRefusal::TooMany(format!(
+                ExecutorUpdateResult::Accepted | ExecutorUpdateResult::Ignored => {}
+                ExecutorUpdateResult::QueueFull => {
+                    return Err(ExecutorCallError::TooMany(format!(
                         "too many updates of task {id} are waiting for the framework's \
                          acknowledgement; send this one again later"
                     )));
@@ -192,13 +195,13 @@ impl Core {
                 task_id: (&id).into(),
                 uuid,
             });
-            say(step, number, event);
+            send_to_executor(step, number, event);
         }
         Ok(())
     }
 
     /// Frees the resources of an executor's task that has terminated.
-    pub(super) fn on_hosted_over(&mut self, key: &Key, step: &mut Step) {
+    pub(super) fn on_hosted_terminated(&mut self, key: &AgentTaskKey, step: &mut AgentStep) {
         let Some(task) = self.tasks.get(key) else {
             return;
         };
@@ -208,20 +211,20 @@ impl Core {
         };
         let executor = (key.0.clone(), executor);
         if let Some(held) = self.executors.get_mut(&executor) {
-            held.on_task_over(&key.1);
+            held.on_task_terminated(&key.1);
         }
         self.resize(&executor, step);
     }
 
     pub(in super::super) fn on_executor_message(
         &mut self,
-        key: &ExecutorKey,
+        key: &AgentExecutorKey,
         data: bytes::Bytes,
-        step: &mut Step,
-    ) -> Result<(), CallRefusal> {
+        step: &mut AgentStep,
+    ) -> Result<(), ExecutorCallError> {
         self.count_message(data.len() <= MESSAGE_DATA_MAX && self.session.registered());
         if data.len() > MESSAGE_DATA_MAX {
-            return Err(CallRefusal::Invalid(format!(
+            return Err(ExecutorCallError::Invalid(format!(
                 "the message has {} bytes; the limit is {MESSAGE_DATA_MAX}",
                 data.len()
             )));
@@ -245,7 +248,7 @@ impl Core {
     pub(in super::super) fn on_framework_message(
         &mut self,
         message: allot::ExecutorMessage,
-        step: &mut Step,
+        step: &mut AgentStep,
     ) {
         let (Ok(framework), Ok(executor)) = (
             FrameworkId::try_from(&message.framework_id),
@@ -258,15 +261,15 @@ impl Core {
             return self.count_message(true);
         }
         let stream = match self.executors.get(&key).map(|e| &e.kind) {
-            Some(Kind::Custom(custom)) => custom.stream,
-            Some(Kind::Default) | None => None,
+            Some(AgentExecutorKind::Custom(custom)) => custom.stream,
+            Some(AgentExecutorKind::Default) | None => None,
         };
         self.count_message(stream.is_some());
         // Best effort: a lost message is not reported.
         if let Some(number) = stream {
             let mut event = event_of(event::Type::Message);
             event.message = Some(event::Message { data: message.data });
-            say(step, number, event);
+            send_to_executor(step, number, event);
         }
     }
 
@@ -282,13 +285,13 @@ impl Core {
         &mut self,
         now: Timestamp,
         number: u64,
-        step: &mut Step,
+        step: &mut AgentStep,
     ) {
         let Some(key) = self.executor_streams.remove(&number) else {
             return;
         };
         let wait = self.settings.executors.recovery_timeout;
-        if let Some(custom) = self.executors.get_mut(&key).and_then(Executor::custom)
+        if let Some(custom) = self.executors.get_mut(&key).and_then(AgentExecutor::custom)
             && custom.stream == Some(number)
         {
             custom.stream = None;
@@ -299,8 +302,11 @@ impl Core {
 }
 
 /// Validates the parts of an update that do not depend on its task.
-fn check_update(key: &ExecutorKey, status: &mesos::TaskStatus) -> Result<TaskId, CallRefusal> {
-    let invalid = |message: String| Err(CallRefusal::Invalid(message));
+fn check_update(
+    key: &AgentExecutorKey,
+    status: &mesos::TaskStatus,
+) -> Result<TaskId, ExecutorCallError> {
+    let invalid = |message: String| Err(ExecutorCallError::Invalid(message));
     let id = match TaskId::try_from(&status.task_id) {
         Ok(id) => id,
         Err(error) => return invalid(error.to_string()),

@@ -9,20 +9,25 @@ use allotment_proto::mesos::task_status::Reason;
 use allotment_proto::mesos::{self, TaskState};
 use allotment_types::{ExecutorId, FrameworkId, Timestamp};
 
-use super::super::executor::{Executor, ExecutorKey, Fate, Kind, Phase, event_of};
-use super::super::sandbox::{Owner, SandboxId};
-use super::super::task::Verdict;
-use super::super::{Core, Effect, Key, Outcome, Record, Step, send};
-use super::{kill_event, say};
+use super::super::executor::{
+    AgentExecutor, AgentExecutorKey, AgentExecutorKind, CustomExecutorPhase, ExecutorKillReason,
+    event_of,
+};
+use super::super::sandbox::{SandboxId, SandboxOwner};
+use super::super::task::TaskVerdict;
+use super::super::{
+    AgentCore, AgentEffect, AgentStep, AgentTaskKey, ContainerOutcome, Record, send,
+};
+use super::{kill_event, send_to_executor};
 
-impl Core {
+impl AgentCore {
     /// Asks an executor to kill a task. A task that was not yet sent to it terminates immediately.
     pub(in super::super) fn kill_hosted(
         &mut self,
         now: Timestamp,
-        key: &Key,
+        key: &AgentTaskKey,
         policy: Option<mesos::KillPolicy>,
-        step: &mut Step,
+        step: &mut AgentStep,
     ) {
         let Some(task) = self.tasks.get_mut(key) else {
             return;
@@ -33,14 +38,15 @@ impl Core {
         let executor = (key.0.clone(), hosted.executor.clone());
         if hosted.sent {
             task.change_hosted(|hosted| hosted.kill = Some(policy));
-            if let Some(Kind::Custom(custom)) = self.executors.get(&executor).map(|e| &e.kind)
+            if let Some(AgentExecutorKind::Custom(custom)) =
+                self.executors.get(&executor).map(|e| &e.kind)
                 && let Some(number) = custom.stream
             {
-                say(step, number, kill_event(&key.1, policy));
+                send_to_executor(step, number, kill_event(&key.1, policy));
             }
             return;
         }
-        let verdict = Verdict::new(
+        let terminal = TaskVerdict::new(
             TaskState::TaskKilled,
             Some(Reason::TaskKilledDuringLaunch),
             "Killed before it was delivered to its executor".to_owned(),
@@ -57,9 +63,9 @@ impl Core {
         for id in to_kill {
             let key = (key.0.clone(), id);
             if let Some(task) = self.tasks.get_mut(&key) {
-                task.end_hosted(now, &verdict, &mut self.random);
-                self.counts.add(verdict.state);
-                self.on_hosted_over(&key, step);
+                task.end_hosted(now, &terminal, &mut self.random);
+                self.counts.add(terminal.state);
+                self.on_hosted_terminated(&key, step);
             }
             self.settle(now, &key, step);
         }
@@ -69,7 +75,7 @@ impl Core {
         &mut self,
         now: Timestamp,
         shutdown: &allot::ShutdownExecutor,
-        step: &mut Step,
+        step: &mut AgentStep,
     ) {
         let (Ok(framework), Ok(executor)) = (
             FrameworkId::try_from(&shutdown.framework_id),
@@ -86,9 +92,9 @@ impl Core {
     pub(in super::super) fn shut_down(
         &mut self,
         now: Timestamp,
-        key: &ExecutorKey,
+        key: &AgentExecutorKey,
         why: Option<(Reason, String)>,
-        step: &mut Step,
+        step: &mut AgentStep,
     ) {
         let Some(executor) = self.executors.get_mut(key) else {
             return;
@@ -99,42 +105,46 @@ impl Core {
             return self.kill_all_groups(now, key, step);
         };
         let destroy_at = match custom.phase {
-            Phase::ShuttingDown { .. } => return,
-            Phase::Starting => {
-                step.then.push(Effect::Destroy(container));
+            CustomExecutorPhase::ShuttingDown { .. } => return,
+            CustomExecutorPhase::Starting => {
+                step.then.push(AgentEffect::Destroy(container));
                 None
             }
-            Phase::Running { .. } => {
+            CustomExecutorPhase::Running { .. } => {
                 match custom.stream {
-                    Some(number) => say(step, number, event_of(event::Type::Shutdown)),
+                    Some(number) => send_to_executor(step, number, event_of(event::Type::Shutdown)),
                     // It has no event stream, so send a signal instead.
-                    None => step.then.push(Effect::Terminate(container)),
+                    None => step.then.push(AgentEffect::Terminate(container)),
                 }
                 Some(now + grace)
             }
         };
-        custom.phase = Phase::ShuttingDown { destroy_at };
-        custom.fate = why.map(|(reason, message)| Fate { reason, message });
+        custom.phase = CustomExecutorPhase::ShuttingDown { destroy_at };
+        custom.kill_reason = why.map(|(reason, message)| ExecutorKillReason { reason, message });
         custom.changed = true;
         self.settle_executor(now, key, step);
     }
 
     /// Kills all custom executors because the agent is shutting down permanently.
-    pub(in super::super) fn end_executors_with_agent(&mut self, now: Timestamp, step: &mut Step) {
-        let keys: Vec<ExecutorKey> = self.executors.keys().cloned().collect();
+    pub(in super::super) fn kill_executors_with_agent(
+        &mut self,
+        now: Timestamp,
+        step: &mut AgentStep,
+    ) {
+        let keys: Vec<AgentExecutorKey> = self.executors.keys().cloned().collect();
         for key in keys {
             let Some(executor) = self.executors.get_mut(&key) else {
                 continue;
             };
             let container = executor.container.clone();
             if let Some(custom) = executor.custom() {
-                custom.phase = Phase::ShuttingDown { destroy_at: None };
-                custom.fate = Some(Fate {
+                custom.phase = CustomExecutorPhase::ShuttingDown { destroy_at: None };
+                custom.kill_reason = Some(ExecutorKillReason {
                     reason: Reason::AgentRemoved,
                     message: "The agent was stopped, which killed its tasks".to_owned(),
                 });
                 custom.changed = true;
-                step.then.push(Effect::Destroy(container));
+                step.then.push(AgentEffect::Destroy(container));
             }
             self.settle_executor(now, &key, step);
         }
@@ -143,21 +153,21 @@ impl Core {
     pub(in super::super) fn on_executor_started(
         &mut self,
         now: Timestamp,
-        key: &ExecutorKey,
+        key: &AgentExecutorKey,
         (pid, address): (i32, Option<IpAddr>),
-        step: &mut Step,
+        step: &mut AgentStep,
     ) {
         let settings = &self.settings.executors;
-        let Some(custom) = self.executors.get_mut(key).and_then(Executor::custom) else {
+        let Some(custom) = self.executors.get_mut(key).and_then(AgentExecutor::custom) else {
             return;
         };
         (custom.init, custom.address) = (Some(pid), address);
         let recovering = std::mem::replace(&mut custom.recovering, false);
-        if custom.phase == Phase::Starting {
-            custom.phase = Phase::Running { pid };
+        if custom.phase == CustomExecutorPhase::Starting {
+            custom.phase = CustomExecutorPhase::Running { pid };
             custom.changed = true;
         }
-        if custom.stream.is_none() && matches!(custom.phase, Phase::Running { .. }) {
+        if custom.stream.is_none() && matches!(custom.phase, CustomExecutorPhase::Running { .. }) {
             let wait = if recovering && custom.subscribed {
                 settings.reregistration_timeout
             } else {
@@ -169,7 +179,7 @@ impl Core {
             // The earlier run may have exited before it requested the resize.
             self.resize(key, step);
         }
-        self.deliver(now, key, step);
+        self.send_queued_tasks(now, key, step);
         self.settle_executor(now, key, step);
     }
 
@@ -177,9 +187,9 @@ impl Core {
     pub(in super::super) fn on_executor_ended(
         &mut self,
         now: Timestamp,
-        key: &ExecutorKey,
-        outcome: Outcome,
-        step: &mut Step,
+        key: &AgentExecutorKey,
+        outcome: ContainerOutcome,
+        step: &mut AgentStep,
     ) {
         let status = wait_status(&outcome);
         let gone = self.state_of_loss(&key.0, TaskState::TaskGone);
@@ -191,16 +201,16 @@ impl Core {
             return;
         };
         if let Some(number) = custom.stream.take() {
-            step.then.push(Effect::CloseExecutor { number });
+            step.then.push(AgentEffect::CloseExecutor { number });
             self.executor_streams.remove(&number);
         }
-        let verdict = custom.verdict(outcome, gone);
+        let terminal = custom.terminal_status(outcome, gone);
         for id in tasks {
             let task_key = (key.0.clone(), id);
             if let Some(task) = self.tasks.get_mut(&task_key) {
                 self.free.add(&task.resources().unshared());
-                task.end_hosted(now, &verdict, &mut self.random);
-                self.counts.add(verdict.state);
+                task.end_hosted(now, &terminal, &mut self.random);
+                self.counts.add(terminal.state);
             }
             self.settle(now, &task_key, step);
         }
@@ -211,9 +221,9 @@ impl Core {
     pub(in super::super) fn forget_executor(
         &mut self,
         now: Timestamp,
-        key: &ExecutorKey,
+        key: &AgentExecutorKey,
         status: Option<i32>,
-        step: &mut Step,
+        step: &mut AgentStep,
     ) {
         let Some(mut executor) = self.executors.remove(key) else {
             return;
@@ -223,7 +233,7 @@ impl Core {
         self.counts.executors_terminated += 1;
         self.complete_executor(&executor);
         step.then.extend(executor.removal_of_volumes());
-        if let Some(at) = executor.custom().and_then(|c| c.noted_deadline.take()) {
+        if let Some(at) = executor.custom().and_then(|c| c.indexed_deadline.take()) {
             self.executor_deadlines.remove(&(at, key.clone()));
         }
         self.free.add(&executor.resources.unshared());
@@ -234,19 +244,19 @@ impl Core {
         self.report_executor_ended(key, status, step);
         let sandbox = SandboxId {
             framework: key.0.clone(),
-            owner: Owner::Executor(key.1.clone()),
+            owner: SandboxOwner::Executor(key.1.clone()),
             container: executor.container,
         };
         let at = now + self.settings.gc_delay;
         self.collect_at.insert((at, sandbox), executor.agent);
-        self.unuse_framework(&key.0);
+        self.release_framework(&key.0);
     }
 
     pub(in super::super) fn report_executor_ended(
         &self,
-        key: &ExecutorKey,
+        key: &AgentExecutorKey,
         status: Option<i32>,
-        step: &mut Step,
+        step: &mut AgentStep,
     ) {
         if let Some(session) = self.session.current_registered() {
             let ended = allot::ExecutorEnded {
@@ -266,8 +276,8 @@ impl Core {
     pub(in super::super) fn settle_executor(
         &mut self,
         now: Timestamp,
-        key: &ExecutorKey,
-        step: &mut Step,
+        key: &AgentExecutorKey,
+        step: &mut AgentStep,
     ) {
         let Some(executor) = self.executors.get_mut(key) else {
             return;
@@ -276,17 +286,17 @@ impl Core {
         let Some(custom) = executor.custom() else {
             return;
         };
-        if let Some(at) = custom.noted_deadline.take() {
+        if let Some(at) = custom.indexed_deadline.take() {
             self.executor_deadlines.remove(&(at, key.clone()));
         }
         let due = custom.next_deadline().is_some_and(|at| at <= now);
         match &mut custom.phase {
-            Phase::ShuttingDown { destroy_at } if due => {
+            CustomExecutorPhase::ShuttingDown { destroy_at } if due => {
                 *destroy_at = None;
                 custom.changed = true;
-                step.then.push(Effect::Destroy(container));
+                step.then.push(AgentEffect::Destroy(container));
             }
-            Phase::Starting | Phase::Running { .. } if due => {
+            CustomExecutorPhase::Starting | CustomExecutorPhase::Running { .. } if due => {
                 custom.due_at = None;
                 let (reason, message) = if custom.subscribed {
                     let reason = Reason::ExecutorReregistrationTimeout;
@@ -298,16 +308,18 @@ impl Core {
                         format!("Executor did not subscribe within {} s", wait.as_secs_f64());
                     (reason, message)
                 };
-                custom.phase = Phase::ShuttingDown { destroy_at: None };
-                custom.fate = Some(Fate { reason, message });
+                custom.phase = CustomExecutorPhase::ShuttingDown { destroy_at: None };
+                custom.kill_reason = Some(ExecutorKillReason { reason, message });
                 custom.changed = true;
-                step.then.push(Effect::Destroy(container));
+                step.then.push(AgentEffect::Destroy(container));
             }
-            Phase::ShuttingDown { .. } | Phase::Starting | Phase::Running { .. } => {}
+            CustomExecutorPhase::ShuttingDown { .. }
+            | CustomExecutorPhase::Starting
+            | CustomExecutorPhase::Running { .. } => {}
         }
         let changed = std::mem::replace(&mut custom.changed, false);
         if let Some(at) = custom.next_deadline() {
-            custom.noted_deadline = Some(at);
+            custom.indexed_deadline = Some(at);
             self.executor_deadlines.insert((at, key.clone()));
         }
         if changed && let Some(progress) = executor.progress() {
@@ -322,7 +334,7 @@ impl Core {
         finer: TaskState,
     ) -> TaskState {
         let known = self.frameworks.get(framework);
-        if known.is_some_and(|known| known.can(Capability::PartitionAware)) {
+        if known.is_some_and(|known| known.has_capability(Capability::PartitionAware)) {
             finer
         } else {
             TaskState::TaskLost
@@ -331,8 +343,8 @@ impl Core {
 }
 
 /// The wait status of an outcome, if the process exited.
-pub(in super::super) fn wait_status(outcome: &Outcome) -> Option<i32> {
-    let Outcome::Exited { exit, .. } = outcome else {
+pub(in super::super) fn wait_status(outcome: &ContainerOutcome) -> Option<i32> {
+    let ContainerOutcome::Exited { exit, .. } = outcome else {
         return None;
     };
     status_of_exit(exit)

@@ -3,15 +3,15 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use allotment_proto::allot;
-use allotment_types::{Name, Resources};
+use allotment_types::{ResourceName, Resources};
 
-use super::super::launch::{self, Launch};
+use super::super::launch::{self, ContainerLaunch};
 use super::super::sandbox::ContainerId;
 
 /// One attempt to run a task with a lifecycle. Each has a container of its own, and all share the
 /// sandbox of the first.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Attempt {
+pub struct LaunchAttempt {
     /// The task's container, also in the launch of a further program inside it.
     pub container: ContainerId,
     /// The program has run before, so its files are already fetched.
@@ -24,7 +24,7 @@ pub struct Attempt {
     pub address_placeholder: Option<String>,
 }
 
-impl Attempt {
+impl LaunchAttempt {
     pub(in super::super) fn first(wire: &allot::Lifecycle, container: &ContainerId) -> Self {
         Self {
             container: container.clone(),
@@ -36,7 +36,7 @@ impl Attempt {
     }
 }
 
-impl Launch {
+impl ContainerLaunch {
     /// The task's or executor's own container, above any nested ones.
     pub(crate) fn top_container(&self) -> &ContainerId {
         let attempt = self.attempt.as_ref();
@@ -62,8 +62,9 @@ impl Launch {
     }
 
     /// Sizes the container of an INIT task that has no resources of its own.
-    pub(super) fn borrow(&mut self, lent: &Resources) {
-        self.resources = lent.filter(|name, _| [Name::CPUS, Name::MEM].contains(name));
+    pub(super) fn borrow_resources(&mut self, lent: &Resources) {
+        self.resources =
+            lent.filter(|name, _| [ResourceName::CPUS, ResourceName::MEM].contains(name));
         let memory_bytes = launch::memory_bytes(lent);
         match &mut self.confinement.memory_request_bytes {
             // The task has a memory limit of its own.

@@ -1,11 +1,12 @@
-//! Groups whose tasks have a `Lifecycle`: which task starts, restarts or stops next.
+//! Groups whose tasks have a `AgentLifecycle`: which task starts, restarts or stops next.
 //!
 //! - `spec`: the validated settings. `probes`: their schedule and thresholds.
 //! - `attempt`: a lifecycle's changes to a launch.
 //! - The state of one task is in `task::supervised`.
 //!
-//! A group has no state of its own. Whenever one of its tasks changes, [`Core::advance_groups`]
-//! derives the next steps from the live tasks, so recovery needs no separate path.
+//! A group has no state of its own. Whenever one of its tasks changes,
+//! [`AgentCore::advance_groups`] derives the next steps from the live tasks, so recovery needs no
+//! separate path.
 
 mod attempt;
 mod error;
@@ -16,21 +17,23 @@ use allotment_proto::allot;
 use allotment_proto::allot::lifecycle::Stage;
 use allotment_types::{Resources, Timestamp};
 
-pub use attempt::Attempt;
-pub use probes::{Exchange, Request};
-pub(super) use probes::{Finding, Prober};
-pub(super) use spec::{Action, Spec, complete_group, lifecycle_of};
+pub use attempt::LaunchAttempt;
+pub(super) use probes::{LifecycleProber, ProbeEvaluation};
+pub use probes::{ProbeProtocol, ProbeRequest};
+pub(super) use spec::{HookAction, LifecycleSpec, complete_group, lifecycle_of};
 
-use super::executor::ExecutorKey;
-use super::task::{Task, Why};
-use super::{ContainerId, Core, Effect, Key, Outcome, Step, Stopping};
+use super::executor::AgentExecutorKey;
+use super::task::{AgentTask, TaskKillReason};
+use super::{
+    AgentCore, AgentEffect, AgentStep, AgentTaskKey, ContainerId, ContainerOutcome, ShutdownPhase,
+};
 
 /// An executor and the number of one of its groups.
-pub(super) type GroupKey = (ExecutorKey, u64);
+pub(super) type GroupKey = (AgentExecutorKey, u64);
 
-impl Core {
+impl AgentCore {
     /// Acts on every group in which a task has changed.
-    pub(super) fn advance_groups(&mut self, now: Timestamp, step: &mut Step) {
+    pub(super) fn advance_groups(&mut self, now: Timestamp, step: &mut AgentStep) {
         // Each action settles a task, which lists its group again.
         while let Some(group) = self.changed_groups.pop_first() {
             let members = self.members(&group);
@@ -45,9 +48,9 @@ impl Core {
                 continue;
             }
             for key in &members {
-                let tells_killing = self.tells_killing(&key.0);
+                let reports_killing = self.reports_killing(&key.0);
                 if let Some(task) = self.tasks.get_mut(key)
-                    && task.report(now, tells_killing, &mut self.random)
+                    && task.report(now, reports_killing, &mut self.random)
                 {
                     self.settle(now, key, step);
                 }
@@ -56,13 +59,13 @@ impl Core {
     }
 
     /// The live tasks of a group, in the order of its launch.
-    fn members(&self, group: &GroupKey) -> Vec<Key> {
+    fn members(&self, group: &GroupKey) -> Vec<AgentTaskKey> {
         let executor = self.executors.get(&group.0);
         let ids = executor.into_iter().flat_map(|executor| &executor.tasks);
-        let mut members: Vec<(u32, Key)> = ids
+        let mut members: Vec<(u32, AgentTaskKey)> = ids
             .filter_map(|id| {
                 let key = (group.0.0.clone(), id.clone());
-                let (number, position) = self.tasks.get(&key)?.place_in_group()?;
+                let (number, position) = self.tasks.get(&key)?.group_position()?;
                 (number == group.1).then_some((position, key))
             })
             .collect();
@@ -70,14 +73,17 @@ impl Core {
         members.into_iter().map(|(_, key)| key).collect()
     }
 
-    fn each<'a>(&'a self, keys: &'a [Key]) -> impl DoubleEndedIterator<Item = (&'a Key, &'a Task)> {
+    fn each<'a>(
+        &'a self,
+        keys: &'a [AgentTaskKey],
+    ) -> impl DoubleEndedIterator<Item = (&'a AgentTaskKey, &'a AgentTask)> {
         keys.iter()
             .filter_map(|key| Some((key, self.tasks.get(key)?)))
     }
 
     /// Ends the tasks that have no container and will get none. Returns whether there were any.
-    fn end_idle(&mut self, now: Timestamp, members: &[Key], step: &mut Step) -> bool {
-        let ended: Vec<(ContainerId, Outcome)> = self
+    fn end_idle(&mut self, now: Timestamp, members: &[AgentTaskKey], step: &mut AgentStep) -> bool {
+        let ended: Vec<(ContainerId, ContainerOutcome)> = self
             .each(members)
             .filter_map(|(_, task)| Some((task.container().clone(), task.idle_outcome()?)))
             .collect();
@@ -91,13 +97,15 @@ impl Core {
 
     /// Stops the tasks that outlive the MAIN tasks, and signals each stopping task whose turn has
     /// come.
-    fn stop_in_order(&mut self, now: Timestamp, members: &[Key], step: &mut Step) {
+    fn stop_in_order(&mut self, now: Timestamp, members: &[AgentTaskKey], step: &mut AgentStep) {
         let has = |stage| self.each(members).any(|(_, task)| task.stage() == stage);
         let (has_main, has_init) = (has(Stage::Main), has(Stage::Init));
         if !has_main {
-            let rest = self.each(members).filter(|(_, task)| !task.is_leaving());
-            let rest: Vec<Key> = rest.map(|(key, _)| key.clone()).collect();
-            self.kill_each(now, &rest, Why::MainTasksEnded, step);
+            let rest = self
+                .each(members)
+                .filter(|(_, task)| !task.is_terminating());
+            let rest: Vec<AgentTaskKey> = rest.map(|(key, _)| key.clone()).collect();
+            self.kill_each(now, &rest, TaskKillReason::MainTasksEnded, step);
         }
         let last_sidecar = self
             .each(members)
@@ -115,7 +123,7 @@ impl Core {
     }
 
     /// Gives the address of the group's network to the tasks that will join it.
-    fn share_address(&mut self, members: &[Key]) {
+    fn share_address(&mut self, members: &[AgentTaskKey]) {
         let known = self
             .each(members)
             .find_map(|(_, task)| task.group_address());
@@ -129,7 +137,7 @@ impl Core {
         }
     }
 
-    fn start_in_order(&mut self, now: Timestamp, members: &[Key], step: &mut Step) {
+    fn start_in_order(&mut self, now: Timestamp, members: &[AgentTaskKey], step: &mut AgentStep) {
         let (mut due, mut mains, mut is_blocked) = (Vec::new(), Vec::new(), false);
         for (key, task) in self.each(members) {
             match task.stage() {
@@ -144,7 +152,7 @@ impl Core {
         if !is_blocked {
             due.extend(mains);
         }
-        if due.is_empty() || self.stopping != Stopping::No || self.is_recovering_mates(members) {
+        if due.is_empty() || self.stopping != ShutdownPhase::No || self.is_any_recovering(members) {
             return;
         }
         for key in due {
@@ -154,16 +162,19 @@ impl Core {
 
     /// The shared namespaces are recovered through the containers that still run, so a new
     /// container must wait until those are reported.
-    fn is_recovering_mates(&self, members: &[Key]) -> bool {
+    fn is_any_recovering(&self, members: &[AgentTaskKey]) -> bool {
         self.each(members).any(|(_, task)| task.is_recovering())
     }
 
-    fn start_attempt(&mut self, now: Timestamp, key: &Key, step: &mut Step) {
+    fn start_attempt(&mut self, now: Timestamp, key: &AgentTaskKey, step: &mut AgentStep) {
         let Some(task) = self.tasks.get(key) else {
             return;
         };
         let planned = self.plan_again(key, task, task.sandbox_container());
-        let lent = task.resources().is_empty().then(|| self.lent_to(key));
+        let lent = task
+            .resources()
+            .is_empty()
+            .then(|| self.borrowable_resources(key));
         let Some(task) = self.tasks.get_mut(key) else {
             return;
         };
@@ -173,16 +184,16 @@ impl Core {
         self.containers.insert(container.clone(), key.clone());
         match planned {
             Ok(mut launch) => {
-                task.adapt(&mut launch);
+                task.adapt_launch(&mut launch);
                 if let Some(lent) = lent {
-                    launch.borrow(&lent);
+                    launch.borrow_resources(&lent);
                 }
-                step.then.push(Effect::Start(Box::new(launch)));
+                step.then.push(AgentEffect::Start(Box::new(launch)));
                 self.settle(now, key, step);
             }
             // The agent's settings have changed since the group was accepted.
             Err(refusal) => {
-                let outcome = Outcome::NotStarted {
+                let outcome = ContainerOutcome::NotStarted {
                     step: allot::LaunchStep::Other,
                     message: refusal.message,
                 };
@@ -192,8 +203,8 @@ impl Core {
     }
 
     /// The resources of a task's executor and of the MAIN tasks of its group.
-    fn lent_to(&self, key: &Key) -> Resources {
-        let Some(group) = self.tasks.get(key).and_then(Task::supervised_group) else {
+    fn borrowable_resources(&self, key: &AgentTaskKey) -> Resources {
+        let Some(group) = self.tasks.get(key).and_then(AgentTask::supervised_group) else {
             return Resources::EMPTY;
         };
         let own = self.executors.get(&group.0).map(|e| e.resources.clone());
@@ -212,8 +223,8 @@ impl Core {
         &mut self,
         now: Timestamp,
         container: &ContainerId,
-        outcome: &Outcome,
-        step: &mut Step,
+        outcome: &ContainerOutcome,
+        step: &mut AgentStep,
     ) -> bool {
         let Some(key) = self.containers.get(container).cloned() else {
             return false;
@@ -223,16 +234,16 @@ impl Core {
             return false;
         }
         self.metering.restart_task(now, &key);
-        self.end_nested_in(container, step);
-        step.then.push(Effect::Release(container.clone()));
+        self.kill_nested_in(container, step);
+        step.then.push(AgentEffect::Release(container.clone()));
         self.settle(now, &key, step);
         true
     }
 
     /// A task of a group has ended. The group's network is held until the last task of the
     /// executor that could still start a container.
-    pub(super) fn release_network(&self, key: &Key, step: &mut Step) {
-        let group = self.tasks.get(key).and_then(Task::supervised_group);
+    pub(super) fn release_network(&self, key: &AgentTaskKey, step: &mut AgentStep) {
+        let group = self.tasks.get(key).and_then(AgentTask::supervised_group);
         let Some(executor) = group.and_then(|group| self.executors.get(&group.0)) else {
             return;
         };
@@ -242,7 +253,7 @@ impl Core {
         });
         if !is_needed {
             let run = executor.container.clone();
-            step.then.push(Effect::ReleaseNetwork(run));
+            step.then.push(AgentEffect::ReleaseNetwork(run));
         }
     }
 

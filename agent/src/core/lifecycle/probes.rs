@@ -5,26 +5,26 @@ use std::time::Duration;
 
 use allotment_types::Timestamp;
 
-use super::super::check::{NOT_MADE_PAUSE, Probe, Probed, Which};
+use super::super::check::{CheckKind, CheckProbe, CheckProbeResult, NOT_ATTEMPTED_RETRY_DELAY};
 
 /// The first probe waits this long, or one interval if that is shorter. A server is rarely
 /// listening at the instant it starts, and the second probe is a whole interval away.
-const HEAD_START: Duration = Duration::from_secs(1);
+const FIRST_PROBE_DELAY: Duration = Duration::from_secs(1);
 
 /// The network action of a probe or hook.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Request {
+pub struct ProbeRequest {
     /// A port of the task.
     pub port: u16,
     /// Connect to the loopback address of the task's network instead of the task's address.
     pub on_loopback: bool,
     /// The protocol spoken after connecting.
-    pub exchange: Exchange,
+    pub exchange: ProbeProtocol,
 }
 
-/// The protocol of a [`Request`].
+/// The protocol of a [`ProbeRequest`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Exchange {
+pub enum ProbeProtocol {
     /// A successful connection passes the probe.
     Tcp,
     /// A GET request.
@@ -42,9 +42,9 @@ pub enum Exchange {
 
 /// One probe of one task.
 #[derive(Debug)]
-pub(in super::super) struct Prober {
-    pub(in super::super) which: Which,
-    pub(in super::super) probe: Probe,
+pub(in super::super) struct LifecycleProber {
+    pub(in super::super) kind: CheckKind,
+    pub(in super::super) probe: CheckProbe,
     pub(super) delay: Duration,
     pub(super) interval: Duration,
     pub(in super::super) timeout: Duration,
@@ -59,7 +59,7 @@ pub(in super::super) struct Prober {
 
 /// The effect of one probe result, given the thresholds.
 #[derive(Debug)]
-pub(in super::super) enum Finding {
+pub(in super::super) enum ProbeEvaluation {
     Undecided,
     Passes,
     /// The first failure after a success or a start, below the threshold.
@@ -67,18 +67,22 @@ pub(in super::super) enum Finding {
     Fails(String),
 }
 
-impl Prober {
+impl LifecycleProber {
     /// Schedules the first probe of a program that has run since `started_at`.
-    pub(in super::super) fn begin(&mut self, now: Timestamp, started_at: Timestamp) {
-        let soon = now + self.interval.min(HEAD_START);
+    pub(in super::super) fn start(&mut self, now: Timestamp, started_at: Timestamp) {
+        let soon = now + self.interval.min(FIRST_PROBE_DELAY);
         self.due_at = Some(soon.max(started_at + self.delay));
         self.streaks = (0, 0);
     }
 
-    pub(in super::super) fn on_probed(&mut self, now: Timestamp, probed: &Probed) -> Finding {
-        if matches!(probed, Probed::NotMade(_)) {
-            self.due_at = Some(now + self.interval.min(NOT_MADE_PAUSE));
-            return Finding::Undecided;
+    pub(in super::super) fn on_probed(
+        &mut self,
+        now: Timestamp,
+        probed: &CheckProbeResult,
+    ) -> ProbeEvaluation {
+        if matches!(probed, CheckProbeResult::NotAttempted(_)) {
+            self.due_at = Some(now + self.interval.min(NOT_ATTEMPTED_RETRY_DELAY));
+            return ProbeEvaluation::Undecided;
         }
         self.due_at = Some(now + self.interval);
         let fault = probed.fault();
@@ -87,10 +91,10 @@ impl Prober {
             Some(_) => (0, self.streaks.1.saturating_add(1)),
         };
         match fault {
-            None if self.streaks.0 >= self.thresholds.0 => Finding::Passes,
-            Some(why) if self.streaks.1 >= self.thresholds.1 => Finding::Fails(why),
-            Some(why) if self.streaks.1 == 1 => Finding::Falters(why),
-            None | Some(_) => Finding::Undecided,
+            None if self.streaks.0 >= self.thresholds.0 => ProbeEvaluation::Passes,
+            Some(why) if self.streaks.1 >= self.thresholds.1 => ProbeEvaluation::Fails(why),
+            Some(why) if self.streaks.1 == 1 => ProbeEvaluation::Falters(why),
+            None | Some(_) => ProbeEvaluation::Undecided,
         }
     }
 

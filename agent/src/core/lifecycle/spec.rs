@@ -7,36 +7,36 @@ use allotment_proto::allot::probe_action::Action as WireAction;
 use allotment_proto::{allot, mesos};
 use allotment_types::TaskId;
 
-use super::super::check::{self, Probe, Which};
-use super::super::exec::Command;
+use super::super::check::{self, CheckKind, CheckProbe};
+use super::super::exec::ExecCommand;
 use super::error::{
     InvalidLifecycleError, LifecycleSpecError, NoMainTaskError, ProbeSpecError, TimeTooShortError,
 };
-use super::probes::{Exchange, Prober, Request};
+use super::probes::{LifecycleProber, ProbeProtocol, ProbeRequest};
 
 /// A shorter backoff or interval would keep the agent busy with one task.
-const PAUSE_MIN: f64 = 0.01;
+const INTERVAL_MIN_SECONDS: f64 = 0.01;
 pub(super) const ARGUMENTS_MAX: usize = 10_000;
 pub(super) const HEADERS_MAX: usize = 100;
 
 /// The settings that decide when a task starts, restarts and stops.
 #[derive(Debug)]
-pub(in super::super) struct Spec {
+pub(in super::super) struct LifecycleSpec {
     pub(in super::super) stage: Stage,
     pub(in super::super) restart: Restart,
     backoff: Duration,
     backoff_max: Duration,
     pub(in super::super) is_independent: bool,
     pub(in super::super) retries_launch: bool,
-    pub(in super::super) probes: Vec<Prober>,
-    pub(in super::super) post_start: Option<Action>,
-    pub(in super::super) pre_stop: Option<Action>,
+    pub(in super::super) probes: Vec<LifecycleProber>,
+    pub(in super::super) post_start: Option<HookAction>,
+    pub(in super::super) pre_stop: Option<HookAction>,
 }
 
 /// The action that a hook performs.
 #[derive(Debug)]
-pub(in super::super) enum Action {
-    Probe(Probe),
+pub(in super::super) enum HookAction {
+    Probe(CheckProbe),
     Sleep(Duration),
 }
 
@@ -45,14 +45,16 @@ pub(in super::super) fn lifecycle_of(info: &mesos::TaskInfo) -> Option<&allot::L
     info.container.as_ref()?.lifecycle.as_deref()
 }
 
-impl Spec {
+impl LifecycleSpec {
     /// # Errors
     /// The invalid field, as a clause that follows "task X".
-    pub(in super::super) fn of(wire: &allot::Lifecycle) -> Result<Self, InvalidLifecycleError> {
-        Self::read(wire).map_err(|error| InvalidLifecycleError { error })
+    pub(in super::super) fn from_wire(
+        wire: &allot::Lifecycle,
+    ) -> Result<Self, InvalidLifecycleError> {
+        Self::parse(wire).map_err(|error| InvalidLifecycleError { error })
     }
 
-    fn read(wire: &allot::Lifecycle) -> Result<Self, LifecycleSpecError> {
+    fn parse(wire: &allot::Lifecycle) -> Result<Self, LifecycleSpecError> {
         if let Some(stage) = wire.stage.filter(|n| Stage::try_from(*n).is_err()) {
             return Err(LifecycleSpecError::Stage { stage });
         }
@@ -66,9 +68,13 @@ impl Spec {
             return Err(LifecycleSpecError::EmptyPlaceholder);
         }
         let probes = [
-            (Which::Startup, "startup_probe", &wire.startup_probe),
-            (Which::Liveness, "liveness_probe", &wire.liveness_probe),
-            (Which::Readiness, "readiness_probe", &wire.readiness_probe),
+            (CheckKind::Startup, "startup_probe", &wire.startup_probe),
+            (CheckKind::Liveness, "liveness_probe", &wire.liveness_probe),
+            (
+                CheckKind::Readiness,
+                "readiness_probe",
+                &wire.readiness_probe,
+            ),
         ];
         let probes = probes.into_iter().filter_map(|(which, field, probe)| {
             Some(
@@ -80,8 +86,16 @@ impl Spec {
             let hook = hook.as_ref().map(action).transpose();
             hook.map_err(|error| LifecycleSpecError::Probe { field, error })
         };
-        let backoff = seconds("backoff_seconds", wire.backoff_seconds(), PAUSE_MIN)?;
-        let backoff_max = seconds("max_backoff_seconds", wire.max_backoff_seconds(), PAUSE_MIN)?;
+        let backoff = seconds(
+            "backoff_seconds",
+            wire.backoff_seconds(),
+            INTERVAL_MIN_SECONDS,
+        )?;
+        let backoff_max = seconds(
+            "max_backoff_seconds",
+            wire.max_backoff_seconds(),
+            INTERVAL_MIN_SECONDS,
+        )?;
         Ok(Self {
             stage: wire.stage(),
             restart: wire.restart(),
@@ -136,8 +150,8 @@ pub(in super::super) fn complete_group(
     }
 }
 
-fn prober(which: Which, wire: &allot::Probe) -> Result<Prober, ProbeSpecError> {
-    let Action::Probe(probe) = action(&wire.action)? else {
+fn prober(kind: CheckKind, wire: &allot::Probe) -> Result<LifecycleProber, ProbeSpecError> {
+    let HookAction::Probe(probe) = action(&wire.action)? else {
         return Err(ProbeSpecError::SleepInProbe);
     };
     for (field, count) in [
@@ -148,16 +162,24 @@ fn prober(which: Which, wire: &allot::Probe) -> Result<Prober, ProbeSpecError> {
             return Err(ProbeSpecError::ZeroThreshold { field });
         }
     }
-    if which == Which::Readiness && wire.grace_seconds.is_some() {
+    if kind == CheckKind::Readiness && wire.grace_seconds.is_some() {
         return Err(ProbeSpecError::GraceOnReadiness);
     }
     let grace = wire.grace_seconds;
-    Ok(Prober {
-        which,
+    Ok(LifecycleProber {
+        kind,
         probe,
         delay: seconds("delay_seconds", wire.delay_seconds(), 0.0)?,
-        interval: seconds("interval_seconds", wire.interval_seconds(), PAUSE_MIN)?,
-        timeout: seconds("timeout_seconds", wire.timeout_seconds(), PAUSE_MIN)?,
+        interval: seconds(
+            "interval_seconds",
+            wire.interval_seconds(),
+            INTERVAL_MIN_SECONDS,
+        )?,
+        timeout: seconds(
+            "timeout_seconds",
+            wire.timeout_seconds(),
+            INTERVAL_MIN_SECONDS,
+        )?,
         thresholds: (wire.successes(), wire.failures()),
         grace: (grace.map(|grace| seconds("grace_seconds", grace, 0.0))).transpose()?,
         due_at: None,
@@ -165,7 +187,7 @@ fn prober(which: Which, wire: &allot::Probe) -> Result<Prober, ProbeSpecError> {
     })
 }
 
-fn action(wire: &allot::ProbeAction) -> Result<Action, ProbeSpecError> {
+fn action(wire: &allot::ProbeAction) -> Result<HookAction, ProbeSpecError> {
     let (port, exchange) = match &wire.action {
         None => {
             return Err(ProbeSpecError::NoAction);
@@ -174,21 +196,23 @@ fn action(wire: &allot::ProbeAction) -> Result<Action, ProbeSpecError> {
             return Err(ProbeSpecError::LoopbackWithoutNetwork);
         }
         Some(WireAction::SleepSeconds(time)) => {
-            return Ok(Action::Sleep(seconds("sleep_seconds", *time, 0.0)?));
+            return Ok(HookAction::Sleep(seconds("sleep_seconds", *time, 0.0)?));
         }
-        Some(WireAction::Command(wire)) => return command(&wire.argv).map(Action::Probe),
-        Some(WireAction::TcpPort(port)) => (*port, Exchange::Tcp),
-        Some(WireAction::Grpc(grpc)) => (grpc.port, Exchange::Grpc(grpc.service().to_owned())),
+        Some(WireAction::Command(wire)) => return command(&wire.argv).map(HookAction::Probe),
+        Some(WireAction::TcpPort(port)) => (*port, ProbeProtocol::Tcp),
+        Some(WireAction::Grpc(grpc)) => (grpc.port, ProbeProtocol::Grpc(grpc.service().to_owned())),
         Some(WireAction::Http(wire)) => (wire.port, http_get(wire)?),
     };
-    Ok(Action::Probe(Probe::Request(Box::new(Request {
-        port: check::port(port).map_err(|error| ProbeSpecError::Port { error })?,
-        on_loopback: wire.on_loopback(),
-        exchange,
-    }))))
+    Ok(HookAction::Probe(CheckProbe::Request(Box::new(
+        ProbeRequest {
+            port: check::port(port).map_err(|error| ProbeSpecError::Port { error })?,
+            on_loopback: wire.on_loopback(),
+            exchange,
+        },
+    ))))
 }
 
-fn command(argv: &[String]) -> Result<Probe, ProbeSpecError> {
+fn command(argv: &[String]) -> Result<CheckProbe, ProbeSpecError> {
     let Some(program) = argv.first().filter(|program| !program.is_empty()) else {
         return Err(ProbeSpecError::NoProgram);
     };
@@ -198,7 +222,7 @@ fn command(argv: &[String]) -> Result<Probe, ProbeSpecError> {
     if argv.iter().any(|word| word.contains('\0')) {
         return Err(ProbeSpecError::NulInArgument);
     }
-    Ok(Probe::Command(Box::new(Command {
+    Ok(CheckProbe::Command(Box::new(ExecCommand {
         program: program.clone(),
         argv: argv.to_vec(),
         environment: Vec::new(),
@@ -206,7 +230,7 @@ fn command(argv: &[String]) -> Result<Probe, ProbeSpecError> {
     })))
 }
 
-fn http_get(wire: &allot::probe_action::Http) -> Result<Exchange, ProbeSpecError> {
+fn http_get(wire: &allot::probe_action::Http) -> Result<ProbeProtocol, ProbeSpecError> {
     let path = match wire.path() {
         path if path.starts_with('/') => path.to_owned(),
         path => format!("/{path}"),
@@ -233,7 +257,7 @@ fn http_get(wire: &allot::probe_action::Http) -> Result<Exchange, ProbeSpecError
         value.set_sensitive(true);
         headers.append(name, value);
     }
-    Ok(Exchange::Http {
+    Ok(ProbeProtocol::Http {
         tls: wire.tls(),
         path,
         headers,
@@ -241,13 +265,13 @@ fn http_get(wire: &allot::probe_action::Http) -> Result<Exchange, ProbeSpecError
 }
 
 /// A time that is too long for a [`Duration`] means forever.
-fn seconds(field: &'static str, value: f64, least: f64) -> Result<Duration, TimeTooShortError> {
-    if value >= least {
+fn seconds(field: &'static str, value: f64, min: f64) -> Result<Duration, TimeTooShortError> {
+    if value >= min {
         return Ok(Duration::try_from_secs_f64(value).unwrap_or(Duration::MAX));
     }
     Err(TimeTooShortError {
         field,
         value,
-        least,
+        least: min,
     })
 }

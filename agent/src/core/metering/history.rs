@@ -2,39 +2,39 @@
 
 use allotment_types::Timestamp;
 
-use super::Reading;
+use super::UsageReading;
 
 /// About one point for every two pixels of a plot. Even, because points are merged in pairs.
 pub(super) const POINTS_MAX: usize = 240;
 
 /// One or more consecutive samples: the last time, the last CPU time and the highest memory.
-pub type Point = (Timestamp, Reading);
+pub type UsagePoint = (Timestamp, UsageReading);
 
 #[derive(Debug, Default)]
-pub(super) struct History {
-    points: Vec<Point>,
+pub(super) struct UsageHistory {
+    points: Vec<UsagePoint>,
     n_samples: u64,
     /// Each point covers 2 to the power of this many samples.
     n_halvings: u32,
 }
 
-fn merge((_, earlier): Point, (time, later): Point) -> Point {
+fn merge((_, earlier): UsagePoint, (time, later): UsagePoint) -> UsagePoint {
     let memory_bytes = earlier.memory_bytes.max(later.memory_bytes);
     (
         time,
-        Reading {
+        UsageReading {
             memory_bytes,
             ..later
         },
     )
 }
 
-impl History {
-    pub(super) fn points(&self) -> &[Point] {
+impl UsageHistory {
+    pub(super) fn points(&self) -> &[UsagePoint] {
         &self.points
     }
 
-    pub(super) fn push(&mut self, now: Timestamp, reading: Reading) {
+    pub(super) fn push(&mut self, now: Timestamp, reading: UsageReading) {
         let starts_point = self.n_samples.is_multiple_of(1 << self.n_halvings);
         self.n_samples += 1;
         if !starts_point && let Some(last) = self.points.last_mut() {

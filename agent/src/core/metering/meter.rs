@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use allotment_proto::allot::{TaskExit, UsageAccount, UsageAmounts};
 use allotment_proto::usage::HOUR;
-use allotment_types::{Name, Resources, Timestamp};
+use allotment_types::{ResourceName, Resources, Timestamp};
 
-use super::history::History;
-use super::outbox::{Outbox, hour_of};
+use super::history::UsageHistory;
+use super::outbox::{UsageOutbox, hour_of};
 
 /// The longest interval charged at once. Samples are seconds apart, so a longer one means that the
 /// clock was set forward or the machine was suspended.
@@ -16,7 +16,7 @@ const MIB: f64 = 1024.0 * 1024.0;
 
 /// One sample of a container.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Reading {
+pub struct UsageReading {
     /// CPU time since the container started.
     pub cpu_seconds: f64,
     /// Resident memory.
@@ -24,7 +24,7 @@ pub struct Reading {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Origin {
+pub(super) enum MeterOrigin {
     Launched,
     /// An earlier agent process has charged an unknown part of the container's CPU time.
     Recovered,
@@ -34,13 +34,13 @@ pub(super) enum Origin {
 pub(super) struct Meter {
     account: UsageAccount,
     allocated: Resources,
-    origin: Origin,
+    origin: MeterOrigin,
     charged_until: Timestamp,
     charged_cpu_seconds: f64,
     /// The CPU time of the task's earlier containers.
     earlier_cpu_seconds: f64,
-    latest: Option<Reading>,
-    pub(super) history: History,
+    latest: Option<UsageReading>,
+    pub(super) history: UsageHistory,
 }
 
 impl Meter {
@@ -48,7 +48,7 @@ impl Meter {
         now: Timestamp,
         account: UsageAccount,
         allocated: &Resources,
-        origin: Origin,
+        origin: MeterOrigin,
     ) -> Self {
         Self {
             account,
@@ -58,13 +58,13 @@ impl Meter {
             charged_cpu_seconds: 0.0,
             earlier_cpu_seconds: 0.0,
             latest: None,
-            history: History::default(),
+            history: UsageHistory::default(),
         }
     }
 
-    pub(super) fn on_reading(&mut self, now: Timestamp, mut reading: Reading) {
+    pub(super) fn on_reading(&mut self, now: Timestamp, mut reading: UsageReading) {
         reading.cpu_seconds += self.earlier_cpu_seconds;
-        if self.origin == Origin::Recovered && self.latest.is_none() {
+        if self.origin == MeterOrigin::Recovered && self.latest.is_none() {
             self.charged_cpu_seconds = reading.cpu_seconds;
         }
         // A sample misses a process that exits while the tree is read. The next one includes its
@@ -78,9 +78,9 @@ impl Meter {
     pub(super) fn on_exit(&mut self, exit: &TaskExit) {
         // A destroyed container reports the totals of its init, which may have run earlier tasks.
         let was_destroyed = exit.signal == Some(libc::SIGKILL);
-        if self.origin == Origin::Launched && !was_destroyed {
+        if self.origin == MeterOrigin::Launched && !was_destroyed {
             let cpu = Duration::from_nanos(exit.user_cpu_ns.saturating_add(exit.system_cpu_ns));
-            self.latest = Some(Reading {
+            self.latest = Some(UsageReading {
                 cpu_seconds: (self.earlier_cpu_seconds + cpu.as_secs_f64())
                     .max(self.charged_cpu_seconds),
                 memory_bytes: self
@@ -93,14 +93,14 @@ impl Meter {
     /// Prepares the meter for the task's next container. Call it right after [`Self::charge`].
     pub(super) fn on_restart(&mut self) {
         self.earlier_cpu_seconds = self.charged_cpu_seconds;
-        self.origin = Origin::Launched;
+        self.origin = MeterOrigin::Launched;
         if let Some(latest) = &mut self.latest {
             latest.memory_bytes = 0;
         }
     }
 
     /// Charges the time since the previous call, split at hour boundaries.
-    pub(super) fn charge(&mut self, now: Timestamp, outbox: &mut Outbox) {
+    pub(super) fn charge(&mut self, now: Timestamp, outbox: &mut UsageOutbox) {
         let interval = now.since(self.charged_until).min(INTERVAL_MAX);
         self.charged_until = now;
         let cpu_seconds = self.latest.map(|latest| {
@@ -112,7 +112,8 @@ impl Meter {
             let amounts = UsageAmounts {
                 allocated_core_seconds: self.allocated.cpus().as_f64() * seconds,
                 allocated_mib_seconds: self.allocated.mem().as_f64() * seconds,
-                allocated_gpu_seconds: self.allocated.scalar(&Name::GPUS).as_f64() * seconds,
+                allocated_gpu_seconds: self.allocated.scalar(&ResourceName::GPUS).as_f64()
+                    * seconds,
                 used_core_seconds: cpu_seconds.map(|all| all * share),
                 used_mib_seconds: self
                     .latest

@@ -21,24 +21,24 @@ use allotment_proto::mesos;
 use allotment_proto::usage::OWNER_LABEL;
 use allotment_types::{FrameworkId, TaskId, Timestamp};
 
-use super::executor::{ExecutorKey, Kind};
-use super::{ContainerId, Core, Key, Outcome, Step, send};
-use history::History;
-pub use history::Point;
-pub use meter::Reading;
-use meter::{Meter, Origin};
-use outbox::Outbox;
+use super::executor::{AgentExecutorKey, AgentExecutorKind};
+use super::{AgentCore, AgentStep, AgentTaskKey, ContainerId, ContainerOutcome, send};
+use history::UsageHistory;
+pub use history::UsagePoint;
+pub use meter::UsageReading;
+use meter::{Meter, MeterOrigin};
+use outbox::UsageOutbox;
 
 /// How many ended tasks keep their history: under 3 MiB.
-const ENDED_KEPT: usize = 500;
+const ENDED_HISTORIES_MAX: usize = 500;
 
 #[derive(Debug)]
 pub(super) struct Metering {
-    tasks: BTreeMap<Key, Meter>,
-    executors: BTreeMap<ExecutorKey, Meter>,
+    tasks: BTreeMap<AgentTaskKey, Meter>,
+    executors: BTreeMap<AgentExecutorKey, Meter>,
     /// Oldest first.
-    ended: VecDeque<(Key, History)>,
-    outbox: Outbox,
+    ended: VecDeque<(AgentTaskKey, UsageHistory)>,
+    outbox: UsageOutbox,
 }
 
 impl Metering {
@@ -47,18 +47,18 @@ impl Metering {
             tasks: BTreeMap::new(),
             executors: BTreeMap::new(),
             ended: VecDeque::new(),
-            outbox: Outbox::new(process),
+            outbox: UsageOutbox::new(process),
         }
     }
 
     /// Charges the rest of a task's time. Later calls for the same task do nothing.
-    pub(super) fn close_task(&mut self, now: Timestamp, key: &Key) {
+    pub(super) fn close_task(&mut self, now: Timestamp, key: &AgentTaskKey) {
         let Some(mut meter) = self.tasks.remove(key) else {
             return;
         };
         meter.charge(now, &mut self.outbox);
         if !meter.history.points().is_empty() {
-            if self.ended.len() == ENDED_KEPT {
+            if self.ended.len() == ENDED_HISTORIES_MAX {
                 self.ended.pop_front();
             }
             self.ended.push_back((key.clone(), meter.history));
@@ -66,14 +66,14 @@ impl Metering {
     }
 
     /// A task's container has ended, and the next one counts from zero.
-    pub(super) fn restart_task(&mut self, now: Timestamp, key: &Key) {
+    pub(super) fn restart_task(&mut self, now: Timestamp, key: &AgentTaskKey) {
         if let Some(meter) = self.tasks.get_mut(key) {
             meter.charge(now, &mut self.outbox);
             meter.on_restart();
         }
     }
 
-    pub(super) fn close_executor(&mut self, now: Timestamp, key: &ExecutorKey) {
+    pub(super) fn close_executor(&mut self, now: Timestamp, key: &AgentExecutorKey) {
         if let Some(mut meter) = self.executors.remove(key) {
             meter.charge(now, &mut self.outbox);
         }
@@ -90,7 +90,7 @@ impl Metering {
     }
 }
 
-impl Core {
+impl AgentCore {
     /// The running containers and their first processes, for the edge to sample.
     pub fn metered_containers(&self) -> Vec<(ContainerId, i32)> {
         let tasks = self.tasks.values();
@@ -99,22 +99,24 @@ impl Core {
             .executors
             .values()
             .filter_map(|executor| match &executor.kind {
-                Kind::Custom(custom) => Some((executor.container.clone(), custom.pid()?)),
-                Kind::Default => None,
+                AgentExecutorKind::Custom(custom) => {
+                    Some((executor.container.clone(), custom.pid()?))
+                }
+                AgentExecutorKind::Default => None,
             });
         tasks.chain(executors).filter(|(_, pid)| *pid > 0).collect()
     }
 
     /// The samples of a running or recently ended task, oldest first.
-    pub fn usage_history(&self, framework: &FrameworkId, task: &TaskId) -> &[Point] {
+    pub fn usage_history(&self, framework: &FrameworkId, task: &TaskId) -> &[UsagePoint] {
         let key = (framework.clone(), task.clone());
         let live = self.metering.tasks.get(&key).map(|meter| &meter.history);
         let ended = || Some(&self.metering.ended.iter().rfind(|(id, _)| *id == key)?.1);
-        live.or_else(ended).map_or(&[], History::points)
+        live.or_else(ended).map_or(&[], UsageHistory::points)
     }
 
-    pub(super) fn meter_launched(&mut self, now: Timestamp, key: &Key) {
-        if let Some(account) = self.open_meters(now, key, Origin::Launched) {
+    pub(super) fn meter_launched(&mut self, now: Timestamp, key: &AgentTaskKey) {
+        if let Some(account) = self.open_meters(now, key, MeterOrigin::Launched) {
             self.metering.outbox.count_task(now, account);
         }
     }
@@ -122,7 +124,7 @@ impl Core {
     /// Starts metering the tasks and executors that an earlier agent process launched.
     pub(super) fn meter_recovered(&mut self, now: Timestamp) {
         for key in self.tasks.keys().cloned().collect::<Vec<_>>() {
-            self.open_meters(now, &key, Origin::Recovered);
+            self.open_meters(now, &key, MeterOrigin::Recovered);
         }
         for (key, executor) in &self.executors {
             let Some(framework) = self.frameworks.get(&key.0) else {
@@ -135,7 +137,7 @@ impl Core {
                 None,
                 info.command.as_ref(),
             );
-            let idle = || Meter::new(now, account, &executor.resources, Origin::Recovered);
+            let idle = || Meter::new(now, account, &executor.resources, MeterOrigin::Recovered);
             self.metering
                 .executors
                 .entry(key.clone())
@@ -144,7 +146,12 @@ impl Core {
     }
 
     /// Opens the meter of a live task. An executor is charged to the account of its first task.
-    fn open_meters(&mut self, now: Timestamp, key: &Key, origin: Origin) -> Option<UsageAccount> {
+    fn open_meters(
+        &mut self,
+        now: Timestamp,
+        key: &AgentTaskKey,
+        origin: MeterOrigin,
+    ) -> Option<UsageAccount> {
         let task = self
             .tasks
             .get(key)
@@ -173,8 +180,10 @@ impl Core {
         }
     }
 
-    pub(super) fn meter_exit(&mut self, container: &ContainerId, outcome: &Outcome) {
-        if let (Some(meter), Outcome::Exited { exit, .. }) = (self.meter_of(container), outcome) {
+    pub(super) fn meter_exit(&mut self, container: &ContainerId, outcome: &ContainerOutcome) {
+        if let (Some(meter), ContainerOutcome::Exited { exit, .. }) =
+            (self.meter_of(container), outcome)
+        {
             meter.on_exit(exit);
         }
     }
@@ -182,8 +191,8 @@ impl Core {
     pub(super) fn on_usage_sampled(
         &mut self,
         now: Timestamp,
-        readings: Vec<(ContainerId, Reading)>,
-        step: &mut Step,
+        readings: Vec<(ContainerId, UsageReading)>,
+        step: &mut AgentStep,
     ) {
         for (container, reading) in readings {
             if let Some(meter) = self.meter_of(&container) {
@@ -196,13 +205,13 @@ impl Core {
     }
 
     /// Sends all unrecorded usage before the agent exits.
-    pub(super) fn flush_usage(&mut self, now: Timestamp, step: &mut Step) {
+    pub(super) fn flush_usage(&mut self, now: Timestamp, step: &mut AgentStep) {
         self.metering.charge_all(now);
         let reports = self.metering.outbox.drain(now);
         self.send_usage(reports, step);
     }
 
-    fn send_usage(&self, reports: impl IntoIterator<Item = UsageReport>, step: &mut Step) {
+    fn send_usage(&self, reports: impl IntoIterator<Item = UsageReport>, step: &mut AgentStep) {
         if let Some(session) = self.session.current_registered() {
             for report in reports {
                 send(step, session, Message::Usage(report));

@@ -13,7 +13,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 pub(super) const LINES_MAX: usize = 17_000;
 
 #[derive(Debug)]
-pub(super) struct Outbox {
+pub(super) struct UsageOutbox {
     process: u64,
     sequence: u64,
     lines: BTreeMap<(u64, UsageAccount), UsageAmounts>,
@@ -29,7 +29,7 @@ pub(super) const fn hour_of(time: Timestamp) -> u64 {
     time.as_millis() / 1000 / HOUR * HOUR
 }
 
-impl Outbox {
+impl UsageOutbox {
     pub(super) const fn new(process: u64) -> Self {
         Self {
             process,

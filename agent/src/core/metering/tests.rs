@@ -10,16 +10,16 @@ fn user1() -> UsageAccount {
     UsageAccount::new("eng", "user1", "batch")
 }
 
-fn opened(seconds: u64, origin: Origin) -> (Meter, Outbox) {
+fn open_meter(seconds: u64, origin: MeterOrigin) -> (Meter, UsageOutbox) {
     let resources = "cpus:2;mem:100;gpus:1".parse().unwrap();
     (
         Meter::new(at(seconds), user1(), &resources, origin),
-        Outbox::new(7),
+        UsageOutbox::new(7),
     )
 }
 
-fn reading(cpu_seconds: f64, mib: u64) -> Reading {
-    Reading {
+fn reading(cpu_seconds: f64, mib: u64) -> UsageReading {
+    UsageReading {
         cpu_seconds,
         memory_bytes: mib << 20,
     }
@@ -44,14 +44,14 @@ fn amounts(seconds: f64, used: Option<(f64, f64)>) -> UsageAmounts {
     }
 }
 
-fn hours(mut outbox: Outbox) -> Vec<(u64, UsageAmounts)> {
+fn hours(mut outbox: UsageOutbox) -> Vec<(u64, UsageAmounts)> {
     let lines = outbox.due(at(0)).unwrap().lines;
     lines.iter().map(|line| (line.hour, line.amounts)).collect()
 }
 
 #[test]
 fn a_task_that_exits_before_its_first_sample_is_counted_and_split_at_the_hour() {
-    let (mut meter, mut outbox) = opened(3599, Origin::Launched);
+    let (mut meter, mut outbox) = open_meter(3599, MeterOrigin::Launched);
     meter.on_exit(&exit(4, 10));
     meter.charge(at(3603), &mut outbox);
     assert_eq!(
@@ -65,8 +65,8 @@ fn a_task_that_exits_before_its_first_sample_is_counted_and_split_at_the_hour() 
 
 #[test]
 fn cpu_time_is_counted_once_across_a_low_sample_an_exit_and_an_agent_restart() {
-    for (origin, cpu) in [(Origin::Launched, 9.0), (Origin::Recovered, 3.0)] {
-        let (mut meter, mut outbox) = opened(0, origin);
+    for (origin, cpu) in [(MeterOrigin::Launched, 9.0), (MeterOrigin::Recovered, 3.0)] {
+        let (mut meter, mut outbox) = open_meter(0, origin);
         for (time, cpu) in [(5, 5.0), (10, 1.0), (15, 8.0)] {
             meter.on_reading(at(time), reading(cpu, 10));
             meter.charge(at(time), &mut outbox);
@@ -79,7 +79,7 @@ fn cpu_time_is_counted_once_across_a_low_sample_an_exit_and_an_agent_restart() {
 
 #[test]
 fn a_destroyed_container_is_charged_by_its_samples() {
-    let (mut meter, mut outbox) = opened(0, Origin::Launched);
+    let (mut meter, mut outbox) = open_meter(0, MeterOrigin::Launched);
     meter.on_reading(at(5), reading(2.0, 10));
     meter.on_exit(&TaskExit {
         signal: Some(libc::SIGKILL),
@@ -91,7 +91,7 @@ fn a_destroyed_container_is_charged_by_its_samples() {
 
 #[test]
 fn clock_steps_charge_ten_minutes_at_most_and_unmeasured_use_stays_unknown() {
-    let (mut meter, mut outbox) = opened(0, Origin::Launched);
+    let (mut meter, mut outbox) = open_meter(0, MeterOrigin::Launched);
     meter.charge(at(3_601_000), &mut outbox);
     meter.charge(at(3_600_500), &mut outbox);
     assert_eq!(hours(outbox), [(3_600_000, amounts(600.0, None))]);
@@ -99,7 +99,7 @@ fn clock_steps_charge_ten_minutes_at_most_and_unmeasured_use_stays_unknown() {
 
 #[test]
 fn a_report_is_resent_unchanged_until_it_is_recorded() {
-    let mut outbox = Outbox::new(7);
+    let mut outbox = UsageOutbox::new(7);
     outbox.count_task(at(0), user1());
     let first = outbox.due(at(0)).unwrap();
     outbox.count_task(at(1), user1());
@@ -125,7 +125,7 @@ fn a_report_is_resent_unchanged_until_it_is_recorded() {
 
 #[test]
 fn the_backlog_is_bounded() {
-    let mut outbox = Outbox::new(7);
+    let mut outbox = UsageOutbox::new(7);
     assert_eq!(outbox.due(at(0)), None);
     for hour in 0..20_000 {
         outbox.count_task(at(hour * 3600), user1());
@@ -140,7 +140,7 @@ fn the_backlog_is_bounded() {
 
 #[test]
 fn a_long_history_is_bounded_and_keeps_memory_peaks() {
-    let mut history = History::default();
+    let mut history = UsageHistory::default();
     for time in 1..=10_000 {
         history.push(at(time), reading(1.0, if time == 3 { 50 } else { 1 }));
         assert!(history.points().len() <= history::POINTS_MAX);

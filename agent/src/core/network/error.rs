@@ -1,6 +1,6 @@
 //! Errors in the network settings of a container.
 
-use allotment_images::run_options::{Publish, RunOptionError};
+use allotment_images::run_options::{PublishOption, RunOptionError};
 use allotment_proto::network::{CLOSED, SEARCH};
 use allotment_types::Ranges;
 
@@ -38,5 +38,5 @@ pub(in crate::core) enum NetworkRequestError {
     #[error("a {protocol} port; only tcp and udp ports can be published")]
     UnsupportedProtocol { protocol: String },
     #[error("a published port, but {}", publish.unmatched())]
-    UnmatchedPublish { publish: Publish },
+    UnmatchedPublish { publish: PublishOption },
 }

@@ -23,9 +23,9 @@ const STARVED_DIVISOR: u64 = 4;
 
 /// The recent CPU use of every running container.
 #[derive(Debug)]
-pub(in super::super) struct Estimator {
+pub(in super::super) struct OversubscriptionEstimator {
     evict_after: Duration,
-    containers: BTreeMap<ContainerId, History>,
+    containers: BTreeMap<ContainerId, CpuHistory>,
     estimate: Fixed,
     changed_at: Timestamp,
     /// Nothing is offered before this time. Load from outside the cluster can starve tasks too, and
@@ -34,7 +34,7 @@ pub(in super::super) struct Estimator {
 }
 
 #[derive(Debug)]
-struct History {
+struct CpuHistory {
     target: CpuTarget,
     first_seen: Timestamp,
     sampled_at: Timestamp,
@@ -44,7 +44,7 @@ struct History {
     starved_since: Option<Timestamp>,
 }
 
-impl Estimator {
+impl OversubscriptionEstimator {
     pub(in super::super) const fn new(evict_after: Duration) -> Self {
         Self {
             evict_after,
@@ -72,7 +72,7 @@ impl Estimator {
             let id = sample.target.container.clone();
             let history = match earlier.remove(&id) {
                 Some(history) => history.extended(at, sample),
-                None => History::new(at, sample),
+                None => CpuHistory::new(at, sample),
             };
             self.containers.insert(id, history);
         }
@@ -98,7 +98,7 @@ impl Estimator {
         let owners = self.containers.values().filter(|c| !c.target.revocable);
         let allocated: u64 = owners.clone().map(|c| c.target.cpus.thousandths()).sum();
         let unused = owners
-            .map(History::peak_milli)
+            .map(CpuHistory::peak_milli)
             .fold(allocated, u64::saturating_sub);
         let rounded = (unused + STEP_MILLI / 2) / STEP_MILLI * STEP_MILLI;
         Fixed::from_thousandths(rounded.min(allocated))
@@ -115,7 +115,7 @@ impl Estimator {
     }
 }
 
-impl History {
+impl CpuHistory {
     fn new(at: Timestamp, sample: CpuSample) -> Self {
         Self {
             target: sample.target,

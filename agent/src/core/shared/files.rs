@@ -16,18 +16,18 @@ pub(super) const FILES_MAX: u64 = 10_000;
 
 /// Files by their relative paths. No path lies below another, and none starts with `..`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Files(pub BTreeMap<PathBuf, File>);
+pub struct VolumeFileSet(pub BTreeMap<PathBuf, VolumeFile>);
 
 /// One file of a `files` volume.
 #[derive(Clone, PartialEq, Eq)]
-pub struct File {
+pub struct VolumeFile {
     /// The content. It may be a secret, so it must not appear in logs or messages.
     pub content: Bytes,
     /// Permission bits only.
     pub mode: u32,
 }
 
-impl fmt::Debug for File {
+impl fmt::Debug for VolumeFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} bytes, mode {:o}", self.content.len(), self.mode)
     }
@@ -35,14 +35,14 @@ impl fmt::Debug for File {
 
 /// The amount that a set of files counts against an executor's limits.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Size {
+pub struct VolumeFilesSize {
     /// The number of files.
     pub n_files: u64,
     /// The total length of their contents.
     pub bytes: u64,
 }
 
-impl Size {
+impl VolumeFilesSize {
     /// Adds two sizes.
     ///
     /// # Errors
@@ -56,16 +56,16 @@ impl Size {
     }
 }
 
-impl Files {
+impl VolumeFileSet {
     /// # Errors
     /// A message that names the invalid value and the fix.
-    pub(super) fn read(asked: &allot::VolumeFiles) -> Result<Self, VolumeFilesError> {
-        Size::default().plus(Size {
-            n_files: asked.files.len() as u64,
-            bytes: asked.files.iter().map(|f| f.content.len() as u64).sum(),
+    pub(super) fn from_wire(wire: &allot::VolumeFiles) -> Result<Self, VolumeFilesError> {
+        VolumeFilesSize::default().plus(VolumeFilesSize {
+            n_files: wire.files.len() as u64,
+            bytes: wire.files.iter().map(|f| f.content.len() as u64).sum(),
         })?;
         let mut files = BTreeMap::new();
-        for file in &asked.files {
+        for file in &wire.files {
             let path = relative(&file.path)?;
             if path.as_os_str().is_empty() || path.to_string_lossy().starts_with("..") {
                 return Err(VolumeFilesError::ReservedPath {
@@ -76,7 +76,7 @@ impl Files {
             if mode > 0o777 {
                 return Err(VolumeFilesError::Mode { path, mode });
             }
-            if files.insert(path, File { content, mode }).is_some() {
+            if files.insert(path, VolumeFile { content, mode }).is_some() {
                 return Err(VolumeFilesError::DuplicatePath {
                     path: file.path.clone(),
                 });
@@ -94,8 +94,8 @@ impl Files {
     }
 
     /// The amount that these files count against the limits.
-    pub fn size(&self) -> Size {
-        Size {
+    pub fn size(&self) -> VolumeFilesSize {
+        VolumeFilesSize {
             n_files: self.0.len() as u64,
             bytes: self.0.values().map(|file| file.content.len() as u64).sum(),
         }

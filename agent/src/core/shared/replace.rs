@@ -4,46 +4,48 @@
 use allotment_proto::allot::{self, shared_volume};
 use prost::Message;
 
-use super::super::executor::{Executor, ExecutorKey, Kind};
-use super::super::{ContainerId, Core, Effect, Step};
+use super::super::executor::{AgentExecutor, AgentExecutorKey, AgentExecutorKind};
+use super::super::{AgentCore, AgentEffect, AgentStep, ContainerId};
 use super::error::ReplaceRequestError;
-use super::{Files, described};
+use super::{VolumeFileSet, described};
 
 /// An operation that the edge performs on the shared volumes of a default executor's run.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum SharedOrder {
-    /// Replaces the files of a volume. Answered by [`crate::core::Input::FilesReplaced`].
-    Replace(Box<Replacement>),
+pub enum SharedVolumeCommand {
+    /// Replaces the files of a volume. Answered by [`crate::core::AgentInput::FilesReplaced`].
+    Replace(Box<FilesReplacement>),
     /// Removes the volumes, because the executor's last task has ended.
     Remove,
 }
 
 /// The new files of a volume.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Replacement {
+pub struct FilesReplacement {
     /// The volume's name.
     pub volume: String,
     /// The framework's number for the request.
     pub id: u64,
     /// The complete new set of files.
-    pub files: Files,
+    pub files: VolumeFileSet,
     /// The executor has an `fs_group`, which can read them.
     pub group_reads: bool,
 }
 
-impl Core {
+impl AgentCore {
     /// Handles a framework message. Returns `false` unless it is for an executor with shared
     /// volumes.
     pub(in super::super) fn on_shared_message(
         &mut self,
-        key: &ExecutorKey,
+        key: &AgentExecutorKey,
         data: &bytes::Bytes,
-        step: &mut Step,
+        step: &mut AgentStep,
     ) -> bool {
         let Some(executor) = self.executors.get(key) else {
             return false;
         };
-        let (Kind::Default, Some(shared)) = (&executor.kind, described(&executor.info)) else {
+        let (AgentExecutorKind::Default, Some(shared)) =
+            (&executor.kind, described(&executor.info))
+        else {
             return false;
         };
         let run = executor.container.clone();
@@ -59,8 +61,8 @@ impl Core {
         };
         match read {
             Ok(replacement) => {
-                let order = SharedOrder::Replace(Box::new(replacement));
-                step.then.push(Effect::Shared { run, order });
+                let command = SharedVolumeCommand::Replace(Box::new(replacement));
+                step.then.push(AgentEffect::Shared { run, command });
             }
             Err(why) => {
                 let answer = allot::FilesReplaced {
@@ -79,7 +81,7 @@ impl Core {
         &mut self,
         run: &ContainerId,
         answer: &allot::FilesReplaced,
-        step: &mut Step,
+        step: &mut AgentStep,
     ) {
         if let Some(key) = self.executor_containers.get(run).cloned() {
             // Only an oversized volume name makes it too long, and messages may be lost.
@@ -94,16 +96,16 @@ impl Core {
     }
 }
 
-impl Executor {
+impl AgentExecutor {
     fn shares_volumes(&self) -> bool {
         !self.kind.is_custom() && described(&self.info).is_some()
     }
 
     /// The effect that removes the executor's shared volumes when it ends, if it has any.
-    pub(in super::super) fn removal_of_volumes(&self) -> Option<Effect> {
-        self.shares_volumes().then(|| Effect::Shared {
+    pub(in super::super) fn removal_of_volumes(&self) -> Option<AgentEffect> {
+        self.shares_volumes().then(|| AgentEffect::Shared {
             run: self.container.clone(),
-            order: SharedOrder::Remove,
+            command: SharedVolumeCommand::Remove,
         })
     }
 }
@@ -111,18 +113,18 @@ impl Executor {
 fn replacement(
     shared: &allot::SharedVolumes,
     request: &allot::ReplaceFiles,
-) -> Result<Replacement, ReplaceRequestError> {
-    let is_it = |volume: &allot::SharedVolume| {
+) -> Result<FilesReplacement, ReplaceRequestError> {
+    let is_target = |volume: &allot::SharedVolume| {
         volume.name == request.volume
             && matches!(volume.source, Some(shared_volume::Source::Files(_)))
     };
-    if !shared.volumes.iter().any(is_it) {
+    if !shared.volumes.iter().any(is_target) {
         return Err(ReplaceRequestError::UnknownVolume);
     }
-    Ok(Replacement {
+    Ok(FilesReplacement {
         volume: request.volume.clone(),
         id: request.id,
-        files: Files::read(&request.files)?,
+        files: VolumeFileSet::from_wire(&request.files)?,
         group_reads: shared.fs_group.is_some(),
     })
 }

@@ -4,14 +4,18 @@ use allotment_proto::allot;
 use allotment_proto::allot::task_progress::{Phase as WirePhase, Why as WireWhy};
 use allotment_types::{Resources, Timestamp};
 
-use super::super::check::{Checker, Findings, Which};
-use super::super::checkpoint::Saved;
-use super::{Host, Hosted, Phase, Task, Why};
+use super::super::check::{CheckKind, Checker, SavedCheckState};
+use super::super::checkpoint::SavedTask;
+use super::{AgentTask, AgentTaskPhase, CustomExecutorTask, TaskHost, TaskKillReason};
 
-impl Task {
+impl AgentTask {
     /// Recovers a task of an earlier agent process, in the state it had when that process exited.
-    pub(in super::super) fn recovered(saved: Saved, resources: Resources, rebooted: bool) -> Self {
-        let Saved {
+    pub(in super::super) fn recovered(
+        saved: SavedTask,
+        resources: Resources,
+        rebooted: bool,
+    ) -> Self {
+        let SavedTask {
             agent,
             framework,
             info,
@@ -20,25 +24,27 @@ impl Task {
             host,
             position: _,
         } = saved;
-        let why = progress.why.map(|_| Why::from_wire(progress.why()));
+        let why = progress
+            .why
+            .map(|_| TaskKillReason::from_wire(progress.why()));
         let pid = progress.pid.unwrap_or(0);
         let at = |nanos: Option<u64>| nanos.map(Timestamp::from_nanos);
         let phase = match (progress.phase(), &host) {
-            (WirePhase::Ended, _) => Phase::Ended,
-            (_, Host::Executor(_)) => Phase::Hosted,
-            (WirePhase::Starting, _) => Phase::Starting { killed: why },
-            (WirePhase::Running, _) => Phase::Running {
+            (WirePhase::Ended, _) => AgentTaskPhase::Ended,
+            (_, TaskHost::Executor(_)) => AgentTaskPhase::Hosted,
+            (WirePhase::Starting, _) => AgentTaskPhase::Starting { killed: why },
+            (WirePhase::Running, _) => AgentTaskPhase::Running {
                 pid,
                 complete_by: at(progress.complete_by_ns),
             },
-            (WirePhase::Killing, _) => Phase::Killing {
+            (WirePhase::Killing, _) => AgentTaskPhase::Killing {
                 pid,
                 destroy_at: at(progress.destroy_at_ns),
-                why: why.unwrap_or(Why::Asked),
+                why: why.unwrap_or(TaskKillReason::Requested),
             },
         };
-        let findings = Findings {
-            began: at(progress.running_since_ns),
+        let findings = SavedCheckState {
+            started_at: at(progress.running_since_ns),
             healthy: progress.healthy,
             failures: progress.health_failures(),
             last: progress.check,
@@ -46,7 +52,7 @@ impl Task {
         let state = progress.state();
         let forgotten = progress.forgotten();
         let host = match host {
-            Host::Executor(hosted) => Host::Executor(Hosted {
+            TaskHost::Executor(hosted) => TaskHost::Executor(CustomExecutorTask {
                 sent: progress.sent(),
                 kill: progress.kill_asked().then_some(progress.kill_policy),
                 received: progress.received.into(),
@@ -54,7 +60,7 @@ impl Task {
             }),
             other => other,
         };
-        let in_container = !matches!(phase, Phase::Ended | Phase::Hosted);
+        let in_container = !matches!(phase, AgentTaskPhase::Ended | AgentTaskPhase::Hosted);
         let mut task = Self {
             host,
             phase,
@@ -68,7 +74,7 @@ impl Task {
             ..Self::starting(&agent, &framework, info, container, resources)
         };
         for status in progress.pending {
-            task.remember(&status);
+            task.record_status(&status);
             task.pending.push_back(status);
         }
         for checker in &mut task.checks {
@@ -80,9 +86,9 @@ impl Task {
     /// The parts of the task that do not change while its container stays the same.
     pub(in super::super) fn checkpoint(&self) -> allot::TaskCheckpoint {
         let (group, parent) = match &self.host {
-            Host::Alone => (None, None),
-            Host::Group { group, parent, .. } => (Some(*group), Some(parent)),
-            Host::Executor(hosted) => (hosted.group, None),
+            TaskHost::Alone => (None, None),
+            TaskHost::Group { group, parent, .. } => (Some(*group), Some(parent)),
+            TaskHost::Executor(hosted) => (hosted.group, None),
         };
         allot::TaskCheckpoint {
             framework_id: (&self.framework).into(),
@@ -91,31 +97,31 @@ impl Task {
             agent_id: (&self.agent).into(),
             group,
             parent_container_id: parent.map(|parent| parent.as_str().to_owned()),
-            position: self.place_in_group().map(|(_, position)| position),
+            position: self.group_position().map(|(_, position)| position),
         }
     }
 
     /// The task's mutable state, for the checkpoint.
     pub(in super::super) fn progress(&self) -> allot::TaskProgress {
         let (phase, pid, complete_by, destroy_at, why) = match self.phase {
-            Phase::Starting { killed } => (WirePhase::Starting, None, None, None, killed),
-            Phase::Running { pid, complete_by } => {
+            AgentTaskPhase::Starting { killed } => (WirePhase::Starting, None, None, None, killed),
+            AgentTaskPhase::Running { pid, complete_by } => {
                 (WirePhase::Running, Some(pid), complete_by, None, None)
             }
-            Phase::Killing {
+            AgentTaskPhase::Killing {
                 pid,
                 destroy_at,
                 why,
             } => (WirePhase::Killing, Some(pid), None, destroy_at, Some(why)),
-            Phase::Hosted => (WirePhase::Running, None, None, None, None),
-            Phase::Ended => (WirePhase::Ended, None, None, None, None),
+            AgentTaskPhase::Hosted => (WirePhase::Running, None, None, None, None),
+            AgentTaskPhase::Ended => (WirePhase::Ended, None, None, None, None),
         };
         let hosted = match &self.host {
-            Host::Executor(hosted) => Some(hosted),
-            Host::Alone | Host::Group { .. } => None,
+            TaskHost::Executor(hosted) => Some(hosted),
+            TaskHost::Alone | TaskHost::Group { .. } => None,
         };
-        let find = |which| self.checks.iter().find(|checker| checker.which == which);
-        let failures = find(Which::Health).map_or(0, Checker::failures);
+        let find = |which| self.checks.iter().find(|checker| checker.kind == which);
+        let failures = find(CheckKind::Health).map_or(0, Checker::failures);
         allot::TaskProgress {
             framework_id: (&self.framework).into(),
             task_id: self.info.task_id.clone(),
@@ -132,20 +138,20 @@ impl Task {
             kill_policy: hosted.and_then(|hosted| hosted.kill.flatten()),
             received: hosted.map_or_else(Vec::new, |h| h.received.iter().cloned().collect()),
             running_since_ns: (self.checks.iter())
-                .find_map(Checker::began)
+                .find_map(Checker::started_at)
                 .map(Timestamp::as_nanos),
             healthy: self.healthy,
             health_failures: (failures > 0).then_some(failures),
-            check: find(Which::Check).and_then(Checker::last).cloned(),
+            check: find(CheckKind::Check).and_then(Checker::last).cloned(),
             ..self.lifecycle_progress()
         }
     }
 }
 
-impl Why {
+impl TaskKillReason {
     const fn to_wire(self) -> WireWhy {
         match self {
-            Self::Asked => WireWhy::Asked,
+            Self::Requested => WireWhy::Asked,
             Self::MaxCompletionTime => WireWhy::MaxCompletionTime,
             Self::AgentStops => WireWhy::AgentStops,
             Self::Unhealthy => WireWhy::Unhealthy,
@@ -159,7 +165,7 @@ impl Why {
 
     const fn from_wire(why: WireWhy) -> Self {
         match why {
-            WireWhy::Asked => Self::Asked,
+            WireWhy::Asked => Self::Requested,
             WireWhy::MaxCompletionTime => Self::MaxCompletionTime,
             WireWhy::AgentStops => Self::AgentStops,
             WireWhy::Unhealthy => Self::Unhealthy,

@@ -12,9 +12,9 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::super::launch::GroupRun;
-use super::super::random::Random;
+use super::super::random::AgentRandom;
 use super::super::sandbox::ContainerId;
-use super::{Phase, Task, Verdict};
+use super::{AgentTask, AgentTaskPhase, TaskVerdict};
 
 /// The most unacknowledged updates of one task. An executor that sends more is asked to wait and
 /// keeps them. The terminal update is always accepted.
@@ -28,7 +28,7 @@ const RECEIVED_MAX: usize = 2 * PENDING_MAX;
 
 /// The environment that a task runs in.
 #[derive(Debug)]
-pub(in super::super) enum Host {
+pub(in super::super) enum TaskHost {
     /// A container of its own.
     Alone,
     /// A container of its own, in a group of the default executor.
@@ -39,12 +39,12 @@ pub(in super::super) enum Host {
         parent: ContainerId,
     },
     /// A custom executor.
-    Executor(Hosted),
+    Executor(CustomExecutorTask),
 }
 
 /// The state of a task that a custom executor runs.
 #[derive(Debug)]
-pub(in super::super) struct Hosted {
+pub(in super::super) struct CustomExecutorTask {
     pub(in super::super) executor: ExecutorId,
     /// The task's group, if it was launched in one.
     pub(in super::super) group: Option<u64>,
@@ -56,7 +56,7 @@ pub(in super::super) struct Hosted {
     pub(super) received: VecDeque<Bytes>,
 }
 
-impl Hosted {
+impl CustomExecutorTask {
     pub(in super::super) const fn new(executor: ExecutorId, group: Option<u64>) -> Self {
         Self {
             executor,
@@ -70,16 +70,16 @@ impl Hosted {
 
 /// The result of handling an executor's status update.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in super::super) enum Taken {
+pub(in super::super) enum ExecutorUpdateResult {
     /// The update was new and has been accepted.
-    News,
+    Accepted,
     /// The update was a duplicate, or the task has already ended.
-    Known,
+    Ignored,
     /// Too many updates are unacknowledged.
-    TooMany,
+    QueueFull,
 }
 
-impl Task {
+impl AgentTask {
     /// A task that a custom executor is to run.
     pub(in super::super) fn hosted(
         agent: &AgentId,
@@ -87,12 +87,12 @@ impl Task {
         info: mesos::TaskInfo,
         container: ContainerId,
         resources: Resources,
-        hosted: Hosted,
+        hosted: CustomExecutorTask,
     ) -> Self {
         Self {
-            phase: Phase::Hosted,
+            phase: AgentTaskPhase::Hosted,
             checks: Vec::new(),
-            host: Host::Executor(hosted),
+            host: TaskHost::Executor(hosted),
             ..Self::starting(agent, framework, info, container, resources)
         }
     }
@@ -104,7 +104,7 @@ impl Task {
         group: u64,
         parent: ContainerId,
     ) -> Self {
-        self.host = Host::Group {
+        self.host = TaskHost::Group {
             executor,
             group,
             parent,
@@ -112,44 +112,43 @@ impl Task {
         self
     }
 
-    pub(in super::super) const fn host(&self) -> &Host {
+    pub(in super::super) const fn host(&self) -> &TaskHost {
         &self.host
     }
 
     /// The default executor's run that the task belongs to.
     pub(in super::super) fn run(&self) -> Option<GroupRun> {
         match &self.host {
-            Host::Group {
+            TaskHost::Group {
                 executor, parent, ..
             } => Some(GroupRun {
                 executor: executor.clone(),
                 container: parent.clone(),
             }),
-            Host::Alone | Host::Executor(_) => None,
+            TaskHost::Alone | TaskHost::Executor(_) => None,
         }
     }
 
     /// The executor that the task shares, or may share, with other tasks.
     pub(in super::super) const fn executor(&self) -> Option<&ExecutorId> {
         match &self.host {
-            Host::Alone => None,
-            Host::Group { executor, .. } | Host::Executor(Hosted { executor, .. }) => {
-                Some(executor)
-            }
+            TaskHost::Alone => None,
+            TaskHost::Group { executor, .. }
+            | TaskHost::Executor(CustomExecutorTask { executor, .. }) => Some(executor),
         }
     }
 
     /// The task's executor state, if a custom executor runs it and it has not ended.
-    pub(in super::super) const fn in_executor(&mut self) -> Option<&mut Hosted> {
+    pub(in super::super) const fn in_executor(&mut self) -> Option<&mut CustomExecutorTask> {
         match (&mut self.host, &self.phase) {
-            (Host::Executor(hosted), Phase::Hosted) => Some(hosted),
+            (TaskHost::Executor(hosted), AgentTaskPhase::Hosted) => Some(hosted),
             _ => None,
         }
     }
 
     /// Changes the task's executor state and marks it to be checkpointed before the executor is
     /// notified.
-    pub(in super::super) fn change_hosted(&mut self, change: impl FnOnce(&mut Hosted)) {
+    pub(in super::super) fn change_hosted(&mut self, change: impl FnOnce(&mut CustomExecutorTask)) {
         if let Some(hosted) = self.in_executor() {
             change(hosted);
             self.changed = true;
@@ -158,77 +157,80 @@ impl Task {
 
     /// Handles a status update from the task's executor. The status is complete except for the
     /// fields that the agent adds.
-    pub(in super::super) fn take_update(&mut self, status: TaskStatus) -> Taken {
+    pub(in super::super) fn on_executor_update(
+        &mut self,
+        status: TaskStatus,
+    ) -> ExecutorUpdateResult {
         let uuid = status.uuid.clone().unwrap_or_default();
         let terminal = is_terminal(status.state());
         let bytes = |status: &TaskStatus| status.encoded_len();
         let n_pending = self.pending.len();
         let n_bytes: usize = self.pending.iter().map(bytes).sum();
         let Some(hosted) = self.in_executor() else {
-            return Taken::Known;
+            return ExecutorUpdateResult::Ignored;
         };
         if hosted.received.contains(&uuid) {
-            return Taken::Known;
+            return ExecutorUpdateResult::Ignored;
         }
         let full = n_pending >= PENDING_MAX || n_bytes + bytes(&status) > PENDING_BYTES_MAX;
         if full && !terminal {
-            return Taken::TooMany;
+            return ExecutorUpdateResult::QueueFull;
         }
         hosted.received.push_back(uuid);
         if hosted.received.len() > RECEIVED_MAX {
             hosted.received.pop_front();
         }
         if terminal {
-            self.phase = Phase::Ended;
+            self.phase = AgentTaskPhase::Ended;
         }
         self.healthy = status.healthy.or(self.healthy);
         self.push(status);
-        Taken::News
+        ExecutorUpdateResult::Accepted
     }
 
     /// Ends a task whose executor has terminated or never received it.
     pub(in super::super) fn end_hosted(
         &mut self,
         now: Timestamp,
-        verdict: &Verdict,
-        random: &mut Random,
+        verdict: &TaskVerdict,
+        random: &mut AgentRandom,
     ) {
         let mut status = self.status(now, verdict.state, random);
         status.source = Some(Source::Agent.into());
-        verdict.explain(&mut status);
-        self.phase = Phase::Ended;
+        verdict.apply_to(&mut status);
+        self.phase = AgentTaskPhase::Ended;
         self.push(status);
     }
 
     /// Whether the task's program runs but `TASK_RUNNING` is withheld until the rest of its group
     /// runs too.
-    pub(in super::super) fn is_silent(&self) -> bool {
-        matches!(self.host, Host::Group { .. })
+    pub(in super::super) fn is_running_unreported(&self) -> bool {
+        matches!(self.host, TaskHost::Group { .. })
             && !self.has_lifecycle()
-            && matches!(self.phase, Phase::Running { .. })
+            && matches!(self.phase, AgentTaskPhase::Running { .. })
             && matches!(self.state, TaskState::TaskStaging | TaskState::TaskStarting)
     }
 
     /// Fills in the fields that an executor's status omits.
-    pub(in super::super) fn complete(
+    pub(in super::super) fn complete_status(
         &mut self,
         now: Timestamp,
         mut status: TaskStatus,
         (pid, address): (Option<i32>, Option<IpAddr>),
-        random: &mut Random,
+        random: &mut AgentRandom,
     ) -> TaskStatus {
         self.address = address;
-        let ours = self.status(now, status.state(), random);
-        status.agent_id = ours.agent_id;
-        status.executor_id = ours.executor_id;
+        let agent_status = self.status(now, status.state(), random);
+        status.agent_id = agent_status.agent_id;
+        status.executor_id = agent_status.executor_id;
         status.source = Some(Source::Executor.into());
-        status.timestamp = status.timestamp.or(ours.timestamp);
-        let theirs = status.container_status.take().unwrap_or_default();
-        let mut container = ours.container_status.unwrap_or_default();
+        status.timestamp = status.timestamp.or(agent_status.timestamp);
+        let reported = status.container_status.take().unwrap_or_default();
+        let mut container = agent_status.container_status.unwrap_or_default();
         container.executor_pid = pid.and_then(|pid| u32::try_from(pid).ok());
         // The cluster routes to this address, so an executor must not claim another container's.
-        if !theirs.network_infos.is_empty() && !self.may_have_own_network() {
-            container.network_infos = theirs.network_infos;
+        if !reported.network_infos.is_empty() && !self.may_have_own_network() {
+            container.network_infos = reported.network_infos;
         }
         status.container_status = Some(container);
         status

@@ -6,15 +6,17 @@ use allotment_types::Timestamp;
 use bytes::Bytes;
 use prost::Message as _;
 
-use super::super::listing::{ContainerPart, ListedContainer, ListedTask, Run, Stage, role_of};
-use super::{Host, Task};
+use super::super::listing::{
+    ContainerPart, ExecutorRunIds, ListedContainer, ListedTask, ListedTaskStage, role_of,
+};
+use super::{AgentTask, TaskHost};
 
 /// The largest status that is kept whole, in bytes. An executor's can have a megabyte.
 const STATUS_LEN_MAX: usize = 8 * 1024;
 
-impl Task {
+impl AgentTask {
     /// Keeps a status for listings. It replaces an earlier one of the same state.
-    pub(super) fn remember(&mut self, status: &TaskStatus) {
+    pub(super) fn record_status(&mut self, status: &TaskStatus) {
         let mut shown = details::status(status);
         if shown.encoded_len() > STATUS_LEN_MAX {
             (shown.message, shown.labels) = (None, None);
@@ -56,13 +58,13 @@ impl Task {
         self.pending.back().filter(|_| self.is_ended())
     }
 
-    fn executor_run(&self) -> Run {
+    fn executor_run(&self) -> ExecutorRunIds {
         let container = match &self.host {
-            Host::Group { parent, .. } => parent,
-            Host::Alone | Host::Executor(_) => &self.container,
+            TaskHost::Group { parent, .. } => parent,
+            TaskHost::Alone | TaskHost::Executor(_) => &self.container,
         };
         let executor = self.executor().map(|id| id.as_str());
-        Run {
+        ExecutorRunIds {
             agent: self.agent.clone(),
             framework: self.framework.clone(),
             executor: executor.unwrap_or(&self.info.task_id.value).to_owned(),
@@ -80,10 +82,12 @@ impl Task {
             return None;
         }
         let stage = match &self.host {
-            _ if self.is_over() => Stage::Completed,
-            _ if self.is_ended() => Stage::Terminated,
-            Host::Executor(hosted) if !hosted.sent => Stage::Queued,
-            Host::Alone | Host::Group { .. } | Host::Executor(_) => Stage::Launched,
+            _ if self.is_completed() => ListedTaskStage::Completed,
+            _ if self.is_ended() => ListedTaskStage::Terminated,
+            TaskHost::Executor(hosted) if !hosted.sent => ListedTaskStage::Queued,
+            TaskHost::Alone | TaskHost::Group { .. } | TaskHost::Executor(_) => {
+                ListedTaskStage::Launched
+            }
         };
         let statuses = self.statuses(started);
         let sent = self.pending.front().or_else(|| statuses.last());
@@ -93,7 +97,7 @@ impl Task {
             run: self.executor_run(),
             id: self.info.task_id.value.clone(),
             name: self.info.name.clone(),
-            is_command: matches!(self.host, Host::Alone),
+            is_command: matches!(self.host, TaskHost::Alone),
             stage,
             state: self.state,
             resources: self.requested(),
@@ -110,7 +114,7 @@ impl Task {
 
     /// The task's own container, unless it has ended or runs in a custom executor.
     pub(in super::super) fn listed_container(&self) -> Option<ListedContainer> {
-        if self.is_ended() || self.is_idle() || matches!(self.host, Host::Executor(_)) {
+        if self.is_ended() || self.is_idle() || matches!(self.host, TaskHost::Executor(_)) {
             return None;
         }
         let part = ContainerPart::new(&self.container, self.pid(), &self.requested());

@@ -11,10 +11,10 @@ use allotment_proto::{allot, convert, details};
 use allotment_types::ExponentialBackoff;
 use allotment_types::Timestamp;
 
-use super::super::Effect;
+use super::super::AgentEffect;
 use super::super::check::Checker;
-use super::super::random::Random;
-use super::{Host, Phase, Task};
+use super::super::random::AgentRandom;
+use super::{AgentTask, AgentTaskPhase, TaskHost};
 
 const RETRY: ExponentialBackoff =
     ExponentialBackoff::new(Duration::from_secs(10), Duration::from_secs(600));
@@ -25,10 +25,10 @@ pub(super) struct InFlight {
     pub(super) retry_at: Timestamp,
     interval: Duration,
     /// The newest update queued behind this one has not been reported to the master.
-    is_overtaken: bool,
+    has_unreported_successor: bool,
 }
 
-impl Task {
+impl AgentTask {
     /// Whether an update is queued behind the one in flight, or is waiting for a master.
     pub(in super::super) fn has_unsent(&self) -> bool {
         self.pending.len() > usize::from(self.in_flight.is_some())
@@ -39,7 +39,7 @@ impl Task {
     }
 
     /// Queues `TASK_RUNNING`, after the task's configured delay if it has one.
-    pub(in super::super) fn announce(&mut self, now: Timestamp, random: &mut Random) {
+    pub(in super::super) fn report_running(&mut self, now: Timestamp, random: &mut AgentRandom) {
         let status = self.status(now, TaskState::TaskRunning, random);
         let startup = self
             .info
@@ -70,15 +70,15 @@ impl Task {
     /// Handles the acknowledgement of the oldest update. Returns false if `uuid` names another
     /// update.
     pub(in super::super) fn on_acknowledged(&mut self, uuid: &[u8]) -> bool {
-        let is_it = self
+        let matches_oldest = self
             .pending
             .front()
             .is_some_and(|status| status.uuid.as_deref() == Some(uuid));
-        if is_it {
+        if matches_oldest {
             self.pending.pop_front();
             self.in_flight = None;
         }
-        is_it
+        matches_oldest
     }
 
     pub(in super::super) fn on_new_session(&mut self) {
@@ -87,8 +87,10 @@ impl Task {
 
     pub(in super::super) const fn pid(&self) -> Option<i32> {
         match self.phase {
-            Phase::Running { pid, .. } | Phase::Killing { pid, .. } => Some(pid),
-            Phase::Starting { .. } | Phase::Hosted | Phase::Ended => None,
+            AgentTaskPhase::Running { pid, .. } | AgentTaskPhase::Killing { pid, .. } => Some(pid),
+            AgentTaskPhase::Starting { .. } | AgentTaskPhase::Hosted | AgentTaskPhase::Ended => {
+                None
+            }
         }
     }
 
@@ -96,7 +98,7 @@ impl Task {
         &self,
         now: Timestamp,
         state: TaskState,
-        random: &mut Random,
+        random: &mut AgentRandom,
     ) -> TaskStatus {
         TaskStatus {
             uuid: Some(bytes::Bytes::copy_from_slice(random.uuid().as_bytes())),
@@ -138,11 +140,11 @@ impl Task {
     /// The task's container id as clients see it.
     fn container_id(&self) -> mesos::ContainerId {
         let parent = match &self.host {
-            Host::Group { parent, .. } => Some(Box::new(mesos::ContainerId {
+            TaskHost::Group { parent, .. } => Some(Box::new(mesos::ContainerId {
                 value: parent.as_str().to_owned(),
                 parent: None,
             })),
-            Host::Alone | Host::Executor(_) => None,
+            TaskHost::Alone | TaskHost::Executor(_) => None,
         };
         let value = if self.is_standalone() {
             self.info.task_id.value.clone()
@@ -185,7 +187,7 @@ impl Task {
 
     pub(super) fn push(&mut self, status: TaskStatus) {
         self.push_delayed();
-        self.remember(&status);
+        self.record_status(&status);
         self.uncounted = (self.uncounted.0 + 1, status.reason.map(|_| status.reason()));
         self.state = status.state();
         debug_assert!(
@@ -200,12 +202,17 @@ impl Task {
             self.pending.push_back(status);
         }
         if let Some(flight) = &mut self.in_flight {
-            flight.is_overtaken = true;
+            flight.has_unreported_successor = true;
         }
     }
 
     /// Sends the oldest update if it has not been sent yet or its retry is due.
-    pub(super) fn send_due(&mut self, now: Timestamp, session: u64, effects: &mut Vec<Effect>) {
+    pub(super) fn send_due(
+        &mut self,
+        now: Timestamp,
+        session: u64,
+        effects: &mut Vec<AgentEffect>,
+    ) {
         let due = self
             .in_flight
             .as_ref()
@@ -223,17 +230,17 @@ impl Task {
             self.in_flight = Some(InFlight {
                 retry_at: now + interval,
                 interval,
-                is_overtaken: self.pending.len() > 1,
+                has_unreported_successor: self.pending.len() > 1,
             });
             let message = Box::new(allot::AgentMessage {
                 message: Some(allot::agent_message::Message::Update(update)),
             });
-            effects.push(Effect::Send { session, message });
+            effects.push(AgentEffect::Send { session, message });
         }
         let is_overtaken = self
             .in_flight
             .as_mut()
-            .is_some_and(|flight| std::mem::take(&mut flight.is_overtaken));
+            .is_some_and(|flight| std::mem::take(&mut flight.has_unreported_successor));
         if is_overtaken
             && (self.is_discoverable() || self.has_lifecycle())
             && let Some(status) = self.pending.back()
@@ -249,7 +256,7 @@ impl Task {
             let message = Box::new(allot::AgentMessage {
                 message: Some(allot::agent_message::Message::LatestStatus(latest)),
             });
-            effects.push(Effect::Send { session, message });
+            effects.push(AgentEffect::Send { session, message });
         }
     }
 
@@ -263,14 +270,14 @@ impl Task {
 /// The network info for a container with this address, under the network name that it requested.
 pub(in super::super) fn network(
     address: Option<IpAddr>,
-    asked: Option<&mesos::NetworkInfo>,
+    requested: Option<&mesos::NetworkInfo>,
 ) -> Vec<mesos::NetworkInfo> {
     let info = |address: IpAddr| mesos::NetworkInfo {
         ip_addresses: vec![mesos::network_info::IpAddress {
             protocol: address.is_ipv6().then_some(Protocol::IPv6.into()),
             ip_address: Some(address.to_string()),
         }],
-        name: asked.and_then(|asked| asked.name.clone()),
+        name: requested.and_then(|requested| requested.name.clone()),
         ..Default::default()
     };
     address.map(info).into_iter().collect()

@@ -6,15 +6,15 @@ use allotment_proto::mesos::task_status::Reason;
 use allotment_proto::mesos::{TaskState, TaskStatus};
 
 use super::super::oversubscription::EVICTED;
-use super::super::{Confinement, OutOfMemory, Outcome};
-use super::Why;
+use super::super::{Confinement, ContainerOutcome, OutOfMemory};
+use super::TaskKillReason;
 
-const NEVER_BEGUN: &str =
+const NEVER_STARTED_MESSAGE: &str =
     "The launcher exited several times before it could start this task; see the agent's log";
 
 /// The terminal state, reason and message of a task whose container has ended.
 #[derive(Debug)]
-pub(in super::super) struct Verdict {
+pub(in super::super) struct TaskVerdict {
     pub(in super::super) state: TaskState,
     pub(in super::super) reason: Option<Reason>,
     pub(in super::super) message: String,
@@ -22,7 +22,7 @@ pub(in super::super) struct Verdict {
     failed_step: Option<allot::LaunchStep>,
 }
 
-impl Verdict {
+impl TaskVerdict {
     pub(in super::super) const fn new(
         state: TaskState,
         reason: Option<Reason>,
@@ -46,7 +46,7 @@ impl Verdict {
     }
 
     /// Writes the reason, the message and the failed step into a status.
-    pub(super) fn explain(&self, status: &mut TaskStatus) {
+    pub(super) fn apply_to(&self, status: &mut TaskStatus) {
         status.reason = self.reason.map(Into::into);
         status.message = Some(self.message.clone());
         status.failed_step = self.failed_step.map(Into::into);
@@ -55,8 +55,8 @@ impl Verdict {
     /// `subject` is "Command" or "Executor".
     pub(in super::super) fn of(
         subject: &str,
-        why: Option<(Why, bool)>,
-        outcome: &Outcome,
+        why: Option<(TaskKillReason, bool)>,
+        outcome: &ContainerOutcome,
         gone: TaskState,
     ) -> Self {
         let verdict = Self::new;
@@ -65,7 +65,7 @@ impl Verdict {
             // An exceeded memory limit is reported even if a kill was in progress.
             (
                 _,
-                Outcome::Exited {
+                ContainerOutcome::Exited {
                     memory: Some(memory),
                     ..
                 },
@@ -76,7 +76,7 @@ impl Verdict {
             ),
             (
                 _,
-                Outcome::Exited {
+                ContainerOutcome::Exited {
                     disk: Some((limit, used)),
                     ..
                 },
@@ -90,70 +90,72 @@ impl Verdict {
                     mib(*used)
                 ),
             ),
-            (Some((Why::Asked, true)), _) => verdict(
+            (Some((TaskKillReason::Requested, true)), _) => verdict(
                 TaskState::TaskKilled,
                 Some(Reason::TaskKilledDuringLaunch),
                 "Killed before it ran".to_owned(),
             ),
-            (Some((Why::AgentStops, _)), _) => verdict(
+            (Some((TaskKillReason::AgentStops, _)), _) => verdict(
                 gone,
                 Some(Reason::AgentRemoved),
                 "The agent was stopped, which killed its tasks".to_owned(),
             ),
-            (Some((Why::MaxCompletionTime, _)), _) => verdict(
+            (Some((TaskKillReason::MaxCompletionTime, _)), _) => verdict(
                 TaskState::TaskFailed,
                 Some(Reason::MaxCompletionTimeReached),
                 "Killed because it ran longer than its max_completion_time".to_owned(),
             ),
-            (Some((Why::Unhealthy, _)), _) => verdict(
+            (Some((TaskKillReason::Unhealthy, _)), _) => verdict(
                 TaskState::TaskKilled,
                 Some(Reason::TaskHealthCheckStatusUpdated),
                 "Killed because its health check failed too often".to_owned(),
             ),
-            (Some((Why::ProbeFailed, _)), _) => verdict(
+            (Some((TaskKillReason::ProbeFailed, _)), _) => verdict(
                 TaskState::TaskFailed,
                 Some(Reason::TaskHealthCheckStatusUpdated),
                 "Stopped because a probe or hook failed".to_owned(),
             ),
-            (Some((Why::MainTasksEnded, _)), _) => verdict(
+            (Some((TaskKillReason::MainTasksEnded, _)), _) => verdict(
                 TaskState::TaskKilled,
                 None,
                 "Stopped because the main tasks of its group have ended".to_owned(),
             ),
-            (Some((Why::Evicted, _)), _) => verdict(
+            (Some((TaskKillReason::Evicted, _)), _) => verdict(
                 TaskState::TaskKilled,
                 Some(Reason::ContainerPreempted),
                 EVICTED.to_owned(),
             ),
-            (Some((Why::Group, _)), _) => verdict(
+            (Some((TaskKillReason::Group, _)), _) => verdict(
                 TaskState::TaskKilled,
                 None,
                 "Killed because another task of its group failed or was killed".to_owned(),
             ),
-            (Some((Why::ExecutorShutdown, _)), _) => verdict(
+            (Some((TaskKillReason::ExecutorShutdown, _)), _) => verdict(
                 TaskState::TaskKilled,
                 None,
                 "Killed because its framework shut down the executor".to_owned(),
             ),
-            (Some((Why::Asked, false)), Outcome::Exited { exit, .. }) => {
+            (Some((TaskKillReason::Requested, false)), ContainerOutcome::Exited { exit, .. }) => {
                 verdict(TaskState::TaskKilled, None, exit_message(exit))
             }
             (
-                Some((Why::Asked, false)),
-                Outcome::NotStarted { message, .. }
-                | Outcome::Lost { message }
-                | Outcome::Restarted { message },
+                Some((TaskKillReason::Requested, false)),
+                ContainerOutcome::NotStarted { message, .. }
+                | ContainerOutcome::Lost { message }
+                | ContainerOutcome::Restarted { message },
             ) => verdict(TaskState::TaskKilled, None, message.clone()),
-            (Some((Why::Asked, false)), Outcome::NeverBegun) => {
-                verdict(TaskState::TaskKilled, None, NEVER_BEGUN.to_owned())
-            }
-            (None, Outcome::Exited { exit, .. }) if exit.code == Some(0) => {
+            (Some((TaskKillReason::Requested, false)), ContainerOutcome::NeverStarted) => verdict(
+                TaskState::TaskKilled,
+                None,
+                NEVER_STARTED_MESSAGE.to_owned(),
+            ),
+            (None, ContainerOutcome::Exited { exit, .. }) if exit.code == Some(0) => {
                 verdict(TaskState::TaskFinished, None, exit_message(exit))
             }
             // Reported only if the program failed: some programs survive the loss of a child.
             (
                 None,
-                Outcome::Exited {
+                ContainerOutcome::Exited {
                     exit,
                     memory: Some(memory),
                     ..
@@ -165,7 +167,7 @@ impl Verdict {
             ),
             (
                 None,
-                Outcome::Exited {
+                ContainerOutcome::Exited {
                     exit, disk_full, ..
                 },
             ) => {
@@ -178,16 +180,16 @@ impl Verdict {
                 }
                 verdict(TaskState::TaskFailed, None, message)
             }
-            (None, Outcome::NotStarted { step, message }) => {
+            (None, ContainerOutcome::NotStarted { step, message }) => {
                 Self::launch_failed(*step, message.clone())
             }
-            (None, Outcome::NeverBegun) => {
-                Self::launch_failed(allot::LaunchStep::Other, NEVER_BEGUN.to_owned())
+            (None, ContainerOutcome::NeverStarted) => {
+                Self::launch_failed(allot::LaunchStep::Other, NEVER_STARTED_MESSAGE.to_owned())
             }
-            (None, Outcome::Lost { message }) => {
+            (None, ContainerOutcome::Lost { message }) => {
                 verdict(gone, Some(Reason::ExecutorTerminated), message.clone())
             }
-            (None, Outcome::Restarted { message }) => {
+            (None, ContainerOutcome::Restarted { message }) => {
                 verdict(gone, Some(Reason::AgentRestarted), message.clone())
             }
         }

@@ -9,13 +9,15 @@ use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
-use crate::core::Input;
+use crate::core::AgentInput;
 
 /// Without a SIGTERM in this time, the job was only resumed.
 const HOLD: Duration = Duration::from_secs(5);
 
 /// Returns the sender for the containerizer of an agent that stops on SIGTERM.
-pub(in super::super) fn hold_exits(core: mpsc::Sender<Input>) -> io::Result<mpsc::Sender<Input>> {
+pub(in super::super) fn hold_exits(
+    core: mpsc::Sender<AgentInput>,
+) -> io::Result<mpsc::Sender<AgentInput>> {
     let mut continued = signal(SignalKind::from_raw(libc::SIGCONT))?;
     let mut terminated = signal(SignalKind::terminate())?;
     let (sender, mut events) = mpsc::channel(core.max_capacity());
@@ -24,10 +26,10 @@ pub(in super::super) fn hold_exits(core: mpsc::Sender<Input>) -> io::Result<mpsc
             let input = tokio::select! {
                 biased;
                 _ = continued.recv() => match tokio::time::timeout(HOLD, terminated.recv()).await {
-                    Ok(_) => Input::Stop,
+                    Ok(_) => AgentInput::Stop,
                     Err(_) => continue,
                 },
-                _ = terminated.recv() => Input::Stop,
+                _ = terminated.recv() => AgentInput::Stop,
                 event = events.recv() => event?,
             };
             if core.send(input).await.is_err() {

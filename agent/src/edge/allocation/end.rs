@@ -4,14 +4,17 @@ use std::time::Duration;
 
 use allotment_types::Timestamp;
 
-use super::{Facts, JOB_AD, MACHINE_AD, SqueueError};
+use super::{AllocationFactSource, JOB_AD, MACHINE_AD, SqueueError};
 
 /// The agent leaves this long before its job ends, to have output collected. A short job loses a
 /// fifth of its time instead.
 const MARGIN: Duration = Duration::from_secs(60);
 
 /// The end of the job and the name of its batch system, where variables or ClassAds state it.
-pub(super) fn of_job(facts: &impl Facts, now: Timestamp) -> Option<(Timestamp, &'static str)> {
+pub(super) fn of_job(
+    facts: &impl AllocationFactSource,
+    now: Timestamp,
+) -> Option<(Timestamp, &'static str)> {
     if facts.is_slurm_job() {
         // Set since Slurm 23.02.
         let end = facts.number("SLURM_JOB_END_TIME")?;

@@ -2,9 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use allotment_types::{Fixed, Name, Resources};
+use allotment_types::{Fixed, ResourceName, Resources};
 
-use super::{Facts, MACHINE_AD};
+use super::{AllocationFactSource, MACHINE_AD};
 
 /// The memory within a limit that is left to the agent and its launcher: a tenth, within these MiB.
 const RESERVE_MIB: (u64, u64) = (32, 256);
@@ -12,7 +12,7 @@ const RESERVE_MIB: (u64, u64) = (32, 256);
 const PACKAGED_UNIT: &str = "/allot-agent.service";
 
 /// The size of the whole machine.
-pub(super) struct Machine {
+pub(super) struct MachineSize {
     pub(super) n_cpus: u64,
     /// The CPUs in the affinity mask, which the kernel intersects with the cpusets of all
     /// ancestors.
@@ -21,20 +21,20 @@ pub(super) struct Machine {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in super::super) struct Limit {
+pub(in super::super) struct AllocationLimit {
     pub(super) amount: Fixed,
     pub(super) source: String,
 }
 
 /// The tightest limit of each kind. Memory is in MiB.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(in super::super) struct Limits {
-    pub(super) cpus: Option<Limit>,
-    pub(super) mem: Option<Limit>,
+pub(in super::super) struct AllocationLimits {
+    pub(super) cpus: Option<AllocationLimit>,
+    pub(super) mem: Option<AllocationLimit>,
 }
 
-impl Limits {
-    pub(super) fn of(facts: &impl Facts, machine: &Machine) -> Self {
+impl AllocationLimits {
+    pub(super) fn of(facts: &impl AllocationFactSource, machine: &MachineSize) -> Self {
         let milli = |cores: Option<u64>| cores.map(|cores| cores.saturating_mul(1000));
         let slurm_cpus = facts.number("SLURM_CPUS_ON_NODE");
         let per_cpu = facts.number("SLURM_MEM_PER_CPU").zip(slurm_cpus);
@@ -85,10 +85,10 @@ impl Limits {
             Fixed::units(mib - reserve.min(mib / 2))
         });
         let mut limited = detected.clone();
-        for (name, most) in [(Name::CPUS, cpus), (Name::MEM, mem)] {
-            if let Some(most) = most.filter(|most| *most < detected.scalar(&name)) {
+        for (name, max) in [(ResourceName::CPUS, cpus), (ResourceName::MEM, mem)] {
+            if let Some(max) = max.filter(|max| *max < detected.scalar(&name)) {
                 let others = limited.filter(|other, _| *other != name);
-                limited = others.with_scalar(name, most);
+                limited = others.with_scalar(name, max);
             }
         }
         limited
@@ -98,7 +98,7 @@ impl Limits {
     pub(in super::super) fn describe(&self) -> Vec<String> {
         let limits = [("cpus", &self.cpus), ("mem", &self.mem)];
         let sentences = limits.into_iter().filter_map(|(name, limit)| {
-            let Limit { amount, source } = limit.as_ref()?;
+            let AllocationLimit { amount, source } = limit.as_ref()?;
             Some(format!(
                 "this agent is limited to {name}:{amount} by {source}"
             ))
@@ -112,18 +112,18 @@ fn tightest(
     found: Vec<(Option<u64>, String)>,
     whole: u64,
     amount: fn(u64) -> Fixed,
-) -> Option<Limit> {
+) -> Option<AllocationLimit> {
     let found = found
         .into_iter()
         .filter_map(|(n, source)| Some((n?, source)));
     let below = found.filter(|(n, _)| (1..whole).contains(n));
     let (n, source) = below.min_by_key(|(n, _)| *n)?;
     let amount = amount(n);
-    Some(Limit { amount, source })
+    Some(AllocationLimit { amount, source })
 }
 
 /// The directories of this process's cgroup and its visible ancestors, for one controller.
-fn cgroups(facts: &impl Facts, controller: &str) -> Vec<PathBuf> {
+fn cgroups(facts: &impl AllocationFactSource, controller: &str) -> Vec<PathBuf> {
     let read = |path: &str| facts.file(Path::new(path)).unwrap_or_default();
     let (memberships, mounts) = (read("/proc/self/cgroup"), read("/proc/self/mountinfo"));
     let names = |list: &str| list.split(',').any(|name| name == controller);
@@ -152,7 +152,7 @@ fn cgroups(facts: &impl Facts, controller: &str) -> Vec<PathBuf> {
     found.unwrap_or_default()
 }
 
-fn cpu_quota_milli(facts: &impl Facts, group: &Path) -> Option<u64> {
+fn cpu_quota_milli(facts: &impl AllocationFactSource, group: &Path) -> Option<u64> {
     let read = |file: &str| facts.file(&group.join(file));
     let v1 = || Some(read("cpu.cfs_quota_us")? + " " + &read("cpu.cfs_period_us")?);
     let text = read("cpu.max").or_else(v1)?;
@@ -161,14 +161,14 @@ fn cpu_quota_milli(facts: &impl Facts, group: &Path) -> Option<u64> {
     quota.saturating_mul(1000).checked_div(period)
 }
 
-fn memory_mib(facts: &impl Facts, group: &Path) -> Option<u64> {
+fn memory_mib(facts: &impl AllocationFactSource, group: &Path) -> Option<u64> {
     let bytes = |file: &str| facts.file(&group.join(file))?.trim().parse::<u64>().ok();
     let limits = ["memory.max", "memory.high", "memory.limit_in_bytes"].map(bytes);
     limits.into_iter().flatten().min().map(|bytes| bytes >> 20)
 }
 
 /// The GPUs of the batch job, by number or UUID. `None` outside a batch job.
-pub(super) fn gpus(facts: &impl Facts) -> Option<Vec<String>> {
+pub(super) fn gpus(facts: &impl AllocationFactSource) -> Option<Vec<String>> {
     if !facts.is_slurm_job() && facts.variable(MACHINE_AD).is_none() {
         return None;
     }
@@ -185,7 +185,7 @@ pub(super) fn gpus(facts: &impl Facts) -> Option<Vec<String>> {
 mod tests {
     use super::*;
 
-    const MACHINE: Machine = Machine {
+    const MACHINE: MachineSize = MachineSize {
         n_cpus: 16,
         n_allowed_cpus: Some(16),
         memory_bytes: 64 << 30,
@@ -198,8 +198,8 @@ mod tests {
     const WHOLE: &str = "cpus:16;mem:64512;disk:9";
 
     #[track_caller]
-    fn assert_offers(facts: &impl Facts, expected: &str) {
-        let offered = Limits::of(facts, &MACHINE).apply(&WHOLE.parse().unwrap());
+    fn assert_offers(facts: &impl AllocationFactSource, expected: &str) {
+        let offered = AllocationLimits::of(facts, &MACHINE).apply(&WHOLE.parse().unwrap());
         assert_eq!(offered, expected.parse().unwrap());
     }
 
@@ -214,7 +214,10 @@ mod tests {
             ("OMP_NUM_THREADS", "1"),
             ("SLURM_MEM_PER_NODE", "100"),
         ];
-        assert_eq!(Limits::of(&facts, &MACHINE), Limits::default());
+        assert_eq!(
+            AllocationLimits::of(&facts, &MACHINE),
+            AllocationLimits::default()
+        );
         assert_offers(&facts, WHOLE);
     }
 
@@ -229,7 +232,7 @@ mod tests {
         ];
         assert_offers(&facts, "cpus:1.5;mem:450;disk:9");
         assert_eq!(
-            Limits::of(&facts, &MACHINE).describe()[1],
+            AllocationLimits::of(&facts, &MACHINE).describe()[1],
             "this agent is limited to mem:500 by the cgroup /cg/job"
         );
     }
@@ -279,11 +282,11 @@ mod tests {
 
     #[test]
     fn affinity_limits_the_cores() {
-        let pinned = Machine {
+        let pinned = MachineSize {
             n_allowed_cpus: Some(3),
             ..MACHINE
         };
-        let described = Limits::of(&[V2], &pinned).describe();
+        let described = AllocationLimits::of(&[V2], &pinned).describe();
         assert_eq!(
             described,
             ["this agent is limited to cpus:3 by its CPU affinity"]

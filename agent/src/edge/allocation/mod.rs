@@ -4,7 +4,8 @@
 //! - `end`: when the batch job ends.
 //! - `cancellation`: the exits of tasks when Slurm cancels the job.
 //!
-//! The first two are pure functions of a [`Facts`]. This file reads the real ones, and logs the result.
+//! The first two are pure functions of a [`AllocationFactSource`]. This file reads the real ones,
+//! and logs the result.
 
 pub(super) mod cancellation;
 mod end;
@@ -19,8 +20,8 @@ use nix::sched::{CpuSet, sched_getaffinity};
 use nix::unistd::{Pid, SysconfVar, sysconf};
 
 use crate::clock;
-use crate::lifecycle::Lifecycle;
-pub(super) use limits::Limits;
+use crate::lifecycle::AgentLifecycle;
+pub(super) use limits::AllocationLimits;
 
 /// A busy Slurm controller must not keep the agent from starting.
 const SQUEUE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -28,13 +29,13 @@ const SQUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The host from which this process's Slurm job was submitted, or an empty name if that is unknown.
 /// `None` outside a Slurm job.
 pub(super) fn slurm_submit_host(follows_batch_job: bool) -> Option<String> {
-    let facts = Process { follows_batch_job };
+    let facts = CurrentProcessFacts { follows_batch_job };
     let host = || facts.variable("SLURM_SUBMIT_HOST").unwrap_or_default();
     facts.is_slurm_job().then(host)
 }
 
 /// A source of files and environment variables.
-trait Facts {
+trait AllocationFactSource {
     fn file(&self, path: &Path) -> Option<String>;
     fn variable(&self, name: &str) -> Option<String>;
 
@@ -59,11 +60,11 @@ trait Facts {
 const MACHINE_AD: &str = "_CONDOR_MACHINE_AD";
 const JOB_AD: &str = "_CONDOR_JOB_AD";
 
-struct Process {
+struct CurrentProcessFacts {
     follows_batch_job: bool,
 }
 
-impl Facts for Process {
+impl AllocationFactSource for CurrentProcessFacts {
     fn file(&self, path: &Path) -> Option<String> {
         std::fs::read_to_string(path).ok()
     }
@@ -74,18 +75,18 @@ impl Facts for Process {
 }
 
 /// The limits of this process that are below the machine's size.
-pub(super) fn limits(follows_batch_job: bool) -> Limits {
+pub(super) fn limits(follows_batch_job: bool) -> AllocationLimits {
     let online = sysconf(SysconfVar::_NPROCESSORS_ONLN).ok().flatten();
     let affinity = sched_getaffinity(Pid::from_raw(0)).ok().map(|set| {
         let allowed = (0..CpuSet::count()).filter(|cpu| set.is_set(*cpu) == Ok(true));
         allowed.count() as u64
     });
-    let machine = limits::Machine {
+    let machine = limits::MachineSize {
         n_cpus: online.and_then(|n| n.try_into().ok()).unwrap_or(u64::MAX),
         n_allowed_cpus: affinity,
         memory_bytes: super::detect::memory_bytes(),
     };
-    Limits::of(&Process { follows_batch_job }, &machine)
+    AllocationLimits::of(&CurrentProcessFacts { follows_batch_job }, &machine)
 }
 
 /// Reduces the `cpus` and `mem` of `resources` to what this process may use, as an agent does with
@@ -98,11 +99,11 @@ pub fn within_allocation(resources: &Resources) -> Resources {
 /// batch job.
 pub(crate) fn gpus() -> Option<Vec<String>> {
     let follows_batch_job = true;
-    limits::gpus(&Process { follows_batch_job })
+    limits::gpus(&CurrentProcessFacts { follows_batch_job })
 }
 
 /// Warns about declared resources that exceed a limit.
-pub(super) fn warn_of_excess(limits: &Limits, total: &Resources) {
+pub(super) fn warn_of_excess(limits: &AllocationLimits, total: &Resources) {
     let total = total.flattened();
     let kinds = [
         ("cpus", total.cpus(), &limits.cpus),
@@ -121,8 +122,11 @@ pub(super) fn warn_of_excess(limits: &Limits, total: &Resources) {
 }
 
 /// When the agent must leave, and the source of that deadline.
-pub(super) async fn end(lifecycle: &Lifecycle, started: Timestamp) -> Option<(Timestamp, String)> {
-    let facts = Process {
+pub(super) async fn end(
+    lifecycle: &AgentLifecycle,
+    started: Timestamp,
+) -> Option<(Timestamp, String)> {
+    let facts = CurrentProcessFacts {
         follows_batch_job: lifecycle.follows_batch_job,
     };
     let mut job_end = end::of_job(&facts, started);
@@ -130,7 +134,7 @@ pub(super) async fn end(lifecycle: &Lifecycle, started: Timestamp) -> Option<(Ti
         && facts.is_slurm_job()
         && let Some(job) = facts.number("SLURM_JOB_ID")
     {
-        match ask_slurm(job).await {
+        match query_slurm_time_left(job).await {
             Ok(left) => job_end = left.map(|left| (clock::now() + left, "Slurm")),
             Err(error) => tracing::warn!(
                 "cannot get the end of Slurm job {job} from squeue: {error}; set --lifetime \
@@ -155,7 +159,7 @@ enum SqueueError {
 }
 
 /// The time that a job has left; `None` if it has no limit.
-async fn ask_slurm(job: u64) -> Result<Option<Duration>, SqueueError> {
+async fn query_slurm_time_left(job: u64) -> Result<Option<Duration>, SqueueError> {
     let output = tokio::process::Command::new("squeue")
         .args(["--noheader", "--format=%L", &format!("--jobs={job}")])
         .stdin(Stdio::null())
@@ -173,7 +177,7 @@ async fn ask_slurm(job: u64) -> Result<Option<Duration>, SqueueError> {
 
 /// Names that start with `/` are files, and the others are variables.
 #[cfg(test)]
-impl<const N: usize> Facts for [(&str, &str); N] {
+impl<const N: usize> AllocationFactSource for [(&str, &str); N] {
     fn file(&self, path: &Path) -> Option<String> {
         let found = self.iter().find(|(name, _)| Path::new(name) == path);
         found.map(|(_, text)| (*text).to_owned())

@@ -28,12 +28,12 @@ pub(in super::super) struct OtherClusterError {
 
 /// The id of this agent's cluster, shared by all its connections.
 #[derive(Debug, Clone)]
-pub(in super::super) struct Home {
+pub(in super::super) struct ClusterMembership {
     file: Arc<PathBuf>,
     cluster: Arc<Mutex<Option<String>>>,
 }
 
-impl Home {
+impl ClusterMembership {
     /// Reads the id that an earlier run persisted in the work directory.
     pub(in super::super) fn read(work_dir: &Path) -> Self {
         let file = work_dir.join(FILE);
@@ -61,12 +61,12 @@ impl Home {
     ///
     /// # Errors
     /// It does not. The message names both ids and the ways to migrate.
-    pub(super) fn admit(&self, answer: &GetLeaderResponse) -> Result<(), OtherClusterError> {
-        let theirs = &answer.cluster_id;
+    pub(super) fn check_master(&self, answer: &GetLeaderResponse) -> Result<(), OtherClusterError> {
+        let master_cluster = &answer.cluster_id;
         match &*self.cluster() {
-            Some(ours) if !answer.serves(ours) => Err(OtherClusterError {
-                ours: ours.clone(),
-                theirs: theirs.clone(),
+            Some(own_cluster) if !answer.serves(own_cluster) => Err(OtherClusterError {
+                ours: own_cluster.clone(),
+                theirs: master_cluster.clone(),
             }),
             _ => Ok(()),
         }
@@ -74,7 +74,7 @@ impl Home {
 
     /// Records that this agent is registered in `cluster`. Blocks for one small write if the id has
     /// changed.
-    pub(super) fn settle(&self, cluster: &str) {
+    pub(super) fn record(&self, cluster: &str) {
         let mut known = self.cluster();
         if known.as_deref() == Some(cluster) {
             return;
@@ -95,7 +95,7 @@ fn write(file: &Path, cluster: &str) -> io::Result<()> {
     written.sync_all()?;
     fs::rename(&fresh, file)?;
     file.parent()
-        .map_or(Ok(()), |folder| File::open(folder)?.sync_all())
+        .map_or(Ok(()), |directory| File::open(directory)?.sync_all())
 }
 
 #[cfg(test)]
@@ -112,21 +112,25 @@ mod tests {
 
     #[test]
     fn an_agent_remembers_its_cluster_and_follows_its_registry_alone() {
-        let folder = tempfile::tempdir().unwrap();
-        fs::create_dir(folder.path().join("meta")).unwrap();
-        let home = Home::read(folder.path());
-        assert_eq!(home.admit(&of("a", &[])), Ok(()));
-        home.settle("a");
-        let home = Home::read(folder.path());
-        assert_eq!(home.admit(&of("a", &[])), Ok(()));
-        let refused = home.admit(&of("b", &["c"])).unwrap_err().to_string();
+        let directory = tempfile::tempdir().unwrap();
+        fs::create_dir(directory.path().join("meta")).unwrap();
+        let home = ClusterMembership::read(directory.path());
+        assert_eq!(home.check_master(&of("a", &[])), Ok(()));
+        home.record("a");
+        let home = ClusterMembership::read(directory.path());
+        assert_eq!(home.check_master(&of("a", &[])), Ok(()));
+        let refused = home.check_master(&of("b", &["c"])).unwrap_err().to_string();
         assert!(
             refused.contains("cluster b") && refused.contains("cluster a"),
             "{refused}"
         );
         // A cluster that was restored from a backup of this one.
-        assert_eq!(home.admit(&of("b", &["c", "a"])), Ok(()));
-        home.settle("b");
-        assert!(Home::read(folder.path()).admit(&of("a", &[])).is_err());
+        assert_eq!(home.check_master(&of("b", &["c", "a"])), Ok(()));
+        home.record("b");
+        assert!(
+            ClusterMembership::read(directory.path())
+                .check_master(&of("a", &[]))
+                .is_err()
+        );
     }
 }

@@ -8,20 +8,20 @@ use allotment_client::leader as search;
 use allotment_client::{NoAnswer, Seeker};
 use allotment_proto::allot::GetLeaderResponse;
 use allotment_proto::session::{HEIR, LEADER, LOST, OF_CLUSTER, SPREAD, TERM};
-use allotment_security::{Credentials, Kind};
+use allotment_security::{Credentials, PrincipalKind};
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 use tonic::transport::Channel;
 
-use super::home::{Home, OtherClusterError};
+use super::home::{ClusterMembership, OtherClusterError};
 use super::link::{describe, status_text};
-use super::standby::Standby;
+use super::standby::StandbyConnection;
 
 /// The longest that an agent waits for a master whose machine is down before it tries the next one.
 /// A lost first packet is retransmitted after one second.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the agent tries to reach the lost leader again: less than an election takes.
-const AGAIN_TIMEOUT: Duration = Duration::from_millis(500);
+const LOST_LEADER_TIMEOUT: Duration = Duration::from_millis(500);
 /// A stopped or partitioned master is detected within twice this time, so the new leader is found
 /// long before pings are missed.
 const KEEPALIVE: Duration = Duration::from_secs(5);
@@ -54,52 +54,52 @@ pub(in super::super) enum FindLeaderError {
 
 /// A leader's instructions for a failover.
 #[derive(Debug, Clone)]
-struct Succession {
+struct FailoverPlan {
     leader: String,
     /// The master that is expected to lead next.
-    heir: String,
+    successor: String,
     /// The number of seconds over which agents spread their reconnections.
     spread: f64,
-    standby: Standby,
+    standby: StandbyConnection,
 }
 
 /// The latest leadership term that an agent has seen, and its cluster.
 #[derive(Debug)]
-struct Latest {
+struct LatestTerm {
     cluster: String,
     term: u64,
     /// Kept until that leader is lost.
-    succession: Option<Succession>,
+    succession: Option<FailoverPlan>,
     /// The master that was elected instead of the expected successor.
     elected: Option<String>,
 }
 
 /// An agent's knowledge of leaders, used to reject stale ones. Shared by all its connections.
 #[derive(Debug, Clone)]
-pub(in super::super) struct Fence {
-    latest: Arc<Mutex<Option<Latest>>>,
-    home: Home,
+pub(in super::super) struct LeaderFence {
+    latest: Arc<Mutex<Option<LatestTerm>>>,
+    membership: ClusterMembership,
     credentials: Credentials,
 }
 
-impl Fence {
+impl LeaderFence {
     /// Creates a fence that knows only the agent's cluster.
-    pub(in super::super) fn new(home: Home, credentials: Credentials) -> Self {
+    pub(in super::super) fn new(membership: ClusterMembership, credentials: Credentials) -> Self {
         Self {
             latest: Arc::default(),
-            home,
+            membership,
             credentials,
         }
     }
 
-    fn latest(&self) -> MutexGuard<'_, Option<Latest>> {
+    fn latest(&self) -> MutexGuard<'_, Option<LatestTerm>> {
         self.latest.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records a reported leader. Returns whether its term is current and this agent may join its
     /// cluster.
     fn admit_leader(&self, answer: &GetLeaderResponse) -> bool {
-        self.home.admit(answer).is_ok() && self.admit(&answer.cluster_id, answer.term)
+        self.membership.check_master(answer).is_ok() && self.admit(&answer.cluster_id, answer.term)
     }
 
     /// Records a term. Returns whether its sender may still be the leader.
@@ -111,7 +111,7 @@ impl Fence {
             }
             // Terms of different clusters are not comparable.
             other => {
-                *other = Some(Latest {
+                *other = Some(LatestTerm {
                     cluster: cluster.to_owned(),
                     term,
                     succession: None,
@@ -130,7 +130,7 @@ impl Fence {
     }
 
     /// Takes the lost leader's cluster and failover instructions.
-    fn take_succession(&self) -> Option<(String, Succession)> {
+    fn take_succession(&self) -> Option<(String, FailoverPlan)> {
         let mut latest = self.latest();
         let latest = latest.as_mut()?;
         Some((latest.cluster.clone(), latest.succession.take()?))
@@ -141,7 +141,7 @@ impl Fence {
         self.latest().as_mut()?.elected.take()
     }
 
-    fn was_here_before(&self) -> bool {
+    fn has_seen_leader(&self) -> bool {
         self.latest().is_some()
     }
 
@@ -156,9 +156,9 @@ impl Fence {
 
 /// A connection to the leader, or to the master that is expected to lead next.
 #[derive(Debug)]
-pub(super) struct Leader {
+pub(super) struct AgentLeaderConnection {
     pub(in super::super) channel: Channel,
-    fence: Fence,
+    fence: LeaderFence,
     pub(in super::super) url: String,
     /// `None` for a master of a version without replication, which reports no terms.
     cluster: Option<String>,
@@ -166,13 +166,17 @@ pub(super) struct Leader {
     lost: Option<String>,
 }
 
-impl Leader {
+impl AgentLeaderConnection {
     /// Finds the leader by following the lost leader's instructions or its successor's redirect, or
     /// else by asking the master at `url`.
-    pub(in super::super) async fn find(url: &str, fence: &Fence) -> Result<Self, FindLeaderError> {
+    pub(in super::super) async fn find(
+        url: &str,
+        fence: &LeaderFence,
+    ) -> Result<Self, FindLeaderError> {
         // A successor that was not elected redirects agents one at a time.
         if let Some(elected) = fence.take_elected()
-            && let Some((channel, answer)) = search::reach(&Search::of(fence), &elected).await
+            && let Some((channel, answer)) =
+                search::reach(&AgentLeaderSearch::of(fence), &elected).await
             && fence.admit_leader(&answer)
         {
             return Ok(Self::leads(
@@ -182,20 +186,20 @@ impl Leader {
                 Some(answer.cluster_id),
             ));
         }
-        let mut returns = fence.was_here_before();
+        let mut needs_jitter = fence.has_seen_leader();
         if let Some((cluster, succession)) = fence.take_succession() {
-            tokio::time::sleep(share_of(succession.spread)).await;
-            returns = false;
+            tokio::time::sleep(jitter(succession.spread)).await;
+            needs_jitter = false;
             if let Some(found) = Self::follow(fence, cluster, succession).await {
                 return Ok(found);
             }
         }
-        Self::ask_for(url, fence, returns).await
+        Self::discover(url, fence, needs_jitter).await
     }
 
     /// A connection to the master at `url`, which reported that it leads or does not support the
     /// query.
-    fn leads(fence: &Fence, channel: Channel, url: String, cluster: Option<String>) -> Self {
+    fn leads(fence: &LeaderFence, channel: Channel, url: String, cluster: Option<String>) -> Self {
         Self {
             channel,
             fence: fence.clone(),
@@ -205,38 +209,49 @@ impl Leader {
         }
     }
 
-    /// Asks the master at `url`, which answers once a leader is elected. An agent that `returns`
-    /// has not yet waited for its jitter.
-    async fn ask_for(url: &str, fence: &Fence, returns: bool) -> Result<Self, FindLeaderError> {
-        let mut search = Search { fence, returns };
+    /// Asks the master at `url`, which answers once a leader is elected. An agent that
+    /// `needs_jitter` has not yet waited for its jitter.
+    async fn discover(
+        url: &str,
+        fence: &LeaderFence,
+        needs_jitter: bool,
+    ) -> Result<Self, FindLeaderError> {
+        let mut search = AgentLeaderSearch {
+            fence,
+            needs_jitter,
+        };
         let found = search::find(&mut search, url).await?;
         let (channel, url) = (found.channel, found.url);
         let Some(answer) = found.answer else {
             return Ok(Self::leads(fence, channel, url, None));
         };
-        fence.home.admit(&answer)?;
+        fence.membership.check_master(&answer)?;
         if !fence.admit(&answer.cluster_id, answer.term) {
             return Err(FindLeaderError::StaleLeader);
         }
-        if search.returns {
-            tokio::time::sleep(share_of(answer.spread_seconds)).await;
+        if search.needs_jitter {
+            tokio::time::sleep(jitter(answer.spread_seconds)).await;
         }
         Ok(Self::leads(fence, channel, url, Some(answer.cluster_id)))
     }
 
     /// Connects to the lost leader if it is still reachable, or else to its successor.
-    async fn follow(fence: &Fence, cluster: String, succession: Succession) -> Option<Self> {
-        let Succession {
+    async fn follow(
+        fence: &LeaderFence,
+        cluster: String,
+        succession: FailoverPlan,
+    ) -> Option<Self> {
+        let FailoverPlan {
             leader,
-            heir,
+            successor,
             standby,
             ..
         } = succession;
         // A machine that is down never answers, and no election can finish within this timeout.
-        let seeker = Search::of(fence);
-        let again = search::reach(&seeker, &leader);
-        let again = tokio::time::timeout(AGAIN_TIMEOUT, again).await;
-        let (channel, url, cluster, lost) = match again.ok().flatten() {
+        let seeker = AgentLeaderSearch::of(fence);
+        let retry = search::reach(&seeker, &leader);
+        let retry = tokio::time::timeout(LOST_LEADER_TIMEOUT, retry).await;
+        let (channel, url, cluster, lost) = match retry.ok().flatten() {
             Some((channel, answer)) => {
                 if !fence.admit_leader(&answer) {
                     return None;
@@ -246,9 +261,9 @@ impl Leader {
             None => {
                 let channel = match standby.take(&fence.credentials) {
                     Some(channel) => channel,
-                    None => seeker.connect(&heir).await.ok()?,
+                    None => seeker.connect(&successor).await.ok()?,
                 };
-                (channel, heir, cluster, Some(leader))
+                (channel, successor, cluster, Some(leader))
             }
         };
         Some(Self {
@@ -261,7 +276,7 @@ impl Leader {
     }
 
     /// Adds the metadata that a connection request needs.
-    pub(super) fn introduce(&self, metadata: &mut MetadataMap) {
+    pub(super) fn add_metadata(&self, metadata: &mut MetadataMap) {
         let Some(cluster) = &self.cluster else {
             return;
         };
@@ -282,14 +297,14 @@ impl Leader {
     }
 
     /// Records the failover instructions in the leader's response.
-    pub(in super::super) fn accepted(&self, metadata: &MetadataMap) {
+    pub(in super::super) fn on_accepted(&self, metadata: &MetadataMap) {
         let text = |name| metadata.get(name)?.to_str().ok();
-        let succession = text(HEIR).and_then(|heir: &str| {
-            Some(Succession {
+        let succession = text(HEIR).and_then(|successor: &str| {
+            Some(FailoverPlan {
                 leader: self.url.clone(),
-                heir: format!("http://{heir}"),
+                successor: format!("http://{successor}"),
                 spread: text(SPREAD)?.parse().ok()?,
-                standby: Standby::default(),
+                standby: StandbyConnection::default(),
             })
         });
         if let Some(latest) = &mut *self.fence.latest() {
@@ -299,7 +314,7 @@ impl Leader {
 
     /// Handles a rejection. Returns whether it came from a successor that was not elected and names
     /// the actual leader.
-    pub(super) fn names_another(&self, status: &Status) -> bool {
+    pub(super) fn record_redirect(&self, status: &Status) -> bool {
         let elected = status.metadata().get(LEADER);
         let elected = elected.and_then(|url| url.to_str().ok());
         if let (Some(_), Some(elected)) = (&self.lost, elected)
@@ -312,9 +327,9 @@ impl Leader {
     }
 
     /// Records that this master has registered the agent in its cluster.
-    pub(in super::super) fn registered(&self) {
+    pub(in super::super) fn on_registered(&self) {
         if let Some(cluster) = &self.cluster {
-            self.fence.home.settle(cluster);
+            self.fence.membership.record(cluster);
         }
     }
 
@@ -330,8 +345,8 @@ impl Leader {
             .latest()
             .as_ref()
             .and_then(|latest| latest.succession.clone());
-        let Some(Succession {
-            heir,
+        let Some(FailoverPlan {
+            successor,
             spread,
             standby,
             ..
@@ -339,15 +354,15 @@ impl Leader {
         else {
             return;
         };
-        tokio::time::sleep(STANDBY_DELAY + (bounded(spread) + share_of(spread)) * STANDBY_SPREADS)
+        tokio::time::sleep(STANDBY_DELAY + (bounded(spread) + jitter(spread)) * STANDBY_SPREADS)
             .await;
-        if let Ok(endpoint) = endpoint(&heir, CONNECT_TIMEOUT, KEEPALIVE) {
+        if let Ok(endpoint) = endpoint(&successor, CONNECT_TIMEOUT, KEEPALIVE) {
             standby.keep(&self.fence.credentials, endpoint).await;
         }
     }
 
     /// Whether a message of this term may be obeyed.
-    pub(super) fn may_say(&self, term: Option<u64>) -> bool {
+    pub(super) fn accepts_term(&self, term: Option<u64>) -> bool {
         match (&self.cluster, term) {
             (Some(cluster), Some(term)) => self.fence.admit(cluster, term),
             (None, _) | (_, None) => true,
@@ -356,7 +371,7 @@ impl Leader {
 }
 
 /// A random fraction of a spread, because all agents lose their leader at the same instant.
-fn share_of(seconds: f64) -> Duration {
+fn jitter(seconds: f64) -> Duration {
     let (random, _) = uuid::Uuid::new_v4().as_u64_pair();
     let thousandths = u32::try_from(random % 1000).unwrap_or_default();
     bounded(seconds) * thousandths / 1000
@@ -368,39 +383,42 @@ fn bounded(spread_seconds: f64) -> Duration {
 }
 
 /// An agent's search for the leader of its cluster.
-struct Search<'a> {
-    fence: &'a Fence,
+struct AgentLeaderSearch<'a> {
+    fence: &'a LeaderFence,
     /// The agent was registered with a leader before, and has not yet waited for its jitter.
-    returns: bool,
+    needs_jitter: bool,
 }
 
-impl<'a> Search<'a> {
+impl<'a> AgentLeaderSearch<'a> {
     /// A search that contacts one known master.
-    const fn of(fence: &'a Fence) -> Self {
-        let returns = false;
-        Self { fence, returns }
+    const fn of(fence: &'a LeaderFence) -> Self {
+        let needs_jitter = false;
+        Self {
+            fence,
+            needs_jitter,
+        }
     }
 }
 
-impl Seeker for Search<'_> {
+impl Seeker for AgentLeaderSearch<'_> {
     type Error = FindLeaderError;
 
     async fn connect(&self, url: &str) -> Result<Channel, FindLeaderError> {
         let endpoint = endpoint(url, CONNECT_TIMEOUT, KEEPALIVE);
         let endpoint = endpoint.map_err(|error| FindLeaderError::Address { error })?;
         let credentials = &self.fence.credentials;
-        let connected = credentials.connect(&endpoint, Kind::Master).await;
+        let connected = credentials.connect(&endpoint, PrincipalKind::Master).await;
         connected.map_err(|error| FindLeaderError::Connect { error })
     }
 
     async fn hear(&mut self, _: &str, answer: &GetLeaderResponse) -> Result<(), FindLeaderError> {
-        self.fence.home.admit(answer)?;
+        self.fence.membership.check_master(answer)?;
         // All agents learn of a new leader at the same instant, and must not all connect then. The
         // lost leader is contacted at once: it is either dead or still their leader.
         let named = answer.leader.is_some();
-        if self.returns && named && self.fence.is_behind(&answer.cluster_id, answer.term) {
-            tokio::time::sleep(share_of(answer.spread_seconds)).await;
-            self.returns = false;
+        if self.needs_jitter && named && self.fence.is_behind(&answer.cluster_id, answer.term) {
+            tokio::time::sleep(jitter(answer.spread_seconds)).await;
+            self.needs_jitter = false;
         }
         Ok(())
     }
@@ -424,10 +442,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_leader_of_an_older_term_is_refused_and_another_cluster_begins_anew() {
-        let folder = tempfile::tempdir().unwrap();
-        let fence = Fence::new(Home::read(folder.path()), Credentials::none());
-        assert!(!fence.was_here_before());
+    fn older_terms_are_rejected_except_from_another_cluster() {
+        let directory = tempfile::tempdir().unwrap();
+        let fence = LeaderFence::new(
+            ClusterMembership::read(directory.path()),
+            Credentials::none(),
+        );
+        assert!(!fence.has_seen_leader());
         assert!(fence.admit("a", 3));
         assert!(fence.admit("a", 5));
         assert!(!fence.admit("a", 4));
@@ -435,6 +456,6 @@ mod tests {
         assert!(fence.is_behind("a", 6));
         assert!(!fence.is_behind("a", 5) && !fence.is_behind("b", 6));
         assert!(fence.admit("b", 1));
-        assert!(fence.was_here_before());
+        assert!(fence.has_seen_leader());
     }
 }

@@ -15,11 +15,11 @@ use tokio::task::JoinHandle;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Request;
 
-use super::leader::{Fence, Leader};
+use super::leader::{AgentLeaderConnection, LeaderFence};
 use super::network;
-use super::relay::{self, Relay};
+use super::relay::{self, AgentRelay};
 use crate::containerizer::supervisor::provision::Provisioner;
-use crate::core::Input;
+use crate::core::AgentInput;
 
 /// How many messages may be queued for a slow master. Beyond that the connection is closed, and
 /// re-registration restores what was lost.
@@ -27,7 +27,7 @@ const QUEUE_LEN: usize = 8192;
 
 /// A connection, or a connection attempt.
 #[derive(Debug)]
-pub(in super::super) struct Link {
+pub(in super::super) struct MasterLink {
     pub(in super::super) session: u64,
     outgoing: mpsc::Sender<allot::AgentMessage>,
     /// The queued bytes of executor messages, which are best effort.
@@ -50,23 +50,23 @@ fn unreliable_len(message: &allot::AgentMessage) -> Option<usize> {
 
 /// The send queue is full, because the master is too slow or unreachable.
 #[derive(Debug)]
-pub(in super::super) struct Full;
+pub(in super::super) struct LinkQueueFull;
 
-impl Link {
+impl MasterLink {
     /// Starts connecting. The connection's events are sent to `inputs`.
     pub(in super::super) fn open(
         session: u64,
         url: String,
-        (fence, relay): (Fence, Arc<Relay>),
+        (fence, relay): (LeaderFence, Arc<AgentRelay>),
         (host, provisioner): (watch::Receiver<allot::HostReport>, Provisioner),
-        inputs: mpsc::Sender<Input>,
+        inputs: mpsc::Sender<AgentInput>,
     ) -> Self {
         let (outgoing, queue) = mpsc::channel(QUEUE_LEN);
         let leaving = Arc::new(AtomicBool::new(false));
-        let left = Arc::clone(&leaving);
+        let is_leaving = Arc::clone(&leaving);
         let unreliable = Arc::new(AtomicUsize::new(0));
-        let gone = Arc::clone(&unreliable);
-        let reports = Reports {
+        let queued_bytes = Arc::clone(&unreliable);
+        let reports = HostReportForwarder {
             host,
             provisioner,
             outgoing: outgoing.downgrade(),
@@ -74,32 +74,41 @@ impl Link {
         let task = tokio::spawn(async move {
             // The master that is reached may differ from the configured one.
             let mut at = url;
-            let ways = (&fence, &*relay);
-            match run(session, &mut at, ways, (queue, gone), reports, &inputs).await {
+            let fence_and_relay = (&fence, &*relay);
+            match run(
+                session,
+                &mut at,
+                fence_and_relay,
+                (queue, queued_bytes),
+                reports,
+                &inputs,
+            )
+            .await
+            {
                 Ok(()) => tracing::info!(url = %at, "the master closed the connection"),
-                Err(_) if left.load(Ordering::Relaxed) => {}
-                Err(Broken::Unreachable(error)) => tracing::warn!(
+                Err(_) if is_leaving.load(Ordering::Relaxed) => {}
+                Err(MasterLinkError::Unreachable(error)) => tracing::warn!(
                     url = %at,
                     %error,
                     "no connection to the master; check that it is running and its address is \
                      correct; retrying"
                 ),
-                Err(Broken::Unauthenticated(message)) => {
+                Err(MasterLinkError::Unauthenticated(message)) => {
                     let error = &message;
                     tracing::warn!(url = %at, %error, "no connection to the master, which rejects this agent's credentials");
-                    let _ = inputs.send(Input::Unauthenticated { message }).await;
+                    let _ = inputs.send(AgentInput::Unauthenticated { message }).await;
                 }
-                Err(Broken::Elsewhere(answer)) => {
+                Err(MasterLinkError::Redirected(answer)) => {
                     tracing::info!(url = %at, %answer, "another master was elected; connecting to it");
                 }
-                Err(Broken::Lost(error)) => tracing::warn!(
+                Err(MasterLinkError::Lost(error)) => tracing::warn!(
                     url = %at,
                     %error,
                     "lost the connection to the master; retrying"
                 ),
             }
             // Sending fails only when the agent is stopping.
-            let _ = inputs.send(Input::Disconnected { session }).await;
+            let _ = inputs.send(AgentInput::Disconnected { session }).await;
         });
         Self {
             session,
@@ -110,7 +119,7 @@ impl Link {
         }
     }
 
-    pub(in super::super) fn send(&self, message: allot::AgentMessage) -> Result<(), Full> {
+    pub(in super::super) fn send(&self, message: allot::AgentMessage) -> Result<(), LinkQueueFull> {
         if let Some(len) = unreliable_len(&message) {
             // An executor that sends too much must not cause the agent to lose its connection.
             let waiting = self.unreliable.load(Ordering::Relaxed);
@@ -124,7 +133,7 @@ impl Link {
             }
             self.unreliable.fetch_add(len, Ordering::Relaxed);
         }
-        self.outgoing.try_send(message).map_err(|_| Full)
+        self.outgoing.try_send(message).map_err(|_| LinkQueueFull)
     }
 
     /// From now on the end of the stream is expected.
@@ -133,7 +142,7 @@ impl Link {
     }
 
     /// Drops the connection at once.
-    pub(in super::super) fn cut(self) {
+    pub(in super::super) fn abort(self) {
         self.task.abort();
     }
 
@@ -154,14 +163,14 @@ impl Link {
 
 /// Forwards host reports to the master.
 #[derive(Debug)]
-struct Reports {
+struct HostReportForwarder {
     host: watch::Receiver<allot::HostReport>,
     provisioner: Provisioner,
     /// Weak, because the stream ends when the link drops its sender.
     outgoing: mpsc::WeakSender<allot::AgentMessage>,
 }
 
-impl Reports {
+impl HostReportForwarder {
     async fn forward(mut self) {
         while self.host.changed().await.is_ok()
             && let Some(outgoing) = self.outgoing.upgrade()
@@ -177,11 +186,11 @@ impl Reports {
 
 /// How a connection ended.
 #[derive(Debug)]
-enum Broken {
+enum MasterLinkError {
     /// The connection failed before the master answered.
     Unreachable(String),
     /// The expected successor rejected the connection, because another master leads.
-    Elsewhere(String),
+    Redirected(String),
     /// The leader rejected the agent's credentials.
     Unauthenticated(String),
     /// An established connection was lost.
@@ -191,30 +200,30 @@ enum Broken {
 async fn run(
     session: u64,
     at: &mut String,
-    (fence, relay): (&Fence, &Relay),
+    (fence, relay): (&LeaderFence, &AgentRelay),
     (queue, unreliable): (mpsc::Receiver<allot::AgentMessage>, Arc<AtomicUsize>),
-    mut reports: Reports,
-    inputs: &mpsc::Sender<Input>,
-) -> Result<(), Broken> {
-    let leader = Leader::find(at, fence).await;
-    let leader = leader.map_err(|error| Broken::Unreachable(error.to_string()))?;
+    mut reports: HostReportForwarder,
+    inputs: &mpsc::Sender<AgentInput>,
+) -> Result<(), MasterLinkError> {
+    let leader = AgentLeaderConnection::find(at, fence).await;
+    let leader = leader.map_err(|error| MasterLinkError::Unreachable(error.to_string()))?;
     at.clone_from(&leader.url);
     let mut client =
         AgentClient::new(leader.channel.clone()).max_decoding_message_size(MESSAGE_LEN_MAX);
     let refused = |status: tonic::Status| {
         let text = status_text(&status);
-        if leader.names_another(&status) {
-            Broken::Elsewhere(text)
+        if leader.record_redirect(&status) {
+            MasterLinkError::Redirected(text)
         } else if status.code() == tonic::Code::Unauthenticated {
-            Broken::Unauthenticated(text)
+            MasterLinkError::Unauthenticated(text)
         } else {
-            Broken::Unreachable(text)
+            MasterLinkError::Unreachable(text)
         }
     };
     let opened = relay.open(&leader).await.map_err(refused)?;
     let relay_url = opened.as_ref().map(|opened| opened.url.clone());
     // The core answers with `register`, which has to be under way before the master replies.
-    let _ = inputs.send(Input::Connected { session }).await;
+    let _ = inputs.send(AgentInput::Connected { session }).await;
     reports.host.mark_unchanged();
     let host = reports.host.clone();
     let queue = ReceiverStream::new(queue).map(move |mut message| {
@@ -238,12 +247,12 @@ async fn run(
         message
     });
     let mut request = Request::new(queue);
-    leader.introduce(request.metadata_mut());
+    leader.add_metadata(request.metadata_mut());
     let response = client.connect(request).await.map_err(refused)?;
-    leader.accepted(response.metadata());
+    leader.on_accepted(response.metadata());
     let (registered, is_registered) = tokio::sync::oneshot::channel();
-    let (table, updates) = mpsc::channel(network::UPDATES_WAITING);
-    let beside = async {
+    let (table, updates) = mpsc::channel(network::UPDATE_QUEUE_LEN);
+    let background = async {
         if is_registered.await.is_ok() {
             let (provisioner, outgoing) = (reports.provisioner.clone(), reports.outgoing.clone());
             let network = network::follow(provisioner, updates, outgoing);
@@ -264,31 +273,34 @@ async fn run(
     };
     tokio::select! {
         ended = receive(session, &leader, response.into_inner(), registered, (inputs, &table)) => ended,
-        reason = relayed => Err(Broken::Lost(reason)),
-        never = beside => never,
+        reason = relayed => Err(MasterLinkError::Lost(reason)),
+        never = background => never,
     }
 }
 
 /// Forwards the master's messages to the event loop until the stream ends.
 async fn receive(
     session: u64,
-    leader: &Leader,
+    leader: &AgentLeaderConnection,
     mut messages: tonic::Streaming<allot::MasterMessage>,
     registered: tokio::sync::oneshot::Sender<()>,
-    (inputs, table): (&mpsc::Sender<Input>, &mpsc::Sender<allot::NetworkUpdate>),
-) -> Result<(), Broken> {
+    (inputs, table): (
+        &mpsc::Sender<AgentInput>,
+        &mpsc::Sender<allot::NetworkUpdate>,
+    ),
+) -> Result<(), MasterLinkError> {
     let mut registered = Some(registered);
     while let Some(message) = messages
         .message()
         .await
-        .map_err(|status| Broken::Lost(status_text(&status)))?
+        .map_err(|status| MasterLinkError::Lost(status_text(&status)))?
     {
-        if !leader.may_say(message.term) {
+        if !leader.accepts_term(message.term) {
             let reason = "it is a stale leader: another master was elected";
-            return Err(Broken::Lost(reason.to_owned()));
+            return Err(MasterLinkError::Lost(reason.to_owned()));
         }
         if let Some(allot::master_message::Message::Registered(_)) = &message.message {
-            leader.registered();
+            leader.on_registered();
             if let Some(registered) = registered.take() {
                 let _ = registered.send(());
             }
@@ -297,7 +309,7 @@ async fn receive(
             let _ = table.send(update).await;
             continue;
         }
-        let _ = inputs.send(Input::Master { session, message }).await;
+        let _ = inputs.send(AgentInput::Master { session, message }).await;
     }
     Ok(())
 }

@@ -7,7 +7,7 @@ use tokio::sync::mpsc;
 use crate::containerizer::supervisor::provision::Provisioner;
 
 /// Updates that may wait to be applied; with more, the agent stops reading from the master.
-pub(super) const UPDATES_WAITING: usize = 256;
+pub(super) const UPDATE_QUEUE_LEN: usize = 256;
 
 /// Runs while the agent is registered. The sender is weak, because the stream ends when the link
 /// drops its own.
@@ -21,29 +21,29 @@ pub(super) async fn follow(
     reports.mark_changed();
     let mut received = Vec::new();
     loop {
-        let said = tokio::select! {
+        let outgoing_message = tokio::select! {
             biased;
             changed = reports.changed() => {
                 changed.ok()?;
                 Said::Network(reports.borrow_and_update().clone())
             }
-            n = updates.recv_many(&mut received, UPDATES_WAITING) => {
+            n = updates.recv_many(&mut received, UPDATE_QUEUE_LEN) => {
                 if n == 0 {
                     return None;
                 }
-                let Some((whole, revision)) = take_whole(&mut received) else { continue };
+                let Some((whole, revision)) = take_complete(&mut received) else { continue };
                 networks.follow(whole).await;
                 Said::NetworkApplied(NetworkApplied { revision })
             }
         };
-        let message = Some(said);
+        let message = Some(outgoing_message);
         let sender = outgoing.upgrade()?;
         sender.send(AgentMessage { message }).await.ok()?;
     }
 }
 
 /// Takes the updates whose last part has arrived, each as one message, with the latest revision.
-fn take_whole(received: &mut Vec<NetworkUpdate>) -> Option<(Vec<NetworkUpdate>, u64)> {
+fn take_complete(received: &mut Vec<NetworkUpdate>) -> Option<(Vec<NetworkUpdate>, u64)> {
     let last = received.iter().rposition(|part| !part.more())?;
     let revision = received[last].revision;
     let mut whole: Vec<NetworkUpdate> = Vec::new();
@@ -82,10 +82,10 @@ mod tests {
             ..NetworkUpdate::default()
         };
         let mut received = vec![part(1, true, "a"), part(1, false, "b"), part(2, true, "c")];
-        let (whole, revision) = take_whole(&mut received).unwrap();
+        let (whole, revision) = take_complete(&mut received).unwrap();
         assert_eq!((whole.len(), revision), (1, 1));
         assert_eq!(whole[0].removed_endpoints, ["a", "b"]);
-        assert_eq!(take_whole(&mut received), None);
+        assert_eq!(take_complete(&mut received), None);
         assert_eq!(received, [part(2, true, "c")]);
     }
 }

@@ -13,7 +13,7 @@ use allotment_proto::allot::relay_event::Event;
 use allotment_proto::allot::{Register, RelayData, RelayEvent, RelayRequest};
 use allotment_proto::pools;
 use allotment_security::incoming::PeerSocket;
-use allotment_security::{Credentials, Incoming, Kind};
+use allotment_security::{Credentials, Incoming, PrincipalKind};
 use axum::Router;
 use axum::extract::{ConnectInfo, Request};
 use bytes::BytesMut;
@@ -23,7 +23,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
-use super::leader::Leader;
+use super::leader::AgentLeaderConnection;
 use super::link::{describe, status_text};
 use crate::{Attributes, RelayMode};
 
@@ -34,7 +34,7 @@ const CHUNK_LEN: usize = 32 * 1024;
 
 /// The relay state that persists across sessions.
 #[derive(Debug)]
-pub(in super::super) struct Relay {
+pub(in super::super) struct AgentRelay {
     mode: RelayMode,
     direct_url: String,
     /// The value by which the leader recognizes this agent at `direct_url`.
@@ -49,12 +49,12 @@ pub(in super::super) struct Relay {
 
 /// A port on the leader that is relayed to this agent.
 #[derive(Debug)]
-pub(super) struct Opened {
+pub(super) struct OpenRelay {
     pub(super) url: String,
     events: Streaming<RelayEvent>,
 }
 
-impl Relay {
+impl AgentRelay {
     pub(in super::super) fn new(
         mode: RelayMode,
         (direct_url, probe): (String, String),
@@ -73,7 +73,10 @@ impl Relay {
     }
 
     /// Asks the leader for a port. `None`: the agent registers with its own URL.
-    pub(super) async fn open(&self, leader: &Leader) -> Result<Option<Opened>, Status> {
+    pub(super) async fn open(
+        &self,
+        leader: &AgentLeaderConnection,
+    ) -> Result<Option<OpenRelay>, Status> {
         if self.mode == RelayMode::Never || self.is_reachable.load(Ordering::Relaxed) {
             return Ok(None);
         }
@@ -83,7 +86,7 @@ impl Relay {
             probe: is_auto.then(|| self.probe.clone()),
             preferred_port: Some(self.port.load(Ordering::Relaxed)).filter(|port| *port != 0),
         });
-        leader.introduce(request.metadata_mut());
+        leader.add_metadata(request.metadata_mut());
         let mut events = match RelayClient::new(leader.channel.clone())
             .listen(request)
             .await
@@ -112,7 +115,7 @@ impl Relay {
                 if let Some(reason) = first.reason.filter(|_| before == 0) {
                     tracing::warn!("{reason}; clients reach this agent through the relay at {url}");
                 }
-                Ok(Some(Opened { url, events }))
+                Ok(Some(OpenRelay { url, events }))
             }
             Some(Event::Reachable(_)) => {
                 self.is_reachable.store(true, Ordering::Relaxed);
@@ -126,7 +129,7 @@ impl Relay {
 
     /// Serves the relay's connections until it closes, and returns the reason. Connections that are
     /// already open continue.
-    pub(super) async fn serve(&self, leader: &str, mut opened: Opened) -> String {
+    pub(super) async fn serve(&self, leader: &str, mut opened: OpenRelay) -> String {
         // A port of its own, so that every request on it is known to be relayed.
         let bound = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await;
         let (local, listener) = match bound.and_then(|it| Ok((it.local_addr()?, it))) {
@@ -144,7 +147,9 @@ impl Relay {
                 Ok(Some(Some(Event::Connection(id)))) => {
                     let (credentials, leader) = (self.credentials.clone(), leader.to_owned());
                     tokio::spawn(async move {
-                        if let Err(error) = carry(&credentials, &leader, id, local).await {
+                        if let Err(error) =
+                            forward_connection(&credentials, &leader, id, local).await
+                        {
                             let error = describe(&*error);
                             tracing::debug!(%error, "a relayed connection broke");
                         }
@@ -188,14 +193,16 @@ async fn as_remote(mut request: Request) -> Request {
 
 /// Copies bytes between the leader and the local server. Each call has its own TCP connection, so
 /// that a slow client delays neither other clients nor the agent's session.
-async fn carry(
+async fn forward_connection(
     credentials: &Credentials,
     leader: &str,
     connection: String,
     local: SocketAddr,
 ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
     let endpoint = endpoint(leader, CONNECT_TIMEOUT, KEEPALIVE)?;
-    let channel = credentials.connect(&endpoint, Kind::Master).await?;
+    let channel = credentials
+        .connect(&endpoint, PrincipalKind::Master)
+        .await?;
     let (outgoing, queue) = mpsc::channel(2);
     let first = RelayData {
         connection: Some(connection),
@@ -245,7 +252,7 @@ async fn carry(
 
 #[cfg(test)]
 mod tests {
-    use allotment_security::{Certified, Peer};
+    use allotment_security::{Peer, PeerCertificate};
 
     use super::*;
 
@@ -254,7 +261,7 @@ mod tests {
         let peer = Peer {
             address: "127.0.0.1:40000".parse().unwrap(),
             is_encrypted: false,
-            certified: Certified::Nobody,
+            certified: PeerCertificate::Nobody,
         };
         let mut request = Request::default();
         let inode = Some(7);

@@ -9,7 +9,7 @@ use std::time::Duration;
 use allotment_proto::allot::GetLeaderRequest;
 use allotment_proto::allot::masters_client::MastersClient;
 use allotment_security::credentials::Material;
-use allotment_security::{Credentials, Kind};
+use allotment_security::{Credentials, PrincipalKind};
 use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
 
@@ -19,22 +19,22 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Clones share the connection.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Standby(Arc<Mutex<Option<Open>>>);
+pub(super) struct StandbyConnection(Arc<Mutex<Option<StandbyChannel>>>);
 
 #[derive(Debug, Clone)]
-struct Open {
+struct StandbyChannel {
     channel: Channel,
     /// The credentials of the handshake.
     material: Material,
 }
 
-impl Open {
+impl StandbyChannel {
     fn is_current(&self, current: &Material) -> bool {
         self.material.chain == current.chain && self.material.roots == current.roots
     }
 }
 
-impl Standby {
+impl StandbyConnection {
     /// Keeps the connection open until cancelled. Returns at once without TLS, where connecting is
     /// cheap.
     pub(super) async fn keep(&self, credentials: &Credentials, successor: Endpoint) {
@@ -54,7 +54,7 @@ impl Standby {
         is_usable.then_some(open.channel)
     }
 
-    fn slot(&self) -> MutexGuard<'_, Option<Open>> {
+    fn slot(&self) -> MutexGuard<'_, Option<StandbyChannel>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -66,8 +66,10 @@ impl Standby {
         let open = match open.filter(|open| open.is_current(&material)) {
             Some(open) => responds(open.channel.clone()).await.then_some(open),
             None => {
-                let connected = credentials.connect(successor, Kind::Master).await;
-                connected.ok().map(|channel| Open { channel, material })
+                let connected = credentials.connect(successor, PrincipalKind::Master).await;
+                connected
+                    .ok()
+                    .map(|channel| StandbyChannel { channel, material })
             }
         };
         *self.slot() = open;
@@ -104,7 +106,7 @@ mod tests {
         Timestamp::from_secs(std::time::UNIX_EPOCH.elapsed().unwrap().as_secs())
     }
 
-    fn issue(authority: &Authority, kind: Kind) -> Material {
+    fn issue(authority: &Authority, kind: PrincipalKind) -> Material {
         let key = Key::make().unwrap();
         let identity = Identity {
             cluster: "c".to_owned(),
@@ -129,7 +131,7 @@ mod tests {
     async fn successor(authority: &Authority) -> (Endpoint, Arc<AtomicUsize>) {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
-        let credentials = Credentials::new(issue(authority, Kind::Master)).unwrap();
+        let credentials = Credentials::new(issue(authority, PrincipalKind::Master)).unwrap();
         let n_accepted = Arc::new(AtomicUsize::new(0));
         let counter = Arc::clone(&n_accepted);
         let incoming = Incoming::new(listener, credentials).inspect(move |_| {
@@ -144,8 +146,8 @@ mod tests {
     async fn one_handshake_serves_every_refresh_and_the_failover() {
         let authority = Authority::make(now()).unwrap();
         let (endpoint, n_accepted) = successor(&authority).await;
-        let agent = Credentials::new(issue(&authority, Kind::Agent)).unwrap();
-        let standby = Standby::default();
+        let agent = Credentials::new(issue(&authority, PrincipalKind::Agent)).unwrap();
+        let standby = StandbyConnection::default();
         standby.refresh(&agent, &endpoint).await;
         standby.refresh(&agent, &endpoint).await;
         assert!(responds(standby.take(&agent).unwrap()).await);
@@ -156,8 +158,8 @@ mod tests {
     async fn a_connection_with_outdated_credentials_is_not_used() {
         let authority = Authority::make(now()).unwrap();
         let (endpoint, _) = successor(&authority).await;
-        let first = issue(&authority, Kind::Agent);
-        let renewed = issue(&authority, Kind::Agent);
+        let first = issue(&authority, PrincipalKind::Agent);
+        let renewed = issue(&authority, PrincipalKind::Agent);
         let other_ca = Material {
             roots: vec![Authority::make(now()).unwrap().certificate().clone()],
             ..first.clone()
@@ -167,7 +169,10 @@ mod tests {
             ..first.clone()
         };
         for later in [renewed, other_ca, due] {
-            let (agent, standby) = (Credentials::new(first.clone()).unwrap(), Standby::default());
+            let (agent, standby) = (
+                Credentials::new(first.clone()).unwrap(),
+                StandbyConnection::default(),
+            );
             standby.refresh(&agent, &endpoint).await;
             assert!(standby.slot().is_some());
             agent.install(later).unwrap();
@@ -178,7 +183,7 @@ mod tests {
     #[tokio::test]
     async fn a_plaintext_agent_keeps_no_connection() {
         let (endpoint, _) = successor(&Authority::make(now()).unwrap()).await;
-        let (agent, standby) = (Credentials::none(), Standby::default());
+        let (agent, standby) = (Credentials::none(), StandbyConnection::default());
         assert!(standby.keep(&agent, endpoint).now_or_never().is_some());
         assert!(standby.slot().is_none());
     }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use allotment_client::guard::AuthContext;
 use allotment_client::mesos::{Codec, Failure, process};
-use allotment_images::Name;
+use allotment_images::ImageReference;
 use allotment_proto::agent::call::Type;
 use allotment_proto::agent::{Call, Response as Answer, call, response};
 use allotment_security::{Object, Right};
@@ -20,29 +20,29 @@ use axum::routing::post;
 use axum::{Extension, Router};
 
 use super::super::guard::{audited, may_run_as};
-use super::containers::{self, Accepted};
-use super::statistics::Wanted;
-use super::view::View;
-use super::{Operator, blocking, internal, required, sandboxes};
+use super::containers::{self, AcceptedEncoding};
+use super::statistics::ContainerSelection;
+use super::view::AuthorizedAgentView;
+use super::{AgentOperatorApi, blocking, internal, required, sandboxes};
 
-pub(super) fn routes() -> Router<Arc<Operator>> {
+pub(super) fn routes() -> Router<Arc<AgentOperatorApi>> {
     Router::new().route("/api/v1", post(serve))
 }
 
 async fn serve(
-    State(operator): State<Arc<Operator>>,
-    Extension(door): Extension<AuthContext>,
+    State(operator): State<Arc<AgentOperatorApi>>,
+    Extension(auth): Extension<AuthContext>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Failure> {
     if containers::is_stream(&headers) {
-        door.about(Type::AttachContainerInput.as_str_name());
-        may_use_containers(&door).await?;
+        auth.about(Type::AttachContainerInput.as_str_name());
+        may_use_containers(&auth).await?;
         let attached = containers::attach_input(&operator.sessions, &headers, body);
         return Ok(audited(attached.await));
     }
     let codec = Codec::of_request(&headers)?;
-    let accepted = Accepted::of(&headers)?;
+    let accepted = AcceptedEncoding::of(&headers)?;
     let call: Call = codec.read(body).await?;
     let kind = call.r#type();
     match kind {
@@ -56,27 +56,28 @@ async fn serve(
         | Type::GetContainers
         | Type::GetOperations
         | Type::GetResourceProviders => {
-            Ok(accepted.codec.respond(&read(&operator, &door, call).await?))
+            Ok(accepted.codec.respond(&read(&operator, &auth, call).await?))
         }
         Type::GetState
         | Type::GetFrameworks
         | Type::GetExecutors
         | Type::GetTasks
         | Type::GetAgent => {
-            let respond = move |view: View| accepted.codec.respond(&listed(kind, &view));
-            operator.with_view(&door, respond).await
+            let respond =
+                move |view: AuthorizedAgentView| accepted.codec.respond(&listed(kind, &view));
+            operator.with_view(&auth, respond).await
         }
         Type::SetLoggingLevel => {
-            door.about(kind.as_str_name());
-            door.may_in(Right::Operate, Object::Cluster).await?;
+            auth.about(kind.as_str_name());
+            auth.may_in(Right::Operate, Object::Cluster).await?;
             let set = required(call.set_logging_level, "set_logging_level");
             Ok(audited(set.and_then(|set| {
                 process::set_logging_level(set.level, set.duration)
             })))
         }
         Type::PruneImages => {
-            door.about(kind.as_str_name());
-            door.may_in(Right::Operate, Object::Cluster).await?;
+            auth.about(kind.as_str_name());
+            auth.may_in(Right::Operate, Object::Cluster).await?;
             let pruned = prune_images(&operator, call.prune_images.unwrap_or_default());
             Ok(audited(pruned.await))
         }
@@ -91,8 +92,8 @@ async fn serve(
         | Type::WaitContainer
         | Type::KillContainer
         | Type::RemoveContainer => {
-            door.about(kind.as_str_name());
-            may_use_containers(&door).await?;
+            auth.about(kind.as_str_name());
+            may_use_containers(&auth).await?;
             Ok(audited(
                 containers::serve(&operator.sessions, call, accepted).await,
             ))
@@ -119,13 +120,17 @@ pub(super) fn unsupported() -> Failure {
 }
 
 /// Container calls can run commands in any task, as any user.
-async fn may_use_containers(door: &AuthContext) -> Result<(), Failure> {
-    door.may_in(Right::Run, Object::Cluster).await?;
-    Ok(may_run_as(door, "*").await?)
+async fn may_use_containers(auth: &AuthContext) -> Result<(), Failure> {
+    auth.may_in(Right::Run, Object::Cluster).await?;
+    Ok(may_run_as(auth, "*").await?)
 }
 
-/// Answers the reads that need no [`View`].
-async fn read(operator: &Operator, door: &AuthContext, call: Call) -> Result<Answer, Failure> {
+/// Answers the reads that need no [`AuthorizedAgentView`].
+async fn read(
+    operator: &AgentOperatorApi,
+    auth: &AuthContext,
+    call: Call,
+) -> Result<Answer, Failure> {
     let mut answer = Answer::default();
     let work_dir = &operator.process.work_dir;
     let kind = match call.r#type() {
@@ -135,7 +140,7 @@ async fn read(operator: &Operator, door: &AuthContext, call: Call) -> Result<Ans
             response::Type::GetHealth
         }
         Type::GetFlags => {
-            door.may_in(Right::View, Object::Cluster).await?;
+            auth.may_in(Right::View, Object::Cluster).await?;
             let flags = operator.process.flags.clone();
             answer.get_flags = Some(response::GetFlags { flags });
             response::Type::GetFlags
@@ -157,27 +162,27 @@ async fn read(operator: &Operator, door: &AuthContext, call: Call) -> Result<Ans
         }
         Type::ListFiles => {
             let path = required(call.list_files, "list_files")?.path;
-            let found = sandboxes::find(door, work_dir, &path).await?;
+            let found = sandboxes::find(auth, work_dir, &path).await?;
             let file_infos = blocking(move || found.list(&path)).await?;
             answer.list_files = Some(response::ListFiles { file_infos });
             response::Type::ListFiles
         }
         Type::ReadFile => {
             let read = required(call.read_file, "read_file")?;
-            let found = sandboxes::find(door, work_dir, &read.path).await?;
+            let found = sandboxes::find(auth, work_dir, &read.path).await?;
             let (size, data) = blocking(move || found.read(read.offset, read.length)).await?;
             let data = data.into();
             answer.read_file = Some(response::ReadFile { size, data });
             response::Type::ReadFile
         }
         Type::GetContainers => {
-            let asked = call.get_containers.unwrap_or_default();
-            let wanted = Wanted {
-                nested: asked.show_nested(),
-                standalone: asked.show_standalone(),
+            let options = call.get_containers.unwrap_or_default();
+            let wanted = ContainerSelection {
+                nested: options.show_nested(),
+                standalone: options.show_standalone(),
                 id: None,
             };
-            let measured = operator.measure(door, wanted).await?.into_iter();
+            let measured = operator.measure(auth, wanted).await?.into_iter();
             let containers = measured.map(|measured| measured.container).collect();
             answer.get_containers = Some(response::GetContainers { containers });
             response::Type::GetContainers
@@ -197,8 +202,8 @@ async fn read(operator: &Operator, door: &AuthContext, call: Call) -> Result<Ans
     Ok(answer)
 }
 
-/// Answers the reads of a [`View`].
-fn listed(kind: Type, view: &View) -> Answer {
+/// Answers the reads of a [`AuthorizedAgentView`].
+fn listed(kind: Type, view: &AuthorizedAgentView) -> Answer {
     let mut answer = Answer::default();
     let kind = match kind {
         Type::GetFrameworks => {
@@ -232,14 +237,17 @@ fn listed(kind: Type, view: &View) -> Answer {
 }
 
 /// Deletes the images that no container uses and that are not excluded.
-async fn prune_images(operator: &Operator, prune: call::PruneImages) -> Result<(), Failure> {
+async fn prune_images(
+    operator: &AgentOperatorApi,
+    prune: call::PruneImages,
+) -> Result<(), Failure> {
     let store = Arc::clone(operator.images.store());
     blocking(move || {
         let mut kept = BTreeSet::new();
         for (i, image) in prune.excluded_images.iter().enumerate() {
             let field = format!("prune_images.excluded_images[{i}].docker");
             let given = &required(image.docker.as_ref(), &field)?.name;
-            let name: Name = given.parse().map_err(|error| {
+            let name: ImageReference = given.parse().map_err(|error| {
                 Failure::bad_request(format!("field `{field}.name` is invalid: {error}"))
             })?;
             let found = store.find(&name.to_string()).or_else(|| store.find(given));

@@ -7,17 +7,17 @@ use allotment_proto::agent::call::{Type, attach_container_input};
 use allotment_proto::agent::{Call, Response as Answer, response};
 use allotment_proto::mesos::task_status::Reason;
 use allotment_proto::mesos::{self, TaskState};
-use allotment_proto::recordio::Reader;
+use allotment_proto::recordio::RecordIoReader;
 use axum::body::{Body, BodyDataStream};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use futures_util::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::input::Attached;
+use super::input::AttachedInput;
 use super::required;
-use super::sessions::{Pieces, Sessions};
-use crate::core::{Done, NestedEnd};
+use super::sessions::{MesosSessions, ProcessIoReceiver};
+use crate::core::{NestedCommandResult, NestedEnd};
 
 const RECORDIO: &str = "application/recordio";
 const MESSAGE_CONTENT_TYPE: &str = "message-content-type";
@@ -27,13 +27,13 @@ const RECORD_MAX: usize = 1 << 20;
 
 /// The encoding that the caller wants for the response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Accepted {
+pub(super) struct AcceptedEncoding {
     pub(super) codec: Codec,
     /// A stream's `Content-Type` is RecordIO.
     recordio: bool,
 }
 
-impl Accepted {
+impl AcceptedEncoding {
     pub(super) fn of(headers: &HeaderMap) -> Result<Self, Failure> {
         let recordio = headers.get_all(header::ACCEPT).iter().any(names_recordio);
         let codec = if recordio {
@@ -46,7 +46,7 @@ impl Accepted {
         Ok(Self { codec, recordio })
     }
 
-    fn stream(self, pieces: Pieces) -> Response {
+    fn stream(self, pieces: ProcessIoReceiver) -> Response {
         let Self { codec, recordio } = self;
         let mut response = codec.stream(ReceiverStream::new(pieces).map(move |p| codec.record(&p)));
         let headers = response.headers_mut();
@@ -75,9 +75,9 @@ fn names_recordio(value: &HeaderValue) -> bool {
 
 /// Answers a container call that came in a body of its own.
 pub(super) async fn serve(
-    sessions: &Sessions,
+    sessions: &MesosSessions,
     call: Call,
-    accepted: Accepted,
+    accepted: AcceptedEncoding,
 ) -> Result<Response, Failure> {
     match call.r#type() {
         Type::LaunchNestedContainer => {
@@ -85,7 +85,7 @@ pub(super) async fn serve(
             let command = required(launch.command, "launch_nested_container.command")?;
             let (id, container) = (&launch.container_id, launch.container.as_ref());
             sessions
-                .launch_alone(id, &command, container)
+                .launch_detached(id, &command, container)
                 .await
                 .map(launched)
         }
@@ -103,7 +103,7 @@ pub(super) async fn serve(
             }
             let (id, container) = (&launch.container_id, launch.container.as_ref());
             sessions
-                .launch_alone(id, &command, container)
+                .launch_detached(id, &command, container)
                 .await
                 .map(launched)
         }
@@ -177,10 +177,10 @@ fn done((): ()) -> Response {
     StatusCode::OK.into_response()
 }
 
-fn launched(done: Done) -> Response {
+fn launched(done: NestedCommandResult) -> Response {
     match done {
-        Done::Now => StatusCode::OK,
-        Done::Already => StatusCode::ACCEPTED,
+        NestedCommandResult::Accepted => StatusCode::OK,
+        NestedCommandResult::AlreadyDone => StatusCode::ACCEPTED,
     }
     .into_response()
 }
@@ -192,14 +192,16 @@ fn ended(end: NestedEnd) -> response::WaitContainer {
             .message
             .is_some()
             .then_some(TaskState::TaskFailed.into()),
-        reason: end.refused.then_some(Reason::ContainerLaunchFailed.into()),
+        reason: end
+            .failed_to_start
+            .then_some(Reason::ContainerLaunchFailed.into()),
         message: end.message,
     }
 }
 
 /// `ATTACH_CONTAINER_INPUT`: feeds a session with the records of the request's body.
 pub(super) async fn attach_input(
-    sessions: &Sessions,
+    sessions: &MesosSessions,
     headers: &HeaderMap,
     body: Body,
 ) -> Result<(), Failure> {
@@ -207,9 +209,9 @@ pub(super) async fn attach_input(
         .get(MESSAGE_CONTENT_TYPE)
         .cloned()
         .ok_or_else(|| Failure::bad_request(format!("{RECORDIO} needs a Message-Content-Type")))?;
-    let mut records = Records {
+    let mut records = CallRecordReader {
         body: body.into_data_stream(),
-        reader: Reader::new(RECORD_MAX),
+        reader: RecordIoReader::new(RECORD_MAX),
         codec: Codec::of_request(&HeaderMap::from_iter([(header::CONTENT_TYPE, kind)]))?,
     };
     let first = records.next().await?;
@@ -217,14 +219,14 @@ pub(super) async fn attach_input(
         first.ok_or_else(|| Failure::bad_request("the stream ended before its first record"))?;
     let mut attached = sessions.attach_input(&container_of(first)?).await?;
     // Once the session ends, the rest of the body is not read.
-    let over = attached.watch();
+    let ended = attached.watch();
     tokio::select! {
         fed = feed(&mut records, &mut attached) => fed,
-        () = over => Ok(()),
+        () = ended => Ok(()),
     }
 }
 
-async fn feed(records: &mut Records, attached: &mut Attached) -> Result<(), Failure> {
+async fn feed(records: &mut CallRecordReader, attached: &mut AttachedInput) -> Result<(), Failure> {
     while let Some(call) = records.next().await? {
         let input = required(call.attach_container_input, "attach_container_input")?;
         if input.r#type() != attach_container_input::Type::ProcessIo {
@@ -232,7 +234,7 @@ async fn feed(records: &mut Records, attached: &mut Attached) -> Result<(), Fail
             return Err(Failure::bad_request(message));
         }
         let message = required(input.process_io, "attach_container_input.process_io")?;
-        attached.take(message).await?;
+        attached.forward(message).await?;
     }
     Ok(())
 }
@@ -248,13 +250,13 @@ fn container_of(first: Call) -> Result<mesos::ContainerId, Failure> {
 }
 
 /// Decodes the calls in a RecordIO request body.
-struct Records {
+struct CallRecordReader {
     body: BodyDataStream,
-    reader: Reader,
+    reader: RecordIoReader,
     codec: Codec,
 }
 
-impl Records {
+impl CallRecordReader {
     async fn next(&mut self) -> Result<Option<Call>, Failure> {
         loop {
             let record = self.reader.take();
@@ -288,6 +290,9 @@ mod tests {
         headers.append(header::ACCEPT, HeaderValue::from_static(RECORDIO));
         headers.append(MESSAGE_ACCEPT, HeaderValue::from_static(codec.media_type()));
         let recordio = true;
-        assert_eq!(Accepted::of(&headers), Ok(Accepted { codec, recordio }));
+        assert_eq!(
+            AcceptedEncoding::of(&headers),
+            Ok(AcceptedEncoding { codec, recordio })
+        );
     }
 }

@@ -13,18 +13,21 @@ use futures_util::stream;
 use tokio::sync::mpsc;
 
 use super::super::executors::{CallError, ExecutorService};
-use super::super::query::Query;
-use super::tokenless::Tokenless;
-use crate::core::CallRefusal;
+use super::super::query::AgentQuery;
+use super::tokenless::TokenlessAuthenticator;
+use crate::core::ExecutorCallError;
 
-pub(in super::super) fn router(service: ExecutorService, queries: mpsc::Sender<Query>) -> Router {
+pub(in super::super) fn router(
+    service: ExecutorService,
+    queries: mpsc::Sender<AgentQuery>,
+) -> Router {
     Router::new()
         .route("/api/v1/executor", post(executor))
-        .with_state((service, Tokenless::new(queries)))
+        .with_state((service, TokenlessAuthenticator::new(queries)))
 }
 
 async fn executor(
-    State((service, tokenless)): State<(ExecutorService, Tokenless)>,
+    State((service, tokenless)): State<(ExecutorService, TokenlessAuthenticator)>,
     ConnectInfo(socket): ConnectInfo<PeerSocket>,
     headers: HeaderMap,
     body: Body,
@@ -38,7 +41,7 @@ async fn executor(
 }
 
 async fn answer(
-    (service, tokenless): (&ExecutorService, &Tokenless),
+    (service, tokenless): (&ExecutorService, &TokenlessAuthenticator),
     socket: &PeerSocket,
     headers: &HeaderMap,
     body: Body,
@@ -47,7 +50,7 @@ async fn answer(
     let mut from = None;
     if token.is_none() && service.authenticate {
         let container = tokenless.container_of(socket).await?;
-        from = Some(container.ok_or_else(|| refused(CallRefusal::unauthenticated().into()))?);
+        from = Some(container.ok_or_else(|| refused(ExecutorCallError::unauthenticated().into()))?);
     }
     let call: Call = Codec::of_request(headers)?.read(body).await?;
     let codec = match call.r#type() {
@@ -83,10 +86,10 @@ fn refused(error: CallError) -> Failure {
     let status = match &error {
         CallError::Stopping => StatusCode::SERVICE_UNAVAILABLE,
         CallError::Refused(refusal) => match refusal {
-            CallRefusal::Unauthorized(_) => StatusCode::UNAUTHORIZED,
-            CallRefusal::Invalid(_) => StatusCode::BAD_REQUEST,
-            CallRefusal::Forbidden(_) => StatusCode::FORBIDDEN,
-            CallRefusal::TooMany(_) => StatusCode::TOO_MANY_REQUESTS,
+            ExecutorCallError::Unauthorized(_) => StatusCode::UNAUTHORIZED,
+            ExecutorCallError::Invalid(_) => StatusCode::BAD_REQUEST,
+            ExecutorCallError::Forbidden(_) => StatusCode::FORBIDDEN,
+            ExecutorCallError::TooMany(_) => StatusCode::TOO_MANY_REQUESTS,
         },
     };
     Failure::new(status, error.to_string())

@@ -18,12 +18,12 @@ use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
 
 use super::legacy::QueryString;
-use super::sandboxes::{Found, find, names};
-use super::{Operator, blocking};
+use super::sandboxes::{ResolvedSandboxPath, find, names};
+use super::{AgentOperatorApi, blocking};
 
 const CHUNK_LEN: usize = 64 * 1024;
 
-pub(super) fn routes() -> Router<Arc<Operator>> {
+pub(super) fn routes() -> Router<Arc<AgentOperatorApi>> {
     Router::new()
         .route("/files/browse", get(browse))
         .route("/files/read", get(read))
@@ -33,22 +33,22 @@ pub(super) fn routes() -> Router<Arc<Operator>> {
 
 /// The `path` parameter, and its resolved location if the caller may read it.
 async fn requested(
-    operator: &Operator,
-    door: &AuthContext,
+    operator: &AgentOperatorApi,
+    auth: &AuthContext,
     query: &Parameters,
-) -> Result<(String, Found), Failure> {
+) -> Result<(String, ResolvedSandboxPath), Failure> {
     let path = query.get("path").filter(|path| !path.is_empty());
     let path = path.ok_or_else(|| Failure::bad_request("Expecting 'path=value' in query."))?;
-    let found = find(door, &operator.process.work_dir, path).await?;
+    let found = find(auth, &operator.process.work_dir, path).await?;
     Ok((path.to_owned(), found))
 }
 
 async fn browse(
-    State(operator): State<Arc<Operator>>,
-    Extension(door): Extension<AuthContext>,
+    State(operator): State<Arc<AgentOperatorApi>>,
+    Extension(auth): Extension<AuthContext>,
     QueryString(query): QueryString,
 ) -> Result<Json<Value>, Failure> {
-    let (path, found) = requested(&operator, &door, &query).await?;
+    let (path, found) = requested(&operator, &auth, &query).await?;
     blocking(move || Ok(Json(found.list(&path)?.iter().map(entry).collect()))).await
 }
 
@@ -94,11 +94,11 @@ fn mode_text(mode: u32) -> String {
 
 /// Without `offset`, the response only has the file's size, as its `offset`.
 async fn read(
-    State(operator): State<Arc<Operator>>,
-    Extension(door): Extension<AuthContext>,
+    State(operator): State<Arc<AgentOperatorApi>>,
+    Extension(auth): Extension<AuthContext>,
     QueryString(query): QueryString,
 ) -> Result<Json<Value>, Failure> {
-    let (_, found) = requested(&operator, &door, &query).await?;
+    let (_, found) = requested(&operator, &auth, &query).await?;
     let bytes = |name: &str| match query.number::<i64>(name)? {
         None | Some(-1) => Ok(None),
         Some(n) => u64::try_from(n).map(Some).map_err(|_| {
@@ -128,12 +128,12 @@ fn whole_characters(mut bytes: Vec<u8>, offset: u64, size: u64) -> String {
 }
 
 async fn download(
-    State(operator): State<Arc<Operator>>,
-    Extension(door): Extension<AuthContext>,
+    State(operator): State<Arc<AgentOperatorApi>>,
+    Extension(auth): Extension<AuthContext>,
     QueryString(query): QueryString,
     headers: HeaderMap,
 ) -> Result<Response, Failure> {
-    let (path, found) = requested(&operator, &door, &query).await?;
+    let (path, found) = requested(&operator, &auth, &query).await?;
     let (file, size) = blocking(move || found.open()).await?;
     let name = path.rsplit('/').next().unwrap_or_default();
     let wanted = headers
@@ -152,7 +152,8 @@ async fn download(
         .chars()
         .filter(|c| !c.is_control() && *c != '"' && *c != '\\' && c.is_ascii())
         .collect();
-    let mut response = axum::body::Body::from_stream(pieces(file, first, length)).into_response();
+    let mut response =
+        axum::body::Body::from_stream(stream_chunks(file, first, length)).into_response();
     *response.status_mut() = status;
     let mut set = |name, value: String| {
         if let Ok(value) = value.parse() {
@@ -177,7 +178,7 @@ async fn download(
 }
 
 /// Streams part of a file in chunks, as fast as the client reads them.
-fn pieces(
+fn stream_chunks(
     file: fs::File,
     first: u64,
     length: u64,
@@ -233,7 +234,7 @@ fn range(text: &str, size: u64) -> Option<Option<(u64, u64)>> {
 /// Maps the virtual and the real path of every sandbox to the real one. Toil looks for a key that
 /// contains the agent's id, which only the real path has.
 async fn debug(
-    State(operator): State<Arc<Operator>>,
+    State(operator): State<Arc<AgentOperatorApi>>,
 ) -> Result<Json<BTreeMap<String, String>>, Failure> {
     let work_dir = operator.process.work_dir.clone();
     blocking(move || {
@@ -264,7 +265,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranges_are_read_as_http_says() {
+    fn ranges_follow_http() {
         assert_eq!(range("bytes=0-4", 10), Some(Some((0, 4))));
         assert_eq!(range("bytes=4-", 10), Some(Some((4, 9))));
         assert_eq!(range("bytes=-3", 10), Some(Some((7, 9))));
@@ -277,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn a_character_is_not_cut_while_more_is_to_come() {
+    fn a_character_is_not_split_while_more_data_follows() {
         let text = "aé".as_bytes().to_vec();
         let cut = text.get(..2).unwrap().to_vec();
         assert_eq!(whole_characters(cut.clone(), 0, 3), "a");

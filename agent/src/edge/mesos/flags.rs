@@ -3,13 +3,13 @@
 use allotment_client::mesos::process::{duration_text, flag};
 use allotment_proto::mesos::Flag;
 
-use crate::config::{Config, Isolator};
-use crate::core::Settings;
+use crate::config::{AgentConfig, Isolator};
+use crate::core::AgentCoreSettings;
 
 /// Only settings that Mesos has too. `isolators` are the active ones.
 pub(in super::super) fn of(
-    config: &Config,
-    settings: &Settings,
+    config: &AgentConfig,
+    settings: &AgentCoreSettings,
     isolators: &[Isolator],
 ) -> Vec<Flag> {
     let masters = config.masters.iter().filter_map(|url| {

@@ -6,41 +6,41 @@ use allotment_proto::agent::{ProcessIo, process_io};
 use allotment_proto::mesos;
 use tokio::sync::{OwnedMutexGuard, watch};
 
-use super::sessions::{Sessions, bad};
-use crate::containerizer::supervisor::exec::{SessionInput, WindowSize};
+use super::sessions::{MesosSessions, bad};
+use crate::containerizer::supervisor::exec::{SessionStdin, WindowSize};
 use crate::core::ContainerId;
 
 /// The input of a session or a task, which one connection holds at a time.
 #[derive(Debug)]
-pub(in super::super) struct Attached {
-    pub(super) input: Hold,
+pub(in super::super) struct AttachedInput {
+    pub(super) input: InputHandle,
     pub(super) status: watch::Receiver<Option<i32>>,
 }
 
 #[derive(Debug)]
-pub(super) enum Hold {
-    Session(OwnedMutexGuard<SessionInput>),
+pub(super) enum InputHandle {
+    Session(OwnedMutexGuard<SessionStdin>),
     Task {
-        input: SessionInput,
+        input: SessionStdin,
         /// Excludes other writers while it is held.
-        _typing: Typing,
+        _claim: TerminalInputClaim,
     },
 }
 
 /// A client's exclusive claim on the input of a task's terminal.
 #[derive(Debug)]
-pub(super) struct Typing {
-    pub(super) sessions: Sessions,
+pub(super) struct TerminalInputClaim {
+    pub(super) sessions: MesosSessions,
     pub(super) container: ContainerId,
 }
 
-impl Drop for Typing {
+impl Drop for TerminalInputClaim {
     fn drop(&mut self) {
-        self.sessions.end_typing(&self.container);
+        self.sessions.release_terminal(&self.container);
     }
 }
 
-impl Attached {
+impl AttachedInput {
     /// Waits for the end of the session.
     pub(in super::super) fn watch(&self) -> impl Future<Output = ()> + use<> {
         let mut status = self.status.clone();
@@ -50,15 +50,15 @@ impl Attached {
         }
     }
 
-    fn input(&mut self) -> &mut SessionInput {
+    fn input(&mut self) -> &mut SessionStdin {
         match &mut self.input {
-            Hold::Session(input) => input,
-            Hold::Task { input, .. } => input,
+            InputHandle::Session(input) => input,
+            InputHandle::Task { input, .. } => input,
         }
     }
 
     /// Forwards one message.
-    pub(in super::super) async fn take(&mut self, message: ProcessIo) -> Result<(), Failure> {
+    pub(in super::super) async fn forward(&mut self, message: ProcessIo) -> Result<(), Failure> {
         match message.r#type() {
             process_io::Type::Data => {
                 let part = message.data.unwrap_or_default();
@@ -71,7 +71,7 @@ impl Attached {
                 if !bytes.is_empty() {
                     // Input that the program no longer reads is discarded, as in a shell pipe.
                     let _ = self.input().write_all(&bytes).await;
-                } else if !matches!(self.input(), SessionInput::Terminal(_)) {
+                } else if !matches!(self.input(), SessionStdin::Terminal(_)) {
                     self.input().close().await;
                 }
                 Ok(())

@@ -16,11 +16,11 @@ use axum::routing::get;
 use axum::{Extension, Router};
 
 use super::super::guard::audited;
-use super::statistics::{Measured, Wanted};
-use super::view::View;
-use super::{Operator, state};
+use super::statistics::{ContainerSelection, MeasuredContainer};
+use super::view::AuthorizedAgentView;
+use super::{AgentOperatorApi, state};
 
-pub(super) fn routes() -> Router<Arc<Operator>> {
+pub(super) fn routes() -> Router<Arc<AgentOperatorApi>> {
     Router::new()
         .route("/state", get(agent_state).post(agent_state))
         .route("/flags", get(flags))
@@ -44,16 +44,18 @@ impl<S: Sync> FromRequestParts<S> for QueryString {
 }
 
 async fn agent_state(
-    State(operator): State<Arc<Operator>>,
-    Extension(door): Extension<AuthContext>,
+    State(operator): State<Arc<AgentOperatorApi>>,
+    Extension(auth): Extension<AuthContext>,
     _: QueryString,
 ) -> Result<Response, Failure> {
     let shared = Arc::clone(&operator);
-    let write = move |view: View| respond_object(|o| state::write(o, &shared.process, &view));
-    operator.with_view(&door, write).await
+    let write = move |view: AuthorizedAgentView| {
+        respond_object(|o| state::write(o, &shared.process, &view))
+    };
+    operator.with_view(&auth, write).await
 }
 
-async fn flags(State(operator): State<Arc<Operator>>, _: QueryString) -> Response {
+async fn flags(State(operator): State<Arc<AgentOperatorApi>>, _: QueryString) -> Response {
     respond_object(|object| process::write_flags(object, &operator.process.flags))
 }
 
@@ -62,26 +64,26 @@ async fn version(_: QueryString) -> Response {
 }
 
 async fn metrics(
-    State(operator): State<Arc<Operator>>,
+    State(operator): State<Arc<AgentOperatorApi>>,
     _: QueryString,
 ) -> Result<Response, Failure> {
     Ok(process::metrics_snapshot(&operator.metrics().await?))
 }
 
 async fn toggle(
-    Extension(door): Extension<AuthContext>,
+    Extension(auth): Extension<AuthContext>,
     QueryString(query): QueryString,
 ) -> Result<Response, Failure> {
     if query.get("level").is_none() && query.get("duration").is_none() {
         return process::toggle_logging(&query);
     }
-    door.may_in(Right::Operate, Object::Cluster).await?;
+    auth.may_in(Right::Operate, Object::Cluster).await?;
     Ok(audited(process::toggle_logging(&query)))
 }
 
 async fn containers(
-    State(operator): State<Arc<Operator>>,
-    Extension(door): Extension<AuthContext>,
+    State(operator): State<Arc<AgentOperatorApi>>,
+    Extension(auth): Extension<AuthContext>,
     QueryString(query): QueryString,
 ) -> Result<Response, Failure> {
     let flag = |name: &str| match query.get(name) {
@@ -91,12 +93,12 @@ async fn containers(
             "parameter `{name}` must be true or false, but is \"{other:.80}\""
         ))),
     };
-    let wanted = Wanted {
+    let wanted = ContainerSelection {
         nested: flag("show_nested")?,
         standalone: flag("show_standalone")?,
         id: query.get("container_id").map(str::to_owned),
     };
-    let measured = operator.measure(&door, wanted).await?;
+    let measured = operator.measure(&auth, wanted).await?;
     Ok(respond_list(&measured, |object, measured| {
         let container = &measured.container;
         object
@@ -106,18 +108,23 @@ async fn containers(
 }
 
 async fn statistics(
-    State(operator): State<Arc<Operator>>,
-    Extension(door): Extension<AuthContext>,
+    State(operator): State<Arc<AgentOperatorApi>>,
+    Extension(auth): Extension<AuthContext>,
     _: QueryString,
 ) -> Result<Response, Failure> {
-    let mut measured = operator.measure(&door, Wanted::default()).await?;
+    let mut measured = operator
+        .measure(&auth, ContainerSelection::default())
+        .await?;
     measured.retain(|measured| measured.container.resource_statistics.is_some());
     Ok(respond_list(&measured, |_, _| {}))
 }
 
 /// Responds with an array of each container's executor and statistics, plus the fields that `more`
 /// writes.
-fn respond_list(all: &[Measured], more: impl Fn(&mut json::Object<'_>, &Measured)) -> Response {
+fn respond_list(
+    all: &[MeasuredContainer],
+    more: impl Fn(&mut json::Object<'_>, &MeasuredContainer),
+) -> Response {
     let mut body = vec![b'['];
     for (i, measured) in all.iter().enumerate() {
         if i > 0 {

@@ -2,16 +2,16 @@
 
 use allotment_client::mesos::Failure;
 use allotment_client::mesos::process::{Metrics, system_metrics};
-use allotment_types::Name;
+use allotment_types::ResourceName;
 
-use super::super::query::Query;
-use super::{Operator, ask};
+use super::super::query::AgentQuery;
+use super::{AgentOperatorApi, query_event_loop};
 use crate::clock;
-use crate::core::Overview;
+use crate::core::AgentOverview;
 
-impl Operator {
-    pub(super) async fn overview(&self) -> Result<Overview, Failure> {
-        ask(&self.queries, Query::Overview).await
+impl AgentOperatorApi {
+    pub(super) async fn overview(&self) -> Result<AgentOverview, Failure> {
+        query_event_loop(&self.queries, AgentQuery::Overview).await
     }
 
     #[expect(clippy::cast_precision_loss, reason = "metrics are doubles")]
@@ -91,11 +91,16 @@ impl Operator {
     }
 }
 
-fn add_resources(now: &Overview, metrics: &mut Metrics) {
+fn add_resources(now: &AgentOverview, metrics: &mut Metrics) {
     let used = now.total.minus(&now.free);
-    for name in [Name::CPUS, Name::MEM, Name::DISK, Name::GPUS] {
+    for name in [
+        ResourceName::CPUS,
+        ResourceName::MEM,
+        ResourceName::DISK,
+        ResourceName::GPUS,
+    ] {
         let ordinary = [now.total.scalar(&name), used.scalar(&name)].map(|n| n.as_f64());
-        let revocable = if name == Name::CPUS {
+        let revocable = if name == ResourceName::CPUS {
             [now.revocable_cpus_total, now.revocable_cpus_used].map(|n| n.as_f64())
         } else {
             [0.0; 2]

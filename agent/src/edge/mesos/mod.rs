@@ -27,24 +27,24 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use allotment_client::mesos::{Failure, endpoint};
-use allotment_images::Images;
+use allotment_images::ImagePuller;
 use allotment_proto::mesos::Flag;
 use allotment_types::Timestamp;
 use axum::Router;
 use axum::http::StatusCode;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
-use super::query::Query;
+use super::query::AgentQuery;
 use crate::fetcher::Fetcher;
-use crate::outcomes::Outcomes;
-use sessions::Sessions;
+use crate::outcomes::OutcomeCounters;
+use sessions::MesosSessions;
 
 /// The name of Mesos' agent process, which can precede every path.
 const PREFIXES: [&str; 2] = ["/slave(1)", "/slave%281%29"];
 
 /// Information about this agent process for the operator API, independent of its tasks.
 #[derive(Debug)]
-pub(super) struct Process {
+pub(super) struct AgentProcessInfo {
     pub(super) work_dir: PathBuf,
     pub(super) flags: Vec<Flag>,
     /// `host:port`.
@@ -54,28 +54,28 @@ pub(super) struct Process {
     /// Parts of the checkpoint that could not be read.
     pub(super) recovery_errors: usize,
     pub(super) fetcher: Fetcher,
-    pub(super) sandbox_removals: Outcomes,
+    pub(super) sandbox_removals: OutcomeCounters,
     /// The outcomes of removing containers' root file systems.
-    pub(super) root_removals: Outcomes,
+    pub(super) root_removals: OutcomeCounters,
 }
 
 /// The state of the operator API and the older endpoints.
 #[derive(Debug)]
-pub(super) struct Operator {
-    process: Process,
-    queries: mpsc::Sender<Query>,
-    sessions: Sessions,
-    images: Images,
+pub(super) struct AgentOperatorApi {
+    process: AgentProcessInfo,
+    queries: mpsc::Sender<AgentQuery>,
+    sessions: MesosSessions,
+    images: ImagePuller,
     /// Listings are made one at a time, because the event loop answers queries before anything else.
     listing: Arc<Semaphore>,
 }
 
-impl Operator {
+impl AgentOperatorApi {
     pub(super) fn new(
-        process: Process,
-        queries: mpsc::Sender<Query>,
-        sessions: Sessions,
-        images: Images,
+        process: AgentProcessInfo,
+        queries: mpsc::Sender<AgentQuery>,
+        sessions: MesosSessions,
+        images: ImagePuller,
     ) -> Self {
         Self {
             process,
@@ -104,9 +104,9 @@ pub(super) fn route_of(path: &str) -> &str {
 }
 
 /// Sends a query to the event loop and waits for the answer.
-async fn ask<T>(
-    queries: &mpsc::Sender<Query>,
-    query: impl FnOnce(oneshot::Sender<T>) -> Query,
+async fn query_event_loop<T>(
+    queries: &mpsc::Sender<AgentQuery>,
+    query: impl FnOnce(oneshot::Sender<T>) -> AgentQuery,
 ) -> Result<T, Failure> {
     let (reply, answer) = oneshot::channel();
     let _ = queries.send(query(reply)).await;
@@ -120,7 +120,7 @@ async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
 ) -> Result<T, Failure> {
     let done = tokio::task::spawn_blocking(work).await;
-    done.unwrap_or_else(|died| Err(internal(died)))
+    done.unwrap_or_else(|join_error| Err(internal(join_error)))
 }
 
 fn internal(error: impl ToString) -> Failure {

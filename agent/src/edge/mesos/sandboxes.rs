@@ -28,7 +28,7 @@ const READ_MAX: u64 = 16 * 4096;
 
 /// The parts of a path. Both the permission check and the lookup use these.
 #[derive(Debug)]
-struct Place {
+struct SandboxPathParts {
     /// Virtual paths name no agent.
     agent: Option<String>,
     framework: FrameworkId,
@@ -39,31 +39,31 @@ struct Place {
 
 /// A path in a sandbox that the caller may read. Its methods block.
 #[derive(Debug)]
-pub(super) struct Found {
+pub(super) struct ResolvedSandboxPath {
     sandbox: PathBuf,
     inside: String,
 }
 
 /// Checks that the caller may read the sandbox that `path` is in, and finds it.
 pub(super) async fn find(
-    door: &AuthContext,
+    auth: &AuthContext,
     work_dir: &Path,
     path: &str,
-) -> Result<Found, Failure> {
-    let place = Place::parse(work_dir, path);
+) -> Result<ResolvedSandboxPath, Failure> {
+    let place = SandboxPathParts::parse(work_dir, path);
     match place
         .as_ref()
         .filter(|place| place.framework.as_str() != STANDALONE)
     {
-        Some(Place {
+        Some(SandboxPathParts {
             framework,
             executor,
             ..
         }) => {
-            door.may(Right::Run, framework.as_str(), executor.as_str())
+            auth.may(Right::Run, framework.as_str(), executor.as_str())
                 .await?;
         }
-        None => door.may_in(Right::Run, Object::Cluster).await?,
+        None => auth.may_in(Right::Run, Object::Cluster).await?,
     }
     let work_dir = work_dir.to_owned();
     let found = blocking(move || Ok(place.and_then(|place| place.locate(&work_dir)))).await?;
@@ -73,7 +73,7 @@ pub(super) async fn find(
     })
 }
 
-impl Place {
+impl SandboxPathParts {
     fn parse(work_dir: &Path, path: &str) -> Option<Self> {
         let below = Path::new(path).strip_prefix(work_dir).ok();
         let below = below.and_then(Path::to_str).unwrap_or(path);
@@ -95,7 +95,7 @@ impl Place {
         })
     }
 
-    fn locate(self, work_dir: &Path) -> Option<Found> {
+    fn locate(self, work_dir: &Path) -> Option<ResolvedSandboxPath> {
         let agents = match self.agent {
             Some(agent) => vec![agent],
             // This work directory may have had several ids over time.
@@ -103,24 +103,24 @@ impl Place {
         };
         let agents = agents.iter().filter_map(|agent| AgentId::parse(agent).ok());
         let mut sandboxes = agents.map(|agent| {
-            let folder =
-                SandboxId::executor_folder(&agent, &self.framework, self.executor.as_str());
-            work_dir.join(folder).join("runs").join(&self.run)
+            let directory =
+                SandboxId::executor_directory(&agent, &self.framework, self.executor.as_str());
+            work_dir.join(directory).join("runs").join(&self.run)
         });
-        Some(Found {
+        Some(ResolvedSandboxPath {
             sandbox: sandboxes.find(|sandbox| sandbox.is_dir())?,
             inside: self.inside,
         })
     }
 }
 
-impl Found {
+impl ResolvedSandboxPath {
     /// Lists a directory. The entries' paths start with `path`.
     pub(super) fn list(&self, path: &str) -> Result<Vec<FileInfo>, Failure> {
-        let folder =
+        let directory =
             open_beneath(&self.sandbox, &self.inside, OFlag::O_DIRECTORY).map_err(failure)?;
         // Through the descriptor, so that a directory that replaced it meanwhile is not listed.
-        let entries = fs::read_dir(format!("/proc/self/fd/{}", folder.as_raw_fd()));
+        let entries = fs::read_dir(format!("/proc/self/fd/{}", directory.as_raw_fd()));
         let entries = entries.map_err(internal)?.take(ENTRIES_MAX).flatten();
         let path = path.trim_end_matches('/');
         let describe = |entry: fs::DirEntry| {
@@ -169,8 +169,8 @@ fn info(path: String, metadata: &fs::Metadata) -> FileInfo {
     }
 }
 
-pub(super) fn names(folder: &Path) -> Vec<String> {
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+pub(super) fn names(directory: &Path) -> Vec<String> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     entries
         .filter_map(|entry| entry.file_name().into_string().ok())
         .take(ENTRIES_MAX)
@@ -189,7 +189,7 @@ mod tests {
     use super::*;
 
     fn find(work_dir: &Path, path: &str) -> Option<(PathBuf, String)> {
-        let found = Place::parse(work_dir, path)?.locate(work_dir)?;
+        let found = SandboxPathParts::parse(work_dir, path)?.locate(work_dir)?;
         Some((found.sandbox, found.inside))
     }
 

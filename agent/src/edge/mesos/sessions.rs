@@ -19,20 +19,20 @@ use axum::http::StatusCode;
 use tokio::sync::{Mutex as AsyncMutex, Notify, mpsc, watch};
 use tonic::{Code, Status};
 
-use super::super::attach::Since;
+use super::super::attach::OutputStart;
 use super::super::exec::ExecService;
-use super::super::query::{Beside, Until};
-use super::input::{Attached, Hold, Typing, size};
+use super::super::query::{ExecTarget, NestedWaitCondition};
+use super::input::{AttachedInput, InputHandle, TerminalInputClaim, size};
 use crate::containerizer::supervisor::exec::{
-    Heard, Session, SessionInput, SessionOutput, Source, Stdio,
+    ExecSession, OutputStreamKind, SessionOutput, SessionOutputEvent, SessionStdin, SessionStdio,
 };
 use crate::core::{
-    Attachable, Command, ContainerId, Done, Harshness, NestedEnd, NestedId, NestedOrder,
-    NestedState,
+    AttachableTask, ContainerId, ExecCommand, NestedCommand, NestedCommandResult, NestedEnd,
+    NestedId, NestedKillMode, NestedState,
 };
 
 /// How many messages may be queued for a slow reader, which then blocks the session.
-const PIECES_WAITING: usize = 4;
+const OUTPUT_QUEUE_LEN: usize = 4;
 /// The interval of heartbeats, which tell readers that the session is alive and detect disconnected
 /// readers.
 const HEARTBEAT: Duration = Duration::from_secs(30);
@@ -43,30 +43,30 @@ const ID_LEN_MAX: usize = 255;
 const DEPTH_MAX: usize = 16;
 
 /// The output of a session.
-pub(super) type Pieces = mpsc::Receiver<ProcessIo>;
+pub(super) type ProcessIoReceiver = mpsc::Receiver<ProcessIo>;
 
 /// The sessions of one agent.
 #[derive(Debug, Clone)]
-pub(in super::super) struct Sessions {
+pub(in super::super) struct MesosSessions {
     exec: ExecService,
-    books: Arc<Mutex<Books>>,
+    books: Arc<Mutex<NestedSessionTable>>,
 }
 
 /// The parent's id and the session's own.
-type Key = (String, String);
+type NestedSessionKey = (String, String);
 
 #[derive(Debug, Default)]
-struct Books {
+struct NestedSessionTable {
     /// The value is `None` while a session is starting.
-    sessions: BTreeMap<Key, Option<Entry>>,
+    sessions: BTreeMap<NestedSessionKey, Option<NestedSession>>,
     /// Tasks whose terminal input a client is attached to.
-    typed_to: BTreeSet<ContainerId>,
-    ended: VecDeque<Key>,
+    claimed_terminals: BTreeSet<ContainerId>,
+    ended: VecDeque<NestedSessionKey>,
 }
 
 #[derive(Debug, Clone)]
-struct Entry {
-    input: Arc<AsyncMutex<SessionInput>>,
+struct NestedSession {
+    input: Arc<AsyncMutex<SessionStdin>>,
     watchers: Arc<Mutex<Vec<mpsc::Sender<ProcessIo>>>>,
     kill: Arc<Notify>,
     /// The wait status, once the session has ended.
@@ -74,7 +74,7 @@ struct Entry {
 }
 
 /// Whether the `ContainerInfo` sets any field other than its type.
-fn asks_for_something(container: &mesos::ContainerInfo) -> bool {
+fn has_settings(container: &mesos::ContainerInfo) -> bool {
     let nothing = mesos::ContainerInfo {
         r#type: container.r#type,
         ..Default::default()
@@ -82,12 +82,12 @@ fn asks_for_something(container: &mesos::ContainerInfo) -> bool {
     *container != nothing
 }
 
-fn taken() -> Failure {
+fn input_conflict() -> Failure {
     let text = "another connection is already attached to its input".to_owned();
     Failure::new(StatusCode::CONFLICT, text)
 }
 
-impl Sessions {
+impl MesosSessions {
     pub(in super::super) fn new(exec: ExecService) -> Self {
         Self {
             exec,
@@ -95,7 +95,7 @@ impl Sessions {
         }
     }
 
-    fn books(&self) -> MutexGuard<'_, Books> {
+    fn table(&self) -> MutexGuard<'_, NestedSessionTable> {
         self.books.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -106,53 +106,63 @@ impl Sessions {
         id: &mesos::ContainerId,
         command: &mesos::CommandInfo,
         container: Option<&mesos::ContainerInfo>,
-    ) -> Result<Pieces, Failure> {
+    ) -> Result<ProcessIoReceiver, Failure> {
         let (key, nested) = (key(id)?, nested_id(id)?);
-        let command = Command::of(command).map_err(|what| bad(format!("the command {what}")))?;
+        let command =
+            ExecCommand::of(command).map_err(|what| bad(format!("the command {what}")))?;
         let stdio = match container.and_then(|container| container.tty_info.as_ref()) {
-            Some(terminal) => Stdio::Terminal(size(terminal)?),
-            None => Stdio::Pipes { stdin: true },
+            Some(terminal) => SessionStdio::Terminal(size(terminal)?),
+            None => SessionStdio::Pipes { stdin: true },
         };
-        if self.books().sessions.contains_key(&key) {
-            return Err(there_already(&key.1));
+        if self.table().sessions.contains_key(&key) {
+            return Err(already_exists(&key.1));
         }
-        self.books().sessions.insert(key.clone(), None);
-        let starting = Starting {
+        self.table().sessions.insert(key.clone(), None);
+        let starting = SessionReservation {
             sessions: self,
             key,
         };
-        let there = self.exec.nested.look(&nested, Until::Now).await;
-        if there.map_err(refusal)?.is_some() {
-            return Err(there_already(&nested.name));
+        let existing = self
+            .exec
+            .nested
+            .inspect(&nested, NestedWaitCondition::Now)
+            .await;
+        if existing.map_err(refusal)?.is_some() {
+            return Err(already_exists(&nested.name));
         }
-        let beside = Beside::Container(nested.parents);
-        let launch = self.exec.entrance(beside, command).await.map_err(refusal)?;
+        let target = ExecTarget::Container(nested.parents);
+        let launch = self
+            .exec
+            .plan_exec(target, command)
+            .await
+            .map_err(refusal)?;
         let session = self.exec.start(launch, stdio).await.map_err(refusal)?;
         Ok(starting.started(session))
     }
 
     /// Starts a detached command in the container that `id` names as its parent, with its own
     /// sandbox inside the parent's.
-    pub(super) async fn launch_alone(
+    pub(super) async fn launch_detached(
         &self,
         id: &mesos::ContainerId,
         command: &mesos::CommandInfo,
         container: Option<&mesos::ContainerInfo>,
-    ) -> Result<Done, Failure> {
+    ) -> Result<NestedCommandResult, Failure> {
         let (key, nested) = (key(id)?, nested_id(id)?);
         if matches!(key.1.as_str(), "." | "..") {
             return Err(bad(format!("{:?} is not a valid sandbox name", key.1)));
         }
-        let command = Command::of(command).map_err(|what| bad(format!("the command {what}")))?;
-        if container.is_some_and(asks_for_something) {
+        let command =
+            ExecCommand::of(command).map_err(|what| bad(format!("the command {what}")))?;
+        if container.is_some_and(has_settings) {
             let text = "a nested container shares everything with its parent: omit `container`, or \
                  launch a task group";
             return Err(bad(text.to_owned()));
         }
-        if self.books().sessions.contains_key(&key) {
-            return Err(there_already(&key.1));
+        if self.table().sessions.contains_key(&key) {
+            return Err(already_exists(&key.1));
         }
-        let order = NestedOrder::Launch(Box::new(command));
+        let order = NestedCommand::Launch(Box::new(command));
         self.exec
             .nested
             .launch(&nested, order)
@@ -164,7 +174,7 @@ impl Sessions {
     pub(super) async fn launch_standalone(
         &self,
         launch: call::LaunchContainer,
-    ) -> Result<Done, Failure> {
+    ) -> Result<NestedCommandResult, Failure> {
         let id = nested_id(&launch.container_id)?;
         // Without a command, an image runs its entrypoint.
         let of_image = || mesos::CommandInfo {
@@ -181,20 +191,23 @@ impl Sessions {
             container: launch.container.map(Box::new),
             ..Default::default()
         };
-        let order = NestedOrder::LaunchStandalone(Box::new(info));
+        let order = NestedCommand::LaunchStandalone(Box::new(info));
         self.exec.nested.launch(&id, order).await.map_err(refusal)
     }
 
-    fn find(&self, id: &mesos::ContainerId) -> Result<(Key, Entry), Failure> {
+    fn find(&self, id: &mesos::ContainerId) -> Result<(NestedSessionKey, NestedSession), Failure> {
         let key = key(id)?;
-        let entry = self.books().sessions.get(&key).cloned().flatten();
+        let entry = self.table().sessions.get(&key).cloned().flatten();
         entry
             .map(|entry| (key.clone(), entry))
             .ok_or_else(|| not_found(&key.1))
     }
 
     /// The session with this id. `None` means that the id may belong to a task.
-    fn session(&self, id: &mesos::ContainerId) -> Result<Option<(Key, Entry)>, Failure> {
+    fn session(
+        &self,
+        id: &mesos::ContainerId,
+    ) -> Result<Option<(NestedSessionKey, NestedSession)>, Failure> {
         if id.parent.is_none() {
             return Ok(None);
         }
@@ -205,19 +218,22 @@ impl Sessions {
     }
 
     /// The task of this id that was started with a terminal.
-    async fn terminal(&self, id: &mesos::ContainerId) -> Result<Attachable, Failure> {
+    async fn terminal(&self, id: &mesos::ContainerId) -> Result<AttachableTask, Failure> {
         let ids = lineage(id).ok_or_else(|| not_found(&id.value))?;
-        let terminal = self.exec.terminal(Beside::Container(ids)).await;
+        let terminal = self.exec.terminal(ExecTarget::Container(ids)).await;
         terminal.map_err(refusal)
     }
 
     /// Releases the task's terminal input for other clients.
-    pub(super) fn end_typing(&self, container: &ContainerId) {
-        self.books().typed_to.remove(container);
+    pub(super) fn release_terminal(&self, container: &ContainerId) {
+        self.table().claimed_terminals.remove(container);
     }
 
     /// Claims the input of a session, or of a task that has a terminal.
-    pub(super) async fn attach_input(&self, id: &mesos::ContainerId) -> Result<Attached, Failure> {
+    pub(super) async fn attach_input(
+        &self,
+        id: &mesos::ContainerId,
+    ) -> Result<AttachedInput, Failure> {
         let Some((key, entry)) = self.session(id)? else {
             return self.attach_input_of_task(id).await;
         };
@@ -226,20 +242,23 @@ impl Sessions {
             let text = format!("container {} has exited", key.1);
             return Err(Failure::new(StatusCode::INTERNAL_SERVER_ERROR, text));
         }
-        let input = entry.input.try_lock_owned().map_err(|_| taken())?;
-        Ok(Attached {
-            input: Hold::Session(input),
+        let input = entry.input.try_lock_owned().map_err(|_| input_conflict())?;
+        Ok(AttachedInput {
+            input: InputHandle::Session(input),
             status: entry.status,
         })
     }
 
-    async fn attach_input_of_task(&self, id: &mesos::ContainerId) -> Result<Attached, Failure> {
+    async fn attach_input_of_task(
+        &self,
+        id: &mesos::ContainerId,
+    ) -> Result<AttachedInput, Failure> {
         let task = self.terminal(id).await?;
         let container = task.container.clone();
-        if !self.books().typed_to.insert(container.clone()) {
-            return Err(taken());
+        if !self.table().claimed_terminals.insert(container.clone()) {
+            return Err(input_conflict());
         }
-        let typing = Typing {
+        let claim = TerminalInputClaim {
             sessions: self.clone(),
             container,
         };
@@ -248,33 +267,40 @@ impl Sessions {
         let exec = self.exec.clone();
         tokio::spawn(async move {
             tokio::select! {
-                () = exec.end_of(task) => drop(ended.send_replace(Some(0))),
+                () = exec.wait_for_end(task) => drop(ended.send_replace(Some(0))),
                 () = ended.closed() => {}
             }
         });
-        Ok(Attached {
-            input: Hold::Task {
+        Ok(AttachedInput {
+            input: InputHandle::Task {
                 input,
-                _typing: typing,
+                _claim: claim,
             },
             status,
         })
     }
 
     /// Streams the future output of a session, or of a task that has a terminal.
-    pub(super) async fn attach_output(&self, id: &mesos::ContainerId) -> Result<Pieces, Failure> {
+    pub(super) async fn attach_output(
+        &self,
+        id: &mesos::ContainerId,
+    ) -> Result<ProcessIoReceiver, Failure> {
         let Some((key, entry)) = self.session(id)? else {
             let task = self.terminal(id).await?;
-            let chunks = self.exec.watch(task, Since::Now).await.map_err(refusal)?;
-            let (pieces, stream) = mpsc::channel(PIECES_WAITING);
-            tokio::spawn(show(chunks, pieces));
+            let chunks = self
+                .exec
+                .watch(task, OutputStart::Now)
+                .await
+                .map_err(refusal)?;
+            let (pieces, stream) = mpsc::channel(OUTPUT_QUEUE_LEN);
+            tokio::spawn(forward_task_output(chunks, pieces));
             return Ok(stream);
         };
         if entry.status.borrow().is_some() {
             let text = format!("container {} has exited", key.1);
             return Err(Failure::new(StatusCode::INTERNAL_SERVER_ERROR, text));
         }
-        let (pieces, stream) = mpsc::channel(PIECES_WAITING);
+        let (pieces, stream) = mpsc::channel(OUTPUT_QUEUE_LEN);
         lock(&entry.watchers).push(pieces);
         Ok(stream)
     }
@@ -285,7 +311,11 @@ impl Sessions {
         id: &mesos::ContainerId,
     ) -> Result<NestedEnd, Failure> {
         let Some((_, mut entry)) = self.session(id)? else {
-            let view = self.exec.nested.look(&nested_id(id)?, Until::Ended).await;
+            let view = self
+                .exec
+                .nested
+                .inspect(&nested_id(id)?, NestedWaitCondition::Ended)
+                .await;
             return match view.map_err(refusal)?.map(|view| view.state) {
                 Some(NestedState::Ended(end)) => Ok(end),
                 _ => Err(not_found(&id.value)),
@@ -296,7 +326,7 @@ impl Sessions {
         Ok(NestedEnd {
             status: Some(status.unwrap_or(libc::SIGKILL)),
             message: None,
-            refused: false,
+            failed_to_start: false,
         })
     }
 
@@ -307,8 +337,8 @@ impl Sessions {
         signal: Option<i32>,
     ) -> Result<(), Failure> {
         let how = match signal {
-            None | Some(libc::SIGKILL) => Harshness::Destroy,
-            Some(libc::SIGTERM) => Harshness::Terminate,
+            None | Some(libc::SIGKILL) => NestedKillMode::Destroy,
+            Some(libc::SIGTERM) => NestedKillMode::Terminate,
             Some(other) => {
                 return Err(bad(format!(
                     "signal {other} is not supported; use {} or {}",
@@ -321,7 +351,7 @@ impl Sessions {
             let ended = self.exec.nested.end(&nested_id(id)?, how).await;
             return ended.map(drop).map_err(refusal);
         };
-        if how == Harshness::Terminate {
+        if how == NestedKillMode::Terminate {
             let text = "sessions support only SIGKILL";
             return Err(bad(text.to_owned()));
         }
@@ -347,36 +377,36 @@ impl Sessions {
             let text = format!("container {} is still running; kill it first", key.1);
             return Err(Failure::new(StatusCode::INTERNAL_SERVER_ERROR, text));
         }
-        let mut books = self.books();
-        books.sessions.remove(&key);
-        books.ended.retain(|ended| *ended != key);
+        let mut table = self.table();
+        table.sessions.remove(&key);
+        table.ended.retain(|ended| *ended != key);
         Ok(())
     }
 
     /// Records that a session has ended, and evicts the oldest ended session if there are too many.
-    fn note_end(&self, key: Key) {
-        let mut books = self.books();
-        books.ended.push_back(key);
-        if books.ended.len() > ENDED_MAX
-            && let Some(oldest) = books.ended.pop_front()
+    fn note_end(&self, key: NestedSessionKey) {
+        let mut table = self.table();
+        table.ended.push_back(key);
+        if table.ended.len() > ENDED_MAX
+            && let Some(oldest) = table.ended.pop_front()
         {
-            books.sessions.remove(&oldest);
+            table.sessions.remove(&oldest);
         }
     }
 }
 
 /// The reserved id of a session that is starting. Dropping it releases the id unless the session
 /// has started.
-struct Starting<'a> {
-    sessions: &'a Sessions,
-    key: Key,
+struct SessionReservation<'a> {
+    sessions: &'a MesosSessions,
+    key: NestedSessionKey,
 }
 
-impl Starting<'_> {
-    fn started(self, session: Session) -> Pieces {
-        let Session { input, output } = session;
+impl SessionReservation<'_> {
+    fn started(self, session: ExecSession) -> ProcessIoReceiver {
+        let ExecSession { input, output } = session;
         let (ended, status) = watch::channel(None);
-        let entry = Entry {
+        let entry = NestedSession {
             input: Arc::new(AsyncMutex::new(input)),
             watchers: Arc::default(),
             kill: Arc::new(Notify::new()),
@@ -384,13 +414,13 @@ impl Starting<'_> {
         };
         let (sessions, key) = (self.sessions.clone(), self.key.clone());
         sessions
-            .books()
+            .table()
             .sessions
             .insert(key.clone(), Some(entry.clone()));
-        let (pieces, stream) = mpsc::channel(PIECES_WAITING);
+        let (pieces, stream) = mpsc::channel(OUTPUT_QUEUE_LEN);
         tokio::spawn(async move {
             let status = tokio::select! {
-                status = carry(output, &pieces, &entry.watchers) => status,
+                status = forward_session_output(output, &pieces, &entry.watchers) => status,
                 () = entry.kill.notified() => None,
                 () = pieces.closed() => None,
             };
@@ -398,34 +428,34 @@ impl Starting<'_> {
             // A session that was interrupted for any reason is killed.
             ended.send_replace(Some(status.unwrap_or(libc::SIGKILL)));
             sessions.note_end(key);
-            *entry.input.lock().await = SessionInput::None;
+            *entry.input.lock().await = SessionStdin::None;
         });
         stream
     }
 }
 
-impl Drop for Starting<'_> {
+impl Drop for SessionReservation<'_> {
     fn drop(&mut self) {
-        let mut books = self.sessions.books();
-        if let Some(None) = books.sessions.get(&self.key) {
-            books.sessions.remove(&self.key);
+        let mut table = self.sessions.table();
+        if let Some(None) = table.sessions.get(&self.key) {
+            table.sessions.remove(&self.key);
         }
     }
 }
 
 /// Forwards a session's output to its launcher and to all attached clients. Returns the wait status
 /// if it exited by itself.
-async fn carry(
+async fn forward_session_output(
     mut output: SessionOutput,
     pieces: &mpsc::Sender<ProcessIo>,
     watchers: &Mutex<Vec<mpsc::Sender<ProcessIo>>>,
 ) -> Option<i32> {
     loop {
         let piece = tokio::select! {
-            heard = output.next() => match heard {
-                Heard::Wrote(source, bytes) => written(source, bytes),
-                Heard::Left(status) => return Some(status),
-                Heard::Refused(_) | Heard::Lost => return None,
+            event = output.next() => match event {
+                SessionOutputEvent::Output(source, bytes) => written(source, bytes),
+                SessionOutputEvent::Exited(status) => return Some(status),
+                SessionOutputEvent::Refused(_) | SessionOutputEvent::Lost => return None,
             },
             () = tokio::time::sleep(HEARTBEAT) => heartbeat(),
         };
@@ -440,14 +470,14 @@ async fn carry(
 }
 
 /// Forwards a task's output until it has ended or the client disconnects.
-async fn show(
+async fn forward_task_output(
     mut chunks: mpsc::Receiver<Result<SandboxChunk, Status>>,
     pieces: mpsc::Sender<ProcessIo>,
 ) {
     loop {
         let piece = tokio::select! {
             chunk = chunks.recv() => match chunk {
-                Some(Ok(chunk)) => written(Source::Stdout, chunk.data),
+                Some(Ok(chunk)) => written(OutputStreamKind::Stdout, chunk.data),
                 Some(Err(_)) | None => return,
             },
             () = tokio::time::sleep(HEARTBEAT) => heartbeat(),
@@ -463,10 +493,10 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn written(source: Source, bytes: bytes::Bytes) -> ProcessIo {
+fn written(source: OutputStreamKind, bytes: bytes::Bytes) -> ProcessIo {
     let kind = match source {
-        Source::Stdout => data::Type::Stdout,
-        Source::Stderr => data::Type::Stderr,
+        OutputStreamKind::Stdout => data::Type::Stdout,
+        OutputStreamKind::Stderr => data::Type::Stderr,
     };
     ProcessIo {
         r#type: Some(process_io::Type::Data.into()),
@@ -493,7 +523,7 @@ fn heartbeat() -> ProcessIo {
     }
 }
 
-fn key(id: &mesos::ContainerId) -> Result<Key, Failure> {
+fn key(id: &mesos::ContainerId) -> Result<NestedSessionKey, Failure> {
     let parent = id.parent.as_ref().ok_or_else(|| {
         bad("container_id has no parent; name the container of a task as its parent".to_owned())
     })?;
@@ -534,7 +564,7 @@ fn nested_id(id: &mesos::ContainerId) -> Result<NestedId, Failure> {
     Ok(NestedId { name, parents })
 }
 
-fn there_already(id: &str) -> Failure {
+fn already_exists(id: &str) -> Failure {
     let text = format!("container {id} already exists; choose another id");
     Failure::new(StatusCode::CONFLICT, text)
 }

@@ -4,9 +4,9 @@ use allotment_client::mesos::process::{write_flags, write_version};
 use allotment_proto::json::{Object, legacy};
 use allotment_proto::mesos::agent_info::capability::Type as Capability;
 
-use super::Process;
-use super::view::{Executor, Framework, View};
-use crate::core::Stage;
+use super::AgentProcessInfo;
+use super::view::{AuthorizedAgentView, VisibleExecutor, VisibleFramework};
+use crate::core::ListedTaskStage;
 
 const CAPABILITIES: [Capability; 7] = [
     Capability::MultiRole,
@@ -18,8 +18,12 @@ const CAPABILITIES: [Capability; 7] = [
     Capability::TaskResourceLimits,
 ];
 
-pub(super) fn write(object: &mut Object<'_>, process: &Process, view: &View) {
-    let View {
+pub(super) fn write(
+    object: &mut Object<'_>,
+    process: &AgentProcessInfo,
+    view: &AuthorizedAgentView,
+) {
+    let AuthorizedAgentView {
         agent,
         total,
         allocated,
@@ -63,7 +67,7 @@ pub(super) fn write(object: &mut Object<'_>, process: &Process, view: &View) {
     }
 }
 
-fn framework(object: &mut Object<'_>, process: &Process, framework: &Framework) {
+fn framework(object: &mut Object<'_>, process: &AgentProcessInfo, framework: &VisibleFramework) {
     legacy::framework(object, &framework.info);
     for (name, is_completed) in [("executors", false), ("completed_executors", true)] {
         let executors = framework.executors.iter();
@@ -72,14 +76,14 @@ fn framework(object: &mut Object<'_>, process: &Process, framework: &Framework) 
     }
 }
 
-fn executor(object: &mut Object<'_>, process: &Process, executor: &Executor) {
+fn executor(object: &mut Object<'_>, process: &AgentProcessInfo, executor: &VisibleExecutor) {
     let (listed, info) = (&executor.listed, &executor.listed.info);
-    let tasks = |stages: &'static [Stage]| {
+    let tasks = |stages: &'static [ListedTaskStage]| {
         let tasks = executor.tasks.iter();
         tasks.filter(move |task| stages.contains(&task.listed.stage))
     };
     let mut held = listed.resources.clone();
-    for task in tasks(&[Stage::Queued, Stage::Launched]) {
+    for task in tasks(&[ListedTaskStage::Queued, ListedTaskStage::Launched]) {
         held.add(&task.listed.resources);
     }
     let directory = process.work_dir.join(listed.run.directory());
@@ -93,10 +97,13 @@ fn executor(object: &mut Object<'_>, process: &Process, executor: &Executor) {
         .field("role", &listed.role)
         .optional("type", info.r#type.map(|_| info.r#type().as_str_name()));
     legacy::labels(object, info.labels.as_ref());
-    let lists: [(&str, &'static [Stage]); 3] = [
-        ("tasks", &[Stage::Launched]),
-        ("queued_tasks", &[Stage::Queued]),
-        ("completed_tasks", &[Stage::Terminated, Stage::Completed]),
+    let lists: [(&str, &'static [ListedTaskStage]); 3] = [
+        ("tasks", &[ListedTaskStage::Launched]),
+        ("queued_tasks", &[ListedTaskStage::Queued]),
+        (
+            "completed_tasks",
+            &[ListedTaskStage::Terminated, ListedTaskStage::Completed],
+        ),
     ];
     for (name, stages) in lists {
         object.objects(name, tasks(stages), |o, task| {

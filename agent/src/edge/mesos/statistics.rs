@@ -8,16 +8,16 @@ use allotment_client::mesos::Failure;
 use allotment_proto::agent::response::get_containers::Container;
 use allotment_proto::mesos::{ExecutorInfo, ResourceStatistics};
 
-use super::super::query::Query;
-use super::view::View;
-use super::{Operator, ask};
+use super::super::query::AgentQuery;
+use super::view::AuthorizedAgentView;
+use super::{AgentOperatorApi, query_event_loop};
 use crate::clock;
 use crate::containerizer::statistics;
 use crate::core::{ContainerId, ContainerPart, ListedContainer};
 
 /// Selects the containers to list. Executors' containers are always listed.
 #[derive(Debug, Default)]
-pub(super) struct Wanted {
+pub(super) struct ContainerSelection {
     pub(super) nested: bool,
     pub(super) standalone: bool,
     /// Only the container with this id.
@@ -25,21 +25,21 @@ pub(super) struct Wanted {
 }
 
 #[derive(Debug)]
-pub(super) struct Measured {
+pub(super) struct MeasuredContainer {
     pub(super) container: Container,
     /// Its executor's `source`; `None` for a standalone container.
     pub(super) source: Option<String>,
 }
 
-impl Operator {
+impl AgentOperatorApi {
     /// Measures the containers that the caller may view.
     pub(super) async fn measure(
         &self,
-        door: &AuthContext,
-        wanted: Wanted,
-    ) -> Result<Vec<Measured>, Failure> {
-        let (containers, disks) = ask(&self.queries, Query::Containers).await?;
-        let work = move |view: View| {
+        auth: &AuthContext,
+        wanted: ContainerSelection,
+    ) -> Result<Vec<MeasuredContainer>, Failure> {
+        let (containers, disks) = query_event_loop(&self.queries, AgentQuery::Containers).await?;
+        let work = move |view: AuthorizedAgentView| {
             let executors = view
                 .executors()
                 .map(|e| (&e.listed.run.container, &e.listed.info));
@@ -60,7 +60,7 @@ impl Operator {
                 .filter_map(visible)
                 .collect::<Vec<_>>()
         };
-        self.with_view(door, work).await
+        self.with_view(auth, work).await
     }
 }
 
@@ -68,7 +68,7 @@ fn measured(
     listed: ListedContainer,
     executor: Option<&ExecutorInfo>,
     disks: &BTreeMap<ContainerId, u64>,
-) -> Measured {
+) -> MeasuredContainer {
     let container = Container {
         framework_id: executor.and_then(|e| e.framework_id.clone()),
         executor_id: executor.map(|e| e.executor_id.clone()),
@@ -78,7 +78,7 @@ fn measured(
         container_status: Some(listed.status),
     };
     let source = executor.map(|e| e.source().to_owned());
-    Measured { container, source }
+    MeasuredContainer { container, source }
 }
 
 /// The container's resource usage, or `None` while none of its processes runs.

@@ -10,10 +10,10 @@ use allotment_security::incoming::PeerSocket;
 use allotment_types::Timestamp;
 use tokio::sync::{Semaphore, mpsc};
 
-use super::super::query::Query;
-use super::{ask, blocking};
+use super::super::query::AgentQuery;
+use super::{blocking, query_event_loop};
 use crate::clock;
-use crate::containerizer::Connection;
+use crate::containerizer::AcceptedConnection;
 use crate::core::{ContainerId, TokenlessExecutor};
 
 /// How long a proof is reused for its connection: far less than inode numbers take to wrap around.
@@ -29,15 +29,15 @@ const PAUSE: Duration = Duration::from_millis(50);
 type Proofs = BTreeMap<(u64, SocketAddr), (ContainerId, Timestamp)>;
 
 #[derive(Debug, Clone)]
-pub(super) struct Tokenless {
-    queries: mpsc::Sender<Query>,
+pub(super) struct TokenlessAuthenticator {
+    queries: mpsc::Sender<AgentQuery>,
     proofs: Arc<Mutex<Proofs>>,
     /// Unauthenticated clients can trigger a search, so only a few threads read `/proc` at a time.
     proving: Arc<Semaphore>,
 }
 
-impl Tokenless {
-    pub(super) fn new(queries: mpsc::Sender<Query>) -> Self {
+impl TokenlessAuthenticator {
+    pub(super) fn new(queries: mpsc::Sender<AgentQuery>) -> Self {
         Self {
             queries,
             proofs: Arc::default(),
@@ -73,7 +73,8 @@ impl Tokenless {
     async fn search(&self, inode: u64) -> Result<Option<ContainerId>, Failure> {
         let mut tries: BTreeMap<ContainerId, u32> = BTreeMap::new();
         for _ in 0..ROUNDS {
-            let mut candidates = ask(&self.queries, Query::TokenlessExecutors).await?;
+            let mut candidates =
+                query_event_loop(&self.queries, AgentQuery::TokenlessExecutors).await?;
             let is_one_starting = candidates.iter().any(|executor| executor.init.is_none());
             candidates.retain(|executor| {
                 let n_tries = tries.entry(executor.container.clone()).or_default();
@@ -103,7 +104,7 @@ impl Tokenless {
 }
 
 fn owner(inode: u64, candidates: Vec<TokenlessExecutor>) -> Option<ContainerId> {
-    let connection = Connection::of(inode)?;
+    let connection = AcceptedConnection::from_inode(inode)?;
     let is_owner = |executor: &TokenlessExecutor| {
         (executor.init).is_some_and(|init| connection.comes_from(init, executor.address))
     };

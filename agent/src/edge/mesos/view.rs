@@ -11,62 +11,64 @@ use allotment_proto::{details, mesos};
 use allotment_security::{Caller, Object, Right};
 use allotment_types::{FrameworkId, Resources};
 
-use super::super::query::Query;
-use super::{Operator, ask, blocking};
-use crate::core::{ContainerId, ListedExecutor, ListedTask, Listing, Run, Stage};
+use super::super::query::AgentQuery;
+use super::{AgentOperatorApi, blocking, query_event_loop};
+use crate::core::{
+    AgentListing, ContainerId, ExecutorRunIds, ListedExecutor, ListedTask, ListedTaskStage,
+};
 
 #[derive(Debug)]
-pub(super) struct View {
+pub(super) struct AuthorizedAgentView {
     pub(super) agent: mesos::AgentInfo,
     /// Without the reservations of roles that the caller may not view.
     pub(super) total: Resources,
     /// Also without the reservations of roles that the caller may not view.
     pub(super) allocated: Resources,
-    pub(super) frameworks: Vec<Framework>,
+    pub(super) frameworks: Vec<VisibleFramework>,
     /// The caller may view the whole cluster.
     pub(super) is_complete: bool,
 }
 
 #[derive(Debug)]
-pub(super) struct Framework {
+pub(super) struct VisibleFramework {
     pub(super) info: mesos::FrameworkInfo,
     pub(super) is_completed: bool,
-    pub(super) executors: Vec<Executor>,
+    pub(super) executors: Vec<VisibleExecutor>,
 }
 
 #[derive(Debug)]
-pub(super) struct Executor {
+pub(super) struct VisibleExecutor {
     pub(super) listed: Arc<ListedExecutor>,
-    pub(super) tasks: Vec<Task>,
+    pub(super) tasks: Vec<VisibleTask>,
 }
 
 #[derive(Debug)]
-pub(super) struct Task {
+pub(super) struct VisibleTask {
     pub(super) listed: Arc<ListedTask>,
     /// Without its resources.
     pub(super) message: mesos::Task,
 }
 
-impl Operator {
+impl AgentOperatorApi {
     /// Runs `work` on the caller's view, on a thread that may block.
     pub(super) async fn with_view<T: Send + 'static>(
         &self,
-        door: &AuthContext,
-        work: impl FnOnce(View) -> T + Send + 'static,
+        auth: &AuthContext,
+        work: impl FnOnce(AuthorizedAgentView) -> T + Send + 'static,
     ) -> Result<T, Failure> {
-        let caller = door.caller().await?;
+        let caller = auth.caller().await?;
         let turn = Arc::clone(&self.listing).acquire_owned().await;
-        let listing = ask(&self.queries, Query::Listing).await?;
+        let listing = query_event_loop(&self.queries, AgentQuery::Listing).await?;
         blocking(move || {
             let _turn = turn;
-            Ok(work(View::of(listing, &caller)))
+            Ok(work(AuthorizedAgentView::of(listing, &caller)))
         })
         .await
     }
 }
 
-impl View {
-    fn of(listing: Listing, caller: &Caller) -> Self {
+impl AuthorizedAgentView {
+    fn of(listing: AgentListing, caller: &Caller) -> Self {
         let sees_role = |role: &str| caller.can(Right::View, Object::Role(role));
         let owns = |id: &FrameworkId| {
             let principal = listing
@@ -79,7 +81,7 @@ impl View {
             owns(&task.run.framework)
                 || caller.can_access_task(Right::View, &task.id, &task.role, task.owner.as_deref())
         };
-        let mut grouped: BTreeMap<FrameworkId, Vec<Executor>> = BTreeMap::new();
+        let mut grouped: BTreeMap<FrameworkId, Vec<VisibleExecutor>> = BTreeMap::new();
         for executor in group(
             listing.executors,
             listing.tasks.into_iter().filter(sees_task),
@@ -98,7 +100,7 @@ impl View {
             .into_iter()
             .filter_map(|(id, framework)| {
                 let executors = grouped.remove(&id).or_else(|| is_complete.then(Vec::new))?;
-                Some(Framework {
+                Some(VisibleFramework {
                     info: framework.info,
                     is_completed: framework.is_completed,
                     executors,
@@ -123,7 +125,7 @@ impl View {
         }
     }
 
-    pub(super) fn executors(&self) -> impl Iterator<Item = &Executor> {
+    pub(super) fn executors(&self) -> impl Iterator<Item = &VisibleExecutor> {
         self.frameworks.iter().flat_map(|f| &f.executors)
     }
 
@@ -143,7 +145,7 @@ impl View {
 
     pub(super) fn get_executors(&self) -> response::GetExecutors {
         let mut all = response::GetExecutors::default();
-        for Executor { listed, .. } in self.executors() {
+        for VisibleExecutor { listed, .. } in self.executors() {
             let list = if listed.is_completed {
                 &mut all.completed_executors
             } else {
@@ -160,12 +162,12 @@ impl View {
 
     pub(super) fn get_tasks(&self) -> response::GetTasks {
         let mut all = response::GetTasks::default();
-        for Task { listed, message } in self.executors().flat_map(|e| &e.tasks) {
+        for VisibleTask { listed, message } in self.executors().flat_map(|e| &e.tasks) {
             let list = match listed.stage {
-                Stage::Queued => &mut all.queued_tasks,
-                Stage::Launched => &mut all.launched_tasks,
-                Stage::Terminated => &mut all.terminated_tasks,
-                Stage::Completed => &mut all.completed_tasks,
+                ListedTaskStage::Queued => &mut all.queued_tasks,
+                ListedTaskStage::Launched => &mut all.launched_tasks,
+                ListedTaskStage::Terminated => &mut all.terminated_tasks,
+                ListedTaskStage::Completed => &mut all.completed_tasks,
             };
             list.push(mesos::Task {
                 resources: in_both_forms(&listed.resources, Some(&listed.role)),
@@ -180,16 +182,19 @@ impl View {
 fn group(
     executors: Vec<Arc<ListedExecutor>>,
     tasks: impl Iterator<Item = Arc<ListedTask>>,
-) -> impl Iterator<Item = Executor> {
+) -> impl Iterator<Item = VisibleExecutor> {
     let without_tasks = |listed: Arc<ListedExecutor>| {
         let tasks = Vec::new();
-        (listed.run.container.clone(), Executor { listed, tasks })
+        (
+            listed.run.container.clone(),
+            VisibleExecutor { listed, tasks },
+        )
     };
-    let mut by_run: indexmap::IndexMap<ContainerId, Executor> =
+    let mut by_run: indexmap::IndexMap<ContainerId, VisibleExecutor> =
         executors.into_iter().map(without_tasks).collect();
-    for task in tasks.map(Task::of) {
+    for task in tasks.map(VisibleTask::of) {
         let executor = by_run.entry(task.listed.run.container.clone());
-        let executor = executor.or_insert_with(|| Executor {
+        let executor = executor.or_insert_with(|| VisibleExecutor {
             listed: Arc::new(task.implicit_executor()),
             tasks: Vec::new(),
         });
@@ -198,9 +203,9 @@ fn group(
     by_run.into_values()
 }
 
-impl Task {
+impl VisibleTask {
     fn of(listed: Arc<ListedTask>) -> Self {
-        let Run {
+        let ExecutorRunIds {
             agent,
             framework,
             executor,
@@ -246,23 +251,23 @@ impl Task {
             info,
             resources: Resources::EMPTY,
             role: task.role.clone(),
-            is_completed: !task.is_command || task.stage == Stage::Completed,
+            is_completed: !task.is_command || task.stage == ListedTaskStage::Completed,
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use allotment_security::Kind;
+    use allotment_security::PrincipalKind;
 
     use super::*;
     use crate::core::ListedFramework;
 
-    fn listing() -> Listing {
+    fn listing() -> AgentListing {
         let framework = FrameworkId::parse("f").unwrap();
         let task = |(id, role, owner): (&str, &str, Option<&str>)| {
             Arc::new(ListedTask {
-                run: Run {
+                run: ExecutorRunIds {
                     agent: "a".parse().unwrap(),
                     framework: framework.clone(),
                     executor: id.to_owned(),
@@ -271,7 +276,7 @@ mod tests {
                 id: id.to_owned(),
                 name: id.to_owned(),
                 is_command: true,
-                stage: Stage::Launched,
+                stage: ListedTaskStage::Launched,
                 state: mesos::TaskState::TaskRunning,
                 resources: Resources::EMPTY,
                 role: role.to_owned(),
@@ -291,7 +296,7 @@ mod tests {
             },
             is_completed: false,
         };
-        Listing {
+        AgentListing {
             agent: mesos::AgentInfo::default(),
             total: "cpus:1;cpus(eng):2".parse().unwrap(),
             allocated: Resources::EMPTY,
@@ -312,8 +317,8 @@ mod tests {
             ("user2", "view:data", "", 1.0),
             ("scheduler", "view:data", all, 1.0),
         ] {
-            let caller = Caller::new(Kind::User, name, vec![grant.parse().unwrap()]);
-            let view = View::of(listing(), &caller);
+            let caller = Caller::new(PrincipalKind::User, name, vec![grant.parse().unwrap()]);
+            let view = AuthorizedAgentView::of(listing(), &caller);
             let executors = view.executors().map(|e| e.listed.run.executor.as_str());
             assert_eq!(executors.collect::<Vec<_>>().join(" "), expected, "{grant}");
             assert_eq!(view.frameworks.is_empty(), expected.is_empty(), "{grant}");

@@ -2,17 +2,19 @@
 
 use std::time::Duration;
 
-use allotment_agent::core::{ContainerId, Effect, Input, Probe, Probed, Record, Which};
+use allotment_agent::core::{
+    AgentEffect, AgentInput, CheckKind, CheckProbe, CheckProbeResult, ContainerId, Record,
+};
 use allotment_proto::mesos::task_status::Reason;
 use allotment_proto::mesos::{
     self, CheckInfo, HealthCheck, TaskInfo, TaskState, TaskStatus, check_info,
 };
 
 use super::health;
-use crate::support::story::{Agent, secs, task};
+use crate::support::story::{AgentCoreFixture, secs, task};
 
 /// A running task with that health check, whose delay has passed.
-fn checked(a: &mut Agent, info: TaskInfo) -> ContainerId {
+fn checked(a: &mut AgentCoreFixture, info: TaskInfo) -> ContainerId {
     a.launch(vec![info]);
     let container = a.starts("t");
     a.started(&container);
@@ -24,9 +26,9 @@ fn checked(a: &mut Agent, info: TaskInfo) -> ContainerId {
     container
 }
 
-fn probes(a: &mut Agent) -> Probe {
+fn probes(a: &mut AgentCoreFixture) -> CheckProbe {
     match a.next() {
-        Effect::Probe { probe, timeout, .. } => {
+        AgentEffect::Probe { probe, timeout, .. } => {
             assert_eq!(timeout, secs(20));
             probe
         }
@@ -34,15 +36,20 @@ fn probes(a: &mut Agent) -> Probe {
     }
 }
 
-fn probed(a: &mut Agent, container: &ContainerId, which: Which, probed: Probed) {
-    a.feed(Input::Probed {
+fn probed(
+    a: &mut AgentCoreFixture,
+    container: &ContainerId,
+    kind: CheckKind,
+    probed: CheckProbeResult,
+) {
+    a.feed(AgentInput::Probed {
         container: container.clone(),
-        which,
+        kind,
         probed,
     });
 }
 
-fn health_update(a: &mut Agent, healthy: bool) -> TaskStatus {
+fn health_update(a: &mut AgentCoreFixture, healthy: bool) -> TaskStatus {
     let status = a.acknowledged_update("t", TaskState::TaskRunning);
     assert_eq!(status.reason(), Reason::TaskHealthCheckStatusUpdated);
     assert_eq!(status.healthy, Some(healthy), "{status:?}");
@@ -50,29 +57,51 @@ fn health_update(a: &mut Agent, healthy: bool) -> TaskStatus {
 }
 
 #[test]
-fn a_health_check_tells_its_first_success_and_each_change() {
-    let mut a = Agent::registered();
+fn a_health_check_reports_its_first_success_and_each_change() {
+    let mut a = AgentCoreFixture::registered();
     let mut info = task("t", "cpus:1");
     info.health_check = Some(Box::new(health(3)));
     let container = checked(&mut a, info);
-    probed(&mut a, &container, Which::Health, Probed::Http(200));
+    probed(
+        &mut a,
+        &container,
+        CheckKind::Health,
+        CheckProbeResult::Http(200),
+    );
     health_update(&mut a, true);
     for answer in [204, 399] {
         a.wait(secs(10));
         let probe = probes(&mut a);
-        assert!(matches!(probe, Probe::Http { ref path, port: 8080, .. } if path == "/health"));
-        probed(&mut a, &container, Which::Health, Probed::Http(answer));
+        assert!(
+            matches!(probe, CheckProbe::Http { ref path, port: 8080, .. } if path == "/health")
+        );
+        probed(
+            &mut a,
+            &container,
+            CheckKind::Health,
+            CheckProbeResult::Http(answer),
+        );
         a.nothing_else();
     }
     a.wait(secs(10));
     probes(&mut a);
-    probed(&mut a, &container, Which::Health, Probed::Http(500));
+    probed(
+        &mut a,
+        &container,
+        CheckKind::Health,
+        CheckProbeResult::Http(500),
+    );
     let sick = health_update(&mut a, false);
     assert!(sick.message().contains("1 of 3"), "{sick:?}");
     assert!(sick.message().contains("500"), "{sick:?}");
     a.wait(secs(10));
     probes(&mut a);
-    probed(&mut a, &container, Which::Health, Probed::Http(200));
+    probed(
+        &mut a,
+        &container,
+        CheckKind::Health,
+        CheckProbeResult::Http(200),
+    );
     health_update(&mut a, true);
     a.exits(&container, 0);
     a.acknowledged_update("t", TaskState::TaskFinished);
@@ -81,7 +110,7 @@ fn a_health_check_tells_its_first_success_and_each_change() {
 
 #[test]
 fn failures_within_the_grace_period_do_not_count_and_so_many_in_a_row_kill() {
-    let mut a = Agent::registered();
+    let mut a = AgentCoreFixture::registered();
     let mut info = task("t", "cpus:1");
     info.health_check = Some(Box::new(HealthCheck {
         grace_period_seconds: Some(30.0),
@@ -90,18 +119,28 @@ fn failures_within_the_grace_period_do_not_count_and_so_many_in_a_row_kill() {
     let container = checked(&mut a, info);
     // 15 and 25 seconds after the start.
     for _ in 0..2 {
-        probed(&mut a, &container, Which::Health, Probed::Refused);
+        probed(
+            &mut a,
+            &container,
+            CheckKind::Health,
+            CheckProbeResult::Refused,
+        );
         a.nothing_else();
         a.wait(secs(10));
         probes(&mut a);
     }
-    probed(&mut a, &container, Which::Health, Probed::Refused);
+    probed(
+        &mut a,
+        &container,
+        CheckKind::Health,
+        CheckProbeResult::Refused,
+    );
     health_update(&mut a, false);
     a.wait(secs(10));
     probes(&mut a);
-    let why = Probed::Failed("no response within 20s".to_owned());
-    probed(&mut a, &container, Which::Health, why);
-    assert_eq!(a.next(), Effect::Terminate(container.clone()));
+    let why = CheckProbeResult::Failed("no response within 20s".to_owned());
+    probed(&mut a, &container, CheckKind::Health, why);
+    assert_eq!(a.next(), AgentEffect::Terminate(container.clone()));
     let last = health_update(&mut a, false);
     assert!(last.message().contains("2 of 2"), "{last:?}");
     // No more probes of a task that is being killed.
@@ -114,8 +153,8 @@ fn failures_within_the_grace_period_do_not_count_and_so_many_in_a_row_kill() {
 }
 
 #[test]
-fn a_check_reports_what_it_finds_when_that_changes_and_kills_nobody() {
-    let mut a = Agent::registered();
+fn a_check_reports_changed_results_and_never_kills() {
+    let mut a = AgentCoreFixture::registered();
     let mut info = task("t", "cpus:1");
     info.check = Some(Box::new(CheckInfo {
         r#type: Some(check_info::Type::Tcp.into()),
@@ -128,12 +167,12 @@ fn a_check_reports_what_it_finds_when_that_changes_and_kills_nobody() {
         found.tcp.as_ref().unwrap().succeeded
     };
     for (found, expected) in [
-        (Probed::Refused, Some(false)),
-        (Probed::Connected, Some(true)),
-        (Probed::Failed("too late".to_owned()), None),
+        (CheckProbeResult::Refused, Some(false)),
+        (CheckProbeResult::Connected, Some(true)),
+        (CheckProbeResult::Failed("too late".to_owned()), None),
     ] {
         for news in [true, false] {
-            probed(&mut a, &container, Which::Check, found.clone());
+            probed(&mut a, &container, CheckKind::Check, found.clone());
             if news {
                 let status = a.acknowledged_update("t", TaskState::TaskRunning);
                 assert_eq!(status.reason(), Reason::TaskCheckStatusUpdated);
@@ -150,15 +189,25 @@ fn a_check_reports_what_it_finds_when_that_changes_and_kills_nobody() {
 }
 
 #[test]
-fn a_framework_that_is_away_finds_the_latest_finding_and_no_long_list() {
-    let mut a = Agent::registered();
+fn a_disconnected_framework_gets_only_the_latest_result() {
+    let mut a = AgentCoreFixture::registered();
     let mut info = task("t", "cpus:1");
     info.health_check = Some(Box::new(health(1000)));
     let container = checked(&mut a, info);
-    probed(&mut a, &container, Which::Health, Probed::Http(200));
+    probed(
+        &mut a,
+        &container,
+        CheckKind::Health,
+        CheckProbeResult::Http(200),
+    );
     let first = a.update("t", TaskState::TaskRunning);
     for _ in 0..50 {
-        probed(&mut a, &container, Which::Health, Probed::Http(500));
+        probed(
+            &mut a,
+            &container,
+            CheckKind::Health,
+            CheckProbeResult::Http(500),
+        );
     }
     assert_eq!(a.core.overview().updates_pending, 2);
     a.acknowledge(&first);
@@ -167,24 +216,29 @@ fn a_framework_that_is_away_finds_the_latest_finding_and_no_long_list() {
 }
 
 #[test]
-fn a_probe_that_could_not_be_made_says_nothing_about_the_task_and_is_soon_made_again() {
-    let mut a = Agent::registered();
+fn a_probe_that_could_not_run_is_not_counted_and_is_retried_soon() {
+    let mut a = AgentCoreFixture::registered();
     let mut info = task("t", "cpus:1");
     info.health_check = Some(Box::new(health(1)));
     let container = checked(&mut a, info);
-    let why = Probed::NotMade("the agent lost track of the command".to_owned());
-    probed(&mut a, &container, Which::Health, why);
+    let why = CheckProbeResult::NotAttempted("the agent lost track of the command".to_owned());
+    probed(&mut a, &container, CheckKind::Health, why);
     a.nothing_else();
     // Retried before the next interval, because the task did not cause the failure.
     a.wait(secs(1));
     probes(&mut a);
-    probed(&mut a, &container, Which::Health, Probed::Http(200));
+    probed(
+        &mut a,
+        &container,
+        CheckKind::Health,
+        CheckProbeResult::Http(200),
+    );
     health_update(&mut a, true);
 }
 
 #[test]
 fn checks_go_on_after_a_restart_of_the_agent() {
-    let mut a = Agent::registered();
+    let mut a = AgentCoreFixture::registered();
     let mut info = task("t", "cpus:1");
     info.health_check = Some(Box::new(health(1)));
     let container = checked(&mut a, info);
@@ -193,26 +247,31 @@ fn checks_go_on_after_a_restart_of_the_agent() {
     a.started(&container);
     a.wait(secs(10));
     probes(&mut a);
-    probed(&mut a, &container, Which::Health, Probed::Refused);
-    assert_eq!(a.next(), Effect::Terminate(container));
+    probed(
+        &mut a,
+        &container,
+        CheckKind::Health,
+        CheckProbeResult::Refused,
+    );
+    assert_eq!(a.next(), AgentEffect::Terminate(container));
 }
 
 /// A slow-starting task with a grace period of one minute, of which a quarter has passed.
-fn slow_starter(a: &mut Agent) -> ContainerId {
+fn slow_starter(a: &mut AgentCoreFixture) -> ContainerId {
     let mut info = task("t", "cpus:1");
     info.health_check = Some(Box::new(HealthCheck {
         grace_period_seconds: Some(60.0),
         ..health(1)
     }));
     let container = checked(a, info);
-    probed(a, &container, Which::Health, Probed::Refused);
+    probed(a, &container, CheckKind::Health, CheckProbeResult::Refused);
     a.nothing_else();
     container
 }
 
 #[test]
-fn a_grace_period_counts_from_the_launch_whoever_the_agent_is() {
-    let mut a = Agent::registered();
+fn a_grace_period_counts_from_the_launch_across_agent_restarts() {
+    let mut a = AgentCoreFixture::registered();
     let container = slow_starter(&mut a);
     // 15 seconds after the start, and then 25, 35, 45 and 55.
     for _ in 0..4 {
@@ -221,18 +280,28 @@ fn a_grace_period_counts_from_the_launch_whoever_the_agent_is() {
         a.started(&container);
         a.wait(secs(10));
         probes(&mut a);
-        probed(&mut a, &container, Which::Health, Probed::Refused);
+        probed(
+            &mut a,
+            &container,
+            CheckKind::Health,
+            CheckProbeResult::Refused,
+        );
         a.nothing_else();
     }
     a.wait(secs(10));
     probes(&mut a);
-    probed(&mut a, &container, Which::Health, Probed::Refused);
-    assert_eq!(a.next(), Effect::Terminate(container));
+    probed(
+        &mut a,
+        &container,
+        CheckKind::Health,
+        CheckProbeResult::Refused,
+    );
+    assert_eq!(a.next(), AgentEffect::Terminate(container));
 }
 
 #[test]
-fn an_agent_of_an_earlier_version_left_no_start_and_the_grace_period_begins_anew() {
-    let mut a = Agent::registered();
+fn the_grace_period_restarts_if_an_older_agent_recorded_no_start() {
+    let mut a = AgentCoreFixture::registered();
     let container = slow_starter(&mut a);
     for record in &mut a.records {
         if let Record::Progress(progress) = record {
@@ -245,44 +314,69 @@ fn an_agent_of_an_earlier_version_left_no_start_and_the_grace_period_begins_anew
     for pause in [15, 10, 10, 10, 10] {
         a.wait(secs(pause));
         probes(&mut a);
-        probed(&mut a, &container, Which::Health, Probed::Refused);
+        probed(
+            &mut a,
+            &container,
+            CheckKind::Health,
+            CheckProbeResult::Refused,
+        );
         a.nothing_else();
     }
     a.wait(secs(10));
     probes(&mut a);
-    probed(&mut a, &container, Which::Health, Probed::Refused);
-    assert_eq!(a.next(), Effect::Terminate(container));
+    probed(
+        &mut a,
+        &container,
+        CheckKind::Health,
+        CheckProbeResult::Refused,
+    );
+    assert_eq!(a.next(), AgentEffect::Terminate(container));
 }
 
 #[test]
-fn who_was_healthy_once_has_had_its_grace_and_failures_are_counted_on() {
-    let mut a = Agent::registered();
+fn the_first_success_ends_the_grace_period_and_failures_keep_counting() {
+    let mut a = AgentCoreFixture::registered();
     let mut info = task("t", "cpus:1");
     info.health_check = Some(Box::new(HealthCheck {
         grace_period_seconds: Some(600.0),
         ..health(2)
     }));
     let container = checked(&mut a, info);
-    probed(&mut a, &container, Which::Health, Probed::Http(200));
+    probed(
+        &mut a,
+        &container,
+        CheckKind::Health,
+        CheckProbeResult::Http(200),
+    );
     health_update(&mut a, true);
     a.wait(secs(10));
     probes(&mut a);
-    probed(&mut a, &container, Which::Health, Probed::Refused);
+    probed(
+        &mut a,
+        &container,
+        CheckKind::Health,
+        CheckProbeResult::Refused,
+    );
     health_update(&mut a, false);
     a.dies_and_returns();
     a.is_back();
     a.started(&container);
     a.wait(secs(10));
     probes(&mut a);
-    probed(&mut a, &container, Which::Health, Probed::Refused);
-    assert_eq!(a.next(), Effect::Terminate(container));
+    probed(
+        &mut a,
+        &container,
+        CheckKind::Health,
+        CheckProbeResult::Refused,
+    );
+    assert_eq!(a.next(), AgentEffect::Terminate(container));
     let last = health_update(&mut a, false);
     assert!(last.message().contains("2 of 2"), "{last:?}");
 }
 
 #[test]
 fn times_of_0_and_without_end_mean_what_they_mean_in_mesos() {
-    let mut a = Agent::registered();
+    let mut a = AgentCoreFixture::registered();
     let mut info = task("t", "cpus:1");
     info.health_check = Some(Box::new(HealthCheck {
         delay_seconds: Some(0.0),
@@ -294,15 +388,20 @@ fn times_of_0_and_without_end_mean_what_they_mean_in_mesos() {
     a.launch(vec![info]);
     let container = a.starts("t");
     a.started(&container);
-    let endless = |a: &mut Agent| match a.next() {
-        Effect::Probe { timeout, .. } => assert_eq!(timeout, Duration::MAX),
+    let endless = |a: &mut AgentCoreFixture| match a.next() {
+        AgentEffect::Probe { timeout, .. } => assert_eq!(timeout, Duration::MAX),
         other => panic!("{other:?}"),
     };
     endless(&mut a);
     a.acknowledged_update("t", TaskState::TaskRunning);
     for _ in 0..3 {
         a.wait(secs(20));
-        probed(&mut a, &container, Which::Health, Probed::Refused);
+        probed(
+            &mut a,
+            &container,
+            CheckKind::Health,
+            CheckProbeResult::Refused,
+        );
         // Probes run immediately, but not in a busy loop.
         a.nothing_else();
         a.wait(Duration::from_millis(10));
@@ -311,8 +410,8 @@ fn times_of_0_and_without_end_mean_what_they_mean_in_mesos() {
 }
 
 #[test]
-fn times_before_the_beginning_are_refused() {
-    let mut a = Agent::registered();
+fn negative_times_are_rejected() {
+    let mut a = AgentCoreFixture::registered();
     let before = Some(mesos::DurationInfo { nanoseconds: -5 });
     let mut grace = task("grace", "cpus:1");
     grace.kill_policy = Some(mesos::KillPolicy {

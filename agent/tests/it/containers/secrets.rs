@@ -7,8 +7,8 @@ use allotment_proto::mesos::environment::{Variable, variable};
 use allotment_proto::mesos::{self, TaskState, health_check, secret};
 
 use crate::support::executor::{custom, default_one, hosted, token};
-use crate::support::story::Agent;
-use crate::support::{Cluster, Mode, framework_id, shell};
+use crate::support::story::AgentCoreFixture;
+use crate::support::{AgentTestCluster, TestIsolation, framework_id, shell};
 
 fn give(command: &mut Option<mesos::CommandInfo>, name: &str, value: &str) {
     let data = value.as_bytes().to_vec().into();
@@ -32,7 +32,7 @@ fn give(command: &mut Option<mesos::CommandInfo>, name: &str, value: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn tasks_groups_and_health_checks_get_their_secrets() {
-    let mut c = Cluster::start(Mode::Plain).await;
+    let mut c = AgentTestCluster::start(TestIsolation::Plain).await;
     let mut task = shell("t", r#"printf %s "$KEY"; touch done; sleep 600"#);
     give(&mut task.command, "KEY", "a\n${MESOS_SANDBOX}");
     let mut check = shell("", r#"test -e done && test "$OWN" = hunter2"#).command;
@@ -61,7 +61,7 @@ async fn tasks_groups_and_health_checks_get_their_secrets() {
         group_executor: Some(Box::new(default_one("pod", "cpus:0.1"))),
         ..Default::default()
     };
-    c.master.tell(Told::Launch(launch)).await;
+    c.master.send(Told::Launch(launch)).await;
     let end = c.master.end("member").await;
     assert_eq!(end.state(), TaskState::TaskFinished, "{end:?}");
 
@@ -82,7 +82,7 @@ async fn tasks_groups_and_health_checks_get_their_secrets() {
 
 #[test]
 fn an_executor_gets_its_secret_and_its_whole_description() {
-    let mut a = Agent::registered();
+    let mut a = AgentCoreFixture::registered();
     let mut executor = custom("e", "cpus:0.5;mem:32");
     give(&mut executor.command, "KEY", "hunter2");
     executor.source = Some("billing".to_owned());

@@ -23,8 +23,8 @@ devices:
 - {name: all, containerEdits: {deviceNodes: [{path: /dev/gpu/all, hostPath: /dev/null}]}}
 "#;
 
-async fn gpu_cluster() -> Cluster {
-    Cluster::with(Mode::Isolated, |config| {
+async fn gpu_cluster() -> AgentTestCluster {
+    AgentTestCluster::with(TestIsolation::Isolated, |config| {
         let directory = config.work_dir.parent().unwrap().to_owned();
         chmod(&directory, 0o755);
         let specification = SPECIFICATION.replace("DIR", directory.to_str().unwrap());
@@ -35,7 +35,7 @@ async fn gpu_cluster() -> Cluster {
         config.isolators.cdi_spec_dirs = vec![directory];
         config.isolators.allowed_devices = vec!["/dev/zero".into()];
         let resources = "cpus:8; mem:4096; gpus:3".parse().unwrap();
-        config.resources = allotment_agent::Declared::exactly(resources);
+        config.resources = allotment_agent::DeclaredResources::exactly(resources);
     })
     .await
 }
@@ -70,10 +70,10 @@ async fn a_task_gets_its_own_gpus_and_their_driver() {
     let too_many = end(&mut c.master, with_gpus(2, shell("many", "true"))).await;
     assert!(too_many.message().contains("has only 2"), "{too_many:?}");
     let asks = |id| with_gpus(1, in_image(&image, &[], shell(id, "true")));
-    fs::write(c.folder.path().join("hook"), "#!/bin/sh\nexit 1\n").unwrap();
+    fs::write(c.directory.path().join("hook"), "#!/bin/sh\nexit 1\n").unwrap();
     let failed = end(&mut c.master, asks("hook")).await;
     assert!(failed.message().contains("a hook of"), "{failed:?}");
-    fs::write(c.folder.path().join("gpu.yaml"), "kind: [").unwrap();
+    fs::write(c.directory.path().join("gpu.yaml"), "kind: [").unwrap();
     let failed = end(&mut c.master, asks("broken")).await;
     assert!(failed.message().contains("gpu.yaml"), "{failed:?}");
     c.agent.stop().await;

@@ -12,7 +12,7 @@ use super::*;
 #[ignore = "needs root"]
 async fn a_named_volume_is_filled_once_and_belongs_to_one_host_user() {
     needs_root();
-    let (image, mut c) = (image().await, cluster(Mode::Isolated).await);
+    let (image, mut c) = (image().await, cluster(TestIsolation::Isolated).await);
     let line = "ls /etc; stat -c '%u %a' /etc/shadow; echo more > /etc/more";
     let task = |id, user| {
         in_image(
@@ -38,7 +38,7 @@ async fn a_new_volume_belongs_to_the_images_user_under_any_host_user() {
     let image = image().await;
     let line = "for v in $MESOS_SANDBOX/data /named; do touch $v/x && stat -c %u $v; done";
     for user in ["root", A] {
-        let mut c = cluster(Mode::Isolated).await;
+        let mut c = cluster(TestIsolation::Isolated).await;
         let volume = volume(&c.master, "cpus:64; mem:16384").await;
         let options = [("user", "db"), ("volume", "named:/named")];
         let task = |id| {
@@ -58,8 +58,8 @@ async fn a_new_volume_belongs_to_the_images_user_under_any_host_user() {
 #[ignore = "needs root"]
 async fn a_missing_host_path_is_created_as_the_host_user() {
     needs_root();
-    let (image, mut c) = (image().await, cluster(Mode::Isolated).await);
-    let top = c.folder.path().to_owned();
+    let (image, mut c) = (image().await, cluster(TestIsolation::Isolated).await);
+    let top = c.directory.path().to_owned();
     fs::create_dir(top.join("mine")).unwrap();
     chown(top.join("mine"), Some(uid(A)), None).unwrap();
     let task = |id, path: &str| {
@@ -85,7 +85,7 @@ async fn setuid_works_in_a_user_namespace_only_if_the_agent_allows_it() {
     let image = image().await;
     let line = format!("chmod u+s /bin/id; {AS_DB} id -u");
     for (allowed, euid) in [(false, "999\n"), (true, "0\n")] {
-        let mut c = Cluster::with(Mode::Isolated, |config| {
+        let mut c = AgentTestCluster::with(TestIsolation::Isolated, |config| {
             config.isolators.allow_privilege_escalation = allowed;
         })
         .await;
@@ -132,8 +132,11 @@ async fn private(image: &str) -> String {
 #[ignore = "needs root"]
 async fn registry_credentials_come_from_a_fetched_archive() {
     needs_root();
-    let (image, mut c) = (private(&image().await).await, cluster(Mode::Isolated).await);
-    let top = c.folder.path().to_owned();
+    let (image, mut c) = (
+        private(&image().await).await,
+        cluster(TestIsolation::Isolated).await,
+    );
+    let top = c.directory.path().to_owned();
     let archive = |name: &str, config: &str| {
         fs::create_dir_all(top.join(".docker")).unwrap();
         fs::write(top.join(".docker/config.json"), config).unwrap();

@@ -9,14 +9,14 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::*;
 
-type Calls = Arc<Mutex<Vec<(String, Value)>>>;
+type VolumePluginCalls = Arc<Mutex<Vec<(String, Value)>>>;
 
 /// Serves a volume plugin named `mock` whose volumes are directories in `top`.
-async fn plugin(top: PathBuf) -> Calls {
+async fn plugin(top: PathBuf) -> VolumePluginCalls {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = format!("tcp://{}", listener.local_addr().unwrap());
     fs::write(top.join("mock.spec"), address).unwrap();
-    let calls = Calls::default();
+    let calls = VolumePluginCalls::default();
     let seen = Arc::clone(&calls);
     let answer = move |uri: http::Uri, body: String| {
         let body: Value = serde_json::from_str(&body).unwrap();
@@ -50,7 +50,7 @@ async fn a_plugin_mounts_docker_volumes_and_those_of_a_volume_driver() {
     needs_root();
     let (image, top) = (image().await, tempfile::tempdir().unwrap());
     let calls = plugin(top.path().to_owned()).await;
-    let mut c = Cluster::with(Mode::Isolated, |config| {
+    let mut c = AgentTestCluster::with(TestIsolation::Isolated, |config| {
         chmod(config.work_dir.parent().unwrap(), 0o755);
         config.provisioning.volume_plugins.dirs = vec![top.path().to_owned()];
     })
@@ -113,7 +113,7 @@ async fn behind_login(image: &str) -> String {
 async fn an_image_is_pulled_with_its_credential() {
     needs_root();
     let name = behind_login(&image().await).await;
-    let mut c = cluster(Mode::Isolated).await;
+    let mut c = cluster(TestIsolation::Isolated).await;
     let task = |id, password: &str| {
         let docker = json!({"name": name, "credential": {"principal": "ann", "secret": password}});
         let image = json!({"type": "DOCKER", "docker": docker});

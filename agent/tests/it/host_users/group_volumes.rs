@@ -11,7 +11,7 @@ use crate::support::{AGENT, FRAMEWORK, framework_id};
 
 /// An image whose user is 999.
 async fn db_image() -> String {
-    let mut image = Builder::default();
+    let mut image = LocalImageBuilder::default();
     for program in "sh cat id ls sleep touch chown chmod mkdir stat ln readlink".split(' ') {
         let path = format!("/bin/{program}");
         image.program(Path::new(&path), &path).unwrap();
@@ -19,9 +19,9 @@ async fn db_image() -> String {
     let passwd = b"root:x:0:0::/:/bin/sh\ndb:x:999:999::/:/bin/sh\n";
     image.file("/etc/passwd", 0o644, passwd).unwrap();
     image.file("/etc/motd", 0o644, b"image\n").unwrap();
-    let process = Process {
+    let process = ImageProcess {
         user: "db".to_owned(),
-        ..Process::default()
+        ..ImageProcess::default()
     };
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let name = format!("{}/db:1", listener.local_addr().unwrap());
@@ -35,7 +35,7 @@ fn sandbox(work_dir: &Path, pod: &str, task: &str) -> PathBuf {
 }
 
 /// The output of a task that must succeed.
-async fn printed(master: &mut Master, work_dir: &Path, pod: &str, task: &str) -> String {
+async fn printed(master: &mut AgentTestMaster, work_dir: &Path, pod: &str, task: &str) -> String {
     let end = master.end(task).await;
     let read = |name| fs::read_to_string(sandbox(work_dir, pod, task).join(name));
     let logs = (read("stdout"), read("stderr"));
@@ -61,7 +61,7 @@ fn wait_for(path: &str) -> String {
 #[ignore = "needs root"]
 async fn tasks_of_different_users_share_nested_volumes_and_ipc() {
     needs_root();
-    let (image, mut c) = (db_image().await, cluster(Mode::Isolated).await);
+    let (image, mut c) = (db_image().await, cluster(TestIsolation::Isolated).await);
     let work_dir = c.work_dir();
     let conf = [("a.conf", "a\n", 0o644), ("deep/run", "echo run", 0o755)];
     let shared = SharedVolumes {
@@ -117,7 +117,7 @@ async fn tasks_of_different_users_share_nested_volumes_and_ipc() {
             ),
         ];
         let pod = executor(user, shared.clone());
-        c.master.tell(group(framework_id(), &pod, tasks)).await;
+        c.master.send(group(framework_id(), &pod, tasks)).await;
         assert_eq!(
             printed(&mut c.master, &work_dir, user, &one).await,
             "1001\n1001 2000\n0:2000 2777\n0:2000 2777\n0:2000 2777\n0:2000 440\n\
@@ -136,8 +136,8 @@ async fn tasks_of_different_users_share_nested_volumes_and_ipc() {
 #[ignore = "needs root"]
 async fn persistent_data_keeps_its_owners_and_no_link_leads_out_of_it() {
     needs_root();
-    let (image, mut c) = (db_image().await, cluster(Mode::Isolated).await);
-    let (work_dir, outside) = (c.work_dir(), c.folder.path().join("outside"));
+    let (image, mut c) = (db_image().await, cluster(TestIsolation::Isolated).await);
+    let (work_dir, outside) = (c.work_dir(), c.directory.path().join("outside"));
     fs::create_dir(&outside).unwrap();
     let kept = volume(&c.master, "cpus:64; mem:16384").await;
     let link = format!("ln -s {} /data/out; ln -s db /data/in", outside.display());
@@ -207,7 +207,7 @@ async fn persistent_data_keeps_its_owners_and_no_link_leads_out_of_it() {
         let task = of(host_user, shell(&id, &format!("set -e; {line}")));
         let task = in_image(&image, &[("user", user)], task);
         let tasks = vec![mounting(&[&format!("{from}:/data")], task)];
-        c.master.tell(group(framework_id(), &pod, tasks)).await;
+        c.master.send(group(framework_id(), &pod, tasks)).await;
         match expected {
             Ok(out) => assert_eq!(
                 printed(&mut c.master, &work_dir, &id, &id).await,
@@ -230,7 +230,7 @@ async fn persistent_data_keeps_its_owners_and_no_link_leads_out_of_it() {
 #[ignore = "needs root"]
 async fn two_groups_use_one_shared_persistent_volume_at_once() {
     needs_root();
-    let (image, mut c) = (db_image().await, cluster(Mode::Isolated).await);
+    let (image, mut c) = (db_image().await, cluster(TestIsolation::Isolated).await);
     let [kept, _] = shared::shared_volume(&c).await;
     for (id, other) in [("1001", "1002"), ("1002", "1001")] {
         let data = Source::Persistent("data".to_owned());
@@ -243,7 +243,7 @@ async fn two_groups_use_one_shared_persistent_volume_at_once() {
         );
         let task = in_image(&image, &[("user", id)], of(A, shell(id, &line)));
         let tasks = vec![mounting(&["data:/data"], task)];
-        c.master.tell(group(framework_id(), &pod, tasks)).await;
+        c.master.send(group(framework_id(), &pod, tasks)).await;
     }
     let work_dir = c.work_dir();
     for (id, other) in [("1001", "1002\n"), ("1002", "1001\n")] {
@@ -256,7 +256,10 @@ async fn two_groups_use_one_shared_persistent_volume_at_once() {
 #[ignore = "needs root"]
 async fn files_are_replaced_after_an_agent_restart_and_removed_after_a_crash() {
     needs_root();
-    let (image, mut c) = (db_image().await, Apart::start(Mode::Isolated).await);
+    let (image, mut c) = (
+        db_image().await,
+        AgentSubprocess::start(TestIsolation::Isolated).await,
+    );
     let work_dir = c.work_dir();
     let old = files(&[("a", "old\n", 0o644), ("gone/b", "b\n", 0o644)]);
     let large = "x".repeat(2 << 20);
@@ -287,7 +290,7 @@ async fn files_are_replaced_after_an_agent_restart_and_removed_after_a_crash() {
             &["memory:/memory"],
         ),
     ];
-    c.master.tell(group(framework_id(), &pod, tasks)).await;
+    c.master.send(group(framework_id(), &pod, tasks)).await;
     c.master.running("stays").await;
     c.dies();
     c.returns().await;
@@ -298,7 +301,7 @@ async fn files_are_replaced_after_an_agent_restart_and_removed_after_a_crash() {
     ] {
         let new = files(&[("a", "new\n", 0o644), ("c", second, 0o644)]);
         c.master
-            .tell(replace(framework_id(), "pod", volume, new))
+            .send(replace(framework_id(), "pod", volume, new))
             .await;
         let answer = answer(c.master.of_executors().await);
         assert_eq!(answer.error.is_none(), is_accepted, "{answer:?}");
@@ -310,7 +313,7 @@ async fn files_are_replaced_after_an_agent_restart_and_removed_after_a_crash() {
     let mounts = ["late:/late", "memory:/memory"];
     let strange = of(B, task("strange", "true", &mounts));
     for task in [strange, task("later", &line, &mounts)] {
-        c.master.tell(group(framework_id(), &pod, vec![task])).await;
+        c.master.send(group(framework_id(), &pod, vec![task])).await;
     }
     let refused = c.master.end("strange").await;
     assert!(
@@ -334,8 +337,8 @@ async fn files_are_replaced_after_an_agent_restart_and_removed_after_a_crash() {
 #[ignore = "needs root or user namespaces"]
 async fn volumes_outlast_a_restart_of_their_only_task() {
     let image = db_image().await;
-    let mut c = Cluster::with(Mode::Isolated, |config| {
-        config.isolation = allotment_agent::Config::default().isolation;
+    let mut c = AgentTestCluster::with(TestIsolation::Isolated, |config| {
+        config.isolation = allotment_agent::AgentConfig::default().isolation;
     })
     .await;
     let conf = Source::Files(files(&[("dir/a", "a\n", 0o644)]));
@@ -356,7 +359,7 @@ async fn volumes_outlast_a_restart_of_their_only_task() {
         .insert(Box::default());
     lifecycle.set_restart(allot::lifecycle::Restart::OnFailure);
     let (pod, work_dir) = (executor("pod", shared), c.work_dir());
-    c.master.tell(group(framework_id(), &pod, vec![task])).await;
+    c.master.send(group(framework_id(), &pod, vec![task])).await;
     let out = printed(&mut c.master, &work_dir, "pod", "t").await;
     assert_eq!(out, "a\na\na\na\n");
     is_removed(&work_dir).await;
@@ -367,7 +370,7 @@ async fn volumes_outlast_a_restart_of_their_only_task() {
 #[ignore = "needs root"]
 async fn a_task_in_its_executors_network_has_its_own_names_and_sysctls() {
     needs_root();
-    let (image, mut c) = (db_image().await, cluster(Mode::Isolated).await);
+    let (image, mut c) = (db_image().await, cluster(TestIsolation::Isolated).await);
     let mut pod = executor("pod", volumes(vec![("work", empty(None))]));
     let container = pod.container.as_mut().unwrap();
     container.hostname = Some("pod".to_owned());
@@ -389,7 +392,7 @@ async fn a_task_in_its_executors_network_has_its_own_names_and_sysctls() {
             shell("plain", "hostname > work/f; cat work/f"),
         ),
     ];
-    c.master.tell(group(framework_id(), &pod, tasks)).await;
+    c.master.send(group(framework_id(), &pod, tasks)).await;
     let work_dir = c.work_dir();
     let out = printed(&mut c.master, &work_dir, "pod", "named").await;
     let address = out.lines().last().unwrap();

@@ -9,8 +9,8 @@ use super::*;
 const ENVIRONMENT: &str = "export FROM_IMAGE=yes BOTH=image PATH=/opt/bin:$PATH\n";
 
 /// An image with a shell, variables, a setuid program, a device and a file that only root can read.
-fn directory(c: &Cluster) -> PathBuf {
-    let root = c.folder.path().join("rootfs");
+fn directory(c: &AgentTestCluster) -> PathBuf {
+    let root = c.directory.path().join("rootfs");
     for name in ["bin", "etc", ".singularity.d/env"] {
         fs::create_dir_all(root.join(name)).unwrap();
     }
@@ -66,13 +66,13 @@ fn from(image: &Path, id: &str, line: &str) -> TaskInfo {
     of(A, in_image(image.to_str().unwrap(), &[], shell(id, line)))
 }
 
-async fn ended(c: &mut Cluster, task: TaskInfo) -> TaskStatus {
+async fn ended(c: &mut AgentTestCluster, task: TaskInfo) -> TaskStatus {
     let id = task.task_id.value.clone();
     c.master.launch(vec![task]).await;
     c.master.end(&id).await
 }
 
-async fn output(c: &mut Cluster, task: TaskInfo) -> String {
+async fn output(c: &mut AgentTestCluster, task: TaskInfo) -> String {
     let end = ended(c, task).await;
     assert_eq!(end.state(), TaskState::TaskFinished, "{end:?}");
     c.stdout(&end.task_id.value)
@@ -83,7 +83,7 @@ async fn output(c: &mut Cluster, task: TaskInfo) -> String {
 async fn a_task_has_the_images_variables_and_gains_nothing_from_its_files() {
     needs_root();
     needs_programs(&["busybox", "mksquashfs"]);
-    let mut c = Cluster::with(Mode::Isolated, |config| {
+    let mut c = AgentTestCluster::with(TestIsolation::Isolated, |config| {
         chmod(config.work_dir.parent().unwrap(), 0o755);
         config.isolators.allow_privilege_escalation = true;
     })
@@ -119,7 +119,7 @@ async fn a_task_has_the_images_variables_and_gains_nothing_from_its_files() {
 async fn copies_of_a_file_are_unpacked_once_and_a_changed_one_again() {
     needs_root();
     needs_programs(&["busybox", "mksquashfs"]);
-    let mut c = cluster(Mode::Isolated).await;
+    let mut c = cluster(TestIsolation::Isolated).await;
     let directory = directory(&c);
     let file = sif(&directory);
     let copy = fetching(&file, from(Path::new("./rootfs.sif"), "copy", "true"));
@@ -143,7 +143,7 @@ async fn copies_of_a_file_are_unpacked_once_and_a_changed_one_again() {
 async fn an_unusable_image_fails_the_task_with_the_cause() {
     needs_root();
     needs_programs(&["busybox", "mksquashfs"]);
-    let mut c = Cluster::with(Mode::Isolated, |config| {
+    let mut c = AgentTestCluster::with(TestIsolation::Isolated, |config| {
         chmod(config.work_dir.parent().unwrap(), 0o755);
         config.provisioning.images_max = 8 << 20;
     })
@@ -203,7 +203,7 @@ async fn an_unusable_image_fails_the_task_with_the_cause() {
 async fn standard_error_can_share_the_stream_of_standard_output() {
     needs_root();
     needs_programs(&["busybox", "mksquashfs"]);
-    let mut c = cluster(Mode::Isolated).await;
+    let mut c = cluster(TestIsolation::Isolated).await;
     let mut task = from(
         &directory(&c),
         "t",

@@ -3,22 +3,25 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use allotment_agent::core::{ContainerId, Effect, Input, Launch, Outcome, Probed, Which};
+use allotment_agent::core::{
+    AgentEffect, AgentInput, CheckKind, CheckProbeResult, ContainerId, ContainerLaunch,
+    ContainerOutcome,
+};
 use allotment_proto::allot::agent_message::Message as Said;
 use allotment_proto::allot::master_message::Message as Told;
 use allotment_proto::{allot, mesos};
 use serde_json::Value;
 
 use super::{group_launch, lifecycle, with_lifecycle};
-use crate::support::story::{Agent, framework, secs, task};
+use crate::support::story::{AgentCoreFixture, framework, secs, task};
 
 pub(super) const ADDRESS: [u8; 4] = [10, 213, 0, 2];
 
-pub(super) struct Group {
-    pub(super) agent: Agent,
+pub(super) struct GroupFixture {
+    pub(super) agent: AgentCoreFixture,
     pub(super) acknowledges: bool,
     /// The latest launch of each task.
-    pub(super) launches: BTreeMap<String, Launch>,
+    pub(super) launches: BTreeMap<String, ContainerLaunch>,
     statuses: BTreeMap<String, mesos::TaskStatus>,
     actions: Vec<String>,
 }
@@ -27,17 +30,17 @@ pub(super) fn member(id: &str, lifecycle: &Value) -> mesos::TaskInfo {
     with_lifecycle(task(id, "cpus:1; mem:64"), lifecycle)
 }
 
-impl Group {
+impl GroupFixture {
     pub(super) fn of(tasks: Vec<mesos::TaskInfo>) -> Self {
-        let mut agent = Agent::registered();
-        agent.hears(Told::Registered(allot::Registered {
+        let mut agent = AgentCoreFixture::registered();
+        agent.receives(Told::Registered(allot::Registered {
             agent_id: mesos::AgentId {
                 value: "m-S1".to_owned(),
             },
             master_id: "m".to_owned(),
             ping_timeout_seconds: 1e6,
         }));
-        agent.hears(group_launch(framework(), Some("bridge"), tasks));
+        agent.receives(group_launch(framework(), Some("bridge"), tasks));
         Self {
             agent,
             acknowledges: true,
@@ -58,18 +61,18 @@ impl Group {
     fn absorb(&mut self) {
         while let Some(effect) = self.agent.effects.pop_front() {
             let action = match effect {
-                Effect::Start(launch) => {
+                AgentEffect::Start(launch) => {
                     let id = launch.sandbox.task().unwrap().to_string();
                     self.launches.insert(id.clone(), *launch);
                     format!("start {id}")
                 }
-                Effect::Terminate(container) => format!("signal {}", self.task_in(&container)),
-                Effect::Destroy(container) => format!("destroy {}", self.task_in(&container)),
-                Effect::Probe {
-                    container, which, ..
-                } => format!("{which:?} {}", self.task_in(&container)),
-                Effect::ReleaseNetwork(_) => "release network".to_owned(),
-                Effect::Send { message, .. } => {
+                AgentEffect::Terminate(container) => format!("signal {}", self.task_in(&container)),
+                AgentEffect::Destroy(container) => format!("destroy {}", self.task_in(&container)),
+                AgentEffect::Probe {
+                    container, kind, ..
+                } => format!("{kind:?} {}", self.task_in(&container)),
+                AgentEffect::ReleaseNetwork(_) => "release network".to_owned(),
+                AgentEffect::Send { message, .. } => {
                     if let Some(Said::Update(update)) = message.message {
                         self.keep(update.status);
                     }
@@ -126,16 +129,16 @@ impl Group {
 
     pub(super) fn started(&mut self, id: &str) {
         let container = self.container(id);
-        self.agent.feed(Input::Started {
+        self.agent.feed(AgentInput::Started {
             container,
             pid: 42,
             address: Some(ADDRESS.into()),
         });
     }
 
-    pub(super) fn ends(&mut self, id: &str, outcome: Outcome) {
+    pub(super) fn ends(&mut self, id: &str, outcome: ContainerOutcome) {
         let container = self.container(id);
-        self.agent.feed(Input::Ended {
+        self.agent.feed(AgentInput::Ended {
             container,
             outcome,
             sandbox: allot::SandboxSummary::default(),
@@ -143,7 +146,7 @@ impl Group {
     }
 
     pub(super) fn exits(&mut self, id: &str, code: i32) {
-        let outcome = Outcome::Exited {
+        let outcome = ContainerOutcome::Exited {
             exit: allot::TaskExit {
                 code: Some(code),
                 ..Default::default()
@@ -164,13 +167,13 @@ impl Group {
     /// Asserts that the agent starts this probe or hook and nothing else, and completes it with
     /// this HTTP status.
     #[track_caller]
-    pub(super) fn answers(&mut self, id: &str, which: Which, status: u16) {
-        self.did(&[&format!("{which:?} {id}")]);
+    pub(super) fn answers(&mut self, id: &str, kind: CheckKind, status: u16) {
+        self.did(&[&format!("{kind:?} {id}")]);
         let container = self.container(id);
-        self.agent.feed(Input::Probed {
+        self.agent.feed(AgentInput::Probed {
             container,
-            which,
-            probed: Probed::Http(status),
+            kind,
+            probed: CheckProbeResult::Http(status),
         });
     }
 

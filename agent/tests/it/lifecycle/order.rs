@@ -1,16 +1,16 @@
 //! The order in which a group starts and stops, and what is rejected.
 
-use allotment_agent::core::Which;
+use allotment_agent::core::CheckKind;
 use allotment_proto::allot::lifecycle_status::Phase;
 use allotment_proto::mesos::TaskState;
 use serde_json::json;
 
-use super::group::{Group, member};
+use super::group::{GroupFixture, member};
 use super::{address, with_lifecycle};
-use crate::support::story::{Agent, task};
+use crate::support::story::{AgentCoreFixture, task};
 
-fn with_sidecars() -> Group {
-    let mut g = Group::of(vec![
+fn with_sidecars() -> GroupFixture {
+    let mut g = GroupFixture::of(vec![
         member("one", &json!({"stage": "SIDECAR", "restart": "ALWAYS"})),
         member("two", &json!({"stage": "SIDECAR", "restart": "ALWAYS"})),
         member("main", &json!({"independent": true})),
@@ -27,7 +27,7 @@ fn init_tasks_and_sidecars_start_in_the_order_of_the_group_across_agent_restarts
     let mut init = member("z-init", &json!({"stage": "INIT", "restart": "ALWAYS"}));
     init.resources.clear();
     let probe = json!({"action": {"tcp_port": 80}});
-    let mut g = Group::of(vec![
+    let mut g = GroupFixture::of(vec![
         task("plain", "cpus:2; mem:100"),
         init,
         member(
@@ -54,7 +54,7 @@ fn init_tasks_and_sidecars_start_in_the_order_of_the_group_across_agent_restarts
     assert_eq!(g.status("z-init").state(), TaskState::TaskFinished);
     g.started("proxy");
     g.wait(1);
-    g.answers("proxy", Which::Startup, 200);
+    g.answers("proxy", CheckKind::Startup, 200);
     g.did(&["start a-init"]);
     g.exits("a-init", 0);
     g.did(&["start plain"]);
@@ -63,7 +63,7 @@ fn init_tasks_and_sidecars_start_in_the_order_of_the_group_across_agent_restarts
 
 #[test]
 fn an_init_task_that_fails_permanently_kills_the_group() {
-    let mut g = Group::of(vec![
+    let mut g = GroupFixture::of(vec![
         member("init", &json!({"stage": "INIT"})),
         member("main", &json!({"independent": true, "restart": "ALWAYS"})),
     ]);
@@ -80,7 +80,7 @@ fn an_init_task_that_fails_permanently_kills_the_group() {
 
 #[test]
 fn only_an_independent_task_fails_alone() {
-    let mut g = Group::of(vec![
+    let mut g = GroupFixture::of(vec![
         member("a", &json!({"independent": true})),
         member("b", &json!({})),
         member("c", &json!({"independent": true})),
@@ -125,7 +125,7 @@ fn killed_sidecars_wait_for_the_main_task_until_their_grace_period_ends() {
 
 #[test]
 fn a_kill_keeps_its_grace_period_when_an_earlier_kill_has_ended_the_group() {
-    let mut g = Group::of(vec![member("a", &json!({})), member("b", &json!({}))]);
+    let mut g = GroupFixture::of(vec![member("a", &json!({})), member("b", &json!({}))]);
     g.did(&["start a", "start b"]);
     g.started("b");
     g.kill("a", 30);
@@ -139,7 +139,7 @@ fn a_kill_keeps_its_grace_period_when_an_earlier_kill_has_ended_the_group() {
 
 #[test]
 fn after_a_reboot_the_group_is_lost_and_nothing_starts() {
-    let mut g = Group::of(vec![
+    let mut g = GroupFixture::of(vec![
         member("init", &json!({"stage": "INIT", "restart": "ON_FAILURE"})),
         member("main", &json!({"restart": "ALWAYS"})),
     ]);
@@ -173,14 +173,14 @@ fn invalid_lifecycles_are_rejected_with_the_field() {
             "the header \"a\"",
         ),
     ] {
-        let mut g = Group::of(vec![member("t", &lifecycle)]);
+        let mut g = GroupFixture::of(vec![member("t", &lifecycle)]);
         g.did(&[]);
         let status = g.status("t");
         assert_eq!(status.state(), TaskState::TaskError);
         assert!(status.message().contains(cause), "{status:?}");
         assert!(!status.message().contains("hunter2"));
     }
-    let mut a = Agent::registered();
+    let mut a = AgentCoreFixture::registered();
     a.launch(vec![with_lifecycle(task("alone", "cpus:1"), &json!({}))]);
     let status = a.update("alone", TaskState::TaskError);
     assert!(status.message().contains("LAUNCH_GROUP"), "{status:?}");

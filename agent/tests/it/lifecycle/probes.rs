@@ -1,10 +1,10 @@
 //! Probes and hooks.
 
-use allotment_agent::core::Which;
+use allotment_agent::core::CheckKind;
 use allotment_proto::mesos::TaskState;
 use serde_json::{Value, json};
 
-use super::group::Group;
+use super::group::GroupFixture;
 
 fn http() -> Value {
     json!({"http": {"port": 80}})
@@ -16,30 +16,30 @@ fn probe(successes: u32, failures: u32) -> Value {
 
 #[test]
 fn post_start_comes_first_then_the_startup_probe_then_the_others() {
-    let mut g = Group::running(
+    let mut g = GroupFixture::running(
         "t",
         &json!({"post_start": http(), "startup_probe": probe(1, 3), "readiness_probe": probe(1, 3)}),
     );
     g.wait(5);
-    g.answers("t", Which::PostStart, 200);
-    g.answers("t", Which::Startup, 500);
+    g.answers("t", CheckKind::PostStart, 200);
+    g.answers("t", CheckKind::Startup, 500);
     assert!(!g.shown("t").started());
     g.agent_restarts();
     g.started("t");
     g.wait(1);
-    g.answers("t", Which::Startup, 200);
-    g.answers("t", Which::Readiness, 399);
+    g.answers("t", CheckKind::Startup, 200);
+    g.answers("t", CheckKind::Readiness, 399);
     let shown = g.shown("t");
     assert!(shown.started() && shown.ready(), "{shown:?}");
 }
 
 #[test]
 fn readiness_follows_its_thresholds_and_survives_an_agent_restart() {
-    let mut g = Group::running("t", &json!({"readiness_probe": probe(2, 3)}));
-    let after = |g: &mut Group, status| {
+    let mut g = GroupFixture::running("t", &json!({"readiness_probe": probe(2, 3)}));
+    let after = |g: &mut GroupFixture, status| {
         let before = g.shown("t").sequence;
         g.wait(1);
-        g.answers("t", Which::Readiness, status);
+        g.answers("t", CheckKind::Readiness, status);
         let shown = g.shown("t");
         (shown.ready(), shown.sequence - before)
     };
@@ -65,14 +65,14 @@ fn a_failed_liveness_probe_runs_pre_stop_and_counts_as_a_failure() {
     ] {
         let mut liveness = probe(1, 1);
         liveness["grace_seconds"] = json!(60);
-        let mut g = Group::running(
+        let mut g = GroupFixture::running(
             "t",
             &json!({"restart": restart, "liveness_probe": liveness, "pre_stop": http()}),
         );
         g.wait(1);
-        g.answers("t", Which::Liveness, 500);
+        g.answers("t", CheckKind::Liveness, 500);
         assert!(!g.shown("t").ready());
-        g.answers("t", Which::PreStop, 404);
+        g.answers("t", CheckKind::PreStop, 404);
         g.wait(59);
         g.did(&["signal t"]);
         g.exits("t", 0);
@@ -85,8 +85,8 @@ fn a_failed_liveness_probe_runs_pre_stop_and_counts_as_a_failure() {
 
 #[test]
 fn a_kill_during_a_probes_stop_prevents_the_restart() {
-    let mut g = Group::running("t", &json!({"restart": "ALWAYS", "post_start": http()}));
-    g.answers("t", Which::PostStart, 500);
+    let mut g = GroupFixture::running("t", &json!({"restart": "ALWAYS", "post_start": http()}));
+    g.answers("t", CheckKind::PostStart, 500);
     g.kill("t", 30);
     g.exits("t", 1);
     g.did(&["signal t", "release network"]);
@@ -95,7 +95,7 @@ fn a_kill_during_a_probes_stop_prevents_the_restart() {
 
 #[test]
 fn pre_stop_delays_the_signal_within_the_grace_period() {
-    let sleeping = || Group::running("t", &json!({"pre_stop": {"sleep_seconds": 5}}));
+    let sleeping = || GroupFixture::running("t", &json!({"pre_stop": {"sleep_seconds": 5}}));
     for (grace, signal_after, destroy_after) in [(30, 5, 25), (3, 3, 2)] {
         let mut g = sleeping();
         g.kill("t", grace);

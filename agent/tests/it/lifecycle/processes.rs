@@ -4,8 +4,8 @@ use std::convert::Infallible;
 use std::fs;
 use std::path::Path;
 
-use allotment_images::Process;
-use allotment_images::made::Builder;
+use allotment_images::ImageProcess;
+use allotment_images::made::LocalImageBuilder;
 use allotment_proto::allot::lifecycle_status::Phase;
 use allotment_proto::allot::{LifecycleStatus, SandboxReadRequest};
 use allotment_proto::mesos::container_info::{DockerInfo, Type};
@@ -17,8 +17,11 @@ use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
 use super::{address, group_launch, lifecycle, with_lifecycle};
-use crate::support::apart::Apart;
-use crate::support::{Cluster, FRAMEWORK, Master, Mode, framework_id, needs_root, shell, until};
+use crate::support::apart::AgentSubprocess;
+use crate::support::{
+    AgentTestCluster, AgentTestMaster, FRAMEWORK, TestIsolation, framework_id, needs_root, shell,
+    until,
+};
 
 /// Serves HTTP on the address in its argument. It wants the header `X-Probe`.
 const SERVER: &str = r#"socket(S, 2, 1, 6); setsockopt(S, 1, 2, 1);
@@ -27,14 +30,19 @@ const SERVER: &str = r#"socket(S, 2, 1, 6); setsockopt(S, 1, 2, 1);
     syswrite(C, "HTTP/1.0 $s X\r\n\r\n"); close(C) }"#;
 
 async fn served_image() -> String {
-    let mut image = Builder::default();
+    let mut image = LocalImageBuilder::default();
     for program in ["sh", "sleep", "perl", "readlink"] {
         let path = format!("/bin/{program}");
         image.program(Path::new(&path), &path).unwrap();
     }
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let name = format!("{}/made:1", listener.local_addr().unwrap());
-    tokio::spawn(image.finish(&Process::default()).unwrap().serve(listener));
+    tokio::spawn(
+        image
+            .finish(&ImageProcess::default())
+            .unwrap()
+            .serve(listener),
+    );
     name
 }
 
@@ -55,7 +63,7 @@ fn often(action: &Value) -> Value {
     json!({"action": action, "interval_seconds": 0.05, "timeout_seconds": 30})
 }
 
-impl Master {
+impl AgentTestMaster {
     async fn lifecycle_until(
         &mut self,
         task: &str,
@@ -76,7 +84,7 @@ impl Master {
 async fn a_pod_keeps_its_network_through_restarts_of_its_tasks_and_of_the_agent() {
     needs_root();
     let image = served_image().await;
-    let mut a = Apart::start(Mode::Isolated).await;
+    let mut a = AgentSubprocess::start(TestIsolation::Isolated).await;
     let gate = "cd $MESOS_SANDBOX; until [ -e go ]; do sleep 0.02; done";
     let get = json!({"port": 80, "headers": [{"name": "X-Probe", "value": "yes"}]});
     let mut init = in_image(&image, ("init", gate), &json!({"stage": "INIT"}));
@@ -101,7 +109,7 @@ async fn a_pod_keeps_its_network_through_restarts_of_its_tasks_and_of_the_agent(
             "pre_stop": {"command": {"argv": ["sh", "-c", "echo @IP@ > $MESOS_SANDBOX/stopped"]}}}),
     );
     let launch = group_launch(framework_id(), Some("bridge"), vec![init, proxy, main]);
-    a.master.tell(launch).await;
+    a.master.send(launch).await;
     let first = a.master.running("init").await;
     let (ip, tasks) = (address(&first).unwrap(), a.sandbox("pod").join("tasks"));
     assert!(lifecycle(&first).image_id().contains("/made@sha256:"));
@@ -151,7 +159,7 @@ async fn a_pod_keeps_its_network_through_restarts_of_its_tasks_and_of_the_agent(
 async fn launch_failures_back_off_and_a_team_user_restarts_in_its_user_namespace() {
     needs_root();
     let image = served_image().await;
-    let mut c = Cluster::start(Mode::Isolated).await;
+    let mut c = AgentTestCluster::start(TestIsolation::Isolated).await;
     let retried = json!({"retry_launch": true, "non_root": true, "independent": true});
     let mut team = in_image(
         &image,
@@ -171,7 +179,7 @@ async fn launch_failures_back_off_and_a_team_user_restarts_in_its_user_namespace
     }));
     let tasks = vec![in_image(&image, ("root", "true"), &retried), login, team];
     let launch = group_launch(framework_id(), None, tasks);
-    c.master.tell(launch).await;
+    c.master.send(launch).await;
     let end = c.master.end("team").await;
     assert_eq!(end.state(), TaskState::TaskFinished, "{end:?}");
     assert_eq!(lifecycle(&end).restarts(), 1);
@@ -205,7 +213,7 @@ async fn health_server() -> u16 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn plain_processes_restart_with_a_followed_log_and_are_probed_over_grpc() {
-    let mut c = Cluster::start(Mode::Plain).await;
+    let mut c = AgentTestCluster::start(TestIsolation::Plain).await;
     let port = health_server().await;
     let probed = |service: &str| {
         let action = json!({"grpc": {"port": port, "service": service}, "on_loopback": true});
@@ -215,7 +223,7 @@ async fn plain_processes_restart_with_a_followed_log_and_are_probed_over_grpc() 
         with_lifecycle(shell(service, line), &lifecycle)
     };
     let launch = group_launch(framework_id(), None, vec![probed("up"), probed("down")]);
-    c.master.tell(launch).await;
+    c.master.send(launch).await;
     c.master.running("up").await;
     let request = SandboxReadRequest {
         framework_id: FRAMEWORK.to_owned(),

@@ -1,17 +1,17 @@
 //! Restart policies, backoff, and the updates that they cause.
 
-use allotment_agent::core::{Input, Outcome, Reading};
+use allotment_agent::core::{AgentInput, ContainerOutcome, UsageReading};
 use allotment_proto::allot::LaunchStep;
 use allotment_proto::allot::lifecycle_status::Phase;
 use allotment_proto::details;
 use allotment_proto::mesos::TaskState;
 use serde_json::json;
 
-use super::group::{Group, member};
+use super::group::{GroupFixture, member};
 use super::{address, lifecycle};
 
-fn pull_failure() -> Outcome {
-    Outcome::NotStarted {
+fn pull_failure() -> ContainerOutcome {
+    ContainerOutcome::NotStarted {
         step: LaunchStep::Image,
         message: "no such image".to_owned(),
     }
@@ -25,7 +25,7 @@ fn the_policy_and_the_exit_status_decide_whether_a_task_restarts() {
         ("ON_FAILURE", 1, TaskState::TaskRunning),
         ("ALWAYS", 0, TaskState::TaskRunning),
     ] {
-        let mut g = Group::running("t", &json!({"restart": restart}));
+        let mut g = GroupFixture::running("t", &json!({"restart": restart}));
         assert_eq!(g.shown("t").sequence, 1, "a quick start is one update");
         g.exits("t", code);
         assert_eq!(g.status("t").state(), state, "{restart} {code}");
@@ -34,7 +34,7 @@ fn the_policy_and_the_exit_status_decide_whether_a_task_restarts() {
 
 #[test]
 fn the_backoff_doubles_up_to_its_maximum_and_a_long_run_resets_it() {
-    let mut g = Group::running(
+    let mut g = GroupFixture::running(
         "t",
         &json!({"restart": "ALWAYS", "max_backoff_seconds": 25}),
     );
@@ -64,7 +64,7 @@ fn the_backoff_doubles_up_to_its_maximum_and_a_long_run_resets_it() {
 
 #[test]
 fn a_failed_launch_is_retried_with_backoff_and_is_no_restart() {
-    let mut g = Group::of(vec![member("t", &json!({"retry_launch": true}))]);
+    let mut g = GroupFixture::of(vec![member("t", &json!({"retry_launch": true}))]);
     g.did(&["start t"]);
     g.ends("t", pull_failure());
     let (status, shown) = (g.status("t"), g.shown("t"));
@@ -78,23 +78,23 @@ fn a_failed_launch_is_retried_with_backoff_and_is_no_restart() {
     let shown = g.shown("t");
     assert_eq!((shown.restarts(), shown.launch_error), (0, None));
 
-    let mut g = Group::of(vec![member("t", &json!({}))]);
+    let mut g = GroupFixture::of(vec![member("t", &json!({}))]);
     g.ends("t", pull_failure());
     assert_eq!(g.status("t").state(), TaskState::TaskFailed);
 }
 
 #[test]
 fn a_launch_that_died_with_the_agent_is_repeated_at_once() {
-    let mut g = Group::of(vec![member("t", &json!({}))]);
+    let mut g = GroupFixture::of(vec![member("t", &json!({}))]);
     g.did(&["start t"]);
     g.agent_restarts();
-    g.ends("t", Outcome::NeverBegun);
+    g.ends("t", ContainerOutcome::NeverStarted);
     g.did(&["start t"]);
 }
 
 #[test]
 fn a_kill_during_backoff_ends_the_task_at_once_with_its_last_exit() {
-    let mut g = Group::running("t", &json!({"restart": "ALWAYS"}));
+    let mut g = GroupFixture::running("t", &json!({"restart": "ALWAYS"}));
     g.exits("t", 1);
     g.exits("t", 7);
     g.kill("t", 30);
@@ -107,7 +107,7 @@ fn a_kill_during_backoff_ends_the_task_at_once_with_its_last_exit() {
 
 #[test]
 fn a_crash_loop_without_a_framework_queues_two_updates_and_registers_the_newest() {
-    let mut g = Group::running("t", &json!({"restart": "ALWAYS", "max_backoff_seconds": 1}));
+    let mut g = GroupFixture::running("t", &json!({"restart": "ALWAYS", "max_backoff_seconds": 1}));
     g.acknowledges = false;
     for _ in 0..100 {
         g.exits("t", 1);
@@ -123,18 +123,18 @@ fn a_crash_loop_without_a_framework_queues_two_updates_and_registers_the_newest(
 
 #[test]
 fn cpu_time_adds_up_over_restarts() {
-    let mut g = Group::running("t", &json!({"restart": "ALWAYS"}));
+    let mut g = GroupFixture::running("t", &json!({"restart": "ALWAYS"}));
     let mut seconds = Vec::new();
     for _ in 0..2 {
         g.wait(10);
-        let reading = Reading {
+        let reading = UsageReading {
             cpu_seconds: 3.0,
             memory_bytes: 1,
         };
         let container = g.container("t");
         let (framework, id) = g.agent.core.task_of(&container).unwrap();
         let readings = vec![(container, reading)];
-        g.agent.feed(Input::UsageSampled { readings });
+        g.agent.feed(AgentInput::UsageSampled { readings });
         let history = g.agent.core.usage_history(&framework, &id);
         seconds.push(history.last().unwrap().1.cpu_seconds);
         g.exits("t", 1);

@@ -7,12 +7,12 @@ use serde_json::{Value, json};
 use super::each;
 use crate::support::agent_api::{ask, get, launch_alone, line, read, read_until, running};
 use crate::support::executor::default_one;
-use crate::support::{Cluster, FRAMEWORK, Mode, framework_id, modes, shell};
+use crate::support::{AgentTestCluster, FRAMEWORK, TestIsolation, framework_id, modes, shell};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn statistics_show_what_a_task_uses() {
     for mode in modes() {
-        let mut c = Cluster::start(mode).await;
+        let mut c = AgentTestCluster::start(mode).await;
         let url = &c.agent.url().to_owned();
         let work = "big=$(head -c 8000000 /dev/zero | tr '\\0' x); while :; do :; done";
         let mut busy = shell("busy", work);
@@ -42,7 +42,7 @@ async fn statistics_show_what_a_task_uses() {
         assert_eq!(used["mem_limit_bytes"], 128 << 20);
         assert_eq!(
             used["mem_total_bytes"].is_u64(),
-            mode == Mode::Isolated,
+            mode == TestIsolation::Isolated,
             "{used}"
         );
 
@@ -56,7 +56,7 @@ async fn statistics_show_what_a_task_uses() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nested_containers_are_listed_on_request_and_a_group_is_their_sum() {
-    let (mut c, helper) = running(Mode::Plain).await;
+    let (mut c, helper) = running(TestIsolation::Plain).await;
     let url = &c.agent.url().to_owned();
     assert_eq!(
         ask(url, &launch_alone(&helper, line("exec sleep 1000")))
@@ -81,7 +81,7 @@ async fn nested_containers_are_listed_on_request_and_a_group_is_their_sum() {
         group_executor: Some(Box::new(pod.clone())),
         ..Default::default()
     };
-    c.master.tell(Told::Launch(launch)).await;
+    c.master.send(Told::Launch(launch)).await;
     c.master.running("a").await;
     c.master.running("b").await;
 

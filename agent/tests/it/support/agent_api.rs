@@ -14,16 +14,16 @@ use prost::Message;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::{Cluster, Mode, shell};
+use super::{AgentTestCluster, TestIsolation, shell};
 
 /// The encoding of a test's messages.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub enum Codec {
+pub enum AgentApiCodec {
     Json,
     Protobuf,
 }
 
-impl Codec {
+impl AgentApiCodec {
     pub fn name(self) -> &'static str {
         match self {
             Self::Json => "application/json",
@@ -39,7 +39,7 @@ impl Codec {
     }
 }
 
-pub type Pieces = mpsc::Sender<Bytes>;
+pub type BodyChunkSender = mpsc::Sender<Bytes>;
 
 /// Starts a request whose body is streamed through the sender. The future resolves when the
 /// response head arrives.
@@ -47,7 +47,7 @@ pub async fn request(
     url: &str,
     headers: &[(&str, &str)],
 ) -> (
-    Pieces,
+    BodyChunkSender,
     impl Future<Output = http::Response<Incoming>> + use<>,
 ) {
     let address = url.strip_prefix("http://").unwrap();
@@ -70,7 +70,7 @@ pub async fn request(
 }
 
 /// Sends one call and returns once the response head has arrived.
-pub async fn send(url: &str, codec: Codec, call: &Call) -> http::Response<Incoming> {
+pub async fn send(url: &str, codec: AgentApiCodec, call: &Call) -> http::Response<Incoming> {
     let headers = [
         ("content-type", codec.name()),
         ("accept", "application/recordio, application/json;q=0.5"),
@@ -90,7 +90,7 @@ pub async fn text(answer: http::Response<Incoming>) -> (StatusCode, String) {
 
 /// Sends one call and returns the whole response.
 pub async fn ask(url: &str, call: &Call) -> (StatusCode, String) {
-    text(send(url, Codec::Json, call).await).await
+    text(send(url, AgentApiCodec::Json, call).await).await
 }
 
 /// A request with a JSON body to any path.
@@ -142,7 +142,7 @@ pub async fn read_until(
             tokio::time::sleep(std::time::Duration::from_millis(10)).await;
         }
     };
-    let reached = tokio::time::timeout(super::PATIENCE, waiting).await;
+    let reached = tokio::time::timeout(super::TEST_TIMEOUT, waiting).await;
     assert!(reached.is_ok(), "{call} still returns {last}");
     last
 }
@@ -211,8 +211,8 @@ pub fn kill(id: &ContainerId, signal: Option<i32>) -> Call {
 }
 
 /// A running task, and an id in its container.
-pub async fn running(mode: Mode) -> (Cluster, ContainerId) {
-    let mut cluster = Cluster::start(mode).await;
+pub async fn running(mode: TestIsolation) -> (AgentTestCluster, ContainerId) {
+    let mut cluster = AgentTestCluster::start(mode).await;
     cluster.master.launch(vec![shell("t", "sleep 1000")]).await;
     let status = cluster.master.running("t").await;
     let parent = status.container_status.unwrap().container_id;

@@ -11,30 +11,30 @@ use allotment_proto::mesos::TaskInfo;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::{AGENT, FRAMEWORK, Master, Mode};
+use super::{AGENT, AgentTestMaster, FRAMEWORK, TestIsolation};
 
 /// A master in this process, and an agent in a child process.
-pub struct Apart {
-    pub master: Master,
-    pub folder: tempfile::TempDir,
-    mode: Mode,
+pub struct AgentSubprocess {
+    pub master: AgentTestMaster,
+    pub directory: tempfile::TempDir,
+    mode: TestIsolation,
     agent: Option<Child>,
     launcher: Option<PathBuf>,
     /// The agent's address, once it has been started.
     address: Option<String>,
 }
 
-impl Apart {
+impl AgentSubprocess {
     /// Starts an agent and waits for its registration.
-    pub async fn start(mode: Mode) -> Self {
+    pub async fn start(mode: TestIsolation) -> Self {
         Self::with_launcher(mode, None).await
     }
 
     /// The same, with a custom launcher program.
-    pub async fn with_launcher(mode: Mode, launcher: Option<PathBuf>) -> Self {
+    pub async fn with_launcher(mode: TestIsolation, launcher: Option<PathBuf>) -> Self {
         let mut apart = Self {
-            master: Master::start().await,
-            folder: tempfile::tempdir().unwrap(),
+            master: AgentTestMaster::start().await,
+            directory: tempfile::tempdir().unwrap(),
             mode,
             agent: None,
             launcher,
@@ -49,7 +49,7 @@ impl Apart {
     }
 
     pub fn work_dir(&self) -> PathBuf {
-        self.folder.path().join("agent")
+        self.directory.path().join("agent")
     }
 
     /// The agent's address.
@@ -61,8 +61,8 @@ impl Apart {
     pub fn starts(&mut self) {
         assert!(self.agent.is_none());
         let isolation = match self.mode {
-            Mode::Plain => "none",
-            Mode::Isolated => "cgroups,namespaces",
+            TestIsolation::Plain => "none",
+            TestIsolation::Isolated => "cgroups,namespaces",
         };
         let mut command = Command::new(env!("CARGO_BIN_EXE_allotment-launcher"));
         command
@@ -187,27 +187,27 @@ impl Apart {
     }
 }
 
-impl Drop for Apart {
+impl Drop for AgentSubprocess {
     fn drop(&mut self) {
         if let Some(mut agent) = self.agent.take() {
             let _ = agent.kill();
             let _ = agent.wait();
         }
         // Inits end by themselves once their tasks have.
-        for pid in processes_in(self.folder.path()) {
+        for pid in processes_in(self.directory.path()) {
             let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
         }
     }
 }
 
 /// The processes whose working directory is below this directory, as a task's is.
-pub fn processes_in(folder: &Path) -> Vec<i32> {
-    let folder = folder.canonicalize().unwrap();
+pub fn processes_in(directory: &Path) -> Vec<i32> {
+    let directory = directory.canonicalize().unwrap();
     let processes = fs::read_dir("/proc").unwrap().flatten();
     processes
         .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
         .filter(|pid| {
-            fs::read_link(format!("/proc/{pid}/cwd")).is_ok_and(|cwd| cwd.starts_with(&folder))
+            fs::read_link(format!("/proc/{pid}/cwd")).is_ok_and(|cwd| cwd.starts_with(&directory))
         })
         .collect()
 }

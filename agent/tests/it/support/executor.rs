@@ -1,6 +1,8 @@
 //! Helpers that play a custom executor and a pod's containers against the agent's core.
 
-use allotment_agent::core::{CallRefusal, ContainerId, Effect, Input, Launch, Outcome};
+use allotment_agent::core::{
+    AgentEffect, AgentInput, ContainerId, ContainerLaunch, ContainerOutcome, ExecutorCallError,
+};
 use allotment_proto::allot;
 use allotment_proto::allot::agent_message::Message as Said;
 use allotment_proto::allot::master_message::Message as Told;
@@ -8,7 +10,7 @@ use allotment_proto::convert::resources_to_wire;
 use allotment_proto::executor::{Call, Event, call, event};
 use allotment_proto::mesos::{self, TaskState};
 
-use super::story::{Agent, framework, task};
+use super::story::{AgentCoreFixture, framework, task};
 
 pub fn id(executor: &str) -> mesos::ExecutorId {
     mesos::ExecutorId {
@@ -57,17 +59,17 @@ pub fn status(task: &str, state: TaskState, uuid: u8) -> mesos::TaskStatus {
     }
 }
 
-pub fn token(launch: &Launch) -> String {
+pub fn token(launch: &ContainerLaunch) -> String {
     let name = "MESOS_EXECUTOR_AUTHENTICATION_TOKEN";
     let found = launch.environment.iter().find(|(n, _)| n == name);
     found.unwrap().1.clone()
 }
 
-impl Agent {
+impl AgentCoreFixture {
     /// Expects the launch of an executor's container.
-    pub fn begins(&mut self, executor: &str) -> Launch {
+    pub fn begins(&mut self, executor: &str) -> ContainerLaunch {
         match self.next() {
-            Effect::Start(launch) => {
+            AgentEffect::Start(launch) => {
                 assert_eq!(
                     launch.sandbox.owner.to_string(),
                     format!("executor {executor}")
@@ -98,7 +100,7 @@ impl Agent {
             ..Default::default()
         };
         fill(&mut call);
-        self.feed(Input::ExecutorCall {
+        self.feed(AgentInput::ExecutorCall {
             number: self.n_calls,
             token: token.map(str::to_owned),
             from: None,
@@ -106,7 +108,7 @@ impl Agent {
         });
     }
 
-    pub fn executor_says(&mut self, executor: &str, token: &str, status: mesos::TaskStatus) {
+    pub fn executor_sends(&mut self, executor: &str, token: &str, status: mesos::TaskStatus) {
         self.calls(executor, Some(token), call::Type::Update, |call| {
             call.update = Some(call::Update { status });
         });
@@ -125,15 +127,15 @@ impl Agent {
         stream
     }
 
-    pub fn answered(&mut self, expected: Result<(), CallRefusal>) {
+    pub fn answered(&mut self, expected: Result<(), ExecutorCallError>) {
         let number = self.n_calls;
         let answer = expected;
-        assert_eq!(self.next(), Effect::AnswerExecutor { number, answer });
+        assert_eq!(self.next(), AgentEffect::AnswerExecutor { number, answer });
     }
 
-    pub fn refused(&mut self) -> CallRefusal {
+    pub fn refused(&mut self) -> ExecutorCallError {
         match self.next() {
-            Effect::AnswerExecutor { number, answer } => {
+            AgentEffect::AnswerExecutor { number, answer } => {
                 assert_eq!(number, self.n_calls);
                 answer.unwrap_err()
             }
@@ -143,7 +145,7 @@ impl Agent {
 
     pub fn event(&mut self, stream: u64, kind: event::Type) -> Event {
         match self.next() {
-            Effect::ToExecutor { number, event } => {
+            AgentEffect::ToExecutor { number, event } => {
                 assert_eq!((number, event.r#type()), (stream, kind));
                 *event
             }
@@ -152,7 +154,7 @@ impl Agent {
     }
 
     pub fn executor_ended(&mut self, executor: &str) -> allot::ExecutorEnded {
-        match self.says() {
+        match self.sends() {
             Said::ExecutorEnded(ended) => {
                 assert_eq!(ended.executor_id, id(executor));
                 ended
@@ -184,7 +186,7 @@ impl Agent {
             executor: Some(Box::new(executor.clone())),
             ..task
         };
-        self.hears(Told::Launch(allot::Launch {
+        self.receives(Told::Launch(allot::Launch {
             framework,
             tasks: tasks.into_iter().map(with_executor).collect(),
             running_executors: known
@@ -218,7 +220,7 @@ impl Agent {
         self.started(&containers.0);
         self.started(&containers.1);
         for _ in 0..2 {
-            match self.says() {
+            match self.sends() {
                 Said::Update(update) => self.acknowledge(&update.status),
                 other => panic!("{other:?}"),
             }
@@ -235,7 +237,7 @@ impl Agent {
         };
         self.ends(
             container,
-            Outcome::Exited {
+            ContainerOutcome::Exited {
                 exit,
                 memory: None,
                 disk_full: false,

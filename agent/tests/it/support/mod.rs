@@ -20,7 +20,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use allotment_agent::{Config, Isolation, LauncherCommand, Running};
+use allotment_agent::{AgentConfig, Isolation, LauncherCommand, RunningAgent};
 use allotment_proto::allot::agent_message::Message as Said;
 use allotment_proto::allot::agent_server::{Agent, AgentServer};
 use allotment_proto::allot::master_message::Message as Told;
@@ -39,14 +39,14 @@ use tonic::{Request, Response, Status, Streaming};
 pub const FRAMEWORK: &str = "fw-0001";
 pub const AGENT: &str = "test-S0";
 /// Far longer than any operation takes. Only a failing test reaches it.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-type Outgoing = mpsc::Sender<Result<allot::MasterMessage, Status>>;
+type MasterMessageSender = mpsc::Sender<Result<allot::MasterMessage, Status>>;
 
 #[derive(Clone)]
 struct AgentService {
-    said: mpsc::UnboundedSender<Said>,
-    session: Arc<Mutex<Option<Outgoing>>>,
+    received: mpsc::UnboundedSender<Said>,
+    session: Arc<Mutex<Option<MasterMessageSender>>>,
     successor: Arc<Mutex<Option<String>>>,
     leader: Arc<Mutex<Option<String>>>,
 }
@@ -69,7 +69,7 @@ impl Agent for AgentService {
         let (outgoing, stream) = mpsc::channel(1024);
         let this = outgoing.downgrade();
         *self.session.lock().unwrap() = Some(outgoing);
-        let (said, session) = (self.said.clone(), Arc::clone(&self.session));
+        let (said, session) = (self.received.clone(), Arc::clone(&self.session));
         tokio::spawn(async move {
             while let Ok(Some(message)) = messages.message().await {
                 let _ = said.send(message.message.expect("a known message"));
@@ -89,9 +89,9 @@ impl Agent for AgentService {
 }
 
 /// The fake master, with the messages that it has received.
-pub struct Master {
-    said: mpsc::UnboundedReceiver<Said>,
-    session: Arc<Mutex<Option<Outgoing>>>,
+pub struct AgentTestMaster {
+    received: mpsc::UnboundedReceiver<Said>,
+    session: Arc<Mutex<Option<MasterMessageSender>>>,
     updates: BTreeMap<String, VecDeque<TaskStatus>>,
     /// The received messages about executors.
     of_executors: VecDeque<Said>,
@@ -102,7 +102,7 @@ pub struct Master {
     pub acknowledges: bool,
 }
 
-impl Master {
+impl AgentTestMaster {
     pub async fn start() -> Self {
         Self::start_with(Routes::default()).await
     }
@@ -111,10 +111,10 @@ impl Master {
     pub async fn start_with(routes: Routes) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
-        let (said_in, said) = mpsc::unbounded_channel();
+        let (said_in, received) = mpsc::unbounded_channel();
         let (session, successor, leader) = (Arc::default(), Arc::default(), Arc::default());
         let service = AgentService {
-            said: said_in,
+            received: said_in,
             session: Arc::clone(&session),
             successor: Arc::clone(&successor),
             leader: Arc::clone(&leader),
@@ -125,7 +125,7 @@ impl Master {
         let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
         tokio::spawn(server.serve_with_incoming(incoming));
         Self {
-            said,
+            received,
             session,
             updates: BTreeMap::new(),
             of_executors: VecDeque::new(),
@@ -147,8 +147,8 @@ impl Master {
         *self.leader.lock().unwrap() = Some(url.to_owned());
     }
 
-    async fn hear(&mut self) -> Said {
-        let said = tokio::time::timeout(PATIENCE, self.said.recv())
+    async fn receive(&mut self) -> Said {
+        let said = tokio::time::timeout(TEST_TIMEOUT, self.received.recv())
             .await
             .expect("the agent says something")
             .expect("the master serves");
@@ -164,7 +164,7 @@ impl Master {
             if let Some(said) = self.of_executors.pop_front() {
                 return said;
             }
-            if let Said::Update(update) = self.hear().await {
+            if let Said::Update(update) = self.receive().await {
                 self.keep(update.status).await;
             }
         }
@@ -182,7 +182,7 @@ impl Master {
         queue.push_back(status);
     }
 
-    pub async fn tell(&self, message: Told) {
+    pub async fn send(&self, message: Told) {
         let session = self.session.lock().unwrap().clone().expect("a session");
         let message = Some(message);
         session
@@ -197,8 +197,8 @@ impl Master {
     /// Waits for a registration and accepts it.
     pub async fn registration(&mut self) -> allot::Register {
         loop {
-            if let Said::Register(register) = self.hear().await {
-                self.tell(Told::Registered(allot::Registered {
+            if let Said::Register(register) = self.receive().await {
+                self.send(Told::Registered(allot::Registered {
                     agent_id: mesos::AgentId {
                         value: AGENT.to_owned(),
                     },
@@ -212,8 +212,8 @@ impl Master {
     }
 
     /// Waits for the agent to unregister.
-    pub async fn farewell(&mut self) {
-        while !matches!(self.hear().await, Said::Unregister(_)) {}
+    pub async fn unregistration(&mut self) {
+        while !matches!(self.receive().await, Said::Unregister(_)) {}
     }
 
     /// Breaks the connection.
@@ -232,7 +232,7 @@ impl Master {
             id: Some(framework_id()),
             ..Default::default()
         };
-        self.tell(Told::Launch(allot::Launch {
+        self.send(Told::Launch(allot::Launch {
             framework,
             tasks,
             ..Default::default()
@@ -246,7 +246,7 @@ impl Master {
                 nanoseconds: i64::try_from(grace.as_nanos()).unwrap(),
             }),
         });
-        self.tell(Told::Kill(allot::Kill {
+        self.send(Told::Kill(allot::Kill {
             framework_id: framework_id(),
             task_id: task_id(task),
             kill_policy,
@@ -255,7 +255,7 @@ impl Master {
     }
 
     pub async fn acknowledge(&self, status: &TaskStatus) {
-        self.tell(Told::Acknowledge(allot::Acknowledge {
+        self.send(Told::Acknowledge(allot::Acknowledge {
             framework_id: framework_id(),
             task_id: status.task_id.clone(),
             uuid: status.uuid.clone().unwrap(),
@@ -266,13 +266,13 @@ impl Master {
     /// Returns and acknowledges all received updates, waiting for at least one.
     pub async fn updates(&mut self) -> Vec<TaskStatus> {
         let mut statuses = Vec::new();
-        let mut said = Some(self.hear().await);
+        let mut said = Some(self.receive().await);
         while let Some(message) = said {
             if let Said::Update(update) = message {
                 self.acknowledge(&update.status).await;
                 statuses.push(update.status);
             }
-            said = self.said.try_recv().ok();
+            said = self.received.try_recv().ok();
         }
         statuses
     }
@@ -283,7 +283,7 @@ impl Master {
             if let Some(status) = self.updates.get_mut(task).and_then(VecDeque::pop_front) {
                 return status;
             }
-            if let Said::Update(update) = self.hear().await {
+            if let Said::Update(update) = self.receive().await {
                 self.keep(update.status).await;
             }
         }
@@ -319,27 +319,27 @@ impl Master {
 }
 
 /// A master and an agent that is registered with it.
-pub struct Cluster {
-    pub master: Master,
-    pub agent: Running,
-    pub folder: tempfile::TempDir,
+pub struct AgentTestCluster {
+    pub master: AgentTestMaster,
+    pub agent: RunningAgent,
+    pub directory: tempfile::TempDir,
     work_dir: PathBuf,
     pub registered: allot::Register,
 }
 
 /// How a test isolates its tasks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Mode {
+pub enum TestIsolation {
     Plain,
     Isolated,
 }
 
 /// Both modes as root, else plain processes only.
-pub fn modes() -> Vec<Mode> {
+pub fn modes() -> Vec<TestIsolation> {
     if nix::unistd::geteuid().is_root() {
-        vec![Mode::Plain, Mode::Isolated]
+        vec![TestIsolation::Plain, TestIsolation::Isolated]
     } else {
-        vec![Mode::Plain]
+        vec![TestIsolation::Plain]
     }
 }
 
@@ -353,19 +353,19 @@ pub fn launcher() -> LauncherCommand {
     }
 }
 
-pub fn config(mode: Mode, master: &str, work_dir: PathBuf) -> Config {
-    Config {
+pub fn config(mode: TestIsolation, master: &str, work_dir: PathBuf) -> AgentConfig {
+    AgentConfig {
         listen: "127.0.0.1:0".parse().unwrap(),
         masters: vec![master.to_owned()],
         work_dir,
-        resources: allotment_agent::Declared::exactly(
+        resources: allotment_agent::DeclaredResources::exactly(
             "cpus:64; mem:16384; disk:1024; ports:[31000-31999]"
                 .parse()
                 .unwrap(),
         ),
         isolation: match mode {
-            Mode::Plain => Isolation::None,
-            Mode::Isolated => "cgroups,namespaces,linux,volume,posix/rlimits,disk/du"
+            TestIsolation::Plain => Isolation::None,
+            TestIsolation::Isolated => "cgroups,namespaces,linux,volume,posix/rlimits,disk/du"
                 .parse::<Isolation>()
                 .unwrap(),
         },
@@ -373,19 +373,19 @@ pub fn config(mode: Mode, master: &str, work_dir: PathBuf) -> Config {
         // A failing test must not leave processes behind. Tests of tasks that outlive their agent
         // override this.
         tasks_outlive_agent: false,
-        ..Config::default()
+        ..AgentConfig::default()
     }
 }
 
-impl Cluster {
-    pub async fn start(mode: Mode) -> Self {
+impl AgentTestCluster {
+    pub async fn start(mode: TestIsolation) -> Self {
         Self::with(mode, |_| {}).await
     }
 
-    pub async fn with(mode: Mode, change: impl FnOnce(&mut Config)) -> Self {
-        let mut master = Master::start().await;
-        let folder = tempfile::tempdir().unwrap();
-        let mut config = config(mode, &master.url, folder.path().join("agent"));
+    pub async fn with(mode: TestIsolation, change: impl FnOnce(&mut AgentConfig)) -> Self {
+        let mut master = AgentTestMaster::start().await;
+        let directory = tempfile::tempdir().unwrap();
+        let mut config = config(mode, &master.url, directory.path().join("agent"));
         change(&mut config);
         let work_dir = config.work_dir.clone();
         let agent = allotment_agent::start(config).await.unwrap();
@@ -393,7 +393,7 @@ impl Cluster {
         Self {
             master,
             agent,
-            folder,
+            directory,
             work_dir,
             registered,
         }
@@ -515,13 +515,13 @@ pub fn cgroups_of(work_dir: &std::path::Path) -> Vec<PathBuf> {
 }
 
 /// Waits until a condition holds.
-pub async fn until(what: &str, mut is_so: impl FnMut() -> bool) {
+pub async fn until(what: &str, mut condition: impl FnMut() -> bool) {
     let waiting = async {
-        while !is_so() {
+        while !condition() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, waiting)
+    tokio::time::timeout(TEST_TIMEOUT, waiting)
         .await
         .unwrap_or_else(|_| panic!("never: {what}"));
 }

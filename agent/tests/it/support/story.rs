@@ -5,8 +5,8 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use allotment_agent::core::{
-    Checkpoint, ContainerId, Core, Effect, ExecutorSettings, Input, LogBound, Outcome, Record,
-    Settings,
+    AgentCore, AgentCoreSettings, AgentEffect, AgentInput, Checkpoint, ContainerId,
+    ContainerOutcome, ExecutorSettings, LogBound, Record,
 };
 use allotment_proto::allot;
 use allotment_proto::allot::agent_message::Message as Said;
@@ -22,22 +22,22 @@ pub fn secs(secs: u64) -> Duration {
     Duration::from_secs(secs)
 }
 
-pub struct Agent {
-    pub core: Core,
+pub struct AgentCoreFixture {
+    pub core: AgentCore,
     pub now: Timestamp,
-    pub effects: VecDeque<Effect>,
+    pub effects: VecDeque<AgentEffect>,
     pub session: u64,
     /// The persisted records.
     pub records: Vec<Record>,
-    pub settings: Settings,
+    pub settings: AgentCoreSettings,
     n_runs: u64,
     /// The number of calls by custom executors.
     pub n_calls: u64,
 }
 
-impl Agent {
+impl AgentCoreFixture {
     pub fn alone() -> Self {
-        let settings = Settings {
+        let settings = AgentCoreSettings {
             hostname: "host".to_owned(),
             address: ("10.0.0.7".to_owned(), 5051),
             ip: Some([10, 0, 0, 7].into()),
@@ -55,7 +55,7 @@ impl Agent {
             work_dir: "/work".to_owned(),
             environment: vec![("PATH".to_owned(), "/bin".to_owned())],
             tasks_outlive_agent: true,
-            log_bound: LogBound {
+            log_limit: LogBound {
                 size_max: None,
                 files_max: 9,
             },
@@ -64,7 +64,7 @@ impl Agent {
         };
         let now = Timestamp::from_secs(1_000_000);
         let mut agent = Self {
-            core: Core::recover(settings.clone(), Checkpoint::default(), 7, now)
+            core: AgentCore::recover(settings.clone(), Checkpoint::default(), 7, now)
                 .unwrap()
                 .0,
             now,
@@ -75,7 +75,7 @@ impl Agent {
             n_runs: 0,
             n_calls: 0,
         };
-        agent.feed(Input::Tick);
+        agent.feed(AgentInput::Tick);
         agent
     }
 
@@ -86,7 +86,7 @@ impl Agent {
         agent
     }
 
-    pub fn feed(&mut self, input: Input) {
+    pub fn feed(&mut self, input: AgentInput) {
         let step = self.core.step(self.now, input);
         self.records.extend(step.persist);
         self.effects.extend(step.then);
@@ -107,7 +107,7 @@ impl Agent {
         let checkpoint = self.checkpoint();
         let seed = 7 + self.n_runs;
         let (core, step) =
-            Core::recover(self.settings.clone(), checkpoint, seed, self.now).unwrap();
+            AgentCore::recover(self.settings.clone(), checkpoint, seed, self.now).unwrap();
         self.core = core;
         // As in the real agent, a log begins with a snapshot.
         self.records = self.core.snapshot();
@@ -117,18 +117,18 @@ impl Agent {
 
     /// The new run connects to a master and registers.
     pub fn is_back(&mut self) -> allot::Register {
-        self.feed(Input::Tick);
+        self.feed(AgentInput::Tick);
         self.connects(0);
         self.registers()
     }
 
-    pub fn hears(&mut self, message: Told) {
+    pub fn receives(&mut self, message: Told) {
         let (session, message) = (self.session, Some(message));
         let message = allot::MasterMessage {
             message,
             term: None,
         };
-        self.feed(Input::Master { session, message });
+        self.feed(AgentInput::Master { session, message });
     }
 
     /// Advances time, with a tick at every deadline on the way.
@@ -136,12 +136,12 @@ impl Agent {
         let end = self.now + span;
         while let Some(at) = self.core.next_deadline().filter(|at| *at <= end) {
             self.now = self.now.max(at);
-            self.feed(Input::Tick);
+            self.feed(AgentInput::Tick);
         }
         self.now = end;
     }
 
-    pub fn next(&mut self) -> Effect {
+    pub fn next(&mut self) -> AgentEffect {
         self.effects.pop_front().expect("an effect")
     }
 
@@ -151,7 +151,7 @@ impl Agent {
 
     pub fn connects(&mut self, to: usize) {
         match self.next() {
-            Effect::Connect { session, master } => {
+            AgentEffect::Connect { session, master } => {
                 assert_eq!(master, to);
                 self.session = session;
             }
@@ -160,9 +160,9 @@ impl Agent {
         self.nothing_else();
     }
 
-    pub fn says(&mut self) -> Said {
+    pub fn sends(&mut self) -> Said {
         match self.next() {
-            Effect::Send { session, message } => {
+            AgentEffect::Send { session, message } => {
                 assert_eq!(session, self.session);
                 message.message.unwrap()
             }
@@ -172,15 +172,15 @@ impl Agent {
 
     pub fn register(&mut self) -> allot::Register {
         let session = self.session;
-        self.feed(Input::Connected { session });
-        match self.says() {
+        self.feed(AgentInput::Connected { session });
+        match self.sends() {
             Said::Register(register) => register,
             other => panic!("{other:?}"),
         }
     }
 
     pub fn welcome(&mut self) {
-        self.hears(Told::Registered(allot::Registered {
+        self.receives(Told::Registered(allot::Registered {
             agent_id: mesos::AgentId {
                 value: "m-S1".to_owned(),
             },
@@ -197,7 +197,7 @@ impl Agent {
 
     pub fn disconnects(&mut self) {
         let session = self.session;
-        self.feed(Input::Disconnected { session });
+        self.feed(AgentInput::Disconnected { session });
         self.nothing_else();
     }
 
@@ -216,7 +216,7 @@ impl Agent {
                 .collect(),
             ..Default::default()
         };
-        self.hears(Told::Launch(allot::Launch {
+        self.receives(Told::Launch(allot::Launch {
             framework,
             tasks,
             ..Default::default()
@@ -225,7 +225,7 @@ impl Agent {
 
     pub fn starts(&mut self, task: &str) -> ContainerId {
         match self.next() {
-            Effect::Start(launch) => {
+            AgentEffect::Start(launch) => {
                 let of = launch.sandbox.task().expect("a task's container");
                 assert_eq!(of.as_str(), task);
                 launch.container
@@ -236,7 +236,7 @@ impl Agent {
 
     /// Expects the next outgoing update, without acknowledging it.
     pub fn update(&mut self, task: &str, state: TaskState) -> TaskStatus {
-        match self.says() {
+        match self.sends() {
             Said::Update(update) => {
                 assert_eq!(update.status.task_id.value, task);
                 assert_eq!(update.status.state(), state, "{:?}", update.status);
@@ -247,7 +247,7 @@ impl Agent {
     }
 
     pub fn acknowledge(&mut self, status: &TaskStatus) {
-        self.hears(Told::Acknowledge(allot::Acknowledge {
+        self.receives(Told::Acknowledge(allot::Acknowledge {
             framework_id: framework(),
             task_id: status.task_id.clone(),
             uuid: status.uuid.clone().unwrap(),
@@ -261,7 +261,7 @@ impl Agent {
     }
 
     pub fn started(&mut self, container: &ContainerId) {
-        self.feed(Input::Started {
+        self.feed(AgentInput::Started {
             container: container.clone(),
             pid: 42,
             address: None,
@@ -271,7 +271,7 @@ impl Agent {
     pub fn exits(&mut self, container: &ContainerId, code: i32) {
         self.ends(
             container,
-            Outcome::Exited {
+            ContainerOutcome::Exited {
                 exit: allot::TaskExit {
                     code: Some(code),
                     ..Default::default()
@@ -283,18 +283,18 @@ impl Agent {
         );
     }
 
-    pub fn ends(&mut self, container: &ContainerId, outcome: Outcome) {
-        self.feed(Input::Ended {
+    pub fn ends(&mut self, container: &ContainerId, outcome: ContainerOutcome) {
+        self.feed(AgentInput::Ended {
             container: container.clone(),
             outcome,
             sandbox: allot::SandboxSummary::default(),
         });
         // The exit is persisted, so the containerizer can forget it.
-        assert_eq!(self.next(), Effect::Release(container.clone()));
+        assert_eq!(self.next(), AgentEffect::Release(container.clone()));
     }
 
     pub fn kill(&mut self, task: &str, grace: Option<Duration>) {
-        self.hears(Told::Kill(allot::Kill {
+        self.receives(Told::Kill(allot::Kill {
             framework_id: framework(),
             task_id: mesos::TaskId {
                 value: task.to_owned(),

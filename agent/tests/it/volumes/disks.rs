@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
 
-use allotment_agent::{Config, Declared};
+use allotment_agent::{AgentConfig, DeclaredResources};
 use allotment_proto::allot;
 use allotment_proto::allot::master_message::Message as Told;
 use allotment_proto::convert::{resources_from_wire, resources_to_wire};
@@ -14,23 +14,23 @@ use allotment_types::Resources;
 use serde_json::{Value, json};
 
 use super::{reserved, resources};
-use crate::support::{Cluster, Mode, config, modes, shell, until};
+use crate::support::{AgentTestCluster, TestIsolation, config, modes, shell, until};
 
 fn disk(kind: &str, root: &Path, size: u32) -> Value {
     let source = json!({"type": kind, kind.to_lowercase(): {"root": root}});
     json!({"name": "disk", "type": "SCALAR", "scalar": {"value": size}, "disk": {"source": source}})
 }
 
-fn declared(disks: &[Value]) -> Result<Declared, allotment_agent::ResourcesFlagError> {
+fn declared(disks: &[Value]) -> Result<DeclaredResources, allotment_agent::ResourcesFlagError> {
     allotment_agent::resources(&json!(disks).to_string())
 }
 
-fn total_of(c: &Cluster) -> Resources {
+fn total_of(c: &AgentTestCluster) -> Resources {
     resources_from_wire(&c.registered.agent.resources).unwrap()
 }
 
 /// A volume `data` on the agent's only disk, and the agent's total with it.
-fn with_volume(c: &Cluster, size: u32) -> (Resources, Resources) {
+fn with_volume(c: &AgentTestCluster, size: u32) -> (Resources, Resources) {
     let all = total_of(c).declared();
     let (_, lot, _) = all
         .iter()
@@ -43,13 +43,13 @@ fn with_volume(c: &Cluster, size: u32) -> (Resources, Resources) {
     (volume, total)
 }
 
-async fn apply(c: &Cluster, total: &Resources) {
+async fn apply(c: &AgentTestCluster, total: &Resources) {
     let total = resources_to_wire(total, None);
     let apply = Told::ApplyResources(allot::ApplyResources { total });
-    c.master.tell(apply).await;
+    c.master.send(apply).await;
 }
 
-async fn output(c: &mut Cluster, id: &str, volume: &Resources, line: &str) -> String {
+async fn output(c: &mut AgentTestCluster, id: &str, volume: &Resources, line: &str) -> String {
     let mut task = shell(id, line);
     task.resources
         .extend(resources_to_wire(volume, Some("web")));
@@ -59,16 +59,20 @@ async fn output(c: &mut Cluster, id: &str, volume: &Resources, line: &str) -> St
     c.stdout(id)
 }
 
-async fn start(mode: Mode, own: &Declared) -> Cluster {
-    Cluster::with(mode, |config| {
+async fn start(mode: TestIsolation, own: &DeclaredResources) -> AgentTestCluster {
+    AgentTestCluster::with(mode, |config| {
         config.resources = own.clone();
         config.tasks_outlive_agent = true;
     })
     .await
 }
 
-async fn restart(mut c: Cluster, mode: Mode, own: &Declared) -> Cluster {
-    let again = Config {
+async fn restart(
+    mut c: AgentTestCluster,
+    mode: TestIsolation,
+    own: &DeclaredResources,
+) -> AgentTestCluster {
+    let again = AgentConfig {
         resources: own.clone(),
         tasks_outlive_agent: true,
         ..config(mode, &c.master.url, c.work_dir())
@@ -130,10 +134,10 @@ async fn a_resized_volume_keeps_its_data() {
     let root = tempfile::tempdir().unwrap();
     let on_path = declared(&[disk("PATH", root.path(), 100)]).unwrap();
     for own in [
-        Declared::exactly(resources("cpus:1; mem:512; disk:100")),
+        DeclaredResources::exactly(resources("cpus:1; mem:512; disk:100")),
         on_path,
     ] {
-        let mut c = start(Mode::Plain, &own).await;
+        let mut c = start(TestIsolation::Plain, &own).await;
         let features = &c.registered.agent.features;
         assert!(features.contains(&Feature::ResizeVolume.into()));
         let mut expected = String::new();
@@ -144,7 +148,7 @@ async fn a_resized_volume_keeps_its_data() {
             let line = format!("echo {size} >> data/log; cat data/log");
             let id = format!("t{size}");
             assert_eq!(output(&mut c, &id, &volume, &line).await, expected);
-            c = restart(c, Mode::Plain, &own).await;
+            c = restart(c, TestIsolation::Plain, &own).await;
             assert_eq!(total_of(&c), total);
         }
         c.agent.stop().await;
@@ -189,9 +193,9 @@ async fn an_agent_does_not_start_with_a_disk_that_it_cannot_use() {
         let error = match declared(&disks) {
             Err(error) => error.to_string(),
             Ok(resources) => {
-                let config = Config {
+                let config = AgentConfig {
                     resources,
-                    ..config(Mode::Plain, "http://127.0.0.1:1", at("agent"))
+                    ..config(TestIsolation::Plain, "http://127.0.0.1:1", at("agent"))
                 };
                 let started = allotment_agent::start(config).await;
                 format!("{:#}", anyhow::Error::from(started.err().unwrap()))

@@ -1,22 +1,22 @@
 //! A client of the Mesos scheduler API: an event stream, and connections for calls.
 
-use allotment_proto::recordio::Reader;
+use allotment_proto::recordio::RecordIoReader;
 use allotment_proto::scheduler::{Call, Event, call, event};
 use allotment_proto::{MESSAGE_LEN_MAX, json, mesos};
 use anyhow::{Context as _, bail, ensure};
 use prost::{Message, Name};
 
-use super::http::Connection;
+use super::http::RawHttpConnection;
 
 const SCHEDULER: &str = "POST /api/v1/scheduler";
 
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Encoding {
+pub(super) enum MesosBenchEncoding {
     Json,
     Protobuf,
 }
 
-impl Encoding {
+impl MesosBenchEncoding {
     pub(super) const fn name(self) -> &'static str {
         match self {
             Self::Json => "JSON",
@@ -41,24 +41,24 @@ impl Encoding {
     }
 }
 
-/// A subscribed framework. It is torn down when its [`Events`] are dropped.
+/// A subscribed framework. It is torn down when its [`MesosEventReader`] are dropped.
 #[derive(Debug)]
-pub(super) struct Subscription {
+pub(super) struct MesosBenchSubscription {
     pub(super) heartbeat_seconds: f64,
     id: mesos::FrameworkId,
     master: String,
-    encoding: Encoding,
+    encoding: MesosBenchEncoding,
     /// The request headers, including the stream ID.
     headers: String,
 }
 
-impl Subscription {
+impl MesosBenchSubscription {
     /// Subscribes in the role `*`.
     pub(super) async fn open(
         master: &str,
-        encoding: Encoding,
+        encoding: MesosBenchEncoding,
         name: &str,
-    ) -> anyhow::Result<(Self, Events)> {
+    ) -> anyhow::Result<(Self, MesosEventReader)> {
         let framework_info = mesos::FrameworkInfo {
             user: "nobody".to_owned(),
             name: name.to_owned(),
@@ -73,15 +73,15 @@ impl Subscription {
             ..Default::default()
         };
         let (headers, body) = (encoding.headers(), encoding.encode(&subscribe));
-        let mut connection = Connection::open(master).await?;
+        let mut connection = RawHttpConnection::open(master).await?;
         let head = connection.send(SCHEDULER, &headers, &body, 200).await?;
         let stream = head.header("mesos-stream-id");
         let stream = stream.context("the response to SUBSCRIBE has no Mesos-Stream-Id")?;
-        let mut events = Events {
+        let mut events = MesosEventReader {
             connection,
             encoding,
             chunk: Vec::new(),
-            records: Reader::new(MESSAGE_LEN_MAX),
+            records: RecordIoReader::new(MESSAGE_LEN_MAX),
         };
         let subscribed = events.next().await?.subscribed;
         let subscribed = subscribed.context("the first event is not SUBSCRIBED")?;
@@ -96,9 +96,9 @@ impl Subscription {
     }
 
     /// Opens a connection for calls.
-    pub(super) async fn caller(&self) -> anyhow::Result<Caller> {
-        Ok(Caller {
-            connection: Connection::open(&self.master).await?,
+    pub(super) async fn caller(&self) -> anyhow::Result<MesosCallSender> {
+        Ok(MesosCallSender {
+            connection: RawHttpConnection::open(&self.master).await?,
             id: self.id.clone(),
             encoding: self.encoding,
             headers: self.headers.clone(),
@@ -107,14 +107,14 @@ impl Subscription {
 }
 
 #[derive(Debug)]
-pub(super) struct Events {
-    connection: Connection,
-    encoding: Encoding,
+pub(super) struct MesosEventReader {
+    connection: RawHttpConnection,
+    encoding: MesosBenchEncoding,
     chunk: Vec<u8>,
-    records: Reader,
+    records: RecordIoReader,
 }
 
-impl Events {
+impl MesosEventReader {
     /// The next event. An ERROR event and the end of the stream are errors.
     pub(super) async fn next(&mut self) -> anyhow::Result<Event> {
         let record = loop {
@@ -127,8 +127,8 @@ impl Events {
             self.records.extend(&self.chunk);
         };
         let event: Event = match self.encoding {
-            Encoding::Json => json::decode(&record)?,
-            Encoding::Protobuf => Event::decode(record.as_slice())?,
+            MesosBenchEncoding::Json => json::decode(&record)?,
+            MesosBenchEncoding::Protobuf => Event::decode(record.as_slice())?,
         };
         if let Some(event::Error { message }) = &event.error {
             bail!("the master sent ERROR: {message}");
@@ -138,14 +138,14 @@ impl Events {
 }
 
 #[derive(Debug)]
-pub(super) struct Caller {
-    connection: Connection,
+pub(super) struct MesosCallSender {
+    connection: RawHttpConnection,
     id: mesos::FrameworkId,
-    encoding: Encoding,
+    encoding: MesosBenchEncoding,
     headers: String,
 }
 
-impl Caller {
+impl MesosCallSender {
     /// Sends the call that `fill` completes, and waits for its 202.
     pub(super) async fn call(
         &mut self,

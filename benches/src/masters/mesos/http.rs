@@ -14,7 +14,7 @@ use tokio::net::TcpStream;
 const READ_MIN: usize = 4096;
 
 #[derive(Debug)]
-pub(super) struct Connection {
+pub(super) struct RawHttpConnection {
     socket: TcpStream,
     host: String,
     request: Vec<u8>,
@@ -23,12 +23,12 @@ pub(super) struct Connection {
 
 /// The status line and headers of a response.
 #[derive(Debug)]
-pub(super) struct Head {
+pub(super) struct RawResponseHead {
     pub(super) status: u16,
     text: String,
 }
 
-impl Head {
+impl RawResponseHead {
     pub(super) fn header(&self, name: &str) -> Option<&str> {
         let mut headers = self.text.lines().filter_map(|line| line.split_once(':'));
         let (_, value) = headers.find(|(key, _)| key.eq_ignore_ascii_case(name))?;
@@ -36,7 +36,7 @@ impl Head {
     }
 }
 
-impl Connection {
+impl RawHttpConnection {
     /// Connects to `host:port`.
     pub(super) async fn open(host: &str) -> anyhow::Result<Self> {
         let socket = TcpStream::connect(host).await;
@@ -58,7 +58,7 @@ impl Connection {
         headers: &str,
         body: &[u8],
         expected: u16,
-    ) -> anyhow::Result<Head> {
+    ) -> anyhow::Result<RawResponseHead> {
         let (host, len) = (&self.host, body.len());
         self.request.clear();
         write!(
@@ -71,7 +71,7 @@ impl Connection {
         let text = self.until(b"\r\n\r\n").await?;
         let status = text.split(' ').nth(1).and_then(|code| code.parse().ok());
         let status = status.with_context(|| format!("not an HTTP response: {text:.80}"))?;
-        let head = Head { status, text };
+        let head = RawResponseHead { status, text };
         if head.status != expected {
             let mut message = Vec::new();
             self.body(&head, &mut message).await?;
@@ -82,7 +82,11 @@ impl Connection {
     }
 
     /// Appends the whole body of a response to `out`.
-    pub(super) async fn body(&mut self, head: &Head, out: &mut Vec<u8>) -> anyhow::Result<()> {
+    pub(super) async fn body(
+        &mut self,
+        head: &RawResponseHead,
+        out: &mut Vec<u8>,
+    ) -> anyhow::Result<()> {
         if let Some(len) = head.header("content-length") {
             return self.exactly(len.parse()?, out).await;
         }

@@ -12,10 +12,10 @@ pub(super) mod tasks;
 use anyhow::Context as _;
 use tokio::task::JoinSet;
 
-use super::trio::Trio;
+use super::trio::MasterTrio;
 
 /// The leader's `host:port`.
-fn leader(trio: &Trio) -> anyhow::Result<String> {
+fn leader(trio: &MasterTrio) -> anyhow::Result<String> {
     let leader = trio.addresses().into_iter().nth(trio.leader()?);
     leader.context("the leader has no address")
 }

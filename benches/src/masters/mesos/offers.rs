@@ -10,14 +10,16 @@ use anyhow::{Context as _, ensure};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::client::{Caller, Encoding, Events, Subscription};
+use super::client::{
+    MesosBenchEncoding, MesosBenchSubscription, MesosCallSender, MesosEventReader,
+};
 use super::{ensure_running, leader};
 use crate::cpu;
 use crate::masters::fleet::Fleet;
 use crate::masters::rate::memory;
-use crate::masters::trio::{Trio, until};
-use crate::masters::{Place, number};
-use crate::report::{Number, clock, ms, note};
+use crate::masters::trio::{MasterTrio, until};
+use crate::masters::{MastersBenchContext, number};
+use crate::report::{BenchFigure, clock, ms, note};
 
 const FRAMEWORKS: usize = 1_000;
 const AGENTS: usize = 1_000;
@@ -28,13 +30,13 @@ const LATE: f64 = 1.1;
 
 /// What one framework has seen.
 #[derive(Debug, Default)]
-struct Seen {
+struct DeclinerStats {
     /// When SUBSCRIBED and each heartbeat arrived.
     heartbeats: Mutex<Vec<Instant>>,
     declines: AtomicU64,
 }
 
-impl Seen {
+impl DeclinerStats {
     fn on_heartbeat(&self) {
         let heartbeats = self.heartbeats.lock();
         (heartbeats.unwrap_or_else(PoisonError::into_inner)).push(clock());
@@ -50,44 +52,44 @@ impl Seen {
 }
 
 pub(in crate::masters) fn measure(
-    place: &Place<'_>,
+    context: &MastersBenchContext<'_>,
     heartbeat_seconds: u64,
-) -> anyhow::Result<Vec<Number>> {
-    let trio = Trio::start_with(
-        place,
+) -> anyhow::Result<Vec<BenchFigure>> {
+    let trio = MasterTrio::start_with(
+        context,
         &[format!("--heartbeat-interval={heartbeat_seconds}s")],
     )?;
     let (master, pid) = (leader(&trio)?, trio.leader_pid()?);
-    let [n_frameworks, n_agents] = [FRAMEWORKS, AGENTS].map(|n| (n / place.shrink).max(1));
+    let [n_frameworks, n_agents] = [FRAMEWORKS, AGENTS].map(|n| (n / context.shrink).max(1));
     let resources = "cpus:16;mem:65536;disk:500000;ports:[31000-32000]".parse()?;
     let fleet = Fleet::start(&trio, n_agents, &resources);
     fleet.wait_for(n_agents)?;
 
     let interval = Duration::from_secs(heartbeat_seconds);
     let mut frameworks = JoinSet::new();
-    let seen: Vec<Arc<Seen>> = (0..n_frameworks).map(|_| Arc::default()).collect();
+    let stats: Vec<Arc<DeclinerStats>> = (0..n_frameworks).map(|_| Arc::default()).collect();
     let begun = clock();
-    for (i, seen) in seen.iter().enumerate() {
-        frameworks.spawn(run(master.clone(), i, interval, Arc::clone(seen)));
+    for (i, stats) in stats.iter().enumerate() {
+        frameworks.spawn(run(master.clone(), i, interval, Arc::clone(stats)));
     }
     until("every framework has subscribed", || {
         let running = ensure_running(&mut frameworks);
-        (running.is_err() || seen.iter().all(|seen| !seen.gaps().is_empty())).then_some(running)
+        (running.is_err() || stats.iter().all(|stats| !stats.gaps().is_empty())).then_some(running)
     })??;
     note(&format!("all subscribed in {}", ms(begun.elapsed())));
 
-    let declines = |seen: &Arc<Seen>| seen.declines.load(Ordering::Relaxed);
-    let all_declines = || seen.iter().map(declines).sum::<u64>();
+    let declines = |stats: &Arc<DeclinerStats>| stats.declines.load(Ordering::Relaxed);
+    let all_declines = || stats.iter().map(declines).sum::<u64>();
     let (before, used, begun) = (all_declines(), cpu::times(pid)?, clock());
     std::thread::sleep(interval.mul_f64(INTERVALS));
     let (n, seconds) = (all_declines() - before, begun.elapsed().as_secs_f64());
-    let gaps: Vec<Duration> = seen.iter().flat_map(|seen| seen.gaps()).collect();
+    let gaps: Vec<Duration> = stats.iter().flat_map(|stats| stats.gaps()).collect();
     let used = cpu::times(pid)?.since(used).own.as_secs_f64();
     let peak = memory(pid, "VmHWM")? as f64 / f64::from(1 << 20);
     ensure_running(&mut frameworks)?;
     ensure!(n > 0, "no offer was declined in {seconds:.0} s");
 
-    let n_served = seen.iter().filter(|seen| declines(seen) > 0).count();
+    let n_served = stats.iter().filter(|stats| declines(stats) > 0).count();
     let (n_missed, n_late) = missed_and_late(&gaps, interval);
     let longest = gaps.iter().max().context("no heartbeats")?.as_secs_f64();
     let row = |what: &str, measured, target| {
@@ -112,34 +114,40 @@ pub(in crate::masters) fn measure(
     ])
 }
 
-async fn run(master: String, i: usize, interval: Duration, seen: Arc<Seen>) -> anyhow::Result<()> {
+async fn run(
+    master: String,
+    i: usize,
+    interval: Duration,
+    stats: Arc<DeclinerStats>,
+) -> anyhow::Result<()> {
     let name = format!("decliner-{i}");
-    let (subscription, events) = Subscription::open(&master, Encoding::Json, &name).await?;
+    let (subscription, events) =
+        MesosBenchSubscription::open(&master, MesosBenchEncoding::Json, &name).await?;
     let announced = subscription.heartbeat_seconds;
     ensure!(
         announced == interval.as_secs_f64(),
         "the master announced heartbeats every {announced} s instead of {interval:?}"
     );
-    seen.on_heartbeat();
+    stats.on_heartbeat();
     let caller = subscription.caller().await?;
     // Bounded by the number of agents. The stream is read while a DECLINE waits for its response.
     let (offers, to_decline) = mpsc::unbounded_channel();
     tokio::try_join!(
-        listen(events, offers, &seen),
-        decline(caller, to_decline, &seen)
+        listen(events, offers, &stats),
+        decline(caller, to_decline, &stats)
     )?;
     Ok(())
 }
 
 async fn listen(
-    mut events: Events,
+    mut events: MesosEventReader,
     to_decline: mpsc::UnboundedSender<mesos::OfferId>,
-    seen: &Seen,
+    stats: &DeclinerStats,
 ) -> anyhow::Result<()> {
     loop {
         let event = events.next().await?;
         if event.r#type() == event::Type::Heartbeat {
-            seen.on_heartbeat();
+            stats.on_heartbeat();
         }
         for offer in event.offers.into_iter().flat_map(|event| event.offers) {
             to_decline.send(offer.id)?;
@@ -148,9 +156,9 @@ async fn listen(
 }
 
 async fn decline(
-    mut caller: Caller,
+    mut caller: MesosCallSender,
     mut offers: mpsc::UnboundedReceiver<mesos::OfferId>,
-    seen: &Seen,
+    stats: &DeclinerStats,
 ) -> anyhow::Result<()> {
     while let Some(offer) = offers.recv().await {
         let decline = Some(call::Decline {
@@ -158,7 +166,7 @@ async fn decline(
             filters: None,
         });
         (caller.call(call::Type::Decline, |call| call.decline = decline)).await?;
-        seen.declines.fetch_add(1, Ordering::Relaxed);
+        stats.declines.fetch_add(1, Ordering::Relaxed);
     }
     Ok(())
 }

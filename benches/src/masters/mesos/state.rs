@@ -11,14 +11,16 @@ use prost::Message as _;
 use serde::Deserialize;
 use tokio::runtime::{Builder, Runtime};
 
-use super::client::{Caller, Encoding, Events, Subscription};
-use super::http::Connection;
+use super::client::{
+    MesosBenchEncoding, MesosBenchSubscription, MesosCallSender, MesosEventReader,
+};
+use super::http::RawHttpConnection;
 use super::leader;
-use crate::masters::knowledge::filled;
+use crate::masters::knowledge::fill_cluster;
 use crate::masters::rate::memory;
-use crate::masters::trio::Trio;
-use crate::masters::{Place, number};
-use crate::report::{Number, clock, ms, percentile};
+use crate::masters::trio::MasterTrio;
+use crate::masters::{MastersBenchContext, number};
+use crate::report::{BenchFigure, clock, ms, percentile};
 
 const AGENTS: usize = 10_000;
 const DOWNLOADS: usize = 5;
@@ -26,44 +28,46 @@ const DOWNLOADS: usize = 5;
 const BASELINE: Duration = Duration::from_secs(3);
 /// The pause between two timed calls.
 const PAUSE: Duration = Duration::from_millis(2);
-const PATIENCE: Duration = Duration::from_secs(60);
+const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone, Copy)]
-enum Endpoint {
+enum StateEndpoint {
     State,
-    GetState(Encoding),
+    GetState(MesosBenchEncoding),
 }
 
-pub(in crate::masters) fn measure(place: &Place<'_>) -> anyhow::Result<Vec<Number>> {
-    let trio = Trio::start(place)?;
-    let n_agents = (AGENTS / place.shrink).max(1);
-    let (_fleet, _frameworks, n_tasks) = filled(&trio, n_agents)?;
+pub(in crate::masters) fn measure(
+    context: &MastersBenchContext<'_>,
+) -> anyhow::Result<Vec<BenchFigure>> {
+    let trio = MasterTrio::start(context)?;
+    let n_agents = (AGENTS / context.shrink).max(1);
+    let (_fleet, _frameworks, n_tasks) = fill_cluster(&trio, n_agents)?;
     let expected = (n_agents, usize::try_from(n_tasks)?);
     let (master, pid) = (leader(&trio)?, trio.leader_pid()?);
-    let mut probe = Probe::start(&master)?;
+    let mut probe = ReconcileProbe::start(&master)?;
     let ((), mut calls) = probe.during(|| std::thread::sleep(BASELINE))?;
     let mut numbers = vec![round_trips("without a download", &mut calls, "")];
     let peak_before = memory(pid, "VmHWM")? >> 20;
 
     let mut body = Vec::new();
     for (name, endpoint, [target, delay_target]) in [
-        ("/state", Endpoint::State, ["1000 ms", "+20 ms"]),
+        ("/state", StateEndpoint::State, ["1000 ms", "+20 ms"]),
         (
             "GET_STATE, JSON",
-            Endpoint::GetState(Encoding::Json),
+            StateEndpoint::GetState(MesosBenchEncoding::Json),
             [""; 2],
         ),
         (
             "GET_STATE, protobuf",
-            Endpoint::GetState(Encoding::Protobuf),
+            StateEndpoint::GetState(MesosBenchEncoding::Protobuf),
             [""; 2],
         ),
     ] {
         let (mut times, mut calls) = (Vec::new(), Vec::new());
         for _ in 0..DOWNLOADS {
             let download = download(&master, endpoint, &mut body);
-            let download = tokio::time::timeout(PATIENCE, download);
-            let (time, more) = probe.during(|| place.runtime.block_on(download))?;
+            let download = tokio::time::timeout(STEP_TIMEOUT, download);
+            let (time, more) = probe.during(|| context.runtime.block_on(download))?;
             times.push(time.with_context(|| format!("{name} timed out"))??);
             calls.extend(more);
             let listed = listed(endpoint, &body).with_context(|| format!("cannot parse {name}"))?;
@@ -88,7 +92,7 @@ pub(in crate::masters) fn measure(place: &Place<'_>) -> anyhow::Result<Vec<Numbe
     Ok(numbers)
 }
 
-fn round_trips(when: &str, calls: &mut [Duration], target: &str) -> Number {
+fn round_trips(when: &str, calls: &mut [Duration], target: &str) -> BenchFigure {
     let [p50, p99, max] = [50, 99, 100].map(|p| percentile(calls, p).as_secs_f64() * 1e3);
     let what = format!("RECONCILE to UPDATE {when}: p50 / p99 / max");
     number(
@@ -100,10 +104,14 @@ fn round_trips(when: &str, calls: &mut [Duration], target: &str) -> Number {
 }
 
 /// The time from connecting to the last byte.
-async fn download(master: &str, endpoint: Endpoint, out: &mut Vec<u8>) -> anyhow::Result<Duration> {
+async fn download(
+    master: &str,
+    endpoint: StateEndpoint,
+    out: &mut Vec<u8>,
+) -> anyhow::Result<Duration> {
     let (target, headers, request) = match endpoint {
-        Endpoint::State => ("GET /state", String::new(), Vec::new()),
-        Endpoint::GetState(encoding) => {
+        StateEndpoint::State => ("GET /state", String::new(), Vec::new()),
+        StateEndpoint::GetState(encoding) => {
             let call = master::Call {
                 r#type: Some(master::call::Type::GetState.into()),
                 ..Default::default()
@@ -113,27 +121,27 @@ async fn download(master: &str, endpoint: Endpoint, out: &mut Vec<u8>) -> anyhow
     };
     out.clear();
     let begun = clock();
-    let mut connection = Connection::open(master).await?;
+    let mut connection = RawHttpConnection::open(master).await?;
     let head = connection.send(target, &headers, &request, 200).await?;
     connection.body(&head, out).await?;
     Ok(begun.elapsed())
 }
 
 /// A scheduler that times RECONCILE calls, which only the master's core can answer.
-struct Probe {
-    events: Events,
-    caller: Caller,
+struct ReconcileProbe {
+    events: MesosEventReader,
+    caller: MesosCallSender,
     n_calls: u64,
     /// A separate runtime, so that the probe does not queue behind the simulated agents.
     runtime: Runtime,
 }
 
-impl Probe {
+impl ReconcileProbe {
     fn start(master: &str) -> anyhow::Result<Self> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let (events, caller) = runtime.block_on(async {
             let (subscription, events) =
-                Subscription::open(master, Encoding::Json, "probe").await?;
+                MesosBenchSubscription::open(master, MesosBenchEncoding::Json, "probe").await?;
             let mut caller = subscription.caller().await?;
             caller.call(call::Type::Suppress, |_| {}).await?;
             anyhow::Ok((events, caller))
@@ -193,26 +201,26 @@ impl Probe {
                 }
             }
         };
-        let limited = async { tokio::time::timeout(PATIENCE, round_trip).await };
+        let limited = async { tokio::time::timeout(STEP_TIMEOUT, round_trip).await };
         (self.runtime.block_on(limited)).context("RECONCILE got no UPDATE")?
     }
 }
 
 /// How many different agents and running tasks a response lists.
-fn listed(endpoint: Endpoint, body: &[u8]) -> anyhow::Result<(usize, usize)> {
+fn listed(endpoint: StateEndpoint, body: &[u8]) -> anyhow::Result<(usize, usize)> {
     let running = mesos::TaskState::TaskRunning;
     let is_running = |state: &str| state == running.as_str_name();
     Ok(match endpoint {
-        Endpoint::State => {
-            let state: State = serde_json::from_slice(body)?;
+        StateEndpoint::State => {
+            let state: CheckedStateBody = serde_json::from_slice(body)?;
             let tasks = state.frameworks.into_iter().flat_map(|f| f.tasks);
             (
                 distinct(state.slaves.into_iter().map(|agent| agent.id)),
                 distinct(tasks.filter(|t| is_running(&t.state)).map(|t| t.id)),
             )
         }
-        Endpoint::GetState(Encoding::Json) => {
-            let state = serde_json::from_slice::<Response>(body)?.get_state;
+        StateEndpoint::GetState(MesosBenchEncoding::Json) => {
+            let state = serde_json::from_slice::<CheckedGetStateBody>(body)?.get_state;
             let (agents, tasks) = (state.get_agents.agents, state.get_tasks.tasks);
             let tasks = tasks.into_iter().filter(|task| is_running(&task.state));
             (
@@ -220,7 +228,7 @@ fn listed(endpoint: Endpoint, body: &[u8]) -> anyhow::Result<(usize, usize)> {
                 distinct(tasks.map(|task| task.id.value)),
             )
         }
-        Endpoint::GetState(Encoding::Protobuf) => {
+        StateEndpoint::GetState(MesosBenchEncoding::Protobuf) => {
             let state = master::Response::decode(body)?
                 .get_state
                 .unwrap_or_default();
@@ -244,21 +252,21 @@ fn distinct(ids: impl Iterator<Item = String>) -> usize {
 
 /// The parts of `/state` that are checked.
 #[derive(Deserialize)]
-struct State {
-    slaves: Vec<Agent<String>>,
-    frameworks: Vec<Tasks<String>>,
+struct CheckedStateBody {
+    slaves: Vec<CheckedAgent<String>>,
+    frameworks: Vec<CheckedTasks<String>>,
 }
 
 /// The parts of the response to GET_STATE that are checked.
 #[derive(Deserialize)]
-struct Response {
+struct CheckedGetStateBody {
     get_state: GetState,
 }
 
 #[derive(Deserialize)]
 struct GetState {
     get_agents: GetAgents,
-    get_tasks: Tasks<Id>,
+    get_tasks: CheckedTasks<Id>,
 }
 
 #[derive(Deserialize)]
@@ -268,21 +276,21 @@ struct GetAgents {
 
 #[derive(Deserialize)]
 struct ListedAgent {
-    agent_info: Agent<Id>,
+    agent_info: CheckedAgent<Id>,
 }
 
 #[derive(Deserialize)]
-struct Agent<I> {
+struct CheckedAgent<I> {
     id: I,
 }
 
 #[derive(Deserialize)]
-struct Tasks<I> {
-    tasks: Vec<Task<I>>,
+struct CheckedTasks<I> {
+    tasks: Vec<CheckedTask<I>>,
 }
 
 #[derive(Deserialize)]
-struct Task<I> {
+struct CheckedTask<I> {
     #[serde(alias = "task_id")]
     id: I,
     state: String,

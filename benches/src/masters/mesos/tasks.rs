@@ -12,18 +12,23 @@ use anyhow::{Context as _, bail};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 
-use super::client::{Caller, Encoding, Events, Subscription};
+use super::client::{
+    MesosBenchEncoding, MesosBenchSubscription, MesosCallSender, MesosEventReader,
+};
 use super::{ensure_running, leader};
-use crate::masters::load_clients::Plan;
+use crate::masters::load_clients::LoadClientPlan;
 use crate::masters::rate::{self, FRAMEWORKS};
-use crate::masters::trio::Trio;
-use crate::masters::{Place, number};
-use crate::report::Number;
+use crate::masters::trio::MasterTrio;
+use crate::masters::{MastersBenchContext, number};
+use crate::report::BenchFigure;
 
 /// Connections for ACKNOWLEDGE, per framework.
 const POOL: usize = 16;
 
-pub(in crate::masters) fn measure(place: &Place<'_>, seconds: u64) -> anyhow::Result<Vec<Number>> {
+pub(in crate::masters) fn measure(
+    context: &MastersBenchContext<'_>,
+    seconds: u64,
+) -> anyhow::Result<Vec<BenchFigure>> {
     let mut numbers = Vec::new();
     let mut report = |how: &str, (rate, cpu): (f64, f64), target| {
         let what = format!("tasks over {how}, launch to acknowledged end");
@@ -33,17 +38,21 @@ pub(in crate::masters) fn measure(place: &Place<'_>, seconds: u64) -> anyhow::Re
             number(&cost, format!("{:.1} us", cpu * 1e6), "", ""),
         ]);
     };
-    for encoding in [Encoding::Json, Encoding::Protobuf] {
+    for encoding in [MesosBenchEncoding::Json, MesosBenchEncoding::Protobuf] {
         let how = format!("HTTP with {}", encoding.name());
-        report(&how, over_http(place, seconds, encoding)?, "5000 /s");
+        report(&how, over_http(context, seconds, encoding)?, "5000 /s");
     }
-    report("gRPC", rate::rate(place, seconds)?, "");
+    report("gRPC", rate::rate(context, seconds)?, "");
     Ok(numbers)
 }
 
-fn over_http(place: &Place<'_>, seconds: u64, encoding: Encoding) -> anyhow::Result<(f64, f64)> {
-    let trio = Trio::start(place)?;
-    let (fleet, plan) = rate::load(place, &trio)?;
+fn over_http(
+    context: &MastersBenchContext<'_>,
+    seconds: u64,
+    encoding: MesosBenchEncoding,
+) -> anyhow::Result<(f64, f64)> {
+    let trio = MasterTrio::start(context)?;
+    let (fleet, plan) = rate::load(context, &trio)?;
     let master = leader(&trio)?;
     let mut frameworks = JoinSet::new();
     for i in 0..FRAMEWORKS {
@@ -56,13 +65,18 @@ fn over_http(place: &Place<'_>, seconds: u64, encoding: Encoding) -> anyhow::Res
 }
 
 /// What the launcher needs to know of the event stream.
-enum Change {
+enum OfferChange {
     Offered(Vec<mesos::Offer>),
     Rescinded(mesos::OfferId),
 }
 
-async fn run(master: String, encoding: Encoding, name: String, plan: Plan) -> anyhow::Result<()> {
-    let (subscription, events) = Subscription::open(&master, encoding, &name).await?;
+async fn run(
+    master: String,
+    encoding: MesosBenchEncoding,
+    name: String,
+    plan: LoadClientPlan,
+) -> anyhow::Result<()> {
+    let (subscription, events) = MesosBenchSubscription::open(&master, encoding, &name).await?;
     // One permit for each task that may be launched. It also bounds the queues of the pool.
     let room = Arc::new(Semaphore::new(usize::try_from(plan.open_max)?));
     let mut parts = JoinSet::new();
@@ -75,7 +89,7 @@ async fn run(master: String, encoding: Encoding, name: String, plan: Plan) -> an
     }
     let (to_launcher, changes) = mpsc::unbounded_channel();
     parts.spawn(listen(events, to_launcher, pool, Arc::clone(&room)));
-    let launcher = Launcher {
+    let launcher = HttpTaskLauncher {
         caller: subscription.caller().await?,
         resources: convert::resources_to_wire(&plan.resources, None),
         batch: u32::try_from(plan.batch)?,
@@ -91,15 +105,17 @@ async fn run(master: String, encoding: Encoding, name: String, plan: Plan) -> an
 }
 
 async fn listen(
-    mut events: Events,
-    launcher: mpsc::UnboundedSender<Change>,
+    mut events: MesosEventReader,
+    launcher: mpsc::UnboundedSender<OfferChange>,
     pool: Vec<mpsc::UnboundedSender<call::Acknowledge>>,
     room: Arc<Semaphore>,
 ) -> anyhow::Result<()> {
     for connection in pool.iter().cycle() {
         let event = events.next().await?;
-        let offered = event.offers.map(|event| Change::Offered(event.offers));
-        let rescinded = event.rescind.map(|event| Change::Rescinded(event.offer_id));
+        let offered = event.offers.map(|event| OfferChange::Offered(event.offers));
+        let rescinded = event
+            .rescind
+            .map(|event| OfferChange::Rescinded(event.offer_id));
         if (offered.or(rescinded)).is_some_and(|change| launcher.send(change).is_err()) {
             break;
         }
@@ -127,7 +143,7 @@ async fn listen(
 }
 
 async fn acknowledge(
-    mut caller: Caller,
+    mut caller: MesosCallSender,
     mut updates: mpsc::UnboundedReceiver<call::Acknowledge>,
     room: Arc<Semaphore>,
 ) -> anyhow::Result<()> {
@@ -141,8 +157,8 @@ async fn acknowledge(
     Ok(())
 }
 
-struct Launcher {
-    caller: Caller,
+struct HttpTaskLauncher {
+    caller: MesosCallSender,
     /// The resources of one task.
     resources: Vec<mesos::Resource>,
     batch: u32,
@@ -150,11 +166,11 @@ struct Launcher {
     n_launched: u64,
 }
 
-impl Launcher {
+impl HttpTaskLauncher {
     /// Keeps offers until there is room for a batch, as the gRPC frameworks do.
     async fn run(
         mut self,
-        mut changes: mpsc::UnboundedReceiver<Change>,
+        mut changes: mpsc::UnboundedReceiver<OfferChange>,
         room: Arc<Semaphore>,
     ) -> anyhow::Result<()> {
         let mut offers = VecDeque::new();
@@ -167,8 +183,8 @@ impl Launcher {
                     break offer;
                 }
                 match changes.recv().await {
-                    Some(Change::Offered(more)) => offers.extend(more),
-                    Some(Change::Rescinded(id)) => offers.retain(|offer| offer.id != id),
+                    Some(OfferChange::Offered(more)) => offers.extend(more),
+                    Some(OfferChange::Rescinded(id)) => offers.retain(|offer| offer.id != id),
                     None => return Ok(()),
                 }
             };

@@ -8,20 +8,20 @@ use anyhow::{Context as _, bail};
 
 /// Held until it is dropped. The kernel releases it when the process exits, for any reason.
 #[derive(Debug)]
-pub(crate) struct Lock {
+pub(crate) struct ClusterDirLock {
     _file: File,
 }
 
 /// The file that is locked; it holds the process id of the holder.
 const FILE: &str = "lock";
 
-impl Lock {
-    /// Locks `folder`, which must exist.
+impl ClusterDirLock {
+    /// Locks `directory`, which must exist.
     ///
     /// # Errors
     /// The directory is in use. The message names it and the process that holds it.
-    pub(crate) fn take(folder: &Path) -> anyhow::Result<Self> {
-        let path = folder.join(FILE);
+    pub(crate) fn acquire(directory: &Path) -> anyhow::Result<Self> {
+        let path = directory.join(FILE);
         let mut file = OpenOptions::new()
             .read(true)
             .write(true)
@@ -43,7 +43,7 @@ impl Lock {
                 bail!(
                     "{} is in use by {holder}; stop that process, or choose another directory \
                      with --data",
-                    folder.display()
+                    directory.display()
                 );
             }
             Err(TryLockError::Error(error)) => {
@@ -60,19 +60,21 @@ impl Lock {
 
 #[cfg(test)]
 mod tests {
-    use super::Lock;
+    use super::ClusterDirLock;
 
     #[test]
-    fn the_second_on_a_folder_hears_who_holds_it() {
-        let folder = tempfile::tempdir().unwrap();
-        let first = Lock::take(folder.path()).unwrap();
-        let error = Lock::take(folder.path()).unwrap_err().to_string();
+    fn a_second_lock_attempt_names_the_holder() {
+        let directory = tempfile::tempdir().unwrap();
+        let first = ClusterDirLock::acquire(directory.path()).unwrap();
+        let error = ClusterDirLock::acquire(directory.path())
+            .unwrap_err()
+            .to_string();
         assert!(
-            error.contains(&folder.path().display().to_string())
+            error.contains(&directory.path().display().to_string())
                 && error.contains(&format!("process {}", std::process::id())),
             "{error}"
         );
         drop(first);
-        Lock::take(folder.path()).unwrap();
+        ClusterDirLock::acquire(directory.path()).unwrap();
     }
 }

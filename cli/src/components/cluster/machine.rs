@@ -4,21 +4,21 @@ use std::path::Path;
 
 use allotment_types::{Fixed, Resources};
 
-use super::plan::Machine;
+use super::plan::MachineResources;
 
 const MIB: u64 = 1024 * 1024;
 
-/// Cores and memory that this process may use, and the free disk space below `folder`.
-pub(crate) fn measure(folder: &Path) -> Machine {
+/// Cores and memory that this process may use, and the free disk space below `directory`.
+pub(crate) fn measure(directory: &Path) -> MachineResources {
     let mem = memory().unwrap_or(0);
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let disk = nix::sys::statvfs::statvfs(folder).map_or(0, |fs| {
+    let disk = nix::sys::statvfs::statvfs(directory).map_or(0, |fs| {
         fs.blocks_available().saturating_mul(fs.fragment_size())
     });
     let cores = Fixed::units(u64::try_from(cores).unwrap_or(1));
     let all = Resources::cpus_mem(cores, Fixed::units(mem / MIB));
     let allowed = allotment_agent::within_allocation(&all);
-    Machine {
+    MachineResources {
         cores: allowed.cpus().whole().max(1),
         mem_mib: allowed.mem().whole(),
         disk_mib: disk / MIB,

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use allotment_agent::Attributes;
 use allotment_framework_sdk::runtime::{Launch, StartError};
-use allotment_operator::host::make_folder;
+use allotment_operator::host::create_directory;
 use allotment_proto::allot::ListFrameworksRequest;
 use allotment_proto::allot::operator_client::OperatorClient;
 use allotment_security::Credentials;
@@ -26,21 +26,21 @@ use allotment_types::{FaultDomain, Resources};
 use anyhow::Context as _;
 use futures_util::future::{join_all, select_all};
 
-use crate::components::shipped::{self, Shipped};
-use crate::components::{self, Role};
+use crate::components::shipped::{self, ShippedFramework};
+use crate::components::{self, RunningComponent};
 use crate::rpc;
-use lock::Lock;
+use lock::ClusterDirLock;
 
 /// All components listen on loopback: a local cluster is private to this machine.
 const IP: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
 /// The configuration of a local cluster.
 #[derive(Debug, Clone)]
-pub(crate) struct Settings {
+pub(crate) struct LocalClusterSettings {
     /// The directory for all persistent state; created if missing.
-    pub(crate) folder: PathBuf,
+    pub(crate) directory: PathBuf,
     /// The allocator that the master uses.
-    pub(crate) allocator: components::allocator::Choice,
+    pub(crate) allocator: components::allocator::AllocatorChoice,
     /// The master's fault domain.
     pub(crate) domain: Option<FaultDomain>,
     /// How long a framework may hold an offer; `None`: the master's default.
@@ -50,7 +50,7 @@ pub(crate) struct Settings {
     /// The master's port; 0 picks a free one, as for the others.
     pub(crate) master_port: u16,
     /// The frameworks to run, each with the ports that it tries in order.
-    pub(crate) frameworks: Vec<(&'static Shipped, Vec<u16>)>,
+    pub(crate) frameworks: Vec<(&'static ShippedFramework, Vec<u16>)>,
     /// The role that the services framework takes offers in.
     pub(crate) services_role: Option<allotment_types::Role>,
     /// The name of the file system that the queue shares with the agents.
@@ -78,10 +78,10 @@ pub(crate) struct AgentSettings {
 const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Waits until `n` frameworks are subscribed, so that "ready" means ready for work.
-async fn subscribed(master: &str, n: usize) -> anyhow::Result<()> {
-    let channel = rpc::connect(rpc::Peer::Master, master).await?;
+async fn wait_for_subscriptions(master: &str, n: usize) -> anyhow::Result<()> {
+    let channel = rpc::connect(rpc::PeerComponent::Master, master).await?;
     let mut operator = OperatorClient::new(channel);
-    let looking = async {
+    let polling = async {
         loop {
             let listed = operator.list_frameworks(ListFrameworksRequest {}).await?;
             let frameworks = listed.into_inner().frameworks;
@@ -92,20 +92,20 @@ async fn subscribed(master: &str, n: usize) -> anyhow::Result<()> {
         }
     };
     let seconds = SUBSCRIBE_TIMEOUT.as_secs();
-    tokio::time::timeout(SUBSCRIBE_TIMEOUT, looking)
+    tokio::time::timeout(SUBSCRIBE_TIMEOUT, polling)
         .await
         .with_context(|| format!("the frameworks did not subscribe within {seconds} s"))?
 }
 
 /// Starts a framework on the first of its ports that is free.
 async fn start_framework(
-    (shipped, ports): &(&Shipped, Vec<u16>),
-    settings: &Settings,
+    (shipped, ports): &(&ShippedFramework, Vec<u16>),
+    settings: &LocalClusterSettings,
     master: &str,
-) -> anyhow::Result<Role> {
+) -> anyhow::Result<RunningComponent> {
     let descriptor = shipped.descriptor;
-    let data_dir = settings.folder.join(descriptor.name);
-    make_folder(&data_dir)?;
+    let data_dir = settings.directory.join(descriptor.name);
+    create_directory(&data_dir)?;
     let (role, role_if_new) = components::framework::roles(descriptor, None);
     let mut taken = None;
     for port in ports {
@@ -128,7 +128,7 @@ async fn start_framework(
         };
         match starting.await {
             Err(error @ StartError::Listen(..)) => taken = Some(error),
-            started => return Ok(Role::Framework(started?)),
+            started => return Ok(RunningComponent::Framework(started?)),
         }
     }
     let error = taken.map_or_else(
@@ -140,28 +140,28 @@ async fn start_framework(
 
 /// A running local cluster.
 #[derive(Debug)]
-pub(crate) struct Cluster {
+pub(crate) struct LocalCluster {
     /// The components in start order: the master first, frameworks last.
-    roles: Vec<Role>,
-    _lock: Lock,
+    components: Vec<RunningComponent>,
+    _lock: ClusterDirLock,
 }
 
-impl Cluster {
+impl LocalCluster {
     /// Starts all components, and calls `on_ready` for each when it is serving.
     ///
     /// # Errors
     /// The error of the first component that cannot start. Those started before it are stopped.
     pub(crate) async fn start(
-        settings: &Settings,
-        mut on_ready: impl FnMut(&Role) -> anyhow::Result<()>,
+        settings: &LocalClusterSettings,
+        mut on_ready: impl FnMut(&RunningComponent) -> anyhow::Result<()>,
     ) -> anyhow::Result<Self> {
-        make_folder(&settings.folder)?;
-        let lock = Lock::take(&settings.folder)?;
+        create_directory(&settings.directory)?;
+        let lock = ClusterDirLock::acquire(&settings.directory)?;
         let mut cluster = Self {
-            roles: Vec::new(),
+            components: Vec::new(),
             _lock: lock,
         };
-        match cluster.start_roles(settings, &mut on_ready).await {
+        match cluster.start_components(settings, &mut on_ready).await {
             Ok(()) => Ok(cluster),
             Err(error) => {
                 cluster.stop().await;
@@ -170,15 +170,15 @@ impl Cluster {
         }
     }
 
-    async fn start_roles(
+    async fn start_components(
         &mut self,
-        settings: &Settings,
-        on_ready: &mut impl FnMut(&Role) -> anyhow::Result<()>,
+        settings: &LocalClusterSettings,
+        on_ready: &mut impl FnMut(&RunningComponent) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
-        let mut config = allotment_master::Config {
+        let mut config = allotment_master::MasterConfig {
             listen: SocketAddr::new(IP, settings.master_port),
             domain: settings.domain.clone(),
-            data_dir: settings.folder.join("master"),
+            data_dir: settings.directory.join("master"),
             network: settings.network.clone(),
             ..Default::default()
         };
@@ -188,15 +188,15 @@ impl Cluster {
         config.validate().map_err(crate::exit::usage)?;
         let master = components::master::start(config, &settings.allocator, Vec::new()).await?;
         let master_url = master.url().to_owned();
-        self.add(Role::Master(master), on_ready)?;
+        self.add(RunningComponent::Master(master), on_ready)?;
         for (agent, i) in settings.agents.iter().zip(1..) {
-            let agent = allotment_agent::start(allotment_agent::Config {
+            let agent = allotment_agent::start(allotment_agent::AgentConfig {
                 listen: SocketAddr::new(IP, agent.port),
                 // A name by which users and health checks can reach tasks' ports.
                 hostname: Some("localhost".to_owned()),
                 masters: vec![master_url.clone()],
-                work_dir: settings.folder.join(format!("agent-{i}")),
-                resources: allotment_agent::Declared::exactly(agent.resources.clone()),
+                work_dir: settings.directory.join(format!("agent-{i}")),
+                resources: allotment_agent::DeclaredResources::exactly(agent.resources.clone()),
                 oversubscription: agent.oversubscription,
                 attributes: agent.attributes.clone(),
                 domain: agent.domain.clone(),
@@ -207,52 +207,58 @@ impl Cluster {
             })
             .await
             .with_context(|| format!("agent {i} cannot start"))?;
-            self.add(Role::Agent(agent), on_ready)?;
+            self.add(RunningComponent::Agent(agent), on_ready)?;
         }
-        let first_framework = self.roles.len();
+        let first_framework = self.components.len();
         for framework in &settings.frameworks {
             // Each is stored before anything else can fail, so that it is stopped on failure.
-            self.roles
+            self.components
                 .push(start_framework(framework, settings, &master_url).await?);
         }
-        for role in &mut self.roles {
-            if tokio::time::timeout(SUBSCRIBE_TIMEOUT, role.serves()).await == Ok(false) {
-                let error = role.died().await;
+        for role in &mut self.components {
+            if tokio::time::timeout(SUBSCRIBE_TIMEOUT, role.wait_until_serving()).await == Ok(false)
+            {
+                let error = role.wait_for_exit().await;
                 return Err(error.context(format!("the {} framework cannot start", role.name())));
             }
         }
-        subscribed(&master_url, settings.frameworks.len()).await?;
-        self.roles[first_framework..].iter().try_for_each(on_ready)
+        wait_for_subscriptions(&master_url, settings.frameworks.len()).await?;
+        self.components[first_framework..]
+            .iter()
+            .try_for_each(on_ready)
     }
 
     fn add(
         &mut self,
-        role: Role,
-        on_ready: &mut impl FnMut(&Role) -> anyhow::Result<()>,
+        role: RunningComponent,
+        on_ready: &mut impl FnMut(&RunningComponent) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         let announced = on_ready(&role);
-        self.roles.push(role);
+        self.components.push(role);
         announced
     }
 
     /// The URL of the component with this name; the first one, if there are several.
     pub(crate) fn url(&self, name: &str) -> &str {
-        let found = self.roles.iter().find(|role| role.name() == name);
-        found.map_or("", Role::url)
+        let found = self.components.iter().find(|role| role.name() == name);
+        found.map_or("", RunningComponent::url)
     }
 
     /// Waits until a component exits unexpectedly, and returns the reason. An agent that is marked
     /// as gone is simply removed.
-    pub(crate) async fn died(&mut self) -> anyhow::Error {
+    pub(crate) async fn wait_for_failure(&mut self) -> anyhow::Error {
         loop {
-            let deaths = self.roles.iter_mut().map(|role| Box::pin(role.died()));
-            let (error, at, others) = select_all(deaths).await;
+            let failures = self
+                .components
+                .iter_mut()
+                .map(|role| Box::pin(role.wait_for_exit()));
+            let (error, at, others) = select_all(failures).await;
             drop(others);
             if !components::is_removal(&error) {
-                let name = self.roles[at].name();
+                let name = self.components[at].name();
                 return error.context(format!("the {name} stopped unexpectedly"));
             }
-            self.roles.remove(at);
+            self.components.remove(at);
             crate::output::note(&error.to_string());
         }
     }
@@ -263,9 +269,9 @@ impl Cluster {
         let frameworks: Vec<&str> = shipped::names().collect();
         for stage in [frameworks.as_slice(), &["agent"], &["master"]] {
             let ending = self
-                .roles
+                .components
                 .extract_if(.., |role| stage.contains(&role.name()));
-            join_all(ending.map(Role::stop)).await;
+            join_all(ending.map(RunningComponent::stop)).await;
         }
     }
 }

@@ -2,11 +2,11 @@
 //!
 //! The agents share the machine, so each declares a part of it. The caller measures the machine.
 
-use allotment_types::{Fixed, Name, Ranges, Resources};
+use allotment_types::{Fixed, Ranges, ResourceName, Resources};
 
 /// The resources of a machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Machine {
+pub(crate) struct MachineResources {
     /// Cores.
     pub(crate) cores: u64,
     /// Memory in MiB.
@@ -24,26 +24,29 @@ const PORTS: (u64, u64) = (31_000, 32_000);
 /// small machine). An agent never gets less than two cores: most jobs request a whole one and would
 /// otherwise wait forever next to even the smallest service. With many agents the cores are
 /// therefore overcommitted, which is slow but safe under the kernel's fair scheduling.
-pub(crate) fn share(machine: Machine, n_agents: u64) -> Vec<Resources> {
+pub(crate) fn share(machine: MachineResources, n_agents: u64) -> Vec<Resources> {
     let n = n_agents.max(1);
-    let mem = spare(machine.mem_mib, 1024) / n;
-    let disk = spare(machine.disk_mib, 5 * 1024) / n;
+    let mem = offerable(machine.mem_mib, 1024) / n;
+    let disk = offerable(machine.disk_mib, 5 * 1024) / n;
     let cpus = (machine.cores * 1000 / n).max(2000);
     let n_ports = (PORTS.1 - PORTS.0 + 1) / n;
     (0..n)
         .map(|i| {
             let first = PORTS.0 + i * n_ports;
             Resources::cpus_mem(Fixed::from_thousandths(cpus), Fixed::units(mem))
-                .with_scalar(Name::DISK, Fixed::units(disk))
-                .with_ranges(Name::PORTS, Ranges::new([(first, first + n_ports - 1)]))
+                .with_scalar(ResourceName::DISK, Fixed::units(disk))
+                .with_ranges(
+                    ResourceName::PORTS,
+                    Ranges::new([(first, first + n_ports - 1)]),
+                )
         })
         .collect()
 }
 
-/// The part of `total` that may be offered after reserving `kept` for the system.
-const fn spare(total: u64, kept: u64) -> u64 {
-    if total > 2 * kept {
-        total - kept
+/// The part of `total` that may be offered after reserving `reserved` for the system.
+const fn offerable(total: u64, reserved: u64) -> u64 {
+    if total > 2 * reserved {
+        total - reserved
     } else {
         total / 2
     }
@@ -53,7 +56,7 @@ const fn spare(total: u64, kept: u64) -> u64 {
 mod tests {
     use super::*;
 
-    const MACHINE: Machine = Machine {
+    const MACHINE: MachineResources = MachineResources {
         cores: 8,
         mem_mib: 9 * 1024,
         disk_mib: 45 * 1024,
@@ -72,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn no_port_is_handed_out_by_two_agents() {
+    fn no_port_is_offered_by_two_agents() {
         let ports: Vec<_> = share(MACHINE, 7).iter().map(Resources::ports).collect();
         for (i, mine) in ports.iter().enumerate() {
             assert!(mine.count() > 0);
@@ -87,7 +90,7 @@ mod tests {
 
     #[test]
     fn a_small_machine_keeps_half_of_its_memory() {
-        let small = Machine {
+        let small = MachineResources {
             mem_mib: 1000,
             ..MACHINE
         };

@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_port_in_use_is_not_handed_out() {
+    fn a_port_in_use_is_skipped() {
         let (begin, end) = free(1, 5).unwrap()[0];
         let _taken = TcpListener::bind((Ipv4Addr::UNSPECIFIED, begin + 2)).unwrap();
         for (other_begin, other_end) in free(3, 5).unwrap() {

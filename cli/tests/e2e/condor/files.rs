@@ -1,10 +1,10 @@
 //! Checkpoints, spooling and plugins.
 
-use super::{Apart, Pool};
+use super::{CondorTestPool, SeparateQueue};
 
 #[test]
-fn a_job_goes_on_from_its_checkpoint_whatever_became_of_its_run_and_the_queue() {
-    let (mut apart, pool) = Apart::start();
+fn a_job_resumes_from_its_checkpoint_after_run_and_queue_failures() {
+    let (mut apart, pool) = SeparateQueue::start();
     pool.script(
         "count.sh",
         "n=$(($(cat state) + 1)); echo $n > state; echo step $n; echo $n > made$n
@@ -35,7 +35,7 @@ fn a_job_goes_on_from_its_checkpoint_whatever_became_of_its_run_and_the_queue() 
     pool.until(
         &format!(
             "echo :$(find {}/batch/files -type f):",
-            apart.cluster.folder.path().display()
+            apart.cluster.directory.path().display()
         ),
         "::",
     );
@@ -43,7 +43,7 @@ fn a_job_goes_on_from_its_checkpoint_whatever_became_of_its_run_and_the_queue() 
 
 #[test]
 fn a_spooled_job_needs_nothing_of_the_machine_that_submitted_it() {
-    let (mut apart, pool) = Apart::start();
+    let (mut apart, pool) = SeparateQueue::start();
     pool.run("mkdir -p far/data/sub far/results; seq 400000 > far/data/sub/big")
         .ok();
     pool.script("far/job.sh", "cp data/sub/big copy; echo done $1");
@@ -69,13 +69,13 @@ fn a_spooled_job_needs_nothing_of_the_machine_that_submitted_it() {
     let came = pool.run("cd far; cmp data/sub/big results/1 && cat out.* && grep -c ^005 log");
     assert_eq!(came.ok(), "done 0\ndone 1\n2\n");
     pool.run("condor_rm 1").ok();
-    let kept = std::fs::read_dir(apart.cluster.folder.path().join("batch/files")).unwrap();
+    let kept = std::fs::read_dir(apart.cluster.directory.path().join("batch/files")).unwrap();
     assert_eq!(kept.count(), 0);
 }
 
 #[test]
-fn plugins_bring_and_take_urls_and_say_why_they_cannot() {
-    let pool = Pool::start("cpus:4;mem:2048");
+fn plugins_transfer_urls_and_report_failures() {
+    let pool = CondorTestPool::start("cpus:4;mem:2048");
     pool.script(
         "box",
         r#"[ $1 = -classad ] && echo 'MultipleFileSupport = true' && exit
@@ -108,8 +108,8 @@ echo '[ TransferSuccess = false; TransferError = "the box is shut" ]' > $4; exit
 
 #[test]
 #[ignore = "needs python3"]
-fn a_job_can_make_unix_sockets_in_its_temporary_folder() {
-    let pool = Pool::start("cpus:1;mem:512");
+fn a_job_can_create_unix_sockets_in_its_temporary_directory() {
+    let pool = CondorTestPool::start("cpus:1;mem:512");
     pool.script(
         "job.sh",
         "python3 -c 'import multiprocessing as m; m.Manager()' && echo ${#TMPDIR} > length",

@@ -3,11 +3,11 @@
 use allotment_proto::allot::ShowDagRequest;
 use allotment_proto::allot::batch_client::BatchClient;
 
-use super::{Apart, Pool};
+use super::{CondorTestPool, SeparateQueue};
 
 #[tokio::test]
-async fn a_graph_with_special_nodes_outlives_its_queue_and_is_shown() {
-    let (mut apart, pool) = Apart::start();
+async fn a_dag_with_special_nodes_outlives_its_queue_and_is_shown() {
+    let (mut apart, pool) = SeparateQueue::start();
     pool.script(
         "node.sh",
         "echo $1$WORD >> ran
@@ -67,7 +67,7 @@ async fn a_graph_with_special_nodes_outlives_its_queue_and_is_shown() {
 
 #[test]
 fn a_halted_dag_is_listed_then_rescued_and_not_run_twice() {
-    let pool = Pool::start("cpus:4;mem:2048");
+    let pool = CondorTestPool::start("cpus:4;mem:2048");
     pool.script(
         "node.sh",
         "echo $1 >> ran; [ $1 != b ] || until [ -e go ]; do sleep 0.05; done",
@@ -99,7 +99,7 @@ fn a_halted_dag_is_listed_then_rescued_and_not_run_twice() {
 
 #[test]
 fn a_node_with_late_materialization_ends_with_its_cluster() {
-    let pool = Pool::start("cpus:4;mem:2048");
+    let pool = CondorTestPool::start("cpus:4;mem:2048");
     let node = "executable = /bin/true\nlog = $(JOB).log\nmax_materialize = 1\nqueue 3\n";
     pool.write("node.sub", node);
     pool.write(

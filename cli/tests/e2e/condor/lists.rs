@@ -1,11 +1,11 @@
 //! Item lists that are too long for one message.
 
-use super::Apart;
+use super::SeparateQueue;
 
 #[test]
 #[ignore = "slow"]
 fn a_long_list_is_materialized_on_demand_across_a_crash() {
-    let (mut apart, pool) = Apart::start();
+    let (mut apart, pool) = SeparateQueue::start();
     let padding = "x".repeat(1000);
     let rows: String = (0..20_000)
         .map(|n| format!("f{n} {n} {padding}\n"))

@@ -1,10 +1,10 @@
 //! Jobs of several nodes.
 
-use super::Pool;
+use super::CondorTestPool;
 
 #[test]
 fn all_nodes_start_together_when_there_is_room_for_all() {
-    let pool = Pool::of(2, "cpus:2;mem:512");
+    let pool = CondorTestPool::of(2, "cpus:2;mem:512");
     pool.script("wait.sh", "until [ -e go ]; do sleep 0.05; done");
     pool.script(
         "node.sh",

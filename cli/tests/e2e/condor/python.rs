@@ -2,11 +2,11 @@
 
 use std::path::Path;
 
-use super::Pool;
+use super::CondorTestPool;
 
 /// Runs test modules on a new pool. They set their own deadlines, because the first installs Snakemake.
 fn passes(modules: &[&str]) {
-    let pool = Pool::start("cpus:4;mem:4096");
+    let pool = CondorTestPool::start("cpus:4;mem:4096");
     let cli = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut run = pool.program(&cli.join("../frameworks/batch/python/tests/run.sh"));
     run.env("ALLOT_PROGRAM", env!("CARGO_BIN_EXE_allot"));
@@ -31,6 +31,6 @@ fn snakemakes_htcondor_plugin_runs_a_workflow() {
 
 #[test]
 #[ignore = "needs python3 and a download"]
-fn python_callers_keep_their_text_and_hear_of_bad_input() {
+fn python_callers_keep_their_text_and_get_errors_for_bad_input() {
     passes(&["test_client", "test_enabling", "test_layer"]);
 }

@@ -1,23 +1,23 @@
 //! Several users of one queue that runs as root: `daemon` and `nobody`, which exist on every
 //! machine.
 
-use super::Pool;
-use crate::common::{Ended, folder, require_root, text};
-use crate::secured::Secured;
+use super::CondorTestPool;
+use crate::common::{FinishedCommand, require_root, temp_dir, text};
+use crate::secured::SecuredTestCluster;
 
 const JOB: &str = "executable = /usr/bin/id\narguments = -un\noutput = out\nlog = log\nqueue\n";
 
-fn refused(ended: &Ended, why: &str) {
+fn assert_rejected(ended: &FinishedCommand, why: &str) {
     assert!(ended.code != 0 && ended.stderr.contains(why), "{ended:?}");
 }
 
 /// Runs a command line as `who`, in that user's home directory.
-fn by(pool: &Pool, who: &str, line: &str) -> Ended {
+fn by(pool: &CondorTestPool, who: &str, line: &str) -> FinishedCommand {
     pool.run(&format!("cd {who}; export HOME=$PWD XDG_CONFIG_HOME=$PWD; [ ! -e pem ] || export ALLOT_CREDENTIALS=$PWD/pem
          setpriv --reuid={who} --regid=$(id -g {who}) --init-groups sh -c '{line}'"))
 }
 
-fn move_in(pool: &Pool) {
+fn set_up_users(pool: &CondorTestPool) {
     // These users may not have access to the build directory.
     let built = env!("CARGO_BIN_EXE_allot");
     pool.write("job.sub", JOB);
@@ -28,7 +28,7 @@ fn move_in(pool: &Pool) {
     .ok();
 }
 
-fn each_has_his_own(pool: &Pool, refusal: &str) {
+fn assert_users_are_isolated(pool: &CondorTestPool, refusal: &str) {
     for who in ["daemon", "nobody"] {
         by(
             pool,
@@ -53,7 +53,7 @@ fn each_has_his_own(pool: &Pool, refusal: &str) {
         "condor_qedit 3 A 1",
         "condor_tail 1.0",
     ] {
-        refused(&by(pool, "nobody", line), refusal);
+        assert_rejected(&by(pool, "nobody", line), refusal);
     }
     let seen = "condor_rm -all > /dev/null; condor_history 3 -af Environment; condor_q 3 -af Owner Environment";
     assert_eq!(by(pool, "nobody", seen).ok(), "daemon \n");
@@ -64,9 +64,9 @@ fn each_has_his_own(pool: &Pool, refusal: &str) {
 #[ignore = "needs root"]
 fn jobs_run_as_their_owners_and_reach_only_their_files() {
     require_root();
-    let pool = Pool::start("cpus:4;mem:2048");
-    move_in(&pool);
-    each_has_his_own(&pool, "only on their own jobs");
+    let pool = CondorTestPool::start("cpus:4;mem:2048");
+    set_up_users(&pool);
+    assert_users_are_isolated(&pool, "only on their own jobs");
     pool.run("mkdir roots; echo secret > roots/file; chmod 660 roots/file; ln -s ../roots/file nobody/link").ok();
     let submit = |more: &str| {
         by(
@@ -75,7 +75,7 @@ fn jobs_run_as_their_owners_and_reach_only_their_files() {
             &format!("condor_submit -append {more} ../job.sub"),
         )
     };
-    refused(&submit("log=link"), "Permission denied");
+    assert_rejected(&submit("log=link"), "Permission denied");
     for more in [
         "output=link",
         "transfer_input_files=link",
@@ -95,7 +95,7 @@ fn jobs_run_as_their_owners_and_reach_only_their_files() {
     // The queue spools the user's files in a directory that the user cannot access.
     submit("output=far -spool -append should_transfer_files=YES").ok();
     pool.until("condor_q -allusers -af JobStatus", "4\n");
-    refused(
+    assert_rejected(
         &pool.run("condor_transfer_data nobody"),
         "only the owner, nobody,",
     );
@@ -110,10 +110,10 @@ fn jobs_run_as_their_owners_and_reach_only_their_files() {
 #[ignore = "needs root"]
 fn in_a_secured_cluster_the_queue_alone_is_open_to_its_users() {
     require_root();
-    let mut cluster = Secured::begin();
+    let mut cluster = SecuredTestCluster::start();
     let (work, data) = (cluster.path("agent"), cluster.path("batch"));
     let token = cluster.token(&["token", "add", "agent"]);
-    cluster.start_role(
+    cluster.start_component(
         "agent",
         &[
             "--join",
@@ -125,18 +125,18 @@ fn in_a_secured_cluster_the_queue_alone_is_open_to_its_users() {
         ],
     );
     let token = cluster.token(&["token", "add", "program", "batch"]);
-    let batch = cluster.start_role("batch", &["--join", &token, "--data", text(&data)]);
-    let pool = Pool::around(folder(), cluster.url(), batch, None);
-    move_in(&pool);
+    let batch = cluster.start_component("batch", &["--join", &token, "--data", text(&data)]);
+    let pool = CondorTestPool::around(temp_dir(), cluster.url(), batch, None);
+    set_up_users(&pool);
     for who in ["daemon", "nobody"] {
-        let file = cluster.person(who, &["view", "run:/batch"]);
+        let file = cluster.add_user(who, &["view", "run:/batch"]);
         pool.run(&format!(
             "install -m 600 -o {who} {} {who}/pem",
             file.display()
         ))
         .ok();
     }
-    each_has_his_own(&pool, "lacks the permission operate");
+    assert_users_are_isolated(&pool, "lacks the permission operate");
     by(&pool, "daemon", "allot job run -- sleep 1000").ok();
     let task = crate::common::eventually("it runs", || {
         by(&pool, "nobody", "allot job show 4.0 -o json").json()["task_id"]
@@ -144,7 +144,7 @@ fn in_a_secured_cluster_the_queue_alone_is_open_to_its_users() {
             .map(str::to_owned)
     });
     for verb in ["kill", "logs"] {
-        refused(
+        assert_rejected(
             &by(&pool, "nobody", &format!("allot task {verb} {task}")),
             "lacks the permission",
         );
@@ -153,7 +153,7 @@ fn in_a_secured_cluster_the_queue_alone_is_open_to_its_users() {
     jobs_talk_to_the_queue_as_their_owner(&pool);
 }
 
-fn jobs_talk_to_the_queue_as_their_owner(pool: &Pool) {
+fn jobs_talk_to_the_queue_as_their_owner(pool: &CondorTestPool) {
     let script = format!(
         "PATH={}:/usr/bin:/bin
          head -c 2500000 /dev/urandom > big

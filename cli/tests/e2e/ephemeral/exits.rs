@@ -3,8 +3,8 @@
 use std::fs;
 use std::process::Command;
 
-use super::{Site, has_attribute};
-use crate::common::{Process, allot, eventually, finish, folder, free_port, text};
+use super::{EphemeralTestCluster, has_attribute};
+use crate::common::{ComponentProcess, allot, eventually, finish, free_port, temp_dir, text};
 
 /// The cgroups of the agent with this cgroup name.
 fn cgroups(name: &str) -> String {
@@ -14,7 +14,7 @@ fn cgroups(name: &str) -> String {
 
 #[test]
 fn an_idle_agent_leaves_after_its_work_with_nothing_behind() {
-    let site = Site::start();
+    let site = EphemeralTestCluster::start();
     let gate = site.path("gate");
     // The task waits before the agent starts, so the agent cannot be idle before it.
     let script = format!(
@@ -22,7 +22,7 @@ fn an_idle_agent_leaves_after_its_work_with_nothing_behind() {
         text(&gate)
     );
     let master = &site.cluster.url;
-    let mut run = Process::start(&["run", "--master", master, "--", "sh", "-c", &script]);
+    let mut run = ComponentProcess::start(&["run", "--master", master, "--", "sh", "-c", &script]);
     eventually("the task waits", || {
         run.stderr().contains("waiting").then_some(())
     });
@@ -47,10 +47,10 @@ fn an_idle_agent_leaves_after_its_work_with_nothing_behind() {
 
 #[test]
 fn an_orphan_kills_its_tasks_and_exits() {
-    let mut site = Site::start();
+    let mut site = EphemeralTestCluster::start();
     let mut agent = site.agent("orphan", &["--exit-when-orphaned=3s"]);
     let master = &site.cluster.url;
-    let mut run = Process::start(&[
+    let mut run = ComponentProcess::start(&[
         "run",
         "--master",
         master,
@@ -75,14 +75,15 @@ fn an_orphan_kills_its_tasks_and_exits() {
 
 #[test]
 fn an_agent_waits_for_a_master_to_enroll_with_and_exits_when_it_is_revoked() {
-    let directory = folder();
+    let directory = temp_dir();
     let (data, work) = (
         directory.path().join("master"),
         directory.path().join("agent"),
     );
     let port = format!("--port={}", free_port());
     let start = || {
-        let mut master = Process::start(&["master", "--secure", &port, "--data", text(&data)]);
+        let mut master =
+            ComponentProcess::start(&["master", "--secure", &port, "--data", text(&data)]);
         master.ready("master");
         master
     };
@@ -102,7 +103,7 @@ fn an_agent_waits_for_a_master_to_enroll_with_and_exits_when_it_is_revoked() {
             patience,
         ];
         let join = ["--work-dir", text(&work), "--join", token.stdout.trim()];
-        Process::start(&[&flags[..], &join].concat())
+        ComponentProcess::start(&[&flags[..], &join].concat())
     };
     let mut impatient = agent("--exit-when-orphaned=500ms");
     assert_eq!(impatient.wait(), 1);
@@ -134,7 +135,7 @@ fn an_agent_waits_for_a_master_to_enroll_with_and_exits_when_it_is_revoked() {
 
 #[test]
 fn a_job_avoids_an_agent_that_it_would_outlast_and_survives_the_end_of_one() {
-    let mut site = Site::start();
+    let mut site = EphemeralTestCluster::start();
     site.start_queue();
     let gate = site.path("gate");
     let waits = format!(
@@ -171,7 +172,7 @@ fn a_job_avoids_an_agent_that_it_would_outlast_and_survives_the_end_of_one() {
 
 #[test]
 fn a_removed_agent_exits_when_it_comes_back() {
-    let site = Site::start();
+    let site = EphemeralTestCluster::start();
     let mut agent = site.agent("removed", &[]);
     assert!(has_attribute(&site.node("removed"), "allot.ephemeral:true"));
     // Only an agent that does not respond can be removed.
@@ -191,11 +192,12 @@ fn a_removed_agent_exits_when_it_comes_back() {
 
 #[test]
 fn allot_run_with_a_run_time_waits_for_an_agent_that_stays() {
-    let site = Site::start();
+    let site = EphemeralTestCluster::start();
     let brief = site.agent("brief", &["--lifetime=10m"]);
     site.node("brief");
     let master = &site.cluster.url;
-    let mut run = Process::start(&["run", "--master", master, "--run-time=1h", "--", "true"]);
+    let mut run =
+        ComponentProcess::start(&["run", "--master", master, "--run-time=1h", "--", "true"]);
     eventually("it says why", || {
         run.stderr()
             .contains("every agent leaves before")
@@ -208,7 +210,7 @@ fn allot_run_with_a_run_time_waits_for_an_agent_that_stays() {
 
 #[test]
 fn bad_flags_are_rejected_and_foreign_files_stay() {
-    let directory = folder();
+    let directory = temp_dir();
     let master = format!("--master=127.0.0.1:{}", free_port());
     let agent = |flags: &[&str]| {
         let own = [

@@ -5,13 +5,13 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::Site;
-use crate::common::{Process, require_root};
+use super::EphemeralTestCluster;
+use crate::common::{ComponentProcess, require_root};
 
 /// Cgroups with half a core and 500 MiB. They are removed when this is dropped.
-struct Limited(Vec<PathBuf>);
+struct LimitedCgroups(Vec<PathBuf>);
 
-impl Limited {
+impl LimitedCgroups {
     fn new() -> Self {
         let (root, name) = (
             Path::new("/sys/fs/cgroup"),
@@ -49,7 +49,7 @@ impl Limited {
         limited
     }
 
-    fn start(&self, command: &Command) -> Process {
+    fn start(&self, command: &Command) -> ComponentProcess {
         let enter = self
             .0
             .iter()
@@ -61,11 +61,11 @@ impl Limited {
             "sh",
         ]);
         shell.arg(command.get_program()).args(command.get_args());
-        Process::start_command(shell)
+        ComponentProcess::start_command(shell)
     }
 }
 
-impl Drop for Limited {
+impl Drop for LimitedCgroups {
     fn drop(&mut self) {
         for group in &self.0 {
             let _absent = [fs::remove_dir(group.join("step")), fs::remove_dir(group)];
@@ -74,7 +74,7 @@ impl Drop for Limited {
 }
 
 #[track_caller]
-fn assert_offers(site: &Site, name: &str, expected: &str) {
+fn assert_offers(site: &EphemeralTestCluster, name: &str, expected: &str) {
     site.node(name);
     let shown = site.cluster.allot(&["node", "show", name]).ok();
     let total = shown
@@ -90,7 +90,7 @@ fn assert_offers(site: &Site, name: &str, expected: &str) {
 #[ignore = "needs root"]
 fn an_agent_in_a_cgroup_offers_what_the_cgroup_has() {
     require_root();
-    let (limited, site) = (Limited::new(), Site::start());
+    let (limited, site) = (LimitedCgroups::new(), EphemeralTestCluster::start());
     let agent = limited.start(&site.agent_command("detects", &[]));
     assert_offers(&site, "detects", "cpus 0.5;mem 450");
     let said = agent.stderr();
@@ -109,7 +109,7 @@ fn an_agent_in_a_cgroup_offers_what_the_cgroup_has() {
 
 #[test]
 fn an_agent_in_a_slurm_job_has_its_size_gpus_and_end() {
-    let site = Site::start();
+    let site = EphemeralTestCluster::start();
     let squeue = site.path("squeue");
     fs::write(
         &squeue,
@@ -125,7 +125,7 @@ fn an_agent_in_a_slurm_job_has_its_size_gpus_and_end() {
         ("SLURM_MEM_PER_NODE", "400"),
         ("CUDA_VISIBLE_DEVICES", "2,3"),
     ]);
-    let agent = Process::start_command(command);
+    let agent = ComponentProcess::start_command(command);
     assert_offers(&site, "job", "cpus 1;mem 360;gpus 2");
     let why = site.cluster.allot(&["why", "job"]).stdout;
     assert!(why.contains("its lifetime ends in 5"), "{why}");

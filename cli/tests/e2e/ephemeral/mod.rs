@@ -10,17 +10,19 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::common::{self, Cluster, Ended, Process, eventually, finish, text};
+use crate::common::{
+    self, ComponentProcess, E2eCluster, FinishedCommand, eventually, finish, text,
+};
 
 /// A master without agents, and the batch queue if a test submits jobs.
-struct Site {
-    queue: Option<(Process, String)>,
-    cluster: Cluster,
+struct EphemeralTestCluster {
+    queue: Option<(ComponentProcess, String)>,
+    cluster: E2eCluster,
 }
 
-impl Site {
+impl EphemeralTestCluster {
     fn start() -> Self {
-        let cluster = Cluster::start(&[]);
+        let cluster = E2eCluster::start(&[]);
         Self {
             queue: None,
             cluster,
@@ -28,7 +30,7 @@ impl Site {
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.cluster.folder.path().join(name)
+        self.cluster.directory.path().join(name)
     }
 
     /// An ephemeral agent whose host and work directory are called `name`.
@@ -40,8 +42,8 @@ impl Site {
     }
 
     #[track_caller]
-    fn agent(&self, name: &str, flags: &[&str]) -> Process {
-        let mut agent = Process::start_command(self.agent_command(name, flags));
+    fn agent(&self, name: &str, flags: &[&str]) -> ComponentProcess {
+        let mut agent = ComponentProcess::start_command(self.agent_command(name, flags));
         agent.ready("agent");
         agent
     }
@@ -66,13 +68,13 @@ impl Site {
             "--data",
             text(&data),
         ];
-        let mut queue = Process::start(&args);
+        let mut queue = ComponentProcess::start(&args);
         let url = queue.ready("batch");
         self.queue = Some((queue, url));
     }
 
     #[track_caller]
-    fn allot(&self, args: &[&str]) -> Ended {
+    fn allot(&self, args: &[&str]) -> FinishedCommand {
         let (_, batch) = self.queue.as_ref().unwrap();
         let mut command = common::command(&["--master", &self.cluster.url, "--batch", batch]);
         finish(command.args(args).current_dir(self.path("")))

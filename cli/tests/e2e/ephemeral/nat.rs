@@ -6,7 +6,7 @@
 use std::fs;
 use std::path::Path;
 
-use allotment_benches::hosts::{Cluster, Host};
+use allotment_benches::hosts::{TestHost, ThreeHostCluster};
 
 use crate::common::require_root;
 
@@ -30,7 +30,13 @@ const JOB: &str = "executable = /bin/cat\ntransfer_executable = false\narguments
                    transfer_input_files = input\nshould_transfer_files = YES\n\
                    output = job$(Cluster).out\nqueue\n";
 
-fn start_with_token(cluster: &Cluster, host: &Host, unit: &str, kind: &str, command: &str) {
+fn start_with_token(
+    cluster: &ThreeHostCluster,
+    host: &TestHost,
+    unit: &str,
+    kind: &str,
+    command: &str,
+) {
     let token = cluster
         .outside
         .ok(&format!("allot token add {kind}"))
@@ -42,7 +48,7 @@ fn start_with_token(cluster: &Cluster, host: &Host, unit: &str, kind: &str, comm
 }
 
 /// A job with input and output, a task of its own, and the logs and a shell of the waiting task.
-fn use_the_agent(client: &Host, round: u32) -> anyhow::Result<()> {
+fn use_the_agent(client: &TestHost, round: u32) -> anyhow::Result<()> {
     let job = format!(
         "cd shared; seq {round} 100000 > input
          allot job submit job.sub; allot job wait {round}; cmp input job{round}.out"
@@ -59,7 +65,7 @@ fn use_the_agent(client: &Host, round: u32) -> anyhow::Result<()> {
 #[ignore = "needs root, nft, dnsmasq and docker-registry"]
 fn an_agent_behind_nat_works_fully_also_after_a_failover() {
     require_root();
-    let cluster = Cluster::boot(Path::new(env!("CARGO_BIN_EXE_allot")), &[]).unwrap();
+    let cluster = ThreeHostCluster::boot(Path::new(env!("CARGO_BIN_EXE_allot")), &[]).unwrap();
     cluster.start_masters(3).unwrap();
     let (router, client) = (&cluster.outside, cluster.host("three"));
     router

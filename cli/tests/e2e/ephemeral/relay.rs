@@ -1,14 +1,14 @@
 //! The relay on loopback. An agent that advertises 127.0.0.9 is unreachable there.
 
-use super::{Site, has_attribute};
-use crate::common::{Process, eventually, get};
+use super::{EphemeralTestCluster, has_attribute};
+use crate::common::{ComponentProcess, eventually, get};
 
 const UNREACHABLE: &str = "--advertise=127.0.0.9";
 const RELAYED: &str = "allot.relay:true";
 
 #[test]
 fn only_an_unreachable_agent_is_relayed_and_keeps_its_url_across_a_restart_of_the_master() {
-    let mut site = Site::start();
+    let mut site = EphemeralTestCluster::start();
     let direct = site.agent("direct", &["--relay=auto"]);
     assert!(!has_attribute(&site.node("direct"), RELAYED));
     assert_eq!(direct.terminate(), 0);
@@ -21,7 +21,7 @@ fn only_an_unreachable_agent_is_relayed_and_keeps_its_url_across_a_restart_of_th
     // A client that stops reading blocks no other.
     let master = site.cluster.url.clone();
     let flood = "echo begun; sleep 1; head -c 20000000 /dev/zero; sleep 600";
-    let mut stalled = Process::start(&[
+    let mut stalled = ComponentProcess::start(&[
         "run",
         "--master",
         &master,
@@ -56,7 +56,7 @@ fn only_an_unreachable_agent_is_relayed_and_keeps_its_url_across_a_restart_of_th
 
 #[test]
 fn without_the_relay_a_job_names_the_unreachable_port_and_finishes_with_it() {
-    let mut site = Site::start();
+    let mut site = EphemeralTestCluster::start();
     site.start_queue();
     let work = site.path("hidden");
     let start = |relay| {
@@ -74,7 +74,7 @@ fn without_the_relay_a_job_names_the_unreachable_port_and_finishes_with_it() {
             "--work-dir",
             work.to_str().unwrap(),
         ];
-        Process::start(&[&flags[..], &places].concat())
+        ComponentProcess::start(&[&flags[..], &places].concat())
     };
     let agent = start("--relay=never");
     site.submit("job", "echo result", "");

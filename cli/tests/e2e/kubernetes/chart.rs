@@ -2,7 +2,7 @@
 
 use anyhow::ensure;
 
-use super::site::Site;
+use super::site::KubernetesTestCluster;
 
 /// Lists the data directories on all hosts.
 const FIND_DATA: &str = "find one two three -path '*/pgdata/PG_VERSION' 2> /dev/null || true";
@@ -13,12 +13,12 @@ fn query(sql: &str) -> String {
 }
 
 /// Waits until the database has its row, and this value of the setting that the chart passes.
-pub(super) fn await_data(site: &Site, work_mem: &str) -> anyhow::Result<()> {
+pub(super) fn await_data(site: &KubernetesTestCluster, work_mem: &str) -> anyhow::Result<()> {
     let select = query("SELECT item, current_setting('work_mem') FROM orders");
     site.member().awaits(&select, &format!("teapot|{work_mem}"))
 }
 
-pub(super) fn install(site: &Site) -> anyhow::Result<()> {
+pub(super) fn install(site: &KubernetesTestCluster) -> anyhow::Result<()> {
     let member = site.member();
     member.ok("helm install db ./chart --wait --timeout 60s")?;
     member.prints(
@@ -30,7 +30,7 @@ pub(super) fn install(site: &Site) -> anyhow::Result<()> {
     await_data(site, "2MB")
 }
 
-pub(super) fn upgrade_and_roll_back(site: &Site) -> anyhow::Result<()> {
+pub(super) fn upgrade_and_roll_back(site: &KubernetesTestCluster) -> anyhow::Result<()> {
     let member = site.member();
     member.ok("helm upgrade db ./chart --set workMem=3MB --wait --timeout 60s")?;
     await_data(site, "3MB")?;
@@ -38,7 +38,7 @@ pub(super) fn upgrade_and_roll_back(site: &Site) -> anyhow::Result<()> {
     await_data(site, "2MB")
 }
 
-pub(super) fn move_the_claim(site: &Site) -> anyhow::Result<()> {
+pub(super) fn move_the_claim(site: &KubernetesTestCluster) -> anyhow::Result<()> {
     let (admin, member) = (site.admin(), site.member());
     let node = "kubectl get pod db-0 -o jsonpath={.spec.nodeName}";
     let to = if member.ok(node)? == "two" {
@@ -59,7 +59,7 @@ pub(super) fn move_the_claim(site: &Site) -> anyhow::Result<()> {
     admin.prints(&format!("({FIND_DATA}) | cut -d / -f 1"), to)
 }
 
-pub(super) fn uninstall(site: &Site) -> anyhow::Result<()> {
+pub(super) fn uninstall(site: &KubernetesTestCluster) -> anyhow::Result<()> {
     let (admin, member) = (site.admin(), site.member());
     member.ok("helm uninstall db --wait --timeout 60s")?;
     member.awaits("kubectl get pods -l app=db -o name", "")?;

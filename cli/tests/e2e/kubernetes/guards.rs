@@ -1,8 +1,8 @@
 //! Quotas, permissions, and fields that have no effect.
 
-use super::site::Site;
+use super::site::KubernetesTestCluster;
 
-pub(super) fn quota(site: &Site) -> anyhow::Result<()> {
+pub(super) fn quota(site: &KubernetesTestCluster) -> anyhow::Result<()> {
     let (admin, member) = (site.admin(), site.member());
     admin.ok("allot role quota set alpha --limit mem=2048")?;
     member.ok("kubectl apply -f large.yaml")?;
@@ -17,7 +17,7 @@ pub(super) fn quota(site: &Site) -> anyhow::Result<()> {
     member.ok(runs).map(drop)
 }
 
-pub(super) fn another_team(site: &Site) -> anyhow::Result<()> {
+pub(super) fn another_team(site: &KubernetesTestCluster) -> anyhow::Result<()> {
     let other = site.other();
     other.prints("kubectl get pods -o name", "")?;
     for command in [
@@ -33,7 +33,7 @@ pub(super) fn another_team(site: &Site) -> anyhow::Result<()> {
 }
 
 /// The framework's rows of the permission matrix, which has no control plane.
-pub(super) fn routes(site: &Site) -> anyhow::Result<()> {
+pub(super) fn routes(site: &KubernetesTestCluster) -> anyhow::Result<()> {
     let (admin, member, other) = (site.admin(), site.member(), site.other());
     // Only a master gets a certificate for the name `one`.
     let get = "curl -sS --connect-to ::one: https://localhost:6447/v1";
@@ -54,7 +54,7 @@ pub(super) fn routes(site: &Site) -> anyhow::Result<()> {
     admin.prints(&format!("{} {viewer}", curl("why")), "200")
 }
 
-pub(super) fn unsupported(site: &Site) -> anyhow::Result<()> {
+pub(super) fn unsupported(site: &KubernetesTestCluster) -> anyhow::Result<()> {
     let member = site.member();
     let warning = "Warning: Validation failed for ValidatingAdmissionPolicy";
     member.exits("kubectl apply -f unsupported.yaml", 0, warning)?;

@@ -12,13 +12,13 @@ use std::io::Write as _;
 
 use allotment_benches::clock;
 
-use self::site::Site;
+use self::site::KubernetesTestCluster;
 
-type Step = fn(&Site) -> anyhow::Result<()>;
+type KubernetesTestStep = fn(&KubernetesTestCluster) -> anyhow::Result<()>;
 
 /// Each step builds on the objects of the earlier ones.
-const STEPS: [(&str, Step); 20] = [
-    ("up and config", Site::start_kubernetes),
+const STEPS: [(&str, KubernetesTestStep); 20] = [
+    ("up and config", KubernetesTestCluster::start_kubernetes),
     ("two tiers beside batch jobs", workloads::two_tiers),
     ("volumes and the token", workloads::volumes_and_token),
     ("logs and exec", workloads::logs_and_exec),
@@ -49,7 +49,7 @@ fn a_team_runs_manifests_and_a_chart_through_crashes_and_a_restore() {
         writeln!(std::io::stderr(), "{seconds:5.1} s  {name}").unwrap();
         start = clock();
     };
-    let site = Site::start().unwrap();
+    let site = KubernetesTestCluster::start().unwrap();
     report("the cluster");
     for (name, step) in STEPS {
         let result = step(&site);

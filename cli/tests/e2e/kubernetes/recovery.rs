@@ -3,11 +3,11 @@
 use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
-use super::site::Site;
+use super::site::KubernetesTestCluster;
 use super::{chart, workloads};
 
 /// The long-running pods as Kubernetes reports them, and their servers' process ids on each host.
-fn running(site: &Site) -> anyhow::Result<String> {
+fn running(site: &KubernetesTestCluster) -> anyhow::Result<String> {
     let mut all = site.admin().ok(
         "kubectl get pods --namespace alpha -l app --no-headers -o custom-columns=\
          :metadata.name,:metadata.uid,:status.podIP,:..restartCount,:..running.startedAt",
@@ -23,7 +23,7 @@ fn running(site: &Site) -> anyhow::Result<String> {
     Ok(all)
 }
 
-fn ensure_undisturbed(site: &Site, before: &str, by: &str) -> anyhow::Result<()> {
+fn ensure_undisturbed(site: &KubernetesTestCluster, before: &str, by: &str) -> anyhow::Result<()> {
     // When a new pod has run, the control plane has recovered.
     workloads::run_job(site, &format!("after-{by}"))?;
     let after = running(site)?;
@@ -31,15 +31,15 @@ fn ensure_undisturbed(site: &Site, before: &str, by: &str) -> anyhow::Result<()>
     workloads::await_answers(site, "nginx:1.28")
 }
 
-pub(super) fn kill_the_framework(site: &Site) -> anyhow::Result<()> {
+pub(super) fn kill_the_framework(site: &KubernetesTestCluster) -> anyhow::Result<()> {
     kill(site, "framework", "allot kubernetes serve")
 }
 
-pub(super) fn kill_the_api_server(site: &Site) -> anyhow::Result<()> {
+pub(super) fn kill_the_api_server(site: &KubernetesTestCluster) -> anyhow::Result<()> {
     kill(site, "api-server", "kube-apiserver")
 }
 
-fn kill(site: &Site, name: &str, command: &str) -> anyhow::Result<()> {
+fn kill(site: &KubernetesTestCluster, name: &str, command: &str) -> anyhow::Result<()> {
     let before = running(site)?;
     // A test host sees only its own processes.
     let kill = format!("kill -KILL $(pgrep -f \"^$PWD/bin/{command} \")");
@@ -47,7 +47,7 @@ fn kill(site: &Site, name: &str, command: &str) -> anyhow::Result<()> {
     ensure_undisturbed(site, &before, name)
 }
 
-pub(super) fn kill_the_leading_master(site: &Site) -> anyhow::Result<()> {
+pub(super) fn kill_the_leading_master(site: &KubernetesTestCluster) -> anyhow::Result<()> {
     let before = running(site)?;
     let masters: Vec<Value> = serde_json::from_str(&site.admin().ok("allot master list -o json")?)?;
     let leader = masters.iter().find(|master| master["leader"] == true);
@@ -60,7 +60,7 @@ pub(super) fn kill_the_leading_master(site: &Site) -> anyhow::Result<()> {
     host.ok("systemctl start allot-master").map(drop)
 }
 
-pub(super) fn backup_and_restore(site: &Site) -> anyhow::Result<()> {
+pub(super) fn backup_and_restore(site: &KubernetesTestCluster) -> anyhow::Result<()> {
     let (admin, member) = (site.admin(), site.member());
     let before = running(site)?;
     member.ok("kubectl create configmap earlier")?;
@@ -75,7 +75,7 @@ pub(super) fn backup_and_restore(site: &Site) -> anyhow::Result<()> {
     ensure_undisturbed(site, &before, "restore")
 }
 
-pub(super) fn down_and_up(site: &Site) -> anyhow::Result<()> {
+pub(super) fn down_and_up(site: &KubernetesTestCluster) -> anyhow::Result<()> {
     // Otherwise the waiting jobs would take the pods' cores.
     site.other().ok("allot job rm 1")?;
     // The steps that `up --node` advises for moving the control plane.

@@ -2,28 +2,28 @@
 
 use std::path::Path;
 
-use allotment_benches::hosts::{Cluster, Host, TOOLS};
+use allotment_benches::hosts::{TOOLS, TestHost, ThreeHostCluster};
 use anyhow::{Context as _, ensure};
 
 use crate::common::require_root;
 
-pub(super) struct Site {
-    pub(super) cluster: Cluster,
+pub(super) struct KubernetesTestCluster {
+    pub(super) cluster: ThreeHostCluster,
 }
 
 /// Runs scripts on the host `outside` as one Unix user, with a kubeconfig in that user's home.
-pub(super) struct Shell<'a> {
-    host: &'a Host,
+pub(super) struct UserShell<'a> {
+    host: &'a TestHost,
     user: &'static str,
 }
 
-impl Site {
+impl KubernetesTestCluster {
     /// Starts everything but Kubernetes.
     pub(super) fn start() -> anyhow::Result<Self> {
         require_root();
         let allot = Path::new(env!("CARGO_BIN_EXE_allot"));
         let images = ["nginx:1.27", "nginx:1.28", "postgres:16", TOOLS];
-        let cluster = Cluster::start(allot, &images, 3)?;
+        let cluster = ThreeHostCluster::start(allot, &images, 3)?;
         cluster.add_kubernetes_programs()?;
         // Other accounts may be unable to reach the sources.
         let files = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/e2e/kubernetes/files");
@@ -61,23 +61,23 @@ impl Site {
         self.admin().ok(&format!("{up} --node {node}")).map(drop)
     }
 
-    pub(super) const fn admin(&self) -> Shell<'_> {
+    pub(super) const fn admin(&self) -> UserShell<'_> {
         self.shell("root")
     }
 
     /// A member of the team `alpha`, which owns all pods.
-    pub(super) const fn member(&self) -> Shell<'_> {
+    pub(super) const fn member(&self) -> UserShell<'_> {
         self.shell("daemon")
     }
 
     /// A member of the team `beta`, which owns the batch jobs.
-    pub(super) const fn other(&self) -> Shell<'_> {
+    pub(super) const fn other(&self) -> UserShell<'_> {
         self.shell("nobody")
     }
 
-    const fn shell(&self, user: &'static str) -> Shell<'_> {
+    const fn shell(&self, user: &'static str) -> UserShell<'_> {
         let host = &self.cluster.outside;
-        Shell { host, user }
+        UserShell { host, user }
     }
 
     /// The pods, the events and the control plane's logs.
@@ -93,7 +93,7 @@ impl Site {
     }
 }
 
-impl Shell<'_> {
+impl UserShell<'_> {
     fn wrap(&self, script: &str) -> String {
         let (user, script) = (self.user, script.replace('\'', r"'\''"));
         let own_login = if user == "root" {

@@ -3,7 +3,7 @@
 use allotment_benches::hosts::{NAMES, until};
 use anyhow::ensure;
 
-use super::site::Site;
+use super::site::KubernetesTestCluster;
 
 /// Prints the node of each pod with the label `app` of this value.
 fn nodes_of(app: &str) -> String {
@@ -11,7 +11,7 @@ fn nodes_of(app: &str) -> String {
 }
 
 /// Waits until the node port of every host leads through `web` to an `api` with this image.
-pub(super) fn await_answers(site: &Site, image: &str) -> anyhow::Result<()> {
+pub(super) fn await_answers(site: &KubernetesTestCluster, image: &str) -> anyhow::Result<()> {
     for host in NAMES {
         let request = format!("curl -fsS -m 2 {host}:30080 | grep '^{image} api-'");
         site.cluster.outside.until(&request)?;
@@ -19,7 +19,7 @@ pub(super) fn await_answers(site: &Site, image: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-pub(super) fn two_tiers(site: &Site) -> anyhow::Result<()> {
+pub(super) fn two_tiers(site: &KubernetesTestCluster) -> anyhow::Result<()> {
     let (member, other) = (site.member(), site.other());
     member.ok("kubectl apply -f shop.yaml")?;
     for object in ["deployment/api", "deployment/web", "daemonset/tools"] {
@@ -45,7 +45,7 @@ pub(super) fn two_tiers(site: &Site) -> anyhow::Result<()> {
     member.prints(by_name, "6")
 }
 
-pub(super) fn volumes_and_token(site: &Site) -> anyhow::Result<()> {
+pub(super) fn volumes_and_token(site: &KubernetesTestCluster) -> anyhow::Result<()> {
     let member = site.member();
     let in_web = |command: &str| format!("kubectl exec deployment/web -c nginx -- {command}");
     // The init container wrote this into an emptyDir.
@@ -69,7 +69,7 @@ pub(super) fn volumes_and_token(site: &Site) -> anyhow::Result<()> {
     Ok(())
 }
 
-pub(super) fn logs_and_exec(site: &Site) -> anyhow::Result<()> {
+pub(super) fn logs_and_exec(site: &KubernetesTestCluster) -> anyhow::Result<()> {
     let member = site.member();
     member.ok(
         "kubectl run talker --image=nginx:1.27 --restart=Never --command -- \
@@ -95,12 +95,12 @@ pub(super) fn logs_and_exec(site: &Site) -> anyhow::Result<()> {
         .map(drop)
 }
 
-pub(super) fn job(site: &Site) -> anyhow::Result<()> {
+pub(super) fn job(site: &KubernetesTestCluster) -> anyhow::Result<()> {
     run_job(site, "first")
 }
 
 /// Needs every program of the control plane, the framework and a leading master.
-pub(super) fn run_job(site: &Site, name: &str) -> anyhow::Result<()> {
+pub(super) fn run_job(site: &KubernetesTestCluster, name: &str) -> anyhow::Result<()> {
     let member = site.member();
     member.until(&format!(
         "kubectl create job {name} --image=nginx:1.27 -- echo done {name} || kubectl get job {name}"
@@ -111,7 +111,7 @@ pub(super) fn run_job(site: &Site, name: &str) -> anyhow::Result<()> {
     member.prints(&format!("kubectl logs job/{name}"), &format!("done {name}"))
 }
 
-pub(super) fn rollout_and_scale(site: &Site) -> anyhow::Result<()> {
+pub(super) fn rollout_and_scale(site: &KubernetesTestCluster) -> anyhow::Result<()> {
     let member = site.member();
     member.ok("kubectl set image deployment/api nginx=nginx:1.28")?;
     member.rolls_out("deployment/api")?;
@@ -125,7 +125,7 @@ pub(super) fn rollout_and_scale(site: &Site) -> anyhow::Result<()> {
     Ok(())
 }
 
-pub(super) fn drain(site: &Site) -> anyhow::Result<()> {
+pub(super) fn drain(site: &KubernetesTestCluster) -> anyhow::Result<()> {
     let (admin, member) = (site.admin(), site.member());
     let node = member.ok(&nodes_of("api"))?;
     member.exits(

@@ -2,17 +2,17 @@
 
 use serde_json::json;
 
-use super::Local;
-use super::user::User;
+use super::WebUiTestCluster;
+use super::user::BrowserUser;
 use crate::common::curl;
 
 #[test]
 #[ignore = "needs Chromium and curl"]
 fn a_running_task_is_plotted_and_appears_in_the_usage_report() {
-    let local = Local::start(&[]);
+    let local = WebUiTestCluster::start(&[]);
     local.add(&json!({ "id": "/web", "cmd": "sleep 1000", "cpus": 2, "mem": 2048 }));
     let task = local.running();
-    let mut user = User::at(&local.master);
+    let mut user = BrowserUser::at(&local.master);
     user.sees("2 allocated");
     user.goes_to(&format!("task?id={task}"))
         .sees("Memory over time")

@@ -2,14 +2,14 @@
 
 use serde_json::{Value, json};
 
-use super::Local;
+use super::WebUiTestCluster;
 use crate::common::{curl, eventually, text};
-use crate::secured::Secured;
+use crate::secured::SecuredTestCluster;
 
 #[test]
 #[ignore = "needs curl"]
-fn every_port_refuses_what_a_foreign_page_posts() {
-    let mut local = Local::start(&[]);
+fn every_port_rejects_cross_origin_posts() {
+    let mut local = WebUiTestCluster::start(&[]);
     let spark = local.process.ready("spark");
     for url in [
         format!("{}/allot.v1.Operator/KillTask", local.master),
@@ -29,16 +29,16 @@ fn every_port_refuses_what_a_foreign_page_posts() {
 
 #[test]
 #[ignore = "needs curl"]
-fn on_a_secured_cluster_each_visitor_has_his_own_rights_also_behind_the_master() {
-    let mut cluster = Secured::begin();
+fn each_visitors_permissions_also_apply_behind_the_master() {
+    let mut cluster = SecuredTestCluster::start();
     let token = cluster.token(&["token", "add", "agent"]);
     cluster.start_agent(&["--join", &token, "--tasks-end-with-agent"]);
     let token = cluster.token(&["token", "add", "program", "services"]);
-    cluster.start_role("services", &["--join", &token]);
-    cluster.agent_is_there();
-    let trust = cluster.person("alice", &["run:/shop", "view:eng"]);
-    cluster.person("bob", &["view"]);
-    cluster.person("carol", &["administer"]);
+    cluster.start_component("services", &["--join", &token]);
+    cluster.wait_for_agent();
+    let trust = cluster.add_user("alice", &["run:/shop", "view:eng"]);
+    cluster.add_user("bob", &["view"]);
+    cluster.add_user("carol", &["administer"]);
     let [alice, bob, carol] = ["alice", "bob", "carol"]
         .map(|name| format!("{name}:{}", cluster.token(&["user", "password", name])));
     let page = cluster.url().replace("http:", "https:") + "/ui/";

@@ -14,30 +14,32 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::common::{Ended, Process, command, curl, eventually, finish, folder, get, text};
+use crate::common::{
+    ComponentProcess, FinishedCommand, command, curl, eventually, finish, get, temp_dir, text,
+};
 
 /// `allot local` with three agents of four cores.
-struct Local {
-    process: Process,
+struct WebUiTestCluster {
+    process: ComponentProcess,
     master: String,
     agent: String,
     services: String,
     batch: String,
-    folder: tempfile::TempDir,
+    directory: tempfile::TempDir,
 }
 
-impl Local {
+impl WebUiTestCluster {
     fn start(environment: &[(&str, &str)]) -> Self {
-        let folder = folder();
+        let directory = temp_dir();
         let mut local = command(&[
             "local",
             "--port=0",
             "--agents=3",
             "--resources=cpus:4;mem:8192;disk:20480",
         ]);
-        local.args(["--data", text(&folder.path().join("data"))]);
+        local.args(["--data", text(&directory.path().join("data"))]);
         local.envs(environment.iter().copied());
-        let mut process = Process::start_command(local);
+        let mut process = ComponentProcess::start_command(local);
         let [master, agent, services, batch] =
             ["master", "agent", "services", "batch"].map(|role| process.ready(role));
         Self {
@@ -46,7 +48,7 @@ impl Local {
             agent,
             services,
             batch,
-            folder,
+            directory,
         }
     }
 
@@ -54,27 +56,27 @@ impl Local {
         let mut command = command(args);
         command
             .env("ALLOT_MASTER", &self.master)
-            .current_dir(self.folder.path());
+            .current_dir(self.directory.path());
         command
     }
 
     #[track_caller]
-    fn allot(&self, args: &[&str]) -> Ended {
+    fn allot(&self, args: &[&str]) -> FinishedCommand {
         finish(&mut self.command(args))
     }
 
     fn write(&self, name: &str, content: &str) {
-        std::fs::write(self.folder.path().join(name), content).unwrap();
+        std::fs::write(self.directory.path().join(name), content).unwrap();
     }
 
     #[track_caller]
     fn add(&self, app: &Value) {
-        let (status, said) = curl(&[
+        let (status, body) = curl(&[
             "--json",
             &app.to_string(),
             &format!("{}/v2/apps", self.services),
         ]);
-        assert_eq!(status, 201, "{said}");
+        assert_eq!(status, 201, "{body}");
     }
 
     /// Submits jobs that run a shell command line.

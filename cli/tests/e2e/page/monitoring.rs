@@ -6,7 +6,7 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-use super::Local;
+use super::WebUiTestCluster;
 use crate::common::{DEADLINE, finish, get};
 
 const SHIPPED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../packaging/monitoring");
@@ -26,7 +26,7 @@ fn expressions(within: &Value) -> Vec<String> {
 #[test]
 #[ignore = "needs promtool and curl"]
 fn dashboards_and_alerts_are_promql_over_metrics_that_exist() {
-    let local = Local::start(&[]);
+    let local = WebUiTestCluster::start(&[]);
     local
         .allot(&[
             "role",
@@ -71,7 +71,7 @@ fn dashboards_and_alerts_are_promql_over_metrics_that_exist() {
         &json!({ "groups": [{ "name": "all", "rules": rules }] }).to_string(),
     );
     let files = [
-        local.folder.path().join("all.yml"),
+        local.directory.path().join("all.yml"),
         Path::new(SHIPPED).join("alerts.yml"),
     ];
     finish(
@@ -95,7 +95,7 @@ fn a_trace_leads_from_a_submission_to_its_first_task() {
     runtime.spawn(
         axum::serve(listener, axum::Router::new().route("/v1/traces", collect)).into_future(),
     );
-    let local = Local::start(&[("OTEL_EXPORTER_OTLP_ENDPOINT", &endpoint)]);
+    let local = WebUiTestCluster::start(&[("OTEL_EXPORTER_OTLP_ENDPOINT", &endpoint)]);
     let next = |name: &str, subject: &str| {
         let spans =
             posted.recv_timeout(DEADLINE).unwrap()["resourceSpans"][0]["scopeSpans"][0]["spans"]

@@ -2,14 +2,14 @@
 
 use allotment_benches::local_machines::{FAILING, PROVIDER_ERROR};
 
-use super::user::User;
-use crate::pools::{ONE_CORE, Site};
+use super::user::BrowserUser;
+use crate::pools::{ONE_CORE, PoolsTestCluster};
 
 #[test]
 #[ignore = "needs Chromium"]
 fn pools_show_their_machines_and_a_providers_error_as_text() {
-    let mut site = Site::without_controller();
-    let mut user = User::at(&site.cluster.url);
+    let mut site = PoolsTestCluster::without_controller();
+    let mut user = BrowserUser::at(&site.cluster.url);
     user.chooses("Pools").sees("start it with allot pools");
     site.start_controller(&[]);
     user.sees("No pools.");

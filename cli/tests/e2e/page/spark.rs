@@ -2,9 +2,9 @@
 
 use serde_json::json;
 
-use super::Local;
-use super::user::User;
-use crate::common::{Process, curl};
+use super::WebUiTestCluster;
+use super::user::BrowserUser;
+use crate::common::{ComponentProcess, curl};
 
 fn submit_driver(pods: &str, app: &str, script: &str) {
     let labels = json!({ "spark-app-selector": app, "spark-role": "driver" });
@@ -18,7 +18,7 @@ fn submit_driver(pods: &str, app: &str, script: &str) {
 #[test]
 #[ignore = "needs Chromium and curl"]
 fn wait_returns_the_exit_status_also_after_a_kill_in_the_browser() {
-    let mut local = Local::start(&[]);
+    let mut local = WebUiTestCluster::start(&[]);
     let pods = local.process.ready("spark") + "/api/v1/namespaces/default/pods";
     for (app, code) in [("good", 0), ("bad", 7)] {
         submit_driver(&pods, app, &format!("exit {code}"));
@@ -35,8 +35,8 @@ fn wait_returns_the_exit_status_also_after_a_kill_in_the_browser() {
         201
     );
 
-    let mut waiting = Process::start_command(local.command(&["spark", "wait", "long"]));
-    let mut user = User::at(&local.master);
+    let mut waiting = ComponentProcess::start_command(local.command(&["spark", "wait", "long"]));
+    let mut user = BrowserUser::at(&local.master);
     user.chooses("Spark").sees("Owner").turns_to_a_phone();
     user.chooses("long")
         .sees("counting words")

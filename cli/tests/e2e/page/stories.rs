@@ -4,18 +4,18 @@ use std::process::Command;
 
 use serde_json::json;
 
-use super::user::User;
-use super::{Local, job};
-use crate::common::{Process, finish};
-use crate::masters::Masters;
+use super::user::BrowserUser;
+use super::{WebUiTestCluster, job};
+use crate::common::{ComponentProcess, finish};
+use crate::masters::ThreeMasters;
 
 const MARKUP: &str = "<img src=//127.0.0.1:9/ onerror=alert(1)>";
 
 #[test]
 #[ignore = "needs Chromium and curl"]
 fn a_user_deploys_breaks_understands_and_repairs_an_app() {
-    let local = Local::start(&[]);
-    let mut user = User::at(&local.master);
+    let local = WebUiTestCluster::start(&[]);
+    let mut user = BrowserUser::at(&local.master);
     user.sees("Nothing needs attention").sees("allot run");
     assert!((1.0..300_000.0).contains(&user.browser.bytes));
 
@@ -95,12 +95,12 @@ fn a_user_deploys_breaks_understands_and_repairs_an_app() {
 
 #[test]
 #[ignore = "needs Chromium and curl"]
-fn an_operator_sees_why_things_wait_and_tries_a_quota_before_he_sets_it() {
-    let local = Local::start(&[]);
+fn an_operator_sees_why_work_waits_and_replays_a_quota_before_setting_it() {
+    let local = WebUiTestCluster::start(&[]);
     let sleeps = |id: &str, cpus: u32, instances: u32| json!({ "id": id, "cmd": "sleep 1000", "cpus": cpus, "mem": 1024, "instances": instances });
     local.add(&sleeps("/shop/web", 1, 3));
     local.add(&sleeps("/ml/train", 32, 1));
-    let _run = Process::start_command(local.command(&[
+    let _run = ComponentProcess::start_command(local.command(&[
         "run",
         "--role=research",
         "--cpus=2",
@@ -121,14 +121,14 @@ fn an_operator_sees_why_things_wait_and_tries_a_quota_before_he_sets_it() {
         "PARENT fetch CHILD clean\nPARENT clean CHILD fit plot\nPARENT fit plot CHILD report\n";
     local.write("work.dag", &(nodes.concat() + edges));
     local.allot(&["install-condor", "bin"]).ok();
-    let mut submit = Command::new(local.folder.path().join("bin/condor_submit_dag"));
+    let mut submit = Command::new(local.directory.path().join("bin/condor_submit_dag"));
     submit
         .arg("work.dag")
-        .current_dir(local.folder.path())
+        .current_dir(local.directory.path())
         .env("ALLOT_MASTER", &local.master);
     finish(&mut submit).ok();
 
-    let mut user = User::at(&local.master);
+    let mut user = BrowserUser::at(&local.master);
     user.sees("Requests 32 cores")
         .goes_to("cluster?id=1")
         .sees("failed 1")
@@ -211,8 +211,8 @@ fn an_operator_sees_why_things_wait_and_tries_a_quota_before_he_sets_it() {
 
 #[test]
 #[ignore = "needs Chromium and curl"]
-fn what_users_name_stays_text_and_a_foreign_page_changes_nothing() {
-    let local = Local::start(&[]);
+fn user_supplied_names_stay_text_and_a_foreign_page_changes_nothing() {
+    let local = WebUiTestCluster::start(&[]);
     let writes = format!("echo '{MARKUP}'; touch '<b>&\"'; sleep 1000");
     local.add(&json!({ "id": "/web", "cmd": writes, "labels": { "owner": MARKUP } }));
     local.submit(
@@ -220,7 +220,7 @@ fn what_users_name_stays_text_and_a_foreign_page_changes_nothing() {
         &format!("batch_name = {MARKUP}\nhold = true\nqueue"),
     );
     let task = format!("task?id={}", local.running());
-    let mut user = User::at(&local.master);
+    let mut user = BrowserUser::at(&local.master);
     for (screen, command) in [
         ("", "allot top"),
         ("apps", "app list"),
@@ -259,11 +259,11 @@ fn what_users_name_stays_text_and_a_foreign_page_changes_nothing() {
 
 #[test]
 #[ignore = "needs Chromium and curl"]
-fn the_page_follows_the_leader_and_keeps_what_it_knew_when_that_one_dies() {
-    let mut masters = Masters::start();
+fn the_web_ui_follows_the_leader_and_keeps_its_data_when_the_leader_dies() {
+    let mut masters = ThreeMasters::start();
     let first = masters.leader(None);
     let follower = format!("127.0.0.1:{}", masters.ports[(first + 1) % 3]);
-    let mut user = User::at(&format!("http://{follower}"));
+    let mut user = BrowserUser::at(&format!("http://{follower}"));
     user.sees("No agents are registered");
     // A busy machine may have elected another one meanwhile.
     let port = user.browser.evaluate("Number(location.port)").unwrap();

@@ -4,17 +4,17 @@ use std::process::Command;
 
 use serde_json::json;
 
-use super::Local;
+use super::WebUiTestCluster;
 use crate::common::{eventually, finish};
 
 /// A 100 by 24 terminal with its own tmux server.
-struct Tmux<'a>(&'a Local);
+struct Tmux<'a>(&'a WebUiTestCluster);
 
 impl Tmux<'_> {
     fn run(&self, args: &[&str]) -> String {
         let mut tmux = Command::new("tmux");
         tmux.args(["-u", "-f", "/dev/null", "-S"])
-            .arg(self.0.folder.path().join("tmux"));
+            .arg(self.0.directory.path().join("tmux"));
         tmux.env("ALLOT_MASTER", &self.0.master)
             .env("XDG_CONFIG_HOME", "/nowhere");
         finish(tmux.args(args)).stdout
@@ -39,7 +39,7 @@ impl Drop for Tmux<'_> {
 #[test]
 #[ignore = "needs tmux and curl"]
 fn keys_lead_into_a_task_its_log_and_a_shell_and_back() {
-    let local = Local::start(&[]);
+    let local = WebUiTestCluster::start(&[]);
     let writes = r"printf '\033]2;taken\007\nserving\n'; echo warned >&2; sleep 1000";
     local.add(&json!({ "id": "/web", "cmd": writes, "env": { "PS1": "inside> " } }));
     local.add(&json!({ "id": "/large", "cmd": "true", "cpus": 32 }));

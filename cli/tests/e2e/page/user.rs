@@ -11,12 +11,12 @@ const DESKTOP: u32 = 1200;
 /// The width of a small phone, which is less than a desktop window at 200 % zoom.
 const PHONE: u32 = 360;
 
-pub(super) struct User {
+pub(super) struct BrowserUser {
     pub(super) browser: Browser,
     master: String,
 }
 
-impl User {
+impl BrowserUser {
     pub(super) fn at(master: &str) -> Self {
         let mut user = Self {
             browser: Browser::start().unwrap(),
@@ -124,14 +124,14 @@ impl User {
 
     #[track_caller]
     pub(super) fn takes_a_picture(&mut self, name: &str, scheme: &str) -> &mut Self {
-        if let Some(folder) = std::env::var_os("ALLOT_PICTURES") {
+        if let Some(directory) = std::env::var_os("ALLOT_PICTURES") {
             self.has_screen(DESKTOP, scheme);
             self.until("!document.getElementById('notice').innerText");
             self.until("(document.activeElement.blur(), scrollTo(0, 0), true)");
             let picture = self.call("Page.captureScreenshot", json!({}));
             let picture = STANDARD.decode(picture["data"].as_str().unwrap()).unwrap();
             std::fs::write(
-                std::path::Path::new(&folder).join(format!("{name}.png")),
+                std::path::Path::new(&directory).join(format!("{name}.png")),
                 picture,
             )
             .unwrap();
@@ -143,7 +143,7 @@ impl User {
     /// went to another origin.
     #[track_caller]
     pub(super) fn leaves(&self) {
-        assert_eq!(self.browser.complaints, [""; 0]);
+        assert_eq!(self.browser.errors, [""; 0]);
         let own = format!("{}/", self.master);
         // The browser's own icons in its fields are `data:`.
         let is_foreign = |url: &&String| !url.starts_with(&own) && !url.starts_with("data:");

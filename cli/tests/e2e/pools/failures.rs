@@ -3,11 +3,11 @@
 use allotment_benches::local_machines::{FAILING, PROVIDER_ERROR};
 use nix::sys::signal::{Signal, kill};
 
-use super::{ONE_CORE, Site, machines};
+use super::{ONE_CORE, PoolsTestCluster, machines};
 
 #[test]
 fn a_failing_provider_backs_off_and_the_next_pool_takes_over() {
-    let site = Site::start();
+    let site = PoolsTestCluster::start();
     let first = [ONE_CORE, "--max=3", "--priority=1", "--provider", FAILING];
     site.pools.add("first", &first);
     site.pools.add("second", &[ONE_CORE, "--max=1"]);
@@ -42,7 +42,7 @@ fn a_failing_provider_backs_off_and_the_next_pool_takes_over() {
 #[test]
 fn no_job_or_machine_is_lost_when_the_controller_the_master_or_an_agent_is_killed() {
     const LEASE: &[&str] = &["--leader-lease=4s"];
-    let mut site = Site::without_controller();
+    let mut site = PoolsTestCluster::without_controller();
     site.start_controller(LEASE);
     site.pools.add("small", &[ONE_CORE, "--max=5"]);
     let script = format!("{}; echo done", site.gate());

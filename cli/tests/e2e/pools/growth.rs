@@ -2,12 +2,12 @@
 
 use serde_json::json;
 
-use super::{ONE_CORE, Site, machines, text};
-use crate::common::{Process, eventually};
+use super::{ONE_CORE, PoolsTestCluster, machines, text};
+use crate::common::{ComponentProcess, eventually};
 
 #[test]
 fn jobs_and_parallel_jobs_grow_a_pool_up_to_its_maximum() {
-    let site = Site::start();
+    let site = PoolsTestCluster::start();
     site.pools.add("small", &[ONE_CORE, "--max=3"]);
     site.submit(&format!("{}; echo $(Process)", site.gate()), "queue 5");
     site.pools.running(3);
@@ -37,7 +37,7 @@ fn jobs_and_parallel_jobs_grow_a_pool_up_to_its_maximum() {
 /// hyperqueue 857.
 #[test]
 fn the_nodes_of_a_dag_start_no_machine_while_they_wait_for_their_parent() {
-    let site = Site::start();
+    let site = PoolsTestCluster::start();
     site.pools.add("small", &[ONE_CORE, "--max=5"]);
     let mut dag = "JOB first first.sub\n".to_owned();
     for (name, script) in [("first", site.gate()), ("next", "true".to_owned())] {
@@ -50,7 +50,7 @@ fn the_nodes_of_a_dag_start_no_machine_while_they_wait_for_their_parent() {
     std::fs::write(site.path("work.dag"), dag).unwrap();
     let mut command = site.pools.command(&["job", "dag", "work.dag"]);
     command.current_dir(site.path(""));
-    let mut runner = Process::start_command(command);
+    let mut runner = ComponentProcess::start_command(command);
     site.pools.running(1);
     site.why("pools/small", "no waiting task needs more");
     assert_eq!(site.pools.requested("small"), 1);
@@ -61,8 +61,9 @@ fn the_nodes_of_a_dag_start_no_machine_while_they_wait_for_their_parent() {
 
 #[test]
 fn allot_run_and_an_app_grow_a_pool() {
-    let site = Site::start();
-    let mut services = Process::start_command(site.pools.command(&["services", "--port=0"]));
+    let site = PoolsTestCluster::start();
+    let mut services =
+        ComponentProcess::start_command(site.pools.command(&["services", "--port=0"]));
     services.ready("services");
     site.pools.add("small", &[ONE_CORE, "--max=5"]);
     assert_eq!(site.allot(&["run", "--", "echo", "hello"]).ok(), "hello\n");
@@ -80,7 +81,7 @@ fn allot_run_and_an_app_grow_a_pool() {
 #[test]
 fn an_agent_stays_until_a_slow_reader_has_all_the_output_of_allot_run() {
     const LEN: usize = 32 << 20;
-    let site = Site::start();
+    let site = PoolsTestCluster::start();
     site.pools.add("small", &[ONE_CORE, "--max=2"]);
     let done = site.path("done");
     let script = format!(
@@ -93,7 +94,8 @@ fn an_agent_stays_until_a_slow_reader_has_all_the_output_of_allot_run() {
     site.pools.running(1);
     // This task ends later, so its agent's removal shows that the idle time has passed.
     let later = format!("until [ -e {} ]; do sleep 0.1; done", text(&done));
-    let mut later = Process::start_command(site.pools.command(&["run", "--", "sh", "-c", &later]));
+    let mut later =
+        ComponentProcess::start_command(site.pools.command(&["run", "--", "sh", "-c", &later]));
     site.pools.running(2);
     site.open_gate();
     assert_eq!(later.wait(), 0);
@@ -106,7 +108,7 @@ fn an_agent_stays_until_a_slow_reader_has_all_the_output_of_allot_run() {
 
 #[test]
 fn the_high_memory_pool_grows_only_for_work_that_needs_it() {
-    let site = Site::start();
+    let site = PoolsTestCluster::start();
     site.pools
         .add("large", &["--resources=cpus:1;mem:64g", "--max=2"]);
     site.pools.add("small", &[ONE_CORE, "--max=1"]);
@@ -131,7 +133,7 @@ fn the_high_memory_pool_grows_only_for_work_that_needs_it() {
 
 #[test]
 fn work_that_fits_no_pool_starts_no_machine_and_is_explained() {
-    let site = Site::start();
+    let site = PoolsTestCluster::start();
     let pool = [
         ONE_CORE,
         "--max=5",
@@ -170,7 +172,7 @@ fn work_that_fits_no_pool_starts_no_machine_and_is_explained() {
 #[test]
 fn an_agent_outlasts_its_idle_time_until_its_output_is_collected() {
     const LEN: u64 = 64 << 20;
-    let site = Site::start();
+    let site = PoolsTestCluster::start();
     site.pools.add("small", &[ONE_CORE, "--max=2"]);
     let (gate, done) = (site.gate(), site.path("done"));
     let script = format!(
@@ -182,7 +184,7 @@ fn an_agent_outlasts_its_idle_time_until_its_output_is_collected() {
     // This task ends with the job, so its agent's removal shows that the idle time has passed.
     let after_job = format!("until [ -e {} ]; do sleep 0.1; done", text(&done));
     let run = site.pools.command(&["run", "--", "sh", "-c", &after_job]);
-    let mut run = Process::start_command(run);
+    let mut run = ComponentProcess::start_command(run);
     site.pools.running(2);
     let before = site.pools.until("small", |pool| machines(pool).len() == 2);
 
@@ -202,13 +204,13 @@ fn an_agent_outlasts_its_idle_time_until_its_output_is_collected() {
 
 #[test]
 fn a_minimum_is_kept_and_removal_waits_for_tasks() {
-    let site = Site::start();
+    let site = PoolsTestCluster::start();
     site.pools.add("small", &[ONE_CORE, "--min=1", "--max=1"]);
     site.pools
         .until("small", |pool| pool["machines"][0]["state"] == "running");
     site.submit(&site.gate(), "queue");
     site.pools.running(1);
-    let mut removal = Process::start_command(site.pools.command(&["pool", "rm", "small"]));
+    let mut removal = ComponentProcess::start_command(site.pools.command(&["pool", "rm", "small"]));
     eventually("the command says what it waits for", || {
         removal.stderr().contains("waits for 1 task").then_some(())
     });

@@ -2,13 +2,13 @@
 
 use serde_json::json;
 
-use super::{ONE_CORE, Site};
+use super::{ONE_CORE, PoolsTestCluster};
 use crate::common::curl;
 
 #[test]
 #[ignore = "needs curl"]
 fn invalid_pools_are_rejected_by_the_command_and_the_api() {
-    let site = Site::start();
+    let site = PoolsTestCluster::start();
     site.pools.add("taken", &[ONE_CORE, "--max=1"]);
     let before = site.pools.list("pool").unwrap();
     let rejects = |args: &[&str], part: &str| {

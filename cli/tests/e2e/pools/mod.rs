@@ -12,19 +12,20 @@ use allotment_benches::local_machines::LocalMachines;
 use serde_json::Value;
 
 use crate::common::{
-    Cluster, Ended, Process, command, eventually, finish, folder, free_port, text,
+    ComponentProcess, E2eCluster, FinishedCommand, command, eventually, finish, free_port,
+    temp_dir, text,
 };
 
 pub(crate) const ONE_CORE: &str = "--resources=cpus:1;mem:512";
 
 /// The machines of a test, and the commands that concern pools on any cluster.
-pub(crate) struct Pools {
+pub(crate) struct TestPools {
     pub(crate) machines: LocalMachines,
     /// The variable and the value that give a command full access to the cluster.
     access: (&'static str, String),
 }
 
-impl Drop for Pools {
+impl Drop for TestPools {
     fn drop(&mut self) {
         if std::thread::panicking() {
             let pools = self.allot(&["pool", "list", "--output=yaml"]).stdout;
@@ -35,7 +36,7 @@ impl Drop for Pools {
     }
 }
 
-impl Pools {
+impl TestPools {
     fn new(variable: &'static str, value: &str) -> Self {
         Self {
             machines: LocalMachines::new(env!("CARGO_BIN_EXE_allot").as_ref()).unwrap(),
@@ -44,11 +45,11 @@ impl Pools {
     }
 
     /// Starts the controller of a secured cluster.
-    pub(crate) fn secured(cluster: &mut crate::secured::Secured) -> Self {
+    pub(crate) fn secured(cluster: &mut crate::secured::SecuredTestCluster) -> Self {
         let pools = Self::new("ALLOT_CREDENTIALS", text(&cluster.admin()));
         let token = cluster.token(&["token", "add", "program", "pools"]);
         let [providers, data] = pools.machines.controller_flags();
-        cluster.start_role("pools", &["--join", &token, &providers, &data]);
+        cluster.start_component("pools", &["--join", &token, &providers, &data]);
         pools.serves("pool");
         pools
     }
@@ -60,7 +61,7 @@ impl Pools {
     }
 
     #[track_caller]
-    fn allot(&self, args: &[&str]) -> Ended {
+    fn allot(&self, args: &[&str]) -> FinishedCommand {
         finish(&mut self.command(args))
     }
 
@@ -129,16 +130,16 @@ fn machines(pool: &Value) -> Vec<&str> {
 }
 
 /// A master, a queue and a controller, without agents.
-pub(crate) struct Site {
+pub(crate) struct PoolsTestCluster {
     // Dropped in this order.
-    pub(crate) pools: Pools,
-    controller: Option<Process>,
-    batch: Process,
-    pub(crate) cluster: Cluster,
+    pub(crate) pools: TestPools,
+    controller: Option<ComponentProcess>,
+    batch: ComponentProcess,
+    pub(crate) cluster: E2eCluster,
     port: u16,
 }
 
-impl Site {
+impl PoolsTestCluster {
     pub(crate) fn start() -> Self {
         let mut site = Self::without_controller();
         site.start_controller(&[]);
@@ -146,9 +147,9 @@ impl Site {
     }
 
     pub(crate) fn without_controller() -> Self {
-        let cluster = Cluster::start(&[]);
-        let pools = Pools::new("ALLOT_MASTER", &cluster.url);
-        let data = cluster.folder.path().join("batch");
+        let cluster = E2eCluster::start(&[]);
+        let pools = TestPools::new("ALLOT_MASTER", &cluster.url);
+        let data = cluster.directory.path().join("batch");
         // One test suspends the queue.
         let batch = [
             "batch",
@@ -157,7 +158,7 @@ impl Site {
             "--data",
             text(&data),
         ];
-        let mut batch = Process::start_command(pools.command(&batch));
+        let mut batch = ComponentProcess::start_command(pools.command(&batch));
         batch.ready("batch");
         pools.serves("job");
         Self {
@@ -175,13 +176,15 @@ impl Site {
             .command(&["pools", &format!("--port={}", self.port)]);
         command.args(self.pools.machines.controller_flags());
         command.args(flags);
-        let controller = self.controller.insert(Process::start_command(command));
+        let controller = self
+            .controller
+            .insert(ComponentProcess::start_command(command));
         controller.ready("pools");
         self.pools.serves("pool");
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.cluster.folder.path().join(name)
+        self.cluster.directory.path().join(name)
     }
 
     fn read(&self, name: &str) -> String {
@@ -189,7 +192,7 @@ impl Site {
     }
 
     #[track_caller]
-    fn allot(&self, args: &[&str]) -> Ended {
+    fn allot(&self, args: &[&str]) -> FinishedCommand {
         finish(self.pools.command(args).current_dir(self.path("")))
     }
 
@@ -241,5 +244,5 @@ fn the_guide_prints_what_it_shows() {
     let (_, rest) = page.split_once("\n## Try it\n").unwrap();
     let (section, _) = rest.split_once("\n## ").unwrap();
     let start = crate::tutorial::quoted_after(section, "Run ");
-    crate::tutorial::follow(section, start, folder().path());
+    crate::tutorial::follow(section, start, temp_dir().path());
 }

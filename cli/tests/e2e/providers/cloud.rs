@@ -4,10 +4,10 @@ use allotment_benches::sites::ROOT;
 use allotment_benches::sites::cloud::{self, EC2_ENDPOINT, OPENSTACK_CLOUD};
 use serde_json::Value;
 
-use super::{Cluster, FATAL_FLAG, SHAPE, SPARE};
+use super::{FATAL_FLAG, LoginNodeCluster, SHAPE, SPARE};
 
 /// Waits until the pool has a machine, and returns the provider's id.
-fn instance(cluster: &Cluster, pool: &str) -> String {
+fn instance(cluster: &LoginNodeCluster, pool: &str) -> String {
     let show = format!("allot pool show {pool} --output json | tee /dev/stderr");
     let id = cluster.until(&format!("{show} | grep -m 1 '\"id\": \"'"));
     id.split('"').nth(3).unwrap().to_owned()
@@ -16,7 +16,7 @@ fn instance(cluster: &Cluster, pool: &str) -> String {
 #[test]
 #[ignore = "needs root, and moto and the AWS CLI from .ci/install.sh"]
 fn an_ec2_spot_instance_runs_a_job_and_is_terminated() {
-    let cluster = Cluster::start(cloud::start_ec2);
+    let cluster = LoginNodeCluster::start(cloud::start_ec2);
     let ec2 = format!(
         "--provider ec2 --option endpoint-url={EC2_ENDPOINT} --option image=ami-12345678 --option"
     );
@@ -60,7 +60,7 @@ fn an_ec2_spot_instance_runs_a_job_and_is_terminated() {
 #[test]
 #[ignore = "needs root and python3-openstackclient"]
 fn an_openstack_server_runs_a_job_and_is_deleted() {
-    let cluster = Cluster::start(cloud::start_openstack);
+    let cluster = LoginNodeCluster::start(cloud::start_openstack);
     let openstack = format!(
         "--provider openstack --option cloud={OPENSTACK_CLOUD} --option image=debian \
          --option flavor=small"

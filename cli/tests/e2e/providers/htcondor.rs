@@ -2,7 +2,7 @@
 
 use allotment_benches::sites::{ROOT, htcondor};
 
-use super::{Cluster, FATAL_FLAG, SHAPE, SPARE};
+use super::{FATAL_FLAG, LoginNodeCluster, SHAPE, SPARE};
 
 /// A site's rule that applies only when a job is really submitted.
 const POLICY: &str = "SUBMIT_REQUIREMENT_NAMES = Project\n\
@@ -12,7 +12,7 @@ const POLICY: &str = "SUBMIT_REQUIREMENT_NAMES = Project\n\
 #[test]
 #[ignore = "needs root, and HTCondor from .ci/install.sh"]
 fn a_glide_in_transfers_the_binary_runs_a_job_and_leaves_nothing() {
-    let cluster = Cluster::start(|host| htcondor::start(host, 4, POLICY));
+    let cluster = LoginNodeCluster::start(|host| htcondor::start(host, 4, POLICY));
     let condor = "--provider htcondor --option";
     cluster.rejects(&format!("{condor} universe=a"), "are requirements");
     cluster.rejects(&format!("{condor} 'requirements=a +'"), "Parse error");

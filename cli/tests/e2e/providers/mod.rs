@@ -32,11 +32,11 @@ fn section(heading: &str) -> String {
     commands
 }
 
-struct Cluster {
+struct LoginNodeCluster {
     host: LoginHost,
 }
 
-impl Cluster {
+impl LoginNodeCluster {
     /// Starts the site, then the master, the queue and the controller.
     fn start(site: impl FnOnce(&LoginHost) -> anyhow::Result<()>) -> Self {
         let host = LoginHost::boot().unwrap();

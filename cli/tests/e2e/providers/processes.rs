@@ -1,11 +1,11 @@
 //! The provider `local`, and the manual's example of an installed provider.
 
-use super::{Cluster, FATAL_FLAG, SHAPE, SPARE};
+use super::{FATAL_FLAG, LoginNodeCluster, SHAPE, SPARE};
 
 #[test]
 #[ignore = "needs root"]
 fn local_processes_run_a_job_and_leave_nothing() {
-    let cluster = Cluster::start(|_| Ok(()));
+    let cluster = LoginNodeCluster::start(|_| Ok(()));
     cluster.rejects(
         "--option colour=red",
         "the valid options are allot, work-dir",
@@ -24,7 +24,7 @@ fn the_manuals_example_provider_runs_a_job() {
     let manual = include_str!("../../../../docs/pool-providers.md");
     let (_, example) = manual.split_once("```python\n").unwrap();
     let (example, _) = example.split_once("```").unwrap();
-    let cluster = Cluster::start(|_| Ok(()));
+    let cluster = LoginNodeCluster::start(|_| Ok(()));
     cluster.host.write("providers/tmux", example).unwrap();
     cluster.rejects("--provider tmux --option a=b", "has no options");
     cluster.add(&format!("pool {SHAPE} --provider tmux"));

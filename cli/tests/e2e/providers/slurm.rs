@@ -3,12 +3,12 @@
 use allotment_benches::sites::slurm;
 use serde_json::Value;
 
-use super::{Cluster, FATAL_FLAG, SHAPE, SPARE, section};
+use super::{FATAL_FLAG, LoginNodeCluster, SHAPE, SPARE, section};
 
 #[test]
 #[ignore = "needs root, slurmctld, slurmd, slurm-client and munge"]
 fn an_ordinary_user_runs_a_cluster_from_a_login_node() {
-    let cluster = Cluster::start(|host| slurm::start(host, 2, 4));
+    let cluster = LoginNodeCluster::start(|host| slurm::start(host, 2, 4));
     add_failing_pools(&cluster);
 
     let add = section("3. Add a pool").replace("--idle 2m", "--idle 2s");
@@ -35,7 +35,7 @@ fn an_ordinary_user_runs_a_cluster_from_a_login_node() {
     an_agent_offers_only_its_allocation(&cluster);
 }
 
-fn add_failing_pools(cluster: &Cluster) {
+fn add_failing_pools(cluster: &LoginNodeCluster) {
     let slurm = "--provider slurm --option";
     cluster.rejects(&format!("{slurm} queue=a"), "valid options are partition");
     cluster.rejects(&format!("{slurm} partition=a"), "invalid partition");
@@ -59,7 +59,7 @@ fn add_failing_pools(cluster: &Cluster) {
     cluster.host.root(close).unwrap();
 }
 
-fn an_agent_offers_only_its_allocation(cluster: &Cluster) {
+fn an_agent_offers_only_its_allocation(cluster: &LoginNodeCluster) {
     cluster.ok(&section("Start an agent without a pool"));
     cluster.until("allot node list | grep registered || { cat allot/slurm-*.out; exit 1; }");
     let nodes: Value = serde_json::from_str(&cluster.ok("allot node list --output json")).unwrap();
@@ -80,7 +80,7 @@ const SUBMIT_ANALYSIS: &str = r#"mkdir plots; echo input > data.txt
     chmod +x analyse
     printf '%s\n' 'executable = analyse' 'request_memory = 64' queue | allot job submit -"#;
 
-fn a_cancelled_job_runs_again(cluster: &Cluster) {
+fn a_cancelled_job_runs_again(cluster: &LoginNodeCluster) {
     cluster.ok(SUBMIT_ANALYSIS);
     cluster.until("test -s starts");
     cluster.ok("scancel --me");
@@ -95,7 +95,7 @@ fn a_cancelled_job_runs_again(cluster: &Cluster) {
 #[test]
 #[ignore = "needs root, slurmctld, slurmd, slurm-client and munge"]
 fn under_linuxproc_a_cancelled_job_runs_again_and_a_failing_node_is_avoided() {
-    let cluster = Cluster::start(|host| slurm::start(host, 2, 4));
+    let cluster = LoginNodeCluster::start(|host| slurm::start(host, 2, 4));
     cluster.ok("echo 'hostname >> /run/site/home/setups; [ $(hostname) != n1 ]' > setup");
     cluster.add(&format!(
         "hpc {SHAPE} --provider slurm --option setup=$PWD/setup"
@@ -122,7 +122,7 @@ fn under_linuxproc_a_cancelled_job_runs_again_and_a_failing_node_is_avoided() {
 #[test]
 #[ignore = "needs root, cgroup v1, slurmctld, slurmd, slurm-client and munge"]
 fn under_cgroups_agents_clean_up_and_a_job_that_outlasts_them_is_held() {
-    let cluster = Cluster::start(|host| slurm::start_with_tracking(host, 2, 4, "cgroup"));
+    let cluster = LoginNodeCluster::start(|host| slurm::start_with_tracking(host, 2, 4, "cgroup"));
     cluster.add(&format!("hpc {SHAPE} --provider slurm"));
     a_cancelled_job_runs_again(&cluster);
 

@@ -2,7 +2,7 @@
 
 use allotment_benches::sites::ssh::{self, PORT};
 
-use super::{Cluster, FATAL_FLAG, SHAPE, SPARE};
+use super::{FATAL_FLAG, LoginNodeCluster, SHAPE, SPARE};
 
 const UP: &str = "127.0.0.11";
 /// Nothing listens here.
@@ -13,7 +13,7 @@ const FAILING: &str = "127.0.0.13";
 #[test]
 #[ignore = "needs root and openssh-server"]
 fn a_host_list_runs_a_job_although_hosts_are_unreachable() {
-    let cluster = Cluster::start(|host| {
+    let cluster = LoginNodeCluster::start(|host| {
         ssh::prepare(host)?;
         ssh::start(host, UP)?;
         ssh::start(host, FAILING)

@@ -10,7 +10,8 @@ use allotment_security::Invitation;
 use serde_json::{Value, json};
 
 use crate::common::{
-    Ended, Process, command, curl, eventually, finish, folder, free_port, require_root,
+    ComponentProcess, FinishedCommand, command, curl, eventually, finish, free_port, require_root,
+    temp_dir,
 };
 
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures");
@@ -22,7 +23,7 @@ const ADMIN: &str = "master/admin.pem";
 /// The recorded cluster an hour later. No component gets a token: each has its old certificate.
 struct Recorded {
     master: String,
-    processes: Vec<Process>,
+    processes: Vec<ComponentProcess>,
     files: tempfile::TempDir,
 }
 
@@ -32,7 +33,7 @@ impl Recorded {
         let mut cluster = Self {
             master: format!("127.0.0.1:{}", free_port()),
             processes: Vec::new(),
-            files: folder(),
+            files: temp_dir(),
         };
         let mut tar = Command::new("tar");
         tar.args(["xzf", &format!("{FIXTURES}/0a7d05c.tar.gz")]);
@@ -79,7 +80,7 @@ impl Recorded {
 
     /// Returns its URL.
     fn component(&mut self, args: &[&str]) -> String {
-        let mut process = Process::start_command(self.command(args));
+        let mut process = ComponentProcess::start_command(self.command(args));
         let url = process.ready(args[0]);
         self.processes.push(process);
         url
@@ -118,7 +119,7 @@ impl Recorded {
         self.component(&[&common, flags].concat());
     }
 
-    fn by(&self, credentials: &str, args: &[&str]) -> Ended {
+    fn by(&self, credentials: &str, args: &[&str]) -> FinishedCommand {
         finish(self.command(args).env("ALLOT_CREDENTIALS", credentials))
     }
 

@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 
-use allotment_benches::hosts::{Cluster, Host, NAMES, mentions, until};
+use allotment_benches::hosts::{NAMES, TestHost, ThreeHostCluster, mentions, until};
 use anyhow::ensure;
 use serde_json::json;
 
@@ -21,7 +21,7 @@ const STATE: &str = "ls /proc/sys/net/ipv4/conf; cat /proc/sys/net/ipv4/ip_forwa
 #[ignore = "needs root, docker-registry, skopeo and nginx"]
 fn a_killed_agent_removes_stale_rules_at_its_next_start_and_all_when_it_leaves() {
     require_root();
-    let cluster = Cluster::boot(allot(), &["nginx:1.27"]).unwrap();
+    let cluster = ThreeHostCluster::boot(allot(), &["nginx:1.27"]).unwrap();
     let untouched: Vec<String> = cluster.hosts.iter().map(state).collect();
     cluster.start_masters(1).unwrap();
     for name in NAMES {
@@ -79,12 +79,12 @@ fn a_killed_agent_removes_stale_rules_at_its_next_start_and_all_when_it_leaves()
     assert_leaves_nothing(one, &untouched[0]);
 }
 
-fn state(host: &Host) -> String {
+fn state(host: &TestHost) -> String {
     host.ok(STATE).unwrap()
 }
 
 #[track_caller]
-fn assert_leaves_nothing(host: &Host, untouched: &str) {
+fn assert_leaves_nothing(host: &TestHost, untouched: &str) {
     host.ok("systemctl kill --signal=USR1 allot-agent").unwrap();
     let restored = until(|| {
         let now = host.ok(STATE)?;

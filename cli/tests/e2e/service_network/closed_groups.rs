@@ -1,6 +1,6 @@
 //! A team closes its group to another team's containers. Both act as ordinary Unix users.
 
-use allotment_benches::hosts::{Cluster, until};
+use allotment_benches::hosts::{ThreeHostCluster, until};
 use anyhow::ensure;
 use serde_json::{Value, json};
 
@@ -12,16 +12,16 @@ const CLIENT_HOSTS: [&str; 2] = ["one", "two"];
 /// The server's virtual IP, and its container's own address.
 const TARGETS: [&str; 2] = ["web.alpha.services.allot", "tasks.web.alpha.services.allot"];
 
-struct Member<'a> {
-    cluster: &'a Cluster,
+struct ClosedGroupMember<'a> {
+    cluster: &'a ThreeHostCluster,
     team: &'static str,
     /// Runs `allot` as this member.
     allot: String,
 }
 
-impl<'a> Member<'a> {
+impl<'a> ClosedGroupMember<'a> {
     /// Creates a team with this member, and deploys the team's clients.
-    fn add(cluster: &'a Cluster, team: &'static str, user: &str) -> Self {
+    fn add(cluster: &'a ThreeHostCluster, team: &'static str, user: &str) -> Self {
         let allot = format!(
             "setpriv --reuid {user} --regid $(id -g {user}) --clear-groups \
              env -u ALLOT_CREDENTIALS HOME=$PWD/home-{user} allot"
@@ -92,8 +92,8 @@ impl<'a> Member<'a> {
 #[ignore = "needs root, docker-registry, skopeo and nginx"]
 fn a_closed_group_admits_its_own_team_and_published_ports_only() {
     let cluster = start_cluster_on(&CLIENT_HOSTS, &["nginx:1.27"]);
-    let owner = Member::add(&cluster, "alpha", "daemon");
-    let other = Member::add(&cluster, "beta", "nobody");
+    let owner = ClosedGroupMember::add(&cluster, "alpha", "daemon");
+    let other = ClosedGroupMember::add(&cluster, "beta", "nobody");
     let mut web = app_on("/alpha/web", &["one"], "nginx:1.27");
     web["labels"] = json!({"ALLOT_PUBLISH": "8084:80"});
     owner.deploy(&web);

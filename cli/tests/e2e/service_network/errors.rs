@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 
-use allotment_benches::hosts::{Cluster, until};
+use allotment_benches::hosts::{ThreeHostCluster, until};
 use anyhow::ensure;
 use serde_json::{Value, json};
 
@@ -25,7 +25,7 @@ fn conflicts_and_faults_of_the_network_give_clear_errors() {
     a_service_without_backends_refuses_connections(&cluster);
 }
 
-fn a_port_of_another_app_or_of_the_offered_range_is_rejected(cluster: &Cluster) {
+fn a_port_of_another_app_or_of_the_offered_range_is_rejected(cluster: &ThreeHostCluster) {
     for (port, reason) in [(8082, "already published by /web"), (31500, "31000")] {
         let run = format!("allot app run --name second -p {port}:80 nginx:1.27");
         let printed = cluster.outside.run(&run).unwrap();
@@ -38,7 +38,7 @@ fn a_port_of_another_app_or_of_the_offered_range_is_rejected(cluster: &Cluster) 
     assert_eq!(cluster.tasks("second.").unwrap(), Vec::<Value>::new());
 }
 
-fn a_port_of_another_process_is_reported(cluster: &Cluster) {
+fn a_port_of_another_process_is_reported(cluster: &ThreeHostCluster) {
     let two = cluster.host("two");
     two.ok("echo 'not a task' > $HOME/index.html").unwrap();
     let server = "busybox httpd -f -p 8090 -h $HOME";
@@ -58,7 +58,7 @@ fn a_port_of_another_process_is_reported(cluster: &Cluster) {
     cluster.outside.ok("allot app rm third --wait").unwrap();
 }
 
-fn a_blocked_tunnel_is_reported(cluster: &Cluster) {
+fn a_blocked_tunnel_is_reported(cluster: &ThreeHostCluster) {
     let two = cluster.host("two");
     let block = "nft 'add table ip site
         add chain ip site input { type filter hook input priority -10; }
@@ -70,7 +70,7 @@ fn a_blocked_tunnel_is_reported(cluster: &Cluster) {
     cluster.outside.until("curl -fsS two:8082").unwrap();
 }
 
-fn exhausted_and_overlapping_subnets_are_reported(cluster: &Cluster) {
+fn exhausted_and_overlapping_subnets_are_reported(cluster: &ThreeHostCluster) {
     let address = cluster.host("one").nginx_address().unwrap();
     let subnet = format!("{}/24", Ipv4Addr::from_bits(address.to_bits() & !0xff));
     let pool = format!("--network-pool {subnet}");
@@ -97,7 +97,7 @@ fn exhausted_and_overlapping_subnets_are_reported(cluster: &Cluster) {
     assert_no_problem(cluster);
 }
 
-fn a_service_without_backends_refuses_connections(cluster: &Cluster) {
+fn a_service_without_backends_refuses_connections(cluster: &ThreeHostCluster) {
     let outside = &cluster.outside;
     let failing = "--health-cmd false --health-start-period 10m --detach";
     let run = format!("allot app run --name sick -p 8091:80 {failing} nginx:1.27");
@@ -120,7 +120,7 @@ fn a_service_without_backends_refuses_connections(cluster: &Cluster) {
 }
 
 /// The subject and message of each problem.
-fn problems(cluster: &Cluster) -> anyhow::Result<Vec<String>> {
+fn problems(cluster: &ThreeHostCluster) -> anyhow::Result<Vec<String>> {
     // The exit code is not the subject here.
     let printed = cluster.outside.run("allot network --output json")?;
     let network: Value = serde_json::from_str(&printed.stdout)?;
@@ -132,7 +132,7 @@ fn problems(cluster: &Cluster) -> anyhow::Result<Vec<String>> {
 }
 
 #[track_caller]
-fn assert_problem(cluster: &Cluster, subject: &str, words: &[&str]) {
+fn assert_problem(cluster: &ThreeHostCluster, subject: &str, words: &[&str]) {
     let reported = until(|| {
         let problems = problems(cluster)?;
         let is_it =
@@ -147,7 +147,7 @@ fn assert_problem(cluster: &Cluster, subject: &str, words: &[&str]) {
 }
 
 #[track_caller]
-fn assert_no_problem(cluster: &Cluster) {
+fn assert_no_problem(cluster: &ThreeHostCluster) {
     let solved = until(|| {
         let problems = problems(cluster)?;
         ensure!(problems.is_empty(), "{problems:#?}");

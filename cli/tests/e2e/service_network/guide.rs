@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use allotment_benches::hosts::{Cluster, Requests, TOOLS, until};
+use allotment_benches::hosts::{Requests, TOOLS, ThreeHostCluster, until};
 use anyhow::ensure;
 
 use super::page::follow;
-use super::probe::Probe;
+use super::probe::RequestProbe;
 use super::{allot, assert_none_failed, names, on_every_host};
 use crate::common::require_root;
 
@@ -15,13 +15,13 @@ use crate::common::require_root;
 fn the_guide_works_on_three_hosts_and_no_request_fails() {
     require_root();
     let images = ["nginx:1.27", "nginx:1.28", "redis:7", TOOLS];
-    let mut cluster = Cluster::start(allot(), &images, 3).unwrap();
+    let mut cluster = ThreeHostCluster::start(allot(), &images, 3).unwrap();
     follow(&mut cluster, "1. Run a service", &|_| {});
     follow(&mut cluster, "2. Call it on any host", &|_| {});
     assert_every_host_balances(&cluster, 3, "nginx:1.27");
 
     let requests = Requests::start(&cluster.outside, &on_every_host(&cluster, 8082)).unwrap();
-    let probe = Probe::start(&cluster);
+    let probe = RequestProbe::start(&cluster);
     let still_serves = |during: &str| {
         assert_none_failed(&requests.after(30).unwrap(), during);
         probe.assert_none_failed(during);
@@ -74,7 +74,7 @@ fn the_guide_works_on_three_hosts_and_no_request_fails() {
 
 /// Waits until each host's published port leads to `n` instances, all of this image.
 #[track_caller]
-fn assert_every_host_balances(cluster: &Cluster, n: usize, image: &str) {
+fn assert_every_host_balances(cluster: &ThreeHostCluster, n: usize, image: &str) {
     for target in on_every_host(cluster, 8082) {
         let script = format!("curl -fsS -H 'Connection: close' 'http://{target}/?[1-100]'");
         let balanced = until(|| {

@@ -16,7 +16,7 @@ mod traefik;
 use std::net::SocketAddr;
 use std::path::Path;
 
-use allotment_benches::hosts::{Cluster, NAMES, Tally};
+use allotment_benches::hosts::{NAMES, Tally, ThreeHostCluster};
 use serde_json::{Value, json};
 
 use crate::common::require_root;
@@ -26,13 +26,13 @@ fn allot() -> &'static Path {
 }
 
 /// A cluster with one master. Its apps stop without a delay.
-fn start_cluster(images: &[&str]) -> Cluster {
+fn start_cluster(images: &[&str]) -> ThreeHostCluster {
     start_cluster_on(&NAMES, images)
 }
 
-fn start_cluster_on(agents: &[&str], images: &[&str]) -> Cluster {
+fn start_cluster_on(agents: &[&str], images: &[&str]) -> ThreeHostCluster {
     require_root();
-    let cluster = Cluster::boot(allot(), images).unwrap();
+    let cluster = ThreeHostCluster::boot(allot(), images).unwrap();
     cluster.start_masters(1).unwrap();
     for name in agents {
         cluster.start_agent(name, "").unwrap();
@@ -52,14 +52,14 @@ fn app_on(id: &str, hosts: &[&str], image: &str) -> Value {
 }
 
 #[track_caller]
-fn deploy(cluster: &Cluster, app: &Value) {
+fn deploy(cluster: &ThreeHostCluster, app: &Value) {
     std::fs::write(cluster.path("app.json"), app.to_string()).unwrap();
     cluster.outside.ok("allot app add app.json --wait").unwrap();
 }
 
 /// The ids of an app's running tasks. `app` is the start of their ids, such as `shop_db`.
 #[track_caller]
-fn task_ids(cluster: &Cluster, app: &str, n: usize) -> Vec<String> {
+fn task_ids(cluster: &ThreeHostCluster, app: &str, n: usize) -> Vec<String> {
     let found = allotment_benches::hosts::until(|| {
         let tasks = cluster.tasks(&format!("{app}."))?;
         let is_running = |task: &Value| task["state"] == "TASK_RUNNING";
@@ -75,12 +75,12 @@ fn task_ids(cluster: &Cluster, app: &str, n: usize) -> Vec<String> {
 
 /// The start of a command line that runs a program in an app's only container.
 #[track_caller]
-fn inside(cluster: &Cluster, app: &str) -> String {
+fn inside(cluster: &ThreeHostCluster, app: &str) -> String {
     format!("allot task exec {} --", task_ids(cluster, app, 1)[0])
 }
 
 /// A published port on every host.
-fn on_every_host(cluster: &Cluster, port: u16) -> Vec<SocketAddr> {
+fn on_every_host(cluster: &ThreeHostCluster, port: u16) -> Vec<SocketAddr> {
     let addresses = cluster.hosts.iter().map(|host| host.address);
     addresses.map(|ip| SocketAddr::from((ip, port))).collect()
 }

@@ -2,17 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use allotment_benches::hosts::{Cluster, Host, until};
+use allotment_benches::hosts::{TestHost, ThreeHostCluster, until};
 use anyhow::ensure;
 
 /// Runs programs in the probe's container.
-struct Client<'a> {
-    outside: &'a Host,
+struct ProbeDnsClient<'a> {
+    outside: &'a TestHost,
     inside: String,
 }
 
-impl<'a> Client<'a> {
-    fn new(cluster: &'a Cluster) -> Self {
+impl<'a> ProbeDnsClient<'a> {
+    fn new(cluster: &'a ThreeHostCluster) -> Self {
         Self {
             outside: &cluster.outside,
             inside: super::inside(cluster, "probe"),
@@ -38,8 +38,8 @@ impl<'a> Client<'a> {
 }
 
 /// Checks every name of `/web`, which has three instances and the alias `www`.
-pub(super) fn assert_web_resolves(cluster: &Cluster) {
-    let client = Client::new(cluster);
+pub(super) fn assert_web_resolves(cluster: &ThreeHostCluster) {
+    let client = ProbeDnsClient::new(cluster);
     let instances = until(|| {
         let found = client.addresses("tasks.web")?;
         ensure!(found.len() == 3, "tasks.web is {found:?}");
@@ -96,8 +96,8 @@ pub(super) fn assert_web_resolves(cluster: &Cluster) {
 }
 
 /// `allot run` is a framework of its own, named `run TASK`, that sets no discovery information.
-pub(super) fn assert_other_frameworks_get_names(cluster: &Cluster) {
-    let client = Client::new(cluster);
+pub(super) fn assert_other_frameworks_get_names(cluster: &ThreeHostCluster) {
+    let client = ProbeDnsClient::new(cluster);
     let run = "allot run --name solo --cpus 0.1 --image nginx:1.27";
     let unit = format!("env ALLOT_CREDENTIALS=admin.pem {run}");
     cluster.outside.start_unit("solo", &unit).unwrap();
@@ -122,7 +122,7 @@ pub(super) fn assert_other_frameworks_get_names(cluster: &Cluster) {
 }
 
 /// An app without an image on the host's network, whose `/etc/resolv.conf` is covered.
-pub(super) fn assert_host_network_apps_resolve(cluster: &Cluster) {
+pub(super) fn assert_host_network_apps_resolve(cluster: &ThreeHostCluster) {
     let script = "curl -fsS web tasks.web; sleep 600";
     let app = serde_json::json!({"id": "/plain", "cpus": 0.1, "mem": 64, "cmd": script});
     super::deploy(cluster, &app);

@@ -1,6 +1,6 @@
 //! Executes the sections of `docs/service-discovery.md`, and compares the output that they show.
 
-use allotment_benches::hosts::{Cluster, Host, NAMES, until};
+use allotment_benches::hosts::{NAMES, TestHost, ThreeHostCluster, until};
 use anyhow::ensure;
 
 use crate::tutorial::{matches, quoted_after};
@@ -18,7 +18,7 @@ const QUERIES: [&str; 5] = [
 
 /// A command of the page.
 #[derive(Debug, Default, PartialEq)]
-struct Step {
+struct GuideCommand {
     /// The prompt without `$`: a host, `each`, or empty for the administrator's machine.
     on: String,
     command: String,
@@ -27,7 +27,7 @@ struct Step {
 
 /// Follows the section with this heading, and calls `after` with each command that has finished.
 #[track_caller]
-pub(super) fn follow(cluster: &mut Cluster, heading: &str, after: &dyn Fn(&str)) {
+pub(super) fn follow(cluster: &mut ThreeHostCluster, heading: &str, after: &dyn Fn(&str)) {
     let found = PAGE.split_once(&format!("# {heading}\n"));
     let (_, rest) = found.unwrap_or_else(|| panic!("the guide has no heading {heading:?}"));
     let section = rest.split("\n#").next().unwrap();
@@ -47,12 +47,12 @@ pub(super) fn follow(cluster: &mut Cluster, heading: &str, after: &dyn Fn(&str))
     }
 }
 
-fn steps(block: &str) -> Vec<Step> {
-    let mut steps: Vec<Step> = Vec::new();
+fn steps(block: &str) -> Vec<GuideCommand> {
+    let mut steps: Vec<GuideCommand> = Vec::new();
     let is_prompt = |on: &str| on.is_empty() || on == "each" || NAMES.contains(&on);
     for line in block.lines() {
         if let Some((on, command)) = line.split_once("$ ").filter(|(on, _)| is_prompt(on)) {
-            steps.push(Step {
+            steps.push(GuideCommand {
                 on: on.to_owned(),
                 command: command.trim().to_owned(),
                 shown: String::new(),
@@ -69,8 +69,8 @@ fn steps(block: &str) -> Vec<Step> {
     steps
 }
 
-fn execute(cluster: &mut Cluster, step: &Step) -> anyhow::Result<()> {
-    let hosts: Vec<&Host> = match (step.on.as_str(), step.command.as_str()) {
+fn execute(cluster: &mut ThreeHostCluster, step: &GuideCommand) -> anyhow::Result<()> {
+    let hosts: Vec<&TestHost> = match (step.on.as_str(), step.command.as_str()) {
         ("each", "reboot") => return cluster.reboot(),
         ("each", _) => cluster.hosts.iter().collect(),
         ("", _) => vec![&cluster.outside],
@@ -87,7 +87,7 @@ fn execute(cluster: &mut Cluster, step: &Step) -> anyhow::Result<()> {
 }
 
 /// The page omits progress and notes, which go to stderr, unless the command ends with an error.
-fn compare(host: &Host, step: &Step) -> anyhow::Result<()> {
+fn compare(host: &TestHost, step: &GuideCommand) -> anyhow::Result<()> {
     let printed = host.run(&step.command)?;
     let both = format!("{}{}", printed.stdout, printed.stderr);
     let is_as_shown = if step.shown.lines().any(|line| line.starts_with("error: ")) {
@@ -108,7 +108,7 @@ fn compare(host: &Host, step: &Step) -> anyhow::Result<()> {
 
 #[test]
 fn a_block_is_split_into_commands_with_their_hosts_and_output() {
-    let step = |on: &str, command: &str, shown: &str| Step {
+    let step = |on: &str, command: &str, shown: &str| GuideCommand {
         on: on.to_owned(),
         command: command.to_owned(),
         shown: shown.to_owned(),

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use allotment_benches::hosts::{Cluster, TOOLS, until};
+use allotment_benches::hosts::{TOOLS, ThreeHostCluster, until};
 use anyhow::ensure;
 use serde_json::json;
 
@@ -13,13 +13,13 @@ const SCRIPT: &str = "while :; do
     sleep 0.2
 done";
 
-pub(super) struct Probe {
+pub(super) struct RequestProbe {
     log: PathBuf,
 }
 
-impl Probe {
+impl RequestProbe {
     /// Deploys it as the app `/probe`.
-    pub(super) fn start(cluster: &Cluster) -> Self {
+    pub(super) fn start(cluster: &ThreeHostCluster) -> Self {
         let mut app = super::app_on("/probe", &["one"], TOOLS);
         app["cmd"] = json!(SCRIPT);
         app["container"]["volumes"] =

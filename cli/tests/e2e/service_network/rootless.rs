@@ -1,6 +1,6 @@
 //! A cluster that an ordinary user starts serves a published port.
 
-use allotment_benches::hosts::{Cluster, Requests};
+use allotment_benches::hosts::{Requests, ThreeHostCluster};
 
 use super::{allot, assert_none_failed};
 use crate::common::require_root;
@@ -13,7 +13,7 @@ const AS_NOBODY: &str = "setpriv --reuid 65534 --regid 65534 --clear-groups \
 #[ignore = "needs root, user namespaces, docker-registry, skopeo and nginx"]
 fn a_rootless_cluster_balances_a_published_port_through_an_update() {
     require_root();
-    let cluster = Cluster::boot(allot(), &["nginx:1.27", "nginx:1.28"]).unwrap();
+    let cluster = ThreeHostCluster::boot(allot(), &["nginx:1.27", "nginx:1.28"]).unwrap();
     // The registry is local to this host, so it needs no flag.
     let (host, nginx) = (&cluster.outside, "127.0.0.1:5000/library/nginx");
     host.ok("install -d -o 65534 home").unwrap();

@@ -1,6 +1,6 @@
 //! With the default shutdown delay, Traefik follows an update and a drain in time.
 
-use allotment_benches::hosts::{Cluster, Requests, start_traefik};
+use allotment_benches::hosts::{Requests, ThreeHostCluster, start_traefik};
 
 use super::{allot, assert_none_failed, task_ids};
 use crate::common::require_root;
@@ -9,7 +9,7 @@ use crate::common::require_root;
 #[ignore = "needs root, docker-registry, skopeo, nginx and Traefik 2"]
 fn an_update_and_a_drain_lose_no_request_behind_traefik() {
     require_root();
-    let cluster = Cluster::start(allot(), &["nginx:1.27", "nginx:1.28"], 1).unwrap();
+    let cluster = ThreeHostCluster::start(allot(), &["nginx:1.27", "nginx:1.28"], 1).unwrap();
     let outside = &cluster.outside;
     let run = "allot app run --name web --replicas 3 -p 8082:80 nginx:1.27";
     outside.ok(run).unwrap();

@@ -14,20 +14,20 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-use crate::common::{self, Ended, eventually, finish, text};
-use crate::secured::Secured;
+use crate::common::{self, FinishedCommand, eventually, finish, text};
+use crate::secured::SecuredTestCluster;
 
 /// Accounts that every Debian has: a member of team `alpha`, and one of team `beta`.
 const OWNER: &str = "daemon";
 const OTHER: &str = "nobody";
 
-struct Site {
-    cluster: Secured,
+struct TeamsTestCluster {
+    cluster: SecuredTestCluster,
     services: String,
     batch: String,
 }
 
-impl Drop for Site {
+impl Drop for TeamsTestCluster {
     fn drop(&mut self) {
         if std::thread::panicking() {
             let tasks = self.cluster.by_admin(&["task", "list", "--all", "--wide"]);
@@ -36,10 +36,10 @@ impl Drop for Site {
     }
 }
 
-impl Site {
+impl TeamsTestCluster {
     fn start() -> Self {
         common::require_root();
-        let mut cluster = Secured::begin();
+        let mut cluster = SecuredTestCluster::start();
         fs::set_permissions(cluster.path(""), Permissions::from_mode(0o755)).unwrap();
         // Other users may be unable to reach the build directory.
         let built = common::command(&[]).get_program().to_owned();
@@ -53,11 +53,11 @@ impl Site {
         fs::write(secrets.join("alpha/file"), "from-the-directory\n").unwrap();
         let mut start = |name: &str, flags: &[&str]| {
             let token = cluster.token(&["token", "add", "program", name]);
-            cluster.start_role(name, &[&["--join", &token], flags].concat())
+            cluster.start_component(name, &[&["--join", &token], flags].concat())
         };
         let services = start("services", &["--secrets-dir", text(&secrets)]);
         let batch = start("batch", &["--multi-user", "--user", "sys"]);
-        cluster.agent_is_there();
+        cluster.wait_for_agent();
         for list in [["app", "list"], ["job", "list"]] {
             eventually("the frameworks serve", || {
                 (cluster.by_admin(&list).code == 0).then_some(())
@@ -112,26 +112,26 @@ impl Site {
     }
 
     #[track_caller]
-    fn by(&self, user: &str, args: &[&str]) -> Ended {
+    fn by(&self, user: &str, args: &[&str]) -> FinishedCommand {
         finish(&mut self.command(user, args))
     }
 
     /// Adds a small app with these fields.
-    fn add_app(&self, user: &str, mut app: Value) -> Ended {
+    fn add_app(&self, user: &str, mut app: Value) -> FinishedCommand {
         (app["cpus"], app["mem"]) = (json!(0.1), json!(32));
         let file = self.home(user).join("app.json");
         fs::write(&file, app.to_string()).unwrap();
         self.by(user, &["app", "add", text(&file)])
     }
 
-    fn set_secret(&self, user: &str, path: &str, value: &str) -> Ended {
+    fn set_secret(&self, user: &str, path: &str, value: &str) -> FinishedCommand {
         let file = self.home(user).join("value");
         fs::write(&file, value).unwrap();
         self.by(user, &["secret", "set", path, "--file", text(&file)])
     }
 
     /// An HTTPS request to services with a user's certificate.
-    fn ask(&self, user: &str, method: &str, path: &str, body: &Value) -> (u16, String) {
+    fn request(&self, user: &str, method: &str, path: &str, body: &Value) -> (u16, String) {
         let (file, body) = (self.credentials(user), body.to_string());
         let url = self.services.replace("http:", "https:") + path;
         let file = text(&file);

@@ -6,8 +6,8 @@ use allotment_proto::allot::{
     AgentView, FrameworkView, HostReport, NetworkProblem, NetworkView, TokenView,
 };
 
-use super::facts::{Cluster, FactUnavailable, Probe, cause};
-use super::{Check, Finding, Status, host};
+use super::facts::{ClusterFacts, ComponentProbe, FactUnavailable, cause};
+use super::{DoctorCheck, DoctorFinding, DoctorStatus, host};
 use crate::base_url;
 use crate::message::{split_detail, without_advice};
 
@@ -19,26 +19,26 @@ const SKEW_ERROR: u64 = 3600;
 
 /// The finding when no master responds. It is an error if the user named a cluster, or has
 /// credentials for one.
-pub(super) fn absent(reason: &str, is_named: bool) -> Finding {
+pub(super) fn absent(reason: &str, is_named: bool) -> DoctorFinding {
     let status = if is_named {
-        Status::Error
+        DoctorStatus::Error
     } else {
-        Status::Skipped
+        DoctorStatus::Skipped
     };
     let reason = without_advice(reason);
     let fix = "start a master, or select the cluster with --master or ALLOT_MASTER";
-    Check("quorum", SUBJECT).found(status, reason, fix)
+    DoctorCheck("quorum", SUBJECT).found(status, reason, fix)
 }
 
 /// Checks the cluster at `now`, in seconds since the Unix epoch.
-pub(super) fn check(cluster: &Cluster, now: u64) -> Vec<Finding> {
+pub(super) fn check(cluster: &ClusterFacts, now: u64) -> Vec<DoctorFinding> {
     let reports = reports(cluster);
     let mut findings = quorum(cluster);
     findings.extend(if_known("frameworks", &cluster.frameworks, frameworks));
     findings.extend(if_known("agents", &cluster.agents, agents));
     findings.extend(network(&cluster.network));
     findings.extend(certificates(cluster, &reports, now));
-    findings.extend(cluster.tokens.iter().filter_map(open_token));
+    findings.extend(cluster.tokens.iter().filter_map(usable_token));
     findings.extend(reachability(&cluster.probes));
     findings.extend(clocks(&cluster.probes));
     if !reports.is_empty() {
@@ -50,19 +50,19 @@ pub(super) fn check(cluster: &Cluster, now: u64) -> Vec<Finding> {
 fn if_known<T>(
     name: &'static str,
     facts: &Result<Vec<T>, FactUnavailable>,
-    check: fn(&[T]) -> Vec<Finding>,
-) -> Vec<Finding> {
+    check: fn(&[T]) -> Vec<DoctorFinding>,
+) -> Vec<DoctorFinding> {
     match facts {
         Ok(facts) => check(facts),
         Err(reason) => {
             let fix = "restore quorum, or log in as a user with the permission `view`";
-            vec![Check(name, SUBJECT).found(Status::Skipped, reason.to_string(), fix)]
+            vec![DoctorCheck(name, SUBJECT).found(DoctorStatus::Skipped, reason.to_string(), fix)]
         }
     }
 }
 
 /// The reports of the masters and agents that respond.
-fn reports(cluster: &Cluster) -> Vec<(String, &HostReport)> {
+fn reports(cluster: &ClusterFacts) -> Vec<(String, &HostReport)> {
     let masters = cluster.masters.iter().filter_map(|(master, status)| {
         Some((
             format!("master {}", master.address),
@@ -78,8 +78,8 @@ fn reports(cluster: &Cluster) -> Vec<(String, &HostReport)> {
     masters.chain(agents).collect()
 }
 
-fn quorum(cluster: &Cluster) -> Vec<Finding> {
-    let check = Check("quorum", SUBJECT);
+fn quorum(cluster: &ClusterFacts) -> Vec<DoctorFinding> {
+    let check = DoctorCheck("quorum", SUBJECT);
     let voters = cluster
         .masters
         .iter()
@@ -92,7 +92,7 @@ fn quorum(cluster: &Cluster) -> Vec<Finding> {
             voters / 2 + 1
         );
         problems.push(check.found(
-            Status::Error,
+            DoctorStatus::Error,
             message,
             "start the missing masters, or repair the network",
         ));
@@ -101,8 +101,8 @@ fn quorum(cluster: &Cluster) -> Vec<Finding> {
         let (Err(reason), address) = (status, &master.address) else {
             continue;
         };
-        problems.push(Check("quorum", &format!("master {address}")).found(
-            Status::Error,
+        problems.push(DoctorCheck("quorum", &format!("master {address}")).found(
+            DoctorStatus::Error,
             format!(
                 "does not respond: {}",
                 cause(&reason.to_string(), &base_url(address))
@@ -110,10 +110,10 @@ fn quorum(cluster: &Cluster) -> Vec<Finding> {
             format!("start it, or run `allot master remove {address}`"),
         ));
     }
-    if problems.is_empty() && !cluster.quorum.is_whole {
+    if problems.is_empty() && !cluster.quorum.all_follow_leader {
         let message = "a master does not follow the leader";
         problems.push(check.found(
-            Status::Error,
+            DoctorStatus::Error,
             message,
             "run `allot master check` for details",
         ));
@@ -121,7 +121,7 @@ fn quorum(cluster: &Cluster) -> Vec<Finding> {
     if problems.is_empty() && voters < 3 {
         let message = "with fewer than three masters, one failure stops scheduling";
         problems.push(check.found(
-            Status::Warning,
+            DoctorStatus::Warning,
             message,
             "add masters until there are three",
         ));
@@ -129,27 +129,27 @@ fn quorum(cluster: &Cluster) -> Vec<Finding> {
     check.or_ok(problems, format!("{voters} voters agree on the leader"))
 }
 
-fn frameworks(all: &[FrameworkView]) -> Vec<Finding> {
-    let away = all
+fn frameworks(all: &[FrameworkView]) -> Vec<DoctorFinding> {
+    let disconnected = all
         .iter()
         .filter(|framework| framework.state != "connected");
-    let problems = away.map(|FrameworkView { id, name, .. }| {
-        Check("frameworks", &format!("framework {name}")).found(
-            Status::Error,
+    let problems = disconnected.map(|FrameworkView { id, name, .. }| {
+        DoctorCheck("frameworks", &format!("framework {name}")).found(
+            DoctorStatus::Error,
             "is not connected to the leader",
             format!(
                 "start it and check its log, or kill its tasks with `allot framework remove {id}`"
             ),
         )
     });
-    Check("frameworks", SUBJECT).or_ok(problems.collect(), format!("{} connected", all.len()))
+    DoctorCheck("frameworks", SUBJECT).or_ok(problems.collect(), format!("{} connected", all.len()))
 }
 
-fn agents(all: &[AgentView]) -> Vec<Finding> {
-    let check = Check("agents", SUBJECT);
+fn agents(all: &[AgentView]) -> Vec<DoctorFinding> {
+    let check = DoctorCheck("agents", SUBJECT);
     if all.is_empty() {
         return vec![check.found(
-            Status::Warning,
+            DoctorStatus::Warning,
             "there are no agents",
             "start one with `allot agent`, unless a pool starts them on demand",
         )];
@@ -158,8 +158,8 @@ fn agents(all: &[AgentView]) -> Vec<Finding> {
         .iter()
         .filter(|agent| agent.state != "registered")
         .map(|agent| {
-            Check("agents", &format!("agent {}", agent.hostname)).found(
-                Status::Error,
+            DoctorCheck("agents", &format!("agent {}", agent.hostname)).found(
+                DoctorStatus::Error,
                 agent
                     .reason
                     .clone()
@@ -179,11 +179,13 @@ fn agents(all: &[AgentView]) -> Vec<Finding> {
     let copies = all.iter().filter(is_healthy).filter_map(|agent| {
         let reason = agent.reason.as_deref()?;
         let (cause, fix) = split_detail(reason).unwrap_or((reason, "see `allot events`"));
-        Some(Check("agents", &format!("agent {}", agent.hostname)).found(
-            Status::Warning,
-            cause,
-            fix,
-        ))
+        Some(
+            DoctorCheck("agents", &format!("agent {}", agent.hostname)).found(
+                DoctorStatus::Warning,
+                cause,
+                fix,
+            ),
+        )
     });
     check.or_ok(
         problems.chain(copies).collect(),
@@ -192,15 +194,15 @@ fn agents(all: &[AgentView]) -> Vec<Finding> {
 }
 
 /// A master's token gives full control of the cluster, so even one that is limited is listed.
-fn open_token(token: &TokenView) -> Option<Finding> {
+fn usable_token(token: &TokenView) -> Option<DoctorFinding> {
     let uses = match token.uses_left {
         None => "any number of uses".to_owned(),
         Some(n @ 1..) if token.kind == "master" => format!("{n} more uses"),
         Some(_) => return None,
     };
     let (id, until) = (&token.id, crate::view::clock(token.ends_at));
-    Some(Check("tokens", &format!("token {id}")).found(
-        Status::Warning,
+    Some(DoctorCheck("tokens", &format!("token {id}")).found(
+        DoctorStatus::Warning,
         format!(
             "this {} token is valid for {uses}, until {until}",
             token.kind
@@ -209,13 +211,13 @@ fn open_token(token: &TokenView) -> Option<Finding> {
     ))
 }
 
-fn network(view: &Result<NetworkView, FactUnavailable>) -> Vec<Finding> {
-    let check = Check("network", SUBJECT);
+fn network(view: &Result<NetworkView, FactUnavailable>) -> Vec<DoctorFinding> {
+    let check = DoctorCheck("network", SUBJECT);
     let view = match view {
         Ok(view) => view,
         Err(reason) => {
             let fix = "restore quorum, upgrade the masters, or log in with the permission `view`";
-            return vec![check.found(Status::Skipped, reason.to_string(), fix)];
+            return vec![check.found(DoctorStatus::Skipped, reason.to_string(), fix)];
         }
     };
     // A service without tasks was scaled down or removed.
@@ -223,12 +225,12 @@ fn network(view: &Result<NetworkView, FactUnavailable>) -> Vec<Finding> {
     let is_relevant = |problem: &&NetworkProblem| unused.iter().all(|s| s.name != problem.subject);
     let problems = view.problems.iter().filter(is_relevant).map(|problem| {
         let status = match problem.kind.as_str() {
-            "subnet" => Status::Error,
-            _ => Status::Warning,
+            "subnet" => DoctorStatus::Error,
+            _ => DoctorStatus::Warning,
         };
         let parts = split_detail(&problem.message);
         let (cause, fix) = parts.unwrap_or((&problem.message, "see `allot network`"));
-        Check("network", &problem.subject).found(status, cause, fix)
+        DoctorCheck("network", &problem.subject).found(status, cause, fix)
     });
     check.or_ok(
         problems.collect(),
@@ -236,11 +238,15 @@ fn network(view: &Result<NetworkView, FactUnavailable>) -> Vec<Finding> {
     )
 }
 
-fn certificates(cluster: &Cluster, reports: &[(String, &HostReport)], now: u64) -> Vec<Finding> {
-    let check = Check("certificates", SUBJECT);
+fn certificates(
+    cluster: &ClusterFacts,
+    reports: &[(String, &HostReport)],
+    now: u64,
+) -> Vec<DoctorFinding> {
+    let check = DoctorCheck("certificates", SUBJECT);
     if !cluster.is_secured {
         let message = "TLS and authentication are off";
-        return vec![check.found(Status::Warning, message, "run `allot secure begin`")];
+        return vec![check.found(DoctorStatus::Warning, message, "run `allot secure begin`")];
     }
     let expiring = reports
         .iter()
@@ -248,12 +254,12 @@ fn certificates(cluster: &Cluster, reports: &[(String, &HostReport)], now: u64) 
     let mut problems: Vec<_> = expiring.collect();
     for holder in cluster.holders.iter().flatten() {
         let subject = format!("{} {}", holder.kind, holder.name);
-        let check = Check("certificates", &subject);
+        let check = DoctorCheck("certificates", &subject);
         problems.push(if holder.locked_out {
             let fix =
                 format!("restart it with --join and a token from `allot token add {subject}`");
             check.found(
-                Status::Error,
+                DoctorStatus::Error,
                 "is locked out, because its CA was retired",
                 fix,
             )
@@ -261,7 +267,7 @@ fn certificates(cluster: &Cluster, reports: &[(String, &HostReport)], now: u64) 
             let fix =
                 "start the component, or have the user run any command, before `allot ca retire`";
             check.found(
-                Status::Warning,
+                DoctorStatus::Warning,
                 "has not renewed since the CA was rotated",
                 fix,
             )
@@ -270,7 +276,7 @@ fn certificates(cluster: &Cluster, reports: &[(String, &HostReport)], now: u64) 
     if cluster.holders.is_err() && cluster.quorum.locked_out > 0 {
         let message = format!("locked out by a retired CA: {}", cluster.quorum.locked_out);
         problems.push(check.found(
-            Status::Error,
+            DoctorStatus::Error,
             message,
             "have an administrator run `allot doctor`",
         ));
@@ -284,32 +290,32 @@ fn certificates(cluster: &Cluster, reports: &[(String, &HostReport)], now: u64) 
     )
 }
 
-fn reachability(probes: &[Probe]) -> Vec<Finding> {
+fn reachability(probes: &[ComponentProbe]) -> Vec<DoctorFinding> {
     let problems =
         probes.iter().filter_map(
-            |Probe {
+            |ComponentProbe {
                  subject,
                  url,
                  outcome,
              }| {
-                Some(Check("reachability", subject).found(
-            Status::Error,
+                Some(DoctorCheck("reachability", subject).found(
+            DoctorStatus::Error,
             format!("cannot reach {url} from this host: {}", outcome.as_ref().err()?),
             "open that port in the firewall, and check the component's --ip and --advertise",
         ))
             },
         );
     let message = format!("{} components respond to this host", probes.len());
-    Check("reachability", SUBJECT).or_ok(problems.collect(), message)
+    DoctorCheck("reachability", SUBJECT).or_ok(problems.collect(), message)
 }
 
-fn clocks(probes: &[Probe]) -> Vec<Finding> {
+fn clocks(probes: &[ComponentProbe]) -> Vec<DoctorFinding> {
     let problems = probes.iter().filter_map(|probe| {
         let ahead = (*probe.outcome.as_ref().ok()?)?;
         let status = match ahead.unsigned_abs() {
             0..=SKEW_WARNING => return None,
-            SKEW_ERROR.. => Status::Error,
-            _ => Status::Warning,
+            SKEW_ERROR.. => DoctorStatus::Error,
+            _ => DoctorStatus::Warning,
         };
         let direction = if ahead > 0 { "ahead of" } else { "behind" };
         let message = format!(
@@ -317,20 +323,20 @@ fn clocks(probes: &[Probe]) -> Vec<Finding> {
             ahead.unsigned_abs()
         );
         let fix = "enable NTP on both machines: timedatectl set-ntp true";
-        Some(Check("clocks", &probe.subject).found(status, message, fix))
+        Some(DoctorCheck("clocks", &probe.subject).found(status, message, fix))
     });
     let message = format!("within {SKEW_WARNING} s of this host");
-    Check("clocks", SUBJECT).or_ok(problems.collect(), message)
+    DoctorCheck("clocks", SUBJECT).or_ok(problems.collect(), message)
 }
 
 /// Isolation, firewalls, MTUs and disks of the machines that sent a report.
-fn machines(reports: &[(String, &HostReport)]) -> Vec<Finding> {
+fn machines(reports: &[(String, &HostReport)]) -> Vec<DoctorFinding> {
     let (mut isolation, mut firewalls, mut mtus, mut disks) = (vec![], vec![], vec![], vec![]);
     let mut by_mtu = BTreeMap::new();
     for (subject, report) in reports {
         if !report.missing_isolators.is_empty() {
-            isolation.push(Check("cgroups", subject).found(
-                Status::Warning,
+            isolation.push(DoctorCheck("cgroups", subject).found(
+                DoctorStatus::Warning,
                 format!("tasks run without {}", report.missing_isolators.join(", ")),
                 "run the agent as root, with Delegate=yes under systemd",
             ));
@@ -359,17 +365,17 @@ fn machines(reports: &[(String, &HostReport)]) -> Vec<Finding> {
             .iter()
             .map(|(mtu, of)| format!("{mtu} on {of}"))
             .collect();
-        mtus.push(Check("mtu", SUBJECT).found(
-            Status::Warning,
+        mtus.push(DoctorCheck("mtu", SUBJECT).found(
+            DoctorStatus::Warning,
             format!("MTUs differ: {}", each.join(", ")),
             "use one MTU within each subnet: ip link set dev INTERFACE mtu N",
         ));
     }
     [
-        Check("cgroups", SUBJECT).or_ok(isolation, "no agent lacks an isolator"),
-        Check("firewall", SUBJECT).or_ok(firewalls, "no agent reports a blocking chain"),
-        Check("mtu", SUBJECT).or_ok(mtus, "no mismatch"),
-        Check("disk", SUBJECT).or_ok(
+        DoctorCheck("cgroups", SUBJECT).or_ok(isolation, "no agent lacks an isolator"),
+        DoctorCheck("firewall", SUBJECT).or_ok(firewalls, "no agent reports a blocking chain"),
+        DoctorCheck("mtu", SUBJECT).or_ok(mtus, "no mismatch"),
+        DoctorCheck("disk", SUBJECT).or_ok(
             disks,
             format!(
                 "{} masters and agents have enough free space",
@@ -386,7 +392,7 @@ mod tests {
 
     #[test]
     fn a_clock_that_would_invalidate_certificates_is_an_error() {
-        let probes = [3, -60, 4000].map(|ahead| Probe {
+        let probes = [3, -60, 4000].map(|ahead| ComponentProbe {
             subject: format!("agent {ahead}"),
             url: String::new(),
             outcome: Ok(Some(ahead)),
@@ -396,11 +402,11 @@ mod tests {
             .map(|f| (f.status, f.message))
             .collect();
         let behind = (
-            Status::Warning,
+            DoctorStatus::Warning,
             "its clock is 60 s behind this host's".to_owned(),
         );
         let ahead = (
-            Status::Error,
+            DoctorStatus::Error,
             "its clock is 4000 s ahead of this host's".to_owned(),
         );
         assert_eq!(found, [behind, ahead]);
@@ -417,7 +423,10 @@ mod tests {
             ("agent a".to_owned(), &plain),
             ("agent b".to_owned(), &jumbo),
         ]);
-        let problems: Vec<_> = findings.iter().filter(|f| f.status != Status::Ok).collect();
+        let problems: Vec<_> = findings
+            .iter()
+            .filter(|f| f.status != DoctorStatus::Ok)
+            .collect();
         assert_eq!(problems.len(), 1);
         assert_eq!(
             problems[0].message,

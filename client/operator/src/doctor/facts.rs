@@ -10,12 +10,12 @@ use allotment_security::Credentials;
 use futures_util::{StreamExt as _, stream};
 use hyper::Method;
 
-use crate::failure::Failure;
+use crate::failure::CliError;
 use crate::http;
-use crate::master::check::{Verdict, verdict};
-use crate::master::{Answers, statuses};
+use crate::master::check::{MastersHealth, assess_health};
+use crate::master::{MasterStatusResults, statuses};
 use crate::message::without_advice;
-use crate::rpc::Peer;
+use crate::rpc::PeerComponent;
 use crate::{ClusterClient, base_url};
 use crate::{access, network, node};
 
@@ -37,7 +37,7 @@ pub(super) enum FactUnavailable {
 
 /// The machine that the command runs on.
 #[derive(Debug, Default)]
-pub(super) struct Host {
+pub(super) struct HostFacts {
     /// The directory whose disk `report` describes.
     pub(super) directory: PathBuf,
     pub(super) report: HostReport,
@@ -49,9 +49,9 @@ pub(super) struct Host {
 
 /// The cluster, as seen from this machine.
 #[derive(Debug)]
-pub(super) struct Cluster {
-    pub(super) quorum: Verdict,
-    pub(super) masters: Answers,
+pub(super) struct ClusterFacts {
+    pub(super) quorum: MastersHealth,
+    pub(super) masters: MasterStatusResults,
     pub(super) agents: Result<Vec<AgentView>, FactUnavailable>,
     pub(super) frameworks: Result<Vec<FrameworkView>, FactUnavailable>,
     pub(super) network: Result<NetworkView, FactUnavailable>,
@@ -59,12 +59,12 @@ pub(super) struct Cluster {
     pub(super) holders: Result<Vec<HolderView>, FactUnavailable>,
     /// Empty unless the user is an administrator.
     pub(super) tokens: Vec<TokenView>,
-    pub(super) probes: Vec<Probe>,
+    pub(super) probes: Vec<ComponentProbe>,
 }
 
 /// An HTTP request to a component.
 #[derive(Debug)]
-pub(super) struct Probe {
+pub(super) struct ComponentProbe {
     pub(super) subject: String,
     pub(super) url: String,
     /// A lower bound on the component's clock skew in seconds, negative if it is behind. `None` if
@@ -72,15 +72,15 @@ pub(super) struct Probe {
     pub(super) outcome: Result<Option<i64>, FactUnavailable>,
 }
 
-pub(super) fn host(firewall: Option<Vec<String>>) -> Host {
+pub(super) fn host(firewall: Option<Vec<String>>) -> HostFacts {
     let package = Some(PathBuf::from(PACKAGE_DATA)).filter(|directory| directory.exists());
     let wanted = package
-        .or_else(|| crate::host::state_folder("agent").ok())
+        .or_else(|| crate::host::state_directory("agent").ok())
         .unwrap_or_default();
     let existing = wanted.ancestors().find(|directory| directory.exists());
     let directory = existing.unwrap_or_else(|| Path::new("/")).to_owned();
     let credentials = Credentials::of_process().cloned().unwrap_or_default();
-    Host {
+    HostFacts {
         report: allotment_client::host::report(&directory, &credentials),
         directory,
         cgroups: cgroups(),
@@ -111,10 +111,10 @@ fn cgroups() -> Option<(u8, Vec<String>)> {
 
 /// # Errors
 /// Why no master responds.
-pub(super) async fn cluster(ctx: &ClusterClient) -> Result<Cluster, Failure> {
+pub(super) async fn cluster(ctx: &ClusterClient) -> Result<ClusterFacts, CliError> {
     let (first, masters) = statuses(ctx).await?;
-    let mut cluster = Cluster {
-        quorum: verdict(&first, &masters),
+    let mut cluster = ClusterFacts {
+        quorum: assess_health(&first, &masters),
         masters,
         agents: Err(FactUnavailable::NoLeader),
         frameworks: Err(FactUnavailable::NoLeader),
@@ -153,11 +153,11 @@ async fn frameworks(ctx: &ClusterClient) -> anyhow::Result<Vec<FrameworkView>> {
 }
 
 /// The components that should respond. The other checks report those that are known to be down.
-fn targets(cluster: &Cluster) -> Vec<(Peer, String, String)> {
+fn targets(cluster: &ClusterFacts) -> Vec<(PeerComponent, String, String)> {
     let masters = cluster.masters.iter().filter(|(_, status)| status.is_ok());
     let masters = masters.map(|(m, _)| {
         (
-            Peer::Master,
+            PeerComponent::Master,
             format!("master {}", m.address),
             base_url(&m.address),
         )
@@ -167,7 +167,13 @@ fn targets(cluster: &Cluster) -> Vec<(Peer, String, String)> {
         .iter()
         .flatten()
         .filter(|a| a.state == "registered");
-    let agents = agents.map(|a| (Peer::Agent, format!("agent {}", a.hostname), a.url.clone()));
+    let agents = agents.map(|a| {
+        (
+            PeerComponent::Agent,
+            format!("agent {}", a.hostname),
+            a.url.clone(),
+        )
+    });
     let frameworks = cluster
         .frameworks
         .iter()
@@ -175,7 +181,7 @@ fn targets(cluster: &Cluster) -> Vec<(Peer, String, String)> {
         .filter(|f| f.state == "connected");
     let frameworks = frameworks.filter_map(|f| {
         Some((
-            Peer::Services,
+            PeerComponent::Services,
             format!("framework {}", f.name),
             base_url(f.webui_url.as_ref()?),
         ))
@@ -183,7 +189,7 @@ fn targets(cluster: &Cluster) -> Vec<(Peer, String, String)> {
     masters.chain(agents).chain(frameworks).collect()
 }
 
-async fn probe((peer, subject, url): (Peer, String, String)) -> Probe {
+async fn probe((peer, subject, url): (PeerComponent, String, String)) -> ComponentProbe {
     let before = jiff::Timestamp::now().as_second();
     let health = format!("{url}/health");
     let response =
@@ -193,13 +199,14 @@ async fn probe((peer, subject, url): (Peer, String, String)) -> Probe {
         Ok(Ok(response)) => {
             let date = response.headers().get(hyper::header::DATE);
             let date = date.and_then(|date| jiff::fmt::rfc2822::parse(date.to_str().ok()?).ok());
-            let theirs = date.map(|date| date.timestamp().as_second());
-            Ok(theirs.map(|theirs| theirs - theirs.clamp(before, after.max(before))))
+            let remote_time = date.map(|date| date.timestamp().as_second());
+            Ok(remote_time
+                .map(|remote_time| remote_time - remote_time.clamp(before, after.max(before))))
         }
         Ok(Err(error)) => Err(FactUnavailable::Request(cause(&error.to_string(), &url))),
         Err(_) => Err(FactUnavailable::Timeout),
     };
-    Probe {
+    ComponentProbe {
         subject,
         url,
         outcome,

@@ -2,8 +2,8 @@
 
 use allotment_proto::allot::HostReport;
 
-use super::facts::Host;
-use super::{Check, Finding, Status};
+use super::facts::HostFacts;
+use super::{DoctorCheck, DoctorFinding, DoctorStatus};
 use crate::message::split_detail;
 
 const SUBJECT: &str = "this host";
@@ -19,10 +19,10 @@ const DAY: u64 = 24 * 3600;
 const OVERDUE_DAYS: u64 = 30;
 
 /// Checks the local machine at `now`, in seconds since the Unix epoch.
-pub(super) fn check(host: &Host, now: u64) -> Vec<Finding> {
+pub(super) fn check(host: &HostFacts, now: u64) -> Vec<DoctorFinding> {
     let report = &host.report;
     let mut findings = vec![cgroups(host)];
-    let firewall = Check("firewall", SUBJECT);
+    let firewall = DoctorCheck("firewall", SUBJECT);
     match &host.firewall {
         Some(chains) => {
             let problems = chains
@@ -32,7 +32,7 @@ pub(super) fn check(host: &Host, now: u64) -> Vec<Finding> {
             findings.extend(firewall.or_ok(problems, "no chain blocks container traffic"));
         }
         None => findings.push(firewall.found(
-            Status::Skipped,
+            DoctorStatus::Skipped,
             "cannot read the nftables rules",
             "run `allot doctor` as root",
         )),
@@ -41,21 +41,22 @@ pub(super) fn check(host: &Host, now: u64) -> Vec<Finding> {
         let known = report
             .mtu
             .map(|mtu| format!("the default route has MTU {mtu}"));
-        Check("mtu", SUBJECT).ok(known.unwrap_or_else(|| "there is no default route".to_owned()))
+        DoctorCheck("mtu", SUBJECT)
+            .ok(known.unwrap_or_else(|| "there is no default route".to_owned()))
     }));
     findings.push(disk(SUBJECT, report).unwrap_or_else(|| {
         let free = size(report.disk_free_bytes());
-        Check("disk", SUBJECT).ok(format!("{free} free in {}", host.directory.display()))
+        DoctorCheck("disk", SUBJECT).ok(format!("{free} free in {}", host.directory.display()))
     }));
     findings.extend(certificate("your credentials", report, now));
     findings
 }
 
-fn cgroups(host: &Host) -> Finding {
-    let check = Check("cgroups", SUBJECT);
+fn cgroups(host: &HostFacts) -> DoctorFinding {
+    let check = DoctorCheck("cgroups", SUBJECT);
     let Some((version, enabled)) = &host.cgroups else {
         return check.found(
-            Status::Warning,
+            DoctorStatus::Warning,
             "no cgroups are mounted, so an agent here cannot limit tasks",
             "mount -t cgroup2 none /sys/fs/cgroup",
         );
@@ -68,7 +69,7 @@ fn cgroups(host: &Host) -> Finding {
         return check.ok(format!("cgroup v{version} with {}", CONTROLLERS.join(", ")));
     }
     check.found(
-        Status::Warning,
+        DoctorStatus::Warning,
         format!(
             "cgroup v{version} lacks these controllers: {}",
             missing.join(", ")
@@ -77,33 +78,33 @@ fn cgroups(host: &Host) -> Finding {
     )
 }
 
-pub(super) fn dropping_chain(subject: &str, advice: &str) -> Finding {
+pub(super) fn dropping_chain(subject: &str, advice: &str) -> DoctorFinding {
     let (problem, fix) = split_detail(advice).unwrap_or((advice, advice));
     let problem = format!("{problem}, unless a rule accepts it");
-    Check("firewall", subject).found(Status::Warning, problem, fix)
+    DoctorCheck("firewall", subject).found(DoctorStatus::Warning, problem, fix)
 }
 
-pub(super) fn mtu(subject: &str, report: &HostReport) -> Option<Finding> {
+pub(super) fn mtu(subject: &str, report: &HostReport) -> Option<DoctorFinding> {
     let mtu = report.mtu.filter(|mtu| *mtu < BRIDGE_MTU)?;
-    Some(Check("mtu", subject).found(
-        Status::Warning,
+    Some(DoctorCheck("mtu", subject).found(
+        DoctorStatus::Warning,
         format!("the default route has MTU {mtu}, and bridge networks use {BRIDGE_MTU}"),
         format!("allow ICMP \"fragmentation needed\" in firewalls, or use a CNI network with \"mtu\": {mtu}"),
     ))
 }
 
-pub(super) fn disk(subject: &str, report: &HostReport) -> Option<Finding> {
-    let check = Check("disk", subject);
+pub(super) fn disk(subject: &str, report: &HostReport) -> Option<DoctorFinding> {
+    let check = DoctorCheck("disk", subject);
     let fix = "delete files on that disk, or enlarge it";
     if let Some(why) = &report.disk_full {
-        return Some(check.found(Status::Error, why, fix));
+        return Some(check.found(DoctorStatus::Error, why, fix));
     }
     let low = |free: Option<u64>, total: u64| free.filter(|free| *free < total / 100 * LOW_PERCENT);
     let status = |is_full| {
         if is_full {
-            Status::Error
+            DoctorStatus::Error
         } else {
-            Status::Warning
+            DoctorStatus::Warning
         }
     };
     if let Some(free) = low(report.disk_free_bytes, report.disk_total_bytes()) {
@@ -119,17 +120,20 @@ pub(super) fn disk(subject: &str, report: &HostReport) -> Option<Finding> {
     Some(check.found(status(free == 0), message, fix))
 }
 
-pub(super) fn certificate(subject: &str, report: &HostReport, now: u64) -> Option<Finding> {
+pub(super) fn certificate(subject: &str, report: &HostReport, now: u64) -> Option<DoctorFinding> {
     let (status, message) = match report.certificate_expires_at?.checked_sub(now) {
-        None => (Status::Error, "the certificate has expired".to_owned()),
+        None => (
+            DoctorStatus::Error,
+            "the certificate has expired".to_owned(),
+        ),
         Some(left) if left / DAY < OVERDUE_DAYS => (
-            Status::Warning,
+            DoctorStatus::Warning,
             format!("the certificate expires in {} days", left / DAY),
         ),
         Some(_) => return None,
     };
     let fix = "make the directory of its credentials file writable, and check its log and clock";
-    Some(Check("certificates", subject).found(status, message, fix))
+    Some(DoctorCheck("certificates", subject).found(status, message, fix))
 }
 
 fn size(bytes: u64) -> String {
@@ -143,16 +147,16 @@ fn size(bytes: u64) -> String {
 mod tests {
     use super::*;
 
-    fn problems(host: &Host) -> Vec<(&'static str, Status)> {
+    fn problems(host: &HostFacts) -> Vec<(&'static str, DoctorStatus)> {
         let findings = check(host, 100 * DAY);
         assert!(
             findings
                 .iter()
-                .all(|f| f.fix.is_some() == (f.status != Status::Ok))
+                .all(|f| f.fix.is_some() == (f.status != DoctorStatus::Ok))
         );
         let problems = findings
             .iter()
-            .filter(|finding| finding.status != Status::Ok);
+            .filter(|finding| finding.status != DoctorStatus::Ok);
         problems
             .map(|finding| (finding.check, finding.status))
             .collect()
@@ -160,7 +164,7 @@ mod tests {
 
     #[test]
     fn each_problem_of_a_host_is_found_with_a_fix() {
-        let mut host = Host {
+        let mut host = HostFacts {
             cgroups: Some((2, CONTROLLERS.map(str::to_owned).into())),
             firewall: Some(Vec::new()),
             report: HostReport {
@@ -170,7 +174,7 @@ mod tests {
                 certificate_expires_at: Some(146 * DAY),
                 ..HostReport::default()
             },
-            ..Host::default()
+            ..HostFacts::default()
         };
         assert_eq!(problems(&host), []);
         host.cgroups = Some((2, vec!["cpu".to_owned()]));
@@ -179,11 +183,11 @@ mod tests {
         host.report.disk_free_bytes = Some(1 << 20);
         host.report.certificate_expires_at = Some(110 * DAY);
         let expected = [
-            ("cgroups", Status::Warning),
-            ("firewall", Status::Skipped),
-            ("mtu", Status::Warning),
-            ("disk", Status::Error),
-            ("certificates", Status::Warning),
+            ("cgroups", DoctorStatus::Warning),
+            ("firewall", DoctorStatus::Skipped),
+            ("mtu", DoctorStatus::Warning),
+            ("disk", DoctorStatus::Error),
+            ("certificates", DoctorStatus::Warning),
         ];
         assert_eq!(problems(&host), expected);
     }

@@ -12,7 +12,7 @@ use crate::ClusterClient;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Status {
+pub enum DoctorStatus {
     Ok,
     Skipped,
     Warning,
@@ -21,10 +21,10 @@ pub enum Status {
 
 /// The result of one check of one subject.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Finding {
+pub struct DoctorFinding {
     pub check: &'static str,
     pub subject: String,
-    pub status: Status,
+    pub status: DoctorStatus,
     pub message: String,
     /// Set unless the status is `Ok`.
     pub fix: Option<String>,
@@ -32,21 +32,26 @@ pub struct Finding {
 
 /// A check of one subject, before its result.
 #[derive(Debug, Clone, Copy)]
-struct Check<'a>(&'static str, &'a str);
+struct DoctorCheck<'a>(&'static str, &'a str);
 
-impl Check<'_> {
-    fn ok(self, message: impl Into<String>) -> Finding {
-        Finding {
+impl DoctorCheck<'_> {
+    fn ok(self, message: impl Into<String>) -> DoctorFinding {
+        DoctorFinding {
             check: self.0,
             subject: self.1.to_owned(),
-            status: Status::Ok,
+            status: DoctorStatus::Ok,
             message: message.into(),
             fix: None,
         }
     }
 
-    fn found(self, status: Status, message: impl Into<String>, fix: impl Into<String>) -> Finding {
-        Finding {
+    fn found(
+        self,
+        status: DoctorStatus,
+        message: impl Into<String>,
+        fix: impl Into<String>,
+    ) -> DoctorFinding {
+        DoctorFinding {
             status,
             fix: Some(fix.into()),
             ..self.ok(message)
@@ -54,7 +59,11 @@ impl Check<'_> {
     }
 
     /// The problems, or one finding that says that there are none.
-    fn or_ok(self, mut problems: Vec<Finding>, message: impl Into<String>) -> Vec<Finding> {
+    fn or_ok(
+        self,
+        mut problems: Vec<DoctorFinding>,
+        message: impl Into<String>,
+    ) -> Vec<DoctorFinding> {
         if problems.is_empty() {
             problems.push(self.ok(message));
         }
@@ -63,7 +72,10 @@ impl Check<'_> {
 }
 
 /// Checks this host and the cluster. `firewall` reads the problems of this host's firewall.
-pub async fn diagnose(ctx: &ClusterClient, firewall: fn() -> Option<Vec<String>>) -> Vec<Finding> {
+pub async fn diagnose(
+    ctx: &ClusterClient,
+    firewall: fn() -> Option<Vec<String>>,
+) -> Vec<DoctorFinding> {
     // The cluster comes first, because contacting it renews the user's certificate.
     let cluster = facts::cluster(ctx).await;
     let now = jiff::Timestamp::now().as_second().unsigned_abs();

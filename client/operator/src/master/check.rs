@@ -7,17 +7,17 @@ use crate::message::without_advice;
 
 /// The lines to print, and whether the masters are healthy.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Verdict {
+pub struct MastersHealth {
     pub lines: Vec<String>,
     pub healthy: bool,
     pub has_quorum: bool,
     /// Every master responds and follows the leader.
-    pub is_whole: bool,
+    pub all_follow_leader: bool,
     /// How many agents and frameworks have a certificate of a retired CA.
     pub locked_out: u32,
 }
 
-fn many(n: usize, what: &str) -> String {
+fn pluralize(n: usize, what: &str) -> String {
     if n == 1 {
         format!("1 {what}")
     } else {
@@ -31,7 +31,11 @@ fn leader_of(status: &MasterStatus) -> Option<&MasterView> {
 }
 
 /// Describes the master that responded at a member's address, unless it is that member.
-fn stranger(first: &MasterStatus, master: &MasterView, status: &MasterStatus) -> Option<String> {
+fn unexpected_responder(
+    first: &MasterStatus,
+    master: &MasterView,
+    status: &MasterStatus,
+) -> Option<String> {
     if status.cluster_id != first.cluster_id {
         return Some(format!(
             "a master of cluster {} responds at this address: it lost its data directory and \
@@ -50,13 +54,15 @@ fn stranger(first: &MasterStatus, master: &MasterView, status: &MasterStatus) ->
 
 /// Assesses the masters from the status of the first one that answered, and the answers of each of
 /// its members.
-pub fn verdict(
+pub fn assess_health(
     first: &MasterStatus,
     answers: &[(MasterView, Result<MasterStatus, MasterStatusError>)],
-) -> Verdict {
+) -> MastersHealth {
     let members = answers.iter().filter_map(|(master, answer)| {
         let status = answer.as_ref().ok()?;
-        stranger(first, master, status).is_none().then_some(status)
+        unexpected_responder(first, master, status)
+            .is_none()
+            .then_some(status)
     });
     let latest = members.max_by_key(|status| status.term).unwrap_or(first);
     let leader = leader_of(latest);
@@ -66,21 +72,24 @@ pub fn verdict(
     let voters: Vec<_> = answers.iter().filter(|(m, _)| m.role == "voter").collect();
     let learners = answers.len() - voters.len();
     // A master that answers but follows no leader, or another one, does not count towards quorum.
-    let is_well = |(master, answer): &(MasterView, Result<MasterStatus, MasterStatusError>)| {
+    let is_healthy = |(master, answer): &(MasterView, Result<MasterStatus, MasterStatusError>)| {
         answer.as_ref().is_ok_and(|status| {
             leader.is_some()
                 && leader_of(status).map(|l| l.id) == leader.map(|l| l.id)
-                && stranger(first, master, status).is_none()
+                && unexpected_responder(first, master, status).is_none()
         })
     };
-    let well = voters.iter().filter(|answered| is_well(answered)).count();
+    let n_healthy = voters
+        .iter()
+        .filter(|answered| is_healthy(answered))
+        .count();
     let needed = voters.len() / 2 + 1;
 
     let mut lines = vec![format!(
         "cluster {}: {} and {}, {}",
         first.cluster_id,
-        many(voters.len(), "voter"),
-        many(learners, "learner"),
+        pluralize(voters.len(), "voter"),
+        pluralize(learners, "learner"),
         match leader {
             Some(leader) => format!("{} is the leader in term {}", leader.address, latest.term),
             None => "no leader".to_owned(),
@@ -88,7 +97,7 @@ pub fn verdict(
     )];
     for (master, answer) in answers {
         let how = match answer {
-            Ok(status) => stranger(first, master, status)
+            Ok(status) => unexpected_responder(first, master, status)
                 .unwrap_or_else(|| format!("{}, entry {}", status.role, status.committed)),
             // Omit the advice on starting a master, which is meant for commands that cannot find
             // one.
@@ -100,17 +109,17 @@ pub fn verdict(
         };
         lines.push(format!("  {} ({}): {how}", master.address, master.role));
     }
-    let all_well = answers.iter().all(is_well);
+    let all_healthy = answers.iter().all(is_healthy);
     let leading = answers
         .iter()
         .find(|(master, _)| leader.is_some_and(|l| l.id == master.id));
     let leading = leading.and_then(|(_, answer)| answer.as_ref().ok());
     let locked_out = leading.unwrap_or(latest).locked_out();
-    let standing = if leader.is_none() || well < needed {
+    let summary = if leader.is_none() || n_healthy < needed {
         format!(
-            "The cluster has lost quorum: it needs {needed} of {} and has {well}. Restart the \
+            "The cluster has lost quorum: it needs {needed} of {} and has {n_healthy}. Restart the \
              missing masters or repair the network between them.",
-            many(voters.len(), "voter")
+            pluralize(voters.len(), "voter")
         )
     } else if locked_out > 0 {
         format!(
@@ -126,24 +135,24 @@ pub fn verdict(
          failure."
             .to_owned()
     } else {
-        let spare = well - needed;
-        let begin = if all_well { "Healthy" } else { "Degraded" };
-        let advice = match (all_well, voters.len() % 2) {
+        let spare = n_healthy - needed;
+        let begin = if all_healthy { "Healthy" } else { "Degraded" };
+        let advice = match (all_healthy, voters.len() % 2) {
             (false, _) => " Restart or remove the masters that do not respond.",
             (true, 0) => " One more voter would tolerate one more failure.",
             (true, _) => "",
         };
         format!(
             "{begin}: {} can fail without losing quorum.{advice}",
-            many(spare, "more master")
+            pluralize(spare, "more master")
         )
     };
-    lines.push(standing);
-    Verdict {
+    lines.push(summary);
+    MastersHealth {
         lines,
-        healthy: all_well && well >= needed && locked_out == 0,
-        has_quorum: leader.is_some() && well >= needed,
-        is_whole: all_well,
+        healthy: all_healthy && n_healthy >= needed && locked_out == 0,
+        has_quorum: leader.is_some() && n_healthy >= needed,
+        all_follow_leader: all_healthy,
         locked_out,
     }
 }
@@ -152,9 +161,9 @@ pub fn verdict(
 mod tests {
     use super::*;
 
-    type Answers = Vec<(MasterView, Result<MasterStatus, MasterStatusError>)>;
+    type TestMasterAnswers = Vec<(MasterView, Result<MasterStatus, MasterStatusError>)>;
 
-    fn cluster(n: u64, up: u64, leader: Option<&str>) -> (MasterStatus, Answers) {
+    fn cluster(n: u64, up: u64, leader: Option<&str>) -> (MasterStatus, TestMasterAnswers) {
         let view = |id: u64| MasterView {
             id,
             address: format!("m{id}:1"),
@@ -184,23 +193,23 @@ mod tests {
 
     fn last(n: u64, up: u64, leader: Option<&str>) -> (String, bool) {
         let (first, answers) = cluster(n, up, leader);
-        let mut verdict = verdict(&first, &answers);
+        let mut verdict = assess_health(&first, &answers);
         (verdict.lines.pop().unwrap(), verdict.healthy)
     }
 
     #[test]
-    fn whoever_answers_in_a_members_place_is_named_and_does_not_count() {
+    fn another_master_at_a_members_address_is_reported_and_not_counted() {
         let (first, mut answers) = cluster(3, 3, Some("m2:1"));
-        let whole = verdict(&first, &answers);
+        let whole = assess_health(&first, &answers);
         assert!(whole.healthy, "{whole:?}");
         // Each master knows the others under its own names for them.
         if let Ok(status) = &mut answers[2].1 {
             status.masters[1].address = "localhost:1".to_owned();
         }
-        assert_eq!(verdict(&first, &answers), whole);
+        assert_eq!(assess_health(&first, &answers), whole);
         // One master is listed twice.
         answers[2].1 = answers[1].1.clone();
-        let twice = verdict(&first, &answers);
+        let twice = assess_health(&first, &answers);
         assert!(!twice.healthy && twice.lines[3].contains("m2:1 responds at this address"));
         // The first master lost its data directory.
         let (mut lost, leaderless) = (first.clone(), cluster(3, 0, Some("m2:1")).1);
@@ -211,13 +220,13 @@ mod tests {
             ..first.clone()
         });
         answers[0].1 = Ok(lost);
-        let lost = verdict(&first, &answers);
+        let lost = assess_health(&first, &answers);
         assert!(lost.lines[1].contains("cluster other responds at this address"));
         assert!(!lost.healthy);
     }
 
     #[test]
-    fn it_counts_what_may_still_fail() {
+    fn the_number_of_tolerable_failures_is_reported() {
         let (text, healthy) = last(3, 3, Some("m1:1"));
         assert!(healthy && text.contains("1 more master can fail"), "{text}");
         let (text, healthy) = last(3, 2, Some("m1:1"));

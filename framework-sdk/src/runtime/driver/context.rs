@@ -9,13 +9,13 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use crate::clock::wall_clock;
-use crate::runtime::handle::Reply;
+use crate::runtime::handle::RuntimeReplySender;
 use crate::runtime::traces::Traces;
 use crate::runtime::{Failure, Framework, Handle, Input, InputOf, RequestId, Service};
 use crate::{Call, Extras, Scheduler, Timestamp};
 
 type ResponseOf<S> = <<S as Service>::Framework as Framework>::Response;
-type NoticeOf<S> = <<S as Service>::Framework as Framework>::Notice;
+type ServiceNotice<S> = <<S as Service>::Framework as Framework>::Notice;
 
 /// The runtime's services for [`Service::perform`]. None of them waits.
 pub struct Context<S: Service> {
@@ -30,7 +30,7 @@ pub struct Context<S: Service> {
     handle: Handle<S::Framework>,
     tasks: JoinSet<()>,
     last_request: RequestId,
-    replies: BTreeMap<RequestId, (Timestamp, Reply<ResponseOf<S>>)>,
+    replies: BTreeMap<RequestId, (Timestamp, RuntimeReplySender<ResponseOf<S>>)>,
     streams: BTreeMap<RequestId, mpsc::Sender<Bytes>>,
 }
 
@@ -96,12 +96,12 @@ impl<S: Service> Context<S> {
     }
 
     /// Gives the core a notice in the next turn.
-    pub fn notify(&mut self, notice: NoticeOf<S>) {
+    pub fn notify(&mut self, notice: ServiceNotice<S>) {
         self.inputs.push(Input::Notice(notice));
     }
 
     /// Runs `work` in the background and gives the core its result, unless the term ends first.
-    pub fn spawn(&mut self, work: impl Future<Output = Option<NoticeOf<S>>> + Send + 'static) {
+    pub fn spawn(&mut self, work: impl Future<Output = Option<ServiceNotice<S>>> + Send + 'static) {
         while self.tasks.try_join_next().is_some() {}
         let handle = self.handle.clone();
         self.tasks.spawn(async move {
@@ -124,7 +124,7 @@ impl<S: Service> Context<S> {
     pub(super) fn expect_response(
         &mut self,
         now: Timestamp,
-        reply: Reply<ResponseOf<S>>,
+        reply: RuntimeReplySender<ResponseOf<S>>,
         stream: Option<mpsc::Sender<Bytes>>,
     ) -> RequestId {
         self.last_request += 1;

@@ -1,20 +1,20 @@
 //! Ends a term whose core is permanently ahead of its storage, and reports the outcome to each
 //! client.
 
-use super::pending::{Deferred, Mark, Origin};
-use super::{Driver, End};
-use crate::runtime::handle::Message;
+use super::pending::{BatchMark, BatchOrigin, Deferred};
+use super::{LeaderTermEnd, RuntimeDriver};
+use crate::runtime::handle::RuntimeMessage;
 use crate::runtime::{Failure, Service, Status};
 use crate::store::limits::LimitError;
 
-impl<S: Service> Driver<S> {
+impl<S: Service> RuntimeDriver<S> {
     /// The storage holds everything before `mark`, and nothing from there on.
     pub(super) async fn on_rejected(
         &mut self,
         error: LimitError,
-        mark: Mark,
+        mark: BatchMark,
         mut deferred: Vec<Deferred<S::Framework>>,
-    ) -> End {
+    ) -> LeaderTermEnd {
         // First, so that a client's next request waits for the next term.
         let status = Status::Waiting("this process is loading its state again".to_owned());
         self.process.set_status(status);
@@ -30,25 +30,25 @@ impl<S: Service> Driver<S> {
             S::NAME
         ));
         let mut own = Some(Failure::from(error.clone()));
-        if let Origin::Request(id) = mark.origin {
+        if let BatchOrigin::Request(id) = mark.origin {
             self.context.fail(id..=id, &Failure::from(error.clone()));
         }
         self.context.fail(mark.after_request + 1.., &retry);
         let later = std::mem::take(&mut self.pending).deferred;
         for next in dropped.into_iter().chain(later) {
             if let Deferred::Release(release) = next {
-                let own = own.take_if(|_| mark.origin == Origin::Update);
+                let own = own.take_if(|_| mark.origin == BatchOrigin::Update);
                 release(Err(own.unwrap_or_else(|| retry.clone())));
             }
         }
         while let Ok(message) = self.messages.try_recv() {
-            if let Message::Request { reply, .. } = message {
+            if let RuntimeMessage::Request { reply, .. } = message {
                 let _gone = reply.send(Err(retry.clone()));
             }
         }
         match mark.origin {
-            Origin::Request(_) | Origin::Update => End::RequestRejected(error),
-            Origin::Background => End::Unwritable(error.to_string()),
+            BatchOrigin::Request(_) | BatchOrigin::Update => LeaderTermEnd::RequestRejected(error),
+            BatchOrigin::Background => LeaderTermEnd::Unwritable(error.to_string()),
         }
     }
 }

@@ -9,7 +9,7 @@ use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
-use super::spans::{Trace, attribute};
+use super::spans::{SubmissionTrace, attribute};
 
 /// The defaults of OpenTelemetry's own exporters.
 const QUEUE_MAX: usize = 2048;
@@ -68,7 +68,7 @@ fn head(endpoint: &str) -> Result<Request<()>, TraceExportError> {
 pub(super) fn start(
     service: &str,
     kind: &'static str,
-) -> Result<Option<mpsc::Sender<Trace>>, TraceExportError> {
+) -> Result<Option<mpsc::Sender<SubmissionTrace>>, TraceExportError> {
     let below = |base: String| format!("{}/v1/traces", base.trim_end_matches('/'));
     let endpoint = variable("EXPORTER_OTLP_TRACES_ENDPOINT");
     let endpoint = endpoint.or_else(|| variable("EXPORTER_OTLP_ENDPOINT").map(below));
@@ -86,7 +86,7 @@ pub(super) fn start(
         .iter()
         .map(|(key, value)| attribute(key, value))
         .collect();
-    let (finished, mut queue) = mpsc::channel::<Trace>(QUEUE_MAX);
+    let (finished, mut queue) = mpsc::channel::<SubmissionTrace>(QUEUE_MAX);
     tokio::spawn(async move {
         let (mut batch, mut failed) = (Vec::new(), false);
         while queue.recv_many(&mut batch, BATCH_MAX).await > 0 {

@@ -14,7 +14,7 @@ use crate::{Call, Operation, Task, Update};
 use allotment_types::{TaskId, Timestamp};
 use tokio::sync::mpsc;
 
-use spans::Trace;
+use spans::SubmissionTrace;
 
 /// The maximum number of submissions tracked at a time. Beyond it the older half is dropped.
 const OPEN_MAX: usize = 10_000;
@@ -23,13 +23,13 @@ const OPEN_MAX: usize = 10_000;
 #[derive(Debug)]
 pub struct Traces {
     /// The export queue. When it is full, traces are dropped, so no loop waits for a collector.
-    finished: Option<mpsc::Sender<Trace>>,
+    finished: Option<mpsc::Sender<SubmissionTrace>>,
     /// Keyed by the submission's subject.
-    waiting: BTreeMap<String, Trace>,
-    starting: BTreeMap<TaskId, Trace>,
+    waiting: BTreeMap<String, SubmissionTrace>,
+    starting: BTreeMap<TaskId, SubmissionTrace>,
 }
 
-fn keep<K: Ord>(open: &mut BTreeMap<K, Trace>, key: K, trace: Trace) {
+fn insert_bounded<K: Ord>(open: &mut BTreeMap<K, SubmissionTrace>, key: K, trace: SubmissionTrace) {
     if open.len() >= OPEN_MAX {
         let mut times: Vec<Timestamp> = open.values().map(|trace| trace.received).collect();
         let middle = *times.select_nth_unstable(OPEN_MAX / 2).1;
@@ -68,13 +68,13 @@ impl Traces {
     /// Records that `subject` arrived at `received`, and became durable at `stored`.
     pub fn on_submitted(&mut self, subject: String, received: Timestamp, stored: Timestamp) {
         if self.are_wanted() {
-            let trace = Trace {
+            let trace = SubmissionTrace {
                 subject: subject.clone(),
                 received,
                 stored,
-                ..Trace::default()
+                ..SubmissionTrace::default()
             };
-            keep(&mut self.waiting, subject, trace);
+            insert_bounded(&mut self.waiting, subject, trace);
         }
     }
 
@@ -103,7 +103,7 @@ impl Traces {
             if let Some(mut trace) = subject(task).and_then(|of| self.waiting.remove(&of)) {
                 (trace.launched, trace.agent, trace.task) =
                     (now, agent.to_string(), task.id.to_string());
-                keep(&mut self.starting, task.id.clone(), trace);
+                insert_bounded(&mut self.starting, task.id.clone(), trace);
             }
         }
     }

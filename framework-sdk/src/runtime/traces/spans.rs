@@ -8,7 +8,7 @@ const STATUS_ERROR: u8 = 2;
 
 /// The timeline of one submission, up to its first task.
 #[derive(Debug, Default)]
-pub(super) struct Trace {
+pub(super) struct SubmissionTrace {
     pub(super) subject: String,
     pub(super) received: Timestamp,
     pub(super) stored: Timestamp,
@@ -24,7 +24,7 @@ pub(super) fn attribute(key: &str, value: &str) -> Value {
     json!({ "key": key, "value": { "stringValue": value } })
 }
 
-impl Trace {
+impl SubmissionTrace {
     /// The root span and its three children. `id` is random.
     pub(super) fn spans(&self, kind: &str, id: u128) -> [Value; 4] {
         let span_id = |number: u8| format!("{:015x}{number}", id >> 68);

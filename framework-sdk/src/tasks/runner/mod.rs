@@ -160,7 +160,7 @@ impl TaskRunner {
             return Err(start_error(anyhow::Error::msg(reason)));
         }
         if serves == Ok(true) && matches!(*state.borrow(), RunnerState::Starting) {
-            crate::warning::tell(&format!("another process runs {name}; this one stands by"));
+            crate::warning::emit(&format!("another process runs {name}; this one stands by"));
         }
         let (finished, on_finished) = oneshot::channel();
         let runner = Self {

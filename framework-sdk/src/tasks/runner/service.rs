@@ -49,8 +49,9 @@ impl Service for RunnerService {
     const NAME: &'static str = "tasks";
 
     fn routes(routes: Routes<Self>) -> Routes<Self> {
-        type Owner = State<Arc<Process<RunnerService>>>;
-        let download = async |State(process): Owner, Path(path): Path<(String, String)>| {
+        type RunnerProcessState = State<Arc<Process<RunnerService>>>;
+        let download = async |State(process): RunnerProcessState,
+                              Path(path): Path<(String, String)>| {
             let content = process.service.files.get(&path.0, &path.1).await;
             content.ok_or(StatusCode::NOT_FOUND)
         };
@@ -118,7 +119,7 @@ pub(super) async fn reachable_address(masters: &[String]) -> IpAddr {
         let agents = cluster.agents().await.unwrap_or_default();
         let ids = agents.iter().filter_map(|agent| agent.id.parse().ok());
         for id in ids.take(AGENTS_TRIED).collect::<Vec<_>>() {
-            if let Ok(Some(place)) = cluster.place(&id).await {
+            if let Ok(Some(place)) = cluster.locate_agent(&id).await {
                 urls.push(place.url);
             }
         }

@@ -15,20 +15,20 @@ use allotment_framework_sdk::session::{Session, SuspectAgents};
 use allotment_framework_sdk::{Call, Config, Event, Extras, FrameworkId, Role, Timestamp};
 
 use self::turns::Uncommitted;
-use crate::edge::{Context, Edge, Responses};
-use crate::master::Master;
-use crate::network::{Connection, Network, Packet, Peer, paced};
-use crate::{LaunchedTask, Storage};
+use crate::edge::{Responses, TestEdge, TestEdgeContext};
+use crate::master::VirtualMaster;
+use crate::network::{VirtualConnection, VirtualNetwork, VirtualPacket, VirtualPeer, paced};
+use crate::{LaunchedTask, TestStorage};
 
 /// How often a replicated storage is tried while no master answers.
 const STORE_RETRY: Duration = Duration::from_millis(200);
 
-type NoticeOf<E> = <<E as Edge>::Framework as Framework>::Notice;
+type EdgeNotice<E> = <<E as TestEdge>::Framework as Framework>::Notice;
 
 /// When a framework crashes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum CrashPoint {
+pub enum FrameworkCrashPoint {
     /// At once. Steps that are not committed yet are lost.
     Now,
     /// In its next commit, with only some of the atomic groups written, or none.
@@ -38,9 +38,9 @@ pub enum CrashPoint {
 }
 
 /// The rest of the cluster, as a process sees it.
-pub(crate) struct World<'a> {
-    pub(crate) network: &'a mut Network,
-    pub(crate) master: &'a mut Master,
+pub(crate) struct ProcessEnvironment<'a> {
+    pub(crate) network: &'a mut VirtualNetwork,
+    pub(crate) master: &'a mut VirtualMaster,
     pub(crate) tasks: &'a [LaunchedTask],
 }
 
@@ -48,19 +48,29 @@ pub(crate) struct World<'a> {
 pub(crate) trait AnyProcess: Any {
     fn name(&self) -> &str;
     fn next_deadline(&self) -> Option<Timestamp>;
-    fn on_tick(&mut self, world: &mut World<'_>);
-    fn on_packet(&mut self, connection: Connection, packet: Packet, world: &mut World<'_>);
-    fn crash(&mut self, point: CrashPoint, downtime: Duration, world: &mut World<'_>);
+    fn on_tick(&mut self, world: &mut ProcessEnvironment<'_>);
+    fn on_packet(
+        &mut self,
+        connection: VirtualConnection,
+        packet: VirtualPacket,
+        world: &mut ProcessEnvironment<'_>,
+    );
+    fn crash(
+        &mut self,
+        point: FrameworkCrashPoint,
+        downtime: Duration,
+        world: &mut ProcessEnvironment<'_>,
+    );
     /// Cancels a planned crash, and ends the downtime of an earlier one.
     fn recover(&mut self, now: Timestamp);
 }
 
 /// Everything that a crash destroys.
-pub(crate) struct Running<F: Framework> {
+pub(crate) struct ProcessMemory<F: Framework> {
     pub(crate) core: F,
     pub(crate) session: Session,
     /// With the session's number for it.
-    connection: Option<(Connection, u64)>,
+    connection: Option<(VirtualConnection, u64)>,
     is_subscribed: bool,
     pub(crate) is_serving: bool,
     suspects: SuspectAgents,
@@ -74,14 +84,14 @@ pub(crate) struct Running<F: Framework> {
     commit: Option<(Timestamp, usize)>,
 }
 
-pub(crate) struct Process<E: Edge> {
-    peer: Peer,
+pub(crate) struct VirtualProcess<E: TestEdge> {
+    peer: VirtualPeer,
     config: Config,
     pub(crate) edge: E,
-    pub(crate) storage: Box<dyn Storage<E::Framework>>,
-    pub(crate) running: Option<Running<E::Framework>>,
+    pub(crate) storage: Box<dyn TestStorage<E::Framework>>,
+    pub(crate) running: Option<ProcessMemory<E::Framework>>,
     pub(crate) starts_at: Option<Timestamp>,
-    planned_crash: Option<(CrashPoint, Duration)>,
+    planned_crash: Option<(FrameworkCrashPoint, Duration)>,
     /// The reason why the process exited by itself.
     pub(crate) exit_reason: Option<String>,
     /// The latest id, also while the process is down.
@@ -93,15 +103,15 @@ pub(crate) struct Process<E: Edge> {
     pub(crate) events: Vec<Event>,
 }
 
-impl<E: Edge> Process<E> {
+impl<E: TestEdge> VirtualProcess<E> {
     pub(crate) fn new(
         index: usize,
         config: Config,
         edge: E,
-        storage: Box<dyn Storage<E::Framework>>,
+        storage: Box<dyn TestStorage<E::Framework>>,
     ) -> Self {
         Self {
-            peer: Peer::Framework(index),
+            peer: VirtualPeer::Framework(index),
             config,
             edge,
             storage,
@@ -121,7 +131,7 @@ impl<E: Edge> Process<E> {
     pub(crate) fn send(
         &mut self,
         request: <E::Framework as Framework>::Request,
-        world: &mut World<'_>,
+        world: &mut ProcessEnvironment<'_>,
     ) -> RequestId {
         self.last_request += 1;
         let id = self.last_request;
@@ -138,8 +148,8 @@ impl<E: Edge> Process<E> {
     /// Runs code of the edge, and then performs its calls and notices.
     pub(crate) fn with_edge<T>(
         &mut self,
-        world: &mut World<'_>,
-        run: impl FnOnce(&mut E, &mut Context<'_, E::Framework>) -> T,
+        world: &mut ProcessEnvironment<'_>,
+        run: impl FnOnce(&mut E, &mut TestEdgeContext<'_, E::Framework>) -> T,
     ) -> T {
         let (result, output) = self.run_edge(world, run);
         self.apply(output, world);
@@ -148,11 +158,11 @@ impl<E: Edge> Process<E> {
 
     fn run_edge<T>(
         &mut self,
-        world: &mut World<'_>,
-        run: impl FnOnce(&mut E, &mut Context<'_, E::Framework>) -> T,
-    ) -> (T, EdgeOutput<NoticeOf<E>>) {
-        let mut context = Context {
-            world: World {
+        world: &mut ProcessEnvironment<'_>,
+        run: impl FnOnce(&mut E, &mut TestEdgeContext<'_, E::Framework>) -> T,
+    ) -> (T, EdgeOutput<EdgeNotice<E>>) {
+        let mut context = TestEdgeContext {
+            world: ProcessEnvironment {
                 network: world.network,
                 master: world.master,
                 tasks: world.tasks,
@@ -162,11 +172,11 @@ impl<E: Edge> Process<E> {
             notices: Vec::new(),
         };
         let result = run(&mut self.edge, &mut context);
-        let Context { calls, notices, .. } = context;
+        let TestEdgeContext { calls, notices, .. } = context;
         (result, EdgeOutput { calls, notices })
     }
 
-    fn apply(&mut self, output: EdgeOutput<NoticeOf<E>>, world: &mut World<'_>) {
+    fn apply(&mut self, output: EdgeOutput<EdgeNotice<E>>, world: &mut ProcessEnvironment<'_>) {
         let Some(running) = &mut self.running else {
             return;
         };
@@ -179,12 +189,12 @@ impl<E: Edge> Process<E> {
         }
     }
 
-    fn reaches_storage(&self, world: &World<'_>) -> bool {
+    fn reaches_storage(&self, world: &ProcessEnvironment<'_>) -> bool {
         !self.storage.is_replicated()
             || (world.master.is_up() && !world.network.is_partitioned(self.peer))
     }
 
-    fn start(&mut self, world: &mut World<'_>) {
+    fn start(&mut self, world: &mut ProcessEnvironment<'_>) {
         let now = world.network.now;
         if !self.reaches_storage(world) {
             self.starts_at = Some(now + STORE_RETRY);
@@ -198,7 +208,7 @@ impl<E: Edge> Process<E> {
         };
         let core = E::Framework::load(settings, start, self.storage.load())
             .unwrap_or_else(|error| panic!("{} cannot load its state: {error:#}", self.name()));
-        self.running = Some(Running {
+        self.running = Some(ProcessMemory {
             session: self.new_session(core.id().cloned(), world),
             core,
             connection: None,
@@ -218,7 +228,7 @@ impl<E: Edge> Process<E> {
     }
 
     /// Drops the core, and fails the requests that wait. Without a downtime it stays down.
-    fn stop(&mut self, downtime: Option<Duration>, world: &mut World<'_>) {
+    fn stop(&mut self, downtime: Option<Duration>, world: &mut ProcessEnvironment<'_>) {
         self.disconnect(world);
         self.running = None;
         self.starts_at = downtime.map(|downtime| world.network.now + downtime);
@@ -235,7 +245,7 @@ struct EdgeOutput<Notice> {
     notices: Vec<(Duration, Notice)>,
 }
 
-impl<E: Edge> AnyProcess for Process<E> {
+impl<E: TestEdge> AnyProcess for VirtualProcess<E> {
     fn name(&self) -> &str {
         &self.config.name
     }
@@ -254,7 +264,7 @@ impl<E: Edge> AnyProcess for Process<E> {
         deadlines.into_iter().flatten().min()
     }
 
-    fn on_tick(&mut self, world: &mut World<'_>) {
+    fn on_tick(&mut self, world: &mut ProcessEnvironment<'_>) {
         if self.running.is_none() {
             return self.start(world);
         }
@@ -263,12 +273,22 @@ impl<E: Edge> AnyProcess for Process<E> {
         self.turn(world);
     }
 
-    fn on_packet(&mut self, connection: Connection, packet: Packet, world: &mut World<'_>) {
+    fn on_packet(
+        &mut self,
+        connection: VirtualConnection,
+        packet: VirtualPacket,
+        world: &mut ProcessEnvironment<'_>,
+    ) {
         self.receive(connection, packet, world);
     }
 
-    fn crash(&mut self, point: CrashPoint, downtime: Duration, world: &mut World<'_>) {
-        if point != CrashPoint::Now {
+    fn crash(
+        &mut self,
+        point: FrameworkCrashPoint,
+        downtime: Duration,
+        world: &mut ProcessEnvironment<'_>,
+    ) {
+        if point != FrameworkCrashPoint::Now {
             self.planned_crash = Some((point, downtime));
         } else if self.exit_reason.is_none() {
             self.stop(Some(downtime), world);

@@ -4,16 +4,20 @@ use std::sync::Arc;
 
 use allotment_framework_sdk::runtime::Input;
 use allotment_framework_sdk::session::{self, Effect, Session, Step};
-use allotment_framework_sdk::{Call, Config, Ending, Event, Extras, FrameworkId};
-use allotment_master::core::Input as MasterInput;
+use allotment_framework_sdk::{Call, Config, Event, Extras, FrameworkId, SubscriptionEnd};
+use allotment_master::core::MasterInput;
 use allotment_proto::scheduler;
 
-use super::{AnyProcess as _, Process, World};
-use crate::Edge;
-use crate::network::{Connection, Packet};
+use super::{AnyProcess as _, ProcessEnvironment, VirtualProcess};
+use crate::TestEdge;
+use crate::network::{VirtualConnection, VirtualPacket};
 
-impl<E: Edge> Process<E> {
-    pub(super) fn new_session(&self, id: Option<FrameworkId>, world: &mut World<'_>) -> Session {
+impl<E: TestEdge> VirtualProcess<E> {
+    pub(super) fn new_session(
+        &self,
+        id: Option<FrameworkId>,
+        world: &mut ProcessEnvironment<'_>,
+    ) -> Session {
         let config = Config {
             framework_id: id,
             ..self.config.clone()
@@ -23,32 +27,39 @@ impl<E: Edge> Process<E> {
             .with_labels(E::LABELS)
     }
 
-    pub(super) fn tick_session(&mut self, world: &mut World<'_>) {
+    pub(super) fn tick_session(&mut self, world: &mut ProcessEnvironment<'_>) {
         let deadline = (self.running.as_ref()).and_then(|it| it.session.next_deadline());
         if deadline.is_some_and(|at| at <= world.network.now) {
             self.step_session(session::Input::Tick, world);
         }
     }
 
-    pub(super) fn receive(&mut self, from: Connection, packet: Packet, world: &mut World<'_>) {
+    pub(super) fn receive(
+        &mut self,
+        from: VirtualConnection,
+        packet: VirtualPacket,
+        world: &mut ProcessEnvironment<'_>,
+    ) {
         let own = self.running.as_ref().and_then(|it| it.connection);
         let Some((_, connection)) = own.filter(|(own, _)| *own == from) else {
             return;
         };
         let input = match packet {
-            Packet::Opened => return,
-            Packet::Event(event) => session::Input::Received { connection, event },
-            Packet::Closed { reason, clean } => session::Input::Closed {
+            VirtualPacket::Opened => return,
+            VirtualPacket::Event(event) => session::Input::Received { connection, event },
+            VirtualPacket::Closed { reason, clean } => session::Input::Closed {
                 connection,
                 reason,
                 clean,
             },
-            Packet::ToMaster(_) | Packet::Message(_) => unreachable!("not for a framework"),
+            VirtualPacket::ToMaster(_) | VirtualPacket::Message(_) => {
+                unreachable!("not for a framework")
+            }
         };
         self.step_session(input, world);
     }
 
-    pub(super) fn call(&mut self, call: Call, extras: Extras, world: &mut World<'_>) {
+    pub(super) fn call(&mut self, call: Call, extras: Extras, world: &mut ProcessEnvironment<'_>) {
         if let Some(running) = &mut self.running {
             let step = (running.session).call_with(world.network.now, call.clone(), &extras);
             self.calls.push((call, extras));
@@ -56,20 +67,20 @@ impl<E: Edge> Process<E> {
         }
     }
 
-    pub(super) fn disconnect(&mut self, world: &mut World<'_>) {
+    pub(super) fn disconnect(&mut self, world: &mut ProcessEnvironment<'_>) {
         if let Some((connection, _)) = self.running.as_mut().and_then(|it| it.connection.take()) {
             world.network.close(connection);
         }
     }
 
-    fn step_session(&mut self, input: session::Input, world: &mut World<'_>) {
+    fn step_session(&mut self, input: session::Input, world: &mut ProcessEnvironment<'_>) {
         if let Some(running) = &mut self.running {
             let step = running.session.step(world.network.now, input);
             self.on_session_step(step, world);
         }
     }
 
-    fn on_session_step(&mut self, step: Step, world: &mut World<'_>) {
+    fn on_session_step(&mut self, step: Step, world: &mut ProcessEnvironment<'_>) {
         for effect in step.then {
             match effect {
                 Effect::Connect {
@@ -100,14 +111,14 @@ impl<E: Edge> Process<E> {
         }
     }
 
-    fn send_call(&self, call: scheduler::Call, world: &mut World<'_>) {
+    fn send_call(&self, call: scheduler::Call, world: &mut ProcessEnvironment<'_>) {
         if let Some((connection, _)) = self.running.as_ref().and_then(|it| it.connection) {
             let conn = connection.id;
             (world.network).send_up(connection, MasterInput::FrameworkCall { conn, call });
         }
     }
 
-    fn on_event(&mut self, event: Event, world: &mut World<'_>) {
+    fn on_event(&mut self, event: Event, world: &mut ProcessEnvironment<'_>) {
         let Some(running) = &mut self.running else {
             return;
         };
@@ -127,9 +138,9 @@ impl<E: Edge> Process<E> {
         self.push(Input::Event(event), world);
     }
 
-    fn on_error(&mut self, event: Event, world: &mut World<'_>) {
+    fn on_error(&mut self, event: Event, world: &mut ProcessEnvironment<'_>) {
         self.events.push(event.clone());
-        let is_removed = event.ending() == Some(Ending::Removed);
+        let is_removed = event.ending() == Some(SubscriptionEnd::Removed);
         let Event::Error(reason) = event else {
             return;
         };
@@ -145,7 +156,7 @@ impl<E: Edge> Process<E> {
         }
     }
 
-    fn exit(&mut self, reason: &str, world: &mut World<'_>) {
+    fn exit(&mut self, reason: &str, world: &mut ProcessEnvironment<'_>) {
         self.stop(None, world);
         self.exit_reason = Some(reason.to_owned());
     }

@@ -5,8 +5,8 @@ use std::time::Duration;
 use allotment_framework_sdk::runtime::{Framework, Input, InputOf, RequestId, StepOf};
 use allotment_framework_sdk::store::limits::{Cause, LimitError};
 
-use super::{CrashPoint, Process, STORE_RETRY, World};
-use crate::Edge;
+use super::{FrameworkCrashPoint, ProcessEnvironment, STORE_RETRY, VirtualProcess};
+use crate::TestEdge;
 use crate::network::{index_below, paced};
 
 /// The pause before a core is loaded again after a step without a request exceeded a limit.
@@ -17,8 +17,12 @@ pub(super) struct Uncommitted<F: Framework> {
     step: StepOf<F>,
 }
 
-impl<E: Edge> Process<E> {
-    pub(super) fn push(&mut self, input: InputOf<E::Framework>, world: &mut World<'_>) {
+impl<E: TestEdge> VirtualProcess<E> {
+    pub(super) fn push(
+        &mut self,
+        input: InputOf<E::Framework>,
+        world: &mut ProcessEnvironment<'_>,
+    ) {
         let Some(running) = &mut self.running else {
             return;
         };
@@ -32,7 +36,7 @@ impl<E: Edge> Process<E> {
     }
 
     /// Steps what has arrived, if a turn, a notice or the core's deadline is due.
-    pub(super) fn turn(&mut self, world: &mut World<'_>) {
+    pub(super) fn turn(&mut self, world: &mut ProcessEnvironment<'_>) {
         let now = world.network.now;
         let Some(running) = &mut self.running else {
             return;
@@ -68,7 +72,7 @@ impl<E: Edge> Process<E> {
     }
 
     /// Starts the next commit, or performs the effects if there is nothing to write.
-    fn start_commit(&mut self, world: &mut World<'_>) {
+    fn start_commit(&mut self, world: &mut ProcessEnvironment<'_>) {
         let Some(running) = self.running.as_mut().filter(|it| it.commit.is_none()) else {
             return;
         };
@@ -82,7 +86,7 @@ impl<E: Edge> Process<E> {
         }
     }
 
-    pub(super) fn finish_commit(&mut self, world: &mut World<'_>) {
+    pub(super) fn finish_commit(&mut self, world: &mut ProcessEnvironment<'_>) {
         let (now, reaches_storage) = (world.network.now, self.reaches_storage(world));
         let Some(running) = &mut self.running else {
             return;
@@ -102,7 +106,7 @@ impl<E: Edge> Process<E> {
         let steps: Vec<_> = grouped.collect();
         let crash = self.planned_crash.take();
         let mut n_writable = steps.iter().map(|(_, groups, _)| groups.len()).sum();
-        if matches!(crash, Some((CrashPoint::DuringCommit, _))) {
+        if matches!(crash, Some((FrameworkCrashPoint::DuringCommit, _))) {
             n_writable = index_below(&mut world.network.random, n_writable);
         }
         let (mut effects, mut rejection) = (Vec::new(), None);
@@ -126,7 +130,12 @@ impl<E: Edge> Process<E> {
     }
 
     /// Drops a core that is ahead of its storage.
-    fn reload(&mut self, request: Option<RequestId>, error: LimitError, world: &mut World<'_>) {
+    fn reload(
+        &mut self,
+        request: Option<RequestId>,
+        error: LimitError,
+        world: &mut ProcessEnvironment<'_>,
+    ) {
         if let Some(response) = request.and_then(|id| self.responses.get_mut(&id)) {
             *response = Some(Err(error.into()));
         }
@@ -137,7 +146,7 @@ impl<E: Edge> Process<E> {
     fn perform(
         &mut self,
         effects: Vec<<E::Framework as Framework>::Effect>,
-        world: &mut World<'_>,
+        world: &mut ProcessEnvironment<'_>,
     ) {
         for effect in effects {
             self.with_edge(world, |edge, context| edge.perform(effect, context));

@@ -2,7 +2,8 @@
 
 use allotment_framework_sdk::{Event, TaskState};
 use allotment_test_cluster::{
-    AgentSpec, Behavior, CrashPoint, Faults, Load, LoadHandle, TestCluster, seeds,
+    Behavior, CompetingLoad, Faults, FrameworkCrashPoint, LoadHandle, TestAgentSpec, TestCluster,
+    seeds,
 };
 
 use crate::secs;
@@ -12,7 +13,7 @@ const TASK: &str = "cpus:1;mem:128";
 fn cluster(seed: u64, n_agents: usize) -> TestCluster {
     let mut cluster = TestCluster::new(seed);
     for n in 1..=n_agents {
-        cluster.add_agent(AgentSpec::new(&format!("a{n}"), "cpus:4;mem:4096"));
+        cluster.add_agent(TestAgentSpec::new(&format!("a{n}"), "cpus:4;mem:4096"));
     }
     cluster
 }
@@ -28,7 +29,7 @@ fn states(cluster: &TestCluster, load: LoadHandle) -> Vec<TaskState> {
 /// Two agents, and one task on the returned host.
 fn one_task() -> (TestCluster, LoadHandle, String) {
     let mut cluster = cluster(1, 2);
-    let load = cluster.add_load(Load::new("web", TASK, 1));
+    let load = cluster.add_load(CompetingLoad::new("web", TASK, 1));
     cluster.run_for(secs(1));
     let host = cluster.tasks()[0].hostname.clone();
     (cluster, load, host)
@@ -37,9 +38,9 @@ fn one_task() -> (TestCluster, LoadHandle, String) {
 #[test]
 fn offers_carry_the_role_attributes_and_domain() {
     let mut cluster = TestCluster::new(1);
-    let spec = AgentSpec::new("a1", "cpus:4;mem:4096");
+    let spec = TestAgentSpec::new("a1", "cpus:4;mem:4096");
     let agent = cluster.add_agent(spec.attributes("rack:r1").domain("eu/a"));
-    let load = cluster.add_load(Load::new("eng/web", TASK, 1));
+    let load = cluster.add_load(CompetingLoad::new("eng/web", TASK, 1));
     cluster.run_until(secs(1), |it| it.running_tasks().count() == 1);
     let offers = cluster.events(load).iter().filter_map(|event| match event {
         Event::Offers(offers) => offers.first(),
@@ -56,8 +57,8 @@ fn offers_carry_the_role_attributes_and_domain() {
 fn weights_divide_a_full_cluster() {
     let mut cluster = cluster(1, 2);
     cluster.set_weight("big", 3.0);
-    let [big, small] =
-        ["big", "small"].map(|role| cluster.add_load(Load::new(role, TASK, 20).each_for(secs(10))));
+    let [big, small] = ["big", "small"]
+        .map(|role| cluster.add_load(CompetingLoad::new(role, TASK, 20).each_for(secs(10))));
     cluster.run_for(secs(45));
     let shares = [big, small].map(|load| cluster.running_tasks_of(load).len());
     assert_eq!(shares, [6, 2]);
@@ -67,10 +68,10 @@ fn weights_divide_a_full_cluster() {
 fn the_planner_preempts_for_a_guarantee() {
     let mut cluster = cluster(1, 1);
     cluster.set_preemption(Some(secs(5)));
-    let borrower = cluster.add_load(Load::new("borrower", TASK, 4));
+    let borrower = cluster.add_load(CompetingLoad::new("borrower", TASK, 4));
     cluster.run_until(secs(1), |it| it.running_tasks().count() == 4);
     cluster.set_quota("owner", "cpus:2;mem:256", "");
-    let owner = cluster.add_load(Load::new("owner", TASK, 2));
+    let owner = cluster.add_load(CompetingLoad::new("owner", TASK, 2));
     cluster.run_until(secs(60), |it| it.running_tasks_of(owner).len() == 2);
     assert_eq!(cluster.running_tasks_of(borrower).len(), 2);
     assert_eq!(cluster.explain(borrower, None)[0].state, "waiting");
@@ -88,7 +89,7 @@ fn a_test_decides_how_tasks_end() {
     ]
     .into_iter();
     cluster.set_behavior(move |_| script.next().unwrap());
-    let load = cluster.add_load(Load::new("web", TASK, 1));
+    let load = cluster.add_load(CompetingLoad::new("web", TASK, 1));
     cluster.run_for(secs(30));
     cluster.exit_task(&cluster.tasks()[2].id.clone(), 7);
     cluster.run_for(secs(10));
@@ -146,7 +147,7 @@ fn an_agent_keeps_its_id_but_not_its_tasks_over_a_reboot() {
 }
 
 #[test]
-fn an_agent_that_stops_in_good_order_reports_its_tasks_as_ended() {
+fn an_agent_that_stops_gracefully_reports_its_tasks_as_ended() {
     let (mut cluster, load, host) = one_task();
     cluster.stop_agent(&host);
     cluster.run_for(secs(5));
@@ -161,7 +162,7 @@ fn tasks_survive_failovers_of_the_master_and_the_framework() {
     let id = cluster.framework_id(load).cloned();
     cluster.fail_over_master(secs(5));
     cluster.run_for(secs(30));
-    cluster.crash(load, CrashPoint::Now, secs(5));
+    cluster.crash(load, FrameworkCrashPoint::Now, secs(5));
     cluster.run_for(secs(30));
     assert_eq!(cluster.framework_id(load), id.as_ref());
     assert_eq!((cluster.n_starts(load), cluster.tasks().len()), (2, 1));
@@ -183,7 +184,7 @@ fn a_removed_framework_exits_and_then_starts_as_a_new_one() {
 
 fn run_with_faults(seed: u64) -> (TestCluster, LoadHandle) {
     let mut cluster = cluster(seed, 3);
-    let load = cluster.add_load(Load::new("web", TASK, 5).each_for(secs(20)));
+    let load = cluster.add_load(CompetingLoad::new("web", TASK, 5).each_for(secs(20)));
     cluster.start_faults(Faults::all());
     cluster.run_for(secs(200));
     cluster.stop_faults();

@@ -5,8 +5,8 @@ use std::cell::RefCell;
 use allotment_framework_sdk::runtime::{Action, Input, InputOf};
 use allotment_framework_sdk::{Config, Event, ExecutorData};
 use allotment_test_cluster::{
-    Actions, AgentSpec, Context, CrashPoint, Edge, FrameworkHandle, KeyValueStore, Load, LoadCore,
-    TestCluster,
+    Actions, CompetingLoad, FrameworkCrashPoint, FrameworkHandle, KeyValueStore, LoadCore,
+    TestAgentSpec, TestCluster, TestEdge, TestEdgeContext,
 };
 
 use crate::secs;
@@ -15,16 +15,16 @@ thread_local! {
     static INPUTS: RefCell<Vec<&'static str>> = const { RefCell::new(Vec::new()) };
 }
 
-struct Recorder(Actions<LoadCore>);
+struct InputRecorder(Actions<LoadCore>);
 
-impl Edge for Recorder {
+impl TestEdge for InputRecorder {
     type Framework = LoadCore;
 
-    fn start(&mut self, context: &mut Context<'_, LoadCore>) -> Load {
+    fn start(&mut self, context: &mut TestEdgeContext<'_, LoadCore>) -> CompetingLoad {
         self.0.start(context)
     }
 
-    fn perform(&mut self, action: Action<()>, context: &mut Context<'_, LoadCore>) {
+    fn perform(&mut self, action: Action<()>, context: &mut TestEdgeContext<'_, LoadCore>) {
         self.0.perform(action, context);
     }
 
@@ -42,10 +42,10 @@ impl Edge for Recorder {
     }
 }
 
-fn start() -> (TestCluster, FrameworkHandle<Recorder>) {
+fn start() -> (TestCluster, FrameworkHandle<InputRecorder>) {
     let mut cluster = TestCluster::new(1);
-    cluster.add_agent(AgentSpec::new("a1", "cpus:4;mem:4096"));
-    let recorder = Recorder(Actions::new(Load::new("*", "cpus:1;mem:64", 1)));
+    cluster.add_agent(TestAgentSpec::new("a1", "cpus:4;mem:4096"));
+    let recorder = InputRecorder(Actions::new(CompetingLoad::new("*", "cpus:1;mem:64", 1)));
     let config = Config::new("127.0.0.1:5050", "recorder");
     let framework = cluster.add_framework_with(config, recorder, KeyValueStore::replicated());
     cluster.run_for(secs(1));
@@ -65,7 +65,7 @@ fn the_plan_precedes_subscriptions_and_offers_and_a_silent_agent_is_suspected() 
 fn a_framework_that_outlasts_its_failover_timeout_is_told_of_its_removal() {
     let (mut cluster, framework) = start();
     INPUTS.take();
-    cluster.crash(framework, CrashPoint::Now, secs(90));
+    cluster.crash(framework, FrameworkCrashPoint::Now, secs(90));
     cluster.run_for(secs(95));
     assert_eq!(INPUTS.take()[..3], ["removed", "plan", "subscribed"]);
     assert!(!cluster.tasks()[0].is_running());

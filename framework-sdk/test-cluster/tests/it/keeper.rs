@@ -1,7 +1,7 @@
 //! The example `keeper`, tested as its author would.
 
 use allotment_framework_sdk::Config;
-use allotment_test_cluster::{Actions, AgentSpec, Faults, FrameworkHandle, TestCluster, seeds};
+use allotment_test_cluster::{Actions, Faults, FrameworkHandle, TestAgentSpec, TestCluster, seeds};
 
 use self::example::{Daemon, Keeper, Request};
 use crate::secs;
@@ -10,18 +10,24 @@ use crate::secs;
 #[expect(dead_code, reason = "the test cluster replaces its `main`")]
 mod example;
 
-type Handle = FrameworkHandle<Actions<Keeper>>;
+type KeeperHandle = FrameworkHandle<Actions<Keeper>>;
 
-fn start(seed: u64) -> (TestCluster, Handle) {
+fn start(seed: u64) -> (TestCluster, KeeperHandle) {
     let mut cluster = TestCluster::new(seed);
     for name in ["a1", "a2"] {
-        cluster.add_agent(AgentSpec::new(name, "cpus:2;mem:1024"));
+        cluster.add_agent(TestAgentSpec::new(name, "cpus:2;mem:1024"));
     }
     let keeper = cluster.add_framework(Config::new("127.0.0.1:5050", "keeper"), ());
     (cluster, keeper)
 }
 
-fn define(cluster: &mut TestCluster, keeper: Handle, name: &str, command: &str, resources: &str) {
+fn define(
+    cluster: &mut TestCluster,
+    keeper: KeeperHandle,
+    name: &str,
+    command: &str,
+    resources: &str,
+) {
     let daemon = Daemon {
         command: command.to_owned(),
         resources: resources.parse().unwrap(),

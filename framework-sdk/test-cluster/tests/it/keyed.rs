@@ -12,10 +12,10 @@ use allotment_framework_sdk::tasks::{
     TaskResult,
 };
 use allotment_framework_sdk::wants::{Constraint, Predicate, Selector};
-use allotment_framework_sdk::{Config, FrameworkId, Name, Timestamp};
+use allotment_framework_sdk::{Config, FrameworkId, ResourceName, Timestamp};
 use allotment_test_cluster::{
-    Actions, AgentSpec, Behavior, CrashPoint, Faults, FrameworkHandle, KeyValueStore, LaunchedTask,
-    Load, TestCluster, seeds,
+    Actions, Behavior, CompetingLoad, Faults, FrameworkCrashPoint, FrameworkHandle, KeyValueStore,
+    LaunchedTask, TestAgentSpec, TestCluster, seeds,
 };
 
 use crate::secs;
@@ -23,20 +23,20 @@ use crate::secs;
 /// Every outcome that was delivered, in order. One that came twice would be here twice.
 const OUTCOMES: Table<usize, TaskOutcome> = Table::new("outcome/");
 
-struct Recorder {
+struct OutcomeRecorder {
     tasks: KeyedTasks,
     outcomes: Vec<TaskOutcome>,
 }
 
-enum Request {
+enum KeyedTestRequest {
     Submit(Vec<KeyedTask>),
     Cancel(&'static str),
 }
 
-impl Framework for Recorder {
+impl Framework for OutcomeRecorder {
     type Settings = ();
     type Stored = Entries;
-    type Request = Request;
+    type Request = KeyedTestRequest;
     type Response = Result<(), SubmitError>;
     type Notice = ();
     type Record = KeyValue;
@@ -57,10 +57,10 @@ impl Framework for Recorder {
         if let Some(Input::Request(id, request)) = self.tasks.receive(now, input) {
             let mut response = Ok(());
             match request {
-                Request::Submit(all) => {
+                KeyedTestRequest::Submit(all) => {
                     response = all.into_iter().try_for_each(|it| self.tasks.submit(it));
                 }
-                Request::Cancel(key) => assert!(self.tasks.cancel(key)),
+                KeyedTestRequest::Cancel(key) => assert!(self.tasks.cancel(key)),
             }
             step.then.push(Action::Respond(id, response));
         }
@@ -81,9 +81,9 @@ impl Framework for Recorder {
     }
 }
 
-struct Site {
+struct KeyedTestSite {
     cluster: TestCluster,
-    mine: FrameworkHandle<Actions<Recorder>>,
+    framework: FrameworkHandle<Actions<OutcomeRecorder>>,
 }
 
 fn command(line: &str) -> TaskBuilder {
@@ -94,7 +94,7 @@ fn task(key: &str, line: &str) -> KeyedTask {
     KeyedTask::new(key, command(line))
 }
 
-impl Site {
+impl KeyedTestSite {
     /// The agents `a1`, `a2` and so on, with two cores, in the racks 1, 2 and so on.
     fn new(seed: u64, n_agents: usize) -> Self {
         Self::with_store(seed, n_agents, KeyValueStore::replicated())
@@ -103,27 +103,30 @@ impl Site {
     fn with_store(seed: u64, n_agents: usize, store: KeyValueStore) -> Self {
         let mut cluster = TestCluster::new(seed);
         for n in 1..=n_agents {
-            let spec = AgentSpec::new(&format!("a{n}"), "cpus:2;mem:1024;ports:[31000-31002]");
+            let spec = TestAgentSpec::new(&format!("a{n}"), "cpus:2;mem:1024;ports:[31000-31002]");
             cluster.add_agent(spec.attributes(&format!("rack:{n}")));
         }
         let config = Config::new("127.0.0.1:5050", "mine");
-        let mine = cluster.add_framework_with(config, Actions::new(()), store);
-        Self { cluster, mine }
+        let framework = cluster.add_framework_with(config, Actions::new(()), store);
+        Self { cluster, framework }
     }
 
     fn try_submit(&mut self, task: KeyedTask) -> Result<(), SubmitError> {
-        let request = Request::Submit(vec![task]);
-        self.cluster.request(self.mine, request).unwrap()
+        let request = KeyedTestRequest::Submit(vec![task]);
+        self.cluster.request(self.framework, request).unwrap()
     }
 
     fn submit(&mut self, tasks: impl IntoIterator<Item = KeyedTask>) {
-        let request = Request::Submit(tasks.into_iter().collect());
-        self.cluster.request(self.mine, request).unwrap().unwrap();
+        let request = KeyedTestRequest::Submit(tasks.into_iter().collect());
+        self.cluster
+            .request(self.framework, request)
+            .unwrap()
+            .unwrap();
     }
 
     fn outcomes(&mut self, count: usize) -> Vec<TaskOutcome> {
-        let mine = self.mine;
-        let has_all = |core: &Recorder| core.outcomes.len() >= count;
+        let mine = self.framework;
+        let has_all = |core: &OutcomeRecorder| core.outcomes.len() >= count;
         (self.cluster).run_until(secs(900), |it| it.core(mine).is_some_and(has_all));
         self.cluster.core(mine).unwrap().outcomes.clone()
     }
@@ -139,14 +142,14 @@ impl Site {
     }
 
     fn why(&mut self, key: &str) -> String {
-        let found = self.cluster.explain(self.mine, Some(key)).remove(0);
+        let found = self.cluster.explain(self.framework, Some(key)).remove(0);
         format!("{}: {}", found.state, found.headline)
     }
 }
 
 #[test]
 fn a_failing_task_is_retried_with_backoff_and_then_explained() {
-    let mut site = Site::new(1, 1);
+    let mut site = KeyedTestSite::new(1, 1);
     site.submit([task("bad", "exit 3")]);
     site.cluster.run_for(Duration::from_millis(700));
     let why = site.why("bad");
@@ -163,7 +166,7 @@ fn a_failing_task_is_retried_with_backoff_and_then_explained() {
             .starts_with("failed: task bad failed after 3")
     );
     assert!(
-        site.cluster.explain(site.mine, None)[0]
+        site.cluster.explain(site.framework, None)[0]
             .failed_task
             .is_some()
     );
@@ -171,7 +174,7 @@ fn a_failing_task_is_retried_with_backoff_and_then_explained() {
 
 #[test]
 fn a_fatal_code_ends_a_task_and_a_loss_does_not_count_as_a_failure() {
-    let mut site = Site::new(1, 2);
+    let mut site = KeyedTestSite::new(1, 2);
     site.submit([
         task("fatal", "exit 2").retry(RetryPolicy::attempts(9).fatal_exit_codes([2])),
         task("patient", "sleep 10").retry(RetryPolicy::attempts(1)),
@@ -196,7 +199,7 @@ fn a_fatal_code_ends_a_task_and_a_loss_does_not_count_as_a_failure() {
 
 #[test]
 fn a_retry_avoids_the_agent_that_failed() {
-    let mut site = Site::new(1, 2);
+    let mut site = KeyedTestSite::new(1, 2);
     site.cluster
         .set_behavior(|task| match task.hostname.as_str() {
             "a1" => Behavior::fails_to_launch("the disk is full"),
@@ -209,7 +212,7 @@ fn a_retry_avoids_the_agent_that_failed() {
 
 #[test]
 fn a_task_waits_for_its_preferred_agent_until_its_delay_ends() {
-    let mut site = Site::new(1, 2);
+    let mut site = KeyedTestSite::new(1, 2);
     let on_a1 = |key, line, delay| task(key, line).prefer(["a1"], secs(delay));
     site.submit([on_a1("long", "serve", 9), on_a1("short", "sleep 5", 9)]);
     site.cluster.run_for(secs(1));
@@ -226,7 +229,7 @@ fn a_task_waits_for_its_preferred_agent_until_its_delay_ends() {
 
 #[test]
 fn a_long_queue_stays_local_after_its_delays_have_ended() {
-    let mut site = Site::new(1, 4);
+    let mut site = KeyedTestSite::new(1, 4);
     let host = |n: usize| format!("a{}", n / 20 + 1);
     let local = |n| task(&format!("t{n}"), "sleep 2").prefer([host(n)], secs(1));
     site.submit((0..80).map(local));
@@ -238,7 +241,7 @@ fn a_long_queue_stays_local_after_its_delays_have_ended() {
 
 #[test]
 fn constraints_rankings_roles_and_ports_take_effect() {
-    let mut site = Site::new(1, 3);
+    let mut site = KeyedTestSite::new(1, 3);
     let spread = |n| task(&format!("s{n}"), "serve").ranking(Ranking::Spread);
     site.submit((0..3).map(spread));
     site.cluster.run_for(secs(1));
@@ -270,8 +273,8 @@ fn constraints_rankings_roles_and_ports_take_effect() {
 
 #[test]
 fn a_large_task_gets_room_on_a_full_cluster_behind_hundreds_that_cannot_fit() {
-    let mut site = Site::new(1, 1);
-    let load = Load::new("other", "cpus:0.5;mem:8", 10_000).each_for(secs(7));
+    let mut site = KeyedTestSite::new(1, 1);
+    let load = CompetingLoad::new("other", "cpus:0.5;mem:8", 10_000).each_for(secs(7));
     site.cluster.add_load(load);
     let sized = |key: String, cpus: usize| {
         let resources = format!("cpus:{cpus};mem:64").parse().unwrap();
@@ -293,7 +296,7 @@ fn a_large_task_gets_room_on_a_full_cluster_behind_hundreds_that_cannot_fit() {
 
 #[test]
 fn an_unreachable_attempt_is_replaced_and_killed_when_it_returns() {
-    let mut site = Site::new(1, 2);
+    let mut site = KeyedTestSite::new(1, 2);
     site.submit([task("t", "serve").prefer(["a1"], secs(1))]);
     site.cluster.run_for(secs(1));
     site.cluster.partition_agent("a1");
@@ -312,7 +315,7 @@ fn an_unreachable_attempt_is_replaced_and_killed_when_it_returns() {
 
 #[test]
 fn only_a_service_moves_before_maintenance() {
-    let mut site = Site::new(1, 2);
+    let mut site = KeyedTestSite::new(1, 2);
     let service = KeyedTask::new("service", command("serve").run_time(RunTime::Unlimited));
     let both = [service.retry(RetryPolicy::always()), task("job", "work")];
     site.submit(both.map(|task| task.prefer(["a1"], secs(1))));
@@ -328,23 +331,27 @@ fn only_a_service_moves_before_maintenance() {
 
 #[test]
 fn a_cancellation_survives_a_crash_before_its_kill() {
-    let mut site = Site::new(1, 1);
+    let mut site = KeyedTestSite::new(1, 1);
     let big = TaskBuilder::shell("cpus:9".parse().unwrap(), "work");
     site.submit([task("runs", "serve"), KeyedTask::new("waits", big)]);
     site.cluster.run_for(secs(1));
-    let cancel = Request::Cancel("waits");
-    site.cluster.request(site.mine, cancel).unwrap().unwrap();
-    (site.cluster).crash(site.mine, CrashPoint::AfterCommit, secs(5));
-    site.cluster.send(site.mine, Request::Cancel("runs"));
+    let cancel = KeyedTestRequest::Cancel("waits");
+    site.cluster
+        .request(site.framework, cancel)
+        .unwrap()
+        .unwrap();
+    (site.cluster).crash(site.framework, FrameworkCrashPoint::AfterCommit, secs(5));
+    site.cluster
+        .send(site.framework, KeyedTestRequest::Cancel("runs"));
     let outcomes = site.outcomes(2);
     assert!(outcomes.iter().all(|it| it.result == TaskResult::Cancelled));
-    assert_eq!(site.cluster.n_starts(site.mine), 2);
+    assert_eq!(site.cluster.n_starts(site.framework), 2);
     assert_eq!(site.cluster.running_tasks().count(), 0);
 }
 
 #[test]
 fn invalid_tasks_are_rejected_and_a_repeated_one_runs_once() {
-    let mut site = Site::new(1, 1);
+    let mut site = KeyedTestSite::new(1, 1);
     let pattern = Constraint {
         selector: Selector::Zone,
         predicate: Predicate::Matches("a)(b".to_owned()),
@@ -373,7 +380,7 @@ fn invalid_tasks_are_rejected_and_a_repeated_one_runs_once() {
 #[test]
 fn each_outcome_is_delivered_once_whatever_fails() {
     for seed in seeds(12) {
-        let mut site = Site::new(seed, 3);
+        let mut site = KeyedTestSite::new(seed, 3);
         site.cluster.set_behavior(|task| {
             let fails =
                 task.info.name.ends_with('0') && task.variable("ALLOT_ATTEMPT") == Some("1");
@@ -394,7 +401,7 @@ fn each_outcome_is_delivered_once_whatever_fails() {
         assert!(counts.len() == 60 && counts.values().all(|n| *n == 1));
         assert_eq!(site.cluster.running_tasks().count(), 0);
         assert_eq!(site.cluster.n_unacknowledged(), 0);
-        let stored = site.cluster.stored(site.mine);
+        let stored = site.cluster.stored(site.framework);
         assert_eq!(stored.len(), 61, "the outcomes and the framework's id");
     }
 }
@@ -405,11 +412,11 @@ fn records_of_format_1_are_resumed() {
     let records = records.filter_map(|line| line.split_once(' '));
     let entries = records.map(|(key, value)| (key.to_owned(), value.into()));
     let store = KeyValueStore::replicated().with_entries(entries.collect());
-    let mut site = Site::with_store(1, 2, store);
-    let defined = command("sleep 1").limit(Name::CPUS, f64::INFINITY);
+    let mut site = KeyedTestSite::with_store(1, 2, store);
+    let defined = command("sleep 1").limit(ResourceName::CPUS, f64::INFINITY);
     let defined = KeyedTask::new("launched", defined.run_time(RunTime::AtMost(secs(9))))
         .constraint(Constraint::attribute_is("rack", "2"));
-    let core = site.cluster.core(site.mine).unwrap();
+    let core = site.cluster.core(site.framework).unwrap();
     assert_eq!(core.tasks.get("launched"), Some(&defined));
     let outcome = site.outcomes(1).remove(0);
     assert_eq!((outcome.is_success(), outcome.attempts), (true, 3));

@@ -5,14 +5,14 @@ use allotment_framework_sdk::runtime::{
 };
 use allotment_framework_sdk::store::VALUE_LEN_MAX;
 use allotment_framework_sdk::{Config, FrameworkId, Timestamp};
-use allotment_test_cluster::{Actions, CrashPoint, Fold, FrameworkHandle, TestCluster};
+use allotment_test_cluster::{Actions, Fold, FrameworkCrashPoint, FrameworkHandle, TestCluster};
 
 use crate::secs;
 
 /// Responds with the number of records that it has seen.
-struct Notes(usize);
+struct RecordCounter(usize);
 
-impl Framework for Notes {
+impl Framework for RecordCounter {
     type Settings = ();
     type Stored = Entries;
     type Request = KeyValue;
@@ -51,9 +51,9 @@ fn config() -> Config {
     Config::new("127.0.0.1:5050", "notes")
 }
 
-fn start() -> (TestCluster, FrameworkHandle<Actions<Notes>>) {
+fn start() -> (TestCluster, FrameworkHandle<Actions<RecordCounter>>) {
     let mut cluster = TestCluster::new(1);
-    let notes = cluster.add_framework::<Notes>(config(), ());
+    let notes = cluster.add_framework::<RecordCounter>(config(), ());
     (cluster, notes)
 }
 
@@ -63,7 +63,10 @@ fn put(key: &str, len: usize) -> KeyValue {
 
 #[test]
 fn a_crash_keeps_exactly_what_was_committed() {
-    for (point, n_kept) in [(CrashPoint::DuringCommit, 0), (CrashPoint::AfterCommit, 1)] {
+    for (point, n_kept) in [
+        (FrameworkCrashPoint::DuringCommit, 0),
+        (FrameworkCrashPoint::AfterCommit, 1),
+    ] {
         let (mut cluster, notes) = start();
         cluster.crash(notes, point, secs(1));
         let failure = cluster.request(notes, put("a", 1)).unwrap_err();
@@ -98,7 +101,7 @@ fn a_fold_is_loaded_again_after_a_crash() {
     let log = Fold::new(Entries::new(), |log, (key, value): KeyValue| {
         log.push((key, value.unwrap_or_default()));
     });
-    let notes = cluster.add_framework_with(config(), Actions::<Notes>::new(()), log);
+    let notes = cluster.add_framework_with(config(), Actions::<RecordCounter>::new(()), log);
     cluster.notify(notes, put("a", 2 * VALUE_LEN_MAX));
     cluster.run_for(secs(1));
     cluster.restart(notes);

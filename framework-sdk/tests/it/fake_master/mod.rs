@@ -16,18 +16,18 @@ use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 use tonic::{Request, Response, Status, Streaming};
 
 /// One stream that a framework opened.
-pub(crate) struct Stream1 {
+pub(crate) struct FakeMasterStream {
     pub(crate) calls: Streaming<scheduler::Call>,
     pub(crate) events: mpsc::Sender<Result<scheduler::Event, Status>>,
 }
 
-impl Stream1 {
+impl FakeMasterStream {
     /// The next call; panics when the stream ends.
-    pub(crate) async fn hears(&mut self) -> scheduler::Call {
+    pub(crate) async fn receive(&mut self) -> scheduler::Call {
         self.calls.message().await.unwrap().expect("a call")
     }
 
-    pub(crate) async fn says(&self, event: scheduler::Event) {
+    pub(crate) async fn send(&self, event: scheduler::Event) {
         self.events.send(Ok(event)).await.unwrap();
     }
 
@@ -42,7 +42,7 @@ impl Stream1 {
         id: &str,
         seconds: f64,
     ) -> scheduler::Call {
-        let call = self.hears().await;
+        let call = self.receive().await;
         assert_eq!(call.r#type(), scheduler::call::Type::Subscribe);
         let mut event = event(scheduler::event::Type::Subscribed);
         event.subscribed = Some(Box::new(scheduler::event::Subscribed {
@@ -52,15 +52,15 @@ impl Stream1 {
             heartbeat_interval_seconds: Some(seconds),
             master_info: None,
         }));
-        self.says(event).await;
+        self.send(event).await;
         call
     }
 }
 
-struct Service(mpsc::Sender<Stream1>, Arc<Mutex<Option<Status>>>);
+struct FakeSchedulerService(mpsc::Sender<FakeMasterStream>, Arc<Mutex<Option<Status>>>);
 
 #[tonic::async_trait]
-impl scheduler_server::Scheduler for Service {
+impl scheduler_server::Scheduler for FakeSchedulerService {
     type ConnectStream = Pin<Box<dyn Stream<Item = Result<scheduler::Event, Status>> + Send>>;
 
     async fn connect(
@@ -72,7 +72,10 @@ impl scheduler_server::Scheduler for Service {
         }
         let (events, out) = mpsc::channel(16);
         let calls = request.into_inner();
-        self.0.send(Stream1 { calls, events }).await.unwrap();
+        self.0
+            .send(FakeMasterStream { calls, events })
+            .await
+            .unwrap();
         Ok(Response::new(Box::pin(ReceiverStream::new(out))))
     }
 }
@@ -80,7 +83,7 @@ impl scheduler_server::Scheduler for Service {
 /// A fake master on a free port. It stops with its runtime or on request.
 pub(crate) struct FakeMaster {
     pub(crate) address: SocketAddr,
-    streams: mpsc::Receiver<Stream1>,
+    streams: mpsc::Receiver<FakeMasterStream>,
     rejection: Arc<Mutex<Option<Status>>>,
     server: tokio::task::JoinHandle<()>,
 }
@@ -92,7 +95,7 @@ impl FakeMaster {
         let (opened, streams) = mpsc::channel(16);
         let rejection = Arc::default();
         let server = tonic::transport::Server::builder()
-            .add_service(SchedulerServer::new(Service(
+            .add_service(SchedulerServer::new(FakeSchedulerService(
                 opened,
                 Arc::clone(&rejection),
             )))
@@ -105,7 +108,7 @@ impl FakeMaster {
         }
     }
 
-    pub(crate) async fn stream(&mut self) -> Stream1 {
+    pub(crate) async fn stream(&mut self) -> FakeMasterStream {
         self.streams.recv().await.unwrap()
     }
 
@@ -115,7 +118,7 @@ impl FakeMaster {
     }
 
     /// Whether another stream was opened.
-    pub(crate) fn was_asked_again(&mut self) -> bool {
+    pub(crate) fn has_new_stream(&mut self) -> bool {
         self.streams.try_recv().is_ok()
     }
 

@@ -12,34 +12,37 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-pub(crate) async fn master(folder: &Path, port: u16) -> allotment_master::Running {
-    let config = allotment_master::Config {
+pub(crate) async fn master(directory: &Path, port: u16) -> allotment_master::RunningMaster {
+    let config = allotment_master::MasterConfig {
         listen: ([127, 0, 0, 1], port).into(),
-        data_dir: folder.to_owned(),
-        ..allotment_master::Config::default()
+        data_dir: directory.to_owned(),
+        ..allotment_master::MasterConfig::default()
     };
     allotment_master::start(config).await.unwrap()
 }
 
 pub(crate) struct ScriptedAgent {
-    say: mpsc::Sender<allot::AgentMessage>,
-    hear: Streaming<allot::MasterMessage>,
+    sender: mpsc::Sender<allot::AgentMessage>,
+    messages: Streaming<allot::MasterMessage>,
     pub(crate) id: mesos::AgentId,
 }
 
 impl ScriptedAgent {
-    pub(crate) async fn register(master: &allotment_master::Running, resources: &str) -> Self {
+    pub(crate) async fn register(
+        master: &allotment_master::RunningMaster,
+        resources: &str,
+    ) -> Self {
         Self::register_at(master, resources, "http://127.0.0.1:5051", None).await
     }
 
     /// Registers as an agent that serves at `url`. With an id, it reregisters.
     pub(crate) async fn register_at(
-        master: &allotment_master::Running,
+        master: &allotment_master::RunningMaster,
         resources: &str,
         url: &str,
         id: Option<mesos::AgentId>,
     ) -> Self {
-        let (say, said) = mpsc::channel(16);
+        let (sender, outgoing) = mpsc::channel(16);
         let mut client = AgentClient::new(
             tonic::transport::Endpoint::from_shared(master.url().to_owned())
                 .unwrap()
@@ -60,14 +63,14 @@ impl ScriptedAgent {
             ..Default::default()
         };
         let message = Some(agent_message::Message::Register(register));
-        say.send(allot::AgentMessage { message }).await.unwrap();
-        let hear = client.connect(ReceiverStream::new(said)).await.unwrap();
+        sender.send(allot::AgentMessage { message }).await.unwrap();
+        let messages = client.connect(ReceiverStream::new(outgoing)).await.unwrap();
         let mut agent = Self {
-            say,
-            hear: hear.into_inner(),
+            sender,
+            messages: messages.into_inner(),
             id: mesos::AgentId::default(),
         };
-        match agent.hears().await {
+        match agent.receive().await {
             master_message::Message::Registered(registered) => agent.id = registered.agent_id,
             other => panic!("not registered but {other:?}"),
         }
@@ -75,9 +78,17 @@ impl ScriptedAgent {
     }
 
     /// The next message other than a ping.
-    pub(crate) async fn hears(&mut self) -> master_message::Message {
+    pub(crate) async fn receive(&mut self) -> master_message::Message {
         loop {
-            match self.hear.message().await.unwrap().unwrap().message.unwrap() {
+            match self
+                .messages
+                .message()
+                .await
+                .unwrap()
+                .unwrap()
+                .message
+                .unwrap()
+            {
                 master_message::Message::Ping(_) => {}
                 message => return message,
             }
@@ -85,7 +96,7 @@ impl ScriptedAgent {
     }
 
     pub(crate) async fn launched(&mut self) -> allot::Launch {
-        match self.hears().await {
+        match self.receive().await {
             master_message::Message::Launch(launch) => launch,
             other => panic!("not launched but {other:?}"),
         }
@@ -113,7 +124,7 @@ impl ScriptedAgent {
             latest_state: state.into(),
         };
         let message = Some(agent_message::Message::Update(update));
-        self.say
+        self.sender
             .send(allot::AgentMessage { message })
             .await
             .unwrap();
@@ -122,11 +133,11 @@ impl ScriptedAgent {
     /// Leaves the cluster permanently.
     pub(crate) async fn unregisters(self) {
         let message = Some(agent_message::Message::Unregister(allot::Unregister {}));
-        self.say
+        self.sender
             .send(allot::AgentMessage { message })
             .await
             .unwrap();
-        let mut hear = self.hear;
+        let mut hear = self.messages;
         while let Ok(Some(_)) = hear.message().await {}
     }
 }

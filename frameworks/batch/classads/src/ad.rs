@@ -5,41 +5,41 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use crate::expression::{Expression, write_name};
-use crate::parse::{self, ParseError};
+use crate::expression::{AdExpression, write_name};
+use crate::parse::{self, AdParseError};
 
 /// The name of an attribute. Its case is preserved, but ignored in comparisons.
 #[derive(Debug, Clone)]
-pub struct Name(Arc<str>);
+pub struct AdAttributeName(Arc<str>);
 
-impl Name {
+impl AdAttributeName {
     /// The name as it was written.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 }
 
-impl From<&str> for Name {
+impl From<&str> for AdAttributeName {
     fn from(text: &str) -> Self {
         Self(text.into())
     }
 }
 
-impl PartialEq for Name {
+impl PartialEq for AdAttributeName {
     fn eq(&self, other: &Self) -> bool {
         self.0.eq_ignore_ascii_case(&other.0)
     }
 }
 
-impl Eq for Name {}
+impl Eq for AdAttributeName {}
 
-impl PartialOrd for Name {
+impl PartialOrd for AdAttributeName {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl Ord for Name {
+impl Ord for AdAttributeName {
     fn cmp(&self, other: &Self) -> Ordering {
         let (a, b) = (self.0.bytes(), other.0.bytes());
         a.map(|byte| byte.to_ascii_lowercase())
@@ -49,17 +49,17 @@ impl Ord for Name {
 
 /// An ad. Clones share its contents.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Ad(Arc<BTreeMap<Name, Expression>>);
+pub struct ClassAd(Arc<BTreeMap<AdAttributeName, AdExpression>>);
 
-impl Ad {
+impl ClassAd {
     /// The expression of an attribute.
-    pub fn get(&self, name: &str) -> Option<&Expression> {
-        self.0.get(&Name::from(name))
+    pub fn get(&self, name: &str) -> Option<&AdExpression> {
+        self.0.get(&AdAttributeName::from(name))
     }
 
     /// Sets an attribute, replacing any existing one.
-    pub fn insert(&mut self, name: &str, expression: Expression) {
-        let name = Name::from(name);
+    pub fn insert(&mut self, name: &str, expression: AdExpression) {
+        let name = AdAttributeName::from(name);
         let all = Arc::make_mut(&mut self.0);
         // Remove the old key first, so that the new spelling is kept.
         all.remove(&name);
@@ -67,7 +67,7 @@ impl Ad {
     }
 
     /// All attributes with their expressions.
-    pub fn iter(&self) -> impl Iterator<Item = (&str, &Expression)> {
+    pub fn iter(&self) -> impl Iterator<Item = (&str, &AdExpression)> {
         self.0.iter().map(|(name, e)| (name.as_str(), e))
     }
 
@@ -90,7 +90,7 @@ impl Ad {
     ///
     /// # Errors
     /// The first invalid line.
-    pub fn from_lines(text: &str) -> Result<Self, ParseError> {
+    pub fn from_lines(text: &str) -> Result<Self, AdParseError> {
         let mut ad = Self::default();
         for line in text.lines().filter(|line| !line.trim().is_empty()) {
             let (name, expression) = parse::attribute(line)?;
@@ -100,7 +100,7 @@ impl Ad {
     }
 }
 
-impl fmt::Display for Ad {
+impl fmt::Display for ClassAd {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("[ ")?;
         for (at, (name, expression)) in self.iter().enumerate() {

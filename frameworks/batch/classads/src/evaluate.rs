@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use jiff::tz::TimeZone;
 
-use crate::ad::Ad;
-use crate::expression::{Binary, Expression};
+use crate::ad::ClassAd;
+use crate::expression::{AdExpression, Binary};
 use crate::maps::UserMaps;
-use crate::operators::{self, Sided};
-use crate::value::{List, Record, Value};
+use crate::operators::{self, LogicalOperand};
+use crate::value::{AdList, AdRecord, AdValue};
 
 /// The maximum nesting depth of attribute references and operands.
 const DEPTH_MAX: usize = 300;
@@ -17,23 +17,23 @@ const STEPS_MAX: u32 = 200_000;
 
 /// The external inputs of an evaluation.
 #[derive(Debug, Clone)]
-pub struct Surroundings {
+pub struct AdEnvironment {
     /// Seconds since 1970.
     pub now: i64,
     /// The time zone for formatting times.
     pub zone: TimeZone,
     /// The seed of `random()`.
-    pub chance: u64,
+    pub random_seed: u64,
     /// For `userMap`.
     pub maps: UserMaps,
 }
 
-impl Default for Surroundings {
+impl Default for AdEnvironment {
     fn default() -> Self {
         Self {
             now: 0,
             zone: TimeZone::UTC,
-            chance: 0,
+            random_seed: 0,
             maps: UserMaps::default(),
         }
     }
@@ -41,316 +41,336 @@ impl Default for Surroundings {
 
 /// An ad and its enclosing ads.
 #[derive(Debug, Clone)]
-pub(crate) struct Scope(Arc<Level>);
+pub(crate) struct AdScope(Arc<AdScopeLevel>);
 
 #[derive(Debug)]
-struct Level {
-    ad: Ad,
-    around: Option<Scope>,
+struct AdScopeLevel {
+    ad: ClassAd,
+    parent: Option<AdScope>,
     /// The `TARGET` ad. Only the outermost level has one.
-    other: Option<Ad>,
+    target: Option<ClassAd>,
 }
 
-impl Scope {
-    fn outermost(ad: &Ad, other: Option<&Ad>) -> Self {
-        Self(Arc::new(Level {
+impl AdScope {
+    fn outermost(ad: &ClassAd, other: Option<&ClassAd>) -> Self {
+        Self(Arc::new(AdScopeLevel {
             ad: ad.clone(),
-            around: None,
-            other: other.cloned(),
+            parent: None,
+            target: other.cloned(),
         }))
     }
 
-    pub(crate) fn of(record: &Record) -> Self {
-        Self(Arc::new(Level {
+    pub(crate) fn of(record: &AdRecord) -> Self {
+        Self(Arc::new(AdScopeLevel {
             ad: record.ad.clone(),
-            around: record.around.clone(),
-            other: record.other.clone(),
+            parent: record.parent.clone(),
+            target: record.target.clone(),
         }))
     }
 
     /// The expression of an attribute, from the innermost ad that has it.
-    pub(crate) fn find(&self, name: &str) -> Option<&Expression> {
-        let around = || self.0.around.as_ref()?.find(name);
-        self.0.ad.get(name).or_else(around)
+    pub(crate) fn find(&self, name: &str) -> Option<&AdExpression> {
+        let parent = || self.0.parent.as_ref()?.find(name);
+        self.0.ad.get(name).or_else(parent)
     }
 
     fn root(&self) -> &Self {
         let mut level = self;
-        while let Some(around) = &level.0.around {
-            level = around;
+        while let Some(parent) = &level.0.parent {
+            level = parent;
         }
         level
     }
 
     /// The scope of the `TARGET` ad, with this ad as its target.
-    fn turned(&self) -> Option<Self> {
+    fn target_scope(&self) -> Option<Self> {
         let root = self.root();
-        let other = root.0.other.as_ref()?;
+        let other = root.0.target.as_ref()?;
         Some(Self::outermost(other, Some(&root.0.ad)))
     }
 
     /// The ad as a value that keeps its enclosing scope.
-    fn value(&self) -> Value {
-        Value::Ad(Record {
+    fn value(&self) -> AdValue {
+        AdValue::Ad(AdRecord {
             ad: self.0.ad.clone(),
-            around: self.0.around.clone(),
-            other: self.0.other.clone(),
+            parent: self.0.parent.clone(),
+            target: self.0.target.clone(),
         })
     }
 }
 
 /// The state of one evaluation of an expression.
 #[derive(Debug)]
-pub(crate) struct Evaluation<'a> {
-    pub(crate) surroundings: &'a Surroundings,
+pub(crate) struct AdEvaluation<'a> {
+    pub(crate) environment: &'a AdEnvironment,
     steps: u32,
     depth: usize,
     /// The attributes that are being evaluated. One that refers to itself is undefined.
-    path: Vec<(Ad, Arc<str>)>,
-    chance: u64,
+    path: Vec<(ClassAd, Arc<str>)>,
+    random_state: u64,
 }
 
-impl Expression {
+impl AdExpression {
     /// Evaluates the expression in the ad `my`, matched against `target`.
-    pub fn evaluate(&self, my: &Ad, target: Option<&Ad>, surroundings: &Surroundings) -> Value {
-        let scope = Scope::outermost(my, target);
-        Evaluation::new(surroundings).worth(self, Some(&scope))
+    pub fn evaluate(
+        &self,
+        my: &ClassAd,
+        target: Option<&ClassAd>,
+        environment: &AdEnvironment,
+    ) -> AdValue {
+        let scope = AdScope::outermost(my, target);
+        AdEvaluation::new(environment).evaluate(self, Some(&scope))
     }
 }
 
-fn attribute(name: &str, my: &Ad, target: &Ad, surroundings: &Surroundings) -> Option<Value> {
+fn attribute(
+    name: &str,
+    my: &ClassAd,
+    target: &ClassAd,
+    environment: &AdEnvironment,
+) -> Option<AdValue> {
     let expression = my.get(name)?;
-    Some(expression.evaluate(my, Some(target), surroundings))
+    Some(expression.evaluate(my, Some(target), environment))
 }
 
 /// Whether the job's `Requirements` hold for the machine, and the machine's for the job. A missing
 /// `Requirements` holds.
-pub fn matches(job: &Ad, machine: &Ad, surroundings: &Surroundings) -> bool {
+pub fn matches(job: &ClassAd, machine: &ClassAd, environment: &AdEnvironment) -> bool {
     let holds = |my, target| {
-        let asked = attribute("Requirements", my, target, surroundings);
-        asked.is_none_or(|value| value.as_bool() == Some(true))
+        let requirements = attribute("Requirements", my, target, environment);
+        requirements.is_none_or(|value| value.as_bool() == Some(true))
     };
     holds(job, machine) && holds(machine, job)
 }
 
 /// The job's `Rank` for the machine, or 0 if that is not a number.
-pub fn rank(job: &Ad, machine: &Ad, surroundings: &Surroundings) -> f64 {
-    let liked = attribute("Rank", job, machine, surroundings);
-    let liked = liked.and_then(|value| value.as_f64());
-    liked.filter(|liked| !liked.is_nan()).unwrap_or(0.0)
+pub fn rank(job: &ClassAd, machine: &ClassAd, environment: &AdEnvironment) -> f64 {
+    let rank = attribute("Rank", job, machine, environment);
+    let rank = rank.and_then(|value| value.as_f64());
+    rank.filter(|rank| !rank.is_nan()).unwrap_or(0.0)
 }
 
-impl<'a> Evaluation<'a> {
-    fn new(surroundings: &'a Surroundings) -> Self {
+impl<'a> AdEvaluation<'a> {
+    fn new(environment: &'a AdEnvironment) -> Self {
         Self {
-            surroundings,
+            environment,
             steps: 0,
             depth: 0,
             path: Vec::new(),
-            chance: surroundings.chance,
+            random_state: environment.random_seed,
         }
     }
 
     /// The next pseudo-random number (SplitMix64).
     pub(crate) fn random(&mut self) -> u64 {
-        self.chance = self.chance.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mut mixed = self.chance;
+        self.random_state = self.random_state.wrapping_add(0x9E37_79B9_7F4A_7C15);
+        let mut mixed = self.random_state;
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
         mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
         mixed ^ (mixed >> 31)
     }
 
-    pub(crate) fn worth(&mut self, expression: &Expression, scope: Option<&Scope>) -> Value {
+    pub(crate) fn evaluate(
+        &mut self,
+        expression: &AdExpression,
+        scope: Option<&AdScope>,
+    ) -> AdValue {
         self.steps += 1;
         if self.depth == DEPTH_MAX || self.steps > STEPS_MAX {
-            return Value::Error;
+            return AdValue::Error;
         }
         self.depth += 1;
-        let value = self.look(expression, scope);
+        let value = self.evaluate_node(expression, scope);
         self.depth -= 1;
         value
     }
 
-    fn look(&mut self, expression: &Expression, scope: Option<&Scope>) -> Value {
+    fn evaluate_node(&mut self, expression: &AdExpression, scope: Option<&AdScope>) -> AdValue {
         match expression {
-            Expression::Literal(value) => value.clone(),
-            Expression::Group(inside) => self.worth(inside, scope),
-            Expression::Name(name) => self.named(name, scope),
-            Expression::Root(name) => {
-                let root = scope.map(Scope::root);
-                root.map_or(Value::Undefined, |root| self.attribute(name, root))
+            AdExpression::Literal(value) => value.clone(),
+            AdExpression::Group(inside) => self.evaluate(inside, scope),
+            AdExpression::Name(name) => self.named(name, scope),
+            AdExpression::Root(name) => {
+                let root = scope.map(AdScope::root);
+                root.map_or(AdValue::Undefined, |root| self.attribute(name, root))
             }
-            Expression::Of(of, name) => {
-                let of = self.worth(of, scope);
+            AdExpression::Of(of, name) => {
+                let of = self.evaluate(of, scope);
                 self.part(&of, name)
             }
-            Expression::At { of, index: at } => {
-                let (of, at) = (self.worth(of, scope), self.worth(at, scope));
+            AdExpression::At { of, index: at } => {
+                let (of, at) = (self.evaluate(of, scope), self.evaluate(at, scope));
                 self.at(&of, &at)
             }
-            Expression::Unary(operator, operand) => {
-                operators::unary(*operator, &self.worth(operand, scope))
+            AdExpression::Unary(operator, operand) => {
+                operators::unary(*operator, &self.evaluate(operand, scope))
             }
-            Expression::Chain(first, rest) => {
-                let mut value = self.worth(first, scope);
+            AdExpression::Chain(first, rest) => {
+                let mut value = self.evaluate(first, scope);
                 for (operator, operand) in rest {
                     value = self.binary(*operator, value, operand, scope);
                 }
                 value
             }
-            Expression::Choice {
+            AdExpression::Choice {
                 condition,
                 then,
                 otherwise: other,
             } => {
-                let condition = self.worth(condition, scope);
+                let condition = self.evaluate(condition, scope);
                 match (then, &condition) {
-                    (None, Value::Undefined) => self.worth(other, scope),
+                    (None, AdValue::Undefined) => self.evaluate(other, scope),
                     (None, _) => condition,
                     (Some(then), _) => self.choose(&condition, then, other, scope),
                 }
             }
-            Expression::Call(name, arguments) => self.call(name, arguments, scope),
-            Expression::List(items) => Value::List(List {
+            AdExpression::Call(name, arguments) => self.call(name, arguments, scope),
+            AdExpression::List(items) => AdValue::List(AdList {
                 items: Arc::clone(items),
                 within: scope.cloned(),
             }),
-            Expression::Ad(ad) => Value::Ad(Record {
+            AdExpression::Ad(ad) => AdValue::Ad(AdRecord {
                 ad: ad.clone(),
-                around: scope.cloned(),
-                other: None,
+                parent: scope.cloned(),
+                target: None,
             }),
         }
     }
 
     pub(crate) fn choose(
         &mut self,
-        condition: &Value,
-        then: &Expression,
-        other: &Expression,
-        scope: Option<&Scope>,
-    ) -> Value {
+        condition: &AdValue,
+        then: &AdExpression,
+        other: &AdExpression,
+        scope: Option<&AdScope>,
+    ) -> AdValue {
         match (condition, condition.as_bool()) {
-            (_, Some(true)) => self.worth(then, scope),
-            (_, Some(false)) => self.worth(other, scope),
-            (Value::Undefined, None) => Value::Undefined,
-            _ => Value::Error,
+            (_, Some(true)) => self.evaluate(then, scope),
+            (_, Some(false)) => self.evaluate(other, scope),
+            (AdValue::Undefined, None) => AdValue::Undefined,
+            _ => AdValue::Error,
         }
     }
 
     fn binary(
         &mut self,
         operator: Binary,
-        left: Value,
-        right: &Expression,
-        scope: Option<&Scope>,
-    ) -> Value {
+        left: AdValue,
+        right: &AdExpression,
+        scope: Option<&AdScope>,
+    ) -> AdValue {
         let decides = match operator {
             Binary::And => false,
             Binary::Or => true,
-            _ => return operators::binary(operator, &left, &self.worth(right, scope)),
+            _ => return operators::binary(operator, &left, &self.evaluate(right, scope)),
         };
-        match operators::side(&left) {
-            Sided::Wrong => Value::Error,
-            Sided::Is(is) if is == decides => Value::Bool(is),
-            left => match (left, operators::side(&self.worth(right, scope))) {
-                (_, Sided::Wrong) => Value::Error,
-                (_, Sided::Is(is)) if is == decides => Value::Bool(is),
-                (Sided::Is(_), Sided::Is(is)) => Value::Bool(is),
-                _ => Value::Undefined,
+        match operators::logical_operand(&left) {
+            LogicalOperand::Error => AdValue::Error,
+            LogicalOperand::Bool(is) if is == decides => AdValue::Bool(is),
+            left => match (
+                left,
+                operators::logical_operand(&self.evaluate(right, scope)),
+            ) {
+                (_, LogicalOperand::Error) => AdValue::Error,
+                (_, LogicalOperand::Bool(is)) if is == decides => AdValue::Bool(is),
+                (LogicalOperand::Bool(_), LogicalOperand::Bool(is)) => AdValue::Bool(is),
+                _ => AdValue::Undefined,
             },
         }
     }
 
     /// Resolves an unqualified name: in the innermost ad that has it, then in the `TARGET` ad.
-    fn named(&mut self, name: &Arc<str>, scope: Option<&Scope>) -> Value {
+    fn named(&mut self, name: &Arc<str>, scope: Option<&AdScope>) -> AdValue {
         let Some(scope) = scope else {
-            return Value::Undefined;
+            return AdValue::Undefined;
         };
         if name.eq_ignore_ascii_case("my") {
             return scope.root().value();
         }
         if name.eq_ignore_ascii_case("target") {
             return scope
-                .turned()
-                .map_or(Value::Undefined, |other| other.value());
+                .target_scope()
+                .map_or(AdValue::Undefined, |other| other.value());
         }
         let mut level = Some(scope);
         while let Some(found) = level {
             if found.0.ad.get(name).is_some() {
                 return self.attribute(name, found);
             }
-            level = found.0.around.as_ref();
+            level = found.0.parent.as_ref();
         }
         if name.eq_ignore_ascii_case("parent") {
             return scope
                 .0
-                .around
+                .parent
                 .as_ref()
-                .map_or(Value::Undefined, Scope::value);
+                .map_or(AdValue::Undefined, AdScope::value);
         }
         if name.eq_ignore_ascii_case("currenttime") {
-            return Value::Int(self.surroundings.now);
+            return AdValue::Int(self.environment.now);
         }
-        match scope.turned() {
+        match scope.target_scope() {
             Some(other) => self.attribute(name, &other),
-            None => Value::Undefined,
+            None => AdValue::Undefined,
         }
     }
 
     /// Evaluates an attribute of this ad only.
-    fn attribute(&mut self, name: &Arc<str>, scope: &Scope) -> Value {
+    fn attribute(&mut self, name: &Arc<str>, scope: &AdScope) -> AdValue {
         let Some(expression) = scope.0.ad.get(name) else {
-            return Value::Undefined;
+            return AdValue::Undefined;
         };
-        if let Expression::Literal(value) = expression {
+        if let AdExpression::Literal(value) = expression {
             return value.clone();
         }
-        let goes_in_a_circle =
-            |(ad, known): &(Ad, Arc<str>)| ad.is(&scope.0.ad) && known.eq_ignore_ascii_case(name);
-        if self.path.iter().any(goes_in_a_circle) {
-            return Value::Undefined;
+        let is_cycle = |(ad, known): &(ClassAd, Arc<str>)| {
+            ad.is(&scope.0.ad) && known.eq_ignore_ascii_case(name)
+        };
+        if self.path.iter().any(is_cycle) {
+            return AdValue::Undefined;
         }
         self.path.push((scope.0.ad.clone(), Arc::clone(name)));
-        let value = self.worth(expression, Some(scope));
+        let value = self.evaluate(expression, Some(scope));
         self.path.pop();
         value
     }
 
     /// `of.name`
-    fn part(&mut self, of: &Value, name: &Arc<str>) -> Value {
+    fn part(&mut self, of: &AdValue, name: &Arc<str>) -> AdValue {
         match of {
-            Value::Ad(record) => self.attribute(name, &Scope::of(record)),
-            Value::List(list) => {
+            AdValue::Ad(record) => self.attribute(name, &AdScope::of(record)),
+            AdValue::List(list) => {
                 let items = self.items(list);
-                let parts: Vec<Value> = items.iter().map(|item| self.part(item, name)).collect();
-                Value::list(parts)
+                let parts: Vec<AdValue> = items.iter().map(|item| self.part(item, name)).collect();
+                AdValue::list(parts)
             }
-            Value::Undefined => Value::Undefined,
-            _ => Value::Error,
+            AdValue::Undefined => AdValue::Undefined,
+            _ => AdValue::Error,
         }
     }
 
     /// `of[at]`
-    fn at(&mut self, of: &Value, at: &Value) -> Value {
+    fn at(&mut self, of: &AdValue, at: &AdValue) -> AdValue {
         match (of, at) {
-            (Value::Undefined, _) => Value::Undefined,
-            (Value::List(_) | Value::Ad(_), Value::Undefined) => Value::Undefined,
-            (Value::List(list), Value::Int(n)) => {
+            (AdValue::Undefined, _) => AdValue::Undefined,
+            (AdValue::List(_) | AdValue::Ad(_), AdValue::Undefined) => AdValue::Undefined,
+            (AdValue::List(list), AdValue::Int(n)) => {
                 let item = usize::try_from(*n).ok().and_then(|n| list.items.get(n));
-                item.map_or(Value::Error, |item| self.worth(item, list.within.as_ref()))
+                item.map_or(AdValue::Error, |item| {
+                    self.evaluate(item, list.within.as_ref())
+                })
             }
-            (Value::Ad(_), Value::Text(name)) => self.part(of, name),
-            _ => Value::Error,
+            (AdValue::Ad(_), AdValue::Text(name)) => self.part(of, name),
+            _ => AdValue::Error,
         }
     }
 
     /// Evaluates each item of a list.
-    pub(crate) fn items(&mut self, list: &List) -> Vec<Value> {
+    pub(crate) fn items(&mut self, list: &AdList) -> Vec<AdValue> {
         let within = list.within.as_ref();
         list.items
             .iter()
-            .map(|item| self.worth(item, within))
+            .map(|item| self.evaluate(item, within))
             .collect()
     }
 }

@@ -3,9 +3,9 @@
 use std::fmt::{self, Write as _};
 use std::sync::Arc;
 
-use crate::ad::Ad;
-use crate::parse::{self, ParseError};
-use crate::value::{Value, write_list};
+use crate::ad::ClassAd;
+use crate::parse::{self, AdParseError};
+use crate::value::{AdValue, write_list};
 
 /// A binary operator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,7 +36,7 @@ pub enum Binary {
 
 impl Binary {
     /// The operator's symbol and precedence.
-    pub(crate) const fn described(self) -> (&'static str, u8) {
+    pub(crate) const fn symbol_and_precedence(self) -> (&'static str, u8) {
         match self {
             Self::Or => ("||", 1),
             Self::And => ("&&", 2),
@@ -75,47 +75,47 @@ pub enum Unary {
 
 /// An expression. Two expressions are equal if they are formatted the same.
 #[derive(Debug, Clone)]
-pub enum Expression {
+pub enum AdExpression {
     /// A literal value.
-    Literal(Value),
+    Literal(AdValue),
     /// A name, resolved in the innermost ad that has it.
     Name(Arc<str>),
     /// `.name`, resolved in the outermost ad.
     Root(Arc<str>),
     /// `ad.name`
-    Of(Box<Expression>, Arc<str>),
+    Of(Box<AdExpression>, Arc<str>),
     /// `list[n]`, `ad["name"]`
     At {
-        of: Box<Expression>,
-        index: Box<Expression>,
+        of: Box<AdExpression>,
+        index: Box<AdExpression>,
     },
     /// A unary operation.
-    Unary(Unary, Box<Expression>),
+    Unary(Unary, Box<AdExpression>),
     /// Operands joined by operators of equal precedence. A flat list keeps long conditions from
     /// nesting deeply.
-    Chain(Box<Expression>, Vec<(Binary, Expression)>),
+    Chain(Box<AdExpression>, Vec<(Binary, AdExpression)>),
     /// `a ? b : c`, or without `b`, `a ?: c`.
     Choice {
-        condition: Box<Expression>,
-        then: Option<Box<Expression>>,
-        otherwise: Box<Expression>,
+        condition: Box<AdExpression>,
+        then: Option<Box<AdExpression>>,
+        otherwise: Box<AdExpression>,
     },
     /// `name(...)`
-    Call(Arc<str>, Vec<Expression>),
+    Call(Arc<str>, Vec<AdExpression>),
     /// `{ ... }`
-    List(Arc<[Expression]>),
+    List(Arc<[AdExpression]>),
     /// `[ ... ]`
-    Ad(Ad),
+    Ad(ClassAd),
     /// `( ... )`
-    Group(Box<Expression>),
+    Group(Box<AdExpression>),
 }
 
-impl Expression {
+impl AdExpression {
     /// The expression that evaluates to this value.
-    pub fn of(value: Value) -> Self {
+    pub fn of(value: AdValue) -> Self {
         match value {
-            Value::List(list) => Self::List(list.items),
-            Value::Ad(record) => Self::Ad(record.ad),
+            AdValue::List(list) => Self::List(list.items),
+            AdValue::Ad(record) => Self::Ad(record.ad),
             other => Self::Literal(other),
         }
     }
@@ -140,7 +140,7 @@ impl Expression {
     }
 
     /// The names that the expression needs from the `TARGET` ad when it is evaluated in `my`.
-    pub fn names_beyond(&self, my: &Ad) -> Vec<String> {
+    pub fn names_beyond(&self, my: &ClassAd) -> Vec<String> {
         crate::functions::references::missing(self, |name| my.get(name))
     }
 
@@ -178,16 +178,16 @@ impl Expression {
     }
 }
 
-impl PartialEq for Expression {
+impl PartialEq for AdExpression {
     fn eq(&self, other: &Self) -> bool {
         self.to_string() == other.to_string()
     }
 }
 
-impl std::str::FromStr for Expression {
-    type Err = ParseError;
+impl std::str::FromStr for AdExpression {
+    type Err = AdParseError;
 
-    fn from_str(text: &str) -> Result<Self, ParseError> {
+    fn from_str(text: &str) -> Result<Self, AdParseError> {
         parse::expression(text)
     }
 }
@@ -226,7 +226,7 @@ pub(crate) fn write_name(f: &mut fmt::Formatter<'_>, name: &str) -> fmt::Result 
     write_text(f, name, '\'')
 }
 
-impl fmt::Display for Expression {
+impl fmt::Display for AdExpression {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Literal(value) => write!(f, "{value}"),
@@ -252,7 +252,7 @@ impl fmt::Display for Expression {
             Self::Chain(first, rest) => {
                 write!(f, "{first}")?;
                 for (operator, operand) in rest {
-                    write!(f, " {} {operand}", operator.described().0)?;
+                    write!(f, " {} {operand}", operator.symbol_and_precedence().0)?;
                 }
                 Ok(())
             }

@@ -7,7 +7,7 @@
 //! - `evaluate`: names, lists and nested ads. `operators`, `functions`: one rule each.
 //! - `maps`: the map files of `userMap`.
 //!
-//! The crate is pure: the time, the time zone and the random seed come from [`Surroundings`]. An
+//! The crate is pure: the time, the time zone and the random seed come from [`AdEnvironment`]. An
 //! expression's author controls its cost, so its depth and number of steps are bounded. Beyond
 //! those bounds it evaluates to the ClassAd value `error`.
 
@@ -21,9 +21,9 @@ mod parse;
 mod tokens;
 pub mod value;
 
-pub use ad::Ad;
-pub use evaluate::{Surroundings, matches, rank};
-pub use expression::Expression;
+pub use ad::ClassAd;
+pub use evaluate::{AdEnvironment, matches, rank};
+pub use expression::AdExpression;
 pub use maps::{UserMapError, UserMaps};
-pub use parse::ParseError;
-pub use value::Value;
+pub use parse::AdParseError;
+pub use value::AdValue;

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::functions::patterns::{compiled, filled};
-use crate::value::Value;
+use crate::functions::patterns::{compiled, expand_captures};
+use crate::value::AdValue;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Key {
+enum UserMapKey {
     Name(String),
     /// `/pattern/options`.
     Pattern {
@@ -18,7 +18,7 @@ enum Key {
 
 /// Maps by name. Clones share them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct UserMaps(Arc<BTreeMap<String, Vec<(Key, String)>>>);
+pub struct UserMaps(Arc<BTreeMap<String, Vec<(UserMapKey, String)>>>);
 
 /// An invalid line in a map file.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -28,7 +28,7 @@ pub struct UserMapError {
     pub line: usize,
 }
 
-fn entry(line: &str) -> Option<(Key, String)> {
+fn entry(line: &str) -> Option<(UserMapKey, String)> {
     let rest = line.strip_prefix('*')?.trim_start();
     let (key, values) = match rest.strip_prefix('"') {
         Some(quoted) => quoted.split_once('"')?,
@@ -38,12 +38,12 @@ fn entry(line: &str) -> Option<(Key, String)> {
     let key = match pattern.and_then(|key| key.rsplit_once('/')) {
         Some((pattern, options)) => {
             compiled(pattern, options)?;
-            Key::Pattern {
+            UserMapKey::Pattern {
                 pattern: pattern.to_owned(),
                 options: options.to_owned(),
             }
         }
-        None => Key::Name(key.to_owned()),
+        None => UserMapKey::Name(key.to_owned()),
     };
     Some((key, values.trim().trim_matches('"').to_owned()))
 }
@@ -66,30 +66,31 @@ impl UserMaps {
     fn find(&self, map: &str, user: &str) -> Option<String> {
         let mut entries = self.0.get(&map.to_ascii_lowercase())?.iter();
         entries.find_map(|(key, values)| match key {
-            Key::Name(name) => (name == user).then(|| values.clone()),
-            Key::Pattern { pattern, options } => {
-                Some(filled(&compiled(pattern, options)?.captures(user)?, values))
-            }
+            UserMapKey::Name(name) => (name == user).then(|| values.clone()),
+            UserMapKey::Pattern { pattern, options } => Some(expand_captures(
+                &compiled(pattern, options)?.captures(user)?,
+                values,
+            )),
         })
     }
 
     /// `userMap(map, user [, preferred [, default]])`.
-    pub(crate) fn call(&self, arguments: &[Value]) -> Value {
+    pub(crate) fn call(&self, arguments: &[AdValue]) -> AdValue {
         let found = match arguments {
-            [] | [_] | [_, _, _, _, _, ..] | [Value::Error, ..] | [_, Value::Error, ..] => {
-                return Value::Error;
+            [] | [_] | [_, _, _, _, _, ..] | [AdValue::Error, ..] | [_, AdValue::Error, ..] => {
+                return AdValue::Error;
             }
-            [Value::Text(map), Value::Text(user), ..] => self.find(map, user),
+            [AdValue::Text(map), AdValue::Text(user), ..] => self.find(map, user),
             _ => None,
         };
         match (found, arguments.get(2)) {
             (None, _) => arguments.get(3).cloned().unwrap_or_default(),
-            (Some(all), None) => Value::text(all),
+            (Some(all), None) => AdValue::text(all),
             (Some(all), Some(preferred)) => {
                 let mut all = all.split(',').map(str::trim);
                 let first = all.clone().next().unwrap_or_default();
-                let is_it = |one: &&str| matches!(preferred, Value::Text(it) if it.eq_ignore_ascii_case(one));
-                Value::Text(all.find(is_it).unwrap_or(first).into())
+                let is_it = |one: &&str| matches!(preferred, AdValue::Text(it) if it.eq_ignore_ascii_case(one));
+                AdValue::Text(all.find(is_it).unwrap_or(first).into())
             }
         }
     }

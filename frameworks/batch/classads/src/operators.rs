@@ -3,45 +3,51 @@
 use std::cmp::Ordering;
 
 use crate::expression::{Binary, Unary};
-use crate::value::{Moment, Value};
+use crate::value::{AdAbsoluteTime, AdValue};
 
 /// An operand of `&&` and `||`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Sided {
-    Is(bool),
-    Unknown,
-    Wrong,
+pub(crate) enum LogicalOperand {
+    Bool(bool),
+    Undefined,
+    Error,
 }
 
-pub(crate) fn side(value: &Value) -> Sided {
+pub(crate) fn logical_operand(value: &AdValue) -> LogicalOperand {
     match (value, value.as_bool()) {
-        (_, Some(is)) => Sided::Is(is),
-        (Value::Undefined, None) => Sided::Unknown,
-        _ => Sided::Wrong,
+        (_, Some(is)) => LogicalOperand::Bool(is),
+        (AdValue::Undefined, None) => LogicalOperand::Undefined,
+        _ => LogicalOperand::Error,
     }
 }
 
-pub(crate) fn unary(operator: Unary, value: &Value) -> Value {
+pub(crate) fn unary(operator: Unary, value: &AdValue) -> AdValue {
     match (operator, value) {
-        (_, Value::Undefined) => Value::Undefined,
-        (Unary::Not, value) => value.as_bool().map_or(Value::Error, |is| Value::Bool(!is)),
-        (Unary::Minus, Value::Int(n)) => Value::Int(n.wrapping_neg()),
-        (Unary::Minus, Value::Real(x)) => Value::Real(-x),
-        (Unary::Minus, Value::Span(x)) => Value::Span(-x),
-        (Unary::Plus, Value::Int(_) | Value::Real(_) | Value::Span(_)) => value.clone(),
-        (Unary::BitNot, Value::Int(n)) => Value::Int(!n),
-        _ => Value::Error,
+        (_, AdValue::Undefined) => AdValue::Undefined,
+        (Unary::Not, value) => value
+            .as_bool()
+            .map_or(AdValue::Error, |is| AdValue::Bool(!is)),
+        (Unary::Minus, AdValue::Int(n)) => AdValue::Int(n.wrapping_neg()),
+        (Unary::Minus, AdValue::Real(x)) => AdValue::Real(-x),
+        (Unary::Minus, AdValue::Span(x)) => AdValue::Span(-x),
+        (Unary::Plus, AdValue::Int(_) | AdValue::Real(_) | AdValue::Span(_)) => value.clone(),
+        (Unary::BitNot, AdValue::Int(n)) => AdValue::Int(!n),
+        _ => AdValue::Error,
     }
 }
 
 /// Applies any operator except `&&` and `||`, which short-circuit.
-pub(crate) fn binary(operator: Binary, left: &Value, right: &Value) -> Value {
+pub(crate) fn binary(operator: Binary, left: &AdValue, right: &AdValue) -> AdValue {
     match operator {
-        Binary::Is => identical(left, right).map_or(Value::Error, Value::Bool),
-        Binary::Isnt => identical(left, right).map_or(Value::Error, |is| Value::Bool(!is)),
-        _ if matches!((left, right), (Value::Error, _) | (_, Value::Error)) => Value::Error,
-        _ if matches!((left, right), (Value::Undefined, _) | (_, Value::Undefined)) => {
-            Value::Undefined
+        Binary::Is => identical(left, right).map_or(AdValue::Error, AdValue::Bool),
+        Binary::Isnt => identical(left, right).map_or(AdValue::Error, |is| AdValue::Bool(!is)),
+        _ if matches!((left, right), (AdValue::Error, _) | (_, AdValue::Error)) => AdValue::Error,
+        _ if matches!(
+            (left, right),
+            (AdValue::Undefined, _) | (_, AdValue::Undefined)
+        ) =>
+        {
+            AdValue::Undefined
         }
         Binary::Equal
         | Binary::Unequal
@@ -50,7 +56,7 @@ pub(crate) fn binary(operator: Binary, left: &Value, right: &Value) -> Value {
         | Binary::Greater
         | Binary::GreaterOrEqual => compare(operator, left, right),
         Binary::Add | Binary::Subtract | Binary::Multiply | Binary::Divide | Binary::Remainder => {
-            arithmetic(operator, left, right).unwrap_or(Value::Error)
+            arithmetic(operator, left, right).unwrap_or(AdValue::Error)
         }
         _ => bits(operator, left, right),
     }
@@ -58,40 +64,40 @@ pub(crate) fn binary(operator: Binary, left: &Value, right: &Value) -> Value {
 
 /// Whether two values have the same type and are equal, case-sensitively. `None` for two lists or
 /// two ads.
-pub(crate) fn identical(left: &Value, right: &Value) -> Option<bool> {
+pub(crate) fn identical(left: &AdValue, right: &AdValue) -> Option<bool> {
     Some(match (left, right) {
-        (Value::List(_), Value::List(_)) | (Value::Ad(_), Value::Ad(_)) => return None,
-        (Value::Undefined, Value::Undefined) | (Value::Error, Value::Error) => true,
-        (Value::Bool(a), Value::Bool(b)) => a == b,
-        (Value::Int(a), Value::Int(b)) => a == b,
-        (Value::Real(a), Value::Real(b)) | (Value::Span(a), Value::Span(b)) => a == b,
-        (Value::Text(a), Value::Text(b)) => a == b,
-        (Value::Time(a), Value::Time(b)) => a.seconds == b.seconds,
+        (AdValue::List(_), AdValue::List(_)) | (AdValue::Ad(_), AdValue::Ad(_)) => return None,
+        (AdValue::Undefined, AdValue::Undefined) | (AdValue::Error, AdValue::Error) => true,
+        (AdValue::Bool(a), AdValue::Bool(b)) => a == b,
+        (AdValue::Int(a), AdValue::Int(b)) => a == b,
+        (AdValue::Real(a), AdValue::Real(b)) | (AdValue::Span(a), AdValue::Span(b)) => a == b,
+        (AdValue::Text(a), AdValue::Text(b)) => a == b,
+        (AdValue::Time(a), AdValue::Time(b)) => a.seconds == b.seconds,
         _ => false,
     })
 }
 
-fn compare(operator: Binary, left: &Value, right: &Value) -> Value {
+fn compare(operator: Binary, left: &AdValue, right: &AdValue) -> AdValue {
     let order = match (left, right) {
-        (Value::Text(a), Value::Text(b)) => {
+        (AdValue::Text(a), AdValue::Text(b)) => {
             let (a, b) = (a.bytes(), b.bytes());
             let lower = a.map(|byte| byte.to_ascii_lowercase());
             Some(lower.cmp(b.map(|byte| byte.to_ascii_lowercase())))
         }
-        (Value::Time(a), Value::Time(b)) => Some(a.seconds.cmp(&b.seconds)),
-        (Value::Span(a), Value::Span(b)) => a.partial_cmp(b),
+        (AdValue::Time(a), AdValue::Time(b)) => Some(a.seconds.cmp(&b.seconds)),
+        (AdValue::Span(a), AdValue::Span(b)) => a.partial_cmp(b),
         _ => match (left.as_i64(), right.as_i64()) {
             (Some(a), Some(b)) => Some(a.cmp(&b)),
             _ => {
                 let (Some(a), Some(b)) = (left.as_f64(), right.as_f64()) else {
-                    return Value::Error;
+                    return AdValue::Error;
                 };
                 a.partial_cmp(&b)
             }
         },
     };
     // Unordered values satisfy only `!=`.
-    Value::Bool(match operator {
+    AdValue::Bool(match operator {
         Binary::Equal => order == Some(Ordering::Equal),
         Binary::Unequal => order != Some(Ordering::Equal),
         Binary::Less => order == Some(Ordering::Less),
@@ -101,15 +107,15 @@ fn compare(operator: Binary, left: &Value, right: &Value) -> Value {
     })
 }
 
-fn arithmetic(operator: Binary, left: &Value, right: &Value) -> Option<Value> {
+fn arithmetic(operator: Binary, left: &AdValue, right: &AdValue) -> Option<AdValue> {
     match (left, right) {
-        (Value::Time(_) | Value::Span(_), _) | (_, Value::Time(_) | Value::Span(_)) => {
+        (AdValue::Time(_) | AdValue::Span(_), _) | (_, AdValue::Time(_) | AdValue::Span(_)) => {
             return times(operator, left, right);
         }
         _ => {}
     }
     if let (Some(a), Some(b)) = (left.as_i64(), right.as_i64()) {
-        return Some(Value::Int(match operator {
+        return Some(AdValue::Int(match operator {
             Binary::Add => a.wrapping_add(b),
             Binary::Subtract => a.wrapping_sub(b),
             Binary::Multiply => a.wrapping_mul(b),
@@ -120,7 +126,7 @@ fn arithmetic(operator: Binary, left: &Value, right: &Value) -> Option<Value> {
     }
     let (a, b) = (left.as_f64()?, right.as_f64()?);
     let quotient = a / b;
-    Some(Value::Real(match operator {
+    Some(AdValue::Real(match operator {
         Binary::Add => a + b,
         Binary::Subtract => a - b,
         Binary::Multiply => a * b,
@@ -130,39 +136,41 @@ fn arithmetic(operator: Binary, left: &Value, right: &Value) -> Option<Value> {
     }))
 }
 
-fn times(operator: Binary, left: &Value, right: &Value) -> Option<Value> {
+fn times(operator: Binary, left: &AdValue, right: &AdValue) -> Option<AdValue> {
     #[expect(clippy::cast_possible_truncation, reason = "saturates")]
-    let moved = |moment: &Moment, by: f64| {
+    let moved = |moment: &AdAbsoluteTime, by: f64| {
         let seconds = moment.seconds.saturating_add(by as i64);
-        Value::Time(Moment { seconds, ..*moment })
+        AdValue::Time(AdAbsoluteTime { seconds, ..*moment })
     };
     #[expect(clippy::cast_precision_loss, reason = "as ClassAds do")]
-    let apart = |a: &Moment, b: &Moment| Value::Span(a.seconds.saturating_sub(b.seconds) as f64);
+    let apart = |a: &AdAbsoluteTime, b: &AdAbsoluteTime| {
+        AdValue::Span(a.seconds.saturating_sub(b.seconds) as f64)
+    };
     Some(match (operator, left, right) {
-        (Binary::Add, Value::Time(at), Value::Span(by))
-        | (Binary::Add, Value::Span(by), Value::Time(at)) => moved(at, *by),
-        (Binary::Subtract, Value::Time(at), Value::Span(by)) => moved(at, -by),
-        (Binary::Subtract, Value::Time(a), Value::Time(b)) => apart(a, b),
-        (Binary::Add, Value::Span(a), Value::Span(b)) => Value::Span(a + b),
-        (Binary::Subtract, Value::Span(a), Value::Span(b)) => Value::Span(a - b),
-        (Binary::Multiply, Value::Span(a), b) | (Binary::Multiply, b, Value::Span(a)) => {
-            Value::Span(a * b.as_f64()?)
+        (Binary::Add, AdValue::Time(at), AdValue::Span(by))
+        | (Binary::Add, AdValue::Span(by), AdValue::Time(at)) => moved(at, *by),
+        (Binary::Subtract, AdValue::Time(at), AdValue::Span(by)) => moved(at, -by),
+        (Binary::Subtract, AdValue::Time(a), AdValue::Time(b)) => apart(a, b),
+        (Binary::Add, AdValue::Span(a), AdValue::Span(b)) => AdValue::Span(a + b),
+        (Binary::Subtract, AdValue::Span(a), AdValue::Span(b)) => AdValue::Span(a - b),
+        (Binary::Multiply, AdValue::Span(a), b) | (Binary::Multiply, b, AdValue::Span(a)) => {
+            AdValue::Span(a * b.as_f64()?)
         }
-        (Binary::Divide, Value::Span(a), b) => {
+        (Binary::Divide, AdValue::Span(a), b) => {
             let by = b.as_f64().filter(|by| *by != 0.0)?;
-            Value::Span(a / by)
+            AdValue::Span(a / by)
         }
         _ => return None,
     })
 }
 
-fn bits(operator: Binary, left: &Value, right: &Value) -> Value {
-    let (Value::Int(a), Value::Int(b)) = (left, right) else {
-        return Value::Error;
+fn bits(operator: Binary, left: &AdValue, right: &AdValue) -> AdValue {
+    let (AdValue::Int(a), AdValue::Int(b)) = (left, right) else {
+        return AdValue::Error;
     };
     // The shift count is taken modulo 64.
     let places = u32::try_from(b & 63).unwrap_or_default();
-    Value::Int(match operator {
+    AdValue::Int(match operator {
         Binary::BitOr => a | b,
         Binary::BitXor => a ^ b,
         Binary::BitAnd => a & b,

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use crate::ad::Ad;
-use crate::expression::{Binary, Expression, Unary};
-use crate::tokens::{Token, tokens};
-use crate::value::Value;
+use crate::ad::ClassAd;
+use crate::expression::{AdExpression, Binary, Unary};
+use crate::tokens::{AdToken, tokens};
+use crate::value::AdValue;
 
 /// The maximum length of the input.
 const LEN_MAX: usize = 256 * 1024;
@@ -15,49 +15,49 @@ const DEPTH_MAX: usize = 100;
 /// A syntax error in an expression.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{problem}, at character {}", .at + 1)]
-pub struct ParseError {
+pub struct AdParseError {
     /// The byte offset.
     pub at: usize,
     /// The problem at that position.
     pub problem: String,
 }
 
-impl ParseError {
+impl AdParseError {
     pub(crate) fn new(at: usize, problem: impl Into<String>) -> Self {
         let problem = problem.into();
         Self { at, problem }
     }
 }
 
-pub(crate) fn expression(text: &str) -> Result<Expression, ParseError> {
-    let mut parser = Parser::new(text)?;
+pub(crate) fn expression(text: &str) -> Result<AdExpression, AdParseError> {
+    let mut parser = AdParser::new(text)?;
     let expression = parser.expression()?;
     parser.end()?;
     Ok(expression)
 }
 
 /// `Name = expression`
-pub(crate) fn attribute(line: &str) -> Result<(String, Expression), ParseError> {
-    let mut parser = Parser::new(line)?;
+pub(crate) fn attribute(line: &str) -> Result<(String, AdExpression), AdParseError> {
+    let mut parser = AdParser::new(line)?;
     let found = parser.attribute()?;
     parser.end()?;
     Ok(found)
 }
 
-struct Parser {
-    tokens: std::iter::Peekable<std::vec::IntoIter<(usize, Token)>>,
+struct AdParser {
+    tokens: std::iter::Peekable<std::vec::IntoIter<(usize, AdToken)>>,
     /// The length of the input.
     len: usize,
     depth: usize,
 }
 
-type Parsed = Result<Expression, ParseError>;
+type Parsed = Result<AdExpression, AdParseError>;
 
-impl Parser {
-    fn new(text: &str) -> Result<Self, ParseError> {
+impl AdParser {
+    fn new(text: &str) -> Result<Self, AdParseError> {
         if text.len() > LEN_MAX {
             let problem = format!("the expression is too long; the limit is {LEN_MAX} bytes");
-            return Err(ParseError::new(LEN_MAX, problem));
+            return Err(AdParseError::new(LEN_MAX, problem));
         }
         Ok(Self {
             tokens: tokens(text)?.into_iter().peekable(),
@@ -70,39 +70,39 @@ impl Parser {
         self.tokens.peek().map_or(self.len, |(at, _)| *at)
     }
 
-    fn wrong<T>(&mut self, expected: &str) -> Result<T, ParseError> {
+    fn expected<T>(&mut self, expected: &str) -> Result<T, AdParseError> {
         let at = self.at();
-        Err(ParseError::new(at, format!("expected {expected}")))
+        Err(AdParseError::new(at, format!("expected {expected}")))
     }
 
-    fn end(&mut self) -> Result<(), ParseError> {
+    fn end(&mut self) -> Result<(), AdParseError> {
         match self.tokens.peek() {
             None => Ok(()),
-            Some(_) => self.wrong("an operator or the end of the expression"),
+            Some(_) => self.expected("an operator or the end of the expression"),
         }
     }
 
-    fn takes(&mut self, sign: &str) -> bool {
-        let found = |(_, token): &(usize, Token)| matches!(token, Token::Sign(s) if *s == sign);
+    fn accept(&mut self, sign: &str) -> bool {
+        let found = |(_, token): &(usize, AdToken)| matches!(token, AdToken::Sign(s) if *s == sign);
         self.tokens.next_if(found).is_some()
     }
 
-    fn wants(&mut self, sign: &str) -> Result<(), ParseError> {
-        if self.takes(sign) {
+    fn require(&mut self, sign: &str) -> Result<(), AdParseError> {
+        if self.accept(sign) {
             return Ok(());
         }
-        self.wrong(&format!("`{sign}`"))
+        self.expected(&format!("`{sign}`"))
     }
 
     /// Runs `read` one nesting level deeper, unless the depth limit is reached.
-    fn deeper<T>(
+    fn nested<T>(
         &mut self,
-        read: impl FnOnce(&mut Self) -> Result<T, ParseError>,
-    ) -> Result<T, ParseError> {
+        read: impl FnOnce(&mut Self) -> Result<T, AdParseError>,
+    ) -> Result<T, AdParseError> {
         if self.depth == DEPTH_MAX {
             let at = self.at();
             let problem = format!("the expression is nested more than {DEPTH_MAX} levels deep");
-            return Err(ParseError::new(at, problem));
+            return Err(AdParseError::new(at, problem));
         }
         self.depth += 1;
         let found = read(self);
@@ -111,24 +111,24 @@ impl Parser {
     }
 
     fn expression(&mut self) -> Parsed {
-        self.deeper(|parser| {
+        self.nested(|parser| {
             let first = parser.chain(1)?;
-            if parser.takes("?:") {
+            if parser.accept("?:") {
                 let other = parser.expression()?;
-                return Ok(Expression::Choice {
+                return Ok(AdExpression::Choice {
                     condition: Box::new(first),
                     then: None,
                     otherwise: Box::new(other),
                 });
             }
-            if !parser.takes("?") {
+            if !parser.accept("?") {
                 return Ok(first);
             }
             let then = parser.expression()?;
-            parser.wants(":")?;
+            parser.require(":")?;
             let other = parser.expression()?;
             let then = Some(Box::new(then));
-            Ok(Expression::Choice {
+            Ok(AdExpression::Choice {
                 condition: Box::new(first),
                 then,
                 otherwise: Box::new(other),
@@ -138,9 +138,9 @@ impl Parser {
 
     fn operator(&mut self) -> Option<Binary> {
         Some(match &self.tokens.peek()?.1 {
-            Token::Word(word) if word.eq_ignore_ascii_case("is") => Binary::Is,
-            Token::Word(word) if word.eq_ignore_ascii_case("isnt") => Binary::Isnt,
-            Token::Sign(sign) => match *sign {
+            AdToken::Word(word) if word.eq_ignore_ascii_case("is") => Binary::Is,
+            AdToken::Word(word) if word.eq_ignore_ascii_case("isnt") => Binary::Isnt,
+            AdToken::Sign(sign) => match *sign {
                 "||" => Binary::Or,
                 "&&" => Binary::And,
                 "|" => Binary::BitOr,
@@ -169,25 +169,25 @@ impl Parser {
     }
 
     /// Parses operands joined by operators of at least this precedence.
-    fn chain(&mut self, least: u8) -> Parsed {
+    fn chain(&mut self, min_precedence: u8) -> Parsed {
         let mut left = self.unary()?;
         // The precedence of the operators in `left`, if it is a chain.
-        let mut of = None;
+        let mut left_precedence = None;
         while let Some(operator) = self.operator() {
-            let binds = operator.described().1;
-            if binds < least {
+            let precedence = operator.symbol_and_precedence().1;
+            if precedence < min_precedence {
                 break;
             }
             self.tokens.next();
-            let right = self.chain(binds + 1)?;
+            let right = self.chain(precedence + 1)?;
             left = match left {
-                Expression::Chain(first, mut rest) if of == Some(binds) => {
+                AdExpression::Chain(first, mut rest) if left_precedence == Some(precedence) => {
                     rest.push((operator, right));
-                    Expression::Chain(first, rest)
+                    AdExpression::Chain(first, rest)
                 }
-                first => Expression::Chain(Box::new(first), vec![(operator, right)]),
+                first => AdExpression::Chain(Box::new(first), vec![(operator, right)]),
             };
-            of = Some(binds);
+            left_precedence = Some(precedence);
         }
         Ok(left)
     }
@@ -200,27 +200,27 @@ impl Parser {
             ("~", Unary::BitNot),
         ];
         for (sign, operator) in signs {
-            if self.takes(sign) {
-                let operand = self.deeper(Self::unary)?;
+            if self.accept(sign) {
+                let operand = self.nested(Self::unary)?;
                 return Ok(match (operator, operand) {
-                    (Unary::Minus, Expression::Literal(Value::Int(n))) if n >= 0 => {
-                        Expression::Literal(Value::Int(-n))
+                    (Unary::Minus, AdExpression::Literal(AdValue::Int(n))) if n >= 0 => {
+                        AdExpression::Literal(AdValue::Int(-n))
                     }
-                    (Unary::Minus, Expression::Literal(Value::Real(x))) if x >= 0.0 => {
-                        Expression::Literal(Value::Real(-x))
+                    (Unary::Minus, AdExpression::Literal(AdValue::Real(x))) if x >= 0.0 => {
+                        AdExpression::Literal(AdValue::Real(-x))
                     }
-                    (operator, operand) => Expression::Unary(operator, Box::new(operand)),
+                    (operator, operand) => AdExpression::Unary(operator, Box::new(operand)),
                 });
             }
         }
         let mut found = self.primary()?;
         for _ in 0..DEPTH_MAX {
-            if self.takes(".") {
-                found = Expression::Of(Box::new(found), self.name()?);
-            } else if self.takes("[") {
+            if self.accept(".") {
+                found = AdExpression::Of(Box::new(found), self.name()?);
+            } else if self.accept("[") {
                 let at = self.expression()?;
-                self.wants("]")?;
-                found = Expression::At {
+                self.require("]")?;
+                found = AdExpression::At {
                     of: Box::new(found),
                     index: Box::new(at),
                 };
@@ -228,91 +228,91 @@ impl Parser {
                 return Ok(found);
             }
         }
-        self.wrong("a shorter expression")
+        self.expected("a shorter expression")
     }
 
-    fn name(&mut self) -> Result<Arc<str>, ParseError> {
+    fn name(&mut self) -> Result<Arc<str>, AdParseError> {
         match self.tokens.peek() {
-            Some((_, Token::Word(name) | Token::Quoted(name))) => {
+            Some((_, AdToken::Word(name) | AdToken::Quoted(name))) => {
                 let name = Arc::clone(name);
                 self.tokens.next();
                 Ok(name)
             }
-            _ => self.wrong("a name"),
+            _ => self.expected("a name"),
         }
     }
 
-    fn attribute(&mut self) -> Result<(String, Expression), ParseError> {
+    fn attribute(&mut self) -> Result<(String, AdExpression), AdParseError> {
         let name = self.name()?;
-        self.wants("=")?;
+        self.require("=")?;
         Ok((name.to_string(), self.expression()?))
     }
 
     fn primary(&mut self) -> Parsed {
-        if self.takes("(") {
+        if self.accept("(") {
             let inside = self.expression()?;
-            self.wants(")")?;
-            return Ok(Expression::Group(Box::new(inside)));
+            self.require(")")?;
+            return Ok(AdExpression::Group(Box::new(inside)));
         }
-        if self.takes("{") {
-            return Ok(Expression::List(self.items("}")?.into()));
+        if self.accept("{") {
+            return Ok(AdExpression::List(self.items("}")?.into()));
         }
-        if self.takes("[") {
+        if self.accept("[") {
             return self.ad();
         }
-        if self.takes(".") {
-            return Ok(Expression::Root(self.name()?));
+        if self.accept(".") {
+            return Ok(AdExpression::Root(self.name()?));
         }
         let at = self.at();
-        let wanted = |(_, token): &(usize, Token)| !matches!(token, Token::Sign(_));
+        let wanted = |(_, token): &(usize, AdToken)| !matches!(token, AdToken::Sign(_));
         let Some((_, token)) = self.tokens.next_if(wanted) else {
-            return self.wrong("a value");
+            return self.expected("a value");
         };
         let word = match token {
-            Token::Int(n) => return Ok(Expression::Literal(Value::Int(n))),
-            Token::Real(x) => return Ok(Expression::Literal(Value::Real(x))),
-            Token::Text(text) => return Ok(Expression::Literal(Value::Text(text))),
-            Token::Quoted(name) => return Ok(Expression::Name(name)),
-            Token::Word(word) => word,
-            Token::Sign(_) => return self.wrong("a value"),
+            AdToken::Int(n) => return Ok(AdExpression::Literal(AdValue::Int(n))),
+            AdToken::Real(x) => return Ok(AdExpression::Literal(AdValue::Real(x))),
+            AdToken::Text(text) => return Ok(AdExpression::Literal(AdValue::Text(text))),
+            AdToken::Quoted(name) => return Ok(AdExpression::Name(name)),
+            AdToken::Word(word) => word,
+            AdToken::Sign(_) => return self.expected("a value"),
         };
         Ok(match word.to_ascii_lowercase().as_str() {
-            "true" => Expression::Literal(Value::Bool(true)),
-            "false" => Expression::Literal(Value::Bool(false)),
-            "undefined" => Expression::Literal(Value::Undefined),
-            "error" => Expression::Literal(Value::Error),
-            "is" | "isnt" => return Err(ParseError::new(at, "expected a value")),
-            _ if self.takes("(") => Expression::Call(word, self.items(")")?),
-            _ => Expression::Name(word),
+            "true" => AdExpression::Literal(AdValue::Bool(true)),
+            "false" => AdExpression::Literal(AdValue::Bool(false)),
+            "undefined" => AdExpression::Literal(AdValue::Undefined),
+            "error" => AdExpression::Literal(AdValue::Error),
+            "is" | "isnt" => return Err(AdParseError::new(at, "expected a value")),
+            _ if self.accept("(") => AdExpression::Call(word, self.items(")")?),
+            _ => AdExpression::Name(word),
         })
     }
 
     /// Parses comma-separated expressions up to the symbol `end`.
-    fn items(&mut self, end: &str) -> Result<Vec<Expression>, ParseError> {
+    fn items(&mut self, end: &str) -> Result<Vec<AdExpression>, AdParseError> {
         let mut all = Vec::new();
-        if self.takes(end) {
+        if self.accept(end) {
             return Ok(all);
         }
         loop {
             all.push(self.expression()?);
-            if self.takes(end) {
+            if self.accept(end) {
                 return Ok(all);
             }
-            self.wants(",")?;
+            self.require(",")?;
         }
     }
 
     fn ad(&mut self) -> Parsed {
-        let mut ad = Ad::default();
-        while !self.takes("]") {
-            let (name, expression) = self.deeper(Self::attribute)?;
+        let mut ad = ClassAd::default();
+        while !self.accept("]") {
+            let (name, expression) = self.nested(Self::attribute)?;
             ad.insert(&name, expression);
-            if !self.takes(";") {
-                self.wants("]")?;
+            if !self.accept(";") {
+                self.require("]")?;
                 break;
             }
-            while self.takes(";") {}
+            while self.accept(";") {}
         }
-        Ok(Expression::Ad(ad))
+        Ok(AdExpression::Ad(ad))
     }
 }

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use crate::parse::ParseError;
+use crate::parse::AdParseError;
 
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) enum Token {
+pub(crate) enum AdToken {
     Int(i64),
     Real(f64),
     Text(Arc<str>),
@@ -24,7 +24,7 @@ const SIGNS: [&str; 36] = [
 ];
 
 /// All tokens, each with its byte offset.
-pub(crate) fn tokens(text: &str) -> Result<Vec<(usize, Token)>, ParseError> {
+pub(crate) fn tokens(text: &str) -> Result<Vec<(usize, AdToken)>, AdParseError> {
     let mut all = Vec::new();
     let mut at = 0;
     while let Some(rest) = text.get(at..).filter(|rest| !rest.is_empty()) {
@@ -37,7 +37,7 @@ pub(crate) fn tokens(text: &str) -> Result<Vec<(usize, Token)>, ParseError> {
         }
         if let Some(inside) = rest.strip_prefix("/*") {
             let end = inside.find("*/");
-            at += end.ok_or_else(|| ParseError::new(at, "unterminated comment"))? + 4;
+            at += end.ok_or_else(|| AdParseError::new(at, "unterminated comment"))? + 4;
             continue;
         }
         if rest.starts_with("//") {
@@ -49,7 +49,7 @@ pub(crate) fn tokens(text: &str) -> Result<Vec<(usize, Token)>, ParseError> {
             c if c.is_ascii_alphabetic() || c == '_' => {
                 let proper = |c: char| c.is_ascii_alphanumeric() || c == '_';
                 let len = rest.find(|c| !proper(c)).unwrap_or(rest.len());
-                (Token::Word(rest[..len].into()), len)
+                (AdToken::Word(rest[..len].into()), len)
             }
             c if c.is_ascii_digit()
                 || (c == '.' && rest[1..].starts_with(|c: char| c.is_ascii_digit())) =>
@@ -59,9 +59,9 @@ pub(crate) fn tokens(text: &str) -> Result<Vec<(usize, Token)>, ParseError> {
             _ => {
                 let sign = SIGNS.iter().find(|sign| rest.starts_with(**sign));
                 let sign = sign.ok_or_else(|| {
-                    ParseError::new(at, format!("unexpected character {first:?}"))
+                    AdParseError::new(at, format!("unexpected character {first:?}"))
                 })?;
-                (Token::Sign(sign), sign.len())
+                (AdToken::Sign(sign), sign.len())
             }
         };
         all.push((at, token));
@@ -70,7 +70,7 @@ pub(crate) fn tokens(text: &str) -> Result<Vec<(usize, Token)>, ParseError> {
     Ok(all)
 }
 
-fn number(rest: &str, at: usize) -> Result<(Token, usize), ParseError> {
+fn number(rest: &str, at: usize) -> Result<(AdToken, usize), AdParseError> {
     let digits = |from: usize| {
         let rest = rest.get(from..).unwrap_or_default();
         from + rest
@@ -82,7 +82,7 @@ fn number(rest: &str, at: usize) -> Result<(Token, usize), ParseError> {
     if rest[end..].starts_with('.') {
         end = digits(end + 1);
         if end == whole + 1 {
-            return Err(ParseError::new(
+            return Err(AdParseError::new(
                 at,
                 "expected digits after the decimal point",
             ));
@@ -98,7 +98,7 @@ fn number(rest: &str, at: usize) -> Result<(Token, usize), ParseError> {
     let text = &rest[..end];
     let follows = rest[end..].chars().next();
     if follows.is_some_and(|c| c.is_ascii_alphanumeric() || c == '_') {
-        return Err(ParseError::new(
+        return Err(AdParseError::new(
             at,
             format!("{text} is followed by a letter"),
         ));
@@ -106,17 +106,18 @@ fn number(rest: &str, at: usize) -> Result<(Token, usize), ParseError> {
     if end > whole {
         let number = text
             .parse()
-            .map_err(|_| ParseError::new(at, "invalid number"))?;
-        return Ok((Token::Real(number), end));
+            .map_err(|_| AdParseError::new(at, "invalid number"))?;
+        return Ok((AdToken::Real(number), end));
     }
     if text.len() > 1 && text.starts_with('0') {
-        return Err(ParseError::new(at, "an integer cannot start with 0"));
+        return Err(AdParseError::new(at, "an integer cannot start with 0"));
     }
     // Allow one more than `i64::MAX`, for the smallest integer after its minus sign.
     let number = text.parse::<u64>().ok().filter(|n| *n <= 1 << 63);
-    let number = number.ok_or_else(|| ParseError::new(at, "the number does not fit in 64 bits"))?;
+    let number =
+        number.ok_or_else(|| AdParseError::new(at, "the number does not fit in 64 bits"))?;
     let number = number.cast_signed();
-    Ok((Token::Int(number), end))
+    Ok((AdToken::Int(number), end))
 }
 
 /// Bytes as UTF-8, or else as Latin-1.
@@ -125,7 +126,7 @@ fn decoded(bytes: Vec<u8>) -> String {
         .unwrap_or_else(|error| error.into_bytes().into_iter().map(char::from).collect())
 }
 
-fn quoted(rest: &str, quote: char, at: usize) -> Result<(Token, usize), ParseError> {
+fn quoted(rest: &str, quote: char, at: usize) -> Result<(AdToken, usize), AdParseError> {
     let mut text = String::new();
     // The bytes of consecutive octal escapes.
     let mut bytes = Vec::new();
@@ -134,9 +135,9 @@ fn quoted(rest: &str, quote: char, at: usize) -> Result<(Token, usize), ParseErr
         if c == quote {
             let text = text.into();
             let token = if quote == '"' {
-                Token::Text(text)
+                AdToken::Text(text)
             } else {
-                Token::Quoted(text)
+                AdToken::Quoted(text)
             };
             return Ok((token, here + 1));
         }
@@ -174,7 +175,7 @@ fn quoted(rest: &str, quote: char, at: usize) -> Result<(Token, usize), ParseErr
             other => other,
         });
     }
-    Err(ParseError::new(
+    Err(AdParseError::new(
         at,
         format!("the opening {quote} is never closed"),
     ))

@@ -3,13 +3,13 @@
 use std::fmt;
 use std::sync::Arc;
 
-use crate::ad::Ad;
-use crate::evaluate::Scope;
-use crate::expression::{Expression, write_text};
+use crate::ad::ClassAd;
+use crate::evaluate::AdScope;
+use crate::expression::{AdExpression, write_text};
 
 /// The value of an expression.
 #[derive(Debug, Clone, Default)]
-pub enum Value {
+pub enum AdValue {
     /// An attribute that the expression needs is missing.
     #[default]
     Undefined,
@@ -24,18 +24,18 @@ pub enum Value {
     /// A string.
     Text(Arc<str>),
     /// An ordered list of expressions.
-    List(List),
+    List(AdList),
     /// Named expressions.
-    Ad(Record),
+    Ad(AdRecord),
     /// An absolute time.
-    Time(Moment),
+    Time(AdAbsoluteTime),
     /// A relative time in seconds.
     Span(f64),
 }
 
 /// An absolute time with its UTC offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Moment {
+pub struct AdAbsoluteTime {
     /// Seconds since 1970, in UTC.
     pub seconds: i64,
     /// The offset east of Greenwich, in seconds.
@@ -44,32 +44,32 @@ pub struct Moment {
 
 /// A list whose items are evaluated lazily.
 #[derive(Debug, Clone)]
-pub struct List {
-    pub(crate) items: Arc<[Expression]>,
-    pub(crate) within: Option<Scope>,
+pub struct AdList {
+    pub(crate) items: Arc<[AdExpression]>,
+    pub(crate) within: Option<AdScope>,
 }
 
 /// An ad with its enclosing scope.
 #[derive(Debug, Clone)]
-pub struct Record {
-    pub(crate) ad: Ad,
-    pub(crate) around: Option<Scope>,
+pub struct AdRecord {
+    pub(crate) ad: ClassAd,
+    pub(crate) parent: Option<AdScope>,
     /// The ad that it is matched with.
-    pub(crate) other: Option<Ad>,
+    pub(crate) target: Option<ClassAd>,
 }
 
-impl Record {
+impl AdRecord {
     /// The ad's attributes.
-    pub const fn ad(&self) -> &Ad {
+    pub const fn ad(&self) -> &ClassAd {
         &self.ad
     }
 }
 
-impl Value {
+impl AdValue {
     /// A list of values.
     pub(crate) fn list(values: impl IntoIterator<Item = Self>) -> Self {
-        let items = values.into_iter().map(Expression::of).collect();
-        Self::List(List {
+        let items = values.into_iter().map(AdExpression::of).collect();
+        Self::List(AdList {
             items,
             within: None,
         })
@@ -110,7 +110,7 @@ impl Value {
     }
 
     /// Whether the value is undefined or an error, which most functions propagate.
-    pub(crate) const fn is_nothing(&self) -> bool {
+    pub(crate) const fn is_undefined_or_error(&self) -> bool {
         matches!(self, Self::Undefined | Self::Error)
     }
 
@@ -169,21 +169,26 @@ pub(crate) fn span(seconds: f64, short: bool) -> String {
     }
 }
 
-impl fmt::Display for Moment {
+impl fmt::Display for AdAbsoluteTime {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { seconds, offset } = *self;
         let Ok(moment) = jiff::Timestamp::from_second(seconds.saturating_add(offset.into())) else {
             return f.write_str("?");
         };
-        let told = moment.strftime("%Y-%m-%dT%H:%M:%S");
+        let formatted = moment.strftime("%Y-%m-%dT%H:%M:%S");
         let sign = if offset > 0 { '+' } else { '-' };
-        let away = offset.unsigned_abs() / 60;
-        write!(f, "{told}{sign}{:02}:{:02}", away / 60, away % 60)
+        let offset_minutes = offset.unsigned_abs() / 60;
+        write!(
+            f,
+            "{formatted}{sign}{:02}:{:02}",
+            offset_minutes / 60,
+            offset_minutes % 60
+        )
     }
 }
 
 /// Formats the value in ClassAd syntax.
-impl fmt::Display for Value {
+impl fmt::Display for AdValue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Undefined => f.write_str("undefined"),
@@ -200,7 +205,7 @@ impl fmt::Display for Value {
     }
 }
 
-pub(crate) fn write_list(f: &mut fmt::Formatter<'_>, items: &[Expression]) -> fmt::Result {
+pub(crate) fn write_list(f: &mut fmt::Formatter<'_>, items: &[AdExpression]) -> fmt::Result {
     f.write_str("{ ")?;
     for (at, item) in items.iter().enumerate() {
         if at > 0 {

@@ -5,29 +5,29 @@
 
 use std::io::Read as _;
 
-use allotment_classads::{Ad, Expression, Surroundings, Value};
+use allotment_classads::{AdEnvironment, AdExpression, AdValue, ClassAd};
 
-fn ad(text: &str) -> Ad {
+fn ad(text: &str) -> ClassAd {
     match text.parse().unwrap() {
-        Expression::Ad(ad) => ad,
+        AdExpression::Ad(ad) => ad,
         other => panic!("{other} is no ad"),
     }
 }
 
-fn shown(value: &Value) -> String {
+fn format_value(value: &AdValue) -> String {
     match value {
-        Value::Undefined => "undefined".to_owned(),
-        Value::Error => "error".to_owned(),
-        Value::Bool(is) => format!("bool {is}"),
-        Value::Int(n) => format!("int {n}"),
-        Value::Real(x) | Value::Span(x) if x.is_finite() => {
+        AdValue::Undefined => "undefined".to_owned(),
+        AdValue::Error => "error".to_owned(),
+        AdValue::Bool(is) => format!("bool {is}"),
+        AdValue::Int(n) => format!("int {n}"),
+        AdValue::Real(x) | AdValue::Span(x) if x.is_finite() => {
             let text = format!("{x:.12e}");
             let (digits, exponent) = text.split_once('e').unwrap();
             let exponent: i32 = exponent.parse().unwrap();
             format!("real {digits}e{exponent:+03}")
         }
-        Value::Real(x) => format!("real {x}").to_lowercase(),
-        Value::Text(text) => {
+        AdValue::Real(x) => format!("real {x}").to_lowercase(),
+        AdValue::Text(text) => {
             let text = text.replace('\\', "\\\\").replace('\n', "\\n");
             format!("text {}", text.replace('\t', "\\t"))
         }
@@ -36,7 +36,7 @@ fn shown(value: &Value) -> String {
 }
 
 #[test]
-fn every_expression_is_worth_what_htcondor_says() {
+fn every_expression_evaluates_as_in_htcondor() {
     let my = ad(
         r#"[a = 1; b = "x"; c = TARGET.a + 1; l = {1, 2.5, "x"}; n = [a = 5; d = a]; u = undefined]"#,
     );
@@ -53,8 +53,10 @@ fn every_expression_is_worth_what_htcondor_says() {
             continue;
         }
         n += 1;
-        let found = match expression.parse::<Expression>() {
-            Ok(parsed) => shown(&parsed.evaluate(&my, Some(&target), &Surroundings::default())),
+        let found = match expression.parse::<AdExpression>() {
+            Ok(parsed) => {
+                format_value(&parsed.evaluate(&my, Some(&target), &AdEnvironment::default()))
+            }
             Err(_) => "no expression".to_owned(),
         };
         if found != expected {
@@ -77,9 +79,9 @@ fn names_are_found_unresolved_and_users_mapped() {
     let my = ad(
         "[A = 1; B = A + Zed + c; R = TARGET.Memory > B && MY.Q && Disk > 3 && foo.bar && [x = 1; y = x + w].y]",
     );
-    let mut surroundings = Surroundings {
+    let mut surroundings = AdEnvironment {
         now: 7,
-        ..Surroundings::default()
+        ..AdEnvironment::default()
     };
     surroundings
         .maps
@@ -107,7 +109,7 @@ fn names_are_found_unresolved_and_users_mapped() {
         ("CurrentTime == time()", "true"),
     ] {
         let value = said
-            .parse::<Expression>()
+            .parse::<AdExpression>()
             .unwrap()
             .evaluate(&my, None, &surroundings);
         assert_eq!(value.to_string(), expected, "{said}");

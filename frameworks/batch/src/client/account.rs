@@ -2,20 +2,20 @@
 
 use allotment_proto::allot::{AccountView, ListAccountsRequest, SetAccountRequest};
 
-use super::Batch;
+use super::BatchConnection;
 
 /// Lists all accounts, best priority first.
-pub async fn all(batch: &mut Batch) -> anyhow::Result<Vec<AccountView>> {
+pub async fn all(batch: &mut BatchConnection) -> anyhow::Result<Vec<AccountView>> {
     let answer = batch.client.list_accounts(ListAccountsRequest {}).await;
-    let answer = answer.map_err(|s| batch.refused(&s))?.into_inner();
+    let answer = answer.map_err(|s| batch.call_error(&s))?.into_inner();
     let mut accounts = answer.accounts;
     accounts.sort_by(|a, b| a.priority.total_cmp(&b.priority));
     Ok(accounts)
 }
 
 /// Changes an account.
-pub async fn set(batch: &mut Batch, request: SetAccountRequest) -> anyhow::Result<()> {
+pub async fn set(batch: &mut BatchConnection, request: SetAccountRequest) -> anyhow::Result<()> {
     let answer = batch.client.set_account(request).await;
-    answer.map_err(|s| batch.refused(&s))?;
+    answer.map_err(|s| batch.call_error(&s))?;
     Ok(())
 }

@@ -4,16 +4,17 @@ use std::path::Path;
 
 use allotment_types::text;
 
-use super::Failure;
+use super::BatchClientError;
 
 /// Reads a text file in any encoding that editors commonly use. `what` names the file in errors,
 /// for example "the scenario".
 ///
 /// # Errors
-/// [`Failure::Usage`] with the path and the cause.
-pub(crate) fn text(what: &str, file: &Path) -> Result<String, Failure> {
-    let refused =
-        |why: String| Failure::Usage(format!("cannot read {what} {}: {why}", file.display()));
+/// [`BatchClientError::Usage`] with the path and the cause.
+pub(crate) fn read_text(what: &str, file: &Path) -> Result<String, BatchClientError> {
+    let refused = |why: String| {
+        BatchClientError::Usage(format!("cannot read {what} {}: {why}", file.display()))
+    };
     let bytes = std::fs::read(file).map_err(|error| refused(error.to_string()))?;
     let text = text::decode(&bytes).map_err(|error| refused(error.to_string()))?;
     Ok(text.into_owned())

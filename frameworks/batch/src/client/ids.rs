@@ -2,15 +2,15 @@
 
 use allotment_proto::allot::JobId;
 
-use super::Failure;
+use super::BatchClientError;
 
 /// Parses a job id: `12` is a cluster and `12.3` is one of its jobs.
 ///
 /// # Errors
-/// [`Failure::Usage`] if the text is neither.
-pub fn parse(text: &str) -> Result<(u32, Option<u32>), Failure> {
+/// [`BatchClientError::Usage`] if the text is neither.
+pub fn parse(text: &str) -> Result<(u32, Option<u32>), BatchClientError> {
     let wrong = || {
-        Failure::Usage(format!(
+        BatchClientError::Usage(format!(
             "{text:?} is not a valid job ID; give a cluster such as 12 or a job such as 12.3"
         ))
     };
@@ -22,7 +22,7 @@ pub fn parse(text: &str) -> Result<(u32, Option<u32>), Failure> {
 }
 
 /// Parses the id of one job. A cluster id means the cluster's first job.
-pub fn one(text: &str) -> Result<JobId, Failure> {
+pub fn parse_job(text: &str) -> Result<JobId, BatchClientError> {
     let (cluster, proc) = parse(text)?;
     Ok(JobId {
         cluster,
@@ -35,7 +35,7 @@ mod tests {
     use super::parse;
 
     #[test]
-    fn a_job_is_a_cluster_and_a_number() {
+    fn job_ids_parse_as_cluster_and_proc() {
         assert_eq!(parse("12").unwrap(), (12, None));
         assert_eq!(parse("12.3").unwrap(), (12, Some(3)));
         for wrong in ["", "x", "1.", ".2", "1.2.3", "-1", "4294967296"] {

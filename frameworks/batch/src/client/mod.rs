@@ -5,10 +5,10 @@
 //! - [`submit`]: sends the jobs of a submit file. `spool`: file transfer to and from a remote
 //!   queue.
 //! - [`account`]: fair-share accounts. `ids`: job ids. `files`: text files.
-//! - `output`: the destination of command output ([`Output`]).
+//! - `output`: the destination of command output ([`CommandOutput`]).
 //!
 //! Errors are [`anyhow::Error`]s, because they include those of the caller's connection and output.
-//! A [`Failure`] in the chain distinguishes usage and not-found errors from others.
+//! A [`BatchClientError`] in the chain distinguishes usage and not-found errors from others.
 
 pub mod account;
 pub(crate) mod files;
@@ -24,12 +24,12 @@ use tonic::service::interceptor::{InterceptedService, Interceptor};
 use tonic::transport::Channel;
 
 pub(crate) use allotment_security::accounts::current_user as user;
-pub use ids::{one, parse};
-pub use output::{Output, Tone};
+pub use ids::{parse, parse_job};
+pub use output::{CommandOutput, OutputTone};
 
 /// The errors that a caller may want to handle separately.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Failure {
+pub enum BatchClientError {
     /// An option, an argument or an input file is wrong and nothing was done.
     #[error("{0}")]
     Usage(String),
@@ -41,14 +41,14 @@ pub enum Failure {
 /// Finds the queue and connects to it.
 pub trait Connect {
     /// A new connection. The queue may have moved since the last one.
-    fn connect(&self) -> LocalBoxFuture<'_, anyhow::Result<Batch>>;
+    fn connect(&self) -> LocalBoxFuture<'_, anyhow::Result<BatchConnection>>;
 }
 
 /// An interceptor that adds the calling Unix user's name to each request.
 #[derive(Debug, Clone)]
-pub struct AsUser(BinaryMetadataValue);
+pub struct UserHeaderInterceptor(BinaryMetadataValue);
 
-impl Interceptor for AsUser {
+impl Interceptor for UserHeaderInterceptor {
     fn call(
         &mut self,
         mut request: tonic::Request<()>,
@@ -61,35 +61,35 @@ impl Interceptor for AsUser {
 }
 
 /// The gRPC client.
-pub type Client = BatchClient<InterceptedService<Channel, AsUser>>;
+pub type BatchGrpcClient = BatchClient<InterceptedService<Channel, UserHeaderInterceptor>>;
 
 /// Turns the status of a failed call into an error, given the queue's address.
-pub type Explain = fn(&str, &tonic::Status) -> anyhow::Error;
+pub type StatusToError = fn(&str, &tonic::Status) -> anyhow::Error;
 
 /// A client of the batch framework, with the framework's URL.
 #[derive(Debug)]
-pub struct Batch {
-    pub client: Client,
+pub struct BatchConnection {
+    pub client: BatchGrpcClient,
     pub(crate) url: String,
-    explain: Explain,
+    status_to_error: StatusToError,
 }
 
-impl Batch {
+impl BatchConnection {
     /// A client on a channel to `url`, for the user that runs this process.
-    pub fn new(channel: Channel, url: String, explain: Explain) -> Self {
+    pub fn new(channel: Channel, url: String, status_to_error: StatusToError) -> Self {
         let user = BinaryMetadataValue::from_bytes(user().as_bytes());
-        let client = BatchClient::with_interceptor(channel, AsUser(user))
+        let client = BatchClient::with_interceptor(channel, UserHeaderInterceptor(user))
             .max_decoding_message_size(allotment_proto::MESSAGE_LEN_MAX)
             .max_encoding_message_size(allotment_proto::MESSAGE_LEN_MAX);
         Self {
             client,
             url,
-            explain,
+            status_to_error,
         }
     }
 
     /// The error for a failed call.
-    pub fn refused(&self, status: &tonic::Status) -> anyhow::Error {
-        (self.explain)(&self.url, status)
+    pub fn call_error(&self, status: &tonic::Status) -> anyhow::Error {
+        (self.status_to_error)(&self.url, status)
     }
 }

@@ -2,7 +2,7 @@
 
 /// The status that a line reports, which determines its colour.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Tone {
+pub enum OutputTone {
     Plain,
     Good,
     Busy,
@@ -10,7 +10,7 @@ pub enum Tone {
 }
 
 /// A command's stdout and stderr. A write to stdout can fail, and then the command stops.
-pub trait Output: Send + Sync {
+pub trait CommandOutput: Send + Sync {
     /// Writes bytes to stdout and flushes it.
     fn bytes(&self, what: &[u8]) -> anyhow::Result<()>;
     /// Writes bytes to stderr.
@@ -18,11 +18,11 @@ pub trait Output: Send + Sync {
     /// Prints a note on stderr.
     fn note(&self, what: &str);
     /// Prints an error that does not stop the command on stderr.
-    fn complain(&self, what: &str);
+    fn print_error(&self, what: &str);
     /// Sanitizes text from other users into one line that is safe to print on a terminal.
-    fn readable(&self, text: &str) -> String;
+    fn sanitize(&self, text: &str) -> String;
     /// `text` in the colour of `tone`, if `colours` is true.
-    fn paint(&self, text: &str, tone: Tone, colours: bool) -> String;
+    fn paint(&self, text: &str, tone: OutputTone, colours: bool) -> String;
     /// Whether stdout is a terminal.
     fn is_terminal(&self) -> bool;
     /// Whether stdout shows colours.
@@ -38,9 +38,9 @@ pub trait Output: Send + Sync {
         self.text(&format!("{what}\n"))
     }
 
-    /// As [`Self::readable`], for text of several lines.
-    fn lines(&self, text: &str) -> String {
-        let lines: Vec<_> = text.split('\n').map(|line| self.readable(line)).collect();
+    /// As [`Self::sanitize`], for text of several lines.
+    fn sanitize_lines(&self, text: &str) -> String {
+        let lines: Vec<_> = text.split('\n').map(|line| self.sanitize(line)).collect();
         lines.join("\n")
     }
 }

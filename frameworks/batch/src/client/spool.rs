@@ -10,14 +10,14 @@ use allotment_proto::allot::{
 };
 use anyhow::Context as _;
 
-use super::Batch;
+use super::BatchConnection;
 use crate::core::{job::n_nodes, kept};
-use crate::pieces::{self, PIECE, Pieces};
+use crate::pieces::{self, CHUNK_BYTES_MAX, FileChunks};
 use crate::submit::spec;
 use crate::table::{ROWS_FILE, ROWS_SPOOL};
 
 /// The maximum number of chunks per call. Each may cost the queue a disk write.
-const PIECES_MAX: usize = 200;
+const CHUNKS_PER_CALL_MAX: usize = 200;
 
 /// The local input paths of all jobs in a cluster.
 fn inputs(cluster: &ClusterSubmission) -> BTreeSet<String> {
@@ -33,16 +33,19 @@ fn inputs(cluster: &ClusterSubmission) -> BTreeSet<String> {
 
 /// Uploads the input files of a cluster whose id is assigned, and records the spool in its
 /// template.
-pub(super) async fn send(batch: &mut Batch, cluster: &mut ClusterSubmission) -> anyhow::Result<()> {
+pub(super) async fn send(
+    batch: &mut BatchConnection,
+    cluster: &mut ClusterSubmission,
+) -> anyhow::Result<()> {
     let spool = cluster.cluster().to_string();
     let mut all = inputs(cluster).into_iter().flat_map(|path| {
-        Pieces::new(&path, &path)
+        FileChunks::new(&path, &path)
             .map(move |piece| piece.with_context(|| format!("cannot read {path}")))
     });
     loop {
         let (mut pieces, mut bytes) = (Vec::new(), 0);
-        while bytes < 4 * PIECE
-            && pieces.len() < PIECES_MAX
+        while bytes < 4 * CHUNK_BYTES_MAX
+            && pieces.len() < CHUNKS_PER_CALL_MAX
             && let Some(piece) = all.next().transpose()?
         {
             bytes += piece.data().len();
@@ -59,7 +62,7 @@ pub(super) async fn send(batch: &mut Batch, cluster: &mut ClusterSubmission) -> 
             .client
             .spool_files(request)
             .await
-            .map_err(|s| batch.refused(&s))?;
+            .map_err(|s| batch.call_error(&s))?;
     }
     cluster.template.spool = Some(spool);
     Ok(())
@@ -67,13 +70,13 @@ pub(super) async fn send(batch: &mut Batch, cluster: &mut ClusterSubmission) -> 
 
 /// Sends the rows of a cluster's large job tables ahead, because they may not fit in a message.
 pub(super) async fn send_rows(
-    batch: &mut Batch,
+    batch: &mut BatchConnection,
     cluster: &mut ClusterSubmission,
 ) -> anyhow::Result<()> {
     const PIECES_PER_CALL: usize = 4;
     let id = cluster.cluster();
     for table in &mut cluster.tables {
-        let Some(rows) = table.rows.take_if(|rows| rows.len() > PIECE / 4) else {
+        let Some(rows) = table.rows.take_if(|rows| rows.len() > CHUNK_BYTES_MAX / 4) else {
             continue;
         };
         let spool = table
@@ -84,17 +87,20 @@ pub(super) async fn send_rows(
             path: ROWS_FILE.to_owned(),
             mode: 0o600,
             offset: Some(offset as u64),
-            data: Some(rows.slice(offset..rows.len().min(offset + PIECE))),
+            data: Some(rows.slice(offset..rows.len().min(offset + CHUNK_BYTES_MAX))),
             ..FilePiece::default()
         };
-        let pieces: Vec<FilePiece> = (0..=rows.len()).step_by(PIECE).map(piece).collect();
+        let pieces: Vec<FilePiece> = (0..=rows.len())
+            .step_by(CHUNK_BYTES_MAX)
+            .map(piece)
+            .collect();
         for pieces in pieces.chunks(PIECES_PER_CALL) {
             let request = SpoolFilesRequest {
                 spool: spool.clone(),
                 pieces: pieces.to_vec(),
             };
             let sent = batch.client.spool_files(request).await;
-            sent.map_err(|status| batch.refused(&status))?;
+            sent.map_err(|status| batch.call_error(&status))?;
         }
     }
     Ok(())
@@ -102,18 +108,21 @@ pub(super) async fn send_rows(
 
 /// Downloads a job's output to the paths in its submit file. Returns the permission error if the
 /// job belongs to another user.
-pub(crate) async fn fetch(batch: &mut Batch, job: JobId) -> anyhow::Result<Option<tonic::Status>> {
+pub(crate) async fn fetch(
+    batch: &mut BatchConnection,
+    job: JobId,
+) -> anyhow::Result<Option<tonic::Status>> {
     let mut pieces = match batch.client.fetch_output(ShowJobRequest { job }).await {
         Err(status) if status.code() == tonic::Code::PermissionDenied => return Ok(Some(status)),
-        answer => answer.map_err(|s| batch.refused(&s))?.into_inner(),
+        answer => answer.map_err(|s| batch.call_error(&s))?.into_inner(),
     };
-    while let Some(piece) = pieces.message().await.map_err(|s| batch.refused(&s))? {
-        put(&piece, job).with_context(|| format!("cannot write {}", piece.path))?;
+    while let Some(piece) = pieces.message().await.map_err(|s| batch.call_error(&s))? {
+        write_chunk(&piece, job).with_context(|| format!("cannot write {}", piece.path))?;
     }
     Ok(None)
 }
 
-fn put(piece: &FilePiece, job: JobId) -> io::Result<()> {
+fn write_chunk(piece: &FilePiece, job: JobId) -> io::Result<()> {
     let path = Path::new(&piece.path);
     if piece.folder() {
         return std::fs::DirBuilder::new()
@@ -127,24 +136,24 @@ fn put(piece: &FilePiece, job: JobId) -> io::Result<()> {
             .append(true)
             .create(true)
             .open(path)?;
-        let mut there = Vec::new();
-        log.read_to_end(&mut there)?;
-        let is_there =
-            String::from_utf8_lossy(&there).contains(&*String::from_utf8_lossy(piece.data()));
-        return if is_there {
+        let mut existing = Vec::new();
+        log.read_to_end(&mut existing)?;
+        let is_present =
+            String::from_utf8_lossy(&existing).contains(&*String::from_utf8_lossy(piece.data()));
+        return if is_present {
             Ok(())
         } else {
             log.write_all(piece.data())
         };
     }
     // Write through symlinks and to devices instead of replacing them.
-    let place = path.canonicalize().unwrap_or_else(|_| PathBuf::from(path));
-    if place.exists() && !place.is_file() {
-        return std::fs::write(place, piece.data());
+    let target = path.canonicalize().unwrap_or_else(|_| PathBuf::from(path));
+    if target.exists() && !target.is_file() {
+        return std::fs::write(target, piece.data());
     }
-    let beside = place.with_file_name(format!(".{}.{}.part", job.cluster, job.proc));
-    if pieces::write(piece, &beside)? {
-        std::fs::rename(beside, place)?;
+    let temporary = target.with_file_name(format!(".{}.{}.part", job.cluster, job.proc));
+    if pieces::write(piece, &temporary)? {
+        std::fs::rename(temporary, target)?;
     }
     Ok(())
 }

@@ -11,42 +11,42 @@ use allotment_proto::allot::{
 use anyhow::Context as _;
 use prost::Message as _;
 
-use super::{Batch, Failure, user};
-use crate::submit::{self, Form, Machine, Submission, SubmitError};
+use super::{BatchClientError, BatchConnection, user};
+use crate::submit::{self, LocalSubmitEnvironment, Submission, SubmissionForm, SubmitFileError};
 
 /// Reserves cluster ids, expands the file again and submits its jobs. A first expansion is needed
 /// to count the clusters, and the second to give `$(ClusterId)` its real value.
-pub async fn submitted(
-    batch: &mut Batch,
-    source: &Source,
-    first_look: Submission,
+pub async fn submit_file(
+    batch: &mut BatchConnection,
+    source: &SubmitFileSource,
+    first_expansion: Submission,
 ) -> anyhow::Result<Vec<SubmittedCluster>> {
-    let count = u32::try_from(first_look.clusters.len()).unwrap_or(u32::MAX);
-    drop(first_look);
+    let count = u32::try_from(first_expansion.clusters.len()).unwrap_or(u32::MAX);
+    drop(first_expansion);
     let reserved = batch
         .client
         .reserve_clusters(ReserveClustersRequest { count })
         .await
-        .map_err(|s| batch.refused(&s))?;
+        .map_err(|s| batch.call_error(&s))?;
     let reserved = reserved.into_inner();
     // Spooling needs the input files of each job.
     let form = if reserved.takes_tables() && !source.spools {
-        Form::Tables
+        SubmissionForm::Tables
     } else {
-        Form::Changes
+        SubmissionForm::Changes
     };
     let mut submission = expand(source, reserved.first, form)?;
     for cluster in &mut submission.clusters {
-        if source.is_factory && !submit::spec::is_late(&cluster.template) {
+        if source.is_factory && !submit::spec::is_late_materialized(&cluster.template) {
             cluster.template.max_running = Some(i32::MAX.cast_unsigned());
         }
         super::spool::send_rows(batch, cluster).await?;
     }
-    if source.grows {
+    if source.retries_with_more_memory {
         submission
             .clusters
             .iter_mut()
-            .for_each(|cluster| let_grow(&mut cluster.template));
+            .for_each(|cluster| enable_memory_retry(&mut cluster.template));
     }
     if source.spools {
         for cluster in &mut submission.clusters {
@@ -58,7 +58,7 @@ pub async fn submitted(
 
 /// Lets a job without a memory request retry with more memory. Programs such as Parsl request none,
 /// because many pools let jobs exceed their request.
-pub(crate) fn let_grow(spec: &mut JobSpec) {
+pub(crate) fn enable_memory_retry(spec: &mut JobSpec) {
     const RETRY: &str = "RetryRequestMemory";
     let mut policies = spec.policies.iter().flat_map(|list| &list.items);
     if spec.memory_mib.is_none()
@@ -76,7 +76,11 @@ pub(crate) fn let_grow(spec: &mut JobSpec) {
 }
 
 /// Expands a submit file into clusters that are numbered from `first`.
-pub fn expand(source: &Source, first: u32, form: Form) -> anyhow::Result<Submission> {
+pub fn expand(
+    source: &SubmitFileSource,
+    first: u32,
+    form: SubmissionForm,
+) -> anyhow::Result<Submission> {
     submit::expand_as(
         form,
         &source.text,
@@ -85,45 +89,49 @@ pub fn expand(source: &Source, first: u32, form: Form) -> anyhow::Result<Submiss
         first,
         &source.machine,
     )
-    .map_err(|error| Failure::Usage(mistakes(&source.name, &error)).into())
+    .map_err(|error| BatchClientError::Usage(format_errors(&source.name, &error)).into())
 }
 
 /// Submits clusters atomically.
 pub async fn send(
-    batch: &mut Batch,
+    batch: &mut BatchConnection,
     clusters: Vec<ClusterSubmission>,
 ) -> anyhow::Result<Vec<SubmittedCluster>> {
     let request = SubmitJobsRequest { clusters };
     let (size, max) = (request.encoded_len(), allotment_proto::MESSAGE_LEN_MAX);
     if size > max {
         let text = format!("the submission is {size} bytes; the limit is {max}, so split the file");
-        return Err(Failure::Usage(text).into());
+        return Err(BatchClientError::Usage(text).into());
     }
     let answer = batch.client.submit_jobs(request).await;
-    Ok(answer.map_err(|s| batch.refused(&s))?.into_inner().clusters)
+    Ok(answer
+        .map_err(|s| batch.call_error(&s))?
+        .into_inner()
+        .clusters)
 }
 
 /// A submit file.
 #[derive(Debug)]
-pub struct Source {
+pub struct SubmitFileSource {
     pub(crate) text: String,
     /// Its path, for messages.
     pub name: String,
     /// Whether input files are uploaded to the queue.
     pub(crate) spools: bool,
     /// Whether jobs without a memory request are retried with more memory.
-    pub(crate) grows: bool,
+    pub(crate) retries_with_more_memory: bool,
     /// Its jobs are materialized late even without a limit.
     pub(crate) is_factory: bool,
     /// The submit environment. Relative paths resolve against the current directory, as in
     /// `condor_submit`.
-    machine: Machine,
+    machine: LocalSubmitEnvironment,
 }
 
-impl Source {
+impl SubmitFileSource {
     /// Reads a file; `-` is stdin.
     pub fn read(file: &Path) -> anyhow::Result<Self> {
-        let folder = std::env::current_dir().context("cannot determine the current directory")?;
+        let directory =
+            std::env::current_dir().context("cannot determine the current directory")?;
         let limit = submit::TEXT_MAX as u64 + 1;
         let mut bytes = Vec::new();
         if file == Path::new("-") {
@@ -136,25 +144,25 @@ impl Source {
             let opened = std::fs::File::open(file);
             let read = opened.and_then(|opened| opened.take(limit).read_to_end(&mut bytes));
             read.map_err(|error| {
-                Failure::Usage(format!("cannot read {}: {error}", file.display()))
+                BatchClientError::Usage(format!("cannot read {}: {error}", file.display()))
             })?;
         }
         let name = file.to_string_lossy().into_owned();
         let text = allotment_types::text::decode_with_comments(&bytes, "#")
-            .map_err(|error| Failure::Usage(format!("{name}: {error}")))?;
+            .map_err(|error| BatchClientError::Usage(format!("{name}: {error}")))?;
         Ok(Self {
             text: text.into_owned(),
             spools: false,
-            grows: false,
+            retries_with_more_memory: false,
             name,
             is_factory: false,
-            machine: Machine::new(folder, jiff::Timestamp::now()),
+            machine: LocalSubmitEnvironment::new(directory, jiff::Timestamp::now()),
         })
     }
 }
 
 /// Formats all errors in a file, one per line.
-fn mistakes(name: &str, error: &SubmitError) -> String {
+fn format_errors(name: &str, error: &SubmitFileError) -> String {
     if error.more.is_empty() {
         return format!("{name}, {error}");
     }
@@ -165,7 +173,7 @@ fn mistakes(name: &str, error: &SubmitError) -> String {
 
 /// Builds a submit file from `text`, with `before` at the start and `appended` before the first
 /// `queue`. If `queues` is set and there is no `queue`, adds one at the end.
-pub(crate) fn assembled(
+pub(crate) fn assemble_submit_text(
     before: &[String],
     text: &str,
     appended: &[String],

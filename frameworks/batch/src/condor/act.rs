@@ -3,33 +3,33 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 
-use allotment_classads::Ad;
+use allotment_classads::ClassAd;
 use allotment_proto::allot::{
     EditJobsRequest, JobActionRequest, JobActionResponse, JobId, JobSelection, JobSpec,
     JobVariable, JobVariables,
 };
 
-use super::chosen::{Chosen, last_end, left, pages};
-use super::words::{Takes, Words};
-use super::{Pool, Tool};
-use crate::client::{Batch, Failure, Output, parse};
+use super::chosen::{JobFilter, for_each_page, last_finished, left_in_queue};
+use super::words::{CondorArgs, OptionArity};
+use super::{CondorPool, Tool};
+use crate::client::{BatchClientError, BatchConnection, CommandOutput, parse};
 use crate::submit::edit;
 
 /// The options of these commands.
-pub(super) const OPTIONS: &[(&str, Takes)] = &[
-    ("all", Takes::Nothing),
-    ("constraint", Takes::Words(1)),
-    ("reason", Takes::Words(1)),
-    ("subcode", Takes::Words(1)),
-    ("forcex", Takes::Nothing),
-    ("fast", Takes::Nothing),
-    ("p", Takes::Words(1)),
-    ("owner", Takes::Words(1)),
+pub(super) const OPTIONS: &[(&str, OptionArity)] = &[
+    ("all", OptionArity::Nothing),
+    ("constraint", OptionArity::Words(1)),
+    ("reason", OptionArity::Words(1)),
+    ("subcode", OptionArity::Words(1)),
+    ("forcex", OptionArity::Nothing),
+    ("fast", OptionArity::Nothing),
+    ("p", OptionArity::Words(1)),
+    ("owner", OptionArity::Words(1)),
 ];
 
 /// The phrases for an action, as programs expect them in the output: for example "marked for
 /// removal" and "find/remove".
-fn words_for(tool: Tool) -> (&'static str, &'static str, &'static str) {
+fn action_phrases(tool: Tool) -> (&'static str, &'static str, &'static str) {
     match tool {
         Tool::Remove => (
             "marked for removal",
@@ -44,10 +44,10 @@ fn words_for(tool: Tool) -> (&'static str, &'static str, &'static str) {
 }
 
 pub(super) async fn run(
-    ctx: &dyn Pool,
-    output: &dyn Output,
+    ctx: &dyn CondorPool,
+    output: &dyn CommandOutput,
     tool: Tool,
-    words: &Words,
+    words: &CondorArgs,
 ) -> anyhow::Result<ExitCode> {
     for (option, only) in [
         ("fast", Tool::Vacate),
@@ -55,12 +55,14 @@ pub(super) async fn run(
         ("p", Tool::Prio),
     ] {
         if words.has(option) && tool != only {
-            return Err(Failure::Usage(format!("this command has no option -{option}")).into());
+            return Err(
+                BatchClientError::Usage(format!("this command has no option -{option}")).into(),
+            );
         }
     }
     if let Some(owner) = words.value("owner") {
         let text = format!("-owner is not supported; use -constraint 'Owner == \"{owner}\"'");
-        return Err(Failure::Usage(text).into());
+        return Err(BatchClientError::Usage(text).into());
     }
     let mut names = BTreeSet::new();
     let changes = match tool {
@@ -72,22 +74,25 @@ pub(super) async fn run(
                 attributes: Some(JobVariables { items }),
                 ..JobSpec::default()
             };
-            Some(edit::interpreted(changes).map_err(|error| Failure::Usage(error.to_string()))?)
+            Some(
+                edit::resolve_attributes(changes)
+                    .map_err(|error| BatchClientError::Usage(error.to_string()))?,
+            )
         }
         _ => None,
     };
     let rest: Vec<String> = match (tool, &changes) {
         (Tool::Prio, _) => words
-            .rest
+            .positional
             .iter()
             .filter(|word| !word.starts_with(['+', '-']))
             .cloned()
             .collect(),
-        (Tool::Qedit, _) => words.rest.iter().take(1).cloned().collect(),
-        _ => words.rest.clone(),
+        (Tool::Qedit, _) => words.positional.iter().take(1).cloned().collect(),
+        _ => words.positional.clone(),
     };
     let mut batch = ctx.connect().await?;
-    let mut act = Act {
+    let mut act = JobActionRun {
         tool,
         changes,
         names,
@@ -101,13 +106,13 @@ pub(super) async fn run(
     if words.has("constraint") || words.has("all") {
         let constraint = words.value("constraint").map(str::to_owned);
         let selection = if constraint.is_some() {
-            let mut chosen = Chosen::of(words, false)?;
+            let mut chosen = JobFilter::from_args(words, false)?;
             if tool == Tool::Qedit {
                 // The positional arguments of `condor_qedit` are attributes and values, not a
                 // selection.
                 (chosen.selection, chosen.owners) = (None, Vec::new());
             }
-            matching(&mut batch, tool, chosen).await?
+            select_matching(&mut batch, tool, chosen).await?
         } else {
             JobSelection {
                 all: Some(true),
@@ -115,37 +120,37 @@ pub(super) async fn run(
             }
         };
         let matching = constraint.map(|text| format!(" matching constraint ({text})"));
-        let whose = Target::All(matching.unwrap_or_default());
-        act.on(&mut batch, output, selection, &whose).await?;
-        return Ok(act.code());
+        let target = ActionTarget::All(matching.unwrap_or_default());
+        act.apply(&mut batch, output, selection, &target).await?;
+        return Ok(act.exit_code());
     }
     if rest.is_empty() {
         let text = "specify jobs, such as 12 or 12.3, or use -constraint or -all";
-        return Err(Failure::Usage(text.to_owned()).into());
+        return Err(BatchClientError::Usage(text.to_owned()).into());
     }
     for word in &rest {
         let mut selection = JobSelection::default();
-        let whose = match parse(word) {
+        let target = match parse(word) {
             Ok((cluster, None)) => {
                 selection.clusters.push(cluster);
-                Target::All(format!(" in cluster {cluster}"))
+                ActionTarget::All(format!(" in cluster {cluster}"))
             }
             Ok((cluster, Some(proc))) => {
                 selection.jobs.push(JobId { cluster, proc });
-                Target::Job(format!("{cluster}.{proc}"))
+                ActionTarget::Job(format!("{cluster}.{proc}"))
             }
             Err(_) => {
-                selection = owned(&mut batch, tool, word).await?;
-                Target::All(format!(" of user \"{word}\""))
+                selection = select_by_owner(&mut batch, tool, word).await?;
+                ActionTarget::All(format!(" of user \"{word}\""))
             }
         };
-        act.on(&mut batch, output, selection, &whose).await?;
+        act.apply(&mut batch, output, selection, &target).await?;
     }
-    Ok(act.code())
+    Ok(act.exit_code())
 }
 
 /// The reason as HTCondor records it.
-fn reason(tool: Tool, words: &Words) -> String {
+fn reason(tool: Tool, words: &CondorArgs) -> String {
     let via = match tool {
         Tool::Hold => "via condor_hold",
         Tool::Release => "via condor_release",
@@ -157,14 +162,14 @@ fn reason(tool: Tool, words: &Words) -> String {
 }
 
 /// The selected jobs, as HTCondor's messages name them.
-enum Target {
+enum ActionTarget {
     /// The id of one job.
     Job(String),
     /// The text that follows "All jobs".
     All(String),
 }
 
-struct Act {
+struct JobActionRun {
     tool: Tool,
     changes: Option<JobSpec>,
     /// The attributes that `condor_qedit` sets.
@@ -178,8 +183,8 @@ struct Act {
     is_relative: bool,
 }
 
-impl Act {
-    fn code(&self) -> ExitCode {
+impl JobActionRun {
+    fn exit_code(&self) -> ExitCode {
         if self.all_done {
             ExitCode::SUCCESS
         } else {
@@ -187,22 +192,22 @@ impl Act {
         }
     }
 
-    async fn on(
+    async fn apply(
         &mut self,
-        batch: &mut Batch,
-        output: &dyn Output,
+        batch: &mut BatchConnection,
+        output: &dyn CommandOutput,
         selection: JobSelection,
-        whose: &Target,
+        target: &ActionTarget,
     ) -> anyhow::Result<()> {
         let (one, many, verb) = match self.tool {
             Tool::Vacate if self.is_fast => {
                 ("fast-vacated", "have been fast-vacated", "fast-vacate")
             }
-            tool => words_for(tool),
+            tool => action_phrases(tool),
         };
-        let (success, failure) = match whose {
-            Target::Job(id) => (format!("Job {id} {one}"), format!("Job {id} not found\n")),
-            Target::All(rest) => (
+        let (success, failure) = match target {
+            ActionTarget::Job(id) => (format!("Job {id} {one}"), format!("Job {id} not found\n")),
+            ActionTarget::All(rest) => (
                 format!("All jobs{rest} {many}"),
                 format!("Couldn't find/{verb} all jobs{rest}\n"),
             ),
@@ -217,7 +222,7 @@ impl Act {
         let answer = match (&self.changes, self.tool) {
             _ if is_nothing => Ok(tonic::Response::new(JobActionResponse::default())),
             (Some(changes), _) if self.is_relative => {
-                let changed = raise(batch, selection.clone(), changes.priority())
+                let changed = add_to_priority(batch, selection.clone(), changes.priority())
                     .await?
                     .into();
                 Ok(tonic::Response::new(JobActionResponse {
@@ -248,9 +253,9 @@ impl Act {
             }
             // A removed job leaves the queue immediately, so `-forcex` has nothing left to do.
             Err(status) if status.code() == tonic::Code::NotFound => {
-                self.is_forced && last_end(batch, selection).await?.is_some()
+                self.is_forced && last_finished(batch, selection).await?.is_some()
             }
-            Err(status) => return Err(batch.refused(&status)),
+            Err(status) => return Err(batch.call_error(&status)),
         };
         if !done {
             self.all_done = false;
@@ -268,15 +273,15 @@ impl Act {
     }
 }
 
-async fn matching(
-    batch: &mut Batch,
+async fn select_matching(
+    batch: &mut BatchConnection,
     tool: Tool,
-    mut chosen: Chosen,
+    mut chosen: JobFilter,
 ) -> anyhow::Result<JobSelection> {
-    chosen.narrow(None);
+    chosen.limit_attributes(None);
     let mut selection = JobSelection::default();
     if tool == Tool::Remove {
-        let left = left(batch, &chosen).await?;
+        let left = left_in_queue(batch, &chosen).await?;
         selection.jobs.extend(left.iter().map(|(job, _)| JobId {
             cluster: job.cluster,
             proc: job.proc,
@@ -284,13 +289,16 @@ async fn matching(
     }
     let request = allotment_proto::allot::ListClustersRequest {};
     let answer = batch.client.list_clusters(request).await;
-    let clusters = answer.map_err(|s| batch.refused(&s))?.into_inner().clusters;
+    let clusters = answer
+        .map_err(|s| batch.call_error(&s))?
+        .into_inner()
+        .clusters;
     let factories = clusters.iter().filter(|it| it.unmaterialized() > 0);
     let factories: BTreeSet<u32> = factories.map(|it| it.cluster).collect();
     let mut whole = BTreeSet::new();
-    pages(batch, &chosen, |jobs| {
+    for_each_page(batch, &chosen, |jobs| {
         for (job, ad) in jobs {
-            if factories.contains(&job.cluster) && chosen.takes(&job, &cluster_ad(&ad)) {
+            if factories.contains(&job.cluster) && chosen.matches(&job, &cluster_ad(&ad)) {
                 whole.insert(job.cluster);
             } else {
                 selection.jobs.push(JobId {
@@ -308,7 +316,7 @@ async fn matching(
 
 /// The attributes that all jobs of a cluster share. A constraint that this ad satisfies also
 /// selects the jobs that are not yet materialized.
-fn cluster_ad(job: &Ad) -> Ad {
+fn cluster_ad(job: &ClassAd) -> ClassAd {
     const SHARED: [&str; 6] = [
         "ClusterId",
         "DAGManJobId",
@@ -317,7 +325,7 @@ fn cluster_ad(job: &Ad) -> Ad {
         "QDate",
         "User",
     ];
-    let mut ad = Ad::default();
+    let mut ad = ClassAd::default();
     for name in SHARED {
         if let Some(value) = job.get(name) {
             ad.insert(name, value.clone());
@@ -326,14 +334,22 @@ fn cluster_ad(job: &Ad) -> Ad {
     ad
 }
 
-async fn owned(batch: &mut Batch, tool: Tool, owner: &str) -> anyhow::Result<JobSelection> {
+async fn select_by_owner(
+    batch: &mut BatchConnection,
+    tool: Tool,
+    owner: &str,
+) -> anyhow::Result<JobSelection> {
     let request = allotment_proto::allot::ListClustersRequest {};
     let answer = batch.client.list_clusters(request).await;
-    let clusters = answer.map_err(|s| batch.refused(&s))?.into_inner().clusters;
+    let clusters = answer
+        .map_err(|s| batch.call_error(&s))?
+        .into_inner()
+        .clusters;
     let own = clusters.iter().filter(|cluster| cluster.owner == owner);
     let mut own: BTreeSet<u32> = own.map(|cluster| cluster.cluster).collect();
     if tool == Tool::Remove {
-        let left = left(batch, &Chosen::of(&Words::default(), false)?).await?;
+        let left =
+            left_in_queue(batch, &JobFilter::from_args(&CondorArgs::default(), false)?).await?;
         own.extend(
             left.iter()
                 .filter(|(job, _)| job.owner == owner)
@@ -347,12 +363,16 @@ async fn owned(batch: &mut Batch, tool: Tool, owner: &str) -> anyhow::Result<Job
 }
 
 /// Adds to the priority of each job.
-async fn raise(batch: &mut Batch, selection: JobSelection, by: i32) -> anyhow::Result<bool> {
-    let mut chosen = Chosen::of(&Words::default(), false)?;
+async fn add_to_priority(
+    batch: &mut BatchConnection,
+    selection: JobSelection,
+    by: i32,
+) -> anyhow::Result<bool> {
+    let mut chosen = JobFilter::from_args(&CondorArgs::default(), false)?;
     chosen.selection = Some(selection);
-    chosen.narrow(None);
+    chosen.limit_attributes(None);
     let mut raised: BTreeMap<i32, JobSelection> = BTreeMap::new();
-    pages(batch, &chosen, |jobs| {
+    for_each_page(batch, &chosen, |jobs| {
         for (job, _) in jobs {
             raised
                 .entry(job.priority.saturating_add(by))
@@ -376,20 +396,21 @@ async fn raise(batch: &mut Batch, selection: JobSelection, by: i32) -> anyhow::R
             .client
             .edit_jobs(EditJobsRequest { selection, changes })
             .await
-            .map_err(|s| batch.refused(&s))?;
+            .map_err(|s| batch.call_error(&s))?;
     }
     Ok(is_any)
 }
 
 /// Parses `condor_prio -p 5 12` and the older form `condor_prio +5 12`.
-fn priority(words: &Words) -> Result<JobSpec, Failure> {
-    let said = words.value("p").or_else(|| {
-        let mut rest = words.rest.iter().map(String::as_str);
+fn priority(words: &CondorArgs) -> Result<JobSpec, BatchClientError> {
+    let text = words.value("p").or_else(|| {
+        let mut rest = words.positional.iter().map(String::as_str);
         rest.find(|word| word.starts_with(['+', '-']))
     });
-    let priority = said.and_then(|said| said.trim_start_matches('+').parse().ok());
-    let wrong =
-        || Failure::Usage("give a priority with -p, as in condor_prio -p 5 12.3".to_owned());
+    let priority = text.and_then(|text| text.trim_start_matches('+').parse().ok());
+    let wrong = || {
+        BatchClientError::Usage("give a priority with -p, as in condor_prio -p 5 12.3".to_owned())
+    };
     Ok(JobSpec {
         priority: Some(priority.ok_or_else(wrong)?),
         ..JobSpec::default()
@@ -397,9 +418,9 @@ fn priority(words: &Words) -> Result<JobSpec, Failure> {
 }
 
 /// `condor_qedit 12.3 RequestMemory 2048 Stage '"two"'`.
-fn attributes(words: &Words) -> Result<Vec<JobVariable>, Failure> {
+fn attributes(words: &CondorArgs) -> Result<Vec<JobVariable>, BatchClientError> {
     let named = usize::from(!words.has("constraint"));
-    let rest = words.rest.get(named..).unwrap_or_default();
+    let rest = words.positional.get(named..).unwrap_or_default();
     let mut pairs: Vec<(String, String)> = Vec::new();
     let mut rest = rest.iter();
     while let Some(word) = rest.next() {
@@ -410,7 +431,7 @@ fn attributes(words: &Words) -> Result<Vec<JobVariable>, Failure> {
             Some((name, value)) => pairs.push((name.trim().to_owned(), value.trim().to_owned())),
             None => {
                 let value = rest.next().ok_or_else(|| {
-                    Failure::Usage(format!(
+                    BatchClientError::Usage(format!(
                         "{word} needs a value, as in condor_qedit 12.3 {word} 5"
                     ))
                 })?;
@@ -420,7 +441,7 @@ fn attributes(words: &Words) -> Result<Vec<JobVariable>, Failure> {
     }
     if pairs.is_empty() {
         let text = "specify an attribute and its value, as in condor_qedit 12.3 RequestMemory 2048";
-        return Err(Failure::Usage(text.to_owned()));
+        return Err(BatchClientError::Usage(text.to_owned()));
     }
     let item = |(name, value)| JobVariable { name, value };
     Ok(pairs.into_iter().map(item).collect())

@@ -7,11 +7,11 @@ use allotment_proto::allot::{JobClusterView, JobView};
 
 use super::dags::Dags;
 use super::tables::date;
-use crate::client::Output;
+use crate::client::CommandOutput;
 
 /// The number of jobs in the queue by state.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Totals {
+pub(super) struct QueueTotals {
     completed: u32,
     removed: u32,
     idle: u32,
@@ -19,7 +19,7 @@ pub(super) struct Totals {
     held: u32,
 }
 
-impl Totals {
+impl QueueTotals {
     /// Counts the materialized, unfinished jobs of a cluster.
     pub(super) fn of(cluster: &JobClusterView) -> Self {
         Self {
@@ -49,7 +49,7 @@ impl Totals {
     }
 }
 
-impl fmt::Display for Totals {
+impl fmt::Display for QueueTotals {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
             completed,
@@ -69,30 +69,30 @@ impl fmt::Display for Totals {
 
 /// The jobs of a cluster, or of several that share a line.
 #[derive(Debug, Clone, Default)]
-struct Line {
+struct BatchLine {
     owner: String,
     name: String,
     submitted: f64,
     done: u32,
     total: u32,
-    jobs: Totals,
+    jobs: QueueTotals,
     /// The first and the last job id.
     ids: Option<[(u32, u32); 2]>,
 }
 
-impl Line {
+impl BatchLine {
     fn new(
         cluster: u32,
         owner: &str,
         batch_name: &str,
         submitted: f64,
-        output: &dyn Output,
+        output: &dyn CommandOutput,
     ) -> Self {
         Self {
-            owner: output.readable(owner),
+            owner: output.sanitize(owner),
             name: match batch_name {
                 "" => format!("ID: {cluster}"),
-                name => output.readable(name),
+                name => output.sanitize(name),
             },
             submitted,
             ..Self::default()
@@ -114,18 +114,18 @@ impl Line {
 
 /// The jobs that a query matched, counted by cluster.
 #[derive(Debug, Default)]
-pub(super) struct Batches(BTreeMap<u32, Line>);
+pub(super) struct Batches(BTreeMap<u32, BatchLine>);
 
 impl Batches {
     /// Adds all unfinished jobs of a cluster.
-    pub(super) fn add_cluster(&mut self, cluster: &JobClusterView, output: &dyn Output) {
+    pub(super) fn add_cluster(&mut self, cluster: &JobClusterView, output: &dyn CommandOutput) {
         let id = cluster.cluster;
-        let line = Line {
+        let line = BatchLine {
             done: cluster.completed + cluster.failed + cluster.removed,
             total: cluster.total,
-            jobs: Totals::of(cluster),
+            jobs: QueueTotals::of(cluster),
             ids: Some([(id, cluster.first()), (id, cluster.last())]),
-            ..Line::new(
+            ..BatchLine::new(
                 id,
                 &cluster.owner,
                 &cluster.batch_name,
@@ -141,10 +141,10 @@ impl Batches {
         &mut self,
         job: &JobView,
         clusters: &[JobClusterView],
-        output: &dyn Output,
+        output: &dyn CommandOutput,
     ) {
         let new = || {
-            Line::new(
+            BatchLine::new(
                 job.cluster,
                 &job.owner,
                 &job.batch_name,
@@ -164,8 +164,8 @@ impl Batches {
     }
 
     /// As in HTCondor, the jobs that run DAGs are not counted.
-    pub(super) fn totals(&self, dags: &Dags) -> Totals {
-        let mut totals = Totals::default();
+    pub(super) fn totals(&self, dags: &Dags) -> QueueTotals {
+        let mut totals = QueueTotals::default();
         for (_, line) in self.0.iter().filter(|(id, _)| !dags.is_dag(**id)) {
             totals.add(line.jobs);
         }
@@ -173,7 +173,7 @@ impl Batches {
     }
 
     /// Merges the clusters of each DAG and of each batch name. A DAG's DONE and TOTAL count nodes.
-    fn lines(&self, dags: &Dags, output: &dyn Output) -> Vec<(u32, Line)> {
+    fn lines(&self, dags: &Dags, output: &dyn CommandOutput) -> Vec<(u32, BatchLine)> {
         let mut lines = BTreeMap::new();
         for (&id, cluster) in &self.0 {
             let is_listed_dag = |id: &u32| dags.is_dag(*id) && self.0.contains_key(id);
@@ -182,7 +182,7 @@ impl Batches {
             let new = || {
                 (
                     id,
-                    Line::new(id, &head.owner, &head.name, head.submitted, output),
+                    BatchLine::new(id, &head.owner, &head.name, head.submitted, output),
                 )
             };
             let (_, line) = lines
@@ -201,15 +201,15 @@ impl Batches {
                 line.add_jobs(cluster);
             }
         }
-        let mut lines: Vec<(u32, Line)> = lines.into_values().collect();
+        let mut lines: Vec<(u32, BatchLine)> = lines.into_values().collect();
         lines.sort_by(|(a, left), (b, right)| (&left.owner, a).cmp(&(&right.owner, b)));
         lines
     }
 
-    pub(super) fn table(&self, dags: &Dags, output: &dyn Output) -> String {
+    pub(super) fn table(&self, dags: &Dags, output: &dyn CommandOutput) -> String {
         let lines = self.lines(dags, output);
         let has_held = lines.is_empty() || lines.iter().any(|(_, line)| line.jobs.held > 0);
-        let width = |of: fn(&Line) -> &String| {
+        let width = |of: fn(&BatchLine) -> &String| {
             let widths = lines.iter().map(|(_, line)| of(line).chars().count());
             widths.max()
         };
@@ -223,7 +223,7 @@ impl Batches {
             "OWNER", "BATCH_NAME"
         );
         for (id, line) in &lines {
-            let Line { owner, name, .. } = line;
+            let BatchLine { owner, name, .. } = line;
             let submitted = date(line.submitted);
             let _infallible = write!(text, "{owner:<owners$} {name:<names$} {submitted:>12}");
             let counts = [line.done, line.jobs.running, line.jobs.idle].into_iter();

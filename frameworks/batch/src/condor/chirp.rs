@@ -12,10 +12,10 @@ use allotment_security::credentials::Material;
 use anyhow::{Context as _, bail};
 use tonic::transport::Channel;
 
-use super::Connector;
-use crate::client::Output;
-use crate::core::chirp::is_open;
-use crate::pieces::PIECE;
+use super::PoolConnector;
+use crate::client::CommandOutput;
+use crate::core::chirp::is_unrestricted;
+use crate::pieces::CHUNK_BYTES_MAX;
 use crate::{CHIRP_CA_VARIABLE, CHIRP_VARIABLE};
 
 const USAGE: &str = "usage: condor_chirp COMMAND, one of
@@ -27,14 +27,14 @@ const USAGE: &str = "usage: condor_chirp COMMAND, one of
   ulog TEXT";
 
 /// The job's connection to its queue.
-struct Queue {
+struct ChirpConnection {
     client: BatchClient<Channel>,
     task_id: String,
     token: String,
 }
 
-impl Queue {
-    async fn connect(connector: &dyn Connector) -> anyhow::Result<Self> {
+impl ChirpConnection {
+    async fn connect(connector: &dyn PoolConnector) -> anyhow::Result<Self> {
         let value = std::env::var(CHIRP_VARIABLE).unwrap_or_default();
         let [url, task_id, token] = value.split(' ').collect::<Vec<_>>()[..] else {
             bail!("{CHIRP_VARIABLE} is not set; condor_chirp works only inside a job");
@@ -51,7 +51,7 @@ impl Queue {
         })
     }
 
-    async fn ask(&mut self, operation: Operation) -> anyhow::Result<Vec<u8>> {
+    async fn request(&mut self, operation: Operation) -> anyhow::Result<Vec<u8>> {
         let request = ChirpRequest {
             task_id: self.task_id.clone(),
             token: self.token.clone(),
@@ -68,7 +68,7 @@ impl Queue {
             path: remote.to_owned(),
             ..ChirpFile::default()
         };
-        let mut data = self.ask(Operation::Read(part.clone())).await?;
+        let mut data = self.request(Operation::Read(part.clone())).await?;
         let mut file: Box<dyn Write + Send> = match local {
             "-" => Box::new(io::stdout()),
             _ => Box::new(File::create(local).with_context(|| format!("cannot write {local}"))?),
@@ -76,7 +76,7 @@ impl Queue {
         while !data.is_empty() {
             file.write_all(&data)?;
             part.offset = Some(part.offset() + data.len() as u64);
-            data = self.ask(Operation::Read(part.clone())).await?;
+            data = self.request(Operation::Read(part.clone())).await?;
         }
         Ok(file.flush()?)
     }
@@ -102,9 +102,11 @@ impl Queue {
             "-" => Box::new(io::stdin()),
             _ => Box::new(File::open(local).with_context(|| format!("cannot read {local}"))?),
         };
-        for offset in (0..).step_by(PIECE) {
+        for offset in (0..).step_by(CHUNK_BYTES_MAX) {
             let mut data = Vec::new();
-            let length = (&mut file).take(PIECE as u64).read_to_end(&mut data)?;
+            let length = (&mut file)
+                .take(CHUNK_BYTES_MAX as u64)
+                .read_to_end(&mut data)?;
             let part = ChirpFile {
                 path: remote.to_owned(),
                 offset: Some(offset),
@@ -112,8 +114,8 @@ impl Queue {
                 flags: Some(flags.clone()),
                 mode,
             };
-            self.ask(Operation::Write(part)).await?;
-            if length < PIECE {
+            self.request(Operation::Write(part)).await?;
+            if length < CHUNK_BYTES_MAX {
                 break;
             }
             flags.retain(|letter| letter == 'a');
@@ -124,28 +126,28 @@ impl Queue {
 
 /// Runs the command. Its arguments do not use the common option syntax.
 pub(super) async fn run(
-    connector: &dyn Connector,
-    output: &dyn Output,
+    connector: &dyn PoolConnector,
+    output: &dyn CommandOutput,
     arguments: &[String],
 ) -> anyhow::Result<ExitCode> {
     let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
     let operation = match words[..] {
         ["-h" | "-help" | "--help"] => return output.line(USAGE).map(|()| ExitCode::SUCCESS),
         ["fetch", remote, local] => {
-            Queue::connect(connector)
+            ChirpConnection::connect(connector)
                 .await?
                 .fetch(remote, local)
                 .await?;
             return Ok(ExitCode::SUCCESS);
         }
         ["put", ref rest @ ..] => {
-            Queue::connect(connector).await?.put(rest).await?;
+            ChirpConnection::connect(connector).await?.put(rest).await?;
             return Ok(ExitCode::SUCCESS);
         }
         ["remove", remote] => Operation::Remove(remote.to_owned()),
         ["ulog", text] => Operation::Log(text.to_owned()),
         ["get_job_attr" | "get_job_attr_delayed", name] => Operation::GetAttribute(name.to_owned()),
-        ["set_job_attr_delayed", name, _] if !is_open(name) => {
+        ["set_job_attr_delayed", name, _] if !is_unrestricted(name) => {
             bail!("the name of a delayed attribute must start with Chirp, and {name} does not")
         }
         ["set_job_attr" | "set_job_attr_delayed", name, value] => {
@@ -157,7 +159,10 @@ pub(super) async fn run(
         _ => bail!("{USAGE}"),
     };
     let prints = matches!(operation, Operation::GetAttribute(_));
-    let mut value = Queue::connect(connector).await?.ask(operation).await?;
+    let mut value = ChirpConnection::connect(connector)
+        .await?
+        .request(operation)
+        .await?;
     if prints {
         value.push(b'\n');
         output.bytes(&value)?;

@@ -1,22 +1,22 @@
 //! Job selection for commands, with ads reduced to the attributes that a command needs.
 
-use allotment_classads::{Ad, Expression, Surroundings, Value};
+use allotment_classads::{AdEnvironment, AdExpression, AdValue, ClassAd};
 use allotment_proto::allot::{
     JobClusterView, JobId, JobSelection, JobView, ListHistoryRequest, ListJobsRequest,
 };
 use jiff::Timestamp;
 
-use super::print::{self, Printer};
-use super::words::Words;
-use crate::client::{Batch, parse, user};
+use super::print::{self, AdPrinter};
+use super::words::CondorArgs;
+use crate::client::{BatchConnection, parse, user};
 use crate::core::job_ad;
 
 /// The jobs that a command selects.
 #[derive(Debug)]
-pub(super) struct Chosen {
+pub(super) struct JobFilter {
     pub(super) selection: Option<JobSelection>,
     pub(super) owners: Vec<String>,
-    pub(super) constraint: Option<Expression>,
+    pub(super) constraint: Option<AdExpression>,
     pub(super) now: i64,
     /// The command line selected nothing, so the user's own jobs are the default.
     pub(super) is_own_by_default: bool,
@@ -26,16 +26,16 @@ pub(super) struct Chosen {
     names: Option<Vec<String>>,
 }
 
-impl Chosen {
+impl JobFilter {
     /// Builds the filter from job ids and owners in the arguments and from `-constraint`. If there
     /// are none and `own` is set, selects the user's own jobs.
-    pub(super) fn of(words: &Words, own: bool) -> anyhow::Result<Self> {
+    pub(super) fn from_args(words: &CondorArgs, own: bool) -> anyhow::Result<Self> {
         let mut selection = JobSelection::default();
         let mut owners: Vec<String> = words
             .all("submitter")
             .flat_map(|(_, taken)| taken.first().cloned())
             .collect();
-        for word in &words.rest {
+        for word in &words.positional {
             match parse(word) {
                 Ok((cluster, None)) => selection.clusters.push(cluster),
                 Ok((cluster, Some(proc))) => selection.jobs.push(JobId { cluster, proc }),
@@ -83,16 +83,20 @@ impl Chosen {
     }
 
     /// Restricts ads to the attributes that the constraint or this printer references.
-    pub(super) fn narrow(&mut self, printer: Option<&Printer>) {
-        let printed = printer.map_or_else(|| Some(Vec::new()), Printer::names);
+    pub(super) fn limit_attributes(&mut self, printer: Option<&AdPrinter>) {
+        let printed = printer.map_or_else(|| Some(Vec::new()), AdPrinter::names);
         self.names = printed
-            .zip(print::names(&self.constraint))
+            .zip(print::referenced_attributes(&self.constraint))
             .map(|(a, b)| [a, b].concat());
     }
 
-    /// Also keeps the attributes that these expressions reference. Call it after [`Self::narrow`].
-    pub(super) fn keep_attributes_of(&mut self, expressions: &[Expression]) {
-        let both = self.names.take().zip(print::names(expressions));
+    /// Also keeps the attributes that these expressions reference. Call it after
+    /// [`Self::limit_attributes`].
+    pub(super) fn keep_attributes_of(&mut self, expressions: &[AdExpression]) {
+        let both = self
+            .names
+            .take()
+            .zip(print::referenced_attributes(expressions));
         self.names = both.map(|(a, b)| [a, b].concat());
     }
 
@@ -128,17 +132,17 @@ impl Chosen {
         self.owners.is_empty() || self.owners.contains(owner)
     }
 
-    pub(super) fn is_true(&self, expression: &Expression, ad: &Ad) -> bool {
-        let surroundings = Surroundings {
+    pub(super) fn is_true(&self, expression: &AdExpression, ad: &ClassAd) -> bool {
+        let surroundings = AdEnvironment {
             now: self.now,
-            ..Surroundings::default()
+            ..AdEnvironment::default()
         };
         expression.evaluate(ad, None, &surroundings).as_bool() == Some(true)
     }
 
     fn needs_descriptions(&self) -> bool {
         let is_brief = |name: &String| {
-            job_ad::BRIEF
+            job_ad::SUMMARY_ATTRIBUTES
                 .iter()
                 .any(|brief| brief.eq_ignore_ascii_case(name))
         };
@@ -147,14 +151,14 @@ impl Chosen {
             .is_none_or(|names| !names.iter().all(is_brief))
     }
 
-    pub(super) fn takes(&self, view: &JobView, ad: &Ad) -> bool {
+    pub(super) fn matches(&self, view: &JobView, ad: &ClassAd) -> bool {
         self.has_owner(&view.owner) && self.constraint.iter().all(|one| self.is_true(one, ad))
     }
 
     #[expect(clippy::cast_precision_loss, reason = "seconds")]
-    pub(super) fn ad(&self, view: &JobView) -> Ad {
+    pub(super) fn ad(&self, view: &JobView) -> ClassAd {
         match self.names.as_deref() {
-            Some([]) => Ad::default(),
+            Some([]) => ClassAd::default(),
             Some(names) => job_ad::part(view, self.now as f64, names),
             None => job_ad::of(view, self.now as f64),
         }
@@ -168,7 +172,7 @@ fn union(ids: &JobSelection, owners: &[String]) -> String {
     let jobs = jobs.map(|id| format!("ClusterId == {} && ProcId == {}", id.cluster, id.proc));
     let owners = owners
         .iter()
-        .map(|name| format!("Owner == {}", Value::Text(name.as_str().into())));
+        .map(|name| format!("Owner == {}", AdValue::Text(name.as_str().into())));
     clusters
         .chain(jobs)
         .chain(owners)
@@ -177,10 +181,10 @@ fn union(ids: &JobSelection, owners: &[String]) -> String {
 }
 
 /// Passes unfinished jobs and their ads to `take`, a page at a time, until it returns `false`.
-pub(super) async fn pages(
-    batch: &mut Batch,
-    chosen: &Chosen,
-    mut take: impl FnMut(Vec<(JobView, Ad)>) -> anyhow::Result<bool>,
+pub(super) async fn for_each_page(
+    batch: &mut BatchConnection,
+    chosen: &JobFilter,
+    mut take: impl FnMut(Vec<(JobView, ClassAd)>) -> anyhow::Result<bool>,
 ) -> anyhow::Result<()> {
     let mut request = ListJobsRequest {
         selection: chosen.selection.clone(),
@@ -196,7 +200,10 @@ pub(super) async fn pages(
     };
     let mut next = Some(ask(&request));
     while let Some(answer) = next {
-        let page = answer.await?.map_err(|s| batch.refused(&s))?.into_inner();
+        let page = answer
+            .await?
+            .map_err(|s| batch.call_error(&s))?
+            .into_inner();
         request.after = page.jobs.last().map(|job| JobId {
             cluster: job.cluster,
             proc: job.proc,
@@ -209,7 +216,7 @@ pub(super) async fn pages(
             let ad = chosen.ad(&view);
             (view, ad)
         });
-        let ads = ads.filter(|(view, ad)| chosen.takes(view, ad)).collect();
+        let ads = ads.filter(|(view, ad)| chosen.matches(view, ad)).collect();
         if !take(ads)? {
             break;
         }
@@ -219,7 +226,7 @@ pub(super) async fn pages(
 
 /// The first unfinished job of each cluster; with its description if `whole`.
 pub(super) async fn first_jobs(
-    batch: &mut Batch,
+    batch: &mut BatchConnection,
     clusters: &[&JobClusterView],
     whole: bool,
 ) -> anyhow::Result<Vec<JobView>> {
@@ -241,7 +248,7 @@ pub(super) async fn first_jobs(
             ..ListJobsRequest::default()
         };
         let answer = batch.client.list_jobs(request).await;
-        let page = answer.map_err(|s| batch.refused(&s))?.into_inner();
+        let page = answer.map_err(|s| batch.call_error(&s))?.into_inner();
         let n_read = match page.jobs.last().filter(|_| page.more) {
             Some(last) => chunk.partition_point(|cluster| cluster.cluster <= last.cluster),
             None => chunk.len(),
@@ -253,7 +260,10 @@ pub(super) async fn first_jobs(
 }
 
 /// Completed jobs that are left in the queue (`leave_in_queue`, `-spool`).
-pub(super) async fn left(batch: &mut Batch, chosen: &Chosen) -> anyhow::Result<Vec<(JobView, Ad)>> {
+pub(super) async fn left_in_queue(
+    batch: &mut BatchConnection,
+    chosen: &JobFilter,
+) -> anyhow::Result<Vec<(JobView, ClassAd)>> {
     let mut request = ListHistoryRequest {
         selection: chosen.selection.clone(),
         whole: Some(true),
@@ -263,11 +273,11 @@ pub(super) async fn left(batch: &mut Batch, chosen: &Chosen) -> anyhow::Result<V
     let (mut left, mut more) = (Vec::new(), chosen.states.is_empty());
     while more {
         let answer = batch.client.list_history(request.clone()).await;
-        let page = answer.map_err(|s| batch.refused(&s))?.into_inner();
+        let page = answer.map_err(|s| batch.call_error(&s))?.into_inner();
         (request.before, more) = (page.next_before, page.more);
         for view in page.jobs {
             let ad = chosen.ad(&view);
-            if chosen.takes(&view, &ad) && job_ad::stays(&view, chosen.now as f64) {
+            if chosen.matches(&view, &ad) && job_ad::is_left_in_queue(&view, chosen.now as f64) {
                 left.push((view, ad));
             }
         }
@@ -277,8 +287,8 @@ pub(super) async fn left(batch: &mut Batch, chosen: &Chosen) -> anyhow::Result<V
 }
 
 /// The selected job that finished most recently.
-pub(super) async fn last_end(
-    batch: &mut Batch,
+pub(super) async fn last_finished(
+    batch: &mut BatchConnection,
     selection: JobSelection,
 ) -> anyhow::Result<Option<JobView>> {
     let request = ListHistoryRequest {
@@ -289,7 +299,7 @@ pub(super) async fn last_end(
     };
     let answer = batch.client.list_history(request).await;
     Ok(answer
-        .map_err(|s| batch.refused(&s))?
+        .map_err(|s| batch.call_error(&s))?
         .into_inner()
         .jobs
         .pop())

@@ -3,11 +3,11 @@
 use std::path::Path;
 use std::process::ExitCode;
 
-use allotment_classads::{Ad, Expression, Surroundings};
+use allotment_classads::{AdEnvironment, AdExpression, ClassAd};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
-use crate::client::{Failure, Output};
+use crate::client::{BatchClientError, CommandOutput};
 
 const USAGE: &str = "usage: classad_eval [-file FILE] [-target-file FILE] [-quiet] \
                      EXPRESSION|ASSIGNMENTS...";
@@ -15,19 +15,19 @@ const USAGE: &str = "usage: classad_eval [-file FILE] [-target-file FILE] [-quie
 /// The state that one argument leaves for the next.
 #[derive(Debug, Default)]
 struct Evaluator {
-    my: Ad,
-    target: Option<Ad>,
+    my: ClassAd,
+    target: Option<ClassAd>,
     is_quiet: bool,
     /// Whether `my` has been printed since it last changed.
     is_printed: bool,
-    surroundings: Surroundings,
+    surroundings: AdEnvironment,
 }
 
 impl Evaluator {
     /// Applies assignments or evaluates an expression, and returns the text to print.
-    fn step(&mut self, argument: &str) -> Result<String, Failure> {
+    fn step(&mut self, argument: &str) -> Result<String, BatchClientError> {
         match parse(argument) {
-            Some(Expression::Ad(assignments)) => {
+            Some(AdExpression::Ad(assignments)) => {
                 for (name, expression) in assignments.iter() {
                     self.my.insert(name, expression.clone());
                 }
@@ -36,14 +36,14 @@ impl Evaluator {
             }
             Some(expression) => {
                 let value = expression.evaluate(&self.my, self.target.as_ref(), &self.surroundings);
-                self.surroundings.chance = self.surroundings.chance.wrapping_add(1);
+                self.surroundings.random_seed = self.surroundings.random_seed.wrapping_add(1);
                 if self.is_quiet || std::mem::replace(&mut self.is_printed, true) {
                     Ok(format!("{value}\n"))
                 } else {
                     Ok(format!("{}\n{value}\n", self.my))
                 }
             }
-            None => Err(Failure::Usage(format!(
+            None => Err(BatchClientError::Usage(format!(
                 "Unable to turn '{argument}' into a ClassAd or an expression."
             ))),
         }
@@ -51,19 +51,20 @@ impl Evaluator {
 }
 
 /// An expression, or an ad whose brackets may be missing.
-fn parse(text: &str) -> Option<Expression> {
+fn parse(text: &str) -> Option<AdExpression> {
     text.parse().or_else(|_| format!("[{text}]").parse()).ok()
 }
 
 /// Reads an ad in bracket syntax or as `condor_q -long` prints it.
-fn read_ad(option: &str, file: Option<String>) -> anyhow::Result<Ad> {
-    let file = file.ok_or_else(|| Failure::Usage(format!("{option} needs a file name")))?;
-    let text = crate::client::files::text("the ClassAd file", Path::new(&file))?;
-    if let Some(Expression::Ad(ad)) = parse(&text) {
+fn read_ad(option: &str, file: Option<String>) -> anyhow::Result<ClassAd> {
+    let file =
+        file.ok_or_else(|| BatchClientError::Usage(format!("{option} needs a file name")))?;
+    let text = crate::client::files::read_text("the ClassAd file", Path::new(&file))?;
+    if let Some(AdExpression::Ad(ad)) = parse(&text) {
         return Ok(ad);
     }
-    Ad::from_lines(&text).map_err(|error| {
-        Failure::Usage(format!(
+    ClassAd::from_lines(&text).map_err(|error| {
+        BatchClientError::Usage(format!(
             "Unable to turn file '{file}' into a ClassAd: {error}"
         ))
         .into()
@@ -71,14 +72,14 @@ fn read_ad(option: &str, file: Option<String>) -> anyhow::Result<Ad> {
 }
 
 /// Options apply in order and are not abbreviated, because `-a` is also an expression.
-pub(super) fn run(output: &dyn Output, arguments: Vec<String>) -> anyhow::Result<ExitCode> {
+pub(super) fn run(output: &dyn CommandOutput, arguments: Vec<String>) -> anyhow::Result<ExitCode> {
     let now = Timestamp::now();
     let mut evaluator = Evaluator {
-        surroundings: Surroundings {
+        surroundings: AdEnvironment {
             now: now.as_second(),
             zone: TimeZone::system(),
-            chance: u64::try_from(now.as_nanosecond()).unwrap_or_default(),
-            ..Surroundings::default()
+            random_seed: u64::try_from(now.as_nanosecond()).unwrap_or_default(),
+            ..AdEnvironment::default()
         },
         ..Evaluator::default()
     };

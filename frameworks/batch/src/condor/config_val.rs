@@ -6,22 +6,22 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use allotment_classads::{Ad, Expression, Surroundings, Value};
+use allotment_classads::{AdEnvironment, AdExpression, AdValue, ClassAd};
 
-use super::words::{Takes, Words};
-use super::{Pool, hostname};
-use crate::client::{Failure, Output, user};
+use super::words::{CondorArgs, OptionArity};
+use super::{CondorPool, hostname};
+use crate::client::{BatchClientError, CommandOutput, user};
 use crate::dag::rescue;
 use crate::dag::runner::SCRIPTS_MAX;
 use crate::submit::branches::VERSION;
 
 /// The options of `condor_config_val`.
-pub(super) const OPTIONS: &[(&str, Takes)] = &[
-    ("verbose", Takes::Nothing),
-    ("dump", Takes::Nothing),
-    ("raw", Takes::Nothing),
-    ("expanded", Takes::Nothing),
-    ("schedd", Takes::Nothing),
+pub(super) const OPTIONS: &[(&str, OptionArity)] = &[
+    ("verbose", OptionArity::Nothing),
+    ("dump", OptionArity::Nothing),
+    ("raw", OptionArity::Nothing),
+    ("expanded", OptionArity::Nothing),
+    ("schedd", OptionArity::Nothing),
 ];
 
 /// The only parameter that needs a request to the cluster.
@@ -30,18 +30,22 @@ const SCHEDD_HOST: &str = "SCHEDD_HOST";
 const REPLACEMENTS_MAX: usize = 100;
 
 /// By upper-case name: the unexpanded value and its source.
-type Parameters = BTreeMap<String, (String, &'static str)>;
+type ConfigParameters = BTreeMap<String, (String, &'static str)>;
 
 pub(super) async fn run(
-    ctx: &dyn Pool,
-    output: &dyn Output,
-    words: &Words,
+    ctx: &dyn CondorPool,
+    output: &dyn CommandOutput,
+    words: &CondorArgs,
 ) -> anyhow::Result<ExitCode> {
-    let names: Vec<String> = words.rest.iter().map(|n| n.to_ascii_uppercase()).collect();
+    let names: Vec<String> = words
+        .positional
+        .iter()
+        .map(|n| n.to_ascii_uppercase())
+        .collect();
     let is_dump = words.has("dump");
     if names.is_empty() && !is_dump {
         let text = "specify a parameter, such as FULL_HOSTNAME, or list them with -dump";
-        return Err(Failure::Usage(text.to_owned()).into());
+        return Err(BatchClientError::Usage(text.to_owned()).into());
     }
     let mut parameters = detected(ctx);
     parameters.extend(overrides());
@@ -63,7 +67,12 @@ pub(super) async fn run(
     if is_dump {
         output.line(&format!("# Configuration from machine: {}\n", hostname()))?;
         for (name, (raw, _)) in &parameters {
-            if words.rest.is_empty() || words.rest.iter().any(|pattern| matches(pattern, name)) {
+            if words.positional.is_empty()
+                || words
+                    .positional
+                    .iter()
+                    .any(|pattern| matches(pattern, name))
+            {
                 output.line(&format!("{name} = {}", value(raw)?))?;
             }
         }
@@ -87,7 +96,7 @@ pub(super) async fn run(
     Ok(code)
 }
 
-fn detected(ctx: &dyn Pool) -> Parameters {
+fn detected(ctx: &dyn CondorPool) -> ConfigParameters {
     let (machine, arch) = (hostname(), std::env::consts::ARCH);
     let commands = commands_dir().map(|dir| dir.display().to_string());
     let commands = commands.unwrap_or_default();
@@ -109,7 +118,7 @@ fn detected(ctx: &dyn Pool) -> Parameters {
         ("DAGMAN_MAX_JOBS_SUBMITTED", "0".to_owned()),
         ("DAGMAN_MAX_POST_SCRIPTS", SCRIPTS_MAX.to_string()),
         ("DAGMAN_MAX_PRE_SCRIPTS", SCRIPTS_MAX.to_string()),
-        ("DAGMAN_MAX_RESCUE_NUM", rescue::MOST.to_string()),
+        ("DAGMAN_MAX_RESCUE_NUM", rescue::NUMBER_MAX.to_string()),
         ("DETECTED_CORES", cpus.to_string()),
         ("DETECTED_CPUS", cpus.to_string()),
         ("DETECTED_MEMORY", memory.unwrap_or_default()),
@@ -156,7 +165,7 @@ fn host(url: &str) -> String {
 }
 
 /// Replaces `$(NAME)` and `$(NAME:default)`, innermost first.
-fn expand(raw: &str, parameters: &Parameters) -> Result<String, Failure> {
+fn expand(raw: &str, parameters: &ConfigParameters) -> Result<String, BatchClientError> {
     let mut text = raw.to_owned();
     for _ in 0..REPLACEMENTS_MAX {
         let Some((before, rest)) = text.rsplit_once("$(") else {
@@ -170,16 +179,16 @@ fn expand(raw: &str, parameters: &Parameters) -> Result<String, Failure> {
         let value = value.map_or(default, |(value, _)| value);
         text = format!("{before}{value}{after}");
     }
-    Err(Failure::Usage(format!(
+    Err(BatchClientError::Usage(format!(
         "cannot expand {raw:?}: it refers to itself; check your _CONDOR_ variables"
     )))
 }
 
 /// Whether a regular expression matches a name, ignoring case.
 fn matches(pattern: &str, name: &str) -> bool {
-    let arguments = [pattern, name, "i"].map(|text| Expression::of(Value::Text(text.into())));
-    let call = Expression::Call("regexp".into(), arguments.into());
-    let value = call.evaluate(&Ad::default(), None, &Surroundings::default());
+    let arguments = [pattern, name, "i"].map(|text| AdExpression::of(AdValue::Text(text.into())));
+    let call = AdExpression::Call("regexp".into(), arguments.into());
+    let value = call.evaluate(&ClassAd::default(), None, &AdEnvironment::default());
     value.as_bool() == Some(true)
 }
 
@@ -189,7 +198,7 @@ mod tests {
 
     #[test]
     fn references_are_expanded_and_cycles_are_errors() {
-        let parameters: Parameters = [("A", "$(b)-$(C:$(B))"), ("B", "x"), ("D", "$(D)")]
+        let parameters: ConfigParameters = [("A", "$(b)-$(C:$(B))"), ("B", "x"), ("D", "$(D)")]
             .map(|(name, value)| (name.to_owned(), (value.to_owned(), "")))
             .into();
         assert_eq!(expand("$(A)$(C).", &parameters).unwrap(), "x-x.");

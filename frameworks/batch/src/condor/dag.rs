@@ -3,83 +3,83 @@
 use std::path::Path;
 use std::process::ExitCode;
 
-use super::Pool;
-use super::words::{Takes, Words};
-use crate::client::submit::{Source, assembled, expand, submitted};
-use crate::client::{Failure, Output};
+use super::CondorPool;
+use super::words::{CondorArgs, OptionArity};
+use crate::client::submit::{SubmitFileSource, assemble_submit_text, expand, submit_file};
+use crate::client::{BatchClientError, CommandOutput};
 use crate::dag::rescue;
-use crate::dag::runner::{Args, Journal, check, graph_submission, remove_if_present};
-use crate::submit::Form;
+use crate::dag::runner::{DagJournal, DagRunOptions, check, dag_submit_file, remove_if_present};
+use crate::submit::SubmissionForm;
 
 /// The options of `condor_submit_dag`.
-pub(super) const OPTIONS: &[(&str, Takes)] = &[
-    ("force", Takes::Nothing),
-    ("no_submit", Takes::Nothing),
-    ("maxjobs", Takes::Words(1)),
-    ("maxidle", Takes::Words(1)),
-    ("maxpre", Takes::Words(1)),
-    ("maxpost", Takes::Words(1)),
-    ("dorescuefrom", Takes::Words(1)),
-    ("autorescue", Takes::Words(1)),
-    ("batch-name", Takes::Words(1)),
-    ("append", Takes::Words(1)),
-    ("priority", Takes::Words(1)),
-    ("notification", Takes::Words(1)),
-    ("config", Takes::Words(1)),
-    ("outfile_dir", Takes::Words(1)),
-    ("usedagdir", Takes::Nothing),
-    ("update_submit", Takes::Nothing),
-    ("import_env", Takes::Nothing),
-    ("verbose", Takes::Nothing),
-    ("suppress_notification", Takes::Nothing),
-    ("do_recurse", Takes::Nothing),
-    ("no_recurse", Takes::Nothing),
-    ("dorecovery", Takes::Nothing),
-    ("alwaysrunpost", Takes::Nothing),
-    ("dontalwaysrunpost", Takes::Nothing),
-    ("dont_suppress_notification", Takes::Nothing),
-    ("allowversionmismatch", Takes::Nothing),
-    ("load_save", Takes::Words(1)),
-    ("include_env", Takes::Words(1)),
-    ("insert_env", Takes::Words(1)),
-    ("insert_sub_file", Takes::Words(1)),
-    ("debug", Takes::Words(1)),
+pub(super) const OPTIONS: &[(&str, OptionArity)] = &[
+    ("force", OptionArity::Nothing),
+    ("no_submit", OptionArity::Nothing),
+    ("maxjobs", OptionArity::Words(1)),
+    ("maxidle", OptionArity::Words(1)),
+    ("maxpre", OptionArity::Words(1)),
+    ("maxpost", OptionArity::Words(1)),
+    ("dorescuefrom", OptionArity::Words(1)),
+    ("autorescue", OptionArity::Words(1)),
+    ("batch-name", OptionArity::Words(1)),
+    ("append", OptionArity::Words(1)),
+    ("priority", OptionArity::Words(1)),
+    ("notification", OptionArity::Words(1)),
+    ("config", OptionArity::Words(1)),
+    ("outfile_dir", OptionArity::Words(1)),
+    ("usedagdir", OptionArity::Nothing),
+    ("update_submit", OptionArity::Nothing),
+    ("import_env", OptionArity::Nothing),
+    ("verbose", OptionArity::Nothing),
+    ("suppress_notification", OptionArity::Nothing),
+    ("do_recurse", OptionArity::Nothing),
+    ("no_recurse", OptionArity::Nothing),
+    ("dorecovery", OptionArity::Nothing),
+    ("alwaysrunpost", OptionArity::Nothing),
+    ("dontalwaysrunpost", OptionArity::Nothing),
+    ("dont_suppress_notification", OptionArity::Nothing),
+    ("allowversionmismatch", OptionArity::Nothing),
+    ("load_save", OptionArity::Words(1)),
+    ("include_env", OptionArity::Words(1)),
+    ("insert_env", OptionArity::Words(1)),
+    ("insert_sub_file", OptionArity::Words(1)),
+    ("debug", OptionArity::Words(1)),
 ];
 
 pub(super) async fn run(
-    ctx: &dyn Pool,
-    output: &dyn Output,
-    words: &Words,
+    ctx: &dyn CondorPool,
+    output: &dyn CommandOutput,
+    words: &CondorArgs,
 ) -> anyhow::Result<ExitCode> {
-    let [file, also @ ..] = words.rest.as_slice() else {
-        return Err(Failure::Usage("specify a DAG file".to_owned()).into());
+    let [file, also @ ..] = words.positional.as_slice() else {
+        return Err(BatchClientError::Usage("specify a DAG file".to_owned()).into());
     };
     if words.has("usedagdir") && !also.is_empty() {
         let text = "-usedagdir is not supported with several DAG files; combine them with \
                     `SPLICE name file DIR directory`";
-        return Err(Failure::Usage(text.to_owned()).into());
+        return Err(BatchClientError::Usage(text.to_owned()).into());
     }
-    let sends_mail = words.value("notification");
+    let notification = words.value("notification");
     if words.has("dont_suppress_notification")
-        || sends_mail.is_some_and(|when| !when.eq_ignore_ascii_case("never"))
+        || notification.is_some_and(|when| !when.eq_ignore_ascii_case("never"))
     {
         output.error_bytes(
             b"WARNING: -notification and -dont_suppress_notification have no effect: no mail is sent\n",
         );
     }
     let inserted = words.value("insert_sub_file").map(Path::new);
-    let inserted = inserted.map(|path| crate::client::files::text("the file to insert", path));
+    let inserted = inserted.map(|path| crate::client::files::read_text("the file to insert", path));
     let inserted = inserted.transpose()?.unwrap_or_default();
     let file = match file.rsplit_once('/').filter(|_| words.has("usedagdir")) {
-        Some((folder, name)) => {
-            std::env::set_current_dir(format!("{folder}/")).map_err(|error| {
-                Failure::Usage(format!("cannot change directory to {folder}: {error}"))
+        Some((directory, name)) => {
+            std::env::set_current_dir(format!("{directory}/")).map_err(|error| {
+                BatchClientError::Usage(format!("cannot change directory to {directory}: {error}"))
             })?;
             name
         }
         None => file,
     };
-    let args = Args {
+    let args = DagRunOptions {
         file: file.into(),
         max_jobs: words.number("maxjobs")?,
         max_idle: words.number("maxidle")?,
@@ -122,8 +122,8 @@ pub(super) async fn run(
             .iter()
             .map(|one| format!("{} = {}", one.name, one.value)),
     );
-    let text = graph_submission(&args, &std::env::current_dir()?, &graph.inherited)?;
-    let text = assembled(&[], &text, &appended, false);
+    let text = dag_submit_file(&args, &std::env::current_dir()?, &graph.inherited)?;
+    let text = assemble_submit_text(&[], &text, &appended, false);
     let name = format!("{file}.condor.sub");
     std::fs::write(&name, text)?;
     let line = "-".repeat(71);
@@ -156,11 +156,11 @@ pub(super) async fn run(
     Ok(ExitCode::SUCCESS)
 }
 
-async fn submit(ctx: &dyn Pool, name: &str) -> anyhow::Result<u32> {
-    let source = Source::read(Path::new(name))?;
-    let first_look = expand(&source, 1, Form::Sample)?;
+async fn submit(ctx: &dyn CondorPool, name: &str) -> anyhow::Result<u32> {
+    let source = SubmitFileSource::read(Path::new(name))?;
+    let first_look = expand(&source, 1, SubmissionForm::Sample)?;
     let mut batch = ctx.connect().await?;
-    let clusters = submitted(&mut batch, &source, first_look).await?;
+    let clusters = submit_file(&mut batch, &source, first_look).await?;
     Ok(clusters.first().map_or(0, |cluster| cluster.cluster))
 }
 
@@ -169,14 +169,14 @@ async fn submit(ctx: &dyn Pool, name: &str) -> anyhow::Result<u32> {
 ///
 /// # Errors
 /// The DAG is running, or it was submitted before and no option or rescue file permits another run.
-fn prepare_files(args: &Args, words: &Words) -> anyhow::Result<Option<u32>> {
+fn prepare_files(args: &DagRunOptions, words: &CondorArgs) -> anyhow::Result<Option<u32>> {
     const RUN_FILES: [&str; 4] = [".condor.sub", ".lib.out", ".lib.err", ".dagman.log"];
     let base = args.rescue_base();
     let chosen = args.rescue.filter(|number| *number != 0);
     let is_interrupted = args.path(".journal").exists();
     if is_interrupted {
         // Fails while the DAG runs.
-        let (journal, entries) = Journal::open(&args.file, false)?;
+        let (journal, entries) = DagJournal::open(&args.file, false)?;
         // A run that was killed in its FINAL node has left all its progress in a rescue file.
         let has_rescue = entries.iter().any(|entry| entry.rescue().is_some());
         if args.force || (has_rescue && !words.has("dorecovery")) {
@@ -184,7 +184,7 @@ fn prepare_files(args: &Args, words: &Words) -> anyhow::Result<Option<u32>> {
         }
     }
     if args.force || chosen.is_some() {
-        for number in chosen.unwrap_or(0).saturating_add(1)..=rescue::MOST {
+        for number in chosen.unwrap_or(0).saturating_add(1)..=rescue::NUMBER_MAX {
             let name = rescue::name(&base, number);
             if Path::new(&name).exists() {
                 std::fs::rename(&name, format!("{name}.old"))?;
@@ -208,7 +208,7 @@ fn prepare_files(args: &Args, words: &Words) -> anyhow::Result<Option<u32>> {
     } else if !may_rerun && !existing.is_empty() {
         let lines = existing.iter();
         let lines = lines.map(|path| format!("\"{}\" already exists.\n", path.display()));
-        return Err(Failure::Usage(format!(
+        return Err(BatchClientError::Usage(format!(
             "{}\nThis DAG was submitted before. Use -f to run it from the start, or \
              -update_submit to keep these files.",
             lines.collect::<Vec<_>>().join("ERROR: ")

@@ -2,15 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use allotment_classads::{Expression, Value};
+use allotment_classads::{AdExpression, AdValue};
 use allotment_proto::allot::{JobClusterView, JobSelection, JobView};
 
 use super::chosen::first_jobs;
-use crate::client::Batch;
+use crate::client::BatchConnection;
 
 /// Node counts of a DAG.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Progress {
+pub(super) struct DagNodeCounts {
     pub(super) done: u32,
     pub(super) total: u32,
 }
@@ -18,7 +18,7 @@ pub(super) struct Progress {
 #[derive(Debug, Default)]
 pub(super) struct Dags {
     /// By the cluster of the job that runs the DAG.
-    progress: BTreeMap<u32, Progress>,
+    progress: BTreeMap<u32, DagNodeCounts>,
     /// The DAG of each node. It always has the lower id.
     parents: BTreeMap<u32, u32>,
 }
@@ -37,12 +37,12 @@ pub(super) fn parent(job: &JobView) -> Option<u32> {
 
 pub(super) fn node_name(job: &JobView) -> Option<String> {
     match attribute(job, "DAGNodeName")?.parse() {
-        Ok(Expression::Literal(Value::Text(name))) => Some(name.to_string()),
+        Ok(AdExpression::Literal(AdValue::Text(name))) => Some(name.to_string()),
         _ => None,
     }
 }
 
-/// Recognizes the command line that [`crate::dag::runner::graph_submission`] writes.
+/// Recognizes the command line that [`crate::dag::runner::dag_submit_file`] writes.
 fn runs_dag(cluster: &JobClusterView) -> bool {
     let arguments = cluster.command.split_once(" job dag ");
     let id = arguments.and_then(|(_, rest)| rest.split_once(" --id ")?.1.split(' ').next());
@@ -51,7 +51,10 @@ fn runs_dag(cluster: &JobClusterView) -> bool {
 
 impl Dags {
     /// Reads one job of each cluster that may belong to a DAG.
-    pub(super) async fn load(batch: &mut Batch, all: &[JobClusterView]) -> anyhow::Result<Self> {
+    pub(super) async fn load(
+        batch: &mut BatchConnection,
+        all: &[JobClusterView],
+    ) -> anyhow::Result<Self> {
         let mut dags = Self::default();
         let (mut by_name, mut candidates) = (BTreeMap::new(), Vec::new());
         for cluster in all {
@@ -60,7 +63,8 @@ impl Dags {
             if let Some(dag) = by_name.get(&name).filter(|_| !runs_dag(cluster)) {
                 dags.parents.insert(cluster.cluster, *dag);
             } else if runs_dag(cluster) {
-                dags.progress.insert(cluster.cluster, Progress::default());
+                dags.progress
+                    .insert(cluster.cluster, DagNodeCounts::default());
                 by_name.entry(name).or_insert(cluster.cluster);
             }
             if !dags.progress.is_empty() {
@@ -85,7 +89,7 @@ impl Dags {
         self.progress.contains_key(&cluster)
     }
 
-    pub(super) fn progress(&self, cluster: u32) -> Option<Progress> {
+    pub(super) fn progress(&self, cluster: u32) -> Option<DagNodeCounts> {
         self.progress.get(&cluster).copied()
     }
 
@@ -115,7 +119,7 @@ mod tests {
     #[test]
     fn selecting_a_dag_selects_the_nodes_of_its_sub_dags() {
         let dags = Dags {
-            progress: [1, 2, 4].map(|id| (id, Progress::default())).into(),
+            progress: [1, 2, 4].map(|id| (id, DagNodeCounts::default())).into(),
             parents: [(3, 2), (4, 1), (5, 4)].into(),
         };
         let mut selection = JobSelection {

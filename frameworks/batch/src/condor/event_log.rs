@@ -7,7 +7,7 @@ use std::path::Path;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 
-use crate::client::Failure;
+use crate::client::BatchClientError;
 
 /// The event numbers that change a job or a cluster.
 pub(super) mod code {
@@ -29,7 +29,7 @@ pub(super) mod code {
 
 /// One complete event.
 #[derive(Debug)]
-pub(super) struct Event {
+pub(super) struct ParsedLogEvent {
     pub(super) code: u32,
     pub(super) cluster: u32,
     /// `None` in events about a whole cluster.
@@ -38,7 +38,7 @@ pub(super) struct Event {
     pub(super) text: String,
 }
 
-impl Event {
+impl ParsedLogEvent {
     /// The rest of the line after `label`.
     pub(super) fn after(&self, label: &str) -> Option<&str> {
         self.text.split_once(label)?.1.lines().next()
@@ -70,7 +70,7 @@ fn header(line: &[u8]) -> Option<(u32, u32, Option<u32>)> {
 }
 
 #[derive(Debug)]
-pub(super) struct Reader<R = BufReader<File>> {
+pub(super) struct EventLogReader<R = BufReader<File>> {
     input: R,
     /// The event being read. Its last line may be incomplete.
     pending: Vec<u8>,
@@ -78,16 +78,16 @@ pub(super) struct Reader<R = BufReader<File>> {
     line_start: usize,
 }
 
-impl Reader {
-    pub(super) fn open(path: &Path) -> Result<Self, Failure> {
+impl EventLogReader {
+    pub(super) fn open(path: &Path) -> Result<Self, BatchClientError> {
         let file = File::open(path).map_err(|error| {
-            Failure::Usage(format!("Couldn't open {}: {error}", path.display()))
+            BatchClientError::Usage(format!("Couldn't open {}: {error}", path.display()))
         })?;
         Ok(Self::new(BufReader::with_capacity(1 << 16, file)))
     }
 }
 
-impl<R: BufRead> Reader<R> {
+impl<R: BufRead> EventLogReader<R> {
     pub(super) const fn new(input: R) -> Self {
         Self {
             input,
@@ -102,7 +102,7 @@ impl<R: BufRead> Reader<R> {
     }
 
     /// The next event, or `None` until the file has grown by a complete one.
-    pub(super) fn read(&mut self) -> std::io::Result<Option<Event>> {
+    pub(super) fn read(&mut self) -> std::io::Result<Option<ParsedLogEvent>> {
         loop {
             self.input.read_until(b'\n', &mut self.pending)?;
             let line = &self.pending[self.line_start..];
@@ -110,7 +110,7 @@ impl<R: BufRead> Reader<R> {
                 return Ok(None);
             }
             if line.trim_ascii_end() == b"..." {
-                let event = header(&self.pending).map(|(code, cluster, proc)| Event {
+                let event = header(&self.pending).map(|(code, cluster, proc)| ParsedLogEvent {
                     code,
                     cluster,
                     proc,
@@ -142,7 +142,7 @@ mod tests {
                    001 (007.000.000) cut short\n\
                    005 (007.1200.000) 2026-01-02 03:04:06 Job terminated.\n\
                    \t(1) Normal termination (return value 3)\n...\n";
-        let mut reader = Reader::new(VecDeque::new());
+        let mut reader = EventLogReader::new(VecDeque::new());
         let mut events = Vec::new();
         for byte in log.bytes() {
             reader.input.push_back(byte);

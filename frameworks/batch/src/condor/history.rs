@@ -2,46 +2,46 @@
 
 use std::process::ExitCode;
 
-use allotment_classads::{Ad, Expression};
+use allotment_classads::{AdExpression, ClassAd};
 use allotment_proto::allot::{JobView, ListHistoryRequest};
 
-use super::Pool;
-use super::chosen::Chosen;
-use super::print::{self, Printer};
-use super::tables::{Dates, Table};
+use super::CondorPool;
+use super::chosen::JobFilter;
+use super::print::{self, AdPrinter};
+use super::tables::{DateCache, JobListing};
 use super::userlog;
-use super::words::{Takes, Words};
-use crate::client::{Batch, Output, parse};
+use super::words::{CondorArgs, OptionArity};
+use crate::client::{BatchConnection, CommandOutput, parse};
 
-/// The options of `condor_history`, in addition to those of [`Printer`].
-pub(super) const OPTIONS: &[(&str, Takes)] = &[
-    ("constraint", Takes::Words(1)),
-    ("match", Takes::Words(1)),
-    ("since", Takes::Words(1)),
-    ("completedsince", Takes::Words(1)),
-    ("backwards", Takes::Nothing),
-    ("forwards", Takes::Nothing),
-    ("scanlimit", Takes::Words(1)),
-    ("userlog", Takes::Words(1)),
-    ("wide", Takes::Nothing),
-    ("stream-results", Takes::Nothing),
+/// The options of `condor_history`, in addition to those of [`AdPrinter`].
+pub(super) const OPTIONS: &[(&str, OptionArity)] = &[
+    ("constraint", OptionArity::Words(1)),
+    ("match", OptionArity::Words(1)),
+    ("since", OptionArity::Words(1)),
+    ("completedsince", OptionArity::Words(1)),
+    ("backwards", OptionArity::Nothing),
+    ("forwards", OptionArity::Nothing),
+    ("scanlimit", OptionArity::Words(1)),
+    ("userlog", OptionArity::Words(1)),
+    ("wide", OptionArity::Nothing),
+    ("stream-results", OptionArity::Nothing),
 ];
 
 /// Selects and prints jobs in the order in which they are read.
-struct Scan<'a> {
-    output: &'a dyn Output,
-    chosen: Chosen,
-    printer: Option<Printer>,
+struct HistoryScan<'a> {
+    output: &'a dyn CommandOutput,
+    chosen: JobFilter,
+    printer: Option<AdPrinter>,
     /// The scan stops at the first job for which one of these is true.
-    stops: Vec<Expression>,
+    stops: Vec<AdExpression>,
     n_to_match: usize,
     n_to_scan: usize,
 }
 
-impl Scan<'_> {
+impl HistoryScan<'_> {
     /// Returns whether the scan continues.
-    fn take(&mut self, jobs: impl IntoIterator<Item = (JobView, Ad)>) -> anyhow::Result<bool> {
-        let (mut ads, mut text, mut dates) = (Vec::new(), String::new(), Dates::default());
+    fn take(&mut self, jobs: impl IntoIterator<Item = (JobView, ClassAd)>) -> anyhow::Result<bool> {
+        let (mut ads, mut text, mut dates) = (Vec::new(), String::new(), DateCache::default());
         for (job, ad) in jobs {
             if self.stops.iter().any(|stop| self.chosen.is_true(stop, &ad)) {
                 self.n_to_scan = 0;
@@ -50,9 +50,9 @@ impl Scan<'_> {
                 break;
             }
             self.n_to_scan -= 1;
-            if self.chosen.names(job.cluster, job.proc) && self.chosen.takes(&job, &ad) {
+            if self.chosen.names(job.cluster, job.proc) && self.chosen.matches(&job, &ad) {
                 self.n_to_match -= 1;
-                Table::History.row(&mut text, &job, self.chosen.now, &mut dates, self.output);
+                JobListing::History.row(&mut text, &job, self.chosen.now, &mut dates, self.output);
                 ads.push(ad);
             }
         }
@@ -68,11 +68,15 @@ impl Scan<'_> {
     }
 
     fn take_page(&mut self, jobs: Vec<JobView>) -> anyhow::Result<bool> {
-        let ads: Vec<Ad> = jobs.iter().map(|job| self.chosen.ad(job)).collect();
+        let ads: Vec<ClassAd> = jobs.iter().map(|job| self.chosen.ad(job)).collect();
         self.take(jobs.into_iter().zip(ads))
     }
 
-    async fn read_queue(&mut self, batch: &mut Batch, is_forwards: bool) -> anyhow::Result<()> {
+    async fn read_queue(
+        &mut self,
+        batch: &mut BatchConnection,
+        is_forwards: bool,
+    ) -> anyhow::Result<()> {
         let mut request = ListHistoryRequest {
             // The job that stops the scan need not be a selected one.
             selection: self
@@ -88,7 +92,7 @@ impl Scan<'_> {
         let mut pages = Vec::new();
         loop {
             let answer = batch.client.list_history(request.clone()).await;
-            let mut page = answer.map_err(|s| batch.refused(&s))?.into_inner();
+            let mut page = answer.map_err(|s| batch.call_error(&s))?.into_inner();
             if is_forwards {
                 page.jobs.reverse();
                 pages.push(page.jobs);
@@ -108,7 +112,7 @@ impl Scan<'_> {
 }
 
 /// `-since` and `-completedsince` as expressions.
-fn stops(words: &Words) -> anyhow::Result<Vec<Expression>> {
+fn stops(words: &CondorArgs) -> anyhow::Result<Vec<AdExpression>> {
     let since = words.value("since").map(|since| match parse(since) {
         Ok((cluster, Some(proc))) => format!("ClusterId == {cluster} && ProcId == {proc}"),
         Ok((cluster, None)) => format!("ClusterId == {cluster}"),
@@ -124,16 +128,16 @@ fn stops(words: &Words) -> anyhow::Result<Vec<Expression>> {
 }
 
 pub(super) async fn run(
-    ctx: &dyn Pool,
-    output: &dyn Output,
-    words: &Words,
+    ctx: &dyn CondorPool,
+    output: &dyn CommandOutput,
+    words: &CondorArgs,
 ) -> anyhow::Result<ExitCode> {
-    let mut chosen = Chosen::of(words, false)?;
-    let (printer, stops) = (Printer::of(words, chosen.now), stops(words)?);
-    chosen.narrow(printer.as_ref());
+    let mut chosen = JobFilter::from_args(words, false)?;
+    let (printer, stops) = (AdPrinter::of(words, chosen.now), stops(words)?);
+    chosen.limit_attributes(printer.as_ref());
     chosen.keep_attributes_of(&stops);
     let limit = words.number("limit")?.or(words.number("match")?);
-    let mut scan = Scan {
+    let mut scan = HistoryScan {
         output,
         chosen,
         printer,
@@ -143,7 +147,7 @@ pub(super) async fn run(
     };
     let has_table = scan.printer.is_none();
     let header = || match has_table {
-        true => output.line(Table::History.header()),
+        true => output.line(JobListing::History.header()),
         false => Ok(()),
     };
     if let Some(file) = words.value("userlog") {

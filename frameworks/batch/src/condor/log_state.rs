@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use super::event_log::{Event, code};
+use super::event_log::{ParsedLogEvent, code};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Status {
+pub(super) enum LoggedJobStatus {
     Idle,
     Running,
     Held,
@@ -14,9 +14,9 @@ pub(super) enum Status {
     Removed,
 }
 
-impl Status {
+impl LoggedJobStatus {
     /// The status that an event leaves its job in, if it sets one.
-    pub(super) const fn after(event: &Event) -> Option<Self> {
+    pub(super) const fn after(event: &ParsedLogEvent) -> Option<Self> {
         Some(match event.code {
             code::SUBMITTED
             | code::EVICTED
@@ -39,10 +39,10 @@ impl Status {
 
 /// The number of jobs in each status.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Counts([usize; 6]);
+pub(super) struct JobStatusCounts([usize; 6]);
 
-impl Counts {
-    pub(super) const fn of(&self, status: Status) -> usize {
+impl JobStatusCounts {
+    pub(super) const fn of(&self, status: LoggedJobStatus) -> usize {
         self.0[status as usize]
     }
 
@@ -51,7 +51,7 @@ impl Counts {
     }
 
     pub(super) const fn ended(&self) -> usize {
-        self.of(Status::Completed) + self.of(Status::Removed)
+        self.of(LoggedJobStatus::Completed) + self.of(LoggedJobStatus::Removed)
     }
 
     pub(super) fn active(&self) -> usize {
@@ -64,7 +64,7 @@ impl Counts {
         }
     }
 
-    fn change(&mut self, from: Option<Status>, to: Status) {
+    fn change(&mut self, from: Option<LoggedJobStatus>, to: LoggedJobStatus) {
         if let Some(from) = from {
             self.0[from as usize] -= 1;
         }
@@ -73,32 +73,32 @@ impl Counts {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Cluster {
-    pub(super) jobs: BTreeMap<u32, Status>,
-    pub(super) counts: Counts,
+pub(super) struct LoggedCluster {
+    pub(super) jobs: BTreeMap<u32, LoggedJobStatus>,
+    pub(super) counts: JobStatusCounts,
     /// Between events 035 and 036, when more jobs may appear.
     is_materializing: bool,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct LogState {
-    pub(super) clusters: BTreeMap<u32, Cluster>,
-    pub(super) counts: Counts,
+    pub(super) clusters: BTreeMap<u32, LoggedCluster>,
+    pub(super) counts: JobStatusCounts,
     n_materializing: usize,
 }
 
 impl LogState {
-    pub(super) fn apply(&mut self, event: &Event) {
+    pub(super) fn apply(&mut self, event: &ParsedLogEvent) {
         if let code::CLUSTER_SUBMITTED | code::CLUSTER_REMOVED = event.code {
             let cluster = self.clusters.entry(event.cluster).or_default();
             self.n_materializing -= usize::from(cluster.is_materializing);
             cluster.is_materializing = event.code == code::CLUSTER_SUBMITTED;
             self.n_materializing += usize::from(cluster.is_materializing);
-        } else if let (Some(proc), Some(status)) = (event.proc, Status::after(event)) {
+        } else if let (Some(proc), Some(status)) = (event.proc, LoggedJobStatus::after(event)) {
             let cluster = self.clusters.entry(event.cluster).or_default();
             let before = cluster.jobs.get(&proc).copied();
             // A new queue reuses job ids, so a submission replaces a job that has ended.
-            if event.code == code::SUBMITTED || before.is_none_or(Status::is_active) {
+            if event.code == code::SUBMITTED || before.is_none_or(LoggedJobStatus::is_active) {
                 cluster.jobs.insert(proc, status);
                 cluster.counts.change(before, status);
                 self.counts.change(before, status);
@@ -120,7 +120,7 @@ mod tests {
     fn a_cluster_is_open_between_its_cluster_events() {
         let mut state = LogState::default();
         let mut apply = |code, proc| {
-            state.apply(&Event {
+            state.apply(&ParsedLogEvent {
                 code,
                 cluster: 1,
                 proc,

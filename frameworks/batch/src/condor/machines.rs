@@ -3,31 +3,31 @@
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
-use allotment_classads::{Ad, Expression, Surroundings, Value};
+use allotment_classads::{AdEnvironment, AdExpression, AdValue, ClassAd};
 use allotment_proto::allot::{AgentView, ListClustersRequest, ResourcesView};
 use allotment_types::Resources;
 use jiff::Timestamp;
 
-use super::print::{self, Printer};
-use super::tables::lasted;
-use super::words::{Takes, Words};
-use super::{Pool, hostname};
-use crate::client::Output;
+use super::print::{self, AdPrinter};
+use super::tables::format_duration;
+use super::words::{CondorArgs, OptionArity};
+use super::{CondorPool, hostname};
+use crate::client::CommandOutput;
 use crate::core::{machine, scalar};
 
 /// The options of `condor_status`.
-pub(super) const OPTIONS: &[(&str, Takes)] = &[
-    ("constraint", Takes::Words(1)),
-    ("compact", Takes::Nothing),
-    ("total", Takes::Nothing),
-    ("avail", Takes::Nothing),
-    ("claimed", Takes::Nothing),
-    ("any", Takes::Nothing),
-    ("available", Takes::Nothing),
-    ("startd", Takes::Nothing),
-    ("wide", Takes::Nothing),
-    ("schedd", Takes::Nothing),
-    ("submitters", Takes::Nothing),
+pub(super) const OPTIONS: &[(&str, OptionArity)] = &[
+    ("constraint", OptionArity::Words(1)),
+    ("compact", OptionArity::Nothing),
+    ("total", OptionArity::Nothing),
+    ("avail", OptionArity::Nothing),
+    ("claimed", OptionArity::Nothing),
+    ("any", OptionArity::Nothing),
+    ("available", OptionArity::Nothing),
+    ("startd", OptionArity::Nothing),
+    ("wide", OptionArity::Nothing),
+    ("schedd", OptionArity::Nothing),
+    ("submitters", OptionArity::Nothing),
 ];
 
 fn resources(view: &ResourcesView) -> Resources {
@@ -37,39 +37,43 @@ fn resources(view: &ResourcesView) -> Resources {
     text.join(";").parse().unwrap_or_default()
 }
 
-fn described(agent: &AgentView) -> Ad {
+fn machine_ad(agent: &AgentView) -> ClassAd {
     let attributes = agent.attributes.iter();
     let attributes = attributes.filter_map(|attribute| attribute.split_once(':'));
     let attributes = attributes.map(|(name, value)| (name.to_owned(), scalar(value.trim())));
     let mut names = agent.attributes.iter().filter_map(|it| it.split_once(':'));
     let is_relayed = names.any(|(name, _)| name == allotment_proto::pools::RELAY);
-    let is_near = (agent.url.contains("//127.") && !is_relayed) || agent.hostname == hostname();
+    let is_local = (agent.url.contains("//127.") && !is_relayed) || agent.hostname == hostname();
     let total = resources(&agent.total);
-    let mut ad = machine((&agent.hostname, is_near), (&total, &total), attributes);
+    let mut ad = machine((&agent.hostname, is_local), (&total, &total), attributes);
     let (state, activity) = match (agent.activity.as_deref(), agent.tasks_live) {
         (Some(_), _) if agent.activity.as_deref() != Some("active") => ("Drained", "Retiring"),
         (_, 0) => ("Unclaimed", "Idle"),
         _ => ("Claimed", "Busy"),
     };
-    let mut put = |name: &str, value: Value| ad.insert(name, Expression::Literal(value));
-    put("State", Value::Text(state.into()));
-    put("Activity", Value::Text(activity.into()));
-    put("LoadAvg", Value::Real(0.0));
+    let mut put = |name: &str, value: AdValue| ad.insert(name, AdExpression::Literal(value));
+    put("State", AdValue::Text(state.into()));
+    put("Activity", AdValue::Text(activity.into()));
+    put("LoadAvg", AdValue::Real(0.0));
     #[expect(clippy::cast_possible_truncation, reason = "seconds")]
-    put("EnteredCurrentActivity", Value::Int(agent.since as i64));
-    put("MyAddress", Value::Text(agent.url.as_str().into()));
+    put("EnteredCurrentActivity", AdValue::Int(agent.since as i64));
+    put("MyAddress", AdValue::Text(agent.url.as_str().into()));
     ad
 }
 
 /// Ads with the job counts of the queue, or of each submitter if `by_owner` is set.
-async fn queues(ctx: &dyn Pool, by_owner: bool) -> anyhow::Result<Vec<Ad>> {
+async fn queue_ads(ctx: &dyn CondorPool, by_owner: bool) -> anyhow::Result<Vec<ClassAd>> {
     let (mut batch, host) = (ctx.connect().await?, hostname());
     let answer = batch.client.list_clusters(ListClustersRequest {}).await;
     let mut counts: BTreeMap<String, [u32; 3]> = (!by_owner)
         .then(|| (host.clone(), [0; 3]))
         .into_iter()
         .collect();
-    for cluster in answer.map_err(|s| batch.refused(&s))?.into_inner().clusters {
+    for cluster in answer
+        .map_err(|s| batch.call_error(&s))?
+        .into_inner()
+        .clusters
+    {
         let [running, idle, held] = counts
             .entry(if by_owner {
                 cluster.owner.clone()
@@ -84,7 +88,7 @@ async fn queues(ctx: &dyn Pool, by_owner: bool) -> anyhow::Result<Vec<Ad>> {
     let address = format!("<{}>", super::config_val::address(&batch.url));
     let version = super::version();
     let ads = counts.into_iter().map(|(name, counts)| {
-        let mut ad = Ad::default();
+        let mut ad = ClassAd::default();
         for (name, text) in [
             ("MyType", if by_owner { "Submitter" } else { "Scheduler" }),
             ("Name", &name),
@@ -92,11 +96,11 @@ async fn queues(ctx: &dyn Pool, by_owner: bool) -> anyhow::Result<Vec<Ad>> {
             ("MyAddress", &address),
             ("CondorVersion", version.lines().next().unwrap_or_default()),
         ] {
-            ad.insert(name, Expression::Literal(Value::Text(text.into())));
+            ad.insert(name, AdExpression::Literal(AdValue::Text(text.into())));
         }
         for (state, count) in ["Running", "Idle", "Held"].into_iter().zip(counts) {
             for name in [format!("{state}Jobs"), format!("Total{state}Jobs")] {
-                ad.insert(&name, Expression::Literal(Value::Int(count.into())));
+                ad.insert(&name, AdExpression::Literal(AdValue::Int(count.into())));
             }
         }
         ad
@@ -105,36 +109,36 @@ async fn queues(ctx: &dyn Pool, by_owner: bool) -> anyhow::Result<Vec<Ad>> {
 }
 
 pub(super) async fn list(
-    ctx: &dyn Pool,
-    output: &dyn Output,
-    words: &Words,
+    ctx: &dyn CondorPool,
+    output: &dyn CommandOutput,
+    words: &CondorArgs,
 ) -> anyhow::Result<ExitCode> {
     let constraint = print::constraint(words)?;
     let now = Timestamp::now().as_second();
-    let surroundings = Surroundings {
+    let surroundings = AdEnvironment {
         now,
-        ..Surroundings::default()
+        ..AdEnvironment::default()
     };
     let of_queue = words.has("schedd") || words.has("submitters");
     let ads = if of_queue {
-        queues(ctx, words.has("submitters")).await?
+        queue_ads(ctx, words.has("submitters")).await?
     } else {
         let agents = ctx.agents().await?;
         agents
             .iter()
             .filter(|agent| agent.state == "registered")
-            .map(described)
+            .map(machine_ad)
             .collect()
     };
-    let text = |ad: &Ad, name: &str| match ad.get(name) {
-        Some(Expression::Literal(Value::Text(text))) => text.to_string(),
+    let text = |ad: &ClassAd, name: &str| match ad.get(name) {
+        Some(AdExpression::Literal(AdValue::Text(text))) => text.to_string(),
         Some(other) => other.to_string(),
         None => String::new(),
     };
-    let mut ads: Vec<Ad> = ads
+    let mut ads: Vec<ClassAd> = ads
         .into_iter()
         .filter(|ad| {
-            let holds = |constraint: &Expression| {
+            let holds = |constraint: &AdExpression| {
                 let value = constraint.evaluate(ad, None, &surroundings);
                 value.as_bool() == Some(true)
             };
@@ -144,11 +148,11 @@ pub(super) async fn list(
             constraint.as_ref().is_none_or(holds)
                 && (!(words.has("avail") || words.has("available")) || state == "Unclaimed")
                 && (!words.has("claimed") || state == "Claimed")
-                && (words.rest.is_empty() || words.rest.iter().any(is_named))
+                && (words.positional.is_empty() || words.positional.iter().any(is_named))
         })
         .collect();
     ads.truncate(words.number("limit")?.unwrap_or(usize::MAX));
-    if let Some(mut printer) = Printer::of(words, now) {
+    if let Some(mut printer) = AdPrinter::of(words, now) {
         printer.print(output, &ads)?;
         printer.end(output)?;
         return Ok(ExitCode::SUCCESS);
@@ -165,7 +169,7 @@ pub(super) async fn list(
         let columns = ["Name", "Machine", "RunningJobs", "IdleJobs", "HeldJobs"];
         let rows: String = ads
             .iter()
-            .map(|ad| row(columns.map(|name| output.readable(&text(ad, name)))))
+            .map(|ad| row(columns.map(|name| output.sanitize(&text(ad, name)))))
             .collect();
         output.text(&format!("{}\n{rows}", row(columns.map(str::to_owned))))?;
         return Ok(ExitCode::SUCCESS);
@@ -187,7 +191,7 @@ pub(super) async fn list(
                 text(ad, "State"),
                 text(ad, "Activity"),
                 text(ad, "Memory"),
-                lasted(now - since.unwrap_or(now)),
+                format_duration(now - since.unwrap_or(now)),
             ));
         }
     }

@@ -1,6 +1,7 @@
 //! HTCondor's command-line tools, for the scripts and programs that call them.
 //!
-//! The caller gives [`run`] the arguments, a connection factory ([`Connector`]) and an [`Output`].
+//! The caller gives [`run`] the arguments, a connection factory ([`PoolConnector`]) and an
+//! [`CommandOutput`].
 //!
 //! - `pool`: the commands' interface to the cluster.
 //! - `words`: HTCondor-style option parsing; `print`: HTCondor-style ad formatting.
@@ -42,12 +43,12 @@ use std::process::ExitCode;
 use allotment_proto::allot::{JobId, JobView, ReadJobLogRequest, ShowJobRequest};
 use futures_util::future::LocalBoxFuture;
 
-use crate::client::{Failure, Output, one, spool};
+use crate::client::{BatchClientError, CommandOutput, parse_job, spool};
 use crate::submit::branches::VERSION;
-use chosen::Chosen;
-use words::{Takes, Words};
+use chosen::JobFilter;
+use words::{CondorArgs, OptionArity};
 
-pub use pool::{Addresses, Connector, Pool};
+pub use pool::{Addresses, CondorPool, PoolConnector};
 
 /// An HTCondor command-line tool.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -101,21 +102,21 @@ pub const TOOLS: &[(&str, Tool)] = &[
 ];
 
 /// Options that all commands take.
-const COMMON: &[(&str, Takes)] = &[
-    ("name", Takes::Words(1)),
-    ("pool", Takes::Words(1)),
-    ("addr", Takes::Words(1)),
-    ("debug", Takes::Nothing),
-    ("help", Takes::Nothing),
-    ("version", Takes::Nothing),
+const COMMON_OPTIONS: &[(&str, OptionArity)] = &[
+    ("name", OptionArity::Words(1)),
+    ("pool", OptionArity::Words(1)),
+    ("addr", OptionArity::Words(1)),
+    ("debug", OptionArity::Nothing),
+    ("help", OptionArity::Nothing),
+    ("version", OptionArity::Nothing),
 ];
 
 /// Runs a command with the arguments that follow its name, and returns its exit code.
 pub fn run<'a>(
     tool: Tool,
     arguments: Vec<String>,
-    connector: &'a dyn Connector,
-    output: &'a dyn Output,
+    connector: &'a dyn PoolConnector,
+    output: &'a dyn CommandOutput,
 ) -> LocalBoxFuture<'a, anyhow::Result<ExitCode>> {
     Box::pin(run_tool(tool, arguments, connector, output))
 }
@@ -123,10 +124,10 @@ pub fn run<'a>(
 async fn run_tool(
     tool: Tool,
     arguments: Vec<String>,
-    connector: &dyn Connector,
-    output: &dyn Output,
+    connector: &dyn PoolConnector,
+    output: &dyn CommandOutput,
 ) -> anyhow::Result<ExitCode> {
-    let own: &[(&str, Takes)] = match tool {
+    let own: &[(&str, OptionArity)] = match tool {
         Tool::Chirp => return chirp::run(connector, output, &arguments).await,
         Tool::ClassadEval => return classad_eval::run(output, arguments),
         Tool::ConfigVal => config_val::OPTIONS,
@@ -139,28 +140,31 @@ async fn run_tool(
         Tool::Userprio => userprio::OPTIONS,
         Tool::Wait => wait::OPTIONS,
         Tool::Tail => &[
-            ("maxbytes", Takes::Words(1)),
-            ("follow", Takes::Nothing),
-            ("stderr", Takes::Nothing),
-            ("no-stdout", Takes::Nothing),
+            ("maxbytes", OptionArity::Words(1)),
+            ("follow", OptionArity::Nothing),
+            ("stderr", OptionArity::Nothing),
+            ("no-stdout", OptionArity::Nothing),
         ],
-        Tool::TransferData => &[("all", Takes::Nothing), ("constraint", Takes::Words(1))],
+        Tool::TransferData => &[
+            ("all", OptionArity::Nothing),
+            ("constraint", OptionArity::Words(1)),
+        ],
         Tool::Version | Tool::SshToJob => &[],
         _ => act::OPTIONS,
     };
-    let printed: &[(&str, Takes)] = match tool {
+    let printed: &[(&str, OptionArity)] = match tool {
         Tool::Queue | Tool::History | Tool::Status => &print::OPTIONS,
         _ => &[],
     };
-    let known = printed.iter().chain(own).chain(COMMON);
+    let known = printed.iter().chain(own).chain(COMMON_OPTIONS);
     let known: Vec<_> = known.copied().collect();
     // For `condor_ssh_to_job`, the arguments after the job id are the command to run.
     let words = if tool == Tool::SshToJob {
-        Words::until_first(arguments, &known)
+        CondorArgs::read_until_positional(arguments, &known)
     } else {
-        Words::read(arguments, &known)
+        CondorArgs::read(arguments, &known)
     };
-    let words = words.map_err(|error| Failure::Usage(error.to_string()))?;
+    let words = words.map_err(|error| BatchClientError::Usage(error.to_string()))?;
     if words.has("version") || tool == Tool::Version {
         output.text(&version())?;
         return Ok(ExitCode::SUCCESS);
@@ -190,7 +194,7 @@ async fn run_tool(
         Tool::SubmitDag => dag::run(ctx, output, &words).await,
         Tool::Tail => tail(ctx, output, &words).await,
         Tool::Userprio => userprio::run(ctx, output, &words).await,
-        Tool::SshToJob => enter(ctx, &words).await,
+        Tool::SshToJob => ssh_to_job(ctx, &words).await,
         Tool::TransferData => transfer_data(ctx, output, &words).await,
         _ => act::run(ctx, output, tool, &words).await,
     }
@@ -213,61 +217,69 @@ fn hostname() -> String {
         .unwrap_or_else(|| "localhost".to_owned())
 }
 
-fn only_job(words: &Words) -> Result<JobId, Failure> {
-    let named = words.rest.first().map(String::as_str).unwrap_or_default();
-    one(named)
+fn only_job(words: &CondorArgs) -> Result<JobId, BatchClientError> {
+    let named = words
+        .positional
+        .first()
+        .map(String::as_str)
+        .unwrap_or_default();
+    parse_job(named)
 }
 
 /// `condor_transfer_data`: downloads the output of spooled jobs. The output of other jobs is
 /// already at its destination.
 async fn transfer_data(
-    ctx: &dyn Pool,
-    output: &dyn Output,
-    words: &Words,
+    ctx: &dyn CondorPool,
+    output: &dyn CommandOutput,
+    words: &CondorArgs,
 ) -> anyhow::Result<ExitCode> {
-    if words.rest.is_empty() && !words.has("all") && !words.has("constraint") {
-        return Err(Failure::Usage(
+    if words.positional.is_empty() && !words.has("all") && !words.has("constraint") {
+        return Err(BatchClientError::Usage(
             "specify jobs, such as 12 or 12.3, or use -constraint or -all".to_owned(),
         )
         .into());
     }
-    let (chosen, mut batch) = (Chosen::of(words, false)?, ctx.connect().await?);
+    let (chosen, mut batch) = (JobFilter::from_args(words, false)?, ctx.connect().await?);
     output.line("Fetching data files...")?;
     let is_spooled = |job: &JobView| job.spec.as_ref().is_some_and(|spec| spec.spool.is_some());
-    let mut left = chosen::left(&mut batch, &chosen).await?;
+    let mut left = chosen::left_in_queue(&mut batch, &chosen).await?;
     left.retain(|(job, _)| is_spooled(job));
     if let Some(selection) = chosen.selection.clone().filter(|_| left.is_empty())
-        && chosen::last_end(&mut batch, selection)
+        && chosen::last_finished(&mut batch, selection)
             .await?
             .is_none_or(|job| is_spooled(&job))
     {
         let text = format!(
             "the queue has no stored output for {}: no such job has completed, or it was removed",
-            words.rest.join(" ")
+            words.positional.join(" ")
         );
-        return Err(Failure::NotFound(text).into());
+        return Err(BatchClientError::NotFound(text).into());
     }
     for (JobView { cluster, proc, .. }, _) in left {
         let refused = spool::fetch(&mut batch, JobId { cluster, proc }).await?;
-        if let Some(status) = refused.filter(|_| !words.rest.is_empty()) {
-            return Err(batch.refused(&status));
+        if let Some(status) = refused.filter(|_| !words.positional.is_empty()) {
+            return Err(batch.call_error(&status));
         }
     }
     Ok(ExitCode::SUCCESS)
 }
 
 /// `condor_tail`: prints the end of a job's output.
-async fn tail(ctx: &dyn Pool, output: &dyn Output, words: &Words) -> anyhow::Result<ExitCode> {
-    if let Some(file) = words.rest.get(1) {
+async fn tail(
+    ctx: &dyn CondorPool,
+    output: &dyn CommandOutput,
+    words: &CondorArgs,
+) -> anyhow::Result<ExitCode> {
+    if let Some(file) = words.positional.get(1) {
         let text = format!(
             "cannot show {file}: only stdout and stderr are supported; use condor_ssh_to_job"
         );
-        return Err(Failure::Usage(text).into());
+        return Err(BatchClientError::Usage(text).into());
     }
     if words.has("no-stdout") && !words.has("stderr") {
-        return Err(Failure::Usage("-no-stdout needs -stderr".to_owned()).into());
+        return Err(BatchClientError::Usage("-no-stdout needs -stderr".to_owned()).into());
     }
-    let most = words.number("maxbytes")?.unwrap_or(1024);
+    let max_bytes = words.number("maxbytes")?.unwrap_or(1024);
     let request = ReadJobLogRequest {
         job: only_job(words)?,
         stderr: words.has("stderr"),
@@ -276,32 +288,32 @@ async fn tail(ctx: &dyn Pool, output: &dyn Output, words: &Words) -> anyhow::Res
     let mut batch = ctx.connect().await?;
     let follow = request.follow;
     let answer = batch.client.read_job_log(request).await;
-    let mut chunks = answer.map_err(|s| batch.refused(&s))?.into_inner();
-    let mut kept: Vec<u8> = Vec::new();
-    while let Some(chunk) = chunks.message().await.map_err(|s| batch.refused(&s))? {
+    let mut chunks = answer.map_err(|s| batch.call_error(&s))?.into_inner();
+    let mut tail_bytes: Vec<u8> = Vec::new();
+    while let Some(chunk) = chunks.message().await.map_err(|s| batch.call_error(&s))? {
         if follow {
             output.bytes(&chunk.data)?;
             continue;
         }
-        kept.extend_from_slice(&chunk.data);
-        let cut = kept.len().saturating_sub(most);
-        kept.drain(..cut);
+        tail_bytes.extend_from_slice(&chunk.data);
+        let cut = tail_bytes.len().saturating_sub(max_bytes);
+        tail_bytes.drain(..cut);
     }
-    output.bytes(&kept)?;
+    output.bytes(&tail_bytes)?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// `condor_ssh_to_job`: runs a shell or a command in a job's container.
-async fn enter(ctx: &dyn Pool, words: &Words) -> anyhow::Result<ExitCode> {
+async fn ssh_to_job(ctx: &dyn CondorPool, words: &CondorArgs) -> anyhow::Result<ExitCode> {
     let request = ShowJobRequest {
         job: only_job(words)?,
     };
     let mut batch = ctx.connect().await?;
     let answer = batch.client.show_job(request).await;
-    let job = answer.map_err(|s| batch.refused(&s))?.into_inner();
+    let job = answer.map_err(|s| batch.call_error(&s))?.into_inner();
     let task = job.task_id.filter(|_| job.state == "running");
     let task = task.ok_or_else(|| {
-        Failure::Usage(format!(
+        BatchClientError::Usage(format!(
             "job {}.{} is {} and has no container to enter",
             job.cluster, job.proc, job.state
         ))
@@ -315,7 +327,7 @@ async fn enter(ctx: &dyn Pool, words: &Words) -> anyhow::Result<ExitCode> {
     if let Err(status) = batch.client.read_job_log(request).await
         && status.code() == tonic::Code::PermissionDenied
     {
-        return Err(batch.refused(&status));
+        return Err(batch.call_error(&status));
     }
-    Err(ctx.enter(&task, words.rest.get(1..).unwrap_or_default()))
+    Err(ctx.enter(&task, words.positional.get(1..).unwrap_or_default()))
 }

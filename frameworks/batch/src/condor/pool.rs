@@ -6,7 +6,7 @@ use allotment_security::Credentials;
 use futures_util::future::LocalBoxFuture;
 use tonic::transport::Channel;
 
-use super::words::Words;
+use super::words::CondorArgs;
 use crate::client::Connect;
 
 /// The addresses that a command's options name.
@@ -20,13 +20,13 @@ pub struct Addresses {
 
 impl Addresses {
     /// A name that is not an address refers to the cluster's only queue.
-    pub(super) fn of(words: &Words) -> Self {
+    pub(super) fn of(words: &CondorArgs) -> Self {
         let address = |option: &str| {
             // HTCondor writes addresses as `<host:port>`.
-            let said = words
+            let text = words
                 .value(option)
-                .map(|said| said.trim_matches(['<', '>']).to_owned());
-            said.filter(|said| said.contains(':'))
+                .map(|text| text.trim_matches(['<', '>']).to_owned());
+            text.filter(|text| text.contains(':'))
         };
         Self {
             master: address("pool").or_else(|| address("collector")),
@@ -39,9 +39,9 @@ impl Addresses {
 }
 
 /// Finds the cluster. Commands that work without one, such as `condor_wait`, never call it.
-pub trait Connector {
+pub trait PoolConnector {
     /// The user's cluster, unless `addresses` names another. This opens no connection.
-    fn pool(&self, addresses: Addresses) -> anyhow::Result<Box<dyn Pool>>;
+    fn pool(&self, addresses: Addresses) -> anyhow::Result<Box<dyn CondorPool>>;
     /// A channel from a job to its queue, with these credentials instead of the user's.
     fn job_channel<'a>(
         &self,
@@ -51,7 +51,7 @@ pub trait Connector {
 }
 
 /// A cluster, which HTCondor calls a pool.
-pub trait Pool: Connect {
+pub trait CondorPool: Connect {
     /// The URLs of its masters.
     fn masters(&self) -> &[String];
     /// The URL of its queue.

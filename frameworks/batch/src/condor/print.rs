@@ -3,36 +3,36 @@
 
 use std::fmt::Write as _;
 
-use allotment_classads::{Ad, Expression, Surroundings, Value};
+use allotment_classads::{AdEnvironment, AdExpression, AdValue, ClassAd};
 
-use super::words::{Takes, Words};
-use crate::client::{Failure, Output};
+use super::words::{CondorArgs, OptionArity};
+use crate::client::{BatchClientError, CommandOutput};
 
 /// The options that select the output format.
-pub(super) const OPTIONS: [(&str, Takes); 9] = [
-    ("af", Takes::Several),
-    ("autoformat", Takes::Several),
-    ("format", Takes::Words(2)),
-    ("long", Takes::Nothing),
-    ("json", Takes::Nothing),
-    ("jsonl", Takes::Nothing),
-    ("xml", Takes::Nothing),
-    ("attributes", Takes::Words(1)),
-    ("limit", Takes::Words(1)),
+pub(super) const OPTIONS: [(&str, OptionArity); 9] = [
+    ("af", OptionArity::Several),
+    ("autoformat", OptionArity::Several),
+    ("format", OptionArity::Words(2)),
+    ("long", OptionArity::Nothing),
+    ("json", OptionArity::Nothing),
+    ("jsonl", OptionArity::Nothing),
+    ("xml", OptionArity::Nothing),
+    ("attributes", OptionArity::Words(1)),
+    ("limit", OptionArity::Words(1)),
 ];
 
 /// One requested output column.
 #[derive(Debug)]
-struct Column {
+struct AdColumn {
     /// A `printf` format. `None` prints the value unformatted.
     format: Option<String>,
-    expression: Option<Expression>,
+    expression: Option<AdExpression>,
     /// The expression as the user wrote it.
-    said: String,
+    source_text: String,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Form {
+enum AdFormat {
     Long,
     Json,
     JsonLines,
@@ -42,21 +42,23 @@ enum Form {
 
 /// Prints ads in the requested format.
 #[derive(Debug)]
-pub(super) struct Printer {
-    form: Form,
+pub(super) struct AdPrinter {
+    form: AdFormat,
     /// The attributes to print. Empty means all.
     attributes: Vec<String>,
-    columns: Vec<Column>,
+    columns: Vec<AdColumn>,
     /// The flag letters after `-af:`.
-    letters: String,
+    flags: String,
     printed: usize,
     /// The rows of `-af:h`, which are kept until the column widths are known.
     rows: Vec<Vec<String>>,
-    surroundings: Surroundings,
+    surroundings: AdEnvironment,
 }
 
 /// The attributes that the expressions reference. `None` if they are only known at evaluation time.
-pub(super) fn names<'a>(all: impl IntoIterator<Item = &'a Expression>) -> Option<Vec<String>> {
+pub(super) fn referenced_attributes<'a>(
+    all: impl IntoIterator<Item = &'a AdExpression>,
+) -> Option<Vec<String>> {
     let mut names = Vec::new();
     for expression in all {
         let text = expression.to_string().to_ascii_lowercase();
@@ -69,7 +71,7 @@ pub(super) fn names<'a>(all: impl IntoIterator<Item = &'a Expression>) -> Option
 }
 
 /// Rejects the qualifiers, as in `-analyze:reverse`, that would have no effect.
-pub(super) fn check_qualifiers(words: &Words) -> Result<(), Failure> {
+pub(super) fn check_qualifiers(words: &CondorArgs) -> Result<(), BatchClientError> {
     for (option, qualifier) in words.qualifiers() {
         let is_supported = match option {
             "af" | "autoformat" => qualifier.chars().all(|letter| "jlhVr,tng".contains(letter)),
@@ -79,51 +81,51 @@ pub(super) fn check_qualifiers(words: &Words) -> Result<(), Failure> {
         };
         if !is_supported {
             let text = format!("-{option}:{qualifier} is not supported; use -{option}");
-            return Err(Failure::Usage(text));
+            return Err(BatchClientError::Usage(text));
         }
     }
     Ok(())
 }
 
-fn parsed(said: &str) -> Column {
-    Column {
+fn parse_column(source_text: &str) -> AdColumn {
+    AdColumn {
         format: None,
-        expression: said.parse().ok(),
-        said: said.to_owned(),
+        expression: source_text.parse().ok(),
+        source_text: source_text.to_owned(),
     }
 }
 
-impl Printer {
+impl AdPrinter {
     /// Returns `None` if no format option was given, in which case the command prints a table.
-    pub(super) fn of(words: &Words, now: i64) -> Option<Self> {
+    pub(super) fn of(words: &CondorArgs, now: i64) -> Option<Self> {
         let mut columns = Vec::new();
-        let mut letters = String::new();
-        for (format, attribute) in words.all("format").filter_map(|(_, taken)| match taken {
+        let mut flags = String::new();
+        for (format, attribute) in words.all("format").filter_map(|(_, values)| match values {
             [format, attribute] => Some((format, attribute)),
             _ => None,
         }) {
-            columns.push(Column {
+            columns.push(AdColumn {
                 format: Some(unescaped(format)),
-                ..parsed(attribute)
+                ..parse_column(attribute)
             });
         }
         for name in ["af", "autoformat"] {
-            for (behind, taken) in words.all(name) {
-                letters.push_str(behind);
-                columns.extend(taken.iter().map(|said| parsed(said)));
+            for (qualifier, values) in words.all(name) {
+                flags.push_str(qualifier);
+                columns.extend(values.iter().map(|source_text| parse_column(source_text)));
             }
         }
         let has_form = |name| words.has(name) || words.all("long").any(|(form, _)| form == name);
         let form = if !columns.is_empty() {
-            Form::Columns
+            AdFormat::Columns
         } else if words.has("jsonl") {
-            Form::JsonLines
+            AdFormat::JsonLines
         } else if has_form("json") {
-            Form::Json
+            AdFormat::Json
         } else if has_form("xml") {
-            Form::Xml
+            AdFormat::Xml
         } else if words.has("long") {
-            Form::Long
+            AdFormat::Long
         } else {
             return None;
         };
@@ -133,23 +135,24 @@ impl Printer {
             form,
             attributes: attributes.map(str::to_owned).collect(),
             columns,
-            letters,
+            flags,
             printed: 0,
             rows: Vec::new(),
-            surroundings: Surroundings {
+            surroundings: AdEnvironment {
                 now,
                 zone: jiff::tz::TimeZone::system(),
-                ..Surroundings::default()
+                ..AdEnvironment::default()
             },
         })
     }
 
     /// The attributes that are printed. `None` means that any attribute may be needed.
     pub(super) fn names(&self) -> Option<Vec<String>> {
-        if self.form != Form::Columns {
+        if self.form != AdFormat::Columns {
             return Some(self.attributes.clone()).filter(|names| !names.is_empty());
         }
-        let mut names = names(self.columns.iter().flat_map(|column| &column.expression))?;
+        let mut names =
+            referenced_attributes(self.columns.iter().flat_map(|column| &column.expression))?;
         if self.has('j') {
             names.extend(["ClusterId", "ProcId"].map(str::to_owned));
         }
@@ -157,13 +160,13 @@ impl Printer {
     }
 
     fn has(&self, letter: char) -> bool {
-        self.letters.contains(letter)
+        self.flags.contains(letter)
     }
 
     /// The header and the rows of `-af:h`.
     fn aligned_rows(&self) -> String {
         let id = self.has('j').then(|| " ID".to_owned());
-        let names = self.columns.iter().map(|column| column.said.clone());
+        let names = self.columns.iter().map(|column| column.source_text.clone());
         let header: Vec<String> = id.into_iter().chain(names).collect();
         let mut widths = vec![0; header.len()];
         let rows = std::iter::once(&header).chain(&self.rows);
@@ -178,13 +181,13 @@ impl Printer {
             let cells: Vec<String> = cells
                 .map(|(cell, width)| format!("{cell:<width$}"))
                 .collect();
-            text += &cells.join(self.between());
+            text += &cells.join(self.separator());
             text.push('\n');
         }
         text
     }
 
-    fn between(&self) -> &'static str {
+    fn separator(&self) -> &'static str {
         match () {
             () if self.has('n') && self.has('g') => "\n",
             () if self.has('n') => "\n ",
@@ -195,63 +198,69 @@ impl Printer {
     }
 
     /// Prints ads.
-    pub(super) fn print(&mut self, output: &dyn Output, ads: &[Ad]) -> anyhow::Result<()> {
+    pub(super) fn print(
+        &mut self,
+        output: &dyn CommandOutput,
+        ads: &[ClassAd],
+    ) -> anyhow::Result<()> {
         let mut out = String::new();
         for ad in ads {
-            self.one(ad, &mut out);
+            self.write_ad(ad, &mut out);
             self.printed += 1;
         }
         output.text(&out)
     }
 
     /// As [`Self::end`], but `condor_history` prints an empty JSON array if nothing matched.
-    pub(super) fn end_history(&self, output: &dyn Output) -> anyhow::Result<()> {
+    pub(super) fn end_history(&self, output: &dyn CommandOutput) -> anyhow::Result<()> {
         match (self.form, self.printed) {
-            (Form::Json, 0) => output.text("[\n]\n"),
+            (AdFormat::Json, 0) => output.text("[\n]\n"),
             _ => self.end(output),
         }
     }
 
     /// Prints the text that follows the last ad.
-    pub(super) fn end(&self, output: &dyn Output) -> anyhow::Result<()> {
+    pub(super) fn end(&self, output: &dyn CommandOutput) -> anyhow::Result<()> {
         match (self.form, self.printed) {
-            (Form::Columns, _) if self.has('h') => output.text(&self.aligned_rows()),
-            (Form::Json, 1..) => output.text("\n]\n"),
-            (Form::Xml, 0) => output
+            (AdFormat::Columns, _) if self.has('h') => output.text(&self.aligned_rows()),
+            (AdFormat::Json, 1..) => output.text("\n]\n"),
+            (AdFormat::Xml, 0) => output
                 .text(XML_HEAD)
                 .and_then(|()| output.text("</classads>\n")),
-            (Form::Xml, _) => output.text("</classads>\n"),
+            (AdFormat::Xml, _) => output.text("</classads>\n"),
             _ => Ok(()),
         }
     }
 
-    fn one(&mut self, ad: &Ad, out: &mut String) {
+    fn write_ad(&mut self, ad: &ClassAd, out: &mut String) {
         let wanted = |name: &&str| {
             self.attributes.is_empty()
                 || self.attributes.iter().any(|a| a.eq_ignore_ascii_case(name))
         };
         let attributes = ad.iter().filter(|(name, _)| wanted(name));
         match self.form {
-            Form::Columns => self.columns(ad, out),
-            Form::Long => {
+            AdFormat::Columns => self.columns(ad, out),
+            AdFormat::Long => {
                 for (name, expression) in attributes {
                     let _ = match expression {
-                        Expression::Literal(value) => writeln!(out, "{name} = {}", plain(value)),
+                        AdExpression::Literal(value) => {
+                            writeln!(out, "{name} = {}", format_value(value))
+                        }
                         expression => writeln!(out, "{name} = {expression}"),
                     };
                 }
                 out.push('\n');
             }
-            Form::Json | Form::JsonLines => {
+            AdFormat::Json | AdFormat::JsonLines => {
                 let members = attributes.map(json_member).collect::<Vec<_>>();
-                if self.form == Form::JsonLines {
+                if self.form == AdFormat::JsonLines {
                     let _ = writeln!(out, "{{{}}}", members.join(", "));
                 } else {
                     out.push_str(if self.printed == 0 { "[\n" } else { "\n,\n" });
                     let _ = write!(out, "{{\n  {}\n}}", members.join(",\n  "));
                 }
             }
-            Form::Xml => {
+            AdFormat::Xml => {
                 if self.printed == 0 {
                     out.push_str(XML_HEAD);
                 }
@@ -269,7 +278,7 @@ impl Printer {
         }
     }
 
-    fn columns(&mut self, ad: &Ad, out: &mut String) {
+    fn columns(&mut self, ad: &ClassAd, out: &mut String) {
         let mut cells = Vec::new();
         if self.has('j') {
             let part = |name: &str| ad.get(name).map(ToString::to_string).unwrap_or_default();
@@ -285,23 +294,23 @@ impl Printer {
             let value = column
                 .expression
                 .as_ref()
-                .map_or(Value::Error, |expression| {
+                .map_or(AdValue::Error, |expression| {
                     expression.evaluate(ad, None, &self.surroundings)
                 });
             if let Some(format) = &column.format {
                 is_formatted = true;
-                out.push_str(&formatted(format, &value));
+                out.push_str(&format_printf(format, &value));
                 continue;
             }
-            let raw = ad.get(&column.said).filter(|_| self.has('r'));
+            let raw = ad.get(&column.source_text).filter(|_| self.has('r'));
             let text = match (raw, &value) {
-                (Some(Expression::Literal(value)), _) => plain(value),
+                (Some(AdExpression::Literal(value)), _) => format_value(value),
                 (Some(expression), _) => expression.to_string(),
-                (None, Value::Text(text)) if !self.has('V') => text.to_string(),
-                (None, value) => plain(value),
+                (None, AdValue::Text(text)) if !self.has('V') => text.to_string(),
+                (None, value) => format_value(value),
             };
             cells.push(if self.has('l') {
-                format!("{} = {text}", column.said)
+                format!("{} = {text}", column.source_text)
             } else {
                 text
             });
@@ -315,7 +324,7 @@ impl Printer {
         if self.has('g') {
             out.push('\n');
         }
-        out.push_str(&cells.join(self.between()));
+        out.push_str(&cells.join(self.separator()));
         out.push('\n');
     }
 }
@@ -328,35 +337,37 @@ fn escaped(text: &str) -> String {
     text.replace('>', "&gt;").replace('"', "&quot;")
 }
 
-fn xml(expression: &Expression) -> String {
+fn xml(expression: &AdExpression) -> String {
     match expression {
-        Expression::Literal(Value::Int(n)) => format!("<i>{n}</i>"),
-        Expression::Literal(value @ Value::Real(_)) => format!("<r>{}</r>", plain(value)),
-        Expression::Literal(Value::Text(text)) => format!("<s>{}</s>", escaped(text)),
-        Expression::Literal(Value::Bool(is)) => {
+        AdExpression::Literal(AdValue::Int(n)) => format!("<i>{n}</i>"),
+        AdExpression::Literal(value @ AdValue::Real(_)) => {
+            format!("<r>{}</r>", format_value(value))
+        }
+        AdExpression::Literal(AdValue::Text(text)) => format!("<s>{}</s>", escaped(text)),
+        AdExpression::Literal(AdValue::Bool(is)) => {
             format!("<b v=\"{}\"/>", if *is { "t" } else { "f" })
         }
         other => format!("<e>{}</e>", escaped(&other.to_string())),
     }
 }
 
-fn json_member((name, expression): (&str, &Expression)) -> String {
+fn json_member((name, expression): (&str, &AdExpression)) -> String {
     format!("{}: {}", serde_json::Value::from(name), json(expression))
 }
 
 /// Only the escaped slashes of `"\/Expr(x)\/"` distinguish an expression from a string.
-fn json(expression: &Expression) -> String {
+fn json(expression: &AdExpression) -> String {
     let joined = |parts: Vec<String>| parts.join(", ");
     match expression {
-        Expression::Literal(Value::Int(n)) => n.to_string(),
-        Expression::Literal(Value::Real(x)) if x.is_finite() => {
+        AdExpression::Literal(AdValue::Int(n)) => n.to_string(),
+        AdExpression::Literal(AdValue::Real(x)) if x.is_finite() => {
             serde_json::Value::from(*x).to_string()
         }
-        Expression::Literal(Value::Text(text)) => serde_json::Value::from(&**text).to_string(),
-        Expression::Literal(Value::Bool(is)) => is.to_string(),
-        Expression::Literal(Value::Undefined) => "null".to_owned(),
-        Expression::List(items) => format!("[{}]", joined(items.iter().map(json).collect())),
-        Expression::Ad(ad) => format!("{{{}}}", joined(ad.iter().map(json_member).collect())),
+        AdExpression::Literal(AdValue::Text(text)) => serde_json::Value::from(&**text).to_string(),
+        AdExpression::Literal(AdValue::Bool(is)) => is.to_string(),
+        AdExpression::Literal(AdValue::Undefined) => "null".to_owned(),
+        AdExpression::List(items) => format!("[{}]", joined(items.iter().map(json).collect())),
+        AdExpression::Ad(ad) => format!("{{{}}}", joined(ad.iter().map(json_member).collect())),
         other => {
             let quoted = serde_json::Value::from(other.to_string()).to_string();
             let escaped = quoted.get(1..quoted.len() - 1).unwrap_or_default();
@@ -366,10 +377,10 @@ fn json(expression: &Expression) -> String {
 }
 
 /// Formats a value, with reals in plain decimal notation.
-fn plain(value: &Value) -> String {
+fn format_value(value: &AdValue) -> String {
     match value {
-        Value::Real(x) if x.fract() == 0.0 && x.abs() < 1e15 => format!("{x:.1}"),
-        Value::Real(x) => x.to_string(),
+        AdValue::Real(x) if x.fract() == 0.0 && x.abs() < 1e15 => format!("{x:.1}"),
+        AdValue::Real(x) => x.to_string(),
         value => value.to_string(),
     }
 }
@@ -395,12 +406,12 @@ fn unescaped(text: &str) -> String {
 /// Formats one value like `printf`. Returns an empty string if the format needs a value and there
 /// is no usable one.
 #[expect(clippy::cast_possible_truncation, reason = "as printf does")]
-fn formatted(format: &str, value: &Value) -> String {
+fn format_printf(format: &str, value: &AdValue) -> String {
     let Some((before, rest)) = format.split_once('%') else {
         return format.to_owned();
     };
     if let Some(rest) = rest.strip_prefix('%') {
-        return format!("{before}%{}", formatted(rest, value));
+        return format!("{before}%{}", format_printf(rest, value));
     }
     let at = rest.find(|c: char| c.is_ascii_alphabetic() && c != 'l' && c != 'h');
     let Some((spec, rest)) = at.map(|at| rest.split_at(at)) else {
@@ -412,7 +423,9 @@ fn formatted(format: &str, value: &Value) -> String {
     let (width, precision) = spec.split_once('.').unwrap_or((spec, ""));
     let precision: Option<usize> = precision.parse().ok();
     let text = match (kind, value) {
-        (_, Value::Undefined | Value::Error) if kind != 'v' && kind != 'V' => return String::new(),
+        (_, AdValue::Undefined | AdValue::Error) if kind != 'v' && kind != 'V' => {
+            return String::new();
+        }
         ('d' | 'i' | 'u', value) => match value.as_f64() {
             Some(number) => format!("{}", number as i64),
             None => return String::new(),
@@ -422,11 +435,11 @@ fn formatted(format: &str, value: &Value) -> String {
             Some(number) => real(kind, number, precision.unwrap_or(6)),
             None => return String::new(),
         },
-        ('s' | 'v', Value::Text(text)) => match precision {
-            Some(most) => text.chars().take(most).collect(),
+        ('s' | 'v', AdValue::Text(text)) => match precision {
+            Some(max_chars) => text.chars().take(max_chars).collect(),
             None => text.to_string(),
         },
-        (_, value) => plain(value),
+        (_, value) => format_value(value),
     };
     let left = width.starts_with('-');
     let zeros = width.starts_with('0');
@@ -461,9 +474,9 @@ fn real(kind: char, number: f64, precision: usize) -> String {
 }
 
 /// Parses an expression from the command line.
-pub(super) fn expression(text: &str) -> Result<Expression, Failure> {
+pub(super) fn expression(text: &str) -> Result<AdExpression, BatchClientError> {
     text.parse().map_err(|error| {
-        Failure::Usage(format!(
+        BatchClientError::Usage(format!(
             "{text:?} is not a valid ClassAd expression: {error}"
         ))
     })
@@ -472,17 +485,17 @@ pub(super) fn expression(text: &str) -> Result<Expression, Failure> {
 /// Combines all `-constraint` options with `&&`.
 ///
 /// # Errors
-/// [`Failure::Usage`] if a constraint is not a valid expression.
-pub(super) fn constraint(words: &Words) -> Result<Option<Expression>, Failure> {
+/// [`BatchClientError::Usage`] if a constraint is not a valid expression.
+pub(super) fn constraint(words: &CondorArgs) -> Result<Option<AdExpression>, BatchClientError> {
     let mut all = None;
-    for (_, said) in words.all("constraint") {
-        let said = said.first().map(String::as_str).unwrap_or_default();
-        let read = expression(said)?;
+    for (_, source_text) in words.all("constraint") {
+        let source_text = source_text.first().map(String::as_str).unwrap_or_default();
+        let read = expression(source_text)?;
         all = Some(match all {
             None => read,
             Some(before) => format!("({before}) && ({read})")
                 .parse()
-                .map_err(|_| Failure::Usage("the constraints are too long".to_owned()))?,
+                .map_err(|_| BatchClientError::Usage("the constraints are too long".to_owned()))?,
         });
     }
     Ok(all)
@@ -495,10 +508,10 @@ mod tests {
     fn printed(line: &[&str], ad: &str) -> String {
         let known: Vec<_> = OPTIONS.to_vec();
         let words = line.iter().map(|word| (*word).to_owned()).collect();
-        let words = Words::read(words, &known).unwrap();
-        let ad = Ad::from_lines(ad).unwrap();
+        let words = CondorArgs::read(words, &known).unwrap();
+        let ad = ClassAd::from_lines(ad).unwrap();
         let mut out = String::new();
-        Printer::of(&words, 0).unwrap().one(&ad, &mut out);
+        AdPrinter::of(&words, 0).unwrap().write_ad(&ad, &mut out);
         out
     }
 
@@ -506,7 +519,7 @@ mod tests {
                        Requirements = Memory > 3";
 
     #[test]
-    fn programs_find_what_they_look_for() {
+    fn output_matches_what_programs_parse() {
         for (line, expected) in [
             (&["-af:jr", "JobStatus"][..], "7.0 2\n"),
             (&["-af", "JobStatus", "Nothing", "X"], "2 undefined 1.5\n"),

@@ -4,86 +4,86 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::process::ExitCode;
 
-use allotment_classads::Ad;
+use allotment_classads::ClassAd;
 use allotment_proto::allot::{JobClusterView, JobId, JobView, ListClustersRequest, ShowJobRequest};
 use jiff::Zoned;
 
-use super::batches::{Batches, Totals};
-use super::chosen::{Chosen, first_jobs, left, pages};
+use super::batches::{Batches, QueueTotals};
+use super::chosen::{JobFilter, first_jobs, for_each_page, left_in_queue};
 use super::config_val::address;
 use super::dags::{self, Dags};
-use super::print::Printer;
-use super::tables::{Dates, Table, date};
+use super::print::AdPrinter;
+use super::tables::{DateCache, JobListing, date};
 use super::userlog;
-use super::words::{Takes, Words};
-use super::{Pool, hostname};
-use crate::client::{Batch, Failure, Output, user};
+use super::words::{CondorArgs, OptionArity};
+use super::{CondorPool, hostname};
+use crate::client::{BatchClientError, BatchConnection, CommandOutput, user};
 
-/// The options of `condor_q`, in addition to those of [`Printer`].
-pub(super) const OPTIONS: &[(&str, Takes)] = &[
-    ("constraint", Takes::Words(1)),
-    ("allusers", Takes::Nothing),
-    ("all", Takes::Nothing),
-    ("nobatch", Takes::Nothing),
-    ("batch", Takes::Nothing),
-    ("hold", Takes::Nothing),
-    ("held", Takes::Nothing),
-    ("run", Takes::Nothing),
-    ("running", Takes::Nothing),
-    ("idle", Takes::Nothing),
-    ("currentrun", Takes::Nothing),
-    ("analyze", Takes::Nothing),
-    ("better-analyze", Takes::Nothing),
-    ("totals", Takes::Nothing),
-    ("submitter", Takes::Words(1)),
-    ("stream-results", Takes::Nothing),
-    ("global", Takes::Nothing),
-    ("dag", Takes::Nothing),
-    ("wide", Takes::Nothing),
-    ("factory", Takes::Nothing),
-    ("userlog", Takes::Words(1)),
+/// The options of `condor_q`, in addition to those of [`AdPrinter`].
+pub(super) const OPTIONS: &[(&str, OptionArity)] = &[
+    ("constraint", OptionArity::Words(1)),
+    ("allusers", OptionArity::Nothing),
+    ("all", OptionArity::Nothing),
+    ("nobatch", OptionArity::Nothing),
+    ("batch", OptionArity::Nothing),
+    ("hold", OptionArity::Nothing),
+    ("held", OptionArity::Nothing),
+    ("run", OptionArity::Nothing),
+    ("running", OptionArity::Nothing),
+    ("idle", OptionArity::Nothing),
+    ("currentrun", OptionArity::Nothing),
+    ("analyze", OptionArity::Nothing),
+    ("better-analyze", OptionArity::Nothing),
+    ("totals", OptionArity::Nothing),
+    ("submitter", OptionArity::Words(1)),
+    ("stream-results", OptionArity::Nothing),
+    ("global", OptionArity::Nothing),
+    ("dag", OptionArity::Nothing),
+    ("wide", OptionArity::Nothing),
+    ("factory", OptionArity::Nothing),
+    ("userlog", OptionArity::Words(1)),
 ];
 
 /// Where the jobs come from.
 #[expect(clippy::large_enum_variant, reason = "there is one per command")]
-enum Source<'a> {
-    Queue(Batch),
+enum JobSource<'a> {
+    Queue(BatchConnection),
     Log(&'a str),
 }
 
-struct Query<'a> {
-    output: &'a dyn Output,
-    source: Source<'a>,
-    chosen: Chosen,
+struct QueueQuery<'a> {
+    output: &'a dyn CommandOutput,
+    source: JobSource<'a>,
+    chosen: JobFilter,
     limit: Option<usize>,
     /// The clusters with unfinished jobs. Empty if the output does not need them.
     clusters: Vec<JobClusterView>,
     dags: Dags,
     /// The matching jobs that are completed but still in the queue.
-    completed: Totals,
+    completed: QueueTotals,
 }
 
 pub(super) async fn run(
-    ctx: &dyn Pool,
-    output: &dyn Output,
-    words: &Words,
+    ctx: &dyn CondorPool,
+    output: &dyn CommandOutput,
+    words: &CondorArgs,
 ) -> anyhow::Result<ExitCode> {
-    let mut chosen = Chosen::of(words, true)?;
-    let printer = Printer::of(words, chosen.now);
-    chosen.narrow(printer.as_ref());
+    let mut chosen = JobFilter::from_args(words, true)?;
+    let printer = AdPrinter::of(words, chosen.now);
+    chosen.limit_attributes(printer.as_ref());
     let table = table(words);
     let is_batched = printer.is_none() && table.is_none() && !words.has("totals");
-    let mut query = Query {
+    let mut query = QueueQuery {
         output,
         source: match words.value("userlog") {
-            Some(file) => Source::Log(file),
-            None => Source::Queue(ctx.connect().await?),
+            Some(file) => JobSource::Log(file),
+            None => JobSource::Queue(ctx.connect().await?),
         },
         chosen,
         limit: words.number("limit")?,
         clusters: Vec::new(),
         dags: Dags::default(),
-        completed: Totals::default(),
+        completed: QueueTotals::default(),
     };
     if words.has("analyze") || words.has("better-analyze") {
         query.analyze().await?;
@@ -100,7 +100,7 @@ pub(super) async fn run(
     if words.has("factory") {
         query.factories(printer).await?;
     } else if let Some(mut printer) = printer {
-        let print = |jobs: Vec<(JobView, Ad)>| {
+        let print = |jobs: Vec<(JobView, ClassAd)>| {
             printer.print(
                 output,
                 &jobs.into_iter().map(|(_, ad)| ad).collect::<Vec<_>>(),
@@ -115,34 +115,37 @@ pub(super) async fn run(
 }
 
 /// The table with one line for each job that the options ask for.
-fn table(words: &Words) -> Option<Table> {
+fn table(words: &CondorArgs) -> Option<JobListing> {
     let tables = [
-        ("hold", Table::Held),
-        ("held", Table::Held),
-        ("run", Table::Running),
-        ("running", Table::Running),
-        ("idle", Table::Idle),
-        ("nobatch", Table::Jobs),
+        ("hold", JobListing::Held),
+        ("held", JobListing::Held),
+        ("run", JobListing::Running),
+        ("running", JobListing::Running),
+        ("idle", JobListing::Idle),
+        ("nobatch", JobListing::Jobs),
     ];
     let found = tables.into_iter().find(|(option, _)| words.has(option));
     let table = found.map(|(_, table)| table);
     table.filter(|_| !words.has("totals") && !words.has("batch"))
 }
 
-impl Query<'_> {
-    fn queue(&mut self, option: &str) -> Result<&mut Batch, Failure> {
+impl QueueQuery<'_> {
+    fn queue(&mut self, option: &str) -> Result<&mut BatchConnection, BatchClientError> {
         match &mut self.source {
-            Source::Queue(batch) => Ok(batch),
-            Source::Log(_) => Err(Failure::Usage(format!(
+            JobSource::Queue(batch) => Ok(batch),
+            JobSource::Log(_) => Err(BatchClientError::Usage(format!(
                 "{option} needs the queue and cannot be combined with -userlog"
             ))),
         }
     }
 
     async fn load_clusters(&mut self) -> anyhow::Result<()> {
-        if let Source::Queue(batch) = &mut self.source {
+        if let JobSource::Queue(batch) = &mut self.source {
             let answer = batch.client.list_clusters(ListClustersRequest {}).await;
-            self.clusters = answer.map_err(|s| batch.refused(&s))?.into_inner().clusters;
+            self.clusters = answer
+                .map_err(|s| batch.call_error(&s))?
+                .into_inner()
+                .clusters;
             self.dags = Dags::load(batch, &self.clusters).await?;
         }
         Ok(())
@@ -151,23 +154,23 @@ impl Query<'_> {
     /// Passes the matching jobs to `take`, up to the limit.
     async fn each_page(
         &mut self,
-        mut take: impl FnMut(Vec<(JobView, Ad)>) -> anyhow::Result<()>,
+        mut take: impl FnMut(Vec<(JobView, ClassAd)>) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
-        let mut room = self.limit.unwrap_or(usize::MAX);
-        let mut take = |mut jobs: Vec<(JobView, Ad)>| {
-            jobs.truncate(room);
-            room -= jobs.len();
-            take(jobs).map(|()| room > 0)
+        let mut remaining = self.limit.unwrap_or(usize::MAX);
+        let mut take = |mut jobs: Vec<(JobView, ClassAd)>| {
+            jobs.truncate(remaining);
+            remaining -= jobs.len();
+            take(jobs).map(|()| remaining > 0)
         };
         match &mut self.source {
-            Source::Log(file) => take(userlog::jobs(file, &self.chosen)?).map(drop),
-            Source::Queue(batch) => {
-                let left = left(batch, &self.chosen).await?;
+            JobSource::Log(file) => take(userlog::jobs(file, &self.chosen)?).map(drop),
+            JobSource::Queue(batch) => {
+                let left = left_in_queue(batch, &self.chosen).await?;
                 for (job, _) in &left {
                     self.completed.count(&job.state);
                 }
                 take(left)?;
-                pages(batch, &self.chosen, take).await
+                for_each_page(batch, &self.chosen, take).await
             }
         }
     }
@@ -176,19 +179,23 @@ impl Query<'_> {
         let now = Zoned::now();
         let now = now.strftime("%m/%d/%y %H:%M:%S");
         match &self.source {
-            Source::Queue(batch) => {
+            JobSource::Queue(batch) => {
                 let address = address(&batch.url);
                 format!("\n\n-- Schedd: {} : <{address}> @ {now}\n", hostname())
             }
-            Source::Log(file) => format!("\n\n-- Userlog: {file} @ {now}\n"),
+            JobSource::Log(file) => format!("\n\n-- Userlog: {file} @ {now}\n"),
         }
     }
 
-    async fn print_table(&mut self, words: &Words, table: Option<Table>) -> anyhow::Result<()> {
+    async fn print_table(
+        &mut self,
+        words: &CondorArgs,
+        table: Option<JobListing>,
+    ) -> anyhow::Result<()> {
         let output = self.output;
         output.text(&self.title())?;
         let batches = match table {
-            Some(table @ (Table::Jobs | Table::Running)) if words.has("dag") => {
+            Some(table @ (JobListing::Jobs | JobListing::Running)) if words.has("dag") => {
                 self.print_tree(table).await?
             }
             Some(table) => self.print_jobs(table).await?,
@@ -197,21 +204,21 @@ impl Query<'_> {
         if table.is_none() && !words.has("totals") {
             output.text(&batches.table(&self.dags, output))?;
         }
-        if matches!(table, Some(Table::Running | Table::Idle)) && !words.has("dag") {
+        if matches!(table, Some(JobListing::Running | JobListing::Idle)) && !words.has("dag") {
             return Ok(());
         }
         let gap = if words.has("totals") { "" } else { "\n" };
         let mut text = format!("{gap}Total for query: {} \n", batches.totals(&self.dags));
-        if let Source::Queue(_) = self.source {
+        if let JobSource::Queue(_) = self.source {
             let (me, mut own, mut all) = (user(), self.completed, self.completed);
             for cluster in self
                 .clusters
                 .iter()
                 .filter(|c| !self.dags.is_dag(c.cluster))
             {
-                all.add(Totals::of(cluster));
+                all.add(QueueTotals::of(cluster));
                 if cluster.owner == me {
-                    own.add(Totals::of(cluster));
+                    own.add(QueueTotals::of(cluster));
                 }
             }
             if self.chosen.is_own_by_default {
@@ -226,14 +233,14 @@ impl Query<'_> {
     async fn count(&mut self) -> anyhow::Result<Batches> {
         let output = self.output;
         let mut batches = Batches::default();
-        if let Source::Queue(batch) = &mut self.source
+        if let JobSource::Queue(batch) = &mut self.source
             && self.chosen.has_whole_clusters()
             && self.limit.is_none()
         {
             for cluster in self.chosen.clusters(&self.clusters) {
                 batches.add_cluster(cluster, output);
             }
-            for (job, _) in left(batch, &self.chosen).await? {
+            for (job, _) in left_in_queue(batch, &self.chosen).await? {
                 self.completed.count(&job.state);
                 batches.add_job(&job, &self.clusters, output);
             }
@@ -250,10 +257,11 @@ impl Query<'_> {
         Ok(batches)
     }
 
-    async fn print_jobs(&mut self, table: Table) -> anyhow::Result<Batches> {
+    async fn print_jobs(&mut self, table: JobListing) -> anyhow::Result<Batches> {
         let output = self.output;
         output.line(table.header())?;
-        let (mut batches, mut dates, now) = (Batches::default(), Dates::default(), self.chosen.now);
+        let (mut batches, mut dates, now) =
+            (Batches::default(), DateCache::default(), self.chosen.now);
         self.each_page(|jobs| {
             let mut text = String::new();
             for (job, _) in &jobs {
@@ -267,7 +275,7 @@ impl Query<'_> {
     }
 
     /// `-dag`: each node is listed below its DAG, with its name instead of its owner.
-    async fn print_tree(&mut self, table: Table) -> anyhow::Result<Batches> {
+    async fn print_tree(&mut self, table: JobListing) -> anyhow::Result<Batches> {
         let output = self.output;
         let mut jobs = Vec::new();
         self.each_page(|page| {
@@ -283,7 +291,7 @@ impl Query<'_> {
             path
         };
         jobs.sort_by_cached_key(path);
-        let (mut batches, mut dates) = (Batches::default(), Dates::default());
+        let (mut batches, mut dates) = (Batches::default(), DateCache::default());
         let mut text = table.header().replace("OWNER      ", "OWNER/NODENAME") + "\n";
         for job in &jobs {
             let indent = " ".repeat(path(job).len().saturating_sub(1));
@@ -297,11 +305,11 @@ impl Query<'_> {
     }
 
     /// `-factory`: the clusters with late materialization.
-    async fn factories(&mut self, printer: Option<Printer>) -> anyhow::Result<()> {
+    async fn factories(&mut self, printer: Option<AdPrinter>) -> anyhow::Result<()> {
         let output = self.output;
         if printer.is_some() || !self.chosen.has_whole_clusters() {
             let text = "-factory supports only cluster ids and owners, and prints only its table";
-            return Err(Failure::Usage(text.to_owned()).into());
+            return Err(BatchClientError::Usage(text.to_owned()).into());
         }
         let all = std::mem::take(&mut self.clusters);
         let clusters: Vec<&JobClusterView> = self.chosen.clusters(&all).collect();
@@ -321,7 +329,7 @@ impl Query<'_> {
                 text,
                 "{:>4}.    {:<14} {:>11} {:>6} {:>6} {:>6} {idle:>6} {:>6} {:>6} {}",
                 cluster.cluster,
-                output.readable(&cluster.owner),
+                output.sanitize(&cluster.owner),
                 date(cluster.submitted_at),
                 limit.unwrap_or(cluster.total),
                 idle + cluster.running + cluster.held,
@@ -353,8 +361,11 @@ impl Query<'_> {
         for job in ids {
             let head = format!("{:03}.{:03}:  ", job.cluster, job.proc);
             let answer = batch.client.why_job(ShowJobRequest { job }).await;
-            let why = answer.map_err(|s| batch.refused(&s))?.into_inner();
-            output.line(&format!("{head}{}", output.lines(&why.lines.join("\n"))))?;
+            let why = answer.map_err(|s| batch.call_error(&s))?.into_inner();
+            output.line(&format!(
+                "{head}{}",
+                output.sanitize_lines(&why.lines.join("\n"))
+            ))?;
         }
         Ok(())
     }

@@ -5,40 +5,40 @@ use std::process::ExitCode;
 
 use allotment_proto::allot::JobView;
 
-use super::Pool;
-use super::words::{Takes, Words};
-use crate::client::submit::{Source, assembled, expand, submitted};
-use crate::client::{Failure, Output};
+use super::CondorPool;
+use super::words::{CondorArgs, OptionArity};
+use crate::client::submit::{SubmitFileSource, assemble_submit_text, expand, submit_file};
+use crate::client::{BatchClientError, CommandOutput};
 use crate::core::job_ad;
-use crate::submit::{Form, Submission, spec};
+use crate::submit::{Submission, SubmissionForm, spec};
 
 /// The options of `condor_submit`.
-pub(super) const OPTIONS: &[(&str, Takes)] = &[
-    ("append", Takes::Words(1)),
-    ("batch-name", Takes::Words(1)),
-    ("terse", Takes::Nothing),
-    ("verbose", Takes::Nothing),
-    ("queue", Takes::All),
-    ("spool", Takes::Nothing),
-    ("remote", Takes::Words(1)),
-    ("dry-run", Takes::Words(1)),
-    ("dump", Takes::Words(1)),
-    ("maxjobs", Takes::Words(1)),
-    ("factory", Takes::Nothing),
-    ("single-cluster", Takes::Nothing),
-    ("disable", Takes::Nothing),
-    ("unused", Takes::Nothing),
-    ("stm", Takes::Words(1)),
-    ("file", Takes::Words(1)),
+pub(super) const OPTIONS: &[(&str, OptionArity)] = &[
+    ("append", OptionArity::Words(1)),
+    ("batch-name", OptionArity::Words(1)),
+    ("terse", OptionArity::Nothing),
+    ("verbose", OptionArity::Nothing),
+    ("queue", OptionArity::All),
+    ("spool", OptionArity::Nothing),
+    ("remote", OptionArity::Words(1)),
+    ("dry-run", OptionArity::Words(1)),
+    ("dump", OptionArity::Words(1)),
+    ("maxjobs", OptionArity::Words(1)),
+    ("factory", OptionArity::Nothing),
+    ("single-cluster", OptionArity::Nothing),
+    ("disable", OptionArity::Nothing),
+    ("unused", OptionArity::Nothing),
+    ("stm", OptionArity::Words(1)),
+    ("file", OptionArity::Words(1)),
 ];
 
 pub(super) async fn run(
-    ctx: &dyn Pool,
-    output: &dyn Output,
-    words: &Words,
+    ctx: &dyn CondorPool,
+    output: &dyn CommandOutput,
+    words: &CondorArgs,
 ) -> anyhow::Result<ExitCode> {
     let (settings, files): (Vec<&String>, Vec<&String>) = words
-        .rest
+        .positional
         .iter()
         .partition(|word| word.contains('=') && !Path::new(word).exists());
     let settings: Vec<String> = settings.into_iter().cloned().collect();
@@ -57,14 +57,14 @@ pub(super) async fn run(
 }
 
 async fn submit(
-    ctx: &dyn Pool,
-    output: &dyn Output,
-    words: &Words,
+    ctx: &dyn CondorPool,
+    output: &dyn CommandOutput,
+    words: &CondorArgs,
     settings: &[String],
     file: &str,
 ) -> anyhow::Result<ExitCode> {
-    let mut source = Source::read(Path::new(file))?;
-    source.grows = true;
+    let mut source = SubmitFileSource::read(Path::new(file))?;
+    source.retries_with_more_memory = true;
     source.is_factory = words.has("factory");
     source.spools = words.has("spool") || words.has("remote");
     let mut appended: Vec<String> = words
@@ -73,38 +73,44 @@ async fn submit(
         .collect();
     let name = words.value("batch-name");
     appended.extend(name.map(|name| format!("batch_name = {name}")));
-    source.text = assembled(settings, &source.text, &appended, false);
+    source.text = assemble_submit_text(settings, &source.text, &appended, false);
     for (_, taken) in words.all("queue") {
         source.text += &format!("queue {}\n", taken.join(" "));
     }
     let dump_to = words.value("dry-run").or_else(|| words.value("dump"));
-    let form = dump_to.map_or(Form::Sample, |_| Form::Changes);
-    let first_look = expand(&source, 1, form)?;
-    let warnings = first_look.warnings.iter();
+    let form = dump_to.map_or(SubmissionForm::Sample, |_| SubmissionForm::Changes);
+    let first_expansion = expand(&source, 1, form)?;
+    let warnings = first_expansion.warnings.iter();
     for warning in warnings {
         output.error_bytes(format!("\nWARNING: {}, {warning}\n", source.name).as_bytes());
     }
-    if let Some(most) = words.number("maxjobs")?
-        && first_look.jobs() > most
+    if let Some(max_jobs) = words.number("maxjobs")?
+        && first_expansion.jobs() > max_jobs
     {
         let text = format!(
-            "the file queues {} jobs, but -maxjobs is {most}",
-            first_look.jobs()
+            "the file queues {} jobs, but -maxjobs is {max_jobs}",
+            first_expansion.jobs()
         );
-        return Err(Failure::Usage(text).into());
+        return Err(BatchClientError::Usage(text).into());
     }
-    if let Some(place) = dump_to {
-        return dump(output, &first_look, place);
+    if let Some(destination) = dump_to {
+        return dump(output, &first_expansion, destination);
     }
-    let mut templates = first_look.clusters.iter().map(|cluster| &cluster.template);
-    let is_late = source.is_factory || templates.any(spec::is_late);
+    let mut templates = first_expansion
+        .clusters
+        .iter()
+        .map(|cluster| &cluster.template);
+    let is_late = source.is_factory || templates.any(spec::is_late_materialized);
     let mut batch = ctx.connect().await?;
-    let clusters = submitted(&mut batch, &source, first_look).await?;
+    let clusters = submit_file(&mut batch, &source, first_expansion).await?;
     if words.has("verbose")
         && let Some(first) = clusters.first()
     {
         let head = |view: &JobView| format!("** Proc {}.{}:\n", view.cluster, view.proc);
-        output.text(&ads(&expand(&source, first.cluster, Form::Changes)?, head))?;
+        output.text(&ads(
+            &expand(&source, first.cluster, SubmissionForm::Changes)?,
+            head,
+        ))?;
     }
     if words.has("terse") {
         for cluster in clusters {
@@ -152,12 +158,16 @@ fn ads(submission: &Submission, head: impl Fn(&JobView) -> String) -> String {
 }
 
 /// `-dry-run`.
-fn dump(output: &dyn Output, submission: &Submission, place: &str) -> anyhow::Result<ExitCode> {
+fn dump(
+    output: &dyn CommandOutput,
+    submission: &Submission,
+    destination: &str,
+) -> anyhow::Result<ExitCode> {
     let text = ads(submission, |_| String::new());
-    if place == "-" {
+    if destination == "-" {
         output.text(&text)?;
     } else {
-        std::fs::write(place, text)?;
+        std::fs::write(destination, text)?;
     }
     let jobs = submission.jobs();
     output.line(&format!(

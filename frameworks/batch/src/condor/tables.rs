@@ -6,7 +6,7 @@ use allotment_proto::allot::JobView;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
-use crate::client::Output;
+use crate::client::CommandOutput;
 use crate::client::files::base_name;
 
 /// `6/21 22:51`, in local time.
@@ -20,9 +20,9 @@ pub(super) fn date(seconds: f64) -> String {
 
 /// Caches the most recently formatted date, because the jobs of a cluster share it.
 #[derive(Debug, Default)]
-pub(super) struct Dates(Option<f64>, String);
+pub(super) struct DateCache(Option<f64>, String);
 
-impl Dates {
+impl DateCache {
     fn of(&mut self, seconds: f64) -> &str {
         if self.0.replace(seconds) != Some(seconds) {
             self.1 = date(seconds);
@@ -32,7 +32,7 @@ impl Dates {
 }
 
 /// Formats a duration, such as `0+00:03:47`.
-pub(super) fn lasted(seconds: i64) -> String {
+pub(super) fn format_duration(seconds: i64) -> String {
     let seconds = seconds.max(0);
     let (days, rest) = (seconds / 86_400, seconds % 86_400);
     format!(
@@ -44,7 +44,7 @@ pub(super) fn lasted(seconds: i64) -> String {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Table {
+pub(super) enum JobListing {
     Jobs,
     Held,
     Running,
@@ -52,7 +52,7 @@ pub(super) enum Table {
     History,
 }
 
-impl Table {
+impl JobListing {
     pub(super) const fn header(self) -> &'static str {
         match self {
             Self::Jobs => " ID      OWNER            SUBMITTED     RUN_TIME ST PRI SIZE CMD",
@@ -68,8 +68,8 @@ impl Table {
         out: &mut String,
         job: &JobView,
         now: i64,
-        dates: &mut Dates,
-        output: &dyn Output,
+        dates: &mut DateCache,
+        output: &dyn CommandOutput,
     ) {
         self.labelled_row(out, job, &job.owner, now, dates, output);
     }
@@ -82,19 +82,19 @@ impl Table {
         job: &JobView,
         label: &str,
         now: i64,
-        dates: &mut Dates,
-        output: &dyn Output,
+        dates: &mut DateCache,
+        output: &dyn CommandOutput,
     ) {
         let _infallible = match self {
             Self::History => write!(out, "{:>3}.{:<3} ", job.cluster, job.proc),
             _ => write!(out, "{:>4}.{:<3} ", job.cluster, job.proc),
         };
-        let owner = output.readable(label);
+        let owner = output.sanitize(label);
         let until = match job.state.as_str() {
             "running" => now,
             _ => job.ended_at.unwrap_or(job.since) as i64,
         };
-        let ran = lasted(job.started_at.map_or(0, |began| until - began as i64));
+        let ran = format_duration(job.started_at.map_or(0, |began| until - began as i64));
         let submitted = dates.of(job.submitted_at);
         let status = match job.state.as_str() {
             "idle" => "I",
@@ -108,10 +108,10 @@ impl Table {
             _ => base_name(&job.executable),
         };
         let command = std::iter::once(program).chain(job.arguments.iter().map(String::as_str));
-        let command = output.readable(&command.collect::<Vec<_>>().join(" "));
+        let command = output.sanitize(&command.collect::<Vec<_>>().join(" "));
         let tenths = (job.max_rss_bytes.unwrap_or(0) + 50_000) / 100_000;
         let size = format!("{}.{}", tenths / 10, tenths % 10);
-        let reason = output.readable(job.reason.as_deref().unwrap_or_default());
+        let reason = output.sanitize(job.reason.as_deref().unwrap_or_default());
         let host = job.host.as_deref().unwrap_or_default();
         let _infallible = match self {
             Self::Jobs => writeln!(

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use allotment_classads::Ad;
+use allotment_classads::ClassAd;
 use allotment_proto::allot::JobView;
 
-use super::chosen::Chosen;
-use super::event_log::{Event, Reader, code};
-use super::log_state::Status;
+use super::chosen::JobFilter;
+use super::event_log::{EventLogReader, ParsedLogEvent, code};
+use super::log_state::LoggedJobStatus;
 use crate::client::user;
 use crate::core::job_ad;
 
@@ -48,8 +48,8 @@ const ATTRIBUTES: [&str; 30] = [
 
 /// The selected jobs of a log, ordered by cluster and proc.
 #[expect(clippy::cast_precision_loss, reason = "seconds")]
-pub(super) fn jobs(file: &str, chosen: &Chosen) -> anyhow::Result<Vec<(JobView, Ad)>> {
-    let mut reader = Reader::open(Path::new(file))?;
+pub(super) fn jobs(file: &str, chosen: &JobFilter) -> anyhow::Result<Vec<(JobView, ClassAd)>> {
+    let mut reader = EventLogReader::open(Path::new(file))?;
     let (owner, mut jobs) = (user(), BTreeMap::new());
     while let Some(event) = reader.read()? {
         let Some(proc) = event.proc.filter(|proc| chosen.names(event.cluster, *proc)) else {
@@ -79,20 +79,20 @@ pub(super) fn jobs(file: &str, chosen: &Chosen) -> anyhow::Result<Vec<(JobView, 
         let ad = job_ad::part(&job, chosen.now as f64, &names);
         (job, ad)
     });
-    Ok(jobs.filter(|(job, ad)| chosen.takes(job, ad)).collect())
+    Ok(jobs.filter(|(job, ad)| chosen.matches(job, ad)).collect())
 }
 
-fn apply(job: &mut JobView, event: &Event, time: f64) {
+fn apply(job: &mut JobView, event: &ParsedLogEvent, time: f64) {
     if job.ended_at.is_some() {
         return;
     }
-    if let Some(status) = Status::after(event) {
+    if let Some(status) = LoggedJobStatus::after(event) {
         job.state = match status {
-            Status::Idle => "idle",
-            Status::Running | Status::Suspended => "running",
-            Status::Held => "held",
-            Status::Completed => "completed",
-            Status::Removed => "removed",
+            LoggedJobStatus::Idle => "idle",
+            LoggedJobStatus::Running | LoggedJobStatus::Suspended => "running",
+            LoggedJobStatus::Held => "held",
+            LoggedJobStatus::Completed => "completed",
+            LoggedJobStatus::Removed => "removed",
         }
         .to_owned();
         job.since = time;
@@ -148,7 +148,7 @@ mod tests {
                    012 (1.0.0) t Job was held.\n\tno file\n\tCode 13 Subcode 2\n...\n\
                    005 (1.0.0) t Job terminated.\n\t(0) Abnormal termination (signal 9)\n\
                    \t\tUsr 1 00:01:02, Sys 0 00:00:03  -  Run Remote Usage\n...\n";
-        let (mut reader, mut job) = (Reader::new(log.as_bytes()), JobView::default());
+        let (mut reader, mut job) = (EventLogReader::new(log.as_bytes()), JobView::default());
         while let Some(event) = reader.read().unwrap() {
             apply(&mut job, &event, 5.0);
         }

@@ -6,29 +6,29 @@ use allotment_proto::allot::SetAccountRequest;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
-use super::Pool;
-use super::words::{Takes, Words};
-use crate::client::{Failure, Output, account};
+use super::CondorPool;
+use super::words::{CondorArgs, OptionArity};
+use crate::client::{BatchClientError, CommandOutput, account};
 
 /// The options of `condor_userprio`.
-pub(super) const OPTIONS: &[(&str, Takes)] = &[
-    ("allusers", Takes::Nothing),
-    ("all", Takes::Nothing),
-    ("setfactor", Takes::Words(2)),
-    ("setceiling", Takes::Words(2)),
-    ("usage", Takes::Nothing),
-    ("grouporder", Takes::Nothing),
+pub(super) const OPTIONS: &[(&str, OptionArity)] = &[
+    ("allusers", OptionArity::Nothing),
+    ("all", OptionArity::Nothing),
+    ("setfactor", OptionArity::Words(2)),
+    ("setceiling", OptionArity::Words(2)),
+    ("usage", OptionArity::Nothing),
+    ("grouporder", OptionArity::Nothing),
 ];
 
 pub(super) async fn run(
-    ctx: &dyn Pool,
-    output: &dyn Output,
-    words: &Words,
+    ctx: &dyn CondorPool,
+    output: &dyn CommandOutput,
+    words: &CondorArgs,
 ) -> anyhow::Result<ExitCode> {
     let mut batch = ctx.connect().await?;
     if let Some((_, [name, factor])) = words.all("setfactor").next_back() {
         let number = factor.parse().map_err(|_| {
-            Failure::Usage(format!(
+            BatchClientError::Usage(format!(
                 "{factor:?} is not a valid priority factor; use a number of at least 1"
             ))
         })?;
@@ -45,7 +45,7 @@ pub(super) async fn run(
     }
     if let Some((_, [name, cores])) = words.all("setceiling").next_back() {
         let quota = cores.parse().map_err(|_| {
-            Failure::Usage(format!(
+            BatchClientError::Usage(format!(
                 "{cores:?} is not a valid number of cores; use -1 for no ceiling"
             ))
         })?;

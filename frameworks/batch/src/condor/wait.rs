@@ -6,36 +6,39 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::event_log::{Event, Reader, code};
+use super::event_log::{EventLogReader, ParsedLogEvent, code};
 use super::log_state::LogState;
-use super::words::{Takes, Words};
-use crate::client::{Failure, Output, parse};
+use super::words::{CondorArgs, OptionArity};
+use crate::client::{BatchClientError, CommandOutput, parse};
 
 /// The options of `condor_wait`.
-pub(super) const OPTIONS: &[(&str, Takes)] = &[
-    ("wait", Takes::Words(1)),
-    ("num", Takes::Words(1)),
-    ("status", Takes::Nothing),
-    ("echo", Takes::Nothing),
-    ("allevents", Takes::Nothing),
+pub(super) const OPTIONS: &[(&str, OptionArity)] = &[
+    ("wait", OptionArity::Words(1)),
+    ("num", OptionArity::Words(1)),
+    ("status", OptionArity::Nothing),
+    ("echo", OptionArity::Nothing),
+    ("allevents", OptionArity::Nothing),
 ];
 
 /// How often the file is checked for new events.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-pub(super) async fn run(output: &dyn Output, words: &Words) -> anyhow::Result<ExitCode> {
-    let Some(file) = words.rest.first() else {
+pub(super) async fn run(
+    output: &dyn CommandOutput,
+    words: &CondorArgs,
+) -> anyhow::Result<ExitCode> {
+    let Some(file) = words.positional.first() else {
         let text = "specify the event log of the jobs to wait for: condor_wait job.log [12.3]";
-        return Err(Failure::Usage(text.to_owned()).into());
+        return Err(BatchClientError::Usage(text.to_owned()).into());
     };
-    let selected = words.rest.get(1).map(|id| job_id(id)).transpose()?;
+    let selected = words.positional.get(1).map(|id| job_id(id)).transpose()?;
     let (n_wanted, timeout) = (words.number("num")?, words.number("wait")?);
     if n_wanted == Some(0) {
-        return Err(Failure::Usage("-num must be greater than zero".to_owned()).into());
+        return Err(BatchClientError::Usage("-num must be greater than zero".to_owned()).into());
     }
-    let echo = Echo::of(words)?;
+    let echo = EchoDateFormat::of(words)?;
     let timeout = timeout.map(|seconds| Duration::from_secs(seconds as u64));
-    let (start, mut reader) = (Instant::now(), Reader::open(Path::new(file))?);
+    let (start, mut reader) = (Instant::now(), EventLogReader::open(Path::new(file))?);
     let mut state = LogState::default();
     loop {
         while let Some(event) = reader.read()? {
@@ -79,13 +82,13 @@ pub(super) async fn run(output: &dyn Output, words: &Words) -> anyhow::Result<Ex
 }
 
 /// `12`, `12.3`, or `12.3.0` as the log writes it.
-fn job_id(text: &str) -> Result<(u32, Option<u32>), Failure> {
+fn job_id(text: &str) -> Result<(u32, Option<u32>), BatchClientError> {
     let short = text.rsplit_once('.').map(|(short, _)| short);
     parse(short.filter(|short| short.contains('.')).unwrap_or(text))
 }
 
 /// What `-status` prints for an event.
-fn status_line(event: &Event) -> Option<String> {
+fn status_line(event: &ParsedLogEvent) -> Option<String> {
     let what = match event.code {
         code::SUBMITTED => "submitted".to_owned(),
         code::EXECUTING => format!("executing on host {}", event.after("host: ")?),
@@ -98,24 +101,24 @@ fn status_line(event: &Event) -> Option<String> {
 
 /// The date format of `-echo`.
 #[derive(Debug, Clone, Copy)]
-enum Echo {
+enum EchoDateFormat {
     MonthAndDay,
     Iso,
 }
 
-impl Echo {
-    fn of(words: &Words) -> Result<Option<Self>, Failure> {
+impl EchoDateFormat {
+    fn of(words: &CondorArgs) -> Result<Option<Self>, BatchClientError> {
         match words.all("echo").next_back() {
             None => Ok(None),
             Some(("", _)) => Ok(Some(Self::MonthAndDay)),
             Some((format, _)) if format.eq_ignore_ascii_case("ISO_DATE") => Ok(Some(Self::Iso)),
-            Some((format, _)) => Err(Failure::Usage(format!(
+            Some((format, _)) => Err(BatchClientError::Usage(format!(
                 "-echo:{format} is not supported; use -echo or -echo:ISO_DATE"
             ))),
         }
     }
 
-    fn text(self, event: &Event) -> String {
+    fn text(self, event: &ParsedLogEvent) -> String {
         let date = event.after(") ").and_then(|rest| rest.split(' ').next());
         match (
             self,

@@ -1,11 +1,11 @@
 //! HTCondor-style option parsing: options take one or two dashes and can be abbreviated to any
 //! prefix.
 
-use crate::client::Failure;
+use crate::client::BatchClientError;
 
 /// The values that an option takes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Takes {
+pub(super) enum OptionArity {
     Nothing,
     Words(usize),
     /// All arguments up to the next option.
@@ -16,11 +16,11 @@ pub(super) enum Takes {
 
 /// A parsed command line.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Words {
+pub(super) struct CondorArgs {
     /// The options in order: full name, qualifier after the colon, and values.
     options: Vec<(&'static str, String, Vec<String>)>,
     /// The positional arguments.
-    pub(super) rest: Vec<String>,
+    pub(super) positional: Vec<String>,
 }
 
 /// Why the options of an HTCondor command are invalid.
@@ -32,11 +32,14 @@ pub(super) enum CondorOptionError {
     MissingArguments { option: String, count: usize },
 }
 
-type Known = [(&'static str, Takes)];
+type OptionTable = [(&'static str, OptionArity)];
 
-fn find(word: &str, known: &Known) -> Result<(&'static str, Takes, String), CondorOptionError> {
+fn find(
+    word: &str,
+    known: &OptionTable,
+) -> Result<(&'static str, OptionArity, String), CondorOptionError> {
     let bare = word.trim_start_matches('-');
-    let (name, behind) = bare.split_once(':').unwrap_or((bare, ""));
+    let (name, qualifier) = bare.split_once(':').unwrap_or((bare, ""));
     let name = name.to_ascii_lowercase();
     let exact = known.iter().find(|(known, _)| *known == name);
     // The first prefix match wins, so commonly abbreviated options come first in each table.
@@ -49,64 +52,67 @@ fn find(word: &str, known: &Known) -> Result<(&'static str, Takes, String), Cond
             valid: all.join(", "),
         }
     })?;
-    Ok((name, *takes, behind.to_owned()))
+    Ok((name, *takes, qualifier.to_owned()))
 }
 
 fn is_option(word: &str) -> bool {
     word.len() > 1 && word.starts_with('-') && word.parse::<f64>().is_err()
 }
 
-impl Words {
-    pub(super) fn read(arguments: Vec<String>, known: &Known) -> Result<Self, CondorOptionError> {
+impl CondorArgs {
+    pub(super) fn read(
+        arguments: Vec<String>,
+        known: &OptionTable,
+    ) -> Result<Self, CondorOptionError> {
         let mut words = Self::default();
         let mut arguments = arguments.into_iter().peekable();
         while let Some(word) = arguments.next() {
             if !is_option(&word) {
-                words.rest.push(word);
+                words.positional.push(word);
                 continue;
             }
-            let (name, takes, behind) = find(&word, known)?;
-            let mut taken = Vec::new();
+            let (name, takes, qualifier) = find(&word, known)?;
+            let mut values = Vec::new();
             match takes {
-                Takes::Nothing => {}
-                Takes::Words(n) => {
-                    taken.extend(arguments.by_ref().take(n));
-                    if taken.len() < n {
+                OptionArity::Nothing => {}
+                OptionArity::Words(n) => {
+                    values.extend(arguments.by_ref().take(n));
+                    if values.len() < n {
                         return Err(CondorOptionError::MissingArguments {
                             option: word,
                             count: n,
                         });
                     }
                 }
-                Takes::Several => {
+                OptionArity::Several => {
                     while let Some(next) = arguments.next_if(|next| !is_option(next)) {
-                        taken.push(next);
+                        values.push(next);
                     }
                 }
-                Takes::All => taken.extend(arguments.by_ref()),
+                OptionArity::All => values.extend(arguments.by_ref()),
             }
-            words.options.push((name, behind, taken));
+            words.options.push((name, qualifier, values));
         }
         Ok(words)
     }
 
     /// Parses options up to the first positional argument and leaves the remaining arguments
     /// unparsed.
-    pub(super) fn until_first(
+    pub(super) fn read_until_positional(
         arguments: Vec<String>,
-        known: &Known,
+        known: &OptionTable,
     ) -> Result<Self, CondorOptionError> {
         let mut at = 0;
         while let Some(word) = arguments.get(at).filter(|word| is_option(word)) {
             let (_, takes, _) = find(word, known)?;
             at += match takes {
-                Takes::Words(n) => n + 1,
+                OptionArity::Words(n) => n + 1,
                 _ => 1,
             };
         }
         let (options, rest) = arguments.split_at(at.min(arguments.len()));
         let mut words = Self::read(options.to_vec(), known)?;
-        words.rest.extend(rest.iter().cloned());
+        words.positional.extend(rest.iter().cloned());
         Ok(words)
     }
 
@@ -125,13 +131,13 @@ impl Words {
         let all = self
             .options
             .iter()
-            .map(|(name, behind, _)| (*name, behind.as_str()));
-        all.filter(|(_, behind)| !behind.is_empty())
+            .map(|(name, qualifier, _)| (*name, qualifier.as_str()));
+        all.filter(|(_, qualifier)| !qualifier.is_empty())
     }
 
     /// The values of all occurrences of an option.
     pub(super) fn values(&self, name: &str) -> impl Iterator<Item = &str> {
-        let given = self.all(name).flat_map(|(_, taken)| taken);
+        let given = self.all(name).flat_map(|(_, values)| values);
         given.map(String::as_str)
     }
 
@@ -141,13 +147,15 @@ impl Words {
             .options
             .iter()
             .filter(move |(known, ..)| *known == name);
-        given.map(|(_, behind, taken)| (behind.as_str(), taken.as_slice()))
+        given.map(|(_, qualifier, values)| (qualifier.as_str(), values.as_slice()))
     }
 
-    pub(super) fn number(&self, name: &str) -> Result<Option<usize>, Failure> {
+    pub(super) fn number(&self, name: &str) -> Result<Option<usize>, BatchClientError> {
         let read = |value: &str| {
             let number = value.parse();
-            number.map_err(|_| Failure::Usage(format!("-{name} takes a number, not {value:?}")))
+            number.map_err(|_| {
+                BatchClientError::Usage(format!("-{name} takes a number, not {value:?}"))
+            })
         };
         self.value(name).map(read).transpose()
     }
@@ -157,26 +165,26 @@ impl Words {
 mod tests {
     use super::*;
 
-    const KNOWN: &Known = &[
-        ("af", Takes::Several),
-        ("constraint", Takes::Words(1)),
-        ("completedsince", Takes::Words(1)),
-        ("long", Takes::Nothing),
-        ("queue", Takes::All),
+    const KNOWN: &OptionTable = &[
+        ("af", OptionArity::Several),
+        ("constraint", OptionArity::Words(1)),
+        ("completedsince", OptionArity::Words(1)),
+        ("long", OptionArity::Nothing),
+        ("queue", OptionArity::All),
     ];
 
-    fn read(line: &str) -> Result<Words, CondorOptionError> {
-        Words::read(line.split(' ').map(str::to_owned).collect(), KNOWN)
+    fn read(line: &str) -> Result<CondorArgs, CondorOptionError> {
+        CondorArgs::read(line.split(' ').map(str::to_owned).collect(), KNOWN)
     }
 
     #[test]
-    fn options_are_taken_as_short_and_with_as_many_dashes_as_one_likes() {
+    fn options_accept_abbreviations_and_one_or_two_dashes() {
         let words = read("12.3 -con x --af:jr A B -l alice").unwrap();
         assert_eq!(words.value("constraint"), Some("x"));
         let af: Vec<_> = words.all("af").collect();
         assert_eq!(af, [("jr", &["A".to_owned(), "B".to_owned()][..])]);
         assert!(words.has("long") && !words.has("queue"));
-        assert_eq!(words.rest, ["12.3", "alice"]);
+        assert_eq!(words.positional, ["12.3", "alice"]);
         assert!(
             read("-nothing")
                 .unwrap_err()

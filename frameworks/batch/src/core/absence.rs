@@ -7,8 +7,8 @@ use allotment_framework_sdk::{Offer, Plan};
 use allotment_proto::pools;
 use allotment_types::{AgentId, Timestamp};
 
-use super::Core;
-use super::job::{Job, JobKey, Size, State};
+use super::QueueCore;
+use super::job::{BatchJob, BatchJobState, JobKey, JobSize};
 
 /// Whether the agent's URL is that of a master's relay.
 pub(super) fn is_relayed(agent: &Offer) -> bool {
@@ -16,7 +16,7 @@ pub(super) fn is_relayed(agent: &Offer) -> bool {
     attributes.any(|attribute| attribute.name == pools::RELAY)
 }
 
-impl Core {
+impl QueueCore {
     /// Updates the runs on relayed agents, whose URLs change with the leading master.
     pub(super) fn follow_relays(&mut self, previous: &Plan, plan: &Plan) {
         let moved = plan.agents.iter().filter(|(id, agent)| {
@@ -28,7 +28,7 @@ impl Core {
             return;
         }
         for key in self.tasks.values() {
-            if let Some(running) = self.jobs.get_mut(key).and_then(Job::running_mut)
+            if let Some(running) = self.jobs.get_mut(key).and_then(BatchJob::running_mut)
                 && let Some(agent) = moved.get(&running.run.agent)
             {
                 running.run.agent_url = agent.agent_url.as_str().into();
@@ -46,7 +46,7 @@ impl Core {
     }
 
     /// How many agents become unavailable within the declared run time of such a job.
-    pub(crate) fn n_leaving_during(&self, now: Timestamp, size: Size) -> usize {
+    pub(crate) fn n_leaving_during(&self, now: Timestamp, size: JobSize) -> usize {
         let end = now + Duration::from_secs(size.runtime_secs);
         let agents = self.scheduler.plan().agents.values();
         let real =
@@ -58,8 +58,8 @@ impl Core {
     /// The jobs with a run on an agent whose end is not yet fully processed.
     fn runs_on(&self, agent: &AgentId) -> Vec<JobKey> {
         let there = |key: &&JobKey| match self.jobs.get(key).map(|job| &job.state) {
-            Some(State::Running(running)) => running.runs().any(|run| run.agent == *agent),
-            Some(State::Idle | State::Held { .. }) | None => false,
+            Some(BatchJobState::Running(running)) => running.runs().any(|run| run.agent == *agent),
+            Some(BatchJobState::Idle | BatchJobState::Held { .. }) | None => false,
         };
         self.tasks.values().filter(there).copied().collect()
     }
@@ -69,7 +69,7 @@ impl Core {
         let mut at = Timestamp::ZERO;
         for key in self.runs_on(agent) {
             let job = self.jobs.get(&key)?;
-            let State::Running(running) = &job.state else {
+            let BatchJobState::Running(running) = &job.state else {
                 continue;
             };
             if job.size.runtime_secs == 0 {
@@ -87,9 +87,9 @@ impl Core {
         self.hosts.remove(agent);
         for key in self.runs_on(agent) {
             let job = self.jobs.get(&key).map(|job| &job.state);
-            if matches!(job, Some(State::Running(running)) if running.ending.is_some()) {
+            if matches!(job, Some(BatchJobState::Running(running)) if running.ending.is_some()) {
                 let reason = "its agent was lost before its output was transferred";
-                self.lose(now, key, reason);
+                self.lose_run(now, key, reason);
             }
         }
     }

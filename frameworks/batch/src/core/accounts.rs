@@ -15,16 +15,16 @@ use allotment_proto::allot::{AccountView, SetAccountRequest};
 use allotment_types::Timestamp;
 
 const HALF_LIFE: Duration = Duration::from_secs(24 * 3600);
-const LEAST: f64 = 0.5;
-const FACTOR: f64 = 1000.0;
+const PRIORITY_MIN: f64 = 0.5;
+const DEFAULT_FACTOR: f64 = 1000.0;
 /// The priority factor for `nice_user`: such jobs only get resources that no other job wants.
 const NICE_FACTOR: f64 = 1e10;
 /// Accounts are ranked as if their next job had one core. With its real size, narrow jobs would
 /// always go before wide ones.
-const NEXT_JOB: u64 = 1000;
+const NEXT_JOB_CPUS_MILLI: u64 = 1000;
 /// The minimum interval between writes of an account whose usage changes, which bounds how stale
 /// its record is.
-const KEPT_FOR: Duration = Duration::from_secs(60);
+const PERSIST_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The persisted state of an account.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -51,32 +51,32 @@ pub struct StoredAccount {
 }
 
 #[derive(Debug)]
-struct Account {
+struct FairShareAccount {
     name: Arc<str>,
     stored: StoredAccount,
-    /// Usage in thousandths of a core: `used` is the account's own, and `below` includes its
+    /// Usage in thousandths of a core: `used` is the account's own, and `subtree_used` includes its
     /// descendants.
     used: u64,
-    below: u64,
-    kept_at: Timestamp,
+    subtree_used: u64,
+    persisted_at: Timestamp,
     /// The groups that contain the account, and the account itself.
     groups: Vec<u32>,
 }
 
 /// All accounts, indexed by number.
 #[derive(Debug, Default)]
-pub(super) struct Accounts {
+pub(super) struct FairShareAccounts {
     numbers: BTreeMap<Arc<str>, u32>,
-    all: Vec<Account>,
+    all: Vec<FairShareAccount>,
 }
 
 /// The scheduling order of an account, lowest first.
 ///
 /// The parts are: whether it exceeds a quota, its group's usage in thousandths of the quota (1000
 /// without a quota), and its own usage weighted by effective priority.
-pub(super) type Rank = (bool, u64, u64);
+pub(super) type FairShareRank = (bool, u64, u64);
 
-impl Account {
+impl FairShareAccount {
     fn priority(&self, now: Timestamp) -> f64 {
         let since = now
             .since(Timestamp::from_nanos(self.stored.at))
@@ -84,11 +84,11 @@ impl Account {
         let left = 0.5_f64.powf(since / HALF_LIFE.as_secs_f64());
         #[expect(clippy::cast_precision_loss, reason = "cores")]
         let cores = self.used as f64 / 1000.0;
-        (left * self.stored.priority + (1.0 - left) * cores).max(LEAST)
+        (left * self.stored.priority + (1.0 - left) * cores).max(PRIORITY_MIN)
     }
 
     /// Updates the priority and total usage to `now`.
-    fn settle(&mut self, now: Timestamp) {
+    fn advance_to(&mut self, now: Timestamp) {
         let since = now
             .since(Timestamp::from_nanos(self.stored.at))
             .as_secs_f64();
@@ -112,21 +112,21 @@ pub enum SetAccountError {
     NotFound,
 }
 
-impl Accounts {
+impl FairShareAccounts {
     pub(super) fn restore(&mut self, name: &str, stored: StoredAccount) {
         let at = Timestamp::from_nanos(stored.at);
         let number = self.number(name, at);
         if let Some(account) = self.get_mut(number) {
             account.stored = stored;
-            account.kept_at = at;
+            account.persisted_at = at;
         }
     }
 
-    fn get(&self, number: u32) -> Option<&Account> {
+    fn get(&self, number: u32) -> Option<&FairShareAccount> {
         self.all.get(usize::try_from(number).ok()?)
     }
 
-    fn get_mut(&mut self, number: u32) -> Option<&mut Account> {
+    fn get_mut(&mut self, number: u32) -> Option<&mut FairShareAccount> {
         self.all.get_mut(usize::try_from(number).ok()?)
     }
 
@@ -136,40 +136,45 @@ impl Accounts {
         if let Some(number) = self.numbers.get(name) {
             return *number;
         }
-        let around = name
+        let parent = name
             .rsplit_once('.')
-            .map(|(around, _)| self.number(around, now));
-        let mut groups = around
-            .and_then(|around| self.get(around))
-            .map(|around| around.groups.clone())
+            .map(|(parent, _)| self.number(parent, now));
+        let mut groups = parent
+            .and_then(|parent| self.get(parent))
+            .map(|parent| parent.groups.clone())
             .unwrap_or_default();
         let number = u32::try_from(self.all.len()).unwrap_or(u32::MAX);
         groups.push(number);
         let factor = if name.starts_with("nice-user.") {
             NICE_FACTOR
         } else {
-            FACTOR
+            DEFAULT_FACTOR
         };
         let name: Arc<str> = name.into();
         self.numbers.insert(Arc::clone(&name), number);
-        self.all.push(Account {
+        self.all.push(FairShareAccount {
             name,
             stored: StoredAccount {
-                priority: LEAST,
+                priority: PRIORITY_MIN,
                 at: now.as_nanos(),
                 factor,
                 ..StoredAccount::default()
             },
             used: 0,
-            below: 0,
-            kept_at: Timestamp::ZERO,
+            subtree_used: 0,
+            persisted_at: Timestamp::ZERO,
             groups,
         });
         number
     }
 
     /// The rank of an account's next job of `cpus_milli`. `None` if the job would exceed a quota.
-    pub(super) fn rank(&self, number: u32, cpus_milli: u64, now: Timestamp) -> Option<Rank> {
+    pub(super) fn rank(
+        &self,
+        number: u32,
+        cpus_milli: u64,
+        now: Timestamp,
+    ) -> Option<FairShareRank> {
         let account = self.get(number)?;
         let mut is_surplus = false;
         let mut filled = 1000;
@@ -178,9 +183,9 @@ impl Accounts {
             if let Some(quota @ 1..) = group.stored.quota
                 && group.name != account.name
             {
-                filled = group.below * 1000 / quota;
+                filled = group.subtree_used * 1000 / quota;
             }
-            let has_room = |quota| group.below + cpus_milli <= quota;
+            let has_room = |quota| group.subtree_used + cpus_milli <= quota;
             if !group.stored.quota.is_none_or(has_room) {
                 if !group.stored.surplus {
                     return None;
@@ -199,7 +204,7 @@ impl Accounts {
             clippy::cast_sign_loss,
             reason = "an order"
         )]
-        let rank = ((account.used + NEXT_JOB) as f64 * effective) as u64;
+        let rank = ((account.used + NEXT_JOB_CPUS_MILLI) as f64 * effective) as u64;
         Some((is_surplus, filled, rank))
     }
 
@@ -208,7 +213,7 @@ impl Accounts {
     }
 
     /// How many more jobs of this size the account's quotas admit; `None`: any number.
-    pub(super) fn room(&self, number: u32, cpus_milli: u64) -> Option<u64> {
+    pub(super) fn jobs_within_quota(&self, number: u32, cpus_milli: u64) -> Option<u64> {
         let groups = self
             .get(number)?
             .groups
@@ -220,14 +225,14 @@ impl Accounts {
                 group
                     .stored
                     .quota?
-                    .saturating_sub(group.below)
+                    .saturating_sub(group.subtree_used)
                     .checked_div(cpus_milli)
             })
             .min()
     }
 
     /// How many thousandths of a core an account can take before it falls behind `other`.
-    pub(super) fn lead(&self, number: u32, other: Rank, now: Timestamp) -> u64 {
+    pub(super) fn lead(&self, number: u32, other: FairShareRank, now: Timestamp) -> u64 {
         let Some((account, rank)) = self
             .get(number)
             .zip(self.rank(number, 0, now))
@@ -235,22 +240,22 @@ impl Accounts {
         else {
             return 0;
         };
-        let level = u128::from(account.used + NEXT_JOB);
+        let level = u128::from(account.used + NEXT_JOB_CPUS_MILLI);
         let lead = (level * u128::from(other.2) / u128::from(rank.2.max(1))).saturating_sub(level);
         u64::try_from(lead).unwrap_or(u64::MAX).max(1)
     }
 
     /// Records that a job starts or stops using `cpus_milli`. Returns the account's record if it is
     /// due to be persisted.
-    pub(super) fn uses(
+    pub(super) fn record_usage(
         &mut self,
         number: u32,
         cpus_milli: u64,
-        begins: bool,
+        is_start: bool,
         now: Timestamp,
     ) -> Option<(Arc<str>, StoredAccount)> {
         let change = |used: &mut u64| {
-            *used = if begins {
+            *used = if is_start {
                 *used + cpus_milli
             } else {
                 used.saturating_sub(cpus_milli)
@@ -258,15 +263,15 @@ impl Accounts {
         };
         let groups = self.get(number)?.groups.clone();
         for group in groups {
-            change(&mut self.get_mut(group)?.below);
+            change(&mut self.get_mut(group)?.subtree_used);
         }
         let account = self.get_mut(number)?;
-        account.settle(now);
+        account.advance_to(now);
         change(&mut account.used);
-        if now.since(account.kept_at) < KEPT_FOR {
+        if now.since(account.persisted_at) < PERSIST_INTERVAL {
             return None;
         }
-        account.kept_at = now;
+        account.persisted_at = now;
         Some((Arc::clone(&account.name), account.stored.clone()))
     }
 
@@ -281,7 +286,7 @@ impl Accounts {
     pub(super) fn views(&self, now: Timestamp) -> Vec<AccountView> {
         #[expect(clippy::cast_precision_loss, reason = "cores")]
         let cores = |milli: u64| milli as f64 / 1000.0;
-        let view = |account: &Account| {
+        let view = |account: &FairShareAccount| {
             let since = now
                 .since(Timestamp::from_nanos(account.stored.at))
                 .as_secs_f64();
@@ -289,7 +294,7 @@ impl Accounts {
                 name: account.name.to_string(),
                 priority: account.priority(now) * account.stored.factor,
                 factor: account.stored.factor,
-                cores: cores(account.below),
+                cores: cores(account.subtree_used),
                 core_seconds: account.stored.core_seconds + since * cores(account.used),
                 quota: account.stored.quota.map(cores),
                 surplus: account.stored.surplus,
@@ -320,7 +325,7 @@ impl Accounts {
         }
         let number = self.number(name, now);
         let account = self.get_mut(number).ok_or(SetAccountError::NotFound)?;
-        account.settle(now);
+        account.advance_to(now);
         account.stored.factor = request.factor.unwrap_or(account.stored.factor);
         #[expect(
             clippy::cast_possible_truncation,
@@ -333,7 +338,7 @@ impl Accounts {
             None => {}
         }
         account.stored.surplus = request.surplus.unwrap_or(account.stored.surplus);
-        account.kept_at = now;
+        account.persisted_at = now;
         Ok((Arc::clone(&account.name), account.stored.clone()))
     }
 }
@@ -344,7 +349,7 @@ mod tests {
 
     #[test]
     fn a_group_comes_first_until_it_has_its_quota() {
-        let (mut accounts, now) = (Accounts::default(), Timestamp::ZERO);
+        let (mut accounts, now) = (FairShareAccounts::default(), Timestamp::ZERO);
         let [member, other] = ["cms.alice", "bob"].map(|name| accounts.number(name, now));
         let request = SetAccountRequest {
             name: "cms".to_owned(),
@@ -354,7 +359,7 @@ mod tests {
         };
         accounts.set(&request, now).unwrap();
         for (more, is_first) in [(9000, true), (1000, false)] {
-            accounts.uses(member, more, true, now);
+            accounts.record_usage(member, more, true, now);
             assert_eq!(
                 accounts.rank(member, 1000, now) < accounts.rank(other, 1000, now),
                 is_first
@@ -363,17 +368,17 @@ mod tests {
     }
 
     #[test]
-    fn a_priority_follows_what_is_used_by_half_a_day_by_day() {
-        let mut accounts = Accounts::default();
+    fn priority_follows_usage_with_a_half_life_of_one_day() {
+        let mut accounts = FairShareAccounts::default();
         let begin = Timestamp::from_secs(1_000_000_000);
         let alice = accounts.number("alice", begin);
-        accounts.uses(alice, 100_000, true, begin);
+        accounts.record_usage(alice, 100_000, true, begin);
         let at = |hours: u64| begin + Duration::from_secs(hours * 3600);
-        let priority = |accounts: &Accounts, hours| accounts.all[0].priority(at(hours));
+        let priority = |accounts: &FairShareAccounts, hours| accounts.all[0].priority(at(hours));
         // From HTCondor's manual: using 100 cores for two days gives a priority of 75.
         assert!((priority(&accounts, 48) - 75.0).abs() < 0.2);
-        accounts.uses(alice, 100_000, false, at(48));
+        accounts.record_usage(alice, 100_000, false, at(48));
         assert!((priority(&accounts, 72) - 37.5).abs() < 0.2);
-        assert!((priority(&accounts, 5000) - LEAST).abs() < 1e-9);
+        assert!((priority(&accounts, 5000) - PRIORITY_MIN).abs() < 1e-9);
     }
 }

@@ -7,9 +7,11 @@ use allotment_framework_sdk::Call;
 use allotment_proto::allot::JobSelection;
 use allotment_types::Timestamp;
 
-use super::event_log::Event;
-use super::job::{JobKey, State};
-use super::{Action, Answer, Core, Effect, Record, Refusal, Ticket};
+use super::event_log::JobLogEvent;
+use super::job::{BatchJobState, JobKey};
+use super::{
+    JobAction, QueueCore, QueueEffect, QueueRecord, QueueRejection, QueueReply, QueueTicket,
+};
 
 /// HTCondor's hold reason code for a user request.
 pub(super) const HELD_BY_USER: u32 = 1;
@@ -17,12 +19,12 @@ pub(super) const HELD_BY_USER: u32 = 1;
 /// A removed job of the scheduler universe may be a DAG, which still runs its FINAL node.
 const SCHEDULER_GRACE: Duration = Duration::from_secs(600);
 
-impl Core {
+impl QueueCore {
     /// Resolves a selection to unfinished jobs.
     ///
     /// # Errors
-    /// [`Refusal::NoJob`] if a named cluster or job is not in the queue.
-    pub fn select(&self, selection: &JobSelection) -> Result<BTreeSet<JobKey>, Refusal> {
+    /// [`QueueRejection::NoJob`] if a named cluster or job is not in the queue.
+    pub fn select(&self, selection: &JobSelection) -> Result<BTreeSet<JobKey>, QueueRejection> {
         if selection.all == Some(true) {
             return Ok(self.jobs.iter().map(|(key, _)| key).collect());
         }
@@ -30,7 +32,7 @@ impl Core {
         for cluster in &selection.clusters {
             keys.extend(self.jobs_of(*cluster));
             if !self.clusters.contains_key(cluster) {
-                return Err(Refusal::NoJob(cluster.to_string()));
+                return Err(QueueRejection::NoJob(cluster.to_string()));
             }
         }
         for job in &selection.jobs {
@@ -39,7 +41,7 @@ impl Core {
                 proc: job.proc,
             };
             if self.jobs.get(&key).is_none() {
-                return Err(Refusal::NoJob(key.to_string()));
+                return Err(QueueRejection::NoJob(key.to_string()));
             }
             keys.insert(key);
         }
@@ -63,15 +65,15 @@ impl Core {
     pub(super) fn on_act(
         &mut self,
         now: Timestamp,
-        ticket: Ticket,
-        action: Action,
+        ticket: QueueTicket,
+        action: JobAction,
         selection: &JobSelection,
         reason: Option<String>,
     ) {
         const REASON_MAX: usize = 1000;
         let keys = match self.select(selection) {
             Ok(keys) => keys,
-            Err(refusal) => return self.reply(ticket, Answer::Refused(refusal)),
+            Err(refusal) => return self.reply(ticket, QueueReply::Refused(refusal)),
         };
         let reason: String = match reason {
             Some(reason) => reason.chars().take(REASON_MAX).collect(),
@@ -80,12 +82,12 @@ impl Core {
         let (mut changed, mut unchanged) = (0, 0);
         for key in keys {
             let done = match action {
-                Action::Remove => self.remove(now, key, &reason),
-                Action::Hold => self.hold(now, key, HELD_BY_USER, 0, &reason),
-                Action::HoldWith(subcode) => self.hold(now, key, HELD_BY_USER, subcode, &reason),
-                Action::VacateFast => self.vacate_fast(now, key, &reason),
-                Action::Release => self.release(now, key, &reason),
-                Action::Vacate => self.vacate(now, key, &reason),
+                JobAction::Remove => self.remove(now, key, &reason),
+                JobAction::Hold => self.hold(now, key, HELD_BY_USER, 0, &reason),
+                JobAction::HoldWith(subcode) => self.hold(now, key, HELD_BY_USER, subcode, &reason),
+                JobAction::VacateFast => self.vacate_fast(now, key, &reason),
+                JobAction::Release => self.release(now, key, &reason),
+                JobAction::Vacate => self.vacate(now, key, &reason),
             };
             if done {
                 changed += 1;
@@ -99,18 +101,18 @@ impl Core {
                 changed = changed.max(1);
             }
         }
-        self.reply(ticket, Answer::Acted { changed, unchanged });
+        self.reply(ticket, QueueReply::Acted { changed, unchanged });
     }
 
-    pub(super) fn on_dismiss(&mut self, ticket: Ticket, jobs: Vec<(JobKey, u64)>) {
+    pub(super) fn on_dismiss(&mut self, ticket: QueueTicket, jobs: Vec<(JobKey, u64)>) {
         let changed = u32::try_from(jobs.len()).unwrap_or(u32::MAX);
         self.out.persist.extend(
             jobs.into_iter()
-                .map(|(key, end)| Record::Dismissed(key, end)),
+                .map(|(key, end)| QueueRecord::Dismissed(key, end)),
         );
         self.reply(
             ticket,
-            Answer::Acted {
+            QueueReply::Acted {
                 changed,
                 unchanged: 0,
             },
@@ -122,9 +124,9 @@ impl Core {
         let Some(acknowledgement) = self.stop(key, None) else {
             return false;
         };
-        self.log(now, key, Event::Aborted { reason });
-        self.end(now, key, false, true, Some(reason.into()));
-        self.out.then.extend(acknowledgement.map(Effect::Call));
+        self.log(now, key, JobLogEvent::Aborted { reason });
+        self.end_job(now, key, false, true, Some(reason.into()));
+        self.out.then.extend(acknowledgement.map(QueueEffect::Call));
         true
     }
 
@@ -149,8 +151,8 @@ impl Core {
         let Some(acknowledgement) = self.stop(key, None) else {
             return false;
         };
-        self.hold_ended(now, key, code, subcode, reason);
-        self.out.then.extend(acknowledgement.map(Effect::Call));
+        self.hold_without_run(now, key, code, subcode, reason);
+        self.out.then.extend(acknowledgement.map(QueueEffect::Call));
         true
     }
 
@@ -162,7 +164,7 @@ impl Core {
             return false;
         }
         let has_run = job.running().is_some();
-        self.log(now, key, Event::Released { reason });
+        self.log(now, key, JobLogEvent::Released { reason });
         if has_run {
             self.cancel_hold(now, key);
         } else {
@@ -208,28 +210,28 @@ impl Core {
         let grace =
             grace.or_else(|| (cluster.template.universe == Some(7)).then_some(SCHEDULER_GRACE));
         let job = self.jobs.get_mut(&key)?;
-        match std::mem::replace(&mut job.state, State::Idle) {
-            State::Idle => {
+        match std::mem::replace(&mut job.state, BatchJobState::Idle) {
+            BatchJobState::Idle => {
                 self.idle.remove(job.size, job.priority, submitted, key);
                 Some(None)
             }
-            State::Held { .. } => Some(None),
-            State::Running(running) => {
+            BatchJobState::Held { .. } => Some(None),
+            BatchJobState::Running(running) => {
                 let task = running.run.task.clone();
-                let over = running.ending.is_some();
+                let has_ended = running.ending.is_some();
                 let agent = running.run.agent.clone();
-                job.keep(&running);
+                job.record_last_run(&running);
                 self.tasks.remove(&task);
-                self.give_back(&running);
-                self.leave_nodes(key, &running);
-                if !over {
+                self.release_usage(&running);
+                self.detach_nodes(key, &running);
+                if !has_ended {
                     self.call(Call::Kill {
                         task: task.clone(),
                         agent: Some(agent),
                         grace,
                     });
                 }
-                self.out.then.push(Effect::RunOver(task));
+                self.out.then.push(QueueEffect::RunEnded(task));
                 Some(running.ending.and_then(|ending| ending.acknowledgement))
             }
         }

@@ -3,39 +3,39 @@
 //! They use HTCondor's attribute names and its old text format, one `Attribute = expression` per
 //! line, for programs that read `$_CONDOR_JOB_AD` and `$_CONDOR_MACHINE_AD`.
 
-use allotment_classads::{Expression, Value};
+use allotment_classads::{AdExpression, AdValue};
 use allotment_framework_sdk::Offer;
 use allotment_proto::allot::JobSpec;
 use allotment_types::Timestamp;
 
 use super::autoclusters::{attributes, platform};
-use super::job::{Cluster, JobKey, Size};
-use super::kept::Access;
+use super::job::{JobCluster, JobKey, JobSize};
+use super::kept::JobFileAccess;
 
 /// The suffix, after a service's name, of the attribute that holds the service's host port.
 pub(super) const HOST_PORT: &str = "_HostPort";
 
 /// The data that a launch needs in addition to the job's description.
-pub(super) struct Facts<'a> {
+pub(super) struct LaunchContext<'a> {
     pub(super) key: JobKey,
-    pub(super) cluster: &'a Cluster,
-    pub(super) size: Size,
+    pub(super) cluster: &'a JobCluster,
+    pub(super) size: JobSize,
     pub(super) starts: u32,
     pub(super) now: Timestamp,
     /// The host ports of the job's services, in the order of the services.
     pub(super) ports: &'a [u16],
     /// The numeric user that the job runs as in an image.
     pub(super) user: Option<&'a str>,
-    pub(super) access: &'a Access,
+    pub(super) access: &'a JobFileAccess,
     /// For a parallel job: this node's index, and the hosts of all nodes.
     pub(super) node: u32,
     pub(super) hosts: &'a [&'a str],
 }
 
 #[derive(Default)]
-struct Ad(String);
+struct AdText(String);
 
-impl Ad {
+impl AdText {
     fn raw(&mut self, name: &str, expression: &str) {
         for part in [
             name,
@@ -58,11 +58,11 @@ impl Ad {
 }
 
 /// The job's ad.
-pub(super) fn of_job(spec: &JobSpec, facts: &Facts<'_>) -> String {
+pub(super) fn of_job(spec: &JobSpec, facts: &LaunchContext<'_>) -> String {
     /// The ad is passed in an environment variable, which the kernel limits to 128 KiB.
     const ARGUMENTS_MAX: usize = 32 * 1024;
-    let Facts { key, cluster, .. } = facts;
-    let mut ad = Ad::default();
+    let LaunchContext { key, cluster, .. } = facts;
+    let mut ad = AdText::default();
     ad.text("MyType", "Job");
     ad.number("ClusterId", key.cluster.into());
     ad.number("ProcId", key.proc.into());
@@ -99,7 +99,7 @@ pub(super) fn of_job(spec: &JobSpec, facts: &Facts<'_>) -> String {
     ad.number("NumJobStarts", facts.starts.saturating_sub(1).into());
     ad.number("QDate", cluster.submitted.as_millis() / 1000);
     ad.number("JobCurrentStartDate", facts.now.as_millis() / 1000);
-    asked(
+    add_size(
         &mut ad,
         facts.size,
         ["RequestCpus", "RequestMemory", "RequestDisk"],
@@ -119,41 +119,41 @@ pub(super) fn of_job(spec: &JobSpec, facts: &Facts<'_>) -> String {
     let attributes = attributes.map(|one| (one.name.as_str(), one.value.as_str()));
     // Written after `+Requirements`, because the value may have been edited since and the last line
     // wins.
-    let wants = [("Requirements", &spec.requirements), ("Rank", &spec.rank)].into_iter();
-    let wants = wants.filter_map(|(name, said)| Some((name, said.as_deref()?)));
-    for (name, expression) in attributes.chain(wants) {
-        if name.len() + expression.len() < facts.room(&ad) {
+    let preferences = [("Requirements", &spec.requirements), ("Rank", &spec.rank)].into_iter();
+    let preferences = preferences.filter_map(|(name, said)| Some((name, said.as_deref()?)));
+    for (name, expression) in attributes.chain(preferences) {
+        if name.len() + expression.len() < facts.remaining_bytes(&ad) {
             ad.raw(name, expression);
         }
     }
     ad.0
 }
 
-impl Facts<'_> {
+impl LaunchContext<'_> {
     /// How many more bytes the ad may take.
-    fn room(&self, ad: &Ad) -> usize {
+    fn remaining_bytes(&self, ad: &AdText) -> usize {
         const AD_MAX: usize = 120 * 1024;
         AD_MAX.saturating_sub(ad.0.len())
     }
 }
 
 /// The ad of the slot, the part of a machine that is allocated to the job.
-pub(super) fn of_machine(offer: &Offer, size: Size) -> String {
-    let mut ad = Ad::default();
+pub(super) fn of_machine(offer: &Offer, size: JobSize) -> String {
+    let mut ad = AdText::default();
     ad.text("MyType", "Machine");
     ad.text("Name", &format!("slot1@{}", offer.hostname));
     ad.text("Machine", &offer.hostname);
     ad.number("SlotID", 1);
     ad.text("State", "Claimed");
     ad.text("Activity", "Busy");
-    asked(&mut ad, size, ["Cpus", "Memory", "Disk"]);
-    let mut reported = allotment_classads::Ad::default();
+    add_size(&mut ad, size, ["Cpus", "Memory", "Disk"]);
+    let mut reported = allotment_classads::ClassAd::default();
     platform::describe(&mut reported, &offer.hostname, attributes(offer));
     let proper = |c: char| c.is_ascii_alphanumeric() || c == '_';
     for (name, value) in reported.iter().filter(|(name, _)| name.chars().all(proper)) {
         match value {
-            Expression::Literal(Value::Text(text)) => ad.text(name, text),
-            Expression::Literal(Value::Real(number)) => ad.raw(name, &number.to_string()),
+            AdExpression::Literal(AdValue::Text(text)) => ad.text(name, text),
+            AdExpression::Literal(AdValue::Real(number)) => ad.raw(name, &number.to_string()),
             other => ad.raw(name, &other.to_string()),
         }
     }
@@ -161,7 +161,7 @@ pub(super) fn of_machine(offer: &Offer, size: Size) -> String {
 }
 
 /// Adds the job's size: CPUs in cores, memory in MiB and disk in KiB.
-fn asked(ad: &mut Ad, size: Size, [cpus, memory, disk]: [&str; 3]) {
+fn add_size(ad: &mut AdText, size: JobSize, [cpus, memory, disk]: [&str; 3]) {
     if size.cpus_milli.is_multiple_of(1000) {
         ad.number(cpus, size.cpus_milli / 1000);
     } else {

@@ -11,55 +11,55 @@ use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use allotment_classads::{Ad, Expression, Surroundings, Value, matches, rank};
+use allotment_classads::{AdEnvironment, AdExpression, AdValue, ClassAd, matches, rank};
 use allotment_framework_sdk::Offer;
 use allotment_proto::allot::JobSpec;
-use allotment_types::{AttributeValue, Fixed, Name, Resources};
+use allotment_types::{AttributeValue, Fixed, ResourceName, Resources};
 
-use super::accounts::Accounts;
-use super::job::{Cluster, Size};
-use super::limits::{Share, shares};
+use super::accounts::FairShareAccounts;
+use super::job::{JobCluster, JobSize};
+use super::limits::{LimitShare, shares};
 use crate::submit::spec;
-use crate::submit::values::whole;
+use crate::submit::values::positive_amount;
 
 /// The number of autoclusters that are retained even if no job uses them.
-const KEPT: usize = 256;
+const RETAINED_MIN: usize = 256;
 
 /// The known autoclusters.
 #[derive(Debug, Default)]
 pub(super) struct Autoclusters {
     numbers: BTreeMap<String, u32>,
-    ads: BTreeMap<u32, Ad>,
+    ads: BTreeMap<u32, ClassAd>,
     /// The concurrency limits that each autocluster's jobs consume.
-    shares: BTreeMap<u32, Arc<[Share]>>,
+    shares: BTreeMap<u32, Arc<[LimitShare]>>,
     /// The custom resources that each autocluster's jobs request in addition to their size.
     others: BTreeMap<u32, Resources>,
     last: u32,
-    pub(super) accounts: Accounts,
+    pub(super) accounts: FairShareAccounts,
     /// The uids of each account's jobs. `None` is the queue's own user.
     pub(super) uids: BTreeMap<u32, BTreeSet<Option<u32>>>,
     /// The queue's file system domain, if it has one.
     pub(super) domain: Option<String>,
     /// The number of autoclusters that remained after the last garbage collection.
-    left: usize,
+    n_after_collection: usize,
 }
 
 impl Autoclusters {
     /// Returns a job's size, including its account and autocluster, and its priority.
-    pub(super) fn asks(
+    pub(super) fn size_and_priority(
         &mut self,
-        (id, cluster): (u32, &Cluster),
+        (id, cluster): (u32, &JobCluster),
         proc: u32,
         edits: Option<&JobSpec>,
         default_memory_mib: u64,
-    ) -> (Size, i32) {
-        let (mut size, priority) = cluster.asks(proc, edits, default_memory_mib);
+    ) -> (JobSize, i32) {
+        let (mut size, priority) = cluster.size_and_priority(proc, edits, default_memory_mib);
         size.account = self
             .accounts
             .number(cluster.account(proc), cluster.submitted);
         let uid = cluster.template.user.as_ref().map(|user| user.uid);
         self.uids.entry(size.account).or_default().insert(uid);
-        if cluster.is_choosy(proc)
+        if cluster.needs_autocluster(proc)
             || edits.is_some_and(|edits| {
                 edits.requirements.is_some()
                     || edits.rank.is_some()
@@ -71,15 +71,15 @@ impl Autoclusters {
             let whole = edits.map(|edits| spec::overlay(&submitted, edits));
             let whole = whole.unwrap_or(submitted);
             let shares = shares(&whole, id);
-            let ad = of_job(&whole, cluster, size, self.domain.as_deref());
-            size.autocluster = self.number(ad, shares, others(&whole));
+            let ad = requirements_ad(&whole, cluster, size, self.domain.as_deref());
+            size.autocluster = self.number(ad, shares, custom_resources(&whole));
         }
         (size, priority)
     }
 
-    fn number(&mut self, ad: Ad, shares: Vec<Share>, others: Resources) -> u32 {
+    fn number(&mut self, ad: ClassAd, shares: Vec<LimitShare>, others: Resources) -> u32 {
         let mut text = format!("{ad}{others}");
-        text.extend(shares.iter().map(Share::text));
+        text.extend(shares.iter().map(LimitShare::text));
         if let Some(number) = self.numbers.get(&text) {
             return *number;
         }
@@ -97,8 +97,8 @@ impl Autoclusters {
 
     /// Removes the autoclusters that are not in `used`, once their number has doubled since the
     /// last collection.
-    pub(super) fn forget(&mut self, used: impl Iterator<Item = u32>) {
-        if self.ads.len() <= KEPT.max(2 * self.left) {
+    pub(super) fn collect_garbage(&mut self, used: impl Iterator<Item = u32>) {
+        if self.ads.len() <= RETAINED_MIN.max(2 * self.n_after_collection) {
             return;
         }
         let used: BTreeSet<u32> = used.collect();
@@ -106,45 +106,50 @@ impl Autoclusters {
         self.ads.retain(|number, _| used.contains(number));
         self.shares.retain(|number, _| used.contains(number));
         self.others.retain(|number, _| used.contains(number));
-        self.left = self.ads.len();
+        self.n_after_collection = self.ads.len();
     }
 
     /// The concurrency limits that the jobs of an autocluster consume.
-    pub(super) fn shares(&self, number: u32) -> Arc<[Share]> {
+    pub(super) fn shares(&self, number: u32) -> Arc<[LimitShare]> {
         self.shares.get(&number).cloned().unwrap_or_default()
     }
 
     /// The custom resources that jobs of this size request, which the size itself cannot express.
-    pub(super) fn others(&self, size: Size) -> Option<&Resources> {
+    pub(super) fn custom_resources(&self, size: JobSize) -> Option<&Resources> {
         self.others.get(&size.autocluster)
     }
 
     /// All resources that jobs of this size request, excluding ports.
-    pub(super) fn resources(&self, size: Size) -> Resources {
-        self.others(size)
+    pub(super) fn resources(&self, size: JobSize) -> Resources {
+        self.custom_resources(size)
             .into_iter()
             .fold(size.resources(), |all, others| all.plus(others))
     }
 
     /// The ad with the requirements of an autocluster.
-    pub(super) fn get(&self, number: u32) -> Option<&Ad> {
+    pub(super) fn get(&self, number: u32) -> Option<&ClassAd> {
         self.ads.get(&number)
     }
 }
 
-fn others(spec: &JobSpec) -> Resources {
+fn custom_resources(spec: &JobSpec) -> Resources {
     let asked = spec.resources.iter().flat_map(|list| &list.items);
     asked.fold(Resources::default(), |all, one| {
-        let amount = Fixed::from_thousandths(whole(&one.value, 1000.0).unwrap_or(0));
+        let amount = Fixed::from_thousandths(positive_amount(&one.value, 1000.0).unwrap_or(0));
         all.with_scalar(one.name.as_str().into(), amount)
     })
 }
 
-/// Builds an ad with `Requirements`, `Rank` and the attributes that they reference.
-fn of_job(spec: &JobSpec, cluster: &Cluster, size: Size, domain: Option<&str>) -> Ad {
-    let mut all = Ad::default();
-    let number = |n: u64| Expression::Literal(Value::Int(i64::try_from(n).unwrap_or(i64::MAX)));
-    let text = |text: &str| Expression::Literal(Value::Text(text.into()));
+/// Builds an ad with `Requirements`, `FairShareRank` and the attributes that they reference.
+fn requirements_ad(
+    spec: &JobSpec,
+    cluster: &JobCluster,
+    size: JobSize,
+    domain: Option<&str>,
+) -> ClassAd {
+    let mut all = ClassAd::default();
+    let number = |n: u64| AdExpression::Literal(AdValue::Int(i64::try_from(n).unwrap_or(i64::MAX)));
+    let text = |text: &str| AdExpression::Literal(AdValue::Text(text.into()));
     all.insert("Owner", text(&cluster.owner));
     // Without a declared domain, only the queue's own machine shares its files.
     let near = || {
@@ -165,10 +170,10 @@ fn of_job(spec: &JobSpec, cluster: &Cluster, size: Size, domain: Option<&str>) -
             all.insert(&attribute.name, expression);
         }
     }
-    let mut ad = Ad::default();
+    let mut ad = ClassAd::default();
     let mut named = Vec::new();
-    for (name, said) in [("Requirements", &spec.requirements), ("Rank", &spec.rank)] {
-        if let Some(Ok(expression)) = said.as_deref().map(str::parse::<Expression>) {
+    for (name, source_text) in [("Requirements", &spec.requirements), ("Rank", &spec.rank)] {
+        if let Some(Ok(expression)) = source_text.as_deref().map(str::parse::<AdExpression>) {
             named.extend(expression.names().into_iter().map(ToOwned::to_owned));
             ad.insert(name, expression);
         }
@@ -187,52 +192,58 @@ fn of_job(spec: &JobSpec, cluster: &Cluster, size: Size, domain: Option<&str>) -
 /// Builds a machine's ad with HTCondor's attribute names, including whether it shares the queue's
 /// files. Attributes set by the operator override the derived ones.
 pub fn machine(
-    (hostname, is_near): (&str, bool),
-    (has, total): (&Resources, &Resources),
-    attributes: impl IntoIterator<Item = (String, Value)>,
-) -> Ad {
-    let mut ad = Ad::default();
-    let mut put = |name: &str, value: Value| ad.insert(name, Expression::Literal(value));
-    let number = |n: u64| Value::Int(i64::try_from(n).unwrap_or(i64::MAX));
-    put("MyType", Value::Text("Machine".into()));
+    (hostname, shares_files): (&str, bool),
+    (available, total): (&Resources, &Resources),
+    attributes: impl IntoIterator<Item = (String, AdValue)>,
+) -> ClassAd {
+    let mut ad = ClassAd::default();
+    let mut put = |name: &str, value: AdValue| ad.insert(name, AdExpression::Literal(value));
+    let number = |n: u64| AdValue::Int(i64::try_from(n).unwrap_or(i64::MAX));
+    put("MyType", AdValue::Text("Machine".into()));
     let [major, minor, patch] = crate::submit::branches::VERSION;
     let version = format!("$CondorVersion: {major}.{minor}.{patch} BuildID: Allotment $");
-    put("CondorVersion", Value::Text(version.into()));
-    put("Machine", Value::Text(hostname.into()));
-    put("Name", Value::Text(format!("slot1@{hostname}").into()));
+    put("CondorVersion", AdValue::Text(version.into()));
+    put("Machine", AdValue::Text(hostname.into()));
+    put("Name", AdValue::Text(format!("slot1@{hostname}").into()));
     for name in [
         "HasFileTransfer",
         "HasJobTransferPlugins",
         "HasSelfCheckpointTransfers",
     ] {
-        put(name, Value::Bool(true));
+        put(name, AdValue::Bool(true));
     }
-    for (name, amount) in has.scalars() {
+    for (name, amount) in available.scalars() {
         if !["cpus", "mem", "disk", "gpus"].contains(&name.as_str()) {
             put(name.as_str(), number(amount.whole()));
         }
     }
-    put("SharesFiles", Value::Bool(is_near));
-    put("Cpus", number(has.cpus().whole()));
-    put("Memory", number(has.mem().whole()));
-    let sandboxes = has.filter(|_, lot| lot.disk().is_none());
+    put("SharesFiles", AdValue::Bool(shares_files));
+    put("Cpus", number(available.cpus().whole()));
+    put("Memory", number(available.mem().whole()));
+    let sandboxes = available.filter(|_, lot| lot.disk().is_none());
     put(
         "Disk",
         number(sandboxes.disk().whole().saturating_mul(1024)),
     );
     put("TotalCpus", number(total.cpus().whole()));
     put("TotalMemory", number(total.mem().whole()));
-    put("TotalGPUs", number(total.scalar(&Name::GPUS).whole()));
-    put("GPUs", number(has.scalar(&Name::GPUS).whole()));
+    put(
+        "TotalGPUs",
+        number(total.scalar(&ResourceName::GPUS).whole()),
+    );
+    put(
+        "GPUs",
+        number(available.scalar(&ResourceName::GPUS).whole()),
+    );
     platform::describe(&mut ad, hostname, attributes);
     ad
 }
 
 /// The scalar and text attributes of an offer.
-pub(super) fn attributes(offer: &Offer) -> impl Iterator<Item = (String, Value)> {
+pub(super) fn attributes(offer: &Offer) -> impl Iterator<Item = (String, AdValue)> {
     offer.attributes.iter().filter_map(|attribute| {
         let value = match &attribute.value {
-            AttributeValue::Text(text) => word(text),
+            AttributeValue::Text(text) => text_value(text),
             AttributeValue::Scalar(number) => scalar(&number.to_string()),
             AttributeValue::Ranges(_) | AttributeValue::Set(_) => return None,
         };
@@ -242,33 +253,33 @@ pub(super) fn attributes(offer: &Offer) -> impl Iterator<Item = (String, Value)>
 
 /// An offer with its lazily built machine ad and cached match results.
 #[derive(Debug)]
-pub(super) struct Looked<'a> {
+pub(super) struct MatchCache<'a> {
     offer: &'a Offer,
     total: Resources,
-    is_near: bool,
+    shares_files: bool,
     /// An earmarked offer is cut to size, so requirements are matched with the whole agent.
     is_earmarked: bool,
-    surroundings: Surroundings,
-    ad: OnceCell<Ad>,
-    met: RefCell<BTreeMap<u32, bool>>,
+    surroundings: AdEnvironment,
+    ad: OnceCell<ClassAd>,
+    matches: RefCell<BTreeMap<u32, bool>>,
 }
 
-impl<'a> Looked<'a> {
+impl<'a> MatchCache<'a> {
     pub(super) fn new(
-        surroundings: Surroundings,
+        surroundings: AdEnvironment,
         offer: &'a Offer,
         total: Resources,
-        is_near: bool,
+        shares_files: bool,
         is_earmarked: bool,
     ) -> Self {
         Self {
             is_earmarked,
             offer,
             total,
-            is_near,
+            shares_files,
             surroundings,
             ad: OnceCell::new(),
-            met: RefCell::default(),
+            matches: RefCell::default(),
         }
     }
 
@@ -276,9 +287,9 @@ impl<'a> Looked<'a> {
         self.offer
     }
 
-    pub(super) fn ad(&self) -> &Ad {
+    pub(super) fn ad(&self) -> &ClassAd {
         self.ad.get_or_init(|| {
-            let name = (&*self.offer.hostname, self.is_near);
+            let name = (&*self.offer.hostname, self.shares_files);
             let has = if self.is_earmarked {
                 &self.total
             } else {
@@ -294,28 +305,31 @@ impl<'a> Looked<'a> {
             return true;
         };
         let look = || matches(job, self.ad(), &self.surroundings);
-        *self.met.borrow_mut().entry(number).or_insert_with(look)
+        *self.matches.borrow_mut().entry(number).or_insert_with(look)
     }
 
-    /// The value of an autocluster's `Rank` for this machine.
-    pub(super) fn liked(&self, all: &Autoclusters, number: u32) -> f64 {
+    /// The value of an autocluster's `FairShareRank` for this machine.
+    pub(super) fn rank(&self, all: &Autoclusters, number: u32) -> f64 {
         let job = all.get(number).filter(|job| job.get("Rank").is_some());
         job.map_or(0.0, |job| rank(job, self.ad(), &self.surroundings))
     }
 }
 
 /// Parses an attribute value as an integer or a real, and otherwise as text.
-pub fn scalar(text: &str) -> Value {
-    let whole = text.parse().map(Value::Int);
-    whole.unwrap_or_else(|_| text.parse().map_or_else(|_| word(text), Value::Real))
+pub fn scalar(text: &str) -> AdValue {
+    let whole = text.parse().map(AdValue::Int);
+    whole.unwrap_or_else(|_| {
+        text.parse()
+            .map_or_else(|_| text_value(text), AdValue::Real)
+    })
 }
 
 /// Agent attributes have no boolean type, so `True` and `False`, as spelled in HTCondor's
 /// configuration, are converted to booleans.
-fn word(text: &str) -> Value {
+fn text_value(text: &str) -> AdValue {
     match text {
-        "True" | "TRUE" => Value::Bool(true),
-        "False" | "FALSE" => Value::Bool(false),
-        text => Value::Text(text.into()),
+        "True" | "TRUE" => AdValue::Bool(true),
+        "False" | "FALSE" => AdValue::Bool(false),
+        text => AdValue::Text(text.into()),
     }
 }

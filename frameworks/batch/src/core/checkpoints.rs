@@ -7,32 +7,32 @@
 use allotment_proto::allot::JobSpec;
 use allotment_types::Timestamp;
 
-use super::event_log::Event;
-use super::job::{Exit, JobKey};
-use super::{Core, Effect};
+use super::event_log::JobLogEvent;
+use super::job::{JobKey, RunExit};
+use super::{QueueCore, QueueEffect};
 
 /// The subdirectory of a checkpoint that holds the sandbox's files.
 pub const FILES: &str = "files";
 
 /// Whether this exit status requests a checkpoint.
-pub(super) fn is_asked(spec: &JobSpec, exit: Exit) -> bool {
+pub(super) fn is_requested(spec: &JobSpec, exit: RunExit) -> bool {
     exit.signal.is_none() && exit.code.is_some() && exit.code == spec.checkpoint_exit_code
 }
 
-/// Rewrites `spec` so that its output transfer stores a checkpoint in `folder`.
-pub(super) fn into(folder: &str, spec: JobSpec) -> JobSpec {
+/// Rewrites `spec` so that its output transfer stores a checkpoint in `directory`.
+pub(super) fn checkpoint_spec(directory: &str, spec: JobSpec) -> JobSpec {
     // After an eviction the output starts again, as in HTCondor.
     let keeps_output = spec.checkpoint_exit_code.is_some();
     let kept = |path: Option<String>, name| {
         path.filter(|_| keeps_output)
-            .map(|_| format!("{folder}/{name}"))
+            .map(|_| format!("{directory}/{name}"))
     };
     JobSpec {
         output: kept(spec.output, "stdout"),
         error: kept(spec.error, "stderr"),
         executable: spec.executable,
         transfer_executable: spec.transfer_executable,
-        initial_dir: Some(format!("{folder}/{FILES}")),
+        initial_dir: Some(format!("{directory}/{FILES}")),
         transfer_output: spec.checkpoint_files.or(spec.transfer_output),
         transfer_input: spec.transfer_input,
         file_transfer: spec.file_transfer,
@@ -41,13 +41,13 @@ pub(super) fn into(folder: &str, spec: JobSpec) -> JobSpec {
     }
 }
 
-impl Core {
+impl QueueCore {
     /// Makes the checkpoint whose files have all arrived the job's current one.
     pub(super) fn adopt_checkpoint(&mut self, key: JobKey) {
         if let (Some(access), Some(job)) = (self.access(key), self.jobs.get_mut(&key)) {
             let earlier = access.checkpoint(key, job.checkpoints);
             job.checkpoints += 1;
-            self.out.then.extend(earlier.map(Effect::Discard));
+            self.out.then.extend(earlier.map(QueueEffect::Discard));
         }
     }
 
@@ -60,7 +60,7 @@ impl Core {
         // For job policies, the next run continues the same run.
         job.starts = job.starts.saturating_sub(1);
         let reason = format!("it is resuming from checkpoint {}", job.checkpoints);
-        self.log(now, key, Event::Checkpointed);
+        self.log(now, key, JobLogEvent::Checkpointed);
         self.make_idle(now, key, Some(reason.into()));
     }
 }

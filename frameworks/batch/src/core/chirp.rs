@@ -4,9 +4,9 @@ use allotment_proto::allot::{JobSelection, JobSpec, JobVariable, JobVariables};
 use allotment_types::{TaskId, Timestamp};
 
 use super::error::InvalidQueueRequest;
-use super::event_log::Event;
+use super::event_log::JobLogEvent;
 use super::job::JobKey;
-use super::{Answer, Core, Refusal};
+use super::{QueueCore, QueueRejection, QueueReply};
 
 /// The attribute that `want_io_proxy` sets.
 pub const WANT_IO_PROXY: &str = "WantIOProxy";
@@ -23,7 +23,7 @@ pub enum Chirp {
 }
 
 /// Whether every job may read and set this attribute.
-pub fn is_open(attribute: &str) -> bool {
+pub fn is_unrestricted(attribute: &str) -> bool {
     (attribute.get(..5)).is_some_and(|head| head.eq_ignore_ascii_case("Chirp"))
 }
 
@@ -37,7 +37,7 @@ pub fn is_enabled(spec: &JobSpec) -> bool {
         })
 }
 
-impl Core {
+impl QueueCore {
     /// The job of a current run.
     pub fn job_of(&self, task: &TaskId) -> Option<JobKey> {
         self.tasks.get(task).copied()
@@ -48,20 +48,20 @@ impl Core {
         now: Timestamp,
         task: &TaskId,
         chirp: &Chirp,
-    ) -> Result<Answer, Refusal> {
+    ) -> Result<QueueReply, QueueRejection> {
         let key = self.job_of(task);
-        let key = key.ok_or_else(|| Refusal::NoJob(format!("with task {task}")))?;
+        let key = key.ok_or_else(|| QueueRejection::NoJob(format!("with task {task}")))?;
         let (Chirp::Log(text) | Chirp::Set(JobVariable { value: text, .. })) = chirp;
         if text.len() > TEXT_MAX {
             let problem = InvalidQueueRequest::ChirpTooLong {
                 len: text.len(),
                 max: TEXT_MAX,
             };
-            return Err(Refusal::Invalid(problem));
+            return Err(QueueRejection::Invalid(problem));
         }
         let Chirp::Set(attribute) = chirp else {
-            self.log(now, key, Event::Generic { text });
-            return Ok(Answer::Acted {
+            self.log(now, key, JobLogEvent::Generic { text });
+            return Ok(QueueReply::Acted {
                 changed: 1,
                 unchanged: 0,
             });
@@ -78,8 +78,8 @@ impl Core {
         };
         let answer = self.edit_all(&selection, changes)?;
         let JobVariable { name, value } = attribute;
-        if !is_open(name) {
-            self.log(now, key, Event::AttributeSet { name, value });
+        if !is_unrestricted(name) {
+            self.log(now, key, JobLogEvent::AttributeSet { name, value });
         }
         Ok(answer)
     }

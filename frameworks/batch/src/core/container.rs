@@ -15,7 +15,7 @@ use allotment_proto::mesos::volume::source::{SandboxPath, Type as SourceType, sa
 use allotment_proto::mesos::volume::{Mode, Source};
 use allotment_types::{Random, Ranges};
 
-use super::launch::{JOB_AD, MACHINE_AD, Program, STDIN};
+use super::launch::{JOB_AD, JobProgram, MACHINE_AD, STDIN};
 use super::outcome::is_inside;
 
 /// The sandbox's mount point in a container, as in Mesos.
@@ -30,37 +30,42 @@ pub(super) fn scratch(container: &JobContainer) -> &str {
 }
 
 /// The command that runs `program` in its container, with the host `ports` mapped to its services.
-pub(super) fn command(container: &JobContainer, program: Program, ports: &[u16]) -> Command {
+pub(super) fn command(container: &JobContainer, program: JobProgram, ports: &[u16]) -> Command {
     let mut volumes = Vec::new();
-    let folders = container.scratch_dirs.iter();
-    volumes.extend(folders.map(|folder| from_sandbox(folder, folder.trim_start_matches('/'))));
+    let directories = container.scratch_dirs.iter();
+    volumes.extend(
+        directories.map(|directory| sandbox_volume(directory, directory.trim_start_matches('/'))),
+    );
     let is_apptainer = is_path(&container.image);
-    for (place, name) in TEMPORARY.into_iter().filter(|_| is_apptainer) {
+    for (mount_point, name) in TEMPORARY.into_iter().filter(|_| is_apptainer) {
         let taken = container.scratch_dirs.iter().chain(&container.target_dir);
         if !taken
-            .chain(&program.folder)
-            .any(|other| other.trim_end_matches('/') == place)
+            .chain(&program.working_dir)
+            .any(|other| other.trim_end_matches('/') == mount_point)
         {
-            volumes.push(from_sandbox(place, name));
+            volumes.push(sandbox_volume(mount_point, name));
         }
     }
-    if let Some(place) = &container.target_dir {
-        volumes.push(from_sandbox(place, "."));
+    if let Some(mount_point) = &container.target_dir {
+        volumes.push(sandbox_volume(mount_point, "."));
     }
     if let Some([job, machine]) = program.ads {
-        volumes.extend([text(JOB_AD, job), text(MACHINE_AD, machine)]);
+        volumes.extend([
+            text_file_volume(JOB_AD, job),
+            text_file_volume(MACHINE_AD, machine),
+        ]);
     }
     // Nothing is copied: the directory is mounted from the agent's machine, if its operator allows
     // that.
-    if let Some(folder) = &program.folder {
+    if let Some(directory) = &program.working_dir {
         volumes.push(mesos::Volume {
             mode: Mode::Rw.into(),
-            container_path: folder.clone(),
-            host_path: Some(folder.clone()),
+            container_path: directory.clone(),
+            host_path: Some(directory.clone()),
             ..Default::default()
         });
     }
-    let starts_in = program.folder.as_deref();
+    let starts_in = program.working_dir.as_deref();
     let starts_in = starts_in.unwrap_or_else(|| scratch(container));
     let (network, name) = match container.network.as_deref() {
         None => (Network::Bridge, None),
@@ -100,14 +105,18 @@ pub(super) fn command(container: &JobContainer, program: Program, ports: &[u16])
     };
     let overrides = container.override_entrypoint == Some(true);
     Command::InContainer {
-        command: Box::new(words(program.path, program.arguments, overrides)),
+        command: Box::new(entrypoint_command(
+            program.path,
+            program.arguments,
+            overrides,
+        )),
         container: Box::new(container_info),
     }
 }
 
 /// The command to run: the image's entrypoint with the job's program and arguments, unless the
 /// program overrides the entrypoint.
-fn words(program: String, arguments: Vec<String>, overrides: bool) -> Command {
+fn entrypoint_command(program: String, arguments: Vec<String>, overrides: bool) -> Command {
     if program.is_empty() {
         return Command::OfImage { arguments };
     }
@@ -119,7 +128,7 @@ fn words(program: String, arguments: Vec<String>, overrides: bool) -> Command {
 }
 
 /// A volume that mounts a sandbox directory (`.` for the whole sandbox) at another path.
-fn from_sandbox(place: &str, path: &str) -> mesos::Volume {
+fn sandbox_volume(mount_point: &str, path: &str) -> mesos::Volume {
     let source = Source {
         r#type: Some(SourceType::SandboxPath.into()),
         sandbox_path: Some(SandboxPath {
@@ -130,14 +139,14 @@ fn from_sandbox(place: &str, path: &str) -> mesos::Volume {
     };
     mesos::Volume {
         mode: Mode::Rw.into(),
-        container_path: place.to_owned(),
+        container_path: mount_point.to_owned(),
         source: Some(source),
         ..Default::default()
     }
 }
 
 /// A volume that creates a sandbox file containing `text` before anything runs.
-fn text(name: &str, text: String) -> mesos::Volume {
+fn text_file_volume(name: &str, text: String) -> mesos::Volume {
     let secret = mesos::Secret {
         r#type: Some(mesos::secret::Type::Value.into()),
         value: Some(mesos::secret::Value { data: text.into() }),
@@ -187,7 +196,7 @@ pub enum JobContainerError {
 /// A message with the problem and its fix.
 pub(super) fn check(container: &JobContainer) -> Result<(), JobContainerError> {
     if !is_path(&container.image) {
-        let image: Result<allotment_images::Name, _> = container.image.parse();
+        let image: Result<allotment_images::ImageReference, _> = container.image.parse();
         image?;
     }
     container
@@ -195,7 +204,7 @@ pub(super) fn check(container: &JobContainer) -> Result<(), JobContainerError> {
         .iter()
         .try_for_each(|name| check_network(name))?;
     let mut places = container.target_dir.iter().chain(&container.scratch_dirs);
-    places.try_for_each(|place| check_place(place))?;
+    places.try_for_each(|mount_point| check_mount_point(mount_point))?;
     container.services.iter().try_for_each(|service| {
         check_service(&service.name)?;
         match service.container_port {
@@ -209,7 +218,7 @@ pub(super) fn check(container: &JobContainer) -> Result<(), JobContainerError> {
 }
 
 /// Validates a mount point in the container.
-pub(crate) fn check_place(path: &str) -> Result<(), JobContainerError> {
+pub(crate) fn check_mount_point(path: &str) -> Result<(), JobContainerError> {
     let inside = path.strip_prefix('/').unwrap_or_default();
     if is_inside(inside) && !path.contains('\0') {
         return Ok(());

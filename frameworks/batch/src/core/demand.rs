@@ -12,20 +12,20 @@ use allotment_framework_sdk::demand::{
 use allotment_framework_sdk::plan::WaitReason;
 use allotment_types::{Role, Timestamp};
 
-use super::Core;
-use super::accounts::Rank;
-use super::idle::Place;
-use super::job::{JobKey, Size, State};
+use super::QueueCore;
+use super::accounts::FairShareRank;
+use super::idle::IdleOrderKey;
+use super::job::{BatchJobState, JobKey, JobSize};
 
 /// The maximum number of lines per role that are reported, and therefore considered for backfill.
 const LINES_MAX: usize = 64;
 /// The maximum number of consecutive jobs of one line for which resources are reserved.
 const AHEAD_MAX: usize = 64;
 /// Requirements can depend on the time, so they are evaluated again after this long.
-const ELIGIBLE_FOR: Duration = Duration::from_secs(60);
+const ELIGIBILITY_TTL: Duration = Duration::from_secs(60);
 
 /// The first job of a line.
-pub(super) type Head = (Rank, Place, Size);
+pub(super) type IdleLineHead = (FairShareRank, IdleOrderKey, JobSize);
 
 /// The agents that meet the requirements of each autocluster, and by account if some agents serve one
 /// user only.
@@ -36,12 +36,12 @@ pub(super) struct Eligibility {
     until: Timestamp,
 }
 
-impl Core {
+impl QueueCore {
     /// The lines that the queue's own limits allow to start, by role and in scheduling order.
-    pub(super) fn heads_by_role(&self) -> BTreeMap<Role, Vec<Head>> {
-        let mut heads: BTreeMap<Role, Vec<Head>> = BTreeMap::new();
+    pub(super) fn heads_by_role(&self) -> BTreeMap<Role, Vec<IdleLineHead>> {
+        let mut heads: BTreeMap<Role, Vec<IdleLineHead>> = BTreeMap::new();
         for (size, place) in self.idle.heads() {
-            if let Some(rank) = self.turn(self.now, size) {
+            if let Some(rank) = self.fair_share_rank(self.now, size) {
                 heads
                     .entry(self.role_of(size))
                     .or_default()
@@ -53,7 +53,7 @@ impl Core {
     }
 
     /// The demand entries for the lines of one role.
-    pub(super) fn entries(&mut self, heads: &[Head]) -> Vec<(Size, Waiting)> {
+    pub(super) fn demand_entries(&mut self, heads: &[IdleLineHead]) -> Vec<(JobSize, Waiting)> {
         // Lines that cannot start must not take the turn of others.
         let (mut live, mut stuck) = (Vec::new(), Vec::new());
         for head in heads {
@@ -66,7 +66,10 @@ impl Core {
                 stuck.push(*head)
             }
         }
-        let ahead = self.turns(&live).into_iter().chain(std::iter::repeat(0));
+        let ahead = self
+            .jobs_before_next_line(&live)
+            .into_iter()
+            .chain(std::iter::repeat(0));
         live.into_iter()
             .chain(stuck)
             .zip(ahead)
@@ -83,10 +86,10 @@ impl Core {
                 let mut entry = Waiting::new(self.demand_key(size), tasks, self.idle.count(size));
                 let rooms = [
                     self.limits
-                        .room(&self.autoclusters.shares(size.autocluster)),
+                        .remaining_jobs(&self.autoclusters.shares(size.autocluster)),
                     self.autoclusters
                         .accounts
-                        .room(size.account, size.all_cpus_milli()),
+                        .jobs_within_quota(size.account, size.all_cpus_milli()),
                     // The next parallel job of the line may have other nodes.
                     (size.nodes > 0).then_some(1),
                 ];
@@ -104,9 +107,9 @@ impl Core {
     }
 
     /// How many jobs of each line come before the next line.
-    fn turns(&self, heads: &[Head]) -> Vec<usize> {
+    fn jobs_before_next_line(&self, heads: &[IdleLineHead]) -> Vec<usize> {
         let mut planned: BTreeMap<u32, u64> = BTreeMap::new();
-        let turn = |(at, (_, _, size)): (usize, &Head)| {
+        let turn = |(at, (_, _, size)): (usize, &IdleLineHead)| {
             let later = || heads[at + 1..].iter();
             let own = later()
                 .find(|(.., other)| other.account == size.account)
@@ -127,17 +130,17 @@ impl Core {
         heads.iter().enumerate().map(turn).collect()
     }
 
-    fn is_stuck(&self, size: Size) -> bool {
+    fn is_stuck(&self, size: JobSize) -> bool {
         let mut stuck = self.scheduler.plan().reasons.iter().filter(|reason| {
             ["occupied", "too-large", "no-agent", "exceeds-quota"].contains(&reason.kind.as_str())
         });
-        stuck.any(|reason| self.stated.get(&reason.key) == Some(&size))
+        stuck.any(|reason| self.reported_demand.get(&reason.key) == Some(&size))
     }
 
-    fn shape(&mut self, size: Size, copies: u32) -> Shape {
+    fn shape(&mut self, size: JobSize, copies: u32) -> Shape {
         if self.eligibility.until <= self.now {
             self.eligibility = Eligibility {
-                until: self.now + ELIGIBLE_FOR,
+                until: self.now + ELIGIBILITY_TTL,
                 ..Eligibility::default()
             };
         }
@@ -156,7 +159,7 @@ impl Core {
             let matching = self.scheduler.plan().agents.values().filter(|agent| {
                 self.accepts_user(size, agent)
                     && self
-                        .look(self.now, agent)
+                        .match_cache(self.now, agent)
                         .meets(&self.autoclusters, size.autocluster)
             });
             let agents = AgentGroup::only(matching.map(|agent| agent.agent.clone()));
@@ -171,8 +174,8 @@ impl Core {
 
     /// A line's key for the master and for operators: its account and a hash of its resource
     /// request.
-    fn demand_key(&self, size: Size) -> String {
-        let Size {
+    fn demand_key(&self, size: JobSize) -> String {
+        let JobSize {
             cpus_milli,
             memory_mib,
             disk_mib,
@@ -207,7 +210,7 @@ impl Core {
     }
 
     /// The policy of a job's task, or of one of its nodes.
-    pub(super) fn task_policy(&self, size: Size, priority: i32, node: u32) -> TaskPolicy {
+    pub(super) fn task_policy(&self, size: JobSize, priority: i32, node: u32) -> TaskPolicy {
         let most = PRIORITY_INTERACTIVE - 2;
         let priority = if self
             .autoclusters
@@ -231,17 +234,17 @@ impl Core {
     }
 
     /// Whether such jobs may use an offer, by its role and its earmark.
-    pub(super) fn may_use(&self, size: Size, offer: &Offer) -> bool {
+    pub(super) fn may_use(&self, size: JobSize, offer: &Offer) -> bool {
         self.scheduler
             .plan()
             .earmark(&offer.id)
-            .is_none_or(|key| self.stated.get(key) == Some(&size))
+            .is_none_or(|key| self.reported_demand.get(key) == Some(&size))
             && self.role_of(size) == offer.role
             && self.accepts_user(size, offer)
     }
 
     /// If several users share an account, the agent itself rejects the jobs of the other users.
-    fn accepts_user(&self, size: Size, agent: &Offer) -> bool {
+    fn accepts_user(&self, size: JobSize, agent: &Offer) -> bool {
         let accepts = |uid: &Option<u32>| {
             let user = uid.map(|uid| uid.to_string());
             let user = user.as_deref().or(self.settings.container_user.as_deref());
@@ -252,7 +255,7 @@ impl Core {
     }
 
     /// How many agents and pools serve only another user.
-    pub(crate) fn n_refusing_user(&self, size: Size) -> usize {
+    pub(crate) fn n_refusing_user(&self, size: JobSize) -> usize {
         self.scheduler
             .plan()
             .agents
@@ -263,7 +266,10 @@ impl Core {
 
     /// Why the master cannot start an idle job.
     pub fn wait_reason(&self, key: JobKey) -> Option<WaitReason> {
-        let job = self.jobs.get(&key).filter(|job| job.state == State::Idle)?;
+        let job = self
+            .jobs
+            .get(&key)
+            .filter(|job| job.state == BatchJobState::Idle)?;
         let mut reason = self
             .scheduler
             .plan()
@@ -280,7 +286,10 @@ impl Core {
     /// How many idle jobs of the same role are ahead of an idle job, at the accounts' current
     /// usage.
     pub fn ahead_of(&self, key: JobKey) -> Option<usize> {
-        let job = self.jobs.get(&key).filter(|job| job.state == State::Idle)?;
+        let job = self
+            .jobs
+            .get(&key)
+            .filter(|job| job.state == BatchJobState::Idle)?;
         let place = (
             std::cmp::Reverse(job.priority),
             self.clusters.get(&key.cluster)?.submitted,
@@ -296,7 +305,7 @@ impl Core {
             .wait_reason(key)
             .is_some_and(|reason| reason.kind == "reserved");
         let Some(rank) = self
-            .turn(self.now, job.size)
+            .fair_share_rank(self.now, job.size)
             .filter(|_| !is_reserved || in_line > 0)
         else {
             return Some(in_line);
@@ -320,12 +329,12 @@ impl Core {
 }
 
 /// How many such jobs start before these thousandths of a core are used up.
-fn jobs_in(cpus_milli: u64, size: Size) -> usize {
+fn jobs_in(cpus_milli: u64, size: JobSize) -> usize {
     usize::try_from(cpus_milli.div_ceil(size.all_cpus_milli().max(1))).unwrap_or(usize::MAX)
 }
 
 /// A job without cores runs a DAG and waits for other jobs, so no job may wait for it.
-fn run_time(size: Size) -> RunTime {
+fn run_time(size: JobSize) -> RunTime {
     match (size.cpus_milli, size.runtime_secs) {
         (0, _) => RunTime::Unlimited,
         (_, 0) => RunTime::Finite,

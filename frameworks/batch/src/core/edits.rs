@@ -4,18 +4,18 @@ use allotment_proto::allot::{JobSelection, JobSpec, JobVariable, JobVariables};
 use prost::Message as _;
 
 use super::error::InvalidQueueRequest;
-use super::event_log::Event;
-use super::job::{JobKey, State};
+use super::event_log::JobLogEvent;
+use super::job::{BatchJobState, JobKey};
 use super::plugins::scheme;
 use super::submit::{check_length, check_spec};
-use super::{Answer, Core, Refusal, Ticket};
+use super::{QueueCore, QueueRejection, QueueReply, QueueTicket};
 use crate::submit::{edit, spec};
 
 /// The most bytes of edits that one job accumulates.
 const EDITS_MAX: usize = 1024 * 1024;
 
 /// `before` with `changes` on top. Attributes and policies are merged by name.
-pub(super) fn merged(before: &JobSpec, changes: &JobSpec) -> JobSpec {
+pub(super) fn merge_changes(before: &JobSpec, changes: &JobSpec) -> JobSpec {
     let merge = |before: &Option<JobVariables>, changes: &Option<JobVariables>| {
         let mut all = before.clone();
         for one in changes.iter().flat_map(|list| &list.items) {
@@ -50,7 +50,7 @@ fn paths(spec: &mut JobSpec) -> impl Iterator<Item = &mut String> {
 }
 
 /// The description of a job after `changes`, whose paths may be relative.
-pub(crate) fn applied(current: &JobSpec, changes: &JobSpec) -> JobSpec {
+pub(crate) fn apply_changes(current: &JobSpec, changes: &JobSpec) -> JobSpec {
     let (mut current, mut changes) = (current.clone(), changes.clone());
     let old = format!("{}/", current.initial_dir().trim_end_matches('/'));
     let new = changes.initial_dir.as_deref().unwrap_or(&old);
@@ -78,12 +78,12 @@ pub(crate) fn applied(current: &JobSpec, changes: &JobSpec) -> JobSpec {
         let is_set = |name: &str| amounts.iter().any(|(it, n)| *it == name && n.is_some());
         requests.items.retain(|request| !is_set(&request.name));
     }
-    merged(&current, &changes)
+    merge_changes(&current, &changes)
 }
 
-/// Validates changes, and converts attributes such as `Args` to the corresponding fields.
-pub(super) fn checked(changes: JobSpec) -> Result<JobSpec, InvalidQueueRequest> {
-    let changes = edit::interpreted(changes)?;
+/// Validates changes, and converts attributes such as `DagRunOptions` to the corresponding fields.
+pub(super) fn validate_changes(changes: JobSpec) -> Result<JobSpec, InvalidQueueRequest> {
+    let changes = edit::resolve_attributes(changes)?;
     let other = JobSpec {
         executable: None,
         arguments: None,
@@ -120,33 +120,40 @@ pub(super) fn checked(changes: JobSpec) -> Result<JobSpec, InvalidQueueRequest> 
         initial_dir: Some("/".to_owned()),
         ..JobSpec::default()
     };
-    check_spec(&applied(&anywhere, &changes))?;
+    check_spec(&apply_changes(&anywhere, &changes))?;
     check_length(&changes, &anywhere)?;
     Ok(changes)
 }
 
-impl Core {
-    pub(super) fn on_edit(&mut self, ticket: Ticket, selection: &JobSelection, changes: JobSpec) {
+impl QueueCore {
+    pub(super) fn on_edit(
+        &mut self,
+        ticket: QueueTicket,
+        selection: &JobSelection,
+        changes: JobSpec,
+    ) {
         let answer = self.edit_all(selection, changes);
-        self.reply(ticket, answer.unwrap_or_else(Answer::Refused));
+        self.reply(ticket, answer.unwrap_or_else(QueueReply::Refused));
     }
 
     pub(super) fn edit_all(
         &mut self,
         selection: &JobSelection,
         changes: JobSpec,
-    ) -> Result<Answer, Refusal> {
-        let changes = checked(changes).map_err(Refusal::Invalid)?;
+    ) -> Result<QueueReply, QueueRejection> {
+        let changes = validate_changes(changes).map_err(QueueRejection::Invalid)?;
         let keys = self.select(selection)?;
         let too_large = |key: &&JobKey| {
             let edits = self.jobs.get(key).and_then(|job| job.edits.as_deref());
             edits.map_or(0, JobSpec::encoded_len) + changes.encoded_len() > EDITS_MAX
         };
         if let Some(key) = keys.iter().find(too_large) {
-            return Err(Refusal::Invalid(InvalidQueueRequest::EditsTooLarge {
-                job: *key,
-                max: EDITS_MAX,
-            }));
+            return Err(QueueRejection::Invalid(
+                InvalidQueueRequest::EditsTooLarge {
+                    job: *key,
+                    max: EDITS_MAX,
+                },
+            ));
         }
         let (mut changed, mut unchanged) = (0, 0);
         for key in keys {
@@ -154,7 +161,7 @@ impl Core {
             if self.edit(key, &changes) {
                 changed += 1;
                 if let Some((from, to)) = priority.zip(changes.priority) {
-                    self.log(self.now, key, Event::PriorityChanged { from, to });
+                    self.log(self.now, key, JobLogEvent::PriorityChanged { from, to });
                 }
             } else {
                 unchanged += 1;
@@ -165,7 +172,7 @@ impl Core {
                 changed = changed.max(1);
             }
         }
-        Ok(Answer::Acted { changed, unchanged })
+        Ok(QueueReply::Acted { changed, unchanged })
     }
 
     pub(super) fn edit(&mut self, key: JobKey, changes: &JobSpec) -> bool {
@@ -174,16 +181,16 @@ impl Core {
             return false;
         };
         let current = job.spec(key, cluster);
-        let edited = applied(&current, changes);
+        let edited = apply_changes(&current, changes);
         if edited == current {
             return false;
         }
         let edits = spec::difference(&cluster.spec(key.proc), edited).unwrap_or_default();
-        let (submitted, is_idle) = (cluster.submitted, job.state == State::Idle);
+        let (submitted, is_idle) = (cluster.submitted, job.state == BatchJobState::Idle);
         if is_idle {
             self.idle.remove(job.size, job.priority, submitted, key);
         }
-        self.look_after(key.cluster, [changes]);
+        self.register_periodic_policies(key.cluster, [changes]);
         self.set_edits(key, edits);
         if let Some(job) = self.jobs.get(&key).filter(|_| is_idle) {
             self.idle.insert(job.size, job.priority, submitted, key);

@@ -1,6 +1,6 @@
 //! The errors of validating job descriptions and building tasks from them.
 
-use allotment_classads::ParseError;
+use allotment_classads::AdParseError;
 use allotment_types::IdError;
 
 use super::accounts::SetAccountError;
@@ -109,7 +109,7 @@ pub enum JobSpecError {
     #[error("a job's disk request is zero or too large")]
     DiskOutOfRange,
     #[error("{text:?} is not a valid ClassAd expression: {error}")]
-    InvalidExpression { text: String, error: ParseError },
+    InvalidExpression { text: String, error: AdParseError },
 }
 
 /// Why no task can be built for a job's next run.

@@ -6,16 +6,16 @@ use std::borrow::Cow;
 use allotment_types::Timestamp;
 use jiff::tz::TimeZone;
 
-use super::job::{Exit, JobKey, Size};
-use super::kept::Access;
-use super::{Core, Record};
+use super::job::{JobKey, JobSize, RunExit};
+use super::kept::JobFileAccess;
+use super::{QueueCore, QueueRecord};
 
 /// Events are joined into records of about this many bytes.
 pub const TEXT_MAX: usize = 1024 * 1024 - 4096;
 
 /// One event.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub enum Event<'a> {
+pub enum JobLogEvent<'a> {
     /// 000: a job was submitted.
     Submitted {
         /// The submitting host.
@@ -38,7 +38,7 @@ pub enum Event<'a> {
     /// 004: a run that ended and is retried.
     Requeued {
         /// The exit status.
-        exit: Exit,
+        exit: RunExit,
         /// The reason.
         reason: &'a str,
         /// Bytes of output transferred.
@@ -58,14 +58,14 @@ pub enum Event<'a> {
         /// The node's index.
         node: u32,
         /// The exit status.
-        exit: Exit,
+        exit: RunExit,
     },
     /// 005: a job terminated.
     Terminated {
         /// The requested resources.
-        size: Size,
+        size: JobSize,
         /// The exit status.
-        exit: Exit,
+        exit: RunExit,
         /// Bytes of output transferred.
         sent: u64,
     },
@@ -145,13 +145,13 @@ fn add_notes(text: &mut String, spec: &allotment_proto::allot::JobSpec, is_node:
         if let Some(note) = super::job::text_attribute(spec, name) {
             text.insert_str(
                 text.len() - "...\n".len(),
-                &format!("    {}\n", line(&note)),
+                &format!("    {}\n", single_line(&note)),
             );
         }
     }
 }
 
-impl Core {
+impl QueueCore {
     /// The job's own event log.
     fn own_log(&self, key: JobKey) -> Option<Cow<'_, str>> {
         let edits = self.jobs.get(&key).and_then(|job| job.edits.as_deref());
@@ -162,7 +162,7 @@ impl Core {
     }
 
     /// Adds an event of a whole cluster to the logs of its first job.
-    pub(super) fn log_cluster(&mut self, now: Timestamp, cluster: u32, event: Event<'_>) {
+    pub(super) fn log_cluster(&mut self, now: Timestamp, cluster: u32, event: JobLogEvent<'_>) {
         self.log(now, JobKey { cluster, proc: 0 }, event);
     }
 
@@ -174,13 +174,19 @@ impl Core {
     }
 
     /// Adds an event to the job's logs. It is persisted with the rest of this step.
-    pub(super) fn log(&mut self, now: Timestamp, key: JobKey, event: Event<'_>) {
+    pub(super) fn log(&mut self, now: Timestamp, key: JobKey, event: JobLogEvent<'_>) {
         let mut records = std::mem::take(&mut self.out.persist);
         self.log_to(&mut records, now, key, event);
         self.out.persist = records;
     }
 
-    fn log_to(&self, records: &mut Vec<Record>, now: Timestamp, key: JobKey, event: Event<'_>) {
+    fn log_to(
+        &self,
+        records: &mut Vec<QueueRecord>,
+        now: Timestamp,
+        key: JobKey,
+        event: JobLogEvent<'_>,
+    ) {
         let Some(cluster) = self.clusters.get(&key.cluster) else {
             return;
         };
@@ -188,7 +194,7 @@ impl Core {
         let (template, own) = (&cluster.template, own.as_deref());
         let spooled = own
             .and(template.spool.as_ref())
-            .map(|_| Access::of(&self.settings.kept, key.cluster, template).log(key));
+            .map(|_| JobFileAccess::of(&self.settings.spool_dir, key.cluster, template).log(key));
         let (paths, user) = match template.spool {
             Some(_) => ([spooled.as_deref(), None], None),
             None => (
@@ -202,50 +208,56 @@ impl Core {
         let zone = &self.settings.zone;
         let write = |text: &mut String| {
             write(text, now, zone, key, event);
-            if let Event::Submitted { node, .. } = event {
+            if let JobLogEvent::Submitted { node, .. } = event {
                 add_notes(text, &cluster.spec(key.proc), node.is_some());
             }
         };
         for path in paths.into_iter().flatten() {
-            if let Some(Record::Log {
+            if let Some(QueueRecord::Log {
                 path: last,
                 text,
-                user: whose,
+                user: last_user,
             }) = records.last_mut()
                 && text.len() < TEXT_MAX
                 && last == path
-                && whose.as_ref() == user
+                && last_user.as_ref() == user
             {
                 write(text);
                 continue;
             }
             let (path, user, mut text) = (path.to_owned(), user.cloned(), String::new());
             write(&mut text);
-            records.push(Record::Log { path, text, user });
+            records.push(QueueRecord::Log { path, text, user });
         }
     }
 }
 
 /// Appends the text of `event`, `...` included.
-pub fn write(out: &mut String, at: Timestamp, zone: &TimeZone, job: JobKey, event: Event<'_>) {
+pub fn write(
+    out: &mut String,
+    at: Timestamp,
+    zone: &TimeZone,
+    job: JobKey,
+    event: JobLogEvent<'_>,
+) {
     use std::fmt::Write as _;
     let number = match event {
-        Event::Submitted { .. } => 0,
-        Event::Executing { .. } => 1,
-        Event::Evicted { .. } | Event::Requeued { .. } | Event::Checkpointed => 4,
-        Event::NodeExecuting { .. } => 14,
-        Event::NodeTerminated { .. } => 15,
-        Event::Terminated { .. } => 5,
-        Event::Aborted { .. } => 9,
-        Event::Held { .. } => 12,
-        Event::Released { .. } => 13,
-        Event::Memory { .. } => 6,
-        Event::Generic { .. } => 8,
-        Event::AttributeSet { .. } | Event::PriorityChanged { .. } => 33,
-        Event::ClusterSubmitted { .. } => 35,
-        Event::ClusterRemoved { .. } => 36,
-        Event::FactoryPaused { .. } => 37,
-        Event::FactoryResumed { .. } => 38,
+        JobLogEvent::Submitted { .. } => 0,
+        JobLogEvent::Executing { .. } => 1,
+        JobLogEvent::Evicted { .. } | JobLogEvent::Requeued { .. } | JobLogEvent::Checkpointed => 4,
+        JobLogEvent::NodeExecuting { .. } => 14,
+        JobLogEvent::NodeTerminated { .. } => 15,
+        JobLogEvent::Terminated { .. } => 5,
+        JobLogEvent::Aborted { .. } => 9,
+        JobLogEvent::Held { .. } => 12,
+        JobLogEvent::Released { .. } => 13,
+        JobLogEvent::Memory { .. } => 6,
+        JobLogEvent::Generic { .. } => 8,
+        JobLogEvent::AttributeSet { .. } | JobLogEvent::PriorityChanged { .. } => 33,
+        JobLogEvent::ClusterSubmitted { .. } => 35,
+        JobLogEvent::ClusterRemoved { .. } => 36,
+        JobLogEvent::FactoryPaused { .. } => 37,
+        JobLogEvent::FactoryResumed { .. } => 38,
     };
     // Events from 035 on are about a whole cluster.
     let proc = if number < 35 { job.proc.into() } else { -1_i64 };
@@ -254,25 +266,25 @@ pub fn write(out: &mut String, at: Timestamp, zone: &TimeZone, job: JobKey, even
         out,
         "{number:03} ({:03}.{proc:03}.000) {} ",
         job.cluster,
-        clock(at, zone)
+        format_time(at, zone)
     );
     match event {
-        Event::Submitted { host, node } => {
-            let _infallible = writeln!(out, "Job submitted from host: <{}>", line(host));
+        JobLogEvent::Submitted { host, node } => {
+            let _infallible = writeln!(out, "Job submitted from host: <{}>", single_line(host));
             if let Some(node) = node {
-                let _infallible = writeln!(out, "    DAG Node: {}", line(node));
+                let _infallible = writeln!(out, "    DAG Node: {}", single_line(node));
             }
         }
-        Event::Executing { host, url } => {
+        JobLogEvent::Executing { host, url } => {
             let address = url.strip_prefix("http://").unwrap_or(url);
-            let _infallible = writeln!(out, "Job executing on host: <{}>", line(address));
-            let _infallible = writeln!(out, "\tSlotName: slot1@{}", line(host));
+            let _infallible = writeln!(out, "Job executing on host: <{}>", single_line(address));
+            let _infallible = writeln!(out, "\tSlotName: slot1@{}", single_line(host));
         }
-        Event::Evicted { reason } => {
+        JobLogEvent::Evicted { reason } => {
             out.push_str("Job was evicted.\n\t(0) Job was not checkpointed.\n");
             usage(
                 out,
-                Exit::default(),
+                RunExit::default(),
                 &["Run Remote Usage", "Run Local Usage"],
             );
             bytes(
@@ -280,9 +292,9 @@ pub fn write(out: &mut String, at: Timestamp, zone: &TimeZone, job: JobKey, even
                 0,
                 &["Run Bytes Sent By Job", "Run Bytes Received By Job"],
             );
-            let _infallible = writeln!(out, "\t{}", line(reason));
+            let _infallible = writeln!(out, "\t{}", single_line(reason));
         }
-        Event::Requeued { exit, reason, sent } => {
+        JobLogEvent::Requeued { exit, reason, sent } => {
             out.push_str("Job was evicted.\n\t(0) Job terminated and was requeued\n");
             usage(out, exit, &["Run Remote Usage", "Run Local Usage"]);
             bytes(
@@ -290,14 +302,14 @@ pub fn write(out: &mut String, at: Timestamp, zone: &TimeZone, job: JobKey, even
                 sent,
                 &["Run Bytes Sent By Job", "Run Bytes Received By Job"],
             );
-            ending(out, exit);
-            let _infallible = writeln!(out, "\t{}", line(reason));
+            write_termination(out, exit);
+            let _infallible = writeln!(out, "\t{}", single_line(reason));
         }
-        Event::Checkpointed => {
+        JobLogEvent::Checkpointed => {
             out.push_str("Job was evicted.\n\t(1) Job was checkpointed.\n");
             usage(
                 out,
-                Exit::default(),
+                RunExit::default(),
                 &["Run Remote Usage", "Run Local Usage"],
             );
             bytes(
@@ -306,23 +318,23 @@ pub fn write(out: &mut String, at: Timestamp, zone: &TimeZone, job: JobKey, even
                 &["Run Bytes Sent By Job", "Run Bytes Received By Job"],
             );
         }
-        Event::NodeExecuting { node, url } => {
-            let address = line(url.strip_prefix("http://").unwrap_or(url));
+        JobLogEvent::NodeExecuting { node, url } => {
+            let address = single_line(url.strip_prefix("http://").unwrap_or(url));
             let _infallible = writeln!(out, "Node {node} executing on host: <{address}>");
         }
-        Event::NodeTerminated { node, exit } => {
+        JobLogEvent::NodeTerminated { node, exit } => {
             let _infallible = writeln!(out, "Node {node} terminated.");
             terminated(out, "Node", exit, 0);
         }
-        Event::Terminated { size, exit, sent } => {
+        JobLogEvent::Terminated { size, exit, sent } => {
             out.push_str("Job terminated.\n");
             terminated(out, "Job", exit, sent);
             resources(out, size, exit);
         }
-        Event::Aborted { reason } => {
-            let _infallible = writeln!(out, "Job was aborted.\n\t{}", line(reason));
+        JobLogEvent::Aborted { reason } => {
+            let _infallible = writeln!(out, "Job was aborted.\n\t{}", single_line(reason));
         }
-        Event::Held {
+        JobLogEvent::Held {
             reason,
             code,
             subcode,
@@ -330,13 +342,13 @@ pub fn write(out: &mut String, at: Timestamp, zone: &TimeZone, job: JobKey, even
             let _infallible = writeln!(
                 out,
                 "Job was held.\n\t{}\n\tCode {code} Subcode {subcode}",
-                line(reason)
+                single_line(reason)
             );
         }
-        Event::Released { reason } => {
-            let _infallible = writeln!(out, "Job was released.\n\t{}", line(reason));
+        JobLogEvent::Released { reason } => {
+            let _infallible = writeln!(out, "Job was released.\n\t{}", single_line(reason));
         }
-        Event::Memory { peak } => {
+        JobLogEvent::Memory { peak } => {
             let (kib, mib) = (peak.div_ceil(1024), peak.div_ceil(1 << 20));
             let _infallible = writeln!(
                 out,
@@ -344,20 +356,20 @@ pub fn write(out: &mut String, at: Timestamp, zone: &TimeZone, job: JobKey, even
                  \t{kib}  -  ResidentSetSize of job (KB)"
             );
         }
-        Event::Generic { text } => {
-            let _infallible = writeln!(out, "{}", line(text));
+        JobLogEvent::Generic { text } => {
+            let _infallible = writeln!(out, "{}", single_line(text));
         }
-        Event::AttributeSet { name, value } => {
-            let (name, value) = (line(name), line(value));
+        JobLogEvent::AttributeSet { name, value } => {
+            let (name, value) = (single_line(name), single_line(value));
             let _infallible = writeln!(out, "Setting job attribute {name} to {value}");
         }
-        Event::PriorityChanged { from, to } => {
+        JobLogEvent::PriorityChanged { from, to } => {
             let _infallible = writeln!(out, "Changing job attribute JobPrio from {from} to {to}");
         }
-        Event::ClusterSubmitted { host } => {
-            let _infallible = writeln!(out, "Cluster submitted from host: <{}>", line(host));
+        JobLogEvent::ClusterSubmitted { host } => {
+            let _infallible = writeln!(out, "Cluster submitted from host: <{}>", single_line(host));
         }
-        Event::ClusterRemoved { jobs, is_complete } => {
+        JobLogEvent::ClusterRemoved { jobs, is_complete } => {
             let how = if is_complete {
                 "Complete"
             } else {
@@ -368,22 +380,26 @@ pub fn write(out: &mut String, at: Timestamp, zone: &TimeZone, job: JobKey, even
                 "Cluster removed\n\tMaterialized {jobs} jobs from 0 items.\t{how}"
             );
         }
-        Event::FactoryPaused { reason } => {
+        JobLogEvent::FactoryPaused { reason } => {
             let _infallible = writeln!(
                 out,
                 "Job Materialization Paused\n\t{}\n\tPauseCode 1\n\tHoldCode 1",
-                line(reason)
+                single_line(reason)
             );
         }
-        Event::FactoryResumed { reason } => {
-            let _infallible = writeln!(out, "Job Materialization Resumed\n\t{}", line(reason));
+        JobLogEvent::FactoryResumed { reason } => {
+            let _infallible = writeln!(
+                out,
+                "Job Materialization Resumed\n\t{}",
+                single_line(reason)
+            );
         }
     }
     out.push_str("...\n");
 }
 
-fn terminated(out: &mut String, who: &str, exit: Exit, sent: u64) {
-    ending(out, exit);
+fn terminated(out: &mut String, who: &str, exit: RunExit, sent: u64) {
+    write_termination(out, exit);
     usage(
         out,
         exit,
@@ -405,7 +421,7 @@ fn terminated(out: &mut String, who: &str, exit: Exit, sent: u64) {
 }
 
 /// The table from which users read how much memory to request.
-fn resources(out: &mut String, size: Size, exit: Exit) {
+fn resources(out: &mut String, size: JobSize, exit: RunExit) {
     use std::fmt::Write as _;
     out.push_str("\tPartitionable Resources :    Usage  Request Allocated \n");
     let memory = exit.max_rss_bytes.div_ceil(1 << 20).to_string();
@@ -422,7 +438,7 @@ fn resources(out: &mut String, size: Size, exit: Exit) {
     }
 }
 
-fn clock(at: Timestamp, zone: &TimeZone) -> impl std::fmt::Display + use<> {
+fn format_time(at: Timestamp, zone: &TimeZone) -> impl std::fmt::Display + use<> {
     let seconds = i64::try_from(at.as_millis() / 1000).unwrap_or(0);
     let stamp = jiff::Timestamp::from_second(seconds).unwrap_or_default();
     let local = zone.to_datetime(stamp);
@@ -430,12 +446,12 @@ fn clock(at: Timestamp, zone: &TimeZone) -> impl std::fmt::Display + use<> {
 }
 
 /// Replaces control characters with spaces, so that the text stays on one line.
-fn line(text: &str) -> String {
+fn single_line(text: &str) -> String {
     let clean = |c: char| if c.is_control() { ' ' } else { c };
     text.chars().map(clean).collect()
 }
 
-fn ending(out: &mut String, exit: Exit) {
+fn write_termination(out: &mut String, exit: RunExit) {
     use std::fmt::Write as _;
     let _infallible = match (exit.code, exit.signal) {
         (_, Some(signal)) => write!(
@@ -451,7 +467,7 @@ fn ending(out: &mut String, exit: Exit) {
 }
 
 /// Writes the usage lines: the CPU time on the "Remote" lines and zero on the local ones.
-fn usage(out: &mut String, exit: Exit, names: &[&str]) {
+fn usage(out: &mut String, exit: RunExit, names: &[&str]) {
     use std::fmt::Write as _;
     let shown = |ns: u64| {
         let seconds = ns / 1_000_000_000;

@@ -7,10 +7,10 @@
 use allotment_framework_sdk::Call;
 use allotment_types::Timestamp;
 
-use super::Core;
+use super::QueueCore;
 use super::actions::HELD_BY_USER;
-use super::event_log::Event;
-use super::job::{Job, JobKey, Running, State};
+use super::event_log::JobLogEvent;
+use super::job::{ActiveRun, BatchJob, BatchJobState, JobKey};
 
 /// The eviction of a run that is being killed. The job's `reason` gives the cause.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,7 +19,7 @@ pub struct Eviction {
     pub hold: Option<(u32, u32)>,
 }
 
-impl Core {
+impl QueueCore {
     /// Whether the files of the job's run are stored when it is evicted.
     pub(super) fn saves_on_eviction(&self, key: JobKey) -> bool {
         let found = self.jobs.get(&key).zip(self.clusters.get(&key.cluster));
@@ -30,9 +30,9 @@ impl Core {
 
     /// Logs event 004 if the job has a run that started and was not evicted before.
     pub(super) fn log_eviction(&mut self, now: Timestamp, key: JobKey, reason: &str) {
-        let running = self.jobs.get(&key).and_then(Job::running);
+        let running = self.jobs.get(&key).and_then(BatchJob::running);
         if running.is_some_and(|it| it.run.started.is_some() && it.eviction.is_none()) {
-            self.log(now, key, Event::Evicted { reason });
+            self.log(now, key, JobLogEvent::Evicted { reason });
         }
     }
 
@@ -45,7 +45,7 @@ impl Core {
         reason: &str,
     ) -> bool {
         let saves = self.saves_on_eviction(key);
-        let waits = |job: &Job| {
+        let waits = |job: &BatchJob| {
             job.running().is_some_and(|it| {
                 let matters = job.size.nodes == 0 && (saves || it.run.direct.any());
                 it.eviction.is_some() || (matters && it.ending.is_none())
@@ -60,7 +60,7 @@ impl Core {
         }
         self.mark_evicted(now, key, hold, reason);
         if let Some((code, subcode)) = hold {
-            let held = Event::Held {
+            let held = JobLogEvent::Held {
                 reason,
                 code,
                 subcode,
@@ -95,7 +95,7 @@ impl Core {
     }
 
     pub(super) fn kill_run(&mut self, key: JobKey) {
-        if let Some(running) = self.jobs.get(&key).and_then(Job::running) {
+        if let Some(running) = self.jobs.get(&key).and_then(BatchJob::running) {
             self.call(Call::Kill {
                 task: running.run.task.clone(),
                 agent: Some(running.run.agent.clone()),
@@ -106,12 +106,12 @@ impl Core {
 
     /// Holds or requeues a job whose evicted run has ended. Returns `false` if the run was not
     /// evicted.
-    pub(super) fn end_eviction(&mut self, now: Timestamp, key: JobKey, run: &Running) -> bool {
+    pub(super) fn end_eviction(&mut self, now: Timestamp, key: JobKey, run: &ActiveRun) -> bool {
         let (Some(eviction), Some(job)) = (run.eviction, self.jobs.get_mut(&key)) else {
             return false;
         };
         if let Some((code, subcode)) = eviction.hold {
-            job.state = State::Held { code, subcode };
+            job.state = BatchJobState::Held { code, subcode };
             self.persist_job(key);
         } else {
             let reason = job.reason.clone();

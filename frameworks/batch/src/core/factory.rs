@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use allotment_proto::allot::{JobSpec, JobView};
 use allotment_types::Timestamp;
 
-use super::event_log::Event;
-use super::job::{Cluster, Job, JobKey};
-use super::{Action, Core, Effect, Record, edits};
+use super::event_log::JobLogEvent;
+use super::job::{BatchJob, JobCluster, JobKey};
+use super::{JobAction, QueueCore, QueueEffect, QueueRecord, edits};
 
 /// The durable state of a factory.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -27,7 +27,7 @@ pub struct StoredFactory {
 }
 
 #[derive(Debug)]
-struct Factory {
+struct JobFactory {
     stored: StoredFactory,
     /// Its jobs that have started and not ended. As in HTCondor, they do not count for `max_idle`.
     started: BTreeSet<u32>,
@@ -36,14 +36,14 @@ struct Factory {
 /// The clusters that materialize jobs on demand.
 #[derive(Debug, Default)]
 pub(super) struct Factories {
-    all: BTreeMap<u32, Factory>,
+    all: BTreeMap<u32, JobFactory>,
     /// Those that may have room for more jobs.
     due: BTreeSet<u32>,
 }
 
 /// Why a factory creates no job now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Stop {
+enum FactoryStopReason {
     Done,
     Paused,
     Jobs(u32),
@@ -51,12 +51,12 @@ enum Stop {
     QueueFull,
 }
 
-fn has_started(job: &Job) -> bool {
+fn has_started(job: &BatchJob) -> bool {
     job.running().is_some() || (job.starts > 0 && job.hold().is_some())
 }
 
-impl Factory {
-    fn stop(&self, cluster: &Cluster) -> Option<Stop> {
+impl JobFactory {
+    fn stop_reason(&self, cluster: &JobCluster) -> Option<FactoryStopReason> {
         let limit = |of: fn(&JobSpec) -> Option<u32>| {
             let edited = self.stored.edits.as_ref().and_then(of);
             edited.or_else(|| of(&cluster.template)).unwrap_or(u32::MAX)
@@ -65,23 +65,25 @@ impl Factory {
         let present = self.stored.next - cluster.completed - cluster.failed - cluster.removed;
         let idle = (present as usize).saturating_sub(self.started.len());
         if self.stored.next >= cluster.total {
-            Some(Stop::Done)
+            Some(FactoryStopReason::Done)
         } else if self.stored.paused {
-            Some(Stop::Paused)
+            Some(FactoryStopReason::Paused)
         } else if present >= max_jobs {
-            Some(Stop::Jobs(max_jobs))
+            Some(FactoryStopReason::Jobs(max_jobs))
         } else {
-            (idle >= max_idle as usize).then_some(Stop::Idle(max_idle))
+            (idle >= max_idle as usize).then_some(FactoryStopReason::Idle(max_idle))
         }
     }
 }
 
-impl Core {
+impl QueueCore {
     /// Lets a cluster that was just admitted create the rest of its jobs on demand.
     pub(super) fn add_factory(&mut self, id: u32, stored: StoredFactory) {
         let started = self.jobs.of(id, 0).filter(|(_, job)| has_started(job));
         let started = started.map(|(key, _)| key.proc).collect();
-        self.factories.all.insert(id, Factory { stored, started });
+        self.factories
+            .all
+            .insert(id, JobFactory { stored, started });
         self.factories.due.insert(id);
     }
 
@@ -106,15 +108,15 @@ impl Core {
         })
     }
 
-    fn stop_of(&self, id: u32) -> Option<Stop> {
+    fn factory_stop_reason(&self, id: u32) -> Option<FactoryStopReason> {
         let Some((factory, cluster)) = self.factories.all.get(&id).zip(self.clusters.get(&id))
         else {
-            return Some(Stop::Done);
+            return Some(FactoryStopReason::Done);
         };
         let is_full = self.jobs.len() as u64 >= self.settings.queue_max;
         factory
-            .stop(cluster)
-            .or_else(|| is_full.then_some(Stop::QueueFull))
+            .stop_reason(cluster)
+            .or_else(|| is_full.then_some(FactoryStopReason::QueueFull))
     }
 
     /// Creates all jobs for which there is room.
@@ -122,7 +124,7 @@ impl Core {
         for id in std::mem::take(&mut self.factories.due) {
             let first = self.unmaterialized(id).start;
             let stop = loop {
-                match self.stop_of(id) {
+                match self.factory_stop_reason(id) {
                     Some(stop) => break stop,
                     None => self.materialize_next(now, id),
                 }
@@ -131,7 +133,7 @@ impl Core {
                 self.persist_factory(id);
             }
             // The end of any job makes room in the queue.
-            if stop == Stop::QueueFull {
+            if stop == FactoryStopReason::QueueFull {
                 self.factories.due.insert(id);
             }
         }
@@ -148,7 +150,7 @@ impl Core {
         };
         let key = JobKey { cluster: id, proc };
         let mut job = self.as_submitted((id, &cluster), proc);
-        self.enter(key, &mut job, cluster.submitted);
+        self.register_job(key, &mut job, cluster.submitted);
         self.jobs.push(key, job);
         self.clusters.insert(id, cluster);
         if let Some(edits) = edits {
@@ -160,7 +162,7 @@ impl Core {
     pub(super) fn persist_factory(&mut self, id: u32) {
         if let Some(factory) = self.factories.all.get(&id) {
             let stored = Box::new(factory.stored.clone());
-            self.out.persist.push(Record::Factory(id, stored));
+            self.out.persist.push(QueueRecord::Factory(id, stored));
         }
     }
 
@@ -169,7 +171,7 @@ impl Core {
         &mut self,
         now: Timestamp,
         id: u32,
-        action: Action,
+        action: JobAction,
         reason: &str,
     ) -> bool {
         let procs = self.unmaterialized(id);
@@ -178,19 +180,21 @@ impl Core {
             return false;
         };
         let event = match (action, factory.stored.paused) {
-            (Action::Remove, _) => {
+            (JobAction::Remove, _) => {
                 if let Some(cluster) = self.clusters.get_mut(&id) {
                     cluster.removed += procs.end - procs.start;
                 }
-                self.out.then.push(Effect::Dropped(id, procs));
+                self.out.then.push(QueueEffect::Dropped(id, procs));
                 self.close_if_done(now, id);
                 return true;
             }
-            (Action::Hold | Action::HoldWith(_), false) => Event::FactoryPaused { reason },
-            (Action::Release, true) => Event::FactoryResumed { reason },
+            (JobAction::Hold | JobAction::HoldWith(_), false) => {
+                JobLogEvent::FactoryPaused { reason }
+            }
+            (JobAction::Release, true) => JobLogEvent::FactoryResumed { reason },
             _ => return false,
         };
-        factory.stored.paused = action != Action::Release;
+        factory.stored.paused = action != JobAction::Release;
         self.factories.due.insert(id);
         self.persist_factory(id);
         self.log_cluster(now, id, event);
@@ -204,7 +208,7 @@ impl Core {
             return false;
         };
         let before = factory.stored.edits.take().unwrap_or_default();
-        factory.stored.edits = Some(edits::merged(&before, changes));
+        factory.stored.edits = Some(edits::merge_changes(&before, changes));
         self.factories.due.insert(id);
         self.persist_factory(id);
         true
@@ -215,7 +219,7 @@ impl Core {
         let is_complete = self.unmaterialized(id).is_empty();
         if let Some(factory) = self.factories.all.remove(&id) {
             let jobs = factory.stored.next;
-            self.log_cluster(now, id, Event::ClusterRemoved { jobs, is_complete });
+            self.log_cluster(now, id, JobLogEvent::ClusterRemoved { jobs, is_complete });
         }
     }
 
@@ -227,14 +231,21 @@ impl Core {
         if !pending.contains(&key.proc) {
             return None;
         }
-        let why = match self.stop_of(id)? {
-            Stop::Paused => format!("its cluster is held; run `allot job release {id}`"),
-            Stop::Jobs(max) => format!("max_materialize allows {max} jobs in the queue at a time"),
-            Stop::Idle(max) => format!("max_idle allows {max} idle jobs at a time"),
-            Stop::QueueFull | Stop::Done => "the queue is full".to_owned(),
+        let why = match self.factory_stop_reason(id)? {
+            FactoryStopReason::Paused => {
+                format!("its cluster is held; run `allot job release {id}`")
+            }
+            FactoryStopReason::Jobs(max) => {
+                format!("max_materialize allows {max} jobs in the queue at a time")
+            }
+            FactoryStopReason::Idle(max) => format!("max_idle allows {max} idle jobs at a time"),
+            FactoryStopReason::QueueFull | FactoryStopReason::Done => {
+                "the queue is full".to_owned()
+            }
         };
-        let (size, priority) = cluster.asks(key.proc, None, self.settings.default_memory_mib);
-        let mut job = Job::new(size, priority, cluster.submitted);
+        let (size, priority) =
+            cluster.size_and_priority(key.proc, None, self.settings.default_memory_mib);
+        let mut job = BatchJob::new(size, priority, cluster.submitted);
         let next = pending.start;
         job.reason =
             Some(format!("it is not materialized yet (the next job is {id}.{next}): {why}").into());

@@ -9,57 +9,61 @@ use allotment_types::{FrameworkId, TaskId, Timestamp};
 
 use super::chirp::Chirp;
 use super::job::JobKey;
-use super::{Action, Answer, Core, Durable, Effect, Input, Record, Settings, Ticket};
+use super::{
+    JobAction, QueueCore, QueueEffect, QueueInput, QueueRecord, QueueReply, QueueSettings,
+    QueueTicket, StoredQueue,
+};
 
 /// The name of the call that changes the subscription's roles.
 pub(super) const UPDATE_ROLES: &str = "UPDATE_FRAMEWORK";
 
-/// A change that a caller requests. Each is the [`Input`] of the same name, without its ticket.
+/// A change that a caller requests. Each is the [`QueueInput`] of the same name, without its
+/// ticket.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Request {
-    /// [`Input::Reserve`].
+pub enum QueueRequest {
+    /// [`QueueInput::Reserve`].
     Reserve(u32),
-    /// [`Input::Dismiss`].
+    /// [`QueueInput::Dismiss`].
     Dismiss(Vec<(JobKey, u64)>),
-    /// [`Input::Submit`].
+    /// [`QueueInput::Submit`].
     Submit(SubmitJobsRequest),
-    /// [`Input::Act`].
+    /// [`QueueInput::Act`].
     Act {
-        action: Action,
+        action: JobAction,
         selection: JobSelection,
         reason: Option<String>,
     },
-    /// [`Input::Edit`].
+    /// [`QueueInput::Edit`].
     Edit(JobSelection, Box<JobSpec>),
-    /// [`Input::SetAccount`].
+    /// [`QueueInput::SetAccount`].
     SetAccount(SetAccountRequest),
-    /// [`Input::Chirp`].
+    /// [`QueueInput::Chirp`].
     Chirp(TaskId, Chirp),
 }
 
-impl Request {
-    fn into_input(self, ticket: Ticket) -> Input {
+impl QueueRequest {
+    fn into_input(self, ticket: QueueTicket) -> QueueInput {
         match self {
-            Self::Reserve(count) => Input::Reserve { ticket, count },
-            Self::Dismiss(jobs) => Input::Dismiss { ticket, jobs },
-            Self::Submit(request) => Input::Submit { ticket, request },
+            Self::Reserve(count) => QueueInput::Reserve { ticket, count },
+            Self::Dismiss(jobs) => QueueInput::Dismiss { ticket, jobs },
+            Self::Submit(request) => QueueInput::Submit { ticket, request },
             Self::Act {
                 action,
                 selection,
                 reason,
-            } => Input::Act {
+            } => QueueInput::Act {
                 ticket,
                 action,
                 selection,
                 reason,
             },
-            Self::Chirp(task, chirp) => Input::Chirp {
+            Self::Chirp(task, chirp) => QueueInput::Chirp {
                 ticket,
                 task,
                 chirp,
             },
-            Self::SetAccount(request) => Input::SetAccount { ticket, request },
-            Self::Edit(selection, changes) => Input::Edit {
+            Self::SetAccount(request) => QueueInput::SetAccount { ticket, request },
+            Self::Edit(selection, changes) => QueueInput::Edit {
                 ticket,
                 selection,
                 changes,
@@ -68,35 +72,35 @@ impl Request {
     }
 }
 
-fn of_event(event: Event) -> Option<Input> {
+fn input_from_event(event: Event) -> Option<QueueInput> {
     match event {
-        Event::Subscribed { framework } => Some(Input::Subscribed(framework)),
-        Event::Disconnected { .. } => Some(Input::Disconnected),
-        Event::Offers(offers) => Some(Input::Offers(offers)),
-        Event::Rescinded(offer) => Some(Input::Rescinded(offer)),
-        Event::Update(update) => Some(Input::Update(update)),
-        Event::AgentLost(agent) => Some(Input::AgentLost(agent)),
-        Event::InverseOffers(asked) => Some(Input::InverseOffers(asked)),
+        Event::Subscribed { framework } => Some(QueueInput::Subscribed(framework)),
+        Event::Disconnected { .. } => Some(QueueInput::Disconnected),
+        Event::Offers(offers) => Some(QueueInput::Offers(offers)),
+        Event::Rescinded(offer) => Some(QueueInput::Rescinded(offer)),
+        Event::Update(update) => Some(QueueInput::Update(update)),
+        Event::AgentLost(agent) => Some(QueueInput::AgentLost(agent)),
+        Event::InverseOffers(inverse_offers) => Some(QueueInput::InverseOffers(inverse_offers)),
         // Other calls are reconciled: tasks that were never launched come back as lost.
-        Event::Rejected { call, .. } => (call == UPDATE_ROLES).then_some(Input::RolesRefused),
+        Event::Rejected { call, .. } => (call == UPDATE_ROLES).then_some(QueueInput::RolesRefused),
         // No job runs in a custom executor.
         Event::InverseRescinded(_) | Event::Executor { .. } | Event::Error(_) => None,
     }
 }
 
-impl Framework for Core {
-    type Settings = Settings;
-    type Stored = Durable;
-    type Request = Request;
-    type Response = Answer;
-    type Notice = Input;
-    type Record = Record;
-    type Effect = Effect;
+impl Framework for QueueCore {
+    type Settings = QueueSettings;
+    type Stored = StoredQueue;
+    type Request = QueueRequest;
+    type Response = QueueReply;
+    type Notice = QueueInput;
+    type Record = QueueRecord;
+    type Effect = QueueEffect;
 
-    fn load(settings: Settings, start: Start, durable: Durable) -> anyhow::Result<Self> {
+    fn load(settings: QueueSettings, start: Start, durable: StoredQueue) -> anyhow::Result<Self> {
         let Start { role, seed, now } = start;
         Ok(Self::recover(
-            Settings {
+            QueueSettings {
                 role,
                 seed,
                 ..settings
@@ -112,12 +116,12 @@ impl Framework for Core {
 
     fn step(&mut self, now: Timestamp, input: InputOf<Self>) -> StepOf<Self> {
         let input = match input {
-            runtime::Input::Event(event) => of_event(event),
-            runtime::Input::Plan(plan) => Some(Input::Plan(plan)),
+            runtime::Input::Event(event) => input_from_event(event),
+            runtime::Input::Plan(plan) => Some(QueueInput::Plan(plan)),
             runtime::Input::Request(ticket, request) => Some(request.into_input(ticket)),
             runtime::Input::Notice(input) => Some(input),
-            runtime::Input::Removed(reason) => Some(Input::FrameworkEnded(reason)),
-            runtime::Input::Tick => Some(Input::Tick),
+            runtime::Input::Removed(reason) => Some(QueueInput::FrameworkEnded(reason)),
+            runtime::Input::Tick => Some(QueueInput::Tick),
             _ => None,
         };
         input

@@ -13,46 +13,46 @@ use allotment_framework_sdk::Offer;
 use allotment_framework_sdk::scheduling::{OfferSet, Workload as _};
 use allotment_types::{AgentId, Resources, Timestamp};
 
-use super::Core;
-use super::autoclusters::Looked;
-use super::job::{JobKey, Size};
-use super::matching::{Seat, UNFILLED};
-use super::room::Room;
+use super::QueueCore;
+use super::autoclusters::MatchCache;
+use super::job::{JobKey, JobSize};
+use super::matching::{HOLD_UNDEFINED_EXPRESSION, JobPlacement};
+use super::room::OfferRemainder;
 use crate::submit::spec;
 
 /// The interval between reviews of held offers: long enough for the master to offer all free
 /// resources.
-const MOMENT: Duration = Duration::from_secs(1);
+const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest time that offers are held for one job. Runs may never end, so other jobs then get
 /// their turn for the same duration.
 const HELD_MAX: Duration = Duration::from_secs(3600);
 /// How long no offers are held for a job that found too few resources.
-const REST: Duration = Duration::from_secs(20);
+const HOLD_BACKOFF: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Default)]
-pub(super) struct Gathering {
+pub(super) struct GangOffers {
     /// The job for which offers are held, and since when.
     job: Option<(JobKey, Timestamp)>,
     /// Copies of the held offers.
     pub(super) offers: Vec<Offer>,
     /// When to check again whether holding them is useful.
-    review: Timestamp,
+    review_at: Timestamp,
     /// The jobs for which no offers are held, and until when.
-    resting: BTreeMap<JobKey, Timestamp>,
+    backoff_until: BTreeMap<JobKey, Timestamp>,
 }
 
-impl Gathering {
+impl GangOffers {
     pub(super) fn next_deadline(&self) -> Option<Timestamp> {
-        self.resting
+        self.backoff_until
             .values()
             .copied()
-            .chain(self.job.map(|_| self.review))
+            .chain(self.job.map(|_| self.review_at))
             .min()
     }
 }
 
 /// Merges offers into one per agent.
-fn pooled(offers: &[Offer]) -> Vec<Offer> {
+fn merge_by_agent(offers: &[Offer]) -> Vec<Offer> {
     let mut pools: BTreeMap<&AgentId, Offer> = BTreeMap::new();
     for offer in offers {
         pools
@@ -63,15 +63,22 @@ fn pooled(offers: &[Offer]) -> Vec<Offer> {
     pools.into_values().collect()
 }
 
-impl Core {
+impl QueueCore {
     /// Starts the parallel jobs that fit, and holds offers for the next one.
-    pub(super) fn gather(&mut self, now: Timestamp, open: &mut OfferSet) {
+    pub(super) fn schedule_parallel_jobs(&mut self, now: Timestamp, open: &mut OfferSet) {
         self.gathering.offers.clear();
         let before = self.gathering.job.take();
-        let is_it = |key| before.is_some_and(|(job, _)| job == key);
+        let is_current = |key| before.is_some_and(|(job, _)| job == key);
         let heads = self.idle.heads().filter(|(size, _)| size.nodes > 0);
         let mut heads: Vec<_> = heads
-            .filter_map(|(size, place)| Some((!is_it(place.2), self.turn(now, size)?, place, size)))
+            .filter_map(|(size, place)| {
+                Some((
+                    !is_current(place.2),
+                    self.fair_share_rank(now, size)?,
+                    place,
+                    size,
+                ))
+            })
             .collect();
         if heads.is_empty() {
             return;
@@ -89,25 +96,29 @@ impl Core {
                 {
                     return true;
                 }
-                let next = self.next_for(now, &Room::of(now, offer), &self.look(now, offer));
-                !is_it(key) && next.is_some_and(|(its, at, _)| (its, at) < (turn, place))
+                let next = self.next_job_for(
+                    now,
+                    &OfferRemainder::of(now, offer),
+                    &self.match_cache(now, offer),
+                );
+                !is_current(key) && next.is_some_and(|(rank, at, _)| (rank, at) < (turn, place))
             };
             let others: Vec<Offer> = offers.extract_if(.., is_for_another).collect();
-            let (sizes, pools) = (self.node_sizes(key), pooled(&offers));
+            let (sizes, pools) = (self.node_sizes(key), merge_by_agent(&offers));
             if let Some(places) = self.place_nodes(now, &sizes, &pools) {
                 self.launch_nodes(now, key, &pools, &places, (&mut offers, open));
                 // The next job of the same size may fit too.
                 self.scheduler.wake();
             } else if !self.scheduler.plan().is_supported
                 && self.gathering.job.is_none()
-                && !self.gathering.resting.contains_key(&key)
+                && !self.gathering.backoff_until.contains_key(&key)
             {
                 self.hold_offers(now, &sizes, &mut offers);
-                if is_it(key) {
+                if is_current(key) {
                     self.gathering.job = before;
                 } else if !self.gathering.offers.is_empty() {
                     self.gathering.job = Some((key, now));
-                    self.gathering.review = now + MOMENT;
+                    self.gathering.review_at = now + REVIEW_INTERVAL;
                     self.scheduler.wake();
                 }
             }
@@ -115,26 +126,26 @@ impl Core {
         }
         for held in &self.gathering.offers {
             if let Some(offer) = open.find(&held.id) {
-                offer.hold_until(self.gathering.review);
+                offer.hold_until(self.gathering.review_at);
             }
         }
     }
 
     /// Keeps the offers of agents on which a node could run.
-    fn hold_offers(&mut self, now: Timestamp, sizes: &[(Size, u32)], offers: &mut Vec<Offer>) {
+    fn hold_offers(&mut self, now: Timestamp, sizes: &[(JobSize, u32)], offers: &mut Vec<Offer>) {
         let mut agents = self.with_own_runs(offers);
         agents.retain(|pool| {
-            let (room, looked) = (Room::of(now, pool), self.look(now, pool));
+            let (room, match_cache) = (OfferRemainder::of(now, pool), self.match_cache(now, pool));
             sizes
                 .iter()
-                .any(|(size, _)| self.suits(*size, &room, &looked))
+                .any(|(size, _)| self.fits_and_matches(*size, &room, &match_cache))
         });
-        let is_of_use = |offer: &mut Offer| {
+        let is_useful = |offer: &mut Offer| {
             agents
                 .binary_search_by(|pool| pool.agent.cmp(&offer.agent))
                 .is_ok()
         };
-        self.gathering.offers = offers.extract_if(.., is_of_use).collect();
+        self.gathering.offers = offers.extract_if(.., is_useful).collect();
     }
 
     /// The offers that would be available if all runs of this queue ended.
@@ -142,7 +153,7 @@ impl Core {
         let mut used: BTreeMap<&AgentId, Resources> = BTreeMap::new();
         for (task, key) in &self.tasks {
             if let Some(job) = self.jobs.get(key)
-                && let Some(run) = job.running().and_then(|running| running.of(task))
+                && let Some(run) = job.running().and_then(|running| running.run_of_task(task))
             {
                 used.entry(&run.agent)
                     .or_default()
@@ -155,43 +166,50 @@ impl Core {
                 ..self.hosts.get(agent)?.clone()
             })
         });
-        pooled(&offers.iter().cloned().chain(used).collect::<Vec<_>>())
+        merge_by_agent(&offers.iter().cloned().chain(used).collect::<Vec<_>>())
     }
 
     /// Releases held offers that cannot lead to a launch.
-    pub(super) fn review_gathering(&mut self, now: Timestamp) {
-        let n_resting = self.gathering.resting.len();
-        self.gathering.resting.retain(|_, until| *until > now);
-        if self.gathering.resting.len() < n_resting {
+    pub(super) fn review_held_offers(&mut self, now: Timestamp) {
+        let n_resting = self.gathering.backoff_until.len();
+        self.gathering.backoff_until.retain(|_, until| *until > now);
+        if self.gathering.backoff_until.len() < n_resting {
             self.scheduler.wake();
         }
-        let Some((key, since)) = self.gathering.job.filter(|_| self.gathering.review <= now) else {
+        let Some((key, since)) = self
+            .gathering
+            .job
+            .filter(|_| self.gathering.review_at <= now)
+        else {
             return;
         };
-        self.gathering.review = now + MOMENT;
+        self.gathering.review_at = now + REVIEW_INTERVAL;
         let sizes = self.node_sizes(key);
         if now.since(since) >= HELD_MAX {
-            self.gathering.resting.insert(key, now + HELD_MAX);
+            self.gathering.backoff_until.insert(key, now + HELD_MAX);
         } else if self
             .place_nodes(now, &sizes, &self.with_own_runs(&self.gathering.offers))
             .is_none()
         {
-            self.gathering.resting.insert(key, now + REST);
+            self.gathering.backoff_until.insert(key, now + HOLD_BACKOFF);
         }
         if self.gathering.offers.is_empty() {
-            self.gather(now, &mut OfferSet::default());
+            self.schedule_parallel_jobs(now, &mut OfferSet::default());
         } else {
             self.place_offers(now);
         }
     }
 
     /// The job for which offers are held, and the number of agents that they come from.
-    pub(crate) fn gathers_for(&self) -> Option<(JobKey, usize)> {
-        Some((self.gathering.job?.0, pooled(&self.gathering.offers).len()))
+    pub(crate) fn job_with_held_offers(&self) -> Option<(JobKey, usize)> {
+        Some((
+            self.gathering.job?.0,
+            merge_by_agent(&self.gathering.offers).len(),
+        ))
     }
 
     /// The node sizes of a job, each with the number of consecutive nodes that have it.
-    pub(super) fn node_sizes(&mut self, key: JobKey) -> Vec<(Size, u32)> {
+    pub(super) fn node_sizes(&mut self, key: JobKey) -> Vec<(JobSize, u32)> {
         let (Some(job), Some(cluster)) = (self.jobs.get(&key), self.clusters.get(&key.cluster))
         else {
             return Vec::new();
@@ -204,9 +222,12 @@ impl Core {
             };
             let mut edits = spec::overlay(&job.edits.clone().unwrap_or_default(), &changes);
             edits.reset = changes.reset;
-            let asks =
-                self.autoclusters
-                    .asks((key.cluster, cluster), key.proc, Some(&edits), default);
+            let asks = self.autoclusters.size_and_priority(
+                (key.cluster, cluster),
+                key.proc,
+                Some(&edits),
+                default,
+            );
             (asks.0, nodes.count)
         });
         sizes.collect()
@@ -217,20 +238,25 @@ impl Core {
     fn place_nodes(
         &self,
         now: Timestamp,
-        sizes: &[(Size, u32)],
+        sizes: &[(JobSize, u32)],
         pools: &[Offer],
-    ) -> Option<Vec<(Size, usize)>> {
+    ) -> Option<Vec<(JobSize, usize)>> {
         let all = &self.autoclusters;
-        let looked: Vec<Looked<'_>> = pools.iter().map(|pool| self.look(now, pool)).collect();
-        let mut rooms: Vec<(Room, u32)> =
-            pools.iter().map(|pool| (Room::of(now, pool), 0)).collect();
+        let match_cache: Vec<MatchCache<'_>> = pools
+            .iter()
+            .map(|pool| self.match_cache(now, pool))
+            .collect();
+        let mut rooms: Vec<(OfferRemainder, u32)> = pools
+            .iter()
+            .map(|pool| (OfferRemainder::of(now, pool), 0))
+            .collect();
         let choices = sizes.iter().enumerate().map(|(group, (size, _))| {
-            let suited =
-                (0..pools.len()).filter(|at| self.suits(*size, &rooms[*at].0, &looked[*at]));
+            let suited = (0..pools.len())
+                .filter(|at| self.fits_and_matches(*size, &rooms[*at].0, &match_cache[*at]));
             (
                 group,
                 suited
-                    .map(|at| (at, looked[at].liked(all, size.autocluster)))
+                    .map(|at| (at, match_cache[at].rank(all, size.autocluster)))
                     .collect(),
             )
         });
@@ -257,7 +283,7 @@ impl Core {
         now: Timestamp,
         key: JobKey,
         pools: &[Offer],
-        places: &[(Size, usize)],
+        places: &[(JobSize, usize)],
         (offers, open): (&mut Vec<Offer>, &mut OfferSet),
     ) {
         if let (Some(job), Some(cluster)) = (self.jobs.get(&key), self.clusters.get(&key.cluster)) {
@@ -272,24 +298,30 @@ impl Core {
         for (&(size, at), node) in places.iter().zip(0..) {
             let (room, tasks) = used
                 .entry(at)
-                .or_insert_with(|| (Room::of(now, &pools[at]), Vec::new()));
-            let seat = Seat {
+                .or_insert_with(|| (OfferRemainder::of(now, &pools[at]), Vec::new()));
+            let placement = JobPlacement {
                 size,
                 ports: room.ports(size, &mut self.nonces),
                 node,
                 hosts: &hosts,
             };
-            match self.prepare(now, key, &self.look(now, &pools[at]), seat) {
+            match self.prepare_task(now, key, &self.match_cache(now, &pools[at]), placement) {
                 Ok((task, run)) => {
                     tasks.push(task);
                     runs.push(run);
                 }
                 Err(problem) => {
-                    return self.hold_ended(now, key, UNFILLED, 0, &problem.to_string());
+                    return self.hold_without_run(
+                        now,
+                        key,
+                        HOLD_UNDEFINED_EXPRESSION,
+                        0,
+                        &problem.to_string(),
+                    );
                 }
             }
         }
-        self.begin(now, key, runs);
+        self.record_launch(now, key, runs);
         for (at, (_, tasks)) in used {
             let there = offers.extract_if(.., |offer| offer.agent == pools[at].agent);
             if let Some(pool) = open.merge(&there.map(|offer| offer.id).collect::<Vec<_>>()) {

@@ -8,15 +8,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use allotment_types::Timestamp;
 
-use super::job::{JobKey, Size};
+use super::job::{JobKey, JobSize};
 
 /// The sort key of an idle job: priority, then submission time, then job id.
-pub type Place = (Reverse<i32>, Timestamp, JobKey);
+pub type IdleOrderKey = (Reverse<i32>, Timestamp, JobKey);
 
 /// All idle jobs.
 #[derive(Debug, Default)]
-pub struct Idle {
-    lines: BTreeMap<Size, BTreeSet<Place>>,
+pub struct IdleJobs {
+    lines: BTreeMap<JobSize, BTreeSet<IdleOrderKey>>,
     len: usize,
     /// A version counter, incremented on each insertion and removal.
     changes: u64,
@@ -24,14 +24,14 @@ pub struct Idle {
 
 /// The idle jobs of one size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Waiting {
+pub struct IdleSizeCount {
     /// The resource request of each job.
-    pub size: Size,
+    pub size: JobSize,
     /// The number of jobs.
     pub count: usize,
 }
 
-impl Idle {
+impl IdleJobs {
     /// The number of idle jobs.
     pub fn len(&self) -> usize {
         self.len
@@ -48,10 +48,10 @@ impl Idle {
     }
 
     /// Up to `most` sizes, ordered by their first jobs.
-    pub fn first_sizes(&self, most: usize) -> Vec<Waiting> {
+    pub fn first_sizes(&self, most: usize) -> Vec<IdleSizeCount> {
         let heads = self.lines.iter().filter_map(|(size, line)| {
             let (size, count) = (*size, line.len());
-            Some((line.first()?, Waiting { size, count }))
+            Some((line.first()?, IdleSizeCount { size, count }))
         });
         let mut heads: Vec<_> = heads.collect();
         heads.sort_unstable_by_key(|(place, _)| **place);
@@ -60,7 +60,7 @@ impl Idle {
     }
 
     /// Adds a job to its line.
-    pub fn insert(&mut self, size: Size, priority: i32, submitted: Timestamp, job: JobKey) {
+    pub fn insert(&mut self, size: JobSize, priority: i32, submitted: Timestamp, job: JobKey) {
         let line = self.lines.entry(size).or_default();
         if line.insert((Reverse(priority), submitted, job)) {
             self.len += 1;
@@ -69,7 +69,7 @@ impl Idle {
     }
 
     /// Removes a job from its line.
-    pub fn remove(&mut self, size: Size, priority: i32, submitted: Timestamp, job: JobKey) {
+    pub fn remove(&mut self, size: JobSize, priority: i32, submitted: Timestamp, job: JobKey) {
         let Some(line) = self.lines.get_mut(&size) else {
             return;
         };
@@ -83,18 +83,22 @@ impl Idle {
     }
 
     /// The length of a line.
-    pub fn count(&self, size: Size) -> usize {
+    pub fn count(&self, size: JobSize) -> usize {
         self.lines.get(&size).map_or(0, BTreeSet::len)
     }
 
     /// The jobs of a line that sort before `end`, or all of them for `None`.
-    pub fn before(&self, size: Size, end: Option<Place>) -> impl Iterator<Item = Place> {
+    pub fn before(
+        &self,
+        size: JobSize,
+        end: Option<IdleOrderKey>,
+    ) -> impl Iterator<Item = IdleOrderKey> {
         let line = self.lines.get(&size).into_iter().flatten().copied();
         line.take_while(move |place| end.is_none_or(|end| *place < end))
     }
 
     /// The first job of each size.
-    pub fn heads(&self) -> impl Iterator<Item = (Size, Place)> {
+    pub fn heads(&self) -> impl Iterator<Item = (JobSize, IdleOrderKey)> {
         self.lines
             .iter()
             .filter_map(|(size, line)| Some((*size, *line.first()?)))
@@ -106,8 +110,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn jobs_stand_by_size_and_then_by_priority() {
-        let small = Size {
+    fn jobs_are_grouped_by_size_and_ordered_by_priority() {
+        let small = JobSize {
             cpus_milli: 500,
             memory_mib: 1,
             disk_mib: 0,
@@ -119,12 +123,12 @@ mod tests {
             account: 0,
             autocluster: 0,
         };
-        let big = Size {
+        let big = JobSize {
             cpus_milli: 4000,
             ..small
         };
         let key = |proc| JobKey { cluster: 1, proc };
-        let mut idle = Idle::default();
+        let mut idle = IdleJobs::default();
         idle.insert(small, 0, Timestamp::ZERO, key(0));
         idle.insert(big, 5, Timestamp::ZERO, key(1));
         idle.insert(small, 1, Timestamp::ZERO, key(2));

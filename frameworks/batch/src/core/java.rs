@@ -24,7 +24,7 @@ pub(super) fn as_command(spec: &mut JobSpec, in_place: bool) {
     let entries = files
         .iter()
         .filter_map(|file| match (file.ends_with(".class"), in_place) {
-            (true, true) => file.rsplit_once('/').map(|(folder, _)| folder),
+            (true, true) => file.rsplit_once('/').map(|(directory, _)| directory),
             (true, false) => None,
             (false, true) => Some(file.as_str()),
             (false, false) => Some(base_name(file)),

@@ -4,16 +4,16 @@ use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;
 
-use allotment_classads::{Expression, Value};
+use allotment_classads::{AdExpression, AdValue};
 use allotment_framework_sdk::Call;
 use allotment_proto::allot::{FileTransfer, JobSpec};
-use allotment_types::{AgentId, Fixed, Name, Resources, TaskId, Timestamp};
+use allotment_types::{AgentId, Fixed, ResourceName, Resources, TaskId, Timestamp};
 
 use super::eviction::Eviction;
-use super::limits::Share;
-use super::sharing::Direct;
+use super::limits::LimitShare;
+use super::sharing::DirectFileAccess;
 use crate::submit::spec;
-use crate::table::{self, Row, Table};
+use crate::table::{self, IndexedJobTable, JobTableRow};
 
 /// `cluster.proc`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -32,7 +32,7 @@ impl fmt::Display for JobKey {
 
 /// The jobs created by one submission. They share a template.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Cluster {
+pub struct JobCluster {
     /// The user who submitted it.
     pub owner: Arc<str>,
     /// The display name.
@@ -45,7 +45,7 @@ pub struct Cluster {
     /// number and the changes.
     pub runs: Vec<(u32, Option<JobSpec>)>,
     /// These replace `runs` for their jobs. In ascending order.
-    pub tables: Vec<Table>,
+    pub tables: Vec<IndexedJobTable>,
     /// How many jobs it was submitted with.
     pub total: u32,
     /// The number of jobs that succeeded.
@@ -56,8 +56,8 @@ pub struct Cluster {
     pub removed: u32,
 }
 
-impl Cluster {
-    fn row(&self, proc: u32) -> Option<Row<'_>> {
+impl JobCluster {
+    fn row(&self, proc: u32) -> Option<JobTableRow<'_>> {
         let at = self.tables.partition_point(|t| t.procs().end <= proc);
         self.tables.get(at)?.row(proc)
     }
@@ -84,7 +84,7 @@ impl Cluster {
     /// The template and all changes to it.
     pub(super) fn descriptions(&self) -> impl Iterator<Item = &JobSpec> {
         let changes = self.runs.iter().filter_map(|(_, spec)| spec.as_ref());
-        let patterns = self.tables.iter().flat_map(Table::patterns);
+        let patterns = self.tables.iter().flat_map(IndexedJobTable::patterns);
         changes.chain(patterns).chain([&self.template])
     }
 
@@ -143,17 +143,22 @@ impl Cluster {
     }
 
     /// Whether job `proc` has requirements, a rank, concurrency limits or custom resources.
-    pub fn is_choosy(&self, proc: u32) -> bool {
-        let says = |spec: &JobSpec| {
+    pub fn needs_autocluster(&self, proc: u32) -> bool {
+        let has_constraints = |spec: &JobSpec| {
             let shares =
                 spec.limits.is_some() || spec.max_running.is_some() || spec.resources.is_some();
             spec.requirements.is_some() || spec.rank.is_some() || shares
         };
-        says(&self.template) || self.changes(proc).is_some_and(says)
+        has_constraints(&self.template) || self.changes(proc).is_some_and(has_constraints)
     }
 
     /// The resource request and priority of job `proc`, after a user's `edits`.
-    pub fn asks(&self, proc: u32, edits: Option<&JobSpec>, default_memory_mib: u64) -> (Size, i32) {
+    pub fn size_and_priority(
+        &self,
+        proc: u32,
+        edits: Option<&JobSpec>,
+        default_memory_mib: u64,
+    ) -> (JobSize, i32) {
         let changes = self.changes(proc);
         let pick = |of: fn(&JobSpec) -> Option<u64>, number: u32| {
             let edited = edits.and_then(of);
@@ -162,7 +167,7 @@ impl Cluster {
             }
             changes.and_then(of).or_else(|| of(&self.template))
         };
-        let size = Size {
+        let size = JobSize {
             cpus_milli: pick(|s| s.cpus_milli, 9)
                 .unwrap_or_else(|| default_cpus_milli(self.template.universe)),
             memory_mib: pick(|s| s.memory_mib, 10).unwrap_or(default_memory_mib),
@@ -219,7 +224,7 @@ fn n_services(spec: &JobSpec) -> Option<u64> {
 
 /// A job's resource request, with its account and autocluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Size {
+pub struct JobSize {
     /// Thousandths of a core.
     pub cpus_milli: u64,
     /// MiB.
@@ -242,7 +247,7 @@ pub struct Size {
     pub autocluster: u32,
 }
 
-impl Size {
+impl JobSize {
     /// The CPUs of all nodes together, assuming that each is as large as node 0.
     pub fn all_cpus_milli(&self) -> u64 {
         self.cpus_milli * self.nodes.max(1)
@@ -251,19 +256,22 @@ impl Size {
     /// Converts to offer resources, excluding ports, which are chosen once there is an offer.
     pub fn resources(&self) -> Resources {
         let cpus = Fixed::from_thousandths(self.cpus_milli);
-        let mut asked = Resources::cpus_mem(cpus, Fixed::units(self.memory_mib));
-        for (name, amount) in [(Name::DISK, self.disk_mib), (Name::GPUS, self.gpus)] {
+        let mut requested = Resources::cpus_mem(cpus, Fixed::units(self.memory_mib));
+        for (name, amount) in [
+            (ResourceName::DISK, self.disk_mib),
+            (ResourceName::GPUS, self.gpus),
+        ] {
             if amount > 0 {
-                asked = asked.with_scalar(name, Fixed::units(amount));
+                requested = requested.with_scalar(name, Fixed::units(amount));
             }
         }
-        asked
+        requested
     }
 }
 
 /// The exit status and resource usage of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Exit {
+pub struct RunExit {
     /// The exit code, if the program exited normally.
     pub code: Option<i32>,
     /// The signal that terminated the program, if any.
@@ -278,7 +286,7 @@ pub struct Exit {
 
 /// One run of a job.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Run {
+pub struct JobRun {
     /// Its task.
     pub task: TaskId,
     /// The agent that runs it.
@@ -296,16 +304,16 @@ pub struct Run {
     /// The destinations of its standard output and error, if they depend on the machine.
     pub outputs: Vec<String>,
     /// Which of the submitter's files it uses without a transfer.
-    pub direct: Direct,
+    pub direct: DirectFileAccess,
 }
 
 /// The state of an unfinished job, with that state's data.
 #[derive(Debug, Clone, PartialEq)]
-pub enum State {
+pub enum BatchJobState {
     /// Waits for an offer.
     Idle,
     /// Launched.
-    Running(Box<Running>),
+    Running(Box<ActiveRun>),
     /// On hold until it is released.
     Held {
         /// HTCondor's HoldReasonCode.
@@ -317,21 +325,21 @@ pub enum State {
 
 /// A run whose end is not yet fully processed.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Running {
+pub struct ActiveRun {
     /// The run.
-    pub run: Run,
+    pub run: JobRun,
     /// Since when the master has reported both the task and its agent as unknown.
     pub unknown_since: Option<Timestamp>,
     /// The agent's message about what the run is waiting for, such as an image pull.
     pub waits_for: Option<Arc<str>>,
     /// Set when the run has ended and its output is being transferred.
-    pub ending: Option<Ending>,
+    pub ending: Option<RunEnding>,
     /// The concurrency limits that it consumes.
-    pub shares: Arc<[Share]>,
+    pub shares: Arc<[LimitShare]>,
     /// The account that it is charged to, and its CPUs in thousandths of a core.
-    pub counts_for: (u32, u64),
+    pub charged_to: (u32, u64),
     /// For a parallel job, nodes 1 and above.
-    pub nodes: Vec<Node>,
+    pub nodes: Vec<ParallelNode>,
     /// The output of node 0 has been transferred, and the job waits for the other nodes.
     pub transferred: bool,
     /// Node 0 has ended, and the other nodes are being stopped.
@@ -339,19 +347,19 @@ pub struct Running {
     /// Set when the run is being killed and the queue waits for it to end.
     pub eviction: Option<Eviction>,
     /// Its CPU time and peak memory so far, and when they were measured.
-    pub usage: Option<(Exit, Timestamp)>,
+    pub usage: Option<(RunExit, Timestamp)>,
 }
 
-impl Running {
+impl ActiveRun {
     /// A run that is not yet charged to any limit or account.
-    pub fn new(run: Run) -> Self {
+    pub fn new(run: JobRun) -> Self {
         Self {
             run,
             unknown_since: None,
             waits_for: None,
             ending: None,
             shares: Arc::default(),
-            counts_for: (0, 0),
+            charged_to: (0, 0),
             nodes: Vec::new(),
             transferred: false,
             closing: false,
@@ -361,7 +369,7 @@ impl Running {
     }
 
     /// Its run and those of its nodes that are not done.
-    pub fn runs(&self) -> impl Iterator<Item = &Run> {
+    pub fn runs(&self) -> impl Iterator<Item = &JobRun> {
         let nodes = self
             .nodes
             .iter()
@@ -370,26 +378,26 @@ impl Running {
     }
 
     /// The run of `task`, among those that are not done.
-    pub fn of(&self, task: &TaskId) -> Option<&Run> {
+    pub fn run_of_task(&self, task: &TaskId) -> Option<&JobRun> {
         self.runs().find(|run| run.task == *task)
     }
 }
 
 /// A node of a parallel job.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Node {
+pub struct ParallelNode {
     /// Its run.
-    pub run: Run,
+    pub run: JobRun,
     /// The node's state.
     pub state: NodeState,
 }
 
-impl Node {
+impl ParallelNode {
     /// A node that was just launched.
-    pub const fn new(run: Run) -> Self {
+    pub const fn new(run: JobRun) -> Self {
         Self {
             run,
-            state: NodeState::Runs,
+            state: NodeState::Running,
         }
     }
 }
@@ -398,18 +406,18 @@ impl Node {
 #[derive(Debug, Clone, PartialEq)]
 pub enum NodeState {
     /// Launched.
-    Runs,
+    Running,
     /// Exited with this status. The acknowledgement is sent once its output is transferred.
-    Ending(Exit, Option<Call>),
+    Ending(RunExit, Option<Call>),
     /// Fully processed.
     Done,
 }
 
 /// A run that has ended.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Ending {
+pub struct RunEnding {
     /// The exit status.
-    pub exit: Exit,
+    pub exit: RunExit,
     /// The end time, by the agent's clock or the queue's.
     pub at: Timestamp,
     /// A remark from the agent, for example that the disk was full.
@@ -422,13 +430,13 @@ pub struct Ending {
 
 /// An unfinished job.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Job {
+pub struct BatchJob {
     /// Its state.
-    pub state: State,
+    pub state: BatchJobState,
     /// When the state began.
     pub since: Timestamp,
     /// Its resource request.
-    pub size: Size,
+    pub size: JobSize,
     /// Higher values run first.
     pub priority: i32,
     /// How often it was launched.
@@ -440,20 +448,20 @@ pub struct Job {
     /// How often it was held.
     pub holds: u32,
     /// How the latest finished run ended.
-    pub exit: Option<Exit>,
+    pub exit: Option<RunExit>,
     /// The latest run, once it has ended.
-    pub last: Option<Box<Run>>,
+    pub last_run: Option<Box<JobRun>>,
     /// Why it is held or runs again.
     pub reason: Option<Arc<str>>,
     /// The changes that a user made to its description after submission.
     pub edits: Option<Box<JobSpec>>,
 }
 
-impl Job {
+impl BatchJob {
     /// A newly submitted job.
-    pub fn new(size: Size, priority: i32, since: Timestamp) -> Self {
+    pub fn new(size: JobSize, priority: i32, since: Timestamp) -> Self {
         Self {
-            state: State::Idle,
+            state: BatchJobState::Idle,
             since,
             size,
             priority,
@@ -462,45 +470,45 @@ impl Job {
             checkpoints: 0,
             holds: 0,
             exit: None,
-            last: None,
+            last_run: None,
             reason: None,
             edits: None,
         }
     }
 
     /// Its run, when it has one.
-    pub fn running(&self) -> Option<&Running> {
+    pub fn running(&self) -> Option<&ActiveRun> {
         match &self.state {
-            State::Running(running) => Some(running),
-            State::Idle | State::Held { .. } => None,
+            BatchJobState::Running(running) => Some(running),
+            BatchJobState::Idle | BatchJobState::Held { .. } => None,
         }
     }
 
     /// Records a run that has ended, with its measured usage.
-    pub(super) fn keep(&mut self, running: &Running) {
-        self.last = Some(Box::new(running.run.clone()));
+    pub(super) fn record_last_run(&mut self, running: &ActiveRun) {
+        self.last_run = Some(Box::new(running.run.clone()));
         self.exit = running.usage.map(|(usage, _)| usage).or(self.exit);
     }
 
     /// Its hold code and subcode. It counts as held while its run is stopped for a hold.
     pub fn hold(&self) -> Option<(u32, u32)> {
         match &self.state {
-            State::Idle => None,
-            State::Running(running) => running.eviction.as_ref()?.hold,
-            State::Held { code, subcode } => Some((*code, *subcode)),
+            BatchJobState::Idle => None,
+            BatchJobState::Running(running) => running.eviction.as_ref()?.hold,
+            BatchJobState::Held { code, subcode } => Some((*code, *subcode)),
         }
     }
 
     /// Mutable access to its run, if it has one.
-    pub fn running_mut(&mut self) -> Option<&mut Running> {
+    pub fn running_mut(&mut self) -> Option<&mut ActiveRun> {
         match &mut self.state {
-            State::Running(running) => Some(running),
-            State::Idle | State::Held { .. } => None,
+            BatchJobState::Running(running) => Some(running),
+            BatchJobState::Idle | BatchJobState::Held { .. } => None,
         }
     }
 
     /// The job's complete current description, including edits. The job is `key` in `cluster`.
-    pub fn spec(&self, key: JobKey, cluster: &Cluster) -> JobSpec {
+    pub fn spec(&self, key: JobKey, cluster: &JobCluster) -> JobSpec {
         let submitted = cluster.spec(key.proc);
         match &self.edits {
             Some(edits) => spec::overlay(&submitted, edits),
@@ -524,7 +532,7 @@ pub(super) fn text_attribute(spec: &JobSpec, name: &str) -> Option<String> {
         .value
         .parse()
     {
-        Ok(Expression::Literal(Value::Text(text))) => Some(text.to_string()),
+        Ok(AdExpression::Literal(AdValue::Text(text))) => Some(text.to_string()),
         _ => None,
     }
 }

@@ -1,7 +1,7 @@
 //! Converts a [`JobView`] to a ClassAd with HTCondor's attribute names. Policies are evaluated
 //! against it, and the `condor_` commands print it.
 
-use allotment_classads::{Ad, Expression, Surroundings, Value};
+use allotment_classads::{AdEnvironment, AdExpression, AdValue, ClassAd};
 use allotment_proto::allot::{FileTransfer, JobSpec, JobVariables, JobView};
 
 use super::ads::quote;
@@ -19,7 +19,7 @@ pub fn status(state: &str) -> i64 {
 }
 
 /// Frequently queried attributes that need no [`JobView::spec`].
-pub const BRIEF: [&str; 20] = [
+pub const SUMMARY_ATTRIBUTES: [&str; 20] = [
     "ClusterId",
     "Cmd",
     "EnteredCurrentStatus",
@@ -43,26 +43,26 @@ pub const BRIEF: [&str; 20] = [
 ];
 /// HTCondor's default for spooled jobs: they stay in the queue for ten days so that their output
 /// can be fetched.
-const SPOOLED_STAYS: &str = "JobStatus == 4 && time() - CompletionDate < 864000";
+const SPOOLED_LEAVE_IN_QUEUE: &str = "JobStatus == 4 && time() - CompletionDate < 864000";
 
 /// An ad under construction, with an optional list of the only attributes to include.
-struct Writer<'a>(Ad, Option<&'a [String]>);
+struct JobAdBuilder<'a>(ClassAd, Option<&'a [String]>);
 
-impl Writer<'_> {
+impl JobAdBuilder<'_> {
     fn wants(&self, name: &str) -> bool {
         self.1
             .is_none_or(|only| only.iter().any(|one| one.eq_ignore_ascii_case(name)))
     }
 
-    fn put(&mut self, name: &str, value: Value) {
+    fn put(&mut self, name: &str, value: AdValue) {
         if self.wants(name) {
-            self.0.insert(name, Expression::Literal(value));
+            self.0.insert(name, AdExpression::Literal(value));
         }
     }
 
     fn text(&mut self, name: &str, text: &str) {
         if self.wants(name) {
-            self.put(name, Value::Text(text.into()));
+            self.put(name, AdValue::Text(text.into()));
         }
     }
 
@@ -75,7 +75,7 @@ impl Writer<'_> {
     }
 
     fn whole(&mut self, name: &str, number: impl TryInto<i64>) {
-        self.put(name, Value::Int(number.try_into().unwrap_or(i64::MAX)));
+        self.put(name, AdValue::Int(number.try_into().unwrap_or(i64::MAX)));
     }
 
     #[expect(
@@ -84,7 +84,7 @@ impl Writer<'_> {
     )]
     fn time(&mut self, name: &str, seconds: Option<f64>) {
         if let Some(seconds) = seconds {
-            self.put(name, Value::Int(seconds as i64));
+            self.put(name, AdValue::Int(seconds as i64));
         }
     }
 
@@ -97,33 +97,33 @@ impl Writer<'_> {
 
 /// The ad of a job at `now`, in seconds since 1970. Attributes that come only from the job's
 /// description need [`JobView::spec`].
-pub fn of(view: &JobView, now: f64) -> Ad {
-    written(view, now, None)
+pub fn of(view: &JobView, now: f64) -> ClassAd {
+    build(view, now, None)
 }
 
 /// The part of a job's ad that is needed to evaluate these attributes.
-pub fn part(view: &JobView, now: f64, names: &[String]) -> Ad {
-    let ad = written(view, now, Some(names));
+pub fn part(view: &JobView, now: f64, names: &[String]) -> ClassAd {
+    let ad = build(view, now, Some(names));
     let is_closed = ad
         .iter()
-        .all(|(_, said)| matches!(said, Expression::Literal(_)));
+        .all(|(_, expression)| matches!(expression, AdExpression::Literal(_)));
     if is_closed { ad } else { of(view, now) }
 }
 
 /// Whether a completed job is still left in the queue.
-pub fn stays(view: &JobView, now: f64) -> bool {
+pub fn is_left_in_queue(view: &JobView, now: f64) -> bool {
     let ad = of(view, now);
     #[expect(clippy::cast_possible_truncation, reason = "seconds")]
-    let surroundings = Surroundings {
+    let surroundings = AdEnvironment {
         now: now as i64,
-        ..Surroundings::default()
+        ..AdEnvironment::default()
     };
     ad.get("LeaveJobInQueue")
         .is_some_and(|stays| stays.evaluate(&ad, None, &surroundings).as_bool() == Some(true))
 }
 
-fn written(view: &JobView, now: f64, only: Option<&[String]>) -> Ad {
-    let mut ad = Writer(Ad::default(), only);
+fn build(view: &JobView, now: f64, only: Option<&[String]>) -> ClassAd {
+    let mut ad = JobAdBuilder(ClassAd::default(), only);
     ad.text("MyType", "Job");
     ad.text("TargetType", "Machine");
     ad.whole("ClusterId", view.cluster);
@@ -177,13 +177,13 @@ fn written(view: &JobView, now: f64, only: Option<&[String]>) -> Ad {
     ad.whole("RequestCpus", view.cpus.ceil() as i64);
     ad.whole("RequestMemory", view.memory_mib);
     ad.whole("RequestDisk", view.disk_kib.unwrap_or(0));
-    runs(&mut ad, view, now);
-    ended(&mut ad, view);
+    add_run_attributes(&mut ad, view, now);
+    add_exit_attributes(&mut ad, view);
     for attribute in &view.attributes {
         ad.expression(&attribute.name, &attribute.value);
     }
     if let Some(spec) = view.spec.as_deref() {
-        described(&mut ad, spec);
+        add_spec_attributes(&mut ad, spec);
     }
     ad.0
 }
@@ -222,7 +222,7 @@ fn or_null(path: &str) -> &str {
 }
 
 /// Adds the attributes for run counts, run time and resource usage.
-fn runs(ad: &mut Writer<'_>, view: &JobView, now: f64) {
+fn add_run_attributes(ad: &mut JobAdBuilder<'_>, view: &JobView, now: f64) {
     ad.whole("NumJobStarts", view.starts);
     ad.whole("NumShadowStarts", view.starts);
     ad.whole("JobRunCount", view.starts);
@@ -238,8 +238,8 @@ fn runs(ad: &mut Writer<'_>, view: &JobView, now: f64) {
     };
     let ran = view
         .started_at
-        .map_or(0.0, |began| (until - began).max(0.0));
-    ad.put("RemoteWallClockTime", Value::Real(ran.floor()));
+        .map_or(0.0, |started| (until - started).max(0.0));
+    ad.put("RemoteWallClockTime", AdValue::Real(ran.floor()));
     if let Some(host) = &view.host {
         let name = if view.state == "running" {
             "RemoteHost"
@@ -250,11 +250,11 @@ fn runs(ad: &mut Writer<'_>, view: &JobView, now: f64) {
     }
     ad.put(
         "RemoteUserCpu",
-        Value::Real(view.user_cpu_seconds.unwrap_or(0.0)),
+        AdValue::Real(view.user_cpu_seconds.unwrap_or(0.0)),
     );
     ad.put(
         "RemoteSysCpu",
-        Value::Real(view.system_cpu_seconds.unwrap_or(0.0)),
+        AdValue::Real(view.system_cpu_seconds.unwrap_or(0.0)),
     );
     let exceeded = (view.hold_code, view.hold_subcode) == (Some(34), Some(102));
     let used = view.max_rss_bytes.filter(|bytes| *bytes > 0);
@@ -267,10 +267,10 @@ fn runs(ad: &mut Writer<'_>, view: &JobView, now: f64) {
 }
 
 /// Adds the attributes for the latest exit status and for the hold or removal reason.
-fn ended(ad: &mut Writer<'_>, view: &JobView) {
+fn add_exit_attributes(ad: &mut JobAdBuilder<'_>, view: &JobView) {
     let signal = view.exit_signal;
     if signal.is_some() || view.exit_code.is_some() {
-        ad.put("ExitBySignal", Value::Bool(signal.is_some()));
+        ad.put("ExitBySignal", AdValue::Bool(signal.is_some()));
         match (signal, view.exit_code) {
             (Some(signal), _) => ad.whole("ExitSignal", signal),
             (None, code) => ad.whole("ExitCode", code.unwrap_or(0)),
@@ -294,7 +294,7 @@ fn ended(ad: &mut Writer<'_>, view: &JobView) {
 }
 
 /// Adds the remaining attributes from the job's description.
-fn described(ad: &mut Writer<'_>, spec: &JobSpec) {
+fn add_spec_attributes(ad: &mut JobAdBuilder<'_>, spec: &JobSpec) {
     let joined = |list: &allotment_proto::allot::StringList| list.items.join(",");
     let environment = spec.environment.iter().flat_map(|list| &list.items);
     let environment = environment.map(|v| quote(&format!("{}={}", v.name, v.value)));
@@ -343,8 +343,8 @@ fn described(ad: &mut Writer<'_>, spec: &JobSpec) {
     if let Some(gpus) = spec.gpus {
         ad.whole("RequestGPUs", gpus);
     }
-    if let Some(most) = spec.max_retries {
-        ad.whole("JobMaxRetries", most);
+    if let Some(max) = spec.max_retries {
+        ad.whole("JobMaxRetries", max);
     }
     if let Some(code) = spec.success_exit_code {
         ad.whole("JobSuccessExitCode", code);
@@ -367,11 +367,11 @@ fn described(ad: &mut Writer<'_>, spec: &JobSpec) {
         ad.text("AcctGroup", group);
         ad.text("AcctGroupUser", user);
     }
-    for asked in spec.resources.iter().flat_map(|list| &list.items) {
-        ad.expression(&format!("Request{}", asked.name), &asked.value);
+    for request in spec.resources.iter().flat_map(|list| &list.items) {
+        ad.expression(&format!("Request{}", request.name), &request.value);
     }
     if spec.spool.is_some() {
-        ad.expression("LeaveJobInQueue", SPOOLED_STAYS);
+        ad.expression("LeaveJobInQueue", SPOOLED_LEAVE_IN_QUEUE);
     }
     ad.expressions(spec.policies.as_ref());
     ad.expression(

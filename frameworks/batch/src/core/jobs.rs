@@ -4,17 +4,17 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::job::{Job, JobKey};
+use super::job::{BatchJob, JobKey};
 
 /// The jobs of one cluster, starting at its first unfinished job.
 #[derive(Debug, Default)]
 struct Procs {
     first: u32,
-    all: VecDeque<Option<Job>>,
+    all: VecDeque<Option<BatchJob>>,
 }
 
 impl Procs {
-    fn from(&self, JobKey { cluster, proc }: JobKey) -> impl Iterator<Item = (JobKey, &Job)> {
+    fn from(&self, JobKey { cluster, proc }: JobKey) -> impl Iterator<Item = (JobKey, &BatchJob)> {
         let proc = proc.max(self.first);
         let skipped = ((proc - self.first) as usize).min(self.all.len());
         let all = self.all.range(skipped..).zip(proc..=u32::MAX);
@@ -23,12 +23,12 @@ impl Procs {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Jobs {
+pub(super) struct UnfinishedJobs {
     clusters: BTreeMap<u32, Procs>,
     len: usize,
 }
 
-impl Jobs {
+impl UnfinishedJobs {
     pub(super) const fn len(&self) -> usize {
         self.len
     }
@@ -43,7 +43,7 @@ impl Jobs {
     }
 
     /// Adds a job with a higher number than all others of its cluster.
-    pub(super) fn push(&mut self, key: JobKey, job: Job) {
+    pub(super) fn push(&mut self, key: JobKey, job: BatchJob) {
         let procs = self.clusters.entry(key.cluster).or_default();
         if procs.all.is_empty() {
             procs.first = key.proc;
@@ -53,7 +53,7 @@ impl Jobs {
         self.len += 1;
     }
 
-    pub(super) fn get(&self, key: &JobKey) -> Option<&Job> {
+    pub(super) fn get(&self, key: &JobKey) -> Option<&BatchJob> {
         let procs = self.clusters.get(&key.cluster)?;
         procs
             .all
@@ -61,7 +61,7 @@ impl Jobs {
             .as_ref()
     }
 
-    pub(super) fn get_mut(&mut self, key: &JobKey) -> Option<&mut Job> {
+    pub(super) fn get_mut(&mut self, key: &JobKey) -> Option<&mut BatchJob> {
         let procs = self.clusters.get_mut(&key.cluster)?;
         procs
             .all
@@ -69,7 +69,7 @@ impl Jobs {
             .as_mut()
     }
 
-    pub(super) fn remove(&mut self, key: &JobKey) -> Option<Job> {
+    pub(super) fn remove(&mut self, key: &JobKey) -> Option<BatchJob> {
         let procs = self.clusters.get_mut(&key.cluster)?;
         let at = key.proc.checked_sub(procs.first)? as usize;
         let job = procs.all.get_mut(at)?.take()?;
@@ -90,12 +90,12 @@ impl Jobs {
     }
 
     /// The jobs of one cluster, starting at `proc`.
-    pub(super) fn of(&self, cluster: u32, proc: u32) -> impl Iterator<Item = (JobKey, &Job)> {
+    pub(super) fn of(&self, cluster: u32, proc: u32) -> impl Iterator<Item = (JobKey, &BatchJob)> {
         let procs = self.clusters.get(&cluster).into_iter();
         procs.flat_map(move |procs| procs.from(JobKey { cluster, proc }))
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = (JobKey, &Job)> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (JobKey, &BatchJob)> {
         self.clusters
             .keys()
             .flat_map(|cluster| self.of(*cluster, 0))

@@ -10,32 +10,32 @@ use std::collections::BTreeSet;
 use allotment_proto::allot::{FileTransfer, JobSpec, JobUser};
 use allotment_types::TaskId;
 
-use super::Core;
+use super::QueueCore;
 use super::job::JobKey;
 
 /// Determines the user as whom a job's files are accessed.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Access {
+pub struct JobFileAccess {
     /// The job's owner. `None` means the queue's own user.
     pub user: Option<JobUser>,
     /// The spool directory of the job's cluster, which only the queue can access.
-    pub kept: String,
+    pub spool_dir: String,
 }
 
-impl Access {
+impl JobFileAccess {
     /// The access rules for the cluster with this template, in a queue whose spool is `root`.
     pub fn of(root: &str, cluster: u32, template: &JobSpec) -> Self {
         Self {
             user: template.user.clone(),
-            kept: format!("{root}/{}", folder_name(cluster, template)),
+            spool_dir: format!("{root}/{}", spool_dir_name(cluster, template)),
         }
     }
 
     /// Whether this path is inside the cluster's spool directory.
-    pub fn keeps(&self, path: &str) -> bool {
+    pub fn is_in_spool(&self, path: &str) -> bool {
         let below = path
-            .strip_prefix(&self.kept)
-            .filter(|_| !self.kept.is_empty());
+            .strip_prefix(&self.spool_dir)
+            .filter(|_| !self.spool_dir.is_empty());
         below.is_some_and(|below| {
             below.starts_with('/') && below.split('/').all(|part| part != "..")
         })
@@ -43,28 +43,28 @@ impl Access {
 
     /// The user as whom `path` is accessed.
     pub fn user_for(&self, path: &str) -> Option<&JobUser> {
-        self.user.as_ref().filter(|_| !self.keeps(path))
+        self.user.as_ref().filter(|_| !self.is_in_spool(path))
     }
 
     /// The directory of spooled inputs.
     pub fn inputs(&self) -> String {
-        format!("{}/in", self.kept)
+        format!("{}/in", self.spool_dir)
     }
 
     /// The directory of a spooled job's output.
     pub fn outputs(&self, job: JobKey) -> String {
-        format!("{}/out/{job}", self.kept)
+        format!("{}/out/{job}", self.spool_dir)
     }
 
     /// The event log of a spooled job. It is outside the cluster's directory because text may be
     /// written again after that is deleted.
     pub fn log(&self, job: JobKey) -> String {
-        format!("{}.{job}.log", self.kept)
+        format!("{}.{job}.log", self.spool_dir)
     }
 
     /// The directory of a job's checkpoints.
     pub fn checkpoints(&self, job: JobKey) -> String {
-        format!("{}/checkpoints/{job}", self.kept)
+        format!("{}/checkpoints/{job}", self.spool_dir)
     }
 
     /// The directory of one checkpoint. `None` for number 0, which means no checkpoint.
@@ -74,15 +74,15 @@ impl Access {
 }
 
 /// The name of a cluster's spool directory.
-pub fn folder_name(cluster: u32, template: &JobSpec) -> String {
+pub fn spool_dir_name(cluster: u32, template: &JobSpec) -> String {
     template
         .spool
         .clone()
         .unwrap_or_else(|| cluster.to_string())
 }
 
-/// Resolves `path` with `folder` as its root. `..` cannot escape the root.
-pub fn below(folder: &str, path: &str) -> String {
+/// Resolves `path` with `directory` as its root. `..` cannot escape the root.
+pub fn rebase_path(directory: &str, path: &str) -> String {
     let mut parts = Vec::new();
     for part in path.split('/') {
         match part {
@@ -92,17 +92,17 @@ pub fn below(folder: &str, path: &str) -> String {
         }
     }
     let end = if path.ends_with('/') { "/" } else { "" };
-    format!("{folder}/{}{end}", parts.join("/"))
+    format!("{directory}/{}{end}", parts.join("/"))
 }
 
 /// The files and directories on the submitting machine that a job reads.
 pub fn inputs(spec: &mut JobSpec) -> impl Iterator<Item = &mut String> {
-    let travels = spec.transfer_executable != Some(false);
+    let is_transferred = spec.transfer_executable != Some(false);
     let listed = spec
         .transfer_input
         .iter_mut()
         .flat_map(|list| &mut list.items);
-    let program = spec.executable.as_mut().filter(|_| travels);
+    let program = spec.executable.as_mut().filter(|_| is_transferred);
     listed
         .chain(spec.java.iter_mut().flat_map(|java| &mut java.jar_files))
         .chain(program)
@@ -110,15 +110,15 @@ pub fn inputs(spec: &mut JobSpec) -> impl Iterator<Item = &mut String> {
         .filter(|path| path.starts_with('/'))
 }
 
-/// Redirects a spooled job's input paths into `folder`.
-pub(super) fn read_from(spec: &mut JobSpec, folder: &str) {
+/// Redirects a spooled job's input paths into `directory`.
+pub(super) fn read_from(spec: &mut JobSpec, directory: &str) {
     spec.set_file_transfer(FileTransfer::Yes);
-    inputs(spec).for_each(|path| *path = below(folder, path));
-    spec.initial_dir = Some(below(folder, spec.initial_dir()));
+    inputs(spec).for_each(|path| *path = rebase_path(directory, path));
+    spec.initial_dir = Some(rebase_path(directory, spec.initial_dir()));
 }
 
-/// Redirects a spooled job's output paths into `folder`.
-pub(super) fn write_to(spec: &mut JobSpec, folder: &str) {
+/// Redirects a spooled job's output paths into `directory`.
+pub(super) fn write_to(spec: &mut JobSpec, directory: &str) {
     spec.set_file_transfer(FileTransfer::Yes);
     let remaps = spec
         .output_remaps
@@ -134,27 +134,31 @@ pub(super) fn write_to(spec: &mut JobSpec, folder: &str) {
         .map(|remap| &mut remap.value)
         .chain(single.into_iter().flatten());
     for path in all.filter(|path| path.starts_with('/')) {
-        *path = below(folder, path);
+        *path = rebase_path(directory, path);
     }
 }
 
-impl Core {
+impl QueueCore {
     /// The file access rules of an unfinished job.
-    pub fn access(&self, key: JobKey) -> Option<Access> {
+    pub fn access(&self, key: JobKey) -> Option<JobFileAccess> {
         let template = &self.clusters.get(&key.cluster)?.template;
-        Some(Access::of(&self.settings.kept, key.cluster, template))
+        Some(JobFileAccess::of(
+            &self.settings.spool_dir,
+            key.cluster,
+            template,
+        ))
     }
 
     /// The file access rules of the job with this active task.
-    pub fn access_of(&self, task: &TaskId) -> Option<Access> {
+    pub fn access_of(&self, task: &TaskId) -> Option<JobFileAccess> {
         self.access(*self.tasks.get(task)?)
     }
 
     /// The names of the spool directories of clusters with unfinished jobs.
-    pub fn folders(&self) -> BTreeSet<String> {
+    pub fn spool_dir_names(&self) -> BTreeSet<String> {
         self.clusters
             .iter()
-            .map(|(id, cluster)| folder_name(*id, &cluster.template))
+            .map(|(id, cluster)| spool_dir_name(*id, &cluster.template))
             .collect()
     }
 }
@@ -164,12 +168,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_path_leads_out_of_a_clusters_folder_with_the_queues_rights() {
-        assert_eq!(below("/k", "/a/../../../b/./c/"), "/k/b/c/");
-        let access = Access::of("/k", 1, &JobSpec::default());
-        assert!(access.keeps("/k/1/in/a"));
+    fn paths_cannot_escape_a_clusters_spool_with_the_queues_permissions() {
+        assert_eq!(rebase_path("/k", "/a/../../../b/./c/"), "/k/b/c/");
+        let access = JobFileAccess::of("/k", 1, &JobSpec::default());
+        assert!(access.is_in_spool("/k/1/in/a"));
         for other in ["/k/12/in/a", "/k/1/../2/in/a", "/k/1.1.0.log", "/home/a"] {
-            assert!(!access.keeps(other), "{other}");
+            assert!(!access.is_in_spool(other), "{other}");
         }
     }
 }

@@ -6,12 +6,12 @@ use allotment_framework_sdk::{Offer, Task, Uri};
 use allotment_proto::allot::{FileTransfer, JobContainer, JobSpec};
 use allotment_proto::output_files;
 use allotment_proto::usage::OWNER_LABEL;
-use allotment_types::{Name, Ranges, TaskId};
+use allotment_types::{Ranges, ResourceName, TaskId};
 
-use super::ads::{self, Facts};
+use super::ads::{self, LaunchContext};
 use super::job::{file_transfer, text_attribute};
 use super::outcome::is_inside;
-use super::sharing::{Direct, is_proxy};
+use super::sharing::{DirectFileAccess, is_proxy};
 use super::{chirp, container, plugins, shell, startup};
 
 /// The executable's name in the sandbox if its own name is taken.
@@ -23,13 +23,13 @@ pub(super) const STDIN: &str = "_condor_stdin";
 pub(super) const JOB_AD: &str = ".job.ad";
 pub(super) const MACHINE_AD: &str = ".machine.ad";
 /// The name prefix of the archives that transfer directories to the sandbox.
-pub const ARCHIVE: &str = "_condor_input_";
+pub const ARCHIVE_PREFIX: &str = "_condor_input_";
 /// The URL scheme of a local file that a remote agent must fetch. The I/O layer replaces it with
 /// the queue's own address.
 pub const SPOOL_SCHEME: &str = "spool://";
 
 /// The variables that HTCondor sets to the number of cores (`STARTER_NUM_THREADS_ENV_VARS`).
-const THREADS: [&str; 12] = [
+const THREAD_COUNT_VARIABLES: [&str; 12] = [
     "CUBACORES",
     "GOMAXPROCS",
     "JULIA_NUM_THREADS",
@@ -45,8 +45,8 @@ const THREADS: [&str; 12] = [
 ];
 
 /// Whether an environment variable describes a job's own run.
-pub(crate) fn is_of_run(name: &str) -> bool {
-    THREADS.contains(&name)
+pub(crate) fn is_run_variable(name: &str) -> bool {
+    THREAD_COUNT_VARIABLES.contains(&name)
         || matches!(name, "TMPDIR" | "TMP" | "TEMP")
         || name.starts_with("_CONDOR_")
         || name.starts_with("MESOS_")
@@ -63,7 +63,7 @@ pub(super) fn base_name(path: &str) -> &str {
 }
 
 /// The program that a job runs and its prerequisites, independent of the container type.
-pub(super) struct Program {
+pub(super) struct JobProgram {
     /// The program's path. Empty means the image's default command.
     pub(super) path: String,
     pub(super) arguments: Vec<String>,
@@ -72,7 +72,7 @@ pub(super) struct Program {
     /// The job ad and the machine ad, if the job gets them.
     pub(super) ads: Option<[String; 2]>,
     /// The working directory, if it is not the sandbox.
-    pub(super) folder: Option<String>,
+    pub(super) working_dir: Option<String>,
     /// Standard error goes to standard output.
     pub(super) merges_stderr: bool,
 }
@@ -82,7 +82,7 @@ pub(super) fn executable_name(spec: &JobSpec) -> &str {
     let (path, name) = (spec.executable(), base_name(spec.executable()));
     let mut inputs = spec.transfer_input.iter().flat_map(|list| &list.items);
     let is_taken = inputs.any(|input| input != path && base_name(input) == name);
-    if is_taken || output_files::PLAIN.contains(&name) || super::outcome::ours(name) {
+    if is_taken || output_files::PLAIN.contains(&name) || super::outcome::is_internal_file(name) {
         EXECUTABLE
     } else {
         name
@@ -95,8 +95,8 @@ pub(super) fn build(
     id: TaskId,
     spec: &JobSpec,
     offer: &Offer,
-    (near, direct): (bool, Direct),
-    facts: &Facts<'_>,
+    (near, direct): (bool, DirectFileAccess),
+    context: &LaunchContext<'_>,
     is_resumed: bool,
 ) -> Task {
     let copies = !direct.directory;
@@ -106,7 +106,7 @@ pub(super) fn build(
     let executable = spec.executable.as_deref().unwrap_or_default();
     let mut uris = Vec::new();
     let fetch = |path: &str, executable: bool, name: &str| Uri {
-        value: if (near && !facts.access.keeps(path)) || path.contains("://") {
+        value: if (near && !context.access.is_in_spool(path)) || path.contains("://") {
             path.to_owned()
         } else {
             format!("{SPOOL_SCHEME}{path}")
@@ -117,8 +117,8 @@ pub(super) fn build(
         cache: false,
         output_file: Some(name.to_owned()),
     };
-    let is_there = spec.transfer_executable == Some(false) || !copies || in_place;
-    let path = if is_there || executable.is_empty() {
+    let is_on_agent = spec.transfer_executable == Some(false) || !copies || in_place;
+    let path = if is_on_agent || executable.is_empty() {
         executable.to_owned()
     } else {
         let name = executable_name(spec);
@@ -140,7 +140,7 @@ pub(super) fn build(
             .filter(|name| spec.preserve_paths() && is_inside(name) && !path.ends_with('/'))
         {
             Some(name) if name.contains('/') => uris.push(fetch(path, false, name)),
-            _ if !is_there && path == executable => {}
+            _ if !is_on_agent && path == executable => {}
             Some(name) => uris.push(fetch(path, false, name)),
             None if plugins::fetcher(spec, path).is_some() => {}
             None => uris.push(fetch(path, false, base_name(path))),
@@ -156,17 +156,22 @@ pub(super) fn build(
         }
     });
 
-    let mut env = variables(facts.size.cpus_milli, image);
+    let mut env = base_environment(context.size.cpus_milli, image);
     let reads_ads = has_inputs
         || spec.job_ad == Some(true)
-        || !facts.ports.is_empty()
-        || !facts.hosts.is_empty();
-    if !facts.hosts.is_empty() {
-        env.insert("_CONDOR_PROCNO".to_owned(), facts.node.to_string());
-        env.insert("_CONDOR_NPROCS".to_owned(), facts.hosts.len().to_string());
-        env.insert("_CONDOR_PARALLEL_HOSTS".to_owned(), facts.hosts.join(","));
+        || !context.ports.is_empty()
+        || !context.hosts.is_empty();
+    if !context.hosts.is_empty() {
+        env.insert("_CONDOR_PROCNO".to_owned(), context.node.to_string());
+        env.insert("_CONDOR_NPROCS".to_owned(), context.hosts.len().to_string());
+        env.insert("_CONDOR_PARALLEL_HOSTS".to_owned(), context.hosts.join(","));
     }
-    let ads = reads_ads.then(|| [ads::of_job(spec, facts), ads::of_machine(offer, facts.size)]);
+    let ads = reads_ads.then(|| {
+        [
+            ads::of_job(spec, context),
+            ads::of_machine(offer, context.size),
+        ]
+    });
     if ads.is_some() {
         for (name, file) in [
             ("_CONDOR_JOB_AD", JOB_AD),
@@ -182,12 +187,12 @@ pub(super) fn build(
         env.insert(output_files::HIDE_VARIABLE.to_owned(), String::new());
     }
     let arguments = spec.arguments.as_ref().map(|list| list.items.clone());
-    let mut program = Program {
+    let mut program = JobProgram {
         path,
         arguments: arguments.unwrap_or_default(),
         stdin,
         ads,
-        folder: (!copies).then(|| {
+        working_dir: (!copies).then(|| {
             text_attribute(spec, "RemoteIwd").unwrap_or_else(|| spec.initial_dir().to_owned())
         }),
         merges_stderr: !spec.output().is_empty() && spec.output == spec.error,
@@ -196,17 +201,17 @@ pub(super) fn build(
         plugins::wrap(spec, &mut program);
     }
     // An image has its own user names, so numeric ids are used.
-    let user = match (&facts.access.user, image) {
+    let user = match (&context.access.user, image) {
         (Some(user), Some(_)) => Some(format!("{}:{}", user.uid, user.gid)),
         (Some(user), None) => Some(user.name.clone()),
-        (None, _) => image.and(facts.user).map(str::to_owned),
+        (None, _) => image.and(context.user).map(str::to_owned),
     };
     let command = match image {
-        Some(image) => container::command(image, program, facts.ports),
+        Some(image) => container::command(image, program, context.ports),
         None => {
-            let setup = shell::Setup {
+            let setup = shell::ShellSetup {
                 has_inputs,
-                link: &short_name(&id, facts),
+                link: &tmpdir_link(&id, context),
                 outputs: [
                     direct.output.then(|| spec.output()),
                     direct.error.then(|| spec.error()),
@@ -220,47 +225,50 @@ pub(super) fn build(
             }
         }
     };
-    let name = match &*facts.cluster.batch_name {
-        "" => facts.key.to_string(),
-        name => format!("{name} {}", facts.key),
+    let name = match &*context.cluster.batch_name {
+        "" => context.key.to_string(),
+        name => format!("{name} {}", context.key),
     };
-    let ports = facts.ports.iter().map(|port| u64::from(*port));
+    let ports = context.ports.iter().map(|port| u64::from(*port));
     let ports = Ranges::new(ports.map(|port| (port, port)));
-    let resources = facts.size.resources().with_ranges(Name::PORTS, ports);
+    let resources = context
+        .size
+        .resources()
+        .with_ranges(ResourceName::PORTS, ports);
     Task {
         name,
         env,
         uris,
         user,
-        labels: [(OWNER_LABEL.to_owned(), facts.cluster.owner.to_string())].into(),
+        labels: [(OWNER_LABEL.to_owned(), context.cluster.owner.to_string())].into(),
         ..Task::new(id, resources, command)
     }
 }
 
 /// The path of the short symlink for `TMPDIR`, in a directory of the job's user.
-fn short_name(id: &TaskId, facts: &Facts<'_>) -> String {
-    let queues = || {
-        facts
+fn tmpdir_link(id: &TaskId, context: &LaunchContext<'_>) -> String {
+    let queue_uid = || {
+        context
             .user
             .and_then(|user| user.split(':').next())
             .unwrap_or_default()
             .to_owned()
     };
-    let uid = facts
+    let uid = context
         .access
         .user
         .as_ref()
-        .map_or_else(queues, |user| user.uid.to_string());
+        .map_or_else(queue_uid, |user| user.uid.to_string());
     format!("/var/tmp/allot-{uid}/{id}")
 }
 
 /// The environment variables that every job gets.
-fn variables(cpus_milli: u64, image: Option<&JobContainer>) -> BTreeMap<String, String> {
+fn base_environment(cpus_milli: u64, image: Option<&JobContainer>) -> BTreeMap<String, String> {
     // Only the agent knows the sandbox's path, and substitutes it for this variable.
     let scratch = image.and_then(|image| image.target_dir.as_deref());
     let scratch = scratch.unwrap_or("${MESOS_SANDBOX}");
     let threads = cpus_milli.div_ceil(1000).to_string();
-    let mut env: BTreeMap<String, String> = THREADS
+    let mut env: BTreeMap<String, String> = THREAD_COUNT_VARIABLES
         .iter()
         .map(|name| ((*name).to_owned(), threads.clone()))
         .collect();

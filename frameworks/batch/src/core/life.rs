@@ -9,30 +9,32 @@ use allotment_framework_sdk::{LaunchStep, Update};
 use allotment_proto::allot::{JobSpec, SandboxSummary};
 use allotment_types::{FrameworkId, TaskId, Timestamp};
 
-use super::event_log::Event;
-use super::job::{Ending, Exit, Job, JobKey, State};
-use super::meaning::{Meaning, codes, meaning};
-use super::outcome::bytes;
-use super::policies::{Verdict, may_stay};
-use super::record::{Record, StoredEnd};
-use super::{Core, Effect, Ended, TransferProblem, checkpoints, shell};
+use super::event_log::JobLogEvent;
+use super::job::{BatchJob, BatchJobState, JobKey, RunEnding, RunExit};
+use super::meaning::{RunUpdate, codes, interpret_update};
+use super::outcome::estimate_bytes;
+use super::policies::{ExitPolicyVerdict, may_stay_in_queue};
+use super::record::{QueueRecord, StoredEnd};
+use super::{FinishedJob, OutputTransferError, QueueCore, QueueEffect, checkpoints, shell};
 
 /// How long the master may report a run and its agent as unknown before the run is lost. It exceeds
 /// the time that an agent needs to reregister with a master that lost its registry.
-const UNKNOWN_MAX: Duration = Duration::from_secs(120);
+const UNKNOWN_TASK_TIMEOUT: Duration = Duration::from_secs(120);
 
-impl Core {
+impl QueueCore {
     pub(super) fn on_subscribed(&mut self, now: Timestamp, framework: FrameworkId) {
         if self.framework.as_ref() != Some(&framework) {
             // The master has killed the tasks of the previous framework id.
             if self.framework.is_some() {
-                self.lose_all(now, "the master assigned the queue a new framework ID");
+                self.lose_all_runs(now, "the master assigned the queue a new framework ID");
             }
             self.framework = Some(framework.clone());
-            self.out.persist.push(Record::Framework(Some(framework)));
+            self.out
+                .persist
+                .push(QueueRecord::Framework(Some(framework)));
         }
         let is_evicted = |key: &JobKey| {
-            let running = self.jobs.get(key).and_then(Job::running);
+            let running = self.jobs.get(key).and_then(BatchJob::running);
             running.is_some_and(|running| running.eviction.is_some())
         };
         let evicted: BTreeSet<JobKey> = self.tasks.values().copied().filter(is_evicted).collect();
@@ -41,23 +43,23 @@ impl Core {
 
     /// Handles the permanent removal of the framework by the master: all runs are lost and the
     /// framework id is cleared.
-    pub(super) fn on_ended(&mut self, now: Timestamp, reason: &str) {
-        self.lose_all(now, reason);
+    pub(super) fn on_framework_removed(&mut self, now: Timestamp, reason: &str) {
+        self.lose_all_runs(now, reason);
         self.framework = None;
-        self.out.persist.push(Record::Framework(None));
+        self.out.persist.push(QueueRecord::Framework(None));
     }
 
-    fn lose_all(&mut self, now: Timestamp, reason: &str) {
+    fn lose_all_runs(&mut self, now: Timestamp, reason: &str) {
         for key in self.tasks.values().copied().collect::<BTreeSet<_>>() {
-            self.lose(now, key, reason);
+            self.lose_run(now, key, reason);
         }
     }
 
     pub(super) fn on_tick(&mut self, now: Timestamp) {
         self.expire_unreachable(now);
-        self.go_round(now);
-        self.review_gathering(now);
-        self.end_lingering(now);
+        self.run_policy_round(now);
+        self.review_held_offers(now);
+        self.kill_lingering_nodes(now);
     }
 
     pub(super) fn on_update(
@@ -73,11 +75,11 @@ impl Core {
         let Some(job) = self.jobs.get_mut(&key) else {
             return;
         };
-        let State::Running(running) = &mut job.state else {
+        let BatchJobState::Running(running) = &mut job.state else {
             return;
         };
         if let Some(run) =
-            (running.of(&update.task)).filter(|_| update.state == TaskState::TaskUnknown)
+            (running.run_of_task(&update.task)).filter(|_| update.state == TaskState::TaskUnknown)
         {
             self.scheduler.ask_again(&run.task, &run.agent);
         }
@@ -88,8 +90,8 @@ impl Core {
             return self.on_unknown(now, key);
         }
         running.unknown_since = None;
-        if running.ending.is_some() && is_out_of_reach(update.state) {
-            return self.lose(
+        if running.ending.is_some() && is_agent_lost(update.state) {
+            return self.lose_run(
                 now,
                 key,
                 "its agent was lost before its output was transferred",
@@ -105,9 +107,9 @@ impl Core {
         let image = self.clusters.get(&key.cluster);
         let image = image.and_then(|cluster| cluster.image(key.proc));
         let (is_evicted, has_started) = (running.eviction.is_some(), running.run.started.is_some());
-        let meaning = match meaning(&update, failed_step, image) {
+        let meaning = match interpret_update(&update, failed_step, image) {
             // Every kill has a grace period, in which the job can save its state.
-            Meaning::Lost(reason)
+            RunUpdate::Lost(reason)
                 if update.state == TaskState::TaskKilled
                     && has_started
                     && self.saves_on_eviction(key) =>
@@ -116,21 +118,21 @@ impl Core {
                     self.log_eviction(now, key, &reason);
                     self.mark_evicted(now, key, None, &reason);
                 }
-                Meaning::Exited(Exit::default(), None)
+                RunUpdate::Exited(RunExit::default(), None)
             }
-            Meaning::Hold { reason, .. } if is_evicted => Meaning::Lost(reason),
+            RunUpdate::Hold { reason, .. } if is_evicted => RunUpdate::Lost(reason),
             meaning => meaning,
         };
-        let Some(running) = self.jobs.get_mut(&key).and_then(Job::running_mut) else {
+        let Some(running) = self.jobs.get_mut(&key).and_then(BatchJob::running_mut) else {
             return;
         };
         match meaning {
-            Meaning::Alive => {}
+            RunUpdate::Alive => {}
             // The agent repeats this message, so it is not persisted.
-            Meaning::Waits(what) => running.waits_for = Some(what.into()),
-            Meaning::Started => self.on_started(now, key),
-            Meaning::Exited(exit, remark) => {
-                let ending = Ending {
+            RunUpdate::Waiting(what) => running.waits_for = Some(what.into()),
+            RunUpdate::Started => self.on_started(now, key),
+            RunUpdate::Exited(exit, remark) => {
+                let ending = RunEnding {
                     exit,
                     at: now,
                     remark,
@@ -140,40 +142,40 @@ impl Core {
                 return self.on_exited(now, key, ending, update.sandbox);
             }
             // The input URLs were issued by an earlier process of the queue.
-            Meaning::Hold {
+            RunUpdate::Hold {
                 code: codes::TRANSFER_INPUT,
                 ..
-            } if running.run.launched < self.began => {
-                self.lose(
+            } if running.run.launched < self.recovered_at => {
+                self.lose_run(
                     now,
                     key,
                     "the queue was restarted before its input was fetched",
                 );
             }
-            Meaning::Hold {
+            RunUpdate::Hold {
                 code: codes::LIMIT,
                 subcode: codes::LIMIT_MEMORY,
                 reason,
-            } if self.more_memory(key).is_some() => {
+            } if self.retry_memory_mib(key).is_some() => {
                 self.try_with_more_memory(now, key, &reason);
             }
-            Meaning::Hold {
+            RunUpdate::Hold {
                 code,
                 subcode,
                 reason,
             } => {
-                self.leave_run(key);
-                self.hold_ended(now, key, code, subcode, &reason);
+                self.detach_run(key);
+                self.hold_without_run(now, key, code, subcode, &reason);
             }
-            Meaning::Lost(reason) => self.lose(now, key, &reason),
+            RunUpdate::Lost(reason) => self.lose_run(now, key, &reason),
         }
-        self.out.then.extend(acknowledgement.map(Effect::Call));
+        self.out.then.extend(acknowledgement.map(QueueEffect::Call));
     }
 
     /// Requeues a job with more memory, as `retry_request_memory` specifies.
     fn try_with_more_memory(&mut self, now: Timestamp, key: JobKey, reason: &str) {
-        let more = self.more_memory(key).unwrap_or_default();
-        self.leave_run(key);
+        let more = self.retry_memory_mib(key).unwrap_or_default();
+        self.detach_run(key);
         let edits = self.jobs.get(&key).and_then(|job| job.edits.as_deref());
         let edits = JobSpec {
             memory_mib: Some(more),
@@ -181,21 +183,24 @@ impl Core {
         };
         self.set_edits(key, edits);
         let reason = format!("{reason}; retrying with {more} MiB");
-        self.log(now, key, Event::Evicted { reason: &reason });
+        self.log(now, key, JobLogEvent::Evicted { reason: &reason });
         self.make_idle(now, key, Some(reason.into()));
     }
 
     /// Handles a run that is unknown to the master, along with its agent. The agent may be about to
     /// register with a master that lost its registry, so reconciliation is retried for a while.
     pub(super) fn on_unknown(&mut self, now: Timestamp, key: JobKey) {
-        let Some(State::Running(running)) = self.jobs.get_mut(&key).map(|job| &mut job.state)
+        let Some(BatchJobState::Running(running)) =
+            self.jobs.get_mut(&key).map(|job| &mut job.state)
         else {
             return;
         };
         let since = *running.unknown_since.get_or_insert(now);
         // A run that has ended waits for its output transfer, not for its task.
-        if (running.ending.is_none() || running.transferred) && now.since(since) >= UNKNOWN_MAX {
-            self.lose(now, key, "its task and its agent are unknown to the master");
+        if (running.ending.is_none() || running.transferred)
+            && now.since(since) >= UNKNOWN_TASK_TIMEOUT
+        {
+            self.lose_run(now, key, "its task and its agent are unknown to the master");
         }
     }
 
@@ -203,7 +208,7 @@ impl Core {
         let Some(job) = self.jobs.get_mut(&key) else {
             return;
         };
-        let State::Running(running) = &mut job.state else {
+        let BatchJobState::Running(running) = &mut job.state else {
             return;
         };
         if running.run.started.is_some() {
@@ -221,9 +226,9 @@ impl Core {
         } else if self.has_log(key) {
             self.persist_job(key);
             if is_parallel {
-                self.log(now, key, Event::NodeExecuting { node: 0, url: &url });
+                self.log(now, key, JobLogEvent::NodeExecuting { node: 0, url: &url });
             }
-            let event = Event::Executing {
+            let event = JobLogEvent::Executing {
                 host: &host,
                 url: &url,
             };
@@ -235,7 +240,7 @@ impl Core {
         &mut self,
         now: Timestamp,
         key: JobKey,
-        ending: Ending,
+        ending: RunEnding,
         sandbox: Option<SandboxSummary>,
     ) {
         let failure = sandbox.as_ref().and_then(shell::failure);
@@ -245,29 +250,29 @@ impl Core {
         {
             let (code, reason) =
                 shell::hold_for(failure, &job.spec(key, cluster), &running.run.host);
-            self.leave_run(key);
-            self.hold_ended(now, key, code, failure.1, &reason);
+            self.detach_run(key);
+            self.hold_without_run(now, key, code, failure.1, &reason);
             return self
                 .out
                 .then
-                .extend(ending.acknowledgement.map(Effect::Call));
+                .extend(ending.acknowledgement.map(QueueEffect::Call));
         }
         // A short run may end before it was ever seen running.
         self.on_started(now, key);
-        let running = self.jobs.get(&key).and_then(Job::running);
+        let running = self.jobs.get(&key).and_then(BatchJob::running);
         let transfer = running.and_then(|running| {
             self.transfer_of(key, (&running.run, 0), ending.exit, sandbox.as_ref())
         });
-        let left = sandbox.unwrap_or_default();
-        let sent = transfer
-            .as_ref()
-            .map_or(0, |it| bytes(&it.files, it.wanted.as_ref(), &left));
-        if let Some(running) = self.jobs.get_mut(&key).and_then(Job::running_mut) {
-            running.ending = Some(Ending { sent, ..ending });
+        let summary = sandbox.unwrap_or_default();
+        let sent = transfer.as_ref().map_or(0, |it| {
+            estimate_bytes(&it.files, it.wanted.as_ref(), &summary)
+        });
+        if let Some(running) = self.jobs.get_mut(&key).and_then(BatchJob::running_mut) {
+            running.ending = Some(RunEnding { sent, ..ending });
         }
         match transfer {
-            Some(transfer) => self.out.then.push(Effect::Transfer(transfer)),
-            None => self.finish(now, key),
+            Some(transfer) => self.out.then.push(QueueEffect::Transfer(transfer)),
+            None => self.finish_run(now, key),
         }
     }
 
@@ -275,7 +280,7 @@ impl Core {
         &mut self,
         now: Timestamp,
         task: &TaskId,
-        outcome: Result<(), TransferProblem>,
+        outcome: Result<(), OutputTransferError>,
     ) {
         let Some(key) = self.tasks.get(task).copied() else {
             return;
@@ -283,30 +288,30 @@ impl Core {
         let is_node = self.node(key, task).is_some();
         match outcome {
             // Only node 0 must produce the files in `transfer_output_files`.
-            Ok(()) | Err(TransferProblem::Missing(_)) if is_node => {
+            Ok(()) | Err(OutputTransferError::Missing(_)) if is_node => {
                 self.on_node_done(now, key, task)
             }
-            Err(TransferProblem::Plugin { input, error }) => {
+            Err(OutputTransferError::Plugin { input, error }) => {
                 let code = if input {
                     codes::TRANSFER_INPUT
                 } else {
                     codes::TRANSFER_OUTPUT
                 };
                 let reason = format!("cannot transfer {error}; release the job to run it again");
-                self.hold_after(now, key, code, 0, &reason);
+                self.hold_and_acknowledge(now, key, code, 0, &reason);
             }
-            Ok(()) => self.finish(now, key),
-            Err(TransferProblem::Write {
+            Ok(()) => self.finish_run(now, key),
+            Err(OutputTransferError::Write {
                 path,
                 error,
                 errno,
                 standard,
             }) => {
-                let folder = self
+                let directory = self
                     .clusters
                     .get(&key.cluster)
                     .and_then(|cluster| cluster.spec(key.proc).initial_dir);
-                let code = if folder.as_deref() == Some(path.as_str()) {
+                let code = if directory.as_deref() == Some(path.as_str()) {
                     codes::INITIAL_DIR
                 } else if standard {
                     codes::OUTPUT
@@ -315,74 +320,86 @@ impl Core {
                 };
                 let reason =
                     format!("cannot write {path}: {error}; make it writable and release the job");
-                self.hold_after(now, key, code, errno, &reason);
+                self.hold_and_acknowledge(now, key, code, errno, &reason);
             }
-            Err(TransferProblem::Fetch { name, error }) => {
+            Err(OutputTransferError::Fetch { name, error }) => {
                 let reason = format!(
                     "cannot transfer {name} from the agent: {error}; release the job to run \
                      it again"
                 );
-                self.hold_after(now, key, codes::TRANSFER_OUTPUT, 0, &reason);
+                self.hold_and_acknowledge(now, key, codes::TRANSFER_OUTPUT, 0, &reason);
             }
-            Err(TransferProblem::Missing(names)) => self.on_missing(now, key, &names),
-            Err(TransferProblem::Gone(error)) => {
+            Err(OutputTransferError::Missing(names)) => self.on_missing_output(now, key, &names),
+            Err(OutputTransferError::Gone(error)) => {
                 let reason = format!("its output was lost before it was transferred: {error}");
-                self.lose(now, key, &reason);
+                self.lose_run(now, key, &reason);
             }
         }
     }
 
     /// Handles a run that did not create a file listed in `transfer_output_files`. A failed run is
     /// treated as an ordinary failure, which explains the missing file.
-    fn on_missing(&mut self, now: Timestamp, key: JobKey, names: &[String]) {
+    fn on_missing_output(&mut self, now: Timestamp, key: JobKey, names: &[String]) {
         let names = names.join(", ");
         let (Some(job), Some(cluster)) = (self.jobs.get_mut(&key), self.clusters.get(&key.cluster))
         else {
             return;
         };
         let spec = job.spec(key, cluster);
-        let State::Running(running) = &mut job.state else {
+        let BatchJobState::Running(running) = &mut job.state else {
             return;
         };
         if running.eviction.is_some() {
-            return self.finish(now, key);
+            return self.finish_run(now, key);
         }
         let Some(ending) = &mut running.ending else {
             return;
         };
         // Output files may be missing at a checkpoint, but the declared checkpoint files must
         // exist.
-        let is_torn = checkpoints::is_asked(&spec, ending.exit) && spec.checkpoint_files.is_some();
-        if is_torn || is_success(&spec, ending.exit) {
-            let kind = if is_torn { "checkpoint" } else { "output" };
+        let is_incomplete_checkpoint =
+            checkpoints::is_requested(&spec, ending.exit) && spec.checkpoint_files.is_some();
+        if is_incomplete_checkpoint || is_success(&spec, ending.exit) {
+            let kind = if is_incomplete_checkpoint {
+                "checkpoint"
+            } else {
+                "output"
+            };
             let reason = format!(
                 "{}, but did not create {names}, listed in transfer_{kind}_files; check its \
                  output, and release the job to run it again",
-                ended_how(ending.exit)
+                describe_exit(ending.exit)
             );
-            return self.hold_after(now, key, codes::TRANSFER_OUTPUT, 2, &reason);
+            return self.hold_and_acknowledge(now, key, codes::TRANSFER_OUTPUT, 2, &reason);
         }
         let remark = format!("it did not create {names}");
         ending.remark = Some(match ending.remark.take() {
             Some(before) => format!("{before}; {remark}"),
             None => remark,
         });
-        self.finish(now, key);
+        self.finish_run(now, key);
     }
 
     /// Holds a job whose run has ended, and acknowledges the end.
-    fn hold_after(&mut self, now: Timestamp, key: JobKey, code: u32, subcode: u32, reason: &str) {
-        let ending = self.leave_run(key).and_then(|running| running.ending);
+    fn hold_and_acknowledge(
+        &mut self,
+        now: Timestamp,
+        key: JobKey,
+        code: u32,
+        subcode: u32,
+        reason: &str,
+    ) {
+        let ending = self.detach_run(key).and_then(|running| running.ending);
         if let (Some(job), Some(ending)) = (self.jobs.get_mut(&key), &ending) {
             job.exit = Some(ending.exit);
         }
-        self.hold_ended(now, key, code, subcode, reason);
+        self.hold_without_run(now, key, code, subcode, reason);
         let acknowledgement = ending.and_then(|ending| ending.acknowledgement);
-        self.out.then.extend(acknowledgement.map(Effect::Call));
+        self.out.then.extend(acknowledgement.map(QueueEffect::Call));
     }
 
     /// Holds a job that no longer has a run.
-    pub(super) fn hold_ended(
+    pub(super) fn hold_without_run(
         &mut self,
         now: Timestamp,
         key: JobKey,
@@ -393,12 +410,12 @@ impl Core {
         let Some(job) = self.jobs.get_mut(&key) else {
             return;
         };
-        job.state = State::Held { code, subcode };
+        job.state = BatchJobState::Held { code, subcode };
         job.holds = job.holds.saturating_add(1);
         job.since = now;
         job.reason = Some(reason.into());
         self.persist_job(key);
-        let event = Event::Held {
+        let event = JobLogEvent::Held {
             reason,
             code,
             subcode,
@@ -408,11 +425,11 @@ impl Core {
 
     /// Handles a run that has ended and whose output is transferred: the job completes or is
     /// retried.
-    pub(super) fn finish(&mut self, now: Timestamp, key: JobKey) {
+    pub(super) fn finish_run(&mut self, now: Timestamp, key: JobKey) {
         if self.waits_for_nodes(now, key) {
             return;
         }
-        let Some(running) = self.leave_run(key) else {
+        let Some(running) = self.detach_run(key) else {
             return;
         };
         if running.eviction.is_some() && self.saves_on_eviction(key) {
@@ -426,22 +443,22 @@ impl Core {
             return self
                 .out
                 .then
-                .extend(ending.acknowledgement.map(Effect::Call));
+                .extend(ending.acknowledgement.map(QueueEffect::Call));
         }
         let exit = ending.exit;
         let Some((job, cluster)) = self.jobs.get(&key).zip(self.clusters.get(&key.cluster)) else {
             return;
         };
         let spec = job.spec(key, cluster);
-        if checkpoints::is_asked(&spec, exit) {
+        if checkpoints::is_requested(&spec, exit) {
             self.on_checkpoint(now, key);
             return self
                 .out
                 .then
-                .extend(ending.acknowledgement.map(Effect::Call));
+                .extend(ending.acknowledgement.map(QueueEffect::Call));
         }
         if spec.parallel.is_some() {
-            self.log(now, key, Event::NodeTerminated { node: 0, exit });
+            self.log(now, key, JobLogEvent::NodeTerminated { node: 0, exit });
         }
         let success = is_success(&spec, exit);
         let Some(job) = self.jobs.get_mut(&key) else {
@@ -451,22 +468,22 @@ impl Core {
         job.exit = Some(exit);
         let (completions, size) = (job.completions, job.size);
         let verdict = self.on_exit(now, key, &spec, (exit, success));
-        if let Verdict::Hold {
+        if let ExitPolicyVerdict::Hold {
             code,
             subcode,
             reason,
         } = verdict
         {
-            self.hold_ended(now, key, code, subcode, &reason);
-        } else if verdict == Verdict::Again {
+            self.hold_without_run(now, key, code, subcode, &reason);
+        } else if verdict == ExitPolicyVerdict::Retry {
             let mut reason = match spec.max_retries {
-                Some(max) => format!("{}; retry {completions} of {max}", ended_how(exit)),
-                None => format!("{}, and its OnExitRemove is false", ended_how(exit)),
+                Some(max) => format!("{}; retry {completions} of {max}", describe_exit(exit)),
+                None => format!("{}, and its OnExitRemove is false", describe_exit(exit)),
             };
             if let Some(remark) = &ending.remark {
                 reason += &format!("; {remark}");
             }
-            let event = Event::Requeued {
+            let event = JobLogEvent::Requeued {
                 exit,
                 reason: &reason,
                 sent: ending.sent,
@@ -474,22 +491,22 @@ impl Core {
             self.log(now, key, event);
             self.make_idle(now, key, Some(reason.into()));
         } else {
-            let event = Event::Terminated {
+            let event = JobLogEvent::Terminated {
                 size,
                 exit,
                 sent: ending.sent,
             };
             self.log(now, key, event);
-            self.end(now, key, success, false, ending.remark);
+            self.end_job(now, key, success, false, ending.remark);
         }
         self.out
             .then
-            .extend(ending.acknowledgement.map(Effect::Call));
+            .extend(ending.acknowledgement.map(QueueEffect::Call));
     }
 
     /// Handles a run that was lost through no fault of its own: the job goes back to idle.
-    pub(super) fn lose(&mut self, now: Timestamp, key: JobKey, reason: &str) {
-        let Some(running) = self.leave_run(key) else {
+    pub(super) fn lose_run(&mut self, now: Timestamp, key: JobKey, reason: &str) {
+        let Some(running) = self.detach_run(key) else {
             return;
         };
         let was_evicted = self.end_eviction(now, key, &running);
@@ -497,31 +514,33 @@ impl Core {
             // The run had ended, but its output and its acknowledgement can no longer be delivered.
             self.out
                 .then
-                .extend(ending.acknowledgement.map(Effect::Call));
+                .extend(ending.acknowledgement.map(QueueEffect::Call));
         }
         if was_evicted {
             return;
         }
         self.counts.lost += 1;
         if running.run.started.is_some() {
-            self.log(now, key, Event::Evicted { reason });
+            self.log(now, key, JobLogEvent::Evicted { reason });
         }
         match self.check_lost_run(now, key, &running.run) {
-            Some(reason) => self.hold_ended(now, key, super::lifetimes::HOLD_CODE, 0, &reason),
+            Some(reason) => {
+                self.hold_without_run(now, key, super::lifetimes::HOLD_CODE, 0, &reason)
+            }
             None => self.make_idle(now, key, Some(reason.into())),
         }
     }
 
     /// Inserts a job into the idle queue.
     pub(super) fn make_idle(&mut self, now: Timestamp, key: JobKey, reason: Option<Arc<str>>) {
-        self.ask_anew_for(now, key);
+        self.reevaluate_requests(now, key);
         let Some(submitted) = self.clusters.get(&key.cluster).map(|c| c.submitted) else {
             return;
         };
         let Some(job) = self.jobs.get_mut(&key) else {
             return;
         };
-        job.state = State::Idle;
+        job.state = BatchJobState::Idle;
         job.since = now;
         job.reason = reason;
         self.idle.insert(job.size, job.priority, submitted, key);
@@ -530,7 +549,7 @@ impl Core {
     }
 
     /// Records the end of a job and removes it from the queue.
-    pub(super) fn end(
+    pub(super) fn end_job(
         &mut self,
         now: Timestamp,
         key: JobKey,
@@ -539,8 +558,8 @@ impl Core {
         reason: Option<String>,
     ) {
         if self.jobs.get(&key).is_some_and(|job| job.checkpoints > 0) {
-            let folder = self.access(key).map(|access| access.checkpoints(key));
-            self.out.then.extend(folder.map(Effect::Discard));
+            let directory = self.access(key).map(|access| access.checkpoints(key));
+            self.out.then.extend(directory.map(QueueEffect::Discard));
         }
         let (Some(job), Some(cluster)) =
             (self.jobs.remove(&key), self.clusters.get_mut(&key.cluster))
@@ -549,7 +568,7 @@ impl Core {
         };
         let stored = StoredEnd {
             sequence: self.next_sequence,
-            left: !removed && may_stay(&job.spec(key, cluster)),
+            left: !removed && may_stay_in_queue(&job.spec(key, cluster)),
             removed,
             success,
             at: now.as_nanos(),
@@ -557,11 +576,13 @@ impl Core {
             completions: job.completions,
             reason,
             exit: job.exit.map(Into::into),
-            run: job.last.as_deref().map(Into::into),
+            run: job.last_run.as_deref().map(Into::into),
             edits: job.edits.map(|edits| *edits),
         };
         self.next_sequence += 1;
-        self.out.persist.push(Record::Ended(key, Box::new(stored)));
+        self.out
+            .persist
+            .push(QueueRecord::Ended(key, Box::new(stored)));
         match (removed, success) {
             (true, _) => cluster.removed += 1,
             (false, true) => cluster.completed += 1,
@@ -576,7 +597,7 @@ impl Core {
         self.lifetimes.forget(key);
         self.note_for_factory(key);
         self.close_if_done(now, key.cluster);
-        self.out.then.push(Effect::Ended(Ended {
+        self.out.then.push(QueueEffect::Ended(FinishedJob {
             job: key,
             success,
             removed,
@@ -591,14 +612,14 @@ impl Core {
         if cluster.is_some_and(|it| it.completed + it.failed + it.removed >= it.total) {
             self.end_factory(now, id);
             self.clusters.remove(&id);
-            self.out.persist.push(Record::ClusterEnded(id));
+            self.out.persist.push(QueueRecord::ClusterEnded(id));
         }
     }
 }
 
 /// Whether the master reports this state for a finished task after it has declared the task's agent
 /// lost.
-pub(super) fn is_out_of_reach(state: TaskState) -> bool {
+pub(super) fn is_agent_lost(state: TaskState) -> bool {
     matches!(
         state,
         TaskState::TaskUnreachable
@@ -608,11 +629,11 @@ pub(super) fn is_out_of_reach(state: TaskState) -> bool {
     )
 }
 
-pub(super) fn is_success(spec: &JobSpec, exit: Exit) -> bool {
+pub(super) fn is_success(spec: &JobSpec, exit: RunExit) -> bool {
     exit.signal.is_none() && exit.code == Some(spec.success_exit_code.unwrap_or(0))
 }
 
-fn ended_how(exit: Exit) -> String {
+fn describe_exit(exit: RunExit) -> String {
     match (exit.code, exit.signal) {
         (_, Some(signal)) => format!("it was killed by signal {signal}"),
         (code, None) => format!("it exited with code {}", code.unwrap_or(0)),

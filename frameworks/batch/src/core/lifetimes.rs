@@ -10,28 +10,28 @@ use allotment_framework_sdk::Plan;
 use allotment_proto::pools;
 use allotment_types::{AgentId, Timestamp};
 
-use super::Core;
-use super::job::{JobKey, Run};
+use super::QueueCore;
+use super::job::{JobKey, JobRun};
 
 /// Corresponds to two runs that each used almost a whole agent lifetime.
-const LIVES_LOST_MAX: f64 = 1.6;
+const LIFETIMES_LOST_MAX: f64 = 1.6;
 /// Allows for the difference between the clocks of the queue and the master.
 const CLOCK_SKEW: Duration = Duration::from_secs(5);
 /// How long an agent is remembered after its lifetime ends, because it may leave the plan before
 /// its last updates arrive.
-const KEPT: Duration = Duration::from_secs(600);
+const AGENT_RETENTION: Duration = Duration::from_secs(600);
 /// HTCondor's `SystemPolicy`.
 pub(super) const HOLD_CODE: u32 = 26;
 
 #[derive(Debug, Default)]
-pub(super) struct Lifetimes {
+pub(super) struct AgentLifetimes {
     /// When each agent with a lifetime was first seen, and when it leaves.
     agents: BTreeMap<AgentId, (Timestamp, Timestamp)>,
-    losses: BTreeMap<JobKey, Losses>,
+    losses: BTreeMap<JobKey, LifetimeLosses>,
 }
 
 #[derive(Debug, Default)]
-struct Losses {
+struct LifetimeLosses {
     n_runs: u32,
     lives: f64,
     longest: Duration,
@@ -39,14 +39,18 @@ struct Losses {
     checkpoints: u32,
 }
 
-impl Lifetimes {
+impl AgentLifetimes {
     pub(super) fn on_agents(&mut self, now: Timestamp, plan: &Plan) {
-        self.agents.retain(|_, (_, end)| now < *end + KEPT);
+        self.agents
+            .retain(|_, (_, end)| now < *end + AGENT_RETENTION);
         for (id, agent) in plan.agents.iter() {
-            if let Some(away) = agent.unavailability
+            if let Some(unavailability) = agent.unavailability
                 && agent.text_attribute(pools::ENDS_AT).is_some()
             {
-                self.agents.entry(id.clone()).or_insert((now, away.start)).1 = away.start;
+                self.agents
+                    .entry(id.clone())
+                    .or_insert((now, unavailability.start))
+                    .1 = unavailability.start;
             }
         }
     }
@@ -56,32 +60,32 @@ impl Lifetimes {
     }
 }
 
-impl Core {
+impl QueueCore {
     /// Counts a lost run, and returns the reason if the job must be held.
     pub(super) fn check_lost_run(
         &mut self,
         now: Timestamp,
         key: JobKey,
-        run: &Run,
+        run: &JobRun,
     ) -> Option<String> {
         let known = self.lifetimes.agents.get(&run.agent).copied();
         let (seen, end) = known.filter(|(_, end)| *end <= now + CLOCK_SKEW)?;
         let checkpoints = self.jobs.get(&key)?.checkpoints;
         let losses = self.lifetimes.losses.entry(key).or_default();
         if losses.checkpoints != checkpoints {
-            *losses = Losses {
+            *losses = LifetimeLosses {
                 checkpoints,
-                ..Losses::default()
+                ..LifetimeLosses::default()
             };
         }
         let (ran, life) = (end.since(run.launched), end.since(seen.min(run.launched)));
         losses.n_runs += 1;
         losses.lives += ran.div_duration_f64(life.max(CLOCK_SKEW));
         losses.longest = losses.longest.max(ran);
-        if losses.lives < LIVES_LOST_MAX {
+        if losses.lives < LIFETIMES_LOST_MAX {
             return None;
         }
-        let Losses {
+        let LifetimeLosses {
             n_runs, longest, ..
         } = self.lifetimes.losses.remove(&key)?;
         Some(format!(

@@ -1,6 +1,6 @@
 //! Expands `$$(Name)` in a job's strings with attributes of the matched machine.
 
-use allotment_classads::{Ad, Expression, Surroundings, Value};
+use allotment_classads::{AdEnvironment, AdExpression, AdValue, ClassAd};
 use allotment_proto::allot::JobSpec;
 
 /// A `$$(name)` that has neither a value nor a default.
@@ -19,8 +19,8 @@ pub(super) struct UndefinedMachineMacro {
 /// The machine does not define a referenced name, and no default was given.
 pub(super) fn fill(
     spec: &mut JobSpec,
-    machine: &Ad,
-    job: &Ad,
+    machine: &ClassAd,
+    job: &ClassAd,
 ) -> Result<(), UndefinedMachineMacro> {
     let lists = [&mut spec.arguments, &mut spec.transfer_input];
     let listed = lists.into_iter().flatten().flat_map(|list| &mut list.items);
@@ -44,21 +44,21 @@ pub(super) fn fill(
     Ok(())
 }
 
-fn filled(text: &str, machine: &Ad, job: &Ad) -> Result<String, UndefinedMachineMacro> {
+fn filled(text: &str, machine: &ClassAd, job: &ClassAd) -> Result<String, UndefinedMachineMacro> {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
     while let Some((before, after)) = rest.split_once("$$(") {
         out.push_str(before);
-        let (inside, behind) = after.split_once(')').unwrap_or((after, ""));
-        let (inside, behind) = match after.strip_prefix('[').and_then(|a| a.split_once("])")) {
+        let (inside, remainder) = after.split_once(')').unwrap_or((after, ""));
+        let (inside, remainder) = match after.strip_prefix('[').and_then(|a| a.split_once("])")) {
             Some(whole) => whole,
-            None => (inside, behind),
+            None => (inside, remainder),
         };
-        let (said, default) = match inside.split_once(':') {
-            Some((said, default)) if !after.starts_with('[') => (said, Some(default)),
+        let (source_text, default) = match inside.split_once(':') {
+            Some((source_text, default)) if !after.starts_with('[') => (source_text, Some(default)),
             _ => (inside, None),
         };
-        let expression = said.trim().parse::<Expression>();
+        let expression = source_text.trim().parse::<AdExpression>();
         // A plain name is looked up in the machine ad first. A bracketed expression is evaluated in
         // the job ad.
         let (my, target) = if after.starts_with('[') {
@@ -66,18 +66,18 @@ fn filled(text: &str, machine: &Ad, job: &Ad) -> Result<String, UndefinedMachine
         } else {
             (machine, job)
         };
-        let value = expression.map(|e| e.evaluate(my, Some(target), &Surroundings::default()));
-        match (value.unwrap_or(Value::Error), default) {
-            (Value::Undefined | Value::Error, Some(default)) => out.push_str(default),
-            (Value::Undefined | Value::Error, None) => {
+        let value = expression.map(|e| e.evaluate(my, Some(target), &AdEnvironment::default()));
+        match (value.unwrap_or(AdValue::Error), default) {
+            (AdValue::Undefined | AdValue::Error, Some(default)) => out.push_str(default),
+            (AdValue::Undefined | AdValue::Error, None) => {
                 return Err(UndefinedMachineMacro {
                     name: inside.to_owned(),
                 });
             }
-            (Value::Text(text), _) => out.push_str(&text),
+            (AdValue::Text(text), _) => out.push_str(&text),
             (value, _) => out.push_str(&value.to_string()),
         }
-        rest = behind;
+        rest = remainder;
     }
     out.push_str(rest);
     Ok(out)
@@ -89,8 +89,8 @@ mod tests {
 
     #[test]
     fn texts_are_filled_from_the_machine() {
-        let machine = Ad::from_lines("Memory = 4096\nArch = \"X86_64\"\nCpus = 4").unwrap();
-        let job = Ad::from_lines("ProcId = 2").unwrap();
+        let machine = ClassAd::from_lines("Memory = 4096\nArch = \"X86_64\"\nCpus = 4").unwrap();
+        let job = ClassAd::from_lines("ProcId = 2").unwrap();
         let text = "a$$(Arch) $$(memory)MB $$(Site:none) $$([TARGET.Cpus * ProcId]) $(x)";
         let text = filled(text, &machine, &job).unwrap();
         assert_eq!(text, "aX86_64 4096MB none 8 $(x)");

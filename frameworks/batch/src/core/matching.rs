@@ -9,30 +9,31 @@ use std::collections::{BTreeMap, BinaryHeap};
 use allotment_framework_sdk::scheduling::{OfferSet, OpenOffer, Ranking};
 use allotment_framework_sdk::{Call, Offer, Task};
 use allotment_proto::allot::{AccountView, SetAccountRequest};
-use allotment_types::{Name, OfferId, Resources, TaskId, Timestamp};
+use allotment_types::{OfferId, ResourceName, Resources, TaskId, Timestamp};
 
 use super::absence::is_relayed;
-use super::accounts::Rank;
-use super::ads::Facts;
-use super::autoclusters::Looked;
+use super::accounts::FairShareRank;
+use super::ads::LaunchContext;
+use super::autoclusters::MatchCache;
 use super::error::PrepareTaskError;
-use super::idle::Place;
-use super::job::{JobKey, Node, Run, Running, Size, State};
-use super::kept::{self, Access};
-use super::record::Record;
-use super::room::Room;
+use super::idle::IdleOrderKey;
+use super::job::{ActiveRun, BatchJobState, JobKey, JobRun, JobSize, ParallelNode};
+use super::kept::{self, JobFileAccess};
+use super::record::QueueRecord;
+use super::room::OfferRemainder;
 use super::submit::check_spec;
 use super::{
-    Answer, Core, Effect, Refusal, Ticket, checkpoints, java, job_ad, launch, machine_macros,
+    QueueCore, QueueEffect, QueueRejection, QueueReply, QueueTicket, checkpoints, java, job_ad,
+    launch, machine_macros,
 };
 use crate::submit::spec;
 
 /// HTCondor's `HoldReasonCode` for an expression that evaluates to undefined.
-pub(super) const UNFILLED: u32 = 5;
+pub(super) const HOLD_UNDEFINED_EXPRESSION: u32 = 5;
 
 /// The resources and position of a run on its agent.
-pub(super) struct Seat<'a> {
-    pub(super) size: Size,
+pub(super) struct JobPlacement<'a> {
+    pub(super) size: JobSize,
     /// The host ports of its services.
     pub(super) ports: Vec<u16>,
     /// For a parallel job: the node's index, and the hosts of all nodes.
@@ -40,7 +41,7 @@ pub(super) struct Seat<'a> {
     pub(super) hosts: &'a [&'a str],
 }
 
-impl Core {
+impl QueueCore {
     pub(super) fn on_offers(&mut self, now: Timestamp, offers: &mut OfferSet) {
         let size = |offer: &Offer| (offer.resources.cpus(), offer.resources.mem());
         for offer in offers.iter().map(|offer| &**offer) {
@@ -52,28 +53,29 @@ impl Core {
                 known.clone_from(offer);
             }
         }
-        self.gather(now, offers);
-        let liked = self.liked(now, offers);
-        let liked = |offer: &OpenOffer| liked.get(&offer.id).copied().unwrap_or(0.0);
+        self.schedule_parallel_jobs(now, offers);
+        let rank = self.rank_offers(now, offers);
+        let rank = |offer: &OpenOffer| rank.get(&offer.id).copied().unwrap_or(0.0);
         let gap = |offer: &OpenOffer| {
             let is_revocable = offer.resources.has_revocable_cpus();
             (is_revocable, Ranking::Pack.score(offer, 0))
         };
         offers.rank_by(|a, b| {
-            liked(b)
-                .total_cmp(&liked(a))
+            rank(b)
+                .total_cmp(&rank(a))
                 .then_with(|| gap(a).cmp(&gap(b)))
         });
         for offer in offers
             .iter_mut()
             .filter(|it| !it.is_used() && !it.is_held())
         {
-            self.fill(now, offer);
+            self.fill_offer(now, offer);
         }
     }
 
-    /// The first idle job's `Rank` for each offer. Empty if the rank cannot affect the choice.
-    fn liked(&self, now: Timestamp, offers: &OfferSet) -> BTreeMap<OfferId, f64> {
+    /// The first idle job's `FairShareRank` for each offer. Empty if the rank cannot affect the
+    /// choice.
+    fn rank_offers(&self, now: Timestamp, offers: &OfferSet) -> BTreeMap<OfferId, f64> {
         let first = self
             .idle
             .first_sizes(1)
@@ -82,86 +84,106 @@ impl Core {
         let Some(autocluster @ 1..) = first.filter(|_| offers.len() > 1) else {
             return BTreeMap::new();
         };
-        let liked =
-            |offer: &OpenOffer| self.look(now, offer).liked(&self.autoclusters, autocluster);
-        offers.iter().map(|it| (it.id.clone(), liked(it))).collect()
+        let rank = |offer: &OpenOffer| {
+            self.match_cache(now, offer)
+                .rank(&self.autoclusters, autocluster)
+        };
+        offers.iter().map(|it| (it.id.clone(), rank(it))).collect()
     }
 
-    fn fill(&mut self, now: Timestamp, open: &mut OpenOffer) {
+    fn fill_offer(&mut self, now: Timestamp, open: &mut OpenOffer) {
         let offer = open.offer();
-        let (mut room, looked) = (Room::of(now, &offer), self.look(now, &offer));
+        let (mut room, match_cache) = (
+            OfferRemainder::of(now, &offer),
+            self.match_cache(now, &offer),
+        );
         while !open.is_full() {
-            let Some((_, (priority, submitted, key), size)) = self.next_for(now, &room, &looked)
+            let Some((_, (priority, submitted, key), size)) =
+                self.next_job_for(now, &room, &match_cache)
             else {
                 return;
             };
             self.idle.remove(size, priority.0, submitted, key);
             let is_revocable = room.take(size, &self.autoclusters);
-            let seat = Seat {
+            let placement = JobPlacement {
                 size,
                 ports: room.ports(size, &mut self.nonces),
                 node: 0,
                 hosts: &[],
             };
-            match self.prepare(now, key, &looked, seat) {
+            match self.prepare_task(now, key, &match_cache, placement) {
                 Ok((mut task, run)) => {
                     if is_revocable {
                         let cpus = Resources::from_revocable_cpus(task.resources.cpus());
                         task.resources = task
                             .resources
-                            .filter(|name, _| *name != Name::CPUS)
+                            .filter(|name, _| *name != ResourceName::CPUS)
                             .plus(&cpus);
                     }
-                    self.begin(now, key, vec![run]);
+                    self.record_launch(now, key, vec![run]);
                     open.launch(task.into());
                 }
-                Err(problem) => self.hold_ended(now, key, UNFILLED, 0, &problem.to_string()),
+                Err(problem) => self.hold_without_run(
+                    now,
+                    key,
+                    HOLD_UNDEFINED_EXPRESSION,
+                    0,
+                    &problem.to_string(),
+                ),
             }
         }
     }
 
     /// The first single-node job that can start on this offer. Requirements are the most expensive
     /// check, so they come last.
-    pub(super) fn next_for(
+    pub(super) fn next_job_for(
         &self,
         now: Timestamp,
-        room: &Room,
-        looked: &Looked<'_>,
-    ) -> Option<(Rank, Place, Size)> {
+        room: &OfferRemainder,
+        match_cache: &MatchCache<'_>,
+    ) -> Option<(FairShareRank, IdleOrderKey, JobSize)> {
         let heads = self
             .idle
             .heads()
             .filter(|(size, _)| size.nodes == 0 && room.fits(*size, &self.autoclusters));
         let mut heads: BinaryHeap<_> = heads
-            .filter_map(|(size, place)| Some(Reverse((self.turn(now, size)?, place, size))))
+            .filter_map(|(size, place)| {
+                Some(Reverse((self.fair_share_rank(now, size)?, place, size)))
+            })
             .collect();
         let mut in_order = std::iter::from_fn(|| Some(heads.pop()?.0));
         in_order.find(|(_, _, size)| {
-            self.may_use(*size, looked.offer())
-                && looked.meets(&self.autoclusters, size.autocluster)
+            self.may_use(*size, match_cache.offer())
+                && match_cache.meets(&self.autoclusters, size.autocluster)
         })
     }
 
     /// The fair-share rank of jobs of this size. `None` while a concurrency limit or a quota is
     /// exhausted.
-    pub(super) fn turn(&self, now: Timestamp, size: Size) -> Option<Rank> {
+    pub(super) fn fair_share_rank(&self, now: Timestamp, size: JobSize) -> Option<FairShareRank> {
         let rank = self
             .autoclusters
             .accounts
             .rank(size.account, size.all_cpus_milli(), now);
-        rank.filter(|_| self.has_room(size))
+        rank.filter(|_| self.is_within_limits(size))
     }
 
     /// Whether a quota alone keeps such a job waiting.
-    pub(crate) fn is_over_quota(&self, size: Size) -> bool {
-        self.has_room(size) && self.turn(self.now, size).is_none()
+    pub(crate) fn is_over_quota(&self, size: JobSize) -> bool {
+        self.is_within_limits(size) && self.fair_share_rank(self.now, size).is_none()
     }
 
-    pub(super) fn suits(&self, size: Size, room: &Room, looked: &Looked<'_>) -> bool {
-        room.fits(size, &self.autoclusters) && looked.meets(&self.autoclusters, size.autocluster)
+    pub(super) fn fits_and_matches(
+        &self,
+        size: JobSize,
+        room: &OfferRemainder,
+        match_cache: &MatchCache<'_>,
+    ) -> bool {
+        room.fits(size, &self.autoclusters)
+            && match_cache.meets(&self.autoclusters, size.autocluster)
     }
 
-    pub(super) fn look<'a>(&self, now: Timestamp, offer: &'a Offer) -> Looked<'a> {
+    pub(super) fn match_cache<'a>(&self, now: Timestamp, offer: &'a Offer) -> MatchCache<'a> {
         let whole = self
             .scheduler
             .plan()
@@ -171,7 +193,7 @@ impl Core {
         let largest = whole
             .or_else(|| self.hosts.get(&offer.agent))
             .unwrap_or(offer);
-        Looked::new(
+        MatchCache::new(
             self.surroundings(now),
             offer,
             largest.resources.clone(),
@@ -190,64 +212,67 @@ impl Core {
     }
 
     /// Whether the concurrency limits admit another job of this size.
-    pub(super) fn has_room(&self, size: Size) -> bool {
+    pub(super) fn is_within_limits(&self, size: JobSize) -> bool {
         let shares = self.autoclusters.shares(size.autocluster);
-        self.limits.short_of(&shares).is_none()
+        self.limits.first_exhausted(&shares).is_none()
     }
 
     /// The exhausted concurrency limit that an idle job waits for: its name and its capacity in
     /// thousandths.
-    pub(crate) fn short_of(&self, key: JobKey) -> Option<(String, u64)> {
+    pub(crate) fn exhausted_limit(&self, key: JobKey) -> Option<(String, u64)> {
         let job = self.jobs.get(&key)?;
         let shares = self.autoclusters.shares(job.size.autocluster);
-        let (name, most) = self.limits.short_of(&shares)?;
-        Some((name.to_owned(), most))
+        let (name, capacity) = self.limits.first_exhausted(&shares)?;
+        Some((name.to_owned(), capacity))
     }
 
     /// Releases the concurrency limits and the account usage of a run that has ended.
-    pub(super) fn give_back(&mut self, running: &Running) {
+    pub(super) fn release_usage(&mut self, running: &ActiveRun) {
         if !running.shares.is_empty() {
-            self.limits.give_back(&running.shares);
-            self.look_again();
+            self.limits.release(&running.shares);
+            self.request_reschedule();
         }
-        self.uses(running.counts_for, false);
+        self.record_usage(running.charged_to, false);
     }
 
     /// Records that an account starts or stops using CPUs. A group that was at its quota may then
     /// start jobs again.
-    pub(super) fn uses(&mut self, (account, cpus_milli): (u32, u64), begins: bool) {
+    pub(super) fn record_usage(&mut self, (account, cpus_milli): (u32, u64), is_start: bool) {
         let accounts = &mut self.autoclusters.accounts;
-        let kept = accounts.uses(account, cpus_milli, begins, self.now);
-        if let Some((name, stored)) = kept {
+        let due_record = accounts.record_usage(account, cpus_milli, is_start, self.now);
+        if let Some((name, stored)) = due_record {
             self.out
                 .persist
-                .push(Record::Account(name.to_string(), Box::new(stored)));
+                .push(QueueRecord::Account(name.to_string(), Box::new(stored)));
         }
         // The order of the accounts may have changed.
-        if self.stated.len() > 1 {
+        if self.reported_demand.len() > 1 {
             self.scheduler.all_demand_changed();
         }
-        if !begins && accounts.has_quotas() {
-            self.look_again();
+        if !is_start && accounts.has_quotas() {
+            self.request_reschedule();
         }
     }
 
-    pub(super) fn on_set_account(&mut self, ticket: Ticket, request: &SetAccountRequest) {
+    pub(super) fn on_set_account(&mut self, ticket: QueueTicket, request: &SetAccountRequest) {
         match self.autoclusters.accounts.set(request, self.now) {
             Ok((name, stored)) => {
                 self.out
                     .persist
-                    .push(Record::Account(name.to_string(), Box::new(stored)));
-                self.look_again();
+                    .push(QueueRecord::Account(name.to_string(), Box::new(stored)));
+                self.request_reschedule();
                 self.reply(
                     ticket,
-                    Answer::Acted {
+                    QueueReply::Acted {
                         changed: 1,
                         unchanged: 0,
                     },
                 );
             }
-            Err(problem) => self.reply(ticket, Answer::Refused(Refusal::Invalid(problem.into()))),
+            Err(problem) => self.reply(
+                ticket,
+                QueueReply::Refused(QueueRejection::Invalid(problem.into())),
+            ),
         }
     }
 
@@ -260,17 +285,17 @@ impl Core {
     ///
     /// # Errors
     /// The job needs an attribute that the machine does not define.
-    pub(super) fn prepare(
+    pub(super) fn prepare_task(
         &mut self,
         now: Timestamp,
         key: JobKey,
-        looked: &Looked<'_>,
-        seat: Seat<'_>,
-    ) -> Result<(Task, Run), PrepareTaskError> {
-        let (offer, nonce) = (looked.offer(), self.next_nonce());
+        match_cache: &MatchCache<'_>,
+        placement: JobPlacement<'_>,
+    ) -> Result<(Task, JobRun), PrepareTaskError> {
+        let (offer, nonce) = (match_cache.offer(), self.next_nonce());
         let found = self.jobs.get(&key).zip(self.clusters.get(&key.cluster));
         let (job, cluster) = found.ok_or(PrepareTaskError::JobGone)?;
-        let mut spec = spec::of_node(job.spec(key, cluster), seat.node);
+        let mut spec = spec::of_node(job.spec(key, cluster), placement.node);
         if !cluster.tables.is_empty() {
             check_spec(&spec)?;
         }
@@ -278,12 +303,12 @@ impl Core {
         if spec.machine_macros() {
             let own = job_ad::of(&self.view(key, job, cluster), now.as_secs_f64());
             let before = [spec.output.clone(), spec.error.clone()];
-            machine_macros::fill(&mut spec, looked.ad(), &own)?;
+            machine_macros::fill(&mut spec, match_cache.ad(), &own)?;
             if before.iter().flatten().any(|path| path.contains("$$(")) {
                 outputs = vec![spec.output().to_owned(), spec.error().to_owned()];
             }
         }
-        let access = Access::of(&self.settings.kept, key.cluster, &cluster.template);
+        let access = JobFileAccess::of(&self.settings.spool_dir, key.cluster, &cluster.template);
         if cluster.template.spool.is_some() {
             kept::read_from(&mut spec, &access.inputs());
         }
@@ -293,42 +318,42 @@ impl Core {
         let direct = self.settings.sharing.direct(&spec, offer, sees_files);
         java::as_command(&mut spec, direct.directory);
         let is_resumed = job.checkpoints > 0;
-        if let Some(folder) = access.checkpoint(key, job.checkpoints) {
+        if let Some(directory) = access.checkpoint(key, job.checkpoints) {
             let inputs = &mut spec.transfer_input.get_or_insert_default().items;
-            inputs.push(format!("{folder}/{}/", checkpoints::FILES));
+            inputs.push(format!("{directory}/{}/", checkpoints::FILES));
         }
         let starts = job.starts.saturating_add(1);
         let mut id = format!("{key}.{starts}-{nonce:08x}");
-        if !seat.hosts.is_empty() {
-            id += &format!("-node{}", seat.node);
+        if !placement.hosts.is_empty() {
+            id += &format!("-node{}", placement.node);
         }
         let id = TaskId::parse(&id)?;
-        let facts = Facts {
+        let context = LaunchContext {
             key,
             cluster,
-            size: seat.size,
+            size: placement.size,
             starts,
             now,
-            ports: &seat.ports,
+            ports: &placement.ports,
             user: self.settings.container_user.as_deref(),
             access: &access,
-            node: seat.node,
-            hosts: seat.hosts,
+            node: placement.node,
+            hosts: placement.hosts,
         };
-        let mut task = launch::build(id, &spec, offer, (near, direct), &facts, is_resumed);
-        if let Some(others) = self.autoclusters.others(seat.size) {
+        let mut task = launch::build(id, &spec, offer, (near, direct), &context, is_resumed);
+        if let Some(others) = self.autoclusters.custom_resources(placement.size) {
             task.resources.add(others);
         }
-        self.task_policy(job.size, job.priority, seat.node)
+        self.task_policy(job.size, job.priority, placement.node)
             .write(&mut task.labels);
-        let run = Run {
+        let run = JobRun {
             task: task.id.clone(),
             agent: offer.agent.clone(),
             host: offer.hostname.as_str().into(),
             agent_url: offer.agent_url.as_str().into(),
             launched: now,
             started: None,
-            ports: seat.ports,
+            ports: placement.ports,
             outputs,
             direct,
         };
@@ -336,7 +361,7 @@ impl Core {
     }
 
     /// Records that a job runs, with one run for each node.
-    pub(super) fn begin(&mut self, now: Timestamp, key: JobKey, runs: Vec<Run>) {
+    pub(super) fn record_launch(&mut self, now: Timestamp, key: JobKey, runs: Vec<JobRun>) {
         self.tasks
             .extend(runs.iter().map(|run| (run.task.clone(), key)));
         let mut runs = runs.into_iter();
@@ -344,19 +369,19 @@ impl Core {
             return;
         };
         let shares = self.autoclusters.shares(job.size.autocluster);
-        self.limits.take(&shares);
-        let counts_for = (job.size.account, job.size.all_cpus_milli());
+        self.limits.acquire(&shares);
+        let charged_to = (job.size.account, job.size.all_cpus_milli());
         job.starts = job.starts.saturating_add(1);
         job.since = now;
         job.reason = None;
-        job.state = State::Running(Box::new(Running {
+        job.state = BatchJobState::Running(Box::new(ActiveRun {
             shares,
-            counts_for,
-            nodes: runs.map(Node::new).collect(),
-            ..Running::new(run)
+            charged_to,
+            nodes: runs.map(ParallelNode::new).collect(),
+            ..ActiveRun::new(run)
         }));
         self.persist_job(key);
-        self.uses(counts_for, true);
+        self.record_usage(charged_to, true);
         self.counts.launched += 1;
     }
 
@@ -366,18 +391,20 @@ impl Core {
     }
 
     /// Detaches an ended run from its job: forgets its task and stores it as the job's last run.
-    pub(super) fn leave_run(&mut self, key: JobKey) -> Option<Box<Running>> {
+    pub(super) fn detach_run(&mut self, key: JobKey) -> Option<Box<ActiveRun>> {
         let job = self.jobs.get_mut(&key)?;
-        if !matches!(job.state, State::Running(_)) {
+        if !matches!(job.state, BatchJobState::Running(_)) {
             return None;
         }
-        let State::Running(running) = std::mem::replace(&mut job.state, State::Idle) else {
+        let BatchJobState::Running(running) =
+            std::mem::replace(&mut job.state, BatchJobState::Idle)
+        else {
             return None;
         };
-        job.keep(&running);
+        job.record_last_run(&running);
         self.tasks.remove(&running.run.task);
-        self.give_back(&running);
-        self.leave_nodes(key, &running);
+        self.release_usage(&running);
+        self.detach_nodes(key, &running);
         if !running.nodes.is_empty() && running.ending.is_none() {
             // The failure may be in another node, so node 0 may still be running.
             let (task, agent) = (running.run.task.clone(), Some(running.run.agent.clone()));
@@ -389,7 +416,7 @@ impl Core {
         }
         self.out
             .then
-            .push(Effect::RunOver(running.run.task.clone()));
+            .push(QueueEffect::RunEnded(running.run.task.clone()));
         Some(running)
     }
 }

@@ -3,7 +3,7 @@
 use allotment_framework_sdk::api::{Reason, TaskState};
 use allotment_framework_sdk::{LaunchStep, Update};
 
-use super::job::Exit;
+use super::job::RunExit;
 
 /// HTCondor's HoldReasonCode and HoldReasonSubCode.
 pub(super) mod codes {
@@ -19,15 +19,15 @@ pub(super) mod codes {
 }
 
 /// The interpretation of an update for the current run.
-pub(super) enum Meaning {
+pub(super) enum RunUpdate {
     /// The run continues.
     Alive,
     /// The agent is preparing the run. The text says what it is waiting for.
-    Waits(String),
+    Waiting(String),
     /// The run has started.
     Started,
     /// The program exited on its own, with an optional remark from the agent.
-    Exited(Exit, Option<String>),
+    Exited(RunExit, Option<String>),
     /// A retry would not help, so the job is held with this code, subcode and reason.
     Hold {
         code: u32,
@@ -39,16 +39,16 @@ pub(super) enum Meaning {
 }
 
 /// Interprets an update for the current run of a job. `image` is the job's image, if any.
-pub(super) fn meaning(
+pub(super) fn interpret_update(
     update: &Update,
     failed_step: Option<LaunchStep>,
     image: Option<&str>,
-) -> Meaning {
+) -> RunUpdate {
     let message = || {
         let text = update.message.clone().filter(|text| !text.is_empty());
         text.unwrap_or_else(|| update.state.as_str_name().to_owned())
     };
-    let exit = update.exit.as_ref().map(|exit| Exit {
+    let exit = update.exit.as_ref().map(|exit| RunExit {
         code: exit.code,
         signal: exit.signal,
         user_cpu_ns: exit.user_cpu_ns,
@@ -57,43 +57,43 @@ pub(super) fn meaning(
     });
     match update.state {
         TaskState::TaskStarting if update.message.as_ref().is_some_and(|m| !m.is_empty()) => {
-            Meaning::Waits(message())
+            RunUpdate::Waiting(message())
         }
         TaskState::TaskStaging
         | TaskState::TaskStarting
         | TaskState::TaskKilling
-        | TaskState::TaskUnknown => Meaning::Alive,
-        TaskState::TaskRunning => Meaning::Started,
+        | TaskState::TaskUnknown => RunUpdate::Alive,
+        TaskState::TaskRunning => RunUpdate::Started,
         TaskState::TaskFinished => {
-            let exit = exit.unwrap_or_else(|| Exit {
+            let exit = exit.unwrap_or_else(|| RunExit {
                 code: Some(0),
-                ..Exit::default()
+                ..RunExit::default()
             });
-            Meaning::Exited(exit, None)
+            RunUpdate::Exited(exit, None)
         }
         TaskState::TaskFailed => match (update.reason, exit) {
-            (Some(Reason::ContainerLimitationMemory), _) => Meaning::Hold {
+            (Some(Reason::ContainerLimitationMemory), _) => RunUpdate::Hold {
                 code: codes::LIMIT,
                 subcode: codes::LIMIT_MEMORY,
                 reason: message(),
             },
-            (Some(Reason::ContainerLimitationDisk), _) => Meaning::Hold {
+            (Some(Reason::ContainerLimitationDisk), _) => RunUpdate::Hold {
                 code: codes::LIMIT,
                 subcode: codes::LIMIT_DISK,
                 reason: message(),
             },
-            (Some(Reason::MaxCompletionTimeReached), _) => Meaning::Hold {
+            (Some(Reason::MaxCompletionTimeReached), _) => RunUpdate::Hold {
                 code: codes::LIMIT,
                 subcode: 0,
                 reason: message(),
             },
             // The job did not exceed its own limit: the machine ran out of memory and the job was
             // the victim.
-            (Some(Reason::ContainerLimitation), _) => Meaning::Lost(message()),
+            (Some(Reason::ContainerLimitation), _) => RunUpdate::Lost(message()),
             (Some(Reason::ContainerLaunchFailed), _) => {
                 let text = message();
-                Meaning::Hold {
-                    code: why_not_started(failed_step, &text, image),
+                RunUpdate::Hold {
+                    code: launch_failure_code(failed_step, &text, image),
                     subcode: 0,
                     reason: text,
                 }
@@ -101,17 +101,17 @@ pub(super) fn meaning(
             (_, Some(exit)) => {
                 // "Command exited with status 1; the disk of its sandbox is full, ..."
                 let message = update.message.as_deref().and_then(|m| m.split_once("; "));
-                Meaning::Exited(exit, message.map(|(_, remark)| remark.to_owned()))
+                RunUpdate::Exited(exit, message.map(|(_, remark)| remark.to_owned()))
             }
-            (_, None) => Meaning::Lost(message()),
+            (_, None) => RunUpdate::Lost(message()),
         },
         TaskState::TaskError => {
             let text = message();
-            let code = match why_not_started(failed_step, &text, image) {
+            let code = match launch_failure_code(failed_step, &text, image) {
                 codes::IMAGE => codes::IMAGE,
                 _ => codes::CANNOT_START,
             };
-            Meaning::Hold {
+            RunUpdate::Hold {
                 code,
                 subcode: 0,
                 reason: text,
@@ -121,18 +121,18 @@ pub(super) fn meaning(
         // agent was drained or an operator killed the task. To keep the job from rerunning, hold or
         // remove it.
         TaskState::TaskKilled => {
-            Meaning::Lost(format!("its task was killed externally ({})", message()))
+            RunUpdate::Lost(format!("its task was killed externally ({})", message()))
         }
         TaskState::TaskLost
         | TaskState::TaskDropped
         | TaskState::TaskUnreachable
         | TaskState::TaskGone
-        | TaskState::TaskGoneByOperator => Meaning::Lost(message()),
+        | TaskState::TaskGoneByOperator => RunUpdate::Lost(message()),
     }
 }
 
 /// The hold code of a failed launch. Mesos has one reason for all of them, so agents add the step.
-fn why_not_started(failed_step: Option<LaunchStep>, text: &str, image: Option<&str>) -> u32 {
+fn launch_failure_code(failed_step: Option<LaunchStep>, text: &str, image: Option<&str>) -> u32 {
     match failed_step {
         Some(LaunchStep::Fetch) => codes::TRANSFER_INPUT,
         Some(LaunchStep::Image) => codes::IMAGE,

@@ -89,30 +89,30 @@ use allotment_proto::allot::{
 use allotment_types::{AgentId, FrameworkId, OfferId, Random, Role, TaskId, Timestamp};
 
 use autoclusters::Autoclusters;
-use gathering::Gathering;
-use idle::Idle;
-use job::{Cluster, JobKey};
-use jobs::Jobs;
-use limits::Limits;
-use policies::Rounds;
+use gathering::GangOffers;
+use idle::IdleJobs;
+use job::{JobCluster, JobKey};
+use jobs::UnfinishedJobs;
+use limits::ConcurrencyLimits;
+use policies::PolicyRounds;
 
 pub use autoclusters::{machine, scalar};
 pub use container::JobContainerError;
 pub use error::{InvalidQueueRequest, JobSpecError};
-pub(crate) use launch::is_of_run;
-pub use launch::{ARCHIVE, SPOOL_SCHEME};
-pub use record::{Durable, Record};
+pub(crate) use launch::is_run_variable;
+pub use launch::{ARCHIVE_PREFIX, SPOOL_SCHEME};
+pub use record::{QueueRecord, StoredQueue};
 pub use submit::NODES_MAX;
 
 /// Identifies a request that waits for a reply.
-pub type Ticket = u64;
+pub type QueueTicket = u64;
 
 /// The records and effects of one step.
-pub type Effects = allotment_types::Effects<Record, Effect>;
+pub type QueueEffects = allotment_types::Effects<QueueRecord, QueueEffect>;
 
 /// The queue's configuration and environment.
 #[derive(Debug, Clone)]
-pub struct Settings {
+pub struct QueueSettings {
     /// This machine's hostname.
     pub hostname: String,
     /// The memory of a job without a memory request, in MiB.
@@ -132,40 +132,40 @@ pub struct Settings {
     /// lowercase name.
     pub limits: BTreeMap<String, u64>,
     /// The absolute path of the directory for checkpoints and spooled files.
-    pub kept: String,
+    pub spool_dir: String,
     /// For `userMap`.
     pub maps: allotment_classads::UserMaps,
     /// How long a run on an unreachable agent is kept before its job runs again.
     pub unreachable_grace: Duration,
     /// Determines which agents share the queue's file system.
-    pub sharing: sharing::Sharing,
+    pub sharing: sharing::FileSharing,
 }
 
 /// An input to the queue's state machine.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Input {
-    /// Time has advanced. Due at [`Core::next_deadline`].
+pub enum QueueInput {
+    /// Time has advanced. Due at [`QueueCore::next_deadline`].
     Tick,
     /// A client reserves cluster ids before it submits.
     Reserve {
         /// The request to reply to.
-        ticket: Ticket,
+        ticket: QueueTicket,
         /// The number of ids.
         count: u32,
     },
     /// A client submits jobs.
     Submit {
         /// The request to reply to.
-        ticket: Ticket,
+        ticket: QueueTicket,
         /// The jobs.
         request: SubmitJobsRequest,
     },
     /// A user acts on jobs.
     Act {
         /// The request to reply to.
-        ticket: Ticket,
+        ticket: QueueTicket,
         /// The action.
-        action: Action,
+        action: JobAction,
         /// The jobs to act on.
         selection: JobSelection,
         /// The user's reason, if given.
@@ -174,14 +174,14 @@ pub enum Input {
     /// An operator changes a fair-share account.
     SetAccount {
         /// The request to reply to.
-        ticket: Ticket,
+        ticket: QueueTicket,
         /// The change.
         request: SetAccountRequest,
     },
     /// A user edits jobs.
     Edit {
         /// The request to reply to.
-        ticket: Ticket,
+        ticket: QueueTicket,
         /// The jobs to edit.
         selection: JobSelection,
         /// The fields that are set.
@@ -190,18 +190,18 @@ pub enum Input {
     /// A running job asks for a change.
     Chirp {
         /// The request to reply to.
-        ticket: Ticket,
+        ticket: QueueTicket,
         /// The task of the job's current run.
         task: TaskId,
         /// The change.
         chirp: chirp::Chirp,
     },
     /// Resource usage samples of running jobs.
-    Measured(Vec<usage::Sample>),
+    Measured(Vec<usage::RunUsageSample>),
     /// Removes completed jobs that were left in the queue.
     Dismiss {
         /// The request to reply to.
-        ticket: Ticket,
+        ticket: QueueTicket,
         /// The jobs, each with the sequence number of its history entry.
         jobs: Vec<(JobKey, u64)>,
     },
@@ -224,7 +224,8 @@ pub enum Input {
     InverseOffers(Vec<InverseOffer>),
     /// The master has declared an agent lost.
     AgentLost(AgentId),
-    /// The step at which a launch failed. It comes directly before the task's [`Input::Update`].
+    /// The step at which a launch failed. It comes directly before the task's
+    /// [`QueueInput::Update`].
     FailedStep(TaskId, LaunchStep),
     /// A task status update.
     Update(Update),
@@ -233,13 +234,13 @@ pub enum Input {
         /// The run.
         task: TaskId,
         /// The result of the transfer.
-        outcome: Result<(), TransferProblem>,
+        outcome: Result<(), OutputTransferError>,
     },
 }
 
 /// A user's action on jobs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Action {
+pub enum JobAction {
     /// Remove the job permanently.
     Remove,
     /// Stop the job and keep it in the queue.
@@ -256,7 +257,7 @@ pub enum Action {
 
 /// Why output was not transferred.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum TransferProblem {
+pub enum OutputTransferError {
     /// A file on the queue's machine cannot be written.
     Write {
         /// The file's path.
@@ -290,28 +291,28 @@ pub enum TransferProblem {
 
 /// An action for the I/O layer to perform.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Effect {
+pub enum QueueEffect {
     /// Send this call to the master.
     Call(Call),
     /// Send this call to the master, with extras.
     CallWith(Call, Extras),
     /// Reply to a waiting request.
-    Reply(Ticket, Answer),
-    /// Transfer the output of a run, then report [`Input::Transferred`].
-    Transfer(Box<Transfer>),
+    Reply(QueueTicket, QueueReply),
+    /// Transfer the output of a run, then report [`QueueInput::Transferred`].
+    Transfer(Box<OutputTransfer>),
     /// A job left the queue.
-    Ended(Ended),
+    Ended(FinishedJob),
     /// These jobs of a cluster were removed before they were materialized.
     Dropped(u32, std::ops::Range<u32>),
     /// A run has ended, so its input files need no longer be served.
-    RunOver(TaskId),
+    RunEnded(TaskId),
     /// Delete this directory of spooled or checkpoint files.
     Discard(String),
 }
 
 /// A job that left the queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Ended {
+pub struct FinishedJob {
     /// The job's id.
     pub job: JobKey,
     /// Whether the job exited successfully on its own.
@@ -326,7 +327,7 @@ pub struct Ended {
 
 /// The reply to a client request.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Answer {
+pub enum QueueReply {
     /// The first of the reserved ids.
     Reserved(u32),
     /// The clusters and their sizes.
@@ -339,12 +340,12 @@ pub enum Answer {
         unchanged: u32,
     },
     /// The request was rejected.
-    Refused(Refusal),
+    Refused(QueueRejection),
 }
 
 /// The reason why a client request was rejected.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
-pub enum Refusal {
+pub enum QueueRejection {
     /// The request is invalid.
     #[error(transparent)]
     Invalid(InvalidQueueRequest),
@@ -356,22 +357,22 @@ pub enum Refusal {
     NoJob(String),
     /// The queue is full.
     #[error(
-        "the queue has {held} unfinished jobs and the limit is {max}, so {asked} more do not \
+        "the queue has {unfinished} unfinished jobs and the limit is {max}, so {requested} more do not \
          fit; wait for some to finish, or raise the batch framework's queue_max"
     )]
     Full {
         /// The current number of unfinished jobs.
-        held: u64,
+        unfinished: u64,
         /// The limit.
         max: u64,
         /// The number of jobs in the submission.
-        asked: u64,
+        requested: u64,
     },
 }
 
 /// The files to transfer from one run, and their destinations.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Transfer {
+pub struct OutputTransfer {
     /// The job.
     pub job: JobKey,
     /// The run.
@@ -381,7 +382,7 @@ pub struct Transfer {
     /// Its standard output and error.
     pub files: Vec<TransferFile>,
     /// The other files to transfer. Resolving them requires listing the sandbox.
-    pub wanted: Option<outcome::Wanted>,
+    pub wanted: Option<outcome::WantedOutput>,
     /// The checkpoint directory that receives the files, if this transfer is a checkpoint.
     pub checkpoint: Option<String>,
     /// The directory of the checkpoint that the run resumed from. Its files also count as output of
@@ -390,7 +391,7 @@ pub struct Transfer {
     /// Whether the job uses transfer plugins, whose failures are recorded in the sandbox.
     pub has_plugins: bool,
     /// The permissions with which the files are written.
-    pub access: kept::Access,
+    pub access: kept::JobFileAccess,
 }
 
 /// One file to transfer.
@@ -412,7 +413,7 @@ pub struct TransferFile {
 
 /// Counts for `/metrics`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Counts {
+pub struct QueueCounters {
     /// Jobs submitted since the process started.
     pub submitted: u64,
     /// Runs launched.
@@ -429,79 +430,79 @@ pub struct Counts {
 
 /// The queue's state machine.
 #[derive(Debug)]
-pub struct Core {
-    settings: Settings,
+pub struct QueueCore {
+    settings: QueueSettings,
     framework: Option<FrameworkId>,
     scheduler: OfferScheduler,
     /// The job size of each reported demand entry, and the version of the idle queue that it
     /// reflects.
-    stated: BTreeMap<String, job::Size>,
-    stated_as_of: u64,
+    reported_demand: BTreeMap<String, job::JobSize>,
+    reported_demand_version: u64,
     eligibility: demand::Eligibility,
-    lifetimes: lifetimes::Lifetimes,
+    lifetimes: lifetimes::AgentLifetimes,
     next_cluster: u32,
     /// Cluster ids that are reserved and not yet used.
     reserved: BTreeSet<u32>,
     next_sequence: u64,
     nonces: Random,
-    clusters: BTreeMap<u32, Cluster>,
-    jobs: Jobs,
+    clusters: BTreeMap<u32, JobCluster>,
+    jobs: UnfinishedJobs,
     factories: factory::Factories,
     /// The job of every current run.
     tasks: BTreeMap<TaskId, JobKey>,
-    idle: Idle,
+    idle: IdleJobs,
     autoclusters: Autoclusters,
-    limits: Limits,
-    rounds: Rounds,
+    limits: ConcurrencyLimits,
+    rounds: PolicyRounds,
     /// The time of the current step.
     now: Timestamp,
     /// When this process took over the queue. Input URLs that were issued earlier are invalid.
-    began: Timestamp,
+    recovered_at: Timestamp,
     /// The largest offer of each agent, used as the description of its machine.
     hosts: BTreeMap<AgentId, Offer>,
-    gathering: Gathering,
+    gathering: GangOffers,
     /// When to kill the nodes of a parallel job that outlive node 0.
     lingering: BTreeMap<JobKey, Timestamp>,
     /// `TASK_UNREACHABLE` updates, and when they take effect.
     unreachable: BTreeMap<TaskId, (Timestamp, Update)>,
-    /// From [`Input::FailedStep`], until the next update.
+    /// From [`QueueInput::FailedStep`], until the next update.
     failed_step: Option<(TaskId, LaunchStep)>,
-    counts: Counts,
-    out: Effects,
+    counts: QueueCounters,
+    out: QueueEffects,
 }
 
-impl Core {
+impl QueueCore {
     /// Rebuilds the queue from its persisted records.
-    pub fn recover(settings: Settings, durable: Durable, now: Timestamp) -> Self {
+    pub fn recover(settings: QueueSettings, durable: StoredQueue, now: Timestamp) -> Self {
         let mut core = Self {
             nonces: Random::new(settings.seed),
-            limits: Limits::new(settings.limits.clone()),
-            rounds: Rounds::default(),
+            limits: ConcurrencyLimits::new(settings.limits.clone()),
+            rounds: PolicyRounds::default(),
             now,
             scheduler: workload::scheduler(settings.role.clone()),
             settings,
             framework: durable.framework.clone(),
-            stated: BTreeMap::new(),
-            stated_as_of: 0,
+            reported_demand: BTreeMap::new(),
+            reported_demand_version: 0,
             eligibility: demand::Eligibility::default(),
-            lifetimes: lifetimes::Lifetimes::default(),
+            lifetimes: lifetimes::AgentLifetimes::default(),
             next_cluster: durable.next_cluster.max(1),
             reserved: BTreeSet::new(),
             next_sequence: durable.next_sequence,
             clusters: BTreeMap::new(),
-            jobs: Jobs::default(),
+            jobs: UnfinishedJobs::default(),
             factories: factory::Factories::default(),
-            gathering: Gathering::default(),
+            gathering: GangOffers::default(),
             lingering: BTreeMap::new(),
             unreachable: BTreeMap::new(),
             failed_step: None,
             tasks: BTreeMap::new(),
-            idle: Idle::default(),
+            idle: IdleJobs::default(),
             autoclusters: Autoclusters::default(),
-            began: now,
+            recovered_at: now,
             hosts: BTreeMap::new(),
-            counts: Counts::default(),
-            out: Effects::none(),
+            counts: QueueCounters::default(),
+            out: QueueEffects::none(),
         };
         (core.autoclusters.domain).clone_from(&core.settings.sharing.domain);
         core.restore(durable);
@@ -509,68 +510,72 @@ impl Core {
     }
 
     /// Handles one input and returns the resulting records and effects.
-    pub fn step(&mut self, now: Timestamp, input: Input) -> Effects {
+    pub fn step(&mut self, now: Timestamp, input: QueueInput) -> QueueEffects {
         self.now = now;
         match input {
-            Input::Tick => self.on_tick(now),
-            Input::Reserve { ticket, count } => self.on_reserve(ticket, count),
-            Input::Submit { ticket, request } => self.on_submit(now, ticket, request),
-            Input::Act {
+            QueueInput::Tick => self.on_tick(now),
+            QueueInput::Reserve { ticket, count } => self.on_reserve(ticket, count),
+            QueueInput::Submit { ticket, request } => self.on_submit(now, ticket, request),
+            QueueInput::Act {
                 ticket,
                 action,
                 selection,
                 reason,
             } => self.on_act(now, ticket, action, &selection, reason),
-            Input::Edit {
+            QueueInput::Edit {
                 ticket,
                 selection,
                 changes,
             } => self.on_edit(ticket, &selection, *changes),
-            Input::Chirp {
+            QueueInput::Chirp {
                 ticket,
                 task,
                 chirp,
             } => {
                 let answer = self.on_chirp(now, &task, &chirp);
-                self.reply(ticket, answer.unwrap_or_else(Answer::Refused));
+                self.reply(ticket, answer.unwrap_or_else(QueueReply::Refused));
             }
-            Input::Measured(samples) => samples.iter().for_each(|it| self.on_measured(now, it)),
-            Input::SetAccount { ticket, request } => self.on_set_account(ticket, &request),
-            Input::Subscribed(framework) => self.receive(now, Event::Subscribed { framework }),
-            Input::Dismiss { ticket, jobs } => self.on_dismiss(ticket, jobs),
-            Input::Disconnected => {
+            QueueInput::Measured(samples) => {
+                samples.iter().for_each(|it| self.on_measured(now, it))
+            }
+            QueueInput::SetAccount { ticket, request } => self.on_set_account(ticket, &request),
+            QueueInput::Subscribed(framework) => self.receive(now, Event::Subscribed { framework }),
+            QueueInput::Dismiss { ticket, jobs } => self.on_dismiss(ticket, jobs),
+            QueueInput::Disconnected => {
                 let reason = String::new();
                 self.receive(now, Event::Disconnected { reason });
             }
-            Input::FrameworkEnded(reason) => {
+            QueueInput::FrameworkEnded(reason) => {
                 self.receive(now, Event::Error(reason.clone()));
-                self.on_ended(now, &reason);
+                self.on_framework_removed(now, &reason);
             }
-            Input::Plan(plan) => {
+            QueueInput::Plan(plan) => {
                 self.receive_plan(plan);
-                return Effects::none();
+                return QueueEffects::none();
             }
-            Input::RolesRefused => {
+            QueueInput::RolesRefused => {
                 let (call, message) = (framework::UPDATE_ROLES.to_owned(), String::new());
                 self.receive(now, Event::Rejected { call, message });
             }
-            Input::Offers(offers) => {
+            QueueInput::Offers(offers) => {
                 self.receive(now, Event::Offers(offers));
                 self.place_offers(now);
             }
-            Input::Rescinded(id) => self.receive(now, Event::Rescinded(id)),
-            Input::InverseOffers(asked) => self.receive(now, Event::InverseOffers(asked)),
-            Input::AgentLost(agent) => self.receive(now, Event::AgentLost(agent)),
-            Input::FailedStep(task, step) => self.failed_step = Some((task, step)),
-            Input::Update(update) => self.receive(now, Event::Update(update)),
-            Input::Transferred { task, outcome } => self.on_transferred(now, &task, outcome),
+            QueueInput::Rescinded(id) => self.receive(now, Event::Rescinded(id)),
+            QueueInput::InverseOffers(inverse_offers) => {
+                self.receive(now, Event::InverseOffers(inverse_offers))
+            }
+            QueueInput::AgentLost(agent) => self.receive(now, Event::AgentLost(agent)),
+            QueueInput::FailedStep(task, step) => self.failed_step = Some((task, step)),
+            QueueInput::Update(update) => self.receive(now, Event::Update(update)),
+            QueueInput::Transferred { task, outcome } => self.on_transferred(now, &task, outcome),
         }
         self.materialize(now);
         self.report_to_master(now);
         std::mem::take(&mut self.out)
     }
 
-    /// When [`Input::Tick`] is due next.
+    /// When [`QueueInput::Tick`] is due next.
     pub fn next_deadline(&self) -> Option<Timestamp> {
         let lingers = self.lingering.values().min().copied();
         [
@@ -611,17 +616,17 @@ impl Core {
     }
 
     /// A job's machine requirements, as an ad with its `Requirements`.
-    pub(crate) fn wants(&self, key: JobKey) -> Option<&allotment_classads::Ad> {
+    pub(crate) fn requirements_ad(&self, key: JobKey) -> Option<&allotment_classads::ClassAd> {
         self.autoclusters.get(self.jobs.get(&key)?.size.autocluster)
     }
 
     /// The resources that a job requests from an agent, excluding ports.
-    pub(crate) fn asks(&self, job: &job::Job) -> allotment_types::Resources {
+    pub(crate) fn requested_resources(&self, job: &job::BatchJob) -> allotment_types::Resources {
         self.autoclusters.resources(job.size)
     }
 
     /// The counters since the process started.
-    pub fn counts(&self) -> Counts {
+    pub fn counts(&self) -> QueueCounters {
         self.counts
     }
 
@@ -634,7 +639,7 @@ impl Core {
         self.scheduler.send(call);
     }
 
-    fn reply(&mut self, ticket: Ticket, answer: Answer) {
-        self.out.then.push(Effect::Reply(ticket, answer));
+    fn reply(&mut self, ticket: QueueTicket, answer: QueueReply) {
+        self.out.then.push(QueueEffect::Reply(ticket, answer));
     }
 }

@@ -9,28 +9,28 @@ use allotment_framework_sdk::api::TaskState;
 use allotment_framework_sdk::{Call, LaunchStep, Update};
 use allotment_types::{TaskId, Timestamp};
 
-use super::event_log::Event;
-use super::job::{Exit, Job, JobKey, Node, NodeState, Running};
-use super::life::is_out_of_reach;
-use super::meaning::{Meaning, codes, meaning};
-use super::{Core, Effect};
+use super::event_log::JobLogEvent;
+use super::job::{ActiveRun, BatchJob, JobKey, NodeState, ParallelNode, RunExit};
+use super::life::is_agent_lost;
+use super::meaning::{RunUpdate, codes, interpret_update};
+use super::{QueueCore, QueueEffect};
 
 /// How long nodes get to exit on their own after node 0. The processes of one program normally exit
 /// within moments of each other.
 const LINGER: Duration = Duration::from_secs(3);
-const KILL_AGAIN: Duration = Duration::from_secs(30);
+const KILL_RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
-fn kill(node: &Node) -> Effect {
-    Effect::Call(Call::Kill {
+fn kill(node: &ParallelNode) -> QueueEffect {
+    QueueEffect::Call(Call::Kill {
         task: node.run.task.clone(),
         agent: Some(node.run.agent.clone()),
         grace: None,
     })
 }
 
-impl Core {
+impl QueueCore {
     /// The node that a task runs, and its index. `None` if the task is the job's own run.
-    pub(super) fn node(&mut self, key: JobKey, task: &TaskId) -> Option<(&mut Node, u32)> {
+    pub(super) fn node(&mut self, key: JobKey, task: &TaskId) -> Option<(&mut ParallelNode, u32)> {
         let nodes = &mut self.jobs.get_mut(&key)?.running_mut()?.nodes;
         nodes
             .iter_mut()
@@ -45,59 +45,59 @@ impl Core {
         update: &Update,
         failed_step: Option<LaunchStep>,
     ) {
-        let running = self.jobs.get(&key).and_then(Job::running);
+        let running = self.jobs.get(&key).and_then(BatchJob::running);
         let closing = running.is_some_and(|running| running.closing);
         let image = self
             .clusters
             .get(&key.cluster)
             .and_then(|cluster| cluster.image(key.proc));
         let (meaning, acknowledgement) = (
-            meaning(update, failed_step, image),
+            interpret_update(update, failed_step, image),
             update.acknowledgement(),
         );
-        let began = self.began;
+        let recovered_at = self.recovered_at;
         let Some((node, number)) = self.node(key, &update.task) else {
             return;
         };
         let is_unknown = update.state == TaskState::TaskUnknown;
         if let NodeState::Ending(_, due) = &mut node.state
-            && !is_out_of_reach(update.state)
+            && !is_agent_lost(update.state)
         {
             *due = acknowledgement.or_else(|| due.take());
             return;
         }
-        let killed = Exit {
+        let killed = RunExit {
             signal: Some(15),
-            ..Exit::default()
+            ..RunExit::default()
         };
         match meaning {
-            Meaning::Exited(exit, _) => return self.on_node_exited(now, key, update, exit),
+            RunUpdate::Exited(exit, _) => return self.on_node_exited(now, key, update, exit),
             _ if closing && update.sandbox.is_some() => {
                 return self.on_node_exited(now, key, update, killed);
             }
-            Meaning::Hold { .. } | Meaning::Lost(_) if closing => {
+            RunUpdate::Hold { .. } | RunUpdate::Lost(_) if closing => {
                 self.on_node_done(now, key, &update.task)
             }
             _ if is_unknown && closing => self.on_node_done(now, key, &update.task),
             _ if is_unknown => self.on_unknown(now, key),
-            Meaning::Alive | Meaning::Waits(_) => {}
-            Meaning::Started => self.on_node_started(now, key, &update.task),
+            RunUpdate::Alive | RunUpdate::Waiting(_) => {}
+            RunUpdate::Started => self.on_node_started(now, key, &update.task),
             // Its input URLs were issued by an earlier process of the queue.
-            Meaning::Hold {
+            RunUpdate::Hold {
                 code: codes::TRANSFER_INPUT,
                 reason,
                 ..
-            } if node.run.launched < began => self.lose(now, key, &reason),
-            Meaning::Hold {
+            } if node.run.launched < recovered_at => self.lose_run(now, key, &reason),
+            RunUpdate::Hold {
                 code,
                 subcode,
                 reason,
             } => {
                 self.hold(now, key, code, subcode, &format!("node {number}: {reason}"));
             }
-            Meaning::Lost(reason) => self.lose(now, key, &format!("node {number}: {reason}")),
+            RunUpdate::Lost(reason) => self.lose_run(now, key, &format!("node {number}: {reason}")),
         }
-        self.out.then.extend(acknowledgement.map(Effect::Call));
+        self.out.then.extend(acknowledgement.map(QueueEffect::Call));
     }
 
     fn on_node_started(&mut self, now: Timestamp, key: JobKey, task: &TaskId) {
@@ -110,7 +110,7 @@ impl Core {
             self.log(
                 now,
                 key,
-                Event::NodeExecuting {
+                JobLogEvent::NodeExecuting {
                     node: number,
                     url: &url,
                 },
@@ -118,7 +118,7 @@ impl Core {
         }
     }
 
-    fn on_node_exited(&mut self, now: Timestamp, key: JobKey, update: &Update, exit: Exit) {
+    fn on_node_exited(&mut self, now: Timestamp, key: JobKey, update: &Update, exit: RunExit) {
         self.on_node_started(now, key, &update.task);
         let Some((node, number)) = self.node(key, &update.task) else {
             return;
@@ -126,7 +126,7 @@ impl Core {
         node.state = NodeState::Ending(exit, update.acknowledgement());
         let run = node.run.clone();
         match self.transfer_of(key, (&run, number), exit, update.sandbox.as_ref()) {
-            Some(transfer) => self.out.then.push(Effect::Transfer(transfer)),
+            Some(transfer) => self.out.then.push(QueueEffect::Transfer(transfer)),
             None => self.on_node_done(now, key, &update.task),
         }
     }
@@ -139,19 +139,19 @@ impl Core {
         if let NodeState::Ending(exit, acknowledgement) =
             std::mem::replace(&mut node.state, NodeState::Done)
         {
-            self.log(now, key, Event::NodeTerminated { node: number, exit });
-            self.out.then.extend(acknowledgement.map(Effect::Call));
+            self.log(now, key, JobLogEvent::NodeTerminated { node: number, exit });
+            self.out.then.extend(acknowledgement.map(QueueEffect::Call));
         }
         self.tasks.remove(task);
-        self.out.then.push(Effect::RunOver(task.clone()));
+        self.out.then.push(QueueEffect::RunEnded(task.clone()));
         self.persist_job(key);
         if self
             .jobs
             .get(&key)
-            .and_then(Job::running)
+            .and_then(BatchJob::running)
             .is_some_and(|running| running.transferred)
         {
-            self.finish(now, key);
+            self.finish_run(now, key);
         }
     }
 
@@ -159,7 +159,7 @@ impl Core {
     /// their kill unless the job waits for all nodes.
     pub(super) fn waits_for_nodes(&mut self, now: Timestamp, key: JobKey) -> bool {
         let (Some(running), Some(cluster)) = (
-            self.jobs.get_mut(&key).and_then(Job::running_mut),
+            self.jobs.get_mut(&key).and_then(BatchJob::running_mut),
             self.clusters.get(&key.cluster),
         ) else {
             return false;
@@ -171,8 +171,8 @@ impl Core {
         {
             return false;
         }
-        let is_news = !std::mem::replace(&mut running.transferred, true);
-        if is_news
+        let is_first_call = !std::mem::replace(&mut running.transferred, true);
+        if is_first_call
             && !cluster
                 .spec(key.proc)
                 .parallel
@@ -187,32 +187,38 @@ impl Core {
     }
 
     /// Kills the nodes that outlive node 0. The kill is repeated because a call may be lost.
-    pub(super) fn end_lingering(&mut self, now: Timestamp) {
+    pub(super) fn kill_lingering_nodes(&mut self, now: Timestamp) {
         for (key, due) in self.lingering.iter_mut().filter(|(_, due)| **due <= now) {
-            *due = now + KILL_AGAIN;
+            *due = now + KILL_RETRY_INTERVAL;
             let nodes = self
                 .jobs
                 .get(key)
-                .and_then(Job::running)
+                .and_then(BatchJob::running)
                 .into_iter()
                 .flat_map(|running| &running.nodes);
-            self.out
-                .then
-                .extend(nodes.filter(|node| node.state == NodeState::Runs).map(kill));
+            self.out.then.extend(
+                nodes
+                    .filter(|node| node.state == NodeState::Running)
+                    .map(kill),
+            );
         }
     }
 
     /// Ends the runs of all nodes after the job's own run has ended.
-    pub(super) fn leave_nodes(&mut self, key: JobKey, running: &Running) {
+    pub(super) fn detach_nodes(&mut self, key: JobKey, running: &ActiveRun) {
         self.lingering.remove(&key);
         for node in &running.nodes {
             match &node.state {
-                NodeState::Runs => self.out.then.push(kill(node)),
-                NodeState::Ending(_, due) => self.out.then.extend(due.clone().map(Effect::Call)),
+                NodeState::Running => self.out.then.push(kill(node)),
+                NodeState::Ending(_, due) => {
+                    self.out.then.extend(due.clone().map(QueueEffect::Call))
+                }
                 NodeState::Done => continue,
             }
             self.tasks.remove(&node.run.task);
-            self.out.then.push(Effect::RunOver(node.run.task.clone()));
+            self.out
+                .then
+                .push(QueueEffect::RunEnded(node.run.task.clone()));
         }
     }
 }

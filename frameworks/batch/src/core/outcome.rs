@@ -5,20 +5,22 @@ use std::path::Path;
 use allotment_proto::allot::{FileTransfer, JobSpec, SandboxEntry, SandboxSummary};
 use allotment_proto::output_files;
 
-use super::job::{Exit, JobKey, Run, file_transfer};
-use super::launch::{ARCHIVE, EXECUTABLE, JOB_AD, MACHINE_AD, STDIN, base_name, executable_name};
+use super::job::{JobKey, JobRun, RunExit, file_transfer};
+use super::launch::{
+    ARCHIVE_PREFIX, EXECUTABLE, JOB_AD, MACHINE_AD, STDIN, base_name, executable_name,
+};
 use super::life::is_success;
-use super::{Core, Transfer, TransferFile, checkpoints, kept, plugins};
+use super::{OutputTransfer, QueueCore, TransferFile, checkpoints, kept, plugins};
 use crate::submit::spec;
 
 /// The files to transfer besides standard output and error. Their names are known only from the
 /// sandbox.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Wanted {
+pub struct WantedOutput {
     /// The absolute destination directory.
-    pub folder: String,
+    pub directory: String,
     /// The files to select.
-    pub what: What,
+    pub selection: OutputSelection,
     /// The files with another destination: the path in the sandbox, and the destination.
     pub remaps: Vec<(String, String)>,
     /// Whether named files keep their directory structure from the sandbox.
@@ -27,12 +29,12 @@ pub struct Wanted {
     pub executable: Option<String>,
 }
 
-impl Wanted {
+impl WantedOutput {
     /// Applies the submitter's remaps to the destinations of `files`.
     pub fn remap(&self, files: &mut [TransferFile]) {
         for file in files.iter_mut().filter(|file| !file.standard) {
             // HTCondor matches the name under which a file arrives.
-            let arrives = file.to.strip_prefix(&self.folder).unwrap_or_default();
+            let arrives = file.to.strip_prefix(&self.directory).unwrap_or_default();
             let paths = [
                 arrives.trim_start_matches('/').to_owned(),
                 file.name.clone(),
@@ -40,12 +42,12 @@ impl Wanted {
             let pairs = paths
                 .iter()
                 .flat_map(|path| self.remaps.iter().map(move |it| (path, it)));
-            for (path, (name, place)) in pairs {
+            for (path, (name, destination)) in pairs {
                 let below = path.strip_prefix(name.trim_end_matches('/'));
                 match below {
-                    Some("") => file.to.clone_from(place),
+                    Some("") => file.to.clone_from(destination),
                     Some(below) if below.starts_with('/') => {
-                        file.to = format!("{}{below}", place.trim_end_matches('/'));
+                        file.to = format!("{}{below}", destination.trim_end_matches('/'));
                     }
                     _ => {}
                 }
@@ -56,7 +58,7 @@ impl Wanted {
 
 /// Which files are transferred.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum What {
+pub enum OutputSelection {
     /// Top-level files that the run created or changed.
     Changed {
         /// The names of its input files.
@@ -67,26 +69,26 @@ pub enum What {
     Named(Vec<String>),
 }
 
-impl Core {
+impl QueueCore {
     /// The output transfer for a run of a job's node that ended with `exit`. `None` if there is
     /// nothing to transfer.
     pub(super) fn transfer_of(
         &self,
         key: JobKey,
-        (run, node): (&Run, u32),
-        exit: Exit,
+        (run, node): (&JobRun, u32),
+        exit: RunExit,
         sandbox: Option<&SandboxSummary>,
-    ) -> Option<Box<Transfer>> {
+    ) -> Option<Box<OutputTransfer>> {
         let (job, cluster) = (self.jobs.get(&key)?, self.clusters.get(&key.cluster)?);
         let (mut spec, access) = (
             spec::of_node(job.spec(key, cluster), node),
             self.access(key)?,
         );
-        for (place, filled) in [&mut spec.output, &mut spec.error]
+        for (destination, filled) in [&mut spec.output, &mut spec.error]
             .into_iter()
             .zip(&run.outputs)
         {
-            *place = place.as_ref().map(|_| filled.clone());
+            *destination = destination.as_ref().map(|_| filled.clone());
         }
         if run.direct.directory {
             spec.set_file_transfer(FileTransfer::No);
@@ -106,17 +108,17 @@ impl Core {
         if cluster.template.spool.is_some() {
             kept::write_to(&mut spec, &access.outputs(key));
         }
-        let checkpoint = (is_evicted || checkpoints::is_asked(&spec, exit))
+        let checkpoint = (is_evicted || checkpoints::is_requested(&spec, exit))
             .then(|| access.checkpoint(key, job.checkpoints + 1))
             .flatten();
-        if let Some(folder) = &checkpoint {
-            spec = checkpoints::into(folder, spec);
+        if let Some(directory) = &checkpoint {
+            spec = checkpoints::checkpoint_spec(directory, spec);
         }
         let (files, wanted) = plan(&spec, sandbox);
         let wanted = wanted.filter(|_| !spec.output_on_success() || is_success(&spec, exit));
         let has_plugins = spec.plugins.is_some();
         (!files.is_empty() || wanted.is_some() || checkpoint.is_some() || has_plugins).then(|| {
-            Box::new(Transfer {
+            Box::new(OutputTransfer {
                 job: key,
                 task: run.task.clone(),
                 agent: run.agent.clone(),
@@ -133,7 +135,7 @@ impl Core {
 
 /// Applies remaps that name `output` or `error`, as written or by HTCondor's name in the sandbox.
 fn remap_standard(spec: &mut JobSpec) {
-    let folder = Path::new(spec.initial_dir.as_deref().unwrap_or_default());
+    let directory = Path::new(spec.initial_dir.as_deref().unwrap_or_default());
     let is_one_file = spec.output == spec.error;
     let error = if is_one_file {
         "_condor_stdout"
@@ -146,7 +148,8 @@ fn remap_standard(spec: &mut JobSpec) {
     ] {
         let Some(path) = path else { continue };
         let mut remaps = spec.output_remaps.iter().flat_map(|list| &list.items);
-        let remap = remaps.find(|it| it.name == name || folder.join(&it.name) == Path::new(path));
+        let remap =
+            remaps.find(|it| it.name == name || directory.join(&it.name) == Path::new(path));
         if let Some(remap) = remap.filter(|remap| remap.value.starts_with('/')) {
             path.clone_from(&remap.value);
         }
@@ -154,7 +157,10 @@ fn remap_standard(spec: &mut JobSpec) {
 }
 
 /// The transfers of a run's standard output and error, and the selection of its other output files.
-fn plan(spec: &JobSpec, sandbox: Option<&SandboxSummary>) -> (Vec<TransferFile>, Option<Wanted>) {
+fn plan(
+    spec: &JobSpec,
+    sandbox: Option<&SandboxSummary>,
+) -> (Vec<TransferFile>, Option<WantedOutput>) {
     let mut files = Vec::new();
     let mut standard = |name: &str, to: &Option<String>, size: Option<u64>, append: bool| {
         if let Some(to) = to.as_ref().filter(|to| !to.is_empty()) {
@@ -178,73 +184,85 @@ fn plan(spec: &JobSpec, sandbox: Option<&SandboxSummary>) -> (Vec<TransferFile>,
     (files, wanted(spec, sandbox))
 }
 
-fn wanted(spec: &JobSpec, sandbox: Option<&SandboxSummary>) -> Option<Wanted> {
+fn wanted(spec: &JobSpec, sandbox: Option<&SandboxSummary>) -> Option<WantedOutput> {
     if file_transfer(spec) == FileTransfer::No {
         return None;
     }
-    let what = if let Some(named) = &spec.transfer_output {
+    let selection = if let Some(named) = &spec.transfer_output {
         if named.items.is_empty() {
             return None;
         }
-        What::Named(named.items.clone())
+        OutputSelection::Named(named.items.clone())
     } else {
         let nothing = sandbox.is_some_and(|summary| {
-            !summary.truncated && summary.files.iter().all(|file| ours(&file.name))
+            !summary.truncated
+                && summary
+                    .files
+                    .iter()
+                    .all(|file| is_internal_file(&file.name))
         });
         if nothing {
             return None;
         }
         let inputs = spec.transfer_input.iter().flat_map(|list| &list.items);
-        What::Changed {
+        OutputSelection::Changed {
             inputs: inputs.map(|path| base_name(path).to_owned()).collect(),
         }
     };
-    let folder = spec
+    let directory = spec
         .output_destination
         .as_deref()
         .unwrap_or_else(|| spec.initial_dir());
     let remaps = spec.output_remaps.iter().flat_map(|list| &list.items);
-    Some(Wanted {
+    Some(WantedOutput {
         preserve_paths: spec.preserve_paths(),
         executable: (spec.transfer_executable != Some(false))
             .then(|| executable_name(spec).to_owned()),
         remaps: remaps
             .map(|remap| (remap.name.clone(), remap.value.clone()))
             .collect(),
-        folder: folder.trim_end_matches('/').to_owned(),
-        what,
+        directory: directory.trim_end_matches('/').to_owned(),
+        selection,
     })
 }
 
 /// Estimates the bytes to transfer: standard output and error, and new files.
-pub(super) fn bytes(files: &[TransferFile], wanted: Option<&Wanted>, left: &SandboxSummary) -> u64 {
+pub(super) fn estimate_bytes(
+    files: &[TransferFile],
+    wanted: Option<&WantedOutput>,
+    summary: &SandboxSummary,
+) -> u64 {
     let standard: u64 = files.iter().filter_map(|file| file.size).sum();
-    let inputs = match wanted.map(|wanted| &wanted.what) {
-        Some(What::Changed { inputs }) => inputs,
-        Some(What::Named(_)) | None => return standard,
+    let inputs = match wanted.map(|wanted| &wanted.selection) {
+        Some(OutputSelection::Changed { inputs }) => inputs,
+        Some(OutputSelection::Named(_)) | None => return standard,
     };
-    let new = left
+    let new = summary
         .files
         .iter()
-        .filter(|file| !ours(&file.name) && !inputs.contains(&file.name))
+        .filter(|file| !is_internal_file(&file.name) && !inputs.contains(&file.name))
         .filter(|file| wanted.and_then(|it| it.executable.as_ref()) != Some(&file.name));
     standard + new.map(|file| file.size_bytes).sum::<u64>()
 }
 
 /// Whether the queue itself put this file into the sandbox.
-pub(super) fn ours(name: &str) -> bool {
+pub(super) fn is_internal_file(name: &str) -> bool {
     [EXECUTABLE, STDIN, JOB_AD, MACHINE_AD].contains(&name)
         || output_files::HIDDEN.contains(&name)
-        || name.starts_with(ARCHIVE)
-        || name.starts_with(plugins::NOTES)
+        || name.starts_with(ARCHIVE_PREFIX)
+        || name.starts_with(plugins::FILE_PREFIX)
 }
 
-/// Selects the top-level sandbox entries to transfer to `folder`: new files, and inputs that
+/// Selects the top-level sandbox entries to transfer to `directory`: new files, and inputs that
 /// changed since the program started. Directories are skipped, as in HTCondor.
-pub fn changed(entries: &[SandboxEntry], inputs: &[String], folder: &str) -> Vec<TransferFile> {
+pub fn changed_files(
+    entries: &[SandboxEntry],
+    inputs: &[String],
+    directory: &str,
+) -> Vec<TransferFile> {
     // This marker is written just before the program starts, with the same clock as all other
     // files.
-    let start = [plugins::START, JOB_AD]
+    let start = [plugins::START_MARKER, JOB_AD]
         .iter()
         .find_map(|mark| entries.iter().find(|entry| entry.name == *mark));
     let start = start.and_then(|entry| entry.changed_ns);
@@ -259,22 +277,26 @@ pub fn changed(entries: &[SandboxEntry], inputs: &[String], folder: &str) -> Vec
             // to be unchanged.
             _ => !inputs.contains(&entry.name),
         };
-        regular && touched && !ours(&entry.name) && !is_stream(&entry.name) && is_plain(&entry.name)
+        regular
+            && touched
+            && !is_internal_file(&entry.name)
+            && !is_stream(&entry.name)
+            && is_plain(&entry.name)
     };
     let wanted = entries.iter().filter(is_wanted);
     wanted
-        .map(|entry| TransferFile::of(entry, entry.name.clone(), folder))
+        .map(|entry| TransferFile::of(entry, entry.name.clone(), directory))
         .collect()
 }
 
 impl TransferFile {
-    /// The transfer of the sandbox file at `path` into `folder`.
-    pub fn of(entry: &SandboxEntry, path: String, folder: &str) -> Self {
+    /// The transfer of the sandbox file at `path` into `directory`.
+    pub fn of(entry: &SandboxEntry, path: String, directory: &str) -> Self {
         Self {
             name: path,
             // The size of a symlink is not that of its target.
             size: entry.file.map(|_| entry.size_bytes),
-            to: format!("{folder}/{}", entry.name),
+            to: format!("{directory}/{}", entry.name),
             append: false,
             standard: false,
             mode: entry.file.map(|_| entry.mode & 0o777),
@@ -310,14 +332,14 @@ mod tests {
 
     fn names(entries: &[SandboxEntry]) -> Vec<String> {
         let inputs = ["data.csv".to_owned(), "same.csv".to_owned()];
-        let files = changed(entries, &inputs, "/home");
+        let files = changed_files(entries, &inputs, "/home");
         files.into_iter().map(|file| file.to).collect()
     }
 
     #[test]
     fn new_files_and_changed_inputs_are_transferred() {
-        let mut folder = entry("results", Some(30));
-        folder.directory = true;
+        let mut directory = entry("results", Some(30));
+        directory.directory = true;
         let entries = [
             entry(JOB_AD, Some(20)),
             entry(MACHINE_AD, Some(20)),
@@ -325,7 +347,7 @@ mod tests {
             entry("_condor_input_0.tar", Some(25)),
             entry("data.csv", Some(21)),
             entry("new", Some(20)),
-            folder,
+            directory,
             entry("same.csv", Some(19)),
             entry("stdout", Some(30)),
         ];
@@ -333,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn an_agent_that_tells_no_times_brings_new_names_alone() {
+    fn only_new_files_are_transferred_if_the_agent_reports_no_times() {
         let entries = [
             entry(JOB_AD, None),
             entry("data.csv", None),

@@ -4,15 +4,15 @@
 use allotment_proto::allot::JobSpec;
 use allotment_types::shell;
 
-use super::launch::{Program, base_name};
+use super::launch::{JobProgram, base_name};
 
 /// The name prefix of the files that the wrapper script leaves in the sandbox.
-pub(super) const NOTES: &str = "_condor_plugin_";
+pub(super) const FILE_PREFIX: &str = "_condor_plugin_";
 /// A marker file that is written just before the program starts, after plugins have fetched the
 /// inputs.
-pub(super) const START: &str = "_condor_plugin_start";
+pub(super) const START_MARKER: &str = "_condor_plugin_start";
 /// The file that contains `in URL: why` or `out URL: why` when a transfer failed.
-pub const ERROR: &str = "_condor_plugin_error";
+pub const ERROR_FILE: &str = "_condor_plugin_error";
 /// The fallback that uploads output to `http` or `https` URLs when there is no plugin.
 pub const CURL: &str = "curl";
 
@@ -70,7 +70,7 @@ fn uploads(spec: &JobSpec) -> String {
 }
 
 /// Wraps a program in a script that runs the plugin transfers.
-pub(super) fn wrap(spec: &JobSpec, program: &mut Program) {
+pub(super) fn wrap(spec: &JobSpec, program: &mut JobProgram) {
     let mut script = include_str!("plugins.sh").to_owned();
     for url in spec.transfer_input.iter().flat_map(|list| &list.items) {
         if let Some(plugin) = fetcher(spec, url) {

@@ -9,20 +9,23 @@ use std::sync::Arc;
 use allotment_proto::allot::{JobSpec, JobTable, JobUser};
 use allotment_types::{AgentId, FrameworkId, TaskId, Timestamp};
 
-use super::Core;
+use super::QueueCore;
 use super::accounts::StoredAccount;
 use super::eviction::Eviction;
 use super::factory::StoredFactory;
-use super::job::{Cluster, Exit, Job, JobKey, Node, NodeState, Run, Running, State};
-use super::sharing::Direct;
-use crate::table::Table;
+use super::job::{
+    ActiveRun, BatchJob, BatchJobState, JobCluster, JobKey, JobRun, NodeState, ParallelNode,
+    RunExit,
+};
+use super::sharing::DirectFileAccess;
+use crate::table::IndexedJobTable;
 
 /// HTCondor's code for jobs that were submitted held.
 pub(super) const HELD_AT_SUBMISSION: u32 = 15;
 
 /// One durable change.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Record {
+pub enum QueueRecord {
     /// The id of the next cluster.
     NextCluster(u32),
     /// The framework's id. `None` if the master has removed the framework.
@@ -192,7 +195,7 @@ pub struct StoredRun {
     pub outputs: Vec<String>,
     /// Which of the submitter's files it uses without a transfer.
     #[prost(message, optional, tag = "10")]
-    pub direct: Option<Direct>,
+    pub direct: Option<DirectFileAccess>,
 }
 
 /// The history entry of a finished job.
@@ -235,7 +238,7 @@ pub struct StoredEnd {
 
 /// The persisted state that is loaded when the process starts.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Durable {
+pub struct StoredQueue {
     /// The framework's id.
     pub framework: Option<FrameworkId>,
     /// The id of the next cluster.
@@ -254,8 +257,8 @@ pub struct Durable {
     pub ended: BTreeMap<JobKey, (bool, bool)>,
 }
 
-impl From<Exit> for StoredExit {
-    fn from(exit: Exit) -> Self {
+impl From<RunExit> for StoredExit {
+    fn from(exit: RunExit) -> Self {
         Self {
             code: exit.code,
             signal: exit.signal,
@@ -266,7 +269,7 @@ impl From<Exit> for StoredExit {
     }
 }
 
-impl From<&StoredExit> for Exit {
+impl From<&StoredExit> for RunExit {
     fn from(exit: &StoredExit) -> Self {
         Self {
             code: exit.code,
@@ -278,12 +281,12 @@ impl From<&StoredExit> for Exit {
     }
 }
 
-impl From<&Run> for StoredRun {
-    fn from(run: &Run) -> Self {
+impl From<&JobRun> for StoredRun {
+    fn from(run: &JobRun) -> Self {
         Self {
             done: false,
             outputs: run.outputs.clone(),
-            direct: Some(run.direct).filter(|direct| *direct != Direct::default()),
+            direct: Some(run.direct).filter(|direct| *direct != DirectFileAccess::default()),
             task: run.task.to_string(),
             agent: run.agent.to_string(),
             host: run.host.to_string(),
@@ -296,8 +299,8 @@ impl From<&Run> for StoredRun {
 }
 
 impl StoredRun {
-    fn restore(&self) -> Option<Run> {
-        Some(Run {
+    fn restore(&self) -> Option<JobRun> {
+        Some(JobRun {
             outputs: self.outputs.clone(),
             direct: self.direct.unwrap_or_default(),
             task: TaskId::parse(&self.task).ok()?,
@@ -315,17 +318,17 @@ impl StoredRun {
     }
 }
 
-impl From<&Job> for StoredJob {
-    fn from(job: &Job) -> Self {
+impl From<&BatchJob> for StoredJob {
+    fn from(job: &BatchJob) -> Self {
         let status = match &job.state {
-            State::Idle => 1,
-            State::Running(_) => 2,
-            State::Held { .. } => 5,
+            BatchJobState::Idle => 1,
+            BatchJobState::Running(_) => 2,
+            BatchJobState::Held { .. } => 5,
         };
         let (hold_code, hold_subcode) = job.hold().unwrap_or_default();
         let run = match &job.state {
-            State::Running(running) => Some(&running.run),
-            State::Idle | State::Held { .. } => job.last.as_deref(),
+            BatchJobState::Running(running) => Some(&running.run),
+            BatchJobState::Idle | BatchJobState::Held { .. } => job.last_run.as_deref(),
         };
         let nodes = job.running().into_iter().flat_map(|running| &running.nodes);
         let nodes = nodes.map(|node| StoredRun {
@@ -354,8 +357,8 @@ impl From<&Job> for StoredJob {
 
 impl StoredCluster {
     /// The cluster before any job has ended.
-    pub fn restore(self) -> Cluster {
-        Cluster {
+    pub fn restore(self) -> JobCluster {
+        JobCluster {
             owner: self.owner.into(),
             batch_name: self.batch_name.into(),
             submitted: Timestamp::from_nanos(self.submitted),
@@ -366,7 +369,11 @@ impl StoredCluster {
                 .map(|run| (run.first, run.changes))
                 .collect(),
             // They were validated at submission.
-            tables: self.tables.into_iter().flat_map(Table::new).collect(),
+            tables: self
+                .tables
+                .into_iter()
+                .flat_map(IndexedJobTable::new)
+                .collect(),
             total: self.total,
             completed: 0,
             failed: 0,
@@ -375,10 +382,10 @@ impl StoredCluster {
     }
 }
 
-impl Core {
+impl QueueCore {
     /// Loads the records into memory. Runs with an unparsable agent or task id are lost.
-    pub(super) fn restore(&mut self, durable: Durable) {
-        let Durable {
+    pub(super) fn restore(&mut self, durable: StoredQueue) {
+        let StoredQueue {
             accounts,
             clusters,
             mut factories,
@@ -392,7 +399,7 @@ impl Core {
         for (id, stored) in clusters {
             let factory = factories.remove(&id);
             let existing = factory.as_ref().map_or(stored.total, |f| f.next);
-            self.admit(id, stored.restore(), existing, &mut jobs, &ended);
+            self.admit_cluster(id, stored.restore(), existing, &mut jobs, &ended);
             if let Some(factory) = factory {
                 self.add_factory(id, factory);
             }
@@ -400,10 +407,10 @@ impl Core {
     }
 
     /// Adds a cluster and its first `existing` jobs, applying their changes since submission.
-    pub(super) fn admit(
+    pub(super) fn admit_cluster(
         &mut self,
         id: u32,
-        mut cluster: Cluster,
+        mut cluster: JobCluster,
         existing: u32,
         changed: &mut BTreeMap<JobKey, StoredJob>,
         ended: &BTreeMap<JobKey, (bool, bool)>,
@@ -426,23 +433,29 @@ impl Core {
             let mut job = variant.or_insert_with(submitted).clone();
             if let Some(stored) = changed.remove(&key) {
                 apply(&mut job, &stored);
-                self.size_up((id, &cluster), key.proc, &mut job);
-                self.look_after(id, job.edits.as_deref());
+                self.recompute_size((id, &cluster), key.proc, &mut job);
+                self.register_periodic_policies(id, job.edits.as_deref());
             }
-            self.enter(key, &mut job, cluster.submitted);
+            self.register_job(key, &mut job, cluster.submitted);
             self.jobs.push(key, job);
         }
-        self.look_after(id, cluster.descriptions());
+        self.register_periodic_policies(id, cluster.descriptions());
         self.clusters.insert(id, cluster);
     }
 
     /// Job `proc` of a new cluster.
-    pub(super) fn as_submitted(&mut self, (id, cluster): (u32, &Cluster), proc: u32) -> Job {
+    pub(super) fn as_submitted(
+        &mut self,
+        (id, cluster): (u32, &JobCluster),
+        proc: u32,
+    ) -> BatchJob {
         let default = self.settings.default_memory_mib;
-        let (size, priority) = self.autoclusters.asks((id, cluster), proc, None, default);
-        let mut job = Job::new(size, priority, cluster.submitted);
+        let (size, priority) =
+            self.autoclusters
+                .size_and_priority((id, cluster), proc, None, default);
+        let mut job = BatchJob::new(size, priority, cluster.submitted);
         if cluster.hold(proc) {
-            job.state = State::Held {
+            job.state = BatchJobState::Held {
                 code: HELD_AT_SUBMISSION,
                 subcode: 0,
             };
@@ -452,46 +465,51 @@ impl Core {
     }
 
     /// Recomputes a job's size and priority after edits.
-    pub(super) fn size_up(&mut self, (id, cluster): (u32, &Cluster), proc: u32, job: &mut Job) {
+    pub(super) fn recompute_size(
+        &mut self,
+        (id, cluster): (u32, &JobCluster),
+        proc: u32,
+        job: &mut BatchJob,
+    ) {
         if let Some(edits) = job.edits.as_deref() {
             let default = self.settings.default_memory_mib;
             (job.size, job.priority) =
                 self.autoclusters
-                    .asks((id, cluster), proc, Some(edits), default);
+                    .size_and_priority((id, cluster), proc, Some(edits), default);
         }
     }
 
     /// Inserts an idle job into the idle queue, or charges a running job to its limits and account.
-    pub(super) fn enter(&mut self, key: JobKey, job: &mut Job, submitted: Timestamp) {
+    pub(super) fn register_job(&mut self, key: JobKey, job: &mut BatchJob, submitted: Timestamp) {
         match &mut job.state {
-            State::Idle => {
+            BatchJobState::Idle => {
                 self.idle.insert(job.size, job.priority, submitted, key);
                 self.scheduler.wake();
             }
-            State::Running(running) => {
+            BatchJobState::Running(running) => {
                 running.shares = self.autoclusters.shares(job.size.autocluster);
-                self.limits.take(&running.shares);
-                running.counts_for = (job.size.account, job.size.all_cpus_milli());
+                self.limits.acquire(&running.shares);
+                running.charged_to = (job.size.account, job.size.all_cpus_milli());
                 let accounts = &mut self.autoclusters.accounts;
-                accounts.uses(job.size.account, job.size.all_cpus_milli(), true, self.now);
+                accounts.record_usage(job.size.account, job.size.all_cpus_milli(), true, self.now);
                 self.tasks
                     .extend(running.runs().map(|run| (run.task.clone(), key)));
             }
-            State::Held { .. } => {}
+            BatchJobState::Held { .. } => {}
         }
     }
 
     /// Makes a job's state durable.
     pub(super) fn persist_job(&mut self, key: JobKey) {
         if let Some(job) = self.jobs.get(&key) {
-            let record = Record::Job(key, Box::new(job.into()));
+            let record = QueueRecord::Job(key, Box::new(job.into()));
             self.out.persist.push(record);
         }
         self.note_for_factory(key);
     }
 }
 
-fn apply(job: &mut Job, stored: &StoredJob) {
+fn apply(job: &mut BatchJob, stored: &StoredJob) {
     job.since = Timestamp::from_nanos(stored.since);
     job.starts = stored.starts;
     job.holds = stored.holds;
@@ -500,11 +518,11 @@ fn apply(job: &mut Job, stored: &StoredJob) {
         let state = if node.done {
             NodeState::Done
         } else {
-            NodeState::Runs
+            NodeState::Running
         };
-        Some(Node {
+        Some(ParallelNode {
             state,
-            ..Node::new(node.restore()?)
+            ..ParallelNode::new(node.restore()?)
         })
     });
     job.completions = stored.completions;
@@ -513,24 +531,24 @@ fn apply(job: &mut Job, stored: &StoredJob) {
     job.edits = stored.edits.clone().map(Box::new);
     let run = stored.run.as_ref().and_then(StoredRun::restore);
     job.state = match (stored.status, run) {
-        (2, Some(run)) => State::Running(Box::new(Running {
+        (2, Some(run)) => BatchJobState::Running(Box::new(ActiveRun {
             nodes: nodes.collect(),
             closing: stored.closing,
             eviction: stored.evicting.then(|| Eviction {
                 hold: (stored.hold_code > 0).then_some((stored.hold_code, stored.hold_subcode)),
             }),
-            ..Running::new(run)
+            ..ActiveRun::new(run)
         })),
         (5, run) => {
-            job.last = run.map(Box::new);
-            State::Held {
+            job.last_run = run.map(Box::new);
+            BatchJobState::Held {
                 code: stored.hold_code,
                 subcode: stored.hold_subcode,
             }
         }
         (_, run) => {
-            job.last = run.map(Box::new);
-            State::Idle
+            job.last_run = run.map(Box::new);
+            BatchJobState::Idle
         }
     };
 }

@@ -1,14 +1,14 @@
 //! The remaining resources of an offer while it is being filled.
 
 use allotment_framework_sdk::Offer;
-use allotment_types::{Name, Random, Ranges, Resources, Timestamp};
+use allotment_types::{Random, Ranges, ResourceName, Resources, Timestamp};
 
 use super::autoclusters::Autoclusters;
 use super::container;
-use super::job::Size;
+use super::job::JobSize;
 
 #[derive(Debug)]
-pub(super) struct Room {
+pub(super) struct OfferRemainder {
     cpus_milli: u64,
     revocable_milli: u64,
     memory_mib: u64,
@@ -17,48 +17,53 @@ pub(super) struct Room {
     n_ports: u64,
     ports: Ranges,
     /// The offer's resources. Only those not listed above are kept up to date.
-    others: Resources,
+    custom_resources: Resources,
     /// How many seconds the agent remains available.
-    stays: u64,
+    available_secs: u64,
 }
 
-impl Room {
+impl OfferRemainder {
     pub(super) fn of(now: Timestamp, offer: &Offer) -> Self {
-        let has = &(offer.resources).filter(|_, lot| !lot.is_revocable() && lot.disk().is_none());
-        let ports = container::usable(&has.ports());
-        let away = offer
-            .unavailability
-            .filter(|away| away.duration.is_none_or(|long| away.start + long > now));
+        let available =
+            &(offer.resources).filter(|_, lot| !lot.is_revocable() && lot.disk().is_none());
+        let ports = container::usable(&available.ports());
+        let unavailability = offer.unavailability.filter(|unavailability| {
+            unavailability
+                .duration
+                .is_none_or(|duration| unavailability.start + duration > now)
+        });
         Self {
-            cpus_milli: has.cpus().thousandths(),
+            cpus_milli: available.cpus().thousandths(),
             revocable_milli: offer.resources.revocable_cpus().thousandths(),
-            memory_mib: has.mem().whole(),
-            disk_mib: has.disk().whole(),
-            gpus: has.scalar(&Name::GPUS).whole(),
+            memory_mib: available.mem().whole(),
+            disk_mib: available.disk().whole(),
+            gpus: available.scalar(&ResourceName::GPUS).whole(),
             n_ports: ports.count(),
             ports,
-            others: has.flattened(),
-            stays: away.map_or(u64::MAX, |away| away.start.since(now).as_secs()),
+            custom_resources: available.flattened(),
+            available_secs: unavailability.map_or(u64::MAX, |unavailability| {
+                unavailability.start.since(now).as_secs()
+            }),
         }
     }
 
     /// Whether a job of this size fits. A job that declares no run time is not limited by the
     /// agent's availability.
-    pub(super) fn fits(&self, size: Size, all: &Autoclusters) -> bool {
+    pub(super) fn fits(&self, size: JobSize, all: &Autoclusters) -> bool {
         (size.cpus_milli <= self.cpus_milli
             || (size.revocable && size.nodes == 0 && size.cpus_milli <= self.revocable_milli))
             && size.memory_mib <= self.memory_mib
             && size.disk_mib <= self.disk_mib
-            && size.runtime_secs <= self.stays
+            && size.runtime_secs <= self.available_secs
             && size.ports <= self.n_ports
             && size.gpus <= self.gpus
             && all
-                .others(size)
-                .is_none_or(|others| self.others.contains(others))
+                .custom_resources(size)
+                .is_none_or(|others| self.custom_resources.contains(others))
     }
 
     /// Subtracts a size that fits. Returns whether it uses revocable cores.
-    pub(super) fn take(&mut self, size: Size, all: &Autoclusters) -> bool {
+    pub(super) fn take(&mut self, size: JobSize, all: &Autoclusters) -> bool {
         let is_revocable = size.cpus_milli > self.cpus_milli;
         if is_revocable {
             self.revocable_milli -= size.cpus_milli;
@@ -69,14 +74,14 @@ impl Room {
         self.disk_mib -= size.disk_mib;
         self.gpus -= size.gpus;
         self.n_ports -= size.ports;
-        if let Some(others) = all.others(size) {
-            self.others.subtract(others);
+        if let Some(others) = all.custom_resources(size) {
+            self.custom_resources.subtract(others);
         }
         is_revocable
     }
 
     /// Chooses the ports for a size that was subtracted.
-    pub(super) fn ports(&mut self, size: Size, random: &mut Random) -> Vec<u16> {
+    pub(super) fn ports(&mut self, size: JobSize, random: &mut Random) -> Vec<u16> {
         container::take_ports(&mut self.ports, size.ports, random)
     }
 }

@@ -15,7 +15,7 @@ pub const FILE_SYSTEM_DOMAIN: &str = "FileSystemDomain";
 
 /// The configuration of shared file systems.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Sharing {
+pub struct FileSharing {
     /// Agents with this `FileSystemDomain` see the queue's files.
     pub domain: Option<String>,
     /// Jobs without an owner's account run as the queue's Unix user, who accesses their files.
@@ -24,7 +24,7 @@ pub struct Sharing {
 
 /// Which of the submitter's files a run uses without a transfer.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
-pub struct Direct {
+pub struct DirectFileAccess {
     /// It starts in its initial directory, and no files are copied.
     #[prost(bool, tag = "1")]
     pub directory: bool,
@@ -36,7 +36,7 @@ pub struct Direct {
     pub error: bool,
 }
 
-impl Direct {
+impl DirectFileAccess {
     /// Whether it uses any.
     pub const fn any(self) -> bool {
         self.directory || self.output || self.error
@@ -87,9 +87,9 @@ pub(super) fn is_on_own_site(spec: &JobSpec, offer: &Offer, hostname: &str) -> b
         .any(is_local)
 }
 
-impl Sharing {
+impl FileSharing {
     /// Decides for a run on `offer`, whose agent `is_near` if it is on the queue's machine or Slurm site.
-    pub(super) fn direct(&self, spec: &JobSpec, offer: &Offer, is_near: bool) -> Direct {
+    pub(super) fn direct(&self, spec: &JobSpec, offer: &Offer, is_near: bool) -> DirectFileAccess {
         let mut attributes = offer.attributes.iter();
         let domain = attributes.find(|it| it.name.eq_ignore_ascii_case(FILE_SYSTEM_DOMAIN));
         let declared = self.domain.as_ref().zip(domain);
@@ -118,7 +118,7 @@ impl Sharing {
         let is_one_file = spec.output == spec.error;
         let streams =
             |own: bool| own || (is_one_file && (spec.stream_output() || spec.stream_error()));
-        Direct {
+        DirectFileAccess {
             directory,
             output: writes(spec.output(), streams(spec.stream_output())),
             error: writes(spec.error(), streams(spec.stream_error())),

@@ -10,17 +10,17 @@ use std::collections::BTreeMap;
 use allotment_framework_sdk::Command;
 use allotment_proto::allot::{JobSpec, SandboxSummary};
 
-use super::launch::{ARCHIVE, JOB_AD, MACHINE_AD, Program};
+use super::launch::{ARCHIVE_PREFIX, JOB_AD, JobProgram, MACHINE_AD};
 
 /// The name prefix of the failure marker file, followed by the step that failed and an errno.
-pub(super) const FAILED: &str = "_condor_failed_";
+pub(super) const FAILURE_PREFIX: &str = "_condor_failed_";
 
 /// Makes `TMPDIR` a short symlink to the sandbox.
 ///
 /// The sandbox's own path exceeds the 107-byte limit of Unix socket names, which breaks Python's
 /// `multiprocessing`. If the link cannot be created safely, `TMPDIR` is unchanged. One run in 256
 /// removes the links of deleted sandboxes.
-const SHORTEN: &str = "{ _condor_links=${_CONDOR_LINK%/*}; \
+const SHORTEN_TMPDIR: &str = "{ _condor_links=${_CONDOR_LINK%/*}; \
     [ -d $_condor_links ] || /bin/mkdir -m 700 $_condor_links; \
     if [ -O $_condor_links ] && [ ! -L $_condor_links ]; then \
     /bin/ln -sn \"$TMPDIR\" $_CONDOR_LINK && TMPDIR=$_CONDOR_LINK; \
@@ -28,13 +28,13 @@ const SHORTEN: &str = "{ _condor_links=${_CONDOR_LINK%/*}; \
     fi; } 2> /dev/null; unset _CONDOR_LINK; ";
 
 /// A missing interpreter would otherwise look like the job's own exit code 127.
-const INTERPRETER: &str = "{ read -r _condor_a _condor_b _condor_c < \"$0\"; } 2> /dev/null; \
+const CHECK_INTERPRETER: &str = "{ read -r _condor_a _condor_b _condor_c < \"$0\"; } 2> /dev/null; \
     case $_condor_a in '#!'*) _condor_a=${_condor_a#??}; \
     [ -x \"${_condor_a:=$_condor_b}\" ] || fail interpreter \"$_condor_a\";; esac; ";
 
-const EXECUTABLE: &str = "[ -x \"$0\" ] || fail program \"$0\"; ";
+const CHECK_EXECUTABLE: &str = "[ -x \"$0\" ] || fail program \"$0\"; ";
 
-const ENTER: &str = "cd -- \"$_CONDOR_JOB_IWD\" || fail directory \"$_CONDOR_JOB_IWD\"; \
+const ENTER_DIRECTORY: &str = "cd -- \"$_CONDOR_JOB_IWD\" || fail directory \"$_CONDOR_JOB_IWD\"; \
     _condor_dir=$OLDPWD; unset OLDPWD; ";
 
 /// A program in the working directory is started by its absolute path, as under HTCondor.
@@ -46,15 +46,15 @@ fn is_system_tool(path: &str) -> bool {
 }
 
 /// Whether the job gets a short link as its `TMPDIR`.
-pub(super) fn shortens_tmpdir(program: &Program, env: &BTreeMap<String, String>) -> bool {
+pub(super) fn shortens_tmpdir(program: &JobProgram, env: &BTreeMap<String, String>) -> bool {
     // Skipped for a system tool without arguments or input.
     let is_bare =
         program.arguments.is_empty() && program.stdin.is_none() && is_system_tool(&program.path);
     program.ads.is_some() && !is_bare && env.get("TMPDIR") == env.get("_CONDOR_SCRATCH_DIR")
 }
 
-/// The wrapper script's settings in addition to the [`Program`].
-pub(super) struct Setup<'a> {
+/// The wrapper script's settings in addition to the [`JobProgram`].
+pub(super) struct ShellSetup<'a> {
     pub(super) has_inputs: bool,
     /// The short link for `TMPDIR`.
     pub(super) link: &'a str,
@@ -66,18 +66,18 @@ pub(super) struct Setup<'a> {
 
 /// The command of a job without an image. Paths are passed in `env`, never in the script.
 pub(super) fn command(
-    program: Program,
-    setup: &Setup<'_>,
+    program: JobProgram,
+    setup: &ShellSetup<'_>,
     env: &mut BTreeMap<String, String>,
 ) -> Command {
-    let (mut script, is_in_place) = (String::new(), program.folder.is_some());
+    let (mut script, is_in_place) = (String::new(), program.working_dir.is_some());
     if setup.has_inputs {
         script += &format!(
-            "for _condor_a in {ARCHIVE}*; do [ -f \"$_condor_a\" ] && rm -f \"$_condor_a\"; done; "
+            "for _condor_a in {ARCHIVE_PREFIX}*; do [ -f \"$_condor_a\" ] && rm -f \"$_condor_a\"; done; "
         );
     }
     if shortens_tmpdir(&program, env) {
-        script.push_str(SHORTEN);
+        script.push_str(SHORTEN_TMPDIR);
         env.insert("_CONDOR_LINK".to_owned(), setup.link.to_owned());
     }
     if let Some([job, machine]) = program.ads {
@@ -89,9 +89,9 @@ pub(super) fn command(
         env.insert("_CONDOR_ADS_JOB".to_owned(), job);
         env.insert("_CONDOR_ADS_MACHINE".to_owned(), machine);
     }
-    if let Some(folder) = program.folder {
+    if let Some(directory) = program.working_dir {
         script += "[ -x \"$_CONDOR_JOB_IWD/.\" ] || fail directory \"$_CONDOR_JOB_IWD\"; ";
-        env.insert("_CONDOR_JOB_IWD".to_owned(), folder);
+        env.insert("_CONDOR_JOB_IWD".to_owned(), directory);
     }
     if let Some(stdin) = program.stdin {
         script += "command exec < \"$_CONDOR_STDIN\" || fail input \"$_CONDOR_STDIN\"; \
@@ -122,22 +122,22 @@ pub(super) fn command(
     }
     let path = &program.path;
     let checks = match path.contains('/') {
-        true if is_system_tool(path) => EXECUTABLE.to_owned(),
-        true => format!("{EXECUTABLE}{INTERPRETER}"),
+        true if is_system_tool(path) => CHECK_EXECUTABLE.to_owned(),
+        true => format!("{CHECK_EXECUTABLE}{CHECK_INTERPRETER}"),
         false => "command -v \"$0\" > /dev/null || fail program \"$0\"; ".to_owned(),
     };
     let checks = checks.as_str();
     // The job's user may be unable to reach the sandbox by its path, so the script leaves the
     // sandbox last.
     let steps = match (is_in_place, path.starts_with('/'), path.contains('/')) {
-        (true, true, _) => [checks, ENTER, ""],
-        (true, false, true) => [ENTER, checks, ""],
-        (true, false, false) => [ENTER, LOCAL_FIRST, checks],
+        (true, true, _) => [checks, ENTER_DIRECTORY, ""],
+        (true, false, true) => [ENTER_DIRECTORY, checks, ""],
+        (true, false, false) => [ENTER_DIRECTORY, LOCAL_FIRST, checks],
         (false, ..) if path.starts_with("./") => [checks, LOCAL_FIRST, ""],
         (false, ..) => [checks, "", ""],
     };
     let script = format!(
-        "_condor_dir=.; fail() {{ e=2; [ -e \"$2\" ] && e=13; true > \"$_condor_dir/{FAILED}$1_$e\"; \
+        "_condor_dir=.; fail() {{ e=2; [ -e \"$2\" ] && e=13; true > \"$_condor_dir/{FAILURE_PREFIX}$1_$e\"; \
          exit 1; }}; {script}{}exec \"$0\" \"$@\"",
         steps.concat()
     );
@@ -152,7 +152,7 @@ pub(super) fn command(
 /// The step at which the shell failed, and the errno.
 pub(super) fn failure(sandbox: &SandboxSummary) -> Option<(&str, u32)> {
     sandbox.files.iter().find_map(|file| {
-        let (step, errno) = file.name.strip_prefix(FAILED)?.split_once('_')?;
+        let (step, errno) = file.name.strip_prefix(FAILURE_PREFIX)?.split_once('_')?;
         Some((step, errno.parse().ok()?))
     })
 }

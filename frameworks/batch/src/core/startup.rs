@@ -10,27 +10,31 @@ use allotment_proto::allot::startup::{File, Link, Output};
 use allotment_proto::features;
 use allotment_proto::mesos::container_info::Type;
 
-use super::launch::{ARCHIVE, JOB_AD, MACHINE_AD, Program};
-use super::shell::{FAILED, Setup, shortens_tmpdir};
+use super::launch::{ARCHIVE_PREFIX, JOB_AD, JobProgram, MACHINE_AD};
+use super::shell::{FAILURE_PREFIX, ShellSetup, shortens_tmpdir};
 
 /// How long the agent delays `TASK_RUNNING`. A job that finishes by then costs one update instead
 /// of two, and its slot does not wait for the first update's acknowledgement.
 const RUNNING_DELAY_MS: u32 = 25;
 
 /// Whether the agent of `offer` can start `program` exactly as the shell would.
-pub(super) fn is_possible(offer: &Offer, program: &Program) -> bool {
+pub(super) fn is_possible(offer: &Offer, program: &JobProgram) -> bool {
     let is_offered = offer.has_feature(features::STARTUP);
     // The shell's `cd` resolves `..` before symbolic links, and the kernel after them.
     let is_plain =
         |path: &Path| path.is_absolute() && path.components().all(|c| c != Component::ParentDir);
-    is_offered && program.folder.iter().all(|path| is_plain(path.as_ref()))
+    is_offered
+        && program
+            .working_dir
+            .iter()
+            .all(|path| is_plain(path.as_ref()))
 }
 
 /// The command of a job without an image. If `is_awaited` is set, its start must be reported
 /// immediately.
 pub(super) fn command(
-    program: Program,
-    setup: &Setup<'_>,
+    program: JobProgram,
+    setup: &ShellSetup<'_>,
     is_awaited: bool,
     env: &mut BTreeMap<String, String>,
 ) -> Command {
@@ -51,7 +55,7 @@ pub(super) fn command(
         name: name.to_owned(),
         content: ad.into(),
     });
-    let directory = program.folder.as_ref().map(|path| {
+    let directory = program.working_dir.as_ref().map(|path| {
         let path: PathBuf = Path::new(path).components().collect();
         path.to_string_lossy().into_owned()
     });
@@ -60,12 +64,12 @@ pub(super) fn command(
         stdin: program.stdin,
         stdout,
         stderr,
-        remove_prefix: setup.has_inputs.then(|| ARCHIVE.to_owned()),
+        remove_prefix: setup.has_inputs.then(|| ARCHIVE_PREFIX.to_owned()),
         tmpdir_link,
         files: files.collect(),
         ..Default::default()
     };
-    let is_local = match program.folder {
+    let is_local = match program.working_dir {
         Some(_) => !program.path.contains('/'),
         None => program.path.starts_with("./"),
     };
@@ -77,12 +81,12 @@ pub(super) fn command(
         return command;
     }
     startup.local_program = is_local.then_some(true);
-    startup.failure_prefix = Some(FAILED.to_owned());
+    startup.failure_prefix = Some(FAILURE_PREFIX.to_owned());
     startup.running_delay_ms = (!is_awaited).then_some(RUNNING_DELAY_MS);
     let pwd = startup.directory.as_deref().unwrap_or("${MESOS_SANDBOX}");
     env.insert("PWD".to_owned(), pwd.to_owned());
-    if let Some(folder) = program.folder {
-        env.insert("_CONDOR_JOB_IWD".to_owned(), folder);
+    if let Some(dir) = program.working_dir {
+        env.insert("_CONDOR_JOB_IWD".to_owned(), dir);
         env.remove("OLDPWD");
     }
     Command::InContainer {

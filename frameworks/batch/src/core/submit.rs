@@ -2,23 +2,23 @@
 
 use std::collections::BTreeMap;
 
-use allotment_classads::Expression;
+use allotment_classads::AdExpression;
 use allotment_proto::allot::{
     ClusterSubmission, JobSpec, JobVariables, StringList, SubmitJobsRequest, SubmittedCluster,
 };
 use allotment_types::Timestamp;
 
 use super::error::{InvalidQueueRequest, JobSpecError};
-use super::event_log::Event;
+use super::event_log::JobLogEvent;
 use super::factory::StoredFactory;
 use super::job::{JobKey, n_nodes};
 use super::outcome::is_inside;
-use super::record::{Record, StoredChanges, StoredCluster};
-use super::{Answer, Core, Refusal, Ticket};
+use super::record::{QueueRecord, StoredChanges, StoredCluster};
+use super::{QueueCore, QueueRejection, QueueReply, QueueTicket};
 use super::{container, plugins};
 use crate::submit::spec;
-use crate::submit::values::whole;
-use crate::table::{self, MARKS_MAX, Table};
+use crate::submit::values::positive_amount;
+use crate::table::{self, IndexedJobTable, MARKS_MAX};
 
 /// The maximum number of clusters in one request.
 const CLUSTERS_MAX: u32 = 1000;
@@ -26,19 +26,25 @@ const CLUSTERS_MAX: u32 = 1000;
 /// hosts of all.
 pub const NODES_MAX: u32 = 512;
 
-impl Core {
-    pub(super) fn on_reserve(&mut self, ticket: Ticket, count: u32) {
+impl QueueCore {
+    pub(super) fn on_reserve(&mut self, ticket: QueueTicket, count: u32) {
         if count == 0 || count > CLUSTERS_MAX {
             let problem = InvalidQueueRequest::ReservationCount {
                 count,
                 max: CLUSTERS_MAX,
             };
-            return self.reply(ticket, Answer::Refused(Refusal::Invalid(problem)));
+            return self.reply(
+                ticket,
+                QueueReply::Refused(QueueRejection::Invalid(problem)),
+            );
         }
         let first = self.next_cluster;
         let Some(next) = first.checked_add(count) else {
             let problem = InvalidQueueRequest::ReservationIdsExhausted;
-            return self.reply(ticket, Answer::Refused(Refusal::Invalid(problem)));
+            return self.reply(
+                ticket,
+                QueueReply::Refused(QueueRejection::Invalid(problem)),
+            );
         };
         self.next_cluster = next;
         self.reserved.extend(first..next);
@@ -47,23 +53,28 @@ impl Core {
         while self.reserved.len() > 10 * CLUSTERS_MAX as usize {
             self.reserved.pop_first();
         }
-        self.out.persist.push(Record::NextCluster(next));
-        self.reply(ticket, Answer::Reserved(first));
+        self.out.persist.push(QueueRecord::NextCluster(next));
+        self.reply(ticket, QueueReply::Reserved(first));
     }
 
-    pub(super) fn on_submit(&mut self, now: Timestamp, ticket: Ticket, request: SubmitJobsRequest) {
-        match self.take(now, request) {
-            Ok(clusters) => self.reply(ticket, Answer::Submitted(clusters)),
-            Err(refusal) => self.reply(ticket, Answer::Refused(refusal)),
+    pub(super) fn on_submit(
+        &mut self,
+        now: Timestamp,
+        ticket: QueueTicket,
+        request: SubmitJobsRequest,
+    ) {
+        match self.accept_submission(now, request) {
+            Ok(clusters) => self.reply(ticket, QueueReply::Submitted(clusters)),
+            Err(refusal) => self.reply(ticket, QueueReply::Refused(refusal)),
         }
     }
 
-    fn take(
+    fn accept_submission(
         &mut self,
         now: Timestamp,
         request: SubmitJobsRequest,
-    ) -> Result<Vec<SubmittedCluster>, Refusal> {
-        let invalid = |problem| Err(Refusal::Invalid(problem));
+    ) -> Result<Vec<SubmittedCluster>, QueueRejection> {
+        let invalid = |problem| Err(QueueRejection::Invalid(problem));
         let n = u32::try_from(request.clusters.len()).unwrap_or(u32::MAX);
         if n == 0 || n > CLUSTERS_MAX {
             return invalid(InvalidQueueRequest::ClusterCount {
@@ -71,47 +82,51 @@ impl Core {
                 max: CLUSTERS_MAX,
             });
         }
-        let mut asked = 0u64;
+        let mut n_requested = 0u64;
         for cluster in &request.clusters {
-            check_cluster(cluster).map_err(|error| Refusal::Invalid(error.into()))?;
+            check_cluster(cluster).map_err(|error| QueueRejection::Invalid(error.into()))?;
             // A factory waits for room in the queue.
-            if !spec::is_late(&cluster.template) {
+            if !spec::is_late_materialized(&cluster.template) {
                 let counts = cluster.procs.iter().map(|run| u64::from(run.count));
-                asked += counts.sum::<u64>();
+                n_requested += counts.sum::<u64>();
             }
             if let Some(id) = cluster.cluster
                 && !self.reserved.contains(&id)
             {
                 if self.clusters.contains_key(&id) {
-                    return Err(Refusal::Exists(id));
+                    return Err(QueueRejection::Exists(id));
                 }
                 return invalid(InvalidQueueRequest::NotReserved { id });
             }
         }
-        let (held, max) = (self.jobs.len() as u64, self.settings.queue_max);
-        if held.saturating_add(asked.max(1)) > max {
-            return Err(Refusal::Full { held, max, asked });
+        let (n_unfinished, max) = (self.jobs.len() as u64, self.settings.queue_max);
+        if n_unfinished.saturating_add(n_requested.max(1)) > max {
+            return Err(QueueRejection::Full {
+                unfinished: n_unfinished,
+                max,
+                requested: n_requested,
+            });
         }
-        let mut taken = Vec::new();
+        let mut submitted = Vec::new();
         for cluster in request.clusters {
             let id = match cluster.cluster {
                 Some(id) => id,
                 None => {
                     let id = self.next_cluster;
-                    self.next_cluster = id
-                        .checked_add(1)
-                        .ok_or(Refusal::Invalid(InvalidQueueRequest::ClusterIdsExhausted))?;
+                    self.next_cluster = id.checked_add(1).ok_or(QueueRejection::Invalid(
+                        InvalidQueueRequest::ClusterIdsExhausted,
+                    ))?;
                     self.out
                         .persist
-                        .push(Record::NextCluster(self.next_cluster));
+                        .push(QueueRecord::NextCluster(self.next_cluster));
                     id
                 }
             };
             self.reserved.remove(&id);
             let jobs = self.add_cluster(now, id, cluster);
-            taken.push(SubmittedCluster { cluster: id, jobs });
+            submitted.push(SubmittedCluster { cluster: id, jobs });
         }
-        Ok(taken)
+        Ok(submitted)
     }
 
     fn add_cluster(&mut self, now: Timestamp, id: u32, submission: ClusterSubmission) -> u32 {
@@ -134,10 +149,12 @@ impl Core {
             total,
         };
         let cluster = stored.clone().restore();
-        self.out.persist.push(Record::Cluster(id, Box::new(stored)));
-        let is_late = spec::is_late(&cluster.template);
+        self.out
+            .persist
+            .push(QueueRecord::Cluster(id, Box::new(stored)));
+        let is_late = spec::is_late_materialized(&cluster.template);
         let existing = if is_late { 0 } else { total };
-        self.admit(
+        self.admit_cluster(
             id,
             cluster,
             existing,
@@ -145,14 +162,14 @@ impl Core {
             &BTreeMap::new(),
         );
         self.autoclusters
-            .forget(self.jobs.iter().map(|(_, job)| job.size.autocluster));
+            .collect_garbage(self.jobs.iter().map(|(_, job)| job.size.autocluster));
         self.counts.submitted += u64::from(total);
         self.log_submission(now, id, 0..existing);
         if is_late {
             self.add_factory(id, StoredFactory::default());
             self.persist_factory(id);
             let host = self.settings.hostname.clone();
-            self.log_cluster(now, id, Event::ClusterSubmitted { host: &host });
+            self.log_cluster(now, id, JobLogEvent::ClusterSubmitted { host: &host });
         }
         total
     }
@@ -167,7 +184,7 @@ impl Core {
         let (host, node) = (&*self.settings.hostname.clone(), node.as_deref());
         for proc in procs {
             let key = JobKey { cluster: id, proc };
-            self.log(now, key, Event::Submitted { host, node });
+            self.log(now, key, JobLogEvent::Submitted { host, node });
         }
     }
 }
@@ -196,12 +213,12 @@ fn check_cluster(cluster: &ClusterSubmission) -> Result<(), JobSpecError> {
     check_length(&cluster.template, &JobSpec::default())?;
     let mut end = 0;
     for table in &cluster.tables {
-        let procs = Table::new(table.clone())?.procs();
+        let procs = IndexedJobTable::new(table.clone())?.procs();
         if procs.start < end || u64::from(procs.end) > jobs {
             return Err(JobSpecError::TablesOverlap);
         }
         end = procs.end;
-        let marks = |pattern| table::marks(&spec::overlay(template, pattern));
+        let marks = |pattern| table::count_marks(&spec::overlay(template, pattern));
         if table.patterns.iter().any(|p| marks(p) > MARKS_MAX) {
             return Err(JobSpecError::TooManyMarks);
         }
@@ -334,18 +351,23 @@ pub(super) fn check_spec(spec: &JobSpec) -> Result<(), JobSpecError> {
         }
     }
     check_nodes(spec)?;
-    let is_place = |to: &str| to.starts_with('/') || plugins::scheme(to).is_some();
-    if let Some(bad) = spec.output_destination.as_ref().filter(|to| !is_place(to)) {
+    let is_destination = |to: &str| to.starts_with('/') || plugins::scheme(to).is_some();
+    if let Some(bad) = spec
+        .output_destination
+        .as_ref()
+        .filter(|to| !is_destination(to))
+    {
         return Err(JobSpecError::InvalidOutputDestination {
             destination: bad.clone(),
         });
     }
-    for asked in spec.resources.iter().flat_map(|list| &list.items) {
-        let is_own = ["", "cpus", "mem", "disk", "gpus", "ports"].contains(&asked.name.as_str());
-        if is_own || whole(&asked.value, 1000.0).is_none() {
+    for request in spec.resources.iter().flat_map(|list| &list.items) {
+        let is_builtin =
+            ["", "cpus", "mem", "disk", "gpus", "ports"].contains(&request.name.as_str());
+        if is_builtin || positive_amount(&request.value, 1000.0).is_none() {
             return Err(JobSpecError::InvalidResource {
-                amount: asked.value.clone(),
-                name: asked.name.clone(),
+                amount: request.value.clone(),
+                name: request.name.clone(),
             });
         }
     }
@@ -372,7 +394,7 @@ pub(super) fn check_spec(spec: &JobSpec) -> Result<(), JobSpecError> {
     let remaps = spec.output_remaps.iter().flat_map(|list| &list.items);
     if let Some(bad) = remaps
         .into_iter()
-        .find(|remap| !is_inside(&remap.name) || !is_place(&remap.value))
+        .find(|remap| !is_inside(&remap.name) || !is_destination(&remap.value))
     {
         return Err(JobSpecError::InvalidRemap {
             name: bad.name.clone(),
@@ -393,9 +415,9 @@ pub(super) fn check_spec(spec: &JobSpec) -> Result<(), JobSpecError> {
     }
     let expressions = [&spec.policies, &spec.requests].into_iter().flatten();
     let expressions = expressions.flat_map(|list| list.items.iter().map(|one| &one.value));
-    let wants = [&spec.requirements, &spec.rank].into_iter().flatten();
-    for text in wants.chain(expressions) {
-        if let Err(error) = text.parse::<Expression>() {
+    let preferences = [&spec.requirements, &spec.rank].into_iter().flatten();
+    for text in preferences.chain(expressions) {
+        if let Err(error) = text.parse::<AdExpression>() {
             return Err(JobSpecError::InvalidExpression {
                 text: text.clone(),
                 error,

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use allotment_types::Role;
 
-use super::Core;
-use super::job::Size;
+use super::QueueCore;
+use super::job::JobSize;
 
 /// The deepest configured role that an account's group names: `physics.cms.USER` and
 /// `group_physics.cms.USER` name `physics/cms` and `physics`.
@@ -35,7 +35,7 @@ fn team_of(account: &str, configured: &BTreeSet<Role>) -> Option<Role> {
     })
 }
 
-impl Core {
+impl QueueCore {
     /// The team role of an account, if it has one.
     pub fn team_of(&self, account: &str) -> Option<Role> {
         team_of(account, &self.scheduler.plan().configured_roles).filter(|role| {
@@ -44,7 +44,7 @@ impl Core {
     }
 
     /// The role in which jobs of this size run.
-    pub(super) fn role_of(&self, size: Size) -> Role {
+    pub(super) fn role_of(&self, size: JobSize) -> Role {
         self.team_of(self.autoclusters.accounts.name(size.account))
             .unwrap_or_else(|| self.settings.role.clone())
     }

@@ -7,9 +7,9 @@ use allotment_framework_sdk::Update;
 use allotment_framework_sdk::api::TaskState;
 use allotment_types::Timestamp;
 
-use super::Core;
+use super::QueueCore;
 
-impl Core {
+impl QueueCore {
     /// Handles an update, unless it reports a live run as unreachable: that one waits for the grace
     /// period. Any other update of the task cancels the wait.
     pub(super) fn receive_update(&mut self, now: Timestamp, update: Update) {

@@ -2,15 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use allotment_classads::Value;
+use allotment_classads::AdValue;
 use allotment_proto::allot::{
     JobClusterView, JobId, JobSelection, JobSpec, JobVariable, JobView, ListJobsRequest,
 };
 use allotment_types::Timestamp;
 
-use super::Core;
+use super::QueueCore;
 use super::ads::{HOST_PORT, slots};
-use super::job::{Cluster, Exit, Job, JobKey, State, default_cpus_milli};
+use super::job::{BatchJob, BatchJobState, JobCluster, JobKey, RunExit, default_cpus_milli};
 use super::record::{StoredEnd, StoredRun};
 use crate::submit::spec;
 
@@ -33,23 +33,23 @@ impl From<&JobId> for JobKey {
 }
 
 /// The API name of a job's state.
-fn word(job: &Job) -> &'static str {
+fn state_name(job: &BatchJob) -> &'static str {
     match job.state {
         _ if job.hold().is_some() => "held",
-        State::Running(_) => "running",
-        State::Idle | State::Held { .. } => "idle",
+        BatchJobState::Running(_) => "running",
+        BatchJobState::Idle | BatchJobState::Held { .. } => "idle",
     }
 }
 
 /// A job selection, indexed for repeated membership tests.
 #[derive(Debug)]
-pub struct Meant {
+pub struct JobSelectionSet {
     all: bool,
     clusters: BTreeSet<u32>,
     jobs: BTreeSet<JobKey>,
 }
 
-impl Meant {
+impl JobSelectionSet {
     /// Indexes a selection. `None` selects every job.
     pub fn of(selection: Option<&JobSelection>) -> Self {
         Self {
@@ -68,13 +68,13 @@ impl Meant {
     }
 
     /// Whether this job is selected.
-    pub fn has(&self, key: JobKey) -> bool {
+    pub fn contains(&self, key: JobKey) -> bool {
         self.all || self.clusters.contains(&key.cluster) || self.jobs.contains(&key)
     }
 
-    fn touches(&self, cluster: u32) -> bool {
+    fn overlaps_cluster(&self, cluster: u32) -> bool {
         let first = JobKey { cluster, proc: 0 };
-        self.has(first)
+        self.contains(first)
             || self
                 .jobs
                 .range(first..)
@@ -83,10 +83,13 @@ impl Meant {
     }
 }
 
-impl Core {
+impl QueueCore {
     /// A page of unfinished jobs, and whether there are more.
     pub fn list(&self, request: &ListJobsRequest, limit: usize) -> (Vec<JobView>, bool) {
-        let (meant, states) = (Meant::of(request.selection.as_ref()), &request.states);
+        let (selected, states) = (
+            JobSelectionSet::of(request.selection.as_ref()),
+            &request.states,
+        );
         let (first, proc) = request
             .after
             .map_or((0, 0), |id| (id.cluster, id.proc.saturating_add(1)));
@@ -94,12 +97,12 @@ impl Core {
         for (id, cluster) in self
             .clusters
             .range(first..)
-            .filter(|(id, _)| meant.touches(**id))
+            .filter(|(id, _)| selected.overlaps_cluster(**id))
         {
             for (key, job) in self.jobs.of(*id, if *id == first { proc } else { 0 }) {
                 let is_in_state =
-                    states.is_empty() || states.iter().any(|state| state == word(job));
-                if !meant.has(key) || !is_in_state {
+                    states.is_empty() || states.iter().any(|state| state == state_name(job));
+                if !selected.contains(key) || !is_in_state {
                     continue;
                 }
                 if page.len() == limit {
@@ -118,7 +121,7 @@ impl Core {
     }
 
     /// An unfinished job.
-    pub fn job(&self, key: JobKey) -> Option<&Job> {
+    pub fn job(&self, key: JobKey) -> Option<&BatchJob> {
         self.jobs.get(&key)
     }
 
@@ -131,7 +134,7 @@ impl Core {
 
     /// The clusters with unfinished jobs.
     pub fn clusters(&self) -> Vec<JobClusterView> {
-        let view = |(id, cluster): (&u32, &Cluster)| {
+        let view = |(id, cluster): (&u32, &JobCluster)| {
             let pending = self.unmaterialized(*id);
             let unmaterialized = pending.end - pending.start;
             let (mut idle, mut running, mut held) = (unmaterialized, 0, 0);
@@ -141,8 +144,8 @@ impl Core {
                 last = Some(key.proc);
                 match job.state {
                     _ if job.hold().is_some() => held += 1,
-                    State::Running(_) => running += 1,
-                    State::Idle | State::Held { .. } => idle += 1,
+                    BatchJobState::Running(_) => running += 1,
+                    BatchJobState::Idle | BatchJobState::Held { .. } => idle += 1,
                 }
             }
             JobClusterView {
@@ -185,55 +188,57 @@ impl Core {
         }
     }
 
-    pub(super) fn view(&self, key: JobKey, job: &Job, cluster: &Cluster) -> JobView {
+    pub(super) fn view(&self, key: JobKey, job: &BatchJob, cluster: &JobCluster) -> JobView {
         let spec = job.spec(key, cluster);
         let services = services(&spec);
-        let mut view = described(key, cluster, spec, self.settings.default_memory_mib);
-        view.state = word(job).to_owned();
+        let mut view = base_view(key, cluster, spec, self.settings.default_memory_mib);
+        view.state = state_name(job).to_owned();
         view.since = job.since.as_secs_f64();
         view.starts = job.starts;
         view.completions = job.completions;
         let waits_for = match &job.state {
-            State::Running(running) if running.eviction.is_none() => running.waits_for.as_deref(),
+            BatchJobState::Running(running) if running.eviction.is_none() => {
+                running.waits_for.as_deref()
+            }
             _ => None,
         };
         view.reason = waits_for.or(job.reason.as_deref()).map(str::to_owned);
-        ended(&mut view, job.exit.as_ref());
+        add_exit(&mut view, job.exit.as_ref());
         if let Some((usage, _)) = job.running().and_then(|running| running.usage) {
-            used(&mut view, &usage);
+            add_usage(&mut view, &usage);
         }
         if let Some((code, subcode)) = job.hold() {
             view.hold_code = Some(code);
             view.hold_subcode = Some(subcode);
         }
         let run = match &job.state {
-            State::Running(running) => Some(&running.run),
-            State::Idle | State::Held { .. } => job.last.as_deref(),
+            BatchJobState::Running(running) => Some(&running.run),
+            BatchJobState::Idle | BatchJobState::Held { .. } => job.last_run.as_deref(),
         };
         if let Some(run) = run {
-            ran(&mut view, &run.into(), &services);
+            add_run(&mut view, &run.into(), &services);
         }
-        let mut tell = |name: &str, value: Value| {
+        let mut add_attribute = |name: &str, value: AdValue| {
             view.attributes.push(JobVariable {
                 name: name.to_owned(),
                 value: value.to_string(),
             })
         };
-        if spec::is_late(&cluster.template) {
-            tell("TotalSubmitProcs", Value::Int(cluster.total.into()));
+        if spec::is_late_materialized(&cluster.template) {
+            add_attribute("TotalSubmitProcs", AdValue::Int(cluster.total.into()));
         }
         if job.holds > 0 {
-            tell("NumHolds", Value::Int(job.holds.into()));
+            add_attribute("NumHolds", AdValue::Int(job.holds.into()));
         }
         if job.checkpoints > 0 {
-            tell("NumCkpts", Value::Int(job.checkpoints.into()));
+            add_attribute("NumCkpts", AdValue::Int(job.checkpoints.into()));
         }
         if let Some(running) = job.running().filter(|_| job.size.nodes > 0) {
             let runs =
                 std::iter::once(&running.run).chain(running.nodes.iter().map(|node| &node.run));
-            tell(
+            add_attribute(
                 "AllRemoteHosts",
-                Value::Text(slots(runs.map(|run| &*run.host)).into()),
+                AdValue::Text(slots(runs.map(|run| &*run.host)).into()),
             );
         }
         view
@@ -241,14 +246,19 @@ impl Core {
 }
 
 /// The view of a job in the history.
-pub fn past(key: JobKey, cluster: &Cluster, end: &StoredEnd, default_memory_mib: u64) -> JobView {
+pub fn history_view(
+    key: JobKey,
+    cluster: &JobCluster,
+    end: &StoredEnd,
+    default_memory_mib: u64,
+) -> JobView {
     let mut spec = cluster.spec(key.proc);
     if let Some(edits) = &end.edits {
         spec = spec::overlay(&spec, edits);
     }
     let services = services(&spec);
     let whole = Box::new(spec.clone());
-    let mut view = described(key, cluster, spec, default_memory_mib);
+    let mut view = base_view(key, cluster, spec, default_memory_mib);
     view.spec = Some(whole);
     let state = if end.removed { "removed" } else { "completed" };
     view.state = state.to_owned();
@@ -259,9 +269,9 @@ pub fn past(key: JobKey, cluster: &Cluster, end: &StoredEnd, default_memory_mib:
     view.completions = end.completions;
     view.reason.clone_from(&end.reason);
     view.success = Some(end.success);
-    ended(&mut view, end.exit.as_ref().map(Exit::from).as_ref());
+    add_exit(&mut view, end.exit.as_ref().map(RunExit::from).as_ref());
     if let Some(run) = &end.run {
-        ran(&mut view, run, &services);
+        add_run(&mut view, run, &services);
     }
     view
 }
@@ -272,7 +282,7 @@ fn services(spec: &JobSpec) -> Vec<String> {
     services.map(|service| service.name.clone()).collect()
 }
 
-fn ran(view: &mut JobView, run: &StoredRun, services: &[String]) {
+fn add_run(view: &mut JobView, run: &StoredRun, services: &[String]) {
     view.task_id = Some(run.task.clone());
     view.agent_id = Some(run.agent.clone());
     view.host = Some(run.host.clone());
@@ -287,17 +297,17 @@ fn ran(view: &mut JobView, run: &StoredRun, services: &[String]) {
         }));
 }
 
-fn ended(view: &mut JobView, exit: Option<&Exit>) {
+fn add_exit(view: &mut JobView, exit: Option<&RunExit>) {
     let Some(exit) = exit else {
         return;
     };
     view.exit_code = exit.code;
     view.exit_signal = exit.signal;
-    used(view, exit);
+    add_usage(view, exit);
 }
 
 #[expect(clippy::cast_precision_loss, reason = "seconds for people")]
-fn used(view: &mut JobView, exit: &Exit) {
+fn add_usage(view: &mut JobView, exit: &RunExit) {
     view.max_rss_bytes = Some(exit.max_rss_bytes);
     view.user_cpu_seconds = Some(exit.user_cpu_ns as f64 / 1e9);
     view.system_cpu_seconds = Some(exit.system_cpu_ns as f64 / 1e9);
@@ -316,7 +326,7 @@ fn command(spec: &JobSpec) -> String {
 }
 
 #[expect(clippy::cast_precision_loss, reason = "cores for people")]
-fn described(key: JobKey, cluster: &Cluster, spec: JobSpec, default_memory_mib: u64) -> JobView {
+fn base_view(key: JobKey, cluster: &JobCluster, spec: JobSpec, default_memory_mib: u64) -> JobView {
     JobView {
         cluster: key.cluster,
         proc: key.proc,

@@ -16,7 +16,7 @@ use allotment_framework_sdk::scheduling::{
 use allotment_types::{AgentId, Role, TaskId, Timestamp};
 
 use super::demand::Eligibility;
-use super::{Core, Effect};
+use super::{QueueCore, QueueEffect};
 
 /// Mesos' default. Matching an offer evaluates requirements, so it is repeated less often than in
 /// other frameworks.
@@ -28,19 +28,20 @@ pub(super) fn scheduler(role: Role) -> OfferScheduler {
     OfferScheduler::new(options)
 }
 
-impl Workload for Core {
+impl Workload for QueueCore {
     fn scheduler(&mut self) -> &mut OfferScheduler {
         &mut self.scheduler
     }
 
     fn waiting(&mut self, _: &BTreeSet<Role>) -> BTreeMap<Role, Vec<Waiting>> {
-        let (mut stated, mut waiting) = (BTreeMap::new(), BTreeMap::new());
+        let (mut reported, mut waiting) = (BTreeMap::new(), BTreeMap::new());
         for (role, heads) in self.heads_by_role() {
-            let (sizes, entries): (Vec<_>, Vec<_>) = self.entries(&heads).into_iter().unzip();
-            stated.extend(entries.iter().map(|it| it.key.clone()).zip(sizes));
+            let (sizes, entries): (Vec<_>, Vec<_>) =
+                self.demand_entries(&heads).into_iter().unzip();
+            reported.extend(entries.iter().map(|it| it.key.clone()).zip(sizes));
             waiting.insert(role, entries);
         }
-        self.stated = stated;
+        self.reported_demand = reported;
         waiting
     }
 
@@ -50,7 +51,7 @@ impl Workload for Core {
 
     fn tasks(&self) -> Vec<(TaskId, AgentId)> {
         let tasks = self.tasks.iter().filter_map(|(task, key)| {
-            let run = self.jobs.get(key)?.running()?.of(task)?;
+            let run = self.jobs.get(key)?.running()?.run_of_task(task)?;
             Some((task.clone(), run.agent.clone()))
         });
         tasks.collect()
@@ -64,7 +65,7 @@ impl Workload for Core {
             SchedulingEvent::AgentLost(agent) => self.on_agent_lost(self.now, &agent),
             SchedulingEvent::OfferLost(id) => self.gathering.offers.retain(|it| it.id != id),
             // Its jobs use the queue's own role instead.
-            SchedulingEvent::RoleRefused(_) => self.look_again(),
+            SchedulingEvent::RoleRefused(_) => self.request_reschedule(),
             _ => {}
         }
     }
@@ -79,9 +80,9 @@ impl Workload for Core {
     }
 }
 
-impl Core {
+impl QueueCore {
     /// Requests a new scheduling pass, because jobs that a limit blocked may now start.
-    pub(super) fn look_again(&mut self) {
+    pub(super) fn request_reschedule(&mut self) {
         self.scheduler.all_demand_changed();
         self.scheduler.wake();
     }
@@ -89,13 +90,13 @@ impl Core {
     /// Sends the calls that result from this step to the master.
     pub(super) fn report_to_master(&mut self, now: Timestamp) {
         let changes = self.idle.changes();
-        if std::mem::replace(&mut self.stated_as_of, changes) != changes {
+        if std::mem::replace(&mut self.reported_demand_version, changes) != changes {
             self.scheduler.all_demand_changed();
         }
         for call in self.finish_turn(now) {
             self.out.then.push(match call.into_parts() {
-                (call, extras) if extras.is_empty() => Effect::Call(call),
-                (call, extras) => Effect::CallWith(call, extras),
+                (call, extras) if extras.is_empty() => QueueEffect::Call(call),
+                (call, extras) => QueueEffect::CallWith(call, extras),
             });
         }
     }
@@ -112,7 +113,7 @@ impl Core {
             self.scheduler.all_demand_changed();
         }
         if previous.configured_roles != plan.configured_roles {
-            self.look_again();
+            self.request_reschedule();
         }
     }
 }

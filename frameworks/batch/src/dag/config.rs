@@ -1,6 +1,6 @@
 //! DAGMan's settings, from the file named by `CONFIG` or `-config`.
 
-use super::manager::Limits;
+use super::manager::DagLimits;
 use crate::submit::lines::shorten;
 use crate::submit::values::boolean;
 
@@ -20,7 +20,7 @@ pub enum DagConfigError {
 ///
 /// # Errors
 /// A message about the first invalid line.
-pub fn apply(limits: &mut Limits, text: &str) -> Result<Vec<String>, DagConfigError> {
+pub fn apply(limits: &mut DagLimits, text: &str) -> Result<Vec<String>, DagConfigError> {
     let mut others = Vec::new();
     for (line, number) in text.lines().map(str::trim).zip(1..) {
         if line.is_empty() || line.starts_with('#') {

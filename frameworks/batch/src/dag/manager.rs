@@ -1,13 +1,13 @@
 //! Decides when each node of a DAG runs.
 //!
-//! This is a pure state machine: its driver persists each [`Input`] before it executes the
+//! This is a pure state machine: its driver persists each [`DagInput`] before it executes the
 //! resulting actions. After a crash, the same inputs lead to the same state, and
-//! [`Manager::pending`] returns the actions that were in progress.
+//! [`DagManager::pending`] returns the actions that were in progress.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Graph, Node, Part};
+use super::{Dag, DagNode, DagNodeKind};
 
 /// The exit value of a node's jobs that did not run because its PRE script failed.
 const SKIPPED: i32 = -1004;
@@ -16,7 +16,7 @@ const HALTED: u32 = 6;
 
 /// Concurrency limits and settings of a DAG. A limit of 0 means unlimited.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Limits {
+pub struct DagLimits {
     /// The maximum number of nodes with jobs in the queue.
     pub jobs: usize,
     /// The maximum number of running PRE scripts.
@@ -33,7 +33,7 @@ pub struct Limits {
 
 /// An input to the DAG's state machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Input {
+pub enum DagInput {
     /// A node's PRE script exited with this code.
     Pre(usize, i32),
     /// All jobs of a node have ended. The value is 0, or a failed job's exit code or negated
@@ -56,7 +56,7 @@ pub enum Input {
 
 /// An action for the driver to perform.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Order {
+pub enum DagAction {
     /// Run a node's PRE script.
     Pre(usize),
     /// Submit a node's jobs.
@@ -69,10 +69,10 @@ pub enum Order {
 
 /// The stage of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Stage {
+pub enum DagNodeStage {
     /// It waits for its parents.
     #[default]
-    Waits,
+    Waiting,
     /// Only limits keep it from starting.
     Ready,
     /// Its PRE script is running.
@@ -95,19 +95,19 @@ pub enum Stage {
 
 /// The run-time state of a node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Progress {
+pub struct DagNodeProgress {
     /// Its current stage.
-    pub stage: Stage,
+    pub stage: DagNodeStage,
     /// The number of earlier attempts.
     pub retry: u32,
     /// The exit code of its PRE script.
     pub pre: Option<i32>,
     /// The exit value of its jobs.
     pub value: Option<i32>,
-    waits_for: usize,
+    n_pending_parents: usize,
 }
 
-impl Stage {
+impl DagNodeStage {
     const COUNT: usize = Self::Futile as usize + 1;
 
     /// Whether a node in this stage can progress without waiting for its parents.
@@ -120,11 +120,11 @@ impl Stage {
 }
 
 /// Nodes in start order.
-type Line = BTreeSet<(Reverse<i32>, usize)>;
+type DagNodeQueue = BTreeSet<(Reverse<i32>, usize)>;
 
 /// The kind of activity that a limit applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Kind {
+enum DagLimitKind {
     Pre,
     Jobs,
     Post,
@@ -132,103 +132,103 @@ enum Kind {
 
 /// The state machine of a running DAG.
 #[derive(Debug)]
-pub struct Manager {
+pub struct DagManager {
     /// The DAG.
-    pub graph: Graph,
+    pub graph: Dag,
     /// Its limits.
-    pub limits: Limits,
-    nodes: Vec<Progress>,
+    pub limits: DagLimits,
+    nodes: Vec<DagNodeProgress>,
     /// The three queues of nodes that only limits hold back.
-    ready: Line,
-    submittable: Line,
-    postable: Line,
-    running: BTreeMap<Kind, usize>,
+    ready: DagNodeQueue,
+    submittable: DagNodeQueue,
+    postable: DagNodeQueue,
+    running: BTreeMap<DagLimitKind, usize>,
     /// The number of started nodes in each category.
     categories: BTreeMap<String, usize>,
     n_active: usize,
     n_failed: usize,
     /// The number of nodes in each stage.
-    counts: [usize; Stage::COUNT],
+    counts: [usize; DagNodeStage::COUNT],
     is_halted: bool,
     /// Set if the DAG stops early: DAGMan's status and the exit code.
-    ends: Option<(u32, i32)>,
-    last_began: bool,
+    early_exit: Option<(u32, i32)>,
+    final_started: bool,
     /// The provisioner, while the others wait for it.
     awaited: Option<usize>,
     /// The service nodes, until they are ended.
     services: Vec<usize>,
 }
 
-impl Manager {
+impl DagManager {
     /// Creates the state machine with no node started, and returns the initial actions.
-    pub fn new(graph: Graph, limits: Limits) -> (Self, Vec<Order>) {
-        let nodes = graph.nodes.iter().map(|node| Progress {
-            waits_for: node.parents.len(),
-            ..Progress::default()
+    pub fn new(graph: Dag, limits: DagLimits) -> (Self, Vec<DagAction>) {
+        let nodes = graph.nodes.iter().map(|node| DagNodeProgress {
+            n_pending_parents: node.parents.len(),
+            ..DagNodeProgress::default()
         });
-        let mut counts = [0; Stage::COUNT];
-        counts[Stage::Waits as usize] = graph.nodes.len();
+        let mut counts = [0; DagNodeStage::COUNT];
+        counts[DagNodeStage::Waiting as usize] = graph.nodes.len();
         let mut manager = Self {
             counts,
             is_halted: false,
             nodes: nodes.collect(),
             graph,
             limits,
-            ready: Line::new(),
-            submittable: Line::new(),
-            postable: Line::new(),
+            ready: DagNodeQueue::new(),
+            submittable: DagNodeQueue::new(),
+            postable: DagNodeQueue::new(),
             running: BTreeMap::new(),
             categories: BTreeMap::new(),
             n_active: 0,
             n_failed: 0,
-            ends: None,
-            last_began: false,
+            early_exit: None,
+            final_started: false,
             awaited: None,
             services: Vec::new(),
         };
         for at in 0..manager.nodes.len() {
-            match (manager.node(at).part, manager.node(at).done) {
-                (Part::Final, _) => continue,
+            match (manager.node(at).kind, manager.node(at).done) {
+                (DagNodeKind::Final, _) => continue,
                 (_, true) => {
-                    manager.settle(at, Stage::Done);
+                    manager.settle(at, DagNodeStage::Done);
                     continue;
                 }
-                (Part::Provisioner, _) => manager.awaited = Some(at),
-                (Part::Service, _) => manager.services.push(at),
-                (Part::Job, _) => {}
+                (DagNodeKind::Provisioner, _) => manager.awaited = Some(at),
+                (DagNodeKind::Service, _) => manager.services.push(at),
+                (DagNodeKind::Job, _) => {}
             }
             if manager.node(at).parents.is_empty() {
                 manager.make_ready(at);
             }
         }
-        let mut orders = Vec::new();
-        manager.go_on(&mut orders);
-        (manager, orders)
+        let mut actions = Vec::new();
+        manager.advance(&mut actions);
+        (manager, actions)
     }
 
-    fn node(&self, at: usize) -> &Node {
+    fn node(&self, at: usize) -> &DagNode {
         &self.graph.nodes[at]
     }
 
     /// The provisioner, while the others wait for it.
-    pub const fn awaited(&self) -> Option<usize> {
+    pub const fn pending_provisioner(&self) -> Option<usize> {
         self.awaited
     }
 
     /// The state of each node.
-    pub fn progress(&self) -> &[Progress] {
+    pub fn progress(&self) -> &[DagNodeProgress] {
         &self.nodes
     }
 
     /// The number of nodes in these stages.
-    pub fn count(&self, stages: &[Stage]) -> usize {
+    pub fn count(&self, stages: &[DagNodeStage]) -> usize {
         stages
             .iter()
             .map(|stage| self.counts[*stage as usize])
             .sum()
     }
 
-    /// Whether the last [`Input::Halt`] is still in effect.
+    /// Whether the last [`DagInput::Halt`] is still in effect.
     pub const fn is_halted(&self) -> bool {
         self.is_halted
     }
@@ -236,13 +236,13 @@ impl Manager {
     /// Whether the DAG has failed and at most its FINAL node is left, whose success changes only the
     /// exit code.
     pub fn needs_rescue(&self) -> bool {
-        let code = self.ended();
-        (self.last_began && self.status().0 != 0) || code.is_some_and(|code| code != 0)
+        let code = self.exit_code();
+        (self.final_started && self.status().0 != 0) || code.is_some_and(|code| code != 0)
     }
 
     /// DAGMan's `$DAG_STATUS`, and how many nodes failed.
     pub fn status(&self) -> (u32, usize) {
-        let status = match self.ends {
+        let status = match self.early_exit {
             // `ABORT-DAG-ON … RETURN 0` is a success.
             Some((_, 0)) => 0,
             Some((status, _)) => status,
@@ -253,98 +253,99 @@ impl Manager {
     }
 
     /// The DAG's exit code, once it has ended.
-    pub fn ended(&self) -> Option<i32> {
+    pub fn exit_code(&self) -> Option<i32> {
         if self.n_active > 0 {
             return None;
         }
-        let code = match self.ends {
+        let code = match self.early_exit {
             Some((_, code)) => code,
             None => i32::from(self.n_failed > 0),
         };
-        let Some(last) = self.graph.last else {
+        let Some(last) = self.graph.final_node else {
             return Some(code);
         };
         // The FINAL node determines the result.
         match self.nodes[last].stage {
-            Stage::Done => Some(0),
-            Stage::Failed => Some(code.max(1)),
+            DagNodeStage::Done => Some(0),
+            DagNodeStage::Failed => Some(code.max(1)),
             _ => None,
         }
     }
 
     /// The actions in progress. After a replay, the driver must look them up or start them again.
-    pub fn pending(&self) -> Vec<Order> {
+    pub fn pending(&self) -> Vec<DagAction> {
         let mut nodes: Vec<_> = self.nodes.iter().enumerate().collect();
-        nodes.sort_by_key(|(at, _)| self.place(*at));
-        let orders = nodes.into_iter().filter_map(|(at, node)| match node.stage {
-            Stage::Pre => Some(Order::Pre(at)),
-            Stage::Jobs => Some(Order::Jobs(at)),
-            Stage::Post => Some(Order::Post(at)),
+        nodes.sort_by_key(|(at, _)| self.order_key(*at));
+        let actions = nodes.into_iter().filter_map(|(at, node)| match node.stage {
+            DagNodeStage::Pre => Some(DagAction::Pre(at)),
+            DagNodeStage::Jobs => Some(DagAction::Jobs(at)),
+            DagNodeStage::Post => Some(DagAction::Post(at)),
             _ => None,
         });
-        orders.collect()
+        actions.collect()
     }
 
     /// Handles an input and returns the resulting actions. An unexpected input changes nothing.
-    pub fn take(&mut self, input: Input) -> Vec<Order> {
-        let mut orders = Vec::new();
+    pub fn step(&mut self, input: DagInput) -> Vec<DagAction> {
+        let mut actions = Vec::new();
         match input {
-            Input::Pre(at, code) if self.is_in(at, Stage::Pre) => {
-                self.leave(Kind::Pre);
+            DagInput::Pre(at, code) if self.is_in(at, DagNodeStage::Pre) => {
+                self.leave(DagLimitKind::Pre);
                 self.nodes[at].pre = Some(code);
                 if code == 0 {
-                    self.submit(at, &mut orders);
+                    self.submit(at, &mut actions);
                 } else if self.node(at).pre_skip == Some(code) {
                     self.leave_category(at);
-                    self.settle(at, Stage::Done);
+                    self.settle(at, DagNodeStage::Done);
                 } else if self.limits.always_post && self.node(at).post.is_some() {
-                    self.after_jobs(at, SKIPPED, &mut orders);
+                    self.after_jobs(at, SKIPPED, &mut actions);
                 } else {
-                    self.finish(at, code, &mut orders);
+                    self.finish(at, code, &mut actions);
                 }
             }
-            Input::Jobs(at, value) if self.is_in(at, Stage::Jobs) => {
+            DagInput::Jobs(at, value) if self.is_in(at, DagNodeStage::Jobs) => {
                 if self.is_counted(at) {
-                    self.leave(Kind::Jobs);
+                    self.leave(DagLimitKind::Jobs);
                 }
-                self.after_jobs(at, value, &mut orders);
+                self.after_jobs(at, value, &mut actions);
             }
-            Input::Post(at, code) if self.is_in(at, Stage::Post) => {
-                self.leave(Kind::Post);
-                self.finish(at, code, &mut orders);
+            DagInput::Post(at, code) if self.is_in(at, DagNodeStage::Post) => {
+                self.leave(DagLimitKind::Post);
+                self.finish(at, code, &mut actions);
             }
-            Input::Provisioned => self.awaited = None,
-            Input::Stop => self.stop(4, 1, &mut orders),
-            Input::Halt => self.is_halted = true,
-            Input::Resume => self.is_halted = false,
-            Input::Deferred(at) if self.is_in(at, Stage::Jobs) && self.is_counted(at) => {
-                self.leave(Kind::Jobs);
-                self.submit(at, &mut orders);
+            DagInput::Provisioned => self.awaited = None,
+            DagInput::Stop => self.stop(4, 1, &mut actions),
+            DagInput::Halt => self.is_halted = true,
+            DagInput::Resume => self.is_halted = false,
+            DagInput::Deferred(at) if self.is_in(at, DagNodeStage::Jobs) && self.is_counted(at) => {
+                self.leave(DagLimitKind::Jobs);
+                self.submit(at, &mut actions);
             }
-            Input::Pre(..) | Input::Jobs(..) | Input::Post(..) | Input::Deferred(_) => {}
+            DagInput::Pre(..) | DagInput::Jobs(..) | DagInput::Post(..) | DagInput::Deferred(_) => {
+            }
         }
-        self.go_on(&mut orders);
-        orders
+        self.advance(&mut actions);
+        actions
     }
 
-    fn is_in(&self, at: usize, stage: Stage) -> bool {
+    fn is_in(&self, at: usize, stage: DagNodeStage) -> bool {
         self.nodes.get(at).is_some_and(|node| node.stage == stage)
     }
 
-    fn set(&mut self, at: usize, stage: Stage) {
+    fn set(&mut self, at: usize, stage: DagNodeStage) {
         let before = std::mem::replace(&mut self.nodes[at].stage, stage);
         self.counts[before as usize] -= 1;
         self.counts[stage as usize] += 1;
-        if self.node(at).part == Part::Service {
+        if self.node(at).kind == DagNodeKind::Service {
             return;
         }
         self.n_active += usize::from(stage.is_active());
         self.n_active -= usize::from(before.is_active());
-        self.n_failed += usize::from(stage == Stage::Failed);
-        self.n_failed -= usize::from(before == Stage::Failed);
+        self.n_failed += usize::from(stage == DagNodeStage::Failed);
+        self.n_failed -= usize::from(before == DagNodeStage::Failed);
     }
 
-    fn place(&self, at: usize) -> (Reverse<i32>, usize) {
+    fn order_key(&self, at: usize) -> (Reverse<i32>, usize) {
         let priority = if self.is_counted(at) {
             self.node(at).priority
         } else {
@@ -356,77 +357,77 @@ impl Manager {
     /// Whether a node counts against the job limit. Service and provisioner nodes do not, and they
     /// start first.
     fn is_counted(&self, at: usize) -> bool {
-        matches!(self.node(at).part, Part::Job | Part::Final)
+        matches!(self.node(at).kind, DagNodeKind::Job | DagNodeKind::Final)
     }
 
     fn make_ready(&mut self, at: usize) {
-        self.set(at, Stage::Ready);
-        self.ready.insert(self.place(at));
+        self.set(at, DagNodeStage::Ready);
+        self.ready.insert(self.order_key(at));
     }
 
     /// Advances a node to the submission of its jobs.
-    fn submit(&mut self, at: usize, orders: &mut Vec<Order>) {
-        self.set(at, Stage::Submittable);
+    fn submit(&mut self, at: usize, actions: &mut Vec<DagAction>) {
+        self.set(at, DagNodeStage::Submittable);
         if self.node(at).noop {
-            self.after_jobs(at, 0, orders);
+            self.after_jobs(at, 0, actions);
         } else if !self.is_counted(at) {
-            self.set(at, Stage::Jobs);
-            orders.push(Order::Jobs(at));
+            self.set(at, DagNodeStage::Jobs);
+            actions.push(DagAction::Jobs(at));
         } else {
-            self.submittable.insert(self.place(at));
+            self.submittable.insert(self.order_key(at));
         }
     }
 
-    fn after_jobs(&mut self, at: usize, value: i32, orders: &mut Vec<Order>) {
+    fn after_jobs(&mut self, at: usize, value: i32, actions: &mut Vec<DagAction>) {
         self.nodes[at].value = Some(value);
         if self.node(at).post.is_some() {
-            self.set(at, Stage::Postable);
-            self.postable.insert(self.place(at));
+            self.set(at, DagNodeStage::Postable);
+            self.postable.insert(self.order_key(at));
         } else {
-            self.finish(at, value, orders);
+            self.finish(at, value, actions);
         }
     }
 
     /// Handles the end of one attempt of a node, with its exit value.
-    fn finish(&mut self, at: usize, value: i32, orders: &mut Vec<Order>) {
+    fn finish(&mut self, at: usize, value: i32, actions: &mut Vec<DagAction>) {
         let (retries, until) = self.node(at).retries;
         let abort = self.node(at).abort.filter(|(bad, _)| *bad == value);
-        let is_last = self.graph.last == Some(at);
+        let is_last = self.graph.final_node == Some(at);
         self.leave_category(at);
         if let Some((_, code)) = abort {
             let stage = if value == 0 {
-                Stage::Done
+                DagNodeStage::Done
             } else {
-                Stage::Failed
+                DagNodeStage::Failed
             };
             self.settle(at, stage);
-            self.stop(3, code.unwrap_or(value), orders);
+            self.stop(3, code.unwrap_or(value), actions);
         } else if value == 0 {
-            self.settle(at, Stage::Done);
+            self.settle(at, DagNodeStage::Done);
         } else if self.nodes[at].retry < retries
             && until != Some(value)
-            && (self.ends.is_none() || is_last)
+            && (self.early_exit.is_none() || is_last)
         {
             self.nodes[at].retry += 1;
             self.make_ready(at);
         } else {
-            self.settle(at, Stage::Failed);
+            self.settle(at, DagNodeStage::Failed);
             if self.awaited == Some(at) {
-                self.stop(2, 1, orders);
+                self.stop(2, 1, actions);
             }
         }
     }
 
-    fn settle(&mut self, at: usize, stage: Stage) {
+    fn settle(&mut self, at: usize, stage: DagNodeStage) {
         self.set(at, stage);
-        if stage == Stage::Done {
+        if stage == DagNodeStage::Done {
             self.awaited.take_if(|awaited| *awaited == at);
             for n in 0..self.node(at).children.len() {
                 let child = self.node(at).children[n];
-                let waits = &mut self.nodes[child].waits_for;
+                let waits = &mut self.nodes[child].n_pending_parents;
                 *waits = waits.saturating_sub(1);
-                let is_free = *waits == 0 && self.is_in(child, Stage::Waits);
-                if is_free && !self.node(child).done && self.ends.is_none() {
+                let is_free = *waits == 0 && self.is_in(child, DagNodeStage::Waiting);
+                if is_free && !self.node(child).done && self.early_exit.is_none() {
                     self.make_ready(child);
                 }
             }
@@ -434,41 +435,41 @@ impl Manager {
         }
         let mut open = self.node(at).children.clone();
         while let Some(child) = open.pop() {
-            if self.is_in(child, Stage::Waits) {
-                self.set(child, Stage::Futile);
+            if self.is_in(child, DagNodeStage::Waiting) {
+                self.set(child, DagNodeStage::Futile);
                 open.extend(&self.graph.nodes[child].children);
             }
         }
     }
 
     /// Stops the DAG: waiting nodes do not run, and jobs in the queue are removed.
-    fn stop(&mut self, status: u32, code: i32, orders: &mut Vec<Order>) {
-        if self.ends.is_some() {
+    fn stop(&mut self, status: u32, code: i32, actions: &mut Vec<DagAction>) {
+        if self.early_exit.is_some() {
             return;
         }
-        self.ends = Some((status, code));
+        self.early_exit = Some((status, code));
         self.awaited = None;
         for line in [&mut self.ready, &mut self.submittable, &mut self.postable] {
             line.clear();
         }
         for at in 0..self.nodes.len() {
             let stage = self.nodes[at].stage;
-            if stage == Stage::Jobs {
-                orders.push(Order::Remove(at));
+            if stage == DagNodeStage::Jobs {
+                actions.push(DagAction::Remove(at));
             }
-            if self.graph.last == Some(at) {
+            if self.graph.final_node == Some(at) {
                 if stage.is_active() {
-                    self.set(at, Stage::Failed);
+                    self.set(at, DagNodeStage::Failed);
                 }
-            } else if ![Stage::Done, Stage::Failed].contains(&stage) {
-                self.set(at, Stage::Futile);
+            } else if ![DagNodeStage::Done, DagNodeStage::Failed].contains(&stage) {
+                self.set(at, DagNodeStage::Futile);
             }
         }
         self.running.clear();
         self.categories.clear();
     }
 
-    fn leave(&mut self, kind: Kind) {
+    fn leave(&mut self, kind: DagLimitKind) {
         if let Some(n) = self.running.get_mut(&kind) {
             *n = n.saturating_sub(1);
         }
@@ -481,84 +482,84 @@ impl Manager {
         }
     }
 
-    fn has_room(&self, kind: Kind) -> bool {
-        let most = match kind {
-            Kind::Pre => self.limits.pre,
-            Kind::Jobs => self.limits.jobs,
-            Kind::Post => self.limits.post,
+    fn is_below_limit(&self, kind: DagLimitKind) -> bool {
+        let max = match kind {
+            DagLimitKind::Pre => self.limits.pre,
+            DagLimitKind::Jobs => self.limits.jobs,
+            DagLimitKind::Post => self.limits.post,
         };
-        most == 0 || self.running.get(&kind).copied().unwrap_or(0) < most
+        max == 0 || self.running.get(&kind).copied().unwrap_or(0) < max
     }
 
-    fn may_begin(&self, at: usize) -> bool {
+    fn may_start(&self, at: usize) -> bool {
         let node = self.node(at);
         let has_room = node.category.as_ref().is_none_or(|category| {
-            let most = self.graph.categories.get(category).copied();
+            let max = self.graph.categories.get(category).copied();
             let running = self.categories.get(category).copied().unwrap_or(0);
-            most.is_none_or(|most| running < most)
+            max.is_none_or(|max| running < max)
         });
         self.awaited.is_none_or(|awaited| awaited == at)
             && has_room
-            && (node.pre.is_none() || self.has_room(Kind::Pre))
+            && (node.pre.is_none() || self.is_below_limit(DagLimitKind::Pre))
     }
 
-    fn enter(&mut self, at: usize, stage: Stage, kind: Kind) {
+    fn enter(&mut self, at: usize, stage: DagNodeStage, kind: DagLimitKind) {
         self.set(at, stage);
         *self.running.entry(kind).or_default() += 1;
     }
 
     /// Starts everything that is no longer blocked.
-    fn go_on(&mut self, orders: &mut Vec<Order>) {
+    fn advance(&mut self, actions: &mut Vec<DagAction>) {
         loop {
-            let is_paused = self.is_halted && !self.last_began;
+            let is_paused = self.is_halted && !self.final_started;
             let next = self
                 .ready
                 .iter()
                 .copied()
                 .take_while(|_| !is_paused)
-                .find(|(_, at)| self.may_begin(*at));
+                .find(|(_, at)| self.may_start(*at));
             if let Some(place @ (_, at)) = next {
                 self.ready.remove(&place);
                 if let Some(category) = &self.graph.nodes[at].category {
                     *self.categories.entry(category.clone()).or_default() += 1;
                 }
                 if self.node(at).pre.is_some() {
-                    self.enter(at, Stage::Pre, Kind::Pre);
-                    orders.push(Order::Pre(at));
+                    self.enter(at, DagNodeStage::Pre, DagLimitKind::Pre);
+                    actions.push(DagAction::Pre(at));
                 } else {
-                    self.submit(at, orders);
+                    self.submit(at, actions);
                 }
             } else if !is_paused
-                && self.has_room(Kind::Jobs)
+                && self.is_below_limit(DagLimitKind::Jobs)
                 && let Some((_, at)) = self.submittable.pop_first()
             {
-                self.enter(at, Stage::Jobs, Kind::Jobs);
-                orders.push(Order::Jobs(at));
-            } else if self.has_room(Kind::Post)
+                self.enter(at, DagNodeStage::Jobs, DagLimitKind::Jobs);
+                actions.push(DagAction::Jobs(at));
+            } else if self.is_below_limit(DagLimitKind::Post)
                 && let Some((_, at)) = self.postable.pop_first()
             {
-                self.enter(at, Stage::Post, Kind::Post);
-                orders.push(Order::Post(at));
+                self.enter(at, DagNodeStage::Post, DagLimitKind::Post);
+                actions.push(DagAction::Post(at));
             } else if is_paused
-                && self.ends.is_none()
+                && self.early_exit.is_none()
                 && !(self.ready.is_empty() && self.submittable.is_empty())
                 && self.running.values().all(|n| *n == 0)
             {
-                self.stop(HALTED, 1, orders);
-            } else if let Some(last) = self.graph.last
+                self.stop(HALTED, 1, actions);
+            } else if let Some(last) = self.graph.final_node
                 && self.n_active == 0
-                && !self.last_began
+                && !self.final_started
             {
-                self.last_began = true;
+                self.final_started = true;
                 self.make_ready(last);
             } else if self.n_active == 0
                 && let Some(at) = self.services.pop()
             {
-                if self.is_in(at, Stage::Jobs) {
-                    orders.push(Order::Remove(at));
+                if self.is_in(at, DagNodeStage::Jobs) {
+                    actions.push(DagAction::Remove(at));
                 }
                 if self.nodes[at].stage.is_active() {
-                    self.set(at, Stage::Done);
+                    self.set(at, DagNodeStage::Done);
                 }
             } else {
                 return;
@@ -572,17 +573,17 @@ mod tests {
     use super::super::read::read;
     use super::*;
 
-    fn graph(text: &str) -> Graph {
+    fn graph(text: &str) -> Dag {
         read("x.dag", &|_| Ok(text.to_owned())).unwrap()
     }
 
-    fn names(manager: &Manager, orders: &[Order]) -> Vec<String> {
+    fn names(manager: &DagManager, actions: &[DagAction]) -> Vec<String> {
         let name = |at: &usize| manager.graph.nodes[*at].name.clone();
-        let told = orders.iter().map(|order| match order {
-            Order::Pre(at) => format!("pre {}", name(at)),
-            Order::Jobs(at) => name(at),
-            Order::Post(at) => format!("post {}", name(at)),
-            Order::Remove(at) => format!("remove {}", name(at)),
+        let told = actions.iter().map(|order| match order {
+            DagAction::Pre(at) => format!("pre {}", name(at)),
+            DagAction::Jobs(at) => name(at),
+            DagAction::Post(at) => format!("post {}", name(at)),
+            DagAction::Remove(at) => format!("remove {}", name(at)),
         });
         told.collect()
     }
@@ -591,77 +592,77 @@ mod tests {
                            PARENT a CHILD b c\nPARENT b c CHILD d\n";
 
     #[test]
-    fn what_waits_for_others_runs_behind_them() {
-        let (mut manager, first) = Manager::new(graph(DIAMOND), Limits::default());
+    fn children_run_after_their_parents() {
+        let (mut manager, first) = DagManager::new(graph(DIAMOND), DagLimits::default());
         assert_eq!(names(&manager, &first), ["a"]);
-        let next = manager.take(Input::Jobs(0, 0));
+        let next = manager.step(DagInput::Jobs(0, 0));
         assert_eq!(names(&manager, &next), ["b", "c"]);
-        assert_eq!(manager.take(Input::Jobs(2, 0)), []);
+        assert_eq!(manager.step(DagInput::Jobs(2, 0)), []);
         // A duplicate input has no effect.
-        assert_eq!(manager.take(Input::Jobs(2, 0)), []);
-        let next = manager.take(Input::Jobs(1, 0));
+        assert_eq!(manager.step(DagInput::Jobs(2, 0)), []);
+        let next = manager.step(DagInput::Jobs(1, 0));
         assert_eq!(names(&manager, &next), ["d"]);
-        assert_eq!(manager.ended(), None);
-        manager.take(Input::Jobs(3, 0));
-        assert_eq!(manager.ended(), Some(0));
+        assert_eq!(manager.exit_code(), None);
+        manager.step(DagInput::Jobs(3, 0));
+        assert_eq!(manager.exit_code(), Some(0));
     }
 
     #[test]
-    fn a_failure_is_tried_again_and_then_spares_those_behind_it() {
+    fn a_failed_node_is_retried_and_then_its_descendants_are_skipped() {
         let text = format!("{DIAMOND}RETRY b 1\nRETRY c 5 UNLESS-EXIT 9\n");
-        let (mut manager, _) = Manager::new(graph(&text), Limits::default());
-        manager.take(Input::Jobs(0, 0));
-        assert_eq!(manager.take(Input::Jobs(1, 3)), [Order::Jobs(1)]);
-        assert_eq!(manager.take(Input::Jobs(1, 3)), []);
-        assert_eq!(manager.take(Input::Jobs(2, 9)), []);
-        assert_eq!(manager.progress()[3].stage, Stage::Futile);
-        assert_eq!((manager.ended(), manager.status()), (Some(1), (2, 2)));
+        let (mut manager, _) = DagManager::new(graph(&text), DagLimits::default());
+        manager.step(DagInput::Jobs(0, 0));
+        assert_eq!(manager.step(DagInput::Jobs(1, 3)), [DagAction::Jobs(1)]);
+        assert_eq!(manager.step(DagInput::Jobs(1, 3)), []);
+        assert_eq!(manager.step(DagInput::Jobs(2, 9)), []);
+        assert_eq!(manager.progress()[3].stage, DagNodeStage::Futile);
+        assert_eq!((manager.exit_code(), manager.status()), (Some(1), (2, 2)));
     }
 
     #[test]
-    fn scripts_decide_and_the_final_node_has_the_last_word() {
+    fn scripts_and_the_final_node_determine_the_result() {
         let text = "JOB a a.sub\nJOB b b.sub\nFINAL z z.sub\nPARENT a CHILD b\nSCRIPT PRE a p 1\n\
                     SCRIPT POST a q $RETURN\nSCRIPT PRE b p\nPRE_SKIP b 4\n";
-        let (mut manager, first) = Manager::new(graph(text), Limits::default());
+        let (mut manager, first) = DagManager::new(graph(text), DagLimits::default());
         assert_eq!(names(&manager, &first), ["pre a"]);
-        assert_eq!(manager.take(Input::Pre(0, 0)), [Order::Jobs(0)]);
-        assert_eq!(manager.take(Input::Jobs(0, 7)), [Order::Post(0)]);
-        assert_eq!(manager.take(Input::Post(0, 0)), [Order::Pre(1)]);
-        assert_eq!(manager.take(Input::Pre(1, 4)), [Order::Jobs(2)]);
-        assert_eq!(manager.ended(), None);
-        manager.take(Input::Jobs(2, 5));
-        assert_eq!(manager.ended(), Some(1));
+        assert_eq!(manager.step(DagInput::Pre(0, 0)), [DagAction::Jobs(0)]);
+        assert_eq!(manager.step(DagInput::Jobs(0, 7)), [DagAction::Post(0)]);
+        assert_eq!(manager.step(DagInput::Post(0, 0)), [DagAction::Pre(1)]);
+        assert_eq!(manager.step(DagInput::Pre(1, 4)), [DagAction::Jobs(2)]);
+        assert_eq!(manager.exit_code(), None);
+        manager.step(DagInput::Jobs(2, 5));
+        assert_eq!(manager.exit_code(), Some(1));
     }
 
     #[test]
     fn a_provisioner_comes_first_and_services_last_as_long_as_the_work() {
         let text = "JOB a x\nSERVICE s x\nSERVICE t x\nPROVISIONER p x\n";
-        let limits = Limits {
+        let limits = DagLimits {
             jobs: 1,
-            ..Limits::default()
+            ..DagLimits::default()
         };
-        let (mut manager, first) = Manager::new(graph(text), limits);
+        let (mut manager, first) = DagManager::new(graph(text), limits);
         assert_eq!(names(&manager, &first), ["p"]);
-        let next = manager.take(Input::Provisioned);
+        let next = manager.step(DagInput::Provisioned);
         assert_eq!(names(&manager, &next), ["s", "t", "a"]);
-        assert_eq!(manager.take(Input::Jobs(2, 9)), []);
-        assert_eq!(manager.take(Input::Jobs(0, 0)), []);
-        assert_eq!(manager.take(Input::Jobs(3, 0)), [Order::Remove(1)]);
-        assert_eq!(manager.ended(), Some(0));
-        let (mut manager, _) = Manager::new(graph(text), limits);
-        assert_eq!(manager.take(Input::Jobs(3, 1)), []);
-        assert_eq!(manager.ended(), Some(1));
+        assert_eq!(manager.step(DagInput::Jobs(2, 9)), []);
+        assert_eq!(manager.step(DagInput::Jobs(0, 0)), []);
+        assert_eq!(manager.step(DagInput::Jobs(3, 0)), [DagAction::Remove(1)]);
+        assert_eq!(manager.exit_code(), Some(0));
+        let (mut manager, _) = DagManager::new(graph(text), limits);
+        assert_eq!(manager.step(DagInput::Jobs(3, 1)), []);
+        assert_eq!(manager.exit_code(), Some(1));
     }
 
     #[test]
     fn a_successful_final_node_does_not_prevent_the_rescue_file() {
         let text = "JOB a x\nFINAL z x\n";
         for (value, needs_rescue) in [(0, false), (1, true)] {
-            let (mut manager, _) = Manager::new(graph(text), Limits::default());
-            manager.take(Input::Jobs(0, value));
+            let (mut manager, _) = DagManager::new(graph(text), DagLimits::default());
+            manager.step(DagInput::Jobs(0, value));
             assert_eq!(manager.needs_rescue(), needs_rescue);
-            manager.take(Input::Jobs(1, 0));
-            assert_eq!(manager.ended(), Some(0));
+            manager.step(DagInput::Jobs(1, 0));
+            assert_eq!(manager.exit_code(), Some(0));
             assert_eq!(manager.needs_rescue(), needs_rescue);
         }
     }
@@ -669,53 +670,60 @@ mod tests {
     #[test]
     fn a_halted_dag_runs_only_post_scripts_and_its_final_node() {
         let text = format!("{DIAMOND}FINAL z x\nSCRIPT POST a p\n");
-        let (mut manager, _) = Manager::new(graph(&text), Limits::default());
-        assert_eq!(manager.take(Input::Halt), []);
-        assert_eq!(manager.take(Input::Jobs(0, 0)), [Order::Post(0)]);
-        assert_eq!(manager.take(Input::Post(0, 0)), [Order::Jobs(4)]);
-        manager.take(Input::Jobs(4, 0));
-        assert_eq!((manager.ended(), manager.status().0), (Some(0), HALTED));
+        let (mut manager, _) = DagManager::new(graph(&text), DagLimits::default());
+        assert_eq!(manager.step(DagInput::Halt), []);
+        assert_eq!(manager.step(DagInput::Jobs(0, 0)), [DagAction::Post(0)]);
+        assert_eq!(manager.step(DagInput::Post(0, 0)), [DagAction::Jobs(4)]);
+        manager.step(DagInput::Jobs(4, 0));
+        assert_eq!((manager.exit_code(), manager.status().0), (Some(0), HALTED));
         assert!(manager.needs_rescue());
-        assert_eq!(manager.count(&[Stage::Done]), 2);
+        assert_eq!(manager.count(&[DagNodeStage::Done]), 2);
     }
 
     #[test]
     fn a_resumed_dag_submits_its_deferred_nodes() {
-        let (mut manager, _) = Manager::new(graph("JOB a x\nJOB b x\n"), Limits::default());
-        manager.take(Input::Halt);
-        assert_eq!(manager.take(Input::Deferred(1)), []);
-        assert_eq!(manager.take(Input::Resume), [Order::Jobs(1)]);
+        let (mut manager, _) = DagManager::new(graph("JOB a x\nJOB b x\n"), DagLimits::default());
+        manager.step(DagInput::Halt);
+        assert_eq!(manager.step(DagInput::Deferred(1)), []);
+        assert_eq!(manager.step(DagInput::Resume), [DagAction::Jobs(1)]);
         // A halt with nothing left to start is no failure.
-        for input in [Input::Halt, Input::Jobs(0, 0), Input::Jobs(1, 0)] {
-            manager.take(input);
+        for input in [DagInput::Halt, DagInput::Jobs(0, 0), DagInput::Jobs(1, 0)] {
+            manager.step(input);
         }
-        assert_eq!((manager.ended(), manager.needs_rescue()), (Some(0), false));
+        assert_eq!(
+            (manager.exit_code(), manager.needs_rescue()),
+            (Some(0), false)
+        );
     }
 
     #[test]
-    fn a_value_can_end_the_whole_graph() {
+    fn an_abort_value_stops_the_dag() {
         let text =
             "JOB a a.sub\nJOB b b.sub\nJOB c c.sub\nPARENT a CHILD c\nABORT-DAG-ON a 10 RETURN 3\n";
-        let (mut manager, first) = Manager::new(graph(text), Limits::default());
+        let (mut manager, first) = DagManager::new(graph(text), DagLimits::default());
         assert_eq!(first.len(), 2);
-        assert_eq!(manager.take(Input::Jobs(0, 10)), [Order::Remove(1)]);
-        assert_eq!((manager.ended(), manager.status().0), (Some(3), 3));
+        assert_eq!(manager.step(DagInput::Jobs(0, 10)), [DagAction::Remove(1)]);
+        assert_eq!((manager.exit_code(), manager.status().0), (Some(3), 3));
     }
 
     #[test]
-    fn limits_hold_and_the_same_inputs_lead_to_the_same_place() {
+    fn limits_are_enforced_and_replay_is_deterministic() {
         let text = "JOB a x\nJOB b x\nJOB c x\nJOB d x\nPRIORITY c 5\nCATEGORY a k\nCATEGORY b k\nMAXJOBS k 1\n";
-        let limits = Limits {
+        let limits = DagLimits {
             jobs: 2,
-            ..Limits::default()
+            ..DagLimits::default()
         };
-        let inputs = [Input::Jobs(2, 0), Input::Jobs(0, 1), Input::Stop];
+        let inputs = [DagInput::Jobs(2, 0), DagInput::Jobs(0, 1), DagInput::Stop];
         let play = |n: usize| {
-            let (mut manager, mut orders) = Manager::new(graph(text), limits);
+            let (mut manager, mut actions) = DagManager::new(graph(text), limits);
             for input in &inputs[..n] {
-                orders = manager.take(*input);
+                actions = manager.step(*input);
             }
-            (names(&manager, &orders), manager.pending(), manager.ended())
+            (
+                names(&manager, &actions),
+                manager.pending(),
+                manager.exit_code(),
+            )
         };
         assert_eq!(play(0).0, ["c", "a"]);
         assert_eq!(play(1).0, ["d"]);

@@ -17,18 +17,18 @@ use std::collections::BTreeMap;
 
 /// The source of a node's submit description.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Description {
+pub enum DagNodeDescription {
     /// A submit file. It is read only when the node is ready, so earlier nodes may write it.
     File(String),
     /// A submit file's text.
     Text(String),
     /// A sub-DAG in its own file.
-    Graph(String),
+    SubDag(String),
 }
 
 /// A script that runs on this machine before or after a node's jobs.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Script {
+pub struct DagScript {
     /// The program and its arguments, which may contain macros such as `$JOB`.
     pub line: String,
     /// An exit code and a delay in seconds: if the script exits with that code, it runs again after
@@ -42,18 +42,18 @@ pub struct Script {
 
 /// A variable of a node's submit description.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Variable {
+pub struct DagVariable {
     /// Its name; `+Name` is an attribute.
     pub name: String,
     /// Its value.
     pub value: String,
     /// Whether it overrides the description. `None` defers to `DAGMAN_DEFAULT_APPEND_VARS`.
-    pub last: Option<bool>,
+    pub is_appended: Option<bool>,
 }
 
 /// The kind of a DAG node. Only ordinary job nodes have parents and children.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Part {
+pub enum DagNodeKind {
     /// An ordinary node.
     Job,
     /// Runs last, when no other node can run.
@@ -66,15 +66,15 @@ pub enum Part {
 
 /// A node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Node {
+pub struct DagNode {
     /// The name by which other lines refer to it.
     pub name: String,
     /// Its submit description.
-    pub description: Description,
+    pub description: DagNodeDescription,
     /// The kind of node.
-    pub part: Part,
+    pub kind: DagNodeKind,
     /// The script that runs when one of its jobs is held.
-    pub hold: Option<Script>,
+    pub hold: Option<DagScript>,
     /// The file to which the DAG's progress is saved when this node starts.
     pub save_point: Option<String>,
     /// Its working directory, relative to the DAG's. Empty means the DAG's directory.
@@ -90,15 +90,15 @@ pub struct Node {
     /// The number of retries, and the exit value that prevents a retry.
     pub retries: (u32, Option<i32>),
     /// The script that runs before its jobs.
-    pub pre: Option<Script>,
+    pub pre: Option<DagScript>,
     /// The script that runs after its jobs. Its exit value becomes the node's.
-    pub post: Option<Script>,
+    pub post: Option<DagScript>,
     /// The exit value of `pre` that skips the rest of the node.
     pub pre_skip: Option<i32>,
     /// Higher values run first.
     pub priority: i32,
     /// The variables for its submit description.
-    pub variables: Vec<Variable>,
+    pub variables: Vec<DagVariable>,
     /// Nodes of one category share a limit.
     pub category: Option<String>,
     /// The exit value that aborts the whole DAG, and the DAG's exit code in that case.
@@ -107,19 +107,19 @@ pub struct Node {
 
 /// A parsed DAG.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Graph {
+pub struct Dag {
     /// The nodes, in file order.
-    pub nodes: Vec<Node>,
+    pub nodes: Vec<DagNode>,
     /// The index of the FINAL node, which runs when no other node can, whatever the outcome.
-    pub last: Option<usize>,
+    pub final_node: Option<usize>,
     /// The maximum number of concurrent nodes in each category.
     pub categories: BTreeMap<String, usize>,
     /// Attributes of the job that runs it.
-    pub attributes: Vec<Variable>,
+    pub attributes: Vec<DagVariable>,
     /// The path of the Graphviz file (`DOT`).
-    pub drawing: Option<String>,
+    pub dot_file: Option<String>,
     /// Whether the Graphviz file is updated with the progress (`DOT … UPDATE`).
-    pub updates_drawing: bool,
+    pub updates_dot_file: bool,
     /// The path of the node status file (`NODE_STATUS_FILE`).
     pub status_file: Option<String>,
     /// The path of the job state log (`JOBSTATE_LOG`).

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use super::{Description, Graph, Node, Part, Script, Variable};
+use super::{Dag, DagNode, DagNodeDescription, DagNodeKind, DagScript, DagVariable};
 use crate::submit::lines::shorten;
 use crate::submit::quote;
 
@@ -12,12 +12,12 @@ const NODES_MAX: usize = 1_000_000;
 /// The maximum number of edges. Each takes 16 bytes.
 const EDGES_MAX: usize = 100_000_000;
 /// The maximum nesting depth of included and spliced files.
-const FILES_MAX: usize = 20;
+const INCLUDE_DEPTH_MAX: usize = 20;
 
 /// An error in a DAG file.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{file}, line {line}: {problem}")]
-pub struct ReadError {
+pub struct DagParseError {
     /// The file's name.
     pub file: String,
     /// The line number, from 1. 0 refers to the whole file.
@@ -27,7 +27,7 @@ pub struct ReadError {
 }
 
 /// Reads a file by its path, relative to the DAG's directory.
-pub type Files<'a> = &'a dyn Fn(&Path) -> std::io::Result<String>;
+pub type DagFileReader<'a> = &'a dyn Fn(&Path) -> std::io::Result<String>;
 
 /// A group of nodes under one name: its initial nodes, which have no parents in it, and its
 /// terminal nodes, which have no children in it.
@@ -37,9 +37,9 @@ struct Splice {
     last: Vec<usize>,
 }
 
-struct Reader<'a> {
-    files: Files<'a>,
-    graph: Graph,
+struct DagParser<'a> {
+    files: DagFileReader<'a>,
+    graph: Dag,
     n_edges: usize,
     names: BTreeMap<String, usize>,
     splices: BTreeMap<String, Splice>,
@@ -50,7 +50,7 @@ struct Reader<'a> {
 
 /// The location of a line, and the prefix of the names in it.
 #[derive(Clone)]
-struct Place<'a> {
+struct DagLocation<'a> {
     file: &'a str,
     line: usize,
     /// `splice+` for each enclosing splice.
@@ -60,7 +60,7 @@ struct Place<'a> {
     depth: usize,
 }
 
-impl Place<'_> {
+impl DagLocation<'_> {
     /// A category belongs to its splice, unless its name starts with `+`.
     fn category(&self, name: &str) -> String {
         let prefix = if name.starts_with('+') {
@@ -71,8 +71,8 @@ impl Place<'_> {
         format!("{prefix}{name}")
     }
 
-    fn wrong(&self, problem: impl Into<String>) -> ReadError {
-        ReadError {
+    fn error(&self, problem: impl Into<String>) -> DagParseError {
+        DagParseError {
             file: self.file.to_owned(),
             line: self.line,
             problem: problem.into(),
@@ -84,7 +84,7 @@ impl Place<'_> {
 ///
 /// # Errors
 /// The first invalid line, or a dependency cycle.
-pub fn read(file: &str, files: Files<'_>) -> Result<Graph, ReadError> {
+pub fn read(file: &str, files: DagFileReader<'_>) -> Result<Dag, DagParseError> {
     read_all(file, &[], files)
 }
 
@@ -92,17 +92,21 @@ pub fn read(file: &str, files: Files<'_>) -> Result<Graph, ReadError> {
 ///
 /// # Errors
 /// As [`read`].
-pub fn read_all(file: &str, others: &[String], files: Files<'_>) -> Result<Graph, ReadError> {
-    let mut reader = Reader {
+pub fn read_all(
+    file: &str,
+    others: &[String],
+    files: DagFileReader<'_>,
+) -> Result<Dag, DagParseError> {
+    let mut reader = DagParser {
         files,
-        graph: Graph::default(),
+        graph: Dag::default(),
         n_edges: 0,
         names: BTreeMap::new(),
         splices: BTreeMap::new(),
         descriptions: BTreeMap::new(),
         pins: BTreeMap::new(),
     };
-    let place = Place {
+    let location = DagLocation {
         file,
         line: 0,
         prefix: "",
@@ -112,10 +116,10 @@ pub fn read_all(file: &str, others: &[String], files: Files<'_>) -> Result<Graph
     let all = std::iter::once(file).chain(others.iter().map(String::as_str));
     for (number, file) in all.enumerate() {
         let prefix = others.first().map(|_| format!("{number}."));
-        reader.file(&Place {
+        reader.file(&DagLocation {
             file,
             prefix: &prefix.unwrap_or_default(),
-            ..place
+            ..location
         })?;
     }
     for node in &mut reader.graph.nodes {
@@ -124,21 +128,21 @@ pub fn read_all(file: &str, others: &[String], files: Files<'_>) -> Result<Graph
             edges.dedup();
         }
         // A description may be defined after the nodes that use it.
-        if let Description::File(name) = &node.description
+        if let DagNodeDescription::File(name) = &node.description
             && let Some(text) = reader.descriptions.get(name)
         {
-            node.description = Description::Text(text.clone());
+            node.description = DagNodeDescription::Text(text.clone());
         }
     }
-    if let Some(name) = circle(&reader.graph) {
+    if let Some(name) = find_cycle(&reader.graph) {
         let problem = format!("{name} depends on itself; remove the cycle");
-        return Err(place.wrong(problem));
+        return Err(location.error(problem));
     }
     Ok(reader.graph)
 }
 
 /// Returns a node that a dependency cycle blocks, if there is a cycle.
-fn circle(graph: &Graph) -> Option<&str> {
+fn find_cycle(graph: &Dag) -> Option<&str> {
     let mut waits: Vec<usize> = graph.nodes.iter().map(|node| node.parents.len()).collect();
     let mut free: Vec<usize> = (0..waits.len())
         .filter(|at| waits.get(*at) == Some(&0))
@@ -162,13 +166,14 @@ fn circle(graph: &Graph) -> Option<&str> {
     graph.nodes.get(at).map(|node| node.name.as_str())
 }
 
-impl Reader<'_> {
-    fn file(&mut self, place: &Place<'_>) -> Result<(), ReadError> {
-        if place.depth > FILES_MAX {
-            return Err(place.wrong("the file includes itself; remove the cycle"));
+impl DagParser<'_> {
+    fn file(&mut self, location: &DagLocation<'_>) -> Result<(), DagParseError> {
+        if location.depth > INCLUDE_DEPTH_MAX {
+            return Err(location.error("the file includes itself; remove the cycle"));
         }
-        let text = (self.files)(Path::new(place.file));
-        let text = text.map_err(|error| place.wrong(format!("cannot read the file: {error}")))?;
+        let text = (self.files)(Path::new(location.file));
+        let text =
+            text.map_err(|error| location.error(format!("cannot read the file: {error}")))?;
         // Names may be used before the lines that define them.
         let mut later = Vec::new();
         let mut lines = text.lines().zip(1..);
@@ -181,11 +186,11 @@ impl Reader<'_> {
             if line.is_empty() || line.starts_with('#') {
                 continue;
             }
-            let place = Place {
+            let location = DagLocation {
                 line: number,
-                ..place.clone()
+                ..location.clone()
             };
-            let (word, rest) = cut(&line);
+            let (word, rest) = split_word(&line);
             let word = word.to_ascii_uppercase();
             let mut block = || {
                 let mut text = String::new();
@@ -200,101 +205,110 @@ impl Reader<'_> {
             };
             match word.as_str() {
                 "JOB" | "NODE" | "FINAL" | "SERVICE" | "PROVISIONER" => {
-                    let part = match word.as_str() {
-                        "FINAL" => Part::Final,
-                        "SERVICE" => Part::Service,
-                        "PROVISIONER" => Part::Provisioner,
-                        _ => Part::Job,
+                    let node_kind = match word.as_str() {
+                        "FINAL" => DagNodeKind::Final,
+                        "SERVICE" => DagNodeKind::Service,
+                        "PROVISIONER" => DagNodeKind::Provisioner,
+                        _ => DagNodeKind::Job,
                     };
                     let inline = rest.ends_with('{').then(&mut block);
-                    let inline = inline.map(|text| text.ok_or_else(|| unclosed(&place)));
-                    self.node(&place, rest, inline.transpose()?, part)?;
+                    let inline = inline.map(|text| text.ok_or_else(|| unclosed(&location)));
+                    self.node(&location, rest, inline.transpose()?, node_kind)?;
                 }
                 "SUBMIT-DESCRIPTION" => {
-                    let (name, open) = cut(rest);
+                    let (name, open) = split_word(rest);
                     if open != "{" {
-                        return Err(place.wrong(
+                        return Err(location.error(
                             "write `SUBMIT-DESCRIPTION name {` and close it with a line `}`",
                         ));
                     }
-                    let text = block().ok_or_else(|| unclosed(&place))?;
+                    let text = block().ok_or_else(|| unclosed(&location))?;
                     self.descriptions.insert(name.to_owned(), text);
                 }
-                "SUBDAG" => self.subdag(&place, rest)?,
-                "SPLICE" => self.splice(&place, rest)?,
-                "INCLUDE" => self.file(&Place {
-                    file: &joined(place.dir, path(rest).0),
+                "SUBDAG" => self.subdag(&location, rest)?,
+                "SPLICE" => self.splice(&location, rest)?,
+                "INCLUDE" => self.file(&DagLocation {
+                    file: &joined(location.dir, split_path(rest).0),
                     line: 0,
-                    depth: place.depth + 1,
-                    ..place
+                    depth: location.depth + 1,
+                    ..location
                 })?,
-                _ => later.push((place, word, rest.to_owned())),
+                _ => later.push((location, word, rest.to_owned())),
             }
         }
-        for (place, word, rest) in later {
-            self.about(&place, &word, &rest)?;
+        for (location, word, rest) in later {
+            self.directive(&location, &word, &rest)?;
         }
         Ok(())
     }
 
     fn node(
         &mut self,
-        place: &Place<'_>,
+        location: &DagLocation<'_>,
         rest: &str,
         inline: Option<String>,
-        part: Part,
-    ) -> Result<(), ReadError> {
-        let (name, rest) = cut(rest);
-        let (file, rest) = path(rest);
+        node_kind: DagNodeKind,
+    ) -> Result<(), DagParseError> {
+        let (name, rest) = split_word(rest);
+        let (file, rest) = split_path(rest);
         if name.is_empty() || file.is_empty() {
-            return Err(place.wrong("a node needs a name and a submit file: `JOB name file.sub`"));
+            return Err(
+                location.error("a node needs a name and a submit file: `JOB name file.sub`")
+            );
         }
         let description = match (inline, self.descriptions.get(file)) {
-            (Some(text), _) => Description::Text(text),
-            (None, Some(text)) => Description::Text(text.clone()),
-            (None, None) => Description::File(file.to_owned()),
+            (Some(text), _) => DagNodeDescription::Text(text),
+            (None, Some(text)) => DagNodeDescription::Text(text.clone()),
+            (None, None) => DagNodeDescription::File(file.to_owned()),
         };
-        let at = self.add(place, name, description, rest)?;
-        if part == Part::Provisioner && self.graph.nodes.iter().any(|node| node.part == part) {
-            return Err(place.wrong("duplicate PROVISIONER node; only one is allowed"));
+        let at = self.add(location, name, description, rest)?;
+        if node_kind == DagNodeKind::Provisioner
+            && self.graph.nodes.iter().any(|node| node.kind == node_kind)
+        {
+            return Err(location.error("duplicate PROVISIONER node; only one is allowed"));
         }
-        self.graph.nodes[at].part = part;
-        if part == Part::Final {
-            if self.graph.last.is_some() {
-                return Err(place.wrong("duplicate FINAL node; only one is allowed"));
+        self.graph.nodes[at].kind = node_kind;
+        if node_kind == DagNodeKind::Final {
+            if self.graph.final_node.is_some() {
+                return Err(location.error("duplicate FINAL node; only one is allowed"));
             }
-            self.graph.last = Some(at);
+            self.graph.final_node = Some(at);
         }
         Ok(())
     }
 
-    fn subdag(&mut self, place: &Place<'_>, rest: &str) -> Result<(), ReadError> {
-        let (kind, rest) = cut(rest);
-        let (name, rest) = cut(rest);
-        let (file, rest) = path(rest);
+    fn subdag(&mut self, location: &DagLocation<'_>, rest: &str) -> Result<(), DagParseError> {
+        let (kind, rest) = split_word(rest);
+        let (name, rest) = split_word(rest);
+        let (file, rest) = split_path(rest);
         if !kind.eq_ignore_ascii_case("EXTERNAL") || file.is_empty() {
-            return Err(place.wrong("write `SUBDAG EXTERNAL name file.dag`"));
+            return Err(location.error("write `SUBDAG EXTERNAL name file.dag`"));
         }
-        self.add(place, name, Description::Graph(file.to_owned()), rest)?;
+        self.add(
+            location,
+            name,
+            DagNodeDescription::SubDag(file.to_owned()),
+            rest,
+        )?;
         Ok(())
     }
 
     fn add(
         &mut self,
-        place: &Place<'_>,
+        location: &DagLocation<'_>,
         name: &str,
-        description: Description,
+        description: DagNodeDescription,
         options: &str,
-    ) -> Result<usize, ReadError> {
-        let (mut dir, mut noop, mut done) = (place.dir.to_owned(), false, false);
+    ) -> Result<usize, DagParseError> {
+        let (mut dir, mut noop, mut done) = (location.dir.to_owned(), false, false);
         let mut options = options;
-        while let (word, rest) = cut(options)
+        while let (word, rest) = split_word(options)
             && !word.is_empty()
         {
             options = rest;
             match word.to_ascii_uppercase().as_str() {
                 "DIR" => {
-                    let (name, rest) = path(rest);
+                    let (name, rest) = split_path(rest);
                     (dir, options) = (joined(&dir, name), rest);
                 }
                 "NOOP" => noop = true,
@@ -303,21 +317,21 @@ impl Reader<'_> {
                 _ => {
                     let problem =
                         format!("{:?} is invalid; expected DIR, NOOP or DONE", shorten(word));
-                    return Err(place.wrong(problem));
+                    return Err(location.error(problem));
                 }
             }
         }
-        let name = format!("{}{name}", place.prefix);
+        let name = format!("{}{name}", location.prefix);
         let at = self.graph.nodes.len();
         if at >= NODES_MAX {
-            return Err(place.wrong(format!(
+            return Err(location.error(format!(
                 "the DAG exceeds the limit of {NODES_MAX} nodes; split it"
             )));
         }
         if self.names.insert(name.clone(), at).is_some() {
-            return Err(place.wrong(format!("node {name} already exists; choose another name")));
+            return Err(location.error(format!("node {name} already exists; choose another name")));
         }
-        self.graph.nodes.push(Node {
+        self.graph.nodes.push(DagNode {
             name,
             description,
             dir,
@@ -326,7 +340,7 @@ impl Reader<'_> {
             parents: Vec::new(),
             children: Vec::new(),
             retries: (0, None),
-            part: Part::Job,
+            kind: DagNodeKind::Job,
             hold: None,
             save_point: None,
             pre: None,
@@ -340,30 +354,33 @@ impl Reader<'_> {
         Ok(at)
     }
 
-    fn splice(&mut self, place: &Place<'_>, rest: &str) -> Result<(), ReadError> {
+    fn splice(&mut self, location: &DagLocation<'_>, rest: &str) -> Result<(), DagParseError> {
         let words: Vec<&str> = rest.split_whitespace().collect();
         let (name, file, dir) = match words.as_slice() {
             [name, file] => (name, file, ""),
             [name, file, word, dir] if word.eq_ignore_ascii_case("DIR") => (name, file, *dir),
-            _ => return Err(place.wrong("write `SPLICE name file.dag`")),
+            _ => return Err(location.error("write `SPLICE name file.dag`")),
         };
-        let (prefix, dir) = (format!("{}{name}+", place.prefix), joined(place.dir, dir));
+        let (prefix, dir) = (
+            format!("{}{name}+", location.prefix),
+            joined(location.dir, dir),
+        );
         let file = joined(&dir, file);
         let before = self.graph.nodes.len();
-        self.file(&Place {
+        self.file(&DagLocation {
             file: &file,
             line: 0,
             prefix: &prefix,
             dir: &dir,
-            depth: place.depth + 1,
+            depth: location.depth + 1,
         })?;
         let own = before..self.graph.nodes.len();
-        let ends = |of: fn(&Node) -> &Vec<usize>| {
+        let ends = |of: fn(&DagNode) -> &Vec<usize>| {
             let is_end = |at: &usize| {
                 self.graph
                     .nodes
                     .get(*at)
-                    .is_some_and(|n| n.part == Part::Job && of(n).is_empty())
+                    .is_some_and(|n| n.kind == DagNodeKind::Job && of(n).is_empty())
             };
             own.clone().filter(is_end).collect()
         };
@@ -371,74 +388,84 @@ impl Reader<'_> {
             first: ends(|node| &node.parents),
             last: ends(|node| &node.children),
         };
-        let name = format!("{}{name}", place.prefix);
+        let name = format!("{}{name}", location.prefix);
         self.splices.insert(name, splice);
         Ok(())
     }
 
     /// Resolves a name to one node, the nodes of a splice, or all nodes.
-    fn named(&self, place: &Place<'_>, name: &str, first: bool) -> Result<Vec<usize>, ReadError> {
+    fn resolve_nodes(
+        &self,
+        location: &DagLocation<'_>,
+        name: &str,
+        first: bool,
+    ) -> Result<Vec<usize>, DagParseError> {
         if name.eq_ignore_ascii_case("ALL_NODES") {
             let all = self.graph.nodes.iter().enumerate();
             // Not the nodes of this file's splices.
             let own = all.filter(|(_, node)| {
-                let name = node.name.strip_prefix(place.prefix);
+                let name = node.name.strip_prefix(location.prefix);
                 name.is_some_and(|name| {
                     let splice = name.split_once('+').map(|(splice, _)| splice);
                     splice.is_none_or(|splice| {
                         !self
                             .splices
-                            .contains_key(&format!("{}{splice}", place.prefix))
+                            .contains_key(&format!("{}{splice}", location.prefix))
                     })
                 })
             });
             return Ok(own
                 .map(|(at, _)| at)
-                .filter(|at| self.graph.nodes[*at].part == Part::Job)
+                .filter(|at| self.graph.nodes[*at].kind == DagNodeKind::Job)
                 .collect());
         }
-        let whole = format!("{}{name}", place.prefix);
+        let whole = format!("{}{name}", location.prefix);
         if let Some(at) = self.names.get(&whole) {
             return Ok(vec![*at]);
         }
         match self.splices.get(&whole) {
             Some(splice) if first => Ok(splice.first.clone()),
             Some(splice) => Ok(splice.last.clone()),
-            None => Err(place.wrong(format!("node {:?} not found", shorten(name)))),
+            None => Err(location.error(format!("node {:?} not found", shorten(name)))),
         }
     }
 
     /// Handles a line that configures nodes or the whole DAG.
-    fn about(&mut self, place: &Place<'_>, word: &str, rest: &str) -> Result<(), ReadError> {
-        let (name, behind) = cut(rest);
+    fn directive(
+        &mut self,
+        location: &DagLocation<'_>,
+        word: &str,
+        rest: &str,
+    ) -> Result<(), DagParseError> {
+        let (name, tail) = split_word(rest);
         match word {
-            "PARENT" => return self.edges(place, rest),
-            "SCRIPT" => return self.script(place, rest),
+            "PARENT" => return self.edges(location, rest),
+            "SCRIPT" => return self.script(location, rest),
             "MAXJOBS" => {
-                let most = number(place, behind)?;
-                let most = usize::try_from(most).unwrap_or(0);
+                let max = number(location, tail)?;
+                let max = usize::try_from(max).unwrap_or(0);
                 self.graph
                     .categories
-                    .insert(place.category(name), most.max(1));
+                    .insert(location.category(name), max.max(1));
                 return Ok(());
             }
             "SET_JOB_ATTR" => {
                 let (name, value) = rest.split_once('=').unwrap_or((rest, ""));
-                self.graph.attributes.push(Variable {
+                self.graph.attributes.push(DagVariable {
                     name: format!("+{}", name.trim()),
                     value: value.trim().to_owned(),
-                    last: None,
+                    is_appended: None,
                 });
                 return Ok(());
             }
             "DOT" => {
-                self.graph.drawing = Some(name.to_owned());
-                for option in behind.to_ascii_uppercase().split_whitespace() {
+                self.graph.dot_file = Some(name.to_owned());
+                for option in tail.to_ascii_uppercase().split_whitespace() {
                     match option {
-                        "UPDATE" => self.graph.updates_drawing = true,
+                        "UPDATE" => self.graph.updates_dot_file = true,
                         "DONT-OVERWRITE" | "INCLUDE" => {
                             let warning =
-                                format!("line {}: `DOT {option}` has no effect", place.line);
+                                format!("line {}: `DOT {option}` has no effect", location.line);
                             self.graph.warnings.push(warning);
                         }
                         _ => {}
@@ -448,48 +475,50 @@ impl Reader<'_> {
             "NODE_STATUS_FILE" => self.graph.status_file = Some(name.to_owned()),
             "REJECT" => {
                 let problem = "the file contains REJECT, which marks it as not runnable";
-                return Err(place.wrong(problem));
+                return Err(location.error(problem));
             }
-            "CONFIG" => self.graph.config = Some(joined(place.dir, name)),
+            "CONFIG" => self.graph.config = Some(joined(location.dir, name)),
             "JOBSTATE_LOG" => self.graph.jobstate_log = Some(name.to_owned()),
             "ENV" if name.eq_ignore_ascii_case("GET") => {
-                let names = behind
-                    .split([' ', '\t', ','])
-                    .filter(|name| !name.is_empty());
+                let names = tail.split([' ', '\t', ',']).filter(|name| !name.is_empty());
                 self.graph.inherited.extend(names.map(str::to_owned));
             }
             "ENV" if name.eq_ignore_ascii_case("SET") => {
                 let set =
-                    quote::environment(behind).map_err(|error| place.wrong(error.to_string()))?;
+                    quote::environment(tail).map_err(|error| location.error(error.to_string()))?;
                 self.graph.environment.extend(set);
             }
             "ENV" => {
-                return Err(place.wrong("write `ENV GET NAME` or `ENV SET NAME=value;OTHER=value`"));
+                return Err(
+                    location.error("write `ENV GET NAME` or `ENV SET NAME=value;OTHER=value`")
+                );
             }
             "PIN_IN" | "PIN_OUT" => {
-                let nodes = self.named(place, name, word == "PIN_IN")?;
-                let pins = self.pins.entry((place.prefix.to_owned(), word.to_owned()));
-                let pin = pins.or_default().entry(number(place, behind)?);
+                let nodes = self.resolve_nodes(location, name, word == "PIN_IN")?;
+                let pins = self
+                    .pins
+                    .entry((location.prefix.to_owned(), word.to_owned()));
+                let pin = pins.or_default().entry(number(location, tail)?);
                 pin.or_default().extend(nodes);
             }
-            "CONNECT" => return self.connect(place, name, behind),
+            "CONNECT" => return self.connect(location, name, tail),
             "RETRY" | "PRE_SKIP" | "PRIORITY" | "VARS" | "CATEGORY" | "ABORT-DAG-ON" | "DONE"
             | "SAVE_POINT_FILE" => {
-                for at in self.named(place, name, true)? {
+                for at in self.resolve_nodes(location, name, true)? {
                     if let Some(node) = self.graph.nodes.get_mut(at) {
-                        set(place, node, word, behind)?;
+                        apply_node_directive(location, node, word, tail)?;
                     }
                 }
             }
             _ => {
                 let problem = format!("{:?} is not a valid DAG keyword", shorten(word));
-                return Err(place.wrong(problem));
+                return Err(location.error(problem));
             }
         }
         Ok(())
     }
 
-    fn edges(&mut self, place: &Place<'_>, rest: &str) -> Result<(), ReadError> {
+    fn edges(&mut self, location: &DagLocation<'_>, rest: &str) -> Result<(), DagParseError> {
         let words: Vec<&str> = rest.split_whitespace().collect();
         let at = words
             .iter()
@@ -498,25 +527,30 @@ impl Reader<'_> {
             Some((parents, [_, children @ ..])) if !parents.is_empty() && !children.is_empty() => {
                 (parents, children)
             }
-            _ => return Err(place.wrong("write `PARENT a b CHILD c d`")),
+            _ => return Err(location.error("write `PARENT a b CHILD c d`")),
         };
-        let all = |names: &[&str], first| -> Result<Vec<usize>, ReadError> {
+        let all = |names: &[&str], first| -> Result<Vec<usize>, DagParseError> {
             let found: Result<Vec<_>, _> = names
                 .iter()
-                .map(|name| self.named(place, name, first))
+                .map(|name| self.resolve_nodes(location, name, first))
                 .collect();
             Ok(found?.concat())
         };
         let (parents, children) = (all(parents, false)?, all(children, true)?);
-        self.link(place, &parents, &children)
+        self.link(location, &parents, &children)
     }
 
     /// Makes the nodes on each output pin of one splice parents of those on the other's input pin.
-    fn connect(&mut self, place: &Place<'_>, from: &str, to: &str) -> Result<(), ReadError> {
+    fn connect(
+        &mut self,
+        location: &DagLocation<'_>,
+        from: &str,
+        to: &str,
+    ) -> Result<(), DagParseError> {
         let pins = |splice: &str, word: &str| {
-            let key = (format!("{}{splice}+", place.prefix), word.to_owned());
+            let key = (format!("{}{splice}+", location.prefix), word.to_owned());
             let missing = || {
-                place.wrong(format!(
+                location.error(format!(
                     "splice {:?} not found, or it has no {word}",
                     shorten(splice)
                 ))
@@ -525,35 +559,34 @@ impl Reader<'_> {
         };
         let (outputs, inputs) = (pins(from, "PIN_OUT")?, pins(to, "PIN_IN")?);
         if !outputs.keys().eq(inputs.keys()) {
-            return Err(place.wrong(format!(
+            return Err(location.error(format!(
                 "the PIN_OUT numbers of {from} differ from the PIN_IN numbers of {to}"
             )));
         }
         let mut pairs = outputs.values().zip(inputs.values());
-        pairs.try_for_each(|(parents, children)| self.link(place, parents, children))
+        pairs.try_for_each(|(parents, children)| self.link(location, parents, children))
     }
 
     fn link(
         &mut self,
-        place: &Place<'_>,
+        location: &DagLocation<'_>,
         parents: &[usize],
         children: &[usize],
-    ) -> Result<(), ReadError> {
+    ) -> Result<(), DagParseError> {
         let nodes = &mut self.graph.nodes;
         if parents
             .iter()
             .chain(children)
-            .any(|at| nodes[*at].part != Part::Job)
+            .any(|at| nodes[*at].kind != DagNodeKind::Job)
         {
-            return Err(
-                place.wrong("FINAL, SERVICE and PROVISIONER nodes cannot have parents or children")
-            );
+            return Err(location
+                .error("FINAL, SERVICE and PROVISIONER nodes cannot have parents or children"));
         }
         self.n_edges = self
             .n_edges
             .saturating_add(parents.len().saturating_mul(children.len()));
         if self.n_edges > EDGES_MAX {
-            return Err(place.wrong(format!(
+            return Err(location.error(format!(
                 "the DAG exceeds the limit of {EDGES_MAX} edges; put a NOOP node between many \
                  parents and many children"
             )));
@@ -568,40 +601,40 @@ impl Reader<'_> {
     }
 
     /// `SCRIPT [DEFER 4 60] [DEBUG file all] PRE name program arguments`.
-    fn script(&mut self, place: &Place<'_>, rest: &str) -> Result<(), ReadError> {
-        let (mut word, mut rest) = cut(rest);
+    fn script(&mut self, location: &DagLocation<'_>, rest: &str) -> Result<(), DagParseError> {
+        let (mut word, mut rest) = split_word(rest);
         let (mut defer, mut stdout, mut stderr) = (None, None, None);
         loop {
             match word.to_ascii_uppercase().as_str() {
                 "DEFER" => {
-                    let (status, behind) = cut(rest);
-                    let (seconds, behind) = cut(behind);
-                    let seconds = u64::try_from(number(place, seconds)?).unwrap_or(0);
-                    defer = Some((number(place, status)?, seconds));
-                    (word, rest) = cut(behind);
+                    let (status, tail) = split_word(rest);
+                    let (seconds, tail) = split_word(tail);
+                    let seconds = u64::try_from(number(location, seconds)?).unwrap_or(0);
+                    defer = Some((number(location, status)?, seconds));
+                    (word, rest) = split_word(tail);
                 }
                 "DEBUG" => {
-                    let (file, behind) = cut(rest);
-                    let (which, behind) = cut(behind);
+                    let (file, tail) = split_word(rest);
+                    let (which, tail) = split_word(tail);
                     let unless =
                         |other| (!which.eq_ignore_ascii_case(other)).then(|| file.to_owned());
                     (stdout, stderr) = (unless("STDERR"), unless("STDOUT"));
-                    (word, rest) = cut(behind);
+                    (word, rest) = split_word(tail);
                 }
                 _ => break,
             }
         }
-        let (name, line) = cut(rest);
-        let script = Script {
+        let (name, line) = split_word(rest);
+        let script = DagScript {
             line: line.to_owned(),
             stdout,
             stderr,
             defer,
         };
         if line.is_empty() {
-            return Err(place.wrong("write `SCRIPT PRE name program arguments`"));
+            return Err(location.error("write `SCRIPT PRE name program arguments`"));
         }
-        for at in self.named(place, name, true)? {
+        for at in self.resolve_nodes(location, name, true)? {
             let Some(node) = self.graph.nodes.get_mut(at) else {
                 continue;
             };
@@ -612,7 +645,7 @@ impl Reader<'_> {
                 _ => {
                     let problem =
                         format!("{:?} is invalid; expected PRE, POST or HOLD", shorten(word));
-                    return Err(place.wrong(problem));
+                    return Err(location.error(problem));
                 }
             }
         }
@@ -620,24 +653,27 @@ impl Reader<'_> {
     }
 }
 
-fn unclosed(place: &Place<'_>) -> ReadError {
-    place.wrong("the `{` is never closed; end the description with a line `}`")
+fn unclosed(location: &DagLocation<'_>) -> DagParseError {
+    location.error("the `{` is never closed; end the description with a line `}`")
 }
 
 /// The first word, and what follows it.
-fn cut(text: &str) -> (&str, &str) {
+fn split_word(text: &str) -> (&str, &str) {
     let text = text.trim();
     let (word, rest) = text.split_once(char::is_whitespace).unwrap_or((text, ""));
     (word, rest.trim_start())
 }
 
-/// As [`cut`], but the word may be in double quotes.
-fn path(text: &str) -> (&str, &str) {
+/// As [`split_word`], but the word may be in double quotes.
+fn split_path(text: &str) -> (&str, &str) {
     let quoted = text
         .trim()
         .strip_prefix('"')
         .and_then(|rest| rest.split_once('"'));
-    quoted.map_or_else(|| cut(text), |(word, rest)| (word, rest.trim_start()))
+    quoted.map_or_else(
+        || split_word(text),
+        |(word, rest)| (word, rest.trim_start()),
+    )
 }
 
 fn joined(dir: &str, name: &str) -> String {
@@ -647,29 +683,34 @@ fn joined(dir: &str, name: &str) -> String {
     PathBuf::from(dir).join(name).to_string_lossy().into_owned()
 }
 
-fn number(place: &Place<'_>, text: &str) -> Result<i32, ReadError> {
+fn number(location: &DagLocation<'_>, text: &str) -> Result<i32, DagParseError> {
     let number = text.trim().parse();
-    number.map_err(|_| place.wrong(format!("{:?} is not a valid number", shorten(text))))
+    number.map_err(|_| location.error(format!("{:?} is not a valid number", shorten(text))))
 }
 
-fn set(place: &Place<'_>, node: &mut Node, word: &str, rest: &str) -> Result<(), ReadError> {
-    let (first, behind) = cut(rest);
+fn apply_node_directive(
+    location: &DagLocation<'_>,
+    node: &mut DagNode,
+    word: &str,
+    rest: &str,
+) -> Result<(), DagParseError> {
+    let (first, tail) = split_word(rest);
     match word {
         "RETRY" => {
-            let (unless, value) = cut(behind);
+            let (unless, value) = split_word(tail);
             let until = match unless.to_ascii_uppercase().as_str() {
                 "" => None,
-                "UNLESS-EXIT" => Some(number(place, value)?),
-                _ => return Err(place.wrong("write `RETRY name 3 UNLESS-EXIT 2`")),
+                "UNLESS-EXIT" => Some(number(location, value)?),
+                _ => return Err(location.error("write `RETRY name 3 UNLESS-EXIT 2`")),
             };
-            node.retries = (u32::try_from(number(place, first)?).unwrap_or(0), until);
+            node.retries = (u32::try_from(number(location, first)?).unwrap_or(0), until);
         }
-        "PRE_SKIP" => node.pre_skip = Some(number(place, first)?),
-        "PRIORITY" => node.priority = number(place, first)?,
-        "CATEGORY" => node.category = Some(place.category(first)),
+        "PRE_SKIP" => node.pre_skip = Some(number(location, first)?),
+        "PRIORITY" => node.priority = number(location, first)?,
+        "CATEGORY" => node.category = Some(location.category(first)),
         "DONE" => node.done = true,
         "SAVE_POINT_FILE" => {
-            let graph = place.file.rsplit('/').next().unwrap_or_default();
+            let graph = location.file.rsplit('/').next().unwrap_or_default();
             node.save_point = Some(if first.is_empty() {
                 format!("{}-{graph}.save", node.name)
             } else {
@@ -677,18 +718,18 @@ fn set(place: &Place<'_>, node: &mut Node, word: &str, rest: &str) -> Result<(),
             });
         }
         "ABORT-DAG-ON" => {
-            let (word, value) = cut(behind);
+            let (word, value) = split_word(tail);
             let code = if word.eq_ignore_ascii_case("RETURN") {
-                Some(number(place, value)?)
+                Some(number(location, value)?)
             } else {
                 None
             };
-            node.abort = Some((number(place, first)?, code));
+            node.abort = Some((number(location, first)?, code));
         }
         _ => {
-            let (rest, last) = match first.to_ascii_uppercase().as_str() {
-                "PREPEND" => (behind, Some(false)),
-                "APPEND" => (behind, Some(true)),
+            let (rest, is_appended) = match first.to_ascii_uppercase().as_str() {
+                "PREPEND" => (tail, Some(false)),
+                "APPEND" => (tail, Some(true)),
                 _ => (rest, None),
             };
             let wrong = || {
@@ -697,15 +738,15 @@ fn set(place: &Place<'_>, node: &mut Node, word: &str, rest: &str) -> Result<(),
                      \\\\ in it",
                     shorten(rest)
                 );
-                place.wrong(problem)
+                location.error(problem)
             };
             let variables = variables(rest).ok_or_else(wrong)?;
             node.variables
-                .extend(
-                    variables
-                        .into_iter()
-                        .map(|(name, value)| Variable { name, value, last }),
-                );
+                .extend(variables.into_iter().map(|(name, value)| DagVariable {
+                    name,
+                    value,
+                    is_appended,
+                }));
         }
     }
     Ok(())
@@ -716,9 +757,9 @@ fn variables(text: &str) -> Option<Vec<(String, String)>> {
     let mut all = Vec::new();
     let mut rest = text.trim();
     while !rest.is_empty() {
-        let (name, behind) = rest.split_once('=')?;
+        let (name, tail) = rest.split_once('=')?;
         let name = name.trim();
-        let mut chars = behind.trim_start().strip_prefix('"')?.chars();
+        let mut chars = tail.trim_start().strip_prefix('"')?.chars();
         let mut value = String::new();
         loop {
             match chars.next()? {
@@ -743,7 +784,7 @@ fn variables(text: &str) -> Option<Vec<(String, String)>> {
 mod tests {
     use super::*;
 
-    fn graph(files: &[(&str, &str)]) -> Result<Graph, ReadError> {
+    fn graph(files: &[(&str, &str)]) -> Result<Dag, DagParseError> {
         read("x.dag", &|path| {
             let file = files.iter().find(|(name, _)| Path::new(name) == path);
             Ok(file.ok_or(std::io::ErrorKind::NotFound)?.1.to_owned())
@@ -763,7 +804,7 @@ mod tests {
         let nodes = graph(&files).unwrap().nodes;
         assert_eq!(
             nodes[0].description,
-            Description::File("a b.sub".to_owned())
+            DagNodeDescription::File("a b.sub".to_owned())
         );
         assert_eq!((nodes[0].dir.as_str(), nodes[0].noop), ("c d", true));
         let found = nodes

@@ -3,11 +3,11 @@
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
-use super::manager::{Manager, Stage};
-use super::{Graph, Part};
+use super::manager::{DagManager, DagNodeStage};
+use super::{Dag, DagNodeKind};
 
 /// The maximum number of rescue files of a DAG.
-pub const MOST: u32 = 999;
+pub const NUMBER_MAX: u32 = 999;
 
 /// `x.dag.rescue001`.
 pub fn name(file: &str, number: u32) -> String {
@@ -16,12 +16,12 @@ pub fn name(file: &str, number: u32) -> String {
 
 /// The number of the newest rescue file.
 pub fn latest(file: &str) -> Option<u32> {
-    (1..=MOST).rfind(|number| Path::new(&name(file, *number)).exists())
+    (1..=NUMBER_MAX).rfind(|number| Path::new(&name(file, *number)).exists())
 }
 
 /// The number of the rescue file to write next. The last one is overwritten.
 pub fn next(file: &str) -> u32 {
-    latest(file).map_or(1, |number| MOST.min(number + 1))
+    latest(file).map_or(1, |number| NUMBER_MAX.min(number + 1))
 }
 
 /// The path of a save point file. A bare name is placed in `save_files` next to the DAG file.
@@ -34,16 +34,18 @@ pub fn save_point(graph: &Path, name: &str) -> PathBuf {
 }
 
 /// The text of a rescue file.
-pub fn text(file: &str, manager: &Manager) -> String {
+pub fn text(file: &str, manager: &DagManager) -> String {
     let all = manager.graph.nodes.iter().zip(manager.progress());
     let done: Vec<&str> = all
         .clone()
-        .filter(|(node, progress)| progress.stage == Stage::Done && node.part == Part::Job)
+        .filter(|(node, progress)| {
+            progress.stage == DagNodeStage::Done && node.kind == DagNodeKind::Job
+        })
         .map(|(node, _)| node.name.as_str())
         .collect();
     let failed = all
         .clone()
-        .filter(|(_, progress)| progress.stage == Stage::Failed);
+        .filter(|(_, progress)| progress.stage == DagNodeStage::Failed);
     let failed: Vec<&str> = failed.map(|(node, _)| node.name.as_str()).collect();
     let mut text = format!(
         "# Rescue DAG file, of {file}\n# Total number of Nodes: {}\n# Nodes premarked DONE: {}\n\
@@ -56,9 +58,9 @@ pub fn text(file: &str, manager: &Manager) -> String {
             .flat_map(|name| [*name, ","])
             .collect::<String>()
     );
-    for (node, progress) in all.filter(|(node, _)| node.part == Part::Job) {
+    for (node, progress) in all.filter(|(node, _)| node.kind == DagNodeKind::Job) {
         let name = &node.name;
-        if progress.stage == Stage::Done {
+        if progress.stage == DagNodeStage::Done {
             let _infallible = writeln!(text, "DONE {name}");
         }
         let _infallible = match node.retries {
@@ -82,7 +84,7 @@ pub struct RescueFileError {
 ///
 /// # Errors
 /// A line is invalid, or names a node that is not in the DAG.
-pub fn apply(graph: &mut Graph, text: &str) -> Result<(), RescueFileError> {
+pub fn apply(graph: &mut Dag, text: &str) -> Result<(), RescueFileError> {
     let mut names: std::collections::BTreeMap<String, usize> = std::collections::BTreeMap::new();
     for (at, node) in graph.nodes.iter().enumerate() {
         names.insert(node.name.clone(), at);

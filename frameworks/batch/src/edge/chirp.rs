@@ -22,11 +22,11 @@ use rustix::fs::OFlags;
 use tonic::Status;
 
 use super::QueueRequest;
-use super::serve::{Server, blocking};
+use super::serve::{QueueServer, blocking};
 use crate::core::chirp::{self, Chirp};
 use crate::core::job_ad;
 use crate::owner;
-use crate::pieces::PIECE;
+use crate::pieces::CHUNK_BYTES_MAX;
 
 /// The variable with the queue's URL, the task id and the token, separated by spaces.
 pub const CHIRP_VARIABLE: &str = "_CONDOR_CHIRP_QUEUE";
@@ -35,13 +35,13 @@ pub const CHIRP_CA_VARIABLE: &str = "_CONDOR_CHIRP_CA";
 
 /// Issues and checks tokens.
 #[derive(Debug)]
-pub(crate) struct Tokens {
+pub(crate) struct ChirpTokens {
     key: hmac::Key,
     url: String,
     credentials: Credentials,
 }
 
-impl Tokens {
+impl ChirpTokens {
     /// Uses the key in the data directory, and creates it if necessary.
     pub(crate) fn open(data: &Path, url: &str, credentials: Credentials) -> io::Result<Self> {
         const KEY_BYTES: usize = 32;
@@ -90,7 +90,7 @@ impl Tokens {
     }
 }
 
-impl Server {
+impl QueueServer {
     pub(super) async fn serve_chirp(&self, request: ChirpRequest) -> Result<Vec<u8>, Status> {
         let invalid =
             || Status::unauthenticated("the chirp token is invalid, or its run has ended");
@@ -103,8 +103,8 @@ impl Server {
         let operation =
             operation.ok_or_else(|| Status::invalid_argument("specify an operation"))?;
         let is_open = match &operation {
-            Operation::GetAttribute(name) => chirp::is_open(name),
-            Operation::SetAttribute(attribute) => chirp::is_open(&attribute.name),
+            Operation::GetAttribute(name) => chirp::is_unrestricted(name),
+            Operation::SetAttribute(attribute) => chirp::is_unrestricted(&attribute.name),
             _ => false,
         };
         if !is_open && !chirp::is_enabled(&spec) {
@@ -165,7 +165,7 @@ async fn on_file(
 }
 
 fn read(user: Option<&JobUser>, path: &Path, part: &ChirpFile) -> io::Result<Vec<u8>> {
-    let mut data = vec![0; PIECE];
+    let mut data = vec![0; CHUNK_BYTES_MAX];
     let length = owner::read(user, path)?.read_at(&mut data, part.offset())?;
     data.truncate(length);
     Ok(data)
@@ -188,7 +188,7 @@ fn write(user: Option<&JobUser>, path: &Path, part: &ChirpFile) -> io::Result<Ve
         };
     }
     let is_new = owner::act_as(user, || Ok(!path.exists()))?;
-    let file = owner::regular(user, owner::open(user, path, flags)?)?;
+    let file = owner::require_regular_file(user, owner::open(user, path, flags)?)?;
     owner::act_as(user, || {
         if let Some(mode) = part.mode.filter(|_| is_new) {
             file.set_permissions(std::fs::Permissions::from_mode(mode & 0o777))?;

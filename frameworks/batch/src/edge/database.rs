@@ -10,39 +10,39 @@ use allotment_framework_sdk::default_role::{self, DefaultRole};
 use allotment_framework_sdk::runtime::{Storage, StorageContext, StorageError};
 use anyhow::{Context as _, anyhow};
 
-use crate::core::{Durable, Record};
-use crate::store::{Reader, Store, StoreError};
+use crate::core::{QueueRecord, StoredQueue};
+use crate::store::{HistoryReader, QueueStore, QueueStoreError};
 
 /// The retry interval for event logs that could not be written.
 const LOG_RETRY: Duration = Duration::from_secs(2);
 
 /// The location of the database.
 #[derive(Debug)]
-pub(crate) struct Directory {
+pub(crate) struct QueueDatabaseLocation {
     pub(super) path: PathBuf,
     pub(super) history_max: u64,
 }
 
 #[derive(Debug)]
-pub(crate) struct Database {
+pub(crate) struct QueueDatabase {
     /// `None` while a blocking thread uses it, and after a failure.
-    store: Option<Store>,
-    pub(super) reader: Reader,
+    store: Option<QueueStore>,
+    pub(super) reader: HistoryReader,
 }
 
-impl Storage for Database {
-    type Location = Directory;
-    type Stored = Durable;
-    type Record = Record;
+impl Storage for QueueDatabase {
+    type Location = QueueDatabaseLocation;
+    type Stored = StoredQueue;
+    type Record = QueueRecord;
 
     const IS_LOCKED: bool = true;
 
     async fn open(
-        directory: &Directory,
+        directory: &QueueDatabaseLocation,
         opening: StorageContext<'_>,
-    ) -> Result<(Self, Durable), StorageError> {
+    ) -> Result<(Self, StoredQueue), StorageError> {
         let (path, history_max) = (directory.path.clone(), directory.history_max);
-        let opened = tokio::task::spawn_blocking(move || Store::open(&path, history_max));
+        let opened = tokio::task::spawn_blocking(move || QueueStore::open(&path, history_max));
         let path = directory.path.as_path();
         let unusable = || format!("cannot use the data directory {}", path.display());
         let (store, durable) = match opened.await.with_context(unusable)? {
@@ -58,7 +58,7 @@ impl Storage for Database {
             Err(error) => return Err(anyhow!("{}: {error}", unusable()).into()),
         };
         if let Some(cluster) = opening.store.cluster() {
-            Store::keep_cluster(path, &cluster).map_err(|error| anyhow!("{error}"))?;
+            QueueStore::persist_cluster_id(path, &cluster).map_err(|error| anyhow!("{error}"))?;
         }
         choose_role(path, opening.role, &durable).with_context(unusable)?;
         let reader = store.reader();
@@ -67,8 +67,8 @@ impl Storage for Database {
     }
 
     /// All groups are one transaction.
-    async fn commit(&mut self, groups: Vec<Vec<Record>>) -> Result<(), StorageError> {
-        let join = |mut all: Vec<Record>, mut next: Vec<Record>| {
+    async fn commit(&mut self, groups: Vec<Vec<QueueRecord>>) -> Result<(), StorageError> {
+        let join = |mut all: Vec<QueueRecord>, mut next: Vec<QueueRecord>| {
             all.append(&mut next);
             all
         };
@@ -77,18 +77,21 @@ impl Storage for Database {
     }
 
     fn maintenance_delay(&self) -> Option<Duration> {
-        self.store.as_ref()?.owes_logs().then_some(LOG_RETRY)
+        self.store
+            .as_ref()?
+            .has_unwritten_logs()
+            .then_some(LOG_RETRY)
     }
 
     async fn maintain(&mut self) -> Result<(), StorageError> {
-        self.write(Store::write_owed_logs).await
+        self.write(QueueStore::retry_unwritten_logs).await
     }
 }
 
-impl Database {
+impl QueueDatabase {
     async fn write(
         &mut self,
-        work: impl FnOnce(&mut Store) -> Result<(), StoreError> + Send + 'static,
+        work: impl FnOnce(&mut QueueStore) -> Result<(), QueueStoreError> + Send + 'static,
     ) -> Result<(), StorageError> {
         let mut store = self
             .store
@@ -104,7 +107,7 @@ impl Database {
 }
 
 /// A new queue records its default role beside the database.
-fn choose_role(directory: &Path, role: &DefaultRole, durable: &Durable) -> std::io::Result<()> {
+fn choose_role(directory: &Path, role: &DefaultRole, durable: &StoredQueue) -> std::io::Result<()> {
     let file = directory.join(default_role::KEY);
     let stored = file
         .try_exists()?

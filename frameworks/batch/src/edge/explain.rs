@@ -8,8 +8,8 @@ use allotment_proto::allot::{
 };
 use tonic::{Code, Status};
 
-use super::serve::Server;
-use super::why::{self, Facts};
+use super::serve::QueueServer;
+use super::why::{self, JobDiagnosis};
 use crate::core::framework::{about_cluster, count_jobs};
 use crate::core::job::JobKey;
 
@@ -18,16 +18,19 @@ const EXPLAINED_MAX: usize = 10;
 /// How many of the latest finished jobs are searched for failures.
 const HISTORY_MAX: usize = 500;
 
-impl Server {
+impl QueueServer {
     /// Why a job is in its state.
     pub(super) async fn why(&self, key: JobKey) -> Result<WhyJobResponse, Status> {
         let (mut job, unfinished) = self.find(key).await?;
         job.spec = None;
         if !unfinished {
-            let lines = vec![why::past(&job)];
+            let lines = vec![why::explain_finished(&job)];
             return Ok(WhyJobResponse { job, lines });
         }
-        let lines = match self.inspect(move |core| Facts::of(core, key)).await? {
+        let lines = match self
+            .inspect(move |core| JobDiagnosis::of(core, key))
+            .await?
+        {
             Some(facts) => facts.explain(&job, &self.agents.cluster).await,
             None => {
                 vec![(job.reason.clone()).unwrap_or_else(|| "it has just finished".to_owned())]
@@ -49,11 +52,11 @@ impl Server {
             }
         }
         if lists_all {
-            let latest = |reader: &crate::store::Reader| {
+            let latest = |reader: &crate::store::HistoryReader| {
                 reader.history(&ListHistoryRequest::default(), HISTORY_MAX)
             };
             let (past, _) = self.read(latest).await?;
-            let jobs: Vec<JobView> = past.iter().map(|past| self.past(past)).collect();
+            let jobs: Vec<JobView> = past.iter().map(|past| self.history_view(past)).collect();
             clusters.extend(failures(&jobs));
         }
         Ok(clusters)

@@ -18,11 +18,11 @@ const STATE_MAX: usize = 16;
 
 /// The reported DAGs, each with its approximate size in bytes.
 #[derive(Debug, Default)]
-pub(crate) struct Graphs(VecDeque<(DagView, usize)>);
+pub(crate) struct DagStatusCache(VecDeque<(DagView, usize)>);
 
-impl Graphs {
+impl DagStatusCache {
     /// Applies a report. `may` checks that the caller may act for the DAG's owner.
-    pub(super) fn take(
+    pub(super) fn apply_report(
         &mut self,
         ReportDagRequest { dag, whole }: ReportDagRequest,
         may: impl Fn(&str) -> Result<(), Status>,
@@ -47,10 +47,10 @@ impl Graphs {
             }
             Some((mut known, bytes)) => {
                 known.exit_code = dag.exit_code;
-                for news in dag.nodes {
-                    if let Some(node) = known.nodes.get_mut(news.index as usize) {
+                for update in dag.nodes {
+                    if let Some(node) = known.nodes.get_mut(update.index as usize) {
                         (node.state, node.cluster, node.retries) =
-                            (news.state, news.cluster, news.retries);
+                            (update.state, update.cluster, update.retries);
                     }
                 }
                 (known, bytes)
@@ -60,13 +60,13 @@ impl Graphs {
             }
         };
         self.0.push_front(graph);
-        let mut room = BYTES_MAX;
+        let mut remaining_bytes = BYTES_MAX;
         let fit = self
             .0
             .iter()
             .take_while(|(_, bytes)| {
-                room = room.saturating_sub(*bytes);
-                room > 0
+                remaining_bytes = remaining_bytes.saturating_sub(*bytes);
+                remaining_bytes > 0
             })
             .count();
         self.0.truncate(fit.clamp(1, GRAPHS_MAX));

@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use allotment_proto::allot::{JobSpec, SubmitJobsRequest};
 use tonic::Status;
 
-use super::rights::Asker;
-use super::serve::Server;
+use super::rights::QueueCaller;
+use super::serve::QueueServer;
 
 const NICE: &str = "nice-user.";
 
@@ -23,7 +23,7 @@ fn specs(request: &mut SubmitJobsRequest) -> impl Iterator<Item = &mut JobSpec> 
 }
 
 /// Moves an account that names only a user, optionally with `nice_user`, into the team's group.
-fn within(team: &str, account: &str) -> String {
+fn with_team_group(team: &str, account: &str) -> String {
     let user = account.strip_prefix(NICE).unwrap_or(account);
     if user.contains('.') {
         return account.to_owned();
@@ -32,15 +32,15 @@ fn within(team: &str, account: &str) -> String {
     format!("{nice}{team}.{user}")
 }
 
-impl Server {
+impl QueueServer {
     /// Assigns jobs without a group to the caller's first team, and checks the caller's permission
     /// for all groups.
-    pub(super) async fn settle_groups(
+    pub(super) async fn assign_groups(
         &self,
-        asker: &Asker,
+        caller: &QueueCaller,
         request: &mut SubmitJobsRequest,
     ) -> Result<(), Status> {
-        let mut teams: Vec<String> = asker.confined_to();
+        let mut teams: Vec<String> = caller.confined_to();
         if !teams.is_empty() {
             let configured = self.inspect(move |core| {
                 let groups = teams.iter().map(|role| role.replace('/', "."));
@@ -52,7 +52,7 @@ impl Server {
         }
         if let Some(team) = teams.first() {
             // The part after the last dot is the user.
-            let user = asker.name().unwrap_or_default().replace('.', "_");
+            let user = caller.name().unwrap_or_default().replace('.', "_");
             for cluster in &mut request.clusters {
                 cluster
                     .template
@@ -60,7 +60,7 @@ impl Server {
                     .get_or_insert_with(|| user.clone());
             }
             for account in specs(request).filter_map(|spec| spec.accounting_group.as_mut()) {
-                *account = within(team, account);
+                *account = with_team_group(team, account);
             }
         }
         let accounts = specs(request).filter_map(|spec| spec.accounting_group.clone());
@@ -76,7 +76,7 @@ impl Server {
             .await?
             .iter()
             .try_for_each(|(role, account)| match role {
-                Some(role) => asker.runs_in(role.as_str()),
+                Some(role) => caller.check_may_run_in(role.as_str()),
                 None if teams.is_empty() => Ok(()),
                 None => Err(Status::permission_denied(format!(
                     "the account {account:.200} does not belong to any of your teams; set \
@@ -93,8 +93,11 @@ mod tests {
 
     #[test]
     fn only_an_account_without_a_group_is_moved_into_the_team() {
-        assert_eq!(within("eng", "user1"), "eng.user1");
-        assert_eq!(within("eng", "nice-user.user1"), "nice-user.eng.user1");
-        assert_eq!(within("eng", "data.user1"), "data.user1");
+        assert_eq!(with_team_group("eng", "user1"), "eng.user1");
+        assert_eq!(
+            with_team_group("eng", "nice-user.user1"),
+            "nice-user.eng.user1"
+        );
+        assert_eq!(with_team_group("eng", "data.user1"), "data.user1");
     }
 }

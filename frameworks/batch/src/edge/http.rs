@@ -14,11 +14,11 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use super::service::Queue;
-use super::spool::{Item, send_archive};
+use super::service::BatchQueueService;
+use super::spool::{ServedInput, send_archive};
 
 /// The number of bytes that are read from a file at a time.
-pub(super) const PIECE: usize = 64 * 1024;
+pub(super) const CHUNK_BYTES: usize = 64 * 1024;
 
 pub(super) type Streamed<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
@@ -43,13 +43,13 @@ pub(super) async fn open(
 }
 
 /// Streams a local file in chunks.
-pub(super) fn file(file: std::fs::File, path: String) -> Streamed<allot::SandboxChunk> {
+pub(super) fn stream_file(file: std::fs::File, path: String) -> Streamed<allot::SandboxChunk> {
     async_stream(move |out| async move {
         use tokio::io::AsyncReadExt as _;
         let mut offset = 0;
         let mut file = tokio::fs::File::from_std(file);
         loop {
-            let mut piece = bytes::BytesMut::with_capacity(PIECE);
+            let mut piece = bytes::BytesMut::with_capacity(CHUNK_BYTES);
             match file.read_buf(&mut piece).await {
                 Ok(0) => return,
                 Ok(n) => {
@@ -74,7 +74,7 @@ pub(super) fn file(file: std::fs::File, path: String) -> Streamed<allot::Sandbox
     })
 }
 
-pub(super) async fn nothing_here(request: axum::extract::Request) -> axum::response::Response {
+pub(super) async fn not_found(request: axum::extract::Request) -> axum::response::Response {
     let kind = request.headers().get(axum::http::header::CONTENT_TYPE);
     if kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc")) {
         let message = format!(
@@ -87,13 +87,13 @@ pub(super) async fn nothing_here(request: axum::extract::Request) -> axum::respo
     (StatusCode::NOT_FOUND, text).into_response()
 }
 
-pub(super) async fn spooled(
-    Leader { state: server, .. }: Leader<Queue>,
+pub(super) async fn serve_input(
+    Leader { state: server, .. }: Leader<BatchQueueService>,
     UrlPath((token, at)): UrlPath<(String, String)>,
 ) -> axum::response::Response {
     let (path, user) = match server.spool.find(&token, &at) {
-        Some((Item::File(path), user)) => (path, user),
-        Some((Item::Archive(path, name), user)) => {
+        Some((ServedInput::File(path), user)) => (path, user),
+        Some((ServedInput::Archive(path, name), user)) => {
             let (out, pieces) = mpsc::channel(4);
             tokio::task::spawn_blocking(move || {
                 send_archive(user.as_ref(), &path, name.as_deref(), &out)
@@ -118,7 +118,7 @@ pub(super) async fn spooled(
             return (code, format!("cannot read {}: {error}\n", path.display())).into_response();
         }
     };
-    let pieces = file(opened, path.to_string_lossy().into_owned());
+    let pieces = stream_file(opened, path.to_string_lossy().into_owned());
     let body = axum::body::Body::from_stream(pieces.map(|chunk| match chunk {
         Ok(chunk) => Ok(chunk.data),
         Err(status) => Err(std::io::Error::other(status.message().to_owned())),

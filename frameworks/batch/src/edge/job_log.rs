@@ -9,15 +9,15 @@ use futures_util::StreamExt as _;
 use tokio::io::AsyncReadExt as _;
 use tonic::Status;
 
-use super::http::{PIECE, Streamed, async_stream, open};
-use super::serve::Server;
+use super::http::{CHUNK_BYTES, Streamed, async_stream, open};
+use super::serve::QueueServer;
 use crate::core::job::JobKey;
-use crate::core::kept::{Access, below};
+use crate::core::kept::{JobFileAccess, rebase_path};
 
 /// How often a followed file is checked for new data.
 const POLL: Duration = Duration::from_millis(200);
 
-impl Server {
+impl QueueServer {
     pub(super) async fn job_log(
         &self,
         job: allot::JobView,
@@ -26,7 +26,7 @@ impl Server {
     ) -> Result<Streamed<allot::SandboxChunk>, Status> {
         let key = JobKey::from(&request.job);
         let name = if request.stderr { "stderr" } else { "stdout" };
-        let place = if request.stderr {
+        let path = if request.stderr {
             &job.error
         } else {
             &job.output
@@ -40,16 +40,16 @@ impl Server {
         };
         let task = TaskId::parse(task).map_err(|error| Status::internal(error.to_string()))?;
         let agent = AgentId::parse(agent).map_err(|error| Status::internal(error.to_string()))?;
-        if self.writes_itself(key, request.stderr).await? {
+        if self.writes_directly(key, request.stderr).await? {
             let follows = (request.follow && unfinished).then_some(task);
-            let mut opened = self.transferred(&job, place).await;
+            let mut opened = self.open_transferred(&job, path).await;
             // The run may be about to create it.
-            while opened.is_none() && self.lasts(follows.clone()).await {
+            while opened.is_none() && self.is_run_active(follows.clone()).await {
                 tokio::time::sleep(POLL).await;
-                opened = self.transferred(&job, place).await;
+                opened = self.open_transferred(&job, path).await;
             }
             let opened = opened.ok_or_else(|| {
-                Status::unavailable(format!("job {key} writes to {place}, which cannot be read"))
+                Status::unavailable(format!("job {key} writes to {path}, which cannot be read"))
             })?;
             return Ok(self.tail(opened, follows));
         }
@@ -81,7 +81,7 @@ impl Server {
                 Ok(Box::pin(chunks))
             }
             // The sandbox is deleted or unreachable, so fall back to the transferred file.
-            Err(error) => match self.transferred(&job, place).await {
+            Err(error) => match self.open_transferred(&job, path).await {
                 Some(opened) => Ok(self.tail(opened, None)),
                 None => Err(Status::unavailable(error.to_string())),
             },
@@ -89,11 +89,11 @@ impl Server {
     }
 
     /// Whether the latest run of a job writes to its `output` or `error` file directly.
-    async fn writes_itself(&self, key: JobKey, stderr: bool) -> Result<bool, Status> {
+    async fn writes_directly(&self, key: JobKey, stderr: bool) -> Result<bool, Status> {
         let current = self.inspect(move |core| {
             let job = core.job(key)?;
             let run = job.running().map(|running| &running.run);
-            Some(run.or(job.last.as_deref()).map(|run| run.direct))
+            Some(run.or(job.last_run.as_deref()).map(|run| run.direct))
         });
         let direct = match current.await? {
             Some(direct) => direct,
@@ -105,7 +105,7 @@ impl Server {
         Ok(direct.is_some_and(|direct| if stderr { direct.error } else { direct.output }))
     }
 
-    async fn lasts(&self, run: Option<TaskId>) -> bool {
+    async fn is_run_active(&self, run: Option<TaskId>) -> bool {
         let lasts = self.inspect(move |core| run.is_some_and(|run| core.job_of(&run).is_some()));
         lasts.await.unwrap_or(false)
     }
@@ -120,7 +120,7 @@ impl Server {
         async_stream(move |out| async move {
             let mut offset = 0;
             while !out.is_closed() {
-                let mut piece = bytes::BytesMut::with_capacity(PIECE);
+                let mut piece = bytes::BytesMut::with_capacity(CHUNK_BYTES);
                 match file.read_buf(&mut piece).await {
                     Ok(0) => {
                         if follows.is_none() {
@@ -128,7 +128,7 @@ impl Server {
                         }
                         tokio::time::sleep(POLL).await;
                         // After the end of the run, the file is read to its end once more.
-                        if !server.lasts(follows.clone()).await {
+                        if !server.is_run_active(follows.clone()).await {
                             follows = None;
                         }
                     }
@@ -151,8 +151,8 @@ impl Server {
         })
     }
 
-    /// Opens the transferred output of a job at `place`, as the job's owner.
-    async fn transferred(&self, job: &allot::JobView, place: &str) -> Option<std::fs::File> {
+    /// Opens the transferred output of a job at `path`, as the job's owner.
+    async fn open_transferred(&self, job: &allot::JobView, path: &str) -> Option<std::fs::File> {
         let (key, spec) = (
             JobKey {
                 cluster: job.cluster,
@@ -160,12 +160,12 @@ impl Server {
             },
             job.spec.as_ref()?,
         );
-        let access = Access::of(&self.kept, key.cluster, spec);
-        let place = match spec.spool {
-            Some(_) => below(&access.outputs(key), place),
-            None => place.to_owned(),
+        let access = JobFileAccess::of(&self.spool_dir, key.cluster, spec);
+        let path = match spec.spool {
+            Some(_) => rebase_path(&access.outputs(key), path),
+            None => path.to_owned(),
         };
-        open(access.user_for(&place).cloned(), place.into())
+        open(access.user_for(&path).cloned(), path.into())
             .await
             .ok()
     }

@@ -15,15 +15,15 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::http::Streamed;
-use super::rights::Asker;
+use super::rights::QueueCaller;
 use crate::core::job::JobKey;
-use crate::core::kept::{Access, below};
-use crate::pieces::{self, Pieces};
+use crate::core::kept::{JobFileAccess, rebase_path};
+use crate::pieces::{self, FileChunks};
 use crate::table::{ROWS_FILE, ROWS_MAX, ROWS_SPOOL};
 use allotment_framework_sdk::runtime;
 
 /// The free disk space that spooled files must leave for the queue's database.
-const FREE_MIN: u64 = 256 * 1024 * 1024;
+const FREE_BYTES_MIN: u64 = 256 * 1024 * 1024;
 /// How long files that belong to no job are kept, because their submission may be about to arrive.
 const ORPHAN_SECONDS: u64 = 24 * 3600;
 
@@ -38,19 +38,19 @@ pub(crate) fn make_root(data: &Path) -> io::Result<String> {
 }
 
 /// Creates a directory and its missing parents, durably.
-pub(super) fn make(folder: &Path) -> io::Result<()> {
-    let missing = folder
+pub(super) fn create_dir_durably(directory: &Path) -> io::Result<()> {
+    let missing = directory
         .ancestors()
-        .take_while(|folder| !folder.is_dir())
+        .take_while(|directory| !directory.is_dir())
         .count();
-    fs::create_dir_all(folder)?;
-    folder.ancestors().skip(1).take(missing).for_each(sync);
+    fs::create_dir_all(directory)?;
+    directory.ancestors().skip(1).take(missing).for_each(sync);
     Ok(())
 }
 
-fn sync(folder: &Path) {
+fn sync(directory: &Path) {
     // Not every network file system can sync a directory.
-    let _ = File::open(folder).and_then(|folder| folder.sync_all());
+    let _ = File::open(directory).and_then(|directory| directory.sync_all());
 }
 
 /// Removes a file or directory if it exists.
@@ -68,58 +68,58 @@ pub(super) fn discard(path: &Path) {
 }
 
 /// Removes the entries that belong to no directory in `used`: immediately if the directory is in
-/// `over`, and otherwise after a day.
-pub(super) fn sweep(root: &str, used: &BTreeSet<String>, over: &BTreeSet<String>) {
-    let long_ago = (runtime::now().as_millis() / 1000).saturating_sub(ORPHAN_SECONDS);
+/// `finished`, and otherwise after a day.
+pub(super) fn sweep(root: &str, used: &BTreeSet<String>, finished: &BTreeSet<String>) {
+    let cutoff = (runtime::now().as_millis() / 1000).saturating_sub(ORPHAN_SECONDS);
     for entry in fs::read_dir(root).into_iter().flatten().flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
-        let folder = name.split('.').next().unwrap_or_default();
+        let directory = name.split('.').next().unwrap_or_default();
         let is_old = || {
             entry
                 .metadata()
-                .is_ok_and(|found| found.mtime() < long_ago.cast_signed())
+                .is_ok_and(|found| found.mtime() < cutoff.cast_signed())
         };
-        if !used.contains(folder) && (over.contains(folder) || is_old()) {
+        if !used.contains(directory) && (finished.contains(directory) || is_old()) {
             discard(&entry.path());
         }
     }
 }
 
 /// Stores input files in the spool directory of a cluster that is about to be submitted.
-pub(super) fn receive(root: &str, folder: &str, all: &[FilePiece]) -> Result<(), Status> {
+pub(super) fn receive(root: &str, directory: &str, all: &[FilePiece]) -> Result<(), Status> {
     let disk = nix::sys::statvfs::statvfs(root);
-    if disk
-        .is_ok_and(|disk| disk.blocks_available().saturating_mul(disk.fragment_size()) < FREE_MIN)
-    {
+    if disk.is_ok_and(|disk| {
+        disk.blocks_available().saturating_mul(disk.fragment_size()) < FREE_BYTES_MIN
+    }) {
         return Err(Status::resource_exhausted(format!(
             "the queue's disk has less than {} MiB free; remove completed jobs whose output you \
              have fetched",
-            FREE_MIN >> 20
+            FREE_BYTES_MIN >> 20
         )));
     }
-    let inputs = Access {
+    let inputs = JobFileAccess {
         user: None,
-        kept: format!("{root}/{folder}"),
+        spool_dir: format!("{root}/{directory}"),
     }
     .inputs();
     for piece in all {
-        let path = below(&inputs, &piece.path);
+        let path = rebase_path(&inputs, &piece.path);
         let path = Path::new(&path);
-        let is_rows = folder.starts_with(ROWS_SPOOL) && piece.path == ROWS_FILE;
-        let kept = match path.parent().filter(|_| !piece.folder()) {
-            Some(around) if is_rows => {
-                fs::create_dir_all(around).and_then(|()| write_rows(piece, path))
+        let is_rows = directory.starts_with(ROWS_SPOOL) && piece.path == ROWS_FILE;
+        let stored = match path.parent().filter(|_| !piece.folder()) {
+            Some(parent) if is_rows => {
+                fs::create_dir_all(parent).and_then(|()| write_rows(piece, path))
             }
-            Some(around) => make(around)
+            Some(parent) => create_dir_durably(parent)
                 .and_then(|()| pieces::write(piece, path))
                 .map(|is_last| {
                     if is_last {
-                        sync(around);
+                        sync(parent);
                     }
                 }),
-            None => make(path),
+            None => create_dir_durably(path),
         };
-        kept.map_err(|error| {
+        stored.map_err(|error| {
             Status::failed_precondition(format!("the queue cannot store {}: {error}", piece.path))
         })?;
     }
@@ -142,18 +142,18 @@ fn write_rows(piece: &FilePiece, path: &Path) -> io::Result<()> {
 /// Moves the spooled rows of job tables into a submission.
 pub(super) fn take_rows(
     root: &str,
-    asker: &Asker,
+    asker: &QueueCaller,
     request: &mut SubmitJobsRequest,
 ) -> Result<(), Status> {
-    let mut room = ROWS_MAX as u64;
+    let mut remaining_bytes = ROWS_MAX as u64;
     for table in request.clusters.iter_mut().flat_map(|it| &mut it.tables) {
         let Some(name) = table.spool.take() else {
             continue;
         };
-        let folder = format!("{root}/{}", asker.spool(&name)?);
-        let path = format!("{folder}/in{ROWS_FILE}");
+        let directory = format!("{root}/{}", asker.spool(&name)?);
+        let path = format!("{directory}/in{ROWS_FILE}");
         let read = fs::metadata(&path).and_then(|found| {
-            room = room.checked_sub(found.len()).ok_or_else(|| {
+            remaining_bytes = remaining_bytes.checked_sub(found.len()).ok_or_else(|| {
                 io::Error::other(format!(
                     "the submission's rows exceed the limit of {ROWS_MAX} bytes"
                 ))
@@ -162,8 +162,8 @@ pub(super) fn take_rows(
         });
         // A directory that contains other files is kept.
         let _ = fs::remove_file(&path)
-            .and_then(|()| fs::remove_dir(format!("{folder}/in")))
-            .and_then(|()| fs::remove_dir(&folder));
+            .and_then(|()| fs::remove_dir(format!("{directory}/in")))
+            .and_then(|()| fs::remove_dir(&directory));
         let rows = read.map_err(|error| {
             Status::failed_precondition(format!(
                 "cannot read the rows spooled as {name}: {error}; submit again"
@@ -175,14 +175,14 @@ pub(super) fn take_rows(
 }
 
 /// Streams a job's spooled output, followed by its events for `log`.
-pub(super) fn send(access: Access, job: JobKey, log: Option<String>) -> Streamed<FilePiece> {
+pub(super) fn send(access: JobFileAccess, job: JobKey, log: Option<String>) -> Streamed<FilePiece> {
     let (out, pieces) = mpsc::channel(2);
     tokio::task::spawn_blocking(move || {
-        let outputs = Some(access.outputs(job)).filter(|folder| Path::new(folder).is_dir());
+        let outputs = Some(access.outputs(job)).filter(|directory| Path::new(directory).is_dir());
         // Skip the first entry, which is the root.
         let files = outputs
             .into_iter()
-            .flat_map(|folder| Pieces::new(&folder, "").skip(1));
+            .flat_map(|directory| FileChunks::new(&directory, "").skip(1));
         let events = log.map(|path| {
             Ok(FilePiece {
                 path,

@@ -9,26 +9,29 @@ use allotment_proto::allot::{FilePiece, JobSelection, ListHistoryRequest};
 use tonic::Status;
 
 use super::http::Streamed;
-use super::rights::Asker;
-use super::serve::{Server, blocking};
+use super::rights::QueueCaller;
+use super::serve::{QueueServer, blocking};
 use super::{QueueRequest, kept};
 use crate::core::job::JobKey;
-use crate::core::kept::Access;
-use crate::core::{Core, job_ad};
-use crate::store::Past;
+use crate::core::kept::JobFileAccess;
+use crate::core::{QueueCore, job_ad};
+use crate::store::HistoryJob;
 use allotment_framework_sdk::runtime;
 
 /// The cleanup interval. It only delays freeing disk space, because commands evaluate the
 /// expressions themselves.
-const TIDY_INTERVAL: Duration = Duration::from_secs(600);
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(600);
 
-fn spools(jobs: &[Past]) -> impl Iterator<Item = String> {
+fn spools(jobs: &[HistoryJob]) -> impl Iterator<Item = String> {
     jobs.iter()
         .filter_map(|past| past.cluster.template.spool.clone())
 }
 
-impl Server {
-    async fn left(&self, selection: Option<JobSelection>) -> Result<Vec<Past>, Status> {
+impl QueueServer {
+    async fn left_in_queue(
+        &self,
+        selection: Option<JobSelection>,
+    ) -> Result<Vec<HistoryJob>, Status> {
         let request = ListHistoryRequest {
             selection,
             left: Some(true),
@@ -42,17 +45,17 @@ impl Server {
 
     /// Returns the selected jobs that are left in the queue and that the caller may remove. Entries
     /// that select nothing else are removed from `selection`.
-    pub(super) async fn take_left(
+    pub(super) async fn take_left_in_queue(
         &self,
-        asker: &Asker,
+        caller: &QueueCaller,
         selection: &mut JobSelection,
-    ) -> Result<Vec<Past>, Status> {
-        let mut left = self.left(Some(selection.clone())).await?;
+    ) -> Result<Vec<HistoryJob>, Status> {
+        let mut left = self.left_in_queue(Some(selection.clone())).await?;
         if selection.all() {
-            left.retain(|past| asker.touches(&past.cluster.owner).is_ok());
+            left.retain(|past| caller.check_may_act_for(&past.cluster.owner).is_ok());
         }
         left.iter()
-            .try_for_each(|past| asker.touches(&past.cluster.owner))?;
+            .try_for_each(|past| caller.check_may_act_for(&past.cluster.owner))?;
         if left.is_empty() {
             return Ok(left);
         }
@@ -72,36 +75,38 @@ impl Server {
 
     /// Removes these jobs from the queue, and deletes the spooled files of clusters that have no
     /// other jobs.
-    pub(super) async fn dismiss(&self, jobs: &[Past]) -> Result<(), Status> {
+    pub(super) async fn dismiss(&self, jobs: &[HistoryJob]) -> Result<(), Status> {
         if jobs.is_empty() {
             return Ok(());
         }
         let ends = jobs.iter().map(|past| (past.key, past.end.sequence));
         self.ask(QueueRequest::Dismiss(ends.collect())).await?;
-        let over: BTreeSet<String> = spools(jobs).collect();
-        if over.is_empty() {
+        let finished: BTreeSet<String> = spools(jobs).collect();
+        if finished.is_empty() {
             Ok(())
         } else {
-            self.sweep(over).await
+            self.sweep(finished).await
         }
     }
 
-    async fn sweep(&self, over: BTreeSet<String>) -> Result<(), Status> {
+    async fn sweep(&self, finished: BTreeSet<String>) -> Result<(), Status> {
         // In this order a job that ends meanwhile is seen at least once.
-        let mut used = self.inspect(Core::folders).await?;
-        used.extend(spools(&self.left(None).await?));
-        let root = self.kept.clone();
+        let mut used = self.inspect(QueueCore::spool_dir_names).await?;
+        used.extend(spools(&self.left_in_queue(None).await?));
+        let root = self.spool_dir.clone();
         blocking(move || {
-            kept::sweep(&root, &used, &over);
+            kept::sweep(&root, &used, &finished);
             Ok(())
         })
         .await
     }
 
-    async fn tidy(&self) -> Result<(), Status> {
-        let (mut left, server) = (self.left(None).await?, self.clone());
+    async fn clean_up(&self) -> Result<(), Status> {
+        let (mut left, server) = (self.left_in_queue(None).await?, self.clone());
         let expired = blocking(move || {
-            left.retain(|past| !job_ad::stays(&server.past(past), runtime::now().as_secs_f64()));
+            left.retain(|past| {
+                !job_ad::is_left_in_queue(&server.history_view(past), runtime::now().as_secs_f64())
+            });
             Ok(left)
         });
         self.dismiss(&expired.await?).await?;
@@ -109,10 +114,10 @@ impl Server {
     }
 
     /// Periodically removes expired jobs and unused spooled files.
-    pub(crate) async fn keep_tidy(&self) -> Infallible {
+    pub(crate) async fn run_cleanup(&self) -> Infallible {
         loop {
-            tokio::time::sleep(TIDY_INTERVAL).await;
-            if let Err(status) = self.tidy().await {
+            tokio::time::sleep(CLEANUP_INTERVAL).await;
+            if let Err(status) = self.clean_up().await {
                 tracing::warn!(error = status.message(), "cannot scan spooled files");
             }
         }
@@ -121,7 +126,7 @@ impl Server {
     /// The output of a spooled job.
     pub(super) async fn output(
         &self,
-        asker: &Asker,
+        caller: &QueueCaller,
         key: JobKey,
     ) -> Result<Streamed<FilePiece>, Status> {
         let selection = JobSelection {
@@ -129,18 +134,18 @@ impl Server {
             ..JobSelection::default()
         };
         let found = self
-            .left(Some(selection))
+            .left_in_queue(Some(selection))
             .await?
             .pop()
             .filter(|past| past.cluster.template.spool.is_some());
-        let Some(Past { cluster, .. }) = found else {
+        let Some(HistoryJob { cluster, .. }) = found else {
             return Err(Status::not_found(format!(
                 "the queue has no stored output for job {key}: it has not completed, was \
                  removed, or was submitted without -spool"
             )));
         };
-        asker.is(&cluster.owner)?;
-        let access = Access::of(&self.kept, key.cluster, &cluster.template);
+        caller.check_is_owner(&cluster.owner)?;
+        let access = JobFileAccess::of(&self.spool_dir, key.cluster, &cluster.template);
         Ok(kept::send(
             access,
             key,

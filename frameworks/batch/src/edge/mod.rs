@@ -7,8 +7,8 @@
 //! - [`transfer`]: fetches the output of ended runs from agents; [`output_files`]: writes it to
 //!   local files.
 //! - [`spool`]: serves input files to remote agents.
-//! - [`kept`]: spooled files of remote submitters; [`left`]: completed jobs that are left in the
-//!   queue.
+//! - [`kept`]: spooled files of remote submitters; [`left_in_queue`]: completed jobs that are left
+//!   in the queue.
 //! - [`job_log`]: a job's output; [`usage`]: its resource usage; [`chirp`]: its requests.
 //! - [`graphs`]: the progress of DAGs.
 //! - [`rights`]: access control for jobs.
@@ -35,4 +35,4 @@ mod usage;
 pub(crate) mod waiters;
 pub(crate) mod why;
 
-use crate::core::framework::Request as QueueRequest;
+use crate::core::framework::QueueRequest;

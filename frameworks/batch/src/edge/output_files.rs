@@ -13,8 +13,8 @@ use std::path::{Path, PathBuf};
 use allotment_proto::allot::JobUser;
 use rustix::fs::OFlags;
 
-use crate::core::kept::Access;
-use crate::core::{TransferFile, TransferProblem};
+use crate::core::kept::JobFileAccess;
+use crate::core::{OutputTransferError, TransferFile};
 use crate::owner::{self, act_as};
 
 /// The files of one run.
@@ -22,23 +22,23 @@ use crate::owner::{self, act_as};
 pub(crate) struct OutputFiles {
     /// Part of the temporary files' names. It is unique to this run and the same on a retry.
     tag: String,
-    access: Access,
+    access: JobFileAccess,
     open: Option<(TransferFile, File)>,
-    written: Vec<Beside>,
+    written: Vec<PendingOutputFile>,
     /// The directories that were created, with their final permissions.
-    folders: Vec<(String, u32)>,
+    directories: Vec<(String, u32)>,
 }
 
 /// A temporary file that is not yet renamed to its destination. It is deleted on drop.
 #[derive(Debug)]
-struct Beside {
+struct PendingOutputFile {
     path: PathBuf,
-    place: PathBuf,
+    destination: PathBuf,
     file: TransferFile,
     user: Option<JobUser>,
 }
 
-impl Drop for Beside {
+impl Drop for PendingOutputFile {
     fn drop(&mut self) {
         // After the rename, this path no longer exists.
         let _ = act_as(self.user.as_ref(), || fs::remove_file(&self.path));
@@ -46,63 +46,78 @@ impl Drop for Beside {
 }
 
 impl OutputFiles {
-    pub(crate) fn new(tag: &str, access: Access) -> Self {
+    pub(crate) fn new(tag: &str, access: JobFileAccess) -> Self {
         Self {
             tag: tag.to_owned(),
             access,
             open: None,
             written: Vec::new(),
-            folders: Vec::new(),
+            directories: Vec::new(),
         }
     }
 
     /// Creates a destination directory unless it exists.
-    pub(crate) fn folder(&mut self, folder: &TransferFile) -> Result<(), TransferProblem> {
-        let path = &folder.to;
-        let made = touch(&self.access, path, || match fs::create_dir(path) {
+    pub(crate) fn create_directory(
+        &mut self,
+        directory: &TransferFile,
+    ) -> Result<(), OutputTransferError> {
+        let path = &directory.to;
+        let made = access_path(&self.access, path, || match fs::create_dir(path) {
             Err(error) if error.kind() == ErrorKind::AlreadyExists && Path::new(path).is_dir() => {
                 Ok(false)
             }
             made => made.map(|()| true),
         });
-        if made.map_err(|error| unwritable(folder, &error))? {
-            self.folders
-                .extend(folder.mode.map(|mode| (path.clone(), mode)));
+        if made.map_err(|error| write_error(directory, &error))? {
+            self.directories
+                .extend(directory.mode.map(|mode| (path.clone(), mode)));
         }
         Ok(())
     }
 
     /// Creates the missing directories above a remap's destination `to`, to which `file` goes.
-    pub(crate) fn parents(&self, to: &str, file: &TransferFile) -> Result<(), TransferProblem> {
+    pub(crate) fn create_parents(
+        &self,
+        to: &str,
+        file: &TransferFile,
+    ) -> Result<(), OutputTransferError> {
         let create = || Path::new(to).parent().map_or(Ok(()), fs::create_dir_all);
-        touch(&self.access, to, create).map_err(|error| unwritable(file, &error))
+        access_path(&self.access, to, create).map_err(|error| write_error(file, &error))
     }
 
     /// Recreates a spool directory, containing only the empty subdirectory `inside`.
-    pub(crate) fn fresh(&self, folder: &str, inside: &str) -> Result<(), TransferProblem> {
-        super::kept::discard(folder.as_ref());
-        super::kept::make(&Path::new(folder).join(inside)).map_err(|error| TransferProblem::Write {
-            path: folder.to_owned(),
-            error: error.to_string(),
-            errno: number(&error),
-            standard: false,
+    pub(crate) fn recreate_directory(
+        &self,
+        directory: &str,
+        inside: &str,
+    ) -> Result<(), OutputTransferError> {
+        super::kept::discard(directory.as_ref());
+        super::kept::create_dir_durably(&Path::new(directory).join(inside)).map_err(|error| {
+            OutputTransferError::Write {
+                path: directory.to_owned(),
+                error: error.to_string(),
+                errno: errno(&error),
+                standard: false,
+            }
         })
     }
 
     /// Appends a spooled file to the current output file.
-    pub(crate) fn copy(&mut self, kept: &Path) -> Result<(), TransferProblem> {
+    pub(crate) fn copy(&mut self, spooled: &Path) -> Result<(), OutputTransferError> {
         let Some((file, open)) = &mut self.open else {
             return Ok(());
         };
-        let copied = File::open(kept).and_then(|mut kept| {
-            act_as(self.access.user_for(&file.to), || io::copy(&mut kept, open))
+        let copied = File::open(spooled).and_then(|mut spooled| {
+            act_as(self.access.user_for(&file.to), || {
+                io::copy(&mut spooled, open)
+            })
         });
-        copied.map(drop).map_err(|error| unwritable(file, &error))
+        copied.map(drop).map_err(|error| write_error(file, &error))
     }
 
     /// Starts a file, or continues the previous one if this one is appended to it. Otherwise the
     /// previous file is synced, so this may block.
-    pub(crate) fn begin(&mut self, file: &TransferFile) -> Result<(), TransferProblem> {
+    pub(crate) fn begin(&mut self, file: &TransferFile) -> Result<(), OutputTransferError> {
         if file.append
             && self
                 .open
@@ -112,55 +127,55 @@ impl OutputFiles {
             return Ok(());
         }
         self.finish_file()?;
-        let opened = touch(&self.access.clone(), &file.to, || self.open_for(file))
-            .map_err(|error| unwritable(file, &error))?;
+        let opened = access_path(&self.access.clone(), &file.to, || self.open_for(file))
+            .map_err(|error| write_error(file, &error))?;
         self.open = Some((file.clone(), opened));
         Ok(())
     }
 
     /// Appends data to the current output file.
-    pub(crate) fn write(&mut self, piece: &[u8]) -> Result<(), TransferProblem> {
+    pub(crate) fn write(&mut self, piece: &[u8]) -> Result<(), OutputTransferError> {
         let Some((file, open)) = &mut self.open else {
             return Ok(());
         };
         // Write as the owner, because root would bypass the owner's quota.
         act_as(self.access.user_for(&file.to), || open.write_all(piece))
-            .map_err(|error| unwritable(file, &error))
+            .map_err(|error| write_error(file, &error))
     }
 
     /// Syncs the last file and renames all files to their destinations.
-    pub(crate) fn settle(mut self) -> Result<(), TransferProblem> {
+    pub(crate) fn commit(mut self) -> Result<(), OutputTransferError> {
         self.finish_file()?;
         let mut touched = BTreeMap::new();
-        for beside in &self.written {
-            act_as(beside.user.as_ref(), || {
-                fs::rename(&beside.path, &beside.place)
+        for pending in &self.written {
+            act_as(pending.user.as_ref(), || {
+                fs::rename(&pending.path, &pending.destination)
             })
-            .map_err(|error| unwritable(&beside.file, &error))?;
+            .map_err(|error| write_error(&pending.file, &error))?;
             touched.extend(
-                beside
-                    .place
+                pending
+                    .destination
                     .parent()
-                    .map(|folder| (folder, beside.user.as_ref())),
+                    .map(|directory| (directory, pending.user.as_ref())),
             );
         }
-        for (folder, mode) in self.folders.iter().rev() {
+        for (directory, mode) in self.directories.iter().rev() {
             // The files are in place. A file system without permissions is no reason to hold the
             // job.
-            let _ = act_as(self.access.user_for(folder), || {
-                fs::set_permissions(folder, Permissions::from_mode(*mode))
+            let _ = act_as(self.access.user_for(directory), || {
+                fs::set_permissions(directory, Permissions::from_mode(*mode))
             });
         }
-        for (folder, user) in touched {
+        for (directory, user) in touched {
             // Not every network file system can sync a directory, and the files themselves are
             // synced.
-            let _ =
-                owner::open(user, folder, OFlags::DIRECTORY).and_then(|folder| folder.sync_all());
+            let _ = owner::open(user, directory, OFlags::DIRECTORY)
+                .and_then(|directory| directory.sync_all());
         }
         Ok(())
     }
 
-    fn finish_file(&mut self) -> Result<(), TransferProblem> {
+    fn finish_file(&mut self) -> Result<(), OutputTransferError> {
         let Some((file, open)) = self.open.take() else {
             return Ok(());
         };
@@ -175,30 +190,30 @@ impl OutputFiles {
         match done {
             // A pipe or a device cannot be synced.
             Err(error) if error.kind() == ErrorKind::InvalidInput => Ok(()),
-            other => other.map_err(|error| unwritable(&file, &error)),
+            other => other.map_err(|error| write_error(&file, &error)),
         }
     }
 
     fn open_for(&mut self, file: &TransferFile) -> io::Result<File> {
-        let place = behind_links(Path::new(&file.to));
-        let there = fs::metadata(&place).ok();
-        let replaceable = there
+        let destination = resolve_symlinks(Path::new(&file.to));
+        let existing = fs::metadata(&destination).ok();
+        let replaceable = existing
             .as_ref()
-            .is_none_or(|there| there.is_file() && there.nlink() == 1);
+            .is_none_or(|existing| existing.is_file() && existing.nlink() == 1);
         if replaceable {
             let name = format!(".{}-{}.part", self.tag, self.written.len());
-            let path = place.with_file_name(name);
-            match open_beside(&path, there.as_ref(), file.mode.is_none()) {
+            let path = destination.with_file_name(name);
+            match create_temporary(&path, existing.as_ref(), file.mode.is_none()) {
                 Ok(open) => {
-                    self.written.push(Beside {
+                    self.written.push(PendingOutputFile {
                         path,
-                        place,
+                        destination,
                         file: file.clone(),
                         user: self.access.user_for(&file.to).cloned(),
                     });
                     return Ok(open);
                 }
-                Err(error) if there.is_none() => {
+                Err(error) if existing.is_none() => {
                     let _ = fs::remove_file(&path);
                     return Err(error);
                 }
@@ -209,40 +224,44 @@ impl OutputFiles {
             }
         }
         // Devices, pipes, and files with other hard links or owners are written in place.
-        let open = owner::open(None, &place, OFlags::WRONLY | OFlags::TRUNC)?;
+        let open = owner::open(None, &destination, OFlags::WRONLY | OFlags::TRUNC)?;
         // A pipe has a reader by now, which may be slow, so switch to blocking writes.
         rustix::fs::fcntl_setfl(&open, OFlags::empty())?;
         Ok(open)
     }
 }
 
-/// Creates a temporary file that can replace `there`.
-fn open_beside(path: &Path, there: Option<&fs::Metadata>, keep_mode: bool) -> io::Result<File> {
+/// Creates a temporary file that can replace `existing`.
+fn create_temporary(
+    path: &Path,
+    existing: Option<&fs::Metadata>,
+    keep_mode: bool,
+) -> io::Result<File> {
     // An interrupted attempt may have left it.
     let _ = fs::remove_file(path);
     // A file that may be private is created private. `create_new` rejects a symlink that was
     // planted here.
-    let is_open = keep_mode && there.is_none();
+    let is_open = keep_mode && existing.is_none();
     let mode = if is_open { 0o666 } else { 0o600 };
     let file = OpenOptions::new()
         .write(true)
         .create_new(true)
         .mode(mode)
         .open(path)?;
-    if let Some(there) = there {
+    if let Some(existing) = existing {
         let made = file.metadata()?;
-        if (made.uid(), made.gid()) != (there.uid(), there.gid()) {
-            fchown(&file, Some(there.uid()), Some(there.gid()))?;
+        if (made.uid(), made.gid()) != (existing.uid(), existing.gid()) {
+            fchown(&file, Some(existing.uid()), Some(existing.gid()))?;
         }
         if keep_mode {
-            file.set_permissions(there.permissions())?;
+            file.set_permissions(existing.permissions())?;
         }
     }
     Ok(file)
 }
 
 /// Resolves the symlinks at the end of a path, whether or not the target exists.
-fn behind_links(path: &Path) -> PathBuf {
+fn resolve_symlinks(path: &Path) -> PathBuf {
     const LINKS_MAX: usize = 40;
     let mut path = path.to_owned();
     for _ in 0..LINKS_MAX {
@@ -256,7 +275,10 @@ fn behind_links(path: &Path) -> PathBuf {
 
 /// Creates an empty file or truncates the existing one. It needs no temporary file, because no data
 /// can be lost.
-pub(crate) fn make_empty(file: &TransferFile, access: &Access) -> Result<(), TransferProblem> {
+pub(crate) fn make_empty(
+    file: &TransferFile,
+    access: &JobFileAccess,
+) -> Result<(), OutputTransferError> {
     let flags = OFlags::WRONLY
         | OFlags::CREATE
         | if file.append {
@@ -264,41 +286,48 @@ pub(crate) fn make_empty(file: &TransferFile, access: &Access) -> Result<(), Tra
         } else {
             OFlags::TRUNC
         };
-    let opened = touch(access, &file.to, || {
+    let opened = access_path(access, &file.to, || {
         owner::open(None, file.to.as_ref(), flags)
     });
-    opened.map(drop).map_err(|error| unwritable(file, &error))
+    opened.map(drop).map_err(|error| write_error(file, &error))
 }
 
 /// Runs `work` on a path as the appropriate user. Inside the spool it first creates the parent
 /// directories, because nothing else does.
-fn touch<T>(access: &Access, path: &str, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
-    if let Some(around) = Path::new(path).parent().filter(|_| access.keeps(path)) {
-        super::kept::make(around)?;
+fn access_path<T>(
+    access: &JobFileAccess,
+    path: &str,
+    work: impl FnOnce() -> io::Result<T>,
+) -> io::Result<T> {
+    if let Some(parent) = Path::new(path)
+        .parent()
+        .filter(|_| access.is_in_spool(path))
+    {
+        super::kept::create_dir_durably(parent)?;
     }
     act_as(access.user_for(path), work)
 }
 
-fn number(error: &io::Error) -> u32 {
+fn errno(error: &io::Error) -> u32 {
     error
         .raw_os_error()
         .and_then(|n| u32::try_from(n).ok())
         .unwrap_or(0)
 }
 
-fn unwritable(file: &TransferFile, error: &io::Error) -> TransferProblem {
+fn write_error(file: &TransferFile, error: &io::Error) -> OutputTransferError {
     // If the directory is missing, report the directory rather than the file in it.
-    let folder = Path::new(&file.to).parent();
-    let path = match folder {
-        Some(folder) if error.kind() == ErrorKind::NotFound && !folder.is_dir() => {
-            folder.display().to_string()
+    let directory = Path::new(&file.to).parent();
+    let path = match directory {
+        Some(directory) if error.kind() == ErrorKind::NotFound && !directory.is_dir() => {
+            directory.display().to_string()
         }
         _ => file.to.clone(),
     };
-    TransferProblem::Write {
+    OutputTransferError::Write {
         path,
         error: error.to_string(),
-        errno: number(error),
+        errno: errno(error),
         standard: file.standard,
     }
 }
@@ -318,8 +347,8 @@ mod tests {
         }
     }
 
-    fn names(folder: &Path) -> Vec<String> {
-        let entries = fs::read_dir(folder).unwrap();
+    fn names(directory: &Path) -> Vec<String> {
+        let entries = fs::read_dir(directory).unwrap();
         let mut names: Vec<String> = entries
             .map(|entry| entry.unwrap().file_name().into_string().unwrap())
             .collect();
@@ -328,40 +357,40 @@ mod tests {
     }
 
     #[test]
-    fn files_take_their_names_together_or_not_at_all() {
-        let folder = tempfile::tempdir().unwrap();
-        let (a, b) = (folder.path().join("a"), folder.path().join("b"));
+    fn files_are_renamed_together_or_not_at_all() {
+        let directory = tempfile::tempdir().unwrap();
+        let (a, b) = (directory.path().join("a"), directory.path().join("b"));
         fs::write(&a, "before").unwrap();
         fs::set_permissions(&a, Permissions::from_mode(0o640)).unwrap();
         let write = |last: &Path| {
-            let mut output = OutputFiles::new("1.0.1-x", Access::default());
+            let mut output = OutputFiles::new("1.0.1-x", JobFileAccess::default());
             output.begin(&file(&a, None))?;
             output.write(b"after")?;
             output.begin(&file(last, Some(0o750)))?;
             output.write(b"new")?;
-            output.settle()
+            output.commit()
         };
         // The device accepts no data, like a network file system over its quota.
         let full = write(Path::new("/dev/full")).unwrap_err();
         assert!(
-            matches!(full, TransferProblem::Write { errno: 28, .. }),
+            matches!(full, OutputTransferError::Write { errno: 28, .. }),
             "{full:?}"
         );
         assert_eq!(fs::read_to_string(&a).unwrap(), "before");
-        assert_eq!(names(folder.path()), ["a"]);
+        assert_eq!(names(directory.path()), ["a"]);
         write(&b).unwrap();
         assert_eq!(fs::read_to_string(&a).unwrap(), "after");
         let mode = |path: &Path| fs::metadata(path).unwrap().mode() & 0o777;
         assert_eq!((mode(&a), mode(&b)), (0o640, 0o750));
-        assert_eq!(names(folder.path()), ["a", "b"]);
+        assert_eq!(names(directory.path()), ["a", "b"]);
     }
 
     #[test]
-    fn standard_error_goes_behind_standard_output_of_the_same_name() {
-        let folder = tempfile::tempdir().unwrap();
-        let place = folder.path().join("o");
-        let mut output = OutputFiles::new("t", Access::default());
-        let out = file(&place, None);
+    fn stderr_is_appended_to_stdout_of_the_same_name() {
+        let directory = tempfile::tempdir().unwrap();
+        let destination = directory.path().join("o");
+        let mut output = OutputFiles::new("t", JobFileAccess::default());
+        let out = file(&destination, None);
         output.begin(&out).unwrap();
         output.write(b"out\n").unwrap();
         output
@@ -371,34 +400,34 @@ mod tests {
             })
             .unwrap();
         output.write(b"err\n").unwrap();
-        output.settle().unwrap();
-        assert_eq!(fs::read_to_string(&place).unwrap(), "out\nerr\n");
+        output.commit().unwrap();
+        assert_eq!(fs::read_to_string(&destination).unwrap(), "out\nerr\n");
     }
 
     #[test]
-    fn links_and_files_of_several_names_stay_what_they_are() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = |name: &str| folder.path().join(name);
+    fn symlinks_and_hard_links_are_preserved() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = |name: &str| directory.path().join(name);
         std::os::unix::fs::symlink("later", path("link")).unwrap();
         fs::write(path("one"), "").unwrap();
         fs::hard_link(path("one"), path("two")).unwrap();
-        let mut output = OutputFiles::new("t", Access::default());
+        let mut output = OutputFiles::new("t", JobFileAccess::default());
         for name in ["link", "one"] {
             output.begin(&file(&path(name), None)).unwrap();
             output.write(name.as_bytes()).unwrap();
         }
-        output.settle().unwrap();
+        output.commit().unwrap();
         assert_eq!(fs::read_to_string(path("later")).unwrap(), "link");
         assert_eq!(fs::read_to_string(path("two")).unwrap(), "one");
     }
 
     #[test]
-    fn a_folder_that_is_not_there_is_named() {
-        let folder = tempfile::tempdir().unwrap();
-        let missing = folder.path().join("missing");
+    fn the_error_names_a_missing_directory() {
+        let directory = tempfile::tempdir().unwrap();
+        let missing = directory.path().join("missing");
         let problem =
-            OutputFiles::new("t", Access::default()).begin(&file(&missing.join("o"), None));
-        let TransferProblem::Write { path, .. } = problem.unwrap_err() else {
+            OutputFiles::new("t", JobFileAccess::default()).begin(&file(&missing.join("o"), None));
+        let OutputTransferError::Write { path, .. } = problem.unwrap_err() else {
             panic!("it is about writing");
         };
         assert_eq!(Path::new(&path), missing);

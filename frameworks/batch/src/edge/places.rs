@@ -50,21 +50,21 @@ pub(super) fn check(cluster: &ClusterSubmission) -> Result<(), OutputPathError> 
     let look = || {
         Ok(outputs
             .iter()
-            .try_for_each(|path| check_place(Path::new(path))))
+            .try_for_each(|path| check_output_path(Path::new(path))))
     };
     owner::act_as(template.user.as_ref(), look).map_err(OutputPathError::ActAsOwner)?
 }
 
 /// Checks that the parent directory of `path` exists and that `path` is not a directory.
-fn check_place(path: &Path) -> Result<(), OutputPathError> {
+fn check_output_path(path: &Path) -> Result<(), OutputPathError> {
     if path.is_dir() {
         return Err(OutputPathError::IsDirectory {
             path: path.to_owned(),
         });
     }
     match path.parent() {
-        Some(folder) if !folder.is_dir() => Err(OutputPathError::MissingDirectory {
-            directory: folder.to_owned(),
+        Some(directory) if !directory.is_dir() => Err(OutputPathError::MissingDirectory {
+            directory: directory.to_owned(),
             path: path.to_owned(),
         }),
         _ => Ok(()),

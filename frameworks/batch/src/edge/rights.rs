@@ -15,7 +15,7 @@ use allotment_framework_sdk::security::{AuthContext, Caller, Denied, Object, Rig
 use allotment_proto::allot::{JobSelection, JobUser, JobView, SubmitJobsRequest};
 use tonic::{Request, Status};
 
-use crate::core::Refusal;
+use crate::core::QueueRejection;
 use crate::core::job::JobKey;
 use crate::owner;
 
@@ -24,7 +24,7 @@ pub const USER_HEADER: &str = "allot-user-bin";
 
 /// The access control settings of this queue.
 #[derive(Debug)]
-pub(crate) struct Rules {
+pub(crate) struct QueueAccessRules {
     /// The role in which the framework receives offers.
     pub(crate) role: String,
     /// `/NAME`: permissions on this path allow the use of a queue that runs jobs as their owners,
@@ -38,15 +38,15 @@ pub(crate) struct Rules {
 
 /// The caller of a request to the queue.
 #[derive(Debug, Clone)]
-pub(crate) struct Asker {
+pub(crate) struct QueueCaller {
     caller: Caller,
     /// The Unix user that the caller claims to be.
     claimed: Option<String>,
-    rules: Arc<Rules>,
+    rules: Arc<QueueAccessRules>,
 }
 
 /// The owner whose jobs a caller may act on. `None` means all owners.
-pub(crate) type Owner = Option<String>;
+pub(crate) type OwnerRestriction = Option<String>;
 
 fn denied(caller: &Caller, why: &Denied) -> Status {
     if caller.name().is_some() {
@@ -60,31 +60,34 @@ fn denied(caller: &Caller, why: &Denied) -> Status {
 ///
 /// # Errors
 /// The caller's credentials are invalid.
-pub(crate) async fn asker<T>(request: &Request<T>, rules: &Arc<Rules>) -> Result<Asker, Status> {
-    let door = request.extensions().get::<AuthContext>().cloned();
+pub(crate) async fn authenticate<T>(
+    request: &Request<T>,
+    rules: &Arc<QueueAccessRules>,
+) -> Result<QueueCaller, Status> {
+    let auth = request.extensions().get::<AuthContext>().cloned();
     // Middleware adds an `AuthContext` to every request.
-    let door =
-        door.ok_or_else(|| Status::internal("the request was not authenticated; this is a bug"))?;
+    let auth =
+        auth.ok_or_else(|| Status::internal("the request was not authenticated; this is a bug"))?;
     let claimed = request
         .metadata()
         .get_bin(USER_HEADER)
         .and_then(|name| name.to_bytes().ok());
-    Ok(Asker {
-        caller: door.caller().await?,
+    Ok(QueueCaller {
+        caller: auth.caller().await?,
         claimed: claimed.map(|name| String::from_utf8_lossy(&name).into_owned()),
         rules: Arc::clone(rules),
     })
 }
 
 /// Names the object of a request for the audit log.
-pub(crate) fn about<T>(request: &Request<T>, object: impl FnOnce(&T) -> String) {
-    if let Some(door) = request.extensions().get::<AuthContext>() {
-        door.about(object(request.get_ref()));
+pub(crate) fn set_audit_object<T>(request: &Request<T>, object: impl FnOnce(&T) -> String) {
+    if let Some(auth) = request.extensions().get::<AuthContext>() {
+        auth.about(object(request.get_ref()));
     }
 }
 
-/// Describes a selection for [`about`], for example `job 3, 4.1`.
-pub(crate) fn selected(selection: &JobSelection) -> String {
+/// Describes a selection for [`set_audit_object`], for example `job 3, 4.1`.
+pub(crate) fn describe_selection(selection: &JobSelection) -> String {
     if selection.all() {
         return "all jobs".to_owned();
     }
@@ -97,9 +100,9 @@ pub(crate) fn selected(selection: &JobSelection) -> String {
     format!("job {}", names.join(", "))
 }
 
-impl Asker {
+impl QueueCaller {
     /// A caller that claims no Unix user.
-    pub(crate) fn of(caller: Caller, rules: &Arc<Rules>) -> Self {
+    pub(crate) fn of(caller: Caller, rules: &Arc<QueueAccessRules>) -> Self {
         Self {
             caller,
             claimed: None,
@@ -153,7 +156,7 @@ impl Asker {
     }
 
     /// Whether the caller may charge jobs to a team's role.
-    pub(crate) fn runs_in(&self, role: &str) -> Result<(), Status> {
+    pub(crate) fn check_may_run_in(&self, role: &str) -> Result<(), Status> {
         self.caller
             .may(Right::Run, Object::Role(role))
             .map_err(|why| denied(&self.caller, &why))
@@ -170,7 +173,10 @@ impl Asker {
 
     /// Authorizes a submission and sets the jobs' owner and Unix user from the caller, overriding
     /// the request. It looks up accounts, which may block.
-    pub(crate) fn submits(&self, request: &mut SubmitJobsRequest) -> Result<(), Status> {
+    pub(crate) fn authorize_submission(
+        &self,
+        request: &mut SubmitJobsRequest,
+    ) -> Result<(), Status> {
         self.may(Right::Run)?;
         let own = self.name().filter(|_| self.may(Right::Operate).is_err());
         let mut last: Option<(String, Option<JobUser>)> = None;
@@ -232,18 +238,18 @@ impl Asker {
                 "a spool name must be 1 to 64 letters and digits",
             ));
         }
-        let whose = self
+        let owner_hex = self
             .name()
             .unwrap_or_default()
             .bytes()
             .map(|byte| format!("{byte:02x}"));
-        Ok(format!("{name}-{}", whose.collect::<String>()))
+        Ok(format!("{name}-{}", owner_hex.collect::<String>()))
     }
 
     /// Checks that the caller is this owner. A job's output goes to paths that its submitter chose,
     /// so no other user should write them with their own permissions.
-    pub(crate) fn is(&self, owner: &str) -> Result<(), Status> {
-        self.touches(owner)?;
+    pub(crate) fn check_is_owner(&self, owner: &str) -> Result<(), Status> {
+        self.check_may_act_for(owner)?;
         if [self.name(), self.claimed.as_deref()].contains(&Some(owner)) {
             return Ok(());
         }
@@ -253,7 +259,7 @@ impl Asker {
     }
 
     /// The owner whose jobs the caller may change.
-    pub(crate) fn changes(&self) -> Result<Owner, Status> {
+    pub(crate) fn owner_restriction(&self) -> Result<OwnerRestriction, Status> {
         self.may(Right::Run)?;
         let is_limited = self.may(Right::Operate).is_err();
         Ok(is_limited.then(|| self.name().unwrap_or_default().to_owned()))
@@ -261,12 +267,12 @@ impl Asker {
 
     /// Removes the parts of job descriptions that the caller may not see. Only callers that may act
     /// on a job see its environment.
-    pub(crate) fn shorten(&self, jobs: &mut [JobView], whole: bool) {
+    pub(crate) fn redact(&self, jobs: &mut [JobView], whole: bool) {
         for job in jobs {
             if !whole {
                 job.spec = None;
             } else if let Some(spec) = &mut job.spec
-                && self.touches(&job.owner).is_err()
+                && self.check_may_act_for(&job.owner).is_err()
             {
                 spec.environment = None;
                 let nodes = spec.parallel.iter_mut().flat_map(|all| &mut all.nodes);
@@ -276,8 +282,8 @@ impl Asker {
     }
 
     /// Checks that the caller may act on the jobs of this owner.
-    pub(crate) fn touches(&self, owner: &str) -> Result<(), Status> {
-        match self.changes()? {
+    pub(crate) fn check_may_act_for(&self, owner: &str) -> Result<(), Status> {
+        match self.owner_restriction()? {
             Some(own) if own != owner => self.may(Right::Operate),
             _ => Ok(()),
         }
@@ -289,10 +295,10 @@ impl Asker {
 ///
 /// # Errors
 /// The selection names another user's cluster.
-pub(crate) fn own(
+pub(crate) fn restrict_to_own(
     selection: JobSelection,
     (own, others): (&[u32], &[u32]),
-    asker: &Asker,
+    asker: &QueueCaller,
 ) -> Result<JobSelection, Status> {
     if selection.all() {
         return Ok(JobSelection {
@@ -315,7 +321,7 @@ pub(crate) fn own(
         .find(|cluster| own.binary_search(cluster).is_err());
     match unknown {
         Some(cluster) => Err(Status::not_found(
-            Refusal::NoJob(cluster.to_string()).to_string(),
+            QueueRejection::NoJob(cluster.to_string()).to_string(),
         )),
         None => Ok(selection),
     }
@@ -323,17 +329,17 @@ pub(crate) fn own(
 
 #[cfg(test)]
 mod tests {
-    use allotment_framework_sdk::security::Kind;
+    use allotment_framework_sdk::security::PrincipalKind;
     use allotment_proto::allot::ClusterSubmission;
 
     use super::*;
 
-    fn asker(rights: &str) -> Asker {
+    fn authenticate(rights: &str) -> QueueCaller {
         let rights = rights.split(' ').map(|right| right.parse().unwrap());
-        Asker {
-            caller: Caller::new(Kind::User, "alice", rights.collect()),
+        QueueCaller {
+            caller: Caller::new(PrincipalKind::User, "alice", rights.collect()),
             claimed: Some("bob".to_owned()),
-            rules: Arc::new(Rules {
+            rules: Arc::new(QueueAccessRules {
                 role: "data".to_owned(),
                 path: "/batch".to_owned(),
                 user: "condor".to_owned(),
@@ -352,48 +358,65 @@ mod tests {
     }
 
     #[test]
-    fn jobs_are_his_who_submits_them() {
+    fn jobs_belong_to_their_submitter() {
         let mut request = submission();
-        asker("run:data as:condor").submits(&mut request).unwrap();
+        authenticate("run:data as:condor")
+            .authorize_submission(&mut request)
+            .unwrap();
         assert_eq!(request.clusters[0].owner, "alice");
-        let missing = asker("run:data").submits(&mut request).unwrap_err();
+        let missing = authenticate("run:data")
+            .authorize_submission(&mut request)
+            .unwrap_err();
         assert!(missing.message().contains("--multi-user"), "{missing}");
-        assert!(asker("view as:condor").submits(&mut request).is_err());
+        assert!(
+            authenticate("view as:condor")
+                .authorize_submission(&mut request)
+                .is_err()
+        );
         let mut request = submission();
-        asker("operate as:condor").submits(&mut request).unwrap();
+        authenticate("operate as:condor")
+            .authorize_submission(&mut request)
+            .unwrap();
         assert_eq!(request.clusters[0].owner, "bob");
     }
 
     #[test]
-    fn nobody_chooses_his_unix_user_or_anothers_spool() {
+    fn callers_cannot_choose_their_unix_user_or_another_users_spool() {
         let mut request = submission();
         request.clusters[0].template.user = Some(JobUser::default());
         request.clusters[0].template.spool = Some("x".to_owned());
-        let alice = asker("run:data as:condor");
-        alice.submits(&mut request).unwrap();
+        let alice = authenticate("run:data as:condor");
+        alice.authorize_submission(&mut request).unwrap();
         assert_eq!(request.clusters[0].template.user, None);
         assert_eq!(request.clusters[0].template.spool(), "x-616c696365");
         assert!(alice.spool("x-626f62").is_err() && alice.spool("..").is_err());
-        assert!(alice.is("alice").is_ok() && alice.is("bob").is_err());
+        assert!(alice.check_is_owner("alice").is_ok() && alice.check_is_owner("bob").is_err());
     }
 
     #[test]
-    fn all_means_all_of_ones_own() {
-        let alice = asker("run:data");
-        assert_eq!(alice.changes().unwrap().as_deref(), Some("alice"));
+    fn all_selects_only_the_callers_jobs() {
+        let alice = authenticate("run:data");
+        assert_eq!(alice.owner_restriction().unwrap().as_deref(), Some("alice"));
         let all = JobSelection {
             all: Some(true),
             ..JobSelection::default()
         };
-        assert_eq!(own(all, (&[3, 4], &[5]), &alice).unwrap().clusters, [3, 4]);
+        assert_eq!(
+            restrict_to_own(all, (&[3, 4], &[5]), &alice)
+                .unwrap()
+                .clusters,
+            [3, 4]
+        );
         let of = |clusters: &[u32]| JobSelection {
             clusters: clusters.to_vec(),
             ..JobSelection::default()
         };
-        assert!(own(of(&[3]), (&[3, 4], &[5]), &alice).is_ok());
-        let refused = own(of(&[3, 5]), (&[3, 4], &[5]), &alice).unwrap_err();
+        assert!(restrict_to_own(of(&[3]), (&[3, 4], &[5]), &alice).is_ok());
+        let refused = restrict_to_own(of(&[3, 5]), (&[3, 4], &[5]), &alice).unwrap_err();
         assert!(refused.message().contains("operate:data"), "{refused}");
-        assert!(alice.touches("alice").is_ok() && alice.touches("bob").is_err());
-        assert_eq!(asker("operate").changes().unwrap(), None);
+        assert!(
+            alice.check_may_act_for("alice").is_ok() && alice.check_may_act_for("bob").is_err()
+        );
+        assert_eq!(authenticate("operate").owner_restriction().unwrap(), None);
     }
 }

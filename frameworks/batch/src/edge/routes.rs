@@ -9,11 +9,11 @@ use axum::routing::{any, get};
 use std::sync::Arc;
 use tonic::codegen::Service as _;
 
-use super::http::{nothing_here, spooled};
-use super::service::Queue;
+use super::http::{not_found, serve_input};
+use super::service::BatchQueueService;
 
 /// The methods whose calls go to the audit log even if they are allowed.
-const CHANGES: [&str; 8] = [
+const MUTATING_METHODS: [&str; 8] = [
     "SubmitJobs",
     "RemoveJobs",
     "HoldJobs",
@@ -23,7 +23,7 @@ const CHANGES: [&str; 8] = [
     "SetAccount",
     "SpoolFiles",
 ];
-const OTHERS: [&str; 12] = [
+const OTHER_METHODS: [&str; 12] = [
     "ReserveClusters",
     "ListClusters",
     "ListJobs",
@@ -38,9 +38,9 @@ const OTHERS: [&str; 12] = [
     "WhyJob",
 ];
 
-pub(super) fn declare(routes: Routes<Queue>) -> Routes<Queue> {
-    let changes = CHANGES.map(|method| (method, Access::PerObject, Audit::Always));
-    let others = OTHERS.map(|method| (method, Access::PerObject, Audit::IfDenied));
+pub(super) fn declare(routes: Routes<BatchQueueService>) -> Routes<BatchQueueService> {
+    let changes = MUTATING_METHODS.map(|method| (method, Access::PerObject, Audit::Always));
+    let others = OTHER_METHODS.map(|method| (method, Access::PerObject, Audit::IfDenied));
     let chirp = ("Chirp", Access::Token, Audit::IfDenied);
     let methods = changes.into_iter().chain(others).chain([chirp]);
     methods
@@ -52,11 +52,11 @@ pub(super) fn declare(routes: Routes<Queue>) -> Routes<Queue> {
                 any(grpc),
             )
         })
-        .route("/spool/{token}/{at}", Access::Token, get(spooled))
-        .fallback(Access::Public, any(nothing_here))
+        .route("/spool/{token}/{at}", Access::Token, get(serve_input))
+        .fallback(Access::Public, any(not_found))
 }
 
-async fn grpc(leader: Leader<Queue>, request: Request) -> Response {
+async fn grpc(leader: Leader<BatchQueueService>, request: Request) -> Response {
     let mut server = BatchServer::from_arc(Arc::clone(&leader.state))
         .max_decoding_message_size(MESSAGE_LEN_MAX)
         .max_encoding_message_size(MESSAGE_LEN_MAX);

@@ -12,16 +12,16 @@ use tokio::sync::{Mutex, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use super::graphs::Graphs;
+use super::graphs::DagStatusCache;
 use super::http::{Streamed, async_stream};
-use super::rights::{self, Asker, Rules};
-use super::transfer::Agents;
-use super::waiters::{Found, Waiters};
+use super::rights::{self, QueueAccessRules, QueueCaller};
+use super::transfer::SandboxAccess;
+use super::waiters::{WaitSelectionCounts, Waiters};
 use super::{QueueRequest, kept, places};
 use crate::core::job::JobKey;
-use crate::core::{Action, Answer, Core, Refusal, view};
-use crate::edge::spool::Spool;
-use crate::store::{Past, Reader, StoreError};
+use crate::core::{JobAction, QueueCore, QueueRejection, QueueReply, view};
+use crate::edge::spool::InputFileServer;
+use crate::store::{HistoryJob, HistoryReader, QueueStoreError};
 
 /// The maximum number of jobs in one response.
 const PAGE_MAX: usize = 2000;
@@ -29,18 +29,18 @@ const PAGE_MAX: usize = 2000;
 const WAIT_LAG_MAX: usize = 1024;
 /// The state that request handlers share.
 #[derive(Clone)]
-pub(crate) struct Server {
-    pub(crate) handle: Handle<Core>,
-    pub(crate) reader: Reader,
-    pub(crate) agents: Agents,
-    pub(crate) spool: Arc<Spool>,
-    pub(crate) tokens: Arc<super::chirp::Tokens>,
+pub(crate) struct QueueServer {
+    pub(crate) handle: Handle<QueueCore>,
+    pub(crate) reader: HistoryReader,
+    pub(crate) agents: SandboxAccess,
+    pub(crate) spool: Arc<InputFileServer>,
+    pub(crate) tokens: Arc<super::chirp::ChirpTokens>,
     pub(crate) waiters: Arc<std::sync::Mutex<Waiters>>,
     pub(crate) default_memory_mib: u64,
-    pub(crate) rules: Arc<Rules>,
+    pub(crate) rules: Arc<QueueAccessRules>,
     /// The directory of checkpoints and spooled files.
-    pub(crate) kept: String,
-    pub(crate) graphs: Arc<Mutex<Graphs>>,
+    pub(crate) spool_dir: String,
+    pub(crate) dag_statuses: Arc<Mutex<DagStatusCache>>,
 }
 
 /// Runs blocking work on a separate thread.
@@ -51,32 +51,32 @@ pub(super) async fn blocking<T: Send + 'static>(
     done.map_err(|error| Status::internal(error.to_string()))?
 }
 
-fn broken(error: &StoreError) -> Status {
+fn store_error(error: &QueueStoreError) -> Status {
     Status::internal(error.to_string())
 }
 
-fn gone(key: JobKey) -> Status {
+fn job_not_found(key: JobKey) -> Status {
     Status::not_found(format!(
         "job {key} not found in the queue or the history; see `allot job list` and `allot job \
          history`"
     ))
 }
 
-impl Server {
+impl QueueServer {
     pub(super) fn waiters(&self) -> MutexGuard<'_, Waiters> {
         self.waiters.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) async fn ask(&self, request: QueueRequest) -> Result<Answer, Status> {
+    pub(super) async fn ask(&self, request: QueueRequest) -> Result<QueueReply, Status> {
         match self.handle.ask(request).await? {
-            Answer::Refused(refusal) => Err(refused(&refusal)),
+            QueueReply::Refused(refusal) => Err(rejection_status(&refusal)),
             answer => Ok(answer),
         }
     }
 
     pub(super) async fn inspect<T: Send + 'static>(
         &self,
-        inspect: impl FnOnce(&Core) -> T + Send + 'static,
+        inspect: impl FnOnce(&QueueCore) -> T + Send + 'static,
     ) -> Result<T, Status> {
         Ok(self.handle.inspect(inspect).await?)
     }
@@ -84,19 +84,19 @@ impl Server {
     /// Reads the database without blocking the runtime.
     pub(super) async fn read<T: Send + 'static>(
         &self,
-        read: impl FnOnce(&Reader) -> Result<T, StoreError> + Send + 'static,
+        read: impl FnOnce(&HistoryReader) -> Result<T, QueueStoreError> + Send + 'static,
     ) -> Result<T, Status> {
         let reader = self.reader.clone();
-        blocking(move || read(&reader).map_err(|error| broken(&error))).await
+        blocking(move || read(&reader).map_err(|error| store_error(&error))).await
     }
 
-    pub(super) fn past(&self, past: &Past) -> allot::JobView {
-        view::past(past.key, &past.cluster, &past.end, self.default_memory_mib)
+    pub(super) fn history_view(&self, past: &HistoryJob) -> allot::JobView {
+        view::history_view(past.key, &past.cluster, &past.end, self.default_memory_mib)
     }
 
     /// Finds a job in the queue or the history. Also returns whether it is unfinished.
     pub(super) async fn find(&self, key: JobKey) -> Result<(allot::JobView, bool), Status> {
-        let show = move |core: &Core| {
+        let show = move |core: &QueueCore| {
             let mut view = core.show(key).or_else(|| core.preview(key));
             core.describe(view.as_mut_slice());
             view
@@ -105,37 +105,46 @@ impl Server {
             return Ok((view, true));
         }
         let past = self.read(move |reader| reader.show(key)).await?;
-        past.map(|past| (self.past(&past), false))
-            .ok_or_else(|| gone(key))
+        past.map(|past| (self.history_view(&past), false))
+            .ok_or_else(|| job_not_found(key))
     }
 
-    async fn asker<T>(&self, request: &Request<T>) -> Result<Asker, Status> {
-        rights::asker(request, &self.rules).await
+    async fn authenticate<T>(&self, request: &Request<T>) -> Result<QueueCaller, Status> {
+        rights::authenticate(request, &self.rules).await
     }
 
     /// Restricts a selection to the jobs that the caller may change.
-    async fn own(&self, asker: &Asker, selection: JobSelection) -> Result<JobSelection, Status> {
-        let Some(owner) = asker.changes()? else {
+    async fn own_selection(
+        &self,
+        caller: &QueueCaller,
+        selection: JobSelection,
+    ) -> Result<JobSelection, Status> {
+        let Some(owner) = caller.owner_restriction()? else {
             return Ok(selection);
         };
         let (own, others) = self.inspect(move |core| core.clusters_of(&owner)).await?;
-        rights::own(selection, (&own, &others), asker)
+        rights::restrict_to_own(selection, (&own, &others), caller)
     }
 
     async fn act(
         &self,
-        action: Action,
+        action: JobAction,
         request: Request<allot::JobActionRequest>,
     ) -> Result<Response<allot::JobActionResponse>, Status> {
-        rights::about(&request, |asked| rights::selected(&asked.selection));
-        let asker = self.asker(&request).await?;
-        asker.may(Right::Run)?;
+        rights::set_audit_object(&request, |message| {
+            rights::describe_selection(&message.selection)
+        });
+        let caller = self.authenticate(&request).await?;
+        caller.may(Right::Run)?;
         let mut request = request.into_inner();
         let left = match action {
-            Action::Remove => self.take_left(&asker, &mut request.selection).await?,
+            JobAction::Remove => {
+                self.take_left_in_queue(&caller, &mut request.selection)
+                    .await?
+            }
             _ => Vec::new(),
         };
-        let selection = self.own(&asker, request.selection).await?;
+        let selection = self.own_selection(&caller, request.selection).await?;
         let mut answer = self
             .change(QueueRequest::Act {
                 action,
@@ -153,41 +162,43 @@ impl Server {
         request: QueueRequest,
     ) -> Result<Response<allot::JobActionResponse>, Status> {
         match self.ask(request).await? {
-            Answer::Acted { changed, unchanged } => Ok(Response::new(allot::JobActionResponse {
-                changed,
-                unchanged,
-            })),
+            QueueReply::Acted { changed, unchanged } => {
+                Ok(Response::new(allot::JobActionResponse {
+                    changed,
+                    unchanged,
+                }))
+            }
             _ => Err(Status::internal("unexpected response from the queue")),
         }
     }
 }
 
-fn refused(refusal: &Refusal) -> Status {
+fn rejection_status(refusal: &QueueRejection) -> Status {
     let message = refusal.to_string();
     match refusal {
-        Refusal::Invalid(_) => Status::invalid_argument(message),
-        Refusal::Exists(_) => Status::already_exists(message),
-        Refusal::NoJob(_) => Status::not_found(message),
-        Refusal::Full { .. } => Status::resource_exhausted(message),
+        QueueRejection::Invalid(_) => Status::invalid_argument(message),
+        QueueRejection::Exists(_) => Status::already_exists(message),
+        QueueRejection::NoJob(_) => Status::not_found(message),
+        QueueRejection::Full { .. } => Status::resource_exhausted(message),
     }
 }
 
-fn page(limit: Option<u32>) -> usize {
+fn page_size(limit: Option<u32>) -> usize {
     limit.map_or(PAGE_MAX, |n| (n as usize).clamp(1, PAGE_MAX))
 }
 
 #[tonic::async_trait]
-impl Batch for Server {
+impl Batch for QueueServer {
     async fn reserve_clusters(
         &self,
         request: Request<allot::ReserveClustersRequest>,
     ) -> Result<Response<allot::ReserveClustersResponse>, Status> {
-        self.asker(&request).await?.may(Right::Run)?;
+        self.authenticate(&request).await?.may(Right::Run)?;
         match self
             .ask(QueueRequest::Reserve(request.into_inner().count))
             .await?
         {
-            Answer::Reserved(first) => Ok(Response::new(allot::ReserveClustersResponse {
+            QueueReply::Reserved(first) => Ok(Response::new(allot::ReserveClustersResponse {
                 first,
                 takes_tables: Some(true),
             })),
@@ -199,15 +210,15 @@ impl Batch for Server {
         &self,
         request: Request<allot::SubmitJobsRequest>,
     ) -> Result<Response<allot::SubmitJobsResponse>, Status> {
-        let door = request.extensions().get::<AuthContext>().cloned();
-        let asker = self.asker(&request).await?;
-        asker.may(Right::Run)?;
+        let auth = request.extensions().get::<AuthContext>().cloned();
+        let caller = self.authenticate(&request).await?;
+        caller.may(Right::Run)?;
         let mut request = request.into_inner();
-        self.settle_groups(&asker, &mut request).await?;
-        let root = self.kept.clone();
+        self.assign_groups(&caller, &mut request).await?;
+        let root = self.spool_dir.clone();
         let request = blocking(move || {
-            asker.submits(&mut request)?;
-            kept::take_rows(&root, &asker, &mut request)?;
+            caller.authorize_submission(&mut request)?;
+            kept::take_rows(&root, &caller, &mut request)?;
             let checked = request.clusters.iter().try_for_each(places::check);
             checked
                 .map(|()| request)
@@ -215,12 +226,12 @@ impl Batch for Server {
         })
         .await?;
         match self.ask(QueueRequest::Submit(request)).await? {
-            Answer::Submitted(clusters) => {
+            QueueReply::Submitted(clusters) => {
                 let submitted = JobSelection {
                     clusters: clusters.iter().map(|new| new.cluster).collect(),
                     ..JobSelection::default()
                 };
-                door.inspect(|door| door.about(rights::selected(&submitted)));
+                auth.inspect(|auth| auth.about(rights::describe_selection(&submitted)));
                 Ok(Response::new(allot::SubmitJobsResponse { clusters }))
             }
             _ => Err(Status::internal("unexpected response from the queue")),
@@ -231,8 +242,8 @@ impl Batch for Server {
         &self,
         request: Request<allot::ListClustersRequest>,
     ) -> Result<Response<allot::ListClustersResponse>, Status> {
-        self.asker(&request).await?.may(Right::View)?;
-        let clusters = self.inspect(Core::clusters).await?;
+        self.authenticate(&request).await?.may(Right::View)?;
+        let clusters = self.inspect(QueueCore::clusters).await?;
         Ok(Response::new(allot::ListClustersResponse { clusters }))
     }
 
@@ -240,8 +251,8 @@ impl Batch for Server {
         &self,
         request: Request<allot::ListJobsRequest>,
     ) -> Result<Response<allot::ListJobsResponse>, Status> {
-        let asker = self.asker(&request).await?;
-        asker.may(Right::View)?;
+        let caller = self.authenticate(&request).await?;
+        caller.may(Right::View)?;
         let request = request.into_inner();
         if let Some(bad) = request
             .states
@@ -255,14 +266,14 @@ impl Batch for Server {
         let whole = request.whole();
         let (mut jobs, more) = self
             .inspect(move |core| {
-                let mut listed = core.list(&request, page(request.limit));
+                let mut listed = core.list(&request, page_size(request.limit));
                 if whole {
                     core.describe(&mut listed.0);
                 }
                 listed
             })
             .await?;
-        asker.shorten(&mut jobs, whole);
+        caller.redact(&mut jobs, whole);
         Ok(Response::new(allot::ListJobsResponse { jobs, more }))
     }
 
@@ -270,7 +281,7 @@ impl Batch for Server {
         &self,
         request: Request<allot::ShowJobRequest>,
     ) -> Result<Response<allot::JobView>, Status> {
-        self.asker(&request).await?.may(Right::View)?;
+        self.authenticate(&request).await?.may(Right::View)?;
         let key = JobKey::from(&request.into_inner().job);
         let (mut view, _) = self.find(key).await?;
         view.spec = None;
@@ -281,15 +292,15 @@ impl Batch for Server {
         &self,
         request: Request<allot::ListHistoryRequest>,
     ) -> Result<Response<allot::ListHistoryResponse>, Status> {
-        let asker = self.asker(&request).await?;
-        asker.may(Right::View)?;
+        let caller = self.authenticate(&request).await?;
+        caller.may(Right::View)?;
         let request = request.into_inner();
-        let (limit, whole) = (page(request.limit), request.whole());
+        let (limit, whole) = (page_size(request.limit), request.whole());
         let (past, more) = self
             .read(move |reader| reader.history(&request, limit))
             .await?;
-        let mut jobs: Vec<_> = past.iter().map(|past| self.past(past)).collect();
-        asker.shorten(&mut jobs, whole);
+        let mut jobs: Vec<_> = past.iter().map(|past| self.history_view(past)).collect();
+        caller.redact(&mut jobs, whole);
         Ok(Response::new(allot::ListHistoryResponse {
             next_since: past.first().map(|first| first.end.sequence + 1),
             next_before: past.last().map(|last| last.end.sequence),
@@ -304,7 +315,7 @@ impl Batch for Server {
         &self,
         request: Request<allot::WaitJobsRequest>,
     ) -> Result<Response<Self::WaitJobsStream>, Status> {
-        self.asker(&request).await?.may(Right::View)?;
+        self.authenticate(&request).await?.may(Right::View)?;
         let selection = request.into_inner().selection;
         let (events, received) = mpsc::channel(WAIT_LAG_MAX);
         let server = self.clone();
@@ -312,33 +323,33 @@ impl Batch for Server {
             server.waiters().add(remaining, events);
             found
         };
-        let find = move |core: &Core| Found::of(core, &selection);
-        let mut here: Found = self.handle.inspect_then(find, register).await?;
-        for cluster in std::mem::take(&mut here.clusters) {
+        let find = move |core: &QueueCore| WaitSelectionCounts::of(core, &selection);
+        let mut counts: WaitSelectionCounts = self.handle.inspect_then(find, register).await?;
+        for cluster in std::mem::take(&mut counts.clusters) {
             let (ended, failed) = self.read(move |reader| reader.ended(cluster)).await?;
             if ended == 0 {
                 return Err(Status::not_found(format!(
                     "cluster {cluster} not found in the queue or the history"
                 )));
             }
-            here.total += ended;
-            here.ended += ended;
-            here.failed += failed;
+            counts.total += ended;
+            counts.ended += ended;
+            counts.failed += failed;
         }
-        for key in std::mem::take(&mut here.jobs) {
+        for key in std::mem::take(&mut counts.jobs) {
             let past = self.read(move |reader| reader.show(key)).await?;
-            let past = past.ok_or_else(|| gone(key))?;
-            here.total += 1;
-            here.ended += 1;
-            here.failed += u32::from(!past.end.success);
+            let past = past.ok_or_else(|| job_not_found(key))?;
+            counts.total += 1;
+            counts.ended += 1;
+            counts.failed += u32::from(!past.end.success);
         }
         let first = allot::WaitJobsEvent {
-            total: Some(here.total),
-            ended_before: Some(here.ended),
-            failed_before: Some(here.failed),
+            total: Some(counts.total),
+            ended_before: Some(counts.ended),
+            failed_before: Some(counts.failed),
             ended: Vec::new(),
         };
-        let mut remaining = (here.total - here.ended) as usize;
+        let mut remaining = (counts.total - counts.ended) as usize;
         let mut received = ReceiverStream::new(received);
         let stream = async_stream(move |out| async move {
             if out.send(Ok(first)).await.is_err() {
@@ -373,7 +384,7 @@ impl Batch for Server {
         &self,
         request: Request<allot::JobActionRequest>,
     ) -> Result<Response<allot::JobActionResponse>, Status> {
-        self.act(Action::Remove, request).await
+        self.act(JobAction::Remove, request).await
     }
 
     async fn hold_jobs(
@@ -381,15 +392,18 @@ impl Batch for Server {
         request: Request<allot::JobActionRequest>,
     ) -> Result<Response<allot::JobActionResponse>, Status> {
         let subcode = request.get_ref().hold_subcode;
-        self.act(subcode.map_or(Action::Hold, Action::HoldWith), request)
-            .await
+        self.act(
+            subcode.map_or(JobAction::Hold, JobAction::HoldWith),
+            request,
+        )
+        .await
     }
 
     async fn release_jobs(
         &self,
         request: Request<allot::JobActionRequest>,
     ) -> Result<Response<allot::JobActionResponse>, Status> {
-        self.act(Action::Release, request).await
+        self.act(JobAction::Release, request).await
     }
 
     async fn vacate_jobs(
@@ -397,9 +411,9 @@ impl Batch for Server {
         request: Request<allot::JobActionRequest>,
     ) -> Result<Response<allot::JobActionResponse>, Status> {
         let action = if request.get_ref().fast() {
-            Action::VacateFast
+            JobAction::VacateFast
         } else {
-            Action::Vacate
+            JobAction::Vacate
         };
         self.act(action, request).await
     }
@@ -408,10 +422,12 @@ impl Batch for Server {
         &self,
         request: Request<allot::EditJobsRequest>,
     ) -> Result<Response<allot::JobActionResponse>, Status> {
-        rights::about(&request, |asked| rights::selected(&asked.selection));
-        let asker = self.asker(&request).await?;
+        rights::set_audit_object(&request, |message| {
+            rights::describe_selection(&message.selection)
+        });
+        let caller = self.authenticate(&request).await?;
         let request = request.into_inner();
-        let selection = self.own(&asker, request.selection).await?;
+        let selection = self.own_selection(&caller, request.selection).await?;
         self.change(QueueRequest::Edit(selection, Box::new(request.changes)))
             .await
     }
@@ -420,8 +436,8 @@ impl Batch for Server {
         &self,
         request: Request<allot::ListAccountsRequest>,
     ) -> Result<Response<allot::ListAccountsResponse>, Status> {
-        self.asker(&request).await?.may(Right::View)?;
-        let accounts = self.inspect(Core::accounts).await?;
+        self.authenticate(&request).await?.may(Right::View)?;
+        let accounts = self.inspect(QueueCore::accounts).await?;
         Ok(Response::new(allot::ListAccountsResponse { accounts }))
     }
 
@@ -429,8 +445,8 @@ impl Batch for Server {
         &self,
         request: Request<allot::SetAccountRequest>,
     ) -> Result<Response<allot::SetAccountResponse>, Status> {
-        rights::about(&request, |asked| format!("account {}", asked.name));
-        self.asker(&request).await?.may(Right::Operate)?;
+        rights::set_audit_object(&request, |message| format!("account {}", message.name));
+        self.authenticate(&request).await?.may(Right::Operate)?;
         let request = QueueRequest::SetAccount(request.into_inner());
         self.ask(request).await?;
         Ok(Response::new(allot::SetAccountResponse {}))
@@ -442,14 +458,14 @@ impl Batch for Server {
         &self,
         request: Request<allot::ReadJobLogRequest>,
     ) -> Result<Response<Self::ReadJobLogStream>, Status> {
-        rights::about(&request, |asked| {
-            format!("job {}", JobKey::from(&asked.job))
+        rights::set_audit_object(&request, |message| {
+            format!("job {}", JobKey::from(&message.job))
         });
-        let asker = self.asker(&request).await?;
+        let caller = self.authenticate(&request).await?;
         let request = request.into_inner();
         let key = JobKey::from(&request.job);
         let (job, unfinished) = self.find(key).await?;
-        asker.touches(&job.owner)?;
+        caller.check_may_act_for(&job.owner)?;
         let chunks = self.job_log(job, &request, unfinished).await?;
         Ok(Response::new(chunks))
     }
@@ -458,11 +474,11 @@ impl Batch for Server {
         &self,
         request: Request<allot::SpoolFilesRequest>,
     ) -> Result<Response<allot::SpoolFilesResponse>, Status> {
-        rights::about(&request, |asked| format!("spool {}", asked.spool));
-        let asker = self.asker(&request).await?;
-        asker.may(Right::Run)?;
-        let (request, root) = (request.into_inner(), self.kept.clone());
-        blocking(move || kept::receive(&root, &asker.spool(&request.spool)?, &request.pieces))
+        rights::set_audit_object(&request, |message| format!("spool {}", message.spool));
+        let caller = self.authenticate(&request).await?;
+        caller.may(Right::Run)?;
+        let (request, root) = (request.into_inner(), self.spool_dir.clone());
+        blocking(move || kept::receive(&root, &caller.spool(&request.spool)?, &request.pieces))
             .await?;
         Ok(Response::new(allot::SpoolFilesResponse {}))
     }
@@ -473,32 +489,32 @@ impl Batch for Server {
         &self,
         request: Request<allot::ShowJobRequest>,
     ) -> Result<Response<Self::FetchOutputStream>, Status> {
-        rights::about(&request, |asked| {
-            format!("job {}", JobKey::from(&asked.job))
+        rights::set_audit_object(&request, |message| {
+            format!("job {}", JobKey::from(&message.job))
         });
-        let asker = self.asker(&request).await?;
-        asker.may(Right::Run)?;
+        let caller = self.authenticate(&request).await?;
+        caller.may(Right::Run)?;
         let key = JobKey::from(&request.into_inner().job);
-        self.output(&asker, key).await.map(Response::new)
+        self.output(&caller, key).await.map(Response::new)
     }
 
     async fn report_dag(
         &self,
         request: Request<allot::ReportDagRequest>,
     ) -> Result<Response<allot::ReportDagResponse>, Status> {
-        let asker = self.asker(&request).await?;
+        let caller = self.authenticate(&request).await?;
         let mut request = request.into_inner();
-        if let Some(own) = asker.changes()? {
+        if let Some(own) = caller.owner_restriction()? {
             request.dag.owner.clone_from(&own);
             let (_, others) = self.inspect(move |core| core.clusters_of(&own)).await?;
             if others.binary_search(&request.dag.cluster).is_ok() {
-                asker.may(Right::Operate)?;
+                caller.may(Right::Operate)?;
             }
         }
-        self.graphs
+        self.dag_statuses
             .lock()
             .await
-            .take(request, |owner| asker.touches(owner))?;
+            .apply_report(request, |owner| caller.check_may_act_for(owner))?;
         Ok(Response::new(allot::ReportDagResponse {}))
     }
 
@@ -506,8 +522,8 @@ impl Batch for Server {
         &self,
         request: Request<allot::ShowDagRequest>,
     ) -> Result<Response<allot::DagView>, Status> {
-        self.asker(&request).await?.may(Right::View)?;
-        self.graphs
+        self.authenticate(&request).await?.may(Right::View)?;
+        self.dag_statuses
             .lock()
             .await
             .show(request.into_inner().cluster)
@@ -518,7 +534,7 @@ impl Batch for Server {
         &self,
         request: Request<allot::ChirpRequest>,
     ) -> Result<Response<allot::ChirpResponse>, Status> {
-        rights::about(&request, |asked| format!("task {:.100}", asked.task_id));
+        rights::set_audit_object(&request, |message| format!("task {:.100}", message.task_id));
         let data = Some(self.serve_chirp(request.into_inner()).await?.into());
         Ok(Response::new(allot::ChirpResponse { data }))
     }
@@ -527,7 +543,7 @@ impl Batch for Server {
         &self,
         request: Request<allot::ShowJobRequest>,
     ) -> Result<Response<allot::WhyJobResponse>, Status> {
-        self.asker(&request).await?.may(Right::View)?;
+        self.authenticate(&request).await?.may(Right::View)?;
         let key = JobKey::from(&request.into_inner().job);
         self.why(key).await.map(Response::new)
     }

@@ -11,21 +11,21 @@ use allotment_security::accounts;
 use anyhow::{Context as _, anyhow};
 use futures_util::future::BoxFuture;
 
-use super::chirp::Tokens;
-use super::database::{Database, Directory};
-use super::rights::{Asker, Rules};
-use super::serve::Server;
-use super::spool::Spool;
-use super::transfer::{Agents, Transfers};
+use super::chirp::ChirpTokens;
+use super::database::{QueueDatabase, QueueDatabaseLocation};
+use super::rights::{QueueAccessRules, QueueCaller};
+use super::serve::QueueServer;
+use super::spool::InputFileServer;
+use super::transfer::{OutputTransfers, SandboxAccess};
 use super::{kept, routes};
-use crate::config::{Config, FAILOVER_TIMEOUT};
-use crate::core::sharing::Sharing;
-use crate::core::{Answer, Core, Effect, Input, Settings, Transfer};
-use crate::store::Store;
+use crate::config::{BatchConfig, FAILOVER_TIMEOUT};
+use crate::core::sharing::FileSharing;
+use crate::core::{OutputTransfer, QueueCore, QueueEffect, QueueInput, QueueReply, QueueSettings};
+use crate::store::QueueStore;
 
 /// Describes this framework to the `allot` binary.
 pub const DESCRIPTOR: Descriptor = Descriptor {
-    name: Queue::NAME,
+    name: BatchQueueService::NAME,
     about: "Run the batch framework, a durable job queue for HTCondor submit files\n\n\
             Example: `allot batch --master http://master1:5050 --limit matlab=4`",
     port: 9618,
@@ -38,11 +38,11 @@ pub const DESCRIPTOR: Descriptor = Descriptor {
 ///
 /// # Errors
 /// The settings are invalid, the data directory cannot be used, or the port is taken.
-pub fn start(config: Config) -> BoxFuture<'static, Result<Running, StartError>> {
+pub fn start(config: BatchConfig) -> BoxFuture<'static, Result<Running, StartError>> {
     Box::pin(async move {
         let valid = config.validate();
         valid.map_err(|error| StartError::Framework(error.into()))?;
-        let name = Store::name(&config.data_dir).map_err(|error| {
+        let name = QueueStore::name(&config.data_dir).map_err(|error| {
             let directory = config.data_dir.display();
             StartError::Framework(anyhow!(
                 "cannot use the data directory {directory}: {error}"
@@ -69,44 +69,44 @@ pub fn start(config: Config) -> BoxFuture<'static, Result<Running, StartError>> 
             leader_lease: config.leader_lease,
             alone: config.alone,
             election_key: format!("leader/{name}"),
-            cluster: Store::cluster(&config.data_dir),
+            cluster: QueueStore::cluster(&config.data_dir),
             // A commit needs no master, and that of a large submission can take long.
             response_timeout: None,
             ..runtime::Config::new(subscription, config.listen)
         };
-        let directory = Directory {
+        let directory = QueueDatabaseLocation {
             path: config.data_dir.clone(),
             history_max: config.history_max,
         };
-        runtime::serve(Queue { config }, directory, process).await
+        runtime::serve(BatchQueueService { config }, directory, process).await
     })
 }
 
 #[derive(Debug)]
-pub(crate) struct Queue {
-    config: Config,
+pub(crate) struct BatchQueueService {
+    config: BatchConfig,
 }
 
 /// The I/O state that effects act on during one leadership term.
-pub(crate) struct Edge {
-    server: Server,
-    transfers: Transfers,
+pub(crate) struct QueueIo {
+    server: QueueServer,
+    transfers: OutputTransfers,
     /// The transfers of the current commit, which start together.
-    orders: Vec<Transfer>,
+    pending_transfers: Vec<OutputTransfer>,
 }
 
-impl Drop for Edge {
+impl Drop for QueueIo {
     /// Ends the streams of waiting callers, even while a request still holds the server.
     fn drop(&mut self) {
         *self.server.waiters() = Default::default();
     }
 }
 
-impl Service for Queue {
-    type Framework = Core;
-    type Storage = Database;
-    type Edge = Edge;
-    type State = Server;
+impl Service for BatchQueueService {
+    type Framework = QueueCore;
+    type Storage = QueueDatabase;
+    type Edge = QueueIo;
+    type State = QueueServer;
 
     const NAME: &'static str = "batch";
     const TRACED: &'static str = "cluster";
@@ -117,40 +117,46 @@ impl Service for Queue {
         routes::declare(routes)
     }
 
-    fn annotate(input: &runtime::InputOf<Core>, scheduler: &sdk::Scheduler) -> Vec<Input> {
+    fn annotate(
+        input: &runtime::InputOf<QueueCore>,
+        scheduler: &sdk::Scheduler,
+    ) -> Vec<QueueInput> {
         let runtime::Input::Event(sdk::Event::Update(update)) = input else {
             return Vec::new();
         };
         let step = scheduler.failed_step(update);
-        Vec::from_iter(step.map(|step| Input::FailedStep(update.task.clone(), step)))
+        Vec::from_iter(step.map(|step| QueueInput::FailedStep(update.task.clone(), step)))
     }
 
-    async fn lead(&self, term: Term<'_, Self>) -> anyhow::Result<(Settings, Edge, Server)> {
+    async fn lead(
+        &self,
+        term: Term<'_, Self>,
+    ) -> anyhow::Result<(QueueSettings, QueueIo, QueueServer)> {
         let (config, process) = (&self.config, term.process);
         let unwritable = || format!("cannot write to {}", config.data_dir.display());
-        let kept = kept::make_root(&config.data_dir).with_context(unwritable)?;
-        let tokens = Tokens::open(&config.data_dir, &process.url, config.credentials.clone());
+        let spool_dir = kept::make_root(&config.data_dir).with_context(unwritable)?;
+        let tokens = ChirpTokens::open(&config.data_dir, &process.url, config.credentials.clone());
         // On a secured cluster, agents fetch input over TLS and verify this process's certificate.
         let spool_url = match config.credentials.are_there() {
             true => process.url.replacen("http://", "https://", 1),
             false => process.url.clone(),
         };
-        let agents = Agents {
+        let agents = SandboxAccess {
             sandboxes: Sandboxes::new(&config.masters)?,
             cluster: Arc::new(process.cluster.clone()),
             framework: Arc::new(Mutex::new(term.stored.framework.clone())),
         };
-        let server = Server {
+        let server = QueueServer {
             handle: term.handle.clone(),
             reader: term.storage.reader.clone(),
             agents: agents.clone(),
-            spool: Arc::new(Spool::new(spool_url)),
+            spool: Arc::new(InputFileServer::new(spool_url)),
             tokens: Arc::new(tokens.with_context(unwritable)?),
             waiters: Arc::default(),
             default_memory_mib: config.default_memory_mib,
-            kept: kept.clone(),
-            graphs: Arc::default(),
-            rules: Arc::new(Rules {
+            spool_dir: spool_dir.clone(),
+            dag_statuses: Arc::default(),
+            rules: Arc::new(QueueAccessRules {
                 role: process.role().to_string(),
                 path: format!("/{}", config.name),
                 user: accounts::current_user(),
@@ -161,12 +167,12 @@ impl Service for Queue {
         let (background, credentials) = (server.clone(), config.credentials.clone());
         term.tasks.spawn(async move {
             tokio::select! {
-                never = background.keep_tidy() => match never {},
-                never = background.keep_measuring(&credentials) => match never {},
+                never = background.run_cleanup() => match never {},
+                never = background.run_usage_polling(&credentials) => match never {},
             }
         });
-        let settings = Settings {
-            kept,
+        let settings = QueueSettings {
+            spool_dir,
             maps: config.user_maps.clone(),
             hostname: config.hostname.clone(),
             default_memory_mib: config.default_memory_mib,
@@ -175,36 +181,36 @@ impl Service for Queue {
             // The runtime replaces these two when it loads the core.
             seed: 0,
             role: config.role.clone(),
-            container_user: numbers_of(&config.user),
+            container_user: numeric_user(&config.user),
             limits: config.limits.clone(),
             unreachable_grace: config.unreachable_grace,
-            sharing: Sharing {
+            sharing: FileSharing {
                 domain: config.file_system_domain.clone(),
                 runs_as_queue: config.user == accounts::current_user(),
             },
         };
-        let edge = Edge {
+        let edge = QueueIo {
             server: server.clone(),
-            transfers: Transfers::new(agents, term.handle),
-            orders: Vec::new(),
+            transfers: OutputTransfers::new(agents, term.handle),
+            pending_transfers: Vec::new(),
         };
         Ok((settings, edge, server))
     }
 
-    async fn perform(&self, edge: &mut Edge, effect: Effect, context: &mut Context<Self>) {
+    async fn perform(&self, edge: &mut QueueIo, effect: QueueEffect, context: &mut Context<Self>) {
         let server = &edge.server;
         match effect {
-            Effect::Call(mut call) => {
-                server.agents.follow(context.core().framework());
+            QueueEffect::Call(mut call) => {
+                server.agents.set_framework_id(context.core().framework());
                 server
                     .spool
                     .grant(&mut call, |task| context.core().access_of(task));
                 server.tokens.grant(&mut call);
                 context.call(call);
             }
-            Effect::CallWith(call, extras) => context.call_with(call, extras),
-            Effect::Reply(ticket, answer) => {
-                if let Answer::Submitted(clusters) = &answer {
+            QueueEffect::CallWith(call, extras) => context.call_with(call, extras),
+            QueueEffect::Reply(ticket, answer) => {
+                if let QueueReply::Submitted(clusters) = &answer {
                     let received = context.received(ticket);
                     for submitted in clusters {
                         let subject = submitted.cluster.to_string();
@@ -215,23 +221,25 @@ impl Service for Queue {
                 }
                 context.respond(ticket, answer);
             }
-            Effect::Transfer(order) => edge.orders.push(*order),
-            Effect::Discard(folder) => {
-                tokio::task::spawn_blocking(move || kept::discard(folder.as_ref()));
+            QueueEffect::Transfer(transfer) => edge.pending_transfers.push(*transfer),
+            QueueEffect::Discard(directory) => {
+                tokio::task::spawn_blocking(move || kept::discard(directory.as_ref()));
             }
-            Effect::Ended(ended) => server.waiters().ended(ended),
-            Effect::Dropped(cluster, procs) => server.waiters().dropped(cluster, procs),
-            Effect::RunOver(task) => {
+            QueueEffect::Ended(ended) => server.waiters().ended(ended),
+            QueueEffect::Dropped(cluster, procs) => server.waiters().dropped(cluster, procs),
+            QueueEffect::RunEnded(task) => {
                 server.spool.revoke(&task);
-                edge.transfers.forget(&task);
-                edge.orders.retain(|order| order.task != task);
+                edge.transfers.abort(&task);
+                edge.pending_transfers
+                    .retain(|transfer| transfer.task != task);
             }
         }
     }
 
-    fn flush(&self, edge: &mut Edge) {
+    fn flush(&self, edge: &mut QueueIo) {
         edge.server.waiters().flush();
-        edge.transfers.start(std::mem::take(&mut edge.orders));
+        edge.transfers
+            .start(std::mem::take(&mut edge.pending_transfers));
     }
 
     async fn explain(
@@ -240,11 +248,11 @@ impl Service for Queue {
         query: Query,
     ) -> Result<Vec<Explanation>, Failure> {
         let server = &leader.state;
-        Asker::of(query.caller.clone(), &server.rules).may(sdk::security::Right::View)?;
+        QueueCaller::of(query.caller.clone(), &server.rules).may(sdk::security::Right::View)?;
         Ok(server.explain(query).await?)
     }
 
-    fn metrics(&self, core: Option<&Core>) -> Vec<Metric> {
+    fn metrics(&self, core: Option<&QueueCore>) -> Vec<Metric> {
         let Some(core) = core else {
             return Vec::new();
         };
@@ -302,10 +310,10 @@ impl Service for Queue {
     }
 }
 
-impl Agents {
+impl SandboxAccess {
     /// Updates the framework id that is used to read sandboxes. It is called for each call to the
     /// master, since a call always follows a new id.
-    fn follow(&self, framework: Option<&sdk::FrameworkId>) {
+    fn set_framework_id(&self, framework: Option<&sdk::FrameworkId>) {
         let mut known = self
             .framework
             .lock()
@@ -318,7 +326,7 @@ impl Agents {
 
 /// The `uid:gid` of a local user, or the uid if `user` is a number. `None` if there is no such
 /// user.
-fn numbers_of(user: &str) -> Option<String> {
+fn numeric_user(user: &str) -> Option<String> {
     match accounts::by_name(user).ok().flatten() {
         Some(known) => Some(format!("{}:{}", known.uid, known.gid)),
         None => user.parse().ok().map(|uid: u32| uid.to_string()),

@@ -16,31 +16,31 @@ use allotment_types::TaskId;
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
-use crate::core::kept::Access;
-use crate::core::{ARCHIVE, SPOOL_SCHEME};
+use crate::core::kept::JobFileAccess;
+use crate::core::{ARCHIVE_PREFIX, SPOOL_SCHEME};
 use crate::owner::{self, act_as};
 
 /// The number of archive bytes that are sent at a time.
-const PIECE: usize = 64 * 1024;
+const CHUNK_BYTES: usize = 64 * 1024;
 /// The maximum directory depth that is sent, because symlinks can form cycles.
 const DEPTH_MAX: usize = 64;
 
 /// The input files that agents may fetch, by URL.
 #[derive(Debug)]
-pub(crate) struct Spool {
+pub(crate) struct InputFileServer {
     url: String,
-    granted: Mutex<Granted>,
+    granted: Mutex<InputGrants>,
 }
 
 #[derive(Debug, Default)]
-struct Granted {
-    files: BTreeMap<String, Vec<(Item, Option<JobUser>)>>,
+struct InputGrants {
+    files: BTreeMap<String, Vec<(ServedInput, Option<JobUser>)>>,
     tokens: BTreeMap<TaskId, String>,
 }
 
 /// The content behind a URL.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Item {
+pub(crate) enum ServedInput {
     /// A plain file.
     File(PathBuf),
     /// An archive of a file or directory under the given name. `None` archives the directory's
@@ -48,7 +48,7 @@ pub(crate) enum Item {
     Archive(PathBuf, Option<String>),
 }
 
-impl Spool {
+impl InputFileServer {
     /// Creates an instance whose files are served below `url`.
     pub(crate) fn new(url: String) -> Self {
         Self {
@@ -58,7 +58,7 @@ impl Spool {
     }
 
     /// Replaces the `spool://` URIs of a launch with fetchable URLs.
-    pub(crate) fn grant(&self, call: &mut Call, access: impl Fn(&TaskId) -> Option<Access>) {
+    pub(crate) fn grant(&self, call: &mut Call, access: impl Fn(&TaskId) -> Option<JobFileAccess>) {
         let Call::Accept { tasks, .. } = call else {
             return;
         };
@@ -77,11 +77,11 @@ impl Spool {
                 };
                 let at = items.len();
                 uri.value = match item {
-                    Item::File(_) => format!("{}/spool/{token}/{at}", self.url),
-                    Item::Archive(..) => {
+                    ServedInput::File(_) => format!("{}/spool/{token}/{at}", self.url),
+                    ServedInput::Archive(..) => {
                         uri.extract = true;
                         uri.executable = false;
-                        uri.output_file = Some(format!("{ARCHIVE}{at}.tar"));
+                        uri.output_file = Some(format!("{ARCHIVE_PREFIX}{at}.tar"));
                         format!("{}/spool/{token}/{at}.tar", self.url)
                     }
                 };
@@ -107,7 +107,7 @@ impl Spool {
     }
 
     /// The content behind a URL, and the user as whom it is read.
-    pub(crate) fn find(&self, token: &str, at: &str) -> Option<(Item, Option<JobUser>)> {
+    pub(crate) fn find(&self, token: &str, at: &str) -> Option<(ServedInput, Option<JobUser>)> {
         let at: usize = at.strip_suffix(".tar").unwrap_or(at).parse().ok()?;
         let granted = self.granted.lock().ok()?;
         granted.files.get(token)?.get(at).cloned()
@@ -115,7 +115,7 @@ impl Spool {
 }
 
 /// Determines how an input is served. `None` if the agent fetches it by itself.
-fn item(uri: &mut Uri) -> Option<Item> {
+fn item(uri: &mut Uri) -> Option<ServedInput> {
     let spooled = uri.value.strip_prefix(SPOOL_SCHEME);
     let path = spooled.unwrap_or(&uri.value);
     if !path.starts_with('/') {
@@ -125,15 +125,15 @@ fn item(uri: &mut Uri) -> Option<Item> {
     let name = uri.output_file.clone();
     if found.as_ref().is_ok_and(Metadata::is_dir) {
         let name = name.filter(|_| !path.ends_with('/'));
-        return Some(Item::Archive(PathBuf::from(path), name));
+        return Some(ServedInput::Archive(PathBuf::from(path), name));
     }
     spooled?;
     let mode = found.map_or(0o644, |found| found.permissions().mode() & 0o777);
     uri.executable |= mode == 0o755;
     if uri.executable || mode == 0o644 {
-        return Some(Item::File(PathBuf::from(path)));
+        return Some(ServedInput::File(PathBuf::from(path)));
     }
-    Some(Item::Archive(PathBuf::from(path), name))
+    Some(ServedInput::Archive(PathBuf::from(path), name))
 }
 
 /// Sends an archive in chunks. Blocks while the receiver does not read.
@@ -143,7 +143,7 @@ pub(crate) fn send_archive(
     name: Option<&str>,
     out: &mpsc::Sender<Result<Bytes, io::Error>>,
 ) {
-    let pieces = io::BufWriter::with_capacity(PIECE, Pieces(out.clone()));
+    let pieces = io::BufWriter::with_capacity(CHUNK_BYTES, ChannelWriter(out.clone()));
     let mut archive = tar::Builder::new(pieces);
     let written = add(&mut archive, user, path, name.map(Path::new), 0)
         .and_then(|()| archive.into_inner())
@@ -197,9 +197,9 @@ fn add<W: io::Write>(
     Ok(())
 }
 
-struct Pieces(mpsc::Sender<Result<Bytes, io::Error>>);
+struct ChannelWriter(mpsc::Sender<Result<Bytes, io::Error>>);
 
-impl io::Write for Pieces {
+impl io::Write for ChannelWriter {
     fn write(&mut self, piece: &[u8]) -> io::Result<usize> {
         self.0
             .blocking_send(Ok(Bytes::copy_from_slice(piece)))
@@ -227,10 +227,10 @@ mod tests {
     }
 
     #[test]
-    fn files_travel_with_their_permissions_and_folders_whole() {
-        let folder = tempfile::tempdir().unwrap();
+    fn inputs_keep_their_permissions_and_directories_are_archived() {
+        let directory = tempfile::tempdir().unwrap();
         let make = |name: &str, mode: u32| {
-            let path = folder.path().join(name);
+            let path = directory.path().join(name);
             fs::write(&path, "x").unwrap();
             fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
             path
@@ -238,28 +238,28 @@ mod tests {
         let away = |path: &Path| format!("{SPOOL_SCHEME}{}", path.display());
         let (plain, tool, secret) = (make("a", 0o644), make("b", 0o755), make("c", 0o600));
         let mut found = uri(away(&plain), "a");
-        assert_eq!(item(&mut found), Some(Item::File(plain)));
+        assert_eq!(item(&mut found), Some(ServedInput::File(plain)));
         assert!(!found.executable);
         let mut found = uri(away(&tool), "b");
-        assert_eq!(item(&mut found), Some(Item::File(tool.clone())));
+        assert_eq!(item(&mut found), Some(ServedInput::File(tool.clone())));
         assert!(found.executable);
         let named = |name: &str| Some(name.to_owned());
-        let packed = Item::Archive(secret.clone(), named("c"));
+        let packed = ServedInput::Archive(secret.clone(), named("c"));
         assert_eq!(item(&mut uri(away(&secret), "c")), Some(packed));
         // A local agent copies files by itself, but not directories.
         assert_eq!(item(&mut uri(tool.display().to_string(), "b")), None);
-        let here = folder.path().display().to_string();
-        let whole = Item::Archive(here.clone().into(), named("f"));
+        let here = directory.path().display().to_string();
+        let whole = ServedInput::Archive(here.clone().into(), named("f"));
         assert_eq!(item(&mut uri(here.clone(), "f")), Some(whole));
-        let contents = Item::Archive(format!("{here}/").into(), None);
+        let contents = ServedInput::Archive(format!("{here}/").into(), None);
         assert_eq!(item(&mut uri(format!("{here}/"), "f")), Some(contents));
         assert_eq!(item(&mut uri("http://x/y".to_owned(), "y")), None);
     }
 
     #[test]
-    fn an_archive_holds_the_folder_or_what_is_in_it() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = |name: &str| folder.path().join(name);
+    fn an_archive_holds_the_directory_or_its_contents() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = |name: &str| directory.path().join(name);
         fs::create_dir(path("sub")).unwrap();
         fs::write(path("sub/tool"), "#!").unwrap();
         fs::set_permissions(path("sub/tool"), fs::Permissions::from_mode(0o750)).unwrap();
@@ -267,7 +267,7 @@ mod tests {
         std::os::unix::fs::symlink("sub/tool", path("link")).unwrap();
         let names = |name: Option<&str>| {
             let (out, mut pieces) = mpsc::channel(64);
-            send_archive(None, folder.path(), name, &out);
+            send_archive(None, directory.path(), name, &out);
             drop(out);
             let mut bytes = Vec::new();
             while let Some(piece) = pieces.blocking_recv() {

@@ -21,8 +21,10 @@ use tokio::task::{AbortHandle, JoinSet};
 
 use super::output_files::{OutputFiles, make_empty};
 use crate::core::checkpoints::FILES;
-use crate::core::outcome::{self, Wanted, What};
-use crate::core::{Core, Input, Transfer, TransferFile, TransferProblem, plugins};
+use crate::core::outcome::{self, OutputSelection, WantedOutput};
+use crate::core::{
+    OutputTransfer, OutputTransferError, QueueCore, QueueInput, TransferFile, plugins,
+};
 
 /// The maximum number of runs whose output is transferred concurrently.
 const PARALLEL: usize = 16;
@@ -39,13 +41,13 @@ const FILE_RETRY: ExponentialBackoff =
 ///
 /// After that, an agent that is connected to the master is assumed to have a wrong address or to be
 /// behind a firewall. An agent that is not connected to the master is considered lost.
-const PATIENCE: Duration = Duration::from_secs(600);
+const AGENT_UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(600);
 /// The maximum directory depth that is transferred.
 const DEPTH_MAX: usize = 64;
 
 /// The clients and the framework id that are needed to read sandboxes.
 #[derive(Debug, Clone)]
-pub(crate) struct Agents {
+pub(crate) struct SandboxAccess {
     pub(crate) sandboxes: Sandboxes,
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) framework: Arc<Mutex<Option<FrameworkId>>>,
@@ -53,125 +55,127 @@ pub(crate) struct Agents {
 
 /// The output transfers in progress.
 #[derive(Debug)]
-pub(crate) struct Transfers {
-    agents: Agents,
+pub(crate) struct OutputTransfers {
+    agents: SandboxAccess,
     slots: Arc<Semaphore>,
     tasks: JoinSet<()>,
-    under_way: BTreeMap<TaskId, AbortHandle>,
-    core: Handle<Core>,
+    in_flight: BTreeMap<TaskId, AbortHandle>,
+    core: Handle<QueueCore>,
 }
 
-impl Transfers {
+impl OutputTransfers {
     /// Dropping it aborts all transfers; agents repeat the updates that were not acknowledged.
-    pub(crate) fn new(agents: Agents, core: Handle<Core>) -> Self {
+    pub(crate) fn new(agents: SandboxAccess, core: Handle<QueueCore>) -> Self {
         Self {
             agents,
             slots: Arc::new(Semaphore::new(PARALLEL)),
             tasks: JoinSet::new(),
-            under_way: BTreeMap::new(),
+            in_flight: BTreeMap::new(),
             core,
         }
     }
 
     /// Starts the output transfers of runs.
-    pub(crate) fn start(&mut self, orders: Vec<Transfer>) {
+    pub(crate) fn start(&mut self, requests: Vec<OutputTransfer>) {
         while self.tasks.try_join_next().is_some() {}
-        let empty = |order: &Transfer| {
-            order.checkpoint.is_none()
-                && order.resumed.is_none()
-                && !order.has_plugins
-                && order.wanted.is_none()
-                && order.files.iter().all(|file| file.size == Some(0))
+        let empty = |request: &OutputTransfer| {
+            request.checkpoint.is_none()
+                && request.resumed.is_none()
+                && !request.has_plugins
+                && request.wanted.is_none()
+                && request.files.iter().all(|file| file.size == Some(0))
         };
-        let (local, remote): (Vec<_>, Vec<_>) = orders.into_iter().partition(empty);
+        let (local, remote): (Vec<_>, Vec<_>) = requests.into_iter().partition(empty);
         if !local.is_empty() {
-            let make = |order: Transfer| {
-                let mut files = order.files.iter();
-                let outcome = files.try_for_each(|file| make_empty(file, &order.access));
-                let task = order.task;
-                Input::Transferred { task, outcome }
+            let make = |request: OutputTransfer| {
+                let mut files = request.files.iter();
+                let outcome = files.try_for_each(|file| make_empty(file, &request.access));
+                let task = request.task;
+                QueueInput::Transferred { task, outcome }
             };
             let made = tokio::task::spawn_blocking(move || local.into_iter().map(make).collect());
             let core = self.core.clone();
             self.tasks
                 .spawn(async move { core.notify(made.await.unwrap_or_default()).await });
         }
-        for order in remote {
+        for request in remote {
             let (core, slots) = (self.core.clone(), Arc::clone(&self.slots));
-            let (agents, task) = (self.agents.clone(), order.task.clone());
-            let under_way = self.tasks.spawn(async move {
-                let outcome = patiently(&order, &agents, &slots).await;
-                let task = order.task;
-                core.notify(vec![Input::Transferred { task, outcome }])
+            let (agents, task) = (self.agents.clone(), request.task.clone());
+            let in_flight = self.tasks.spawn(async move {
+                let outcome = transfer_with_retries(&request, &agents, &slots).await;
+                let task = request.task;
+                core.notify(vec![QueueInput::Transferred { task, outcome }])
                     .await;
             });
-            self.under_way.insert(task, under_way);
+            self.in_flight.insert(task, in_flight);
         }
     }
 
     /// Aborts the transfer of a run whose output is no longer needed.
-    pub(crate) fn forget(&mut self, task: &TaskId) {
-        if let Some(under_way) = self.under_way.remove(task) {
-            under_way.abort();
+    pub(crate) fn abort(&mut self, task: &TaskId) {
+        if let Some(in_flight) = self.in_flight.remove(task) {
+            in_flight.abort();
         }
     }
 }
 
 /// The failure of one transfer attempt, either local or at the agent.
-enum Trouble {
-    Here(TransferProblem),
-    There(String, SandboxesError),
+enum TransferAttemptError {
+    Local(OutputTransferError),
+    Remote(String, SandboxesError),
 }
 
-impl From<TransferProblem> for Trouble {
-    fn from(problem: TransferProblem) -> Self {
-        Self::Here(problem)
+impl From<OutputTransferError> for TransferAttemptError {
+    fn from(problem: OutputTransferError) -> Self {
+        Self::Local(problem)
     }
 }
 
 /// Retries until the run's output is transferred or the failure is permanent. A transfer releases
 /// its slot while it backs off.
-async fn patiently(
-    order: &Transfer,
-    agents: &Agents,
+async fn transfer_with_retries(
+    request: &OutputTransfer,
+    agents: &SandboxAccess,
     slots: &Semaphore,
-) -> Result<(), TransferProblem> {
+) -> Result<(), OutputTransferError> {
     let mut pause = RUN_RETRY.first;
     let mut waited = Duration::ZERO;
     loop {
         let tried = match slots.acquire().await {
-            Ok(_slot) => transfer(order, agents).await,
+            Ok(_slot) => transfer(request, agents).await,
             Err(_) => return std::future::pending().await,
         };
         let (name, error) = match tried {
             Ok(missing) if missing.is_empty() => return Ok(()),
-            Ok(missing) => return Err(TransferProblem::Missing(missing)),
-            Err(Trouble::Here(problem)) => return Err(problem),
-            Err(Trouble::There(_, SandboxesError::Gone(error))) => {
-                return Err(TransferProblem::Gone(error));
+            Ok(missing) => return Err(OutputTransferError::Missing(missing)),
+            Err(TransferAttemptError::Local(problem)) => return Err(problem),
+            Err(TransferAttemptError::Remote(_, SandboxesError::Gone(error))) => {
+                return Err(OutputTransferError::Gone(error));
             }
-            Err(Trouble::There(name, error)) if error.is_temporary() => (name, error.to_string()),
-            Err(Trouble::There(name, error)) => {
+            Err(TransferAttemptError::Remote(name, error)) if error.is_temporary() => {
+                (name, error.to_string())
+            }
+            Err(TransferAttemptError::Remote(name, error)) => {
                 let error = error.to_string();
-                return Err(TransferProblem::Fetch { name, error });
+                return Err(OutputTransferError::Fetch { name, error });
             }
         };
-        if waited >= PATIENCE {
-            let is_there = |agent: &allotment_framework_sdk::cluster::Agent| {
-                agent.active && agent.id == order.agent.as_str()
+        if waited >= AGENT_UNREACHABLE_TIMEOUT {
+            let is_active = |agent: &allotment_framework_sdk::cluster::Agent| {
+                agent.active && agent.id == request.agent.as_str()
             };
             match agents.cluster.agents().await {
-                Ok(listed) if listed.iter().any(is_there) => {
-                    return Err(TransferProblem::Fetch { name, error });
+                Ok(listed) if listed.iter().any(is_active) => {
+                    return Err(OutputTransferError::Fetch { name, error });
                 }
-                Ok(_) => return Err(TransferProblem::Gone(error)),
+                Ok(_) => return Err(OutputTransferError::Gone(error)),
                 // No master is reachable. Restart the timeout, so that agents have time to
                 // reregister once there is one.
                 Err(_) => waited = Duration::from_millis(1),
             }
         }
         if waited.is_zero() {
-            tracing::info!(task = %order.task, error, "cannot transfer output yet");
+            tracing::info!(task = %request.task, error, "cannot transfer output yet");
         }
         tokio::time::sleep(pause).await;
         waited += pause;
@@ -180,48 +184,51 @@ async fn patiently(
 }
 
 /// Transfers all output of a run. Returns the names of expected files that do not exist.
-async fn transfer(order: &Transfer, agents: &Agents) -> Result<Vec<String>, Trouble> {
+async fn transfer(
+    request: &OutputTransfer,
+    agents: &SandboxAccess,
+) -> Result<Vec<String>, TransferAttemptError> {
     let framework = agents.framework.lock().ok().and_then(|id| id.clone());
     let Some(framework) = framework else {
         let error = SandboxesError::Away("no master has assigned a framework ID yet".to_owned());
-        return Err(Trouble::There("stdout".to_owned(), error));
+        return Err(TransferAttemptError::Remote("stdout".to_owned(), error));
     };
-    let sandbox = Sandbox {
-        order,
+    let sandbox = RunSandbox {
+        transfer: request,
         sandboxes: &agents.sandboxes,
         framework,
     };
     let failed = sandbox.plugin_error().await?;
-    if let Some(problem @ TransferProblem::Plugin { input: true, .. }) = failed {
+    if let Some(problem @ OutputTransferError::Plugin { input: true, .. }) = failed {
         return Err(problem.into());
     }
-    let mut cargo = Cargo {
-        files: order.files.clone(),
-        ..Cargo::default()
+    let mut manifest = TransferManifest {
+        files: request.files.clone(),
+        ..TransferManifest::default()
     };
-    if let Some(wanted) = &order.wanted {
-        match &wanted.what {
-            What::Changed { inputs } => {
+    if let Some(wanted) = &request.wanted {
+        match &wanted.selection {
+            OutputSelection::Changed { inputs } => {
                 let entries = sandbox.list("").await?;
-                let files = outcome::changed(&entries, inputs, &wanted.folder);
+                let files = outcome::changed_files(&entries, inputs, &wanted.directory);
                 let is_output =
                     |file: &TransferFile| Some(&file.name) != wanted.executable.as_ref();
-                cargo.files.extend(files.into_iter().filter(is_output));
+                manifest.files.extend(files.into_iter().filter(is_output));
                 for link in entries
                     .iter()
                     .filter(|it| !it.directory && it.file.is_none())
                 {
                     if outcome::is_plain(&link.name) && sandbox.has_file(&link.name).await? {
-                        let file = TransferFile::of(link, link.name.clone(), &wanted.folder);
-                        cargo.files.push(file);
+                        let file = TransferFile::of(link, link.name.clone(), &wanted.directory);
+                        manifest.files.push(file);
                     }
                 }
-                if let Some(resumed) = &order.resumed {
+                if let Some(resumed) = &request.resumed {
                     // Files that earlier runs created count as output, even if this run did not
                     // change them.
                     let (made, changed) = (
                         Path::new(resumed).join(FILES),
-                        cargo
+                        manifest
                             .files
                             .iter()
                             .map(|file| file.name.clone())
@@ -233,51 +240,56 @@ async fn transfer(order: &Transfer, agents: &Agents) -> Result<Vec<String>, Trou
                             && outcome::is_plain(&entry.name)
                             && made.join(&entry.name).is_file()
                     });
-                    cargo.files.extend(
-                        earlier.map(|entry| {
-                            TransferFile::of(entry, entry.name.clone(), &wanted.folder)
-                        }),
-                    );
+                    manifest.files.extend(earlier.map(|entry| {
+                        TransferFile::of(entry, entry.name.clone(), &wanted.directory)
+                    }));
                 }
             }
-            What::Named(names) => {
+            OutputSelection::Named(names) => {
                 for name in names {
-                    sandbox.find(name, wanted, &mut cargo).await?;
+                    sandbox.find(name, wanted, &mut manifest).await?;
                 }
             }
         }
     }
-    if let Some(wanted) = &order.wanted {
-        wanted.remap(&mut cargo.files);
-        wanted.remap(&mut cargo.folders);
+    if let Some(wanted) = &request.wanted {
+        wanted.remap(&mut manifest.files);
+        wanted.remap(&mut manifest.directories);
     }
     // Plugins have already uploaded the files with URL destinations.
-    cargo.files.retain(|file| file.to.starts_with('/'));
-    cargo.folders.retain(|folder| folder.to.starts_with('/'));
-    let mut output = OutputFiles::new(order.task.as_str(), order.access.clone());
-    if let Some(folder) = order.checkpoint.clone() {
-        output = on_disk(move || output.fresh(&folder, FILES).map(|()| output)).await?;
+    manifest.files.retain(|file| file.to.starts_with('/'));
+    manifest
+        .directories
+        .retain(|directory| directory.to.starts_with('/'));
+    let mut output = OutputFiles::new(request.task.as_str(), request.access.clone());
+    if let Some(directory) = request.checkpoint.clone() {
+        output = run_blocking(move || {
+            output
+                .recreate_directory(&directory, FILES)
+                .map(|()| output)
+        })
+        .await?;
     }
-    let remaps = order.wanted.iter().flat_map(|wanted| &wanted.remaps);
+    let remaps = request.wanted.iter().flat_map(|wanted| &wanted.remaps);
     for (_, to) in remaps.filter(|(_, to)| to.starts_with('/')) {
-        let mut all = cargo.files.iter().chain(&cargo.folders);
+        let mut all = manifest.files.iter().chain(&manifest.directories);
         if let Some(file) = all.find(|file| Path::new(&file.to).starts_with(to)) {
-            output.parents(to, file)?;
+            output.create_parents(to, file)?;
         }
     }
-    for folder in &cargo.folders {
-        output.folder(folder)?;
+    for directory in &manifest.directories {
+        output.create_directory(directory)?;
     }
-    for file in &cargo.files {
-        let earlier = order
+    for file in &manifest.files {
+        let earlier = request
             .resumed
             .as_ref()
             .filter(|_| file.standard)
-            .map(|folder| Path::new(folder).join(&file.name))
+            .map(|directory| Path::new(directory).join(&file.name))
             .filter(|earlier| earlier.exists());
         // Use a blocking thread, because the previous file is synced first.
         let begun = file.clone();
-        output = on_disk(move || {
+        output = run_blocking(move || {
             output.begin(&begun)?;
             earlier
                 .iter()
@@ -289,19 +301,19 @@ async fn transfer(order: &Transfer, agents: &Agents) -> Result<Vec<String>, Trou
             sandbox.read(file, |piece| output.write(piece)).await?;
         }
     }
-    on_disk(move || output.settle()).await?;
-    failed.map_or(Ok(cargo.missing), |problem| Err(problem.into()))
+    run_blocking(move || output.commit()).await?;
+    failed.map_or(Ok(manifest.missing), |problem| Err(problem.into()))
 }
 
 /// The files and directories to transfer from a run.
 #[derive(Debug, Default)]
-struct Cargo {
+struct TransferManifest {
     files: Vec<TransferFile>,
-    folders: Vec<TransferFile>,
+    directories: Vec<TransferFile>,
     missing: Vec<String>,
 }
 
-fn folder(name: &str, to: &str, mode: u32) -> TransferFile {
+fn directory_entry(name: &str, to: &str, mode: u32) -> TransferFile {
     TransferFile {
         name: name.to_owned(),
         size: None,
@@ -312,9 +324,9 @@ fn folder(name: &str, to: &str, mode: u32) -> TransferFile {
     }
 }
 
-async fn on_disk<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, TransferProblem> + Send + 'static,
-) -> Result<T, Trouble> {
+async fn run_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, OutputTransferError> + Send + 'static,
+) -> Result<T, TransferAttemptError> {
     match tokio::task::spawn_blocking(work).await {
         Ok(done) => Ok(done?),
         // The process is shutting down.
@@ -323,28 +335,28 @@ async fn on_disk<T: Send + 'static>(
 }
 
 /// The sandbox of one run.
-struct Sandbox<'a> {
-    order: &'a Transfer,
+struct RunSandbox<'a> {
+    transfer: &'a OutputTransfer,
     sandboxes: &'a Sandboxes,
     framework: FrameworkId,
 }
 
-impl Sandbox<'_> {
-    async fn list(&self, path: &str) -> Result<Vec<SandboxEntry>, Trouble> {
-        let Transfer { agent, task, .. } = self.order;
+impl RunSandbox<'_> {
+    async fn list(&self, path: &str) -> Result<Vec<SandboxEntry>, TransferAttemptError> {
+        let OutputTransfer { agent, task, .. } = self.transfer;
         let listed = self.sandboxes.list(agent, &self.framework, task, path);
         listed.await.map_err(|error| match error {
             // The agent has deleted the sandbox.
             SandboxesError::NotFound(error) if path.is_empty() => {
-                Trouble::Here(TransferProblem::Gone(error))
+                TransferAttemptError::Local(OutputTransferError::Gone(error))
             }
-            error => Trouble::There(format!("the listing of \"{path}\""), error),
+            error => TransferAttemptError::Remote(format!("the listing of \"{path}\""), error),
         })
     }
 
     /// Whether a name resolves to a regular file within the sandbox.
-    async fn has_file(&self, name: &str) -> Result<bool, Trouble> {
-        let Transfer { agent, task, .. } = self.order;
+    async fn has_file(&self, name: &str) -> Result<bool, TransferAttemptError> {
+        let OutputTransfer { agent, task, .. } = self.transfer;
         let nothing = Window {
             length: Some(0),
             ..Window::default()
@@ -356,71 +368,87 @@ impl Sandbox<'_> {
         {
             Ok(_) => Ok(true),
             Err(SandboxesError::NotFound(_) | SandboxesError::Refused(_)) => Ok(false),
-            Err(error) => Err(Trouble::There(name.to_owned(), error)),
+            Err(error) => Err(TransferAttemptError::Remote(name.to_owned(), error)),
         }
     }
 
     /// Reads the error of a failed plugin, if there is one.
-    async fn plugin_error(&self) -> Result<Option<TransferProblem>, Trouble> {
-        const SAID_MAX: usize = 1000;
-        if !self.order.has_plugins {
+    async fn plugin_error(&self) -> Result<Option<OutputTransferError>, TransferAttemptError> {
+        const MESSAGE_BYTES_MAX: usize = 1000;
+        if !self.transfer.has_plugins {
             return Ok(None);
         }
         let entries = self.list("").await?;
-        let Some(entry) = entries.iter().find(|entry| entry.name == plugins::ERROR) else {
+        let Some(entry) = entries
+            .iter()
+            .find(|entry| entry.name == plugins::ERROR_FILE)
+        else {
             return Ok(None);
         };
-        let mut said: Vec<u8> = Vec::new();
+        let mut message: Vec<u8> = Vec::new();
         let take = |piece: &[u8]| {
-            said.extend(piece.iter().take(SAID_MAX - said.len()));
+            message.extend(piece.iter().take(MESSAGE_BYTES_MAX - message.len()));
             Ok(())
         };
         self.read(&TransferFile::of(entry, entry.name.clone(), ""), take)
             .await?;
-        let said = String::from_utf8_lossy(&said);
-        let (way, error) = said.split_once(' ').unwrap_or_default();
-        Ok(Some(TransferProblem::Plugin {
-            input: way == "in",
+        let message = String::from_utf8_lossy(&message);
+        let (direction, error) = message.split_once(' ').unwrap_or_default();
+        Ok(Some(OutputTransferError::Plugin {
+            input: direction == "in",
             error: error.trim().replace('\n', "; "),
         }))
     }
 
     /// Looks up an explicitly named file or directory.
-    async fn find(&self, name: &str, wanted: &Wanted, cargo: &mut Cargo) -> Result<(), Trouble> {
+    async fn find(
+        &self,
+        name: &str,
+        wanted: &WantedOutput,
+        manifest: &mut TransferManifest,
+    ) -> Result<(), TransferAttemptError> {
         let path = name.trim_end_matches('/');
         let (parent, last) = path.rsplit_once('/').unwrap_or(("", path));
         let listed = match self.list(parent).await {
-            Err(Trouble::There(_, SandboxesError::NotFound(_) | SandboxesError::Refused(_))) => {
-                Vec::new()
-            }
+            Err(TransferAttemptError::Remote(
+                _,
+                SandboxesError::NotFound(_) | SandboxesError::Refused(_),
+            )) => Vec::new(),
             listed => listed?,
         };
         let Some(entry) = listed.iter().find(|entry| entry.name == last) else {
-            cargo.missing.push(name.to_owned());
+            manifest.missing.push(name.to_owned());
             return Ok(());
         };
-        let mut to = wanted.folder.clone();
+        let mut to = wanted.directory.clone();
         if wanted.preserve_paths {
             for part in parent.split_terminator('/') {
                 to = format!("{to}/{part}");
-                cargo.folders.push(folder("", &to, 0o755));
+                manifest.directories.push(directory_entry("", &to, 0o755));
             }
         }
         if !entry.directory {
-            cargo
+            manifest
                 .files
                 .push(TransferFile::of(entry, path.to_owned(), &to));
             return Ok(());
         }
         if !name.ends_with('/') || wanted.preserve_paths {
             to = format!("{to}/{last}");
-            cargo.folders.push(folder(path, &to, entry.mode));
+            manifest
+                .directories
+                .push(directory_entry(path, &to, entry.mode));
         }
-        self.walk(path, to, cargo).await
+        self.walk(path, to, manifest).await
     }
 
     /// Collects everything below a directory.
-    async fn walk(&self, path: &str, into: String, cargo: &mut Cargo) -> Result<(), Trouble> {
+    async fn walk(
+        &self,
+        path: &str,
+        into: String,
+        manifest: &mut TransferManifest,
+    ) -> Result<(), TransferAttemptError> {
         let mut open = vec![(path.to_owned(), into, 0)];
         while let Some((path, into, depth)) = open.pop() {
             let entries = self.list(&path).await?;
@@ -431,12 +459,14 @@ impl Sandbox<'_> {
                 let below = format!("{path}/{}", entry.name);
                 if entry.directory && depth < DEPTH_MAX {
                     let to = format!("{into}/{}", entry.name);
-                    cargo.folders.push(folder(&below, &to, entry.mode));
+                    manifest
+                        .directories
+                        .push(directory_entry(&below, &to, entry.mode));
                     open.push((below, to, depth + 1));
                 } else if entry.file.is_some() {
-                    cargo.files.push(TransferFile::of(&entry, below, &into));
+                    manifest.files.push(TransferFile::of(&entry, below, &into));
                 } else {
-                    let task = &self.order.task;
+                    let task = &self.transfer.task;
                     tracing::warn!(%task, path = below, "only files and directories can be transferred");
                 }
             }
@@ -448,9 +478,9 @@ impl Sandbox<'_> {
     async fn read(
         &self,
         file: &TransferFile,
-        mut take: impl FnMut(&[u8]) -> Result<(), TransferProblem>,
-    ) -> Result<(), Trouble> {
-        let Transfer { agent, task, .. } = self.order;
+        mut take: impl FnMut(&[u8]) -> Result<(), OutputTransferError>,
+    ) -> Result<(), TransferAttemptError> {
+        let OutputTransfer { agent, task, .. } = self.transfer;
         let mut offset = 0;
         let mut pause = FILE_RETRY.first;
         let mut attempt = 1;
@@ -491,7 +521,7 @@ impl Sandbox<'_> {
                 SandboxesError::NotFound(_) if file.standard => {
                     return self.list("").await.map(drop);
                 }
-                error => return Err(Trouble::There(file.name.clone(), error)),
+                error => return Err(TransferAttemptError::Remote(file.name.clone(), error)),
             }
         }
     }

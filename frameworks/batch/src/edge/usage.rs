@@ -3,31 +3,31 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use allotment_framework_sdk::security::{Credentials, Kind, Pool};
+use allotment_framework_sdk::security::{Credentials, Pool, PrincipalKind};
 use allotment_types::{FrameworkId, TaskId};
 use axum::body::Body;
 use futures_util::{StreamExt as _, stream};
 use serde::Deserialize;
 
-use super::serve::Server;
-use crate::core::Input;
-use crate::core::usage::Sample;
+use super::serve::QueueServer;
+use crate::core::QueueInput;
+use crate::core::usage::RunUsageSample;
 use allotment_framework_sdk::runtime;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// The maximum number of concurrent requests.
 const PARALLEL: usize = 64;
-const ANSWER_MAX: usize = 1024 * 1024;
+const RESPONSE_BYTES_MAX: usize = 1024 * 1024;
 
 /// An agent's response to `GET /usage/FRAMEWORK/TASK/history`.
 #[derive(Deserialize)]
-struct History {
-    samples: Vec<Reading>,
+struct AgentUsageHistory {
+    samples: Vec<AgentUsageReading>,
 }
 
 #[derive(Deserialize)]
-struct Reading {
+struct AgentUsageReading {
     cpu_seconds: f64,
     memory_bytes: u64,
 }
@@ -37,25 +37,25 @@ async fn measure(
     url: &str,
     framework: &FrameworkId,
     task: TaskId,
-) -> Option<Sample> {
+) -> Option<RunUsageSample> {
     let request = http::Request::get(format!("{url}/usage/{framework}/{task}/history"));
     let response = agents
         .request(request.body(Body::empty()).ok()?)
         .await
         .ok()?;
-    let body = axum::body::to_bytes(Body::new(response.into_body()), ANSWER_MAX);
-    let History { samples } = serde_json::from_slice(&body.await.ok()?).ok()?;
-    Some(Sample {
+    let body = axum::body::to_bytes(Body::new(response.into_body()), RESPONSE_BYTES_MAX);
+    let AgentUsageHistory { samples } = serde_json::from_slice(&body.await.ok()?).ok()?;
+    Some(RunUsageSample {
         task,
         cpu: Duration::try_from_secs_f64(samples.last()?.cpu_seconds).ok()?,
         memory_bytes: samples.iter().map(|it| it.memory_bytes).max()?,
     })
 }
 
-impl Server {
+impl QueueServer {
     /// Measures the runs that are due. A run without a response is retried in the next round.
-    pub(crate) async fn keep_measuring(&self, credentials: &Credentials) -> Infallible {
-        let agents = &Pool::new(credentials.dial(Kind::Agent).within(TIMEOUT));
+    pub(crate) async fn run_usage_polling(&self, credentials: &Credentials) -> Infallible {
+        let agents = &Pool::new(credentials.dial(PrincipalKind::Agent).within(TIMEOUT));
         loop {
             tokio::time::sleep(INTERVAL).await;
             let due =
@@ -75,7 +75,7 @@ impl Server {
             let answers = stream::iter(requests).buffer_unordered(PARALLEL);
             let mut answers = answers.ready_chunks(PARALLEL);
             while let Some(samples) = answers.next().await {
-                let input = Input::Measured(samples.into_iter().flatten().collect());
+                let input = QueueInput::Measured(samples.into_iter().flatten().collect());
                 self.handle.notify(vec![input]).await;
             }
         }

@@ -7,14 +7,14 @@ use tokio::sync::mpsc;
 use tonic::Status;
 
 use crate::core::job::JobKey;
-use crate::core::{Core, Ended};
+use crate::core::{FinishedJob, QueueCore};
 
 /// The maximum number of jobs in one event, which must fit in a message.
 const EVENT_MAX: usize = 50_000;
 
 /// The part of a selection that is in the queue.
 #[derive(Debug, Default)]
-pub(crate) struct Found {
+pub(crate) struct WaitSelectionCounts {
     /// The number of selected jobs, and of those that have already ended or failed. Only clusters
     /// with unfinished jobs are counted.
     pub(crate) total: u32,
@@ -36,10 +36,10 @@ struct Waiter {
 #[derive(Debug, Default)]
 pub(crate) struct Waiters(Vec<Waiter>);
 
-impl Found {
+impl WaitSelectionCounts {
     /// The counts of a selection, and its unfinished jobs.
-    pub(crate) fn of(core: &Core, selection: &JobSelection) -> (Self, BTreeSet<JobKey>) {
-        let mut here = Self::default();
+    pub(crate) fn of(core: &QueueCore, selection: &JobSelection) -> (Self, BTreeSet<JobKey>) {
+        let mut counts = Self::default();
         let mut remaining = BTreeSet::new();
         let mut clusters: BTreeSet<u32> = selection.clusters.iter().copied().collect();
         if selection.all == Some(true) {
@@ -48,25 +48,25 @@ impl Found {
         for cluster in clusters {
             match core.progress(cluster) {
                 Some((total, ended, failed)) => {
-                    here.total += total;
-                    here.ended += ended;
-                    here.failed += failed;
+                    counts.total += total;
+                    counts.ended += ended;
+                    counts.failed += failed;
                     remaining.extend(core.jobs_of(cluster));
                     let pending = core.unmaterialized(cluster);
                     remaining.extend(pending.map(|proc| JobKey { cluster, proc }));
                 }
-                None => here.clusters.push(cluster),
+                None => counts.clusters.push(cluster),
             }
         }
         for id in &selection.jobs {
             let key = JobKey::from(id);
             if core.job(key).is_none() && !core.unmaterialized(key.cluster).contains(&key.proc) {
-                here.jobs.push(key);
+                counts.jobs.push(key);
             } else if remaining.insert(key) {
-                here.total += 1;
+                counts.total += 1;
             }
         }
-        (here, remaining)
+        (counts, remaining)
     }
 }
 
@@ -85,7 +85,7 @@ impl Waiters {
         }
     }
 
-    pub(crate) fn ended(&mut self, ended: Ended) {
+    pub(crate) fn ended(&mut self, ended: FinishedJob) {
         for waiter in &mut self.0 {
             if waiter.remaining.remove(&ended.job) {
                 waiter.pending.push(EndedJob {
@@ -108,7 +108,7 @@ impl Waiters {
     /// Jobs were removed before they were materialized.
     pub(crate) fn dropped(&mut self, cluster: u32, procs: std::ops::Range<u32>) {
         for proc in procs {
-            self.ended(Ended {
+            self.ended(FinishedJob {
                 job: JobKey { cluster, proc },
                 success: false,
                 removed: true,

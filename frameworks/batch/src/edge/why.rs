@@ -4,25 +4,25 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use allotment_classads::{Ad, Expression, Surroundings, matches};
+use allotment_classads::{AdEnvironment, AdExpression, ClassAd, matches};
 use allotment_framework_sdk::cluster::{Agent, Cluster};
 use allotment_framework_sdk::sandbox::Sandbox;
 use allotment_proto::allot::JobView;
 use allotment_types::{Fixed, Resources};
 
-use crate::core::job::{JobKey, State};
-use crate::core::{Core, machine, scalar};
+use crate::core::job::{BatchJobState, JobKey};
+use crate::core::{QueueCore, machine, scalar};
 
 /// The queue's data about a job that the explanation needs.
 #[derive(Debug)]
-pub(crate) struct Facts {
-    asks: Resources,
+pub(crate) struct JobDiagnosis {
+    requested: Resources,
     /// The number of host ports that it requests in addition.
     ports: u64,
     /// Its machine requirements.
-    wants: Option<Ad>,
+    requirements: Option<ClassAd>,
     /// An exhausted concurrency limit: its name and capacity.
-    short: Option<(String, u64)>,
+    exhausted_limit: Option<(String, u64)>,
     /// The number of jobs ahead of it, if it is idle.
     ahead: Option<usize>,
     connected: bool,
@@ -33,7 +33,7 @@ pub(crate) struct Facts {
     /// The number of nodes, if it is a parallel job.
     nodes: u64,
     /// The parallel job for which offers are held, and the number of agents that they come from.
-    gathers: Option<(JobKey, usize)>,
+    held_offers: Option<(JobKey, usize)>,
     /// Running it would exceed its accounting group's quota.
     is_over_quota: bool,
     /// How many agents leave before its declared run time has passed.
@@ -44,16 +44,16 @@ pub(crate) struct Facts {
     has_pools: bool,
     /// The master's reason for the wait.
     reason: Option<allotment_framework_sdk::plan::WaitReason>,
-    surroundings: Surroundings,
+    surroundings: AdEnvironment,
 }
 
-impl Facts {
-    pub(crate) fn of(core: &Core, key: JobKey) -> Option<Self> {
+impl JobDiagnosis {
+    pub(crate) fn of(core: &QueueCore, key: JobKey) -> Option<Self> {
         let job = core.job(key)?;
         Some(Self {
-            asks: core.asks(job),
+            requested: core.requested_resources(job),
             nodes: job.size.nodes,
-            gathers: core.gathers_for(),
+            held_offers: core.job_with_held_offers(),
             reason: core.wait_reason(key),
             n_leaving: core.n_leaving_during(allotment_framework_sdk::runtime::now(), job.size),
             n_refusing: core.n_refusing_user(job.size),
@@ -61,12 +61,12 @@ impl Facts {
             is_over_quota: core.is_over_quota(job.size),
             surroundings: core.surroundings(allotment_framework_sdk::runtime::now()),
             ports: job.size.ports,
-            wants: core.wants(key).cloned(),
-            short: core.short_of(key),
+            requirements: core.requirements_ad(key).cloned(),
+            exhausted_limit: core.exhausted_limit(key),
             ahead: core.ahead_of(key),
             connected: core.connected(),
             is_evicted: job.running().is_some_and(|run| run.eviction.is_some()),
-            ended: matches!(&job.state, State::Running(running) if running.ending.is_some()),
+            ended: matches!(&job.state, BatchJobState::Running(running) if running.ending.is_some()),
         })
     }
 
@@ -136,14 +136,14 @@ impl Facts {
         if let Some(reason) = &job.reason {
             lines.push(format!("it was requeued because {reason}"));
         }
-        if let Some((name, most)) = &self.short {
-            let most = Fixed::from_thousandths(*most);
+        if let Some((name, max)) = &self.exhausted_limit {
+            let max = Fixed::from_thousandths(*max);
             lines.push(match name.strip_prefix("cluster ") {
                 Some(_) => {
-                    format!("its max_materialize lets {most} jobs of its cluster run at a time")
+                    format!("its max_materialize lets {max} jobs of its cluster run at a time")
                 }
                 None => format!(
-                    "other jobs have used up the concurrency limit {name} ({most}); set it with \
+                    "other jobs have used up the concurrency limit {name} ({max}); set it with \
                      `allot batch --limit {name}=N`"
                 ),
             });
@@ -153,13 +153,13 @@ impl Facts {
                 "running it would exceed its account's quota; see `allot job account`".to_owned(),
             );
         }
-        if let Some((key, n)) = self.gathers {
+        if let Some((key, n)) = self.held_offers {
             lines.push(format!(
                 "free resources on {n} agents are held until all nodes of parallel job {key} fit"
             ));
         }
         match cluster.agents().await {
-            Ok(agents) => lines.extend(self.nearest(&agents)),
+            Ok(agents) => lines.extend(self.closest_fit(&agents)),
             Err(error) => lines.push(format!("cannot list the agents: {error}")),
         }
         if self.n_refusing > 0 {
@@ -193,8 +193,8 @@ impl Facts {
     }
 
     /// Describes the job's request and what the closest-fitting agent is missing.
-    fn nearest(&self, agents: &[Agent]) -> Vec<String> {
-        let asks = &self.asks;
+    fn closest_fit(&self, agents: &[Agent]) -> Vec<String> {
+        let requested = &self.requested;
         let mut active: Vec<&Agent> = agents.iter().filter(|agent| agent.active).collect();
         if active.is_empty() {
             let advice = if self.has_pools {
@@ -203,14 +203,14 @@ impl Facts {
                 "; start one with `allot agent`"
             };
             return vec![format!(
-                "it requests {asks}, but no agent is active{advice}"
+                "it requests {requested}, but no agent is active{advice}"
             )];
         }
-        if let Some(wants) = &self.wants {
+        if let Some(requirements) = &self.requirements {
             let all = active.len();
-            let wanted = wanted(wants, &active, &self.surroundings);
+            let wanted = matching_agents(requirements, &active, &self.surroundings);
             if wanted.is_empty() {
-                return conditions(wants, &active, &self.surroundings);
+                return conditions(requirements, &active, &self.surroundings);
             }
             active = wanted;
             if active.len() < all {
@@ -218,36 +218,37 @@ impl Facts {
                     "its requirements match {} of {all} agents",
                     active.len()
                 )];
-                lines.extend(self.among(&active));
+                lines.extend(self.closest_fit_among(&active));
                 return lines;
             }
         }
-        self.among(&active)
+        self.closest_fit_among(&active)
     }
 
     /// Describes the closest fit among the agents that meet the job's requirements.
-    fn among(&self, active: &[&Agent]) -> Vec<String> {
-        let asks = &self.asks;
+    fn closest_fit_among(&self, active: &[&Agent]) -> Vec<String> {
+        let requested = &self.requested;
         let n_ports = |agent: &&&Agent| agent.total.ports().count();
-        let most = active
+        let max = active
             .iter()
             .map(|agent| n_ports(&agent))
             .max()
             .unwrap_or(0);
-        if most < self.ports {
+        if max < self.ports {
             return vec![format!(
-                "it needs {} ports for its services, but no agent offers more than {most}; start \
+                "it needs {} ports for its services, but no agent offers more than {max}; start \
                  one with more, as in --resources 'ports:[31000-32000]'",
                 self.ports
             )];
         }
         if self.nodes > 1 {
             let fit = |has: &Resources| {
-                asks.scalars()
-                    .filter_map(|(name, much)| {
+                requested
+                    .scalars()
+                    .filter_map(|(name, amount)| {
                         has.scalar(name)
                             .thousandths()
-                            .checked_div(much.thousandths())
+                            .checked_div(amount.thousandths())
                     })
                     .min()
                     .unwrap_or(0)
@@ -260,59 +261,62 @@ impl Facts {
                 ""
             };
             return vec![format!(
-                "its {} nodes start together and request {asks} each; the agents have room for \
+                "its {} nodes start together and request {requested} each; the agents have room for \
                  {now} now, and for {ever} when empty{advice}",
                 self.nodes
             )];
         }
         let has_room = |agent: &&&Agent| {
-            agent.unused.contains(asks) && agent.unused.ports().count() >= self.ports
+            agent.unused.contains(requested) && agent.unused.ports().count() >= self.ports
         };
         if let Some(agent) = active.iter().find(has_room) {
             if self.reason.is_some()
                 || self.n_leaving > 0
                 || self.n_refusing > 0
                 || self.is_over_quota
-                || self.short.is_some()
+                || self.exhausted_limit.is_some()
                 || self.ahead > Some(0)
             {
-                return vec![format!("it requests {asks}")];
+                return vec![format!("it requests {requested}")];
             }
             return vec![format!(
-                "it requests {asks}, and agent {} has room; waiting for an offer",
+                "it requests {requested}, and agent {} has room; waiting for an offer",
                 agent.hostname
             )];
         }
-        let could: Vec<&&Agent> = active
+        let large_enough: Vec<&&Agent> = active
             .iter()
-            .filter(|agent| agent.total.contains(asks))
+            .filter(|agent| agent.total.contains(requested))
             .collect();
-        let lacks = |held: &Resources| {
-            let parts = held.shortfalls(asks);
+        let shortfalls = |held: &Resources| {
+            let parts = held.shortfalls(requested);
             let parts: Vec<String> = parts.iter().map(ToString::to_string).collect();
             parts.join(", ")
         };
-        let few = |agent: &&&Agent| agent.unused.shortfalls(asks).len();
-        if let Some(agent) = could.iter().min_by_key(|agent| (few(agent), &agent.id)) {
+        let n_shortfalls = |agent: &&&Agent| agent.unused.shortfalls(requested).len();
+        if let Some(agent) = large_enough
+            .iter()
+            .min_by_key(|agent| (n_shortfalls(agent), &agent.id))
+        {
             return vec![
                 format!(
-                    "it requests {asks}; {} of {} agents are large enough, but none has room now",
-                    could.len(),
+                    "it requests {requested}; {} of {} agents are large enough, but none has room now",
+                    large_enough.len(),
                     active.len()
                 ),
                 format!(
                     "agent {} is the closest fit: {}",
                     agent.hostname,
-                    lacks(&agent.unused)
+                    shortfalls(&agent.unused)
                 ),
             ];
         }
         let nearest = active.iter().max_by_key(|agent| {
-            let missing = agent.total.shortfalls(asks).len();
+            let missing = agent.total.shortfalls(requested).len();
             (Reverse(missing), Reverse(&agent.id))
         });
         let mut lines = vec![format!(
-            "it requests {asks}, which none of {} agents has even when empty; request less or \
+            "it requests {requested}, which none of {} agents has even when empty; request less or \
              add a larger agent",
             active.len()
         )];
@@ -320,7 +324,7 @@ impl Facts {
             lines.push(format!(
                 "agent {} is the closest fit: {}",
                 agent.hostname,
-                lacks(&agent.total)
+                shortfalls(&agent.total)
             ));
         }
         lines
@@ -340,7 +344,7 @@ async fn unreachable(job: &JobView) -> Option<String> {
     })
 }
 
-fn described(agent: &Agent) -> Ad {
+fn machine_ad(agent: &Agent) -> ClassAd {
     let attributes = agent.attributes.iter();
     let attributes = attributes.filter_map(|attribute| attribute.split_once(':'));
     let attributes = attributes.map(|(name, value)| (name.to_owned(), scalar(value)));
@@ -353,26 +357,34 @@ fn described(agent: &Agent) -> Ad {
     )
 }
 
-fn wanted<'a>(wants: &Ad, agents: &[&'a Agent], surroundings: &Surroundings) -> Vec<&'a Agent> {
-    let will_do = |agent: &&&Agent| matches(wants, &described(agent), surroundings);
-    agents.iter().filter(will_do).copied().collect()
+fn matching_agents<'a>(
+    requirements: &ClassAd,
+    agents: &[&'a Agent],
+    surroundings: &AdEnvironment,
+) -> Vec<&'a Agent> {
+    let is_match = |agent: &&&Agent| matches(requirements, &machine_ad(agent), surroundings);
+    agents.iter().filter(is_match).copied().collect()
 }
 
 /// Describes how many agents meet each condition, the rarest first, and what would have to change.
-fn conditions(wants: &Ad, agents: &[&Agent], surroundings: &Surroundings) -> Vec<String> {
+fn conditions(
+    requirements: &ClassAd,
+    agents: &[&Agent],
+    surroundings: &AdEnvironment,
+) -> Vec<String> {
     let n = agents.len();
-    let machines: Vec<Ad> = agents.iter().map(|agent| described(agent)).collect();
+    let machines: Vec<ClassAd> = agents.iter().map(|agent| machine_ad(agent)).collect();
     let mut found = Vec::new();
     // How many conditions each machine fails.
     let mut failures = vec![0; n];
-    for condition in wants
+    for condition in requirements
         .get("Requirements")
         .into_iter()
-        .flat_map(Expression::conditions)
+        .flat_map(AdExpression::conditions)
     {
         let fails = |at: &usize| {
             condition
-                .evaluate(wants, Some(&machines[*at]), surroundings)
+                .evaluate(requirements, Some(&machines[*at]), surroundings)
                 .as_bool()
                 != Some(true)
         };
@@ -388,12 +400,12 @@ fn conditions(wants: &Ad, agents: &[&Agent], surroundings: &Surroundings) -> Vec
     for (condition, failing) in found.into_iter().take(5) {
         let mut line = format!("`{condition}` matches {} of {n}", n - failing.len());
         if !failing.is_empty() {
-            for name in condition.names_beyond(wants).iter().take(3) {
+            for name in condition.names_beyond(requirements).iter().take(3) {
                 line += &format!("; {}", values(name, &machines));
             }
-            let would = failing.iter().filter(|at| failures[**at] == 1).count();
-            if would > 0 {
-                line += &format!("; without it {would} would match");
+            let n_would_match = failing.iter().filter(|at| failures[**at] == 1).count();
+            if n_would_match > 0 {
+                line += &format!("; without it {n_would_match} would match");
             }
         }
         lines.push(line);
@@ -402,31 +414,42 @@ fn conditions(wants: &Ad, agents: &[&Agent], surroundings: &Surroundings) -> Vec
 }
 
 /// Summarizes the values of an attribute across machines.
-fn values(name: &str, machines: &[Ad]) -> String {
+fn values(name: &str, machines: &[ClassAd]) -> String {
     const SHOWN: usize = 5;
-    let said: BTreeSet<String> = machines
+    let value_text: BTreeSet<String> = machines
         .iter()
         .filter_map(|ad| Some(ad.get(name)?.to_string()))
         .collect();
-    let numbers: Option<Vec<f64>> = said.iter().map(|said| said.parse().ok()).collect();
+    let numbers: Option<Vec<f64>> = value_text
+        .iter()
+        .map(|value_text| value_text.parse().ok())
+        .collect();
     let mut numbers = numbers.unwrap_or_default();
     numbers.sort_by(f64::total_cmp);
     match numbers.as_slice() {
-        _ if said.is_empty() => format!("no agent has {name}"),
+        _ if value_text.is_empty() => format!("no agent has {name}"),
         [only] => format!("{name} is {only}"),
-        [least, .., most] => format!("{name} is {least} to {most}"),
+        [min, .., max] => format!("{name} is {min} to {max}"),
         [] => {
-            let more = if said.len() > SHOWN { " or others" } else { "" };
+            let more = if value_text.len() > SHOWN {
+                " or others"
+            } else {
+                ""
+            };
             format!(
                 "{name} is {}{more}",
-                said.into_iter().take(SHOWN).collect::<Vec<_>>().join(", ")
+                value_text
+                    .into_iter()
+                    .take(SHOWN)
+                    .collect::<Vec<_>>()
+                    .join(", ")
             )
         }
     }
 }
 
 /// Explains why a job is no longer in the queue.
-pub(crate) fn past(job: &JobView) -> String {
+pub(crate) fn explain_finished(job: &JobView) -> String {
     let how = match (job.exit_code, job.exit_signal) {
         (_, Some(signal)) => format!("its last run was killed by signal {signal}"),
         (Some(code), None) => format!("its last run exited with code {code}"),

@@ -5,10 +5,12 @@ use allotment_types::FrameworkId;
 use redb::{ReadableDatabase as _, ReadableTable as _, TableError};
 
 use super::{
-    CLUSTERS, FRAMEWORK, HISTORY, JOBS, LIVE, META, NEXT_CLUSTER, ORDER, READ, Store, StoreError,
-    database, decode, key_of,
+    CLUSTERS, FRAMEWORK, HISTORY, JOBS, LIVE, META, NEXT_CLUSTER, ORDER, QueueStore,
+    QueueStoreError, READ, database_error, decode, key_of,
 };
-use crate::core::record::{Durable, Record, StoredCluster, StoredEnd, StoredJob, StoredRun};
+use crate::core::record::{
+    QueueRecord, StoredCluster, StoredEnd, StoredJob, StoredQueue, StoredRun,
+};
 
 /// The latest format that this version supports.
 ///
@@ -31,18 +33,18 @@ const FORMAT_POLICIES: u32 = 3;
 pub(super) const FORMAT_KEY: &str = "format";
 
 /// The key prefix of fair-share accounts.
-pub(super) const ACCOUNT: &str = "account/";
+pub(super) const ACCOUNT_PREFIX: &str = "account/";
 
 /// The key prefix of factories.
-pub(super) const FACTORY: &str = "factory/";
+pub(super) const FACTORY_PREFIX: &str = "factory/";
 
 /// The minimum format of a queue that contains this record.
-pub(super) fn format_of(record: &Record) -> u32 {
+pub(super) fn format_of(record: &QueueRecord) -> u32 {
     let writes = |run: &StoredRun| run.direct.is_some_and(|it| it.output || it.error);
     match record {
-        Record::Cluster(_, cluster) => format_of_cluster(cluster),
-        Record::Factory(..) => FORMAT,
-        Record::Job(_, job) if job.evicting || job.run.as_ref().is_some_and(writes) => FORMAT,
+        QueueRecord::Cluster(_, cluster) => format_of_cluster(cluster),
+        QueueRecord::Factory(..) => FORMAT,
+        QueueRecord::Job(_, job) if job.evicting || job.run.as_ref().is_some_and(writes) => FORMAT,
         _ => FORMAT_PLAIN,
     }
 }
@@ -50,12 +52,12 @@ pub(super) fn format_of(record: &Record) -> u32 {
 fn format_of_cluster(cluster: &StoredCluster) -> u32 {
     let changes = cluster.runs.iter().filter_map(|run| run.changes.as_ref());
     let all: Vec<&JobSpec> = cluster.template.iter().chain(changes).collect();
-    let decides = |spec: &&JobSpec| {
+    let needs_policies_format = |spec: &&JobSpec| {
         let lists = [&spec.policies, &spec.output_remaps, &spec.limits];
         let shares = spec.gpus.is_some() || spec.max_running.is_some();
         lists.into_iter().any(Option::is_some) || shares || spec.machine_macros.is_some()
     };
-    let is_later = |spec: &&JobSpec| {
+    let needs_owners_format = |spec: &&JobSpec| {
         let flags = [spec.numbered, spec.preserve_paths, spec.output_on_success];
         let files =
             spec.spool.is_some() || spec.output_destination.is_some() || spec.plugins.is_some();
@@ -63,12 +65,12 @@ fn format_of_cluster(cluster: &StoredCluster) -> u32 {
             spec.user.is_some() || spec.parallel.is_some() || spec.checkpoint_exit_code.is_some();
         flags.contains(&Some(true)) || files || runs || spec.resources.is_some()
     };
-    let is_latest = |spec: &&JobSpec| spec.java.is_some() || spec.output_on_evict();
-    if !cluster.tables.is_empty() || all.iter().any(is_latest) {
+    let needs_latest_format = |spec: &&JobSpec| spec.java.is_some() || spec.output_on_evict();
+    if !cluster.tables.is_empty() || all.iter().any(needs_latest_format) {
         FORMAT
-    } else if all.iter().any(is_later) {
+    } else if all.iter().any(needs_owners_format) {
         FORMAT_OWNERS
-    } else if all.iter().any(decides) {
+    } else if all.iter().any(needs_policies_format) {
         FORMAT_POLICIES
     } else if all.iter().any(|spec| spec.container.is_some()) {
         FORMAT_CONTAINERS
@@ -77,9 +79,9 @@ fn format_of_cluster(cluster: &StoredCluster) -> u32 {
     }
 }
 
-impl Store {
+impl QueueStore {
     /// Checks the format before anything is written, because a later version may use other tables.
-    pub(super) fn check_format(&self) -> Result<(), StoreError> {
+    pub(super) fn check_format(&self) -> Result<(), QueueStoreError> {
         let read: Result<Option<u32>, redb::Error> = (|| {
             let txn = self.db.begin_read()?;
             let meta = match txn.open_table(META) {
@@ -92,19 +94,19 @@ impl Store {
             let format = format.and_then(|format| format.value().try_into().ok());
             Ok(format.map(u32::from_be_bytes))
         })();
-        match read.map_err(database(READ))? {
-            Some(found) if found > FORMAT => Err(StoreError::Newer { found }),
+        match read.map_err(database_error(READ))? {
+            Some(found) if found > FORMAT => Err(QueueStoreError::NewerFormat { found }),
             _ => Ok(()),
         }
     }
 
-    pub(super) fn load(&mut self) -> Result<Durable, StoreError> {
-        let read: Result<Raw, redb::Error> = (|| {
+    pub(super) fn load(&mut self) -> Result<StoredQueue, QueueStoreError> {
+        let read: Result<RawQueueRecords, redb::Error> = (|| {
             let txn = self.db.begin_read()?;
             let meta = txn.open_table(META)?;
             let clusters = txn.open_table(CLUSTERS)?;
             let (jobs, history) = (txn.open_table(JOBS)?, txn.open_table(HISTORY)?);
-            let mut raw = Raw::default();
+            let mut raw = RawQueueRecords::default();
             if let Some(id) = meta.get(FRAMEWORK)? {
                 raw.framework = String::from_utf8_lossy(id.value()).into_owned();
             }
@@ -113,9 +115,9 @@ impl Store {
             {
                 raw.next_cluster = u32::from_be_bytes(bytes);
             }
-            for row in meta.range(ACCOUNT..)? {
+            for row in meta.range(ACCOUNT_PREFIX..)? {
                 let (key, value) = row?;
-                let Some(name) = key.value().strip_prefix(ACCOUNT) else {
+                let Some(name) = key.value().strip_prefix(ACCOUNT_PREFIX) else {
                     break;
                 };
                 raw.accounts.push((name.to_owned(), value.value().to_vec()));
@@ -128,7 +130,7 @@ impl Store {
                 if let Some(cluster) = clusters.get(id)? {
                     raw.clusters.push((id, cluster.value().to_vec()));
                 }
-                if let Some(factory) = meta.get(format!("{FACTORY}{id}").as_str())? {
+                if let Some(factory) = meta.get(format!("{FACTORY_PREFIX}{id}").as_str())? {
                     raw.factories.push((id, factory.value().to_vec()));
                 }
                 let range = (id, 0)..=(id, u32::MAX);
@@ -143,12 +145,12 @@ impl Store {
             }
             Ok(raw)
         })();
-        let raw = read.map_err(database(READ))?;
-        let mut durable = Durable {
+        let raw = read.map_err(database_error(READ))?;
+        let mut durable = StoredQueue {
             framework: FrameworkId::parse(&raw.framework).ok(),
             next_cluster: raw.next_cluster,
             next_sequence: raw.next_sequence,
-            ..Durable::default()
+            ..StoredQueue::default()
         };
         for (name, bytes) in raw.accounts {
             durable.accounts.insert(name, decode("account", &bytes)?);
@@ -174,7 +176,7 @@ impl Store {
 }
 
 #[derive(Default)]
-struct Raw {
+struct RawQueueRecords {
     framework: String,
     next_cluster: u32,
     next_sequence: u64,

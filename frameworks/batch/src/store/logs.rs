@@ -31,7 +31,7 @@ pub(super) struct OutboxText {
 impl OutboxText {
     /// The key of its log. It includes the user, so that a file opened for one user is never
     /// written for another.
-    pub(super) fn log(&self) -> String {
+    pub(super) fn log_key(&self) -> String {
         self.user.as_ref().map_or_else(
             || self.path.clone(),
             |user| format!("{}:{}", user.name, self.path),
@@ -41,14 +41,14 @@ impl OutboxText {
 
 /// Open event logs.
 #[derive(Debug, Default)]
-pub(super) struct Logs {
+pub(super) struct EventLogFiles {
     files: BTreeMap<String, File>,
     dirty: BTreeSet<String>,
 }
 
-impl Logs {
+impl EventLogFiles {
     fn open(&mut self, row: &OutboxText) -> std::io::Result<&mut File> {
-        let path = &row.log();
+        let path = &row.log_key();
         if !self.files.contains_key(path) {
             if self.files.len() >= OPEN_LOGS_MAX {
                 // A file that cannot be synced now stays dirty and is checked again by name.
@@ -70,14 +70,14 @@ impl Logs {
 
     /// The file's current length, or 0 if it is unavailable. The append then reports the error.
     pub(super) fn length(&mut self, row: &OutboxText) -> u64 {
-        let path = &row.log();
-        let which = |found: Metadata| (found.dev(), found.ino());
+        let path = &row.log_key();
+        let identity = |found: Metadata| (found.dev(), found.ino());
         // A log that was deleted or rotated is a different file, even if its name exists again.
         let named = owner::act_as(row.user.as_ref(), || std::fs::metadata(&row.path))
             .ok()
-            .map(which);
+            .map(identity);
         let open = self.files.get(path).and_then(|file| file.metadata().ok());
-        if named.is_none() || open.map(which) != named {
+        if named.is_none() || open.map(identity) != named {
             self.files.remove(path);
         }
         let length = self.open(row).and_then(|file| file.metadata());
@@ -94,7 +94,7 @@ impl Logs {
             }
             return Err(error);
         }
-        self.dirty.insert(row.log());
+        self.dirty.insert(row.log_key());
         Ok(())
     }
 
@@ -125,10 +125,10 @@ pub(super) fn restore_text(row: &OutboxText) -> std::io::Result<()> {
     let length = file.metadata()?.len();
     let text = row.text.as_bytes();
     if length >= row.offset.saturating_add(text.len() as u64) {
-        let mut there = vec![0; text.len()];
+        let mut existing = vec![0; text.len()];
         file.seek(SeekFrom::Start(row.offset))?;
-        file.read_exact(&mut there)?;
-        if there == text {
+        file.read_exact(&mut existing)?;
+        if existing == text {
             return Ok(());
         }
     }
@@ -138,8 +138,8 @@ pub(super) fn restore_text(row: &OutboxText) -> std::io::Result<()> {
         let mut tail = Vec::new();
         let rest = length - row.offset;
         (&file).take(rest).read_to_end(&mut tail)?;
-        let there = tail.windows(text.len().max(1)).any(|part| part == text);
-        if there {
+        let existing = tail.windows(text.len().max(1)).any(|part| part == text);
+        if existing {
             return Ok(());
         }
         // Torn: only the beginning arrived.

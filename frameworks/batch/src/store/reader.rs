@@ -6,41 +6,48 @@ use std::sync::{Arc, Mutex, PoisonError};
 use allotment_proto::allot::ListHistoryRequest;
 use redb::{Database, ReadTransaction, ReadableDatabase as _};
 
-use super::{CLUSTERS, HISTORY, LEFT, ORDER, READ, StoreError, database, decode, key_of, pair};
-use crate::core::job::{Cluster, JobKey};
+use super::{
+    CLUSTERS, HISTORY, LEFT_IN_QUEUE, ORDER, QueueStoreError, READ, database_error, decode, key_of,
+    pair,
+};
+use crate::core::job::{JobCluster, JobKey};
 use crate::core::record::{StoredCluster, StoredEnd};
 use crate::core::view;
 
 /// A job of the history, with its cluster.
 #[derive(Debug, Clone)]
-pub struct Past {
+pub struct HistoryJob {
     /// The job's id.
     pub key: JobKey,
     /// Its history entry.
     pub end: StoredEnd,
     /// Its cluster.
-    pub cluster: Arc<Cluster>,
+    pub cluster: Arc<JobCluster>,
 }
 
-type Numbered = (u32, Arc<Cluster>);
+type CachedCluster = (u32, Arc<JobCluster>);
 
 /// The read side of the queue's database. It is cheap to clone.
 #[derive(Debug, Clone)]
-pub struct Reader {
+pub struct HistoryReader {
     pub(super) db: Arc<Database>,
     /// Caches the most recently read cluster with job tables, because indexing one is too slow to
     /// repeat for every call.
-    pub(super) large: Arc<Mutex<Option<Numbered>>>,
+    pub(super) cached_cluster: Arc<Mutex<Option<CachedCluster>>>,
 }
 
-impl Reader {
-    fn cluster(&self, txn: &ReadTransaction, id: u32) -> Result<Arc<Cluster>, StoreError> {
-        let large = || self.large.lock().unwrap_or_else(PoisonError::into_inner);
+impl HistoryReader {
+    fn cluster(&self, txn: &ReadTransaction, id: u32) -> Result<Arc<JobCluster>, QueueStoreError> {
+        let large = || {
+            self.cached_cluster
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+        };
         if let Some((_, cluster)) = large().as_ref().filter(|(known, _)| *known == id) {
             return Ok(Arc::clone(cluster));
         }
-        let table = txn.open_table(CLUSTERS).map_err(database(READ))?;
-        let bytes = table.get(id).map_err(database(READ))?;
+        let table = txn.open_table(CLUSTERS).map_err(database_error(READ))?;
+        let bytes = table.get(id).map_err(database_error(READ))?;
         let bytes = bytes.as_ref().map_or(&[][..], |bytes| bytes.value());
         let cluster = Arc::new(decode::<StoredCluster>("cluster", bytes)?.restore());
         if !cluster.tables.is_empty() {
@@ -52,14 +59,14 @@ impl Reader {
     /// One job of the history.
     ///
     /// # Errors
-    /// [`StoreError`].
-    pub fn show(&self, key: JobKey) -> Result<Option<Past>, StoreError> {
-        let txn = self.db.begin_read().map_err(database(READ))?;
-        let history = txn.open_table(HISTORY).map_err(database(READ))?;
-        let Some(end) = history.get(pair(key)).map_err(database(READ))? else {
+    /// [`QueueStoreError`].
+    pub fn show(&self, key: JobKey) -> Result<Option<HistoryJob>, QueueStoreError> {
+        let txn = self.db.begin_read().map_err(database_error(READ))?;
+        let history = txn.open_table(HISTORY).map_err(database_error(READ))?;
+        let Some(end) = history.get(pair(key)).map_err(database_error(READ))? else {
             return Ok(None);
         };
-        Ok(Some(Past {
+        Ok(Some(HistoryJob {
             key,
             end: decode("job history record", end.value())?,
             cluster: self.cluster(&txn, key.cluster)?,
@@ -69,33 +76,33 @@ impl Reader {
     /// A page of the history, newest first, and whether there is more.
     ///
     /// # Errors
-    /// [`StoreError`].
+    /// [`QueueStoreError`].
     pub fn history(
         &self,
         request: &ListHistoryRequest,
         limit: usize,
-    ) -> Result<(Vec<Past>, bool), StoreError> {
-        let txn = self.db.begin_read().map_err(database(READ))?;
-        let mut clusters: BTreeMap<u32, Arc<Cluster>> = BTreeMap::new();
+    ) -> Result<(Vec<HistoryJob>, bool), QueueStoreError> {
+        let txn = self.db.begin_read().map_err(database_error(READ))?;
+        let mut clusters: BTreeMap<u32, Arc<JobCluster>> = BTreeMap::new();
         let mut page = Vec::new();
-        let meant = view::Meant::of(request.selection.as_ref());
+        let selected = view::JobSelectionSet::of(request.selection.as_ref());
         let before = request.before.unwrap_or(u64::MAX);
         let order = txn
-            .open_table(if request.left() { LEFT } else { ORDER })
-            .map_err(database(READ))?;
-        let history = txn.open_table(HISTORY).map_err(database(READ))?;
+            .open_table(if request.left() { LEFT_IN_QUEUE } else { ORDER })
+            .map_err(database_error(READ))?;
+        let history = txn.open_table(HISTORY).map_err(database_error(READ))?;
         let range = order
             .range(request.since().min(before)..before)
-            .map_err(database(READ))?;
+            .map_err(database_error(READ))?;
         for row in range.rev() {
-            let key = key_of(row.map_err(database(READ))?.1.value());
-            if !meant.has(key) {
+            let key = key_of(row.map_err(database_error(READ))?.1.value());
+            if !selected.contains(key) {
                 continue;
             }
             if page.len() == limit {
                 return Ok((page, true));
             }
-            let Some(end) = history.get(pair(key)).map_err(database(READ))? else {
+            let Some(end) = history.get(pair(key)).map_err(database_error(READ))? else {
                 continue;
             };
             let cluster = match clusters.get(&key.cluster) {
@@ -106,7 +113,7 @@ impl Reader {
                     cluster
                 }
             };
-            page.push(Past {
+            page.push(HistoryJob {
                 key,
                 end: decode("job history record", end.value())?,
                 cluster,
@@ -115,20 +122,19 @@ impl Reader {
         Ok((page, false))
     }
 
-    /// How many jobs of a cluster are in the history, and how many of them failed or were
-    /// removed.
+    /// How many jobs of a cluster are in the history, and how many of them failed or were removed.
     ///
     /// # Errors
-    /// [`StoreError`].
-    pub fn ended(&self, cluster: u32) -> Result<(u32, u32), StoreError> {
-        let txn = self.db.begin_read().map_err(database(READ))?;
-        let history = txn.open_table(HISTORY).map_err(database(READ))?;
+    /// [`QueueStoreError`].
+    pub fn ended(&self, cluster: u32) -> Result<(u32, u32), QueueStoreError> {
+        let txn = self.db.begin_read().map_err(database_error(READ))?;
+        let history = txn.open_table(HISTORY).map_err(database_error(READ))?;
         let range = history
             .range((cluster, 0)..=(cluster, u32::MAX))
-            .map_err(database(READ))?;
+            .map_err(database_error(READ))?;
         let (mut all, mut failed) = (0, 0);
         for row in range {
-            let bytes = row.map_err(database(READ))?.1;
+            let bytes = row.map_err(database_error(READ))?.1;
             let end: StoredEnd = decode("job history record", bytes.value())?;
             all += 1;
             failed += u32::from(!end.success);

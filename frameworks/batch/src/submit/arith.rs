@@ -3,18 +3,18 @@
 //! A small subset of ClassAd expressions: integers, reals, `+ - * / %` and parentheses, with
 //! ClassAd's integer division. Anything else is "not a number" to the caller.
 
-use allotment_classads::{Ad, Expression, Surroundings, Value};
+use allotment_classads::{AdEnvironment, AdExpression, AdValue, ClassAd};
 
 /// A ClassAd number.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub enum Number {
+pub enum ArithNumber {
     /// 64 bit.
     Int(i64),
     /// Double.
     Real(f64),
 }
 
-impl Number {
+impl ArithNumber {
     /// As a double.
     #[expect(clippy::cast_precision_loss, reason = "as ClassAds do")]
     pub fn as_f64(self) -> f64 {
@@ -39,8 +39,8 @@ impl Number {
 const DEPTH_MAX: usize = 64;
 
 /// Evaluates `text`. `None` if it is not such an arithmetic expression.
-pub fn evaluate(text: &str) -> Option<Number> {
-    let mut parser = Parser {
+pub fn evaluate(text: &str) -> Option<ArithNumber> {
+    let mut parser = ArithParser {
         rest: text.trim(),
         depth: 0,
     };
@@ -49,27 +49,27 @@ pub fn evaluate(text: &str) -> Option<Number> {
 }
 
 /// The value of any ClassAd expression, with no attributes defined.
-pub fn constant(text: &str) -> Option<Value> {
-    let expression: Expression = text.parse().ok()?;
-    Some(expression.evaluate(&Ad::default(), None, &Surroundings::default()))
+pub fn constant(text: &str) -> Option<AdValue> {
+    let expression: AdExpression = text.parse().ok()?;
+    Some(expression.evaluate(&ClassAd::default(), None, &AdEnvironment::default()))
 }
 
 /// Like [`evaluate`], but also with ClassAd functions and comparisons.
-pub fn evaluate_any(text: &str) -> Option<Number> {
+pub fn evaluate_any(text: &str) -> Option<ArithNumber> {
     evaluate(text).or_else(|| match constant(text)? {
-        Value::Int(n) => Some(Number::Int(n)),
-        Value::Real(x) if x.is_finite() => Some(Number::Real(x)),
-        Value::Bool(is) => Some(Number::Int(is.into())),
+        AdValue::Int(n) => Some(ArithNumber::Int(n)),
+        AdValue::Real(x) if x.is_finite() => Some(ArithNumber::Real(x)),
+        AdValue::Bool(is) => Some(ArithNumber::Int(is.into())),
         _ => None,
     })
 }
 
-struct Parser<'a> {
+struct ArithParser<'a> {
     rest: &'a str,
     depth: usize,
 }
 
-impl Parser<'_> {
+impl ArithParser<'_> {
     fn peek(&mut self) -> Option<char> {
         self.rest = self.rest.trim_start();
         self.rest.chars().next()
@@ -81,7 +81,7 @@ impl Parser<'_> {
         self.rest = chars.as_str();
     }
 
-    fn sum(&mut self) -> Option<Number> {
+    fn sum(&mut self) -> Option<ArithNumber> {
         let mut left = self.product()?;
         while let Some(op @ ('+' | '-')) = self.peek() {
             self.bump();
@@ -91,7 +91,7 @@ impl Parser<'_> {
         Some(left)
     }
 
-    fn product(&mut self) -> Option<Number> {
+    fn product(&mut self) -> Option<ArithNumber> {
         let mut left = self.unary()?;
         while let Some(op @ ('*' | '/' | '%')) = self.peek() {
             self.bump();
@@ -101,7 +101,7 @@ impl Parser<'_> {
         Some(left)
     }
 
-    fn unary(&mut self) -> Option<Number> {
+    fn unary(&mut self) -> Option<ArithNumber> {
         self.depth += 1;
         if self.depth > DEPTH_MAX {
             return None;
@@ -109,7 +109,7 @@ impl Parser<'_> {
         let value = match self.peek()? {
             '-' => {
                 self.bump();
-                combine('-', Number::Int(0), self.unary()?)
+                combine('-', ArithNumber::Int(0), self.unary()?)
             }
             '+' => {
                 self.bump();
@@ -127,7 +127,7 @@ impl Parser<'_> {
         value
     }
 
-    fn number(&mut self) -> Option<Number> {
+    fn number(&mut self) -> Option<ArithNumber> {
         let bytes = self.rest.as_bytes();
         let mut end = 0;
         let digits = |mut at: usize| {
@@ -152,9 +152,9 @@ impl Parser<'_> {
         }
         let text = self.rest.get(..end)?;
         let value = if real {
-            Number::Real(text.parse().ok()?)
+            ArithNumber::Real(text.parse().ok()?)
         } else {
-            Number::Int(text.parse().ok()?)
+            ArithNumber::Int(text.parse().ok()?)
         };
         self.rest = self.rest.get(end..)?;
         // `2x` is not a number.
@@ -163,8 +163,8 @@ impl Parser<'_> {
     }
 }
 
-fn combine(op: char, left: Number, right: Number) -> Option<Number> {
-    if let (Number::Int(a), Number::Int(b)) = (left, right) {
+fn combine(op: char, left: ArithNumber, right: ArithNumber) -> Option<ArithNumber> {
+    if let (ArithNumber::Int(a), ArithNumber::Int(b)) = (left, right) {
         return match op {
             '+' => a.checked_add(b),
             '-' => a.checked_sub(b),
@@ -173,7 +173,7 @@ fn combine(op: char, left: Number, right: Number) -> Option<Number> {
             '%' => a.checked_rem(b),
             _ => None,
         }
-        .map(Number::Int);
+        .map(ArithNumber::Int);
     }
     let (a, b) = (left.as_f64(), right.as_f64());
     let value = match op {
@@ -183,7 +183,7 @@ fn combine(op: char, left: Number, right: Number) -> Option<Number> {
         '/' => a / b,
         _ => return None,
     };
-    value.is_finite().then_some(Number::Real(value))
+    value.is_finite().then_some(ArithNumber::Real(value))
 }
 
 #[cfg(test)]
@@ -191,13 +191,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sums_follow_classad_rules() {
+    fn arithmetic_follows_classad_rules() {
         for (text, expected) in [
-            ("2 + 2", Some(Number::Int(4))),
-            ("7/2", Some(Number::Int(3))),
-            ("-7/2", Some(Number::Int(-3))),
-            ("2*(3+4)%5", Some(Number::Int(4))),
-            ("1.5*2", Some(Number::Real(3.0))),
+            ("2 + 2", Some(ArithNumber::Int(4))),
+            ("7/2", Some(ArithNumber::Int(3))),
+            ("-7/2", Some(ArithNumber::Int(-3))),
+            ("2*(3+4)%5", Some(ArithNumber::Int(4))),
+            ("1.5*2", Some(ArithNumber::Real(3.0))),
             ("1/0", None),
             ("abc", None),
             ("", None),
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn deep_nesting_ends_in_no_value() {
+    fn deep_nesting_yields_no_value() {
         assert_eq!(evaluate(&"(".repeat(100_000)), None);
         assert_eq!(evaluate(&"-".repeat(100_000)), None);
     }

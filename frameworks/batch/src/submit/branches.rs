@@ -1,7 +1,7 @@
 //! Conditionals in submit files: `if`, `elif`, `else`, `endif`.
 
-use super::SubmitError;
-use super::lines::{Branch, shorten};
+use super::SubmitFileError;
+use super::lines::{ConditionalKeyword, shorten};
 use super::macros::Macros;
 
 /// The HTCondor version whose language is implemented, for `if version >= 24.0`.
@@ -9,25 +9,25 @@ pub const VERSION: [u32; 3] = [24, 0, 24];
 
 /// The open conditionals, innermost last.
 #[derive(Debug, Default)]
-pub(super) struct Branches(Vec<Open>);
+pub(super) struct Branches(Vec<OpenConditional>);
 
 #[derive(Debug)]
-struct Open {
+struct OpenConditional {
     line: usize,
     /// Whether the enclosing lines are active.
-    around: bool,
+    is_parent_active: bool,
     /// One of its branches was taken.
     taken: bool,
     /// Whether the current branch is active.
-    counts: bool,
+    is_active: bool,
     /// Whether `else` was seen.
-    last: bool,
+    has_else: bool,
 }
 
 impl Branches {
     /// Whether the current lines are active.
-    pub(super) fn count(&self) -> bool {
-        self.0.last().is_none_or(|open| open.counts)
+    pub(super) fn is_active(&self) -> bool {
+        self.0.last().is_none_or(|open| open.is_active)
     }
 
     /// The number of open conditionals.
@@ -46,39 +46,40 @@ impl Branches {
     ///
     /// # Errors
     /// The condition is invalid, or the keyword has no matching `if`.
-    pub(super) fn take(
+    pub(super) fn apply(
         &mut self,
         line: usize,
-        word: &Branch,
+        word: &ConditionalKeyword,
         macros: &Macros<'_>,
-    ) -> Result<(), SubmitError> {
+    ) -> Result<(), SubmitFileError> {
         let stray =
-            |word: &str| SubmitError::new(line, format!("`{word}` without an `if` before it"));
+            |word: &str| SubmitFileError::new(line, format!("`{word}` without an `if` before it"));
         match word {
-            Branch::If(said) => {
-                let around = self.count();
-                let counts = around && condition(line, said, macros)?;
-                self.0.push(Open {
+            ConditionalKeyword::If(source_text) => {
+                let is_parent_active = self.is_active();
+                let is_active = is_parent_active && condition(line, source_text, macros)?;
+                self.0.push(OpenConditional {
                     line,
-                    around,
-                    taken: counts,
-                    counts,
-                    last: false,
+                    is_parent_active,
+                    taken: is_active,
+                    is_active,
+                    has_else: false,
                 });
             }
-            Branch::Elif(said) => {
-                let open = self.0.last_mut().filter(|open| !open.last);
+            ConditionalKeyword::Elif(source_text) => {
+                let open = self.0.last_mut().filter(|open| !open.has_else);
                 let open = open.ok_or_else(|| stray("elif"))?;
-                open.counts = open.around && !open.taken && condition(line, said, macros)?;
-                open.taken |= open.counts;
+                open.is_active =
+                    open.is_parent_active && !open.taken && condition(line, source_text, macros)?;
+                open.taken |= open.is_active;
             }
-            Branch::Else => {
-                let open = self.0.last_mut().filter(|open| !open.last);
+            ConditionalKeyword::Else => {
+                let open = self.0.last_mut().filter(|open| !open.has_else);
                 let open = open.ok_or_else(|| stray("else"))?;
-                open.counts = open.around && !open.taken;
-                open.last = true;
+                open.is_active = open.is_parent_active && !open.taken;
+                open.has_else = true;
             }
-            Branch::Endif => {
+            ConditionalKeyword::Endif => {
                 self.0.pop().ok_or_else(|| stray("endif"))?;
             }
         }
@@ -88,45 +89,45 @@ impl Branches {
 
 /// Evaluates a condition: `true`, `false`, a number, `defined NAME` or `version >= 8.0`, each
 /// optionally negated with `!`.
-fn condition(line: usize, said: &str, macros: &Macros<'_>) -> Result<bool, SubmitError> {
+fn condition(line: usize, source_text: &str, macros: &Macros<'_>) -> Result<bool, SubmitFileError> {
     let wrong = || {
         let problem = format!(
             "`{}` is not a valid condition; write true, false, a number, `defined NAME` or \
              `version >= 8.0`",
-            shorten(said)
+            shorten(source_text)
         );
-        SubmitError::new(line, problem)
+        SubmitFileError::new(line, problem)
     };
-    if said.is_empty() {
+    if source_text.is_empty() {
         return Err(wrong());
     }
-    let expanded = macros.expand(said, line)?;
+    let expanded = macros.expand(source_text, line)?;
     let mut text = expanded.trim();
-    let mut is_turned = false;
+    let mut is_negated = false;
     while let Some(rest) = text.strip_prefix('!') {
-        (is_turned, text) = (!is_turned, rest.trim_start());
+        (is_negated, text) = (!is_negated, rest.trim_start());
     }
     let (word, rest) = text.split_once(char::is_whitespace).unwrap_or((text, ""));
     let holds = match word.to_ascii_lowercase().as_str() {
         "" => false,
-        "defined" => !rest.contains(char::is_whitespace) && macros.knows(rest),
-        "version" => compared(rest).ok_or_else(wrong)?,
+        "defined" => !rest.contains(char::is_whitespace) && macros.is_defined(rest),
+        "version" => compare_version(rest).ok_or_else(wrong)?,
         "true" | "yes" | "t" | "y" if rest.is_empty() => true,
         "false" | "no" | "f" | "n" if rest.is_empty() => false,
         _ => text.parse::<f64>().map_err(|_| wrong())? != 0.0,
     };
-    Ok(holds != is_turned)
+    Ok(holds != is_negated)
 }
 
 /// Evaluates a comparison such as `>= 8.0.1` against [`VERSION`].
-fn compared(said: &str) -> Option<bool> {
-    let at = said.find(|c: char| c.is_ascii_digit())?;
-    let (how, version) = said.split_at(at);
+fn compare_version(source_text: &str) -> Option<bool> {
+    let at = source_text.find(|c: char| c.is_ascii_digit())?;
+    let (operator, version) = source_text.split_at(at);
     let parts: Result<Vec<u32>, _> = version.trim().split('.').map(str::parse).collect();
     let parts = parts.ok().filter(|parts| parts.len() > 1)?;
     let own = VERSION.get(..parts.len())?;
     let order = own.cmp(parts.as_slice());
-    Some(match how.trim() {
+    Some(match operator.trim() {
         "==" => order.is_eq(),
         "!=" => order.is_ne(),
         "<" => order.is_lt(),

@@ -6,7 +6,7 @@
 /// A supported submit command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[expect(missing_docs, reason = "the names are HTCondor's")]
-pub enum Command {
+pub enum SubmitCommand {
     AccountingGroup,
     AccountingGroupUser,
     Arguments,
@@ -63,7 +63,7 @@ pub enum Command {
     X509UserProxy,
 }
 
-impl Command {
+impl SubmitCommand {
     /// HTCondor's name and its alternative spellings, all in lower case. The first one that is set
     /// is used.
     pub fn names(self) -> &'static [&'static str] {
@@ -190,9 +190,9 @@ impl Command {
 
 /// How a submit command is handled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verdict {
+pub enum SubmitCommandSupport {
     /// It is supported.
-    Known(Command),
+    Known(SubmitCommand),
     /// It is one of [`POLICIES`].
     Policy,
     /// It is accepted and has no effect. The text explains why.
@@ -255,25 +255,29 @@ pub(super) const TEXT_ATTRIBUTES: [(&str, &str); 3] = [
 
 /// A command whose value is a policy expression that is evaluated during the job's life.
 #[derive(Debug)]
-pub struct Policy {
+pub struct PolicyCommand {
     /// Its name in submit files.
     pub command: &'static str,
     /// Its name in the job's ad.
     pub attribute: &'static str,
     /// The default value, which has no effect.
-    pub nothing: &'static str,
+    pub neutral_value: &'static str,
 }
 
-const fn policy(command: &'static str, attribute: &'static str, nothing: &'static str) -> Policy {
-    Policy {
+const fn policy(
+    command: &'static str,
+    attribute: &'static str,
+    neutral_value: &'static str,
+) -> PolicyCommand {
+    PolicyCommand {
         command,
         attribute,
-        nothing,
+        neutral_value,
     }
 }
 
 /// All policy commands.
-pub const POLICIES: &[Policy] = &[
+pub const POLICIES: &[PolicyCommand] = &[
     policy("allowed_execute_duration", "AllowedExecuteDuration", ""),
     policy("allowed_job_duration", "AllowedJobDuration", ""),
     policy("leave_in_queue", "LeaveJobInQueue", "false"),
@@ -315,18 +319,18 @@ const ATTRIBUTES_KNOWN: &[&str] = &[
 
 /// Whether the command with these names only copies its text into the job.
 pub(super) fn is_text(names: &[&str]) -> bool {
-    const TEXTS: [Command; 11] = [
-        Command::Arguments,
-        Command::Environment,
-        Command::Error,
-        Command::InitialDir,
-        Command::Input,
-        Command::Log,
-        Command::Output,
-        Command::OutputDestination,
-        Command::TransferInput,
-        Command::TransferOutput,
-        Command::TransferOutputRemaps,
+    const TEXTS: [SubmitCommand; 11] = [
+        SubmitCommand::Arguments,
+        SubmitCommand::Environment,
+        SubmitCommand::Error,
+        SubmitCommand::InitialDir,
+        SubmitCommand::Input,
+        SubmitCommand::Log,
+        SubmitCommand::Output,
+        SubmitCommand::OutputDestination,
+        SubmitCommand::TransferInput,
+        SubmitCommand::TransferOutput,
+        SubmitCommand::TransferOutputRemaps,
     ];
     let is_text = |name| TEXTS.iter().any(|command| command.names().contains(name));
     names.first().is_some_and(is_text)
@@ -338,33 +342,36 @@ pub fn is_attribute(name: &str) -> bool {
 }
 
 /// Classifies the command `name`, or the attribute `MY.name`.
-pub fn judge(name: &str) -> Verdict {
+pub fn classify(name: &str) -> SubmitCommandSupport {
     let name = name.to_ascii_lowercase();
     if name.starts_with("my.") {
-        return Verdict::Custom;
+        return SubmitCommandSupport::Custom;
     }
-    for command in Command::ALL {
+    for command in SubmitCommand::ALL {
         if command.names().contains(&name.as_str()) {
-            return Verdict::Known(command);
+            return SubmitCommandSupport::Known(command);
         }
     }
     if is_policy(&name) {
-        return Verdict::Policy;
+        return SubmitCommandSupport::Policy;
     }
     // A service's port, with any service name.
     if name.ends_with("_container_port") {
-        return Verdict::Custom;
+        return SubmitCommandSupport::Custom;
     }
-    if let Some((_, instead)) = REFUSED.iter().find(|(pattern, _)| fits(&name, pattern)) {
-        return Verdict::Refused(instead);
+    if let Some((_, instead)) = REFUSED
+        .iter()
+        .find(|(pattern, _)| matches_pattern(&name, pattern))
+    {
+        return SubmitCommandSupport::Refused(instead);
     }
     if let Some(why) = super::no_effect::reason(&name) {
-        return Verdict::NoEffect(why);
+        return SubmitCommandSupport::NoEffect(why);
     }
-    Verdict::Custom
+    SubmitCommandSupport::Custom
 }
 
-pub(super) fn fits(name: &str, pattern: &str) -> bool {
+pub(super) fn matches_pattern(name: &str, pattern: &str) -> bool {
     match pattern.strip_suffix('*') {
         Some(head) => head
             .strip_prefix('*')

@@ -16,12 +16,12 @@ use std::rc::Rc;
 use allotment_proto::allot::{JobSpec, JobTable};
 use prost::Message as _;
 
-use super::job::Builder;
-use super::macros::{Column, Macros};
-use super::queue::{Plan, has_byte};
-use super::{SubmitError, spec};
+use super::job::JobSpecBuilder;
+use super::macros::{MacroColumn, Macros};
+use super::queue::{QueuePlan, has_byte};
+use super::{SubmitFileError, spec};
 use crate::table::{self, MARKS_MAX, ROW_MAX, ROWS_MAX};
-use shape::{Affixes, Shape};
+use shape::{Affixes, RowShape};
 
 /// The maximum number of bytes of words in a row, which also holds the index of its pattern.
 const WORDS_MAX: usize = ROW_MAX - 16;
@@ -36,7 +36,7 @@ const ROW_RESERVED: usize = 64;
 
 /// The position of a job within a statement.
 #[derive(Debug, Clone, Copy)]
-struct Position<'a, 'p> {
+struct JobPosition<'a, 'p> {
     proc: u32,
     row: usize,
     step: u32,
@@ -45,23 +45,23 @@ struct Position<'a, 'p> {
 
 /// Where a column's value comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Source {
+enum ColumnSource {
     Item(usize),
     Proc,
     Expansion,
 }
 
 /// The jobs of one `queue` statement, and their cluster.
-pub(super) struct Statement<'a> {
+pub(super) struct QueueStatement<'a> {
     pub(super) line: usize,
-    pub(super) plan: &'a Plan,
+    pub(super) plan: &'a QueuePlan,
     pub(super) cluster: u32,
     pub(super) first: u32,
     pub(super) template: &'a JobSpec,
 }
 
 /// A pattern that jobs can share.
-struct Shared {
+struct SharedPattern {
     /// Its index, as written in rows.
     index: String,
     /// The paths to check for each job.
@@ -69,25 +69,25 @@ struct Shared {
 }
 
 /// The pattern for the jobs with one punctuation.
-struct Known {
+struct PunctuationPattern {
     index: usize,
-    pattern: Shared,
+    pattern: SharedPattern,
     /// The common affixes of each word, across the `n_jobs` jobs that used the pattern.
     affixes: Vec<Affixes>,
     n_jobs: usize,
-    shaped: Option<Rc<(Shape, Shared)>>,
+    shaped: Option<Rc<(RowShape, SharedPattern)>>,
 }
 
 struct Compactor<'a> {
-    statement: &'a Statement<'a>,
-    columns: Vec<Column>,
-    sources: Vec<Source>,
+    statement: &'a QueueStatement<'a>,
+    columns: Vec<MacroColumn>,
+    sources: Vec<ColumnSource>,
     patterns: Vec<JobSpec>,
     pattern_bytes: usize,
     /// The patterns, keyed by the punctuation of their jobs.
-    known: BTreeMap<String, Known>,
+    known: BTreeMap<String, PunctuationPattern>,
     /// The shape that the next job probably has.
-    latest: Option<Rc<(Shape, Shared)>>,
+    latest: Option<Rc<(RowShape, SharedPattern)>>,
     rows: String,
     /// The punctuation key and the words of the current job.
     key: String,
@@ -99,10 +99,10 @@ struct Compactor<'a> {
 /// # Errors
 /// The errors of the first invalid job, or the table is too large.
 pub(super) fn compact(
-    statement: &Statement<'_>,
+    statement: &QueueStatement<'_>,
     macros: &mut Macros<'_>,
-    builder: &mut Builder<'_>,
-) -> Result<Option<JobTable>, Vec<SubmitError>> {
+    builder: &mut JobSpecBuilder<'_>,
+) -> Result<Option<JobTable>, Vec<SubmitFileError>> {
     let (line, plan) = (statement.line, statement.plan);
     let (built, columns, draws) =
         macros.with_columns(&[], Vec::new(), || builder.build(line, macros));
@@ -128,7 +128,7 @@ pub(super) fn compact(
         plan.values(row, &mut item);
         for step in 0..plan.count {
             let item = &item;
-            let at = Position {
+            let at = JobPosition {
                 proc,
                 row,
                 step,
@@ -146,12 +146,12 @@ pub(super) fn compact(
     }))
 }
 
-impl Statement<'_> {
+impl QueueStatement<'_> {
     /// Checks the paths of a pattern with the words of a row, which follow its first space.
     ///
     /// Late materialization does not look at files in advance: earlier jobs may create them.
-    fn files_exist(&self, paths: &JobSpec, row: &str, builder: &mut Builder<'_>) -> bool {
-        spec::is_late(self.template) || {
+    fn files_exist(&self, paths: &JobSpec, row: &str, builder: &mut JobSpecBuilder<'_>) -> bool {
+        spec::is_late_materialized(self.template) || {
             let words: Vec<&str> = row.split(' ').skip(1).collect();
             builder.files().exist(paths, &words)
         }
@@ -159,42 +159,44 @@ impl Statement<'_> {
 }
 
 impl Compactor<'_> {
-    fn set_columns(&mut self, columns: Vec<Column>) {
+    fn set_columns(&mut self, columns: Vec<MacroColumn>) {
         let variables = &self.statement.plan.variables;
-        let source = |column: &Column| {
+        let source = |column: &MacroColumn| {
             let name = column.reference.strip_prefix("$(")?.strip_suffix(')')?;
-            let is_it = |known: &str| known.eq_ignore_ascii_case(name);
-            let item = variables.iter().rposition(|variable| is_it(variable));
-            let is_proc = is_it("process") || is_it("procid");
-            item.map(Source::Item)
-                .or_else(|| is_proc.then_some(Source::Proc))
+            let is_named = |known: &str| known.eq_ignore_ascii_case(name);
+            let item = variables.iter().rposition(|variable| is_named(variable));
+            let is_proc = is_named("process") || is_named("procid");
+            item.map(ColumnSource::Item)
+                .or_else(|| is_proc.then_some(ColumnSource::Proc))
         };
         let sources = columns.iter().map(source);
-        self.sources = sources.map(|s| s.unwrap_or(Source::Expansion)).collect();
+        self.sources = sources
+            .map(|s| s.unwrap_or(ColumnSource::Expansion))
+            .collect();
         self.columns = columns;
         self.known.clear();
         self.latest = None;
     }
 
-    fn set_live(&self, at: Position<'_, '_>, macros: &mut Macros<'_>) {
-        let Statement { cluster, plan, .. } = self.statement;
+    fn set_live(&self, at: JobPosition<'_, '_>, macros: &mut Macros<'_>) {
+        let QueueStatement { cluster, plan, .. } = self.statement;
         macros.set_live(*cluster, at.proc, at.row, at.step, &plan.variables, at.item);
     }
 
     /// Replaces `values` with those of the columns for one job.
     fn values<'p>(
         &self,
-        at: Position<'_, 'p>,
+        at: JobPosition<'_, 'p>,
         values: &mut Vec<Cow<'p, str>>,
         macros: &mut Macros<'_>,
-    ) -> Result<(), SubmitError> {
+    ) -> Result<(), SubmitFileError> {
         let mut is_live = false;
         values.clear();
         for (column, source) in self.columns.iter().zip(&self.sources) {
             values.push(match *source {
-                Source::Item(n) if !has_byte(at.item[n], b'$') => at.item[n].into(),
-                Source::Proc => at.proc.to_string().into(),
-                Source::Item(_) | Source::Expansion => {
+                ColumnSource::Item(n) if !has_byte(at.item[n], b'$') => at.item[n].into(),
+                ColumnSource::Proc => at.proc.to_string().into(),
+                ColumnSource::Item(_) | ColumnSource::Expansion => {
                     if !std::mem::replace(&mut is_live, true) {
                         self.set_live(at, macros);
                     }
@@ -209,11 +211,11 @@ impl Compactor<'_> {
 
     fn add<'p>(
         &mut self,
-        at: Position<'_, 'p>,
+        at: JobPosition<'_, 'p>,
         values: &mut Vec<Cow<'p, str>>,
         macros: &mut Macros<'_>,
-        builder: &mut Builder<'_>,
-    ) -> Result<(), Vec<SubmitError>> {
+        builder: &mut JobSpecBuilder<'_>,
+    ) -> Result<(), Vec<SubmitFileError>> {
         loop {
             self.values(at, values, macros)
                 .map_err(|error| vec![error])?;
@@ -237,7 +239,7 @@ impl Compactor<'_> {
     }
 
     /// Adds the row of a job if it has the latest shape.
-    fn add_shaped(&mut self, values: &[Cow<'_, str>], builder: &mut Builder<'_>) -> bool {
+    fn add_shaped(&mut self, values: &[Cow<'_, str>], builder: &mut JobSpecBuilder<'_>) -> bool {
         let Some((shape, pattern)) = self.latest.as_deref() else {
             return false;
         };
@@ -254,7 +256,7 @@ impl Compactor<'_> {
     }
 
     /// Adds the row of the job that was read if its punctuation has a pattern.
-    fn add_known(&mut self, values: &[Cow<'_, str>], builder: &mut Builder<'_>) -> bool {
+    fn add_known(&mut self, values: &[Cow<'_, str>], builder: &mut JobSpecBuilder<'_>) -> bool {
         if let Some(shaped) = self.known.get(&self.key).and_then(|it| it.shaped.clone()) {
             self.latest = Some(shaped);
             if self.add_shaped(values, builder) {
@@ -285,9 +287,9 @@ impl Compactor<'_> {
         let Some(known) = self.known.get_mut(&self.key) else {
             return;
         };
-        let (mut shape, mut affixes) = (Shape::default(), known.affixes.iter());
+        let (mut shape, mut affixes) = (RowShape::default(), known.affixes.iter());
         for (column, value) in self.columns.iter().zip(values) {
-            cut(value, column.is_text, |punctuation, word| {
+            split_words(value, column.is_text, |punctuation, word| {
                 let affixes = (!word.is_empty()).then(|| affixes.next());
                 shape.push(punctuation, affixes.flatten());
             });
@@ -300,7 +302,7 @@ impl Compactor<'_> {
         table::fill_spec(&mut changes, &marks);
         table::fill_spec(&mut paths, &marks);
         let index = self.patterns.len().to_string();
-        known.shaped = Some(Rc::new((shape, Shared { index, paths })));
+        known.shaped = Some(Rc::new((shape, SharedPattern { index, paths })));
         self.latest.clone_from(&known.shaped);
         self.pattern_bytes += changes.encoded_len();
         self.patterns.push(changes);
@@ -312,7 +314,7 @@ impl Compactor<'_> {
         key.clear();
         words.clear();
         for (column, value) in self.columns.iter().zip(values) {
-            cut(value, column.is_text, |punctuation, word| {
+            split_words(value, column.is_text, |punctuation, word| {
                 key.push_str(punctuation);
                 if !word.is_empty() {
                     key.push_str("\0w");
@@ -330,8 +332,8 @@ impl Compactor<'_> {
         &mut self,
         values: &[Cow<'_, str>],
         macros: &Macros<'_>,
-        builder: &mut Builder<'_>,
-    ) -> Result<Option<usize>, Vec<SubmitError>> {
+        builder: &mut JobSpecBuilder<'_>,
+    ) -> Result<Option<usize>, Vec<SubmitFileError>> {
         let line = self.statement.line;
         let mut build =
             |values| macros.with_columns(&self.columns, values, || builder.build(line, macros));
@@ -345,7 +347,9 @@ impl Compactor<'_> {
         let reproduces = |pattern: &JobSpec| {
             let mut filled = pattern.clone();
             table::fill_spec(&mut filled, &words);
-            filled == job && table::marks(pattern) <= MARKS_MAX && self.words.len() < WORDS_MAX
+            filled == job
+                && table::count_marks(pattern) <= MARKS_MAX
+                && self.words.len() < WORDS_MAX
         };
         let (pattern, ..) = build(marked(&self.columns, values));
         let index = self.patterns.len();
@@ -355,9 +359,9 @@ impl Compactor<'_> {
                     environment: None,
                     ..pattern.clone()
                 };
-                let known = Known {
+                let known = PunctuationPattern {
                     index,
-                    pattern: Shared {
+                    pattern: SharedPattern {
                         index: index.to_string(),
                         paths,
                     },
@@ -381,11 +385,11 @@ impl Compactor<'_> {
 }
 
 /// The values with placeholders for their words.
-fn marked(columns: &[Column], values: &[Cow<'_, str>]) -> Vec<String> {
+fn marked(columns: &[MacroColumn], values: &[Cow<'_, str>]) -> Vec<String> {
     let mut next = 0..;
-    let mark = |(column, value): (&Column, &Cow<'_, str>)| {
+    let mark = |(column, value): (&MacroColumn, &Cow<'_, str>)| {
         let mut marked = String::new();
-        cut(value, column.is_text, |punctuation, word| {
+        split_words(value, column.is_text, |punctuation, word| {
             marked.push_str(punctuation);
             if !word.is_empty() {
                 marked.extend(next.next().map(table::mark));
@@ -400,7 +404,7 @@ fn marked(columns: &[Column], values: &[Cow<'_, str>]) -> Vec<String> {
 ///
 /// No command that copies text gives a meaning to a word's characters. The exceptions count as
 /// punctuation: a slash at either end, the scheme of a URL, and `/dev/null`.
-fn cut(value: &str, is_text: bool, mut part: impl FnMut(&str, &str)) {
+fn split_words(value: &str, is_text: bool, mut part: impl FnMut(&str, &str)) {
     let (mut done, mut at) = (0, 0);
     while is_text && let Some(c) = value[at..].chars().next() {
         let start = at;

@@ -1,18 +1,18 @@
 //! Changes to submitted jobs: `NAME=VALUE` with the names of submit files, and ClassAd attributes.
 
-use allotment_classads::{Ad, Expression, Surroundings, Value};
+use allotment_classads::{AdEnvironment, AdExpression, AdValue, ClassAd};
 use allotment_proto::allot::{JobSpec, JobVariable, JobVariables, StringList};
 
-use super::commands::{self, Command, POLICIES, Verdict};
+use super::commands::{self, POLICIES, SubmitCommand, SubmitCommandSupport};
 use super::error::JobEditError;
-use super::job::RUNTIMES;
+use super::job::RUNTIME_ATTRIBUTES;
 use super::job::policies::limits;
 use super::lines::shorten;
 use super::quote;
 use super::values::{cpus, disk_kib, expression, integer, list, memory_mib};
 
 /// Attributes that the queue sets, or that are fixed at submission.
-const FIXED: [&str; 20] = [
+const IMMUTABLE_ATTRIBUTES: [&str; 20] = [
     "AccountingGroup",
     "AcctGroup",
     "AcctGroupUser",
@@ -39,7 +39,7 @@ const FIXED: [&str; 20] = [
 ///
 /// # Errors
 /// An attribute cannot be changed or has an invalid value.
-pub fn interpreted(mut changes: JobSpec) -> Result<JobSpec, JobEditError> {
+pub fn resolve_attributes(mut changes: JobSpec) -> Result<JobSpec, JobEditError> {
     let mut custom = Vec::new();
     for attribute in changes.attributes.take().unwrap_or_default().items {
         let JobVariable { name, value } = &attribute;
@@ -50,7 +50,10 @@ pub fn interpreted(mut changes: JobSpec) -> Result<JobSpec, JobEditError> {
                 name: shorten(name),
             });
         }
-        if FIXED.iter().any(|fixed| fixed.eq_ignore_ascii_case(name)) {
+        if IMMUTABLE_ATTRIBUTES
+            .iter()
+            .any(|fixed| fixed.eq_ignore_ascii_case(name))
+        {
             return Err(JobEditError::FixedAttribute { name: name.clone() });
         }
         let wrong = |error| JobEditError::Setting {
@@ -67,20 +70,20 @@ pub fn interpreted(mut changes: JobSpec) -> Result<JobSpec, JobEditError> {
     Ok(changes)
 }
 
-fn constant(value: &str) -> Result<Value, JobEditError> {
+fn constant(value: &str) -> Result<AdValue, JobEditError> {
     let parsed = value
-        .parse::<Expression>()
+        .parse::<AdExpression>()
         .map_err(|error| JobEditError::NotExpression {
             value: shorten(value),
             error,
         })?;
-    Ok(parsed.evaluate(&Ad::default(), None, &Surroundings::default()))
+    Ok(parsed.evaluate(&ClassAd::default(), None, &AdEnvironment::default()))
 }
 
 /// Applies an attribute that holds the job's program or files. False if `name` is none of them.
 pub(super) fn set_text(spec: &mut JobSpec, name: &str, value: &str) -> Result<bool, JobEditError> {
     let text = || match constant(value)? {
-        Value::Text(text) => Ok(text.to_string()),
+        AdValue::Text(text) => Ok(text.to_string()),
         _ => Err(JobEditError::TextNotQuoted {
             value: shorten(value),
         }),
@@ -140,7 +143,7 @@ fn set_other(spec: &mut JobSpec, name: &str, value: &str) -> Result<bool, JobEdi
     let number = |low, high| integer(&constant.to_string(), low, high);
     let count = |low| number(low, i32::MAX.into()).map(|n| u32::try_from(n).ok());
     let text = || match &constant {
-        Value::Text(text) => Ok(&**text),
+        AdValue::Text(text) => Ok(&**text),
         _ => Err(JobEditError::NotString {
             value: shorten(value),
         }),
@@ -165,7 +168,10 @@ fn set_other(spec: &mut JobSpec, name: &str, value: &str) -> Result<bool, JobEdi
             let items = pairs.map(remap).collect();
             spec.output_remaps = Some(JobVariables { items });
         }
-        _ if RUNTIMES.iter().any(|it| it.eq_ignore_ascii_case(name)) => {
+        _ if RUNTIME_ATTRIBUTES
+            .iter()
+            .any(|it| it.eq_ignore_ascii_case(name)) =>
+        {
             spec.runtime_seconds = count(0)?.map(u64::from);
             return Ok(false);
         }
@@ -199,21 +205,21 @@ pub fn changes<'a>(settings: impl IntoIterator<Item = &'a str>) -> Result<JobSpe
             name: name.to_owned(),
             error: Box::new(JobEditError::Value(error)),
         };
-        match commands::judge(name) {
-            Verdict::Known(Command::RequestCpus) => {
+        match commands::classify(name) {
+            SubmitCommandSupport::Known(SubmitCommand::RequestCpus) => {
                 spec.cpus_milli = Some(cpus(value).map_err(wrong)?);
             }
-            Verdict::Known(Command::RequestMemory) => {
+            SubmitCommandSupport::Known(SubmitCommand::RequestMemory) => {
                 spec.memory_mib = Some(memory_mib(value).map_err(wrong)?);
             }
-            Verdict::Known(Command::RequestDisk) => {
+            SubmitCommandSupport::Known(SubmitCommand::RequestDisk) => {
                 spec.disk_kib = Some(disk_kib(value).map_err(wrong)?);
             }
-            Verdict::Known(Command::Priority) => {
+            SubmitCommandSupport::Known(SubmitCommand::Priority) => {
                 let number = integer(value, i32::MIN.into(), i32::MAX.into()).map_err(wrong)?;
                 spec.priority = i32::try_from(number).ok();
             }
-            Verdict::Known(Command::Requirements) => {
+            SubmitCommandSupport::Known(SubmitCommand::Requirements) => {
                 let wanted = expression(value, &[]).map_err(wrong)?;
                 spec.requirements = wanted;
             }

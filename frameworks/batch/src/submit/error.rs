@@ -1,6 +1,6 @@
-//! The errors of single commands and attributes. [`super::SubmitError`] adds the line.
+//! The errors of single commands and attributes. [`super::SubmitFileError`] adds the line.
 
-use allotment_classads::ParseError;
+use allotment_classads::AdParseError;
 use allotment_images::name::NameError;
 
 /// Why the value of a submit command is invalid. Long values are shortened.
@@ -14,7 +14,7 @@ pub enum SubmitValueError {
     #[error("{value:?} is invalid; expected ON_EXIT, ON_EXIT_OR_EVICT or ON_SUCCESS")]
     InvalidTransferTime { value: String },
     #[error("{value:?} is not a valid ClassAd expression: {error}")]
-    InvalidExpression { value: String, error: ParseError },
+    InvalidExpression { value: String, error: AdParseError },
     #[error("{value:?} is not a valid number of cores; write 1, 2 or 0.5")]
     InvalidCores { value: String },
     #[error("{cores} cores is out of range; use 0.001 to {max}")]
@@ -71,7 +71,7 @@ pub enum SubmitQuoteError {
 
 /// Why a file or directory that a submit file names is unusable.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum SubmitFileError {
+pub(super) enum SubmitPathError {
     #[error("{path} is not a directory")]
     NotDirectory { path: String },
     #[error("directory {path} not found; create it first")]
@@ -136,7 +136,7 @@ pub enum JobEditError {
     #[error("{name}: {error}")]
     Setting { name: String, error: Box<Self> },
     #[error("{value:?} is not a ClassAd expression: {error}; text needs double quotes")]
-    NotExpression { value: String, error: ParseError },
+    NotExpression { value: String, error: AdParseError },
     #[error("{value:?} is not a string; put it in double quotes, as in '\"text\"'")]
     TextNotQuoted { value: String },
     #[error("{value:?} is not a string; put it in double quotes")]

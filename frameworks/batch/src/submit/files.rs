@@ -5,78 +5,79 @@ use std::path::Path;
 
 use allotment_proto::allot::JobSpec;
 
-use super::error::SubmitFileError;
-use super::spec::NODE;
+use super::error::SubmitPathError;
+use super::spec::NODE_PLACEHOLDER;
 use super::values::unquoted;
-use super::world::{Kind, World};
+use super::world::{SubmitEnvironment, SubmitPathKind};
 use crate::core::outcome::is_inside;
 use crate::table::{MARK, fill};
 
 /// The number of bytes that are read from a program: enough for its first line.
-const HEAD: usize = 256;
+const HEAD_BYTES: usize = 256;
 
-pub(super) struct Files<'a> {
-    world: &'a dyn World,
+pub(super) struct SubmitFileChecker<'a> {
+    world: &'a dyn SubmitEnvironment,
     /// The paths that passed their check. Most jobs share their files.
     seen: BTreeSet<String>,
 }
 
-impl<'a> Files<'a> {
-    pub(super) fn new(world: &'a dyn World) -> Self {
+impl<'a> SubmitFileChecker<'a> {
+    pub(super) fn new(world: &'a dyn SubmitEnvironment) -> Self {
         Self {
             world,
             seen: BTreeSet::new(),
         }
     }
 
-    pub(super) fn folder(&mut self, folder: &str) -> Result<(), SubmitFileError> {
-        if self.seen.contains(folder) || folder.contains(MARK) {
+    pub(super) fn check_directory(&mut self, directory: &str) -> Result<(), SubmitPathError> {
+        if self.seen.contains(directory) || directory.contains(MARK) {
             return Ok(());
         }
-        match self.world.kind(Path::new(folder)) {
-            Some(Kind::Directory) => {
-                self.seen.insert(folder.to_owned());
+        match self.world.kind(Path::new(directory)) {
+            Some(SubmitPathKind::Directory) => {
+                self.seen.insert(directory.to_owned());
                 Ok(())
             }
-            Some(Kind::File) => Err(SubmitFileError::NotDirectory {
-                path: folder.to_owned(),
+            Some(SubmitPathKind::File) => Err(SubmitPathError::NotDirectory {
+                path: directory.to_owned(),
             }),
-            None => Err(SubmitFileError::DirectoryNotFound {
-                path: folder.to_owned(),
+            None => Err(SubmitPathError::DirectoryNotFound {
+                path: directory.to_owned(),
             }),
         }
     }
 
-    pub(super) fn file(&mut self, path: &str) -> Result<(), SubmitFileError> {
+    pub(super) fn check_file(&mut self, path: &str) -> Result<(), SubmitPathError> {
         // The actual path may not be known until the job starts.
-        let is_open = path.contains(NODE) || path.contains("$$(") || path.contains(MARK);
-        if is_open || self.seen.contains(path) {
+        let is_unresolved =
+            path.contains(NODE_PLACEHOLDER) || path.contains("$$(") || path.contains(MARK);
+        if is_unresolved || self.seen.contains(path) {
             return Ok(());
         }
         match self.world.kind(Path::new(path)) {
-            Some(Kind::File) => {
+            Some(SubmitPathKind::File) => {
                 self.seen.insert(path.to_owned());
                 Ok(())
             }
-            Some(Kind::Directory) => Err(SubmitFileError::NotFile {
+            Some(SubmitPathKind::Directory) => Err(SubmitPathError::NotFile {
                 path: path.to_owned(),
             }),
-            None => Err(SubmitFileError::FileNotFound {
+            None => Err(SubmitPathError::FileNotFound {
                 path: path.to_owned(),
             }),
         }
     }
 
     /// Checks a file that the job will write, and its directory.
-    pub(super) fn place(&mut self, path: &str) -> Result<(), SubmitFileError> {
-        if let Some(folder) = Path::new(path).parent() {
-            self.folder(&folder.to_string_lossy())?;
+    pub(super) fn check_output(&mut self, path: &str) -> Result<(), SubmitPathError> {
+        if let Some(directory) = Path::new(path).parent() {
+            self.check_directory(&directory.to_string_lossy())?;
         }
         match self.world.kind(Path::new(path)) {
-            Some(Kind::Directory) => Err(SubmitFileError::OutputIsDirectory {
+            Some(SubmitPathKind::Directory) => Err(SubmitPathError::OutputIsDirectory {
                 path: path.to_owned(),
             }),
-            Some(Kind::File) | None => Ok(()),
+            Some(SubmitPathKind::File) | None => Ok(()),
         }
     }
 
@@ -86,31 +87,34 @@ impl<'a> Files<'a> {
         let inputs = pattern.transfer_input.iter().flat_map(|list| &list.items);
         let mut inputs = inputs.chain(&pattern.input).filter(is_marked);
         let mut names = pattern.transfer_output.iter().flat_map(|list| &list.items);
-        let folders = [&pattern.initial_dir, &pattern.output_destination];
-        let mut folders = folders.into_iter().flatten().filter(is_marked);
+        let directories = [&pattern.initial_dir, &pattern.output_destination];
+        let mut directories = directories.into_iter().flatten().filter(is_marked);
         let outputs = [&pattern.output, &pattern.error, &pattern.log];
         let mut outputs = outputs.into_iter().flatten().filter(is_marked);
         inputs.all(|path| self.world.kind(Path::new(&*fill(path, words))).is_some())
             && names.all(|name| is_inside(&fill(name, words)))
-            && folders.all(|path| self.folder(&fill(path, words)).is_ok())
+            && directories.all(|path| self.check_directory(&fill(path, words)).is_ok())
             && outputs.all(|path| {
                 let path = fill(path, words);
-                let folder = path.rsplit_once('/').map_or("", |(folder, _)| folder);
-                folder.is_empty() || self.folder(folder).is_ok()
+                let directory = path.rsplit_once('/').map_or("", |(directory, _)| directory);
+                directory.is_empty() || self.check_directory(directory).is_ok()
             })
     }
 
     /// Checks a program that will be transferred: the kernel must be able to start it.
-    pub(super) fn program(&mut self, path: &str) -> Result<(), SubmitFileError> {
+    pub(super) fn check_program(&mut self, path: &str) -> Result<(), SubmitPathError> {
         if self.seen.contains(path) {
             return Ok(());
         }
-        self.file(path)
-            .map_err(|error| SubmitFileError::MissingProgram {
+        self.check_file(path)
+            .map_err(|error| SubmitPathError::MissingProgram {
                 error: Box::new(error),
             })?;
         // A file that is unreadable here may still be readable for the user who runs it.
-        let head = self.world.head(Path::new(path), HEAD).unwrap_or_default();
+        let head = self
+            .world
+            .head(Path::new(path), HEAD_BYTES)
+            .unwrap_or_default();
         let problem = unstartable(path, &head);
         if problem.is_some() {
             self.seen.remove(path);
@@ -120,18 +124,24 @@ impl<'a> Files<'a> {
 
     /// Resolves an input: a URL, a file or a directory. A trailing `/` selects only a directory's
     /// contents.
-    pub(super) fn input(&mut self, folder: &str, item: &str) -> Result<String, SubmitFileError> {
+    pub(super) fn resolve_input(
+        &mut self,
+        directory: &str,
+        item: &str,
+    ) -> Result<String, SubmitPathError> {
         let item = unquoted(item);
         if let Some((scheme, _)) = item.split_once("://") {
             return match scheme.to_ascii_lowercase().as_str() {
-                "file" => self.input(folder, item.split_at(scheme.len() + 3).1),
+                "file" => self.resolve_input(directory, item.split_at(scheme.len() + 3).1),
                 _ => Ok(item.to_owned()),
             };
         }
-        let path = Path::new(folder).join(item.trim_end_matches('/'));
+        let path = Path::new(directory).join(item.trim_end_matches('/'));
         let path = path.to_string_lossy().into_owned();
-        if self.seen.contains(&path) || self.world.kind(Path::new(&path)) != Some(Kind::Directory) {
-            return self.file(&path).map(|()| path);
+        if self.seen.contains(&path)
+            || self.world.kind(Path::new(&path)) != Some(SubmitPathKind::Directory)
+        {
+            return self.check_file(&path).map(|()| path);
         }
         let inside = if item.ends_with('/') { "/" } else { "" };
         Ok(path + inside)
@@ -139,10 +149,10 @@ impl<'a> Files<'a> {
 }
 
 /// Explains why the kernel cannot start a script with a byte-order mark or Windows line endings.
-fn unstartable(path: &str, head: &[u8]) -> Option<SubmitFileError> {
+fn unstartable(path: &str, head: &[u8]) -> Option<SubmitPathError> {
     let marked = [&b"\xEF\xBB\xBF#!"[..], b"\xFF\xFE#\0", b"\xFE\xFF\0#"];
     if marked.iter().any(|mark| head.starts_with(mark)) {
-        return Some(SubmitFileError::ByteOrderMark {
+        return Some(SubmitPathError::ByteOrderMark {
             path: path.to_owned(),
         });
     }
@@ -152,7 +162,7 @@ fn unstartable(path: &str, head: &[u8]) -> Option<SubmitFileError> {
         .next()?;
     let interpreter = line.strip_suffix(b"\r")?;
     let interpreter = String::from_utf8_lossy(interpreter.trim_ascii()).into_owned();
-    Some(SubmitFileError::WindowsLineEndings {
+    Some(SubmitPathError::WindowsLineEndings {
         path: path.to_owned(),
         interpreter,
     })

@@ -15,24 +15,26 @@ use std::path::Path;
 
 use allotment_proto::allot::{FileTransfer, JobSpec, JobVariable, JobVariables, StringList};
 
-use super::SubmitError;
+use super::SubmitFileError;
 use super::arith;
-use super::commands::Command;
-use super::error::{SubmitFileError, SubmitValueError};
-use super::files::Files;
+use super::commands::SubmitCommand;
+use super::error::{SubmitPathError, SubmitValueError};
+use super::files::SubmitFileChecker;
 use super::macros::Macros;
 use super::quote;
-use super::values::{When, boolean, expression, file_transfer, integer, list, unquoted, when};
-use super::world::World;
+use super::values::{
+    OutputTransferTiming, boolean, expression, file_transfer, integer, list, unquoted, when,
+};
+use super::world::SubmitEnvironment;
 use crate::core::chirp::WANT_IO_PROXY;
 use crate::core::job::ALLOW_REVOCABLE;
 use crate::core::outcome::is_inside;
 
 /// Builds the jobs of one `queue` statement.
-pub(crate) struct Builder<'a> {
-    world: &'a dyn World,
+pub(crate) struct JobSpecBuilder<'a> {
+    world: &'a dyn SubmitEnvironment,
     warnings: &'a mut Vec<String>,
-    files: Files<'a>,
+    files: SubmitFileChecker<'a>,
     /// The submitting user.
     owner: &'a str,
 }
@@ -40,39 +42,39 @@ pub(crate) struct Builder<'a> {
 /// HTCondor's `DEFAULT_JOB_MAX_RETRIES`.
 const DEFAULT_RETRIES: u32 = 2;
 /// The attributes that declare a job's maximum run time in seconds.
-pub(super) const RUNTIMES: [&str; 2] = ["MaxRuntime", "RequestRuntime"];
+pub(super) const RUNTIME_ATTRIBUTES: [&str; 2] = ["MaxRuntime", "RequestRuntime"];
 
 /// Reads the commands of one job and collects all errors.
-struct Reader<'a, 'w> {
+struct SubmitCommandReader<'a, 'w> {
     macros: &'a Macros<'w>,
     /// The line of the `queue` statement.
     line: usize,
-    wrong: Vec<SubmitError>,
+    errors: Vec<SubmitFileError>,
 }
 
-impl Reader<'_, '_> {
-    fn keep<T>(&mut self, read: Result<T, SubmitError>) -> Option<T> {
-        read.map_err(|error| self.wrong.push(error)).ok()
+impl SubmitCommandReader<'_, '_> {
+    fn record_error<T>(&mut self, read: Result<T, SubmitFileError>) -> Option<T> {
+        read.map_err(|error| self.errors.push(error)).ok()
     }
 
-    fn refuse(&mut self, command: Command, problem: &(impl Display + ?Sized)) {
+    fn refuse(&mut self, command: SubmitCommand, problem: &(impl Display + ?Sized)) {
         self.refuse_as(command.names(), problem);
     }
 
     fn refuse_as(&mut self, names: &[&str], problem: &(impl Display + ?Sized)) {
         let line = self.macros.line_of(names, self.line);
         let problem = format!("`{}`: {problem}", names.first().unwrap_or(&""));
-        self.wrong.push(SubmitError::new(line, problem));
+        self.errors.push(SubmitFileError::new(line, problem));
     }
 
-    fn text(&mut self, command: Command) -> Option<String> {
+    fn text(&mut self, command: SubmitCommand) -> Option<String> {
         let value = self.macros.command(command.names());
-        self.keep(value).flatten()
+        self.record_error(value).flatten()
     }
 
     fn value<T, E: Display>(
         &mut self,
-        command: Command,
+        command: SubmitCommand,
         read: impl FnOnce(&str) -> Result<T, E>,
     ) -> Option<T> {
         let text = self.text(command)?;
@@ -81,14 +83,14 @@ impl Reader<'_, '_> {
             .ok()
     }
 
-    /// Reads a command that has no [`Command`] variant.
+    /// Reads a command that has no [`SubmitCommand`] variant.
     fn named<T, E: Display>(
         &mut self,
         names: &[&str],
         read: impl FnOnce(&str) -> Result<T, E>,
     ) -> Option<T> {
         let text = self.macros.command(names);
-        let text = self.keep(text).flatten()?;
+        let text = self.record_error(text).flatten()?;
         read(&text)
             .map_err(|problem| self.refuse_as(names, &problem))
             .ok()
@@ -100,29 +102,33 @@ impl Reader<'_, '_> {
     }
 
     /// Reads an integer within the range of its field in the description.
-    fn number(&mut self, command: Command, low: i32, high: i32) -> Option<i32> {
+    fn number(&mut self, command: SubmitCommand, low: i32, high: i32) -> Option<i32> {
         let number = self.value(command, |value| integer(value, low.into(), high.into()));
         number.and_then(|number| i32::try_from(number).ok())
     }
 }
 
-impl<'a> Builder<'a> {
-    pub(crate) fn new(world: &'a dyn World, owner: &'a str, warnings: &'a mut Vec<String>) -> Self {
+impl<'a> JobSpecBuilder<'a> {
+    pub(crate) fn new(
+        world: &'a dyn SubmitEnvironment,
+        owner: &'a str,
+        warnings: &'a mut Vec<String>,
+    ) -> Self {
         Self {
             world,
             warnings,
-            files: Files::new(world),
+            files: SubmitFileChecker::new(world),
             owner,
         }
     }
 
-    pub(super) const fn files(&mut self) -> &mut Files<'a> {
+    pub(super) const fn files(&mut self) -> &mut SubmitFileChecker<'a> {
         &mut self.files
     }
 
     /// The submission's display name.
-    pub(crate) fn batch_name(&self, macros: &Macros<'_>) -> Result<String, SubmitError> {
-        let name = macros.command(Command::BatchName.names())?;
+    pub(crate) fn batch_name(&self, macros: &Macros<'_>) -> Result<String, SubmitFileError> {
+        let name = macros.command(SubmitCommand::BatchName.names())?;
         Ok(name.map_or_else(String::new, |name| unquoted(&name).to_owned()))
     }
 
@@ -135,30 +141,31 @@ impl<'a> Builder<'a> {
         &mut self,
         line: usize,
         macros: &Macros<'_>,
-    ) -> Result<JobSpec, Vec<SubmitError>> {
-        let mut reader = Reader {
+    ) -> Result<JobSpec, Vec<SubmitFileError>> {
+        let mut reader = SubmitCommandReader {
             macros,
             line,
-            wrong: Vec::new(),
+            errors: Vec::new(),
         };
         let spec = self.read(&mut reader);
-        if reader.wrong.is_empty() {
+        if reader.errors.is_empty() {
             Ok(spec)
         } else {
-            Err(reader.wrong)
+            Err(reader.errors)
         }
     }
 
-    fn read(&mut self, reader: &mut Reader<'_, '_>) -> JobSpec {
-        let mails = reader.text(Command::Notification);
-        if mails.is_some_and(|value| !matches!(value.to_ascii_lowercase().as_str(), "never" | "0"))
+    fn read(&mut self, reader: &mut SubmitCommandReader<'_, '_>) -> JobSpec {
+        let notification = reader.text(SubmitCommand::Notification);
+        if notification
+            .is_some_and(|value| !matches!(value.to_ascii_lowercase().as_str(), "never" | "0"))
         {
             self.warn("`notification` has no effect: no mail is sent");
         }
         let mut spec = JobSpec {
             universe: reader
-                .text(Command::Universe)
-                .and_then(|name| container::number(&name)),
+                .text(SubmitCommand::Universe)
+                .and_then(|name| container::universe_number(&name)),
             container: self.read_container(reader),
             ..JobSpec::default()
         };
@@ -169,10 +176,10 @@ impl<'a> Builder<'a> {
         // cost short jobs a third of their throughput.
         spec.job_ad = (spec.transfer_executable != Some(false)).then_some(true);
         read_retries(reader, &mut spec);
-        spec.priority = reader.number(Command::Priority, i32::MIN, i32::MAX);
-        spec.hold = reader.value(Command::Hold, boolean);
+        spec.priority = reader.number(SubmitCommand::Priority, i32::MIN, i32::MAX);
+        spec.hold = reader.value(SubmitCommand::Hold, boolean);
         let attributes = reader.macros.attributes();
-        let mut attributes = reader.keep(attributes).unwrap_or_default();
+        let mut attributes = reader.record_error(attributes).unwrap_or_default();
         if reader.flag(&["want_io_proxy", "wantioproxy"]).is_some() {
             attributes.push((WANT_IO_PROXY.to_owned(), "true".to_owned()));
         }
@@ -218,14 +225,17 @@ impl<'a> Builder<'a> {
             }
         }
         if parts != JobSpec::default() {
-            spec = crate::core::edits::applied(&spec, &parts);
+            spec = crate::core::edits::apply_changes(&spec, &parts);
         }
         self.read_java(reader, &mut spec);
-        spec.runtime_seconds = RUNTIMES.iter().find_map(|name| {
-            let said = attributes
+        spec.runtime_seconds = RUNTIME_ATTRIBUTES.iter().find_map(|name| {
+            let declared = attributes
                 .iter()
                 .find(|(known, _)| known.eq_ignore_ascii_case(name));
-            super::values::whole(&arith::evaluate(&said?.1)?.as_f64().to_string(), 1.0)
+            super::values::positive_amount(
+                &arith::evaluate(&declared?.1)?.as_f64().to_string(),
+                1.0,
+            )
         });
         if let Some((_, value)) = attributes
             .iter()
@@ -245,14 +255,14 @@ impl<'a> Builder<'a> {
             }
         }
         spec.attributes = variables(attributes);
-        Self::read_asks(reader, &mut spec);
+        Self::read_requests(reader, &mut spec);
         self.read_policies(reader, &mut spec);
         let wanted = |text: &str| expression(text, &["true", "undefined"]);
-        spec.requirements = reader.value(Command::Requirements, wanted).flatten();
+        spec.requirements = reader.value(SubmitCommand::Requirements, wanted).flatten();
         Self::read_gpus(reader, &mut spec);
         Self::require_java(&mut spec);
-        let liked = |text: &str| expression(text, &["0", "0.0", "undefined"]);
-        spec.rank = reader.value(Command::Rank, liked).flatten();
+        let parse_rank = |text: &str| expression(text, &["0", "0.0", "undefined"]);
+        spec.rank = reader.value(SubmitCommand::Rank, parse_rank).flatten();
         // Universes local and scheduler.
         if spec
             .universe
@@ -270,60 +280,62 @@ impl<'a> Builder<'a> {
     }
 
     /// Reads the initial directory and the input and output files.
-    fn read_files(&mut self, reader: &mut Reader<'_, '_>, spec: &mut JobSpec) {
-        let folder = match reader.text(Command::InitialDir) {
-            Some(folder) => self.world.folder().join(folder),
-            None => self.world.folder().to_owned(),
+    fn read_files(&mut self, reader: &mut SubmitCommandReader<'_, '_>, spec: &mut JobSpec) {
+        let directory = match reader.text(SubmitCommand::InitialDir) {
+            Some(directory) => self.world.working_dir().join(directory),
+            None => self.world.working_dir().to_owned(),
         };
-        let folder = text(&folder);
-        let found = self.files.folder(&folder);
-        let has_folder = found.is_ok();
+        let directory = text(&directory);
+        let found = self.files.check_directory(&directory);
+        let has_directory = found.is_ok();
         if let Err(problem) = found {
-            reader.refuse(Command::InitialDir, &problem);
+            reader.refuse(SubmitCommand::InitialDir, &problem);
         }
         spec.file_transfer = reader
-            .value(Command::ShouldTransferFiles, file_transfer)
+            .value(SubmitCommand::ShouldTransferFiles, file_transfer)
             .map(Into::into);
-        let when = reader.value(Command::WhenToTransferOutput, when);
-        spec.output_on_success = (when == Some(When::Success)).then_some(true);
-        if when == Some(When::ExitOrEvict) && spec.file_transfer() != FileTransfer::No {
+        let when = reader.value(SubmitCommand::WhenToTransferOutput, when);
+        spec.output_on_success = (when == Some(OutputTransferTiming::Success)).then_some(true);
+        if when == Some(OutputTransferTiming::ExitOrEvict)
+            && spec.file_transfer() != FileTransfer::No
+        {
             spec.output_on_evict = Some(true);
             spec.set_file_transfer(FileTransfer::Yes);
         }
         spec.stream_output = reader.flag(&["stream_output", "streamout"]);
         spec.stream_error = reader.flag(&["stream_error", "streamerr"]);
         let mut file =
-            |command: Command, check: &mut dyn FnMut(&str) -> Result<(), SubmitFileError>| {
+            |command: SubmitCommand, check: &mut dyn FnMut(&str) -> Result<(), SubmitPathError>| {
                 let path = reader.text(command)?;
-                let path = text(&Path::new(&folder).join(unquoted(&path)));
+                let path = text(&Path::new(&directory).join(unquoted(&path)));
                 if path == "/dev/null" {
                     return None;
                 }
                 // A missing initial directory was already reported.
-                if has_folder && let Err(problem) = check(&path) {
+                if has_directory && let Err(problem) = check(&path) {
                     reader.refuse(command, &problem);
                 }
                 Some(path)
             };
         let files = &mut self.files;
-        spec.input = file(Command::Input, &mut |path| files.file(path));
-        spec.output = file(Command::Output, &mut |path| files.place(path));
-        spec.error = file(Command::Error, &mut |path| files.place(path));
-        spec.log = file(Command::Log, &mut |path| files.place(path));
-        if let Some(value) = reader.text(Command::TransferInput) {
+        spec.input = file(SubmitCommand::Input, &mut |path| files.check_file(path));
+        spec.output = file(SubmitCommand::Output, &mut |path| files.check_output(path));
+        spec.error = file(SubmitCommand::Error, &mut |path| files.check_output(path));
+        spec.log = file(SubmitCommand::Log, &mut |path| files.check_output(path));
+        if let Some(value) = reader.text(SubmitCommand::TransferInput) {
             let mut items = Vec::new();
             for item in list(&value) {
-                match self.files.input(&folder, item) {
+                match self.files.resolve_input(&directory, item) {
                     Ok(item) => items.push(item),
-                    Err(problem) => reader.refuse(Command::TransferInput, &problem),
+                    Err(problem) => reader.refuse(SubmitCommand::TransferInput, &problem),
                 }
             }
             spec.transfer_input = Some(StringList { items });
         }
-        spec.transfer_output = reader.value(Command::TransferOutput, in_sandbox);
+        spec.transfer_output = reader.value(SubmitCommand::TransferOutput, in_sandbox);
         for (command, list) in [
-            (Command::TransferInput, &spec.transfer_input),
-            (Command::TransferOutput, &spec.transfer_output),
+            (SubmitCommand::TransferInput, &spec.transfer_input),
+            (SubmitCommand::TransferOutput, &spec.transfer_output),
         ] {
             let mut paths = list.iter().flat_map(|list| &list.items).peekable();
             if paths.peek().is_some() && spec.file_transfer() == FileTransfer::No {
@@ -332,17 +344,17 @@ impl<'a> Builder<'a> {
                 reader.refuse(command, problem);
             }
         }
-        spec.initial_dir = Some(folder);
+        spec.initial_dir = Some(directory);
     }
 
     /// Reads the executable, its arguments and its environment.
-    fn read_program(&mut self, reader: &mut Reader<'_, '_>, spec: &mut JobSpec) {
+    fn read_program(&mut self, reader: &mut SubmitCommandReader<'_, '_>, spec: &mut JobSpec) {
         let if_needed = i32::from(FileTransfer::IfNeeded);
-        spec.transfer_executable = reader.value(Command::TransferExecutable, boolean);
-        let program = reader.text(Command::Executable);
+        spec.transfer_executable = reader.value(SubmitCommand::TransferExecutable, boolean);
+        let program = reader.text(SubmitCommand::Executable);
         if program
             .as_deref()
-            .is_some_and(|path| container::holds(spec, path))
+            .is_some_and(|path| container::is_in_image(spec, path))
         {
             spec.transfer_executable.get_or_insert(false);
         }
@@ -351,9 +363,9 @@ impl<'a> Builder<'a> {
                 spec.executable = Some(unquoted(&program).to_owned());
             }
             Some(program) => {
-                let path = self.world.folder().join(unquoted(&program));
-                if let Err(problem) = self.files.program(&text(&path)) {
-                    reader.refuse(Command::Executable, &problem);
+                let path = self.world.working_dir().join(unquoted(&program));
+                if let Err(problem) = self.files.check_program(&text(&path)) {
+                    reader.refuse(SubmitCommand::Executable, &problem);
                 } else if spec.file_transfer.is_none_or(|mode| mode == if_needed)
                     && spec.universe != Some(crate::core::java::UNIVERSE)
                     && !self.world.is_executable(&path)
@@ -365,23 +377,23 @@ impl<'a> Builder<'a> {
             }
             // The image supplies the program. Errors in the image were already reported.
             None if Self::names_image(reader) => spec.transfer_executable = Some(false),
-            None => reader.wrong.push(SubmitError::new(
+            None => reader.errors.push(SubmitFileError::new(
                 reader.line,
                 "`executable` is missing; specify the program to run, for example `executable = \
                  /bin/echo`",
             )),
         }
-        let arguments = reader.value(Command::Arguments, quote::arguments);
+        let arguments = reader.value(SubmitCommand::Arguments, quote::arguments);
         spec.arguments = arguments
             .filter(|items| !items.is_empty())
             .map(|items| StringList { items });
         let mut environment: Vec<(String, String)> = Vec::new();
-        if let Some(value) = reader.text(Command::Getenv) {
-            let wanted = Wanted::parse(&value);
-            let here = self.world.variables().into_iter();
-            environment.extend(here.filter(|(name, _)| wanted.takes(name)));
+        if let Some(value) = reader.text(SubmitCommand::Getenv) {
+            let wanted = GetenvFilter::parse(&value);
+            let inherited = self.world.variables().into_iter();
+            environment.extend(inherited.filter(|(name, _)| wanted.matches(name)));
         }
-        let own = reader.value(Command::Environment, quote::environment);
+        let own = reader.value(SubmitCommand::Environment, quote::environment);
         for (name, value) in own.unwrap_or_default() {
             match environment.iter_mut().find(|(known, _)| *known == name) {
                 Some(known) => known.1 = value,
@@ -416,15 +428,15 @@ fn in_sandbox(value: &str) -> Result<StringList, SubmitValueError> {
     }
 }
 
-fn read_retries(reader: &mut Reader<'_, '_>, spec: &mut JobSpec) {
-    spec.success_exit_code = reader.number(Command::SuccessExitCode, 0, 255);
+fn read_retries(reader: &mut SubmitCommandReader<'_, '_>, spec: &mut JobSpec) {
+    spec.success_exit_code = reader.number(SubmitCommand::SuccessExitCode, 0, 255);
     // If it is an expression, it is read with the policies.
-    let until = reader.text(Command::RetryUntil);
+    let until = reader.text(SubmitCommand::RetryUntil);
     let code = until
         .as_deref()
         .and_then(|until| integer(until, 0, 255).ok());
     spec.retry_until = code.and_then(|code| i32::try_from(code).ok());
-    let retries = reader.number(Command::MaxRetries, 0, 1_000_000);
+    let retries = reader.number(SubmitCommand::MaxRetries, 0, 1_000_000);
     spec.max_retries = match retries {
         Some(retries) => u32::try_from(retries).ok(),
         None if until.is_some() || spec.success_exit_code.is_some() => Some(DEFAULT_RETRIES),
@@ -445,13 +457,13 @@ fn text(path: &Path) -> String {
 }
 
 /// The environment variables that `getenv` selects.
-enum Wanted {
+enum GetenvFilter {
     All,
     None,
     Names(Vec<String>),
 }
 
-impl Wanted {
+impl GetenvFilter {
     fn parse(value: &str) -> Self {
         match boolean(value) {
             Ok(true) => Self::All,
@@ -461,7 +473,7 @@ impl Wanted {
     }
 
     /// The last matching pattern decides, and `!` excludes.
-    fn takes(&self, name: &str) -> bool {
+    fn matches(&self, name: &str) -> bool {
         let Self::Names(patterns) = self else {
             return matches!(self, Self::All);
         };

@@ -1,6 +1,6 @@
 //! Splits a submit file into numbered statements, without interpreting them.
 
-use super::SubmitError;
+use super::SubmitFileError;
 
 /// The line number that marks items written on the `queue` line itself.
 pub const QUEUE_LINE: usize = 0;
@@ -18,7 +18,7 @@ pub struct Assign {
 
 /// One statement.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Statement {
+pub enum SubmitStatement {
     /// `name = value`.
     Assign(Assign),
     /// `queue ...`.
@@ -35,7 +35,7 @@ pub enum Statement {
         /// Its line, counted from 1.
         line: usize,
         /// The keyword.
-        word: Branch,
+        word: ConditionalKeyword,
     },
     /// `include : ...`.
     Include {
@@ -48,7 +48,7 @@ pub enum Statement {
 
 /// A conditional keyword.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Branch {
+pub enum ConditionalKeyword {
     /// `if CONDITION`.
     If(String),
     /// `elif CONDITION`.
@@ -65,12 +65,12 @@ pub enum Include {
     /// A file.
     File(String),
     /// A file that may be missing.
-    IfThere(String),
+    IfExists(String),
     /// The output of a command.
     Command(String),
 }
 
-impl Statement {
+impl SubmitStatement {
     /// The statement's first line, counted from 1.
     pub fn line(&self) -> usize {
         match self {
@@ -83,19 +83,19 @@ impl Statement {
 }
 
 /// Splits `text` into statements. An invalid line yields an error at its position.
-pub fn read(text: &str) -> Vec<Result<Statement, SubmitError>> {
+pub fn read(text: &str) -> Vec<Result<SubmitStatement, SubmitFileError>> {
     // Classic Mac OS ends lines with a carriage return alone.
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
-    let mut lines = Lines::new(&text);
+    let mut lines = SubmitLines::new(&text);
     let mut statements = Vec::new();
     while let Some((number, line)) = lines.next_logical() {
         statements.push(match keyword(&line, "queue") {
             Some(rest) => queue(number, rest, &mut lines),
             None => match branch(&line) {
-                Some(word) => Ok(Statement::Branch { line: number, word }),
+                Some(word) => Ok(SubmitStatement::Branch { line: number, word }),
                 None => match include(number, &line) {
                     Some(included) => included,
-                    None => assignment(number, &line, &mut lines).map(Statement::Assign),
+                    None => assignment(number, &line, &mut lines).map(SubmitStatement::Assign),
                 },
             },
         });
@@ -103,22 +103,22 @@ pub fn read(text: &str) -> Vec<Result<Statement, SubmitError>> {
     statements
 }
 
-fn branch(line: &str) -> Option<Branch> {
-    let said = |word| keyword(line, word).filter(|rest| !rest.starts_with('='));
-    if let Some(condition) = said("if") {
-        return Some(Branch::If(condition.to_owned()));
+fn branch(line: &str) -> Option<ConditionalKeyword> {
+    let after_keyword = |word| keyword(line, word).filter(|rest| !rest.starts_with('='));
+    if let Some(condition) = after_keyword("if") {
+        return Some(ConditionalKeyword::If(condition.to_owned()));
     }
-    if let Some(condition) = said("elif") {
-        return Some(Branch::Elif(condition.to_owned()));
+    if let Some(condition) = after_keyword("elif") {
+        return Some(ConditionalKeyword::Elif(condition.to_owned()));
     }
-    said("else")
-        .map(|_| Branch::Else)
-        .or_else(|| said("endif").map(|_| Branch::Endif))
+    after_keyword("else")
+        .map(|_| ConditionalKeyword::Else)
+        .or_else(|| after_keyword("endif").map(|_| ConditionalKeyword::Endif))
 }
 
 /// `include : FILE`, `include ifexist : FILE`, `include command : COMMAND`; a command may also end
 /// with `|`.
-fn include(number: usize, line: &str) -> Option<Result<Statement, SubmitError>> {
+fn include(number: usize, line: &str) -> Option<Result<SubmitStatement, SubmitFileError>> {
     let (head, what) = line.split_once(':')?;
     let mut words = head.split_whitespace();
     if !words.next()?.eq_ignore_ascii_case("include") {
@@ -130,7 +130,7 @@ fn include(number: usize, line: &str) -> Option<Result<Statement, SubmitError>> 
     let what = match (kind.as_str(), words.next(), command) {
         ("", _, Some(command)) => Include::Command(command.to_owned()),
         ("", _, None) => Include::File(what.to_owned()),
-        ("ifexist", None, None) => Include::IfThere(what.to_owned()),
+        ("ifexist", None, None) => Include::IfExists(what.to_owned()),
         ("command", None, _) => Include::Command(command.unwrap_or(what).to_owned()),
         _ => {
             let problem = format!(
@@ -138,10 +138,10 @@ fn include(number: usize, line: &str) -> Option<Result<Statement, SubmitError>> 
                  : FILE` or `include command : COMMAND`",
                 shorten(head.trim())
             );
-            return Some(Err(SubmitError::new(number, problem)));
+            return Some(Err(SubmitFileError::new(number, problem)));
         }
     };
-    Some(Ok(Statement::Include { line: number, what }))
+    Some(Ok(SubmitStatement::Include { line: number, what }))
 }
 
 /// The rest of the line, if it starts with `word` as a whole word.
@@ -156,9 +156,13 @@ fn keyword<'a>(line: &'a str, word: &str) -> Option<&'a str> {
     (head.eq_ignore_ascii_case(word) && alone).then(|| rest.trim())
 }
 
-fn queue(number: usize, rest: &str, lines: &mut Lines<'_>) -> Result<Statement, SubmitError> {
+fn queue(
+    number: usize,
+    rest: &str,
+    lines: &mut SubmitLines<'_>,
+) -> Result<SubmitStatement, SubmitFileError> {
     let Some(open) = opening(rest) else {
-        return Ok(Statement::Queue {
+        return Ok(SubmitStatement::Queue {
             line: number,
             arguments: rest.to_owned(),
             items: None,
@@ -168,7 +172,7 @@ fn queue(number: usize, rest: &str, lines: &mut Lines<'_>) -> Result<Statement, 
     let tail = tail.get(1..).unwrap_or("").trim();
     let mut items = Vec::new();
     let done = |items| {
-        Ok(Statement::Queue {
+        Ok(SubmitStatement::Queue {
             line: number,
             arguments: head.trim().to_owned(),
             items: Some(items),
@@ -196,7 +200,7 @@ fn queue(number: usize, rest: &str, lines: &mut Lines<'_>) -> Result<Statement, 
         }
         items.push((at, line));
     }
-    Err(SubmitError::new(
+    Err(SubmitFileError::new(
         number,
         "the list that `queue` opens with `(` is never closed; end it with a line `)`",
     ))
@@ -228,13 +232,17 @@ fn opening(rest: &str) -> Option<usize> {
     None
 }
 
-fn assignment(number: usize, line: &str, lines: &mut Lines<'_>) -> Result<Assign, SubmitError> {
+fn assignment(
+    number: usize,
+    line: &str,
+    lines: &mut SubmitLines<'_>,
+) -> Result<Assign, SubmitFileError> {
     let Some((name, value)) = line.split_once('=') else {
         let problem = format!(
             "`{}` is neither `name = value` nor `queue ...`",
             shorten(line)
         );
-        return Err(SubmitError::new(number, problem));
+        return Err(SubmitFileError::new(number, problem));
     };
     let name = name.trim();
     let mut value = value.trim().to_owned();
@@ -242,7 +250,7 @@ fn assignment(number: usize, line: &str, lines: &mut Lines<'_>) -> Result<Assign
         Some(name) => {
             value = lines.until(&value).ok_or_else(|| {
                 let problem = format!("the value is never closed; end it with a line `@{value}`");
-                SubmitError::new(number, problem)
+                SubmitFileError::new(number, problem)
             })?;
             name.trim_end()
         }
@@ -260,7 +268,7 @@ fn assignment(number: usize, line: &str, lines: &mut Lines<'_>) -> Result<Assign
             "`{}` is not a valid name; use letters, digits, `_` and `.`",
             shorten(name)
         );
-        return Err(SubmitError::new(number, problem));
+        return Err(SubmitFileError::new(number, problem));
     }
     Ok(Assign {
         line: number,
@@ -289,11 +297,11 @@ pub(crate) fn shorten(text: &str) -> String {
     out
 }
 
-struct Lines<'a> {
+struct SubmitLines<'a> {
     rest: std::iter::Enumerate<std::str::Lines<'a>>,
 }
 
-impl<'a> Lines<'a> {
+impl<'a> SubmitLines<'a> {
     fn new(text: &'a str) -> Self {
         Self {
             rest: text.lines().enumerate(),

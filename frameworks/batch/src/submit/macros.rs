@@ -13,14 +13,14 @@ mod text;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 
-use super::SubmitError;
+use super::SubmitFileError;
 use super::arith;
-use super::commands::{self, Verdict};
+use super::commands::{self, SubmitCommandSupport};
 use super::lines::{Assign, is_name, shorten};
-use super::world::World;
+use super::world::SubmitEnvironment;
 use crate::core::job::ALLOW_REVOCABLE;
 
-pub(super) use columns::Column;
+pub(super) use columns::MacroColumn;
 
 /// The maximum nesting depth of macro references.
 const DEPTH_MAX: usize = 64;
@@ -28,7 +28,7 @@ const DEPTH_MAX: usize = 64;
 const EXPANSION_MAX: usize = 4 * 1024 * 1024;
 
 #[derive(Debug)]
-struct Entry {
+struct MacroDefinition {
     name: String,
     value: String,
     line: usize,
@@ -37,9 +37,9 @@ struct Entry {
 
 /// All macros at one point of a submit file.
 pub struct Macros<'w> {
-    world: &'w dyn World,
+    world: &'w dyn SubmitEnvironment,
     submit_file: String,
-    table: BTreeMap<String, Entry>,
+    table: BTreeMap<String, MacroDefinition>,
     /// The macros that vary between jobs.
     live: BTreeMap<String, String>,
     cluster: u32,
@@ -70,7 +70,7 @@ impl std::fmt::Debug for Macros<'_> {
 
 impl<'w> Macros<'w> {
     /// Creates a set with only the automatic macros.
-    pub fn new(submit_file: &str, world: &'w dyn World) -> Self {
+    pub fn new(submit_file: &str, world: &'w dyn SubmitEnvironment) -> Self {
         Self {
             world,
             submit_file: submit_file.to_owned(),
@@ -92,7 +92,7 @@ impl<'w> Macros<'w> {
     ///
     /// # Errors
     /// The name is a command that is not supported yet.
-    pub fn assign(&mut self, assign: Assign) -> Result<(), SubmitError> {
+    pub fn assign(&mut self, assign: Assign) -> Result<(), SubmitFileError> {
         let Assign { line, name, value } = assign;
         let name = self.expand(&name, line)?;
         if name.is_empty() || !is_name(&name) {
@@ -100,24 +100,26 @@ impl<'w> Macros<'w> {
                 "the name expands to `{}`; use letters, digits, `_` and `.`",
                 shorten(&name)
             );
-            return Err(SubmitError::new(line, problem));
+            return Err(SubmitFileError::new(line, problem));
         }
-        match commands::judge(&name) {
-            Verdict::Refused(instead) if !commands::is_harmless(&name, &value) => {
+        match commands::classify(&name) {
+            SubmitCommandSupport::Refused(instead) if !commands::is_harmless(&name, &value) => {
                 let name = name.replacen("MY.", "+", 1);
                 let problem = format!(
                     "`{} = {}` is not supported yet and would change what runs: {instead}",
                     name,
                     shorten(&value)
                 );
-                return Err(SubmitError::new(line, problem));
+                return Err(SubmitFileError::new(line, problem));
             }
-            Verdict::Known(commands::Command::Executable) => self.new_executable = true,
-            Verdict::Refused(_)
-            | Verdict::NoEffect(_)
-            | Verdict::Known(_)
-            | Verdict::Policy
-            | Verdict::Custom => {}
+            SubmitCommandSupport::Known(commands::SubmitCommand::Executable) => {
+                self.new_executable = true
+            }
+            SubmitCommandSupport::Refused(_)
+            | SubmitCommandSupport::NoEffect(_)
+            | SubmitCommandSupport::Known(_)
+            | SubmitCommandSupport::Policy
+            | SubmitCommandSupport::Custom => {}
         }
         let key = name.to_ascii_lowercase();
         // `A = $(A) more` appends to the previous value of A.
@@ -126,12 +128,12 @@ impl<'w> Macros<'w> {
         let value = replace_self(&value, &key, &old);
         if value.len() > EXPANSION_MAX {
             let problem = format!("`{name}` has grown beyond {EXPANSION_MAX} bytes; shorten it");
-            return Err(SubmitError::new(line, problem));
+            return Err(SubmitFileError::new(line, problem));
         }
         let used = Cell::new(false);
         self.table.insert(
             key,
-            Entry {
+            MacroDefinition {
                 name,
                 value,
                 line,
@@ -142,7 +144,7 @@ impl<'w> Macros<'w> {
     }
 
     /// Whether a name has a non-empty value, as `if defined NAME` tests.
-    pub fn knows(&self, name: &str) -> bool {
+    pub fn is_defined(&self, name: &str) -> bool {
         let key = name.trim().to_ascii_lowercase();
         let set = self.table.get(&key).map(|entry| &entry.value);
         self.live
@@ -192,13 +194,13 @@ impl<'w> Macros<'w> {
 
     /// Makes `$(Process)` expand to a placeholder. It then counts as a per-job macro only where a
     /// function computes with it.
-    pub(super) fn leave_number_open(&self) {
+    pub(super) fn defer_proc_number(&self) {
         self.live_used.set(false);
         self.marks.set(Some(0));
     }
 
     /// The defined names that start with `head`, in lower case.
-    pub(super) fn names_from<'a>(&'a self, head: &'a str) -> impl Iterator<Item = &'a str> {
+    pub(super) fn names_with_prefix<'a>(&'a self, head: &'a str) -> impl Iterator<Item = &'a str> {
         let names = self
             .table
             .range(head.to_owned()..)
@@ -224,7 +226,7 @@ impl<'w> Macros<'w> {
     }
 
     /// Finds an attribute such as `+RequestMemory = 100`, which overrides `request_memory`.
-    fn attribute_for(&self, names: &[&str]) -> Option<&Entry> {
+    fn attribute_for(&self, names: &[&str]) -> Option<&MacroDefinition> {
         let mut known = names.iter().filter(|name| commands::is_attribute(name));
         known.find_map(|name| self.table.get(&format!("my.{name}")))
     }
@@ -233,7 +235,7 @@ impl<'w> Macros<'w> {
     ///
     /// # Errors
     /// When its macros cannot be expanded.
-    pub fn command(&self, names: &[&str]) -> Result<Option<String>, SubmitError> {
+    pub fn command(&self, names: &[&str]) -> Result<Option<String>, SubmitFileError> {
         self.tracking.in_text.set(commands::is_text(names));
         if let Some(entry) = self.attribute_for(names) {
             let value = self.expand(&entry.value, entry.line)?;
@@ -266,7 +268,7 @@ impl<'w> Macros<'w> {
     ///
     /// # Errors
     /// When a macro in them cannot be expanded.
-    pub fn attributes(&self) -> Result<Vec<(String, String)>, SubmitError> {
+    pub fn attributes(&self) -> Result<Vec<(String, String)>, SubmitFileError> {
         let mut out = Vec::new();
         for (key, entry) in self.table.range("my.".to_owned()..) {
             if !key.starts_with("my.") {
@@ -285,7 +287,9 @@ impl<'w> Macros<'w> {
 
     /// Whether the value of a custom attribute may affect anything else about a job.
     fn is_interpreted(&self, attribute: &str) -> bool {
-        let mut special = super::job::RUNTIMES.iter().chain([&ALLOW_REVOCABLE]);
+        let mut special = super::job::RUNTIME_ATTRIBUTES
+            .iter()
+            .chain([&ALLOW_REVOCABLE]);
         let name = attribute.to_ascii_lowercase();
         let mentions = |value: &str| {
             let mut words = value.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
@@ -309,16 +313,16 @@ impl<'w> Macros<'w> {
             .table
             .iter()
             .filter(|(key, it)| !it.used.get() && !key.starts_with("my."));
-        let mut unused: Vec<&Entry> = unused.map(|(_, entry)| entry).collect();
+        let mut unused: Vec<&MacroDefinition> = unused.map(|(_, entry)| entry).collect();
         unused.sort_by_key(|entry| entry.line);
         let mut out = Vec::new();
-        for Entry { name, line, .. } in unused {
-            match commands::judge(name) {
-                Verdict::NoEffect(why) => out.push(format!("line {line}: `{name}` has no effect: {why}")),
-                Verdict::Custom => out.push(format!(
+        for MacroDefinition { name, line, .. } in unused {
+            match commands::classify(name) {
+                SubmitCommandSupport::NoEffect(why) => out.push(format!("line {line}: `{name}` has no effect: {why}")),
+                SubmitCommandSupport::Custom => out.push(format!(
                     "line {line}: `{name}` is not a submit command and no other line uses it; is it a typo?"
                 )),
-                Verdict::Known(_) | Verdict::Policy | Verdict::Refused(_) => {}
+                SubmitCommandSupport::Known(_) | SubmitCommandSupport::Policy | SubmitCommandSupport::Refused(_) => {}
             }
         }
         out
@@ -328,10 +332,10 @@ impl<'w> Macros<'w> {
     ///
     /// # Errors
     /// A macro is recursive or unsupported. The error names `line`.
-    pub fn expand(&self, text: &str, line: usize) -> Result<String, SubmitError> {
+    pub fn expand(&self, text: &str, line: usize) -> Result<String, SubmitFileError> {
         *self.budget.borrow_mut() = EXPANSION_MAX;
         self.expand_at(text, 0)
-            .map_err(|error| SubmitError::new(line, error.to_string()))
+            .map_err(|error| SubmitFileError::new(line, error.to_string()))
     }
 }
 

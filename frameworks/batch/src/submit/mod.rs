@@ -35,12 +35,12 @@ pub mod world;
 
 use allotment_proto::allot::{ClusterSubmission, JobSpec, ProcRun};
 use branches::Branches;
-use job::Builder;
-use lines::{Include, Statement};
+use job::JobSpecBuilder;
+use lines::{Include, SubmitStatement};
 use macros::Macros;
 use prost::Message as _;
 
-pub use world::{Machine, World};
+pub use world::{LocalSubmitEnvironment, SubmitEnvironment};
 
 /// The maximum number of jobs in one submit file. A longer list is usually a mistake.
 pub const JOBS_MAX: usize = 1_000_000;
@@ -53,11 +53,11 @@ pub const LIST_MAX: usize = crate::table::ROWS_MAX;
 const DESCRIPTION_MAX: usize = allotment_proto::MESSAGE_LEN_MAX;
 
 /// A `queue` statement with at least this many jobs is described compactly.
-const LARGE: usize = 1000;
+const COMPACT_JOBS_MIN: usize = 1000;
 
 /// How the jobs of large `queue` statements are described.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Form {
+pub enum SubmissionForm {
     /// Each by its changes to the template.
     Changes,
     /// In [tables](crate::table), where possible.
@@ -67,37 +67,37 @@ pub enum Form {
     Sample,
 }
 
-fn too_large(line: usize, proc: u32) -> SubmitError {
+fn too_large(line: usize, proc: u32) -> SubmitFileError {
     let problem = format!(
         "the submission is too large at job {proc}: its jobs may differ by at most {DESCRIPTION_MAX} \
          bytes, or by {LIST_MAX} bytes in arguments, variables and file names; split the list"
     );
-    SubmitError::new(line, problem)
+    SubmitFileError::new(line, problem)
 }
 
 /// The maximum nesting depth of includes.
-const INCLUDES_MAX: usize = 20;
+const INCLUDE_DEPTH_MAX: usize = 20;
 
 /// The maximum number of errors that are reported for one file.
-const MISTAKES_MAX: usize = 20;
+const ERRORS_MAX: usize = 20;
 
 /// The errors for which a submit file was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("line {line}: {problem}{}", also(more))]
-pub struct SubmitError {
+#[error("line {line}: {problem}{}", format_more(more))]
+pub struct SubmitFileError {
     /// The line number, from 1.
     pub line: usize,
     /// The problem and its fix.
     pub problem: String,
     /// The other errors in the file, ordered by line.
-    pub more: Vec<SubmitError>,
+    pub more: Vec<SubmitFileError>,
 }
 
-fn also(more: &[SubmitError]) -> String {
+fn format_more(more: &[SubmitFileError]) -> String {
     more.iter().map(|error| format!("\n{error}")).collect()
 }
 
-impl SubmitError {
+impl SubmitFileError {
     pub(crate) fn new(line: usize, problem: impl Into<String>) -> Self {
         Self {
             line,
@@ -107,14 +107,14 @@ impl SubmitError {
     }
 
     /// Combines all errors of a file into one. `None` if there are none.
-    fn all(mut wrong: Vec<Self>) -> Option<Self> {
-        wrong.sort_by_key(|error| error.line);
-        wrong.dedup();
-        wrong.truncate(MISTAKES_MAX);
-        let mut wrong = wrong.into_iter();
-        let first = wrong.next()?;
+    fn all(mut errors: Vec<Self>) -> Option<Self> {
+        errors.sort_by_key(|error| error.line);
+        errors.dedup();
+        errors.truncate(ERRORS_MAX);
+        let mut errors = errors.into_iter();
+        let first = errors.next()?;
         Some(Self {
-            more: wrong.collect(),
+            more: errors.collect(),
             ..first
         })
     }
@@ -140,16 +140,16 @@ impl Submission {
 /// Parses a submit file and expands its jobs. Clusters are numbered from `first_cluster`.
 ///
 /// # Errors
-/// [`SubmitError`] with the line and the fix.
+/// [`SubmitFileError`] with the line and the fix.
 pub fn expand(
     text: &str,
     submit_file: &str,
     owner: &str,
     first_cluster: u32,
-    world: &dyn World,
-) -> Result<Submission, SubmitError> {
+    world: &dyn SubmitEnvironment,
+) -> Result<Submission, SubmitFileError> {
     expand_as(
-        Form::Changes,
+        SubmissionForm::Changes,
         text,
         submit_file,
         owner,
@@ -161,24 +161,24 @@ pub fn expand(
 /// Like [`expand`], in the given form.
 ///
 /// # Errors
-/// [`SubmitError`] with the line and the fix.
+/// [`SubmitFileError`] with the line and the fix.
 pub fn expand_as(
-    form: Form,
+    form: SubmissionForm,
     text: &str,
     submit_file: &str,
     owner: &str,
     first_cluster: u32,
-    world: &dyn World,
-) -> Result<Submission, SubmitError> {
+    world: &dyn SubmitEnvironment,
+) -> Result<Submission, SubmitFileError> {
     if text.len() > TEXT_MAX {
         let problem = format!(
             "the submit file is {} bytes and the limit is {TEXT_MAX}; move the items into a file \
              and use `queue ... from FILE`",
             text.len()
         );
-        return Err(SubmitError::new(1, problem));
+        return Err(SubmitFileError::new(1, problem));
     }
-    let mut reading = Reading {
+    let mut reading = SubmitFileParser {
         form,
         world,
         owner,
@@ -186,38 +186,38 @@ pub fn expand_as(
         macros: Macros::new(submit_file, world),
         branches: Branches::default(),
         out: Submission::default(),
-        wrong: Vec::new(),
+        errors: Vec::new(),
         last_line: 1,
         queued: false,
         total: 0,
     };
-    reading.take(text, None);
-    let Reading {
+    reading.process(text, None);
+    let SubmitFileParser {
         macros,
         mut out,
-        wrong,
+        errors,
         last_line,
         queued,
         ..
     } = reading;
-    if let Some(error) = SubmitError::all(wrong) {
+    if let Some(error) = SubmitFileError::all(errors) {
         return Err(error);
     }
     if !queued {
-        return Err(SubmitError::new(
+        return Err(SubmitFileError::new(
             last_line,
             "the file has no `queue` statement, so it describes no job; end it with `queue`",
         ));
     }
     if out.jobs() == 0 {
-        return Err(SubmitError::new(
+        return Err(SubmitFileError::new(
             last_line,
             "the `queue` statements make no job; check the count, the list or the patterns",
         ));
     }
     for cluster in &mut out.clusters {
-        job::parallel::unite(cluster)
-            .map_err(|error| SubmitError::new(last_line, error.to_string()))?;
+        job::parallel::merge_nodes(cluster)
+            .map_err(|error| SubmitFileError::new(last_line, error.to_string()))?;
     }
     out.warnings.extend(macros.unused());
     out.warnings.dedup();
@@ -225,15 +225,15 @@ pub fn expand_as(
 }
 
 /// The state of parsing one submit file.
-struct Reading<'w> {
-    form: Form,
-    world: &'w dyn World,
+struct SubmitFileParser<'w> {
+    form: SubmissionForm,
+    world: &'w dyn SubmitEnvironment,
     owner: &'w str,
     first_cluster: u32,
     macros: Macros<'w>,
     branches: Branches,
     out: Submission,
-    wrong: Vec<SubmitError>,
+    errors: Vec<SubmitFileError>,
     last_line: usize,
     queued: bool,
     total: usize,
@@ -248,29 +248,29 @@ struct Included<'a> {
     depth: usize,
 }
 
-impl Reading<'_> {
+impl SubmitFileParser<'_> {
     /// Processes all statements of a text. Included statements are attributed to the line of their
     /// `include`.
-    fn take(&mut self, text: &str, included: Option<Included<'_>>) {
+    fn process(&mut self, text: &str, included: Option<Included<'_>>) {
         let before = self.branches.depth();
         for read in lines::read(text) {
             let taken = read.map(|statement| match included {
-                Some(at) => moved(statement, at.line),
+                Some(at) => at_line(statement, at.line),
                 None => statement,
             });
             let done = match taken {
-                Ok(Statement::Branch { line, word }) => {
-                    self.branches.take(line, &word, &self.macros)
+                Ok(SubmitStatement::Branch { line, word }) => {
+                    self.branches.apply(line, &word, &self.macros)
                 }
-                _ if !self.branches.count() => continue,
+                _ if !self.branches.is_active() => continue,
                 Ok(statement) => self.statement(statement, included),
                 Err(error) => Err(error),
             };
             if let Err(error) = done {
-                self.wrong.push(match included {
+                self.errors.push(match included {
                     Some(at) if error.line != at.line => {
                         let problem = format!("{}, {error}", at.name);
-                        SubmitError::new(at.line, problem)
+                        SubmitFileError::new(at.line, problem)
                     }
                     _ => error,
                 });
@@ -281,25 +281,25 @@ impl Reading<'_> {
         }
         if let Some(line) = self.branches.unclosed(before) {
             let problem = "the `if` is never closed; add `endif` after its last line";
-            self.wrong.push(SubmitError::new(line, problem));
+            self.errors.push(SubmitFileError::new(line, problem));
         }
     }
 
     fn statement(
         &mut self,
-        statement: Statement,
+        statement: SubmitStatement,
         included: Option<Included<'_>>,
-    ) -> Result<(), SubmitError> {
+    ) -> Result<(), SubmitFileError> {
         self.last_line = statement.line();
         match statement {
-            Statement::Assign(assign) => self.macros.assign(assign),
-            Statement::Queue {
+            SubmitStatement::Assign(assign) => self.macros.assign(assign),
+            SubmitStatement::Queue {
                 line,
                 arguments,
                 items,
             } => self.queue(line, &arguments, items),
-            Statement::Include { line, what } => self.include(line, &what, included),
-            Statement::Branch { .. } => Ok(()),
+            SubmitStatement::Include { line, what } => self.include(line, &what, included),
+            SubmitStatement::Branch { .. } => Ok(()),
         }
     }
 
@@ -308,7 +308,7 @@ impl Reading<'_> {
         line: usize,
         arguments: &str,
         items: Option<Vec<(usize, String)>>,
-    ) -> Result<(), SubmitError> {
+    ) -> Result<(), SubmitFileError> {
         self.queued = true;
         let plan = queue::plan(line, arguments, items, &mut self.macros, self.world)?;
         self.total = self.total.saturating_add(plan.jobs());
@@ -316,16 +316,16 @@ impl Reading<'_> {
             let total = self.total;
             let problem =
                 format!("the file queues {total} jobs; the limit is {JOBS_MAX} per submission");
-            return Err(SubmitError::new(line, problem));
+            return Err(SubmitFileError::new(line, problem));
         }
-        let place = Place {
+        let context = QueueStatementContext {
             form: self.form,
             line,
             owner: self.owner,
             first_cluster: self.first_cluster,
         };
-        let queued = enqueue(&place, &plan, &mut self.macros, self.world, &mut self.out);
-        self.wrong.extend(queued.err().into_iter().flatten());
+        let queued = enqueue(&context, &plan, &mut self.macros, self.world, &mut self.out);
+        self.errors.extend(queued.err().into_iter().flatten());
         Ok(())
     }
 
@@ -333,52 +333,57 @@ impl Reading<'_> {
         &mut self,
         line: usize,
         what: &Include,
-        around: Option<Included<'_>>,
-    ) -> Result<(), SubmitError> {
-        let (Include::File(name) | Include::IfThere(name) | Include::Command(name)) = what;
+        enclosing: Option<Included<'_>>,
+    ) -> Result<(), SubmitFileError> {
+        let (Include::File(name) | Include::IfExists(name) | Include::Command(name)) = what;
         let name = self.macros.expand(name, line)?;
         let name = name.trim();
-        let depth = around.map_or(0, |around| around.depth) + 1;
-        if depth > INCLUDES_MAX {
+        let depth = enclosing.map_or(0, |enclosing| enclosing.depth) + 1;
+        if depth > INCLUDE_DEPTH_MAX {
             let problem = format!("{name} includes itself; remove the cycle");
-            return Err(SubmitError::new(line, problem));
+            return Err(SubmitFileError::new(line, problem));
         }
-        let (path, failed) = (self.world.folder().join(name), |error: std::io::Error| {
-            SubmitError::new(line, format!("cannot include {name}: {error}"))
-        });
+        let (path, failed) = (
+            self.world.working_dir().join(name),
+            |error: std::io::Error| {
+                SubmitFileError::new(line, format!("cannot include {name}: {error}"))
+            },
+        );
         let text = match what {
             Include::Command(_) => self.world.run(name).map_err(failed)?,
-            Include::IfThere(_) if self.world.kind(&path).is_none() => return Ok(()),
-            Include::File(_) | Include::IfThere(_) => self.world.read(&path).map_err(failed)?,
+            Include::IfExists(_) if self.world.kind(&path).is_none() => return Ok(()),
+            Include::File(_) | Include::IfExists(_) => self.world.read(&path).map_err(failed)?,
         };
         if text.len() > TEXT_MAX {
             let problem = format!("{name} is {} bytes; the limit is {TEXT_MAX}", text.len());
-            return Err(SubmitError::new(line, problem));
+            return Err(SubmitFileError::new(line, problem));
         }
-        self.take(&text, Some(Included { name, line, depth }));
+        self.process(&text, Some(Included { name, line, depth }));
         Ok(())
     }
 }
 
 /// The same statement at another line.
-fn moved(statement: Statement, to: usize) -> Statement {
+fn at_line(statement: SubmitStatement, to: usize) -> SubmitStatement {
     match statement {
-        Statement::Assign(assign) => Statement::Assign(lines::Assign { line: to, ..assign }),
-        Statement::Queue {
+        SubmitStatement::Assign(assign) => {
+            SubmitStatement::Assign(lines::Assign { line: to, ..assign })
+        }
+        SubmitStatement::Queue {
             arguments, items, ..
-        } => Statement::Queue {
+        } => SubmitStatement::Queue {
             line: to,
             arguments,
             items,
         },
-        Statement::Branch { word, .. } => Statement::Branch { line: to, word },
-        Statement::Include { what, .. } => Statement::Include { line: to, what },
+        SubmitStatement::Branch { word, .. } => SubmitStatement::Branch { line: to, word },
+        SubmitStatement::Include { what, .. } => SubmitStatement::Include { line: to, what },
     }
 }
 
 /// The context of a `queue` statement: its line, and the form, owner and first cluster of its jobs.
-struct Place<'a> {
-    form: Form,
+struct QueueStatementContext<'a> {
+    form: SubmissionForm,
     line: usize,
     owner: &'a str,
     first_cluster: u32,
@@ -387,12 +392,12 @@ struct Place<'a> {
 /// Adds the jobs of one `queue` statement. It stops at the first job with errors, because most
 /// other jobs would have the same errors.
 fn enqueue(
-    place: &Place<'_>,
-    plan: &queue::Plan,
+    context: &QueueStatementContext<'_>,
+    plan: &queue::QueuePlan,
     macros: &mut Macros<'_>,
-    world: &dyn World,
+    world: &dyn SubmitEnvironment,
     out: &mut Submission,
-) -> Result<(), Vec<SubmitError>> {
+) -> Result<(), Vec<SubmitFileError>> {
     if plan.jobs() == 0 {
         return Ok(());
     }
@@ -402,24 +407,24 @@ fn enqueue(
     if fresh {
         let n = u32::try_from(out.clusters.len()).unwrap_or(u32::MAX);
         out.clusters.push(ClusterSubmission {
-            cluster: Some(place.first_cluster.saturating_add(n)),
-            owner: place.owner.to_owned(),
+            cluster: Some(context.first_cluster.saturating_add(n)),
+            owner: context.owner.to_owned(),
             ..Default::default()
         });
     }
     let Some(cluster) = out.clusters.last_mut() else {
         return Ok(());
     };
-    let id = cluster.cluster.unwrap_or(place.first_cluster);
+    let id = cluster.cluster.unwrap_or(context.first_cluster);
     let mut proc = cluster.procs.iter().map(|run| run.count).sum::<u32>();
-    let mut builder = Builder::new(world, place.owner, &mut out.warnings);
+    let mut builder = JobSpecBuilder::new(world, context.owner, &mut out.warnings);
     let (jobs, mut item, mut bytes) = (plan.jobs(), Vec::new(), 0);
     let all = u32::try_from(jobs).unwrap_or(u32::MAX);
     for row in 0..plan.rows() {
         plan.values(row, &mut item);
         for step in 0..plan.count {
             macros.set_live(id, proc, row, step, &plan.variables, &item);
-            let mut spec = builder.build(place.line, macros)?;
+            let mut spec = builder.build(context.line, macros)?;
             let first = cluster.procs.is_empty();
             if first {
                 cluster.batch_name = builder.batch_name(macros).map_err(|error| vec![error])?;
@@ -427,19 +432,19 @@ fn enqueue(
             // If no macro varies between jobs, the remaining jobs are identical.
             let is_first = row == 0 && step == 0;
             let mut same = is_first && !macros.live_used();
-            if is_first && !same && jobs >= LARGE && spec.parallel.is_none() {
-                macros.leave_number_open();
-                if let Ok(mut open) = builder.build(place.line, macros) {
+            if is_first && !same && jobs >= COMPACT_JOBS_MIN && spec.parallel.is_none() {
+                macros.defer_proc_number();
+                if let Ok(mut open) = builder.build(context.line, macros) {
                     open.numbered = Some(true);
                     same = !macros.live_used() && spec::of_proc(&open, None, proc) == spec;
                     if same {
                         spec = open;
                     }
                 }
-                if !same && place.form == Form::Tables {
+                if !same && context.form == SubmissionForm::Tables {
                     macros.set_live(id, proc, row, step, &plan.variables, &item);
-                    let statement = compact::Statement {
-                        line: place.line,
+                    let statement = compact::QueueStatement {
+                        line: context.line,
                         plan,
                         cluster: id,
                         first: proc,
@@ -449,7 +454,7 @@ fn enqueue(
                     same = table.is_some();
                     cluster.tables.extend(table);
                 }
-                same |= place.form == Form::Sample;
+                same |= context.form == SubmissionForm::Sample;
             }
             let count = if same { all } else { 1 };
             bytes += push(cluster, first, spec, count);
@@ -457,7 +462,7 @@ fn enqueue(
                 return Ok(());
             }
             if bytes > DESCRIPTION_MAX {
-                return Err(vec![too_large(place.line, proc)]);
+                return Err(vec![too_large(context.line, proc)]);
             }
             proc = proc.saturating_add(count);
         }

@@ -125,7 +125,7 @@ pub(super) fn reason(name: &str) -> Option<&'static str> {
     let has_name = |patterns: &str| {
         patterns
             .split(' ')
-            .any(|it| super::commands::fits(name, it))
+            .any(|it| super::commands::matches_pattern(name, it))
     };
     COMMANDS
         .iter()

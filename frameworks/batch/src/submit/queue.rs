@@ -5,26 +5,26 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::SubmitError;
-use super::arith::{self, Number};
+use super::SubmitFileError;
+use super::arith::{self, ArithNumber};
 use super::lines::{QUEUE_LINE, shorten};
 use super::macros::Macros;
-use super::world::{Kind, World};
+use super::world::{SubmitEnvironment, SubmitPathKind};
 
 /// A parsed `queue` statement: `count` jobs for each item.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Plan {
+pub struct QueuePlan {
     /// Jobs per item.
     pub count: u32,
     /// The variable names for an item's fields.
     pub variables: Vec<String>,
-    items: Arc<Items>,
-    picked: Picked,
+    items: Arc<QueueItems>,
+    picked: ItemSelection,
 }
 
 /// The items that a slice picks out of a list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Picked {
+struct ItemSelection {
     first: usize,
     step: usize,
     len: usize,
@@ -32,12 +32,12 @@ struct Picked {
 
 /// A list of items in one allocation: there can be a million.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Items {
+pub struct QueueItems {
     text: String,
     spans: Vec<Range<usize>>,
 }
 
-impl Items {
+impl QueueItems {
     /// Every line that is not blank is an item, even if it begins with `#`.
     pub(super) fn lines(mut text: String) -> Self {
         if !text.contains('\n') {
@@ -54,7 +54,7 @@ impl Items {
     }
 }
 
-impl From<Vec<String>> for Items {
+impl From<Vec<String>> for QueueItems {
     fn from(list: Vec<String>) -> Self {
         let mut items = Self::default();
         for item in list {
@@ -66,7 +66,7 @@ impl From<Vec<String>> for Items {
     }
 }
 
-impl Plan {
+impl QueuePlan {
     /// The total number of jobs.
     pub fn jobs(&self) -> usize {
         (self.count as usize).saturating_mul(self.rows())
@@ -79,23 +79,23 @@ impl Plan {
 
     /// Replaces `values` with those of an item, one per variable.
     pub fn values<'a>(&'a self, row: usize, values: &mut Vec<&'a str>) {
-        let Picked { first, step, len } = self.picked;
+        let ItemSelection { first, step, len } = self.picked;
         let span = (row < len).then(|| self.items.spans[first + row * step].clone());
         let span = span.unwrap_or_default();
         values.clear();
-        divide(&self.items.text[span], self.variables.len(), values);
+        split_item(&self.items.text[span], self.variables.len(), values);
     }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Source {
+enum QueueItemSource {
     In,
     From,
-    Matching(Matching),
+    Matching(GlobTarget),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Matching {
+enum GlobTarget {
     Files,
     Dirs,
     Any,
@@ -104,25 +104,25 @@ enum Matching {
 /// Reads the arguments of `queue`.
 ///
 /// # Errors
-/// [`SubmitError`] on a malformed count, list, slice or pattern, or an unreadable file.
+/// [`SubmitFileError`] on a malformed count, list, slice or pattern, or an unreadable file.
 pub fn plan(
     line: usize,
     arguments: &str,
     items: Option<Vec<(usize, String)>>,
     macros: &mut Macros<'_>,
-    world: &dyn World,
-) -> Result<Plan, SubmitError> {
+    world: &dyn SubmitEnvironment,
+) -> Result<QueuePlan, SubmitFileError> {
     macros.number_rows(0, 1);
     macros.set_live(0, 0, 0, 0, &[], &[]);
     let arguments = macros.expand(arguments, line)?;
-    let fail = |problem: String| SubmitError::new(line, problem);
+    let fail = |problem: String| SubmitFileError::new(line, problem);
     let Some((head, source, rest)) = split(&arguments) else {
         if items.is_some() {
             return Err(fail(
                 "a list needs `in`, `from` or `matching` before it: `queue x in (a, b)`".to_owned(),
             ));
         }
-        return Ok(Plan {
+        return Ok(QueuePlan {
             count: count(&arguments).map_err(fail)?,
             variables: Vec::new(),
             items: Arc::new(vec![String::new()].into()),
@@ -146,13 +146,13 @@ pub fn plan(
         variables.push("Item".to_owned());
     }
     let (slice, rest) = match source {
-        Source::Matching(_) if is_character_class(rest) => (Slice::default(), rest),
+        QueueItemSource::Matching(_) if is_character_class(rest) => (Slice::default(), rest),
         _ => take_slice(rest).map_err(fail)?,
     };
-    let items: Arc<Items> = match source {
-        Source::In => Arc::new(words(line, rest, items, macros)?.into()),
-        Source::From => rows(line, rest, items, macros, world)?,
-        Source::Matching(kind) => {
+    let items: Arc<QueueItems> = match source {
+        QueueItemSource::In => Arc::new(words(line, rest, items, macros)?.into()),
+        QueueItemSource::From => rows(line, rest, items, macros, world)?,
+        QueueItemSource::Matching(kind) => {
             let on_one_line = |(_, text)| (QUEUE_LINE, text);
             let items = items.map(|items| items.into_iter().map(on_one_line).collect());
             let patterns = words(line, rest, items, macros)?;
@@ -168,7 +168,7 @@ pub fn plan(
     }
     let picked = slice.pick(items.spans.len());
     macros.number_rows(picked.first, picked.step);
-    Ok(Plan {
+    Ok(QueuePlan {
         count,
         variables,
         items,
@@ -177,7 +177,7 @@ pub fn plan(
 }
 
 /// Splits the arguments at the keyword `in`, `from` or `matching`.
-fn split(arguments: &str) -> Option<(&str, Source, &str)> {
+fn split(arguments: &str) -> Option<(&str, QueueItemSource, &str)> {
     let mut at = 0;
     for word in arguments.split_inclusive(char::is_whitespace) {
         let begin = at;
@@ -189,19 +189,19 @@ fn split(arguments: &str) -> Option<(&str, Source, &str)> {
             None => (bare, begin + bare.len()),
         };
         let source = match bare.to_ascii_lowercase().as_str() {
-            "in" => Source::In,
-            "from" => Source::From,
-            "matching" => Source::Matching(Matching::Any),
+            "in" => QueueItemSource::In,
+            "from" => QueueItemSource::From,
+            "matching" => QueueItemSource::Matching(GlobTarget::Any),
             _ => continue,
         };
         let (head, rest) = (arguments.get(..begin)?, arguments.get(end..)?.trim_start());
-        if source == Source::In || source == Source::From {
+        if source == QueueItemSource::In || source == QueueItemSource::From {
             return Some((head, source, rest));
         }
         for (word, kind) in [
-            ("files", Matching::Files),
-            ("dirs", Matching::Dirs),
-            ("any", Matching::Any),
+            ("files", GlobTarget::Files),
+            ("dirs", GlobTarget::Dirs),
+            ("any", GlobTarget::Any),
         ] {
             let Some(first) = rest.get(..word.len()) else {
                 continue;
@@ -212,7 +212,7 @@ fn split(arguments: &str) -> Option<(&str, Source, &str)> {
                 .next()
                 .is_none_or(|c| c.is_whitespace() || c == '[');
             if first.eq_ignore_ascii_case(word) && alone {
-                return Some((head, Source::Matching(kind), after.trim_start()));
+                return Some((head, QueueItemSource::Matching(kind), after.trim_start()));
             }
         }
         return Some((head, source, rest));
@@ -247,7 +247,7 @@ fn count(text: &str) -> Result<u32, String> {
     if text.is_empty() {
         return Ok(1);
     }
-    let Some(n) = arith::evaluate_any(text).and_then(Number::as_i64) else {
+    let Some(n) = arith::evaluate_any(text).and_then(ArithNumber::as_i64) else {
         return Err(format!(
             "`{}` is not a valid number of jobs; write `queue N`, `queue x in (a, b)` or `queue \
              x from FILE`",
@@ -272,7 +272,7 @@ struct Slice {
 
 impl Slice {
     /// Applies the slice to a list of `n_items` items.
-    fn pick(self, n_items: usize) -> Picked {
+    fn pick(self, n_items: usize) -> ItemSelection {
         let len = i64::try_from(n_items).unwrap_or(i64::MAX);
         let at = |n: i64| if n < 0 { len.saturating_add(n) } else { n };
         let (start, end) = if self.index {
@@ -284,7 +284,7 @@ impl Slice {
         let size = |n: i64| usize::try_from(n.max(0)).unwrap_or(usize::MAX);
         let (first, step) = (size(start), size(self.step.unwrap_or(1)));
         let len = size(end.min(len)).saturating_sub(first).div_ceil(step);
-        Picked { first, step, len }
+        ItemSelection { first, step, len }
     }
 }
 
@@ -349,7 +349,7 @@ fn listed(
     line: usize,
     items: Option<Vec<(usize, String)>>,
     macros: &Macros<'_>,
-) -> Result<Option<Vec<String>>, SubmitError> {
+) -> Result<Option<Vec<String>>, SubmitFileError> {
     let expand = |(at, text): (usize, String)| match at {
         QUEUE_LINE => macros.expand(&text, line),
         _ => Ok(text),
@@ -365,7 +365,7 @@ fn words(
     rest: &str,
     items: Option<Vec<(usize, String)>>,
     macros: &Macros<'_>,
-) -> Result<Vec<String>, SubmitError> {
+) -> Result<Vec<String>, SubmitFileError> {
     let mut out = Vec::new();
     for text in listed(line, items, macros)?.unwrap_or_else(|| vec![rest.to_owned()]) {
         out.extend(
@@ -383,8 +383,8 @@ fn rows(
     rest: &str,
     items: Option<Vec<(usize, String)>>,
     macros: &Macros<'_>,
-    world: &dyn World,
-) -> Result<Arc<Items>, SubmitError> {
+    world: &dyn SubmitEnvironment,
+) -> Result<Arc<QueueItems>, SubmitFileError> {
     if let Some(rows) = listed(line, items, macros)? {
         let rows = rows.iter().map(|row| row.trim());
         let rows = rows.filter(|row| !row.is_empty()).map(str::to_owned);
@@ -392,20 +392,20 @@ fn rows(
     }
     let name = rest.trim();
     if name.is_empty() {
-        return Err(SubmitError::new(
+        return Err(SubmitFileError::new(
             line,
             "`from` needs a file; write `queue x from FILE` or a list in parentheses",
         ));
     }
     if let Some(command) = name.strip_suffix('|') {
         let printed = world.run(command.trim());
-        let text =
-            printed.map_err(|error| SubmitError::new(line, format!("`{name}` failed: {error}")))?;
-        Ok(Arc::new(Items::lines(text)))
+        let text = printed
+            .map_err(|error| SubmitFileError::new(line, format!("`{name}` failed: {error}")))?;
+        Ok(Arc::new(QueueItems::lines(text)))
     } else {
-        let path = world.folder().join(name);
+        let path = world.working_dir().join(name);
         world.items(&path).map_err(|error| {
-            SubmitError::new(line, format!("cannot read {}: {error}", path.display()))
+            SubmitFileError::new(line, format!("cannot read {}: {error}", path.display()))
         })
     }
 }
@@ -416,7 +416,7 @@ const UNIT_SEPARATOR: char = '\x1F';
 
 /// Splits one item into the values of `n` variables, at unit separators if there are any and
 /// otherwise at whitespace and commas. The last variable takes the rest.
-fn divide<'a>(item: &'a str, n: usize, values: &mut Vec<&'a str>) {
+fn split_item<'a>(item: &'a str, n: usize, values: &mut Vec<&'a str>) {
     if has_byte(item, UNIT_SEPARATOR as u8) {
         let parts = item.splitn(n, UNIT_SEPARATOR);
         values.extend(parts.map(|part| part.trim_matches([' ', '\t'])));
@@ -448,19 +448,19 @@ pub(super) fn has_byte(text: &str, byte: u8) -> bool {
 fn matching(
     line: usize,
     patterns: &[String],
-    kind: Matching,
-    world: &dyn World,
-) -> Result<Vec<String>, SubmitError> {
+    kind: GlobTarget,
+    world: &dyn SubmitEnvironment,
+) -> Result<Vec<String>, SubmitFileError> {
     let (mut out, mut seen) = (Vec::new(), BTreeSet::new());
     for pattern in patterns {
         let (pattern, kind) = match pattern.strip_suffix('/') {
-            Some(_) if kind == Matching::Files => continue,
-            Some(pattern) => (pattern, Matching::Dirs),
+            Some(_) if kind == GlobTarget::Files => continue,
+            Some(pattern) => (pattern, GlobTarget::Dirs),
             None => (pattern.as_str(), kind),
         };
         let mut found = Vec::new();
         walk(world, "", pattern, kind, &mut found).map_err(|error| {
-            SubmitError::new(
+            SubmitFileError::new(
                 line,
                 format!("cannot search for `{}`: {error}", shorten(pattern)),
             )
@@ -477,22 +477,22 @@ fn matching(
 
 /// Follows `pattern` below `base` one path component at a time.
 fn walk(
-    world: &dyn World,
+    world: &dyn SubmitEnvironment,
     base: &str,
     pattern: &str,
-    kind: Matching,
+    kind: GlobTarget,
     found: &mut Vec<String>,
 ) -> std::io::Result<()> {
     let (part, more) = match pattern.split_once('/') {
         Some((part, more)) => (part, Some(more)),
         None => (pattern, None),
     };
-    let place = |name: &str| world.folder().join(Path::new(base)).join(name);
+    let place = |name: &str| world.working_dir().join(Path::new(base)).join(name);
     let candidates = if part.is_empty() || !part.contains(['*', '?', '[']) {
         vec![part.to_owned()]
     } else {
-        let folder = world.folder().join(base);
-        match world.list(&folder) {
+        let directory = world.working_dir().join(base);
+        match world.list(&directory) {
             Ok(names) => names
                 .into_iter()
                 .filter(|name| !name.starts_with('.') || part.starts_with('.'))
@@ -507,10 +507,10 @@ fn walk(
         match more {
             Some(more) => walk(world, &format!("{base}{name}/"), more, kind, found)?,
             None => match (world.kind(&place(&name)), kind) {
-                (Some(Kind::File), Matching::Files | Matching::Any) => {
+                (Some(SubmitPathKind::File), GlobTarget::Files | GlobTarget::Any) => {
                     found.push(format!("{base}{name}"));
                 }
-                (Some(Kind::Directory), Matching::Dirs | Matching::Any) => {
+                (Some(SubmitPathKind::Directory), GlobTarget::Dirs | GlobTarget::Any) => {
                     found.push(format!("{base}{name}/"));
                 }
                 (Some(_) | None, _) => {}
@@ -535,7 +535,7 @@ fn glob(pattern: &str, name: &str) -> bool {
                 continue;
             }
             Some(_) => {
-                if let Some((ok, next)) = one(&pattern, p, name.get(n).copied())
+                if let Some((ok, next)) = match_element(&pattern, p, name.get(n).copied())
                     && ok
                 {
                     p = next;
@@ -556,7 +556,7 @@ fn glob(pattern: &str, name: &str) -> bool {
 }
 
 /// Whether the pattern element at `p` matches `c`, and where the next element starts.
-fn one(pattern: &[char], p: usize, c: Option<char>) -> Option<(bool, usize)> {
+fn match_element(pattern: &[char], p: usize, c: Option<char>) -> Option<(bool, usize)> {
     let c = c?;
     match pattern.get(p)? {
         '?' => Some((true, p + 1)),
@@ -593,7 +593,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn globs_are_the_shells() {
+    fn globs_match_like_the_shell() {
         for (pattern, name, expected) in [
             ("*.dat", "a.dat", true),
             ("*.dat", "a.data", false),
@@ -620,7 +620,7 @@ mod tests {
     }
 
     #[test]
-    fn slices_are_pythons() {
+    fn slices_work_like_python() {
         let items: Vec<String> = "a b c d e".split(' ').map(str::to_owned).collect();
         for (slice, expected) in [
             ("[::2]", "a c e"),
@@ -636,7 +636,7 @@ mod tests {
             ("[3:1]", ""),
         ] {
             let (slice, _) = take_slice(slice).unwrap();
-            let Picked { first, step, len } = slice.pick(items.len());
+            let ItemSelection { first, step, len } = slice.pick(items.len());
             let picked: Vec<&str> = (0..len).map(|n| &*items[first + n * step]).collect();
             assert_eq!(picked.join(" "), expected);
         }

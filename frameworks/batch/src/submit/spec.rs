@@ -86,12 +86,12 @@ fields! {
 }
 
 /// The placeholder for a job's proc number, used when many jobs differ in nothing else.
-pub const PROC: &str = "#pRoCiD#";
+pub const PROC_PLACEHOLDER: &str = "#pRoCiD#";
 /// The placeholder for `$(Node)` until the nodes of a parallel job start, as in HTCondor.
-pub const NODE: &str = "#pArAlLeLnOdE#";
+pub const NODE_PLACEHOLDER: &str = "#pArAlLeLnOdE#";
 
 /// Whether the jobs of a cluster with this template are materialized on demand.
-pub const fn is_late(template: &JobSpec) -> bool {
+pub const fn is_late_materialized(template: &JobSpec) -> bool {
     template.max_running.is_some() || template.max_idle.is_some()
 }
 
@@ -99,7 +99,7 @@ pub const fn is_late(template: &JobSpec) -> bool {
 pub fn of_proc(template: &JobSpec, changes: Option<&JobSpec>, proc: u32) -> JobSpec {
     let mut spec = changes.map_or_else(|| template.clone(), |changes| overlay(template, changes));
     if spec.numbered.take() == Some(true) {
-        number(&mut spec, PROC, proc);
+        substitute_number(&mut spec, PROC_PLACEHOLDER, proc);
     }
     spec
 }
@@ -116,11 +116,11 @@ pub fn of_node(mut spec: JobSpec, node: u32) -> JobSpec {
     if let Some(Some(changes)) = all.nth(node as usize) {
         spec = overlay(&spec, changes);
     }
-    number(&mut spec, NODE, node);
+    substitute_number(&mut spec, NODE_PLACEHOLDER, node);
     spec
 }
 
-fn number(spec: &mut JobSpec, mark: &str, number: u32) {
+fn substitute_number(spec: &mut JobSpec, mark: &str, number: u32) {
     let lists = [
         &mut spec.arguments,
         &mut spec.transfer_input,

@@ -1,6 +1,6 @@
 //! Parses the values of commands: booleans, sizes and mode names.
 
-use allotment_classads::Expression;
+use allotment_classads::AdExpression;
 use allotment_proto::allot::FileTransfer;
 use allotment_types::resources::SizeSyntax;
 
@@ -43,17 +43,17 @@ pub(super) fn file_transfer(value: &str) -> Result<FileTransfer, SubmitValueErro
 
 /// When output files are transferred.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum When {
+pub(super) enum OutputTransferTiming {
     Exit,
     ExitOrEvict,
     Success,
 }
 
-pub(super) fn when(value: &str) -> Result<When, SubmitValueError> {
+pub(super) fn when(value: &str) -> Result<OutputTransferTiming, SubmitValueError> {
     match value.to_ascii_lowercase().as_str() {
-        "on_exit" => Ok(When::Exit),
-        "on_exit_or_evict" => Ok(When::ExitOrEvict),
-        "on_success" => Ok(When::Success),
+        "on_exit" => Ok(OutputTransferTiming::Exit),
+        "on_exit_or_evict" => Ok(OutputTransferTiming::ExitOrEvict),
+        "on_success" => Ok(OutputTransferTiming::Success),
         _ => Err(SubmitValueError::InvalidTransferTime {
             value: shorten(value),
         }),
@@ -61,13 +61,19 @@ pub(super) fn when(value: &str) -> Result<When, SubmitValueError> {
 }
 
 /// Validates a ClassAd expression and returns it as written. `None` if it equals one of the
-/// `nothing` values.
-pub(super) fn expression(text: &str, nothing: &[&str]) -> Result<Option<String>, SubmitValueError> {
+/// `neutral_values` values.
+pub(super) fn expression(
+    text: &str,
+    neutral_values: &[&str],
+) -> Result<Option<String>, SubmitValueError> {
     let text = text.trim();
-    if nothing.iter().any(|known| text.eq_ignore_ascii_case(known)) {
+    if neutral_values
+        .iter()
+        .any(|known| text.eq_ignore_ascii_case(known))
+    {
         return Ok(None);
     }
-    match text.parse::<Expression>() {
+    match text.parse::<AdExpression>() {
         Ok(_) => Ok(Some(text.to_owned())),
         Err(error) => Err(SubmitValueError::InvalidExpression {
             value: shorten(text),
@@ -79,7 +85,7 @@ pub(super) fn expression(text: &str, nothing: &[&str]) -> Result<Option<String>,
 /// Parses a number of cores into thousandths of a core.
 pub(super) fn cpus(value: &str) -> Result<u64, SubmitValueError> {
     const CPUS_MAX: f64 = 1_000_000.0;
-    let number = arith::evaluate(value).map(arith::Number::as_f64);
+    let number = arith::evaluate(value).map(arith::ArithNumber::as_f64);
     let bad = || SubmitValueError::InvalidCores {
         value: shorten(value),
     };
@@ -99,7 +105,7 @@ pub(super) fn cpus(value: &str) -> Result<u64, SubmitValueError> {
 }
 
 /// A size in units of `unit` KiB, rounded up.
-fn size(value: &str, unit: u64, least: f64) -> Result<u64, SubmitValueError> {
+fn size(value: &str, unit: u64, min: f64) -> Result<u64, SubmitValueError> {
     const SIZE_MAX: f64 = 1e12;
     let bad = || SubmitValueError::InvalidSize {
         value: shorten(value),
@@ -107,10 +113,10 @@ fn size(value: &str, unit: u64, least: f64) -> Result<u64, SubmitValueError> {
     #[expect(clippy::cast_precision_loss, reason = "a power of two")]
     let unit = unit as f64 * 1024.0;
     let (number, given_unit) = SizeSyntax::Condor.split(value, unit).ok_or_else(bad)?;
-    let number = arith::evaluate(number).map(arith::Number::as_f64);
+    let number = arith::evaluate(number).map(arith::ArithNumber::as_f64);
     let number = number.ok_or_else(bad)?;
     let size = (number * given_unit / unit).ceil();
-    if number < 0.0 || !(least..=SIZE_MAX).contains(&size) {
+    if number < 0.0 || !(min..=SIZE_MAX).contains(&size) {
         return Err(SubmitValueError::SizeOutOfRange {
             value: shorten(value),
         });
@@ -124,21 +130,21 @@ fn size(value: &str, unit: u64, least: f64) -> Result<u64, SubmitValueError> {
 }
 
 /// Parses a positive amount in units of `1 / parts`, rounded up. `None` if it is invalid.
-pub fn whole(value: &str, parts: f64) -> Option<u64> {
-    const MOST: f64 = 1e15;
+pub fn positive_amount(value: &str, parts: f64) -> Option<u64> {
+    const AMOUNT_MAX: f64 = 1e15;
     let number = value.trim().parse::<f64>().ok()? * parts;
     #[expect(
         clippy::cast_possible_truncation,
         clippy::cast_sign_loss,
         reason = "between 0 and 10^15"
     )]
-    (number > 0.0 && number <= MOST).then(|| number.ceil() as u64)
+    (number > 0.0 && number <= AMOUNT_MAX).then(|| number.ceil() as u64)
 }
 
 /// Parses an integer in a range. `1.0` counts as an integer.
 pub(super) fn integer(value: &str, low: i64, high: i64) -> Result<i64, SubmitValueError> {
     let number = arith::evaluate(value).filter(|number| number.as_f64().fract() == 0.0);
-    let number = number.and_then(arith::Number::as_i64);
+    let number = number.and_then(arith::ArithNumber::as_i64);
     let within = number.filter(|n| (low..=high).contains(n));
     within.ok_or_else(|| SubmitValueError::InvalidInteger {
         value: shorten(value),

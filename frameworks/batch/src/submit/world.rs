@@ -9,11 +9,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use allotment_types::text;
 
-use super::queue::Items;
+use super::queue::QueueItems;
 
 /// The kind of file that a path names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum SubmitPathKind {
     /// A regular file, or anything else that can be read.
     File,
     /// A directory.
@@ -21,9 +21,9 @@ pub enum Kind {
 }
 
 /// The submitting machine as submit files see it. Tests provide a fake.
-pub trait World {
+pub trait SubmitEnvironment {
     /// The absolute directory against which relative paths resolve.
-    fn folder(&self) -> &Path;
+    fn working_dir(&self) -> &Path;
     /// One environment variable.
     fn variable(&self, name: &str) -> Option<String>;
     /// All environment variables, sorted by name.
@@ -37,8 +37,8 @@ pub trait World {
     ///
     /// # Errors
     /// The underlying I/O error.
-    fn items(&self, path: &Path) -> io::Result<Arc<Items>> {
-        Ok(Arc::new(Items::lines(self.read(path)?)))
+    fn items(&self, path: &Path) -> io::Result<Arc<QueueItems>> {
+        Ok(Arc::new(QueueItems::lines(self.read(path)?)))
     }
     /// The first `n` bytes of a file, or fewer if it is shorter.
     ///
@@ -52,13 +52,13 @@ pub trait World {
         true
     }
     /// The kind of file at a path. `None` if it does not exist.
-    fn kind(&self, path: &Path) -> Option<Kind>;
+    fn kind(&self, path: &Path) -> Option<SubmitPathKind>;
     /// The names in a directory.
     ///
     /// # Errors
     /// The underlying I/O error.
-    fn list(&self, folder: &Path) -> io::Result<Vec<String>>;
-    /// Runs a shell command in [`Self::folder`] and returns its output.
+    fn list(&self, directory: &Path) -> io::Result<Vec<String>>;
+    /// Runs a shell command in [`Self::working_dir`] and returns its output.
     ///
     /// # Errors
     /// The command cannot be started or fails. The error includes its standard error.
@@ -73,27 +73,28 @@ pub trait World {
 
 /// The machine this process runs on.
 #[derive(Debug, Clone)]
-pub struct Machine {
-    folder: PathBuf,
+pub struct LocalSubmitEnvironment {
+    working_dir: PathBuf,
     now: jiff::Timestamp,
-    set: BTreeMap<String, String>,
+    extra_variables: BTreeMap<String, String>,
     /// The output of commands: a file is expanded twice, and each must run only once.
-    printed: Arc<Mutex<BTreeMap<String, String>>>,
+    command_outputs: Arc<Mutex<BTreeMap<String, String>>>,
     /// The item list that was read last, so that the second expansion need not read it again.
-    list: Arc<Mutex<Option<List>>>,
+    list: Arc<Mutex<Option<CachedItemList>>>,
 }
 
 /// A file and its items.
-type List = (PathBuf, Arc<Items>);
+type CachedItemList = (PathBuf, Arc<QueueItems>);
 
-impl Machine {
-    /// Creates an instance that resolves relative paths against `folder`, which must be absolute.
-    pub fn new(folder: PathBuf, now: jiff::Timestamp) -> Self {
+impl LocalSubmitEnvironment {
+    /// Creates an instance that resolves relative paths against `working_dir`, which must be
+    /// absolute.
+    pub fn new(working_dir: PathBuf, now: jiff::Timestamp) -> Self {
         Self {
-            folder,
+            working_dir,
             now,
-            set: BTreeMap::new(),
-            printed: Arc::default(),
+            extra_variables: BTreeMap::new(),
+            command_outputs: Arc::default(),
             list: Arc::default(),
         }
     }
@@ -101,18 +102,18 @@ impl Machine {
     /// Adds these variables to those of the process.
     #[must_use]
     pub fn with_variables(mut self, set: &[(String, String)]) -> Self {
-        self.set.extend(set.iter().cloned());
+        self.extra_variables.extend(set.iter().cloned());
         self
     }
 }
 
-impl World for Machine {
-    fn folder(&self) -> &Path {
-        &self.folder
+impl SubmitEnvironment for LocalSubmitEnvironment {
+    fn working_dir(&self) -> &Path {
+        &self.working_dir
     }
 
     fn variable(&self, name: &str) -> Option<String> {
-        self.set
+        self.extra_variables
             .get(name)
             .cloned()
             .or_else(|| std::env::var(name).ok())
@@ -126,9 +127,9 @@ impl World for Machine {
         // A job that submits other jobs, as a DAG does, must not pass on the variables of its own
         // run.
         if all.contains_key("_CONDOR_SCRATCH_DIR") {
-            all.retain(|name, _| !crate::core::is_of_run(name));
+            all.retain(|name, _| !crate::core::is_run_variable(name));
         }
-        all.extend(self.set.clone());
+        all.extend(self.extra_variables.clone());
         all.into_iter().collect()
     }
 
@@ -149,11 +150,11 @@ impl World for Machine {
         String::from_utf8(bytes).map_err(io::Error::other)
     }
 
-    fn items(&self, path: &Path) -> io::Result<Arc<Items>> {
+    fn items(&self, path: &Path) -> io::Result<Arc<QueueItems>> {
         let mut list = self.list.lock().unwrap_or_else(PoisonError::into_inner);
         let items = match list.take().filter(|(read, _)| read == path) {
             Some((_, items)) => items,
-            None => Arc::new(Items::lines(self.read(path)?)),
+            None => Arc::new(QueueItems::lines(self.read(path)?)),
         };
         *list = Some((path.to_owned(), Arc::clone(&items)));
         Ok(items)
@@ -170,18 +171,18 @@ impl World for Machine {
         std::fs::metadata(path).is_ok_and(|found| found.permissions().mode() & 0o111 != 0)
     }
 
-    fn kind(&self, path: &Path) -> Option<Kind> {
+    fn kind(&self, path: &Path) -> Option<SubmitPathKind> {
         let found = std::fs::metadata(path).ok()?;
         Some(if found.is_dir() {
-            Kind::Directory
+            SubmitPathKind::Directory
         } else {
-            Kind::File
+            SubmitPathKind::File
         })
     }
 
-    fn list(&self, folder: &Path) -> io::Result<Vec<String>> {
+    fn list(&self, directory: &Path) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
-        for entry in std::fs::read_dir(folder)? {
+        for entry in std::fs::read_dir(directory)? {
             if let Ok(name) = entry?.file_name().into_string() {
                 names.push(name);
             }
@@ -191,22 +192,25 @@ impl World for Machine {
     }
 
     fn run(&self, command: &str) -> io::Result<String> {
-        let mut printed = self.printed.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(text) = printed.get(command) {
+        let mut outputs = self
+            .command_outputs
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        if let Some(text) = outputs.get(command) {
             return Ok(text.clone());
         }
         // The command may change the list.
         *self.list.lock().unwrap_or_else(PoisonError::into_inner) = None;
         let mut shell = std::process::Command::new("/bin/sh");
-        shell.args(["-c", command]).current_dir(&self.folder);
+        shell.args(["-c", command]).current_dir(&self.working_dir);
         let output = shell.stdin(std::process::Stdio::null()).output()?;
         if !output.status.success() {
-            let said = String::from_utf8_lossy(&output.stderr);
-            let said = format!("{} ({})", said.trim(), output.status);
-            return Err(io::Error::other(said));
+            let message = String::from_utf8_lossy(&output.stderr);
+            let message = format!("{} ({})", message.trim(), output.status);
+            return Err(io::Error::other(message));
         }
         let text = text::decode(&output.stdout).map_err(io::Error::other)?;
-        printed.insert(command.to_owned(), text.to_string());
+        outputs.insert(command.to_owned(), text.to_string());
         Ok(text.into_owned())
     }
 

@@ -1,9 +1,9 @@
 //! Container jobs: from submit files to the tasks sent to agents, and the handling of images that
 //! are being pulled or are unavailable.
 
-use crate::common::{Queue, key, update};
-use allotment_batch::core::{Action, Input};
-use allotment_batch::submit::{self, Machine, Submission, SubmitError};
+use crate::common::{TestQueue, key, update};
+use allotment_batch::core::{JobAction, QueueInput};
+use allotment_batch::submit::{self, LocalSubmitEnvironment, Submission, SubmitFileError};
 use allotment_framework_sdk::api::{ContainerInfo, Reason, TaskState};
 use allotment_framework_sdk::{Command, LaunchStep, Task, Update};
 use allotment_proto::allot::{ClusterSubmission, JobSpec, SubmitJobsRequest};
@@ -12,15 +12,15 @@ use allotment_proto::mesos::container_info::docker_info::Network;
 
 const AGENT: &str = "cpus:4; mem:4096; disk:4096; ports:[31000-31002]";
 
-fn expand(text: &str) -> Result<Submission, SubmitError> {
-    let machine = Machine::new("/tmp".into(), jiff::Timestamp::UNIX_EPOCH);
+fn expand(text: &str) -> Result<Submission, SubmitFileError> {
+    let machine = LocalSubmitEnvironment::new("/tmp".into(), jiff::Timestamp::UNIX_EPOCH);
     submit::expand(text, "job.sub", "u", 7, &machine)
 }
 
-fn submitted(text: &str) -> Queue {
+fn submitted(text: &str) -> TestQueue {
     let clusters = expand(text).unwrap().clusters.into_iter();
-    let mut queue = Queue::new();
-    queue.step(Input::Submit {
+    let mut queue = TestQueue::new();
+    queue.step(QueueInput::Submit {
         ticket: 0,
         request: SubmitJobsRequest {
             clusters: clusters
@@ -39,7 +39,7 @@ fn launched(text: &str) -> Task {
     submitted(text).offer(AGENT).remove(0)
 }
 
-fn taken_apart(task: Task) -> (Command, ContainerInfo) {
+fn command_and_container(task: Task) -> (Command, ContainerInfo) {
     match task.command {
         Command::InContainer { command, container } => (*command, *container),
         plain => panic!("it is in no container: {plain:?}"),
@@ -56,17 +56,17 @@ fn words(words: &[&str]) -> Command {
 fn volume(volume: &mesos::Volume) -> (&str, String) {
     let source = volume.source.as_ref();
     let secret = source.and_then(|source| source.secret.as_ref()?.value.as_ref());
-    let folder = source.and_then(|source| source.sandbox_path.as_ref());
-    let text = match (secret, folder) {
+    let directory = source.and_then(|source| source.sandbox_path.as_ref());
+    let text = match (secret, directory) {
         (Some(secret), _) => String::from_utf8(secret.data.to_vec()).unwrap(),
-        (_, Some(folder)) => folder.path.clone(),
+        (_, Some(directory)) => directory.path.clone(),
         (None, None) => volume.host_path().to_owned(),
     };
     (&volume.container_path, text)
 }
 
 #[test]
-fn a_sent_executable_is_handed_to_the_image_and_starts_in_the_scratch_folder() {
+fn a_transferred_executable_is_passed_to_the_image_and_starts_in_scratch() {
     let task = launched(
         "universe = docker\ndocker_image = debian:12\nexecutable = /bin/cat\narguments = a b\n\
          input = /etc/hostname\noutput = out\ntransfer_input_files = /etc/hosts\nqueue",
@@ -80,7 +80,7 @@ fn a_sent_executable_is_handed_to_the_image_and_starts_in_the_scratch_folder() {
         .map(|uri| uri.output_file.clone().unwrap())
         .collect();
     assert_eq!(files, ["cat", "hosts", "_condor_stdin"]);
-    let (command, container) = taken_apart(task);
+    let (command, container) = command_and_container(task);
     let program = "/mnt/mesos/sandbox/cat";
     assert_eq!(command, words(&[program, "a", "b"]));
     assert_eq!(container.stdin(), "_condor_stdin");
@@ -105,8 +105,8 @@ fn a_sent_executable_is_handed_to_the_image_and_starts_in_the_scratch_folder() {
 }
 
 #[test]
-fn a_program_of_the_image_is_named_or_left_to_the_image() {
-    let command = |text: &str| taken_apart(launched(text)).0;
+fn a_program_in_the_image_is_explicit_or_the_default() {
+    let command = |text: &str| command_and_container(launched(text)).0;
     let image = "universe = container\ncontainer_image = docker://python:3\n";
     let own = "executable = python3\ntransfer_executable = false\narguments = -V\n";
     assert_eq!(
@@ -130,8 +130,8 @@ fn a_program_of_the_image_is_named_or_left_to_the_image() {
 }
 
 #[test]
-fn folders_of_the_container_are_those_of_the_sandbox() {
-    let (_, container) = taken_apart(launched(
+fn scratch_directories_are_mounted_from_the_sandbox() {
+    let (_, container) = command_and_container(launched(
         "container_image = docker://debian\ncontainer_target_dir = /data\n\
          mount_under_scratch = \"/tmp, /var/tmp\"\nqueue",
     ));
@@ -151,13 +151,13 @@ fn folders_of_the_container_are_those_of_the_sandbox() {
 }
 
 #[test]
-fn without_transfer_the_folder_of_the_agents_machine_is_mounted() {
-    let (command, container) = taken_apart(launched(
+fn without_transfer_the_host_directory_is_mounted() {
+    let (command, container) = command_and_container(launched(
         "docker_image = debian\nexecutable = /bin/cat\nshould_transfer_files = no\nqueue",
     ));
     assert_eq!(command, words(&["/bin/cat"]));
-    let folder = &container.volumes.last().unwrap();
-    assert_eq!(volume(folder), ("/tmp", "/tmp".to_owned()));
+    let directory = &container.volumes.last().unwrap();
+    assert_eq!(volume(directory), ("/tmp", "/tmp".to_owned()));
     assert_eq!(container.docker.unwrap().parameters[0].value, "/tmp");
 }
 
@@ -170,7 +170,7 @@ fn services_are_reached_through_ports_of_the_offer() {
     assert_eq!(tasks.len(), 1, "three ports are not enough for two jobs");
     let held = tasks[0].resources.ports();
     assert_eq!(held.count(), 2);
-    let (_, container) = taken_apart(tasks[0].clone());
+    let (_, container) = command_and_container(tasks[0].clone());
     let docker = container.docker.unwrap();
     let ports: Vec<_> = docker
         .port_mappings
@@ -191,7 +191,7 @@ fn services_are_reached_through_ports_of_the_offer() {
     );
 }
 
-fn told(task: &Task, state: TaskState, message: &str) -> Update {
+fn update_with_message(task: &Task, state: TaskState, message: &str) -> Update {
     Update {
         message: Some(message.to_owned()),
         ..update(&task.id, state)
@@ -203,7 +203,7 @@ fn a_job_whose_image_is_being_pulled_says_so_until_it_runs() {
     let mut queue = submitted("docker_image = debian\nqueue");
     let task = queue.offer(AGENT).remove(0);
     let pulling = "pulling debian: 12 of 49 MB";
-    queue.update(told(&task, TaskState::TaskStarting, pulling));
+    queue.update(update_with_message(&task, TaskState::TaskStarting, pulling));
     let job = queue.core.show(key(1, 0)).unwrap();
     assert_eq!(
         (&*job.state, job.reason.as_deref()),
@@ -215,17 +215,17 @@ fn a_job_whose_image_is_being_pulled_says_so_until_it_runs() {
 }
 
 #[test]
-fn an_image_that_cannot_be_had_holds_the_job_with_the_reason() {
+fn an_unavailable_image_holds_the_job_with_the_reason() {
     let failed = |why: &str, image: &str| {
         let mut queue = submitted(&format!("docker_image = {image}\nqueue"));
         let task = queue.offer(AGENT).remove(0);
         queue.update(Update {
             reason: Some(Reason::ContainerLaunchFailed),
-            ..told(&task, TaskState::TaskFailed, why)
+            ..update_with_message(&task, TaskState::TaskFailed, why)
         });
         let job = queue.core.show(key(1, 0)).unwrap();
         assert_eq!((&*job.state, job.reason.as_deref()), ("held", Some(why)));
-        queue.act(Action::Release, &[1]);
+        queue.act(JobAction::Release, &[1]);
         assert_eq!(queue.offer(AGENT).len(), 1, "it may be there by now");
         job.hold_code.unwrap()
     };
@@ -242,10 +242,10 @@ fn the_failed_step_decides_the_hold_code_whatever_the_message() {
         let mut queue = submitted("docker_image = fetcher\nqueue");
         let task = queue.offer(AGENT).remove(0);
         let step_of = step_of.map_or_else(|| task.id.clone(), |id| id.parse().unwrap());
-        queue.step(Input::FailedStep(step_of, step));
+        queue.step(QueueInput::FailedStep(step_of, step));
         queue.update(Update {
             reason: Some(Reason::ContainerLaunchFailed),
-            ..told(&task, TaskState::TaskFailed, why)
+            ..update_with_message(&task, TaskState::TaskFailed, why)
         });
         queue.core.show(key(1, 0)).unwrap().hold_code.unwrap()
     };
@@ -256,7 +256,7 @@ fn the_failed_step_decides_the_hold_code_whatever_the_message() {
 }
 
 #[test]
-fn what_cannot_be_had_is_refused_with_the_way_on() {
+fn unsupported_container_settings_are_rejected_with_a_fix() {
     let container = |image: &str| format!("container_image = {image}");
     for (line, parts) in [
         (
@@ -318,7 +318,7 @@ fn what_cannot_be_had_is_refused_with_the_way_on() {
 }
 
 #[test]
-fn what_says_something_of_containers_alone_is_no_use_without_one() {
+fn container_commands_have_no_effect_without_an_image() {
     let text = "executable = /bin/true\ndocker_network_type = none\nqueue";
     let submission = expand(text).unwrap();
     assert_eq!(submission.clusters[0].template.container, None);
@@ -329,7 +329,7 @@ fn what_says_something_of_containers_alone_is_no_use_without_one() {
 }
 
 #[test]
-fn a_description_that_no_submit_file_makes_is_refused_by_the_queue() {
+fn the_queue_rejects_invalid_container_descriptions() {
     for (image, port, place, part) in [
         ("a b", 80, "/data", "not a valid image name"),
         ("debian", 0, "/data", "use 1 to 65535"),
@@ -344,7 +344,7 @@ fn a_description_that_no_submit_file_makes_is_refused_by_the_queue() {
             target_dir: Some(place.to_owned()),
             ..Default::default()
         };
-        let mut queue = Queue::new();
+        let mut queue = TestQueue::new();
         queue.submit(
             JobSpec {
                 container: Some(container),
@@ -451,5 +451,5 @@ fn image_files_are_transferred_and_directories_are_used_in_place() {
 #[test]
 fn one_file_for_output_and_error_is_one_stream() {
     let task = launched("docker_image = debian\noutput = both\nerror = both\nqueue");
-    assert_eq!(taken_apart(task).1.stderr_to_stdout, Some(true));
+    assert_eq!(command_and_container(task).1.stderr_to_stdout, Some(true));
 }

@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use crate::common::{cluster, exited, framework, lost, offer, settings, spec, update};
-use allotment_batch::core::{Core, Effect, Effects, Input, Record};
-use allotment_batch::store::Store;
+use allotment_batch::core::{QueueCore, QueueEffect, QueueEffects, QueueInput, QueueRecord};
+use allotment_batch::store::QueueStore;
 use allotment_framework_sdk::api::{Reason, TaskState};
 use allotment_framework_sdk::{Call, Update};
 use allotment_proto::allot::JobSpec;
@@ -19,7 +19,7 @@ use bytes::Bytes;
 
 /// The simulated agent and master, which outlive the queue's process.
 #[derive(Default)]
-struct World {
+struct SimulatedAgentAndMaster {
     live: BTreeSet<TaskId>,
     /// Updates that wait for their acknowledgement, in order.
     unacknowledged: Vec<Update>,
@@ -28,26 +28,26 @@ struct World {
     started: BTreeMap<TaskId, u32>,
 }
 
-impl World {
-    fn say(&mut self, mut update: Update) {
+impl SimulatedAgentAndMaster {
+    fn send_update(&mut self, mut update: Update) {
         self.sent += 1;
         update.uuid = Some(Bytes::copy_from_slice(&u128::from(self.sent).to_be_bytes()));
         self.unacknowledged.push(update);
     }
 
     /// Receives a call and returns the updates that the master would send on its own.
-    fn hear(&mut self, call: Call) -> Vec<Update> {
+    fn on_call(&mut self, call: Call) -> Vec<Update> {
         match call {
             Call::Accept { tasks, .. } => {
                 for task in tasks {
                     *self.started.entry(task.id.clone()).or_default() += 1;
                     self.live.insert(task.id.clone());
-                    self.say(update(&task.id, TaskState::TaskRunning));
+                    self.send_update(update(&task.id, TaskState::TaskRunning));
                 }
             }
             Call::Kill { task, .. } => {
                 if self.live.remove(&task) {
-                    self.say(update(&task, TaskState::TaskKilled));
+                    self.send_update(update(&task, TaskState::TaskKilled));
                 }
             }
             Call::Acknowledge { uuid, .. } => {
@@ -82,44 +82,44 @@ impl World {
 
 /// The fault that is injected into one turn.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Fate {
-    Well,
+enum InjectedCrash {
+    NoCrash,
     LostWrite,
     LostEffects,
     HalfTheEffects,
     TornLog,
 }
 
-struct Life<'a> {
-    core: Core,
-    store: Store,
-    world: &'a mut World,
+struct QueueProcess<'a> {
+    core: QueueCore,
+    store: QueueStore,
+    world: &'a mut SimulatedAgentAndMaster,
     random: &'a mut Random,
     now: Timestamp,
     log: &'a Path,
-    mortal: bool,
+    may_crash: bool,
 }
 
-impl Life<'_> {
-    fn turn(&mut self, inputs: Vec<Input>) -> Result<Vec<Input>, ()> {
-        let mut effects = Effects::none();
+impl QueueProcess<'_> {
+    fn turn(&mut self, inputs: Vec<QueueInput>) -> Result<Vec<QueueInput>, ()> {
+        let mut effects = QueueEffects::none();
         for input in inputs {
             self.now = self.now + std::time::Duration::from_millis(10);
             effects.append(self.core.step(self.now, input));
         }
         let fate = match self.random.below(40) {
-            0 if self.mortal => Fate::LostWrite,
-            1 if self.mortal => Fate::LostEffects,
-            2 if self.mortal => Fate::HalfTheEffects,
-            3 if self.mortal => Fate::TornLog,
-            _ => Fate::Well,
+            0 if self.may_crash => InjectedCrash::LostWrite,
+            1 if self.may_crash => InjectedCrash::LostEffects,
+            2 if self.may_crash => InjectedCrash::HalfTheEffects,
+            3 if self.may_crash => InjectedCrash::TornLog,
+            _ => InjectedCrash::NoCrash,
         };
-        if fate == Fate::LostWrite {
+        if fate == InjectedCrash::LostWrite {
             return Err(());
         }
         let before = std::fs::metadata(self.log).map_or(0, |m| m.len());
         self.store.commit(effects.persist).unwrap();
-        if fate == Fate::TornLog {
+        if fate == InjectedCrash::TornLog {
             // Power was lost during the write, so any part of the text may be in the file.
             let after = std::fs::metadata(self.log).map_or(0, |m| m.len());
             if after > before {
@@ -129,28 +129,28 @@ impl Life<'_> {
             }
             return Err(());
         }
-        if fate == Fate::LostEffects {
+        if fate == InjectedCrash::LostEffects {
             return Err(());
         }
         let mut next = Vec::new();
         let half = effects.then.len() / 2;
         for (n, effect) in effects.then.into_iter().enumerate() {
-            if fate == Fate::HalfTheEffects && n >= half {
+            if fate == InjectedCrash::HalfTheEffects && n >= half {
                 return Err(());
             }
             match effect {
-                Effect::Call(call) | Effect::CallWith(call, _) => {
-                    next.extend(self.world.hear(call).into_iter().map(Input::Update));
+                QueueEffect::Call(call) | QueueEffect::CallWith(call, _) => {
+                    next.extend(self.world.on_call(call).into_iter().map(QueueInput::Update));
                 }
-                Effect::Transfer(transfer) => next.push(Input::Transferred {
+                QueueEffect::Transfer(transfer) => next.push(QueueInput::Transferred {
                     task: transfer.task,
                     outcome: Ok(()),
                 }),
-                Effect::Reply(..)
-                | Effect::Ended(_)
-                | Effect::Dropped(..)
-                | Effect::RunOver(_)
-                | Effect::Discard(_) => {}
+                QueueEffect::Reply(..)
+                | QueueEffect::Ended(_)
+                | QueueEffect::Dropped(..)
+                | QueueEffect::RunEnded(_)
+                | QueueEffect::Discard(_) => {}
             }
         }
         Ok(next)
@@ -158,7 +158,7 @@ impl Life<'_> {
 
     /// Runs until all jobs have ended, or until the crash.
     fn run(&mut self, submit: bool) -> Result<(), ()> {
-        let mut inputs = vec![Input::Subscribed(framework())];
+        let mut inputs = vec![QueueInput::Subscribed(framework())];
         if submit {
             let template = JobSpec {
                 log: Some(self.log.to_string_lossy().into_owned()),
@@ -167,7 +167,7 @@ impl Life<'_> {
                 ..spec()
             };
             let request = cluster(template, 25);
-            inputs.push(Input::Submit { ticket: 0, request });
+            inputs.push(QueueInput::Submit { ticket: 0, request });
         }
         let mut quiet = 0;
         loop {
@@ -184,16 +184,16 @@ impl Life<'_> {
                 match self.random.below(12) {
                     0..4 => {
                         self.world.live.remove(&task);
-                        self.world.say(exited(&task, 0));
+                        self.world.send_update(exited(&task, 0));
                     }
                     4 => {
                         self.world.live.remove(&task);
-                        self.world.say(exited(&task, 1));
+                        self.world.send_update(exited(&task, 1));
                     }
                     5 => {
                         self.world.live.remove(&task);
                         self.world.unacknowledged.retain(|u| u.task != task);
-                        inputs.push(Input::Update(lost(&task, Reason::AgentRemoved)));
+                        inputs.push(QueueInput::Update(lost(&task, Reason::AgentRemoved)));
                     }
                     _ => {}
                 }
@@ -202,12 +202,12 @@ impl Life<'_> {
             let mut seen = BTreeSet::new();
             for update in &self.world.unacknowledged {
                 if seen.insert(update.task.clone()) && self.random.below(2) == 0 {
-                    inputs.push(Input::Update(update.clone()));
+                    inputs.push(QueueInput::Update(update.clone()));
                 }
             }
             self.world.offers += 1;
             let offer = offer(self.world.offers, "A1", "cpus:5; mem:2048");
-            inputs.push(Input::Offers(vec![offer]));
+            inputs.push(QueueInput::Offers(vec![offer]));
         }
     }
 }
@@ -222,24 +222,24 @@ fn completions(log: &str) -> BTreeMap<String, u32> {
     counts
 }
 
-fn survive(seed: u64) -> u32 {
-    let folder = tempfile::tempdir().unwrap();
-    let log = folder.path().join("jobs.log");
-    let mut world = World::default();
+fn run_with_crashes(seed: u64) -> u32 {
+    let directory = tempfile::tempdir().unwrap();
+    let log = directory.path().join("jobs.log");
+    let mut world = SimulatedAgentAndMaster::default();
     let mut random = Random::new(seed);
     let mut now = Timestamp::from_secs(1_000_000_000);
     let mut lives = 0;
     loop {
-        let (store, durable) = Store::open(&folder.path().join("data"), 1000).unwrap();
+        let (store, durable) = QueueStore::open(&directory.path().join("data"), 1000).unwrap();
         let submit = durable.next_cluster < 2;
-        let mut life = Life {
-            core: Core::recover(settings(), durable, now),
+        let mut life = QueueProcess {
+            core: QueueCore::recover(settings(), durable, now),
             store,
             world: &mut world,
             random: &mut random,
             now,
             log: &log,
-            mortal: lives < 30,
+            may_crash: lives < 30,
         };
         let done = life.run(submit);
         now = life.now;
@@ -269,46 +269,48 @@ fn survive(seed: u64) -> u32 {
 }
 
 #[test]
-fn each_job_is_complete_exactly_once_whatever_the_crash_cuts_off() {
-    let lives: u32 = (0..30).map(survive).sum();
+fn each_job_completes_exactly_once_despite_crashes() {
+    let lives: u32 = (0..30).map(run_with_crashes).sum();
     assert!(lives > 90, "only {lives} lives: the crashes must bite");
 }
 
 #[test]
-fn a_second_process_on_the_same_folder_is_refused() {
-    let folder = tempfile::tempdir().unwrap();
-    let (_store, _) = Store::open(folder.path(), 10).unwrap();
-    let error = Store::open(folder.path(), 10).unwrap_err().to_string();
+fn a_second_process_on_the_same_directory_is_rejected() {
+    let directory = tempfile::tempdir().unwrap();
+    let (_store, _) = QueueStore::open(directory.path(), 10).unwrap();
+    let error = QueueStore::open(directory.path(), 10)
+        .unwrap_err()
+        .to_string();
     assert!(error.contains("in use by another process"), "{error}");
 }
 
 #[test]
-fn the_history_forgets_the_oldest_ends_but_never_those_of_an_unfinished_cluster() {
-    let folder = tempfile::tempdir().unwrap();
-    let (mut store, durable) = Store::open(folder.path(), 5).unwrap();
+fn the_history_prunes_oldest_entries_except_of_unfinished_clusters() {
+    let directory = tempfile::tempdir().unwrap();
+    let (mut store, durable) = QueueStore::open(directory.path(), 5).unwrap();
     let now = Timestamp::from_secs(1);
-    let mut core = Core::recover(settings(), durable, now);
-    let mut step = |core: &mut Core, input| {
+    let mut core = QueueCore::recover(settings(), durable, now);
+    let mut step = |core: &mut QueueCore, input| {
         let effects = core.step(now, input);
         store.commit(effects.persist).unwrap();
         effects.then
     };
-    step(&mut core, Input::Subscribed(framework()));
+    step(&mut core, QueueInput::Subscribed(framework()));
     for _ in 0..2 {
         let request = cluster(spec(), 10);
-        step(&mut core, Input::Submit { ticket: 0, request });
+        step(&mut core, QueueInput::Submit { ticket: 0, request });
     }
     for n in 0..19 {
-        let offered = Input::Offers(vec![offer(n, "A1", "cpus:1; mem:128")]);
+        let offered = QueueInput::Offers(vec![offer(n, "A1", "cpus:1; mem:128")]);
         let task = step(&mut core, offered)
             .into_iter()
             .find_map(|effect| match effect {
-                Effect::Call(Call::Accept { mut tasks, .. }) => tasks.pop(),
+                QueueEffect::Call(Call::Accept { mut tasks, .. }) => tasks.pop(),
                 _ => None,
             });
         let mut end = exited(&task.unwrap().id, 0);
         end.sandbox = Some(crate::common::files(&[]));
-        step(&mut core, Input::Update(end));
+        step(&mut core, QueueInput::Update(end));
     }
     // Cluster 1 has ended and is pruned. All nine entries of cluster 2 stay until its last job has
     // ended.
@@ -316,16 +318,16 @@ fn the_history_forgets_the_oldest_ends_but_never_those_of_an_unfinished_cluster(
     assert_eq!(past.len(), 9);
     assert!(past.iter().all(|past| past.key.cluster == 2));
     drop((store, core));
-    let (_, durable) = Store::open(folder.path(), 5).unwrap();
+    let (_, durable) = QueueStore::open(directory.path(), 5).unwrap();
     assert_eq!((durable.clusters.len(), durable.ended.len()), (1, 9));
 }
 
 #[test]
-fn a_log_that_somebody_else_writes_to_is_not_overwritten() {
-    let folder = tempfile::tempdir().unwrap();
-    let log = folder.path().join("l");
-    let (mut store, _) = Store::open(&folder.path().join("data"), 5).unwrap();
-    let text = |text: &str| Record::Log {
+fn a_log_shared_with_another_writer_is_not_overwritten() {
+    let directory = tempfile::tempdir().unwrap();
+    let log = directory.path().join("l");
+    let (mut store, _) = QueueStore::open(&directory.path().join("data"), 5).unwrap();
+    let text = |text: &str| QueueRecord::Log {
         user: None,
         path: log.to_string_lossy().into_owned(),
         text: text.to_owned(),
@@ -334,7 +336,7 @@ fn a_log_that_somebody_else_writes_to_is_not_overwritten() {
     std::fs::write(&log, "one\n...\nforeign\n...\n").unwrap();
     store.commit(vec![text("two\n...\n")]).unwrap();
     drop(store);
-    drop(Store::open(&folder.path().join("data"), 5).unwrap());
+    drop(QueueStore::open(&directory.path().join("data"), 5).unwrap());
     let now = std::fs::read_to_string(&log).unwrap();
     assert_eq!(now, "one\n...\nforeign\n...\ntwo\n...\n");
 }

@@ -8,8 +8,8 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-use allotment_batch::core::event_log::{Event, write};
-use allotment_batch::core::job::{Exit, JobKey};
+use allotment_batch::core::event_log::{JobLogEvent, write};
+use allotment_batch::core::job::{JobKey, RunExit};
 use allotment_types::Timestamp;
 
 const READER: &str = "htcondor==24.0.24";
@@ -52,22 +52,22 @@ fn succeeded(what: &str, ended: std::io::Result<Output>) {
 
 #[test]
 #[ignore = "needs python3 and a download"]
-fn htcondors_reader_takes_our_event_log() {
+fn htcondors_reader_parses_the_event_log() {
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
     let golden = std::fs::read_to_string(here.join("tests/event_log/golden.log")).unwrap();
     assert_eq!(golden.matches("\n...\n").count(), 14);
-    let (node, exit, mut text) = (2, Exit::default(), String::new());
+    let (node, exit, mut text) = (2, RunExit::default(), String::new());
     for event in [
-        Event::Submitted {
+        JobLogEvent::Submitted {
             host: "here",
             node: Some("a"),
         },
-        Event::NodeExecuting {
+        JobLogEvent::NodeExecuting {
             node,
             url: "http://10.0.0.1:5051",
         },
-        Event::NodeTerminated { node, exit },
-        Event::Checkpointed,
+        JobLogEvent::NodeTerminated { node, exit },
+        JobLogEvent::Checkpointed,
     ] {
         write(
             &mut text,

@@ -1,7 +1,7 @@
 //! Macro expansion and item lists. The expected values are those of HTCondor 23.9, except for
 //! carriage returns, which it does not accept as line ends.
 
-use allotment_batch::submit::{self, Machine};
+use allotment_batch::submit::{self, LocalSubmitEnvironment};
 use allotment_proto::allot::JobSpec;
 
 const DEFINITIONS: &str = "executable = /bin/true\nv = val\nn = 7\nr = 2.5\np = /a/b/c.tar.gz\n\
@@ -12,7 +12,7 @@ fn jobs(text: &str) -> Vec<JobSpec> {
     std::fs::create_dir(directory.path().join("sub")).unwrap();
     std::fs::write(directory.path().join("list"), "$(v) $(Process)\nx $(n)\n").unwrap();
     std::fs::write(directory.path().join("mac"), "x\ry\r").unwrap();
-    let machine = Machine::new(directory.path().into(), jiff::Timestamp::UNIX_EPOCH);
+    let machine = LocalSubmitEnvironment::new(directory.path().into(), jiff::Timestamp::UNIX_EPOCH);
     let text = format!("{DEFINITIONS}{text}\n");
     let cluster = submit::expand(&text, "job.sub", "u", 9, &machine)
         .unwrap()

@@ -5,17 +5,17 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use allotment_batch::submit::world::Kind;
-use allotment_batch::submit::{self, Machine, World, spec};
+use allotment_batch::submit::world::SubmitPathKind;
+use allotment_batch::submit::{self, LocalSubmitEnvironment, SubmitEnvironment, spec};
 use allotment_proto::allot::{JobContainer, JobSpec, StringList};
 use serde_json::{Value, json};
 
 /// Uses the real files, and the variables with which the expectations were recorded.
-struct Recorded(Machine);
+struct RecordedEnvironment(LocalSubmitEnvironment);
 
-impl World for Recorded {
-    fn folder(&self) -> &Path {
-        self.0.folder()
+impl SubmitEnvironment for RecordedEnvironment {
+    fn working_dir(&self) -> &Path {
+        self.0.working_dir()
     }
     fn variable(&self, name: &str) -> Option<String> {
         let found = self.variables().into_iter().find(|(n, _)| n == name);
@@ -29,11 +29,11 @@ impl World for Recorded {
     fn read(&self, path: &Path) -> io::Result<String> {
         self.0.read(path)
     }
-    fn kind(&self, path: &Path) -> Option<Kind> {
+    fn kind(&self, path: &Path) -> Option<SubmitPathKind> {
         self.0.kind(path)
     }
-    fn list(&self, folder: &Path) -> io::Result<Vec<String>> {
-        self.0.list(folder)
+    fn list(&self, directory: &Path) -> io::Result<Vec<String>> {
+        self.0.list(directory)
     }
     fn run(&self, command: &str) -> io::Result<String> {
         self.0.run(command)
@@ -49,12 +49,12 @@ impl World for Recorded {
     }
 }
 
-fn folder() -> PathBuf {
+fn directory() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/submit")
 }
 
 fn cases() -> Vec<(String, String)> {
-    let text = std::fs::read_to_string(folder().join("corpus.txt")).unwrap();
+    let text = std::fs::read_to_string(directory().join("corpus.txt")).unwrap();
     text.split("\n=== ")
         .map(|case| {
             let (name, body) = case.split_once('\n').unwrap();
@@ -64,7 +64,7 @@ fn cases() -> Vec<(String, String)> {
 }
 
 fn job(spec: &JobSpec, batch_name: &str) -> Value {
-    let world = folder().join("world").to_string_lossy().into_owned();
+    let world = directory().join("world").to_string_lossy().into_owned();
     let iwd = spec.initial_dir.clone().unwrap();
     // HTCondor keeps `..` as written, and so do we.
     let path = |path: &Option<String>| path.as_ref().map(|p| p.replace(&world, "@"));
@@ -120,11 +120,11 @@ fn container(container: &JobContainer) -> Value {
 }
 
 #[test]
-fn submit_files_mean_what_htcondor_says_they_mean() {
-    let expected = std::fs::read_to_string(folder().join("expected.json")).unwrap();
+fn submit_files_expand_as_in_htcondor() {
+    let expected = std::fs::read_to_string(directory().join("expected.json")).unwrap();
     let expected: Value = serde_json::from_str(&expected).unwrap();
-    let world = Recorded(Machine::new(
-        folder().join("world"),
+    let world = RecordedEnvironment(LocalSubmitEnvironment::new(
+        directory().join("world"),
         jiff::Timestamp::UNIX_EPOCH,
     ));
     let cases = cases();

@@ -7,43 +7,43 @@ mod sharing;
 
 use std::time::Duration;
 
-use crate::common::{Queue, exited, key, update};
-use allotment_batch::core::{Action, Answer, Input};
-use allotment_batch::submit::{self, Machine};
+use crate::common::{TestQueue, exited, key, update};
+use allotment_batch::core::{JobAction, QueueInput, QueueReply};
+use allotment_batch::submit::{self, LocalSubmitEnvironment};
 use allotment_framework_sdk::Update;
 use allotment_framework_sdk::api::{Reason, TaskState};
 use allotment_proto::allot::{JobSelection, JobSpec, TaskExit};
 use allotment_types::{Attribute, AttributeValue, Fixed};
 
 /// Submits the jobs of a submit file with these lines.
-fn submitted(queue: &mut Queue, lines: &str) {
-    let machine = Machine::new("/tmp".into(), jiff::Timestamp::UNIX_EPOCH);
+fn submitted(queue: &mut TestQueue, lines: &str) {
+    let machine = LocalSubmitEnvironment::new("/tmp".into(), jiff::Timestamp::UNIX_EPOCH);
     let text = format!("executable = /bin/true\n{lines}\n");
     let submission = submit::expand(&text, "job.sub", "u", 1, &machine).unwrap();
     let mut clusters = submission.clusters;
     for cluster in &mut clusters {
         cluster.cluster = None;
     }
-    queue.step(Input::Submit {
+    queue.step(QueueInput::Submit {
         ticket: 0,
         request: allotment_proto::allot::SubmitJobsRequest { clusters },
     });
-    assert!(matches!(queue.answers()[..], [Answer::Submitted(_)]));
+    assert!(matches!(queue.answers()[..], [QueueReply::Submitted(_)]));
 }
 
-fn hold_code(queue: &Queue) -> Option<u32> {
+fn hold_code(queue: &TestQueue) -> Option<u32> {
     queue.core.show(key(1, 0)).unwrap().hold_code
 }
 
 /// Runs the only job once, with this exit code.
-fn run(queue: &mut Queue, code: i32) -> String {
+fn run(queue: &mut TestQueue, code: i32) -> String {
     let task = queue.offer("cpus:1; mem:4096; gpus:1").remove(0);
     queue.update(exited(&task.id, code));
     queue.state(1, 0)
 }
 
 #[test]
-fn what_becomes_of_a_run_is_for_the_submitter_to_say() {
+fn exit_policies_decide_the_result_of_a_run() {
     let cases: [(&str, &[(i32, &str)]); 6] = [
         ("on_exit_hold = ExitCode == 3", &[(0, "gone")]),
         ("on_exit_hold = ExitCode == 3", &[(3, "held")]),
@@ -59,13 +59,13 @@ fn what_becomes_of_a_run_is_for_the_submitter_to_say() {
         ("retry_until = ExitCode > 4", &[(1, "idle"), (5, "gone")]),
     ];
     for (lines, runs) in cases {
-        let mut queue = Queue::new();
+        let mut queue = TestQueue::new();
         submitted(&mut queue, &format!("{lines}\nqueue"));
         for (code, state) in runs {
             assert_eq!(run(&mut queue, *code), *state, "{lines} after {code}");
         }
     }
-    let mut queue = Queue::new();
+    let mut queue = TestQueue::new();
     let lines = "on_exit_hold = true\non_exit_hold_reason = strcat(\"code \", ExitCode)\n\
                  on_exit_hold_subcode = 7\nqueue";
     submitted(&mut queue, lines);
@@ -76,12 +76,12 @@ fn what_becomes_of_a_run_is_for_the_submitter_to_say() {
 }
 
 #[test]
-fn periodic_policies_are_looked_at_every_quarter_minute() {
-    let wait = |queue: &mut Queue, seconds| {
+fn periodic_policies_are_evaluated_every_15_seconds() {
+    let wait = |queue: &mut TestQueue, seconds| {
         queue.now = queue.now + Duration::from_secs(seconds);
-        queue.step(Input::Tick);
+        queue.step(QueueInput::Tick);
     };
-    let mut queue = Queue::new();
+    let mut queue = TestQueue::new();
     submitted(
         &mut queue,
         "periodic_hold = (JobStatus == 2) && (time() - JobStartDate) > 100\n\
@@ -108,15 +108,15 @@ fn periodic_policies_are_looked_at_every_quarter_minute() {
     assert_eq!(queue.core.next_deadline(), None);
 
     // A job that a user held is released only by a user.
-    let mut queue = Queue::new();
+    let mut queue = TestQueue::new();
     submitted(
         &mut queue,
         "periodic_release = true\nallowed_job_duration = 30\nqueue",
     );
-    queue.act(Action::Hold, &[1]);
+    queue.act(JobAction::Hold, &[1]);
     wait(&mut queue, 20);
     assert_eq!(queue.state(1, 0), "held");
-    queue.act(Action::Release, &[1]);
+    queue.act(JobAction::Release, &[1]);
     queue.offer("cpus:1; mem:128");
     wait(&mut queue, 40);
     assert_eq!(hold_code(&queue), Some(46));
@@ -124,7 +124,7 @@ fn periodic_policies_are_looked_at_every_quarter_minute() {
 
 #[test]
 fn a_job_that_needs_more_memory_than_it_asked_for_gets_it() {
-    let exceeded = |queue: &mut Queue| {
+    let exceeded = |queue: &mut TestQueue| {
         let task = queue.offer("cpus:1; mem:9999").remove(0);
         queue.update(Update {
             reason: Some(Reason::ContainerLimitationMemory),
@@ -133,7 +133,7 @@ fn a_job_that_needs_more_memory_than_it_asked_for_gets_it() {
         });
         queue.core.show(key(1, 0)).unwrap()
     };
-    let mut queue = Queue::new();
+    let mut queue = TestQueue::new();
     submitted(
         &mut queue,
         "request_memory = 1GB\nretry_request_memory = 2GB\nqueue",
@@ -143,7 +143,7 @@ fn a_job_that_needs_more_memory_than_it_asked_for_gets_it() {
     assert_eq!(exceeded(&mut queue).state, "held");
 
     // The older idiom, which predates the command.
-    let mut queue = Queue::new();
+    let mut queue = TestQueue::new();
     submitted(
         &mut queue,
         "request_memory = ifthenelse(MemoryUsage =!= undefined, MAX({MemoryUsage * 3/2, 1024}), 1024)\n\
@@ -152,14 +152,14 @@ fn a_job_that_needs_more_memory_than_it_asked_for_gets_it() {
     assert_eq!(queue.core.show(key(1, 0)).unwrap().memory_mib, 1024);
     assert_eq!(exceeded(&mut queue).state, "held");
     queue.now = queue.now + Duration::from_secs(30);
-    queue.step(Input::Tick);
+    queue.step(QueueInput::Tick);
     let view = queue.core.show(key(1, 0)).unwrap();
     assert_eq!((view.state.as_str(), view.memory_mib), ("idle", 1536));
 }
 
 #[test]
-fn what_jobs_share_is_never_taken_twice() {
-    let mut queue = Queue::new();
+fn concurrency_limits_are_never_exceeded() {
+    let mut queue = TestQueue::new();
     submitted(&mut queue, "concurrency_limits = DB:0.5, free\nqueue 10");
     let first = queue.offer("cpus:20; mem:9999");
     assert_eq!(first.len(), 4, "two of db, half of one each");
@@ -172,7 +172,7 @@ fn what_jobs_share_is_never_taken_twice() {
     assert!(calls.iter().any(revived), "{calls:?}");
     assert_eq!(queue.offer("cpus:20; mem:9999").len(), 1);
 
-    let mut queue = Queue::new();
+    let mut queue = TestQueue::new();
     submitted(&mut queue, "max_materialize = 3\nqueue 10");
     submitted(&mut queue, "queue 2");
     assert_eq!(queue.offer("cpus:20; mem:9999").len(), 5);
@@ -180,7 +180,7 @@ fn what_jobs_share_is_never_taken_twice() {
 
 #[test]
 fn a_gpu_is_given_to_one_job() {
-    let mut queue = Queue::new();
+    let mut queue = TestQueue::new();
     submitted(&mut queue, "request_gpus = 1\nqueue 3");
     assert!(queue.offer("cpus:8; mem:9999").is_empty());
     let tasks = queue.offer("cpus:8; mem:9999; gpus:2");
@@ -189,8 +189,8 @@ fn a_gpu_is_given_to_one_job() {
 }
 
 #[test]
-fn what_only_the_machine_knows_is_filled_in_there() {
-    let mut queue = Queue::new();
+fn machine_macros_are_expanded_at_launch() {
+    let mut queue = TestQueue::new();
     submitted(
         &mut queue,
         "arguments = $$(Arch) $$(Site:home) $$([Cpus+1])\nqueue",
@@ -203,7 +203,7 @@ fn what_only_the_machine_knows_is_filled_in_there() {
         "{command}"
     );
 
-    let mut queue = Queue::new();
+    let mut queue = TestQueue::new();
     submitted(&mut queue, "arguments = $$(Site)\nqueue");
     assert!(queue.offer("cpus:4; mem:128").is_empty());
     let view = queue.core.show(key(1, 0)).unwrap();
@@ -211,8 +211,8 @@ fn what_only_the_machine_knows_is_filled_in_there() {
 }
 
 #[test]
-fn output_goes_where_it_was_sent() {
-    let mut queue = Queue::new();
+fn output_remaps_are_applied() {
+    let mut queue = TestQueue::new();
     submitted(
         &mut queue,
         "transfer_output_remaps = \"result.txt = r.$(Process) ; logs = old\"\nqueue",
@@ -241,11 +241,11 @@ fn output_goes_where_it_was_sent() {
 
 #[test]
 fn a_run_can_be_ended_and_an_attribute_set() {
-    let mut queue = Queue::new();
+    let mut queue = TestQueue::new();
     submitted(&mut queue, "+Stage = 1\nqueue");
     let task = queue.offer("cpus:1; mem:128").remove(0);
     queue.update(update(&task.id, TaskState::TaskRunning));
-    queue.act(Action::Vacate, &[1]);
+    queue.act(JobAction::Vacate, &[1]);
     assert_eq!(queue.state(1, 0), "idle");
     let changes = JobSpec {
         attributes: Some(allotment_proto::allot::JobVariables {
@@ -256,7 +256,7 @@ fn a_run_can_be_ended_and_an_attribute_set() {
         }),
         ..JobSpec::default()
     };
-    queue.step(Input::Edit {
+    queue.step(QueueInput::Edit {
         ticket: 3,
         selection: JobSelection {
             clusters: vec![1],
@@ -277,14 +277,14 @@ fn a_run_can_be_ended_and_an_attribute_set() {
 }
 
 /// Submits a cluster of `jobs` jobs that never end, for this owner.
-fn owned(queue: &mut Queue, owner: &str, jobs: u32) {
+fn owned(queue: &mut TestQueue, owner: &str, jobs: u32) {
     let mut request = crate::common::cluster(crate::common::spec(), jobs);
     owner.clone_into(&mut request.clusters[0].owner);
-    queue.step(Input::Submit { ticket: 0, request });
+    queue.step(QueueInput::Submit { ticket: 0, request });
 }
 
 /// The number of cores that each account uses.
-fn cores(queue: &Queue) -> Vec<(String, f64)> {
+fn cores(queue: &TestQueue) -> Vec<(String, f64)> {
     let accounts = queue.core.accounts().into_iter();
     accounts
         .map(|account| (account.name, account.cores))
@@ -292,8 +292,8 @@ fn cores(queue: &Queue) -> Vec<(String, f64)> {
 }
 
 #[test]
-fn whoever_uses_less_comes_first_and_factors_and_quotas_count() {
-    let mut queue = Queue::new();
+fn fair_share_respects_usage_factors_and_quotas() {
+    let mut queue = TestQueue::new();
     owned(&mut queue, "alice", 100);
     owned(&mut queue, "bob", 100);
     queue.offer("cpus:20; mem:99999");
@@ -302,23 +302,23 @@ fn whoever_uses_less_comes_first_and_factors_and_quotas_count() {
         [("alice".to_owned(), 10.0), ("bob".to_owned(), 10.0)]
     );
 
-    let set = |queue: &mut Queue, request| {
+    let set = |queue: &mut TestQueue, request| {
         queue.answers();
-        queue.step(Input::SetAccount { ticket: 5, request });
+        queue.step(QueueInput::SetAccount { ticket: 5, request });
         queue.answers().remove(0)
     };
     let account = |name: &str| allotment_proto::allot::SetAccountRequest {
         name: name.to_owned(),
         ..Default::default()
     };
-    let mut queue = Queue::new();
+    let mut queue = TestQueue::new();
     let double = allotment_proto::allot::SetAccountRequest {
         factor: Some(3000.0),
         ..account("bob")
     };
     assert!(matches!(
         set(&mut queue, double),
-        Answer::Acted { changed: 1, .. }
+        QueueReply::Acted { changed: 1, .. }
     ));
     owned(&mut queue, "alice", 100);
     owned(&mut queue, "bob", 100);
@@ -332,7 +332,7 @@ fn whoever_uses_less_comes_first_and_factors_and_quotas_count() {
         ..account("physics")
     };
     for (surplus, expected) in [(false, 4.0), (true, 15.0)] {
-        let mut queue = Queue::new();
+        let mut queue = TestQueue::new();
         set(&mut queue, quota(surplus));
         submitted(
             &mut queue,
@@ -348,12 +348,12 @@ fn whoever_uses_less_comes_first_and_factors_and_quotas_count() {
         assert!(found.contains(&("alice".to_owned(), 5.0)), "{found:?}");
     }
     let wrong = set(&mut queue, account("a..b"));
-    assert!(matches!(wrong, Answer::Refused(_)));
+    assert!(matches!(wrong, QueueReply::Refused(_)));
 }
 
 #[test]
-fn other_resources_are_asked_for_and_max_idle_keeps_jobs_out_of_sight() {
-    let mut queue = Queue::new();
+fn custom_resources_are_requested_and_max_idle_delays_materialization() {
+    let mut queue = TestQueue::new();
     submitted(
         &mut queue,
         "request_Widgets = 1 + 1\nrequest_memory = max({10, 20})\nmax_idle = 3\nqueue 10",
@@ -373,8 +373,8 @@ fn other_resources_are_asked_for_and_max_idle_keeps_jobs_out_of_sight() {
 }
 
 #[test]
-fn sums_and_what_the_machine_says_reach_the_names_of_outputs() {
-    let mut queue = Queue::new();
+fn arithmetic_and_machine_macros_expand_in_output_names() {
+    let mut queue = TestQueue::new();
     submitted(
         &mut queue,
         "output = o.$$([$(Process) + 1]).$$(TotalCpus).$$(ClusterId)\nlog = l\nqueue",
@@ -390,8 +390,8 @@ fn sums_and_what_the_machine_says_reach_the_names_of_outputs() {
 }
 
 #[test]
-fn gpus_are_chosen_by_what_their_agent_says() {
-    let mut queue = Queue::new();
+fn gpus_are_matched_by_agent_attributes() {
+    let mut queue = TestQueue::new();
     submitted(
         &mut queue,
         "request_gpus = 1\nrequire_gpus = Capability > 7\ngpus_minimum_memory = 1G\nqueue",
@@ -403,7 +403,7 @@ fn gpus_are_chosen_by_what_their_agent_says() {
             value: AttributeValue::Scalar(Fixed::units(capability)),
         });
         assert_eq!(
-            queue.step(Input::Offers(vec![offer])).launched().len(),
+            queue.step(QueueInput::Offers(vec![offer])).launched().len(),
             launched
         );
     }

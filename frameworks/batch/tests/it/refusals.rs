@@ -1,10 +1,10 @@
 //! Errors in submit files, and robustness of the parser against arbitrary text.
 
-use allotment_batch::submit::{self, Machine, Submission, SubmitError};
+use allotment_batch::submit::{self, LocalSubmitEnvironment, Submission, SubmitFileError};
 use proptest::prelude::*;
 
-fn expand(text: &str) -> Result<Submission, SubmitError> {
-    let machine = Machine::new("/tmp".into(), jiff::Timestamp::UNIX_EPOCH);
+fn expand(text: &str) -> Result<Submission, SubmitFileError> {
+    let machine = LocalSubmitEnvironment::new("/tmp".into(), jiff::Timestamp::UNIX_EPOCH);
     submit::expand(text, "job.sub", "u", 7, &machine)
 }
 
@@ -18,7 +18,7 @@ fn refused(text: &str, line: usize, parts: &[&str]) {
 }
 
 #[test]
-fn commands_that_would_change_what_runs_are_refused_with_line_and_way_out() {
+fn unsupported_commands_are_rejected_with_line_and_fix() {
     for (command, name) in [
         ("checkpoint_destination = s3://x", "checkpoint_destination"),
         ("kill_sig = SIGUSR1", "kill_sig"),
@@ -35,7 +35,7 @@ fn commands_that_would_change_what_runs_are_refused_with_line_and_way_out() {
 }
 
 #[test]
-fn values_that_mean_nothing_are_refused_with_their_line() {
+fn invalid_values_are_rejected_with_their_line() {
     for (command, part) in [
         (
             "periodic_remove = JobStatus ==",
@@ -64,9 +64,9 @@ fn values_that_mean_nothing_are_refused_with_their_line() {
 }
 
 #[test]
-fn lines_that_do_not_count_are_not_looked_at() {
-    let folder = tempfile::tempdir().unwrap();
-    let more = folder.path().join("more.sub");
+fn inactive_branches_are_not_validated() {
+    let directory = tempfile::tempdir().unwrap();
+    let more = directory.path().join("more.sub");
     std::fs::write(&more, "priority = 5\nif defined X\nthis is none\nendif\n").unwrap();
     let text = format!(
         "executable = /bin/true\nif false\n what is this\n include : /nowhere\nelif version >= 8.0\n\
@@ -128,7 +128,7 @@ fn a_missing_executable_is_refused_with_its_path() {
 }
 
 #[test]
-fn all_mistakes_of_a_file_are_told_at_once_with_their_lines() {
+fn all_errors_are_reported_together_with_their_lines() {
     let text = "executable = /nowhere/prog\nrequirements = Memory >\nrequest_cpus = -1\n\
                 output = nodir/o\nwhat is this\ntransfer_input_files = absent-a, absent-b\nqueue 100\n";
     let error = expand(text).unwrap_err();
@@ -161,8 +161,8 @@ fn attributes_that_would_change_what_runs_are_not_ignored() {
 
 #[test]
 fn scripts_that_the_kernel_cannot_start_are_refused() {
-    let folder = tempfile::tempdir().unwrap();
-    let script = folder.path().join("job.sh");
+    let directory = tempfile::tempdir().unwrap();
+    let script = directory.path().join("job.sh");
     let text = format!("executable = {}\nqueue\n", script.display());
     for (content, part) in [
         (&b"#!/bin/sh\r\necho hi\r\n"[..], "look for \"/bin/sh\\r\""),
@@ -180,8 +180,8 @@ fn scripts_that_the_kernel_cannot_start_are_refused() {
 
 #[test]
 fn item_files_are_read_however_they_were_saved() {
-    let folder = tempfile::tempdir().unwrap();
-    let items = folder.path().join("items.txt");
+    let directory = tempfile::tempdir().unwrap();
+    let items = directory.path().join("items.txt");
     let text = format!(
         "executable = /bin/echo\narguments = $(x)\nqueue x from {}\n",
         items.display()
@@ -209,7 +209,7 @@ fn a_typo_is_pointed_out() {
 }
 
 #[test]
-fn a_macro_that_refers_to_itself_ends_in_a_sentence() {
+fn a_recursive_macro_is_an_error() {
     refused(
         "executable = /bin/true\na = $(b)\nb = $(a)\narguments = $(a)\nqueue",
         4,
@@ -218,7 +218,7 @@ fn a_macro_that_refers_to_itself_ends_in_a_sentence() {
 }
 
 #[test]
-fn macros_that_double_at_every_step_end_in_a_sentence() {
+fn exponential_macro_growth_is_an_error() {
     let mut text = "executable = /bin/true\nm0 = aaaaaaaaaa\n".to_owned();
     for n in 1..60 {
         text += &format!("m{n} = $(m{})$(m{})\n", n - 1, n - 1);
@@ -267,7 +267,7 @@ fn ten_thousand_equal_jobs_are_one_run() {
 }
 
 #[test]
-fn a_setting_that_a_later_queue_takes_back_is_taken_back() {
+fn a_later_queue_statement_can_unset_a_setting() {
     let text = "executable = /bin/true\nmax_retries = 3\nqueue\nmax_retries =\nqueue\n";
     let submission = expand(text).unwrap();
     let cluster = &submission.clusters[0];

@@ -3,9 +3,12 @@
 use std::path::Path;
 use std::time::Duration;
 
-use crate::common::{Queue, exited, files, framework, key, lost, spec, update};
-use allotment_batch::core::outcome::What;
-use allotment_batch::core::{Action, Answer, Effect, Input, Record, Refusal, TransferProblem};
+use crate::common::{TestQueue, exited, files, framework, key, lost, spec, update};
+use allotment_batch::core::outcome::OutputSelection;
+use allotment_batch::core::{
+    JobAction, OutputTransferError, QueueEffect, QueueInput, QueueRecord, QueueRejection,
+    QueueReply,
+};
 use allotment_framework_sdk::api::{Reason, TaskState};
 use allotment_framework_sdk::{Call, Command, Offer, Update};
 use allotment_proto::allot::{
@@ -14,8 +17,8 @@ use allotment_proto::allot::{
 use allotment_types::{Attribute, AttributeValue, Timestamp};
 
 #[test]
-fn one_offer_is_filled_with_many_jobs_and_the_queue_asks_only_while_something_waits() {
-    let mut queue = Queue::new();
+fn one_offer_takes_many_jobs_and_offers_are_suppressed_without_idle_jobs() {
+    let mut queue = TestQueue::new();
     queue.submit(spec(), 5);
     assert!(matches!(
         &queue.calls()[..],
@@ -24,7 +27,7 @@ fn one_offer_is_filled_with_many_jobs_and_the_queue_asks_only_while_something_wa
     let tasks = queue.offer("cpus:4; mem:4096");
     assert_eq!(tasks.len(), 4, "four cores hold four jobs");
     assert!(tasks[0].id.as_str().starts_with("1.0.1-"));
-    queue.step(Input::Offers(vec![crate::common::offer(
+    queue.step(QueueInput::Offers(vec![crate::common::offer(
         9,
         "A2",
         "cpus:2; mem:2048",
@@ -38,13 +41,13 @@ fn one_offer_is_filled_with_many_jobs_and_the_queue_asks_only_while_something_wa
 
 #[test]
 fn an_offer_that_fits_nothing_is_declined_and_a_new_job_that_fits_revives() {
-    let mut queue = Queue::new();
+    let mut queue = TestQueue::new();
     let big = JobSpec {
         memory_mib: Some(1_000_000),
         ..spec()
     };
     queue.submit(big, 1).calls();
-    queue.step(Input::Offers(vec![crate::common::offer(
+    queue.step(QueueInput::Offers(vec![crate::common::offer(
         1,
         "A1",
         "cpus:4; mem:4096",
@@ -59,7 +62,7 @@ fn an_offer_that_fits_nothing_is_declined_and_a_new_job_that_fits_revives() {
 }
 
 /// The idle jobs in each demand report that the queue sent.
-fn said(queue: &mut Queue) -> Vec<Vec<(String, u32)>> {
+fn reported_demand(queue: &mut TestQueue) -> Vec<Vec<(String, u32)>> {
     let calls = queue.calls().into_iter();
     let said = calls.filter_map(|call| match call {
         Call::Pending { tasks, .. } => tasks,
@@ -78,34 +81,43 @@ fn large() -> JobSpec {
 }
 
 #[test]
-fn the_master_hears_which_jobs_wait_and_only_what_is_new() {
-    let mut queue = Queue::new();
+fn demand_is_reported_only_when_it_changes() {
+    let mut queue = TestQueue::new();
     let (big, small) = ("cpus:8; mem:128".to_owned(), "cpus:1; mem:128".to_owned());
     queue.submit(large(), 3);
-    assert_eq!(said(&mut queue), [[(big.clone(), 3)]]);
+    assert_eq!(reported_demand(&mut queue), [[(big.clone(), 3)]]);
     queue.submit(spec(), 1);
-    assert_eq!(said(&mut queue), [[(big.clone(), 3), (small.clone(), 1)]]);
-    queue.step(Input::Tick);
-    assert_eq!(said(&mut queue).len(), 0);
-    let offers = |n| Input::Offers(vec![crate::common::offer(n, "A1", "cpus:4; mem:4096")]);
+    assert_eq!(
+        reported_demand(&mut queue),
+        [[(big.clone(), 3), (small.clone(), 1)]]
+    );
+    queue.step(QueueInput::Tick);
+    assert_eq!(reported_demand(&mut queue).len(), 0);
+    let offers = |n| QueueInput::Offers(vec![crate::common::offer(n, "A1", "cpus:4; mem:4096")]);
     queue.step(offers(1));
     assert_eq!(
-        said(&mut queue),
+        reported_demand(&mut queue),
         [[(big.clone(), 3)]],
         "the small one started"
     );
 
     queue.submit(spec(), 100);
-    assert_eq!(said(&mut queue), [[(big.clone(), 3), (small.clone(), 100)]]);
+    assert_eq!(
+        reported_demand(&mut queue),
+        [[(big.clone(), 3), (small.clone(), 100)]]
+    );
     queue.step(offers(2));
-    assert_eq!(said(&mut queue), [[(big.clone(), 3), (small.clone(), 96)]]);
-    queue.step(Input::Disconnected);
-    queue.step(Input::Subscribed(framework()));
-    assert_eq!(said(&mut queue), [[(big, 3), (small, 96)]]);
+    assert_eq!(
+        reported_demand(&mut queue),
+        [[(big.clone(), 3), (small.clone(), 96)]]
+    );
+    queue.step(QueueInput::Disconnected);
+    queue.step(QueueInput::Subscribed(framework()));
+    assert_eq!(reported_demand(&mut queue), [[(big, 3), (small, 96)]]);
 }
 
 #[test]
-fn jobs_go_where_their_requirements_hold_and_first_where_they_like_it() {
+fn jobs_are_placed_by_requirements_and_rank() {
     let machine = |n: u32, memory: &str, gpu: &str| Offer {
         attributes: vec![Attribute {
             name: "gpu".to_owned(),
@@ -113,7 +125,7 @@ fn jobs_go_where_their_requirements_hold_and_first_where_they_like_it() {
         }],
         ..crate::common::offer(n, &format!("A{n}"), &format!("cpus:2; mem:{memory}"))
     };
-    let mut queue = Queue::new();
+    let mut queue = TestQueue::new();
     let choosy = JobSpec {
         requirements: Some("Gpu == \"A100\" && TARGET.Memory >= MY.Least".to_owned()),
         rank: Some("Memory".to_owned()),
@@ -126,8 +138,8 @@ fn jobs_go_where_their_requirements_hold_and_first_where_they_like_it() {
         ..spec()
     };
     queue.submit(choosy, 3).submit(spec(), 1).calls();
-    let launched = |queue: &mut Queue, offers| {
-        queue.step(Input::Offers(offers));
+    let launched = |queue: &mut TestQueue, offers| {
+        queue.step(QueueInput::Offers(offers));
         let calls = queue.calls().into_iter();
         let launched = calls.filter_map(|call| match call {
             Call::Accept { agent, tasks, .. } => Some((agent.to_string(), tasks.len())),
@@ -145,7 +157,7 @@ fn jobs_go_where_their_requirements_hold_and_first_where_they_like_it() {
 
 #[test]
 fn requirements_can_be_changed() {
-    let mut queue = Queue::new();
+    let mut queue = TestQueue::new();
     let picky = JobSpec {
         requirements: Some("Machine == \"elsewhere\"".to_owned()),
         ..spec()
@@ -156,7 +168,7 @@ fn requirements_can_be_changed() {
         requirements: Some("Machine == \"here\"".to_owned()),
         ..JobSpec::default()
     };
-    queue.step(Input::Edit {
+    queue.step(QueueInput::Edit {
         ticket: 1,
         selection: JobSelection {
             jobs: vec![JobId {
@@ -172,7 +184,7 @@ fn requirements_can_be_changed() {
 
 #[test]
 fn higher_priority_runs_first_then_submission_then_number() {
-    let mut queue = Queue::new();
+    let mut queue = TestQueue::new();
     let urgent = JobSpec {
         priority: Some(5),
         ..spec()
@@ -187,13 +199,13 @@ fn higher_priority_runs_first_then_submission_then_number() {
 }
 
 #[test]
-fn the_launch_is_durable_before_it_is_said_and_the_end_before_it_is_acknowledged() {
-    let mut queue = Queue::new();
+fn launch_and_end_are_persisted_before_the_call_and_the_acknowledgement() {
+    let mut queue = TestQueue::new();
     queue.submit(spec(), 1).calls();
     queue.effects.persist.clear();
     let task = queue.offer("cpus:1; mem:128").remove(0);
     assert!(
-        matches!(&queue.effects.persist[..], [Record::Job(k, stored), Record::Account(..)]
+        matches!(&queue.effects.persist[..], [QueueRecord::Job(k, stored), QueueRecord::Account(..)]
         if *k == key(1, 0) && stored.run.as_ref().unwrap().task == task.id.as_str())
     );
     queue.effects.persist.clear();
@@ -202,7 +214,7 @@ fn the_launch_is_durable_before_it_is_said_and_the_end_before_it_is_acknowledged
     queue.update(end);
     assert!(matches!(
         &queue.effects.persist[..],
-        [Record::Ended(..), Record::ClusterEnded(1)]
+        [QueueRecord::Ended(..), QueueRecord::ClusterEnded(1)]
     ));
     assert!(queue.calls().contains(&acknowledgement));
     assert!(queue.ended()[0].success);
@@ -211,7 +223,7 @@ fn the_launch_is_durable_before_it_is_said_and_the_end_before_it_is_acknowledged
 
 #[test]
 fn a_repeated_end_is_recorded_once_and_acknowledged_again() {
-    let mut queue = Queue::new();
+    let mut queue = TestQueue::new();
     queue.submit(spec(), 1);
     let task = queue.offer("cpus:1; mem:128").remove(0);
     let end = exited(&task.id, 0);
@@ -226,7 +238,7 @@ fn a_repeated_end_is_recorded_once_and_acknowledged_again() {
 
 #[test]
 fn a_lost_run_goes_back_to_idle_and_gets_a_task_id_of_its_own() {
-    let mut queue = Queue::new();
+    let mut queue = TestQueue::new();
     queue.submit(spec(), 1);
     let first = queue.offer("cpus:1; mem:128").remove(0);
     queue.update(lost(&first.id, Reason::AgentRemoved));
@@ -261,7 +273,7 @@ fn retries_follow_htcondors_on_exit_remove() {
         (Some(5), None, Some(9), vec![1, 9], 2),
         (Some(0), None, None, vec![1], 1),
     ] {
-        let mut queue = Queue::new();
+        let mut queue = TestQueue::new();
         queue.submit(
             JobSpec {
                 max_retries: max,
@@ -284,7 +296,7 @@ fn retries_follow_htcondors_on_exit_remove() {
 
 #[test]
 fn a_run_that_a_signal_ended_is_a_failure_and_is_tried_again() {
-    let mut queue = Queue::new();
+    let mut queue = TestQueue::new();
     queue.submit(
         JobSpec {
             max_retries: Some(1),
@@ -310,8 +322,8 @@ fn a_run_that_a_signal_ended_is_a_failure_and_is_tried_again() {
 }
 
 #[test]
-fn what_the_agent_adds_to_an_exit_is_kept_with_the_end() {
-    let mut queue = Queue::new();
+fn the_agents_exit_remark_is_stored_in_the_history() {
+    let mut queue = TestQueue::new();
     queue.submit(spec(), 1);
     let task = queue.offer("cpus:1; mem:128").remove(0);
     queue.effects.persist.clear();
@@ -324,14 +336,14 @@ fn what_the_agent_adds_to_an_exit_is_kept_with_the_end() {
         .persist
         .iter()
         .filter_map(|record| match record {
-            Record::Ended(_, end) => end.reason.clone(),
+            QueueRecord::Ended(_, end) => end.reason.clone(),
             _ => None,
         });
     assert_eq!(ends.collect::<Vec<_>>(), ["the disk is full"]);
 }
 
 #[test]
-fn what_cannot_get_better_by_itself_is_held_with_htcondors_codes() {
+fn permanent_failures_are_held_with_htcondors_codes() {
     let failed = |state, reason, message: &'static str| {
         move |task: &allotment_types::TaskId| Update {
             reason: Some(reason),
@@ -367,7 +379,7 @@ fn what_cannot_get_better_by_itself_is_held_with_htcondors_codes() {
             0,
         ),
     ] {
-        let mut queue = Queue::new();
+        let mut queue = TestQueue::new();
         queue.submit(spec(), 1);
         let task = queue.offer("cpus:1; mem:128").remove(0);
         queue.update(update(&task.id));
@@ -377,14 +389,14 @@ fn what_cannot_get_better_by_itself_is_held_with_htcondors_codes() {
             (view.hold_code, view.hold_subcode),
             (Some(code), Some(subcode))
         );
-        queue.act(Action::Release, &[1]);
+        queue.act(JobAction::Release, &[1]);
         assert_eq!(queue.state(1, 0), "idle");
     }
 }
 
 #[test]
-fn output_comes_home_before_the_job_is_complete() {
-    let mut queue = Queue::new();
+fn output_is_transferred_before_the_job_completes() {
+    let mut queue = TestQueue::new();
     queue.submit(
         JobSpec {
             output: Some("/home/o".to_owned()),
@@ -408,14 +420,17 @@ fn output_comes_home_before_the_job_is_complete() {
         .map(|file| (file.name.as_str(), file.to.as_str()))
         .collect();
     assert_eq!(moves, [("stdout", "/home/o")]);
-    let changed = What::Changed {
+    let changed = OutputSelection::Changed {
         inputs: vec!["in.txt".to_owned()],
     };
     let wanted = transfer.wanted.unwrap();
-    assert_eq!((wanted.folder.as_str(), wanted.what), ("/home", changed));
+    assert_eq!(
+        (wanted.directory.as_str(), wanted.selection),
+        ("/home", changed)
+    );
     assert!(queue.ended().is_empty());
     assert!(!queue.calls().contains(&end.acknowledgement().unwrap()));
-    queue.step(Input::Transferred {
+    queue.step(QueueInput::Transferred {
         task: task.id,
         outcome: Ok(()),
     });
@@ -425,7 +440,7 @@ fn output_comes_home_before_the_job_is_complete() {
 
 #[test]
 fn an_output_path_that_cannot_be_written_holds_the_job() {
-    let problem = |path: &str, standard| TransferProblem::Write {
+    let problem = |path: &str, standard| OutputTransferError::Write {
         path: path.to_owned(),
         error: "No such file or directory".to_owned(),
         errno: 2,
@@ -436,7 +451,7 @@ fn an_output_path_that_cannot_be_written_holds_the_job() {
         (problem("/home/new.txt", false), 12),
         (problem("/home", true), 14),
     ] {
-        let mut queue = Queue::new();
+        let mut queue = TestQueue::new();
         queue.submit(
             JobSpec {
                 output: Some("/home/x/o".to_owned()),
@@ -447,7 +462,7 @@ fn an_output_path_that_cannot_be_written_holds_the_job() {
         let task = queue.offer("cpus:1; mem:128").remove(0);
         queue.update(exited(&task.id, 0));
         queue.transfers();
-        queue.step(Input::Transferred {
+        queue.step(QueueInput::Transferred {
             task: task.id,
             outcome: Err(problem),
         });
@@ -464,11 +479,11 @@ fn an_output_path_that_cannot_be_written_holds_the_job() {
 }
 
 #[test]
-fn a_removed_running_job_is_killed_and_its_late_end_counts_nothing() {
-    let mut queue = Queue::new();
+fn a_removed_running_job_is_killed_and_its_late_end_is_ignored() {
+    let mut queue = TestQueue::new();
     queue.submit(spec(), 2);
     let tasks = queue.offer("cpus:2; mem:256");
-    queue.act(Action::Remove, &[1]);
+    queue.act(JobAction::Remove, &[1]);
     let killed = queue
         .calls()
         .into_iter()
@@ -476,7 +491,7 @@ fn a_removed_running_job_is_killed_and_its_late_end_counts_nothing() {
     assert_eq!(killed.count(), 2);
     assert_eq!(
         queue.answers()[1..],
-        [Answer::Acted {
+        [QueueReply::Acted {
             changed: 2,
             unchanged: 0
         }]
@@ -484,16 +499,16 @@ fn a_removed_running_job_is_killed_and_its_late_end_counts_nothing() {
     queue.update(exited(&tasks[0].id, 0));
     let ended = queue.ended();
     assert!(ended.len() == 2 && ended.iter().all(|e| e.removed));
-    queue.act(Action::Remove, &[1]);
+    queue.act(JobAction::Remove, &[1]);
     assert_eq!(
         queue.answers(),
-        [Answer::Refused(Refusal::NoJob("1".to_owned()))]
+        [QueueReply::Refused(QueueRejection::NoJob("1".to_owned()))]
     );
 }
 
 #[test]
 fn a_job_that_is_submitted_held_waits_for_its_release() {
-    let mut queue = Queue::new();
+    let mut queue = TestQueue::new();
     queue.submit(
         JobSpec {
             hold: Some(true),
@@ -506,38 +521,38 @@ fn a_job_that_is_submitted_held_waits_for_its_release() {
         "nothing waits, nothing is asked for"
     );
     assert_eq!(queue.core.show(key(1, 0)).unwrap().hold_code, Some(15));
-    queue.act(Action::Release, &[1]);
+    queue.act(JobAction::Release, &[1]);
     assert!(queue.calls().contains(&Call::Revive));
 }
 
 #[test]
 fn a_reserved_id_is_used_once() {
-    let mut queue = Queue::new();
-    queue.step(Input::Reserve {
+    let mut queue = TestQueue::new();
+    queue.step(QueueInput::Reserve {
         ticket: 0,
         count: 2,
     });
-    assert_eq!(queue.answers(), [Answer::Reserved(1)]);
+    assert_eq!(queue.answers(), [QueueReply::Reserved(1)]);
     let mut request = crate::common::cluster(spec(), 1);
     request.clusters[0].cluster = Some(1);
-    queue.step(Input::Submit {
+    queue.step(QueueInput::Submit {
         ticket: 0,
         request: request.clone(),
     });
-    queue.step(Input::Submit { ticket: 0, request });
+    queue.step(QueueInput::Submit { ticket: 0, request });
     let answers = queue.answers();
-    assert!(matches!(&answers[0], Answer::Submitted(c) if c[0].cluster == 1));
-    assert_eq!(answers[1], Answer::Refused(Refusal::Exists(1)));
+    assert!(matches!(&answers[0], QueueReply::Submitted(c) if c[0].cluster == 1));
+    assert_eq!(answers[1], QueueReply::Refused(QueueRejection::Exists(1)));
     queue.submit(spec(), 1);
-    assert!(matches!(&queue.answers()[0], Answer::Submitted(c) if c[0].cluster == 3));
+    assert!(matches!(&queue.answers()[0], QueueReply::Submitted(c) if c[0].cluster == 3));
 }
 
 #[test]
-fn a_queue_that_is_full_says_both_numbers() {
-    let mut queue = Queue::new();
+fn a_full_queue_reports_its_size_and_limit() {
+    let mut queue = TestQueue::new();
     queue.submit(spec(), 9_999).answers();
     queue.submit(spec(), 2);
-    let Answer::Refused(refusal) = queue.answers().remove(0) else {
+    let QueueReply::Refused(refusal) = queue.answers().remove(0) else {
         panic!("it was taken");
     };
     let text = refusal.to_string();
@@ -546,7 +561,7 @@ fn a_queue_that_is_full_says_both_numbers() {
 }
 
 #[test]
-fn requests_that_no_command_line_makes_are_refused() {
+fn invalid_requests_are_rejected() {
     let wrong = |change: fn(&mut JobSpec)| {
         let mut template = spec();
         change(&mut template);
@@ -565,10 +580,13 @@ fn requests_that_no_command_line_makes_are_refused() {
             });
         }),
     ] {
-        let mut queue = Queue::new();
+        let mut queue = TestQueue::new();
         queue.submit(template.clone(), 1);
         assert!(
-            matches!(&queue.answers()[..], [Answer::Refused(Refusal::Invalid(_))]),
+            matches!(
+                &queue.answers()[..],
+                [QueueReply::Refused(QueueRejection::Invalid(_))]
+            ),
             "{template:?}"
         );
         assert!(queue.core.is_empty() && queue.effects.persist.is_empty());
@@ -576,30 +594,30 @@ fn requests_that_no_command_line_makes_are_refused() {
 }
 
 #[test]
-fn a_launch_that_nobody_heard_of_is_asked_about() {
-    let mut queue = Queue::new();
+fn an_unconfirmed_launch_is_reconciled() {
+    let mut queue = TestQueue::new();
     queue.submit(spec(), 1);
     let task = queue.offer("cpus:1; mem:128").remove(0);
     let at = queue.core.next_deadline().unwrap();
     assert!(at > queue.now);
     queue.now = at;
-    queue.step(Input::Tick);
+    queue.step(QueueInput::Tick);
     let agent = Some("A1".parse().unwrap());
     assert_eq!(queue.calls(), [Call::Reconcile(vec![(task.id, agent)])]);
 }
 
 #[test]
 fn a_new_framework_id_means_that_the_old_runs_are_gone() {
-    let mut queue = Queue::new();
+    let mut queue = TestQueue::new();
     queue.submit(spec(), 1);
     queue.offer("cpus:1; mem:128");
-    queue.step(Input::Disconnected);
-    queue.step(Input::Subscribed("F2".parse().unwrap()));
+    queue.step(QueueInput::Disconnected);
+    queue.step(QueueInput::Subscribed("F2".parse().unwrap()));
     assert_eq!(queue.state(1, 0), "idle");
 }
 
 #[test]
-fn an_agent_elsewhere_fetches_over_http_and_one_here_runs_in_place() {
+fn a_remote_agent_fetches_over_http_and_a_local_one_runs_in_place() {
     let template = JobSpec {
         transfer_input: Some(StringList {
             items: vec!["/home/in.txt".to_owned()],
@@ -607,7 +625,7 @@ fn an_agent_elsewhere_fetches_over_http_and_one_here_runs_in_place() {
         input: Some("/home/stdin".to_owned()),
         ..spec()
     };
-    let mut queue = Queue::new();
+    let mut queue = TestQueue::new();
     queue.submit(template, 2);
     let here = queue.offer("cpus:1; mem:128").remove(0);
     let uris: Vec<&str> = here.uris.iter().map(|uri| uri.value.as_str()).collect();
@@ -623,7 +641,7 @@ fn an_agent_elsewhere_fetches_over_http_and_one_here_runs_in_place() {
 
     let mut away = crate::common::offer(9, "A2", "cpus:1; mem:128");
     away.hostname = "there".to_owned();
-    queue.step(Input::Offers(vec![away]));
+    queue.step(QueueInput::Offers(vec![away]));
     let away = queue.launched().remove(0);
     let uris: Vec<&str> = away.uris.iter().map(|uri| uri.value.as_str()).collect();
     assert_eq!(
@@ -638,20 +656,20 @@ fn an_agent_elsewhere_fetches_over_http_and_one_here_runs_in_place() {
 
 #[test]
 fn ten_thousand_equal_jobs_cost_one_record() {
-    let mut queue = Queue::new();
+    let mut queue = TestQueue::new();
     queue.submit(spec(), 9_000);
     let records: Vec<_> = queue
         .effects
         .persist
         .iter()
-        .filter(|record| !matches!(record, Record::NextCluster(_)))
+        .filter(|record| !matches!(record, QueueRecord::NextCluster(_)))
         .collect();
-    assert!(matches!(&records[..], [Record::Cluster(1, _)]));
+    assert!(matches!(&records[..], [QueueRecord::Cluster(1, _)]));
 }
 
 #[test]
 fn every_step_of_a_logged_job_is_in_its_event_log() {
-    let mut queue = Queue::new();
+    let mut queue = TestQueue::new();
     queue.now = Timestamp::from_secs(1_795_000_000);
     let template = JobSpec {
         log: Some("/home/l".to_owned()),
@@ -679,8 +697,10 @@ fn every_step_of_a_logged_job_is_in_its_event_log() {
     };
     queue.update(signalled);
     assert_eq!(queue.ended().len(), 2, "1.1 has used its retry");
-    queue.act(Action::Hold, &[1]).act(Action::Release, &[1]);
-    queue.act(Action::Remove, &[1]);
+    queue
+        .act(JobAction::Hold, &[1])
+        .act(JobAction::Release, &[1]);
+    queue.act(JobAction::Remove, &[1]);
     log += &queue.logged();
     // `event_log/check.py` reads this file with HTCondor's own reader; a change here is to be
     // checked there.
@@ -694,12 +714,12 @@ fn every_step_of_a_logged_job_is_in_its_event_log() {
             .effects
             .then
             .iter()
-            .all(|e| !matches!(e, Effect::Transfer(_)))
+            .all(|e| !matches!(e, QueueEffect::Transfer(_)))
     );
 }
 
 /// The tasks that the queue reconciles explicitly.
-fn asked(queue: &mut Queue) -> Vec<String> {
+fn reconciled_tasks(queue: &mut TestQueue) -> Vec<String> {
     let calls = queue.calls().into_iter();
     let tasks = calls.filter_map(|call| match call {
         Call::Reconcile(tasks) => Some(tasks),
@@ -709,22 +729,22 @@ fn asked(queue: &mut Queue) -> Vec<String> {
 }
 
 #[test]
-fn a_run_that_a_restarted_master_is_silent_about_is_asked_about_until_it_answers() {
-    let mut queue = Queue::new();
+fn reconciliation_is_retried_until_a_restarted_master_answers() {
+    let mut queue = TestQueue::new();
     queue.submit(spec(), 1);
     let task = queue.offer("cpus:1; mem:128").remove(0).id;
     queue.update(update(&task, TaskState::TaskRunning));
-    queue.step(Input::Disconnected);
+    queue.step(QueueInput::Disconnected);
     queue.calls();
-    queue.step(Input::Subscribed(framework()));
-    assert_eq!(asked(&mut queue), [task.as_str()]);
+    queue.step(QueueInput::Subscribed(framework()));
+    assert_eq!(reconciled_tasks(&mut queue), [task.as_str()]);
     // The master waits for the run's agent, and cannot answer correctly until it is back.
     for pause in [1, 2, 4, 8, 16, 30, 30] {
         let at = queue.core.next_deadline().unwrap();
         assert!(at.since(queue.now) <= Duration::from_secs(pause));
         queue.now = at;
-        queue.step(Input::Tick);
-        assert_eq!(asked(&mut queue), [task.as_str()]);
+        queue.step(QueueInput::Tick);
+        assert_eq!(reconciled_tasks(&mut queue), [task.as_str()]);
     }
     // The agent came back without it.
     queue.update(lost(&task, Reason::Reconciliation));
@@ -733,15 +753,15 @@ fn a_run_that_a_restarted_master_is_silent_about_is_asked_about_until_it_answers
 
 #[test]
 fn a_run_that_stays_unknown_is_lost_after_two_minutes_and_not_before() {
-    let mut queue = Queue::new();
+    let mut queue = TestQueue::new();
     queue.submit(spec(), 2);
     let tasks = queue.offer("cpus:2; mem:256");
     for task in &tasks {
         queue.update(update(&task.id, TaskState::TaskRunning));
     }
-    queue.step(Input::Disconnected);
-    queue.step(Input::Subscribed(framework()));
-    let unknown = |queue: &mut Queue, n: usize| {
+    queue.step(QueueInput::Disconnected);
+    queue.step(QueueInput::Subscribed(framework()));
+    let unknown = |queue: &mut TestQueue, n: usize| {
         queue.update(Update {
             uuid: None,
             ..update(&tasks[n].id, TaskState::TaskUnknown)

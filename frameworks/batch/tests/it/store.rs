@@ -6,8 +6,8 @@ use std::io::Read as _;
 use std::path::Path;
 
 use crate::common::{framework, key, settings};
-use allotment_batch::core::{Action, Core, Input, Record};
-use allotment_batch::store::Store;
+use allotment_batch::core::{JobAction, QueueCore, QueueInput, QueueRecord};
+use allotment_batch::store::QueueStore;
 use allotment_proto::allot::{JobContainer, JobSelection, JobSpec};
 use allotment_types::Timestamp;
 use redb::ReadableDatabase as _;
@@ -18,17 +18,21 @@ const META: redb::TableDefinition<'_, &str, &[u8]> = redb::TableDefinition::new(
 /// with a retry; of cluster 2 one job is held, two run, one waits for more memory than there is, and
 /// one was removed; 3.0 has ended.
 #[test]
-fn a_queue_of_format_1_opens_whole() {
-    let folder = tempfile::tempdir().unwrap();
+fn a_queue_of_format_1_is_fully_recovered() {
+    let directory = tempfile::tempdir().unwrap();
     let packed = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/format_1/queue.redb.gz");
     let mut bytes = Vec::new();
     flate2::read::GzDecoder::new(fs::File::open(packed).unwrap())
         .read_to_end(&mut bytes)
         .unwrap();
-    fs::write(folder.path().join("queue.redb"), bytes).unwrap();
-    assert_eq!(mark(folder.path()), None, "it is from before there was one");
+    fs::write(directory.path().join("queue.redb"), bytes).unwrap();
+    assert_eq!(
+        stored_format(directory.path()),
+        None,
+        "it is from before there was one"
+    );
 
-    let (mut store, durable) = Store::open(folder.path(), 1000).unwrap();
+    let (mut store, durable) = QueueStore::open(directory.path(), 1000).unwrap();
     assert_eq!((durable.next_cluster, durable.clusters.len()), (4, 1));
     let (past, more) = store.reader().history(&Default::default(), 100).unwrap();
     let past: Vec<String> = past
@@ -41,12 +45,12 @@ fn a_queue_of_format_1_opens_whole() {
     );
     assert!(!more);
     assert!(
-        store.owes_logs(),
+        store.has_unwritten_logs(),
         "its event log lay in a folder that is not here"
     );
 
     let now = Timestamp::from_secs(1_800_000_000);
-    let mut core = Core::recover(settings(), durable, now);
+    let mut core = QueueCore::recover(settings(), durable, now);
     let states: Vec<(String, u64, i32)> = (0..4)
         .map(|proc| core.show(key(2, proc)).unwrap())
         .map(|job| (job.state, job.memory_mib, job.priority))
@@ -64,12 +68,12 @@ fn a_queue_of_format_1_opens_whole() {
     let shown = core.show(key(2, 1)).unwrap();
     assert_eq!(shown.attributes[0].value, "\"fixture\"");
     // It then keeps working as a current queue.
-    let _subscribed = core.step(now, Input::Subscribed(framework()));
+    let _subscribed = core.step(now, QueueInput::Subscribed(framework()));
     let released = core.step(
         now,
-        Input::Act {
+        QueueInput::Act {
             ticket: 0,
-            action: Action::Release,
+            action: JobAction::Release,
             selection: JobSelection {
                 all: Some(true),
                 ..JobSelection::default()
@@ -79,14 +83,14 @@ fn a_queue_of_format_1_opens_whole() {
     );
     store.commit(released.persist).unwrap();
     drop(store);
-    assert_eq!(mark(folder.path()), Some(1));
-    let (_, durable) = Store::open(folder.path(), 1000).unwrap();
-    assert_eq!(Core::recover(settings(), durable, now).idle(), 2);
+    assert_eq!(stored_format(directory.path()), Some(1));
+    let (_, durable) = QueueStore::open(directory.path(), 1000).unwrap();
+    assert_eq!(QueueCore::recover(settings(), durable, now).idle(), 2);
 }
 
-/// The format version that is stored in the queue in `folder`.
-fn mark(folder: &Path) -> Option<u32> {
-    let db = redb::Database::open(folder.join("queue.redb")).unwrap();
+/// The format version that is stored in the queue in `directory`.
+fn stored_format(directory: &Path) -> Option<u32> {
+    let db = redb::Database::open(directory.join("queue.redb")).unwrap();
     let meta = db.begin_read().unwrap().open_table(META).unwrap();
     let format = meta.get("format").unwrap()?;
     Some(u32::from_be_bytes(format.value().try_into().unwrap()))
@@ -94,10 +98,10 @@ fn mark(folder: &Path) -> Option<u32> {
 
 #[test]
 fn a_queue_of_a_later_format_is_refused_and_left_as_it_is() {
-    let folder = tempfile::tempdir().unwrap();
-    drop(Store::open(folder.path(), 5).unwrap());
-    assert_eq!(mark(folder.path()), Some(1));
-    let db = redb::Database::open(folder.path().join("queue.redb")).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    drop(QueueStore::open(directory.path(), 5).unwrap());
+    assert_eq!(stored_format(directory.path()), Some(1));
+    let db = redb::Database::open(directory.path().join("queue.redb")).unwrap();
     let later = db.begin_write().unwrap();
     let later_one = 6_u32.to_be_bytes();
     later
@@ -108,24 +112,26 @@ fn a_queue_of_a_later_format_is_refused_and_left_as_it_is() {
     later.commit().unwrap();
     drop(db);
 
-    let refused = Store::open(folder.path(), 5).unwrap_err().to_string();
+    let refused = QueueStore::open(directory.path(), 5)
+        .unwrap_err()
+        .to_string();
     for part in ["has format 6", "up to format 5", "start the version that"] {
         assert!(refused.contains(part), "{refused}");
     }
-    assert_eq!(mark(folder.path()), Some(6));
+    assert_eq!(stored_format(directory.path()), Some(6));
 }
 
 #[test]
-fn a_queue_is_out_of_reach_of_versions_without_containers_once_it_has_one() {
-    let folder = tempfile::tempdir().unwrap();
-    let (mut store, _) = Store::open(folder.path(), 5).unwrap();
-    let mut queue = crate::common::Queue::new();
+fn a_container_job_raises_the_format_version() {
+    let directory = tempfile::tempdir().unwrap();
+    let (mut store, _) = QueueStore::open(directory.path(), 5).unwrap();
+    let mut queue = crate::common::TestQueue::new();
     queue.submit(crate::common::spec(), 1);
     store
         .commit(std::mem::take(&mut queue.effects.persist))
         .unwrap();
     drop(store);
-    assert_eq!(mark(folder.path()), Some(1));
+    assert_eq!(stored_format(directory.path()), Some(1));
     let container = JobContainer {
         image: "debian".to_owned(),
         ..Default::default()
@@ -135,20 +141,24 @@ fn a_queue_is_out_of_reach_of_versions_without_containers_once_it_has_one() {
         ..crate::common::spec()
     };
     queue.submit(spec.clone(), 1);
-    let (mut store, _) = Store::open(folder.path(), 5).unwrap();
+    let (mut store, _) = QueueStore::open(directory.path(), 5).unwrap();
     store
         .commit(std::mem::take(&mut queue.effects.persist))
         .unwrap();
     drop(store);
-    assert_eq!(mark(folder.path()), Some(2));
-    let (store, durable) = Store::open(folder.path(), 5).unwrap();
+    assert_eq!(stored_format(directory.path()), Some(2));
+    let (store, durable) = QueueStore::open(directory.path(), 5).unwrap();
     drop(store);
     assert_eq!(durable.clusters[1].1.template.as_ref(), Some(&spec));
-    assert_eq!(mark(folder.path()), Some(2), "opening changes nothing");
+    assert_eq!(
+        stored_format(directory.path()),
+        Some(2),
+        "opening changes nothing"
+    );
 }
 
-fn text(log: &Path, text: &str) -> Record {
-    Record::Log {
+fn text(log: &Path, text: &str) -> QueueRecord {
+    QueueRecord::Log {
         user: None,
         path: log.to_string_lossy().into_owned(),
         text: format!("{text}\n...\n"),
@@ -156,37 +166,40 @@ fn text(log: &Path, text: &str) -> Record {
 }
 
 #[test]
-fn events_that_a_log_cannot_take_come_as_soon_as_it_can() {
-    let folder = tempfile::tempdir().unwrap();
-    let log = folder.path().join("l");
-    let data = folder.path().join("data");
-    let (mut store, _) = Store::open(&data, 5).unwrap();
+fn failed_log_writes_are_retried() {
+    let directory = tempfile::tempdir().unwrap();
+    let log = directory.path().join("l");
+    let data = directory.path().join("data");
+    let (mut store, _) = QueueStore::open(&data, 5).unwrap();
     // Simulate a full disk.
     std::os::unix::fs::symlink("/dev/full", &log).unwrap();
     store.commit(vec![text(&log, "one")]).unwrap();
     store.commit(vec![text(&log, "two")]).unwrap();
-    store.write_owed_logs().unwrap();
-    assert!(store.owes_logs());
+    store.retry_unwritten_logs().unwrap();
+    assert!(store.has_unwritten_logs());
     drop(store);
-    let (mut store, _) = Store::open(&data, 5).unwrap();
-    assert!(store.owes_logs(), "another process knows of them, too");
+    let (mut store, _) = QueueStore::open(&data, 5).unwrap();
+    assert!(
+        store.has_unwritten_logs(),
+        "another process knows of them, too"
+    );
     store.commit(vec![text(&log, "three")]).unwrap();
     fs::remove_file(&log).unwrap();
     fs::write(&log, "").unwrap();
     store.commit(vec![text(&log, "four")]).unwrap();
     assert_eq!(fs::read_to_string(&log).unwrap(), "", "the order is kept");
-    store.write_owed_logs().unwrap();
-    assert!(!store.owes_logs());
+    store.retry_unwritten_logs().unwrap();
+    assert!(!store.has_unwritten_logs());
     store.commit(vec![text(&log, "five")]).unwrap();
     let lines = fs::read_to_string(&log).unwrap().replace("...\n", "");
     assert_eq!(lines, "one\ntwo\nthree\nfour\nfive\n");
 }
 
 #[test]
-fn a_log_that_was_deleted_and_made_anew_gets_the_next_events() {
-    let folder = tempfile::tempdir().unwrap();
-    let log = folder.path().join("l");
-    let (mut store, _) = Store::open(&folder.path().join("data"), 5).unwrap();
+fn a_recreated_log_gets_the_next_events() {
+    let directory = tempfile::tempdir().unwrap();
+    let log = directory.path().join("l");
+    let (mut store, _) = QueueStore::open(&directory.path().join("data"), 5).unwrap();
     store.commit(vec![text(&log, "one")]).unwrap();
     fs::remove_file(&log).unwrap();
     // As a submission does.
@@ -198,11 +211,11 @@ fn a_log_that_was_deleted_and_made_anew_gets_the_next_events() {
 #[test]
 fn a_job_that_is_left_in_the_queue_outlasts_the_history() {
     use allotment_batch::core::{job::JobKey, record::StoredEnd};
-    let folder = tempfile::tempdir().unwrap();
-    let (mut store, _) = Store::open(folder.path(), 1).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let (mut store, _) = QueueStore::open(directory.path(), 1).unwrap();
     let key = |cluster| JobKey { cluster, proc: 0 };
     let end = |n: u32| {
-        Record::Ended(
+        QueueRecord::Ended(
             key(n),
             Box::new(StoredEnd {
                 sequence: n.into(),
@@ -212,8 +225,11 @@ fn a_job_that_is_left_in_the_queue_outlasts_the_history() {
         )
     };
     store.commit((1..=3).map(end).collect()).unwrap();
-    let known = |store: &Store| [1, 2, 3].map(|n| store.reader().show(key(n)).unwrap().is_some());
+    let known =
+        |store: &QueueStore| [1, 2, 3].map(|n| store.reader().show(key(n)).unwrap().is_some());
     assert_eq!(known(&store), [true, false, true]);
-    store.commit(vec![Record::Dismissed(key(1), 1)]).unwrap();
+    store
+        .commit(vec![QueueRecord::Dismissed(key(1), 1)])
+        .unwrap();
     assert_eq!(known(&store), [false, false, true]);
 }

@@ -4,15 +4,21 @@ use std::fs;
 use std::path::Path;
 
 use allotment_batch::core::record::{StoredChanges, StoredCluster};
-use allotment_batch::submit::{Form, Machine, Submission, SubmitError, expand_as};
-use allotment_batch::table::Table;
+use allotment_batch::submit::{
+    LocalSubmitEnvironment, Submission, SubmissionForm, SubmitFileError, expand_as,
+};
+use allotment_batch::table::IndexedJobTable;
 use allotment_proto::allot::{JobSpec, JobTable};
 use allotment_types::Random;
 
 const ROWS: usize = 1000;
 
-fn expand(form: Form, folder: &Path, text: &str) -> Result<Submission, SubmitError> {
-    let machine = Machine::new(folder.to_owned(), jiff::Timestamp::UNIX_EPOCH);
+fn expand(
+    form: SubmissionForm,
+    directory: &Path,
+    text: &str,
+) -> Result<Submission, SubmitFileError> {
+    let machine = LocalSubmitEnvironment::new(directory.to_owned(), jiff::Timestamp::UNIX_EPOCH);
     let text = format!("executable = /bin/echo\n{text}\n");
     expand_as(form, &text, "job.sub", "user1", 7, &machine)
 }
@@ -38,16 +44,16 @@ fn with_list(row: impl FnMut(usize) -> String) -> tempfile::TempDir {
 }
 
 fn with_rows(n_rows: usize, row: impl FnMut(usize) -> String) -> tempfile::TempDir {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let rows: Vec<String> = (0..n_rows).map(row).collect();
-    fs::write(folder.path().join("list"), rows.join("\n")).unwrap();
-    folder
+    fs::write(directory.path().join("list"), rows.join("\n")).unwrap();
+    directory
 }
 
 /// Compares both forms, and returns how many patterns the tables have.
-fn patterns(folder: &Path, text: &str) -> usize {
-    let compact = expand(Form::Tables, folder, text).unwrap();
-    let plain = expand(Form::Changes, folder, text).unwrap();
+fn patterns(directory: &Path, text: &str) -> usize {
+    let compact = expand(SubmissionForm::Tables, directory, text).unwrap();
+    let plain = expand(SubmissionForm::Changes, directory, text).unwrap();
     assert_eq!(compact.jobs(), plain.jobs());
     for (proc, (compact, plain)) in jobs(&compact).iter().zip(&jobs(&plain)).enumerate() {
         assert_eq!(compact, plain, "job {proc} of {text}");
@@ -58,7 +64,7 @@ fn patterns(folder: &Path, text: &str) -> usize {
 
 #[test]
 fn usual_lists_need_a_few_patterns() {
-    let folder = with_list(|n| format!("/data/run{n}.root {} --seed={n} -v", n % 3 + 1));
+    let directory = with_list(|n| format!("/data/run{n}.root {} --seed={n} -v", n % 3 + 1));
     for (commands, expected) in [
         ("arguments = $(file) $(rest)\noutput = $Fn(file).out", 1),
         ("arguments = \"'$(rest)' $(Process) $(Row)\"", 1),
@@ -70,12 +76,12 @@ fn usual_lists_need_a_few_patterns() {
         ("m1 = a\nm2 = b c\narguments = $(m$(n)) $(file)", 3),
     ] {
         let text = format!("{commands}\nqueue file, n, rest from list");
-        assert_eq!(patterns(folder.path(), &text), expected, "{commands}");
+        assert_eq!(patterns(directory.path(), &text), expected, "{commands}");
     }
     let twice =
         "arguments = $(x)\nqueue x in (a b)\nqueue 2 x from list\nqueue arguments from list";
     // One for each table, and one with shorter rows for the 2,000 jobs.
-    assert_eq!(patterns(folder.path(), twice), 3);
+    assert_eq!(patterns(directory.path(), twice), 3);
 }
 
 #[test]
@@ -114,18 +120,18 @@ fn any_values_give_the_same_jobs() {
         let mut random = Random::new(seed as u64);
         let mut part = || PARTS[usize::try_from(random.below(20)).unwrap()];
         let mut value = || [part(), part(), part()].concat();
-        let folder = with_list(|_| format!("x{}\x1f{}", value(), value()));
+        let directory = with_list(|_| format!("x{}\x1f{}", value(), value()));
         let text = format!("{commands}\nqueue x, y from list");
-        assert!(patterns(folder.path(), &text) > 10);
+        assert!(patterns(directory.path(), &text) > 10);
     }
 }
 
 #[test]
 fn rows_of_a_long_list_leave_out_what_their_words_share() {
-    let folder = with_rows(1100, |n| format!("run{n} --in /data/f{n}.root -v"));
+    let directory = with_rows(1100, |n| format!("run{n} --in /data/f{n}.root -v"));
     let text = "arguments = $(rest)\noutput = $(name).out\nqueue name, rest from list";
-    assert_eq!(patterns(folder.path(), text), 2);
-    let submission = expand(Form::Tables, folder.path(), text).unwrap();
+    assert_eq!(patterns(directory.path(), text), 2);
+    let submission = expand(SubmissionForm::Tables, directory.path(), text).unwrap();
     let rows = String::from_utf8_lossy(submission.clusters[0].tables[0].rows());
     let last: Vec<&str> = rows.lines().last().unwrap().split_whitespace().collect();
     assert_eq!(last, ["1", "1099", "1099"]);
@@ -139,7 +145,7 @@ fn rows_that_almost_share_their_affixes_give_the_same_jobs() {
     let mut random = Random::new(1);
     let mut part = || PARTS[usize::try_from(random.below(12)).unwrap()];
     // The first rows make a shape, the middle ones probe it, and the last ones make a wider one.
-    let folder = with_rows(3000, |n| match (n, n % 4) {
+    let directory = with_rows(3000, |n| match (n, n % 4) {
         (..1100, _) => format!("{n} /dé/{n}é -v"),
         (1900.., _) => format!("{n} /dè/{n}è -w"),
         (_, 0) => format!("{}{} /dé/{n}é -v", part(), part()),
@@ -147,51 +153,58 @@ fn rows_that_almost_share_their_affixes_give_the_same_jobs() {
         (_, 2) => format!("{n} /dé{}{} -v", part(), part()),
         _ => format!("{n} /dé/{n}é -v{}{}", part(), part()),
     });
-    patterns(folder.path(), "arguments = $(x)\nqueue x from list");
+    patterns(directory.path(), "arguments = $(x)\nqueue x from list");
 }
 
 #[test]
 fn a_row_with_a_shape_is_checked_too() {
-    let folder = with_rows(1100, |n| format!("d{}", if n == 1090 { 2 } else { n % 2 }));
+    let directory = with_rows(1100, |n| format!("d{}", if n == 1090 { 2 } else { n % 2 }));
     for name in ["d0", "d1"] {
-        fs::create_dir(folder.path().join(name)).unwrap();
+        fs::create_dir(directory.path().join(name)).unwrap();
     }
     let text = "output = $(x)/o\nqueue x from list";
-    let error = expand(Form::Tables, folder.path(), text).unwrap_err();
+    let error = expand(SubmissionForm::Tables, directory.path(), text).unwrap_err();
     assert!(error.problem.contains("/d2"), "{error}");
-    fs::create_dir(folder.path().join("d2")).unwrap();
-    assert_eq!(patterns(folder.path(), text), 2);
+    fs::create_dir(directory.path().join("d2")).unwrap();
+    assert_eq!(patterns(directory.path(), text), 2);
 }
 
 #[test]
 fn a_list_is_read_again_after_a_command() {
-    let folder = with_rows(3, |n| n.to_string());
+    let directory = with_rows(3, |n| n.to_string());
     let text = "queue x from list\ninclude command : echo a > list\nqueue x from list";
-    assert_eq!(expand(Form::Tables, folder.path(), text).unwrap().jobs(), 4);
+    assert_eq!(
+        expand(SubmissionForm::Tables, directory.path(), text)
+            .unwrap()
+            .jobs(),
+        4
+    );
 }
 
 #[test]
 fn paths_that_are_not_plain_keep_their_meaning() {
     let names = ["out", "/tmp/out", "/dev/null", "./out", "\"quoted\""];
-    let folder = with_list(|n| names[n % names.len()].to_owned());
-    patterns(folder.path(), "output = $(x)\nqueue x from list");
+    let directory = with_list(|n| names[n % names.len()].to_owned());
+    patterns(directory.path(), "output = $(x)\nqueue x from list");
 }
 
 #[test]
 fn each_row_is_checked_unless_materialization_is_late() {
-    let folder = with_list(|n| if n == 900 { "gone" } else { "here" }.to_owned());
-    fs::create_dir(folder.path().join("here")).unwrap();
+    let directory = with_list(|n| if n == 900 { "gone" } else { "here" }.to_owned());
+    fs::create_dir(directory.path().join("here")).unwrap();
     for command in [
         "transfer_input_files = $(x)",
         "output = $(x)/o",
         "initialdir = $(x)",
     ] {
         let text = format!("{command}\nqueue x from list");
-        let error = expand(Form::Tables, folder.path(), &text).unwrap_err();
+        let error = expand(SubmissionForm::Tables, directory.path(), &text).unwrap_err();
         assert!(error.problem.contains("/gone"), "{error}");
         let late = format!("max_materialize = 5\n{text}");
         assert_eq!(
-            expand(Form::Tables, folder.path(), &late).unwrap().jobs(),
+            expand(SubmissionForm::Tables, directory.path(), &late)
+                .unwrap()
+                .jobs(),
             ROWS
         );
     }
@@ -199,11 +212,11 @@ fn each_row_is_checked_unless_materialization_is_late() {
 
 #[test]
 fn random_values_differ_between_jobs_and_within_one() {
-    let folder = with_list(|n| n.to_string());
+    let directory = with_list(|n| n.to_string());
     for draws in [1, 2] {
         let arguments = "$RANDOM_INTEGER(0,1000000000000000) ".repeat(draws);
         let text = format!("arguments = {arguments}\nqueue x from list");
-        let jobs = jobs(&expand(Form::Tables, folder.path(), &text).unwrap());
+        let jobs = jobs(&expand(SubmissionForm::Tables, directory.path(), &text).unwrap());
         let values = jobs
             .into_iter()
             .flat_map(|job| job.arguments.unwrap().items);
@@ -221,6 +234,6 @@ fn malformed_tables_are_rejected() {
             rows: Some(rows.to_owned().into()),
             ..JobTable::default()
         };
-        assert!(Table::new(table).is_err(), "{rows:.20?}");
+        assert!(IndexedJobTable::new(table).is_err(), "{rows:.20?}");
     }
 }

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use crate::common::{Queue, exited, files, framework, key, settings, spec, update};
+use crate::common::{TestQueue, exited, files, framework, key, settings, spec, update};
 use allotment_batch::core::{
-    Action, Answer, Core, Durable, Effect, Input, Record, TransferProblem,
+    JobAction, OutputTransferError, QueueCore, QueueEffect, QueueInput, QueueRecord, QueueReply,
+    StoredQueue,
 };
 use allotment_framework_sdk::api::{InverseOffer, Reason, TaskState, Unavailability};
 use allotment_framework_sdk::{Call, Update};
@@ -20,7 +21,7 @@ fn failed(task: &TaskId, state: TaskState, reason: Reason, message: &str) -> Upd
 }
 
 #[test]
-fn a_run_that_others_end_goes_back_into_the_queue() {
+fn an_externally_killed_run_is_requeued() {
     for (state, reason) in [
         // The node is drained, or an operator killed the task.
         (TaskState::TaskKilled, Reason::ExecutorTerminated),
@@ -32,7 +33,7 @@ fn a_run_that_others_end_goes_back_into_the_queue() {
         // The machine was short of memory.
         (TaskState::TaskFailed, Reason::ContainerLimitation),
     ] {
-        let mut queue = Queue::new();
+        let mut queue = TestQueue::new();
         queue.submit(spec(), 1);
         let task = queue.offer("cpus:1; mem:128").remove(0);
         let end = failed(&task.id, state, reason, "somebody did it");
@@ -46,13 +47,13 @@ fn a_run_that_others_end_goes_back_into_the_queue() {
     }
 }
 
-fn missing(names: &[&str]) -> TransferProblem {
-    TransferProblem::Missing(names.iter().map(|name| (*name).to_owned()).collect())
+fn missing(names: &[&str]) -> OutputTransferError {
+    OutputTransferError::Missing(names.iter().map(|name| (*name).to_owned()).collect())
 }
 
 #[test]
 fn a_failure_that_left_no_output_is_retried_as_a_failure() {
-    let mut queue = Queue::new();
+    let mut queue = TestQueue::new();
     let template = JobSpec {
         transfer_output: Some(StringList {
             items: vec!["result".to_owned()],
@@ -69,7 +70,7 @@ fn a_failure_that_left_no_output_is_retried_as_a_failure() {
             1,
             "{try_}: it may have left some of it"
         );
-        queue.step(Input::Transferred {
+        queue.step(QueueInput::Transferred {
             task: task.id,
             outcome: Err(missing(&["result"])),
         });
@@ -79,8 +80,8 @@ fn a_failure_that_left_no_output_is_retried_as_a_failure() {
 }
 
 #[test]
-fn a_success_that_left_no_output_is_held_and_tells_its_exit_code() {
-    let mut queue = Queue::new();
+fn a_success_without_output_is_held_with_its_exit_code() {
+    let mut queue = TestQueue::new();
     let template = JobSpec {
         transfer_output: Some(StringList {
             items: vec!["a".to_owned(), "b/".to_owned()],
@@ -90,7 +91,7 @@ fn a_success_that_left_no_output_is_held_and_tells_its_exit_code() {
     queue.submit(template, 1);
     let task = queue.offer("cpus:1; mem:128").remove(0);
     queue.update(exited(&task.id, 0));
-    queue.step(Input::Transferred {
+    queue.step(QueueInput::Transferred {
         task: task.id,
         outcome: Err(missing(&["a", "b/"])),
     });
@@ -104,12 +105,12 @@ fn a_success_that_left_no_output_is_held_and_tells_its_exit_code() {
 }
 
 #[test]
-fn output_that_is_lost_with_its_agent_is_made_again() {
+fn a_job_reruns_if_its_output_is_lost_with_its_agent() {
     let with_output = JobSpec {
         output: Some("/home/o".to_owned()),
         ..spec()
     };
-    let ended = |queue: &mut Queue| {
+    let ended = |queue: &mut TestQueue| {
         queue.submit(with_output.clone(), 1);
         let task = queue.offer("cpus:1; mem:128").remove(0);
         queue.update(Update {
@@ -118,51 +119,51 @@ fn output_that_is_lost_with_its_agent_is_made_again() {
         });
         task.id
     };
-    let mut queue = Queue::new();
+    let mut queue = TestQueue::new();
     ended(&mut queue);
-    queue.step(Input::AgentLost("A2".parse().unwrap()));
+    queue.step(QueueInput::AgentLost("A2".parse().unwrap()));
     assert_eq!(queue.state(1, 0), "running");
-    queue.step(Input::AgentLost("A1".parse().unwrap()));
+    queue.step(QueueInput::AgentLost("A1".parse().unwrap()));
     assert_eq!(queue.state(1, 0), "idle");
     // The same, reported through reconciliation after a period without a master.
-    let mut queue = Queue::new();
+    let mut queue = TestQueue::new();
     let task = ended(&mut queue);
     queue.update(update(&task, TaskState::TaskFinished));
     assert_eq!(queue.state(1, 0), "running", "it was said again");
     queue.update(crate::common::lost(&task, Reason::Reconciliation));
     assert_eq!(queue.state(1, 0), "idle");
     // The agent is connected, but has deleted the sandbox.
-    let mut queue = Queue::new();
+    let mut queue = TestQueue::new();
     let task = ended(&mut queue);
-    queue.step(Input::Transferred {
+    queue.step(QueueInput::Transferred {
         task,
-        outcome: Err(TransferProblem::Gone("no sandbox".to_owned())),
+        outcome: Err(OutputTransferError::Gone("no sandbox".to_owned())),
     });
     assert_eq!(queue.state(1, 0), "idle");
 }
 
 #[test]
 fn input_that_a_restarted_queue_cannot_serve_any_more_is_fetched_by_another_run() {
-    let mut queue = Queue::new();
+    let mut queue = TestQueue::new();
     queue.submit(spec(), 1);
     let task = queue.offer("cpus:1; mem:128").remove(0);
-    let mut durable = Durable {
+    let mut durable = StoredQueue {
         framework: Some(framework()),
         next_cluster: 2,
-        ..Durable::default()
+        ..StoredQueue::default()
     };
     for record in std::mem::take(&mut queue.effects.persist) {
         match record {
-            Record::Cluster(id, stored) => durable.clusters.push((id, *stored)),
-            Record::Job(key, stored) => {
+            QueueRecord::Cluster(id, stored) => durable.clusters.push((id, *stored)),
+            QueueRecord::Job(key, stored) => {
                 durable.jobs.insert(key, *stored);
             }
             _ => {}
         }
     }
     queue.now = queue.now + Duration::from_secs(1);
-    queue.core = Core::recover(settings(), durable, queue.now);
-    queue.step(Input::Subscribed(framework()));
+    queue.core = QueueCore::recover(settings(), durable, queue.now);
+    queue.step(QueueInput::Subscribed(framework()));
     let refused = |task: &TaskId| {
         let reason = Reason::ContainerLaunchFailed;
         failed(task, TaskState::TaskFailed, reason, "cannot fetch http://x")
@@ -174,9 +175,9 @@ fn input_that_a_restarted_queue_cannot_serve_any_more_is_fetched_by_another_run(
     assert_eq!(queue.state(1, 0), "held", "this process gave the address");
 }
 
-fn edit(queue: &mut Queue, changes: JobSpec) -> Answer {
+fn edit(queue: &mut TestQueue, changes: JobSpec) -> QueueReply {
     queue.answers();
-    queue.step(Input::Edit {
+    queue.step(QueueInput::Edit {
         ticket: 1,
         selection: JobSelection {
             clusters: vec![1],
@@ -189,7 +190,7 @@ fn edit(queue: &mut Queue, changes: JobSpec) -> Answer {
 
 #[test]
 fn a_job_that_was_held_for_its_memory_can_be_given_more() {
-    let mut queue = Queue::new();
+    let mut queue = TestQueue::new();
     queue.submit(spec(), 1);
     let task = queue.offer("cpus:1; mem:128").remove(0);
     let reason = Reason::ContainerLimitationMemory;
@@ -199,7 +200,7 @@ fn a_job_that_was_held_for_its_memory_can_be_given_more() {
         ..JobSpec::default()
     };
     let answer = edit(&mut queue, more.clone());
-    let acted = |changed, unchanged| Answer::Acted { changed, unchanged };
+    let acted = |changed, unchanged| QueueReply::Acted { changed, unchanged };
     assert_eq!(answer, acted(1, 0));
     let durable = queue
         .effects
@@ -207,12 +208,12 @@ fn a_job_that_was_held_for_its_memory_can_be_given_more() {
         .iter()
         .rev()
         .find_map(|record| match record {
-            Record::Job(_, stored) => stored.edits.clone(),
+            QueueRecord::Job(_, stored) => stored.edits.clone(),
             _ => None,
         });
     assert_eq!(durable, Some(more.clone()));
     assert_eq!(edit(&mut queue, more), acted(0, 1));
-    queue.act(Action::Release, &[1]);
+    queue.act(JobAction::Release, &[1]);
     assert!(queue.offer("cpus:1; mem:511").is_empty());
     // Editing an idle job also moves it in the idle queue.
     let less = JobSpec {
@@ -226,10 +227,10 @@ fn a_job_that_was_held_for_its_memory_can_be_given_more() {
         accounting_group: Some("other".to_owned()),
         ..JobSpec::default()
     };
-    assert!(matches!(edit(&mut queue, other), Answer::Refused(_)));
+    assert!(matches!(edit(&mut queue, other), QueueReply::Refused(_)));
 }
 
-fn away_at(start: Timestamp) -> Unavailability {
+fn unavailable_at(start: Timestamp) -> Unavailability {
     Unavailability {
         start,
         duration: Some(Duration::from_secs(3600)),
@@ -237,30 +238,30 @@ fn away_at(start: Timestamp) -> Unavailability {
 }
 
 #[test]
-fn a_job_that_says_how_long_it_runs_starts_where_it_can_end() {
+fn a_job_with_a_run_time_starts_only_where_it_can_finish() {
     let long = JobSpec {
         runtime_seconds: Some(600),
         ..spec()
     };
-    let mut queue = Queue::new();
+    let mut queue = TestQueue::new();
     queue.submit(long, 1).submit(spec(), 1);
     let mut offer = crate::common::offer(1, "A1", "cpus:2; mem:256");
-    offer.unavailability = Some(away_at(queue.now + Duration::from_secs(500)));
-    queue.step(Input::Offers(vec![offer]));
+    offer.unavailability = Some(unavailable_at(queue.now + Duration::from_secs(500)));
+    queue.step(QueueInput::Offers(vec![offer]));
     let tasks = queue.launched();
     assert_eq!(tasks.len(), 1);
     assert_eq!(tasks[0].name, "2.0", "whoever does not say goes anywhere");
     let mut offer = crate::common::offer(2, "A1", "cpus:2; mem:256");
-    offer.unavailability = Some(away_at(queue.now + Duration::from_secs(700)));
-    queue.step(Input::Offers(vec![offer]));
+    offer.unavailability = Some(unavailable_at(queue.now + Duration::from_secs(700)));
+    queue.step(QueueInput::Offers(vec![offer]));
     assert_eq!(queue.launched().len(), 1);
     // For a planned maintenance window, the queue reports whether it will have vacated the agent by
     // then.
-    let ask = |queue: &mut Queue, agent: &str, secs| {
-        queue.step(Input::InverseOffers(vec![InverseOffer {
+    let ask = |queue: &mut TestQueue, agent: &str, secs| {
+        queue.step(QueueInput::InverseOffers(vec![InverseOffer {
             id: "O9".parse().unwrap(),
             agent: agent.parse().unwrap(),
-            unavailability: away_at(queue.now + Duration::from_secs(secs)),
+            unavailability: unavailable_at(queue.now + Duration::from_secs(secs)),
         }]));
         queue.calls().remove(0)
     };
@@ -295,13 +296,13 @@ fn jobs_with_long_environments_start_in_several_calls() {
         }),
         ..spec()
     };
-    let mut queue = Queue::new();
+    let mut queue = TestQueue::new();
     queue.submit(template, 300).calls();
     let mut launched = 0;
     for _ in 0..40 {
         let calls_before = queue.calls();
         assert!(calls_before.is_empty(), "{}", calls_before.len());
-        queue.step(Input::Offers(vec![crate::common::offer(
+        queue.step(QueueInput::Offers(vec![crate::common::offer(
             1,
             "A1",
             "cpus:300; mem:100000",
@@ -327,12 +328,12 @@ fn jobs_with_long_environments_start_in_several_calls() {
             .effects
             .then
             .iter()
-            .any(|effect| matches!(effect, Effect::Call(_)))
+            .any(|effect| matches!(effect, QueueEffect::Call(_)))
     );
 }
 
 #[test]
-fn what_no_program_can_be_started_with_is_refused_at_submission() {
+fn oversized_arguments_and_environments_are_rejected_at_submission() {
     let with = |items: Vec<String>| JobSpec {
         arguments: Some(StringList { items }),
         ..spec()
@@ -345,9 +346,9 @@ fn what_no_program_can_be_started_with_is_refused_at_submission() {
         ),
         (with(vec![piece; 70]), "put them in files"),
     ] {
-        let mut queue = Queue::new();
+        let mut queue = TestQueue::new();
         queue.submit(template, 1);
-        let Answer::Refused(refusal) = queue.answers().remove(0) else {
+        let QueueReply::Refused(refusal) = queue.answers().remove(0) else {
             panic!("it was taken");
         };
         assert!(refusal.to_string().contains(part), "{refusal}");
@@ -356,12 +357,12 @@ fn what_no_program_can_be_started_with_is_refused_at_submission() {
 
 #[test]
 fn a_job_survives_an_outage_shorter_than_the_grace_period() {
-    let mut queue = Queue::new();
+    let mut queue = TestQueue::new();
     queue.submit(spec(), 1);
     let task = queue.offer("cpus:1; mem:128").remove(0);
-    let state_after = |queue: &mut Queue, seconds: u64| {
+    let state_after = |queue: &mut TestQueue, seconds: u64| {
         queue.now = queue.now + Duration::from_secs(seconds);
-        queue.step(Input::Tick).state(1, 0)
+        queue.step(QueueInput::Tick).state(1, 0)
     };
     queue.update(update(&task.id, TaskState::TaskRunning));
     queue.update(update(&task.id, TaskState::TaskUnreachable));

@@ -150,13 +150,15 @@ fn parse<O: DeserializeOwned>(line: &str) -> Result<O, Error> {
         result: O,
     }
     #[derive(Deserialize)]
-    struct Failed {
+    struct FailedMapLine {
         error: String,
     }
     match serde_json::from_str(line) {
         Ok(Succeeded { result }) => Ok(result),
         Err(cause) => Err(serde_json::from_str(line)
-            .map_or(Error::Json(cause), |Failed { error }| Error::Input(error))),
+            .map_or(Error::Json(cause), |FailedMapLine { error }| {
+                Error::Input(error)
+            })),
     }
 }
 

@@ -4,10 +4,10 @@ mod site;
 
 use std::time::Duration;
 
-use allotment_test_cluster::{Behavior, CrashPoint, Faults, Load, seeds};
+use allotment_test_cluster::{Behavior, CompetingLoad, Faults, FrameworkCrashPoint, seeds};
 
-use self::site::Site;
-use crate::core::Action;
+use self::site::FunctionsTestCluster;
+use crate::core::FunctionAction;
 use crate::trigger::Trigger;
 
 const fn secs(seconds: u64) -> Duration {
@@ -15,14 +15,14 @@ const fn secs(seconds: u64) -> Duration {
 }
 
 /// A test cluster with the function `f` in the role `eng`.
-fn site(n_agents: usize) -> Site {
-    let mut site = Site::new(1, n_agents);
+fn site(n_agents: usize) -> FunctionsTestCluster {
+    let mut site = FunctionsTestCluster::new(1, n_agents);
     site.define("f", "eng", |_| {});
     site
 }
 
 /// A test cluster with a backlog and a worker on every core of two agents.
-fn busy_site() -> Site {
+fn busy_site() -> FunctionsTestCluster {
     let mut site = site(2);
     site.enqueue("f", 100);
     site.run_until(secs(10), |it| it.hosts().len() == 4);
@@ -50,7 +50,10 @@ fn a_warm_call_needs_no_master() {
 
 #[test]
 fn an_event_runs_after_a_crash_exactly_if_it_was_committed() {
-    for (point, n_runs) in [(CrashPoint::DuringCommit, 0), (CrashPoint::AfterCommit, 1)] {
+    for (point, n_runs) in [
+        (FrameworkCrashPoint::DuringCommit, 0),
+        (FrameworkCrashPoint::AfterCommit, 1),
+    ] {
         let mut site = site(1);
         site.cluster.crash(site.functions, point, secs(1));
         site.enqueue("f", 1);
@@ -87,7 +90,9 @@ fn each_team_runs_in_its_role_and_within_its_quota() {
 #[test]
 fn on_a_full_cluster_events_wait_with_a_reason_until_there_is_room() {
     let mut site = site(1);
-    let load = site.cluster.add_load(Load::new("web", "cpus:1;mem:64", 2));
+    let load = site
+        .cluster
+        .add_load(CompetingLoad::new("web", "cpus:1;mem:64", 2));
     site.run_for(secs(2));
     site.enqueue("f", 3);
     site.run_for(secs(20));
@@ -101,7 +106,9 @@ fn on_a_full_cluster_events_wait_with_a_reason_until_there_is_room() {
 #[test]
 fn busy_workers_make_way_for_a_role_with_a_smaller_share() {
     let mut site = busy_site();
-    let load = site.cluster.add_load(Load::new("web", "cpus:1;mem:64", 2));
+    let load = site
+        .cluster
+        .add_load(CompetingLoad::new("web", "cpus:1;mem:64", 2));
     site.run_until(secs(30), |it| it.cluster.running_tasks_of(load).len() == 2);
     assert!(site.done().len() < 100, "it must not wait for the backlog");
     site.assert_converges(secs(120));
@@ -169,7 +176,7 @@ fn an_agent_that_cannot_start_workers_is_avoided() {
 #[test]
 fn deleting_a_function_frees_its_workers_and_events() {
     let mut site = busy_site();
-    assert!(site.ask("f", Action::Remove));
+    assert!(site.request("f", FunctionAction::Remove));
     site.run_until(secs(5), |it| it.hosts().is_empty());
     site.accepted.clear();
     site.assert_converges(secs(0));
@@ -177,13 +184,16 @@ fn deleting_a_function_frees_its_workers_and_events() {
 
 #[test]
 fn a_schedule_fires_once_in_each_period_across_crashes() {
-    let mut site = Site::new(1, 1);
+    let mut site = FunctionsTestCluster::new(1, 1);
     site.define("f", "eng", |definition| {
         let (expression, input) = ("rate(1 minute)".to_owned(), None);
         definition.triggers = vec![Trigger::Schedule { expression, input }];
     });
     site.run_for(secs(30));
-    for point in [CrashPoint::DuringCommit, CrashPoint::AfterCommit] {
+    for point in [
+        FrameworkCrashPoint::DuringCommit,
+        FrameworkCrashPoint::AfterCommit,
+    ] {
         site.cluster.crash(site.functions, point, secs(1));
         site.run_for(secs(60));
     }
@@ -194,11 +204,11 @@ fn a_schedule_fires_once_in_each_period_across_crashes() {
 #[test]
 fn no_accepted_event_is_lost_and_nothing_leaks_under_random_faults() {
     for seed in seeds(4) {
-        let mut site = Site::new(seed, 3);
+        let mut site = FunctionsTestCluster::new(seed, 3);
         site.cluster.set_quota("eng", "", "cpus:3");
         site.define("f", "eng", |_| {});
         site.define("g", "ops", |_| {});
-        let load = Load::new("web", "cpus:1;mem:64", 2).each_for(secs(30));
+        let load = CompetingLoad::new("web", "cpus:1;mem:64", 2).each_for(secs(30));
         let load = site.cluster.add_load(load);
         let mut faults = Faults::all();
         faults.interval = secs(6);

@@ -3,22 +3,23 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use allotment_framework_sdk::cluster::{Blocked, Share};
+use allotment_framework_sdk::cluster::{BlockedWork, Share};
 use allotment_framework_sdk::runtime::RequestId;
 use allotment_framework_sdk::{Config, Resources, TaskId, Timestamp};
 use allotment_test_cluster::{
-    AgentSpec, Context, Edge, FrameworkHandle, KeyValueStore, TestCluster,
+    FrameworkHandle, KeyValueStore, TestAgentSpec, TestCluster, TestEdge, TestEdgeContext,
 };
 use bytes::Bytes;
 use ring::hmac;
 
 use super::secs;
 use crate::core::{
-    Action, Change, Core, Effect, Notice, Peer, Request, Settings, Signer, Stored, Survey,
-    function_of,
+    FunctionAction, FunctionChange, FunctionsCore, FunctionsEffect, FunctionsNotice,
+    FunctionsRequest, FunctionsSettings, FunctionsSurvey, LinkPeer, StoredFunction,
+    WorkerPathSigner, function_of,
 };
 use crate::definition::{Code, Definition};
-use crate::link::{Frame, Item, Outcome};
+use crate::link::{CallItem, CallOutcome, LinkFrame};
 use crate::runtimes::Runtimes;
 
 /// How long every call takes.
@@ -32,45 +33,56 @@ const POLL: Duration = Duration::from_millis(100);
 #[derive(Default)]
 pub(super) struct Workers {
     /// Each worker's batch, and when it is done.
-    links: BTreeMap<TaskId, Option<(Timestamp, Vec<Item>)>>,
+    links: BTreeMap<TaskId, Option<(Timestamp, Vec<CallItem>)>>,
     /// The payload of every call that has run to its end.
     pub(super) done: Vec<Bytes>,
 }
 
-impl Edge for Workers {
-    type Framework = Core;
+impl TestEdge for Workers {
+    type Framework = FunctionsCore;
 
-    fn start(&mut self, _: &mut Context<'_, Core>) -> Settings {
+    fn start(&mut self, _: &mut TestEdgeContext<'_, FunctionsCore>) -> FunctionsSettings {
         self.links.clear();
-        Settings {
+        FunctionsSettings {
             url: "http://localhost:1".into(),
             authorities: None,
-            signer: Signer(hmac::Key::new(hmac::HMAC_SHA256, b"key")),
+            signer: WorkerPathSigner(hmac::Key::new(hmac::HMAC_SHA256, b"key")),
             runtimes: Runtimes::default(),
             idle_timeout: IDLE_TIMEOUT,
         }
     }
 
-    fn perform(&mut self, effect: Effect, context: &mut Context<'_, Core>) {
+    fn perform(
+        &mut self,
+        effect: FunctionsEffect,
+        context: &mut TestEdgeContext<'_, FunctionsCore>,
+    ) {
         match effect {
-            Effect::Call(call, extras) => context.call_with(call, extras),
-            Effect::Respond(id, response) => context.respond(id, response),
-            Effect::Send(Peer::Worker(task), frame) => self.on_batch(&task, frame.items, context),
-            Effect::Close(Peer::Worker(task)) => drop(self.links.remove(&task)),
-            Effect::Survey => {
-                let survey = survey(context).unwrap_or_default();
-                context.notify(Notice::Surveyed(survey));
+            FunctionsEffect::Call(call, extras) => context.call_with(call, extras),
+            FunctionsEffect::Respond(id, response) => context.respond(id, response),
+            FunctionsEffect::Send(LinkPeer::Worker(task), frame) => {
+                self.on_batch(&task, frame.items, context)
             }
-            Effect::Forget(_) => {}
+            FunctionsEffect::Close(LinkPeer::Worker(task)) => drop(self.links.remove(&task)),
+            FunctionsEffect::Survey => {
+                let survey = survey(context).unwrap_or_default();
+                context.notify(FunctionsNotice::Surveyed(survey));
+            }
+            FunctionsEffect::Forget(_) => {}
             other => panic!("these tests have no maps and no scans: {other:?}"),
         }
     }
 }
 
 impl Workers {
-    fn on_batch(&mut self, task: &TaskId, items: Vec<Item>, context: &Context<'_, Core>) {
+    fn on_batch(
+        &mut self,
+        task: &TaskId,
+        items: Vec<CallItem>,
+        context: &TestEdgeContext<'_, FunctionsCore>,
+    ) {
         for running in self.links.values().flatten().flat_map(|(_, batch)| batch) {
-            let is_same = |item: &Item| item.request_id == running.request_id;
+            let is_same = |item: &CallItem| item.request_id == running.request_id;
             assert!(!items.iter().any(is_same), "{running:?} runs twice at once");
         }
         if let Some(link) = self.links.get_mut(task) {
@@ -79,34 +91,38 @@ impl Workers {
         }
     }
 
-    fn report(&mut self, running: &BTreeSet<TaskId>, context: &mut Context<'_, Core>) {
+    fn report(
+        &mut self,
+        running: &BTreeSet<TaskId>,
+        context: &mut TestEdgeContext<'_, FunctionsCore>,
+    ) {
         self.links.retain(|task, link| {
-            let peer = Peer::Worker(task.clone());
+            let peer = LinkPeer::Worker(task.clone());
             if !running.contains(task) {
-                context.notify(Notice::Closed(peer));
+                context.notify(FunctionsNotice::Closed(peer));
                 return false;
             }
             if let Some((_, batch)) = link.take_if(|(at, _)| *at <= context.now()) {
-                let echo = |item: &Item| Outcome {
+                let echo = |item: &CallItem| CallOutcome {
                     payload: item.payload.clone(),
-                    ..Outcome::default()
+                    ..CallOutcome::default()
                 };
-                let frame = Frame {
+                let frame = LinkFrame {
                     outcomes: batch.iter().map(echo).collect(),
                     micros: CALL_TIME.as_secs() * 1_000_000 * batch.len() as u64,
-                    ..Frame::default()
+                    ..LinkFrame::default()
                 };
                 self.done.extend(batch.into_iter().map(|item| item.payload));
-                context.notify(Notice::Received(peer, frame));
+                context.notify(FunctionsNotice::Received(peer, frame));
             }
             true
         });
     }
 }
 
-fn survey(context: &mut Context<'_, Core>) -> Option<Survey> {
+fn survey(context: &mut TestEdgeContext<'_, FunctionsCore>) -> Option<FunctionsSurvey> {
     let blocked = context.demand()?.waiting.into_iter().filter_map(|view| {
-        Some(Blocked {
+        Some(BlockedWork {
             framework: view.framework_id,
             role: view.role,
             kind: view.state?,
@@ -120,13 +136,13 @@ fn survey(context: &mut Context<'_, Core>) -> Option<Survey> {
         guarantees: Resources::EMPTY,
         limits: Vec::new(),
     });
-    Some(Survey {
+    Some(FunctionsSurvey {
         blocked: blocked.collect(),
         shares: shares.collect(),
     })
 }
 
-pub(super) struct Site {
+pub(super) struct FunctionsTestCluster {
     pub(super) cluster: TestCluster,
     pub(super) functions: FrameworkHandle<Workers>,
     /// The workers that have tried to connect.
@@ -136,12 +152,12 @@ pub(super) struct Site {
     pub(super) accepted: Vec<Bytes>,
 }
 
-impl Site {
+impl FunctionsTestCluster {
     /// Agents `a1`, `a2`, … with two cores each.
     pub(super) fn new(seed: u64, n_agents: usize) -> Self {
         let mut cluster = TestCluster::new(seed);
         for n in 1..=n_agents {
-            cluster.add_agent(AgentSpec::new(
+            cluster.add_agent(TestAgentSpec::new(
                 &format!("a{n}"),
                 "cpus:2;mem:4096;disk:9000",
             ));
@@ -174,7 +190,7 @@ impl Site {
             ..Definition::default()
         };
         change(&mut definition);
-        let function = Stored {
+        let function = StoredFunction {
             name: name.into(),
             id: 0,
             revision: 0,
@@ -184,7 +200,7 @@ impl Site {
             modified_millis: 0,
             code_len: 0,
         };
-        let request = Request::Define(Box::new(Change {
+        let request = FunctionsRequest::Define(Box::new(FunctionChange {
             function,
             previous: None,
             baselines: BTreeMap::new(),
@@ -193,30 +209,30 @@ impl Site {
         response.unwrap().unwrap();
     }
 
-    fn on(&self, name: &str, action: Action) -> Option<Request> {
+    fn on(&self, name: &str, action: FunctionAction) -> Option<FunctionsRequest> {
         let function = self.cluster.core(self.functions)?.get(name)?;
-        Some(Request::On(function, action))
+        Some(FunctionsRequest::On(function, action))
     }
 
     /// Returns whether the request was acknowledged.
-    pub(super) fn ask(&mut self, name: &str, action: Action) -> bool {
+    pub(super) fn request(&mut self, name: &str, action: FunctionAction) -> bool {
         let request = self.on(name, action);
         request.is_some_and(|it| matches!(self.cluster.request(self.functions, it), Ok(Ok(_))))
     }
 
-    fn item(&mut self) -> Item {
+    fn item(&mut self) -> CallItem {
         self.n_items += 1;
-        Item {
+        CallItem {
             payload: self.n_items.to_string().into(),
             request_id: self.n_items.to_string(),
-            ..Item::default()
+            ..CallItem::default()
         }
     }
 
     pub(super) fn enqueue(&mut self, name: &str, n_events: usize) {
         for _ in 0..n_events {
             let item = self.item();
-            if self.ask(name, Action::Enqueue(item.clone())) {
+            if self.request(name, FunctionAction::Enqueue(item.clone())) {
                 self.accepted.push(item.payload);
             }
         }
@@ -225,7 +241,7 @@ impl Site {
     /// Starts a synchronous call.
     pub(super) fn call(&mut self, name: &str) -> RequestId {
         let item = self.item();
-        let request = self.on(name, Action::Call(item)).unwrap();
+        let request = self.on(name, FunctionAction::Call(item)).unwrap();
         self.cluster.send(self.functions, request)
     }
 
@@ -251,22 +267,22 @@ impl Site {
         let tasks = self.cluster.running_tasks_of(self.functions);
         let running: BTreeSet<_> = tasks.iter().map(|it| it.id.clone()).collect();
         assert_eq!(running.len(), tasks.len(), "a worker runs twice");
-        let report = |workers: &mut Workers, context: &mut Context<'_, Core>| {
+        let report = |workers: &mut Workers, context: &mut TestEdgeContext<'_, FunctionsCore>| {
             workers.report(&running, context);
         };
         self.cluster.with_edge(self.functions, report);
         for task in running {
-            let peer = Peer::Worker(task.clone());
+            let peer = LinkPeer::Worker(task.clone());
             if self.seen.insert(task.clone())
-                && self.ask(function_of(&task), Action::Connect(peer.clone()))
+                && self.request(function_of(&task), FunctionAction::Connect(peer.clone()))
             {
-                let ready = Frame {
+                let ready = LinkFrame {
                     is_ready: true,
-                    ..Frame::default()
+                    ..LinkFrame::default()
                 };
                 self.cluster.with_edge(self.functions, |workers, context| {
                     workers.links.insert(task, None);
-                    context.notify(Notice::Received(peer, ready));
+                    context.notify(FunctionsNotice::Received(peer, ready));
                 });
             }
         }

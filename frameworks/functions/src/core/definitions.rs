@@ -7,10 +7,10 @@ use allotment_framework_sdk::Role;
 use allotment_framework_sdk::runtime::Failure;
 use http::{Method, StatusCode};
 
-use super::function::{Function, Stored};
-use super::{Core, Effect, Entries};
+use super::function::{FunctionState, StoredFunction};
+use super::{FunctionsCore, FunctionsEffect, WatchedListing};
 use crate::definition::{Definition, arn};
-use crate::gateway::{self, Match};
+use crate::gateway::{self, RouteMatch};
 use crate::trigger::{Http, Trigger};
 
 const FUNCTIONS_PER_ROLE_MAX: usize = 1000;
@@ -19,13 +19,13 @@ const ROLES_MAX: usize = 999;
 
 /// A validated definition.
 #[derive(Debug)]
-pub(crate) struct Change {
+pub(crate) struct FunctionChange {
     /// The core sets its id, revision and time.
-    pub(crate) function: Stored,
+    pub(crate) function: StoredFunction,
     /// The version that the caller read. The change fails if that is no longer current.
-    pub(crate) previous: Option<Arc<Stored>>,
+    pub(crate) previous: Option<Arc<StoredFunction>>,
     /// The contents of each newly watched directory and bucket, by [`super::watch_key`].
-    pub(crate) baselines: BTreeMap<String, Entries>,
+    pub(crate) baselines: BTreeMap<String, WatchedListing>,
 }
 
 pub(crate) fn not_found(name: &str) -> Failure {
@@ -41,7 +41,7 @@ fn conflict(message: String) -> Failure {
 }
 
 /// Each HTTP trigger, with the name of its API.
-pub(super) fn routes(function: &Stored) -> impl Iterator<Item = (&str, &Http)> {
+pub(super) fn routes(function: &StoredFunction) -> impl Iterator<Item = (&str, &Http)> {
     function
         .definition
         .triggers
@@ -52,7 +52,7 @@ pub(super) fn routes(function: &Stored) -> impl Iterator<Item = (&str, &Http)> {
         })
 }
 
-fn buckets(function: &Stored) -> impl Iterator<Item = &str> {
+fn buckets(function: &StoredFunction) -> impl Iterator<Item = &str> {
     function
         .definition
         .triggers
@@ -64,7 +64,7 @@ fn buckets(function: &Stored) -> impl Iterator<Item = &str> {
 }
 
 /// Whether workers that were started for `a` can serve `b`. An image's tag may have moved.
-fn has_same_workers(a: &Stored, b: &Stored) -> bool {
+fn has_same_workers(a: &StoredFunction, b: &StoredFunction) -> bool {
     let program = |it: &Definition| (it.code.clone(), it.runtime.clone(), it.handler.clone());
     let limits = |it: &Definition| (it.memory_mib, it.cpus, it.timeout_secs, it.needs_host_tmp());
     let (old, new) = (&a.definition, &b.definition);
@@ -74,9 +74,9 @@ fn has_same_workers(a: &Stored, b: &Stored) -> bool {
         && (program(old), limits(old)) == (program(new), limits(new))
 }
 
-type Index = BTreeMap<String, BTreeSet<String>>;
+type FunctionNameIndex = BTreeMap<String, BTreeSet<String>>;
 
-fn unlist(index: &mut Index, key: &str, name: &str) {
+fn unlist(index: &mut FunctionNameIndex, key: &str, name: &str) {
     if index
         .get_mut(key)
         .is_some_and(|names| names.remove(name) && names.is_empty())
@@ -85,18 +85,18 @@ fn unlist(index: &mut Index, key: &str, name: &str) {
     }
 }
 
-impl Core {
-    pub(crate) fn get(&self, name: &str) -> Option<Arc<Stored>> {
+impl FunctionsCore {
+    pub(crate) fn get(&self, name: &str) -> Option<Arc<StoredFunction>> {
         self.functions
             .get(name)
             .map(|function| Arc::clone(&function.stored))
     }
 
-    pub(crate) fn all(&self) -> impl Iterator<Item = &Arc<Stored>> {
+    pub(crate) fn all(&self) -> impl Iterator<Item = &Arc<StoredFunction>> {
         self.functions.values().map(|function| &function.stored)
     }
 
-    fn members(&self, api: &str) -> impl Iterator<Item = &Arc<Stored>> {
+    fn members(&self, api: &str) -> impl Iterator<Item = &Arc<StoredFunction>> {
         let names = self.apis.get(api).into_iter().flatten();
         names.filter_map(|name| Some(&self.functions.get(name)?.stored))
     }
@@ -107,7 +107,7 @@ impl Core {
         api: &str,
         method: &Method,
         path: &str,
-    ) -> Option<(Arc<Stored>, Match)> {
+    ) -> Option<(Arc<StoredFunction>, RouteMatch)> {
         let found = self.members(api).flat_map(|function| {
             let own = routes(function).filter(move |(name, _)| *name == api);
             own.filter_map(move |(_, route)| {
@@ -118,14 +118,14 @@ impl Core {
         Some((Arc::clone(function), best))
     }
 
-    pub(super) fn define(&mut self, change: Change) -> Result<(), Failure> {
-        let Change {
+    pub(super) fn define(&mut self, change: FunctionChange) -> Result<(), Failure> {
+        let FunctionChange {
             mut function,
             previous,
             baselines,
         } = change;
         let name = function.name.clone();
-        let version = |it: &Arc<Stored>| (it.id, it.revision);
+        let version = |it: &Arc<StoredFunction>| (it.id, it.revision);
         if self.get(&name).as_ref().map(version) != previous.as_ref().map(version) {
             return Err(conflict(format!(
                 "another request has just changed function {name}; try again"
@@ -152,7 +152,7 @@ impl Core {
         self.install(function, baselines).map_err(Failure::invalid)
     }
 
-    fn check_room(&self, function: &Stored) -> Result<(), Failure> {
+    fn check_room(&self, function: &StoredFunction) -> Result<(), Failure> {
         let role = Role::parse(function.role()).map_err(Failure::invalid)?;
         match self.roles.get(&role) {
             Some(n) if *n >= FUNCTIONS_PER_ROLE_MAX => Err(Failure::invalid(format!(
@@ -165,7 +165,7 @@ impl Core {
         }
     }
 
-    fn check_routes(&self, function: &Stored) -> Result<(), Failure> {
+    fn check_routes(&self, function: &StoredFunction) -> Result<(), Failure> {
         let place = |it: &Http| {
             (
                 it.method.clone().unwrap_or_else(|| "ANY".into()),
@@ -204,8 +204,8 @@ impl Core {
     /// Makes a new, changed or restored definition current.
     pub(super) fn install(
         &mut self,
-        stored: Stored,
-        baselines: BTreeMap<String, Entries>,
+        stored: StoredFunction,
+        baselines: BTreeMap<String, WatchedListing>,
     ) -> anyhow::Result<()> {
         let (role, stored) = (Role::parse(stored.role())?, Arc::new(stored));
         let name = &stored.name;
@@ -214,7 +214,7 @@ impl Core {
             None => {
                 *self.roles.entry(role.clone()).or_default() += 1;
                 self.shared.scheduler.add_role(&role);
-                let function = Function::new(Arc::clone(&stored), role, self.shared.now);
+                let function = FunctionState::new(Arc::clone(&stored), role, self.shared.now);
                 self.functions.insert(name.clone(), function);
             }
         }
@@ -240,7 +240,7 @@ impl Core {
         Ok(())
     }
 
-    fn unindex(&mut self, function: &Stored) {
+    fn unindex(&mut self, function: &StoredFunction) {
         routes(function).for_each(|(api, _)| unlist(&mut self.apis, api, &function.name));
         buckets(function).for_each(|bucket| unlist(&mut self.buckets, bucket, &function.name));
     }
@@ -268,6 +268,8 @@ impl Core {
         function.delete_events(shared);
         function.delete_triggers(|_| true, shared);
         shared.delete(format!("function/{name}"));
-        shared.effects.push(Effect::Forget(function.stored.id));
+        shared
+            .effects
+            .push(FunctionsEffect::Forget(function.stored.id));
     }
 }

@@ -7,11 +7,11 @@ use allotment_framework_sdk::runtime::{Failure, RequestId};
 use allotment_framework_sdk::{TaskId, Timestamp};
 use http::StatusCode;
 
-use super::function::Function;
-use super::workers::Phase;
-use super::{Effect, Peer, Shared};
+use super::function::FunctionState;
+use super::workers::WorkerPhase;
+use super::{FunctionsEffect, FunctionsSharedState, LinkPeer};
 use crate::definition::PAYLOAD_LEN_MAX;
-use crate::link::{BATCH_LEN, Frame, Item, Outcome, Status};
+use crate::link::{BATCH_LEN, CallItem, CallOutcome, LinkFrame, MapFunctionStatus};
 use crate::map::{WINDOW_LEN, WINDOW_MAX};
 
 const CALLS_MAX: usize = 10_000;
@@ -32,13 +32,13 @@ const STATUS_EVERY: Duration = Duration::from_secs(1);
 
 /// One call, event or map item on its way through a worker.
 #[derive(Debug)]
-pub(super) struct Job {
-    pub(super) item: Item,
-    pub(super) origin: Origin,
+pub(super) struct DispatchedCall {
+    pub(super) item: CallItem,
+    pub(super) origin: CallOrigin,
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Origin {
+pub(super) enum CallOrigin {
     Call { reply: RequestId, since: Timestamp },
     Event(u64),
     Map { map: u64, losses: u8 },
@@ -46,23 +46,23 @@ pub(super) enum Origin {
 
 /// The synchronous calls that wait, oldest first.
 #[derive(Debug, Default)]
-pub(super) struct Calls {
-    pub(super) queue: VecDeque<Job>,
+pub(super) struct WaitingCalls {
+    pub(super) queue: VecDeque<DispatchedCall>,
     len: usize,
 }
 
 #[derive(Debug)]
-pub(super) struct Map {
-    queue: VecDeque<Job>,
+pub(super) struct OpenMap {
+    queue: VecDeque<DispatchedCall>,
     /// The number and size of the items without an outcome.
     open: (usize, usize),
-    outcomes: Vec<Outcome>,
+    outcomes: Vec<CallOutcome>,
     unread_len: usize,
     status_at: Timestamp,
 }
 
-impl Calls {
-    fn pop_if(&mut self, wanted: impl FnOnce(&Job) -> bool) -> Option<Job> {
+impl WaitingCalls {
+    fn pop_if(&mut self, wanted: impl FnOnce(&DispatchedCall) -> bool) -> Option<DispatchedCall> {
         self.queue.front().filter(|job| wanted(job))?;
         let job = self.queue.pop_front()?;
         self.len -= job.item.payload.len();
@@ -70,7 +70,7 @@ impl Calls {
     }
 }
 
-impl Map {
+impl OpenMap {
     pub(super) fn n_startable(&self) -> usize {
         if self.unread_len < UNREAD_LEN_MAX {
             self.queue.len()
@@ -79,8 +79,8 @@ impl Map {
         }
     }
 
-    fn take_batch(&mut self, size: usize) -> VecDeque<Job> {
-        let is_suspect = |job: &Job| matches!(job.origin, Origin::Map { losses, .. } if losses >= LOSSES_IN_BATCH_MAX);
+    fn take_batch(&mut self, size: usize) -> VecDeque<DispatchedCall> {
+        let is_suspect = |job: &DispatchedCall| matches!(job.origin, CallOrigin::Map { losses, .. } if losses >= LOSSES_IN_BATCH_MAX);
         let mut len = 0;
         let fitting = self.queue.iter().take(size).take_while(|job| {
             let fits = len < BATCH_LEN && !is_suspect(job);
@@ -99,8 +99,13 @@ fn throttled(cause: &str) -> Failure {
     )
 }
 
-impl Function {
-    pub(super) fn on_call(&mut self, reply: RequestId, item: Item, shared: &mut Shared) {
+impl FunctionState {
+    pub(super) fn on_call(
+        &mut self,
+        reply: RequestId,
+        item: CallItem,
+        shared: &mut FunctionsSharedState,
+    ) {
         let cause = if self.definition().workers_max == Some(0) {
             self.wait_reason(shared)
         } else if self.calls.queue.len() >= CALLS_MAX || self.calls.len >= CALLS_LEN_MAX {
@@ -110,16 +115,16 @@ impl Function {
             )
         } else {
             self.calls.len += item.payload.len();
-            let origin = Origin::Call {
+            let origin = CallOrigin::Call {
                 reply,
                 since: shared.now,
             };
-            return self.calls.queue.push_back(Job { item, origin });
+            return self.calls.queue.push_back(DispatchedCall { item, origin });
         };
         shared.counters.throttles += 1;
         shared
             .effects
-            .push(Effect::Respond(reply, Err(throttled(&cause))));
+            .push(FunctionsEffect::Respond(reply, Err(throttled(&cause))));
     }
 
     /// Rejects the oldest calls, as long as `is_due` holds for their arrival. Returns how many.
@@ -127,33 +132,33 @@ impl Function {
         &mut self,
         is_due: impl Fn(Timestamp) -> bool,
         failure: &Failure,
-        shared: &mut Shared,
+        shared: &mut FunctionsSharedState,
     ) -> u64 {
-        let is_due = |job: &Job| matches!(job.origin, Origin::Call { since, .. } if is_due(since));
+        let is_due = |job: &DispatchedCall| matches!(job.origin, CallOrigin::Call { since, .. } if is_due(since));
         let mut n = 0;
-        while let Some(Job {
-            origin: Origin::Call { reply, .. },
+        while let Some(DispatchedCall {
+            origin: CallOrigin::Call { reply, .. },
             ..
         }) = self.calls.pop_if(is_due)
         {
             shared
                 .effects
-                .push(Effect::Respond(reply, Err(failure.clone())));
+                .push(FunctionsEffect::Respond(reply, Err(failure.clone())));
             n += 1;
         }
         n
     }
 
     /// Rejects the calls that have waited too long.
-    pub(super) fn throttle(&mut self, shared: &mut Shared) {
-        let Some(Origin::Call { since, .. }) = self.calls.queue.front().map(|job| job.origin)
+    pub(super) fn throttle(&mut self, shared: &mut FunctionsSharedState) {
+        let Some(CallOrigin::Call { since, .. }) = self.calls.queue.front().map(|job| job.origin)
         else {
             return;
         };
         let is_starting = self
             .workers
             .values()
-            .any(|worker| worker.phase == Phase::Starting);
+            .any(|worker| worker.phase == WorkerPhase::Starting);
         let (now, limit) = (
             shared.now,
             if is_starting {
@@ -178,7 +183,11 @@ impl Function {
     }
 
     /// Fails everything that waits, because no worker can start.
-    pub(super) fn fail_waiting(&mut self, outcome: &Outcome, shared: &mut Shared) {
+    pub(super) fn fail_waiting(
+        &mut self,
+        outcome: &CallOutcome,
+        shared: &mut FunctionsSharedState,
+    ) {
         while let Some(job) = self.calls.pop_if(|_| true).or_else(|| self.take_event()) {
             self.finish(&job, outcome.clone(), shared);
         }
@@ -191,7 +200,7 @@ impl Function {
                 "the function has {MAPS_MAX} maps; wait for one to end"
             )));
         }
-        let map = Map {
+        let map = OpenMap {
             queue: VecDeque::new(),
             open: (0, 0),
             outcomes: Vec::new(),
@@ -202,11 +211,16 @@ impl Function {
         Ok(())
     }
 
-    pub(super) fn on_items(&mut self, id: u64, items: Vec<Item>, shared: &mut Shared) {
+    pub(super) fn on_items(
+        &mut self,
+        id: u64,
+        items: Vec<CallItem>,
+        shared: &mut FunctionsSharedState,
+    ) {
         let Some(map) = self.maps.get_mut(&id) else {
             return;
         };
-        for Item { index, payload, .. } in items {
+        for CallItem { index, payload, .. } in items {
             map.open = (map.open.0 + 1, map.open.1 + payload.len());
             if map.open.0 > WINDOW_MAX
                 || map.open.1 > 2 * WINDOW_LEN
@@ -216,14 +230,14 @@ impl Function {
                     format!("input {index} exceeds the limit for a payload or for the window");
                 return self.close_map(id, Some(error), shared);
             }
-            let item = Item {
+            let item = CallItem {
                 index,
                 payload,
-                ..Item::default()
+                ..CallItem::default()
             };
-            map.queue.push_back(Job {
+            map.queue.push_back(DispatchedCall {
                 item,
-                origin: Origin::Map { map: id, losses: 0 },
+                origin: CallOrigin::Map { map: id, losses: 0 },
             });
         }
     }
@@ -235,26 +249,32 @@ impl Function {
     }
 
     /// Ends a map, and stops the workers that run its items.
-    pub(super) fn close_map(&mut self, id: u64, error: Option<String>, shared: &mut Shared) {
+    pub(super) fn close_map(
+        &mut self,
+        id: u64,
+        error: Option<String>,
+        shared: &mut FunctionsSharedState,
+    ) {
         if self.maps.remove(&id).is_none() {
             return;
         }
         self.mapped = shared.now;
-        let peer = Peer::Map {
+        let peer = LinkPeer::Map {
             function: self.name().to_owned(),
             id,
         };
         if error.is_some() {
-            shared.effects.push(Effect::Send(
+            shared.effects.push(FunctionsEffect::Send(
                 peer.clone(),
-                Frame {
+                LinkFrame {
                     error,
-                    ..Frame::default()
+                    ..LinkFrame::default()
                 },
             ));
         }
-        shared.effects.push(Effect::Close(peer));
-        let is_its = |job: &Job| matches!(job.origin, Origin::Map { map, .. } if map == id);
+        shared.effects.push(FunctionsEffect::Close(peer));
+        let is_its =
+            |job: &DispatchedCall| matches!(job.origin, CallOrigin::Map { map, .. } if map == id);
         let busy = self
             .workers
             .iter()
@@ -264,37 +284,37 @@ impl Function {
         }
     }
 
-    pub(super) fn close_maps(&mut self, error: &str, shared: &mut Shared) {
+    pub(super) fn close_maps(&mut self, error: &str, shared: &mut FunctionsSharedState) {
         while let Some(id) = self.maps.keys().next().copied() {
             self.close_map(id, Some(error.to_owned()), shared);
         }
     }
 
     /// Sends each map its new outcomes, and its status when that is due. Returns the next such time.
-    pub(super) fn send_statuses(&mut self, shared: &mut Shared) -> Option<Timestamp> {
+    pub(super) fn send_statuses(&mut self, shared: &mut FunctionsSharedState) -> Option<Timestamp> {
         let is_due = self.maps.values().any(|map| map.status_at <= shared.now);
         let status = is_due.then(|| {
             let workers = self
                 .workers
                 .values()
-                .filter(|it| it.phase == Phase::Ready)
+                .filter(|it| it.phase == WorkerPhase::Ready)
                 .count() as u64;
             let problem = (workers == 0 && self.n_waiting() > 0).then(|| self.wait_reason(shared));
-            Status { workers, problem }
+            MapFunctionStatus { workers, problem }
         });
         for (id, map) in &mut self.maps {
             let status = status.clone().filter(|_| map.status_at <= shared.now);
             let mut frames = Vec::from_iter(status.map(|status| {
                 map.status_at = shared.now + STATUS_EVERY;
-                Frame {
+                LinkFrame {
                     status: Some(status),
-                    ..Frame::default()
+                    ..LinkFrame::default()
                 }
             }));
             let mut len = BATCH_LEN;
             for outcome in map.outcomes.drain(..) {
                 if len >= BATCH_LEN {
-                    frames.push(Frame::default());
+                    frames.push(LinkFrame::default());
                     len = 0;
                 }
                 len += outcome.len();
@@ -302,19 +322,21 @@ impl Function {
                     frame.outcomes.push(outcome);
                 }
             }
-            let peer = || Peer::Map {
+            let peer = || LinkPeer::Map {
                 function: self.stored.name.clone(),
                 id: *id,
             };
-            shared
-                .effects
-                .extend(frames.into_iter().map(|frame| Effect::Send(peer(), frame)));
+            shared.effects.extend(
+                frames
+                    .into_iter()
+                    .map(|frame| FunctionsEffect::Send(peer(), frame)),
+            );
         }
         self.maps.values().map(|map| map.status_at).min()
     }
 
     /// Gives work to idle workers, the most recently used first, so that the others time out.
-    pub(super) fn dispatch(&mut self, shared: &mut Shared) {
+    pub(super) fn dispatch(&mut self, shared: &mut FunctionsSharedState) {
         if self.n_waiting() == 0 {
             return;
         }
@@ -331,18 +353,18 @@ impl Function {
         {
             let items = batch.iter().map(|job| job.item.clone()).collect();
             (worker.batch, worker.since) = (batch, shared.now);
-            shared.effects.push(Effect::Send(
-                Peer::Worker(task),
-                Frame {
+            shared.effects.push(FunctionsEffect::Send(
+                LinkPeer::Worker(task),
+                LinkFrame {
                     items,
-                    ..Frame::default()
+                    ..LinkFrame::default()
                 },
             ));
         }
     }
 
     /// One call, else one event, else items of the next map in turn.
-    fn take_batch(&mut self) -> Option<VecDeque<Job>> {
+    fn take_batch(&mut self) -> Option<VecDeque<DispatchedCall>> {
         if let Some(job) = self.calls.pop_if(|_| true).or_else(|| self.take_event()) {
             return Some([job].into());
         }
@@ -360,15 +382,15 @@ impl Function {
     }
 
     /// Returns jobs to the front of their queues.
-    pub(super) fn requeue(&mut self, jobs: VecDeque<Job>) {
+    pub(super) fn requeue(&mut self, jobs: VecDeque<DispatchedCall>) {
         for job in jobs.into_iter().rev() {
             match job.origin {
-                Origin::Call { .. } => {
+                CallOrigin::Call { .. } => {
                     self.calls.len += job.item.payload.len();
                     self.calls.queue.push_front(job);
                 }
-                Origin::Event(number) => self.events.ready.push_front(number),
-                Origin::Map { map, .. } => {
+                CallOrigin::Event(number) => self.events.ready.push_front(number),
+                CallOrigin::Map { map, .. } => {
                     if let Some(map) = self.maps.get_mut(&map) {
                         map.queue.push_front(job);
                     }
@@ -377,14 +399,21 @@ impl Function {
         }
     }
 
-    pub(super) fn finish(&mut self, job: &Job, mut outcome: Outcome, shared: &mut Shared) {
+    pub(super) fn finish(
+        &mut self,
+        job: &DispatchedCall,
+        mut outcome: CallOutcome,
+        shared: &mut FunctionsSharedState,
+    ) {
         shared.counters.calls += 1;
         shared.counters.errors += u64::from(outcome.is_error);
         self.last_error = outcome.is_error.then(|| (shared.now, outcome.summary()));
         match job.origin {
-            Origin::Call { reply, .. } => shared.effects.push(Effect::Respond(reply, Ok(outcome))),
-            Origin::Event(number) => self.finish_event(number, &outcome, shared),
-            Origin::Map { map, .. } => {
+            CallOrigin::Call { reply, .. } => shared
+                .effects
+                .push(FunctionsEffect::Respond(reply, Ok(outcome))),
+            CallOrigin::Event(number) => self.finish_event(number, &outcome, shared),
+            CallOrigin::Map { map, .. } => {
                 if let Some(map) = self.maps.get_mut(&map) {
                     outcome.index = job.item.index;
                     map.open = (map.open.0 - 1, map.open.1 - job.item.payload.len());

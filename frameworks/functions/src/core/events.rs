@@ -9,11 +9,11 @@ use bytes::Bytes;
 use http::StatusCode;
 use prost::Message as _;
 
-use super::dispatch::{Job, Origin};
-use super::function::Function;
-use super::{Core, Shared};
+use super::dispatch::{CallOrigin, DispatchedCall};
+use super::function::FunctionState;
+use super::{FunctionsCore, FunctionsSharedState};
 use crate::definition::FailedEvent;
-use crate::link::{BATCH_LEN, Item, Outcome};
+use crate::link::{BATCH_LEN, CallItem, CallOutcome};
 
 /// The queued and failed events of one role, which are also in memory.
 const ROLE_LEN_MAX: usize = 256 * 1024 * 1024;
@@ -22,7 +22,7 @@ const OVERHEAD_LEN: usize = 1024;
 
 /// The record `function/NAME/event/NUMBER`.
 #[derive(Clone, PartialEq, prost::Message)]
-struct Event {
+struct QueuedFunctionEvent {
     #[prost(string, tag = "1")]
     request_id: String,
     #[prost(bytes = "bytes", tag = "2")]
@@ -41,15 +41,19 @@ struct Event {
 
 /// Each event is ready, delayed, failed or on a worker.
 #[derive(Debug, Default)]
-pub(super) struct Events {
-    all: BTreeMap<u64, Event>,
+pub(super) struct FunctionEventQueue {
+    all: BTreeMap<u64, QueuedFunctionEvent>,
     pub(super) ready: VecDeque<u64>,
     pub(super) delayed: BTreeSet<(Timestamp, u64)>,
     pub(super) failed: BTreeSet<u64>,
 }
 
-impl Function {
-    pub(super) fn enqueue(&mut self, item: Item, shared: &mut Shared) -> Result<(), Failure> {
+impl FunctionState {
+    pub(super) fn enqueue(
+        &mut self,
+        item: CallItem,
+        shared: &mut FunctionsSharedState,
+    ) -> Result<(), Failure> {
         let used = shared.events_len.get(&self.role).copied().unwrap_or(0);
         if used + item.payload.len() > ROLE_LEN_MAX {
             shared.counters.throttles += 1;
@@ -65,12 +69,12 @@ impl Function {
             .all
             .last_key_value()
             .map_or(0, |(last, _)| last + 1);
-        let event = Event {
+        let event = QueuedFunctionEvent {
             request_id: item.request_id,
             // A slice would keep the whole buffer of its connection.
             payload: Bytes::copy_from_slice(&item.payload),
             accepted_millis: shared.now.as_millis(),
-            ..Event::default()
+            ..QueuedFunctionEvent::default()
         };
         self.save_event(number, event, shared);
         Ok(())
@@ -80,20 +84,34 @@ impl Function {
         &mut self,
         number: u64,
         record: Vec<u8>,
-        shared: &mut Shared,
+        shared: &mut FunctionsSharedState,
     ) -> anyhow::Result<()> {
-        self.file_event(number, Event::decode(Bytes::from(record))?, shared);
+        self.file_event(
+            number,
+            QueuedFunctionEvent::decode(Bytes::from(record))?,
+            shared,
+        );
         Ok(())
     }
 
-    fn save_event(&mut self, number: u64, event: Event, shared: &mut Shared) {
+    fn save_event(
+        &mut self,
+        number: u64,
+        event: QueuedFunctionEvent,
+        shared: &mut FunctionsSharedState,
+    ) {
         shared
             .persist
             .push((self.event_key(number), Some(event.encode_to_vec())));
         self.file_event(number, event, shared);
     }
 
-    fn file_event(&mut self, number: u64, event: Event, shared: &mut Shared) {
+    fn file_event(
+        &mut self,
+        number: u64,
+        event: QueuedFunctionEvent,
+        shared: &mut FunctionsSharedState,
+    ) {
         let (due, len) = (
             Timestamp::from_millis(event.due_millis),
             event.payload.len(),
@@ -114,7 +132,7 @@ impl Function {
         self.key("event", format_args!("{number:020}"))
     }
 
-    fn delete_event(&mut self, number: u64, shared: &mut Shared) {
+    fn delete_event(&mut self, number: u64, shared: &mut FunctionsSharedState) {
         if let Some(event) = self.events.all.remove(&number)
             && let Some(len) = shared.events_len.get_mut(&self.role)
         {
@@ -123,21 +141,26 @@ impl Function {
         }
     }
 
-    pub(super) fn take_event(&mut self) -> Option<Job> {
+    pub(super) fn take_event(&mut self) -> Option<DispatchedCall> {
         let number = self.events.ready.pop_front()?;
         let event = self.events.all.get(&number)?;
-        let item = Item {
+        let item = CallItem {
             payload: event.payload.clone(),
             request_id: event.request_id.clone(),
-            ..Item::default()
+            ..CallItem::default()
         };
-        Some(Job {
+        Some(DispatchedCall {
             item,
-            origin: Origin::Event(number),
+            origin: CallOrigin::Event(number),
         })
     }
 
-    pub(super) fn finish_event(&mut self, number: u64, outcome: &Outcome, shared: &mut Shared) {
+    pub(super) fn finish_event(
+        &mut self,
+        number: u64,
+        outcome: &CallOutcome,
+        shared: &mut FunctionsSharedState,
+    ) {
         let failed = self.events.all.get(&number).filter(|_| outcome.is_error);
         let Some(mut event) = failed.cloned() else {
             return self.delete_event(number, shared);
@@ -156,7 +179,10 @@ impl Function {
 
     /// Releases the retries that are due, and gives up events that are too old. Returns the time of
     /// the next retry.
-    pub(super) fn advance_events(&mut self, shared: &mut Shared) -> Option<Timestamp> {
+    pub(super) fn advance_events(
+        &mut self,
+        shared: &mut FunctionsSharedState,
+    ) -> Option<Timestamp> {
         while self
             .events
             .delayed
@@ -176,7 +202,7 @@ impl Function {
                 "EventAgeExceeded: it did not succeed within {} s",
                 age_max.as_secs()
             );
-            let event = Event {
+            let event = QueuedFunctionEvent {
                 error: Some(error),
                 ..event.clone()
             };
@@ -186,11 +212,11 @@ impl Function {
         self.events.delayed.first().map(|(due, _)| *due)
     }
 
-    pub(super) fn retry_failed(&mut self, shared: &mut Shared) {
+    pub(super) fn retry_failed(&mut self, shared: &mut FunctionsSharedState) {
         for number in std::mem::take(&mut self.events.failed) {
             if let Some(event) = self.events.all.get(&number) {
                 let accepted_millis = shared.now.as_millis();
-                let event = Event {
+                let event = QueuedFunctionEvent {
                     accepted_millis,
                     attempts: 0,
                     error: None,
@@ -201,23 +227,23 @@ impl Function {
         }
     }
 
-    pub(super) fn delete_failed(&mut self, shared: &mut Shared) {
+    pub(super) fn delete_failed(&mut self, shared: &mut FunctionsSharedState) {
         for number in std::mem::take(&mut self.events.failed) {
             self.delete_event(number, shared);
         }
     }
 
-    pub(super) fn delete_events(&mut self, shared: &mut Shared) {
+    pub(super) fn delete_events(&mut self, shared: &mut FunctionsSharedState) {
         while let Some(number) = self.events.all.keys().next().copied() {
             self.delete_event(number, shared);
         }
     }
 }
 
-impl Core {
+impl FunctionsCore {
     /// One page of a function's failed events, oldest first.
     pub(crate) fn failed_events(&self, name: &str, skip: usize) -> Vec<FailedEvent> {
-        let Some(Function { events, .. }) = self.functions.get(name) else {
+        let Some(FunctionState { events, .. }) = self.functions.get(name) else {
             return Vec::new();
         };
         let mut len = 0;
@@ -231,7 +257,7 @@ impl Core {
             len += event.payload.len() + OVERHEAD_LEN;
             fits
         });
-        let view = |event: &Event| FailedEvent {
+        let view = |event: &QueuedFunctionEvent| FailedEvent {
             request_id: event.request_id.clone(),
             accepted: Timestamp::from_millis(event.accepted_millis).as_secs_f64(),
             attempts: event.attempts,

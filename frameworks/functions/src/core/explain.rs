@@ -6,15 +6,15 @@ use allotment_framework_sdk::runtime::{Explanation, Query, RECENT};
 use allotment_framework_sdk::security::{Caller, Object, Right};
 
 use super::definitions::routes;
-use super::function::Function;
-use super::workers::Phase;
-use super::{Core, Counters, Shared};
+use super::function::FunctionState;
+use super::workers::WorkerPhase;
+use super::{FunctionsCore, FunctionsCounters, FunctionsSharedState};
 use crate::definition::{Code, FunctionView};
 use crate::runtimes::Runtime;
 use crate::trigger::Trigger;
 
 /// What is wrong with a function.
-struct Problem {
+struct FunctionProblem {
     state: &'static str,
     headline: String,
     next: String,
@@ -23,17 +23,17 @@ struct Problem {
 
 /// The values of the metrics.
 #[derive(Debug, Default)]
-pub(crate) struct Stats {
+pub(crate) struct FunctionsStats {
     pub(crate) functions: usize,
     pub(crate) workers: usize,
     pub(crate) waiting: usize,
     pub(crate) failed_events: usize,
-    pub(crate) counters: Counters,
+    pub(crate) counters: FunctionsCounters,
 }
 
-impl Function {
+impl FunctionState {
     /// Why work waits, and what to do about it.
-    pub(super) fn wait_reason(&self, shared: &Shared) -> String {
+    pub(super) fn wait_reason(&self, shared: &FunctionsSharedState) -> String {
         let name = self.name();
         if let Some(limit) = self
             .definition()
@@ -47,7 +47,7 @@ impl Function {
         if let Some(worker) = self
             .workers
             .values()
-            .find(|worker| worker.phase == Phase::Starting)
+            .find(|worker| worker.phase == WorkerPhase::Starting)
         {
             return format!("a worker is starting on {}", worker.hostname);
         }
@@ -88,7 +88,7 @@ impl Function {
     }
 
     /// The function's interpreter, if every agent reported at its start that it lacks it.
-    fn missing_interpreter(&self, shared: &Shared) -> Option<String> {
+    fn missing_interpreter(&self, shared: &FunctionsSharedState) -> Option<String> {
         let (definition, agents) = (self.definition(), &shared.scheduler.plan().agents);
         let is_from_agent =
             matches!(definition.code, Code::Zip(_)) && !definition.environment.contains_key("PATH");
@@ -117,9 +117,9 @@ impl Function {
     }
 
     /// Errors can quote payloads, so `is_member` decides whether they are shown.
-    fn problem(&self, shared: &Shared, is_member: bool) -> Option<Problem> {
+    fn problem(&self, shared: &FunctionsSharedState, is_member: bool) -> Option<FunctionProblem> {
         let name = self.name();
-        let failing = |headline: String, next: String, since| Problem {
+        let failing = |headline: String, next: String, since| FunctionProblem {
             state: "failed",
             headline,
             next,
@@ -128,7 +128,7 @@ impl Function {
         let is_recent = |(at, _): &&(Timestamp, String)| shared.now.since(*at) < RECENT;
         if self.n_waiting() > 0 {
             let (headline, since) = (self.wait_reason(shared), self.scaling.wanted_since);
-            return Some(Problem {
+            return Some(FunctionProblem {
                 state: "waiting",
                 headline,
                 next: String::new(),
@@ -178,7 +178,7 @@ impl Function {
         })
     }
 
-    fn view(&self, shared: &Shared, caller: &Caller) -> FunctionView {
+    fn view(&self, shared: &FunctionsSharedState, caller: &Caller) -> FunctionView {
         let is_member = caller.can(Right::Run, Object::Role(self.role.as_str()));
         let mut definition = self.definition().clone();
         if !is_member {
@@ -209,8 +209,8 @@ impl Function {
     }
 }
 
-impl Core {
-    fn visible(&self, name: Option<&str>, caller: &Caller) -> Vec<&Function> {
+impl FunctionsCore {
+    fn visible(&self, name: Option<&str>, caller: &Caller) -> Vec<&FunctionState> {
         let mut functions: Vec<_> = match name {
             Some(name) => Vec::from_iter(self.functions.get(name)),
             None => self.functions.values().collect(),
@@ -230,7 +230,7 @@ impl Core {
     pub(super) fn explanations(&self, query: &Query) -> Vec<Explanation> {
         let subject = query.subject.as_deref();
         let name = subject.map(|subject| subject.strip_prefix("function/").unwrap_or(subject));
-        let explain = |function: &Function| {
+        let explain = |function: &FunctionState| {
             let is_member = query
                 .caller
                 .can(Right::Run, Object::Role(function.role.as_str()));
@@ -242,7 +242,7 @@ impl Core {
                     ),
                     n => ("running", format!("nothing waits; workers: {n}")),
                 };
-                name.map(|_| Problem {
+                name.map(|_| FunctionProblem {
                     state,
                     headline,
                     next: String::new(),
@@ -284,12 +284,12 @@ impl Core {
             .collect()
     }
 
-    pub(crate) fn stats(&self) -> Stats {
-        let sum = |count: fn(&Function) -> usize| self.functions.values().map(count).sum();
-        Stats {
+    pub(crate) fn stats(&self) -> FunctionsStats {
+        let sum = |count: fn(&FunctionState) -> usize| self.functions.values().map(count).sum();
+        FunctionsStats {
             functions: self.functions.len(),
             workers: sum(|function| function.workers.len()),
-            waiting: sum(Function::n_waiting),
+            waiting: sum(FunctionState::n_waiting),
             failed_events: sum(|function| function.events.failed.len()),
             counters: self.shared.counters,
         }

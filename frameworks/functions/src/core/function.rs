@@ -7,11 +7,11 @@ use std::time::Duration;
 use allotment_framework_sdk::{AgentId, Role, TaskId, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::Shared;
-use super::dispatch::{Calls, Map};
-use super::events::Events;
+use super::FunctionsSharedState;
+use super::dispatch::{OpenMap, WaitingCalls};
+use super::events::FunctionEventQueue;
 use super::scaling::Scaling;
-use super::triggers::Triggers;
+use super::triggers::FunctionTriggers;
 use super::workers::{StartFailures, Worker};
 use crate::definition::{Code, Definition};
 
@@ -20,7 +20,7 @@ const TEMPORARY_FOR: Duration = Duration::from_secs(60);
 
 /// The record `function/NAME`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Stored {
+pub(crate) struct StoredFunction {
     pub(crate) name: String,
     /// Distinguishes it from earlier functions of that name.
     pub(crate) id: u64,
@@ -35,7 +35,7 @@ pub(crate) struct Stored {
     pub(crate) code_len: u64,
 }
 
-impl Stored {
+impl StoredFunction {
     pub(super) const fn is_image(&self) -> bool {
         matches!(self.definition.code, Code::Image { .. })
     }
@@ -46,12 +46,12 @@ impl Stored {
 }
 
 #[derive(Debug)]
-pub(super) struct Function {
-    pub(super) stored: Arc<Stored>,
+pub(super) struct FunctionState {
+    pub(super) stored: Arc<StoredFunction>,
     pub(super) role: Role,
-    pub(super) calls: Calls,
-    pub(super) events: Events,
-    pub(super) maps: BTreeMap<u64, Map>,
+    pub(super) calls: WaitingCalls,
+    pub(super) events: FunctionEventQueue,
+    pub(super) maps: BTreeMap<u64, OpenMap>,
     /// The map that got the latest batch.
     pub(super) last_map: u64,
     /// When a map last ended, or the function was loaded.
@@ -61,20 +61,20 @@ pub(super) struct Function {
     /// The agents that have resolved its image's tag since the last update.
     pub(super) pulled: BTreeSet<AgentId>,
     pub(super) scaling: Scaling,
-    pub(super) triggers: Triggers,
+    pub(super) triggers: FunctionTriggers,
     /// The latest failed call, unless one has succeeded since.
     pub(super) last_error: Option<(Timestamp, String)>,
     /// When [`Self::settle`] has something to do.
     pub(super) deadline: Option<Timestamp>,
 }
 
-impl Function {
-    pub(super) fn new(stored: Arc<Stored>, role: Role, now: Timestamp) -> Self {
+impl FunctionState {
+    pub(super) fn new(stored: Arc<StoredFunction>, role: Role, now: Timestamp) -> Self {
         Self {
             stored,
             role,
-            calls: Calls::default(),
-            events: Events::default(),
+            calls: WaitingCalls::default(),
+            events: FunctionEventQueue::default(),
             maps: BTreeMap::new(),
             last_map: 0,
             mapped: now,
@@ -82,7 +82,7 @@ impl Function {
             start_failures: StartFailures::default(),
             pulled: BTreeSet::new(),
             scaling: Scaling::default(),
-            triggers: Triggers::default(),
+            triggers: FunctionTriggers::default(),
             last_error: None,
             deadline: None,
         }
@@ -103,7 +103,7 @@ impl Function {
 
     /// The calls, events and map items that a free worker could start.
     pub(super) fn n_waiting(&self) -> usize {
-        let items: usize = self.maps.values().map(Map::n_startable).sum();
+        let items: usize = self.maps.values().map(OpenMap::n_startable).sum();
         self.calls.queue.len() + self.events.ready.len() + items
     }
 
@@ -115,7 +115,7 @@ impl Function {
         self.abandoned_at().is_some_and(|at| at <= now)
     }
 
-    pub(super) fn settle(&mut self, shared: &mut Shared) {
+    pub(super) fn settle(&mut self, shared: &mut FunctionsSharedState) {
         let triggers = self.run_triggers(shared);
         self.expire_workers(shared);
         let events = self.advance_events(shared);

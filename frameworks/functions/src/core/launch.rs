@@ -8,16 +8,16 @@ use allotment_framework_sdk::demand::PRIORITY_INTERACTIVE;
 use allotment_framework_sdk::proto::mesos::{Parameter, container_info};
 use allotment_framework_sdk::proto::usage::OWNER_LABEL;
 use allotment_framework_sdk::scheduling::{OpenOffer, TaskBuilder};
-use allotment_framework_sdk::{Command, Name, Offer, Resources, TaskId, Uri};
+use allotment_framework_sdk::{Command, Offer, ResourceName, Resources, TaskId, Uri};
 use ring::hmac;
 
-use super::function::{Function, Stored};
-use super::workers::{Phase, Worker};
-use super::{Settings, Shared};
+use super::function::{FunctionState, StoredFunction};
+use super::workers::{Worker, WorkerPhase};
+use super::{FunctionsSettings, FunctionsSharedState};
 use crate::definition::{Code, REGION};
-use crate::link::Outcome;
+use crate::link::CallOutcome;
 use crate::runtimes::{Runtime, UnknownRuntimeError};
-use crate::worker::{self, Client};
+use crate::worker::{self, WorkerClientKind};
 
 /// The memory of the wrapper, beside the function's.
 const WRAPPER_MIB: u32 = 16;
@@ -26,9 +26,9 @@ const GRACE_MAX: Duration = Duration::from_secs(30);
 
 /// Signs the paths at which workers connect and agents fetch code. The key lasts for one term.
 #[derive(Debug, Clone)]
-pub(crate) struct Signer(pub(crate) hmac::Key);
+pub(crate) struct WorkerPathSigner(pub(crate) hmac::Key);
 
-impl Signer {
+impl WorkerPathSigner {
     fn sign(&self, path: &str) -> String {
         format!(
             "{path}/{}",
@@ -42,7 +42,7 @@ impl Signer {
     }
 }
 
-impl Settings {
+impl FunctionsSettings {
     /// The framework's URL for ordinary HTTP clients.
     pub(crate) fn public_url(&self) -> String {
         match self.authorities {
@@ -52,7 +52,7 @@ impl Settings {
     }
 
     /// Where an archive can be downloaded without credentials.
-    pub(crate) fn code_url(&self, function: &Stored, hash: &str) -> String {
+    pub(crate) fn code_url(&self, function: &StoredFunction, hash: &str) -> String {
         let path = format!(
             "/v1/function-code/{}/{hash}",
             crate::archive::hash(function.role().as_bytes())
@@ -117,7 +117,7 @@ enum WorkerCommandError {
     InvalidMapHandler,
 }
 
-impl Function {
+impl FunctionState {
     pub(super) fn resources(&self) -> Resources {
         let definition = self.definition();
         let (cpus, mem) = (
@@ -135,7 +135,10 @@ impl Function {
         if is_awaited { PRIORITY_INTERACTIVE } else { 0 }
     }
 
-    fn command(&self, settings: &Settings) -> Result<(Command, Client), WorkerCommandError> {
+    fn command(
+        &self,
+        settings: &FunctionsSettings,
+    ) -> Result<(Command, WorkerClientKind), WorkerCommandError> {
         let definition = self.definition();
         if let Code::Image {
             name,
@@ -146,21 +149,27 @@ impl Function {
         {
             return Ok((
                 in_image(name, entrypoint, command, workdir.as_deref()),
-                Client::Own,
+                WorkerClientKind::Own,
             ));
         }
         let handler = std::slice::from_ref(&definition.handler);
         Ok(match settings.runtimes.get(&definition.runtime)? {
-            Runtime::Python(program) => (exec(&program, &[]), Client::Python),
-            Runtime::Node => (exec("node", &[]), Client::Node),
-            Runtime::Bootstrap => (exec("./bootstrap", &[]), Client::Own),
-            Runtime::Executable => (exec(&format!("./{}", definition.handler), &[]), Client::Own),
-            Runtime::Image(image) => (in_image(&image, &[], handler, None), Client::Own),
+            Runtime::Python(program) => (exec(&program, &[]), WorkerClientKind::Python),
+            Runtime::Node => (exec("node", &[]), WorkerClientKind::Node),
+            Runtime::Bootstrap => (exec("./bootstrap", &[]), WorkerClientKind::Own),
+            Runtime::Executable => (
+                exec(&format!("./{}", definition.handler), &[]),
+                WorkerClientKind::Own,
+            ),
+            Runtime::Image(image) => (in_image(&image, &[], handler, None), WorkerClientKind::Own),
             Runtime::Command(words) => {
                 let (program, arguments) = words
                     .split_first()
                     .ok_or(WorkerCommandError::EmptyCommand)?;
-                (exec(program, &[arguments, handler].concat()), Client::Own)
+                (
+                    exec(program, &[arguments, handler].concat()),
+                    WorkerClientKind::Own,
+                )
             }
             Runtime::MapCommand => {
                 let words: Vec<String> =
@@ -168,7 +177,7 @@ impl Function {
                 let (program, arguments) = words
                     .split_first()
                     .ok_or(WorkerCommandError::InvalidMapHandler)?;
-                (exec(program, arguments), Client::Command)
+                (exec(program, arguments), WorkerClientKind::Command)
             }
         })
     }
@@ -199,11 +208,11 @@ impl Function {
     fn environment(
         &self,
         task: &TaskId,
-        client: Client,
-        settings: &Settings,
+        client: WorkerClientKind,
+        settings: &FunctionsSettings,
     ) -> BTreeMap<String, String> {
         let (definition, name) = (self.definition(), self.name());
-        let orders = worker::Orders {
+        let orders = worker::WorkerSettings {
             url: settings.url.clone(),
             path: settings
                 .signer
@@ -239,25 +248,29 @@ impl Function {
         // The command of a map is no Lambda function, and keeps the agent's settings.
         let defaults = defaults
             .into_iter()
-            .filter(|(_, value)| client != Client::Command && !value.is_empty());
+            .filter(|(_, value)| client != WorkerClientKind::Command && !value.is_empty());
         let mut env: BTreeMap<_, _> = defaults
             .map(|(name, value)| (name.to_owned(), value))
             .collect();
         env.extend(definition.environment.clone());
         env.insert(
-            worker::ORDERS.to_owned(),
+            worker::SETTINGS_VARIABLE.to_owned(),
             serde_json::to_string(&orders).unwrap_or_default(),
         );
         env
     }
 
     /// Launches a worker on the offer.
-    pub(super) fn launch(&mut self, offer: &mut OpenOffer, shared: &mut Shared) -> Option<()> {
+    pub(super) fn launch(
+        &mut self,
+        offer: &mut OpenOffer,
+        shared: &mut FunctionsSharedState,
+    ) -> Option<()> {
         let (command, client) = match self.command(&shared.settings) {
             Ok(found) => found,
             Err(error) => {
                 self.fail_waiting(
-                    &Outcome::error("Runtime.InvalidEntrypoint", &error.to_string()),
+                    &CallOutcome::error("Runtime.InvalidEntrypoint", &error.to_string()),
                     shared,
                 );
                 return None;
@@ -279,7 +292,7 @@ impl Function {
             .priority(self.priority())
             .demand_key(self.name())
             .host_user(self.stored.host_user.clone())
-            .limit(Name::CPUS, f64::INFINITY)
+            .limit(ResourceName::CPUS, f64::INFINITY)
             .wrapper([worker::COMMAND, "--"]);
         if let Code::Zip(hash) = &self.definition().code {
             task = task.uris([Uri {
@@ -297,7 +310,7 @@ impl Function {
         let worker = Worker {
             agent: offer.agent.clone(),
             hostname: offer.hostname.clone(),
-            phase: Phase::Starting,
+            phase: WorkerPhase::Starting,
             is_retiring: false,
             is_running: false,
             batch: VecDeque::new(),

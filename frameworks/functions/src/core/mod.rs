@@ -33,34 +33,36 @@ use allotment_framework_sdk::scheduling::{OfferScheduler, SchedulingOptions, Wor
 use allotment_framework_sdk::{Call, Extras, FrameworkId, Role, TaskId, Timestamp};
 use anyhow::Context as _;
 
-pub(crate) use self::definitions::{Change, not_found};
-use self::function::Function;
-pub(crate) use self::function::Stored;
-pub(crate) use self::launch::Signer;
-pub(crate) use self::sharing::Survey;
+pub(crate) use self::definitions::{FunctionChange, not_found};
+use self::function::FunctionState;
+pub(crate) use self::function::StoredFunction;
+pub(crate) use self::launch::WorkerPathSigner;
+pub(crate) use self::sharing::FunctionsSurvey;
 use self::sharing::Surveying;
-pub(crate) use self::triggers::{ENTRIES_MAX, Entries, Entry, Scan, TriggerScanError, watch_key};
+pub(crate) use self::triggers::{
+    ENTRIES_MAX, ListingRequest, TriggerScanError, WatchedListing, WatchedObjectVersion, watch_key,
+};
 pub(crate) use self::workers::function_of;
-use crate::link::{Frame, Item, Outcome};
+use crate::link::{CallItem, CallOutcome, LinkFrame};
 use crate::runtimes::Runtimes;
 
 const FRAMEWORK_KEY: &str = "framework";
 
 /// The core's startup settings.
 #[derive(Debug, Clone)]
-pub(crate) struct Settings {
+pub(crate) struct FunctionsSettings {
     /// Where workers connect, as `http://host:port`.
     pub(crate) url: String,
     /// The cluster's CA certificates, on a secured cluster.
     pub(crate) authorities: Option<String>,
-    pub(crate) signer: Signer,
+    pub(crate) signer: WorkerPathSigner,
     pub(crate) runtimes: Runtimes,
     pub(crate) idle_timeout: Duration,
 }
 
 /// The other end of a link.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Peer {
+pub(crate) enum LinkPeer {
     Worker(TaskId),
     /// With its function's name.
     Map {
@@ -70,61 +72,61 @@ pub(crate) enum Peer {
 }
 
 #[derive(Debug)]
-pub(crate) enum Request {
-    Define(Box<Change>),
+pub(crate) enum FunctionsRequest {
+    Define(Box<FunctionChange>),
     /// For the function that the caller was authorized for, not a later one of that name.
-    On(Arc<Stored>, Action),
+    On(Arc<StoredFunction>, FunctionAction),
 }
 
 #[derive(Debug)]
-pub(crate) enum Action {
+pub(crate) enum FunctionAction {
     Remove,
-    Call(Item),
-    Enqueue(Item),
+    Call(CallItem),
+    Enqueue(CallItem),
     /// Queues the failed events again.
     RetryFailed,
     DeleteFailed,
-    Connect(Peer),
+    Connect(LinkPeer),
 }
 
-/// Only [`Action::Call`] has a real outcome.
-pub(crate) type Response = Result<Outcome, Failure>;
+/// Only [`FunctionAction::Call`] has a real outcome.
+pub(crate) type FunctionsResponse = Result<CallOutcome, Failure>;
 
 #[derive(Debug)]
-pub(crate) enum Notice {
-    Received(Peer, Frame),
+pub(crate) enum FunctionsNotice {
+    Received(LinkPeer, LinkFrame),
     /// This many bytes of results were sent to the client of a map.
-    Delivered(Peer, usize),
-    Closed(Peer),
+    Delivered(LinkPeer, usize),
+    Closed(LinkPeer),
     Scanned {
-        scan: Scan,
-        result: Result<Entries, TriggerScanError>,
+        scan: ListingRequest,
+        result: Result<WatchedListing, TriggerScanError>,
     },
     /// An S3 server reports that this key of this bucket has changed.
     Hint {
         bucket: String,
         key: String,
     },
-    Surveyed(Survey),
-    /// The new value of [`Settings::authorities`], during a CA rotation.
+    Surveyed(FunctionsSurvey),
+    /// The new value of [`FunctionsSettings::authorities`], during a CA rotation.
     Trusted(Option<String>),
 }
 
 #[derive(Debug)]
-pub(crate) enum Effect {
+pub(crate) enum FunctionsEffect {
     Call(Call, Extras),
-    Respond(RequestId, Response),
-    Send(Peer, Frame),
-    Close(Peer),
-    Scan(Scan),
+    Respond(RequestId, FunctionsResponse),
+    Send(LinkPeer, LinkFrame),
+    Close(LinkPeer),
+    Scan(ListingRequest),
     Survey,
-    /// Delete the log of the function with this [`Stored::id`].
+    /// Delete the log of the function with this [`StoredFunction::id`].
     Forget(u64),
 }
 
 /// Counts since this process became the leader.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Counters {
+pub(crate) struct FunctionsCounters {
     pub(crate) calls: u64,
     pub(crate) errors: u64,
     pub(crate) throttles: u64,
@@ -133,21 +135,21 @@ pub(crate) struct Counters {
 
 /// The state shared by all functions, and the output of the current turn.
 #[derive(Debug)]
-struct Shared {
+struct FunctionsSharedState {
     now: Timestamp,
-    settings: Settings,
+    settings: FunctionsSettings,
     random: fastrand::Rng,
     scheduler: OfferScheduler,
     /// The functions that want workers.
     wanting: BTreeMap<Role, BTreeSet<String>>,
     /// The size of each role's queued and failed events.
     events_len: BTreeMap<Role, usize>,
-    counters: Counters,
+    counters: FunctionsCounters,
     persist: Vec<KeyValue>,
-    effects: Vec<Effect>,
+    effects: Vec<FunctionsEffect>,
 }
 
-impl Shared {
+impl FunctionsSharedState {
     fn put(&mut self, key: String, value: &impl serde::Serialize) {
         self.persist
             .extend(serde_json::to_vec(value).ok().map(|json| (key, Some(json))));
@@ -166,9 +168,9 @@ impl Shared {
 }
 
 #[derive(Debug)]
-pub(crate) struct Core {
+pub(crate) struct FunctionsCore {
     framework: Option<FrameworkId>,
-    functions: BTreeMap<String, Function>,
+    functions: BTreeMap<String, FunctionState>,
     /// The functions that have routes in each API.
     apis: BTreeMap<String, BTreeSet<String>>,
     /// The functions that have triggers for each bucket.
@@ -179,19 +181,23 @@ pub(crate) struct Core {
     dirty: BTreeSet<String>,
     deadlines: BTreeSet<(Timestamp, String)>,
     surveying: Surveying,
-    shared: Shared,
+    shared: FunctionsSharedState,
 }
 
-impl Framework for Core {
-    type Settings = Settings;
+impl Framework for FunctionsCore {
+    type Settings = FunctionsSettings;
     type Stored = Records;
-    type Request = Request;
-    type Response = Response;
-    type Notice = Notice;
+    type Request = FunctionsRequest;
+    type Response = FunctionsResponse;
+    type Notice = FunctionsNotice;
     type Record = KeyValue;
-    type Effect = Effect;
+    type Effect = FunctionsEffect;
 
-    fn load(settings: Settings, start: Start, mut records: Records) -> anyhow::Result<Self> {
+    fn load(
+        settings: FunctionsSettings,
+        start: Start,
+        mut records: Records,
+    ) -> anyhow::Result<Self> {
         let mut core = Self {
             framework: None,
             functions: BTreeMap::new(),
@@ -201,14 +207,14 @@ impl Framework for Core {
             dirty: BTreeSet::new(),
             deadlines: BTreeSet::new(),
             surveying: Surveying::Off,
-            shared: Shared {
+            shared: FunctionsSharedState {
                 now: start.now,
                 settings,
                 random: fastrand::Rng::with_seed(start.seed),
                 scheduler: OfferScheduler::new(SchedulingOptions::new(start.role)),
                 wanting: BTreeMap::new(),
                 events_len: BTreeMap::new(),
-                counters: Counters::default(),
+                counters: FunctionsCounters::default(),
                 persist: Vec::new(),
                 effects: Vec::new(),
             },
@@ -253,7 +259,7 @@ impl Framework for Core {
     }
 }
 
-impl Core {
+impl FunctionsCore {
     fn restore(&mut self, key: &str, value: Vec<u8>) -> anyhow::Result<()> {
         if key == FRAMEWORK_KEY {
             self.framework = Some(serde_json::from_slice::<String>(&value)?.parse()?);
@@ -298,7 +304,9 @@ impl Core {
         }
         for call in self.finish_turn(now) {
             let (call, extras) = call.into_parts();
-            self.shared.effects.push(Effect::Call(call, extras));
+            self.shared
+                .effects
+                .push(FunctionsEffect::Call(call, extras));
         }
         self.survey_if_due();
         StepOf::<Self> {
@@ -308,7 +316,7 @@ impl Core {
     }
 
     /// Marks a function as changed, and returns it with the shared state.
-    fn touch(&mut self, name: &str) -> Option<(&mut Function, &mut Shared)> {
+    fn touch(&mut self, name: &str) -> Option<(&mut FunctionState, &mut FunctionsSharedState)> {
         let function = self.functions.get_mut(name)?;
         if !self.dirty.contains(name) {
             self.dirty.insert(name.to_owned());
@@ -343,73 +351,85 @@ impl Core {
         }
     }
 
-    fn on_request(&mut self, id: RequestId, request: Request) {
+    fn on_request(&mut self, id: RequestId, request: FunctionsRequest) {
         let result = match request {
-            Request::Define(change) => self.define(*change),
-            Request::On(target, action) => {
+            FunctionsRequest::Define(change) => self.define(*change),
+            FunctionsRequest::On(target, action) => {
                 let found = self
                     .touch(&target.name)
                     .filter(|(it, _)| it.stored.id == target.id);
                 match (found, action) {
                     (None, _) => Err(not_found(&target.name)),
-                    (Some((function, shared)), Action::Call(item)) => {
+                    (Some((function, shared)), FunctionAction::Call(item)) => {
                         return function.on_call(id, item, shared);
                     }
-                    (Some((function, shared)), Action::Enqueue(item)) => {
+                    (Some((function, shared)), FunctionAction::Enqueue(item)) => {
                         function.enqueue(item, shared)
                     }
-                    (Some((function, shared)), Action::Connect(peer)) => match peer {
-                        Peer::Worker(task) => function.on_connected(&task),
-                        Peer::Map { id: map, .. } => function.open_map(map, shared.now),
+                    (Some((function, shared)), FunctionAction::Connect(peer)) => match peer {
+                        LinkPeer::Worker(task) => function.on_connected(&task),
+                        LinkPeer::Map { id: map, .. } => function.open_map(map, shared.now),
                     },
-                    (Some((function, shared)), Action::RetryFailed) => {
+                    (Some((function, shared)), FunctionAction::RetryFailed) => {
                         function.retry_failed(shared);
                         Ok(())
                     }
-                    (Some((function, shared)), Action::DeleteFailed) => {
+                    (Some((function, shared)), FunctionAction::DeleteFailed) => {
                         function.delete_failed(shared);
                         Ok(())
                     }
-                    (Some(_), Action::Remove) => {
+                    (Some(_), FunctionAction::Remove) => {
                         self.remove(&target.name);
                         Ok(())
                     }
                 }
             }
         };
-        let response = result.map(|()| Outcome::default());
-        self.shared.effects.push(Effect::Respond(id, response));
+        let response = result.map(|()| CallOutcome::default());
+        self.shared
+            .effects
+            .push(FunctionsEffect::Respond(id, response));
     }
 
-    fn on_notice(&mut self, notice: Notice) {
+    fn on_notice(&mut self, notice: FunctionsNotice) {
         let name = match &notice {
-            Notice::Received(peer, _) | Notice::Delivered(peer, _) | Notice::Closed(peer) => {
-                match peer {
-                    Peer::Worker(task) => function_of(task),
-                    Peer::Map { function, .. } => function,
-                }
+            FunctionsNotice::Received(peer, _)
+            | FunctionsNotice::Delivered(peer, _)
+            | FunctionsNotice::Closed(peer) => match peer {
+                LinkPeer::Worker(task) => function_of(task),
+                LinkPeer::Map { function, .. } => function,
+            },
+            FunctionsNotice::Scanned { scan, .. } => &scan.function.name,
+            FunctionsNotice::Hint { bucket, key } => return self.on_hint(bucket, key),
+            FunctionsNotice::Surveyed(survey) => return self.on_surveyed(survey),
+            FunctionsNotice::Trusted(pem) => {
+                return self.shared.settings.authorities.clone_from(pem);
             }
-            Notice::Scanned { scan, .. } => &scan.function.name,
-            Notice::Hint { bucket, key } => return self.on_hint(bucket, key),
-            Notice::Surveyed(survey) => return self.on_surveyed(survey),
-            Notice::Trusted(pem) => return self.shared.settings.authorities.clone_from(pem),
         };
         let Some((function, shared)) = self.touch(name) else {
             return;
         };
         match notice {
-            Notice::Received(Peer::Worker(task), frame) => function.on_report(&task, frame, shared),
-            Notice::Received(Peer::Map { id: map, .. }, frame) => {
+            FunctionsNotice::Received(LinkPeer::Worker(task), frame) => {
+                function.on_report(&task, frame, shared)
+            }
+            FunctionsNotice::Received(LinkPeer::Map { id: map, .. }, frame) => {
                 function.on_items(map, frame.items, shared)
             }
-            Notice::Delivered(Peer::Map { id: map, .. }, len) => function.on_delivered(map, len),
-            Notice::Closed(Peer::Worker(task)) => function.on_disconnected(&task, shared),
-            Notice::Closed(Peer::Map { id: map, .. }) => function.close_map(map, None, shared),
-            Notice::Scanned { scan, result } => function.on_scanned(&scan, result, shared),
-            Notice::Delivered(Peer::Worker(_), _)
-            | Notice::Hint { .. }
-            | Notice::Surveyed(_)
-            | Notice::Trusted(_) => {}
+            FunctionsNotice::Delivered(LinkPeer::Map { id: map, .. }, len) => {
+                function.on_delivered(map, len)
+            }
+            FunctionsNotice::Closed(LinkPeer::Worker(task)) => {
+                function.on_disconnected(&task, shared)
+            }
+            FunctionsNotice::Closed(LinkPeer::Map { id: map, .. }) => {
+                function.close_map(map, None, shared)
+            }
+            FunctionsNotice::Scanned { scan, result } => function.on_scanned(&scan, result, shared),
+            FunctionsNotice::Delivered(LinkPeer::Worker(_), _)
+            | FunctionsNotice::Hint { .. }
+            | FunctionsNotice::Surveyed(_)
+            | FunctionsNotice::Trusted(_) => {}
         }
     }
 }

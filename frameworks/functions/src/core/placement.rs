@@ -10,10 +10,10 @@ use allotment_framework_sdk::scheduling::{
 };
 use allotment_framework_sdk::{AgentId, Offer, Role, TaskId};
 
-use super::function::Function;
-use super::{Core, FRAMEWORK_KEY, Shared};
+use super::function::FunctionState;
+use super::{FRAMEWORK_KEY, FunctionsCore, FunctionsSharedState};
 
-impl Shared {
+impl FunctionsSharedState {
     /// The running agents that can run workers.
     pub(super) fn capable_agents(&self) -> impl Iterator<Item = &AgentId> {
         let agents = self.scheduler.plan().agents.iter();
@@ -23,7 +23,7 @@ impl Shared {
     }
 
     /// Records a function's current demand for workers. `before` is its previous demand.
-    pub(super) fn on_wanted(&mut self, function: &Function, before: usize) {
+    pub(super) fn on_wanted(&mut self, function: &FunctionState, before: usize) {
         let names = self.wanting.entry(function.role.clone()).or_default();
         if function.scaling.wanted == 0 {
             names.remove(function.name());
@@ -38,7 +38,7 @@ impl Shared {
     }
 }
 
-impl Function {
+impl FunctionState {
     fn may_use(&self, agent: &Offer) -> bool {
         let mut host_user = self.stored.host_user.iter();
         agent.has_feature(WRAPPER)
@@ -47,7 +47,7 @@ impl Function {
     }
 }
 
-impl Workload for Core {
+impl Workload for FunctionsCore {
     fn scheduler(&mut self) -> &mut OfferScheduler {
         &mut self.shared.scheduler
     }
@@ -93,9 +93,9 @@ impl Workload for Core {
     }
 }
 
-impl Core {
+impl FunctionsCore {
     /// The functions that want workers in a role: those with the fewest first, then by their wait.
-    fn line(&self, role: &Role) -> Vec<&Function> {
+    fn functions_in_order(&self, role: &Role) -> Vec<&FunctionState> {
         let names = self.shared.wanting.get(role).into_iter().flatten();
         let functions = names.filter_map(|name| self.functions.get(name));
         let mut line: Vec<_> = functions
@@ -107,7 +107,7 @@ impl Core {
 
     fn entries(&self, role: &Role) -> Vec<Waiting> {
         let scheduler = &self.shared.scheduler;
-        let (line, agents) = (self.line(role), &scheduler.plan().agents);
+        let (line, agents) = (self.functions_in_order(role), &scheduler.plan().agents);
         let has_limited_agents = !line.is_empty()
             && agents
                 .values()
@@ -134,12 +134,15 @@ impl Core {
 
     /// Launches a worker of the first function in line that fits.
     fn launch_next(&mut self, offer: &mut OpenOffer) -> Option<()> {
-        let fitting = self.line(&offer.role).into_iter().find(|function| {
-            !offer.is_leaving()
-                && offer.allows(function.name())
-                && function.may_use(offer)
-                && offer.has_room(&Shape::new(function.resources()))
-        });
+        let fitting = self
+            .functions_in_order(&offer.role)
+            .into_iter()
+            .find(|function| {
+                !offer.is_leaving()
+                    && offer.allows(function.name())
+                    && function.may_use(offer)
+                    && offer.has_room(&Shape::new(function.resources()))
+            });
         let name = fitting?.name().to_owned();
         let (function, shared) = self.touch(&name)?;
         function.launch(offer, shared)?;

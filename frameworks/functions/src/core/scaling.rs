@@ -4,16 +4,16 @@ use std::time::Duration;
 
 use allotment_framework_sdk::Timestamp;
 
-use super::Core;
-use super::function::Function;
-use super::workers::{Phase, Worker};
+use super::FunctionsCore;
+use super::function::FunctionState;
+use super::workers::{Worker, WorkerPhase};
 
 /// About the time that a worker needs to start. A backlog that is shorter needs no new one.
 const HORIZON: Duration = Duration::from_millis(100);
 /// How often a function is re-evaluated while it has a backlog or waits for resources.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const RESCALE_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a function waits for an offer before another one gives up a worker for it.
-const PATIENCE: Duration = Duration::from_millis(250);
+const MAKE_ROOM_AFTER: Duration = Duration::from_millis(250);
 /// An idle worker is kept at least this long for a function that does not have too many.
 const WARM_MIN: Duration = Duration::from_secs(5);
 /// The shortest turn when a role has fewer workers than busy functions.
@@ -32,7 +32,7 @@ pub(super) struct Scaling {
     /// Since when it has wanted one without getting any.
     pub(super) wanted_since: Option<Timestamp>,
     /// When other functions were last asked to make room.
-    pressed: Option<Timestamp>,
+    room_requested_at: Option<Timestamp>,
 }
 
 impl Scaling {
@@ -45,11 +45,11 @@ impl Scaling {
 
 impl Worker {
     const fn is_staying(&self) -> bool {
-        !self.is_retiring && matches!(self.phase, Phase::Starting | Phase::Ready)
+        !self.is_retiring && matches!(self.phase, WorkerPhase::Starting | WorkerPhase::Ready)
     }
 }
 
-impl Function {
+impl FunctionState {
     /// Decides how many more workers are wanted. Returns when to decide again.
     pub(super) fn scale(&mut self, now: Timestamp) -> Option<Timestamp> {
         let waiting = self.n_waiting();
@@ -66,13 +66,13 @@ impl Function {
         scaling.wanted = wanted;
         scaling.wanted_since = (wanted > 0).then(|| scaling.wanted_since.unwrap_or(now));
         scaling.progressed = (waiting > 0).then(|| scaling.progressed.unwrap_or(now));
-        (waiting > 0).then(|| now + LOOK_EVERY)
+        (waiting > 0).then(|| now + RESCALE_INTERVAL)
     }
 
     fn shortfall(&self, waiting: usize, now: Timestamp) -> usize {
         let staying = || self.workers.values().filter(|worker| worker.is_staying());
         let busy = staying()
-            .filter(|worker| worker.phase == Phase::Ready)
+            .filter(|worker| worker.phase == WorkerPhase::Ready)
             .count();
         // Calls take at least as long as none has finished.
         let stalled = self.scaling.progressed.map(|at| now.since(at));
@@ -96,19 +96,21 @@ impl Function {
     }
 }
 
-impl Core {
+impl FunctionsCore {
     /// Retires one worker of another function, if `name` gets no offers. Other roles give up only
     /// workers that have long been idle here; `sharing` decides about their busy ones.
     pub(super) fn make_room(&mut self, name: &str) {
         let now = self.shared.now;
-        let is_due = |at: Timestamp| now.since(at) >= PATIENCE;
-        let Some(Function { scaling, .. }) = self.functions.get_mut(name) else {
+        let is_due = |at: Timestamp| now.since(at) >= MAKE_ROOM_AFTER;
+        let Some(FunctionState { scaling, .. }) = self.functions.get_mut(name) else {
             return;
         };
-        if !scaling.wanted_since.is_some_and(is_due) || !scaling.pressed.is_none_or(is_due) {
+        if !scaling.wanted_since.is_some_and(is_due)
+            || !scaling.room_requested_at.is_none_or(is_due)
+        {
             return;
         }
-        scaling.pressed = Some(now);
+        scaling.room_requested_at = Some(now);
         let kind = self
             .shared
             .scheduler
@@ -122,7 +124,7 @@ impl Core {
         let needy = &self.functions[name];
         let others = || self.functions.values().filter(|other| other.name() != name);
         let is_yielding =
-            |other: &Function| other.workers.values().any(|worker| worker.is_retiring);
+            |other: &FunctionState| other.workers.values().any(|worker| worker.is_retiring);
         let may_interrupt = !others().any(|other| other.role == needy.role && is_yielding(other));
         let candidates = others().flat_map(|other| {
             let is_own = other.role == needy.role;
@@ -131,7 +133,7 @@ impl Core {
                 let is_cold = worker.is_available() && now.since(worker.since) >= WARM_MIN;
                 let has_had_turn = needy.workers.is_empty()
                     && (worker.is_available() || now.since(worker.launched) >= TURN);
-                worker.phase == Phase::Ready
+                worker.phase == WorkerPhase::Ready
                     && !worker.is_retiring
                     && (is_cold && (is_own || kind != Some("limit"))
                         || is_own

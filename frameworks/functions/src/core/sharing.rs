@@ -6,11 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use allotment_framework_sdk::Timestamp;
-use allotment_framework_sdk::cluster::{Blocked, Share};
+use allotment_framework_sdk::cluster::{BlockedWork, Share};
 
-use super::function::Function;
-use super::workers::{Phase, Worker};
-use super::{Core, Effect};
+use super::function::FunctionState;
+use super::workers::{Worker, WorkerPhase};
+use super::{FunctionsCore, FunctionsEffect};
 
 /// How often the master is queried for waiting work, while a function has workers to spare.
 const SURVEY_EVERY: Duration = Duration::from_secs(1);
@@ -25,8 +25,8 @@ const STEP: usize = 8;
 
 /// The master's report of the cluster's waiting work and shares.
 #[derive(Debug, Default)]
-pub(crate) struct Survey {
-    pub(crate) blocked: Vec<Blocked>,
+pub(crate) struct FunctionsSurvey {
+    pub(crate) blocked: Vec<BlockedWork>,
     pub(crate) shares: Vec<Share>,
 }
 
@@ -48,12 +48,12 @@ fn siblings<'a>(a: &'a str, b: &'a str) -> Option<(&'a str, &'a str)> {
     ancestors(a).zip(ancestors(b)).find(|(a, b)| a != b)
 }
 
-impl Function {
+impl FunctionState {
     /// Retires idle workers, and also busy ones if its role `is_ahead`. The last one stays.
     fn give_way(&mut self, is_ahead: bool, now: Timestamp) {
         let n_leaving = self.workers.values().filter(|it| it.is_retiring).count();
         let mut n_busy = self.workers.len().div_ceil(STEP).saturating_sub(n_leaving);
-        let is_serving = |it: &&mut Worker| it.phase == Phase::Ready && !it.is_retiring;
+        let is_serving = |it: &&mut Worker| it.phase == WorkerPhase::Ready && !it.is_retiring;
         let mut serving: Vec<_> = self.workers.values_mut().filter(is_serving).collect();
         let is_idle = |it: &Worker| it.is_available() && now.since(it.since) >= IDLE_MIN;
         serving.sort_by_key(|it| (!is_idle(it), it.launched));
@@ -69,7 +69,7 @@ impl Function {
     }
 }
 
-impl Core {
+impl FunctionsCore {
     /// Schedules a survey, because a function has more than one worker.
     pub(super) fn schedule_survey(&mut self) {
         if self.surveying == Surveying::Off {
@@ -80,11 +80,11 @@ impl Core {
     pub(super) fn survey_if_due(&mut self) {
         if matches!(self.surveying, Surveying::At(at) if at <= self.shared.now) {
             self.surveying = Surveying::Asked;
-            self.shared.effects.push(Effect::Survey);
+            self.shared.effects.push(FunctionsEffect::Survey);
         }
     }
 
-    pub(super) fn on_surveyed(&mut self, survey: &Survey) {
+    pub(super) fn on_surveyed(&mut self, survey: &FunctionsSurvey) {
         self.surveying = Surveying::Off;
         let shares: BTreeMap<_, _> = survey
             .shares

@@ -1,6 +1,6 @@
 //! The core on virtual time, with the test as the master, the workers and the disk.
 
-use allotment_framework_sdk::cluster::{Blocked, Share};
+use allotment_framework_sdk::cluster::{BlockedWork, Share};
 use allotment_framework_sdk::proto::features;
 use allotment_framework_sdk::types::Attribute;
 use allotment_framework_sdk::{AttributeValue, Event, Offer, Resources};
@@ -10,21 +10,21 @@ use super::*;
 use crate::definition::{Code, Definition};
 use crate::trigger::Trigger;
 
-struct Site {
-    core: Core,
+struct FunctionsCoreHarness {
+    core: FunctionsCore,
     now: Timestamp,
     disk: BTreeMap<String, Vec<u8>>,
     /// Each live worker's batch.
-    workers: BTreeMap<TaskId, Vec<Item>>,
-    responses: Vec<Response>,
-    scans: Vec<Scan>,
+    workers: BTreeMap<TaskId, Vec<CallItem>>,
+    responses: Vec<FunctionsResponse>,
+    scans: Vec<ListingRequest>,
 }
 
-fn load(now: Timestamp, disk: &BTreeMap<String, Vec<u8>>) -> Core {
-    let settings = Settings {
+fn load(now: Timestamp, disk: &BTreeMap<String, Vec<u8>>) -> FunctionsCore {
+    let settings = FunctionsSettings {
         url: "http://localhost:1".into(),
         authorities: None,
-        signer: Signer(hmac::Key::new(hmac::HMAC_SHA256, b"key")),
+        signer: WorkerPathSigner(hmac::Key::new(hmac::HMAC_SHA256, b"key")),
         runtimes: Runtimes::default(),
         idle_timeout: Duration::from_secs(60),
     };
@@ -33,10 +33,10 @@ fn load(now: Timestamp, disk: &BTreeMap<String, Vec<u8>>) -> Core {
         seed: now.as_millis(),
         now,
     };
-    Core::load(settings, start, disk.clone().into_iter().collect()).unwrap()
+    FunctionsCore::load(settings, start, disk.clone().into_iter().collect()).unwrap()
 }
 
-impl Site {
+impl FunctionsCoreHarness {
     /// With the function `f` in the role `a`.
     fn new(triggers: Vec<Trigger>) -> Self {
         let (now, disk) = (Timestamp::from_secs(1_000_000), BTreeMap::new());
@@ -63,7 +63,7 @@ impl Site {
             triggers,
             ..Definition::default()
         };
-        let function = Stored {
+        let function = StoredFunction {
             name: name.into(),
             id: 0,
             revision: 0,
@@ -73,12 +73,15 @@ impl Site {
             modified_millis: 0,
             code_len: 0,
         };
-        let change = Change {
+        let change = FunctionChange {
             function,
             previous: None,
             baselines: BTreeMap::new(),
         };
-        self.step(Input::Request(0, Request::Define(Box::new(change))));
+        self.step(Input::Request(
+            0,
+            FunctionsRequest::Define(Box::new(change)),
+        ));
         self.responses.pop().unwrap().unwrap();
     }
 
@@ -90,7 +93,7 @@ impl Site {
         }));
     }
 
-    fn step(&mut self, input: InputOf<Core>) {
+    fn step(&mut self, input: InputOf<FunctionsCore>) {
         let step = self.core.step(self.now, input);
         for (key, value) in step.persist {
             self.disk.remove(&key);
@@ -99,13 +102,15 @@ impl Site {
         let mut launched = Vec::new();
         for effect in step.then {
             match effect {
-                Effect::Call(Call::Accept { tasks, .. }, _) => launched.extend(tasks),
-                Effect::Call(Call::Kill { task, .. }, _) => drop(self.workers.remove(&task)),
-                Effect::Send(Peer::Worker(task), frame) => {
+                FunctionsEffect::Call(Call::Accept { tasks, .. }, _) => launched.extend(tasks),
+                FunctionsEffect::Call(Call::Kill { task, .. }, _) => {
+                    drop(self.workers.remove(&task))
+                }
+                FunctionsEffect::Send(LinkPeer::Worker(task), frame) => {
                     assert_eq!(self.workers.insert(task, frame.items), Some(Vec::new()));
                 }
-                Effect::Respond(_, response) => self.responses.push(response),
-                Effect::Scan(scan) => self.scans.push(scan),
+                FunctionsEffect::Respond(_, response) => self.responses.push(response),
+                FunctionsEffect::Scan(scan) => self.scans.push(scan),
                 _ => {}
             }
         }
@@ -113,16 +118,19 @@ impl Site {
             self.workers.insert(task.id.clone(), Vec::new());
             self.report(
                 task.id,
-                Frame {
+                LinkFrame {
                     is_ready: true,
-                    ..Frame::default()
+                    ..LinkFrame::default()
                 },
             );
         }
     }
 
-    fn report(&mut self, task: TaskId, frame: Frame) {
-        self.step(Input::Notice(Notice::Received(Peer::Worker(task), frame)));
+    fn report(&mut self, task: TaskId, frame: LinkFrame) {
+        self.step(Input::Notice(FunctionsNotice::Received(
+            LinkPeer::Worker(task),
+            frame,
+        )));
     }
 
     fn wait(&mut self, secs: u64) {
@@ -135,20 +143,20 @@ impl Site {
         self.now = end;
     }
 
-    fn ask(&mut self, name: &str, action: Action) {
+    fn request(&mut self, name: &str, action: FunctionAction) {
         self.step(Input::Request(
             0,
-            Request::On(self.core.get(name).unwrap(), action),
+            FunctionsRequest::On(self.core.get(name).unwrap(), action),
         ));
     }
 
     fn enqueue(&mut self, numbers: std::ops::Range<u32>) {
         for n in numbers {
-            self.ask(
+            self.request(
                 "f",
-                Action::Enqueue(Item {
+                FunctionAction::Enqueue(CallItem {
                     payload: n.to_string().into(),
-                    ..Item::default()
+                    ..CallItem::default()
                 }),
             );
         }
@@ -186,18 +194,18 @@ impl Site {
         {
             self.workers.insert(task.clone(), Vec::new());
             let outcomes = vec![
-                Outcome {
+                CallOutcome {
                     is_error,
-                    ..Outcome::default()
+                    ..CallOutcome::default()
                 };
                 batch.len()
             ];
             self.report(
                 task,
-                Frame {
+                LinkFrame {
                     outcomes,
                     micros: 1_000_000,
-                    ..Frame::default()
+                    ..LinkFrame::default()
                 },
             );
             done.extend(batch.into_iter().map(|item| item.payload));
@@ -217,7 +225,7 @@ impl Site {
 
 #[test]
 fn workers_grow_with_the_backlog_and_shrink_to_zero() {
-    let mut site = Site::full();
+    let mut site = FunctionsCoreHarness::full();
     while !site.finish(false).is_empty() {}
     for n in 0..7 {
         site.wait(10);
@@ -233,7 +241,10 @@ fn workers_grow_with_the_backlog_and_shrink_to_zero() {
 #[test]
 fn no_accepted_event_is_lost_across_crashes_and_lost_workers() {
     for seed in 0..20 {
-        let (mut site, mut random) = (Site::new(Vec::new()), fastrand::Rng::with_seed(seed));
+        let (mut site, mut random) = (
+            FunctionsCoreHarness::new(Vec::new()),
+            fastrand::Rng::with_seed(seed),
+        );
         let mut done = Vec::new();
         for n in 0..300 {
             site.enqueue(n..(n + 1).min(60));
@@ -242,7 +253,9 @@ fn no_accepted_event_is_lost_across_crashes_and_lost_workers() {
                 0 => site.crash(),
                 1 => {
                     if let Some((task, _)) = site.workers.pop_first() {
-                        site.step(Input::Notice(Notice::Closed(Peer::Worker(task))));
+                        site.step(Input::Notice(FunctionsNotice::Closed(LinkPeer::Worker(
+                            task,
+                        ))));
                     }
                 }
                 2 => site.wait(1),
@@ -260,7 +273,7 @@ fn no_accepted_event_is_lost_across_crashes_and_lost_workers() {
 
 #[test]
 fn a_failing_event_is_retried_after_one_and_two_minutes_and_then_kept() {
-    let mut site = Site::new(Vec::new());
+    let mut site = FunctionsCoreHarness::new(Vec::new());
     site.enqueue(7..8);
     let mut attempts = Vec::new();
     for second in (0..600).step_by(10) {
@@ -272,15 +285,15 @@ fn a_failing_event_is_retried_after_one_and_two_minutes_and_then_kept() {
     assert_eq!(attempts, [0, 60, 180]);
     let failed = &site.core.failed_events("f", 0)[0];
     assert_eq!((failed.attempts, failed.payload.as_str()), (3, "7"));
-    site.ask("f", Action::RetryFailed);
+    site.request("f", FunctionAction::RetryFailed);
     site.offer();
     assert_eq!(site.finish(false), ["7"]);
 }
 
 #[test]
 fn a_call_without_a_worker_is_throttled_with_the_reason() {
-    let mut site = Site::new(Vec::new());
-    site.ask("f", Action::Call(Item::default()));
+    let mut site = FunctionsCoreHarness::new(Vec::new());
+    site.request("f", FunctionAction::Call(CallItem::default()));
     site.wait(29);
     assert!(site.responses.is_empty());
     site.wait(1);
@@ -291,13 +304,13 @@ fn a_call_without_a_worker_is_throttled_with_the_reason() {
 
 #[test]
 fn a_busy_function_makes_room_for_another_of_its_role() {
-    let mut site = Site::full();
+    let mut site = FunctionsCoreHarness::full();
     site.define("g", Vec::new());
-    site.ask(
+    site.request(
         "g",
-        Action::Call(Item {
+        FunctionAction::Call(CallItem {
             payload: "call".into(),
-            ..Item::default()
+            ..CallItem::default()
         }),
     );
     site.wait(1);
@@ -315,7 +328,7 @@ fn busy_workers_give_way_only_to_work_that_could_use_their_resources() {
         ("b", "limit", 0.1, 4),
         ("a/web", "limit", 0.1, 1),
     ] {
-        let mut site = Site::full();
+        let mut site = FunctionsCoreHarness::full();
         let share = |role: &str, dominant| Share {
             role: role.into(),
             weight: 1.0,
@@ -326,14 +339,17 @@ fn busy_workers_give_way_only_to_work_that_could_use_their_resources() {
         };
         for _ in 0..6 {
             site.wait(2);
-            let blocked = vec![Blocked {
+            let blocked = vec![BlockedWork {
                 framework: "batch".into(),
                 role: role.into(),
                 kind: kind.into(),
             }];
             let shares = vec![share("a", 0.4), share(role, dominant)];
             let n_before = site.workers.len();
-            site.step(Input::Notice(Notice::Surveyed(Survey { blocked, shares })));
+            site.step(Input::Notice(FunctionsNotice::Surveyed(FunctionsSurvey {
+                blocked,
+                shares,
+            })));
             assert_eq!(site.finish(false).len(), n_before, "running calls finish");
         }
         assert_eq!(site.workers.len(), n_left, "{role} {kind} {dominant}");
@@ -342,7 +358,7 @@ fn busy_workers_give_way_only_to_work_that_could_use_their_resources() {
 
 #[test]
 fn a_schedule_fires_once_for_an_outage_and_never_twice() {
-    let mut site = Site::new(vec![Trigger::Schedule {
+    let mut site = FunctionsCoreHarness::new(vec![Trigger::Schedule {
         expression: "rate(1 minute)".into(),
         input: None,
     }]);
@@ -357,18 +373,18 @@ fn a_schedule_fires_once_for_an_outage_and_never_twice() {
 
 #[test]
 fn a_file_fires_once_it_is_stable_and_removal_leaves_no_records() {
-    let mut site = Site::new(vec![Trigger::Directory {
+    let mut site = FunctionsCoreHarness::new(vec![Trigger::Directory {
         path: "/in".into(),
         suffix: String::new(),
     }]);
-    let list = |site: &mut Site, size| {
-        let entry = Entry {
+    let list = |site: &mut FunctionsCoreHarness, size| {
+        let entry = WatchedObjectVersion {
             size,
             modified: String::new(),
             etag: String::new(),
         };
         let scan = site.scans.pop().unwrap();
-        site.step(Input::Notice(Notice::Scanned {
+        site.step(Input::Notice(FunctionsNotice::Scanned {
             scan,
             result: Ok([("a".to_owned(), entry)].into()),
         }));
@@ -378,6 +394,6 @@ fn a_file_fires_once_it_is_stable_and_removal_leaves_no_records() {
     assert_eq!([1, 2, 2, 2].map(|size| list(&mut site, size)), [0, 0, 1, 1]);
     site.crash();
     assert_eq!([2, 2, 3, 3].map(|size| list(&mut site, size)), [1, 1, 1, 2]);
-    site.ask("f", Action::Remove);
+    site.request("f", FunctionAction::Remove);
     assert!(site.disk.keys().eq(["framework"]));
 }

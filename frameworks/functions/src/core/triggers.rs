@@ -14,11 +14,11 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::function::{Function, Stored};
-use super::{Core, Effect, Shared};
+use super::function::{FunctionState, StoredFunction};
+use super::{FunctionsCore, FunctionsEffect, FunctionsSharedState};
 use crate::archive::hash;
 use crate::definition::{ACCOUNT, REGION};
-use crate::link::Item;
+use crate::link::CallItem;
 use crate::s3::S3BucketError;
 use crate::schedule::Schedule;
 use crate::trigger::{Trigger, s3_endpoint};
@@ -41,13 +41,13 @@ const KEY_ESCAPES: &AsciiSet = &NON_ALPHANUMERIC
 
 /// One version of a file or object: the record `function/NAME/seen/TRIGGER/ENTRY`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Entry {
+pub(crate) struct WatchedObjectVersion {
     pub(crate) size: u64,
     pub(crate) modified: String,
     pub(crate) etag: String,
 }
 
-pub(crate) type Entries = BTreeMap<String, Entry>;
+pub(crate) type WatchedListing = BTreeMap<String, WatchedObjectVersion>;
 
 /// Why a trigger's directory or bucket was not listed, or its changes did not all become events.
 #[derive(Debug, thiserror::Error)]
@@ -68,21 +68,21 @@ pub(crate) enum TriggerScanError {
 
 /// A request for a listing.
 #[derive(Debug, Clone)]
-pub(crate) struct Scan {
-    pub(crate) function: Arc<Stored>,
+pub(crate) struct ListingRequest {
+    pub(crate) function: Arc<StoredFunction>,
     pub(crate) trigger: Trigger,
     /// Only these keys of a bucket.
     pub(crate) only: Option<BTreeSet<String>>,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Triggers {
-    timers: BTreeMap<String, Timer>,
-    watches: BTreeMap<String, Watch>,
+pub(super) struct FunctionTriggers {
+    timers: BTreeMap<String, ScheduleTimer>,
+    watches: BTreeMap<String, ListingWatch>,
 }
 
 #[derive(Debug)]
-struct Timer {
+struct ScheduleTimer {
     schedule: Schedule,
     input: Option<String>,
     /// The record `function/NAME/timer/TRIGGER`.
@@ -90,11 +90,11 @@ struct Timer {
 }
 
 #[derive(Debug)]
-struct Watch {
+struct ListingWatch {
     trigger: Trigger,
-    seen: Entries,
+    seen: WatchedListing,
     /// Files that have changed, and fire if the next listing finds them the same.
-    unstable: Entries,
+    unstable: WatchedListing,
     hints: BTreeSet<String>,
     is_scanning: bool,
     scan_at: Timestamp,
@@ -106,7 +106,7 @@ fn key_of(value: &impl Serialize) -> String {
 }
 
 /// Identifies what a trigger watches, if it watches something.
-pub(crate) fn watch_key(function: &Stored, trigger: &Trigger) -> Option<String> {
+pub(crate) fn watch_key(function: &StoredFunction, trigger: &Trigger) -> Option<String> {
     match trigger {
         Trigger::Directory { path, suffix } => Some(key_of(&(path, suffix))),
         Trigger::S3 {
@@ -130,7 +130,12 @@ fn iso(time: Timestamp) -> String {
     format!("{:.3}", time.unwrap_or_default())
 }
 
-fn change_event(trigger: &Trigger, name: &str, entry: &Entry, now: Timestamp) -> Value {
+fn change_event(
+    trigger: &Trigger,
+    name: &str,
+    entry: &WatchedObjectVersion,
+    now: Timestamp,
+) -> Value {
     let record = match trigger {
         Trigger::S3 {
             bucket, removed, ..
@@ -158,7 +163,7 @@ fn change_event(trigger: &Trigger, name: &str, entry: &Entry, now: Timestamp) ->
     json!({ "Records": [record] })
 }
 
-impl Triggers {
+impl FunctionTriggers {
     pub(super) fn problem(&self) -> Option<String> {
         let mut watches = self.watches.values();
         watches.find_map(|it| {
@@ -171,12 +176,12 @@ impl Triggers {
     }
 }
 
-impl Function {
+impl FunctionState {
     /// Adopts the triggers of the current definition. Those that it already had keep their state.
     pub(super) fn set_triggers(
         &mut self,
-        mut baselines: BTreeMap<String, Entries>,
-        shared: &mut Shared,
+        mut baselines: BTreeMap<String, WatchedListing>,
+        shared: &mut FunctionsSharedState,
     ) {
         let (stored, mut keys) = (Arc::clone(&self.stored), BTreeSet::new());
         for trigger in &stored.definition.triggers {
@@ -190,7 +195,7 @@ impl Function {
                 shared.put(self.key("timer", &key), &next.map(Timestamp::as_millis));
                 self.triggers.timers.insert(
                     key,
-                    Timer {
+                    ScheduleTimer {
                         schedule,
                         input: input.clone(),
                         next,
@@ -205,10 +210,10 @@ impl Function {
                 for (name, entry) in &seen {
                     shared.put(self.seen_key(&key, name), entry);
                 }
-                let watch = Watch {
+                let watch = ListingWatch {
                     trigger: trigger.clone(),
                     seen,
-                    unstable: Entries::new(),
+                    unstable: WatchedListing::new(),
                     hints: BTreeSet::new(),
                     is_scanning: false,
                     scan_at: shared.now,
@@ -224,7 +229,11 @@ impl Function {
         self.key("seen", format_args!("{watch}/{name}"))
     }
 
-    pub(super) fn delete_triggers(&mut self, is_gone: impl Fn(&str) -> bool, shared: &mut Shared) {
+    pub(super) fn delete_triggers(
+        &mut self,
+        is_gone: impl Fn(&str) -> bool,
+        shared: &mut FunctionsSharedState,
+    ) {
         for key in self.triggers.timers.keys().filter(|key| is_gone(key)) {
             shared.delete(self.key("timer", key));
         }
@@ -262,17 +271,17 @@ impl Function {
         Ok(())
     }
 
-    fn fire(&mut self, payload: String, shared: &mut Shared) -> Result<(), Failure> {
-        let item = Item {
+    fn fire(&mut self, payload: String, shared: &mut FunctionsSharedState) -> Result<(), Failure> {
+        let item = CallItem {
             payload: payload.into(),
             request_id: shared.request_id(),
-            ..Item::default()
+            ..CallItem::default()
         };
         self.enqueue(item, shared)
     }
 
     /// Fires the timers and starts the listings that are due. Returns when the next one is.
-    pub(super) fn run_triggers(&mut self, shared: &mut Shared) -> Option<Timestamp> {
+    pub(super) fn run_triggers(&mut self, shared: &mut FunctionsSharedState) -> Option<Timestamp> {
         let now = shared.now;
         let mut timers = std::mem::take(&mut self.triggers.timers);
         for (key, timer) in &mut timers {
@@ -303,7 +312,7 @@ impl Function {
                 watch.is_scanning = true;
                 let only = Some(std::mem::take(&mut watch.hints)).filter(|_| now < watch.scan_at);
                 let (function, trigger) = (Arc::clone(&self.stored), watch.trigger.clone());
-                shared.effects.push(Effect::Scan(Scan {
+                shared.effects.push(FunctionsEffect::Scan(ListingRequest {
                     function,
                     trigger,
                     only,
@@ -323,9 +332,9 @@ impl Function {
 
     pub(super) fn on_scanned(
         &mut self,
-        scan: &Scan,
-        listed: Result<Entries, TriggerScanError>,
-        shared: &mut Shared,
+        scan: &ListingRequest,
+        listed: Result<WatchedListing, TriggerScanError>,
+        shared: &mut FunctionsSharedState,
     ) {
         let key =
             watch_key(&scan.function, &scan.trigger).filter(|_| scan.function.id == self.stored.id);
@@ -353,10 +362,10 @@ impl Function {
     /// Stops when the queue is full. The next listing then finds the remaining changes.
     fn apply_listing(
         &mut self,
-        (key, watch): (&str, &mut Watch),
-        scan: &Scan,
-        entries: Entries,
-        shared: &mut Shared,
+        (key, watch): (&str, &mut ListingWatch),
+        scan: &ListingRequest,
+        entries: WatchedListing,
+        shared: &mut FunctionsSharedState,
     ) -> Result<(), TriggerScanError> {
         let is_for_removals = matches!(watch.trigger, Trigger::S3 { removed: true, .. });
         let known: Vec<&String> = match &scan.only {
@@ -408,7 +417,7 @@ impl Function {
     }
 }
 
-impl Core {
+impl FunctionsCore {
     pub(super) fn on_hint(&mut self, changed: &str, key: &str) {
         for name in self.buckets.get(changed).into_iter().flatten() {
             let functions = self.functions.get_mut(name).into_iter();

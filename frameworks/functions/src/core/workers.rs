@@ -9,10 +9,10 @@ use allotment_framework_sdk::runtime::Failure;
 use allotment_framework_sdk::{AgentId, Reason, TaskId, TaskState, Timestamp, Update};
 use http::StatusCode;
 
-use super::dispatch::{Job, Origin};
-use super::function::Function;
-use super::{Core, Effect, Peer, Shared};
-use crate::link::{Frame, Outcome};
+use super::dispatch::{CallOrigin, DispatchedCall};
+use super::function::FunctionState;
+use super::{FunctionsCore, FunctionsEffect, FunctionsSharedState, LinkPeer};
+use crate::link::{CallOutcome, LinkFrame};
 use crate::worker::{INIT_TIME, KILLED_MESSAGE, UNREACHABLE, timeout_message};
 
 /// A worker enforces timeouts itself. After this much more, it counts as hung.
@@ -29,7 +29,7 @@ const START_PAUSE: Duration = Duration::from_secs(1);
 const START_MEMORY: Duration = Duration::from_secs(600);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Phase {
+pub(super) enum WorkerPhase {
     Starting,
     Ready,
     /// Its link has broken, and its task's last update is awaited.
@@ -42,12 +42,12 @@ pub(super) enum Phase {
 pub(super) struct Worker {
     pub(super) agent: AgentId,
     pub(super) hostname: String,
-    pub(super) phase: Phase,
+    pub(super) phase: WorkerPhase,
     /// It gets no more work, and stops when it has none.
     pub(super) is_retiring: bool,
     /// Its task is running, so it must soon be ready.
     pub(super) is_running: bool,
-    pub(super) batch: VecDeque<Job>,
+    pub(super) batch: VecDeque<DispatchedCall>,
     pub(super) launched: Timestamp,
     /// How long it took to become ready.
     pub(super) start_time: Duration,
@@ -67,7 +67,7 @@ pub(super) struct StartFailures {
 }
 
 /// Why a worker has ended.
-enum Cause {
+enum WorkerEndCause {
     /// The call that it ran is responsible.
     Call { kind: &'static str, message: String },
     /// Its task failed in this way, so a call that it ran is probably responsible.
@@ -83,25 +83,25 @@ pub(crate) fn function_of(task: &TaskId) -> &str {
 
 impl Worker {
     pub(super) fn is_available(&self) -> bool {
-        self.phase == Phase::Ready && !self.is_retiring && self.batch.is_empty()
+        self.phase == WorkerPhase::Ready && !self.is_retiring && self.batch.is_empty()
     }
 
-    pub(super) fn deadline(&self, shared: &Shared) -> Option<Timestamp> {
+    pub(super) fn deadline(&self, shared: &FunctionsSharedState) -> Option<Timestamp> {
         let hung = self.since + INIT_TIME + self.timeout * 2 + SLACK;
         match self.phase {
-            Phase::Disconnected { .. } => Some(self.since + CAUSE_WAIT),
+            WorkerPhase::Disconnected { .. } => Some(self.since + CAUSE_WAIT),
             _ if !self.batch.is_empty() => Some(hung),
             _ if self.is_retiring => Some(self.since),
-            Phase::Starting => self.is_running.then_some(hung),
-            Phase::Ready => Some(self.since + shared.settings.idle_timeout),
+            WorkerPhase::Starting => self.is_running.then_some(hung),
+            WorkerPhase::Ready => Some(self.since + shared.settings.idle_timeout),
         }
     }
 }
 
-impl Function {
+impl FunctionState {
     pub(super) fn on_connected(&self, task: &TaskId) -> Result<(), Failure> {
         match self.workers.get(task) {
-            Some(worker) if worker.phase == Phase::Starting => Ok(()),
+            Some(worker) if worker.phase == WorkerPhase::Starting => Ok(()),
             _ => Err(Failure::new(
                 StatusCode::GONE,
                 "this worker is no longer needed",
@@ -109,14 +109,19 @@ impl Function {
         }
     }
 
-    pub(super) fn on_report(&mut self, task: &TaskId, frame: Frame, shared: &mut Shared) {
+    pub(super) fn on_report(
+        &mut self,
+        task: &TaskId,
+        frame: LinkFrame,
+        shared: &mut FunctionsSharedState,
+    ) {
         let Some(worker) = self.workers.get_mut(task) else {
             return;
         };
         if let Some(error) = frame.error {
             return self.lose(
                 task,
-                Cause::Failed {
+                WorkerEndCause::Failed {
                     kind: "Runtime.InvalidEntrypoint",
                     message: format!("{error:.1000}"),
                 },
@@ -124,8 +129,8 @@ impl Function {
             );
         }
         worker.is_retiring |= frame.is_leaving;
-        if frame.is_ready && worker.phase == Phase::Starting {
-            (worker.phase, worker.since) = (Phase::Ready, shared.now);
+        if frame.is_ready && worker.phase == WorkerPhase::Starting {
+            (worker.phase, worker.since) = (WorkerPhase::Ready, shared.now);
             worker.start_time = shared.now.since(worker.launched);
             if !worker.is_retiring && self.stored.is_image() {
                 self.pulled
@@ -138,7 +143,7 @@ impl Function {
             }
         }
         let n_done = frame.outcomes.len().min(worker.batch.len());
-        let done: Vec<Job> = worker.batch.drain(..n_done).collect();
+        let done: Vec<DispatchedCall> = worker.batch.drain(..n_done).collect();
         let n_kept = worker
             .batch
             .len()
@@ -155,15 +160,15 @@ impl Function {
         }
     }
 
-    pub(super) fn on_disconnected(&mut self, task: &TaskId, shared: &Shared) {
+    pub(super) fn on_disconnected(&mut self, task: &TaskId, shared: &FunctionsSharedState) {
         let Some(worker) = self.workers.get_mut(task) else {
             return;
         };
-        if matches!(worker.phase, Phase::Disconnected { .. }) {
+        if matches!(worker.phase, WorkerPhase::Disconnected { .. }) {
             return;
         }
-        let was_ready = worker.phase == Phase::Ready;
-        (worker.phase, worker.since) = (Phase::Disconnected { was_ready }, shared.now);
+        let was_ready = worker.phase == WorkerPhase::Ready;
+        (worker.phase, worker.since) = (WorkerPhase::Disconnected { was_ready }, shared.now);
         // The cause could not be pinned on one of several items, so they need not wait for it.
         if worker.batch.len() > 1 {
             let batch = std::mem::take(&mut worker.batch);
@@ -171,9 +176,9 @@ impl Function {
         }
     }
 
-    fn requeue_lost(&mut self, mut batch: VecDeque<Job>) {
+    fn requeue_lost(&mut self, mut batch: VecDeque<DispatchedCall>) {
         for job in &mut batch {
-            if let Origin::Map { losses, .. } = &mut job.origin {
+            if let CallOrigin::Map { losses, .. } = &mut job.origin {
                 *losses += 1;
             }
         }
@@ -181,7 +186,7 @@ impl Function {
     }
 
     /// Stops idle and retiring workers, and gives up on silent ones.
-    pub(super) fn expire_workers(&mut self, shared: &mut Shared) {
+    pub(super) fn expire_workers(&mut self, shared: &mut FunctionsSharedState) {
         if self
             .start_failures
             .last
@@ -214,18 +219,18 @@ impl Function {
         let due: Vec<_> = due
             .map(|(task, worker)| {
                 let cause = match worker.phase {
-                    Phase::Disconnected { .. } => {
-                        Some(Cause::Cluster("its connection broke".to_owned()))
+                    WorkerPhase::Disconnected { .. } => {
+                        Some(WorkerEndCause::Cluster("its connection broke".to_owned()))
                     }
-                    _ if !worker.batch.is_empty() => Some(Cause::Call {
+                    _ if !worker.batch.is_empty() => Some(WorkerEndCause::Call {
                         kind: "Sandbox.Timedout",
                         message: timeout_message(worker.timeout),
                     }),
-                    Phase::Starting if !worker.is_retiring => Some(Cause::Failed {
+                    WorkerPhase::Starting if !worker.is_retiring => Some(WorkerEndCause::Failed {
                         kind: "Sandbox.Failure",
                         message: "it did not become ready".to_owned(),
                     }),
-                    Phase::Starting | Phase::Ready => None,
+                    WorkerPhase::Starting | WorkerPhase::Ready => None,
                 };
                 (task.clone(), cause)
             })
@@ -249,30 +254,30 @@ impl Function {
     }
 
     /// Stops and forgets a worker. Its batch is queued again.
-    pub(super) fn stop(&mut self, task: &TaskId, shared: &mut Shared) {
+    pub(super) fn stop(&mut self, task: &TaskId, shared: &mut FunctionsSharedState) {
         if let Some(worker) = self.workers.remove(task) {
             kill(task, &worker.agent, shared);
             self.requeue(worker.batch);
         }
     }
 
-    fn lose(&mut self, task: &TaskId, cause: Cause, shared: &mut Shared) {
+    fn lose(&mut self, task: &TaskId, cause: WorkerEndCause, shared: &mut FunctionsSharedState) {
         let Some(worker) = self.workers.remove(task) else {
             return;
         };
         kill(task, &worker.agent, shared);
         let was_ready = matches!(
             worker.phase,
-            Phase::Ready | Phase::Disconnected { was_ready: true }
+            WorkerPhase::Ready | WorkerPhase::Disconnected { was_ready: true }
         );
         let (kind, message, is_own) = match cause {
-            Cause::Failed { kind, message } if !was_ready && !worker.is_retiring => {
+            WorkerEndCause::Failed { kind, message } if !was_ready && !worker.is_retiring => {
                 return self.on_start_failed(worker, kind, &message, shared);
             }
-            Cause::Call { kind, message } | Cause::Failed { kind, message } => {
+            WorkerEndCause::Call { kind, message } | WorkerEndCause::Failed { kind, message } => {
                 (kind, message, true)
             }
-            Cause::Cluster(why) => (
+            WorkerEndCause::Cluster(why) => (
                 "Sandbox.Failure",
                 format!("the worker on {} was lost: {why}", worker.hostname),
                 false,
@@ -280,23 +285,29 @@ impl Function {
         };
         // A synchronous call may have had effects, so only its caller may repeat it.
         let blamed = worker.batch.front().filter(|job| match job.origin {
-            Origin::Call { .. } => true,
-            Origin::Event(_) => is_own,
-            Origin::Map { losses, .. } => {
+            CallOrigin::Call { .. } => true,
+            CallOrigin::Event(_) => is_own,
+            CallOrigin::Map { losses, .. } => {
                 worker.batch.len() == 1 && (is_own || losses >= LOSSES_MAX)
             }
         });
         match blamed {
             Some(job) => self.finish(
                 job,
-                Outcome::error(kind, &job.item.attributed(&message)),
+                CallOutcome::error(kind, &job.item.attributed(&message)),
                 shared,
             ),
             None => self.requeue_lost(worker.batch),
         }
     }
 
-    fn on_start_failed(&mut self, worker: Worker, kind: &str, message: &str, shared: &mut Shared) {
+    fn on_start_failed(
+        &mut self,
+        worker: Worker,
+        kind: &str,
+        message: &str,
+        shared: &mut FunctionsSharedState,
+    ) {
         let message = format!("a worker could not start on {}: {message}", worker.hostname);
         let failures = &mut self.start_failures;
         failures.agents.insert(worker.agent);
@@ -310,10 +321,10 @@ impl Function {
         }
         failures.agents.clear();
         failures.paused_until = Some(shared.now + START_PAUSE);
-        self.fail_waiting(&Outcome::error(kind, &message), shared);
+        self.fail_waiting(&CallOutcome::error(kind, &message), shared);
     }
 
-    fn cause(&self, update: &Update, url: &str) -> Cause {
+    fn cause(&self, update: &Update, url: &str) -> WorkerEndCause {
         let said = update
             .message
             .as_deref()
@@ -327,40 +338,40 @@ impl Function {
                 let limit = self.definition().memory_mib;
                 let message =
                     format!("{KILLED_MESSAGE} (it needs more than its {limit} MiB of memory)");
-                Cause::Failed {
+                WorkerEndCause::Failed {
                     kind: "Runtime.OutOfMemory",
                     message,
                 }
             }
-            (TaskState::TaskFailed, Some(137)) => Cause::Failed {
+            (TaskState::TaskFailed, Some(137)) => WorkerEndCause::Failed {
                 kind: "Runtime.ExitError",
                 message: KILLED_MESSAGE.to_owned(),
             },
             (TaskState::TaskFailed, Some(code)) if code == i32::from(UNREACHABLE) => {
-                Cause::Failed {
+                WorkerEndCause::Failed {
                     kind: "Sandbox.Failure",
                     message: format!(
                         "it cannot connect to {url}; check --ip and --advertise of `allot functions`"
                     ),
                 }
             }
-            (TaskState::TaskFailed | TaskState::TaskError, _) => Cause::Failed {
+            (TaskState::TaskFailed | TaskState::TaskError, _) => WorkerEndCause::Failed {
                 kind: "Sandbox.Failure",
                 message: said,
             },
-            _ => Cause::Cluster(said),
+            _ => WorkerEndCause::Cluster(said),
         }
     }
 }
 
-fn kill(task: &TaskId, agent: &AgentId, shared: &mut Shared) {
+fn kill(task: &TaskId, agent: &AgentId, shared: &mut FunctionsSharedState) {
     shared
         .effects
-        .push(Effect::Close(Peer::Worker(task.clone())));
+        .push(FunctionsEffect::Close(LinkPeer::Worker(task.clone())));
     shared.scheduler.kill(task, Some(agent), Some(STOP_GRACE));
 }
 
-impl Core {
+impl FunctionsCore {
     pub(super) fn on_update(&mut self, update: &Update) {
         let is_over = update.is_terminal()
             || matches!(
@@ -381,7 +392,7 @@ impl Core {
                     worker.is_retiring |= update.state == TaskState::TaskKilling;
                     if update.state == TaskState::TaskRunning && !worker.is_running {
                         worker.is_running = true;
-                        if worker.phase == Phase::Starting {
+                        if worker.phase == WorkerPhase::Starting {
                             worker.since = shared.now;
                         }
                     }

@@ -8,43 +8,46 @@ use std::sync::Arc;
 use allotment_framework_sdk::Role;
 use allotment_framework_sdk::runtime::Failure;
 use allotment_framework_sdk::security::{
-    AuthContext, Caller, Certified, Object, Peer, Right, teams,
+    AuthContext, Caller, Object, Peer, PeerCertificate, Right, teams,
 };
 use axum::extract::{ConnectInfo, FromRequestParts};
 use bytes::Bytes;
 use http::StatusCode;
 use http::request::Parts;
 
-use super::lambda::Error;
-use super::{Leader, Process, scan};
-use crate::core::{Action, Change, Request, Scan, Stored, not_found, watch_key};
+use super::lambda::LambdaApiError;
+use super::{FunctionsLeader, FunctionsProcess, scan};
+use crate::core::{
+    FunctionAction, FunctionChange, FunctionsRequest, ListingRequest, StoredFunction, not_found,
+    watch_key,
+};
 use crate::definition::{Code, DEFINITION_LEN_MAX, Definition, FunctionView, check_name};
-use crate::link::Outcome;
+use crate::link::CallOutcome;
 
 /// An authenticated request on the leader.
-pub(super) struct Visit {
-    pub(super) process: Arc<Process>,
-    pub(super) leader: Leader,
+pub(super) struct FunctionsApiCall {
+    pub(super) process: Arc<FunctionsProcess>,
+    pub(super) leader: FunctionsLeader,
     pub(super) caller: Caller,
-    pub(super) door: AuthContext,
+    pub(super) auth: AuthContext,
     peer: Peer,
 }
 
-impl FromRequestParts<Arc<Process>> for Visit {
-    type Rejection = Error;
+impl FromRequestParts<Arc<FunctionsProcess>> for FunctionsApiCall {
+    type Rejection = LambdaApiError;
 
     async fn from_request_parts(
         request: &mut Parts,
-        process: &Arc<Process>,
-    ) -> Result<Self, Error> {
+        process: &Arc<FunctionsProcess>,
+    ) -> Result<Self, LambdaApiError> {
         let known = &mut request.extensions;
         let leader = known.remove().or_else(|| process.leading());
         match (leader, known.remove(), known.remove(), known.remove()) {
-            (Some(leader), Some(caller), Some(door), Some(ConnectInfo(peer))) => Ok(Self {
+            (Some(leader), Some(caller), Some(auth), Some(ConnectInfo(peer))) => Ok(Self {
                 process: Arc::clone(process),
                 leader,
                 caller,
-                door,
+                auth,
                 peer,
             }),
             _ => {
@@ -54,30 +57,38 @@ impl FromRequestParts<Arc<Process>> for Visit {
     }
 }
 
-impl Visit {
+impl FunctionsApiCall {
     fn may(&self, right: Right, role: &str) -> Result<(), Failure> {
         let allowed = self.caller.may(right, Object::Role(role));
         allowed.map_err(|why| Failure::denied(&self.caller, &why))
     }
 
-    pub(super) async fn get(&self, name: &str) -> Result<Option<Arc<Stored>>, Failure> {
+    pub(super) async fn get(&self, name: &str) -> Result<Option<Arc<StoredFunction>>, Failure> {
         check_name(name).map_err(Failure::invalid)?;
-        self.door.about(format!("function {name}"));
+        self.auth.about(format!("function {name}"));
         let name = name.to_owned();
         self.leader.handle.peek(move |core| core.get(&name)).await
     }
 
-    pub(super) async fn find(&self, name: &str, right: Right) -> Result<Arc<Stored>, Failure> {
+    pub(super) async fn find(
+        &self,
+        name: &str,
+        right: Right,
+    ) -> Result<Arc<StoredFunction>, Failure> {
         let function = self.get(name).await?.ok_or_else(|| not_found(name))?;
         self.may(right, function.role())?;
         Ok(function)
     }
 
-    pub(super) async fn act(&self, name: &str, action: Action) -> Result<Outcome, Failure> {
+    pub(super) async fn act(
+        &self,
+        name: &str,
+        action: FunctionAction,
+    ) -> Result<CallOutcome, Failure> {
         let function = self.find(name, Right::Run).await?;
         self.leader
             .handle
-            .ask(Request::On(function, action))
+            .ask(FunctionsRequest::On(function, action))
             .await?
     }
 
@@ -141,7 +152,7 @@ impl Visit {
         &self,
         name: &str,
         mut definition: Definition,
-        previous: Option<Arc<Stored>>,
+        previous: Option<Arc<StoredFunction>>,
     ) -> Result<FunctionView, Failure> {
         let kept = previous
             .as_ref()
@@ -183,7 +194,7 @@ impl Visit {
         // An operator who changes a team's function must not lend its code the framework's user.
         let is_trusted = self.caller.may_run_as(&config.launch.user).is_ok()
             && previous.as_ref().is_none_or(|it| it.host_user.is_none());
-        let function = Arc::new(Stored {
+        let function = Arc::new(StoredFunction {
             name: name.to_owned(),
             id: 0,
             revision: 0,
@@ -194,14 +205,14 @@ impl Visit {
             code_len,
         });
         let baselines = self.baselines(&function, previous.as_deref()).await?;
-        let change = Change {
+        let change = FunctionChange {
             function: Arc::unwrap_or_clone(function),
             previous,
             baselines,
         };
         self.leader
             .handle
-            .ask(Request::Define(Box::new(change)))
+            .ask(FunctionsRequest::Define(Box::new(change)))
             .await??;
         self.view(name).await
     }
@@ -209,9 +220,9 @@ impl Visit {
     /// Lists what new triggers watch, so that exactly the changes after this request fire.
     async fn baselines(
         &self,
-        function: &Arc<Stored>,
-        previous: Option<&Stored>,
-    ) -> Result<BTreeMap<String, crate::core::Entries>, Failure> {
+        function: &Arc<StoredFunction>,
+        previous: Option<&StoredFunction>,
+    ) -> Result<BTreeMap<String, crate::core::WatchedListing>, Failure> {
         let known = previous.into_iter().flat_map(|it| {
             it.definition
                 .triggers
@@ -221,7 +232,7 @@ impl Visit {
         let (known, mut baselines) = (BTreeSet::from_iter(known.flatten()), BTreeMap::new());
         for trigger in &function.definition.triggers {
             if let Some(key) = watch_key(function, trigger).filter(|key| !known.contains(key)) {
-                let scan = Scan {
+                let scan = ListingRequest {
                     function: Arc::clone(function),
                     trigger: trigger.clone(),
                     only: None,
@@ -245,7 +256,7 @@ impl Visit {
             return Ok(());
         };
         let peer = Peer {
-            certified: Certified::Somebody(Arc::new(own)),
+            certified: PeerCertificate::Somebody(Arc::new(own)),
             ..self.peer.clone()
         };
         let own = self.process.guard.door(Some(&peer), None).caller().await?;

@@ -16,11 +16,11 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::io::AsyncReadExt as _;
 
-use super::access::{Visit, exists};
-use super::lambda::Error;
-use super::{Functions, Leader, LogPage, Process, links};
+use super::access::{FunctionsApiCall, exists};
+use super::lambda::LambdaApiError;
+use super::{Functions, FunctionsLeader, FunctionsProcess, LogPage, links};
 use crate::archive::ARCHIVE_LEN_MAX;
-use crate::core::{Action, Peer, function_of};
+use crate::core::{FunctionAction, LinkPeer, function_of};
 use crate::definition::{DEFINITION_LEN_MAX, FailedEvent, FunctionView};
 
 pub(super) fn routes(routes: Routes<Functions>) -> Routes<Functions> {
@@ -50,28 +50,31 @@ pub(super) fn routes(routes: Routes<Functions>) -> Routes<Functions> {
 }
 
 /// The names of the runtimes that the operator has configured.
-async fn runtimes(State(process): State<Arc<Process>>) -> Json<Vec<String>> {
+async fn runtimes(State(process): State<Arc<FunctionsProcess>>) -> Json<Vec<String>> {
     Json(process.service.config.runtimes.0.keys().cloned().collect())
 }
 
-async fn list(visit: Visit) -> Result<Json<Vec<FunctionView>>, Failure> {
+async fn list(visit: FunctionsApiCall) -> Result<Json<Vec<FunctionView>>, Failure> {
     visit.views(None).await.map(Json)
 }
 
-async fn show(visit: Visit, Path(name): Path<String>) -> Result<Json<FunctionView>, Failure> {
+async fn show(
+    visit: FunctionsApiCall,
+    Path(name): Path<String>,
+) -> Result<Json<FunctionView>, Failure> {
     visit.view(&name).await.map(Json)
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Define {
+struct DefineFunctionQuery {
     #[serde(default)]
     create: bool,
 }
 
 async fn define(
-    visit: Visit,
-    (Path(name), Query(query)): (Path<String>, Query<Define>),
+    visit: FunctionsApiCall,
+    (Path(name), Query(query)): (Path<String>, Query<DefineFunctionQuery>),
     request: Request,
 ) -> Result<Json<FunctionView>, Failure> {
     let previous = visit.get(&name).await?;
@@ -86,24 +89,24 @@ async fn define(
     visit.define(&name, definition, previous).await.map(Json)
 }
 
-async fn remove(visit: Visit, Path(name): Path<String>) -> Result<StatusCode, Failure> {
+async fn remove(visit: FunctionsApiCall, Path(name): Path<String>) -> Result<StatusCode, Failure> {
     visit
-        .act(&name, Action::Remove)
+        .act(&name, FunctionAction::Remove)
         .await
         .map(|_| StatusCode::NO_CONTENT)
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct After {
+struct LogsAfterQuery {
     #[serde(default)]
     after: u64,
 }
 
 async fn logs(
-    visit: Visit,
+    visit: FunctionsApiCall,
     Path(name): Path<String>,
-    Query(query): Query<After>,
+    Query(query): Query<LogsAfterQuery>,
 ) -> Result<Json<LogPage>, Failure> {
     let function = visit.find(&name, Right::Run).await?;
     let chunks = visit.leader.state.logs.after(function.id, query.after);
@@ -115,15 +118,15 @@ async fn logs(
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Skip {
+struct FailedEventsQuery {
     #[serde(default)]
     skip: usize,
 }
 
 async fn failed_events(
-    visit: Visit,
+    visit: FunctionsApiCall,
     Path(name): Path<String>,
-    Query(query): Query<Skip>,
+    Query(query): Query<FailedEventsQuery>,
 ) -> Result<Json<Vec<FailedEvent>>, Failure> {
     let function = visit.find(&name, Right::Run).await?;
     let page = visit.leader.handle.inspect(move |core| {
@@ -137,33 +140,39 @@ async fn failed_events(
     page.await.map(Json)
 }
 
-async fn retry_failed(visit: Visit, Path(name): Path<String>) -> Result<StatusCode, Failure> {
+async fn retry_failed(
+    visit: FunctionsApiCall,
+    Path(name): Path<String>,
+) -> Result<StatusCode, Failure> {
     visit
-        .act(&name, Action::RetryFailed)
+        .act(&name, FunctionAction::RetryFailed)
         .await
         .map(|_| StatusCode::ACCEPTED)
 }
 
-async fn delete_failed(visit: Visit, Path(name): Path<String>) -> Result<StatusCode, Failure> {
+async fn delete_failed(
+    visit: FunctionsApiCall,
+    Path(name): Path<String>,
+) -> Result<StatusCode, Failure> {
     visit
-        .act(&name, Action::DeleteFailed)
+        .act(&name, FunctionAction::DeleteFailed)
         .await
         .map(|_| StatusCode::NO_CONTENT)
 }
 
 /// A standby cannot forward a stream in both directions, so it redirects.
 async fn map(
-    State(process): State<Arc<Process>>,
+    State(process): State<Arc<FunctionsProcess>>,
     Path(name): Path<String>,
     request: Request,
-) -> Result<Response, Error> {
+) -> Result<Response, LambdaApiError> {
     let (mut head, body) = request.into_parts();
     if let Location::There(leader) = process.locate().await? {
         return Ok(Redirect::temporary(&format!("{leader}{}", head.uri.path())).into_response());
     }
-    let visit = Visit::from_request_parts(&mut head, &process).await?;
+    let visit = FunctionsApiCall::from_request_parts(&mut head, &process).await?;
     let function = visit.find(&name, Right::Run).await?;
-    let peer = Peer::Map {
+    let peer = LinkPeer::Map {
         function: name,
         id: uuid::Uuid::new_v4().as_u64_pair().1,
     };
@@ -177,12 +186,12 @@ struct Upload {
 }
 
 async fn upload(
-    visit: Visit,
+    visit: FunctionsApiCall,
     Query(query): Query<Upload>,
     request: Request,
 ) -> Result<Json<Value>, Failure> {
     let role = visit.role(query.role.as_deref())?;
-    visit.door.about(format!("role {role}"));
+    visit.auth.about(format!("role {role}"));
     let (head, body) = request.into_parts();
     let archive = read_body(&head.headers, body, ARCHIVE_LEN_MAX).await?;
     Ok(Json(
@@ -190,7 +199,7 @@ async fn upload(
     ))
 }
 
-fn check_token(leader: &Leader, uri: &Uri) -> Result<(), Failure> {
+fn check_token(leader: &FunctionsLeader, uri: &Uri) -> Result<(), Failure> {
     let is_valid = leader.state.settings.signer.verify(uri.path());
     let why = "this address is unknown, or the framework has restarted since it was made";
     is_valid
@@ -199,7 +208,7 @@ fn check_token(leader: &Leader, uri: &Uri) -> Result<(), Failure> {
 }
 
 async fn download(
-    leader: Leader,
+    leader: FunctionsLeader,
     uri: Uri,
     Path((role, hash, _)): Path<(String, String, String)>,
 ) -> Result<Response, Failure> {
@@ -228,7 +237,7 @@ async fn download(
 }
 
 async fn connect(
-    leader: Leader,
+    leader: FunctionsLeader,
     Path((task, _)): Path<(String, String)>,
     request: Request,
 ) -> Result<Response, Failure> {
@@ -238,5 +247,11 @@ async fn connect(
     let function = leader.handle.peek(move |core| core.get(&name)).await?;
     let function =
         function.ok_or_else(|| Failure::new(StatusCode::GONE, "its function was deleted"))?;
-    links::open(leader, function, Peer::Worker(task), request.into_body()).await
+    links::open(
+        leader,
+        function,
+        LinkPeer::Worker(task),
+        request.into_body(),
+    )
+    .await
 }

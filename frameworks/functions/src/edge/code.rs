@@ -17,9 +17,9 @@ const UNUSED_LEN_MAX: u64 = 512 * 1024 * 1024;
 const UNUSED_MAX: usize = 2000;
 
 #[derive(Debug)]
-pub(super) struct Archives(PathBuf);
+pub(super) struct CodeArchiveStore(PathBuf);
 
-impl Archives {
+impl CodeArchiveStore {
     pub(super) const fn new(directory: PathBuf) -> Self {
         Self(directory)
     }

@@ -20,7 +20,7 @@ const FORMAT: &[u8] = b"1";
 const CACHE_LEN: usize = 8 * 1024 * 1024;
 
 #[derive(Debug)]
-pub(super) struct Database(Arc<redb::Database>);
+pub(super) struct FunctionsDatabase(Arc<redb::Database>);
 
 pub(super) fn cluster(directory: &Path) -> Option<String> {
     let text = fs::read_to_string(directory.join(CLUSTER_FILE)).ok()?;
@@ -90,7 +90,7 @@ fn write(database: &redb::Database, groups: Vec<Vec<KeyValue>>) -> anyhow::Resul
     Ok(transaction.commit()?)
 }
 
-impl Storage for Database {
+impl Storage for FunctionsDatabase {
     type Location = PathBuf;
     type Stored = Entries;
     type Record = KeyValue;

@@ -17,12 +17,12 @@ use futures_util::future::{BoxFuture, Shared};
 use http::{HeaderMap, StatusCode};
 use http_body_util::BodyExt as _;
 
-use super::access::Visit;
-use super::lambda::{Error, Named};
-use super::{Leader, lock};
-use crate::core::{self, Action, Stored};
+use super::access::FunctionsApiCall;
+use super::lambda::{LambdaApiError, LambdaFunctionName};
+use super::{FunctionsLeader, lock};
+use crate::core::{self, FunctionAction, StoredFunction};
 use crate::definition::{EVENT_LEN_MAX, PAYLOAD_LEN_MAX};
-use crate::link::{Item, Outcome};
+use crate::link::{CallItem, CallOutcome};
 
 /// Longer than the pause of any AWS SDK between two attempts.
 const KEPT_FOR: Duration = Duration::from_secs(30);
@@ -33,24 +33,26 @@ const DISCARD_FOR: Duration = Duration::from_secs(5);
 const CONTEXT_LEN_MAX: usize = 3583;
 
 /// The request id and the outcome.
-type Answer = Result<(String, Outcome), Failure>;
+type InvokeResult = Result<(String, CallOutcome), Failure>;
 /// The function, the caller and the SDK's id of the call.
-type Key = (u64, Option<String>, String);
+type InvokeRepeatKey = (u64, Option<String>, String);
 
 /// The calls whose caller has not got the response. An AWS SDK repeats a call after its read timeout,
 /// and the repetition then waits for the first attempt instead of running the function again.
 #[derive(Debug, Default)]
-pub(super) struct Repeats(Mutex<BTreeMap<Key, Shared<BoxFuture<'static, Answer>>>>);
+pub(super) struct Repeats(
+    Mutex<BTreeMap<InvokeRepeatKey, Shared<BoxFuture<'static, InvokeResult>>>>,
+);
 
 /// Keeps a call for its repetition if the caller leaves first.
-struct Attempt {
-    leader: Leader,
-    key: Key,
-    call: Shared<BoxFuture<'static, Answer>>,
+struct InvokeAttempt {
+    leader: FunctionsLeader,
+    key: InvokeRepeatKey,
+    call: Shared<BoxFuture<'static, InvokeResult>>,
     is_answered: bool,
 }
 
-impl Drop for Attempt {
+impl Drop for InvokeAttempt {
     fn drop(&mut self) {
         let (state, key) = (
             Arc::clone(&self.leader.state),
@@ -90,7 +92,7 @@ pub(super) async fn read_payload(
     read_body(headers, body, limit).await
 }
 
-async fn payload(headers: &HeaderMap, body: Body, limit: usize) -> Result<Bytes, Error> {
+async fn payload(headers: &HeaderMap, body: Body, limit: usize) -> Result<Bytes, LambdaApiError> {
     let payload = read_payload(headers, body, limit)
         .await
         .map_err(|failure| match failure.status {
@@ -111,13 +113,13 @@ async fn payload(headers: &HeaderMap, body: Body, limit: usize) -> Result<Bytes,
             serde_json::from_str::<serde::de::IgnoredAny>(text).map_err(|error| error.to_string())
         });
     checked.map_err(|cause| {
-        Error::content(format!("Could not parse request body into json: {cause}"))
+        LambdaApiError::content(format!("Could not parse request body into json: {cause}"))
     })?;
     Ok(payload)
 }
 
 /// The header's JSON in one line, as the Runtime API passes it on.
-fn client_context(headers: &HeaderMap) -> Result<String, Error> {
+fn client_context(headers: &HeaderMap) -> Result<String, LambdaApiError> {
     let Some(encoded) = text(headers, "x-amz-client-context") else {
         return Ok(String::new());
     };
@@ -127,17 +129,17 @@ fn client_context(headers: &HeaderMap) -> Result<String, Error> {
         .filter(|_| encoded.len() <= CONTEXT_LEN_MAX);
     let json = json.and_then(|json| serde_json::from_slice::<serde_json::Value>(&json).ok());
     json.filter(|json| json.is_object()).map(|json| json.to_string()).ok_or_else(|| {
-        Error::content(format!("Client context must be a valid Base64-encoded JSON object of at most {CONTEXT_LEN_MAX} bytes"))
+        LambdaApiError::content(format!("Client context must be a valid Base64-encoded JSON object of at most {CONTEXT_LEN_MAX} bytes"))
     })
 }
 
 async fn run_once(
-    visit: Visit,
-    function: Arc<Stored>,
+    visit: FunctionsApiCall,
+    function: Arc<StoredFunction>,
     sdk_id: Option<&str>,
-    action: Action,
+    action: FunctionAction,
     id: String,
-) -> Answer {
+) -> InvokeResult {
     let key = sdk_id.filter(|it| it.len() <= 64).map(|it| {
         (
             function.id,
@@ -146,7 +148,14 @@ async fn run_once(
         )
     });
     let (leader, handle) = (visit.leader.clone(), visit.leader.handle);
-    let call = async move { Ok((id, handle.ask(core::Request::On(function, action)).await??)) };
+    let call = async move {
+        Ok((
+            id,
+            handle
+                .ask(core::FunctionsRequest::On(function, action))
+                .await??,
+        ))
+    };
     let Some(key) = key.filter(|_| lock(&leader.state.repeats.0).len() < REPEATS_MAX) else {
         return call.await;
     };
@@ -154,7 +163,7 @@ async fn run_once(
         .entry(key.clone())
         .or_insert_with(|| call.boxed().shared())
         .clone();
-    let mut attempt = Attempt {
+    let mut attempt = InvokeAttempt {
         leader,
         key,
         call,
@@ -166,17 +175,17 @@ async fn run_once(
 }
 
 pub(super) async fn invoke(
-    visit: Visit,
-    Named(name): Named,
+    visit: FunctionsApiCall,
+    LambdaFunctionName(name): LambdaFunctionName,
     request: Request,
-) -> Result<Response, Error> {
+) -> Result<Response, LambdaApiError> {
     let function = visit.find(&name, Right::Run).await?;
     let (head, body) = request.into_parts();
     let (headers, response) = (&head.headers, Response::builder());
     let kind = text(headers, "x-amz-invocation-type").unwrap_or("RequestResponse");
-    let (action, limit, status): (fn(Item) -> Action, _, _) = match kind {
-        "RequestResponse" => (Action::Call, PAYLOAD_LEN_MAX, StatusCode::OK),
-        "Event" => (Action::Enqueue, EVENT_LEN_MAX, StatusCode::ACCEPTED),
+    let (action, limit, status): (fn(CallItem) -> FunctionAction, _, _) = match kind {
+        "RequestResponse" => (FunctionAction::Call, PAYLOAD_LEN_MAX, StatusCode::OK),
+        "Event" => (FunctionAction::Enqueue, EVENT_LEN_MAX, StatusCode::ACCEPTED),
         "DryRun" => {
             return Ok(response
                 .status(StatusCode::NO_CONTENT)
@@ -191,11 +200,11 @@ pub(super) async fn invoke(
         }
     };
     let id = uuid::Uuid::new_v4().to_string();
-    let item = Item {
+    let item = CallItem {
         payload: payload(headers, body, limit).await?,
         request_id: id.clone(),
         client_context: client_context(headers)?,
-        ..Item::default()
+        ..CallItem::default()
     };
     let sdk_id = text(headers, "amz-sdk-invocation-id");
     let (id, outcome) = run_once(visit, function, sdk_id, action(item), id).await?;

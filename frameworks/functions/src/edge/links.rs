@@ -11,23 +11,25 @@ use axum::response::Response;
 use http::StatusCode;
 use tokio::sync::{mpsc, oneshot};
 
-use super::{Leader, lock};
-use crate::core::{Action, Core, Notice, Peer, Request, Stored};
-use crate::link::{Frame, Frames, Outcome};
+use super::{FunctionsLeader, lock};
+use crate::core::{
+    FunctionAction, FunctionsCore, FunctionsNotice, FunctionsRequest, LinkPeer, StoredFunction,
+};
+use crate::link::{CallOutcome, Frames, LinkFrame};
 
 /// The core limits what it sends to a peer that does not read, so the channel needs no bound.
 #[derive(Debug)]
-struct Open {
-    frames: mpsc::UnboundedSender<Frame>,
+struct OpenLink {
+    frames: mpsc::UnboundedSender<LinkFrame>,
     /// Dropping it ends the task that reads from the peer.
     _reading: oneshot::Sender<()>,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Links(Mutex<BTreeMap<Peer, Open>>);
+pub(super) struct OpenLinks(Mutex<BTreeMap<LinkPeer, OpenLink>>);
 
-impl Links {
-    pub(super) fn send(&self, peer: &Peer, frame: Frame) {
+impl OpenLinks {
+    pub(super) fn send(&self, peer: &LinkPeer, frame: LinkFrame) {
         let mut links = lock(&self.0);
         if links
             .get(peer)
@@ -37,7 +39,7 @@ impl Links {
         }
     }
 
-    pub(super) fn close(&self, peer: &Peer) {
+    pub(super) fn close(&self, peer: &LinkPeer) {
         lock(&self.0).remove(peer);
     }
 
@@ -48,15 +50,15 @@ impl Links {
 
 /// Joins a request's body, and the response that this returns, to the core.
 pub(super) async fn open(
-    leader: Leader,
-    function: Arc<Stored>,
-    peer: Peer,
+    leader: FunctionsLeader,
+    function: Arc<StoredFunction>,
+    peer: LinkPeer,
     body: Body,
 ) -> Result<Response, Failure> {
     let (frames, outgoing) = mpsc::unbounded_channel();
     let (_reading, closed) = oneshot::channel();
     match lock(&leader.state.links.0).entry(peer.clone()) {
-        Entry::Vacant(place) => drop(place.insert(Open { frames, _reading })),
+        Entry::Vacant(place) => drop(place.insert(OpenLink { frames, _reading })),
         Entry::Occupied(_) => {
             return Err(Failure::new(
                 StatusCode::CONFLICT,
@@ -69,7 +71,8 @@ pub(super) async fn open(
     // at once.
     let (verdict, admitted) = oneshot::channel();
     tokio::spawn(async move {
-        let connect = Request::On(Arc::clone(&function), Action::Connect(peer.clone()));
+        let connect =
+            FunctionsRequest::On(Arc::clone(&function), FunctionAction::Connect(peer.clone()));
         let answer = leader.handle.ask(connect).await.and_then(|answer| answer);
         let is_admitted = answer.is_ok();
         let _gone = verdict.send(answer);
@@ -80,7 +83,10 @@ pub(super) async fn open(
             }
         }
         leader.state.links.close(&peer);
-        leader.handle.notify(vec![Notice::Closed(peer)]).await;
+        leader
+            .handle
+            .notify(vec![FunctionsNotice::Closed(peer)])
+            .await;
     });
     admitted
         .await
@@ -88,10 +94,17 @@ pub(super) async fn open(
     Ok(response)
 }
 
-async fn read(leader: &Leader, function: &Stored, peer: &Peer, mut frames: Frames) {
+async fn read(
+    leader: &FunctionsLeader,
+    function: &StoredFunction,
+    peer: &LinkPeer,
+    mut frames: Frames,
+) {
     let log = match peer {
-        Peer::Worker(task) => Some((leader.state.logs.of(function.id), Arc::from(task.as_str()))),
-        Peer::Map { .. } => None,
+        LinkPeer::Worker(task) => {
+            Some((leader.state.logs.of(function.id), Arc::from(task.as_str())))
+        }
+        LinkPeer::Map { .. } => None,
     };
     while let Some(mut frame) = frames.next().await {
         let text = std::mem::take(&mut frame.log);
@@ -100,20 +113,24 @@ async fn read(leader: &Leader, function: &Stored, peer: &Peer, mut frames: Frame
         }
         leader
             .handle
-            .notify(vec![Notice::Received(peer.clone(), frame)])
+            .notify(vec![FunctionsNotice::Received(peer.clone(), frame)])
             .await;
     }
 }
 
-fn outgoing_body(handle: Handle<Core>, peer: Peer, frames: mpsc::UnboundedReceiver<Frame>) -> Body {
+fn outgoing_body(
+    handle: Handle<FunctionsCore>,
+    peer: LinkPeer,
+    frames: mpsc::UnboundedReceiver<LinkFrame>,
+) -> Body {
     let stream = futures_util::stream::unfold(
         (handle, peer, frames),
         |(handle, peer, mut frames)| async move {
             let frame = frames.recv().await?;
             if !frame.outcomes.is_empty() {
-                let len = frame.outcomes.iter().map(Outcome::len).sum();
+                let len = frame.outcomes.iter().map(CallOutcome::len).sum();
                 handle
-                    .notify(vec![Notice::Delivered(peer.clone(), len)])
+                    .notify(vec![FunctionsNotice::Delivered(peer.clone(), len)])
                     .await;
             }
             Some((

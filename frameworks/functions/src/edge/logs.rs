@@ -23,7 +23,7 @@ pub struct LogPage {
 
 /// Lines that one worker sent together.
 #[derive(Debug, Clone)]
-pub(super) struct Chunk {
+pub(super) struct FunctionLogChunk {
     /// Nanoseconds since the Unix epoch, and unique in its function.
     pub(super) at: u64,
     pub(super) worker: Arc<str>,
@@ -31,17 +31,17 @@ pub(super) struct Chunk {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Log {
-    chunks: VecDeque<Chunk>,
+pub(super) struct FunctionLog {
+    chunks: VecDeque<FunctionLogChunk>,
     len: usize,
 }
 
 /// By the functions' ids.
 #[derive(Debug, Default)]
-pub(super) struct Logs(Mutex<BTreeMap<u64, Arc<Mutex<Log>>>>);
+pub(super) struct FunctionLogs(Mutex<BTreeMap<u64, Arc<Mutex<FunctionLog>>>>);
 
-impl Logs {
-    pub(super) fn of(&self, function: u64) -> Arc<Mutex<Log>> {
+impl FunctionLogs {
+    pub(super) fn of(&self, function: u64) -> Arc<Mutex<FunctionLog>> {
         Arc::clone(lock(&self.0).entry(function).or_default())
     }
 
@@ -49,7 +49,7 @@ impl Logs {
         lock(&self.0).remove(&function);
     }
 
-    pub(super) fn after(&self, function: u64, at: u64) -> Vec<Chunk> {
+    pub(super) fn after(&self, function: u64, at: u64) -> Vec<FunctionLogChunk> {
         let Some(log) = lock(&self.0).get(&function).cloned() else {
             return Vec::new();
         };
@@ -61,14 +61,14 @@ impl Logs {
     }
 }
 
-impl Log {
+impl FunctionLog {
     pub(super) fn add(&mut self, worker: &Arc<str>, bytes: &[u8]) {
         let at = now()
             .as_nanos()
             .max(self.chunks.back().map_or(0, |last| last.at + 1));
         let text: Arc<str> = String::from_utf8_lossy(bytes).into();
         self.len += text.len() + OVERHEAD_LEN;
-        self.chunks.push_back(Chunk {
+        self.chunks.push_back(FunctionLogChunk {
             at,
             worker: Arc::clone(worker),
             text,

@@ -30,13 +30,16 @@ use axum::response::Response;
 use futures_util::future::BoxFuture;
 use ring::hmac;
 
-use self::code::Archives;
-use self::database::Database;
-use self::links::Links;
+use self::code::CodeArchiveStore;
+use self::database::FunctionsDatabase;
+use self::links::OpenLinks;
+use self::logs::FunctionLogs;
 pub use self::logs::LogPage;
-use self::logs::Logs;
 use crate::archive::ARCHIVE_LEN_MAX;
-use crate::core::{Core, Effect, Notice, Settings, Signer, Survey};
+use crate::core::{
+    FunctionsCore, FunctionsEffect, FunctionsNotice, FunctionsSettings, FunctionsSurvey,
+    WorkerPathSigner,
+};
 use crate::definition::DEFINITION_LEN_MAX;
 use crate::runtimes::Runtimes;
 
@@ -58,7 +61,7 @@ pub const DESCRIPTOR: Descriptor = Descriptor {
 
 /// The settings of the framework's process.
 #[derive(Debug, Clone)]
-pub struct Config {
+pub struct FunctionsConfig {
     /// The settings of every framework.
     pub launch: Launch,
     /// The operator's runtimes.
@@ -67,7 +70,7 @@ pub struct Config {
     pub idle_timeout: Duration,
 }
 
-impl From<Launch> for Config {
+impl From<Launch> for FunctionsConfig {
     fn from(launch: Launch) -> Self {
         Self {
             launch,
@@ -81,7 +84,7 @@ impl From<Launch> for Config {
 ///
 /// # Errors
 /// The settings are invalid, or the port is taken.
-pub fn start(config: Config) -> BoxFuture<'static, Result<Running, StartError>> {
+pub fn start(config: FunctionsConfig) -> BoxFuture<'static, Result<Running, StartError>> {
     Box::pin(async move {
         let launch = config.launch.clone();
         let subscription = allotment_framework_sdk::Config {
@@ -110,7 +113,7 @@ pub fn start(config: Config) -> BoxFuture<'static, Result<Running, StartError>> 
 
 #[derive(Debug)]
 struct Functions {
-    config: Config,
+    config: FunctionsConfig,
 }
 
 impl Functions {
@@ -129,36 +132,36 @@ impl Functions {
 
 /// The state shared by the request handlers of one term.
 #[derive(Debug)]
-struct State {
-    settings: Settings,
-    links: Arc<Links>,
-    logs: Arc<Logs>,
-    archives: Arc<Archives>,
+struct FunctionsTermState {
+    settings: FunctionsSettings,
+    links: Arc<OpenLinks>,
+    logs: Arc<FunctionLogs>,
+    archives: Arc<CodeArchiveStore>,
     repeats: invoke::Repeats,
 }
 
 /// The resources that effects act on.
-struct Edge {
+struct FunctionsEdge {
     cluster: Cluster,
-    links: Arc<Links>,
-    logs: Arc<Logs>,
+    links: Arc<OpenLinks>,
+    logs: Arc<FunctionLogs>,
 }
 
-impl Drop for Edge {
+impl Drop for FunctionsEdge {
     /// The term has ended, so workers exit and the clients of maps look for the next leader.
     fn drop(&mut self) {
         self.links.close_all();
     }
 }
 
-type Leader = runtime::Leader<Functions>;
-type Process = runtime::Process<Functions>;
+type FunctionsLeader = runtime::Leader<Functions>;
+type FunctionsProcess = runtime::Process<Functions>;
 
 impl Service for Functions {
-    type Framework = Core;
-    type Storage = Database;
-    type Edge = Edge;
-    type State = State;
+    type Framework = FunctionsCore;
+    type Storage = FunctionsDatabase;
+    type Edge = FunctionsEdge;
+    type State = FunctionsTermState;
 
     const NAME: &'static str = "functions";
     const WHY: Access = Access::PerObject;
@@ -170,63 +173,76 @@ impl Service for Functions {
         web::routes(lambda::routes(api::routes(routes)))
     }
 
-    async fn lead(&self, term: Term<'_, Self>) -> anyhow::Result<(Settings, Edge, State)> {
+    async fn lead(
+        &self,
+        term: Term<'_, Self>,
+    ) -> anyhow::Result<(FunctionsSettings, FunctionsEdge, FunctionsTermState)> {
         let key = hmac::Key::generate(hmac::HMAC_SHA256, &ring::rand::SystemRandom::new());
-        let settings = Settings {
+        let settings = FunctionsSettings {
             url: term.process.url.clone(),
             authorities: self.authorities(),
-            signer: Signer(key.map_err(|_| anyhow!("the system has no random numbers"))?),
+            signer: WorkerPathSigner(key.map_err(|_| anyhow!("the system has no random numbers"))?),
             runtimes: self.config.runtimes.clone(),
             idle_timeout: self.config.idle_timeout,
         };
-        let edge = Edge {
+        let edge = FunctionsEdge {
             cluster: term.process.cluster.clone(),
             links: Arc::default(),
             logs: Arc::default(),
         };
-        let state = State {
+        let state = FunctionsTermState {
             settings: settings.clone(),
             links: Arc::clone(&edge.links),
             logs: Arc::clone(&edge.logs),
-            archives: Arc::new(Archives::new(self.config.launch.data_dir.join("code"))),
+            archives: Arc::new(CodeArchiveStore::new(
+                self.config.launch.data_dir.join("code"),
+            )),
             repeats: invoke::Repeats::default(),
         };
         Ok((settings, edge, state))
     }
 
-    async fn perform(&self, edge: &mut Edge, effect: Effect, context: &mut Context<Self>) {
+    async fn perform(
+        &self,
+        edge: &mut FunctionsEdge,
+        effect: FunctionsEffect,
+        context: &mut Context<Self>,
+    ) {
         match effect {
-            Effect::Call(call, extras) => {
+            FunctionsEffect::Call(call, extras) => {
                 // Before offers are requested, and once a minute.
                 if matches!(call, Call::Revive | Call::Reconcile(_)) {
-                    context.notify(Notice::Trusted(self.authorities()));
+                    context.notify(FunctionsNotice::Trusted(self.authorities()));
                 }
                 context.call_with(call, extras);
             }
-            Effect::Survey => {
+            FunctionsEffect::Survey => {
                 let cluster = edge.cluster.clone();
                 context.spawn(async move {
                     let answers = tokio::try_join!(cluster.blocked(), cluster.shares());
                     let (blocked, shares) = answers.unwrap_or_default();
-                    Some(Notice::Surveyed(Survey { blocked, shares }))
+                    Some(FunctionsNotice::Surveyed(FunctionsSurvey {
+                        blocked,
+                        shares,
+                    }))
                 });
             }
-            Effect::Respond(id, response) => context.respond(id, response),
-            Effect::Send(peer, frame) => edge.links.send(&peer, frame),
-            Effect::Close(peer) => edge.links.close(&peer),
-            Effect::Forget(function) => edge.logs.forget(function),
-            Effect::Scan(scan) => {
+            FunctionsEffect::Respond(id, response) => context.respond(id, response),
+            FunctionsEffect::Send(peer, frame) => edge.links.send(&peer, frame),
+            FunctionsEffect::Close(peer) => edge.links.close(&peer),
+            FunctionsEffect::Forget(function) => edge.logs.forget(function),
+            FunctionsEffect::Scan(scan) => {
                 let user = self.config.launch.user.clone();
                 context.spawn(async move {
                     let result = scan::list(&scan, &user).await;
-                    Some(Notice::Scanned { scan, result })
+                    Some(FunctionsNotice::Scanned { scan, result })
                 });
             }
         }
     }
 
-    fn metrics(&self, core: Option<&Core>) -> Vec<Metric> {
-        let stats = core.map(Core::stats).unwrap_or_default();
+    fn metrics(&self, core: Option<&FunctionsCore>) -> Vec<Metric> {
+        let stats = core.map(FunctionsCore::stats).unwrap_or_default();
         let counters = stats.counters;
         vec![
             Metric::gauge(

@@ -5,12 +5,17 @@ use std::os::unix::fs::MetadataExt as _;
 
 use allotment_framework_sdk::security::accounts;
 
-use crate::core::{ENTRIES_MAX, Entries, Entry, Scan, TriggerScanError};
+use crate::core::{
+    ENTRIES_MAX, ListingRequest, TriggerScanError, WatchedListing, WatchedObjectVersion,
+};
 use crate::s3::Bucket;
 use crate::trigger::Trigger;
 
 /// `user` is the account of functions that have none of their own.
-pub(super) async fn list(scan: &Scan, user: &str) -> Result<Entries, TriggerScanError> {
+pub(super) async fn list(
+    scan: &ListingRequest,
+    user: &str,
+) -> Result<WatchedListing, TriggerScanError> {
     match scan.trigger.clone() {
         Trigger::S3 {
             bucket,
@@ -19,7 +24,7 @@ pub(super) async fn list(scan: &Scan, user: &str) -> Result<Entries, TriggerScan
             ..
         } => {
             let bucket = Bucket::new(&bucket, &scan.function.definition.environment)?;
-            let mut entries = Entries::new();
+            let mut entries = WatchedListing::new();
             match &scan.only {
                 None => entries = bucket.list(&prefix).await?,
                 Some(keys) => {
@@ -49,17 +54,17 @@ pub(super) async fn list(scan: &Scan, user: &str) -> Result<Entries, TriggerScan
                     error,
                 })
         }
-        Trigger::Http(_) | Trigger::Schedule { .. } => Ok(Entries::new()),
+        Trigger::Http(_) | Trigger::Schedule { .. } => Ok(WatchedListing::new()),
     }
 }
 
-fn list_as(name: &str, path: &str, suffix: &str) -> io::Result<Entries> {
+fn list_as(name: &str, path: &str, suffix: &str) -> io::Result<WatchedListing> {
     let account = match name == accounts::current_user() {
         true => None,
         false => Some(accounts::by_name(name)?.ok_or_else(|| io::Error::other("no such user"))?),
     };
     accounts::act_as(account.as_ref(), || {
-        let mut entries = Entries::new();
+        let mut entries = WatchedListing::new();
         for (n, entry) in std::fs::read_dir(path)?.enumerate() {
             if n >= ENTRIES_MAX {
                 return Err(io::Error::other(format!(
@@ -77,7 +82,7 @@ fn list_as(name: &str, path: &str, suffix: &str) -> io::Result<Entries> {
                     let modified = format!("{}.{:09}", file.mtime(), file.mtime_nsec());
                     entries.insert(
                         name,
-                        Entry {
+                        WatchedObjectVersion {
                             size: file.len(),
                             modified,
                             etag: String::new(),

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use allotment_framework_sdk::runtime::{Access, Failure, Routes, Target, now, read_body};
+use allotment_framework_sdk::runtime::{Access, Failure, OriginalTarget, Routes, now, read_body};
 use allotment_framework_sdk::security::{AuthContext, Object, Peer, Right};
 use axum::Extension;
 use axum::body::Body;
@@ -12,10 +12,10 @@ use axum::routing::{any, post};
 use http::StatusCode;
 
 use super::invoke::read_payload;
-use super::{Functions, Leader, Process};
-use crate::core::{self, Action, Notice};
+use super::{Functions, FunctionsLeader, FunctionsProcess};
+use crate::core::{self, FunctionAction, FunctionsNotice};
 use crate::definition::{EVENT_LEN_MAX, PAYLOAD_LEN_MAX};
-use crate::link::Item;
+use crate::link::CallItem;
 use crate::{gateway, s3};
 
 pub(super) fn routes(routes: Routes<Functions>) -> Routes<Functions> {
@@ -26,22 +26,25 @@ pub(super) fn routes(routes: Routes<Functions>) -> Routes<Functions> {
 
 /// This needs no authentication: it only triggers an earlier listing, with the function's own
 /// credentials.
-async fn notify(leader: Leader, request: Request) -> Result<StatusCode, Failure> {
+async fn notify(leader: FunctionsLeader, request: Request) -> Result<StatusCode, Failure> {
     let (head, body) = request.into_parts();
     let body = read_body(&head.headers, body, EVENT_LEN_MAX).await?;
     let body = serde_json::from_slice(&body)
         .map_err(|error| Failure::invalid(format!("the notification is not JSON: {error}")))?;
     let hints = s3::notified(&body)
         .into_iter()
-        .map(|(bucket, key)| Notice::Hint { bucket, key });
+        .map(|(bucket, key)| FunctionsNotice::Hint { bucket, key });
     leader.handle.notify(hints.collect()).await;
     Ok(StatusCode::OK)
 }
 
 async fn call(
-    State(process): State<Arc<Process>>,
-    leader: Leader,
-    (Extension(door), Extension(Target(uri))): (Extension<AuthContext>, Extension<Target>),
+    State(process): State<Arc<FunctionsProcess>>,
+    leader: FunctionsLeader,
+    (Extension(auth), Extension(OriginalTarget(uri))): (
+        Extension<AuthContext>,
+        Extension<OriginalTarget>,
+    ),
     ConnectInfo(peer): ConnectInfo<Peer>,
     request: Request,
 ) -> Result<Response, Failure> {
@@ -69,9 +72,9 @@ async fn call(
     let body = read_payload(&head.headers, body, PAYLOAD_LEN_MAX).await?;
     let mut user = None;
     if !found.route.public {
-        door.about(format!("function {}", function.name));
+        auth.about(format!("function {}", function.name));
         let caller = process
-            .verify_signature(door, &head, &body)
+            .verify_signature(auth, &head, &body)
             .await?
             .caller()
             .await?;
@@ -80,7 +83,7 @@ async fn call(
         user = caller.name().map(str::to_owned);
     }
     let request_id = uuid::Uuid::new_v4().to_string();
-    let call = gateway::Call {
+    let call = gateway::GatewayRequest {
         api,
         method: &head.method,
         path,
@@ -98,14 +101,17 @@ async fn call(
             format!("the request is larger than {PAYLOAD_LEN_MAX} bytes as an event; send less");
         return Err(Failure::new(StatusCode::PAYLOAD_TOO_LARGE, why));
     }
-    let item = Item {
+    let item = CallItem {
         payload: payload.into(),
         request_id,
-        ..Item::default()
+        ..CallItem::default()
     };
     let outcome = leader
         .handle
-        .ask(core::Request::On(function, Action::Call(item)))
+        .ask(core::FunctionsRequest::On(
+            function,
+            FunctionAction::Call(item),
+        ))
         .await??;
     // The error itself is in the function's log, and is not for an anonymous caller.
     let response = match outcome.is_error {

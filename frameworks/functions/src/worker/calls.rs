@@ -10,11 +10,11 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::definition::PAYLOAD_LEN_MAX;
-use crate::link::{BATCH_LEN, Item, Outcome};
+use crate::link::{BATCH_LEN, CallItem, CallOutcome};
 
 #[derive(Debug, Default)]
-pub(super) struct Calls {
-    batch: Mutex<Batch>,
+pub(super) struct WorkerCalls {
+    batch: Mutex<WorkerBatch>,
     /// Wakes the runtime.
     pub(super) arrived: Notify,
     /// Wakes the supervisor.
@@ -22,17 +22,17 @@ pub(super) struct Calls {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Batch {
-    pub(super) queue: VecDeque<Item>,
-    pub(super) current: Option<Current>,
-    pub(super) outcomes: Vec<Outcome>,
+pub(super) struct WorkerBatch {
+    pub(super) queue: VecDeque<CallItem>,
+    pub(super) current: Option<CurrentCall>,
+    pub(super) outcomes: Vec<CallOutcome>,
     pub(super) outcomes_len: usize,
     /// How long the outcomes took.
     pub(super) busy: Duration,
     /// Whether the current runtime has asked for a call, and whether it has finished one.
     pub(super) has_polled: bool,
     pub(super) has_served: bool,
-    pub(super) init_error: Option<Outcome>,
+    pub(super) init_error: Option<CallOutcome>,
     /// When the runtime last finished a call.
     pub(super) finished: Option<Instant>,
     /// Numbers the items of maps, which have no request id.
@@ -40,19 +40,19 @@ pub(super) struct Batch {
 }
 
 #[derive(Debug, Clone)]
-pub(super) struct Current {
-    pub(super) item: Item,
+pub(super) struct CurrentCall {
+    pub(super) item: CallItem,
     pub(super) id: String,
     pub(super) started: Instant,
 }
 
-impl Batch {
+impl WorkerBatch {
     pub(super) fn is_idle(&self) -> bool {
         self.queue.is_empty() && self.current.is_none()
     }
 
     /// Records the outcome of the current call, or of the next one if the runtime has none.
-    pub(super) fn finish(&mut self, outcome: Outcome) {
+    pub(super) fn finish(&mut self, outcome: CallOutcome) {
         let now = Instant::now();
         match self.current.take() {
             Some(current) => self.busy += now - current.started,
@@ -65,20 +65,20 @@ impl Batch {
     }
 }
 
-pub(super) fn too_large() -> Outcome {
+pub(super) fn too_large() -> CallOutcome {
     let message = format!(
         "Response payload size exceeded maximum allowed payload size ({PAYLOAD_LEN_MAX} bytes)."
     );
-    Outcome::error("Function.ResponseSizeTooLarge", &message)
+    CallOutcome::error("Function.ResponseSizeTooLarge", &message)
 }
 
-impl Calls {
-    pub(super) fn lock(&self) -> MutexGuard<'_, Batch> {
+impl WorkerCalls {
+    pub(super) fn lock(&self) -> MutexGuard<'_, WorkerBatch> {
         self.batch.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The next call. As on Lambda, one that has no outcome yet is returned again.
-    pub(super) async fn next(&self, prefix: &str) -> Current {
+    pub(super) async fn next(&self, prefix: &str) -> CurrentCall {
         loop {
             let arrived = self.arrived.notified();
             if let Some(current) = self.take(prefix) {
@@ -88,7 +88,7 @@ impl Calls {
         }
     }
 
-    fn take(&self, prefix: &str) -> Option<Current> {
+    fn take(&self, prefix: &str) -> Option<CurrentCall> {
         let mut batch = self.lock();
         if !std::mem::replace(&mut batch.has_polled, true) {
             self.changed.notify_one();
@@ -101,7 +101,7 @@ impl Calls {
                 true => format!("{prefix}{:012x}", batch.serial),
                 false => item.request_id.clone(),
             };
-            batch.current = Some(Current {
+            batch.current = Some(CurrentCall {
                 item,
                 id,
                 started: Instant::now(),
@@ -111,7 +111,7 @@ impl Calls {
     }
 
     /// Returns false if `id` is not the current call.
-    pub(super) fn respond(&self, id: &str, outcome: Outcome) -> bool {
+    pub(super) fn respond(&self, id: &str, outcome: CallOutcome) -> bool {
         let mut batch = self.lock();
         if batch
             .current

@@ -13,12 +13,12 @@ use prost::Message as _;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::process::Command;
 
-use super::calls::{Calls, too_large};
-use super::runtime::{Group, describe};
-use super::{MAP_DIRECTORY, Program};
+use super::calls::{WorkerCalls, too_large};
+use super::runtime::{RuntimeProcessGroup, describe};
+use super::{MAP_DIRECTORY, WorkerProgram};
 use crate::archive::enclosed;
 use crate::definition::PAYLOAD_LEN_MAX;
-use crate::link::{CommandInput, Outcome};
+use crate::link::{CallOutcome, CommandInput};
 use crate::replacement::arguments;
 
 const STDERR_LEN_MAX: usize = 64 * 1024;
@@ -84,7 +84,7 @@ async fn run_one(
     words: &[OsString],
     directory: &Path,
     payload: &[u8],
-) -> io::Result<(ExitStatus, Outcome)> {
+) -> io::Result<(ExitStatus, CallOutcome)> {
     let input = CommandInput::decode(payload)?;
     let _staged = Staged::write(directory, &input)?;
     let words = arguments(words, &input.argument);
@@ -94,7 +94,7 @@ async fn run_one(
         .current_dir(directory)
         .stdout(Stdio::piped())
         .stderr(Stdio::piped());
-    let mut group = Group::spawn(&mut command).map_err(|error| {
+    let mut group = RuntimeProcessGroup::spawn(&mut command).map_err(|error| {
         let (program, place) = (words[0].display(), directory.display());
         io::Error::other(match directory.is_dir() {
             true => format!("cannot run `{program}`: {error}; name a program of the agents, or your own as ./FILE. Pipes need `sh -c`"),
@@ -121,20 +121,20 @@ async fn run_one(
         !is_same_len || std::fs::read(&copy).ok().as_ref() != Some(sent)
     };
     let outcome = match status.success() {
-        false => Outcome::error("Command.Failed", &describe(status)),
-        true if input.file.as_ref().is_some_and(is_changed) => Outcome::error(
+        false => CallOutcome::error("Command.Failed", &describe(status)),
+        true if input.file.as_ref().is_some_and(is_changed) => CallOutcome::error(
             "Command.ChangedInput",
             "the command changed or deleted its input, which is only the worker's copy; print the result to stdout, or use --shared",
         ),
         true if len > PAYLOAD_LEN_MAX => too_large(),
-        true => Outcome {
+        true => CallOutcome {
             payload: stdout.into(),
-            ..Outcome::default()
+            ..CallOutcome::default()
         },
     };
     Ok((
         status,
-        Outcome {
+        CallOutcome {
             log: stderr.into(),
             ..outcome
         },
@@ -143,12 +143,12 @@ async fn run_one(
 
 /// Returns only when a command was killed, which may mean that the task is out of memory.
 pub(super) fn start(
-    program: &Program,
-    calls: &Arc<Calls>,
+    program: &WorkerProgram,
+    calls: &Arc<WorkerCalls>,
 ) -> impl Future<Output = io::Result<ExitStatus>> + use<> {
     /// The check for files that a command leaves behind reads the whole directory.
     const CHECKED_RUNS: usize = 3;
-    let (words, calls) = (program.words.clone(), Arc::clone(calls));
+    let (words, calls) = (program.argv.clone(), Arc::clone(calls));
     let shared = std::env::var_os(MAP_DIRECTORY).map(PathBuf::from);
     let directory = shared
         .clone()
@@ -165,7 +165,7 @@ pub(super) fn start(
                     return Ok(ExitStatus::from_raw(KILLED));
                 }
                 Ok((_, outcome)) => outcome,
-                Err(error) => Outcome::error("Command.NotStarted", &error.to_string()),
+                Err(error) => CallOutcome::error("Command.NotStarted", &error.to_string()),
             };
             n_runs += 1;
             code.take_if(|_| n_runs > CHECKED_RUNS);
@@ -180,9 +180,9 @@ pub(super) fn start(
                 if outcome.payload.is_empty() {
                     // That file is the command's only result.
                     let _may_be_gone = std::fs::remove_file(&left);
-                    outcome = Outcome {
+                    outcome = CallOutcome {
                         log: outcome.log,
-                        ..Outcome::error("Command.LostOutput", &note)
+                        ..CallOutcome::error("Command.LostOutput", &note)
                     };
                     n_runs = 0;
                 } else {

@@ -24,8 +24,8 @@ use serde::{Deserialize, Serialize};
 pub const COMMAND: &str = "function-worker";
 /// The variable that makes the command of a map run in this directory of the agent.
 pub const MAP_DIRECTORY: &str = "ALLOT_MAP_DIRECTORY";
-/// The variable that holds the [`Orders`].
-pub(crate) const ORDERS: &str = "ALLOT_FUNCTION_WORKER";
+/// The variable that holds the [`WorkerSettings`].
+pub(crate) const SETTINGS_VARIABLE: &str = "ALLOT_FUNCTION_WORKER";
 /// The name of the fetched code in the sandbox.
 pub(crate) const ARCHIVE: &str = "code.zip";
 /// The exit code when the framework cannot be reached.
@@ -37,7 +37,7 @@ pub(crate) const KILLED_MESSAGE: &str = "Runtime exited with error: signal: kill
 
 /// The settings that the framework passes to a worker.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Orders {
+pub(crate) struct WorkerSettings {
     pub(crate) url: String,
     /// Contains the worker's secret.
     pub(crate) path: String,
@@ -47,13 +47,13 @@ pub(crate) struct Orders {
     pub(crate) timeout_secs: u32,
     pub(crate) memory_mib: u32,
     pub(crate) has_archive: bool,
-    pub(crate) client: Client,
+    pub(crate) client: WorkerClientKind,
 }
 
 /// The kind of program that handles the calls.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Client {
+pub(crate) enum WorkerClientKind {
     /// The command is a client of the Runtime API.
     Own,
     /// The command is an interpreter for `client.py`.
@@ -66,9 +66,9 @@ pub(crate) enum Client {
 
 /// How to start the runtime.
 #[derive(Debug)]
-struct Program {
-    orders: Orders,
-    words: Vec<OsString>,
+struct WorkerProgram {
+    settings: WorkerSettings,
+    argv: Vec<OsString>,
     /// The unpacked archive, unless the code is in the image.
     root: Option<PathBuf>,
 }
@@ -100,29 +100,29 @@ pub fn main(words: Vec<OsString>) -> u8 {
     })
 }
 
-fn prepare(mut words: Vec<OsString>) -> anyhow::Result<Program> {
-    let orders =
-        std::env::var(ORDERS).context("only the functions framework starts this command")?;
-    let orders: Orders = serde_json::from_str(&orders)
+fn prepare(mut argv: Vec<OsString>) -> anyhow::Result<WorkerProgram> {
+    let settings = std::env::var(SETTINGS_VARIABLE)
+        .context("only the functions framework starts this command")?;
+    let settings: WorkerSettings = serde_json::from_str(&settings)
         .context("this agent and the functions framework are incompatible; upgrade the agent")?;
     let sandbox = PathBuf::from(std::env::var_os("MESOS_SANDBOX").unwrap_or_default());
-    let root = orders.has_archive.then(|| sandbox.join("task"));
+    let root = settings.has_archive.then(|| sandbox.join("task"));
     if let Some(root) = &root {
         crate::archive::unpack(&sandbox.join(ARCHIVE), root).context("cannot unpack the code")?;
         let _only_saves_space = std::fs::remove_file(sandbox.join(ARCHIVE));
     }
-    let client = match orders.client {
-        Client::Python => Some(("client.py", include_str!("client.py"))),
-        Client::Node => Some(("client.cjs", include_str!("client.js"))),
-        Client::Own | Client::Command => None,
+    let client = match settings.client {
+        WorkerClientKind::Python => Some(("client.py", include_str!("client.py"))),
+        WorkerClientKind::Node => Some(("client.cjs", include_str!("client.js"))),
+        WorkerClientKind::Own | WorkerClientKind::Command => None,
     };
     if let Some((name, text)) = client {
         std::fs::write(sandbox.join(name), text).context("cannot write to the sandbox")?;
-        words.push(sandbox.join(name).into());
+        argv.push(sandbox.join(name).into());
     }
-    Ok(Program {
-        orders,
-        words,
+    Ok(WorkerProgram {
+        settings,
+        argv,
         root,
     })
 }

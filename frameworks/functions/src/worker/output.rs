@@ -12,7 +12,7 @@ const TAIL_LEN: usize = 4096;
 const DROPPED: &[u8] = b"[allot: output was dropped here; `allot task logs` has all of it]\n";
 
 #[derive(Debug)]
-pub(super) struct Output {
+pub(super) struct RuntimeOutput {
     reader: pipe::Receiver,
     /// For the runtime's stdout and stderr.
     pub(super) writer: PipeWriter,
@@ -23,7 +23,7 @@ pub(super) struct Output {
     tail: Vec<u8>,
 }
 
-impl Output {
+impl RuntimeOutput {
     pub(super) fn new() -> io::Result<Self> {
         let (reader, writer) = io::pipe()?;
         Ok(Self {

@@ -22,22 +22,22 @@ use tokio::net::TcpListener;
 use tokio::process::{Child, Command};
 use tokio::task::JoinSet;
 
-use super::calls::{Calls, too_large};
-use super::{Client, ORDERS, Program};
+use super::calls::{WorkerCalls, too_large};
+use super::{SETTINGS_VARIABLE, WorkerClientKind, WorkerProgram};
 use crate::definition::{PAYLOAD_LEN_MAX, arn};
-use crate::link::Outcome;
+use crate::link::CallOutcome;
 
 /// A child and its process group, which is killed when this is dropped.
 #[derive(Debug)]
-pub(super) struct Group {
+pub(super) struct RuntimeProcessGroup {
     pub(super) child: Child,
     id: Pid,
 }
 
-impl Group {
+impl RuntimeProcessGroup {
     pub(super) fn spawn(command: &mut Command) -> io::Result<Self> {
         let child = command
-            .env_remove(ORDERS)
+            .env_remove(SETTINGS_VARIABLE)
             .stdin(Stdio::null())
             .process_group(0)
             .spawn();
@@ -57,7 +57,7 @@ impl Group {
     }
 }
 
-impl Drop for Group {
+impl Drop for RuntimeProcessGroup {
     fn drop(&mut self) {
         self.kill();
     }
@@ -104,9 +104,9 @@ pub(super) fn describe(status: ExitStatus) -> String {
 }
 
 /// The runtime's command in the code's directory.
-fn command(program: &Program) -> io::Result<Command> {
+fn command(program: &WorkerProgram) -> io::Result<Command> {
     let (first, arguments) = program
-        .words
+        .argv
         .split_first()
         .ok_or_else(|| io::Error::other("the image has no command"))?;
     let mut command = Command::new(first);
@@ -129,7 +129,7 @@ fn command(program: &Program) -> io::Result<Command> {
         }
         None => {}
     }
-    if program.orders.client == Client::Python {
+    if program.settings.client == WorkerClientKind::Python {
         command.env("PYTHONUNBUFFERED", "1");
     }
     Ok(command)
@@ -137,24 +137,24 @@ fn command(program: &Program) -> io::Result<Command> {
 
 /// Starts the runtime, and returns a future that serves it until it exits. Dropping that kills it.
 pub(super) fn start(
-    program: &Program,
-    calls: &Arc<Calls>,
+    program: &WorkerProgram,
+    calls: &Arc<WorkerCalls>,
     output: &PipeWriter,
 ) -> io::Result<impl Future<Output = io::Result<ExitStatus>> + use<>> {
     let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     listener.set_nonblocking(true)?;
     let mut command = command(program)?;
     command.env("AWS_LAMBDA_RUNTIME_API", listener.local_addr()?.to_string());
-    let mut group = Group::spawn(
+    let mut group = RuntimeProcessGroup::spawn(
         command
             .stdout(output.try_clone()?)
             .stderr(output.try_clone()?),
     )?;
     let listener = TcpListener::from_std(listener)?;
-    let api = Arc::new(Api {
+    let api = Arc::new(LambdaRuntimeApi {
         calls: Arc::clone(calls),
-        arn: HeaderValue::try_from(arn(&program.orders.function)).map_err(io::Error::other)?,
-        timeout: Duration::from_secs(program.orders.timeout_secs.into()),
+        arn: HeaderValue::try_from(arn(&program.settings.function)).map_err(io::Error::other)?,
+        timeout: Duration::from_secs(program.settings.timeout_secs.into()),
         id_prefix: uuid::Uuid::new_v4().to_string()[..24].to_owned(),
     });
     Ok(async move {
@@ -207,16 +207,16 @@ fn is_own(from: u16, to: u16) -> bool {
     tables.into_iter().find_map(owner) == Some(nix::unistd::geteuid().as_raw())
 }
 
-struct Api {
-    calls: Arc<Calls>,
+struct LambdaRuntimeApi {
+    calls: Arc<WorkerCalls>,
     arn: HeaderValue,
     timeout: Duration,
     id_prefix: String,
 }
 
-type Reply = Response<Full<Bytes>>;
+type RuntimeApiReply = Response<Full<Bytes>>;
 
-fn reply(status: StatusCode, body: &'static str) -> Reply {
+fn reply(status: StatusCode, body: &'static str) -> RuntimeApiReply {
     let response = Response::builder()
         .status(status)
         .header("content-type", "application/json");
@@ -224,7 +224,7 @@ fn reply(status: StatusCode, body: &'static str) -> Reply {
 }
 
 /// Reads a result to its end: a client that gets an early error exits.
-async fn outcome(mut body: Incoming, is_error: bool) -> Option<Outcome> {
+async fn outcome(mut body: Incoming, is_error: bool) -> Option<CallOutcome> {
     let (mut payload, mut len) = (Vec::new(), 0);
     while let Some(frame) = body.frame().await {
         let data = frame.ok()?.into_data().unwrap_or_default();
@@ -234,17 +234,20 @@ async fn outcome(mut body: Incoming, is_error: bool) -> Option<Outcome> {
         }
     }
     Some(match len <= PAYLOAD_LEN_MAX {
-        true => Outcome {
+        true => CallOutcome {
             payload: payload.into(),
             is_error,
-            ..Outcome::default()
+            ..CallOutcome::default()
         },
         false => too_large(),
     })
 }
 
-impl Api {
-    async fn serve(self: Arc<Self>, request: Request<Incoming>) -> Result<Reply, Infallible> {
+impl LambdaRuntimeApi {
+    async fn serve(
+        self: Arc<Self>,
+        request: Request<Incoming>,
+    ) -> Result<RuntimeApiReply, Infallible> {
         let (head, body) = request.into_parts();
         let path = head
             .uri
@@ -280,7 +283,7 @@ impl Api {
         })
     }
 
-    async fn next(&self) -> Reply {
+    async fn next(&self) -> RuntimeApiReply {
         let call = self.calls.next(&self.id_prefix).await;
         let deadline = now() + self.timeout.saturating_sub(call.started.elapsed());
         // Without exactly this content type, awslambdaric crashes or passes bytes.

@@ -13,61 +13,61 @@ use nix::sys::signal::Signal;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::Instant;
 
-use super::calls::Calls;
-use super::output::Output;
-use super::{Client, INIT_TIME, Program, command, runtime, timeout_message};
-use crate::link::{BATCH_LEN, Frame, Item, Link, Outcome};
+use super::calls::WorkerCalls;
+use super::output::RuntimeOutput;
+use super::{INIT_TIME, WorkerClientKind, WorkerProgram, command, runtime, timeout_message};
+use crate::link::{BATCH_LEN, CallItem, CallOutcome, FunctionLink, LinkFrame};
 
 /// How often a busy worker checks its timeout and sends its log.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// A batch that takes longer was misjudged, and its rest goes to other workers.
 const BATCH_TIME_MAX: Duration = Duration::from_millis(250);
 /// The exit code of a shell whose child was killed.
 const KILLED: u8 = 137;
 
-struct Supervisor {
-    program: Program,
-    calls: Arc<Calls>,
-    output: Output,
+struct WorkerSupervisor {
+    program: WorkerProgram,
+    calls: Arc<WorkerCalls>,
+    output: RuntimeOutput,
     runtime: Option<LocalBoxFuture<'static, io::Result<ExitStatus>>>,
     /// When the batch arrived, or the runtime was started, whichever is later.
     since: Instant,
     /// The call whose START line is written, unless the batch belongs to a map.
-    logged: Option<Item>,
+    logged: Option<CallItem>,
     is_announced: bool,
     is_leaving: bool,
     /// The next report. It is sent when it has changes, or the batch is finished.
-    report: Frame,
+    report: LinkFrame,
     exit_code: Option<u8>,
 }
 
-pub(super) async fn run(program: Program) -> anyhow::Result<u8> {
+pub(super) async fn run(program: WorkerProgram) -> anyhow::Result<u8> {
     let mut terminate = signal(SignalKind::terminate())?;
-    let mut worker = Supervisor {
+    let mut worker = WorkerSupervisor {
         program,
         calls: Arc::default(),
-        output: Output::new()?,
+        output: RuntimeOutput::new()?,
         runtime: None,
         since: Instant::now(),
         logged: None,
         is_announced: false,
         is_leaving: false,
-        report: Frame::default(),
+        report: LinkFrame::default(),
         exit_code: None,
     };
     // First, so that the runtime starts while the link is opened.
     worker.start_runtime();
-    let orders = &worker.program.orders;
-    let credentials = match &orders.authorities {
+    let settings = &worker.program.settings;
+    let credentials = match &settings.authorities {
         Some(pem) => Credentials::new(Material::from_pem(pem)?)?,
         None => Credentials::none(),
     };
-    let mut link = Link::open(&credentials, &orders.url, &orders.path).await?;
-    let mut look = tokio::time::interval(LOOK_EVERY);
+    let mut link = FunctionLink::open(&credentials, &settings.url, &settings.path).await?;
+    let mut look = tokio::time::interval(CHECK_INTERVAL);
     look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut is_looking = false;
+    let mut is_periodic_check = false;
     loop {
-        if let Some(report) = worker.take_report(is_looking)
+        if let Some(report) = worker.take_report(is_periodic_check)
             && !link.send(&report).await
         {
             return Ok(0);
@@ -76,7 +76,7 @@ pub(super) async fn run(program: Program) -> anyhow::Result<u8> {
             link.close().await;
             return Ok(code);
         }
-        is_looking = false;
+        is_periodic_check = false;
         let is_busy =
             !worker.is_announced || !worker.calls.lock().is_idle() || worker.output.has_lines();
         let exit = async { Some(worker.runtime.as_mut()?.await) };
@@ -90,7 +90,7 @@ pub(super) async fn run(program: Program) -> anyhow::Result<u8> {
             },
             Some(status) = exit => worker.on_exit(status),
             _ = look.tick(), if is_busy => {
-                is_looking = true;
+                is_periodic_check = true;
                 worker.check_timeout();
             }
             read = worker.output.read() => read?,
@@ -98,29 +98,31 @@ pub(super) async fn run(program: Program) -> anyhow::Result<u8> {
     }
 }
 
-impl Supervisor {
+impl WorkerSupervisor {
     fn timeout(&self) -> Duration {
-        Duration::from_secs(self.program.orders.timeout_secs.into())
+        Duration::from_secs(self.program.settings.timeout_secs.into())
     }
 
     fn start_runtime(&mut self) {
         let mut batch = self.calls.lock();
         (batch.has_polled, batch.has_served, batch.init_error) = (false, false, None);
         self.since = Instant::now();
-        let started = match self.program.orders.client {
-            Client::Command => Ok(command::start(&self.program, &self.calls).boxed_local()),
+        let started = match self.program.settings.client {
+            WorkerClientKind::Command => {
+                Ok(command::start(&self.program, &self.calls).boxed_local())
+            }
             _ => runtime::start(&self.program, &self.calls, &self.output.writer)
                 .map(|it| it.boxed_local()),
         };
         match started {
             Ok(runtime) => self.runtime = Some(runtime),
             Err(error) => {
-                let name = self.program.words.first().cloned().unwrap_or_default();
-                let fix = match self.program.orders.client {
-                    Client::Python | Client::Node => {
+                let name = self.program.argv.first().cloned().unwrap_or_default();
+                let fix = match self.program.settings.client {
+                    WorkerClientKind::Python | WorkerClientKind::Node => {
                         "install it on the agents, or choose another runtime"
                     }
-                    Client::Own | Client::Command => {
+                    WorkerClientKind::Own | WorkerClientKind::Command => {
                         "check that it exists, is executable and suits the agent"
                     }
                 };
@@ -131,7 +133,7 @@ impl Supervisor {
         }
     }
 
-    fn on_batch(&mut self, items: Vec<Item>) {
+    fn on_batch(&mut self, items: Vec<CallItem>) {
         self.since = Instant::now();
         if !self.is_leaving {
             self.logged = items
@@ -169,7 +171,7 @@ impl Supervisor {
         let outcome = batch
             .init_error
             .take()
-            .unwrap_or_else(|| Outcome::error(kind, &message));
+            .unwrap_or_else(|| CallOutcome::error(kind, &message));
         batch.finish(outcome);
     }
 
@@ -219,7 +221,7 @@ impl Supervisor {
 
     /// The report that is due now. On a periodic check, that includes the log and a slow batch's
     /// results.
-    fn take_report(&mut self, is_looking: bool) -> Option<Frame> {
+    fn take_report(&mut self, is_periodic_check: bool) -> Option<LinkFrame> {
         let mut batch = self.calls.lock();
         // A runtime that failed to start is ready too: calls then get its error.
         if !self.is_announced
@@ -228,7 +230,7 @@ impl Supervisor {
         {
             (self.is_announced, self.report.is_ready) = (true, true);
         }
-        let is_slow = is_looking && self.since.elapsed() >= BATCH_TIME_MAX;
+        let is_slow = is_periodic_check && self.since.elapsed() >= BATCH_TIME_MAX;
         if self.is_leaving || is_slow {
             let kept =
                 usize::from(!self.is_leaving && batch.current.is_none()).min(batch.queue.len());
@@ -243,7 +245,7 @@ impl Supervisor {
             self.calls.arrived.notify_waiters();
             if let Some((item, outcome)) = self.logged.take().zip(self.report.outcomes.first_mut())
             {
-                let (id, memory) = (item.request_id, self.program.orders.memory_mib);
+                let (id, memory) = (item.request_id, self.program.settings.memory_mib);
                 let millis = took.as_secs_f64() * 1e3;
                 self.output.drain();
                 self.output.line(&format!(
@@ -255,10 +257,11 @@ impl Supervisor {
         if self.is_leaving && batch.is_idle() {
             self.exit_code.get_or_insert(0);
         }
-        let has_news = self.report != Frame::default() || self.exit_code.is_some();
+        let has_changes = self.report != LinkFrame::default() || self.exit_code.is_some();
         // The START line of a call that is quick waits for its result.
-        let has_log = is_looking && self.since.elapsed() >= LOOK_EVERY && self.output.has_lines();
-        (has_news || has_log).then(|| Frame {
+        let has_log =
+            is_periodic_check && self.since.elapsed() >= CHECK_INTERVAL && self.output.has_lines();
+        (has_changes || has_log).then(|| LinkFrame {
             log: self.output.take_lines(),
             ..std::mem::take(&mut self.report)
         })

@@ -6,10 +6,13 @@ use std::time::Duration;
 use allotment_framework_sdk::proto::allot::Ipv4Range;
 use allotment_framework_sdk::runtime::{Input, InputOf};
 use allotment_framework_sdk::{Event, ExecutorData};
-use allotment_test_cluster::{Context, Edge};
+use allotment_test_cluster::{TestEdge, TestEdgeContext};
 use serde_json::{Value, json};
 
-use crate::core::{Change, Core, Effect, Failed, Notice, Settings, Verb, Watched, Write};
+use crate::core::{
+    ApiServerWrite, ApiWriteFailure, ApiWriteVerb, KubernetesCore, KubernetesEffect,
+    KubernetesNotice, KubernetesObjectChange, KubernetesSettings, WatchedKind,
+};
 
 /// The same for every change, so that a watch keeps their order. A response takes up to twice as
 /// long, so it can arrive before or after the change that it made.
@@ -44,16 +47,20 @@ fn typed<T: serde::de::DeserializeOwned>(value: &Value) -> T {
     serde_json::from_value(value.clone()).unwrap()
 }
 
-fn show(key: (&str, &str), change: Change, context: &mut Context<'_, Core>) {
+fn show(
+    key: (&str, &str),
+    change: KubernetesObjectChange,
+    context: &mut TestEdgeContext<'_, KubernetesCore>,
+) {
     let key = (key.0.to_owned(), key.1.to_owned());
-    context.notify_after(WATCH_DELAY, Notice::Changed(key, change));
+    context.notify_after(WATCH_DELAY, KubernetesNotice::Changed(key, change));
 }
 
-impl Edge for ApiServer {
-    type Framework = Core;
+impl TestEdge for ApiServer {
+    type Framework = KubernetesCore;
 
-    fn start(&mut self, context: &mut Context<'_, Core>) -> Settings {
-        use Watched::*;
+    fn start(&mut self, context: &mut TestEdgeContext<'_, KubernetesCore>) -> KubernetesSettings {
+        use WatchedKind::*;
         for name in self.namespaces.keys() {
             self.show_namespace(name, context);
         }
@@ -69,9 +76,9 @@ impl Edge for ApiServer {
         ] {
             // Listing can end before or after the subscription.
             let delay = WATCH_DELAY + Duration::from_millis(context.random_below(20));
-            context.notify_after(delay, Notice::Watching(kind, true));
+            context.notify_after(delay, KubernetesNotice::Watching(kind, true));
         }
-        Settings {
+        KubernetesSettings {
             api_server: ("control-plane".parse().unwrap(), 6443),
             node_port: 6446,
             service_range: Ipv4Range::default(),
@@ -79,66 +86,91 @@ impl Edge for ApiServer {
         }
     }
 
-    fn perform(&mut self, effect: Effect, context: &mut Context<'_, Core>) {
+    fn perform(
+        &mut self,
+        effect: KubernetesEffect,
+        context: &mut TestEdgeContext<'_, KubernetesCore>,
+    ) {
         match effect {
-            Effect::Call(call, extras) => context.call_with(call, extras),
-            Effect::Respond(id, response) => context.respond(id, response),
-            Effect::Write(slot, write) => {
+            KubernetesEffect::Call(call, extras) => context.call_with(call, extras),
+            KubernetesEffect::Respond(id, response) => context.respond(id, response),
+            KubernetesEffect::Write(slot, write) => {
                 let result = self.write(&write, context).map(|()| String::new());
                 let message = format!("cannot write {}", write.path);
-                let result = result.map_err(|code| Failed { code, message });
+                let result = result.map_err(|code| ApiWriteFailure { code, message });
                 let delay = Duration::from_millis(context.random_below(20));
-                context.notify_after(delay, Notice::Written(slot, result));
+                context.notify_after(delay, KubernetesNotice::Written(slot, result));
             }
-            Effect::Resolve { agent, host } => {
+            KubernetesEffect::Resolve { agent, host } => {
                 let address = format!("10.0.0.{}", &host[1..]).parse().unwrap();
-                context.notify(Notice::Resolved {
+                context.notify(KubernetesNotice::Resolved {
                     agent,
                     address: Ok(address),
                 });
             }
-            Effect::ListAgents => {
+            KubernetesEffect::ListAgents => {
                 let agents = context.agents();
                 let ids = agents.map(|all| all.into_iter().map(|it| it.id).collect());
-                context.notify(Notice::Agents(ids));
+                context.notify(KubernetesNotice::Agents(ids));
             }
         }
     }
 
-    fn annotate(input: &InputOf<Core>, data: &ExecutorData) -> Vec<Notice> {
+    fn annotate(input: &InputOf<KubernetesCore>, data: &ExecutorData) -> Vec<KubernetesNotice> {
         let Input::Event(Event::Update(update)) = input else {
             return Vec::new();
         };
         let progress = data.progress(&update.task).map(Box::new);
-        Vec::from_iter(progress.map(|it| Notice::Progress(update.task.clone(), it)))
+        Vec::from_iter(progress.map(|it| KubernetesNotice::Progress(update.task.clone(), it)))
     }
 }
 
 impl ApiServer {
-    pub(super) fn show_namespace(&self, name: &str, context: &mut Context<'_, Core>) {
+    pub(super) fn show_namespace(
+        &self,
+        name: &str,
+        context: &mut TestEdgeContext<'_, KubernetesCore>,
+    ) {
         let meta = json!({ "name": name, "annotations": self.namespaces[name] });
-        show(("", name), Change::Namespace(typed(&meta)), context);
+        show(
+            ("", name),
+            KubernetesObjectChange::Namespace(typed(&meta)),
+            context,
+        );
     }
 
-    fn show_node(&self, name: &str, context: &mut Context<'_, Core>) {
+    fn show_node(&self, name: &str, context: &mut TestEdgeContext<'_, KubernetesCore>) {
         let meta = self.nodes.get(name).map(|node| typed(&node["metadata"]));
-        show(("", name), Change::Node(meta), context);
+        show(("", name), KubernetesObjectChange::Node(meta), context);
     }
 
-    pub(super) fn show_pod(&self, name: &str, context: &mut Context<'_, Core>) {
+    pub(super) fn show_pod(&self, name: &str, context: &mut TestEdgeContext<'_, KubernetesCore>) {
         let pod = &self.pods[name];
         let namespace = text(&pod["metadata"]["namespace"]);
-        show((namespace, name), Change::Pod(typed(pod)), context);
+        show(
+            (namespace, name),
+            KubernetesObjectChange::Pod(typed(pod)),
+            context,
+        );
     }
 
     /// A pod that may have containers stays until it is deleted without a grace period.
-    pub(super) fn delete(&mut self, name: &str, is_final: bool, context: &mut Context<'_, Core>) {
+    pub(super) fn delete(
+        &mut self,
+        name: &str,
+        is_final: bool,
+        context: &mut TestEdgeContext<'_, KubernetesCore>,
+    ) {
         let Some(pod) = self.pods.get_mut(name) else {
             return;
         };
         if is_final || pod["spec"]["nodeName"].is_null() || is_finished(pod) {
             let namespace = text(&pod["metadata"]["namespace"]);
-            show((namespace, name), Change::Pod(None), context);
+            show(
+                (namespace, name),
+                KubernetesObjectChange::Pod(None),
+                context,
+            );
             self.pods.remove(name);
         } else if !is_deleted(pod) {
             pod["metadata"]["deletionTimestamp"] = json!(context.now().utc());
@@ -148,7 +180,11 @@ impl ApiServer {
     }
 
     /// The error is the HTTP status.
-    fn write(&mut self, write: &Write, context: &mut Context<'_, Core>) -> Result<(), u16> {
+    fn write(
+        &mut self,
+        write: &ApiServerWrite,
+        context: &mut TestEdgeContext<'_, KubernetesCore>,
+    ) -> Result<(), u16> {
         if self.is_down {
             return Err(503);
         }
@@ -167,19 +203,19 @@ impl ApiServer {
     fn write_node(
         &mut self,
         name: &str,
-        verb: Verb,
+        verb: ApiWriteVerb,
         mut body: Value,
-        context: &mut Context<'_, Core>,
+        context: &mut TestEdgeContext<'_, KubernetesCore>,
     ) -> Result<(), u16> {
         match verb {
-            Verb::Apply | Verb::Create => {
+            ApiWriteVerb::Apply | ApiWriteVerb::Create => {
                 self.nodes.entry(name.to_owned()).or_default()["metadata"] =
                     body["metadata"].take();
             }
-            Verb::Patch => {
+            ApiWriteVerb::Patch => {
                 self.nodes.get_mut(name).ok_or(404_u16)?["status"] = body["status"].take()
             }
-            Verb::Delete => drop(self.nodes.remove(name).ok_or(404_u16)?),
+            ApiWriteVerb::Delete => drop(self.nodes.remove(name).ok_or(404_u16)?),
         }
         self.unschedulable.clear();
         self.show_node(name, context);
@@ -189,28 +225,28 @@ impl ApiServer {
     fn write_pod(
         &mut self,
         name: &str,
-        action: (Verb, Option<&str>),
+        action: (ApiWriteVerb, Option<&str>),
         body: &Value,
-        context: &mut Context<'_, Core>,
+        context: &mut TestEdgeContext<'_, KubernetesCore>,
     ) -> Result<(), u16> {
         let pod = self.pods.get_mut(name).ok_or(404_u16)?;
         match action {
-            (Verb::Delete, None) | (Verb::Create, Some("eviction")) => {
+            (ApiWriteVerb::Delete, None) | (ApiWriteVerb::Create, Some("eviction")) => {
                 self.delete(name, body["gracePeriodSeconds"] == 0, context);
                 return Ok(());
             }
-            (Verb::Create, Some("binding")) if !pod["spec"]["nodeName"].is_null() => {
+            (ApiWriteVerb::Create, Some("binding")) if !pod["spec"]["nodeName"].is_null() => {
                 return Err(409);
             }
-            (Verb::Create, Some("binding")) => {
+            (ApiWriteVerb::Create, Some("binding")) => {
                 pod["spec"]["nodeName"] = body["target"]["name"].clone();
                 pod["status"]["conditions"] = json!([]);
             }
-            (Verb::Patch, None) => {
+            (ApiWriteVerb::Patch, None) => {
                 pod["metadata"]["annotations"] = body["metadata"]["annotations"].clone();
                 self.unschedulable.retain(|it| it != name);
             }
-            (Verb::Patch, Some("status")) => {
+            (ApiWriteVerb::Patch, Some("status")) => {
                 let (old, new) = (&pod["status"]["phase"], &body["status"]["phase"]);
                 assert!(
                     !is_finished(pod) || old == new,

@@ -5,10 +5,10 @@ mod site;
 
 use std::time::Duration;
 
-use allotment_test_cluster::{AgentSpec, CrashPoint, Faults, Load, seeds};
+use allotment_test_cluster::{CompetingLoad, Faults, FrameworkCrashPoint, TestAgentSpec, seeds};
 use serde_json::json;
 
-use self::site::Site;
+use self::site::KubernetesCoreCluster;
 use crate::spec::access::ROLE;
 
 const fn secs(seconds: u64) -> Duration {
@@ -16,8 +16,8 @@ const fn secs(seconds: u64) -> Duration {
 }
 
 /// Two agents and two replicas. Returns a host that has one, and the other host.
-fn serving_site() -> (Site, &'static str, &'static str) {
-    let mut site = Site::new(1, 2);
+fn serving_site() -> (KubernetesCoreCluster, &'static str, &'static str) {
+    let mut site = KubernetesCoreCluster::new(1, 2);
     site.scale("eng", 2);
     site.assert_converges(secs(10));
     match site.hosts()[0] {
@@ -28,9 +28,9 @@ fn serving_site() -> (Site, &'static str, &'static str) {
 
 #[test]
 fn only_agents_that_can_run_pods_become_nodes() {
-    let mut site = Site::new(1, 1);
-    let rootless = AgentSpec::new("a2", "cpus:2;mem:4096").attributes("isolation:none");
-    let zoned = AgentSpec::new("a3", "cpus:2;mem:4096").attributes("isolation:namespaces");
+    let mut site = KubernetesCoreCluster::new(1, 1);
+    let rootless = TestAgentSpec::new("a2", "cpus:2;mem:4096").attributes("isolation:none");
+    let zoned = TestAgentSpec::new("a3", "cpus:2;mem:4096").attributes("isolation:namespaces");
     site.cluster.add_agent(rootless);
     site.cluster.add_agent(zoned.domain("eu/b"));
     site.run_for(secs(5));
@@ -41,7 +41,7 @@ fn only_agents_that_can_run_pods_become_nodes() {
 
 #[test]
 fn more_jobs_than_cores_run_once_each_and_report_their_exit() {
-    let mut site = Site::new(1, 1);
+    let mut site = KubernetesCoreCluster::new(1, 1);
     let jobs = [0, 3, 0, 0, 0].map(|code| site.add_job("eng", code));
     site.assert_converges(secs(30));
     let phases = jobs.each_ref().map(|job| site.phase(job));
@@ -69,13 +69,14 @@ fn a_container_restarts_in_its_pod_and_scaling_down_frees_everything() {
 
 #[test]
 fn a_pod_is_ready_while_its_probe_succeeds() {
-    let mut site = Site::new(1, 1);
+    let mut site = KubernetesCoreCluster::new(1, 1);
     let pod = site.add_pod("eng", |pod| {
         let probe = json!({ "httpGet": { "port": 80, "path": "/" }, "periodSeconds": 1 });
         pod["spec"]["containers"][0]["readinessProbe"] = probe;
     });
-    let is_ready =
-        |site: &Site| site.api().pods[&pod]["status"]["containerStatuses"][0]["ready"] == true;
+    let is_ready = |site: &KubernetesCoreCluster| {
+        site.api().pods[&pod]["status"]["containerStatuses"][0]["ready"] == true
+    };
     site.run_until(secs(10), is_ready);
     let task = site.cluster.tasks()[0].id.clone();
     site.cluster.set_healthy(&task, false);
@@ -85,7 +86,7 @@ fn a_pod_is_ready_while_its_probe_succeeds() {
 
 #[test]
 fn a_namespace_runs_in_its_teams_role_and_within_its_quota() {
-    let mut site = Site::new(1, 3);
+    let mut site = KubernetesCoreCluster::new(1, 3);
     site.cluster.set_quota("ops/web", "", "cpus:2");
     site.add_namespace("shop", json!({ ROLE: "ops/web" }));
     site.scale("shop", 3);
@@ -101,8 +102,10 @@ fn a_namespace_runs_in_its_teams_role_and_within_its_quota() {
 
 #[test]
 fn a_pod_that_a_full_cluster_refused_starts_when_there_is_room() {
-    let mut site = Site::new(1, 1);
-    let load = site.cluster.add_load(Load::new("web", "cpus:1;mem:64", 2));
+    let mut site = KubernetesCoreCluster::new(1, 1);
+    let load = site
+        .cluster
+        .add_load(CompetingLoad::new("web", "cpus:1;mem:64", 2));
     site.run_for(secs(2));
     site.scale("eng", 1);
     site.run_for(secs(20));
@@ -115,9 +118,11 @@ fn a_pod_that_a_full_cluster_refused_starts_when_there_is_room() {
 
 #[test]
 fn a_guarantee_preempts_other_work_for_pods() {
-    let mut site = Site::new(1, 1);
+    let mut site = KubernetesCoreCluster::new(1, 1);
     site.cluster.set_preemption(Some(secs(5)));
-    let load = site.cluster.add_load(Load::new("web", "cpus:1;mem:64", 2));
+    let load = site
+        .cluster
+        .add_load(CompetingLoad::new("web", "cpus:1;mem:64", 2));
     site.run_for(secs(2));
     site.cluster.set_quota("eng", "cpus:1;mem:1024", "");
     site.scale("eng", 1);
@@ -130,7 +135,7 @@ fn pods_survive_failovers_of_the_master_and_the_framework() {
     let (mut site, ..) = serving_site();
     site.cluster.fail_over_master(secs(5));
     site.cluster
-        .crash(site.kubernetes, CrashPoint::Now, secs(1));
+        .crash(site.kubernetes, FrameworkCrashPoint::Now, secs(1));
     site.run_for(secs(10));
     site.assert_converges(secs(0));
     assert_eq!(site.cluster.tasks().len(), 2);
@@ -138,7 +143,7 @@ fn pods_survive_failovers_of_the_master_and_the_framework() {
 
 #[test]
 fn an_exit_is_not_lost_while_the_api_server_is_down_and_the_framework_crashes() {
-    let mut site = Site::new(1, 1);
+    let mut site = KubernetesCoreCluster::new(1, 1);
     let job = site.add_job("eng", 0);
     site.run_until(secs(5), |it| it.phase(&job) == "Running");
     site.change(|api, _| api.is_down = true);
@@ -157,7 +162,7 @@ fn an_exit_is_not_lost_while_the_api_server_is_down_and_the_framework_crashes() 
 fn a_pod_that_is_deleted_while_the_framework_is_down_is_killed() {
     let (mut site, ..) = serving_site();
     site.cluster
-        .crash(site.kubernetes, CrashPoint::Now, secs(5));
+        .crash(site.kubernetes, FrameworkCrashPoint::Now, secs(5));
     site.scale("eng", 1);
     site.change(|api, context| api.delete("p001", true, context));
     site.assert_converges(secs(15));
@@ -213,7 +218,7 @@ fn the_node_of_a_removed_agent_is_deleted() {
 #[test]
 fn no_pod_runs_twice_and_nothing_leaks_under_random_faults() {
     for seed in seeds(4) {
-        let mut site = Site::new(seed, 3);
+        let mut site = KubernetesCoreCluster::new(seed, 3);
         site.add_namespace("ops", json!({}));
         site.cluster.set_quota("ops", "", "cpus:2");
         let mut faults = Faults::all();

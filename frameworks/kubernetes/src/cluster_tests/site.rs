@@ -6,19 +6,20 @@ use std::time::Duration;
 use allotment_framework_sdk::runtime::RequestId;
 use allotment_framework_sdk::{Capability, Config};
 use allotment_test_cluster::{
-    AgentSpec, Behavior, Context, FrameworkHandle, KeyValueStore, LaunchedTask, TestCluster,
+    Behavior, FrameworkHandle, KeyValueStore, LaunchedTask, TestAgentSpec, TestCluster,
+    TestEdgeContext,
 };
 use serde_json::{Value, json};
 
 use super::api_server::{ApiServer, is_deleted, is_finished, text};
 use super::secs;
-use crate::core::{Core, Request, Response};
+use crate::core::{ExtenderRequest, ExtenderResponse, KubernetesCore};
 use crate::spec::group::uid_of;
 
 /// How often the scheduler and the controllers act.
 const POLL: Duration = Duration::from_millis(250);
 
-pub(super) struct Site {
+pub(super) struct KubernetesCoreCluster {
     pub(super) cluster: TestCluster,
     pub(super) kubernetes: FrameworkHandle<ApiServer>,
     /// The size of each namespace's one ReplicaSet.
@@ -28,12 +29,12 @@ pub(super) struct Site {
     n_pods: usize,
 }
 
-impl Site {
+impl KubernetesCoreCluster {
     /// Agents `a1`, `a2`, … with two cores each, and the namespace `eng`.
     pub(super) fn new(seed: u64, n_agents: usize) -> Self {
         let mut cluster = TestCluster::new(seed);
         for n in 1..=n_agents {
-            let spec = AgentSpec::new(&format!("a{n}"), "cpus:2;mem:4096;disk:9000");
+            let spec = TestAgentSpec::new(&format!("a{n}"), "cpus:2;mem:4096;disk:9000");
             cluster.add_agent(spec.attributes("isolation:cgroups,namespaces"));
         }
         cluster.set_behavior(|task| match task.variable("EXIT_CODE") {
@@ -65,7 +66,10 @@ impl Site {
         self.cluster.edge(self.kubernetes)
     }
 
-    pub(super) fn change(&mut self, run: impl FnOnce(&mut ApiServer, &mut Context<'_, Core>)) {
+    pub(super) fn change(
+        &mut self,
+        run: impl FnOnce(&mut ApiServer, &mut TestEdgeContext<'_, KubernetesCore>),
+    ) {
         self.cluster.with_edge(self.kubernetes, run);
     }
 
@@ -204,16 +208,16 @@ impl Site {
             }
             // A change during the call takes it out again.
             self.change(|api, _| api.unschedulable.push(name.clone()));
-            let filter = Request::Filter {
+            let filter = ExtenderRequest::Filter {
                 uid: name.clone(),
                 nodes,
             };
             match self.cluster.request(kubernetes, filter) {
-                Ok(Response::Refused(message)) => self.refuse(&name, &message),
+                Ok(ExtenderResponse::Refused(message)) => self.refuse(&name, &message),
                 response => {
                     self.change(|api, _| api.unschedulable.retain(|it| *it != name));
-                    if let Ok(Response::Nodes(nodes)) = response {
-                        let bind = Request::Bind {
+                    if let Ok(ExtenderResponse::Nodes(nodes)) = response {
+                        let bind = ExtenderRequest::Bind {
                             uid: name.clone(),
                             node: nodes[0].clone(),
                         };

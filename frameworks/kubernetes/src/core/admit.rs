@@ -7,28 +7,28 @@ use allotment_framework_sdk::types::ExponentialBackoff;
 use allotment_framework_sdk::{AgentId, Timestamp};
 
 use super::error::PodAdmissionError;
-use super::pod::{Run, Uid};
-use super::queue::Step;
-use super::{Core, Response, Work};
-use crate::spec::group::{self, Placed};
+use super::pod::{PodRunState, PodUid};
+use super::queue::PodSchedulingStep;
+use super::{ExtenderResponse, KubernetesCore, KubernetesSyncWork};
+use crate::spec::group::{self, PlacedPod};
 use crate::spec::{spec_of, support, text};
 
 /// The wait after a launch that failed before any container ran. It doubles up to the maximum.
 const RELAUNCH: ExponentialBackoff =
     ExponentialBackoff::new(Duration::from_millis(250), Duration::from_secs(300));
 
-impl Core {
-    pub(super) fn sync_pod(&mut self, uid: &Uid) {
+impl KubernetesCore {
+    pub(super) fn sync_pod(&mut self, uid: &PodUid) {
         match self.pods.get(uid).map(|state| state.run.clone()) {
-            Some(Run::Unlaunched(from)) => self.sync_unlaunched(uid, from),
-            Some(Run::Launched(agent)) => self.sync_launched(uid, &agent),
-            Some(Run::Ended) | None => {}
+            Some(PodRunState::Unlaunched(from)) => self.sync_unlaunched(uid, from),
+            Some(PodRunState::Launched(agent)) => self.sync_launched(uid, &agent),
+            Some(PodRunState::Ended) | None => {}
         }
         self.filter(uid);
         self.sync_status(uid);
     }
 
-    fn sync_unlaunched(&mut self, uid: &Uid, from: Timestamp) {
+    fn sync_unlaunched(&mut self, uid: &PodUid, from: Timestamp) {
         let Some(state) = self.pods.get(uid) else {
             return;
         };
@@ -60,12 +60,15 @@ impl Core {
     }
 
     /// Checks the pod's fields and finds its role. `false` until its namespace is known.
-    fn check(&mut self, uid: &Uid) -> Result<bool, PodAdmissionError> {
+    fn check(&mut self, uid: &PodUid) -> Result<bool, PodAdmissionError> {
         let Some(state) = self.pods.get_mut(uid) else {
             return Ok(false);
         };
         let Some(role) = self.roles.get(state.namespace()) else {
-            self.schedule(self.now + RELAUNCH.first, Work::Pod(uid.clone()));
+            self.schedule(
+                self.now + RELAUNCH.first,
+                KubernetesSyncWork::Pod(uid.clone()),
+            );
             return Ok(false);
         };
         state.role = Some(role.clone()?);
@@ -79,7 +82,7 @@ impl Core {
         })
     }
 
-    fn await_scheduler(&mut self, uid: &Uid) {
+    fn await_scheduler(&mut self, uid: &PodUid) {
         self.expire_step(uid);
         let Some(state) = self.pods.get(uid).filter(|it| it.ticket.is_none()) else {
             return;
@@ -104,18 +107,18 @@ impl Core {
         // No node passes the scheduler's own filters, but the new agents of a pool might.
         let models = self.models_for(state);
         if !models.is_empty() {
-            self.enqueue(uid, models, Step::Parked(0));
+            self.enqueue(uid, models, PodSchedulingStep::Parked(0));
         }
     }
 
     /// Queues a bound pod on its agent, and builds its tasks once its tokens are issued.
-    fn prepare(&mut self, uid: &Uid, from: Timestamp) -> Result<(), PodAdmissionError> {
+    fn prepare(&mut self, uid: &PodUid, from: Timestamp) -> Result<(), PodAdmissionError> {
         let Some(state) = self.pods.get(uid) else {
             return Ok(());
         };
         if self.now < from {
             let error = state.launch_error.clone();
-            self.schedule(from, Work::Pod(uid.clone()));
+            self.schedule(from, KubernetesSyncWork::Pod(uid.clone()));
             return error.map_or(Ok(()), |message| {
                 Err(PodAdmissionError::LaunchFailed { message })
             });
@@ -135,58 +138,58 @@ impl Core {
         };
         state.started.get_or_insert(self.now);
         if has_tokens && is_current {
-            let placed = Placed {
+            let placed = PlacedPod {
                 pod: &state.pod,
                 node: facts,
                 objects: &self.objects,
                 tokens: &state.files.tokens,
             };
             state.prepared = Some(Box::new(group::build(&placed, &state.policy())?));
-            self.mark(Work::Offers);
+            self.mark(KubernetesSyncWork::Offers);
         }
         Ok(())
     }
 
     /// Keeps the pod's share if it has one, and otherwise asks for room on its agent alone.
-    fn queue_on(&mut self, uid: &Uid, agent: AgentId) {
+    fn queue_on(&mut self, uid: &PodUid, agent: AgentId) {
         let mut has_share = false;
         if let Some(ticket) = self.ticket(uid) {
             has_share = ticket.offer.is_some();
-            if let Step::Binding { request: id, .. } = ticket.step {
-                ticket.step = Step::Bound;
-                self.respond(id, Response::Bound);
+            if let PodSchedulingStep::Binding { request: id, .. } = ticket.step {
+                ticket.step = PodSchedulingStep::Bound;
+                self.respond(id, ExtenderResponse::Bound);
             }
         }
         let only = BTreeSet::from([agent]);
         let ticket = self.pods.get(uid).and_then(|it| it.ticket.as_ref());
         let entry = ticket
-            .filter(|it| it.step == Step::Bound)
+            .filter(|it| it.step == PodSchedulingStep::Bound)
             .and_then(|it| self.queue.entries.get(&it.key));
         if entry.is_none_or(|entry| !has_share && entry.eligible != only) {
-            self.enqueue(uid, only, Step::Bound);
+            self.enqueue(uid, only, PodSchedulingStep::Bound);
         }
     }
 
-    pub(super) fn on_launched(&mut self, uid: &Uid, agent: AgentId) {
+    pub(super) fn on_launched(&mut self, uid: &PodUid, agent: AgentId) {
         self.dequeue(uid);
         if let Some(state) = self.pods.get_mut(uid) {
-            state.run = Run::Launched(agent);
+            state.run = PodRunState::Launched(agent);
             let namespace = state.namespace().to_owned();
             self.on_budget_use(namespace);
-            self.mark(Work::Pod(uid.clone()));
-            self.mark(Work::Files(uid.clone()));
+            self.mark(KubernetesSyncWork::Pod(uid.clone()));
+            self.mark(KubernetesSyncWork::Files(uid.clone()));
         }
     }
 
     /// Launches a pod again whose tasks all ended before any container ran. Failing it instead
     /// would make its controller create pods in a tight loop.
-    pub(super) fn relaunch_later(&mut self, uid: &Uid) {
+    pub(super) fn relaunch_later(&mut self, uid: &PodUid) {
         let Some(state) = self.pods.get_mut(uid) else {
             return;
         };
         let delay = RELAUNCH.delay(state.failed_launches);
         state.failed_launches += 1;
-        state.run = Run::Unlaunched(self.now + delay);
+        state.run = PodRunState::Unlaunched(self.now + delay);
         state.launch_error = state
             .disruption
             .take()
@@ -199,11 +202,11 @@ impl Core {
             .zip(crate::spec::containers(&state.pod))
         {
             container.status = crate::spec::status::initial(&state.pod, given);
-            (container.sequence, container.is_over) = (0, false);
+            (container.sequence, container.has_ended) = (0, false);
         }
         for call in std::mem::take(&mut state.unacknowledged).into_values() {
             self.call(call);
         }
-        self.mark(Work::Pod(uid.clone()));
+        self.mark(KubernetesSyncWork::Pod(uid.clone()));
     }
 }

@@ -7,9 +7,9 @@ use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube::core::{Selector, SelectorExt as _};
 
 use super::objects::store;
-use super::pod::{PodState, Run};
-use super::{Core, Work};
-use crate::spec::{Key, in_namespace};
+use super::pod::{PodRunState, PodState};
+use super::{KubernetesCore, KubernetesSyncWork};
+use crate::spec::{NamespacedName, in_namespace};
 
 /// Launches and ends are collected for this long. A new budget protects its pods meanwhile.
 const DELAY: Duration = Duration::from_millis(500);
@@ -17,30 +17,34 @@ const DELAY: Duration = Duration::from_millis(500);
 #[derive(Debug, Default)]
 pub(super) struct Budgets {
     /// The selector of each PodDisruptionBudget, and how many of its pods must stay ready.
-    rules: BTreeMap<Key, (Selector, Option<u32>)>,
+    rules: BTreeMap<NamespacedName, (Selector, Option<u32>)>,
     /// By namespace, the budgets that were sent to the master.
     stated: BTreeMap<String, BTreeSet<String>>,
 }
 
-impl Core {
-    pub(super) fn on_budget(&mut self, key: Key, budget: Option<Box<PodDisruptionBudget>>) {
+impl KubernetesCore {
+    pub(super) fn on_budget(
+        &mut self,
+        key: NamespacedName,
+        budget: Option<Box<PodDisruptionBudget>>,
+    ) {
         let rule = budget.and_then(|budget| {
             let status = budget.status.filter(|it| it.expected_pods > 0);
             let selector = Selector::try_from(budget.spec?.selector?).ok()?;
             Some((selector, status.map(|it| it.desired_healthy.unsigned_abs())))
         });
-        self.mark(Work::Budgets(key.0.clone()));
+        self.mark(KubernetesSyncWork::Budgets(key.0.clone()));
         store(&mut self.budgets.rules, key, rule);
     }
 
     pub(super) fn on_budget_use(&mut self, namespace: String) {
-        self.schedule(self.now + DELAY, Work::Budgets(namespace));
+        self.schedule(self.now + DELAY, KubernetesSyncWork::Budgets(namespace));
     }
 
     pub(super) fn sync_budgets(&mut self, namespace: &str) {
         let pods = in_namespace(&self.uids, namespace).filter_map(|(_, uid)| self.pods.get(uid));
         let pods: Vec<&PodState> = pods
-            .filter(|it| matches!(it.run, Run::Launched(_)) && !it.is_deleted())
+            .filter(|it| matches!(it.run, PodRunState::Launched(_)) && !it.is_deleted())
             .collect();
         let mut minimums: BTreeMap<&str, u32> = pods.iter().map(|it| (it.budget(), 0)).collect();
         let no_labels = BTreeMap::new();

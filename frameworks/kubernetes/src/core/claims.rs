@@ -11,10 +11,10 @@ use serde_json::json;
 
 use super::io::StorageClassSettings;
 use super::objects::store;
-use super::{Core, Verb, Work, Write};
+use super::{ApiServerWrite, ApiWriteVerb, KubernetesCore, KubernetesSyncWork};
 use crate::spec::node::{AGENT, agent_label};
 use crate::spec::volumes::{self, PROVISIONED_BY, PROVISIONER};
-use crate::spec::{Key, annotation, text};
+use crate::spec::{NamespacedName, annotation, text};
 
 /// How long the master may take to list a volume that was just created.
 const CREATION: Duration = Duration::from_secs(10);
@@ -23,7 +23,7 @@ pub(super) const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 pub(super) const MOVED: &str = "allot/moved-volume";
 
 #[derive(Debug, Default)]
-pub(super) struct Claims {
+pub(super) struct VolumeClaimState {
     /// The reclaim policy of each StorageClass that names our provisioner.
     classes: BTreeMap<String, String>,
     /// Since when each volume is being created.
@@ -32,7 +32,7 @@ pub(super) struct Claims {
     released: BTreeMap<String, Role>,
 }
 
-impl Claims {
+impl VolumeClaimState {
     pub(super) fn set_creating(&mut self, volumes: &Resources, since: Option<Timestamp>) {
         for (_, volume) in volumes.volumes() {
             store(&mut self.creating, volume.id.clone(), since);
@@ -58,7 +58,7 @@ pub(super) fn reserved_for(volumes: &Resources) -> Resources {
     volumes.relotted(Lot::without_volume)
 }
 
-impl Core {
+impl KubernetesCore {
     pub(super) fn has_volume(&self, agent: &AgentId, id: &str) -> bool {
         let total = self.scheduler.plan().agents.get(agent);
         total.is_some_and(|it| it.resources.volumes().any(|(_, volume)| volume.id == id))
@@ -82,8 +82,13 @@ impl Core {
             name,
             ours.map(|it| it.reclaim_policy),
         );
-        self.due
-            .extend(self.objects.claims.keys().cloned().map(Work::Claim));
+        self.due.extend(
+            self.objects
+                .claims
+                .keys()
+                .cloned()
+                .map(KubernetesSyncWork::Claim),
+        );
     }
 
     /// Agents or their volumes have changed.
@@ -98,11 +103,11 @@ impl Core {
                 .is_some_and(|it| text(&it.phase) == "Released")
         });
         self.due
-            .extend(released.map(|(name, _)| Work::Volume(name.clone())));
+            .extend(released.map(|(name, _)| KubernetesSyncWork::Volume(name.clone())));
     }
 
     /// Creates the PersistentVolume once the scheduler has chosen the claim's node.
-    pub(super) fn sync_claim(&mut self, key: &Key) {
+    pub(super) fn sync_claim(&mut self, key: &NamespacedName) {
         let Some((claim, spec)) = self
             .objects
             .claims
@@ -175,7 +180,7 @@ impl Core {
         });
         self.outbox.put_other(
             &disk.id,
-            Write::new(Verb::Create, "/api/v1/persistentvolumes", &volume),
+            ApiServerWrite::new(ApiWriteVerb::Create, "/api/v1/persistentvolumes", &volume),
         );
     }
 
@@ -219,10 +224,15 @@ impl Core {
         } else if self.may_create(&agent, name) || self.nodes.name(&agent).is_none() {
             let options = json!({ "preconditions": { "uid": volume.metadata.uid } });
             let path = format!("/api/v1/persistentvolumes/{name}");
-            self.outbox
-                .put_other("", Write::new(Verb::Delete, path, &options));
+            self.outbox.put_other(
+                "",
+                ApiServerWrite::new(ApiWriteVerb::Delete, path, &options),
+            );
         } else {
-            self.schedule(self.now + CREATION, Work::Volume(name.to_owned()));
+            self.schedule(
+                self.now + CREATION,
+                KubernetesSyncWork::Volume(name.to_owned()),
+            );
         }
     }
 
@@ -239,7 +249,10 @@ impl Core {
         for (_, volume) in volumes.volumes() {
             self.claims.released.remove(&volume.id);
             self.claims.creating.remove(&volume.id);
-            self.schedule(self.now + CREATION, Work::Volume(volume.id.clone()));
+            self.schedule(
+                self.now + CREATION,
+                KubernetesSyncWork::Volume(volume.id.clone()),
+            );
         }
         let unreserve = Operation::Unreserve(reserved_for(&volumes));
         offer.operate(Operation::Destroy(volumes));

@@ -9,10 +9,13 @@ use allotment_framework_sdk::runtime::RequestId;
 use allotment_framework_sdk::{AgentId, Timestamp};
 use serde_json::json;
 
-use super::outbox::Slot;
-use super::pod::{PodState, Uid};
-use super::queue::Step;
-use super::{Core, Effect, Failed, Request, Response, Verb, Work, Write};
+use super::outbox::ApiWriteSlot;
+use super::pod::{PodState, PodUid};
+use super::queue::PodSchedulingStep;
+use super::{
+    ApiServerWrite, ApiWriteFailure, ApiWriteVerb, ExtenderRequest, ExtenderResponse,
+    KubernetesCore, KubernetesEffect, KubernetesSyncWork,
+};
 use crate::spec::{fingerprint, node, spec_of, volumes};
 
 /// How long a filter call waits for an offer. The scheduler handles one pod at a time, so this
@@ -24,8 +27,8 @@ const CALL_WAIT: Duration = Duration::from_secs(2);
 const RETURN_WAIT: Duration = Duration::from_secs(10);
 /// How often a reason of the same kind is reported to pods again, and to how many pods of each
 /// entry.
-const RETELL_AFTER: Duration = Duration::from_secs(30);
-const TOLD_MAX: usize = 500;
+const REASON_REPEAT_INTERVAL: Duration = Duration::from_secs(30);
+const REASON_PODS_MAX: usize = 500;
 
 /// A filter call whose pod the watch has not shown yet.
 #[derive(Debug)]
@@ -35,33 +38,36 @@ pub(super) struct EarlyFilter {
     until: Timestamp,
 }
 
-impl Core {
-    pub(super) fn respond(&mut self, id: RequestId, response: Response) {
-        self.out.then.push(Effect::Respond(id, response));
+impl KubernetesCore {
+    pub(super) fn respond(&mut self, id: RequestId, response: ExtenderResponse) {
+        self.out.then.push(KubernetesEffect::Respond(id, response));
     }
 
-    pub(super) fn on_request(&mut self, id: RequestId, request: Request) {
+    pub(super) fn on_request(&mut self, id: RequestId, request: ExtenderRequest) {
         if !self.is_active() {
             let cause = "the framework is not connected to a master and the API server";
-            return self.respond(id, Response::Retry(cause.to_owned()));
+            return self.respond(id, ExtenderResponse::Retry(cause.to_owned()));
         }
         match request {
-            Request::Filter { uid, nodes } => {
+            ExtenderRequest::Filter { uid, nodes } => {
                 let until = self.now + CALL_WAIT;
                 if let Some(old) = self
                     .early_filters
                     .insert(uid.clone(), EarlyFilter { id, nodes, until })
                 {
-                    self.respond(old.id, Response::Retry("the call was repeated".to_owned()));
+                    self.respond(
+                        old.id,
+                        ExtenderResponse::Retry("the call was repeated".to_owned()),
+                    );
                 }
-                self.mark(Work::Pod(uid));
+                self.mark(KubernetesSyncWork::Pod(uid));
             }
-            Request::Bind { uid, node } => self.on_bind(id, &uid, node),
+            ExtenderRequest::Bind { uid, node } => self.on_bind(id, &uid, node),
         }
     }
 
     /// Handles the filter call for a pod, once the pod and its namespace are known.
-    pub(super) fn filter(&mut self, uid: &Uid) {
+    pub(super) fn filter(&mut self, uid: &PodUid) {
         let Some(call) = self.early_filters.remove(uid) else {
             return;
         };
@@ -73,29 +79,29 @@ impl Core {
             if call.until <= self.now {
                 return self.respond(
                     call.id,
-                    Response::Retry("the pod is not waiting".to_owned()),
+                    ExtenderResponse::Retry("the pod is not waiting".to_owned()),
                 );
             }
-            self.schedule(call.until, Work::Pod(uid.clone()));
+            self.schedule(call.until, KubernetesSyncWork::Pod(uid.clone()));
             self.early_filters.insert(uid.clone(), call);
             return;
         };
         if let Some(obstacle) = state.obstacle.clone() {
-            return self.respond(call.id, Response::Refused(obstacle));
+            return self.respond(call.id, ExtenderResponse::Refused(obstacle));
         }
         let agents = call.nodes.iter().filter_map(|name| self.nodes.agent(name));
         let (risky, safe): (Vec<_>, Vec<_>) =
             agents.partition(|it| self.would_lose_claim(&state.pod, it));
         if safe.is_empty() && !risky.is_empty() {
             let cause = "only ephemeral nodes suit it, and they delete a claim's data when they exit; add a permanent node, or accept that with the nodeSelector allot.ephemeral: \"true\"";
-            return self.respond(call.id, Response::Refused(cause.to_owned()));
+            return self.respond(call.id, ExtenderResponse::Refused(cause.to_owned()));
         }
         let mut eligible = self.models_for(state);
         eligible.extend(safe.into_iter().cloned());
         self.enqueue(
             uid,
             eligible,
-            Step::Filtering {
+            PodSchedulingStep::Filtering {
                 request: call.id,
                 until: self.now + FILTER_WAIT,
             },
@@ -132,7 +138,7 @@ impl Core {
         matching.map(|model| model.agent.clone()).collect()
     }
 
-    fn on_bind(&mut self, id: RequestId, uid: &Uid, node: String) {
+    fn on_bind(&mut self, id: RequestId, uid: &PodUid, node: String) {
         let state = self
             .pods
             .get(uid)
@@ -140,24 +146,26 @@ impl Core {
         let Some(agent) = state.and_then(|_| self.nodes.agent(&node)).cloned() else {
             return self.respond(
                 id,
-                Response::Retry("the pod or the node is gone".to_owned()),
+                ExtenderResponse::Retry("the pod or the node is gone".to_owned()),
             );
         };
         let until = self.now + CALL_WAIT;
-        let step = Step::Binding {
+        let step = PodSchedulingStep::Binding {
             request: id,
             node,
             until,
         };
         match self.ticket(uid) {
-            Some(ticket) if matches!(ticket.step, Step::Passed(_)) => ticket.step = step,
+            Some(ticket) if matches!(ticket.step, PodSchedulingStep::Passed(_)) => {
+                ticket.step = step
+            }
             _ => self.enqueue(uid, BTreeSet::from([agent]), step),
         }
-        self.schedule(until, Work::Pod(uid.clone()));
-        self.mark(Work::Offers);
+        self.schedule(until, KubernetesSyncWork::Pod(uid.clone()));
+        self.mark(KubernetesSyncWork::Offers);
     }
 
-    pub(super) fn write_binding(&mut self, uid: &Uid, node: &str) {
+    pub(super) fn write_binding(&mut self, uid: &PodUid, node: &str) {
         let Some(state) = self.pods.get(uid) else {
             return;
         };
@@ -165,12 +173,12 @@ impl Core {
             "metadata": { "name": state.name(), "uid": uid },
             "target": { "kind": "Node", "name": node },
         });
-        let write = Write::new(Verb::Create, state.path() + "/binding", &binding);
-        self.outbox.put(Slot::Bind(uid.clone()), write);
+        let write = ApiServerWrite::new(ApiWriteVerb::Create, state.path() + "/binding", &binding);
+        self.outbox.put(ApiWriteSlot::Bind(uid.clone()), write);
     }
 
-    pub(super) fn on_bound(&mut self, uid: &Uid, result: Result<(), Failed>) {
-        let Some(Step::Binding {
+    pub(super) fn on_bound(&mut self, uid: &PodUid, result: Result<(), ApiWriteFailure>) {
+        let Some(PodSchedulingStep::Binding {
             request: id, node, ..
         }) = self.ticket(uid).map(|it| it.step.clone())
         else {
@@ -180,17 +188,17 @@ impl Core {
             (Ok(()), Some(state)) => state.node = Some(node),
             (Ok(()), None) => {}
             (Err(failed), _) => {
-                self.set_step(uid, Step::Woken(self.now + RETURN_WAIT));
+                self.set_step(uid, PodSchedulingStep::Woken(self.now + RETURN_WAIT));
                 self.release(uid);
-                self.respond(id, Response::Retry(failed.message));
+                self.respond(id, ExtenderResponse::Retry(failed.message));
             }
         }
-        self.mark(Work::Pod(uid.clone()));
+        self.mark(KubernetesSyncWork::Pod(uid.clone()));
     }
 
-    pub(super) fn set_step(&mut self, uid: &Uid, step: Step) {
-        if let Step::Woken(until) | Step::Passed(until) = step {
-            self.schedule(until, Work::Pod(uid.clone()));
+    pub(super) fn set_step(&mut self, uid: &PodUid, step: PodSchedulingStep) {
+        if let PodSchedulingStep::Woken(until) | PodSchedulingStep::Passed(until) = step {
+            self.schedule(until, KubernetesSyncWork::Pod(uid.clone()));
         }
         if let Some(ticket) = self.ticket(uid) {
             ticket.step = step;
@@ -198,34 +206,36 @@ impl Core {
     }
 
     /// Lets a pod through the filter, to these nodes.
-    pub(super) fn pass(&mut self, uid: &Uid, id: RequestId, nodes: Vec<String>) {
-        self.set_step(uid, Step::Passed(self.now + RETURN_WAIT));
-        self.respond(id, Response::Nodes(nodes));
+    pub(super) fn pass(&mut self, uid: &PodUid, id: RequestId, nodes: Vec<String>) {
+        self.set_step(uid, PodSchedulingStep::Passed(self.now + RETURN_WAIT));
+        self.respond(id, ExtenderResponse::Nodes(nodes));
     }
 
     /// Refuses a pod for which there is no offer, unless one may be about to arrive.
-    pub(super) fn refuse_or_wait(&mut self, uid: &Uid, is_hopeless: bool) {
-        let Some(Step::Filtering { request: id, until }) =
+    pub(super) fn refuse_or_wait(&mut self, uid: &PodUid, is_hopeless: bool) {
+        let Some(PodSchedulingStep::Filtering { request: id, until }) =
             self.ticket(uid).map(|it| it.step.clone())
         else {
             return;
         };
         if !is_hopeless && self.now < until {
-            return self.schedule(until, Work::Offers);
+            return self.schedule(until, KubernetesSyncWork::Offers);
         }
         let reason = self.wait_reason(uid);
-        self.set_step(uid, Step::Parked(fingerprint(&reason)));
-        self.respond(id, Response::Refused(reason));
+        self.set_step(uid, PodSchedulingStep::Parked(fingerprint(&reason)));
+        self.respond(id, ExtenderResponse::Refused(reason));
     }
 
     /// Makes the scheduler try a pod again. It does so after any change to the pod.
-    pub(super) fn wake(&mut self, uid: &Uid) {
-        self.set_step(uid, Step::Woken(self.now + RETURN_WAIT));
+    pub(super) fn wake(&mut self, uid: &PodUid) {
+        self.set_step(uid, PodSchedulingStep::Woken(self.now + RETURN_WAIT));
         if let Some(state) = self.pods.get(uid) {
             let annotations = json!({ "allot/retried": self.now.as_millis().to_string() });
             let patch = json!({ "metadata": { "uid": uid, "annotations": annotations } });
-            self.outbox
-                .put_other("wake", Write::new(Verb::Patch, state.path(), &patch));
+            self.outbox.put_other(
+                "wake",
+                ApiServerWrite::new(ApiWriteVerb::Patch, state.path(), &patch),
+            );
         }
     }
 
@@ -241,7 +251,7 @@ impl Core {
     }
 
     /// Ends a step whose time is up.
-    pub(super) fn expire_step(&mut self, uid: &Uid) {
+    pub(super) fn expire_step(&mut self, uid: &PodUid) {
         let Some((step, has_offer)) = self
             .ticket(uid)
             .map(|it| (it.step.clone(), it.offer.is_some()))
@@ -249,48 +259,64 @@ impl Core {
             return;
         };
         match step {
-            Step::Woken(until) | Step::Passed(until) if until <= self.now => self.dequeue(uid),
-            Step::Binding {
+            PodSchedulingStep::Woken(until) | PodSchedulingStep::Passed(until)
+                if until <= self.now =>
+            {
+                self.dequeue(uid)
+            }
+            PodSchedulingStep::Binding {
                 request: id,
                 node,
                 until,
             } if until <= self.now && !has_offer => {
-                self.set_step(uid, Step::Woken(self.now + RETURN_WAIT));
+                self.set_step(uid, PodSchedulingStep::Woken(self.now + RETURN_WAIT));
                 self.respond(
                     id,
-                    Response::Retry(format!("the room on node {node} was taken")),
+                    ExtenderResponse::Retry(format!("the room on node {node} was taken")),
                 );
             }
-            Step::Woken(until) | Step::Passed(until) | Step::Binding { until, .. } => {
-                self.schedule(until, Work::Pod(uid.clone()));
+            PodSchedulingStep::Woken(until)
+            | PodSchedulingStep::Passed(until)
+            | PodSchedulingStep::Binding { until, .. } => {
+                self.schedule(until, KubernetesSyncWork::Pod(uid.clone()));
             }
-            Step::Filtering { .. } | Step::Parked(_) | Step::Bound => {}
+            PodSchedulingStep::Filtering { .. }
+            | PodSchedulingStep::Parked(_)
+            | PodSchedulingStep::Bound => {}
         }
     }
 
     /// Shows the master's new reasons in `kubectl describe pod`.
-    pub(super) fn tell_reasons(&mut self) {
+    pub(super) fn report_reasons(&mut self) {
         let mut uids = Vec::new();
         for reason in self.scheduler.plan().reasons.iter() {
             let Some(entry) = self.queue.entries.get_mut(&reason.key) else {
                 continue;
             };
             let is_old = |(kind, at): &(String, Timestamp)| {
-                *kind != reason.kind || *at + RETELL_AFTER <= self.now
+                *kind != reason.kind || *at + REASON_REPEAT_INTERVAL <= self.now
             };
-            if entry.told.as_ref().is_none_or(is_old) {
-                entry.told = Some((reason.kind.clone(), self.now));
-                uids.extend(entry.pods.iter().take(TOLD_MAX).map(|(_, uid)| uid.clone()));
+            if entry.last_reason.as_ref().is_none_or(is_old) {
+                entry.last_reason = Some((reason.kind.clone(), self.now));
+                uids.extend(
+                    entry
+                        .pods
+                        .iter()
+                        .take(REASON_PODS_MAX)
+                        .map(|(_, uid)| uid.clone()),
+                );
             }
         }
         for uid in uids {
             let reason = self.wait_reason(&uid);
             match self.ticket(&uid).map(|it| it.step.clone()) {
-                Some(Step::Parked(told)) if told != fingerprint(&reason) => self.wake(&uid),
-                Some(Step::Bound) => self.warn_pod(&uid, "FailedScheduling", &reason),
+                Some(PodSchedulingStep::Parked(told)) if told != fingerprint(&reason) => {
+                    self.wake(&uid)
+                }
+                Some(PodSchedulingStep::Bound) => self.warn_pod(&uid, "FailedScheduling", &reason),
                 _ => {}
             }
         }
-        self.mark(Work::Offers);
+        self.mark(KubernetesSyncWork::Offers);
     }
 }

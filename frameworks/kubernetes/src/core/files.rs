@@ -8,10 +8,10 @@ use allotment_framework_sdk::{ExecutorId, Timestamp};
 use serde_json::{Value, json};
 
 use super::error::ServiceAccountTokenError;
-use super::outbox::Slot;
-use super::pod::{Run, Uid};
-use super::{Core, Failed, Verb, Work, Write};
-use crate::spec::group::{Group, Placed};
+use super::outbox::ApiWriteSlot;
+use super::pod::{PodRunState, PodUid};
+use super::{ApiServerWrite, ApiWriteFailure, ApiWriteVerb, KubernetesCore, KubernetesSyncWork};
+use crate::spec::group::{PlacedPod, PodTaskGroup};
 use crate::spec::volumes::{self, TokenKind};
 use crate::spec::{fingerprint, list, spec_of, text};
 
@@ -19,7 +19,7 @@ use crate::spec::{fingerprint, list, spec_of, text};
 const RETRY: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]
-pub(super) struct Files {
+pub(super) struct PodVolumeFiles {
     pub(super) tokens: BTreeMap<TokenKind, String>,
     /// When each token is requested next.
     renew_at: BTreeMap<TokenKind, Timestamp>,
@@ -39,8 +39,8 @@ fn hash(files: &VolumeFiles) -> u64 {
     fingerprint(&parts)
 }
 
-impl Files {
-    pub(super) fn on_launch(&mut self, group: &Group) {
+impl PodVolumeFiles {
+    pub(super) fn on_launch(&mut self, group: &PodTaskGroup) {
         self.present = group
             .files()
             .map(|(name, files)| (name.clone(), hash(files)))
@@ -49,16 +49,19 @@ impl Files {
     }
 }
 
-impl Core {
+impl KubernetesCore {
     /// Requests the tokens that are missing or old. Returns whether the pod has all of them.
-    pub(super) fn request_tokens(&mut self, uid: &Uid) -> Result<bool, ServiceAccountTokenError> {
+    pub(super) fn request_tokens(
+        &mut self,
+        uid: &PodUid,
+    ) -> Result<bool, ServiceAccountTokenError> {
         let Some(state) = self.pods.get(uid) else {
             return Ok(false);
         };
         let (files, mut has_all, mut renewals) = (&state.files, true, Vec::new());
         for kind in volumes::token_kinds(&state.pod) {
             has_all &= files.tokens.contains_key(&kind);
-            let slot = Slot::Token(uid.clone(), kind.clone());
+            let slot = ApiWriteSlot::Token(uid.clone(), kind.clone());
             if let Some(at) = files.renew_at.get(&kind).filter(|at| self.now < **at) {
                 renewals.push(*at);
             } else if self.outbox.is_idle(&slot) {
@@ -72,14 +75,16 @@ impl Core {
                     "/api/v1/namespaces/{}/serviceaccounts/{account}/token",
                     state.namespace()
                 );
-                self.outbox
-                    .put(slot, Write::new(Verb::Create, path, &request));
+                self.outbox.put(
+                    slot,
+                    ApiServerWrite::new(ApiWriteVerb::Create, path, &request),
+                );
             }
         }
         let error = files.token_error.clone().filter(|_| !has_all);
         let work = match state.run {
-            Run::Unlaunched(_) => Work::Pod(uid.clone()),
-            Run::Launched(_) | Run::Ended => Work::Files(uid.clone()),
+            PodRunState::Unlaunched(_) => KubernetesSyncWork::Pod(uid.clone()),
+            PodRunState::Launched(_) | PodRunState::Ended => KubernetesSyncWork::Files(uid.clone()),
         };
         if let Some(at) = renewals.into_iter().min() {
             self.schedule(at, work);
@@ -87,11 +92,16 @@ impl Core {
         error.map_or(Ok(has_all), Err)
     }
 
-    pub(super) fn on_token(&mut self, uid: &Uid, kind: TokenKind, result: Result<String, Failed>) {
+    pub(super) fn on_token(
+        &mut self,
+        uid: &PodUid,
+        kind: TokenKind,
+        result: Result<String, ApiWriteFailure>,
+    ) {
         let Some(files) = self
             .pods
             .get_mut(uid)
-            .filter(|it| it.run != Run::Ended)
+            .filter(|it| it.run != PodRunState::Ended)
             .map(|it| &mut it.files)
         else {
             return;
@@ -112,13 +122,13 @@ impl Core {
         );
         files.token_error = token.as_ref().err().cloned();
         files.tokens.extend(token.ok().map(|token| (kind, token)));
-        self.mark(Work::Pod(uid.clone()));
-        self.mark(Work::Files(uid.clone()));
+        self.mark(KubernetesSyncWork::Pod(uid.clone()));
+        self.mark(KubernetesSyncWork::Files(uid.clone()));
     }
 
     /// Sends a running pod's agent the volumes that have changed.
-    pub(super) fn sync_files(&mut self, uid: &Uid) {
-        let Some(Run::Launched(agent)) = self.pods.get(uid).map(|it| it.run.clone()) else {
+    pub(super) fn sync_files(&mut self, uid: &PodUid) {
+        let Some(PodRunState::Launched(agent)) = self.pods.get(uid).map(|it| it.run.clone()) else {
             return;
         };
         if let Err(error) = self.request_tokens(uid) {
@@ -128,9 +138,12 @@ impl Core {
             return;
         };
         let Some(node) = self.nodes.facts(&agent) else {
-            return self.schedule(self.now + Duration::from_secs(1), Work::Files(uid.clone()));
+            return self.schedule(
+                self.now + Duration::from_secs(1),
+                KubernetesSyncWork::Files(uid.clone()),
+            );
         };
-        let placed = Placed {
+        let placed = PlacedPod {
             pod: &state.pod,
             node,
             objects: &self.objects,
@@ -160,7 +173,7 @@ impl Core {
             }
         }
         if let Some(oldest) = state.files.sent.values().map(|(_, at)| *at).min() {
-            self.schedule(oldest + RETRY, Work::Files(uid.clone()));
+            self.schedule(oldest + RETRY, KubernetesSyncWork::Files(uid.clone()));
         }
         calls.into_iter().for_each(|call| self.call(call));
     }

@@ -14,12 +14,12 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::Value;
 
 use super::error::AgentAddressError;
-use super::outbox::Slot;
-use super::pod::Uid;
-use crate::spec::{Data, Key};
+use super::outbox::ApiWriteSlot;
+use super::pod::PodUid;
+use crate::spec::{Data, NamespacedName};
 
 #[derive(Debug, Clone)]
-pub(crate) struct Settings {
+pub(crate) struct KubernetesSettings {
     /// The agent and port of the API server.
     pub(crate) api_server: (AgentId, u16),
     /// The port at which the API server reaches the nodes.
@@ -31,15 +31,15 @@ pub(crate) struct Settings {
 
 /// A call of kube-scheduler.
 #[derive(Debug)]
-pub(crate) enum Request {
+pub(crate) enum ExtenderRequest {
     /// Which of these nodes have room for the pod with this uid?
-    Filter { uid: Uid, nodes: Vec<String> },
+    Filter { uid: PodUid, nodes: Vec<String> },
     /// Bind it to this node.
-    Bind { uid: Uid, node: String },
+    Bind { uid: PodUid, node: String },
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Response {
+pub(crate) enum ExtenderResponse {
     Nodes(Vec<String>),
     Bound,
     /// No, for this reason. The scheduler waits for a change.
@@ -50,7 +50,7 @@ pub(crate) enum Response {
 
 /// The kinds that are watched.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Watched {
+pub(crate) enum WatchedKind {
     Pods,
     Nodes,
     Namespaces,
@@ -65,7 +65,7 @@ pub(crate) enum Watched {
     Policies,
 }
 
-impl Watched {
+impl WatchedKind {
     pub(super) const COUNT: usize = Self::Policies as usize + 1;
 }
 
@@ -78,7 +78,7 @@ pub(crate) struct StorageClassSettings {
 
 /// An object's new content, or `None` after its deletion.
 #[derive(Debug)]
-pub(crate) enum Change {
+pub(crate) enum KubernetesObjectChange {
     Pod(Option<Box<Pod>>),
     Node(Option<Box<ObjectMeta>>),
     Namespace(Option<Box<ObjectMeta>>),
@@ -95,14 +95,14 @@ pub(crate) enum Change {
 }
 
 #[derive(Debug)]
-pub(crate) enum Notice {
-    Changed(Key, Change),
+pub(crate) enum KubernetesNotice {
+    Changed(NamespacedName, KubernetesObjectChange),
     /// Whether the watch is up to date.
-    Watching(Watched, bool),
+    Watching(WatchedKind, bool),
     /// Directly precedes the task's update.
     Progress(TaskId, Box<Progress>),
     /// The response's body.
-    Written(Slot, Result<String, Failed>),
+    Written(ApiWriteSlot, Result<String, ApiWriteFailure>),
     Resolved {
         agent: AgentId,
         address: Result<IpAddr, AgentAddressError>,
@@ -113,14 +113,14 @@ pub(crate) enum Notice {
 
 /// A write that the API server rejected, or did not answer.
 #[derive(Debug, Clone)]
-pub(crate) struct Failed {
+pub(crate) struct ApiWriteFailure {
     /// The HTTP status; 503 without a response.
     pub(crate) code: u16,
     pub(crate) message: String,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Verb {
+pub(crate) enum ApiWriteVerb {
     Create,
     /// A strategic merge patch.
     Patch,
@@ -131,14 +131,14 @@ pub(crate) enum Verb {
 
 /// A request to the API server.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Write {
-    pub(crate) verb: Verb,
+pub(crate) struct ApiServerWrite {
+    pub(crate) verb: ApiWriteVerb,
     pub(crate) path: String,
     pub(crate) body: String,
 }
 
-impl Write {
-    pub(crate) fn new(verb: Verb, path: impl Into<String>, body: &Value) -> Self {
+impl ApiServerWrite {
+    pub(crate) fn new(verb: ApiWriteVerb, path: impl Into<String>, body: &Value) -> Self {
         Self {
             verb,
             path: path.into(),
@@ -148,10 +148,10 @@ impl Write {
 }
 
 #[derive(Debug)]
-pub(crate) enum Effect {
+pub(crate) enum KubernetesEffect {
     Call(Call, Extras),
-    Respond(RequestId, Response),
-    Write(Slot, Write),
+    Respond(RequestId, ExtenderResponse),
+    Write(ApiWriteSlot, ApiServerWrite),
     /// Look up the address of this agent's host.
     Resolve {
         agent: AgentId,

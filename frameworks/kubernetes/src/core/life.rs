@@ -8,13 +8,13 @@ use allotment_framework_sdk::{AgentId, TaskId, TaskState, Timestamp, Update};
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::json;
 
-use super::outbox::Slot;
-use super::pod::{Disruption, PodState, Run, Uid};
-use super::{Core, Verb, Work, Write};
-use crate::spec::{Stage, group, list, spec_of, status, support, text};
+use super::outbox::ApiWriteSlot;
+use super::pod::{Disruption, PodRunState, PodState, PodUid};
+use super::{ApiServerWrite, ApiWriteVerb, KubernetesCore, KubernetesSyncWork};
+use crate::spec::{ContainerStage, group, list, spec_of, status, support, text};
 
 #[derive(Debug, Default)]
-pub(super) struct Updates {
+pub(super) struct PendingPodUpdates {
     /// The progress that belongs to the next update.
     pub(super) progress: Option<(TaskId, Box<Progress>)>,
     /// The latest update of each task that arrived before the pods were listed.
@@ -22,7 +22,7 @@ pub(super) struct Updates {
 }
 
 /// How long a pod tolerates an unreachable node, or `None` for ever.
-fn patience(pod: &Pod) -> Option<Duration> {
+fn unreachable_toleration(pod: &Pod) -> Option<Duration> {
     let matching = list(&spec_of(pod).tolerations).iter().filter(|it| {
         ["", "node.kubernetes.io/unreachable"].contains(&text(&it.key))
             && ["", "NoExecute"].contains(&text(&it.effect))
@@ -36,7 +36,7 @@ fn patience(pod: &Pod) -> Option<Duration> {
     shortest.map(|seconds| Duration::from_secs(seconds.clamp(0, u32::MAX.into()).unsigned_abs()))
 }
 
-impl Core {
+impl KubernetesCore {
     /// Assumes that every bound pod has tasks, until the master reports otherwise.
     pub(super) fn recover_pods(&mut self) {
         for (uid, state) in &mut self.pods {
@@ -48,10 +48,11 @@ impl Core {
                 .roles
                 .get(state.namespace())
                 .and_then(|it| it.clone().ok());
-            if let Some(agent) = agent.filter(|_| state.run != Run::Ended) {
-                state.run = Run::Launched(agent.clone());
-                self.due.insert(Work::Files(uid.clone()));
-                self.due.insert(Work::Budgets(state.namespace().to_owned()));
+            if let Some(agent) = agent.filter(|_| state.run != PodRunState::Ended) {
+                state.run = PodRunState::Launched(agent.clone());
+                self.due.insert(KubernetesSyncWork::Files(uid.clone()));
+                self.due
+                    .insert(KubernetesSyncWork::Budgets(state.namespace().to_owned()));
             }
         }
         for (update, progress) in std::mem::take(&mut self.updates.early).into_values() {
@@ -82,7 +83,7 @@ impl Core {
         let is_over = update.is_terminal() || update.state == TaskState::TaskUnknown;
         let mut acknowledgement = update.acknowledgement();
         match self.pods.get_mut(&uid) {
-            Some(state) if matches!(state.run, Run::Launched(_)) => {
+            Some(state) if matches!(state.run, PodRunState::Launched(_)) => {
                 let failure = progress
                     .as_ref()
                     .and_then(|it| it.status.probe_failure.clone());
@@ -94,15 +95,15 @@ impl Core {
                     self.warn_pod(&uid, "Unhealthy", &failure);
                 }
                 self.warn_of_waits(&uid);
-                self.mark(Work::Pod(uid));
+                self.mark(KubernetesSyncWork::Pod(uid));
             }
-            Some(state) if is_over && state.run == Run::Ended => {
+            Some(state) if is_over && state.run == PodRunState::Ended => {
                 state.unacknowledged.extend(
                     acknowledgement
                         .take()
                         .map(|call| (update.task.clone(), call)),
                 );
-                self.mark(Work::Pod(uid));
+                self.mark(KubernetesSyncWork::Pod(uid));
             }
             _ => return self.scheduler.discard_orphan(update, None),
         }
@@ -111,7 +112,7 @@ impl Core {
         }
     }
 
-    fn warn_of_waits(&mut self, uid: &Uid) {
+    fn warn_of_waits(&mut self, uid: &PodUid) {
         let containers = self.pods.get(uid).into_iter().flat_map(|it| &it.containers);
         let waits = containers.filter_map(|it| {
             let waiting = it.status.state.as_ref()?.waiting.as_ref()?;
@@ -134,7 +135,7 @@ impl Core {
         }
     }
 
-    pub(super) fn sync_launched(&mut self, uid: &Uid, agent: &AgentId) {
+    pub(super) fn sync_launched(&mut self, uid: &PodUid, agent: &AgentId) {
         let Some(state) = self.pods.get_mut(uid) else {
             return;
         };
@@ -167,12 +168,14 @@ impl Core {
         }
         let evict_at = state
             .unreachable_since
-            .zip(patience(&state.pod))
+            .zip(unreachable_toleration(&state.pod))
             .map(|(since, wait)| since + wait);
         if evict_at.is_some_and(|at| at <= self.now) && !state.is_deleted() {
             let options = json!({ "preconditions": { "uid": uid } });
-            self.outbox
-                .put_other("evict", Write::new(Verb::Delete, state.path(), &options));
+            self.outbox.put_other(
+                "evict",
+                ApiServerWrite::new(ApiWriteVerb::Delete, state.path(), &options),
+            );
         }
         if !list(&spec_of(&state.pod).ephemeral_containers).is_empty() {
             for warning in support::check(&state.pod).warnings {
@@ -180,7 +183,7 @@ impl Core {
             }
         }
         for at in deadline.into_iter().chain(evict_at) {
-            self.schedule(at, Work::Pod(uid.clone()));
+            self.schedule(at, KubernetesSyncWork::Pod(uid.clone()));
         }
         if self
             .pods
@@ -191,7 +194,7 @@ impl Core {
         }
     }
 
-    fn kill_pod(&mut self, uid: &Uid, agent: &AgentId) {
+    fn kill_pod(&mut self, uid: &PodUid, agent: &AgentId) {
         let Some(state) = self.pods.get(uid) else {
             return;
         };
@@ -202,12 +205,12 @@ impl Core {
     }
 
     /// The pod has no tasks, and will get none.
-    pub(super) fn end_pod(&mut self, uid: &Uid, message: &str) {
+    pub(super) fn end_pod(&mut self, uid: &PodUid, message: &str) {
         let Some(state) = self.pods.get_mut(uid) else {
             return;
         };
-        state.run = Run::Ended;
-        state.files = super::files::Files::default();
+        state.run = PodRunState::Ended;
+        state.files = super::files::PodVolumeFiles::default();
         state.obstacle = None;
         for container in &mut state.containers {
             status::abandon(&mut container.status, message, self.now);
@@ -220,12 +223,15 @@ impl Core {
     }
 
     /// The API server no longer has the pod.
-    pub(super) fn forget_pod(&mut self, uid: &Uid) {
+    pub(super) fn forget_pod(&mut self, uid: &PodUid) {
         self.dequeue(uid);
-        if let Some(Run::Launched(agent)) = self.pods.get(uid).map(|it| it.run.clone()) {
+        if let Some(PodRunState::Launched(agent)) = self.pods.get(uid).map(|it| it.run.clone()) {
             self.kill_pod(uid, &agent);
         }
-        for work in [Work::Pod(uid.clone()), Work::Files(uid.clone())] {
+        for work in [
+            KubernetesSyncWork::Pod(uid.clone()),
+            KubernetesSyncWork::Files(uid.clone()),
+        ] {
             if let Some(at) = self.scheduled.remove(&work) {
                 self.timers.remove(&(at, work));
             }
@@ -241,13 +247,18 @@ impl Core {
 
     /// Evicts the pods of an agent, within their budgets.
     pub(super) fn evict_from(&mut self, agent: &AgentId) {
-        let run = Run::Launched(agent.clone());
+        let run = PodRunState::Launched(agent.clone());
         let there = self.pods.values().filter(|it| it.run == run);
         for state in there.filter(|it| !it.is_deleted()) {
             if state.controller().is_some_and(|it| it.kind != "DaemonSet") {
                 let eviction = json!({ "apiVersion": "policy/v1", "kind": "Eviction", "metadata": { "name": state.name() } });
-                let write = Write::new(Verb::Create, state.path() + "/eviction", &eviction);
-                self.outbox.put(Slot::Eviction(write.path.clone()), write);
+                let write = ApiServerWrite::new(
+                    ApiWriteVerb::Create,
+                    state.path() + "/eviction",
+                    &eviction,
+                );
+                self.outbox
+                    .put(ApiWriteSlot::Eviction(write.path.clone()), write);
             }
         }
     }
@@ -258,14 +269,14 @@ fn record(state: &mut PodState, update: &Update, progress: Option<&Progress>, no
     let is_unreachable = update.state == TaskState::TaskUnreachable;
     state.unreachable_since = is_unreachable.then(|| state.unreachable_since.unwrap_or(now));
     let has_failed_init = state.containers.iter().any(|it| {
-        it.stage == Stage::Init
+        it.stage == ContainerStage::Init
             && status::terminated(&it.status).is_some_and(|end| end.exit_code != 0)
     });
     let is_ending = state.is_deleted() || has_failed_init;
     let Some(container) = state
         .containers
         .iter_mut()
-        .find(|it| it.task == update.task && !it.is_over)
+        .find(|it| it.task == update.task && !it.has_ended)
     else {
         return;
     };
@@ -282,13 +293,13 @@ fn record(state: &mut PodState, update: &Update, progress: Option<&Progress>, no
     if !update.is_terminal() && update.state != TaskState::TaskUnknown {
         return;
     }
-    container.is_over = true;
+    container.has_ended = true;
     let has_exited = matches!(
         update.state,
         TaskState::TaskFinished | TaskState::TaskFailed
     ) && status::terminated(&container.status).is_some();
     // The agent stops sidecars when the others have ended.
-    let is_expected = container.stage == Stage::Sidecar
+    let is_expected = container.stage == ContainerStage::Sidecar
         && update.state == TaskState::TaskKilled
         && status::has_run(&container.status);
     let message = update
@@ -298,7 +309,10 @@ fn record(state: &mut PodState, update: &Update, progress: Option<&Progress>, no
     if status::has_run(&container.status) {
         status::abandon(&mut container.status, &message, now);
     }
-    if container.stage == Stage::Init && has_exited && update.state == TaskState::TaskFailed {
+    if container.stage == ContainerStage::Init
+        && has_exited
+        && update.state == TaskState::TaskFailed
+    {
         // The agent kills the rest, and their updates can overtake this one.
         state.disruption = None;
     } else if !has_exited && !is_expected && !is_ending {

@@ -44,73 +44,74 @@ use allotment_framework_sdk::{AgentId, Call, FrameworkId, Role, Timestamp};
 pub(crate) use self::error::AgentAddressError;
 use self::error::NamespaceRoleError;
 pub(crate) use self::io::{
-    Change, Effect, Failed, Notice, Request, Response, Settings, StorageClassSettings, Verb,
-    Watched, Write,
+    ApiServerWrite, ApiWriteFailure, ApiWriteVerb, ExtenderRequest, ExtenderResponse,
+    KubernetesEffect, KubernetesNotice, KubernetesObjectChange, KubernetesSettings,
+    StorageClassSettings, WatchedKind,
 };
-use self::outbox::Outbox;
-use self::pod::{PodState, Uid};
-pub(crate) use self::why::Target;
-use crate::spec::{Key, Objects};
+use self::outbox::ApiWriteOutbox;
+use self::pod::{PodState, PodUid};
+pub(crate) use self::why::PodContainerTarget;
+use crate::spec::{NamespacedName, ReferencedObjects};
 
 /// The key of the framework's id in the masters' store.
 const ID: &str = "id";
 
 /// Something that is brought up to date at the end of a turn, or at a later time.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum Work {
+enum KubernetesSyncWork {
     Nodes,
-    Pod(Uid),
+    Pod(PodUid),
     /// The files in a pod's volumes.
-    Files(Uid),
-    Claim(Key),
+    Files(PodUid),
+    Claim(NamespacedName),
     Volume(String),
     /// The disruption budgets of a namespace.
     Budgets(String),
-    Service(Key),
+    Service(NamespacedName),
     Offers,
 }
 
 #[derive(Debug)]
-pub(crate) struct Core {
-    settings: Settings,
+pub(crate) struct KubernetesCore {
+    settings: KubernetesSettings,
     now: Timestamp,
     framework: Option<FrameworkId>,
     scheduler: OfferScheduler,
     /// The watches that are up to date.
-    watched: BTreeSet<Watched>,
+    watched: BTreeSet<WatchedKind>,
     /// Every kind has been listed once. Nothing is decided before that.
     has_listed: bool,
-    objects: Objects,
+    objects: ReferencedObjects,
     /// The role of each namespace, or why it has none.
     roles: BTreeMap<String, Result<Role, NamespaceRoleError>>,
-    pods: BTreeMap<Uid, PodState>,
-    uids: BTreeMap<Key, Uid>,
-    updates: life::Updates,
+    pods: BTreeMap<PodUid, PodState>,
+    uids: BTreeMap<NamespacedName, PodUid>,
+    updates: life::PendingPodUpdates,
     nodes: nodes::Nodes,
-    queue: queue::Queue,
-    early_filters: BTreeMap<Uid, extender::EarlyFilter>,
-    offers: offers::Offers,
-    services: services::Services,
-    claims: claims::Claims,
+    queue: queue::PodQueue,
+    early_filters: BTreeMap<PodUid, extender::EarlyFilter>,
+    offers: offers::PodOffers,
+    services: services::DeclaredKubernetesServices,
+    claims: claims::VolumeClaimState,
     budgets: budgets::Budgets,
-    due: BTreeSet<Work>,
+    due: BTreeSet<KubernetesSyncWork>,
     /// Each work's earliest time, and the same ordered by time.
-    scheduled: BTreeMap<Work, Timestamp>,
-    timers: BTreeSet<(Timestamp, Work)>,
-    outbox: Outbox,
+    scheduled: BTreeMap<KubernetesSyncWork, Timestamp>,
+    timers: BTreeSet<(Timestamp, KubernetesSyncWork)>,
+    outbox: ApiWriteOutbox,
     out: StepOf<Self>,
 }
 
-impl Framework for Core {
-    type Settings = Settings;
+impl Framework for KubernetesCore {
+    type Settings = KubernetesSettings;
     type Stored = Entries;
-    type Request = Request;
-    type Response = Response;
-    type Notice = Notice;
+    type Request = ExtenderRequest;
+    type Response = ExtenderResponse;
+    type Notice = KubernetesNotice;
     type Record = KeyValue;
-    type Effect = Effect;
+    type Effect = KubernetesEffect;
 
-    fn load(settings: Settings, start: Start, stored: Entries) -> anyhow::Result<Self> {
+    fn load(settings: KubernetesSettings, start: Start, stored: Entries) -> anyhow::Result<Self> {
         let id = stored.into_iter().find(|(key, _)| key == ID);
         let id = id.map(|(_, id)| FrameworkId::parse(&String::from_utf8_lossy(&id)));
         Ok(Self {
@@ -120,22 +121,22 @@ impl Framework for Core {
             scheduler: OfferScheduler::new(SchedulingOptions::new(start.role)),
             watched: BTreeSet::new(),
             has_listed: false,
-            objects: Objects::default(),
+            objects: ReferencedObjects::default(),
             roles: BTreeMap::new(),
             pods: BTreeMap::new(),
             uids: BTreeMap::new(),
-            updates: life::Updates::default(),
+            updates: life::PendingPodUpdates::default(),
             nodes: nodes::Nodes::default(),
-            queue: queue::Queue::default(),
+            queue: queue::PodQueue::default(),
             early_filters: BTreeMap::new(),
-            offers: offers::Offers::default(),
-            services: services::Services::default(),
-            claims: claims::Claims::default(),
+            offers: offers::PodOffers::default(),
+            services: services::DeclaredKubernetesServices::default(),
+            claims: claims::VolumeClaimState::default(),
             budgets: budgets::Budgets::default(),
             due: BTreeSet::new(),
             scheduled: BTreeMap::new(),
             timers: BTreeSet::new(),
-            outbox: Outbox::default(),
+            outbox: ApiWriteOutbox::default(),
             out: StepOf::<Self>::none(),
         })
     }
@@ -176,15 +177,17 @@ impl Framework for Core {
     }
 }
 
-impl Core {
-    fn on_notice(&mut self, notice: Notice) {
+impl KubernetesCore {
+    fn on_notice(&mut self, notice: KubernetesNotice) {
         match notice {
-            Notice::Changed(key, change) => self.on_change(key, change),
-            Notice::Watching(kind, is_current) => self.on_watching(kind, is_current),
-            Notice::Progress(task, progress) => self.updates.progress = Some((task, progress)),
-            Notice::Written(slot, result) => self.on_written(slot, result),
-            Notice::Resolved { agent, address } => self.on_resolved(agent, address),
-            Notice::Agents(agents) => self.on_agents(agents),
+            KubernetesNotice::Changed(key, change) => self.on_change(key, change),
+            KubernetesNotice::Watching(kind, is_current) => self.on_watching(kind, is_current),
+            KubernetesNotice::Progress(task, progress) => {
+                self.updates.progress = Some((task, progress))
+            }
+            KubernetesNotice::Written(slot, result) => self.on_written(slot, result),
+            KubernetesNotice::Resolved { agent, address } => self.on_resolved(agent, address),
+            KubernetesNotice::Agents(agents) => self.on_agents(agents),
         }
     }
 
@@ -204,7 +207,7 @@ impl Core {
     /// Resends the state that a new connection to the master needs.
     fn resume(&mut self) {
         if self.is_active() {
-            self.mark(Work::Nodes);
+            self.mark(KubernetesSyncWork::Nodes);
             self.declare_all();
             self.wake_refused();
         }
@@ -218,18 +221,18 @@ impl Core {
             }
         }
         if self.scheduler.has_offers_to_place(self.now) {
-            self.mark(Work::Offers);
+            self.mark(KubernetesSyncWork::Offers);
         }
         while let Some(work) = self.has_listed.then(|| self.due.pop_first()).flatten() {
             match work {
-                Work::Nodes => self.sync_nodes(),
-                Work::Pod(uid) => self.sync_pod(&uid),
-                Work::Files(uid) => self.sync_files(&uid),
-                Work::Claim(key) => self.sync_claim(&key),
-                Work::Volume(name) => self.sync_volume(&name),
-                Work::Budgets(namespace) => self.sync_budgets(&namespace),
-                Work::Service(key) => self.sync_service(&key),
-                Work::Offers => self.match_offers(),
+                KubernetesSyncWork::Nodes => self.sync_nodes(),
+                KubernetesSyncWork::Pod(uid) => self.sync_pod(&uid),
+                KubernetesSyncWork::Files(uid) => self.sync_files(&uid),
+                KubernetesSyncWork::Claim(key) => self.sync_claim(&key),
+                KubernetesSyncWork::Volume(name) => self.sync_volume(&name),
+                KubernetesSyncWork::Budgets(namespace) => self.sync_budgets(&namespace),
+                KubernetesSyncWork::Service(key) => self.sync_service(&key),
+                KubernetesSyncWork::Offers => self.match_offers(),
             }
         }
         if self.is_active() {
@@ -241,22 +244,22 @@ impl Core {
             false => self.scheduler.take_calls(),
         };
         for (call, extras) in calls.into_iter().map(|call| call.into_parts()) {
-            self.out.then.push(Effect::Call(call, extras));
+            self.out.then.push(KubernetesEffect::Call(call, extras));
         }
         let writes = self.outbox.take(self.now);
         let writes = writes
             .into_iter()
-            .map(|(slot, write)| Effect::Write(slot, write));
+            .map(|(slot, write)| KubernetesEffect::Write(slot, write));
         self.out.then.extend(writes);
     }
 
-    fn mark(&mut self, work: Work) {
+    fn mark(&mut self, work: KubernetesSyncWork) {
         self.due.insert(work);
     }
 
     /// Does the work at this future time, unless it is scheduled earlier. Work that runs early
     /// schedules itself again.
-    fn schedule(&mut self, at: Timestamp, work: Work) {
+    fn schedule(&mut self, at: Timestamp, work: KubernetesSyncWork) {
         if at <= self.now || self.scheduled.get(&work).is_some_and(|known| *known <= at) {
             return;
         }

@@ -11,8 +11,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::json;
 
 use super::error::AgentAddressError;
-use super::outbox::Slot;
-use super::{Core, Effect, Verb, Work, Write};
+use super::outbox::ApiWriteSlot;
+use super::{ApiServerWrite, ApiWriteVerb, KubernetesCore, KubernetesEffect, KubernetesSyncWork};
 use crate::spec::annotation;
 use crate::spec::node::{self, NodeFacts};
 
@@ -20,7 +20,7 @@ use crate::spec::node::{self, NodeFacts};
 const RECHECK: Duration = Duration::from_secs(3);
 
 #[derive(Debug)]
-struct Node {
+struct AgentNodeState {
     name: String,
     /// Known once the agent was seen and its address found.
     facts: Option<NodeFacts>,
@@ -31,7 +31,7 @@ struct Node {
 
 #[derive(Debug, Default)]
 pub(super) struct Nodes {
-    by_agent: BTreeMap<AgentId, Node>,
+    by_agent: BTreeMap<AgentId, AgentNodeState>,
     agents: BTreeMap<String, AgentId>,
     /// The host in each agent's URL, and its address once that is found.
     addresses: BTreeMap<AgentId, (String, Option<IpAddr>)>,
@@ -62,7 +62,7 @@ impl Nodes {
 
     fn add(&mut self, agent: AgentId, name: String) {
         self.agents.insert(name.clone(), agent.clone());
-        let node = Node {
+        let node = AgentNodeState {
             name,
             facts: None,
             written: None,
@@ -72,7 +72,7 @@ impl Nodes {
     }
 }
 
-impl Core {
+impl KubernetesCore {
     /// Learns the names from before a restart, and recreates a deleted Node.
     pub(super) fn on_node(&mut self, name: String, meta: Option<&ObjectMeta>) {
         let nodes = &mut self.nodes;
@@ -91,7 +91,7 @@ impl Core {
                     .and_then(|it| nodes.by_agent.get_mut(it))
                 {
                     node.written = None;
-                    self.mark(Work::Nodes);
+                    self.mark(KubernetesSyncWork::Nodes);
                 }
             }
         }
@@ -120,9 +120,9 @@ impl Core {
         let ask_at = *self.nodes.ask_at.get_or_insert(self.now + RECHECK);
         if ask_at <= self.now {
             self.nodes.ask_at = None;
-            self.out.then.push(Effect::ListAgents);
+            self.out.then.push(KubernetesEffect::ListAgents);
         }
-        self.schedule(ask_at, Work::Nodes);
+        self.schedule(ask_at, KubernetesSyncWork::Nodes);
     }
 
     fn address_of(&mut self, agent: &Offer) -> Option<IpAddr> {
@@ -133,7 +133,7 @@ impl Core {
                 self.nodes
                     .addresses
                     .insert(agent.agent.clone(), (host.to_owned(), None));
-                self.out.then.push(Effect::Resolve {
+                self.out.then.push(KubernetesEffect::Resolve {
                     agent: agent.agent.clone(),
                     host: host.to_owned(),
                 });
@@ -150,11 +150,11 @@ impl Core {
         match (address, self.nodes.addresses.get_mut(&agent)) {
             (Ok(address), Some((_, known))) => {
                 *known = Some(address);
-                self.mark(Work::Nodes);
+                self.mark(KubernetesSyncWork::Nodes);
             }
             _ => {
                 self.nodes.addresses.remove(&agent);
-                self.schedule(self.now + RECHECK, Work::Nodes);
+                self.schedule(self.now + RECHECK, KubernetesSyncWork::Nodes);
             }
         }
     }
@@ -177,12 +177,13 @@ impl Core {
             address,
             capacity: agent.resources.flattened(),
         };
-        let write = Write::new(
-            Verb::Apply,
+        let write = ApiServerWrite::new(
+            ApiWriteVerb::Apply,
             format!("/api/v1/nodes/{}", node.name),
             &node::object(&facts, agent),
         );
-        self.outbox.put(Slot::Node(node.name.clone()), write);
+        self.outbox
+            .put(ApiWriteSlot::Node(node.name.clone()), write);
         let was_inactive = std::mem::take(&mut node.is_inactive);
         if node.facts.replace(facts).is_none() || was_inactive {
             let there = self
@@ -190,13 +191,13 @@ impl Core {
                 .iter()
                 .filter(|(_, it)| it.node.as_ref() == Some(&node.name));
             self.due
-                .extend(there.map(|(uid, _)| Work::Pod(uid.clone())));
+                .extend(there.map(|(uid, _)| KubernetesSyncWork::Pod(uid.clone())));
             self.on_addresses_changed();
         }
     }
 
     /// A Node's status is written after the Node itself.
-    pub(super) fn on_node_written(&mut self, name: &str, write: &Write, is_done: bool) {
+    pub(super) fn on_node_written(&mut self, name: &str, write: &ApiServerWrite, is_done: bool) {
         let nodes = &mut self.nodes;
         let Some(node) = nodes
             .agents
@@ -205,25 +206,29 @@ impl Core {
         else {
             return;
         };
-        let slot = Slot::Node(name.to_owned());
+        let slot = ApiWriteSlot::Node(name.to_owned());
         if !is_done {
             node.written = None;
-            self.schedule(self.now + RECHECK, Work::Nodes);
-        } else if let (Verb::Apply, Some(facts), Some(agent)) =
+            self.schedule(self.now + RECHECK, KubernetesSyncWork::Nodes);
+        } else if let (ApiWriteVerb::Apply, Some(facts), Some(agent)) =
             (write.verb, &node.facts, &node.written)
             && self.outbox.is_idle(&slot)
         {
             let status = node::status(facts, agent, self.settings.node_port, self.now);
             self.outbox.put(
                 slot,
-                Write::new(Verb::Patch, format!("{}/status", write.path), &status),
+                ApiServerWrite::new(
+                    ApiWriteVerb::Patch,
+                    format!("{}/status", write.path),
+                    &status,
+                ),
             );
         }
     }
 
     /// Deletes the Nodes of agents that have left, and marks those that take no tasks.
     pub(super) fn on_agents(&mut self, agents: Option<BTreeSet<String>>) {
-        self.mark(Work::Nodes);
+        self.mark(KubernetesSyncWork::Nodes);
         let Some(agents) = agents.filter(|_| self.scheduler.is_connected()) else {
             return;
         };
@@ -237,12 +242,14 @@ impl Core {
                 continue;
             };
             let (slot, path) = (
-                Slot::Node(node.name.clone()),
+                ApiWriteSlot::Node(node.name.clone()),
                 format!("/api/v1/nodes/{}", node.name),
             );
             if !agents.contains(agent.as_str()) {
-                self.outbox
-                    .put(slot, Write::new(Verb::Delete, path, &json!({})));
+                self.outbox.put(
+                    slot,
+                    ApiServerWrite::new(ApiWriteVerb::Delete, path, &json!({})),
+                );
                 self.nodes.agents.remove(&node.name);
                 self.nodes.by_agent.remove(&agent);
                 self.nodes.addresses.remove(&agent);
@@ -253,7 +260,11 @@ impl Core {
                 node.written = None;
                 self.outbox.put(
                     slot,
-                    Write::new(Verb::Patch, path + "/status", &node::inactive(self.now)),
+                    ApiServerWrite::new(
+                        ApiWriteVerb::Patch,
+                        path + "/status",
+                        &node::inactive(self.now),
+                    ),
                 );
             }
             self.on_addresses_changed();

@@ -7,9 +7,15 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::error::NamespaceRoleError;
-use super::pod::{PodState, Run, Uid};
-use super::{Change, Core, Verb, Watched, Work, Write};
-use crate::spec::{Key, Source, access, annotation, in_namespace, spec_of, support, text, volumes};
+use super::pod::{PodRunState, PodState, PodUid};
+use super::{
+    ApiServerWrite, ApiWriteVerb, KubernetesCore, KubernetesObjectChange, KubernetesSyncWork,
+    WatchedKind,
+};
+use crate::spec::{
+    NamespacedName, PodDataSource, access, annotation, in_namespace, spec_of, support, text,
+    volumes,
+};
 
 /// Inserts or removes an entry, and returns the previous value.
 pub(super) fn store<K: Ord, V>(all: &mut BTreeMap<K, V>, key: K, value: Option<V>) -> Option<V> {
@@ -19,35 +25,35 @@ pub(super) fn store<K: Ord, V>(all: &mut BTreeMap<K, V>, key: K, value: Option<V
     }
 }
 
-impl Core {
-    pub(super) fn on_change(&mut self, key: Key, change: Change) {
+impl KubernetesCore {
+    pub(super) fn on_change(&mut self, key: NamespacedName, change: KubernetesObjectChange) {
         match change {
-            Change::Pod(pod) => self.on_pod(key, pod),
-            Change::Node(meta) => self.on_node(key.1, meta.as_deref()),
-            Change::Namespace(meta) => self.on_namespace(key.1, meta.as_deref()),
-            Change::ConfigMap(data) => {
+            KubernetesObjectChange::Pod(pod) => self.on_pod(key, pod),
+            KubernetesObjectChange::Node(meta) => self.on_node(key.1, meta.as_deref()),
+            KubernetesObjectChange::Namespace(meta) => self.on_namespace(key.1, meta.as_deref()),
+            KubernetesObjectChange::ConfigMap(data) => {
                 store(&mut self.objects.config_maps, key.clone(), data);
-                self.on_data(Source::ConfigMap, &key);
+                self.on_data(PodDataSource::ConfigMap, &key);
             }
-            Change::Secret(data) => {
+            KubernetesObjectChange::Secret(data) => {
                 store(&mut self.objects.secrets, key.clone(), data);
-                self.on_data(Source::Secret, &key);
+                self.on_data(PodDataSource::Secret, &key);
             }
-            Change::Service(service) => {
+            KubernetesObjectChange::Service(service) => {
                 store(
                     &mut self.objects.services,
                     key.clone(),
                     service.map(|it| *it),
                 );
-                self.mark(Work::Service(key));
+                self.mark(KubernetesSyncWork::Service(key));
             }
-            Change::Slice(slice) => self.on_slice(key, slice),
-            Change::Claim(claim) => {
+            KubernetesObjectChange::Slice(slice) => self.on_slice(key, slice),
+            KubernetesObjectChange::Claim(claim) => {
                 store(&mut self.objects.claims, key.clone(), claim.map(|it| *it));
                 self.retry_obstructed(&key.0);
-                self.mark(Work::Claim(key));
+                self.mark(KubernetesSyncWork::Claim(key));
             }
-            Change::Volume(volume) => {
+            KubernetesObjectChange::Volume(volume) => {
                 // The volume of a moved claim is created again.
                 let deleted = self
                     .objects
@@ -57,7 +63,7 @@ impl Core {
                 self.due.extend(
                     deleted
                         .and_then(super::volume_claims::claim_key)
-                        .map(Work::Claim),
+                        .map(KubernetesSyncWork::Claim),
                 );
                 let claim = volume
                     .as_ref()
@@ -68,22 +74,22 @@ impl Core {
                     volume.map(|it| *it),
                 );
                 self.retry_obstructed(text(&claim.unwrap_or_default().namespace));
-                self.mark(Work::Volume(key.1));
+                self.mark(KubernetesSyncWork::Volume(key.1));
             }
-            Change::Class(class) => self.on_class(key.1, class),
-            Change::Budget(budget) => self.on_budget(key, budget),
-            Change::Policy(Some(meta)) => {
+            KubernetesObjectChange::Class(class) => self.on_class(key.1, class),
+            KubernetesObjectChange::Budget(budget) => self.on_budget(key, budget),
+            KubernetesObjectChange::Policy(Some(meta)) => {
                 self.warn(
                     ("NetworkPolicy", &meta),
                     "NotEnforced",
                     access::policy_warning(),
                 );
             }
-            Change::Policy(None) => {}
+            KubernetesObjectChange::Policy(None) => {}
         }
     }
 
-    pub(super) fn on_watching(&mut self, kind: Watched, is_current: bool) {
+    pub(super) fn on_watching(&mut self, kind: WatchedKind, is_current: bool) {
         if !is_current {
             self.watched.remove(&kind);
             return;
@@ -91,11 +97,12 @@ impl Core {
         if !self.watched.insert(kind) || !self.is_current() {
             return;
         }
-        self.due.extend(self.pods.keys().cloned().map(Work::Pod));
+        self.due
+            .extend(self.pods.keys().cloned().map(KubernetesSyncWork::Pod));
         if !std::mem::replace(&mut self.has_listed, true) {
             for (path, object) in access::built_in() {
                 self.outbox
-                    .put_other("", Write::new(Verb::Create, path, &object));
+                    .put_other("", ApiServerWrite::new(ApiWriteVerb::Create, path, &object));
             }
             self.recover_pods();
             self.resume();
@@ -104,11 +111,11 @@ impl Core {
 
     /// Whether every watch is up to date, so that a new pod gets the latest data.
     pub(super) fn is_current(&self) -> bool {
-        self.watched.len() == Watched::COUNT
+        self.watched.len() == WatchedKind::COUNT
     }
 
-    fn on_pod(&mut self, key: Key, pod: Option<Box<Pod>>) {
-        let uid: Option<Uid> = pod.as_ref().map(|pod| text(&pod.metadata.uid).into());
+    fn on_pod(&mut self, key: NamespacedName, pod: Option<Box<Pod>>) {
+        let uid: Option<PodUid> = pod.as_ref().map(|pod| text(&pod.metadata.uid).into());
         let before = store(&mut self.uids, key, uid.clone());
         if let Some(gone) = before.filter(|before| Some(before) != uid.as_ref()) {
             self.forget_pod(&gone);
@@ -123,10 +130,10 @@ impl Core {
         if let Some(state) = self.pods.get_mut(&uid) {
             let (old, new) = (&state.pod.metadata, &pod.metadata);
             if old.labels != new.labels || old.annotations != new.annotations {
-                self.due.insert(Work::Files(uid.clone()));
+                self.due.insert(KubernetesSyncWork::Files(uid.clone()));
             }
             let changed = support::changed_field(&state.pod, &pod);
-            let changed = changed.filter(|_| matches!(state.run, Run::Launched(_)));
+            let changed = changed.filter(|_| matches!(state.run, PodRunState::Launched(_)));
             state.pod = pod;
             state.node = node.or_else(|| state.node.take());
             if let Some(field) = changed {
@@ -139,11 +146,11 @@ impl Core {
             let mut state = PodState::new(pod);
             state.node = node;
             if state.is_finished() {
-                state.run = Run::Ended;
+                state.run = PodRunState::Ended;
             }
             self.pods.insert(uid.clone(), state);
         }
-        self.mark(Work::Pod(uid));
+        self.mark(KubernetesSyncWork::Pod(uid));
     }
 
     fn on_namespace(&mut self, name: String, meta: Option<&ObjectMeta>) {
@@ -162,23 +169,25 @@ impl Core {
         {
             let (path, binding) = access::binding(&name, role);
             self.outbox
-                .put_other("", Write::new(Verb::Apply, path, &binding));
+                .put_other("", ApiServerWrite::new(ApiWriteVerb::Apply, path, &binding));
         }
         self.retry_obstructed(&name);
         store(&mut self.roles, name, role);
     }
 
-    fn on_data(&mut self, source: Source, (namespace, name): &Key) {
+    fn on_data(&mut self, source: PodDataSource, (namespace, name): &NamespacedName) {
         if !self.has_listed {
             return;
         }
         for (_, uid) in in_namespace(&self.uids, namespace) {
             match self.pods.get(uid) {
-                Some(state) if matches!(state.run, Run::Unlaunched(_)) && state.node.is_some() => {
-                    self.due.insert(Work::Pod(uid.clone()));
+                Some(state)
+                    if matches!(state.run, PodRunState::Unlaunched(_)) && state.node.is_some() =>
+                {
+                    self.due.insert(KubernetesSyncWork::Pod(uid.clone()));
                 }
                 Some(state) if volumes::shows(&state.pod, source, name) => {
-                    self.due.insert(Work::Files(uid.clone()));
+                    self.due.insert(KubernetesSyncWork::Files(uid.clone()));
                 }
                 _ => {}
             }
@@ -188,10 +197,13 @@ impl Core {
     /// Re-evaluates the pods of a namespace that wait for an object.
     fn retry_obstructed(&mut self, namespace: &str) {
         let is_obstructed =
-            |uid: &&Uid| self.pods.get(*uid).is_some_and(|it| it.obstacle.is_some());
+            |uid: &&PodUid| self.pods.get(*uid).is_some_and(|it| it.obstacle.is_some());
         let uids = in_namespace(&self.uids, namespace).map(|(_, uid)| uid);
-        self.due
-            .extend(uids.filter(is_obstructed).cloned().map(Work::Pod));
+        self.due.extend(
+            uids.filter(is_obstructed)
+                .cloned()
+                .map(KubernetesSyncWork::Pod),
+        );
     }
 
     /// The role of a namespace, or `None` if there is no such namespace.

@@ -7,13 +7,13 @@ use std::time::Duration;
 use allotment_framework_sdk::scheduling::{OfferSet, OpenOffer, Workload as _};
 use allotment_framework_sdk::security::teams;
 use allotment_framework_sdk::{
-    AgentId, Name, Offer, OfferId, Operation, Resources, Timestamp, carve,
+    AgentId, Offer, OfferId, Operation, ResourceName, Resources, Timestamp, carve,
 };
 
 use super::claims::with_id;
-use super::pod::Uid;
-use super::queue::{Entry, Step};
-use super::{Core, Work};
+use super::pod::PodUid;
+use super::queue::{PodQueueEntry, PodSchedulingStep};
+use super::{KubernetesCore, KubernetesSyncWork};
 
 /// How long an offer that a pod could use is held. Binding a claim takes the scheduler a second.
 const HOLD: Duration = Duration::from_secs(3);
@@ -24,7 +24,7 @@ const BATCH_WAIT: Duration = Duration::from_millis(100);
 
 /// The part of an offer that is set aside for one pod.
 #[derive(Debug)]
-struct Share {
+struct PodOfferShare {
     /// What its tasks and executor hold.
     held: Resources,
     /// The volumes among those that must be created first.
@@ -35,21 +35,21 @@ struct Share {
 
 /// An offer that pods may use, and their shares in it.
 #[derive(Debug)]
-struct Held {
+struct PodHeldOffer {
     offer: Arc<Offer>,
     earmark: Option<String>,
     free: Resources,
-    shares: BTreeMap<Uid, Share>,
+    shares: BTreeMap<PodUid, PodOfferShare>,
     /// Since when one of those pods is ready to launch.
     ready_since: Option<Timestamp>,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Offers {
-    held: BTreeMap<OfferId, Held>,
+pub(super) struct PodOffers {
+    held: BTreeMap<OfferId, PodHeldOffer>,
 }
 
-impl Core {
+impl KubernetesCore {
     /// Serves the waiting pods. Also without offers, their filter calls need an answer.
     pub(super) fn match_offers(&mut self) {
         if self.offers.held.is_empty() && !self.scheduler.has_offers_to_place(self.now) {
@@ -64,32 +64,37 @@ impl Core {
         let shares = self.offers.held.get(id).map(|held| held.shares.keys());
         for uid in shares.into_iter().flatten().cloned().collect::<Vec<_>>() {
             self.release(&uid);
-            self.mark(Work::Pod(uid));
+            self.mark(KubernetesSyncWork::Pod(uid));
         }
         self.offers.held.remove(id);
     }
 
     /// Returns a pod's share to its offer.
-    pub(super) fn release(&mut self, uid: &Uid) {
+    pub(super) fn release(&mut self, uid: &PodUid) {
         let offer = self.ticket(uid).and_then(|ticket| ticket.offer.take());
         if let Some(held) = offer.and_then(|id| self.offers.held.get_mut(&id))
             && let Some(share) = held.shares.remove(uid)
         {
             held.free.add(&share.taken);
             self.claims.set_creating(&share.new_volumes, None);
-            self.mark(Work::Offers);
+            self.mark(KubernetesSyncWork::Offers);
         }
     }
 
     /// Takes what one pod of an entry needs out of `free`.
-    fn share(&self, entry: &Entry, offer: &Offer, free: &mut Resources) -> Option<Share> {
+    fn share(
+        &self,
+        entry: &PodQueueEntry,
+        offer: &Offer,
+        free: &mut Resources,
+    ) -> Option<PodOfferShare> {
         let mut rest = free.clone();
         let mut taken = carve(&mut rest, &entry.needs)?;
         let (mut held, mut new_volumes) = (taken.clone(), Resources::EMPTY);
         for disk in &entry.disks {
             let mut volume = with_id(&offer.resources, &disk.id);
             if volume.is_empty() {
-                let plain = Resources::EMPTY.with_scalar(Name::DISK, disk.size);
+                let plain = Resources::EMPTY.with_scalar(ResourceName::DISK, disk.size);
                 if !rest.contains(&plain) || !self.may_create(&offer.agent, &disk.id) {
                     return None;
                 }
@@ -104,7 +109,7 @@ impl Core {
             held.add(&volume);
         }
         *free = rest;
-        Some(Share {
+        Some(PodOfferShare {
             held,
             new_volumes,
             taken,
@@ -112,8 +117,8 @@ impl Core {
     }
 
     /// The offers that an entry may use, its earmarked ones first.
-    fn usable(&self, key: &str, entry: &Entry) -> Vec<&Held> {
-        let mut usable: Vec<&Held> = (self.offers.held.values())
+    fn usable(&self, key: &str, entry: &PodQueueEntry) -> Vec<&PodHeldOffer> {
+        let mut usable: Vec<&PodHeldOffer> = (self.offers.held.values())
             .filter(|held| {
                 held.offer.role == entry.role && entry.eligible.contains(&held.offer.agent)
             })
@@ -124,7 +129,7 @@ impl Core {
     }
 
     /// Sets resources on an agent aside for a pod.
-    fn set_aside(&mut self, uid: &Uid, key: &str, agent: &AgentId) -> Option<()> {
+    fn set_aside(&mut self, uid: &PodUid, key: &str, agent: &AgentId) -> Option<()> {
         let entry = self.queue.entries.get(key)?;
         let mut there = self
             .usable(key, entry)
@@ -147,7 +152,7 @@ impl Core {
         for offer in offers.iter_mut() {
             let is_new = !self.offers.held.contains_key(&offer.id);
             if is_new && !self.destroy_released(offer) && !offer.is_leaving() {
-                let held = Held {
+                let held = PodHeldOffer {
                     offer: offer.offer(),
                     earmark: offer.earmark().map(str::to_owned),
                     free: offer.resources.clone(),
@@ -173,7 +178,8 @@ impl Core {
             let Some(held) = self.offers.held.get_mut(&id) else {
                 continue;
             };
-            let is_ready = |uid: &&Uid| self.pods.get(*uid).is_some_and(|it| it.prepared.is_some());
+            let is_ready =
+                |uid: &&PodUid| self.pods.get(*uid).is_some_and(|it| it.prepared.is_some());
             let n_ready = held.shares.keys().filter(is_ready).count();
             let is_useful = useful.contains(&id) || !held.shares.is_empty();
             let until = match (n_ready, is_useful) {
@@ -211,29 +217,32 @@ impl Core {
         let has_offers = !self.usable(key, entry).is_empty();
         let is_parked = steps
             .clone()
-            .any(|(_, step)| matches!(step, Step::Parked(_)));
+            .any(|(_, step)| matches!(step, PodSchedulingStep::Parked(_)));
         let is_hopeless = is_parked || self.scheduler.wait_reason(key).is_some();
-        let steps = steps.filter(|(_, step)| has_offers || matches!(step, Step::Filtering { .. }));
-        let mut steps: Vec<(Uid, Step)> = steps
+        let steps = steps
+            .filter(|(_, step)| has_offers || matches!(step, PodSchedulingStep::Filtering { .. }));
+        let mut steps: Vec<(PodUid, PodSchedulingStep)> = steps
             .map(|(uid, step)| (uid.clone(), step.clone()))
             .collect();
         steps.retain(|(uid, step)| !self.serve_placed(uid, key, step));
         let (mut room, nodes) = self.room(key, steps.len(), useful);
-        let count = |is_it: fn(&Step) -> bool| steps.iter().filter(|(_, step)| is_it(step)).count();
-        room = room.saturating_sub(count(|step| matches!(step, Step::Passed(_))));
-        let mut n_woken = count(|step| matches!(step, Step::Woken(_)));
+        let count = |is_it: fn(&PodSchedulingStep) -> bool| {
+            steps.iter().filter(|(_, step)| is_it(step)).count()
+        };
+        room = room.saturating_sub(count(|step| matches!(step, PodSchedulingStep::Passed(_))));
+        let mut n_woken = count(|step| matches!(step, PodSchedulingStep::Woken(_)));
         for (uid, step) in &steps {
             match step {
-                Step::Filtering { request: id, .. } if room > 0 => {
+                PodSchedulingStep::Filtering { request: id, .. } if room > 0 => {
                     room -= 1;
                     self.pass(uid, *id, nodes.clone());
                 }
-                Step::Filtering { .. } => self.refuse_or_wait(uid, is_hopeless),
+                PodSchedulingStep::Filtering { .. } => self.refuse_or_wait(uid, is_hopeless),
                 _ => {}
             }
         }
         for (uid, step) in &steps {
-            if matches!(step, Step::Parked(_)) && n_woken < room {
+            if matches!(step, PodSchedulingStep::Parked(_)) && n_woken < room {
                 n_woken += 1;
                 self.wake(uid);
             }
@@ -241,15 +250,15 @@ impl Core {
     }
 
     /// Looks for room for a pod whose node is chosen. Returns whether it is such a pod.
-    fn serve_placed(&mut self, uid: &Uid, key: &str, step: &Step) -> bool {
+    fn serve_placed(&mut self, uid: &PodUid, key: &str, step: &PodSchedulingStep) -> bool {
         let node = match step {
-            Step::Binding { node, .. } => Some(node.as_str()),
-            Step::Bound => self.pods.get(uid).and_then(|it| it.node.as_deref()),
+            PodSchedulingStep::Binding { node, .. } => Some(node.as_str()),
+            PodSchedulingStep::Bound => self.pods.get(uid).and_then(|it| it.node.as_deref()),
             _ => return false,
         };
         if let Some(agent) = node.and_then(|node| self.nodes.agent(node)).cloned()
             && self.set_aside(uid, key, &agent).is_some()
-            && let Step::Binding { node, .. } = step
+            && let PodSchedulingStep::Binding { node, .. } = step
         {
             self.write_binding(uid, node);
         }

@@ -7,8 +7,8 @@ use allotment_framework_sdk::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::json;
 
-use super::pod::Uid;
-use super::{Core, Failed, Verb, Work, Write};
+use super::pod::PodUid;
+use super::{ApiServerWrite, ApiWriteFailure, ApiWriteVerb, KubernetesCore, KubernetesSyncWork};
 use crate::spec::volumes::TokenKind;
 use crate::spec::{fingerprint, text};
 
@@ -21,12 +21,12 @@ const PAUSE: Duration = Duration::from_millis(250);
 
 /// What a write is about, the most urgent first.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Slot {
-    Token(Uid, TokenKind),
-    Bind(Uid),
+pub(crate) enum ApiWriteSlot {
+    Token(PodUid, TokenKind),
+    Bind(PodUid),
     Node(String),
-    Status(Uid),
-    Delete(Uid),
+    Status(PodUid),
+    Delete(PodUid),
     /// Nothing depends on its result.
     Other(String),
     /// It fails with 429 while a disruption budget forbids it.
@@ -35,23 +35,23 @@ pub(crate) enum Slot {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Outbox {
-    waiting: BTreeMap<Slot, Write>,
-    in_flight: BTreeMap<Slot, Write>,
+pub(super) struct ApiWriteOutbox {
+    waiting: BTreeMap<ApiWriteSlot, ApiServerWrite>,
+    in_flight: BTreeMap<ApiWriteSlot, ApiServerWrite>,
     paused_until: Option<Timestamp>,
 }
 
-impl Outbox {
-    pub(super) fn put(&mut self, slot: Slot, write: Write) {
+impl ApiWriteOutbox {
+    pub(super) fn put(&mut self, slot: ApiWriteSlot, write: ApiServerWrite) {
         self.waiting.insert(slot, write);
     }
 
     /// A write that replaces earlier ones to the same object.
-    pub(super) fn put_other(&mut self, name: &str, write: Write) {
-        self.put(Slot::Other(format!("{} {name}", write.path)), write);
+    pub(super) fn put_other(&mut self, name: &str, write: ApiServerWrite) {
+        self.put(ApiWriteSlot::Other(format!("{} {name}", write.path)), write);
     }
 
-    pub(super) fn is_idle(&self, slot: &Slot) -> bool {
+    pub(super) fn is_idle(&self, slot: &ApiWriteSlot) -> bool {
         !self.waiting.contains_key(slot) && !self.in_flight.contains_key(slot)
     }
 
@@ -60,7 +60,7 @@ impl Outbox {
     }
 
     /// The writes to send now.
-    pub(super) fn take(&mut self, now: Timestamp) -> Vec<(Slot, Write)> {
+    pub(super) fn take(&mut self, now: Timestamp) -> Vec<(ApiWriteSlot, ApiServerWrite)> {
         self.paused_until.take_if(|until| *until <= now);
         if self.paused_until.is_some() {
             return Vec::new();
@@ -70,7 +70,7 @@ impl Outbox {
             .waiting
             .keys()
             .filter(|slot| !self.in_flight.contains_key(slot));
-        let slots: Vec<Slot> = free.take(room).cloned().collect();
+        let slots: Vec<ApiWriteSlot> = free.take(room).cloned().collect();
         let taken = slots
             .iter()
             .filter_map(|slot| self.waiting.remove_entry(slot));
@@ -80,8 +80,12 @@ impl Outbox {
     }
 }
 
-impl Core {
-    pub(super) fn on_written(&mut self, slot: Slot, result: Result<String, Failed>) {
+impl KubernetesCore {
+    pub(super) fn on_written(
+        &mut self,
+        slot: ApiWriteSlot,
+        result: Result<String, ApiWriteFailure>,
+    ) {
         let outbox = &mut self.outbox;
         let Some(write) = outbox.in_flight.remove(&slot) else {
             return;
@@ -90,23 +94,28 @@ impl Core {
         let is_unavailable = result
             .as_ref()
             .is_err_and(|it| matches!(it.code, 401 | 429 | 502..));
-        if is_unavailable && !matches!(slot, Slot::Eviction(_)) {
+        if is_unavailable && !matches!(slot, ApiWriteSlot::Eviction(_)) {
             outbox.waiting.entry(slot).or_insert(write);
             outbox.paused_until = Some(self.now + PAUSE);
             return;
         }
         let is_lost = result.as_ref().is_err_and(|it| it.code >= 500);
         match slot {
-            Slot::Token(uid, kind) => self.on_token(&uid, kind, result),
-            Slot::Bind(uid) => self.on_bound(&uid, result.map(drop)),
-            Slot::Node(name) => self.on_node_written(&name, &write, result.is_ok()),
-            Slot::Status(uid) | Slot::Delete(uid) if is_lost => self.on_pod_write_lost(&uid),
-            Slot::Status(uid) => self.mark(Work::Pod(uid)),
-            Slot::Other(_) if is_lost => {
+            ApiWriteSlot::Token(uid, kind) => self.on_token(&uid, kind, result),
+            ApiWriteSlot::Bind(uid) => self.on_bound(&uid, result.map(drop)),
+            ApiWriteSlot::Node(name) => self.on_node_written(&name, &write, result.is_ok()),
+            ApiWriteSlot::Status(uid) | ApiWriteSlot::Delete(uid) if is_lost => {
+                self.on_pod_write_lost(&uid)
+            }
+            ApiWriteSlot::Status(uid) => self.mark(KubernetesSyncWork::Pod(uid)),
+            ApiWriteSlot::Other(_) if is_lost => {
                 outbox.waiting.entry(slot).or_insert(write);
                 outbox.paused_until = Some(self.now + PAUSE);
             }
-            Slot::Delete(_) | Slot::Other(_) | Slot::Eviction(_) | Slot::Event(_) => {}
+            ApiWriteSlot::Delete(_)
+            | ApiWriteSlot::Other(_)
+            | ApiWriteSlot::Eviction(_)
+            | ApiWriteSlot::Event(_) => {}
         }
     }
 
@@ -139,8 +148,10 @@ impl Core {
             "lastTimestamp": self.now.utc(),
         });
         let path = format!("/api/v1/namespaces/{namespace}/events");
-        self.outbox
-            .put(Slot::Event(name), Write::new(Verb::Create, path, &event));
+        self.outbox.put(
+            ApiWriteSlot::Event(name),
+            ApiServerWrite::new(ApiWriteVerb::Create, path, &event),
+        );
     }
 
     /// Reports a warning about a pod, without repeating a request.

@@ -8,15 +8,15 @@ use allotment_framework_sdk::{AgentId, Call, Role, TaskId, Timestamp};
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodCondition, PodStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 
-use super::files::Files;
-use super::queue::Ticket;
-use crate::spec::group::{Group, task_id};
-use crate::spec::{Stage, containers, list, spec_of, status, text};
+use super::files::PodVolumeFiles;
+use super::queue::PodQueueTicket;
+use crate::spec::group::{PodTaskGroup, task_id};
+use crate::spec::{ContainerStage, containers, list, spec_of, status, text};
 
-pub(super) type Uid = String;
+pub(super) type PodUid = String;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Run {
+pub(super) enum PodRunState {
     /// It has no tasks, and may be launched from this time on.
     Unlaunched(Timestamp),
     /// It may have tasks on this agent. After a restart, reconciliation determines whether it does.
@@ -26,13 +26,13 @@ pub(super) enum Run {
 
 #[derive(Debug)]
 pub(super) struct ContainerState {
-    pub(super) stage: Stage,
+    pub(super) stage: ContainerStage,
     pub(super) task: TaskId,
     pub(super) status: ContainerStatus,
     /// The sequence number of the latest report.
     pub(super) sequence: u64,
     /// Its task has ended, or is unknown to the master.
-    pub(super) is_over: bool,
+    pub(super) has_ended: bool,
 }
 
 /// Why a pod ends although its containers have not.
@@ -48,18 +48,18 @@ pub(super) struct PodState {
     /// Set as soon as its Binding is written, which the watch shows later.
     pub(super) node: Option<String>,
     pub(super) role: Option<Role>,
-    pub(super) run: Run,
+    pub(super) run: PodRunState,
     pub(super) containers: Vec<ContainerState>,
     /// Its place among the waiting pods.
-    pub(super) ticket: Option<Ticket>,
+    pub(super) ticket: Option<PodQueueTicket>,
     /// Its tasks, from when all that it refers to exists until its launch.
-    pub(super) prepared: Option<Box<Group>>,
+    pub(super) prepared: Option<Box<PodTaskGroup>>,
     /// Why it cannot be launched, apart from resources.
     pub(super) obstacle: Option<String>,
     /// Launches that ended before any container ran, and the error of the latest.
     pub(super) failed_launches: u32,
     pub(super) launch_error: Option<String>,
-    pub(super) files: Files,
+    pub(super) files: PodVolumeFiles,
     pub(super) address: Option<IpAddr>,
     pub(super) started: Option<Timestamp>,
     pub(super) unreachable_since: Option<Timestamp>,
@@ -86,7 +86,7 @@ impl PodState {
             Some(ContainerState {
                 stage,
                 task: task_id(&pod, &container.name).ok()?,
-                is_over: status::terminated(&status).is_some(),
+                has_ended: status::terminated(&status).is_some(),
                 status,
                 sequence: 0,
             })
@@ -94,14 +94,14 @@ impl PodState {
         Self {
             node: None,
             role: None,
-            run: Run::Unlaunched(Timestamp::from_secs(0)),
+            run: PodRunState::Unlaunched(Timestamp::from_secs(0)),
             containers: states.collect(),
             ticket: None,
             prepared: None,
             obstacle: None,
             failed_launches: 0,
             launch_error: None,
-            files: Files::default(),
+            files: PodVolumeFiles::default(),
             address: text(&stored.pod_ip).parse().ok(),
             started: stored.start_time.as_ref().map(status::timestamp),
             unreachable_since: None,
@@ -152,7 +152,7 @@ impl PodState {
             .any(|it| it.type_ == "Ready" && it.status == "True")
     }
 
-    pub(super) fn statuses(&self) -> Vec<(Stage, &ContainerStatus)> {
+    pub(super) fn statuses(&self) -> Vec<(ContainerStage, &ContainerStatus)> {
         self.containers
             .iter()
             .map(|it| (it.stage, &it.status))
@@ -162,7 +162,7 @@ impl PodState {
     pub(super) fn live_tasks(&self) -> impl Iterator<Item = &TaskId> {
         self.containers
             .iter()
-            .filter(|it| !it.is_over)
+            .filter(|it| !it.has_ended)
             .map(|it| &it.task)
     }
 

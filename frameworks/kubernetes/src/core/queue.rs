@@ -4,25 +4,25 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use allotment_framework_sdk::runtime::RequestId;
 use allotment_framework_sdk::scheduling::{AgentGroup, RunTime, Shape, Waiting};
-use allotment_framework_sdk::{AgentId, Name, OfferId, Resources, Role, Timestamp};
+use allotment_framework_sdk::{AgentId, OfferId, ResourceName, Resources, Role, Timestamp};
 
-use super::pod::Uid;
-use super::{Core, Response, Work};
-use crate::spec::volumes::{self, Disk};
+use super::pod::PodUid;
+use super::{ExtenderResponse, KubernetesCore, KubernetesSyncWork};
+use crate::spec::volumes::{self, PodDisk};
 use crate::spec::{fingerprint, resources, spec_of, status};
 
 /// A pod's place in an entry.
 #[derive(Debug)]
-pub(super) struct Ticket {
+pub(super) struct PodQueueTicket {
     pub(super) key: String,
-    pub(super) step: Step,
+    pub(super) step: PodSchedulingStep,
     /// The offer in which its resources are set aside.
     pub(super) offer: Option<OfferId>,
 }
 
 /// How far a waiting pod is with kube-scheduler. Each time is when the step expires.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum PodSchedulingStep {
     /// The scheduler waits for our answer to its filter call.
     Filtering {
         request: RequestId,
@@ -44,29 +44,29 @@ pub(super) enum Step {
 }
 
 #[derive(Debug)]
-pub(super) struct Entry {
+pub(super) struct PodQueueEntry {
     pub(super) role: Role,
     pub(super) needs: Resources,
-    pub(super) disks: Vec<Disk>,
+    pub(super) disks: Vec<PodDisk>,
     pub(super) eligible: BTreeSet<AgentId>,
     priority: i32,
     run_time: RunTime,
     /// Oldest first.
-    pub(super) pods: BTreeSet<(Timestamp, Uid)>,
+    pub(super) pods: BTreeSet<(Timestamp, PodUid)>,
     /// The kind of reason that was last reported to its pods, and when.
-    pub(super) told: Option<(String, Timestamp)>,
+    pub(super) last_reason: Option<(String, Timestamp)>,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Queue {
-    pub(super) entries: BTreeMap<String, Entry>,
+pub(super) struct PodQueue {
+    pub(super) entries: BTreeMap<String, PodQueueEntry>,
     /// The role of each pod that the scheduler has yet to ask about.
-    pub(super) expected: BTreeMap<Uid, Role>,
+    pub(super) expected: BTreeMap<PodUid, Role>,
 }
 
-impl Queue {
+impl PodQueue {
     /// The entries in the order in which they are served.
-    pub(super) fn in_order(&self) -> Vec<(&String, &Entry)> {
+    pub(super) fn in_order(&self) -> Vec<(&String, &PodQueueEntry)> {
         let mut entries: Vec<_> = self.entries.iter().collect();
         entries.sort_by_key(|(_, entry)| (std::cmp::Reverse(entry.priority), entry.pods.first()));
         entries
@@ -78,9 +78,14 @@ fn created(pod: &k8s_openapi::api::core::v1::Pod) -> Timestamp {
     time.map_or(Timestamp::from_secs(0), status::timestamp)
 }
 
-impl Core {
+impl KubernetesCore {
     /// Puts a pod that has a role into the entry for these agents.
-    pub(super) fn enqueue(&mut self, uid: &Uid, eligible: BTreeSet<AgentId>, step: Step) {
+    pub(super) fn enqueue(
+        &mut self,
+        uid: &PodUid,
+        eligible: BTreeSet<AgentId>,
+        step: PodSchedulingStep,
+    ) {
         self.dequeue(uid);
         let Some(state) = self.pods.get_mut(uid) else {
             return;
@@ -106,7 +111,7 @@ impl Core {
             .queue
             .entries
             .entry(key.clone())
-            .or_insert_with(|| Entry {
+            .or_insert_with(|| PodQueueEntry {
                 role,
                 needs,
                 disks,
@@ -114,19 +119,19 @@ impl Core {
                 priority,
                 run_time,
                 pods: BTreeSet::new(),
-                told: None,
+                last_reason: None,
             });
         entry.pods.insert((created(&state.pod), uid.clone()));
-        state.ticket = Some(Ticket {
+        state.ticket = Some(PodQueueTicket {
             key,
             step,
             offer: None,
         });
-        self.mark(Work::Offers);
+        self.mark(KubernetesSyncWork::Offers);
     }
 
     /// Takes a pod out of its entry, and answers a call that waits for it.
-    pub(super) fn dequeue(&mut self, uid: &Uid) {
+    pub(super) fn dequeue(&mut self, uid: &PodUid) {
         self.release(uid);
         self.queue.expected.remove(uid);
         let Some(state) = self.pods.get_mut(uid) else {
@@ -143,27 +148,31 @@ impl Core {
                 self.queue.entries.remove(&ticket.key);
             }
         }
-        if let Step::Filtering { request: id, .. } | Step::Binding { request: id, .. } = ticket.step
+        if let PodSchedulingStep::Filtering { request: id, .. }
+        | PodSchedulingStep::Binding { request: id, .. } = ticket.step
         {
-            self.respond(id, Response::Retry("the pod has changed".to_owned()));
+            self.respond(
+                id,
+                ExtenderResponse::Retry("the pod has changed".to_owned()),
+            );
         }
-        self.mark(Work::Offers);
+        self.mark(KubernetesSyncWork::Offers);
     }
 
-    pub(super) fn ticket(&mut self, uid: &str) -> Option<&mut Ticket> {
+    pub(super) fn ticket(&mut self, uid: &str) -> Option<&mut PodQueueTicket> {
         self.pods.get_mut(uid)?.ticket.as_mut()
     }
 
-    fn demand_entry(&self, key: &str, entry: &Entry) -> Waiting {
+    fn demand_entry(&self, key: &str, entry: &PodQueueEntry) -> Waiting {
         let mut needs = entry.needs.clone();
-        let exists = |disk: &&Disk| {
+        let exists = |disk: &&PodDisk| {
             entry
                 .eligible
                 .iter()
                 .any(|agent| self.has_volume(agent, &disk.id))
         };
         for disk in entry.disks.iter().filter(|disk| !exists(disk)) {
-            needs.add(&Resources::EMPTY.with_scalar(Name::DISK, disk.size));
+            needs.add(&Resources::EMPTY.with_scalar(ResourceName::DISK, disk.size));
         }
         let mut shape = Shape::new(needs);
         shape.eligible = Some(AgentGroup::only(entry.eligible.iter().cloned()));
@@ -176,7 +185,7 @@ impl Core {
     }
 
     /// A PriorityClass orders a team's own pods. Towards its apps and jobs, pods count like them.
-    fn pods_priority(&self, entry: &Entry) -> i32 {
+    fn pods_priority(&self, entry: &PodQueueEntry) -> i32 {
         let first = entry.pods.first().and_then(|(_, uid)| self.pods.get(uid));
         first.map_or(0, |state| state.policy().priority)
     }

@@ -5,18 +5,18 @@ use std::time::Duration;
 use allotment_framework_sdk::Timestamp;
 use serde_json::{Value, json};
 
-use super::outbox::Slot;
-use super::pod::{PodState, Run, Uid};
-use super::{Core, Verb, Work, Write};
-use crate::spec::{Stage, fingerprint, status};
+use super::outbox::ApiWriteSlot;
+use super::pod::{PodRunState, PodState, PodUid};
+use super::{ApiServerWrite, ApiWriteVerb, KubernetesCore, KubernetesSyncWork};
+use crate::spec::{ContainerStage, fingerprint, status};
 
 /// How long the status of a starting pod is not written. Most pods run before that.
 const QUIET_START: Duration = Duration::from_millis(700);
 const RETRY_WRITE: Duration = Duration::from_secs(1);
 
-impl Core {
+impl KubernetesCore {
     /// Writes a bound pod's status. Once that is stored, acknowledges and finishes a deletion.
-    pub(super) fn sync_status(&mut self, uid: &Uid) {
+    pub(super) fn sync_status(&mut self, uid: &PodUid) {
         let Some(state) = self.pods.get_mut(uid).filter(|it| it.node.is_some()) else {
             return;
         };
@@ -25,7 +25,7 @@ impl Core {
             .map(|at| at + QUIET_START)
             .filter(|at| self.now < *at);
         if let Some(until) = quiet_until.filter(|_| status::phase(&state.statuses()) == "Pending") {
-            return self.schedule(until, Work::Pod(uid.clone()));
+            return self.schedule(until, KubernetesSyncWork::Pod(uid.clone()));
         }
         let agent = state
             .node
@@ -34,11 +34,11 @@ impl Core {
         let host = agent
             .and_then(|agent| self.nodes.facts(agent))
             .map(|facts| facts.address);
-        let slot = Slot::Status(uid.clone());
+        let slot = ApiWriteSlot::Status(uid.clone());
         if !state.is_finished() {
             let patch =
                 json!({ "metadata": { "uid": uid }, "status": status_of(state, host, self.now) });
-            let write = Write::new(Verb::Patch, state.path() + "/status", &patch);
+            let write = ApiServerWrite::new(ApiWriteVerb::Patch, state.path() + "/status", &patch);
             if state.written.replace(fingerprint(&write.body)) != state.written {
                 self.outbox.put(slot.clone(), write);
             }
@@ -50,35 +50,35 @@ impl Core {
         let is_replaced = state.disruption.is_some()
             && state.controller().is_some_and(|it| it.kind == "ReplicaSet");
         let is_final = state.pod.metadata.deletion_grace_period_seconds == Some(0);
-        if state.run == Run::Ended
+        if state.run == PodRunState::Ended
             && (state.is_deleted() || is_replaced)
             && !is_final
             && !std::mem::replace(&mut state.is_deletion_sent, true)
         {
             let options = json!({ "gracePeriodSeconds": 0, "preconditions": { "uid": uid } });
             self.outbox.put(
-                Slot::Delete(uid.clone()),
-                Write::new(Verb::Delete, state.path(), &options),
+                ApiWriteSlot::Delete(uid.clone()),
+                ApiServerWrite::new(ApiWriteVerb::Delete, state.path(), &options),
             );
         }
         // Until a container has run, the pod may be launched again, and `relaunch_later` does this.
-        if state.has_run() || state.run == Run::Ended {
+        if state.has_run() || state.run == PodRunState::Ended {
             for call in std::mem::take(&mut state.unacknowledged).into_values() {
                 self.call(call);
             }
         }
     }
 
-    pub(super) fn on_pod_write_lost(&mut self, uid: &Uid) {
+    pub(super) fn on_pod_write_lost(&mut self, uid: &PodUid) {
         if let Some(state) = self.pods.get_mut(uid) {
             (state.written, state.is_deletion_sent) = (None, false);
-            self.schedule(self.now + RETRY_WRITE, Work::Pod(uid.clone()));
+            self.schedule(self.now + RETRY_WRITE, KubernetesSyncWork::Pod(uid.clone()));
         }
     }
 }
 
 fn status_of(state: &mut PodState, host: Option<std::net::IpAddr>, now: Timestamp) -> Value {
-    if matches!(state.run, Run::Unlaunched(_)) {
+    if matches!(state.run, PodRunState::Unlaunched(_)) {
         for (container, (_, given)) in state
             .containers
             .iter_mut()
@@ -92,14 +92,14 @@ fn status_of(state: &mut PodState, host: Option<std::net::IpAddr>, now: Timestam
     }
     let all = state.statuses();
     let facts = (
-        state.address.is_some() && state.run != Run::Ended,
+        state.address.is_some() && state.run != PodRunState::Ended,
         state.unreachable_since.is_none(),
     );
     let mut conditions = status::conditions(&state.pod, &all, facts, &state.conditions, now);
     let disruption = state
         .disruption
         .as_ref()
-        .filter(|_| state.run == Run::Ended);
+        .filter(|_| state.run == PodRunState::Ended);
     if let Some(evicted) = disruption.filter(|it| it.reason == "Evicted") {
         let cause = ("TerminationByKubelet", evicted.message.as_str());
         conditions.push(status::condition(
@@ -111,12 +111,15 @@ fn status_of(state: &mut PodState, host: Option<std::net::IpAddr>, now: Timestam
     }
     let phase = match (disruption, status::phase(&all)) {
         (Some(_), _) => "Failed",
-        (None, "Succeeded" | "Failed") if state.run != Run::Ended => "Running",
+        (None, "Succeeded" | "Failed") if state.run != PodRunState::Ended => "Running",
         (None, phase) => phase,
     };
-    let (main, early): (Vec<_>, Vec<_>) = all.iter().partition(|(stage, _)| *stage == Stage::Main);
-    let statuses =
-        |part: Vec<&(Stage, _)>| json!(part.into_iter().map(|(_, it)| it).collect::<Vec<_>>());
+    let (main, early): (Vec<_>, Vec<_>) = all
+        .iter()
+        .partition(|(stage, _)| *stage == ContainerStage::Main);
+    let statuses = |part: Vec<&(ContainerStage, _)>| {
+        json!(part.into_iter().map(|(_, it)| it).collect::<Vec<_>>())
+    };
     let mut status = json!({
         "phase": phase,
         "conditions": conditions,

@@ -14,9 +14,9 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use serde_json::json;
 
 use super::objects::store;
-use super::pod::Run;
-use super::{Core, Verb, Work, Write};
-use crate::spec::{Key, Stage, ZONE, list, service, text};
+use super::pod::PodRunState;
+use super::{ApiServerWrite, ApiWriteVerb, KubernetesCore, KubernetesSyncWork};
+use crate::spec::{ContainerStage, NamespacedName, ZONE, list, service, text};
 
 /// Keeps one call below 1 MiB.
 const ROWS_PER_CALL: usize = 2000;
@@ -24,11 +24,11 @@ const ROWS_PER_CALL: usize = 2000;
 const INGRESS_MAX: usize = 8;
 
 #[derive(Debug, Default)]
-pub(super) struct Services {
+pub(super) struct DeclaredKubernetesServices {
     /// By Service, its slices by name.
-    slices: BTreeMap<Key, BTreeMap<String, Box<EndpointSlice>>>,
+    slices: BTreeMap<NamespacedName, BTreeMap<String, Box<EndpointSlice>>>,
     /// The Service of each slice.
-    owners: BTreeMap<Key, Key>,
+    owners: BTreeMap<NamespacedName, NamespacedName>,
     declared: BTreeMap<String, DeclaredService>,
     /// The declarations not yet sent to the master. `None` removes the service.
     unsent: BTreeMap<String, Option<DeclaredService>>,
@@ -36,8 +36,8 @@ pub(super) struct Services {
     is_complete_due: bool,
 }
 
-impl Core {
-    pub(super) fn on_slice(&mut self, key: Key, slice: Option<Box<EndpointSlice>>) {
+impl KubernetesCore {
+    pub(super) fn on_slice(&mut self, key: NamespacedName, slice: Option<Box<EndpointSlice>>) {
         let name = slice.as_ref().and_then(|it| {
             it.metadata
                 .labels
@@ -52,7 +52,7 @@ impl Core {
                     self.services.slices.remove(&before);
                 }
             }
-            self.mark(Work::Service(before));
+            self.mark(KubernetesSyncWork::Service(before));
         }
         if let Some((owner, slice)) = owner.zip(slice) {
             self.services
@@ -60,24 +60,24 @@ impl Core {
                 .entry(owner.clone())
                 .or_default()
                 .insert(key.1, slice);
-            self.mark(Work::Service(owner));
+            self.mark(KubernetesSyncWork::Service(owner));
         }
     }
 
     /// A task that has the pod's address.
     fn endpoint_task(&self, uid: &str) -> Option<(AgentId, TaskId)> {
         let state = self.pods.get(uid)?;
-        let Run::Launched(agent) = &state.run else {
+        let PodRunState::Launched(agent) = &state.run else {
             return None;
         };
         let main = state
             .containers
             .iter()
-            .find(|it| it.stage == Stage::Main && !it.is_over)?;
+            .find(|it| it.stage == ContainerStage::Main && !it.has_ended)?;
         Some((agent.clone(), main.task.clone()))
     }
 
-    pub(super) fn sync_service(&mut self, key: &Key) {
+    pub(super) fn sync_service(&mut self, key: &NamespacedName) {
         let Some(service) = self.objects.services.get(key) else {
             let name = service::dns_name(key);
             if self.services.declared.remove(&name).is_some() {
@@ -134,7 +134,7 @@ impl Core {
     }
 
     /// The change to a LoadBalancer's status. It has no address while one of its ports is taken.
-    fn ingress_write(&self, service: &Service, is_published: bool) -> Option<Write> {
+    fn ingress_write(&self, service: &Service, is_published: bool) -> Option<ApiServerWrite> {
         service
             .spec
             .as_ref()
@@ -166,8 +166,8 @@ impl Core {
             text(&meta.namespace),
             text(&meta.name)
         );
-        Some(Write::new(
-            Verb::Patch,
+        Some(ApiServerWrite::new(
+            ApiWriteVerb::Patch,
             path,
             &json!({ "status": { "loadBalancer": { "ingress": ingress } } }),
         ))
@@ -178,7 +178,7 @@ impl Core {
         let balanced =
             services.filter(|(_, it)| it.spec.as_ref().is_some_and(service::is_balanced));
         self.due
-            .extend(balanced.map(|(key, _)| Work::Service(key.clone())));
+            .extend(balanced.map(|(key, _)| KubernetesSyncWork::Service(key.clone())));
     }
 
     pub(super) fn on_service_problems(&mut self, before: &[Problem]) {
@@ -187,10 +187,14 @@ impl Core {
             .chain(self.scheduler.plan().service_problems.iter())
         {
             match service::key_of_name(&problem.key) {
-                Some(key) => drop(self.due.insert(Work::Service(key))),
-                None => self
-                    .due
-                    .extend(self.objects.services.keys().cloned().map(Work::Service)),
+                Some(key) => drop(self.due.insert(KubernetesSyncWork::Service(key))),
+                None => self.due.extend(
+                    self.objects
+                        .services
+                        .keys()
+                        .cloned()
+                        .map(KubernetesSyncWork::Service),
+                ),
             }
         }
     }
@@ -198,8 +202,13 @@ impl Core {
     pub(super) fn declare_all(&mut self) {
         self.services.declared.clear();
         self.services.is_complete_due = true;
-        self.due
-            .extend(self.objects.services.keys().cloned().map(Work::Service));
+        self.due.extend(
+            self.objects
+                .services
+                .keys()
+                .cloned()
+                .map(KubernetesSyncWork::Service),
+        );
     }
 
     pub(super) fn send_declarations(&mut self) {

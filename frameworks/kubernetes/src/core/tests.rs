@@ -9,21 +9,21 @@ use allotment_framework_sdk::{
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-use super::outbox::Slot;
+use super::outbox::ApiWriteSlot;
 use super::*;
 
-const KINDS: [Watched; Watched::COUNT] = {
-    use Watched::*;
+const KINDS: [WatchedKind; WatchedKind::COUNT] = {
+    use WatchedKind::*;
     [
         Pods, Nodes, Namespaces, ConfigMaps, Secrets, Services, Slices, Claims, Volumes, Classes,
         Budgets, Policies,
     ]
 };
 
-struct World {
-    core: Core,
+struct KubernetesCoreHarness {
+    core: KubernetesCore,
     now: Timestamp,
-    effects: Vec<Effect>,
+    effects: Vec<KubernetesEffect>,
 }
 
 fn offer(id: &str, resources: &str) -> Offer {
@@ -49,7 +49,7 @@ fn offer(id: &str, resources: &str) -> Offer {
 }
 
 /// A pod with one container of one core, whose uid is its name.
-fn pod(name: &str, node: Option<&str>, status: &Value) -> Notice {
+fn pod(name: &str, node: Option<&str>, status: &Value) -> KubernetesNotice {
     let pod = json!({
         "metadata": { "name": name, "namespace": "eng", "uid": name },
         "spec": {
@@ -59,17 +59,20 @@ fn pod(name: &str, node: Option<&str>, status: &Value) -> Notice {
         "status": status,
     });
     let key = ("eng".to_owned(), name.to_owned());
-    Notice::Changed(key, Change::Pod(serde_json::from_value(pod).unwrap()))
+    KubernetesNotice::Changed(
+        key,
+        KubernetesObjectChange::Pod(serde_json::from_value(pod).unwrap()),
+    )
 }
 
 fn task(pod: &str) -> TaskId {
     format!("{pod}_eng_c_{pod}").parse().unwrap()
 }
 
-impl World {
+impl KubernetesCoreHarness {
     /// A subscribed core that has listed these pods, the namespace `eng` and the node `one`.
-    fn new(pods: Vec<Notice>) -> Self {
-        let settings = Settings {
+    fn new(pods: Vec<KubernetesNotice>) -> Self {
+        let settings = KubernetesSettings {
             api_server: ("A1".parse().unwrap(), 6443),
             node_port: 6446,
             service_range: Ipv4Range::default(),
@@ -81,7 +84,7 @@ impl World {
             seed: 0,
             now,
         };
-        let core = Core::load(settings, start, Vec::new()).unwrap();
+        let core = KubernetesCore::load(settings, start, Vec::new()).unwrap();
         let mut world = Self {
             core,
             now,
@@ -97,19 +100,23 @@ impl World {
         let node =
             serde_json::from_value(json!({ "annotations": { "allot/agent": "A1" } })).unwrap();
         let objects = [
-            ("one", Change::Node(node)),
-            ("eng", Change::Namespace(Some(Box::default()))),
+            ("one", KubernetesObjectChange::Node(node)),
+            (
+                "eng",
+                KubernetesObjectChange::Namespace(Some(Box::default())),
+            ),
         ];
-        let objects =
-            objects.map(|(name, change)| Notice::Changed((String::new(), name.to_owned()), change));
-        let listed = KINDS.map(|kind| Notice::Watching(kind, true));
+        let objects = objects.map(|(name, change)| {
+            KubernetesNotice::Changed((String::new(), name.to_owned()), change)
+        });
+        let listed = KINDS.map(|kind| KubernetesNotice::Watching(kind, true));
         for notice in objects.into_iter().chain(pods).chain(listed) {
             world.step(Input::Notice(notice));
         }
         world
     }
 
-    fn step(&mut self, input: InputOf<Core>) {
+    fn step(&mut self, input: InputOf<KubernetesCore>) {
         self.effects.extend(self.core.step(self.now, input).then);
     }
 
@@ -125,16 +132,16 @@ impl World {
     fn filter(&mut self, id: u64, pod: &str) {
         self.step(Input::Request(
             id,
-            Request::Filter {
+            ExtenderRequest::Filter {
                 uid: pod.to_owned(),
                 nodes: vec!["one".to_owned()],
             },
         ));
     }
 
-    fn response(&self, id: u64) -> Option<&Response> {
+    fn response(&self, id: u64) -> Option<&ExtenderResponse> {
         self.effects.iter().find_map(|effect| match effect {
-            Effect::Respond(to, response) if *to == id => Some(response),
+            KubernetesEffect::Respond(to, response) if *to == id => Some(response),
             _ => None,
         })
     }
@@ -142,7 +149,7 @@ impl World {
     fn n_calls(&self, is_it: fn(&Call) -> bool) -> usize {
         self.effects
             .iter()
-            .filter(|effect| matches!(effect, Effect::Call(call, _) if is_it(call)))
+            .filter(|effect| matches!(effect, KubernetesEffect::Call(call, _) if is_it(call)))
             .count()
     }
 
@@ -151,21 +158,21 @@ impl World {
     }
 
     /// Completes the write in a slot, and returns its body.
-    fn complete(&mut self, slot: Slot, result: Result<String, Failed>) -> Value {
+    fn complete(&mut self, slot: ApiWriteSlot, result: Result<String, ApiWriteFailure>) -> Value {
         let at = self
             .effects
             .iter()
-            .position(|effect| matches!(effect, Effect::Write(it, _) if *it == slot));
-        let Effect::Write(_, write) = self.effects.remove(at.unwrap()) else {
+            .position(|effect| matches!(effect, KubernetesEffect::Write(it, _) if *it == slot));
+        let KubernetesEffect::Write(_, write) = self.effects.remove(at.unwrap()) else {
             unreachable!();
         };
-        self.step(Input::Notice(Notice::Written(slot, result)));
+        self.step(Input::Notice(KubernetesNotice::Written(slot, result)));
         serde_json::from_str(&write.body).unwrap()
     }
 
     /// Completes status writes until none is left, and returns the last status.
     fn status(&mut self, pod: &str) -> Value {
-        let (slot, mut last) = (Slot::Status(pod.to_owned()), Value::Null);
+        let (slot, mut last) = (ApiWriteSlot::Status(pod.to_owned()), Value::Null);
         while !self.core.outbox.is_idle(&slot) {
             last = self.complete(slot.clone(), Ok(String::new()))["status"].take();
         }
@@ -190,7 +197,7 @@ impl World {
                 run,
                 ..Default::default()
             };
-            self.step(Input::Notice(Notice::Progress(
+            self.step(Input::Notice(KubernetesNotice::Progress(
                 task(pod),
                 Box::new(Progress::new(status, None)),
             )));
@@ -218,49 +225,50 @@ fn running() -> Value {
 
 #[test]
 fn one_offer_lets_one_of_two_pods_through_and_the_next_wakes_the_other() {
-    let mut world = World::new(vec![pod("a", None, &json!({})), pod("b", None, &json!({}))]);
+    let mut world =
+        KubernetesCoreHarness::new(vec![pod("a", None, &json!({})), pod("b", None, &json!({}))]);
     world.filter(1, "a");
     assert_eq!(world.response(1), None, "it waits for an offer");
     world.offer("O1", "cpus:1;mem:64");
     assert_eq!(
         world.response(1),
-        Some(&Response::Nodes(vec!["one".to_owned()]))
+        Some(&ExtenderResponse::Nodes(vec!["one".to_owned()]))
     );
     world.filter(2, "b");
     world.step(Input::Request(
         3,
-        Request::Bind {
+        ExtenderRequest::Bind {
             uid: "a".to_owned(),
             node: "one".to_owned(),
         },
     ));
     assert_eq!(world.n_launches(), 0, "the Binding is not stored yet");
-    world.complete(Slot::Bind("a".to_owned()), Ok(String::new()));
+    world.complete(ApiWriteSlot::Bind("a".to_owned()), Ok(String::new()));
     assert_eq!(
         (world.response(3), world.n_launches()),
-        (Some(&Response::Bound), 1)
+        (Some(&ExtenderResponse::Bound), 1)
     );
     world.wait(200);
     assert!(
-        matches!(world.response(2), Some(Response::Refused(reason)) if reason.contains("role eng"))
+        matches!(world.response(2), Some(ExtenderResponse::Refused(reason)) if reason.contains("role eng"))
     );
     world.offer("O2", "cpus:1;mem:64");
     world.complete(
-        Slot::Other("/api/v1/namespaces/eng/pods/b wake".to_owned()),
+        ApiWriteSlot::Other("/api/v1/namespaces/eng/pods/b wake".to_owned()),
         Ok(String::new()),
     );
 }
 
 #[test]
 fn an_exit_is_acknowledged_only_after_the_status_is_stored() {
-    let mut world = World::new(vec![pod("a", Some("one"), &running())]);
+    let mut world = KubernetesCoreHarness::new(vec![pod("a", Some("one"), &running())]);
     world.status("a");
     world.update("a", TaskState::TaskFinished, Some(0));
-    let unavailable = Failed {
+    let unavailable = ApiWriteFailure {
         code: 503,
         message: String::new(),
     };
-    world.complete(Slot::Status("a".to_owned()), Err(unavailable));
+    world.complete(ApiWriteSlot::Status("a".to_owned()), Err(unavailable));
     world.wait(1000);
     let is_acknowledgement = |call: &Call| matches!(call, Call::Acknowledge { .. });
     assert_eq!(world.n_calls(is_acknowledgement), 0);
@@ -270,7 +278,7 @@ fn an_exit_is_acknowledged_only_after_the_status_is_stored() {
 
 #[test]
 fn after_a_restart_only_a_pod_that_never_ran_is_launched_again() {
-    let mut world = World::new(vec![
+    let mut world = KubernetesCoreHarness::new(vec![
         pod("ran", Some("one"), &running()),
         pod("new", Some("one"), &json!({})),
     ]);
@@ -290,7 +298,7 @@ fn after_a_restart_only_a_pod_that_never_ran_is_launched_again() {
 
 #[test]
 fn a_task_without_a_pod_is_killed() {
-    let mut world = World::new(Vec::new());
+    let mut world = KubernetesCoreHarness::new(Vec::new());
     world.update("gone", TaskState::TaskRunning, None);
     assert_eq!(world.n_calls(|call| matches!(call, Call::Kill { .. })), 1);
 }
@@ -299,9 +307,11 @@ fn a_task_without_a_pod_is_killed() {
 fn a_pod_that_was_refused_before_a_restart_is_retried() {
     let condition = json!({ "type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": "no offer" });
     let refused = pod("a", None, &json!({ "conditions": [condition] }));
-    let world = World::new(vec![refused, pod("b", None, &json!({}))]);
+    let world = KubernetesCoreHarness::new(vec![refused, pod("b", None, &json!({}))]);
     let woken = world.effects.iter().filter_map(|effect| match effect {
-        Effect::Write(_, write) if write.body.contains("allot/retried") => Some(&write.path),
+        KubernetesEffect::Write(_, write) if write.body.contains("allot/retried") => {
+            Some(&write.path)
+        }
         _ => None,
     });
     assert_eq!(woken.collect::<Vec<_>>(), ["/api/v1/namespaces/eng/pods/a"]);

@@ -10,18 +10,18 @@ use serde_json::json;
 
 use super::claims::{MOVED, SELECTED_NODE};
 use super::error::PodAdmissionError;
-use super::pod::Run;
-use super::{Core, Verb, Write};
+use super::pod::PodRunState;
+use super::{ApiServerWrite, ApiWriteVerb, KubernetesCore};
 use crate::spec::node::AGENT;
 use crate::spec::volumes::{self, disks};
-use crate::spec::{Key, annotation, list, spec_of, text};
+use crate::spec::{NamespacedName, annotation, list, spec_of, text};
 
-pub(super) fn claim_key(volume: &PersistentVolume) -> Option<Key> {
+pub(super) fn claim_key(volume: &PersistentVolume) -> Option<NamespacedName> {
     let claim = volume.spec.as_ref()?.claim_ref.as_ref()?;
     Some((claim.namespace.clone()?, claim.name.clone()?))
 }
 
-impl Core {
+impl KubernetesCore {
     /// The agent that has a PersistentVolume's data.
     pub(crate) fn volume_agent(&self, name: &str) -> Option<&str> {
         annotation(&self.objects.volumes.get(name)?.metadata, AGENT)
@@ -88,7 +88,7 @@ impl Core {
     pub(crate) fn plan_volume_change(
         &self,
         request: &VolumeRequest,
-    ) -> Result<Vec<Write>, VolumeError> {
+    ) -> Result<Vec<ApiServerWrite>, VolumeError> {
         let id = &request.instance;
         let volume = self
             .objects
@@ -101,7 +101,7 @@ impl Core {
             if !disks(&self.objects, &pod.pod).iter().any(|it| it.id == *id) {
                 continue;
             }
-            if matches!(pod.run, Run::Launched(_)) {
+            if matches!(pod.run, PodRunState::Launched(_)) {
                 return Err(VolumeError::InUse(format!(
                     "pod {}/{}",
                     pod.namespace(),
@@ -109,8 +109,12 @@ impl Core {
                 )));
             }
             // Its controller replaces it with one that is not bound to the old node or claim.
-            if matches!(pod.run, Run::Unlaunched(_)) && pod.controller().is_some() {
-                writes.push(Write::new(Verb::Delete, pod.path(), &json!({})));
+            if matches!(pod.run, PodRunState::Unlaunched(_)) && pod.controller().is_some() {
+                writes.push(ApiServerWrite::new(
+                    ApiWriteVerb::Delete,
+                    pod.path(),
+                    &json!({}),
+                ));
             }
         }
         // The name may belong to a later claim by now.
@@ -132,22 +136,22 @@ impl Core {
                     .as_ref()
                     .map(|it| text(&it.persistent_volume_reclaim_policy));
                 let patch = json!({ "metadata": { "annotations": { SELECTED_NODE: node, MOVED: policy } } });
-                Some(Write::new(Verb::Patch, claim, &patch))
+                Some(ApiServerWrite::new(ApiWriteVerb::Patch, claim, &patch))
             }
-            None => claim.map(|claim| Write::new(Verb::Delete, claim, &json!({}))),
+            None => claim.map(|claim| ApiServerWrite::new(ApiWriteVerb::Delete, claim, &json!({}))),
         };
         let (path, uid) = (
             format!("/api/v1/persistentvolumes/{id}"),
             &volume.metadata.uid,
         );
         let deletion = [
-            Write::new(
-                Verb::Delete,
+            ApiServerWrite::new(
+                ApiWriteVerb::Delete,
                 &path,
                 &json!({ "preconditions": { "uid": uid } }),
             ),
-            Write::new(
-                Verb::Patch,
+            ApiServerWrite::new(
+                ApiWriteVerb::Patch,
                 path,
                 &json!({ "metadata": { "finalizers": null } }),
             ),

@@ -6,14 +6,14 @@ use allotment_framework_sdk::runtime::{Explanation, Query};
 use allotment_framework_sdk::security::{Object, Right};
 use allotment_framework_sdk::{AgentId, FrameworkId, TaskId};
 
-use super::Core;
+use super::KubernetesCore;
 use super::error::ContainerLookupError;
-use super::pod::{PodState, Run};
-use crate::spec::{Key, status, text};
+use super::pod::{PodRunState, PodState};
+use crate::spec::{NamespacedName, status, text};
 
 /// A container whose logs are read, or in which a command runs.
 #[derive(Debug)]
-pub(crate) struct Target {
+pub(crate) struct PodContainerTarget {
     pub(crate) agent: AgentId,
     pub(crate) framework: FrameworkId,
     pub(crate) task: TaskId,
@@ -21,7 +21,7 @@ pub(crate) struct Target {
     pub(crate) is_waiting: bool,
 }
 
-impl Core {
+impl KubernetesCore {
     /// The master's reason why a queued pod has no offer.
     pub(super) fn wait_reason(&self, uid: &str) -> String {
         let state = self.pods.get(uid);
@@ -49,7 +49,7 @@ impl Core {
             ))
         });
         match &state.run {
-            Run::Unlaunched(_) => {
+            PodRunState::Unlaunched(_) => {
                 let queued = state.ticket.as_ref().map(|_| self.wait_reason(uid));
                 let refusal = state.scheduler_refusal().map(str::to_owned);
                 let cause = state.obstacle.clone().or(queued).or(refusal);
@@ -58,15 +58,17 @@ impl Core {
                     cause.or_else(|| Some("kube-scheduler has not placed it yet".to_owned())),
                 )
             }
-            Run::Launched(agent) if state.unreachable_since.is_some() => (
+            PodRunState::Launched(agent) if state.unreachable_since.is_some() => (
                 "unreachable",
                 Some(format!("its agent {agent} is unreachable")),
             ),
-            Run::Launched(_) if troubled.is_some() => ("failing", troubled),
-            Run::Launched(_) if state.is_ready() => ("running", None),
-            Run::Launched(_) => ("starting", None),
-            Run::Ended if status::phase(&state.statuses()) == "Succeeded" => ("completed", None),
-            Run::Ended => ("failed", None),
+            PodRunState::Launched(_) if troubled.is_some() => ("failing", troubled),
+            PodRunState::Launched(_) if state.is_ready() => ("running", None),
+            PodRunState::Launched(_) => ("starting", None),
+            PodRunState::Ended if status::phase(&state.statuses()) == "Succeeded" => {
+                ("completed", None)
+            }
+            PodRunState::Ended => ("failed", None),
         }
     }
 
@@ -108,9 +110,9 @@ impl Core {
 
     pub(crate) fn target(
         &self,
-        pod: &Key,
+        pod: &NamespacedName,
         container: &str,
-    ) -> Result<Target, ContainerLookupError> {
+    ) -> Result<PodContainerTarget, ContainerLookupError> {
         let state = self.uids.get(pod).and_then(|uid| self.pods.get(uid));
         let state = state.ok_or_else(|| ContainerLookupError::UnknownPod { pod: pod.1.clone() })?;
         let found = state
@@ -137,7 +139,7 @@ impl Core {
         let place = self.agent_of(state).zip(self.framework.clone());
         let (agent, framework) =
             place.ok_or_else(|| ContainerLookupError::NodeGone { pod: pod.1.clone() })?;
-        Ok(Target {
+        Ok(PodContainerTarget {
             agent,
             framework,
             task: found.task.clone(),
@@ -147,11 +149,12 @@ impl Core {
 
     /// The numbers of pods that wait, and that have tasks.
     pub(crate) fn counts(&self) -> (usize, usize) {
-        let count =
-            |is_it: fn(&Run) -> bool| self.pods.values().filter(|it| is_it(&it.run)).count();
+        let count = |is_it: fn(&PodRunState) -> bool| {
+            self.pods.values().filter(|it| is_it(&it.run)).count()
+        };
         (
-            count(|run| matches!(run, Run::Unlaunched(_))),
-            count(|run| matches!(run, Run::Launched(_))),
+            count(|run| matches!(run, PodRunState::Unlaunched(_))),
+            count(|run| matches!(run, PodRunState::Launched(_))),
         )
     }
 }

@@ -8,10 +8,10 @@ use allotment_framework_sdk::scheduling::{
 };
 use allotment_framework_sdk::{AgentId, ExecutorEvent, Plan, Role, TaskId};
 
-use super::pod::Run;
-use super::{Core, Work};
+use super::pod::PodRunState;
+use super::{KubernetesCore, KubernetesSyncWork};
 
-impl Workload for Core {
+impl Workload for KubernetesCore {
     fn scheduler(&mut self) -> &mut OfferScheduler {
         &mut self.scheduler
     }
@@ -27,7 +27,7 @@ impl Workload for Core {
     fn tasks(&self) -> Vec<(TaskId, AgentId)> {
         let mut tasks = Vec::new();
         for state in self.pods.values() {
-            if let Run::Launched(agent) = &state.run {
+            if let PodRunState::Launched(agent) = &state.run {
                 tasks.extend(state.live_tasks().map(|it| (it.clone(), agent.clone())));
             }
         }
@@ -43,7 +43,7 @@ impl Workload for Core {
             SchedulingEvent::Update(update) => self.on_update(update),
             SchedulingEvent::PlanChanged { previous, .. } => self.on_plan(&previous),
             SchedulingEvent::OfferLost(offer) => self.drop_offer(&offer),
-            SchedulingEvent::AgentLost(_) => self.mark(Work::Nodes),
+            SchedulingEvent::AgentLost(_) => self.mark(KubernetesSyncWork::Nodes),
             SchedulingEvent::Executor {
                 executor,
                 event: ExecutorEvent::Message(data),
@@ -70,15 +70,15 @@ impl Workload for Core {
     }
 }
 
-impl Core {
+impl KubernetesCore {
     fn on_plan(&mut self, previous: &Plan) {
         let plan = self.scheduler.plan().clone();
         if !Arc::ptr_eq(&previous.agents, &plan.agents) {
-            self.mark(Work::Nodes);
+            self.mark(KubernetesSyncWork::Nodes);
             self.on_totals_changed();
         }
         if !Arc::ptr_eq(&previous.reasons, &plan.reasons) {
-            self.tell_reasons();
+            self.report_reasons();
         }
         if previous.service_problems != plan.service_problems {
             self.on_service_problems(&previous.service_problems);

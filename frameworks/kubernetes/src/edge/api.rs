@@ -6,23 +6,26 @@ use http::Method;
 use http::header::CONTENT_TYPE;
 use tracing::{debug, warn};
 
-use crate::core::{Failed, Verb, Write};
+use crate::core::{ApiServerWrite, ApiWriteFailure, ApiWriteVerb};
 
 /// Longer than an admission webhook may take.
 const TIMEOUT: Duration = Duration::from_secs(35);
 
-pub(super) async fn send(client: &kube::Client, write: Write) -> Result<String, Failed> {
+pub(super) async fn send(
+    client: &kube::Client,
+    write: ApiServerWrite,
+) -> Result<String, ApiWriteFailure> {
     let (method, content_type, query) = match write.verb {
-        Verb::Create => (Method::POST, "application/json", ""),
-        Verb::Delete => (Method::DELETE, "application/json", ""),
-        Verb::Patch => (Method::PATCH, "application/strategic-merge-patch+json", ""),
-        Verb::Apply => (
+        ApiWriteVerb::Create => (Method::POST, "application/json", ""),
+        ApiWriteVerb::Delete => (Method::DELETE, "application/json", ""),
+        ApiWriteVerb::Patch => (Method::PATCH, "application/strategic-merge-patch+json", ""),
+        ApiWriteVerb::Apply => (
             Method::PATCH,
             "application/apply-patch+yaml",
             "?fieldManager=allotment&force=true",
         ),
     };
-    let failed = |code, message: String| Failed { code, message };
+    let failed = |code, message: String| ApiWriteFailure { code, message };
     let request = http::Request::builder()
         .method(method)
         .uri(format!("{}{query}", write.path))
@@ -35,7 +38,7 @@ pub(super) async fn send(client: &kube::Client, write: Write) -> Result<String, 
         Ok(Err(error)) => Err(failed(503, error.to_string())),
         Err(_) => Err(failed(503, "the API server did not respond".to_owned())),
     };
-    result.inspect_err(|Failed { code, message }| match code {
+    result.inspect_err(|ApiWriteFailure { code, message }| match code {
         404 | 409 | 429 | 503 => debug!(
             path = write.path,
             code,

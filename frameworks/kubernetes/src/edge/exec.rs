@@ -16,8 +16,8 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::listener::{Rejection, Site, invalid};
-use crate::core::Target;
+use super::listener::{ControlPlaneHandlerState, Rejection, invalid};
+use crate::core::PodContainerTarget;
 
 /// The first byte of each message.
 const STDIN: u8 = 0;
@@ -27,14 +27,14 @@ const STATUS: u8 = 3;
 const RESIZE: u8 = 4;
 const CLOSE: u8 = 255;
 
-type Container = Path<(String, String, String)>;
-type Parameters = Query<Vec<(String, String)>>;
+type ExecContainerPath = Path<(String, String, String)>;
+type ExecQueryParameters = Query<Vec<(String, String)>>;
 type Upgrade = Result<WebSocketUpgrade, WebSocketUpgradeRejection>;
 
 pub(super) async fn exec(
-    State(site): State<Site>,
-    Path(container): Container,
-    Query(query): Parameters,
+    State(site): State<ControlPlaneHandlerState>,
+    Path(container): ExecContainerPath,
+    Query(query): ExecQueryParameters,
     upgrade: Upgrade,
 ) -> Result<Response, Rejection> {
     let target = site.target(container).await?;
@@ -57,8 +57,8 @@ pub(super) async fn exec(
 }
 
 pub(super) async fn attach(
-    State(site): State<Site>,
-    Path(container): Container,
+    State(site): State<ControlPlaneHandlerState>,
+    Path(container): ExecContainerPath,
     upgrade: Upgrade,
 ) -> Result<Response, Rejection> {
     let target = site.target(container).await?;
@@ -72,8 +72,8 @@ pub(super) async fn attach(
 
 fn accept(
     upgrade: Upgrade,
-    site: Site,
-    target: Target,
+    site: ControlPlaneHandlerState,
+    target: PodContainerTarget,
     start: Input,
 ) -> Result<Response, Rejection> {
     let upgrade = upgrade.map_err(|_| {
@@ -137,8 +137,8 @@ async fn forward(mut stream: SplitStream<WebSocket>, inputs: mpsc::Sender<ExecIn
 
 /// Copies the output to the client, and returns the exit code.
 async fn run(
-    site: &Site,
-    target: &Target,
+    site: &ControlPlaneHandlerState,
+    target: &PodContainerTarget,
     (start, queued): (Input, mpsc::Receiver<ExecInput>),
     sink: &mut SplitSink<WebSocket, Message>,
 ) -> Result<i32, String> {

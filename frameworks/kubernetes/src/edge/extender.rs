@@ -5,23 +5,23 @@ use axum::extract::State;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use super::listener::Site;
-use crate::core::{Request, Response};
+use super::listener::ControlPlaneHandlerState;
+use crate::core::{ExtenderRequest, ExtenderResponse};
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub(super) struct Filter {
+pub(super) struct ExtenderFilterArgs {
     pod: Identified,
     node_names: Vec<String>,
 }
 
 #[derive(Deserialize)]
 struct Identified {
-    metadata: Uid,
+    metadata: ExtenderPodMetadata,
 }
 
 #[derive(Deserialize)]
-struct Uid {
+struct ExtenderPodMetadata {
     uid: String,
 }
 
@@ -33,19 +33,22 @@ pub(super) struct Bind {
     node: String,
 }
 
-async fn ask(site: &Site, request: Request) -> Response {
+async fn ask(site: &ControlPlaneHandlerState, request: ExtenderRequest) -> ExtenderResponse {
     let response = site.handle.ask(request).await;
-    response.unwrap_or_else(|failure| Response::Retry(failure.message))
+    response.unwrap_or_else(|failure| ExtenderResponse::Retry(failure.message))
 }
 
-pub(super) async fn filter(State(site): State<Site>, Json(call): Json<Filter>) -> Json<Value> {
-    let request = Request::Filter {
+pub(super) async fn filter(
+    State(site): State<ControlPlaneHandlerState>,
+    Json(call): Json<ExtenderFilterArgs>,
+) -> Json<Value> {
+    let request = ExtenderRequest::Filter {
         uid: call.pod.metadata.uid,
         nodes: call.node_names.clone(),
     };
     Json(match ask(&site, request).await {
-        Response::Nodes(nodes) => json!({ "NodeNames": nodes }),
-        Response::Refused(reason) => {
+        ExtenderResponse::Nodes(nodes) => json!({ "NodeNames": nodes }),
+        ExtenderResponse::Refused(reason) => {
             let failed: Map<_, _> = call
                 .node_names
                 .into_iter()
@@ -53,18 +56,23 @@ pub(super) async fn filter(State(site): State<Site>, Json(call): Json<Filter>) -
                 .collect();
             json!({ "NodeNames": [], "FailedAndUnresolvableNodes": failed })
         }
-        Response::Retry(error) => json!({ "Error": error }),
-        Response::Bound => json!({ "NodeNames": [] }),
+        ExtenderResponse::Retry(error) => json!({ "Error": error }),
+        ExtenderResponse::Bound => json!({ "NodeNames": [] }),
     })
 }
 
-pub(super) async fn bind(State(site): State<Site>, Json(call): Json<Bind>) -> Json<Value> {
-    let request = Request::Bind {
+pub(super) async fn bind(
+    State(site): State<ControlPlaneHandlerState>,
+    Json(call): Json<Bind>,
+) -> Json<Value> {
+    let request = ExtenderRequest::Bind {
         uid: call.uid,
         node: call.node,
     };
     Json(match ask(&site, request).await {
-        Response::Refused(error) | Response::Retry(error) => json!({ "Error": error }),
-        Response::Bound | Response::Nodes(_) => json!({}),
+        ExtenderResponse::Refused(error) | ExtenderResponse::Retry(error) => {
+            json!({ "Error": error })
+        }
+        ExtenderResponse::Bound | ExtenderResponse::Nodes(_) => json!({}),
     })
 }

@@ -20,9 +20,9 @@ use tokio::time::{Timeout, timeout};
 use tokio_rustls::server::TlsStream;
 use tokio_rustls::{Accept, TlsAcceptor};
 
-use super::login::Signer;
+use super::login::LoginTokenSigner;
 use super::{exec, extender, login, logs};
-use crate::core::{Core, Target};
+use crate::core::{KubernetesCore, PodContainerTarget};
 use crate::plane::FrameworkFile;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -30,10 +30,10 @@ const HANDSHAKES_MAX: usize = 256;
 
 /// The state shared by the handlers.
 #[derive(Clone)]
-pub(super) struct Site {
-    pub(super) handle: Handle<Core>,
+pub(super) struct ControlPlaneHandlerState {
+    pub(super) handle: Handle<KubernetesCore>,
     pub(super) sandboxes: Sandboxes,
-    pub(super) signer: Arc<Signer>,
+    pub(super) signer: Arc<LoginTokenSigner>,
 }
 
 /// An error in the kubelet's format, which kubectl prints.
@@ -43,11 +43,11 @@ pub(super) fn invalid(message: impl ToString) -> Rejection {
     (StatusCode::BAD_REQUEST, message.to_string())
 }
 
-impl Site {
+impl ControlPlaneHandlerState {
     pub(super) async fn target(
         &self,
         (namespace, pod, container): (String, String, String),
-    ) -> Result<Target, Rejection> {
+    ) -> Result<PodContainerTarget, Rejection> {
         let found = self
             .handle
             .peek(move |core| core.target(&(namespace, pod), &container))
@@ -61,7 +61,7 @@ impl Site {
 /// Binds the port, and returns the task that serves it.
 pub(super) async fn serve(
     file: &FrameworkFile,
-    site: Site,
+    site: ControlPlaneHandlerState,
 ) -> anyhow::Result<impl Future<Output = ()> + use<>> {
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, file.plane.node_port()));
     let tcp = TcpListener::bind(address).await.with_context(|| {

@@ -15,9 +15,9 @@ use ring::hmac;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::listener::Site;
+use super::listener::ControlPlaneHandlerState;
 use super::{Kubernetes, api};
-use crate::core::{Verb, Write};
+use crate::core::{ApiServerWrite, ApiWriteVerb};
 use crate::spec::access;
 
 /// How long a revoked permission can still be used. kubectl gets a new token for each command.
@@ -26,7 +26,7 @@ const PREFIX: &str = "allot~";
 
 /// The response to `POST /v1/login`.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Login {
+pub struct KubernetesLogin {
     /// A bearer token for the API server.
     pub token: String,
     /// When it expires, in RFC 3339.
@@ -40,15 +40,15 @@ pub struct Login {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Claims {
+struct LoginTokenClaims {
     user: String,
     groups: Vec<String>,
     expires_ms: u64,
 }
 
-pub(super) struct Signer(hmac::Key);
+pub(super) struct LoginTokenSigner(hmac::Key);
 
-impl Signer {
+impl LoginTokenSigner {
     /// Derives the key from a secret that outlives the process.
     pub(super) fn new(secret: &str) -> Self {
         let key = hmac::sign(
@@ -58,13 +58,13 @@ impl Signer {
         Self(hmac::Key::new(hmac::HMAC_SHA256, key.as_ref()))
     }
 
-    fn sign(&self, claims: &Claims) -> String {
+    fn sign(&self, claims: &LoginTokenClaims) -> String {
         let payload = URL_SAFE_NO_PAD.encode(json!(claims).to_string());
         let signature = URL_SAFE_NO_PAD.encode(hmac::sign(&self.0, payload.as_bytes()));
         format!("{PREFIX}{payload}~{signature}")
     }
 
-    fn verify(&self, token: &str, now: Timestamp) -> Option<Claims> {
+    fn verify(&self, token: &str, now: Timestamp) -> Option<LoginTokenClaims> {
         let (payload, signature) = token.strip_prefix(PREFIX)?.split_once('~')?;
         hmac::verify(
             &self.0,
@@ -72,7 +72,8 @@ impl Signer {
             &URL_SAFE_NO_PAD.decode(signature).ok()?,
         )
         .ok()?;
-        let claims: Claims = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(payload).ok()?).ok()?;
+        let claims: LoginTokenClaims =
+            serde_json::from_slice(&URL_SAFE_NO_PAD.decode(payload).ok()?).ok()?;
         (now.as_millis() < claims.expires_ms).then_some(claims)
     }
 }
@@ -82,7 +83,7 @@ pub(super) async fn issue(
     State(process): State<Arc<Process<Kubernetes>>>,
     leader: Leader<Kubernetes>,
     Extension(caller): Extension<Caller>,
-) -> Result<Json<Login>, Failure> {
+) -> Result<Json<KubernetesLogin>, Failure> {
     let groups = access::groups(&caller);
     if groups.is_empty() {
         let message = format!(
@@ -108,12 +109,12 @@ pub(super) async fn issue(
         own = own.or_else(|| is_theirs.then_some(name));
     }
     let expires = runtime::now() + TOKEN_LIFE;
-    let claims = Claims {
+    let claims = LoginTokenClaims {
         user: format!("allot:{}", caller.name().unwrap_or("anonymous")),
         groups,
         expires_ms: expires.as_millis(),
     };
-    Ok(Json(Login {
+    Ok(Json(KubernetesLogin {
         token: service.signer.sign(&claims),
         expires: expires.utc(),
         server: service.file.plane.server(),
@@ -127,8 +128,8 @@ async fn create_namespace(client: &kube::Client, name: &str, role: &Role) -> Res
     let failure = |message: String| {
         Failure::unavailable(format!("cannot create the namespace {name}: {message}"))
     };
-    let namespace = Write::new(
-        Verb::Create,
+    let namespace = ApiServerWrite::new(
+        ApiWriteVerb::Create,
         "/api/v1/namespaces",
         &access::namespace(name, role.as_str()),
     );
@@ -139,14 +140,21 @@ async fn create_namespace(client: &kube::Client, name: &str, role: &Role) -> Res
     }
     // The core writes it too, but the caller's next request needs it.
     let (path, binding) = access::binding(name, role);
-    let applied = api::send(client, Write::new(Verb::Apply, path, &binding)).await;
+    let applied = api::send(
+        client,
+        ApiServerWrite::new(ApiWriteVerb::Apply, path, &binding),
+    )
+    .await;
     applied
         .map(|_| true)
         .map_err(|failed| failure(failed.message))
 }
 
 /// The API server's token webhook.
-pub(super) async fn review(State(site): State<Site>, Json(review): Json<Value>) -> Json<Value> {
+pub(super) async fn review(
+    State(site): State<ControlPlaneHandlerState>,
+    Json(review): Json<Value>,
+) -> Json<Value> {
     let token = review["spec"]["token"].as_str().unwrap_or_default();
     let status = match site.signer.verify(token, runtime::now()) {
         Some(claims) => {
@@ -165,16 +173,16 @@ mod tests {
 
     #[test]
     fn a_token_is_valid_only_unchanged_in_time_and_in_its_cluster() {
-        let claims = |user: &str| Claims {
+        let claims = |user: &str| LoginTokenClaims {
             user: user.to_owned(),
             groups: Vec::new(),
             expires_ms: 2000,
         };
-        let (signer, early) = (Signer::new("one"), Timestamp::from_secs(1));
+        let (signer, early) = (LoginTokenSigner::new("one"), Timestamp::from_secs(1));
         let token = signer.sign(&claims("user1"));
         assert_eq!(signer.verify(&token, early).unwrap().user, "user1");
         assert!(signer.verify(&token, Timestamp::from_secs(2)).is_none());
-        assert!(Signer::new("two").verify(&token, early).is_none());
+        assert!(LoginTokenSigner::new("two").verify(&token, early).is_none());
         let other = signer.sign(&claims("user2"));
         let mixed = format!(
             "{}~{}",

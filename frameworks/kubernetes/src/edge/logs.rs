@@ -7,15 +7,15 @@ use axum::extract::{Path, Query, State};
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use serde::Deserialize;
 
-use super::listener::{Rejection, Site, invalid};
-use crate::core::Target;
+use super::listener::{ControlPlaneHandlerState, Rejection, invalid};
+use crate::core::PodContainerTarget;
 
 /// The log is searched backwards for line ends in blocks of this size.
 const BLOCK_LEN: u64 = 64 * 1024;
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(super) struct Options {
+pub(super) struct ContainerLogOptions {
     follow: bool,
     previous: bool,
     timestamps: bool,
@@ -26,9 +26,9 @@ pub(super) struct Options {
 }
 
 pub(super) async fn read(
-    State(site): State<Site>,
+    State(site): State<ControlPlaneHandlerState>,
     Path(container): Path<(String, String, String)>,
-    Query(options): Query<Options>,
+    Query(options): Query<ContainerLogOptions>,
 ) -> Result<Body, Rejection> {
     if options.timestamps || options.since_seconds.is_some() || options.since_time.is_some() {
         return Err(invalid(
@@ -36,7 +36,7 @@ pub(super) async fn read(
         ));
     }
     let target = site.target(container).await?;
-    let Target {
+    let PodContainerTarget {
         agent,
         framework,
         task,
@@ -98,8 +98,8 @@ pub(super) async fn read(
 
 /// The offset of the file's last `n_lines` lines.
 async fn tail(
-    site: &Site,
-    target: &Target,
+    site: &ControlPlaneHandlerState,
+    target: &PodContainerTarget,
     (path, len): (&str, u64),
     mut n_lines: usize,
 ) -> Result<u64, SandboxesError> {

@@ -30,9 +30,11 @@ use anyhow::Context as _;
 use axum::routing::{get, post};
 use futures_util::future::BoxFuture;
 
-pub use self::login::Login;
+pub use self::login::KubernetesLogin;
 use crate::NAME;
-use crate::core::{AgentAddressError, Core, Effect, Notice, Settings};
+use crate::core::{
+    AgentAddressError, KubernetesCore, KubernetesEffect, KubernetesNotice, KubernetesSettings,
+};
 use crate::plane::{self, FrameworkFile};
 
 /// How long pods outlive the framework's process.
@@ -40,7 +42,7 @@ const FAILOVER_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// The settings of the framework's process, which runs on the control plane's host.
 #[derive(Debug, Clone)]
-pub struct Config {
+pub struct KubernetesConfig {
     /// The settings of every framework.
     pub launch: Launch,
     /// The file with the keys and addresses that `allot kubernetes up` has chosen.
@@ -51,7 +53,7 @@ pub struct Config {
 ///
 /// # Errors
 /// The settings are invalid, or a port is taken.
-pub fn start(config: Config) -> BoxFuture<'static, Result<Running, StartError>> {
+pub fn start(config: KubernetesConfig) -> BoxFuture<'static, Result<Running, StartError>> {
     Box::pin(async move {
         let service = Kubernetes::new(&config)
             .await
@@ -83,14 +85,14 @@ pub fn start(config: Config) -> BoxFuture<'static, Result<Running, StartError>> 
 
 struct Kubernetes {
     file: FrameworkFile,
-    settings: Settings,
+    settings: KubernetesSettings,
     client: kube::Client,
-    signer: Arc<login::Signer>,
+    signer: Arc<login::LoginTokenSigner>,
     sandboxes: Sandboxes,
 }
 
 impl Kubernetes {
-    async fn new(config: &Config) -> anyhow::Result<Self> {
+    async fn new(config: &KubernetesConfig) -> anyhow::Result<Self> {
         let read = async {
             anyhow::Ok(serde_json::from_slice(
                 &tokio::fs::read(&config.file).await?,
@@ -103,7 +105,7 @@ impl Kubernetes {
             )
         })?;
         let (plane, range) = (&file.plane, file.plane.service_range);
-        let settings = Settings {
+        let settings = KubernetesSettings {
             api_server: (AgentId::parse(&plane.agent)?, plane.port),
             node_port: plane.node_port(),
             service_range: Ipv4Range {
@@ -114,7 +116,7 @@ impl Kubernetes {
         };
         Ok(Self {
             client: plane::client(&file.kubeconfig).await?,
-            signer: Arc::new(login::Signer::new(&file.server_identity)),
+            signer: Arc::new(login::LoginTokenSigner::new(&file.server_identity)),
             sandboxes: Sandboxes::new(&config.launch.masters)?,
             settings,
             file,
@@ -123,7 +125,7 @@ impl Kubernetes {
 }
 
 impl Service for Kubernetes {
-    type Framework = Core;
+    type Framework = KubernetesCore;
     type Storage = Replicated;
     type Edge = Cluster;
     type State = ();
@@ -142,8 +144,11 @@ impl Service for Kubernetes {
             )
     }
 
-    async fn lead(&self, term: Term<'_, Self>) -> anyhow::Result<(Settings, Cluster, ())> {
-        let site = listener::Site {
+    async fn lead(
+        &self,
+        term: Term<'_, Self>,
+    ) -> anyhow::Result<(KubernetesSettings, Cluster, ())> {
+        let site = listener::ControlPlaneHandlerState {
             handle: term.handle.clone(),
             sandboxes: self.sandboxes.clone(),
             signer: Arc::clone(&self.signer),
@@ -153,27 +158,35 @@ impl Service for Kubernetes {
         Ok((self.settings.clone(), term.process.cluster.clone(), ()))
     }
 
-    async fn perform(&self, cluster: &mut Cluster, effect: Effect, context: &mut Context<Self>) {
+    async fn perform(
+        &self,
+        cluster: &mut Cluster,
+        effect: KubernetesEffect,
+        context: &mut Context<Self>,
+    ) {
         match effect {
-            Effect::Call(call, extras) => context.call_with(call, extras),
-            Effect::Respond(id, response) => context.respond(id, response),
-            Effect::Write(slot, write) => {
+            KubernetesEffect::Call(call, extras) => context.call_with(call, extras),
+            KubernetesEffect::Respond(id, response) => context.respond(id, response),
+            KubernetesEffect::Write(slot, write) => {
                 let client = self.client.clone();
                 context.spawn(async move {
-                    Some(Notice::Written(slot, api::send(&client, write).await))
+                    Some(KubernetesNotice::Written(
+                        slot,
+                        api::send(&client, write).await,
+                    ))
                 });
             }
-            Effect::Resolve { agent, host } => {
+            KubernetesEffect::Resolve { agent, host } => {
                 context.spawn(async move {
                     let address = resolve(&host).await;
-                    Some(Notice::Resolved { agent, address })
+                    Some(KubernetesNotice::Resolved { agent, address })
                 });
             }
-            Effect::ListAgents => {
+            KubernetesEffect::ListAgents => {
                 let cluster = cluster.clone();
                 context.spawn(async move {
                     let agents = cluster.agents().await.ok();
-                    Some(Notice::Agents(
+                    Some(KubernetesNotice::Agents(
                         agents.map(|all| all.into_iter().map(|it| it.id).collect()),
                     ))
                 });
@@ -181,16 +194,18 @@ impl Service for Kubernetes {
         }
     }
 
-    fn annotate(input: &InputOf<Core>, scheduler: &Scheduler) -> Vec<Notice> {
+    fn annotate(input: &InputOf<KubernetesCore>, scheduler: &Scheduler) -> Vec<KubernetesNotice> {
         let Input::Event(Event::Update(update)) = input else {
             return Vec::new();
         };
         let progress = scheduler.progress(update).map(Box::new);
-        Vec::from_iter(progress.map(|progress| Notice::Progress(update.task.clone(), progress)))
+        Vec::from_iter(
+            progress.map(|progress| KubernetesNotice::Progress(update.task.clone(), progress)),
+        )
     }
 
-    fn metrics(&self, core: Option<&Core>) -> Vec<Metric> {
-        let (waiting, running) = core.map(Core::counts).unwrap_or_default();
+    fn metrics(&self, core: Option<&KubernetesCore>) -> Vec<Metric> {
+        let (waiting, running) = core.map(KubernetesCore::counts).unwrap_or_default();
         vec![
             Metric::gauge("pods_waiting", "Pods that are not launched yet", waiting),
             Metric::gauge("pods_running", "Pods that have tasks", running),

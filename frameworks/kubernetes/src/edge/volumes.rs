@@ -10,7 +10,7 @@ use axum::extract::State;
 use axum::{Extension, Json};
 
 use super::{Kubernetes, api};
-use crate::core::Core;
+use crate::core::KubernetesCore;
 
 const POLL: Duration = Duration::from_millis(100);
 const POLLS_MAX: u32 = 250;
@@ -19,7 +19,7 @@ pub(super) async fn list(
     leader: Leader<Kubernetes>,
     Extension(caller): Extension<Caller>,
 ) -> Result<Json<VolumeClaims>, Failure> {
-    let all = leader.handle.inspect(Core::volume_claims).await?;
+    let all = leader.handle.inspect(KubernetesCore::volume_claims).await?;
     let all =
         all.ok_or_else(|| Failure::unavailable("the API server has not responded yet; try again"))?;
     Ok(Json(all.visible_to(&caller)))
@@ -28,10 +28,10 @@ pub(super) async fn list(
 pub(super) async fn change(
     State(process): State<Arc<Process<Kubernetes>>>,
     leader: Leader<Kubernetes>,
-    Extension(door): Extension<AuthContext>,
+    Extension(auth): Extension<AuthContext>,
     Json(request): Json<VolumeRequest>,
 ) -> Result<(), Failure> {
-    door.about(format!("volume {}", request.instance));
+    auth.about(format!("volume {}", request.instance));
     let asked = request.clone();
     let writes = leader
         .handle
@@ -50,8 +50,9 @@ pub(super) async fn change(
     // The caller deletes the old copy next.
     for _ in 0..POLLS_MAX {
         let asked = request.clone();
-        let is_done =
-            move |core: &Core| core.volume_agent(&asked.instance) == asked.agent.as_deref();
+        let is_done = move |core: &KubernetesCore| {
+            core.volume_agent(&asked.instance) == asked.agent.as_deref()
+        };
         if leader.handle.inspect(is_done).await? {
             return Ok(());
         }

@@ -19,8 +19,10 @@ use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
 use tracing::{debug, warn};
 
-use crate::core::{Change, Core, Notice, StorageClassSettings, Watched};
-use crate::spec::{Data, Key, key_of};
+use crate::core::{
+    KubernetesCore, KubernetesNotice, KubernetesObjectChange, StorageClassSettings, WatchedKind,
+};
+use crate::spec::{Data, NamespacedName, key_of};
 
 /// The API server is on this host, so retries are cheap.
 const RETRY: Duration = Duration::from_millis(200);
@@ -28,40 +30,41 @@ const RETRY: Duration = Duration::from_millis(200);
 const PAGE_SIZE: u32 = 200;
 
 /// Converts an object into its change. `None` stands for a deleted one.
-type Convert = Box<dyn Fn(Option<DynamicObject>) -> serde_json::Result<Change> + Send + Sync>;
+type Convert =
+    Box<dyn Fn(Option<DynamicObject>) -> serde_json::Result<KubernetesObjectChange> + Send + Sync>;
 
 struct Watches<'a> {
     client: &'a Client,
-    handle: &'a Handle<Core>,
+    handle: &'a Handle<KubernetesCore>,
     tasks: &'a mut JoinSet<()>,
 }
 
-pub(super) fn start(client: &Client, handle: &Handle<Core>, tasks: &mut JoinSet<()>) {
+pub(super) fn start(client: &Client, handle: &Handle<KubernetesCore>, tasks: &mut JoinSet<()>) {
     let mut all = Watches {
         client,
         handle,
         tasks,
     };
-    all.add(Watched::Pods, Change::Pod);
-    all.add(Watched::Services, Change::Service);
-    all.add(Watched::Slices, Change::Slice);
-    all.add(Watched::Claims, Change::Claim);
-    all.add(Watched::Volumes, Change::Volume);
-    all.add(Watched::Budgets, Change::Budget);
-    all.add_metadata::<Node>(Watched::Nodes, Change::Node);
-    all.add_metadata::<Namespace>(Watched::Namespaces, Change::Namespace);
-    all.add_metadata::<NetworkPolicy>(Watched::Policies, Change::Policy);
-    all.add::<StorageClass>(Watched::Classes, |it| {
-        Change::Class(it.map(|it| StorageClassSettings {
+    all.add(WatchedKind::Pods, KubernetesObjectChange::Pod);
+    all.add(WatchedKind::Services, KubernetesObjectChange::Service);
+    all.add(WatchedKind::Slices, KubernetesObjectChange::Slice);
+    all.add(WatchedKind::Claims, KubernetesObjectChange::Claim);
+    all.add(WatchedKind::Volumes, KubernetesObjectChange::Volume);
+    all.add(WatchedKind::Budgets, KubernetesObjectChange::Budget);
+    all.add_metadata::<Node>(WatchedKind::Nodes, KubernetesObjectChange::Node);
+    all.add_metadata::<Namespace>(WatchedKind::Namespaces, KubernetesObjectChange::Namespace);
+    all.add_metadata::<NetworkPolicy>(WatchedKind::Policies, KubernetesObjectChange::Policy);
+    all.add::<StorageClass>(WatchedKind::Classes, |it| {
+        KubernetesObjectChange::Class(it.map(|it| StorageClassSettings {
             provisioner: it.provisioner,
             reclaim_policy: it.reclaim_policy.unwrap_or_default(),
         }))
     });
-    all.add::<Secret>(Watched::Secrets, |it| {
-        Change::Secret(it.map(|it| binary(it.data).collect()))
+    all.add::<Secret>(WatchedKind::Secrets, |it| {
+        KubernetesObjectChange::Secret(it.map(|it| binary(it.data).collect()))
     });
-    all.add::<ConfigMap>(Watched::ConfigMaps, |it| {
-        Change::ConfigMap(it.map(|it| {
+    all.add::<ConfigMap>(WatchedKind::ConfigMaps, |it| {
+        KubernetesObjectChange::ConfigMap(it.map(|it| {
             let texts = it
                 .data
                 .into_iter()
@@ -81,7 +84,7 @@ fn binary(
 }
 
 impl Watches<'_> {
-    fn add<K>(&mut self, kind: Watched, change: fn(Option<Box<K>>) -> Change)
+    fn add<K>(&mut self, kind: WatchedKind, change: fn(Option<Box<K>>) -> KubernetesObjectChange)
     where
         K: Resource<DynamicType = ()> + DeserializeOwned + 'static,
     {
@@ -89,15 +92,18 @@ impl Watches<'_> {
         self.spawn(kind, &ApiResource::erase::<K>(&()), convert);
     }
 
-    fn add_metadata<K>(&mut self, kind: Watched, change: fn(Option<Box<ObjectMeta>>) -> Change)
-    where
+    fn add_metadata<K>(
+        &mut self,
+        kind: WatchedKind,
+        change: fn(Option<Box<ObjectMeta>>) -> KubernetesObjectChange,
+    ) where
         K: Resource<DynamicType = ()>,
     {
         let convert: Convert = Box::new(move |it| Ok(change(it.map(|it| Box::new(it.metadata)))));
         self.spawn(kind, &ApiResource::erase::<K>(&()), convert);
     }
 
-    fn spawn(&mut self, kind: Watched, resource: &ApiResource, convert: Convert) {
+    fn spawn(&mut self, kind: WatchedKind, resource: &ApiResource, convert: Convert) {
         let api = Api::all_with(self.client.clone(), resource);
         let watch = KindWatch::new(kind, convert);
         self.tasks.spawn(watch.follow(api, self.handle.clone()));
@@ -112,16 +118,16 @@ fn typed<K: Resource + DeserializeOwned>(object: DynamicObject) -> serde_json::R
 
 /// The watch of one kind of object.
 struct KindWatch {
-    kind: Watched,
+    kind: WatchedKind,
     convert: Convert,
-    known: BTreeSet<Key>,
+    known: BTreeSet<NamespacedName>,
     /// The known objects that the current listing has not returned yet.
-    unseen: BTreeSet<Key>,
+    unseen: BTreeSet<NamespacedName>,
     is_current: bool,
 }
 
 impl KindWatch {
-    fn new(kind: Watched, convert: Convert) -> Self {
+    fn new(kind: WatchedKind, convert: Convert) -> Self {
         Self {
             kind,
             convert,
@@ -132,14 +138,16 @@ impl KindWatch {
     }
 
     /// Lists again after every error, so that the end of a listing marks the watch as current.
-    async fn follow(mut self, api: Api<DynamicObject>, handle: Handle<Core>) {
+    async fn follow(mut self, api: Api<DynamicObject>, handle: Handle<KubernetesCore>) {
         let kind = self.kind;
         loop {
             let error = self.forward(api.clone(), &handle).await.err();
             let error = error.map(|error| error.to_string());
             if std::mem::take(&mut self.is_current) {
                 warn!(?kind, error, "a watch has failed; listing again");
-                handle.notify(vec![Notice::Watching(kind, false)]).await;
+                handle
+                    .notify(vec![KubernetesNotice::Watching(kind, false)])
+                    .await;
             } else {
                 debug!(?kind, error, "cannot list");
             }
@@ -150,10 +158,10 @@ impl KindWatch {
     async fn forward(
         &mut self,
         api: Api<DynamicObject>,
-        handle: &Handle<Core>,
+        handle: &Handle<KubernetesCore>,
     ) -> anyhow::Result<()> {
         let mut config = watcher::Config::default().page_size(PAGE_SIZE);
-        if self.kind == Watched::Secrets {
+        if self.kind == WatchedKind::Secrets {
             // Helm's records are large, and no pod mounts them.
             config = config.fields("type!=helm.sh/release.v1");
         }
@@ -167,7 +175,10 @@ impl KindWatch {
         Ok(())
     }
 
-    fn on_event(&mut self, event: Event<DynamicObject>) -> serde_json::Result<Vec<Notice>> {
+    fn on_event(
+        &mut self,
+        event: Event<DynamicObject>,
+    ) -> serde_json::Result<Vec<KubernetesNotice>> {
         match event {
             Event::Init => {
                 self.unseen.clone_from(&self.known);
@@ -179,12 +190,12 @@ impl KindWatch {
                 let change = (self.convert)(Some(object))?;
                 self.unseen.remove(&key);
                 self.known.insert(key.clone());
-                Ok(vec![Notice::Changed(key, change)])
+                Ok(vec![KubernetesNotice::Changed(key, change)])
             }
             Event::Delete(object) => Ok(vec![self.forget(key_of(&object.metadata))?]),
             Event::InitDone => {
                 self.is_current = true;
-                let listed = Notice::Watching(self.kind, true);
+                let listed = KubernetesNotice::Watching(self.kind, true);
                 let gone = std::mem::take(&mut self.unseen).into_iter();
                 gone.map(|key| self.forget(key))
                     .chain([Ok(listed)])
@@ -193,8 +204,8 @@ impl KindWatch {
         }
     }
 
-    fn forget(&mut self, key: Key) -> serde_json::Result<Notice> {
+    fn forget(&mut self, key: NamespacedName) -> serde_json::Result<KubernetesNotice> {
         self.known.remove(&key);
-        Ok(Notice::Changed(key, (self.convert)(None)?))
+        Ok(KubernetesNotice::Changed(key, (self.convert)(None)?))
     }
 }

@@ -5,8 +5,8 @@ use std::time::Duration;
 use ::http::{Method, StatusCode};
 use allotment_operator::ClusterClient;
 use allotment_operator::apps::{self, AppListField, AppsRequest};
-use allotment_operator::http::{self, Reply};
-use allotment_operator::rpc::Peer;
+use allotment_operator::http::{self, RestResponse};
+use allotment_operator::rpc::PeerComponent;
 use serde_json::{Value, json};
 
 use crate::NAME;
@@ -23,12 +23,12 @@ pub(super) fn names() -> Vec<&'static str> {
     PROGRAMS.into_iter().chain(["framework"]).collect()
 }
 
-pub(super) struct Apps {
+pub(super) struct ControlPlaneApps {
     url: String,
     ctx: ClusterClient,
 }
 
-impl Apps {
+impl ControlPlaneApps {
     pub(super) async fn find(ctx: &ClusterClient) -> anyhow::Result<Self> {
         Ok(Self {
             url: ctx.services_url().await?,
@@ -36,15 +36,15 @@ impl Apps {
         })
     }
 
-    async fn ask(
+    async fn request(
         &self,
         method: Method,
         target: &str,
         body: Option<&Value>,
-    ) -> anyhow::Result<Reply> {
+    ) -> anyhow::Result<RestResponse> {
         let body = body.map(|body| body.to_string().into());
         http::request(
-            Peer::Services,
+            PeerComponent::Services,
             method,
             &format!("{}{target}", self.url),
             body,
@@ -54,13 +54,13 @@ impl Apps {
 
     pub(super) async fn put(&self, group: &Value) -> anyhow::Result<()> {
         let target = format!("/v2/groups/{NAME}?force=true");
-        let reply = self.ask(Method::PUT, &target, Some(group));
+        let reply = self.request(Method::PUT, &target, Some(group));
         reply.await?.ok().map(drop)
     }
 
     pub(super) async fn delete(&self) -> anyhow::Result<()> {
         let reply = self
-            .ask(
+            .request(
                 Method::DELETE,
                 &format!("/v2/groups/{NAME}?force=true"),
                 None,
@@ -153,14 +153,14 @@ pub(super) async fn wait(
     limit: Duration,
     mut check: impl AsyncFnMut() -> anyhow::Result<Option<String>>,
 ) -> anyhow::Result<()> {
-    let (start, mut told) = (tokio::time::Instant::now(), Vec::new());
+    let (start, mut printed) = (tokio::time::Instant::now(), Vec::new());
     while let Some(problem) = check().await? {
         if start.elapsed() >= limit {
             anyhow::bail!("gave up after {} s: {problem}", limit.as_secs());
         }
-        if start.elapsed() >= NOTE_AFTER && !told.contains(&problem) {
+        if start.elapsed() >= NOTE_AFTER && !printed.contains(&problem) {
             ctx.note(&format!("waiting: {problem}"));
-            told.push(problem);
+            printed.push(problem);
         }
         tokio::time::sleep(POLL).await;
     }

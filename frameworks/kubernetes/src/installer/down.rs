@@ -9,7 +9,7 @@ use allotment_proto::allot::{
     ListFrameworksRequest, ListTasksRequest, RemoveFrameworkRequest, SecretPath, SetQuotaRequest,
 };
 
-use super::apps::{self, Apps};
+use super::apps::{self, ControlPlaneApps};
 use super::installation;
 use crate::NAME;
 
@@ -30,7 +30,7 @@ pub async fn uninstall(ctx: &ClusterClient, args: &UninstallOptions) -> anyhow::
     if args.delete_data && !args.keep_claims {
         check_no_volumes(ctx).await?;
     }
-    let apps = Apps::find(ctx).await?;
+    let apps = ControlPlaneApps::find(ctx).await?;
     apps.scale(&apps::names(), 0).await?;
     let refused = |status| ctx.refused(&status);
     let mut operator = ctx.operator().await?;

@@ -6,7 +6,7 @@ mod restore;
 mod up;
 
 use allotment_operator::ClusterClient;
-use allotment_operator::failure::Failure;
+use allotment_operator::failure::CliError;
 use allotment_proto::allot::SecretPath;
 use allotment_proto::allot::secrets_client::SecretsClient;
 use anyhow::Context as _;
@@ -40,5 +40,5 @@ pub async fn installation(ctx: &ClusterClient) -> anyhow::Result<Installation> {
         "this cluster has no Kubernetes control plane; start one with `allot kubernetes up`";
     Ok(find_installation(ctx)
         .await?
-        .ok_or_else(|| Failure::NotFound(missing.to_owned()))?)
+        .ok_or_else(|| CliError::NotFound(missing.to_owned()))?)
 }

@@ -8,7 +8,7 @@ use allotment_operator::ClusterClient;
 use allotment_operator::failure::usage;
 use anyhow::Context as _;
 
-use super::apps::{self, Apps};
+use super::apps::{self, ControlPlaneApps};
 use super::installation;
 use crate::plane::backup;
 
@@ -23,7 +23,7 @@ pub async fn restore(ctx: &ClusterClient, file: &Path) -> anyhow::Result<()> {
             .map_err(|error| unusable(error.into()))
     };
     backup::check(&installation, open()?).map_err(unusable)?;
-    let (apps, names) = (Apps::find(ctx).await?, apps::names());
+    let (apps, names) = (ControlPlaneApps::find(ctx).await?, apps::names());
     let (etcd, others) = names.split_at(1);
     apps.scale(others, 0).await?;
     apps.scale(etcd, 1).await?;

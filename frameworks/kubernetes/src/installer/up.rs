@@ -12,10 +12,10 @@ use allotment_proto::allot::{AgentView, MakeToken, ScalarView, SetQuotaRequest};
 use allotment_security::Credentials;
 use ipnet::Ipv4Net;
 
-use super::apps::Apps;
+use super::apps::ControlPlaneApps;
 use super::{INSTALLATION, find_installation};
 use crate::NAME;
-use crate::plane::{self, GUARANTEE, Installation, Keys, PROGRAMS, Plane, Programs};
+use crate::plane::{self, ControlPlaneKeys, GUARANTEE, Installation, PROGRAMS, Plane, Programs};
 
 /// The requested settings. `None` keeps the previous value, or selects the default.
 #[derive(Debug)]
@@ -38,14 +38,14 @@ pub async fn install(
     args: &InstallOptions,
     is_volume_missing: impl AsyncFn(&str) -> anyhow::Result<bool>,
 ) -> anyhow::Result<Installation> {
-    let apps = Apps::find(ctx).await?;
+    let apps = ControlPlaneApps::find(ctx).await?;
     let before = find_installation(ctx).await?;
     let previous = before.as_ref().map(|it| &it.plane);
     let agent = choose_agent(ctx, args.node.as_deref(), previous, is_volume_missing).await?;
     let plane = settings(args, agent, previous)?;
     let installation = Installation {
         plane,
-        keys: before.map_or_else(Keys::generate, |it| Ok(it.keys))?,
+        keys: before.map_or_else(ControlPlaneKeys::generate, |it| Ok(it.keys))?,
     };
     let files = plane::files(&installation)?;
     guarantee(ctx).await?;

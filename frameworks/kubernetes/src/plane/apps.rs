@@ -129,7 +129,7 @@ fn scheduler_config(plane: &Plane) -> Value {
 }
 
 /// A builder for one app's definition.
-struct App<'a> {
+struct ControlPlaneApp<'a> {
     plane: &'a Plane,
     name: &'static str,
     args: Vec<String>,
@@ -137,7 +137,7 @@ struct App<'a> {
     disk_mib: Option<u64>,
 }
 
-impl<'a> App<'a> {
+impl<'a> ControlPlaneApp<'a> {
     const fn new(plane: &'a Plane, name: &'static str) -> Self {
         Self {
             plane,
@@ -221,7 +221,7 @@ impl<'a> App<'a> {
     }
 }
 
-fn etcd(plane: &Plane) -> App<'_> {
+fn etcd(plane: &Plane) -> ControlPlaneApp<'_> {
     let peer = format!("https://127.0.0.1:{}", plane.etcd_peer_port());
     // Backups connect from other hosts.
     let listen = if is_local(plane) {
@@ -229,9 +229,9 @@ fn etcd(plane: &Plane) -> App<'_> {
     } else {
         "0.0.0.0"
     };
-    let app = App {
+    let app = ControlPlaneApp {
         disk_mib: Some(ETCD_DISK_MIB),
-        ..App::new(plane, "etcd")
+        ..ControlPlaneApp::new(plane, "etcd")
     };
     app.flag("data-dir", path(plane, "data/etcd"))
         .flag(
@@ -263,8 +263,8 @@ fn is_local(plane: &Plane) -> bool {
     plane.host == "localhost" || plane.host.starts_with("127.")
 }
 
-fn api_server(plane: &Plane) -> App<'_> {
-    App::new(plane, "kube-apiserver")
+fn api_server(plane: &Plane) -> ControlPlaneApp<'_> {
+    ControlPlaneApp::new(plane, "kube-apiserver")
         .flag("secure-port", plane.port)
         // The framework declares the endpoint of the Service `kubernetes`.
         .flag("endpoint-reconciler-type", "none")
@@ -319,8 +319,8 @@ fn api_server(plane: &Plane) -> App<'_> {
         )
 }
 
-fn controller_manager(plane: &Plane) -> App<'_> {
-    App::new(plane, "kube-controller-manager")
+fn controller_manager(plane: &Plane) -> ControlPlaneApp<'_> {
+    ControlPlaneApp::new(plane, "kube-controller-manager")
         .flag("secure-port", 0)
         .flag("leader-elect", false)
         // It would mark all pods unready while the framework is down.
@@ -334,16 +334,16 @@ fn controller_manager(plane: &Plane) -> App<'_> {
         .file(&["service-account-private-key-file"], "accounts.key")
 }
 
-fn scheduler(plane: &Plane) -> App<'_> {
-    let app = App::new(plane, "kube-scheduler").flag("secure-port", 0);
+fn scheduler(plane: &Plane) -> ControlPlaneApp<'_> {
+    let app = ControlPlaneApp::new(plane, "kube-scheduler").flag("secure-port", 0);
     let app = app.file(&["config"], "scheduler.json");
     app.needs("scheduler.conf")
         .needs("internal-ca.pem")
         .needs("client.pem")
 }
 
-fn framework<'a>(plane: &'a Plane, masters: &str, is_secured: bool) -> App<'a> {
-    let mut app = App::new(plane, "framework").needs("framework.json");
+fn framework<'a>(plane: &'a Plane, masters: &str, is_secured: bool) -> ControlPlaneApp<'a> {
+    let mut app = ControlPlaneApp::new(plane, "framework").needs("framework.json");
     app.args = [&plane.allot, NAME, "serve"].map(str::to_owned).into();
     // Its certificate must outlive the task.
     app.disk_mib = Some(16);

@@ -24,7 +24,7 @@ const LINE_LEN_MAX: u64 = 4 << 20;
 /// A line of the file. Keys and values are in base64.
 #[derive(Serialize, Deserialize)]
 #[serde(untagged)]
-enum Line {
+enum EtcdBackupLine {
     Header {
         format: String,
         service_range: String,
@@ -61,7 +61,7 @@ impl Etcd {
     }
 }
 
-fn write_line(out: &mut impl Write, line: &Line) -> anyhow::Result<()> {
+fn write_line(out: &mut impl Write, line: &EtcdBackupLine) -> anyhow::Result<()> {
     serde_json::to_writer(&mut *out, line)?;
     Ok(out.write_all(b"\n")?)
 }
@@ -78,7 +78,7 @@ pub async fn save(installation: &Installation, out: &mut impl Write) -> anyhow::
     );
     write_line(
         out,
-        &Line::Header {
+        &EtcdBackupLine::Header {
             format,
             service_range,
         },
@@ -98,7 +98,7 @@ pub async fn save(installation: &Installation, out: &mut impl Write) -> anyhow::
             if entry["lease"].is_null() {
                 write_line(
                     out,
-                    &Line::Entry {
+                    &EtcdBackupLine::Entry {
                         key: text("key"),
                         value: text("value"),
                     },
@@ -107,13 +107,13 @@ pub async fn save(installation: &Installation, out: &mut impl Write) -> anyhow::
             }
         }
         if page["more"] != true {
-            write_line(out, &Line::Trailer { keys })?;
+            write_line(out, &EtcdBackupLine::Trailer { keys })?;
             return Ok(keys);
         }
     }
 }
 
-fn lines(mut file: impl BufRead) -> impl Iterator<Item = anyhow::Result<Line>> {
+fn lines(mut file: impl BufRead) -> impl Iterator<Item = anyhow::Result<EtcdBackupLine>> {
     std::iter::from_fn(move || {
         let mut line = Vec::new();
         match std::io::Read::take(&mut file, LINE_LEN_MAX).read_until(b'\n', &mut line) {
@@ -131,7 +131,7 @@ fn lines(mut file: impl BufRead) -> impl Iterator<Item = anyhow::Result<Line>> {
 pub fn check(installation: &Installation, file: impl BufRead) -> anyhow::Result<()> {
     let mut lines = lines(file);
     match lines.next() {
-        Some(Ok(Line::Header {
+        Some(Ok(EtcdBackupLine::Header {
             format,
             service_range,
         })) if format == FORMAT => {
@@ -146,9 +146,9 @@ pub fn check(installation: &Installation, file: impl BufRead) -> anyhow::Result<
     }
     for (at, line) in lines.by_ref().enumerate() {
         match line {
-            Ok(Line::Entry { key, value })
+            Ok(EtcdBackupLine::Entry { key, value })
                 if STANDARD.decode(&key).is_ok() && STANDARD.decode(&value).is_ok() => {}
-            Ok(Line::Trailer { keys }) if keys == at => return Ok(()),
+            Ok(EtcdBackupLine::Trailer { keys }) if keys == at => return Ok(()),
             _ => bail!("line {} is damaged; use another backup", at + 2),
         }
     }
@@ -165,7 +165,7 @@ pub async fn restore(installation: &Installation, file: impl BufRead) -> anyhow:
     etcd.call("deleterange", &all).await?;
     let (mut batch, mut len) = (Vec::new(), 0);
     for line in lines(file) {
-        if let Line::Entry { key, value } = line? {
+        if let EtcdBackupLine::Entry { key, value } = line? {
             len += value.len();
             if batch.len() == BATCH_MAX.0 || len > BATCH_MAX.1 {
                 etcd.call("txn", &json!({ "success": std::mem::take(&mut batch) }))

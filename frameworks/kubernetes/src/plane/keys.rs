@@ -14,39 +14,39 @@ use serde_json::{Value, json};
 
 /// The private keys of an installation.
 #[derive(Clone, Serialize, Deserialize)]
-pub struct Keys {
-    pub(super) cluster: Authority,
-    pub(super) internal: Authority,
+pub struct ControlPlaneKeys {
+    pub(super) cluster: ControlPlaneCa,
+    pub(super) internal: ControlPlaneCa,
     /// Signs service account tokens.
     pub(super) service_accounts: String,
 }
 
-impl std::fmt::Debug for Keys {
+impl std::fmt::Debug for ControlPlaneKeys {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Keys").finish_non_exhaustive()
     }
 }
 
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct Authority {
+pub(super) struct ControlPlaneCa {
     name: String,
     pub(super) certificate: String,
     key: String,
 }
 
 /// A certificate and its key, in PEM.
-pub(super) struct Identity {
+pub(super) struct ControlPlaneIdentity {
     certificate: String,
     key: String,
 }
 
-impl Identity {
+impl ControlPlaneIdentity {
     /// Both in one file.
     pub(super) fn pem(&self) -> String {
         format!("{}{}", self.certificate, self.key)
     }
 
-    pub(super) fn kubeconfig(&self, server: &str, authority: &Authority) -> Value {
+    pub(super) fn kubeconfig(&self, server: &str, authority: &ControlPlaneCa) -> Value {
         let user = json!({
             "client-certificate-data": STANDARD.encode(&self.certificate),
             "client-key-data": STANDARD.encode(&self.key),
@@ -66,7 +66,7 @@ fn named(mut params: CertificateParams, name: &str, group: Option<&str>) -> Cert
     params
 }
 
-impl Authority {
+impl ControlPlaneCa {
     fn params(name: &str) -> CertificateParams {
         let mut params = named(CertificateParams::default(), name, None);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -93,7 +93,7 @@ impl Authority {
         name: &str,
         group: Option<&str>,
         hosts: &[&str],
-    ) -> anyhow::Result<Identity> {
+    ) -> anyhow::Result<ControlPlaneIdentity> {
         let hosts: Vec<String> = hosts
             .iter()
             .map(|host| host.trim_matches(['[', ']']).to_owned())
@@ -106,22 +106,22 @@ impl Authority {
         params.use_authority_key_identifier_extension = true;
         let key = KeyPair::generate()?;
         let issuer = Issuer::new(Self::params(&self.name), KeyPair::from_pem(&self.key)?);
-        Ok(Identity {
+        Ok(ControlPlaneIdentity {
             certificate: params.signed_by(&key, &issuer)?.pem(),
             key: key.serialize_pem(),
         })
     }
 }
 
-impl Keys {
+impl ControlPlaneKeys {
     /// New keys.
     ///
     /// # Errors
     /// The system has no random numbers.
     pub fn generate() -> anyhow::Result<Self> {
         Ok(Self {
-            cluster: Authority::new("Allotment Kubernetes CA")?,
-            internal: Authority::new("Allotment Kubernetes internal CA")?,
+            cluster: ControlPlaneCa::new("Allotment Kubernetes CA")?,
+            internal: ControlPlaneCa::new("Allotment Kubernetes internal CA")?,
             service_accounts: KeyPair::generate()?.serialize_pem(),
         })
     }

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 pub use self::apps::{GUARANTEE, JOIN_SECRET, PROGRAMS, files, group};
-pub use self::keys::Keys;
+pub use self::keys::ControlPlaneKeys;
 
 /// The Kubernetes version of the default images, and of the tests.
 pub const VERSION: &str = "v1.34.3";
@@ -68,7 +68,7 @@ pub struct Installation {
     /// The settings.
     pub plane: Plane,
     /// The keys, from which all certificates are issued.
-    pub keys: Keys,
+    pub keys: ControlPlaneKeys,
 }
 
 /// The framework's configuration file.

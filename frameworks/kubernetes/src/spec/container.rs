@@ -7,16 +7,16 @@ use allotment_framework_sdk::{Bytes, Command};
 use k8s_openapi::api::core::v1::{Container, Pod};
 use serde_json::{Map, Value, json};
 
-use super::environment::{POD_IP, Variables, expand};
-use super::group::{Placed, hostname};
-use super::volumes::{Storage, storage};
-use super::{PodConversionError, Stage, ZONE, list, probes, spec_of, text};
+use super::environment::{ContainerVariables, POD_IP, expand};
+use super::group::{PlacedPod, hostname};
+use super::volumes::{PodVolumeStorage, storage};
+use super::{ContainerStage, PodConversionError, ZONE, list, probes, spec_of, text};
 
 /// The options of `docker run` that carry most of a container's settings.
 #[derive(Default)]
-struct Parameters(Vec<mesos::Parameter>);
+struct DockerRunParameters(Vec<mesos::Parameter>);
 
-impl Parameters {
+impl DockerRunParameters {
     fn add<T: ToString>(&mut self, key: &str, values: impl IntoIterator<Item = T>) {
         self.0
             .extend(values.into_iter().map(|value| mesos::Parameter {
@@ -27,13 +27,13 @@ impl Parameters {
 }
 
 pub(super) fn command(
-    placed: &Placed<'_>,
-    (stage, container): (Stage, &Container),
-    variables: &Variables,
+    placed: &PlacedPod<'_>,
+    (stage, container): (ContainerStage, &Container),
+    variables: &ContainerVariables,
 ) -> Result<Command, PodConversionError> {
     let words = list(&container.command).iter().chain(list(&container.args));
     let mut words = words.map(|word| expand(word, variables));
-    let mut parameters = Parameters::default();
+    let mut parameters = DockerRunParameters::default();
     if !list(&container.command).is_empty() {
         parameters.add("entrypoint", words.next());
     }
@@ -88,7 +88,7 @@ fn linux_info(pod: &Pod, container: &Container) -> Option<mesos::LinuxInfo> {
     (info != mesos::LinuxInfo::default()).then_some(info)
 }
 
-fn add_security(pod: &Pod, container: &Container, parameters: &mut Parameters) {
+fn add_security(pod: &Pod, container: &Container, parameters: &mut DockerRunParameters) {
     let spec = spec_of(pod);
     let shared = spec.security_context.clone().unwrap_or_default();
     let own = container.security_context.clone().unwrap_or_default();
@@ -126,7 +126,7 @@ fn add_security(pod: &Pod, container: &Container, parameters: &mut Parameters) {
 }
 
 /// The host name, `/etc/hosts` and `resolv.conf`.
-fn add_names(pod: &Pod, parameters: &mut Parameters) {
+fn add_names(pod: &Pod, parameters: &mut DockerRunParameters) {
     let (spec, namespace) = (spec_of(pod), text(&pod.metadata.namespace));
     let is_on_host = spec.host_network == Some(true);
     if !is_on_host {
@@ -174,9 +174,9 @@ fn add_names(pod: &Pod, parameters: &mut Parameters) {
 }
 
 fn add_mounts(
-    placed: &Placed<'_>,
+    placed: &PlacedPod<'_>,
     container: &Container,
-    variables: &Variables,
+    variables: &ContainerVariables,
     info: &mut ContainerInfo,
 ) -> Result<(), PodConversionError> {
     let volumes = list(&spec_of(placed.pod).volumes);
@@ -198,7 +198,7 @@ fn add_mounts(
         let claim = volume.persistent_volume_claim.as_ref();
         let is_read_only =
             mount.read_only == Some(true) || claim.is_some_and(|it| it.read_only == Some(true));
-        if let Some(Storage::Host(path)) = storage(placed.objects, placed.pod, volume)? {
+        if let Some(PodVolumeStorage::Host(path)) = storage(placed.objects, placed.pod, volume)? {
             let mode = if is_read_only {
                 mesos::volume::Mode::Ro
             } else {
@@ -227,18 +227,18 @@ fn add_mounts(
 
 fn lifecycle(
     pod: &Pod,
-    stage: Stage,
+    stage: ContainerStage,
     container: &Container,
-    variables: &Variables,
+    variables: &ContainerVariables,
 ) -> Result<Lifecycle, PodConversionError> {
     let spec = spec_of(pod);
     let (stage, restart) = match (stage, text(&spec.restart_policy)) {
-        (Stage::Sidecar, _) => (lifecycle::Stage::Sidecar, Restart::Always),
-        (Stage::Init, "Never") => (lifecycle::Stage::Init, Restart::Never),
-        (Stage::Init, _) => (lifecycle::Stage::Init, Restart::OnFailure),
-        (Stage::Main, "Never") => (lifecycle::Stage::Main, Restart::Never),
-        (Stage::Main, "OnFailure") => (lifecycle::Stage::Main, Restart::OnFailure),
-        (Stage::Main, _) => (lifecycle::Stage::Main, Restart::Always),
+        (ContainerStage::Sidecar, _) => (lifecycle::Stage::Sidecar, Restart::Always),
+        (ContainerStage::Init, "Never") => (lifecycle::Stage::Init, Restart::Never),
+        (ContainerStage::Init, _) => (lifecycle::Stage::Init, Restart::OnFailure),
+        (ContainerStage::Main, "Never") => (lifecycle::Stage::Main, Restart::Never),
+        (ContainerStage::Main, "OnFailure") => (lifecycle::Stage::Main, Restart::OnFailure),
+        (ContainerStage::Main, _) => (lifecycle::Stage::Main, Restart::Always),
     };
     let probe = |given: &Option<k8s_openapi::api::core::v1::Probe>| {
         let expanded = given.clone().map(|mut probe| {
@@ -274,7 +274,7 @@ fn lifecycle(
 }
 
 /// The pod's `imagePullSecrets` as one `config.json`. Like the kubelet, it skips missing ones.
-fn pull_config(placed: &Placed<'_>) -> Option<mesos::Secret> {
+fn pull_config(placed: &PlacedPod<'_>) -> Option<mesos::Secret> {
     let mut registries = Map::new();
     for reference in list(&spec_of(placed.pod).image_pull_secrets).iter().rev() {
         let key = (placed.namespace().to_owned(), reference.name.clone());

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Container, EnvVarSource, ResourceFieldSelector, Service};
 
-use super::group::Placed;
+use super::group::PlacedPod;
 use super::resources::{MIB, limit, number, request, whole};
-use super::{PodConversionError, Source, containers, in_namespace, list, spec_of, text};
+use super::{PodConversionError, PodDataSource, containers, in_namespace, list, spec_of, text};
 
-pub(super) type Variables = BTreeMap<String, String>;
+pub(super) type ContainerVariables = BTreeMap<String, String>;
 
 /// Stands for the pod's address until its agent has assigned one.
 pub(super) const POD_IP: &str = "${allot.kubernetes.podIP}";
@@ -16,14 +16,14 @@ pub(super) const POD_IP: &str = "${allot.kubernetes.podIP}";
 const RESERVED: [&str; 2] = ["DVDI_VOLUME_", "CONTAINER_LOGGER_"];
 
 pub(super) fn variables(
-    placed: &Placed<'_>,
+    placed: &PlacedPod<'_>,
     container: &Container,
-) -> Result<Variables, PodConversionError> {
+) -> Result<ContainerVariables, PodConversionError> {
     let mut all = service_links(placed);
     for from in list(&container.env_from) {
         let (source, name, optional) = match (&from.config_map_ref, &from.secret_ref) {
-            (Some(map), _) => (Source::ConfigMap, &map.name, map.optional),
-            (_, Some(secret)) => (Source::Secret, &secret.name, secret.optional),
+            (Some(map), _) => (PodDataSource::ConfigMap, &map.name, map.optional),
+            (_, Some(secret)) => (PodDataSource::Secret, &secret.name, secret.optional),
             (None, None) => continue,
         };
         let data = placed
@@ -60,7 +60,7 @@ fn utf8(key: &str, value: &[u8]) -> Result<String, PodConversionError> {
 }
 
 fn referenced(
-    placed: &Placed<'_>,
+    placed: &PlacedPod<'_>,
     container: &Container,
     from: &EnvVarSource,
 ) -> Result<Option<String>, PodConversionError> {
@@ -69,9 +69,14 @@ fn referenced(
     } else if let Some(selector) = &from.resource_field_ref {
         return resource(placed, &container.name, selector).map(Some);
     } else if let Some(map) = &from.config_map_key_ref {
-        (Source::ConfigMap, &map.name, &map.key, map.optional)
+        (PodDataSource::ConfigMap, &map.name, &map.key, map.optional)
     } else if let Some(secret) = &from.secret_key_ref {
-        (Source::Secret, &secret.name, &secret.key, secret.optional)
+        (
+            PodDataSource::Secret,
+            &secret.name,
+            &secret.key,
+            secret.optional,
+        )
     } else {
         return Err(PodConversionError::UnsupportedFileKeyRef);
     };
@@ -90,7 +95,7 @@ fn referenced(
 }
 
 /// The value of a `fieldRef`.
-pub(super) fn field(placed: &Placed<'_>, path: &str) -> Result<String, PodConversionError> {
+pub(super) fn field(placed: &PlacedPod<'_>, path: &str) -> Result<String, PodConversionError> {
     let (meta, spec) = (&placed.pod.metadata, spec_of(placed.pod));
     let subscript = path
         .strip_suffix("']")
@@ -126,7 +131,7 @@ pub(super) fn field(placed: &Placed<'_>, path: &str) -> Result<String, PodConver
 
 /// The value of a `resourceFieldRef`. A missing limit is the node's capacity.
 pub(super) fn resource(
-    placed: &Placed<'_>,
+    placed: &PlacedPod<'_>,
     own: &str,
     selector: &ResourceFieldSelector,
 ) -> Result<String, PodConversionError> {
@@ -156,7 +161,7 @@ pub(super) fn resource(
 }
 
 /// Replaces `$(NAME)` by a variable, and `$$` by `$`. Unknown references stay.
-pub(super) fn expand(template: &str, variables: &Variables) -> String {
+pub(super) fn expand(template: &str, variables: &ContainerVariables) -> String {
     let (mut expanded, mut rest) = (String::new(), template);
     let mut has_closing = true;
     while let Some((before, after)) = rest.split_once('$') {
@@ -178,23 +183,23 @@ pub(super) fn expand(template: &str, variables: &Variables) -> String {
 }
 
 /// The variables that name the API server and the Services of the pod's namespace.
-fn service_links(placed: &Placed<'_>) -> Variables {
+fn service_links(placed: &PlacedPod<'_>) -> ContainerVariables {
     let services = &placed.objects.services;
     let api = services.get_key_value(&("default".to_owned(), "kubernetes".to_owned()));
     let is_wanted = spec_of(placed.pod).enable_service_links != Some(false);
     let own = in_namespace(services, placed.namespace()).filter(|_| is_wanted);
-    let mut links = Variables::new();
+    let mut links = ContainerVariables::new();
     for ((_, name), service) in api.into_iter().chain(own) {
-        link(&shout(name), service, &mut links);
+        link(&variable_prefix(name), service, &mut links);
     }
     links
 }
 
-fn shout(name: &str) -> String {
+fn variable_prefix(name: &str) -> String {
     name.to_uppercase().replace('-', "_")
 }
 
-fn link(prefix: &str, service: &Service, links: &mut Variables) {
+fn link(prefix: &str, service: &Service, links: &mut ContainerVariables) {
     let has_address = |spec: &&_| super::service::cluster_ip(spec).is_some();
     let Some(spec) = service.spec.as_ref().filter(has_address) else {
         return;
@@ -212,7 +217,7 @@ fn link(prefix: &str, service: &Service, links: &mut Variables) {
         }
         if !text(&port.name).is_empty() {
             set(
-                &format!("SERVICE_PORT_{}", shout(text(&port.name))),
+                &format!("SERVICE_PORT_{}", variable_prefix(text(&port.name))),
                 &number,
             );
         }

@@ -2,7 +2,7 @@
 
 use allotment_framework_sdk::IdError;
 
-use super::Source;
+use super::PodDataSource;
 use super::group::FILES_LEN_MAX;
 
 /// Why a pod cannot be converted to tasks, or not yet.
@@ -10,13 +10,13 @@ use super::group::FILES_LEN_MAX;
 pub(crate) enum PodConversionError {
     #[error("{kind:?} \"{name}\" not found; create it in the namespace {namespace}")]
     ObjectNotFound {
-        kind: Source,
+        kind: PodDataSource,
         namespace: String,
         name: String,
     },
     #[error("{kind:?} \"{name}\" has no key {key}; add it")]
     KeyNotFound {
-        kind: Source,
+        kind: PodDataSource,
         name: String,
         key: String,
     },

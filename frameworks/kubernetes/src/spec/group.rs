@@ -18,8 +18,8 @@ use k8s_openapi::api::core::v1::Pod;
 use super::node::NodeFacts;
 use super::volumes::TokenKind;
 use super::{
-    Objects, PodConversionError, Stage, container, containers, environment, list, resources,
-    spec_of, text, volumes,
+    ContainerStage, PodConversionError, ReferencedObjects, container, containers, environment,
+    list, resources, spec_of, text, volumes,
 };
 
 /// The most bytes of files in a pod's volumes. They travel with its launch.
@@ -27,14 +27,14 @@ pub(super) const FILES_LEN_MAX: usize = 3 << 20;
 
 /// A pod with its node and everything that it refers to.
 #[derive(Debug)]
-pub(crate) struct Placed<'a> {
+pub(crate) struct PlacedPod<'a> {
     pub(crate) pod: &'a Pod,
     pub(crate) node: &'a NodeFacts,
-    pub(crate) objects: &'a Objects,
+    pub(crate) objects: &'a ReferencedObjects,
     pub(crate) tokens: &'a BTreeMap<TokenKind, String>,
 }
 
-impl Placed<'_> {
+impl PlacedPod<'_> {
     pub(super) fn namespace(&self) -> &str {
         text(&self.pod.metadata.namespace)
     }
@@ -42,10 +42,10 @@ impl Placed<'_> {
 
 /// A group that has no offered resources yet.
 #[derive(Debug)]
-pub(crate) struct Group {
+pub(crate) struct PodTaskGroup {
     executor: ExecutorId,
     container: ContainerInfo,
-    tasks: Vec<(Task, BTreeMap<allotment_framework_sdk::Name, f64>)>,
+    tasks: Vec<(Task, BTreeMap<allotment_framework_sdk::ResourceName, f64>)>,
     /// Roughly its size on the wire.
     pub(crate) len: usize,
 }
@@ -83,7 +83,10 @@ pub(crate) fn grace(pod: &Pod) -> Duration {
 }
 
 /// Converts a pod. The error says what it waits for.
-pub(crate) fn build(placed: &Placed<'_>, policy: &TaskPolicy) -> Result<Group, PodConversionError> {
+pub(crate) fn build(
+    placed: &PlacedPod<'_>,
+    policy: &TaskPolicy,
+) -> Result<PodTaskGroup, PodConversionError> {
     let (pod, spec) = (placed.pod, spec_of(placed.pod));
     let mut shared = Vec::new();
     for volume in list(&spec.volumes) {
@@ -104,8 +107,8 @@ pub(crate) fn build(placed: &Placed<'_>, policy: &TaskPolicy) -> Result<Group, P
         let command = container::command(placed, (stage, given), &env)?;
         let id = task_id(pod, &given.name)?;
         let requests = match stage {
-            Stage::Init => Resources::EMPTY,
-            Stage::Sidecar | Stage::Main => resources::of_container(given),
+            ContainerStage::Init => Resources::EMPTY,
+            ContainerStage::Sidecar | ContainerStage::Main => resources::of_container(given),
         };
         let mut task = Task::new(id, requests, command);
         task.name = format!(
@@ -122,7 +125,7 @@ pub(crate) fn build(placed: &Placed<'_>, policy: &TaskPolicy) -> Result<Group, P
                 .sum::<usize>();
         task.env = env;
         let policy = TaskPolicy {
-            demand: demand.take_if(|_| stage == Stage::Main),
+            demand: demand.take_if(|_| stage == ContainerStage::Main),
             ..policy.clone()
         };
         policy.write(&mut task.labels);
@@ -143,7 +146,7 @@ pub(crate) fn build(placed: &Placed<'_>, policy: &TaskPolicy) -> Result<Group, P
         })),
         ..Default::default()
     };
-    Ok(Group {
+    Ok(PodTaskGroup {
         executor: ExecutorId::parse(text(&pod.metadata.uid))?,
         container,
         tasks,
@@ -166,7 +169,7 @@ fn network(pod: &Pod) -> Option<NetworkInfo> {
     })
 }
 
-impl Group {
+impl PodTaskGroup {
     /// Its volumes of files, by name.
     pub(crate) fn files(
         &self,

@@ -35,38 +35,38 @@ pub(crate) use self::error::PodConversionError;
 pub(crate) const ZONE: &str = "cluster.local";
 
 /// An object's namespace, which is empty for a cluster-wide object, and its name.
-pub(crate) type Key = (String, String);
+pub(crate) type NamespacedName = (String, String);
 /// The content of a ConfigMap or Secret.
 pub(crate) type Data = BTreeMap<String, Bytes>;
 
 /// The objects that pods refer to.
 #[derive(Debug, Default)]
-pub(crate) struct Objects {
-    pub(crate) config_maps: BTreeMap<Key, Data>,
-    pub(crate) secrets: BTreeMap<Key, Data>,
-    pub(crate) services: BTreeMap<Key, Service>,
-    pub(crate) claims: BTreeMap<Key, PersistentVolumeClaim>,
+pub(crate) struct ReferencedObjects {
+    pub(crate) config_maps: BTreeMap<NamespacedName, Data>,
+    pub(crate) secrets: BTreeMap<NamespacedName, Data>,
+    pub(crate) services: BTreeMap<NamespacedName, Service>,
+    pub(crate) claims: BTreeMap<NamespacedName, PersistentVolumeClaim>,
     pub(crate) volumes: BTreeMap<String, PersistentVolume>,
 }
 
 /// Which of the two kinds holds some [`Data`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Source {
+pub(crate) enum PodDataSource {
     ConfigMap,
     Secret,
 }
 
-impl Objects {
+impl ReferencedObjects {
     /// The content of an object. `None` if it is missing and optional.
     fn data(
         &self,
-        source: Source,
+        source: PodDataSource,
         (namespace, name): (&str, &str),
         optional: Option<bool>,
     ) -> Result<Option<&Data>, PodConversionError> {
         let all = match source {
-            Source::ConfigMap => &self.config_maps,
-            Source::Secret => &self.secrets,
+            PodDataSource::ConfigMap => &self.config_maps,
+            PodDataSource::Secret => &self.secrets,
         };
         match all.get(&(namespace.to_owned(), name.to_owned())) {
             None if optional != Some(true) => Err(PodConversionError::ObjectNotFound {
@@ -81,14 +81,14 @@ impl Objects {
 
 /// The entries of a map that are in one namespace.
 pub(crate) fn in_namespace<'a, T>(
-    all: &'a BTreeMap<Key, T>,
+    all: &'a BTreeMap<NamespacedName, T>,
     namespace: &'a str,
-) -> impl Iterator<Item = (&'a Key, &'a T)> {
+) -> impl Iterator<Item = (&'a NamespacedName, &'a T)> {
     all.range((namespace.to_owned(), String::new())..)
         .take_while(move |(key, _)| key.0 == namespace)
 }
 
-pub(crate) fn key_of(meta: &ObjectMeta) -> Key {
+pub(crate) fn key_of(meta: &ObjectMeta) -> NamespacedName {
     (text(&meta.namespace).into(), text(&meta.name).into())
 }
 
@@ -113,23 +113,23 @@ pub(crate) fn spec_of(pod: &Pod) -> &PodSpec {
 
 /// The part that a container plays in its pod.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Stage {
+pub(crate) enum ContainerStage {
     Init,
     Sidecar,
     Main,
 }
 
 /// All containers, in the order in which they start.
-pub(crate) fn containers(pod: &Pod) -> impl Iterator<Item = (Stage, &Container)> {
+pub(crate) fn containers(pod: &Pod) -> impl Iterator<Item = (ContainerStage, &Container)> {
     let spec = spec_of(pod);
     let early =
         list(&spec.init_containers)
             .iter()
             .map(|container| match text(&container.restart_policy) {
-                "Always" => (Stage::Sidecar, container),
-                _ => (Stage::Init, container),
+                "Always" => (ContainerStage::Sidecar, container),
+                _ => (ContainerStage::Init, container),
             });
-    early.chain(spec.containers.iter().map(|it| (Stage::Main, it)))
+    early.chain(spec.containers.iter().map(|it| (ContainerStage::Main, it)))
 }
 
 /// A short hash that is the same in every process.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use allotment_framework_sdk::{AgentId, AttributeValue, Name, Offer, Resources, Timestamp};
+use allotment_framework_sdk::{AgentId, AttributeValue, Offer, ResourceName, Resources, Timestamp};
 use serde_json::{Value, json};
 
 use super::resources::GPU;
@@ -138,7 +138,7 @@ pub(crate) fn status(facts: &NodeFacts, agent: &Offer, port: u16, now: Timestamp
         "cpu": format!("{}m", total.cpus().thousandths()),
         "memory": format!("{}Mi", total.mem().whole()),
         "ephemeral-storage": format!("{}Mi", total.disk().whole()),
-        GPU: total.scalar(&Name::GPUS).whole().to_string(),
+        GPU: total.scalar(&ResourceName::GPUS).whole().to_string(),
         "pods": PODS_MAX.to_string(),
     });
     json!({ "status": {

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use allotment_framework_sdk::types::resources::SizeSyntax;
-use allotment_framework_sdk::{Fixed, Name, Ranges, Resources};
+use allotment_framework_sdk::{Fixed, Ranges, ResourceName, Resources};
 use k8s_openapi::api::core::v1::{Container, Pod};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
-use super::{Stage, containers, list, spec_of};
+use super::{ContainerStage, containers, list, spec_of};
 
 /// The extended resource that stands for `gpus`.
 pub(crate) const GPU: &str = "nvidia.com/gpu";
@@ -55,15 +55,15 @@ pub(super) fn of_container(container: &Container) -> Resources {
     let cpus = request(container, "cpu").map_or(DEFAULT_CPUS, |cores| amount(cores * 1000.0));
     let mem = request(container, "memory").map_or(DEFAULT_MEM, mebibytes);
     let gpus = limit(container, GPU).map_or(Fixed::ZERO, |count| amount(count * 1000.0));
-    Resources::cpus_mem(cpus, mem).with_scalar(Name::GPUS, gpus)
+    Resources::cpus_mem(cpus, mem).with_scalar(ResourceName::GPUS, gpus)
 }
 
 /// A container's limits, which are infinite where it states none.
-pub(super) fn limits(container: &Container) -> BTreeMap<Name, f64> {
+pub(super) fn limits(container: &Container) -> BTreeMap<ResourceName, f64> {
     let requested = of_container(container);
     let cpus = limit(container, "cpu").map(|cores| amount(cores * 1000.0).max(requested.cpus()));
     let mem = limit(container, "memory").map(|bytes| mebibytes(bytes).max(requested.mem()));
-    [(Name::CPUS, cpus), (Name::MEM, mem)]
+    [(ResourceName::CPUS, cpus), (ResourceName::MEM, mem)]
         .into_iter()
         .map(|(name, most)| (name, most.map_or(f64::INFINITY, Fixed::as_f64)))
         .collect()
@@ -73,24 +73,25 @@ pub(super) fn limits(container: &Container) -> BTreeMap<Name, f64> {
 /// container beside the sidecars.
 pub(crate) fn of_pod(pod: &Pod) -> Resources {
     let mut needs = Resources::EMPTY;
-    for name in [Name::CPUS, Name::MEM, Name::GPUS] {
-        let of = |wanted: Stage| {
+    for name in [ResourceName::CPUS, ResourceName::MEM, ResourceName::GPUS] {
+        let of = |wanted: ContainerStage| {
             let chosen = containers(pod).filter(move |(stage, _)| *stage == wanted);
             chosen.map(|(_, container)| of_container(container).scalar(&name))
         };
         let sum = |stage| of(stage).fold(Fixed::ZERO, Fixed::saturating_add);
-        let largest = of(Stage::Init).fold(sum(Stage::Main), Fixed::max);
-        let total = largest.saturating_add(sum(Stage::Sidecar));
+        let largest = of(ContainerStage::Init).fold(sum(ContainerStage::Main), Fixed::max);
+        let total = largest.saturating_add(sum(ContainerStage::Sidecar));
         needs = needs.with_scalar(name, total);
     }
     let ports = host_ports(pod).map(|(port, ..)| (port.into(), port.into()));
-    needs.with_ranges(Name::PORTS, Ranges::new(ports))
+    needs.with_ranges(ResourceName::PORTS, Ranges::new(ports))
 }
 
 /// The host port, container port and protocol of each mapping. The host's network has none.
 pub(super) fn host_ports(pod: &Pod) -> impl Iterator<Item = (u32, u32, String)> {
     let is_mapped = spec_of(pod).host_network != Some(true);
-    let mapped = containers(pod).filter(move |(stage, _)| is_mapped && *stage != Stage::Init);
+    let mapped =
+        containers(pod).filter(move |(stage, _)| is_mapped && *stage != ContainerStage::Init);
     let ports = mapped.flat_map(|(_, container)| list(&container.ports));
     ports.filter_map(|port| {
         let host = port.host_port.filter(|port| *port > 0)?;

@@ -7,14 +7,14 @@ use allotment_framework_sdk::{AgentId, TaskId};
 use k8s_openapi::api::core::v1::{Service, ServiceSpec};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 
-use super::{Key, ZONE, list, text};
+use super::{NamespacedName, ZONE, list, text};
 
-pub(crate) fn dns_name((namespace, name): &Key) -> String {
+pub(crate) fn dns_name((namespace, name): &NamespacedName) -> String {
     format!("{name}.{namespace}.svc.{ZONE}")
 }
 
 /// The inverse of [`dns_name`].
-pub(crate) fn key_of_name(name: &str) -> Option<Key> {
+pub(crate) fn key_of_name(name: &str) -> Option<NamespacedName> {
     let mut labels = name.split('.').map(str::to_owned);
     let name = labels.next()?;
     Some((labels.next()?, name))
@@ -36,7 +36,7 @@ pub(crate) fn is_balanced(spec: &ServiceSpec) -> bool {
 /// Converts a Service. `task_of` finds the running pod with a uid. Also returns a warning for each
 /// field that has no effect.
 pub(crate) fn declare<'a>(
-    key: &Key,
+    key: &NamespacedName,
     service: &Service,
     slices: impl Iterator<Item = &'a EndpointSlice>,
     task_of: impl Fn(&str) -> Option<(AgentId, TaskId)>,

@@ -14,7 +14,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff;
 
 use super::resources::whole;
-use super::{Stage, list, spec_of, text};
+use super::{ContainerStage, list, spec_of, text};
 
 /// Kubernetes stores whole seconds.
 pub(crate) fn time(seconds: f64) -> Time {
@@ -87,7 +87,7 @@ fn ended_run(run: &Run) -> Option<ContainerState> {
 /// Applies an agent's report to a container's status.
 pub(crate) fn apply(
     pod: &Pod,
-    (stage, task): (Stage, &TaskId),
+    (stage, task): (ContainerStage, &TaskId),
     report: &LifecycleStatus,
     status: &mut ContainerStatus,
 ) {
@@ -129,8 +129,8 @@ pub(crate) fn apply(
     let is_running = report.phase() == Phase::Running;
     status.started = Some(is_running && report.started());
     status.ready = match stage {
-        Stage::Init => terminated(status).is_some_and(|it| it.exit_code == 0),
-        Stage::Sidecar | Stage::Main => is_running && report.ready(),
+        ContainerStage::Init => terminated(status).is_some_and(|it| it.exit_code == 0),
+        ContainerStage::Sidecar | ContainerStage::Main => is_running && report.ready(),
     };
     status.image_id = report.image_id().to_owned();
     status.container_id = report.run.as_ref().map(|_| format!("allot://{task}"));
@@ -154,7 +154,7 @@ pub(crate) fn abandon(status: &mut ContainerStatus, message: &str, now: Timestam
     });
 }
 
-type Statuses<'a> = [(Stage, &'a ContainerStatus)];
+type Statuses<'a> = [(ContainerStage, &'a ContainerStatus)];
 
 fn is_success(status: &ContainerStatus) -> bool {
     terminated(status).is_some_and(|it| it.exit_code == 0)
@@ -162,7 +162,9 @@ fn is_success(status: &ContainerStatus) -> bool {
 
 /// The pod's phase. It is final only when all containers have ended.
 pub(crate) fn phase(all: &Statuses<'_>) -> &'static str {
-    let mut deciding = all.iter().filter(|(stage, _)| *stage != Stage::Sidecar);
+    let mut deciding = all
+        .iter()
+        .filter(|(stage, _)| *stage != ContainerStage::Sidecar);
     if all.iter().all(|(_, status)| terminated(status).is_some()) {
         match deciding.all(|(_, status)| is_success(status)) {
             true => "Succeeded",
@@ -185,16 +187,16 @@ pub(crate) fn conditions(
 ) -> Vec<PodCondition> {
     let has_begun = all
         .iter()
-        .any(|(stage, status)| *stage == Stage::Main && has_run(status));
+        .any(|(stage, status)| *stage == ContainerStage::Main && has_run(status));
     let is_initialized = has_begun
         || all.iter().all(|(stage, status)| match stage {
-            Stage::Init => is_success(status),
-            Stage::Sidecar => status.started == Some(true),
-            Stage::Main => true,
+            ContainerStage::Init => is_success(status),
+            ContainerStage::Sidecar => status.started == Some(true),
+            ContainerStage::Main => true,
         });
     let are_ready = all
         .iter()
-        .all(|(stage, status)| *stage == Stage::Init || status.ready);
+        .all(|(stage, status)| *stage == ContainerStage::Init || status.ready);
     let stored = pod
         .status
         .as_ref()

@@ -7,7 +7,7 @@ use super::{containers, list, probes, spec_of, text};
 
 /// One sentence for each such field, which starts with the field's path.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Findings {
+pub(crate) struct UnsupportedFields {
     /// The pod cannot start.
     pub(crate) errors: Vec<String>,
     /// The pod runs without the field's effect.
@@ -27,7 +27,7 @@ const VOLUME_FIELDS: [&str; 9] = [
     "hostPath",
 ];
 
-impl Findings {
+impl UnsupportedFields {
     fn reject(&mut self, is_set: bool, parent: &str, field: &str, fix: &str) {
         if is_set {
             let error = format!("{parent}.{field} is not supported; {fix}");
@@ -43,8 +43,8 @@ impl Findings {
     }
 }
 
-pub(crate) fn check(pod: &Pod) -> Findings {
-    let mut found = Findings::default();
+pub(crate) fn check(pod: &Pod) -> UnsupportedFields {
+    let mut found = UnsupportedFields::default();
     check_pod(spec_of(pod), &mut found);
     check_volumes(spec_of(pod), &mut found);
     for (_, container) in containers(pod) {
@@ -86,7 +86,7 @@ fn has_content<T: Default + PartialEq>(field: Option<&T>) -> bool {
     field.is_some_and(|value| *value != T::default())
 }
 
-fn check_pod(spec: &PodSpec, found: &mut Findings) {
+fn check_pod(spec: &PodSpec, found: &mut UnsupportedFields) {
     let (at, remove) = ("spec", "remove it");
     found.reject(
         spec.runtime_class_name.is_some(),
@@ -142,7 +142,7 @@ fn check_pod(spec: &PodSpec, found: &mut Findings) {
     found.ignore(is_strict, at, "supplementalGroupsPolicy");
 }
 
-fn check_volumes(spec: &PodSpec, found: &mut Findings) {
+fn check_volumes(spec: &PodSpec, found: &mut UnsupportedFields) {
     for volume in list(&spec.volumes) {
         let at = format!("spec.volumes[{}]", volume.name);
         let members = serde_json::to_value(volume).unwrap_or_default();
@@ -193,7 +193,7 @@ fn check_volumes(spec: &PodSpec, found: &mut Findings) {
     }
 }
 
-fn check_container(container: &Container, at: &str, found: &mut Findings) {
+fn check_container(container: &Container, at: &str, found: &mut UnsupportedFields) {
     // For an agent, such a name is a directory of its host.
     let is_path = text(&container.image).starts_with(['/', '.']);
     found.reject(is_path, at, "image", "name an image in a registry");
@@ -256,7 +256,7 @@ fn check_container(container: &Container, at: &str, found: &mut Findings) {
     found.ignore(text(&security.proc_mount) == "Unmasked", &at, "procMount");
 }
 
-fn check_resources(container: &Container, at: &str, found: &mut Findings) {
+fn check_resources(container: &Container, at: &str, found: &mut UnsupportedFields) {
     let Some(resources) = &container.resources else {
         return;
     };

@@ -9,13 +9,13 @@ fn pod(spec: &Value) -> Pod {
     serde_json::from_value(json!({ "metadata": metadata, "spec": spec })).unwrap()
 }
 
-fn tasks(pod: &Pod, objects: &Objects) -> Result<Vec<Task>, super::PodConversionError> {
+fn tasks(pod: &Pod, objects: &ReferencedObjects) -> Result<Vec<Task>, super::PodConversionError> {
     let node = node::NodeFacts {
         name: "one".to_owned(),
         address: [10, 0, 0, 1].into(),
         capacity: "cpus:4;mem:1024".parse().unwrap(),
     };
-    let placed = group::Placed {
+    let placed = group::PlacedPod {
         pod,
         node: &node,
         objects,
@@ -61,7 +61,7 @@ fn a_container_gets_its_command_and_referenced_variables() {
             { "name": "GONE", "valueFrom": { "configMapKeyRef": { "name": "x", "key": "y", "optional": true } } },
         ],
     }]}));
-    let mut objects = Objects::default();
+    let mut objects = ReferencedObjects::default();
     let data = Data::from([("password".to_owned(), "a b".into())]);
     objects
         .secrets
@@ -93,7 +93,7 @@ fn a_container_gets_its_command_and_referenced_variables() {
 fn a_pod_cannot_leave_its_volume_or_configure_the_agent() {
     let error = |container: Value| {
         let spec = json!({ "containers": [container], "volumes": [{ "name": "v", "hostPath": { "path": "/srv" } }] });
-        tasks(&pod(&spec), &Objects::default())
+        tasks(&pod(&spec), &ReferencedObjects::default())
             .unwrap_err()
             .to_string()
     };
@@ -143,11 +143,14 @@ fn a_successful_container_does_not_hide_a_failed_one() {
     };
     let (good, bad) = (ended(0), ended(1));
     assert_eq!(
-        status::phase(&[(Stage::Main, &bad), (Stage::Main, &good)]),
+        status::phase(&[(ContainerStage::Main, &bad), (ContainerStage::Main, &good)]),
         "Failed"
     );
     assert_eq!(
-        status::phase(&[(Stage::Sidecar, &bad), (Stage::Main, &good)]),
+        status::phase(&[
+            (ContainerStage::Sidecar, &bad),
+            (ContainerStage::Main, &good)
+        ]),
         "Succeeded"
     );
 }

@@ -12,9 +12,12 @@ use k8s_openapi::api::core::v1::{
 };
 
 use super::environment::{field, resource};
-use super::group::Placed;
+use super::group::PlacedPod;
 use super::resources::{MIB, mebibytes, number, whole};
-use super::{Key, Objects, PodConversionError, Source, annotation, list, spec_of, text};
+use super::{
+    NamespacedName, PodConversionError, PodDataSource, ReferencedObjects, annotation, list,
+    spec_of, text,
+};
 
 /// The name of the provisioner in StorageClasses.
 pub(crate) const PROVISIONER: &str = "allot/local";
@@ -39,15 +42,15 @@ pub(crate) fn token_kinds(pod: &Pod) -> impl Iterator<Item = TokenKind> {
 }
 
 /// Whether a volume of the pod shows this ConfigMap or Secret of its namespace.
-pub(crate) fn shows(pod: &Pod, source: Source, name: &str) -> bool {
+pub(crate) fn shows(pod: &Pod, source: PodDataSource, name: &str) -> bool {
     list(&spec_of(pod).volumes).iter().any(|volume| {
         let mut projected = volume.projected.iter().flat_map(|it| list(&it.sources));
         match source {
-            Source::ConfigMap => {
+            PodDataSource::ConfigMap => {
                 volume.config_map.as_ref().is_some_and(|it| it.name == name)
                     || projected.any(|it| it.config_map.as_ref().is_some_and(|it| it.name == name))
             }
-            Source::Secret => {
+            PodDataSource::Secret => {
                 volume
                     .secret
                     .as_ref()
@@ -60,7 +63,7 @@ pub(crate) fn shows(pod: &Pod, source: Source, name: &str) -> bool {
 
 /// Collects the files of one volume. A later file replaces an earlier one of the same path.
 struct Collector<'a> {
-    placed: &'a Placed<'a>,
+    placed: &'a PlacedPod<'a>,
     default_mode: Option<i32>,
     files: BTreeMap<String, File>,
 }
@@ -79,7 +82,7 @@ impl Collector<'_> {
 
     fn add_data(
         &mut self,
-        (source, name): (Source, &str),
+        (source, name): (PodDataSource, &str),
         items: &[KeyToPath],
         optional: Option<bool>,
     ) -> Result<(), PodConversionError> {
@@ -124,7 +127,7 @@ impl Collector<'_> {
 
 /// The files of a volume, or `None` if it is of another kind.
 pub(crate) fn files(
-    placed: &Placed<'_>,
+    placed: &PlacedPod<'_>,
     volume: &Volume,
 ) -> Result<Option<VolumeFiles>, PodConversionError> {
     let mut all = Collector {
@@ -135,14 +138,18 @@ pub(crate) fn files(
     if let Some(map) = &volume.config_map {
         all.default_mode = map.default_mode;
         all.add_data(
-            (Source::ConfigMap, &map.name),
+            (PodDataSource::ConfigMap, &map.name),
             list(&map.items),
             map.optional,
         )?;
     } else if let Some(secret) = &volume.secret {
         all.default_mode = secret.default_mode;
         let name = text(&secret.secret_name);
-        all.add_data((Source::Secret, name), list(&secret.items), secret.optional)?;
+        all.add_data(
+            (PodDataSource::Secret, name),
+            list(&secret.items),
+            secret.optional,
+        )?;
     } else if let Some(downward) = &volume.downward_api {
         all.default_mode = downward.default_mode;
         all.add_fields(list(&downward.items))?;
@@ -151,13 +158,13 @@ pub(crate) fn files(
         for source in list(&projected.sources) {
             if let Some(map) = &source.config_map {
                 all.add_data(
-                    (Source::ConfigMap, &map.name),
+                    (PodDataSource::ConfigMap, &map.name),
                     list(&map.items),
                     map.optional,
                 )?;
             } else if let Some(secret) = &source.secret {
                 all.add_data(
-                    (Source::Secret, &secret.name),
+                    (PodDataSource::Secret, &secret.name),
                     list(&secret.items),
                     secret.optional,
                 )?;
@@ -177,7 +184,7 @@ pub(crate) fn files(
 }
 
 /// The claim behind a volume.
-fn claim_key(pod: &Pod, volume: &Volume) -> Option<Key> {
+fn claim_key(pod: &Pod, volume: &Volume) -> Option<NamespacedName> {
     let name = match (&volume.persistent_volume_claim, &volume.ephemeral) {
         (Some(claim), _) => claim.claim_name.clone(),
         (_, Some(_)) => format!("{}-{}", text(&pod.metadata.name), volume.name),
@@ -188,14 +195,14 @@ fn claim_key(pod: &Pod, volume: &Volume) -> Option<Key> {
 
 /// A persistent volume on an agent's disk, which may not exist yet.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct Disk {
+pub(crate) struct PodDisk {
     /// The name of its PersistentVolume, and its id on the agent.
     pub(crate) id: String,
     pub(crate) size: Fixed,
 }
 
 /// The volume that is provisioned for a claim.
-pub(crate) fn disk_for(claim: &PersistentVolumeClaim) -> Disk {
+pub(crate) fn disk_for(claim: &PersistentVolumeClaim) -> PodDisk {
     let requests = claim
         .spec
         .as_ref()
@@ -203,7 +210,7 @@ pub(crate) fn disk_for(claim: &PersistentVolumeClaim) -> Disk {
     let bytes = requests
         .and_then(|it| it.get("storage"))
         .map_or(MIB, number);
-    Disk {
+    PodDisk {
         id: format!("pvc-{}", text(&claim.metadata.uid)),
         size: mebibytes(bytes),
     }
@@ -223,12 +230,15 @@ pub(crate) fn is_ours(volume: &PersistentVolume) -> bool {
 
 /// Where the data of a volume is.
 #[derive(Debug)]
-pub(super) enum Storage {
-    Disk(Disk),
+pub(super) enum PodVolumeStorage {
+    Disk(PodDisk),
     Host(String),
 }
 
-fn claimed_storage(objects: &Objects, key: &Key) -> Result<Storage, PodConversionError> {
+fn claimed_storage(
+    objects: &ReferencedObjects,
+    key: &NamespacedName,
+) -> Result<PodVolumeStorage, PodConversionError> {
     let name = &key.1;
     let claim = objects.claims.get(key);
     let claim = claim.ok_or_else(|| PodConversionError::ClaimNotFound { name: name.clone() })?;
@@ -249,43 +259,43 @@ fn claimed_storage(objects: &Objects, key: &Key) -> Result<Storage, PodConversio
     let id = text(&volume.metadata.name).to_owned();
     if is_ours(volume) {
         let size = size_of(volume);
-        return Ok(Storage::Disk(Disk { id, size }));
+        return Ok(PodVolumeStorage::Disk(PodDisk { id, size }));
     }
     let host = spec.host_path.as_ref().map(|it| &it.path);
     let path = host
         .or_else(|| Some(&spec.local.as_ref()?.path))
         .filter(|it| it.starts_with('/'));
     path.cloned()
-        .map(Storage::Host)
+        .map(PodVolumeStorage::Host)
         .ok_or(PodConversionError::UnsupportedVolumeType { name: id })
 }
 
 /// The storage of a claim or host path, or `None` for other volumes.
 pub(super) fn storage(
-    objects: &Objects,
+    objects: &ReferencedObjects,
     pod: &Pod,
     volume: &Volume,
-) -> Result<Option<Storage>, PodConversionError> {
+) -> Result<Option<PodVolumeStorage>, PodConversionError> {
     match claim_key(pod, volume) {
         Some(key) => claimed_storage(objects, &key).map(Some),
         None => Ok(volume
             .host_path
             .as_ref()
-            .map(|it| Storage::Host(it.path.clone()))),
+            .map(|it| PodVolumeStorage::Host(it.path.clone()))),
     }
 }
 
 /// The persistent volumes that a pod uses, including those of claims that are not bound yet.
-pub(crate) fn disks(objects: &Objects, pod: &Pod) -> Vec<Disk> {
+pub(crate) fn disks(objects: &ReferencedObjects, pod: &Pod) -> Vec<PodDisk> {
     let keys = list(&spec_of(pod).volumes)
         .iter()
         .filter_map(|volume| claim_key(pod, volume));
     let disks = keys.filter_map(|key| match claimed_storage(objects, &key) {
-        Ok(Storage::Disk(disk)) => Some(disk),
-        Ok(Storage::Host(_)) => None,
+        Ok(PodVolumeStorage::Disk(disk)) => Some(disk),
+        Ok(PodVolumeStorage::Host(_)) => None,
         Err(_) => objects.claims.get(&key).map(disk_for),
     });
-    let mut disks: Vec<Disk> = disks.collect();
+    let mut disks: Vec<PodDisk> = disks.collect();
     disks.sort();
     disks.dedup();
     disks
@@ -299,15 +309,15 @@ pub(crate) fn has_claims(pod: &Pod) -> bool {
 
 /// The volume as the group's tasks share it, or `None` for a host path.
 pub(super) fn shared(
-    placed: &Placed<'_>,
+    placed: &PlacedPod<'_>,
     volume: &Volume,
 ) -> Result<Option<SharedVolume>, PodConversionError> {
     let source = match (
         storage(placed.objects, placed.pod, volume)?,
         files(placed, volume)?,
     ) {
-        (Some(Storage::Host(_)), _) => return Ok(None),
-        (Some(Storage::Disk(disk)), _) => shared_volume::Source::Persistent(disk.id),
+        (Some(PodVolumeStorage::Host(_)), _) => return Ok(None),
+        (Some(PodVolumeStorage::Disk(disk)), _) => shared_volume::Source::Persistent(disk.id),
         (None, Some(files)) => shared_volume::Source::Files(files),
         (None, None) => {
             let in_memory = volume

@@ -1,7 +1,7 @@
 //! The contract between the controller and a provider, which `docs/pool-providers.md` describes.
 //!
-//! The controller runs `PROVIDER VERB` with a [`Request`] on stdin. The provider prints a
-//! [`Response`] and exits with 0, or prints the cause of a failure on stderr and exits with
+//! The controller runs `PROVIDER VERB` with a [`ProviderRequest`] on stdin. The provider prints a
+//! [`ProviderResponse`] and exits with 0, or prints the cause of a failure on stderr and exits with
 //! another code.
 
 use std::collections::BTreeMap;
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// The value of [`Request::version`].
+/// The value of [`ProviderRequest::version`].
 pub const VERSION: u32 = 1;
 /// The option with the shortest time between two calls of `list`.
 pub const POLL_INTERVAL: &str = "poll-interval";
@@ -37,7 +37,7 @@ pub fn poll_interval(options: &BTreeMap<String, String>) -> anyhow::Result<Durat
 
 /// The operation requested of a provider.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verb {
+pub enum ProviderVerb {
     /// Validate the options and the site's client. The request has an example machine, which must
     /// not be started.
     Check,
@@ -49,7 +49,7 @@ pub enum Verb {
     Stop,
 }
 
-impl Verb {
+impl ProviderVerb {
     /// The command-line argument.
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -61,14 +61,14 @@ impl Verb {
     }
 }
 
-/// A word that is not a [`Verb`].
+/// A word that is not a [`ProviderVerb`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("unknown verb {given:?}; use check, start, list or stop")]
 pub struct UnknownVerbError {
     given: String,
 }
 
-impl std::str::FromStr for Verb {
+impl std::str::FromStr for ProviderVerb {
     type Err = UnknownVerbError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
@@ -82,7 +82,7 @@ impl std::str::FromStr for Verb {
 
 /// The input of every verb.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Request {
+pub struct ProviderRequest {
     /// [`VERSION`].
     pub version: u32,
     /// The pool's name: at most 32 lowercase letters, digits and hyphens.
@@ -98,7 +98,7 @@ pub struct Request {
     pub allot: PathBuf,
     /// For `check` and `start`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub machine: Option<Machine>,
+    pub machine: Option<ProviderMachine>,
     /// For `stop`: the provider's id of the machine.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
@@ -106,8 +106,8 @@ pub struct Request {
 
 /// A machine to start.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Machine {
-    /// [`Request::owner`], a hyphen and a number.
+pub struct ProviderMachine {
+    /// [`ProviderRequest::owner`], a hyphen and a number.
     pub name: String,
     /// The agent's cores, rounded up.
     pub cpus: u64,
@@ -128,24 +128,24 @@ pub struct Machine {
 
 /// The output of every verb. Empty output counts as `{}`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Response {
+pub struct ProviderResponse {
     /// From `start`: the provider's id of the machine.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
     /// From `list`, where it is required.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub machines: Option<Vec<Listed>>,
+    pub machines: Option<Vec<ListedMachine>>,
 }
 
 /// A machine that the provider knows.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Listed {
+pub struct ListedMachine {
     /// The ID to pass to `stop`.
     pub id: String,
-    /// [`Machine::name`].
+    /// [`ProviderMachine::name`].
     pub name: String,
     /// Its state.
-    pub state: State,
+    pub state: ListedMachineState,
     /// Why it is queued or has failed, in the provider's words.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
@@ -154,7 +154,7 @@ pub struct Listed {
 /// The state of a listed machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum State {
+pub enum ListedMachineState {
     /// It waits for resources.
     Queued,
     /// It is booting or running.

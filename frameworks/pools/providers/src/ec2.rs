@@ -7,10 +7,10 @@ use anyhow::{Context as _, bail, ensure};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::contract::{Listed, Machine, Request};
-use crate::options::Options;
-use crate::records::Record;
-use crate::site::{Job, Phase, Site};
+use crate::contract::{ListedMachine, ProviderMachine, ProviderRequest};
+use crate::options::ProviderOptions;
+use crate::records::ProviderRecord;
+use crate::site::{ProviderSite, SiteJob, SiteJobPhase};
 use crate::{client, script};
 
 const OPTIONS: [&str; 18] = [
@@ -41,11 +41,11 @@ const USER_DATA_MAX: usize = 16 * 1024;
 #[derive(Debug)]
 pub(crate) struct Ec2<'a> {
     owner: &'a str,
-    options: Options<'a>,
+    options: ProviderOptions<'a>,
 }
 
 #[derive(Debug, Deserialize)]
-struct Instance {
+struct Ec2Instance {
     id: String,
     name: Option<String>,
     state: String,
@@ -53,10 +53,10 @@ struct Instance {
 }
 
 impl<'a> Ec2<'a> {
-    pub(crate) fn new(request: &'a Request) -> anyhow::Result<Self> {
+    pub(crate) fn new(request: &'a ProviderRequest) -> anyhow::Result<Self> {
         Ok(Self {
             owner: &request.owner,
-            options: Options::new(request, &OPTIONS)?,
+            options: ProviderOptions::new(request, &OPTIONS)?,
         })
     }
 
@@ -72,7 +72,7 @@ impl<'a> Ec2<'a> {
         command
     }
 
-    fn run_instances(&self, machine: &Machine, flag: &str) -> anyhow::Result<String> {
+    fn run_instances(&self, machine: &ProviderMachine, flag: &str) -> anyhow::Result<String> {
         let user_data = script::user_data(self.options, machine)?;
         ensure!(
             user_data.len() <= USER_DATA_MAX,
@@ -86,7 +86,7 @@ impl<'a> Ec2<'a> {
         client::run(&mut command, &user_data)
     }
 
-    fn parameters(&self, machine: &Machine) -> anyhow::Result<Value> {
+    fn parameters(&self, machine: &ProviderMachine) -> anyhow::Result<Value> {
         let options = self.options;
         let mut parameters = json!({
             "MinCount": 1,
@@ -141,7 +141,7 @@ impl<'a> Ec2<'a> {
         Ok(parameters)
     }
 
-    fn tags(&self, machine: &Machine) -> anyhow::Result<Vec<Value>> {
+    fn tags(&self, machine: &ProviderMachine) -> anyhow::Result<Vec<Value>> {
         let own = [
             ("Name", machine.name.as_str()),
             (OWNER_TAG, self.owner),
@@ -176,12 +176,12 @@ impl Ec2ErrorCode {
     }
 }
 
-impl Site for Ec2<'_> {
+impl ProviderSite for Ec2<'_> {
     /// EC2's API is eventually consistent.
     const LISTING_DELAY: Duration = Duration::from_secs(300);
     const LOGS_MAX: usize = 3;
 
-    fn check(&self, machine: &Machine) -> anyhow::Result<()> {
+    fn check(&self, machine: &ProviderMachine) -> anyhow::Result<()> {
         match self.run_instances(machine, "--dry-run") {
             // This error is how EC2 reports that the request would have succeeded.
             Err(error) if Ec2ErrorCode::of(&error) != Ec2ErrorCode::DryRunOperation => Err(error),
@@ -189,19 +189,23 @@ impl Site for Ec2<'_> {
         }
     }
 
-    fn submit(&self, machine: &Machine, _record: &Record) -> anyhow::Result<String> {
+    fn submit(
+        &self,
+        machine: &ProviderMachine,
+        _record: &ProviderRecord,
+    ) -> anyhow::Result<String> {
         let printed = self.run_instances(machine, "--query=Instances[0].InstanceId")?;
         client::json("aws", &printed)
     }
 
-    fn jobs(&self) -> anyhow::Result<Vec<Job>> {
+    fn jobs(&self) -> anyhow::Result<Vec<SiteJob>> {
         let filter = format!("--filters=Name=tag:{OWNER_TAG},Values={}", self.owner);
         let mut command = self.command("describe-instances", &filter);
         command.arg(format!(
             "--query=Reservations[].Instances[].{{id: InstanceId, state: State.Name, \
              reason: StateReason.Message, name: Tags[?Key=='{MACHINE_TAG}'] | [0].Value}}"
         ));
-        let instances: Vec<Instance> = client::json("aws", &client::run(&mut command, "")?)?;
+        let instances: Vec<Ec2Instance> = client::json("aws", &client::run(&mut command, "")?)?;
         Ok(instances.into_iter().filter_map(job).collect())
     }
 
@@ -212,7 +216,7 @@ impl Site for Ec2<'_> {
             .with_context(|| format!("cannot terminate {id}"))
     }
 
-    fn log(&self, machine: &Listed, _record: Option<&Record>) -> Option<String> {
+    fn log(&self, machine: &ListedMachine, _record: Option<&ProviderRecord>) -> Option<String> {
         let mut command = self.command(
             "get-console-output",
             &format!("--instance-id={}", machine.id),
@@ -222,17 +226,18 @@ impl Site for Ec2<'_> {
     }
 }
 
-fn job(instance: Instance) -> Option<Job> {
-    let Instance { id, state, .. } = instance;
+fn job(instance: Ec2Instance) -> Option<SiteJob> {
+    let Ec2Instance { id, state, .. } = instance;
     let phase = match state.as_str() {
-        "shutting-down" | "terminated" => Phase::Over,
-        "stopping" | "stopped" => Phase::Stuck,
-        _ => Phase::Running,
+        "shutting-down" | "terminated" => SiteJobPhase::Ended,
+        "stopping" | "stopped" => SiteJobPhase::Stuck,
+        _ => SiteJobPhase::Running,
     };
     let cause = instance.reason.filter(|cause| !cause.is_empty());
     let cause = cause.map(|cause| format!(" ({cause})")).unwrap_or_default();
-    Some(Job {
-        reason: (phase != Phase::Running).then(|| format!("instance {id} is {state}{cause}")),
+    Some(SiteJob {
+        reason: (phase != SiteJobPhase::Running)
+            .then(|| format!("instance {id} is {state}{cause}")),
         id,
         name: instance.name?,
         phase,

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 use std::{fs, io};
 
-use crate::contract::Request;
+use crate::contract::ProviderRequest;
 use crate::records::unless_missing;
 
 /// A node gets another chance after this long.
@@ -15,7 +15,7 @@ const AVOIDED_FOR: Duration = Duration::from_secs(3600);
 pub(crate) struct FailedNodes(PathBuf);
 
 impl FailedNodes {
-    pub(crate) fn of(request: &Request) -> Self {
+    pub(crate) fn of(request: &ProviderRequest) -> Self {
         Self(request.directory.join("failed-nodes"))
     }
 

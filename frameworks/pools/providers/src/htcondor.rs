@@ -10,10 +10,10 @@ use allotment_types::shell::quote;
 use anyhow::{Context as _, ensure};
 use serde::Deserialize;
 
-use crate::contract::{Listed, Machine, Request};
-use crate::options::Options;
-use crate::records::{self, LOG, Record};
-use crate::site::{Job, Phase, Site};
+use crate::contract::{ListedMachine, ProviderMachine, ProviderRequest};
+use crate::options::ProviderOptions;
+use crate::records::{self, LOG, ProviderRecord};
+use crate::site::{ProviderSite, SiteJob, SiteJobPhase};
 use crate::{client, script};
 
 const OPTIONS: [&str; 5] = [
@@ -53,13 +53,13 @@ const DEFAULT_DISK_MIB: u64 = 1024;
 
 #[derive(Debug)]
 pub(crate) struct HtCondor<'a> {
-    request: &'a Request,
-    options: Options<'a>,
+    request: &'a ProviderRequest,
+    options: ProviderOptions<'a>,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Ad {
+struct GlideInJobAd {
     cluster_id: u64,
     job_status: u8,
     allot_machine: String,
@@ -70,8 +70,8 @@ struct Ad {
 }
 
 impl<'a> HtCondor<'a> {
-    pub(crate) fn new(request: &'a Request) -> anyhow::Result<Self> {
-        let options = Options::new(request, &OPTIONS)?;
+    pub(crate) fn new(request: &'a ProviderRequest) -> anyhow::Result<Self> {
+        let options = ProviderOptions::new(request, &OPTIONS)?;
         for (key, _) in options.with_prefix("submit.") {
             let name = key.strip_prefix('+').unwrap_or(key);
             let is_plain = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == '.';
@@ -88,7 +88,11 @@ impl<'a> HtCondor<'a> {
         Ok(Self { request, options })
     }
 
-    fn description(&self, machine: &Machine, binary_mib: Option<u64>) -> anyhow::Result<String> {
+    fn description(
+        &self,
+        machine: &ProviderMachine,
+        binary_mib: Option<u64>,
+    ) -> anyhow::Result<String> {
         let disk_mib = match machine.disk_mib {
             0 => DEFAULT_DISK_MIB,
             disk_mib => disk_mib,
@@ -130,7 +134,11 @@ impl<'a> HtCondor<'a> {
     }
 
     /// Writes the job's files. Their names are relative, because submit files cannot quote paths.
-    fn condor_submit(&self, machine: &Machine, directory: &Path) -> anyhow::Result<Command> {
+    fn condor_submit(
+        &self,
+        machine: &ProviderMachine,
+        directory: &Path,
+    ) -> anyhow::Result<Command> {
         let mut script = "#!/bin/sh\nexec 2>&1\ndir=$PWD\n".to_owned();
         let mut binary_mib = None;
         if let Some(allot) = self.options.path("allot")? {
@@ -156,15 +164,15 @@ impl<'a> HtCondor<'a> {
     }
 }
 
-impl Site for HtCondor<'_> {
-    fn check(&self, machine: &Machine) -> anyhow::Result<()> {
+impl ProviderSite for HtCondor<'_> {
+    fn check(&self, machine: &ProviderMachine) -> anyhow::Result<()> {
         let directory = tempfile::tempdir_in(&self.request.directory)?;
         let mut submit = self.condor_submit(machine, directory.path())?;
         client::run(submit.args(["-dry-run", "/dev/null"]), "")?;
         self.jobs().map(drop)
     }
 
-    fn submit(&self, machine: &Machine, record: &Record) -> anyhow::Result<String> {
+    fn submit(&self, machine: &ProviderMachine, record: &ProviderRecord) -> anyhow::Result<String> {
         let mut submit = self.condor_submit(machine, &record.path)?;
         let printed = client::run(submit.arg("-terse"), "")?;
         // It prints `CLUSTER.0 - CLUSTER.0`.
@@ -174,7 +182,7 @@ impl Site for HtCondor<'_> {
         Ok(id.to_owned())
     }
 
-    fn jobs(&self) -> anyhow::Result<Vec<Job>> {
+    fn jobs(&self) -> anyhow::Result<Vec<SiteJob>> {
         let constraint = format!("AllotOwner == \"{}\"", self.request.owner);
         let attributes = "ClusterId,JobStatus,AllotMachine,NumJobStarts,HoldReason,\
                           LastRejMatchReason";
@@ -184,7 +192,7 @@ impl Site for HtCondor<'_> {
         if printed.trim().is_empty() {
             return Ok(Vec::new());
         }
-        let ads: Vec<Ad> = client::json("condor_q", &printed)?;
+        let ads: Vec<GlideInJobAd> = client::json("condor_q", &printed)?;
         Ok(ads.into_iter().map(job).collect())
     }
 
@@ -193,32 +201,35 @@ impl Site for HtCondor<'_> {
             return Ok(());
         };
         // It also fails for a job that has just left the queue.
-        let is_left = |job: &Job| job.id == id && job.phase != Phase::Over;
+        let is_left = |job: &SiteJob| job.id == id && job.phase != SiteJobPhase::Ended;
         if self.jobs()?.iter().any(is_left) {
             return Err(error);
         }
         Ok(())
     }
 
-    fn log(&self, _machine: &Listed, record: Option<&Record>) -> Option<String> {
+    fn log(&self, _machine: &ListedMachine, record: Option<&ProviderRecord>) -> Option<String> {
         records::tail(&record?.path.join(LOG))
     }
 }
 
-fn job(ad: Ad) -> Job {
+fn job(ad: GlideInJobAd) -> SiteJob {
     let id = ad.cluster_id;
     let (phase, reason) = match ad.job_status {
-        1 if ad.num_job_starts > 0 => (Phase::Stuck, Some(format!("job {id} was evicted"))),
-        1 => (Phase::Queued, ad.last_rej_match_reason),
-        3 => (Phase::Over, Some(format!("job {id} was removed"))),
-        4 => (Phase::Over, Some(format!("job {id} completed"))),
+        1 if ad.num_job_starts > 0 => (SiteJobPhase::Stuck, Some(format!("job {id} was evicted"))),
+        1 => (SiteJobPhase::Queued, ad.last_rej_match_reason),
+        3 => (SiteJobPhase::Ended, Some(format!("job {id} was removed"))),
+        4 => (SiteJobPhase::Ended, Some(format!("job {id} completed"))),
         5 => {
             let cause = ad.hold_reason.unwrap_or_default();
-            (Phase::Stuck, Some(format!("job {id} is held: {cause}")))
+            (
+                SiteJobPhase::Stuck,
+                Some(format!("job {id} is held: {cause}")),
+            )
         }
-        _ => (Phase::Running, None),
+        _ => (SiteJobPhase::Running, None),
     };
-    Job {
+    SiteJob {
         id: id.to_string(),
         name: ad.allot_machine,
         phase,

@@ -22,8 +22,10 @@ mod slurm;
 mod ssh;
 
 use anyhow::{Context as _, bail, ensure};
-use contract::{Listed, Machine, Request, Response, VERSION, Verb};
-use site::Tracked;
+use contract::{
+    ListedMachine, ProviderMachine, ProviderRequest, ProviderResponse, ProviderVerb, VERSION,
+};
+use site::TrackedSite;
 
 /// The names of the built-in providers.
 pub const BUILT_IN: [&str; 6] = ["local", "slurm", "htcondor", "ssh", "ec2", "openstack"];
@@ -32,15 +34,19 @@ pub const BUILT_IN: [&str; 6] = ["local", "slurm", "htcondor", "ssh", "ec2", "op
 ///
 /// # Errors
 /// The provider is unknown, an option is invalid, or the site's client failed.
-pub fn run(provider: &str, verb: Verb, request: &Request) -> anyhow::Result<Response> {
+pub fn run(
+    provider: &str,
+    verb: ProviderVerb,
+    request: &ProviderRequest,
+) -> anyhow::Result<ProviderResponse> {
     validate(request)?;
-    let provider: Box<dyn Provider> = match provider {
-        "local" => Box::new(local::Local::new(request)?),
-        "slurm" => Tracked::boxed(slurm::Slurm::new(request)?, request),
-        "htcondor" => Tracked::boxed(htcondor::HtCondor::new(request)?, request),
+    let provider: Box<dyn PoolProvider> = match provider {
+        "local" => Box::new(local::LocalProvider::new(request)?),
+        "slurm" => TrackedSite::boxed(slurm::SlurmSite::new(request)?, request),
+        "htcondor" => TrackedSite::boxed(htcondor::HtCondor::new(request)?, request),
         "ssh" => Box::new(ssh::Ssh::new(request)?),
-        "ec2" => Tracked::boxed(ec2::Ec2::new(request)?, request),
-        "openstack" => Tracked::boxed(openstack::OpenStack::new(request)?, request),
+        "ec2" => TrackedSite::boxed(ec2::Ec2::new(request)?, request),
+        "openstack" => TrackedSite::boxed(openstack::OpenStack::new(request)?, request),
         _ => bail!(
             "unknown provider {provider:?}; use one of {}",
             BUILT_IN.join(", ")
@@ -48,26 +54,26 @@ pub fn run(provider: &str, verb: Verb, request: &Request) -> anyhow::Result<Resp
     };
     let missing = |field: &str| format!("the request for {} has no `{field}`", verb.as_str());
     let machine = || request.machine.as_ref().with_context(|| missing("machine"));
-    let mut response = Response::default();
+    let mut response = ProviderResponse::default();
     match verb {
-        Verb::Check => provider.check(machine()?)?,
-        Verb::Start => response.id = Some(provider.start(machine()?)?),
-        Verb::List => response.machines = Some(provider.list()?),
-        Verb::Stop => provider.stop(request.id.as_ref().with_context(|| missing("id"))?)?,
+        ProviderVerb::Check => provider.check(machine()?)?,
+        ProviderVerb::Start => response.id = Some(provider.start(machine()?)?),
+        ProviderVerb::List => response.machines = Some(provider.list()?),
+        ProviderVerb::Stop => provider.stop(request.id.as_ref().with_context(|| missing("id"))?)?,
     }
     Ok(response)
 }
 
 /// The four verbs, for one pool.
-trait Provider {
-    fn check(&self, machine: &Machine) -> anyhow::Result<()>;
-    fn start(&self, machine: &Machine) -> anyhow::Result<String>;
-    fn list(&self) -> anyhow::Result<Vec<Listed>>;
+trait PoolProvider {
+    fn check(&self, machine: &ProviderMachine) -> anyhow::Result<()>;
+    fn start(&self, machine: &ProviderMachine) -> anyhow::Result<String>;
+    fn list(&self) -> anyhow::Result<Vec<ListedMachine>>;
     fn stop(&self, id: &str) -> anyhow::Result<()>;
 }
 
 /// Names become paths, filters and patterns, so they are checked once here.
-fn validate(request: &Request) -> anyhow::Result<()> {
+fn validate(request: &ProviderRequest) -> anyhow::Result<()> {
     ensure!(
         request.version == VERSION,
         "the request has version {}, but this provider supports version {VERSION}",

@@ -12,10 +12,10 @@ use anyhow::{Context as _, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{AccessFlags, Pid, access};
 
-use crate::contract::{Listed, Machine, Request, State};
-use crate::options::Options;
-use crate::records::{self, LOG, Record, Records, unless_missing};
-use crate::{Provider, client};
+use crate::contract::{ListedMachine, ListedMachineState, ProviderMachine, ProviderRequest};
+use crate::options::ProviderOptions;
+use crate::records::{self, LOG, ProviderRecord, ProviderRecords, unless_missing};
+use crate::{PoolProvider, client};
 
 const OPTIONS: [&str; 2] = ["allot", "work-dir"];
 /// The variables that an agent inherits. The controller's others may hold a site's credentials.
@@ -49,25 +49,25 @@ read -r stat < /proc/$$/stat && echo "$boot $stat" > process && cd / && exec "$@
 const EXIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Debug)]
-pub(crate) struct Local {
+pub(crate) struct LocalProvider {
     allot: PathBuf,
     /// Outside the pool's private directory, which tasks of other users could not enter.
     work_dir: PathBuf,
-    records: Records,
+    records: ProviderRecords,
 }
 
-impl Local {
-    pub(crate) fn new(request: &Request) -> anyhow::Result<Self> {
-        let options = Options::new(request, &OPTIONS)?;
+impl LocalProvider {
+    pub(crate) fn new(request: &ProviderRequest) -> anyhow::Result<Self> {
+        let options = ProviderOptions::new(request, &OPTIONS)?;
         let (allot, work_dir) = (options.path("allot")?, options.path("work-dir")?);
         Ok(Self {
             allot: allot.map_or_else(|| request.allot.clone(), PathBuf::from),
             work_dir: work_dir.map_or_else(std::env::temp_dir, PathBuf::from),
-            records: Records::of(request),
+            records: ProviderRecords::of(request),
         })
     }
 
-    fn scratch(&self, machine: &Machine) -> anyhow::Result<tempfile::TempDir> {
+    fn scratch(&self, machine: &ProviderMachine) -> anyhow::Result<tempfile::TempDir> {
         let prefix = format!("allot-{}.", machine.name);
         let created = tempfile::Builder::new()
             .prefix(&prefix)
@@ -80,7 +80,12 @@ impl Local {
         Ok(scratch)
     }
 
-    fn spawn(&self, machine: &Machine, record: &Record, starting: File) -> anyhow::Result<()> {
+    fn spawn(
+        &self,
+        machine: &ProviderMachine,
+        record: &ProviderRecord,
+        starting: File,
+    ) -> anyhow::Result<()> {
         let scratch = self.scratch(machine)?;
         record.set("scratch", &scratch.path().to_string_lossy())?;
         let mut command = Command::new("/bin/sh");
@@ -108,8 +113,8 @@ impl Local {
     }
 }
 
-impl Provider for Local {
-    fn check(&self, machine: &Machine) -> anyhow::Result<()> {
+impl PoolProvider for LocalProvider {
+    fn check(&self, machine: &ProviderMachine) -> anyhow::Result<()> {
         ensure!(
             self.allot.is_file() && access(&self.allot, AccessFlags::X_OK).is_ok(),
             "{} is not an executable file; set option allot",
@@ -118,7 +123,7 @@ impl Provider for Local {
         self.scratch(machine).map(drop)
     }
 
-    fn start(&self, machine: &Machine) -> anyhow::Result<String> {
+    fn start(&self, machine: &ProviderMachine) -> anyhow::Result<String> {
         let (record, starting) = self.records.create(&machine.name)?;
         if let Err(error) = self.spawn(machine, &record, starting) {
             remove(&record)?;
@@ -127,16 +132,19 @@ impl Provider for Local {
         Ok(record.name)
     }
 
-    fn list(&self) -> anyhow::Result<Vec<Listed>> {
-        let listed = |record: Record| {
+    fn list(&self) -> anyhow::Result<Vec<ListedMachine>> {
+        let listed = |record: ProviderRecord| {
             let (state, reason) = if record.is_starting || running(&record)?.is_some() {
-                (State::Running, None)
+                (ListedMachineState::Running, None)
             } else {
                 let log = records::tail(&record.path.join(LOG));
                 let log = log.map(|log| format!(": {log}")).unwrap_or_default();
-                (State::Ended, Some(format!("the agent exited{log}")))
+                (
+                    ListedMachineState::Ended,
+                    Some(format!("the agent exited{log}")),
+                )
             };
-            Ok(Listed {
+            Ok(ListedMachine {
                 id: record.name.clone(),
                 name: record.name,
                 state,
@@ -166,7 +174,7 @@ impl Provider for Local {
 }
 
 /// The agent's process, if it runs. A reused pid has another start time or boot id.
-fn running(record: &Record) -> anyhow::Result<Option<Pid>> {
+fn running(record: &ProviderRecord) -> anyhow::Result<Option<Pid>> {
     let recorded = record.get("process")?.unwrap_or_default();
     let Some((boot, stat)) = recorded.split_once(' ') else {
         return Ok(None);
@@ -191,7 +199,7 @@ fn identity(stat: &str) -> Option<(Pid, &str)> {
     Some((Pid::from_raw(pid), fields.nth(18)?))
 }
 
-fn remove(record: &Record) -> anyhow::Result<()> {
+fn remove(record: &ProviderRecord) -> anyhow::Result<()> {
     if let Some(scratch) = record.get("scratch")? {
         remove_tree(Path::new(&scratch)).with_context(|| format!("cannot delete {scratch}"))?;
     }

@@ -7,10 +7,10 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::contract::{Listed, Machine, Request};
-use crate::options::Options;
-use crate::records::Record;
-use crate::site::{Job, Phase, Site};
+use crate::contract::{ListedMachine, ProviderMachine, ProviderRequest};
+use crate::options::ProviderOptions;
+use crate::records::ProviderRecord;
+use crate::site::{ProviderSite, SiteJob, SiteJobPhase};
 use crate::{client, script};
 
 const OPTIONS: [&str; 13] = [
@@ -47,14 +47,14 @@ const FAILED: &str = "ERROR";
 #[derive(Debug)]
 pub(crate) struct OpenStack<'a> {
     owner: &'a str,
-    options: Options<'a>,
+    options: ProviderOptions<'a>,
     image: &'a str,
     flavor: &'a str,
     flags: Vec<String>,
 }
 
 #[derive(Debug, Deserialize)]
-struct Server {
+struct OpenStackServer {
     #[serde(rename = "ID")]
     id: String,
     #[serde(rename = "Name")]
@@ -75,8 +75,8 @@ struct Flavor {
 }
 
 impl<'a> OpenStack<'a> {
-    pub(crate) fn new(request: &'a Request) -> anyhow::Result<Self> {
-        let options = Options::new(request, &OPTIONS)?;
+    pub(crate) fn new(request: &'a ProviderRequest) -> anyhow::Result<Self> {
+        let options = ProviderOptions::new(request, &OPTIONS)?;
         Ok(Self {
             owner: &request.owner,
             options,
@@ -99,7 +99,7 @@ impl<'a> OpenStack<'a> {
         client::json("openstack", &client::run(&mut command, "")?)
     }
 
-    fn user_data(&self, machine: &Machine) -> anyhow::Result<String> {
+    fn user_data(&self, machine: &ProviderMachine) -> anyhow::Result<String> {
         let user_data = script::user_data(self.options, machine)?;
         ensure!(
             user_data.len() <= USER_DATA_MAX,
@@ -110,10 +110,10 @@ impl<'a> OpenStack<'a> {
     }
 }
 
-impl Site for OpenStack<'_> {
+impl ProviderSite for OpenStack<'_> {
     const LOGS_MAX: usize = 3;
 
-    fn check(&self, machine: &Machine) -> anyhow::Result<()> {
+    fn check(&self, machine: &ProviderMachine) -> anyhow::Result<()> {
         self.user_data(machine)?;
         let Flavor { vcpus, ram } = self.show("flavor", self.flavor)?;
         ensure!(
@@ -127,7 +127,11 @@ impl Site for OpenStack<'_> {
         self.show::<Value>("image", self.image).map(drop)
     }
 
-    fn submit(&self, machine: &Machine, _record: &Record) -> anyhow::Result<String> {
+    fn submit(
+        &self,
+        machine: &ProviderMachine,
+        _record: &ProviderRecord,
+    ) -> anyhow::Result<String> {
         let mut command = self.command(&["server", "create", "--format=json"]);
         let flags = ["image", "flavor", "key-name", "availability-zone"];
         command.args(self.options.as_flags(&flags));
@@ -141,11 +145,12 @@ impl Site for OpenStack<'_> {
         Ok(client::json::<Created>("openstack", &printed)?.id)
     }
 
-    fn jobs(&self) -> anyhow::Result<Vec<Job>> {
+    fn jobs(&self) -> anyhow::Result<Vec<SiteJob>> {
         let mut command = self.command(&["server", "list", "--format=json", "--no-name-lookup"]);
         // Without the limit, old clients stop after the first page.
         command.args(["--limit=-1", &format!("--name=^{}-", self.owner)]);
-        let servers: Vec<Server> = client::json("openstack", &client::run(&mut command, "")?)?;
+        let servers: Vec<OpenStackServer> =
+            client::json("openstack", &client::run(&mut command, "")?)?;
         Ok(servers.into_iter().map(job).collect())
     }
 
@@ -153,7 +158,7 @@ impl Site for OpenStack<'_> {
         client::run(&mut self.command(&["server", "delete", "--", id]), "").map(drop)
     }
 
-    fn log(&self, machine: &Listed, _record: Option<&Record>) -> Option<String> {
+    fn log(&self, machine: &ListedMachine, _record: Option<&ProviderRecord>) -> Option<String> {
         if machine.reason.as_ref()?.ends_with(FAILED) {
             let server: Value = self.show("server", &machine.id).ok()?;
             return client::excerpt(server["fault"]["message"].as_str()?);
@@ -163,14 +168,14 @@ impl Site for OpenStack<'_> {
     }
 }
 
-fn job(Server { id, name, status }: Server) -> Job {
+fn job(OpenStackServer { id, name, status }: OpenStackServer) -> SiteJob {
     let phase = match status.as_str() {
-        "DELETED" | "SOFT_DELETED" => Phase::Over,
+        "DELETED" | "SOFT_DELETED" => SiteJobPhase::Ended,
         // A server that has powered off still counts against the quota.
-        FAILED | "SHUTOFF" | "SHELVED" | "SHELVED_OFFLOADED" => Phase::Stuck,
-        _ => Phase::Running,
+        FAILED | "SHUTOFF" | "SHELVED" | "SHELVED_OFFLOADED" => SiteJobPhase::Stuck,
+        _ => SiteJobPhase::Running,
     };
-    Job {
+    SiteJob {
         reason: (status != "ACTIVE").then(|| format!("server {id} is {status}")),
         id,
         name,

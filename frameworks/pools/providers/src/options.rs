@@ -5,15 +5,15 @@ use std::path::Path;
 
 use anyhow::{Context as _, bail, ensure};
 
-use crate::contract::Request;
+use crate::contract::ProviderRequest;
 
 /// Options with known names, whose values are single lines that are not empty.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Options<'a>(&'a BTreeMap<String, String>);
+pub(crate) struct ProviderOptions<'a>(&'a BTreeMap<String, String>);
 
-impl<'a> Options<'a> {
+impl<'a> ProviderOptions<'a> {
     /// A name such as `tag.KEY` in `valid` allows every name that starts with `tag.`.
-    pub(crate) fn new(request: &'a Request, valid: &[&str]) -> anyhow::Result<Self> {
+    pub(crate) fn new(request: &'a ProviderRequest, valid: &[&str]) -> anyhow::Result<Self> {
         for (name, value) in &request.options {
             let matches = |known: &&str| match known.strip_suffix("KEY") {
                 Some(prefix) => name.strip_prefix(prefix).is_some_and(|key| !key.is_empty()),

@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 
 use crate::client;
-use crate::contract::Request;
+use crate::contract::ProviderRequest;
 
 /// The file in a record that gets the agent's output.
 pub(crate) const LOG: &str = "log";
@@ -23,27 +23,27 @@ pub(crate) const TAIL_BYTES: u64 = 4096;
 
 /// The records of one pool.
 #[derive(Debug)]
-pub(crate) struct Records {
+pub(crate) struct ProviderRecords {
     directory: PathBuf,
 }
 
 /// The record of one machine.
 #[derive(Debug)]
-pub(crate) struct Record {
+pub(crate) struct ProviderRecord {
     pub(crate) name: String,
     pub(crate) path: PathBuf,
     /// Whether `start` was still running when the record was listed.
     pub(crate) is_starting: bool,
 }
 
-impl Records {
-    pub(crate) fn of(request: &Request) -> Self {
+impl ProviderRecords {
+    pub(crate) fn of(request: &ProviderRequest) -> Self {
         let directory = request.directory.join("machines");
         Self { directory }
     }
 
     /// Creates a record, which counts as starting while the returned file is open.
-    pub(crate) fn create(&self, name: &str) -> anyhow::Result<(Record, File)> {
+    pub(crate) fn create(&self, name: &str) -> anyhow::Result<(ProviderRecord, File)> {
         let _pool = self.lock()?;
         let path = self.directory.join(name);
         let create = || {
@@ -52,7 +52,7 @@ impl Records {
             starting.lock().map(|()| starting)
         };
         let starting = create().with_context(|| format!("cannot create {}", path.display()))?;
-        let record = Record {
+        let record = ProviderRecord {
             name: name.to_owned(),
             path,
             is_starting: true,
@@ -61,14 +61,14 @@ impl Records {
     }
 
     /// Every record, by name.
-    pub(crate) fn all(&self) -> anyhow::Result<Vec<Record>> {
+    pub(crate) fn all(&self) -> anyhow::Result<Vec<ProviderRecord>> {
         self.with_all(Ok)
     }
 
     /// Calls `decide` with every record, while no other process can create or list records.
     pub(crate) fn with_all<T>(
         &self,
-        decide: impl FnOnce(Vec<Record>) -> anyhow::Result<T>,
+        decide: impl FnOnce(Vec<ProviderRecord>) -> anyhow::Result<T>,
     ) -> anyhow::Result<T> {
         let _pool = self.lock()?;
         let records = self.read();
@@ -78,8 +78,8 @@ impl Records {
     /// The record that `matches`, once its `start` has finished.
     pub(crate) fn settled(
         &self,
-        matches: impl Fn(&Record) -> bool,
-    ) -> anyhow::Result<Option<Record>> {
+        matches: impl Fn(&ProviderRecord) -> bool,
+    ) -> anyhow::Result<Option<ProviderRecord>> {
         let Some(mut record) = self.all()?.into_iter().find(matches) else {
             return Ok(None);
         };
@@ -90,7 +90,7 @@ impl Records {
         Ok(Some(record))
     }
 
-    fn read(&self) -> std::io::Result<Vec<Record>> {
+    fn read(&self) -> std::io::Result<Vec<ProviderRecord>> {
         let mut records = Vec::new();
         for entry in fs::read_dir(&self.directory)? {
             let entry = entry?;
@@ -100,7 +100,7 @@ impl Records {
                 Some(Err(TryLockError::WouldBlock)) => true,
                 Some(Err(TryLockError::Error(error))) => return Err(error),
             };
-            records.push(Record {
+            records.push(ProviderRecord {
                 name: entry.file_name().to_string_lossy().into_owned(),
                 path: entry.path(),
                 is_starting,
@@ -121,7 +121,7 @@ impl Records {
     }
 }
 
-impl Record {
+impl ProviderRecord {
     /// A value that [`Self::set`] stored.
     pub(crate) fn get(&self, key: &str) -> anyhow::Result<Option<String>> {
         let path = self.path.join(key);

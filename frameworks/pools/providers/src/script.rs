@@ -8,8 +8,8 @@ use allotment_types::shell::quote;
 use anyhow::{Context as _, bail, ensure};
 
 use crate::client;
-use crate::contract::Machine;
-use crate::options::Options;
+use crate::contract::ProviderMachine;
+use crate::options::ProviderOptions;
 
 /// The time that a site's limit allows beyond the agent's lifetime, for its start and exit.
 const MARGIN_SECS: u64 = 300;
@@ -17,15 +17,15 @@ const MARGIN_SECS: u64 = 300;
 const CONSOLE_PREFIX: &str = "allot-agent: ";
 
 /// The time limit to request from the site, in seconds.
-pub(crate) fn time_limit(machine: &Machine) -> Option<u64> {
+pub(crate) fn time_limit(machine: &ProviderMachine) -> Option<u64> {
     Some(machine.lifetime_secs?.saturating_add(MARGIN_SECS))
 }
 
 /// Creates `$dir` in the option `work-dir`, or else in the shell expression `default`.
 pub(crate) fn scratch(
-    options: Options<'_>,
+    options: ProviderOptions<'_>,
     default: &str,
-    machine: &Machine,
+    machine: &ProviderMachine,
 ) -> anyhow::Result<String> {
     let parent = options.path("work-dir")?;
     let parent = parent.map_or_else(|| default.to_owned(), quote);
@@ -47,9 +47,9 @@ pub(crate) fn private_file(name: &str, content: &str) -> String {
 /// Runs the option `setup`, and replaces the shell with the agent. `$dir` must exist, and `allot`
 /// is a shell word.
 pub(crate) fn agent(
-    options: Options<'_>,
+    options: ProviderOptions<'_>,
     allot: &str,
-    machine: &Machine,
+    machine: &ProviderMachine,
 ) -> anyhow::Result<String> {
     let mut script = String::new();
     let mut command = vec![allot.to_owned()];
@@ -71,7 +71,10 @@ pub(crate) fn agent(
 }
 
 /// The user data of a cloud instance, which powers off when its agent exits or cannot start.
-pub(crate) fn user_data(options: Options<'_>, machine: &Machine) -> anyhow::Result<String> {
+pub(crate) fn user_data(
+    options: ProviderOptions<'_>,
+    machine: &ProviderMachine,
+) -> anyhow::Result<String> {
     let mut script = "#!/bin/sh\n".to_owned();
     if let Some(limit) = time_limit(machine) {
         writeln!(script, "shutdown -h +{}", limit.div_ceil(60))?;
@@ -97,7 +100,7 @@ pub(crate) fn console_log(console: &str) -> Option<String> {
 }
 
 /// The commands that download `allot`, if any, and the shell word that runs it.
-fn binary(options: Options<'_>) -> anyhow::Result<(String, String)> {
+fn binary(options: ProviderOptions<'_>) -> anyhow::Result<(String, String)> {
     let (allot, url) = (options.path("allot")?, options.get("allot-url"));
     match (allot, url, options.get("allot-sha256")) {
         (_, None, None) => Ok((String::new(), quote(allot.unwrap_or("allot")))),
@@ -126,7 +129,7 @@ mod tests {
     use std::process::Command;
 
     use super::*;
-    use crate::contract::Request;
+    use crate::contract::ProviderRequest;
 
     const AWKWARD: &str = "a b'c\"$(echo d)`echo e`\\ $HOME;*";
 
@@ -138,18 +141,18 @@ mod tests {
             ("work-dir".into(), path.into()),
             ("setup".into(), format!("{path}/setup")),
         ];
-        let request = Request {
+        let request = ProviderRequest {
             options: options.into(),
-            ..Request::default()
+            ..ProviderRequest::default()
         };
         let print = r#"printf '%s\n' "$GREETING" "$0"; cat "$4""#;
-        let machine = Machine {
+        let machine = ProviderMachine {
             name: "m-1".into(),
             arguments: vec!["-c".into(), print.into(), AWKWARD.into()],
             token: Some(format!("{AWKWARD}\nEND\nlast")),
-            ..Machine::default()
+            ..ProviderMachine::default()
         };
-        let options = Options::new(&request, &["work-dir", "setup"]).unwrap();
+        let options = ProviderOptions::new(&request, &["work-dir", "setup"]).unwrap();
         let script = scratch(options, "/nowhere", &machine).unwrap()
             + &agent(options, "sh", &machine).unwrap();
         (client::run(&mut Command::new("sh"), &script), parent)

@@ -6,96 +6,100 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 
-use crate::Provider;
-use crate::contract::{Listed, Machine, Request, State};
-use crate::records::{Record, Records};
+use crate::PoolProvider;
+use crate::contract::{ListedMachine, ListedMachineState, ProviderMachine, ProviderRequest};
+use crate::records::{ProviderRecord, ProviderRecords};
 
 /// The key of the site's id in a record.
 const ID: &str = "id";
 
 /// A batch system or a cloud.
-pub(crate) trait Site {
+pub(crate) trait ProviderSite {
     /// How long a new job may be missing from [`Self::jobs`].
     const LISTING_DELAY: Duration = Duration::ZERO;
     /// How many logs one `list` fetches at most.
     const LOGS_MAX: usize = usize::MAX;
 
-    fn check(&self, machine: &Machine) -> anyhow::Result<()>;
+    fn check(&self, machine: &ProviderMachine) -> anyhow::Result<()>;
     /// Returns the id of the new job.
-    fn submit(&self, machine: &Machine, record: &Record) -> anyhow::Result<String>;
+    fn submit(&self, machine: &ProviderMachine, record: &ProviderRecord) -> anyhow::Result<String>;
     /// The pool's jobs. Those with the names of other pools are ignored.
-    fn jobs(&self) -> anyhow::Result<Vec<Job>>;
+    fn jobs(&self) -> anyhow::Result<Vec<SiteJob>>;
     fn cancel(&self, id: &str) -> anyhow::Result<()>;
     /// Jobs that include the one with this id or name, if it exists.
-    fn jobs_to_stop(&self, _id: &str, _record: Option<&Record>) -> anyhow::Result<Vec<Job>> {
+    fn jobs_to_stop(
+        &self,
+        _id: &str,
+        _record: Option<&ProviderRecord>,
+    ) -> anyhow::Result<Vec<SiteJob>> {
         self.jobs()
     }
-    fn cancel_job(&self, job: &Job) -> anyhow::Result<()> {
+    fn cancel_job(&self, job: &SiteJob) -> anyhow::Result<()> {
         self.cancel(&job.id)
     }
     /// The last lines of an agent that has ended.
-    fn log(&self, machine: &Listed, record: Option<&Record>) -> Option<String>;
+    fn log(&self, machine: &ListedMachine, record: Option<&ProviderRecord>) -> Option<String>;
     /// Deletes a machine's files outside its record.
-    fn clean(&self, _record: &Record) -> anyhow::Result<()> {
+    fn clean(&self, _record: &ProviderRecord) -> anyhow::Result<()> {
         Ok(())
     }
 }
 
 /// A job or instance in a site's list.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Job {
+pub(crate) struct SiteJob {
     pub(crate) id: String,
     pub(crate) name: String,
-    pub(crate) phase: Phase,
+    pub(crate) phase: SiteJobPhase,
     pub(crate) reason: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Phase {
+pub(crate) enum SiteJobPhase {
     Queued,
     Running,
     /// It will not run, but stays at the site until it is cancelled.
     Stuck,
     /// It has ended, and the site will forget it.
-    Over,
+    Ended,
 }
 
 /// A site and the records of a pool's machines there.
 #[derive(Debug)]
-pub(crate) struct Tracked<S> {
+pub(crate) struct TrackedSite<S> {
     site: S,
     owner: String,
-    records: Records,
+    records: ProviderRecords,
 }
 
-impl<'a, S: Site + 'a> Tracked<S> {
-    pub(crate) fn boxed(site: S, request: &Request) -> Box<dyn Provider + 'a> {
+impl<'a, S: ProviderSite + 'a> TrackedSite<S> {
+    pub(crate) fn boxed(site: S, request: &ProviderRequest) -> Box<dyn PoolProvider + 'a> {
         Box::new(Self {
             site,
             owner: request.owner.clone(),
-            records: Records::of(request),
+            records: ProviderRecords::of(request),
         })
     }
 }
 
-impl<S: Site> Tracked<S> {
-    fn jobs(&self) -> anyhow::Result<Vec<Job>> {
+impl<S: ProviderSite> TrackedSite<S> {
+    fn jobs(&self) -> anyhow::Result<Vec<SiteJob>> {
         let mut jobs = self.site.jobs()?;
         jobs.retain(|job| is_owned(&job.name, &self.owner));
         Ok(jobs)
     }
 
-    fn may_be_unlisted(record: &Record) -> bool {
+    fn may_be_unlisted(record: &ProviderRecord) -> bool {
         record.is_starting || record.age() < S::LISTING_DELAY
     }
 }
 
-impl<S: Site> Provider for Tracked<S> {
-    fn check(&self, machine: &Machine) -> anyhow::Result<()> {
+impl<S: ProviderSite> PoolProvider for TrackedSite<S> {
+    fn check(&self, machine: &ProviderMachine) -> anyhow::Result<()> {
         self.site.check(machine)
     }
 
-    fn start(&self, machine: &Machine) -> anyhow::Result<String> {
+    fn start(&self, machine: &ProviderMachine) -> anyhow::Result<String> {
         let (record, starting) = self.records.create(&machine.name)?;
         match self.site.submit(machine, &record) {
             Ok(id) => record.set(ID, &id).map(|()| id),
@@ -108,12 +112,12 @@ impl<S: Site> Provider for Tracked<S> {
         }
     }
 
-    fn list(&self) -> anyhow::Result<Vec<Listed>> {
+    fn list(&self) -> anyhow::Result<Vec<ListedMachine>> {
         // Records first: the job of a `start` that has finished by now is in the site's list.
         let records = self.records.all()?;
         let mut recorded = Vec::new();
         for record in &records {
-            recorded.push(Recorded {
+            recorded.push(RecordedMachine {
                 id: record.get(ID)?,
                 is_starting: record.is_starting,
                 name: &record.name,
@@ -121,7 +125,9 @@ impl<S: Site> Provider for Tracked<S> {
             });
         }
         let mut machines = merge(self.jobs()?, &recorded);
-        let ended = machines.iter_mut().filter(|m| m.state == State::Ended);
+        let ended = machines
+            .iter_mut()
+            .filter(|m| m.state == ListedMachineState::Ended);
         for machine in ended.take(S::LOGS_MAX) {
             let record = records.iter().find(|record| record.name == machine.name);
             if let Some(log) = self.site.log(machine, record) {
@@ -133,7 +139,8 @@ impl<S: Site> Provider for Tracked<S> {
     }
 
     fn stop(&self, id: &str) -> anyhow::Result<()> {
-        let has_id = |record: &Record| record.get(ID).is_ok_and(|own| own.as_deref() == Some(id));
+        let has_id =
+            |record: &ProviderRecord| record.get(ID).is_ok_and(|own| own.as_deref() == Some(id));
         let mut record = self.records.settled(|r| r.name == id || has_id(r))?;
         // Sites reuse ids, so only a job with one of the pool's names is cancelled.
         let mut jobs = self.site.jobs_to_stop(id, record.as_ref())?;
@@ -141,7 +148,7 @@ impl<S: Site> Provider for Tracked<S> {
         if let (None, Some(job)) = (&record, jobs.first()) {
             record = self.records.settled(|record| record.name == job.name)?;
         }
-        for job in jobs.iter().filter(|job| job.phase != Phase::Over) {
+        for job in jobs.iter().filter(|job| job.phase != SiteJobPhase::Ended) {
             self.site.cancel_job(job)?;
         }
         let Some(record) = record else {
@@ -159,15 +166,17 @@ impl<S: Site> Provider for Tracked<S> {
 
 /// The fields of a record that [`merge`] needs.
 #[derive(Debug)]
-struct Recorded<'a> {
+struct RecordedMachine<'a> {
     id: Option<String>,
     is_starting: bool,
     name: &'a str,
     may_be_unlisted: bool,
 }
 
-fn merge(mut jobs: Vec<Job>, records: &[Recorded<'_>]) -> Vec<Listed> {
-    jobs.retain(|job| job.phase != Phase::Over || records.iter().any(|r| r.name == job.name));
+fn merge(mut jobs: Vec<SiteJob>, records: &[RecordedMachine<'_>]) -> Vec<ListedMachine> {
+    jobs.retain(|job| {
+        job.phase != SiteJobPhase::Ended || records.iter().any(|r| r.name == job.name)
+    });
     // A `start` that is about to return an id is left out. Under any other id, the controller would
     // take its machine for an orphan.
     let unlisted = records
@@ -176,11 +185,11 @@ fn merge(mut jobs: Vec<Job>, records: &[Recorded<'_>]) -> Vec<Listed> {
         .filter(|record| jobs.iter().all(|job| job.name != record.name));
     let unlisted = unlisted.map(|record| {
         let (state, reason) = if record.may_be_unlisted {
-            (State::Queued, "being submitted")
+            (ListedMachineState::Queued, "being submitted")
         } else {
-            (State::Ended, "the site no longer lists it")
+            (ListedMachineState::Ended, "the site no longer lists it")
         };
-        Listed {
+        ListedMachine {
             id: record.id.as_deref().unwrap_or(record.name).to_owned(),
             name: record.name.to_owned(),
             state,
@@ -188,13 +197,13 @@ fn merge(mut jobs: Vec<Job>, records: &[Recorded<'_>]) -> Vec<Listed> {
         }
     });
     let mut machines: Vec<_> = unlisted.collect();
-    machines.extend(jobs.into_iter().map(|job| Listed {
+    machines.extend(jobs.into_iter().map(|job| ListedMachine {
         id: job.id,
         name: job.name,
         state: match job.phase {
-            Phase::Queued => State::Queued,
-            Phase::Running => State::Running,
-            Phase::Stuck | Phase::Over => State::Ended,
+            SiteJobPhase::Queued => ListedMachineState::Queued,
+            SiteJobPhase::Running => ListedMachineState::Running,
+            SiteJobPhase::Stuck | SiteJobPhase::Ended => ListedMachineState::Ended,
         },
         reason: job.reason,
     }));
@@ -210,8 +219,8 @@ pub(crate) fn is_owned(name: &str, owner: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn job(name: &str, phase: Phase) -> Job {
-        Job {
+    fn job(name: &str, phase: SiteJobPhase) -> SiteJob {
+        SiteJob {
             id: format!("id-{name}"),
             name: name.to_owned(),
             phase,
@@ -219,8 +228,8 @@ mod tests {
         }
     }
 
-    fn record(name: &str, may_be_unlisted: bool) -> Recorded<'_> {
-        Recorded {
+    fn record(name: &str, may_be_unlisted: bool) -> RecordedMachine<'_> {
+        RecordedMachine {
             id: None,
             is_starting: false,
             name,
@@ -231,11 +240,11 @@ mod tests {
     #[test]
     fn a_machine_is_listed_from_its_submission_until_it_is_stopped() {
         let jobs = vec![
-            job("queued", Phase::Queued),
-            job("unrecorded", Phase::Running),
-            job("held", Phase::Stuck),
-            job("failed", Phase::Over),
-            job("stopped", Phase::Over),
+            job("queued", SiteJobPhase::Queued),
+            job("unrecorded", SiteJobPhase::Running),
+            job("held", SiteJobPhase::Stuck),
+            job("failed", SiteJobPhase::Ended),
+            job("stopped", SiteJobPhase::Ended),
         ];
         let records = [
             record("new", true),
@@ -246,26 +255,26 @@ mod tests {
         let listed = merge(jobs, &records);
         let listed: Vec<_> = listed.iter().map(|m| (m.id.as_str(), m.state)).collect();
         let expected = [
-            ("new", State::Queued),
-            ("forgotten", State::Ended),
-            ("id-queued", State::Queued),
-            ("id-unrecorded", State::Running),
-            ("id-held", State::Ended),
-            ("id-failed", State::Ended),
+            ("new", ListedMachineState::Queued),
+            ("forgotten", ListedMachineState::Ended),
+            ("id-queued", ListedMachineState::Queued),
+            ("id-unrecorded", ListedMachineState::Running),
+            ("id-held", ListedMachineState::Ended),
+            ("id-failed", ListedMachineState::Ended),
         ];
         assert_eq!(listed, expected);
     }
 
     #[test]
     fn a_machine_is_never_listed_under_another_id_than_start_returns() {
-        let starting = |id: Option<&str>| Recorded {
+        let starting = |id: Option<&str>| RecordedMachine {
             id: id.map(str::to_owned),
             is_starting: true,
             ..record("a", true)
         };
         assert_eq!(merge(Vec::new(), &[starting(None)]), []);
         assert_eq!(merge(Vec::new(), &[starting(Some("id-a"))])[0].id, "id-a");
-        let listed = merge(vec![job("a", Phase::Queued)], &[starting(None)]);
+        let listed = merge(vec![job("a", SiteJobPhase::Queued)], &[starting(None)]);
         assert_eq!(listed[0].id, "id-a");
     }
 

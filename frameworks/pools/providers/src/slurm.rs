@@ -7,11 +7,13 @@ use std::process::Command;
 use allotment_types::shell::quote;
 use anyhow::{Context as _, ensure};
 
-use crate::contract::{Listed, Machine, POLL_INTERVAL, Request, poll_interval};
+use crate::contract::{
+    ListedMachine, POLL_INTERVAL, ProviderMachine, ProviderRequest, poll_interval,
+};
 use crate::failed_nodes::FailedNodes;
-use crate::options::Options;
-use crate::records::{self, LOG, Record, unless_missing};
-use crate::site::{Job, Phase, Site, is_owned};
+use crate::options::ProviderOptions;
+use crate::records::{self, LOG, ProviderRecord, unless_missing};
+use crate::site::{ProviderSite, SiteJob, SiteJobPhase, is_owned};
 use crate::{client, script};
 
 const OPTIONS: [&str; 12] = [
@@ -53,15 +55,15 @@ const LOG_PATH: &str = "log-path";
 const LAST_LISTING: &str = "squeue";
 
 #[derive(Debug)]
-pub(crate) struct Slurm<'a> {
-    request: &'a Request,
-    options: Options<'a>,
+pub(crate) struct SlurmSite<'a> {
+    request: &'a ProviderRequest,
+    options: ProviderOptions<'a>,
     flags: Vec<String>,
 }
 
-impl<'a> Slurm<'a> {
-    pub(crate) fn new(request: &'a Request) -> anyhow::Result<Self> {
-        let options = Options::new(request, &OPTIONS)?;
+impl<'a> SlurmSite<'a> {
+    pub(crate) fn new(request: &'a ProviderRequest) -> anyhow::Result<Self> {
+        let options = ProviderOptions::new(request, &OPTIONS)?;
         Ok(Self {
             request,
             options,
@@ -69,7 +71,7 @@ impl<'a> Slurm<'a> {
         })
     }
 
-    fn arguments(&self, machine: &Machine, log: &Path) -> Vec<String> {
+    fn arguments(&self, machine: &ProviderMachine, log: &Path) -> Vec<String> {
         // `flags` may state a resource in another way, which sbatch would reject as a conflict.
         let lacks = |names: &[&str]| {
             let mut given = self.flags.iter().filter_map(|flag| flag.split('=').next());
@@ -103,7 +105,7 @@ impl<'a> Slurm<'a> {
     }
 
     /// The flag that avoids as many of the failed nodes as still lets the job run.
-    fn exclusion(&self, machine: &Machine) -> anyhow::Result<Option<String>> {
+    fn exclusion(&self, machine: &ProviderMachine) -> anyhow::Result<Option<String>> {
         let own = self
             .flags
             .iter()
@@ -123,7 +125,7 @@ impl<'a> Slurm<'a> {
         Ok(None)
     }
 
-    fn script(&self, machine: &Machine) -> anyhow::Result<String> {
+    fn script(&self, machine: &ProviderMachine) -> anyhow::Result<String> {
         let own = self.request.allot.to_string_lossy();
         let allot = quote(self.options.path("allot")?.unwrap_or(&own));
         // The shell stays, to clean up after the agent. With `proctrack/cgroup` only the shell gets
@@ -138,8 +140,8 @@ impl<'a> Slurm<'a> {
     }
 }
 
-impl Site for Slurm<'_> {
-    fn check(&self, machine: &Machine) -> anyhow::Result<()> {
+impl ProviderSite for SlurmSite<'_> {
+    fn check(&self, machine: &ProviderMachine) -> anyhow::Result<()> {
         poll_interval(&self.request.options)?;
         ensure!(
             machine.gpus > 0 || self.options.get("gpu-type").is_none(),
@@ -156,7 +158,7 @@ impl Site for Slurm<'_> {
         client::run(sbatch.arg("--test-only"), &self.script(machine)?).map(drop)
     }
 
-    fn submit(&self, machine: &Machine, record: &Record) -> anyhow::Result<String> {
+    fn submit(&self, machine: &ProviderMachine, record: &ProviderRecord) -> anyhow::Result<String> {
         if let Some(directory) = self.options.path("log-dir")? {
             record.set(LOG_PATH, &format!("{directory}/{}.log", machine.name))?;
         }
@@ -171,7 +173,7 @@ impl Site for Slurm<'_> {
         Ok(id.to_owned())
     }
 
-    fn jobs(&self) -> anyhow::Result<Vec<Job>> {
+    fn jobs(&self) -> anyhow::Result<Vec<SiteJob>> {
         let mut squeue = command("squeue");
         squeue.arg(format!("--user={}", nix::unistd::getuid()));
         squeue.args(["--all", "--noheader", "--states=all"]);
@@ -190,24 +192,28 @@ impl Site for Slurm<'_> {
     }
 
     /// Sites limit how often `squeue` may run, so this uses the last listing.
-    fn jobs_to_stop(&self, id: &str, record: Option<&Record>) -> anyhow::Result<Vec<Job>> {
+    fn jobs_to_stop(
+        &self,
+        id: &str,
+        record: Option<&ProviderRecord>,
+    ) -> anyhow::Result<Vec<SiteJob>> {
         let listing = unless_missing(std::fs::read_to_string(
             self.request.directory.join(LAST_LISTING),
         ))?;
         let listed = listing.iter().flat_map(|it| it.lines()).filter_map(job);
         match (listed.map(|(job, _)| job).find(|job| job.id == id), record) {
             (Some(job), _) => Ok(vec![job]),
-            (None, Some(record)) if record.name != id => Ok(vec![Job {
+            (None, Some(record)) if record.name != id => Ok(vec![SiteJob {
                 id: id.to_owned(),
                 name: record.name.clone(),
-                phase: Phase::Queued,
+                phase: SiteJobPhase::Queued,
                 reason: None,
             }]),
             (None, _) => self.jobs(),
         }
     }
 
-    fn cancel_job(&self, job: &Job) -> anyhow::Result<()> {
+    fn cancel_job(&self, job: &SiteJob) -> anyhow::Result<()> {
         // The id may have been reused since the last listing.
         let name = format!("--name={}", job.name);
         client::run(command("scancel").args(["--quiet", &name, &job.id]), "").map(drop)
@@ -217,7 +223,7 @@ impl Site for Slurm<'_> {
         client::run(command("scancel").args(["--quiet", id]), "").map(drop)
     }
 
-    fn log(&self, _machine: &Listed, record: Option<&Record>) -> Option<String> {
+    fn log(&self, _machine: &ListedMachine, record: Option<&ProviderRecord>) -> Option<String> {
         let path = log_path(record?).ok()?;
         if path.exists() {
             return records::tail(&path);
@@ -228,7 +234,7 @@ impl Site for Slurm<'_> {
         ))
     }
 
-    fn clean(&self, record: &Record) -> anyhow::Result<()> {
+    fn clean(&self, record: &ProviderRecord) -> anyhow::Result<()> {
         let path = log_path(record)?;
         unless_missing(std::fs::remove_file(&path))
             .map(drop)
@@ -236,7 +242,7 @@ impl Site for Slurm<'_> {
     }
 }
 
-fn log_path(record: &Record) -> anyhow::Result<PathBuf> {
+fn log_path(record: &ProviderRecord) -> anyhow::Result<PathBuf> {
     let path = record.get(LOG_PATH)?;
     let path = path.map_or_else(|| record.path.join(LOG), PathBuf::from);
     Ok(std::path::absolute(path)?)
@@ -264,7 +270,7 @@ fn command(program: &str) -> Command {
 
 /// One line of `squeue`, and the node on which the job failed. The user's other jobs may have names
 /// that break a line.
-fn job(line: &str) -> Option<(Job, Option<&str>)> {
+fn job(line: &str) -> Option<(SiteJob, Option<&str>)> {
     let mut fields = line.trim().splitn(5, '|');
     let (id, state, node, name) = (
         fields.next()?,
@@ -277,23 +283,23 @@ fn job(line: &str) -> Option<(Job, Option<&str>)> {
     let cause = fields.next().filter(|cause| *cause != "None");
     let (phase, reason) = match state {
         "PENDING" | "CONFIGURING" | "REQUEUED" | "REQUEUE_FED" | "REQUEUE_HOLD"
-        | "RESV_DEL_HOLD" => (Phase::Queued, cause.map(str::to_owned)),
+        | "RESV_DEL_HOLD" => (SiteJobPhase::Queued, cause.map(str::to_owned)),
         "BOOT_FAIL" | "CANCELLED" | "COMPLETED" | "DEADLINE" | "FAILED" | "NODE_FAIL"
         | "OUT_OF_MEMORY" | "PREEMPTED" | "REVOKED" | "TIMEOUT" => {
             let cause = cause.map(|cause| format!(" ({cause})")).unwrap_or_default();
             let place = failed_node.map(|node| format!(" on node {node}, which new jobs avoid"));
             let place = place.unwrap_or_default();
             (
-                Phase::Over,
+                SiteJobPhase::Ended,
                 Some(format!("job {id} is {state}{cause}{place}")),
             )
         }
-        "RUNNING" => (Phase::Running, None),
-        _ => (Phase::Running, Some(state.to_owned())),
+        "RUNNING" => (SiteJobPhase::Running, None),
+        _ => (SiteJobPhase::Running, Some(state.to_owned())),
     };
     let (id, name) = (id.to_owned(), name.to_owned());
     Some((
-        Job {
+        SiteJob {
             id,
             name,
             phase,
@@ -308,18 +314,18 @@ mod tests {
     use super::*;
 
     fn arguments(options: &[(&str, &str)]) -> String {
-        let request = Request {
+        let request = ProviderRequest {
             options: options.iter().map(|&(k, v)| (k.into(), v.into())).collect(),
-            ..Request::default()
+            ..ProviderRequest::default()
         };
-        let machine = Machine {
+        let machine = ProviderMachine {
             cpus: 4,
             mem_mib: 8192,
             gpus: 2,
             lifetime_secs: Some(3601),
-            ..Machine::default()
+            ..ProviderMachine::default()
         };
-        let slurm = Slurm::new(&request).unwrap();
+        let slurm = SlurmSite::new(&request).unwrap();
         slurm.arguments(&machine, Path::new("/100%j")).join(" ")
     }
 
@@ -342,7 +348,7 @@ mod tests {
     fn a_job_in_an_unknown_state_counts_as_running() {
         assert_eq!(
             job("7|NEW_STATE|n1|p-1|None").unwrap().0.phase,
-            Phase::Running
+            SiteJobPhase::Running
         );
         assert_eq!(job("the rest of a name"), None);
     }

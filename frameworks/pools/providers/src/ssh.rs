@@ -8,11 +8,11 @@ use std::time::Duration;
 use allotment_types::shell::quote;
 use anyhow::{Context as _, anyhow, bail, ensure};
 
-use crate::contract::{Listed, Machine, Request, State};
-use crate::options::Options;
-use crate::records::{Record, Records, TAIL_BYTES};
+use crate::contract::{ListedMachine, ListedMachineState, ProviderMachine, ProviderRequest};
+use crate::options::ProviderOptions;
+use crate::records::{ProviderRecord, ProviderRecords, TAIL_BYTES};
 use crate::script;
-use crate::{Provider, client};
+use crate::{PoolProvider, client};
 
 const OPTIONS: [&str; 8] = [
     "hosts", "user", "port", "identity", "config", "allot", "work-dir", "setup",
@@ -49,14 +49,14 @@ if is_ours; then chmod -R u+rwX "$dir"; rm -rf "$dir"; fi
 
 #[derive(Debug)]
 pub(crate) struct Ssh<'a> {
-    options: Options<'a>,
+    options: ProviderOptions<'a>,
     hosts: Vec<&'a str>,
-    records: Records,
+    records: ProviderRecords,
 }
 
 impl<'a> Ssh<'a> {
-    pub(crate) fn new(request: &'a Request) -> anyhow::Result<Self> {
-        let options = Options::new(request, &OPTIONS)?;
+    pub(crate) fn new(request: &'a ProviderRequest) -> anyhow::Result<Self> {
+        let options = ProviderOptions::new(request, &OPTIONS)?;
         options.required("hosts")?;
         let hosts = options.list("hosts");
         ensure!(
@@ -87,7 +87,7 @@ impl<'a> Ssh<'a> {
         Ok(Self {
             options,
             hosts,
-            records: Records::of(request),
+            records: ProviderRecords::of(request),
         })
     }
 
@@ -139,7 +139,7 @@ impl<'a> Ssh<'a> {
     }
 
     /// Reserves a host that has no agent and is not in `tried`.
-    fn claim(&self, record: &Record, tried: &[&str]) -> anyhow::Result<Option<&'a str>> {
+    fn claim(&self, record: &ProviderRecord, tried: &[&str]) -> anyhow::Result<Option<&'a str>> {
         self.records.with_all(|records| {
             let taken = records.iter().filter_map(|r| r.get(HOST).transpose());
             let taken = taken.collect::<anyhow::Result<Vec<_>>>()?;
@@ -155,7 +155,7 @@ impl<'a> Ssh<'a> {
     }
 
     /// Reserves a reachable host, and returns it with the machine's directory there.
-    fn choose(&self, record: &Record) -> anyhow::Result<(&'a str, String)> {
+    fn choose(&self, record: &ProviderRecord) -> anyhow::Result<(&'a str, String)> {
         let (mut tried, mut errors) = (Vec::new(), Vec::new());
         while tried.len() < ATTEMPTS_MAX {
             let Some(host) = self.claim(record, &tried)? else {
@@ -171,17 +171,20 @@ impl<'a> Ssh<'a> {
         bail!("every host already has an agent; add hosts, or lower the pool's --max")
     }
 
-    fn listed(&self, record: &Record) -> anyhow::Result<Option<Listed>> {
+    fn listed(&self, record: &ProviderRecord) -> anyhow::Result<Option<ListedMachine>> {
         // The host, which is part of the id, is final once the directory is set.
         let directory = record.get(DIRECTORY)?;
         let host = record.get(HOST)?.unwrap_or_default();
         let (state, reason) = match directory {
             None if record.is_starting => return Ok(None),
-            _ if record.is_starting => (State::Queued, Some("connecting".to_owned())),
-            None => (State::Ended, Some("its start was interrupted".to_owned())),
+            _ if record.is_starting => (ListedMachineState::Queued, Some("connecting".to_owned())),
+            None => (
+                ListedMachineState::Ended,
+                Some("its start was interrupted".to_owned()),
+            ),
             Some(directory) => self.state(&host, &directory),
         };
-        Ok(Some(Listed {
+        Ok(Some(ListedMachine {
             id: format!("{host}/{}", record.name),
             name: record.name.clone(),
             state,
@@ -189,7 +192,7 @@ impl<'a> Ssh<'a> {
         }))
     }
 
-    fn state(&self, host: &str, directory: &str) -> (State, Option<String>) {
+    fn state(&self, host: &str, directory: &str) -> (ListedMachineState, Option<String>) {
         let script = format!(
             "{}if is_running; then echo running; exit; fi\necho ended\n\
              if is_ours; then tail -c {TAIL_BYTES} \"$dir/log\"; fi\nexit 0\n",
@@ -197,24 +200,24 @@ impl<'a> Ssh<'a> {
         );
         match self.query(host, &script) {
             Ok(answer) => match answer.strip_prefix("ended") {
-                None => (State::Running, None),
+                None => (ListedMachineState::Running, None),
                 Some(log) => {
                     let log = client::log_excerpt(log).map(|log| format!(": {log}"));
                     let reason = format!("the agent on {host} exited{}", log.unwrap_or_default());
-                    (State::Ended, Some(reason))
+                    (ListedMachineState::Ended, Some(reason))
                 }
             },
             // Its agent may still run.
             Err(error) => (
-                State::Running,
+                ListedMachineState::Running,
                 Some(format!("{host} is unreachable: {error:#}")),
             ),
         }
     }
 }
 
-impl Provider for Ssh<'_> {
-    fn check(&self, machine: &Machine) -> anyhow::Result<()> {
+impl PoolProvider for Ssh<'_> {
+    fn check(&self, machine: &ProviderMachine) -> anyhow::Result<()> {
         script::agent(self.options, &self.allot(), machine)?;
         let probes = in_parallel(&self.hosts, |host| self.probe(host));
         if probes.iter().any(Result::is_ok) {
@@ -225,7 +228,7 @@ impl Provider for Ssh<'_> {
         bail!("no host is usable: {}", errors.join("; "))
     }
 
-    fn start(&self, machine: &Machine) -> anyhow::Result<String> {
+    fn start(&self, machine: &ProviderMachine) -> anyhow::Result<String> {
         let agent = script::agent(self.options, &self.allot(), machine)?;
         let (record, starting) = self.records.create(&machine.name)?;
         let (host, directory) = match self.choose(&record) {
@@ -254,7 +257,7 @@ impl Provider for Ssh<'_> {
         Ok(format!("{host}/{}", machine.name))
     }
 
-    fn list(&self) -> anyhow::Result<Vec<Listed>> {
+    fn list(&self) -> anyhow::Result<Vec<ListedMachine>> {
         let listed = in_parallel(&self.records.all()?, |record| self.listed(record));
         listed.into_iter().filter_map(Result::transpose).collect()
     }

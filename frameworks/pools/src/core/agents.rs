@@ -7,10 +7,10 @@ use allotment_framework_sdk::Timestamp;
 use allotment_framework_sdk::proto::allot;
 use allotment_framework_sdk::types::Random;
 
-use super::Core;
+use super::PoolsCore;
 use super::error::ProvisioningCallError;
-use super::machine::{Machine, MachineRecord, Phase};
-use super::pool::{Backoff, Pool, Removal};
+use super::machine::{MachineRecord, PoolMachine, PoolMachinePhase};
+use super::pool::{AgentPool, PoolBackoff, Removal};
 use super::spec::ORPHAN_TIME;
 
 /// An agent that stays for this long shows that the pool works.
@@ -21,7 +21,7 @@ const PACE: u32 = 5;
 const MODEL_DELAY: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-impl Core {
+impl PoolsCore {
     pub(super) fn sync_request(&self) -> allot::SyncPoolsRequest {
         let open = self.pools.values().filter(|it| it.record.removal.is_none());
         let mut request = allot::SyncPoolsRequest {
@@ -36,9 +36,12 @@ impl Core {
                 continue;
             };
             // Only the provider knows that a machine is gone, and with it its tasks.
-            if machine.phase() == Phase::Stopping && machine.is_absent && !agent.connected {
+            if machine.phase() == PoolMachinePhase::Stopping
+                && machine.is_absent
+                && !agent.connected
+            {
                 request.remove.push(agent.id.clone());
-            } else if machine.phase() >= Phase::Retiring && agent.active {
+            } else if machine.phase() >= PoolMachinePhase::Retiring && agent.active {
                 request.deactivate.push(agent.id.clone());
             } else if machine.is_expendable {
                 request.deactivate_if_empty.push(agent.id.clone());
@@ -88,7 +91,7 @@ impl Core {
     }
 }
 
-impl Pool {
+impl AgentPool {
     /// Gives each machine its agent.
     fn attach(&mut self, now: Timestamp, agents: Vec<allot::PoolAgent>) {
         self.machines.values_mut().for_each(|it| it.agent = None);
@@ -97,15 +100,15 @@ impl Pool {
                 continue;
             };
             // It registered after it was given up, and may have tasks by now.
-            let machine = self.machines.entry(number).or_insert_with(|| Machine {
+            let machine = self.machines.entry(number).or_insert_with(|| PoolMachine {
                 record: MachineRecord {
-                    phase: Phase::Retiring,
+                    phase: PoolMachinePhase::Retiring,
                     since_ms: now.as_millis(),
                     cause: "it registered after the pool had given it up".to_owned(),
                     ..MachineRecord::default()
                 },
                 is_dirty: true,
-                ..Machine::default()
+                ..PoolMachine::default()
             });
             // After a restart with a new id, the master has the old agent too.
             if machine.connected_agent().is_some() {
@@ -115,14 +118,14 @@ impl Pool {
             let has_lasted = machine.age(now) >= PROVEN_AFTER
                 || agent.idle_seconds >= self.record.spec.idle_secs as f64;
             let is_working = agent.connected
-                && machine.phase() == Phase::Running
+                && machine.phase() == PoolMachinePhase::Running
                 && (agent.tasks > 0 || has_lasted);
             if is_working && !std::mem::replace(&mut machine.is_proven, true) {
-                self.backoff = Backoff::default();
+                self.backoff = PoolBackoff::default();
             }
             let is_current = machine.record.generation == self.record.generation;
             let teaches = !agent.attributes.is_empty() || self.record.learned.is_none();
-            let is_new = machine.phase() < Phase::Running;
+            let is_new = machine.phase() < PoolMachinePhase::Running;
             machine.agent = Some(agent.clone());
             if agent.connected && is_current && teaches {
                 self.learn(&agent);
@@ -131,7 +134,12 @@ impl Pool {
                 self.learn_lifetime(&agent);
             }
             if agent.connected {
-                self.advance(now, number, Phase::Running, "its agent has registered");
+                self.advance(
+                    now,
+                    number,
+                    PoolMachinePhase::Running,
+                    "its agent has registered",
+                );
             }
         }
     }
@@ -142,25 +150,25 @@ impl Pool {
             self.lose(now, number, &cause);
         }
         if let Some(cause) = self.retirement(number) {
-            let is_registered = self.machines[&number].phase() >= Phase::Running;
+            let is_registered = self.machines[&number].phase() >= PoolMachinePhase::Running;
             let is_patient = is_registered && self.record.removal < Some(Removal::Force);
             let phase = if is_patient {
-                Phase::Retiring
+                PoolMachinePhase::Retiring
             } else {
-                Phase::Stopping
+                PoolMachinePhase::Stopping
             };
             self.advance(now, number, phase, cause);
         }
         let (machine, idle) = (&self.machines[&number], self.spec().idle_secs);
         let is_idle = |agent: &allot::PoolAgent| agent.idle_seconds >= idle as f64;
-        if machine.is_drained() && machine.phase() == Phase::Retiring {
+        if machine.is_drained() && machine.phase() == PoolMachinePhase::Retiring {
             let cause = machine.record.cause.clone();
-            self.advance(now, number, Phase::Stopping, &cause);
+            self.advance(now, number, PoolMachinePhase::Stopping, &cause);
         } else if machine.is_drained() && machine.agent.as_ref().is_some_and(is_idle) {
             self.advance(
                 now,
                 number,
-                Phase::Stopping,
+                PoolMachinePhase::Stopping,
                 &format!("it was idle for {idle} s"),
             );
         }
@@ -173,16 +181,18 @@ impl Pool {
         let age = machine.age(now).as_secs();
         let reason = machine.reason.as_ref().map(|it| format!(" ({it})"));
         match (machine.phase(), &machine.agent) {
-            (Phase::Queued, _) if age >= spec.queue_timeout_secs => Some(format!(
+            (PoolMachinePhase::Queued, _) if age >= spec.queue_timeout_secs => Some(format!(
                 "it was still queued after {age} s{}; check the pool's options and lifetime",
                 reason.unwrap_or_default()
             )),
-            (Phase::Booting, _) if age >= spec.start_timeout_secs => Some(format!(
+            (PoolMachinePhase::Booting, _) if age >= spec.start_timeout_secs => Some(format!(
                 "its agent did not register within {age} s; check that it can reach the masters \
                  (--agent-master), or raise --start-timeout"
             )),
-            (Phase::Running | Phase::Retiring, None) => Some("its agent has left".to_owned()),
-            (Phase::Running | Phase::Retiring, Some(agent)) => {
+            (PoolMachinePhase::Running | PoolMachinePhase::Retiring, None) => {
+                Some("its agent has left".to_owned())
+            }
+            (PoolMachinePhase::Running | PoolMachinePhase::Retiring, Some(agent)) => {
                 let is_useless = agent.unreachable && agent.volumes == 0;
                 let since = machine.useless_since.unwrap_or(now);
                 machine.useless_since = is_useless.then_some(since);

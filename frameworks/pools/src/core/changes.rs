@@ -5,28 +5,28 @@ use allotment_framework_sdk::proto::pools::{MACHINES_MAX, POOLS_MAX};
 use allotment_framework_sdk::runtime::Failure;
 use allotment_framework_sdk::runtime::axum::http::StatusCode;
 
-use super::Core;
+use super::PoolsCore;
 use super::ids::PoolOwnerId;
-use super::machine::Phase;
-use super::pool::{Backoff, Pool, PoolRecord, Removal};
-use super::spec::{Spec, check_name};
+use super::machine::PoolMachinePhase;
+use super::pool::{AgentPool, PoolBackoff, PoolRecord, Removal};
+use super::spec::{PoolSpec, check_name};
 
 /// A change by an operator.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Request {
+pub enum PoolChangeRequest {
     /// Adds a pool. The same definition again changes nothing.
     Add {
         /// The pool's name.
         name: String,
         /// Its definition.
-        spec: Box<Spec>,
+        spec: Box<PoolSpec>,
     },
     /// Adds a pool, or replaces its definition.
     Replace {
         /// The pool's name.
         name: String,
         /// Its definition.
-        spec: Box<Spec>,
+        spec: Box<PoolSpec>,
     },
     /// Removes a pool once its machines are gone.
     Remove {
@@ -46,11 +46,15 @@ pub fn not_found(name: &str) -> Failure {
     Failure::new(StatusCode::NOT_FOUND, why)
 }
 
-impl Core {
-    pub(super) fn on_request(&mut self, now: Timestamp, request: Request) -> Result<(), Failure> {
+impl PoolsCore {
+    pub(super) fn on_request(
+        &mut self,
+        now: Timestamp,
+        request: PoolChangeRequest,
+    ) -> Result<(), Failure> {
         self.next_sync = self.next_sync.min(now);
         match request {
-            Request::Add { name, spec }
+            PoolChangeRequest::Add { name, spec }
                 if self.pools.get(&name).is_some_and(|it| *it.spec() != *spec) =>
             {
                 let why = format!(
@@ -58,10 +62,10 @@ impl Core {
                 );
                 Err(Failure::new(StatusCode::CONFLICT, why))
             }
-            Request::Add { name, spec } | Request::Replace { name, spec } => {
+            PoolChangeRequest::Add { name, spec } | PoolChangeRequest::Replace { name, spec } => {
                 self.define(now, name, *spec)
             }
-            Request::Remove { name, removal } => {
+            PoolChangeRequest::Remove { name, removal } => {
                 let pool = self.pools.get_mut(&name).ok_or_else(|| not_found(&name))?;
                 pool.record.removal = pool.record.removal.max(Some(removal));
                 (pool.is_dirty, pool.listing.is_empty) = (true, false);
@@ -72,7 +76,7 @@ impl Core {
         }
     }
 
-    fn define(&mut self, now: Timestamp, name: String, spec: Spec) -> Result<(), Failure> {
+    fn define(&mut self, now: Timestamp, name: String, spec: PoolSpec) -> Result<(), Failure> {
         check_name("pool", &name).map_err(Failure::invalid)?;
         spec.validate().map_err(Failure::invalid)?;
         let others = self.pools.values().filter(|pool| pool.name != name);
@@ -89,7 +93,7 @@ impl Core {
                 .redefine(now, spec)
                 .map_err(|why| Failure::new(StatusCode::CONFLICT, why));
         }
-        let mut pool = Pool {
+        let mut pool = AgentPool {
             record: PoolRecord {
                 spec,
                 owner: PoolOwnerId(format!("{name}-{:06x}", self.random.below(1 << 24))),
@@ -97,7 +101,7 @@ impl Core {
             },
             name: name.clone(),
             is_dirty: true,
-            ..Pool::default()
+            ..AgentPool::default()
         };
         pool.log(now, "the pool was added".to_owned());
         self.pools.insert(name, pool);
@@ -105,8 +109,8 @@ impl Core {
     }
 }
 
-impl Pool {
-    fn redefine(&mut self, now: Timestamp, spec: Spec) -> Result<(), String> {
+impl AgentPool {
+    fn redefine(&mut self, now: Timestamp, spec: PoolSpec) -> Result<(), String> {
         let (name, before) = (&self.name, self.spec());
         if self.record.removal.is_some() {
             return Err(format!(
@@ -115,7 +119,9 @@ impl Pool {
         }
         let has_moved = (&before.provider, &before.options) != (&spec.provider, &spec.options);
         // Other options might not reach them, and they would leak.
-        if has_moved && self.count(|it| it.record.id.is_some() || it.phase() < Phase::Stopping) > 0
+        if has_moved
+            && self.count(|it| it.record.id.is_some() || it.phase() < PoolMachinePhase::Stopping)
+                > 0
         {
             return Err(format!(
                 "pool {name} has machines, so its provider and options cannot change; remove the \
@@ -127,7 +133,7 @@ impl Pool {
         }
         (self.record.learned, self.is_dirty) = (None, true);
         // The operator may have fixed the cause, so the pool tries again at once.
-        (self.backoff, self.listing.backoff) = (Backoff::default(), Backoff::default());
+        (self.backoff, self.listing.backoff) = (PoolBackoff::default(), PoolBackoff::default());
         if self.record.spec != spec {
             self.record.spec = spec;
             self.log(now, "the pool's definition was replaced".to_owned());

@@ -9,7 +9,7 @@ use allotment_framework_sdk::types::DomainError;
 use allotment_framework_sdk::types::resources::ParseError;
 use allotment_framework_sdk::types::role::RoleError;
 use allotment_providers::BUILT_IN;
-use allotment_providers::contract::Verb;
+use allotment_providers::contract::ProviderVerb;
 
 use super::spec::NAME_LEN_MAX;
 
@@ -81,7 +81,7 @@ pub enum ProviderCallError {
     #[error("`{provider} {}` failed: {message}", verb.as_str())]
     CommandFailed {
         provider: String,
-        verb: Verb,
+        verb: ProviderVerb,
         message: String,
     },
     #[error("`{provider} start` printed no \"id\" of 1 to {len_max} bytes")]

@@ -4,10 +4,10 @@ use allotment_framework_sdk::Timestamp;
 use allotment_framework_sdk::proto::allot::pool_fit::Verdict;
 use allotment_framework_sdk::proto::{allot, convert};
 
-use super::Core;
-use super::machine::Phase;
-use super::packing::{Obstacle, Packed, Supply, Tier};
-use super::pool::Pool;
+use super::PoolsCore;
+use super::machine::PoolMachinePhase;
+use super::packing::{Packed, PackingTier, PoolObstacle, Supply};
+use super::pool::AgentPool;
 use super::view::DemandView;
 
 /// The master's limit is 1,024 bytes.
@@ -48,7 +48,7 @@ fn shortened(mut text: String) -> String {
     text
 }
 
-impl Pool {
+impl AgentPool {
     /// Why it cannot add machines.
     fn exhaustion(&self, now: Timestamp) -> String {
         let overdue = self.machines.values().find(|it| self.is_overdue(now, it));
@@ -59,39 +59,44 @@ impl Pool {
         }
     }
 
-    fn obstacle(&self, now: Timestamp, entry: &allot::PoolDemand, obstacle: &Obstacle) -> String {
+    fn obstacle(
+        &self,
+        now: Timestamp,
+        entry: &allot::PoolDemand,
+        obstacle: &PoolObstacle,
+    ) -> String {
         let spec = self.spec();
         match obstacle {
-            Obstacle::Unfit(Verdict::Role) => {
+            PoolObstacle::Unfit(Verdict::Role) => {
                 format!("grows only for the roles {}", spec.roles.join(", "))
             }
-            Obstacle::Unfit(Verdict::Size) => {
+            PoolObstacle::Unfit(Verdict::Size) => {
                 format!("has too small agents [{}]", self.resources())
             }
-            Obstacle::Unfit(Verdict::Lifetime) => format!(
+            PoolObstacle::Unfit(Verdict::Lifetime) => format!(
                 "has too short a lifetime: its agents take work of up to {} s, and this needs {} s",
                 self.usable_lifetime().unwrap_or_default().as_secs(),
                 entry.needs_seconds()
             ),
-            Obstacle::Unfit(_) if self.record.learned.is_none() => {
+            PoolObstacle::Unfit(_) if self.record.learned.is_none() => {
                 "does not meet its constraints, judging by the controller's host because no agent \
                  of the pool has run yet"
                     .to_owned()
             }
-            Obstacle::Unfit(_) => "does not meet its constraints".to_owned(),
-            Obstacle::Unused => {
+            PoolObstacle::Unfit(_) => "does not meet its constraints".to_owned(),
+            PoolObstacle::Unused => {
                 "has paused for it, because its framework left an empty agent unused".to_owned()
             }
-            Obstacle::Oversized(smaller) => format!(
+            PoolObstacle::Oversized(smaller) => format!(
                 "is kept for work that does not fit pool {smaller}; --overflow changes that"
             ),
-            Obstacle::Spread => "may take no more under its placement constraints".to_owned(),
-            Obstacle::Exhausted => self.exhaustion(now),
-            Obstacle::Incomplete if entry.includes_headroom() => format!(
+            PoolObstacle::Spread => "may take no more under its placement constraints".to_owned(),
+            PoolObstacle::Exhausted => self.exhaustion(now),
+            PoolObstacle::Incomplete if entry.includes_headroom() => format!(
                 "cannot cover other roles' guarantees as well within its maximum of {}",
                 spec.max
             ),
-            Obstacle::Incomplete => format!(
+            PoolObstacle::Incomplete => format!(
                 "cannot add room for all the tasks that start together; its maximum is {}",
                 spec.max
             ),
@@ -103,7 +108,7 @@ impl Pool {
         let mut queued = self
             .machines
             .values()
-            .filter(|it| it.phase() == Phase::Queued);
+            .filter(|it| it.phase() == PoolMachinePhase::Queued);
         let detail = match (
             queued.find_map(|it| it.reason.as_ref()),
             &self.backoff.error,
@@ -119,7 +124,7 @@ impl Pool {
     }
 }
 
-impl Core {
+impl PoolsCore {
     /// Records what each pool does about an entry, and the summary that the master shows.
     pub(super) fn explain_entry(
         &mut self,
@@ -135,7 +140,7 @@ impl Core {
             };
             let used = packed.used.get(&at).into_iter().flatten();
             let n_coming = used
-                .filter(|bin| supply.bins[**bin].tier != Tier::Agent)
+                .filter(|bin| supply.bins[**bin].tier != PackingTier::Agent)
                 .count();
             let (list, decision) = match packed.obstacles.get(&at) {
                 _ if n_coming > 0 => (&mut growing, pool.growth(n_coming)),

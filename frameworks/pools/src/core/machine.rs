@@ -11,7 +11,7 @@ use super::ids::ProviderMachineId;
 /// A machine's lifecycle. It only moves forward.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Phase {
+pub enum PoolMachinePhase {
     /// Its name is stored, and the provider has not confirmed it.
     #[default]
     Requested,
@@ -27,7 +27,7 @@ pub enum Phase {
     Stopping,
 }
 
-impl Phase {
+impl PoolMachinePhase {
     /// The phase's name.
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -50,7 +50,7 @@ pub(super) struct MachineRecord {
     pub(super) generation: u32,
     /// The provider's id.
     pub(super) id: Option<ProviderMachineId>,
-    pub(super) phase: Phase,
+    pub(super) phase: PoolMachinePhase,
     /// When the phase began, in milliseconds since the Unix epoch.
     pub(super) since_ms: u64,
     /// Why it entered the phase.
@@ -58,7 +58,7 @@ pub(super) struct MachineRecord {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Machine {
+pub(super) struct PoolMachine {
     pub(super) record: MachineRecord,
     pub(super) is_dirty: bool,
     /// The provider's `start` or `stop` is running for it.
@@ -84,8 +84,8 @@ pub(super) struct Machine {
     pub(super) is_expendable: bool,
 }
 
-impl Machine {
-    pub(super) const fn phase(&self) -> Phase {
+impl PoolMachine {
+    pub(super) const fn phase(&self) -> PoolMachinePhase {
         self.record.phase
     }
 
@@ -94,7 +94,7 @@ impl Machine {
         now.since(Timestamp::from_millis(self.record.since_ms))
     }
 
-    pub(super) fn enter(&mut self, now: Timestamp, phase: Phase, cause: &str) {
+    pub(super) fn enter(&mut self, now: Timestamp, phase: PoolMachinePhase, cause: &str) {
         (self.record.phase, self.record.since_ms) = (phase, now.as_millis());
         cause.clone_into(&mut self.record.cause);
         (self.is_dirty, self.useless_since) = (true, None);
@@ -113,12 +113,13 @@ impl Machine {
 
     /// Whether it takes tasks, or will.
     pub(super) fn is_capacity(&self) -> bool {
-        self.phase() <= Phase::Running && self.agent.as_ref().is_none_or(|agent| agent.active)
+        self.phase() <= PoolMachinePhase::Running
+            && self.agent.as_ref().is_none_or(|agent| agent.active)
     }
 
     /// Neither the provider nor the master has it.
     pub(super) fn is_gone(&self) -> bool {
-        self.phase() == Phase::Stopping
+        self.phase() == PoolMachinePhase::Stopping
             && self.is_absent
             && !self.is_busy
             && (self.was_stopped || self.record.id.is_none())

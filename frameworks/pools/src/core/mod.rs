@@ -30,29 +30,29 @@ use allotment_framework_sdk::types::{Effects, Random};
 use allotment_framework_sdk::{Event, FrameworkId, Timestamp};
 use allotment_providers::contract;
 
-pub use self::changes::{Request, not_found};
+pub use self::changes::{PoolChangeRequest, not_found};
 pub use self::error::{AgentFlagsError, PoolSpecError, ProviderCallError, ProvisioningCallError};
 pub use self::ids::{PoolOwnerId, ProviderMachineId};
-pub use self::machine::Phase;
-use self::pool::Pool;
+pub use self::machine::PoolMachinePhase;
+use self::pool::AgentPool;
 pub use self::pool::Removal;
 pub use self::provider::CALL_TIMEOUT;
-pub use self::spec::{SPEC_LEN_MAX, Spec, check_name};
+pub use self::spec::{PoolSpec, SPEC_LEN_MAX, check_name};
 
 /// The most machines whose credentials one call revokes.
 const RELEASES_MAX: usize = 100;
-const RELEASE_AGAIN: Duration = Duration::from_secs(2);
+const RELEASE_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Configuration that is not stored.
 #[derive(Debug, Clone)]
-pub struct Settings {
+pub struct PoolsSettings {
     /// The pause between two views of the cluster.
     pub poll_interval: Duration,
     /// The `allot.*` attributes of a pool's agents, until one has registered.
     pub assumed_attributes: Vec<mesos::Attribute>,
 }
 
-impl Default for Settings {
+impl Default for PoolsSettings {
     fn default() -> Self {
         Self {
             poll_interval: Duration::from_millis(250),
@@ -63,7 +63,7 @@ impl Default for Settings {
 
 /// A pool as its provider sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Target {
+pub struct ProviderTarget {
     /// The pool's name.
     pub pool: String,
     /// The start of its machines' names.
@@ -74,9 +74,9 @@ pub struct Target {
     pub options: BTreeMap<String, String>,
 }
 
-/// An action of the edge. Most are answered by a [`Notice`].
+/// An action of the edge. Most are answered by a [`PoolsNotice`].
 #[derive(Debug, Clone, PartialEq)]
-pub enum Effect {
+pub enum PoolsEffect {
     /// Answers an operator.
     Respond(RequestId, Result<(), Failure>),
     /// Calls the master.
@@ -84,32 +84,32 @@ pub enum Effect {
     /// Creates a join token, and then runs the provider's `start`.
     Start {
         /// The pool.
-        target: Target,
+        target: ProviderTarget,
         /// The machine's number in the pool.
         number: u64,
         /// The machine, without its token.
-        machine: contract::Machine,
+        machine: contract::ProviderMachine,
         /// How long the token must be valid.
         token_life: Duration,
     },
     /// Runs the provider's `list`.
-    List(Target),
+    List(ProviderTarget),
     /// Runs the provider's `stop`.
     Stop {
         /// The pool.
-        target: Target,
+        target: ProviderTarget,
         /// The provider's id of the machine.
         id: ProviderMachineId,
     },
     /// Revokes the credentials of machines.
     Release(Vec<String>),
     /// Deletes the directory of a pool that is gone.
-    Clean(Target),
+    Clean(ProviderTarget),
 }
 
-/// The result of an [`Effect`]. Pools are named by [`Target::owner`].
+/// The result of an [`PoolsEffect`]. Pools are named by [`ProviderTarget::owner`].
 #[derive(Debug)]
-pub enum Notice {
+pub enum PoolsNotice {
     /// The master's view.
     Synced(Result<allot::SyncPoolsResponse, ProvisioningCallError>),
     /// The provider's id for the machine with this number.
@@ -126,7 +126,7 @@ pub enum Notice {
         /// The pool.
         owner: PoolOwnerId,
         /// The result of the provider's `list`.
-        result: Result<Vec<contract::Listed>, ProviderCallError>,
+        result: Result<Vec<contract::ListedMachine>, ProviderCallError>,
     },
     /// The outcome for the machine with this id.
     Stopped {
@@ -148,12 +148,12 @@ pub enum Notice {
 
 /// The controller's state.
 #[derive(Debug)]
-pub struct Core {
-    settings: Settings,
+pub struct PoolsCore {
+    settings: PoolsSettings,
     random: Random,
     id: Option<FrameworkId>,
-    pools: BTreeMap<String, Pool>,
-    bars: scaling::Bars,
+    pools: BTreeMap<String, AgentPool>,
+    exclusions: scaling::PoolExclusions,
     notes: Vec<allot::DemandNote>,
     /// The masters' addresses, for new agents.
     masters: Vec<String>,
@@ -166,20 +166,20 @@ pub struct Core {
     next_sync: Timestamp,
     /// `None` while a release runs.
     next_release: Option<Timestamp>,
-    out: Effects<KeyValue, Effect>,
+    out: Effects<KeyValue, PoolsEffect>,
 }
 
-impl Core {
-    fn on_notice(&mut self, now: Timestamp, notice: Notice) {
+impl PoolsCore {
+    fn on_notice(&mut self, now: Timestamp, notice: PoolsNotice) {
         fn owned<'a>(
-            pools: &'a mut BTreeMap<String, Pool>,
+            pools: &'a mut BTreeMap<String, AgentPool>,
             owner: &PoolOwnerId,
-        ) -> Option<&'a mut Pool> {
+        ) -> Option<&'a mut AgentPool> {
             pools.values_mut().find(|pool| pool.record.owner == *owner)
         }
         match notice {
-            Notice::Synced(view) => self.on_synced(now, view),
-            Notice::Started {
+            PoolsNotice::Synced(view) => self.on_synced(now, view),
+            PoolsNotice::Started {
                 owner,
                 number,
                 result,
@@ -188,28 +188,28 @@ impl Core {
                     pool.on_started(now, number, result);
                 }
             }
-            Notice::Listed { owner, result } => {
+            PoolsNotice::Listed { owner, result } => {
                 if let Some(pool) = owned(&mut self.pools, &owner) {
                     pool.on_listed(now, result, &mut self.out.then);
                 }
             }
-            Notice::Stopped { owner, id, result } => {
+            PoolsNotice::Stopped { owner, id, result } => {
                 if let Some(pool) = owned(&mut self.pools, &owner) {
                     pool.on_stopped(now, &id, result);
                 }
             }
-            Notice::Released {
+            PoolsNotice::Released {
                 machines,
                 result: Ok(()),
             } => self.on_released(now, &machines),
-            Notice::Released {
+            PoolsNotice::Released {
                 result: Err(error), ..
             } => {
                 tracing::warn!(
                     error = error.to_string(),
                     "cannot revoke the credentials of stopped machines"
                 );
-                self.next_release = Some(now + RELEASE_AGAIN);
+                self.next_release = Some(now + RELEASE_RETRY_INTERVAL);
             }
         }
     }
@@ -231,7 +231,7 @@ impl Core {
         if self.next_deadline().is_some_and(|at| at <= now) {
             let request = self.sync_request();
             (self.sync_began, self.has_published) = (Some(now), !request.pools.is_empty());
-            self.out.then.push(Effect::Sync(request));
+            self.out.then.push(PoolsEffect::Sync(request));
         }
         if !self.has_view {
             return;
@@ -252,7 +252,7 @@ impl Core {
         }
         if !gone.is_empty() && self.next_release.take_if(|at| *at <= now).is_some() {
             gone.truncate(RELEASES_MAX);
-            self.out.then.push(Effect::Release(gone));
+            self.out.then.push(PoolsEffect::Release(gone));
         }
         self.pools.retain(|name, pool| {
             let is_clean = pool.listing.is_empty || pool.record.n_requested == 0;
@@ -260,29 +260,29 @@ impl Core {
             let is_gone = removal.is_some_and(|removal| is_clean || removal == Removal::Forget);
             if is_gone {
                 self.out.persist.push((records::pool_key(name), None));
-                self.out.then.push(Effect::Clean(pool.target()));
+                self.out.then.push(PoolsEffect::Clean(pool.target()));
             }
             !is_gone
         });
     }
 }
 
-impl Framework for Core {
-    type Settings = Settings;
+impl Framework for PoolsCore {
+    type Settings = PoolsSettings;
     type Stored = Entries;
-    type Request = Request;
+    type Request = PoolChangeRequest;
     type Response = Result<(), Failure>;
-    type Notice = Notice;
+    type Notice = PoolsNotice;
     type Record = KeyValue;
-    type Effect = Effect;
+    type Effect = PoolsEffect;
 
-    fn load(settings: Settings, start: Start, stored: Entries) -> anyhow::Result<Self> {
+    fn load(settings: PoolsSettings, start: Start, stored: Entries) -> anyhow::Result<Self> {
         let mut core = Self {
             settings,
             random: Random::new(start.seed),
             id: None,
             pools: BTreeMap::new(),
-            bars: BTreeMap::new(),
+            exclusions: BTreeMap::new(),
             notes: Vec::new(),
             masters: Vec::new(),
             master_error: None,
@@ -305,7 +305,7 @@ impl Framework for Core {
         match input {
             Input::Request(id, request) => {
                 let outcome = self.on_request(now, request);
-                self.out.then.push(Effect::Respond(id, outcome));
+                self.out.then.push(PoolsEffect::Respond(id, outcome));
             }
             Input::Notice(notice) => self.on_notice(now, notice),
             Input::Event(Event::Subscribed { framework }) => {

@@ -9,24 +9,24 @@ use std::time::Duration;
 
 use allotment_framework_sdk::proto::allot::pool_fit::Verdict;
 use allotment_framework_sdk::proto::{allot, convert};
-use allotment_framework_sdk::{Fixed, Name, Resources};
+use allotment_framework_sdk::{Fixed, ResourceName, Resources};
 
 /// Thousandths by name. Ports are counted.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Amounts(BTreeMap<Name, u64>);
+pub(super) struct PackingAmounts(BTreeMap<ResourceName, u64>);
 
-impl Amounts {
+impl PackingAmounts {
     pub(super) fn of(resources: &Resources, further_ports: u32) -> Self {
         let mut amounts = BTreeMap::new();
         for (name, amount) in resources.scalars() {
             *amounts.entry(name.clone()).or_default() += amount.thousandths();
         }
         let ports = resources.ports().count() + u64::from(further_ports);
-        amounts.insert(Name::PORTS, Fixed::units(ports).thousandths());
+        amounts.insert(ResourceName::PORTS, Fixed::units(ports).thousandths());
         Self(amounts)
     }
 
-    fn get(&self, name: &Name) -> u64 {
+    fn get(&self, name: &ResourceName) -> u64 {
         self.0.get(name).copied().unwrap_or(0)
     }
 
@@ -44,7 +44,7 @@ impl Amounts {
 
 /// Kinds of room, in the order of their use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Tier {
+pub(super) enum PackingTier {
     /// An agent that frameworks may not have seen yet.
     Agent,
     /// A machine that is requested or planned.
@@ -60,8 +60,8 @@ pub(super) enum Tier {
 pub(super) struct Bin {
     /// `None`: the machine is only planned.
     pub(super) machine: Option<u64>,
-    pub(super) tier: Tier,
-    pub(super) room: Amounts,
+    pub(super) tier: PackingTier,
+    pub(super) room: PackingAmounts,
     /// The rest of a running agent's lifetime.
     pub(super) remaining: Option<Duration>,
 }
@@ -72,7 +72,7 @@ pub(super) struct Supply {
     pub(super) name: String,
     pub(super) priority: i32,
     pub(super) overflow: bool,
-    pub(super) size: Amounts,
+    pub(super) size: PackingAmounts,
     pub(super) bins: Vec<Bin>,
     /// How many more machines may be planned.
     pub(super) n_more: u32,
@@ -84,7 +84,7 @@ impl Supply {
         self.n_more = self.n_more.checked_sub(1)?;
         self.bins.push(Bin {
             machine: None,
-            tier: Tier::Coming,
+            tier: PackingTier::Coming,
             room: self.size.clone(),
             remaining: None,
         });
@@ -93,13 +93,22 @@ impl Supply {
 
     /// GPUs, then memory: what makes a pool too good for ordinary work.
     fn class(&self) -> (u64, u64) {
-        (self.size.get(&Name::GPUS), self.size.get(&Name::MEM))
+        (
+            self.size.get(&ResourceName::GPUS),
+            self.size.get(&ResourceName::MEM),
+        )
     }
 
     /// Places up to `wanted` tasks in one tier, and returns how many.
-    fn place(&mut self, tier: Tier, task: &Task, wanted: u32, used: &mut BTreeSet<usize>) -> u32 {
+    fn place(
+        &mut self,
+        tier: PackingTier,
+        task: &PackingTask,
+        wanted: u32,
+        used: &mut BTreeSet<usize>,
+    ) -> u32 {
         let mut placed = 0;
-        if tier == Tier::New {
+        if tier == PackingTier::New {
             while placed < wanted
                 && self.size.clone().take(&task.size, 1) == 1
                 && let Some(bin) = self.open()
@@ -133,20 +142,20 @@ pub(super) fn sort(supplies: &mut [Supply]) {
         (
             Reverse(it.priority),
             it.class(),
-            it.size.get(&Name::CPUS),
+            it.size.get(&ResourceName::CPUS),
             it.name.clone(),
         )
     });
 }
 
-struct Task {
-    size: Amounts,
+struct PackingTask {
+    size: PackingAmounts,
     time: Option<Duration>,
 }
 
 /// Why a pool takes none of an entry's tasks.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Obstacle {
+pub(super) enum PoolObstacle {
     /// The master's verdict.
     Unfit(Verdict),
     /// The entry's framework left an agent of this pool unused.
@@ -166,7 +175,7 @@ pub(super) enum Obstacle {
 pub(super) struct Packed {
     /// The indexes of the bins that hold its tasks.
     pub(super) used: BTreeMap<usize, BTreeSet<usize>>,
-    pub(super) obstacles: BTreeMap<usize, Obstacle>,
+    pub(super) obstacles: BTreeMap<usize, PoolObstacle>,
     /// Whether some of its tasks found no room.
     pub(super) is_short: bool,
 }
@@ -181,13 +190,18 @@ pub(super) fn pack(
     let mut packed = Packed::default();
     for shape in entry.shapes.iter().filter(|shape| shape.missing > 0) {
         let resources = convert::resources_from_wire(&shape.resources).unwrap_or_default();
-        let task = Task {
-            size: Amounts::of(&resources, shape.any_ports()),
+        let task = PackingTask {
+            size: PackingAmounts::of(&resources, shape.any_ports()),
             time: (entry.needs_seconds).and_then(|it| Duration::try_from_secs_f64(it).ok()),
         };
         let mut candidates = candidates(supplies, shape, &is_barred, &mut packed.obstacles);
         let mut missing = shape.missing;
-        for tier in [Tier::Agent, Tier::Coming, Tier::New, Tier::Overdue] {
+        for tier in [
+            PackingTier::Agent,
+            PackingTier::Coming,
+            PackingTier::New,
+            PackingTier::Overdue,
+        ] {
             for (at, capacity) in &mut candidates {
                 let used = packed.used.entry(*at).or_default();
                 let placed = supplies[*at].place(tier, &task, missing.min(*capacity), used);
@@ -196,8 +210,8 @@ pub(super) fn pack(
         }
         for (at, capacity) in candidates.into_iter().filter(|_| missing > 0) {
             let obstacle = match capacity {
-                0 => Obstacle::Spread,
-                _ => Obstacle::Exhausted,
+                0 => PoolObstacle::Spread,
+                _ => PoolObstacle::Exhausted,
             };
             packed.obstacles.insert(at, obstacle);
         }
@@ -209,7 +223,7 @@ pub(super) fn pack(
         let partial = std::mem::take(&mut packed.used).into_keys();
         packed
             .obstacles
-            .extend(partial.map(|at| (at, Obstacle::Incomplete)));
+            .extend(partial.map(|at| (at, PoolObstacle::Incomplete)));
     }
     packed
 }
@@ -219,7 +233,7 @@ fn candidates(
     supplies: &[Supply],
     shape: &allot::PoolShape,
     is_barred: impl Fn(&str) -> bool,
-    obstacles: &mut BTreeMap<usize, Obstacle>,
+    obstacles: &mut BTreeMap<usize, PoolObstacle>,
 ) -> Vec<(usize, u32)> {
     let mut candidates: Vec<(usize, u32)> = Vec::new();
     for (at, supply) in supplies.iter().enumerate() {
@@ -231,13 +245,13 @@ fn candidates(
         let mut earlier = candidates.iter().map(|(at, _)| &supplies[*at]);
         let smaller = earlier.find(|other| other.class() < supply.class() && !supply.overflow);
         let obstacle = match (fit.verdict(), smaller) {
-            (Verdict::Fits, _) if is_barred(&supply.name) => Obstacle::Unused,
-            (Verdict::Fits, Some(smaller)) => Obstacle::Oversized(smaller.name.clone()),
+            (Verdict::Fits, _) if is_barred(&supply.name) => PoolObstacle::Unused,
+            (Verdict::Fits, Some(smaller)) => PoolObstacle::Oversized(smaller.name.clone()),
             (Verdict::Fits, None) => {
                 candidates.push((at, fit.capacity.unwrap_or(u32::MAX)));
                 continue;
             }
-            (verdict, _) => Obstacle::Unfit(verdict),
+            (verdict, _) => PoolObstacle::Unfit(verdict),
         };
         obstacles.insert(at, obstacle);
     }

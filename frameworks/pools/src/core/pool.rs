@@ -7,13 +7,13 @@ use allotment_framework_sdk::proto::attributes::Attributes;
 use allotment_framework_sdk::proto::pools::{ENDS_AT, EPHEMERAL, MACHINE, POOL};
 use allotment_framework_sdk::proto::{allot, convert, mesos};
 use allotment_framework_sdk::types::ExponentialBackoff;
-use allotment_framework_sdk::{Fixed, Name, Resources, Timestamp};
+use allotment_framework_sdk::{Fixed, ResourceName, Resources, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::ids::{PoolOwnerId, ProviderMachineId};
-use super::machine::{Machine, Phase};
-use super::spec::Spec;
-use super::view::{DemandView, Event};
+use super::machine::{PoolMachine, PoolMachinePhase};
+use super::spec::PoolSpec;
+use super::view::{DemandView, PoolEvent};
 
 const RETRY: ExponentialBackoff =
     ExponentialBackoff::new(Duration::from_secs(2), Duration::from_secs(300));
@@ -38,7 +38,7 @@ pub enum Removal {
 
 /// What the pool's agents report about themselves.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Learned {
+pub(super) struct LearnedAgentFacts {
     /// The `allot.*` attributes.
     pub(super) attributes: BTreeMap<String, String>,
     pub(super) disk_mib: Option<u64>,
@@ -49,7 +49,7 @@ pub(super) struct Learned {
 /// The durable part of a pool.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct PoolRecord {
-    pub(super) spec: Spec,
+    pub(super) spec: PoolSpec,
     /// The start of its machines' names.
     pub(super) owner: PoolOwnerId,
     /// How many machines it has requested. Their numbers start at 1 and are never reused.
@@ -58,18 +58,18 @@ pub(super) struct PoolRecord {
     pub(super) generation: u32,
     pub(super) removal: Option<Removal>,
     /// `None` until an agent of this generation has registered.
-    pub(super) learned: Option<Learned>,
+    pub(super) learned: Option<LearnedAgentFacts>,
 }
 
 /// Failures in a row, with exponential backoff.
 #[derive(Debug, Default)]
-pub(super) struct Backoff {
+pub(super) struct PoolBackoff {
     pub(super) n_failures: u32,
     pub(super) until: Timestamp,
     pub(super) error: Option<String>,
 }
 
-impl Backoff {
+impl PoolBackoff {
     pub(super) fn fail(&mut self, now: Timestamp, error: &str) {
         self.error = Some(error.to_owned());
         // Requests that were made together fail together.
@@ -81,14 +81,14 @@ impl Backoff {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Listing {
+pub(super) struct PoolListingState {
     /// When the running `list` began.
     pub(super) began: Option<Timestamp>,
     /// When the last one ended. Zero asks for another at once.
     pub(super) ended: Timestamp,
     /// The earliest time for the next one that the option `poll-interval` allows.
     pub(super) allowed_at: Timestamp,
-    pub(super) backoff: Backoff,
+    pub(super) backoff: PoolBackoff,
     /// The last one succeeded and was empty.
     pub(super) is_empty: bool,
     /// The provider ids of unknown machines for which `stop` is running.
@@ -96,15 +96,15 @@ pub(super) struct Listing {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Pool {
+pub(super) struct AgentPool {
     pub(super) name: String,
     pub(super) record: PoolRecord,
     pub(super) is_dirty: bool,
-    pub(super) machines: BTreeMap<u64, Machine>,
+    pub(super) machines: BTreeMap<u64, PoolMachine>,
     /// The backoff for starting machines.
-    pub(super) backoff: Backoff,
-    pub(super) listing: Listing,
-    pub(super) events: VecDeque<Event>,
+    pub(super) backoff: PoolBackoff,
+    pub(super) listing: PoolListingState,
+    pub(super) events: VecDeque<PoolEvent>,
     /// Its latest decision about each waiting entry.
     pub(super) demand: Vec<DemandView>,
     pub(super) n_failed: u64,
@@ -112,8 +112,8 @@ pub(super) struct Pool {
     pub(super) model_known_at: Timestamp,
 }
 
-impl Pool {
-    pub(super) const fn spec(&self) -> &Spec {
+impl AgentPool {
+    pub(super) const fn spec(&self) -> &PoolSpec {
         &self.record.spec
     }
 
@@ -130,7 +130,7 @@ impl Pool {
             .filter(|it: &u64| it.to_string() == number)
     }
 
-    pub(super) fn count(&self, selects: impl Fn(&Machine) -> bool) -> u32 {
+    pub(super) fn count(&self, selects: impl Fn(&PoolMachine) -> bool) -> u32 {
         let selected = self.machines.values().filter(|machine| selects(machine));
         u32::try_from(selected.count()).unwrap_or(u32::MAX)
     }
@@ -141,11 +141,17 @@ impl Pool {
             self.events.pop_front();
         }
         let time = now.as_secs_f64();
-        self.events.push_back(Event { time, text });
+        self.events.push_back(PoolEvent { time, text });
     }
 
     /// Moves a machine to a later phase, and records why.
-    pub(super) fn advance(&mut self, now: Timestamp, number: u64, phase: Phase, cause: &str) {
+    pub(super) fn advance(
+        &mut self,
+        now: Timestamp,
+        number: u64,
+        phase: PoolMachinePhase,
+        cause: &str,
+    ) {
         let Some(machine) = self
             .machines
             .get_mut(&number)
@@ -154,7 +160,7 @@ impl Pool {
             return;
         };
         machine.enter(now, phase, cause);
-        if phase >= Phase::Running {
+        if phase >= PoolMachinePhase::Running {
             let name = self.machine_name(number);
             self.log(now, format!("{name} is {}: {cause}", phase.as_str()));
         }
@@ -163,12 +169,12 @@ impl Pool {
     /// Stops a machine. Unless its agent has worked, that is a failure, and the pool backs off.
     pub(super) fn lose(&mut self, now: Timestamp, number: u64, cause: &str) {
         let machine = self.machines.get(&number);
-        if machine.is_some_and(|it| it.phase() <= Phase::Running && !it.is_proven) {
+        if machine.is_some_and(|it| it.phase() <= PoolMachinePhase::Running && !it.is_proven) {
             tracing::warn!(pool = self.name, number, cause, "a machine failed");
             self.backoff.fail(now, cause);
             self.n_failed += 1;
         }
-        self.advance(now, number, Phase::Stopping, cause);
+        self.advance(now, number, PoolMachinePhase::Stopping, cause);
     }
 
     /// Records what an agent of the current generation reports.
@@ -203,12 +209,12 @@ impl Pool {
     /// The resources of a new agent.
     pub(super) fn resources(&self) -> Resources {
         let declared: Resources = self.spec().resources_in(0).parse().unwrap_or_default();
-        if self.spec().declares(&Name::DISK) {
+        if self.spec().declares(&ResourceName::DISK) {
             return declared;
         }
         let learned = self.record.learned.as_ref().and_then(|it| it.disk_mib);
         declared.with_scalar(
-            Name::DISK,
+            ResourceName::DISK,
             Fixed::units(learned.unwrap_or(ASSUMED_DISK_MIB)),
         )
     }

@@ -7,11 +7,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use allotment_framework_sdk::Timestamp;
-use allotment_providers::contract::{Listed, State, poll_interval};
+use allotment_providers::contract::{ListedMachine, ListedMachineState, poll_interval};
 
-use super::machine::Phase;
-use super::pool::{Backoff, Pool, Removal};
-use super::{Effect, ProviderCallError, ProviderMachineId, Target};
+use super::machine::PoolMachinePhase;
+use super::pool::{AgentPool, PoolBackoff, Removal};
+use super::{PoolsEffect, ProviderCallError, ProviderMachineId, ProviderTarget};
 
 /// How long a provider's command may run.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -22,11 +22,11 @@ const LISTING_DELAY: Duration = Duration::from_secs(15);
 /// After this long, an unlisted request of the previous controller has probably failed.
 const INTERRUPTED_AFTER: Duration = Duration::from_secs(5);
 /// `stop` is repeated this often while the machine is still listed.
-const STOP_AGAIN: Duration = Duration::from_secs(10);
+const STOP_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
-impl Pool {
-    pub(super) fn target(&self) -> Target {
-        Target {
+impl AgentPool {
+    pub(super) fn target(&self) -> ProviderTarget {
+        ProviderTarget {
             pool: self.name.clone(),
             owner: self.record.owner.clone(),
             provider: self.spec().provider.clone(),
@@ -37,10 +37,11 @@ impl Pool {
     /// Shared schedulers dislike frequent queries, so the interval is short only during changes. It
     /// grows to a minute while requests wait at the site.
     fn listing_interval(&self) -> Duration {
-        let changing = (self.machines.values())
-            .filter(|it| it.phase() == Phase::Stopping || it.connected_agent().is_none());
+        let changing = (self.machines.values()).filter(|it| {
+            it.phase() == PoolMachinePhase::Stopping || it.connected_agent().is_none()
+        });
         let waits = changing.map(|it| match it.phase() {
-            Phase::Queued => it.age(self.listing.ended).as_secs(),
+            PoolMachinePhase::Queued => it.age(self.listing.ended).as_secs(),
             _ => 0,
         });
         let waited = waits.chain(self.record.removal.map(|_| 0)).min();
@@ -58,14 +59,14 @@ impl Pool {
     }
 
     /// Starts the calls of `stop` and `list` that are due.
-    pub(super) fn call_provider(&mut self, now: Timestamp, effects: &mut Vec<Effect>) {
+    pub(super) fn call_provider(&mut self, now: Timestamp, effects: &mut Vec<PoolsEffect>) {
         if self.record.removal == Some(Removal::Forget) {
             return;
         }
-        let running = self.count(|it| it.is_busy && it.phase() == Phase::Stopping);
+        let running = self.count(|it| it.is_busy && it.phase() == PoolMachinePhase::Stopping);
         let is_forced = self.record.removal == Some(Removal::Force);
         let due = self.machines.values_mut().filter(|it| {
-            it.phase() == Phase::Stopping
+            it.phase() == PoolMachinePhase::Stopping
                 && it.record.id.is_some()
                 && !it.is_busy
                 // An agent can register after its machine was given up.
@@ -81,12 +82,12 @@ impl Pool {
             });
         for id in Vec::from_iter(ids) {
             let target = self.target();
-            effects.push(Effect::Stop { target, id });
+            effects.push(PoolsEffect::Stop { target, id });
         }
         let next = (self.listing.ended + self.listing_interval()).max(self.listing.backoff.until);
         if self.listing.began.is_none() && now >= next.max(self.listing.allowed_at) {
             self.listing.began = Some(now);
-            effects.push(Effect::List(self.target()));
+            effects.push(PoolsEffect::List(self.target()));
         }
     }
 
@@ -105,7 +106,7 @@ impl Pool {
                 (machine.record.id, machine.is_dirty) = (Some(id), true);
                 (machine.settled_at, machine.is_absent) = (now + LISTING_DELAY, false);
                 let cause = machine.record.cause.clone();
-                self.advance(now, number, Phase::Queued, &cause);
+                self.advance(now, number, PoolMachinePhase::Queued, &cause);
             }
             // The machine may exist all the same.
             Err(error) => {
@@ -125,11 +126,15 @@ impl Pool {
         self.listing.orphans.retain(|orphan| orphan != id);
         let mut machines = self.machines.values_mut();
         let found = machines.find(|it| {
-            it.is_busy && it.phase() == Phase::Stopping && it.record.id.as_ref() == Some(id)
+            it.is_busy
+                && it.phase() == PoolMachinePhase::Stopping
+                && it.record.id.as_ref() == Some(id)
         });
         if let Some(machine) = found {
-            (machine.is_busy, machine.next_stop) =
-                (false, now.max(self.listing.allowed_at) + STOP_AGAIN);
+            (machine.is_busy, machine.next_stop) = (
+                false,
+                now.max(self.listing.allowed_at) + STOP_RETRY_INTERVAL,
+            );
             machine.reason = result.as_ref().err().map(ToString::to_string);
             if result.is_ok() && !std::mem::replace(&mut machine.was_stopped, true) {
                 (machine.settled_at, machine.is_absent) = (now, false);
@@ -144,8 +149,8 @@ impl Pool {
     pub(super) fn on_listed(
         &mut self,
         now: Timestamp,
-        listed: Result<Vec<Listed>, ProviderCallError>,
-        effects: &mut Vec<Effect>,
+        listed: Result<Vec<ListedMachine>, ProviderCallError>,
+        effects: &mut Vec<PoolsEffect>,
     ) {
         let began = self.listing.began.take().unwrap_or(now);
         self.listing.ended = now;
@@ -159,7 +164,7 @@ impl Pool {
         };
         // A provider that lists too much must not make us stop machines of others.
         listed.retain(|it| self.number_of(&it.name).is_some());
-        self.listing.backoff = Backoff::default();
+        self.listing.backoff = PoolBackoff::default();
         self.listing.is_empty = listed.is_empty() && self.machines.values().all(|it| !it.is_busy);
         let mut seen = BTreeSet::new();
         for entry in listed {
@@ -179,7 +184,7 @@ impl Pool {
                 );
                 let (target, id) = (self.target(), ProviderMachineId(entry.id));
                 self.listing.orphans.push(id.clone());
-                effects.push(Effect::Stop { target, id });
+                effects.push(PoolsEffect::Stop { target, id });
             }
         }
         let absent = self.machines.iter_mut().filter_map(|(number, machine)| {
@@ -193,15 +198,17 @@ impl Pool {
         }
         // Work must not wait for such a machine. It still counts until it can no longer appear.
         let interrupted = self.machines.iter().filter(|(_, it)| {
-            it.phase() == Phase::Requested && !it.is_busy && it.age(began) >= INTERRUPTED_AFTER
+            it.phase() == PoolMachinePhase::Requested
+                && !it.is_busy
+                && it.age(began) >= INTERRUPTED_AFTER
         });
         for number in Vec::from_iter(interrupted.map(|(number, _)| *number)) {
             let cause = "the controller was restarted while it was being requested";
-            self.advance(now, number, Phase::Stopping, cause);
+            self.advance(now, number, PoolMachinePhase::Stopping, cause);
         }
     }
 
-    fn on_seen(&mut self, now: Timestamp, number: u64, entry: Listed) {
+    fn on_seen(&mut self, now: Timestamp, number: u64, entry: ListedMachine) {
         let Some(machine) = self.machines.get_mut(&number) else {
             return;
         };
@@ -210,15 +217,19 @@ impl Pool {
             (machine.record.id, machine.is_dirty) = (Some(ProviderMachineId(entry.id)), true);
         }
         machine.settled_at = machine.settled_at.min(now);
-        machine.is_listed_queued = entry.state == State::Queued;
-        if machine.phase() != Phase::Stopping {
+        machine.is_listed_queued = entry.state == ListedMachineState::Queued;
+        if machine.phase() != PoolMachinePhase::Stopping {
             machine.reason.clone_from(&entry.reason);
         }
         let cause = machine.record.cause.clone();
         match entry.state {
-            State::Queued => self.advance(now, number, Phase::Queued, &cause),
-            State::Running => self.advance(now, number, Phase::Booting, &cause),
-            State::Ended => {
+            ListedMachineState::Queued => {
+                self.advance(now, number, PoolMachinePhase::Queued, &cause)
+            }
+            ListedMachineState::Running => {
+                self.advance(now, number, PoolMachinePhase::Booting, &cause)
+            }
+            ListedMachineState::Ended => {
                 let reason = entry.reason.map(|it| format!(": {it}")).unwrap_or_default();
                 self.lose(now, number, &format!("the machine has ended{reason}"));
             }

@@ -4,9 +4,9 @@ use allotment_framework_sdk::Timestamp;
 use allotment_framework_sdk::runtime::Entries;
 use anyhow::Context as _;
 
-use super::Core;
-use super::machine::{Machine, MachineRecord, Phase};
-use super::pool::Pool;
+use super::PoolsCore;
+use super::machine::{MachineRecord, PoolMachine, PoolMachinePhase};
+use super::pool::AgentPool;
 use super::provider::CALL_TIMEOUT;
 
 pub(super) const ID: &str = "id";
@@ -19,7 +19,7 @@ pub(super) fn machine_key(pool: &str, number: u64) -> String {
     format!("machine/{pool}/{number}")
 }
 
-impl Core {
+impl PoolsCore {
     pub(super) fn restore(&mut self, now: Timestamp, mut stored: Entries) -> anyhow::Result<()> {
         stored.sort_by_key(|(key, _)| !key.starts_with("pool/"));
         for (key, value) in stored {
@@ -33,10 +33,10 @@ impl Core {
         match key.split('/').collect::<Vec<_>>()[..] {
             [ID] => self.id = Some(std::str::from_utf8(value)?.parse()?),
             ["pool", name] => {
-                let pool = Pool {
+                let pool = AgentPool {
                     name: name.to_owned(),
                     record: serde_json::from_slice(value)?,
-                    ..Pool::default()
+                    ..AgentPool::default()
                 };
                 self.pools.insert(name.to_owned(), pool);
             }
@@ -44,11 +44,11 @@ impl Core {
                 let record: MachineRecord = serde_json::from_slice(value)?;
                 // The previous controller's `start` may still be running.
                 let unsettled = Timestamp::from_millis(record.since_ms) + CALL_TIMEOUT;
-                let machine = Machine {
+                let machine = PoolMachine {
                     settled_at: if record.id.is_none() { unsettled } else { now },
-                    is_proven: record.phase >= Phase::Running,
+                    is_proven: record.phase >= PoolMachinePhase::Running,
                     record,
-                    ..Machine::default()
+                    ..PoolMachine::default()
                 };
                 let pool = self.pools.get_mut(pool).context("its pool is missing")?;
                 pool.machines.insert(number.parse()?, machine);

@@ -7,18 +7,18 @@ use allotment_framework_sdk::Timestamp;
 use allotment_framework_sdk::proto::{allot, convert};
 use allotment_framework_sdk::types::ExponentialBackoff;
 
-use super::machine::{Machine, MachineRecord, Phase};
-use super::packing::{self, Amounts, Bin, Packed, Supply, Tier};
-use super::pool::Pool;
+use super::machine::{MachineRecord, PoolMachine, PoolMachinePhase};
+use super::packing::{self, Bin, Packed, PackingAmounts, PackingTier, Supply};
+use super::pool::AgentPool;
 use super::provider::CALLS_MAX;
-use super::{Core, Effect, explain};
+use super::{PoolsCore, PoolsEffect, explain};
 
 /// Frameworks evaluate their constraints on a new agent within this time. Until then its room
 /// counts as coming, although the master reports the tasks as missing.
 const SETTLING: Duration = Duration::from_secs(3);
 /// An entry that leaves an empty agent unused for this long cannot run there, for a reason that
 /// only its framework knows.
-const PATIENCE: Duration = Duration::from_secs(30);
+const UNUSED_AGENT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the pool then does not grow for that demand.
 const BARRED_FOR: ExponentialBackoff =
     ExponentialBackoff::new(Duration::from_secs(600), Duration::from_secs(24 * 3600));
@@ -26,13 +26,13 @@ const BARRED_FOR: ExponentialBackoff =
 const CANCEL_DELAY: Duration = Duration::from_secs(30);
 
 /// A framework's id, a role and a key.
-pub(super) type EntryId = (String, String, String);
+pub(super) type PoolDemandId = (String, String, String);
 /// For each entry and pool that it left unused: how often, and until when it is barred.
-pub(super) type Bars = BTreeMap<EntryId, BTreeMap<String, (u32, Timestamp)>>;
+pub(super) type PoolExclusions = BTreeMap<PoolDemandId, BTreeMap<String, (u32, Timestamp)>>;
 /// The machines that waiting tasks need, by pool and number.
 type Needed = BTreeSet<(String, u64)>;
 
-fn id_of(entry: &allot::PoolDemand) -> EntryId {
+fn id_of(entry: &allot::PoolDemand) -> PoolDemandId {
     (
         entry.framework_id.clone(),
         entry.role.clone(),
@@ -40,44 +40,45 @@ fn id_of(entry: &allot::PoolDemand) -> EntryId {
     )
 }
 
-impl Pool {
+impl AgentPool {
     /// Whether a request has been queued for so long that other pools should be tried.
-    pub(super) fn is_overdue(&self, now: Timestamp, machine: &Machine) -> bool {
-        machine.phase() == Phase::Queued
+    pub(super) fn is_overdue(&self, now: Timestamp, machine: &PoolMachine) -> bool {
+        machine.phase() == PoolMachinePhase::Queued
             && machine.age(now).as_secs() >= self.spec().start_timeout_secs
     }
 
     /// `counted` are the agents whose room the master has already subtracted.
     fn supply(&self, now: Timestamp, counted: &BTreeSet<&str>) -> Supply {
-        let size = Amounts::of(&self.resources(), 0);
-        let bin = |(number, machine): (&u64, &Machine)| {
+        let size = PackingAmounts::of(&self.resources(), 0);
+        let bin = |(number, machine): (&u64, &PoolMachine)| {
             let mut bin = Bin {
                 machine: Some(*number),
-                tier: Tier::Coming,
+                tier: PackingTier::Coming,
                 room: size.clone(),
                 remaining: None,
             };
-            if machine.phase() == Phase::Running {
+            if machine.phase() == PoolMachinePhase::Running {
                 let agent = machine.connected_agent().filter(|agent| {
                     (agent.tasks == 0 || machine.age(now) < SETTLING)
                         && !counted.contains(&*agent.id)
                 })?;
                 let unused = convert::resources_from_wire(&agent.unused).ok()?;
-                (bin.tier, bin.room) = (Tier::Agent, Amounts::of(&unused, 0));
+                (bin.tier, bin.room) = (PackingTier::Agent, PackingAmounts::of(&unused, 0));
                 bin.remaining = agent.remaining_seconds.map(Duration::from_secs_f64);
             } else if self.is_overdue(now, machine) {
-                bin.tier = Tier::Overdue;
+                bin.tier = PackingTier::Overdue;
             }
             Some(bin)
         };
         let usable = self.machines.iter().filter(|(_, it)| it.is_capacity());
         let bins: Vec<Bin> = usable.filter_map(bin).collect();
         let mut n_more = self.spec().max.saturating_sub(self.count(|_| true));
-        if now < self.backoff.until || bins.iter().any(|bin| bin.tier == Tier::Overdue) {
+        if now < self.backoff.until || bins.iter().any(|bin| bin.tier == PackingTier::Overdue) {
             n_more = 0;
         } else if self.backoff.n_failures > 0 {
             // One machine shows whether the provider works again. Other pools take the rest.
-            n_more = n_more.min(1_u32.saturating_sub(self.count(|it| it.phase() < Phase::Running)));
+            n_more = n_more
+                .min(1_u32.saturating_sub(self.count(|it| it.phase() < PoolMachinePhase::Running)));
         }
         let mut supply = Supply {
             name: self.name.clone(),
@@ -87,7 +88,7 @@ impl Pool {
             bins,
             n_more,
         };
-        for _ in self.count(Machine::is_capacity)..self.spec().min {
+        for _ in self.count(PoolMachine::is_capacity)..self.spec().min {
             supply.open();
         }
         supply
@@ -100,31 +101,31 @@ impl Pool {
         }
         if self.record.learned.is_none() {
             // The first machine is a trial.
-            return 1_u32.saturating_sub(self.count(|it| it.phase() < Phase::Running));
+            return 1_u32.saturating_sub(self.count(|it| it.phase() < PoolMachinePhase::Running));
         }
-        let queued = self.count(|it| it.phase() <= Phase::Queued);
-        let starting = self.count(|it| it.is_busy && it.phase() != Phase::Stopping);
+        let queued = self.count(|it| it.phase() <= PoolMachinePhase::Queued);
+        let starting = self.count(|it| it.is_busy && it.phase() != PoolMachinePhase::Stopping);
         (self.spec().max_queued.saturating_sub(queued)).min(CALLS_MAX.saturating_sub(starting))
     }
 
     /// Cancels requests and gives up idle agents that nothing needs, newest first.
     fn shrink(&mut self, now: Timestamp, needed: &Needed) {
         let mut n_spare = self
-            .count(Machine::is_capacity)
+            .count(PoolMachine::is_capacity)
             .saturating_sub(self.spec().min);
         let (idle, name) = (self.spec().idle(), self.name.clone());
         let mut cancelled = Vec::new();
         for (number, machine) in self.machines.iter_mut().rev() {
             let is_spare = n_spare > 0 && !needed.contains(&(name.clone(), *number));
             machine.is_expendable = false;
-            if machine.phase() == Phase::Queued && machine.is_listed_queued {
+            if machine.phase() == PoolMachinePhase::Queued && machine.is_listed_queued {
                 let since = machine.useless_since.unwrap_or(now);
                 machine.useless_since = is_spare.then_some(since);
                 n_spare -= u32::from(is_spare);
                 cancelled.extend(
                     (is_spare && now.since(since) >= idle.min(CANCEL_DELAY)).then_some(*number),
                 );
-            } else if is_spare && machine.phase() == Phase::Running {
+            } else if is_spare && machine.phase() == PoolMachinePhase::Running {
                 machine.is_expendable = machine.connected_agent().is_some_and(|agent| {
                     agent.active && agent.volumes == 0 && agent.idle_seconds >= idle.as_secs_f64()
                 });
@@ -135,14 +136,14 @@ impl Pool {
             self.advance(
                 now,
                 number,
-                Phase::Stopping,
+                PoolMachinePhase::Stopping,
                 "no waiting task needs it any more",
             );
         }
     }
 }
 
-impl Core {
+impl PoolsCore {
     /// Acts on the master's latest view. The machines already reflect its agents.
     pub(super) fn scale(&mut self, now: Timestamp, demand: &[allot::PoolDemand]) {
         let counted = demand.iter().flat_map(|entry| &entry.agents);
@@ -151,8 +152,8 @@ impl Core {
         let mut supplies: Vec<Supply> = open.map(|pool| pool.supply(now, &counted)).collect();
         packing::sort(&mut supplies);
         let owners = self.machines_of(&counted);
-        let waiting: BTreeSet<EntryId> = demand.iter().map(id_of).collect();
-        self.bars.retain(|id, _| waiting.contains(id));
+        let waiting: BTreeSet<PoolDemandId> = demand.iter().map(id_of).collect();
+        self.exclusions.retain(|id, _| waiting.contains(id));
         self.notes.clear();
         self.pools.values_mut().for_each(|pool| pool.demand.clear());
 
@@ -164,7 +165,7 @@ impl Core {
             if incomplete.contains(&id) {
                 continue;
             }
-            let bars = self.bars.get(&id);
+            let bars = self.exclusions.get(&id);
             let is_barred = |pool: &str| {
                 bars.and_then(|it| it.get(pool))
                     .is_some_and(|it| it.1 > now)
@@ -178,7 +179,7 @@ impl Core {
             let mut awaits_machines = false;
             for (supply, bin) in bins_of(&supplies, &packed) {
                 machines.extend(bin.machine.map(|number| (supply.name.clone(), number)));
-                awaits_machines |= bin.tier != Tier::Agent;
+                awaits_machines |= bin.tier != PackingTier::Agent;
                 if bin.machine.is_none() {
                     causes
                         .entry(supply.name.clone())
@@ -225,22 +226,26 @@ impl Core {
 
     /// Bars the pools whose empty agents the entry should have used by now.
     fn bar_unused(&mut self, now: Timestamp, entry: &allot::PoolDemand, machines: &Needed) {
-        let patience = PATIENCE.as_secs_f64();
+        let patience = UNUSED_AGENT_TIMEOUT.as_secs_f64();
         if entry.waited_seconds < patience {
-            self.bars.remove(&id_of(entry));
+            self.exclusions.remove(&id_of(entry));
             return;
         }
         for (name, number) in machines {
             let Some(pool) = self.pools.get_mut(name) else {
                 continue;
             };
-            let agent = pool.machines.get(number).and_then(Machine::connected_agent);
+            let agent = pool
+                .machines
+                .get(number)
+                .and_then(PoolMachine::connected_agent);
             // The nodes of a parallel job wait for the one that registered last.
-            let is_settled = !entry.together() || pool.count(|it| it.age(now) < PATIENCE) == 0;
+            let is_settled =
+                !entry.together() || pool.count(|it| it.age(now) < UNUSED_AGENT_TIMEOUT) == 0;
             if !is_settled || agent.is_none_or(|agent| agent.idle_seconds < patience) {
                 continue;
             }
-            let bars = self.bars.entry(id_of(entry)).or_default();
+            let bars = self.exclusions.entry(id_of(entry)).or_default();
             let (n_times, until) = bars.entry(name.clone()).or_default();
             if *until <= now {
                 *until = now + BARRED_FOR.delay(*n_times);
@@ -268,20 +273,20 @@ impl Core {
         {
             pool.record.n_requested += 1;
             let number = pool.record.n_requested;
-            let mut machine = Machine {
+            let mut machine = PoolMachine {
                 record: MachineRecord {
                     slot,
                     generation: pool.record.generation,
                     ..MachineRecord::default()
                 },
                 is_busy: true,
-                ..Machine::default()
+                ..PoolMachine::default()
             };
-            machine.enter(now, Phase::Requested, cause);
+            machine.enter(now, PoolMachinePhase::Requested, cause);
             pool.machines.insert(number, machine);
             (pool.is_dirty, pool.listing.is_empty) = (true, false);
             let (spec, machine) = (pool.spec(), pool.machine_name(number));
-            self.out.then.push(Effect::Start {
+            self.out.then.push(PoolsEffect::Start {
                 target: pool.target(),
                 number,
                 machine: spec.machine(name, &machine, slot, &self.masters),

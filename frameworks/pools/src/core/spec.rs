@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use allotment_framework_sdk::proto::attributes::Attributes;
 use allotment_framework_sdk::proto::pools::MACHINES_MAX;
-use allotment_framework_sdk::{FaultDomain, Name, Resources, Role};
+use allotment_framework_sdk::{FaultDomain, ResourceName, Resources, Role};
 use allotment_providers::contract;
 use serde::{Deserialize, Serialize};
 
@@ -37,7 +37,7 @@ const RESERVED_FLAGS: [(&str, &str); 9] = [
 /// What an operator defines. `docs/autoscaling.md` describes the fields.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Spec {
+pub struct PoolSpec {
     /// A built-in provider, or a command in the controller's `--providers` directory.
     pub provider: String,
     /// The provider's settings.
@@ -74,7 +74,7 @@ pub struct Spec {
     pub agent_flags: Vec<String>,
 }
 
-impl Default for Spec {
+impl Default for PoolSpec {
     fn default() -> Self {
         Self {
             provider: "local".to_owned(),
@@ -120,7 +120,7 @@ fn flag_name(flag: &str) -> &str {
     flag.split_once('=').map_or(flag, |(name, _)| name)
 }
 
-impl Spec {
+impl PoolSpec {
     /// Checks everything but the provider's options.
     ///
     /// # Errors
@@ -221,14 +221,14 @@ impl Spec {
     }
 
     /// Whether the resources mention `name`, even with an amount of zero.
-    pub(super) fn declares(&self, name: &Name) -> bool {
+    pub(super) fn declares(&self, name: &ResourceName) -> bool {
         let mut parts = self.resources.split(';');
         parts.any(|part| part.split([':', '(']).next().map(str::trim) == Some(name.as_str()))
     }
 
     /// The resources of the machine that has the block of ports `slot`.
     pub(super) fn resources_in(&self, slot: u32) -> String {
-        if self.declares(&Name::PORTS) {
+        if self.declares(&ResourceName::PORTS) {
             return self.resources.clone();
         }
         let first = PORTS_START + slot % PORT_BLOCKS * PORTS_PER_MACHINE;
@@ -246,7 +246,7 @@ impl Spec {
         name: &str,
         slot: u32,
         masters: &[String],
-    ) -> contract::Machine {
+    ) -> contract::ProviderMachine {
         let masters = self
             .agent_master
             .clone()
@@ -285,12 +285,12 @@ impl Spec {
         });
         let command = ["agent", "--ephemeral"].map(str::to_owned).into_iter();
         let resources: Resources = self.resources.parse().unwrap_or_default();
-        contract::Machine {
+        contract::ProviderMachine {
             name: name.to_owned(),
             cpus: resources.cpus().thousandths().div_ceil(1000),
             mem_mib: resources.mem().whole(),
             disk_mib: resources.disk().whole(),
-            gpus: resources.scalar(&Name::GPUS).whole(),
+            gpus: resources.scalar(&ResourceName::GPUS).whole(),
             lifetime_secs: self.lifetime_secs,
             arguments: command
                 .chain(own)

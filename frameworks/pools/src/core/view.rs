@@ -5,12 +5,12 @@ use allotment_framework_sdk::runtime::{Explanation, Query};
 use allotment_framework_sdk::security::{Caller, Object, Right};
 use serde::{Deserialize, Serialize};
 
-use super::Core;
+use super::PoolsCore;
 use super::error::ProvisioningCallError;
 use super::explain::counted;
-use super::machine::{Machine, Phase};
-use super::pool::Pool;
-use super::spec::Spec;
+use super::machine::{PoolMachine, PoolMachinePhase};
+use super::pool::AgentPool;
+use super::spec::PoolSpec;
 
 /// One pool. Times are seconds since the Unix epoch.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -18,7 +18,7 @@ pub struct PoolView {
     /// Its name.
     pub name: String,
     /// Its definition. Only callers who may change it see the values of options and agent flags.
-    pub spec: Spec,
+    pub spec: PoolSpec,
     /// `idle`, `running`, `growing`, `full`, `failing` or `removing`.
     pub state: String,
     /// One sentence about that state.
@@ -32,7 +32,7 @@ pub struct PoolView {
     /// Its decision about each kind of waiting work that the caller may view.
     pub demand: Vec<DemandView>,
     /// Its latest actions, oldest first.
-    pub events: Vec<Event>,
+    pub events: Vec<PoolEvent>,
 }
 
 /// One machine.
@@ -43,7 +43,7 @@ pub struct MachineView {
     /// The provider's id.
     pub id: Option<String>,
     /// Its phase.
-    pub state: Phase,
+    pub state: PoolMachinePhase,
     /// When the phase began.
     pub since: f64,
     /// Why it is in that phase.
@@ -73,7 +73,7 @@ pub struct DemandView {
 
 /// One action of a pool.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Event {
+pub struct PoolEvent {
     /// The time of the action.
     pub time: f64,
     /// The action and its reason.
@@ -82,7 +82,7 @@ pub struct Event {
 
 impl PoolView {
     /// How many machines are in one of these phases.
-    pub fn count(&self, phases: &[Phase]) -> usize {
+    pub fn count(&self, phases: &[PoolMachinePhase]) -> usize {
         let machines = self.machines.iter();
         machines.filter(|it| phases.contains(&it.state)).count()
     }
@@ -90,7 +90,7 @@ impl PoolView {
 
 /// Totals for `/metrics`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Stats {
+pub struct PoolsStats {
     /// Pools.
     pub pools: u64,
     /// Pools whose last start or listing failed.
@@ -107,31 +107,39 @@ pub struct Stats {
     pub failed: u64,
 }
 
-impl Pool {
-    fn machine_view(&self, number: u64, machine: &Machine) -> MachineView {
+impl AgentPool {
+    fn machine_view(&self, number: u64, machine: &PoolMachine) -> MachineView {
         let (agent, cause) = (machine.agent.as_ref(), &machine.record.cause);
         let reason = match (machine.phase(), agent, &machine.reason) {
-            (Phase::Queued | Phase::Stopping, _, Some(reason)) if !cause.contains(reason) => {
+            (PoolMachinePhase::Queued | PoolMachinePhase::Stopping, _, Some(reason))
+                if !cause.contains(reason) =>
+            {
                 format!("{cause}; {reason}")
             }
-            (Phase::Running | Phase::Retiring, Some(agent), _) if !agent.connected => {
+            (PoolMachinePhase::Running | PoolMachinePhase::Retiring, Some(agent), _)
+                if !agent.connected =>
+            {
                 "its agent is disconnected".to_owned()
             }
-            (Phase::Running | Phase::Retiring, Some(agent), _) if agent.volumes > 0 => {
+            (PoolMachinePhase::Running | PoolMachinePhase::Retiring, Some(agent), _)
+                if agent.volumes > 0 =>
+            {
                 format!(
                     "it is kept for {}",
                     counted(agent.volumes, "persistent volume")
                 )
             }
-            (Phase::Retiring, Some(agent), _) if agent.tasks > 0 => {
+            (PoolMachinePhase::Retiring, Some(agent), _) if agent.tasks > 0 => {
                 format!("{cause}; it waits for {}", counted(agent.tasks, "task"))
             }
-            (Phase::Running, Some(agent), _) if agent.tasks == 0 => format!(
+            (PoolMachinePhase::Running, Some(agent), _) if agent.tasks == 0 => format!(
                 "it has been idle for {:.0} of {} s",
                 agent.idle_seconds,
                 self.spec().idle_secs
             ),
-            (Phase::Running, Some(agent), _) => format!("it has {}", counted(agent.tasks, "task")),
+            (PoolMachinePhase::Running, Some(agent), _) => {
+                format!("it has {}", counted(agent.tasks, "task"))
+            }
             _ => cause.clone(),
         };
         MachineView {
@@ -153,7 +161,7 @@ impl Pool {
     ) -> (&'static str, String, Option<f64>) {
         let (n_all, n_starting) = (
             self.count(|_| true),
-            self.count(|it| it.phase() < Phase::Running),
+            self.count(|it| it.phase() < PoolMachinePhase::Running),
         );
         let machines = counted(n_all, "machine");
         let (state, summary) = if let Some(error) = master_error {
@@ -206,7 +214,7 @@ impl Pool {
     }
 }
 
-impl Core {
+impl PoolsCore {
     /// The pools, or the one with this name, as far as the caller may see them.
     pub fn views(&self, name: Option<&str>, caller: &Caller) -> Vec<PoolView> {
         let pools = self.pools.values();
@@ -214,7 +222,7 @@ impl Core {
         selected.map(|pool| self.view(pool, caller)).collect()
     }
 
-    fn view(&self, pool: &Pool, caller: &Caller) -> PoolView {
+    fn view(&self, pool: &AgentPool, caller: &Caller) -> PoolView {
         let (state, summary, retry_at) = pool.state(self.master_error.as_ref());
         let is_admin = caller.can(Right::Administer, Object::App(SCOPE));
         let mut spec = pool.spec().clone();
@@ -258,8 +266,8 @@ impl Core {
     }
 
     /// The totals of all pools.
-    pub fn stats(&self) -> Stats {
-        let mut stats = Stats::default();
+    pub fn stats(&self) -> PoolsStats {
+        let mut stats = PoolsStats::default();
         for pool in self.pools.values() {
             stats.pools += 1;
             stats.failing += u64::from(pool.state(self.master_error.as_ref()).0 == "failing");
@@ -267,9 +275,11 @@ impl Core {
             stats.failed += pool.n_failed;
             for machine in pool.machines.values() {
                 match machine.phase() {
-                    Phase::Requested | Phase::Queued | Phase::Booting => stats.starting += 1,
-                    Phase::Running | Phase::Retiring => stats.running += 1,
-                    Phase::Stopping => stats.stopping += 1,
+                    PoolMachinePhase::Requested
+                    | PoolMachinePhase::Queued
+                    | PoolMachinePhase::Booting => stats.starting += 1,
+                    PoolMachinePhase::Running | PoolMachinePhase::Retiring => stats.running += 1,
+                    PoolMachinePhase::Stopping => stats.stopping += 1,
                 }
             }
         }

@@ -6,13 +6,15 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use allotment_providers::BUILT_IN;
-use allotment_providers::contract::{Listed, Machine, Request, Response, VERSION, Verb};
+use allotment_providers::contract::{
+    ListedMachine, ProviderMachine, ProviderRequest, ProviderResponse, ProviderVerb, VERSION,
+};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::{Child, Command};
 
-use crate::core::{CALL_TIMEOUT, ProviderCallError, ProviderMachineId, Target};
+use crate::core::{CALL_TIMEOUT, ProviderCallError, ProviderMachineId, ProviderTarget};
 
 /// The CLI waits 30 s for a response.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(25);
@@ -41,7 +43,7 @@ enum ProviderProcessError {
 
 /// Where providers and their files are.
 #[derive(Debug, Clone)]
-pub(super) struct Providers {
+pub(super) struct ProviderRunner {
     /// This program, which contains the built-in providers.
     pub(super) allot: PathBuf,
     /// The operator's commands.
@@ -49,27 +51,31 @@ pub(super) struct Providers {
     pub(super) data_dir: PathBuf,
 }
 
-impl Providers {
-    pub(super) fn directory(&self, target: &Target) -> PathBuf {
+impl ProviderRunner {
+    pub(super) fn directory(&self, target: &ProviderTarget) -> PathBuf {
         self.data_dir.join(&target.owner.0)
     }
 
     pub(super) async fn check(
         &self,
-        target: &Target,
-        machine: Machine,
+        target: &ProviderTarget,
+        machine: ProviderMachine,
     ) -> Result<(), ProviderCallError> {
-        let checked = self.call(target, Verb::Check, Some(machine), None).await;
+        let checked = self
+            .call(target, ProviderVerb::Check, Some(machine), None)
+            .await;
         self.clean(target).await;
         checked.map(drop)
     }
 
     pub(super) async fn start(
         &self,
-        target: &Target,
-        machine: Machine,
+        target: &ProviderTarget,
+        machine: ProviderMachine,
     ) -> Result<ProviderMachineId, ProviderCallError> {
-        let response = self.call(target, Verb::Start, Some(machine), None).await?;
+        let response = self
+            .call(target, ProviderVerb::Start, Some(machine), None)
+            .await?;
         let id = response
             .id
             .filter(|id| (1..=ID_LEN_MAX).contains(&id.len()));
@@ -80,8 +86,11 @@ impl Providers {
             })
     }
 
-    pub(super) async fn list(&self, target: &Target) -> Result<Vec<Listed>, ProviderCallError> {
-        let response = self.call(target, Verb::List, None, None).await?;
+    pub(super) async fn list(
+        &self,
+        target: &ProviderTarget,
+    ) -> Result<Vec<ListedMachine>, ProviderCallError> {
+        let response = self.call(target, ProviderVerb::List, None, None).await?;
         let missing = || ProviderCallError::MissingMachines {
             provider: target.provider.clone(),
         };
@@ -100,15 +109,15 @@ impl Providers {
 
     pub(super) async fn stop(
         &self,
-        target: &Target,
+        target: &ProviderTarget,
         id: ProviderMachineId,
     ) -> Result<(), ProviderCallError> {
-        self.call(target, Verb::Stop, None, Some(id.0))
+        self.call(target, ProviderVerb::Stop, None, Some(id.0))
             .await
             .map(drop)
     }
 
-    pub(super) async fn clean(&self, target: &Target) {
+    pub(super) async fn clean(&self, target: &ProviderTarget) {
         let directory = self.directory(target);
         if let Err(error) = tokio::fs::remove_dir_all(&directory).await {
             tracing::debug!(directory = %directory.display(), %error, "cannot delete a pool's directory");
@@ -133,11 +142,11 @@ impl Providers {
 
     async fn call(
         &self,
-        target: &Target,
-        verb: Verb,
-        machine: Option<Machine>,
+        target: &ProviderTarget,
+        verb: ProviderVerb,
+        machine: Option<ProviderMachine>,
         id: Option<String>,
-    ) -> Result<Response, ProviderCallError> {
+    ) -> Result<ProviderResponse, ProviderCallError> {
         let mut command = self.command(&target.provider)?;
         let directory = self.directory(target);
         let made = std::fs::DirBuilder::new()
@@ -149,7 +158,7 @@ impl Providers {
             error,
         })?;
         let token = machine.as_ref().and_then(|machine| machine.token.clone());
-        let request = Request {
+        let request = ProviderRequest {
             version: VERSION,
             pool: target.pool.clone(),
             owner: target.owner.0.clone(),
@@ -161,7 +170,7 @@ impl Providers {
         };
         let input = serde_json::to_vec(&request)
             .map_err(|error| ProviderCallError::EncodeRequest { error })?;
-        let timeout = if verb == Verb::Check {
+        let timeout = if verb == ProviderVerb::Check {
             CHECK_TIMEOUT
         } else {
             CALL_TIMEOUT
@@ -182,9 +191,9 @@ impl Providers {
     }
 }
 
-fn parse(output: &[u8]) -> Result<Response, ProviderProcessError> {
+fn parse(output: &[u8]) -> Result<ProviderResponse, ProviderProcessError> {
     if output.trim_ascii().is_empty() {
-        return Ok(Response::default());
+        return Ok(ProviderResponse::default());
     }
     serde_json::from_slice(output).map_err(|error| ProviderProcessError::InvalidOutput { error })
 }

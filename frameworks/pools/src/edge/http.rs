@@ -11,13 +11,14 @@ use axum::routing::get;
 use axum::{Extension, Json};
 use serde::Deserialize;
 
-use super::Pools;
+use super::PoolsService;
 use crate::core::view::PoolView;
 use crate::core::{
-    PoolOwnerId, Removal, Request, SPEC_LEN_MAX, Spec, Target, check_name, not_found,
+    PoolChangeRequest, PoolOwnerId, PoolSpec, ProviderTarget, Removal, SPEC_LEN_MAX, check_name,
+    not_found,
 };
 
-pub(super) fn routes(routes: Routes<Pools>) -> Routes<Pools> {
+pub(super) fn routes(routes: Routes<PoolsService>) -> Routes<PoolsService> {
     routes
         .route("/v1/pools", Access::PerObject, get(list))
         .route(
@@ -34,7 +35,7 @@ fn may_change(caller: &Caller) -> Result<(), Failure> {
 }
 
 async fn list(
-    leader: Leader<Pools>,
+    leader: Leader<PoolsService>,
     Extension(caller): Extension<Caller>,
 ) -> Result<Json<Vec<PoolView>>, Failure> {
     let views = leader.handle.inspect(move |core| core.views(None, &caller));
@@ -42,7 +43,7 @@ async fn list(
 }
 
 async fn show(
-    leader: Leader<Pools>,
+    leader: Leader<PoolsService>,
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
 ) -> Result<Json<PoolView>, Failure> {
@@ -55,27 +56,27 @@ async fn show(
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Define {
+struct DefinePoolQuery {
     #[serde(default)]
     replace: bool,
 }
 
 async fn define(
-    State(process): State<Arc<Process<Pools>>>,
-    leader: Leader<Pools>,
+    State(process): State<Arc<Process<PoolsService>>>,
+    leader: Leader<PoolsService>,
     Extension(caller): Extension<Caller>,
-    (Path(name), Query(query)): (Path<String>, Query<Define>),
+    (Path(name), Query(query)): (Path<String>, Query<DefinePoolQuery>),
     request: axum::extract::Request,
 ) -> Result<Json<PoolView>, Failure> {
     may_change(&caller)?;
     let (head, body) = request.into_parts();
     let body = read_body(&head.headers, body, SPEC_LEN_MAX).await?;
     let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&body);
-    let spec: Box<Spec> = serde_json::from_slice(body)
+    let spec: Box<PoolSpec> = serde_json::from_slice(body)
         .map_err(|error| Failure::invalid(format!("invalid pool definition: {error}")))?;
     check_name("pool", &name).map_err(Failure::invalid)?;
     spec.validate().map_err(Failure::invalid)?;
-    let target = Target {
+    let target = ProviderTarget {
         pool: name.clone(),
         owner: PoolOwnerId(format!("{name}-000000")),
         provider: spec.provider.clone(),
@@ -88,11 +89,11 @@ async fn define(
     let checked = service.providers.check(&target, example).await;
     checked.map_err(Failure::invalid)?;
     let request = match query.replace {
-        true => Request::Replace {
+        true => PoolChangeRequest::Replace {
             name: name.clone(),
             spec,
         },
-        false => Request::Add {
+        false => PoolChangeRequest::Add {
             name: name.clone(),
             spec,
         },
@@ -103,20 +104,20 @@ async fn define(
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Remove {
+struct RemovePoolQuery {
     #[serde(default)]
     mode: Removal,
 }
 
 async fn remove(
-    leader: Leader<Pools>,
+    leader: Leader<PoolsService>,
     Extension(caller): Extension<Caller>,
-    (Path(name), Query(query)): (Path<String>, Query<Remove>),
+    (Path(name), Query(query)): (Path<String>, Query<RemovePoolQuery>),
 ) -> Result<StatusCode, Failure> {
     may_change(&caller)?;
     leader
         .handle
-        .ask(Request::Remove {
+        .ask(PoolChangeRequest::Remove {
             name,
             removal: query.mode,
         })

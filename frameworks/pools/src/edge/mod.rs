@@ -17,9 +17,10 @@ use allotment_framework_sdk::runtime::{
 use anyhow::Context as _;
 use futures_util::future::BoxFuture;
 
-use self::command::Providers;
+use self::command::ProviderRunner;
 use crate::core::{
-    AgentFlagsError, Core, Effect, Notice, ProviderCallError, ProvisioningCallError, Settings,
+    AgentFlagsError, PoolsCore, PoolsEffect, PoolsNotice, PoolsSettings, ProviderCallError,
+    ProvisioningCallError,
 };
 
 /// The default port.
@@ -27,7 +28,7 @@ pub const PORT: u16 = 7080;
 
 /// How `allot` ships this framework.
 pub const DESCRIPTOR: Descriptor = Descriptor {
-    name: Pools::NAME,
+    name: PoolsService::NAME,
     about: "Run the autoscaling controller, which starts and stops the agents of pools\n\n\
             Example: `allot pools --master http://master1:5050 --providers /etc/allot/providers`",
     port: PORT,
@@ -38,23 +39,23 @@ pub const DESCRIPTOR: Descriptor = Descriptor {
 
 /// The settings of the controller's process, which must be `allot`.
 #[derive(Debug, Clone)]
-pub struct Config {
+pub struct PoolsConfig {
     /// The settings of every framework.
     pub launch: Launch,
     /// The directory with the operator's provider commands.
     pub providers: Option<PathBuf>,
     /// The settings of the core.
-    pub settings: Settings,
+    pub settings: PoolsSettings,
     /// Checks the arguments that a new pool's agents would get.
     pub check_agent_flags: fn(&[String]) -> Result<(), AgentFlagsError>,
 }
 
-impl From<Launch> for Config {
+impl From<Launch> for PoolsConfig {
     fn from(launch: Launch) -> Self {
         Self {
             launch,
             providers: None,
-            settings: Settings::default(),
+            settings: PoolsSettings::default(),
             check_agent_flags: |_| Ok(()),
         }
     }
@@ -64,7 +65,7 @@ impl From<Launch> for Config {
 ///
 /// # Errors
 /// The settings are invalid, or the port is taken.
-pub fn start(config: Config) -> BoxFuture<'static, Result<Running, StartError>> {
+pub fn start(config: PoolsConfig) -> BoxFuture<'static, Result<Running, StartError>> {
     Box::pin(async move {
         let providers = Arc::new(providers(&config).map_err(StartError::Framework)?);
         let launch = config.launch.clone();
@@ -72,7 +73,7 @@ pub fn start(config: Config) -> BoxFuture<'static, Result<Running, StartError>> 
         let account = launch.credentials.material().and_then(|it| it.identity());
         let subscription = allotment_framework_sdk::Config {
             masters: launch.masters,
-            name: Pools::NAME.to_owned(),
+            name: PoolsService::NAME.to_owned(),
             user: account.map_or(launch.user, |it| it.principal().to_owned()),
             roles: vec![launch.role],
             failover_timeout: Duration::from_secs(3600),
@@ -87,16 +88,16 @@ pub fn start(config: Config) -> BoxFuture<'static, Result<Running, StartError>> 
             alone: launch.is_local,
             ..runtime::Config::new(subscription, launch.listen)
         };
-        runtime::serve(Pools { config, providers }, (), process).await
+        runtime::serve(PoolsService { config, providers }, (), process).await
     })
 }
 
-fn providers(config: &Config) -> anyhow::Result<Providers> {
+fn providers(config: &PoolsConfig) -> anyhow::Result<ProviderRunner> {
     let installed = config.providers.as_ref().map(|directory| {
         let found = std::fs::read_dir(directory).and_then(|_| directory.canonicalize());
         found.with_context(|| format!("cannot read the providers in {}", directory.display()))
     });
-    Ok(Providers {
+    Ok(ProviderRunner {
         allot: std::env::current_exe().context("cannot find this program's path")?,
         installed: installed.transpose()?,
         data_dir: std::path::absolute(&config.launch.data_dir)?,
@@ -104,13 +105,13 @@ fn providers(config: &Config) -> anyhow::Result<Providers> {
 }
 
 #[derive(Debug)]
-struct Pools {
-    config: Config,
-    providers: Arc<Providers>,
+struct PoolsService {
+    config: PoolsConfig,
+    providers: Arc<ProviderRunner>,
 }
 
-impl Service for Pools {
-    type Framework = Core;
+impl Service for PoolsService {
+    type Framework = PoolsCore;
     type Storage = Replicated;
     type Edge = Cluster;
     type State = ();
@@ -123,7 +124,7 @@ impl Service for Pools {
         http::routes(routes)
     }
 
-    async fn lead(&self, term: Term<'_, Self>) -> anyhow::Result<(Settings, Cluster, ())> {
+    async fn lead(&self, term: Term<'_, Self>) -> anyhow::Result<(PoolsSettings, Cluster, ())> {
         Ok((
             self.config.settings.clone(),
             term.process.cluster.clone(),
@@ -131,15 +132,20 @@ impl Service for Pools {
         ))
     }
 
-    async fn perform(&self, cluster: &mut Cluster, effect: Effect, context: &mut Context<Self>) {
+    async fn perform(
+        &self,
+        cluster: &mut Cluster,
+        effect: PoolsEffect,
+        context: &mut Context<Self>,
+    ) {
         match effect {
-            Effect::Respond(id, outcome) => context.respond(id, outcome),
+            PoolsEffect::Respond(id, outcome) => context.respond(id, outcome),
             call => context.spawn(perform(cluster.clone(), Arc::clone(&self.providers), call)),
         }
     }
 
-    fn metrics(&self, core: Option<&Core>) -> Vec<Metric> {
-        let stats = core.map(Core::stats).unwrap_or_default();
+    fn metrics(&self, core: Option<&PoolsCore>) -> Vec<Metric> {
+        let stats = core.map(PoolsCore::stats).unwrap_or_default();
         vec![
             Metric::gauge(
                 "leader",
@@ -177,15 +183,19 @@ impl Service for Pools {
     }
 }
 
-async fn perform(cluster: Cluster, providers: Arc<Providers>, effect: Effect) -> Option<Notice> {
+async fn perform(
+    cluster: Cluster,
+    providers: Arc<ProviderRunner>,
+    effect: PoolsEffect,
+) -> Option<PoolsNotice> {
     let call_failed = |message| ProvisioningCallError { message };
     match effect {
-        Effect::Respond(..) => None,
-        Effect::Sync(request) => {
+        PoolsEffect::Respond(..) => None,
+        PoolsEffect::Sync(request) => {
             let view = cluster.sync_pools(&request).await;
-            Some(Notice::Synced(view.map_err(call_failed)))
+            Some(PoolsNotice::Synced(view.map_err(call_failed)))
         }
-        Effect::Start {
+        PoolsEffect::Start {
             target,
             number,
             mut machine,
@@ -200,35 +210,35 @@ async fn perform(cluster: Cluster, providers: Arc<Providers>, effect: Effect) ->
                     error: call_failed(message),
                 }),
             };
-            Some(Notice::Started {
+            Some(PoolsNotice::Started {
                 owner: target.owner,
                 number,
                 result,
             })
         }
-        Effect::List(target) => {
+        PoolsEffect::List(target) => {
             let result = providers.list(&target).await;
-            Some(Notice::Listed {
+            Some(PoolsNotice::Listed {
                 owner: target.owner,
                 result,
             })
         }
-        Effect::Stop { target, id } => {
+        PoolsEffect::Stop { target, id } => {
             let result = providers.stop(&target, id.clone()).await;
-            Some(Notice::Stopped {
+            Some(PoolsNotice::Stopped {
                 owner: target.owner,
                 id,
                 result,
             })
         }
-        Effect::Release(machines) => {
+        PoolsEffect::Release(machines) => {
             let released = cluster.release_machines(&machines).await;
-            Some(Notice::Released {
+            Some(PoolsNotice::Released {
                 machines,
                 result: released.map_err(call_failed),
             })
         }
-        Effect::Clean(target) => {
+        PoolsEffect::Clean(target) => {
             providers.clean(&target).await;
             None
         }

@@ -3,10 +3,13 @@
 use serde_json::{Value, json};
 
 use super::error::ComposeError;
-use super::fields::Fields;
-use super::service::Service;
+use super::fields::ComposeMapping;
+use super::service::ComposeService;
 
-pub(super) fn read(f: &mut Fields<'_>, service: &mut Service) -> Result<(), ComposeError> {
+pub(super) fn read(
+    f: &mut ComposeMapping<'_>,
+    service: &mut ComposeService,
+) -> Result<(), ComposeError> {
     let mut args = Vec::new();
     if let Some(entrypoint) = words(f, "entrypoint")? {
         let mut entrypoint = entrypoint.into_iter();
@@ -21,12 +24,12 @@ pub(super) fn read(f: &mut Fields<'_>, service: &mut Service) -> Result<(), Comp
 }
 
 /// A list of words, or a string that is split into words.
-fn words(f: &mut Fields<'_>, key: &str) -> Result<Option<Vec<String>>, ComposeError> {
+fn words(f: &mut ComposeMapping<'_>, key: &str) -> Result<Option<Vec<String>>, ComposeError> {
     let words = f.take(key).map(|value| match &value {
         Value::Array(words) => words.iter().map(|word| f.text_of(key, word)).collect(),
         line => {
             let (words, operator) = split(&f.text_of(key, line)?)
-                .ok_or_else(|| f.wrong(key, line, "matching quotes, and quote parentheses"))?;
+                .ok_or_else(|| f.invalid(key, line, "matching quotes, and quote parentheses"))?;
             if let Some(operator) = operator {
                 f.note(
                     key,

@@ -8,16 +8,16 @@ use allotment_types::text;
 
 use super::Project;
 use super::error::{ComposeError, EnvEntryError, EnvFileError};
-use super::fields::{Fields, Notes};
-use super::variables::{Variables, filled};
+use super::fields::{ComposeMapping, ComposeWarnings};
+use super::variables::{ComposeVariables, interpolate};
 
 /// The variables for interpolation: those of `.env`, overridden by the caller's environment.
 pub(super) fn project(
-    folder: &Path,
-    given: &Variables,
-    notes: &Notes,
-) -> Result<Variables, EnvFileError> {
-    let (path, mut variables) = (folder.join(".env"), Variables::new());
+    directory: &Path,
+    given: &ComposeVariables,
+    notes: &ComposeWarnings,
+) -> Result<ComposeVariables, EnvFileError> {
+    let (path, mut variables) = (directory.join(".env"), ComposeVariables::new());
     // A directory of this name is usually a Python environment.
     if path.is_file() {
         read(&path, false, given, &mut variables, notes)?;
@@ -28,9 +28,9 @@ pub(super) fn project(
 
 /// A service's environment: its `env_file`s in order, then `environment`.
 pub(super) fn service(
-    f: &mut Fields<'_>,
+    f: &mut ComposeMapping<'_>,
     project: &Project<'_>,
-) -> Result<Variables, ComposeError> {
+) -> Result<ComposeVariables, ComposeError> {
     let mut own = f.pairs("environment")?;
     for (name, value) in &mut own {
         if value.is_none() {
@@ -40,21 +40,21 @@ pub(super) fn service(
     let defined = own
         .iter()
         .filter_map(|(name, value)| Some((name.clone(), value.clone()?)));
-    let given: Variables = defined.chain(project.variables.clone()).collect();
-    let mut env = Variables::new();
+    let given: ComposeVariables = defined.chain(project.variables.clone()).collect();
+    let mut env = ComposeVariables::new();
     for file in f.list("env_file") {
         let (path, is_required, is_raw) = if file.is_object() {
             let mut long = f.child("env_file", file)?;
             let format = long.text("format")?;
             if let Some(other) = format.as_deref().filter(|format| *format != "raw") {
-                return Err(long.wrong("format", &other.into(), "raw, or no format"));
+                return Err(long.invalid("format", &other.into(), "raw, or no format"));
             }
             let is_required = long.flag("required")?.unwrap_or(true);
             (long.required("path")?, is_required, format.is_some())
         } else {
             (f.text_of("env_file", &file)?, true, false)
         };
-        let path = project.folder.join(path);
+        let path = project.directory.join(path);
         if is_required || path.exists() {
             read(&path, is_raw, &given, &mut env, f.notes).map_err(|error| {
                 ComposeError::EnvFile {
@@ -77,9 +77,9 @@ pub(super) fn service(
 fn read(
     path: &Path,
     is_raw: bool,
-    given: &Variables,
-    env: &mut Variables,
-    notes: &Notes,
+    given: &ComposeVariables,
+    env: &mut ComposeVariables,
+    notes: &ComposeWarnings,
 ) -> Result<(), EnvFileError> {
     let bytes = std::fs::read(path).map_err(|error| EnvFileError::Read {
         path: path.to_owned(),
@@ -93,7 +93,7 @@ fn read(
             error,
         })?,
     };
-    let mut known: Variables = env.clone().into_iter().chain(given.clone()).collect();
+    let mut known: ComposeVariables = env.clone().into_iter().chain(given.clone()).collect();
     let mut rest = text.trim_start();
     while !rest.is_empty() {
         let start = text.len() - rest.len();
@@ -136,8 +136,8 @@ fn take_line<'a>(rest: &mut &'a str) -> &'a str {
 /// Takes `NAME=VALUE`, `NAME: VALUE` or `NAME`. Errors do not quote the line, which may be a secret.
 fn take_entry<'a>(
     rest: &mut &'a str,
-    known: &Variables,
-    notes: &Notes,
+    known: &ComposeVariables,
+    notes: &ComposeWarnings,
 ) -> Result<(&'a str, Option<String>), EnvEntryError> {
     let exported = rest
         .strip_prefix("export")
@@ -160,11 +160,11 @@ fn take_entry<'a>(
     let value = if rest.starts_with('\'') {
         take_quoted(rest, '\'')?
     } else if rest.starts_with('"') {
-        filled(&unescaped(&take_quoted(rest, '"')?), known, notes)?
+        interpolate(&unescaped(&take_quoted(rest, '"')?), known, notes)?
     } else {
         let line = take_line(rest);
         let value = line.split_once(" #").map_or(line, |(value, _)| value);
-        filled(value.trim_end(), known, notes)?
+        interpolate(value.trim_end(), known, notes)?
     };
     Ok((name, Some(value)))
 }

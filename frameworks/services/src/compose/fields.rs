@@ -14,9 +14,9 @@ use super::error::ComposeError;
 
 /// The warnings of one conversion.
 #[derive(Debug, Default)]
-pub(super) struct Notes(RefCell<BTreeSet<String>>);
+pub(super) struct ComposeWarnings(RefCell<BTreeSet<String>>);
 
-impl Notes {
+impl ComposeWarnings {
     pub(super) fn add(&self, note: impl Into<String>) {
         self.0.borrow_mut().insert(note.into());
     }
@@ -27,16 +27,16 @@ impl Notes {
 }
 
 /// A mapping whose keys are removed as they are read. Dropping it reports the remaining keys.
-pub(super) struct Fields<'a> {
+pub(super) struct ComposeMapping<'a> {
     /// The mapping's path, such as `services.web`. Empty at the top level.
     at: String,
-    left: Map<String, Value>,
-    pub(super) notes: &'a Notes,
+    unread: Map<String, Value>,
+    pub(super) notes: &'a ComposeWarnings,
 }
 
-impl Drop for Fields<'_> {
+impl Drop for ComposeMapping<'_> {
     fn drop(&mut self) {
-        for (key, value) in &self.left {
+        for (key, value) in &self.unread {
             let is_empty = value.is_null() || value.as_object().is_some_and(Map::is_empty);
             if !is_empty && !key.starts_with("x-") {
                 self.note(key, "is not supported and is ignored");
@@ -45,10 +45,14 @@ impl Drop for Fields<'_> {
     }
 }
 
-impl<'a> Fields<'a> {
-    pub(super) fn new(at: String, value: Value, notes: &'a Notes) -> Result<Self, ComposeError> {
-        let left = match value {
-            Value::Object(left) => left,
+impl<'a> ComposeMapping<'a> {
+    pub(super) fn new(
+        at: String,
+        value: Value,
+        notes: &'a ComposeWarnings,
+    ) -> Result<Self, ComposeError> {
+        let unread = match value {
+            Value::Object(unread) => unread,
             Value::Null => Map::new(),
             other => {
                 return Err(ComposeError::NotMapping {
@@ -57,7 +61,7 @@ impl<'a> Fields<'a> {
                 });
             }
         };
-        Ok(Self { at, left, notes })
+        Ok(Self { at, unread, notes })
     }
 
     /// The full name of a key.
@@ -70,7 +74,7 @@ impl<'a> Fields<'a> {
     }
 
     /// The error for a value of the wrong form.
-    pub(super) fn wrong(&self, key: &str, value: &Value, expected: &str) -> ComposeError {
+    pub(super) fn invalid(&self, key: &str, value: &Value, expected: &str) -> ComposeError {
         ComposeError::InvalidValue {
             key: self.at(key),
             value: Box::new(value.clone()),
@@ -80,16 +84,16 @@ impl<'a> Fields<'a> {
 
     /// Drops the remaining keys, after a note that covers them all.
     pub(super) fn discard(mut self) {
-        self.left.clear();
+        self.unread.clear();
     }
 
     pub(super) fn take(&mut self, key: &str) -> Option<Value> {
-        self.left.remove(key).filter(|value| !value.is_null())
+        self.unread.remove(key).filter(|value| !value.is_null())
     }
 
     /// Reads a key whose `values` describe what happens anyway. Any other value is reported.
     pub(super) fn allow(&mut self, key: &str, values: &[&str]) {
-        let value = self.left.get(key).and_then(scalar);
+        let value = self.unread.get(key).and_then(scalar);
         if value.is_some_and(|value| values.contains(&value.as_str())) {
             self.take(key);
         }
@@ -103,7 +107,7 @@ impl<'a> Fields<'a> {
     ) -> Result<Option<T>, ComposeError> {
         let read = self.take(key).map(|value| {
             let parsed = scalar(&value).and_then(|text| parse(&text));
-            parsed.ok_or_else(|| self.wrong(key, &value, expected))
+            parsed.ok_or_else(|| self.invalid(key, &value, expected))
         });
         read.transpose()
     }
@@ -171,7 +175,7 @@ impl<'a> Fields<'a> {
 
     /// A value of `key` that was already taken, as a string.
     pub(super) fn text_of(&self, key: &str, value: &Value) -> Result<String, ComposeError> {
-        scalar(value).ok_or_else(|| self.wrong(key, value, "a string"))
+        scalar(value).ok_or_else(|| self.invalid(key, value, "a string"))
     }
 
     /// A value of `key` that was already taken, as a mapping.
@@ -228,7 +232,7 @@ impl<'a> Fields<'a> {
                 });
                 entries.collect()
             }
-            Some(other) => Err(self.wrong(key, &other, "a mapping or a list")),
+            Some(other) => Err(self.invalid(key, &other, "a mapping or a list")),
         }
     }
 }

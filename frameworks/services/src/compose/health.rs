@@ -3,9 +3,9 @@
 use serde_json::{Value, json};
 
 use super::error::ComposeError;
-use super::fields::Fields;
+use super::fields::ComposeMapping;
 
-pub(super) fn read(mut f: Fields<'_>) -> Result<Option<Value>, ComposeError> {
+pub(super) fn read(mut f: ComposeMapping<'_>) -> Result<Option<Value>, ComposeError> {
     let is_disabled = f.is_set("disable")?;
     // Without a test, the remaining keys adjust the image's own check, and are reported.
     let test = match f.take("test") {
@@ -32,7 +32,7 @@ pub(super) fn read(mut f: Fields<'_>) -> Result<Option<Value>, ComposeError> {
             json!({ "value": line })
         }
         _ => {
-            return Err(f.wrong(
+            return Err(f.invalid(
                 "test",
                 &test.into(),
                 "CMD or CMD-SHELL with a command, or NONE",

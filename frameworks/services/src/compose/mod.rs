@@ -1,13 +1,14 @@
 //! Converts a Compose file into a group of apps, without contacting the cluster.
 //!
-//! Every key is converted or named in a note. `Fields` enforces this: it reports the keys that
-//! nothing has read.
+//! Every key is converted or named in a note. `ComposeMapping` enforces this: it reports the keys
+//! that nothing has read.
 //!
 //! - `variables`, `dotenv`: interpolation, `.env` and `env_file`.
 //! - `fields`: typed access to a mapping.
 //! - `error`: why a file cannot be imported.
 //! - `service`: one service as an app.
-//! - `command`, `options`, `names`, `network`, `mounts`, `resources`, `health`: the parts of a service.
+//! - `command`, `options`, `names`, `network`, `mounts`, `resources`, `health`: the parts of a
+//!   service.
 
 mod command;
 mod dotenv;
@@ -32,8 +33,8 @@ use serde_json::{Value, json};
 use serde_yaml_ng::Value as Yaml;
 
 use crate::core::json::BODY_LEN_MAX;
-use fields::{Fields, Notes};
-use variables::Variables;
+use fields::{ComposeMapping, ComposeWarnings};
+use variables::ComposeVariables;
 
 pub use error::{
     ComposeError, ComposeSourceError, EnvEntryError, EnvFileError, InterpolationError,
@@ -51,9 +52,9 @@ pub struct Imported {
 
 /// The context in which a file is converted.
 #[derive(Debug)]
-pub struct Around<'a> {
+pub struct ComposeContext<'a> {
     /// The file's directory, which has `.env` and is the base of relative paths.
-    pub folder: &'a Path,
+    pub directory: &'a Path,
     /// The caller's environment. It overrides `.env`.
     pub variables: BTreeMap<String, String>,
     /// Overrides the group's name.
@@ -62,46 +63,46 @@ pub struct Around<'a> {
 
 /// The state that the services of a file share.
 struct Project<'a> {
-    folder: &'a Path,
-    variables: Variables,
+    directory: &'a Path,
+    variables: ComposeVariables,
     /// The names of the services that are imported.
     services: BTreeSet<String>,
     /// The networks that the file declares, and whether each is internal.
     networks: BTreeMap<String, bool>,
-    storage: mounts::Storage,
+    storage: mounts::ComposeStorage,
 }
 
 /// Converts a Compose file.
 ///
 /// # Errors
 /// A message that names the key.
-pub fn import(bytes: &[u8], around: &Around<'_>) -> Result<Imported, ComposeError> {
-    let notes = Notes::default();
+pub fn import(bytes: &[u8], context: &ComposeContext<'_>) -> Result<Imported, ComposeError> {
+    let notes = ComposeWarnings::default();
     let mut file = parse(bytes)?;
-    let mut variables = dotenv::project(around.folder, &around.variables, &notes)?;
-    let name = project_name(file["name"].take(), around, &variables, &notes)?;
+    let mut variables = dotenv::project(context.directory, &context.variables, &notes)?;
+    let name = project_name(file["name"].take(), context, &variables, &notes)?;
     variables.insert("COMPOSE_PROJECT_NAME".to_owned(), name.clone());
-    variables::fill(&mut file, "", &variables, &notes)?;
-    let mut top = Fields::new(String::new(), file, &notes)?;
+    variables::interpolate_value(&mut file, "", &variables, &notes)?;
+    let mut top = ComposeMapping::new(String::new(), file, &notes)?;
     // Compose ignores it too.
     top.take("version");
     if top.take("include").is_some() {
         top.note("include", service::RESOLVE_FIRST);
     }
     let services = enabled(top.named("services")?, &variables)?;
-    let group = match around.name {
+    let group = match context.name {
         Some(given) => format!("/{}", given.trim_matches('/')),
         None => format!("/{}", label(&name)),
     };
     let project = Project {
-        folder: around.folder,
+        directory: context.directory,
         services: services.keys().cloned().collect(),
         networks: network::declared(&mut top, &name)?,
-        storage: mounts::Storage::declared(&mut top, &group, &name)?,
+        storage: mounts::ComposeStorage::declared(&mut top, &group, &name)?,
         variables,
     };
     drop(top);
-    let mut apps: BTreeMap<String, service::Service> = BTreeMap::new();
+    let mut apps: BTreeMap<String, service::ComposeService> = BTreeMap::new();
     for (name, fields) in services {
         let service = service::read(&name, fields, &project)?;
         if let Some(other) = apps.insert(label(&name), service) {
@@ -113,10 +114,13 @@ pub fn import(bytes: &[u8], around: &Around<'_>) -> Result<Imported, ComposeErro
         }
     }
     names::link(&mut apps, &notes);
-    let mut apps: Vec<service::Service> = apps.into_values().collect();
+    let mut apps: Vec<service::ComposeService> = apps.into_values().collect();
     project.storage.attach_volumes(&mut apps, &notes);
     let secrets = apps.iter().flat_map(|app| app.secrets.clone()).collect();
-    let apps: Vec<Value> = apps.into_iter().map(service::Service::into_app).collect();
+    let apps: Vec<Value> = apps
+        .into_iter()
+        .map(service::ComposeService::into_app)
+        .collect();
     Ok(Imported {
         group: json!({ "id": group, "apps": apps }),
         secrets,
@@ -150,17 +154,20 @@ fn merge(yaml: &mut Yaml) -> Result<(), serde_yaml_ng::Error> {
 /// The project's name as Compose writes it: lower-case letters, digits, `_` and `-`.
 fn project_name(
     mut in_file: Value,
-    around: &Around<'_>,
-    variables: &Variables,
-    notes: &Notes,
+    context: &ComposeContext<'_>,
+    variables: &ComposeVariables,
+    notes: &ComposeWarnings,
 ) -> Result<String, ComposeError> {
-    variables::fill(&mut in_file, "name", variables, notes)?;
-    let folder = around.folder.file_name().map(|name| name.to_string_lossy());
+    variables::interpolate_value(&mut in_file, "name", variables, notes)?;
+    let directory = context
+        .directory
+        .file_name()
+        .map(|name| name.to_string_lossy());
     let candidates = [
-        around.name,
+        context.name,
         variables.get("COMPOSE_PROJECT_NAME").map(String::as_str),
         in_file.as_str(),
-        folder.as_deref(),
+        directory.as_deref(),
     ];
     let mut candidates = candidates.into_iter().flatten();
     let name = candidates.find(|name| !label(name).is_empty());
@@ -170,9 +177,9 @@ fn project_name(
 
 /// The services without a profile, and those of the profiles in `COMPOSE_PROFILES`.
 fn enabled<'a>(
-    services: BTreeMap<String, Fields<'a>>,
-    variables: &Variables,
-) -> Result<BTreeMap<String, Fields<'a>>, ComposeError> {
+    services: BTreeMap<String, ComposeMapping<'a>>,
+    variables: &ComposeVariables,
+) -> Result<BTreeMap<String, ComposeMapping<'a>>, ComposeError> {
     let active = variables.get("COMPOSE_PROFILES").map_or("", String::as_str);
     let is_active = |profile: &String| {
         let mut active = active.split(',').map(str::trim);
@@ -184,8 +191,8 @@ fn enabled<'a>(
         if profiles.is_empty() || profiles.iter().any(is_active) {
             enabled.insert(name, fields);
         } else {
-            let said = "is not in COMPOSE_PROFILES, so the service is not imported";
-            fields.note("profiles", said);
+            let message = "is not in COMPOSE_PROFILES, so the service is not imported";
+            fields.note("profiles", message);
             fields.discard();
         }
     }

@@ -6,8 +6,8 @@ use std::path::{Component, PathBuf};
 use serde_json::{Value, json};
 
 use super::error::{ComposeError, ComposeSourceError};
-use super::fields::{Fields, Notes};
-use super::service::Service;
+use super::fields::{ComposeMapping, ComposeWarnings};
+use super::service::ComposeService;
 use super::{Project, label};
 
 /// The largest secret that the master stores, in bytes.
@@ -20,26 +20,26 @@ const VOLUME_MIB: u64 = 1024;
 const FILE_KINDS: [(&str, &str); 2] = [("secrets", "/run/secrets"), ("configs", "")];
 
 /// The top-level `volumes`, `secrets` and `configs`.
-pub(super) struct Storage {
-    volumes: BTreeMap<String, Volume>,
+pub(super) struct ComposeStorage {
+    volumes: BTreeMap<String, ComposeVolume>,
     /// Secrets and configs, by kind and name.
-    files: BTreeMap<(&'static str, String), File>,
+    files: BTreeMap<(&'static str, String), ComposeSecretFile>,
 }
 
-struct Volume {
+struct ComposeVolume {
     /// Its name on an agent.
     name: String,
     is_external: bool,
 }
 
 /// A secret or a config.
-struct File {
+struct ComposeSecretFile {
     /// Its path in the cluster's secret store.
     path: String,
-    source: Source,
+    source: ComposeSecretSource,
 }
 
-enum Source {
+enum ComposeSecretSource {
     File(String),
     Variable(String),
     Text(String),
@@ -51,11 +51,15 @@ enum Source {
 pub(super) struct NamedMount {
     volume: String,
     /// `TARGET[:OPTIONS]`.
-    place: String,
+    target: String,
 }
 
 /// Whether a volume, secret or config is managed outside the file, and its name.
-fn identity(f: &mut Fields<'_>, key: &str, project: &str) -> Result<(bool, String), ComposeError> {
+fn identity(
+    f: &mut ComposeMapping<'_>,
+    key: &str,
+    project: &str,
+) -> Result<(bool, String), ComposeError> {
     let is_external = f.is_set("external")?;
     let name = f.text("name")?.unwrap_or_else(|| match is_external {
         true => key.to_owned(),
@@ -64,9 +68,9 @@ fn identity(f: &mut Fields<'_>, key: &str, project: &str) -> Result<(bool, Strin
     Ok((is_external, name))
 }
 
-impl Storage {
+impl ComposeStorage {
     pub(super) fn declared(
-        top: &mut Fields<'_>,
+        top: &mut ComposeMapping<'_>,
         group: &str,
         project: &str,
     ) -> Result<Self, ComposeError> {
@@ -74,7 +78,7 @@ impl Storage {
         for (key, mut f) in top.named("volumes")? {
             f.allow("driver", &["local"]);
             let (is_external, name) = identity(&mut f, &key, project)?;
-            volumes.insert(key, Volume { name, is_external });
+            volumes.insert(key, ComposeVolume { name, is_external });
         }
         for (kind, _) in FILE_KINDS {
             for (key, mut f) in top.named(kind)? {
@@ -89,17 +93,17 @@ impl Storage {
                         "",
                         &format!("is external; store it with `allot secret set {path}`"),
                     );
-                    Source::External
+                    ComposeSecretSource::External
                 } else if let Some(file) = f.text("file")? {
-                    Source::File(file)
+                    ComposeSecretSource::File(file)
                 } else if let Some(variable) = f.text("environment")? {
-                    Source::Variable(variable)
+                    ComposeSecretSource::Variable(variable)
                 } else if let Some(text) = f.text("content")? {
-                    Source::Text(text)
+                    ComposeSecretSource::Text(text)
                 } else {
                     return Err(ComposeError::NoSource { key: f.at("") });
                 };
-                files.insert((kind, key), File { path, source });
+                files.insert((kind, key), ComposeSecretFile { path, source });
             }
         }
         Ok(Self { volumes, files })
@@ -109,11 +113,12 @@ impl Storage {
     ///
     /// A volume of one service is a persistent volume, which brings an instance back to its data.
     /// Apps cannot share those, so any other is a Docker named volume on the agent.
-    pub(super) fn attach_volumes(&self, services: &mut [Service], notes: &Notes) {
+    pub(super) fn attach_volumes(&self, services: &mut [ComposeService], notes: &ComposeWarnings) {
         for (key, volume) in &self.volumes {
-            let uses =
-                |service: &&mut Service| service.named_mounts.iter().any(|m| m.volume == *key);
-            let users: Vec<&mut Service> = services.iter_mut().filter(uses).collect();
+            let uses = |service: &&mut ComposeService| {
+                service.named_mounts.iter().any(|m| m.volume == *key)
+            };
+            let users: Vec<&mut ComposeService> = services.iter_mut().filter(uses).collect();
             let is_on_agent = volume.is_external || users.len() > 1;
             let hosts: BTreeSet<_> = users.iter().map(|user| &user.host).collect();
             if is_on_agent && (hosts.len() > 1 || hosts.contains(&None)) {
@@ -132,17 +137,21 @@ impl Storage {
                     .named_mounts
                     .extract_if(.., |m| m.volume == *key)
                     .collect();
-                let folder = label(key);
+                let directory = label(key);
                 if !is_on_agent {
                     let persistent = json!({ "size": VOLUME_MIB });
                     user.volumes.push(
-                        json!({ "containerPath": folder, "mode": "RW", "persistent": persistent }),
+                        json!({ "containerPath": directory, "mode": "RW", "persistent": persistent }),
                     );
                 }
                 // The parameter mounts the persistent volume of that name, filled from the image.
-                let name = if is_on_agent { &volume.name } else { &folder };
+                let name = if is_on_agent {
+                    &volume.name
+                } else {
+                    &directory
+                };
                 for mount in mounts {
-                    user.parameter("volume", &format!("{name}:{}", mount.place));
+                    user.parameter("volume", &format!("{name}:{}", mount.target));
                 }
             }
         }
@@ -150,19 +159,19 @@ impl Storage {
 }
 
 pub(super) fn read(
-    f: &mut Fields<'_>,
+    f: &mut ComposeMapping<'_>,
     project: &Project<'_>,
-    service: &mut Service,
+    service: &mut ComposeService,
 ) -> Result<(), ComposeError> {
     for given in f.list("volumes") {
         let long = match &given {
             Value::String(short) => long_form(short)
-                .ok_or_else(|| f.wrong("volumes", &given, "[SOURCE:]TARGET[:MODE]"))?,
+                .ok_or_else(|| f.invalid("volumes", &given, "[SOURCE:]TARGET[:MODE]"))?,
             _ => given,
         };
         mount(f.child("volumes", long)?, project, service)?;
     }
-    for (kind, folder) in FILE_KINDS {
+    for (kind, directory) in FILE_KINDS {
         for given in f.list(kind) {
             let long = if given.is_object() {
                 given
@@ -175,10 +184,10 @@ pub(super) fn read(
             let target = if target.starts_with('/') {
                 target
             } else {
-                format!("{folder}/{target}")
+                format!("{directory}/{target}")
             };
             let Some(file) = project.storage.files.get(&(kind, name.clone())) else {
-                return Err(f.wrong(
+                return Err(f.invalid(
                     kind,
                     &name.into(),
                     &format!("a name from the top-level `{kind}`"),
@@ -205,7 +214,7 @@ pub(super) fn read(
     Ok(())
 }
 
-impl Source {
+impl ComposeSecretSource {
     fn value(&self, project: &Project<'_>) -> Result<Option<Vec<u8>>, ComposeSourceError> {
         let value = match self {
             Self::External => return Ok(None),
@@ -263,9 +272,9 @@ fn long_form(short: &str) -> Option<Value> {
 }
 
 fn mount(
-    mut f: Fields<'_>,
+    mut f: ComposeMapping<'_>,
     project: &Project<'_>,
-    service: &mut Service,
+    service: &mut ComposeService,
 ) -> Result<(), ComposeError> {
     let target = f.required("target")?.trim_end_matches('/').to_owned();
     let is_read_only = f.is_set("read_only")?;
@@ -285,10 +294,13 @@ fn mount(
                 (false, true) => format!("{target}:nocopy"),
                 (true, true) => format!("{target}:ro,nocopy"),
             };
-            service.named_mounts.push(NamedMount { volume, place });
+            service.named_mounts.push(NamedMount {
+                volume,
+                target: place,
+            });
         }
         ("volume", Some(other)) => {
-            return Err(f.wrong(
+            return Err(f.invalid(
                 "source",
                 &other.into(),
                 "a path or a name from the top-level `volumes`",
@@ -311,7 +323,7 @@ fn mount(
             service.parameter("tmpfs", value.trim_end_matches(':'));
         }
         (other, _) => {
-            return Err(f.wrong(
+            return Err(f.invalid(
                 "type",
                 &other.into(),
                 "volume, tmpfs, or bind with a source",
@@ -331,7 +343,7 @@ fn host_path(given: &str, project: &Project<'_>) -> Result<PathBuf, ComposeSourc
             })?;
             PathBuf::from(format!("{home}/{rest}"))
         }
-        None => project.folder.join(given),
+        None => project.directory.join(given),
     };
     let mut clean = PathBuf::new();
     for part in path.components() {

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 use super::error::ComposeError;
-use super::fields::{Fields, Notes};
+use super::fields::{ComposeMapping, ComposeWarnings};
 use super::label;
-use super::service::Service;
+use super::service::ComposeService;
 use crate::core::names;
 
-impl Service {
+impl ComposeService {
     /// Adds a name that the value of `key` gives this service.
-    pub(super) fn alias(&mut self, f: &Fields<'_>, key: &str, name: &str) {
+    pub(super) fn alias(&mut self, f: &ComposeMapping<'_>, key: &str, name: &str) {
         match names::alias(name) {
             Some(alias) if alias == label(&self.name) => {}
             Some(alias) => drop(self.aliases.insert(alias)),
@@ -23,7 +23,10 @@ impl Service {
 }
 
 /// Reads the names that do not depend on other services. `hostname` is read with the options.
-pub(super) fn read(f: &mut Fields<'_>, service: &mut Service) -> Result<(), ComposeError> {
+pub(super) fn read(
+    f: &mut ComposeMapping<'_>,
+    service: &mut ComposeService,
+) -> Result<(), ComposeError> {
     let own = service.name.clone();
     service.alias(f, "", &own);
     if let Some(name) = f.text("container_name")? {
@@ -33,7 +36,7 @@ pub(super) fn read(f: &mut Fields<'_>, service: &mut Service) -> Result<(), Comp
 }
 
 /// Gives the targets of `links` their aliases. `services` are keyed by their apps' ids.
-pub(super) fn link(services: &mut BTreeMap<String, Service>, notes: &Notes) {
+pub(super) fn link(services: &mut BTreeMap<String, ComposeService>, notes: &ComposeWarnings) {
     let links = services.values().flat_map(|service| {
         service
             .links

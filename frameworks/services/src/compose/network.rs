@@ -8,13 +8,13 @@ use serde_json::{Value, json};
 
 use super::Project;
 use super::error::ComposeError;
-use super::fields::Fields;
-use super::service::Service;
-use crate::core::options::{PUBLISHED_MAX, Published};
+use super::fields::ComposeMapping;
+use super::service::ComposeService;
+use crate::core::options::{AppPublishedPort, PUBLISHED_MAX};
 
 /// One published port.
 #[derive(Debug, PartialEq, Eq)]
-struct Port {
+struct ComposePort {
     /// `None`: every address of the agent.
     address: Option<IpAddr>,
     /// 0: any.
@@ -28,9 +28,9 @@ struct Port {
 /// The host ports that agents offer by default. These cannot be published on every agent.
 const OFFERED: RangeInclusive<u16> = 31_000..=32_000;
 
-impl Port {
+impl ComposePort {
     /// The port on every agent; `None` if it is a host port of the instance's own agent.
-    fn on_every_agent(&self) -> Option<Published> {
+    fn on_every_agent(&self) -> Option<AppPublishedPort> {
         let address = match self.address {
             None => None,
             Some(IpAddr::V4(address)) if address.is_loopback() => Some(address),
@@ -38,7 +38,7 @@ impl Port {
         };
         let is_host_port =
             self.is_host_mode || self.published == 0 || OFFERED.contains(&self.published);
-        (!is_host_port).then_some(Published {
+        (!is_host_port).then_some(AppPublishedPort {
             address,
             port: self.published,
             target: self.target,
@@ -49,7 +49,7 @@ impl Port {
 
 /// The top-level `networks`, and whether each is internal.
 pub(super) fn declared(
-    top: &mut Fields<'_>,
+    top: &mut ComposeMapping<'_>,
     project: &str,
 ) -> Result<BTreeMap<String, bool>, ComposeError> {
     let mut networks = BTreeMap::from([("default".to_owned(), false)]);
@@ -75,9 +75,9 @@ pub(super) fn declared(
 }
 
 pub(super) fn read(
-    f: &mut Fields<'_>,
+    f: &mut ComposeMapping<'_>,
     project: &Project<'_>,
-    service: &mut Service,
+    service: &mut ComposeService,
 ) -> Result<(), ComposeError> {
     let mut joined = Vec::new();
     for (name, mut network) in f.named("networks")? {
@@ -93,7 +93,7 @@ pub(super) fn read(
     for name in joined {
         let declared = project.networks.get(&name);
         is_internal &= declared.ok_or_else(|| {
-            f.wrong(
+            f.invalid(
                 "networks",
                 &name.into(),
                 "a network from the top-level `networks`",
@@ -138,7 +138,7 @@ pub(super) fn read(
             }
             f.note("ports", &format!("publishes only the first {PUBLISHED_MAX} ports on every agent; the others are host ports"));
         }
-        let Port {
+        let ComposePort {
             address,
             published,
             target,
@@ -174,10 +174,10 @@ pub(super) fn read(
 }
 
 /// `[ADDRESS:][HOST:]CONTAINER[/PROTOCOL]` with numbers or ranges, or the long form.
-fn ports(f: &mut Fields<'_>) -> Result<Vec<Port>, ComposeError> {
+fn ports(f: &mut ComposeMapping<'_>) -> Result<Vec<ComposePort>, ComposeError> {
     let mut ports = Vec::new();
     for given in f.list("ports") {
-        let wrong = || f.wrong("ports", &given, "a port such as \"8080:80\"");
+        let wrong = || f.invalid("ports", &given, "a port such as \"8080:80\"");
         let [address, published, target, protocol] = parts(f, &given)?;
         let address = match address.trim_matches(['[', ']']) {
             "" | "0.0.0.0" => None,
@@ -201,10 +201,10 @@ fn ports(f: &mut Fields<'_>) -> Result<Vec<Port>, ComposeError> {
         let protocol = match protocol.to_ascii_lowercase().as_str() {
             "" | "tcp" => "tcp",
             "udp" => "udp",
-            _ => return Err(f.wrong("ports", &given, "the protocol tcp or udp")),
+            _ => return Err(f.invalid("ports", &given, "the protocol tcp or udp")),
         };
         for target in targets {
-            let port = Port {
+            let port = ComposePort {
                 address,
                 published: hosts.next().unwrap_or(0),
                 target,
@@ -220,7 +220,7 @@ fn ports(f: &mut Fields<'_>) -> Result<Vec<Port>, ComposeError> {
 }
 
 /// Address, host port, container port and protocol. Missing parts are empty.
-fn parts(f: &Fields<'_>, port: &Value) -> Result<[String; 4], ComposeError> {
+fn parts(f: &ComposeMapping<'_>, port: &Value) -> Result<[String; 4], ComposeError> {
     if port.is_object() {
         let mut long = f.child("ports", port.clone())?;
         long.allow("mode", &["host", "ingress"]);

@@ -7,8 +7,8 @@ use allotment_images::run_options::{HOST_GATEWAY, RunOptions};
 use serde_json::Value;
 
 use super::error::ComposeError;
-use super::fields::{Fields, join};
-use super::service::Service;
+use super::fields::{ComposeMapping, join};
+use super::service::ComposeService;
 
 /// Keys whose values are passed on unchanged, with the option's name.
 const OPTIONS: [(&str, &str); 11] = [
@@ -32,7 +32,10 @@ const LIMITED: [(&str, &str); 3] = [
     ("security_opt", "security-opt"),
 ];
 
-pub(super) fn read(f: &mut Fields<'_>, service: &mut Service) -> Result<(), ComposeError> {
+pub(super) fn read(
+    f: &mut ComposeMapping<'_>,
+    service: &mut ComposeService,
+) -> Result<(), ComposeError> {
     for (key, name) in OPTIONS {
         for value in f.texts(key)?.iter().filter(|value| !value.is_empty()) {
             service.parameter(name, value);
@@ -63,7 +66,7 @@ pub(super) fn read(f: &mut Fields<'_>, service: &mut Service) -> Result<(), Comp
     devices(f, service)
 }
 
-fn hosts(f: &mut Fields<'_>, service: &mut Service) -> Result<(), ComposeError> {
+fn hosts(f: &mut ComposeMapping<'_>, service: &mut ComposeService) -> Result<(), ComposeError> {
     let entries = f.entries("extra_hosts", |text| {
         let pair = text.split_once(['=', ':']);
         pair.map_or((text, None), |(host, address)| (host, Some(address)))
@@ -80,7 +83,7 @@ fn hosts(f: &mut Fields<'_>, service: &mut Service) -> Result<(), ComposeError> 
                 continue;
             }
             let ip = text.trim_matches(['[', ']']).parse::<IpAddr>();
-            let ip = ip.map_err(|_| f.wrong("extra_hosts", &address, "an IP address"))?;
+            let ip = ip.map_err(|_| f.invalid("extra_hosts", &address, "an IP address"))?;
             hosts.insert(format!("{host}:{ip}"));
         }
     }
@@ -90,7 +93,7 @@ fn hosts(f: &mut Fields<'_>, service: &mut Service) -> Result<(), ComposeError> 
     Ok(())
 }
 
-fn ulimits(f: &mut Fields<'_>, service: &mut Service) -> Result<(), ComposeError> {
+fn ulimits(f: &mut ComposeMapping<'_>, service: &mut ComposeService) -> Result<(), ComposeError> {
     for (name, limit) in f.entries("ulimits", |name| (name, None))? {
         let key = join("ulimits", &name);
         let value = if limit.is_object() {
@@ -104,7 +107,7 @@ fn ulimits(f: &mut Fields<'_>, service: &mut Service) -> Result<(), ComposeError
     Ok(())
 }
 
-fn devices(f: &mut Fields<'_>, service: &mut Service) -> Result<(), ComposeError> {
+fn devices(f: &mut ComposeMapping<'_>, service: &mut ComposeService) -> Result<(), ComposeError> {
     for device in f.list("devices") {
         let (source, target, permissions) = if let Value::String(short) = &device {
             let mut parts = short.splitn(3, ':').map(str::to_owned);

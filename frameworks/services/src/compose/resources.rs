@@ -3,14 +3,17 @@
 use serde_json::{Value, json};
 
 use super::error::ComposeError;
-use super::fields::Fields;
-use super::service::Service;
+use super::fields::ComposeMapping;
+use super::service::ComposeService;
 
 /// The resources of a service that has neither a limit nor a reservation.
 const DEFAULT_CPUS: f64 = 0.1;
 const DEFAULT_MIB: f64 = 512.0;
 
-pub(super) fn read(f: &mut Fields<'_>, service: &mut Service) -> Result<(), ComposeError> {
+pub(super) fn read(
+    f: &mut ComposeMapping<'_>,
+    service: &mut ComposeService,
+) -> Result<(), ComposeError> {
     let mut deploy = f.inner("deploy")?;
     deploy.allow("mode", &["replicated"]);
     if let Some(instances) = deploy.number::<u32>("replicas")?.or(f.number("scale")?) {
@@ -43,8 +46,8 @@ pub(super) fn read(f: &mut Fields<'_>, service: &mut Service) -> Result<(), Comp
             (Some(_), None) => service.app["resourceLimits"][field] = json!("unlimited"),
             (None, Some(_)) => {}
             (None, None) => {
-                let said = format!("has no {what} limit and gets {default} {unit}");
-                f.note("", &format!("{said}; set deploy.resources.limits"));
+                let message = format!("has no {what} limit and gets {default} {unit}");
+                f.note("", &format!("{message}; set deploy.resources.limits"));
             }
         }
     }
@@ -60,17 +63,17 @@ pub(super) fn read(f: &mut Fields<'_>, service: &mut Service) -> Result<(), Comp
 }
 
 /// Zero means no limit.
-fn cores(f: &mut Fields<'_>) -> Result<Option<f64>, ComposeError> {
+fn cores(f: &mut ComposeMapping<'_>) -> Result<Option<f64>, ComposeError> {
     Ok(f.number("cpus")?.filter(|cpus: &f64| *cpus != 0.0))
 }
 
 #[expect(clippy::cast_precision_loss, reason = "no memory has 2^53 MiB")]
-fn mib(f: &mut Fields<'_>, key: &str) -> Result<Option<f64>, ComposeError> {
+fn mib(f: &mut ComposeMapping<'_>, key: &str) -> Result<Option<f64>, ComposeError> {
     Ok(f.bytes(key)?.map(|bytes| bytes.div_ceil(1 << 20) as f64))
 }
 
 /// The number of GPUs in a list of device requests.
-fn gpus(f: &mut Fields<'_>, key: &str) -> Result<u32, ComposeError> {
+fn gpus(f: &mut ComposeMapping<'_>, key: &str) -> Result<u32, ComposeError> {
     let mut total = 0_u32;
     for request in f.list(key) {
         let mut request = f.child(
@@ -99,7 +102,7 @@ fn gpus(f: &mut Fields<'_>, key: &str) -> Result<u32, ComposeError> {
 }
 
 /// Converts the constraints `node.hostname == NAME` and `node.labels.KEY == VALUE`.
-fn placement(mut f: Fields<'_>, service: &mut Service) -> Result<(), ComposeError> {
+fn placement(mut f: ComposeMapping<'_>, service: &mut ComposeService) -> Result<(), ComposeError> {
     let mut constraints = Vec::new();
     for text in f.texts("constraints")? {
         let (field, value) = text.split_once("==").unwrap_or_default();

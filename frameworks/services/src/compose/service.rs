@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Value, json};
 
 use super::error::ComposeError;
-use super::fields::Fields;
+use super::fields::ComposeMapping;
 use super::mounts::NamedMount;
 use super::{Project, command, dotenv, health, label, mounts, names, network, options, resources};
 use crate::core::options::{ALIASES, PUBLISH};
@@ -16,7 +16,7 @@ pub(super) const RESOLVE_FIRST: &str =
 
 /// An app under construction.
 #[derive(Debug, Default)]
-pub(super) struct Service {
+pub(super) struct ComposeService {
     /// Its name in the file.
     pub(super) name: String,
     pub(super) app: Value,
@@ -37,7 +37,7 @@ pub(super) struct Service {
     pub(super) published: Vec<String>,
 }
 
-impl Service {
+impl ComposeService {
     pub(super) fn parameter(&mut self, key: &str, value: &str) {
         self.parameters.push(json!({ "key": key, "value": value }));
     }
@@ -58,9 +58,9 @@ impl Service {
 
 pub(super) fn read(
     name: &str,
-    mut f: Fields<'_>,
+    mut f: ComposeMapping<'_>,
     project: &Project<'_>,
-) -> Result<Service, ComposeError> {
+) -> Result<ComposeService, ComposeError> {
     let labels = f.pairs("labels")?.into_iter();
     let labels: BTreeMap<_, _> = labels
         .map(|(key, value)| (key, value.unwrap_or_default()))
@@ -73,11 +73,11 @@ pub(super) fn read(
         "env": dotenv::service(&mut f, project)?,
         "labels": labels,
     });
-    let mut service = Service {
+    let mut service = ComposeService {
         name: name.to_owned(),
         app,
         links,
-        ..Service::default()
+        ..ComposeService::default()
     };
     names::read(&mut f, &mut service)?;
     options::read(&mut f, &mut service)?;
@@ -100,14 +100,14 @@ pub(super) fn read(
     f.allow("stdin_open", &["false"]);
     f.allow("restart", &["always", "unless-stopped"]);
     if f.take("restart").is_some() {
-        let said = "is ignored, because apps are always restarted; use `allot run` for a task that \
+        let message = "is ignored, because apps are always restarted; use `allot run` for a task that \
                     runs once";
-        f.note("restart", said);
+        f.note("restart", message);
     }
     Ok(service)
 }
 
-fn image(f: &mut Fields<'_>) -> Result<Value, ComposeError> {
+fn image(f: &mut ComposeMapping<'_>) -> Result<Value, ComposeError> {
     let (is_built, extends) = (f.take("build").is_some(), f.take("extends").is_some());
     let Some(image) = f.text("image")? else {
         return Err(match extends {
@@ -137,7 +137,7 @@ fn image(f: &mut Fields<'_>) -> Result<Value, ComposeError> {
 }
 
 fn dependencies(
-    f: &mut Fields<'_>,
+    f: &mut ComposeMapping<'_>,
     links: &[String],
     project: &Project<'_>,
 ) -> Result<BTreeSet<String>, ComposeError> {

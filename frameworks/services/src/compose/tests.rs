@@ -7,12 +7,12 @@ use super::*;
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compose");
 const ENVIRONMENT: [(&str, &str); 3] = [("H", "from-shell"), ("EMPTY", ""), ("HOME", "/home/user")];
 /// The placeholder for a case's directory in the recorded answers.
-const FOLDER: &str = "/PROJECT";
+const PROJECT_DIRECTORY: &str = "/PROJECT";
 
-fn read_in(folder: &Path, text: &str) -> Result<Imported, ComposeError> {
+fn read_in(directory: &Path, text: &str) -> Result<Imported, ComposeError> {
     let variables = ENVIRONMENT.map(|(name, value)| (name.to_owned(), value.to_owned()));
-    let around = Around {
-        folder,
+    let around = ComposeContext {
+        directory,
         variables: variables.into(),
         name: None,
     };
@@ -24,15 +24,16 @@ fn read(text: &str) -> Result<Imported, ComposeError> {
 }
 
 /// Compose's resolved project, or `{"error": …}`.
-fn ask_compose(program: &std::ffi::OsStr, folder: &Path) -> Value {
+fn ask_compose(program: &std::ffi::OsStr, directory: &Path) -> Value {
     let mut command = Command::new(program);
-    command.env_clear().envs(ENVIRONMENT).current_dir(folder);
+    command.env_clear().envs(ENVIRONMENT).current_dir(directory);
     let output = command
         .args(["config", "--format", "json"])
         .output()
         .unwrap();
-    let text =
-        |bytes: &[u8]| String::from_utf8_lossy(bytes).replace(folder.to_str().unwrap(), FOLDER);
+    let text = |bytes: &[u8]| {
+        String::from_utf8_lossy(bytes).replace(directory.to_str().unwrap(), PROJECT_DIRECTORY)
+    };
     match output.status.success() {
         true => serde_json::from_str(&text(&output.stdout)).unwrap(),
         false => json!({ "error": text(&output.stderr).trim() }),
@@ -93,15 +94,15 @@ fn files_are_read_as_docker_compose_reads_them() {
         serde_yaml_ng::from_slice(&fixture("cases.yml")).unwrap();
     let root = tempfile::tempdir().unwrap();
     for (case, files) in &cases {
-        let folder = root.path().join(case);
-        std::fs::create_dir(&folder).unwrap();
+        let directory = root.path().join(case);
+        std::fs::create_dir(&directory).unwrap();
         std::fs::write(
-            folder.join("compose.yml"),
+            directory.join("compose.yml"),
             "services: {app: {image: x, env_file: a.env}}",
         )
         .unwrap();
         for (name, text) in files {
-            std::fs::write(folder.join(name), text).unwrap();
+            std::fs::write(directory.join(name), text).unwrap();
         }
     }
     if let Some(program) = std::env::var_os("ALLOT_RECORD_COMPOSE") {
@@ -123,10 +124,10 @@ fn files_are_read_as_docker_compose_reads_them() {
         serde_json::from_slice(&fixture("answers.json")).unwrap();
     assert!(answers.keys().eq(cases.keys()), "record the answers again");
     for (case, answer) in answers {
-        let folder = root.path().join(&case);
+        let directory = root.path().join(&case);
         let ours = read_in(
-            &folder,
-            &std::fs::read_to_string(folder.join("compose.yml")).unwrap(),
+            &directory,
+            &std::fs::read_to_string(directory.join("compose.yml")).unwrap(),
         );
         if let Some(error) = answer.get("error") {
             assert!(ours.is_err(), "{case}: Compose says {error}");
@@ -139,14 +140,17 @@ fn files_are_read_as_docker_compose_reads_them() {
             assert!(accepted.is_ok(), "{case}: {accepted:?}");
         }
         // The answer is itself a Compose file, with every value resolved and in its long form.
-        let resolved = answer.to_string().replace(FOLDER, folder.to_str().unwrap());
-        let theirs = read_in(&folder, &resolved).unwrap_or_else(|error| panic!("{case}: {error}"));
-        assert_eq!(ours.group, theirs.group, "{case}");
-        assert_eq!(ours.secrets, theirs.secrets, "{case}");
+        let resolved = answer
+            .to_string()
+            .replace(PROJECT_DIRECTORY, directory.to_str().unwrap());
+        let from_compose =
+            read_in(&directory, &resolved).unwrap_or_else(|error| panic!("{case}: {error}"));
+        assert_eq!(ours.group, from_compose.group, "{case}");
+        assert_eq!(ours.secrets, from_compose.secrets, "{case}");
         assert!(
-            theirs.notes.is_subset(&ours.notes),
+            from_compose.notes.is_subset(&ours.notes),
             "{case}: {:?}",
-            theirs.notes.difference(&ours.notes)
+            from_compose.notes.difference(&ours.notes)
         );
     }
 }

@@ -5,44 +5,45 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use super::error::{ComposeError, InterpolationError};
-use super::fields::{Notes, join};
+use super::fields::{ComposeWarnings, join};
 
-pub(super) type Variables = BTreeMap<String, String>;
+pub(super) type ComposeVariables = BTreeMap<String, String>;
 
 /// Deeper defaults are rejected, so that a file cannot exhaust the stack.
 const NESTING_MAX: usize = 100;
 
 /// Interpolates every string in a value. Keys stay as they are.
-pub(super) fn fill(
+pub(super) fn interpolate_value(
     value: &mut Value,
     at: &str,
-    variables: &Variables,
-    notes: &Notes,
+    variables: &ComposeVariables,
+    notes: &ComposeWarnings,
 ) -> Result<(), ComposeError> {
     match value {
         Value::String(text) => {
-            *text =
-                filled(text, variables, notes).map_err(|error| ComposeError::Interpolation {
+            *text = interpolate(text, variables, notes).map_err(|error| {
+                ComposeError::Interpolation {
                     key: at.to_owned(),
                     error,
-                })?;
+                }
+            })?;
             Ok(())
         }
         Value::Array(all) => all
             .iter_mut()
-            .try_for_each(|value| fill(value, at, variables, notes)),
-        Value::Object(all) => all
-            .iter_mut()
-            .try_for_each(|(key, value)| fill(value, &join(at, key), variables, notes)),
+            .try_for_each(|value| interpolate_value(value, at, variables, notes)),
+        Value::Object(all) => all.iter_mut().try_for_each(|(key, value)| {
+            interpolate_value(value, &join(at, key), variables, notes)
+        }),
         Value::Null | Value::Bool(_) | Value::Number(_) => Ok(()),
     }
 }
 
 /// Interpolates one string.
-pub(super) fn filled(
+pub(super) fn interpolate(
     text: &str,
-    variables: &Variables,
-    notes: &Notes,
+    variables: &ComposeVariables,
+    notes: &ComposeWarnings,
 ) -> Result<String, InterpolationError> {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
@@ -71,7 +72,7 @@ fn split_name(text: &str) -> Option<(&str, &str)> {
         .then(|| text.split_at(end.unwrap_or(text.len())))
 }
 
-fn value_of<'a>(name: &str, variables: &'a Variables, notes: &Notes) -> &'a str {
+fn value_of<'a>(name: &str, variables: &'a ComposeVariables, notes: &ComposeWarnings) -> &'a str {
     if !variables.contains_key(name) {
         notes.add(format!("the variable {name} is not set, so it is empty"));
     }
@@ -93,7 +94,11 @@ fn closing(text: &str) -> Option<usize> {
     text.rfind('}')
 }
 
-fn braced(inner: &str, variables: &Variables, notes: &Notes) -> Result<String, InterpolationError> {
+fn braced(
+    inner: &str,
+    variables: &ComposeVariables,
+    notes: &ComposeWarnings,
+) -> Result<String, InterpolationError> {
     let invalid = || InterpolationError::InvalidVariable {
         inner: inner.to_owned(),
     };
@@ -106,7 +111,7 @@ fn braced(inner: &str, variables: &Variables, notes: &Notes) -> Result<String, I
         Some(how) => (how, value.filter(|value| !value.is_empty())),
         None => (how, value),
     };
-    let other = || filled(&how[1..], variables, notes);
+    let other = || interpolate(&how[1..], variables, notes);
     match (how.chars().next(), value) {
         (Some('+'), Some(_)) | (Some('-'), None) => other(),
         (Some('+'), None) => Ok(String::new()),

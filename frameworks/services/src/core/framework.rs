@@ -10,54 +10,60 @@ use allotment_framework_sdk::security::{Object, Right};
 use allotment_types::{FrameworkId, Timestamp};
 use serde_json::Value;
 
-use super::answer::Answer;
+use super::answer::ServicesResponse;
 use super::id::AppId;
-use super::{Core, Effect, Input, Record, Request, Settings};
+use super::{
+    ServicesCore, ServicesEffect, ServicesInput, ServicesRecord, ServicesRequest, ServicesSettings,
+};
 
-impl From<Record> for KeyValue {
-    fn from(record: Record) -> Self {
+impl From<ServicesRecord> for KeyValue {
+    fn from(record: ServicesRecord) -> Self {
         (record.key, record.value)
     }
 }
 
-fn own(input: InputOf<Core>) -> Option<Input> {
+fn to_core_input(input: InputOf<ServicesCore>) -> Option<ServicesInput> {
     Some(match input {
-        runtime::Input::Event(event) => Input::Event(event),
-        runtime::Input::Plan(plan) => Input::Plan(plan),
-        runtime::Input::Request(id, request) => Input::Request { id, request },
+        runtime::Input::Event(event) => ServicesInput::Event(event),
+        runtime::Input::Plan(plan) => ServicesInput::Plan(plan),
+        runtime::Input::Request(id, request) => ServicesInput::Request { id, request },
         runtime::Input::Notice(input) => input,
-        runtime::Input::Removed(_) => Input::Removed,
-        runtime::Input::Tick => Input::Tick,
-        runtime::Input::Suspects(agents) => Input::Suspects(agents),
+        runtime::Input::Removed(_) => ServicesInput::Removed,
+        runtime::Input::Tick => ServicesInput::Tick,
+        runtime::Input::Suspects(agents) => ServicesInput::Suspects(agents),
         _ => return None,
     })
 }
 
 /// Whether an input's consequences can be computed together with those of adjacent inputs.
-const fn is_batched(input: &Input) -> bool {
+const fn is_batched(input: &ServicesInput) -> bool {
     matches!(
         input,
-        Input::Event(Event::Update(_))
-            | Input::Addresses { .. }
-            | Input::Checked { .. }
-            | Input::Probed { .. }
-            | Input::Tag { .. }
+        ServicesInput::Event(Event::Update(_))
+            | ServicesInput::Addresses { .. }
+            | ServicesInput::Checked { .. }
+            | ServicesInput::Probed { .. }
+            | ServicesInput::Tag { .. }
     )
 }
 
-impl Framework for Core {
-    type Settings = Settings;
+impl Framework for ServicesCore {
+    type Settings = ServicesSettings;
     type Stored = Vec<(String, Vec<u8>)>;
-    type Request = Request;
-    type Response = Answer;
-    type Notice = Input;
-    type Record = Record;
-    type Effect = Effect;
+    type Request = ServicesRequest;
+    type Response = ServicesResponse;
+    type Notice = ServicesInput;
+    type Record = ServicesRecord;
+    type Effect = ServicesEffect;
 
-    fn load(settings: Settings, start: Start, stored: Self::Stored) -> anyhow::Result<Self> {
+    fn load(
+        settings: ServicesSettings,
+        start: Start,
+        stored: Self::Stored,
+    ) -> anyhow::Result<Self> {
         let role = start.role;
         Ok(Self::load(
-            Settings { role, ..settings },
+            ServicesSettings { role, ..settings },
             start.seed,
             stored,
         )?)
@@ -68,11 +74,11 @@ impl Framework for Core {
     }
 
     fn step(&mut self, now: Timestamp, input: InputOf<Self>) -> StepOf<Self> {
-        Self::step_all(self, now, own(input))
+        Self::step_all(self, now, to_core_input(input))
     }
 
     fn step_all(&mut self, now: Timestamp, inputs: Vec<InputOf<Self>>) -> Vec<StepOf<Self>> {
-        let mut inputs = inputs.into_iter().filter_map(own).peekable();
+        let mut inputs = inputs.into_iter().filter_map(to_core_input).peekable();
         let mut steps = Vec::new();
         while let Some(first) = inputs.next() {
             let continues = is_batched(&first);
@@ -104,18 +110,18 @@ impl Framework for Core {
             .ok()
             .filter(|id| is_visible(id.as_str()));
         let why = id.and_then(|id| Self::explain(self, now, &id).ok()?.body);
-        why.into_iter().map(in_full).collect()
+        why.into_iter().map(full_explanation).collect()
     }
 
     /// One step can be larger than a commit, so each group is a single key. Definitions are written
     /// before the records that refer to them, and deleted after those. The pieces of one value stay
     /// together.
-    fn group(steps: Vec<Vec<Record>>) -> Vec<Vec<Record>> {
+    fn group(steps: Vec<Vec<ServicesRecord>>) -> Vec<Vec<ServicesRecord>> {
         let mut last: BTreeMap<String, Option<Vec<u8>>> = BTreeMap::new();
         last.extend(steps.into_iter().flatten().map(KeyValue::from));
         let mut records: Vec<_> = last
             .into_iter()
-            .map(|(key, value)| Record { key, value })
+            .map(|(key, value)| ServicesRecord { key, value })
             .collect();
         records.sort_by_key(
             |record| match (record.key.starts_with("version/"), &record.value) {
@@ -124,7 +130,7 @@ impl Framework for Core {
                 (true, None) => 2,
             },
         );
-        let mut groups: Vec<Vec<Record>> = Vec::new();
+        let mut groups: Vec<Vec<ServicesRecord>> = Vec::new();
         for record in records {
             match groups.last_mut().filter(|_| record.key.contains('#')) {
                 Some(group) => group.push(record),
@@ -159,7 +165,7 @@ fn summary(app: &Value) -> Explanation {
 }
 
 /// Converts the response of `/v2/apps/ID/why`.
-fn in_full(why: Value) -> Explanation {
+fn full_explanation(why: Value) -> Explanation {
     let id = text(&why["app"]);
     Explanation {
         kind: "app".to_owned(),
@@ -187,7 +193,7 @@ mod tests {
 
     #[test]
     fn definitions_are_written_first_and_deleted_last_and_pieces_stay_together() {
-        let record = |key: &str, is_put: bool| Record {
+        let record = |key: &str, is_put: bool| ServicesRecord {
             key: key.to_owned(),
             value: is_put.then(Vec::new),
         };
@@ -202,6 +208,6 @@ mod tests {
             vec![record("deployment/1", true), record("deployment/1#1", true)],
             vec![record("version/a@1", false)],
         ];
-        assert_eq!(Core::group(steps), expected);
+        assert_eq!(ServicesCore::group(steps), expected);
     }
 }

@@ -1,7 +1,7 @@
 //! All decisions of the services framework, as one pure state machine.
 //!
-//! [`Core::step`] takes an input and the time, and returns the records to persist and the effects
-//! to perform. It uses neither sockets nor clocks, and randomness comes from a seed.
+//! [`ServicesCore::step`] takes an input and the time, and returns the records to persist and the
+//! effects to perform. It uses neither sockets nor clocks, and randomness comes from a seed.
 //!
 //! - `definitions/`: apps, pods and groups. `deployments/`: how they change and converge.
 //! - `placement/`: offers and tasks. [`health`]: checks. `api/`: the REST API without HTTP.
@@ -43,26 +43,26 @@ use health::probes;
 pub use placement::{container_info, funnel, place, ports, spread};
 use placement::{disks, launch, offers, task_labels, waiting};
 
-use answer::Answer;
-use app::App;
-use backoff::Backoff;
+use answer::ServicesResponse;
+use app::AppDefinition;
+use backoff::LaunchBackoff;
 use deployment::Deployment;
-use funnel::Funnel;
-use group::Group;
-use health::Outcome;
-use id::{AppId, GroupId, InstanceId, Version};
-use instance::Instance;
-use offers::Known;
-pub use record::{LoadError, Record};
-pub use request::Request;
-use resident::Parked;
+use funnel::OfferFunnel;
+use group::AppGroup;
+use health::HealthProbeOutcome;
+use id::{AppId, AppVersion, GroupId, InstanceId};
+use instance::AppInstance;
+use offers::LastAgentOffer;
+pub use record::{ServicesLoadError, ServicesRecord};
+pub use request::ServicesRequest;
+use resident::ParkedInstance;
 use spread::Revivals;
-use told::Told;
-use why::AgentRoom;
+use told::MarathonEvent;
+use why::AgentCapacity;
 
 /// The core's settings.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Settings {
+pub struct ServicesSettings {
     /// The framework's name, for API responses.
     pub name: String,
     /// The master's address, for API responses.
@@ -90,11 +90,11 @@ pub struct Settings {
     /// Whether callers are authenticated.
     pub is_secured: bool,
     /// Whether image tags can be resolved to digests.
-    pub asks_tags: bool,
+    pub resolves_tags: bool,
 }
 
-impl From<&crate::Config> for Settings {
-    fn from(config: &crate::Config) -> Self {
+impl From<&crate::ServicesConfig> for ServicesSettings {
+    fn from(config: &crate::ServicesConfig) -> Self {
         Self {
             name: config.name.clone(),
             master: config.master.clone(),
@@ -109,23 +109,23 @@ impl From<&crate::Config> for Settings {
             shutdown_delay: config.shutdown_delay,
             user: config.user.clone(),
             is_secured: config.credentials.are_there(),
-            asks_tags: false,
+            resolves_tags: false,
         }
     }
 }
 
 /// Identifies a request until it is answered.
-pub type RequestId = u64;
+pub type ServicesRequestId = u64;
 
 /// An input of the core.
 #[derive(Debug)]
-pub enum Input {
+pub enum ServicesInput {
     /// A REST request.
     Request {
         /// Returned with the response.
-        id: RequestId,
+        id: ServicesRequestId,
         /// The request.
-        request: Request,
+        request: ServicesRequest,
     },
     /// An event from the master.
     Event(Event),
@@ -134,12 +134,12 @@ pub enum Input {
     Updates(Vec<Update>),
     /// A probe has completed.
     Probed {
-        /// From [`Effect::Probe`].
+        /// From [`ServicesEffect::Probe`].
         task: TaskId,
-        /// From [`Effect::Probe`].
+        /// From [`ServicesEffect::Probe`].
         check: usize,
         /// The probe's result.
-        outcome: Outcome,
+        outcome: HealthProbeOutcome,
     },
     /// The addresses that an update reports for a task with its own network. Delivered before that
     /// update.
@@ -154,7 +154,7 @@ pub enum Input {
         /// The task.
         task: TaskId,
         /// The result, or `None` if the check got no response.
-        found: Option<check::Found>,
+        found: Option<check::MarathonCheckResult>,
     },
     /// The master's region, if it has one. Delivered before a subscription.
     Region(Option<String>),
@@ -162,15 +162,15 @@ pub enum Input {
     Plan(Plan),
     /// The result of resolving an image tag.
     Tag {
-        /// From [`Effect::AskTag`].
+        /// From [`ServicesEffect::ResolveTag`].
         app: AppId,
-        /// From [`Effect::AskTag`].
-        version: Version,
+        /// From [`ServicesEffect::ResolveTag`].
+        version: AppVersion,
         /// The tag's digest, or `None` if it could not be resolved.
         digest: Option<String>,
     },
     /// All agents with their free resources. Fetched before a `why` request is answered.
-    Agents(Vec<AgentRoom>),
+    Agents(Vec<AgentCapacity>),
     /// The agents that have stopped responding.
     Suspects(Arc<BTreeSet<AgentId>>),
     /// The master removed the framework while no process was connected, and is killing its tasks.
@@ -182,28 +182,28 @@ pub enum Input {
 
 /// An effect that the core asks the I/O layer to perform.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Effect {
+pub enum ServicesEffect {
     /// Sends this call to the master.
     Call(Call),
     /// The same, with extra data about the tasks that it launches.
     CallWith(Call, Extras),
     /// Responds to a request.
-    Answer {
+    Respond {
         /// The request's id.
-        id: RequestId,
+        id: ServicesRequestId,
         /// The response.
-        answer: Answer,
+        answer: ServicesResponse,
     },
     /// Probes an instance.
-    Probe(Probe),
+    Probe(InstanceProbe),
     /// Publishes an event to subscribers.
-    Tell(Told),
+    Publish(MarathonEvent),
     /// Asks a registry for an image's current digest.
-    AskTag {
+    ResolveTag {
         /// Returned with the result.
         app: AppId,
         /// Returned with the result.
-        version: Version,
+        version: AppVersion,
         /// The image, by its tag.
         image: String,
     },
@@ -211,7 +211,7 @@ pub enum Effect {
 
 /// One probe.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Probe {
+pub struct InstanceProbe {
     /// The task to probe.
     pub task: TaskId,
     /// The index of the check: health checks first, then readiness checks.
@@ -233,34 +233,34 @@ pub struct Probe {
 /// The runtime state of an existing app.
 #[derive(Debug)]
 struct AppState {
-    spec: Arc<App>,
-    backoff: Backoff,
-    funnel: Funnel,
-    last_failure: Option<record::Failure>,
-    crashes: Option<why::Crashes>,
+    spec: Arc<AppDefinition>,
+    backoff: LaunchBackoff,
+    funnel: OfferFunnel,
+    last_failure: Option<record::LastTaskFailure>,
+    crashes: Option<why::CrashStreak>,
     /// For a pod, the most recently terminated instances, as its status shows them.
     terminations: Vec<serde_json::Value>,
     /// For a waiting app, when it was last checked against all agents, and the reason why it did
     /// not fit.
-    no_room: Option<(Timestamp, Option<why::Brief>)>,
+    no_room: Option<(Timestamp, Option<why::BriefExplanation>)>,
     /// The version whose image tag is being resolved. Nothing is launched meanwhile.
-    asks_tag: Option<Version>,
+    resolving_tag: Option<AppVersion>,
     /// Some instance is ready.
     has_ready: bool,
     rollback: Option<rollback::Rollback>,
 }
 
 impl AppState {
-    fn new(spec: Arc<App>) -> Self {
+    fn new(spec: Arc<AppDefinition>) -> Self {
         Self {
             spec,
-            backoff: Backoff::default(),
-            funnel: Funnel::default(),
+            backoff: LaunchBackoff::default(),
+            funnel: OfferFunnel::default(),
             last_failure: None,
             crashes: None,
             terminations: Vec::new(),
             no_room: None,
-            asks_tag: None,
+            resolving_tag: None,
             has_ready: false,
             rollback: None,
         }
@@ -269,14 +269,14 @@ impl AppState {
 
 /// The state of the connection to the master.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Link {
-    Up,
-    Away { reason: String },
+enum MasterConnectionState {
+    Connected,
+    Disconnected { reason: String },
 }
 
 /// Counts for metrics.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Stats {
+pub struct ServicesStats {
     /// Apps.
     pub apps: u64,
     /// Deployments in progress.
@@ -301,52 +301,52 @@ pub struct Stats {
 
 /// The state machine of the services framework.
 #[derive(Debug)]
-pub struct Core {
-    settings: Settings,
+pub struct ServicesCore {
+    settings: ServicesSettings,
     random: Random,
     /// The time of the latest step, for API responses.
     now: Timestamp,
     framework: Option<FrameworkId>,
-    link: Link,
+    link: MasterConnectionState,
     apps: BTreeMap<AppId, AppState>,
     /// Every definition that is still needed, by app and version.
-    history: BTreeMap<AppId, BTreeMap<Version, Arc<App>>>,
-    fleets: BTreeMap<AppId, BTreeMap<InstanceId, Instance>>,
+    history: BTreeMap<AppId, BTreeMap<AppVersion, Arc<AppDefinition>>>,
+    instances: BTreeMap<AppId, BTreeMap<InstanceId, AppInstance>>,
     /// Instances that are scaled away but still have persistent data.
-    parked: BTreeMap<AppId, BTreeMap<InstanceId, Parked>>,
+    parked: BTreeMap<AppId, BTreeMap<InstanceId, ParkedInstance>>,
     /// Instances whose volumes must be destroyed, with their location.
-    left: BTreeMap<InstanceId, resident::Left>,
+    volumes_to_destroy: BTreeMap<InstanceId, resident::AbandonedVolumeLocation>,
     /// More volumes must be destroyed than when offers were last requested for that.
-    littered: bool,
-    clears_until: Option<Timestamp>,
+    has_new_volumes_to_destroy: bool,
+    cleanup_offers_until: Option<Timestamp>,
     /// The state of groups other than their apps.
-    groups: BTreeMap<GroupId, Group>,
+    groups: BTreeMap<GroupId, AppGroup>,
     /// In order of creation.
     deployments: BTreeMap<u64, Deployment>,
     /// Set during a dry run, to whether more than the deployment's steps was requested.
-    rehearses: Option<bool>,
+    dry_run: Option<bool>,
     /// The caller of the current request, on a secured cluster.
     caller: Option<allotment_framework_sdk::security::Caller>,
     /// Apps that wait for others to be deployed, each with the definition that applies until then.
     /// `None` means that the app does not start yet.
-    held: BTreeMap<AppId, Option<Arc<App>>>,
+    held: BTreeMap<AppId, Option<Arc<AppDefinition>>>,
     /// The updates that are rolled back if they fail.
-    watches: BTreeMap<AppId, rollback::Watch>,
+    watches: BTreeMap<AppId, rollback::RollbackWatch>,
     next_deployment: u64,
-    last_version: Version,
+    last_version: AppVersion,
     scheduler: OfferScheduler,
     app_demands: BTreeMap<AppId, waiting::AppDemand>,
     /// The roles of groups that the framework needs beside its own.
     roles: BTreeSet<Role>,
     /// The master's region.
     region: Option<String>,
-    agents: BTreeMap<AgentId, Known>,
+    agents: BTreeMap<AgentId, LastAgentOffer>,
     revivals: Revivals,
     /// When offers are revived for apps that wait for an evenly spread placement.
     revive_at: Option<Timestamp>,
     /// An agent that the framework was asked to vacate may have none of its tasks left.
-    may_have_left: bool,
-    rooms: Option<Vec<AgentRoom>>,
+    may_have_vacated: bool,
+    agent_capacities: Option<Vec<AgentCapacity>>,
     /// Only for responses: nothing is replaced before the master gives an agent up.
     suspects: Arc<BTreeSet<AgentId>>,
     dirty: BTreeSet<AppId>,
@@ -354,34 +354,34 @@ pub struct Core {
     untagged: BTreeSet<AppId>,
     sizes: BTreeMap<String, usize>,
     stored: usize,
-    counters: Stats,
-    out: Effects<Record, Effect>,
+    counters: ServicesStats,
+    out: Effects<ServicesRecord, ServicesEffect>,
 }
 
-impl Core {
+impl ServicesCore {
     /// A core without apps. `seed` makes its uuids and its choices of ports.
-    pub fn new(settings: Settings, seed: u64) -> Self {
+    pub fn new(settings: ServicesSettings, seed: u64) -> Self {
         let reason = "not connected to a master yet".to_owned();
         Self {
             random: Random::new(seed),
             now: Timestamp::ZERO,
             framework: None,
-            link: Link::Away { reason },
+            link: MasterConnectionState::Disconnected { reason },
             apps: BTreeMap::new(),
             history: BTreeMap::new(),
-            fleets: BTreeMap::new(),
+            instances: BTreeMap::new(),
             parked: BTreeMap::new(),
-            left: BTreeMap::new(),
-            littered: false,
-            clears_until: None,
+            volumes_to_destroy: BTreeMap::new(),
+            has_new_volumes_to_destroy: false,
+            cleanup_offers_until: None,
             groups: BTreeMap::new(),
             deployments: BTreeMap::new(),
-            rehearses: None,
+            dry_run: None,
             caller: None,
             held: BTreeMap::new(),
             watches: BTreeMap::new(),
             next_deployment: 0,
-            last_version: Version::default(),
+            last_version: AppVersion::default(),
             scheduler: placement::workload::scheduler(&settings),
             app_demands: BTreeMap::new(),
             roles: BTreeSet::new(),
@@ -389,14 +389,14 @@ impl Core {
             agents: BTreeMap::new(),
             revivals: Revivals::default(),
             revive_at: None,
-            may_have_left: false,
-            rooms: None,
+            may_have_vacated: false,
+            agent_capacities: None,
             suspects: Arc::default(),
             dirty: BTreeSet::new(),
             untagged: BTreeSet::new(),
             sizes: BTreeMap::new(),
             stored: 0,
-            counters: Stats::default(),
+            counters: ServicesStats::default(),
             out: Effects::none(),
             settings,
         }
@@ -408,7 +408,11 @@ impl Core {
     }
 
     /// Processes one input.
-    pub fn step(&mut self, now: Timestamp, input: Input) -> Effects<Record, Effect> {
+    pub fn step(
+        &mut self,
+        now: Timestamp,
+        input: ServicesInput,
+    ) -> Effects<ServicesRecord, ServicesEffect> {
         self.step_all(now, [input])
     }
 
@@ -416,19 +420,19 @@ impl Core {
     pub fn step_all(
         &mut self,
         now: Timestamp,
-        inputs: impl IntoIterator<Item = Input>,
-    ) -> Effects<Record, Effect> {
+        inputs: impl IntoIterator<Item = ServicesInput>,
+    ) -> Effects<ServicesRecord, ServicesEffect> {
         self.now = now;
         let mut has_consequences = false;
         for input in inputs {
             has_consequences |= !matches!(
                 input,
-                Input::Addresses { .. }
-                    | Input::Checked { .. }
-                    | Input::Plan(_)
-                    | Input::Suspects(_)
+                ServicesInput::Addresses { .. }
+                    | ServicesInput::Checked { .. }
+                    | ServicesInput::Plan(_)
+                    | ServicesInput::Suspects(_)
             );
-            self.take_in(now, input);
+            self.handle_input(now, input);
         }
         if has_consequences {
             self.settle(now);
@@ -438,55 +442,55 @@ impl Core {
         std::mem::take(&mut self.out)
     }
 
-    fn take_in(&mut self, now: Timestamp, input: Input) {
+    fn handle_input(&mut self, now: Timestamp, input: ServicesInput) {
         match input {
-            Input::Request { id, request } => {
+            ServicesInput::Request { id, request } => {
                 let answer = self.on_request(now, request);
-                self.out.then.push(Effect::Answer { id, answer });
+                self.out.then.push(ServicesEffect::Respond { id, answer });
             }
-            Input::Event(event) => {
+            ServicesInput::Event(event) => {
                 self.receive(now, event);
                 self.place_offers(now);
             }
-            Input::Updates(updates) => {
+            ServicesInput::Updates(updates) => {
                 for update in updates {
                     self.receive(now, Event::Update(update));
                 }
             }
-            Input::Probed {
+            ServicesInput::Probed {
                 task,
                 check,
                 outcome,
             } => self.on_probed(now, &task, check, &outcome),
-            Input::Addresses { task, addresses } => self.on_addresses(&task, addresses),
-            Input::Tag {
+            ServicesInput::Addresses { task, addresses } => self.on_addresses(&task, addresses),
+            ServicesInput::Tag {
                 app,
                 version,
                 digest,
             } => self.on_tag(&app, version, digest),
-            Input::Agents(rooms) => {
+            ServicesInput::Agents(rooms) => {
                 let rooms = rooms.into_iter().map(|room| self.with_domain(room));
-                self.rooms = Some(rooms.collect());
+                self.agent_capacities = Some(rooms.collect());
             }
-            Input::Checked { task, found } => self.on_checked(&task, found),
-            Input::Suspects(agents) => self.suspects = agents,
-            Input::Region(region) => self.region = region,
-            Input::Plan(plan) => self.receive_plan(plan),
-            Input::Removed => self.on_removed(),
-            Input::Tick => self.on_tick(now),
+            ServicesInput::Checked { task, found } => self.on_checked(&task, found),
+            ServicesInput::Suspects(agents) => self.suspects = agents,
+            ServicesInput::Region(region) => self.region = region,
+            ServicesInput::Plan(plan) => self.receive_plan(plan),
+            ServicesInput::Removed => self.on_removed(),
+            ServicesInput::Tick => self.on_tick(now),
         }
     }
 
     /// Counts for metrics.
-    pub fn stats(&self) -> Stats {
+    pub fn stats(&self) -> ServicesStats {
         use allotment_framework_sdk::api::TaskState as S;
-        let mut stats = Stats {
+        let mut stats = ServicesStats {
             apps: self.apps.len() as u64,
             deployments: self.deployments.len() as u64,
-            connected: u64::from(self.link == Link::Up),
+            connected: u64::from(self.link == MasterConnectionState::Connected),
             ..self.counters
         };
-        for instance in self.fleets.values().flat_map(BTreeMap::values) {
+        for instance in self.instances.values().flat_map(BTreeMap::values) {
             match instance.task.as_ref().map(|task| task.state) {
                 None => stats.waiting += 1,
                 Some(S::TaskStaging | S::TaskStarting) => stats.staged += 1,
@@ -502,17 +506,20 @@ impl Core {
         self.scheduler.send(call);
     }
 
-    fn fleet(&self, app: &AppId) -> impl Iterator<Item = &Instance> {
-        self.fleets.get(app).into_iter().flat_map(BTreeMap::values)
+    fn instances_of(&self, app: &AppId) -> impl Iterator<Item = &AppInstance> {
+        self.instances
+            .get(app)
+            .into_iter()
+            .flat_map(BTreeMap::values)
     }
 
-    fn instance_mut(&mut self, app: &AppId, id: &InstanceId) -> Option<&mut Instance> {
-        self.fleets.get_mut(app)?.get_mut(id)
+    fn instance_mut(&mut self, app: &AppId, id: &InstanceId) -> Option<&mut AppInstance> {
+        self.instances.get_mut(app)?.get_mut(id)
     }
 
     /// The definition with which an app's instances are launched now. `None` if the app does not
     /// exist or does not start yet.
-    fn current(&self, app: &AppId) -> Option<Arc<App>> {
+    fn current(&self, app: &AppId) -> Option<Arc<AppDefinition>> {
         match self.held.get(app) {
             Some(before) => before.clone(),
             None => self.apps.get(app).map(|state| Arc::clone(&state.spec)),
@@ -520,22 +527,22 @@ impl Core {
     }
 
     /// Adds the region and zone from an agent's offers to its entry.
-    fn with_domain(&self, room: AgentRoom) -> AgentRoom {
+    fn with_domain(&self, room: AgentCapacity) -> AgentCapacity {
         let known = room
             .id
             .parse()
             .ok()
             .and_then(|id| self.agents.get::<AgentId>(&id));
-        let place = match known {
-            Some(known) => room.place.and_domain_of(&known.place),
-            None => room.place,
+        let attributes = match known {
+            Some(known) => room.attributes.and_domain_of(&known.fields),
+            None => room.attributes,
         };
-        AgentRoom { place, ..room }
+        AgentCapacity { attributes, ..room }
     }
 
     /// A version later than all earlier ones.
-    fn next_version(&mut self, now: Timestamp) -> Version {
-        let version = Version(now.as_millis().max(self.last_version.0 + 1));
+    fn next_version(&mut self, now: Timestamp) -> AppVersion {
+        let version = AppVersion(now.as_millis().max(self.last_version.0 + 1));
         self.last_version = version;
         version
     }

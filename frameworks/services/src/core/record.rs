@@ -24,23 +24,23 @@ use allotment_framework_sdk::api::{TaskState, Unavailability};
 use allotment_types::{AgentId, FrameworkId, Role, TaskId, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::app::App;
-use super::check::Found;
-use super::constraint::Place;
-use super::deployment::{Action, Change, Deployment, Kind};
-use super::group::Group;
+use super::app::AppDefinition;
+use super::check::MarathonCheckResult;
+use super::constraint::ConstraintFields;
+use super::deployment::{Deployment, DeploymentAction, DeploymentActionKind, DeploymentAppChange};
+use super::group::AppGroup;
 use super::health::CheckState;
-use super::id::{AppId, GroupId, InstanceId, Version};
-use super::instance::{Goal, Instance, Task};
-use super::pod::Part;
-use super::resident::{Home, Parked};
+use super::id::{AppId, AppVersion, GroupId, InstanceId};
+use super::instance::{AppInstance, InstanceGoal, InstanceTask};
+use super::pod::PodContainerTask;
+use super::resident::{InstanceVolumeLocation, ParkedInstance};
 use super::rollback::Rollback;
-use super::traffic::Traffic;
-use super::{AppState, Core, Settings};
+use super::traffic::TaskTrafficState;
+use super::{AppState, ServicesCore, ServicesSettings};
 
 /// One write. Of several writes to one key, the last wins.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Record {
+pub struct ServicesRecord {
     /// The key.
     pub key: String,
     /// Its new value; `None` deletes it.
@@ -60,7 +60,7 @@ const PIECE_LEN_MAX: usize = 1_000_000;
 
 /// The stored size of one launched instance in bytes: names, numbers and four copies of the app's
 /// id.
-pub(super) fn instance_len(app: &App) -> usize {
+pub(super) fn instance_len(app: &AppDefinition) -> usize {
     let constraints = 50 * app.constraints.len();
     let addresses = if app.has_own_network() { 80 } else { 0 };
     let constraints = constraints + if app.is_resident() { 100 } else { 0 };
@@ -71,7 +71,7 @@ pub(super) fn instance_len(app: &App) -> usize {
 
 /// Why the stored state cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub enum LoadError {
+pub enum ServicesLoadError {
     /// A value that this version cannot read.
     #[error(
         "the stored value of {key:?} cannot be read: {reason}; was it written by a later version?"
@@ -87,7 +87,7 @@ pub enum LoadError {
 /// An app's latest task failure.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Failure {
+pub struct LastTaskFailure {
     /// The app.
     pub app_id: AppId,
     /// The agent's host name.
@@ -101,7 +101,7 @@ pub struct Failure {
     /// The time, in ISO-8601.
     pub timestamp: String,
     /// The app's version at that time.
-    pub version: Version,
+    pub version: AppVersion,
     /// The agent's id.
     pub slave_id: String,
 }
@@ -112,7 +112,7 @@ struct StoredTask {
     agent: String,
     host: String,
     address: String,
-    place: Place,
+    place: ConstraintFields,
     ports: Vec<u16>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     own_addresses: Vec<IpAddr>,
@@ -126,17 +126,17 @@ struct StoredTask {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     readiness: Vec<CheckState>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    parts: Vec<Part>,
+    parts: Vec<PodContainerTask>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    found: Option<Found>,
-    #[serde(default, skip_serializing_if = "Traffic::is_default")]
-    traffic: Traffic,
+    found: Option<MarathonCheckResult>,
+    #[serde(default, skip_serializing_if = "TaskTrafficState::is_default")]
+    traffic: TaskTrafficState,
 }
 
 #[derive(Serialize, Deserialize)]
 struct StoredInstance {
     app: AppId,
-    version: Version,
+    version: AppVersion,
     incarnation: u32,
     stop: bool,
     task: Option<StoredTask>,
@@ -155,7 +155,7 @@ struct StoredHome {
 
 #[derive(Deserialize)]
 #[serde(untagged)]
-enum StoredLeft {
+enum StoredVolumeCleanup {
     Agent(String),
     InRole(StoredLeftInRole),
 }
@@ -174,7 +174,7 @@ struct StoredParked {
 }
 
 impl StoredHome {
-    fn of(home: &Home) -> Self {
+    fn of(home: &InstanceVolumeLocation) -> Self {
         Self {
             agent: home.agent.as_str().to_owned(),
             since: home.since.as_nanos(),
@@ -183,16 +183,16 @@ impl StoredHome {
         }
     }
 
-    fn load(self, key: &str) -> Result<Home, LoadError> {
-        Ok(Home {
-            agent: self.agent.parse().map_err(|e| bad(key, &e))?,
+    fn load(self, key: &str) -> Result<InstanceVolumeLocation, ServicesLoadError> {
+        Ok(InstanceVolumeLocation {
+            agent: self.agent.parse().map_err(|e| load_error(key, &e))?,
             since: Timestamp::from_nanos(self.since),
             exists: self.exists,
             role: self
                 .role
                 .map(|role| Role::parse(&role))
                 .transpose()
-                .map_err(|e| bad(key, &e))?,
+                .map_err(|e| load_error(key, &e))?,
         })
     }
 }
@@ -200,32 +200,32 @@ impl StoredHome {
 #[derive(Serialize, Deserialize)]
 struct StoredChange {
     app: AppId,
-    from: Option<Version>,
-    to: Option<Version>,
+    from: Option<AppVersion>,
+    to: Option<AppVersion>,
     /// Absent if it equals `from`. Empty if the app runs nothing meanwhile.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    meanwhile: Option<Vec<Version>>,
+    meanwhile: Option<Vec<AppVersion>>,
 }
 
 #[derive(Serialize, Deserialize)]
 struct StoredDeployment {
     id: String,
-    version: Version,
+    version: AppVersion,
     step: usize,
     changes: Vec<StoredChange>,
     steps: Vec<Vec<(String, AppId)>>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    groups: Vec<(String, Option<Group>)>,
+    groups: Vec<(String, Option<AppGroup>)>,
 }
 
 #[derive(Serialize, Deserialize)]
-struct StoredAbsence {
+struct StoredMaintenanceWindow {
     start: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     millis: Option<u64>,
 }
 
-pub(super) fn version_key(app: &AppId, version: Version) -> String {
+pub(super) fn version_key(app: &AppId, version: AppVersion) -> String {
     format!("version{app}@{}", version.0)
 }
 
@@ -233,7 +233,7 @@ fn piece_keys(key: &str) -> impl Iterator<Item = String> {
     std::iter::once(key.to_owned()).chain((1..).map(move |i: u32| format!("{key}#{i}")))
 }
 
-impl Core {
+impl ServicesCore {
     fn put(&mut self, key: String, value: &impl Serialize) {
         // These types hold string keys and finite numbers only, so they always serialize.
         let Ok(bytes) = serde_json::to_vec(value) else {
@@ -258,7 +258,7 @@ impl Core {
         let len = key.len() + bytes.len();
         self.stored += len;
         self.stored -= self.sizes.insert(key.clone(), len).unwrap_or(0);
-        self.out.persist.push(Record {
+        self.out.persist.push(ServicesRecord {
             key,
             value: Some(bytes),
         });
@@ -267,13 +267,13 @@ impl Core {
     pub(super) fn delete(&mut self, key: String) {
         if let Some(len) = self.sizes.remove(&key) {
             self.stored -= len;
-            self.out.persist.push(Record { key, value: None });
+            self.out.persist.push(ServicesRecord { key, value: None });
         }
     }
 
     /// The stored size of an app's instances, in bytes.
     pub(super) fn stored_instances(&self, app: &AppId) -> usize {
-        self.fleet(app)
+        self.instances_of(app)
             .filter_map(|instance| self.sizes.get(&format!("instance/{}", instance.id)))
             .sum()
     }
@@ -287,7 +287,7 @@ impl Core {
     }
 
     /// Writes a definition and makes it the app's current one.
-    pub(super) fn save_app(&mut self, app: &App) {
+    pub(super) fn save_app(&mut self, app: &AppDefinition) {
         self.put(version_key(&app.id, app.version), app);
         self.put(format!("app{}", app.id), &app.version);
     }
@@ -310,12 +310,16 @@ impl Core {
         }
     }
 
-    pub(super) fn save_failure(&mut self, failure: &Failure) {
+    pub(super) fn save_failure(&mut self, failure: &LastTaskFailure) {
         self.put(format!("failure{}", failure.app_id), failure);
     }
 
     pub(super) fn save_instance(&mut self, app: &AppId, id: &InstanceId) {
-        let Some(instance) = self.fleets.get(app).and_then(|fleet| fleet.get(id)) else {
+        let Some(instance) = self
+            .instances
+            .get(app)
+            .and_then(|instances| instances.get(id))
+        else {
             self.delete(format!("instance/{id}"));
             return;
         };
@@ -323,26 +327,26 @@ impl Core {
             app: app.clone(),
             version: instance.app.version,
             incarnation: instance.incarnation,
-            stop: instance.goal == Goal::Stop,
-            home: instance.home.as_ref().map(StoredHome::of),
+            stop: instance.goal == InstanceGoal::Stop,
+            home: instance.volume_location.as_ref().map(StoredHome::of),
             task: instance.task.as_ref().map(|task| StoredTask {
                 id: task.id.as_str().to_owned(),
                 agent: task.agent.as_str().to_owned(),
                 host: task.host.clone(),
                 address: task.address.clone(),
-                place: task.place.clone(),
+                place: task.agent_fields.clone(),
                 ports: task.ports.clone(),
                 own_addresses: task.own_addresses.clone(),
                 state: task.state.into(),
                 staged_at: task.staged_at.as_nanos(),
                 started_at: task.started_at.map(Timestamp::as_nanos),
                 unreachable_since: task.unreachable_since.map(Timestamp::as_nanos),
-                heard: task.heard,
+                heard: task.has_update,
                 dying: task.is_dying(),
                 health: task.health.clone(),
                 readiness: task.readiness.clone(),
-                parts: task.parts.clone(),
-                found: task.found,
+                parts: task.containers.clone(),
+                found: task.check_result,
                 traffic: task.traffic.clone(),
             }),
         };
@@ -362,9 +366,9 @@ impl Core {
         }
     }
 
-    pub(super) fn save_left(&mut self, id: &InstanceId) {
+    pub(super) fn save_volume_cleanup(&mut self, id: &InstanceId) {
         let key = format!("left/{id}");
-        match self.left.get(id).cloned() {
+        match self.volumes_to_destroy.get(id).cloned() {
             Some((agent, None)) => self.put(key, &agent.as_str()),
             Some((agent, Some(role))) => self.put(key, &(agent.as_str(), role.as_str())),
             None => self.delete(key),
@@ -379,14 +383,14 @@ impl Core {
         }
     }
 
-    pub(super) fn save_absence(&mut self, agent: &AgentId) {
+    pub(super) fn save_maintenance_window(&mut self, agent: &AgentId) {
         let key = format!("away/{agent}");
         let Some(window) = self.scheduler.vacating(agent) else {
             self.delete(key);
             return;
         };
         let millis = |long: Duration| u64::try_from(long.as_millis()).unwrap_or(u64::MAX);
-        let stored = StoredAbsence {
+        let stored = StoredMaintenanceWindow {
             start: window.start.as_nanos(),
             millis: window.duration.map(millis),
         };
@@ -399,7 +403,7 @@ impl Core {
             self.put_pieces(&key, &[]);
             return;
         };
-        let version = |app: &Option<Arc<App>>| app.as_ref().map(|app| app.version);
+        let version = |app: &Option<Arc<AppDefinition>>| app.as_ref().map(|app| app.version);
         let stored = StoredDeployment {
             id: deployment.id.clone(),
             version: deployment.version,
@@ -424,7 +428,7 @@ impl Core {
                 .steps
                 .iter()
                 .map(|step| {
-                    let action = |a: &Action| (a.kind.name().to_owned(), a.app.clone());
+                    let action = |a: &DeploymentAction| (a.kind.name().to_owned(), a.app.clone());
                     step.iter().map(action).collect()
                 })
                 .collect(),
@@ -435,12 +439,12 @@ impl Core {
     /// Recovers a core from the state that an earlier process persisted.
     ///
     /// # Errors
-    /// A [`LoadError`] for the first value that cannot be read.
+    /// A [`ServicesLoadError`] for the first value that cannot be read.
     pub fn load(
-        settings: Settings,
+        settings: ServicesSettings,
         seed: u64,
         entries: impl IntoIterator<Item = (String, Vec<u8>)>,
-    ) -> Result<Self, LoadError> {
+    ) -> Result<Self, ServicesLoadError> {
         let mut core = Self::new(settings, seed);
         let entries: BTreeMap<String, Vec<u8>> = entries.into_iter().collect();
         for (key, value) in &entries {
@@ -451,13 +455,13 @@ impl Core {
         for (key, value) in &entries {
             if key == "framework" {
                 let id: String = read(key, value)?;
-                core.framework = Some(FrameworkId::parse(&id).map_err(|e| bad(key, &e))?);
+                core.framework = Some(FrameworkId::parse(&id).map_err(|e| load_error(key, &e))?);
             } else if let Some(path) = key.strip_prefix("app/") {
-                let id = AppId::parse(path).map_err(|e| bad(key, &e))?;
-                let version: Version = read(key, value)?;
+                let id = AppId::parse(path).map_err(|e| load_error(key, &e))?;
+                let version: AppVersion = read(key, value)?;
                 let spec = core.definition(key, &id, version)?;
                 if let Some(role) = core.own_role(&spec) {
-                    core.take_on_role(role);
+                    core.subscribe_to_role(role);
                 }
                 core.apps.insert(id, AppState::new(spec));
             }
@@ -468,7 +472,7 @@ impl Core {
             } else if let Some(parked) = key.strip_prefix("parked") {
                 core.load_parked(key, parked, value)?;
             } else if let Some(id) = key.strip_prefix("left/") {
-                core.load_left(key, id, value)?;
+                core.load_volume_cleanup(key, id, value)?;
             } else if let Some(number) = key.strip_prefix("deployment/") {
                 if !number.contains('#') {
                     let pieces = piece_keys(key).map_while(|key| entries.get(&key));
@@ -479,44 +483,47 @@ impl Core {
                     )?;
                 }
             } else if let Some(path) = key.strip_prefix("group") {
-                let id = GroupId::parse(path).map_err(|e| bad(key, &e))?;
+                let id = GroupId::parse(path).map_err(|e| load_error(key, &e))?;
                 core.groups.insert(id, read(key, value)?);
             } else if let Some(agent) = key.strip_prefix("away/") {
-                let stored: StoredAbsence = read(key, value)?;
+                let stored: StoredMaintenanceWindow = read(key, value)?;
                 let window = Unavailability {
                     start: Timestamp::from_nanos(stored.start),
                     duration: stored.millis.map(Duration::from_millis),
                 };
-                let agent = agent.parse().map_err(|e| bad(key, &e))?;
+                let agent = agent.parse().map_err(|e| load_error(key, &e))?;
                 core.scheduler.resume_vacating(agent, window);
             } else if let Some(app) = key.strip_prefix("rollback") {
                 if let Some(state) = core.apps.get_mut(app) {
                     state.rollback = Some(read(key, value)?);
                 }
             } else if key.starts_with("failure/") {
-                let failure: Failure = read(key, value)?;
+                let failure: LastTaskFailure = read(key, value)?;
                 if let Some(state) = core.apps.get_mut(&failure.app_id) {
                     state.last_failure = Some(failure);
                 }
             }
         }
-        core.hold();
+        core.update_held_apps();
         // The previous leader may not have received the result of resolving a tag.
         let changes = core.deployments.values().flat_map(|d| &d.changes);
         core.untagged = changes.map(|change| change.app.clone()).collect();
         core.dirty = core
             .apps
             .keys()
-            .chain(core.fleets.keys())
+            .chain(core.instances.keys())
             .cloned()
             .collect();
         Ok(core)
     }
 
-    fn load_versions(&mut self, entries: &BTreeMap<String, Vec<u8>>) -> Result<(), LoadError> {
+    fn load_versions(
+        &mut self,
+        entries: &BTreeMap<String, Vec<u8>>,
+    ) -> Result<(), ServicesLoadError> {
         for (key, value) in entries {
             if key.starts_with("version/") {
-                let app: App = read(key, value)?;
+                let app: AppDefinition = read(key, value)?;
                 self.last_version = self.last_version.max(app.version);
                 let versions = self.history.entry(app.id.clone()).or_default();
                 versions.insert(app.version, Arc::new(app));
@@ -525,57 +532,76 @@ impl Core {
         Ok(())
     }
 
-    fn definition(&self, key: &str, app: &AppId, at: Version) -> Result<Arc<App>, LoadError> {
+    fn definition(
+        &self,
+        key: &str,
+        app: &AppId,
+        at: AppVersion,
+    ) -> Result<Arc<AppDefinition>, ServicesLoadError> {
         let found = self.history.get(app).and_then(|versions| versions.get(&at));
         found
             .cloned()
-            .ok_or_else(|| bad(key, &format!("version {at} of {app} is missing")))
+            .ok_or_else(|| load_error(key, &format!("version {at} of {app} is missing")))
     }
 
-    fn load_instance(&mut self, key: &str, id: &str, value: &[u8]) -> Result<(), LoadError> {
+    fn load_instance(
+        &mut self,
+        key: &str,
+        id: &str,
+        value: &[u8],
+    ) -> Result<(), ServicesLoadError> {
         let stored: StoredInstance = read(key, value)?;
-        let id = InstanceId::parse(id).ok_or_else(|| bad(key, &"invalid instance id"))?;
+        let id = InstanceId::parse(id).ok_or_else(|| load_error(key, &"invalid instance id"))?;
         let app = self.definition(key, &stored.app, stored.version)?;
         let task = match stored.task {
             None => None,
             Some(task) => Some(load_task(key, task)?),
         };
-        let instance = Instance {
+        let instance = AppInstance {
             id: id.clone(),
             app,
             incarnation: stored.incarnation,
-            goal: if stored.stop { Goal::Stop } else { Goal::Run },
+            goal: if stored.stop {
+                InstanceGoal::Stop
+            } else {
+                InstanceGoal::Run
+            },
             task,
-            home: (stored.home.map(|home| home.load(key))).transpose()?,
+            volume_location: (stored.home.map(|home| home.load(key))).transpose()?,
         };
-        self.fleets
+        self.instances
             .entry(stored.app)
             .or_default()
             .insert(id, instance);
         Ok(())
     }
 
-    fn load_left(&mut self, key: &str, id: &str, value: &[u8]) -> Result<(), LoadError> {
-        let id = InstanceId::parse(id).ok_or_else(|| bad(key, &"invalid instance id"))?;
+    fn load_volume_cleanup(
+        &mut self,
+        key: &str,
+        id: &str,
+        value: &[u8],
+    ) -> Result<(), ServicesLoadError> {
+        let id = InstanceId::parse(id).ok_or_else(|| load_error(key, &"invalid instance id"))?;
         let (agent, role) = match read(key, value)? {
-            StoredLeft::Agent(agent) => (agent, None),
-            StoredLeft::InRole(StoredLeftInRole { agent, role }) => {
-                let role = Role::parse(&role).map_err(|e| bad(key, &e))?;
-                self.take_on_role(role.clone());
+            StoredVolumeCleanup::Agent(agent) => (agent, None),
+            StoredVolumeCleanup::InRole(StoredLeftInRole { agent, role }) => {
+                let role = Role::parse(&role).map_err(|e| load_error(key, &e))?;
+                self.subscribe_to_role(role.clone());
                 (agent, Some(role))
             }
         };
-        self.left
-            .insert(id, (agent.parse().map_err(|e| bad(key, &e))?, role));
+        self.volumes_to_destroy
+            .insert(id, (agent.parse().map_err(|e| load_error(key, &e))?, role));
         Ok(())
     }
 
-    fn load_parked(&mut self, key: &str, of: &str, value: &[u8]) -> Result<(), LoadError> {
+    fn load_parked(&mut self, key: &str, of: &str, value: &[u8]) -> Result<(), ServicesLoadError> {
         let stored: StoredParked = read(key, value)?;
         let (app, id) = of.split_once('@').unwrap_or_default();
-        let app = AppId::parse(app).map_err(|e| bad(key, &e))?;
-        let id = InstanceId::parse(id).ok_or_else(|| bad(key, &"invalid instance id"))?;
-        let parked = Parked {
+        let app = AppId::parse(app).map_err(|e| load_error(key, &e))?;
+        let id = InstanceId::parse(id).ok_or_else(|| load_error(key, &"invalid instance id"))?;
+        let parked = ParkedInstance {
             incarnation: stored.incarnation,
             home: stored.home.load(key)?,
         };
@@ -583,18 +609,23 @@ impl Core {
         Ok(())
     }
 
-    fn load_deployment(&mut self, key: &str, n: &str, value: &[u8]) -> Result<(), LoadError> {
-        let number: u64 = n.parse().map_err(|e| bad(key, &e))?;
+    fn load_deployment(
+        &mut self,
+        key: &str,
+        n: &str,
+        value: &[u8],
+    ) -> Result<(), ServicesLoadError> {
+        let number: u64 = n.parse().map_err(|e| load_error(key, &e))?;
         let stored: StoredDeployment = read(key, value)?;
         let mut changes = Vec::new();
         for change in stored.changes {
-            let find = |version: Option<Version>| {
+            let find = |version: Option<AppVersion>| {
                 version
                     .map(|v| self.definition(key, &change.app, v))
                     .transpose()
             };
             let meanwhile = change.meanwhile.map_or(change.from, |mut one| one.pop());
-            changes.push(Change {
+            changes.push(DeploymentAppChange {
                 meanwhile: find(meanwhile)?,
                 from: find(change.from)?,
                 to: find(change.to)?,
@@ -604,15 +635,15 @@ impl Core {
         changes.sort_by(|a, b| a.app.cmp(&b.app));
         let mut groups = BTreeMap::new();
         for (id, group) in stored.groups {
-            groups.insert(GroupId::parse(&id).map_err(|e| bad(key, &e))?, group);
+            groups.insert(GroupId::parse(&id).map_err(|e| load_error(key, &e))?, group);
         }
         let mut steps = Vec::new();
         for step in stored.steps {
             let mut actions = Vec::new();
             for (name, app) in step {
-                let kind = Kind::parse(&name)
-                    .ok_or_else(|| bad(key, &format!("the action {name:?} is unknown")))?;
-                actions.push(Action { kind, app });
+                let kind = DeploymentActionKind::parse(&name)
+                    .ok_or_else(|| load_error(key, &format!("the action {name:?} is unknown")))?;
+                actions.push(DeploymentAction { kind, app });
             }
             actions.sort_by(|a, b| a.app.cmp(&b.app));
             steps.push(actions);
@@ -634,24 +665,24 @@ impl Core {
     }
 }
 
-fn load_task(key: &str, task: StoredTask) -> Result<Task, LoadError> {
-    Ok(Task {
-        id: TaskId::parse(&task.id).map_err(|e| bad(key, &e))?,
-        agent: task.agent.parse().map_err(|e| bad(key, &e))?,
+fn load_task(key: &str, task: StoredTask) -> Result<InstanceTask, ServicesLoadError> {
+    Ok(InstanceTask {
+        id: TaskId::parse(&task.id).map_err(|e| load_error(key, &e))?,
+        agent: task.agent.parse().map_err(|e| load_error(key, &e))?,
         host: task.host,
-        parts: task.parts,
-        found: task.found,
+        containers: task.parts,
+        check_result: task.found,
         traffic: task.traffic.resumed(),
         address: task.address,
-        place: task.place,
+        agent_fields: task.place,
         ports: task.ports,
         own_addresses: task.own_addresses,
         // The agent resends this every few seconds.
         waits_for: None,
-        state: TaskState::try_from(task.state).map_err(|e| bad(key, &e))?,
+        state: TaskState::try_from(task.state).map_err(|e| load_error(key, &e))?,
         staged_at: Timestamp::from_nanos(task.staged_at),
         started_at: task.started_at.map(Timestamp::from_nanos),
-        heard: task.heard,
+        has_update: task.heard,
         give_up_at: None,
         // Zero: repeat the kill as soon as the master is reached.
         kill_again_at: task.dying.then_some(Timestamp::ZERO),
@@ -676,12 +707,12 @@ fn load_task(key: &str, task: StoredTask) -> Result<Task, LoadError> {
     })
 }
 
-fn read<'a, T: Deserialize<'a>>(key: &str, value: &'a [u8]) -> Result<T, LoadError> {
-    serde_json::from_slice(value).map_err(|e| bad(key, &e))
+fn read<'a, T: Deserialize<'a>>(key: &str, value: &'a [u8]) -> Result<T, ServicesLoadError> {
+    serde_json::from_slice(value).map_err(|e| load_error(key, &e))
 }
 
-fn bad(key: &str, reason: &dyn std::fmt::Display) -> LoadError {
-    LoadError::Value {
+fn load_error(key: &str, reason: &dyn std::fmt::Display) -> ServicesLoadError {
+    ServicesLoadError::Value {
         key: key.to_owned(),
         reason: reason.to_string(),
     }

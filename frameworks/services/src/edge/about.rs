@@ -6,11 +6,11 @@ use allotment_framework_sdk::runtime::{Status, host_and_port};
 use axum::extract::State;
 use serde_json::{Value, json};
 
-use super::Services;
-use super::http::Shared;
-use crate::core::answer::Answer;
+use super::ServicesEdge;
+use super::http::ServicesProcessState;
+use crate::core::answer::ServicesResponse;
 
-type Process = allotment_framework_sdk::runtime::Process<Services>;
+type ServicesProcess = allotment_framework_sdk::runtime::Process<ServicesEdge>;
 
 /// How long a browser waits for the leading master to be found.
 const FIND_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
@@ -22,7 +22,7 @@ const MARATHON_VERSION: &str = "1.11.24";
 pub(super) const API: &str = include_str!("api.raml");
 
 /// Redirects a browser to the web UI, which the masters serve.
-pub(super) async fn to_page(process: &Process) -> Answer {
+pub(super) async fn redirect_to_ui(process: &ServicesProcess) -> ServicesResponse {
     let masters = &process.config.subscription.masters;
     let master = match tokio::time::timeout(FIND_TIMEOUT, leader::find(masters)).await {
         Ok(Ok(leader)) => leader.url,
@@ -33,14 +33,14 @@ pub(super) async fn to_page(process: &Process) -> Answer {
     } else {
         "http"
     };
-    let place = host_and_port(&master).trim_end_matches('/');
-    Answer {
-        location: Some(format!("{scheme}://{place}/ui/#/apps")),
-        ..Answer::empty(302)
+    let address = host_and_port(&master).trim_end_matches('/');
+    ServicesResponse {
+        location: Some(format!("{scheme}://{address}/ui/#/apps")),
+        ..ServicesResponse::empty(302)
     }
 }
 
-pub(super) async fn info(State(process): Shared) -> Answer {
+pub(super) async fn info(State(process): ServicesProcessState) -> ServicesResponse {
     let leading = process.leading();
     let framework = match &leading {
         Some(leader) => {
@@ -57,12 +57,12 @@ pub(super) async fn info(State(process): Shared) -> Answer {
         .next()
         .and_then(|p| p.parse::<u16>().ok());
     let settings = &process.service.settings;
-    Answer::ok(json!({
+    ServicesResponse::ok(json!({
         "name": settings.name,
         "version": MARATHON_VERSION,
         "buildref": format!("allotment-{}", env!("CARGO_PKG_VERSION")),
         "elected": leading.is_some(),
-        "leader": leader_place(&process),
+        "leader": leader_address(&process),
         "frameworkId": framework,
         "marathon_config": config(&process),
         "zookeeper_config": {},
@@ -71,7 +71,7 @@ pub(super) async fn info(State(process): Shared) -> Answer {
 }
 
 /// The `host:port` of the leading process.
-fn leader_place(process: &Process) -> Option<String> {
+fn leader_address(process: &ServicesProcess) -> Option<String> {
     match &*process.status().borrow() {
         Status::Leading => Some(host_and_port(&process.url).to_owned()),
         Status::Standby(leader) => Some(host_and_port(leader).to_owned()),
@@ -79,15 +79,15 @@ fn leader_place(process: &Process) -> Option<String> {
     }
 }
 
-pub(super) async fn leader(State(process): Shared) -> Answer {
-    match leader_place(&process) {
-        Some(leader) => Answer::ok(json!({ "leader": leader })),
-        None => Answer::refuse(404, "There is no leader"),
+pub(super) async fn leader(State(process): ServicesProcessState) -> ServicesResponse {
+    match leader_address(&process) {
+        Some(leader) => ServicesResponse::ok(json!({ "leader": leader })),
+        None => ServicesResponse::error(404, "There is no leader"),
     }
 }
 
 /// The effective settings, under Marathon's names.
-pub(super) fn config(process: &Process) -> Value {
+pub(super) fn config(process: &ServicesProcess) -> Value {
     let settings = &process.service.settings;
     let (min, max) = settings.service_ports;
     let mut features = vec!["external_volumes", "gpu_resources", "task_killing"];

@@ -15,20 +15,20 @@ use http::request::Parts;
 use http::{HeaderMap, Response, StatusCode, Uri, header};
 use serde_json::{Value, json};
 
-use super::rights::{self, Checked};
-use super::stream::Listener;
-use super::{Services, about, metrics, volumes};
-use crate::core::answer::Answer;
+use super::rights::{self, AuthorizationStep};
+use super::stream::MarathonEventSubscriber;
+use super::{ServicesEdge, about, metrics, volumes};
+use crate::core::answer::ServicesResponse;
 use crate::core::id::AppId;
 use crate::core::json::BODY_LEN_MAX;
 use crate::core::request::PodRequest;
-use crate::core::told::Told;
-use crate::core::{Input, Request, request, why};
+use crate::core::told::MarathonEvent;
+use crate::core::{ServicesInput, ServicesRequest, request, why};
 
-pub(super) type Shared = State<Arc<Process<Services>>>;
+pub(super) type ServicesProcessState = State<Arc<Process<ServicesEdge>>>;
 
 /// All routes. The fallback is Marathon's API, which `core::request` routes.
-pub(super) fn routes(routes: Routes<Services>) -> Routes<Services> {
+pub(super) fn routes(routes: Routes<ServicesEdge>) -> Routes<ServicesEdge> {
     let raml = get(async || {
         text(
             StatusCode::OK,
@@ -36,9 +36,11 @@ pub(super) fn routes(routes: Routes<Services>) -> Routes<Services> {
             about::API.to_owned(),
         )
     });
-    let plugins = get(async || Answer::ok(json!({ "plugins": [] })));
-    let config = get(async |State(process): Shared| Answer::ok(about::config(&process)));
-    let prometheus = get(async |State(process): Shared| process.metrics().await);
+    let plugins = get(async || ServicesResponse::ok(json!({ "plugins": [] })));
+    let config = get(async |State(process): ServicesProcessState| {
+        ServicesResponse::ok(about::config(&process))
+    });
+    let prometheus = get(async |State(process): ServicesProcessState| process.metrics().await);
     routes
         .local("/", Access::Public, get(home))
         .local("/ui", Access::Public, get(home))
@@ -89,59 +91,69 @@ fn is_browser(headers: &HeaderMap) -> bool {
     accepted.is_some_and(|kinds| kinds.contains("text/html"))
 }
 
-async fn home(State(process): Shared, uri: Uri, headers: HeaderMap) -> Answer {
+async fn home(
+    State(process): ServicesProcessState,
+    uri: Uri,
+    headers: HeaderMap,
+) -> ServicesResponse {
     if is_browser(&headers) {
-        return about::to_page(&process).await;
+        return about::redirect_to_ui(&process).await;
     }
     let why = format!(
         "route {} not found; see docs/services.md for the API routes",
         uri.path()
     );
-    Answer::refuse(404, why)
+    ServicesResponse::error(404, why)
 }
 
 async fn ping(headers: HeaderMap) -> Response<Body> {
     match accepts_json_only(&headers) {
-        true => Answer::ok(json!("pong")).into_response(),
+        true => ServicesResponse::ok(json!("pong")).into_response(),
         false => text(StatusCode::OK, "text/plain", "pong".to_owned()),
     }
 }
 
-async fn negotiated_metrics(State(process): Shared, headers: HeaderMap) -> Response<Body> {
+async fn negotiated_metrics(
+    State(process): ServicesProcessState,
+    headers: HeaderMap,
+) -> Response<Body> {
     let all = process.metrics().await;
     match accepts_json_only(&headers) {
-        true => Answer::ok(metrics::json(&all)).into_response(),
+        true => ServicesResponse::ok(metrics::json(&all)).into_response(),
         false => all.into_response(),
     }
 }
 
-async fn abdicate(State(process): Shared, leader: Leader<Services>) -> Response<Body> {
+async fn abdicate(
+    State(process): ServicesProcessState,
+    leader: Leader<ServicesEdge>,
+) -> Response<Body> {
     let answer = match leader.handle.abdicate().await {
-        Ok(()) => Answer::ok(json!({ "message": "Leadership abdicated" })),
+        Ok(()) => ServicesResponse::ok(json!({ "message": "Leadership abdicated" })),
         Err(failure) => failure.into(),
     };
-    of_leader(&process, answer)
+    with_leader_header(&process, answer)
 }
 
 async fn marathon(
-    State(process): Shared,
-    leader: Leader<Services>,
-    Extension(door): Extension<AuthContext>,
+    State(process): ServicesProcessState,
+    leader: Leader<ServicesEdge>,
+    Extension(auth): Extension<AuthContext>,
     Extension(caller): Extension<Caller>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     request: http::Request<Body>,
 ) -> Response<Body> {
     let (head, body) = request.into_parts();
-    let answer = answer((&process, &leader), (&door, &caller, &peer), &head, body).await;
+    let answer = answer((&process, &leader), (&auth, &caller, &peer), &head, body).await;
     let mut answer = answer.unwrap_or_else(|refused| refused);
     if let (true, Some(Value::Object(fields))) = (is_strict(&head.headers), &mut answer.body) {
         fields.remove("warnings");
     }
-    of_leader(&process, answer)
+    with_leader_header(&process, answer)
 }
 
 /// Adds the leading process to a response, as Marathon does.
-fn of_leader(process: &Process<Services>, answer: Answer) -> Response<Body> {
+fn with_leader_header(process: &Process<ServicesEdge>, answer: ServicesResponse) -> Response<Body> {
     let mut response = answer.into_response();
     if let Ok(here) = process.url.parse() {
         response.headers_mut().insert("x-marathon-leader", here);
@@ -150,61 +162,64 @@ fn of_leader(process: &Process<Services>, answer: Answer) -> Response<Body> {
 }
 
 async fn answer(
-    (process, leader): (&Process<Services>, &Leader<Services>),
-    (door, caller, peer): (&AuthContext, &Caller, &Peer),
+    (process, leader): (&Process<ServicesEdge>, &Leader<ServicesEdge>),
+    (auth, caller, peer): (&AuthContext, &Caller, &Peer),
     head: &Parts,
     body: Body,
-) -> Result<Answer, Answer> {
+) -> Result<ServicesResponse, ServicesResponse> {
     let body = read_body(&head.headers, body, BODY_LEN_MAX).await?;
     let (path, query) = (head.uri.path(), head.uri.query().unwrap_or_default());
     let request = request::read(head.method.as_str(), path, query, &body)?;
     if let Some(object) = rights::object(&request) {
-        door.about(object);
+        auth.about(object);
     }
-    if let Checked::Ask(of_state) = rights::check(caller, &request)? {
+    if let AuthorizationStep::NeedsLookup(of_state) = rights::check(caller, &request)? {
         let state = leader.handle.ask(of_state).await?;
-        rights::of_state(caller, &request, &state)?;
+        rights::check_with_state(caller, &request, &state)?;
     }
     rights::check_roles(caller, &request, process.role().as_str())?;
     match request {
-        Request::Why { .. } => refresh_agents(process, leader, true).await,
-        Request::Attention => refresh_agents(process, leader, false).await,
+        ServicesRequest::Why { .. } => refresh_agents(process, leader, true).await,
+        ServicesRequest::Attention => refresh_agents(process, leader, false).await,
         _ => {}
     }
-    let posted = posted(&request);
+    let posted = events_on_success(&request);
     let request = if caller.is_limited() && request.is_write() {
         let (request, caller) = (Box::new(request), caller.clone());
-        Request::By { request, caller }
+        ServicesRequest::Authenticated { request, caller }
     } else {
         request
     };
     let answer = leader.handle.ask(request).await?;
-    for mut told in posted.into_iter().filter(|_| answer.status < 300) {
-        told.body["clientIp"] = json!(peer.address.ip());
-        told.body["uri"] = json!(path);
-        process.service.hub.tell(told);
+    for mut event in posted.into_iter().filter(|_| answer.status < 300) {
+        event.body["clientIp"] = json!(peer.address.ip());
+        event.body["uri"] = json!(path);
+        process.service.hub.publish(event);
     }
-    Ok(rights::shown(caller, answer))
+    Ok(rights::filter_response(caller, answer))
 }
 
 /// Sends the agents' resources to the core, `always` or if an instance waits. If the master does
 /// not respond, the explanation says so.
 pub(super) async fn refresh_agents(
-    process: &Process<Services>,
-    leader: &Leader<Services>,
+    process: &Process<ServicesEdge>,
+    leader: &Leader<ServicesEdge>,
     always: bool,
 ) {
     let is_needed = always || leader.handle.peek(|core| core.stats().waiting > 0).await == Ok(true);
     if is_needed && let Ok(agents) = process.cluster.details().await {
-        let rooms = agents.into_iter().map(room).collect();
-        leader.handle.notify(vec![Input::Agents(rooms)]).await;
+        let capacities = agents.into_iter().map(agent_capacity).collect();
+        leader
+            .handle
+            .notify(vec![ServicesInput::Agents(capacities)])
+            .await;
     }
 }
 
 /// The events to publish if a request succeeds.
-fn posted(request: &Request) -> Vec<Told> {
-    let told = |kind, id: &str, body| {
-        Some(Told {
+fn events_on_success(request: &ServicesRequest) -> Vec<MarathonEvent> {
+    let event = |kind, id: &str, body| {
+        Some(MarathonEvent {
             kind,
             apps: vec![AppId::parse(id).ok()?],
             body,
@@ -214,26 +229,26 @@ fn posted(request: &Request) -> Vec<Told> {
         let id = AppId::parse(id.or_else(|| body["id"].as_str())?).ok()?;
         let mut definition = body.as_object()?.clone();
         definition.insert("id".to_owned(), json!(id));
-        told(
+        event(
             "api_post_event",
             id.as_str(),
             json!({ "appDefinition": definition }),
         )
     };
     let one = match request {
-        Request::CreateApp { body, .. } => of_app(None, body),
-        Request::PutApp { id, body, .. } => of_app(Some(id), body),
-        Request::PutApps { body, .. } => {
+        ServicesRequest::CreateApp { body, .. } => of_app(None, body),
+        ServicesRequest::PutApp { id, body, .. } => of_app(Some(id), body),
+        ServicesRequest::PutApps { body, .. } => {
             let all = body.as_array().into_iter().flatten();
             return all.filter_map(|body| of_app(None, body)).collect();
         }
-        Request::Pod { id, asked } if asked.deploys() => {
-            let kind = match asked {
+        ServicesRequest::Pod { id, operation } if operation.deploys() => {
+            let kind = match operation {
                 PodRequest::Put { is_new: true, .. } => "pod_created_event",
                 PodRequest::Delete { .. } => "pod_deleted_event",
                 _ => "pod_updated_event",
             };
-            told(kind, id, json!({}))
+            event(kind, id, json!({}))
         }
         _ => None,
     };
@@ -242,22 +257,22 @@ fn posted(request: &Request) -> Vec<Told> {
 
 /// Streams events. A standby redirects to the leader, as in Marathon.
 async fn listen(
-    State(process): Shared,
+    State(process): ServicesProcessState,
     Extension(caller): Extension<Caller>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     uri: Uri,
     headers: HeaderMap,
-) -> Result<Response<Body>, Answer> {
+) -> Result<Response<Body>, ServicesResponse> {
     if let Location::There(leader) = process.locate().await? {
         let target = uri.path_and_query().map_or("/", |target| target.as_str());
-        return Err(Answer {
+        return Err(ServicesResponse {
             location: Some(format!("{leader}{target}")),
-            ..Answer::empty(302)
+            ..ServicesResponse::empty(302)
         });
     }
-    let query = request::Query::parse(uri.query().unwrap_or_default());
+    let query = request::RestQuery::parse(uri.query().unwrap_or_default());
     let last = headers.get("last-event-id").and_then(|id| id.to_str().ok());
-    let listener = Listener {
+    let listener = MarathonEventSubscriber {
         caller,
         address: peer.address.to_string(),
         kinds: query.all("event_type").map(str::to_owned).collect(),
@@ -266,11 +281,14 @@ async fn listen(
     Ok(process.service.hub.listen(listener, process.status()))
 }
 
-fn room(details: allotment_framework_sdk::cluster::AgentDetails) -> why::AgentRoom {
+fn agent_capacity(details: allotment_framework_sdk::cluster::AgentDetails) -> why::AgentCapacity {
     let agent = details.agent;
-    why::AgentRoom {
-        place: crate::core::constraint::Place::from_texts(&agent.hostname, &agent.attributes)
-            .within(details.domain.as_ref()),
+    why::AgentCapacity {
+        attributes: crate::core::constraint::ConstraintFields::from_texts(
+            &agent.hostname,
+            &agent.attributes,
+        )
+        .within(details.domain.as_ref()),
         id: agent.id,
         hostname: agent.hostname,
         active: agent.active,
@@ -279,19 +297,19 @@ fn room(details: allotment_framework_sdk::cluster::AgentDetails) -> why::AgentRo
     }
 }
 
-impl From<Failure> for Answer {
+impl From<Failure> for ServicesResponse {
     fn from(failure: Failure) -> Self {
-        Self::refuse(failure.status.as_u16(), failure.message)
+        Self::error(failure.status.as_u16(), failure.message)
     }
 }
 
-impl IntoResponse for Answer {
+impl IntoResponse for ServicesResponse {
     fn into_response(self) -> Response<Body> {
         to_http(self)
     }
 }
 
-fn to_http(answer: Answer) -> Response<Body> {
+fn to_http(answer: ServicesResponse) -> Response<Body> {
     let status = StatusCode::from_u16(answer.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let mut response = match answer.body {
         Some(body) => text(status, "application/json", body.to_string()),

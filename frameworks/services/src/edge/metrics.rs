@@ -3,9 +3,9 @@
 use allotment_framework_sdk::runtime::{Metric, Metrics};
 use serde_json::{Map, Value, json};
 
-use crate::core::Stats;
+use crate::core::ServicesStats;
 
-pub(super) fn of(stats: &Stats, probes: u64) -> Vec<Metric> {
+pub(super) fn of(stats: &ServicesStats, probes: u64) -> Vec<Metric> {
     vec![
         Metric::gauge("apps", "Apps", stats.apps),
         Metric::gauge("deployments", "Deployments in progress", stats.deployments),

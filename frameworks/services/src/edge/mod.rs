@@ -26,21 +26,23 @@ use allotment_framework_sdk::runtime::{
 };
 use allotment_framework_sdk::security::SecretReader;
 use allotment_framework_sdk::{Call, Capability, Event, Extras, Scheduler, Task};
-use allotment_images::Tags;
+use allotment_images::TagResolver;
 use axum::response::{IntoResponse as _, Response};
 use futures_util::future::BoxFuture;
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::Semaphore;
 use tracing::{debug, warn};
 
-use self::registries::Registries;
-use self::secrets::Secrets;
-use self::stream::Hub;
-use crate::config::Config;
-use crate::core::answer::Answer;
-use crate::core::check::Found;
+use self::registries::RegistryLookups;
+use self::secrets::TaskSecretFiller;
+use self::stream::MarathonEventHub;
+use crate::config::ServicesConfig;
+use crate::core::answer::ServicesResponse;
+use crate::core::check::MarathonCheckResult;
 use crate::core::id::InstanceId;
-use crate::core::{Core, Effect, Input, Probe, Record, Settings};
+use crate::core::{
+    InstanceProbe, ServicesCore, ServicesEffect, ServicesInput, ServicesRecord, ServicesSettings,
+};
 
 /// The maximum number of concurrent probes: enough for thousands of instances, and too few to
 /// exhaust ports.
@@ -48,7 +50,7 @@ const PROBES_MAX: usize = 64;
 
 /// How `allot` ships this framework.
 pub const DESCRIPTOR: Descriptor = Descriptor {
-    name: Services::NAME,
+    name: ServicesEdge::NAME,
     about: "Run the services framework for long-running apps (Marathon API)\n\n\
             Example: `allot services --master http://master1:5050`",
     port: 8080,
@@ -62,7 +64,7 @@ pub const DESCRIPTOR: Descriptor = Descriptor {
 ///
 /// # Errors
 /// [`StartError`] if the settings are invalid or the port is taken.
-pub async fn start(config: Config) -> Result<Running, StartError> {
+pub async fn start(config: ServicesConfig) -> Result<Running, StartError> {
     start_with(config, None).await
 }
 
@@ -72,23 +74,23 @@ pub async fn start(config: Config) -> Result<Running, StartError> {
 /// # Errors
 /// As [`start`].
 pub fn start_with(
-    config: Config,
-    tags: Option<Tags>,
+    config: ServicesConfig,
+    tags: Option<TagResolver>,
 ) -> BoxFuture<'static, Result<Running, StartError>> {
     Box::pin(async move {
         let valid = config.validate();
         valid.map_err(|error| StartError::Framework(error.into()))?;
         let masters: Vec<String> = config.master.split(',').map(str::to_owned).collect();
         let stored = SecretReader::new(config.credentials.clone(), masters.clone());
-        let registries = Registries::new(tags);
-        let services = Services {
-            settings: Settings {
-                asks_tags: registries.can_be_asked(),
-                ..Settings::from(&config)
+        let registries = RegistryLookups::new(tags);
+        let services = ServicesEdge {
+            settings: ServicesSettings {
+                resolves_tags: registries.is_available(),
+                ..ServicesSettings::from(&config)
             },
-            secrets: Secrets::new(Some(stored), config.secrets_dir),
+            secrets: TaskSecretFiller::new(Some(stored), config.secrets_dir),
             registries,
-            hub: Hub::new(),
+            hub: MarathonEventHub::new(),
             probe_slots: Arc::new(Semaphore::new(PROBES_MAX)),
             probes: Counter::default(),
         };
@@ -115,18 +117,18 @@ pub fn start_with(
 }
 
 #[derive(Debug)]
-struct Services {
-    settings: Settings,
-    secrets: Secrets,
-    registries: Registries,
-    hub: Hub,
+struct ServicesEdge {
+    settings: ServicesSettings,
+    secrets: TaskSecretFiller,
+    registries: RegistryLookups,
+    hub: MarathonEventHub,
     probe_slots: Arc<Semaphore>,
     probes: Counter,
 }
 
-impl Service for Services {
-    type Framework = Core;
-    type Storage = Replicated<Record>;
+impl Service for ServicesEdge {
+    type Framework = ServicesCore;
+    type Storage = Replicated<ServicesRecord>;
     type Edge = ();
     type State = ();
 
@@ -142,21 +144,21 @@ impl Service for Services {
         http::routes(routes)
     }
 
-    async fn lead(&self, _: Term<'_, Self>) -> anyhow::Result<(Settings, (), ())> {
+    async fn lead(&self, _: Term<'_, Self>) -> anyhow::Result<(ServicesSettings, (), ())> {
         Ok((self.settings.clone(), (), ()))
     }
 
-    async fn perform(&self, (): &mut (), effect: Effect, context: &mut Context<Self>) {
+    async fn perform(&self, (): &mut (), effect: ServicesEffect, context: &mut Context<Self>) {
         match effect {
-            Effect::Call(call) => self.call(call, Extras::default(), context).await,
-            Effect::CallWith(call, extras) => self.call(call, extras, context).await,
-            Effect::Answer { id, answer } => context.respond(id, answer),
-            Effect::Probe(probe) => self.probe(probe, context),
-            Effect::Tell(told) => {
-                traces::observe(&mut context.traces, &told);
-                self.hub.tell(told);
+            ServicesEffect::Call(call) => self.call(call, Extras::default(), context).await,
+            ServicesEffect::CallWith(call, extras) => self.call(call, extras, context).await,
+            ServicesEffect::Respond { id, answer } => context.respond(id, answer),
+            ServicesEffect::Probe(probe) => self.probe(probe, context),
+            ServicesEffect::Publish(event) => {
+                traces::observe(&mut context.traces, &event);
+                self.hub.publish(event);
             }
-            Effect::AskTag {
+            ServicesEffect::ResolveTag {
                 app,
                 version,
                 image,
@@ -168,7 +170,7 @@ impl Service for Services {
                         warn!(%app, image, reason, "cannot resolve the digest; using the tag");
                     });
                     let digest = digest.ok();
-                    Some(Input::Tag {
+                    Some(ServicesInput::Tag {
                         app,
                         version,
                         digest,
@@ -178,20 +180,22 @@ impl Service for Services {
         }
     }
 
-    fn annotate(input: &InputOf<Core>, scheduler: &Scheduler) -> Vec<Input> {
+    fn annotate(input: &InputOf<ServicesCore>, scheduler: &Scheduler) -> Vec<ServicesInput> {
         match input {
             runtime::Input::Event(Event::Subscribed { .. }) => {
-                vec![Input::Region(
+                vec![ServicesInput::Region(
                     scheduler.master_domain().map(|domain| domain.region),
                 )]
             }
             runtime::Input::Event(Event::Update(update)) => {
-                let checked = scheduler.check(update).map(|status| Input::Checked {
-                    task: update.task.clone(),
-                    found: Found::of(&status),
-                });
+                let checked = scheduler
+                    .check(update)
+                    .map(|status| ServicesInput::Checked {
+                        task: update.task.clone(),
+                        found: MarathonCheckResult::of(&status),
+                    });
                 let addresses = Some(scheduler.addresses(update)).filter(|all| !all.is_empty());
-                let addresses = addresses.map(|addresses| Input::Addresses {
+                let addresses = addresses.map(|addresses| ServicesInput::Addresses {
                     task: update.task.clone(),
                     addresses,
                 });
@@ -210,9 +214,9 @@ impl Service for Services {
         leader.handle.explain(query).await
     }
 
-    fn metrics(&self, core: Option<&Core>) -> Vec<Metric> {
+    fn metrics(&self, core: Option<&ServicesCore>) -> Vec<Metric> {
         metrics::of(
-            &core.map(Core::stats).unwrap_or_default(),
+            &core.map(ServicesCore::stats).unwrap_or_default(),
             self.probes.get(),
         )
     }
@@ -222,30 +226,30 @@ impl Service for Services {
     }
 
     fn render(failure: Failure) -> Response {
-        Answer::from(failure).into_response()
+        ServicesResponse::from(failure).into_response()
     }
 }
 
-impl Services {
+impl ServicesEdge {
     async fn call(&self, mut call: Call, extras: Extras, context: &mut Context<Self>) {
         // Log the call before its secrets are filled in.
         debug!(?call, "call");
         let failed = self.secrets.fill_call(&mut call).await;
         if !failed.is_empty() {
-            context.notify(Input::Updates(failed));
+            context.notify(ServicesInput::Updates(failed));
         }
         context.call_with(call, extras);
     }
 
     /// At most one task runs for each check of an instance, because the core waits for the outcome.
-    fn probe(&self, probe: Probe, context: &mut Context<Self>) {
+    fn probe(&self, probe: InstanceProbe, context: &mut Context<Self>) {
         let (slots, done) = (Arc::clone(&self.probe_slots), self.probes.clone());
         context.spawn(async move {
             let _slot = slots.acquire().await.ok()?;
             let outcome = probe::perform(&probe).await;
             done.inc();
             let (task, check) = (probe.task, probe.check);
-            Some(Input::Probed {
+            Some(ServicesInput::Probed {
                 task,
                 check,
                 outcome,

@@ -5,8 +5,8 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::core::Probe;
-use crate::core::health::Outcome;
+use crate::core::InstanceProbe;
+use crate::core::health::HealthProbeOutcome;
 
 /// The maximum length of a status line. A server that sends a longer first line does not speak
 /// HTTP.
@@ -16,10 +16,12 @@ const LINE_LEN_MAX: usize = 1024;
 const PROXY_CLOSES_WITHIN: Duration = Duration::from_millis(500);
 
 /// Performs a probe.
-pub(super) async fn perform(probe: &Probe) -> Outcome {
+pub(super) async fn perform(probe: &InstanceProbe) -> HealthProbeOutcome {
     match tokio::time::timeout(probe.timeout, attempt(probe)).await {
         Ok(outcome) => outcome,
-        Err(_) => Outcome::Failed(format!("no response within {}", seconds(probe.timeout))),
+        Err(_) => {
+            HealthProbeOutcome::Failed(format!("no response within {}", seconds(probe.timeout)))
+        }
     }
 }
 
@@ -27,19 +29,21 @@ fn seconds(time: Duration) -> String {
     format!("{} s", time.as_secs_f64())
 }
 
-async fn attempt(probe: &Probe) -> Outcome {
+async fn attempt(probe: &InstanceProbe) -> HealthProbeOutcome {
     let (address, port) = (probe.address.as_str(), probe.port);
     let mut stream = match TcpStream::connect((address, port)).await {
         Ok(stream) => stream,
-        Err(error) => return Outcome::Failed(format!("cannot connect to port {port}: {error}")),
+        Err(error) => {
+            return HealthProbeOutcome::Failed(format!("cannot connect to port {port}: {error}"));
+        }
     };
     let Some(path) = &probe.path else {
         if probe.may_be_proxied
             && let Ok(Err(_)) = tokio::time::timeout(PROXY_CLOSES_WITHIN, stream.read_u8()).await
         {
-            return Outcome::Failed(format!("nothing listens behind host port {port}"));
+            return HealthProbeOutcome::Failed(format!("nothing listens behind host port {port}"));
         }
-        return Outcome::Connected;
+        return HealthProbeOutcome::Connected;
     };
     let host = if address.contains(':') {
         format!("[{address}]")
@@ -51,21 +55,28 @@ async fn attempt(probe: &Probe) -> Outcome {
          Accept: */*\r\nConnection: close\r\n\r\n"
     );
     if !probe.tls {
-        return ask(stream, &request).await;
+        return send_request(stream, &request).await;
     }
     match super::tls::begin(stream).await {
-        Ok(stream) => ask(stream, &request).await,
-        Err(error) => Outcome::Failed(format!("TLS handshake with port {port} failed: {error}")),
+        Ok(stream) => send_request(stream, &request).await,
+        Err(error) => {
+            HealthProbeOutcome::Failed(format!("TLS handshake with port {port} failed: {error}"))
+        }
     }
 }
 
-async fn ask(mut stream: impl AsyncRead + AsyncWrite + Unpin, request: &str) -> Outcome {
+async fn send_request(
+    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+    request: &str,
+) -> HealthProbeOutcome {
     if let Err(error) = stream.write_all(request.as_bytes()).await {
-        return Outcome::Failed(format!("cannot send the request: {error}"));
+        return HealthProbeOutcome::Failed(format!("cannot send the request: {error}"));
     }
     match read_line(&mut stream).await {
         Ok(line) => status(&line),
-        Err(error) => Outcome::Failed(format!("the connection closed without a response: {error}")),
+        Err(error) => {
+            HealthProbeOutcome::Failed(format!("the connection closed without a response: {error}"))
+        }
     }
 }
 
@@ -86,14 +97,14 @@ async fn read_line(stream: &mut (impl AsyncRead + Unpin)) -> std::io::Result<Vec
     Ok(line)
 }
 
-fn status(line: &[u8]) -> Outcome {
+fn status(line: &[u8]) -> HealthProbeOutcome {
     let text = String::from_utf8_lossy(line);
     let mut words = text.split_ascii_whitespace();
     let http = words.next().is_some_and(|word| word.starts_with("HTTP/1."));
     let status = words.next().and_then(|word| word.parse().ok());
     match status.filter(|_| http) {
-        Some(status) => Outcome::Status(status),
-        None => Outcome::Failed("the response is not HTTP".to_owned()),
+        Some(status) => HealthProbeOutcome::Status(status),
+        None => HealthProbeOutcome::Failed("the response is not HTTP".to_owned()),
     }
 }
 
@@ -102,7 +113,7 @@ mod tests {
     use super::*;
     use tokio::net::TcpListener;
 
-    async fn probed(answer: &'static [u8], path: Option<&str>) -> Outcome {
+    async fn probed(answer: &'static [u8], path: Option<&str>) -> HealthProbeOutcome {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         tokio::spawn(async move {
@@ -111,7 +122,7 @@ mod tests {
             let _ = stream.read(&mut request).await;
             let _ = stream.write_all(answer).await;
         });
-        perform(&Probe {
+        perform(&InstanceProbe {
             tls: false,
             may_be_proxied: false,
             task: "t".parse().unwrap(),
@@ -127,26 +138,29 @@ mod tests {
     #[tokio::test]
     async fn the_status_of_an_answer_is_read() {
         let ok = probed(b"HTTP/1.1 204 No Content\r\n\r\n", Some("/")).await;
-        assert_eq!(ok, Outcome::Status(204));
+        assert_eq!(ok, HealthProbeOutcome::Status(204));
         let bad = probed(b"HTTP/1.0 503\n", Some("/")).await;
-        assert_eq!(bad, Outcome::Status(503));
+        assert_eq!(bad, HealthProbeOutcome::Status(503));
     }
 
     #[tokio::test]
-    async fn what_is_not_http_is_a_failure() {
+    async fn a_non_http_response_is_a_failure() {
         assert!(matches!(
             probed(b"SSH-2.0-x\r\n", Some("/")).await,
-            Outcome::Failed(_)
+            HealthProbeOutcome::Failed(_)
         ));
-        assert!(matches!(probed(b"", Some("/")).await, Outcome::Failed(_)));
-        assert_eq!(probed(b"", None).await, Outcome::Connected);
+        assert!(matches!(
+            probed(b"", Some("/")).await,
+            HealthProbeOutcome::Failed(_)
+        ));
+        assert_eq!(probed(b"", None).await, HealthProbeOutcome::Connected);
     }
 
     #[tokio::test]
     async fn behind_a_proxy_a_connection_that_is_closed_at_once_is_a_failure() {
         for stays_open in [false, true] {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-            let probe = Probe {
+            let probe = InstanceProbe {
                 tls: false,
                 may_be_proxied: true,
                 task: "t".parse().unwrap(),
@@ -158,7 +172,11 @@ mod tests {
             };
             let accept = async { Some(listener.accept().await.unwrap()).filter(|_| stays_open) };
             let (outcome, _connection) = tokio::join!(perform(&probe), accept);
-            assert_eq!(outcome == Outcome::Connected, stays_open, "{outcome:?}");
+            assert_eq!(
+                outcome == HealthProbeOutcome::Connected,
+                stays_open,
+                "{outcome:?}"
+            );
         }
     }
 
@@ -167,7 +185,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         drop(listener);
-        let outcome = perform(&Probe {
+        let outcome = perform(&InstanceProbe {
             tls: false,
             may_be_proxied: false,
             task: "t".parse().unwrap(),
@@ -178,6 +196,8 @@ mod tests {
             timeout: Duration::from_secs(10),
         })
         .await;
-        assert!(matches!(outcome, Outcome::Failed(cause) if cause.contains(&port.to_string())));
+        assert!(
+            matches!(outcome, HealthProbeOutcome::Failed(cause) if cause.contains(&port.to_string()))
+        );
     }
 }

@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use allotment_images::name::NameError;
-use allotment_images::{Name, PullError, Tags};
+use allotment_images::{ImageReference, PullError, TagResolver};
 use tokio::sync::Semaphore;
 
 /// The maximum number of concurrent lookups, so that a group of thousands of apps does not open as
 /// many connections.
-const QUESTIONS_MAX: usize = 32;
+const LOOKUPS_MAX: usize = 32;
 
 /// A registry that is unreachable from here must not delay a deployment, because agents may still
 /// reach it.
@@ -30,33 +30,33 @@ pub(super) enum DigestLookupError {
 
 /// The tag resolver, if there is one, with a limit on concurrent lookups.
 #[derive(Debug, Clone)]
-pub(super) struct Registries {
-    tags: Option<Arc<Tags>>,
-    turns: Arc<Semaphore>,
+pub(super) struct RegistryLookups {
+    tags: Option<Arc<TagResolver>>,
+    permits: Arc<Semaphore>,
 }
 
-impl Registries {
-    pub(super) fn new(tags: Option<Tags>) -> Self {
+impl RegistryLookups {
+    pub(super) fn new(tags: Option<TagResolver>) -> Self {
         Self {
             tags: tags.map(Arc::new),
-            turns: Arc::new(Semaphore::new(QUESTIONS_MAX)),
+            permits: Arc::new(Semaphore::new(LOOKUPS_MAX)),
         }
     }
 
-    pub(super) fn can_be_asked(&self) -> bool {
+    pub(super) fn is_available(&self) -> bool {
         self.tags.is_some()
     }
 
     /// The current digest of an image, or the reason why it cannot be resolved.
     pub(super) async fn digest(&self, image: &str) -> Result<String, DigestLookupError> {
         let tags = self.tags.as_ref().ok_or(DigestLookupError::Unavailable)?;
-        let name: Name = image.parse()?;
-        let asked = tokio::time::timeout(TIMEOUT, async {
-            let _turn = self.turns.acquire().await;
+        let name: ImageReference = image.parse()?;
+        let lookup = tokio::time::timeout(TIMEOUT, async {
+            let _permit = self.permits.acquire().await;
             tags.digest(&name).await
         })
         .await;
-        let digest = asked.map_err(|_| DigestLookupError::Timeout {
+        let digest = lookup.map_err(|_| DigestLookupError::Timeout {
             seconds: TIMEOUT.as_secs(),
         })?;
         Ok(digest?)

@@ -6,18 +6,18 @@
 use allotment_framework_sdk::security::{Caller, Object, Right};
 use serde_json::Value;
 
-use crate::core::Request;
-use crate::core::answer::Answer;
+use crate::core::ServicesRequest;
+use crate::core::answer::ServicesResponse;
 use crate::core::id::{AppId, GroupId, resolve};
 use crate::core::request::{GroupRequest, PodRequest};
-use crate::core::told::Told;
+use crate::core::told::MarathonEvent;
 
 /// The apps that a request names, if it names any.
-enum Named {
+enum RequestedApps {
     /// These apps, each by its full path.
-    Apps(Vec<String>),
+    Paths(Vec<String>),
     /// No specific app. The response is filtered instead.
-    Whatever,
+    Unspecified,
     /// The apps must be looked up in the state, because the request names tasks or a deployment.
     InState,
 }
@@ -35,75 +35,82 @@ fn id_in(definition: &Value) -> Option<String> {
     definition.get("id")?.as_str().map(path)
 }
 
-fn named(request: &Request) -> Named {
-    let one = |id: &String| Named::Apps(vec![path(id)]);
+fn named(request: &ServicesRequest) -> RequestedApps {
+    let one = |id: &String| RequestedApps::Paths(vec![path(id)]);
     match request {
-        Request::CreateApp { body, .. } => Named::Apps(id_in(body).into_iter().collect()),
-        Request::PutApps { body, .. } => {
-            let all = body.as_array().into_iter().flatten();
-            Named::Apps(all.filter_map(id_in).collect())
+        ServicesRequest::CreateApp { body, .. } => {
+            RequestedApps::Paths(id_in(body).into_iter().collect())
         }
-        Request::Pod {
-            asked: PodRequest::List | PodRequest::Statuses,
+        ServicesRequest::PutApps { body, .. } => {
+            let all = body.as_array().into_iter().flatten();
+            RequestedApps::Paths(all.filter_map(id_in).collect())
+        }
+        ServicesRequest::Pod {
+            operation: PodRequest::List | PodRequest::Statuses,
             ..
-        } => Named::Whatever,
-        Request::Pod { id, .. }
-        | Request::GetApp { id, .. }
-        | Request::PutApp { id, .. }
-        | Request::DeleteApp { id, .. }
-        | Request::Restart { id, .. }
-        | Request::KillAppTasks { id, .. }
-        | Request::KillTask { id, .. }
-        | Request::Versions { id }
-        | Request::GetVersion { id, .. }
-        | Request::Why { id }
-        | Request::ResetDelay { id } => one(id),
+        } => RequestedApps::Unspecified,
+        ServicesRequest::Pod { id, .. }
+        | ServicesRequest::GetApp { id, .. }
+        | ServicesRequest::PutApp { id, .. }
+        | ServicesRequest::DeleteApp { id, .. }
+        | ServicesRequest::Restart { id, .. }
+        | ServicesRequest::KillAppTasks { id, .. }
+        | ServicesRequest::KillTask { id, .. }
+        | ServicesRequest::Versions { id }
+        | ServicesRequest::GetVersion { id, .. }
+        | ServicesRequest::Why { id }
+        | ServicesRequest::ResetDelay { id } => one(id),
         // A change of a group affects only what is below it.
-        Request::Group(
+        ServicesRequest::Group(
             GroupRequest::Create { id, body, .. } | GroupRequest::Put { id, body, .. },
         ) => {
             let own = body.get("id").and_then(Value::as_str).unwrap_or_default();
             let group = GroupId::parse(&resolve(id, own));
-            Named::Apps(vec![
+            RequestedApps::Paths(vec![
                 group
                     .unwrap_or_else(|_| GroupId::root())
                     .as_str()
                     .to_owned(),
             ])
         }
-        Request::Group(GroupRequest::Delete { id, .. } | GroupRequest::Patch { id, .. }) => {
+        ServicesRequest::Group(
+            GroupRequest::Delete { id, .. } | GroupRequest::Patch { id, .. },
+        ) => {
             let group = GroupId::parse(id).unwrap_or_else(|_| GroupId::root());
-            Named::Apps(vec![group.as_str().to_owned()])
+            RequestedApps::Paths(vec![group.as_str().to_owned()])
         }
-        Request::Group(_) => Named::Whatever,
-        Request::DryRun { request, .. } | Request::By { request, .. } => named(request),
-        Request::DeleteTasks { .. } | Request::CancelDeployment { .. } => Named::InState,
-        Request::ListApps { .. }
-        | Request::GroupApps { .. }
-        | Request::AppTasks { .. }
-        | Request::Tasks { .. }
-        | Request::Deployments
-        | Request::Queue { .. }
-        | Request::Attention => Named::Whatever,
+        ServicesRequest::Group(_) => RequestedApps::Unspecified,
+        ServicesRequest::DryRun { request, .. }
+        | ServicesRequest::Authenticated { request, .. } => named(request),
+        ServicesRequest::DeleteTasks { .. } | ServicesRequest::CancelDeployment { .. } => {
+            RequestedApps::InState
+        }
+        ServicesRequest::ListApps { .. }
+        | ServicesRequest::GroupApps { .. }
+        | ServicesRequest::AppTasks { .. }
+        | ServicesRequest::Tasks { .. }
+        | ServicesRequest::Deployments
+        | ServicesRequest::Queue { .. }
+        | ServicesRequest::Attention => RequestedApps::Unspecified,
     }
 }
 
 /// The definitions in a request: groups, apps, pods and their containers.
-fn definitions(request: &Request) -> Vec<&Value> {
+fn definitions(request: &ServicesRequest) -> Vec<&Value> {
     match request {
-        Request::CreateApp { body, .. }
-        | Request::PutApp { body, .. }
-        | Request::PutApps { body, .. }
-        | Request::Pod {
-            asked: PodRequest::Put { body, .. },
+        ServicesRequest::CreateApp { body, .. }
+        | ServicesRequest::PutApp { body, .. }
+        | ServicesRequest::PutApps { body, .. }
+        | ServicesRequest::Pod {
+            operation: PodRequest::Put { body, .. },
             ..
         }
-        | Request::Group(
+        | ServicesRequest::Group(
             GroupRequest::Create { body, .. }
             | GroupRequest::Put { body, .. }
             | GroupRequest::Patch { body, .. },
         ) => with_inner(body),
-        Request::DryRun { request, .. } => definitions(request),
+        ServicesRequest::DryRun { request, .. } => definitions(request),
         _ => Vec::new(),
     }
 }
@@ -119,11 +126,11 @@ fn with_inner(value: &Value) -> Vec<&Value> {
 }
 
 /// The object of a request for the audit log, if it names any.
-pub(super) fn object(request: &Request) -> Option<String> {
+pub(super) fn object(request: &ServicesRequest) -> Option<String> {
     match (named(request), request) {
-        (Named::Apps(paths), _) => Some(format!("app {}", paths.join(", "))),
-        (_, Request::DeleteTasks { ids, .. }) => Some(format!("task {}", ids.join(", "))),
-        (_, Request::CancelDeployment { id, .. }) => Some(format!("deployment {id}")),
+        (RequestedApps::Paths(paths), _) => Some(format!("app {}", paths.join(", "))),
+        (_, ServicesRequest::DeleteTasks { ids, .. }) => Some(format!("task {}", ids.join(", "))),
+        (_, ServicesRequest::CancelDeployment { id, .. }) => Some(format!("deployment {id}")),
         _ => None,
     }
 }
@@ -133,13 +140,17 @@ pub(super) fn object(request: &Request) -> Option<String> {
 ///
 /// # Errors
 /// The response that denies access.
-pub(super) fn check_roles(caller: &Caller, request: &Request, own: &str) -> Result<(), Answer> {
+pub(super) fn check_roles(
+    caller: &Caller,
+    request: &ServicesRequest,
+    own: &str,
+) -> Result<(), ServicesResponse> {
     if !caller.is_limited() {
         return Ok(());
     }
     let paths = match named(request) {
-        Named::Apps(paths) => paths,
-        Named::Whatever | Named::InState => Vec::new(),
+        RequestedApps::Paths(paths) => paths,
+        RequestedApps::Unspecified | RequestedApps::InState => Vec::new(),
     };
     let top = paths
         .first()
@@ -173,21 +184,24 @@ fn affected(deployment: &Value) -> impl Iterator<Item = &str> {
 }
 
 /// The result of an authorization check that did not deny the request.
-pub(super) enum Checked {
+pub(super) enum AuthorizationStep {
     /// The request is allowed.
-    Yes,
+    Allowed,
     /// The request is allowed if the caller may run the apps that the response to this other
-    /// request names. See [`of_state`].
-    Ask(Request),
+    /// request names. See [`check_with_state`].
+    NeedsLookup(ServicesRequest),
 }
 
 /// Checks whether the caller may make this request.
 ///
 /// # Errors
 /// The response that denies access.
-pub(super) fn check(caller: &Caller, request: &Request) -> Result<Checked, Answer> {
+pub(super) fn check(
+    caller: &Caller,
+    request: &ServicesRequest,
+) -> Result<AuthorizationStep, ServicesResponse> {
     if !caller.is_limited() {
-        return Ok(Checked::Yes);
+        return Ok(AuthorizationStep::Allowed);
     }
     let right = if request.is_write() {
         Right::Run
@@ -195,39 +209,43 @@ pub(super) fn check(caller: &Caller, request: &Request) -> Result<Checked, Answe
         Right::View
     };
     match named(request) {
-        Named::Apps(apps) => {
+        RequestedApps::Paths(apps) => {
             for app in &apps {
                 may(caller, right, app)?;
             }
         }
-        Named::Whatever => {
+        RequestedApps::Unspecified => {
             let may = caller.may(right, Object::Something);
             may.map_err(|why| refuse(caller, &why.to_string()))?;
         }
-        Named::InState if caller.can(right, Object::Cluster) => {}
-        Named::InState => {
-            return Ok(Checked::Ask(match request {
-                Request::CancelDeployment { .. } => Request::Deployments,
-                _ => Request::Tasks {
+        RequestedApps::InState if caller.can(right, Object::Cluster) => {}
+        RequestedApps::InState => {
+            return Ok(AuthorizationStep::NeedsLookup(match request {
+                ServicesRequest::CancelDeployment { .. } => ServicesRequest::Deployments,
+                _ => ServicesRequest::Tasks {
                     status: std::collections::BTreeSet::new(),
                 },
             }));
         }
     }
-    Ok(Checked::Yes)
+    Ok(AuthorizationStep::Allowed)
 }
 
 /// The same for a request whose apps must be looked up in the state.
 ///
 /// # Errors
 /// The response that denies access.
-pub(super) fn of_state(caller: &Caller, request: &Request, state: &Answer) -> Result<(), Answer> {
+pub(super) fn check_with_state(
+    caller: &Caller,
+    request: &ServicesRequest,
+    state: &ServicesResponse,
+) -> Result<(), ServicesResponse> {
     let Some(state) = &state.body else {
         return Ok(());
     };
     let text = |value: &Value, name: &str| value[name].as_str().map(ToOwned::to_owned);
     let apps: Vec<String> = match request {
-        Request::CancelDeployment { id, .. } => {
+        ServicesRequest::CancelDeployment { id, .. } => {
             let mut all = state.as_array().into_iter().flatten();
             let found = all.find(|deployment| deployment["id"].as_str() == Some(id));
             found
@@ -236,33 +254,33 @@ pub(super) fn of_state(caller: &Caller, request: &Request, state: &Answer) -> Re
                 .map(ToOwned::to_owned)
                 .collect()
         }
-        Request::DeleteTasks { ids, .. } => {
+        ServicesRequest::DeleteTasks { ids, .. } => {
             let all = state["tasks"].as_array().into_iter().flatten();
-            let meant = all.filter(|task| {
+            let selected = all.filter(|task| {
                 let id = task["id"].as_str().unwrap_or_default();
                 ids.iter()
                     .any(|asked| id == asked || id.starts_with(&format!("{asked}.")))
             });
-            meant.filter_map(|task| text(task, "appId")).collect()
+            selected.filter_map(|task| text(task, "appId")).collect()
         }
         _ => Vec::new(),
     };
     apps.iter().try_for_each(|app| may(caller, Right::Run, app))
 }
 
-fn may(caller: &Caller, right: Right, app: &str) -> Result<(), Answer> {
+fn may(caller: &Caller, right: Right, app: &str) -> Result<(), ServicesResponse> {
     let may = caller.may(right, Object::App(app));
     may.map_err(|why| refuse(caller, &why.to_string()))
 }
 
 /// The response that denies access. An anonymous caller gets 401, so that the client prompts for
 /// credentials.
-pub(super) fn refuse(caller: &Caller, why: &str) -> Answer {
-    Answer::refuse(if caller.name().is_some() { 403 } else { 401 }, why)
+pub(super) fn refuse(caller: &Caller, why: &str) -> ServicesResponse {
+    ServicesResponse::error(if caller.name().is_some() { 403 } else { 401 }, why)
 }
 
 /// Filters a response to what the caller may see.
-pub(super) fn shown(caller: &Caller, mut answer: Answer) -> Answer {
+pub(super) fn filter_response(caller: &Caller, mut answer: ServicesResponse) -> ServicesResponse {
     if caller.is_limited()
         && !caller.can(Right::Run, Object::Cluster)
         && let Some(body) = &mut answer.body
@@ -274,15 +292,15 @@ pub(super) fn shown(caller: &Caller, mut answer: Answer) -> Answer {
 
 /// An event as the caller may see it: `None` if hidden, `Some(None)` if unchanged, or else the
 /// filtered body.
-pub(super) fn event(caller: &Caller, told: &Told) -> Option<Option<String>> {
+pub(super) fn event(caller: &Caller, event: &MarathonEvent) -> Option<Option<String>> {
     if !caller.is_limited() || caller.can(Right::Run, Object::Cluster) {
         return Some(None);
     }
     let sees = |app: &AppId| caller.can(Right::View, Object::App(app.as_str()));
-    if !told.apps.is_empty() && !told.apps.iter().any(sees) {
+    if !event.apps.is_empty() && !event.apps.iter().any(sees) {
         return None;
     }
-    let mut body = told.body.clone();
+    let mut body = event.body.clone();
     hide(caller, &mut body);
     Some(Some(body.to_string()))
 }
@@ -347,7 +365,7 @@ mod tests {
     fn alice(rights: &str) -> Caller {
         let rights = rights.split(' ').map(|right| right.parse().unwrap());
         Caller::new(
-            allotment_framework_sdk::security::Kind::User,
+            allotment_framework_sdk::security::PrincipalKind::User,
             "alice",
             rights.collect(),
         )
@@ -360,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_and_roles_take_their_rights() {
+    fn pods_and_roles_require_their_permissions() {
         let caller = alice("run:/web view:/db");
         assert_eq!(
             status(&caller, "POST", "/v2/pods", json!({"id": "web/p"})),
@@ -379,8 +397,8 @@ mod tests {
             let own = json!({ "KEY": format!("key of {id}") });
             json!({"pod": {"id": id, "environment": own, "containers": [{"environment": own}]}})
         };
-        let all = Answer::named("queue", ["/web/p", "/db/p", "/other"].map(pod));
-        let seen = shown(&caller, all).body.unwrap().to_string();
+        let all = ServicesResponse::named("queue", ["/web/p", "/db/p", "/other"].map(pod));
+        let seen = filter_response(&caller, all).body.unwrap().to_string();
         assert!(
             seen.contains("key of /web/p") && seen.contains("/db/p"),
             "{seen}"
@@ -392,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn a_right_for_an_app_holds_below_it_however_its_path_is_written() {
+    fn a_permission_applies_below_its_path_in_any_spelling() {
         let alice = alice("run:/web view:/db");
         let none = || json!({});
         assert_eq!(status(&alice, "DELETE", "/v2/apps//web/", none()), 200);
@@ -424,13 +442,13 @@ mod tests {
     }
 
     #[test]
-    fn lists_show_what_one_may_see_and_no_environment_of_what_one_may_not_run() {
+    fn lists_are_filtered_and_hide_environments_without_run_permission() {
         let all = json!({"apps": [
             {"id": "/web", "env": {"KEY": "1"}},
             {"id": "/db", "env": {"PASSWORD": "secret"}},
             {"id": "/other", "env": {}},
         ]});
-        let shown = shown(&alice("run:/web view:/db"), Answer::ok(all))
+        let shown = filter_response(&alice("run:/web view:/db"), ServicesResponse::ok(all))
             .body
             .unwrap();
         assert_eq!(
@@ -443,10 +461,10 @@ mod tests {
     }
 
     #[test]
-    fn a_task_or_deployment_is_his_whose_app_it_is() {
+    fn tasks_and_deployments_are_authorized_by_their_app() {
         let alice = alice("run:/web");
         let id = |app: &str| format!("{app}.instance-c6b2d4ec-5b5f-4b5a-9d3f-1f7d1a2b3c4d._app.1");
-        let tasks = Answer::ok(json!({"tasks": [
+        let tasks = ServicesResponse::ok(json!({"tasks": [
             {"id": id("web"), "appId": "/web"},
             {"id": id("db"), "appId": "/db"},
         ]}));
@@ -457,7 +475,7 @@ mod tests {
                 "",
                 json!({"ids": [id]}).to_string().as_bytes(),
             );
-            of_state(&alice, &request.unwrap(), &tasks).is_ok()
+            check_with_state(&alice, &request.unwrap(), &tasks).is_ok()
         };
         assert!(kill(&id("web")) && !kill(&id("db")));
     }

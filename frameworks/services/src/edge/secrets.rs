@@ -16,20 +16,20 @@ use allotment_types::AgentId;
 use tokio::io::AsyncReadExt;
 
 use crate::core::container_info::secrets;
-use crate::core::secret::{LEN_MAX, awaited};
+use crate::core::secret::{LEN_MAX, placeholder_source};
 use allotment_framework_sdk::runtime;
 
 /// The sources of secrets.
 #[derive(Debug, Clone)]
-pub(super) struct Secrets {
+pub(super) struct TaskSecretFiller {
     masters: Option<Arc<tokio::sync::Mutex<SecretReader>>>,
-    folder: Option<PathBuf>,
+    directory: Option<PathBuf>,
 }
 
-impl Secrets {
-    pub(super) fn new(masters: Option<SecretReader>, folder: Option<PathBuf>) -> Self {
+impl TaskSecretFiller {
+    pub(super) fn new(masters: Option<SecretReader>, directory: Option<PathBuf>) -> Self {
         let masters = masters.map(|reader| Arc::new(reader.into()));
-        Self { masters, folder }
+        Self { masters, directory }
     }
 
     /// Fills in the secrets of a call's launches. If one task of a pod fails, the whole pod is
@@ -70,7 +70,9 @@ impl Secrets {
     /// failure update as if from its agent.
     async fn fill(&self, agent: &AgentId, tasks: &mut Vec<Task>) -> Vec<Update> {
         let needs = |task: &mut Task| {
-            env(task).values().any(|value| awaited(value).is_some())
+            env(task)
+                .values()
+                .any(|value| placeholder_source(value).is_some())
                 || container(task).is_some_and(|container| secrets(container).next().is_some())
         };
         if !tasks.iter_mut().any(needs) {
@@ -89,7 +91,7 @@ impl Secrets {
 
     async fn fill_one(&self, task: &mut Task) -> Result<(), String> {
         for (name, value) in env(task) {
-            let Some(source) = awaited(value) else {
+            let Some(source) = placeholder_source(value) else {
                 continue;
             };
             let text = String::from_utf8(self.read(source).await?);
@@ -126,15 +128,15 @@ impl Secrets {
                 return Ok(value.into());
             }
         }
-        let Some(folder) = &self.folder else {
+        let Some(directory) = &self.directory else {
             return Err(format!(
                 "secret {source} not found; create it with `allot secret set`, or start services \
                  with --secrets-dir"
             ));
         };
-        let path = folder.join(source.trim_start_matches('/'));
+        let path = directory.join(source.trim_start_matches('/'));
         let data = read(&path).await.map_err(|error| {
-            let way_on = match error.kind() {
+            let advice = match error.kind() {
                 ErrorKind::NotFound => {
                     "; create it with `allot secret set`, or create that file on every machine \
                      that runs services"
@@ -142,7 +144,7 @@ impl Secrets {
                 _ => "",
             };
             format!(
-                "the secret {} cannot be read: {error}{way_on}",
+                "the secret {} cannot be read: {error}{advice}",
                 path.display()
             )
         })?;
@@ -220,12 +222,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn secrets_are_read_on_the_way_out() {
-        let folder = tempfile::tempdir().unwrap();
-        std::fs::create_dir(folder.path().join("db")).unwrap();
-        std::fs::write(folder.path().join("db/password"), "hunter2\n").unwrap();
-        std::fs::write(folder.path().join("docker.json"), "{}").unwrap();
-        let known = Secrets::new(None, Some(folder.path().to_owned()));
+    async fn secrets_are_read_at_launch() {
+        let directory = tempfile::tempdir().unwrap();
+        std::fs::create_dir(directory.path().join("db")).unwrap();
+        std::fs::write(directory.path().join("db/password"), "hunter2\n").unwrap();
+        std::fs::write(directory.path().join("docker.json"), "{}").unwrap();
+        let known = TaskSecretFiller::new(None, Some(directory.path().to_owned()));
         let agent = "a1".parse().unwrap();
         let mut tasks = vec![task()];
         assert!(container_info::len(container(&mut tasks[0]).unwrap()) > 2 * LEN_MAX);
@@ -238,19 +240,23 @@ mod tests {
 
     #[tokio::test]
     async fn a_task_whose_secret_is_missing_fails_and_says_which() {
-        let folder = tempfile::tempdir().unwrap();
-        std::fs::create_dir(folder.path().join("db")).unwrap();
-        std::fs::write(folder.path().join("db/password"), "hunter2").unwrap();
-        std::fs::write(folder.path().join("docker.json"), vec![b'x'; LEN_MAX + 1]).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        std::fs::create_dir(directory.path().join("db")).unwrap();
+        std::fs::write(directory.path().join("db/password"), "hunter2").unwrap();
+        std::fs::write(
+            directory.path().join("docker.json"),
+            vec![b'x'; LEN_MAX + 1],
+        )
+        .unwrap();
         let agent = "a1".parse().unwrap();
         for (known, said) in [
-            (Secrets::new(None, None), "--secrets-dir"),
+            (TaskSecretFiller::new(None, None), "--secrets-dir"),
             (
-                Secrets::new(None, Some(folder.path().to_owned())),
+                TaskSecretFiller::new(None, Some(directory.path().to_owned())),
                 "65536 bytes",
             ),
             (
-                Secrets::new(None, Some("/nowhere".into())),
+                TaskSecretFiller::new(None, Some("/nowhere".into())),
                 "/nowhere/db/password",
             ),
         ] {

@@ -17,48 +17,48 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::rights;
 use crate::core::id::iso;
-use crate::core::told::Told;
+use crate::core::told::MarathonEvent;
 use allotment_framework_sdk::runtime::{self, Status};
 
 /// A subscriber that is more events behind than this is disconnected.
 const BEHIND_MAX: usize = 16 * 1024;
 /// The size of the replay buffer, in events and in bytes.
-const KEPT_MAX: (usize, usize) = (10_000, 16 * 1024 * 1024);
+const REPLAY_MAX: (usize, usize) = (10_000, 16 * 1024 * 1024);
 /// After this much idle time a comment is sent, so that both sides notice a broken connection.
 const HEARTBEAT: Duration = Duration::from_secs(15);
 
 /// A subscriber's pending events are sent in batches of up to about this many bytes.
-const PIECE_LEN: usize = 32 * 1024;
+const BATCH_LEN: usize = 32 * 1024;
 
 /// How often to check whether a stalled subscriber is too far behind.
-const STALLED_LOOK: Duration = Duration::from_secs(1);
+const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
-struct Sent {
+struct PublishedMarathonEvent {
     number: u64,
-    told: Told,
+    event: MarathonEvent,
     /// The encoded event, for subscribers that may see all of it.
     text: Bytes,
 }
 
 #[derive(Debug)]
-struct Log {
+struct MarathonEventLog {
     next: u64,
-    kept: VecDeque<Arc<Sent>>,
+    recent: VecDeque<Arc<PublishedMarathonEvent>>,
     len: usize,
-    live: broadcast::Sender<Arc<Sent>>,
+    live: broadcast::Sender<Arc<PublishedMarathonEvent>>,
 }
 
 /// Distributes events to subscribers.
 #[derive(Debug, Clone)]
-pub(super) struct Hub {
+pub(super) struct MarathonEventHub {
     /// Distinguishes this process's event numbers from those of another.
     run: u64,
-    log: Arc<Mutex<Log>>,
+    log: Arc<Mutex<MarathonEventLog>>,
 }
 
 /// A subscriber and its filter.
-pub(super) struct Listener {
+pub(super) struct MarathonEventSubscriber {
     pub(super) caller: Caller,
     /// The subscriber's address, such as `host:port`.
     pub(super) address: String,
@@ -68,13 +68,13 @@ pub(super) struct Listener {
     pub(super) last: Option<String>,
 }
 
-impl Hub {
+impl MarathonEventHub {
     pub(super) fn new() -> Self {
         Self {
             run: runtime::now().as_millis(),
-            log: Arc::new(Mutex::new(Log {
+            log: Arc::new(Mutex::new(MarathonEventLog {
                 next: 1,
-                kept: VecDeque::new(),
+                recent: VecDeque::new(),
                 len: 0,
                 live: broadcast::Sender::new(BEHIND_MAX),
             })),
@@ -82,21 +82,25 @@ impl Hub {
     }
 
     /// Publishes an event to all subscribers.
-    pub(super) fn tell(&self, mut told: Told) {
-        if let Value::Object(fields) = &mut told.body {
-            fields.insert("eventType".to_owned(), json!(told.kind));
+    pub(super) fn publish(&self, mut event: MarathonEvent) {
+        if let Value::Object(fields) = &mut event.body {
+            fields.insert("eventType".to_owned(), json!(event.kind));
             fields.insert("timestamp".to_owned(), json!(iso(runtime::now())));
         }
-        let text = told.body.to_string();
+        let text = event.body.to_string();
         let mut log = self.log.lock().unwrap_or_else(PoisonError::into_inner);
         let number = log.next;
         log.next += 1;
-        let text = self.frame(number, told.kind, &text);
+        let text = self.frame(number, event.kind, &text);
         log.len += text.len();
-        let sent = Arc::new(Sent { number, told, text });
-        log.kept.push_back(Arc::clone(&sent));
-        while log.kept.len() > KEPT_MAX.0 || log.len > KEPT_MAX.1 {
-            let Some(old) = log.kept.pop_front() else {
+        let sent = Arc::new(PublishedMarathonEvent {
+            number,
+            event,
+            text,
+        });
+        log.recent.push_back(Arc::clone(&sent));
+        while log.recent.len() > REPLAY_MAX.0 || log.len > REPLAY_MAX.1 {
+            let Some(old) = log.recent.pop_front() else {
                 break;
             };
             log.len -= old.text.len();
@@ -107,20 +111,27 @@ impl Hub {
 
     /// The events that a subscriber missed, whether that list is complete, and the receiver for new
     /// events.
-    fn follow(&self, last: Option<&str>) -> (Vec<Arc<Sent>>, bool, broadcast::Receiver<Arc<Sent>>) {
+    fn follow(
+        &self,
+        last: Option<&str>,
+    ) -> (
+        Vec<Arc<PublishedMarathonEvent>>,
+        bool,
+        broadcast::Receiver<Arc<PublishedMarathonEvent>>,
+    ) {
         let log = self.log.lock().unwrap_or_else(PoisonError::into_inner);
         let live = log.live.subscribe();
         let Some(last) = last else {
             return (Vec::new(), true, live);
         };
-        let heard = last.split_once('-').and_then(|(run, number)| {
+        let last_received = last.split_once('-').and_then(|(run, number)| {
             let same = run.parse() == Ok(self.run);
             number.parse::<u64>().ok().filter(|_| same)
         });
-        let first = log.kept.front().map_or(log.next, |sent| sent.number);
-        match heard.filter(|heard| heard + 1 >= first) {
-            Some(heard) => {
-                let missed = log.kept.iter().filter(|sent| sent.number > heard);
+        let first = log.recent.front().map_or(log.next, |sent| sent.number);
+        match last_received.filter(|last_received| last_received + 1 >= first) {
+            Some(last_received) => {
+                let missed = log.recent.iter().filter(|sent| sent.number > last_received);
                 (missed.cloned().collect(), true, live)
             }
             None => (Vec::new(), false, live),
@@ -131,63 +142,64 @@ impl Hub {
     /// leadership.
     pub(super) fn listen(
         &self,
-        listener: Listener,
+        listener: MarathonEventSubscriber,
         mut status: watch::Receiver<Status>,
     ) -> Response<Body> {
-        let (say, said) = mpsc::channel::<Result<Bytes, std::convert::Infallible>>(2);
-        let (missed, is_whole, mut live) = self.follow(listener.last.as_deref());
+        let (sender, receiver) = mpsc::channel::<Result<Bytes, std::convert::Infallible>>(2);
+        let (missed, is_complete, mut live) = self.follow(listener.last.as_deref());
         let hub = self.clone();
         let remote = json!({ "remoteAddress": listener.address });
-        let about_him = move |kind| Told {
+        let subscriber_event = move |kind| MarathonEvent {
             kind,
             apps: Vec::new(),
             body: remote.clone(),
         };
-        self.tell(about_him("event_stream_attached"));
-        let talk = async move {
-            if !is_whole {
+        self.publish(subscriber_event("event_stream_attached"));
+        let forward = async move {
+            if !is_complete {
                 let note =
                     ": events since Last-Event-ID are no longer available; reload /v2/apps\n\n";
-                say.send(Ok(Bytes::from_static(note.as_bytes())))
+                sender
+                    .send(Ok(Bytes::from_static(note.as_bytes())))
                     .await
                     .ok()?;
             }
             for sent in missed {
                 if let Some(text) = hub.text(&listener, &sent) {
-                    say.send(Ok(text)).await.ok()?;
+                    sender.send(Ok(text)).await.ok()?;
                 }
             }
             loop {
                 let next = tokio::time::timeout(HEARTBEAT, live.recv());
-                let heard = tokio::select! {
+                let received = tokio::select! {
                     next = next => next,
-                    () = say.closed() => return None,
+                    () = sender.closed() => return None,
                     _ = status.wait_for(|status| *status != Status::Leading) => return None::<()>,
                 };
-                let text = match heard {
+                let text = match received {
                     Err(_) => Some(Bytes::from_static(b":\n\n")),
                     Ok(Ok(sent)) => hub.text(&listener, &sent),
                     // Too far behind.
                     Ok(Err(_)) => return None,
                 };
                 if let Some(text) = text {
-                    let room = loop {
-                        match tokio::time::timeout(STALLED_LOOK, say.reserve()).await {
-                            Ok(room) => break room.ok()?,
+                    let permit = loop {
+                        match tokio::time::timeout(STALL_CHECK_INTERVAL, sender.reserve()).await {
+                            Ok(permit) => break permit.ok()?,
                             Err(_) if live.len() >= BEHIND_MAX => return None,
                             Err(_) => {}
                         }
                     };
-                    room.send(Ok(hub.with_next(text, &listener, &mut live)?));
+                    permit.send(Ok(hub.with_next(text, &listener, &mut live)?));
                 }
             }
         };
         let hub = self.clone();
         tokio::spawn(async move {
-            talk.await;
-            hub.tell(about_him("event_stream_detached"));
+            forward.await;
+            hub.publish(subscriber_event("event_stream_detached"));
         });
-        let mut response = Response::new(Body::from_stream(ReceiverStream::new(said)));
+        let mut response = Response::new(Body::from_stream(ReceiverStream::new(receiver)));
         let headers = response.headers_mut();
         let kind = http::HeaderValue::from_static("text/event-stream;charset=utf-8");
         headers.insert(header::CONTENT_TYPE, kind);
@@ -200,11 +212,11 @@ impl Hub {
     fn with_next(
         &self,
         first: Bytes,
-        listener: &Listener,
-        live: &mut broadcast::Receiver<Arc<Sent>>,
+        listener: &MarathonEventSubscriber,
+        live: &mut broadcast::Receiver<Arc<PublishedMarathonEvent>>,
     ) -> Option<Bytes> {
         let mut piece = first.to_vec();
-        while piece.len() < PIECE_LEN {
+        while piece.len() < BATCH_LEN {
             match live.try_recv() {
                 Ok(sent) => {
                     piece.extend_from_slice(&self.text(listener, &sent).unwrap_or_default())
@@ -221,15 +233,19 @@ impl Hub {
     }
 
     /// The event as encoded for this subscriber, or `None` if it is filtered out.
-    fn text(&self, listener: &Listener, sent: &Sent) -> Option<Bytes> {
+    fn text(
+        &self,
+        listener: &MarathonEventSubscriber,
+        sent: &PublishedMarathonEvent,
+    ) -> Option<Bytes> {
         // Old clients fail on unknown types, so these are sent only to subscribers that name them.
-        let is_late = sent.told.kind.starts_with("scheduler_");
-        let wants = listener.kinds.contains(sent.told.kind);
-        if !wants && (is_late || !listener.kinds.is_empty()) {
+        let is_opt_in = sent.event.kind.starts_with("scheduler_");
+        let wants = listener.kinds.contains(sent.event.kind);
+        if !wants && (is_opt_in || !listener.kinds.is_empty()) {
             return None;
         }
-        Some(match rights::event(&listener.caller, &sent.told)? {
-            Some(rest) => self.frame(sent.number, sent.told.kind, &rest),
+        Some(match rights::event(&listener.caller, &sent.event)? {
+            Some(rest) => self.frame(sent.number, sent.event.kind, &rest),
             None => sent.text.clone(),
         })
     }
@@ -239,8 +255,8 @@ impl Hub {
 mod tests {
     use super::*;
 
-    fn told(n: u64) -> Told {
-        Told {
+    fn event(n: u64) -> MarathonEvent {
+        MarathonEvent {
             kind: "app_terminated_event",
             apps: Vec::new(),
             body: json!({ "appId": format!("/{n}") }),
@@ -248,10 +264,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn whoever_comes_back_hears_what_he_missed_or_that_it_is_gone() {
-        let hub = Hub::new();
+    async fn a_returning_subscriber_gets_missed_events_or_a_gap_notice() {
+        let hub = MarathonEventHub::new();
         for n in 1..=3 {
-            hub.tell(told(n));
+            hub.publish(event(n));
         }
         let since = |last: &str| {
             let (missed, is_whole, _) = hub.follow(Some(last));
@@ -265,7 +281,7 @@ mod tests {
         assert_eq!(since("1-1"), (vec![], false), "another process told that");
         assert_eq!(since("nonsense"), (vec![], false));
         for n in 0..10_000 {
-            hub.tell(told(n));
+            hub.publish(event(n));
         }
         assert!(
             !since(&format!("{}-1", hub.run)).1,

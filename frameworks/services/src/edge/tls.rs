@@ -15,7 +15,9 @@ use tokio_rustls::client::TlsStream;
 /// Starts TLS with any server.
 pub(super) async fn begin(stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
     let provider = crypto::ring::default_provider();
-    let verifier = Arc::new(AnyName(provider.signature_verification_algorithms));
+    let verifier = Arc::new(AcceptAnyCertificate(
+        provider.signature_verification_algorithms,
+    ));
     let builder =
         ClientConfig::builder_with_provider(provider.into()).with_safe_default_protocol_versions();
     let builder = builder.map_err(io::Error::other)?.dangerous();
@@ -31,22 +33,22 @@ pub(super) async fn begin(stream: TcpStream) -> io::Result<TlsStream<TcpStream>>
 /// Accepts any certificate without parsing it, because self-signed ones often have a version that
 /// the parser rejects.
 #[derive(Debug)]
-struct AnyName(WebPkiSupportedAlgorithms);
+struct AcceptAnyCertificate(WebPkiSupportedAlgorithms);
 
 type Der<'a> = CertificateDer<'a>;
 type Signed = DigitallySignedStruct;
-type Verdict = Result<HandshakeSignatureValid, Error>;
+type ProbeSignatureResult = Result<HandshakeSignatureValid, Error>;
 
-impl ServerCertVerifier for AnyName {
+impl ServerCertVerifier for AcceptAnyCertificate {
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.0.supported_schemes()
     }
 
-    fn verify_tls12_signature(&self, _: &[u8], _: &Der<'_>, _: &Signed) -> Verdict {
+    fn verify_tls12_signature(&self, _: &[u8], _: &Der<'_>, _: &Signed) -> ProbeSignatureResult {
         Ok(HandshakeSignatureValid::assertion())
     }
 
-    fn verify_tls13_signature(&self, _: &[u8], _: &Der<'_>, _: &Signed) -> Verdict {
+    fn verify_tls13_signature(&self, _: &[u8], _: &Der<'_>, _: &Signed) -> ProbeSignatureResult {
         Ok(HandshakeSignatureValid::assertion())
     }
 

@@ -3,23 +3,26 @@
 use allotment_framework_sdk::runtime::{self, traces::Traces};
 use allotment_types::Timestamp;
 
-use crate::core::id::Version;
-use crate::core::told::Told;
+use crate::core::id::AppVersion;
+use crate::core::told::MarathonEvent;
 
 /// Called when the change behind the event is durable.
-pub(super) fn observe(traces: &mut Traces, told: &Told) {
-    match told.kind {
+pub(super) fn observe(traces: &mut Traces, event: &MarathonEvent) {
+    match event.kind {
         _ if !traces.are_wanted() => {}
         "group_change_success" => {
             let now = runtime::now();
             // A version is the time at which its change was received.
-            let version = told.body["version"].as_str().and_then(Version::parse);
+            let version = event.body["version"].as_str().and_then(AppVersion::parse);
             let received = version.map_or(now, |v| Timestamp::from_millis(v.0).min(now));
-            for app in &told.apps {
+            for app in &event.apps {
                 traces.on_submitted(app.to_string(), received, now);
             }
         }
-        "deployment_success" => told.apps.iter().for_each(|app| traces.forget(app.as_str())),
+        "deployment_success" => event
+            .apps
+            .iter()
+            .for_each(|app| traces.forget(app.as_str())),
         _ => {}
     }
 }

@@ -5,23 +5,23 @@ use allotment_framework_sdk::runtime::{Failure, Leader};
 use allotment_framework_sdk::security::{AuthContext, Caller};
 use axum::{Extension, Json};
 
-use super::Services;
-use crate::core::Core;
+use super::ServicesEdge;
+use crate::core::ServicesCore;
 
 pub(super) async fn list(
-    leader: Leader<Services>,
+    leader: Leader<ServicesEdge>,
     Extension(caller): Extension<Caller>,
 ) -> Result<Json<VolumeClaims>, Failure> {
-    let all = leader.handle.inspect(Core::volume_claims).await?;
+    let all = leader.handle.inspect(ServicesCore::volume_claims).await?;
     Ok(Json(all.visible_to(&caller)))
 }
 
 pub(super) async fn change(
-    leader: Leader<Services>,
-    Extension(door): Extension<AuthContext>,
+    leader: Leader<ServicesEdge>,
+    Extension(auth): Extension<AuthContext>,
     Json(request): Json<VolumeRequest>,
 ) -> Result<(), Failure> {
-    door.about(format!("volumes of {}", request.instance));
+    auth.about(format!("volumes of {}", request.instance));
     let changed = leader
         .handle
         .update(move |core| core.change_volumes(&request));

@@ -6,8 +6,8 @@
 
 use std::fmt::Write as _;
 
-use crate::common::World;
-use allotment_services::Config;
+use crate::common::ServicesScenario;
+use allotment_services::ServicesConfig;
 use serde_json::{Value, json};
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/marathon-fields.md");
@@ -252,10 +252,10 @@ fn holds(shown: &Value, given: &Value) -> bool {
 
 /// Submits a definition with these fields, and describes the result.
 fn tried(of: &str, fields: &Value) -> String {
-    let mut w = World::with(Config {
+    let mut w = ServicesScenario::with(ServicesConfig {
         role: "web".parse().unwrap(),
         secrets_dir: Some("/secrets".into()),
-        ..Config::default()
+        ..ServicesConfig::default()
     });
     let container = json!({"name": "c", "image": {"id": "nginx"}});
     let pod = json!({"id": "/a", "volumes": [{"name": "v"}], "containers": [container]});
@@ -299,7 +299,7 @@ fn tried(of: &str, fields: &Value) -> String {
 }
 
 #[test]
-fn the_page_about_fields_is_what_happens() {
+fn the_fields_page_matches_the_behaviour() {
     let mut page = HEAD.to_owned();
     for (of, field, fields) in rows() {
         let mut shown = fields.clone();

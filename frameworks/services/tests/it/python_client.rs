@@ -157,8 +157,8 @@ fn succeeded(what: &str, ended: std::io::Result<std::process::Output>) {
 #[ignore = "needs python3 and a download"]
 async fn marathons_python_client_works() {
     let python = tokio::task::spawn_blocking(python).await.unwrap();
-    let folder = tempfile::tempdir().unwrap();
-    let master = master(folder.path(), 0).await;
+    let directory = tempfile::tempdir().unwrap();
+    let master = master(directory.path(), 0).await;
     let _agent = agent(master.url(), "cpus:8; mem:8192; ports:[31000-31999]").await;
     let services = allotment_services::start(config(master.url()))
         .await

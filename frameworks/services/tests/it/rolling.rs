@@ -3,21 +3,21 @@
 
 use std::time::Duration;
 
-use crate::common::World;
+use crate::common::ServicesScenario;
 use allotment_framework_sdk::Command;
-use allotment_services::core::health::Outcome;
+use allotment_services::core::health::HealthProbeOutcome;
 use proptest::prelude::*;
 use serde_json::json;
 
 /// The number of running and healthy instances, according to the REST API.
-fn ready(w: &mut World) -> u64 {
+fn ready(w: &mut ServicesScenario) -> u64 {
     w.get("/v2/apps/r")["app"]["tasksHealthy"]
         .as_u64()
         .unwrap_or(0)
 }
 
 /// The number of those that are not being killed.
-fn spared(w: &mut World) -> u64 {
+fn spared(w: &mut ServicesScenario) -> u64 {
     let killed = w.kills();
     let app = w.get("/v2/apps/r")["app"].clone();
     let tasks = app["tasks"].as_array().cloned().unwrap_or_default();
@@ -42,7 +42,7 @@ proptest! {
     ) {
         let min = f64::from(min) / 4.0;
         let over = f64::from(over) / 4.0;
-        let mut w = World::new().agent("a1", "cpus:50; mem:9000; ports:[31000-31999]");
+        let mut w = ServicesScenario::new().agent("a1", "cpus:50; mem:9000; ports:[31000-31999]");
         let app = json!({
             "id": "/r", "cmd": "serve 1", "cpus": 0.1, "instances": before,
             "healthChecks": [{"protocol": "HTTP", "gracePeriodSeconds": 100000, "intervalSeconds": 1}],
@@ -63,7 +63,7 @@ proptest! {
                     w.update(&task, allotment_framework_sdk::api::TaskState::TaskRunning, "");
                 },
                 4 => w.pass(Duration::from_millis(200)),
-                5 => w.probes_end(&Outcome::Status(200)),
+                5 => w.probes_end(&HealthProbeOutcome::Status(200)),
                 6 => if let Some(task) = w.kills().first().cloned() {
                     w.update(&task, allotment_framework_sdk::api::TaskState::TaskKilled, "");
                 },

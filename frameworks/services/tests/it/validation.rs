@@ -1,7 +1,7 @@
 //! Which definitions are accepted and rejected, at which path, and that each rejection has
 //! Marathon's form. Covers the rules of Marathon 1.8 to 1.11, and unsupported features.
 
-use crate::common::World;
+use crate::common::ServicesScenario;
 use serde_json::{Value, json};
 
 /// A minimal definition with some fields overridden. `null` removes a field.
@@ -15,7 +15,7 @@ fn with(fields: &Value) -> String {
 
 /// The paths that a rejection names. Also checks its form.
 fn refused(body: &str) -> Vec<String> {
-    let mut w = World::new();
+    let mut w = ServicesScenario::new();
     let answer = w.post(body);
     assert_eq!(answer.status, 422, "{body}: {answer:?}");
     let body = answer.body.unwrap();
@@ -44,7 +44,7 @@ fn refused(body: &str) -> Vec<String> {
 }
 
 #[test]
-fn rules_are_broken_at_a_path() {
+fn rule_violations_name_their_path() {
     let port = |n: u32| json!({"port": n, "name": "a"});
     let check = |fields: Value| json!({"healthChecks": [fields]});
     for (fields, path) in [
@@ -211,13 +211,13 @@ fn rules_are_broken_at_a_path() {
 }
 
 #[test]
-fn what_is_not_supported_yet_is_refused_and_says_so() {
+fn unsupported_features_are_rejected_as_such() {
     for fields in [
         json!({"container": {"type": "MESOS", "volumes": [{"external": {"name": "v"}}]}}),
         json!({"container": {"docker": {"image": "a"}, "linuxInfo": {"seccomp": {"profileName": "x"}}}}),
         json!({"networks": [{"name": "one"}, {"name": "two"}]}),
     ] {
-        let mut w = World::new();
+        let mut w = ServicesScenario::new();
         let answer = w.post(&with(&fields));
         assert_eq!(answer.status, 422, "{fields}");
         let text = answer.body.unwrap().to_string();
@@ -228,7 +228,7 @@ fn what_is_not_supported_yet_is_refused_and_says_so() {
 #[test]
 fn files_may_be_named_twice_as_older_answers_do() {
     let same = json!({"uris": ["/a"], "fetch": [{"uri": "/a", "extract": false}]});
-    let mut w = World::new();
+    let mut w = ServicesScenario::new();
     let answer = w.post(&with(&same));
     assert_eq!(answer.status, 201);
     assert_eq!(answer.body.unwrap()["fetch"][0]["extract"], false);
@@ -237,7 +237,7 @@ fn files_may_be_named_twice_as_older_answers_do() {
 }
 
 #[test]
-fn every_problem_is_told_at_once() {
+fn all_problems_are_reported_at_once() {
     let body = with(&json!({
         "id": null, "instances": -1, "mem": "1 GB", "cmd": null, "env": {"A": 1},
         "constraints": [["rack"]],
@@ -259,8 +259,8 @@ fn every_problem_is_told_at_once() {
 }
 
 #[test]
-fn every_app_of_an_array_is_told_what_is_wrong_with_it() {
-    let mut w = World::new();
+fn each_app_of_an_array_gets_its_own_errors() {
+    let mut w = ServicesScenario::new();
     let body = r#"[{"id":"/a","cmd":7},{"id":"/b","cmd":"serve"},{"id":"/c","cpus":-1}]"#;
     let answer = w.ask("PUT", "/v2/apps", body);
     assert_eq!(answer.status, 422);
@@ -272,8 +272,8 @@ fn every_app_of_an_array_is_told_what_is_wrong_with_it() {
 }
 
 #[test]
-fn unknown_fields_are_taken_with_a_warning() {
-    let mut w = World::new();
+fn unknown_fields_are_accepted_with_a_warning() {
+    let mut w = ServicesScenario::new();
     let answer = w.post(&with(&json!({
         "_comment": "the shop", "instnaces": 3, "upgradeStrategy": {"fast": true},
         "healthChecks": [{"protocol": "TCP", "path": "/"}],
@@ -300,8 +300,8 @@ fn unknown_fields_are_taken_with_a_warning() {
 }
 
 #[test]
-fn types_are_told_before_rules() {
-    let mut w = World::new();
+fn type_errors_are_reported_before_rule_violations() {
+    let mut w = ServicesScenario::new();
     let answer = w.post(r#"{"id":"/x","cmd":7,"cpus":-1}"#);
     let body = answer.body.unwrap();
     assert_eq!(body["message"], "Invalid JSON");
@@ -313,7 +313,7 @@ fn types_are_told_before_rules() {
 }
 
 #[test]
-fn harmless_values_of_unsupported_fields_and_null_are_taken() {
+fn harmless_values_of_unsupported_fields_and_null_are_accepted() {
     for fields in [
         json!({"gpus": 0, "executor": "", "tty": false, "dependencies": [], "secrets": {}}),
         json!({"container": null, "ipAddress": null, "instances": null, "readinessChecks": []}),
@@ -330,7 +330,7 @@ fn harmless_values_of_unsupported_fields_and_null_are_taken() {
         json!({"labels": {"MARATHON_SINGLE_INSTANCE_APP": "true"},
                "upgradeStrategy": {"minimumHealthCapacity": 0, "maximumOverCapacity": 0}}),
     ] {
-        let mut w = World::new();
+        let mut w = ServicesScenario::new();
         let answer = w.post(&with(&fields));
         assert_eq!(answer.status, 201, "{fields}: {:?}", answer.body);
     }
@@ -338,7 +338,7 @@ fn harmless_values_of_unsupported_fields_and_null_are_taken() {
 
 #[test]
 fn defaults_are_marathons() {
-    let mut w = World::new();
+    let mut w = ServicesScenario::new();
     w.post(r#"{"id":"x","cmd":"sleep 1","healthChecks":[{}]}"#);
     let mut app = w.get("/v2/apps/x")["app"].clone();
     for key in ["version", "versionInfo", "deployments"] {
@@ -348,8 +348,8 @@ fn defaults_are_marathons() {
 }
 
 #[test]
-fn what_was_read_can_be_sent_back() {
-    let mut w = World::new();
+fn a_fetched_definition_can_be_sent_back() {
+    let mut w = ServicesScenario::new();
     w.post(&with(
         &json!({"env": {"A": "1"}, "labels": {"b": "c"}, "instances": 0}),
     ));
@@ -368,7 +368,7 @@ fn what_was_read_can_be_sent_back() {
 
 #[test]
 fn a_path_and_a_body_that_name_different_apps_are_refused() {
-    let mut w = World::new();
+    let mut w = ServicesScenario::new();
     let answer = w.ask("PUT", "/v2/apps/a", r#"{"id":"/b","cmd":"sleep 1"}"#);
     assert_eq!(answer.status, 422);
     let answer = w.ask("PUT", "/v2/apps/a", r#"{"id":"a","cmd":"sleep 1"}"#);
@@ -377,7 +377,7 @@ fn a_path_and_a_body_that_name_different_apps_are_refused() {
 
 #[test]
 fn a_definition_that_grows_by_parts_past_the_limit_is_refused() {
-    let mut w = World::new();
+    let mut w = ServicesScenario::new();
     w.post(&with(&json!({"instances": 0})));
     let text = "x".repeat(100 * 1024);
     let first = w.ask(

@@ -3,18 +3,18 @@
 
 use std::collections::BTreeMap;
 
-use super::Core;
+use super::SparkCore;
 use super::manifest::quantity;
-use super::pod::{Pod, Shape};
+use super::pod::{SparkPod, SparkPodShape};
 
 /// Spark's defaults.
 const MEMORY_MIB: u64 = 1024;
 const OVERHEAD_MIN_MIB: u64 = 384;
 const OVERHEAD_THOUSANDTHS: u64 = 100;
 
-impl Core {
+impl SparkCore {
     /// The executor that a waiting driver will ask for; `None` when it runs without executors.
-    pub(super) fn first_executor(&self, driver: &Pod) -> Option<Shape> {
+    pub(super) fn first_executor(&self, driver: &SparkPod) -> Option<SparkPodShape> {
         let mut maps = driver
             .program
             .as_ref()?
@@ -30,7 +30,7 @@ impl Core {
 
 /// Follows "Running Spark on Kubernetes" and "Spark Configuration". Spark itself rejects invalid
 /// values, so those count as absent.
-fn executor_shape(properties: &str) -> Option<Shape> {
+fn executor_shape(properties: &str) -> Option<SparkPodShape> {
     let settings: BTreeMap<&str, &str> = properties
         .lines()
         .filter_map(|line| line.strip_prefix("spark.")?.split_once('='))
@@ -59,7 +59,7 @@ fn executor_shape(properties: &str) -> Option<Shape> {
     let off_heap = get("memory.offHeap.size")
         .filter(|_| get("memory.offHeap.enabled") == Some("true"))
         .and_then(|size| size_mib(size, ""));
-    Some(Shape {
+    Some(SparkPodShape {
         milli_cpus: thousandths(["kubernetes.executor.request.cores", "executor.cores"])
             .unwrap_or(1000),
         mem_mib: heap + overhead + python.unwrap_or(0) + off_heap.unwrap_or(0),

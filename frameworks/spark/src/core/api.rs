@@ -4,33 +4,39 @@ use std::collections::{BTreeMap, VecDeque};
 
 use serde_json::{Value, json};
 
-use super::app::{App, ConfigMap, Live, Outcome};
+use super::app::{ConfigMap, SparkApp, SparkAppLiveState, SparkAppOutcome};
 use super::manifest::{self, NewMap, NewPod};
-use super::pod::{APP, Pod, State, key};
-use super::request::{Action, Answer, Request, Scope, success};
-use super::selector::Selector;
-use super::{Core, Effect, RequestId, record, render};
+use super::pod::{APP, SparkPod, SparkPodState, key};
+use super::request::{SparkAction, SparkRequest, SparkRequestScope, SparkResponse, success};
+use super::selector::SparkSelector;
+use super::{SparkCore, SparkEffect, SparkRequestId, record, render};
 
-const GIVEN_BACK: &str = "Spark released it";
+const RELEASED: &str = "Spark released it";
 
-impl Core {
-    pub(super) fn on_request(&mut self, id: RequestId, request: Request) -> Result<Answer, Answer> {
+impl SparkCore {
+    pub(super) fn on_request(
+        &mut self,
+        id: SparkRequestId,
+        request: SparkRequest,
+    ) -> Result<SparkResponse, SparkResponse> {
         let app = match request {
-            Request::Spark(scope, action) => return self.on_action(id, &scope, action),
-            Request::List => return Ok(Answer::ok(json!({"applications": self.list()}))),
-            Request::Show(app) => app,
-            Request::Remove(app) => {
+            SparkRequest::Spark(scope, action) => return self.on_action(id, &scope, action),
+            SparkRequest::List => {
+                return Ok(SparkResponse::ok(json!({"applications": self.list()})));
+            }
+            SparkRequest::Show(app) => app,
+            SparkRequest::Remove(app) => {
                 self.end_app(
                     &app,
-                    Outcome::Removed,
+                    SparkAppOutcome::Removed,
                     "it was removed with `allot spark rm` or in the web UI",
                 );
                 app
             }
         };
-        let shown = self.show(&app).map(|view| Answer::ok(json!(view)));
+        let shown = self.show(&app).map(|view| SparkResponse::ok(json!(view)));
         shown.ok_or_else(|| {
-            Answer::refuse(
+            SparkResponse::error(
                 404,
                 format!("application `{app:.80}` not found; see `allot spark list`"),
             )
@@ -39,21 +45,21 @@ impl Core {
 
     fn on_action(
         &mut self,
-        id: RequestId,
-        scope: &Scope,
-        action: Action,
-    ) -> Result<Answer, Answer> {
-        Ok(Answer::ok(match action {
-            Action::CreatePod(pod) => return self.create_pod(scope, *pod),
-            Action::GetPod(name) => render::pod(self.pod(scope, &name)?),
-            Action::LabelPod(name, labels) => self.label_pod(scope, &name, labels)?,
-            Action::DeletePod(name) => {
+        id: SparkRequestId,
+        scope: &SparkRequestScope,
+        action: SparkAction,
+    ) -> Result<SparkResponse, SparkResponse> {
+        Ok(SparkResponse::ok(match action {
+            SparkAction::CreatePod(pod) => return self.create_pod(scope, *pod),
+            SparkAction::GetPod(name) => render::pod(self.pod(scope, &name)?),
+            SparkAction::LabelPod(name, labels) => self.label_pod(scope, &name, labels)?,
+            SparkAction::DeletePod(name) => {
                 let pod = render::pod(self.pod(scope, &name)?);
                 self.delete_pod(&key(&scope.namespace, &name));
                 pod
             }
-            Action::ListPods(selector) => {
-                self.hear(scope, selector.app());
+            SparkAction::ListPods(selector) => {
+                self.mark_driver_alive(scope, selector.app());
                 let mut list = json!({"apiVersion": "v1", "kind": "PodList", "metadata": {"resourceVersion": self.version.to_string()}});
                 list["items"] = self
                     .selected(scope, &selector)
@@ -62,39 +68,39 @@ impl Core {
                     .collect();
                 list
             }
-            Action::WatchPods(selector) => {
+            SparkAction::WatchPods(selector) => {
                 self.watch(id, scope, selector);
                 success()
             }
-            Action::DeletePods(selector) => {
+            SparkAction::DeletePods(selector) => {
                 self.delete_pods(scope, &selector);
                 success()
             }
-            Action::PutMap(map) => self.put_map(scope, map)?,
-            Action::DeleteMaps(selector) => {
+            SparkAction::PutMap(map) => self.put_map(scope, map)?,
+            SparkAction::DeleteMaps(selector) => {
                 let chosen = within(&self.maps, scope)
                     .filter(|(_, map)| selector.matches(&map.name, "", &map.labels));
                 for key in chosen.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
-                    self.forget_map(&key);
+                    self.remove_map(&key);
                 }
                 success()
             }
-            Action::Needless(answer) => answer,
+            SparkAction::NoOp(answer) => answer,
         }))
     }
 
-    fn pod(&self, scope: &Scope, name: &str) -> Result<&Pod, Answer> {
+    fn pod(&self, scope: &SparkRequestScope, name: &str) -> Result<&SparkPod, SparkResponse> {
         let pod = self.pods.get(&key(&scope.namespace, name));
         pod.ok_or_else(|| {
-            Answer::refuse(
+            SparkResponse::error(
                 404,
                 format!("pod {name:.200} not found in namespace {}", scope.namespace),
             )
         })
     }
 
-    fn selected(&self, scope: &Scope, selector: &Selector) -> Vec<&Pod> {
-        let mut pods: Vec<&Pod> = match (selector.name(), selector.app()) {
+    fn selected(&self, scope: &SparkRequestScope, selector: &SparkSelector) -> Vec<&SparkPod> {
+        let mut pods: Vec<&SparkPod> = match (selector.name(), selector.app()) {
             (Some(name), _) => self.pod(scope, name).into_iter().collect(),
             (None, Some(app)) => self.pods_of(app).collect(),
             (None, None) => within(&self.pods, scope).map(|(_, pod)| pod).collect(),
@@ -103,7 +109,7 @@ impl Core {
         pods
     }
 
-    pub(super) fn pods_of(&self, app: &str) -> impl Iterator<Item = &Pod> + use<'_> {
+    pub(super) fn pods_of(&self, app: &str) -> impl Iterator<Item = &SparkPod> + use<'_> {
         let keys = self
             .apps
             .get(app)
@@ -114,15 +120,16 @@ impl Core {
 
     /// Starts a watch with all existing pods, regardless of the requested version. Spark treats
     /// them as changes, and detects earlier deletions at its next list.
-    fn watch(&mut self, id: RequestId, scope: &Scope, selector: Selector) {
-        self.hear(scope, selector.app());
-        let there: String = self
+    fn watch(&mut self, id: SparkRequestId, scope: &SparkRequestScope, selector: SparkSelector) {
+        self.mark_driver_alive(scope, selector.app());
+        let existing: String = self
             .selected(scope, &selector)
             .into_iter()
             .map(|pod| render::event("ADDED", pod))
             .collect();
-        if !there.is_empty() {
-            self.out.push(Effect::Tell(id, there.into()));
+        if !existing.is_empty() {
+            self.effects
+                .push(SparkEffect::SendWatchEvents(id, existing.into()));
         }
         let watches = self
             .watches
@@ -133,29 +140,29 @@ impl Core {
     }
 
     /// Records that the application's driver is alive.
-    fn hear(&mut self, scope: &Scope, id: Option<&str>) {
+    fn mark_driver_alive(&mut self, scope: &SparkRequestScope, id: Option<&str>) {
         if let Some(id) = id
             && let Some(app) = self.apps.get_mut(id)
             && app.namespace == scope.namespace
             && (app.owner.is_none() || app.owner == scope.caller)
         {
-            app.live.heard = self.now;
+            app.live.last_contact_at = self.now;
             app.live.inherited = false;
             if app
                 .end
-                .take_if(|end| end.outcome == Outcome::Lost)
+                .take_if(|end| end.outcome == SparkAppOutcome::Lost)
                 .is_some()
             {
-                self.keep_app(id);
+                self.persist_app(id);
             }
         }
     }
 
-    fn check_room(&self) -> Result<(), Answer> {
-        if !self.kept.is_full() {
+    fn check_storage_limit(&self) -> Result<(), SparkResponse> {
+        if !self.records.is_full() {
             return Ok(());
         }
-        Err(Answer::refuse(
+        Err(SparkResponse::error(
             403,
             format!(
                 "{} pods and their configuration have reached the storage limit of {} MiB; lower \
@@ -167,11 +174,15 @@ impl Core {
     }
 
     /// Returns the application to which an object is being added, creating it if necessary.
-    fn admit(&mut self, scope: &Scope, id: &str) -> Result<&mut App, Answer> {
-        self.check_room()?;
-        self.hear(scope, Some(id));
+    fn admit(
+        &mut self,
+        scope: &SparkRequestScope,
+        id: &str,
+    ) -> Result<&mut SparkApp, SparkResponse> {
+        self.check_storage_limit()?;
+        self.mark_driver_alive(scope, Some(id));
         let app = self.apps.entry(id.to_owned()).or_insert_with(|| {
-            let app = App {
+            let app = SparkApp {
                 name: String::new(),
                 namespace: scope.namespace.clone(),
                 role: scope.role.clone(),
@@ -180,16 +191,16 @@ impl Core {
                 driver: None,
                 end: None,
                 gone: VecDeque::new(),
-                live: Live {
-                    heard: self.now,
-                    ..Live::default()
+                live: SparkAppLiveState {
+                    last_contact_at: self.now,
+                    ..SparkAppLiveState::default()
                 },
             };
-            self.kept.put(format!("app/{id}"), &app);
+            self.records.put(format!("app/{id}"), &app);
             app
         });
         if app.namespace != scope.namespace || (app.owner.is_some() && app.owner != scope.caller) {
-            return Err(Answer::refuse(
+            return Err(SparkResponse::error(
                 403,
                 format!(
                     "application {id} belongs to another namespace or user; unset spark.app.id"
@@ -200,13 +211,13 @@ impl Core {
         if app.driver.is_none()
             && app
                 .end
-                .take_if(|end| end.outcome == Outcome::Finished)
+                .take_if(|end| end.outcome == SparkAppOutcome::Finished)
                 .is_some()
         {
-            self.kept.put(format!("app/{id}"), app);
+            self.records.put(format!("app/{id}"), app);
         }
         match &app.end {
-            Some(end) => Err(Answer::refuse(
+            Some(end) => Err(SparkResponse::error(
                 403,
                 format!("application {id} has ended: {}; submit it again", end.why),
             )),
@@ -214,17 +225,21 @@ impl Core {
         }
     }
 
-    fn create_pod(&mut self, scope: &Scope, new: NewPod) -> Result<Answer, Answer> {
+    fn create_pod(
+        &mut self,
+        scope: &SparkRequestScope,
+        new: NewPod,
+    ) -> Result<SparkResponse, SparkResponse> {
         let key = key(&scope.namespace, &new.name);
-        let created = |pod| Answer {
+        let created = |pod| SparkResponse {
             status: 201,
             body: render::pod(pod),
         };
         match self.pods.get(&key) {
             // The response was lost, and Spark's client is retrying.
             Some(pod) if pod.app == new.app && pod.shape == new.shape => return Ok(created(pod)),
-            Some(pod) if !matches!(pod.state, State::Ended(..)) => {
-                return Err(Answer::refuse(
+            Some(pod) if !matches!(pod.state, SparkPodState::Ended(..)) => {
+                return Err(SparkResponse::error(
                     409,
                     format!(
                         "pod {} already exists in application {}; choose another name",
@@ -236,7 +251,7 @@ impl Core {
         }
         let app = self.admit(scope, &new.app)?;
         if new.is_driver && app.driver.is_some() {
-            return Err(Answer::refuse(
+            return Err(SparkResponse::error(
                 409,
                 format!(
                     "application {} already has a driver; unset spark.app.id",
@@ -252,10 +267,10 @@ impl Core {
             if new.is_driver {
                 app.driver = Some(key.clone());
             }
-            self.keep_app(&new.app);
+            self.persist_app(&new.app);
         }
-        self.forget_pod(&key, "its name was reused");
-        let pod = Pod {
+        self.remove_pod(&key, "its name was reused");
+        let pod = SparkPod {
             namespace: scope.namespace.clone(),
             name: new.name,
             app: new.app,
@@ -269,39 +284,39 @@ impl Core {
             shape: new.shape,
             program: Some(Box::new(new.program)),
             state: if new.is_driver {
-                State::Incomplete
+                SparkPodState::Incomplete
             } else {
-                State::Waiting
+                SparkPodState::Waiting
             },
         };
         let body = render::pod(&pod);
         self.add_pod(pod);
         self.complete(&key);
-        Ok(Answer { status: 201, body })
+        Ok(SparkResponse { status: 201, body })
     }
 
     /// Queues a driver once its config maps have arrived.
     fn complete(&mut self, key: &str) {
         if let Some(pod) = self.pods.get(key)
-            && let (State::Incomplete, Some(program)) = (&pod.state, &pod.program)
+            && let (SparkPodState::Incomplete, Some(program)) = (&pod.state, &pod.program)
             && program
                 .mounts
                 .values()
                 .all(|map| self.map_of(pod, map).is_some())
         {
-            self.change_pod(key, |pod| pod.state = State::Waiting);
+            self.change_pod(key, |pod| pod.state = SparkPodState::Waiting);
         }
     }
 
     /// Finds a config map. Pods get only the files of their own application.
-    pub(super) fn map_of(&self, pod: &Pod, name: &str) -> Option<&ConfigMap> {
+    pub(super) fn map_of(&self, pod: &SparkPod, name: &str) -> Option<&ConfigMap> {
         self.maps
             .get(&key(&pod.namespace, name))
             .filter(|map| map.app == pod.app)
     }
 
-    fn put_map(&mut self, scope: &Scope, new: NewMap) -> Result<Value, Answer> {
-        let invalid = |message| Answer::refuse(422, message);
+    fn put_map(&mut self, scope: &SparkRequestScope, new: NewMap) -> Result<Value, SparkResponse> {
+        let invalid = |message| SparkResponse::error(422, message);
         let id = match (new.labels.get(APP), &new.pod) {
             (Some(app), _) => {
                 manifest::name(APP, app).map_err(|error| invalid(error.to_string()))?
@@ -316,7 +331,7 @@ impl Core {
         };
         let key = key(&scope.namespace, &new.name);
         if let Some(other) = self.maps.get(&key).filter(|map| map.app != id) {
-            return Err(Answer::refuse(
+            return Err(SparkResponse::error(
                 409,
                 format!(
                     "config map {} already exists in application {}",
@@ -334,7 +349,7 @@ impl Core {
             labels: new.labels,
             files: new.files,
         };
-        self.kept.put(format!("map/{key}"), &map);
+        self.records.put(format!("map/{key}"), &map);
         self.maps.insert(key, map);
         if let Some(driver) = driver {
             self.complete(&driver);
@@ -344,10 +359,10 @@ impl Core {
 
     fn label_pod(
         &mut self,
-        scope: &Scope,
+        scope: &SparkRequestScope,
         name: &str,
         changes: BTreeMap<String, Option<String>>,
-    ) -> Result<Value, Answer> {
+    ) -> Result<Value, SparkResponse> {
         let pod = self.pod(scope, name)?;
         let mut labels = pod.labels.clone();
         for (label, value) in changes.into_iter().filter(|(label, _)| label != APP) {
@@ -357,9 +372,9 @@ impl Core {
             };
         }
         if labels != pod.labels {
-            self.check_room()?;
+            self.check_storage_limit()?;
             manifest::check_labels(&labels)
-                .map_err(|error| Answer::refuse(422, error.to_string()))?;
+                .map_err(|error| SparkResponse::error(422, error.to_string()))?;
             self.change_pod(&pod.key(), |pod| pod.labels = labels);
         }
         Ok(render::pod(self.pod(scope, name)?))
@@ -367,22 +382,22 @@ impl Core {
 
     fn delete_pod(&mut self, key: &str) {
         match self.pods.get(key) {
-            Some(pod) if pod.is_driver && !matches!(pod.state, State::Ended(..)) => {
+            Some(pod) if pod.is_driver && !matches!(pod.state, SparkPodState::Ended(..)) => {
                 self.end_app(
                     &pod.app.clone(),
-                    Outcome::Removed,
+                    SparkAppOutcome::Removed,
                     "its driver's pod was deleted",
                 );
             }
-            _ => self.stop_pod(key, GIVEN_BACK, None),
+            _ => self.stop_pod(key, RELEASED, None),
         }
     }
 
-    fn delete_pods(&mut self, scope: &Scope, selector: &Selector) {
+    fn delete_pods(&mut self, scope: &SparkRequestScope, selector: &SparkSelector) {
         for key in self
             .selected(scope, selector)
             .into_iter()
-            .map(Pod::key)
+            .map(SparkPod::key)
             .collect::<Vec<_>>()
         {
             self.delete_pod(&key);
@@ -393,18 +408,18 @@ impl Core {
                 .get(id)
                 .is_some_and(|app| app.driver.is_none() && app.namespace == scope.namespace)
         {
-            self.end_app(id, Outcome::Finished, "its driver stopped");
+            self.end_app(id, SparkAppOutcome::Finished, "its driver stopped");
         }
     }
 }
 
 /// The objects in a namespace.
 fn within<'a, T>(
-    things: &'a BTreeMap<String, T>,
-    scope: &Scope,
+    objects: &'a BTreeMap<String, T>,
+    scope: &SparkRequestScope,
 ) -> impl Iterator<Item = (&'a String, &'a T)> + use<'a, T> {
     let prefix = key(&scope.namespace, "");
-    things
+    objects
         .range(prefix.clone()..)
         .take_while(move |(key, _)| key.starts_with(&prefix))
 }

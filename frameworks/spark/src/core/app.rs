@@ -8,12 +8,12 @@ use allotment_framework_sdk::types::ExponentialBackoff;
 use allotment_framework_sdk::{AgentId, Role, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::pod::{Labels, Shape};
+use super::pod::{Labels, SparkPodShape};
 use super::record::{instant, text};
 use super::view::PodView;
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct App {
+pub(super) struct SparkApp {
     pub(super) name: String,
     pub(super) namespace: String,
     #[serde(with = "text")]
@@ -24,25 +24,25 @@ pub(super) struct App {
     pub(super) created: Timestamp,
     /// The driver's pod; `None` in client mode.
     pub(super) driver: Option<String>,
-    pub(super) end: Option<End>,
+    pub(super) end: Option<SparkAppEnd>,
     /// The most recent deleted pods that ran, oldest first. Their logs outlive them.
     pub(super) gone: VecDeque<PodView>,
     #[serde(skip)]
-    pub(super) live: Live,
+    pub(super) live: SparkAppLiveState,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct End {
+pub(super) struct SparkAppEnd {
     #[serde(with = "instant")]
     pub(super) at: Timestamp,
-    pub(super) outcome: Outcome,
+    pub(super) outcome: SparkAppOutcome,
     pub(super) why: String,
     /// The driver's exit code, once its pod is deleted.
     pub(super) exit_code: Option<i32>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Outcome {
+pub(super) enum SparkAppOutcome {
     Finished,
     Failed,
     Removed,
@@ -52,30 +52,30 @@ pub(super) enum Outcome {
 
 /// State that is derived from the pods or need not be persisted.
 #[derive(Debug, Default)]
-pub(super) struct Live {
+pub(super) struct SparkAppLiveState {
     pub(super) pods: BTreeSet<String>,
     pub(super) maps: BTreeSet<String>,
     /// The waiting pods, by shape and number. No entry is empty.
-    pub(super) waiting: BTreeMap<Shape, BTreeMap<u64, String>>,
+    pub(super) waiting: BTreeMap<SparkPodShape, BTreeMap<u64, String>>,
     /// The number of executors with a task, and their total cores.
     pub(super) n_executors: usize,
     pub(super) milli_cpus: u64,
-    pub(super) heard: Timestamp,
+    pub(super) last_contact_at: Timestamp,
     /// Whether the application is known only from the store, so that its driver may not know this
     /// process's address.
     pub(super) inherited: bool,
     /// Agents on which executors failed at startup: the number of consecutive failures, and until
     /// when the agent is excluded.
-    pub(super) shunned: BTreeMap<AgentId, (u32, Timestamp)>,
+    pub(super) excluded_agents: BTreeMap<AgentId, (u32, Timestamp)>,
     /// The time and description of the latest executor failure.
     pub(super) failure: Option<(Timestamp, String)>,
 }
 
-impl Live {
+impl SparkAppLiveState {
     /// Excludes an agent with backoff. Spark replaces a failed executor immediately and
     /// indefinitely, and the same agent would be offered first.
-    pub(super) fn shun(&mut self, agent: &AgentId, now: Timestamp) {
-        let (n, until) = self.shunned.entry(agent.clone()).or_default();
+    pub(super) fn exclude_agent(&mut self, agent: &AgentId, now: Timestamp) {
+        let (n, until) = self.excluded_agents.entry(agent.clone()).or_default();
         // Executors that started together fail together, and count once.
         if *until <= now {
             let backoff = ExponentialBackoff::new(Duration::from_secs(1), Duration::from_secs(64));
@@ -84,8 +84,8 @@ impl Live {
         }
     }
 
-    pub(super) fn shuns(&self, agent: &AgentId, now: Timestamp) -> bool {
-        self.shunned
+    pub(super) fn excludes(&self, agent: &AgentId, now: Timestamp) -> bool {
+        self.excluded_agents
             .get(agent)
             .is_some_and(|(_, until)| now < *until)
     }

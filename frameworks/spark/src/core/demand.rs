@@ -3,22 +3,22 @@
 use allotment_framework_sdk::Role;
 use allotment_framework_sdk::scheduling::{AgentGroup, RunTime, Waiting};
 
-use super::Core;
-use super::app::App;
-use super::pod::Shape;
+use super::SparkCore;
+use super::app::SparkApp;
+use super::pod::SparkPodShape;
 use super::reach::is_relayed;
 
-impl Core {
+impl SparkCore {
     /// The applications that wait in a role, in their order: fewest cores in executors, then oldest.
-    pub(super) fn in_line(&self, role: &Role) -> Vec<(&String, &App)> {
-        let ids = self.line.get(role).into_iter().flatten();
+    pub(super) fn waiting_apps_in_order(&self, role: &Role) -> Vec<(&String, &SparkApp)> {
+        let ids = self.waiting_apps.get(role).into_iter().flatten();
         let mut apps: Vec<_> = ids.filter_map(|id| self.apps.get_key_value(id)).collect();
         apps.sort_by_key(|(_, app)| (app.live.milli_cpus, app.created));
         apps
     }
 
     pub(super) fn waiting_in(&self, role: &Role) -> Vec<Waiting> {
-        let line = self.in_line(role);
+        let queue = self.waiting_apps_in_order(role);
         let mut entries = Vec::new();
         let has_limited = self
             .scheduler
@@ -26,25 +26,27 @@ impl Core {
             .agents
             .values()
             .any(|it| is_relayed(it) || it.is_single_user());
-        for (at, (id, app)) in line
+        for (at, (id, app)) in queue
             .iter()
             .enumerate()
             .take(self.scheduler.entries_needed())
         {
-            let shuns = |agent| app.live.shuns(agent, self.now);
+            let is_excluded = |agent| app.live.excludes(agent, self.now);
             let first = app
                 .live
                 .waiting
                 .values()
                 .find_map(|pods| self.pods.get(pods.values().next()?));
-            let is_picky = has_limited || app.live.shunned.keys().any(shuns);
-            let stated = |shape: Shape| {
+            let is_restricted = has_limited || app.live.excluded_agents.keys().any(is_excluded);
+            let stated = |shape: SparkPodShape| {
                 let agents = self.scheduler.plan().agents.iter();
                 let suited = agents
                     .filter(|(_, agent)| first.is_none_or(|pod| pod.is_accepted_by(agent)))
-                    .filter(|(id, agent)| !shuns(id) && is_relayed(agent) == shape.is_relayed);
+                    .filter(|(id, agent)| {
+                        !is_excluded(id) && is_relayed(agent) == shape.is_relayed
+                    });
                 let mut stated = shape.stated();
-                stated.eligible = (is_picky || shape.is_relayed)
+                stated.eligible = (is_restricted || shape.is_relayed)
                     .then(|| AgentGroup::only(suited.map(|(id, _)| id.clone())));
                 stated
             };
@@ -52,7 +54,7 @@ impl Core {
                 let mut entry =
                     Waiting::new(shape.demand_key(id), vec![stated(*shape)], pods.len());
                 // The application keeps its turn until it has as many cores as the next one.
-                let lead = line
+                let lead = queue
                     .get(at + 1)
                     .map(|(_, next)| next.live.milli_cpus - app.live.milli_cpus);
                 entry.ahead = lead.and_then(|lead| u32::try_from(lead / shape.milli_cpus + 1).ok());

@@ -9,16 +9,19 @@ use allotment_framework_sdk::{FrameworkId, Timestamp};
 use serde_json::json;
 
 use super::view::{AppView, select};
-use super::{Answer, Core, Effect, Input, Record, Request, Survey};
+use super::{
+    SparkClusterSurvey, SparkCore, SparkEffect, SparkInput, SparkRecord, SparkRequest,
+    SparkResponse,
+};
 
-impl Framework for Core {
+impl Framework for SparkCore {
     type Settings = ();
     type Stored = Vec<(String, Vec<u8>)>;
-    type Request = Request;
-    type Response = Answer;
-    type Notice = Survey;
-    type Record = Record;
-    type Effect = Effect;
+    type Request = SparkRequest;
+    type Response = SparkResponse;
+    type Notice = SparkClusterSurvey;
+    type Record = SparkRecord;
+    type Effect = SparkEffect;
 
     fn load((): (), start: Start, stored: Self::Stored) -> anyhow::Result<Self> {
         Ok(Self::load(start.role, start.seed, start.now, stored)?)
@@ -30,13 +33,13 @@ impl Framework for Core {
 
     fn step(&mut self, now: Timestamp, input: InputOf<Self>) -> StepOf<Self> {
         let input = match input {
-            runtime::Input::Event(event) => Input::Event(event),
-            runtime::Input::Plan(plan) => Input::Plan(plan),
-            runtime::Input::Request(id, request) => Input::Request(id, request),
-            runtime::Input::Closed(id) => Input::Unwatched(id),
-            runtime::Input::Notice(survey) => Input::Survey(survey),
-            runtime::Input::Removed(_) => Input::Removed,
-            runtime::Input::Tick => Input::Tick,
+            runtime::Input::Event(event) => SparkInput::Event(event),
+            runtime::Input::Plan(plan) => SparkInput::Plan(plan),
+            runtime::Input::Request(id, request) => SparkInput::Request(id, request),
+            runtime::Input::Closed(id) => SparkInput::Unwatched(id),
+            runtime::Input::Notice(survey) => SparkInput::Survey(survey),
+            runtime::Input::Removed(_) => SparkInput::Removed,
+            runtime::Input::Tick => SparkInput::Tick,
             _ => return StepOf::<Self>::none(),
         };
         Self::step(self, now, input)
@@ -69,8 +72,8 @@ impl Framework for Core {
 
     /// A step that is too large for one commit is split in key order. Applications then precede
     /// their pods and config maps, and `load` deletes those whose application is gone.
-    fn group(steps: Vec<Vec<Record>>) -> Vec<Vec<Record>> {
-        let split = |step: Vec<Record>| match len_of(&step) {
+    fn group(steps: Vec<Vec<SparkRecord>>) -> Vec<Vec<SparkRecord>> {
+        let split = |step: Vec<SparkRecord>| match len_of(&step) {
             ..=COMMIT_LEN_MAX => vec![step],
             _ => step.into_iter().map(|record| vec![record]).collect(),
         };

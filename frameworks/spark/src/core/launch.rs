@@ -7,11 +7,11 @@ use std::time::Duration;
 use allotment_framework_sdk::demand::PRIORITY_INTERACTIVE;
 use allotment_framework_sdk::proto::usage::OWNER_LABEL;
 use allotment_framework_sdk::scheduling::{RunTime, TaskBuilder};
-use allotment_framework_sdk::{Command, Name, Ranges, Uri};
+use allotment_framework_sdk::{Command, Ranges, ResourceName, Uri};
 
-use super::Core;
-use super::manifest::Program;
-use super::pod::{APP, Pod, Run};
+use super::SparkCore;
+use super::manifest::PodProgram;
+use super::pod::{APP, SparkPod, SparkPodRun};
 
 const SCRIPT: &str = include_str!("start.sh");
 /// The exit codes of `start.sh` for a machine without a matching Spark, and without Java.
@@ -23,8 +23,13 @@ pub(super) const NO_JAVA: i32 = 122;
 const GRACE_SECS: (u64, u64) = (60, 3600);
 const ARCHIVES: [&str; 6] = [".tgz", ".tar.gz", ".tar.xz", ".tar.zst", ".tar", ".zip"];
 
-impl Core {
-    pub(super) fn task(&self, pod: &Pod, run: &Run, agent_url: &str) -> Option<TaskBuilder> {
+impl SparkCore {
+    pub(super) fn task(
+        &self,
+        pod: &SparkPod,
+        run: &SparkPodRun,
+        agent_url: &str,
+    ) -> Option<TaskBuilder> {
         let program = pod.program.as_deref()?;
         let mut env = self.environment(pod, program, run);
         for file in ["stdout", "stderr"] {
@@ -39,14 +44,14 @@ impl Core {
                 format!("{agent_url}/files/download?path={path}"),
             );
         }
-        let mut words = match program.command.as_slice() {
+        let mut argv = match program.command.as_slice() {
             [] => ["bash", "-c", SCRIPT, "spark"].map(str::to_owned).to_vec(),
             own => own.to_vec(),
         };
-        words.extend(program.args.iter().map(|arg| in_sandbox(program, arg)));
+        argv.extend(program.args.iter().map(|arg| in_sandbox(program, arg)));
         let mut command = Command::Exec {
-            program: words.remove(0),
-            arguments: words,
+            program: argv.remove(0),
+            arguments: argv,
         };
         let mut uris = Vec::new();
         match pod.image.as_str() {
@@ -58,8 +63,8 @@ impl Core {
                 cache: true,
                 output_file: None,
             }),
-            folder if folder.starts_with('/') => {
-                drop(env.insert("SPARK_HOME".to_owned(), folder.to_owned()))
+            directory if directory.starts_with('/') => {
+                drop(env.insert("SPARK_HOME".to_owned(), directory.to_owned()))
             }
             image => {
                 // Nothing written in a container outlives it, so disable the cache.
@@ -69,17 +74,19 @@ impl Core {
         }
         let ports = Ranges::new(run.ports.iter().map(|port| (*port, *port)));
         let grace = program.grace_secs.clamp(GRACE_SECS.0, GRACE_SECS.1);
-        let mut task =
-            TaskBuilder::new(pod.shape.scalars().with_ranges(Name::PORTS, ports), command)
-                .id(run.task.clone())
-                .name(&pod.name)
-                .envs(env)
-                .uris(uris)
-                .user(program.user.clone())
-                .host_user(program.host_user.clone())
-                .kill_grace(Duration::from_secs(grace))
-                .label(APP, &pod.app)
-                .demand_key(pod.shape.demand_key(&pod.app));
+        let mut task = TaskBuilder::new(
+            pod.shape.scalars().with_ranges(ResourceName::PORTS, ports),
+            command,
+        )
+        .id(run.task.clone())
+        .name(&pod.name)
+        .envs(env)
+        .uris(uris)
+        .user(program.user.clone())
+        .host_user(program.host_user.clone())
+        .kill_grace(Duration::from_secs(grace))
+        .label(APP, &pod.app)
+        .demand_key(pod.shape.demand_key(&pod.app));
         if let Some(owner) = &self.apps.get(&pod.app)?.owner {
             task = task.label(OWNER_LABEL, owner);
         }
@@ -92,7 +99,12 @@ impl Core {
         Some(task)
     }
 
-    fn environment(&self, pod: &Pod, program: &Program, run: &Run) -> BTreeMap<String, String> {
+    fn environment(
+        &self,
+        pod: &SparkPod,
+        program: &PodProgram,
+        run: &SparkPodRun,
+    ) -> BTreeMap<String, String> {
         let own = program
             .env
             .iter()
@@ -130,7 +142,7 @@ impl Core {
 }
 
 /// Maps a path below a mounted config map to its location in the sandbox. Other text is unchanged.
-fn in_sandbox(program: &Program, text: &str) -> String {
+fn in_sandbox(program: &PodProgram, text: &str) -> String {
     let moved = program.mounts.keys().enumerate().find_map(|(i, mount)| {
         let rest = text.strip_prefix(mount)?;
         (rest.is_empty() || rest.starts_with('/')).then(|| format!("conf-{i}{rest}"))

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use allotment_framework_sdk::{FrameworkId, Reason, TaskState, Update};
 
-use super::app::{App, End, Outcome};
+use super::app::{SparkApp, SparkAppEnd, SparkAppOutcome};
 use super::launch::{NO_JAVA, NO_SPARK};
-use super::pod::{Exit, Leaving, Pod, Run, State};
-use super::{Core, Effect};
+use super::pod::{PodStopRequest, SparkPod, SparkPodExit, SparkPodRun, SparkPodState};
+use super::{SparkCore, SparkEffect};
 
 /// The timeout for an unresponsive driver. By default, a driver lists its pods every 30 s.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
@@ -19,27 +19,28 @@ const SILENCE_MAX: Duration = Duration::from_secs(60);
 /// machine may have vanished without closing the watch.
 const WATCHING_SILENCE_MAX: Duration = Duration::from_secs(600);
 /// An executor that fails sooner may have failed because of its machine.
-const START: Duration = Duration::from_secs(30);
+const STARTUP_WINDOW: Duration = Duration::from_secs(30);
 /// The grace period of tasks whose work is no longer needed.
 const SHORT_GRACE_SECS: u64 = 5;
 /// How many ended applications are remembered.
 const ENDED_MAX: usize = 200;
 
-impl Core {
+impl SparkCore {
     pub(super) fn on_subscribed(&mut self, framework: FrameworkId) {
         if self.framework.as_ref() != Some(&framework) {
-            self.kept.put("framework".to_owned(), &framework.as_str());
+            self.records
+                .put("framework".to_owned(), &framework.as_str());
             self.framework = Some(framework);
         }
         // Drivers' requests went unanswered while there was no master, so restart their timeouts.
         for app in self.apps.values_mut() {
-            app.live.heard = self.now;
+            app.live.last_contact_at = self.now;
         }
     }
 
     pub(super) fn on_removed(&mut self) {
         self.framework = None;
-        self.kept.delete("framework".to_owned());
+        self.records.delete("framework".to_owned());
         for key in self.tasks.values().cloned().collect::<Vec<_>>() {
             self.lose(
                 &key,
@@ -49,17 +50,17 @@ impl Core {
     }
 
     pub(super) fn on_update(&mut self, update: &Update) {
-        let is_away = matches!(
+        let is_unreachable = matches!(
             update.state,
             TaskState::TaskUnreachable | TaskState::TaskUnknown | TaskState::TaskGoneByOperator
         );
-        let is_over = is_away || update.is_terminal();
+        let has_ended = is_unreachable || update.is_terminal();
         let pod = self
             .tasks
             .get(&update.task)
             .and_then(|key| self.pods.get(key));
         match pod.and_then(|pod| Some((pod.key(), pod.run()?.clone()))) {
-            Some((key, run)) if is_over => self.on_over(&key, &run, update),
+            Some((key, run)) if has_ended => self.on_task_ended(&key, &run, update),
             Some((key, run)) => self.on_alive(&key, run, update.state),
             // The task was abandoned with its agent, which has returned.
             None => {
@@ -70,7 +71,7 @@ impl Core {
         self.scheduler.acknowledge(update);
     }
 
-    fn on_alive(&mut self, key: &str, run: Run, state: TaskState) {
+    fn on_alive(&mut self, key: &str, run: SparkPodRun, state: TaskState) {
         if state != TaskState::TaskKilling {
             self.kill(&run);
         }
@@ -78,7 +79,7 @@ impl Core {
             let since = self.now;
             self.change_pod(key, |pod| {
                 pod.program = None;
-                pod.state = State::Launched(Run {
+                pod.state = SparkPodState::Launched(SparkPodRun {
                     since,
                     started: true,
                     ..run
@@ -87,40 +88,40 @@ impl Core {
         }
     }
 
-    fn on_over(&mut self, key: &str, run: &Run, update: &Update) {
-        let said = update
+    fn on_task_ended(&mut self, key: &str, run: &SparkPodRun, update: &Update) {
+        let status_message = update
             .message
             .as_deref()
             .unwrap_or_else(|| update.state.as_str_name());
-        let said = format!("{said:.500}");
+        let status_message = format!("{status_message:.500}");
         match (update.state, &run.leaving) {
             (_, Some(leaving)) => self.evict(key, &leaving.why),
             (TaskState::TaskFinished | TaskState::TaskFailed | TaskState::TaskError, None) => {
-                let exit = self.exit(update, said);
-                self.note_exit(key, run, &exit);
+                let exit = self.exit(update, status_message);
+                self.record_exit(key, run, &exit);
                 self.end_pod(key, exit);
             }
             (TaskState::TaskDropped | TaskState::TaskUnknown, None) if !run.started => {
-                self.change_pod(key, |pod| pod.state = State::Waiting);
+                self.change_pod(key, |pod| pod.state = SparkPodState::Waiting);
             }
-            _ => self.lose(key, &said),
+            _ => self.lose(key, &status_message),
         }
     }
 
-    fn exit(&self, update: &Update, said: String) -> Exit {
-        let told = update
+    fn exit(&self, update: &Update, status_message: String) -> SparkPodExit {
+        let reported_code = update
             .exit
             .and_then(|exit| exit.code.or_else(|| Some(128 + exit.signal?)));
         let code = match update.state {
             TaskState::TaskFinished => 0,
-            _ => told.filter(|code| *code != 0).unwrap_or(1),
+            _ => reported_code.filter(|code| *code != 0).unwrap_or(1),
         };
         let (reason, message) = match code {
             0 => ("Completed", "it exited with code 0".to_owned()),
             _ if update.reason == Some(Reason::ContainerLimitationMemory) => (
                 "OOMKilled",
                 format!(
-                    "{said}; raise spark.executor.memoryOverhead (spark.driver.memoryOverhead \
+                    "{status_message}; raise spark.executor.memoryOverhead (spark.driver.memoryOverhead \
                      for a driver)"
                 ),
             ),
@@ -136,9 +137,9 @@ impl Core {
                  spark.executorEnv.JAVA_HOME"
                     .to_owned(),
             ),
-            _ => ("Error", said),
+            _ => ("Error", status_message),
         };
-        Exit {
+        SparkPodExit {
             at: self.now,
             code,
             reason: reason.to_owned(),
@@ -146,7 +147,7 @@ impl Core {
         }
     }
 
-    fn note_exit(&mut self, key: &str, run: &Run, exit: &Exit) {
+    fn record_exit(&mut self, key: &str, run: &SparkPodRun, exit: &SparkPodExit) {
         let Some(app) = self
             .pods
             .get(key)
@@ -162,10 +163,12 @@ impl Core {
             ));
         }
         // An exit code above 127 means that a signal ended it.
-        if (1..128).contains(&exit.code) && (!run.started || self.now.since(run.since) < START) {
-            app.live.shun(&run.agent, self.now);
+        if (1..128).contains(&exit.code)
+            && (!run.started || self.now.since(run.since) < STARTUP_WINDOW)
+        {
+            app.live.exclude_agent(&run.agent, self.now);
         } else {
-            app.live.shunned.remove(&run.agent);
+            app.live.excluded_agents.remove(&run.agent);
         }
     }
 
@@ -178,7 +181,7 @@ impl Core {
     /// its end.
     fn evict(&mut self, key: &str, why: &str) {
         if self.pods.get(key).is_some_and(|pod| pod.is_driver) {
-            let exit = Exit {
+            let exit = SparkPodExit {
                 at: self.now,
                 code: 143,
                 reason: "Evicted".to_owned(),
@@ -186,24 +189,24 @@ impl Core {
             };
             self.end_pod(key, exit);
         } else {
-            self.forget_pod(key, why);
+            self.remove_pod(key, why);
         }
     }
 
-    fn end_pod(&mut self, key: &str, exit: Exit) {
+    fn end_pod(&mut self, key: &str, exit: SparkPodExit) {
         let (outcome, why) = match exit.code {
             0 => (
-                Outcome::Finished,
+                SparkAppOutcome::Finished,
                 "its driver exited with code 0".to_owned(),
             ),
             _ => (
-                Outcome::Failed,
+                SparkAppOutcome::Failed,
                 format!("its driver failed: {}", exit.message),
             ),
         };
         self.change_pod(key, |pod| {
             pod.program = None;
-            pod.state = State::Ended(pod.run().cloned(), exit);
+            pod.state = SparkPodState::Ended(pod.run().cloned(), exit);
         });
         if let Some(driver) = self.pods.get(key).filter(|pod| pod.is_driver) {
             self.end_app(&driver.app.clone(), outcome, &why);
@@ -214,61 +217,61 @@ impl Core {
     /// shuffle files while they are being migrated.
     pub(super) fn stop_pod(&mut self, key: &str, why: &str, grace_secs: Option<u64>) {
         match self.pods.get(key).map(|pod| &pod.state) {
-            Some(State::Launched(run)) if run.leaving.is_none() || grace_secs.is_some() => {
-                let leaving = Some(Leaving {
+            Some(SparkPodState::Launched(run)) if run.leaving.is_none() || grace_secs.is_some() => {
+                let leaving = Some(PodStopRequest {
                     why: why.to_owned(),
                     grace_secs,
                 });
-                let run = Run {
+                let run = SparkPodRun {
                     leaving,
                     ..run.clone()
                 };
                 self.kill(&run);
-                self.change_pod(key, |pod| pod.state = State::Launched(run));
+                self.change_pod(key, |pod| pod.state = SparkPodState::Launched(run));
             }
-            Some(State::Incomplete | State::Waiting) => self.evict(key, why),
-            Some(State::Ended(..)) => self.forget_pod(key, why),
-            Some(State::Launched(_)) | None => {}
+            Some(SparkPodState::Incomplete | SparkPodState::Waiting) => self.evict(key, why),
+            Some(SparkPodState::Ended(..)) => self.remove_pod(key, why),
+            Some(SparkPodState::Launched(_)) | None => {}
         }
     }
 
     /// Kills a task that is being stopped. A new leader does so when the task is reported as
     /// running.
-    fn kill(&mut self, run: &Run) {
+    fn kill(&mut self, run: &SparkPodRun) {
         if let Some(leaving) = &run.leaving {
             let grace = leaving.grace_secs.map(Duration::from_secs);
             self.scheduler.kill(&run.task, Some(&run.agent), grace);
         }
     }
 
-    pub(super) fn end_app(&mut self, id: &str, outcome: Outcome, why: &str) {
-        let goes_on = |app: &&mut App| {
+    pub(super) fn end_app(&mut self, id: &str, outcome: SparkAppOutcome, why: &str) {
+        let is_active = |app: &&mut SparkApp| {
             app.end
                 .as_ref()
-                .is_none_or(|end| end.outcome == Outcome::Lost)
+                .is_none_or(|end| end.outcome == SparkAppOutcome::Lost)
         };
-        let Some(app) = self.apps.get_mut(id).filter(goes_on) else {
+        let Some(app) = self.apps.get_mut(id).filter(is_active) else {
             return;
         };
-        app.end = Some(End {
+        app.end = Some(SparkAppEnd {
             at: self.now,
             outcome,
             why: why.to_owned(),
             exit_code: None,
         });
-        if outcome != Outcome::Lost {
+        if outcome != SparkAppOutcome::Lost {
             for map in app.live.maps.clone() {
-                self.forget_map(&map);
+                self.remove_map(&map);
             }
         }
-        self.keep_app(id);
+        self.persist_app(id);
         // After a successful end, executors are already exiting, and one may be writing its class
         // archive.
-        let grace = (outcome != Outcome::Finished).then_some(SHORT_GRACE_SECS);
-        let going = self
+        let grace = (outcome != SparkAppOutcome::Finished).then_some(SHORT_GRACE_SECS);
+        let to_stop = self
             .pods_of(id)
-            .filter(|pod| !(pod.is_driver && matches!(pod.state, State::Ended(..))));
-        for key in going.map(Pod::key).collect::<Vec<_>>() {
+            .filter(|pod| !(pod.is_driver && matches!(pod.state, SparkPodState::Ended(..))));
+        for key in to_stop.map(SparkPod::key).collect::<Vec<_>>() {
             self.stop_pod(&key, why, grace);
         }
     }
@@ -289,28 +292,30 @@ impl Core {
             if is_client {
                 self.end_app(
                     &id,
-                    Outcome::Lost,
+                    SparkAppOutcome::Lost,
                     "its driver stopped responding without shutting down",
                 );
             } else {
                 self.end_app(
                     &id,
-                    Outcome::Failed,
+                    SparkAppOutcome::Failed,
                     "spark-submit never sent the driver's settings",
                 );
             }
         }
-        self.forget_old_apps();
-        if !self.line.is_empty() {
+        self.prune_ended_apps();
+        if !self.waiting_apps.is_empty() {
             self.scheduler.all_demand_changed();
-            self.out.push(Effect::Survey);
+            self.effects.push(SparkEffect::Survey);
         }
     }
 
-    fn is_silent(&self, id: &str, app: &App) -> bool {
-        let silence = self.now.since(app.live.heard);
+    fn is_silent(&self, id: &str, app: &SparkApp) -> bool {
+        let silence = self.now.since(app.live.last_contact_at);
         match app.driver.as_ref().and_then(|key| self.pods.get(key)) {
-            Some(driver) => matches!(driver.state, State::Incomplete) && silence >= SILENCE_MAX,
+            Some(driver) => {
+                matches!(driver.state, SparkPodState::Incomplete) && silence >= SILENCE_MAX
+            }
             // Executors exit when their driver does, so the job is alive while they run.
             None if app.live.inherited && app.live.n_executors > 0 => false,
             None if self.watches.contains_key(id) => silence >= WATCHING_SILENCE_MAX,
@@ -318,30 +323,30 @@ impl Core {
         }
     }
 
-    fn forget_old_apps(&mut self) {
+    fn prune_ended_apps(&mut self) {
         let ended = self.apps.iter().filter_map(|(id, app)| {
             Some((
-                app.end.as_ref()?.at.max(app.live.heard),
+                app.end.as_ref()?.at.max(app.live.last_contact_at),
                 app.created,
                 id.clone(),
             ))
         });
         let mut ended: Vec<_> = ended.collect();
         ended.sort();
-        ended.truncate(
-            ended
-                .len()
-                .saturating_sub(if self.kept.is_full() { 0 } else { ENDED_MAX }),
-        );
+        ended.truncate(ended.len().saturating_sub(if self.records.is_full() {
+            0
+        } else {
+            ENDED_MAX
+        }));
         for (_, _, id) in ended {
             let Some(app) = self.apps.get(&id) else {
                 continue;
             };
             let (pods, maps) = (app.live.pods.clone(), app.live.maps.clone());
-            pods.iter().for_each(|pod| self.forget_pod(pod, ""));
-            maps.iter().for_each(|map| self.forget_map(map));
+            pods.iter().for_each(|pod| self.remove_pod(pod, ""));
+            maps.iter().for_each(|map| self.remove_map(map));
             self.apps.remove(&id);
-            self.kept.delete(format!("app/{id}"));
+            self.records.delete(format!("app/{id}"));
         }
     }
 }

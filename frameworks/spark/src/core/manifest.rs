@@ -7,7 +7,7 @@ use allotment_framework_sdk::types::resources::SizeSyntax;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::pod::{APP, KIND, Labels, Shape};
+use super::pod::{APP, KIND, Labels, SparkPodShape};
 
 /// The label that names the Unix user to run as.
 pub const USER_LABEL: &str = "allot-user";
@@ -28,13 +28,13 @@ pub struct NewPod {
     pub(super) labels: Labels,
     pub(super) container: String,
     pub(super) image: String,
-    pub(super) shape: Shape,
-    pub(super) program: Program,
+    pub(super) shape: SparkPodShape,
+    pub(super) program: PodProgram,
 }
 
 /// What a pod runs.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(super) struct Program {
+pub(super) struct PodProgram {
     /// The command. If empty, Spark itself runs with `args`.
     pub(super) command: Vec<String>,
     pub(super) args: Vec<String>,
@@ -257,7 +257,7 @@ impl NewPod {
                 return Err(SparkManifestError::UnsupportedFeature { what, advice });
             }
         }
-        let mut program = Program {
+        let mut program = PodProgram {
             command: field(container, "command")?,
             args: field(container, "args")?,
             mounts: mounts(spec, container)?,
@@ -266,7 +266,7 @@ impl NewPod {
                 .get(USER_LABEL)
                 .map(|user| name(USER_LABEL, user))
                 .transpose()?,
-            ..Program::default()
+            ..PodProgram::default()
         };
         for variable in items(&container["env"]) {
             program.read_variable(variable, &pod_name)?;
@@ -303,7 +303,7 @@ impl NewPod {
     }
 
     /// Gives a driver the credentials with which it requests executors on a secured cluster.
-    pub fn entrust(&mut self, token: String, authorities: String) {
+    pub fn set_driver_credentials(&mut self, token: String, authorities: String) {
         if self.is_driver {
             self.program
                 .env
@@ -315,7 +315,7 @@ impl NewPod {
     }
 }
 
-impl Program {
+impl PodProgram {
     fn read_variable(&mut self, variable: &Value, pod: &str) -> Result<(), SparkManifestError> {
         let name = name("an environment variable name", text(&variable["name"]))?;
         let from = &variable["valueFrom"];
@@ -364,7 +364,11 @@ fn mounts(spec: &Value, container: &Value) -> Result<BTreeMap<String, String>, S
     }
 }
 
-fn shape(resources: &Value, n_ports: u8, is_relayed: bool) -> Result<Shape, SparkManifestError> {
+fn shape(
+    resources: &Value,
+    n_ports: u8,
+    is_relayed: bool,
+) -> Result<SparkPodShape, SparkManifestError> {
     let both = [&resources["requests"], &resources["limits"]];
     let mut names = both
         .iter()
@@ -385,7 +389,7 @@ fn shape(resources: &Value, n_ports: u8, is_relayed: bool) -> Result<Shape, Spar
             .map_or_else(|| given.to_string(), str::to_owned);
         quantity(&given, unit).ok_or(SparkManifestError::InvalidQuantity { name, given })
     };
-    Ok(Shape {
+    Ok(SparkPodShape {
         milli_cpus: amount("cpu", 1e-3)?,
         mem_mib: amount("memory", 1_048_576.0)?,
         n_ports,

@@ -44,56 +44,56 @@ use allotment_framework_sdk::{
     Bytes, Call, Event, Extras, FrameworkId, Plan, Role, TaskId, Timestamp,
 };
 
-use self::app::{App, ConfigMap};
-use self::pod::Pod;
-pub use self::record::{LoadError, Record};
-pub use self::request::{Answer, Request};
-use self::selector::Selector;
-pub use self::survey::{Room, Survey};
+use self::app::{ConfigMap, SparkApp};
+use self::pod::SparkPod;
+pub use self::record::{SparkLoadError, SparkRecord};
+pub use self::request::{SparkRequest, SparkResponse};
+use self::selector::SparkSelector;
+pub use self::survey::{SparkClusterSurvey, SurveyedAgent};
 
 /// Identifies a request until it is answered, and a watch for as long as it lasts.
-pub type RequestId = u64;
+pub type SparkRequestId = u64;
 
 /// The interval between checks for unresponsive drivers.
-const SWEEP_EVERY: Duration = Duration::from_secs(5);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 
 /// An input of the core.
 #[derive(Debug)]
-pub enum Input {
+pub enum SparkInput {
     /// An event from the SDK.
     Event(Event),
     /// The master's plan; comes before each subscription and each batch of offers.
     Plan(Plan),
     /// An authorized request.
-    Request(RequestId, Request),
+    Request(SparkRequestId, SparkRequest),
     /// A watch's client has disconnected.
-    Unwatched(RequestId),
+    Unwatched(SparkRequestId),
     /// A snapshot of the cluster's resources.
-    Survey(Survey),
+    Survey(SparkClusterSurvey),
     /// The masters removed the framework and its tasks while it was disconnected.
     Removed,
-    /// [`Core::next_deadline`] is due.
+    /// [`SparkCore::next_deadline`] is due.
     Tick,
 }
 
 /// An effect that the core requests.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Effect {
+pub enum SparkEffect {
     /// Send this call to the master.
     Call(Call),
     /// Send this call with extras.
     CallWith(Call, Extras),
     /// Respond to a request.
-    Answer(RequestId, Answer),
+    Answer(SparkRequestId, SparkResponse),
     /// Send lines of JSON to a watch's client.
-    Tell(RequestId, Bytes),
+    SendWatchEvents(SparkRequestId, Bytes),
     /// Fetch a snapshot of the cluster's resources.
     Survey,
 }
 
 /// Numbers for `/metrics`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Stats {
+pub struct SparkStats {
     /// Applications that have not ended.
     pub applications: usize,
     /// Pods that wait for resources.
@@ -111,31 +111,31 @@ pub struct Stats {
 /// The framework's core. Pods and config maps are keyed by `namespace/name`, and applications by
 /// Spark's ID.
 #[derive(Debug)]
-pub struct Core {
+pub struct SparkCore {
     random: Random,
     now: Timestamp,
     framework: Option<FrameworkId>,
     scheduler: OfferScheduler,
-    apps: BTreeMap<String, App>,
-    pods: BTreeMap<String, Pod>,
+    apps: BTreeMap<String, SparkApp>,
+    pods: BTreeMap<String, SparkPod>,
     maps: BTreeMap<String, ConfigMap>,
     /// The pod of each live task.
     tasks: BTreeMap<TaskId, String>,
     /// By role, the applications that have waiting pods.
-    line: BTreeMap<Role, BTreeSet<String>>,
+    waiting_apps: BTreeMap<Role, BTreeSet<String>>,
     /// The namespace and selector of each watch, keyed by the application that it names, or by `""`
     /// if it names none.
-    watches: BTreeMap<String, BTreeMap<RequestId, (String, Selector)>>,
-    survey: Option<Survey>,
-    kept: record::Kept,
+    watches: BTreeMap<String, BTreeMap<SparkRequestId, (String, SparkSelector)>>,
+    survey: Option<SparkClusterSurvey>,
+    records: record::SparkRecordBuffer,
     /// Kubernetes' resource version. Never below the time in microseconds, so it grows across restarts.
     version: u64,
     swept: Timestamp,
-    stats: Stats,
-    out: Vec<Effect>,
+    stats: SparkStats,
+    effects: Vec<SparkEffect>,
 }
 
-impl Core {
+impl SparkCore {
     /// Creates a framework without state that subscribes in `role`, with offers suppressed.
     pub fn new(role: Role, seed: u64, now: Timestamp) -> Self {
         Self {
@@ -147,57 +147,57 @@ impl Core {
             pods: BTreeMap::new(),
             maps: BTreeMap::new(),
             tasks: BTreeMap::new(),
-            line: BTreeMap::new(),
+            waiting_apps: BTreeMap::new(),
             watches: BTreeMap::new(),
             survey: None,
-            kept: record::Kept::default(),
+            records: record::SparkRecordBuffer::default(),
             version: 0,
             swept: now,
-            stats: Stats::default(),
-            out: Vec::new(),
+            stats: SparkStats::default(),
+            effects: Vec::new(),
         }
     }
 
     /// Handles one input.
-    pub fn step(&mut self, now: Timestamp, input: Input) -> Effects<Record, Effect> {
+    pub fn step(&mut self, now: Timestamp, input: SparkInput) -> Effects<SparkRecord, SparkEffect> {
         self.now = now;
         self.version = self.version.max(now.as_nanos() / 1000);
         match input {
-            Input::Event(event) => self.receive(now, event),
-            Input::Request(id, request) => {
+            SparkInput::Event(event) => self.receive(now, event),
+            SparkInput::Request(id, request) => {
                 let (Ok(answer) | Err(answer)) = self.on_request(id, request);
-                self.out.push(Effect::Answer(id, answer));
+                self.effects.push(SparkEffect::Answer(id, answer));
             }
-            Input::Unwatched(id) => self.watches.retain(|_, watches| {
+            SparkInput::Unwatched(id) => self.watches.retain(|_, watches| {
                 watches.remove(&id);
                 !watches.is_empty()
             }),
-            Input::Survey(survey) => self.survey = Some(survey),
-            Input::Plan(plan) => self.receive_plan(plan),
-            Input::Removed => self.on_removed(),
-            Input::Tick if self.sweep_at().is_none_or(|at| at <= now) => self.sweep(),
-            Input::Tick => {}
+            SparkInput::Survey(survey) => self.survey = Some(survey),
+            SparkInput::Plan(plan) => self.receive_plan(plan),
+            SparkInput::Removed => self.on_removed(),
+            SparkInput::Tick if self.sweep_at().is_none_or(|at| at <= now) => self.sweep(),
+            SparkInput::Tick => {}
         }
         for call in self.finish_turn(now) {
-            self.out.push(match call.into_parts() {
-                (call, extras) if extras.is_empty() => Effect::Call(call),
-                (call, extras) => Effect::CallWith(call, extras),
+            self.effects.push(match call.into_parts() {
+                (call, extras) if extras.is_empty() => SparkEffect::Call(call),
+                (call, extras) => SparkEffect::CallWith(call, extras),
             });
         }
         Effects {
-            persist: self.kept.take(),
-            then: std::mem::take(&mut self.out),
+            persist: self.records.take(),
+            then: std::mem::take(&mut self.effects),
         }
     }
 
-    /// When the next [`Input::Tick`] is due.
+    /// When the next [`SparkInput::Tick`] is due.
     pub fn next_deadline(&self) -> Option<Timestamp> {
         let scheduler = self.scheduler.next_deadline();
         self.sweep_at().into_iter().chain(scheduler).min()
     }
 
     fn sweep_at(&self) -> Option<Timestamp> {
-        (!self.apps.is_empty()).then(|| self.swept + SWEEP_EVERY)
+        (!self.apps.is_empty()).then(|| self.swept + SWEEP_INTERVAL)
     }
 
     /// The id to subscribe with.
@@ -206,8 +206,8 @@ impl Core {
     }
 
     /// Numbers for `/metrics`.
-    pub fn stats(&self) -> Stats {
-        Stats {
+    pub fn stats(&self) -> SparkStats {
+        SparkStats {
             applications: self.apps.values().filter(|app| app.end.is_none()).count(),
             running: self.tasks.len(),
             ..self.stats

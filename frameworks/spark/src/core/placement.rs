@@ -9,15 +9,15 @@ use allotment_framework_sdk::scheduling::{
 };
 use allotment_framework_sdk::{AgentId, Offer, Role, TaskId};
 
-use super::Core;
-use super::pod::{Pod, Run, Shape, State};
+use super::SparkCore;
+use super::pod::{SparkPod, SparkPodRun, SparkPodShape, SparkPodState};
 use super::reach::is_relayed;
 
 /// How long a new executor avoids ordinary offers beside its siblings. Such an offer can arrive
 /// before the earmarked one that spreads it.
 const SPREAD_WAIT: Duration = Duration::from_millis(100);
 
-impl Pod {
+impl SparkPod {
     /// Whether the agent can run it under its team's account.
     pub(super) fn is_accepted_by(&self, agent: &Offer) -> bool {
         let account = self.program.as_ref().and_then(|it| it.host_user.as_ref());
@@ -25,7 +25,7 @@ impl Pod {
     }
 }
 
-impl Workload for Core {
+impl Workload for SparkCore {
     fn scheduler(&mut self) -> &mut OfferScheduler {
         &mut self.scheduler
     }
@@ -64,7 +64,7 @@ impl Workload for Core {
 
     fn tasks(&self) -> Vec<(TaskId, AgentId)> {
         let pods = self.tasks.values().filter_map(|key| self.pods.get(key));
-        let runs = pods.filter_map(Pod::run);
+        let runs = pods.filter_map(SparkPod::run);
         (runs.map(|run| (run.task.clone(), run.agent.clone()))).collect()
     }
 
@@ -77,16 +77,16 @@ impl Workload for Core {
     }
 
     fn roles(&self) -> BTreeSet<Role> {
-        let going = self.apps.values().filter(|app| app.end.is_none());
-        going.map(|app| app.role.clone()).collect()
+        let active = self.apps.values().filter(|app| app.end.is_none());
+        active.map(|app| app.role.clone()).collect()
     }
 
     /// Stops executors in time for them to migrate their shuffle files. A driver cannot move.
     fn vacate(&mut self, request: &VacateRequest) -> VacateReply {
         let pods = self.tasks.values().filter_map(|key| self.pods.get(key));
-        let there = pods.filter(|pod| pod.run().is_some_and(|run| run.agent == request.agent));
+        let on_agent = pods.filter(|pod| pod.run().is_some_and(|run| run.agent == request.agent));
         let mut reply = VacateReply::Accept;
-        for (is_driver, key) in there
+        for (is_driver, key) in on_agent
             .map(|pod| (pod.is_driver, pod.key()))
             .collect::<Vec<_>>()
         {
@@ -101,10 +101,11 @@ impl Workload for Core {
     }
 }
 
-impl Core {
+impl SparkCore {
     fn awaits_earmark(&self, key: &str, offer: &OpenOffer) -> bool {
-        let is_there =
-            |pod: &Pod| !pod.is_driver && pod.run().is_some_and(|run| run.agent == offer.agent);
+        let is_sibling_on_agent = |pod: &SparkPod| {
+            !pod.is_driver && pod.run().is_some_and(|run| run.agent == offer.agent)
+        };
         self.real_agents().nth(1).is_some()
             && offer.earmark().is_none()
             && self
@@ -117,7 +118,7 @@ impl Core {
                         .pods
                         .iter()
                         .filter_map(|key| self.pods.get(key))
-                        .any(is_there)
+                        .any(is_sibling_on_agent)
                 })
     }
 
@@ -125,10 +126,11 @@ impl Core {
     /// offers use only those, which spreads them.
     fn next_for(&self, offer: &OpenOffer, earmarked: &BTreeSet<String>) -> Option<String> {
         let room = &(!offer.is_leaving()).then(|| offer.free().flattened())?;
-        let line = self.in_line(&offer.role).into_iter();
-        line.filter(|(_, app)| !app.live.shuns(&offer.agent, self.now))
+        let queue = self.waiting_apps_in_order(&offer.role).into_iter();
+        queue
+            .filter(|(_, app)| !app.live.excludes(&offer.agent, self.now))
             .find_map(|(id, app)| {
-                let may_use = |shape: &Shape, pod: &Pod| match offer.earmark() {
+                let may_use = |shape: &SparkPodShape, pod: &SparkPod| match offer.earmark() {
                     Some(key) => key == shape.demand_key(id),
                     None if pod.is_driver && self.scheduler.plan().is_supported => {
                         self.first_executor(pod).is_none()
@@ -161,7 +163,7 @@ impl Core {
             .strip_prefix("http://")
             .filter(|_| !is_relayed(offer))
             .and_then(|place| place.rsplit_once(':'));
-        let run = Run {
+        let run = SparkPodRun {
             task: TaskId::parse(&id).ok()?,
             agent: offer.agent.clone(),
             host: address
@@ -179,7 +181,7 @@ impl Core {
         };
         let task = self.task(pod, &run, &offer.agent_url)?;
         offer.launch(task);
-        self.change_pod(key, |pod| pod.state = State::Launched(run));
+        self.change_pod(key, |pod| pod.state = SparkPodState::Launched(run));
         self.stats.launched += 1;
         Some(())
     }

@@ -6,7 +6,7 @@ use std::fmt;
 use allotment_framework_sdk::{AgentId, Fixed, Resources, TaskId, Timestamp, demand};
 use serde::{Deserialize, Serialize};
 
-use super::manifest::Program;
+use super::manifest::PodProgram;
 use super::record::{instant, text};
 
 /// The label that names a pod's application.
@@ -18,7 +18,7 @@ pub(super) type Labels = BTreeMap<String, String>;
 
 /// The resources that a pod needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) struct Shape {
+pub(super) struct SparkPodShape {
     pub(super) milli_cpus: u64,
     pub(super) mem_mib: u64,
     pub(super) n_ports: u8,
@@ -27,7 +27,7 @@ pub(super) struct Shape {
     pub(super) is_relayed: bool,
 }
 
-impl Shape {
+impl SparkPodShape {
     pub(super) fn scalars(self) -> Resources {
         Resources::cpus_mem(
             Fixed::from_thousandths(self.milli_cpus),
@@ -54,7 +54,7 @@ impl Shape {
     }
 }
 
-impl fmt::Display for Shape {
+impl fmt::Display for SparkPodShape {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let cpus = Fixed::from_thousandths(self.milli_cpus);
         write!(f, "cpus {cpus}, mem {} MiB", self.mem_mib)?;
@@ -69,7 +69,7 @@ impl fmt::Display for Shape {
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct Pod {
+pub(super) struct SparkPod {
     pub(super) namespace: String,
     pub(super) name: String,
     pub(super) app: String,
@@ -82,25 +82,25 @@ pub(super) struct Pod {
     pub(super) labels: Labels,
     pub(super) container: String,
     pub(super) image: String,
-    pub(super) shape: Shape,
+    pub(super) shape: SparkPodShape,
     /// The program, kept only until it runs: it makes up most of a pod's size, and holds its
     /// secrets.
-    pub(super) program: Option<Box<Program>>,
-    pub(super) state: State,
+    pub(super) program: Option<Box<PodProgram>>,
+    pub(super) state: SparkPodState,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) enum State {
+pub(super) enum SparkPodState {
     /// A driver whose settings have not arrived. Spark sends them after the pod.
     Incomplete,
     Waiting,
-    Launched(Run),
-    Ended(Option<Run>, Exit),
+    Launched(SparkPodRun),
+    Ended(Option<SparkPodRun>, SparkPodExit),
 }
 
 /// A pod's task.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct Run {
+pub(super) struct SparkPodRun {
     #[serde(with = "text")]
     pub(super) task: TaskId,
     #[serde(with = "text")]
@@ -112,19 +112,19 @@ pub(super) struct Run {
     #[serde(with = "instant")]
     pub(super) since: Timestamp,
     pub(super) started: bool,
-    pub(super) leaving: Option<Leaving>,
+    pub(super) leaving: Option<PodStopRequest>,
 }
 
 /// A request to stop a task.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct Leaving {
+pub(super) struct PodStopRequest {
     pub(super) why: String,
     /// The grace period, or `None` for the one that the pod requested.
     pub(super) grace_secs: Option<u64>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct Exit {
+pub(super) struct SparkPodExit {
     #[serde(with = "instant")]
     pub(super) at: Timestamp,
     pub(super) code: i32,
@@ -137,26 +137,28 @@ pub(super) fn key(namespace: &str, name: &str) -> String {
     format!("{namespace}/{name}")
 }
 
-impl Pod {
+impl SparkPod {
     pub(super) fn key(&self) -> String {
         key(&self.namespace, &self.name)
     }
 
-    pub(super) fn run(&self) -> Option<&Run> {
+    pub(super) fn run(&self) -> Option<&SparkPodRun> {
         match &self.state {
-            State::Launched(run) => Some(run),
-            State::Ended(run, _) => run.as_ref(),
-            State::Incomplete | State::Waiting => None,
+            SparkPodState::Launched(run) => Some(run),
+            SparkPodState::Ended(run, _) => run.as_ref(),
+            SparkPodState::Incomplete | SparkPodState::Waiting => None,
         }
     }
 
     /// The pod's Kubernetes phase.
     pub(super) fn phase(&self) -> &'static str {
         match &self.state {
-            State::Launched(run) if run.started => "Running",
-            State::Incomplete | State::Waiting | State::Launched(_) => "Pending",
-            State::Ended(_, exit) if exit.code == 0 => "Succeeded",
-            State::Ended(..) => "Failed",
+            SparkPodState::Launched(run) if run.started => "Running",
+            SparkPodState::Incomplete | SparkPodState::Waiting | SparkPodState::Launched(_) => {
+                "Pending"
+            }
+            SparkPodState::Ended(_, exit) if exit.code == 0 => "Succeeded",
+            SparkPodState::Ended(..) => "Failed",
         }
     }
 }

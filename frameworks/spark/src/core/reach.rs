@@ -7,8 +7,8 @@ use allotment_framework_sdk::proto::pools::{self, EPHEMERAL, RELAY};
 use allotment_framework_sdk::{AgentId, Offer};
 use serde_json::{Value, json};
 
-use super::Core;
-use super::pod::Shape;
+use super::SparkCore;
+use super::pod::SparkPodShape;
 
 /// Permanent agents do not count: there, a firewall may close only the agent's own port.
 pub(super) fn is_relayed(agent: &Offer) -> bool {
@@ -25,7 +25,7 @@ fn is_model(agent: &AgentId) -> bool {
     pools::is_model(agent.as_str())
 }
 
-impl Core {
+impl SparkCore {
     /// The running agents that take tasks.
     pub(super) fn real_agents(&self) -> impl Iterator<Item = &Offer> {
         let agents = self.scheduler.plan().agents.values().map(|agent| &**agent);
@@ -37,7 +37,10 @@ impl Core {
     }
 
     /// The cause and the remedy, if the relay rules out every agent for this shape.
-    pub(super) fn out_of_reach(&self, shape: Shape) -> Option<(&'static str, &'static str)> {
+    pub(super) fn out_of_reach(
+        &self,
+        shape: SparkPodShape,
+    ) -> Option<(&'static str, &'static str)> {
         self.real_agents().next()?;
         if self
             .real_agents()

@@ -7,9 +7,9 @@ use allotment_framework_sdk::store::NAMESPACE_LEN_MAX;
 use allotment_framework_sdk::{Role, Timestamp};
 use serde::Serialize;
 
-use super::Core;
-use super::app::{App, ConfigMap};
-use super::pod::Pod;
+use super::SparkCore;
+use super::app::{ConfigMap, SparkApp};
+use super::pod::SparkPod;
 
 /// Beyond this size, new objects are rejected. The rest of the store leaves room for existing ones
 /// to grow.
@@ -18,7 +18,7 @@ pub(super) const LEN_MAX: usize = NAMESPACE_LEN_MAX / 4 * 3;
 const GROWTH: usize = 1024;
 
 /// A key and its new value; `None` deletes it.
-pub type Record = (String, Option<Vec<u8>>);
+pub type SparkRecord = (String, Option<Vec<u8>>);
 
 /// The stored state cannot be read.
 #[derive(Debug, thiserror::Error)]
@@ -26,24 +26,24 @@ pub type Record = (String, Option<Vec<u8>>);
     "cannot read the stored key {key:?} ({problem}); if a later version wrote it, run that \
      version"
 )]
-pub struct LoadError {
+pub struct SparkLoadError {
     key: String,
     problem: String,
 }
 
 /// The pending writes, and the size of the stored state.
 #[derive(Debug, Default)]
-pub(super) struct Kept {
-    due: BTreeMap<String, Option<Vec<u8>>>,
+pub(super) struct SparkRecordBuffer {
+    pending: BTreeMap<String, Option<Vec<u8>>>,
     lens: BTreeMap<String, usize>,
     len: usize,
 }
 
-impl Kept {
+impl SparkRecordBuffer {
     pub(super) fn put(&mut self, key: String, value: &impl Serialize) {
         let value = serde_json::to_vec(value).expect("the keys of stored maps are texts");
         self.count(&key, value.len());
-        self.due.insert(key, Some(value));
+        self.pending.insert(key, Some(value));
     }
 
     fn count(&mut self, key: &str, len: usize) {
@@ -53,19 +53,19 @@ impl Kept {
 
     pub(super) fn delete(&mut self, key: String) {
         self.len -= self.lens.remove(&key).unwrap_or(0);
-        self.due.insert(key, None);
+        self.pending.insert(key, None);
     }
 
     pub(super) fn is_full(&self) -> bool {
         self.len > LEN_MAX
     }
 
-    pub(super) fn take(&mut self) -> Vec<Record> {
-        std::mem::take(&mut self.due).into_iter().collect()
+    pub(super) fn take(&mut self) -> Vec<SparkRecord> {
+        std::mem::take(&mut self.pending).into_iter().collect()
     }
 }
 
-impl Core {
+impl SparkCore {
     /// Recovers the state that another process persisted.
     ///
     /// # Errors
@@ -75,12 +75,12 @@ impl Core {
         seed: u64,
         now: Timestamp,
         entries: impl IntoIterator<Item = (String, Vec<u8>)>,
-    ) -> Result<Self, LoadError> {
+    ) -> Result<Self, SparkLoadError> {
         let mut core = Self::new(role, seed, now);
         // In key order, applications come before their pods and config maps.
         for (key, value) in BTreeMap::from_iter(entries) {
-            core.kept.count(&key, value.len());
-            core.read(&key, &value).map_err(|problem| LoadError {
+            core.records.count(&key, value.len());
+            core.read(&key, &value).map_err(|problem| SparkLoadError {
                 key,
                 problem: problem.to_string(),
             })?;
@@ -94,8 +94,8 @@ impl Core {
                 self.framework = Some(serde_json::from_slice::<String>(value)?.parse()?)
             }
             ("app", id) => {
-                let mut app: App = serde_json::from_slice(value)?;
-                app.live.heard = self.now;
+                let mut app: SparkApp = serde_json::from_slice(value)?;
+                app.live.last_contact_at = self.now;
                 app.live.inherited = true;
                 self.apps.insert(id.to_owned(), app);
             }
@@ -107,16 +107,16 @@ impl Core {
                         self.maps.insert(name.to_owned(), map);
                     }
                     // A large write takes several commits, and may have been cut short.
-                    None => self.kept.delete(key.to_owned()),
+                    None => self.records.delete(key.to_owned()),
                 }
             }
             ("pod", _) => {
-                let pod: Pod = serde_json::from_slice(value)?;
+                let pod: SparkPod = serde_json::from_slice(value)?;
                 self.version = self.version.max(pod.version);
                 if self.apps.contains_key(&pod.app) {
-                    self.enter(pod);
+                    self.index_pod(pod);
                 } else {
-                    self.kept.delete(key.to_owned());
+                    self.records.delete(key.to_owned());
                 }
             }
             _ => return Err("it is not in format 1".into()),

@@ -2,14 +2,14 @@
 
 use serde_json::{Value, json};
 
-use super::pod::{Pod, State};
+use super::pod::{SparkPod, SparkPodState};
 
 /// One line of a watch.
-pub(super) fn event(kind: &str, of: &Pod) -> String {
+pub(super) fn event(kind: &str, of: &SparkPod) -> String {
     format!("{{\"type\":\"{kind}\",\"object\":{}}}\n", pod(of))
 }
 
-pub(super) fn pod(pod: &Pod) -> Value {
+pub(super) fn pod(pod: &SparkPod) -> Value {
     let mut metadata = json!({
         "name": pod.name,
         "namespace": pod.namespace,
@@ -26,7 +26,7 @@ pub(super) fn pod(pod: &Pod) -> Value {
         status["startTime"] = json!(run.since.utc());
     }
     let state = match &pod.state {
-        State::Launched(run) if run.started => {
+        SparkPodState::Launched(run) if run.started => {
             // A driver waits for this condition on its own pod before it requests executors.
             status["conditions"] = json!([{"type": "Ready", "status": "True"}]);
             if run.leaving.is_some() {
@@ -34,11 +34,11 @@ pub(super) fn pod(pod: &Pod) -> Value {
             }
             json!({"running": {"startedAt": run.since.utc()}})
         }
-        State::Launched(_) => json!({"waiting": {"reason": "ContainerCreating"}}),
-        State::Incomplete | State::Waiting => {
+        SparkPodState::Launched(_) => json!({"waiting": {"reason": "ContainerCreating"}}),
+        SparkPodState::Incomplete | SparkPodState::Waiting => {
             json!({"waiting": {"reason": format!("see `allot why spark/{}`", pod.app)}})
         }
-        State::Ended(run, exit) => {
+        SparkPodState::Ended(run, exit) => {
             status["reason"] = json!(exit.reason);
             status["message"] = json!(exit.message);
             json!({"terminated": {

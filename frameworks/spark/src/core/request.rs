@@ -8,7 +8,7 @@ use allotment_framework_sdk::types::role::RoleError;
 use serde_json::{Value, json};
 
 use super::manifest::{self, NewMap, NewPod, SparkManifestError, SparkNameError};
-use super::selector::Selector;
+use super::selector::SparkSelector;
 
 /// The maximum body size: half of the store's limit for one value.
 pub const BODY_LEN_MAX: usize = 512 * 1024;
@@ -17,9 +17,9 @@ pub const DEFAULT_NAMESPACE: &str = "default";
 
 /// A request to the framework.
 #[derive(Debug, Clone)]
-pub enum Request {
+pub enum SparkRequest {
     /// A request from Spark.
-    Spark(Scope, Action),
+    Spark(SparkRequestScope, SparkAction),
     /// All applications, without their pods.
     List,
     /// One application, by its id.
@@ -30,7 +30,7 @@ pub enum Request {
 
 /// The namespace and caller of a request from Spark.
 #[derive(Debug, Clone)]
-pub struct Scope {
+pub struct SparkRequestScope {
     /// The namespace in the path.
     pub namespace: String,
     /// The role that the namespace maps to.
@@ -41,36 +41,36 @@ pub struct Scope {
 
 /// An operation that Spark requests. The strings are object names.
 #[derive(Debug, Clone)]
-pub enum Action {
+pub enum SparkAction {
     CreatePod(Box<NewPod>),
     GetPod(String),
     LabelPod(String, BTreeMap<String, Option<String>>),
     DeletePod(String),
-    ListPods(Selector),
-    WatchPods(Selector),
-    DeletePods(Selector),
+    ListPods(SparkSelector),
+    WatchPods(SparkSelector),
+    DeletePods(SparkSelector),
     PutMap(NewMap),
-    DeleteMaps(Selector),
+    DeleteMaps(SparkSelector),
     /// A fixed response for services, network policies and claims. Tasks use their machine's
     /// network and disk, so there is nothing to create, list or delete.
-    Needless(Value),
+    NoOp(Value),
 }
 
 /// An HTTP status and a body.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Answer {
+pub struct SparkResponse {
     pub status: u16,
     pub body: Value,
 }
 
-impl Answer {
+impl SparkResponse {
     /// A successful response.
     pub fn ok(body: Value) -> Self {
         Self { status: 200, body }
     }
 
     /// An error response in Kubernetes' format, whose message Spark prints.
-    pub fn refuse(status: u16, message: impl Into<String>) -> Self {
+    pub fn error(status: u16, message: impl Into<String>) -> Self {
         let body = json!({"apiVersion": "v1", "kind": "Status", "status": "Failure", "code": status, "message": message.into()});
         Self { status, body }
     }
@@ -113,7 +113,7 @@ pub fn namespace_of(role: &Role) -> Result<String, SparkNamespaceError> {
     Ok(namespace)
 }
 
-impl Scope {
+impl SparkRequestScope {
     /// The scope of a namespace. The default namespace maps to `default_role`.
     ///
     /// # Errors
@@ -132,8 +132,8 @@ impl Scope {
     }
 }
 
-fn bad_request(error: impl Display) -> Answer {
-    Answer::refuse(400, error.to_string())
+fn bad_request(error: impl Display) -> SparkResponse {
+    SparkResponse::error(400, error.to_string())
 }
 
 /// Parses a request to Kubernetes' API.
@@ -145,9 +145,9 @@ pub fn read(
     query: &BTreeMap<String, String>,
     body: &[u8],
     default_role: &Role,
-) -> Result<(Scope, Action), Answer> {
+) -> Result<(SparkRequestScope, SparkAction), SparkResponse> {
     let unknown = || {
-        Answer::refuse(
+        SparkResponse::error(
             404,
             format!(
                 "{method} {path:.200} is not supported: this server implements only \
@@ -155,7 +155,7 @@ pub fn read(
             ),
         )
     };
-    let invalid = |error: SparkManifestError| Answer::refuse(422, error.to_string());
+    let invalid = |error: SparkManifestError| SparkResponse::error(422, error.to_string());
     let rest = [
         "/api/v1/namespaces/",
         "/apis/networking.k8s.io/v1/namespaces/",
@@ -172,14 +172,14 @@ pub fn read(
         ),
         _ => return Err(unknown()),
     };
-    let scope = Scope::of(namespace, default_role).map_err(bad_request)?;
+    let scope = SparkRequestScope::of(namespace, default_role).map_err(bad_request)?;
     let parameter = |name: &str| query.get(name).map_or("", String::as_str);
     if !parameter("dryRun").is_empty() {
         return Err(bad_request("dryRun is not supported"));
     }
     let selector = match &name {
-        Some(name) => Selector::parse("", &format!("metadata.name={name}")),
-        None => Selector::parse(parameter("labelSelector"), parameter("fieldSelector")),
+        Some(name) => SparkSelector::parse("", &format!("metadata.name={name}")),
+        None => SparkSelector::parse(parameter("labelSelector"), parameter("fieldSelector")),
     };
     let selector = selector.map_err(bad_request)?;
     let sent = || {
@@ -188,34 +188,34 @@ pub fn read(
     };
     let action = match (method, kind, name) {
         ("POST", "pods", None) => {
-            Action::CreatePod(Box::new(NewPod::read(&sent()?).map_err(invalid)?))
+            SparkAction::CreatePod(Box::new(NewPod::read(&sent()?).map_err(invalid)?))
         }
         ("GET", "pods", _) if ["true", "1"].contains(&parameter("watch")) => {
-            Action::WatchPods(selector)
+            SparkAction::WatchPods(selector)
         }
-        ("GET", "pods", None) => Action::ListPods(selector),
-        ("GET", "pods", Some(name)) => Action::GetPod(name),
+        ("GET", "pods", None) => SparkAction::ListPods(selector),
+        ("GET", "pods", Some(name)) => SparkAction::GetPod(name),
         ("PATCH", "pods", Some(name)) => {
-            Action::LabelPod(name, manifest::relabelling(&sent()?).map_err(invalid)?)
+            SparkAction::LabelPod(name, manifest::relabelling(&sent()?).map_err(invalid)?)
         }
-        ("DELETE", "pods", None) => Action::DeletePods(selector),
-        ("DELETE", "pods", Some(name)) => Action::DeletePod(name),
+        ("DELETE", "pods", None) => SparkAction::DeletePods(selector),
+        ("DELETE", "pods", Some(name)) => SparkAction::DeletePod(name),
         ("POST" | "PUT" | "PATCH", "configmaps", _) => {
-            Action::PutMap(NewMap::read(&sent()?).map_err(invalid)?)
+            SparkAction::PutMap(NewMap::read(&sent()?).map_err(invalid)?)
         }
-        ("DELETE", "configmaps", _) => Action::DeleteMaps(selector),
-        ("POST" | "PUT" | "PATCH", "services" | "networkpolicies", _) => Action::Needless(sent()?),
+        ("DELETE", "configmaps", _) => SparkAction::DeleteMaps(selector),
+        ("POST" | "PUT" | "PATCH", "services" | "networkpolicies", _) => SparkAction::NoOp(sent()?),
         ("POST" | "PUT" | "PATCH", "secrets" | "persistentvolumeclaims", _) => {
-            return Err(Answer::refuse(
+            return Err(SparkResponse::error(
                 422,
                 format!("{kind} are not supported; use files on the agents"),
             ));
         }
         ("GET", "services" | "persistentvolumeclaims", None) => {
-            Action::Needless(json!({"apiVersion": "v1", "metadata": {}, "items": []}))
+            SparkAction::NoOp(json!({"apiVersion": "v1", "metadata": {}, "items": []}))
         }
         ("DELETE", "services" | "networkpolicies" | "persistentvolumeclaims", _) => {
-            Action::Needless(success())
+            SparkAction::NoOp(success())
         }
         _ => return Err(unknown()),
     };

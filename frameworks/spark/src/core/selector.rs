@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::pod::{APP, KIND, Labels, Pod};
+use super::pod::{APP, KIND, Labels, SparkPod};
 
 const NAME: &str = "metadata.name";
 const PHASE: &str = "status.phase";
@@ -11,7 +11,7 @@ const REQUIREMENTS_MAX: usize = 32;
 
 /// Selects objects. The default selects all.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Selector {
+pub struct SparkSelector {
     labels: Vec<Requirement>,
     fields: Vec<Requirement>,
 }
@@ -41,7 +41,7 @@ pub enum SparkSelectorError {
 struct Requirement {
     key: String,
     /// The allowed values, or `None` for any value.
-    among: Option<BTreeSet<String>>,
+    values: Option<BTreeSet<String>>,
     negated: bool,
 }
 
@@ -72,19 +72,19 @@ impl Requirement {
             .all(|c| c.is_ascii_alphanumeric() || "-_./".contains(c));
         (is_key && !key.is_empty()).then(|| Self {
             key: key.to_owned(),
-            among: values.map(|values| values.split(',').map(|v| v.trim().to_owned()).collect()),
+            values: values.map(|values| values.split(',').map(|v| v.trim().to_owned()).collect()),
             negated,
         })
     }
 
     fn holds(&self, value: Option<&str>) -> bool {
-        let among = self.among.as_ref();
+        let among = self.values.as_ref();
         value.is_some_and(|value| among.is_none_or(|among| among.contains(value))) != self.negated
     }
 
     /// The single value that the requirement allows for `key`, if any.
-    fn fixes(&self, key: &str) -> Option<&str> {
-        let among = self.among.as_ref().filter(|among| among.len() == 1)?;
+    fn single_value(&self, key: &str) -> Option<&str> {
+        let among = self.values.as_ref().filter(|among| among.len() == 1)?;
         among
             .first()
             .filter(|_| self.key == key && !self.negated)
@@ -111,7 +111,7 @@ fn requirements(text: &str) -> Result<Vec<Requirement>, SparkSelectorError> {
         .collect()
 }
 
-impl Selector {
+impl SparkSelector {
     /// Parses the parameters `labelSelector` and `fieldSelector`.
     ///
     /// # Errors
@@ -139,25 +139,27 @@ impl Selector {
                 .all(|r| r.holds(labels.get(&r.key).map(String::as_str)))
     }
 
-    pub(super) fn selects(&self, pod: &Pod) -> bool {
+    pub(super) fn selects(&self, pod: &SparkPod) -> bool {
         self.matches(&pod.name, pod.phase(), &pod.labels)
     }
 
     /// The single application that the selector is restricted to, if any.
     pub(super) fn app(&self) -> Option<&str> {
-        self.labels.iter().find_map(|label| label.fixes(APP))
+        self.labels.iter().find_map(|label| label.single_value(APP))
     }
 
     /// The single name that the selector is restricted to, if any.
     pub(super) fn name(&self) -> Option<&str> {
-        self.fields.iter().find_map(|field| field.fixes(NAME))
+        self.fields
+            .iter()
+            .find_map(|field| field.single_value(NAME))
     }
 
     /// Whether the selector matches all executors. A driver deletes those when it stops, and never
     /// before.
     pub(super) fn is_all_executors(&self) -> bool {
         let is_wide =
-            |label: &Requirement| label.key == APP || label.fixes(KIND) == Some("executor");
+            |label: &Requirement| label.key == APP || label.single_value(KIND) == Some("executor");
         self.fields.is_empty() && self.labels.iter().all(is_wide)
     }
 }

@@ -3,41 +3,44 @@
 use allotment_framework_sdk::cluster::{AgentDetails, Share};
 use allotment_framework_sdk::{Resources, Role};
 
-use super::pod::Shape;
+use super::pod::SparkPodShape;
 
 /// One snapshot of the cluster.
 #[derive(Debug, Clone, Default)]
-pub struct Survey {
+pub struct SparkClusterSurvey {
     /// The agents that accept tasks.
-    pub rooms: Vec<Room>,
+    pub agents: Vec<SurveyedAgent>,
     /// All roles.
     pub shares: Vec<Share>,
 }
 
 /// The resources of one agent, including reservations.
 #[derive(Debug, Clone)]
-pub struct Room {
+pub struct SurveyedAgent {
     /// The total resources.
     pub total: Resources,
     /// The resources that no task uses.
     pub unused: Resources,
 }
 
-impl Survey {
+impl SparkClusterSurvey {
     /// Builds a snapshot from the master's responses.
     pub fn of(agents: &[AgentDetails], shares: Vec<Share>) -> Self {
-        let rooms = agents.iter().filter(|of| of.agent.active).map(|of| Room {
-            total: of.agent.total.plus(&of.reserved),
-            unused: of.agent.unused.plus(&of.reserved_unused),
-        });
+        let rooms = agents
+            .iter()
+            .filter(|of| of.agent.active)
+            .map(|of| SurveyedAgent {
+                total: of.agent.total.plus(&of.reserved),
+                unused: of.agent.unused.plus(&of.reserved_unused),
+            });
         Self {
-            rooms: rooms.collect(),
+            agents: rooms.collect(),
             shares,
         }
     }
 
     /// A role and its ancestors, all of whose quotas apply to it.
-    pub(super) fn above(&self, role: &Role) -> impl Iterator<Item = &Share> {
+    pub(super) fn role_and_ancestors(&self, role: &Role) -> impl Iterator<Item = &Share> {
         role.path()
             .filter_map(|role| self.shares.iter().find(|share| share.role == role.as_str()))
     }
@@ -46,12 +49,12 @@ impl Survey {
     /// agent that fits the shape, or else of the closest fit.
     pub(super) fn nearest(
         &self,
-        part: fn(&Room) -> &Resources,
+        part: fn(&SurveyedAgent) -> &Resources,
         role: &Role,
-        shape: Shape,
+        shape: SparkPodShape,
     ) -> Option<Resources> {
         let open = || {
-            self.rooms
+            self.agents
                 .iter()
                 .map(|room| part(room).filter(|_, lot| lot.is_open_to(role)).flattened())
         };

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use allotment_framework_sdk::cluster::Share;
 use allotment_framework_sdk::testing::Harness;
 use allotment_framework_sdk::{
-    Attribute, AttributeValue, Command, Fixed, Name, Offer, Resources, TaskState,
+    Attribute, AttributeValue, Command, Fixed, Offer, ResourceName, Resources, TaskState,
 };
 use serde_json::{Value, json};
 
@@ -17,41 +17,41 @@ const DRIVER: &str = include_str!("../../tests/driver.json");
 const SETTINGS: &str = include_str!("../../tests/driver-settings.json");
 
 /// The core and its recorded outputs.
-struct Process {
-    core: Core,
+struct SparkTestProcess {
+    core: SparkCore,
     store: BTreeMap<String, Option<Vec<u8>>>,
-    answer: Option<Answer>,
-    told: Vec<String>,
+    answer: Option<SparkResponse>,
+    watch_events: Vec<String>,
 }
 
-impl Process {
-    fn step(&mut self, now: Timestamp, input: Input) -> Vec<Call> {
+impl SparkTestProcess {
+    fn step(&mut self, now: Timestamp, input: SparkInput) -> Vec<Call> {
         let effects = self.core.step(now, input);
         self.store.extend(effects.persist);
         let mut calls = Vec::new();
         for effect in effects.then {
             match effect {
-                Effect::Call(call) | Effect::CallWith(call, _) => calls.push(call),
-                Effect::Answer(_, answer) => self.answer = Some(answer),
-                Effect::Tell(_, line) => {
+                SparkEffect::Call(call) | SparkEffect::CallWith(call, _) => calls.push(call),
+                SparkEffect::Answer(_, answer) => self.answer = Some(answer),
+                SparkEffect::SendWatchEvents(_, line) => {
                     let event: Value = serde_json::from_slice(&line).unwrap();
-                    self.told.push(
+                    self.watch_events.push(
                         format!("{} {}", event["type"], event["object"]["status"]["phase"])
                             .replace('"', ""),
                     );
                 }
-                Effect::Survey => {}
+                SparkEffect::Survey => {}
             }
         }
         calls
     }
 }
 
-type Framework = Box<dyn FnMut(Timestamp, Event) -> Vec<Call>>;
+type SparkTestEventHandler = Box<dyn FnMut(Timestamp, Event) -> Vec<Call>>;
 
-struct Story {
-    process: Rc<RefCell<Process>>,
-    cluster: Harness<Framework>,
+struct SparkScenario {
+    process: Rc<RefCell<SparkTestProcess>>,
+    cluster: Harness<SparkTestEventHandler>,
 }
 
 fn executor(app: &str, number: u32, cpus: &str) -> Value {
@@ -62,19 +62,19 @@ fn executor(app: &str, number: u32, cpus: &str) -> Value {
     pod
 }
 
-impl Story {
+impl SparkScenario {
     /// One agent of four cores.
     fn new() -> Self {
-        let core = Core::new(Role::star(), 1, Timestamp::ZERO);
-        let process = Rc::new(RefCell::new(Process {
+        let core = SparkCore::new(Role::star(), 1, Timestamp::ZERO);
+        let process = Rc::new(RefCell::new(SparkTestProcess {
             core,
             store: BTreeMap::new(),
             answer: None,
-            told: Vec::new(),
+            watch_events: Vec::new(),
         }));
         let inner = Rc::clone(&process);
-        let mut cluster = Harness::<Framework>::new(Box::new(move |now, event| {
-            inner.borrow_mut().step(now, Input::Event(event))
+        let mut cluster = Harness::<SparkTestEventHandler>::new(Box::new(move |now, event| {
+            inner.borrow_mut().step(now, SparkInput::Event(event))
         }));
         cluster.agent("one", "cpus:4; mem:16384; ports:[31000-31009]");
         cluster.subscribed();
@@ -83,28 +83,28 @@ impl Story {
 
     /// With the watched application `a` and the task of its running executor.
     fn running() -> (Self, String) {
-        let mut story = Self::new();
-        story.ask(
+        let mut scenario = Self::new();
+        scenario.request(
             "GET",
             "pods?watch=true&labelSelector=spark-app-selector=a,spark-exec-inactive!=true",
             &Value::Null,
         );
-        story.wants("a", 0..1, "1");
-        let task = story.offer().remove(0);
-        story.cluster.running(&task);
+        scenario.request_executors("a", 0..1, "1");
+        let task = scenario.offer().remove(0);
+        scenario.cluster.running(&task);
         assert_eq!(
-            story.told(),
+            scenario.take_watch_events(),
             ["ADDED Pending", "MODIFIED Pending", "MODIFIED Running"]
         );
-        (story, task)
+        (scenario, task)
     }
 
-    fn step(&mut self, input: Input) {
+    fn step(&mut self, input: SparkInput) {
         let calls = self.process.borrow_mut().step(self.cluster.now(), input);
         self.cluster.perform(calls);
     }
 
-    fn ask(&mut self, method: &str, what: &str, body: &Value) -> Answer {
+    fn request(&mut self, method: &str, what: &str, body: &Value) -> SparkResponse {
         let (path, query) = what.split_once('?').unwrap_or((what, ""));
         let query = query
             .split('&')
@@ -117,16 +117,18 @@ impl Story {
             body.to_string().as_bytes(),
             &Role::star(),
         ) {
-            Ok((scope, action)) => self.step(Input::Request(1, Request::Spark(scope, action))),
+            Ok((scope, action)) => {
+                self.step(SparkInput::Request(1, SparkRequest::Spark(scope, action)))
+            }
             Err(refused) => return refused,
         }
         self.process.borrow_mut().answer.take().unwrap()
     }
 
-    fn wants(&mut self, app: &str, numbers: std::ops::Range<u32>, cpus: &str) {
+    fn request_executors(&mut self, app: &str, numbers: std::ops::Range<u32>, cpus: &str) {
         for number in numbers {
             assert_eq!(
-                self.ask("POST", "pods", &executor(app, number, cpus))
+                self.request("POST", "pods", &executor(app, number, cpus))
                     .status,
                 201
             );
@@ -138,13 +140,13 @@ impl Story {
         self.cluster.launched()
     }
 
-    fn pass(&mut self, seconds: u64) {
+    fn advance(&mut self, seconds: u64) {
         self.cluster.advance(Duration::from_secs(seconds));
-        self.step(Input::Tick);
+        self.step(SparkInput::Tick);
     }
 
-    fn told(&self) -> Vec<String> {
-        std::mem::take(&mut self.process.borrow_mut().told)
+    fn take_watch_events(&self) -> Vec<String> {
+        std::mem::take(&mut self.process.borrow_mut().watch_events)
     }
 
     fn app(&self, id: &str) -> view::AppView {
@@ -164,63 +166,63 @@ impl Story {
             .into_iter()
             .filter_map(|(key, value)| Some((key, value?)));
         self.process.borrow_mut().core =
-            Core::load(Role::star(), 2, self.cluster.now(), entries).unwrap();
+            SparkCore::load(Role::star(), 2, self.cluster.now(), entries).unwrap();
         self.cluster.subscribed();
     }
 
     /// Sends a survey in which the agent is full.
     fn survey(&mut self, shares: Vec<Share>) {
-        let room = Room {
+        let room = SurveyedAgent {
             total: "cpus:4; mem:16384".parse().unwrap(),
             unused: Resources::EMPTY,
         };
-        self.step(Input::Survey(Survey {
-            rooms: vec![room],
+        self.step(SparkInput::Survey(SparkClusterSurvey {
+            agents: vec![room],
             shares,
         }));
     }
 }
 
 #[test]
-fn what_waits_is_a_demand_and_applications_of_a_role_take_turns() {
-    let mut story = Story::new();
-    assert!(story.cluster.is_suppressed());
-    story.wants("a", 0..5, "1");
-    story.wants("b", 0..2, "1000m");
-    let pending = &story.cluster.pending().unwrap()[0];
+fn waiting_pods_become_demand_and_applications_of_a_role_take_turns() {
+    let mut scenario = SparkScenario::new();
+    assert!(scenario.cluster.is_suppressed());
+    scenario.request_executors("a", 0..5, "1");
+    scenario.request_executors("b", 0..2, "1000m");
+    let pending = &scenario.cluster.pending().unwrap()[0];
     assert_eq!(
         (&pending.task, pending.count),
         (&"cpus:1; mem:1408".parse().unwrap(), 7)
     );
-    let launched = story.offer();
+    let launched = scenario.offer();
     assert_eq!(
         launched.iter().map(|task| &task[..3]).collect::<Vec<_>>(),
         ["a-0", "b-0", "a-1", "b-1"]
     );
-    assert_eq!(story.cluster.pending().unwrap()[0].count, 3);
-    story.ask(
+    assert_eq!(scenario.cluster.pending().unwrap()[0].count, 3);
+    scenario.request(
         "DELETE",
         "pods?labelSelector=spark-app-selector=a,spark-role=executor",
         &Value::Null,
     );
-    assert!(story.cluster.is_suppressed());
+    assert!(scenario.cluster.is_suppressed());
     assert_eq!(
-        [story.app("a").state, story.app("b").state],
+        [scenario.app("a").state, scenario.app("b").state],
         ["finished", "running"]
     );
 }
 
 #[test]
-fn an_impossible_executor_holds_nobody_up() {
-    let mut story = Story::new();
-    story.wants("huge", 0..1, "64");
-    story.wants("small", 0..9, "1");
-    assert_eq!(story.offer().len(), 4);
-    story.wants("large", 0..1, "3");
-    story.survey(Vec::new());
-    assert_eq!(story.cluster.pending().unwrap().len(), 3);
+fn an_impossible_executor_blocks_no_other() {
+    let mut scenario = SparkScenario::new();
+    scenario.request_executors("huge", 0..1, "64");
+    scenario.request_executors("small", 0..9, "1");
+    assert_eq!(scenario.offer().len(), 4);
+    scenario.request_executors("large", 0..1, "3");
+    scenario.survey(Vec::new());
+    assert_eq!(scenario.cluster.pending().unwrap().len(), 3);
     assert!(
-        story
+        scenario
             .app("huge")
             .headline
             .contains("no agent is large enough")
@@ -228,39 +230,43 @@ fn an_impossible_executor_holds_nobody_up() {
 }
 
 #[test]
-fn what_the_cluster_takes_is_deleted_and_only_what_fails_has_failed() {
+fn evicted_executors_are_deleted_and_only_real_failures_fail() {
     for (state, told) in [
         (TaskState::TaskKilled, "DELETED Running"),
         (TaskState::TaskUnreachable, "DELETED Running"),
         (TaskState::TaskFailed, "MODIFIED Failed"),
         (TaskState::TaskFinished, "MODIFIED Succeeded"),
     ] {
-        let (mut story, task) = Story::running();
-        story.cluster.update(&task, state);
-        assert_eq!(story.told(), [told]);
-        assert_eq!(story.cluster.unacknowledged(), [""; 0]);
+        let (mut scenario, task) = SparkScenario::running();
+        scenario.cluster.update(&task, state);
+        assert_eq!(scenario.take_watch_events(), [told]);
+        assert_eq!(scenario.cluster.unacknowledged(), [""; 0]);
     }
 }
 
 #[test]
 fn an_executor_that_was_given_up_is_killed_when_its_agent_returns() {
-    let (mut story, task) = Story::running();
-    story.cluster.update(&task, TaskState::TaskUnreachable);
-    assert!(!story.kills());
-    story.cluster.running(&task);
-    assert!(story.kills());
+    let (mut scenario, task) = SparkScenario::running();
+    scenario.cluster.update(&task, TaskState::TaskUnreachable);
+    assert!(!scenario.kills());
+    scenario.cluster.running(&task);
+    assert!(scenario.kills());
 }
 
 #[test]
 fn an_executor_leaves_ahead_of_maintenance_and_its_pod_stays_until_it_has() {
-    let (mut story, task) = Story::running();
-    story.cluster.ask_to_leave("one", Duration::from_secs(3600));
-    assert!(!story.kills());
-    story.cluster.ask_to_leave("one", Duration::from_secs(100));
-    assert!(story.kills());
-    assert_eq!(story.told(), ["MODIFIED Running"]);
-    story.cluster.killed(&task);
-    assert_eq!(story.told(), ["DELETED Running"]);
+    let (mut scenario, task) = SparkScenario::running();
+    scenario
+        .cluster
+        .ask_to_leave("one", Duration::from_secs(3600));
+    assert!(!scenario.kills());
+    scenario
+        .cluster
+        .ask_to_leave("one", Duration::from_secs(100));
+    assert!(scenario.kills());
+    assert_eq!(scenario.take_watch_events(), ["MODIFIED Running"]);
+    scenario.cluster.killed(&task);
+    assert_eq!(scenario.take_watch_events(), ["DELETED Running"]);
 }
 
 #[test]
@@ -271,19 +277,19 @@ fn a_pod_that_is_labelled_away_leaves_the_watch() {
         json_patch,
         json!({"metadata": {"labels": {"spark-exec-inactive": "true"}}}),
     ] {
-        let (mut story, _) = Story::running();
-        story.ask("PATCH", "pods/a-0", &patch);
-        assert_eq!(story.told(), ["DELETED Running"]);
+        let (mut scenario, _) = SparkScenario::running();
+        scenario.request("PATCH", "pods/a-0", &patch);
+        assert_eq!(scenario.take_watch_events(), ["DELETED Running"]);
     }
 }
 
 #[test]
 fn a_pod_runs_on_a_relayed_agent_only_if_it_selects_one() {
-    let mut story = Story::new();
-    story.wants("plain", 0..1, "1");
+    let mut scenario = SparkScenario::new();
+    scenario.request_executors("plain", 0..1, "1");
     let mut pod = executor("behind", 0, "1");
     pod["spec"]["nodeSelector"] = json!({"allot.relay": "true"});
-    assert_eq!(story.ask("POST", "pods", &pod).status, 201);
+    assert_eq!(scenario.request("POST", "pods", &pod).status, 201);
     let offer = Offer {
         id: "O99".parse().unwrap(),
         agent: "nat".parse().unwrap(),
@@ -298,11 +304,11 @@ fn a_pod_runs_on_a_relayed_agent_only_if_it_selects_one() {
         domain: None,
         unavailability: None,
     };
-    let offered = Input::Event(Event::Offers(vec![offer]));
-    let calls = story
+    let offered = SparkInput::Event(Event::Offers(vec![offer]));
+    let calls = scenario
         .process
         .borrow_mut()
-        .step(story.cluster.now(), offered);
+        .step(scenario.cluster.now(), offered);
     let launched = calls.iter().flat_map(|call| match call {
         Call::Accept { tasks, .. } => tasks.as_slice(),
         _ => &[],
@@ -316,7 +322,7 @@ fn a_pod_runs_on_a_relayed_agent_only_if_it_selects_one() {
 
 #[test]
 fn selectors_choose_as_kubernetes_does() {
-    let (mut story, _) = Story::running();
+    let (mut scenario, _) = SparkScenario::running();
     for (query, n) in [
         (
             "labelSelector=spark-exec-id in (7, 1),spark-role==executor",
@@ -328,64 +334,66 @@ fn selectors_choose_as_kubernetes_does() {
         ("labelSelector=a within (b)", None),
         ("fieldSelector=spec.nodeName=one", None),
     ] {
-        let answer = story.ask("GET", &format!("pods?{query}"), &Value::Null);
+        let answer = scenario.request("GET", &format!("pods?{query}"), &Value::Null);
         assert_eq!(answer.body["items"].as_array().map(Vec::len), n, "{query}");
     }
 }
 
 #[test]
-fn a_silent_driver_loses_its_pods_and_goes_on_when_it_speaks_again() {
-    let (mut story, _) = Story::running();
-    story.pass(60);
-    assert!(!story.kills(), "it still watches");
-    story.step(Input::Unwatched(1));
-    story.pass(5);
-    assert!(story.kills());
-    assert_eq!(story.app("a").state, "lost");
-    story.wants("a", 1..2, "1");
-    story.step(Input::Request(2, Request::Remove("a".to_owned())));
+fn an_unresponsive_driver_loses_its_pods_and_resumes_on_its_next_request() {
+    let (mut scenario, _) = SparkScenario::running();
+    scenario.advance(60);
+    assert!(!scenario.kills(), "it still watches");
+    scenario.step(SparkInput::Unwatched(1));
+    scenario.advance(5);
+    assert!(scenario.kills());
+    assert_eq!(scenario.app("a").state, "lost");
+    scenario.request_executors("a", 1..2, "1");
+    scenario.step(SparkInput::Request(2, SparkRequest::Remove("a".to_owned())));
     assert_eq!(
-        story.ask("POST", "pods", &executor("a", 2, "1")).status,
+        scenario
+            .request("POST", "pods", &executor("a", 2, "1"))
+            .status,
         403
     );
 }
 
 #[test]
-fn another_process_goes_on_and_spares_drivers_that_cannot_reach_it() {
-    let (mut story, _) = Story::running();
-    story.wants("a", 1..2, "1");
-    story.restart();
-    story.pass(3600);
-    assert!(!story.kills());
+fn a_new_process_recovers_and_spares_drivers_that_cannot_reach_it() {
+    let (mut scenario, _) = SparkScenario::running();
+    scenario.request_executors("a", 1..2, "1");
+    scenario.restart();
+    scenario.advance(3600);
+    assert!(!scenario.kills());
     // Spark retries because the response was lost.
-    story.wants("a", 1..2, "1");
-    assert_eq!((story.offer().len(), story.app("a").running), (1, 2));
+    scenario.request_executors("a", 1..2, "1");
+    assert_eq!((scenario.offer().len(), scenario.app("a").running), (1, 2));
 }
 
 #[test]
 fn an_agent_without_spark_is_named_and_left_out_for_a_while() {
-    let (mut story, task) = Story::running();
-    story.cluster.failed(&task, launch::NO_SPARK);
-    story.wants("a", 1..2, "1");
-    assert_eq!(story.offer(), [""; 0]);
+    let (mut scenario, task) = SparkScenario::running();
+    scenario.cluster.failed(&task, launch::NO_SPARK);
+    scenario.request_executors("a", 1..2, "1");
+    assert_eq!(scenario.offer(), [""; 0]);
     assert!(
-        story
+        scenario
             .app("a")
             .headline
             .contains("this Spark version is not installed")
     );
-    story.pass(5);
-    assert_eq!(story.offer().len(), 1);
+    scenario.advance(5);
+    assert_eq!(scenario.offer().len(), 1);
 }
 
 #[test]
 fn a_driver_starts_with_its_settings_and_takes_its_executors_along_when_it_dies() {
-    let mut story = Story::new();
-    story.ask("POST", "pods", &DRIVER.parse().unwrap());
-    assert_eq!(story.offer(), [""; 0]);
-    story.ask("PATCH", "configmaps/any", &SETTINGS.parse().unwrap());
-    let driver = story.offer().remove(0);
-    let task = story.cluster.task(&driver);
+    let mut scenario = SparkScenario::new();
+    scenario.request("POST", "pods", &DRIVER.parse().unwrap());
+    assert_eq!(scenario.offer(), [""; 0]);
+    scenario.request("PATCH", "configmaps/any", &SETTINGS.parse().unwrap());
+    let driver = scenario.offer().remove(0);
+    let task = scenario.cluster.task(&driver);
     assert!(
         task.env
             .values()
@@ -398,12 +406,12 @@ fn a_driver_starts_with_its_settings_and_takes_its_executors_along_when_it_dies(
         (arguments[5].as_str(), task.resources.ports().count()),
         ("conf-0/spark.properties", 3)
     );
-    story.cluster.running(&driver);
-    story.wants("APP", 0..9, "1");
-    assert_eq!(story.offer().len(), 3);
-    story.cluster.update(&driver, TaskState::TaskUnreachable);
-    assert!(story.kills());
-    let app = story.app("APP");
+    scenario.cluster.running(&driver);
+    scenario.request_executors("APP", 0..9, "1");
+    assert_eq!(scenario.offer().len(), 3);
+    scenario.cluster.update(&driver, TaskState::TaskUnreachable);
+    assert!(scenario.kills());
+    let app = scenario.app("APP");
     assert_eq!(
         (app.state.as_str(), app.waiting, app.pods[0].state.as_str()),
         ("failed", 0, "failed")
@@ -411,22 +419,22 @@ fn a_driver_starts_with_its_settings_and_takes_its_executors_along_when_it_dies(
 }
 
 #[test]
-fn the_image_names_a_folder_an_archive_or_a_container_image() {
-    let [folder, archive, image] =
+fn the_image_names_a_directory_an_archive_or_a_container_image() {
+    let [directory, archive, image] =
         ["/opt/spark", "/srv/spark.tgz", "apache/spark:4"].map(|image| {
-            let (mut story, mut pod) = (Story::new(), executor("a", 0, "1"));
+            let (mut scenario, mut pod) = (SparkScenario::new(), executor("a", 0, "1"));
             pod["spec"]["containers"][0]["image"] = json!(image);
-            story.ask("POST", "pods", &pod);
-            let task = story.offer().remove(0);
-            story.cluster.task(&task).clone()
+            scenario.request("POST", "pods", &pod);
+            let task = scenario.offer().remove(0);
+            scenario.cluster.task(&task).clone()
         });
-    assert_eq!(folder.env["SPARK_HOME"], "/opt/spark");
+    assert_eq!(directory.env["SPARK_HOME"], "/opt/spark");
     assert!(archive.uris[0].extract && archive.uris[0].cache);
     assert!(matches!(image.command, Command::InContainer { .. }));
 }
 
 #[test]
-fn what_cannot_be_honoured_is_refused_by_name() {
+fn unsupported_fields_are_rejected_by_name() {
     for (place, value, words) in [
         (
             "/spec/volumes/1",
@@ -454,7 +462,7 @@ fn what_cannot_be_honoured_is_refused_by_name() {
     ] {
         let mut pod = executor("a", 0, "1");
         *pod.pointer_mut(place).unwrap() = value;
-        let answer = Story::new().ask("POST", "pods", &pod);
+        let answer = SparkScenario::new().request("POST", "pods", &pod);
         assert!(
             answer.status == 422 && answer.body.to_string().contains(words),
             "{answer:?}"
@@ -463,7 +471,7 @@ fn what_cannot_be_honoured_is_refused_by_name() {
 }
 
 #[test]
-fn why_names_the_obstacle_who_profits_and_the_remedy() {
+fn why_names_the_obstacle_the_holders_and_the_remedy() {
     let share = |role: &str, limits| Share {
         role: role.to_owned(),
         weight: 1.0,
@@ -472,10 +480,10 @@ fn why_names_the_obstacle_who_profits_and_the_remedy() {
         guarantees: Resources::EMPTY,
         limits,
     };
-    let mut story = Story::new();
-    story.wants("a", 0..2, "1");
-    story.survey(vec![share("web", Vec::new())]);
-    let lines = story.app("a").lines.join("\n");
+    let mut scenario = SparkScenario::new();
+    scenario.request_executors("a", 0..2, "1");
+    scenario.survey(vec![share("web", Vec::new())]);
+    let lines = scenario.app("a").lines.join("\n");
     for words in [
         "2 executors are waiting for cpus 1, mem 1408 MiB: no agent has enough free resources",
         "role web holds cpus 2",
@@ -483,9 +491,12 @@ fn why_names_the_obstacle_who_profits_and_the_remedy() {
     ] {
         assert!(lines.contains(words), "{lines}");
     }
-    story.survey(vec![share("*", vec![(Name::CPUS, Fixed::units(2))])]);
+    scenario.survey(vec![share(
+        "*",
+        vec![(ResourceName::CPUS, Fixed::units(2))],
+    )]);
     assert!(
-        story
+        scenario
             .app("a")
             .headline
             .ends_with("limited to cpus 2 and uses 2")
@@ -494,14 +505,14 @@ fn why_names_the_obstacle_who_profits_and_the_remedy() {
 
 #[test]
 fn old_applications_are_forgotten_in_the_store_too() {
-    let mut story = Story::new();
+    let mut scenario = SparkScenario::new();
     for app in 0..210 {
-        story.wants(&format!("app{app}"), 0..1, "1");
+        scenario.request_executors(&format!("app{app}"), 0..1, "1");
     }
-    story.pass(60);
+    scenario.advance(60);
     // The count includes the framework's ID.
     assert_eq!(
-        story.process.borrow().store.values().flatten().count(),
+        scenario.process.borrow().store.values().flatten().count(),
         200 + 1
     );
 }

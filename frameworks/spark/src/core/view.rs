@@ -3,9 +3,9 @@
 use allotment_framework_sdk::{Fixed, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::Core;
-use super::app::{App, Outcome};
-use super::pod::{Pod, State};
+use super::SparkCore;
+use super::app::{SparkApp, SparkAppOutcome};
+use super::pod::{SparkPod, SparkPodState};
 
 /// An application.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -62,22 +62,22 @@ pub struct PodView {
 
 /// Selects from `apps`, which are in creation order, by ID, name or ID prefix. A name that was used
 /// several times selects the running applications, or else the last run.
-pub fn select(mut apps: Vec<AppView>, asked: &str) -> Vec<AppView> {
+pub fn select(mut apps: Vec<AppView>, query: &str) -> Vec<AppView> {
     // Spark sends names as labels: `Word count.py` as `word-count-py`.
-    let words = asked
+    let words = query
         .split(|c: char| !c.is_ascii_alphanumeric())
         .filter(|word| !word.is_empty());
     let name = words.collect::<Vec<_>>().join("-").to_lowercase();
-    let ways: [&dyn Fn(&AppView) -> bool; 4] = [
-        &|app| app.id == asked,
+    let matchers: [&dyn Fn(&AppView) -> bool; 4] = [
+        &|app| app.id == query,
         &|app| app.name == name && app.ended.is_none(),
         &|app| app.name == name,
-        &|app| app.id.starts_with(asked) || app.id.trim_start_matches("spark-").starts_with(asked),
+        &|app| app.id.starts_with(query) || app.id.trim_start_matches("spark-").starts_with(query),
     ];
-    let way = ways
+    let matcher = matchers
         .into_iter()
-        .find(|way| !name.is_empty() && apps.iter().any(way));
-    apps.retain(|app| way.is_some_and(|way| way(app)));
+        .find(|matcher| !name.is_empty() && apps.iter().any(matcher));
+    apps.retain(|app| matcher.is_some_and(|matcher| matcher(app)));
     if apps
         .last()
         .is_some_and(|last| last.name == name && last.ended.is_some())
@@ -88,16 +88,16 @@ pub fn select(mut apps: Vec<AppView>, asked: &str) -> Vec<AppView> {
 }
 
 impl PodView {
-    fn of(pod: &Pod) -> Self {
+    fn of(pod: &SparkPod) -> Self {
         let (state, since, message) = match &pod.state {
-            State::Incomplete | State::Waiting => ("waiting", pod.created, ""),
-            State::Launched(run) => match &run.leaving {
+            SparkPodState::Incomplete | SparkPodState::Waiting => ("waiting", pod.created, ""),
+            SparkPodState::Launched(run) => match &run.leaving {
                 Some(leaving) => ("leaving", run.since, leaving.why.as_str()),
                 None if run.started => ("running", run.since, ""),
                 None => ("starting", run.since, ""),
             },
-            State::Ended(_, exit) if exit.code == 0 => ("finished", exit.at, ""),
-            State::Ended(_, exit) => ("failed", exit.at, exit.message.as_str()),
+            SparkPodState::Ended(_, exit) if exit.code == 0 => ("finished", exit.at, ""),
+            SparkPodState::Ended(_, exit) => ("failed", exit.at, exit.message.as_str()),
         };
         let number = pod.labels.get("spark-exec-id").unwrap_or(&pod.name);
         Self {
@@ -111,9 +111,9 @@ impl PodView {
         }
     }
 
-    pub(super) fn gone(pod: &Pod, now: Timestamp, why: &str) -> Self {
+    pub(super) fn gone(pod: &SparkPod, now: Timestamp, why: &str) -> Self {
         match pod.state {
-            State::Ended(..) => Self::of(pod),
+            SparkPodState::Ended(..) => Self::of(pod),
             _ => Self {
                 state: "gone".to_owned(),
                 since: now.as_secs_f64(),
@@ -124,7 +124,7 @@ impl PodView {
     }
 }
 
-impl Core {
+impl SparkCore {
     /// All applications, the oldest first.
     pub fn list(&self) -> Vec<AppView> {
         let mut apps: Vec<_> = self
@@ -153,7 +153,7 @@ impl Core {
         })
     }
 
-    pub(super) fn driver_of(&self, app: &App) -> Option<&State> {
+    pub(super) fn driver_of(&self, app: &SparkApp) -> Option<&SparkPodState> {
         let key = app
             .driver
             .as_ref()
@@ -161,16 +161,16 @@ impl Core {
         Some(&self.pods.get(key)?.state)
     }
 
-    fn view(&self, id: &str, app: &App) -> AppView {
+    fn view(&self, id: &str, app: &SparkApp) -> AppView {
         let driver = self.driver_of(app);
         let n_waiting: usize = app.live.waiting.values().map(|pods| pods.len()).sum();
         let state = match app.end.as_ref().map(|end| end.outcome) {
-            Some(Outcome::Finished) => "finished",
-            Some(Outcome::Failed) => "failed",
-            Some(Outcome::Removed) => "removed",
-            Some(Outcome::Lost) => "lost",
+            Some(SparkAppOutcome::Finished) => "finished",
+            Some(SparkAppOutcome::Failed) => "failed",
+            Some(SparkAppOutcome::Removed) => "removed",
+            Some(SparkAppOutcome::Lost) => "lost",
             None if app.live.n_executors > 0 => "running",
-            None if n_waiting > 0 || matches!(driver, Some(State::Incomplete)) => "waiting",
+            None if n_waiting > 0 || matches!(driver, Some(SparkPodState::Incomplete)) => "waiting",
             None if driver.is_some() => "running",
             None => "idle",
         };
@@ -187,16 +187,16 @@ impl Core {
             .to_owned(),
             state: state.to_owned(),
             running: app.live.n_executors,
-            waiting: n_waiting - usize::from(matches!(driver, Some(State::Waiting))),
+            waiting: n_waiting - usize::from(matches!(driver, Some(SparkPodState::Waiting))),
             cpus: Fixed::from_thousandths(app.live.milli_cpus).as_f64(),
             created: app.created.as_secs_f64(),
             ended: app.end.as_ref().map(|end| end.at.as_secs_f64()),
             exit_code: match driver {
-                Some(State::Ended(_, exit)) => Some(exit.code),
+                Some(SparkPodState::Ended(_, exit)) => Some(exit.code),
                 _ => app.end.as_ref().and_then(|end| end.exit_code),
             },
             ui: match driver {
-                Some(State::Launched(run)) => run
+                Some(SparkPodState::Launched(run)) => run
                     .ports
                     .last()
                     .map(|port| format!("http://{}:{port}", run.host)),

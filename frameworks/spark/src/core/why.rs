@@ -5,47 +5,48 @@ use std::time::Duration;
 use allotment_framework_sdk::cluster::Share;
 use allotment_framework_sdk::{Resources, Role};
 
-use super::app::{App, Outcome};
-use super::pod::{Shape, State};
-use super::{Core, Survey};
+use super::app::{SparkApp, SparkAppOutcome};
+use super::pod::{SparkPodShape, SparkPodState};
+use super::{SparkClusterSurvey, SparkCore};
 
 /// The maximum number of other roles or applications that an explanation names.
-const NAMED: usize = 3;
+const NAMED_MAX: usize = 3;
 /// How long an executor's failure explains why others wait: longer than its agent is excluded.
-const FAILURE_MATTERS: Duration = Duration::from_secs(90);
+const FAILURE_RELEVANCE: Duration = Duration::from_secs(90);
 const SMALLER: &str = "request less with spark.executor.cores and spark.executor.memory (spark.driver.* for a \
      driver)";
 
 /// The reason why a pod cannot start.
-struct Obstacle {
+struct SparkPodObstacle {
     cause: String,
     remedy: String,
     /// Whether other work holds the resources that the pod needs.
     is_contended: bool,
 }
 
-impl Core {
-    pub(super) fn headline(&self, app: &App) -> Option<String> {
+impl SparkCore {
+    pub(super) fn headline(&self, app: &SparkApp) -> Option<String> {
         if let Some(end) = &app.end {
-            return matches!(end.outcome, Outcome::Failed | Outcome::Lost).then(|| end.why.clone());
+            return matches!(end.outcome, SparkAppOutcome::Failed | SparkAppOutcome::Lost)
+                .then(|| end.why.clone());
         }
         let failure = app
             .live
             .failure
             .as_ref()
-            .filter(|(at, _)| self.now.since(*at) < FAILURE_MATTERS);
+            .filter(|(at, _)| self.now.since(*at) < FAILURE_RELEVANCE);
         if let Some((_, failure)) =
-            failure.filter(|_| app.live.n_executors == 0 && !app.live.shunned.is_empty())
+            failure.filter(|_| app.live.n_executors == 0 && !app.live.excluded_agents.is_empty())
         {
             return Some(failure.clone());
         }
         let who = match self.driver_of(app) {
-            Some(State::Incomplete) => {
+            Some(SparkPodState::Incomplete) => {
                 return Some(
                     "its driver is waiting for spark-submit to send its settings".to_owned(),
                 );
             }
-            Some(State::Waiting) => "its driver is waiting".to_owned(),
+            Some(SparkPodState::Waiting) => "its driver is waiting".to_owned(),
             _ => match app.live.waiting.values().next()?.len() {
                 1 => "1 executor is waiting".to_owned(),
                 n => format!("{n} executors are waiting"),
@@ -58,7 +59,7 @@ impl Core {
         ))
     }
 
-    pub(super) fn why(&self, id: &str, app: &App) -> Vec<String> {
+    pub(super) fn why(&self, id: &str, app: &SparkApp) -> Vec<String> {
         let mut lines = Vec::new();
         match &app.end {
             Some(end) => lines.push(format!("it ended at {}: {}", end.at.utc(), end.why)),
@@ -91,7 +92,7 @@ impl Core {
             }
             if app
                 .live
-                .shunned
+                .excluded_agents
                 .values()
                 .any(|(_, until)| self.now < *until)
             {
@@ -113,14 +114,14 @@ impl Core {
         lines
     }
 
-    fn obstacle(&self, app: &App, shape: Shape) -> Obstacle {
+    fn obstacle(&self, app: &SparkApp, shape: SparkPodShape) -> SparkPodObstacle {
         let role = &app.role;
-        let plain = |cause: &str, remedy: &str| Obstacle {
+        let plain = |cause: &str, remedy: &str| SparkPodObstacle {
             cause: cause.to_owned(),
             remedy: remedy.to_owned(),
             is_contended: false,
         };
-        let contended = |cause, remedy| Obstacle {
+        let contended = |cause, remedy| SparkPodObstacle {
             cause,
             remedy,
             is_contended: true,
@@ -171,10 +172,10 @@ impl Core {
                 "start or activate one; see `allot node list`",
             );
         };
-        for share in survey.above(role) {
+        for share in survey.role_and_ancestors(role) {
             for (name, limit) in &share.limits {
-                let (used, asked) = (share.consumed.scalar(name), shape.scalars().scalar(name));
-                if !asked.is_zero() && used.saturating_add(asked) > *limit {
+                let (used, requested) = (share.consumed.scalar(name), shape.scalars().scalar(name));
+                if !requested.is_zero() && used.saturating_add(requested) > *limit {
                     return contended(
                         format!(
                             "role {} is limited to {name} {limit} and uses {used}",
@@ -219,14 +220,14 @@ impl Core {
     }
 
     /// Describes the other applications in the role that have executors, or are ahead in the queue.
-    fn neighbours(&self, id: &str, app: &App) -> Vec<String> {
+    fn neighbours(&self, id: &str, app: &SparkApp) -> Vec<String> {
         let others = self
             .apps
             .iter()
             .filter(|(other, o)| *other != id && o.role == app.role && o.live.n_executors > 0);
         let mut others: Vec<_> = others.collect();
         others.sort_by_key(|(_, other)| std::cmp::Reverse(other.live.milli_cpus));
-        let holding = others.into_iter().take(NAMED).map(|(id, other)| {
+        let holding = others.into_iter().take(NAMED_MAX).map(|(id, other)| {
             format!(
                 "in the same role, {} ({id}) has {}",
                 other.name,
@@ -234,10 +235,10 @@ impl Core {
             )
         });
         let before = self
-            .in_line(&app.role)
+            .waiting_apps_in_order(&app.role)
             .into_iter()
             .take_while(|(other, _)| *other != id)
-            .take(NAMED);
+            .take(NAMED_MAX);
         let before = before.map(|(id, other)| {
             format!(
                 "{} ({id}) is served first: it has fewer cores, or as many and was submitted \
@@ -251,7 +252,7 @@ impl Core {
 
 /// Describes the roles that hold the most, those below their guarantee, and the application's own
 /// role.
-fn holders(survey: &Survey, own: &Role) -> Vec<String> {
+fn holders(survey: &SparkClusterSurvey, own: &Role) -> Vec<String> {
     let is_owed = |share: &Share| !share.consumed.contains(&share.guarantees);
     let (own, mut others): (Vec<_>, Vec<_>) = survey
         .shares
@@ -279,7 +280,7 @@ fn holders(survey: &Survey, own: &Role) -> Vec<String> {
     };
     others
         .into_iter()
-        .take(NAMED)
+        .take(NAMED_MAX)
         .chain(own)
         .map(sentence)
         .collect()

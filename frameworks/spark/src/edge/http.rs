@@ -18,19 +18,19 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
-use super::rights::{Visitor, authorities};
-use super::{Spark, refresh_survey};
-use crate::core::request::{self, Action, BODY_LEN_MAX, Scope};
-use crate::core::{Answer, Request};
+use super::rights::{SparkVisitor, authorities};
+use super::{SparkService, refresh_survey};
+use crate::core::request::{self, BODY_LEN_MAX, SparkAction, SparkRequestScope};
+use crate::core::{SparkRequest, SparkResponse};
 
-type Shared = State<Arc<Process<Spark>>>;
+type SparkRouteState = State<Arc<Process<SparkService>>>;
 
 /// The settings that `allot spark conf` needs: the response to `GET /v1/site/NAMESPACE`.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub struct Site {
-    /// See [`Config::shared`](crate::Config::shared).
+pub struct SparkSiteSettings {
+    /// See [`SparkConfig::shared`](crate::SparkConfig::shared).
     pub shared: Option<String>,
-    /// See [`Config::distribution`](crate::Config::distribution).
+    /// See [`SparkConfig::distribution`](crate::SparkConfig::distribution).
     pub distribution: Option<String>,
     /// On a secured cluster, the token with which Spark acts on the caller's behalf.
     pub token: Option<String>,
@@ -38,20 +38,20 @@ pub struct Site {
     pub authorities: Option<String>,
 }
 
-impl IntoResponse for Answer {
+impl IntoResponse for SparkResponse {
     fn into_response(self) -> Response {
         let status = StatusCode::from_u16(self.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         (status, Json(self.body)).into_response()
     }
 }
 
-impl From<Failure> for Answer {
+impl From<Failure> for SparkResponse {
     fn from(failure: Failure) -> Self {
-        Self::refuse(failure.status.as_u16(), failure.message)
+        Self::error(failure.status.as_u16(), failure.message)
     }
 }
 
-pub(super) fn routes(routes: Routes<Spark>) -> Routes<Spark> {
+pub(super) fn routes(routes: Routes<SparkService>) -> Routes<SparkService> {
     routes
         .route("/", Access::PerObject, get(list))
         .route("/v1/applications", Access::PerObject, get(list))
@@ -76,12 +76,12 @@ fn role_of(app: &Value) -> Object<'_> {
 }
 
 async fn list(
-    State(process): Shared,
-    leader: Leader<Spark>,
-    visitor: Visitor,
-) -> Result<Answer, Answer> {
+    State(process): SparkRouteState,
+    leader: Leader<SparkService>,
+    visitor: SparkVisitor,
+) -> Result<SparkResponse, SparkResponse> {
     refresh_survey(&process, &leader).await;
-    let mut answer = leader.handle.ask(Request::List).await?;
+    let mut answer = leader.handle.ask(SparkRequest::List).await?;
     if let Some(Value::Array(apps)) = answer.body.get_mut("applications") {
         apps.retain(|app| visitor.caller.can(Right::View, role_of(app)));
     }
@@ -89,41 +89,41 @@ async fn list(
 }
 
 async fn show(
-    State(process): Shared,
-    leader: Leader<Spark>,
-    visitor: Visitor,
+    State(process): SparkRouteState,
+    leader: Leader<SparkService>,
+    visitor: SparkVisitor,
     Path(id): Path<String>,
-) -> Result<Answer, Answer> {
+) -> Result<SparkResponse, SparkResponse> {
     refresh_survey(&process, &leader).await;
-    let answer = leader.handle.ask(Request::Show(id)).await?;
+    let answer = leader.handle.ask(SparkRequest::Show(id)).await?;
     visitor.may(Right::View, role_of(&answer.body))?;
     Ok(answer)
 }
 
 async fn remove(
-    leader: Leader<Spark>,
-    visitor: Visitor,
+    leader: Leader<SparkService>,
+    visitor: SparkVisitor,
     Path(id): Path<String>,
-) -> Result<Answer, Answer> {
-    visitor.door.about(format!("Spark application {id}"));
-    let found = leader.handle.ask(Request::Show(id.clone())).await?;
+) -> Result<SparkResponse, SparkResponse> {
+    visitor.auth.about(format!("Spark application {id}"));
+    let found = leader.handle.ask(SparkRequest::Show(id.clone())).await?;
     if found.status != 200 {
         return Err(found);
     }
     visitor.may(Right::Run, role_of(&found.body))?;
-    Ok(leader.handle.ask(Request::Remove(id)).await?)
+    Ok(leader.handle.ask(SparkRequest::Remove(id)).await?)
 }
 
 async fn site(
-    State(process): Shared,
-    visitor: Visitor,
+    State(process): SparkRouteState,
+    visitor: SparkVisitor,
     Path(namespace): Path<String>,
-) -> Result<Json<Site>, Answer> {
-    let scope = Scope::of(&namespace, process.role())
-        .map_err(|error| Answer::refuse(400, error.to_string()))?;
+) -> Result<Json<SparkSiteSettings>, SparkResponse> {
+    let scope = SparkRequestScope::of(&namespace, process.role())
+        .map_err(|error| SparkResponse::error(400, error.to_string()))?;
     visitor.may(Right::Run, Object::Role(scope.role.as_str()))?;
     let config = &process.service.config;
-    Ok(Json(Site {
+    Ok(Json(SparkSiteSettings {
         shared: config.shared.clone(),
         distribution: config.distribution.clone(),
         token: visitor.token,
@@ -132,14 +132,14 @@ async fn site(
 }
 
 async fn kubernetes(
-    State(process): Shared,
-    leader: Leader<Spark>,
-    visitor: Visitor,
+    State(process): SparkRouteState,
+    leader: Leader<SparkService>,
+    visitor: SparkVisitor,
     request: http::Request<Body>,
-) -> Result<Response, Answer> {
+) -> Result<Response, SparkResponse> {
     let (head, body) = request.into_parts();
     let body = read_body(&head.headers, body, BODY_LEN_MAX).await.map_err(|_| {
-        Answer::refuse(413, format!("the body is incomplete or is larger than {BODY_LEN_MAX} bytes; keep large files out \
+        SparkResponse::error(413, format!("the body is incomplete or is larger than {BODY_LEN_MAX} bytes; keep large files out \
              of SPARK_CONF_DIR"))
     })?;
     // Any web page can make a browser post text or a form to this machine, but no JSON.
@@ -148,13 +148,13 @@ async fn kubernetes(
         .get(header::CONTENT_TYPE)
         .is_some_and(|kind| kind.as_bytes().starts_with(b"application/json"));
     if head.method == Method::POST && !is_json {
-        return Err(Answer::refuse(
+        return Err(SparkResponse::error(
             415,
             "send the body with Content-Type: application/json",
         ));
     }
     let query = Query::<BTreeMap<String, String>>::try_from_uri(&head.uri)
-        .map_err(|error| Answer::refuse(400, error.body_text()))?;
+        .map_err(|error| SparkResponse::error(400, error.body_text()))?;
     let route = (head.method.as_str(), head.uri.path());
     let (mut scope, mut action) = request::read(route, &query, &body, process.role())?;
     let role = scope.role.clone();
@@ -163,8 +163,8 @@ async fn kubernetes(
     } else {
         Right::Run
     };
-    visitor.door.about(match &action {
-        Action::CreatePod(pod) => format!("Spark pod {} in role {role}", pod.name()),
+    visitor.auth.about(match &action {
+        SparkAction::CreatePod(pod) => format!("Spark pod {} in role {role}", pod.name()),
         _ => format!("role {role}"),
     });
     visitor.may(right, Object::Role(role.as_str()))?;
@@ -172,7 +172,7 @@ async fn kubernetes(
     if right == Right::Run {
         visitor.check_framework(&process, &role).await?;
     }
-    if let Action::CreatePod(pod) = &mut action {
+    if let SparkAction::CreatePod(pod) = &mut action {
         match pod.user() {
             Some(user) => visitor.may_run_as(user)?,
             None if visitor.may_run_as(&process.service.config.user).is_ok() => {}
@@ -180,11 +180,11 @@ async fn kubernetes(
             None => pod.run_as(teams::account(role.as_str())),
         }
         if let Some((token, authorities)) = visitor.token.zip(authorities(&process)) {
-            pod.entrust(token, authorities);
+            pod.set_driver_credentials(token, authorities);
         }
     }
-    let is_watch = matches!(action, Action::WatchPods(_));
-    let request = Request::Spark(scope, action);
+    let is_watch = matches!(action, SparkAction::WatchPods(_));
+    let request = SparkRequest::Spark(scope, action);
     if !is_watch {
         return Ok(leader.handle.ask(request).await?.into_response());
     }

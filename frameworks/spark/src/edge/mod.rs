@@ -18,17 +18,17 @@ use allotment_framework_sdk::security::AuthContext;
 use axum::response::{IntoResponse as _, Response};
 use futures_util::future::BoxFuture;
 
-pub use self::http::Site;
-use self::token::Signer;
-use crate::config::{Config, PORT};
-use crate::core::{Answer, Core, Effect, Survey};
+pub use self::http::SparkSiteSettings;
+use self::token::SparkTokenSigner;
+use crate::config::{PORT, SparkConfig};
+use crate::core::{SparkClusterSurvey, SparkCore, SparkEffect, SparkResponse};
 
 /// Spark's client gives up after 10 s.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// How `allot` ships this framework.
 pub const DESCRIPTOR: Descriptor = Descriptor {
-    name: Spark::NAME,
+    name: SparkService::NAME,
     about: "Run the Apache Spark framework, or manage Spark applications\n\n\
             Example: `allot spark --master http://master1:5050 --shared /mnt/shuffle`",
     port: PORT,
@@ -41,7 +41,7 @@ pub const DESCRIPTOR: Descriptor = Descriptor {
 ///
 /// # Errors
 /// The settings are invalid, or the port is taken.
-pub fn start(config: Config) -> BoxFuture<'static, Result<Running, StartError>> {
+pub fn start(config: SparkConfig) -> BoxFuture<'static, Result<Running, StartError>> {
     Box::pin(async move {
         let valid = config.validate();
         valid.map_err(|error| StartError::Framework(error.into()))?;
@@ -54,21 +54,21 @@ pub fn start(config: Config) -> BoxFuture<'static, Result<Running, StartError>> 
             response_timeout: Some(RESPONSE_TIMEOUT),
             ..runtime::Config::new(config.subscription(), config.listen)
         };
-        runtime::serve(Spark { config }, (), process).await
+        runtime::serve(SparkService { config }, (), process).await
     })
 }
 
 #[derive(Debug)]
-struct Spark {
-    config: Config,
+struct SparkService {
+    config: SparkConfig,
 }
 
-impl Service for Spark {
-    type Framework = Core;
+impl Service for SparkService {
+    type Framework = SparkCore;
     type Storage = Replicated;
     type Edge = Cluster;
     /// `None` without TLS.
-    type State = Option<Signer>;
+    type State = Option<SparkTokenSigner>;
 
     const NAME: &'static str = "spark";
     const WHY: Access = Access::PerObject;
@@ -78,7 +78,10 @@ impl Service for Spark {
         http::routes(routes)
     }
 
-    async fn lead(&self, term: Term<'_, Self>) -> anyhow::Result<((), Cluster, Option<Signer>)> {
+    async fn lead(
+        &self,
+        term: Term<'_, Self>,
+    ) -> anyhow::Result<((), Cluster, Option<SparkTokenSigner>)> {
         let stored = term.stored.extract_if(.., |(key, _)| key == token::KEY);
         let mut secret = stored.last().map(|(_, secret)| secret);
         // No secret is created without TLS, where anyone could read it and use it later.
@@ -87,17 +90,22 @@ impl Service for Spark {
             let record = (token::KEY.to_owned(), secret.clone());
             term.storage.commit(vec![vec![record]]).await?;
         }
-        let signer = secret.as_deref().map(Signer::new);
+        let signer = secret.as_deref().map(SparkTokenSigner::new);
         Ok(((), term.process.cluster.clone(), signer))
     }
 
-    async fn perform(&self, cluster: &mut Cluster, effect: Effect, context: &mut Context<Self>) {
+    async fn perform(
+        &self,
+        cluster: &mut Cluster,
+        effect: SparkEffect,
+        context: &mut Context<Self>,
+    ) {
         match effect {
-            Effect::Call(call) => context.call(call),
-            Effect::CallWith(call, extras) => context.call_with(call, extras),
-            Effect::Answer(id, answer) => context.respond(id, answer),
-            Effect::Tell(id, lines) => context.send(id, lines),
-            Effect::Survey => context.spawn(survey(cluster.clone())),
+            SparkEffect::Call(call) => context.call(call),
+            SparkEffect::CallWith(call, extras) => context.call_with(call, extras),
+            SparkEffect::Answer(id, answer) => context.respond(id, answer),
+            SparkEffect::SendWatchEvents(id, lines) => context.send(id, lines),
+            SparkEffect::Survey => context.spawn(survey(cluster.clone())),
         }
     }
 
@@ -110,8 +118,8 @@ impl Service for Spark {
         leader.handle.explain(query).await
     }
 
-    fn metrics(&self, core: Option<&Core>) -> Vec<Metric> {
-        let stats = core.map(Core::stats).unwrap_or_default();
+    fn metrics(&self, core: Option<&SparkCore>) -> Vec<Metric> {
+        let stats = core.map(SparkCore::stats).unwrap_or_default();
         vec![
             Metric::gauge(
                 "leader",
@@ -149,11 +157,11 @@ impl Service for Spark {
 
     fn authenticate(
         process: &Process<Self>,
-        signer: &Option<Signer>,
+        signer: &Option<SparkTokenSigner>,
         request: &Parts,
-        door: AuthContext,
+        auth: AuthContext,
     ) -> Result<AuthContext, Failure> {
-        rights::authenticate(process, signer.as_ref(), request, door)
+        rights::authenticate(process, signer.as_ref(), request, auth)
     }
 
     fn intercept(request: &Parts) -> Option<Response> {
@@ -161,17 +169,17 @@ impl Service for Spark {
     }
 
     fn render(failure: Failure) -> Response {
-        Answer::from(failure).into_response()
+        SparkResponse::from(failure).into_response()
     }
 }
 
-async fn survey(cluster: Cluster) -> Option<Survey> {
+async fn survey(cluster: Cluster) -> Option<SparkClusterSurvey> {
     let (agents, shares) = tokio::join!(cluster.details(), cluster.shares());
-    Some(Survey::of(&agents.ok()?, shares.ok()?))
+    Some(SparkClusterSurvey::of(&agents.ok()?, shares.ok()?))
 }
 
 /// Sends the core a new snapshot of the cluster if any pods are waiting.
-async fn refresh_survey(process: &Process<Spark>, leader: &Leader<Spark>) {
+async fn refresh_survey(process: &Process<SparkService>, leader: &Leader<SparkService>) {
     if leader.handle.peek(|core| core.stats().waiting > 0).await == Ok(true) {
         let survey = survey(process.cluster.clone()).await;
         leader.handle.notify(Vec::from_iter(survey)).await;

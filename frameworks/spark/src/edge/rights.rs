@@ -6,19 +6,19 @@ use std::sync::Arc;
 use allotment_framework_sdk::Role;
 use allotment_framework_sdk::runtime::{self, Failure, Leader, Process};
 use allotment_framework_sdk::security::{
-    AuthContext, Caller, Certified, Denied, Identity, Material, Object, Peer, Right,
+    AuthContext, Caller, Denied, Identity, Material, Object, Peer, PeerCertificate, Right,
 };
 use axum::extract::{ConnectInfo, FromRequestParts};
 use http::request::Parts;
 use http::{StatusCode, header};
 
-use super::Spark;
-use super::token::{PREFIX, Signer};
-use crate::core::Answer;
+use super::SparkService;
+use super::token::{PREFIX, SparkTokenSigner};
+use crate::core::SparkResponse;
 
 /// An authenticated client.
-pub(super) struct Visitor {
-    pub(super) door: AuthContext,
+pub(super) struct SparkVisitor {
+    pub(super) auth: AuthContext,
     pub(super) caller: Caller,
     /// What a driver sends in the caller's name: a new token for a caller with a certificate, or
     /// else the one in the request.
@@ -35,13 +35,17 @@ fn peer(request: &Parts) -> Option<&Peer> {
     request.extensions.get().map(|ConnectInfo(peer)| peer)
 }
 
-fn own_identity(process: &Process<Spark>) -> Option<Identity> {
+fn own_identity(process: &Process<SparkService>) -> Option<Identity> {
     process.config.credentials.material()?.identity()
 }
 
-fn door_of(process: &Process<Spark>, peer: &Peer, identity: Identity) -> AuthContext {
+fn auth_context_of(
+    process: &Process<SparkService>,
+    peer: &Peer,
+    identity: Identity,
+) -> AuthContext {
     let peer = Peer {
-        certified: Certified::Somebody(Arc::new(identity)),
+        certified: PeerCertificate::Somebody(Arc::new(identity)),
         ..peer.clone()
     };
     process.guard.door(Some(&peer), None)
@@ -49,27 +53,31 @@ fn door_of(process: &Process<Spark>, peer: &Peer, identity: Identity) -> AuthCon
 
 /// Identifies a caller without a certificate by Spark's token, if the request has one.
 pub(super) fn authenticate(
-    process: &Process<Spark>,
-    signer: Option<&Signer>,
+    process: &Process<SparkService>,
+    signer: Option<&SparkTokenSigner>,
     request: &Parts,
-    door: AuthContext,
+    auth: AuthContext,
 ) -> Result<AuthContext, Failure> {
-    let token = bearer(request).filter(|token| token.starts_with(PREFIX) && !door.is_certified());
+    let token = bearer(request).filter(|token| token.starts_with(PREFIX) && !auth.is_certified());
     let (Some(token), Some(signer), Some(own), Some(peer)) =
         (token, signer, own_identity(process), peer(request))
     else {
-        return Ok(door);
+        return Ok(auth);
     };
     let (kind, name) = signer.verify(token, runtime::now()).ok_or_else(|| {
         let why =
             "the token has expired or belongs to another cluster; run `allot spark conf` again";
         Failure::new(StatusCode::UNAUTHORIZED, why)
     })?;
-    Ok(door_of(process, peer, Identity { kind, name, ..own }))
+    Ok(auth_context_of(
+        process,
+        peer,
+        Identity { kind, name, ..own },
+    ))
 }
 
 /// The cluster's CA certificates, in PEM.
-pub(super) fn authorities(process: &Process<Spark>) -> Option<String> {
+pub(super) fn authorities(process: &Process<SparkService>) -> Option<String> {
     let roots = process.config.credentials.material()?.roots;
     let text = Material {
         roots,
@@ -79,21 +87,21 @@ pub(super) fn authorities(process: &Process<Spark>) -> Option<String> {
     Some(text[text.find("-----BEGIN")?..].trim_end().to_owned())
 }
 
-impl FromRequestParts<Arc<Process<Spark>>> for Visitor {
-    type Rejection = Answer;
+impl FromRequestParts<Arc<Process<SparkService>>> for SparkVisitor {
+    type Rejection = SparkResponse;
 
     async fn from_request_parts(
         request: &mut Parts,
-        process: &Arc<Process<Spark>>,
-    ) -> Result<Self, Answer> {
+        process: &Arc<Process<SparkService>>,
+    ) -> Result<Self, SparkResponse> {
         let known = &request.extensions;
-        let (Some(door), Some(caller), Some(leader), Some(peer)) = (
+        let (Some(auth), Some(caller), Some(leader), Some(peer)) = (
             known.get::<AuthContext>(),
             known.get::<Caller>(),
-            known.get::<Leader<Spark>>(),
+            known.get::<Leader<SparkService>>(),
             peer(request),
         ) else {
-            return Err(Answer::refuse(
+            return Err(SparkResponse::error(
                 500,
                 "the request was not authenticated; this is a bug",
             ));
@@ -108,7 +116,7 @@ impl FromRequestParts<Arc<Process<Spark>>> for Visitor {
             (None, _) => None,
         };
         Ok(Self {
-            door: door.clone(),
+            auth: auth.clone(),
             caller: caller.clone(),
             token,
             peer: peer.clone(),
@@ -116,14 +124,14 @@ impl FromRequestParts<Arc<Process<Spark>>> for Visitor {
     }
 }
 
-impl Visitor {
-    pub(super) fn may(&self, right: Right, object: Object<'_>) -> Result<(), Answer> {
+impl SparkVisitor {
+    pub(super) fn may(&self, right: Right, object: Object<'_>) -> Result<(), SparkResponse> {
         self.caller
             .may(right, object)
             .map_err(|why| self.refusal(&why))
     }
 
-    pub(super) fn may_run_as(&self, user: &str) -> Result<(), Answer> {
+    pub(super) fn may_run_as(&self, user: &str) -> Result<(), SparkResponse> {
         self.caller
             .may_run_as(user)
             .map_err(|why| self.refusal(&why))
@@ -132,21 +140,21 @@ impl Visitor {
     /// Whether the framework itself may work in a role. If not, the master would reject all its roles.
     pub(super) async fn check_framework(
         &self,
-        process: &Process<Spark>,
+        process: &Process<SparkService>,
         role: &Role,
-    ) -> Result<(), Answer> {
+    ) -> Result<(), SparkResponse> {
         let Some(own) = own_identity(process) else {
             return Ok(());
         };
-        let own = door_of(process, &self.peer, own)
+        let own = auth_context_of(process, &self.peer, own)
             .caller()
             .await
             .map_err(Failure::from)?;
         own.may(Right::Run, Object::Role(role.as_str()))
-            .map_err(|why| Answer::refuse(403, why.to_string()))
+            .map_err(|why| SparkResponse::error(403, why.to_string()))
     }
 
-    fn refusal(&self, why: &Denied) -> Answer {
+    fn refusal(&self, why: &Denied) -> SparkResponse {
         Failure::denied(&self.caller, why).into()
     }
 }

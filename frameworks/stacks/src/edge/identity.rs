@@ -3,22 +3,22 @@
 use std::collections::BTreeSet;
 
 use allotment_operator::ClusterClient;
-use allotment_operator::failure::Failure;
+use allotment_operator::failure::CliError;
 use allotment_proto::allot::WhoAmIRequest;
 use allotment_proto::allot::access_client::AccessClient;
-use allotment_security::{Caller, Kind, Object, Right};
+use allotment_security::{Caller, Object, PrincipalKind, Right};
 
 use crate::StackName;
 
 #[derive(Debug)]
-pub struct Identity {
+pub struct StackCallerIdentity {
     /// The caller, with the permissions that the masters report. The servers enforce them.
     pub caller: Caller,
     /// The cluster has users and teams.
     pub is_secured: bool,
 }
 
-impl Identity {
+impl StackCallerIdentity {
     pub async fn find(ctx: &ClusterClient) -> anyhow::Result<Self> {
         let answer = AccessClient::new(ctx.leader().await?)
             .who_am_i(WhoAmIRequest {})
@@ -31,10 +31,10 @@ impl Identity {
             .collect();
         let caller = match &view.name {
             _ if view.unlimited() => Caller::anybody(),
-            Some(name) if view.kind() == Kind::Program.as_str() => {
-                Caller::new(Kind::Program, name, grants)
+            Some(name) if view.kind() == PrincipalKind::Program.as_str() => {
+                Caller::new(PrincipalKind::Program, name, grants)
             }
-            Some(name) => Caller::new(Kind::User, name, grants),
+            Some(name) => Caller::new(PrincipalKind::User, name, grants),
             None => Caller::anonymous(grants),
         };
         Ok(Self {
@@ -75,13 +75,13 @@ impl Identity {
         let teams: Vec<String> = self.teams().into_iter().collect();
         let fix = match &teams[..] {
             _ if self.is_administrator() => return Ok(name.clone()),
-            [team] => return Ok(format!("{team}/{name}").parse().map_err(Failure::Usage)?),
+            [team] => return Ok(format!("{team}/{name}").parse().map_err(CliError::Usage)?),
             [] if self.caller.can(Right::Run, Object::Cluster) => format!("name it TEAM/{name}"),
             [] if self.caller.name().is_none() => "log in with `allot login TOKEN`".to_owned(),
             [] => "ask one to add you to a team with `allot team add`".to_owned(),
             _ => format!("name it TEAM/{name}, with one of {}", teams.join(", ")),
         };
-        Err(Failure::Usage(format!(
+        Err(CliError::Usage(format!(
             "the stack {name} has no team, so it needs an administrator; {fix}"
         ))
         .into())

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use allotment_batch::client::Batch;
-use allotment_batch::submit::{self, Machine};
+use allotment_batch::client::BatchConnection;
+use allotment_batch::submit::{self, LocalSubmitEnvironment};
 use allotment_operator::ClusterClient;
-use allotment_operator::failure::Failure;
-use allotment_operator::rpc::{self, Peer};
+use allotment_operator::failure::CliError;
+use allotment_operator::rpc::{self, PeerComponent};
 use allotment_proto::allot::{
     ClusterSubmission, FileTransfer, JobActionRequest, JobClusterView, JobContainer, JobSelection,
     JobSpec, JobVariable, JobVariables, ListClustersRequest, ListJobsRequest, ProcRun,
@@ -17,11 +17,11 @@ use anyhow::{anyhow, ensure};
 use serde::Deserialize as _;
 use serde_json::Value;
 
-use super::resources::{Found, Wanted};
-use super::session::Session;
-use crate::engine::{Health, Observed, Record};
-use crate::placeholder::Values;
-use crate::{Job, Kind, Resource, Stack};
+use super::resources::{ObservedResources, RecordsByName};
+use super::session::StackSession;
+use crate::engine::{Observed, StackRecord, StackResourceHealth};
+use crate::placeholder::PlaceholderValues;
+use crate::{Resource, Stack, StackJob, StackResourceKind};
 
 fn selection(clusters: Vec<u32>) -> JobSelection {
     JobSelection {
@@ -37,9 +37,12 @@ fn clusters(
     directory: &Path,
     first: u32,
 ) -> anyhow::Result<(Vec<ClusterSubmission>, Vec<String>)> {
-    let (job, owner) = (Job::deserialize(spec)?, allotment_operator::host::user());
+    let (job, owner) = (
+        StackJob::deserialize(spec)?,
+        allotment_operator::host::user(),
+    );
     if let Some(text) = &job.submit {
-        let machine = Machine::new(directory.to_owned(), jiff::Timestamp::now());
+        let machine = LocalSubmitEnvironment::new(directory.to_owned(), jiff::Timestamp::now());
         let read = submit::expand(text, name, &owner, first, &machine)
             .map_err(|error| anyhow!("its submit file, {error}"))?;
         return Ok((read.clusters, read.warnings));
@@ -100,12 +103,16 @@ pub fn check(
     ctx: &ClusterClient,
     stack: &Stack,
     directory: &Path,
-    values: &Values,
-) -> Result<(), Failure> {
-    for Resource { name, spec, .. } in stack.resources.iter().filter(|it| it.kind == Kind::Job) {
+    values: &PlaceholderValues,
+) -> Result<(), CliError> {
+    for Resource { name, spec, .. } in stack
+        .resources
+        .iter()
+        .filter(|it| it.kind == StackResourceKind::Job)
+    {
         let read = clusters(name, &values.show_all(spec), directory, 1);
         let (_, warnings) = read.map_err(|error| {
-            Failure::Usage(format!(
+            CliError::Usage(format!(
                 "nothing was changed, because job {name} is invalid: {error:#}"
             ))
         })?;
@@ -116,18 +123,18 @@ pub fn check(
     Ok(())
 }
 
-async fn connect(ctx: &ClusterClient) -> anyhow::Result<Batch> {
+async fn connect(ctx: &ClusterClient) -> anyhow::Result<BatchConnection> {
     let url = ctx.batch_url().await?;
-    let channel = rpc::connect(Peer::Batch, &url).await?;
-    Ok(Batch::new(channel, url, |url, status| {
-        rpc::refused(Peer::Batch, url, status)
+    let channel = rpc::connect(PeerComponent::Batch, &url).await?;
+    Ok(BatchConnection::new(channel, url, |url, status| {
+        rpc::call_error(PeerComponent::Batch, url, status)
     }))
 }
 
-async fn queued(batch: &mut Batch) -> anyhow::Result<BTreeMap<u32, JobClusterView>> {
+async fn queued(batch: &mut BatchConnection) -> anyhow::Result<BTreeMap<u32, JobClusterView>> {
     let listed = batch.client.list_clusters(ListClustersRequest {}).await;
     let listed = listed
-        .map_err(|status| batch.refused(&status))?
+        .map_err(|status| batch.call_error(&status))?
         .into_inner();
     Ok(listed
         .clusters
@@ -138,12 +145,12 @@ async fn queued(batch: &mut Batch) -> anyhow::Result<BTreeMap<u32, JobClusterVie
 
 /// The health of a job cluster, or `None` if it was never submitted.
 async fn health(
-    batch: &mut Batch,
+    batch: &mut BatchConnection,
     id: u32,
     queued: Option<&JobClusterView>,
-) -> anyhow::Result<Option<Health>> {
+) -> anyhow::Result<Option<StackResourceHealth>> {
     let failed = |n, total| {
-        Health::Failed(format!(
+        StackResourceHealth::Failed(format!(
             "{n} of {total} jobs have failed; see `allot job history {id}` and `allot job logs {id}.0`"
         ))
     };
@@ -156,17 +163,17 @@ async fn health(
             .await
         {
             Err(status) if status.code() == tonic::Code::NotFound => return Ok(None),
-            other => other.map_err(|status| batch.refused(&status))?,
+            other => other.map_err(|status| batch.call_error(&status))?,
         };
         let first = events
             .into_inner()
             .message()
             .await
-            .map_err(|status| batch.refused(&status))?
+            .map_err(|status| batch.call_error(&status))?
             .unwrap_or_default();
         return Ok(Some(match first.failed_before() {
-            0 if first.ended_before == first.total => Health::Ready,
-            0 => Health::Waiting("it is being submitted".to_owned()),
+            0 if first.ended_before == first.total => StackResourceHealth::Ready,
+            0 => StackResourceHealth::Waiting("it is being submitted".to_owned()),
             n => failed(n, first.total()),
         }));
     };
@@ -181,11 +188,11 @@ async fn health(
             .client
             .list_jobs(request)
             .await
-            .map_err(|status| batch.refused(&status))?
+            .map_err(|status| batch.call_error(&status))?
             .into_inner()
             .jobs;
         if let Some(job) = held.first() {
-            return Ok(Some(Health::Failed(format!(
+            return Ok(Some(StackResourceHealth::Failed(format!(
                 "job {id}.{} is held: {}",
                 job.proc,
                 job.reason()
@@ -193,7 +200,7 @@ async fn health(
         }
     }
     Ok(Some(match cluster.failed {
-        0 => Health::Waiting(format!(
+        0 => StackResourceHealth::Waiting(format!(
             "{} of {} jobs have finished and {} run; see `allot job list {id}`",
             cluster.completed, cluster.total, cluster.running
         )),
@@ -201,8 +208,11 @@ async fn health(
     }))
 }
 
-impl Session<'_> {
-    pub(super) async fn jobs(&self, wanted: &Wanted<'_>) -> anyhow::Result<Found> {
+impl StackSession<'_> {
+    pub(super) async fn jobs(
+        &self,
+        wanted: &RecordsByName<'_>,
+    ) -> anyhow::Result<ObservedResources> {
         let mut batch = connect(self.ctx).await?;
         let (queued, mut found) = (queued(&mut batch).await?, Vec::new());
         for (name, record) in wanted {
@@ -214,9 +224,12 @@ impl Session<'_> {
             {
                 all.extend(health(&mut batch, *id, queued.get(id)).await?);
             }
-            let worst = all
-                .into_iter()
-                .max_by_key(|it| (matches!(it, Health::Failed(_)), *it != Health::Ready));
+            let worst = all.into_iter().max_by_key(|it| {
+                (
+                    matches!(it, StackResourceHealth::Failed(_)),
+                    *it != StackResourceHealth::Ready,
+                )
+            });
             found.extend(worst.map(|health| {
                 (
                     (*name).to_owned(),
@@ -242,13 +255,13 @@ impl Session<'_> {
             .reserve_clusters(ReserveClustersRequest { count })
             .await;
         let first = reserved
-            .map_err(|status| batch.refused(&status))?
+            .map_err(|status| batch.call_error(&status))?
             .into_inner()
             .first;
         Ok((first..).take(count as usize).collect())
     }
 
-    pub(super) async fn submit(&self, record: &Record, spec: &Value) -> anyhow::Result<()> {
+    pub(super) async fn submit(&self, record: &StackRecord, spec: &Value) -> anyhow::Result<()> {
         let (name, first) = (
             &record.resource.name,
             record.clusters.first().copied().unwrap_or(0),
@@ -274,14 +287,14 @@ impl Session<'_> {
             .await
         {
             Err(status) if status.code() != tonic::Code::AlreadyExists => {
-                Err(batch.refused(&status))
+                Err(batch.call_error(&status))
             }
             _ => Ok(()),
         }
     }
 
     /// Removes only the clusters that have the job's name, regardless of the IDs in the record.
-    pub(super) async fn remove_jobs(&self, record: &Record) -> anyhow::Result<()> {
+    pub(super) async fn remove_jobs(&self, record: &StackRecord) -> anyhow::Result<()> {
         let mut batch = connect(self.ctx).await?;
         let queued = queued(&mut batch).await?;
         let is_own = |id: &u32| {
@@ -302,6 +315,8 @@ impl Session<'_> {
                 ..JobActionRequest::default()
             })
             .await;
-        removed.map(drop).map_err(|status| batch.refused(&status))
+        removed
+            .map(drop)
+            .map_err(|status| batch.call_error(&status))
     }
 }

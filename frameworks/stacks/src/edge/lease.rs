@@ -3,24 +3,24 @@
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
-use allotment_framework_sdk::{Entry, Expected, Store, StoreError, StoreOp};
+use allotment_framework_sdk::{Expected, Store, StoreError, StoreKeyEntry, StoreOp};
 use allotment_operator::{ClusterClient, clock};
 use anyhow::bail;
 use tokio::sync::Mutex;
 
 use crate::StackName;
-use crate::engine::{Fault, Op, lease_key};
+use crate::engine::{Op, StackFault, lease_key};
 
 /// The lease duration, which is how long a killed command blocks the next one.
 const LEASE: Duration = Duration::from_secs(6);
 /// The renewal interval. A second command needs this long to see that the holder is alive.
 const RENEWAL: Duration = Duration::from_millis(1500);
 /// How long to retry while the masters are unavailable. A new leader restarts every lease.
-const PATIENCE: Duration = Duration::from_secs(30);
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
-pub struct Lease {
+pub struct StackLease {
     store: Store,
     key: String,
     /// Identifies this process, both in messages and to recognize its own lease.
@@ -31,7 +31,7 @@ pub struct Lease {
 }
 
 /// The lease of a stack, if a command holds it.
-pub async fn holder(store: &Store, key: &str) -> Result<Option<Entry>, StoreError> {
+pub async fn holder(store: &Store, key: &str) -> Result<Option<StoreKeyEntry>, StoreError> {
     Ok(store
         .list(key)
         .await?
@@ -39,7 +39,7 @@ pub async fn holder(store: &Store, key: &str) -> Result<Option<Entry>, StoreErro
         .find(|entry| entry.key == key))
 }
 
-impl Lease {
+impl StackLease {
     /// Fails if another command renews the lease, and waits if it only has to expire.
     pub async fn acquire(ctx: &ClusterClient, name: &StackName, who: &str) -> anyhow::Result<Self> {
         let store = super::session::store(ctx)?;
@@ -50,7 +50,7 @@ impl Lease {
             host.to_string_lossy(),
             std::process::id()
         );
-        let (key, begun, mut seen) = (lease_key(name), clock::now(), None);
+        let (key, started_at, mut seen) = (lease_key(name), clock::now(), None);
         loop {
             let (claim, renewed) = (
                 StoreOp::put(&key, own.clone()).leased(LEASE),
@@ -75,26 +75,26 @@ impl Lease {
                     None => ctx.note(&format!(
                         "stack {name} is locked by {other:.300}; checking whether that command still runs"
                     )),
-                    Some(version) if version == entry.version && begun.elapsed() < 2 * LEASE => {}
+                    Some(version) if version == entry.version && started_at.elapsed() < 2 * LEASE => {}
                     Some(_) => bail!(
                         "stack {name} is being changed by {other:.300}; nothing was changed here, so run the command again when that one has ended"
                     ),
                 }
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(RETRY_INTERVAL).await;
             }
         }
     }
 
     /// Stores `ops` and renews the lease, unless it was lost.
-    pub async fn commit(&self, ops: Vec<Op>) -> Result<(), Fault> {
+    pub async fn commit(&self, ops: Vec<Op>) -> Result<(), StackFault> {
         let mut version = self.version.lock().await;
         let op = |(key, value): Op| match value {
             Some(value) => StoreOp::put(key, value),
             None => StoreOp::delete(key),
         };
-        let (mut ops, begun): (Vec<_>, _) = (ops.into_iter().map(op).collect(), clock::now());
+        let (mut ops, started_at): (Vec<_>, _) = (ops.into_iter().map(op).collect(), clock::now());
         let lost = |why: &dyn std::fmt::Display| {
-            Fault::Aborted(format!("{why}; run the command again to resume"))
+            StackFault::Aborted(format!("{why}; run the command again to resume"))
         };
         loop {
             let sent = clock::now();
@@ -119,8 +119,8 @@ impl Lease {
                     }
                     Err(error) => return Err(lost(&error)),
                 },
-                Err(error) if error.is_temporary() && begun.elapsed() < PATIENCE => {
-                    tokio::time::sleep(PAUSE).await
+                Err(error) if error.is_temporary() && started_at.elapsed() < RETRY_TIMEOUT => {
+                    tokio::time::sleep(RETRY_INTERVAL).await
                 }
                 Err(error) => return Err(lost(&error)),
             }
@@ -129,7 +129,7 @@ impl Lease {
     }
 
     /// Ensures that the lease outlasts a request that is about to be sent.
-    pub async fn check(&self) -> Result<(), Fault> {
+    pub async fn check(&self) -> Result<(), StackFault> {
         match self.renewed.get().elapsed() < LEASE / 2 {
             true => Ok(()),
             false => self.commit(Vec::new()).await,
@@ -137,7 +137,7 @@ impl Lease {
     }
 
     /// Renews the lease until that fails.
-    pub async fn keep(&self) -> Fault {
+    pub async fn keep_renewing(&self) -> StackFault {
         loop {
             tokio::time::sleep(RENEWAL).await;
             if let Err(fault) = self.commit(Vec::new()).await {

@@ -18,13 +18,13 @@ use crate::template::{S3, code};
 
 /// The local files and settings needed to apply a template.
 #[derive(Default)]
-pub struct Files {
+pub struct TemplateFiles {
     pub directory: PathBuf,
-    pub code: BTreeMap<String, Vec<code::Part>>,
+    pub code: BTreeMap<String, Vec<code::CodePart>>,
     pub s3: Option<S3>,
 }
 
-impl std::fmt::Debug for Files {
+impl std::fmt::Debug for TemplateFiles {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Files").finish_non_exhaustive()
     }

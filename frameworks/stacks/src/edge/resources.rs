@@ -7,8 +7,8 @@ use allotment_functions::archive;
 use allotment_functions::definition::FunctionView;
 use allotment_functions::s3::Bucket;
 use allotment_operator::apps::{self, AppListField, AppsRequest};
-use allotment_operator::http::{self, Reply};
-use allotment_operator::rpc::Peer;
+use allotment_operator::http::{self, RestResponse};
+use allotment_operator::rpc::PeerComponent;
 use allotment_operator::{access, discover};
 use allotment_pools::core::view::PoolView;
 use allotment_proto::allot::change_access_request::Change;
@@ -22,38 +22,44 @@ use hyper::Method;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
-use super::session::Session;
-use crate::engine::{Health, Observed, Record, Write};
+use super::session::StackSession;
+use crate::engine::{Observed, ResourceWriteMode, StackRecord, StackResourceHealth};
 use crate::template::code;
-use crate::{Kind, Quota, Team, placeholder};
+use crate::{StackQuota, StackResourceKind, StackTeam, placeholder};
 
 /// Not every S3 server allows listing buckets, so they are probed individually, this many at a
 /// time.
 const BUCKETS_AT_ONCE: usize = 16;
 
-pub(super) type Wanted<'a> = BTreeMap<&'a str, &'a Record>;
-pub(super) type Found = Vec<(String, Observed)>;
+pub(super) type RecordsByName<'a> = BTreeMap<&'a str, &'a StackRecord>;
+pub(super) type ObservedResources = Vec<(String, Observed)>;
 
 fn body(value: &Value) -> Option<Bytes> {
     Some(value.to_string().into())
 }
 
-impl Session<'_> {
-    async fn url(&mut self, kind: Kind) -> anyhow::Result<String> {
+impl StackSession<'_> {
+    async fn url(&mut self, kind: StackResourceKind) -> anyhow::Result<String> {
         let url = match (self.urls.get(&kind), kind) {
             (Some(url), _) => return Ok(url.clone()),
-            (None, Kind::App) => self.ctx.services_url().await?,
-            (None, Kind::Function) => {
+            (None, StackResourceKind::App) => self.ctx.services_url().await?,
+            (None, StackResourceKind::Function) => {
                 discover::framework(
                     self.ctx,
-                    Peer::Functions,
+                    PeerComponent::Functions,
                     "functions",
                     allotment_functions::PORT,
                 )
                 .await?
             }
             (None, _) => {
-                discover::framework(self.ctx, Peer::Pools, "pools", allotment_pools::PORT).await?
+                discover::framework(
+                    self.ctx,
+                    PeerComponent::Pools,
+                    "pools",
+                    allotment_pools::PORT,
+                )
+                .await?
             }
         };
         self.urls.insert(kind, url.clone());
@@ -61,17 +67,17 @@ impl Session<'_> {
     }
 
     /// Sends a request to the services, functions or pools framework.
-    async fn ask(
+    async fn request(
         &mut self,
-        kind: Kind,
+        kind: StackResourceKind,
         method: Method,
         target: &str,
         body: Option<Bytes>,
-    ) -> anyhow::Result<Reply> {
+    ) -> anyhow::Result<RestResponse> {
         let peer = match kind {
-            Kind::App => Peer::Services,
-            Kind::Function => Peer::Functions,
-            _ => Peer::Pools,
+            StackResourceKind::App => PeerComponent::Services,
+            StackResourceKind::Function => PeerComponent::Functions,
+            _ => PeerComponent::Pools,
         };
         http::request(peer, method, &(self.url(kind).await? + target), body)
             .await?
@@ -81,33 +87,36 @@ impl Session<'_> {
         &mut self,
         request: &AppsRequest,
         body: Option<&Value>,
-    ) -> anyhow::Result<Reply> {
-        apps::send(&self.url(Kind::App).await?, request, body).await
+    ) -> anyhow::Result<RestResponse> {
+        apps::send(&self.url(StackResourceKind::App).await?, request, body).await
     }
 
     async fn get<T: serde::de::DeserializeOwned>(
         &mut self,
-        kind: Kind,
+        kind: StackResourceKind,
         target: &str,
     ) -> anyhow::Result<T> {
-        self.ask(kind, Method::GET, target, None).await?.json()
+        self.request(kind, Method::GET, target, None).await?.json()
     }
 
-    async fn functions(&mut self) -> anyhow::Result<Found> {
-        let all: Vec<FunctionView> = self.get(Kind::Function, "/v1/functions").await?;
-        let mut found: Found = all
+    async fn functions(&mut self) -> anyhow::Result<ObservedResources> {
+        let all: Vec<FunctionView> = self
+            .get(StackResourceKind::Function, "/v1/functions")
+            .await?;
+        let mut found: ObservedResources = all
             .iter()
             .map(|it| (it.name.clone(), Observed::function(it)))
             .collect();
         if all.iter().any(|it| it.problem.is_some()) {
-            let report: Report = self.get(Kind::Function, "/v1/why").await?;
+            let report: Report = self.get(StackResourceKind::Function, "/v1/why").await?;
             for item in report.items {
                 if item
                     .details
                     .is_some_and(|it| it.get("missing_interpreter").is_some())
                     && let Some((_, function)) = found.iter_mut().find(|(name, _)| *name == item.id)
                 {
-                    function.health = Health::Failed(format!("{}. {}", item.headline, item.next));
+                    function.health =
+                        StackResourceHealth::Failed(format!("{}. {}", item.headline, item.next));
                 }
             }
         }
@@ -117,44 +126,44 @@ impl Session<'_> {
     /// Returns the resources in `wanted` that exist.
     pub(super) async fn find(
         &mut self,
-        kind: Kind,
-        wanted: &Wanted<'_>,
+        kind: StackResourceKind,
+        wanted: &RecordsByName<'_>,
         runtimes: &mut BTreeSet<String>,
-    ) -> anyhow::Result<Found> {
-        let mut found: Found = match kind {
-            Kind::App => self.apps(wanted).await?,
-            Kind::Job => self.jobs(wanted).await?,
-            Kind::Function => {
+    ) -> anyhow::Result<ObservedResources> {
+        let mut found: ObservedResources = match kind {
+            StackResourceKind::App => self.apps(wanted).await?,
+            StackResourceKind::Job => self.jobs(wanted).await?,
+            StackResourceKind::Function => {
                 *runtimes = self.get(kind, "/v1/function-runtimes").await?;
                 self.functions().await?
             }
-            Kind::Pool => {
+            StackResourceKind::Pool => {
                 let all: Vec<PoolView> = self.get(kind, "/v1/pools").await?;
                 all.iter()
                     .map(|it| (it.name.clone(), Observed::pool(it)))
                     .collect()
             }
-            Kind::Team => {
+            StackResourceKind::Team => {
                 let teams = access::teams_of(&access::list(self.ctx).await?).into_iter();
                 teams
                     .map(|it| {
                         (
                             it.name,
-                            Observed::ready(json!(Team {
+                            Observed::ready(json!(StackTeam {
                                 members: Some(it.members.into_iter().collect())
                             })),
                         )
                     })
                     .collect()
             }
-            Kind::Quota => {
+            StackResourceKind::Quota => {
                 let amounts =
                     |all: Vec<ScalarView>| all.into_iter().map(|it| (it.name, it.value)).collect();
                 let roles = allotment_operator::role::roles(self.ctx).await?.into_iter();
                 let quotas = roles.map(|it| {
                     (
                         it.name,
-                        Quota {
+                        StackQuota {
                             limit: amounts(it.limits),
                             guarantee: amounts(it.guarantees),
                             weight: it.weight,
@@ -162,13 +171,13 @@ impl Session<'_> {
                     )
                 });
                 quotas
-                    .filter(|(_, quota)| *quota != Quota::default())
+                    .filter(|(_, quota)| *quota != StackQuota::default())
                     .map(|(name, quota)| (name, Observed::ready(json!(quota))))
                     .collect()
             }
-            Kind::Bucket if self.files.s3.is_none() => Vec::new(),
-            Kind::Bucket => {
-                let exists = async |(name, record): (&&str, &&Record)| {
+            StackResourceKind::Bucket if self.files.s3.is_none() => Vec::new(),
+            StackResourceKind::Bucket => {
+                let exists = async |(name, record): (&&str, &&StackRecord)| {
                     let exists = self
                         .bucket(name)?
                         .exists()
@@ -195,7 +204,7 @@ impl Session<'_> {
         Ok(found)
     }
 
-    async fn apps(&mut self, wanted: &Wanted<'_>) -> anyhow::Result<Found> {
+    async fn apps(&mut self, wanted: &RecordsByName<'_>) -> anyhow::Result<ObservedResources> {
         let group = format!("/{}/", self.name);
         let filter = if wanted.keys().all(|id| id.starts_with(&group)) {
             &group
@@ -220,13 +229,14 @@ impl Session<'_> {
             .collect();
         // A deleted app is unlisted at once, while a deployment still stops its tasks.
         if found.len() < wanted.len() {
-            let deployments: Vec<Value> = self.get(Kind::App, "/v2/deployments").await?;
+            let deployments: Vec<Value> =
+                self.get(StackResourceKind::App, "/v2/deployments").await?;
             let affected = deployments
                 .iter()
                 .filter_map(|it| it["affectedApps"].as_array())
                 .flatten();
             for id in affected.filter_map(Value::as_str).filter(is_wanted) {
-                let health = Health::Waiting("its tasks are stopping".to_owned());
+                let health = StackResourceHealth::Waiting("its tasks are stopping".to_owned());
                 found.entry(id.to_owned()).or_insert_with(|| Observed {
                     health,
                     is_leaving: true,
@@ -259,32 +269,36 @@ impl Session<'_> {
 
     pub(super) async fn put(
         &mut self,
-        how: Write,
-        record: &Record,
+        how: ResourceWriteMode,
+        record: &StackRecord,
         spec: &Value,
     ) -> anyhow::Result<()> {
         let (kind, name, is_new) = (
             record.resource.kind,
             &record.resource.name,
-            how == Write::Create,
+            how == ResourceWriteMode::Create,
         );
         let (method, target, spec) = match kind {
-            Kind::Team => return self.put_team(name, Team::deserialize(spec)?).await,
-            Kind::Quota => return self.put_quota(name, Quota::deserialize(spec)?).await,
-            Kind::Job => return self.submit(record, spec).await,
-            Kind::Bucket => {
+            StackResourceKind::Team => {
+                return self.put_team(name, StackTeam::deserialize(spec)?).await;
+            }
+            StackResourceKind::Quota => {
+                return self.put_quota(name, StackQuota::deserialize(spec)?).await;
+            }
+            StackResourceKind::Job => return self.submit(record, spec).await,
+            StackResourceKind::Bucket => {
                 return self
                     .bucket(name)?
                     .create()
                     .await
                     .map_err(|why| anyhow!(why));
             }
-            Kind::Pool => (
+            StackResourceKind::Pool => (
                 Method::PUT,
                 format!("/v1/pools/{name}?replace={}", !is_new),
                 spec,
             ),
-            Kind::Function => {
+            StackResourceKind::Function => {
                 self.upload(spec).await?;
                 (
                     Method::PUT,
@@ -296,11 +310,13 @@ impl Session<'_> {
                 )
             }
             // Forced, because the deployment being replaced is often stuck.
-            Kind::App => {
+            StackResourceKind::App => {
                 let (request, spec) = match how {
-                    Write::Create => (AppsRequest::create().force(true), spec),
-                    Write::Update => (AppsRequest::put(name).force(true).replace(), spec),
-                    Write::Suspend => (
+                    ResourceWriteMode::Create => (AppsRequest::create().force(true), spec),
+                    ResourceWriteMode::Update => {
+                        (AppsRequest::put(name).force(true).replace(), spec)
+                    }
+                    ResourceWriteMode::Suspend => (
                         AppsRequest::patch(name).force(true),
                         &json!({"instances": 0}),
                     ),
@@ -308,7 +324,9 @@ impl Session<'_> {
                 return self.send_apps_request(&request, Some(spec)).await.map(drop);
             }
         };
-        self.ask(kind, method, &target, body(spec)).await.map(drop)
+        self.request(kind, method, &target, body(spec))
+            .await
+            .map(drop)
     }
 
     /// Uploads a function's code. The code of an earlier revision is still on the server.
@@ -337,8 +355,8 @@ impl Session<'_> {
             .as_ref()
             .map(|role| format!("?role={role}"))
             .unwrap_or_default();
-        self.ask(
-            Kind::Function,
+        self.request(
+            StackResourceKind::Function,
             Method::POST,
             &format!("/v1/function-code{query}"),
             Some(zip.into()),
@@ -348,7 +366,7 @@ impl Session<'_> {
         Ok(())
     }
 
-    async fn put_team(&self, name: &str, wanted: Team) -> anyhow::Result<()> {
+    async fn put_team(&self, name: &str, wanted: StackTeam) -> anyhow::Result<()> {
         let (ctx, access) = (self.ctx, access::list(self.ctx).await?);
         let of_team = |members: Vec<String>| TeamMembers {
             team: name.to_owned(),
@@ -391,7 +409,7 @@ impl Session<'_> {
         Ok(())
     }
 
-    async fn put_quota(&self, role: &str, quota: Quota) -> anyhow::Result<()> {
+    async fn put_quota(&self, role: &str, quota: StackQuota) -> anyhow::Result<()> {
         let (mut operator, refused) = (self.ctx.operator().await?, |status| {
             self.ctx.refused(&status)
         });
@@ -431,10 +449,10 @@ impl Session<'_> {
         Ok(())
     }
 
-    pub(super) async fn delete(&mut self, record: &Record) -> anyhow::Result<()> {
+    pub(super) async fn delete(&mut self, record: &StackRecord) -> anyhow::Result<()> {
         let (kind, name) = (record.resource.kind, &record.resource.name);
         let target = match kind {
-            Kind::Team => {
+            StackResourceKind::Team => {
                 let team = TeamMembers {
                     team: name.clone(),
                     members: Vec::new(),
@@ -443,17 +461,17 @@ impl Session<'_> {
                     .await
                     .map(drop);
             }
-            Kind::Quota => return self.put_quota(name, Quota::default()).await,
-            Kind::Job => return self.remove_jobs(record).await,
-            Kind::Bucket => return Ok(()),
-            Kind::Pool => format!("/v1/pools/{name}?mode=graceful"),
-            Kind::App => {
+            StackResourceKind::Quota => return self.put_quota(name, StackQuota::default()).await,
+            StackResourceKind::Job => return self.remove_jobs(record).await,
+            StackResourceKind::Bucket => return Ok(()),
+            StackResourceKind::Pool => format!("/v1/pools/{name}?mode=graceful"),
+            StackResourceKind::App => {
                 let request = AppsRequest::delete(name).force(true);
                 return self.send_apps_request(&request, None).await.map(drop);
             }
-            Kind::Function => format!("/v1/functions/{name}"),
+            StackResourceKind::Function => format!("/v1/functions/{name}"),
         };
-        self.ask(kind, Method::DELETE, &target, None)
+        self.request(kind, Method::DELETE, &target, None)
             .await
             .map(drop)
     }
@@ -462,8 +480,10 @@ impl Session<'_> {
     pub(super) async fn look_up(&mut self, key: &str) -> anyhow::Result<Option<String>> {
         Ok(match key {
             placeholder::FUNCTIONS => {
-                let is_secured = super::identity::Identity::find(self.ctx).await?.is_secured;
-                let url = self.url(Kind::Function).await?;
+                let is_secured = super::identity::StackCallerIdentity::find(self.ctx)
+                    .await?
+                    .is_secured;
+                let url = self.url(StackResourceKind::Function).await?;
                 Some(if is_secured {
                     url.replacen("http:", "https:", 1)
                 } else {

@@ -6,7 +6,7 @@ use allotment_operator::ClusterClient;
 use allotment_proto::allot::SecretPath;
 use allotment_proto::allot::secrets_client::SecretsClient;
 
-use crate::placeholder::{Placeholder, Values};
+use crate::placeholder::{Placeholder, PlaceholderValues};
 use crate::{Stack, StackName};
 
 /// The values of earlier applies, by id.
@@ -44,7 +44,7 @@ pub async fn store(
     ctx: &ClusterClient,
     name: &StackName,
     stack: &Stack,
-    values: &mut Values,
+    values: &mut PlaceholderValues,
 ) -> anyhow::Result<()> {
     let path = name.secrets_path();
     for id in stack
@@ -67,7 +67,7 @@ pub async fn store(
 pub async fn prune(
     ctx: &ClusterClient,
     name: &StackName,
-    values: &Values,
+    values: &PlaceholderValues,
     in_use: &BTreeSet<String>,
 ) -> anyhow::Result<()> {
     for id in values.stored.difference(in_use) {

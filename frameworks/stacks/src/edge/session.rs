@@ -1,19 +1,22 @@
-//! The engine's [`Cluster`]: the masters' store, the frameworks, the clock and the terminal.
+//! The engine's [`StackCluster`]: the masters' store, the frameworks, the clock and the terminal.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use allotment_framework_sdk::Store;
 use allotment_operator::ClusterClient;
-use allotment_operator::failure::Failure;
+use allotment_operator::failure::CliError;
 use allotment_operator::{clock, why};
 use serde_json::Value;
 
-use super::lease::Lease;
-use super::{Files, StackReporter};
-use crate::engine::{Cluster, Fault, Live, NAMESPACE, Op, Options, Record, Run, State, Write};
-use crate::placeholder::Values;
-use crate::{Kind, Resource, StackName};
+use super::lease::StackLease;
+use super::{StackReporter, TemplateFiles};
+use crate::engine::{
+    LiveResources, NAMESPACE, Op, ResourceWriteMode, StackApplyOptions, StackCluster, StackFault,
+    StackRecord, StackRun, StackState,
+};
+use crate::placeholder::PlaceholderValues;
+use crate::{Resource, StackName, StackResourceKind};
 
 /// How long a request is retried while its framework fails over.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
@@ -22,37 +25,37 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Waits shorter than this print no progress line.
 const QUIET_TIME: Duration = Duration::from_secs(2);
 
-pub struct Session<'a> {
+pub struct StackSession<'a> {
     pub(super) ctx: &'a ClusterClient,
     pub(super) name: StackName,
-    pub(super) files: Files,
+    pub(super) files: TemplateFiles,
     pub progress: Box<dyn StackReporter>,
     /// Where each kind's framework was last found.
-    pub(super) urls: BTreeMap<Kind, String>,
+    pub(super) urls: BTreeMap<StackResourceKind, String>,
     /// The roles and hashes of the code that this command has uploaded.
     pub(super) uploaded: BTreeSet<(Option<String>, String)>,
     store: Store,
     /// `None` for a command that only reads.
-    lease: Option<&'a Lease>,
+    lease: Option<&'a StackLease>,
     /// The times of the last write and of the engine's last poll.
-    changed: Instant,
-    looked: Instant,
+    last_write_at: Instant,
+    last_poll_at: Instant,
 }
 
 pub fn store(ctx: &ClusterClient) -> anyhow::Result<Store> {
     Ok(Store::new(&ctx.masters, NAMESPACE)?)
 }
 
-fn failed(error: &anyhow::Error) -> Fault {
-    Fault::Failed(format!("{error:#}"))
+fn failed(error: &anyhow::Error) -> StackFault {
+    StackFault::Failed(format!("{error:#}"))
 }
 
-impl<'a> Session<'a> {
+impl<'a> StackSession<'a> {
     pub fn new(
         ctx: &'a ClusterClient,
         name: &StackName,
-        files: Files,
-        lease: Option<&'a Lease>,
+        files: TemplateFiles,
+        lease: Option<&'a StackLease>,
         progress: Box<dyn StackReporter>,
     ) -> anyhow::Result<Self> {
         Ok(Self {
@@ -64,17 +67,21 @@ impl<'a> Session<'a> {
             uploaded: BTreeSet::new(),
             store: store(ctx)?,
             lease,
-            changed: clock::now(),
-            looked: clock::now(),
+            last_write_at: clock::now(),
+            last_poll_at: clock::now(),
         })
     }
 
     /// Reads the stack's state.
-    pub async fn run(&mut self, values: Values, options: Options) -> anyhow::Result<Run<'_, Self>> {
+    pub async fn run(
+        &mut self,
+        values: PlaceholderValues,
+        options: StackApplyOptions,
+    ) -> anyhow::Result<StackRun<'_, Self>> {
         let name = self.name.clone();
-        let state = State::load(self, name).await?;
+        let state = StackState::load(self, name).await?;
         let now = jiff::Timestamp::now().as_duration().as_secs_f64();
-        Ok(Run {
+        Ok(StackRun {
             cluster: self,
             state,
             values,
@@ -85,28 +92,31 @@ impl<'a> Session<'a> {
         })
     }
 
-    fn lease(&self) -> Result<&'a Lease, Fault> {
-        self.lease
-            .ok_or_else(|| Fault::Aborted("this command does not hold the stack's lock".to_owned()))
+    fn lease(&self) -> Result<&'a StackLease, StackFault> {
+        self.lease.ok_or_else(|| {
+            StackFault::Aborted("this command does not hold the stack's lock".to_owned())
+        })
     }
 
-    pub async fn may_write(&self) -> Result<(), Fault> {
+    pub async fn may_write(&self) -> Result<(), StackFault> {
         self.lease()?.check().await
     }
 
     /// Sends a request under the lease, retrying while its server is unreachable.
     async fn send(
         &mut self,
-        kind: Kind,
+        kind: StackResourceKind,
         mut request: impl AsyncFnMut(&mut Self, bool) -> anyhow::Result<()>,
-    ) -> Result<(), Fault> {
-        let (begun, mut is_repeated) = (clock::now(), false);
+    ) -> Result<(), StackFault> {
+        let (started_at, mut is_repeated) = (clock::now(), false);
         loop {
             self.may_write().await?;
             let sent = request(self, is_repeated).await;
-            (self.changed, self.looked) = (clock::now(), clock::now());
+            (self.last_write_at, self.last_poll_at) = (clock::now(), clock::now());
             let Err(error) = sent else { return Ok(()) };
-            if !allotment_operator::http::is_temporary(&error) || begun.elapsed() >= RETRY_TIMEOUT {
+            if !allotment_operator::http::is_temporary(&error)
+                || started_at.elapsed() >= RETRY_TIMEOUT
+            {
                 return Err(failed(&error));
             }
             self.urls.remove(&kind);
@@ -116,44 +126,44 @@ impl<'a> Session<'a> {
     }
 }
 
-impl std::fmt::Debug for Session<'_> {
+impl std::fmt::Debug for StackSession<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Session").finish_non_exhaustive()
     }
 }
 
-impl Drop for Session<'_> {
+impl Drop for StackSession<'_> {
     fn drop(&mut self) {
         self.progress.end_wait();
     }
 }
 
-impl Cluster for Session<'_> {
-    async fn list(&mut self, prefix: &str) -> Result<Vec<(String, Vec<u8>)>, Fault> {
+impl StackCluster for StackSession<'_> {
+    async fn list(&mut self, prefix: &str) -> Result<Vec<(String, Vec<u8>)>, StackFault> {
         let entries = self
             .store
             .list(prefix)
             .await
-            .map_err(|error| Fault::Aborted(error.to_string()))?;
+            .map_err(|error| StackFault::Aborted(error.to_string()))?;
         Ok(entries
             .into_iter()
             .map(|entry| (entry.key, entry.value.into()))
             .collect())
     }
 
-    async fn commit(&mut self, ops: Vec<Op>) -> Result<(), Fault> {
+    async fn commit(&mut self, ops: Vec<Op>) -> Result<(), StackFault> {
         self.lease()?.commit(ops).await
     }
 
-    async fn observe(&mut self, records: &[&Record]) -> Live {
-        let mut kinds: BTreeMap<Kind, BTreeMap<&str, &Record>> = BTreeMap::new();
+    async fn observe(&mut self, records: &[&StackRecord]) -> LiveResources {
+        let mut kinds: BTreeMap<StackResourceKind, BTreeMap<&str, &StackRecord>> = BTreeMap::new();
         for record in records {
             kinds
                 .entry(record.resource.kind)
                 .or_default()
                 .insert(&record.resource.name, record);
         }
-        let mut live = Live::default();
+        let mut live = LiveResources::default();
         for (kind, wanted) in kinds {
             match self.find(kind, &wanted, &mut live.runtimes).await {
                 Ok(found) => live
@@ -172,20 +182,27 @@ impl Cluster for Session<'_> {
         self.look_up(key).await.ok().flatten()
     }
 
-    async fn reserve(&mut self, job: &Resource, spec: &Value) -> Result<Vec<u32>, Fault> {
+    async fn reserve(&mut self, job: &Resource, spec: &Value) -> Result<Vec<u32>, StackFault> {
         let mut ids = Vec::new();
         let request = async |session: &mut Self, _| {
             ids = session.reserve_clusters(job, spec).await?;
             Ok(())
         };
-        self.send(Kind::Job, request).await.map(|()| ids)
+        self.send(StackResourceKind::Job, request)
+            .await
+            .map(|()| ids)
     }
 
-    async fn write(&mut self, how: Write, record: &Record, spec: &Value) -> Result<(), Fault> {
+    async fn write(
+        &mut self,
+        how: ResourceWriteMode,
+        record: &StackRecord,
+        spec: &Value,
+    ) -> Result<(), StackFault> {
         // The first attempt may have created the resource.
         let request = async |session: &mut Self, is_repeated| {
-            let how = if is_repeated && how == Write::Create {
-                Write::Update
+            let how = if is_repeated && how == ResourceWriteMode::Create {
+                ResourceWriteMode::Update
             } else {
                 how
             };
@@ -194,16 +211,16 @@ impl Cluster for Session<'_> {
         self.send(record.resource.kind, request).await
     }
 
-    async fn remove(&mut self, record: &Record) -> Result<(), Fault> {
+    async fn remove(&mut self, record: &StackRecord) -> Result<(), StackFault> {
         let request = async |session: &mut Self, _| match session.delete(record).await {
-            Err(error) if matches!(error.downcast_ref(), Some(Failure::NotFound(_))) => Ok(()),
+            Err(error) if matches!(error.downcast_ref(), Some(CliError::NotFound(_))) => Ok(()),
             other => other,
         };
         self.send(record.resource.kind, request).await
     }
 
-    async fn explain(&mut self, record: &Record) -> Vec<String> {
-        if record.resource.kind == Kind::App {
+    async fn explain(&mut self, record: &StackRecord) -> Vec<String> {
+        if record.resource.kind == StackResourceKind::App {
             let answer = why::why_app(self.ctx, &record.resource.name).await;
             return answer.map(|it| it.lines).unwrap_or_default();
         }
@@ -216,15 +233,15 @@ impl Cluster for Session<'_> {
     }
 
     async fn pause(&mut self, reason: &str) -> Duration {
-        let waited = self.changed.elapsed();
+        let waited = self.last_write_at.elapsed();
         if waited >= QUIET_TIME {
             self.progress.show_wait(&format!("waiting for {reason}"));
         }
         tokio::time::sleep((waited / 20).clamp(PAUSE_MIN, PAUSE_MAX)).await;
-        std::mem::replace(&mut self.looked, clock::now()).elapsed()
+        std::mem::replace(&mut self.last_poll_at, clock::now()).elapsed()
     }
 
-    fn tell(&mut self, text: &str) {
+    fn report_progress(&mut self, text: &str) {
         self.progress.end_wait();
         self.progress.report_step(text);
     }

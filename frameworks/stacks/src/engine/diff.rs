@@ -5,16 +5,16 @@ use std::collections::BTreeSet;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::placeholder::{self, Placeholder, Values};
+use crate::placeholder::{self, Placeholder, PlaceholderValues};
 use crate::resource::parse_app;
-use crate::{Kind, Resource};
+use crate::{Resource, StackResourceKind};
 
 /// The fields whose live values may be passwords.
 const PRIVATE: [&str; 4] = ["env", "environment", "options", "agent_flags"];
 
 /// One value that differs. Neither side has a secret.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub struct Change {
+pub struct StackValueChange {
     /// Such as `container.docker.image`.
     pub path: String,
     /// What the cluster has.
@@ -24,9 +24,11 @@ pub struct Change {
 }
 
 /// With all defaults, and in one spelling. Only apps are stored as they were written.
-pub(super) fn normal(kind: Kind, spec: &Value) -> Value {
+pub(super) fn normal(kind: StackResourceKind, spec: &Value) -> Value {
     match kind {
-        Kind::App => parse_app(spec).map_or_else(|_| spec.clone(), |(app, _)| json!(app)),
+        StackResourceKind::App => {
+            parse_app(spec).map_or_else(|_| spec.clone(), |(app, _)| json!(app))
+        }
         _ => spec.clone(),
     }
 }
@@ -35,8 +37,8 @@ pub(super) fn normal(kind: Kind, spec: &Value) -> Value {
 pub(super) fn aligned(resource: &Resource, live: &Value) -> Value {
     let mut spec = normal(resource.kind, &resource.spec);
     let open = match resource.kind {
-        Kind::App | Kind::Function => "role",
-        Kind::Team => "members",
+        StackResourceKind::App | StackResourceKind::Function => "role",
+        StackResourceKind::Team => "members",
         _ => return spec,
     };
     if let Some(map) = spec
@@ -70,18 +72,23 @@ pub(super) fn changes(
     live: &Value,
     applied: &Value,
     wanted: &Value,
-    values: &Values,
-) -> Vec<Change> {
+    values: &PlaceholderValues,
+) -> Vec<StackValueChange> {
     let mut found = Vec::new();
     compare("", [live, applied, wanted], values, &mut found);
     found
 }
 
-fn is_same(live: &Value, spec: &Value, values: &Values) -> bool {
+fn is_same(live: &Value, spec: &Value, values: &PlaceholderValues) -> bool {
     live == spec || (spec.is_string() && *live == values.resolve(spec))
 }
 
-fn compare(path: &str, all: [&Value; 3], values: &Values, found: &mut Vec<Change>) {
+fn compare(
+    path: &str,
+    all: [&Value; 3],
+    values: &PlaceholderValues,
+    found: &mut Vec<StackValueChange>,
+) {
     let [live, applied, wanted] = all;
     if is_same(live, wanted, values) {
         return;
@@ -122,7 +129,7 @@ fn compare(path: &str, all: [&Value; 3], values: &Values, found: &mut Vec<Change
                 Value::Bool(_) | Value::Number(_) if !is_private => live.clone(),
                 _ => "(hidden)".into(),
             };
-            found.push(Change {
+            found.push(StackValueChange {
                 path: path.to_owned(),
                 from,
                 to: values.show_all(wanted),

@@ -8,10 +8,10 @@ use allotment_framework_sdk::security::{Caller, Object, Right, teams};
 use allotment_functions::{definition, runtimes};
 use allotment_services::core::id::AppId;
 
-use super::live::Live;
-use super::plan::{Goal, Source};
+use super::live::LiveResources;
+use super::plan::{StackGoal, StackGoalSource};
 use crate::resource::parse_app;
-use crate::{Kind, Resource, StackName};
+use crate::{Resource, StackName, StackResourceKind};
 
 fn is_below(path: &str, above: &str) -> bool {
     path.strip_prefix(above)
@@ -27,32 +27,32 @@ pub(super) fn outside(stack: &StackName, resource: &Resource) -> Option<String> 
         },
     ) = (stack.team()?, resource);
     let is_inside = match kind {
-        Kind::Team | Kind::Quota | Kind::Pool => {
+        StackResourceKind::Team | StackResourceKind::Quota | StackResourceKind::Pool => {
             return Some(format!(
                 "a {kind} needs an administrator, who must apply the stack under a name without a team"
             ));
         }
-        Kind::App => {
+        StackResourceKind::App => {
             AppId::parse(name).is_ok_and(|id| id.as_str() == name)
                 && spec["id"] == **name
                 && is_below(name, &format!("/{team}"))
         }
-        Kind::Function => {
+        StackResourceKind::Function => {
             let role = spec["role"]
                 .as_str()
                 .filter(|role| Role::parse(role).is_ok());
             definition::check_name(name).is_ok()
                 && role.is_some_and(|role| role == team || is_below(role, team))
         }
-        Kind::Job => is_below(name, &stack.to_string()),
-        Kind::Bucket => true,
+        StackResourceKind::Job => is_below(name, &stack.to_string()),
+        StackResourceKind::Bucket => true,
     };
     (!is_inside).then(|| format!("the {kind} {name} is outside team {team}: apps must be below /{team}, and functions in its role"))
 }
 
 /// What a stored definition would do with permissions that its team may lack.
 fn privilege(team: &str, resource: &Resource) -> Option<String> {
-    if resource.kind == Kind::Function {
+    if resource.kind == StackResourceKind::Function {
         let mut triggers = resource.spec["triggers"].as_array().into_iter().flatten();
         return triggers
             .any(|it| it["type"] == "directory")
@@ -87,28 +87,28 @@ fn privilege(team: &str, resource: &Resource) -> Option<String> {
 /// Why the caller cannot create or change this resource.
 pub(super) fn obstacle(
     stack: &StackName,
-    goal: &Goal,
+    goal: &StackGoal,
     caller: &Caller,
-    live: &Live,
+    live: &LiveResources,
     resource: &Resource,
 ) -> Option<String> {
     let Resource {
         kind, name, spec, ..
     } = resource;
     let denied = match kind {
-        Kind::App => caller.may(Right::Run, Object::App(name)).err(),
-        Kind::Function => spec["role"]
+        StackResourceKind::App => caller.may(Right::Run, Object::App(name)).err(),
+        StackResourceKind::Function => spec["role"]
             .as_str()
             .and_then(|role| caller.may(Right::Run, Object::Role(role)).err()),
         _ => None,
     };
     let runtime = spec["runtime"]
         .as_str()
-        .filter(|it| *kind == Kind::Function && !it.is_empty());
+        .filter(|it| *kind == StackResourceKind::Function && !it.is_empty());
     let runtime = runtime.filter(|it| !runtimes::is_built_in(it) && !live.runtimes.contains(*it));
     let restored = stack.team().filter(|_| {
-        matches!(goal.source, Source::Revision(_))
-            && matches!(kind, Kind::App | Kind::Function)
+        matches!(goal.source, StackGoalSource::Revision(_))
+            && matches!(kind, StackResourceKind::App | StackResourceKind::Function)
             && caller.is_limited()
             && caller.can(Right::Run, Object::Cluster)
     });

@@ -3,18 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use allotment_functions::definition::FunctionView;
-use allotment_pools::core::Phase;
+use allotment_pools::core::PoolMachinePhase;
 use allotment_pools::core::view::PoolView;
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::diff::normal;
-use crate::{Key, Kind, OWNER_LABEL};
+use crate::{OWNER_LABEL, StackResourceKey, StackResourceKind};
 
 /// Whether a resource does what its definition says.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case", tag = "state", content = "reason")]
-pub enum Health {
+pub enum StackResourceHealth {
     /// It matches its definition. A job has succeeded.
     #[default]
     Ready,
@@ -32,7 +32,7 @@ pub struct Observed {
     /// The stack that an app or a function names.
     pub owner: Option<String>,
     /// Its health.
-    pub health: Health,
+    pub health: StackResourceHealth,
     /// An app's latest failed task with this definition.
     pub failure: Option<String>,
     /// It was deleted, and its tasks or machines are stopping.
@@ -43,11 +43,11 @@ pub struct Observed {
 
 /// The resources that were asked for and exist.
 #[derive(Debug, Clone, Default)]
-pub struct Live {
+pub struct LiveResources {
     /// Each by its key.
-    pub resources: BTreeMap<Key, Observed>,
+    pub resources: BTreeMap<StackResourceKey, Observed>,
     /// The kinds that could not be listed, and why.
-    pub unavailable: BTreeMap<Kind, String>,
+    pub unavailable: BTreeMap<StackResourceKind, String>,
     /// The runtimes that the operator has added to the built-in ones.
     pub runtimes: BTreeSet<String>,
 }
@@ -72,15 +72,19 @@ impl Observed {
         };
         let failure = Some(&app["lastTaskFailure"]).filter(|it| it["version"] == app["version"]);
         let health = match failure.and_then(|it| it["message"].as_str()) {
-            _ if good >= wanted && !has("deployments") => Health::Ready,
-            Some(why) => Health::Waiting(format!(
+            _ if good >= wanted && !has("deployments") => StackResourceHealth::Ready,
+            Some(why) => StackResourceHealth::Waiting(format!(
                 "{good} of {wanted} instances are {word}; the last failure: {why}"
             )),
-            None if good >= wanted => Health::Waiting("its deployment has not finished".to_owned()),
-            None => Health::Waiting(format!("{good} of {wanted} instances are {word}")),
+            None if good >= wanted => {
+                StackResourceHealth::Waiting("its deployment has not finished".to_owned())
+            }
+            None => {
+                StackResourceHealth::Waiting(format!("{good} of {wanted} instances are {word}"))
+            }
         };
         Self {
-            spec: normal(Kind::App, app),
+            spec: normal(StackResourceKind::App, app),
             owner: app["labels"][OWNER_LABEL].as_str().map(str::to_owned),
             health,
             failure: failure
@@ -101,18 +105,24 @@ impl Observed {
 
     /// A pool is ready when its minimum of agents has registered.
     pub fn pool(view: &PoolView) -> Self {
-        let (n_agents, is_leaving) = (view.count(&[Phase::Running]), view.state == "removing");
-        let busy = view.machines.iter().find(|it| it.state == Phase::Retiring);
+        let (n_agents, is_leaving) = (
+            view.count(&[PoolMachinePhase::Running]),
+            view.state == "removing",
+        );
+        let busy = view
+            .machines
+            .iter()
+            .find(|it| it.state == PoolMachinePhase::Retiring);
         let health = match busy {
-            Some(machine) if is_leaving => Health::Waiting(format!(
+            Some(machine) if is_leaving => StackResourceHealth::Waiting(format!(
                 "{}: {}; `allot pool rm {} --force` stops it now",
                 machine.name, machine.reason, view.name
             )),
-            _ if view.state == "failing" => Health::Failed(view.summary.clone()),
+            _ if view.state == "failing" => StackResourceHealth::Failed(view.summary.clone()),
             _ if is_leaving || n_agents < view.spec.min as usize => {
-                Health::Waiting(view.summary.clone())
+                StackResourceHealth::Waiting(view.summary.clone())
             }
-            _ => Health::Ready,
+            _ => StackResourceHealth::Ready,
         };
         Self {
             health,

@@ -2,7 +2,7 @@
 //!
 //! - `state`: what is stored. `live`: what the cluster has. `diff`: where they differ.
 //! - `plan`: the steps. `guard`: what stops an apply before it begins.
-//! - `run`: performs the steps through the trait [`Cluster`], and rolls back.
+//! - `run`: performs the steps through the trait [`StackCluster`], and rolls back.
 
 mod diff;
 mod guard;
@@ -11,8 +11,13 @@ mod plan;
 mod run;
 mod state;
 
-pub use diff::Change;
-pub use live::{Health, Live, Observed};
-pub use plan::{Action, Goal, Options, Plan, Source, Step, plan};
-pub use run::{Cluster, Fault, Outcome, Run, Write};
-pub use state::{HEADS, Head, NAMESPACE, Op, Phase, Record, Revision, State, Status, lease_key};
+pub use diff::StackValueChange;
+pub use live::{LiveResources, Observed, StackResourceHealth};
+pub use plan::{
+    StackApplyOptions, StackGoal, StackGoalSource, StackPlan, StackPlanAction, StackPlanStep, plan,
+};
+pub use run::{ResourceWriteMode, StackCluster, StackFault, StackOutcome, StackRun};
+pub use state::{
+    HEADS, NAMESPACE, Op, Revision, StackHead, StackRecord, StackResourcePhase, StackState,
+    StackStatus, lease_key,
+};

@@ -6,17 +6,17 @@ use allotment_framework_sdk::security::Caller;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::diff::{self, Change};
+use super::diff::{self, StackValueChange};
 use super::guard;
-use super::live::{Health, Live, Observed};
-use super::run::Write;
-use super::state::{Phase, Record, State};
-use crate::placeholder::Values;
-use crate::{Kind, Resource, Stack};
+use super::live::{LiveResources, Observed, StackResourceHealth};
+use super::run::ResourceWriteMode;
+use super::state::{StackRecord, StackResourcePhase, StackState};
+use crate::placeholder::PlaceholderValues;
+use crate::{Resource, Stack, StackResourceKind};
 
 /// Where a goal comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Source {
+pub enum StackGoalSource {
     /// `apply`.
     Template,
     /// A rollback. It runs no job and touches no bucket.
@@ -27,16 +27,16 @@ pub enum Source {
 
 /// What the cluster should have.
 #[derive(Debug, Clone)]
-pub struct Goal {
+pub struct StackGoal {
     /// Its resources and outputs.
     pub stack: Stack,
     /// Where they come from.
-    pub source: Source,
+    pub source: StackGoalSource,
 }
 
 /// What the user allows.
 #[derive(Debug, Clone)]
-pub struct Options {
+pub struct StackApplyOptions {
     /// The user.
     pub caller: Caller,
     /// Take over resources that exist and are not the stack's.
@@ -48,7 +48,7 @@ pub struct Options {
 /// What happens to a resource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Action {
+pub enum StackPlanAction {
     /// It does not exist.
     Create,
     /// It is changed in place.
@@ -67,11 +67,11 @@ pub enum Action {
 
 /// One line of a plan.
 #[derive(Debug, Clone, Serialize)]
-pub struct Step {
+pub struct StackPlanStep {
     /// What happens.
-    pub action: Action,
+    pub action: StackPlanAction,
     /// The resource's kind.
-    pub kind: Kind,
+    pub kind: StackResourceKind,
     /// Its name in the cluster.
     pub name: String,
     /// Its name in the template.
@@ -81,13 +81,13 @@ pub struct Step {
     /// It was changed or deleted outside the stack.
     pub drift: bool,
     /// The values that change.
-    pub changes: Vec<Change>,
+    pub changes: Vec<StackValueChange>,
 }
 
 /// What is done for a step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Work {
-    Write(Write),
+pub(super) enum StackPlanWork {
+    Write(ResourceWriteMode),
     /// Only wait for it.
     Await,
     Remove,
@@ -99,7 +99,7 @@ pub(super) enum Work {
 
 /// When work is done. All work with the same stage is done together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Stage {
+pub(super) enum StackPlanStage {
     /// Deletions that free a route, port or volume for its next user.
     MakeRoom,
     /// By level. `false` is the removal of what is replaced in place.
@@ -108,41 +108,47 @@ pub(super) enum Stage {
     Clean(std::cmp::Reverse<u32>),
 }
 
-/// Steps for people, and the work for [`super::Run`].
+/// Steps for people, and the work for [`super::StackRun`].
 #[derive(Debug, Clone, Default, Serialize)]
-pub struct Plan {
+pub struct StackPlan {
     /// In about the order of their work.
-    pub steps: Vec<Step>,
+    pub steps: Vec<StackPlanStep>,
     /// Why it cannot be applied: a resource's name in the template, or none, and a sentence.
     #[serde(skip)]
     pub blockers: Vec<(String, String)>,
     /// Each with the record that describes it.
     #[serde(skip)]
-    pub(super) work: BTreeMap<Stage, Vec<(Work, Record)>>,
+    pub(super) work: BTreeMap<StackPlanStage, Vec<(StackPlanWork, StackRecord)>>,
 }
 
-struct Planner<'a> {
-    goal: &'a Goal,
-    state: &'a State,
-    live: &'a Live,
-    values: &'a Values,
-    options: &'a Options,
-    plan: Plan,
+struct StackPlanner<'a> {
+    goal: &'a StackGoal,
+    state: &'a StackState,
+    live: &'a LiveResources,
+    values: &'a PlaceholderValues,
+    options: &'a StackApplyOptions,
+    plan: StackPlan,
 }
 
 /// Plans the way from `state` and `live` to `goal`.
-pub fn plan(goal: &Goal, state: &State, live: &Live, values: &Values, options: &Options) -> Plan {
-    let mut planner = Planner {
+pub fn plan(
+    goal: &StackGoal,
+    state: &StackState,
+    live: &LiveResources,
+    values: &PlaceholderValues,
+    options: &StackApplyOptions,
+) -> StackPlan {
+    let mut planner = StackPlanner {
         goal,
         state,
         live,
         values,
         options,
-        plan: Plan::default(),
+        plan: StackPlan::default(),
     };
     let mut wanted: Vec<&Resource> = goal.stack.resources.iter().collect();
     let keys: BTreeSet<_> = wanted.iter().map(|it| it.key()).collect();
-    let mut surplus: Vec<&Record> = state
+    let mut surplus: Vec<&StackRecord> = state
         .records
         .iter()
         .filter(|(key, _)| !keys.contains(key))
@@ -152,16 +158,16 @@ pub fn plan(goal: &Goal, state: &State, live: &Live, values: &Values, options: &
     surplus.sort_by_key(|it| std::cmp::Reverse((it.resource.level, it.resource.kind)));
     let current = surplus
         .iter()
-        .filter(|it| it.phase != Phase::Kept)
+        .filter(|it| it.phase != StackResourcePhase::Kept)
         .map(|it| &it.resource);
     let renamed: BTreeMap<_, _> = current.map(|it| ((it.kind, &it.id), &it.name)).collect();
     for resource in &wanted {
         let mut step = planner.wanted(resource);
         if let Some(old) = renamed
             .get(&(resource.kind, &resource.id))
-            .filter(|_| step.action == Action::Create)
+            .filter(|_| step.action == StackPlanAction::Create)
         {
-            (step.action, step.detail) = (Action::Replace, format!("its name was {old}"));
+            (step.action, step.detail) = (StackPlanAction::Replace, format!("its name was {old}"));
         }
         planner.plan.steps.push(step);
     }
@@ -181,7 +187,7 @@ pub fn plan(goal: &Goal, state: &State, live: &Live, values: &Values, options: &
             .into_iter()
             .map(|why| (String::new(), values.scrub(why))),
     );
-    if goal.source != Source::Nothing {
+    if goal.source != StackGoalSource::Nothing {
         let damaged = state.damaged.iter().map(|key| format!("the stored key {key} cannot be read; use the version of allot that wrote it, or remove the stack"));
         plan.blockers
             .extend(damaged.map(|why| (String::new(), why)));
@@ -189,11 +195,11 @@ pub fn plan(goal: &Goal, state: &State, live: &Live, values: &Values, options: &
     plan
 }
 
-impl Planner<'_> {
-    fn step(&self, action: Action, resource: &Resource, detail: &str) -> Step {
+impl StackPlanner<'_> {
+    fn step(&self, action: StackPlanAction, resource: &Resource, detail: &str) -> StackPlanStep {
         let Resource { id, kind, name, .. } = resource;
         let detail = self.values.show(detail);
-        Step {
+        StackPlanStep {
             action,
             kind: *kind,
             name: name.clone(),
@@ -204,7 +210,7 @@ impl Planner<'_> {
         }
     }
 
-    fn add(&mut self, stage: Stage, work: Work, record: Record) {
+    fn add(&mut self, stage: StackPlanStage, work: StackPlanWork, record: StackRecord) {
         self.plan
             .work
             .entry(stage)
@@ -217,55 +223,61 @@ impl Planner<'_> {
     }
 
     /// Whether a resource that exists is the stack's.
-    fn owns(&self, resource: &Resource, record: Option<&Record>, live: &Observed) -> bool {
+    fn owns(&self, resource: &Resource, record: Option<&StackRecord>, live: &Observed) -> bool {
         match (resource.kind, record) {
-            (Kind::App | Kind::Function, _) => live.owner == Some(self.state.name.to_string()),
+            (StackResourceKind::App | StackResourceKind::Function, _) => {
+                live.owner == Some(self.state.name.to_string())
+            }
             // Another user may have taken the name after the intent was written.
-            (Kind::Pool, Some(record)) if record.phase == Phase::Creating => {
+            (StackResourceKind::Pool, Some(record))
+                if record.phase == StackResourcePhase::Creating =>
+            {
                 live.spec == self.values.resolve(&record.resource.spec)
             }
             _ => record.is_some(),
         }
     }
 
-    fn wanted(&mut self, resource: &Resource) -> Step {
+    fn wanted(&mut self, resource: &Resource) -> StackPlanStep {
         let (state, all, key) = (self.state, self.live, resource.key());
         let record = state.records.get(&key);
         if let Some(why) = guard::outside(&state.name, resource) {
             self.block(resource, why);
-            return self.step(Action::Create, resource, &resource.summary());
+            return self.step(StackPlanAction::Create, resource, &resource.summary());
         }
         let live = all
             .resources
             .get(&key)
-            .filter(|it| !it.is_leaving || resource.kind == Kind::Pool);
-        let is_restored = self.goal.source != Source::Template;
+            .filter(|it| !it.is_leaving || resource.kind == StackResourceKind::Pool);
+        let is_restored = self.goal.source != StackGoalSource::Template;
         let step = match (resource.kind, live, record) {
-            (Kind::Job | Kind::Bucket, ..) if is_restored => self.restore(resource, record),
-            (Kind::Job, ..) => self.job(resource, record, live),
+            (StackResourceKind::Job | StackResourceKind::Bucket, ..) if is_restored => {
+                self.restore(resource, record)
+            }
+            (StackResourceKind::Job, ..) => self.job(resource, record, live),
             (_, Some(live), _) => self.existing(resource, record, live),
             // Nothing can be applied, and the last apply is the best guess.
             (kind, None, Some(record)) if all.unavailable.contains_key(&kind) => {
                 let action = if record.resource.spec == resource.spec {
-                    Action::Unchanged
+                    StackPlanAction::Unchanged
                 } else {
-                    Action::Change
+                    StackPlanAction::Change
                 };
                 self.step(action, resource, "")
             }
             (_, None, _) => {
                 self.build(
-                    Work::Write(Write::Create),
-                    Record::new(resource.clone(), Phase::Creating),
+                    StackPlanWork::Write(ResourceWriteMode::Create),
+                    StackRecord::new(resource.clone(), StackResourcePhase::Creating),
                 );
-                let drift = record.is_some_and(|it| it.phase == Phase::Done);
-                Step {
+                let drift = record.is_some_and(|it| it.phase == StackResourcePhase::Done);
+                StackPlanStep {
                     drift,
-                    ..self.step(Action::Create, resource, &resource.summary())
+                    ..self.step(StackPlanAction::Create, resource, &resource.summary())
                 }
             }
         };
-        if step.action != Action::Unchanged
+        if step.action != StackPlanAction::Unchanged
             && let Some(why) =
                 guard::obstacle(&state.name, self.goal, &self.options.caller, all, resource)
         {
@@ -274,47 +286,57 @@ impl Planner<'_> {
         step
     }
 
-    fn build(&mut self, work: Work, record: Record) {
-        self.add(Stage::Build(record.resource.level, true), work, record);
+    fn build(&mut self, work: StackPlanWork, record: StackRecord) {
+        self.add(
+            StackPlanStage::Build(record.resource.level, true),
+            work,
+            record,
+        );
     }
 
-    fn clear(&mut self, old: &Record, successor: &Resource) {
+    fn clear(&mut self, old: &StackRecord, successor: &Resource) {
         self.add(
-            Stage::Build(successor.level, false),
-            Work::Remove,
+            StackPlanStage::Build(successor.level, false),
+            StackPlanWork::Remove,
             old.clone(),
         );
     }
 
     /// The cluster has what is wanted, but the record may not say so.
-    fn unchanged(&mut self, resource: &Resource, record: &Record) -> Step {
-        let current = Record {
+    fn unchanged(&mut self, resource: &Resource, record: &StackRecord) -> StackPlanStep {
+        let current = StackRecord {
             resource: resource.clone(),
-            phase: Phase::Done,
+            phase: StackResourcePhase::Done,
             ..record.clone()
         };
         if current != *record {
-            self.build(Work::Save, current);
+            self.build(StackPlanWork::Save, current);
         }
-        self.step(Action::Unchanged, resource, "")
+        self.step(StackPlanAction::Unchanged, resource, "")
     }
 
     /// A job of an earlier revision has run, and its bucket was never deleted.
-    fn restore(&mut self, resource: &Resource, record: Option<&Record>) -> Step {
-        let is_done = |it: &&Record| {
-            matches!(it.phase, Phase::Done | Phase::Kept) && it.resource.spec == resource.spec
+    fn restore(&mut self, resource: &Resource, record: Option<&StackRecord>) -> StackPlanStep {
+        let is_done = |it: &&StackRecord| {
+            matches!(
+                it.phase,
+                StackResourcePhase::Done | StackResourcePhase::Kept
+            ) && it.resource.spec == resource.spec
         };
         if let Some(record) = record.filter(is_done) {
             return self.unchanged(resource, record);
         }
-        if let Some(record) =
-            record.filter(|it| resource.kind == Kind::Job && it.phase != Phase::Done)
-        {
+        if let Some(record) = record.filter(|it| {
+            resource.kind == StackResourceKind::Job && it.phase != StackResourcePhase::Done
+        }) {
             self.clear(record, resource);
         }
-        self.build(Work::Save, Record::new(resource.clone(), Phase::Done));
+        self.build(
+            StackPlanWork::Save,
+            StackRecord::new(resource.clone(), StackResourcePhase::Done),
+        );
         self.step(
-            Action::Keep,
+            StackPlanAction::Keep,
             resource,
             "a rollback runs no job and changes no bucket",
         )
@@ -323,46 +345,55 @@ impl Planner<'_> {
     fn job(
         &mut self,
         resource: &Resource,
-        record: Option<&Record>,
+        record: Option<&StackRecord>,
         live: Option<&Observed>,
-    ) -> Step {
-        let new = Record::new(resource.clone(), Phase::Creating);
-        let Some(record) =
-            record.filter(|it| live.is_some() || matches!(it.phase, Phase::Done | Phase::Kept))
-        else {
-            self.build(Work::Write(Write::Create), new);
-            return self.step(Action::Create, resource, &resource.summary());
+    ) -> StackPlanStep {
+        let new = StackRecord::new(resource.clone(), StackResourcePhase::Creating);
+        let Some(record) = record.filter(|it| {
+            live.is_some()
+                || matches!(
+                    it.phase,
+                    StackResourcePhase::Done | StackResourcePhase::Kept
+                )
+        }) else {
+            self.build(StackPlanWork::Write(ResourceWriteMode::Create), new);
+            return self.step(StackPlanAction::Create, resource, &resource.summary());
         };
         let (old, has_failed) = (
             &record.resource.spec,
-            live.is_some_and(|it| matches!(it.health, Health::Failed(_))),
+            live.is_some_and(|it| matches!(it.health, StackResourceHealth::Failed(_))),
         );
         match record.phase {
-            Phase::Done | Phase::Kept if *old == resource.spec => {
+            StackResourcePhase::Done | StackResourcePhase::Kept if *old == resource.spec => {
                 return self.unchanged(resource, record);
             }
-            Phase::Creating if *old == resource.spec && !has_failed => {
+            StackResourcePhase::Creating if *old == resource.spec && !has_failed => {
                 self.build(
-                    Work::Await,
-                    Record {
+                    StackPlanWork::Await,
+                    StackRecord {
                         resource: resource.clone(),
                         ..record.clone()
                     },
                 );
-                return self.step(Action::Resume, resource, "it was submitted");
+                return self.step(StackPlanAction::Resume, resource, "it was submitted");
             }
-            Phase::Done | Phase::Kept => {}
+            StackResourcePhase::Done | StackResourcePhase::Kept => {}
             _ => self.clear(record, resource),
         }
-        self.build(Work::Write(Write::Create), new);
+        self.build(StackPlanWork::Write(ResourceWriteMode::Create), new);
         let changes = diff::changes(&self.values.resolve(old), old, &resource.spec, self.values);
-        Step {
+        StackPlanStep {
             changes,
-            ..self.step(Action::Replace, resource, "it runs again")
+            ..self.step(StackPlanAction::Replace, resource, "it runs again")
         }
     }
 
-    fn existing(&mut self, resource: &Resource, record: Option<&Record>, live: &Observed) -> Step {
+    fn existing(
+        &mut self,
+        resource: &Resource,
+        record: Option<&StackRecord>,
+        live: &Observed,
+    ) -> StackPlanStep {
         let Resource { kind, name, .. } = resource;
         let wanted = diff::aligned(resource, &live.spec);
         let other = record
@@ -376,23 +407,23 @@ impl Planner<'_> {
             }
         });
         let is_owned = self.owns(resource, record, live);
-        let mut step = self.step(Action::Change, resource, "");
+        let mut step = self.step(StackPlanAction::Change, resource, "");
         if !is_owned && !self.options.adopt {
             let whose = live.owner.as_ref().map_or_else(
                 || "is not this stack's".to_owned(),
                 |it| format!("belongs to stack {it}"),
             );
             self.block(resource, format!("the {kind} {name} exists and {whose}; choose another name, or take it over with `apply --adopt`"));
-            return self.step(Action::Create, resource, &resource.summary());
+            return self.step(StackPlanAction::Create, resource, &resource.summary());
         }
         step.changes = diff::changes(&live.spec, applied, &wanted, self.values);
-        let is_done = record.is_some_and(|it| it.phase == Phase::Done);
+        let is_done = record.is_some_and(|it| it.phase == StackResourcePhase::Done);
         step.drift =
             is_done && !diff::changes(&live.spec, applied, applied, self.values).is_empty();
         let is_adopted = !is_owned || record.is_some_and(|it| it.is_adopted);
-        let next = Record {
+        let next = StackRecord {
             is_adopted,
-            ..Record::new(resource.clone(), Phase::Changing)
+            ..StackRecord::new(resource.clone(), StackResourcePhase::Changing)
         };
         let is_moved = ["provider", "options"]
             .iter()
@@ -401,23 +432,25 @@ impl Planner<'_> {
             self.block(resource, format!("the pool {name} is being removed; wait for that, or see `allot pool show {name}`"));
         } else if live.has_machines && is_moved {
             self.block(resource, format!("the pool {name} has machines, so its provider and options cannot change; give it another name"));
-        } else if *kind == Kind::App && diff::volumes(&wanted) != diff::volumes(&live.spec) {
+        } else if *kind == StackResourceKind::App
+            && diff::volumes(&wanted) != diff::volumes(&live.spec)
+        {
             let loses_data = !diff::volumes(&live.spec).is_empty();
             if loses_data && !self.options.delete_volumes {
                 self.block(resource, format!("the persistent volumes of {name} cannot change; give the app another name, or destroy their data with --delete-volumes"));
             }
             self.clear(&next, resource);
             self.build(
-                Work::Write(Write::Create),
-                Record::new(resource.clone(), Phase::Creating),
+                StackPlanWork::Write(ResourceWriteMode::Create),
+                StackRecord::new(resource.clone(), StackResourcePhase::Creating),
             );
             let detail = if loses_data {
                 "its persistent volumes are destroyed"
             } else {
                 "it gets persistent volumes"
             };
-            return Step {
-                action: Action::Replace,
+            return StackPlanStep {
+                action: StackPlanAction::Replace,
                 detail: detail.to_owned(),
                 ..step
             };
@@ -426,90 +459,113 @@ impl Planner<'_> {
             _ if !is_owned => "it exists, and is adopted".clone_into(&mut step.detail),
             None => "it has this stack's label".clone_into(&mut step.detail),
             Some(record)
-                if step.changes.is_empty() && matches!(record.phase, Phase::Done | Phase::Kept) =>
+                if step.changes.is_empty()
+                    && matches!(
+                        record.phase,
+                        StackResourcePhase::Done | StackResourcePhase::Kept
+                    ) =>
             {
                 return self.unchanged(resource, record);
             }
-            Some(_) if step.changes.is_empty() => step.action = Action::Resume,
+            Some(_) if step.changes.is_empty() => step.action = StackPlanAction::Resume,
             Some(_) => {}
         }
-        self.build(Work::Write(Write::Update), next);
+        self.build(StackPlanWork::Write(ResourceWriteMode::Update), next);
         step
     }
 
     /// A resource that the goal lacks. `None`: it left earlier, and there is nothing to say.
-    fn surplus(&mut self, record: &Record, claimed: &BTreeSet<String>) -> Option<Step> {
+    fn surplus(
+        &mut self,
+        record: &StackRecord,
+        claimed: &BTreeSet<String>,
+    ) -> Option<StackPlanStep> {
         let (resource, all) = (&record.resource, self.live);
         let live = all.resources.get(&resource.key());
-        let has_volumes = live
-            .is_some_and(|it| resource.kind == Kind::App && !diff::volumes(&it.spec).is_empty());
-        let is_kept = record.phase == Phase::Kept;
+        let has_volumes = live.is_some_and(|it| {
+            resource.kind == StackResourceKind::App && !diff::volumes(&it.spec).is_empty()
+        });
+        let is_kept = record.phase == StackResourcePhase::Kept;
         let outside = guard::outside(&self.state.name, resource);
         let (action, work, detail) = match live {
             _ if outside.is_some() => (
-                Action::Keep,
-                Work::Forget,
+                StackPlanAction::Keep,
+                StackPlanWork::Forget,
                 "it is outside the stack's team, and is not touched",
             ),
             _ if record.is_adopted => (
-                Action::Keep,
-                Work::Forget,
+                StackPlanAction::Keep,
+                StackPlanWork::Forget,
                 "it existed before the stack, and stays as it is now",
             ),
-            _ if resource.kind == Kind::Bucket => {
-                (Action::Keep, Work::Save, "buckets are never deleted")
-            }
+            _ if resource.kind == StackResourceKind::Bucket => (
+                StackPlanAction::Keep,
+                StackPlanWork::Save,
+                "buckets are never deleted",
+            ),
             // What never became healthy is not worth retaining.
-            _ if resource.retain && record.phase != Phase::Creating => {
-                (Action::Keep, Work::Save, "its DeletionPolicy is Retain")
-            }
+            _ if resource.retain && record.phase != StackResourcePhase::Creating => (
+                StackPlanAction::Keep,
+                StackPlanWork::Save,
+                "its DeletionPolicy is Retain",
+            ),
             None if all.unavailable.contains_key(&resource.kind) => {
-                (Action::Delete, Work::Remove, "")
+                (StackPlanAction::Delete, StackPlanWork::Remove, "")
             }
-            None if resource.kind == Kind::Job => {
-                (Action::Delete, Work::Forget, "what it has done stays")
-            }
-            None => (Action::Delete, Work::Forget, "it does not exist"),
-            Some(live) if live.is_leaving => (Action::Delete, Work::Await, "it is stopping"),
+            None if resource.kind == StackResourceKind::Job => (
+                StackPlanAction::Delete,
+                StackPlanWork::Forget,
+                "what it has done stays",
+            ),
+            None => (
+                StackPlanAction::Delete,
+                StackPlanWork::Forget,
+                "it does not exist",
+            ),
+            Some(live) if live.is_leaving => (
+                StackPlanAction::Delete,
+                StackPlanWork::Await,
+                "it is stopping",
+            ),
             Some(live) if !self.owns(resource, Some(record), live) => (
-                Action::Keep,
-                Work::Forget,
+                StackPlanAction::Keep,
+                StackPlanWork::Forget,
                 "it is not this stack's, and is not touched",
             ),
             Some(_) if has_volumes && self.options.delete_volumes => (
-                Action::Delete,
-                Work::Remove,
+                StackPlanAction::Delete,
+                StackPlanWork::Remove,
                 "its persistent volumes are destroyed",
             ),
             Some(_) if has_volumes => (
-                Action::Keep,
-                Work::Write(Write::Suspend),
+                StackPlanAction::Keep,
+                StackPlanWork::Write(ResourceWriteMode::Suspend),
                 "it is scaled to 0 and keeps its persistent volumes; --delete-volumes destroys them",
             ),
-            Some(_) => (Action::Delete, Work::Remove, ""),
+            Some(_) => (StackPlanAction::Delete, StackPlanWork::Remove, ""),
         };
         if is_kept
-            && matches!(work, Work::Save | Work::Write(_))
-            && self.goal.source != Source::Nothing
+            && matches!(work, StackPlanWork::Save | StackPlanWork::Write(_))
+            && self.goal.source != StackGoalSource::Nothing
         {
             return None;
         }
-        let is_in_the_way =
-            work == Work::Remove && diff::claims(resource).iter().any(|it| claimed.contains(it));
+        let is_in_the_way = work == StackPlanWork::Remove
+            && diff::claims(resource).iter().any(|it| claimed.contains(it));
         let stage = if is_in_the_way {
-            Stage::MakeRoom
+            StackPlanStage::MakeRoom
         } else {
-            Stage::Clean(std::cmp::Reverse(resource.level))
+            StackPlanStage::Clean(std::cmp::Reverse(resource.level))
         };
-        let phase = if work == Work::Save {
-            Phase::Kept
+        let phase = if work == StackPlanWork::Save {
+            StackResourcePhase::Kept
         } else {
-            Phase::Removing
+            StackResourcePhase::Removing
         };
         self.add(
             stage,
             work,
-            Record {
+            StackRecord {
                 phase,
                 ..record.clone()
             },

@@ -8,12 +8,14 @@ use std::time::Duration;
 use allotment_functions::archive;
 use serde_json::Value;
 
-use super::live::{Health, Live, Observed};
-use super::plan::{Goal, Options, Plan, Source, Stage, Work, plan};
-use super::state::{Op, Phase, Record, Revision, State, Status};
+use super::live::{LiveResources, Observed, StackResourceHealth};
+use super::plan::{
+    StackApplyOptions, StackGoal, StackGoalSource, StackPlan, StackPlanStage, StackPlanWork, plan,
+};
+use super::state::{Op, Revision, StackRecord, StackResourcePhase, StackState, StackStatus};
 use super::{diff, guard};
-use crate::placeholder::{self, Placeholder, Values};
-use crate::{Key, Kind, Resource};
+use crate::placeholder::{self, Placeholder, PlaceholderValues};
+use crate::{Resource, StackResourceKey, StackResourceKind};
 
 /// Enough to undo a few mistakes. All stacks share one namespace.
 const REVISIONS_MAX: usize = 5;
@@ -27,25 +29,25 @@ const EXPLAIN_TIME: Duration = Duration::from_secs(5);
 
 /// Why something was not done.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Fault {
+pub enum StackFault {
     /// A step has failed. The apply is rolled back.
     Failed(String),
     /// The store or the lease is lost. Nothing more may be changed.
     Aborted(String),
 }
 
-impl std::fmt::Display for Fault {
+impl std::fmt::Display for StackFault {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let (Self::Failed(why) | Self::Aborted(why)) = self;
         f.write_str(why)
     }
 }
 
-impl std::error::Error for Fault {}
+impl std::error::Error for StackFault {}
 
 /// How a resource is written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Write {
+pub enum ResourceWriteMode {
     /// It did not exist.
     Create,
     /// Its whole definition is replaced.
@@ -56,32 +58,37 @@ pub enum Write {
 
 /// The engine's interface to the cluster.
 #[expect(async_fn_in_trait, reason = "the engine runs on one thread")]
-pub trait Cluster {
+pub trait StackCluster {
     /// The keys and values that start with `prefix`.
-    async fn list(&mut self, prefix: &str) -> Result<Vec<(String, Vec<u8>)>, Fault>;
+    async fn list(&mut self, prefix: &str) -> Result<Vec<(String, Vec<u8>)>, StackFault>;
     /// Stores all or nothing, and only while this process holds the lease.
-    async fn commit(&mut self, ops: Vec<Op>) -> Result<(), Fault>;
+    async fn commit(&mut self, ops: Vec<Op>) -> Result<(), StackFault>;
     /// Those of these resources that exist. Each kind is listed once.
-    async fn observe(&mut self, records: &[&Record]) -> Live;
+    async fn observe(&mut self, records: &[&StackRecord]) -> LiveResources;
     /// The value of a [`Placeholder::Fact`], if it has one yet.
     async fn fact(&mut self, key: &str) -> Option<String>;
     /// Reserves the ids of a job's clusters.
-    async fn reserve(&mut self, job: &Resource, spec: &Value) -> Result<Vec<u32>, Fault>;
+    async fn reserve(&mut self, job: &Resource, spec: &Value) -> Result<Vec<u32>, StackFault>;
     /// Sends a definition, whose placeholders are replaced in `spec`.
-    async fn write(&mut self, how: Write, record: &Record, spec: &Value) -> Result<(), Fault>;
+    async fn write(
+        &mut self,
+        how: ResourceWriteMode,
+        record: &StackRecord,
+        spec: &Value,
+    ) -> Result<(), StackFault>;
     /// Begins to delete a resource, unless it is gone.
-    async fn remove(&mut self, record: &Record) -> Result<(), Fault>;
+    async fn remove(&mut self, record: &StackRecord) -> Result<(), StackFault>;
     /// What `allot why` says about an app or a job that is waited for.
-    async fn explain(&mut self, record: &Record) -> Vec<String>;
+    async fn explain(&mut self, record: &StackRecord) -> Vec<String>;
     /// Waits briefly, reports the reason, and returns the elapsed time.
     async fn pause(&mut self, reason: &str) -> Duration;
     /// Reports progress.
-    fn tell(&mut self, text: &str);
+    fn report_progress(&mut self, text: &str);
 }
 
 /// How an apply, a rollback or a removal has ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Outcome {
+pub enum StackOutcome {
     /// The cluster and the store already had what was wanted.
     Unchanged,
     /// They have it now.
@@ -90,15 +97,15 @@ pub enum Outcome {
 
 /// One command's work on one stack.
 #[derive(Debug)]
-pub struct Run<'a, C> {
+pub struct StackRun<'a, C> {
     /// The cluster.
     pub cluster: &'a mut C,
     /// The stack, as it is stored.
-    pub state: State,
+    pub state: StackState,
     /// Its secrets, and the facts that are known.
-    pub values: Values,
+    pub values: PlaceholderValues,
     /// What the user allows.
-    pub options: Options,
+    pub options: StackApplyOptions,
     /// How long one stage may take.
     pub timeout: Duration,
     /// Whether a failed apply is undone.
@@ -109,42 +116,45 @@ pub struct Run<'a, C> {
 
 /// What has been seen of a resource during a wait.
 #[derive(Default)]
-struct Watch {
+struct ResourceHealthWatch {
     failures: BTreeSet<String>,
     ready_since: Option<Duration>,
 }
 
-impl<C: Cluster> Run<'_, C> {
+impl<C: StackCluster> StackRun<'_, C> {
     /// Looks at the cluster, and plans the way to `goal`.
-    pub async fn plan(&mut self, goal: &Goal) -> Plan {
+    pub async fn plan(&mut self, goal: &StackGoal) -> StackPlan {
         self.survey(goal).await.0
     }
 
     /// Plans the way to `goal`, and also returns the observed resources.
-    pub async fn survey(&mut self, goal: &Goal) -> (Plan, Live) {
-        let is_template = goal.source == Source::Template;
+    pub async fn survey(&mut self, goal: &StackGoal) -> (StackPlan, LiveResources) {
+        let is_template = goal.source == StackGoalSource::Template;
         // A stored bucket may name any server, and a finished job is not looked up.
-        let new = goal
-            .stack
-            .resources
-            .iter()
-            .filter(|it| is_template || !matches!(it.kind, Kind::Bucket | Kind::Job));
-        let new =
-            new.filter(|it| it.kind != Kind::Job || !self.state.records.contains_key(&it.key()));
+        let new = goal.stack.resources.iter().filter(|it| {
+            is_template || !matches!(it.kind, StackResourceKind::Bucket | StackResourceKind::Job)
+        });
+        let new = new.filter(|it| {
+            it.kind != StackResourceKind::Job || !self.state.records.contains_key(&it.key())
+        });
         let new: Vec<_> = new
-            .map(|it| Record::new(it.clone(), Phase::Creating))
+            .map(|it| StackRecord::new(it.clone(), StackResourcePhase::Creating))
             .collect();
         let old = self
             .state
             .records
             .values()
             .filter(|it| match it.resource.kind {
-                Kind::Bucket => false,
-                Kind::Job => !matches!(it.phase, Phase::Done | Phase::Kept),
+                StackResourceKind::Bucket => false,
+                StackResourceKind::Job => !matches!(
+                    it.phase,
+                    StackResourcePhase::Done | StackResourcePhase::Kept
+                ),
                 _ => true,
             });
-        let is_inside = |it: &&Record| guard::outside(&self.state.name, &it.resource).is_none();
-        let records: Vec<&Record> = old.chain(&new).filter(is_inside).collect();
+        let is_inside =
+            |it: &&StackRecord| guard::outside(&self.state.name, &it.resource).is_none();
+        let records: Vec<&StackRecord> = old.chain(&new).filter(is_inside).collect();
         let live = self.cluster.observe(&records).await;
         let facts = facts_in(records.iter().map(|it| &it.resource.spec));
         self.learn(facts).await;
@@ -173,24 +183,32 @@ impl<C: Cluster> Run<'_, C> {
     ///
     /// # Errors
     /// What has failed, and what became of the stack.
-    pub async fn apply(&mut self, goal: &Goal, plan: Plan) -> Result<Outcome, Fault> {
+    pub async fn apply(
+        &mut self,
+        goal: &StackGoal,
+        plan: StackPlan,
+    ) -> Result<StackOutcome, StackFault> {
         if let Some((_, why)) = plan.blockers.first() {
-            return Err(Fault::Failed(why.clone()));
+            return Err(StackFault::Failed(why.clone()));
         }
         let is_complete = self
             .state
             .head
             .as_ref()
-            .is_some_and(|head| head.status == Status::Complete);
+            .is_some_and(|head| head.status == StackStatus::Complete);
         let digest = archive::hash(&serde_json::to_vec(&goal.stack).unwrap_or_default());
         let is_current = self.state.current().is_some_and(|it| it.digest == digest);
-        if plan.work.is_empty() && is_complete && is_current && goal.source != Source::Nothing {
-            return Ok(Outcome::Unchanged);
+        if plan.work.is_empty()
+            && is_complete
+            && is_current
+            && goal.source != StackGoalSource::Nothing
+        {
+            return Ok(StackOutcome::Unchanged);
         }
         let (status, target) = match goal.source {
-            Source::Template => (Status::Applying, None),
-            Source::Revision(number) => (Status::RollingBack, Some(number)),
-            Source::Nothing => (Status::Removing, None),
+            StackGoalSource::Template => (StackStatus::Applying, None),
+            StackGoalSource::Revision(number) => (StackStatus::RollingBack, Some(number)),
+            StackGoalSource::Nothing => (StackStatus::Removing, None),
         };
         let begin = self
             .state
@@ -199,46 +217,49 @@ impl<C: Cluster> Run<'_, C> {
         let (clean, build): (Vec<_>, Vec<_>) = plan
             .work
             .into_iter()
-            .partition(|(stage, _)| matches!(stage, Stage::Clean(_)));
+            .partition(|(stage, _)| matches!(stage, StackPlanStage::Clean(_)));
         match self.perform(build).await {
-            Err(Fault::Failed(why)) => return Err(self.undo(goal, why).await),
+            Err(StackFault::Failed(why)) => return Err(self.undo(goal, why).await),
             other => other?,
         }
-        let is_empty = matches!(goal.source, Source::Nothing | Source::Revision(0));
+        let is_empty = matches!(
+            goal.source,
+            StackGoalSource::Nothing | StackGoalSource::Revision(0)
+        );
         if !is_empty {
             self.store_revision(goal, (!is_current).then_some(digest))
                 .await?;
         }
         // What is deleted cannot be brought back, so a failure from here on undoes nothing.
         if let Err(fault) = self.perform(clean).await {
-            if let Fault::Failed(why) = &fault {
+            if let StackFault::Failed(why) = &fault {
                 let op = self.state.set_head(|head| head.error = Some(why.clone()));
                 self.cluster.commit(vec![op]).await?;
-                return Err(Fault::Failed(format!(
+                return Err(StackFault::Failed(format!(
                     "{why}\nonly deletions are left; run the command again to finish them"
                 )));
             }
             return Err(fault);
         }
-        if goal.source != Source::Nothing {
+        if goal.source != StackGoalSource::Nothing {
             self.set_status(
                 if is_empty {
-                    Status::RolledBack
+                    StackStatus::RolledBack
                 } else {
-                    Status::Complete
+                    StackStatus::Complete
                 },
                 None,
             )
             .await?;
         }
-        Ok(Outcome::Done)
+        Ok(StackOutcome::Done)
     }
 
     /// Deletes all that is stored of a stack, after its resources and its secrets.
     ///
     /// # Errors
     /// The store cannot be written.
-    pub async fn erase(&mut self) -> Result<(), Fault> {
+    pub async fn erase(&mut self) -> Result<(), StackFault> {
         let mut ops = vec![(self.state.head_key(), None)];
         for prefix in [self.state.records_prefix(), self.state.revisions_prefix()] {
             ops.extend(
@@ -249,7 +270,7 @@ impl<C: Cluster> Run<'_, C> {
                     .map(|(key, _)| (key, None)),
             );
         }
-        self.state = State::new(self.state.name.clone());
+        self.state = StackState::new(self.state.name.clone());
         self.cluster.commit(ops).await
     }
 
@@ -260,7 +281,7 @@ impl<C: Cluster> Run<'_, C> {
     pub async fn secrets_in_use(
         &mut self,
         with_revisions: bool,
-    ) -> Result<BTreeSet<String>, Fault> {
+    ) -> Result<BTreeSet<String>, StackFault> {
         let mut resources: Vec<Resource> = self
             .state
             .records
@@ -283,7 +304,11 @@ impl<C: Cluster> Run<'_, C> {
             .collect())
     }
 
-    async fn set_status(&mut self, status: Status, error: Option<&str>) -> Result<(), Fault> {
+    async fn set_status(
+        &mut self,
+        status: StackStatus,
+        error: Option<&str>,
+    ) -> Result<(), StackFault> {
         let error = error.map(|why| format!("{why:.4000}"));
         let op = self
             .state
@@ -292,7 +317,11 @@ impl<C: Cluster> Run<'_, C> {
     }
 
     /// One commit, so that a revision is complete or absent. No digest: the latest is the same.
-    async fn store_revision(&mut self, goal: &Goal, digest: Option<String>) -> Result<(), Fault> {
+    async fn store_revision(
+        &mut self,
+        goal: &StackGoal,
+        digest: Option<String>,
+    ) -> Result<(), StackFault> {
         let mut revisions = self.state.head.clone().unwrap_or_default().revisions;
         let mut ops = Vec::new();
         if let Some(digest) = digest {
@@ -308,7 +337,7 @@ impl<C: Cluster> Run<'_, C> {
                 by: self.options.caller.to_string(),
                 at: self.now,
                 digest,
-                restores: if let Source::Revision(earlier) = goal.source {
+                restores: if let StackGoalSource::Revision(earlier) = goal.source {
                     Some(earlier)
                 } else {
                     None
@@ -335,7 +364,7 @@ impl<C: Cluster> Run<'_, C> {
                 .filter(|it| it.is_adopted)
                 .cloned()
             {
-                ops.push(self.state.set(Record {
+                ops.push(self.state.set(StackRecord {
                     is_adopted: false,
                     ..record
                 }));
@@ -345,86 +374,95 @@ impl<C: Cluster> Run<'_, C> {
             head.target = head
                 .target
                 .and_then(|_| revisions.last().map(|it| it.number));
-            (head.status, head.revisions) = (Status::Cleaning, revisions);
+            (head.status, head.revisions) = (StackStatus::Cleaning, revisions);
         }));
         self.cluster.commit(ops).await
     }
 
     /// Returns to the latest revision after a failure, and says what became of the stack.
-    async fn undo(&mut self, goal: &Goal, why: String) -> Fault {
-        let undone = match self.rolls_back && goal.source == Source::Template {
+    async fn undo(&mut self, goal: &StackGoal, why: String) -> StackFault {
+        let undone = match self.rolls_back && goal.source == StackGoalSource::Template {
             true => self.roll_back(&why).await.map(Some),
             false => Ok(None),
         };
         let (status, sequel) = match undone {
-            Ok(Some(0)) => (Status::RolledBack, "the apply was rolled back".to_owned()),
+            Ok(Some(0)) => (
+                StackStatus::RolledBack,
+                "the apply was rolled back".to_owned(),
+            ),
             Ok(Some(number)) => (
-                Status::RolledBack,
+                StackStatus::RolledBack,
                 format!("the stack was rolled back to revision {number}"),
             ),
             Ok(None) => (
-                Status::Failed,
+                StackStatus::Failed,
                 "nothing was undone; apply a template, or run `allot stack rollback`".to_owned(),
             ),
-            Err(Fault::Failed(second)) => (
-                Status::Failed,
+            Err(StackFault::Failed(second)) => (
+                StackStatus::Failed,
                 format!(
                     "the rollback has failed too: {second}\napply a template, or run `allot stack rollback`"
                 ),
             ),
-            Err(Fault::Aborted(second)) => {
-                return Fault::Aborted(format!("{why}\nthe rollback was interrupted: {second}"));
+            Err(StackFault::Aborted(second)) => {
+                return StackFault::Aborted(format!(
+                    "{why}\nthe rollback was interrupted: {second}"
+                ));
             }
         };
         match self.set_status(status, Some(&why)).await {
-            Ok(()) => Fault::Failed(format!("{why}\n{sequel}")),
-            Err(second) => Fault::Aborted(format!("{why}\n{second}")),
+            Ok(()) => StackFault::Failed(format!("{why}\n{sequel}")),
+            Err(second) => StackFault::Aborted(format!("{why}\n{second}")),
         }
     }
 
-    async fn roll_back(&mut self, why: &str) -> Result<u32, Fault> {
-        self.cluster.tell(&format!("{why}; rolling back"));
-        self.set_status(Status::RollingBack, Some(why)).await?;
+    async fn roll_back(&mut self, why: &str) -> Result<u32, StackFault> {
+        self.cluster
+            .report_progress(&format!("{why}; rolling back"));
+        self.set_status(StackStatus::RollingBack, Some(why)).await?;
         let number = self.state.current().map_or(0, |it| it.number);
-        let goal = Goal {
+        let goal = StackGoal {
             stack: self.state.revision(self.cluster, number).await?,
-            source: Source::Revision(number),
+            source: StackGoalSource::Revision(number),
         };
         // These flags were given for the template's plan, which the user has seen.
         (self.options.adopt, self.options.delete_volumes) = (false, false);
         let plan = self.plan(&goal).await;
         if let Some((_, why)) = plan.blockers.first() {
-            return Err(Fault::Failed(why.clone()));
+            return Err(StackFault::Failed(why.clone()));
         }
         self.perform(plan.work).await.map(|()| number)
     }
 
     async fn perform(
         &mut self,
-        stages: impl IntoIterator<Item = (Stage, Vec<(Work, Record)>)>,
-    ) -> Result<(), Fault> {
+        stages: impl IntoIterator<Item = (StackPlanStage, Vec<(StackPlanWork, StackRecord)>)>,
+    ) -> Result<(), StackFault> {
         for (_, mut work) in stages {
             // An update may free a route or a port for a new resource.
             work.sort_by_key(|(work, record)| {
-                (record.resource.kind, *work == Work::Write(Write::Create))
+                (
+                    record.resource.kind,
+                    *work == StackPlanWork::Write(ResourceWriteMode::Create),
+                )
             });
             self.stage(work).await?;
         }
         Ok(())
     }
 
-    fn failed(&self, record: &Record, fault: Fault) -> Fault {
+    fn failed(&self, record: &StackRecord, fault: StackFault) -> StackFault {
         let Resource { kind, name, .. } = &record.resource;
         match fault {
-            Fault::Failed(why) => {
-                Fault::Failed(format!("{kind} {name}: {}", self.values.scrub(&why)))
+            StackFault::Failed(why) => {
+                StackFault::Failed(format!("{kind} {name}: {}", self.values.scrub(&why)))
             }
-            Fault::Aborted(why) => Fault::Aborted(self.values.scrub(&why)),
+            StackFault::Aborted(why) => StackFault::Aborted(self.values.scrub(&why)),
         }
     }
 
     /// A definition as it is sent.
-    fn resolved(&self, record: &Record) -> Result<Value, Fault> {
+    fn resolved(&self, record: &StackRecord) -> Result<Value, StackFault> {
         let spec = &record.resource.spec;
         let is_fact = |it: &Placeholder<'_>| matches!(it, Placeholder::Fact(_));
         let why = match placeholder::all(spec)
@@ -437,21 +475,24 @@ impl<C: Cluster> Run<'_, C> {
             }
             Some(found) => format!("{found} has no value; apply the template with its inputs"),
         };
-        Err(self.failed(record, Fault::Failed(why)))
+        Err(self.failed(record, StackFault::Failed(why)))
     }
 
-    async fn stage(&mut self, mut work: Vec<(Work, Record)>) -> Result<(), Fault> {
+    async fn stage(
+        &mut self,
+        mut work: Vec<(StackPlanWork, StackRecord)>,
+    ) -> Result<(), StackFault> {
         let writes = work
             .iter()
-            .filter(|(work, _)| matches!(work, Work::Write(_)));
+            .filter(|(work, _)| matches!(work, StackPlanWork::Write(_)));
         let unknown = &facts_in(writes.map(|(_, it)| &it.resource.spec))
             - &self.values.facts.keys().cloned().collect();
         self.learn(unknown).await;
         let mut intents = Vec::new();
         for (work, record) in &mut work {
             match work {
-                Work::Remove => record.phase = Phase::Removing,
-                Work::Write(_) if record.resource.kind == Kind::Job => {
+                StackPlanWork::Remove => record.phase = StackResourcePhase::Removing,
+                StackPlanWork::Write(_) if record.resource.kind == StackResourceKind::Job => {
                     let reserved = self
                         .cluster
                         .reserve(&record.resource, &self.resolved(record)?)
@@ -461,25 +502,25 @@ impl<C: Cluster> Run<'_, C> {
                 _ => {}
             }
             intents.push(match work {
-                Work::Forget => self.state.forget(&record.resource),
+                StackPlanWork::Forget => self.state.forget(&record.resource),
                 _ => self.state.set(record.clone()),
             });
         }
         self.cluster.commit(intents).await?;
-        work.retain(|(work, _)| !matches!(work, Work::Save | Work::Forget));
+        work.retain(|(work, _)| !matches!(work, StackPlanWork::Save | StackPlanWork::Forget));
         for (work, record) in &work {
             let done = match work {
-                Work::Write(Write::Suspend) => {
+                StackPlanWork::Write(ResourceWriteMode::Suspend) => {
                     self.cluster
-                        .write(Write::Suspend, record, &Value::Null)
+                        .write(ResourceWriteMode::Suspend, record, &Value::Null)
                         .await
                 }
-                Work::Write(how) => {
+                StackPlanWork::Write(how) => {
                     self.cluster
                         .write(*how, record, &self.resolved(record)?)
                         .await
                 }
-                Work::Remove => self.cluster.remove(record).await,
+                StackPlanWork::Remove => self.cluster.remove(record).await,
                 _ => Ok(()),
             };
             done.map_err(|fault| self.failed(record, fault))?;
@@ -488,8 +529,14 @@ impl<C: Cluster> Run<'_, C> {
     }
 
     /// Waits until each resource is healthy or gone, and stores that as it happens.
-    async fn wait(&mut self, mut work: Vec<(Work, Record)>) -> Result<(), Fault> {
-        let (mut waited, mut watches) = (Duration::ZERO, BTreeMap::<Key, Watch>::new());
+    async fn wait(
+        &mut self,
+        mut work: Vec<(StackPlanWork, StackRecord)>,
+    ) -> Result<(), StackFault> {
+        let (mut waited, mut watches) = (
+            Duration::ZERO,
+            BTreeMap::<StackResourceKey, ResourceHealthWatch>::new(),
+        );
         let mut explain_at = EXPLAIN_TIME;
         while !work.is_empty() {
             let live = self
@@ -498,15 +545,17 @@ impl<C: Cluster> Run<'_, C> {
                 .await;
             let (mut ops, mut waiting, mut fault) = (Vec::new(), Vec::new(), None);
             for (what, record) in work {
-                let (key, is_suspended) =
-                    (record.resource.key(), what == Work::Write(Write::Suspend));
-                let is_removed = record.phase == Phase::Removing && !is_suspended;
+                let (key, is_suspended) = (
+                    record.resource.key(),
+                    what == StackPlanWork::Write(ResourceWriteMode::Suspend),
+                );
+                let is_removed = record.phase == StackResourcePhase::Removing && !is_suspended;
                 let health = match (live.unavailable.get(&key.0), live.resources.get(&key)) {
-                    (Some(why), _) => Health::Waiting(why.clone()),
-                    (None, None) if is_removed || is_suspended => Health::Ready,
-                    (None, None) => {
-                        Health::Failed("it was deleted outside the stack; apply again".to_owned())
-                    }
+                    (Some(why), _) => StackResourceHealth::Waiting(why.clone()),
+                    (None, None) if is_removed || is_suspended => StackResourceHealth::Ready,
+                    (None, None) => StackResourceHealth::Failed(
+                        "it was deleted outside the stack; apply again".to_owned(),
+                    ),
                     (None, Some(it)) if is_suspended => it.health.clone(),
                     (None, Some(it)) if is_removed => leaving(key.0, it),
                     (None, Some(it)) => {
@@ -514,28 +563,30 @@ impl<C: Cluster> Run<'_, C> {
                     }
                 };
                 match health {
-                    Health::Ready => {
+                    StackResourceHealth::Ready => {
                         let word = match key.0 {
                             _ if is_removed => "deleted",
                             _ if is_suspended => "scaled to 0",
-                            Kind::Job => "finished",
+                            StackResourceKind::Job => "finished",
                             _ => "ready",
                         };
-                        self.cluster.tell(&format!("{} {} is {word}", key.0, key.1));
+                        self.cluster
+                            .report_progress(&format!("{} {} is {word}", key.0, key.1));
                         let phase = if is_suspended {
-                            Phase::Kept
+                            StackResourcePhase::Kept
                         } else {
-                            Phase::Done
+                            StackResourcePhase::Done
                         };
                         ops.push(if is_removed {
                             self.state.forget(&record.resource)
                         } else {
-                            self.state.set(Record { phase, ..record })
+                            self.state.set(StackRecord { phase, ..record })
                         });
                     }
-                    Health::Waiting(why) => waiting.push((why, (what, record))),
-                    Health::Failed(why) => {
-                        fault = fault.or_else(|| Some(self.failed(&record, Fault::Failed(why))))
+                    StackResourceHealth::Waiting(why) => waiting.push((why, (what, record))),
+                    StackResourceHealth::Failed(why) => {
+                        fault =
+                            fault.or_else(|| Some(self.failed(&record, StackFault::Failed(why))))
                     }
                 }
             }
@@ -550,13 +601,15 @@ impl<C: Cluster> Run<'_, C> {
                         "gave up after {} s (--timeout): {why}",
                         self.timeout.as_secs()
                     );
-                    return Err(self.failed(record, Fault::Failed(why)));
+                    return Err(self.failed(record, StackFault::Failed(why)));
                 }
                 if waited >= explain_at {
                     explain_at *= 4;
-                    let why = Fault::Failed(self.explained(record, why).await);
-                    self.cluster
-                        .tell(&format!("still waiting for {}", self.failed(record, why)));
+                    let why = StackFault::Failed(self.explained(record, why).await);
+                    self.cluster.report_progress(&format!(
+                        "still waiting for {}",
+                        self.failed(record, why)
+                    ));
                 }
                 let others = if waiting.len() > 1 {
                     format!(" (and {} more)", waiting.len() - 1)
@@ -567,7 +620,7 @@ impl<C: Cluster> Run<'_, C> {
                     .cluster
                     .pause(&format!(
                         "{}{others}",
-                        self.failed(record, Fault::Failed(why.clone()))
+                        self.failed(record, StackFault::Failed(why.clone()))
                     ))
                     .await;
             }
@@ -577,44 +630,44 @@ impl<C: Cluster> Run<'_, C> {
     }
 
     /// After a rollback it is too late to ask why.
-    async fn explained(&mut self, record: &Record, why: &str) -> String {
+    async fn explained(&mut self, record: &StackRecord, why: &str) -> String {
         let lines = self.cluster.explain(record).await;
         [vec![why.to_owned()], lines].concat().join("\n  ")
     }
 
     fn health(
         &self,
-        record: &Record,
+        record: &StackRecord,
         live: &Observed,
-        watch: &mut Watch,
+        watch: &mut ResourceHealthWatch,
         waited: Duration,
-    ) -> Health {
-        if record.resource.kind != Kind::App {
+    ) -> StackResourceHealth {
+        if record.resource.kind != StackResourceKind::App {
             return live.health.clone();
         }
         if live
             .failure
             .as_ref()
             .is_some_and(|task| watch.failures.insert(task.clone()))
-            || live.health != Health::Ready
+            || live.health != StackResourceHealth::Ready
         {
             watch.ready_since = None;
         }
         match &live.health {
-            Health::Waiting(why) if watch.failures.len() >= FAILURES_MAX => {
-                Health::Failed(format!("{FAILURES_MAX} tasks have failed: {why}"))
+            StackResourceHealth::Waiting(why) if watch.failures.len() >= FAILURES_MAX => {
+                StackResourceHealth::Failed(format!("{FAILURES_MAX} tasks have failed: {why}"))
             }
-            Health::Ready
+            StackResourceHealth::Ready
                 if waited < *watch.ready_since.get_or_insert(waited) + SETTLE_TIME
                     && live.spec["instances"] != 0 =>
             {
-                Health::Waiting("it has just started".to_owned())
+                StackResourceHealth::Waiting("it has just started".to_owned())
             }
-            Health::Ready => {
+            StackResourceHealth::Ready => {
                 let wanted = diff::aligned(&record.resource, &live.spec);
                 let changes = diff::changes(&live.spec, &wanted, &wanted, &self.values);
-                changes.first().map_or(Health::Ready, |it| {
-                    Health::Failed(format!(
+                changes.first().map_or(StackResourceHealth::Ready, |it| {
+                    StackResourceHealth::Failed(format!(
                         "its {} was changed or rolled back meanwhile",
                         it.path
                     ))
@@ -626,12 +679,18 @@ impl<C: Cluster> Run<'_, C> {
 }
 
 /// The health of a deletion, while the resource is still seen.
-fn leaving(kind: Kind, live: &Observed) -> Health {
+fn leaving(kind: StackResourceKind, live: &Observed) -> StackResourceHealth {
     match &live.health {
         // The history keeps a job.
-        Health::Ready | Health::Failed(_) if kind == Kind::Job => Health::Ready,
-        Health::Waiting(why) | Health::Failed(why) => Health::Waiting(why.clone()),
-        Health::Ready => Health::Waiting("it is stopping".to_owned()),
+        StackResourceHealth::Ready | StackResourceHealth::Failed(_)
+            if kind == StackResourceKind::Job =>
+        {
+            StackResourceHealth::Ready
+        }
+        StackResourceHealth::Waiting(why) | StackResourceHealth::Failed(why) => {
+            StackResourceHealth::Waiting(why.clone())
+        }
+        StackResourceHealth::Ready => StackResourceHealth::Waiting("it is stopping".to_owned()),
     }
 }
 

@@ -2,8 +2,8 @@
 //!
 //! | key | value |
 //! |---|---|
-//! | `head/TEAM/NAME` | [`Head`] |
-//! | `record/TEAM/NAME/KIND/RESOURCE` | [`Record`]: the journal |
+//! | `head/TEAM/NAME` | [`StackHead`] |
+//! | `record/TEAM/NAME/KIND/RESOURCE` | [`StackRecord`]: the journal |
 //! | `revision/TEAM/NAME/NUMBER/KIND/RESOURCE` | [`Resource`] |
 //! | `lease/TEAM/NAME` | who is changing the stack |
 //!
@@ -13,12 +13,12 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::run::{Cluster, Fault};
-use crate::{Key, Resource, Stack, StackName};
+use super::run::{StackCluster, StackFault};
+use crate::{Resource, Stack, StackName, StackResourceKey};
 
 /// The namespace of all stacks.
 pub const NAMESPACE: &str = "allotment/stacks";
-/// The start of the keys of all [`Head`]s.
+/// The start of the keys of all [`StackHead`]s.
 pub const HEADS: &str = "head/";
 
 /// A key, and its new value or none.
@@ -32,7 +32,7 @@ pub fn lease_key(name: &StackName) -> String {
 /// What last happened to a stack.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Status {
+pub enum StackStatus {
     /// Resources are being created and changed, or that was interrupted.
     #[default]
     Applying,
@@ -53,9 +53,9 @@ pub enum Status {
 /// A stack's status and history.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Head {
+pub struct StackHead {
     /// What last happened.
-    pub status: Status,
+    pub status: StackStatus,
     /// Why that failed.
     pub error: Option<String>,
     /// The revision that an unfinished `rollback` returns to.
@@ -87,7 +87,7 @@ pub struct Revision {
 /// How far a resource has come. The first three are written before the cluster is touched.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Phase {
+pub enum StackResourcePhase {
     /// It did not exist.
     Creating,
     /// It existed.
@@ -102,11 +102,11 @@ pub enum Phase {
 
 /// What was last done to a resource.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Record {
+pub struct StackRecord {
     /// The definition that was applied.
     pub resource: Resource,
     /// How far that has come.
-    pub phase: Phase,
+    pub phase: StackResourcePhase,
     /// It existed before the stack took it over, and no revision has it yet. It is never deleted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_adopted: bool,
@@ -115,9 +115,9 @@ pub struct Record {
     pub clusters: Vec<u32>,
 }
 
-impl Record {
+impl StackRecord {
     /// The record of a resource that is neither adopted nor submitted.
-    pub fn new(resource: Resource, phase: Phase) -> Self {
+    pub fn new(resource: Resource, phase: StackResourcePhase) -> Self {
         Self {
             resource,
             phase,
@@ -129,13 +129,13 @@ impl Record {
 
 /// The stored state of one stack.
 #[derive(Debug, Clone)]
-pub struct State {
+pub struct StackState {
     /// The stack's name.
     pub name: StackName,
     /// `None`: the stack does not exist.
-    pub head: Option<Head>,
+    pub head: Option<StackHead>,
     /// The journal.
-    pub records: BTreeMap<Key, Record>,
+    pub records: BTreeMap<StackResourceKey, StackRecord>,
     /// The keys whose values cannot be read.
     pub damaged: Vec<String>,
 }
@@ -144,7 +144,7 @@ fn json(value: &impl Serialize) -> Option<Vec<u8>> {
     serde_json::to_vec(value).ok()
 }
 
-impl State {
+impl StackState {
     /// A stack that does not exist.
     pub fn new(name: StackName) -> Self {
         Self {
@@ -159,7 +159,10 @@ impl State {
     ///
     /// # Errors
     /// The store cannot be read.
-    pub async fn load(cluster: &mut impl Cluster, name: StackName) -> Result<Self, Fault> {
+    pub async fn load(
+        cluster: &mut impl StackCluster,
+        name: StackName,
+    ) -> Result<Self, StackFault> {
         let mut state = Self::new(name);
         let wanted = state.head_key();
         for (key, value) in cluster
@@ -172,7 +175,7 @@ impl State {
             state.head = Some(head.unwrap_or_default());
         }
         for (key, value) in cluster.list(&state.records_prefix()).await? {
-            match serde_json::from_slice::<Record>(&value) {
+            match serde_json::from_slice::<StackRecord>(&value) {
                 Ok(record) if state.record_key(&record.resource) == key => {
                     state.records.insert(record.resource.key(), record);
                 }
@@ -192,7 +195,7 @@ impl State {
     pub fn rollback_target(&self) -> Option<u32> {
         let head = self.head.as_ref()?;
         head.target.or_else(|| match head.status {
-            Status::Complete | Status::Cleaning | Status::RolledBack => {
+            StackStatus::Complete | StackStatus::Cleaning | StackStatus::RolledBack => {
                 head.revisions.iter().rev().nth(1).map(|it| it.number)
             }
             _ => Some(self.current().map_or(0, |it| it.number)),
@@ -203,14 +206,18 @@ impl State {
     ///
     /// # Errors
     /// It is not kept, or cannot be read.
-    pub async fn revision(&self, cluster: &mut impl Cluster, number: u32) -> Result<Stack, Fault> {
+    pub async fn revision(
+        &self,
+        cluster: &mut impl StackCluster,
+        number: u32,
+    ) -> Result<Stack, StackFault> {
         if number == 0 {
             return Ok(Stack::default());
         }
         let all = self.head.iter().flat_map(|head| &head.revisions);
         let Some(revision) = all.clone().find(|it| it.number == number) else {
             let kept: Vec<_> = all.map(|it| it.number.to_string()).collect();
-            return Err(Fault::Failed(format!(
+            return Err(StackFault::Failed(format!(
                 "stack {} has no revision {number}; it has [{}]",
                 self.name,
                 kept.join(", ")
@@ -219,7 +226,7 @@ impl State {
         let mut resources = BTreeMap::new();
         for (key, value) in cluster.list(&self.revision_prefix(number)).await? {
             let resource: Resource = serde_json::from_slice(&value).map_err(|error| {
-                Fault::Failed(format!(
+                StackFault::Failed(format!(
                     "the stored key {key} cannot be read ({error}); apply the template instead"
                 ))
             })?;
@@ -258,14 +265,14 @@ impl State {
         )
     }
 
-    pub(super) fn set_head(&mut self, change: impl FnOnce(&mut Head)) -> Op {
+    pub(super) fn set_head(&mut self, change: impl FnOnce(&mut StackHead)) -> Op {
         let key = self.head_key();
         let head = self.head.get_or_insert_default();
         change(head);
         (key, json(head))
     }
 
-    pub(super) fn set(&mut self, record: Record) -> Op {
+    pub(super) fn set(&mut self, record: StackRecord) -> Op {
         let op = (self.record_key(&record.resource), json(&record));
         self.records.insert(record.resource.key(), record);
         op

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use allotment_framework_sdk::types::text::{self, TextError};
 use allotment_functions::archive::{self, Packer};
 
-use super::context::Context;
+use super::context::TemplateContext;
 use crate::placeholder;
 
 /// Stands for code that cannot be packed.
@@ -18,7 +18,7 @@ const NO_HASH: &str = "000000000000000000000000000000000000000000000000000000000
 
 /// One source of a function's files. Later ones replace the files of earlier ones.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Part {
+pub enum CodePart {
     /// A directory, a single file, or a finished archive.
     Path(PathBuf),
     /// A layer's directory, of which `python` and `nodejs/node_modules` are taken.
@@ -32,7 +32,7 @@ pub enum Part {
     },
 }
 
-impl Part {
+impl CodePart {
     /// Whether a layer's directory is laid out for Python.
     pub(super) fn has_python(layer: &Path) -> bool {
         layer.join("python").is_dir()
@@ -97,24 +97,24 @@ pub enum TemplateFileError {
 }
 
 /// The hash of each list of parts, so that functions with the same code are packed once.
-pub(super) type Archives = BTreeMap<Vec<Part>, Result<String, CodePackError>>;
+pub(super) type PackedCodeHashes = BTreeMap<Vec<CodePart>, Result<String, CodePackError>>;
 
 /// The zip archive of these parts.
 ///
 /// # Errors
 /// A file cannot be read, or the archive is too large.
-pub fn pack(parts: &[Part]) -> Result<Vec<u8>, CodePackError> {
+pub fn pack(parts: &[CodePart]) -> Result<Vec<u8>, CodePackError> {
     let mut packer = Packer::without_bytecode();
     for part in parts {
         let added = match part {
-            Part::Path(path) if parts.len() == 1 && !path.is_dir() => {
+            CodePart::Path(path) if parts.len() == 1 && !path.is_dir() => {
                 return archive::pack(path).map_err(CodePackError::Archive);
             }
-            Part::Path(path) | Part::Layer(path) if !path.is_dir() => {
+            CodePart::Path(path) | CodePart::Layer(path) if !path.is_dir() => {
                 return Err(CodePackError::NotADirectory { path: path.clone() });
             }
-            Part::Path(path) => packer.add_path("", path),
-            Part::Layer(path) => {
+            CodePart::Path(path) => packer.add_path("", path),
+            CodePart::Layer(path) => {
                 let known = [("", "python"), ("node_modules", "nodejs/node_modules")];
                 let known = known.map(|(name, inner)| (name, path.join(inner)));
                 let mut found: Vec<_> = known.into_iter().filter(|(_, it)| it.is_dir()).collect();
@@ -134,7 +134,7 @@ pub fn pack(parts: &[Part]) -> Result<Vec<u8>, CodePackError> {
                     .iter()
                     .try_for_each(|(name, path)| packer.add_path(name, path))
             }
-            Part::Inline { name, text } => {
+            CodePart::Inline { name, text } => {
                 packer.add_bytes(name, text.clone().into_bytes(), false);
                 Ok(())
             }
@@ -171,7 +171,7 @@ pub fn read_text(path: &Path, len_max: usize) -> Result<String, TemplateFileErro
     Ok(text.into_owned())
 }
 
-impl Context {
+impl TemplateContext {
     /// A path of the template's machine. Anything else blocks the apply.
     pub(super) fn local(&self, line: usize, place: &str) -> Option<PathBuf> {
         if place.contains("://") {
@@ -188,7 +188,7 @@ impl Context {
     }
 
     /// The hash of a function's code. `None`: a part is unavailable, and that was reported.
-    pub(super) fn hash(&self, line: usize, parts: Option<Vec<Part>>) -> String {
+    pub(super) fn hash(&self, line: usize, parts: Option<Vec<CodePart>>) -> String {
         let mut archives = self.archives.borrow_mut();
         let hash = parts.map(|parts| {
             &*archives

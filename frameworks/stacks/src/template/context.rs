@@ -6,11 +6,11 @@ use std::rc::Rc;
 
 use serde_json::Value;
 
-use super::code::Archives;
-use super::tree::{NODE_WEIGHT, Node};
-use super::{Finding, Settings, Severity};
-use crate::placeholder::{self, Placeholder, Values};
-use crate::{Kind, Resource};
+use super::code::PackedCodeHashes;
+use super::tree::{NODE_WEIGHT, TemplateNode};
+use super::{Severity, TemplateFinding, TemplateSettings};
+use crate::placeholder::{self, Placeholder, PlaceholderValues};
+use crate::{Resource, StackResourceKind};
 
 /// The most that all evaluated values may weigh together. It also bounds the time.
 const BUDGET: usize = 64 << 20;
@@ -20,18 +20,18 @@ const FINDINGS_MAX: usize = 50_000;
 const SECRET_LEN_MAX: usize = 64 * 1024;
 
 /// Shared by reference, because evaluation is recursive.
-pub(super) struct Context {
-    pub(super) settings: Settings,
-    pub(super) values: RefCell<Values>,
-    pub(super) archives: RefCell<Archives>,
-    pub(super) findings: RefCell<BTreeSet<Finding>>,
+pub(super) struct TemplateContext {
+    pub(super) settings: TemplateSettings,
+    pub(super) values: RefCell<PlaceholderValues>,
+    pub(super) archives: RefCell<PackedCodeHashes>,
+    pub(super) findings: RefCell<BTreeSet<TemplateFinding>>,
     pub(super) resources: RefCell<Vec<Resource>>,
     /// The line of everything that the template declares, whether it is created or not.
     pub(super) lines: RefCell<BTreeMap<String, usize>>,
     /// Which of those needs which.
     pub(super) edges: RefCell<BTreeSet<(Rc<str>, String)>>,
     /// The inputs that the template has asked for.
-    pub(super) asked: RefCell<BTreeSet<String>>,
+    pub(super) requested_inputs: RefCell<BTreeSet<String>>,
     /// If so, a refusal may be a mere consequence of that.
     pub(super) has_missing_inputs: Cell<bool>,
     subject: RefCell<Rc<str>>,
@@ -40,8 +40,8 @@ pub(super) struct Context {
     depth: Cell<usize>,
 }
 
-impl Context {
-    pub(super) fn new(settings: Settings, values: Values) -> Self {
+impl TemplateContext {
+    pub(super) fn new(settings: TemplateSettings, values: PlaceholderValues) -> Self {
         Self {
             settings,
             values: values.into(),
@@ -50,7 +50,7 @@ impl Context {
             resources: RefCell::default(),
             lines: RefCell::default(),
             edges: RefCell::default(),
-            asked: RefCell::default(),
+            requested_inputs: RefCell::default(),
             has_missing_inputs: false.into(),
             subject: RefCell::new("".into()),
             evaluating: RefCell::default(),
@@ -82,7 +82,7 @@ impl Context {
             .insert((self.subject(), other.to_owned()));
     }
 
-    pub(super) fn create(&self, kind: Kind, name: String, spec: Value) {
+    pub(super) fn create(&self, kind: StackResourceKind, name: String, spec: Value) {
         let id = self.subject().to_string();
         self.resources.borrow_mut().push(Resource {
             id,
@@ -101,7 +101,7 @@ impl Context {
         }
         let text = format!("{:.1000}", self.values.borrow().show(text.as_ref()));
         let subject = self.subject().to_string();
-        self.findings.borrow_mut().insert(Finding {
+        self.findings.borrow_mut().insert(TemplateFinding {
             line,
             subject,
             severity,
@@ -132,7 +132,7 @@ impl Context {
     }
 
     /// Refuses a value. Its stand-in causes no further findings.
-    pub(super) fn invalid(&self, line: usize, text: impl AsRef<str>) -> Node {
+    pub(super) fn invalid(&self, line: usize, text: impl AsRef<str>) -> TemplateNode {
         self.refuse(line, text);
         unknown(line)
     }
@@ -141,7 +141,7 @@ impl Context {
         if self.budget.replace(0) > 0 {
             let (subject, text) = (self.subject().to_string(), text.to_owned());
             let severity = Severity::Refused;
-            self.findings.borrow_mut().insert(Finding {
+            self.findings.borrow_mut().insert(TemplateFinding {
                 line,
                 subject,
                 severity,
@@ -162,7 +162,11 @@ impl Context {
     }
 
     /// Evaluates a tree. `call` returns the result of a node that is a function call.
-    pub(super) fn evaluate(&self, node: &Node, call: &dyn Fn(&Node) -> Option<Node>) -> Node {
+    pub(super) fn evaluate(
+        &self,
+        node: &TemplateNode,
+        call: &dyn Fn(&TemplateNode) -> Option<TemplateNode>,
+    ) -> TemplateNode {
         let line = node.line;
         if self.depth.get() >= DEPTH_MAX {
             self.give_up(
@@ -173,12 +177,12 @@ impl Context {
             );
         }
         if !self.afford(line, NODE_WEIGHT + node.as_str().map_or(0, str::len)) {
-            return Node::default();
+            return TemplateNode::default();
         }
         self.depth.set(self.depth.get() + 1);
         let value = match call(node) {
             Some(result) if self.afford(line, result.weight) => result.at(line),
-            Some(_) => Node::default(),
+            Some(_) => TemplateNode::default(),
             None => node.with_children(|child| self.evaluate(child, call)),
         };
         self.depth.set(self.depth.get() - 1);
@@ -186,7 +190,12 @@ impl Context {
     }
 
     /// Evaluates something with a name, unless that needs its own value.
-    pub(super) fn guarded(&self, name: String, line: usize, value: impl FnOnce() -> Node) -> Node {
+    pub(super) fn guarded(
+        &self,
+        name: String,
+        line: usize,
+        value: impl FnOnce() -> TemplateNode,
+    ) -> TemplateNode {
         let start = self
             .evaluating
             .borrow()
@@ -206,11 +215,16 @@ impl Context {
     }
 
     /// Joins the texts of a list.
-    pub(super) fn join(&self, line: usize, parts: &[Node], separator: &str) -> Node {
+    pub(super) fn join(
+        &self,
+        line: usize,
+        parts: &[TemplateNode],
+        separator: &str,
+    ) -> TemplateNode {
         let texts = parts
             .iter()
             .filter(|part| !part.is_null())
-            .map(Node::as_str);
+            .map(TemplateNode::as_str);
         let Some(texts) = texts.collect::<Option<Vec<_>>>() else {
             return self.invalid(
                 line,
@@ -218,8 +232,8 @@ impl Context {
             );
         };
         match self.afford(line, separator.len().saturating_mul(texts.len())) {
-            true => Node::text(line, texts.join(separator)),
-            false => Node::default(),
+            true => TemplateNode::text(line, texts.join(separator)),
+            false => TemplateNode::default(),
         }
     }
 
@@ -235,12 +249,12 @@ impl Context {
     }
 
     /// With a placeholder for each text in it.
-    pub(super) fn seal(&self, name: &str, node: &Node) -> Node {
+    pub(super) fn seal(&self, name: &str, node: &TemplateNode) -> TemplateNode {
         match node.as_str() {
             Some(text) if text.is_empty() || placeholder::is_missing(text) => node.clone(),
             Some(text) => {
                 let id = self.secret_id(node.line, name, text);
-                Node::text(node.line, Placeholder::Secret(&id).to_string())
+                TemplateNode::text(node.line, Placeholder::Secret(&id).to_string())
             }
             None => node.with_children(|child| self.seal(name, child)),
         }
@@ -263,8 +277,8 @@ impl Context {
         &self,
         line: usize,
         text: &str,
-        change: impl FnOnce(&str) -> Node,
-    ) -> Node {
+        change: impl FnOnce(&str) -> TemplateNode,
+    ) -> TemplateNode {
         if placeholder::is_missing(text) {
             return unknown(line);
         }
@@ -282,10 +296,10 @@ impl Context {
 }
 
 /// Stands for a value that is missing or was refused.
-pub(super) fn unknown(line: usize) -> Node {
-    Node::text(line, Placeholder::Input("?").to_string())
+pub(super) fn unknown(line: usize) -> TemplateNode {
+    TemplateNode::text(line, Placeholder::Input("?").to_string())
 }
 
-pub(super) fn is_unknown(node: &Node) -> bool {
+pub(super) fn is_unknown(node: &TemplateNode) -> bool {
     node.as_str().is_some_and(placeholder::is_missing)
 }

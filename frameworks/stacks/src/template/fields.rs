@@ -5,19 +5,19 @@ use std::rc::Rc;
 
 use allotment_framework_sdk::types::resources::SizeSyntax;
 
-use super::context::{Context, is_unknown};
-use super::tree::{Map, Node};
+use super::context::{TemplateContext, is_unknown};
+use super::tree::{TemplateMap, TemplateNode};
 
-pub(super) struct Fields<'a> {
-    cx: &'a Context,
+pub(super) struct TemplateFields<'a> {
+    cx: &'a TemplateContext,
     subject: Rc<str>,
     /// Empty, or with a dot at the end.
     path: String,
     pub(super) line: usize,
-    map: Map,
+    map: TemplateMap,
 }
 
-impl Drop for Fields<'_> {
+impl Drop for TemplateFields<'_> {
     fn drop(&mut self) {
         let subject = self.cx.subject();
         self.cx.enter(&self.subject);
@@ -47,9 +47,9 @@ fn whole_in(number: f64) -> Option<u32> {
     number.to_string().parse().ok()
 }
 
-impl<'a> Fields<'a> {
+impl<'a> TemplateFields<'a> {
     /// `path` names the map in messages. Null is an empty map.
-    pub(super) fn of(cx: &'a Context, path: &str, node: &Node) -> Self {
+    pub(super) fn of(cx: &'a TemplateContext, path: &str, node: &TemplateNode) -> Self {
         if node.as_map().is_none() && !node.is_null() && !is_unknown(node) {
             let what = if path.is_empty() { "this" } else { path };
             cx.refuse(
@@ -82,20 +82,20 @@ impl<'a> Fields<'a> {
     }
 
     /// Null if it is absent.
-    pub(super) fn node(&mut self, key: &str) -> Node {
-        let empty = Node::default().at(self.line_of(key));
+    pub(super) fn node(&mut self, key: &str) -> TemplateNode {
+        let empty = TemplateNode::default().at(self.line_of(key));
         self.map
             .get_mut(key)
             .map(|value| std::mem::replace(value, empty.clone()))
             .unwrap_or(empty)
     }
 
-    pub(super) fn take(&mut self, key: &str) -> Option<Node> {
+    pub(super) fn take(&mut self, key: &str) -> Option<TemplateNode> {
         Some(self.node(key)).filter(|value| !value.is_null())
     }
 
     /// Takes all that are left.
-    pub(super) fn rest(&mut self) -> Map {
+    pub(super) fn rest(&mut self) -> TemplateMap {
         let mut rest = std::mem::take(&mut self.map);
         rest.retain(|_, value| !value.is_null());
         rest
@@ -108,9 +108,9 @@ impl<'a> Fields<'a> {
     fn convert<T>(
         &self,
         key: &str,
-        node: &Node,
+        node: &TemplateNode,
         wanted: &str,
-        read: impl FnOnce(&Node) -> Option<T>,
+        read: impl FnOnce(&TemplateNode) -> Option<T>,
     ) -> Option<T> {
         let value = read(node);
         if value.is_none() && !is_unknown(node) {
@@ -130,7 +130,7 @@ impl<'a> Fields<'a> {
         &mut self,
         key: &str,
         wanted: &str,
-        read: impl FnOnce(&Node) -> Option<T>,
+        read: impl FnOnce(&TemplateNode) -> Option<T>,
     ) -> Option<T> {
         let node = self.take(key)?;
         self.convert(key, &node, wanted, read)
@@ -153,7 +153,7 @@ impl<'a> Fields<'a> {
     }
 
     pub(super) fn flag(&mut self, key: &str) -> Option<bool> {
-        self.typed(key, "true or false", Node::as_flag)
+        self.typed(key, "true or false", TemplateNode::as_flag)
     }
 
     pub(super) fn number(&mut self, key: &str) -> Option<f64> {
@@ -175,7 +175,7 @@ impl<'a> Fields<'a> {
 
     /// A list of texts, or a single one.
     pub(super) fn texts(&mut self, key: &str) -> Vec<String> {
-        let (node, read) = (self.node(key), |node: &Node| {
+        let (node, read) = (self.node(key), |node: &TemplateNode| {
             node.as_str().map(str::to_owned)
         });
         node.items()
@@ -196,7 +196,7 @@ impl<'a> Fields<'a> {
 
     /// Refuses any other value than these.
     pub(super) fn one_of(&mut self, key: &str, allowed: &[&'static str]) -> Option<&'static str> {
-        let find = |node: &Node| {
+        let find = |node: &TemplateNode| {
             allowed.iter().copied().find(|it| {
                 node.as_str()
                     .is_some_and(|text| text.eq_ignore_ascii_case(it))
@@ -238,7 +238,8 @@ impl<'a> Fields<'a> {
     pub(super) fn reject(&mut self, keys: &[&str], why: &str) {
         for key in keys {
             let value = self.node(key);
-            let is_empty = value.items().is_empty() || value.as_map().is_some_and(Map::is_empty);
+            let is_empty =
+                value.items().is_empty() || value.as_map().is_some_and(TemplateMap::is_empty);
             if !is_empty && value.as_flag() != Some(false) {
                 self.cx.refuse(
                     value.line,

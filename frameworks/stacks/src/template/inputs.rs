@@ -3,16 +3,16 @@
 use std::collections::BTreeMap;
 
 use super::Severity;
-use super::context::Context;
+use super::context::TemplateContext;
 use super::fields::mib;
-use super::tree::{self, Node, TemplateYamlError};
+use super::tree::{self, TemplateNode, TemplateYamlError};
 use crate::placeholder::Placeholder;
 
 /// The values that the user gave.
 #[derive(Clone, Default)]
-pub struct Inputs(BTreeMap<String, Node>);
+pub struct TemplateInputs(BTreeMap<String, TemplateNode>);
 
-impl std::fmt::Debug for Inputs {
+impl std::fmt::Debug for TemplateInputs {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_list().entries(self.0.keys()).finish()
     }
@@ -38,10 +38,10 @@ pub enum InputsFileError {
     },
 }
 
-impl Inputs {
+impl TemplateInputs {
     /// Sets one input. A list or a map is written in YAML.
     pub fn set(&mut self, name: &str, value: &str) {
-        self.0.insert(name.to_owned(), Node::text(0, value));
+        self.0.insert(name.to_owned(), TemplateNode::text(0, value));
     }
 
     /// Adds those of a file: a map, or CloudFormation's list of `ParameterKey` and `ParameterValue`.
@@ -73,7 +73,7 @@ impl Inputs {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Type {
+pub(super) enum TemplateInputType {
     Text,
     Whole,
     Number,
@@ -86,22 +86,22 @@ pub(super) enum Type {
 }
 
 /// A constraint, by TOSCA's name, and its argument.
-pub(super) type Rule = (String, Node);
+pub(super) type InputConstraint = (String, TemplateNode);
 
-pub(super) struct Input<'a> {
+pub(super) struct TemplateInput<'a> {
     pub(super) name: &'a str,
     pub(super) line: usize,
-    pub(super) kind: Type,
-    pub(super) default: Option<Node>,
+    pub(super) kind: TemplateInputType,
+    pub(super) default: Option<TemplateNode>,
     pub(super) is_required: bool,
     pub(super) is_secret: bool,
-    pub(super) rules: Vec<Rule>,
+    pub(super) rules: Vec<InputConstraint>,
 }
 
-impl Context {
+impl TemplateContext {
     /// What the user gave for this name.
-    pub(super) fn given(&self, name: &str) -> Option<Node> {
-        self.asked.borrow_mut().insert(name.to_owned());
+    pub(super) fn given(&self, name: &str) -> Option<TemplateNode> {
+        self.requested_inputs.borrow_mut().insert(name.to_owned());
         let value = self.settings.inputs.0.get(name)?;
         if let Some(why) = value.as_str().and_then(crate::placeholder::reserved) {
             return Some(self.invalid(0, why));
@@ -110,14 +110,14 @@ impl Context {
     }
 }
 
-impl Input<'_> {
-    pub(super) fn value(&self, cx: &Context) -> Node {
+impl TemplateInput<'_> {
+    pub(super) fn value(&self, cx: &TemplateContext) -> TemplateNode {
         let (name, line) = (self.name, self.line);
         let given = cx.given(name);
         let is_given = given.is_some();
         let Some(raw) = given.or_else(|| self.default.clone()) else {
             if !self.is_required {
-                return Node::default();
+                return TemplateNode::default();
             }
             cx.has_missing_inputs.set(true);
             cx.report(
@@ -125,7 +125,7 @@ impl Input<'_> {
                 line,
                 format!("this input has no default; pass --input {name}=VALUE"),
             );
-            return Node::text(line, Placeholder::Input(name).to_string());
+            return TemplateNode::text(line, Placeholder::Input(name).to_string());
         };
         let shown = match raw.as_str() {
             Some(text) if !self.is_secret => format!("the value \"{text:.100}\""),
@@ -141,7 +141,7 @@ impl Input<'_> {
             }
         };
         for (rule, argument) in &self.rules {
-            let items = if self.kind == Type::Commas {
+            let items = if self.kind == TemplateInputType::Commas {
                 value.items()
             } else {
                 std::slice::from_ref(&value)
@@ -179,46 +179,55 @@ impl Input<'_> {
         }
     }
 
-    fn typed(&self, raw: &Node) -> Result<Node, &'static str> {
+    fn typed(&self, raw: &TemplateNode) -> Result<TemplateNode, &'static str> {
         let line = self.line;
         let checked = |is_valid: fn(&str) -> bool| {
             raw.as_str()
                 .map(str::trim)
                 .filter(|text| is_valid(text))
-                .map(|text| Node::plain(line, text))
+                .map(|text| TemplateNode::plain(line, text))
         };
         match (self.kind, raw.as_str()) {
-            (Type::Text, text) => text.map(|text| Node::text(line, text)).ok_or("a text"),
-            (Type::Whole, _) => checked(|text| text.parse::<i64>().is_ok()).ok_or("a whole number"),
-            (Type::Number, _) => {
+            (TemplateInputType::Text, text) => text
+                .map(|text| TemplateNode::text(line, text))
+                .ok_or("a text"),
+            (TemplateInputType::Whole, _) => {
+                checked(|text| text.parse::<i64>().is_ok()).ok_or("a whole number")
+            }
+            (TemplateInputType::Number, _) => {
                 checked(|text| text.parse().is_ok_and(f64::is_finite)).ok_or("a number")
             }
-            (Type::Size, _) => checked(|text| mib(text).is_some()).ok_or("a size such as 2 GB"),
-            (Type::Flag, _) => raw
+            (TemplateInputType::Size, _) => {
+                checked(|text| mib(text).is_some()).ok_or("a size such as 2 GB")
+            }
+            (TemplateInputType::Flag, _) => raw
                 .as_flag()
-                .map(|flag| Node::plain(line, flag))
+                .map(|flag| TemplateNode::plain(line, flag))
                 .ok_or("true or false"),
-            (Type::Commas, Some(text)) => Ok(Node::list(
+            (TemplateInputType::Commas, Some(text)) => Ok(TemplateNode::list(
                 line,
-                text.split(',').map(|item| Node::text(line, item.trim())),
+                text.split(',')
+                    .map(|item| TemplateNode::text(line, item.trim())),
             )),
-            (Type::Structure, Some(text)) if text.trim_start().starts_with(['[', '{']) => {
+            (TemplateInputType::Structure, Some(text))
+                if text.trim_start().starts_with(['[', '{']) =>
+            {
                 tree::parse(text)
                     .map(|(root, _)| root)
                     .map_err(|_| "valid YAML")
             }
-            (Type::Commas | Type::Structure, _) => Ok(raw.clone()),
+            (TemplateInputType::Commas | TemplateInputType::Structure, _) => Ok(raw.clone()),
         }
     }
 }
 
 /// Whether all values satisfy a rule; `None` if that cannot be told.
-fn satisfies(values: &[Node], rule: &str, argument: &Node) -> Option<bool> {
-    let amount = |node: &Node| {
+fn satisfies(values: &[TemplateNode], rule: &str, argument: &TemplateNode) -> Option<bool> {
+    let amount = |node: &TemplateNode| {
         node.as_str()
             .and_then(|text| text.parse().ok().or_else(|| mib(text)))
     };
-    let same = |a: &Node, b: &Node| {
+    let same = |a: &TemplateNode, b: &TemplateNode| {
         let is_typed = matches!(a.content, tree::Content::Plain(_));
         a.json() == b.json()
             || (a.as_str().is_some() && a.as_str() == b.as_str())
@@ -233,12 +242,12 @@ fn satisfies(values: &[Node], rule: &str, argument: &Node) -> Option<bool> {
     if values.len().saturating_mul(argument.weight) > 1 << 24 {
         return None;
     }
-    let one = |value: &Node| {
+    let one = |value: &TemplateNode| {
         let len = value.as_str().map_or_else(
             || {
                 value
                     .as_map()
-                    .map_or_else(|| value.items().len(), tree::Map::len)
+                    .map_or_else(|| value.items().len(), tree::TemplateMap::len)
             },
             |text| text.chars().count(),
         );

@@ -19,11 +19,11 @@ use std::path::PathBuf;
 
 use serde::Serialize;
 
-use self::context::Context;
-pub use self::inputs::{Inputs, InputsFileError};
-use self::tree::Node;
+use self::context::TemplateContext;
+pub use self::inputs::{InputsFileError, TemplateInputs};
+use self::tree::TemplateNode;
 pub use self::tree::TemplateYamlError;
-use crate::placeholder::{self, Placeholder, Values};
+use crate::placeholder::{self, Placeholder, PlaceholderValues};
 use crate::{Resource, Stack, StackName};
 
 /// The largest template or inputs file.
@@ -39,13 +39,13 @@ const SECRETS_MAX: usize = 100;
 
 /// What a reader needs beside the text.
 #[derive(Debug, Clone)]
-pub struct Settings {
+pub struct TemplateSettings {
     /// The stack's name.
     pub stack: StackName,
     /// Where relative paths start.
     pub directory: PathBuf,
     /// The values that the user gave.
-    pub inputs: Inputs,
+    pub inputs: TemplateInputs,
     /// Only a secured cluster has teams.
     pub is_secured: bool,
     /// The provider of the pools that TOSCA's worker nodes become.
@@ -93,7 +93,7 @@ pub enum Severity {
 
 /// Something to tell about one place of a template.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-pub struct Finding {
+pub struct TemplateFinding {
     /// Counted from 1; 0 if it has no place.
     pub line: usize,
     /// The resource, input or output; empty for the whole template.
@@ -104,7 +104,7 @@ pub struct Finding {
     pub text: String,
 }
 
-impl std::fmt::Display for Finding {
+impl std::fmt::Display for TemplateFinding {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         if self.line > 0 {
             write!(f, "line {}: ", self.line)?;
@@ -118,28 +118,32 @@ impl std::fmt::Display for Finding {
 
 /// A template that can be planned.
 #[derive(Debug)]
-pub struct Template {
+pub struct StackTemplate {
     /// What it asks for.
     pub stack: Stack,
     /// By line. None is a refusal.
-    pub findings: Vec<Finding>,
+    pub findings: Vec<TemplateFinding>,
     /// The line of each resource.
     pub lines: BTreeMap<String, usize>,
     /// The given values, and the template's secrets.
-    pub values: Values,
+    pub values: PlaceholderValues,
     /// The parts of each function's code, by its hash.
-    pub code: BTreeMap<String, Vec<code::Part>>,
+    pub code: BTreeMap<String, Vec<code::CodePart>>,
 }
 
 /// A description and outputs.
-type Front = (Option<String>, Vec<(String, Node)>);
+type Front = (Option<String>, Vec<(String, TemplateNode)>);
 
 /// Reads a template of either dialect. `values` has the secrets of earlier applies.
 ///
 /// # Errors
 /// All refusals and missing inputs, by line.
-pub fn read(text: &str, settings: Settings, values: Values) -> Result<Template, Vec<Finding>> {
-    let cx = Context::new(settings, values);
+pub fn read(
+    text: &str,
+    settings: TemplateSettings,
+    values: PlaceholderValues,
+) -> Result<StackTemplate, Vec<TemplateFinding>> {
+    let cx = TemplateContext::new(settings, values);
     let (description, outputs) = document(&cx, text).unwrap_or_default();
     order::assign(&cx);
     let mut resources = cx.resources.take();
@@ -156,7 +160,7 @@ pub fn read(text: &str, settings: Settings, values: Values) -> Result<Template, 
     }
     let description = format!("{:.1000}", description.unwrap_or_default().trim());
     let archives = cx.archives.take().into_iter();
-    Ok(Template {
+    Ok(StackTemplate {
         stack: Stack {
             description,
             resources,
@@ -171,7 +175,7 @@ pub fn read(text: &str, settings: Settings, values: Values) -> Result<Template, 
     })
 }
 
-fn document(cx: &Context, text: &str) -> Option<Front> {
+fn document(cx: &TemplateContext, text: &str) -> Option<Front> {
     let (root, warnings) = tree::parse(text)
         .map_err(|(line, error)| cx.refuse(line, error.to_string()))
         .ok()?;
@@ -197,7 +201,7 @@ fn document(cx: &Context, text: &str) -> Option<Front> {
         return None;
     };
     cx.enter("");
-    let asked = cx.asked.borrow();
+    let asked = cx.requested_inputs.borrow();
     for name in cx
         .settings
         .inputs
@@ -219,7 +223,7 @@ fn document(cx: &Context, text: &str) -> Option<Front> {
 }
 
 /// The limits of the store, and names, routes and ports that are used twice.
-fn check(cx: &Context, resources: &[Resource]) {
+fn check(cx: &TemplateContext, resources: &[Resource]) {
     let (lines, values) = (cx.lines.borrow(), cx.values.borrow());
     let refuse = |resource: &Resource, text: String| {
         cx.enter(&resource.id);
@@ -278,11 +282,11 @@ fn check(cx: &Context, resources: &[Resource]) {
 }
 
 /// Outputs as text, without their secrets.
-fn printed(cx: &Context, outputs: Vec<(String, Node)>) -> BTreeMap<String, String> {
+fn printed(cx: &TemplateContext, outputs: Vec<(String, TemplateNode)>) -> BTreeMap<String, String> {
     let hide = |found: Placeholder<'_>| {
         matches!(found, Placeholder::Secret(_)).then(|| "(secret)".to_owned())
     };
-    let text = |node: &Node| match node.as_str() {
+    let text = |node: &TemplateNode| match node.as_str() {
         Some(text) => placeholder::replace(text, hide),
         None if node.is_null() => String::new(),
         None => placeholder::replace(&node.json().to_string(), hide),

@@ -4,46 +4,51 @@
 use allotment_framework_sdk::Role;
 
 use allotment_functions::definition::{self, Definition};
-use allotment_pools::core::{self as pools, Spec};
+use allotment_pools::core::{self as pools, PoolSpec};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::code::{self, Part};
-use super::context::Context;
-use super::fields::Fields;
-use super::tree::{Content, Node};
+use super::code::{self, CodePart};
+use super::context::TemplateContext;
+use super::fields::TemplateFields;
+use super::tree::{Content, TemplateNode};
 use crate::name::slug;
 use crate::placeholder::{self, Placeholder};
 use crate::resource::parse_app;
-use crate::{Job, Kind, OWNER_LABEL, Quota, Team};
+use crate::{OWNER_LABEL, StackJob, StackQuota, StackResourceKind, StackTeam};
 
 const SUBMIT_LEN_MAX: usize = 256 * 1024;
 
 /// The kind that ends a type's name, as in `Allot::App` and `allot.nodes.App`.
-pub(super) fn kind(name: &str) -> Option<Kind> {
+pub(super) fn kind(name: &str) -> Option<StackResourceKind> {
     let all = [
-        Kind::Team,
-        Kind::Quota,
-        Kind::Pool,
-        Kind::Bucket,
-        Kind::App,
-        Kind::Function,
-        Kind::Job,
+        StackResourceKind::Team,
+        StackResourceKind::Quota,
+        StackResourceKind::Pool,
+        StackResourceKind::Bucket,
+        StackResourceKind::App,
+        StackResourceKind::Function,
+        StackResourceKind::Job,
     ];
     all.into_iter().find(|kind| format!("{kind:?}") == name)
 }
 
 /// The property that sets a resource's name in the cluster.
-pub(super) const fn name_key(kind: Kind) -> &'static str {
+pub(super) const fn name_key(kind: StackResourceKind) -> &'static str {
     match kind {
-        Kind::App => "id",
-        Kind::Quota => "role",
+        StackResourceKind::App => "id",
+        StackResourceKind::Quota => "role",
         _ => "name",
     }
 }
 
 /// A resource's name in the cluster: the given one, or one made of the stack's name and its id.
-pub(super) fn name(cx: &Context, kind: Kind, id: &str, given: Option<&Node>) -> String {
+pub(super) fn name(
+    cx: &TemplateContext,
+    kind: StackResourceKind,
+    id: &str,
+    given: Option<&TemplateNode>,
+) -> String {
     let stack = &cx.settings.stack;
     let line = given.map_or(0, |node| node.line);
     let given = given.filter(|node| !node.is_null()).and_then(|node| {
@@ -59,15 +64,17 @@ pub(super) fn name(cx: &Context, kind: Kind, id: &str, given: Option<&Node>) -> 
         text
     });
     match (kind, given) {
-        (Kind::App, Some(path)) if path.starts_with('/') => path.trim_end_matches('/').to_owned(),
-        (Kind::App, Some(path)) => format!("/{stack}/{}", path.trim_end_matches('/')),
-        (Kind::App, None) => format!("/{stack}/{}", slug(id)),
-        (Kind::Job, given) => format!("{stack}/{}", given.unwrap_or(id)),
+        (StackResourceKind::App, Some(path)) if path.starts_with('/') => {
+            path.trim_end_matches('/').to_owned()
+        }
+        (StackResourceKind::App, Some(path)) => format!("/{stack}/{}", path.trim_end_matches('/')),
+        (StackResourceKind::App, None) => format!("/{stack}/{}", slug(id)),
+        (StackResourceKind::Job, given) => format!("{stack}/{}", given.unwrap_or(id)),
         (_, Some(name)) => name.to_owned(),
-        (Kind::Team | Kind::Quota, None) => slug(id),
-        (Kind::Pool, None) => stack.derive(&slug(id), 32),
-        (Kind::Bucket, None) => stack.derive(&slug(id), 63),
-        (Kind::Function, None) => stack.derive(id, 64),
+        (StackResourceKind::Team | StackResourceKind::Quota, None) => slug(id),
+        (StackResourceKind::Pool, None) => stack.derive(&slug(id), 32),
+        (StackResourceKind::Bucket, None) => stack.derive(&slug(id), 63),
+        (StackResourceKind::Function, None) => stack.derive(id, 64),
     }
 }
 
@@ -77,54 +84,54 @@ pub(super) fn url(api: &str) -> String {
 }
 
 /// An attribute of a resource with this name. Their spelling is free, as the dialects differ.
-pub(super) fn attribute(kind: Kind, name: &str, attribute: &str) -> Option<String> {
+pub(super) fn attribute(kind: StackResourceKind, name: &str, attribute: &str) -> Option<String> {
     Some(match (kind, attribute.to_ascii_lowercase().as_str()) {
         (_, "name") => name.to_owned(),
-        (Kind::App, "host") => {
+        (StackResourceKind::App, "host") => {
             let labels = name.rsplit('/').filter(|it| !it.is_empty());
             let labels: Vec<_> = labels.map(|it| it.replace('.', "_")).collect();
             format!("{}.services.allot", labels.join("."))
         }
-        (Kind::App, "address") => Placeholder::Fact(placeholder::AGENT).to_string(),
-        (Kind::Pool, "address") => {
+        (StackResourceKind::App, "address") => Placeholder::Fact(placeholder::AGENT).to_string(),
+        (StackResourceKind::Pool, "address") => {
             Placeholder::Fact(&format!("{}{name}", placeholder::POOL)).to_string()
         }
-        (Kind::Function, "arn") => definition::arn(name),
-        (Kind::Function, "url") => format!("{}/", url(name)),
-        (Kind::Bucket, "arn") => format!("arn:aws:s3:::{name}"),
+        (StackResourceKind::Function, "arn") => definition::arn(name),
+        (StackResourceKind::Function, "url") => format!("{}/", url(name)),
+        (StackResourceKind::Bucket, "arn") => format!("arn:aws:s3:::{name}"),
         _ => return None,
     })
 }
 
 /// Creates the resource that is being read, from its evaluated properties.
-pub(super) fn read(cx: &Context, kind: Kind, properties: &Node) {
-    let mut f = Fields::of(cx, "", properties);
+pub(super) fn read(cx: &TemplateContext, kind: StackResourceKind, properties: &TemplateNode) {
+    let mut f = TemplateFields::of(cx, "", properties);
     let (line, given) = (f.line, f.take(name_key(kind)));
     let name = name(cx, kind, &cx.subject(), given.as_ref());
     match kind {
-        Kind::Team => team(cx, name, f),
-        Kind::Quota => {
+        StackResourceKind::Team => team(cx, name, f),
+        StackResourceKind::Quota => {
             if !quota(cx, name, &mut f) {
                 cx.no_effect(line, "the quota sets no limit, guarantee or weight");
             }
         }
-        Kind::Pool => {
+        StackResourceKind::Pool => {
             let options = f.pairs("options");
-            let spec = typed(cx, &mut f).map(|spec| Spec { options, ..spec });
+            let spec = typed(cx, &mut f).map(|spec| PoolSpec { options, ..spec });
             spec.into_iter()
                 .for_each(|spec| pool(cx, line, name.clone(), &spec));
         }
-        Kind::Bucket => bucket(cx, line, name),
-        Kind::App => {
+        StackResourceKind::Bucket => bucket(cx, line, name),
+        StackResourceKind::App => {
             let (labels, env) = (f.pairs("labels"), f.node("env").with_children(as_text));
             let args = f.take("args").map(|args| args.with_children(as_text));
             let mem = f.size("mem");
-            let mut spec = with_booleans(&Node::map(line, f.rest())).json();
+            let mut spec = with_booleans(&TemplateNode::map(line, f.rest())).json();
             (spec["labels"], spec["env"], spec["mem"]) = (json!(labels), env.json(), json!(mem));
             spec["args"] = args.unwrap_or_default().json();
             app(cx, line, name, spec);
         }
-        Kind::Function => {
+        StackResourceKind::Function => {
             let (environment, tags) = (f.pairs("environment"), f.pairs("tags"));
             f.require("code");
             let source = f.node("code");
@@ -132,7 +139,7 @@ pub(super) fn read(cx: &Context, kind: Kind, properties: &Node) {
                 _ if source.get("image").is_some() => source.json(),
                 place => {
                     let path = cx.local(source.line, place.unwrap_or("?"));
-                    json!({"zip": cx.hash(source.line, path.map(|path| vec![Part::Path(path)]))})
+                    json!({"zip": cx.hash(source.line, path.map(|path| vec![CodePart::Path(path)]))})
                 }
             };
             let code = serde_json::from_value(code)
@@ -151,7 +158,7 @@ pub(super) fn read(cx: &Context, kind: Kind, properties: &Node) {
                 );
             }
         }
-        Kind::Job => {
+        StackResourceKind::Job => {
             let spec = job(cx, &mut f);
             cx.create(kind, name, json!(spec));
         }
@@ -159,7 +166,7 @@ pub(super) fn read(cx: &Context, kind: Kind, properties: &Node) {
 }
 
 /// With `yes`, `no` and quoted words as booleans, in those of Marathon's fields that take one.
-fn with_booleans(node: &Node) -> Node {
+fn with_booleans(node: &TemplateNode) -> TemplateNode {
     const KEYS: [&str; 9] = [
         "requirePorts",
         "forcePullImage",
@@ -175,16 +182,18 @@ fn with_booleans(node: &Node) -> Node {
         return node.with_children(with_booleans);
     };
     let entries = map.iter().map(|(key, value)| match value.as_flag() {
-        Some(flag) if KEYS.contains(&&**key) => (key.clone(), Node::plain(value.line, flag)),
+        Some(flag) if KEYS.contains(&&**key) => {
+            (key.clone(), TemplateNode::plain(value.line, flag))
+        }
         _ if matches!(&**key, "labels" | "options") => (key.clone(), value.with_children(as_text)),
         _ => (key.clone(), with_booleans(value)),
     });
-    Node::map(node.line, entries.collect())
+    TemplateNode::map(node.line, entries.collect())
 }
 
-pub(super) fn as_text(node: &Node) -> Node {
+pub(super) fn as_text(node: &TemplateNode) -> TemplateNode {
     match &node.content {
-        Content::Plain(text) => Node::text(node.line, text),
+        Content::Plain(text) => TemplateNode::text(node.line, text),
         _ => node.clone(),
     }
 }
@@ -196,14 +205,15 @@ fn lacks_input(spec: &Value) -> bool {
 }
 
 /// The remaining properties as a framework's own type, with an error for each that does not fit.
-fn typed<T: DeserializeOwned>(cx: &Context, f: &mut Fields<'_>) -> Option<T> {
+fn typed<T: DeserializeOwned>(cx: &TemplateContext, f: &mut TemplateFields<'_>) -> Option<T> {
     let (mut all, mut is_valid) = (serde_json::Map::new(), true);
     for (key, node) in f.rest() {
         // A parameter of CloudFormation is text even where a number or a boolean is meant.
         let readings = [
             Some(node.json()),
             node.as_flag().map(Value::Bool),
-            node.as_str().map(|text| Node::plain(0, text).json()),
+            node.as_str()
+                .map(|text| TemplateNode::plain(0, text).json()),
             node.as_str().map(Value::from),
         ];
         let fits = |value: &Value| T::deserialize(&json!({ &*key: value })).is_ok();
@@ -224,7 +234,7 @@ fn typed<T: DeserializeOwned>(cx: &Context, f: &mut Fields<'_>) -> Option<T> {
     serde_json::from_value(all.into()).ok().filter(|_| is_valid)
 }
 
-fn team(cx: &Context, name: String, mut f: Fields<'_>) {
+fn team(cx: &TemplateContext, name: String, mut f: TemplateFields<'_>) {
     let members = f
         .has("members")
         .then(|| f.texts("members").into_iter().collect());
@@ -237,7 +247,7 @@ fn team(cx: &Context, name: String, mut f: Fields<'_>) {
     }
     quota(cx, name.clone(), &mut f);
     match cx.settings.is_secured {
-        true => cx.create(Kind::Team, name, json!(Team { members })),
+        true => cx.create(StackResourceKind::Team, name, json!(StackTeam { members })),
         false => cx.no_effect(
             f.line,
             "the team and its members: this cluster is not secured, so it has no users",
@@ -246,14 +256,14 @@ fn team(cx: &Context, name: String, mut f: Fields<'_>) {
 }
 
 /// Whether the properties set a quota or a weight.
-fn quota(cx: &Context, role: String, f: &mut Fields<'_>) -> bool {
+fn quota(cx: &TemplateContext, role: String, f: &mut TemplateFields<'_>) -> bool {
     let is_set = ["limit", "guarantee", "weight"]
         .iter()
         .any(|key| f.has(key));
     let thousandths = |amount: f64| (amount * 1000.0).round() / 1000.0;
     let [limit, guarantee] = ["limit", "guarantee"].map(|key| {
         let node = f.node(key);
-        let mut amounts = Fields::of(cx, key, &node);
+        let mut amounts = TemplateFields::of(cx, key, &node);
         let read = node.entries().filter_map(|(name, _)| {
             let amount = match name {
                 "mem" | "disk" => amounts.size(name)?.into(),
@@ -264,7 +274,7 @@ fn quota(cx: &Context, role: String, f: &mut Fields<'_>) -> bool {
         read.collect()
     });
     let weight = f.number("weight").map_or(1.0, thousandths);
-    let mut quota = Quota {
+    let mut quota = StackQuota {
         limit,
         guarantee,
         weight,
@@ -286,14 +296,14 @@ fn quota(cx: &Context, role: String, f: &mut Fields<'_>) -> bool {
             );
         }
     }
-    if quota != Quota::default() {
-        cx.create(Kind::Quota, role, json!(quota));
+    if quota != StackQuota::default() {
+        cx.create(StackResourceKind::Quota, role, json!(quota));
         return true;
     }
     is_set && cx.has_missing_inputs.get()
 }
 
-pub(super) fn pool(cx: &Context, line: usize, name: String, spec: &Spec) {
+pub(super) fn pool(cx: &TemplateContext, line: usize, name: String, spec: &PoolSpec) {
     let valid = spec.validate().or_else(|why| {
         if cx.has_missing_inputs.get() {
             Ok(())
@@ -304,10 +314,10 @@ pub(super) fn pool(cx: &Context, line: usize, name: String, spec: &Spec) {
     if let Err(why) = pools::check_name("pool", &name).and(valid) {
         cx.refuse(line, why.to_string());
     }
-    cx.create(Kind::Pool, name, json!(spec));
+    cx.create(StackResourceKind::Pool, name, json!(spec));
 }
 
-pub(super) fn bucket(cx: &Context, line: usize, name: String) {
+pub(super) fn bucket(cx: &TemplateContext, line: usize, name: String) {
     let is_plain = |c| matches!(c, 'a'..='z' | '0'..='9' | '.' | '-');
     if !(3..=63).contains(&name.len()) || !name.chars().all(is_plain) {
         cx.refuse(line, format!("invalid bucket name \"{name:.100}\"; use 3 to 63 lowercase letters, digits, dots and hyphens"));
@@ -316,14 +326,14 @@ pub(super) fn bucket(cx: &Context, line: usize, name: String) {
         cx.block(line, "a bucket needs an S3 server; pass --s3 URL");
     }
     cx.create(
-        Kind::Bucket,
+        StackResourceKind::Bucket,
         name,
         json!({"server": cx.settings.s3.as_ref().map(|s3| &s3.url)}),
     );
 }
 
 /// Takes Marathon's JSON, in which null means absent.
-pub(super) fn app(cx: &Context, line: usize, id: String, mut spec: Value) {
+pub(super) fn app(cx: &TemplateContext, line: usize, id: String, mut spec: Value) {
     if let Some(fields) = spec.as_object_mut() {
         fields.retain(|_, value| !value.is_null());
     }
@@ -371,10 +381,10 @@ pub(super) fn app(cx: &Context, line: usize, id: String, mut spec: Value) {
         Err(_) if lacks_input(&spec) => {}
         Err(problems) => problems.iter().for_each(|problem| cx.refuse(line, problem)),
     }
-    cx.create(Kind::App, id, spec);
+    cx.create(StackResourceKind::App, id, spec);
 }
 
-pub(super) fn function(cx: &Context, line: usize, name: String, mut function: Definition) {
+pub(super) fn function(cx: &TemplateContext, line: usize, name: String, mut function: Definition) {
     let stack = &cx.settings.stack;
     function
         .tags
@@ -387,7 +397,7 @@ pub(super) fn function(cx: &Context, line: usize, name: String, mut function: De
     if let Err(why) = definition::check_name(&name).and(valid) {
         cx.refuse(line, why.to_string());
     }
-    cx.create(Kind::Function, name, spec);
+    cx.create(StackResourceKind::Function, name, spec);
 }
 
 /// A command line for the shell.
@@ -395,7 +405,7 @@ pub(super) fn shell(command: String) -> Vec<String> {
     vec!["/bin/sh".to_owned(), "-c".to_owned(), command]
 }
 
-fn job(cx: &Context, f: &mut Fields<'_>) -> Job {
+fn job(cx: &TemplateContext, f: &mut TemplateFields<'_>) -> StackJob {
     let line = f.line_of("submit_file");
     if let Some(file) = f.text("submit_file") {
         let text = cx
@@ -403,27 +413,27 @@ fn job(cx: &Context, f: &mut Fields<'_>) -> Job {
             .map(|path| code::read_text(&path, SUBMIT_LEN_MAX));
         let text =
             text.and_then(|text| text.map_err(|error| cx.block(line, error.to_string())).ok());
-        return Job {
+        return StackJob {
             submit: Some(text.unwrap_or_default()),
-            ..Job::default()
+            ..StackJob::default()
         };
     }
     if let Some(text) = f.text("submit") {
-        return Job {
+        return StackJob {
             submit: Some(text),
-            ..Job::default()
+            ..StackJob::default()
         };
     }
     if !f.has("image") {
         f.require("command");
     }
     let command = f.node("command");
-    let mut words = Fields::of(
+    let mut words = TemplateFields::of(
         cx,
         "",
-        &Node::map(line, [("command".into(), command.clone())].into()),
+        &TemplateNode::map(line, [("command".into(), command.clone())].into()),
     );
-    let job = Job {
+    let job = StackJob {
         submit: None,
         command: match command.as_str() {
             Some(_) => words.text("command").map(shell).unwrap_or_default(),
@@ -443,7 +453,7 @@ fn job(cx: &Context, f: &mut Fields<'_>) -> Job {
     job
 }
 
-pub(super) fn check_job(cx: &Context, line: usize, job: &Job) {
+pub(super) fn check_job(cx: &TemplateContext, line: usize, job: &StackJob) {
     if job.count == Some(0)
         || job.mem == Some(0)
         || job.cpus.is_some_and(|n| !(0.001..=1e6).contains(&n))

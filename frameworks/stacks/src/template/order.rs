@@ -2,15 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use super::context::Context;
-use crate::Kind;
+use super::context::TemplateContext;
+use crate::StackResourceKind;
 
 /// Workloads need their team, quota, pools and buckets without saying so.
-const fn floor(kind: Kind) -> u32 {
+const fn floor(kind: StackResourceKind) -> u32 {
     match kind {
-        Kind::Team | Kind::Quota => 0,
-        Kind::Pool | Kind::Bucket => 1,
-        Kind::App | Kind::Function | Kind::Job => 2,
+        StackResourceKind::Team | StackResourceKind::Quota => 0,
+        StackResourceKind::Pool | StackResourceKind::Bucket => 1,
+        StackResourceKind::App | StackResourceKind::Function | StackResourceKind::Job => 2,
     }
 }
 
@@ -24,7 +24,7 @@ struct Vertex {
 }
 
 /// Sets the levels, and refuses cycles. What is not created only passes its dependencies on.
-pub(super) fn assign(cx: &Context) {
+pub(super) fn assign(cx: &TemplateContext) {
     let (lines, mut resources) = (cx.lines.borrow(), cx.resources.borrow_mut());
     let ids: Vec<&str> = lines.keys().map(String::as_str).collect();
     let index = |id: &str| ids.binary_search(&id).ok();

@@ -15,7 +15,7 @@ const REREAD_LEN_MAX: usize = 16 << 20;
 /// The weight of a node without its text: about its size in memory.
 pub(super) const NODE_WEIGHT: usize = 32;
 
-pub(super) type Map = IndexMap<Rc<str>, Node>;
+pub(super) type TemplateMap = IndexMap<Rc<str>, TemplateNode>;
 /// A line and a sentence.
 pub(super) type Remark = (usize, TemplateYamlError);
 
@@ -87,12 +87,12 @@ pub(super) enum Content {
     /// Without quotes, so it may be a number or a boolean. It keeps its spelling, as in `16.10`.
     Plain(Rc<str>),
     Text(Rc<str>),
-    List(Rc<[Node]>),
-    Map(Rc<Map>),
+    List(Rc<[TemplateNode]>),
+    Map(Rc<TemplateMap>),
 }
 
 #[derive(Debug, Clone, Default)]
-pub(super) struct Node {
+pub(super) struct TemplateNode {
     /// In a map, the line of its key.
     pub(super) line: usize,
     pub(super) content: Content,
@@ -101,7 +101,7 @@ pub(super) struct Node {
     depth: usize,
 }
 
-impl Node {
+impl TemplateNode {
     pub(super) fn new(line: usize, content: Content) -> Self {
         let add = |(weight, depth): (usize, usize), (key, child): (usize, &Self)| {
             (
@@ -138,7 +138,7 @@ impl Node {
         Self::new(line, Content::List(items.into_iter().collect()))
     }
 
-    pub(super) fn map(line: usize, map: Map) -> Self {
+    pub(super) fn map(line: usize, map: TemplateMap) -> Self {
         Self::new(line, Content::Map(Rc::new(map)))
     }
 
@@ -173,7 +173,7 @@ impl Node {
         }
     }
 
-    pub(super) fn as_map(&self) -> Option<&Map> {
+    pub(super) fn as_map(&self) -> Option<&TemplateMap> {
         match &self.content {
             Content::Map(map) => Some(map),
             _ => None,
@@ -246,12 +246,12 @@ impl Node {
 }
 
 /// A list or map whose end has not been read. A map's keys and values alternate.
-struct Open {
+struct OpenCollection {
     line: usize,
     is_map: bool,
     anchor: usize,
     function: Option<String>,
-    children: Vec<Node>,
+    children: Vec<TemplateNode>,
 }
 
 /// The function that a tag such as `!Ref` or `!Sub` abbreviates.
@@ -264,15 +264,19 @@ fn function(tag: Option<&Tag>) -> Option<String> {
     }
 }
 
-fn called(function: Option<String>, argument: Node) -> Node {
+fn called(function: Option<String>, argument: TemplateNode) -> TemplateNode {
     match function {
-        Some(name) => Node::map(argument.line, [(name.into(), argument)].into()),
+        Some(name) => TemplateNode::map(argument.line, [(name.into(), argument)].into()),
         None => argument,
     }
 }
 
-fn map_of(line: usize, children: &[Node], warnings: &mut Vec<Remark>) -> Result<Node, Remark> {
-    let (mut map, mut merged) = (Map::with_capacity(children.len() / 2), Vec::new());
+fn map_of(
+    line: usize,
+    children: &[TemplateNode],
+    warnings: &mut Vec<Remark>,
+) -> Result<TemplateNode, Remark> {
+    let (mut map, mut merged) = (TemplateMap::with_capacity(children.len() / 2), Vec::new());
     for pair in children.chunks_exact(2) {
         let (line, value) = (pair[0].line, &pair[1]);
         match &pair[0].content {
@@ -302,7 +306,7 @@ fn map_of(line: usize, children: &[Node], warnings: &mut Vec<Remark>) -> Result<
             map.entry(key.clone()).or_insert_with(|| value.clone());
         }
     }
-    Ok(Node::map(line, map))
+    Ok(TemplateNode::map(line, map))
 }
 
 /// YAML forbids the bare hyphen in `!Join [-, …]`, but AWS takes it. This quotes each that the
@@ -326,10 +330,13 @@ fn with_quoted_hyphens(text: &str) -> String {
 }
 
 /// Reads one document, and what is doubtful in it.
-pub(super) fn parse(text: &str) -> Result<(Node, Vec<Remark>), Remark> {
+pub(super) fn parse(text: &str) -> Result<(TemplateNode, Vec<Remark>), Remark> {
     let options = granit_parser::options! { emit_comments: false };
-    let (mut open, mut anchors) = (Vec::<Open>::new(), BTreeMap::<usize, Node>::new());
-    let (mut root, mut warnings, mut weight) = (Node::default(), Vec::new(), 0);
+    let (mut open, mut anchors) = (
+        Vec::<OpenCollection>::new(),
+        BTreeMap::<usize, TemplateNode>::new(),
+    );
+    let (mut root, mut warnings, mut weight) = (TemplateNode::default(), Vec::new(), 0);
     let too_deep = |line| (line, TemplateYamlError::TooDeep);
     for event in Parser::new_from_str_with_options(&with_quoted_hyphens(text), options) {
         let (event, span) = event.map_err(|error| {
@@ -349,7 +356,7 @@ pub(super) fn parse(text: &str) -> Result<(Node, Vec<Remark>), Remark> {
                     return Err(too_deep(line));
                 }
                 let function = function(tag.as_deref());
-                open.push(Open {
+                open.push(OpenCollection {
                     line,
                     is_map,
                     anchor,
@@ -362,7 +369,7 @@ pub(super) fn parse(text: &str) -> Result<(Node, Vec<Remark>), Remark> {
                 let Some(done) = open.pop() else { continue };
                 let node = match done.is_map {
                     true => map_of(done.line, &done.children, &mut warnings)?,
-                    false => Node::list(done.line, done.children),
+                    false => TemplateNode::list(done.line, done.children),
                 };
                 weight += NODE_WEIGHT;
                 (called(done.function, node), done.anchor)
@@ -375,9 +382,9 @@ pub(super) fn parse(text: &str) -> Result<(Node, Vec<Remark>), Remark> {
                     !tag.is_yaml_core_schema() || tag.is_yaml_core_schema_tag("str")
                 });
                 let node = match &*text {
-                    _ if style != ScalarStyle::Plain || is_text => Node::text(line, text),
-                    "" | "~" | "null" | "Null" | "NULL" => Node::new(line, Content::Null),
-                    text => Node::plain(line, text),
+                    _ if style != ScalarStyle::Plain || is_text => TemplateNode::text(line, text),
+                    "" | "~" | "null" | "Null" | "NULL" => TemplateNode::new(line, Content::Null),
+                    text => TemplateNode::plain(line, text),
                 };
                 weight += node.weight;
                 (called(function(tag.as_deref()), node), anchor)

@@ -3,13 +3,15 @@
 use std::time::Duration;
 
 use allotment_framework_sdk::security::Caller;
-use allotment_stacks::engine::{Fault, Goal, Options, Outcome, Run, Source, State};
-use allotment_stacks::placeholder::Values;
-use allotment_stacks::{Kind, Stack};
+use allotment_stacks::engine::{
+    StackApplyOptions, StackFault, StackGoal, StackGoalSource, StackOutcome, StackRun, StackState,
+};
+use allotment_stacks::placeholder::PlaceholderValues;
+use allotment_stacks::{Stack, StackResourceKind};
 use futures_util::FutureExt as _;
 use serde_json::json;
 
-use crate::memory::Memory;
+use crate::memory::InMemoryStackCluster;
 use crate::read;
 
 const FIRST: &str = "Resources:
@@ -37,45 +39,49 @@ fn second() -> String {
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Command<'a> {
+enum StackTestCommand<'a> {
     Apply(&'a str),
     Rollback,
     Rm,
 }
-use Command::{Apply, Rm, Rollback};
+use StackTestCommand::{Apply, Rm, Rollback};
 
-fn try_with(cluster: &mut Memory, command: Command<'_>, is_forced: bool) -> Result<Outcome, Fault> {
+fn try_with(
+    cluster: &mut InMemoryStackCluster,
+    command: StackTestCommand<'_>,
+    is_forced: bool,
+) -> Result<StackOutcome, StackFault> {
     let work = async {
-        let state = State::load(cluster, "site".parse().unwrap()).await?;
+        let state = StackState::load(cluster, "site".parse().unwrap()).await?;
         let (stack, source) = match command {
-            Apply(text) => (read(text, &[]).unwrap().stack, Source::Template),
+            Apply(text) => (read(text, &[]).unwrap().stack, StackGoalSource::Template),
             Rollback => {
                 let number = state.rollback_target().unwrap();
                 (
                     state.revision(cluster, number).await?,
-                    Source::Revision(number),
+                    StackGoalSource::Revision(number),
                 )
             }
-            Rm => (Stack::default(), Source::Nothing),
+            Rm => (Stack::default(), StackGoalSource::Nothing),
         };
-        let options = Options {
+        let options = StackApplyOptions {
             caller: Caller::anybody(),
             adopt: is_forced,
             delete_volumes: is_forced,
         };
-        let mut run = Run {
+        let mut run = StackRun {
             cluster,
             state,
-            values: Values::default(),
+            values: PlaceholderValues::default(),
             options,
             timeout: Duration::from_secs(3),
             rolls_back: true,
             now: 0.0,
         };
-        let goal = Goal { stack, source };
+        let goal = StackGoal { stack, source };
         let plan = run.plan(&goal).await;
         let outcome = run.apply(&goal, plan).await?;
-        if source == Source::Nothing {
+        if source == StackGoalSource::Nothing {
             run.erase().await?;
         }
         Ok(outcome)
@@ -83,12 +89,15 @@ fn try_with(cluster: &mut Memory, command: Command<'_>, is_forced: bool) -> Resu
     work.now_or_never().unwrap()
 }
 
-fn run(cluster: &mut Memory, command: Command<'_>) -> Result<Outcome, Fault> {
+fn run(
+    cluster: &mut InMemoryStackCluster,
+    command: StackTestCommand<'_>,
+) -> Result<StackOutcome, StackFault> {
     try_with(cluster, command, false)
 }
 
-fn after(commands: &[Command<'_>]) -> Memory {
-    let mut cluster = Memory::default();
+fn after(commands: &[StackTestCommand<'_>]) -> InMemoryStackCluster {
+    let mut cluster = InMemoryStackCluster::default();
     for command in commands {
         cluster.requests.clear();
         run(&mut cluster, *command).unwrap();
@@ -97,14 +106,17 @@ fn after(commands: &[Command<'_>]) -> Memory {
 }
 
 /// The cluster after each possible kill of a command.
-fn killed(start: &Memory, command: Command<'_>) -> Vec<Memory> {
+fn killed(
+    start: &InMemoryStackCluster,
+    command: StackTestCommand<'_>,
+) -> Vec<InMemoryStackCluster> {
     let all: Vec<_> = (0..)
         .map_while(|n| {
             let mut cluster = start.clone();
             cluster.changes_left = Some(n);
             let result = run(&mut cluster, command);
             cluster.changes_left = None;
-            matches!(result, Err(Fault::Aborted(_))).then_some(cluster)
+            matches!(result, Err(StackFault::Aborted(_))).then_some(cluster)
         })
         .collect();
     assert!(all.len() > 10);
@@ -132,7 +144,7 @@ fn dependencies_come_first_and_deletions_last_unless_they_free_a_port() {
 fn a_second_apply_writes_nothing() {
     let mut cluster = after(&[Apply(FIRST)]);
     cluster.changes_left = Some(0);
-    assert_eq!(run(&mut cluster, Apply(FIRST)), Ok(Outcome::Unchanged));
+    assert_eq!(run(&mut cluster, Apply(FIRST)), Ok(StackOutcome::Unchanged));
 }
 
 #[test]
@@ -190,7 +202,10 @@ fn a_failed_apply_is_explained_and_undone() {
 
 #[test]
 fn a_strangers_app_is_neither_adopted_silently_nor_deleted() {
-    let (mut cluster, key) = (Memory::default(), (Kind::App, "/site/db".to_owned()));
+    let (mut cluster, key) = (
+        InMemoryStackCluster::default(),
+        (StackResourceKind::App, "/site/db".to_owned()),
+    );
     cluster
         .resources
         .insert(key.clone(), json!({"id": "/site/db", "cmd": "theirs"}));
@@ -250,7 +265,7 @@ fn stored_format_1_is_read_and_needs_no_change() {
         .map(|(key, value)| (key.to_owned(), value.into()))
         .collect();
     let before = cluster.resources.clone();
-    assert_eq!(run(&mut cluster, Apply(FIRST)), Ok(Outcome::Unchanged));
+    assert_eq!(run(&mut cluster, Apply(FIRST)), Ok(StackOutcome::Unchanged));
     run(&mut cluster, Apply(&second())).unwrap();
     run(&mut cluster, Rollback).unwrap();
     assert_eq!(cluster.resources, before);

@@ -8,16 +8,16 @@ mod templates;
 
 use std::collections::BTreeMap;
 
-use allotment_stacks::placeholder::Values;
-use allotment_stacks::template::{self, Inputs, Settings, Template};
+use allotment_stacks::placeholder::PlaceholderValues;
+use allotment_stacks::template::{self, StackTemplate, TemplateInputs, TemplateSettings};
 
 /// Reads a template of the stack `site`. The error has one finding on each line.
-fn read(text: &str, given: &[(&str, &str)]) -> Result<Template, String> {
-    let mut inputs = Inputs::default();
+fn read(text: &str, given: &[(&str, &str)]) -> Result<StackTemplate, String> {
+    let mut inputs = TemplateInputs::default();
     given
         .iter()
         .for_each(|(name, value)| inputs.set(name, value));
-    let settings = Settings {
+    let settings = TemplateSettings {
         stack: "site".parse().unwrap(),
         directory: "/nowhere".into(),
         inputs,
@@ -26,6 +26,6 @@ fn read(text: &str, given: &[(&str, &str)]) -> Result<Template, String> {
         pool_options: BTreeMap::new(),
         s3: None,
     };
-    template::read(text, settings, Values::default())
+    template::read(text, settings, PlaceholderValues::default())
         .map_err(|all| all.iter().map(|it| format!("{it}\n")).collect())
 }

@@ -3,15 +3,18 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use allotment_stacks::engine::{Cluster, Fault, Health, Live, Observed, Op, Record, Write};
-use allotment_stacks::{Key, Kind, OWNER_LABEL, Resource};
+use allotment_stacks::engine::{
+    LiveResources, Observed, Op, ResourceWriteMode, StackCluster, StackFault, StackRecord,
+    StackResourceHealth,
+};
+use allotment_stacks::{OWNER_LABEL, Resource, StackResourceKey, StackResourceKind};
 use serde_json::{Value, json};
 
 /// A definition with the word `broken` never becomes healthy.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Memory {
+pub(crate) struct InMemoryStackCluster {
     pub(crate) store: BTreeMap<String, Vec<u8>>,
-    pub(crate) resources: BTreeMap<Key, Value>,
+    pub(crate) resources: BTreeMap<StackResourceKey, Value>,
     /// Every job that was submitted, by its cluster.
     pub(crate) jobs: BTreeMap<u32, Value>,
     pub(crate) requests: Vec<String>,
@@ -19,38 +22,38 @@ pub(crate) struct Memory {
     last_cluster: u32,
 }
 
-impl Memory {
-    fn change(&mut self) -> Result<(), Fault> {
+impl InMemoryStackCluster {
+    fn change(&mut self) -> Result<(), StackFault> {
         if let Some(left) = &mut self.changes_left {
             *left = left
                 .checked_sub(1)
-                .ok_or_else(|| Fault::Aborted("killed".to_owned()))?;
+                .ok_or_else(|| StackFault::Aborted("killed".to_owned()))?;
         }
         Ok(())
     }
 
-    fn find(&self, record: &Record) -> Option<Observed> {
+    fn find(&self, record: &StackRecord) -> Option<Observed> {
         let spec = match record.resource.kind {
-            Kind::Job => self.jobs.get(record.clusters.first()?)?,
+            StackResourceKind::Job => self.jobs.get(record.clusters.first()?)?,
             _ => self.resources.get(&record.resource.key())?,
         };
         let seen = match record.resource.kind {
-            Kind::App => Observed::app(spec),
+            StackResourceKind::App => Observed::app(spec),
             _ => Observed {
                 owner: spec["tags"][OWNER_LABEL].as_str().map(str::to_owned),
                 ..Observed::ready(spec.clone())
             },
         };
         let health = match spec.to_string().contains("broken") {
-            true => Health::Waiting("it is broken".to_owned()),
-            false => Health::Ready,
+            true => StackResourceHealth::Waiting("it is broken".to_owned()),
+            false => StackResourceHealth::Ready,
         };
         Some(Observed { health, ..seen })
     }
 }
 
-impl Cluster for Memory {
-    async fn list(&mut self, prefix: &str) -> Result<Vec<(String, Vec<u8>)>, Fault> {
+impl StackCluster for InMemoryStackCluster {
+    async fn list(&mut self, prefix: &str) -> Result<Vec<(String, Vec<u8>)>, StackFault> {
         Ok(self
             .store
             .clone()
@@ -59,7 +62,7 @@ impl Cluster for Memory {
             .collect())
     }
 
-    async fn commit(&mut self, ops: Vec<Op>) -> Result<(), Fault> {
+    async fn commit(&mut self, ops: Vec<Op>) -> Result<(), StackFault> {
         self.change()?;
         for (key, value) in ops {
             match value {
@@ -70,13 +73,13 @@ impl Cluster for Memory {
         Ok(())
     }
 
-    async fn observe(&mut self, records: &[&Record]) -> Live {
+    async fn observe(&mut self, records: &[&StackRecord]) -> LiveResources {
         let found = records
             .iter()
             .filter_map(|it| Some((it.resource.key(), self.find(it)?)));
-        Live {
+        LiveResources {
             resources: found.collect(),
-            ..Live::default()
+            ..LiveResources::default()
         }
     }
 
@@ -84,19 +87,24 @@ impl Cluster for Memory {
         Some(format!("the-{key}"))
     }
 
-    async fn reserve(&mut self, _: &Resource, _: &Value) -> Result<Vec<u32>, Fault> {
+    async fn reserve(&mut self, _: &Resource, _: &Value) -> Result<Vec<u32>, StackFault> {
         self.change()?;
         self.last_cluster += 1;
         Ok(vec![self.last_cluster])
     }
 
-    async fn write(&mut self, how: Write, record: &Record, spec: &Value) -> Result<(), Fault> {
+    async fn write(
+        &mut self,
+        how: ResourceWriteMode,
+        record: &StackRecord,
+        spec: &Value,
+    ) -> Result<(), StackFault> {
         self.change()?;
         let key = record.resource.key();
         self.requests.push(format!("{how:?} {} {}", key.0, key.1));
         let before = match (key.0, how) {
-            (Kind::Job, _) => self.jobs.insert(record.clusters[0], spec.clone()),
-            (_, Write::Suspend) => {
+            (StackResourceKind::Job, _) => self.jobs.insert(record.clusters[0], spec.clone()),
+            (_, ResourceWriteMode::Suspend) => {
                 self.resources.get_mut(&key).unwrap()["instances"] = json!(0);
                 return Ok(());
             }
@@ -104,14 +112,14 @@ impl Cluster for Memory {
         };
         assert_eq!(
             before.is_none(),
-            how == Write::Create,
+            how == ResourceWriteMode::Create,
             "{:?}",
             self.requests
         );
         Ok(())
     }
 
-    async fn remove(&mut self, record: &Record) -> Result<(), Fault> {
+    async fn remove(&mut self, record: &StackRecord) -> Result<(), StackFault> {
         self.change()?;
         let key = record.resource.key();
         self.requests.push(format!("Delete {} {}", key.0, key.1));
@@ -119,7 +127,7 @@ impl Cluster for Memory {
         Ok(())
     }
 
-    async fn explain(&mut self, _: &Record) -> Vec<String> {
+    async fn explain(&mut self, _: &StackRecord) -> Vec<String> {
         vec!["the reason".to_owned()]
     }
 
@@ -127,5 +135,5 @@ impl Cluster for Memory {
         Duration::from_secs(1)
     }
 
-    fn tell(&mut self, _: &str) {}
+    fn report_progress(&mut self, _: &str) {}
 }

@@ -232,7 +232,7 @@ fn running_the_code_does_not_change_its_archive() {
     let directory = tempfile::tempdir().unwrap();
     let (root, parts) = (
         directory.path(),
-        [code::Part::Path(directory.path().into())],
+        [code::CodePart::Path(directory.path().into())],
     );
     std::fs::write(root.join("a.py"), "").unwrap();
     let (first, time) = (

@@ -2,37 +2,37 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use allotment_types::{AgentId, FrameworkId, Resources, Role, Timestamp, Value};
+use allotment_types::{AgentId, FrameworkId, ResourceValue, Resources, Role, Timestamp};
 
-use super::world::{Fact, Told};
+use super::world::{AllocatorCall, AllocatorResponse};
 use crate::{
     AgentSpec, Allocation, Amounts, Demand, FrameworkSpec, Grant, Quota, Recovery, Unavailability,
 };
 
 /// A framework in one of its roles.
-pub(super) type Client = (FrameworkId, Role);
+pub(super) type ModelClient = (FrameworkId, Role);
 
 #[derive(Debug)]
-pub(super) struct Framework {
+pub(super) struct ConformanceFramework {
     pub(super) active: bool,
     pub(super) spec: FrameworkSpec,
 }
 
 #[derive(Debug)]
-pub(super) struct Agent {
+pub(super) struct ConformanceAgent {
     pub(super) active: bool,
     /// The agent with its current total; `used` is empty.
     pub(super) spec: AgentSpec,
-    pub(super) held: BTreeMap<Client, Resources>,
+    pub(super) held: BTreeMap<ModelClient, Resources>,
     pub(super) unavailability: Option<Unavailability>,
     /// The frameworks that were sent an inverse offer, and when each may be sent another. `None`
     /// means unanswered.
-    pub(super) asked: BTreeMap<FrameworkId, Option<Timestamp>>,
+    pub(super) inverse_offers: BTreeMap<FrameworkId, Option<Timestamp>>,
 }
 
 #[derive(Debug, Clone)]
-pub(super) struct Filter {
-    pub(super) client: Client,
+pub(super) struct ModelFilter {
+    pub(super) client: ModelClient,
     pub(super) agent: AgentId,
     pub(super) refused: Resources,
     pub(super) until: Timestamp,
@@ -42,22 +42,22 @@ pub(super) struct Filter {
 const FILTERS_MAX: usize = 16;
 
 #[derive(Debug, Default)]
-pub(super) struct Books {
-    pub(super) frameworks: BTreeMap<FrameworkId, Framework>,
-    pub(super) agents: BTreeMap<AgentId, Agent>,
-    pub(super) filters: Vec<Filter>,
+pub(super) struct ConformanceModel {
+    pub(super) frameworks: BTreeMap<FrameworkId, ConformanceFramework>,
+    pub(super) agents: BTreeMap<AgentId, ConformanceAgent>,
+    pub(super) filters: Vec<ModelFilter>,
     /// The demands, with their remaining counts.
-    pub(super) demands: BTreeMap<Client, Demand>,
+    pub(super) demands: BTreeMap<ModelClient, Demand>,
     pub(super) quotas: BTreeMap<Role, Quota>,
     pub(super) paused: bool,
-    last: Vec<Allocation>,
+    last_allocations: Vec<Allocation>,
     /// The last call ended before its round did.
     pub(super) unfinished: bool,
     /// The time of the last round, if no input has arrived since.
     pub(super) quiet_since: Option<Timestamp>,
 }
 
-impl Agent {
+impl ConformanceAgent {
     pub(super) fn free(&self) -> Resources {
         let mut free = self.spec.total.clone();
         for held in self.held.values() {
@@ -66,36 +66,36 @@ impl Agent {
         free
     }
 
-    pub(super) fn hold(&mut self, client: Client, resources: &Resources) {
+    pub(super) fn hold(&mut self, client: ModelClient, resources: &Resources) {
         if !resources.is_empty() {
             self.held.entry(client).or_default().add(resources);
         }
     }
 
-    fn take_back(&mut self, client: &Client, resources: &Resources) -> Resources {
+    fn release(&mut self, client: &ModelClient, resources: &Resources) -> Resources {
         let Some(held) = self.held.get_mut(client) else {
             return Resources::EMPTY;
         };
-        let back = in_both(held, resources);
-        held.subtract(&back);
+        let released = intersection(held, resources);
+        held.subtract(&released);
         if held.is_empty() {
             self.held.remove(client);
         }
-        back
+        released
     }
 }
 
-pub(super) fn in_both(a: &Resources, b: &Resources) -> Resources {
+pub(super) fn intersection(a: &Resources, b: &Resources) -> Resources {
     a.minus(&a.minus(b))
 }
 
-impl Books {
+impl ConformanceModel {
     pub(super) fn agents(&self) -> impl Iterator<Item = &AgentId> {
         self.agents.keys()
     }
 
     pub(super) fn last_round(&self) -> &[Allocation] {
-        &self.last
+        &self.last_allocations
     }
 
     /// All allocations on all agents.
@@ -113,32 +113,35 @@ impl Books {
         .collect()
     }
 
-    pub(super) fn held_on(&self, agent: &AgentId) -> Vec<(Client, Resources)> {
+    pub(super) fn held_on(&self, agent: &AgentId) -> Vec<(ModelClient, Resources)> {
         let agent = self.agents.get(agent);
         let held = agent.into_iter().flat_map(|agent| agent.held.clone());
         held.collect()
     }
 
     pub(super) fn free_on(&self, agent: &AgentId) -> Option<Resources> {
-        self.agents.get(agent).map(Agent::free)
+        self.agents.get(agent).map(ConformanceAgent::free)
     }
 
     /// The unanswered inverse offers.
-    pub(super) fn inverse_waiting(&self) -> Vec<(AgentId, FrameworkId)> {
+    pub(super) fn unanswered_inverse_offers(&self) -> Vec<(AgentId, FrameworkId)> {
         let agents = self.agents.iter();
         agents
             .flat_map(|(id, agent)| {
-                let waiting = agent.asked.iter().filter(|(_, again)| again.is_none());
+                let waiting = agent
+                    .inverse_offers
+                    .iter()
+                    .filter(|(_, retry_at)| retry_at.is_none());
                 waiting.map(move |(framework, _)| (id.clone(), framework.clone()))
             })
             .collect()
     }
 
     /// Whether a conversion would change a shared volume that another client holds.
-    pub(super) fn copies_elsewhere(
+    pub(super) fn conflicts_with_shared_volume(
         &self,
         agent: &AgentId,
-        holder: Option<&Client>,
+        holder: Option<&ModelClient>,
         from: &Resources,
     ) -> bool {
         let Some(agent) = self.agents.get(agent) else {
@@ -181,7 +184,7 @@ impl Books {
         consumed
     }
 
-    pub(super) fn takes_offers(&self, (framework, role): &Client) -> bool {
+    pub(super) fn accepts_offers(&self, (framework, role): &ModelClient) -> bool {
         let framework = self.frameworks.get(framework);
         framework.is_some_and(|f| {
             f.active && f.spec.roles.get(role).is_some_and(|spec| !spec.suppressed)
@@ -189,107 +192,109 @@ impl Books {
     }
 
     /// Applies an input and the module's response to the model.
-    pub(super) fn note(&mut self, fact: &Fact, told: &Told) {
+    pub(super) fn record(&mut self, fact: &AllocatorCall, response: &AllocatorResponse) {
         self.quiet_since = None;
         match fact {
-            Fact::AddFramework(id, spec) => self.add_framework(id, spec),
-            Fact::DeactivateFramework(id) => {
+            AllocatorCall::AddFramework(id, spec) => self.add_framework(id, spec),
+            AllocatorCall::DeactivateFramework(id) => {
                 if let Some(framework) = self.frameworks.get_mut(id) {
                     framework.active = false;
-                    self.forget_wants(|(framework, _)| framework == id);
+                    self.remove_filters(|(framework, _)| framework == id);
                     self.demands.retain(|(framework, _), _| framework != id);
                 }
             }
-            Fact::RemoveFramework(id) => {
+            AllocatorCall::RemoveFramework(id) => {
                 self.frameworks.remove(id);
-                self.forget_wants(|(framework, _)| framework == id);
+                self.remove_filters(|(framework, _)| framework == id);
                 self.demands.retain(|(framework, _), _| framework != id);
                 for agent in self.agents.values_mut() {
                     agent.held.retain(|(framework, _), _| framework != id);
-                    agent.asked.remove(id);
+                    agent.inverse_offers.remove(id);
                 }
             }
-            Fact::AddAgent(id, spec) => self.add_agent(id, spec),
-            Fact::SetAgentActive(id, active) => {
+            AllocatorCall::AddAgent(id, spec) => self.add_agent(id, spec),
+            AllocatorCall::SetAgentActive(id, active) => {
                 if let Some(agent) = self.agents.get_mut(id) {
                     agent.active = *active;
                 }
             }
-            Fact::SetUnavailability(id, unavailability) => {
+            AllocatorCall::SetUnavailability(id, unavailability) => {
                 if let Some(agent) = self.agents.get_mut(id)
                     && agent.unavailability != *unavailability
                 {
                     agent.unavailability = *unavailability;
-                    agent.asked.clear();
+                    agent.inverse_offers.clear();
                 }
             }
-            Fact::AnswerInverse(agent, framework, until) => {
+            AllocatorCall::AnswerInverse(agent, framework, until) => {
                 if let Some(agent) = self.agents.get_mut(agent)
-                    && agent.asked.remove(framework).is_some()
+                    && agent.inverse_offers.remove(framework).is_some()
                     && let Some(until) = until
                 {
-                    agent.asked.insert(framework.clone(), Some(*until));
+                    agent.inverse_offers.insert(framework.clone(), Some(*until));
                 }
             }
-            Fact::RemoveAgent(id) => {
+            AllocatorCall::RemoveAgent(id) => {
                 self.agents.remove(id);
                 self.filters.retain(|filter| filter.agent != *id);
             }
-            Fact::Recover(now, agent, grant, recovery) => {
+            AllocatorCall::Recover(now, agent, grant, recovery) => {
                 self.recover(*now, agent, grant, *recovery);
             }
-            Fact::Convert {
+            AllocatorCall::Convert {
                 agent,
                 holder,
                 from,
                 to,
             } => {
-                if *told == Told::Converted(Ok(()))
+                if *response == AllocatorResponse::Converted(Ok(()))
                     && let Some(agent) = self.agents.get_mut(agent)
                 {
                     agent.spec.total = agent.spec.total.minus(from).plus(to);
                     if let Some(client) = holder {
-                        agent.take_back(client, from);
+                        agent.release(client, from);
                         agent.hold(client.clone(), to);
                     }
                 }
             }
-            Fact::Suppress(id, roles) => self.set_suppressed(id, roles, true),
-            Fact::Revive(id, roles) => {
+            AllocatorCall::Suppress(id, roles) => self.set_suppressed(id, roles, true),
+            AllocatorCall::Revive(id, roles) => {
                 self.set_suppressed(id, roles, false);
-                self.forget_wants(|(framework, role)| {
+                self.remove_filters(|(framework, role)| {
                     framework == id && (roles.is_empty() || roles.contains(role))
                 });
             }
-            Fact::SetDemand(id, role, demand) => self.set_demand(id, role, demand.as_ref()),
+            AllocatorCall::SetDemand(id, role, demand) => {
+                self.set_demand(id, role, demand.as_ref())
+            }
             // Pending tasks only affect accumulations, so they cannot make an offer violate an
             // invariant.
-            Fact::SetPending(..) => {}
-            Fact::SetWeight(..) => {}
-            Fact::SetQuota(role, quota) => {
+            AllocatorCall::SetPending(..) => {}
+            AllocatorCall::SetWeight(..) => {}
+            AllocatorCall::SetQuota(role, quota) => {
                 if *quota == Quota::default() {
                     self.quotas.remove(role);
                 } else {
                     self.quotas.insert(role.clone(), quota.clone());
                 }
             }
-            Fact::Pause => self.paused = true,
-            Fact::Resume => self.paused = false,
-            Fact::Allocate(now) => self.note_round(*now, told),
+            AllocatorCall::Pause => self.paused = true,
+            AllocatorCall::Resume => self.paused = false,
+            AllocatorCall::Allocate(now) => self.record_round(*now, response),
         }
     }
 
     fn add_framework(&mut self, id: &FrameworkId, spec: &FrameworkSpec) {
         let before = self.frameworks.get(id).map(|f| f.spec.roles.clone());
         let before = before.unwrap_or_default();
-        self.forget_wants(|(framework, role)| {
+        self.remove_filters(|(framework, role)| {
             let was_suppressed = before.get(role).is_some_and(|spec| spec.suppressed);
             let stays = spec.roles.get(role);
             framework == id && stays.is_none_or(|spec| was_suppressed && !spec.suppressed)
         });
         self.demands
             .retain(|(framework, role), _| framework != id || spec.roles.contains_key(role));
-        let framework = Framework {
+        let framework = ConformanceFramework {
             active: true,
             spec: spec.clone(),
         };
@@ -297,13 +302,13 @@ impl Books {
     }
 
     /// Removes the filters of the matching clients.
-    fn forget_wants(&mut self, of: impl Fn(&Client) -> bool) {
+    fn remove_filters(&mut self, of: impl Fn(&ModelClient) -> bool) {
         self.filters.retain(|filter| !of(&filter.client));
     }
 
     fn add_agent(&mut self, id: &AgentId, spec: &AgentSpec) {
         self.filters.retain(|filter| filter.agent != *id);
-        let mut agent = Agent {
+        let mut agent = ConformanceAgent {
             active: true,
             spec: AgentSpec {
                 used: Vec::new(),
@@ -311,11 +316,11 @@ impl Books {
             },
             held: BTreeMap::new(),
             unavailability: None,
-            asked: BTreeMap::new(),
+            inverse_offers: BTreeMap::new(),
         };
         for grant in &spec.used {
             let total = &spec.total;
-            let mut there = in_both(
+            let mut there = intersection(
                 &agent.free(),
                 &grant.resources.filter(|_, lot| !lot.is_shared()),
             );
@@ -332,7 +337,7 @@ impl Books {
         let Some(agent) = self.agents.get_mut(id) else {
             return;
         };
-        let refused = agent.take_back(&client, &grant.resources);
+        let refused = agent.release(&client, &grant.resources);
         let subscribed = self
             .frameworks
             .get(&client.0)
@@ -342,13 +347,13 @@ impl Books {
             && !refused.is_empty()
             && subscribed
         {
-            self.filters.push(Filter {
+            self.filters.push(ModelFilter {
                 client: client.clone(),
                 agent: id.clone(),
                 refused,
                 until: now + refuse_for,
             });
-            let ours = |f: &Filter| f.client == client && f.agent == *id;
+            let ours = |f: &ModelFilter| f.client == client && f.agent == *id;
             let same = self.filters.iter().filter(|f| ours(f));
             let soonest = same.clone().map(|f| f.until).min();
             if same.count() > FILTERS_MAX {
@@ -388,9 +393,9 @@ impl Books {
         }
     }
 
-    fn note_round(&mut self, now: Timestamp, told: &Told) {
+    fn record_round(&mut self, now: Timestamp, response: &AllocatorResponse) {
         self.filters.retain(|filter| now < filter.until);
-        let Told::Decided(round) = told else {
+        let AllocatorResponse::Decided(round) = response else {
             return;
         };
         self.unfinished = round.unfinished;
@@ -407,10 +412,10 @@ impl Books {
         }
         for inverse in &round.inverse {
             if let Some(agent) = self.agents.get_mut(&inverse.agent) {
-                agent.asked.insert(inverse.framework.clone(), None);
+                agent.inverse_offers.insert(inverse.framework.clone(), None);
             }
         }
-        self.last.clone_from(&round.allocations);
+        self.last_allocations.clone_from(&round.allocations);
     }
 }
 
@@ -419,9 +424,9 @@ pub(super) fn bundles_of(resources: &Resources, bundle: &Amounts) -> Option<u32>
     let mut sums: BTreeMap<&str, u64> = BTreeMap::new();
     for (name, _, value) in resources.iter() {
         *sums.entry(name.as_str()).or_default() += match value {
-            Value::Scalar(amount) => amount.thousandths(),
-            Value::Ranges(ranges) => ranges.count().saturating_mul(1000),
-            Value::Set(_) => return None,
+            ResourceValue::Scalar(amount) => amount.thousandths(),
+            ResourceValue::Ranges(ranges) => ranges.count().saturating_mul(1000),
+            ResourceValue::Set(_) => return None,
         };
     }
     let asked = bundle.iter().filter(|(_, each)| !each.is_zero());

@@ -1,14 +1,16 @@
 //! The invariants of every module, regardless of its policy.
 
-use allotment_types::{AgentId, FrameworkId, Lot, Name, Resources, Role, Timestamp, Value};
+use allotment_types::{
+    AgentId, FrameworkId, Lot, ResourceName, ResourceValue, Resources, Role, Timestamp,
+};
 
-use super::books::{Agent, Books, Client, bundles_of};
-use crate::constraint::Described;
-use crate::{Allocation, Allocator, Common, MinAllocatable, RoleSpec, Round};
+use super::books::{ConformanceAgent, ConformanceModel, ModelClient, bundles_of};
+use crate::constraint::AgentProperties;
+use crate::{Allocation, Allocator, CommonSettings, MinAllocatable, RoleSpec, Round};
 
-impl Books {
+impl ConformanceModel {
     /// Checks a round against the inputs that preceded it.
-    pub(super) fn judge(&mut self, now: Timestamp, round: &Round) -> Result<(), String> {
+    pub(super) fn check_round(&mut self, now: Timestamp, round: &Round) -> Result<(), String> {
         if self.paused && !round.is_empty() {
             return Err(format!("the module made decisions while paused: {round:?}"));
         }
@@ -28,13 +30,13 @@ impl Books {
         let mut demands = self.demands.clone();
         for allocation in &round.allocations {
             let client = (allocation.framework.clone(), allocation.role.clone());
-            self.may_be_granted(&client, allocation)
-                .map_err(|why| told(allocation, &why))?;
+            self.check_allocation(&client, allocation)
+                .map_err(|reason| violation_message(allocation, &reason))?;
             if let Some(demand) = demands.get_mut(&client) {
                 let bundles = bundles_of(&allocation.resources, &demand.bundle).unwrap_or(0);
                 if bundles == 0 || bundles > demand.count {
-                    let why = format!("but its demand is {demand:?}");
-                    return Err(told(allocation, &why));
+                    let reason = format!("but its demand is {demand:?}");
+                    return Err(violation_message(allocation, &reason));
                 }
                 demand.count -= bundles;
             }
@@ -43,24 +45,28 @@ impl Books {
             }
         }
         for (role, before) in limited.iter().zip(&before) {
-            self.within_limits(role, before)?;
+            self.check_limits(role, before)?;
         }
         // Undo the trial grants; `note` applies them permanently.
         for (agent, held) in self.agents.values_mut().zip(held) {
             agent.held = held;
         }
-        self.judge_inverse(now, round)
+        self.check_inverse_offers(now, round)
     }
 
-    fn may_be_granted(&self, client: &Client, allocation: &Allocation) -> Result<(), String> {
-        let refuse = |why: String| Err(why);
+    fn check_allocation(
+        &self,
+        client: &ModelClient,
+        allocation: &Allocation,
+    ) -> Result<(), String> {
+        let refuse = |reason: String| Err(reason);
         let Some(agent) = self.agents.get(&allocation.agent).filter(|a| a.active) else {
             return refuse("but there is no such agent, or it is inactive".to_owned());
         };
         let Some(framework) = self
             .frameworks
             .get(&client.0)
-            .filter(|_| self.takes_offers(client))
+            .filter(|_| self.accepts_offers(client))
         else {
             return refuse("which is not accepting offers".to_owned());
         };
@@ -71,46 +77,53 @@ impl Books {
         if granted.is_empty() || !free.contains(granted) {
             return refuse(format!("but only {free} is free"));
         }
-        let can = framework.spec.capabilities;
+        let capabilities = framework.spec.capabilities;
         for (name, lot, value) in granted.iter() {
             let whole = free.get(name, lot) == Some(value);
             let allowed = lot.is_open_to(&client.1)
-                && (!lot.is_revocable() || can.revocable)
-                && (!lot.is_shared() || (can.shared && whole))
+                && (!lot.is_revocable() || capabilities.revocable)
+                && (!lot.is_shared() || (capabilities.shared && whole))
                 && (!lot.is_unchoppable() || whole)
-                && (lot.reservations().len() < 2 || can.reservation_refinement);
+                && (lot.reservations().len() < 2 || capabilities.reservation_refinement);
             if !allowed {
                 return refuse(format!(
-                    "which may not be offered {name}{lot}:{value}; its capabilities are {can:?}"
+                    "which may not be offered {name}{lot}:{value}; its capabilities are {capabilities:?}"
                 ));
             }
         }
-        if !can.gpu && !agent.spec.total.scalar(&Name::GPUS).is_zero() {
+        if !capabilities.gpu && !agent.spec.total.scalar(&ResourceName::GPUS).is_zero() {
             return refuse("which lacks the GPU capability".to_owned());
         }
         if let Some(failing) = failing_constraint(spec, agent) {
             return refuse(format!("but its constraint fails: {failing}"));
         }
-        if spec.min_allocatable.is_some() && !is_worth(granted, spec) {
+        if spec.min_allocatable.is_some() && !meets_minimum(granted, spec) {
             return refuse(format!(
                 "but that is below its minimum offer size: {:?}",
                 spec.min_allocatable
             ));
         }
-        match self.filter(client, &allocation.agent, granted) {
+        match self.filtered_until(client, &allocation.agent, granted) {
             Some(until) => refuse(format!("but it declined that until {until}")),
             None => Ok(()),
         }
     }
 
     /// The expiry of a client's filter that covers this bundle on this agent.
-    fn filter(&self, client: &Client, agent: &AgentId, bundle: &Resources) -> Option<Timestamp> {
-        let ours = self.filters.iter();
-        let mut ours = ours.filter(|f| f.client == *client && f.agent == *agent);
-        ours.find(|f| f.refused.contains(bundle)).map(|f| f.until)
+    fn filtered_until(
+        &self,
+        client: &ModelClient,
+        agent: &AgentId,
+        bundle: &Resources,
+    ) -> Option<Timestamp> {
+        let filters = self.filters.iter();
+        let mut filters = filters.filter(|f| f.client == *client && f.agent == *agent);
+        filters
+            .find(|f| f.refused.contains(bundle))
+            .map(|f| f.until)
     }
 
-    fn within_limits(&self, role: &Role, before: &crate::Amounts) -> Result<(), String> {
+    fn check_limits(&self, role: &Role, before: &crate::Amounts) -> Result<(), String> {
         let after = self.consumed(role);
         for (name, limit) in &self.quotas[role].limits {
             let of = |amounts: &crate::Amounts| amounts.get(name).copied().unwrap_or_default();
@@ -125,28 +138,29 @@ impl Books {
         Ok(())
     }
 
-    fn judge_inverse(&self, now: Timestamp, round: &Round) -> Result<(), String> {
+    fn check_inverse_offers(&self, now: Timestamp, round: &Round) -> Result<(), String> {
         let mut seen: Vec<(&AgentId, &FrameworkId)> = Vec::new();
         for inverse in &round.inverse {
             let agent = self.agents.get(&inverse.agent);
             let framework = self.frameworks.get(&inverse.framework);
             let granted = round.allocations.iter();
             let mut granted = granted.map(|x| (&x.agent, &x.framework));
-            let asked = agent.and_then(|agent| agent.asked.get(&inverse.framework));
-            let fair = agent.is_some_and(|agent| {
+            let previous_offer =
+                agent.and_then(|agent| agent.inverse_offers.get(&inverse.framework));
+            let justified = agent.is_some_and(|agent| {
                 let holds = agent.held.keys().any(|(f, _)| *f == inverse.framework);
                 agent.unavailability == Some(inverse.unavailability)
                     && (holds || granted.any(|x| x == (&inverse.agent, &inverse.framework)))
             });
-            let due = match asked {
+            let due = match previous_offer {
                 None => true,
                 Some(None) => false,
-                Some(Some(again)) => now >= *again,
+                Some(Some(retry_at)) => now >= *retry_at,
             };
             let pair = (&inverse.agent, &inverse.framework);
-            if !fair || !due || !framework.is_some_and(|f| f.active) || seen.contains(&pair) {
+            if !justified || !due || !framework.is_some_and(|f| f.active) || seen.contains(&pair) {
                 return Err(format!(
-                    "an unjustified inverse offer: {inverse:?}, previously sent: {asked:?}"
+                    "an unjustified inverse offer: {inverse:?}, previously sent: {previous_offer:?}"
                 ));
             }
             seen.push(pair);
@@ -155,36 +169,36 @@ impl Books {
     }
 
     /// Compares the state that the module reports with the model.
-    pub(super) fn compare(&self, module: &dyn Allocator) -> Result<(), String> {
+    pub(super) fn check_reported_state(&self, module: &dyn Allocator) -> Result<(), String> {
         for (id, agent) in &self.agents {
             let (free, held) = (module.free(id), module.held(id));
             if free != agent.free() {
-                let ours = agent.free();
+                let expected = agent.free();
                 return Err(format!(
-                    "agent {id} has {ours} free, but the module reported {free}"
+                    "agent {id} has {expected} free, but the module reported {free}"
                 ));
             }
-            let ours = self.held_on(id);
-            let same = held.len() == ours.len()
+            let expected = self.held_on(id);
+            let same = held.len() == expected.len()
                 && held
                     .iter()
-                    .zip(&ours)
+                    .zip(&expected)
                     .all(|(grant, ((framework, role), held))| {
                         (&grant.framework, &grant.role, &grant.resources) == (framework, role, held)
                     });
             if !same {
                 return Err(format!(
-                    "on agent {id}, {ours:?} is held, but the module reported {held:?}"
+                    "on agent {id}, {expected:?} is held, but the module reported {held:?}"
                 ));
             }
         }
         for role in self.quotas.keys() {
-            let mut answered = module.consumed(role);
-            answered.retain(|_, amount| !amount.is_zero());
-            let ours = self.consumed(role);
-            if answered != ours {
+            let mut reported = module.consumed(role);
+            reported.retain(|_, amount| !amount.is_zero());
+            let expected = self.consumed(role);
+            if reported != expected {
                 return Err(format!(
-                    "role {role} consumes {ours:?}, but the module reported {answered:?}"
+                    "role {role} consumes {expected:?}, but the module reported {reported:?}"
                 ));
             }
         }
@@ -196,7 +210,7 @@ impl Books {
     ///
     /// Idle resources are checked only if no quota or accumulation could withhold them, and only
     /// for clients without a demand.
-    pub(super) fn nothing_lies_idle(
+    pub(super) fn check_nothing_idle(
         &self,
         now: Timestamp,
         module: &dyn Allocator,
@@ -217,21 +231,21 @@ impl Books {
             for (framework_id, framework) in self.frameworks.iter().filter(|(_, f)| f.active) {
                 for (role, spec) in &framework.spec.roles {
                     let client = (framework_id.clone(), role.clone());
-                    if !self.takes_offers(&client) || self.demands.contains_key(&client) {
+                    if !self.accepts_offers(&client) || self.demands.contains_key(&client) {
                         continue;
                     }
-                    let can = framework.spec.capabilities;
+                    let capabilities = framework.spec.capabilities;
                     let open = free.filter(|_, lot: &Lot| {
                         lot.is_open_to(role)
                             && !lot.is_shared()
-                            && (!lot.is_revocable() || can.revocable)
-                            && (lot.reservations().len() < 2 || can.reservation_refinement)
+                            && (!lot.is_revocable() || capabilities.revocable)
+                            && (lot.reservations().len() < 2 || capabilities.reservation_refinement)
                     });
-                    let gpus = !agent.spec.total.scalar(&Name::GPUS).is_zero();
-                    let wanted = is_worth(&open, spec)
-                        && (can.gpu || !gpus)
+                    let gpus = !agent.spec.total.scalar(&ResourceName::GPUS).is_zero();
+                    let wanted = meets_minimum(&open, spec)
+                        && (capabilities.gpu || !gpus)
                         && failing_constraint(spec, agent).is_none()
-                        && self.filter(&client, id, &open).is_none();
+                        && self.filtered_until(&client, id, &open).is_none();
                     if wanted {
                         return Err(format!(
                             "after a round at {now}, {open} is idle on agent {id}, although it \
@@ -245,7 +259,7 @@ impl Books {
     }
 }
 
-fn told(allocation: &Allocation, why: &str) -> String {
+fn violation_message(allocation: &Allocation, reason: &str) -> String {
     let Allocation {
         framework,
         role,
@@ -253,12 +267,12 @@ fn told(allocation: &Allocation, why: &str) -> String {
         resources,
     } = allocation;
     format!(
-        "{resources} of agent {agent} was granted to framework {framework} in role {role}, {why}"
+        "{resources} of agent {agent} was granted to framework {framework} in role {role}, {reason}"
     )
 }
 
-fn failing_constraint(spec: &RoleSpec, agent: &Agent) -> Option<String> {
-    spec.constraints.as_ref()?.failing(Described {
+fn failing_constraint(spec: &RoleSpec, agent: &ConformanceAgent) -> Option<String> {
+    spec.constraints.as_ref()?.failing(AgentProperties {
         hostname: &agent.spec.hostname,
         attributes: &agent.spec.attributes,
         domain: agent.spec.domain.as_ref(),
@@ -266,12 +280,12 @@ fn failing_constraint(spec: &RoleSpec, agent: &Agent) -> Option<String> {
 }
 
 /// Whether a bundle meets the client's minimum offer size, or the default minimum.
-fn is_worth(bundle: &Resources, spec: &RoleSpec) -> bool {
-    let usual: MinAllocatable = Common::default().min_allocatable;
-    let min = spec.min_allocatable.as_ref().unwrap_or(&usual);
+fn meets_minimum(bundle: &Resources, spec: &RoleSpec) -> bool {
+    let default_minimum: MinAllocatable = CommonSettings::default().min_allocatable;
+    let min = spec.min_allocatable.as_ref().unwrap_or(&default_minimum);
     let positive = bundle.iter().any(|(_, _, value)| match value {
-        Value::Scalar(amount) => !amount.is_zero(),
-        Value::Ranges(_) | Value::Set(_) => true,
+        ResourceValue::Scalar(amount) => !amount.is_zero(),
+        ResourceValue::Ranges(_) | ResourceValue::Set(_) => true,
     });
     let reaches = |min: &crate::Amounts| {
         let mut min = min.iter();

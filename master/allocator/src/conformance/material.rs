@@ -7,14 +7,14 @@ use allotment_types::resources::{
     Disk, DiskSource, LotInfo, PersistentVolume, Reservation, ReservationKind,
 };
 use allotment_types::{
-    AgentId, Attribute, AttributeValue, FaultDomain, Fixed, FrameworkId, Lot, Name, Ranges,
-    Resources, Role, Value,
+    AgentId, Attribute, AttributeValue, FaultDomain, Fixed, FrameworkId, Lot, Ranges, ResourceName,
+    ResourceValue, Resources, Role,
 };
 
 use crate::constraint::{Constraint, Constraints, Predicate, Selector};
 use crate::{
-    AgentSpec, Amounts, Capabilities, Demand, FrameworkSpec, Grant, MinAllocatable, Pending, Quota,
-    Recovery, RoleSpec,
+    AgentSpec, Amounts, Capabilities, Demand, FrameworkSpec, Grant, MinAllocatable, PendingTasks,
+    Quota, Recovery, RoleSpec,
 };
 
 const VALID: &str = "this suite writes only what is valid";
@@ -35,7 +35,7 @@ pub(super) fn resources(text: &str) -> Resources {
     text.parse().expect(VALID)
 }
 
-pub(super) fn amounts(of: &[(Name, u64)]) -> Amounts {
+pub(super) fn amounts(of: &[(ResourceName, u64)]) -> Amounts {
     let positive = of.iter().filter(|(_, units)| *units > 0);
     positive
         .map(|(name, units)| (name.clone(), Fixed::units(*units)))
@@ -52,8 +52,8 @@ fn dynamic(role: &str) -> Reservation {
     }
 }
 
-fn scalar(units: u64) -> Value {
-    Value::Scalar(Fixed::units(units))
+fn scalar(units: u64) -> ResourceValue {
+    ResourceValue::Scalar(Fixed::units(units))
 }
 
 fn volume(id: &str) -> Disk {
@@ -99,16 +99,20 @@ fn shape(which: u8) -> Resources {
                 root: "/mnt/2".to_owned(),
             });
             resources("cpus:4; mem:2048; disk:20")
-                .with(Name::CPUS, Lot::new(refined), scalar(2))
-                .with(Name::DISK, mount, scalar(100))
-                .with(Name::DISK, path, scalar(50))
+                .with(ResourceName::CPUS, Lot::new(refined), scalar(2))
+                .with(ResourceName::DISK, mount, scalar(100))
+                .with(ResourceName::DISK, path, scalar(50))
         }
         7 => {
             let revocable = Lot::PLAIN.with(|lot| lot.revocable = true);
             resources("cpus:4; mem:4096")
-                .with(Name::CPUS, revocable.clone(), scalar(2))
-                .with(Name::MEM, revocable.clone(), scalar(1024))
-                .with(Name::PORTS, revocable, Value::Ranges(Ranges::new([(7, 9)])))
+                .with(ResourceName::CPUS, revocable.clone(), scalar(2))
+                .with(ResourceName::MEM, revocable.clone(), scalar(1024))
+                .with(
+                    ResourceName::PORTS,
+                    revocable,
+                    ResourceValue::Ranges(Ranges::new([(7, 9)])),
+                )
         }
         8 => {
             let shared = LotInfo {
@@ -118,7 +122,7 @@ fn shape(which: u8) -> Resources {
                 ..LotInfo::default()
             };
             let rest = "cpus:3; mem:512; disk(eng):100";
-            resources(rest).with(Name::DISK, Lot::new(shared), scalar(64))
+            resources(rest).with(ResourceName::DISK, Lot::new(shared), scalar(64))
         }
         _ => resources("cpus:16; mem:16384; disk:100"),
     }
@@ -164,7 +168,7 @@ pub(super) fn agent(n: u8, which: u8, used: u8) -> AgentSpec {
 pub(super) fn framework(
     roles: &BTreeSet<Role>,
     suppressed: &BTreeSet<Role>,
-    can: u8,
+    capability_bits: u8,
     wants: u8,
 ) -> FrameworkSpec {
     let constraint = |selector, predicate| Constraints {
@@ -188,8 +192,8 @@ pub(super) fn framework(
     let min_allocatable: Option<MinAllocatable> = match wants / 16 {
         0 | 1 => Some(Vec::new()),
         2 => Some(vec![
-            amounts(&[(Name::CPUS, 2), (Name::MEM, 256)]),
-            amounts(&[(Name::GPUS, 1)]),
+            amounts(&[(ResourceName::CPUS, 2), (ResourceName::MEM, 256)]),
+            amounts(&[(ResourceName::GPUS, 1)]),
         ]),
         _ => None,
     };
@@ -198,7 +202,7 @@ pub(super) fn framework(
         min_allocatable: min_allocatable.clone(),
         constraints: constraints.clone(),
     };
-    let bit = |n: u8| can & (1 << n) != 0;
+    let bit = |n: u8| capability_bits & (1 << n) != 0;
     FrameworkSpec {
         roles: roles.iter().map(|r| (r.clone(), spec(r))).collect(),
         capabilities: Capabilities {
@@ -222,11 +226,11 @@ pub(super) fn part(of: &Resources, part: u8) -> Resources {
             .iter()
             .filter(|(_, lot, _)| !lot.is_unchoppable() && !lot.is_shared())
             .fold(Resources::EMPTY, |half, (name, lot, value)| match value {
-                Value::Scalar(amount) => {
+                ResourceValue::Scalar(amount) => {
                     let amount = Fixed::from_thousandths(amount.thousandths() / 2);
-                    half.with(name.clone(), lot.clone(), Value::Scalar(amount))
+                    half.with(name.clone(), lot.clone(), ResourceValue::Scalar(amount))
                 }
-                Value::Ranges(_) | Value::Set(_) => half,
+                ResourceValue::Ranges(_) | ResourceValue::Set(_) => half,
             }),
         4 => of.filter(|_, lot| !lot.is_plain()),
         // Far more than any agent has.
@@ -254,10 +258,10 @@ pub(super) fn recovery(how: u8) -> Recovery {
     }
 }
 
-/// Selects a conversion of `there` as a (from, to) pair. `None` if there is nothing suitable.
-pub(super) fn conversion(there: &Resources, into: u8) -> Option<(Resources, Resources)> {
-    let relabel = |pick: &dyn Fn(&Name, &Lot) -> bool, change: &dyn Fn(&mut LotInfo)| {
-        let from = there.filter(pick);
+/// Selects a conversion of `available` as a (from, to) pair. `None` if there is nothing suitable.
+pub(super) fn conversion(available: &Resources, into: u8) -> Option<(Resources, Resources)> {
+    let relabel = |pick: &dyn Fn(&ResourceName, &Lot) -> bool, change: &dyn Fn(&mut LotInfo)| {
+        let from = available.filter(pick);
         let relabelled = from.iter().map(|(name, lot, value)| {
             Resources::EMPTY.with(name.clone(), lot.with(change), value.clone())
         });
@@ -267,7 +271,7 @@ pub(super) fn conversion(there: &Resources, into: u8) -> Option<(Resources, Reso
     let changed = match into {
         0 => {
             let core = resources("cpus:1; mem:256");
-            let from = there.minus(&there.minus(&core));
+            let from = available.minus(&available.minus(&core));
             let reserved = Lot::new(LotInfo {
                 reservations: vec![dynamic("eng")],
                 ..LotInfo::default()
@@ -292,7 +296,9 @@ pub(super) fn conversion(there: &Resources, into: u8) -> Option<(Resources, Reso
         ),
         3 | 4 => relabel(
             &|name, lot| {
-                *name == Name::DISK && lot.disk().is_none() && !lot.reservations().is_empty()
+                *name == ResourceName::DISK
+                    && lot.disk().is_none()
+                    && !lot.reservations().is_empty()
             },
             &|lot| {
                 lot.disk = Some(volume("made"));
@@ -317,19 +323,30 @@ pub(super) fn conversion(there: &Resources, into: u8) -> Option<(Resources, Reso
 pub(super) fn demand(bundle: u8, count: u8) -> Option<Demand> {
     let half = Fixed::from_thousandths(500);
     let (bundle, hole) = match bundle {
-        0 => (amounts(&[(Name::CPUS, 1), (Name::MEM, 512)]), false),
-        1 => (amounts(&[(Name::CPUS, 2)]), false),
-        2 => (amounts(&[(Name::MEM, 4000)]), true),
-        3 => (amounts(&[(Name::CPUS, 4), (Name::MEM, 2048)]), true),
+        0 => (
+            amounts(&[(ResourceName::CPUS, 1), (ResourceName::MEM, 512)]),
+            false,
+        ),
+        1 => (amounts(&[(ResourceName::CPUS, 2)]), false),
+        2 => (amounts(&[(ResourceName::MEM, 4000)]), true),
+        3 => (
+            amounts(&[(ResourceName::CPUS, 4), (ResourceName::MEM, 2048)]),
+            true,
+        ),
         4 => {
-            let rest = amounts(&[(Name::PORTS, 2), (Name::DISK, 20)]);
+            let rest = amounts(&[(ResourceName::PORTS, 2), (ResourceName::DISK, 20)]);
             (
-                rest.into_iter().chain([(Name::CPUS, half)]).collect(),
+                rest.into_iter()
+                    .chain([(ResourceName::CPUS, half)])
+                    .collect(),
                 false,
             )
         }
-        5 => (amounts(&[(Name::CPUS, 6)]), true),
-        6 => (amounts(&[(Name::CPUS, 1), (Name::GPUS, 1)]), true),
+        5 => (amounts(&[(ResourceName::CPUS, 6)]), true),
+        6 => (
+            amounts(&[(ResourceName::CPUS, 1), (ResourceName::GPUS, 1)]),
+            true,
+        ),
         _ => return None,
     };
     Some(Demand {
@@ -340,11 +357,11 @@ pub(super) fn demand(bundle: u8, count: u8) -> Option<Demand> {
 }
 
 /// Tasks of two sizes, one of them twice.
-pub(super) fn pending(sizes: u8, count: u8) -> Option<Vec<Pending>> {
+pub(super) fn pending(sizes: u8, count: u8) -> Option<Vec<PendingTasks>> {
     let tasks = |which: u8, count: u8| {
         let bundle = demand(which, count)?.bundle;
         let count = count.into();
-        Some(Pending { bundle, count })
+        Some(PendingTasks { bundle, count })
     };
     let all = [tasks(sizes, count), tasks(7 - sizes, 1), tasks(sizes, 1)];
     (sizes > 0).then(|| all.into_iter().flatten().collect())
@@ -370,18 +387,25 @@ pub(super) fn quota(guarantee: u8, limit: u8) -> Quota {
         4 => (0, 4000, 0),
         _ => (6, 0, 50),
     };
-    let guarantees = amounts(&[(Name::CPUS, cpus), (Name::MEM, mem), (Name::DISK, disk)]);
+    let guarantees = amounts(&[
+        (ResourceName::CPUS, cpus),
+        (ResourceName::MEM, mem),
+        (ResourceName::DISK, disk),
+    ]);
     let limits = match limit {
         0..3 => Amounts::new(),
         3 => guarantees.clone(),
-        4 => amounts(&[(Name::CPUS, cpus + 2)]),
-        _ => amounts(&[(Name::CPUS, cpus + 1), (Name::MEM, mem + 1024)]),
+        4 => amounts(&[(ResourceName::CPUS, cpus + 2)]),
+        _ => amounts(&[
+            (ResourceName::CPUS, cpus + 1),
+            (ResourceName::MEM, mem + 1024),
+        ]),
     };
     Quota { guarantees, limits }
 }
 
 /// The delay before the next round.
-pub(super) fn pause(which: u8) -> Duration {
+pub(super) fn round_delay(which: u8) -> Duration {
     const SECS: [u64; 16] = [0, 0, 0, 0, 1, 1, 1, 2, 2, 5, 5, 10, 31, 61, 300, 700];
     Duration::from_secs(SECS[usize::from(which) % SECS.len()])
 }

@@ -17,7 +17,7 @@ const ROUNDS_PER_CLIENT: u32 = 32;
 
 /// The parameters of one starvation scenario.
 #[derive(Debug, Clone, Copy)]
-struct Crowd {
+struct StarvationScenario {
     frameworks: u8,
     agents: u8,
     /// Whether all frameworks share one role; otherwise each has its own.
@@ -28,35 +28,37 @@ struct Crowd {
 
 /// Runs scenarios in which frameworks decline every offer, as idle frameworks do. Each must still
 /// get offers, and a framework that keeps its offers must get all agents.
-pub(super) fn starving(make: &impl Fn() -> Box<dyn Allocator>) -> Result<(), String> {
+pub(super) fn check_no_starvation(make: &impl Fn() -> Box<dyn Allocator>) -> Result<(), String> {
     for frameworks in [2, 7] {
         for one_role in [true, false] {
             for refuse_for in [Duration::ZERO, Duration::from_secs(5)] {
-                let crowd = Crowd {
+                let scenario = StarvationScenario {
                     frameworks,
                     agents: 2,
                     one_role,
                     refuse_for,
                 };
-                everybody_is_asked(&mut *make(), crowd)?;
-                the_hungry_one_is_fed(&mut *make(), crowd)?;
+                check_all_get_offers(&mut *make(), scenario)?;
+                check_accepting_framework_gets_all(&mut *make(), scenario)?;
             }
         }
     }
     Ok(())
 }
 
-fn gather(module: &mut dyn Allocator, crowd: Crowd) -> Vec<FrameworkId> {
-    for n in 0..crowd.agents {
+fn set_up(module: &mut dyn Allocator, scenario: StarvationScenario) -> Vec<FrameworkId> {
+    for n in 0..scenario.agents {
         let spec = AgentSpec {
             total: material::resources("cpus:4; mem:4096"),
             ..AgentSpec::default()
         };
         module.add_agent(&material::agent_id(n), spec);
     }
-    let ids: Vec<FrameworkId> = (0..crowd.frameworks).map(material::framework_id).collect();
+    let ids: Vec<FrameworkId> = (0..scenario.frameworks)
+        .map(material::framework_id)
+        .collect();
     for (n, id) in ids.iter().enumerate() {
-        let role = if crowd.one_role {
+        let role = if scenario.one_role {
             material::role("*")
         } else {
             material::role(&format!("r{n}"))
@@ -75,7 +77,7 @@ fn gather(module: &mut dyn Allocator, crowd: Crowd) -> Vec<FrameworkId> {
 fn round(
     module: &mut dyn Allocator,
     now: Timestamp,
-    crowd: Crowd,
+    scenario: StarvationScenario,
     keeper: Option<&FrameworkId>,
 ) -> Vec<FrameworkId> {
     let granted = module.allocate(now).allocations;
@@ -89,7 +91,7 @@ fn round(
             resources: x.resources.clone(),
         };
         let recovery = Recovery::Declined {
-            refuse_for: crowd.refuse_for,
+            refuse_for: scenario.refuse_for,
             used_some: false,
         };
         module.recover(now, &x.agent, &grant, recovery);
@@ -97,39 +99,46 @@ fn round(
     granted.into_iter().map(|x| x.framework).collect()
 }
 
-fn everybody_is_asked(module: &mut dyn Allocator, crowd: Crowd) -> Result<(), String> {
-    let ids = gather(module, crowd);
-    let most = ROUNDS_PER_CLIENT * u32::from(crowd.frameworks);
+fn check_all_get_offers(
+    module: &mut dyn Allocator,
+    scenario: StarvationScenario,
+) -> Result<(), String> {
+    let ids = set_up(module, scenario);
+    let rounds_max = ROUNDS_PER_CLIENT * u32::from(scenario.frameworks);
     let mut last: BTreeMap<FrameworkId, u32> = ids.into_iter().map(|id| (id, 0)).collect();
-    for n in 1..=3 * most {
-        for framework in round(module, Timestamp::from_secs(n.into()), crowd, None) {
+    for n in 1..=3 * rounds_max {
+        for framework in round(module, Timestamp::from_secs(n.into()), scenario, None) {
             last.insert(framework, n);
         }
-        if let Some((framework, since)) = last.iter().find(|(_, since)| n - **since > most) {
+        if let Some((framework, since)) = last.iter().find(|(_, since)| n - **since > rounds_max) {
             return Err(format!(
                 "framework {framework} was offered nothing from round {since} to round {n}, \
-                 though all offers were declined: {crowd:?}"
+                 though all offers were declined: {scenario:?}"
             ));
         }
     }
     Ok(())
 }
 
-fn the_hungry_one_is_fed(module: &mut dyn Allocator, crowd: Crowd) -> Result<(), String> {
-    let ids = gather(module, crowd);
-    let hungry = ids.last();
-    let most = ROUNDS_PER_CLIENT * u32::from(crowd.frameworks) * u32::from(crowd.agents);
-    let mut fed = 0;
-    for n in 1..=most {
-        let offered = round(module, Timestamp::from_secs(n.into()), crowd, hungry);
-        fed += offered.iter().filter(|id| Some(*id) == hungry).count();
-        if fed >= usize::from(crowd.agents) {
+fn check_accepting_framework_gets_all(
+    module: &mut dyn Allocator,
+    scenario: StarvationScenario,
+) -> Result<(), String> {
+    let ids = set_up(module, scenario);
+    let accepting = ids.last();
+    let rounds_max =
+        ROUNDS_PER_CLIENT * u32::from(scenario.frameworks) * u32::from(scenario.agents);
+    let mut n_received = 0;
+    for n in 1..=rounds_max {
+        let offered = round(module, Timestamp::from_secs(n.into()), scenario, accepting);
+        n_received += offered.iter().filter(|id| Some(*id) == accepting).count();
+        if n_received >= usize::from(scenario.agents) {
             return Ok(());
         }
     }
     Err(format!(
-        "a framework that keeps its offers got {fed} of {} agents in {most} rounds, although no \
-         other framework wants them: {crowd:?}",
-        crowd.agents
+        "a framework that keeps its offers got {n_received} of {} agents in {rounds_max} rounds, although no \
+         other framework wants them: {scenario:?}",
+        scenario.agents
     ))
 }

@@ -11,26 +11,30 @@ pub fn shortest(
     broken: impl Fn(&[Step]) -> Option<String>,
 ) -> (Vec<Step>, String) {
     let mut fault = broken(&steps).unwrap_or_default();
-    let mut piece = steps.len().div_ceil(2);
-    while piece > 0 {
+    let mut run_length = steps.len().div_ceil(2);
+    while run_length > 0 {
         let mut at = 0;
-        let mut left_out = false;
+        let mut removed_any = false;
         while at < steps.len() {
-            let end = (at + piece).min(steps.len());
+            let end = (at + run_length).min(steps.len());
             let shorter: Vec<Step> = [&steps[..at], &steps[end..]].concat();
             match broken(&shorter) {
-                Some(still) => {
+                Some(new_fault) => {
                     steps = shorter;
-                    fault = still;
-                    left_out = true;
+                    fault = new_fault;
+                    removed_any = true;
                 }
                 None => at = end,
             }
         }
-        if piece == 1 && !left_out {
+        if run_length == 1 && !removed_any {
             break;
         }
-        piece = if piece == 1 { 1 } else { piece.div_ceil(2) };
+        run_length = if run_length == 1 {
+            1
+        } else {
+            run_length.div_ceil(2)
+        };
     }
     (steps, fault)
 }
@@ -40,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_the_fault_needs_is_left() {
+    fn shrinking_keeps_only_the_steps_that_cause_the_failure() {
         let steps = vec![
             Step::RemoveAgent(0),
             Step::Pause,

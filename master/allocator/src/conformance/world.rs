@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use allotment_types::{AgentId, FrameworkId, Resources, Role, Timestamp};
 
-use super::books::Books;
+use super::books::ConformanceModel;
 use super::history::{FRAMEWORKS, ROLES, Step};
 use super::material;
 use crate::{
-    AgentSpec, Allocator, ConvertError, Demand, FrameworkSpec, Grant, Pending, Quota, Recovery,
-    Round, Unavailability,
+    AgentSpec, Allocator, ConvertError, Demand, FrameworkSpec, Grant, PendingTasks, Quota,
+    Recovery, Round, Unavailability,
 };
 
 /// One call of a module, with its arguments.
@@ -19,7 +19,7 @@ use crate::{
     missing_docs,
     reason = "each is the method of `Allocator` of that name"
 )]
-pub enum Fact {
+pub enum AllocatorCall {
     AddFramework(FrameworkId, FrameworkSpec),
     DeactivateFramework(FrameworkId),
     RemoveFramework(FrameworkId),
@@ -38,7 +38,7 @@ pub enum Fact {
     Suppress(FrameworkId, BTreeSet<Role>),
     Revive(FrameworkId, BTreeSet<Role>),
     SetDemand(FrameworkId, Role, Option<Demand>),
-    SetPending(FrameworkId, Role, Option<Vec<Pending>>),
+    SetPending(FrameworkId, Role, Option<Vec<PendingTasks>>),
     SetWeight(Role, u64),
     SetQuota(Role, Quota),
     Pause,
@@ -46,9 +46,12 @@ pub enum Fact {
     Allocate(Timestamp),
 }
 
+/// The former name of [`AllocatorCall`].
+pub use self::AllocatorCall as Fact;
+
 /// A module's response to a call.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Told {
+pub enum AllocatorResponse {
     /// No response, as for most calls.
     Nothing,
     /// The result of a conversion.
@@ -57,9 +60,12 @@ pub enum Told {
     Decided(Round),
 }
 
-impl Fact {
+/// The former name of [`AllocatorResponse`].
+pub use self::AllocatorResponse as Told;
+
+impl AllocatorCall {
     /// Makes this call on the module.
-    pub fn tell(&self, module: &mut dyn Allocator) -> Told {
+    pub fn tell(&self, module: &mut dyn Allocator) -> AllocatorResponse {
         match self {
             Self::AddFramework(id, spec) => module.add_framework(id, spec.clone()),
             Self::DeactivateFramework(id) => module.deactivate_framework(id),
@@ -81,7 +87,7 @@ impl Fact {
                 to,
             } => {
                 let holder = holder.as_ref().map(|(framework, role)| (framework, role));
-                return Told::Converted(module.convert(agent, holder, from, to));
+                return AllocatorResponse::Converted(module.convert(agent, holder, from, to));
             }
             Self::Suppress(id, roles) => module.suppress(id, roles),
             Self::Revive(id, roles) => module.revive(id, roles),
@@ -91,23 +97,26 @@ impl Fact {
             Self::SetQuota(role, quota) => module.set_quota(role, quota.clone()),
             Self::Pause => module.pause(),
             Self::Resume => module.resume(),
-            Self::Allocate(now) => return Told::Decided(module.allocate(*now)),
+            Self::Allocate(now) => return AllocatorResponse::Decided(module.allocate(*now)),
         }
-        Told::Nothing
+        AllocatorResponse::Nothing
     }
 }
 
 /// A simulated cluster that steps are applied to.
 #[derive(Debug, Default)]
-pub struct World {
+pub struct ConformanceWorld {
     now: Timestamp,
-    books: Books,
+    model: ConformanceModel,
 }
 
-impl World {
+/// The former name of [`ConformanceWorld`].
+pub use self::ConformanceWorld as World;
+
+impl ConformanceWorld {
     /// The calls that the step translates to in the current state. Empty if it refers to something
     /// that does not exist.
-    pub fn facts(&mut self, step: &Step) -> Vec<Fact> {
+    pub fn facts(&mut self, step: &Step) -> Vec<AllocatorCall> {
         let now = self.now;
         match *step {
             Step::Subscribe {
@@ -117,41 +126,53 @@ impl World {
                 can,
                 wants,
             } => {
-                let spec = material::framework(&masked(roles), &masked(suppressed), can, wants);
-                vec![Fact::AddFramework(material::framework_id(framework), spec)]
+                let spec = material::framework(
+                    &roles_from_bits(roles),
+                    &roles_from_bits(suppressed),
+                    can,
+                    wants,
+                );
+                vec![AllocatorCall::AddFramework(
+                    material::framework_id(framework),
+                    spec,
+                )]
             }
-            Step::Deactivate(n) => vec![Fact::DeactivateFramework(material::framework_id(n))],
-            Step::RemoveFramework(n) => vec![Fact::RemoveFramework(material::framework_id(n))],
+            Step::Deactivate(n) => vec![AllocatorCall::DeactivateFramework(
+                material::framework_id(n),
+            )],
+            Step::RemoveFramework(n) => {
+                vec![AllocatorCall::RemoveFramework(material::framework_id(n))]
+            }
             Step::AddAgent { agent, shape, used } => {
                 let spec = material::agent(agent, shape, used);
-                vec![Fact::AddAgent(material::agent_id(agent), spec)]
+                vec![AllocatorCall::AddAgent(material::agent_id(agent), spec)]
             }
             Step::SetActive(n, active) => {
-                vec![Fact::SetAgentActive(material::agent_id(n), active)]
+                vec![AllocatorCall::SetAgentActive(material::agent_id(n), active)]
             }
-            Step::RemoveAgent(n) => vec![Fact::RemoveAgent(material::agent_id(n))],
+            Step::RemoveAgent(n) => vec![AllocatorCall::RemoveAgent(material::agent_id(n))],
             Step::Unavailability(n, which) => {
                 let unavailability = (which > 0).then(|| Unavailability {
                     start: now + Duration::from_secs(60 * u64::from(which)),
                     duration: (which > 1).then_some(Duration::from_secs(600)),
                 });
-                vec![Fact::SetUnavailability(
+                vec![AllocatorCall::SetUnavailability(
                     material::agent_id(n),
                     unavailability,
                 )]
             }
             Step::AnswerInverse { which, secs } => {
-                let waiting = self.books.inverse_waiting();
+                let waiting = self.model.unanswered_inverse_offers();
                 let until = (secs > 0).then(|| now + Duration::from_secs(secs.into()));
                 pick(&waiting, which)
                     .map(|(agent, framework)| {
-                        Fact::AnswerInverse(agent.clone(), framework.clone(), until)
+                        AllocatorCall::AnswerInverse(agent.clone(), framework.clone(), until)
                     })
                     .into_iter()
                     .collect()
             }
             Step::GiveBack { which, part, how } => {
-                let held = self.books.all_held();
+                let held = self.model.all_held();
                 let Some((agent, grant)) = pick(&held, which) else {
                     return Vec::new();
                 };
@@ -160,18 +181,18 @@ impl World {
                     ..grant.clone()
                 };
                 let recovery = material::recovery(how);
-                vec![Fact::Recover(now, agent.clone(), grant, recovery)]
+                vec![AllocatorCall::Recover(now, agent.clone(), grant, recovery)]
             }
             Step::GiveAllBack { how } => {
                 let recovery = material::recovery(how);
-                let last = self.books.last_round().iter();
+                let last = self.model.last_round().iter();
                 last.map(|x| {
                     let grant = Grant {
                         framework: x.framework.clone(),
                         role: x.role.clone(),
                         resources: x.resources.clone(),
                     };
-                    Fact::Recover(now, x.agent.clone(), grant, recovery)
+                    AllocatorCall::Recover(now, x.agent.clone(), grant, recovery)
                 })
                 .collect()
             }
@@ -184,15 +205,21 @@ impl World {
                 .into_iter()
                 .collect(),
             Step::Suppress(n, roles) => {
-                vec![Fact::Suppress(material::framework_id(n), masked(roles))]
+                vec![AllocatorCall::Suppress(
+                    material::framework_id(n),
+                    roles_from_bits(roles),
+                )]
             }
-            Step::Revive(n, roles) => vec![Fact::Revive(material::framework_id(n), masked(roles))],
+            Step::Revive(n, roles) => vec![AllocatorCall::Revive(
+                material::framework_id(n),
+                roles_from_bits(roles),
+            )],
             Step::Demand {
                 framework,
                 role,
                 bundle,
                 count,
-            } => vec![Fact::SetDemand(
+            } => vec![AllocatorCall::SetDemand(
                 material::framework_id(framework),
                 role_n(role),
                 material::demand(bundle, count),
@@ -202,43 +229,48 @@ impl World {
                 role,
                 sizes,
                 count,
-            } => vec![Fact::SetPending(
+            } => vec![AllocatorCall::SetPending(
                 material::framework_id(framework),
                 role_n(role),
                 material::pending(sizes, count),
             )],
             Step::Weight(role, which) => {
-                vec![Fact::SetWeight(role_n(role), material::weight(which))]
+                vec![AllocatorCall::SetWeight(
+                    role_n(role),
+                    material::weight(which),
+                )]
             }
             Step::Quota {
                 role,
                 guarantee,
                 limit,
-            } => vec![Fact::SetQuota(
+            } => vec![AllocatorCall::SetQuota(
                 role_n(role),
                 material::quota(guarantee, limit),
             )],
-            Step::Pause => vec![Fact::Pause],
-            Step::Resume => vec![Fact::Resume],
+            Step::Pause => vec![AllocatorCall::Pause],
+            Step::Resume => vec![AllocatorCall::Resume],
             Step::Round { after, twice } => {
-                self.now = now + material::pause(after);
-                vec![Fact::Allocate(self.now); if twice { 2 } else { 1 }]
+                self.now = now + material::round_delay(after);
+                vec![AllocatorCall::Allocate(self.now); if twice { 2 } else { 1 }]
             }
         }
     }
 
-    fn conversion(&self, agent: &AgentId, holder: u8, into: u8) -> Option<Fact> {
-        let held = self.books.held_on(agent);
+    fn conversion(&self, agent: &AgentId, holder: u8, into: u8) -> Option<AllocatorCall> {
+        let held = self.model.held_on(agent);
         // Half of the time, convert free resources.
-        let (holder, there) = match pick(&held, holder / 2) {
+        let (holder, available) = match pick(&held, holder / 2) {
             Some((client, resources)) if holder.is_multiple_of(2) => {
                 (Some(client.clone()), resources.clone())
             }
-            _ => (None, self.books.free_on(agent)?),
+            _ => (None, self.model.free_on(agent)?),
         };
-        let (from, to) = material::conversion(&there, into)?;
-        let disturbed = self.books.copies_elsewhere(agent, holder.as_ref(), &from);
-        (!disturbed).then(|| Fact::Convert {
+        let (from, to) = material::conversion(&available, into)?;
+        let conflicts = self
+            .model
+            .conflicts_with_shared_volume(agent, holder.as_ref(), &from);
+        (!conflicts).then(|| AllocatorCall::Convert {
             agent: agent.clone(),
             holder,
             from,
@@ -247,8 +279,8 @@ impl World {
     }
 
     /// Records a call and its response without checking the invariants.
-    pub fn note(&mut self, fact: &Fact, told: &Told) {
-        self.books.note(fact, told);
+    pub fn note(&mut self, fact: &AllocatorCall, response: &AllocatorResponse) {
+        self.model.record(fact, response);
     }
 
     /// Records a call and its response, and checks the invariants.
@@ -257,17 +289,18 @@ impl World {
     /// The invariant violated by the response, or by the state that the module reports afterwards.
     pub fn record(
         &mut self,
-        fact: &Fact,
-        told: &Told,
+        fact: &AllocatorCall,
+        response: &AllocatorResponse,
         module: &dyn Allocator,
     ) -> Result<(), String> {
-        if let (Fact::Allocate(now), Told::Decided(round)) = (fact, told) {
-            self.books.judge(*now, round)?;
+        if let (AllocatorCall::Allocate(now), AllocatorResponse::Decided(round)) = (fact, response)
+        {
+            self.model.check_round(*now, round)?;
         }
-        self.books.note(fact, told);
-        self.books.compare(module)?;
-        if let Fact::Allocate(now) = fact {
-            self.books.nothing_lies_idle(*now, module)?;
+        self.model.record(fact, response);
+        self.model.check_reported_state(module)?;
+        if let AllocatorCall::Allocate(now) = fact {
+            self.model.check_nothing_idle(*now, module)?;
         }
         Ok(())
     }
@@ -277,16 +310,16 @@ impl World {
     /// # Errors
     /// The invariant that was violated along the way.
     pub fn wind_up(&mut self, module: &mut dyn Allocator) -> Result<(), String> {
-        self.play(&Fact::Resume, module)?;
-        self.round_to_its_end(module)?;
-        let agents: Vec<AgentId> = self.books.agents().cloned().collect();
+        self.play(&AllocatorCall::Resume, module)?;
+        self.complete_round(module)?;
+        let agents: Vec<AgentId> = self.model.agents().cloned().collect();
         for agent in agents {
-            self.play(&Fact::RemoveAgent(agent), module)?;
+            self.play(&AllocatorCall::RemoveAgent(agent), module)?;
         }
         for framework in (0..FRAMEWORKS).map(material::framework_id) {
-            self.play(&Fact::RemoveFramework(framework), module)?;
+            self.play(&AllocatorCall::RemoveFramework(framework), module)?;
         }
-        self.round_to_its_end(module)?;
+        self.complete_round(module)?;
         match (module.next_deadline(), module.holes().as_slice()) {
             (None, []) => Ok(()),
             (deadline, holes) => Err(format!(
@@ -297,17 +330,17 @@ impl World {
     }
 }
 
-impl World {
-    fn play(&mut self, fact: &Fact, module: &mut dyn Allocator) -> Result<(), String> {
-        let told = fact.tell(module);
-        self.record(fact, &told, module)
+impl ConformanceWorld {
+    fn play(&mut self, fact: &AllocatorCall, module: &mut dyn Allocator) -> Result<(), String> {
+        let response = fact.tell(module);
+        self.record(fact, &response, module)
     }
 
     /// Calls `allocate` until the round completes, which it must however small the budget is.
-    fn round_to_its_end(&mut self, module: &mut dyn Allocator) -> Result<(), String> {
+    fn complete_round(&mut self, module: &mut dyn Allocator) -> Result<(), String> {
         for _ in 0..CALLS_MAX {
-            self.play(&Fact::Allocate(self.now), module)?;
-            if !self.books.unfinished {
+            self.play(&AllocatorCall::Allocate(self.now), module)?;
+            if !self.model.unfinished {
                 return Ok(());
             }
         }
@@ -326,7 +359,7 @@ fn role_n(n: u8) -> Role {
 }
 
 /// The roles whose bits are set.
-fn masked(bits: u8) -> BTreeSet<Role> {
+fn roles_from_bits(bits: u8) -> BTreeSet<Role> {
     let roles = (0..6).filter(|n| bits & (1 << n) != 0);
     roles.map(role_n).collect()
 }

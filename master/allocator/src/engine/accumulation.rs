@@ -6,52 +6,53 @@ use std::time::Duration;
 use allotment_types::Timestamp;
 use fixedbitset::FixedBitSet;
 
-use super::books::Books;
-use super::bundle::Bundle;
-use super::eligible::{Cut, Phase, measure};
-use super::sizes::Size;
-use super::slab::Slot;
-use super::sums::{Sums, fixed};
-use crate::{Accumulation, Kept};
+use super::books::AllocatorState;
+use super::bundle::InternedBundle;
+use super::eligible::{AllocationPhase, QuotaCut, divisible_amount};
+use super::sizes::SharedTaskSize;
+use super::slab::SlabSlot;
+use super::sums::{ScalarSums, fixed};
+use crate::{Accumulation, AccumulationProgress};
 
 /// An accumulation on one agent.
 #[derive(Debug)]
-struct Entry {
-    client: Slot,
-    size: Size,
+struct AccumulationEntry {
+    client: SlabSlot,
+    size: SharedTaskSize,
     /// The agent's free resources when this was last decided. It is reviewed once more is free.
-    seen: Bundle,
+    free_when_decided: InternedBundle,
     since: Timestamp,
     until: Timestamp,
 }
 
 /// An accumulation that is temporarily lifted while it is under review.
 #[derive(Debug)]
-struct Reviewed {
-    agent: Slot,
-    entry: Entry,
-    /// Its index among its client's accumulations. `later` is the total size of those after it.
-    at: usize,
-    later: Sums,
+struct AccumulationUnderReview {
+    agent: SlabSlot,
+    entry: AccumulationEntry,
+    /// Its index among its client's accumulations. `later_total` is the total size of those after
+    /// it.
+    index: usize,
+    later_total: ScalarSums,
 }
 
 /// The current accumulations, and the clients that may need one.
 #[derive(Debug, Default)]
 pub(crate) struct Accumulations {
-    by_agent: BTreeMap<Slot, Entry>,
-    ends: BTreeSet<(Timestamp, Slot)>,
-    by_role: BTreeMap<Slot, u32>,
+    by_agent: BTreeMap<SlabSlot, AccumulationEntry>,
+    expiries: BTreeSet<(Timestamp, SlabSlot)>,
+    by_role: BTreeMap<SlabSlot, u32>,
     /// The active clients whose tasks may need more than is freed at one time.
     waiting: FixedBitSet,
     n_waiting: usize,
     /// Agents whose accumulation ended in this round.
-    pub(crate) ended: Vec<Slot>,
-    reviewed: Option<Reviewed>,
+    pub(crate) ended: Vec<SlabSlot>,
+    under_review: Option<AccumulationUnderReview>,
 }
 
 impl Accumulations {
     /// The agents that have an accumulation.
-    pub(crate) fn agents(&self) -> impl Iterator<Item = Slot> + '_ {
+    pub(crate) fn agents(&self) -> impl Iterator<Item = SlabSlot> + '_ {
         self.by_agent.keys().copied()
     }
 
@@ -59,86 +60,98 @@ impl Accumulations {
         self.n_waiting
     }
 
-    pub(crate) fn waiting(&self) -> impl Iterator<Item = Slot> + '_ {
-        self.waiting.ones().map(super::news::slot)
+    pub(crate) fn waiting(&self) -> impl Iterator<Item = SlabSlot> + '_ {
+        self.waiting.ones().map(super::news::slot_from_index)
     }
 
-    pub(crate) fn waits(&self, client: Slot) -> bool {
+    pub(crate) fn is_waiting(&self, client: SlabSlot) -> bool {
         self.waiting.contains(client as usize)
     }
 
     /// The number of accumulations for clients of a role.
-    pub(crate) fn of_role(&self, role: Slot) -> u32 {
+    pub(crate) fn count_for_role(&self, role: SlabSlot) -> u32 {
         self.by_role.get(&role).copied().unwrap_or(0)
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Timestamp> {
-        self.ends.first().map(|(at, _)| *at)
+        self.expiries.first().map(|(at, _)| *at)
     }
 }
 
 /// Starting and ending accumulations.
-impl Books {
+impl AllocatorState {
     /// Whether the settings allow accumulations.
-    pub(crate) const fn keeps_any(&self) -> bool {
+    pub(crate) const fn accumulations_enabled(&self) -> bool {
         self.settings.kept_percent > 0 && self.settings.holes_per_role > 0
     }
 
-    pub(crate) fn keep_accumulation(
+    pub(crate) fn start_accumulation(
         &mut self,
         now: Timestamp,
-        client: Slot,
-        agent: Slot,
-        size: Size,
+        client: SlabSlot,
+        agent: SlabSlot,
+        size: SharedTaskSize,
     ) {
-        let before = self.accumulations.reviewed.take();
+        let before = self.accumulations.under_review.take();
         let before = before.filter(|r| (r.agent, r.entry.client) == (agent, client));
-        let entry = Entry {
+        let entry = AccumulationEntry {
             client,
             size,
-            seen: Bundle::clone(&self.agents[agent].free),
+            free_when_decided: InternedBundle::clone(&self.agents[agent].free),
             since: before.as_ref().map_or(now, |reviewed| reviewed.entry.since),
             until: now + self.settings.hole_timeout,
         };
-        self.enter(agent, entry, before.map(|reviewed| reviewed.at));
+        self.insert_accumulation(agent, entry, before.map(|reviewed| reviewed.index));
     }
 
     /// Inserts an accumulation at index `at` among its client's, or last if `None`.
-    fn enter(&mut self, agent: Slot, entry: Entry, at: Option<usize>) {
+    fn insert_accumulation(
+        &mut self,
+        agent: SlabSlot,
+        entry: AccumulationEntry,
+        at: Option<usize>,
+    ) {
         let size = &entry.size;
         let state = &mut self.clients[entry.client];
-        if let Some(wants) = &mut state.wants {
-            let at = at.unwrap_or(wants.kept.len()).min(wants.kept.len());
-            wants.kept.insert(at, agent);
+        if let Some(subscription) = &mut state.subscription {
+            let at = at
+                .unwrap_or(subscription.accumulation_agents.len())
+                .min(subscription.accumulation_agents.len());
+            subscription.accumulation_agents.insert(at, agent);
         }
-        state.promised.add(&size.scalars);
+        state.accumulating.add(&size.scalars);
         let role = state.role;
-        self.roles.promise(role, &size.scalars, true);
+        self.roles.update_accumulating(role, &size.scalars, true);
         *self.accumulations.by_role.entry(role).or_default() += 1;
-        self.accumulations.ends.insert((entry.until, agent));
+        self.accumulations.expiries.insert((entry.until, agent));
         self.agents[agent].accumulation = Some(entry.client);
         self.accumulations.by_agent.insert(agent, entry);
-        self.note_kept_from_guarantees(agent);
+        self.mark_accumulation_for_guarantees(agent);
     }
 
     /// Marks an agent with an accumulation for re-examination, because an unsatisfied guarantee
     /// takes precedence over the accumulation.
-    pub(crate) fn note_kept_from_guarantees(&mut self, agent: Slot) {
-        let kept = self.roles.n_guaranteed > 0 && self.agents[agent].accumulation.is_some();
-        self.news.bound.grow(agent as usize + 1);
-        self.news.bound.set(agent as usize, kept);
+    pub(crate) fn mark_accumulation_for_guarantees(&mut self, agent: SlabSlot) {
+        let marked = self.roles.n_guaranteed > 0 && self.agents[agent].accumulation.is_some();
+        self.pending_changes
+            .limited_by_guarantees
+            .grow(agent as usize + 1);
+        self.pending_changes
+            .limited_by_guarantees
+            .set(agent as usize, marked);
     }
 
-    fn forget_accumulation(&mut self, agent: Slot) -> Option<Entry> {
+    fn remove_accumulation(&mut self, agent: SlabSlot) -> Option<AccumulationEntry> {
         let entry = self.accumulations.by_agent.remove(&agent)?;
-        self.accumulations.ends.remove(&(entry.until, agent));
+        self.accumulations.expiries.remove(&(entry.until, agent));
         let state = &mut self.clients[entry.client];
-        if let Some(wants) = &mut state.wants {
-            wants.kept.retain(|at| *at != agent);
+        if let Some(subscription) = &mut state.subscription {
+            subscription.accumulation_agents.retain(|at| *at != agent);
         }
-        state.promised.subtract(&entry.size.scalars);
+        state.accumulating.subtract(&entry.size.scalars);
         let role = state.role;
-        self.roles.promise(role, &entry.size.scalars, false);
+        self.roles
+            .update_accumulating(role, &entry.size.scalars, false);
         if let Some(n) = self.accumulations.by_role.get_mut(&role) {
             *n -= 1;
             if *n == 0 {
@@ -150,36 +163,40 @@ impl Books {
     }
 
     /// Ends the agent's accumulation, if it has one.
-    pub(crate) fn end_accumulation(&mut self, agent: Slot) {
-        if self.forget_accumulation(agent).is_some() {
+    pub(crate) fn end_accumulation(&mut self, agent: SlabSlot) {
+        if self.remove_accumulation(agent).is_some() {
             self.accumulations.ended.push(agent);
-            self.more_is_free(agent);
+            self.on_resources_freed(agent);
         }
     }
 
-    pub(crate) fn end_accumulations_of(&mut self, client: Slot) {
-        let wants = self.clients[client].wants.as_mut();
-        let kept = wants.map(|wants| std::mem::take(&mut wants.kept));
-        for agent in kept.unwrap_or_default() {
+    pub(crate) fn end_accumulations_of(&mut self, client: SlabSlot) {
+        let subscription = self.clients[client].subscription.as_mut();
+        let agents =
+            subscription.map(|subscription| std::mem::take(&mut subscription.accumulation_agents));
+        for agent in agents.unwrap_or_default() {
             self.end_accumulation(agent);
         }
     }
 
     /// Ends the accumulations that exceed the client's reported number of tasks, newest first.
-    pub(crate) fn end_surplus(&mut self, client: Slot) {
-        let Some(wants) = &self.clients[client].wants else {
+    pub(crate) fn end_surplus_accumulations(&mut self, client: SlabSlot) {
+        let Some(subscription) = &self.clients[client].subscription else {
             return;
         };
-        if wants.kept.is_empty() {
+        if subscription.accumulation_agents.is_empty() {
             return;
         }
-        let mut left: Vec<(&Size, usize)> = match (&wants.demand, &wants.pending) {
-            (Some(asked), _) if asked.demand.hole => vec![(&asked.size, asked.left as usize)],
-            (Some(_), _) => Vec::new(),
-            (None, Some(pending)) => pending.iter().map(|(s, n)| (s, *n as usize)).collect(),
-            (None, None) => return,
-        };
-        let mut surplus = wants.kept.clone();
+        let mut left: Vec<(&SharedTaskSize, usize)> =
+            match (&subscription.demand, &subscription.pending) {
+                (Some(demand), _) if demand.demand.hole => {
+                    vec![(&demand.size, demand.remaining as usize)]
+                }
+                (Some(_), _) => Vec::new(),
+                (None, Some(pending)) => pending.iter().map(|(s, n)| (s, *n as usize)).collect(),
+                (None, None) => return,
+            };
+        let mut surplus = subscription.accumulation_agents.clone();
         surplus.retain(|agent| {
             let size = self.accumulation_size(*agent);
             let mut places = left.iter_mut();
@@ -198,14 +215,14 @@ impl Books {
 
     /// Ends accumulations on agents where nothing was freed within the timeout. Such an agent gets
     /// no new one for the same duration, doubled on each further failure.
-    pub(crate) fn end_accumulations(&mut self, now: Timestamp) {
-        while let Some((until, agent)) = self.accumulations.ends.first().copied()
+    pub(crate) fn expire_accumulations(&mut self, now: Timestamp) {
+        while let Some((until, agent)) = self.accumulations.expiries.first().copied()
             && until <= now
         {
             self.end_accumulation(agent);
-            let (paused, in_vain) = &mut self.agents[agent].paused;
-            *paused = until + growing(self.settings.hole_timeout, *in_vain);
-            *in_vain += 1;
+            let (retry_at, n_failures) = &mut self.agents[agent].accumulation_backoff;
+            *retry_at = until + exponential_backoff(self.settings.hole_timeout, *n_failures);
+            *n_failures += 1;
         }
     }
 
@@ -213,76 +230,86 @@ impl Books {
     /// decision and its client's task still cannot be granted.
     ///
     /// Returns whether it did. [`Self::end_review`] must follow.
-    pub(crate) fn begin_review(&mut self, now: Timestamp, agent: Slot) -> bool {
+    pub(crate) fn begin_review(&mut self, now: Timestamp, agent: SlabSlot) -> bool {
         let Some(entry) = self.accumulations.by_agent.get(&agent) else {
             return false;
         };
         let free = &self.agents[agent].free;
-        if entry.seen.contains(&free.resources) {
+        if entry.free_when_decided.contains(&free.resources) {
             return false;
         }
-        let case = self.case(now, Phase::FairShare, agent, entry.client);
-        let fits = case.is_some_and(|case| self.judge(&case, &mut Cut::default()).is_ok());
+        let case = self.candidate(now, AllocationPhase::FairShare, agent, entry.client);
+        let fits = case.is_some_and(|case| {
+            self.eligible_resources(&case, &mut QuotaCut::default())
+                .is_ok()
+        });
         if fits {
-            let seen = Bundle::clone(free);
+            let seen = InternedBundle::clone(free);
             if let Some(entry) = self.accumulations.by_agent.get_mut(&agent) {
-                entry.seen = seen;
+                entry.free_when_decided = seen;
             }
             return false;
         }
-        let kept = self.clients[entry.client].wants.as_ref().map(|w| &w.kept);
-        let mut others = kept.into_iter().flatten();
-        let at = others.by_ref().take_while(|at| **at != agent).count();
-        let mut later = Sums::default();
+        let agents = self.clients[entry.client]
+            .subscription
+            .as_ref()
+            .map(|w| &w.accumulation_agents);
+        let mut others = agents.into_iter().flatten();
+        let index = others.by_ref().take_while(|index| **index != agent).count();
+        let mut later_total = ScalarSums::default();
         for other in others {
             if let Some(size) = self.accumulation_size(*other) {
-                later.add(&size.scalars);
+                later_total.add(&size.scalars);
             }
         }
-        let entry = self.forget_accumulation(agent);
-        self.accumulations.reviewed = entry.map(|entry| Reviewed {
+        let entry = self.remove_accumulation(agent);
+        self.accumulations.under_review = entry.map(|entry| AccumulationUnderReview {
             agent,
             entry,
-            at,
-            later,
+            index,
+            later_total,
         });
         true
     }
 
     /// Drops the accumulation under review, because another client got the resources.
-    pub(crate) fn lose_reviewed(&mut self) {
-        self.accumulations.reviewed = None;
+    pub(crate) fn drop_reviewed_accumulation(&mut self) {
+        self.accumulations.under_review = None;
     }
 
     /// Restores the accumulation under review if no other client took the resources. `decided` is
     /// false if the agent's evaluation is not finished.
     pub(crate) fn end_review(&mut self, now: Timestamp, decided: bool) {
-        if let Some(reviewed) = self.accumulations.reviewed.take() {
-            let Reviewed {
-                agent, entry, at, ..
+        if let Some(reviewed) = self.accumulations.under_review.take() {
+            let AccumulationUnderReview {
+                agent,
+                entry,
+                index,
+                ..
             } = reviewed;
-            let (seen, until) = if decided {
-                let free = Bundle::clone(&self.agents[agent].free);
+            let (free_when_decided, until) = if decided {
+                let free = InternedBundle::clone(&self.agents[agent].free);
                 (free, now + self.settings.hole_timeout)
             } else {
-                (Bundle::clone(&entry.seen), entry.until)
+                (InternedBundle::clone(&entry.free_when_decided), entry.until)
             };
-            self.enter(
+            self.insert_accumulation(
                 agent,
-                Entry {
-                    seen,
+                AccumulationEntry {
+                    free_when_decided,
                     until,
                     ..entry
                 },
-                Some(at),
+                Some(index),
             );
         }
     }
 
     /// Updates the client's membership in the set of waiting clients.
-    pub(crate) fn list_waiting(&mut self, client: Slot) {
+    pub(crate) fn update_waiting(&mut self, client: SlabSlot) {
         let state = &self.clients[client];
-        let waits = state.place.is_some() && state.wants.as_ref().is_some_and(|w| w.may_wait());
+        let waits =
+            state.sort_key.is_some() && state.subscription.as_ref().is_some_and(|w| w.may_wait());
         let list = &mut self.accumulations;
         list.waiting.grow(client as usize + 1);
         if list.waiting.contains(client as usize) != waits {
@@ -297,16 +324,20 @@ impl Books {
 }
 
 /// Exponential backoff: `time`, doubled for each previous failure.
-pub(crate) fn growing(time: Duration, in_vain: u32) -> Duration {
-    time.saturating_mul(1_u32.checked_shl(in_vain).unwrap_or(u32::MAX))
+pub(crate) fn exponential_backoff(time: Duration, n_failures: u32) -> Duration {
+    time.saturating_mul(1_u32.checked_shl(n_failures).unwrap_or(u32::MAX))
 }
 
 /// Queries about accumulations.
-impl Books {
+impl AllocatorState {
     /// What must fit on the agent before this client is granted anything there.
-    pub(crate) fn size_kept_for(&self, agent: Slot, client: Slot) -> Option<&Size> {
+    pub(crate) fn accumulation_size_for(
+        &self,
+        agent: SlabSlot,
+        client: SlabSlot,
+    ) -> Option<&SharedTaskSize> {
         let list = &self.accumulations;
-        let entry = match &list.reviewed {
+        let entry = match &list.under_review {
             Some(reviewed) if reviewed.agent == agent => Some(&reviewed.entry),
             _ => list.by_agent.get(&agent),
         };
@@ -316,41 +347,43 @@ impl Books {
 
     /// The total of the client's accumulations that are newer than the one under review. They must
     /// not count against the client in that review.
-    pub(crate) fn promised_later(&self, client: Slot) -> Option<&Sums> {
-        let reviewed = self.accumulations.reviewed.as_ref();
+    pub(crate) fn accumulating_after_reviewed(&self, client: SlabSlot) -> Option<&ScalarSums> {
+        let reviewed = self.accumulations.under_review.as_ref();
         let reviewed = reviewed.filter(|reviewed| reviewed.entry.client == client);
-        reviewed.map(|reviewed| &reviewed.later)
+        reviewed.map(|reviewed| &reviewed.later_total)
     }
 
     pub(crate) const fn is_under_review(&self) -> bool {
-        self.accumulations.reviewed.is_some()
+        self.accumulations.under_review.is_some()
     }
 
     /// What must fit on the agent before its accumulation is granted.
-    pub(crate) fn accumulation_size(&self, agent: Slot) -> Option<&Size> {
+    pub(crate) fn accumulation_size(&self, agent: SlabSlot) -> Option<&SharedTaskSize> {
         Some(&self.accumulations.by_agent.get(&agent)?.size)
     }
 
     /// The current accumulations, sorted by agent.
-    pub(crate) fn kept_accumulations(&self) -> Vec<Kept> {
+    pub(crate) fn all_accumulations(&self) -> Vec<AccumulationProgress> {
         let agents = self.accumulations.by_agent.keys();
-        let mut kept: Vec<Kept> = agents.filter_map(|agent| self.kept_on(*agent)).collect();
-        kept.sort_by(|a, b| a.accumulation.agent.cmp(&b.accumulation.agent));
-        kept
+        let mut all: Vec<AccumulationProgress> = agents
+            .filter_map(|agent| self.accumulation_on(*agent))
+            .collect();
+        all.sort_by(|a, b| a.accumulation.agent.cmp(&b.accumulation.agent));
+        all
     }
 
     /// The accumulation on an agent, if any.
-    pub(crate) fn kept_on(&self, agent: Slot) -> Option<Kept> {
+    pub(crate) fn accumulation_on(&self, agent: SlabSlot) -> Option<AccumulationProgress> {
         let entry = self.accumulations.by_agent.get(&agent)?;
         let state = &self.clients[entry.client];
-        let case = self.case(entry.since, Phase::FairShare, agent, entry.client)?;
-        let free = self.kept_for_accumulation(&case, &case.agent.free.resources);
-        let there = entry.size.amounts.iter().map(|(name, amount)| {
-            let free = fixed(measure(&free, name));
+        let case = self.candidate(entry.since, AllocationPhase::FairShare, agent, entry.client)?;
+        let free = self.accumulable_part(&case, &case.agent.free.resources);
+        let gathered_amounts = entry.size.amounts.iter().map(|(name, amount)| {
+            let free = fixed(divisible_amount(&free, name));
             (name.clone(), free.min(*amount))
         });
-        Some(Kept {
-            gathered: there.collect(),
+        Some(AccumulationProgress {
+            gathered: gathered_amounts.collect(),
             since: entry.since,
             accumulation: Accumulation {
                 agent: self.agents[agent].id.clone(),

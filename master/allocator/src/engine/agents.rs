@@ -5,42 +5,42 @@ use std::sync::Arc;
 
 use allotment_types::{AgentId, Attribute, FaultDomain, FrameworkId, Resources, Timestamp};
 
-use super::bundle::Bundle;
+use super::bundle::InternedBundle;
 use super::filters::AgentFilters;
-use super::sizes::Size;
-use super::slab::Slot;
-use super::sums::{Kinds, Scalars, Sums};
+use super::sizes::SharedTaskSize;
+use super::slab::SlabSlot;
+use super::sums::{ResourceKinds, ScalarSums, Scalars};
 use crate::Unavailability;
-use crate::constraint::Described;
+use crate::constraint::AgentProperties;
 
 /// A registered agent.
 #[derive(Debug)]
-pub(crate) struct Agent {
+pub(crate) struct AllocatorAgent {
     pub(crate) id: AgentId,
     /// The registration sequence number, from 0. Never reused.
     pub(crate) registration: u64,
     pub(crate) active: bool,
-    pub(crate) total: Bundle,
+    pub(crate) total: InternedBundle,
     /// The unallocated resources, excluding shared lots, which are always free.
-    pub(crate) free: Bundle,
-    pub(crate) held: Vec<(Slot, Bundle)>,
-    pub(crate) about: Box<About>,
+    pub(crate) free: InternedBundle,
+    pub(crate) held: Vec<(SlabSlot, InternedBundle)>,
+    pub(crate) metadata: Box<AgentMetadata>,
     pub(crate) filters: AgentFilters,
     /// The client that has an accumulation on this agent.
-    pub(crate) accumulation: Option<Slot>,
+    pub(crate) accumulation: Option<SlabSlot>,
     /// The earliest time for a new accumulation, and the number of consecutive ones that timed out
     /// here.
-    pub(crate) paused: (Timestamp, u32),
+    pub(crate) accumulation_backoff: (Timestamp, u32),
     /// The client and size of the last granted accumulation, until that client responds.
-    pub(crate) granted_kept: Option<(Slot, Size)>,
-    pub(crate) leaving: Option<Box<Leaving>>,
+    pub(crate) granted_accumulation: Option<(SlabSlot, SharedTaskSize)>,
+    pub(crate) maintenance: Option<Box<AgentMaintenance>>,
     /// A round number, and the shared lots offered in that round.
-    pub(crate) shared_given: Option<Box<(u64, Resources)>>,
+    pub(crate) shared_offered: Option<Box<(u64, Resources)>>,
 }
 
 /// The agent properties that constraints test.
 #[derive(Debug)]
-pub(crate) struct About {
+pub(crate) struct AgentMetadata {
     pub(crate) hostname: String,
     pub(crate) attributes: Vec<Attribute>,
     pub(crate) domain: Option<FaultDomain>,
@@ -48,28 +48,28 @@ pub(crate) struct About {
 
 /// An agent's scheduled maintenance.
 #[derive(Debug)]
-pub(crate) struct Leaving {
+pub(crate) struct AgentMaintenance {
     pub(crate) unavailability: Unavailability,
     /// The frameworks that were sent an inverse offer. For those that answered, the earliest time
     /// for the next one.
-    pub(crate) asked: BTreeMap<FrameworkId, Option<Timestamp>>,
+    pub(crate) inverse_offers: BTreeMap<FrameworkId, Option<Timestamp>>,
 }
 
-impl Agent {
-    pub(crate) fn described(&self) -> Described<'_> {
-        Described {
-            hostname: &self.about.hostname,
-            attributes: &self.about.attributes,
-            domain: self.about.domain.as_ref(),
+impl AllocatorAgent {
+    pub(crate) fn properties(&self) -> AgentProperties<'_> {
+        AgentProperties {
+            hostname: &self.metadata.hostname,
+            attributes: &self.metadata.attributes,
+            domain: self.metadata.domain.as_ref(),
         }
     }
 
     /// Whether a round can offer something here.
-    pub(crate) fn is_open(&self) -> bool {
+    pub(crate) fn is_offerable(&self) -> bool {
         self.active && !self.free.is_empty()
     }
 
-    pub(crate) fn held_by(&self, client: Slot) -> Option<&Bundle> {
+    pub(crate) fn held_by(&self, client: SlabSlot) -> Option<&InternedBundle> {
         let found = self.held.iter().find(|(holder, _)| *holder == client);
         found.map(|(_, bundle)| bundle)
     }
@@ -84,33 +84,37 @@ impl Agent {
     }
 
     /// The amounts that an allocation contributes to shares. Copies of a shared volume count once.
-    pub(crate) fn counted(&self, held: &Bundle, kinds: &Kinds) -> Counted {
+    pub(crate) fn share_amounts(
+        &self,
+        held: &InternedBundle,
+        kinds: &ResourceKinds,
+    ) -> ShareAmounts {
         if !held.shared {
-            return Counted::Plain(Arc::clone(held));
+            return ShareAmounts::Plain(Arc::clone(held));
         }
-        let mut sums = Sums::default();
+        let mut sums = ScalarSums::default();
         sums.add(held.scalars());
         let shared = held.resources.iter().filter(|(_, lot, _)| lot.is_shared());
         for (name, lot, _) in shared {
             if let Some(kind) = kinds.find(name)
-                && let Some(allotment_types::Value::Scalar(once)) =
+                && let Some(allotment_types::ResourceValue::Scalar(once)) =
                     self.total.resources.get(name, lot)
             {
                 sums.add(&[(kind, u128::from(once.thousandths()))]);
             }
         }
-        Counted::Shared(sums)
+        ShareAmounts::Shared(sums)
     }
 }
 
 /// The scalars of a bundle, shared volumes counted once.
 #[derive(Debug)]
-pub(crate) enum Counted {
-    Plain(Bundle),
-    Shared(Sums),
+pub(crate) enum ShareAmounts {
+    Plain(InternedBundle),
+    Shared(ScalarSums),
 }
 
-impl Counted {
+impl ShareAmounts {
     pub(crate) fn scalars(&self) -> &Scalars {
         match self {
             Self::Plain(bundle) => bundle.scalars(),

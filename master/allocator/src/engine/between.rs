@@ -2,32 +2,32 @@
 
 use std::cmp::Ordering;
 
-use super::books::Books;
-use super::order::{LEAF, Standing};
+use super::books::AllocatorState;
+use super::order::{LEAF, ServiceLevel};
 use super::roles::WEIGHT_DEFAULT;
-use super::sizes::SizeInfo;
-use super::slab::Slot;
-use super::sums::{Ratio, Scalars, Sums};
+use super::sizes::TaskSizeInfo;
+use super::slab::SlabSlot;
+use super::sums::{ScalarSums, Scalars, ShareRatio};
 
 /// The entity that competes for a client at the point where two clients' paths diverge.
 #[derive(Debug, Clone, Copy)]
-enum Side {
-    Client(Slot),
+enum CompetingSide {
+    Client(SlabSlot),
     /// The clients of a role itself.
-    Own(Slot),
+    Own(SlabSlot),
     /// A role with its descendants.
-    Role(Slot),
+    Role(SlabSlot),
 }
 
-impl Books {
-    fn sides(&self, left: Slot, right: Slot) -> (Side, Side) {
+impl AllocatorState {
+    fn competing_sides(&self, left: SlabSlot, right: SlabSlot) -> (CompetingSide, CompetingSide) {
         let (l, r) = (self.clients[left].role, self.clients[right].role);
         if l == r {
-            return (Side::Client(left), Side::Client(right));
+            return (CompetingSide::Client(left), CompetingSide::Client(right));
         }
         let node = |at| self.roles.node(at);
-        let up = |(at, _)| (node(at).parent, Side::Role(at));
-        let (mut l, mut r) = ((l, Side::Own(l)), (r, Side::Own(r)));
+        let up = |(at, _)| (node(at).parent, CompetingSide::Role(at));
+        let (mut l, mut r) = ((l, CompetingSide::Own(l)), (r, CompetingSide::Own(r)));
         while l.0 != r.0 {
             let (left, right) = (node(l.0).depth, node(r.0).depth);
             if left >= right {
@@ -41,82 +41,93 @@ impl Books {
     }
 
     /// A side's allocated amounts, accumulating amounts and weight.
-    fn sums_of(&self, side: Side) -> (&Sums, &Sums, u64) {
+    fn sums_of(&self, side: CompetingSide) -> (&ScalarSums, &ScalarSums, u64) {
         match side {
-            Side::Client(client) => {
+            CompetingSide::Client(client) => {
                 let client = &self.clients[client];
-                (&client.held, &client.promised, WEIGHT_DEFAULT)
+                (&client.held, &client.accumulating, WEIGHT_DEFAULT)
             }
-            Side::Own(role) => {
+            CompetingSide::Own(role) => {
                 let node = self.roles.node(role);
-                (&node.own_held, &node.own_promised, WEIGHT_DEFAULT)
+                (&node.own_held, &node.own_accumulating, WEIGHT_DEFAULT)
             }
-            Side::Role(role) => {
+            CompetingSide::Role(role) => {
                 let node = self.roles.node(role);
-                (&node.held, &node.promised, node.weight())
+                (&node.held, &node.accumulating, node.weight())
             }
         }
     }
 
-    fn share_of(&self, side: Side) -> Ratio {
+    fn share_of(&self, side: CompetingSide) -> ShareRatio {
         let (held, _, weight) = self.sums_of(side);
         held.dominant(&self.totals, weight)
     }
 
     /// The share that the client's side would have with its accumulations and `more` added.
-    fn share_with_promised(&self, client: Slot, side: Side, more: &Scalars) -> Ratio {
-        let (held, promised, weight) = self.sums_of(side);
-        let earlier = self.promised_later(client).map(|later| {
-            let mut earlier = promised.clone();
+    fn share_with_accumulating(
+        &self,
+        client: SlabSlot,
+        side: CompetingSide,
+        more: &Scalars,
+    ) -> ShareRatio {
+        let (held, accumulating, weight) = self.sums_of(side);
+        let earlier = self.accumulating_after_reviewed(client).map(|later| {
+            let mut earlier = accumulating.clone();
             earlier.subtract(later.as_scalars());
             earlier
         });
-        let promised = earlier.as_ref().unwrap_or(promised);
-        let parts = [held.as_scalars(), promised.as_scalars(), more];
-        Ratio::dominant_of(parts, &self.totals, weight)
+        let accumulating = earlier.as_ref().unwrap_or(accumulating);
+        let parts = [held.as_scalars(), accumulating.as_scalars(), more];
+        ShareRatio::dominant_of(parts, &self.totals, weight)
     }
 
-    pub(crate) fn has_smaller_share(&self, client: Slot, other: Slot) -> bool {
-        let (mine, theirs) = self.sides(client, other);
-        self.share_of(mine) < self.share_of(theirs)
+    pub(crate) fn has_smaller_share(&self, client: SlabSlot, other: SlabSlot) -> bool {
+        let (client_side, rival) = self.competing_sides(client, other);
+        self.share_of(client_side) < self.share_of(rival)
     }
 
     /// Orders two clients as the role tree does.
-    pub(crate) fn compare(&self, left: Slot, right: Slot) -> Ordering {
-        let (l, r) = self.sides(left, right);
-        self.standing_of(l).cmp(&self.standing_of(r))
+    pub(crate) fn compare_clients(&self, left: SlabSlot, right: SlabSlot) -> Ordering {
+        let (l, r) = self.competing_sides(left, right);
+        self.sort_key_of(l).cmp(&self.sort_key_of(r))
     }
 
     /// The sort key of a side.
-    fn standing_of(&self, side: Side) -> (Standing, &str) {
+    fn sort_key_of(&self, side: CompetingSide) -> (ServiceLevel, &str) {
         match side {
-            Side::Client(client) => {
+            CompetingSide::Client(client) => {
                 let client = &self.clients[client];
                 let id = &self.frameworks[client.framework].id;
-                (self.standing(client), id.as_str())
+                (self.service_level(client), id.as_str())
             }
-            Side::Own(role) => {
+            CompetingSide::Own(role) => {
                 let node = self.roles.node(role);
-                (node.leaf_standing(&self.totals), LEAF)
+                (node.leaf_service_level(&self.totals), LEAF)
             }
-            Side::Role(role) => self.roles.node(role).among_siblings(&self.totals),
+            CompetingSide::Role(role) => self.roles.node(role).sort_key(&self.totals),
         }
     }
 
     /// Whether `client` has a lower share than `other` and would not exceed it with its
     /// accumulations plus `size`. The second condition is waived if it has nothing at all yet.
-    pub(crate) fn has_less(&self, client: Slot, other: Slot, size: &SizeInfo) -> bool {
-        let (mine, theirs) = self.sides(client, other);
-        let theirs = self.share_of(theirs);
-        let with = |more| self.share_with_promised(client, mine, more);
-        self.share_of(mine) < theirs && (with(&size.scalars) <= theirs || with(&[]) == Ratio::ZERO)
+    pub(crate) fn is_underserved(
+        &self,
+        client: SlabSlot,
+        other: SlabSlot,
+        size: &TaskSizeInfo,
+    ) -> bool {
+        let (client_side, rival) = self.competing_sides(client, other);
+        let rival = self.share_of(rival);
+        let with = |more| self.share_with_accumulating(client, client_side, more);
+        self.share_of(client_side) < rival
+            && (with(&size.scalars) <= rival || with(&[]) == ShareRatio::ZERO)
     }
 
     /// Orders two clients by share, including their accumulations.
-    pub(crate) fn compare_with_promised(&self, left: Slot, right: Slot) -> Ordering {
-        let (l, r) = self.sides(left, right);
-        let share = |client, side| self.share_with_promised(client, side, &[]);
+    pub(crate) fn compare_with_accumulating(&self, left: SlabSlot, right: SlabSlot) -> Ordering {
+        let (l, r) = self.competing_sides(left, right);
+        let share = |client, side| self.share_with_accumulating(client, side, &[]);
         let order = share(left, l).cmp(&share(right, r));
-        order.then_with(|| self.compare(left, right))
+        order.then_with(|| self.compare_clients(left, right))
     }
 }

@@ -6,153 +6,160 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use allotment_types::{AgentId, FrameworkId, Resources, Role, Value};
+use allotment_types::{AgentId, FrameworkId, ResourceValue, Resources, Role};
 use fixedbitset::FixedBitSet;
 
-use super::agents::Agent;
-use super::bundle::{Bundle, Bundles};
-use super::clients::{Client, ClientState, Framework, least};
-use super::filters::Expiries;
-use super::news::News;
-use super::order::{Key, Standing};
-use super::ranks::{between, spread};
-use super::roles::{Appetite, Roles, WEIGHT_DEFAULT};
-use super::slab::{Slab, Slot};
-use super::sums::{Kind, Sums, Totals};
-use crate::{Capabilities, Settings};
+use super::agents::AllocatorAgent;
+use super::bundle::{BundleInterner, InternedBundle};
+use super::clients::{AllocatorClient, AllocatorFramework, ClientSubscription, to_minimum_request};
+use super::filters::FilterExpiries;
+use super::news::PendingChanges;
+use super::order::{ServiceLevel, SiblingKey};
+use super::ranks::{rank_between, spread_ranks};
+use super::roles::{MinimumRequest, RoleTree, WEIGHT_DEFAULT};
+use super::slab::{Slab, SlabSlot};
+use super::sums::{ClusterTotals, ResourceKind, ScalarSums};
+use crate::{AllocatorSettings, Capabilities};
 
 /// Agents, frameworks and roles, with their allocations and shares.
 #[derive(Debug)]
-pub(crate) struct Books {
-    pub(crate) settings: Settings,
+pub(crate) struct AllocatorState {
+    pub(crate) settings: AllocatorSettings,
     /// The configured minimum offer size.
-    pub(crate) least: Appetite,
-    pub(crate) bundles: Bundles,
-    pub(crate) totals: Totals,
+    pub(crate) min_allocatable: MinimumRequest,
+    pub(crate) bundles: BundleInterner,
+    pub(crate) totals: ClusterTotals,
     /// Unreserved and free on active agents.
-    pub(crate) available: Sums,
+    pub(crate) available: ScalarSums,
     /// Whether the cluster totals changed, which invalidates every share.
-    stale: bool,
+    shares_stale: bool,
     /// Whether a framework got no distinct rank because there was no gap between its neighbours.
-    crowded: bool,
-    pub(crate) frameworks: Slab<Framework>,
-    pub(crate) framework_slots: BTreeMap<FrameworkId, Slot>,
-    pub(crate) clients: Slab<Client>,
+    needs_reranking: bool,
+    pub(crate) frameworks: Slab<AllocatorFramework>,
+    pub(crate) framework_slots: BTreeMap<FrameworkId, SlabSlot>,
+    pub(crate) clients: Slab<AllocatorClient>,
     /// The active clients: those that accept offers.
-    pub(crate) takers: FixedBitSet,
-    pub(crate) roles: Roles,
-    pub(crate) agents: Slab<Agent>,
-    pub(crate) agent_slots: BTreeMap<AgentId, Slot>,
+    pub(crate) active_clients: FixedBitSet,
+    pub(crate) roles: RoleTree,
+    pub(crate) agents: Slab<AllocatorAgent>,
+    pub(crate) agent_slots: BTreeMap<AgentId, SlabSlot>,
     pub(crate) registrations: u64,
-    pub(crate) expiries: Expiries,
+    pub(crate) filter_expiries: FilterExpiries,
     /// The clients that are deprioritized after repeated declines.
-    pub(crate) deprioritised: super::patience::Deprioritised,
-    pub(crate) news: News,
+    pub(crate) deprioritised: super::patience::DeprioritisedClients,
+    pub(crate) pending_changes: PendingChanges,
     /// The number of rounds started, including those requested while paused.
     pub(crate) rounds: u64,
     /// Calls of `allocate`.
     pub(crate) calls: u64,
     /// The round that the last call left unfinished.
-    pub(crate) under_way: Option<Box<super::progress::Progress>>,
+    pub(crate) unfinished_round: Option<Box<super::progress::RoundState>>,
     pub(crate) paused: bool,
     pub(crate) restrictions: crate::Restrictions,
     /// The registration number after that of the most recently granted agent. Round-robin placement
     /// resumes here.
-    pub(crate) turn: u64,
+    pub(crate) next_registration: u64,
     /// The number of grants so far. The next field counts demands.
     pub(crate) grants: u64,
     pub(crate) demands: u64,
     pub(crate) accumulations: super::accumulation::Accumulations,
-    pub(crate) maintenance: super::maintenance::Maintenance,
+    pub(crate) maintenance: super::maintenance::MaintenanceTracker,
     /// The spare amounts at the end of the last round. The next field is the quota change counter
     /// at that time.
-    pub(crate) spare_seen: Sums,
-    pub(crate) changes_seen: u64,
+    pub(crate) last_spare: ScalarSums,
+    pub(crate) last_quota_changes: u64,
 }
 
-impl Books {
-    pub(crate) fn new(settings: Settings) -> Self {
-        let mut bundles = Bundles::default();
+impl AllocatorState {
+    pub(crate) fn new(settings: AllocatorSettings) -> Self {
+        let mut bundles = BundleInterner::default();
         let excluded = settings.common.share_excluded.iter();
-        let excluded = excluded.map(|name| bundles.kinds.number(name)).collect();
+        let excluded = excluded.map(|name| bundles.kinds.intern(name)).collect();
         Self {
-            least: least(&settings.common.min_allocatable, &mut bundles.kinds),
+            min_allocatable: to_minimum_request(
+                &settings.common.min_allocatable,
+                &mut bundles.kinds,
+            ),
             settings,
-            totals: Totals::new(excluded),
+            totals: ClusterTotals::new(excluded),
             bundles,
-            available: Sums::default(),
-            stale: false,
-            crowded: false,
+            available: ScalarSums::default(),
+            shares_stale: false,
+            needs_reranking: false,
             frameworks: Slab::default(),
             framework_slots: BTreeMap::new(),
             clients: Slab::default(),
-            takers: FixedBitSet::new(),
-            roles: Roles::default(),
+            active_clients: FixedBitSet::new(),
+            roles: RoleTree::default(),
             agents: Slab::default(),
             agent_slots: BTreeMap::new(),
             registrations: 0,
-            expiries: Expiries::default(),
-            deprioritised: super::patience::Deprioritised::default(),
-            news: News::default(),
+            filter_expiries: FilterExpiries::default(),
+            deprioritised: super::patience::DeprioritisedClients::default(),
+            pending_changes: PendingChanges::default(),
             rounds: 0,
             calls: 0,
-            under_way: None,
+            unfinished_round: None,
             paused: false,
             restrictions: crate::Restrictions::default(),
-            turn: 0,
+            next_registration: 0,
             grants: 0,
             demands: 0,
             accumulations: super::accumulation::Accumulations::default(),
-            maintenance: super::maintenance::Maintenance::default(),
-            spare_seen: Sums::default(),
-            changes_seen: 0,
+            maintenance: super::maintenance::MaintenanceTracker::default(),
+            last_spare: ScalarSums::default(),
+            last_quota_changes: 0,
         }
     }
 
-    pub(crate) fn framework(&self, id: &FrameworkId) -> Option<Slot> {
+    pub(crate) fn framework(&self, id: &FrameworkId) -> Option<SlabSlot> {
         self.framework_slots.get(id).copied()
     }
 
-    pub(crate) fn agent(&self, id: &AgentId) -> Option<Slot> {
+    pub(crate) fn agent(&self, id: &AgentId) -> Option<SlabSlot> {
         self.agent_slots.get(id).copied()
     }
 
     /// The client of a framework in a role.
-    pub(crate) fn client(&self, framework: Slot, role: &Role) -> Option<Slot> {
+    pub(crate) fn client(&self, framework: SlabSlot, role: &Role) -> Option<SlabSlot> {
         self.frameworks[framework].clients.get(role).copied()
     }
 
-    pub(crate) fn role_of(&self, client: Slot) -> Option<&Role> {
+    pub(crate) fn role_of(&self, client: SlabSlot) -> Option<&Role> {
         self.roles.node(self.clients[client].role).role.as_ref()
     }
 
     /// Whether the client accepts offers.
-    pub(crate) fn takes_offers(&self, client: &Client) -> bool {
+    pub(crate) fn accepts_offers(&self, client: &AllocatorClient) -> bool {
         let framework = &self.frameworks[client.framework];
-        framework.known
+        framework.subscribed
             && framework.active
-            && client.wants.as_ref().is_some_and(|wants| {
-                !wants.suppressed && wants.demand.as_ref().is_none_or(|asked| asked.left > 0)
+            && client.subscription.as_ref().is_some_and(|subscription| {
+                !subscription.suppressed
+                    && subscription
+                        .demand
+                        .as_ref()
+                        .is_none_or(|demand| demand.remaining > 0)
             })
     }
 }
 
 /// Adding and removing frameworks and clients.
-impl Books {
+impl AllocatorState {
     /// Finds or creates the framework with this id. A new one is marked as not subscribed.
-    pub(crate) fn ensure_framework(&mut self, id: &FrameworkId) -> Slot {
+    pub(crate) fn ensure_framework(&mut self, id: &FrameworkId) -> SlabSlot {
         if let Some(slot) = self.framework(id) {
             return slot;
         }
-        let rank = |at: Option<(_, &Slot)>| at.map(|(_, slot)| self.frameworks[*slot].rank);
+        let rank = |at: Option<(_, &SlabSlot)>| at.map(|(_, slot)| self.frameworks[*slot].rank);
         let below = rank(self.framework_slots.range(..id).next_back());
         let above = rank(self.framework_slots.range(id..).next());
-        let rank = between(below, above);
-        self.crowded |= rank.is_none();
-        let slot = self.frameworks.insert(Framework {
+        let rank = rank_between(below, above);
+        self.needs_reranking |= rank.is_none();
+        let slot = self.frameworks.insert(AllocatorFramework {
             id: id.clone(),
             rank: rank.unwrap_or_default(),
-            known: false,
+            subscribed: false,
             active: false,
             capabilities: Capabilities::default(),
             clients: BTreeMap::new(),
@@ -162,22 +169,22 @@ impl Books {
     }
 
     /// Finds or creates the client of a framework in a role. A new one has no subscription.
-    pub(crate) fn ensure_client(&mut self, framework: Slot, role: &Role) -> Slot {
+    pub(crate) fn ensure_client(&mut self, framework: SlabSlot, role: &Role) -> SlabSlot {
         if let Some(slot) = self.client(framework, role) {
             return slot;
         }
         let node = self.roles.ensure(role);
-        self.roles.refer(node);
-        let slot = self.clients.insert(Client {
+        self.roles.add_ref(node);
+        let slot = self.clients.insert(AllocatorClient {
             framework,
             role: node,
-            held: Sums::default(),
-            promised: Sums::default(),
-            holds: 0,
-            place: None,
-            listed: None,
+            held: ScalarSums::default(),
+            accumulating: ScalarSums::default(),
+            n_agents_held: 0,
+            sort_key: None,
+            counted_minimum: None,
             filters: super::filters::ClientFilters::default(),
-            wants: None,
+            subscription: None,
         });
         let clients = &mut self.frameworks[framework].clients;
         clients.insert(role.clone(), slot);
@@ -186,30 +193,30 @@ impl Books {
 
     /// Removes a client that has no subscription and no allocations, and its framework if that is
     /// unused too.
-    pub(crate) fn tidy(&mut self, client: Slot) {
-        let Client {
+    pub(crate) fn remove_client_if_unused(&mut self, client: SlabSlot) {
+        let AllocatorClient {
             framework,
             role,
-            holds,
-            ref wants,
+            n_agents_held,
+            ref subscription,
             ..
         } = self.clients[client];
-        if holds == 0 && wants.is_none() {
+        if n_agents_held == 0 && subscription.is_none() {
             if let Some(role) = self.role_of(client).cloned() {
                 self.frameworks[framework].clients.remove(&role);
             }
             self.clients.remove(client);
-            self.news.forget_client(client);
-            self.roles.release(role);
-            self.place_role(role);
-            self.roles.tidy(role);
+            self.pending_changes.unmark_client(client);
+            self.roles.drop_ref(role);
+            self.reposition_role(role);
+            self.roles.remove_if_unused(role);
         }
-        self.tidy_framework(framework);
+        self.remove_framework_if_unused(framework);
     }
 
-    pub(crate) fn tidy_framework(&mut self, slot: Slot) {
+    pub(crate) fn remove_framework_if_unused(&mut self, slot: SlabSlot) {
         let framework = &self.frameworks[slot];
-        if !framework.known && framework.clients.is_empty() {
+        if !framework.subscribed && framework.clients.is_empty() {
             self.framework_slots.remove(&framework.id);
             self.frameworks.remove(slot);
         }
@@ -217,91 +224,91 @@ impl Books {
 }
 
 /// Maintaining the client order.
-impl Books {
+impl AllocatorState {
     /// Whether the order is invalid until the next [`Self::sort`].
     pub(crate) const fn is_stale(&self) -> bool {
-        self.stale || self.crowded || self.roles.crowded
+        self.shares_stale || self.needs_reranking || self.roles.needs_reranking
     }
 
     /// A client's current share and grant count.
-    pub(crate) fn standing(&self, client: &Client) -> Standing {
-        let wants = client.wants.as_ref();
-        Standing {
+    pub(crate) fn service_level(&self, client: &AllocatorClient) -> ServiceLevel {
+        let subscription = client.subscription.as_ref();
+        ServiceLevel {
             share: client.held.dominant(&self.totals, WEIGHT_DEFAULT),
-            count: wants.map_or(0, |wants| wants.count),
+            count: subscription.map_or(0, |subscription| subscription.n_grants),
         }
     }
 
     /// The sort key of a client within its role.
-    fn key(&self, slot: Slot) -> Key {
+    fn client_sort_key(&self, slot: SlabSlot) -> SiblingKey {
         let client = &self.clients[slot];
-        Key {
-            standing: self.standing(client),
+        SiblingKey {
+            service_level: self.service_level(client),
             rank: self.frameworks[client.framework].rank,
             slot,
         }
     }
 
     /// Updates the position of a client and of the roles above it.
-    pub(crate) fn place(&mut self, slot: Slot) {
-        let takes = self.takes_offers(&self.clients[slot]);
+    pub(crate) fn reposition_client(&mut self, slot: SlabSlot) {
+        let accepts = self.accepts_offers(&self.clients[slot]);
         let role = self.clients[slot].role;
         let sorted = !self.is_stale();
-        if takes && sorted && self.clients[slot].place.is_none() {
-            self.refresh_lone(role);
+        if accepts && sorted && self.clients[slot].sort_key.is_none() {
+            self.refresh_only_client(role);
         }
-        let new = takes.then(|| self.key_unless_lone(slot));
+        let new = accepts.then(|| self.sort_key_unless_only_client(slot));
         let client = &mut self.clients[slot];
-        let old = std::mem::replace(&mut client.place, new);
-        let wants = client.wants.as_ref().filter(|_| takes);
-        let appetite = wants.map(|wants| wants.appetite());
-        if client.listed.as_ref() != appetite {
-            let appetite = appetite.cloned();
-            let listed = std::mem::replace(&mut client.listed, appetite.clone());
-            if let Some(listed) = listed {
-                self.roles.change_appetite(role, &listed, false);
+        let old = std::mem::replace(&mut client.sort_key, new);
+        let subscription = client.subscription.as_ref().filter(|_| accepts);
+        let minimum = subscription.map(|subscription| subscription.minimum_request());
+        if client.counted_minimum.as_ref() != minimum {
+            let minimum = minimum.cloned();
+            let previous = std::mem::replace(&mut client.counted_minimum, minimum.clone());
+            if let Some(previous) = previous {
+                self.roles.update_minimum_request(role, &previous, false);
             }
-            if let Some(appetite) = appetite {
-                self.roles.change_appetite(role, &appetite, true);
+            if let Some(minimum) = minimum {
+                self.roles.update_minimum_request(role, &minimum, true);
             }
         }
-        if old.is_some() != takes {
-            self.takers.grow(slot as usize + 1);
-            self.takers.set(slot as usize, takes);
+        if old.is_some() != accepts {
+            self.active_clients.grow(slot as usize + 1);
+            self.active_clients.set(slot as usize, accepts);
         }
         self.roles
             .replace_client(role, old.as_ref(), new.as_ref(), sorted);
-        self.place_role(role);
+        self.reposition_role(role);
     }
 
     /// The client's sort key. A role's only client keeps its old key, since there is nothing to
     /// compare it with.
-    fn key_unless_lone(&self, slot: Slot) -> Key {
+    fn sort_key_unless_only_client(&self, slot: SlabSlot) -> SiblingKey {
         let client = &self.clients[slot];
-        match &client.place {
+        match &client.sort_key {
             Some(place)
-                if !self.is_stale() && self.roles.lone_client(client.role) == Some(slot) =>
+                if !self.is_stale() && self.roles.only_client(client.role) == Some(slot) =>
             {
                 *place
             }
-            _ => self.key(slot),
+            _ => self.client_sort_key(slot),
         }
     }
 
     /// Updates the key of a role's only client before a second one is added.
-    fn refresh_lone(&mut self, role: Slot) {
-        if let Some(lone) = self.roles.lone_client(role) {
-            let new = self.key(lone);
-            let old = self.clients[lone].place.replace(new);
+    fn refresh_only_client(&mut self, role: SlabSlot) {
+        if let Some(lone) = self.roles.only_client(role) {
+            let new = self.client_sort_key(lone);
+            let old = self.clients[lone].sort_key.replace(new);
             self.roles
                 .replace_client(role, old.as_ref(), Some(&new), true);
         }
     }
 
     /// Updates the position of a role and its ancestors.
-    pub(crate) fn place_role(&mut self, role: Slot) {
+    pub(crate) fn reposition_role(&mut self, role: SlabSlot) {
         if !self.is_stale() {
-            self.roles.place_up(role, &self.totals);
+            self.roles.reposition_path(role, &self.totals);
         }
     }
 
@@ -310,20 +317,20 @@ impl Books {
         if !self.is_stale() {
             return;
         }
-        self.stale = false;
-        self.roles.make_room();
-        if std::mem::take(&mut self.crowded) {
-            let ranks = spread(self.framework_slots.len());
+        self.shares_stale = false;
+        self.roles.rerank_if_needed();
+        if std::mem::take(&mut self.needs_reranking) {
+            let ranks = spread_ranks(self.framework_slots.len());
             for (slot, rank) in self.framework_slots.values().zip(ranks) {
                 self.frameworks[*slot].rank = rank;
             }
         }
-        let mut by_role: BTreeMap<Slot, Vec<Key>> = BTreeMap::new();
-        for index in self.takers.ones().collect::<Vec<_>>() {
-            let slot = super::news::slot(index);
-            let key = self.key(slot);
+        let mut by_role: BTreeMap<SlabSlot, Vec<SiblingKey>> = BTreeMap::new();
+        for index in self.active_clients.ones().collect::<Vec<_>>() {
+            let slot = super::news::slot_from_index(index);
+            let key = self.client_sort_key(slot);
             let client = &mut self.clients[slot];
-            client.place = Some(key);
+            client.sort_key = Some(key);
             by_role.entry(client.role).or_default().push(key);
         }
         self.roles.rebuild(by_role, &self.totals);
@@ -331,112 +338,143 @@ impl Books {
 }
 
 /// Allocation accounting.
-impl Books {
-    /// Allocates `what` on the agent to the client. It must be free or shared.
-    pub(crate) fn hold(&mut self, agent: Slot, client: Slot, what: &Bundle) {
-        self.move_held(agent, client, what, true);
+impl AllocatorState {
+    /// Allocates `bundle` on the agent to the client. It must be free or shared.
+    pub(crate) fn hold(&mut self, agent: SlabSlot, client: SlabSlot, bundle: &InternedBundle) {
+        self.update_allocation(agent, client, bundle, true);
     }
 
-    /// Releases `what` from the client's allocation on the agent. Returns the part that it actually
-    /// held.
-    pub(crate) fn release(&mut self, agent: Slot, client: Slot, what: &Bundle) -> Bundle {
+    /// Releases `bundle` from the client's allocation on the agent. Returns the part that it
+    /// actually held.
+    pub(crate) fn release(
+        &mut self,
+        agent: SlabSlot,
+        client: SlabSlot,
+        bundle: &InternedBundle,
+    ) -> InternedBundle {
         let Some(held) = self.agents[agent].held_by(client).cloned() else {
             return self.bundles.empty();
         };
-        let back = self.bundles.common(what, &held);
-        if !back.is_empty() {
-            self.move_held(agent, client, &back, false);
+        let released = self.bundles.intersection(bundle, &held);
+        if !released.is_empty() {
+            self.update_allocation(agent, client, &released, false);
         }
-        back
+        released
     }
 
-    fn move_held(&mut self, agent_slot: Slot, client: Slot, what: &Bundle, more: bool) {
+    fn update_allocation(
+        &mut self,
+        agent_slot: SlabSlot,
+        client: SlabSlot,
+        bundle: &InternedBundle,
+        add: bool,
+    ) {
         let bundles = &mut self.bundles;
         let agent = &mut self.agents[agent_slot];
         let at = agent.held.iter().position(|(holder, _)| *holder == client);
         let before = at.map_or_else(|| bundles.empty(), |at| Arc::clone(&agent.held[at].1));
-        let (after, alone) = if more {
-            (bundles.plus(&before, what), without_shared(bundles, what))
+        let (after, unshared) = if add {
+            (
+                bundles.plus(&before, bundle),
+                without_shared(bundles, bundle),
+            )
         } else {
-            (bundles.minus(&before, what), without_shared(bundles, what))
+            (
+                bundles.minus(&before, bundle),
+                without_shared(bundles, bundle),
+            )
         };
-        agent.free = if more {
-            bundles.minus(&agent.free, &alone)
+        agent.free = if add {
+            bundles.minus(&agent.free, &unshared)
         } else {
-            bundles.plus(&agent.free, &alone)
+            bundles.plus(&agent.free, &unshared)
         };
         match (at, after.is_empty()) {
             (Some(at), true) => {
                 agent.held.swap_remove(at);
-                self.clients[client].holds -= 1;
+                self.clients[client].n_agents_held -= 1;
             }
             (Some(at), false) => agent.held[at].1 = Arc::clone(&after),
             (None, _) => {
                 agent.held.push((client, Arc::clone(&after)));
-                self.clients[client].holds += 1;
+                self.clients[client].n_agents_held += 1;
             }
         }
-        if agent.leaving.is_some() {
-            self.maintenance.news = true;
+        if agent.maintenance.is_some() {
+            self.maintenance.needs_check = true;
         }
         let active = agent.active;
-        let open = agent.is_open();
-        self.news.set_open(agent_slot, open);
-        self.charge(agent_slot, client, (&before, &after), what, more);
+        let open = agent.is_offerable();
+        self.pending_changes
+            .set_has_free_resources(agent_slot, open);
+        self.charge(agent_slot, client, (&before, &after), bundle, add);
         if active {
-            let change = if more { Sums::subtract } else { Sums::add };
-            change(&mut self.available, alone.unreserved());
+            let change = if add {
+                ScalarSums::subtract
+            } else {
+                ScalarSums::add
+            };
+            change(&mut self.available, unshared.unreserved());
         }
     }
 
     /// Updates shares and quota consumption after an allocation changed.
     fn charge(
         &mut self,
-        agent: Slot,
-        client: Slot,
-        (before, after): (&Bundle, &Bundle),
-        what: &Bundle,
-        more: bool,
+        agent: SlabSlot,
+        client: SlabSlot,
+        (before, after): (&InternedBundle, &InternedBundle),
+        bundle: &InternedBundle,
+        add: bool,
     ) {
         let role = self.clients[client].role;
-        if what.shared {
+        if bundle.shared {
             let agent = &self.agents[agent];
-            let before = agent.counted(before, &self.bundles.kinds);
-            let after = agent.counted(after, &self.bundles.kinds);
-            for (counted, more) in [(after, true), (before, false)] {
-                self.charge_share(client, role, counted.scalars(), more);
+            let before = agent.share_amounts(before, &self.bundles.kinds);
+            let after = agent.share_amounts(after, &self.bundles.kinds);
+            for (counted, add) in [(after, true), (before, false)] {
+                self.charge_share(client, role, counted.scalars(), add);
             }
         } else {
-            self.charge_share(client, role, what.scalars(), more);
+            self.charge_share(client, role, bundle.scalars(), add);
         }
-        self.roles.consume(role, what.unreserved(), more);
+        self.roles
+            .update_consumption(role, bundle.unreserved(), add);
     }
 
     fn charge_share(
         &mut self,
-        client: Slot,
-        role: Slot,
+        client: SlabSlot,
+        role: SlabSlot,
         scalars: &super::sums::Scalars,
-        more: bool,
+        add: bool,
     ) {
-        let change = if more { Sums::add } else { Sums::subtract };
+        let change = if add {
+            ScalarSums::add
+        } else {
+            ScalarSums::subtract
+        };
         change(&mut self.clients[client].held, scalars);
-        self.roles.hold(role, scalars, more);
+        self.roles.update_held(role, scalars, add);
     }
 
     /// Adds an agent's total to the cluster totals and the role reservations, or subtracts it.
-    pub(crate) fn count_total(&mut self, total: &Bundle, more: bool) {
-        let change = if more { Sums::add } else { Sums::subtract };
+    pub(crate) fn update_totals(&mut self, total: &InternedBundle, add: bool) {
+        let change = if add {
+            ScalarSums::add
+        } else {
+            ScalarSums::subtract
+        };
         change(self.totals.sums_mut(), total.scalars());
-        self.stale = true;
+        self.shares_stale = true;
         if total.plain {
             return;
         }
         for (name, lot, value) in total.resources.iter() {
-            let Value::Scalar(amount) = value else {
+            let ResourceValue::Scalar(amount) = value else {
                 continue;
             };
-            let kind: Kind = self.bundles.kinds.number(name);
+            let kind: ResourceKind = self.bundles.kinds.intern(name);
             let amounts = [(kind, u128::from(amount.thousandths()))];
             if lot.is_shared() {
                 change(self.totals.sums_mut(), &amounts);
@@ -444,35 +482,42 @@ impl Books {
             if let Some(role) = lot.reserved_for()
                 && !lot.is_revocable()
             {
-                self.roles.reserve(role, &amounts, more);
+                self.roles.update_reservation(role, &amounts, add);
             }
         }
     }
 
     /// Adds the agent's unreserved free amounts to the available amounts, or subtracts them.
-    pub(crate) fn count_available(&mut self, agent: Slot, more: bool) {
-        let change = if more { Sums::add } else { Sums::subtract };
+    pub(crate) fn update_available(&mut self, agent: SlabSlot, add: bool) {
+        let change = if add {
+            ScalarSums::add
+        } else {
+            ScalarSums::subtract
+        };
         change(&mut self.available, self.agents[agent].free.unreserved());
     }
 
     /// The available amount of a kind beyond what unsatisfied guarantees need.
-    pub(crate) fn spare(&self, kind: Kind) -> u128 {
-        let required = self.roles.required().get(kind);
+    pub(crate) fn spare(&self, kind: ResourceKind) -> u128 {
+        let required = self.roles.required_headroom().get(kind);
         self.available.get(kind).saturating_sub(required)
     }
 
     /// The initial state of a new subscription.
-    pub(crate) fn new_state(&self) -> Box<ClientState> {
-        Box::new(ClientState::new(Arc::clone(&self.least)))
+    pub(crate) fn new_subscription(&self) -> Box<ClientSubscription> {
+        Box::new(ClientSubscription::new(Arc::clone(&self.min_allocatable)))
     }
 }
 
 /// The non-shared part of a bundle.
-pub(crate) fn without_shared(bundles: &mut Bundles, what: &Bundle) -> Bundle {
-    if what.shared {
-        let alone: Resources = what.resources.filter(|_, lot| !lot.is_shared());
-        bundles.keep(&alone)
+pub(crate) fn without_shared(
+    bundles: &mut BundleInterner,
+    bundle: &InternedBundle,
+) -> InternedBundle {
+    if bundle.shared {
+        let unshared: Resources = bundle.resources.filter(|_, lot| !lot.is_shared());
+        bundles.intern(&unshared)
     } else {
-        Arc::clone(what)
+        Arc::clone(bundle)
     }
 }

@@ -6,15 +6,15 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use allotment_types::{Lot, Name, Resources, Value};
+use allotment_types::{Lot, ResourceName, ResourceValue, Resources};
 
-use super::sums::{Kinds, Scalars};
+use super::sums::{ResourceKinds, Scalars};
 
 /// The minimum table size for a sweep. Sweeping fewer bundles costs more than it saves.
-const SWEEP_AT_LEAST: usize = 1024;
+const SWEEP_THRESHOLD_MIN: usize = 1024;
 
 /// An interned bundle.
-pub(crate) type Bundle = Arc<BundleInfo>;
+pub(crate) type InternedBundle = Arc<BundleInfo>;
 
 /// A bundle with its precomputed properties.
 #[derive(Debug, Default)]
@@ -31,7 +31,7 @@ pub(crate) struct BundleInfo {
     /// Some lot is revocable.
     pub(crate) revocable: bool,
     /// Some unreserved amount is indivisible.
-    pub(crate) unchoppable: bool,
+    pub(crate) indivisible: bool,
     /// There are GPUs.
     pub(crate) gpus: bool,
     /// The number of scalar lots, ranges and set items.
@@ -39,10 +39,10 @@ pub(crate) struct BundleInfo {
 }
 
 /// The number of pieces that cost as much as one evaluation. A typical agent has about four.
-const PIECES_PER_LOOK: u64 = 16;
+const PIECES_PER_EVALUATION: u64 = 16;
 
 impl BundleInfo {
-    fn new(resources: Resources, kinds: &mut Kinds) -> Self {
+    fn new(resources: Resources, kinds: &mut ResourceKinds) -> Self {
         let mut info = Self {
             plain: true,
             ..Self::default()
@@ -54,21 +54,21 @@ impl BundleInfo {
             info.shared |= lot.is_shared();
             info.revocable |= lot.is_revocable();
             info.pieces += match value {
-                Value::Scalar(_) => 1,
-                Value::Ranges(ranges) => ranges.iter().count() as u64,
-                Value::Set(set) => set.len() as u64,
+                ResourceValue::Scalar(_) => 1,
+                ResourceValue::Ranges(ranges) => ranges.iter().count() as u64,
+                ResourceValue::Set(set) => set.len() as u64,
             };
-            let Value::Scalar(amount) = value else {
+            let ResourceValue::Scalar(amount) = value else {
                 continue;
             };
-            info.gpus |= *name == Name::GPUS;
-            let (kind, amount) = (kinds.number(name), u128::from(amount.thousandths()));
+            info.gpus |= *name == ResourceName::GPUS;
+            let (kind, amount) = (kinds.intern(name), u128::from(amount.thousandths()));
             if !lot.is_shared() {
                 *scalars.entry(kind).or_default() += amount;
             }
             if is_unreserved(lot) {
                 *unreserved.entry(kind).or_default() += amount;
-                info.unchoppable |= lot.is_unchoppable();
+                info.indivisible |= lot.is_unchoppable();
             }
         }
         info.unreserved = (scalars != unreserved).then(|| unreserved.into_iter().collect());
@@ -93,7 +93,7 @@ impl BundleInfo {
 
     /// The extra cost of evaluating this bundle, which grows with its fragmentation.
     pub(crate) const fn extra_evaluations(&self) -> u64 {
-        self.pieces / PIECES_PER_LOOK
+        self.pieces / PIECES_PER_EVALUATION
     }
 
     /// Whether all of `other` is here.
@@ -109,43 +109,43 @@ pub(crate) fn is_unreserved(lot: &Lot) -> bool {
 
 /// The intern table of all bundles in use.
 #[derive(Debug)]
-pub(crate) struct Bundles {
-    pub(crate) kinds: Kinds,
-    known: BTreeMap<Resources, Bundle>,
+pub(crate) struct BundleInterner {
+    pub(crate) kinds: ResourceKinds,
+    interned: BTreeMap<Resources, InternedBundle>,
     /// The most recently requested bundles. The next request is usually one of them.
-    recent: [Bundle; 4],
-    turn: usize,
+    recent: [InternedBundle; 4],
+    recent_index: usize,
     sweep_at: usize,
-    empty: Bundle,
+    empty: InternedBundle,
 }
 
-impl Default for Bundles {
+impl Default for BundleInterner {
     fn default() -> Self {
-        let mut kinds = Kinds::default();
+        let mut kinds = ResourceKinds::default();
         let empty = Arc::new(BundleInfo::new(Resources::EMPTY, &mut kinds));
         Self {
             kinds,
-            known: BTreeMap::new(),
+            interned: BTreeMap::new(),
             recent: std::array::from_fn(|_| Arc::clone(&empty)),
-            turn: 0,
-            sweep_at: SWEEP_AT_LEAST,
+            recent_index: 0,
+            sweep_at: SWEEP_THRESHOLD_MIN,
             empty,
         }
     }
 }
 
-impl Bundles {
-    pub(crate) fn empty(&self) -> Bundle {
+impl BundleInterner {
+    pub(crate) fn empty(&self) -> InternedBundle {
         Arc::clone(&self.empty)
     }
 
     /// Returns the interned bundle for these resources.
-    pub(crate) fn keep(&mut self, resources: &Resources) -> Bundle {
+    pub(crate) fn intern(&mut self, resources: &Resources) -> InternedBundle {
         if resources.is_empty() {
             return self.empty();
         }
-        let same = |bundle: &&Bundle| bundle.resources.is_same(resources);
-        let equal = |bundle: &&Bundle| bundle.resources == *resources;
+        let same = |bundle: &&InternedBundle| bundle.resources.is_same(resources);
+        let equal = |bundle: &&InternedBundle| bundle.resources == *resources;
         let recent = self.recent.iter();
         if let Some(bundle) = recent
             .clone()
@@ -154,54 +154,63 @@ impl Bundles {
         {
             return Arc::clone(bundle);
         }
-        let bundle = match self.known.get(resources) {
+        let bundle = match self.interned.get(resources) {
             Some(bundle) => Arc::clone(bundle),
             None => self.add(resources),
         };
-        self.turn = (self.turn + 1) % self.recent.len();
-        self.recent[self.turn] = Arc::clone(&bundle);
+        self.recent_index = (self.recent_index + 1) % self.recent.len();
+        self.recent[self.recent_index] = Arc::clone(&bundle);
         bundle
     }
 
-    fn add(&mut self, resources: &Resources) -> Bundle {
-        if self.known.len() >= self.sweep_at {
-            self.known.retain(|_, bundle| Arc::strong_count(bundle) > 1);
-            self.sweep_at = SWEEP_AT_LEAST.max(2 * self.known.len());
+    fn add(&mut self, resources: &Resources) -> InternedBundle {
+        if self.interned.len() >= self.sweep_at {
+            self.interned
+                .retain(|_, bundle| Arc::strong_count(bundle) > 1);
+            self.sweep_at = SWEEP_THRESHOLD_MIN.max(2 * self.interned.len());
         }
         let bundle = Arc::new(BundleInfo::new(resources.clone(), &mut self.kinds));
-        self.known.insert(resources.clone(), Arc::clone(&bundle));
+        self.interned.insert(resources.clone(), Arc::clone(&bundle));
         bundle
     }
 
     /// The sum of two bundles.
-    pub(crate) fn plus(&mut self, left: &Bundle, right: &Bundle) -> Bundle {
+    pub(crate) fn plus(&mut self, left: &InternedBundle, right: &InternedBundle) -> InternedBundle {
         if left.is_empty() {
             return Arc::clone(right);
         }
         if right.is_empty() {
             return Arc::clone(left);
         }
-        self.keep(&left.resources.plus(&right.resources))
+        self.intern(&left.resources.plus(&right.resources))
     }
 
     /// The difference of two bundles.
-    pub(crate) fn minus(&mut self, left: &Bundle, right: &Bundle) -> Bundle {
+    pub(crate) fn minus(
+        &mut self,
+        left: &InternedBundle,
+        right: &InternedBundle,
+    ) -> InternedBundle {
         if right.is_empty() {
             return Arc::clone(left);
         }
         if Arc::ptr_eq(left, right) {
             return self.empty();
         }
-        self.keep(&left.resources.minus(&right.resources))
+        self.intern(&left.resources.minus(&right.resources))
     }
 
     /// The intersection of two bundles, lot by lot.
-    pub(crate) fn common(&mut self, left: &Bundle, right: &Bundle) -> Bundle {
+    pub(crate) fn intersection(
+        &mut self,
+        left: &InternedBundle,
+        right: &InternedBundle,
+    ) -> InternedBundle {
         if Arc::ptr_eq(left, right) || right.contains(&left.resources) {
             return Arc::clone(left);
         }
         let missing = left.resources.minus(&right.resources);
-        self.keep(&left.resources.minus(&missing))
+        self.intern(&left.resources.minus(&missing))
     }
 }
 
@@ -215,42 +224,42 @@ mod tests {
     }
 
     #[test]
-    fn equal_bundles_are_kept_once_and_forgotten_when_unused() {
-        let mut bundles = Bundles::default();
-        let one = bundles.keep(&resources("cpus:1"));
-        assert!(Arc::ptr_eq(&one, &bundles.keep(&resources("cpus:1"))));
+    fn equal_bundles_are_interned_and_dropped_when_unused() {
+        let mut bundles = BundleInterner::default();
+        let one = bundles.intern(&resources("cpus:1"));
+        assert!(Arc::ptr_eq(&one, &bundles.intern(&resources("cpus:1"))));
         for i in 0..5000 {
-            bundles.keep(&resources(&format!("mem:{}", i + 1)));
+            bundles.intern(&resources(&format!("mem:{}", i + 1)));
         }
-        assert!(bundles.known.len() <= SWEEP_AT_LEAST);
-        assert!(Arc::ptr_eq(&one, &bundles.keep(&resources("cpus:1"))));
+        assert!(bundles.interned.len() <= SWEEP_THRESHOLD_MIN);
+        assert!(Arc::ptr_eq(&one, &bundles.intern(&resources("cpus:1"))));
     }
 
     #[test]
     fn only_plain_and_whole_disks_count_as_unreserved() {
-        let mut bundles = Bundles::default();
+        let mut bundles = BundleInterner::default();
         let web = Lot::reserved_statically(Role::parse("web").unwrap());
-        let amount = |n| Value::Scalar(allotment_types::Fixed::units(n));
+        let amount = |n| ResourceValue::Scalar(allotment_types::Fixed::units(n));
         let mixed = resources("cpus:4; mem:64")
-            .with(Name::CPUS, web, amount(2))
+            .with(ResourceName::CPUS, web, amount(2))
             .with(
-                Name::CPUS,
+                ResourceName::CPUS,
                 Lot::PLAIN.with(|info| info.revocable = true),
                 amount(8),
             );
-        let bundle = bundles.keep(&mixed);
-        let cpus = bundles.kinds.number(&Name::CPUS);
+        let bundle = bundles.intern(&mixed);
+        let cpus = bundles.kinds.intern(&ResourceName::CPUS);
         assert_eq!(super::super::sums::amount(bundle.unreserved(), cpus), 4000);
         assert_eq!(super::super::sums::amount(bundle.scalars(), cpus), 14_000);
         assert!(!bundle.plain && bundle.revocable);
     }
 
     #[test]
-    fn what_two_bundles_have_in_common_is_found_by_lot() {
-        let mut bundles = Bundles::default();
-        let left = bundles.keep(&resources("cpus:4; ports:[1-10]"));
-        let right = bundles.keep(&resources("cpus:6; ports:[8-20]; mem:5"));
-        let common = bundles.common(&left, &right);
+    fn intersection_is_computed_per_lot() {
+        let mut bundles = BundleInterner::default();
+        let left = bundles.intern(&resources("cpus:4; ports:[1-10]"));
+        let right = bundles.intern(&resources("cpus:6; ports:[8-20]; mem:5"));
+        let common = bundles.intersection(&left, &right);
         assert_eq!(common.resources, resources("cpus:4; ports:[8-10]"));
     }
 }

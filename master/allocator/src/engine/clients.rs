@@ -7,189 +7,192 @@ use std::sync::Arc;
 use allotment_types::{FrameworkId, Role, Timestamp};
 use fixedbitset::FixedBitSet;
 
-use super::agents::Agent;
-use super::bundle::Bundle;
+use super::agents::AllocatorAgent;
+use super::bundle::InternedBundle;
 use super::filters::ClientFilters;
-use super::order::Key;
-use super::ranks::Rank;
-use super::roles::Appetite;
-use super::sizes::{Learned, Size, stated};
-use super::slab::Slot;
-use super::sums::{Kinds, Sums};
+use super::order::SiblingKey;
+use super::ranks::NameRank;
+use super::roles::MinimumRequest;
+use super::sizes::{InferredSizes, SharedTaskSize, reported_size};
+use super::slab::SlabSlot;
+use super::sums::{ResourceKinds, ScalarSums};
 use crate::{Capabilities, Constraints, Demand, MinAllocatable};
 
 /// A framework.
 #[derive(Debug)]
-pub(crate) struct Framework {
+pub(crate) struct AllocatorFramework {
     pub(crate) id: FrameworkId,
     /// The sort rank of its id.
-    pub(crate) rank: Rank,
+    pub(crate) rank: NameRank,
     /// Whether it has subscribed. Otherwise it is known only from the tasks that agents report.
-    pub(crate) known: bool,
+    pub(crate) subscribed: bool,
     pub(crate) active: bool,
     pub(crate) capabilities: Capabilities,
     /// Its clients by role. A client of an unsubscribed role remains until its allocations are
     /// freed.
-    pub(crate) clients: BTreeMap<Role, Slot>,
+    pub(crate) clients: BTreeMap<Role, SlabSlot>,
 }
 
 /// A framework in one of its roles.
 #[derive(Debug)]
-pub(crate) struct Client {
-    pub(crate) framework: Slot,
-    pub(crate) role: Slot,
+pub(crate) struct AllocatorClient {
+    pub(crate) framework: SlabSlot,
+    pub(crate) role: SlabSlot,
     /// Its allocated amounts, as counted in shares.
-    pub(crate) held: Sums,
+    pub(crate) held: ScalarSums,
     /// The total size of its accumulations on all agents.
-    pub(crate) promised: Sums,
+    pub(crate) accumulating: ScalarSums,
     /// The number of agents on which it has allocations.
-    pub(crate) holds: u32,
+    pub(crate) n_agents_held: u32,
     /// Its sort key among the role's clients, while it accepts offers.
-    pub(crate) place: Option<Key>,
+    pub(crate) sort_key: Option<SiblingKey>,
     /// The minimum request that is currently counted for it in the role tree.
-    pub(crate) listed: Option<Appetite>,
+    pub(crate) counted_minimum: Option<MinimumRequest>,
     pub(crate) filters: ClientFilters,
     /// Its subscription; `None` once it leaves the role.
-    pub(crate) wants: Option<Box<ClientState>>,
+    pub(crate) subscription: Option<Box<ClientSubscription>>,
 }
 
 /// The offer settings and observed behaviour of a subscribed client.
 #[derive(Debug)]
-pub(crate) struct ClientState {
+pub(crate) struct ClientSubscription {
     pub(crate) suppressed: bool,
     /// Its minimum offer size, as it specified or as configured.
-    pub(crate) least: Appetite,
-    pub(crate) constraints: Option<Constrained>,
-    pub(crate) demand: Option<Asked>,
+    pub(crate) min_allocatable: MinimumRequest,
+    pub(crate) constraints: Option<CachedConstraints>,
+    pub(crate) demand: Option<ActiveDemand>,
     /// The pending tasks that it reported, by size.
-    pub(crate) pending: Option<Vec<(Size, u32)>>,
+    pub(crate) pending: Option<Vec<(SharedTaskSize, u32)>>,
     /// The task sizes inferred from its behaviour.
-    pub(crate) learned: Learned,
+    pub(crate) inferred_sizes: InferredSizes,
     /// The number of grants it has received.
-    pub(crate) count: u64,
+    pub(crate) n_grants: u64,
     /// The global sequence number of its latest grant.
-    pub(crate) served: u64,
+    pub(crate) last_grant: u64,
     /// The number of consecutive unused offers. The next field is the round in which the last one
     /// was counted.
-    pub(crate) row: u32,
-    pub(crate) row_round: Option<u64>,
+    pub(crate) decline_streak: u32,
+    pub(crate) last_decline_round: Option<u64>,
     /// The bundles declined in this streak, oldest first, each with the time until which the client
     /// is deprioritized for it.
-    pub(crate) returned: Vec<(Bundle, Timestamp)>,
+    pub(crate) declined: Vec<(InternedBundle, Timestamp)>,
     /// The agents that have an accumulation for it, oldest first.
-    pub(crate) kept: Vec<Slot>,
+    pub(crate) accumulation_agents: Vec<SlabSlot>,
     /// No new accumulation before this.
-    pub(crate) cooling_until: Option<Timestamp>,
+    pub(crate) cooldown_until: Option<Timestamp>,
 }
 
-impl ClientState {
-    pub(crate) fn new(least: Appetite) -> Self {
+impl ClientSubscription {
+    pub(crate) fn new(min_allocatable: MinimumRequest) -> Self {
         Self {
             suppressed: false,
-            least,
+            min_allocatable,
             constraints: None,
             demand: None,
             pending: None,
-            learned: Learned::default(),
-            count: 0,
-            served: 0,
-            row: 0,
-            row_round: None,
-            returned: Vec::new(),
-            kept: Vec::new(),
-            cooling_until: None,
+            inferred_sizes: InferredSizes::default(),
+            n_grants: 0,
+            last_grant: 0,
+            decline_streak: 0,
+            last_decline_round: None,
+            declined: Vec::new(),
+            accumulation_agents: Vec::new(),
+            cooldown_until: None,
         }
     }
 
     /// Its effective minimum request: one bundle of its demand, or else its minimum offer size.
-    pub(crate) fn appetite(&self) -> &Appetite {
+    pub(crate) fn minimum_request(&self) -> &MinimumRequest {
         self.demand
             .as_ref()
-            .map_or(&self.least, |asked| &asked.appetite)
+            .map_or(&self.min_allocatable, |demand| &demand.minimum_request)
     }
 }
 
 /// A demand.
 #[derive(Debug)]
-pub(crate) struct Asked {
+pub(crate) struct ActiveDemand {
     pub(crate) demand: Demand,
     /// The size of one bundle.
-    pub(crate) size: Size,
+    pub(crate) size: SharedTaskSize,
     /// Bundles not yet granted.
-    pub(crate) left: u32,
-    appetite: Appetite,
+    pub(crate) remaining: u32,
+    minimum_request: MinimumRequest,
     /// The demand's sequence number, which gives its age.
-    pub(crate) number: u64,
+    pub(crate) sequence: u64,
 }
 
-impl Asked {
-    pub(crate) fn new(mut demand: Demand, number: u64, kinds: &mut Kinds) -> Self {
+impl ActiveDemand {
+    pub(crate) fn new(mut demand: Demand, sequence: u64, kinds: &mut ResourceKinds) -> Self {
         demand.bundle.retain(|_, amount| !amount.is_zero());
-        let size = stated(&demand.bundle, kinds);
+        let size = reported_size(&demand.bundle, kinds);
         Self {
-            left: demand.count,
-            appetite: Arc::new(vec![size.scalars.to_vec()]),
+            remaining: demand.count,
+            minimum_request: Arc::new(vec![size.scalars.to_vec()]),
             size,
             demand,
-            number,
+            sequence,
         }
     }
 }
 
 /// Converts a minimum offer size from resource names to kind numbers.
-pub(crate) fn least(min: &MinAllocatable, kinds: &mut Kinds) -> Appetite {
-    let mut least: Vec<Vec<_>> = min
+pub(crate) fn to_minimum_request(
+    min: &MinAllocatable,
+    kinds: &mut ResourceKinds,
+) -> MinimumRequest {
+    let mut min_allocatable: Vec<Vec<_>> = min
         .iter()
         .map(|amounts| {
-            let mut amounts = kinds.numbered(amounts);
+            let mut amounts = kinds.index_amounts(amounts);
             amounts.retain(|(_, amount)| *amount > 0);
             amounts
         })
         .collect();
-    least.sort();
-    Arc::new(least)
+    min_allocatable.sort();
+    Arc::new(min_allocatable)
 }
 
 /// Offer constraints with a cached result per agent. Attributes never change while an agent is
 /// registered.
 #[derive(Debug)]
-pub(crate) struct Constrained {
+pub(crate) struct CachedConstraints {
     pub(crate) constraints: Constraints,
-    known: RefCell<Known>,
+    cache: RefCell<ConstraintResultCache>,
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct ConstraintResultCache {
     checked: FixedBitSet,
-    wanted: FixedBitSet,
+    matching: FixedBitSet,
 }
 
-impl Constrained {
+impl CachedConstraints {
     pub(crate) fn new(constraints: Constraints) -> Self {
         Self {
             constraints,
-            known: RefCell::default(),
+            cache: RefCell::default(),
         }
     }
 
     /// Whether the agent in this slot satisfies the constraints.
-    pub(crate) fn wants(&self, slot: Slot, agent: &Agent) -> bool {
-        let mut known = self.known.borrow_mut();
+    pub(crate) fn matches(&self, slot: SlabSlot, agent: &AllocatorAgent) -> bool {
+        let mut cache = self.cache.borrow_mut();
         let at = slot as usize;
-        if !known.checked.contains(at) {
-            known.checked.grow_and_insert(at);
-            known.wanted.grow(at + 1);
-            let wanted = self.constraints.wants(agent.described());
-            known.wanted.set(at, wanted);
+        if !cache.checked.contains(at) {
+            cache.checked.grow_and_insert(at);
+            cache.matching.grow(at + 1);
+            let matches = self.constraints.wants(agent.properties());
+            cache.matching.set(at, matches);
         }
-        known.wanted.contains(at)
+        cache.matching.contains(at)
     }
 
     /// Invalidates the cached result for a slot that another agent now uses.
-    pub(crate) fn forget(&self, slot: Slot) {
-        let mut known = self.known.borrow_mut();
-        if known.checked.contains(slot as usize) {
-            known.checked.set(slot as usize, false);
+    pub(crate) fn invalidate(&self, slot: SlabSlot) {
+        let mut cache = self.cache.borrow_mut();
+        if cache.checked.contains(slot as usize) {
+            cache.checked.set(slot as usize, false);
         }
     }
 }

@@ -6,27 +6,29 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use allotment_types::{Fixed, Lot, Name, Ranges, Resources, Role, Timestamp, Value};
+use allotment_types::{
+    Fixed, Lot, Ranges, ResourceName, ResourceValue, Resources, Role, Timestamp,
+};
 
-use super::agents::Agent;
-use super::books::Books;
+use super::agents::AllocatorAgent;
+use super::books::AllocatorState;
 use super::bundle::is_unreserved;
-use super::clients::{Asked, Client, ClientState};
-use super::roles::Appetite;
-use super::slab::Slot;
-use super::sums::{Kind, Scalars, amount, fixed};
+use super::clients::{ActiveDemand, AllocatorClient, ClientSubscription};
+use super::roles::MinimumRequest;
+use super::slab::SlabSlot;
+use super::sums::{ResourceKind, Scalars, amount, fixed};
 use crate::{Amounts, Capabilities};
 
 /// The phase of a round in which a client is evaluated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Phase {
+pub(crate) enum AllocationPhase {
     Guarantees,
     FairShare,
 }
 
 /// The resources that a client may be granted.
 #[derive(Debug)]
-pub(crate) enum Offer {
+pub(crate) enum EligibleResources {
     /// All free resources, apart from shared lots.
     Whole,
     /// A part of the free resources, and the number of demand bundles in it.
@@ -35,12 +37,12 @@ pub(crate) enum Offer {
 
 /// The rule that rejected a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum No {
+pub(crate) enum Ineligible {
     Constraints,
     Gpus,
     Region,
     /// All free resources are in lots that the client may not use.
-    Lots,
+    NoUsableLots,
     /// A limit of its role or an ancestor is reached.
     Limit,
     /// The resources are needed for other roles' guarantees.
@@ -60,43 +62,43 @@ pub(crate) enum No {
 
 /// The quota rules that reduced an offer during one evaluation.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Cut {
+pub(crate) struct QuotaCut {
     pub(crate) by_limit: bool,
     pub(crate) by_headroom: bool,
 }
 
 /// One client being evaluated on one agent.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Case<'a> {
+pub(crate) struct OfferCandidate<'a> {
     pub(crate) now: Timestamp,
-    pub(crate) phase: Phase,
-    pub(crate) agent_slot: Slot,
-    pub(crate) agent: &'a Agent,
-    pub(crate) client_slot: Slot,
-    pub(crate) client: &'a Client,
-    pub(crate) wants: &'a ClientState,
+    pub(crate) phase: AllocationPhase,
+    pub(crate) agent_slot: SlabSlot,
+    pub(crate) agent: &'a AllocatorAgent,
+    pub(crate) client_slot: SlabSlot,
+    pub(crate) client: &'a AllocatorClient,
+    pub(crate) subscription: &'a ClientSubscription,
     pub(crate) role: &'a Role,
     pub(crate) capabilities: Capabilities,
 }
 
-impl Books {
+impl AllocatorState {
     /// Builds the candidate for a client on an agent. `None` if the client has no subscription.
-    pub(crate) fn case(
+    pub(crate) fn candidate(
         &self,
         now: Timestamp,
-        phase: Phase,
-        agent_slot: Slot,
-        client_slot: Slot,
-    ) -> Option<Case<'_>> {
+        phase: AllocationPhase,
+        agent_slot: SlabSlot,
+        client_slot: SlabSlot,
+    ) -> Option<OfferCandidate<'_>> {
         let client = &self.clients[client_slot];
-        Some(Case {
+        Some(OfferCandidate {
             now,
             phase,
             agent_slot,
             agent: &self.agents[agent_slot],
             client_slot,
             client,
-            wants: client.wants.as_deref()?,
+            subscription: client.subscription.as_deref()?,
             role: self.roles.node(client.role).role.as_ref()?,
             capabilities: self.frameworks[client.framework].capabilities,
         })
@@ -104,60 +106,66 @@ impl Books {
 
     /// Applies the rules and returns what the client may be granted on the agent, or the rule that
     /// rejected it.
-    pub(crate) fn judge(&self, case: &Case<'_>, cut: &mut Cut) -> Result<Offer, No> {
-        self.is_for(case)?;
-        let free = &case.agent.free;
-        let withheld = self.restrictions.agents.get(&case.agent.id);
+    pub(crate) fn eligible_resources(
+        &self,
+        candidate: &OfferCandidate<'_>,
+        cut: &mut QuotaCut,
+    ) -> Result<EligibleResources, Ineligible> {
+        self.check_agent(candidate)?;
+        let free = &candidate.agent.free;
+        let withheld = self.restrictions.agents.get(&candidate.agent.id);
         let whole = free.plain
             && withheld.is_none()
             && !self.roles.any_quota()
-            && case.agent.accumulation.is_none()
+            && candidate.agent.accumulation.is_none()
             && !self.is_under_review()
-            && case.wants.demand.is_none();
+            && candidate.subscription.demand.is_none();
         if whole {
-            self.settle(case, &free.resources, free.scalars())?;
-            return Ok(Offer::Whole);
+            self.check_size_and_filters(candidate, &free.resources, free.scalars())?;
+            return Ok(EligibleResources::Whole);
         }
-        let (mut rest, mut why) = (free.resources.clone(), No::TooSmall);
+        let (mut rest, mut reason) = (free.resources.clone(), Ineligible::TooSmall);
         if !free.plain {
-            rest = rest.filter(|_, lot| is_open(lot, case));
+            rest = rest.filter(|_, lot| may_use_lot(lot, candidate));
             if rest.is_empty() {
-                return Err(No::Lots);
+                return Err(Ineligible::NoUsableLots);
             }
         }
         if let Some(withheld) = withheld {
             rest.subtract(withheld);
-            why = No::Accumulation;
+            reason = Ineligible::Accumulation;
         }
-        if let Some(allowed) = self.allowed(case, &rest, cut) {
+        if let Some(allowed) = self.quota_allowance(candidate, &rest, cut) {
             rest = chop(&rest, &allowed, |name| self.bundles.kinds.find(name));
-            why = if cut.by_limit {
-                No::Limit
+            reason = if cut.by_limit {
+                Ineligible::Limit
             } else {
-                No::Headroom
+                Ineligible::Headroom
             };
         }
         // Guarantees take precedence over accumulations.
-        if case.phase == Phase::FairShare {
-            if let Some(size) = self.size_kept_for(case.agent_slot, case.client_slot) {
-                if !holds_bundle(&rest, &size.amounts) {
-                    return Err(No::Accumulating);
-                }
-            } else if case.agent.accumulation.is_some()
-                || self.is_under_review() && self.needs_more(case, &rest)
+        if candidate.phase == AllocationPhase::FairShare {
+            if let Some(size) =
+                self.accumulation_size_for(candidate.agent_slot, candidate.client_slot)
             {
-                rest = unreserved_left_out(&rest);
-                why = No::Accumulation;
+                if !contains_bundle(&rest, &size.amounts) {
+                    return Err(Ineligible::Accumulating);
+                }
+            } else if candidate.agent.accumulation.is_some()
+                || self.is_under_review() && self.needs_more(candidate, &rest)
+            {
+                rest = without_unreserved(&rest);
+                reason = Ineligible::Accumulation;
             }
         }
         if rest.is_empty() {
-            return Err(why);
+            return Err(reason);
         }
         let mut bundles = 0;
-        if let Some(asked) = &case.wants.demand {
+        if let Some(demand) = &candidate.subscription.demand {
             let before = rest;
-            (rest, bundles) = fill(&before, asked).ok_or(match why {
-                No::TooSmall => No::Demand,
+            (rest, bundles) = take_demand_bundles(&before, demand).ok_or(match reason {
+                Ineligible::TooSmall => Ineligible::Demand,
                 other => other,
             })?;
         }
@@ -168,78 +176,89 @@ impl Books {
             sums = self.sum_where(&rest, |_| true);
             &sums
         };
-        self.settle(case, &rest, scalars)
-            .map_err(|no| if no == No::TooSmall { why } else { no })?;
-        if case.phase == Phase::Guarantees && !self.is_guaranteed(case, &rest) {
-            return Err(No::NotGuaranteed);
+        self.check_size_and_filters(candidate, &rest, scalars)
+            .map_err(|rejection| {
+                if rejection == Ineligible::TooSmall {
+                    reason
+                } else {
+                    rejection
+                }
+            })?;
+        if candidate.phase == AllocationPhase::Guarantees && !self.is_guaranteed(candidate, &rest) {
+            return Err(Ineligible::NotGuaranteed);
         }
-        Ok(Offer::Part(rest, bundles))
+        Ok(EligibleResources::Part(rest, bundles))
     }
 
     /// Whether the client's known task sizes suggest that it would decline these resources.
-    fn needs_more(&self, case: &Case<'_>, resources: &Resources) -> bool {
-        if let Some(pending) = &case.wants.pending {
+    fn needs_more(&self, candidate: &OfferCandidate<'_>, resources: &Resources) -> bool {
+        if let Some(pending) = &candidate.subscription.pending {
             let mut sizes = pending.iter().map(|(size, _)| size);
-            return !sizes.any(|size| holds_bundle(resources, &size.amounts));
+            return !sizes.any(|size| contains_bundle(resources, &size.amounts));
         }
-        let size = self.seems_to_need(case.now, case.wants);
-        size.is_some_and(|size| !holds_bundle(resources, &size.amounts))
+        let size = self.inferred_size(candidate.now, candidate.subscription);
+        size.is_some_and(|size| !contains_bundle(resources, &size.amounts))
     }
 
     /// Rule 1: the agent passes the client's constraints and the GPU and region checks.
-    pub(crate) fn is_for(&self, case: &Case<'_>) -> Result<(), No> {
+    pub(crate) fn check_agent(&self, candidate: &OfferCandidate<'_>) -> Result<(), Ineligible> {
         let common = &self.settings.common;
-        if let Some(constraints) = &case.wants.constraints
-            && !constraints.wants(case.agent_slot, case.agent)
+        if let Some(constraints) = &candidate.subscription.constraints
+            && !constraints.matches(candidate.agent_slot, candidate.agent)
         {
-            return Err(No::Constraints);
+            return Err(Ineligible::Constraints);
         }
-        if common.filter_gpus && case.agent.total.gpus && !case.capabilities.gpu {
-            return Err(No::Gpus);
+        if common.filter_gpus && candidate.agent.total.gpus && !candidate.capabilities.gpu {
+            return Err(Ineligible::Gpus);
         }
-        if let (Some(here), Some(there)) = (&common.domain, &case.agent.about.domain)
-            && here.region != there.region
-            && !case.capabilities.region_aware
+        if let (Some(here), Some(available)) = (&common.domain, &candidate.agent.metadata.domain)
+            && here.region != available.region
+            && !candidate.capabilities.region_aware
         {
-            return Err(No::Region);
+            return Err(Ineligible::Region);
         }
         Ok(())
     }
 
     /// Rules 6 and 7: the offer meets the minimum size and is not filtered.
-    fn settle(&self, case: &Case<'_>, what: &Resources, scalars: &Scalars) -> Result<(), No> {
-        if !is_enough(&case.wants.least, scalars) {
-            return Err(No::TooSmall);
+    fn check_size_and_filters(
+        &self,
+        candidate: &OfferCandidate<'_>,
+        resources: &Resources,
+        scalars: &Scalars,
+    ) -> Result<(), Ineligible> {
+        if !meets_minimum(&candidate.subscription.min_allocatable, scalars) {
+            return Err(Ineligible::TooSmall);
         }
-        let filters = &case.agent.filters;
+        let filters = &candidate.agent.filters;
         if filters.is_empty() {
             return Ok(());
         }
-        match filters.blocked_until(case.now, case.client_slot, what) {
-            Some(until) => Err(No::Filtered(until)),
+        match filters.blocked_until(candidate.now, candidate.client_slot, resources) {
+            Some(until) => Err(Ineligible::Filtered(until)),
             None => Ok(()),
         }
     }
 
     /// Rule 3: the amount that quotas permit of each unreserved kind, where that is less than is
     /// free.
-    fn allowed(
+    fn quota_allowance(
         &self,
-        case: &Case<'_>,
-        open: &Resources,
-        cut: &mut Cut,
-    ) -> Option<Vec<(Kind, u128)>> {
+        candidate: &OfferCandidate<'_>,
+        usable: &Resources,
+        cut: &mut QuotaCut,
+    ) -> Option<Vec<(ResourceKind, u128)>> {
         if !self.roles.any_quota() {
             return None;
         }
-        let role = case.client.role;
+        let role = candidate.client.role;
         let mut allowed = Vec::new();
-        for (kind, there) in self.unreserved_of(case, open) {
+        for (kind, available) in self.unreserved_of(candidate, usable) {
             let room = self.limit_room(role, kind).unwrap_or(u128::MAX);
-            let headroom = self.headroom(case, kind);
-            cut.by_limit |= room < there;
-            cut.by_headroom |= headroom < there;
-            if room.min(headroom) < there {
+            let headroom = self.headroom(candidate, kind);
+            cut.by_limit |= room < available;
+            cut.by_headroom |= headroom < available;
+            if room.min(headroom) < available {
                 allowed.push((kind, room.min(headroom)));
             }
         }
@@ -247,37 +266,47 @@ impl Books {
     }
 
     /// The amount of a kind that may be granted without using the headroom for guarantees.
-    fn headroom(&self, case: &Case<'_>, kind: Kind) -> u128 {
+    fn headroom(&self, candidate: &OfferCandidate<'_>, kind: ResourceKind) -> u128 {
         if self.roles.n_guaranteed == 0 {
             return u128::MAX;
         }
-        let spare = self.spare_for(case, kind);
-        match case.phase {
-            Phase::FairShare => spare,
-            Phase::Guarantees => spare.max(self.roles.promised(case.client.role, kind)),
+        let spare = self.spare_for(candidate, kind);
+        match candidate.phase {
+            AllocationPhase::FairShare => spare,
+            AllocationPhase::Guarantees => {
+                spare.max(self.roles.unmet_guarantee(candidate.client.role, kind))
+            }
         }
     }
 
-    /// The unreserved amounts of `open`, a part of the agent's free resources.
+    /// The unreserved amounts of `usable`, a part of the agent's free resources.
     ///
     /// Every client may use unreserved lots, so these equal the agent's unreserved free amounts
     /// unless some unreserved lot is revocable or shared.
-    fn unreserved_of(&self, case: &Case<'_>, open: &Resources) -> Vec<(Kind, u128)> {
-        if open.is_same(&case.agent.free.resources) {
-            return case.agent.free.unreserved().to_vec();
+    fn unreserved_of(
+        &self,
+        candidate: &OfferCandidate<'_>,
+        usable: &Resources,
+    ) -> Vec<(ResourceKind, u128)> {
+        if usable.is_same(&candidate.agent.free.resources) {
+            return candidate.agent.free.unreserved().to_vec();
         }
-        self.sum_where(open, is_unreserved)
+        self.sum_where(usable, is_unreserved)
     }
 
     /// The scalars of a part of an agent's resources.
-    pub(crate) fn scalars_of(&self, resources: &Resources) -> Vec<(Kind, u128)> {
+    pub(crate) fn scalars_of(&self, resources: &Resources) -> Vec<(ResourceKind, u128)> {
         self.sum_where(resources, |_| true)
     }
 
-    fn sum_where(&self, resources: &Resources, counts: impl Fn(&Lot) -> bool) -> Vec<(Kind, u128)> {
-        let mut sums: BTreeMap<Kind, u128> = BTreeMap::new();
+    fn sum_where(
+        &self,
+        resources: &Resources,
+        counts: impl Fn(&Lot) -> bool,
+    ) -> Vec<(ResourceKind, u128)> {
+        let mut sums: BTreeMap<ResourceKind, u128> = BTreeMap::new();
         for (name, lot, value) in resources.iter() {
-            if let Value::Scalar(amount) = value
+            if let ResourceValue::Scalar(amount) = value
                 && counts(lot)
                 && let Some(kind) = self.bundles.kinds.find(name)
             {
@@ -289,26 +318,38 @@ impl Books {
 
     /// Whether the guarantee phase may grant these resources: some must count towards an
     /// unsatisfied guarantee.
-    fn is_guaranteed(&self, case: &Case<'_>, what: &Resources) -> bool {
-        self.sum_where(what, is_unreserved)
+    fn is_guaranteed(&self, candidate: &OfferCandidate<'_>, resources: &Resources) -> bool {
+        self.sum_where(resources, is_unreserved)
             .iter()
-            .any(|(kind, held)| *held > 0 && self.roles.promised(case.client.role, *kind) > 0)
+            .any(|(kind, held)| {
+                *held > 0 && self.roles.unmet_guarantee(candidate.client.role, *kind) > 0
+            })
     }
 
     /// The part of the given resources that the client may use (rules 1 and 2) and that can be
     /// accumulated.
-    pub(crate) fn kept_for_accumulation(&self, case: &Case<'_>, of: &Resources) -> Resources {
-        of.filter(|_, lot| is_open(lot, case) && lot.disk().is_none() && !lot.is_revocable())
+    pub(crate) fn accumulable_part(
+        &self,
+        candidate: &OfferCandidate<'_>,
+        of: &Resources,
+    ) -> Resources {
+        of.filter(|_, lot| {
+            may_use_lot(lot, candidate) && lot.disk().is_none() && !lot.is_revocable()
+        })
     }
 
     /// The given resources with the unreserved part reduced to what the role's limits allow.
-    pub(crate) fn within_limits(&self, case: &Case<'_>, of: &Resources) -> Resources {
-        let cut: Vec<(Kind, u128)> = self
+    pub(crate) fn within_limits(
+        &self,
+        candidate: &OfferCandidate<'_>,
+        of: &Resources,
+    ) -> Resources {
+        let cut: Vec<(ResourceKind, u128)> = self
             .sum_where(of, is_unreserved)
             .into_iter()
-            .filter_map(|(kind, there)| {
-                let room = self.roles.room(case.client.role, kind)?;
-                (room < there).then_some((kind, room))
+            .filter_map(|(kind, available)| {
+                let room = self.roles.room(candidate.client.role, kind)?;
+                (room < available).then_some((kind, room))
             })
             .collect();
         if cut.is_empty() {
@@ -319,29 +360,29 @@ impl Books {
 }
 
 /// Rule 2: whether the client may have this lot.
-pub(crate) fn is_open(lot: &Lot, case: &Case<'_>) -> bool {
+pub(crate) fn may_use_lot(lot: &Lot, candidate: &OfferCandidate<'_>) -> bool {
     lot.is_plain()
-        || lot.is_open_to(case.role)
-            && (lot.reservations().len() < 2 || case.capabilities.reservation_refinement)
-            && (!lot.is_revocable() || case.capabilities.revocable)
-            && (!lot.is_shared() || case.capabilities.shared)
+        || lot.is_open_to(candidate.role)
+            && (lot.reservations().len() < 2 || candidate.capabilities.reservation_refinement)
+            && (!lot.is_revocable() || candidate.capabilities.revocable)
+            && (!lot.is_shared() || candidate.capabilities.shared)
 }
 
 /// Rule 6: whether the amounts satisfy at least one alternative of the minimum request.
-pub(crate) fn is_enough(least: &Appetite, scalars: &Scalars) -> bool {
-    least.is_empty()
-        || least.iter().any(|amounts| {
+pub(crate) fn meets_minimum(minimum: &MinimumRequest, scalars: &Scalars) -> bool {
+    minimum.is_empty()
+        || minimum.iter().any(|amounts| {
             amounts
                 .iter()
-                .all(|(kind, least)| amount(scalars, *kind) >= *least)
+                .all(|(kind, minimum)| amount(scalars, *kind) >= *minimum)
         })
 }
 
 /// Rule 4: removes unreserved amounts and unreserved non-scalars.
-fn unreserved_left_out(resources: &Resources) -> Resources {
+fn without_unreserved(resources: &Resources) -> Resources {
     let mut left = Resources::EMPTY;
     for (name, lot, value) in resources.iter() {
-        let is_amount = matches!(value, Value::Scalar(_));
+        let is_amount = matches!(value, ResourceValue::Scalar(_));
         if !lot.reservations().is_empty() || (is_amount && lot.is_revocable()) {
             left = left.with(name.clone(), lot.clone(), value.clone());
         }
@@ -353,13 +394,13 @@ fn unreserved_left_out(resources: &Resources) -> Resources {
 /// allowance is used up; an indivisible lot is taken whole or skipped.
 fn chop(
     resources: &Resources,
-    allowed: &[(Kind, u128)],
-    kind_of: impl Fn(&Name) -> Option<Kind>,
+    allowed: &[(ResourceKind, u128)],
+    kind_of: impl Fn(&ResourceName) -> Option<ResourceKind>,
 ) -> Resources {
-    let mut left: BTreeMap<Kind, u128> = allowed.iter().copied().collect();
+    let mut left: BTreeMap<ResourceKind, u128> = allowed.iter().copied().collect();
     let mut chopped = resources.clone();
     for (name, lot, value) in resources.iter() {
-        let Value::Scalar(there) = value else {
+        let ResourceValue::Scalar(available) = value else {
             continue;
         };
         let Some(left) = kind_of(name).and_then(|kind| left.get_mut(&kind)) else {
@@ -368,17 +409,21 @@ fn chop(
         if !is_unreserved(lot) {
             continue;
         }
-        let there = u128::from(there.thousandths());
-        let taken = if there <= *left {
-            there
+        let available = u128::from(available.thousandths());
+        let taken = if available <= *left {
+            available
         } else if lot.is_unchoppable() {
             0
         } else {
             *left
         };
         *left -= taken;
-        if taken < there {
-            chopped = chopped.with(name.clone(), lot.clone(), Value::Scalar(fixed(taken)));
+        if taken < available {
+            chopped = chopped.with(
+                name.clone(),
+                lot.clone(),
+                ResourceValue::Scalar(fixed(taken)),
+            );
         }
     }
     chopped
@@ -386,18 +431,18 @@ fn chop(
 
 /// Rule 5: takes as many bundles of the demand as fit, and returns them with their number. `None`
 /// if none fits.
-fn fill(resources: &Resources, asked: &Asked) -> Option<(Resources, u32)> {
-    let bundle = &asked.demand.bundle;
+fn take_demand_bundles(resources: &Resources, demand: &ActiveDemand) -> Option<(Resources, u32)> {
+    let bundle = &demand.demand.bundle;
     let n = bundle
         .iter()
         .map(|(name, amount)| bundles_in(resources, name, *amount))
         .min()?
-        .min(u128::from(asked.left));
+        .min(u128::from(demand.remaining));
     let n = u32::try_from(n).ok().filter(|n| *n > 0)?;
     let mut filled = Resources::EMPTY;
     for (name, amount) in bundle {
         let mut wanted = u128::from(amount.thousandths()) * u128::from(n);
-        for (lot, value) in lots_in_turn(resources, name) {
+        for (lot, value) in lots_in_demand_order(resources, name) {
             if wanted == 0 {
                 break;
             }
@@ -410,37 +455,40 @@ fn fill(resources: &Resources, asked: &Asked) -> Option<(Resources, u32)> {
 }
 
 /// Whether the resources contain one bundle.
-pub(crate) fn holds_bundle(resources: &Resources, bundle: &Amounts) -> bool {
+pub(crate) fn contains_bundle(resources: &Resources, bundle: &Amounts) -> bool {
     bundle
         .iter()
         .all(|(name, amount)| bundles_in(resources, name, *amount) > 0)
 }
 
 /// How many times `amount` of a resource fits into the divisible lots.
-fn bundles_in(resources: &Resources, name: &Name, amount: Fixed) -> u128 {
-    measure(resources, name) / u128::from(amount.thousandths()).max(1)
+fn bundles_in(resources: &Resources, name: &ResourceName, amount: Fixed) -> u128 {
+    divisible_amount(resources, name) / u128::from(amount.thousandths()).max(1)
 }
 
 /// The amount of a resource in divisible lots, in thousandths. Each port counts as 1000.
-pub(crate) fn measure(resources: &Resources, name: &Name) -> u128 {
-    lots_in_turn(resources, name)
+pub(crate) fn divisible_amount(resources: &Resources, name: &ResourceName) -> u128 {
+    lots_in_demand_order(resources, name)
         .iter()
         .map(|(_, value)| match value {
-            Value::Scalar(amount) => u128::from(amount.thousandths()),
-            Value::Ranges(ranges) => u128::from(ranges.count()) * 1000,
-            Value::Set(_) => 0,
+            ResourceValue::Scalar(amount) => u128::from(amount.thousandths()),
+            ResourceValue::Ranges(ranges) => u128::from(ranges.count()) * 1000,
+            ResourceValue::Set(_) => 0,
         })
         .sum()
 }
 
 /// The lots of a name in the order in which demands take from them.
-fn lots_in_turn<'a>(resources: &'a Resources, name: &Name) -> Vec<(&'a Lot, &'a Value)> {
-    let is_ports = *name == Name::PORTS;
-    let mut lots: Vec<(&Lot, &Value)> = resources
+fn lots_in_demand_order<'a>(
+    resources: &'a Resources,
+    name: &ResourceName,
+) -> Vec<(&'a Lot, &'a ResourceValue)> {
+    let is_ports = *name == ResourceName::PORTS;
+    let mut lots: Vec<(&Lot, &ResourceValue)> = resources
         .iter()
         .filter(|(found, lot, _)| *found == name && lot.disk().is_none())
         .map(|(_, lot, value)| (lot, value))
-        .filter(|(_, value)| matches!(value, Value::Ranges(_)) == is_ports)
+        .filter(|(_, value)| matches!(value, ResourceValue::Ranges(_)) == is_ports)
         .collect();
     lots.sort_by_key(|(lot, _)| (lot.is_revocable(), Reverse(lot.reservations().len())));
     lots
@@ -448,18 +496,18 @@ fn lots_in_turn<'a>(resources: &'a Resources, name: &Name) -> Vec<(&'a Lot, &'a 
 
 /// Takes up to `wanted` thousandths of a value, rounded up to whole ports. Returns the part taken
 /// and its amount.
-fn take(value: &Value, wanted: u128) -> (Value, u128) {
+fn take(value: &ResourceValue, wanted: u128) -> (ResourceValue, u128) {
     match value {
-        Value::Scalar(there) => {
-            let taken = wanted.min(u128::from(there.thousandths()));
-            (Value::Scalar(fixed(taken)), taken)
+        ResourceValue::Scalar(available) => {
+            let taken = wanted.min(u128::from(available.thousandths()));
+            (ResourceValue::Scalar(fixed(taken)), taken)
         }
-        Value::Ranges(ranges) => {
+        ResourceValue::Ranges(ranges) => {
             let ports = wanted.div_ceil(1000);
             let (taken, n) = lowest(ranges, ports);
-            (Value::Ranges(taken), n * 1000)
+            (ResourceValue::Ranges(taken), n * 1000)
         }
-        Value::Set(_) => (Value::Set(std::collections::BTreeSet::new()), 0),
+        ResourceValue::Set(_) => (ResourceValue::Set(std::collections::BTreeSet::new()), 0),
     }
 }
 

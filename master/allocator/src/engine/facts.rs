@@ -4,53 +4,53 @@ use std::collections::BTreeSet;
 
 use allotment_types::{AgentId, FrameworkId, Role, Timestamp};
 
-use super::books::Books;
-use super::clients::{Asked, Constrained, least};
-use super::progress::Budget;
-use super::sizes::pending;
-use super::slab::Slot;
-use super::sums::holds;
-use crate::{Demand, FrameworkSpec, Grant, Pending, Quota, Recovery, RoleSpec};
+use super::books::AllocatorState;
+use super::clients::{ActiveDemand, CachedConstraints, to_minimum_request};
+use super::progress::EvaluationBudget;
+use super::sizes::group_pending;
+use super::slab::SlabSlot;
+use super::sums::contains_amounts;
+use crate::{Demand, FrameworkSpec, Grant, PendingTasks, Quota, Recovery, RoleSpec};
 
-impl Books {
+impl AllocatorState {
     pub(crate) fn add_framework(&mut self, id: &FrameworkId, spec: FrameworkSpec) {
         let slot = self.ensure_framework(id);
         let framework = &mut self.frameworks[slot];
-        framework.known = true;
+        framework.subscribed = true;
         framework.active = true;
         framework.capabilities = spec.capabilities;
-        let left: Vec<(Role, Slot)> = framework
+        let dropped_roles: Vec<(Role, SlabSlot)> = framework
             .clients
             .iter()
             .filter(|(role, _)| !spec.roles.contains_key(*role))
             .map(|(role, client)| (role.clone(), *client))
             .collect();
-        for (role, wanted) in spec.roles {
+        for (role, role_spec) in spec.roles {
             let client = self.ensure_client(slot, &role);
-            self.subscribe(client, wanted);
+            self.subscribe(client, role_spec);
         }
-        for (_, client) in left {
-            self.leave(client);
-            self.tidy(client);
+        for (_, client) in dropped_roles {
+            self.unsubscribe(client);
+            self.remove_client_if_unused(client);
         }
-        self.maintenance.news = true;
+        self.maintenance.needs_check = true;
     }
 
-    fn subscribe(&mut self, client: Slot, wanted: RoleSpec) {
-        let fresh = self.new_state();
-        let wants = self.clients[client].wants.get_or_insert(fresh);
-        let revived = wants.suppressed && !wanted.suppressed;
-        wants.suppressed = wanted.suppressed;
-        wants.constraints = wanted.constraints.map(Constrained::new);
-        wants.least = wanted.min_allocatable.as_ref().map_or_else(
-            || std::sync::Arc::clone(&self.least),
-            |min| least(min, &mut self.bundles.kinds),
+    fn subscribe(&mut self, client: SlabSlot, role_spec: RoleSpec) {
+        let fresh = self.new_subscription();
+        let subscription = self.clients[client].subscription.get_or_insert(fresh);
+        let revived = subscription.suppressed && !role_spec.suppressed;
+        subscription.suppressed = role_spec.suppressed;
+        subscription.constraints = role_spec.constraints.map(CachedConstraints::new);
+        subscription.min_allocatable = role_spec.min_allocatable.as_ref().map_or_else(
+            || std::sync::Arc::clone(&self.min_allocatable),
+            |min| to_minimum_request(min, &mut self.bundles.kinds),
         );
         if revived {
-            self.forget_filters(client);
+            self.clear_filters(client);
         }
-        self.end_row(client);
-        self.wants_anew(client);
+        self.reset_decline_streak(client);
+        self.on_interest_increased(client);
     }
 
     pub(crate) fn deactivate_framework(&mut self, id: &FrameworkId) {
@@ -59,13 +59,13 @@ impl Books {
         };
         self.frameworks[slot].active = false;
         for client in self.clients_of(slot) {
-            self.forget_filters(client);
-            self.end_row(client);
-            if let Some(wants) = &mut self.clients[client].wants {
-                wants.demand = None;
-                wants.pending = None;
+            self.clear_filters(client);
+            self.reset_decline_streak(client);
+            if let Some(subscription) = &mut self.clients[client].subscription {
+                subscription.demand = None;
+                subscription.pending = None;
             }
-            self.wants_less(client);
+            self.refresh_client(client);
         }
     }
 
@@ -75,25 +75,25 @@ impl Books {
         };
         self.frameworks[slot].active = false;
         for client in self.clients_of(slot) {
-            self.leave(client);
+            self.unsubscribe(client);
             self.release_everything(client);
         }
-        self.forget_asked(id);
+        self.clear_inverse_offers(id);
         // Removing the last client also removes a framework that is not subscribed.
-        self.frameworks[slot].known = false;
+        self.frameworks[slot].subscribed = false;
         let clients = self.clients_of(slot);
         if clients.is_empty() {
-            self.tidy_framework(slot);
+            self.remove_framework_if_unused(slot);
         }
         for client in clients {
-            self.tidy(client);
+            self.remove_client_if_unused(client);
         }
     }
 
     /// Frees all of a client's allocations. This scans all agents because it is rare; an index of
     /// holders would slow down every grant.
-    fn release_everything(&mut self, client: Slot) {
-        if self.clients[client].holds == 0 {
+    fn release_everything(&mut self, client: SlabSlot) {
+        if self.clients[client].n_agents_held == 0 {
             return;
         }
         let agents = self.agents.iter();
@@ -102,19 +102,19 @@ impl Books {
             .collect();
         for (agent, held) in holding {
             self.release(agent, client, &held);
-            self.more_is_free(agent);
+            self.on_resources_freed(agent);
         }
-        self.place(client);
+        self.reposition_client(client);
     }
 
     /// Records that more resources are free on the agent.
-    pub(crate) fn more_is_free(&mut self, agent: Slot) {
-        if self.agents[agent].is_open() {
-            self.news.agent(agent);
+    pub(crate) fn on_resources_freed(&mut self, agent: SlabSlot) {
+        if self.agents[agent].is_offerable() {
+            self.pending_changes.mark_agent(agent);
         }
     }
 
-    pub(crate) fn clients_of(&self, framework: Slot) -> Vec<Slot> {
+    pub(crate) fn clients_of(&self, framework: SlabSlot) -> Vec<SlabSlot> {
         self.frameworks[framework]
             .clients
             .values()
@@ -123,16 +123,16 @@ impl Books {
     }
 
     /// Unsubscribes the client from its role.
-    fn leave(&mut self, client: Slot) {
-        self.forget_filters(client);
-        self.end_row(client);
+    fn unsubscribe(&mut self, client: SlabSlot) {
+        self.clear_filters(client);
+        self.reset_decline_streak(client);
         self.end_accumulations_of(client);
-        self.clients[client].wants = None;
-        self.wants_less(client);
+        self.clients[client].subscription = None;
+        self.refresh_client(client);
     }
 
     /// The framework's subscribed clients in these roles, or in all roles if the set is empty.
-    fn named(&self, framework: &FrameworkId, roles: &BTreeSet<Role>) -> Vec<Slot> {
+    fn clients_in_roles(&self, framework: &FrameworkId, roles: &BTreeSet<Role>) -> Vec<SlabSlot> {
         let Some(slot) = self.framework(framework) else {
             return Vec::new();
         };
@@ -140,31 +140,31 @@ impl Books {
         clients
             .filter(|(role, _)| roles.is_empty() || roles.contains(*role))
             .map(|(_, client)| *client)
-            .filter(|client| self.clients[*client].wants.is_some())
+            .filter(|client| self.clients[*client].subscription.is_some())
             .collect()
     }
 
     pub(crate) fn suppress(&mut self, framework: &FrameworkId, roles: &BTreeSet<Role>) {
-        for client in self.named(framework, roles) {
-            if let Some(wants) = &mut self.clients[client].wants {
-                wants.suppressed = true;
+        for client in self.clients_in_roles(framework, roles) {
+            if let Some(subscription) = &mut self.clients[client].subscription {
+                subscription.suppressed = true;
                 // A framework that suppresses offers when idle is trusted when it wants them, so
                 // reset its backoff.
-                wants.cooling_until = None;
-                wants.learned.vain = 0;
+                subscription.cooldown_until = None;
+                subscription.inferred_sizes.n_declined_accumulations = 0;
             }
-            self.wants_less(client);
+            self.refresh_client(client);
         }
     }
 
     pub(crate) fn revive(&mut self, framework: &FrameworkId, roles: &BTreeSet<Role>) {
-        for client in self.named(framework, roles) {
-            if let Some(wants) = &mut self.clients[client].wants {
-                wants.suppressed = false;
+        for client in self.clients_in_roles(framework, roles) {
+            if let Some(subscription) = &mut self.clients[client].subscription {
+                subscription.suppressed = false;
             }
-            self.forget_filters(client);
-            self.end_row(client);
-            self.wants_anew(client);
+            self.clear_filters(client);
+            self.reset_decline_streak(client);
+            self.on_interest_increased(client);
         }
     }
 
@@ -181,67 +181,74 @@ impl Books {
             return;
         };
         let active = self.frameworks[slot].active;
-        let Some(wants) = self.clients[client].wants.as_mut().filter(|_| active) else {
+        let Some(subscription) = self.clients[client]
+            .subscription
+            .as_mut()
+            .filter(|_| active)
+        else {
             return;
         };
         self.demands += 1;
-        let asked = demand.map(|demand| Asked::new(demand, self.demands, &mut self.bundles.kinds));
-        wants.demand = asked;
-        self.end_unless_said(client);
-        self.end_row(client);
-        self.wants_anew(client);
+        let active_demand =
+            demand.map(|demand| ActiveDemand::new(demand, self.demands, &mut self.bundles.kinds));
+        subscription.demand = active_demand;
+        self.end_unrequested_accumulations(client);
+        self.reset_decline_streak(client);
+        self.on_interest_increased(client);
     }
 
     pub(crate) fn set_pending(
         &mut self,
         framework: &FrameworkId,
         role: &Role,
-        tasks: Option<&[Pending]>,
+        tasks: Option<&[PendingTasks]>,
     ) {
         let framework = self.framework(framework);
         let active = framework.filter(|slot| self.frameworks[*slot].active);
         let Some(client) = active.and_then(|slot| self.client(slot, role)) else {
             return;
         };
-        let Some(wants) = &mut self.clients[client].wants else {
+        let Some(subscription) = &mut self.clients[client].subscription else {
             return;
         };
-        wants.pending = tasks.map(|tasks| pending(tasks, &mut self.bundles.kinds));
-        self.end_unless_said(client);
-        self.end_surplus(client);
-        self.list_waiting(client);
+        subscription.pending = tasks.map(|tasks| group_pending(tasks, &mut self.bundles.kinds));
+        self.end_unrequested_accumulations(client);
+        self.end_surplus_accumulations(client);
+        self.update_waiting(client);
     }
 
     /// Ends the client's accumulations if it has neither a demand nor pending tasks any more.
-    fn end_unless_said(&mut self, client: Slot) {
-        let wants = self.clients[client].wants.as_ref();
-        if wants.is_some_and(|wants| wants.demand.is_none() && wants.pending.is_none()) {
+    fn end_unrequested_accumulations(&mut self, client: SlabSlot) {
+        let subscription = self.clients[client].subscription.as_ref();
+        if subscription.is_some_and(|subscription| {
+            subscription.demand.is_none() && subscription.pending.is_none()
+        }) {
             self.end_accumulations_of(client);
         }
     }
 
     /// Handles a change after which the client may accept resources that it did not before.
-    fn wants_anew(&mut self, client: Slot) {
-        self.wants_less(client);
-        if self.clients[client].place.is_some() {
-            self.news.client(client);
+    fn on_interest_increased(&mut self, client: SlabSlot) {
+        self.refresh_client(client);
+        if self.clients[client].sort_key.is_some() {
+            self.pending_changes.mark_client(client);
         }
     }
 
     /// Handles a change after which the client may no longer accept offers.
-    pub(crate) fn wants_less(&mut self, client: Slot) {
-        self.place(client);
-        if self.clients[client].place.is_none() {
+    pub(crate) fn refresh_client(&mut self, client: SlabSlot) {
+        self.reposition_client(client);
+        if self.clients[client].sort_key.is_none() {
             self.end_accumulations_of(client);
         } else {
-            self.end_surplus(client);
+            self.end_surplus_accumulations(client);
         }
-        self.list_waiting(client);
+        self.update_waiting(client);
     }
 }
 
 /// Recovered resources, filters and deprioritization.
-impl Books {
+impl AllocatorState {
     pub(crate) fn recover(
         &mut self,
         now: Timestamp,
@@ -256,96 +263,109 @@ impl Books {
         let Some(client) = self.client(framework, &grant.role) else {
             return;
         };
-        let named = self.bundles.keep(&grant.resources);
-        let back = self.release(agent, client, &named);
-        let kept = self.agents[agent].granted_kept.as_ref();
-        let kept = kept.filter(|(whose, _)| *whose == client);
+        let requested = self.bundles.intern(&grant.resources);
+        let released = self.release(agent, client, &requested);
+        let granted = self.agents[agent].granted_accumulation.as_ref();
+        let granted = granted.filter(|(owner, _)| *owner == client);
         let used = matches!(recovery, Recovery::Declined { used_some, .. } if used_some);
         // Declining a fragment that was offered earlier reveals nothing about the accumulation.
-        let was_kept = recovery != Recovery::Ended
-            && kept.is_some_and(|(_, size)| used || holds(back.scalars(), &size.scalars));
-        if was_kept {
-            self.agents[agent].granted_kept = None;
+        let was_accumulated = recovery != Recovery::Ended
+            && granted.is_some_and(|(_, size)| {
+                used || contains_amounts(released.scalars(), &size.scalars)
+            });
+        if was_accumulated {
+            self.agents[agent].granted_accumulation = None;
         }
         match recovery {
             Recovery::Declined {
                 refuse_for,
                 used_some,
-            } if self.frameworks[framework].active && self.clients[client].wants.is_some() => {
-                if !refuse_for.is_zero() && !back.is_empty() {
-                    self.filter(agent, client, &back, now + refuse_for);
+            } if self.frameworks[framework].active
+                && self.clients[client].subscription.is_some() =>
+            {
+                if !refuse_for.is_zero() && !released.is_empty() {
+                    self.add_filter(agent, client, &released, now + refuse_for);
                 }
-                self.note_return(now, client, &back, used_some);
+                self.record_decline(now, client, &released, used_some);
                 if used_some {
-                    self.learn_used(agent, client, was_kept);
-                } else if !back.scalars().is_empty() {
-                    self.learn_declined(now, agent, client, &back, was_kept);
+                    self.learn_used(agent, client, was_accumulated);
+                } else if !released.scalars().is_empty() {
+                    self.learn_declined(now, agent, client, &released, was_accumulated);
                 }
             }
-            Recovery::Ended => self.learn_ended(client, &back),
+            Recovery::Ended => self.learn_ended(client, &released),
             Recovery::Declined { .. } | Recovery::Rescinded => {}
         }
-        if !back.is_empty() {
-            self.more_is_free(agent);
+        if !released.is_empty() {
+            self.on_resources_freed(agent);
         }
-        self.place(client);
-        self.tidy(client);
+        self.reposition_client(client);
+        self.remove_client_if_unused(client);
     }
 
-    fn filter(
+    fn add_filter(
         &mut self,
-        agent: Slot,
-        client: Slot,
-        refused: &super::bundle::Bundle,
+        agent: SlabSlot,
+        client: SlabSlot,
+        refused: &super::bundle::InternedBundle,
         until: Timestamp,
     ) {
-        let on = (agent, &mut self.agents[agent].filters);
-        let of = (client, &mut self.clients[client].filters);
-        self.expiries.add(on, of, refused, until);
+        let agent_filters = (agent, &mut self.agents[agent].filters);
+        let client_filters = (client, &mut self.clients[client].filters);
+        self.filter_expiries
+            .add(agent_filters, client_filters, refused, until);
     }
 
-    fn forget_filters(&mut self, client: Slot) {
+    fn clear_filters(&mut self, client: SlabSlot) {
         if self.clients[client].filters.is_empty() {
             return;
         }
         for agent in self.clients[client].filters.take_agents() {
             if self.agents.get(agent).is_some() {
-                let on = &mut self.agents[agent].filters;
-                let of = (client, &mut self.clients[client].filters);
-                self.expiries.forget(on, of);
+                let agent_filters = &mut self.agents[agent].filters;
+                let client_filters = (client, &mut self.clients[client].filters);
+                self.filter_expiries
+                    .remove_client(agent_filters, client_filters);
             }
         }
         let agents = &self.agents;
-        self.expiries
+        self.filter_expiries
             .sweep(|agent| Some(&agents.get(agent)?.filters));
     }
 
     /// Expires filters, deprioritizations, accumulations and inverse offer delays. Filters may use
     /// at most half of the budget.
-    pub(crate) fn end_by_time(&mut self, now: Timestamp, budget: &mut Budget) {
-        let due = self.expiries.due(now, budget.half());
+    pub(crate) fn expire(&mut self, now: Timestamp, budget: &mut EvaluationBudget) {
+        let due = self.filter_expiries.due(now, budget.half());
         budget.spend(due.len() as u64);
         for (agent, client) in due {
             if self.agents.get(agent).is_none() || self.clients.get(client).is_none() {
                 continue;
             }
-            let on = &mut self.agents[agent].filters;
-            let of = (client, &mut self.clients[client].filters);
-            if self.expiries.expire(now, on, of) && self.news.open.contains(agent as usize) {
-                self.news.pairs.push((agent, client));
+            let agent_filters = &mut self.agents[agent].filters;
+            let client_filters = (client, &mut self.clients[client].filters);
+            if self
+                .filter_expiries
+                .expire(now, agent_filters, client_filters)
+                && self
+                    .pending_changes
+                    .agents_with_free_resources
+                    .contains(agent as usize)
+            {
+                self.pending_changes.expired_filters.push((agent, client));
             }
         }
         let agents = &self.agents;
-        self.expiries
+        self.filter_expiries
             .sweep(|agent| Some(&agents.get(agent)?.filters));
-        self.end_deprioritised(now);
-        self.end_accumulations(now);
-        self.maintenance.end_by_time(now);
+        self.expire_deprioritised(now);
+        self.expire_accumulations(now);
+        self.maintenance.expire(now);
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Timestamp> {
         [
-            self.expiries.next(),
+            self.filter_expiries.next(),
             self.accumulations.next_deadline(),
             self.maintenance.next_deadline(),
         ]
@@ -356,16 +376,16 @@ impl Books {
 
     pub(crate) fn set_weight(&mut self, role: &Role, weight: u64) {
         let slot = self.roles.set_weight(role, weight);
-        self.place_role(slot);
-        self.roles.tidy(slot);
+        self.reposition_role(slot);
+        self.roles.remove_if_unused(slot);
     }
 
     pub(crate) fn set_quota(&mut self, role: &Role, quota: Quota) {
         let slot = self.roles.ensure(role);
         self.roles.set_quota(slot, quota, &mut self.bundles.kinds);
         // Any client that was held back may now be eligible.
-        self.news.everything = true;
-        self.place_role(slot);
-        self.roles.tidy(slot);
+        self.pending_changes.everything = true;
+        self.reposition_role(slot);
+        self.roles.remove_if_unused(slot);
     }
 }

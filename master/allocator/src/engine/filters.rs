@@ -12,37 +12,37 @@ use std::sync::Arc;
 use allotment_types::{Resources, Timestamp};
 use fixedbitset::FixedBitSet;
 
-use super::bundle::Bundle;
-use super::slab::Slot;
+use super::bundle::InternedBundle;
+use super::slab::SlabSlot;
 
 /// The maximum number of filters per client and agent.
 const PER_CLIENT_MAX: usize = 16;
 
 /// Below this many filters, a scan is as fast as a mask.
-const MASK_AT: usize = 16;
+const MASK_THRESHOLD: usize = 16;
 
 /// The filters on one agent.
 #[derive(Debug, Default)]
 pub(crate) struct AgentFilters {
     /// By client, and then by age, the oldest first.
-    entries: Vec<Entry>,
+    entries: Vec<FilterEntry>,
     /// The distinct declined bundles, each with its number of filters.
-    refused: Vec<(Bundle, u32)>,
-    mask: Option<Box<Mask>>,
+    refused: Vec<(InternedBundle, u32)>,
+    mask: Option<Box<FilterMask>>,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Entry {
+struct FilterEntry {
     until: Timestamp,
-    client: Slot,
+    client: SlabSlot,
     /// Index into `refused`.
     refused: u32,
 }
 
 /// The clients that have a filter covering `what`.
 #[derive(Debug)]
-struct Mask {
-    what: Bundle,
+struct FilterMask {
+    bundle: InternedBundle,
     clients: FixedBitSet,
 }
 
@@ -55,7 +55,7 @@ impl AgentFilters {
         self.entries.len()
     }
 
-    fn of(&self, client: Slot) -> &[Entry] {
+    fn for_client(&self, client: SlabSlot) -> &[FilterEntry] {
         let begin = self.entries.partition_point(|e| e.client < client);
         let rest = &self.entries[begin..];
         let n = rest.iter().take_while(|e| e.client == client).count();
@@ -63,31 +63,34 @@ impl AgentFilters {
     }
 
     /// Whether the client has a filter here.
-    fn has(&self, client: Slot) -> bool {
-        !self.of(client).is_empty()
+    fn has(&self, client: SlabSlot) -> bool {
+        !self.for_client(client).is_empty()
     }
 
     /// Whether the client has a filter here that ends at `until`.
-    pub(crate) fn has_ending(&self, client: Slot, until: Timestamp) -> bool {
-        self.of(client).iter().any(|entry| entry.until == until)
+    pub(crate) fn has_expiry(&self, client: SlabSlot, until: Timestamp) -> bool {
+        self.for_client(client)
+            .iter()
+            .any(|entry| entry.until == until)
     }
 
     /// The latest expiry among the client's filters that cover `what` at `now`.
     pub(crate) fn blocked_until(
         &self,
         now: Timestamp,
-        client: Slot,
+        client: SlabSlot,
         what: &Resources,
     ) -> Option<Timestamp> {
-        let mine = self.of(client).iter();
-        mine.filter(|e| now < e.until)
+        let own_filters = self.for_client(client).iter();
+        own_filters
+            .filter(|e| now < e.until)
             .filter(|e| self.refused[e.refused as usize].0.contains(what))
             .map(|e| e.until)
             .max()
     }
 
     /// Whether, according to the mask, the client declined all free resources.
-    pub(crate) fn masks(&self, client: Slot) -> bool {
+    pub(crate) fn masks(&self, client: SlabSlot) -> bool {
         let mask = self.mask.as_ref();
         mask.is_some_and(|mask| mask.clients.contains(client as usize))
     }
@@ -109,16 +112,16 @@ impl AgentFilters {
 
     /// Builds the mask for `what`. `n_clients` bounds the client slots. Expired filters must
     /// already have been removed.
-    pub(crate) fn prepare(&mut self, what: &Bundle, n_clients: usize) {
+    pub(crate) fn prepare_mask(&mut self, what: &InternedBundle, n_clients: usize) {
         // A mask must not cost more than the filters themselves.
-        if self.entries.len() < MASK_AT || self.entries.len() * 64 < n_clients {
+        if self.entries.len() < MASK_THRESHOLD || self.entries.len() * 64 < n_clients {
             self.mask = None;
             return;
         }
         if self
             .mask
             .as_ref()
-            .is_some_and(|mask| Arc::ptr_eq(&mask.what, what))
+            .is_some_and(|mask| Arc::ptr_eq(&mask.bundle, what))
         {
             return;
         }
@@ -129,44 +132,45 @@ impl AgentFilters {
                 clients.grow_and_insert(entry.client as usize);
             }
         }
-        self.mask = Some(Box::new(Mask {
-            what: Arc::clone(what),
+        self.mask = Some(Box::new(FilterMask {
+            bundle: Arc::clone(what),
             clients,
         }));
     }
 
     /// Adds a filter. Returns the increase in the client's filter count, which is 0 if an old one
     /// was evicted.
-    fn add(&mut self, client: Slot, refused: &Bundle, until: Timestamp) -> u32 {
+    fn add(&mut self, client: SlabSlot, refused: &InternedBundle, until: Timestamp) -> u32 {
         let refused_at = self.intern(refused);
-        let mine = self.of(client).len();
+        let own_filters = self.for_client(client).len();
         let end = self.entries.partition_point(|e| e.client <= client);
         if self.entries.len() == self.entries.capacity() {
             // Doubling would leave up to half of the largest table unused.
             self.entries.reserve_exact(4 + self.entries.len() / 4);
         }
-        let entry = Entry {
+        let entry = FilterEntry {
             until,
             client,
             refused: refused_at,
         };
         self.entries.insert(end, entry);
         if let Some(mask) = &mut self.mask
-            && covers(refused, &mask.what)
+            && covers(refused, &mask.bundle)
         {
             mask.clients.grow_and_insert(client as usize);
         }
-        if mine < PER_CLIENT_MAX {
+        if own_filters < PER_CLIENT_MAX {
             return 1;
         }
-        let first_to_end = (end - mine..=end).min_by_key(|at| (self.entries[*at].until, *at));
+        let first_to_end =
+            (end - own_filters..=end).min_by_key(|at| (self.entries[*at].until, *at));
         if let Some(at) = first_to_end {
             self.remove_at(at);
         }
         0
     }
 
-    fn intern(&mut self, refused: &Bundle) -> u32 {
+    fn intern(&mut self, refused: &InternedBundle) -> u32 {
         let found = self
             .refused
             .iter()
@@ -191,12 +195,12 @@ impl AgentFilters {
         self.refresh_mask(entry.client);
     }
 
-    fn refresh_mask(&mut self, client: Slot) {
+    fn refresh_mask(&mut self, client: SlabSlot) {
         if let Some(mask) = &self.mask {
-            let mine = self.of(client).iter();
-            let masked = mine
+            let own_filters = self.for_client(client).iter();
+            let masked = own_filters
                 .map(|e| &self.refused[e.refused as usize].0)
-                .any(|refused| covers(refused, &mask.what));
+                .any(|refused| covers(refused, &mask.bundle));
             if let Some(mask) = &mut self.mask {
                 mask.clients.grow(client as usize + 1);
                 mask.clients.set(client as usize, masked);
@@ -205,16 +209,16 @@ impl AgentFilters {
     }
 
     /// Removes the client's filters that expired by `now` and returns their number.
-    fn expire(&mut self, now: Timestamp, client: Slot) -> u32 {
+    fn expire(&mut self, now: Timestamp, client: SlabSlot) -> u32 {
         self.drop_where(client, |entry| entry.until <= now)
     }
 
     /// Removes all of the client's filters and returns their number.
-    fn forget(&mut self, client: Slot) -> u32 {
+    fn remove_client(&mut self, client: SlabSlot) -> u32 {
         self.drop_where(client, |_| true)
     }
 
-    fn drop_where(&mut self, client: Slot, ended: impl Fn(&Entry) -> bool) -> u32 {
+    fn drop_where(&mut self, client: SlabSlot, ended: impl Fn(&FilterEntry) -> bool) -> u32 {
         let begin = self.entries.partition_point(|e| e.client < client);
         let mut at = begin;
         let mut n = 0;
@@ -237,13 +241,13 @@ impl AgentFilters {
     }
 
     /// The client of each filter on this agent; a client appears once per filter.
-    fn clients(&self) -> impl Iterator<Item = Slot> + '_ {
+    fn clients(&self) -> impl Iterator<Item = SlabSlot> + '_ {
         self.entries.iter().map(|e| e.client)
     }
 }
 
 /// A filter covers whatever is contained in what was declined.
-fn covers(refused: &Bundle, what: &Bundle) -> bool {
+fn covers(refused: &InternedBundle, what: &InternedBundle) -> bool {
     Arc::ptr_eq(refused, what) || refused.contains(&what.resources)
 }
 
@@ -252,29 +256,29 @@ fn covers(refused: &Bundle, what: &Bundle) -> bool {
 pub(crate) struct ClientFilters {
     n: u32,
     /// May contain duplicates, and agents whose filters have since expired.
-    agents: Vec<Slot>,
+    agents: Vec<SlabSlot>,
     /// The length at which duplicates are removed: twice the length after the last pass, so that a
     /// long list of expired filters is not sorted for every new one.
-    tidy_at: usize,
+    dedup_at: usize,
 }
 
 /// The expiry times of all filters.
 #[derive(Debug, Default)]
-pub(crate) struct Expiries {
+pub(crate) struct FilterExpiries {
     /// May contain entries for filters that were already removed.
-    heap: BinaryHeap<Reverse<Expiry>>,
+    heap: BinaryHeap<Reverse<FilterExpiry>>,
     /// The number of live filters.
     n: usize,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Expiry {
+struct FilterExpiry {
     until: Timestamp,
-    agent: Slot,
-    client: Slot,
+    agent: SlabSlot,
+    client: SlabSlot,
 }
 
-impl Expiries {
+impl FilterExpiries {
     /// The earliest queued expiry. No filter expires before it.
     pub(crate) fn next(&self) -> Option<Timestamp> {
         self.heap.peek().map(|Reverse(expiry)| expiry.until)
@@ -283,24 +287,24 @@ impl Expiries {
     /// Adds a filter.
     pub(crate) fn add(
         &mut self,
-        (agent, on): (Slot, &mut AgentFilters),
-        (client, of): (Slot, &mut ClientFilters),
-        refused: &Bundle,
+        (agent, agent_filters): (SlabSlot, &mut AgentFilters),
+        (client, client_filters): (SlabSlot, &mut ClientFilters),
+        refused: &InternedBundle,
         until: Timestamp,
     ) {
-        let known = on.has(client);
-        let more = on.add(client, refused, until);
-        of.n += more;
-        self.n += more as usize;
-        if !known {
-            if of.agents.len() >= of.tidy_at.max(64) {
-                of.agents.sort_unstable();
-                of.agents.dedup();
-                of.tidy_at = 2 * of.agents.len();
+        let had_filter = agent_filters.has(client);
+        let added = agent_filters.add(client, refused, until);
+        client_filters.n += added;
+        self.n += added as usize;
+        if !had_filter {
+            if client_filters.agents.len() >= client_filters.dedup_at.max(64) {
+                client_filters.agents.sort_unstable();
+                client_filters.agents.dedup();
+                client_filters.dedup_at = 2 * client_filters.agents.len();
             }
-            of.agents.push(agent);
+            client_filters.agents.push(agent);
         }
-        self.heap.push(Reverse(Expiry {
+        self.heap.push(Reverse(FilterExpiry {
             until,
             agent,
             client,
@@ -313,7 +317,7 @@ impl Expiries {
     }
 
     /// Pops up to `most` expiries due by `now` and returns their distinct (agent, client) pairs.
-    pub(crate) fn due(&mut self, now: Timestamp, most: u64) -> Vec<(Slot, Slot)> {
+    pub(crate) fn due(&mut self, now: Timestamp, most: u64) -> Vec<(SlabSlot, SlabSlot)> {
         let mut due = Vec::new();
         while let Some(Reverse(expiry)) = self.heap.peek()
             && expiry.until <= now
@@ -332,39 +336,48 @@ impl Expiries {
     pub(crate) fn expire(
         &mut self,
         now: Timestamp,
-        on: &mut AgentFilters,
-        (client, of): (Slot, &mut ClientFilters),
+        agent_filters: &mut AgentFilters,
+        (client, client_filters): (SlabSlot, &mut ClientFilters),
     ) -> bool {
-        let n = on.expire(now, client);
-        of.n -= n;
+        let n = agent_filters.expire(now, client);
+        client_filters.n -= n;
         self.n -= n as usize;
         n > 0
     }
 
     /// Removes all of a client's filters on one agent. Returns whether there were any.
-    pub(crate) fn forget(
+    pub(crate) fn remove_client(
         &mut self,
-        on: &mut AgentFilters,
-        (client, of): (Slot, &mut ClientFilters),
+        agent_filters: &mut AgentFilters,
+        (client, client_filters): (SlabSlot, &mut ClientFilters),
     ) -> bool {
-        let n = on.forget(client);
-        of.n -= n;
+        let n = agent_filters.remove_client(client);
+        client_filters.n -= n;
         self.n -= n as usize;
         n > 0
     }
 
     /// Removes all filters of an agent that is being removed, and calls `each` with the client of
     /// each filter.
-    pub(crate) fn forget_agent(&mut self, on: &mut AgentFilters, mut each: impl FnMut(Slot)) {
-        self.n -= on.len();
-        on.clients().for_each(&mut each);
-        *on = AgentFilters::default();
+    pub(crate) fn remove_agent(
+        &mut self,
+        agent_filters: &mut AgentFilters,
+        mut each: impl FnMut(SlabSlot),
+    ) {
+        self.n -= agent_filters.len();
+        agent_filters.clients().for_each(&mut each);
+        *agent_filters = AgentFilters::default();
     }
 
     /// Drops the expiries of removed filters when they reach the top of the heap or make up most of
-    /// it. `on` looks up an agent's filters.
-    pub(crate) fn sweep<'a>(&mut self, on: impl Fn(Slot) -> Option<&'a AgentFilters>) {
-        let alive = |e: &Expiry| on(e.agent).is_some_and(|f| f.has_ending(e.client, e.until));
+    /// it. `agent_filters` looks up an agent's filters.
+    pub(crate) fn sweep<'a>(
+        &mut self,
+        agent_filters: impl Fn(SlabSlot) -> Option<&'a AgentFilters>,
+    ) {
+        let alive = |e: &FilterExpiry| {
+            agent_filters(e.agent).is_some_and(|f| f.has_expiry(e.client, e.until))
+        };
         if self.heap.len() > 1024 && self.heap.len() > 2 * self.n {
             self.heap.retain(|Reverse(expiry)| alive(expiry));
         }
@@ -382,14 +395,14 @@ impl ClientFilters {
     }
 
     /// Decrements the count for a filter whose agent was removed.
-    pub(crate) const fn lose_one(&mut self) {
+    pub(crate) const fn decrement(&mut self) {
         self.n -= 1;
     }
 
     /// Takes the list of agents with filters of this client. It may include some without.
-    pub(crate) fn take_agents(&mut self) -> Vec<Slot> {
+    pub(crate) fn take_agents(&mut self) -> Vec<SlabSlot> {
         let mut agents = std::mem::take(&mut self.agents);
-        self.tidy_at = 0;
+        self.dedup_at = 0;
         agents.sort_unstable();
         agents.dedup();
         agents
@@ -399,38 +412,39 @@ impl ClientFilters {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::engine::bundle::Bundles;
+    use crate::engine::bundle::BundleInterner;
 
     fn at(secs: u64) -> Timestamp {
         Timestamp::from_secs(secs)
     }
 
-    struct World {
-        bundles: Bundles,
-        expiries: Expiries,
+    struct FilterFixture {
+        bundles: BundleInterner,
+        expiries: FilterExpiries,
         agent: AgentFilters,
         clients: Vec<ClientFilters>,
     }
 
-    impl World {
+    impl FilterFixture {
         fn new(n: usize) -> Self {
             Self {
-                bundles: Bundles::default(),
-                expiries: Expiries::default(),
+                bundles: BundleInterner::default(),
+                expiries: FilterExpiries::default(),
                 agent: AgentFilters::default(),
                 clients: (0..n).map(|_| ClientFilters::default()).collect(),
             }
         }
 
-        fn bundle(&mut self, text: &str) -> Bundle {
-            self.bundles.keep(&text.parse().unwrap())
+        fn bundle(&mut self, text: &str) -> InternedBundle {
+            self.bundles.intern(&text.parse().unwrap())
         }
 
         fn decline(&mut self, client: u32, text: &str, until: u64) {
             let refused = self.bundle(text);
-            let of = &mut self.clients[client as usize];
-            let on = (0, &mut self.agent);
-            self.expiries.add(on, (client, of), &refused, at(until));
+            let client_filters = &mut self.clients[client as usize];
+            let agent_filters = (0, &mut self.agent);
+            self.expiries
+                .add(agent_filters, (client, client_filters), &refused, at(until));
         }
 
         fn blocked(&mut self, now: u64, client: u32, text: &str) -> Option<Timestamp> {
@@ -441,7 +455,7 @@ mod tests {
 
     #[test]
     fn a_filter_blocks_what_it_contains_until_it_ends() {
-        let mut w = World::new(2);
+        let mut w = FilterFixture::new(2);
         w.decline(0, "cpus:2", 5);
         assert_eq!(w.blocked(4, 0, "cpus:1"), Some(at(5)));
         assert_eq!(w.blocked(4, 0, "cpus:3"), None);
@@ -450,8 +464,8 @@ mod tests {
     }
 
     #[test]
-    fn of_seventeen_filters_the_one_that_ends_first_goes() {
-        let mut w = World::new(1);
+    fn seventeenth_filter_evicts_the_earliest_expiry() {
+        let mut w = FilterFixture::new(1);
         for i in 0..17 {
             w.decline(0, &format!("cpus:{}", i + 1), 100 - i);
         }
@@ -461,32 +475,36 @@ mod tests {
     }
 
     #[test]
-    fn a_mask_knows_who_declined_everything_that_is_free() {
-        let mut w = World::new(40);
+    fn mask_tracks_clients_that_declined_all_free_resources() {
+        let mut w = FilterFixture::new(40);
         let everyone: FixedBitSet = (0..40).collect();
         for client in 0..40 {
             w.decline(client, "cpus:2", 5 + u64::from(client));
         }
         let free = w.bundle("cpus:2");
-        w.agent.prepare(&free, 40);
+        w.agent.prepare_mask(&free, 40);
         assert!(w.agent.masks_all(&everyone));
         for (agent, client) in w.expiries.due(at(5), u64::MAX) {
             assert_eq!(agent, 0);
-            let of = &mut w.clients[client as usize];
-            assert!(w.expiries.expire(at(5), &mut w.agent, (client, of)));
+            let client_filters = &mut w.clients[client as usize];
+            assert!(
+                w.expiries
+                    .expire(at(5), &mut w.agent, (client, client_filters))
+            );
         }
         assert!(!w.agent.masks_all(&everyone) && !w.agent.masks(0) && w.agent.masks(1));
         let more = w.bundle("cpus:3");
-        w.agent.prepare(&more, 40);
+        w.agent.prepare_mask(&more, 40);
         assert!(!w.agent.masks(1));
     }
 
     #[test]
-    fn ends_of_filters_that_are_gone_are_swept() {
-        let mut w = World::new(1);
+    fn expiries_of_removed_filters_are_swept() {
+        let mut w = FilterFixture::new(1);
         for i in 0..3000 {
             w.decline(0, "cpus:1", 10 + i);
-            w.expiries.forget(&mut w.agent, (0, &mut w.clients[0]));
+            w.expiries
+                .remove_client(&mut w.agent, (0, &mut w.clients[0]));
         }
         let agent = &w.agent;
         w.expiries.sweep(|_| Some(agent));

@@ -4,61 +4,64 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use allotment_types::{AgentId, FrameworkId, Timestamp};
 
-use super::agents::Leaving;
-use super::books::Books;
-use super::slab::Slot;
+use super::agents::AgentMaintenance;
+use super::books::AllocatorState;
+use super::slab::SlabSlot;
 use crate::{InverseAllocation, Unavailability};
 
 /// Agents with an unavailability.
 #[derive(Debug, Default)]
-pub(crate) struct Maintenance {
-    leaving: BTreeSet<Slot>,
+pub(crate) struct MaintenanceTracker {
+    agents: BTreeSet<SlabSlot>,
     /// When a framework that answered may be sent another inverse offer.
-    ask_again: BTreeSet<(Timestamp, Slot)>,
+    retry_times: BTreeSet<(Timestamp, SlabSlot)>,
     /// Whether inverse offers may be due.
-    pub(crate) news: bool,
+    pub(crate) needs_check: bool,
 }
 
-impl Maintenance {
-    pub(crate) fn forget(&mut self, agent: Slot) {
-        self.leaving.remove(&agent);
-        self.ask_again.retain(|(_, slot)| *slot != agent);
+impl MaintenanceTracker {
+    pub(crate) fn remove_agent(&mut self, agent: SlabSlot) {
+        self.agents.remove(&agent);
+        self.retry_times.retain(|(_, slot)| *slot != agent);
     }
 
-    pub(crate) fn end_by_time(&mut self, now: Timestamp) {
-        while let Some((at, _)) = self.ask_again.first()
+    pub(crate) fn expire(&mut self, now: Timestamp) {
+        while let Some((at, _)) = self.retry_times.first()
             && *at <= now
         {
-            self.ask_again.pop_first();
-            self.news = true;
+            self.retry_times.pop_first();
+            self.needs_check = true;
         }
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Timestamp> {
-        self.ask_again.first().map(|(at, _)| *at)
+        self.retry_times.first().map(|(at, _)| *at)
     }
 }
 
-impl Books {
+impl AllocatorState {
     pub(crate) fn set_unavailability(&mut self, id: &AgentId, window: Option<Unavailability>) {
         let Some(slot) = self.agent(id) else {
             return;
         };
         let agent = &mut self.agents[slot];
-        let old = agent.leaving.as_ref().map(|leaving| leaving.unavailability);
+        let old = agent
+            .maintenance
+            .as_ref()
+            .map(|maintenance| maintenance.unavailability);
         if old == window {
             return;
         }
-        self.maintenance.forget(slot);
-        agent.leaving = window.map(|unavailability| {
-            Box::new(Leaving {
+        self.maintenance.remove_agent(slot);
+        agent.maintenance = window.map(|unavailability| {
+            Box::new(AgentMaintenance {
                 unavailability,
-                asked: BTreeMap::new(),
+                inverse_offers: BTreeMap::new(),
             })
         });
         if window.is_some() {
-            self.maintenance.leaving.insert(slot);
-            self.maintenance.news = true;
+            self.maintenance.agents.insert(slot);
+            self.maintenance.needs_check = true;
         }
     }
 
@@ -71,64 +74,66 @@ impl Books {
         let Some(slot) = self.agent(agent) else {
             return;
         };
-        let Some(leaving) = &mut self.agents[slot].leaving else {
+        let Some(maintenance) = &mut self.agents[slot].maintenance else {
             return;
         };
         match until {
             None => {
-                leaving.asked.remove(framework);
-                self.maintenance.news = true;
+                maintenance.inverse_offers.remove(framework);
+                self.maintenance.needs_check = true;
             }
             Some(until) => {
-                leaving.asked.insert(framework.clone(), Some(until));
-                self.maintenance.ask_again.insert((until, slot));
+                maintenance
+                    .inverse_offers
+                    .insert(framework.clone(), Some(until));
+                self.maintenance.retry_times.insert((until, slot));
             }
         }
     }
 
     /// Removes the inverse offer records of a removed framework.
-    pub(crate) fn forget_asked(&mut self, framework: &FrameworkId) {
-        for slot in &self.maintenance.leaving {
-            if let Some(leaving) = &mut self.agents[*slot].leaving {
-                leaving.asked.remove(framework);
+    pub(crate) fn clear_inverse_offers(&mut self, framework: &FrameworkId) {
+        for slot in &self.maintenance.agents {
+            if let Some(maintenance) = &mut self.agents[*slot].maintenance {
+                maintenance.inverse_offers.remove(framework);
             }
         }
     }
 
     /// Creates the inverse offers that are due, ordered by agent and framework.
-    pub(crate) fn ask_to_leave(&mut self, now: Timestamp) -> Vec<InverseAllocation> {
-        let mut asked = Vec::new();
-        if !std::mem::take(&mut self.maintenance.news) {
-            return asked;
+    pub(crate) fn make_inverse_offers(&mut self, now: Timestamp) -> Vec<InverseAllocation> {
+        let mut inverse_offers = Vec::new();
+        if !std::mem::take(&mut self.maintenance.needs_check) {
+            return inverse_offers;
         }
-        for slot in &self.maintenance.leaving {
+        for slot in &self.maintenance.agents {
             let agent = &mut self.agents[*slot];
             let holders: BTreeSet<&FrameworkId> = agent
                 .held
                 .iter()
                 .map(|(client, _)| &self.frameworks[self.clients[*client].framework])
-                .filter(|framework| framework.known && framework.active)
+                .filter(|framework| framework.subscribed && framework.active)
                 .map(|framework| &framework.id)
                 .collect();
-            let Some(leaving) = &mut agent.leaving else {
+            let Some(maintenance) = &mut agent.maintenance else {
                 continue;
             };
             for framework in holders {
-                let again = match leaving.asked.get(framework) {
+                let is_due = match maintenance.inverse_offers.get(framework) {
                     None => true,
                     Some(None) => false,
                     Some(Some(until)) => *until <= now,
                 };
-                if again {
-                    leaving.asked.insert(framework.clone(), None);
-                    asked.push(InverseAllocation {
+                if is_due {
+                    maintenance.inverse_offers.insert(framework.clone(), None);
+                    inverse_offers.push(InverseAllocation {
                         framework: framework.clone(),
                         agent: agent.id.clone(),
-                        unavailability: leaving.unavailability,
+                        unavailability: maintenance.unavailability,
                     });
                 }
             }
         }
-        asked
+        inverse_offers
     }
 }

@@ -1,11 +1,11 @@
-//! The engine of the built-in modules: state, eligibility rules and rounds. A [`Policy`] decides
-//! the order of clients.
+//! The engine of the built-in modules: state, eligibility rules and rounds. A [`AllocationPolicy`]
+//! decides the order of clients.
 //!
 //! `docs/design/allocation.md` specifies its behaviour. A *client* is a framework in one of its
-//! roles; it is *active* while it accepts offers. Inputs update the [`Books`] immediately
+//! roles; it is *active* while it accepts offers. Inputs update the [`AllocatorState`] immediately
 //! ([`facts`], [`registry`]). Any change that may enable a new grant is recorded in
-//! [`News`](news::News). A [`round`] examines only those changes and applies the eligibility rules
-//! ([`eligible`]) to find what a client may be granted.
+//! [`PendingChanges`](news::PendingChanges). A [`round`] examines only those changes and applies
+//! the eligibility rules ([`eligible`]) to find what a client may be granted.
 
 mod accumulation;
 mod agents;
@@ -41,59 +41,59 @@ use std::collections::BTreeSet;
 use allotment_types::{AgentId, FrameworkId, Resources, Role, Timestamp};
 
 use crate::{
-    Accumulation, AgentReport, AgentSpec, Allocator, Amounts, ConvertError, Demand, FrameworkSpec,
-    Grant, Kept, Pending, PlanSettings, Quota, Recovery, Restrictions, RoleReport, Round, Settings,
-    Share, Unavailability, UnderWay, Unoffered,
+    Accumulation, AccumulationProgress, AgentReport, AgentSpec, Allocator, AllocatorSettings,
+    Amounts, ConvertError, Demand, FrameworkSpec, Grant, PendingTasks, PlanSettings, Quota,
+    Recovery, Restrictions, RoleReport, Round, RoundProgress, Share, Unavailability, Unoffered,
 };
 
-pub(crate) use books::Books;
-pub(crate) use eligible::Phase;
-pub(crate) use order::View;
-pub(crate) use policy::Policy;
+pub(crate) use books::AllocatorState;
+pub(crate) use eligible::AllocationPhase;
+pub(crate) use order::ChildFilter;
+pub(crate) use policy::AllocationPolicy;
 
-pub(crate) use roles::{Branch, Flow, ROOT};
-pub(crate) use sizes::SizeInfo;
-pub(crate) use slab::Slot;
+pub(crate) use roles::{ROOT, RoleBranch, WalkControl};
+pub(crate) use sizes::TaskSizeInfo;
+pub(crate) use slab::SlabSlot;
 
 /// An allocation module built from the shared engine and a policy.
 #[derive(Debug)]
-pub struct Engine<P> {
-    books: Books,
+pub struct AllocatorEngine<P> {
+    state: AllocatorState,
     policy: P,
 }
 
-impl<P> Engine<P> {
-    pub(crate) fn with_policy(settings: Settings, policy: P) -> Self {
+impl<P> AllocatorEngine<P> {
+    pub(crate) fn with_policy(settings: AllocatorSettings, policy: P) -> Self {
         Self {
-            books: Books::new(settings),
+            state: AllocatorState::new(settings),
             policy,
         }
     }
 }
 
-impl<P: Policy> Allocator for Engine<P> {
+impl<P: AllocationPolicy> Allocator for AllocatorEngine<P> {
     fn add_framework(&mut self, framework: &FrameworkId, spec: FrameworkSpec) {
-        self.books.add_framework(framework, spec);
+        self.state.add_framework(framework, spec);
     }
 
     fn deactivate_framework(&mut self, framework: &FrameworkId) {
-        self.books.deactivate_framework(framework);
+        self.state.deactivate_framework(framework);
     }
 
     fn remove_framework(&mut self, framework: &FrameworkId) {
-        self.books.remove_framework(framework);
+        self.state.remove_framework(framework);
     }
 
     fn add_agent(&mut self, agent: &AgentId, spec: AgentSpec) {
-        self.books.add_agent(agent, spec);
+        self.state.add_agent(agent, spec);
     }
 
     fn set_agent_active(&mut self, agent: &AgentId, active: bool) {
-        self.books.set_agent_active(agent, active);
+        self.state.set_agent_active(agent, active);
     }
 
     fn set_unavailability(&mut self, agent: &AgentId, unavailability: Option<Unavailability>) {
-        self.books.set_unavailability(agent, unavailability);
+        self.state.set_unavailability(agent, unavailability);
     }
 
     fn answer_inverse(
@@ -102,15 +102,15 @@ impl<P: Policy> Allocator for Engine<P> {
         framework: &FrameworkId,
         until: Option<Timestamp>,
     ) {
-        self.books.answer_inverse(agent, framework, until);
+        self.state.answer_inverse(agent, framework, until);
     }
 
     fn remove_agent(&mut self, agent: &AgentId) {
-        self.books.remove_agent(agent);
+        self.state.remove_agent(agent);
     }
 
     fn recover(&mut self, now: Timestamp, agent: &AgentId, grant: &Grant, recovery: Recovery) {
-        self.books.recover(now, agent, grant, recovery);
+        self.state.recover(now, agent, grant, recovery);
     }
 
     fn convert(
@@ -120,35 +120,40 @@ impl<P: Policy> Allocator for Engine<P> {
         from: &Resources,
         to: &Resources,
     ) -> Result<(), ConvertError> {
-        self.books.convert(agent, holder, from, to)
+        self.state.convert(agent, holder, from, to)
     }
 
     fn suppress(&mut self, framework: &FrameworkId, roles: &BTreeSet<Role>) {
-        self.books.suppress(framework, roles);
+        self.state.suppress(framework, roles);
     }
 
     fn revive(&mut self, framework: &FrameworkId, roles: &BTreeSet<Role>) {
-        self.books.revive(framework, roles);
+        self.state.revive(framework, roles);
     }
 
     fn set_demand(&mut self, framework: &FrameworkId, role: &Role, demand: Option<Demand>) {
-        self.books.set_demand(framework, role, demand);
+        self.state.set_demand(framework, role, demand);
     }
 
-    fn set_pending(&mut self, framework: &FrameworkId, role: &Role, tasks: Option<Vec<Pending>>) {
-        self.books.set_pending(framework, role, tasks.as_deref());
+    fn set_pending(
+        &mut self,
+        framework: &FrameworkId,
+        role: &Role,
+        tasks: Option<Vec<PendingTasks>>,
+    ) {
+        self.state.set_pending(framework, role, tasks.as_deref());
     }
 
     fn set_weight(&mut self, role: &Role, weight_thousandths: u64) {
-        self.books.set_weight(role, weight_thousandths);
+        self.state.set_weight(role, weight_thousandths);
     }
 
     fn set_quota(&mut self, role: &Role, quota: Quota) {
-        self.books.set_quota(role, quota);
+        self.state.set_quota(role, quota);
     }
 
     fn plan_settings(&self) -> Option<PlanSettings> {
-        let settings = &self.books.settings;
+        let settings = &self.state.settings;
         Some(PlanSettings {
             reserved_percent: settings.kept_percent,
             holds_per_role: settings.holes_per_role,
@@ -158,87 +163,87 @@ impl<P: Policy> Allocator for Engine<P> {
     }
 
     fn restrict(&mut self, restrictions: &Restrictions) {
-        self.books.restrict(restrictions);
+        self.state.restrict(restrictions);
     }
 
     fn may_offer(&self, framework: &FrameworkId, role: &Role, agent: &AgentId) -> bool {
-        self.books.offerable(framework, role, agent).is_some()
+        self.state.offerable(framework, role, agent).is_some()
     }
 
     fn grant(&mut self, agent: &AgentId, grant: &Grant) -> bool {
-        self.books.grant_directly(agent, grant)
+        self.state.grant_directly(agent, grant)
     }
 
     fn pause(&mut self) {
-        self.books.paused = true;
+        self.state.paused = true;
     }
 
     fn resume(&mut self) {
-        self.books.paused = false;
+        self.state.paused = false;
     }
 
     fn allocate(&mut self, now: Timestamp) -> Round {
-        self.books.allocate(now, &mut self.policy)
+        self.state.allocate(now, &mut self.policy)
     }
 
     fn next_deadline(&self) -> Option<Timestamp> {
-        self.books.next_deadline()
+        self.state.next_deadline()
     }
 
     fn explain(&self, now: Timestamp, framework: &FrameworkId) -> Vec<Unoffered> {
-        self.books.explain(now, framework, &self.policy)
+        self.state.explain(now, framework, &self.policy)
     }
 
     fn explain_role(&self, role: &Role) -> Option<RoleReport> {
-        self.books.report_role(role)
+        self.state.report_role(role)
     }
 
     fn explain_agent(&self, now: Timestamp, agent: &AgentId) -> Option<AgentReport> {
-        self.books.report_agent(now, agent, &self.policy)
+        self.state.report_agent(now, agent, &self.policy)
     }
 
-    fn under_way(&self) -> Option<UnderWay> {
-        self.books.report_under_way()
+    fn under_way(&self) -> Option<RoundProgress> {
+        self.state.report_round_progress()
     }
 
     fn role_share(&self, role: &Role) -> Share {
-        self.books.role_share(role)
+        self.state.role_share(role)
     }
 
     fn framework_share(&self, framework: &FrameworkId) -> Share {
-        self.books.framework_share(framework)
+        self.state.framework_share(framework)
     }
 
     fn weight(&self, role: &Role) -> u64 {
-        self.books.weight(role)
+        self.state.weight(role)
     }
 
     fn quota(&self, role: &Role) -> Quota {
-        self.books.quota(role)
+        self.state.quota(role)
     }
 
     fn consumed(&self, role: &Role) -> Amounts {
-        self.books.consumed(role)
+        self.state.consumed(role)
     }
 
-    fn pending(&self, role: &Role) -> Vec<Pending> {
-        self.books.said_to_wait(role)
+    fn pending(&self, role: &Role) -> Vec<PendingTasks> {
+        self.state.reported_pending(role)
     }
 
     fn holes(&self) -> Vec<Accumulation> {
-        let kept = self.books.kept_accumulations().into_iter();
+        let kept = self.state.all_accumulations().into_iter();
         kept.map(|kept| kept.accumulation).collect()
     }
 
-    fn kept(&self) -> Vec<Kept> {
-        self.books.kept_accumulations()
+    fn kept(&self) -> Vec<AccumulationProgress> {
+        self.state.all_accumulations()
     }
 
     fn free(&self, agent: &AgentId) -> Resources {
-        self.books.free(agent)
+        self.state.free(agent)
     }
 
     fn held(&self, agent: &AgentId) -> Vec<Grant> {
-        self.books.held(agent)
+        self.state.held(agent)
     }
 }

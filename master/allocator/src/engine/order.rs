@@ -5,15 +5,15 @@ use std::iter::Peekable;
 
 use allotment_types::Role;
 
-use super::ranks::Rank;
-use super::slab::Slot;
-use super::sums::Ratio;
+use super::ranks::NameRank;
+use super::slab::SlabSlot;
+use super::sums::ShareRatio;
 
 /// The name of the virtual leaf, which represents a role's own clients among its child roles.
 pub(crate) const LEAF: &str = ".";
 
 /// The rank of the virtual leaf. Roles whose names sort after it also have this bit set.
-pub(crate) const LEAF_RANK: Rank = 1 << 63;
+pub(crate) const LEAF_RANK: NameRank = 1 << 63;
 
 /// The name of a role among its siblings.
 pub(crate) fn name(role: &Role) -> &str {
@@ -24,22 +24,22 @@ pub(crate) fn name(role: &Role) -> &str {
 /// How much a client or role has received. The lowest share is served first, then the lowest grant
 /// count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Standing {
-    pub(crate) share: Ratio,
+pub(crate) struct ServiceLevel {
+    pub(crate) share: ShareRatio,
     pub(crate) count: u64,
 }
 
 /// The sort key among siblings. Ties in service level are broken by name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Key {
-    pub(crate) standing: Standing,
+pub(crate) struct SiblingKey {
+    pub(crate) service_level: ServiceLevel,
     /// The rank of the name.
-    pub(crate) rank: Rank,
+    pub(crate) rank: NameRank,
     /// The slot of the role or client.
-    pub(crate) slot: Slot,
+    pub(crate) slot: SlabSlot,
 }
 
-impl Key {
+impl SiblingKey {
     pub(crate) const fn is_leaf(&self) -> bool {
         self.rank == LEAF_RANK
     }
@@ -47,37 +47,37 @@ impl Key {
 
 /// A child's sort key, with flags that summarize its subtree.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Place {
-    pub(crate) key: Key,
+pub(crate) struct ChildPosition {
+    pub(crate) key: SiblingKey,
     /// Whether a guarantee in the subtree is unsatisfied.
-    pub(crate) guaranteed: bool,
+    pub(crate) has_unmet_guarantee: bool,
     /// Whether its limits leave too little for any offer of plain resources.
-    pub(crate) starved: bool,
+    pub(crate) at_limit: bool,
 }
 
 /// A sorted set of keys. Most roles have one child or one client, so small sets use a vector.
 #[derive(Debug)]
-pub(crate) enum Line {
-    Few(Vec<Key>),
-    Many(BTreeSet<Key>),
+pub(crate) enum SortedKeys {
+    Few(Vec<SiblingKey>),
+    Many(BTreeSet<SiblingKey>),
 }
 
 /// Beyond this many keys a tree is faster than moving them.
-const FEW: usize = 8;
+const SMALL_SET_MAX: usize = 8;
 
-impl Default for Line {
+impl Default for SortedKeys {
     fn default() -> Self {
         Self::Few(Vec::new())
     }
 }
 
-impl Line {
-    pub(crate) fn insert(&mut self, key: Key) {
+impl SortedKeys {
+    pub(crate) fn insert(&mut self, key: SiblingKey) {
         match self {
             Self::Few(keys) => {
                 let at = keys.partition_point(|other| *other < key);
                 keys.insert(at, key);
-                if keys.len() > FEW {
+                if keys.len() > SMALL_SET_MAX {
                     *self = Self::Many(std::mem::take(keys).into_iter().collect());
                 }
             }
@@ -87,7 +87,7 @@ impl Line {
         }
     }
 
-    pub(crate) fn remove(&mut self, key: &Key) {
+    pub(crate) fn remove(&mut self, key: &SiblingKey) {
         match self {
             Self::Few(keys) => {
                 if let Ok(at) = keys.binary_search(key) {
@@ -109,8 +109,8 @@ impl Line {
     }
 
     /// Replaces the contents with these keys, given in any order.
-    pub(crate) fn fill(&mut self, keys: Vec<Key>) {
-        *self = if keys.len() > FEW {
+    pub(crate) fn fill(&mut self, keys: Vec<SiblingKey>) {
+        *self = if keys.len() > SMALL_SET_MAX {
             Self::Many(keys.into_iter().collect())
         } else {
             let mut keys = keys;
@@ -131,30 +131,30 @@ impl Line {
     }
 
     /// The only key.
-    pub(crate) fn lone(&self) -> Option<&Key> {
+    pub(crate) fn only(&self) -> Option<&SiblingKey> {
         let mut keys = self.iter();
         keys.next().filter(|_| keys.next().is_none())
     }
 
-    pub(crate) fn iter(&self) -> Keys<'_> {
+    pub(crate) fn iter(&self) -> SortedKeysIter<'_> {
         match self {
-            Self::Few(keys) => Keys::Few(keys.iter()),
-            Self::Many(keys) => Keys::Many(keys.iter()),
+            Self::Few(keys) => SortedKeysIter::Few(keys.iter()),
+            Self::Many(keys) => SortedKeysIter::Many(keys.iter()),
         }
     }
 }
 
-/// Keys of one [`Line`], in order.
+/// Keys of one [`SortedKeys`], in order.
 #[derive(Debug)]
-pub(crate) enum Keys<'a> {
-    Few(std::slice::Iter<'a, Key>),
-    Many(std::collections::btree_set::Iter<'a, Key>),
+pub(crate) enum SortedKeysIter<'a> {
+    Few(std::slice::Iter<'a, SiblingKey>),
+    Many(std::collections::btree_set::Iter<'a, SiblingKey>),
 }
 
-impl<'a> Iterator for Keys<'a> {
-    type Item = &'a Key;
+impl<'a> Iterator for SortedKeysIter<'a> {
+    type Item = &'a SiblingKey;
 
-    fn next(&mut self) -> Option<&'a Key> {
+    fn next(&mut self) -> Option<&'a SiblingKey> {
         match self {
             Self::Few(keys) => keys.next(),
             Self::Many(keys) => keys.next(),
@@ -164,12 +164,12 @@ impl<'a> Iterator for Keys<'a> {
 
 /// Selects the children that a walk visits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum View {
+pub(crate) enum ChildFilter {
     All,
     /// Skips children whose limits leave too little of the plain resources.
-    Fed,
+    BelowLimit,
     /// Only children with an unsatisfied guarantee of their own, or of a descendant or ancestor.
-    Guaranteed,
+    UnmetGuarantee,
 }
 
 /// The children of a role that have active clients.
@@ -177,92 +177,95 @@ pub(crate) enum View {
 /// They are partitioned so that a walk skips, at no cost, the thousands of roles that may be at
 /// their limit or have their guarantee met.
 #[derive(Debug, Default)]
-pub(crate) struct Children {
-    fed: Line,
-    starved: Line,
-    guaranteed: Line,
+pub(crate) struct RoleChildren {
+    below_limit: SortedKeys,
+    at_limit: SortedKeys,
+    with_unmet_guarantee: SortedKeys,
 }
 
-impl Children {
+impl RoleChildren {
     /// Replaces a child's old position with its new one.
-    pub(crate) fn replace(&mut self, old: Option<&Place>, new: Option<&Place>) {
+    pub(crate) fn replace(&mut self, old: Option<&ChildPosition>, new: Option<&ChildPosition>) {
         if let Some(old) = old {
-            self.home(old.starved).remove(&old.key);
-            if old.guaranteed {
-                self.guaranteed.remove(&old.key);
+            self.partition_mut(old.at_limit).remove(&old.key);
+            if old.has_unmet_guarantee {
+                self.with_unmet_guarantee.remove(&old.key);
             }
         }
         if let Some(new) = new {
-            if new.guaranteed {
-                self.guaranteed.insert(new.key);
+            if new.has_unmet_guarantee {
+                self.with_unmet_guarantee.insert(new.key);
             }
-            self.home(new.starved).insert(new.key);
+            self.partition_mut(new.at_limit).insert(new.key);
         }
     }
 
     /// Replaces all children, given in any order.
-    pub(crate) fn fill(&mut self, places: &[Place]) {
-        let keys = |pick: &dyn Fn(&Place) -> bool| -> Vec<Key> {
+    pub(crate) fn fill(&mut self, places: &[ChildPosition]) {
+        let keys = |pick: &dyn Fn(&ChildPosition) -> bool| -> Vec<SiblingKey> {
             let picked = places.iter().filter(|place| pick(place));
             picked.map(|place| place.key).collect()
         };
-        self.fed.fill(keys(&|place| !place.starved));
-        self.starved.fill(keys(&|place| place.starved));
-        self.guaranteed.fill(keys(&|place| place.guaranteed));
+        self.below_limit.fill(keys(&|place| !place.at_limit));
+        self.at_limit.fill(keys(&|place| place.at_limit));
+        self.with_unmet_guarantee
+            .fill(keys(&|place| place.has_unmet_guarantee));
     }
 
-    const fn home(&mut self, starved: bool) -> &mut Line {
-        if starved {
-            &mut self.starved
+    const fn partition_mut(&mut self, at_limit: bool) -> &mut SortedKeys {
+        if at_limit {
+            &mut self.at_limit
         } else {
-            &mut self.fed
+            &mut self.below_limit
         }
     }
 
     /// The only child, if there is exactly one. Its key is irrelevant until it has a sibling.
-    pub(crate) fn lone(&self) -> Option<&Key> {
-        match (self.fed.len(), self.starved.len()) {
-            (1, 0) => self.fed.lone(),
-            (0, 1) => self.starved.lone(),
+    pub(crate) fn only_child(&self) -> Option<&SiblingKey> {
+        match (self.below_limit.len(), self.at_limit.len()) {
+            (1, 0) => self.below_limit.only(),
+            (0, 1) => self.at_limit.only(),
             _ => None,
         }
     }
 
-    pub(crate) fn any_fed(&self) -> bool {
-        !self.fed.is_empty()
+    pub(crate) fn any_below_limit(&self) -> bool {
+        !self.below_limit.is_empty()
     }
 
-    pub(crate) fn any_guaranteed(&self) -> bool {
-        !self.guaranteed.is_empty()
+    pub(crate) fn any_unmet_guarantee(&self) -> bool {
+        !self.with_unmet_guarantee.is_empty()
     }
 
     /// The children of a view, in order.
-    pub(crate) fn view(&self, view: View) -> Siblings<'_> {
-        match view {
-            View::All if !self.starved.is_empty() => Siblings::Merged {
-                left: self.fed.iter().peekable(),
-                right: self.starved.iter().peekable(),
+    pub(crate) fn filtered(&self, filter: ChildFilter) -> SiblingIter<'_> {
+        match filter {
+            ChildFilter::All if !self.at_limit.is_empty() => SiblingIter::Merged {
+                left: self.below_limit.iter().peekable(),
+                right: self.at_limit.iter().peekable(),
             },
-            View::All | View::Fed => Siblings::Plain(self.fed.iter()),
-            View::Guaranteed => Siblings::Plain(self.guaranteed.iter()),
+            ChildFilter::All | ChildFilter::BelowLimit => {
+                SiblingIter::Plain(self.below_limit.iter())
+            }
+            ChildFilter::UnmetGuarantee => SiblingIter::Plain(self.with_unmet_guarantee.iter()),
         }
     }
 }
 
 /// An ordered iterator over children, from one sorted list or two merged ones.
 #[derive(Debug)]
-pub(crate) enum Siblings<'a> {
-    Plain(Keys<'a>),
+pub(crate) enum SiblingIter<'a> {
+    Plain(SortedKeysIter<'a>),
     Merged {
-        left: Peekable<Keys<'a>>,
-        right: Peekable<Keys<'a>>,
+        left: Peekable<SortedKeysIter<'a>>,
+        right: Peekable<SortedKeysIter<'a>>,
     },
 }
 
-impl<'a> Iterator for Siblings<'a> {
-    type Item = &'a Key;
+impl<'a> Iterator for SiblingIter<'a> {
+    type Item = &'a SiblingKey;
 
-    fn next(&mut self) -> Option<&'a Key> {
+    fn next(&mut self) -> Option<&'a SiblingKey> {
         match self {
             Self::Plain(keys) => keys.next(),
             Self::Merged { left, right } => match (left.peek(), right.peek()) {
@@ -278,16 +281,16 @@ impl<'a> Iterator for Siblings<'a> {
 mod tests {
     use super::*;
 
-    fn place(rank: Rank, share: u128, count: u64) -> Place {
-        let share = Ratio::new(share, 10, 1);
-        Place {
-            key: Key {
-                standing: Standing { share, count },
+    fn place(rank: NameRank, share: u128, count: u64) -> ChildPosition {
+        let share = ShareRatio::new(share, 10, 1);
+        ChildPosition {
+            key: SiblingKey {
+                service_level: ServiceLevel { share, count },
                 rank,
                 slot: 0,
             },
-            guaranteed: false,
-            starved: false,
+            has_unmet_guarantee: false,
+            at_limit: false,
         }
     }
 
@@ -299,29 +302,29 @@ mod tests {
 
     #[test]
     fn siblings_come_by_share_then_count_then_rank() {
-        let mut children = Children::default();
-        let mut starved = place(2, 1, 0);
-        starved.starved = true;
+        let mut children = RoleChildren::default();
+        let mut at_limit = place(2, 1, 0);
+        at_limit.at_limit = true;
         let places = [
             place(3, 1, 1),
             place(1, 2, 0),
             place(LEAF_RANK, 1, 0),
             place(LEAF_RANK | 1, 1, 0),
-            starved,
+            at_limit,
         ];
         for place in &places {
             children.replace(None, Some(place));
         }
-        let ranks = |keys: &mut dyn Iterator<Item = &Key>| -> Vec<Rank> {
+        let ranks = |keys: &mut dyn Iterator<Item = &SiblingKey>| -> Vec<NameRank> {
             keys.map(|key| key.rank).collect()
         };
         let behind = LEAF_RANK | 1;
-        let all = ranks(&mut children.view(View::All));
+        let all = ranks(&mut children.filtered(ChildFilter::All));
         assert_eq!(all, [2, LEAF_RANK, behind, 3, 1]);
-        let fed = ranks(&mut children.view(View::Fed));
+        let fed = ranks(&mut children.filtered(ChildFilter::BelowLimit));
         assert_eq!(fed, [LEAF_RANK, behind, 3, 1]);
         children.replace(Some(&places[2]), None);
-        let all = ranks(&mut children.view(View::All));
+        let all = ranks(&mut children.filtered(ChildFilter::All));
         assert_eq!(all, [2, behind, 3, 1]);
     }
 }

@@ -1,145 +1,159 @@
 //! Chooses the client for which freed resources are accumulated, when its task needs more than is
 //! freed at one time. See "What is kept" in `docs/design/allocation.md`.
 
-use allotment_types::{Name, Resources, Timestamp, Value};
+use allotment_types::{ResourceName, ResourceValue, Resources, Timestamp};
 
-use super::books::Books;
+use super::books::AllocatorState;
 use super::bundle::is_unreserved;
-use super::eligible::{Offer, Phase, holds_bundle, measure};
-use super::order::View;
-use super::policy::Policy;
-use super::progress::Budget;
-use super::roles::Flow;
-use super::sizes::{Size, SizeInfo};
-use super::slab::Slot;
-use super::sums::{Kind, Scalars, Sums};
+use super::eligible::{AllocationPhase, EligibleResources, contains_bundle, divisible_amount};
+use super::order::ChildFilter;
+use super::policy::AllocationPolicy;
+use super::progress::EvaluationBudget;
+use super::roles::WalkControl;
+use super::sizes::{SharedTaskSize, TaskSizeInfo};
+use super::slab::SlabSlot;
+use super::sums::{ResourceKind, ScalarSums, Scalars};
 
 /// The maximum number of waiting clients compared with the client that is about to get a grant.
 const COMPARED_MAX: usize = 64;
 
 /// The maximum number of those for which the agent's suitability is checked.
-const LOOKED_AT_MAX: usize = 4;
+const SUITABILITY_CHECKS_MAX: usize = 4;
 
 /// Divides the cluster's accumulation budget for accumulations that are unlikely to complete soon.
-const UNLIKELY_PART: u128 = 5;
+const UNLIKELY_BUDGET_DIVISOR: u128 = 5;
 
 /// Choosing the beneficiary of an accumulation.
-impl Books {
+impl AllocatorState {
     /// The client and task size for which the agent should accumulate instead of granting to
     /// `client`.
-    pub(crate) fn owed(
+    pub(crate) fn find_beneficiary(
         &self,
         now: Timestamp,
-        policy: &impl Policy,
-        (agent, client): (Slot, Slot),
-        budget: &mut Budget,
-    ) -> Option<(Slot, Size)> {
+        policy: &impl AllocationPolicy,
+        (agent, client): (SlabSlot, SlabSlot),
+        budget: &mut EvaluationBudget,
+    ) -> Option<(SlabSlot, SharedTaskSize)> {
         if self.agents[agent].accumulation.is_some() {
             return None;
         }
-        let compared = self.compared_with(client);
+        let compared = self.waiting_rivals(client);
         budget.spend(compared.len() as u64 / 8);
-        let mut owed: Vec<(Slot, &Size)> = compared
+        let mut beneficiaries: Vec<(SlabSlot, &SharedTaskSize)> = compared
             .into_iter()
-            .filter_map(|other| Some((other, self.waits_for(now, other, agent)?)))
-            .filter(|(other, size)| policy.is_owed(self, *other, client, size))
+            .filter_map(|other| Some((other, self.awaited_size(now, other, agent)?)))
+            .filter(|(other, size)| policy.deserves_accumulation(self, *other, client, size))
             .collect();
-        owed.sort_by(|left, right| policy.compare_owed(self, left.0, right.0));
-        let mut owed = owed.into_iter().take(LOOKED_AT_MAX);
-        let found = owed.find(|(other, size)| {
+        beneficiaries.sort_by(|left, right| policy.compare_beneficiaries(self, left.0, right.0));
+        let mut beneficiaries = beneficiaries.into_iter().take(SUITABILITY_CHECKS_MAX);
+        let found = beneficiaries.find(|(other, size)| {
             budget.spend(1);
-            self.is_good_place(now, agent, *other, size)
+            self.is_suitable_for_accumulation(now, agent, *other, size)
         });
-        found.map(|(other, size)| (other, Size::clone(size)))
+        found.map(|(other, size)| (other, SharedTaskSize::clone(size)))
     }
 
     /// Whether the offer contains unreserved scalars, which could be accumulated for another
     /// client.
-    pub(crate) fn is_of_unreserved(&self, agent: Slot, offer: &Offer) -> bool {
+    pub(crate) fn has_unreserved_scalars(
+        &self,
+        agent: SlabSlot,
+        offer: &EligibleResources,
+    ) -> bool {
         match offer {
-            Offer::Whole => !self.agents[agent].free.unreserved().is_empty(),
-            Offer::Part(what, _) => what
-                .iter()
-                .any(|(_, lot, value)| is_unreserved(lot) && matches!(value, Value::Scalar(_))),
+            EligibleResources::Whole => !self.agents[agent].free.unreserved().is_empty(),
+            EligibleResources::Part(resources, _) => resources.iter().any(|(_, lot, value)| {
+                is_unreserved(lot) && matches!(value, ResourceValue::Scalar(_))
+            }),
         }
     }
 
     /// The waiting clients that may take precedence over `client`.
-    fn compared_with(&self, client: Slot) -> Vec<Slot> {
+    fn waiting_rivals(&self, client: SlabSlot) -> Vec<SlabSlot> {
         let list = &self.accumulations;
         if list.n_waiting() <= COMPARED_MAX {
             return list.waiting().filter(|other| *other != client).collect();
         }
         let mut compared = Vec::new();
-        self.walk(View::All, &mut |other, _| {
+        self.walk(ChildFilter::All, &mut |other, _| {
             // Clients after it in the order cannot take precedence.
             if other == client || compared.len() == COMPARED_MAX {
-                return Flow::Stop;
+                return WalkControl::Stop;
             }
-            if list.waits(other) {
+            if list.is_waiting(other) {
                 compared.push(other);
             }
-            Flow::Next
+            WalkControl::Next
         });
         compared
     }
 
     /// Whether a task of this size is likely enough to fit on the agent soon.
-    fn is_good_place(&self, now: Timestamp, agent: Slot, client: Slot, size: &SizeInfo) -> bool {
-        let Some(case) = self.case(now, Phase::FairShare, agent, client) else {
+    fn is_suitable_for_accumulation(
+        &self,
+        now: Timestamp,
+        agent: SlabSlot,
+        client: SlabSlot,
+        size: &TaskSizeInfo,
+    ) -> bool {
+        let Some(candidate) = self.candidate(now, AllocationPhase::FairShare, agent, client) else {
             return false;
         };
         let role = self.clients[client].role;
-        if self.accumulations.of_role(role) >= self.settings.holes_per_role
-            || now < case.agent.paused.0
-            || self.is_for(&case).is_err()
+        if self.accumulations.count_for_role(role) >= self.settings.holes_per_role
+            || now < candidate.agent.accumulation_backoff.0
+            || self.check_agent(&candidate).is_err()
         {
             return false;
         }
-        let total = self.kept_for_accumulation(&case, &case.agent.total.resources);
-        if !holds_bundle(&self.within_limits(&case, &total), &size.amounts) {
+        let total = self.accumulable_part(&candidate, &candidate.agent.total.resources);
+        if !contains_bundle(&self.within_limits(&candidate, &total), &size.amounts) {
             return false;
         }
-        let free = self.kept_for_accumulation(&case, &case.agent.free.resources);
-        let missing = missing_of(&free, size);
+        let free = self.accumulable_part(&candidate, &candidate.agent.free.resources);
+        let missing = missing_amounts(&free, size);
         // If nothing is missing, some other rule blocks the client. If none of a missing resource
         // is free, there is nothing to accumulate yet.
-        if missing.is_empty() || missing.iter().any(|(name, _)| measure(&free, name) == 0) {
+        if missing.is_empty()
+            || missing
+                .iter()
+                .any(|(name, _)| divisible_amount(&free, name) == 0)
+        {
             return false;
         }
         let state = &self.agents[agent];
-        let refused = state
+        let filtered_until = state
             .filters
             .blocked_until(now, client, &state.free.resources);
-        if refused.is_some_and(|until| until > now + self.settings.hole_timeout) {
+        if filtered_until.is_some_and(|until| until > now + self.settings.hole_timeout) {
             // The client's filter on this agent outlasts any accumulation.
             return false;
         }
-        let mut part = 1;
-        let others = self.held_by_those_with_more(agent, client);
+        let mut divisor = 1;
+        let others = self.held_by_higher_shares(agent, client);
         for (name, missing) in missing {
             let Some(kind) = self
                 .bundles
                 .kinds
                 .find(name)
-                .filter(|_| *name != Name::PORTS)
+                .filter(|_| *name != ResourceName::PORTS)
             else {
                 continue;
             };
-            let there = others.get(kind);
-            if there == 0 {
+            let reclaimable = others.get(kind);
+            if reclaimable == 0 {
                 return false;
             }
-            if 2 * missing > there {
-                part = UNLIKELY_PART;
+            if 2 * missing > reclaimable {
+                divisor = UNLIKELY_BUDGET_DIVISOR;
             }
         }
-        self.is_within_budget(&size.scalars, part)
+        self.is_within_accumulation_budget(&size.scalars, divisor)
     }
 
     /// The unreserved amounts on the agent held by clients with a higher share than this one.
-    fn held_by_those_with_more(&self, agent: Slot, client: Slot) -> Sums {
-        let mut sums = Sums::default();
+    fn held_by_higher_shares(&self, agent: SlabSlot, client: SlabSlot) -> ScalarSums {
+        let mut sums = ScalarSums::default();
         for (holder, held) in &self.agents[agent].held {
             if *holder == client {
                 continue;
@@ -153,14 +167,14 @@ impl Books {
 
     /// Whether the cluster's accumulation budget allows this size. The first accumulation is always
     /// allowed.
-    fn is_within_budget(&self, size: &Scalars, part: u128) -> bool {
-        let promised = &self.roles.node(super::roles::ROOT).promised;
-        if promised.is_zero() {
+    fn is_within_accumulation_budget(&self, size: &Scalars, divisor: u128) -> bool {
+        let accumulating = &self.roles.node(super::roles::ROOT).accumulating;
+        if accumulating.is_zero() {
             return true;
         }
         let percent = u128::from(self.settings.kept_percent);
-        let fits = |(kind, amount): &(Kind, u128)| {
-            let all = (promised.get(*kind) + amount) * 100 * part;
+        let fits = |(kind, amount): &(ResourceKind, u128)| {
+            let all = (accumulating.get(*kind) + amount) * 100 * divisor;
             all <= self.totals.all(*kind) * percent
         };
         size.iter().all(fits)
@@ -168,10 +182,10 @@ impl Books {
 }
 
 /// The amount of each resource that the task still needs beyond what is free.
-fn missing_of<'a>(free: &Resources, size: &'a SizeInfo) -> Vec<(&'a Name, u128)> {
+fn missing_amounts<'a>(free: &Resources, size: &'a TaskSizeInfo) -> Vec<(&'a ResourceName, u128)> {
     let parts = size.amounts.iter().map(|(name, amount)| {
         let wanted = u128::from(amount.thousandths());
-        (name, wanted.saturating_sub(measure(free, name)))
+        (name, wanted.saturating_sub(divisible_amount(free, name)))
     });
     parts.filter(|(_, missing)| *missing > 0).collect()
 }

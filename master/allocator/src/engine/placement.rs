@@ -1,33 +1,34 @@
 //! The order in which agents are offered.
 
-use allotment_types::Value;
+use allotment_types::ResourceValue;
 use allotment_types::random::mix;
 
-use super::agents::Agent;
-use super::books::Books;
-use super::slab::Slot;
-use super::sums::Ratio;
+use super::agents::AllocatorAgent;
+use super::books::AllocatorState;
+use super::slab::SlabSlot;
+use super::sums::ShareRatio;
 use crate::Placement;
 
-impl Books {
+impl AllocatorState {
     /// Sorts agents by the placement policy.
-    pub(crate) fn in_turn(&self, agents: &mut [Slot]) {
-        let registration = |slot: &Slot| self.agents[*slot].registration;
+    pub(crate) fn sort_by_placement(&self, agents: &mut [SlabSlot]) {
+        let registration = |slot: &SlabSlot| self.agents[*slot].registration;
         match self.settings.placement {
             Placement::Rotate => {
                 if !agents.is_sorted_by_key(registration) {
                     agents.sort_unstable_by_key(registration);
                 }
-                let behind = agents.partition_point(|slot| registration(slot) < self.turn);
-                agents.rotate_left(behind);
+                let start =
+                    agents.partition_point(|slot| registration(slot) < self.next_registration);
+                agents.rotate_left(start);
             }
             Placement::Spread => agents.sort_by_cached_key(|slot| {
                 let agent = &self.agents[*slot];
-                (used(agent), agent.registration)
+                (utilization(agent), agent.registration)
             }),
             Placement::Pack => agents.sort_by_cached_key(|slot| {
                 let agent = &self.agents[*slot];
-                (std::cmp::Reverse(used(agent)), agent.registration)
+                (std::cmp::Reverse(utilization(agent)), agent.registration)
             }),
             Placement::Random => {
                 let (seed, round) = (self.settings.seed, self.rounds);
@@ -41,22 +42,22 @@ impl Books {
 }
 
 /// The agent's utilization: the largest allocated fraction of any scalar resource.
-fn used(agent: &Agent) -> Ratio {
-    let mut used = Ratio::ZERO;
+fn utilization(agent: &AllocatorAgent) -> ShareRatio {
+    let mut used = ShareRatio::ZERO;
     let total = agent.total.resources.iter();
     let mut names: Vec<_> = total
-        .filter(|(_, _, value)| matches!(value, Value::Scalar(_)))
+        .filter(|(_, _, value)| matches!(value, ResourceValue::Scalar(_)))
         .map(|(name, _, _)| name)
         .collect();
     names.dedup();
     for name in names {
-        let sum = |bundle: &super::bundle::Bundle, shared: bool| -> u128 {
+        let sum = |bundle: &super::bundle::InternedBundle, shared: bool| -> u128 {
             let entries = bundle.resources.iter();
             entries
                 .filter(|(found, lot, _)| *found == name && (shared || !lot.is_shared()))
                 .map(|(_, _, value)| match value {
-                    Value::Scalar(amount) => u128::from(amount.thousandths()),
-                    Value::Ranges(_) | Value::Set(_) => 0,
+                    ResourceValue::Scalar(amount) => u128::from(amount.thousandths()),
+                    ResourceValue::Ranges(_) | ResourceValue::Set(_) => 0,
                 })
                 .sum()
         };
@@ -66,7 +67,7 @@ fn used(agent: &Agent) -> Ratio {
             sum(&agent.total, false).saturating_sub(sum(&agent.free, false)),
         );
         if total > 0 {
-            used = used.max(Ratio::new(held, total, 1));
+            used = used.max(ShareRatio::new(held, total, 1));
         }
     }
     used

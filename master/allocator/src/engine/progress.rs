@@ -1,26 +1,26 @@
 //! The state of a round that spans several calls.
 //!
-//! One call performs a bounded number of evaluations (`Settings::round_looks`), and the next call
-//! continues where it stopped. Inputs may arrive in between. The round sees their effects, but the
-//! changes they queue are left for the next round.
+//! One call performs a bounded number of evaluations (`AllocatorSettings::round_looks`), and the
+//! next call continues where it stopped. Inputs may arrive in between. The round sees their
+//! effects, but the changes they queue are left for the next round.
 
 use fixedbitset::FixedBitSet;
 
-use super::books::Books;
-use super::news::slot;
-use super::slab::Slot;
-use crate::{Part, UnderWay};
+use super::books::AllocatorState;
+use super::news::slot_from_index;
+use super::slab::SlabSlot;
+use crate::{RoundPhase, RoundProgress};
 
 /// The work limit of one call, in evaluations. One evaluation considers one client on one agent.
 #[derive(Debug)]
-pub(crate) struct Budget {
-    most: u64,
+pub(crate) struct EvaluationBudget {
+    limit: u64,
     spent: u64,
 }
 
-impl Budget {
-    pub(crate) const fn new(most: u64) -> Self {
-        Self { most, spent: 0 }
+impl EvaluationBudget {
+    pub(crate) const fn new(limit: u64) -> Self {
+        Self { limit, spent: 0 }
     }
 
     pub(crate) const fn spend(&mut self, evaluations: u64) {
@@ -29,13 +29,13 @@ impl Budget {
 
     /// Whether this call must start no more work.
     pub(crate) const fn is_spent(&self) -> bool {
-        self.spent >= self.most
+        self.spent >= self.limit
     }
 
     /// Half of the limit. Expiring filters may use only this much, so that the round still
     /// advances.
     pub(crate) const fn half(&self) -> u64 {
-        self.most.div_ceil(2)
+        self.limit.div_ceil(2)
     }
 
     pub(crate) const fn spent(&self) -> u64 {
@@ -45,12 +45,13 @@ impl Budget {
 
 /// The clients to evaluate on an agent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Who {
-    Everybody,
+pub(crate) enum ClientScope {
+    All,
     /// No clients, unless the agent's accumulation ends in this round.
-    Nobody,
-    /// The changed clients, plus those whose filter on this agent expired (a range of `pairs`).
-    Newcomers {
+    Skip,
+    /// The changed clients, plus those whose filter on this agent expired (a range of
+    /// `expired_filters`).
+    Changed {
         begin: usize,
         end: usize,
     },
@@ -58,100 +59,101 @@ pub(crate) enum Who {
 
 /// An agent that a round examines.
 #[derive(Debug)]
-pub(crate) struct Evaluation {
-    pub(crate) agent: Slot,
-    pub(crate) who: Who,
+pub(crate) struct AgentEvaluation {
+    pub(crate) agent: SlabSlot,
+    pub(crate) scope: ClientScope,
 }
 
 /// The state of a round in progress.
 #[derive(Debug)]
-pub(crate) struct Progress {
-    pub(crate) stage: Part,
+pub(crate) struct RoundState {
+    pub(crate) stage: RoundPhase,
     /// The number of calls spent on it.
     pub(crate) calls: u64,
-    /// The current stage's position in `evaluations` or `line`.
-    pub(crate) at: usize,
+    /// The current stage's position in `evaluations` or `client_queue`.
+    pub(crate) position: usize,
     /// The agents to examine, in placement order: the changed ones, and those with an accumulation,
     /// which may end.
-    pub(crate) evaluations: Vec<Evaluation>,
-    pub(crate) newcomers: Vec<Slot>,
-    pub(crate) pairs: Vec<(Slot, Slot)>,
+    pub(crate) evaluations: Vec<AgentEvaluation>,
+    pub(crate) changed_clients: Vec<SlabSlot>,
+    pub(crate) expired_filters: Vec<(SlabSlot, SlabSlot)>,
     /// The clients to serve in a stage that iterates over clients.
-    pub(crate) line: Vec<Slot>,
+    pub(crate) client_queue: Vec<SlabSlot>,
     /// Saved between calls: the agents whose accumulation ended in this round and which must be
     /// examined again.
-    pub(crate) ended: Vec<Slot>,
-    pub(crate) news: FixedBitSet,
+    pub(crate) ended_accumulations: Vec<SlabSlot>,
+    pub(crate) changed_agents: FixedBitSet,
 }
 
-impl Progress {
+impl RoundState {
     /// Starts a round by taking the pending changes.
-    pub(crate) fn new(books: &mut Books) -> Self {
-        let newcomers = books.news.take_clients();
-        let mut pairs = std::mem::take(&mut books.news.pairs);
-        pairs.sort_unstable();
-        pairs.dedup();
-        books.accumulations.ended.clear();
-        let everything = std::mem::take(&mut books.news.everything);
-        let full = books.news.take_agents();
-        let mut agents = full.clone();
-        if everything || !newcomers.is_empty() {
-            agents.union_with(&books.news.open);
+    pub(crate) fn new(state: &mut AllocatorState) -> Self {
+        let changed_clients = state.pending_changes.take_clients();
+        let mut expired_filters = std::mem::take(&mut state.pending_changes.expired_filters);
+        expired_filters.sort_unstable();
+        expired_filters.dedup();
+        state.accumulations.ended.clear();
+        let everything = std::mem::take(&mut state.pending_changes.everything);
+        let changed_agents = state.pending_changes.take_agents();
+        let mut agents = changed_agents.clone();
+        if everything || !changed_clients.is_empty() {
+            agents.union_with(&state.pending_changes.agents_with_free_resources);
         }
-        agents.extend(pairs.iter().map(|(agent, _)| *agent as usize));
-        agents.intersect_with(&books.news.open);
-        let everybody = everything || newcomers.len() * 4 > books.takers.count_ones(..);
-        let mut order: Vec<Slot> = agents.ones().map(slot).collect();
-        let with_accumulation = books.accumulations.agents();
+        agents.extend(expired_filters.iter().map(|(agent, _)| *agent as usize));
+        agents.intersect_with(&state.pending_changes.agents_with_free_resources);
+        let all_clients =
+            everything || changed_clients.len() * 4 > state.active_clients.count_ones(..);
+        let mut order: Vec<SlabSlot> = agents.ones().map(slot_from_index).collect();
+        let with_accumulation = state.accumulations.agents();
         order.extend(with_accumulation.filter(|agent| !agents.contains(*agent as usize)));
-        books.in_turn(&mut order);
-        let evaluations: Vec<Evaluation> = order
+        state.sort_by_placement(&mut order);
+        let evaluations: Vec<AgentEvaluation> = order
             .into_iter()
             .map(|agent| {
-                let who = if !agents.contains(agent as usize) {
-                    Who::Nobody
-                } else if everybody || full.contains(agent as usize) {
-                    Who::Everybody
+                let scope = if !agents.contains(agent as usize) {
+                    ClientScope::Skip
+                } else if all_clients || changed_agents.contains(agent as usize) {
+                    ClientScope::All
                 } else {
-                    let begin = pairs.partition_point(|(a, _)| *a < agent);
-                    let end = pairs.partition_point(|(a, _)| *a <= agent);
-                    Who::Newcomers { begin, end }
+                    let begin = expired_filters.partition_point(|(a, _)| *a < agent);
+                    let end = expired_filters.partition_point(|(a, _)| *a <= agent);
+                    ClientScope::Changed { begin, end }
                 };
-                Evaluation { agent, who }
+                AgentEvaluation { agent, scope }
             })
             .collect();
         let stage = if agents.is_clear() {
-            Part::Holes
+            RoundPhase::Holes
         } else {
-            Part::Guarantees
+            RoundPhase::Guarantees
         };
         Self {
             stage,
             calls: 0,
-            at: 0,
+            position: 0,
             evaluations,
-            newcomers,
-            pairs,
-            line: Vec::new(),
-            ended: Vec::new(),
-            news: FixedBitSet::new(),
+            changed_clients,
+            expired_filters,
+            client_queue: Vec::new(),
+            ended_accumulations: Vec::new(),
+            changed_agents: FixedBitSet::new(),
         }
     }
 }
 
-impl Books {
+impl AllocatorState {
     /// The progress of the round that the last call left unfinished.
-    pub(crate) fn report_under_way(&self) -> Option<UnderWay> {
-        let progress = self.under_way.as_ref()?;
+    pub(crate) fn report_round_progress(&self) -> Option<RoundProgress> {
+        let progress = self.unfinished_round.as_ref()?;
         let of = match progress.stage {
-            Part::Guarantees | Part::FairShare => progress.evaluations.len(),
-            Part::Demands | Part::Holes => progress.line.len(),
+            RoundPhase::Guarantees | RoundPhase::FairShare => progress.evaluations.len(),
+            RoundPhase::Demands | RoundPhase::Holes => progress.client_queue.len(),
         };
-        Some(UnderWay {
+        Some(RoundProgress {
             calls: progress.calls,
             looks_per_call: self.settings.round_looks,
             part: progress.stage,
-            done: progress.at,
+            done: progress.position,
             of,
         })
     }

@@ -3,20 +3,20 @@
 //! A role's consumption is everything reserved for it or its descendants, plus the unreserved
 //! resources allocated to their clients (Mesos: `quota.md`).
 
-use super::roles::{Node, ROOT, Roles};
-use super::slab::Slot;
-use super::sums::{Kind, Kinds, Scalars, Sums, amount};
+use super::roles::{ROOT, RoleNode, RoleTree};
+use super::slab::SlabSlot;
+use super::sums::{ResourceKind, ResourceKinds, ScalarSums, Scalars, amount};
 use crate::Quota;
 
 /// The quota of a role.
 #[derive(Debug)]
 pub(crate) struct NodeQuota {
     pub(crate) quota: Quota,
-    limits: Vec<(Kind, u128)>,
-    guarantees: Vec<(Kind, u128)>,
+    limits: Vec<(ResourceKind, u128)>,
+    guarantees: Vec<(ResourceKind, u128)>,
 }
 
-impl Node {
+impl RoleNode {
     pub(crate) fn limits(&self) -> &Scalars {
         self.quota.as_ref().map_or(&[], |quota| &quota.limits)
     }
@@ -26,7 +26,7 @@ impl Node {
     }
 
     /// The unsatisfied part of the role's own guarantee.
-    pub(crate) fn unsatisfied(&self, kind: Kind) -> u128 {
+    pub(crate) fn unsatisfied(&self, kind: ResourceKind) -> u128 {
         amount(self.guarantees(), kind).saturating_sub(self.consumed.get(kind))
     }
 
@@ -37,27 +37,27 @@ impl Node {
     }
 
     /// The room under the role's own limit; `None` if there is no limit.
-    pub(crate) fn own_room(&self, kind: Kind) -> Option<u128> {
+    pub(crate) fn own_room(&self, kind: ResourceKind) -> Option<u128> {
         let (_, limit) = self.limits().iter().find(|(limited, _)| *limited == kind)?;
         Some(limit.saturating_sub(self.consumed.get(kind)))
     }
 
     /// Whether the role's own limits are exhausted for some resource that each active client in the
     /// subtree requires.
-    pub(crate) fn is_starved(&self) -> bool {
+    pub(crate) fn is_at_limit(&self) -> bool {
         if self.limits().is_empty() {
             return false;
         }
-        let used_up = |(kind, _): &(Kind, u128)| self.own_room(*kind) == Some(0);
-        self.appetites().all(|appetite| {
-            !appetite.is_empty() && appetite.iter().all(|kinds| kinds.iter().any(used_up))
+        let used_up = |(kind, _): &(ResourceKind, u128)| self.own_room(*kind) == Some(0);
+        self.minimum_requests().all(|minimum| {
+            !minimum.is_empty() && minimum.iter().all(|kinds| kinds.iter().any(used_up))
         })
     }
 }
 
-impl Roles {
+impl RoleTree {
     /// The room under the limits of the role and its ancestors; `None` if there is no limit.
-    pub(crate) fn room(&self, slot: Slot, kind: Kind) -> Option<u128> {
+    pub(crate) fn room(&self, slot: SlabSlot, kind: ResourceKind) -> Option<u128> {
         if self.n_limited == 0 {
             return None;
         }
@@ -67,7 +67,7 @@ impl Roles {
     }
 
     /// The largest unsatisfied guarantee of the role and its ancestors.
-    pub(crate) fn promised(&self, slot: Slot, kind: Kind) -> u128 {
+    pub(crate) fn unmet_guarantee(&self, slot: SlabSlot, kind: ResourceKind) -> u128 {
         if self.n_guaranteed == 0 {
             return 0;
         }
@@ -78,8 +78,8 @@ impl Roles {
     }
 
     /// What must be kept available for guarantees.
-    pub(crate) fn required(&self) -> &Sums {
-        &self.nodes[ROOT].need_below
+    pub(crate) fn required_headroom(&self) -> &ScalarSums {
+        &self.nodes[ROOT].unmet_below
     }
 
     /// Whether there are quotas at all.
@@ -88,68 +88,72 @@ impl Roles {
     }
 
     /// Increases or decreases the role's consumption.
-    pub(crate) fn consume(&mut self, slot: Slot, amounts: &Scalars, more: bool) {
+    pub(crate) fn update_consumption(&mut self, slot: SlabSlot, amounts: &Scalars, add: bool) {
         if amounts.is_empty() {
             return;
         }
-        self.changes += 1;
-        let change = if more { Sums::add } else { Sums::subtract };
+        self.quota_changes += 1;
+        let change = if add {
+            ScalarSums::add
+        } else {
+            ScalarSums::subtract
+        };
         let mut at = slot;
         while at != ROOT {
-            if !more {
-                self.note_room(at);
+            if !add {
+                self.on_consumption_decrease(at);
             }
             let node = &mut self.nodes[at];
             change(&mut node.consumed, amounts);
             at = node.parent;
         }
-        self.refresh_need(slot);
+        self.refresh_unmet_guarantees(slot);
     }
 
     /// Records that a limit which restricted offers has more room, so that the clients below it are
     /// examined again.
-    fn note_room(&mut self, slot: Slot) {
-        let felt = self.nodes[slot].cut || self.was_starved(slot);
+    fn on_consumption_decrease(&mut self, slot: SlabSlot) {
+        let restricted_offers = self.nodes[slot].limit_applied || self.was_at_limit(slot);
         let node = &mut self.nodes[slot];
-        self.promised_more |= !node.guarantees().is_empty();
-        if felt && !node.limits().is_empty() {
-            node.cut = false;
-            self.loosened.push(slot);
+        self.unmet_guarantee_grew |= !node.guarantees().is_empty();
+        if restricted_offers && !node.limits().is_empty() {
+            node.limit_applied = false;
+            self.relaxed_limits.push(slot);
         }
     }
 
     /// Records that the limits of the role or its ancestors reduced an offer.
-    pub(crate) fn mark_cut(&mut self, slot: Slot) {
+    pub(crate) fn mark_limit_applied(&mut self, slot: SlabSlot) {
         let mut at = slot;
         while at != ROOT {
             let node = &mut self.nodes[at];
-            node.cut = !node.limits().is_empty();
+            node.limit_applied = !node.limits().is_empty();
             at = node.parent;
         }
     }
 
     /// Recomputes the unsatisfied guarantees of the role and its ancestors.
-    fn refresh_need(&mut self, slot: Slot) {
-        if self.n_guaranteed == 0 && self.nodes[ROOT].need_below.is_zero() {
+    fn refresh_unmet_guarantees(&mut self, slot: SlabSlot) {
+        if self.n_guaranteed == 0 && self.nodes[ROOT].unmet_below.is_zero() {
             return;
         }
         let mut at = slot;
         while at != ROOT {
             let node = &mut self.nodes[at];
-            let kinds: Vec<Kind> = node
+            let kinds: Vec<ResourceKind> = node
                 .guarantees()
                 .iter()
-                .chain(node.need_below.as_scalars())
-                .chain(node.need.as_scalars())
+                .chain(node.unmet_below.as_scalars())
+                .chain(node.unmet.as_scalars())
                 .map(|(kind, _)| *kind)
                 .collect();
             let parent = node.parent;
             for kind in kinds {
                 let node = &mut self.nodes[at];
-                let need = node.unsatisfied(kind).max(node.need_below.get(kind));
-                let old = node.need.get(kind);
-                node.need.set(kind, need);
-                let above = &mut self.nodes[parent].need_below;
+                let need = node.unsatisfied(kind).max(node.unmet_below.get(kind));
+                let old = node.unmet.get(kind);
+                node.unmet.set(kind, need);
+                let above = &mut self.nodes[parent].unmet_below;
                 above.add(&[(kind, need)]);
                 above.subtract(&[(kind, old)]);
             }
@@ -159,12 +163,12 @@ impl Roles {
 
     /// Sets the quota; the default value removes it. The caller must reposition the node and remove
     /// it if unused.
-    pub(crate) fn set_quota(&mut self, slot: Slot, quota: Quota, kinds: &mut Kinds) {
-        self.changes += 1;
+    pub(crate) fn set_quota(&mut self, slot: SlabSlot, quota: Quota, kinds: &mut ResourceKinds) {
+        self.quota_changes += 1;
         let new = (quota != Quota::default()).then(|| {
             Box::new(NodeQuota {
-                limits: kinds.numbered(&quota.limits),
-                guarantees: kinds.numbered(&quota.guarantees),
+                limits: kinds.index_amounts(&quota.limits),
+                guarantees: kinds.index_amounts(&quota.guarantees),
                 quota,
             })
         });
@@ -178,10 +182,10 @@ impl Roles {
         let (limited, guaranteed) = (!node.limits().is_empty(), !node.guarantees().is_empty());
         self.n_limited += usize::from(limited);
         self.n_guaranteed += usize::from(guaranteed);
-        self.refresh_need(slot);
+        self.refresh_unmet_guarantees(slot);
         match (old.is_some(), is_set) {
-            (false, true) => self.refer(slot),
-            (true, false) => self.release(slot),
+            (false, true) => self.add_ref(slot),
+            (true, false) => self.drop_ref(slot),
             _ => {}
         }
     }

@@ -2,21 +2,21 @@
 //!
 //! On a cluster of identical machines shares are often equal, and ties are broken by name.
 //! Comparing ranks avoids reading the names and storing them in the sorted lists. When no gap is
-//! left between two neighbours, [`spread`] reassigns all ranks in the same order.
+//! left between two neighbours, [`spread_ranks`] reassigns all ranks in the same order.
 
-/// The position of a name among all names of its kind: above 0 and below [`MOST`].
-pub(crate) type Rank = u64;
+/// The position of a name among all names of its kind: above 0 and below [`RANK_LIMIT`].
+pub(crate) type NameRank = u64;
 
 /// The exclusive upper bound of ranks. Higher bits are flags that take precedence in comparisons.
-const MOST: Rank = 1 << 62;
+const RANK_LIMIT: NameRank = 1 << 62;
 
 /// The gap between consecutive ranks. Ids count up, so most new names sort last. This gap allows a
 /// billion of those, and thirty bisections between any two.
-const STEP: Rank = 1 << 32;
+const STEP: NameRank = 1 << 32;
 
 /// A rank for a name between two neighbours; `None`: there is no room.
-pub(crate) fn between(below: Option<Rank>, above: Option<Rank>) -> Option<Rank> {
-    let (low, high) = (below.unwrap_or(0), above.unwrap_or(MOST));
+pub(crate) fn rank_between(below: Option<NameRank>, above: Option<NameRank>) -> Option<NameRank> {
+    let (low, high) = (below.unwrap_or(0), above.unwrap_or(RANK_LIMIT));
     let half = high.checked_sub(low)? / 2;
     let rank = match (below, above) {
         (Some(_), None) => low + half.min(STEP),
@@ -27,10 +27,10 @@ pub(crate) fn between(below: Option<Rank>, above: Option<Rank>) -> Option<Rank> 
 }
 
 /// Evenly spaced ascending ranks for `n` names.
-pub(crate) fn spread(n: usize) -> impl Iterator<Item = Rank> {
+pub(crate) fn spread_ranks(n: usize) -> impl Iterator<Item = NameRank> {
     let n = n as u64;
-    let step = STEP.min(MOST / (n + 1));
-    let first = (MOST - n * step) / 2;
+    let step = STEP.min(RANK_LIMIT / (n + 1));
+    let first = (RANK_LIMIT - n * step) / 2;
     (1..=n).map(move |at| first + at * step)
 }
 
@@ -46,7 +46,7 @@ mod tests {
     /// Names with their ranks, and the number of times all ranks were reassigned.
     #[derive(Default)]
     struct Ranked {
-        names: BTreeMap<u32, Rank>,
+        names: BTreeMap<u32, NameRank>,
         spread: usize,
     }
 
@@ -57,11 +57,11 @@ mod tests {
                 .names
                 .range((Bound::Excluded(name), Bound::Unbounded))
                 .next();
-            let rank = between(below.map(|(_, rank)| *rank), above.map(|(_, rank)| *rank));
+            let rank = rank_between(below.map(|(_, rank)| *rank), above.map(|(_, rank)| *rank));
             self.names.insert(name, rank.unwrap_or_default());
             if rank.is_none() {
                 self.spread += 1;
-                let ranks = spread(self.names.len());
+                let ranks = spread_ranks(self.names.len());
                 self.names
                     .values_mut()
                     .zip(ranks)
@@ -70,8 +70,9 @@ mod tests {
         }
 
         fn is_in_order(&self) -> bool {
-            let ranks: Vec<Rank> = self.names.values().copied().collect();
-            ranks.is_sorted_by(|a, b| a < b) && ranks.iter().all(|rank| (1..MOST).contains(rank))
+            let ranks: Vec<NameRank> = self.names.values().copied().collect();
+            ranks.is_sorted_by(|a, b| a < b)
+                && ranks.iter().all(|rank| (1..RANK_LIMIT).contains(rank))
         }
     }
 
@@ -89,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn names_that_count_up_never_run_out_of_room_and_those_that_crowd_get_it() {
+    fn ascending_names_never_need_reranking_and_dense_names_trigger_it() {
         let mut ranked = Ranked::default();
         (0..100_000).for_each(|name| ranked.insert(name));
         assert_eq!((ranked.spread, ranked.is_in_order()), (0, true));

@@ -4,69 +4,69 @@ use std::sync::Arc;
 
 use allotment_types::{AgentId, FrameworkId, Resources, Role, Timestamp};
 
-use super::agents::{About, Agent};
-use super::books::{Books, without_shared};
-use super::bundle::Bundle;
+use super::agents::{AgentMetadata, AllocatorAgent};
+use super::books::{AllocatorState, without_shared};
+use super::bundle::InternedBundle;
 use super::filters::AgentFilters;
-use super::slab::Slot;
+use super::slab::SlabSlot;
 use crate::{AgentSpec, ConvertError, Grant};
 
-impl Books {
+impl AllocatorState {
     pub(crate) fn add_agent(&mut self, id: &AgentId, spec: AgentSpec) {
         self.remove_agent(id);
-        let total = self.bundles.keep(&spec.total);
+        let total = self.bundles.intern(&spec.total);
         let free = without_shared(&mut self.bundles, &total);
         let n_slots = self.agents.slots();
-        let slot = self.agents.insert(Agent {
+        let slot = self.agents.insert(AllocatorAgent {
             id: id.clone(),
             registration: self.registrations,
             active: true,
             total: Arc::clone(&total),
             free,
             held: Vec::new(),
-            about: Box::new(About {
+            metadata: Box::new(AgentMetadata {
                 hostname: spec.hostname,
                 attributes: spec.attributes,
                 domain: spec.domain,
             }),
             filters: AgentFilters::default(),
             accumulation: None,
-            paused: (Timestamp::ZERO, 0),
-            granted_kept: None,
-            leaving: None,
-            shared_given: None,
+            accumulation_backoff: (Timestamp::ZERO, 0),
+            granted_accumulation: None,
+            maintenance: None,
+            shared_offered: None,
         });
         self.registrations += 1;
         self.agent_slots.insert(id.clone(), slot);
         if (slot as usize) < n_slots {
-            self.forget_verdicts(slot);
+            self.invalidate_constraint_caches(slot);
         }
-        self.count_total(&total, true);
-        self.count_available(slot, true);
+        self.update_totals(&total, true);
+        self.update_available(slot, true);
         for grant in &spec.used {
             self.register_used(slot, grant);
         }
-        let open = self.agents[slot].is_open();
-        self.news.set_open(slot, open);
-        self.more_is_free(slot);
-        self.forget_all_returned();
+        let offerable = self.agents[slot].is_offerable();
+        self.pending_changes.set_has_free_resources(slot, offerable);
+        self.on_resources_freed(slot);
+        self.clear_all_declined();
     }
 
     /// Records an allocation that already exists on the agent, limited to the resources that the
     /// agent has.
-    fn register_used(&mut self, agent: Slot, grant: &Grant) {
+    fn register_used(&mut self, agent: SlabSlot, grant: &Grant) {
         let state = &self.agents[agent];
-        let there = state.free.resources.plus(&state.shared());
-        let there = self.bundles.keep(&there);
-        let named = self.bundles.keep(&grant.resources);
-        let alone = without_shared(&mut self.bundles, &named);
-        let mut held = self.bundles.common(&alone, &there);
-        if named.shared {
+        let available = state.free.resources.plus(&state.shared());
+        let available = self.bundles.intern(&available);
+        let requested = self.bundles.intern(&grant.resources);
+        let unshared = without_shared(&mut self.bundles, &requested);
+        let mut held = self.bundles.intersection(&unshared, &available);
+        if requested.shared {
             // A shared volume stays available while copies of it are allocated.
-            let copies = named
-                .resources
-                .filter(|name, lot| lot.is_shared() && there.resources.get(name, lot).is_some());
-            let copies = self.bundles.keep(&copies);
+            let copies = requested.resources.filter(|name, lot| {
+                lot.is_shared() && available.resources.get(name, lot).is_some()
+            });
+            let copies = self.bundles.intern(&copies);
             held = self.bundles.plus(&held, &copies);
         }
         if held.is_empty() {
@@ -75,16 +75,16 @@ impl Books {
         let framework = self.ensure_framework(&grant.framework);
         let client = self.ensure_client(framework, &grant.role);
         self.hold(agent, client, &held);
-        self.place(client);
+        self.reposition_client(client);
     }
 
     /// Invalidates every client's cached constraint result for this agent slot.
-    fn forget_verdicts(&self, slot: Slot) {
+    fn invalidate_constraint_caches(&self, slot: SlabSlot) {
         for (_, client) in self.clients.iter() {
-            if let Some(wants) = &client.wants
-                && let Some(constraints) = &wants.constraints
+            if let Some(subscription) = &client.subscription
+                && let Some(constraints) = &subscription.constraints
             {
-                constraints.forget(slot);
+                constraints.invalidate(slot);
             }
         }
     }
@@ -97,10 +97,10 @@ impl Books {
             return;
         }
         self.agents[slot].active = active;
-        self.count_available(slot, active);
-        let open = self.agents[slot].is_open();
-        self.news.set_open(slot, open);
-        self.more_is_free(slot);
+        self.update_available(slot, active);
+        let offerable = self.agents[slot].is_offerable();
+        self.pending_changes.set_has_free_resources(slot, offerable);
+        self.on_resources_freed(slot);
         if !active {
             self.end_accumulation(slot);
         }
@@ -114,20 +114,20 @@ impl Books {
         let held = self.agents[slot].held.clone();
         for (client, bundle) in held {
             self.release(slot, client, &bundle);
-            self.place(client);
-            self.tidy(client);
+            self.reposition_client(client);
+            self.remove_client_if_unused(client);
         }
         let (clients, agents) = (&mut self.clients, &mut self.agents);
         let filters = &mut agents[slot].filters;
-        self.expiries
-            .forget_agent(filters, |client| clients[client].filters.lose_one());
-        self.maintenance.forget(slot);
+        self.filter_expiries
+            .remove_agent(filters, |client| clients[client].filters.decrement());
+        self.maintenance.remove_agent(slot);
         self.agent_slots.remove(id);
         if let Some(agent) = self.agents.remove(slot) {
-            self.count_total(&agent.total, false);
+            self.update_totals(&agent.total, false);
         }
         let agents = &self.agents;
-        self.expiries
+        self.filter_expiries
             .sweep(|agent| Some(&agents.get(agent)?.filters));
     }
 
@@ -146,7 +146,7 @@ impl Books {
             self.client(framework, role)
         });
         let state = &self.agents[agent];
-        let there = match (holder, client) {
+        let available = match (holder, client) {
             (None, _) => state.free.resources.plus(&self.unheld_shared(state)),
             (Some(_), Some(client)) => state
                 .held_by(client)
@@ -154,20 +154,20 @@ impl Books {
                 .unwrap_or_default(),
             (Some(_), None) => Resources::EMPTY,
         };
-        if !there.contains(from) {
+        if !available.contains(from) {
             return Err(ConvertError::NotThere {
                 agent: id.clone(),
                 asked: from.clone(),
-                held: there,
+                held: available,
             });
         }
-        let (from, to) = (self.bundles.keep(from), self.bundles.keep(to));
+        let (from, to) = (self.bundles.intern(from), self.bundles.intern(to));
         self.exchange(agent, client, &from, &to);
         Ok(())
     }
 
     /// The shared lots of which no copy is allocated.
-    fn unheld_shared(&self, agent: &Agent) -> Resources {
+    fn unheld_shared(&self, agent: &AllocatorAgent) -> Resources {
         let held = |name: &_, lot: &_| {
             let mut holders = agent.held.iter();
             holders.any(|(_, held)| held.resources.get(name, lot).is_some())
@@ -176,34 +176,41 @@ impl Books {
     }
 
     /// Replaces `from` with `to` on the agent.
-    fn exchange(&mut self, agent: Slot, client: Option<Slot>, from: &Bundle, to: &Bundle) {
+    fn exchange(
+        &mut self,
+        agent: SlabSlot,
+        client: Option<SlabSlot>,
+        from: &InternedBundle,
+        to: &InternedBundle,
+    ) {
         if let Some(client) = client {
             self.release(agent, client, from);
         }
         let active = self.agents[agent].active;
         if active {
-            self.count_available(agent, false);
+            self.update_available(agent, false);
         }
         let old = Arc::clone(&self.agents[agent].total);
         let rest = self.bundles.minus(&old, from);
         let total = self.bundles.plus(&rest, to);
-        self.count_total(&total, true);
-        self.count_total(&old, false);
-        let leaves = without_shared(&mut self.bundles, from);
-        let comes = without_shared(&mut self.bundles, to);
+        self.update_totals(&total, true);
+        self.update_totals(&old, false);
+        let removed = without_shared(&mut self.bundles, from);
+        let added = without_shared(&mut self.bundles, to);
         let state = &mut self.agents[agent];
         state.total = total;
-        let rest = self.bundles.minus(&state.free, &leaves);
-        state.free = self.bundles.plus(&rest, &comes);
+        let rest = self.bundles.minus(&state.free, &removed);
+        state.free = self.bundles.plus(&rest, &added);
         if active {
-            self.count_available(agent, true);
+            self.update_available(agent, true);
         }
         if let Some(client) = client {
             self.hold(agent, client, to);
-            self.place(client);
+            self.reposition_client(client);
         }
-        let open = self.agents[agent].is_open();
-        self.news.set_open(agent, open);
-        self.more_is_free(agent);
+        let offerable = self.agents[agent].is_offerable();
+        self.pending_changes
+            .set_has_free_resources(agent, offerable);
+        self.on_resources_freed(agent);
     }
 }

@@ -2,19 +2,19 @@
 
 use allotment_types::{AgentId, FrameworkId, Role, Timestamp};
 
-use super::books::Books;
-use super::eligible::{Case, Phase};
-use super::slab::Slot;
-use super::sums::{Kind, amount};
+use super::books::AllocatorState;
+use super::eligible::{AllocationPhase, OfferCandidate};
+use super::slab::SlabSlot;
+use super::sums::{ResourceKind, amount};
 use crate::{Grant, Restrictions};
 
-impl Books {
+impl AllocatorState {
     pub(crate) fn restrict(&mut self, new: &Restrictions) {
         if self.restrictions == *new {
             return;
         }
         let old = std::mem::replace(&mut self.restrictions, new.clone());
-        self.news.everything |= self.roles.any_quota()
+        self.pending_changes.everything |= self.roles.any_quota()
             && (old.limits != new.limits
                 || old.headroom != new.headroom
                 || old.lend != new.lend
@@ -24,7 +24,7 @@ impl Books {
             if new.agents.get(id) != Some(withheld)
                 && let Some(agent) = self.agent(id)
             {
-                self.more_is_free(agent);
+                self.on_resources_freed(agent);
             }
         }
     }
@@ -35,14 +35,16 @@ impl Books {
         framework: &FrameworkId,
         role: &Role,
         agent: &AgentId,
-    ) -> Option<(Slot, Slot)> {
+    ) -> Option<(SlabSlot, SlabSlot)> {
         let (agent, client) = (
             self.agent(agent)?,
             self.client(self.framework(framework)?, role)?,
         );
-        let case = self.case(Timestamp::ZERO, Phase::FairShare, agent, client)?;
-        let is_open = !self.paused && case.agent.active && self.takes_offers(case.client);
-        (is_open && self.is_for(&case).is_ok()).then_some((agent, client))
+        let candidate =
+            self.candidate(Timestamp::ZERO, AllocationPhase::FairShare, agent, client)?;
+        let is_open =
+            !self.paused && candidate.agent.active && self.accepts_offers(candidate.client);
+        (is_open && self.check_agent(&candidate).is_ok()).then_some((agent, client))
     }
 
     pub(crate) fn grant_directly(&mut self, agent: &AgentId, grant: &Grant) -> bool {
@@ -52,15 +54,15 @@ impl Books {
         if !self.agents[agent].free.resources.contains(&grant.resources) {
             return false;
         }
-        let what = self.bundles.keep(&grant.resources);
-        self.hold(agent, client, &what);
-        self.place(client);
+        let bundle = self.bundles.intern(&grant.resources);
+        self.hold(agent, client, &bundle);
+        self.reposition_client(client);
         true
     }
 
     /// The room under the role's limits for a kind, after the planner's reservations; `None` if
     /// there is no limit.
-    pub(crate) fn limit_room(&self, role: Slot, kind: Kind) -> Option<u128> {
+    pub(crate) fn limit_room(&self, role: SlabSlot, kind: ResourceKind) -> Option<u128> {
         if self.restrictions.limits.is_empty() {
             return self.roles.room(role, kind);
         }
@@ -74,7 +76,7 @@ impl Books {
     }
 
     /// The amount of a kind that this client may take without using the headroom for guarantees.
-    pub(crate) fn spare_for(&self, case: &Case<'_>, kind: Kind) -> u128 {
+    pub(crate) fn spare_for(&self, candidate: &OfferCandidate<'_>, kind: ResourceKind) -> u128 {
         let Restrictions {
             headroom,
             lend,
@@ -84,19 +86,21 @@ impl Books {
         } = &self.restrictions;
         let client = || {
             (
-                self.frameworks[case.client.framework].id.clone(),
-                case.role.clone(),
+                self.frameworks[candidate.client.framework].id.clone(),
+                candidate.role.clone(),
             )
         };
-        let required =
-            if *lend && case.phase == Phase::FairShare && !non_borrowers.contains(&client()) {
-                let owners = unlent.iter().filter_map(|role| self.roles.find(role));
-                owners
-                    .map(|role| self.roles.node(role).unsatisfied(kind))
-                    .sum()
-            } else {
-                self.roles.required().get(kind)
-            };
+        let required = if *lend
+            && candidate.phase == AllocationPhase::FairShare
+            && !non_borrowers.contains(&client())
+        {
+            let owners = unlent.iter().filter_map(|role| self.roles.find(role));
+            owners
+                .map(|role| self.roles.node(role).unsatisfied(kind))
+                .sum()
+        } else {
+            self.roles.required_headroom().get(kind)
+        };
         let withheld = if required == 0 || headroom.is_empty() {
             0
         } else {

@@ -9,232 +9,238 @@ use std::sync::Arc;
 
 use allotment_types::Role;
 
-use super::order::{Children, Key, LEAF, LEAF_RANK, Line, Place, Standing, View, name};
+use super::order::{
+    ChildFilter, ChildPosition, LEAF, LEAF_RANK, RoleChildren, ServiceLevel, SiblingKey,
+    SortedKeys, name,
+};
 use super::quota::NodeQuota;
-use super::ranks::{Rank, between, spread};
-use super::slab::{Slab, Slot};
-use super::sums::{Kind, Scalars, Sums, Totals};
+use super::ranks::{NameRank, rank_between, spread_ranks};
+use super::slab::{Slab, SlabSlot};
+use super::sums::{ClusterTotals, ResourceKind, ScalarSums, Scalars};
 
 /// The default weight of a role, in thousandths.
 pub(crate) const WEIGHT_DEFAULT: u64 = 1000;
 
 /// The node above all roles.
-pub(crate) const ROOT: Slot = 0;
+pub(crate) const ROOT: SlabSlot = 0;
 
 /// A client's minimum request: an offer must contain all amounts of at least one list. With no
 /// lists, any offer qualifies.
-pub(crate) type Appetite = Arc<Vec<Vec<(Kind, u128)>>>;
+pub(crate) type MinimumRequest = Arc<Vec<Vec<(ResourceKind, u128)>>>;
 
 /// A role.
 #[derive(Debug, Default)]
-pub(crate) struct Node {
+pub(crate) struct RoleNode {
     /// `None`: the root.
     pub(crate) role: Option<Role>,
     /// The rank of its name among its siblings.
-    rank: Rank,
-    pub(crate) parent: Slot,
+    rank: NameRank,
+    pub(crate) parent: SlabSlot,
     pub(super) depth: u32,
     /// References from clients, a weight, a quota and child roles that have any of these. The grant
     /// counts are reset when this reaches zero.
     refs: u32,
     /// References from reservations and child roles, which only keep the node alive.
-    keeps: u32,
+    structural_refs: u32,
     weight: Option<u64>,
     pub(super) quota: Option<Box<NodeQuota>>,
     /// Held in the subtree.
-    pub(crate) held: Sums,
+    pub(crate) held: ScalarSums,
     /// Held by clients of the role itself.
-    pub(super) own_held: Sums,
+    pub(super) own_held: ScalarSums,
     /// The total size of the subtree's accumulations. The next field covers only the role's own
     /// clients.
-    pub(super) promised: Sums,
-    pub(super) own_promised: Sums,
+    pub(super) accumulating: ScalarSums,
+    pub(super) own_accumulating: ScalarSums,
     /// What counts against quotas.
-    pub(crate) consumed: Sums,
+    pub(crate) consumed: ScalarSums,
     /// The unsatisfied guarantees of this node or its descendants.
-    pub(super) need: Sums,
+    pub(super) unmet: ScalarSums,
     /// The sum of the children's needs.
-    pub(super) need_below: Sums,
+    pub(super) unmet_below: ScalarSums,
     /// Grants in the subtree.
-    count: u64,
+    n_grants: u64,
     /// Grants to clients of the role itself.
-    own_count: u64,
+    own_grants: u64,
     /// The role's own active clients.
-    clients: Line,
+    clients: SortedKeys,
     /// The number of the role's own active clients.
-    own_takers: u32,
+    n_own_active_clients: u32,
     /// The number of active clients in the subtree.
-    takers: u32,
+    n_active_clients: u32,
     /// The minimum requests of the subtree's active clients, each with its number of clients.
-    appetites: BTreeMap<Appetite, u32>,
-    children: Children,
-    place: Option<Place>,
-    leaf: Option<Place>,
+    appetites: BTreeMap<MinimumRequest, u32>,
+    children: RoleChildren,
+    position: Option<ChildPosition>,
+    leaf_position: Option<ChildPosition>,
     /// Whether limits reduced or prevented an offer to a client in the subtree.
-    pub(super) cut: bool,
+    pub(super) limit_applied: bool,
 }
 
-impl Node {
+impl RoleNode {
     pub(crate) fn weight(&self) -> u64 {
         self.weight.unwrap_or(WEIGHT_DEFAULT)
     }
 
     /// The number of active clients in the subtree.
-    pub(crate) const fn n_takers(&self) -> u32 {
-        self.takers
+    pub(crate) const fn n_active_clients(&self) -> u32 {
+        self.n_active_clients
     }
 
     /// The distinct minimum requests of the subtree's active clients.
-    pub(crate) fn appetites(&self) -> impl Iterator<Item = &Appetite> {
+    pub(crate) fn minimum_requests(&self) -> impl Iterator<Item = &MinimumRequest> {
         self.appetites.keys()
     }
 
     /// Whether a guarantee in the subtree is unsatisfied, and whether its limits leave too little
     /// for any offer of plain resources.
     fn flags(&self) -> (bool, bool) {
-        let guaranteed = self.is_unsatisfied() || self.children.any_guaranteed();
-        let starved = self.is_starved() || !self.children.any_fed();
-        (guaranteed, starved)
+        let has_unmet_guarantee = self.is_unsatisfied() || self.children.any_unmet_guarantee();
+        let at_limit = self.is_at_limit() || !self.children.any_below_limit();
+        (has_unmet_guarantee, at_limit)
     }
 
     /// The subtree's current share and grant count.
-    fn standing(&self, totals: &Totals) -> Standing {
-        Standing {
+    fn service_level(&self, totals: &ClusterTotals) -> ServiceLevel {
+        ServiceLevel {
             share: self.held.dominant(totals, self.weight()),
-            count: self.count,
+            count: self.n_grants,
         }
     }
 
     /// The current share and grant count of the role's own clients.
-    pub(crate) fn leaf_standing(&self, totals: &Totals) -> Standing {
-        Standing {
+    pub(crate) fn leaf_service_level(&self, totals: &ClusterTotals) -> ServiceLevel {
+        ServiceLevel {
             share: self.own_held.dominant(totals, WEIGHT_DEFAULT),
-            count: self.own_count,
+            count: self.own_grants,
         }
     }
 
     /// The node's current sort key among its siblings.
-    pub(crate) fn among_siblings(&self, totals: &Totals) -> (Standing, &str) {
-        (self.standing(totals), self.role.as_ref().map_or("", name))
+    pub(crate) fn sort_key(&self, totals: &ClusterTotals) -> (ServiceLevel, &str) {
+        (
+            self.service_level(totals),
+            self.role.as_ref().map_or("", name),
+        )
     }
 }
 
 /// The rank bit that places a role before or after the virtual leaf.
-fn beside_leaf(role: &Role) -> Rank {
+fn leaf_side_bit(role: &Role) -> NameRank {
     if name(role) < LEAF { 0 } else { LEAF_RANK }
 }
 
 /// A competitor below a role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Branch {
+pub(crate) enum RoleBranch {
     /// The clients of the role itself.
     Leaf,
-    Role(Slot),
+    Role(SlabSlot),
 }
 
 /// Whether a walk continues.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Flow {
+pub(crate) enum WalkControl {
     Next,
     Stop,
 }
 
 /// The tree of all roles in use.
 #[derive(Debug)]
-pub(crate) struct Roles {
-    pub(super) nodes: Slab<Node>,
-    by_role: BTreeMap<Role, Slot>,
+pub(crate) struct RoleTree {
+    pub(super) nodes: Slab<RoleNode>,
+    by_role: BTreeMap<Role, SlabSlot>,
     /// Whether a role got no distinct rank because there was no gap between its neighbours.
-    pub(crate) crowded: bool,
+    pub(crate) needs_reranking: bool,
     /// How many roles have a guarantee, or a limit.
     pub(super) n_guaranteed: usize,
     pub(super) n_limited: usize,
     /// The roles whose limits have more room than when they last reduced an offer.
-    pub(super) loosened: Vec<Slot>,
+    pub(super) relaxed_limits: Vec<SlabSlot>,
     /// Whether the unsatisfied part of some guarantee has grown.
-    pub(super) promised_more: bool,
+    pub(super) unmet_guarantee_grew: bool,
     /// A counter of the changes that affect quotas.
-    pub(super) changes: u64,
+    pub(super) quota_changes: u64,
 }
 
-impl Default for Roles {
+impl Default for RoleTree {
     fn default() -> Self {
         let mut nodes = Slab::default();
-        nodes.insert(Node::default());
+        nodes.insert(RoleNode::default());
         Self {
             nodes,
             by_role: BTreeMap::new(),
-            crowded: false,
+            needs_reranking: false,
             n_guaranteed: 0,
             n_limited: 0,
-            loosened: Vec::new(),
-            promised_more: false,
-            changes: 0,
+            relaxed_limits: Vec::new(),
+            unmet_guarantee_grew: false,
+            quota_changes: 0,
         }
     }
 }
 
 /// Adding and removing nodes.
-impl Roles {
-    pub(crate) fn find(&self, role: &Role) -> Option<Slot> {
+impl RoleTree {
+    pub(crate) fn find(&self, role: &Role) -> Option<SlabSlot> {
         self.by_role.get(role).copied()
     }
 
-    pub(crate) fn node(&self, slot: Slot) -> &Node {
+    pub(crate) fn node(&self, slot: SlabSlot) -> &RoleNode {
         &self.nodes[slot]
     }
 
     /// Finds or creates the node of a role and its ancestors. The caller must add a reference or
     /// remove it again.
-    pub(crate) fn ensure(&mut self, role: &Role) -> Slot {
+    pub(crate) fn ensure(&mut self, role: &Role) -> SlabSlot {
         if let Some(slot) = self.find(role) {
             return slot;
         }
         let parent = role.parent().map_or(ROOT, |parent| self.ensure(&parent));
         let rank = self.rank(role);
-        let slot = self.nodes.insert(Node {
+        let slot = self.nodes.insert(RoleNode {
             role: Some(role.clone()),
             rank,
             parent,
             depth: self.nodes[parent].depth + 1,
-            ..Node::default()
+            ..RoleNode::default()
         });
-        self.nodes[parent].keeps += 1;
+        self.nodes[parent].structural_refs += 1;
         self.by_role.insert(role.clone(), slot);
         slot
     }
 
     /// Chooses a rank for a new role. Siblings are ordered by path.
-    fn rank(&mut self, role: &Role) -> Rank {
-        let path = |slot: &Slot| self.nodes[*slot].rank & !LEAF_RANK;
+    fn rank(&mut self, role: &Role) -> NameRank {
+        let path = |slot: &SlabSlot| self.nodes[*slot].rank & !LEAF_RANK;
         let below = self.by_role.range(..role).next_back();
         let above = self.by_role.range(role..).next();
         let (below, above) = (below.map(|(_, at)| path(at)), above.map(|(_, at)| path(at)));
-        let rank = between(below, above);
-        self.crowded |= rank.is_none();
-        rank.unwrap_or_default() | beside_leaf(role)
+        let rank = rank_between(below, above);
+        self.needs_reranking |= rank.is_none();
+        rank.unwrap_or_default() | leaf_side_bit(role)
     }
 
     /// Reassigns all ranks if they ran out of gaps. The order is then invalid until the next
     /// [`Self::rebuild`].
-    pub(crate) fn make_room(&mut self) {
-        if !std::mem::take(&mut self.crowded) {
+    pub(crate) fn rerank_if_needed(&mut self) {
+        if !std::mem::take(&mut self.needs_reranking) {
             return;
         }
-        for ((role, slot), rank) in self.by_role.iter().zip(spread(self.by_role.len())) {
-            self.nodes[*slot].rank = rank | beside_leaf(role);
+        for ((role, slot), rank) in self.by_role.iter().zip(spread_ranks(self.by_role.len())) {
+            self.nodes[*slot].rank = rank | leaf_side_bit(role);
         }
     }
 
     /// The node and its ancestors, up to the root.
-    pub(crate) fn path(&self, slot: Slot) -> impl Iterator<Item = Slot> + '_ {
+    pub(crate) fn path(&self, slot: SlabSlot) -> impl Iterator<Item = SlabSlot> + '_ {
         std::iter::successors(Some(slot), |slot| {
             (*slot != ROOT).then(|| self.nodes[*slot].parent)
         })
     }
 
     /// Adds a reference from a client, weight or quota.
-    pub(crate) fn refer(&mut self, slot: Slot) {
+    pub(crate) fn add_ref(&mut self, slot: SlabSlot) {
         let mut slot = slot;
         loop {
             let node = &mut self.nodes[slot];
@@ -248,7 +254,7 @@ impl Roles {
 
     /// Drops a reference from a client, weight or quota. The caller must reposition the node and
     /// remove it if unused.
-    pub(crate) fn release(&mut self, slot: Slot) {
+    pub(crate) fn drop_ref(&mut self, slot: SlabSlot) {
         let mut at = slot;
         loop {
             let node = &mut self.nodes[at];
@@ -256,28 +262,28 @@ impl Roles {
             if node.refs > 0 || at == ROOT {
                 return;
             }
-            node.count = 0;
-            node.own_count = 0;
+            node.n_grants = 0;
+            node.own_grants = 0;
             at = node.parent;
         }
     }
 
     /// Adds or removes a reservation for the role.
-    pub(crate) fn reserve(&mut self, role: &Role, amounts: &Scalars, more: bool) {
+    pub(crate) fn update_reservation(&mut self, role: &Role, amounts: &Scalars, add: bool) {
         let slot = self.ensure(role);
-        if more {
-            self.nodes[slot].keeps += 1;
+        if add {
+            self.nodes[slot].structural_refs += 1;
         } else {
-            self.nodes[slot].keeps -= 1;
+            self.nodes[slot].structural_refs -= 1;
         }
-        self.consume(slot, amounts, more);
-        self.tidy(slot);
+        self.update_consumption(slot, amounts, add);
+        self.remove_if_unused(slot);
     }
 
     /// Removes the node and then its ancestors, as long as they are unreferenced.
-    pub(crate) fn tidy(&mut self, slot: Slot) {
+    pub(crate) fn remove_if_unused(&mut self, slot: SlabSlot) {
         let mut slot = slot;
-        while slot != ROOT && self.nodes[slot].refs == 0 && self.nodes[slot].keeps == 0 {
+        while slot != ROOT && self.nodes[slot].refs == 0 && self.nodes[slot].structural_refs == 0 {
             let Some(node) = self.nodes.remove(slot) else {
                 return;
             };
@@ -285,19 +291,19 @@ impl Roles {
                 self.by_role.remove(role);
             }
             slot = node.parent;
-            self.nodes[slot].keeps -= 1;
+            self.nodes[slot].structural_refs -= 1;
         }
     }
 
     /// Sets the weight; the default value removes it. The caller must reposition the node and
     /// remove it if unused.
-    pub(crate) fn set_weight(&mut self, role: &Role, weight: u64) -> Slot {
+    pub(crate) fn set_weight(&mut self, role: &Role, weight: u64) -> SlabSlot {
         let slot = self.ensure(role);
         let weight = (weight != WEIGHT_DEFAULT).then_some(weight.max(1));
         let old = std::mem::replace(&mut self.nodes[slot].weight, weight);
         match (old.is_some(), weight.is_some()) {
-            (false, true) => self.refer(slot),
-            (true, false) => self.release(slot),
+            (false, true) => self.add_ref(slot),
+            (true, false) => self.drop_ref(slot),
             _ => {}
         }
         slot
@@ -305,10 +311,14 @@ impl Roles {
 }
 
 /// Allocation sums, and the order derived from them.
-impl Roles {
+impl RoleTree {
     /// Adds to or subtracts from the allocations of a client of the role.
-    pub(crate) fn hold(&mut self, slot: Slot, scalars: &Scalars, more: bool) {
-        let change = if more { Sums::add } else { Sums::subtract };
+    pub(crate) fn update_held(&mut self, slot: SlabSlot, scalars: &Scalars, add: bool) {
+        let change = if add {
+            ScalarSums::add
+        } else {
+            ScalarSums::subtract
+        };
         change(&mut self.nodes[slot].own_held, scalars);
         let mut at = slot;
         while at != ROOT {
@@ -319,25 +329,29 @@ impl Roles {
     }
 
     /// Adds to or subtracts from the accumulations of a client of the role.
-    pub(crate) fn promise(&mut self, slot: Slot, scalars: &Scalars, more: bool) {
-        let change = if more { Sums::add } else { Sums::subtract };
-        change(&mut self.nodes[slot].own_promised, scalars);
-        change(&mut self.nodes[ROOT].promised, scalars);
+    pub(crate) fn update_accumulating(&mut self, slot: SlabSlot, scalars: &Scalars, add: bool) {
+        let change = if add {
+            ScalarSums::add
+        } else {
+            ScalarSums::subtract
+        };
+        change(&mut self.nodes[slot].own_accumulating, scalars);
+        change(&mut self.nodes[ROOT].accumulating, scalars);
         let mut at = slot;
         while at != ROOT {
             let node = &mut self.nodes[at];
-            change(&mut node.promised, scalars);
+            change(&mut node.accumulating, scalars);
             at = node.parent;
         }
     }
 
     /// Counts a grant to a client of the role.
-    pub(crate) fn count(&mut self, slot: Slot) {
-        self.nodes[slot].own_count += 1;
+    pub(crate) fn count_grant(&mut self, slot: SlabSlot) {
+        self.nodes[slot].own_grants += 1;
         let mut at = slot;
         while at != ROOT {
             let node = &mut self.nodes[at];
-            node.count += 1;
+            node.n_grants += 1;
             at = node.parent;
         }
     }
@@ -345,12 +359,12 @@ impl Roles {
     /// Inserts, removes or moves a client among the role's active clients.
     pub(crate) fn replace_client(
         &mut self,
-        slot: Slot,
-        old: Option<&Key>,
-        new: Option<&Key>,
+        slot: SlabSlot,
+        old: Option<&SiblingKey>,
+        new: Option<&SiblingKey>,
         sorted: bool,
     ) {
-        let (was, is) = (old.is_some(), new.is_some());
+        let (was_active, is_active) = (old.is_some(), new.is_some());
         if sorted {
             let clients = &mut self.nodes[slot].clients;
             if let Some(old) = old {
@@ -360,13 +374,13 @@ impl Roles {
                 clients.insert(*new);
             }
         }
-        if was != is {
-            let count = |n: &mut u32| if is { *n += 1 } else { *n -= 1 };
-            count(&mut self.nodes[slot].own_takers);
+        if was_active != is_active {
+            let count = |n: &mut u32| if is_active { *n += 1 } else { *n -= 1 };
+            count(&mut self.nodes[slot].n_own_active_clients);
             let mut at = slot;
             loop {
                 let node = &mut self.nodes[at];
-                count(&mut node.takers);
+                count(&mut node.n_active_clients);
                 if at == ROOT {
                     return;
                 }
@@ -376,16 +390,21 @@ impl Roles {
     }
 
     /// Adds or removes the minimum request of an active client in the role.
-    pub(crate) fn change_appetite(&mut self, slot: Slot, appetite: &Appetite, more: bool) {
+    pub(crate) fn update_minimum_request(
+        &mut self,
+        slot: SlabSlot,
+        minimum: &MinimumRequest,
+        add: bool,
+    ) {
         let mut at = slot;
         loop {
             let node = &mut self.nodes[at];
-            if more {
-                *node.appetites.entry(Arc::clone(appetite)).or_default() += 1;
-            } else if let Some(n) = node.appetites.get_mut(appetite) {
+            if add {
+                *node.appetites.entry(Arc::clone(minimum)).or_default() += 1;
+            } else if let Some(n) = node.appetites.get_mut(minimum) {
                 *n -= 1;
                 if *n == 0 {
-                    node.appetites.remove(appetite);
+                    node.appetites.remove(minimum);
                 }
             }
             if at == ROOT {
@@ -396,47 +415,51 @@ impl Roles {
     }
 
     /// Updates the position of the role and its ancestors.
-    pub(crate) fn place_up(&mut self, slot: Slot, totals: &Totals) {
+    pub(crate) fn reposition_path(&mut self, slot: SlabSlot, totals: &ClusterTotals) {
         if slot == ROOT {
             return;
         }
-        self.place_leaf(slot, totals);
+        self.reposition_leaf(slot, totals);
         let mut at = slot;
         while at != ROOT {
-            self.place_node(at, totals);
+            self.reposition_node(at, totals);
             at = self.nodes[at].parent;
         }
     }
 
-    fn place_leaf(&mut self, slot: Slot, totals: &Totals) {
+    fn reposition_leaf(&mut self, slot: SlabSlot, totals: &ClusterTotals) {
         let node = &self.nodes[slot];
-        let (was, is) = (node.leaf.is_some(), node.own_takers > 0);
-        if was == is && (!is || node.children.lone().is_some()) {
+        let (was_active, is_active) = (node.leaf_position.is_some(), node.n_own_active_clients > 0);
+        if was_active == is_active && (!is_active || node.children.only_child().is_some()) {
             return;
         }
-        if is && !was {
-            self.refresh_lone(slot, totals);
+        if is_active && !was_active {
+            self.refresh_only_child(slot, totals);
         }
         self.replace_leaf(slot, totals);
     }
 
-    fn replace_leaf(&mut self, slot: Slot, totals: &Totals) {
-        let leaf = self.leaf_place(slot, totals);
+    fn replace_leaf(&mut self, slot: SlabSlot, totals: &ClusterTotals) {
+        let leaf = self.compute_leaf_position(slot, totals);
         let node = &mut self.nodes[slot];
-        node.children.replace(node.leaf.as_ref(), leaf.as_ref());
-        node.leaf = leaf;
+        node.children
+            .replace(node.leaf_position.as_ref(), leaf.as_ref());
+        node.leaf_position = leaf;
     }
 
-    fn place_node(&mut self, slot: Slot, totals: &Totals) {
+    fn reposition_node(&mut self, slot: SlabSlot, totals: &ClusterTotals) {
         let node = &self.nodes[slot];
         let parent = node.parent;
-        let is = node.takers > 0;
-        match &node.place {
-            None if !is => return,
-            None => self.refresh_lone(parent, totals),
-            Some(place) => {
-                let alone = self.nodes[parent].children.lone().is_some();
-                if is && alone && (place.guaranteed, place.starved) == node.flags() {
+        let is_active = node.n_active_clients > 0;
+        match &node.position {
+            None if !is_active => return,
+            None => self.refresh_only_child(parent, totals),
+            Some(position) => {
+                let alone = self.nodes[parent].children.only_child().is_some();
+                if is_active
+                    && alone
+                    && (position.has_unmet_guarantee, position.at_limit) == node.flags()
+                {
                     return;
                 }
             }
@@ -444,9 +467,9 @@ impl Roles {
         self.replace_node(slot, totals);
     }
 
-    fn replace_node(&mut self, slot: Slot, totals: &Totals) {
-        let new = self.node_place(slot, totals);
-        let old = std::mem::replace(&mut self.nodes[slot].place, new);
+    fn replace_node(&mut self, slot: SlabSlot, totals: &ClusterTotals) {
+        let new = self.compute_position(slot, totals);
+        let old = std::mem::replace(&mut self.nodes[slot].position, new);
         let parent = self.nodes[slot].parent;
         let siblings = &mut self.nodes[parent].children;
         siblings.replace(old.as_ref(), new.as_ref());
@@ -454,9 +477,9 @@ impl Roles {
 
     /// Updates an only child's position before it gets a sibling. The position is not maintained
     /// while it is alone.
-    fn refresh_lone(&mut self, parent: Slot, totals: &Totals) {
-        let lone = self.nodes[parent].children.lone();
-        match lone.map(|key| (key.is_leaf(), key.slot)) {
+    fn refresh_only_child(&mut self, parent: SlabSlot, totals: &ClusterTotals) {
+        let only_child = self.nodes[parent].children.only_child();
+        match only_child.map(|key| (key.is_leaf(), key.slot)) {
             Some((true, _)) => self.replace_leaf(parent, totals),
             Some((false, slot)) => self.replace_node(slot, totals),
             None => {}
@@ -464,107 +487,119 @@ impl Roles {
     }
 
     /// The role's own active client, if there is exactly one.
-    pub(crate) fn lone_client(&self, slot: Slot) -> Option<Slot> {
-        self.nodes[slot].clients.lone().map(|key| key.slot)
+    pub(crate) fn only_client(&self, slot: SlabSlot) -> Option<SlabSlot> {
+        self.nodes[slot].clients.only().map(|key| key.slot)
     }
 
-    fn leaf_place(&self, slot: Slot, totals: &Totals) -> Option<Place> {
+    fn compute_leaf_position(
+        &self,
+        slot: SlabSlot,
+        totals: &ClusterTotals,
+    ) -> Option<ChildPosition> {
         let node = &self.nodes[slot];
-        (node.own_takers > 0).then(|| Place {
-            key: Key {
-                standing: node.leaf_standing(totals),
+        (node.n_own_active_clients > 0).then(|| ChildPosition {
+            key: SiblingKey {
+                service_level: node.leaf_service_level(totals),
                 rank: LEAF_RANK,
                 slot,
             },
             // If the role's own guarantee is unsatisfied, its whole subtree is walked anyway.
-            guaranteed: false,
-            starved: false,
+            has_unmet_guarantee: false,
+            at_limit: false,
         })
     }
 
-    fn node_place(&self, slot: Slot, totals: &Totals) -> Option<Place> {
+    fn compute_position(&self, slot: SlabSlot, totals: &ClusterTotals) -> Option<ChildPosition> {
         let node = &self.nodes[slot];
-        if node.takers == 0 {
+        if node.n_active_clients == 0 {
             return None;
         }
-        let (guaranteed, starved) = node.flags();
-        Some(Place {
-            key: Key {
-                standing: node.standing(totals),
+        let (has_unmet_guarantee, at_limit) = node.flags();
+        Some(ChildPosition {
+            key: SiblingKey {
+                service_level: node.service_level(totals),
                 rank: node.rank,
                 slot,
             },
-            guaranteed,
-            starved,
+            has_unmet_guarantee,
+            at_limit,
         })
     }
 
     /// Whether limits kept plain resources from every active client in the subtree when its
     /// position was last updated.
-    pub(super) fn was_starved(&self, slot: Slot) -> bool {
-        let place = self.nodes[slot].place.as_ref();
-        place.is_some_and(|place| place.starved)
+    pub(super) fn was_at_limit(&self, slot: SlabSlot) -> bool {
+        let position = self.nodes[slot].position.as_ref();
+        position.is_some_and(|position| position.at_limit)
     }
 
     /// Rebuilds the whole order. `clients` holds the keys of all active clients, by role.
-    pub(crate) fn rebuild(&mut self, mut clients: BTreeMap<Slot, Vec<Key>>, totals: &Totals) {
-        let mut by_depth: Vec<(u32, Slot)> = self
+    pub(crate) fn rebuild(
+        &mut self,
+        mut clients: BTreeMap<SlabSlot, Vec<SiblingKey>>,
+        totals: &ClusterTotals,
+    ) {
+        let mut by_depth: Vec<(u32, SlabSlot)> = self
             .nodes
             .iter()
             .map(|(slot, node)| (node.depth, slot))
             .collect();
         by_depth.sort_unstable();
-        let mut places: BTreeMap<Slot, Vec<Place>> = BTreeMap::new();
+        let mut positions: BTreeMap<SlabSlot, Vec<ChildPosition>> = BTreeMap::new();
         for (_, slot) in by_depth.into_iter().rev() {
-            let mut below = places.remove(&slot).unwrap_or_default();
+            let mut below = positions.remove(&slot).unwrap_or_default();
             let leaf = if slot == ROOT {
                 None
             } else {
-                self.leaf_place(slot, totals)
+                self.compute_leaf_position(slot, totals)
             };
             below.extend(leaf);
             let node = &mut self.nodes[slot];
             node.clients.fill(clients.remove(&slot).unwrap_or_default());
-            node.leaf = leaf;
+            node.leaf_position = leaf;
             node.children.fill(&below);
             if slot == ROOT {
                 continue;
             }
-            let place = self.node_place(slot, totals);
+            let position = self.compute_position(slot, totals);
             let node = &mut self.nodes[slot];
-            node.place = place;
-            if let Some(place) = place {
-                places.entry(node.parent).or_default().push(place);
+            node.position = position;
+            if let Some(position) = position {
+                positions.entry(node.parent).or_default().push(position);
             }
         }
     }
 
     /// Visits the active clients in order.
-    pub(crate) fn walk(&self, view: View, visit: &mut impl FnMut(Slot, Slot) -> Flow) {
-        self.walk_below(ROOT, view, visit);
+    pub(crate) fn walk(
+        &self,
+        filter: ChildFilter,
+        visit: &mut impl FnMut(SlabSlot, SlabSlot) -> WalkControl,
+    ) {
+        self.walk_below(ROOT, filter, visit);
     }
 
     fn walk_below(
         &self,
-        slot: Slot,
-        view: View,
-        visit: &mut impl FnMut(Slot, Slot) -> Flow,
+        slot: SlabSlot,
+        filter: ChildFilter,
+        visit: &mut impl FnMut(SlabSlot, SlabSlot) -> WalkControl,
     ) -> bool {
         let node = &self.nodes[slot];
-        let view = if view == View::Guaranteed && node.is_unsatisfied() {
-            View::All
+        let filter = if filter == ChildFilter::UnmetGuarantee && node.is_unsatisfied() {
+            ChildFilter::All
         } else {
-            view
+            filter
         };
-        for key in node.children.view(view) {
+        for key in node.children.filtered(filter) {
             if !key.is_leaf() {
-                if self.walk_below(key.slot, view, visit) {
+                if self.walk_below(key.slot, filter, visit) {
                     return true;
                 }
                 continue;
             }
             for client in node.clients.iter() {
-                if visit(client.slot, slot) == Flow::Stop {
+                if visit(client.slot, slot) == WalkControl::Stop {
                     return true;
                 }
             }
@@ -573,35 +608,39 @@ impl Roles {
     }
 
     /// The weighted competitors below a role, and the filter to apply further down.
-    pub(crate) fn branches(&self, slot: Slot, view: View) -> (View, Vec<(Branch, u64)>) {
+    pub(crate) fn branches(
+        &self,
+        slot: SlabSlot,
+        filter: ChildFilter,
+    ) -> (ChildFilter, Vec<(RoleBranch, u64)>) {
         let node = &self.nodes[slot];
-        let view = if view == View::Guaranteed && node.is_unsatisfied() {
-            View::All
+        let filter = if filter == ChildFilter::UnmetGuarantee && node.is_unsatisfied() {
+            ChildFilter::All
         } else {
-            view
+            filter
         };
-        let branches = node.children.view(view).map(|key| {
+        let branches = node.children.filtered(filter).map(|key| {
             if key.is_leaf() {
-                (Branch::Leaf, WEIGHT_DEFAULT)
+                (RoleBranch::Leaf, WEIGHT_DEFAULT)
             } else {
-                (Branch::Role(key.slot), self.nodes[key.slot].weight())
+                (RoleBranch::Role(key.slot), self.nodes[key.slot].weight())
             }
         });
-        (view, branches.collect())
+        (filter, branches.collect())
     }
 
     /// The role's own active clients, in order.
-    pub(crate) fn clients_in(&self, slot: Slot) -> impl Iterator<Item = Slot> + '_ {
+    pub(crate) fn clients_in(&self, slot: SlabSlot) -> impl Iterator<Item = SlabSlot> + '_ {
         self.nodes[slot].clients.iter().map(|key| key.slot)
     }
 
     /// The active clients of a subtree, in order.
-    pub(crate) fn takers_below(&self, slot: Slot) -> Vec<Slot> {
-        let mut takers = Vec::new();
-        self.walk_below(slot, View::All, &mut |client, _| {
-            takers.push(client);
-            Flow::Next
+    pub(crate) fn active_clients_below(&self, slot: SlabSlot) -> Vec<SlabSlot> {
+        let mut clients = Vec::new();
+        self.walk_below(slot, ChildFilter::All, &mut |client, _| {
+            clients.push(client);
+            WalkControl::Next
         });
-        takers
+        clients
     }
 }

@@ -1,211 +1,219 @@
-//! The allocation round, which decides the offers. [`Progress`] holds its state between calls.
+//! The allocation round, which decides the offers. [`RoundState`] holds its state between calls.
 
 use std::cmp::Ordering;
 
 use allotment_types::{Resources, Timestamp};
 
-use super::books::Books;
-use super::eligible::{Case, Cut, Offer, Phase, holds_bundle, is_enough, is_open, measure};
-use super::policy::Policy;
-use super::progress::{Budget, Progress, Who};
-use super::roles::{Flow, ROOT};
-use super::slab::Slot;
-use super::sums::Ratio;
-use crate::{Allocation, Part, Round};
+use super::books::AllocatorState;
+use super::eligible::{
+    AllocationPhase, EligibleResources, OfferCandidate, QuotaCut, contains_bundle,
+    divisible_amount, may_use_lot, meets_minimum,
+};
+use super::policy::AllocationPolicy;
+use super::progress::{ClientScope, EvaluationBudget, RoundState};
+use super::roles::{ROOT, WalkControl};
+use super::slab::SlabSlot;
+use super::sums::ShareRatio;
+use crate::{Allocation, Round, RoundPhase};
 
 /// Runs a round for the duration of one call.
 #[derive(Debug)]
-pub(crate) struct Turn<'a> {
-    pub(crate) books: &'a mut Books,
+pub(crate) struct RoundRunner<'a> {
+    pub(crate) state: &'a mut AllocatorState,
     pub(crate) now: Timestamp,
-    round: Progress,
-    budget: &'a mut Budget,
+    round: RoundState,
+    budget: &'a mut EvaluationBudget,
     allocations: &'a mut Vec<Allocation>,
 }
 
 /// The best client for an agent, and what it is offered there.
-type Pick = Option<(Slot, Offer)>;
+type ClientPick = Option<(SlabSlot, EligibleResources)>;
 
-impl Books {
-    pub(crate) fn allocate(&mut self, now: Timestamp, policy: &mut impl Policy) -> Round {
+impl AllocatorState {
+    pub(crate) fn allocate(&mut self, now: Timestamp, policy: &mut impl AllocationPolicy) -> Round {
         self.calls += 1;
-        let mut budget = Budget::new(self.settings.round_looks);
-        let mut decided = Round::default();
-        self.end_by_time(now, &mut budget);
+        let mut budget = EvaluationBudget::new(self.settings.round_looks);
+        let mut result = Round::default();
+        self.expire(now, &mut budget);
         if self.paused {
-            decided.unfinished = self.expiries.any_due(now);
-            self.rounds += u64::from(self.under_way.is_none() && !decided.unfinished);
-            decided.looks = budget.spent();
-            return decided;
+            result.unfinished = self.filter_expiries.any_due(now);
+            self.rounds += u64::from(self.unfinished_round.is_none() && !result.unfinished);
+            result.looks = budget.spent();
+            return result;
         }
-        let news = self.news.any();
-        if news || self.under_way.is_none() {
+        let has_changes = self.pending_changes.any();
+        if has_changes || self.unfinished_round.is_none() {
             // Otherwise only the round itself has changed quota consumption.
-            self.note_quotas();
+            self.queue_quota_changes();
         }
-        if let Some(progress) = self.under_way.take() {
+        if let Some(progress) = self.unfinished_round.take() {
             let progress = *progress;
             // Changes that arrived between calls wait until this round ends, and then get a new
             // round immediately.
-            let agents = self.news.take_agents();
-            self.news.give_back(&progress.news);
-            self.run(now, progress, policy, &mut budget, &mut decided);
-            self.news.give_back(&agents);
-            if self.under_way.is_none() && news {
-                self.begin_round(now, policy, &mut budget, &mut decided);
+            let agents = self.pending_changes.take_agents();
+            self.pending_changes
+                .restore_agents(&progress.changed_agents);
+            self.run_round(now, progress, policy, &mut budget, &mut result);
+            self.pending_changes.restore_agents(&agents);
+            if self.unfinished_round.is_none() && has_changes {
+                self.begin_round(now, policy, &mut budget, &mut result);
             }
         } else {
-            self.begin_round(now, policy, &mut budget, &mut decided);
+            self.begin_round(now, policy, &mut budget, &mut result);
         }
-        self.remember();
-        decided.unfinished = self.under_way.is_some() || self.expiries.any_due(now);
-        decided.looks = budget.spent();
-        decided
+        self.save_quota_state();
+        result.unfinished = self.unfinished_round.is_some() || self.filter_expiries.any_due(now);
+        result.looks = budget.spent();
+        result
     }
 
     /// Starts a round, unless expired filters are still waiting to be processed.
     fn begin_round(
         &mut self,
         now: Timestamp,
-        policy: &mut impl Policy,
-        budget: &mut Budget,
-        decided: &mut Round,
+        policy: &mut impl AllocationPolicy,
+        budget: &mut EvaluationBudget,
+        result: &mut Round,
     ) {
-        if self.expiries.any_due(now) {
+        if self.filter_expiries.any_due(now) {
             return;
         }
         self.rounds += 1;
-        let progress = Progress::new(self);
-        self.run(now, progress, policy, budget, decided);
+        let progress = RoundState::new(self);
+        self.run_round(now, progress, policy, budget, result);
     }
 
     /// Runs a round until it completes or the budget is spent.
-    fn run(
+    fn run_round(
         &mut self,
         now: Timestamp,
-        progress: Progress,
-        policy: &mut impl Policy,
-        budget: &mut Budget,
-        decided: &mut Round,
+        progress: RoundState,
+        policy: &mut impl AllocationPolicy,
+        budget: &mut EvaluationBudget,
+        result: &mut Round,
     ) {
-        let mut turn = Turn {
-            books: self,
+        let mut runner = RoundRunner {
+            state: self,
             now,
-            round: Progress {
+            round: RoundState {
                 calls: progress.calls + 1,
                 ..progress
             },
             budget,
-            allocations: &mut decided.allocations,
+            allocations: &mut result.allocations,
         };
-        if !turn.is_over(policy) {
-            let mut progress = turn.round;
-            progress.ended = std::mem::take(&mut self.accumulations.ended);
-            progress.news = self.news.take_agents();
-            self.under_way = Some(Box::new(progress));
+        if !runner.advance(policy) {
+            let mut progress = runner.round;
+            progress.ended_accumulations = std::mem::take(&mut self.accumulations.ended);
+            progress.changed_agents = self.pending_changes.take_agents();
+            self.unfinished_round = Some(Box::new(progress));
             return;
         }
-        decided.inverse.extend(self.ask_to_leave(now));
+        result.inverse.extend(self.make_inverse_offers(now));
     }
 
     /// Saves the quota state that the next round compares against.
-    fn remember(&mut self) {
-        self.changes_seen = self.roles.changes;
+    fn save_quota_state(&mut self) {
+        self.last_quota_changes = self.roles.quota_changes;
         if self.roles.n_guaranteed == 0 {
             return;
         }
-        let mut spare = super::sums::Sums::default();
+        let mut spare = super::sums::ScalarSums::default();
         for (kind, _) in self.available.as_scalars() {
             spare.set(*kind, self.spare(*kind));
         }
-        self.spare_seen = spare;
+        self.last_spare = spare;
     }
 
     /// Translates quota changes into changed agents and clients.
-    fn note_quotas(&mut self) {
+    fn queue_quota_changes(&mut self) {
         if !self.roles.any_quota() {
             return;
         }
         // Listing a role's active clients requires an up-to-date order.
         self.sort();
-        if self.roles.changes != self.changes_seen {
-            self.news.trick();
+        if self.roles.quota_changes != self.last_quota_changes {
+            self.pending_changes.mark_filter_rechecks();
         }
         let available = self.available.as_scalars();
-        let more = available
+        let spare_grew = available
             .iter()
-            .any(|(kind, _)| self.spare(*kind) > self.spare_seen.get(*kind));
-        if more || std::mem::take(&mut self.roles.promised_more) {
-            self.news.loosen();
+            .any(|(kind, _)| self.spare(*kind) > self.last_spare.get(*kind));
+        if spare_grew || std::mem::take(&mut self.roles.unmet_guarantee_grew) {
+            self.pending_changes.mark_limited_by_guarantees();
         }
-        let mut loosened = std::mem::take(&mut self.roles.loosened);
-        loosened.sort_unstable();
-        loosened.dedup();
-        for role in loosened {
+        let mut relaxed = std::mem::take(&mut self.roles.relaxed_limits);
+        relaxed.sort_unstable();
+        relaxed.dedup();
+        for role in relaxed {
             if self.roles.nodes.get(role).is_some() {
-                for client in self.roles.takers_below(role) {
-                    self.news.client(client);
+                for client in self.roles.active_clients_below(role) {
+                    self.pending_changes.mark_client(client);
                 }
             }
         }
     }
 }
 
-impl Turn<'_> {
+impl RoundRunner<'_> {
     /// Advances the round as far as the budget allows. Returns whether it is complete.
-    fn is_over(&mut self, policy: &mut impl Policy) -> bool {
-        if self.round.stage != Part::Holes {
-            self.books.sort();
+    fn advance(&mut self, policy: &mut impl AllocationPolicy) -> bool {
+        if self.round.stage != RoundPhase::Holes {
+            self.state.sort();
         }
-        self.books.accumulations.ended = std::mem::take(&mut self.round.ended);
+        self.state.accumulations.ended = std::mem::take(&mut self.round.ended_accumulations);
         loop {
             let stage = self.round.stage;
             let done = match stage {
-                Part::Guarantees => self.is_skipped() || self.phase(policy, Phase::Guarantees),
-                Part::Demands => self.demands(policy),
-                Part::FairShare => self.phase(policy, Phase::FairShare),
-                Part::Holes => true,
+                RoundPhase::Guarantees => {
+                    self.skips_guarantees() || self.run_phase(policy, AllocationPhase::Guarantees)
+                }
+                RoundPhase::Demands => self.place_demands(policy),
+                RoundPhase::FairShare => self.run_phase(policy, AllocationPhase::FairShare),
+                RoundPhase::Holes => true,
             };
             if !done {
                 return false;
             }
-            self.round.at = 0;
+            self.round.position = 0;
             self.round.stage = match stage {
-                Part::Guarantees => {
-                    self.round.line = policy.asked_first(self.books);
-                    Part::Demands
+                RoundPhase::Guarantees => {
+                    self.round.client_queue = policy.priority_demands(self.state);
+                    RoundPhase::Demands
                 }
-                Part::Demands => Part::FairShare,
-                Part::FairShare if self.reopen() => Part::Guarantees,
-                Part::FairShare | Part::Holes => return true,
+                RoundPhase::Demands => RoundPhase::FairShare,
+                RoundPhase::FairShare if self.requeue_ended_accumulations() => {
+                    RoundPhase::Guarantees
+                }
+                RoundPhase::FairShare | RoundPhase::Holes => return true,
             };
         }
     }
 
     /// The guarantee phase is skipped entirely when all guarantees are satisfied.
-    fn is_skipped(&self) -> bool {
-        self.round.at == 0 && self.books.roles.required().is_zero()
+    fn skips_guarantees(&self) -> bool {
+        self.round.position == 0 && self.state.roles.required_headroom().is_zero()
     }
 
     /// Evaluates each agent in order. Returns whether the phase is complete.
-    fn phase(&mut self, policy: &mut impl Policy, phase: Phase) -> bool {
-        while self.round.at < self.round.evaluations.len() {
-            if !self.evaluate(policy, phase, self.round.at) {
+    fn run_phase(&mut self, policy: &mut impl AllocationPolicy, phase: AllocationPhase) -> bool {
+        while self.round.position < self.round.evaluations.len() {
+            if !self.evaluate(policy, phase, self.round.position) {
                 return false;
             }
-            self.round.at += 1;
+            self.round.position += 1;
         }
         true
     }
 
     /// Meets the demands that the policy places before fair share, one client after the other.
-    fn demands(&mut self, policy: &impl Policy) -> bool {
-        while let Some(client) = self.round.line.get(self.round.at).copied() {
+    fn place_demands(&mut self, policy: &impl AllocationPolicy) -> bool {
+        while let Some(client) = self.round.client_queue.get(self.round.position).copied() {
             if self.budget.is_spent() {
                 return false;
             }
-            if !self.place_best(policy, client) {
-                self.round.at += 1;
+            if !self.place_best_fit(policy, client) {
+                self.round.position += 1;
             }
         }
         true
@@ -213,31 +221,36 @@ impl Turn<'_> {
 
     /// Grants the client's demand on the agent where the least of the demanded resources stays
     /// free. Returns whether there was such an agent.
-    fn place_best(&mut self, policy: &impl Policy, client: Slot) -> bool {
-        if !self.books.is_taker(client) {
+    fn place_best_fit(&mut self, policy: &impl AllocationPolicy, client: SlabSlot) -> bool {
+        if !self.state.is_active_client(client) {
             return false;
         }
-        let mut best: Option<(Ratio, u64, usize, Offer)> = None;
+        let mut best: Option<(ShareRatio, u64, usize, EligibleResources)> = None;
         for (at, evaluation) in self.round.evaluations.iter().enumerate() {
             self.budget.spend(1);
-            let open = &self.books.news.open;
-            if evaluation.who == Who::Nobody || !open.contains(evaluation.agent as usize) {
+            let open = &self.state.pending_changes.agents_with_free_resources;
+            if evaluation.scope == ClientScope::Skip || !open.contains(evaluation.agent as usize) {
                 continue;
             }
-            let case = self
-                .books
-                .case(self.now, Phase::FairShare, evaluation.agent, client);
-            let Some(case) = case else {
+            let candidate = self.state.candidate(
+                self.now,
+                AllocationPhase::FairShare,
+                evaluation.agent,
+                client,
+            );
+            let Some(candidate) = candidate else {
                 return false;
             };
-            self.budget.spend(case.agent.free.extra_evaluations());
-            if let Ok(offer) = self.books.judge(&case, &mut Cut::default()) {
-                let left = self.books.left_over(&case, &offer);
-                let registration = case.agent.registration;
-                if best
-                    .as_ref()
-                    .is_none_or(|(least, number, ..)| (left, registration) < (*least, *number))
-                {
+            self.budget.spend(candidate.agent.free.extra_evaluations());
+            if let Ok(offer) = self
+                .state
+                .eligible_resources(&candidate, &mut QuotaCut::default())
+            {
+                let left = self.state.leftover_fraction(&candidate, &offer);
+                let registration = candidate.agent.registration;
+                if best.as_ref().is_none_or(|(best_left, number, ..)| {
+                    (left, registration) < (*best_left, *number)
+                }) {
                     best = Some((left, registration, at, offer));
                 }
             }
@@ -246,337 +259,398 @@ impl Turn<'_> {
             return false;
         };
         let agent = self.round.evaluations[at].agent;
-        if !self.is_kept_for_another(policy, agent, client, &offer) {
+        if !self.try_accumulate_for_other(policy, agent, client, &offer) {
             self.grant(agent, client, offer);
         }
         // Any client may be eligible for the remainder.
-        self.round.evaluations[at].who = Who::Everybody;
+        self.round.evaluations[at].scope = ClientScope::All;
         true
     }
 
     /// Schedules the agents whose accumulations ended for another pass through both phases. Returns
     /// whether there are any.
-    fn reopen(&mut self) -> bool {
-        if self.books.accumulations.ended.is_empty() {
+    fn requeue_ended_accumulations(&mut self) -> bool {
+        if self.state.accumulations.ended.is_empty() {
             return false;
         }
-        self.books.accumulations.ended.clear();
+        self.state.accumulations.ended.clear();
         for evaluation in &mut self.round.evaluations {
-            let ended = self.books.news.take_agent(evaluation.agent);
-            evaluation.who = if ended { Who::Everybody } else { Who::Nobody };
+            let ended = self.state.pending_changes.take_agent(evaluation.agent);
+            evaluation.scope = if ended {
+                ClientScope::All
+            } else {
+                ClientScope::Skip
+            };
         }
         true
     }
 
     /// Makes grants on one agent until no client is eligible. Returns false if the budget ran out
     /// first.
-    fn evaluate(&mut self, policy: &mut impl Policy, phase: Phase, at: usize) -> bool {
+    fn evaluate(
+        &mut self,
+        policy: &mut impl AllocationPolicy,
+        phase: AllocationPhase,
+        at: usize,
+    ) -> bool {
         let evaluation = &mut self.round.evaluations[at];
-        let news = evaluation.who != Who::Nobody;
-        if phase == Phase::Guarantees || !news {
+        let has_changes = evaluation.scope != ClientScope::Skip;
+        if phase == AllocationPhase::Guarantees || !has_changes {
             return self.grant_all(policy, phase, at);
         }
-        if self.books.begin_review(self.now, evaluation.agent) {
-            evaluation.who = Who::Everybody;
+        if self.state.begin_review(self.now, evaluation.agent) {
+            evaluation.scope = ClientScope::All;
         }
         let done = self.grant_all(policy, phase, at);
-        self.books.end_review(self.now, done);
+        self.state.end_review(self.now, done);
         done
     }
 
-    fn grant_all(&mut self, policy: &mut impl Policy, phase: Phase, at: usize) -> bool {
+    fn grant_all(
+        &mut self,
+        policy: &mut impl AllocationPolicy,
+        phase: AllocationPhase,
+        at: usize,
+    ) -> bool {
         let agent = self.round.evaluations[at].agent;
-        while self.books.news.open.contains(agent as usize) {
+        while self
+            .state
+            .pending_changes
+            .agents_with_free_resources
+            .contains(agent as usize)
+        {
             if self.budget.is_spent() {
                 return false;
             }
-            let who = self.round.evaluations[at].who;
-            let pick = match who {
+            let scope = self.round.evaluations[at].scope;
+            let pick = match scope {
                 // During a round, an agent is marked as changed only when its accumulation ends.
-                Who::Nobody if !self.books.news.agents.contains(agent as usize) => return true,
-                Who::Nobody | Who::Everybody => self.first_of_all(policy, phase, agent),
-                Who::Newcomers { begin, end } => self.first_of_newcomers(phase, agent, begin..end),
+                ClientScope::Skip
+                    if !self.state.pending_changes.agents.contains(agent as usize) =>
+                {
+                    return true;
+                }
+                ClientScope::Skip | ClientScope::All => {
+                    self.pick_from_all_clients(policy, phase, agent)
+                }
+                ClientScope::Changed { begin, end } => {
+                    self.pick_from_changed_clients(phase, agent, begin..end)
+                }
             };
             let Some((client, offer)) = pick else {
                 return true;
             };
-            if phase == Phase::Guarantees {
+            if phase == AllocationPhase::Guarantees {
                 self.grant(agent, client, offer);
-            } else if !self.is_kept_for_another(policy, agent, client, &offer) {
-                if self.books.is_of_unreserved(agent, &offer) {
-                    self.books.lose_reviewed();
+            } else if !self.try_accumulate_for_other(policy, agent, client, &offer) {
+                if self.state.has_unreserved_scalars(agent, &offer) {
+                    self.state.drop_reviewed_accumulation();
                 }
                 self.grant(agent, client, offer);
             }
-            self.round.evaluations[at].who = Who::Everybody;
+            self.round.evaluations[at].scope = ClientScope::All;
         }
         true
     }
 
     /// Starts an accumulation instead of this grant if another client takes precedence. Returns
     /// whether it did.
-    fn is_kept_for_another(
+    fn try_accumulate_for_other(
         &mut self,
-        policy: &impl Policy,
-        agent: Slot,
-        client: Slot,
-        offer: &Offer,
+        policy: &impl AllocationPolicy,
+        agent: SlabSlot,
+        client: SlabSlot,
+        offer: &EligibleResources,
     ) -> bool {
-        let nobody_waits = self.books.accumulations.n_waiting() == 0 || !self.books.keeps_any();
-        if nobody_waits || !self.books.is_of_unreserved(agent, offer) {
+        let cannot_accumulate =
+            self.state.accumulations.n_waiting() == 0 || !self.state.accumulations_enabled();
+        if cannot_accumulate || !self.state.has_unreserved_scalars(agent, offer) {
             return false;
         }
-        let owed = self
-            .books
-            .owed(self.now, policy, (agent, client), self.budget);
-        let Some((other, size)) = owed else {
+        let beneficiary =
+            self.state
+                .find_beneficiary(self.now, policy, (agent, client), self.budget);
+        let Some((other, size)) = beneficiary else {
             return false;
         };
-        self.books.keep_accumulation(self.now, other, agent, size);
+        self.state.start_accumulation(self.now, other, agent, size);
         true
     }
 
-    fn first_of_all(&mut self, policy: &mut impl Policy, phase: Phase, agent: Slot) -> Pick {
-        let n_clients = self.books.clients.slots();
-        let state = &mut self.books.agents[agent];
-        let free = std::sync::Arc::clone(&state.free);
-        state.filters.prepare(&free, n_clients);
-        if phase == Phase::FairShare {
-            self.books.note_kept_from_guarantees(agent);
+    fn pick_from_all_clients(
+        &mut self,
+        policy: &mut impl AllocationPolicy,
+        phase: AllocationPhase,
+        agent: SlabSlot,
+    ) -> ClientPick {
+        let n_clients = self.state.clients.slots();
+        let agent_state = &mut self.state.agents[agent];
+        let free = std::sync::Arc::clone(&agent_state.free);
+        agent_state.filters.prepare_mask(&free, n_clients);
+        if phase == AllocationPhase::FairShare {
+            self.state.mark_accumulation_for_guarantees(agent);
         }
         self.budget.spend(1);
-        if self.is_hopeless(agent) {
+        if self.has_no_eligible_client(agent) {
             return None;
         }
-        let nobody_stays = self.nobody_stays(agent);
-        let (books, now) = (&*self.books, self.now);
-        let state = &books.agents[agent];
-        let (mut pick, mut last) = (None, None);
-        let mut cuts = Cuts::default();
+        let all_deprioritised = self.all_remaining_deprioritised(agent);
+        let (allocator, now) = (&*self.state, self.now);
+        let agent_state = &allocator.agents[agent];
+        let (mut pick, mut fallback) = (None, None);
+        let mut cuts = AgentQuotaCuts::default();
         let budget = &mut *self.budget;
-        policy.order(books, phase, agent, |client, role| {
+        policy.order(allocator, phase, agent, |client, role| {
             budget.spend(1);
-            if state.filters.masks(client) {
-                return Flow::Next;
+            if agent_state.filters.masks(client) {
+                return WalkControl::Next;
             }
-            let steps = !nobody_stays && books.deprioritised.contains(client);
-            if steps
-                && last.is_some()
-                && books
+            let is_deprioritised = !all_deprioritised && allocator.deprioritised.contains(client);
+            if is_deprioritised
+                && fallback.is_some()
+                && allocator
                     .deprioritised_from(now, client, free.scalars())
                     .is_some()
             {
                 // This client is deprioritized for any offer here, so the fallback already found
                 // comes before it.
-                return Flow::Next;
+                return WalkControl::Next;
             }
-            let Some(case) = books.case(now, phase, agent, client) else {
-                return Flow::Next;
+            let Some(candidate) = allocator.candidate(now, phase, agent, client) else {
+                return WalkControl::Next;
             };
             budget.spend(free.extra_evaluations());
-            let mut cut = Cut::default();
-            let judged = books.judge(&case, &mut cut);
-            cuts.note(role, cut);
-            match judged {
+            let mut cut = QuotaCut::default();
+            let eligible = allocator.eligible_resources(&candidate, &mut cut);
+            cuts.add(role, cut);
+            match eligible {
                 Ok(offer)
-                    if steps
-                        && books
+                    if is_deprioritised
+                        && allocator
                             .deprioritised_from_offer(now, agent, client, &offer)
                             .is_some() =>
                 {
-                    last.get_or_insert((client, offer));
-                    Flow::Next
+                    fallback.get_or_insert((client, offer));
+                    WalkControl::Next
                 }
                 Ok(offer) => {
                     pick = Some((client, offer));
-                    Flow::Stop
+                    WalkControl::Stop
                 }
-                Err(_) => Flow::Next,
+                Err(_) => WalkControl::Next,
             }
         });
-        self.apply(agent, &cuts);
-        pick.or(last)
+        self.record_cuts(agent, &cuts);
+        pick.or(fallback)
     }
 
     /// A quick check that every client which has not filtered the free resources is deprioritized
     /// for them. In that case the normal order applies.
-    fn nobody_stays(&mut self, agent: Slot) -> bool {
-        let books = &mut *self.books;
-        let filters = &books.agents[agent].filters;
-        if !filters.masks_all_but(&books.takers, books.deprioritised.clients()) {
+    fn all_remaining_deprioritised(&mut self, agent: SlabSlot) -> bool {
+        let allocator = &mut *self.state;
+        let filters = &allocator.agents[agent].filters;
+        if !filters.masks_all_but(&allocator.active_clients, allocator.deprioritised.clients()) {
             return false;
         }
-        let free = std::sync::Arc::clone(&books.agents[agent].free);
-        books.all_deprioritised_from(self.now, free.scalars())
+        let free = std::sync::Arc::clone(&allocator.agents[agent].free);
+        allocator.all_deprioritised_from(self.now, free.scalars())
     }
 
     /// A quick check that no client can be granted anything on the agent.
-    fn is_hopeless(&self, agent: Slot) -> bool {
-        let state = &self.books.agents[agent];
-        if state.filters.masks_all(&self.books.takers) {
+    fn has_no_eligible_client(&self, agent: SlabSlot) -> bool {
+        let state = &self.state.agents[agent];
+        if state.filters.masks_all(&self.state.active_clients) {
             return true;
         }
         let free = state.free.scalars();
-        let mut appetites = self.books.roles.node(ROOT).appetites();
-        !appetites.any(|appetite| is_enough(appetite, free))
+        let mut minimums = self.state.roles.node(ROOT).minimum_requests();
+        !minimums.any(|minimum| meets_minimum(minimum, free))
     }
 
-    fn first_of_newcomers(
+    fn pick_from_changed_clients(
         &mut self,
-        phase: Phase,
-        agent: Slot,
-        pairs: std::ops::Range<usize>,
-    ) -> Pick {
-        let (books, now) = (&*self.books, self.now);
-        let mut best: Option<(bool, Slot, Offer)> = None;
-        let mut cuts = Cuts::default();
-        let here = self.round.pairs[pairs].iter().map(|(_, client)| *client);
-        let evaluations = 1 + books.agents[agent].free.extra_evaluations();
-        for client in self.round.newcomers.iter().copied().chain(here) {
+        phase: AllocationPhase,
+        agent: SlabSlot,
+        expired_range: std::ops::Range<usize>,
+    ) -> ClientPick {
+        let (allocator, now) = (&*self.state, self.now);
+        let mut best: Option<(bool, SlabSlot, EligibleResources)> = None;
+        let mut cuts = AgentQuotaCuts::default();
+        let unfiltered = self.round.expired_filters[expired_range]
+            .iter()
+            .map(|(_, client)| *client);
+        let evaluations = 1 + allocator.agents[agent].free.extra_evaluations();
+        for client in self.round.changed_clients.iter().copied().chain(unfiltered) {
             self.budget.spend(evaluations);
-            let Some(state) = books.clients.get(client).filter(|c| c.place.is_some()) else {
+            let Some(client_state) = allocator
+                .clients
+                .get(client)
+                .filter(|c| c.sort_key.is_some())
+            else {
                 continue;
             };
-            let Some(case) = books.case(now, phase, agent, client) else {
+            let Some(candidate) = allocator.candidate(now, phase, agent, client) else {
                 continue;
             };
-            let mut cut = Cut::default();
-            let judged = books.judge(&case, &mut cut);
-            cuts.note(state.role, cut);
-            let Ok(offer) = judged else {
+            let mut cut = QuotaCut::default();
+            let eligible = allocator.eligible_resources(&candidate, &mut cut);
+            cuts.add(client_state.role, cut);
+            let Ok(offer) = eligible else {
                 continue;
             };
-            let steps = books
+            let is_deprioritised = allocator
                 .deprioritised_from_offer(now, agent, client, &offer)
                 .is_some();
-            let is_before = |(their_steps, first, _): &(bool, Slot, Offer)| {
-                let order = steps.cmp(their_steps);
-                order.then_with(|| books.compare(client, *first)) == Ordering::Less
-            };
+            let is_before =
+                |(best_deprioritised, first, _): &(bool, SlabSlot, EligibleResources)| {
+                    let order = is_deprioritised.cmp(best_deprioritised);
+                    order.then_with(|| allocator.compare_clients(client, *first)) == Ordering::Less
+                };
             if best.as_ref().is_none_or(is_before) {
-                best = Some((steps, client, offer));
+                best = Some((is_deprioritised, client, offer));
             }
         }
-        self.apply(agent, &cuts);
+        self.record_cuts(agent, &cuts);
         best.map(|(_, client, offer)| (client, offer))
     }
 
     /// Records where quotas reduced offers, so that a quota change triggers another evaluation
     /// there.
-    fn apply(&mut self, agent: Slot, cuts: &Cuts) {
+    fn record_cuts(&mut self, agent: SlabSlot, cuts: &AgentQuotaCuts) {
         for role in &cuts.roles {
-            self.books.roles.mark_cut(*role);
+            self.state.roles.mark_limit_applied(*role);
         }
         if cuts.by_headroom {
-            self.books.news.bound.grow_and_insert(agent as usize);
+            self.state
+                .pending_changes
+                .limited_by_guarantees
+                .grow_and_insert(agent as usize);
         }
-        if self.books.roles.any_quota() {
-            let free = &self.books.agents[agent].free;
-            if free.unchoppable || free.revocable {
-                self.books.news.tricky.grow_and_insert(agent as usize);
+        if self.state.roles.any_quota() {
+            let free = &self.state.agents[agent].free;
+            if free.indivisible || free.revocable {
+                self.state
+                    .pending_changes
+                    .needs_filter_recheck
+                    .grow_and_insert(agent as usize);
             }
         }
     }
 
     /// Gives `offer` of an agent to `client`.
-    fn grant(&mut self, agent: Slot, client: Slot, offer: Offer) {
+    fn grant(&mut self, agent: SlabSlot, client: SlabSlot, offer: EligibleResources) {
         self.budget.spend(1);
-        let books = &mut *self.books;
-        let (mut what, n) = match offer {
-            Offer::Whole => (std::sync::Arc::clone(&books.agents[agent].free), 0),
-            Offer::Part(resources, n) => (books.bundles.keep(&resources), n),
+        let allocator = &mut *self.state;
+        let (mut bundle, n_bundles) = match offer {
+            EligibleResources::Whole => (std::sync::Arc::clone(&allocator.agents[agent].free), 0),
+            EligibleResources::Part(resources, n_bundles) => {
+                (allocator.bundles.intern(&resources), n_bundles)
+            }
         };
-        if n == 0 && books.agents[agent].total.shared {
-            let shared = books.share(self.now, agent, client);
-            let all = what.resources.plus(&shared);
-            what = books.bundles.keep(&all);
+        if n_bundles == 0 && allocator.agents[agent].total.shared {
+            let shared = allocator.take_shared_lots(self.now, agent, client);
+            let all = bundle.resources.plus(&shared);
+            bundle = allocator.bundles.intern(&all);
         }
         if let (Some(framework), Some(role)) = (
-            books.frameworks.get(books.clients[client].framework),
-            books.role_of(client),
+            allocator
+                .frameworks
+                .get(allocator.clients[client].framework),
+            allocator.role_of(client),
         ) {
             self.allocations.push(Allocation {
                 framework: framework.id.clone(),
                 role: role.clone(),
-                agent: books.agents[agent].id.clone(),
-                resources: what.resources.clone(),
+                agent: allocator.agents[agent].id.clone(),
+                resources: bundle.resources.clone(),
             });
         }
-        books.hold(agent, client, &what);
-        books.grants += 1;
-        let (grants, role) = (books.grants, books.clients[client].role);
-        if let Some(wants) = &mut books.clients[client].wants {
-            wants.count += 1;
-            wants.served = grants;
-            if let Some(asked) = &mut wants.demand {
-                asked.left = asked.left.saturating_sub(n);
+        allocator.hold(agent, client, &bundle);
+        allocator.grants += 1;
+        let (grants, role) = (allocator.grants, allocator.clients[client].role);
+        if let Some(subscription) = &mut allocator.clients[client].subscription {
+            subscription.n_grants += 1;
+            subscription.last_grant = grants;
+            if let Some(demand) = &mut subscription.demand {
+                demand.remaining = demand.remaining.saturating_sub(n_bundles);
             }
         }
-        books.roles.count(role);
-        let size = books.accumulation_size(agent).cloned();
-        let is_kept = books.agents[agent].accumulation == Some(client)
+        allocator.roles.count_grant(role);
+        let size = allocator.accumulation_size(agent).cloned();
+        let completes_accumulation = allocator.agents[agent].accumulation == Some(client)
             && size
                 .as_ref()
-                .is_some_and(|size| holds_bundle(&what.resources, &size.amounts));
-        let state = &mut books.agents[agent];
-        if is_kept {
-            state.granted_kept = size.map(|size| (client, size));
-            state.paused.1 = 0;
-            books.end_accumulation(agent);
-        } else if state
-            .granted_kept
+                .is_some_and(|size| contains_bundle(&bundle.resources, &size.amounts));
+        let agent_state = &mut allocator.agents[agent];
+        if completes_accumulation {
+            agent_state.granted_accumulation = size.map(|size| (client, size));
+            agent_state.accumulation_backoff.1 = 0;
+            allocator.end_accumulation(agent);
+        } else if agent_state
+            .granted_accumulation
             .as_ref()
-            .is_some_and(|(whose, _)| *whose == client)
+            .is_some_and(|(owner, _)| *owner == client)
         {
-            state.granted_kept = None;
+            agent_state.granted_accumulation = None;
         }
-        books.wants_less(client);
-        books.turn = books.agents[agent].registration + 1;
+        allocator.refresh_client(client);
+        allocator.next_registration = allocator.agents[agent].registration + 1;
     }
 }
 
-impl Books {
+impl AllocatorState {
     /// The largest fraction of the agent's total that stays free, over the resources in the demand.
-    fn left_over(&self, case: &Case<'_>, offer: &Offer) -> Ratio {
-        let (Offer::Part(taken, _), Some(asked)) = (offer, &case.wants.demand) else {
-            return Ratio::ZERO;
+    fn leftover_fraction(
+        &self,
+        candidate: &OfferCandidate<'_>,
+        offer: &EligibleResources,
+    ) -> ShareRatio {
+        let (EligibleResources::Part(taken, _), Some(demand)) =
+            (offer, &candidate.subscription.demand)
+        else {
+            return ShareRatio::ZERO;
         };
-        let names = asked.demand.bundle.keys().map(|name| {
-            let free = measure(&case.agent.free.resources, name);
-            let left = free.saturating_sub(measure(taken, name));
-            Ratio::new(left, measure(&case.agent.total.resources, name).max(1), 1)
+        let names = demand.demand.bundle.keys().map(|name| {
+            let free = divisible_amount(&candidate.agent.free.resources, name);
+            let left = free.saturating_sub(divisible_amount(taken, name));
+            ShareRatio::new(
+                left,
+                divisible_amount(&candidate.agent.total.resources, name).max(1),
+                1,
+            )
         });
-        names.max().unwrap_or(Ratio::ZERO)
+        names.max().unwrap_or(ShareRatio::ZERO)
     }
 
     /// Takes the agent's shared lots that the client may use and that have not been offered in this
     /// round.
-    fn share(&mut self, now: Timestamp, agent: Slot, client: Slot) -> Resources {
+    fn take_shared_lots(&mut self, now: Timestamp, agent: SlabSlot, client: SlabSlot) -> Resources {
         let round = self.rounds;
-        let Some(case) = self.case(now, Phase::FairShare, agent, client) else {
+        let Some(candidate) = self.candidate(now, AllocationPhase::FairShare, agent, client) else {
             return Resources::EMPTY;
         };
-        let given = case.agent.shared_given.as_ref();
-        let given = given
-            .filter(|given| given.0 == round)
-            .map(|given| given.1.clone());
-        let given = given.unwrap_or_default();
-        let shared = case.agent.shared();
-        let open = shared.filter(|name, lot| is_open(lot, &case) && given.get(name, lot).is_none());
-        self.agents[agent].shared_given = Some(Box::new((round, given.plus(&open))));
+        let offered = candidate.agent.shared_offered.as_ref();
+        let offered = offered
+            .filter(|offered| offered.0 == round)
+            .map(|offered| offered.1.clone());
+        let offered = offered.unwrap_or_default();
+        let shared = candidate.agent.shared();
+        let open = shared
+            .filter(|name, lot| may_use_lot(lot, &candidate) && offered.get(name, lot).is_none());
+        self.agents[agent].shared_offered = Some(Box::new((round, offered.plus(&open))));
         open
     }
 }
 
 /// The quota rules that reduced offers while one agent was evaluated.
 #[derive(Debug, Default)]
-struct Cuts {
-    roles: Vec<Slot>,
+struct AgentQuotaCuts {
+    roles: Vec<SlabSlot>,
     by_headroom: bool,
 }
 
-impl Cuts {
-    fn note(&mut self, role: Slot, cut: Cut) {
+impl AgentQuotaCuts {
+    fn add(&mut self, role: SlabSlot, cut: QuotaCut) {
         self.by_headroom |= cut.by_headroom;
         if cut.by_limit && self.roles.last() != Some(&role) {
             self.roles.push(role);

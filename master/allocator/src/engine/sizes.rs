@@ -3,47 +3,52 @@
 
 use std::sync::Arc;
 
-use allotment_types::{Name, Role, Timestamp};
+use allotment_types::{ResourceName, Role, Timestamp};
 
-use super::accumulation::growing;
-use super::books::Books;
-use super::bundle::Bundle;
-use super::clients::ClientState;
-use super::slab::Slot;
-use super::sums::{Kind, Kinds, Ratio, Scalars, Totals, holds};
-use crate::{Amounts, Pending};
+use super::accumulation::exponential_backoff;
+use super::books::AllocatorState;
+use super::bundle::InternedBundle;
+use super::clients::ClientSubscription;
+use super::slab::SlabSlot;
+use super::sums::{
+    ClusterTotals, ResourceKind, ResourceKinds, Scalars, ShareRatio, contains_amounts,
+};
+use crate::{Amounts, PendingTasks};
 
 /// The maximum number of ended task sizes remembered per client.
 const ENDED_MAX: usize = 4;
 
 /// The size of a pending task.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct SizeInfo {
+pub(crate) struct TaskSizeInfo {
     pub(crate) amounts: Amounts,
     /// The same without ports, which are counted and not measured.
     pub(crate) scalars: Box<Scalars>,
 }
 
 /// A shared task size.
-pub(crate) type Size = Arc<SizeInfo>;
+pub(crate) type SharedTaskSize = Arc<TaskSizeInfo>;
 
 /// Builds a size from the amounts that a framework reported.
-pub(crate) fn stated(amounts: &Amounts, kinds: &mut Kinds) -> Size {
+pub(crate) fn reported_size(amounts: &Amounts, kinds: &mut ResourceKinds) -> SharedTaskSize {
     let mut amounts = amounts.clone();
     amounts.retain(|_, amount| !amount.is_zero());
     let mut scalars = amounts.clone();
-    scalars.remove(&Name::PORTS);
-    Arc::new(SizeInfo {
-        scalars: kinds.numbered(&scalars).into(),
+    scalars.remove(&ResourceName::PORTS);
+    Arc::new(TaskSizeInfo {
+        scalars: kinds.index_amounts(&scalars).into(),
         amounts,
     })
 }
 
 /// Groups pending tasks by size, with the count of each. Empty sizes and zero counts are dropped.
-pub(crate) fn pending(pending: &[Pending], kinds: &mut Kinds) -> Vec<(Size, u32)> {
-    let mut sizes: Vec<(Size, u32)> = Vec::new();
-    for Pending { bundle, count } in pending {
-        let size = stated(bundle, kinds);
+pub(crate) fn group_pending(
+    pending: &[PendingTasks],
+    kinds: &mut ResourceKinds,
+) -> Vec<(SharedTaskSize, u32)> {
+    let mut sizes: Vec<(SharedTaskSize, u32)> = Vec::new();
+    for PendingTasks { bundle, count } in pending {
+        let size = reported_size(bundle, kinds);
         if *count == 0 || size.amounts.is_empty() {
             continue;
         }
@@ -57,105 +62,114 @@ pub(crate) fn pending(pending: &[Pending], kinds: &mut Kinds) -> Vec<(Size, u32)
 
 /// The task sizes inferred for a client that reports none.
 #[derive(Debug, Default)]
-pub(crate) struct Learned {
+pub(crate) struct InferredSizes {
     /// The distinct sizes of its ended tasks, oldest first.
-    ended: Vec<Size>,
+    ended: Vec<SharedTaskSize>,
     /// The size to try next while no task has ended: twice what it declined.
-    next: Option<Size>,
+    next_guess: Option<SharedTaskSize>,
     /// The number of consecutive accumulations that it declined.
-    pub(crate) vain: u32,
+    pub(crate) n_declined_accumulations: u32,
 }
 
-impl Learned {
+impl InferredSizes {
     pub(crate) const fn is_empty(&self) -> bool {
-        self.ended.is_empty() && self.next.is_none()
+        self.ended.is_empty() && self.next_guess.is_none()
     }
 
     /// The smallest ended task size that does not fit into any bundle the client recently declined.
     fn smallest(
         &self,
         now: Timestamp,
-        returned: &[(Bundle, Timestamp)],
-        totals: &Totals,
-    ) -> Option<&Size> {
-        let too_large = |size: &&Size| {
-            let mut returned = returned.iter().filter(|(_, until)| now < *until);
-            !returned.any(|(bundle, _)| holds(bundle.scalars(), &size.scalars))
+        declined_bundles: &[(InternedBundle, Timestamp)],
+        totals: &ClusterTotals,
+    ) -> Option<&SharedTaskSize> {
+        let too_large = |size: &&SharedTaskSize| {
+            let mut declined_bundles = declined_bundles.iter().filter(|(_, until)| now < *until);
+            !declined_bundles.any(|(bundle, _)| contains_amounts(bundle.scalars(), &size.scalars))
         };
-        let share = |size: &&Size| Ratio::dominant_of([&size.scalars, &[], &[]], totals, 1);
+        let share =
+            |size: &&SharedTaskSize| ShareRatio::dominant_of([&size.scalars, &[], &[]], totals, 1);
         self.ended.iter().filter(too_large).min_by_key(share)
     }
 }
 
-impl Books {
+impl AllocatorState {
     /// The size of the task that the client would launch on the agent, if an accumulation may be
     /// started for it.
-    pub(crate) fn waits_for(&self, now: Timestamp, client: Slot, agent: Slot) -> Option<&Size> {
-        let wants = self.clients[client].wants.as_ref()?;
-        if wants.cooling_until.is_some_and(|until| now < until) {
+    pub(crate) fn awaited_size(
+        &self,
+        now: Timestamp,
+        client: SlabSlot,
+        agent: SlabSlot,
+    ) -> Option<&SharedTaskSize> {
+        let subscription = self.clients[client].subscription.as_ref()?;
+        if subscription.cooldown_until.is_some_and(|until| now < until) {
             return None;
         }
         let total = self.agents[agent].total.scalars();
-        let fits = |size: &&Size| holds(total, &size.scalars);
-        if let Some(asked) = &wants.demand {
-            let more = asked.demand.hole && wants.kept.len() < asked.left as usize;
-            return Some(&asked.size).filter(|size| more && fits(size));
+        let fits = |size: &&SharedTaskSize| contains_amounts(total, &size.scalars);
+        if let Some(demand) = &subscription.demand {
+            let may_accumulate = demand.demand.hole
+                && subscription.accumulation_agents.len() < demand.remaining as usize;
+            return Some(&demand.size).filter(|size| may_accumulate && fits(size));
         }
-        if let Some(pending) = &wants.pending {
-            let kept = |size: &Size| {
-                let kept = wants
-                    .kept
+        if let Some(pending) = &subscription.pending {
+            let accumulated = |size: &SharedTaskSize| {
+                let accumulated = subscription
+                    .accumulation_agents
                     .iter()
                     .filter_map(|at| self.accumulation_size(*at));
-                kept.filter(|other| *other == size).count()
+                accumulated.filter(|other| *other == size).count()
             };
             let mut sizes = pending.iter();
-            let first = sizes.find(|(size, n)| fits(&size) && kept(size) < *n as usize);
+            let first = sizes.find(|(size, n)| fits(&size) && accumulated(size) < *n as usize);
             return first.map(|(size, _)| size);
         }
-        let tries = wants.learned.ended.is_empty();
-        let needs = self.seems_to_need(now, wants);
-        needs.filter(|size| fits(size) && (!tries || wants.kept.is_empty()))
+        let is_guessing = subscription.inferred_sizes.ended.is_empty();
+        let needs = self.inferred_size(now, subscription);
+        needs.filter(|size| {
+            fits(size) && (!is_guessing || subscription.accumulation_agents.is_empty())
+        })
     }
 
     /// The inferred task size of a client that reports none. `None` if there is no evidence.
-    pub(crate) fn seems_to_need<'a>(
+    pub(crate) fn inferred_size<'a>(
         &'a self,
         now: Timestamp,
-        wants: &'a ClientState,
-    ) -> Option<&'a Size> {
-        let learned = &wants.learned;
-        if wants.demand.is_some() || wants.pending.is_some() {
+        subscription: &'a ClientSubscription,
+    ) -> Option<&'a SharedTaskSize> {
+        let inferred = &subscription.inferred_sizes;
+        if subscription.demand.is_some() || subscription.pending.is_some() {
             None
-        } else if learned.ended.is_empty() {
-            learned.next.as_ref()
+        } else if inferred.ended.is_empty() {
+            inferred.next_guess.as_ref()
         } else {
-            learned.smallest(now, &wants.returned, &self.totals)
+            inferred.smallest(now, &subscription.declined, &self.totals)
         }
     }
 
     /// The pending tasks reported by active clients in the role's subtree, lowest share first.
-    pub(crate) fn said_to_wait(&self, role: &Role) -> Vec<Pending> {
+    pub(crate) fn reported_pending(&self, role: &Role) -> Vec<PendingTasks> {
         let Some(slot) = self.roles.find(role) else {
             return Vec::new();
         };
-        let below = |client: &Slot| {
+        let below = |client: &SlabSlot| {
             let mut path = self.roles.path(self.clients[*client].role);
             path.any(|at| at == slot)
         };
-        let mut takers: Vec<Slot> = self.all_takers().filter(below).collect();
-        takers.sort_by(|left, right| self.compare(*left, *right));
+        let mut clients: Vec<SlabSlot> = self.all_active_clients().filter(below).collect();
+        clients.sort_by(|left, right| self.compare_clients(*left, *right));
         let mut waiting = Vec::new();
-        for client in takers {
-            let Some(wants) = &self.clients[client].wants else {
+        for client in clients {
+            let Some(subscription) = &self.clients[client].subscription else {
                 continue;
             };
-            let tasks = |size: &Size, count| Pending {
+            let tasks = |size: &SharedTaskSize, count| PendingTasks {
                 bundle: size.amounts.clone(),
                 count,
             };
-            match (&wants.demand, &wants.pending) {
-                (Some(asked), _) => waiting.push(tasks(&asked.size, asked.left)),
+            match (&subscription.demand, &subscription.pending) {
+                (Some(demand), _) => waiting.push(tasks(&demand.size, demand.remaining)),
                 (None, pending) => {
                     let pending = pending.iter().flatten();
                     waiting.extend(pending.map(|(size, count)| tasks(size, *count)));
@@ -166,102 +180,109 @@ impl Books {
     }
 
     /// Learns a task size from the resources that an ended task released.
-    pub(crate) fn learn_ended(&mut self, client: Slot, back: &Bundle) {
-        let Some(wants) = &mut self.clients[client].wants else {
+    pub(crate) fn learn_ended(&mut self, client: SlabSlot, released: &InternedBundle) {
+        let Some(subscription) = &mut self.clients[client].subscription else {
             return;
         };
-        let scalars = back.scalars();
-        let known = |size: &Size| *size.scalars == *scalars;
-        let learned = &mut wants.learned;
-        if scalars.is_empty() || learned.ended.iter().any(known) {
+        let scalars = released.scalars();
+        let known = |size: &SharedTaskSize| *size.scalars == *scalars;
+        let inferred = &mut subscription.inferred_sizes;
+        if scalars.is_empty() || inferred.ended.iter().any(known) {
             return;
         }
-        if learned.ended.len() == ENDED_MAX {
-            learned.ended.remove(0);
+        if inferred.ended.len() == ENDED_MAX {
+            inferred.ended.remove(0);
         }
-        learned.ended.push(size_of(scalars, &self.bundles.kinds));
-        learned.next = None;
-        self.list_waiting(client);
+        inferred.ended.push(size_of(scalars, &self.bundles.kinds));
+        inferred.next_guess = None;
+        self.update_waiting(client);
     }
 
-    /// Learns from a declined offer. `was_kept` is true if the offer was an accumulation for this
-    /// client.
+    /// Learns from a declined offer. `was_accumulated` is true if the offer was an accumulation for
+    /// this client.
     pub(crate) fn learn_declined(
         &mut self,
         now: Timestamp,
-        agent: Slot,
-        client: Slot,
-        back: &Bundle,
-        was_kept: bool,
+        agent: SlabSlot,
+        client: SlabSlot,
+        released: &InternedBundle,
+        was_accumulated: bool,
     ) {
         let total = self.agents[agent].total.scalars();
-        let Some(wants) = &mut self.clients[client].wants else {
+        let Some(subscription) = &mut self.clients[client].subscription else {
             return;
         };
-        let says = wants.demand.is_some() || wants.pending.is_some();
-        let in_vain = if says || !wants.learned.ended.is_empty() {
-            was_kept
+        let reports_sizes = subscription.demand.is_some() || subscription.pending.is_some();
+        let wasted = if reports_sizes || !subscription.inferred_sizes.ended.is_empty() {
+            was_accumulated
         } else {
-            let next = &mut wants.learned.next;
-            let declined = back.scalars();
+            let next = &mut subscription.inferred_sizes.next_guess;
+            let declined = released.scalars();
             let tried = next.as_ref().is_none_or(|next| {
-                let known =
-                    |(kind, _): &(Kind, u128)| super::sums::amount(&next.scalars, *kind) > 0;
-                holds(declined, &next.scalars) || !declined.iter().all(known)
+                let known = |(kind, _): &(ResourceKind, u128)| {
+                    super::sums::amount(&next.scalars, *kind) > 0
+                };
+                contains_amounts(declined, &next.scalars) || !declined.iter().all(known)
             });
             if tried {
-                *next = twice(back.scalars(), total).map(|s| size_of(&s, &self.bundles.kinds));
+                *next =
+                    doubled(released.scalars(), total).map(|s| size_of(&s, &self.bundles.kinds));
             }
-            was_kept && next.is_none()
+            was_accumulated && next.is_none()
         };
-        if in_vain && wants.cooling_until.is_none_or(|until| until <= now) {
-            let pause = growing(self.settings.hole_timeout, wants.learned.vain);
-            wants.learned.vain += 1;
-            wants.cooling_until = Some(now + pause);
+        if wasted && subscription.cooldown_until.is_none_or(|until| until <= now) {
+            let cooldown = exponential_backoff(
+                self.settings.hole_timeout,
+                subscription.inferred_sizes.n_declined_accumulations,
+            );
+            subscription.inferred_sizes.n_declined_accumulations += 1;
+            subscription.cooldown_until = Some(now + cooldown);
             self.end_accumulations_of(client);
         }
-        self.list_waiting(client);
+        self.update_waiting(client);
     }
 
-    /// Learns from a used offer. If `was_kept` is true, the offer fit just one task, so the
+    /// Learns from a used offer. If `was_accumulated` is true, the offer fit just one task, so the
     /// client's allocation on the agent gives the task's size.
-    pub(crate) fn learn_used(&mut self, agent: Slot, client: Slot, was_kept: bool) {
+    pub(crate) fn learn_used(&mut self, agent: SlabSlot, client: SlabSlot, was_accumulated: bool) {
         let held = self.agents[agent].held_by(client).cloned();
-        let Some(wants) = &mut self.clients[client].wants else {
+        let Some(subscription) = &mut self.clients[client].subscription else {
             return;
         };
-        wants.learned.vain = 0;
-        if let Some(held) = held.filter(|_| was_kept && wants.learned.ended.is_empty()) {
+        subscription.inferred_sizes.n_declined_accumulations = 0;
+        if let Some(held) =
+            held.filter(|_| was_accumulated && subscription.inferred_sizes.ended.is_empty())
+        {
             self.learn_ended(client, &held);
         }
     }
 }
 
-impl ClientState {
+impl ClientSubscription {
     /// Whether the client may be waiting to launch tasks of a known size.
     pub(crate) fn may_wait(&self) -> bool {
         match (&self.demand, &self.pending) {
-            (Some(asked), _) => asked.demand.hole && !asked.size.amounts.is_empty(),
+            (Some(demand), _) => demand.demand.hole && !demand.size.amounts.is_empty(),
             (None, Some(pending)) => !pending.is_empty(),
-            (None, None) => !self.learned.is_empty(),
+            (None, None) => !self.inferred_sizes.is_empty(),
         }
     }
 }
 
-fn size_of(scalars: &Scalars, kinds: &Kinds) -> Size {
-    Arc::new(SizeInfo {
-        amounts: kinds.named(scalars),
+fn size_of(scalars: &Scalars, kinds: &ResourceKinds) -> SharedTaskSize {
+    Arc::new(TaskSizeInfo {
+        amounts: kinds.named_amounts(scalars),
         scalars: scalars.into(),
     })
 }
 
 /// Doubles every amount, capped at half of the machine. `None` if that is no increase.
-fn twice(declined: &Scalars, total: &Scalars) -> Option<Vec<(Kind, u128)>> {
+fn doubled(declined: &Scalars, total: &Scalars) -> Option<Vec<(ResourceKind, u128)>> {
     let half = |kind| super::sums::amount(total, kind) / 2;
-    let next: Vec<(Kind, u128)> = declined
+    let next: Vec<(ResourceKind, u128)> = declined
         .iter()
         .map(|(kind, amount)| (*kind, (2 * amount).min(half(*kind))))
         .filter(|(_, amount)| *amount > 0)
         .collect();
-    (!holds(declined, &next)).then_some(next)
+    (!contains_amounts(declined, &next)).then_some(next)
 }

@@ -3,21 +3,21 @@
 use std::ops::{Index, IndexMut};
 
 /// The index of a value in a slab.
-pub(crate) type Slot = u32;
+pub(crate) type SlabSlot = u32;
 
 /// Values by slot.
 ///
 /// A stored slot must always refer to a live value: indexing a free slot is a bug in this crate.
 #[derive(Debug)]
 pub(crate) struct Slab<T> {
-    things: Vec<Option<T>>,
-    free: Vec<Slot>,
+    values: Vec<Option<T>>,
+    free: Vec<SlabSlot>,
 }
 
 impl<T> Default for Slab<T> {
     fn default() -> Self {
         Self {
-            things: Vec::new(),
+            values: Vec::new(),
             free: Vec::new(),
         }
     }
@@ -25,56 +25,56 @@ impl<T> Default for Slab<T> {
 
 impl<T> Slab<T> {
     /// Stores a value in a free slot.
-    pub(crate) fn insert(&mut self, thing: T) -> Slot {
+    pub(crate) fn insert(&mut self, value: T) -> SlabSlot {
         if let Some(slot) = self.free.pop() {
-            self.things[slot as usize] = Some(thing);
+            self.values[slot as usize] = Some(value);
             return slot;
         }
-        let slot = Slot::try_from(self.things.len()).unwrap_or(Slot::MAX);
-        self.things.push(Some(thing));
+        let slot = SlabSlot::try_from(self.values.len()).unwrap_or(SlabSlot::MAX);
+        self.values.push(Some(value));
         slot
     }
 
     /// Removes a value and frees its slot.
-    pub(crate) fn remove(&mut self, slot: Slot) -> Option<T> {
-        let thing = self.things.get_mut(slot as usize)?.take()?;
+    pub(crate) fn remove(&mut self, slot: SlabSlot) -> Option<T> {
+        let value = self.values.get_mut(slot as usize)?.take()?;
         self.free.push(slot);
-        Some(thing)
+        Some(value)
     }
 
-    pub(crate) fn get(&self, slot: Slot) -> Option<&T> {
-        self.things.get(slot as usize)?.as_ref()
+    pub(crate) fn get(&self, slot: SlabSlot) -> Option<&T> {
+        self.values.get(slot as usize)?.as_ref()
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (Slot, &T)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (SlabSlot, &T)> {
         (0..)
-            .zip(&self.things)
-            .filter_map(|(slot, thing)| Some((slot, thing.as_ref()?)))
+            .zip(&self.values)
+            .filter_map(|(slot, value)| Some((slot, value.as_ref()?)))
     }
 
     /// How many slots there are, free ones included.
     pub(crate) fn slots(&self) -> usize {
-        self.things.len()
+        self.values.len()
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.things.len() == self.free.len()
+        self.values.len() == self.free.len()
     }
 }
 
-impl<T> Index<Slot> for Slab<T> {
+impl<T> Index<SlabSlot> for Slab<T> {
     type Output = T;
 
-    fn index(&self, slot: Slot) -> &T {
-        self.things[slot as usize]
+    fn index(&self, slot: SlabSlot) -> &T {
+        self.values[slot as usize]
             .as_ref()
             .expect("a kept slot holds something")
     }
 }
 
-impl<T> IndexMut<Slot> for Slab<T> {
-    fn index_mut(&mut self, slot: Slot) -> &mut T {
-        self.things[slot as usize]
+impl<T> IndexMut<SlabSlot> for Slab<T> {
+    fn index_mut(&mut self, slot: SlabSlot) -> &mut T {
+        self.values[slot as usize]
             .as_mut()
             .expect("a kept slot holds something")
     }
@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_free_slot_is_given_again() {
+    fn free_slots_are_reused() {
         let mut slab = Slab::default();
         let (a, b) = (slab.insert("a"), slab.insert("b"));
         assert_eq!(slab.remove(a), Some("a"));

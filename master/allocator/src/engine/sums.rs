@@ -6,60 +6,60 @@
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
-use allotment_types::{Fixed, Name};
+use allotment_types::{Fixed, ResourceName};
 
 use crate::{Amounts, Share};
 
 /// A dense, stable index for the name of a scalar resource.
-pub(crate) type Kind = u32;
+pub(crate) type ResourceKind = u32;
 
 /// The amounts of one bundle in thousandths, sorted by kind.
 ///
 /// The type is wider than one lot's amount, so no sum over lots or agents saturates and every
 /// addition can be undone exactly.
-pub(crate) type Scalars = [(Kind, u128)];
+pub(crate) type Scalars = [(ResourceKind, u128)];
 
 /// The mapping between resource names and kinds.
 #[derive(Debug, Default)]
-pub(crate) struct Kinds {
-    by_name: BTreeMap<Name, Kind>,
-    names: Vec<Name>,
+pub(crate) struct ResourceKinds {
+    by_name: BTreeMap<ResourceName, ResourceKind>,
+    names: Vec<ResourceName>,
 }
 
-impl Kinds {
+impl ResourceKinds {
     /// The kind of `name`, assigned on first use.
-    pub(crate) fn number(&mut self, name: &Name) -> Kind {
+    pub(crate) fn intern(&mut self, name: &ResourceName) -> ResourceKind {
         if let Some(kind) = self.by_name.get(name) {
             return *kind;
         }
-        let kind = Kind::try_from(self.names.len()).unwrap_or(Kind::MAX);
+        let kind = ResourceKind::try_from(self.names.len()).unwrap_or(ResourceKind::MAX);
         self.names.push(name.clone());
         self.by_name.insert(name.clone(), kind);
         kind
     }
 
     /// The kind of `name`, if it has one.
-    pub(crate) fn find(&self, name: &Name) -> Option<Kind> {
+    pub(crate) fn find(&self, name: &ResourceName) -> Option<ResourceKind> {
         self.by_name.get(name).copied()
     }
 
     /// The name of a kind.
-    pub(crate) fn name(&self, kind: Kind) -> Option<&Name> {
+    pub(crate) fn name(&self, kind: ResourceKind) -> Option<&ResourceName> {
         self.names.get(kind as usize)
     }
 
     /// Converts amounts by name to amounts by kind, in ascending order.
-    pub(crate) fn numbered(&mut self, amounts: &Amounts) -> Vec<(Kind, u128)> {
-        let mut numbered: Vec<(Kind, u128)> = amounts
+    pub(crate) fn index_amounts(&mut self, amounts: &Amounts) -> Vec<(ResourceKind, u128)> {
+        let mut numbered: Vec<(ResourceKind, u128)> = amounts
             .iter()
-            .map(|(name, amount)| (self.number(name), u128::from(amount.thousandths())))
+            .map(|(name, amount)| (self.intern(name), u128::from(amount.thousandths())))
             .collect();
         numbered.sort_unstable();
         numbered
     }
 
     /// Converts sums to public amounts by name, saturating those that are too large.
-    pub(crate) fn named(&self, sums: &Scalars) -> Amounts {
+    pub(crate) fn named_amounts(&self, sums: &Scalars) -> Amounts {
         sums.iter()
             .filter(|(_, sum)| *sum > 0)
             .filter_map(|(kind, sum)| Some((self.name(*kind)?.clone(), fixed(*sum))))
@@ -73,7 +73,7 @@ pub(crate) fn fixed(sum: u128) -> Fixed {
 }
 
 /// The amount of `kind`.
-pub(crate) fn amount(scalars: &Scalars, kind: Kind) -> u128 {
+pub(crate) fn amount(scalars: &Scalars, kind: ResourceKind) -> u128 {
     scalars
         .iter()
         .find(|(found, _)| *found == kind)
@@ -81,16 +81,16 @@ pub(crate) fn amount(scalars: &Scalars, kind: Kind) -> u128 {
 }
 
 /// Whether there is as much of every kind in `all` as in `some`.
-pub(crate) fn holds(all: &Scalars, some: &Scalars) -> bool {
+pub(crate) fn contains_amounts(all: &Scalars, some: &Scalars) -> bool {
     some.iter()
         .all(|(kind, least)| amount(all, *kind) >= *least)
 }
 
 /// A sum over many bundles.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Sums(Vec<(Kind, u128)>);
+pub(crate) struct ScalarSums(Vec<(ResourceKind, u128)>);
 
-impl Sums {
+impl ScalarSums {
     pub(crate) fn add(&mut self, scalars: &Scalars) {
         for (hint, (kind, more)) in scalars.iter().enumerate() {
             let sum = self.entry(*kind, hint);
@@ -106,12 +106,12 @@ impl Sums {
         }
     }
 
-    pub(crate) fn set(&mut self, kind: Kind, sum: u128) {
+    pub(crate) fn set(&mut self, kind: ResourceKind, sum: u128) {
         *self.entry(kind, 0) = sum;
     }
 
     /// The sum for `kind`. It is probably at index `hint`, since most sums have the same kinds.
-    fn entry(&mut self, kind: Kind, hint: usize) -> &mut u128 {
+    fn entry(&mut self, kind: ResourceKind, hint: usize) -> &mut u128 {
         let at = match self.find(kind, hint) {
             Ok(at) => at,
             Err(at) => {
@@ -122,18 +122,18 @@ impl Sums {
         &mut self.0[at].1
     }
 
-    fn find(&self, kind: Kind, hint: usize) -> Result<usize, usize> {
+    fn find(&self, kind: ResourceKind, hint: usize) -> Result<usize, usize> {
         match self.0.get(hint) {
             Some((found, _)) if *found == kind => Ok(hint),
             _ => self.0.binary_search_by_key(&kind, |(kind, _)| *kind),
         }
     }
 
-    pub(crate) fn get(&self, kind: Kind) -> u128 {
+    pub(crate) fn get(&self, kind: ResourceKind) -> u128 {
         self.get_at(kind, 0)
     }
 
-    fn get_at(&self, kind: Kind, hint: usize) -> u128 {
+    fn get_at(&self, kind: ResourceKind, hint: usize) -> u128 {
         self.find(kind, hint).map_or(0, |at| self.0[at].1)
     }
 
@@ -148,13 +148,13 @@ impl Sums {
 
     /// The dominant share: the largest fraction of `totals` over the kinds that count in shares,
     /// divided by the weight. Zero for an empty sum.
-    pub(crate) fn dominant(&self, totals: &Totals, weight: u64) -> Ratio {
-        let mut dominant = Ratio::ZERO;
+    pub(crate) fn dominant(&self, totals: &ClusterTotals, weight: u64) -> ShareRatio {
+        let mut dominant = ShareRatio::ZERO;
         for (hint, (kind, sum)) in self.0.iter().enumerate() {
             if *sum > 0
                 && let Some(total) = totals.counted(*kind, hint)
             {
-                let ratio = Ratio::new(*sum, total, weight);
+                let ratio = ShareRatio::new(*sum, total, weight);
                 if ratio > dominant {
                     dominant = ratio;
                 }
@@ -166,30 +166,30 @@ impl Sums {
 
 /// The cluster's total resources.
 #[derive(Debug, Default)]
-pub(crate) struct Totals {
-    sums: Sums,
-    excluded: Vec<Kind>,
+pub(crate) struct ClusterTotals {
+    sums: ScalarSums,
+    excluded: Vec<ResourceKind>,
 }
 
-impl Totals {
-    pub(crate) fn new(excluded: Vec<Kind>) -> Self {
+impl ClusterTotals {
+    pub(crate) fn new(excluded: Vec<ResourceKind>) -> Self {
         Self {
-            sums: Sums::default(),
+            sums: ScalarSums::default(),
             excluded,
         }
     }
 
-    pub(crate) fn sums_mut(&mut self) -> &mut Sums {
+    pub(crate) fn sums_mut(&mut self) -> &mut ScalarSums {
         &mut self.sums
     }
 
     /// The total of a kind, whether it counts in shares or not.
-    pub(crate) fn all(&self, kind: Kind) -> u128 {
+    pub(crate) fn all(&self, kind: ResourceKind) -> u128 {
         self.sums.get(kind)
     }
 
     /// The total of a kind, if it counts in shares. It is probably at index `hint`.
-    fn counted(&self, kind: Kind, hint: usize) -> Option<u128> {
+    fn counted(&self, kind: ResourceKind, hint: usize) -> Option<u128> {
         let total = self.sums.get_at(kind, hint);
         (total > 0 && !self.excluded.contains(&kind)).then_some(total)
     }
@@ -197,7 +197,7 @@ impl Totals {
 
 /// `numerator / (denominator * weight)`, compared exactly.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Ratio {
+pub(crate) struct ShareRatio {
     /// An approximation that settles most comparisons quickly.
     approximate: f64,
     weight: u64,
@@ -207,9 +207,9 @@ pub(crate) struct Ratio {
 
 /// Two approximations order correctly if they differ by more than this fraction of their sum. Each
 /// carries the error of five roundings of 2^-53.
-const CERTAIN: f64 = 1e-14;
+const APPROXIMATION_TOLERANCE: f64 = 1e-14;
 
-impl Ratio {
+impl ShareRatio {
     /// The zero ratio.
     pub(crate) const ZERO: Self = Self {
         approximate: 0.0,
@@ -219,7 +219,7 @@ impl Ratio {
     };
 
     /// The dominant share of several parts together, divided by a weight.
-    pub(crate) fn dominant_of(parts: [&Scalars; 3], totals: &Totals, weight: u64) -> Self {
+    pub(crate) fn dominant_of(parts: [&Scalars; 3], totals: &ClusterTotals, weight: u64) -> Self {
         let kinds = totals.sums.0.iter().enumerate();
         let ratios = kinds.filter_map(|(hint, (kind, _))| {
             let sum = parts.iter().map(|part| amount(part, *kind)).sum();
@@ -259,15 +259,15 @@ impl Ratio {
 
     /// The numerator and weighted denominator, if they are small enough to cross-multiply without
     /// overflow. They nearly always are.
-    fn small(&self) -> Option<(u128, u128)> {
+    fn small_terms(&self) -> Option<(u128, u128)> {
         let denominator = u64::try_from(self.denominator).ok()?;
         let numerator = u64::try_from(self.numerator).ok()?;
         let weighted = denominator.checked_mul(self.weight)?;
         Some((numerator.into(), weighted.into()))
     }
 
-    fn exactly(&self, other: &Self) -> Ordering {
-        if let (Some((n, d)), Some((m, e))) = (self.small(), other.small()) {
+    fn cmp_exact(&self, other: &Self) -> Ordering {
+        if let (Some((n, d)), Some((m, e))) = (self.small_terms(), other.small_terms()) {
             return (n * e).cmp(&(m * d));
         }
         let left = product([self.numerator, other.denominator, other.weight.into()]);
@@ -339,35 +339,35 @@ fn sum(mut left: [u64; 6], right: [u64; 6]) -> [u64; 6] {
     left
 }
 
-impl PartialEq for Ratio {
+impl PartialEq for ShareRatio {
     fn eq(&self, other: &Self) -> bool {
         self.cmp(other) == Ordering::Equal
     }
 }
 
-impl Eq for Ratio {}
+impl Eq for ShareRatio {}
 
-impl PartialOrd for Ratio {
+impl PartialOrd for ShareRatio {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl Ord for Ratio {
+impl Ord for ShareRatio {
     #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
-        let apart = self.approximate - other.approximate;
-        let certain = CERTAIN * (self.approximate + other.approximate);
-        if apart > certain {
+        let difference = self.approximate - other.approximate;
+        let tolerance = APPROXIMATION_TOLERANCE * (self.approximate + other.approximate);
+        if difference > tolerance {
             return Ordering::Greater;
         }
-        if apart < -certain {
+        if difference < -tolerance {
             return Ordering::Less;
         }
         if self.denominator == other.denominator && self.weight == other.weight {
             return self.numerator.cmp(&other.numerator);
         }
-        self.exactly(other)
+        self.cmp_exact(other)
     }
 }
 
@@ -384,7 +384,7 @@ mod tests {
             scale in 0_u32..60,
         ) {
             let exact = (a * d * u128::from(w)).cmp(&(c * b * u128::from(v)));
-            let (left, right) = (Ratio::new(a << scale, b << scale, v), Ratio::new(c, d, w));
+            let (left, right) = (ShareRatio::new(a << scale, b << scale, v), ShareRatio::new(c, d, w));
             prop_assert_eq!(left.cmp(&right), exact);
         }
     }
@@ -392,22 +392,22 @@ mod tests {
     #[test]
     fn the_largest_numbers_compare_exactly() {
         let max = u128::MAX;
-        let ratio = |n, d| Ratio::new(n, d, u64::MAX);
+        let ratio = |n, d| ShareRatio::new(n, d, u64::MAX);
         assert!(ratio(max - 1, max) < ratio(max, max));
         assert!(ratio(max - 2, max - 1) < ratio(max - 1, max));
         assert_eq!(ratio(max, max), ratio(1, 1));
-        assert!(Ratio::new(1, max, u64::MAX) > Ratio::ZERO);
+        assert!(ShareRatio::new(1, max, u64::MAX) > ShareRatio::ZERO);
     }
 
     #[test]
     fn a_share_beyond_64_bits_keeps_its_proportion() {
-        let share = Ratio::new(u128::MAX / 4, u128::MAX / 2, 1).share();
+        let share = ShareRatio::new(u128::MAX / 4, u128::MAX / 2, 1).share();
         assert!((share.as_f64() - 0.5).abs() < 1e-9);
     }
 
     #[test]
-    fn sums_are_taken_back_exactly() {
-        let mut sums = Sums::default();
+    fn subtraction_undoes_addition_exactly() {
+        let mut sums = ScalarSums::default();
         let large = [(0, u128::from(u64::MAX)), (3, 1)];
         sums.add(&large);
         sums.add(&large);

@@ -2,14 +2,14 @@
 
 use allotment_types::{AgentId, FrameworkId, Resources, Role};
 
-use super::books::Books;
+use super::books::AllocatorState;
 use super::roles::WEIGHT_DEFAULT;
-use super::sums::Sums;
+use super::sums::ScalarSums;
 use crate::{Amounts, Grant, Quota, Share};
 
-impl Books {
+impl AllocatorState {
     pub(crate) fn role_share(&self, role: &Role) -> Share {
-        let nothing = Sums::default();
+        let nothing = ScalarSums::default();
         let held = self
             .roles
             .find(role)
@@ -18,7 +18,7 @@ impl Books {
     }
 
     pub(crate) fn framework_share(&self, framework: &FrameworkId) -> Share {
-        let mut sum = Sums::default();
+        let mut sum = ScalarSums::default();
         if let Some(slot) = self.framework(framework) {
             for client in self.clients_of(slot) {
                 sum.add(self.clients[client].held.as_scalars());
@@ -42,7 +42,7 @@ impl Books {
     pub(crate) fn consumed(&self, role: &Role) -> Amounts {
         self.roles.find(role).map_or_else(Amounts::new, |slot| {
             let consumed = &self.roles.node(slot).consumed;
-            self.bundles.kinds.named(consumed.as_scalars())
+            self.bundles.kinds.named_amounts(consumed.as_scalars())
         })
     }
 

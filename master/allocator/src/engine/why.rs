@@ -3,33 +3,38 @@
 
 use std::collections::BTreeMap;
 
-use allotment_types::{AgentId, Fixed, FrameworkId, Name, Resources, Role, Timestamp};
+use allotment_types::{AgentId, Fixed, FrameworkId, ResourceName, Resources, Role, Timestamp};
 
-use super::agents::Agent;
-use super::books::Books;
+use super::agents::AllocatorAgent;
+use super::books::AllocatorState;
 use super::bundle::is_unreserved;
-use super::eligible::{Case, Cut, No, Offer, Phase, is_open, measure};
-use super::order::View;
-use super::policy::Policy;
-use super::roles::{Flow, ROOT};
-use super::slab::Slot;
-use super::sums::{Kind, Ratio, amount, fixed};
-use crate::{AgentReport, Amounts, ClientReport, OfferEligibility, RoleReport, Room, Unoffered};
+use super::eligible::{
+    AllocationPhase, EligibleResources, Ineligible, OfferCandidate, QuotaCut, divisible_amount,
+    may_use_lot,
+};
+use super::order::ChildFilter;
+use super::policy::AllocationPolicy;
+use super::roles::{ROOT, WalkControl};
+use super::slab::SlabSlot;
+use super::sums::{ResourceKind, ShareRatio, amount, fixed};
+use crate::{
+    AgentReport, Amounts, ClientReport, LimitUsage, OfferEligibility, RoleReport, Unoffered,
+};
 
 /// The maximum number of frameworks listed in an agent report. The next constant limits the roles
 /// in a role report.
-const CLIENTS_NAMED: usize = 100;
-const ROLES_NAMED: usize = 10;
+const REPORTED_CLIENTS_MAX: usize = 100;
+const REPORTED_ROLES_MAX: usize = 10;
 
 /// How many checks a client passed on an agent. The reason with the highest value is reported.
-type Farther = u8;
+type ReasonDepth = u8;
 
-impl Books {
+impl AllocatorState {
     pub(crate) fn explain(
         &self,
         now: Timestamp,
         framework: &FrameworkId,
-        policy: &impl Policy,
+        policy: &impl AllocationPolicy,
     ) -> Vec<Unoffered> {
         let known = self.framework(framework);
         let Some(slot) = known.filter(|slot| self.frameworks[*slot].active) else {
@@ -39,55 +44,56 @@ impl Books {
             return vec![Unoffered::Paused];
         }
         let mut reasons = Vec::new();
-        let mut takers = Vec::new();
+        let mut active_clients = Vec::new();
         for (role, client) in &self.frameworks[slot].clients {
             let state = &self.clients[*client];
-            let Some(wants) = &state.wants else {
+            let Some(subscription) = &state.subscription else {
                 continue;
             };
             let role = role.clone();
-            if wants.suppressed {
+            if subscription.suppressed {
                 reasons.push(Unoffered::Suppressed { role });
-            } else if !self.takes_offers(state) {
+            } else if !self.accepts_offers(state) {
                 reasons.push(Unoffered::DemandMet { role });
             } else {
-                takers.push(*client);
+                active_clients.push(*client);
             }
         }
-        if takers.is_empty() {
+        if active_clients.is_empty() {
             return reasons;
         }
         if self.agents.is_empty() {
             reasons.push(Unoffered::NoAgents);
             return reasons;
         }
-        let mut lacking: Vec<(Ratio, Unoffered)> = Vec::new();
+        let mut with_shortfall: Vec<(ShareRatio, Unoffered)> = Vec::new();
         for (agent, _) in self.agents.iter() {
-            let told = takers
+            let explanations = active_clients
                 .iter()
-                .map(|client| self.tell(now, agent, *client, policy));
-            let Some((_, lack, reason)) = told.max_by_key(|(farther, _, _)| *farther) else {
+                .map(|client| self.explain_client(now, agent, *client, policy));
+            let Some((_, shortfall, reason)) = explanations.max_by_key(|(depth, _, _)| *depth)
+            else {
                 continue;
             };
-            match lack {
-                Some(lack) => lacking.push((lack, reason)),
+            match shortfall {
+                Some(shortfall) => with_shortfall.push((shortfall, reason)),
                 None => reasons.push(reason),
             }
         }
-        lacking.sort_by_key(|(lack, _)| *lack);
-        reasons.extend(lacking.into_iter().map(|(_, reason)| reason));
+        with_shortfall.sort_by_key(|(shortfall, _)| *shortfall);
+        reasons.extend(with_shortfall.into_iter().map(|(_, reason)| reason));
         reasons
     }
 
     /// Explains one client on one agent. Returns how far it got, its demand shortfall if any, and
     /// the reason.
-    fn tell(
+    fn explain_client(
         &self,
         now: Timestamp,
-        slot: Slot,
-        client: Slot,
-        policy: &impl Policy,
-    ) -> (Farther, Option<Ratio>, Unoffered) {
+        slot: SlabSlot,
+        client: SlabSlot,
+        policy: &impl AllocationPolicy,
+    ) -> (ReasonDepth, Option<ShareRatio>, Unoffered) {
         let agent = &self.agents[slot];
         let id = || agent.id.clone();
         if !agent.active {
@@ -96,16 +102,16 @@ impl Books {
         if agent.free.is_empty() {
             return (1, None, Unoffered::NothingFree { agent: id() });
         }
-        let Some(case) = self.case(now, Phase::FairShare, slot, client) else {
+        let Some(candidate) = self.candidate(now, AllocationPhase::FairShare, slot, client) else {
             return (0, None, Unoffered::Inactive);
         };
-        let role = || case.role.clone();
+        let role = || candidate.role.clone();
         let free = || agent.free.resources.clone();
-        let (farther, reason) = match self.judge(&case, &mut Cut::default()) {
-            Ok(offer) => (20, self.who_is_first(&case, &offer, policy)),
-            Err(No::Constraints) => {
-                let failing = case.wants.constraints.as_ref();
-                let failing = failing.and_then(|c| c.constraints.failing(agent.described()));
+        let (depth, reason) = match self.eligible_resources(&candidate, &mut QuotaCut::default()) {
+            Ok(offer) => (20, self.explain_order(&candidate, &offer, policy)),
+            Err(Ineligible::Constraints) => {
+                let failing = candidate.subscription.constraints.as_ref();
+                let failing = failing.and_then(|c| c.constraints.failing(agent.properties()));
                 let reason = Unoffered::Constraint {
                     agent: id(),
                     role: role(),
@@ -113,9 +119,9 @@ impl Books {
                 };
                 (2, reason)
             }
-            Err(No::Gpus) => (3, Unoffered::Gpus { agent: id() }),
-            Err(No::Region) => {
-                let domain = agent.about.domain.as_ref();
+            Err(Ineligible::Gpus) => (3, Unoffered::Gpus { agent: id() }),
+            Err(Ineligible::Region) => {
+                let domain = agent.metadata.domain.as_ref();
                 let region = domain
                     .map(|domain| domain.region.clone())
                     .unwrap_or_default();
@@ -127,30 +133,38 @@ impl Books {
                     },
                 )
             }
-            Err(No::Lots) => (5, closed(&case)),
-            Err(No::Limit) => (7, self.limit(&case)),
-            Err(No::Headroom) => (8, self.kept_headroom(&case)),
-            Err(No::Accumulation) => (9, self.kept_accumulation(slot, agent)),
-            Err(No::Demand | No::Accumulating) => {
-                let asked = case.wants.demand.as_ref().map(|asked| &asked.size);
-                if let Some(size) = asked.or_else(|| self.accumulation_size(slot)) {
+            Err(Ineligible::NoUsableLots) => (5, explain_unusable_lots(&candidate)),
+            Err(Ineligible::Limit) => (7, self.explain_limit(&candidate)),
+            Err(Ineligible::Headroom) => (8, self.explain_headroom(&candidate)),
+            Err(Ineligible::Accumulation) => (9, self.explain_accumulation(slot, agent)),
+            Err(Ineligible::Demand | Ineligible::Accumulating) => {
+                let requested = candidate
+                    .subscription
+                    .demand
+                    .as_ref()
+                    .map(|requested| &requested.size);
+                if let Some(size) = requested.or_else(|| self.accumulation_size(slot)) {
                     let reason = Unoffered::Demand {
                         agent: id(),
                         role: role(),
-                        missing: self.missing(&case, &size.amounts),
+                        missing: self.shortfall(&candidate, &size.amounts),
                     };
-                    return (10, Some(self.lack(&case, &size.amounts)), reason);
+                    return (
+                        10,
+                        Some(self.shortfall_ratio(&candidate, &size.amounts)),
+                        reason,
+                    );
                 }
                 (10, Unoffered::NothingFree { agent: id() })
             }
-            Err(No::TooSmall | No::NotGuaranteed) => {
+            Err(Ineligible::TooSmall | Ineligible::NotGuaranteed) => {
                 let reason = Unoffered::TooSmall {
                     agent: id(),
                     free: free(),
                 };
                 (11, reason)
             }
-            Err(No::Filtered(until)) => {
+            Err(Ineligible::Filtered(until)) => {
                 let reason = Unoffered::Filtered {
                     agent: id(),
                     role: role(),
@@ -160,26 +174,39 @@ impl Books {
                 (12, reason)
             }
         };
-        (farther, None, reason)
+        (depth, None, reason)
     }
 
     /// Explains an eligible client: either another framework comes first, or the next round
     /// decides.
-    fn who_is_first(&self, case: &Case<'_>, offer: &Offer, policy: &impl Policy) -> Unoffered {
-        let (agent, role) = (case.agent.id.clone(), case.role.clone());
-        let until = |client: Slot, offer: &Offer| {
-            self.deprioritised_from_offer(case.now, case.agent_slot, client, offer)
+    fn explain_order(
+        &self,
+        candidate: &OfferCandidate<'_>,
+        offer: &EligibleResources,
+        policy: &impl AllocationPolicy,
+    ) -> Unoffered {
+        let (agent, role) = (candidate.agent.id.clone(), candidate.role.clone());
+        let until = |client: SlabSlot, offer: &EligibleResources| {
+            self.deprioritised_from_offer(candidate.now, candidate.agent_slot, client, offer)
         };
-        let may_have = |client: Slot| -> Option<Offer> {
-            let other = self.case(case.now, Phase::FairShare, case.agent_slot, client)?;
-            self.judge(&other, &mut Cut::default()).ok()
+        let eligible = |client: SlabSlot| -> Option<EligibleResources> {
+            let other = self.candidate(
+                candidate.now,
+                AllocationPhase::FairShare,
+                candidate.agent_slot,
+                client,
+            )?;
+            self.eligible_resources(&other, &mut QuotaCut::default())
+                .ok()
         };
-        let stays = policy.first(self, |client| {
-            may_have(client).is_some_and(|offer| until(client, &offer).is_none())
+        let first_in_good_standing = policy.first(self, |client| {
+            eligible(client).is_some_and(|offer| until(client, &offer).is_none())
         });
-        let deprioritised_until = until(case.client_slot, offer).filter(|_| stays.is_some());
-        let first = stays.or_else(|| policy.first(self, |client| may_have(client).is_some()));
-        let framework = case.client.framework;
+        let deprioritised_until =
+            until(candidate.client_slot, offer).filter(|_| first_in_good_standing.is_some());
+        let first = first_in_good_standing
+            .or_else(|| policy.first(self, |client| eligible(client).is_some()));
+        let framework = candidate.client.framework;
         let Some(first) = first.filter(|c| self.clients[*c].framework != framework) else {
             return Unoffered::Next { agent, role };
         };
@@ -194,12 +221,16 @@ impl Books {
             };
         }
         // Clients in the same role are compared by their own shares, others by their roles' shares.
-        let (share, their_share) = if other.role == case.client.role {
-            let share = |client: &super::clients::Client| client.held.dominant(&self.totals, 1);
-            (share(case.client).share(), share(other).share())
+        let (share, their_share) = if other.role == candidate.client.role {
+            let share =
+                |client: &super::clients::AllocatorClient| client.held.dominant(&self.totals, 1);
+            (share(candidate.client).share(), share(other).share())
         } else {
-            let share = |role: Slot| self.roles.node(role).held.dominant(&self.totals, 1);
-            (share(case.client.role).share(), share(other.role).share())
+            let share = |role: SlabSlot| self.roles.node(role).held.dominant(&self.totals, 1);
+            (
+                share(candidate.client.role).share(),
+                share(other.role).share(),
+            )
         };
         Unoffered::Behind {
             agent,
@@ -211,35 +242,35 @@ impl Books {
     }
 
     /// The limit with the least room.
-    fn limit(&self, case: &Case<'_>) -> Unoffered {
-        let rooms = self.rooms(case.client.role);
-        let free = case.agent.free.unreserved();
-        let of_free = |room: &Room| {
-            let kind = self.bundles.kinds.find(&room.name);
+    fn explain_limit(&self, candidate: &OfferCandidate<'_>) -> Unoffered {
+        let usages = self.limit_usages(candidate.client.role);
+        let free = candidate.agent.free.unreserved();
+        let of_free = |usage: &LimitUsage| {
+            let kind = self.bundles.kinds.find(&usage.name);
             kind.is_some_and(|kind| amount(free, kind) > 0)
         };
-        let tightest = rooms
+        let tightest = usages
             .into_iter()
             .filter(of_free)
-            .min_by_key(|room| room.limit.saturating_sub(room.consumed));
+            .min_by_key(|usage| usage.limit.saturating_sub(usage.consumed));
         match tightest {
-            Some(room) => Unoffered::Limit {
-                agent: case.agent.id.clone(),
-                role: case.role.clone(),
-                limited: room.role,
-                name: room.name,
-                limit: room.limit,
-                consumed: room.consumed,
+            Some(usage) => Unoffered::Limit {
+                agent: candidate.agent.id.clone(),
+                role: candidate.role.clone(),
+                limited: usage.role,
+                name: usage.name,
+                limit: usage.limit,
+                consumed: usage.consumed,
             },
             None => Unoffered::NothingFree {
-                agent: case.agent.id.clone(),
+                agent: candidate.agent.id.clone(),
             },
         }
     }
 
     /// The usage of every limit of the role and its ancestors.
-    fn rooms(&self, role: Slot) -> Vec<Room> {
-        let mut rooms = Vec::new();
+    fn limit_usages(&self, role: SlabSlot) -> Vec<LimitUsage> {
+        let mut usages = Vec::new();
         for at in self.roles.path(role) {
             let node = self.roles.node(at);
             let Some(role) = &node.role else {
@@ -247,7 +278,7 @@ impl Books {
             };
             for (kind, limit) in node.limits() {
                 if let Some(name) = self.bundles.kinds.name(*kind) {
-                    rooms.push(Room {
+                    usages.push(LimitUsage {
                         role: role.clone(),
                         name: name.clone(),
                         limit: fixed(*limit),
@@ -256,32 +287,35 @@ impl Books {
                 }
             }
         }
-        rooms
+        usages
     }
 
     /// Explains a rejection by headroom, naming the scarcest resource and the role with the largest
     /// unsatisfied guarantee.
-    fn kept_headroom(&self, case: &Case<'_>) -> Unoffered {
-        let agent = case.agent.id.clone();
-        let free = case.agent.free.unreserved().iter();
-        let kept = free
+    fn explain_headroom(&self, candidate: &OfferCandidate<'_>) -> Unoffered {
+        let agent = candidate.agent.id.clone();
+        let free = candidate.agent.free.unreserved().iter();
+        let scarcest = free
             .map(|(kind, _)| *kind)
-            .filter(|kind| self.roles.required().get(*kind) > 0)
+            .filter(|kind| self.roles.required_headroom().get(*kind) > 0)
             .min_by_key(|kind| self.spare(*kind));
-        let Some((kind, name)) = kept.and_then(|k| Some((k, self.bundles.kinds.name(k)?))) else {
+        let Some((kind, name)) = scarcest.and_then(|k| Some((k, self.bundles.kinds.name(k)?)))
+        else {
             return Unoffered::NothingFree { agent };
         };
         Unoffered::Headroom {
             agent,
-            role: case.role.clone(),
+            role: candidate.role.clone(),
             name: name.clone(),
             available: fixed(self.available.get(kind)),
-            required: fixed(self.roles.required().get(kind)),
-            guaranteed: self.most_needy(kind).unwrap_or_else(|| case.role.clone()),
+            required: fixed(self.roles.required_headroom().get(kind)),
+            guaranteed: self
+                .role_with_largest_unmet_guarantee(kind)
+                .unwrap_or_else(|| candidate.role.clone()),
         }
     }
 
-    fn most_needy(&self, kind: Kind) -> Option<Role> {
+    fn role_with_largest_unmet_guarantee(&self, kind: ResourceKind) -> Option<Role> {
         let nodes = self.roles.nodes.iter();
         let guaranteed = nodes.filter(|(_, node)| !node.guarantees().is_empty());
         guaranteed
@@ -289,8 +323,8 @@ impl Books {
             .and_then(|(_, node)| node.role.clone())
     }
 
-    fn kept_accumulation(&self, slot: Slot, agent: &Agent) -> Unoffered {
-        match self.kept_on(slot).map(|kept| kept.accumulation) {
+    fn explain_accumulation(&self, slot: SlabSlot, agent: &AllocatorAgent) -> Unoffered {
+        match self.accumulation_on(slot).map(|kept| kept.accumulation) {
             Some(accumulation) => Unoffered::HoleKept {
                 agent: accumulation.agent,
                 framework: accumulation.framework,
@@ -303,44 +337,44 @@ impl Books {
     }
 
     /// The largest missing fraction of any resource in the bundle.
-    fn lack(&self, case: &Case<'_>, bundle: &Amounts) -> Ratio {
-        let free = self.kept_for_accumulation(case, &case.agent.free.resources);
+    fn shortfall_ratio(&self, candidate: &OfferCandidate<'_>, bundle: &Amounts) -> ShareRatio {
+        let free = self.accumulable_part(candidate, &candidate.agent.free.resources);
         let parts = bundle.iter().map(|(name, amount)| {
             let wanted = u128::from(amount.thousandths());
-            let missing = wanted.saturating_sub(measure(&free, name));
-            Ratio::new(missing, wanted.max(1), 1)
+            let missing = wanted.saturating_sub(divisible_amount(&free, name));
+            ShareRatio::new(missing, wanted.max(1), 1)
         });
-        parts.max().unwrap_or(Ratio::ZERO)
+        parts.max().unwrap_or(ShareRatio::ZERO)
     }
 
     /// The amounts missing on the agent for one bundle.
-    fn missing(&self, case: &Case<'_>, bundle: &Amounts) -> Amounts {
-        let free = case
+    fn shortfall(&self, candidate: &OfferCandidate<'_>, bundle: &Amounts) -> Amounts {
+        let free = candidate
             .agent
             .free
             .resources
-            .filter(|_, lot| is_open(lot, case));
+            .filter(|_, lot| may_use_lot(lot, candidate));
         let wanted = bundle.iter();
         wanted
             .map(|(name, amount)| {
-                let there = measure(&free, name);
-                let missing = u128::from(amount.thousandths()).saturating_sub(there);
+                let available = divisible_amount(&free, name);
+                let missing = u128::from(amount.thousandths()).saturating_sub(available);
                 (name.clone(), fixed(missing))
             })
-            .filter(|(_, missing): &(Name, Fixed)| !missing.is_zero())
+            .filter(|(_, missing): &(ResourceName, Fixed)| !missing.is_zero())
             .collect()
     }
 }
 
 /// Explains why the client may use none of the free lots: they are reserved for other roles or need
 /// a capability.
-fn closed(case: &Case<'_>) -> Unoffered {
-    let agent = case.agent.id.clone();
-    let free: &Resources = &case.agent.free.resources;
+fn explain_unusable_lots(candidate: &OfferCandidate<'_>) -> Unoffered {
+    let agent = candidate.agent.id.clone();
+    let free: &Resources = &candidate.agent.free.resources;
     let mut owners: BTreeMap<&Role, usize> = BTreeMap::new();
     for (_, lot, _) in free.iter() {
         if let Some(owner) = lot.reserved_for()
-            && !lot.is_open_to(case.role)
+            && !lot.is_open_to(candidate.role)
         {
             *owners.entry(owner).or_default() += 1;
         }
@@ -348,7 +382,7 @@ fn closed(case: &Case<'_>) -> Unoffered {
     if let Some((owner, _)) = owners.into_iter().max_by_key(|(_, n)| *n) {
         return Unoffered::Reserved {
             agent,
-            role: case.role.clone(),
+            role: candidate.role.clone(),
             owner: owner.clone(),
             free: free.clone(),
         };
@@ -358,7 +392,7 @@ fn closed(case: &Case<'_>) -> Unoffered {
         .any(|(_, lot, _)| lot.is_revocable() && is_unreserved_lot(lot));
     Unoffered::Capability {
         agent,
-        capability: if revocable && !case.capabilities.revocable {
+        capability: if revocable && !candidate.capabilities.revocable {
             "REVOCABLE_RESOURCES"
         } else {
             "RESERVATION_REFINEMENT"
@@ -372,28 +406,31 @@ fn is_unreserved_lot(lot: &allotment_types::Lot) -> bool {
 }
 
 /// Reports on roles and agents.
-impl Books {
+impl AllocatorState {
     pub(crate) fn report_role(&self, role: &Role) -> Option<RoleReport> {
         let slot = self.roles.find(role)?;
         let node = self.roles.node(slot);
-        let place = node.among_siblings(&self.totals);
+        let place = node.sort_key(&self.totals);
         let mut before: Vec<_> = self
             .roles
             .nodes
             .iter()
             .filter(|(at, other)| {
-                *at != ROOT && *at != slot && other.parent == node.parent && other.n_takers() > 0
+                *at != ROOT
+                    && *at != slot
+                    && other.parent == node.parent
+                    && other.n_active_clients() > 0
             })
-            .map(|(_, other)| (other.among_siblings(&self.totals), other))
+            .map(|(_, other)| (other.sort_key(&self.totals), other))
             .filter(|(other, _)| *other < place)
             .collect();
         before.sort_by_key(|(place, _)| *place);
         let n_before = before.len();
         let named = before
             .into_iter()
-            .skip(n_before.saturating_sub(ROLES_NAMED));
+            .skip(n_before.saturating_sub(REPORTED_ROLES_MAX));
         let guarantees = node.guarantees().iter();
-        let unsatisfied: Vec<(Kind, u128)> = guarantees
+        let unsatisfied: Vec<(ResourceKind, u128)> = guarantees
             .map(|(kind, _)| (*kind, node.unsatisfied(*kind)))
             .collect();
         let mut clients: Vec<ClientReport> = self
@@ -403,7 +440,7 @@ impl Books {
             .map(|(at, _)| self.report_client(at))
             .collect();
         clients.sort_by(|a, b| a.framework.cmp(&b.framework));
-        let kept = self.kept_accumulations().into_iter();
+        let kept = self.all_accumulations().into_iter();
         let accumulations = kept.map(|kept| kept.accumulation);
         let accumulations = accumulations.filter(|accumulation| accumulation.role == *role);
         Some(RoleReport {
@@ -413,8 +450,8 @@ impl Books {
             count: place.0.count,
             quota: self.quota(role),
             consumed: self.consumed(role),
-            unsatisfied: self.bundles.kinds.named(&unsatisfied),
-            rooms: self.rooms(slot),
+            unsatisfied: self.bundles.kinds.named_amounts(&unsatisfied),
+            rooms: self.limit_usages(slot),
             before: named
                 .filter_map(|(_, other)| {
                     let share = other.held.dominant(&self.totals, 1).share();
@@ -427,19 +464,19 @@ impl Books {
         })
     }
 
-    fn report_client(&self, slot: Slot) -> ClientReport {
+    fn report_client(&self, slot: SlabSlot) -> ClientReport {
         let client = &self.clients[slot];
         let framework = &self.frameworks[client.framework];
-        let asked = client
-            .wants
+        let requested = client
+            .subscription
             .as_ref()
-            .and_then(|wants| wants.demand.as_ref());
-        let standing = match &client.wants {
+            .and_then(|subscription| subscription.demand.as_ref());
+        let standing = match &client.subscription {
             None => OfferEligibility::Left,
             Some(_) if !framework.active => OfferEligibility::Inactive,
-            Some(wants) if wants.suppressed => OfferEligibility::Suppressed,
-            Some(_) if !self.takes_offers(client) => OfferEligibility::DemandMet,
-            Some(wants) => wants
+            Some(subscription) if subscription.suppressed => OfferEligibility::Suppressed,
+            Some(_) if !self.accepts_offers(client) => OfferEligibility::DemandMet,
+            Some(subscription) => subscription
                 .deprioritised_until()
                 .filter(|_| self.deprioritised.contains(slot))
                 .map_or(OfferEligibility::Takes, |until| OfferEligibility::Aside {
@@ -449,9 +486,12 @@ impl Books {
         ClientReport {
             framework: framework.id.clone(),
             share: client.held.dominant(&self.totals, 1).share(),
-            count: client.wants.as_ref().map_or(0, |wants| wants.count),
+            count: client
+                .subscription
+                .as_ref()
+                .map_or(0, |subscription| subscription.n_grants),
             standing,
-            bundles_left: asked.map(|asked| asked.left),
+            bundles_left: requested.map(|requested| requested.remaining),
         }
     }
 
@@ -459,22 +499,29 @@ impl Books {
         &self,
         now: Timestamp,
         id: &AgentId,
-        policy: &impl Policy,
+        policy: &impl AllocationPolicy,
     ) -> Option<AgentReport> {
         let slot = self.agent(id)?;
         let agent = &self.agents[slot];
-        let mut takers: Vec<Slot> = self.takers.ones().map(super::news::slot).collect();
-        let n_takers = takers.len();
-        takers.sort_by_key(|client| &self.frameworks[self.clients[*client].framework].id);
-        takers.truncate(CLIENTS_NAMED);
-        let unoffered = takers.into_iter().filter_map(|client| {
-            let (_, _, reason) = self.tell(now, slot, client, policy);
+        let mut active_clients: Vec<SlabSlot> = self
+            .active_clients
+            .ones()
+            .map(super::news::slot_from_index)
+            .collect();
+        let n_takers = active_clients.len();
+        active_clients.sort_by_key(|client| &self.frameworks[self.clients[*client].framework].id);
+        active_clients.truncate(REPORTED_CLIENTS_MAX);
+        let unoffered = active_clients.into_iter().filter_map(|client| {
+            let (_, _, reason) = self.explain_client(now, slot, client, policy);
             let framework = &self.frameworks[self.clients[client].framework].id;
             Some((framework.clone(), self.role_of(client)?.clone(), reason))
         });
-        let leaving = agent.leaving.as_ref();
-        let asked = leaving.map(|leaving| {
-            let unanswered = leaving.asked.iter().filter(|(_, until)| until.is_none());
+        let maintenance = agent.maintenance.as_ref();
+        let unanswered_frameworks = maintenance.map(|maintenance| {
+            let unanswered = maintenance
+                .inverse_offers
+                .iter()
+                .filter(|(_, until)| until.is_none());
             unanswered.map(|(framework, _)| framework.clone()).collect()
         });
         Some(AgentReport {
@@ -482,28 +529,31 @@ impl Books {
             active: agent.active,
             free: self.free(id),
             held: self.held(id),
-            hole: self.kept_on(slot).map(|kept| kept.accumulation),
-            unavailability: leaving.map(|leaving| leaving.unavailability),
-            asked: asked.unwrap_or_default(),
+            hole: self.accumulation_on(slot).map(|kept| kept.accumulation),
+            unavailability: maintenance.map(|maintenance| maintenance.unavailability),
+            asked: unanswered_frameworks.unwrap_or_default(),
             unoffered: unoffered.collect(),
             n_takers,
         })
     }
 
-    /// The first active client by share for which `holds` is true.
-    pub(crate) fn first_by_share(&self, mut holds: impl FnMut(Slot) -> bool) -> Option<Slot> {
+    /// The first active client by share for which `predicate` is true.
+    pub(crate) fn first_by_share(
+        &self,
+        mut predicate: impl FnMut(SlabSlot) -> bool,
+    ) -> Option<SlabSlot> {
         if self.is_stale() {
-            let takers = self.takers.ones().map(super::news::slot);
-            let eligible = takers.filter(|client| holds(*client));
-            return eligible.min_by(|a, b| self.compare(*a, *b));
+            let active_clients = self.active_clients.ones().map(super::news::slot_from_index);
+            let eligible = active_clients.filter(|client| predicate(*client));
+            return eligible.min_by(|a, b| self.compare_clients(*a, *b));
         }
         let mut first = None;
-        self.roles.walk(View::All, &mut |client, _| {
-            if holds(client) {
+        self.roles.walk(ChildFilter::All, &mut |client, _| {
+            if predicate(client) {
                 first = Some(client);
-                return Flow::Stop;
+                return WalkControl::Stop;
             }
-            Flow::Next
+            WalkControl::Next
         });
         first
     }

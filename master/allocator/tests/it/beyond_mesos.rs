@@ -6,11 +6,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::support::cluster::{Cluster, amounts, scenario, scenario_with};
+use crate::support::cluster::{AllocatorScenario, amounts, scenario, scenario_with};
 use crate::support::{a, f, grant_of, res, role};
-use allotment_allocator::{Demand, Placement, Recovery, Settings};
+use allotment_allocator::{AllocatorSettings, Demand, Placement, Recovery};
 
-fn demands(c: &mut Cluster, framework: &str, bundle: &str, count: u32, hole: bool) {
+fn demands(c: &mut AllocatorScenario, framework: &str, bundle: &str, count: u32, hole: bool) {
     let demand = Demand {
         bundle: amounts(bundle),
         count,
@@ -72,16 +72,16 @@ fn where_no_bundle_fits_others_are_served() {
 }
 
 /// Runs a scenario with accumulations disabled, to test deprioritization alone.
-fn scenario_of_declines(play: impl Fn(&mut Cluster)) {
-    let settings = Settings {
+fn scenario_of_declines(play: impl Fn(&mut AllocatorScenario)) {
+    let settings = AllocatorSettings {
         kept_percent: 0,
-        ..Settings::default()
+        ..AllocatorSettings::default()
     };
     scenario_with(&settings, play);
 }
 
 #[test]
-fn whoever_declines_three_times_in_a_row_comes_last_for_a_minute() {
+fn three_consecutive_declines_deprioritise_for_a_minute() {
     scenario(|c| {
         c.framework("busy", &["*"]);
         c.framework("idle", &["*"]);
@@ -100,18 +100,18 @@ fn whoever_declines_three_times_in_a_row_comes_last_for_a_minute() {
         assert_eq!(c.offers(), ["busy/* a2 cpus:1; mem:64"]);
         // It is served last, but not excluded.
         c.module.suppress(&f("busy"), &BTreeSet::new());
-        c.ends("a2", "busy", "*", "cpus:1; mem:64");
+        c.end_task("a2", "busy", "*", "cpus:1; mem:64");
         let offer = c.only_offer();
         assert_eq!(offer.framework, f("idle"));
         c.module.revive(&f("busy"), &BTreeSet::new());
         c.rescind(&offer);
-        c.later(60);
+        c.advance_secs(60);
         assert_eq!(c.offers(), ["idle/* a2 cpus:1; mem:64"]);
     });
 }
 
 /// `poor` holds nothing and declines a core three times; `rich` holds four.
-fn poor_declines_fragments(c: &mut Cluster) {
+fn poor_declines_fragments(c: &mut AllocatorScenario) {
     c.framework("poor", &["poor"]);
     c.framework("rich", &["rich"]);
     let used = [("rich", "rich", "cpus:4; mem:64")];
@@ -126,25 +126,25 @@ fn poor_declines_fragments(c: &mut Cluster) {
 }
 
 #[test]
-fn whoever_declines_fragments_steps_aside_from_fragments_alone() {
+fn declining_fragments_deprioritises_only_for_fragments() {
     scenario_of_declines(|c| {
         poor_declines_fragments(c);
         assert_eq!(c.offers(), ["rich/rich a1 cpus:1; mem:64"]);
         // The same amount on another agent is not a larger offer.
-        c.ends("a2", "rich", "rich", "cpus:1; mem:64");
+        c.end_task("a2", "rich", "rich", "cpus:1; mem:64");
         assert_eq!(c.offers(), ["rich/rich a2 cpus:1; mem:64"]);
     });
     // Two cores are more than it declined, even when another amount is less.
     scenario_of_declines(|c| {
         poor_declines_fragments(c);
         assert_eq!(c.offers(), ["rich/rich a1 cpus:1; mem:64"]);
-        c.ends("a2", "rich", "rich", "cpus:2; mem:32");
+        c.end_task("a2", "rich", "rich", "cpus:2; mem:32");
         assert_eq!(c.offers(), ["poor/poor a2 cpus:2; mem:32"]);
     });
 }
 
 #[test]
-fn what_was_declined_apart_is_not_declined_together() {
+fn separately_declined_bundles_do_not_cover_their_sum() {
     scenario_of_declines(|c| {
         c.framework("poor", &["poor"]);
         c.framework("rich", &["rich"]);
@@ -154,22 +154,22 @@ fn what_was_declined_apart_is_not_declined_together() {
         }
         let much_of_one = ["cpus:4; mem:64", "cpus:1; mem:2048", "cpus:4; mem:64"];
         for (agent, free) in ["a1", "a2", "a3"].into_iter().zip(much_of_one) {
-            c.ends(agent, "rich", "rich", free);
+            c.end_task(agent, "rich", "rich", free);
             let offer = c.only_offer();
             assert_eq!(offer.framework, f("poor"));
             c.decline(&offer, 1000);
             assert_eq!(c.only_offer().framework, f("rich"));
         }
-        c.ends("a1", "rich", "rich", "cpus:1; mem:64");
+        c.end_task("a1", "rich", "rich", "cpus:1; mem:64");
         assert_eq!(c.only_offer().framework, f("rich"));
-        c.ends("a2", "rich", "rich", "cpus:4; mem:2048");
+        c.end_task("a2", "rich", "rich", "cpus:4; mem:2048");
         assert_eq!(c.only_offer().framework, f("poor"));
     });
 }
 
 #[test]
-fn whoever_stepped_aside_is_first_again_when_it_uses_something_or_an_agent_comes() {
-    let aside = |c: &mut Cluster| {
+fn using_an_offer_or_a_new_agent_ends_deprioritisation() {
+    let aside = |c: &mut AllocatorScenario| {
         c.framework("busy", &["*"]);
         c.framework("idle", &["*"]);
         c.agent_in_use(
@@ -213,9 +213,9 @@ fn agents_are_filled_up_or_spread_over_as_the_placement_says() {
         (Placement::Pack, ["a2", "a1", "a3"]),
         (Placement::Rotate, ["a1", "a2", "a3"]),
     ] {
-        let settings = Settings {
+        let settings = AllocatorSettings {
             placement,
-            ..Settings::default()
+            ..AllocatorSettings::default()
         };
         scenario_with(&settings, |c| {
             c.agent_in_use("a1", "cpus:4; mem:64", &[("f9", "*", "cpus:2")]);
@@ -234,12 +234,12 @@ fn agents_are_filled_up_or_spread_over_as_the_placement_says() {
 }
 
 #[test]
-fn by_lot_the_same_seed_gives_the_same_order_and_another_seed_another() {
+fn random_order_depends_only_on_the_seed() {
     let order = |seed: u64| {
-        let settings = Settings {
+        let settings = AllocatorSettings {
             placement: Placement::Random,
             seed,
-            ..Settings::default()
+            ..AllocatorSettings::default()
         };
         let orders = std::cell::RefCell::new(Vec::new());
         scenario_with(&settings, |c| {
@@ -258,7 +258,7 @@ fn by_lot_the_same_seed_gives_the_same_order_and_another_seed_another() {
 }
 
 #[test]
-fn while_the_module_is_paused_facts_are_kept_and_nothing_is_offered() {
+fn paused_module_records_inputs_and_offers_nothing() {
     scenario(|c| {
         c.module.pause();
         c.framework("f1", &["*"]);

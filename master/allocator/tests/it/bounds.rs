@@ -5,23 +5,23 @@ use std::collections::BTreeSet;
 
 use crate::support::{a, assert_conserved, f, grant_of, idle, in_roles, res};
 use allotment_allocator::constraint::{Constraint, Constraints, Predicate, Selector};
-use allotment_allocator::{Allocator, Drf, Part, Recovery, Round, Settings};
-use allotment_types::{Name, Ranges, Timestamp};
+use allotment_allocator::{Allocator, AllocatorSettings, Drf, Recovery, Round, RoundPhase};
+use allotment_types::{Ranges, ResourceName, Timestamp};
 
 const NOW: Timestamp = Timestamp::from_secs(1);
-const LOOKS: u64 = 1000;
+const EVALUATIONS: u64 = 1000;
 const AGENTS: usize = 100;
 const FRAMEWORKS: usize = 300;
 
 fn bounded() -> Drf {
-    Drf::new(Settings {
-        round_looks: LOOKS,
-        ..Settings::default()
+    Drf::new(AllocatorSettings {
+        round_looks: EVALUATIONS,
+        ..AllocatorSettings::default()
     })
 }
 
 /// A framework whose constraints match no agent.
-fn picky() -> allotment_allocator::FrameworkSpec {
+fn unmatchable_framework() -> allotment_allocator::FrameworkSpec {
     let mut spec = in_roles(&["*"]);
     let nowhere = Constraint {
         selector: Selector::Hostname,
@@ -37,19 +37,23 @@ fn picky() -> allotment_allocator::FrameworkSpec {
 
 /// A hundred agents and three hundred frameworks, each of which is evaluated on every agent without
 /// a match.
-fn crowd() -> Drf {
+fn unmatchable_cluster() -> Drf {
     let mut drf = bounded();
     for n in 0..AGENTS {
         drf.add_agent(&a(&format!("a{n}")), idle("cpus:4; mem:4096"));
     }
     for n in 0..FRAMEWORKS {
-        drf.add_framework(&f(&format!("picky{n}")), picky());
+        drf.add_framework(&f(&format!("picky{n}")), unmatchable_framework());
     }
     drf
 }
 
 /// Calls `allocate` until the round completes. `each` may send the module inputs between calls.
-fn calls(drf: &mut Drf, now: Timestamp, mut each: impl FnMut(usize, &mut Drf)) -> Vec<Round> {
+fn run_to_completion(
+    drf: &mut Drf,
+    now: Timestamp,
+    mut each: impl FnMut(usize, &mut Drf),
+) -> Vec<Round> {
     let mut rounds = Vec::new();
     loop {
         let round = drf.allocate(now);
@@ -64,13 +68,13 @@ fn calls(drf: &mut Drf, now: Timestamp, mut each: impl FnMut(usize, &mut Drf)) -
 }
 
 #[test]
-fn a_round_tells_how_far_it_has_come_until_it_is_over() {
-    let mut drf = crowd();
+fn unfinished_round_reports_its_progress() {
+    let mut drf = unmatchable_cluster();
     let mut told = Vec::new();
-    calls(&mut drf, NOW, |n, drf| {
+    run_to_completion(&mut drf, NOW, |n, drf| {
         let round = drf.under_way().expect("it goes on");
-        assert_eq!((round.calls, round.looks_per_call), (n as u64, LOOKS));
-        assert_eq!((round.part, round.of), (Part::FairShare, AGENTS));
+        assert_eq!((round.calls, round.looks_per_call), (n as u64, EVALUATIONS));
+        assert_eq!((round.part, round.of), (RoundPhase::FairShare, AGENTS));
         told.push(round.done);
     });
     assert!(told.is_sorted_by(|a, b| a < b), "{told:?}");
@@ -78,10 +82,10 @@ fn a_round_tells_how_far_it_has_come_until_it_is_over() {
 }
 
 #[test]
-fn no_call_does_more_looks_than_its_bound_and_one_walk() {
-    let mut drf = crowd();
-    let rounds = calls(&mut drf, NOW, |_, _| {});
-    let most = LOOKS + FRAMEWORKS as u64 + 1;
+fn call_exceeds_its_budget_by_at_most_one_walk() {
+    let mut drf = unmatchable_cluster();
+    let rounds = run_to_completion(&mut drf, NOW, |_, _| {});
+    let most = EVALUATIONS + FRAMEWORKS as u64 + 1;
     assert!(rounds.iter().all(|round| round.looks <= most), "{rounds:?}");
     let looks: u64 = rounds.iter().map(|round| round.looks).sum();
     let pairs = (AGENTS * FRAMEWORKS) as u64;
@@ -99,10 +103,10 @@ fn no_call_does_more_looks_than_its_bound_and_one_walk() {
 }
 
 #[test]
-fn what_comes_in_the_middle_of_a_round_is_decided_right_behind_it() {
-    let mut drf = crowd();
-    let in_one_round = calls(&mut crowd(), NOW, |_, _| {}).len();
-    let rounds = calls(&mut drf, NOW, |n, drf| {
+fn inputs_during_a_round_are_handled_right_after_it() {
+    let mut drf = unmatchable_cluster();
+    let in_one_round = run_to_completion(&mut unmatchable_cluster(), NOW, |_, _| {}).len();
+    let rounds = run_to_completion(&mut drf, NOW, |n, drf| {
         if n == 3 {
             drf.add_framework(&f("hungry"), in_roles(&["*"]));
             drf.add_agent(&a("late"), idle("cpus:1; mem:64"));
@@ -123,18 +127,18 @@ fn what_comes_in_the_middle_of_a_round_is_decided_right_behind_it() {
 }
 
 #[test]
-fn a_framework_that_comes_and_goes_all_the_time_keeps_no_round_from_its_end() {
-    let mut drf = crowd();
+fn flapping_framework_does_not_stall_a_round() {
+    let mut drf = unmatchable_cluster();
     let mut ended = 0;
     for n in 0..500 {
-        drf.add_framework(&f("fickle"), picky());
+        drf.add_framework(&f("fickle"), unmatchable_framework());
         ended += u32::from(!drf.allocate(NOW).unfinished);
         drf.remove_framework(&f("fickle"));
         if n == 250 {
             drf.add_framework(&f("hungry"), in_roles(&["*"]));
         }
     }
-    let rounds = calls(&mut drf, NOW, |_, _| {});
+    let rounds = run_to_completion(&mut drf, NOW, |_, _| {});
     assert!(rounds.len() < 100, "{} calls", rounds.len());
     assert!(ended > 0, "no round came to its end in 500 calls");
     let held = (0..AGENTS).filter(|n| !drf.held(&a(&format!("a{n}"))).is_empty());
@@ -142,16 +146,16 @@ fn a_framework_that_comes_and_goes_all_the_time_keeps_no_round_from_its_end() {
 }
 
 #[test]
-fn shredded_ports_count_by_their_fragments() {
+fn fragmented_ports_cost_by_fragment_count() {
     let mut drf = bounded();
     let ports = Ranges::new((0..10_000).map(|n| (2 * n + 1, 2 * n + 1)));
     let mut spec = idle("cpus:4; mem:4096");
-    spec.total = spec.total.with_ranges(Name::PORTS, ports);
+    spec.total = spec.total.with_ranges(ResourceName::PORTS, ports);
     for n in 0..3 {
         drf.add_agent(&a(&format!("a{n}")), spec.clone());
         drf.add_framework(&f(&format!("f{n}")), in_roles(&["*"]));
     }
-    let rounds = calls(&mut drf, NOW, |_, _| {});
+    let rounds = run_to_completion(&mut drf, NOW, |_, _| {});
     let offers = rounds.iter().map(|round| round.allocations.len());
     assert_eq!(offers.clone().sum::<usize>(), 3);
     assert!(
@@ -161,7 +165,7 @@ fn shredded_ports_count_by_their_fragments() {
 }
 
 #[test]
-fn filters_that_end_at_one_instant_are_ended_call_by_call() {
+fn simultaneous_filter_expiries_are_spread_over_calls() {
     let mut drf = bounded();
     for n in 0..100 {
         drf.add_agent(&a(&format!("a{n}")), idle("cpus:1; mem:64"));
@@ -175,7 +179,7 @@ fn filters_that_end_at_one_instant_are_ended_call_by_call() {
     };
     loop {
         let mut offers = Vec::new();
-        for round in calls(&mut drf, NOW, |_, _| {}) {
+        for round in run_to_completion(&mut drf, NOW, |_, _| {}) {
             offers.extend(round.allocations);
         }
         if offers.is_empty() {
@@ -187,10 +191,10 @@ fn filters_that_end_at_one_instant_are_ended_call_by_call() {
     }
     let later = Timestamp::from_secs(61);
     assert_eq!(drf.next_deadline(), Some(later));
-    let rounds = calls(&mut drf, later, |_, _| {});
+    let rounds = run_to_completion(&mut drf, later, |_, _| {});
     // Filters may use half of each call's budget, and there are 5,000 of them.
     assert!(rounds.len() >= 10, "{} calls", rounds.len());
-    assert!(rounds.iter().all(|round| round.looks <= LOOKS + 51));
+    assert!(rounds.iter().all(|round| round.looks <= EVALUATIONS + 51));
     let offers = rounds.iter().map(|round| round.allocations.len());
     assert_eq!(offers.sum::<usize>(), 100, "everything is offered again");
     assert_eq!(drf.next_deadline(), None);

@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::support::cluster::{Cluster, grant, scenario};
+use crate::support::cluster::{AllocatorScenario, grant, scenario};
 use crate::support::{a, assert_conserved, f, grant_of, idle, in_roles, lines, res, role};
-use allotment_allocator::{Allocator, Amounts, Drf, Grant, Quota, Recovery, Settings};
-use allotment_types::{Fixed, Lot, Name, Ranges, Resources, Timestamp, Value};
+use allotment_allocator::{Allocator, AllocatorSettings, Amounts, Drf, Grant, Quota, Recovery};
+use allotment_types::{Fixed, Lot, Ranges, ResourceName, ResourceValue, Resources, Timestamp};
 
 const NOW: Timestamp = Timestamp::from_secs(1);
 const DECLINED: Recovery = Recovery::Declined {
@@ -17,8 +17,8 @@ const DECLINED: Recovery = Recovery::Declined {
 
 fn huge(thousandths: u64) -> Resources {
     Resources::EMPTY
-        .with_scalar(Name::CPUS, Fixed::from_thousandths(thousandths))
-        .with_scalar(Name::MEM, Fixed::units(4096))
+        .with_scalar(ResourceName::CPUS, Fixed::from_thousandths(thousandths))
+        .with_scalar(ResourceName::MEM, Fixed::units(4096))
 }
 
 fn agent_of(total: Resources) -> allotment_allocator::AgentSpec {
@@ -29,13 +29,13 @@ fn agent_of(total: Resources) -> allotment_allocator::AgentSpec {
 }
 
 /// Names that each sort between the first and the previous one: `m`, `n`, `mn`, `mmn`, …
-fn crowded() -> Vec<String> {
+fn densely_ordered_names() -> Vec<String> {
     let between = (0..100).map(|at| format!("{}n", "m".repeat(at)));
     std::iter::once("m".to_owned()).chain(between).collect()
 }
 
 /// Adds `n` agents and runs an empty round, so that they cause no further full sort.
-fn ordered_agents(c: &mut Cluster, n: usize) {
+fn ordered_agents(c: &mut AllocatorScenario, n: usize) {
     for n in 0..n {
         c.agent(&format!("a{n:03}"), "cpus:4");
     }
@@ -43,9 +43,9 @@ fn ordered_agents(c: &mut Cluster, n: usize) {
 }
 
 #[test]
-fn frameworks_that_crowd_between_two_others_are_all_served_and_in_their_order() {
+fn densely_named_frameworks_are_served_in_order() {
     scenario(|c| {
-        let mut names = crowded();
+        let mut names = densely_ordered_names();
         ordered_agents(c, names.len());
         for name in &names {
             c.framework(name, &["*"]);
@@ -58,11 +58,11 @@ fn frameworks_that_crowd_between_two_others_are_all_served_and_in_their_order() 
 }
 
 #[test]
-fn roles_that_crowd_between_two_others_are_all_served_and_in_their_order() {
+fn densely_named_roles_are_served_in_order() {
     scenario(|c| {
         // The parent role has its own clients. Its virtual leaf `.` sorts before most names, but
         // after one that starts with a plus.
-        let mut names = crowded();
+        let mut names = densely_ordered_names();
         names.extend([".".to_owned(), "+1".to_owned()]);
         ordered_agents(c, names.len());
         for (n, name) in names.iter().enumerate() {
@@ -91,7 +91,7 @@ fn roles_that_crowd_between_two_others_are_all_served_and_in_their_order() {
 }
 
 #[test]
-fn agents_with_more_than_any_sum_can_hold_are_shared_out_all_the_same() {
+fn agents_with_huge_totals_are_shared_without_overflow() {
     scenario(|c| {
         for n in 0..4 {
             c.module
@@ -118,7 +118,7 @@ fn agents_with_more_than_any_sum_can_hold_are_shared_out_all_the_same() {
 }
 
 #[test]
-fn an_agent_that_comes_back_smaller_than_what_runs_on_it_holds_no_more_than_it_has() {
+fn allocations_are_capped_when_an_agent_reregisters_smaller() {
     scenario(|c| {
         c.framework("f1", &["*"]);
         let used = [
@@ -137,7 +137,7 @@ fn an_agent_that_comes_back_smaller_than_what_runs_on_it_holds_no_more_than_it_h
         );
         assert!(c.module.free(&a("a1")).is_empty());
         // Resources that the agent no longer has cannot be recovered.
-        c.ends("a1", "f1", "*", "cpus:16; mem:16384; disk:5");
+        c.end_task("a1", "f1", "*", "cpus:16; mem:16384; disk:5");
         assert_eq!(c.module.free(&a("a1")), res("cpus:8; mem:1024"));
         c.agent("a1", "");
         assert_eq!(c.offers(), [""; 0]);
@@ -145,15 +145,15 @@ fn an_agent_that_comes_back_smaller_than_what_runs_on_it_holds_no_more_than_it_h
 }
 
 /// Every second port of 20,000.
-fn shreds() -> Resources {
+fn fragmented_ports() -> Resources {
     let ports = Ranges::new((0..10_000).map(|n| (2 * n + 1, 2 * n + 1)));
-    res("cpus:4; mem:4096").with_ranges(Name::PORTS, ports)
+    res("cpus:4; mem:4096").with_ranges(ResourceName::PORTS, ports)
 }
 
 #[test]
 fn ten_thousand_fragments_of_ports_are_offered_declined_and_filtered_exactly() {
-    let mut drf = Drf::new(Settings::default());
-    let (whole, ids) = (shreds(), ["f1", "f2"]);
+    let mut drf = Drf::new(AllocatorSettings::default());
+    let (whole, ids) = (fragmented_ports(), ["f1", "f2"]);
     for n in 0..20 {
         drf.add_agent(&a(&format!("a{n}")), agent_of(whole.clone()));
     }
@@ -175,7 +175,7 @@ fn ten_thousand_fragments_of_ports_are_offered_declined_and_filtered_exactly() {
     // Freeing one more fragment makes the bundle larger than the declined one.
     drf.suppress(&f("f2"), &BTreeSet::new());
     let used = Grant {
-        resources: Resources::EMPTY.with_ranges(Name::PORTS, Ranges::new([(1, 1)])),
+        resources: Resources::EMPTY.with_ranges(ResourceName::PORTS, Ranges::new([(1, 1)])),
         ..grant("f3", "*", "")
     };
     let mut spec = agent_of(whole.clone());
@@ -195,7 +195,7 @@ fn ten_thousand_fragments_of_ports_are_offered_declined_and_filtered_exactly() {
 #[test]
 #[ignore = "slow"]
 fn a_million_roles_come_and_go_and_leave_nothing_behind() {
-    let mut drf = Drf::new(Settings::default());
+    let mut drf = Drf::new(AllocatorSettings::default());
     drf.add_agent(&a("a1"), idle("cpus:4; mem:4096"));
     // A framework that moves on to other roles with each subscription, 1,000 at a time.
     for batch in 0..1000 {
@@ -243,8 +243,11 @@ fn a_framework_that_subscribes_and_leaves_in_a_loop_disturbs_nobody() {
 fn a_guarantee_beyond_the_cluster_takes_what_is_free_and_no_more() {
     scenario(|c| {
         let all = Amounts::from([
-            (Name::CPUS, Fixed::from_thousandths(u64::MAX)),
-            (Name::from("unobtainium"), Fixed::from_thousandths(u64::MAX)),
+            (ResourceName::CPUS, Fixed::from_thousandths(u64::MAX)),
+            (
+                ResourceName::from("unobtainium"),
+                Fixed::from_thousandths(u64::MAX),
+            ),
         ]);
         for name in ["greedy", "greedier", "greedier/still"] {
             let quota = Quota {
@@ -266,11 +269,11 @@ fn a_guarantee_beyond_the_cluster_takes_what_is_free_and_no_more() {
 
 #[test]
 fn a_demand_that_no_cluster_can_meet_costs_no_more_than_one_that_fits() {
-    scenario(|c: &mut Cluster| {
+    scenario(|c: &mut AllocatorScenario| {
         c.framework("f1", &["*"]);
         c.framework("f2", &["*"]);
         let endless = |cpus: u64| allotment_allocator::Demand {
-            bundle: Amounts::from([(Name::CPUS, Fixed::from_thousandths(cpus))]),
+            bundle: Amounts::from([(ResourceName::CPUS, Fixed::from_thousandths(cpus))]),
             count: u32::MAX,
             hole: true,
         };
@@ -281,18 +284,18 @@ fn a_demand_that_no_cluster_can_meet_costs_no_more_than_one_that_fits() {
         assert_eq!(c.module.holes(), [], "it would fit nowhere");
         // A bundle of a thousandth of a core, with a count larger than the cluster can hold.
         c.module.set_demand(&f("f1"), &role("*"), Some(endless(1)));
-        c.ends("a1", "f2", "*", "cpus:4");
+        c.end_task("a1", "f2", "*", "cpus:4");
         assert_eq!(c.offers(), ["f1/* a1 cpus:4"]);
     });
 }
 
 #[test]
-fn lots_by_the_hundred_are_kept_apart() {
-    let mut drf = Drf::new(Settings::default());
+fn hundreds_of_lots_stay_separate() {
+    let mut drf = Drf::new(AllocatorSettings::default());
     let lot = |n: u32| Lot::reserved_statically(role(&format!("r{n}")));
     let total = (0..500).fold(res("cpus:1; mem:64"), |total, n| {
-        let one = Value::Scalar(Fixed::units(1));
-        total.with(Name::CPUS, lot(n), one)
+        let one = ResourceValue::Scalar(Fixed::units(1));
+        total.with(ResourceName::CPUS, lot(n), one)
     });
     drf.add_agent(&a("a1"), agent_of(total.clone()));
     for n in 0..500 {
@@ -302,7 +305,7 @@ fn lots_by_the_hundred_are_kept_apart() {
     assert_eq!(offers.len(), 500);
     let reserved = |offer: &allotment_allocator::Allocation| {
         let own = Lot::reserved_statically(offer.role.clone());
-        offer.resources.get(&Name::CPUS, &own).is_some()
+        offer.resources.get(&ResourceName::CPUS, &own).is_some()
     };
     assert!(offers.iter().all(reserved));
     assert_conserved(&drf, &a("a1"), &total);

@@ -6,19 +6,19 @@
 use crate::support::lockstep::play;
 use allotment_allocator::conformance::history::Step;
 use allotment_allocator::conformance::{calmly, shrink};
-use allotment_allocator::{Placement, Settings};
+use allotment_allocator::{AllocatorSettings, Placement};
 use fastrand::Rng;
 use proptest::prelude::*;
 
 /// The number of inputs for each placement policy.
-const FACTS: u64 = 250_000;
+const INPUTS: u64 = 250_000;
 
 /// Long enough for accumulations, deprioritizations and filters to start and end, and short enough
 /// to restart often with different agents.
 const STEPS: usize = 300;
 
-fn settings(placement: Placement) -> Settings {
-    Settings {
+fn settings(placement: Placement) -> AllocatorSettings {
+    AllocatorSettings {
         // A fifth of so few machines is less than one.
         kept_percent: if placement == Placement::Rotate {
             20
@@ -27,20 +27,20 @@ fn settings(placement: Placement) -> Settings {
         },
         placement,
         seed: 7,
-        ..Settings::default()
+        ..AllocatorSettings::default()
     }
 }
 
-/// Replays histories until `facts` inputs were sent. Returns the number of calls that continued an
-/// unfinished round.
-fn play_many(settings: &Settings, first_seed: u64, facts: u64) -> u64 {
-    let (mut told, mut calls) = (0, 0);
+/// Replays histories until `n_inputs` inputs were sent. Returns the number of calls that continued
+/// an unfinished round.
+fn play_many(settings: &AllocatorSettings, first_seed: u64, n_inputs: u64) -> u64 {
+    let (mut n_sent, mut calls) = (0, 0);
     for seed in first_seed.. {
         let steps = Step::history(seed, STEPS);
         let broken = |steps: &[Step]| calmly(|| play(settings, steps).map(|_| ()));
         match play(settings, &steps) {
             Ok(played) => {
-                told += played.facts;
+                n_sent += played.n_inputs;
                 calls += played.calls;
             }
             Err(_) => {
@@ -50,7 +50,7 @@ fn play_many(settings: &Settings, first_seed: u64, facts: u64) -> u64 {
                 panic!("seed {seed}, {settings:?}\n{}\n{fault}", steps.join("\n"));
             }
         }
-        if told >= facts {
+        if n_sent >= n_inputs {
             return calls;
         }
     }
@@ -59,43 +59,43 @@ fn play_many(settings: &Settings, first_seed: u64, facts: u64) -> u64 {
 
 #[test]
 #[ignore = "slow"]
-fn histories_with_agents_in_turn_are_decided_as_the_reference_decides_them() {
-    play_many(&settings(Placement::Rotate), 1_000_000, FACTS);
+fn rotate_placement_matches_the_reference() {
+    play_many(&settings(Placement::Rotate), 1_000_000, INPUTS);
 }
 
 #[test]
 #[ignore = "slow"]
-fn histories_with_the_least_used_agents_first_are_decided_as_the_reference_decides_them() {
-    play_many(&settings(Placement::Spread), 2_000_000, FACTS);
+fn spread_placement_matches_the_reference() {
+    play_many(&settings(Placement::Spread), 2_000_000, INPUTS);
 }
 
 #[test]
 #[ignore = "slow"]
-fn histories_with_the_most_used_agents_first_are_decided_as_the_reference_decides_them() {
-    play_many(&settings(Placement::Pack), 3_000_000, FACTS);
+fn pack_placement_matches_the_reference() {
+    play_many(&settings(Placement::Pack), 3_000_000, INPUTS);
 }
 
 #[test]
 #[ignore = "slow"]
-fn histories_with_agents_by_lot_are_decided_as_the_reference_decides_them() {
-    play_many(&settings(Placement::Random), 4_000_000, FACTS);
+fn random_placement_matches_the_reference() {
+    play_many(&settings(Placement::Random), 4_000_000, INPUTS);
 }
 
 /// The result of a round does not depend on how many calls it takes.
 #[test]
 #[ignore = "slow"]
-fn a_round_in_pieces_decides_what_it_decides_at_once() {
+fn round_split_over_calls_gives_the_same_result() {
     for (seed, placement, looks) in [
         (5_000_000, Placement::Rotate, 1),
         (6_000_000, Placement::Spread, 3),
         (7_000_000, Placement::Pack, 7),
         (8_000_000, Placement::Random, 20),
     ] {
-        let settings = Settings {
+        let settings = AllocatorSettings {
             round_looks: looks,
             ..settings(placement)
         };
-        let calls = play_many(&settings, seed, FACTS / 20);
+        let calls = play_many(&settings, seed, INPUTS / 20);
         assert!(
             calls > 300,
             "only {calls} rounds went on with {looks} looks"
@@ -114,7 +114,7 @@ proptest! {
             .iter()
             .map(|seed| Step::draw(&mut Rng::with_seed(*seed)))
             .collect();
-        let told = play(&Settings::default(), &steps);
+        let told = play(&AllocatorSettings::default(), &steps);
         prop_assert!(told.is_ok(), "{steps:?}\n{told:?}");
     }
 }

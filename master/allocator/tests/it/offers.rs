@@ -235,7 +235,7 @@ fn an_agent_that_disconnects_is_not_offered_and_still_counts_in_the_total() {
 }
 
 #[test]
-fn what_runs_on_a_returning_agent_counts_for_a_framework_that_has_not_returned_yet() {
+fn reregistered_tasks_count_before_their_framework_resubscribes() {
     let mut drf = Drf::default();
     let used = Grant {
         framework: f("f1"),

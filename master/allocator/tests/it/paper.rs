@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use crate::support::{a, assert_conserved, declined, f, grant_of, idle, in_roles, res, role};
-use allotment_allocator::{Allocator, Drf, Grant, Settings};
+use allotment_allocator::{Allocator, AllocatorSettings, Drf, Grant};
 use allotment_types::{Resources, Timestamp};
 
 const FOREVER: Option<Duration> = Some(Duration::MAX);
@@ -14,10 +14,10 @@ const FOREVER: Option<Duration> = Some(Duration::MAX);
 /// Fills the cluster with tasks; user `i` is framework `u<i>` in role `r<i>`. Returns how many
 /// tasks each user runs.
 fn fill(machines: &[&str], demands: &[&str], weights: &[u64]) -> Vec<usize> {
-    let mut drf = Drf::new(Settings {
+    let mut drf = Drf::new(AllocatorSettings {
         // The paper has no accumulations.
         kept_percent: 0,
-        ..Settings::default()
+        ..AllocatorSettings::default()
     });
     for (i, total) in machines.iter().enumerate() {
         drf.add_agent(&a(&format!("m{i:02}")), idle(total));

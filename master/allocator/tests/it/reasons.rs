@@ -2,17 +2,17 @@
 
 use crate::support::{a, f, idle, in_roles, lines, role};
 use allotment_allocator::{
-    Allocator, Amounts, BestFit, Demand, Drf, FrameworkSpec, OfferEligibility, Quota, RandomSorter,
-    Settings,
+    Allocator, AllocatorSettings, Amounts, BestFit, Demand, Drf, FrameworkSpec, OfferEligibility,
+    Quota, RandomSorter,
 };
-use allotment_types::{Fixed, Name, Timestamp};
+use allotment_types::{Fixed, ResourceName, Timestamp};
 
 fn at(secs: u64) -> Timestamp {
     Timestamp::from_secs(secs)
 }
 
 fn amounts(cpus: u64) -> Amounts {
-    Amounts::from([(Name::CPUS, Fixed::units(cpus))])
+    Amounts::from([(ResourceName::CPUS, Fixed::units(cpus))])
 }
 
 fn reasons(module: &dyn Allocator, framework: &str) -> Vec<String> {
@@ -29,7 +29,7 @@ fn demand(cpus: u64, hole: bool) -> Option<Demand> {
 }
 
 #[test]
-fn a_limit_is_told_with_the_role_whose_it_is() {
+fn limit_reason_names_the_limited_role() {
     let mut drf = Drf::default();
     drf.set_quota(
         &role("eng"),
@@ -56,7 +56,7 @@ fn a_limit_is_told_with_the_role_whose_it_is() {
 }
 
 #[test]
-fn what_is_kept_for_guarantees_is_told_with_for_whom() {
+fn headroom_reason_names_the_guaranteed_role() {
     let mut drf = Drf::default();
     let quota = Quota {
         guarantees: amounts(4),
@@ -99,7 +99,7 @@ fn a_demand_that_fits_nowhere_names_the_nearest_agents_first() {
 }
 
 #[test]
-fn an_agent_tells_for_whom_it_keeps_a_hole_and_who_goes_without() {
+fn agent_report_shows_its_accumulation_and_unoffered_frameworks() {
     let mut drf = Drf::default();
     drf.add_framework(&f("small"), in_roles(&["b"]));
     drf.add_agent(&a("a1"), idle("cpus:4"));
@@ -130,7 +130,7 @@ fn an_agent_tells_for_whom_it_keeps_a_hole_and_who_goes_without() {
 }
 
 #[test]
-fn a_role_tells_how_its_frameworks_stand() {
+fn role_report_shows_the_state_of_its_frameworks() {
     let mut drf = Drf::default();
     drf.add_framework(&f("f1"), in_roles(&["web"]));
     drf.add_framework(&f("f2"), in_roles(&["web"]));
@@ -150,7 +150,7 @@ fn a_role_tells_how_its_frameworks_stand() {
 
 #[test]
 fn best_fit_serves_the_oldest_demand_first_where_it_leaves_least() {
-    let mut module = BestFit::new(Settings::default());
+    let mut module = BestFit::new(AllocatorSettings::default());
     for framework in ["young", "old"] {
         module.add_framework(&f(framework), in_roles(&["*"]));
     }
@@ -165,11 +165,11 @@ fn best_fit_serves_the_oldest_demand_first_where_it_leaves_least() {
 }
 
 #[test]
-fn chance_follows_weights_and_its_seed() {
+fn random_module_follows_weights_and_its_seed() {
     let play = |seed: u64| {
-        let settings = Settings {
+        let settings = AllocatorSettings {
             seed,
-            ..Settings::default()
+            ..AllocatorSettings::default()
         };
         let mut module = RandomSorter::new(settings);
         module.set_weight(&role("heavy"), 9000);

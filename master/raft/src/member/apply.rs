@@ -4,8 +4,8 @@
 use super::*;
 use raft::eraftpb::{ConfChange, ConfChangeType, EntryType, SnapshotMetadata};
 
-impl Member {
-    pub(super) fn apply(&mut self, now: Timestamp, entry: Entry, out: &mut Vec<Effect>) {
+impl RaftMember {
+    pub(super) fn apply(&mut self, now: Timestamp, entry: Entry, out: &mut Vec<RaftEffect>) {
         if self.failed {
             return;
         }
@@ -14,17 +14,18 @@ impl Member {
             self.apply_change(now, &entry, out);
         } else if entry.get_entry_type() == EntryType::EntryNormal && !entry.data.is_empty() {
             let data = entry.data;
-            out.push(Effect::Apply { index, data });
+            out.push(RaftEffect::Apply { index, data });
         }
         self.applied = index;
     }
 
-    fn apply_change(&mut self, now: Timestamp, entry: &Entry, out: &mut Vec<Effect>) {
+    fn apply_change(&mut self, now: Timestamp, entry: &Entry, out: &mut Vec<RaftEffect>) {
         let index = entry.index;
         let change = allot::MemberChange::decode(entry.context.clone())
             .map_err(|e| e.to_string())
             .and_then(|change| {
-                Change::from_wire(change).ok_or_else(|| "unknown membership change".to_owned())
+                MembershipChange::from_wire(change)
+                    .ok_or_else(|| "unknown membership change".to_owned())
             });
         let change = match change {
             Ok(change) => change,
@@ -35,7 +36,7 @@ impl Member {
                 let what = "a voter change that changes no voter".to_owned();
                 return self.fail(MemberError::Entry { index, what }, out);
             };
-            let alone = self.is_alone();
+            let alone = self.is_sole_voter();
             match self.node.apply_conf_change(&for_raft) {
                 Ok(voters) => {
                     self.voters = voters;
@@ -43,24 +44,24 @@ impl Member {
                 }
                 Err(error) => return self.fail(MemberError::Raft(error.to_string()), out),
             }
-            if self.leading.is_some() && alone != self.is_alone() {
+            if self.leading.is_some() && alone != self.is_sole_voter() {
                 // A sole voter needed no acknowledgements. The new voters cannot form a quorum
                 // without it before they have received its messages as followers.
                 let until = if alone {
-                    self.lease.beginning(now)
+                    self.lease.expiry_from(now)
                 } else {
                     Timestamp::MAX
                 };
-                out.push(Effect::Lease(until));
-                self.ask_for_lease(now);
+                out.push(RaftEffect::Lease(until));
+                self.request_lease(now);
             }
         }
         self.members.apply(&change);
-        out.push(Effect::Members);
+        out.push(RaftEffect::MembersChanged);
     }
 
     /// Replaces this member's state with that of a snapshot.
-    pub(super) fn restore(&mut self, snapshot: &Snapshot, out: &mut Vec<Effect>) {
+    pub(super) fn restore(&mut self, snapshot: &Snapshot, out: &mut Vec<RaftEffect>) {
         let meta = snapshot.get_metadata();
         let index = meta.index;
         let state = match allot::RaftState::decode(snapshot.data.clone()) {
@@ -71,40 +72,40 @@ impl Member {
             }
         };
         self.voters = meta.get_conf_state().clone();
-        self.members = Members::from_wire(state.members);
+        self.members = RaftMembers::from_wire(state.members);
         self.applied = index;
         self.snapshot_index = index;
         self.snapshot_bytes = snapshot.data.len();
-        self.making = None;
+        self.pending_snapshot = None;
         let data = state.application;
-        out.push(Effect::Restore { index, data });
-        out.push(Effect::Members);
+        out.push(RaftEffect::Restore { index, data });
+        out.push(RaftEffect::MembersChanged);
     }
 
     /// Requests a snapshot when the log has grown long, or when a member is too far behind to catch
     /// up from it.
-    pub(super) fn want_snapshot(&mut self, out: &mut Vec<Effect>) {
-        let wanted = self.node.store().take_wanted();
+    pub(super) fn request_snapshot_if_needed(&mut self, out: &mut Vec<RaftEffect>) {
+        let wanted = self.node.store().take_snapshot_request();
         // Waiting until the log is large relative to the snapshot keeps the cost to a constant
         // factor.
         let long = self.config.compact_bytes.max(self.snapshot_bytes * 2);
         let is_long = self.node.store().bytes() > long + self.config.keep_bytes
             && self.applied > self.snapshot_index;
         let compacting = self.outstanding.iter().any(|write| write.compact.is_some());
-        if self.failed || self.making.is_some() || compacting || !(wanted || is_long) {
+        if self.failed || self.pending_snapshot.is_some() || compacting || !(wanted || is_long) {
             return;
         }
         let Ok(term) = self.node.store().term(self.applied) else {
             return;
         };
         let (voters, members) = (self.voters.clone(), self.members.clone());
-        self.making = Some((self.applied, term, voters, members));
-        out.push(Effect::MakeSnapshot);
+        self.pending_snapshot = Some((self.applied, term, voters, members));
+        out.push(RaftEffect::MakeSnapshot);
     }
 
-    pub(super) fn on_snapshot_made(&mut self, data: Bytes, out: &mut Vec<Effect>) {
+    pub(super) fn on_snapshot_made(&mut self, data: Bytes, out: &mut Vec<RaftEffect>) {
         // A snapshot from the leader may have superseded it.
-        let Some((index, term, voters, members)) = self.making.take() else {
+        let Some((index, term, voters, members)) = self.pending_snapshot.take() else {
             return;
         };
         let snapshot = snapshot_of(index, term, voters, &members, data, Vec::new());
@@ -113,16 +114,16 @@ impl Member {
         // it.
         if *snapshot.get_metadata().get_conf_state() == self.voters {
             self.node.mut_store().offer_snapshot(Some(snapshot.clone()));
-            self.offered = self.ticks;
+            self.snapshot_offered_at = self.ticks;
         }
         if index == self.snapshot_index {
             return;
         }
         let after = self.node.store().after(index);
         let state = self.node.raft.hard_state();
-        let write = Write {
+        let write = RaftWrite {
             snapshot: Some((snapshot.clone(), state, after)),
-            ..Write::default()
+            ..RaftWrite::default()
         };
         // Nothing in raft-rs waits for this write.
         let ready = self.outstanding.back().map_or(0, |last| last.ready);
@@ -134,7 +135,7 @@ pub(super) fn snapshot_of(
     index: u64,
     term: u64,
     voters: ConfState,
-    members: &Members,
+    members: &RaftMembers,
     application: Bytes,
     clusters: Vec<String>,
 ) -> Snapshot {
@@ -158,12 +159,12 @@ pub(super) fn snapshot_of(
 }
 
 /// Converts a change to the form of raft-rs. `None` if the voters do not change.
-pub(super) fn conf_change(change: &Change) -> Option<ConfChange> {
+pub(super) fn conf_change(change: &MembershipChange) -> Option<ConfChange> {
     let (kind, id) = match change {
-        Change::Add { id, .. } => (ConfChangeType::AddLearnerNode, *id),
-        Change::Promote(id) => (ConfChangeType::AddNode, *id),
-        Change::Remove(id) => (ConfChangeType::RemoveNode, *id),
-        Change::Move { .. } => return None,
+        MembershipChange::Add { id, .. } => (ConfChangeType::AddLearnerNode, *id),
+        MembershipChange::Promote(id) => (ConfChangeType::AddNode, *id),
+        MembershipChange::Remove(id) => (ConfChangeType::RemoveNode, *id),
+        MembershipChange::Move { .. } => return None,
     };
     Some(ConfChange {
         change_type: kind,

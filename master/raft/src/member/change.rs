@@ -7,12 +7,16 @@ use crate::members::ChangeError;
 /// The maximum number of entries by which a learner may lag when it becomes a voter.
 const LAG_MAX: u64 = 1000;
 
-impl Member {
-    /// Proposes a change. [`Effect::Members`] reports when it has taken effect.
+impl RaftMember {
+    /// Proposes a change. [`RaftEffect::MembersChanged`] reports when it has taken effect.
     ///
     /// # Errors
     /// [`ChangeError`] if the change is not possible now.
-    pub fn change(&mut self, now: Timestamp, change: &Change) -> Result<Vec<Effect>, ChangeError> {
+    pub fn change(
+        &mut self,
+        now: Timestamp,
+        change: &MembershipChange,
+    ) -> Result<Vec<RaftEffect>, ChangeError> {
         self.check(change)?;
         let context = change.to_wire().encode_to_vec();
         let proposed = match conf_change(change) {
@@ -25,7 +29,7 @@ impl Member {
         Ok(out)
     }
 
-    fn check(&self, change: &Change) -> Result<(), ChangeError> {
+    fn check(&self, change: &MembershipChange) -> Result<(), ChangeError> {
         if self.leading.is_none() || self.failed {
             return Err(ChangeError::NotLeader);
         }
@@ -34,14 +38,18 @@ impl Member {
         }
         let known = |id: &u64| self.members.members.contains_key(id);
         match change {
-            Change::Add { id, .. } if known(id) => Err(ChangeError::Known(*id)),
-            Change::Add { .. } => Ok(()),
-            Change::Promote(id) | Change::Remove(id) | Change::Move { id, .. } if !known(id) => {
+            MembershipChange::Add { id, .. } if known(id) => Err(ChangeError::Known(*id)),
+            MembershipChange::Add { .. } => Ok(()),
+            MembershipChange::Promote(id)
+            | MembershipChange::Remove(id)
+            | MembershipChange::Move { id, .. }
+                if !known(id) =>
+            {
                 Err(ChangeError::Unknown(*id))
             }
-            Change::Promote(id) => self.check_promotion(*id),
-            Change::Remove(id) => self.check_removal(*id),
-            Change::Move { .. } => Ok(()),
+            MembershipChange::Promote(id) => self.check_promotion(*id),
+            MembershipChange::Remove(id) => self.check_removal(*id),
+            MembershipChange::Move { .. } => Ok(()),
         }
     }
 
@@ -100,7 +108,7 @@ impl Member {
             .iter()
             .find(|(id, member)| !member.keep_learner && self.check_promotion(**id).is_ok());
         if let Some((id, _)) = ready {
-            let change = Change::Promote(*id);
+            let change = MembershipChange::Promote(*id);
             let context = change.to_wire().encode_to_vec();
             if let Some(for_raft) = conf_change(&change) {
                 // Rejected during a leadership transfer. The next leader promotes it.

@@ -3,11 +3,11 @@
 use super::apply::snapshot_of;
 use super::*;
 use crate::members::MemberInfo;
-use crate::store::{self, First};
+use crate::store::{self, InitialRaftState};
 
 /// A member's role in its group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Role {
+pub enum RaftRole {
     /// The elected leader.
     Leader,
     /// A voter that follows the leader.
@@ -20,9 +20,9 @@ pub enum Role {
 
 /// The status of a member.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Standing {
+pub struct MemberStatus {
     /// Its role.
-    pub role: Role,
+    pub role: RaftRole,
     /// Its current term.
     pub term: u64,
     /// The leader, if there is one.
@@ -32,10 +32,10 @@ pub struct Standing {
     /// The last entry in the log.
     pub last: u64,
     /// All members, ordered by id.
-    pub peers: Vec<Peer>,
+    pub peers: Vec<RaftPeerStatus>,
 }
 
-impl Standing {
+impl MemberStatus {
     /// The voter whose election timeout expires first if the leader is lost. `None` without a
     /// leader or another voter.
     pub fn successor(&self) -> Option<u64> {
@@ -47,13 +47,13 @@ impl Standing {
             .map(|p| p.id)
             .collect();
         let others = voters.iter().copied().filter(|id| *id != leader);
-        others.min_by_key(|id| turn(&voters, leader, *id))
+        others.min_by_key(|id| succession_rank(&voters, leader, *id))
     }
 }
 
 /// The status of one member as seen by another.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Peer {
+pub struct RaftPeerStatus {
     /// Its id.
     pub id: u64,
     /// Its address.
@@ -64,27 +64,29 @@ pub struct Peer {
     pub progress: Option<(u64, bool)>,
 }
 
-impl Member {
+impl RaftMember {
     /// The status of this member.
-    pub fn standing(&self) -> Standing {
+    pub fn status(&self) -> MemberStatus {
         let raft = &self.node.raft;
         let leads = raft.state == StateRole::Leader;
         let role = match raft.state {
-            StateRole::Leader => Role::Leader,
-            StateRole::Candidate | StateRole::PreCandidate => Role::Candidate,
-            StateRole::Follower if self.voters.voters.contains(&self.config.id) => Role::Follower,
-            StateRole::Follower => Role::Learner,
+            StateRole::Leader => RaftRole::Leader,
+            StateRole::Candidate | StateRole::PreCandidate => RaftRole::Candidate,
+            StateRole::Follower if self.voters.voters.contains(&self.config.id) => {
+                RaftRole::Follower
+            }
+            StateRole::Follower => RaftRole::Learner,
         };
         let peers = self.members.members.iter().map(|(id, member)| {
             let matched = raft.prs().get(*id).map_or(0, |progress| progress.matched);
-            Peer {
+            RaftPeerStatus {
                 id: *id,
                 address: member.address.clone(),
                 voter: self.voters.voters.contains(id),
                 progress: leads.then(|| (matched, self.is_active(*id))),
             }
         });
-        Standing {
+        MemberStatus {
             role,
             term: raft.term,
             leader: Some(raft.leader_id).filter(|id| *id != 0),
@@ -95,7 +97,7 @@ impl Member {
     }
 
     /// The membership as of the last entry applied.
-    pub fn members(&self) -> &Members {
+    pub fn members(&self) -> &RaftMembers {
         &self.members
     }
 
@@ -121,13 +123,13 @@ pub struct BackupFrame {
     index: u64,
     term: u64,
     voters: ConfState,
-    members: Members,
+    members: RaftMembers,
 }
 
 impl BackupFrame {
     /// Encodes the backup. `clusters` lists the cluster that it was taken from, and that cluster's
     /// predecessors.
-    pub fn seal(self, application: Bytes, clusters: Vec<String>) -> Vec<u8> {
+    pub fn encode(self, application: Bytes, clusters: Vec<String>) -> Vec<u8> {
         let snapshot = snapshot_of(
             self.index,
             self.term,
@@ -140,10 +142,10 @@ impl BackupFrame {
     }
 }
 
-impl First {
+impl InitialRaftState {
     /// A group of one member, reached at `address`, with this `application` state.
-    pub fn alone(id: u64, address: &str, application: Bytes) -> Self {
-        let mut members = Members::default();
+    pub fn single_member(id: u64, address: &str, application: Bytes) -> Self {
+        let mut members = RaftMembers::default();
         let info = MemberInfo {
             address: address.to_owned(),
             keep_learner: false,
@@ -162,7 +164,9 @@ impl First {
     ///
     /// # Errors
     /// A description of the defect in the bytes.
-    pub fn of_backup(backup: Vec<u8>) -> Result<(Bytes, Vec<String>), store::SnapshotDecodeError> {
+    pub fn decode_backup(
+        backup: Vec<u8>,
+    ) -> Result<(Bytes, Vec<String>), store::SnapshotDecodeError> {
         let snapshot = store::decode_snapshot(backup)?;
         let state = allot::RaftState::decode(snapshot.data)?;
         Ok((state.application, state.clusters))

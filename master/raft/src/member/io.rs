@@ -9,7 +9,7 @@ use raft::eraftpb::{Entry, HardState, Snapshot};
 
 /// The configuration of a member.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Config {
+pub struct RaftMemberConfig {
     /// Its id. Must not be 0.
     pub id: u64,
     /// The unit of all timeouts.
@@ -27,14 +27,14 @@ pub struct Config {
 
 /// An input of a member.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Input {
-    /// Time has passed; see [`Member::next_deadline`](super::Member::next_deadline).
+pub enum RaftMemberInput {
+    /// Time has passed; see [`RaftMember::next_deadline`](super::RaftMember::next_deadline).
     Tick,
     /// A message from another member, which must have been authenticated.
     Message(Box<allot::RaftMessage>),
     /// The leader's application proposes an entry.
     Propose(Bytes),
-    /// [`Effect::Write`] of this number, and all before it, are durable.
+    /// [`RaftEffect::Write`] of this number, and all before it, are durable.
     Persisted(u64),
     /// A message to this member did not arrive.
     Unreachable(u64),
@@ -45,7 +45,7 @@ pub enum Input {
         /// Whether it arrived.
         delivered: bool,
     },
-    /// The application's state, as requested by [`Effect::MakeSnapshot`].
+    /// The application's state, as requested by [`RaftEffect::MakeSnapshot`].
     SnapshotMade(Bytes),
     /// Transfer the leadership to another member, if one can take it.
     Resign,
@@ -53,11 +53,11 @@ pub enum Input {
 
 /// An action for the edge to perform, in order.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Effect {
+pub enum RaftEffect {
     /// Send the message to `message.to`. It may be lost.
     Send(Box<allot::RaftMessage>),
-    /// Persist the write, then report [`Input::Persisted`].
-    Write(Write),
+    /// Persist the write, then report [`RaftMemberInput::Persisted`].
+    Write(RaftWrite),
     /// An entry is committed: the application applies it.
     Apply {
         /// Its index in the log.
@@ -69,10 +69,11 @@ pub enum Effect {
     Restore {
         /// The last entry that the snapshot covers.
         index: u64,
-        /// The data of an [`Input::SnapshotMade`] on this member or another.
+        /// The data of an [`RaftMemberInput::SnapshotMade`] on this member or another.
         data: Bytes,
     },
-    /// Snapshot the application's current state, and respond with [`Input::SnapshotMade`].
+    /// Snapshot the application's current state, and respond with
+    /// [`RaftMemberInput::SnapshotMade`].
     MakeSnapshot,
     /// This member is the leader and has applied all previously committed entries.
     Lead {
@@ -91,16 +92,16 @@ pub enum Effect {
     /// A proposal was dropped. The proposer must not wait for it.
     Dropped,
     /// The membership changed.
-    Members,
+    MembersChanged,
     /// An invalid message was rejected. Log the reason.
-    Refused(String),
+    MessageRejected(String),
     /// The member has failed and no longer participates.
     Failed(MemberError),
 }
 
 /// Records to make durable.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub struct Write {
+pub struct RaftWrite {
     /// The sequence number of the write. It increases by one.
     pub number: u64,
     pub(crate) hard_state: Option<HardState>,

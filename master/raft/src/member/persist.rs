@@ -4,11 +4,11 @@ use allotment_types::Timestamp;
 use raft::StateRole;
 use raft::eraftpb::{Message, Snapshot};
 
-use super::{Effect, Member, Write, send};
+use super::{RaftEffect, RaftMember, RaftWrite, send};
 
 /// A write that is not durable yet.
 #[derive(Debug)]
-pub(super) struct Outstanding {
+pub(super) struct OutstandingWrite {
     write: u64,
     /// The number of the latest raft-rs `Ready` that the write covers.
     pub(super) ready: u64,
@@ -20,8 +20,8 @@ pub(super) struct Outstanding {
     pub(super) compact: Option<Snapshot>,
 }
 
-impl Member {
-    pub(super) fn on_persisted(&mut self, number: u64, out: &mut Vec<Effect>) {
+impl RaftMember {
+    pub(super) fn on_persisted(&mut self, number: u64, out: &mut Vec<RaftEffect>) {
         while let Some(first) = self.outstanding.front() {
             if first.write > number {
                 break;
@@ -58,19 +58,19 @@ impl Member {
     }
 
     /// Emits the effects that raft-rs has ready, until there are no more.
-    pub(super) fn drain(&mut self, now: Timestamp, out: &mut Vec<Effect>) {
+    pub(super) fn drain(&mut self, now: Timestamp, out: &mut Vec<RaftEffect>) {
         self.announce(now, out);
         while !self.failed && self.node.has_ready() {
             let mut ready = self.node.ready();
             for answer in ready.take_read_states() {
                 if self.leading.is_some()
-                    && let Some(until) = self.lease.on_answer(&answer.request_ctx)
+                    && let Some(until) = self.lease.on_quorum_ack(&answer.request_ctx)
                 {
-                    out.push(Effect::Lease(until));
+                    out.push(RaftEffect::Lease(until));
                 }
             }
             out.extend(ready.take_messages().iter().map(send));
-            let mut write = Write::default();
+            let mut write = RaftWrite::default();
             let snapshot = Some(ready.snapshot().clone()).filter(|s| !s.is_empty());
             let entries = ready.take_entries();
             // A change of only the commit index needs no sync: a restarted member learns it again.
@@ -92,7 +92,7 @@ impl Member {
             let committed = ready.take_committed_entries();
             let number = ready.number();
             self.node.advance_append_async(ready);
-            self.settle_timeout();
+            self.update_election_timeout();
             self.hold(write, number, messages, snapshot, None, out);
             if !committed.is_empty() {
                 for entry in committed {
@@ -104,18 +104,18 @@ impl Member {
             }
             self.announce(now, out);
         }
-        self.want_snapshot(out);
+        self.request_snapshot_if_needed(out);
     }
 
     /// Holds back the actions that depend on a write, or on the last write in flight.
     pub(super) fn hold(
         &mut self,
-        mut write: Write,
+        mut write: RaftWrite,
         ready: u64,
         messages: Vec<Message>,
         restore: Option<Snapshot>,
         compact: Option<Snapshot>,
-        out: &mut Vec<Effect>,
+        out: &mut Vec<RaftEffect>,
     ) {
         let empty =
             write.hard_state.is_none() && write.entries.is_empty() && write.snapshot.is_none();
@@ -134,13 +134,13 @@ impl Member {
         }
         write.number = self.next_write;
         self.next_write += 1;
-        self.outstanding.push_back(Outstanding {
+        self.outstanding.push_back(OutstandingWrite {
             write: write.number,
             ready,
             messages,
             restore,
             compact,
         });
-        out.push(Effect::Write(write));
+        out.push(RaftEffect::Write(write));
     }
 }

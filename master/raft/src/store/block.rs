@@ -15,7 +15,7 @@ const SECTOR_LEN: usize = 512;
 
 /// Corruption that a crash does not explain.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Damage {
+pub(super) struct BlockCorruption {
     pub(super) offset: usize,
     pub(super) what: String,
 }
@@ -44,18 +44,18 @@ fn checksum(number: u64, payload: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-struct Header {
+struct BlockHeader {
     len: usize,
     number: u64,
     sum: u32,
 }
 
-fn header(bytes: &[u8]) -> Option<Header> {
+fn header(bytes: &[u8]) -> Option<BlockHeader> {
     let field = |from: usize| bytes.get(from..from + 4)?.try_into().ok();
     if u32::from_le_bytes(field(0)?) != MAGIC {
         return None;
     }
-    Some(Header {
+    Some(BlockHeader {
         len: usize::try_from(u32::from_le_bytes(field(4)?)).ok()?,
         number: u64::from_le_bytes(bytes.get(8..16)?.try_into().ok()?),
         sum: u32::from_le_bytes(field(16)?),
@@ -63,7 +63,7 @@ fn header(bytes: &[u8]) -> Option<Header> {
 }
 
 /// The number and payload of the block at `offset`, if it is intact.
-fn whole(bytes: &Bytes, offset: usize) -> Option<(u64, Bytes)> {
+fn read_intact_block(bytes: &Bytes, offset: usize) -> Option<(u64, Bytes)> {
     let header = header(bytes.get(offset..)?)?;
     let from = offset + HEADER_LEN;
     let end = from.checked_add(header.len)?;
@@ -74,19 +74,19 @@ fn whole(bytes: &Bytes, offset: usize) -> Option<(u64, Bytes)> {
 
 /// Reads blocks 0, 1, … and returns them with their end offset. Any remaining bytes were torn by a
 /// crash.
-pub(super) fn scan(bytes: &Bytes) -> Result<(Vec<allot::RaftBlock>, usize), Damage> {
+pub(super) fn scan(bytes: &Bytes) -> Result<(Vec<allot::RaftBlock>, usize), BlockCorruption> {
     let mut blocks = Vec::new();
     let mut offset = 0;
     while offset < bytes.len() {
         let number = u64::try_from(blocks.len()).unwrap_or(u64::MAX);
-        let Some((found, payload)) = whole(bytes, offset) else {
+        let Some((found, payload)) = read_intact_block(bytes, offset) else {
             return match damage(bytes, offset) {
-                Some(what) => Err(Damage { offset, what }),
+                Some(what) => Err(BlockCorruption { offset, what }),
                 None => Ok((blocks, offset)),
             };
         };
         let len = HEADER_LEN + payload.len();
-        let wrong = |what| Damage { offset, what };
+        let wrong = |what| BlockCorruption { offset, what };
         if found != number {
             return Err(wrong(format!(
                 "expected block {number}, found block {found}"
@@ -103,8 +103,8 @@ pub(super) fn scan(bytes: &Bytes) -> Result<(Vec<allot::RaftBlock>, usize), Dama
 /// Explains why the bytes at `offset` cannot be a torn write. `None` if they can be.
 fn damage(bytes: &Bytes, offset: usize) -> Option<String> {
     let mut later = offset + 1;
-    while let Some(place) = find(bytes, later) {
-        if whole(bytes, place).is_some() {
+    while let Some(place) = find_magic(bytes, later) {
+        if read_intact_block(bytes, place).is_some() {
             return Some(format!(
                 "checksum mismatch, although a valid block follows at byte {place}"
             ));
@@ -135,7 +135,7 @@ fn damage(bytes: &Bytes, offset: usize) -> Option<String> {
 }
 
 /// The next offset at which a block may begin.
-fn find(bytes: &[u8], from: usize) -> Option<usize> {
+fn find_magic(bytes: &[u8], from: usize) -> Option<usize> {
     let magic = MAGIC.to_le_bytes();
     let rest = bytes.get(from..)?;
     let place = rest.windows(magic.len()).position(|w| w == magic)?;
@@ -163,7 +163,7 @@ mod tests {
         bytes
     }
 
-    fn count(bytes: Vec<u8>) -> Result<usize, Damage> {
+    fn count(bytes: Vec<u8>) -> Result<usize, BlockCorruption> {
         scan(&bytes.into()).map(|(blocks, _)| blocks.len())
     }
 
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_is_named_or_harmless_and_never_believed() {
+    fn every_flipped_bit_is_reported_or_treated_as_a_torn_tail() {
         let all = blocks(3);
         let two = blocks(2).len();
         for at in 0..all.len() {

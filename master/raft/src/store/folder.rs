@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// A directory of files. Creating a file is durable. Appended bytes are durable only after a sync.
-pub trait Folder: std::fmt::Debug + Send {
+pub trait StoreDirectory: std::fmt::Debug + Send {
     /// Lists the file names.
     ///
     /// # Errors
@@ -48,12 +48,12 @@ pub trait Folder: std::fmt::Debug + Send {
 
 /// A directory on a disk.
 #[derive(Debug)]
-pub struct DiskFolder {
+pub struct DiskDirectory {
     path: PathBuf,
     open: Option<(String, File)>,
 }
 
-impl DiskFolder {
+impl DiskDirectory {
     /// Opens the directory, and creates it if necessary.
     ///
     /// # Errors
@@ -77,12 +77,12 @@ impl DiskFolder {
         Ok(&mut self.open.insert((name.to_owned(), file)).1)
     }
 
-    fn sync_folder(&self) -> io::Result<()> {
+    fn sync_directory(&self) -> io::Result<()> {
         File::open(&self.path)?.sync_all()
     }
 }
 
-impl Folder for DiskFolder {
+impl StoreDirectory for DiskDirectory {
     fn list(&mut self) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         for entry in std::fs::read_dir(&self.path)? {
@@ -107,7 +107,7 @@ impl Folder for DiskFolder {
         file.write_all(bytes)?;
         file.sync_all()?;
         std::fs::rename(&unfinished, self.path.join(name))?;
-        self.sync_folder()
+        self.sync_directory()
     }
 
     fn append(&mut self, name: &str, bytes: &[u8]) -> io::Result<()> {
@@ -134,20 +134,20 @@ impl Folder for DiskFolder {
 
 /// An in-memory directory that can lose unsynced data. Clones share the files.
 #[derive(Debug, Clone, Default)]
-pub struct MemoryFolder {
-    shared: Arc<Mutex<Files>>,
+pub struct MemoryDirectory {
+    shared: Arc<Mutex<MemoryDirectoryState>>,
 }
 
 #[derive(Debug, Default)]
-struct Files {
+struct MemoryDirectoryState {
     /// Each file's bytes, and how many of them are synced.
     files: BTreeMap<String, (Vec<u8>, usize)>,
     /// Every sync fails.
     broken: bool,
 }
 
-impl MemoryFolder {
-    fn files(&self) -> MutexGuard<'_, Files> {
+impl MemoryDirectory {
+    fn files(&self) -> MutexGuard<'_, MemoryDirectoryState> {
         // Nothing here panics while it holds the lock.
         self.shared.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -186,7 +186,7 @@ fn missing(name: &str) -> io::Error {
     io::Error::new(io::ErrorKind::NotFound, format!("file {name} not found"))
 }
 
-impl Folder for MemoryFolder {
+impl StoreDirectory for MemoryDirectory {
     fn list(&mut self) -> io::Result<Vec<String>> {
         Ok(self.files().files.keys().cloned().collect())
     }

@@ -18,10 +18,10 @@ use allotment_proto::allot;
 use prost::Message as _;
 use raft::eraftpb::{Entry, HardState, Snapshot};
 
-use crate::member::Write;
+use crate::member::RaftWrite;
 use crate::wire;
 
-pub use folder::{DiskFolder, Folder, MemoryFolder};
+pub use folder::{DiskDirectory, MemoryDirectory, StoreDirectory};
 
 const SNAPSHOT_MAGIC: &[u8; 8] = b"aSnap\0\0\x01";
 const SNAPSHOT_HEADER_LEN: usize = 12;
@@ -37,12 +37,12 @@ pub enum SnapshotDecodeError {
     #[error(transparent)]
     Encoding(#[from] prost::DecodeError),
     #[error(transparent)]
-    Content(#[from] wire::WireError),
+    Content(#[from] wire::RaftWireError),
 }
 
 /// The reason why the store cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub enum StoreError {
+pub enum RaftStoreError {
     /// Reading or writing failed.
     #[error("cannot {what} the log file {file}")]
     Io {
@@ -69,8 +69,11 @@ pub enum StoreError {
     },
 }
 
-fn io_error<'a>(what: &'static str, file: &'a str) -> impl FnOnce(io::Error) -> StoreError + 'a {
-    move |source| StoreError::Io {
+fn io_error<'a>(
+    what: &'static str,
+    file: &'a str,
+) -> impl FnOnce(io::Error) -> RaftStoreError + 'a {
+    move |source| RaftStoreError::Io {
         what,
         file: file.to_owned(),
         source,
@@ -79,7 +82,7 @@ fn io_error<'a>(what: &'static str, file: &'a str) -> impl FnOnce(io::Error) -> 
 
 /// The state that a store recovered from disk.
 #[derive(Debug, Clone, Default)]
-pub struct Recovered {
+pub struct RecoveredRaftState {
     pub(crate) snapshot: Option<Snapshot>,
     pub(crate) hard_state: HardState,
     pub(crate) entries: Vec<Entry>,
@@ -87,8 +90,8 @@ pub struct Recovered {
 
 /// An open store.
 #[derive(Debug)]
-pub struct Store {
-    folder: Box<dyn Folder>,
+pub struct RaftStore {
+    directory: Box<dyn StoreDirectory>,
     /// The name of the current log file.
     log: String,
     blocks: u64,
@@ -108,43 +111,46 @@ fn index_of(name: &str, kind: &str) -> Option<u64> {
     u64::from_str_radix(digits, 16).ok()
 }
 
-impl Store {
-    /// Opens and reads the store in `folder`. Returns `None` if there is no store yet.
+impl RaftStore {
+    /// Opens and reads the store in `directory`. Returns `None` if there is no store yet.
     ///
     /// # Errors
-    /// [`StoreError`]. Nothing was changed in that case.
-    pub fn open(mut folder: Box<dyn Folder>) -> Result<Option<(Self, Recovered)>, StoreError> {
-        let names = folder.list().map_err(io_error("list", "folder"))?;
+    /// [`RaftStoreError`]. Nothing was changed in that case.
+    pub fn open(
+        mut directory: Box<dyn StoreDirectory>,
+    ) -> Result<Option<(Self, RecoveredRaftState)>, RaftStoreError> {
+        let names = directory.list().map_err(io_error("list", "folder"))?;
         let newest = names.iter().filter_map(|name| index_of(name, "log-")).max();
         let Some(base) = newest else {
             return Ok(None);
         };
         let name = log_name(base);
-        let bytes = folder.read(&name).map_err(io_error("read", &name))?;
+        let bytes = directory.read(&name).map_err(io_error("read", &name))?;
         let len = bytes.len();
-        let (blocks, end) = block::scan(&bytes.into()).map_err(|damage| StoreError::Damaged {
-            file: name.clone(),
-            offset: damage.offset,
-            what: damage.what,
-        })?;
+        let (blocks, end) =
+            block::scan(&bytes.into()).map_err(|damage| RaftStoreError::Damaged {
+                file: name.clone(),
+                offset: damage.offset,
+                what: damage.what,
+            })?;
         let n_blocks = u64::try_from(blocks.len()).unwrap_or(u64::MAX);
         let snapshot = match base {
             0 => None,
-            base => Some(read_snapshot(&mut *folder, base)?),
+            base => Some(read_snapshot(&mut *directory, base)?),
         };
         let recovered = recover(&name, base, snapshot, blocks)?;
         if end < len {
-            folder
+            directory
                 .truncate(&name, end)
                 .map_err(io_error("truncate the incomplete end of", &name))?;
         }
         let mut store = Self {
-            folder,
+            directory,
             log: name,
             blocks: n_blocks,
             buffer: Vec::new(),
         };
-        store.tidy(&names)?;
+        store.remove_obsolete_files(&names)?;
         Ok(Some((store, recovered)))
     }
 
@@ -152,29 +158,29 @@ impl Store {
     /// without one and receives a snapshot.
     ///
     /// # Errors
-    /// [`StoreError::Io`].
+    /// [`RaftStoreError::Io`].
     pub fn create(
-        folder: Box<dyn Folder>,
-        first: Option<First>,
-    ) -> Result<(Self, Recovered), StoreError> {
+        directory: Box<dyn StoreDirectory>,
+        first: Option<InitialRaftState>,
+    ) -> Result<(Self, RecoveredRaftState), RaftStoreError> {
         let mut store = Self {
-            folder,
+            directory,
             log: String::new(),
             blocks: 0,
             buffer: Vec::new(),
         };
-        let mut recovered = Recovered::default();
+        let mut recovered = RecoveredRaftState::default();
         match first {
-            Some(First(snapshot)) => {
+            Some(InitialRaftState(snapshot)) => {
                 recovered.hard_state = HardState {
                     term: snapshot.get_metadata().term,
                     commit: snapshot.get_metadata().index,
                     ..HardState::default()
                 };
-                store.begin(Some(&snapshot), &recovered.hard_state, &[])?;
+                store.start_log(Some(&snapshot), &recovered.hard_state, &[])?;
                 recovered.snapshot = Some(snapshot);
             }
-            None => store.begin(None, &recovered.hard_state, &[])?,
+            None => store.start_log(None, &recovered.hard_state, &[])?,
         }
         Ok((store, recovered))
     }
@@ -185,8 +191,8 @@ impl Store {
     /// on the disk.
     ///
     /// # Errors
-    /// [`StoreError::Io`].
-    pub fn write(&mut self, writes: &[Write]) -> Result<(), StoreError> {
+    /// [`RaftStoreError::Io`].
+    pub fn write(&mut self, writes: &[RaftWrite]) -> Result<(), RaftStoreError> {
         let mut block = allot::RaftBlock::default();
         let mut any = false;
         for write in writes {
@@ -202,7 +208,7 @@ impl Store {
                 // The new log holds everything that the block would.
                 block = allot::RaftBlock::default();
                 any = false;
-                self.begin(Some(snapshot), state, after)?;
+                self.start_log(Some(snapshot), state, after)?;
             }
         }
         if !any {
@@ -211,10 +217,10 @@ impl Store {
         self.buffer.clear();
         block::encode(&mut self.buffer, self.blocks, &block);
         let name = self.log.as_str();
-        self.folder
+        self.directory
             .append(name, &self.buffer)
             .map_err(io_error("append to", name))?;
-        self.folder.sync(name).map_err(io_error("sync", name))?;
+        self.directory.sync(name).map_err(io_error("sync", name))?;
         self.blocks += 1;
         if self.buffer.capacity() > 4 * 1024 * 1024 {
             self.buffer = Vec::new();
@@ -222,17 +228,17 @@ impl Store {
         Ok(())
     }
 
-    fn begin(
+    fn start_log(
         &mut self,
         snapshot: Option<&Snapshot>,
         state: &HardState,
         after: &[Entry],
-    ) -> Result<(), StoreError> {
+    ) -> Result<(), RaftStoreError> {
         let base = snapshot.map_or(0, |snapshot| snapshot.get_metadata().index);
         if let Some(snapshot) = snapshot {
             let name = snapshot_name(base);
             let bytes = encode_snapshot(snapshot);
-            self.folder
+            self.directory
                 .create(&name, &bytes)
                 .map_err(io_error("write", &name))?;
         }
@@ -244,23 +250,25 @@ impl Store {
         let mut bytes = Vec::new();
         block::encode(&mut bytes, 0, &block);
         let name = log_name(base);
-        self.folder
+        self.directory
             .create(&name, &bytes)
             .map_err(io_error("write", &name))?;
         self.log = name;
         self.blocks = 1;
-        let names = self.folder.list().map_err(io_error("list", "folder"))?;
-        self.tidy(&names)
+        let names = self.directory.list().map_err(io_error("list", "folder"))?;
+        self.remove_obsolete_files(&names)
     }
 
     /// Removes the files that the current log does not need.
-    fn tidy(&mut self, names: &[String]) -> Result<(), StoreError> {
+    fn remove_obsolete_files(&mut self, names: &[String]) -> Result<(), RaftStoreError> {
         let base = index_of(&self.log, "log-").unwrap_or_default();
         for name in names {
             let index = index_of(name, "log-").or_else(|| index_of(name, "snapshot-"));
             let unfinished = name.ends_with(".new");
             if unfinished || index.is_some_and(|index| index != base) {
-                self.folder.remove(name).map_err(io_error("remove", name))?;
+                self.directory
+                    .remove(name)
+                    .map_err(io_error("remove", name))?;
             }
         }
         Ok(())
@@ -269,15 +277,15 @@ impl Store {
 
 /// The initial state of a group.
 #[derive(Debug, Clone)]
-pub struct First(pub(crate) Snapshot);
+pub struct InitialRaftState(pub(crate) Snapshot);
 
 fn recover(
     name: &str,
     base: u64,
     snapshot: Option<Snapshot>,
     blocks: Vec<allot::RaftBlock>,
-) -> Result<Recovered, StoreError> {
-    let damaged = |what: String| StoreError::Damaged {
+) -> Result<RecoveredRaftState, RaftStoreError> {
+    let damaged = |what: String| RaftStoreError::Damaged {
         file: name.to_owned(),
         offset: 0,
         what,
@@ -287,9 +295,9 @@ fn recover(
             "its first block belongs to another file".to_owned(),
         ));
     }
-    let mut recovered = Recovered {
+    let mut recovered = RecoveredRaftState {
         snapshot,
-        ..Recovered::default()
+        ..RecoveredRaftState::default()
     };
     for block in blocks {
         if let Some(state) = block.hard_state {
@@ -297,11 +305,11 @@ fn recover(
         }
         for entry in block.entries {
             let entry = wire::entry_from_wire(entry).map_err(|e| damaged(e.to_string()))?;
-            let place = entry.index.checked_sub(base + 1);
-            let place = place.and_then(|place| usize::try_from(place).ok());
-            match place {
-                Some(place) if place <= recovered.entries.len() => {
-                    recovered.entries.truncate(place);
+            let position = entry.index.checked_sub(base + 1);
+            let position = position.and_then(|position| usize::try_from(position).ok());
+            match position {
+                Some(position) if position <= recovered.entries.len() => {
+                    recovered.entries.truncate(position);
                     recovered.entries.push(entry);
                 }
                 _ => {
@@ -349,14 +357,17 @@ pub(crate) fn decode_snapshot(bytes: Vec<u8>) -> Result<Snapshot, SnapshotDecode
     Ok(wire::snapshot_from_wire(snapshot)?)
 }
 
-fn read_snapshot(folder: &mut dyn Folder, base: u64) -> Result<Snapshot, StoreError> {
+fn read_snapshot(
+    directory: &mut dyn StoreDirectory,
+    base: u64,
+) -> Result<Snapshot, RaftStoreError> {
     let name = snapshot_name(base);
-    let damaged = |what| StoreError::Damaged {
+    let damaged = |what| RaftStoreError::Damaged {
         file: name.clone(),
         offset: 0,
         what,
     };
-    let bytes = folder.read(&name).map_err(io_error("read", &name))?;
+    let bytes = directory.read(&name).map_err(io_error("read", &name))?;
     let snapshot = decode_snapshot(bytes).map_err(|error| damaged(error.to_string()))?;
     let index = snapshot.get_metadata().index;
     if index != base {

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use allotment_raft::Input;
+use allotment_raft::RaftMemberInput;
 
-use super::{Group, Night, TICK};
+use super::{RaftFaultRates, RaftTestGroup, TICK};
 
-impl Group {
-    pub(super) fn come_back(&mut self, id: u64) {
+impl RaftTestGroup {
+    pub(super) fn recover_member(&mut self, id: u64) {
         if self.stopped.contains(&id) {
             self.wake(id);
         } else if !self.running.contains_key(&id) {
@@ -15,7 +15,7 @@ impl Group {
         }
     }
 
-    pub(super) fn misfortune(&mut self, night: Night) {
+    pub(super) fn inject_faults(&mut self, faults: RaftFaultRates) {
         let back: Vec<u64> = self
             .absent_until
             .iter()
@@ -24,30 +24,30 @@ impl Group {
             .collect();
         for id in back {
             self.absent_until.remove(&id);
-            self.come_back(id);
+            self.recover_member(id);
         }
-        let ids: Vec<u64> = self.folders.keys().copied().collect();
+        let ids: Vec<u64> = self.directories.keys().copied().collect();
         for id in &ids {
             if self.absent_until.contains_key(id) || !self.running.contains_key(id) {
                 continue;
             }
             let away = Duration::from_millis(20 + self.draw(3000));
-            if self.chance(night.crash) && self.chance(100) {
+            if self.chance(faults.crash) && self.chance(100) {
                 let (keep, torn) = (self.draw_bytes(3000), self.chance(500));
                 self.crash(*id, keep, torn);
                 self.absent_until.insert(*id, self.now + away);
-            } else if self.chance(night.stop) && self.chance(100) {
+            } else if self.chance(faults.stop) && self.chance(100) {
                 self.stop(*id);
                 self.absent_until.insert(*id, self.now + away);
             }
         }
-        if self.chance(night.resign)
+        if self.chance(faults.resign)
             && let Some(leader) = self.leader()
             && !self.stopped.contains(&leader)
         {
-            self.input(leader, Input::Resign);
+            self.input(leader, RaftMemberInput::Resign);
         }
-        if self.chance(night.partition) {
+        if self.chance(faults.partition) {
             if self.chance(400) {
                 self.cut.clear();
             } else {
@@ -64,12 +64,12 @@ impl Group {
         }
     }
 
-    pub(super) fn deliver(&mut self, night: Night) {
+    pub(super) fn deliver(&mut self, faults: RaftFaultRates) {
         let later = self.network.split_off(&(self.now, 0));
         let due = std::mem::replace(&mut self.network, later);
         for ((at, _), message) in due {
             let (from, to) = (message.from, message.to);
-            if self.cut.contains(&(from, to)) || self.chance(night.lose) {
+            if self.cut.contains(&(from, to)) || self.chance(faults.lose) {
                 if message.snapshot.is_some() {
                     self.report_snapshot(from, to, false);
                 }
@@ -78,12 +78,12 @@ impl Group {
             let fresh = self.now.since(at) <= TICK / 10;
             if fresh && self.chance(300) {
                 // Delayed, and so reordered behind other messages.
-                let delay = Duration::from_millis(self.draw(night.delay_max));
+                let delay = Duration::from_millis(self.draw(faults.delay_max));
                 self.sent += 1;
                 self.network.insert((self.now + delay, self.sent), message);
                 continue;
             }
-            if self.chance(night.repeat) {
+            if self.chance(faults.repeat) {
                 self.sent += 1;
                 let again = self.now + Duration::from_millis(self.draw(2000));
                 self.network.insert((again, self.sent), message.clone());
@@ -94,7 +94,7 @@ impl Group {
                 self.network.insert((self.now + TICK, self.sent), message);
             } else if self.running.contains_key(&to) {
                 let snapshot = message.snapshot.is_some();
-                self.input(to, Input::Message(Box::new(message)));
+                self.input(to, RaftMemberInput::Message(Box::new(message)));
                 if snapshot {
                     self.report_snapshot(from, to, true);
                 }
@@ -106,20 +106,20 @@ impl Group {
 
     pub(super) fn report_snapshot(&mut self, from: u64, to: u64, delivered: bool) {
         if self.stopped.contains(&from) {
-            self.unheard.push((from, to, delivered));
+            self.unreported_snapshots.push((from, to, delivered));
         } else if self.running.contains_key(&from) {
-            self.input(from, Input::SnapshotSent { to, delivered });
+            self.input(from, RaftMemberInput::SnapshotSent { to, delivered });
         }
     }
 
-    pub(super) fn disks(&mut self, night: Night) {
+    pub(super) fn complete_writes(&mut self, faults: RaftFaultRates) {
         let ids: Vec<u64> = self.running.keys().copied().collect();
         for id in ids {
             let process = &self.running[&id];
             if process.writes.is_empty() || process.written_at > self.now {
                 continue;
             }
-            let delay = if self.chance(night.slow_disk) {
+            let delay = if self.chance(faults.slow_disk) {
                 self.draw(400)
             } else {
                 self.draw(5)
@@ -134,7 +134,7 @@ impl Group {
             let writes = std::mem::take(&mut process.writes);
             process.store.write(&writes).unwrap();
             let number = writes.last().unwrap().number;
-            self.input(id, Input::Persisted(number));
+            self.input(id, RaftMemberInput::Persisted(number));
         }
     }
 }

@@ -6,9 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use allotment_proto::allot::RaftMessage;
-use allotment_raft::member::Role;
-use allotment_raft::store::{First, MemoryFolder, Store};
-use allotment_raft::{Change, Config, Effect, Input, Member, MemberInfo, Write};
+use allotment_raft::member::RaftRole;
+use allotment_raft::store::{InitialRaftState, MemoryDirectory, RaftStore};
+use allotment_raft::{
+    MemberInfo, MembershipChange, RaftEffect, RaftMember, RaftMemberConfig, RaftMemberInput,
+    RaftWrite,
+};
 use allotment_types::{Random, Timestamp};
 use bytes::Bytes;
 
@@ -17,7 +20,7 @@ const ELECTION_TICKS: u32 = 12;
 
 /// The probability of each fault in one time step, per thousand.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Night {
+pub(crate) struct RaftFaultRates {
     lose: u64,
     repeat: u64,
     delay_max: u64,
@@ -30,8 +33,8 @@ pub(crate) struct Night {
     heals: bool,
 }
 
-impl Night {
-    pub(crate) fn quiet() -> Self {
+impl RaftFaultRates {
+    pub(crate) fn none() -> Self {
         Self {
             lose: 0,
             repeat: 0,
@@ -45,7 +48,7 @@ impl Night {
         }
     }
 
-    pub(crate) fn bad() -> Self {
+    pub(crate) fn severe() -> Self {
         Self {
             lose: 60,
             repeat: 60,
@@ -60,19 +63,19 @@ impl Night {
     }
 
     /// Partitioned members stay partitioned.
-    pub(crate) fn apart() -> Self {
+    pub(crate) fn partitioned() -> Self {
         Self {
             heals: false,
-            ..Self::quiet()
+            ..Self::none()
         }
     }
 }
 
 #[derive(Debug)]
-struct Process {
-    member: Member,
-    store: Store,
-    writes: Vec<Write>,
+struct MemberProcess {
+    member: RaftMember,
+    store: RaftStore,
+    writes: Vec<RaftWrite>,
     written_at: Timestamp,
     applied: BTreeMap<u64, Bytes>,
     lease: Option<Timestamp>,
@@ -82,11 +85,11 @@ struct Process {
 }
 
 #[derive(Debug)]
-pub(crate) struct Group {
+pub(crate) struct RaftTestGroup {
     now: Timestamp,
     random: Random,
-    folders: BTreeMap<u64, MemoryFolder>,
-    running: BTreeMap<u64, Process>,
+    directories: BTreeMap<u64, MemoryDirectory>,
+    running: BTreeMap<u64, MemberProcess>,
     stopped: BTreeSet<u64>,
     /// The time at which each crashed or suspended member returns.
     absent_until: BTreeMap<u64, Timestamp>,
@@ -94,7 +97,7 @@ pub(crate) struct Group {
     sent: u64,
     cut: BTreeSet<(u64, u64)>,
     /// Snapshot outcomes not yet reported to suspended members: from, to, delivered.
-    unheard: Vec<(u64, u64, bool)>,
+    unreported_snapshots: Vec<(u64, u64, bool)>,
     committed: BTreeMap<u64, Bytes>,
     acknowledged: BTreeSet<Bytes>,
     /// The terms that had a leader.
@@ -107,44 +110,44 @@ fn address(id: u64) -> String {
     format!("m{id}:5050")
 }
 
-impl Group {
+impl RaftTestGroup {
     /// A group that grew from member 1 to `n`, all voters.
     pub(crate) fn new(n: u64, seed: u64) -> Self {
         let mut group = Self {
             now: Timestamp::from_secs(1000),
             random: Random::new(seed),
-            folders: BTreeMap::new(),
+            directories: BTreeMap::new(),
             running: BTreeMap::new(),
             stopped: BTreeSet::new(),
             absent_until: BTreeMap::new(),
             network: BTreeMap::new(),
             sent: 0,
             cut: BTreeSet::new(),
-            unheard: Vec::new(),
+            unreported_snapshots: Vec::new(),
             committed: BTreeMap::new(),
             acknowledged: BTreeSet::new(),
             led: BTreeSet::new(),
             proposals: 0,
             trace: Vec::new(),
         };
-        let folder = MemoryFolder::default();
-        let first = First::alone(1, &address(1), Bytes::new());
-        Store::create(Box::new(folder.clone()), Some(first)).unwrap();
-        group.folders.insert(1, folder);
+        let directory = MemoryDirectory::default();
+        let first = InitialRaftState::single_member(1, &address(1), Bytes::new());
+        RaftStore::create(Box::new(directory.clone()), Some(first)).unwrap();
+        group.directories.insert(1, directory);
         group.restart(1);
-        group.live(Night::quiet(), 1);
+        group.run(RaftFaultRates::none(), 1);
         for id in 2..=n {
             group.join(id);
             for _ in 0..100 {
                 if group.voters().contains(&id) {
                     break;
                 }
-                group.live(Night::quiet(), 1);
+                group.run(RaftFaultRates::none(), 1);
             }
             assert!(
                 group.voters().contains(&id),
                 "member {id} never voted\n{}",
-                group.picture()
+                group.describe()
             );
         }
         group
@@ -172,9 +175,9 @@ impl Group {
     }
 
     pub(crate) fn join(&mut self, id: u64) {
-        let folder = MemoryFolder::default();
-        Store::create(Box::new(folder.clone()), None).unwrap();
-        self.folders.insert(id, folder);
+        let directory = MemoryDirectory::default();
+        RaftStore::create(Box::new(directory.clone()), None).unwrap();
+        self.directories.insert(id, directory);
         self.restart(id);
         let info = MemberInfo {
             address: address(id),
@@ -183,7 +186,9 @@ impl Group {
         let leader = self.leader().expect("somebody leads");
         let now = self.now;
         let process = self.running.get_mut(&leader).unwrap();
-        let effects = process.member.change(now, &Change::Add { id, info });
+        let effects = process
+            .member
+            .change(now, &MembershipChange::Add { id, info });
         self.perform(leader, effects.unwrap());
     }
 
@@ -192,21 +197,21 @@ impl Group {
         let leader = self.leader().expect("somebody leads");
         let now = self.now;
         let process = self.running.get_mut(&leader).unwrap();
-        let effects = process.member.change(now, &Change::Remove(id));
+        let effects = process.member.change(now, &MembershipChange::Remove(id));
         self.perform(leader, effects.unwrap());
     }
 
     /// Stops a removed member and deletes its disk.
     pub(crate) fn leave(&mut self, id: u64) {
         self.crash(id, 0, false);
-        self.folders.remove(&id);
+        self.directories.remove(&id);
     }
 
     pub(crate) fn restart(&mut self, id: u64) {
         self.note(format!("{id} starts"));
-        let folder = self.folders[&id].clone();
-        let (store, recovered) = Store::open(Box::new(folder)).unwrap().unwrap();
-        let config = Config {
+        let directory = self.directories[&id].clone();
+        let (store, recovered) = RaftStore::open(Box::new(directory)).unwrap().unwrap();
+        let config = RaftMemberConfig {
             id,
             tick: TICK,
             election_ticks: ELECTION_TICKS,
@@ -214,8 +219,8 @@ impl Group {
             compact_bytes: 2000,
             keep_bytes: 500,
         };
-        let (member, effects) = Member::new(config, self.now, recovered).unwrap();
-        let process = Process {
+        let (member, effects) = RaftMember::new(config, self.now, recovered).unwrap();
+        let process = MemberProcess {
             member,
             store,
             writes: Vec::new(),
@@ -233,14 +238,14 @@ impl Group {
     /// Kills a member. `keep` bytes of its unfinished write reach the disk anyway.
     pub(crate) fn crash(&mut self, id: u64, keep: usize, torn: bool) {
         self.note(format!("{id} crashes"));
-        let folder = self.folders[&id].clone();
+        let directory = self.directories[&id].clone();
         if let Some(mut process) = self.running.remove(&id)
             && !process.writes.is_empty()
         {
-            folder.break_sync();
+            directory.break_sync();
             let _ = process.store.write(&process.writes);
         }
-        folder.crash(keep, torn);
+        directory.crash(keep, torn);
         self.stopped.remove(&id);
     }
 
@@ -253,7 +258,7 @@ impl Group {
     pub(crate) fn wake(&mut self, id: u64) {
         self.note(format!("{id} wakes"));
         self.stopped.remove(&id);
-        for (from, to, delivered) in std::mem::take(&mut self.unheard) {
+        for (from, to, delivered) in std::mem::take(&mut self.unreported_snapshots) {
             self.report_snapshot(from, to, delivered);
         }
     }
@@ -261,9 +266,9 @@ impl Group {
     /// Restarts the member with an empty log under its old id.
     pub(crate) fn lose_disk(&mut self, id: u64) {
         self.crash(id, 0, false);
-        let folder = MemoryFolder::default();
-        Store::create(Box::new(folder.clone()), None).unwrap();
-        self.folders.insert(id, folder);
+        let directory = MemoryDirectory::default();
+        RaftStore::create(Box::new(directory.clone()), None).unwrap();
+        self.directories.insert(id, directory);
         self.restart(id);
     }
 
@@ -271,7 +276,7 @@ impl Group {
     pub(crate) fn resign(&mut self) -> Vec<RaftMessage> {
         let leader = self.leader().unwrap();
         let others = std::mem::take(&mut self.network);
-        self.input(leader, Input::Resign);
+        self.input(leader, RaftMemberInput::Resign);
         std::mem::replace(&mut self.network, others)
             .into_values()
             .collect()
@@ -279,15 +284,20 @@ impl Group {
 
     /// Partitions this member from all others, in both directions.
     pub(crate) fn cut_off(&mut self, id: u64) {
-        for other in self.folders.keys().copied().filter(|other| *other != id) {
+        for other in self
+            .directories
+            .keys()
+            .copied()
+            .filter(|other| *other != id)
+        {
             self.cut.extend([(id, other), (other, id)]);
         }
     }
 
     /// Delivers messages that were held back.
-    pub(crate) fn arrives(&mut self, messages: Vec<RaftMessage>) {
+    pub(crate) fn deliver_held(&mut self, messages: Vec<RaftMessage>) {
         for message in messages {
-            self.input(message.to, Input::Message(Box::new(message)));
+            self.input(message.to, RaftMemberInput::Message(Box::new(message)));
         }
     }
 
@@ -310,7 +320,7 @@ impl Group {
         let Some(leader) = self.leader() else {
             return Vec::new();
         };
-        let peers = self.running[&leader].member.standing().peers;
+        let peers = self.running[&leader].member.status().peers;
         peers.iter().filter(|p| p.voter).map(|p| p.id).collect()
     }
 
@@ -332,57 +342,57 @@ impl Group {
             let data = Bytes::from(format!("{}-{padding}", self.proposals));
             let process = self.running.get_mut(&id).unwrap();
             process.proposed.insert(data.clone());
-            self.input(id, Input::Propose(data));
+            self.input(id, RaftMemberInput::Propose(data));
         }
     }
 
-    fn input(&mut self, id: u64, input: Input) {
+    fn input(&mut self, id: u64, input: RaftMemberInput) {
         let now = self.now;
         let effects = self.running.get_mut(&id).unwrap().member.step(now, input);
         self.perform(id, effects);
     }
 
-    fn perform(&mut self, id: u64, effects: Vec<Effect>) {
+    fn perform(&mut self, id: u64, effects: Vec<RaftEffect>) {
         for effect in effects {
             match effect {
-                Effect::Send(message) => {
+                RaftEffect::Send(message) => {
                     self.sent += 1;
                     self.network.insert((self.now, self.sent), *message);
                 }
-                Effect::Write(write) => self.running.get_mut(&id).unwrap().writes.push(write),
-                Effect::Apply { index, data } => self.apply(id, index, data),
-                Effect::Restore { index, data } => self.restore(id, index, &data),
-                Effect::MakeSnapshot => {
+                RaftEffect::Write(write) => self.running.get_mut(&id).unwrap().writes.push(write),
+                RaftEffect::Apply { index, data } => self.apply(id, index, data),
+                RaftEffect::Restore { index, data } => self.restore(id, index, &data),
+                RaftEffect::MakeSnapshot => {
                     let applied = &self.running[&id].applied;
                     let lines: Vec<String> = applied
                         .iter()
                         .map(|(index, data)| format!("{index} {}", text(data)))
                         .collect();
-                    self.input(id, Input::SnapshotMade(lines.join("\n").into()));
+                    self.input(id, RaftMemberInput::SnapshotMade(lines.join("\n").into()));
                 }
-                Effect::Lead { term } => {
+                RaftEffect::Lead { term } => {
                     self.note(format!("{id} leads in term {term}"));
                     assert!(self.led.insert(term), "term {term} is led twice");
                     let process = self.running.get_mut(&id).unwrap();
                     process.leading = true;
                     process.lease = None;
                 }
-                Effect::Follow { .. } => {
+                RaftEffect::Follow { .. } => {
                     let process = self.running.get_mut(&id).unwrap();
                     process.leading = false;
                     // The outcome is unknown, so nothing is acknowledged.
                     process.proposed.clear();
                 }
-                Effect::Lease(until) => {
+                RaftEffect::Lease(until) => {
                     self.running.get_mut(&id).unwrap().lease = Some(until);
                 }
-                Effect::Failed(_) => {
+                RaftEffect::Failed(_) => {
                     let process = self.running.get_mut(&id).unwrap();
                     process.failed = true;
                     process.leading = false;
                 }
-                Effect::Dropped | Effect::Members => {}
-                Effect::Refused(reason) => panic!("{reason}"),
+                RaftEffect::Dropped | RaftEffect::MembersChanged => {}
+                RaftEffect::MessageRejected(reason) => panic!("{reason}"),
             }
         }
     }
@@ -417,22 +427,22 @@ impl Group {
     }
 
     /// Advances time by `ticks`.
-    pub(crate) fn live(&mut self, night: Night, ticks: u32) {
-        if night.heals {
+    pub(crate) fn run(&mut self, faults: RaftFaultRates, ticks: u32) {
+        if faults.heals {
             self.cut.clear();
             let stopped = std::mem::take(&mut self.absent_until);
             for id in stopped.keys() {
-                self.come_back(*id);
+                self.recover_member(*id);
             }
         }
         for step in 0..ticks * 10 {
             self.now = self.now + TICK / 10;
-            self.misfortune(night);
+            self.inject_faults(faults);
             if step % 25 == 0 {
                 self.propose_anywhere();
             }
-            self.deliver(night);
-            self.disks(night);
+            self.deliver(faults);
+            self.complete_writes(faults);
             let due: Vec<u64> = self
                 .running
                 .iter()
@@ -442,7 +452,7 @@ impl Group {
                 .map(|(id, _)| *id)
                 .collect();
             for id in due {
-                self.input(id, Input::Tick);
+                self.input(id, RaftMemberInput::Tick);
             }
             let leases: Vec<u64> = self
                 .running
@@ -460,29 +470,29 @@ impl Group {
             if self.leader().is_some() && self.all_equal() {
                 break;
             }
-            self.live(Night::quiet(), 1);
+            self.run(RaftFaultRates::none(), 1);
         }
         assert!(self.leader().is_some(), "nobody leads");
         let ids: Vec<u64> = self.running.keys().copied().collect();
         for id in ids {
             let process = &self.running[&id];
-            let role = process.member.standing().role;
-            assert_ne!(role, Role::Candidate, "member {id}");
+            let role = process.member.status().role;
+            assert_ne!(role, RaftRole::Candidate, "member {id}");
             let have: BTreeSet<&Bytes> = process.applied.values().collect();
             for data in &self.acknowledged {
                 assert!(
                     have.contains(data),
                     "member {id} lost {data:?}\n{}",
-                    self.picture()
+                    self.describe()
                 );
             }
         }
     }
 
     /// Describes the group's state for a failure message.
-    fn picture(&self) -> String {
+    fn describe(&self) -> String {
         let members = self.running.iter().map(|(id, process)| {
-            let standing = process.member.standing();
+            let standing = process.member.status();
             let (applied, failed) = (process.applied.len(), process.failed);
             format!("{id}: applied {applied}, failed {failed}, {standing:?}")
         });
@@ -492,7 +502,7 @@ impl Group {
     fn all_equal(&self) -> bool {
         let mut last = self.running.values().map(|p| p.applied.len());
         let first = last.next();
-        self.running.len() == self.folders.len() && last.all(|n| Some(n) == first)
+        self.running.len() == self.directories.len() && last.all(|n| Some(n) == first)
     }
 }
 

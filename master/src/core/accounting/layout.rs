@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `hour/START` or `day/START`, then role, user and framework, each after a tab | `UsageAmounts` |
 //! | `horizon/hour`, `horizon/day` | the time before which sums were deleted |
-//! | `agent/ID` | [`Cursor`] |
+//! | `agent/ID` | [`UsageCursor`] |
 
 use std::ops::Bound::{Excluded, Included};
 use std::ops::Range;
@@ -14,7 +14,7 @@ use allotment_proto::usage::HOUR;
 use allotment_types::AgentId;
 use prost::Message;
 
-use crate::core::registry::{Namespace, StoredEntry};
+use crate::core::registry::{StoreNamespace, StoredEntry};
 
 /// The namespace of the store that holds usage. Frameworks cannot access it.
 pub const NAMESPACE: &str = "allotment/usage";
@@ -23,24 +23,24 @@ pub(super) const DAY: u64 = 24 * HOUR;
 pub(super) const TIME_MAX: u64 = 16_756_761_600;
 
 /// Role, user and framework.
-pub(super) type Names<'a> = [&'a str; 3];
+pub(super) type AccountNames<'a> = [&'a str; 3];
 
 /// One resolution of sums. Every report is added to both tiers.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Tier {
+pub(super) struct UsageTier {
     name: &'static str,
     pub(super) period: u64,
     pub(super) retention: u64,
 }
 
 /// Covers the previous calendar month in any time zone.
-pub(super) const HOURLY: Tier = Tier {
+pub(super) const HOURLY: UsageTier = UsageTier {
     name: "hour",
     period: HOUR,
     retention: 62 * DAY,
 };
 /// Covers the previous calendar year during January.
-pub(super) const DAILY: Tier = Tier {
+pub(super) const DAILY: UsageTier = UsageTier {
     name: "day",
     period: DAY,
     retention: 400 * DAY,
@@ -48,7 +48,7 @@ pub(super) const DAILY: Tier = Tier {
 
 /// The last recorded report of an agent.
 #[derive(Clone, Copy, PartialEq, Message)]
-pub(super) struct Cursor {
+pub(super) struct UsageCursor {
     #[prost(fixed64, tag = "1")]
     pub(super) process: u64,
     #[prost(uint64, tag = "2")]
@@ -57,7 +57,7 @@ pub(super) struct Cursor {
     pub(super) recorded_at: u64,
 }
 
-impl Tier {
+impl UsageTier {
     pub(super) const fn floor(self, time: u64) -> u64 {
         time - time % self.period
     }
@@ -70,7 +70,7 @@ impl Tier {
         format!("{}/{start:012}", self.name)
     }
 
-    pub(super) fn key(self, start: u64, names: Names<'_>) -> String {
+    pub(super) fn key(self, start: u64, names: AccountNames<'_>) -> String {
         format!("{}\t{}", self.prefix(start), names.join("\t"))
     }
 
@@ -81,7 +81,7 @@ impl Tier {
     /// The sums of the periods that start in `times`.
     pub(super) fn rows(
         self,
-        stored: &Namespace,
+        stored: &StoreNamespace,
         times: Range<u64>,
     ) -> impl Iterator<Item = (&Arc<str>, &StoredEntry)> {
         let (from, to) = (
@@ -92,8 +92,8 @@ impl Tier {
     }
 }
 
-/// The inverse of [`Tier::key`].
-pub(super) fn parse_key(key: &str) -> Option<(u64, Names<'_>)> {
+/// The inverse of [`UsageTier::key`].
+pub(super) fn parse_key(key: &str) -> Option<(u64, AccountNames<'_>)> {
     let mut parts = key.split_once('/')?.1.split('\t');
     let start = parts.next()?.parse().ok()?;
     Some((start, [parts.next()?, parts.next()?, parts.next()?]))
@@ -103,7 +103,7 @@ pub(super) fn cursor_key(agent: &AgentId) -> String {
     format!("agent/{agent}")
 }
 
-pub(super) fn cursors(stored: &Namespace) -> impl Iterator<Item = (&Arc<str>, Cursor)> {
+pub(super) fn cursors(stored: &StoreNamespace) -> impl Iterator<Item = (&Arc<str>, UsageCursor)> {
     // `0` follows `/` in ASCII.
     let entries = stored.range::<str, _>((Included("agent/"), Excluded("agent0")));
     entries.map(|(key, entry)| (key, decode(&entry.value)))
@@ -114,7 +114,7 @@ pub(super) fn decode<T: Message + Default>(value: &[u8]) -> T {
     T::decode(value).unwrap_or_default()
 }
 
-pub(super) fn read<T: Message + Default>(stored: &Namespace, key: &str) -> T {
+pub(super) fn read<T: Message + Default>(stored: &StoreNamespace, key: &str) -> T {
     stored
         .get(key)
         .map(|entry| decode(&entry.value))

@@ -8,8 +8,8 @@ use allotment_types::AgentId;
 use bytes::Bytes;
 use prost::Message;
 
-use super::layout::{self, Cursor, DAILY, DAY, HOURLY, TIME_MAX, Tier};
-use crate::core::registry::Namespace;
+use super::layout::{self, DAILY, DAY, HOURLY, TIME_MAX, UsageCursor, UsageTier};
+use crate::core::registry::StoreNamespace;
 
 /// Above this size a tier loses its oldest periods early: about 150,000 sums with typical names.
 const TIER_BYTES_MAX: usize = 16 << 20;
@@ -25,30 +25,30 @@ const LINE_AGE_MAX: u64 = 7 * DAY;
 const BATCH_KEYS: usize = 2000;
 
 #[derive(Debug)]
-pub(super) struct Ledger {
-    tiers: [Sums; 2],
-    batch: Batch,
+pub(super) struct UsageLedger {
+    tiers: [TierSizes; 2],
+    batch: UsageBatch,
     /// When to look for expired cursors next.
     sweep_at: u64,
 }
 
 /// The sizes of one tier's periods, including the batch.
 #[derive(Debug)]
-struct Sums {
-    tier: Tier,
+struct TierSizes {
+    tier: UsageTier,
     bytes_by_start: BTreeMap<u64, usize>,
     horizon: u64,
 }
 
 /// Uncommitted changes; `None` deletes a key.
 #[derive(Debug, Default)]
-struct Batch(BTreeMap<String, Option<Bytes>>);
+struct UsageBatch(BTreeMap<String, Option<Bytes>>);
 
-impl Ledger {
-    pub(super) fn load(stored: &Namespace) -> Self {
+impl UsageLedger {
+    pub(super) fn load(stored: &StoreNamespace) -> Self {
         Self {
-            tiers: [HOURLY, DAILY].map(|tier| Sums::load(tier, stored)),
-            batch: Batch::default(),
+            tiers: [HOURLY, DAILY].map(|tier| TierSizes::load(tier, stored)),
+            batch: UsageBatch::default(),
             sweep_at: 0,
         }
     }
@@ -57,7 +57,7 @@ impl Ledger {
     pub(super) fn add(
         &mut self,
         now: u64,
-        stored: &Namespace,
+        stored: &StoreNamespace,
         agent: &AgentId,
         report: UsageReport,
     ) {
@@ -68,13 +68,13 @@ impl Ledger {
             lines,
         } = report;
         let key = layout::cursor_key(agent);
-        let last: Option<Cursor> = self.batch.get(stored, &key);
+        let last: Option<UsageCursor> = self.batch.get(stored, &key);
         if last.is_some_and(|last| last.process == process && sequence <= last.sequence) {
             return;
         }
         self.batch.put(
             key,
-            &Cursor {
+            &UsageCursor {
                 process,
                 sequence,
                 recorded_at: now,
@@ -104,7 +104,7 @@ impl Ledger {
     }
 
     /// The operations to commit, including deletions. Load the ledger again if the commit fails.
-    pub(super) fn take_batch(&mut self, now: u64, stored: &Namespace) -> Vec<StoreOperation> {
+    pub(super) fn take_batch(&mut self, now: u64, stored: &StoreNamespace) -> Vec<StoreOperation> {
         for sums in &mut self.tiers {
             sums.expire(now, stored, &mut self.batch);
         }
@@ -139,8 +139,8 @@ fn is_plausible(amounts: &UsageAmounts) -> bool {
     values.iter().all(|value| (0.0..1e18).contains(value))
 }
 
-impl Sums {
-    fn load(tier: Tier, stored: &Namespace) -> Self {
+impl TierSizes {
+    fn load(tier: UsageTier, stored: &StoreNamespace) -> Self {
         let mut bytes_by_start = BTreeMap::new();
         for (key, _) in tier.rows(stored, 0..TIME_MAX) {
             if let Some((start, _)) = layout::parse_key(key) {
@@ -156,8 +156,8 @@ impl Sums {
 
     fn add(
         &mut self,
-        stored: &Namespace,
-        batch: &mut Batch,
+        stored: &StoreNamespace,
+        batch: &mut UsageBatch,
         time: u64,
         account: &UsageAccount,
         mut amounts: UsageAmounts,
@@ -184,7 +184,7 @@ impl Sums {
     }
 
     /// Deletes the oldest periods while the tier is too large, and one period that is too old.
-    fn expire(&mut self, now: u64, stored: &Namespace, batch: &mut Batch) {
+    fn expire(&mut self, now: u64, stored: &StoreNamespace, batch: &mut UsageBatch) {
         let tier = self.tier;
         let mut total: usize = self.bytes_by_start.values().sum();
         let mut cutoff = Some(tier.floor(now.saturating_sub(tier.retention)));
@@ -204,8 +204,8 @@ impl Sums {
     }
 }
 
-impl Batch {
-    fn get<T: Message + Default>(&self, stored: &Namespace, key: &str) -> Option<T> {
+impl UsageBatch {
+    fn get<T: Message + Default>(&self, stored: &StoreNamespace, key: &str) -> Option<T> {
         let value = match self.0.get(key) {
             Some(changed) => changed.as_ref()?,
             None => &stored.get(key)?.value,

@@ -18,12 +18,12 @@ use std::time::Duration;
 use allotment_proto::allot;
 use allotment_types::{AgentId, Timestamp};
 
-use super::io::{ConnId, Refusal};
-use super::registry::Namespace;
+use super::io::{ConnId, MasterRequestError};
+use super::registry::StoreNamespace;
 pub use layout::NAMESPACE;
-use layout::{Cursor, cursor_key, read};
-use ledger::Ledger;
-pub use query::Selection;
+use layout::{UsageCursor, cursor_key, read};
+use ledger::UsageLedger;
+pub use query::UsageSelection;
 
 /// Reports that arrive within this time share one registry write.
 const COMMIT_DELAY: Duration = Duration::from_secs(1);
@@ -31,9 +31,9 @@ const COMMIT_DELAY: Duration = Duration::from_secs(1);
 const REPORT_OVERDUE: Duration = Duration::from_secs(120);
 
 #[derive(Debug, Default)]
-pub(super) struct Accounting {
+pub(super) struct UsageAccounting {
     /// Loaded from the store when the first report arrives.
-    ledger: Option<Ledger>,
+    ledger: Option<UsageLedger>,
     /// The sequence numbers to acknowledge after the next commit.
     unacknowledged: BTreeMap<ConnId, u64>,
     /// Why the last commit failed.
@@ -58,19 +58,19 @@ pub(super) struct ReportingAgent<'a, Launches> {
     pub(super) launches: Launches,
 }
 
-impl Accounting {
+impl UsageAccounting {
     /// Adds a report to the next commit. `stored` is the content of [`NAMESPACE`].
     pub(super) fn on_usage_report(
         &mut self,
         now: Timestamp,
-        stored: &Namespace,
+        stored: &StoreNamespace,
         conn: ConnId,
         agent: &AgentId,
         report: allot::UsageReport,
     ) -> UsageCommitSchedule {
         let commit_at = self.unacknowledged.is_empty().then(|| now + COMMIT_DELAY);
         self.unacknowledged.insert(conn, report.sequence);
-        let ledger = self.ledger.get_or_insert_with(|| Ledger::load(stored));
+        let ledger = self.ledger.get_or_insert_with(|| UsageLedger::load(stored));
         ledger.add(now.as_millis() / 1000, stored, agent, report);
         UsageCommitSchedule {
             commit_at,
@@ -82,7 +82,7 @@ impl Accounting {
     pub(super) fn take_commit(
         &mut self,
         now: Timestamp,
-        stored: &Namespace,
+        stored: &StoreNamespace,
     ) -> Option<allot::StoreCommitRequest> {
         let ledger = self.ledger.as_mut()?;
         Some(allot::StoreCommitRequest {
@@ -99,7 +99,7 @@ impl Accounting {
 
     /// Drops the batch, which agents will resend. Returns a message to publish, unless the previous
     /// commit failed too.
-    pub(super) fn on_commit_refused(&mut self, refusal: &Refusal) -> Option<String> {
+    pub(super) fn on_commit_refused(&mut self, refusal: &MasterRequestError) -> Option<String> {
         let message = format!("cannot record usage: {refusal}");
         self.unacknowledged.clear();
         self.ledger = None;
@@ -111,11 +111,11 @@ impl Accounting {
     pub(super) fn select_usage<'a>(
         &self,
         now: Timestamp,
-        stored: &Namespace,
+        stored: &StoreNamespace,
         agents: impl Iterator<Item = ReportingAgent<'a, impl Iterator<Item = Timestamp>>>,
         request: allot::GetUsageRequest,
-    ) -> Result<Selection, Refusal> {
-        let mut selection = Selection::new(now.as_millis() / 1000, stored, request)?;
+    ) -> Result<UsageSelection, MasterRequestError> {
+        let mut selection = UsageSelection::new(now.as_millis() / 1000, stored, request)?;
         selection.warnings.extend(self.failure.clone());
         let mut overdue = agents.filter_map(|agent| {
             is_usage_overdue(now, stored, agent.id, agent.launches).then_some(agent.hostname)
@@ -136,12 +136,12 @@ impl Accounting {
 
 fn is_usage_overdue(
     now: Timestamp,
-    stored: &Namespace,
+    stored: &StoreNamespace,
     agent: &AgentId,
     mut launches: impl Iterator<Item = Timestamp>,
 ) -> bool {
     let limit = now - REPORT_OVERDUE;
-    let cursor: Cursor = read(stored, &cursor_key(agent));
+    let cursor: UsageCursor = read(stored, &cursor_key(agent));
     cursor.recorded_at < limit.as_millis() / 1000 && launches.any(|at| at < limit)
 }
 
@@ -151,31 +151,35 @@ mod tests {
 
     const NOW: Timestamp = Timestamp::from_secs(1_700_000_000);
 
-    fn report(accounting: &mut Accounting, sequence: u64) -> UsageCommitSchedule {
+    fn report(accounting: &mut UsageAccounting, sequence: u64) -> UsageCommitSchedule {
         let report = allot::UsageReport {
             sequence,
             ..Default::default()
         };
         let agent = AgentId::parse("a1").unwrap();
-        accounting.on_usage_report(NOW, &Namespace::new(), ConnId(1), &agent, report)
+        accounting.on_usage_report(NOW, &StoreNamespace::new(), ConnId(1), &agent, report)
     }
 
     #[test]
     fn reports_share_one_commit_and_the_latest_is_acknowledged() {
-        let mut accounting = Accounting::default();
+        let mut accounting = UsageAccounting::default();
         assert_eq!(
             report(&mut accounting, 1).commit_at,
             Some(NOW + COMMIT_DELAY)
         );
         assert_eq!(report(&mut accounting, 2).commit_at, None);
-        assert!(accounting.take_commit(NOW, &Namespace::new()).is_some());
+        assert!(
+            accounting
+                .take_commit(NOW, &StoreNamespace::new())
+                .is_some()
+        );
         assert_eq!(accounting.on_committed(), BTreeMap::from([(ConnId(1), 2)]));
     }
 
     #[test]
     fn refused_commits_acknowledge_nothing_and_are_announced_once() {
-        let mut accounting = Accounting::default();
-        let refusal = Refusal::Exhausted("the store is full".to_owned());
+        let mut accounting = UsageAccounting::default();
+        let refusal = MasterRequestError::Exhausted("the store is full".to_owned());
         report(&mut accounting, 1);
         assert!(accounting.on_commit_refused(&refusal).is_some());
         report(&mut accounting, 1);
@@ -193,8 +197,12 @@ mod tests {
                 launches: std::iter::once(launched_at),
             };
             let (agents, request) = (std::iter::once(agent), allot::GetUsageRequest::default());
-            let selection =
-                Accounting::default().select_usage(NOW, &Namespace::new(), agents, request);
+            let selection = UsageAccounting::default().select_usage(
+                NOW,
+                &StoreNamespace::new(),
+                agents,
+                request,
+            );
             selection.unwrap().warnings
         };
         assert!(warnings(NOW).is_empty());

@@ -9,35 +9,35 @@ use allotment_proto::usage::HOUR;
 use allotment_types::{Role, Timestamp};
 use bytes::Bytes;
 
-use super::layout::{self, DAILY, DAY, HOURLY, Names, TIME_MAX};
-use crate::core::Refusal;
-use crate::core::registry::Namespace;
+use super::layout::{self, AccountNames, DAILY, DAY, HOURLY, TIME_MAX};
+use crate::core::MasterRequestError;
+use crate::core::registry::StoreNamespace;
 
-/// In the order of [`Names`].
+/// In the order of [`AccountNames`].
 const GROUPS: [&str; 3] = ["role", "user", "framework"];
 const DEFAULT_PERIOD: u64 = 30 * DAY;
 
 /// The stored sums of a period. It shares their memory, so they can be added up outside the loop.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Selection {
+pub struct UsageSelection {
     request: GetUsageRequest,
     period: Range<u64>,
     entries: Vec<(Arc<str>, Bytes)>,
     pub(super) warnings: Vec<String>,
 }
 
-impl Selection {
+impl UsageSelection {
     pub(super) fn new(
         now: u64,
-        stored: &Namespace,
+        stored: &StoreNamespace,
         request: GetUsageRequest,
-    ) -> Result<Self, Refusal> {
-        let asked = validate(now, &request).map_err(Refusal::Invalid)?;
+    ) -> Result<Self, MasterRequestError> {
+        let requested = validate(now, &request).map_err(MasterRequestError::Invalid)?;
         let [hours_from, days_from] =
             [HOURLY, DAILY].map(|tier| layout::read::<u64>(stored, &tier.horizon_key()));
         let tier_at = |time| if time < hours_from { DAILY } else { HOURLY };
-        let since = tier_at(asked.start).floor(asked.start);
-        let until = tier_at(DAILY.floor(asked.end).max(since)).ceil(asked.end);
+        let since = tier_at(requested.start).floor(requested.start);
+        let until = tier_at(DAILY.floor(requested.end).max(since)).ceil(requested.end);
         // Whole days come from the daily tier, the hours before and after them from the hourly one.
         let first_day = DAILY.ceil(since).min(until);
         let last_day = DAILY.floor(until).max(first_day);
@@ -93,7 +93,7 @@ impl Selection {
         }
     }
 
-    fn matches(&self, [role, user, framework]: Names<'_>) -> bool {
+    fn matches(&self, [role, user, framework]: AccountNames<'_>) -> bool {
         let is_within = |parent: &str| {
             let rest = role.strip_prefix(parent);
             rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))

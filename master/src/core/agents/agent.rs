@@ -9,13 +9,13 @@ use allotment_types::{
     AgentId, Attribute, FaultDomain, FrameworkId, Resources, Role, TaskId, Timestamp,
 };
 
-use super::super::attempts::Attempts;
+use super::super::attempts::ConnectionAttempts;
 use super::super::io::ConnId;
-use super::super::offers::inverse::Answer;
+use super::super::offers::inverse::InverseOfferResponse;
 use super::super::operator::maintenance::MaintenanceState;
-use super::super::registry::{AgentRecord, Record};
-use super::executors::{Executor, ExecutorKey};
-use super::revocable::Revocable;
+use super::super::registry::{AgentRecord, RegistryRecord};
+use super::executors::{MasterExecutor, MasterExecutorKey};
+use super::revocable::RevocableCpus;
 
 /// An agent's connection state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,7 +31,7 @@ pub(in super::super) enum AgentState {
 }
 
 #[derive(Debug)]
-pub(in super::super) struct Agent {
+pub(in super::super) struct MasterAgent {
     pub(in super::super) id: AgentId,
     /// With the id set.
     pub(in super::super) info: mesos::AgentInfo,
@@ -40,11 +40,11 @@ pub(in super::super) struct Agent {
     pub(in super::super) wire_url: Option<mesos::Url>,
     pub(in super::super) version: String,
     pub(in super::super) total: Resources,
-    pub(super) revocable: Revocable,
+    pub(super) revocable: RevocableCpus,
     pub(in super::super) state: AgentState,
     pub(in super::super) tasks: BTreeSet<(FrameworkId, TaskId)>,
     /// The executors that tasks share.
-    pub(in super::super) executors: BTreeMap<ExecutorKey, Executor>,
+    pub(in super::super) executors: BTreeMap<MasterExecutorKey, MasterExecutor>,
     /// Numbers of the outstanding offers of its resources.
     pub(in super::super) offers: BTreeSet<u64>,
     /// The total of its tasks and executors; the next field totals its offers. Shared volumes count
@@ -57,11 +57,11 @@ pub(in super::super) struct Agent {
     /// The maintenance settings made by operators.
     pub(in super::super) maintenance: MaintenanceState,
     /// The frameworks' responses to inverse offers.
-    pub(in super::super) answers: BTreeMap<FrameworkId, Answer>,
-    pub(in super::super) attempts: Attempts,
+    pub(in super::super) inverse_responses: BTreeMap<FrameworkId, InverseOfferResponse>,
+    pub(in super::super) attempts: ConnectionAttempts,
     pub(super) machine: super::copies::MachineIdentity,
     /// Whether it is registered but not responding.
-    pub(in super::super) silent: bool,
+    pub(in super::super) unresponsive: bool,
     /// Its latest report about its machine.
     pub(in super::super) host: Option<Box<allot::HostReport>>,
     /// Its first registration with this leader, or its recovery from the registry.
@@ -72,7 +72,7 @@ pub(in super::super) struct Agent {
     pub(in super::super) operations: Vec<mesos::Operation>,
 }
 
-impl Agent {
+impl MasterAgent {
     pub(in super::super) fn new(
         id: AgentId,
         info: mesos::AgentInfo,
@@ -88,7 +88,7 @@ impl Agent {
             version: String::new(),
             info,
             total,
-            revocable: Revocable::default(),
+            revocable: RevocableCpus::default(),
             state,
             tasks: BTreeSet::new(),
             executors: BTreeMap::new(),
@@ -97,10 +97,10 @@ impl Agent {
             offered: Resources::EMPTY,
             unbacked: BTreeMap::new(),
             maintenance: MaintenanceState::default(),
-            answers: BTreeMap::new(),
-            attempts: Attempts::default(),
+            inverse_responses: BTreeMap::new(),
+            attempts: ConnectionAttempts::default(),
             machine: super::copies::MachineIdentity::default(),
-            silent: false,
+            unresponsive: false,
             host: None,
             registered_at: None,
             idle_since: Timestamp::ZERO,
@@ -139,7 +139,7 @@ impl Agent {
     }
 
     /// The given resources with each shared volume counted once, however many copies they contain.
-    pub(in super::super) fn once(&self, held: &Resources) -> Resources {
+    pub(in super::super) fn dedup_shared(&self, held: &Resources) -> Resources {
         let shared = held.shared();
         let once = self.total.filter(|name, lot| {
             lot.is_shared() && shared.iter().any(|(n, l, _)| n == name && l == lot)
@@ -156,7 +156,7 @@ impl Agent {
 
     /// Deducts unbacked volume copies from released resources, and returns the part to recover in
     /// the allocation module.
-    pub(in super::super) fn settle(
+    pub(in super::super) fn release_unbacked(
         &mut self,
         framework: &FrameworkId,
         role: &Role,
@@ -189,14 +189,14 @@ impl Agent {
         convert::domain_from_wire(self.info.domain.as_ref()?)
     }
 
-    pub(in super::super) fn record(&self) -> Record {
+    pub(in super::super) fn record(&self) -> RegistryRecord {
         let unreachable_since = match self.state {
             AgentState::Unreachable { since } => Some(since.as_nanos()),
             AgentState::Registered { .. }
             | AgentState::Disconnected { .. }
             | AgentState::Recovering { .. } => None,
         };
-        Record::Agent(AgentRecord {
+        RegistryRecord::Agent(AgentRecord {
             info: self.info.clone(),
             url: self.url.to_string(),
             version: self.version.clone(),
@@ -259,7 +259,7 @@ pub(in super::super) fn print_attribute(attribute: &mesos::Attribute) -> String 
 }
 
 /// The reason why an attribute is invalid; `None` if it is valid.
-pub(super) fn attribute_fault(attribute: &mesos::Attribute) -> Option<&'static str> {
+pub(super) fn attribute_error(attribute: &mesos::Attribute) -> Option<&'static str> {
     if attribute.name.is_empty() {
         return Some("has no name");
     }

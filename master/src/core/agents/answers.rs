@@ -11,29 +11,29 @@ use allotment_proto::allot;
 use allotment_proto::allot::master_message::Message;
 use allotment_types::{AgentId, Timestamp};
 
-use super::super::Core;
+use super::super::MasterCore;
 use super::super::io::ConnId;
-use super::super::out::About;
-use super::super::timers::Timer;
-use super::detection::FAST_PATIENCE;
+use super::super::out::EventSubject;
+use super::super::timers::MasterTimer;
+use super::detection::FAST_RESPONSE_TIMEOUT;
 
 /// An agent that sent a message within this time is assumed to be alive.
-const FRESH: Duration = Duration::from_secs(1);
+const RECENTLY_HEARD: Duration = Duration::from_secs(1);
 /// A timer that fires this late shows that the master was busy and may not have read the response
 /// yet.
-pub(super) const LATE: Duration = Duration::from_secs(1);
+pub(super) const TIMER_DELAY_MAX: Duration = Duration::from_secs(1);
 
-impl Core {
+impl MasterCore {
     /// The response timeout: a third of the ping interval, so five seconds at 15.
-    pub(super) fn patience(&self) -> Duration {
+    pub(super) fn response_timeout(&self) -> Duration {
         if self.config.detection.is_fast {
-            return FAST_PATIENCE;
+            return FAST_RESPONSE_TIMEOUT;
         }
-        (self.config.agent_ping_interval / 3).max(FRESH)
+        (self.config.agent_ping_interval / 3).max(RECENTLY_HEARD)
     }
 
     pub(super) fn ping(&mut self, conn: ConnId) {
-        let (now, due) = (self.out.now, self.out.now + self.patience());
+        let (now, due) = (self.out.now, self.out.now + self.response_timeout());
         let Some(Some(session)) = self.agent_conns.get_mut(&conn) else {
             return;
         };
@@ -42,64 +42,71 @@ impl Core {
             sequence: session.ping_sequence,
         };
         self.out.send_agent(conn, Message::Ping(ping));
-        if session.asked.is_none() && !session.silent {
-            session.asked = Some(now);
-            self.timers.set(due, Timer::Answer(conn, due));
+        if session.awaiting_since.is_none() && !session.unresponsive {
+            session.awaiting_since = Some(now);
+            self.timers
+                .set(due, MasterTimer::ResponseTimeout(conn, due));
         }
     }
 
     /// Pings an agent that was just sent tasks, unless it sent a message very recently.
-    pub(in super::super) fn ask_after_launch(&mut self, conn: ConnId) {
+    pub(in super::super) fn ping_after_launch(&mut self, conn: ConnId) {
         let now = self.out.now;
         let Some(Some(session)) = self.agent_conns.get(&conn) else {
             return;
         };
-        if session.asked.is_none() && session.last_heard + FRESH < now {
+        if session.awaiting_since.is_none() && session.last_heard + RECENTLY_HEARD < now {
             self.ping(conn);
         }
     }
 
-    pub(in super::super) fn on_answer_due(&mut self, conn: ConnId, at: Timestamp) {
-        let (now, patience) = (self.out.now, self.patience());
+    pub(in super::super) fn on_response_timeout(&mut self, conn: ConnId, at: Timestamp) {
+        let (now, timeout) = (self.out.now, self.response_timeout());
         let Some(Some(session)) = self.agent_conns.get_mut(&conn) else {
             return;
         };
         // It responded, and may have been pinged again since.
-        if session.asked.is_none_or(|asked| asked + patience > at) {
+        if session
+            .awaiting_since
+            .is_none_or(|pinged_at| pinged_at + timeout > at)
+        {
             return;
         }
-        if at + LATE < now {
-            let due = now + patience;
-            session.asked = Some(now);
-            self.timers.set(due, Timer::Answer(conn, due));
+        if at + TIMER_DELAY_MAX < now {
+            let due = now + timeout;
+            session.awaiting_since = Some(now);
+            self.timers
+                .set(due, MasterTimer::ResponseTimeout(conn, due));
             return;
         }
-        session.silent = true;
-        session.asked = None;
+        session.unresponsive = true;
+        session.awaiting_since = None;
         let id = session.agent.clone();
         let Some(agent) = self.agents.get_mut(&id) else {
             return;
         };
-        agent.silent = true;
+        agent.unresponsive = true;
         let message = format!(
             "agent {} is not responding; its resources are not offered until it responds",
             agent.hostname
         );
-        self.out.publish("agent-silent", About::agent(&id), message);
+        self.out
+            .publish("agent-silent", EventSubject::agent(&id), message);
         self.allocator.set_agent_active(&id, false);
         self.rescind_offers_of_agent(&id);
         self.review_agents_soon();
     }
 
-    pub(super) fn on_answers_again(&mut self, id: &AgentId) {
+    pub(super) fn on_responsive_again(&mut self, id: &AgentId) {
         let Some(agent) = self.agents.get_mut(id) else {
             return;
         };
-        agent.silent = false;
+        agent.unresponsive = false;
         let offerable = agent.is_offerable();
         let message = format!("agent {} is responding again", agent.hostname);
-        self.out.publish("agent-answers", About::agent(id), message);
+        self.out
+            .publish("agent-answers", EventSubject::agent(id), message);
         self.allocator.set_agent_active(id, offerable);
-        self.offers.want_round();
+        self.offers.request_round();
     }
 }

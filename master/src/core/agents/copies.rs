@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use allotment_types::{AgentId, Timestamp};
 
-use super::super::Core;
+use super::super::MasterCore;
 use super::super::io::ConnId;
 use super::super::text::truncated;
-use super::agent::{Agent, AgentState};
-use super::registration::Registration;
+use super::agent::{AgentState, MasterAgent};
+use super::registration::AgentRegistration;
 
 /// How long views name a rejected copy. It exits, so the master cannot tell when it is repaired.
 const REPORTED_FOR: Duration = Duration::from_secs(24 * 3600);
@@ -42,7 +42,7 @@ impl MachineIdentity {
 }
 
 /// Why a registration is not accepted.
-pub(super) enum Objection {
+pub(super) enum CopyVerdict {
     /// The agent should try again.
     Undecided,
     /// It may be a copy, or the renamed original.
@@ -51,7 +51,7 @@ pub(super) enum Objection {
     Proven(String),
 }
 
-impl Agent {
+impl MasterAgent {
     pub(in super::super) fn rejected_copy(&self, now: Timestamp) -> Option<String> {
         let (at, _, message) = self.machine.rejection.as_deref()?;
         (now < *at + REPORTED_FOR).then(|| message.clone())
@@ -62,12 +62,12 @@ impl Agent {
     }
 
     /// Whether a registration comes from another boot or address than the admitted one.
-    pub(super) fn is_elsewhere(&self, new: &Registration, boot_id: &str) -> bool {
+    pub(super) fn is_elsewhere(&self, new: &AgentRegistration, boot_id: &str) -> bool {
         self.machine.boot_id.as_deref() != Some(boot_id) || *self.url != *new.url
     }
 }
 
-impl Core {
+impl MasterCore {
     pub(in super::super) fn on_pong(&mut self, id: &AgentId, sequence: u64) {
         if let Some(agent) = self.agents.get_mut(id) {
             agent.machine.answered_ping = sequence;
@@ -77,19 +77,19 @@ impl Core {
     pub(super) fn check_for_copy(
         &mut self,
         id: &AgentId,
-        new: &Registration,
+        new: &AgentRegistration,
         boot_id: &str,
-    ) -> Option<Objection> {
+    ) -> Option<CopyVerdict> {
         let agent = self
             .agents
             .get(id)
             .filter(|it| it.is_elsewhere(new, boot_id))?;
         let (known, name) = (agent.hostname.clone(), truncated(&new.info.hostname));
-        let objection = if let Some(session) = agent.session().filter(|_| !agent.silent) {
-            if !self.has_outlived(id, session, new.attempt.map(|it| it.process))? {
-                return Some(Objection::Undecided);
+        let verdict = if let Some(session) = agent.session().filter(|_| !agent.unresponsive) {
+            if !self.has_answered_since_claim(id, session, new.attempt.map(|it| it.process))? {
+                return Some(CopyVerdict::Undecided);
             }
-            Objection::Proven(format!(
+            CopyVerdict::Proven(format!(
                 "{name} at {} was rejected, because its work directory is a copy of that of the running \
                  agent {known} ({id}); give the copy an empty work directory and join it again",
                 truncated(&new.url)
@@ -104,21 +104,21 @@ impl Core {
             if is_same_host || !has_state {
                 return None;
             }
-            Objection::Suspected(format!(
+            CopyVerdict::Suspected(format!(
                 "{name} was rejected, because it has the work directory of agent {known} ({id}); if it \
                  is a copy, give it an empty work directory, and if it replaces {known}, run `allot node remove {id}`"
             ))
         };
-        if let Objection::Proven(message) | Objection::Suspected(message) = &objection {
+        if let CopyVerdict::Proven(message) | CopyVerdict::Suspected(message) = &verdict {
             self.agents
                 .get_mut(id)?
                 .report_copy(self.out.now, &new.info.hostname, message);
         }
-        Some(objection)
+        Some(verdict)
     }
 
     /// Whether the session has answered a ping that was sent after `process` first registered.
-    fn has_outlived(
+    fn has_answered_since_claim(
         &mut self,
         id: &AgentId,
         session: ConnId,

@@ -10,18 +10,18 @@ use std::time::Duration;
 use allotment_proto::scheduler;
 use allotment_types::{AgentId, Timestamp};
 
-use super::super::Core;
+use super::super::MasterCore;
 use super::super::io::ConnId;
-use super::super::out::{About, event_of};
-use super::super::text::span;
-use super::super::timers::Timer;
-use super::agent::{Agent, AgentState};
-use super::answers::LATE;
+use super::super::out::{EventSubject, event_of};
+use super::super::text::format_span;
+use super::super::timers::MasterTimer;
+use super::agent::{AgentState, MasterAgent};
+use super::answers::TIMER_DELAY_MAX;
 
 /// The time between two reviews, while any agent is missing.
 const REVIEW_INTERVAL: Duration = Duration::from_millis(250);
 /// With fast detection, how long an agent has to answer a ping.
-pub(super) const FAST_PATIENCE: Duration = Duration::from_secs(3);
+pub(super) const FAST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// More missing agents than this share suggest a partition. One of three zones exceeds it.
 const PARTITION_PERCENT: usize = 30;
 /// How long no agent is marked unreachable in a partition.
@@ -30,14 +30,14 @@ const PARTITION_WAIT: Duration = Duration::from_secs(300);
 const PARTITION_PACE: Duration = Duration::from_secs(10);
 /// Frameworks have at least this long to reconnect to a new leader, however short the agent timeout
 /// is.
-const FRAMEWORK_RETURN: Duration = Duration::from_secs(75);
+const FRAMEWORK_RECONNECT_MIN: Duration = Duration::from_secs(75);
 /// With fast detection, the ping interval grows by this much per agent, up to `PING_INTERVAL_MAX`.
 const PING_COST: Duration = Duration::from_micros(500);
 const PING_INTERVAL_MAX: Duration = Duration::from_secs(4);
 
 /// How the master handles agents that stop responding. The default only applies the timeouts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Detection {
+pub struct DetectionConfig {
     /// Whether frameworks are notified of their suspect agents.
     pub announces: bool,
     /// The timeouts are short, so they are suspended in a partition.
@@ -46,9 +46,9 @@ pub struct Detection {
 
 /// The state between reviews.
 #[derive(Debug, Default)]
-pub(in super::super) struct Detector {
+pub(in super::super) struct FailureDetector {
     next_review: Option<Timestamp>,
-    partition: Option<Partition>,
+    partition: Option<SuspectedPartition>,
     /// No agent is marked unreachable before this. Agents need time to reconnect after a partition,
     /// and this master needs time to read their messages after a stall.
     held_until: Timestamp,
@@ -57,7 +57,7 @@ pub(in super::super) struct Detector {
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Partition {
+struct SuspectedPartition {
     n_missing: usize,
     n_agents: usize,
     /// When the next agents are marked unreachable.
@@ -70,10 +70,10 @@ fn is_partition(n_missing: usize, n_agents: usize) -> bool {
     are_many || (n_missing > 0 && n_missing == n_agents)
 }
 
-impl Agent {
+impl MasterAgent {
     fn is_missing(&self) -> bool {
         match self.state {
-            AgentState::Registered { .. } => self.silent,
+            AgentState::Registered { .. } => self.unresponsive,
             AgentState::Disconnected { .. } | AgentState::Recovering { .. } => true,
             AgentState::Unreachable { .. } => false,
         }
@@ -89,11 +89,11 @@ impl Agent {
     }
 }
 
-impl Core {
+impl MasterCore {
     /// How long a framework has to return to a new leader, at least.
-    pub(in super::super) fn return_timeout(&self) -> Duration {
+    pub(in super::super) fn framework_reconnect_timeout(&self) -> Duration {
         if self.config.detection.is_fast {
-            return self.config.agent_timeout.max(FRAMEWORK_RETURN);
+            return self.config.agent_timeout.max(FRAMEWORK_RECONNECT_MIN);
         }
         self.config.agent_timeout
     }
@@ -115,41 +115,48 @@ impl Core {
     }
 
     /// Whether an agent has stopped responding and is not unreachable yet.
-    pub(in super::super) fn is_suspect(&self, agent: &Agent) -> bool {
+    pub(in super::super) fn is_suspect(&self, agent: &MasterAgent) -> bool {
         match agent.state {
-            AgentState::Recovering { since, .. } => since + self.patience() <= self.out.now,
+            AgentState::Recovering { since, .. } => since + self.response_timeout() <= self.out.now,
             _ => agent.is_missing(),
         }
     }
 
     /// Schedules a review, because an agent has gone missing.
     pub(in super::super) fn review_agents_soon(&mut self) {
-        if self.config.detection != Detection::default() && self.detector.next_review.is_none() {
+        if self.config.detection != DetectionConfig::default()
+            && self.failure_detector.next_review.is_none()
+        {
             let at = self.out.now + REVIEW_INTERVAL;
-            self.detector.next_review = Some(at);
-            self.timers.set(at, Timer::ReviewAgents);
+            self.failure_detector.next_review = Some(at);
+            self.timers.set(at, MasterTimer::ReviewAgents);
         }
     }
 
     pub(in super::super) fn on_review_agents(&mut self) {
         let now = self.out.now;
         if self
-            .detector
+            .failure_detector
             .next_review
             .take()
-            .is_some_and(|at| at + LATE < now)
+            .is_some_and(|at| at + TIMER_DELAY_MAX < now)
         {
-            self.detector.held_until = self.detector.held_until.max(now + FAST_PATIENCE);
+            self.failure_detector.held_until = self
+                .failure_detector
+                .held_until
+                .max(now + FAST_RESPONSE_TIMEOUT);
         }
         if self.config.detection.is_fast {
             for id in self.overdue_agents() {
-                self.give_up_agent(&id);
+                self.mark_unreachable_if_due(&id);
             }
         }
         if self.config.detection.announces {
             self.announce_suspects();
         }
-        if self.detector.partition.is_some() || self.agents.values().any(Agent::is_missing) {
+        if self.failure_detector.partition.is_some()
+            || self.agents.values().any(MasterAgent::is_missing)
+        {
             self.review_agents_soon();
         }
     }
@@ -175,33 +182,33 @@ impl Core {
     /// now.
     fn review_partition(&mut self) -> usize {
         let now = self.out.now;
-        let counts = |agent: &&Agent| !matches!(agent.state, AgentState::Unreachable { .. });
+        let counts = |agent: &&MasterAgent| !matches!(agent.state, AgentState::Unreachable { .. });
         let n_agents = self.agents.values().filter(counts).count();
         let n_missing = self.agents.values().filter(|a| a.is_missing()).count();
-        let before = self.detector.partition.take();
+        let before = self.failure_detector.partition.take();
         if !is_partition(n_missing, n_agents) {
             if before.is_some() {
-                self.detector.held_until = now + self.config.agent_timeout;
+                self.failure_detector.held_until = now + self.config.agent_timeout;
             }
-            return if now < self.detector.held_until {
+            return if now < self.failure_detector.held_until {
                 0
             } else {
                 usize::MAX
             };
         }
         // After a failover, all agents are missing for a moment.
-        if before.is_none() && self.started_at + FAST_PATIENCE < now {
+        if before.is_none() && self.started_at + FAST_RESPONSE_TIMEOUT < now {
             let message = format!(
                 "{n_missing} of {n_agents} agents are not responding; their tasks will not be \
                  replaced for {}",
-                span(now, now + PARTITION_WAIT)
+                format_span(now, now + PARTITION_WAIT)
             );
             self.out
-                .publish("partition-suspected", About::default(), message);
+                .publish("partition-suspected", EventSubject::default(), message);
         }
         let release_at = before.map_or_else(|| now + PARTITION_WAIT, |before| before.release_at);
         let releases = release_at <= now;
-        self.detector.partition = Some(Partition {
+        self.failure_detector.partition = Some(SuspectedPartition {
             n_missing,
             n_agents,
             release_at: if releases {
@@ -231,7 +238,7 @@ impl Core {
         }
         for conn in self.framework_conns.keys() {
             let suspects = current.get(conn);
-            if suspects != self.detector.announced.get(conn) {
+            if suspects != self.failure_detector.announced.get(conn) {
                 let agent_ids = suspects.into_iter().flatten().map(Into::into).collect();
                 let mut event = event_of(scheduler::event::Type::Heartbeat);
                 event.suspect_agents =
@@ -239,11 +246,11 @@ impl Core {
                 self.out.send_framework(*conn, event);
             }
         }
-        self.detector.announced = current;
+        self.failure_detector.announced = current;
     }
 
     /// Why an agent is suspect, and when its tasks will be replaced.
-    pub(in super::super) fn why_suspect(&self, agent: &Agent) -> Option<String> {
+    pub(in super::super) fn why_suspect(&self, agent: &MasterAgent) -> Option<String> {
         if !self.is_suspect(agent) {
             return None;
         }
@@ -255,8 +262,8 @@ impl Core {
                 "not responding to pings"
             }
         };
-        if let Some(partition) = self.detector.partition {
-            let Partition {
+        if let Some(partition) = self.failure_detector.partition {
+            let SuspectedPartition {
                 n_missing,
                 n_agents,
                 release_at,
@@ -265,7 +272,7 @@ impl Core {
                 "{cause}; {n_missing} of {n_agents} agents are missing, which suggests a network \
                  partition, so none will be marked unreachable for {}; if the machine is lost, \
                  run `allot node remove`",
-                span(now, release_at)
+                format_span(now, release_at)
             ));
         }
         let heard = || {
@@ -279,7 +286,7 @@ impl Core {
         let deadline = agent
             .deadline()
             .or_else(|| Some(heard()? + self.config.agent_timeout))?;
-        let left = span(now, deadline.max(self.detector.held_until));
+        let left = format_span(now, deadline.max(self.failure_detector.held_until));
         Some(format!("{cause}; it will be marked unreachable in {left}"))
     }
 }

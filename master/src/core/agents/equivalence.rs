@@ -20,12 +20,12 @@ use super::super::text::truncated;
 /// which may be a secret.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{0}`")]
-pub(in super::super) struct Difference(String);
+pub(in super::super) struct DifferingField(String);
 
-type Compared = Result<(), Difference>;
+type FieldComparison = Result<(), DifferingField>;
 
 /// Ignores the framework id and the allocation role, which the master fills in.
-pub(in super::super) fn compare(a: &ExecutorInfo, b: &ExecutorInfo) -> Compared {
+pub(in super::super) fn compare(a: &ExecutorInfo, b: &ExecutorInfo) -> FieldComparison {
     let is_default = |it: &ExecutorInfo| it.r#type() == mesos::executor_info::Type::Default;
     let has_same_resources = a.resources == b.resources
         || matches!(
@@ -56,7 +56,7 @@ pub(in super::super) fn compare(a: &ExecutorInfo, b: &ExecutorInfo) -> Compared 
     within("discovery", of_a, of_b, discovery)
 }
 
-fn command(a: &CommandInfo, b: &CommandInfo) -> Compared {
+fn command(a: &CommandInfo, b: &CommandInfo) -> FieldComparison {
     let uris = |it: &CommandInfo| {
         unordered(it.uris.iter().map(|uri| Uri {
             value: uri.value.clone(),
@@ -78,7 +78,7 @@ fn command(a: &CommandInfo, b: &CommandInfo) -> Compared {
     let (a, b) = (variables(a), variables(b));
     let at = a.iter().zip(&b).take_while(|(a, b)| a == b).count();
     match a.get(at).into_iter().chain(b.get(at)).min() {
-        Some((name, _)) => Err(Difference(format!("environment[{}]", truncated(name)))),
+        Some((name, _)) => Err(DifferingField(format!("environment[{}]", truncated(name)))),
         None => Ok(()),
     }
 }
@@ -101,7 +101,7 @@ fn variables(command: &CommandInfo) -> Vec<(&str, Vec<u8>)> {
     sorted
 }
 
-fn container(a: &ContainerInfo, b: &ContainerInfo) -> Compared {
+fn container(a: &ContainerInfo, b: &ContainerInfo) -> FieldComparison {
     let [of_a, of_b] = [a, b].map(|it| {
         let image = it.mesos.as_ref()?.image.as_ref()?;
         Some((image.r#type, image.docker.clone(), image.cached()))
@@ -139,7 +139,7 @@ fn container(a: &ContainerInfo, b: &ContainerInfo) -> Compared {
     within("linux_info", of_a, of_b, linux)
 }
 
-fn docker(a: &DockerInfo, b: &DockerInfo) -> Compared {
+fn docker(a: &DockerInfo, b: &DockerInfo) -> FieldComparison {
     let parameters = |it: &DockerInfo| unordered(it.parameters.iter().cloned());
     let ports = |it: &DockerInfo| {
         unordered(it.port_mappings.iter().cloned().map(|mut port| {
@@ -161,7 +161,7 @@ fn docker(a: &DockerInfo, b: &DockerInfo) -> Compared {
     ])
 }
 
-fn linux(a: &LinuxInfo, b: &LinuxInfo) -> Compared {
+fn linux(a: &LinuxInfo, b: &LinuxInfo) -> FieldComparison {
     // An empty set drops all capabilities, whereas an absent one keeps the default.
     let set = |it: &Option<CapabilityInfo>| {
         let all = it.as_ref()?.capabilities.iter().copied();
@@ -195,7 +195,7 @@ fn linux(a: &LinuxInfo, b: &LinuxInfo) -> Compared {
     ])
 }
 
-fn discovery(a: &DiscoveryInfo, b: &DiscoveryInfo) -> Compared {
+fn discovery(a: &DiscoveryInfo, b: &DiscoveryInfo) -> FieldComparison {
     let ports = |it: &DiscoveryInfo| {
         let given = it.ports.iter().flat_map(|all| &all.ports);
         unordered(given.map(|port| Port {
@@ -259,9 +259,9 @@ fn unordered(items: impl Iterator<Item = impl Message>) -> Vec<Vec<u8>> {
 }
 
 /// Fails with the first field that is not the same.
-fn fields<const N: usize>(fields: [(&str, bool); N]) -> Compared {
+fn fields<const N: usize>(fields: [(&str, bool); N]) -> FieldComparison {
     match fields.into_iter().find(|(_, is_same)| !is_same) {
-        Some((name, _)) => Err(Difference(name.to_owned())),
+        Some((name, _)) => Err(DifferingField(name.to_owned())),
         None => Ok(()),
     }
 }
@@ -271,14 +271,14 @@ fn within<T: Default + PartialEq>(
     name: &str,
     a: Option<&T>,
     b: Option<&T>,
-    compare: fn(&T, &T) -> Compared,
-) -> Compared {
+    compare: fn(&T, &T) -> FieldComparison,
+) -> FieldComparison {
     if a == b {
         return Ok(());
     }
     let empty = T::default();
     compare(a.unwrap_or(&empty), b.unwrap_or(&empty))
-        .map_err(|Difference(inner)| Difference(format!("{name}.{inner}")))
+        .map_err(|DifferingField(inner)| DifferingField(format!("{name}.{inner}")))
 }
 
 #[cfg(test)]
@@ -336,7 +336,7 @@ mod tests {
         let mut other = full();
         reverse_lists(&mut other);
         let differs = compare(&executor(full()), &executor(other.clone()));
-        assert_eq!(differs, Err(Difference("command.arguments".to_owned())));
+        assert_eq!(differs, Err(DifferingField("command.arguments".to_owned())));
         reverse_lists(&mut other["command"]["arguments"]);
         assert_eq!(compare(&executor(full()), &executor(other)), Ok(()));
     }
@@ -438,7 +438,7 @@ mod tests {
             let mut other = full();
             *other.pointer_mut(pointer).unwrap() = value;
             let (a, b) = (executor(full()), executor(other));
-            let expected = Err(Difference(expected.to_owned()));
+            let expected = Err(DifferingField(expected.to_owned()));
             assert_eq!(compare(&a, &b), expected, "{pointer}");
             assert_eq!(compare(&b, &a), expected, "{pointer}");
         }

@@ -12,23 +12,23 @@ use allotment_proto::scheduler::{call, event};
 use allotment_proto::{allot, mesos, scheduler};
 use allotment_types::{AgentId, ExecutorId, FrameworkId, Resources};
 
-use super::super::Core;
-use super::super::frameworks::accept::Pool;
-use super::super::frameworks::framework::Framework;
-use super::super::out::{About, event_of};
-use super::super::text::holders;
-use super::agent::Agent;
+use super::super::MasterCore;
+use super::super::frameworks::accept::AcceptedResources;
+use super::super::frameworks::framework::MasterFramework;
+use super::super::out::{EventSubject, event_of};
+use super::super::text::format_holders;
+use super::agent::MasterAgent;
 use crate::core::frameworks::error::SchedulerCallError;
 
 /// The largest message between a framework and its executor, in bytes.
 const MESSAGE_DATA_MAX: usize = 4 << 20;
 
 /// An executor's framework and id.
-pub(super) type ExecutorKey = (FrameworkId, ExecutorId);
+pub(super) type MasterExecutorKey = (FrameworkId, ExecutorId);
 
 /// One executor on an agent.
 #[derive(Debug, Clone)]
-pub(in super::super) struct Executor {
+pub(in super::super) struct MasterExecutor {
     /// As its framework described it.
     pub(in super::super) info: mesos::ExecutorInfo,
     /// Its own resources, excluding its tasks.
@@ -36,9 +36,9 @@ pub(in super::super) struct Executor {
 }
 
 /// Fills in the fields that a framework may omit.
-pub(in super::super) fn completed(
+pub(in super::super) fn with_defaults(
     framework: &FrameworkId,
-    pool: &Pool,
+    pool: &AcceptedResources,
     mut info: mesos::ExecutorInfo,
 ) -> mesos::ExecutorInfo {
     info.framework_id = Some(framework.into());
@@ -51,7 +51,12 @@ pub(in super::super) fn completed(
 }
 
 /// Adds an executor to the state of its agent and framework.
-fn enter(agent: &mut Agent, framework: &mut Framework, id: ExecutorId, executor: Executor) {
+fn track_executor(
+    agent: &mut MasterAgent,
+    framework: &mut MasterFramework,
+    id: ExecutorId,
+    executor: MasterExecutor,
+) {
     let grant = &executor.grant;
     agent.allocated.add(&grant.resources);
     let held = framework.held.entry(grant.role.clone()).or_default();
@@ -62,11 +67,11 @@ fn enter(agent: &mut Agent, framework: &mut Framework, id: ExecutorId, executor:
         .insert((grant.framework.clone(), id), executor);
 }
 
-impl Core {
+impl MasterCore {
     /// The executors of an agent, as operators see them.
-    pub(in super::super) fn executor_views(&self, agent: &Agent) -> Vec<allot::ExecutorView> {
+    pub(in super::super) fn executor_views(&self, agent: &MasterAgent) -> Vec<allot::ExecutorView> {
         let tasks_live = self.tasks_by_executor(agent);
-        let view = |(key, executor): (&ExecutorKey, &Executor)| allot::ExecutorView {
+        let view = |(key, executor): (&MasterExecutorKey, &MasterExecutor)| allot::ExecutorView {
             id: key.1.to_string(),
             framework_id: key.0.to_string(),
             framework_name: self.framework_name(&key.0),
@@ -79,7 +84,7 @@ impl Core {
     /// How many live tasks each executor of an agent has; those without any are left out.
     fn tasks_by_executor<'a>(
         &'a self,
-        agent: &'a Agent,
+        agent: &'a MasterAgent,
     ) -> BTreeMap<(&'a FrameworkId, &'a ExecutorId), u32> {
         let mut live = BTreeMap::new();
         if agent.executors.is_empty() {
@@ -99,7 +104,7 @@ impl Core {
     }
 
     /// Describes the resources that a framework's executors hold apart from their tasks.
-    pub(in super::super) fn why_executors(&self, framework: &Framework) -> Option<String> {
+    pub(in super::super) fn why_executors(&self, framework: &MasterFramework) -> Option<String> {
         if framework.n_executors == 0 {
             return None;
         }
@@ -117,16 +122,16 @@ impl Core {
             0 => String::new(),
             n => format!("; {n} of them have no task"),
         };
-        let executors = holders(framework.n_executors, "executor");
+        let executors = format_holders(framework.n_executors, "executor");
         Some(format!("its {executors} {held}, excluding tasks{idle}"))
     }
 
     /// Adds an executor, taking its resources from the pool.
-    pub(in super::super) fn begin_executor(
+    pub(in super::super) fn add_executor(
         &mut self,
-        pool: &mut Pool,
+        pool: &mut AcceptedResources,
         id: ExecutorId,
-        executor: Executor,
+        executor: MasterExecutor,
     ) {
         let key = executor.grant.framework.clone();
         let (Some(framework), Some(agent)) = (
@@ -146,22 +151,22 @@ impl Core {
             "launching executor {id} of {} on {} with {}",
             framework.info.name, agent.hostname, executor.grant.resources
         );
-        let about = About {
+        let subject = EventSubject {
             agent: Some(&pool.agent),
             framework: Some(&key),
             task: None,
         };
-        self.out.publish("executor-added", about, message);
+        self.out.publish("executor-added", subject, message);
         agent.idle_since = self.out.now;
-        enter(agent, framework, id, executor);
+        track_executor(agent, framework, id, executor);
     }
 
     /// Frees an executor's resources and removes it. Returns false if it is unknown.
-    fn release_executor(&mut self, agent_id: &AgentId, key: &ExecutorKey) -> bool {
+    fn release_executor(&mut self, agent_id: &AgentId, key: &MasterExecutorKey) -> bool {
         let Some(agent) = self.agents.get_mut(agent_id) else {
             return false;
         };
-        let Some(Executor { mut grant, .. }) = agent.executors.remove(key) else {
+        let Some(MasterExecutor { mut grant, .. }) = agent.executors.remove(key) else {
             return false;
         };
         agent.idle_since = self.out.now;
@@ -172,12 +177,12 @@ impl Core {
                 held.allocated.subtract(&grant.resources);
             }
         }
-        grant.resources = agent.settle(&key.0, &grant.role, &grant.resources);
+        grant.resources = agent.release_unbacked(&key.0, &grant.role, &grant.resources);
         if agent.is_allocatable() && !grant.resources.is_empty() {
             let now = self.out.now;
             self.allocator
                 .recover(now, agent_id, &grant, Recovery::Ended);
-            self.offers.want_round();
+            self.offers.request_round();
             self.trim_revocable(agent_id);
         }
         true
@@ -186,20 +191,24 @@ impl Core {
     /// Releases all executors of an agent that is unreachable or removed.
     pub(super) fn release_executors(&mut self, agent: &AgentId) {
         let known = self.agents.get(agent).map(|a| &a.executors);
-        let keys: Vec<ExecutorKey> = known
+        let keys: Vec<MasterExecutorKey> = known
             .into_iter()
             .flatten()
             .map(|(k, _)| k.clone())
             .collect();
         for key in keys {
             self.release_executor(agent, &key);
-            self.finish_if_over(&key.0);
+            self.finish_removal_if_done(&key.0);
         }
     }
 
     /// Completes the removal of a framework once it has no tasks or executors left.
-    fn finish_if_over(&mut self, id: &FrameworkId) {
-        if self.frameworks.get(id).is_some_and(Framework::is_over) {
+    fn finish_removal_if_done(&mut self, id: &FrameworkId) {
+        if self
+            .frameworks
+            .get(id)
+            .is_some_and(MasterFramework::is_fully_removed)
+        {
             self.finish_removal(id);
         }
     }
@@ -221,15 +230,15 @@ impl Core {
         if !self.release_executor(agent, &key) {
             return;
         }
-        let about = About {
+        let subject = EventSubject {
             agent: Some(agent),
             framework: Some(&key.0),
             task: None,
         };
         let name = self.framework_name(&key.0);
         let message = format!("executor {} of {name} exited", key.1);
-        self.out.publish("executor-removed", about, message);
-        if let Some(conn) = self.frameworks.get(&key.0).and_then(Framework::conn) {
+        self.out.publish("executor-removed", subject, message);
+        if let Some(conn) = self.frameworks.get(&key.0).and_then(MasterFramework::conn) {
             let mut event = event_of(event::Type::Failure);
             event.failure = Some(Box::new(event::Failure {
                 agent_id: Some(agent.into()),
@@ -239,7 +248,7 @@ impl Core {
             }));
             self.out.send_framework(conn, event);
         }
-        self.finish_if_over(&key.0);
+        self.finish_removal_if_done(&key.0);
     }
 
     /// Forwards a message from an executor to its framework. Undeliverable messages are dropped
@@ -247,20 +256,20 @@ impl Core {
     pub(in super::super) fn on_executor_message(
         &mut self,
         agent: &AgentId,
-        said: allot::ExecutorMessage,
+        incoming: allot::ExecutorMessage,
     ) {
-        let conn = FrameworkId::try_from(&said.framework_id)
+        let conn = FrameworkId::try_from(&incoming.framework_id)
             .ok()
             .and_then(|id| self.frameworks.get(&id))
-            .and_then(Framework::conn);
-        let conn = conn.filter(|_| said.data.len() <= MESSAGE_DATA_MAX);
+            .and_then(MasterFramework::conn);
+        let conn = conn.filter(|_| incoming.data.len() <= MESSAGE_DATA_MAX);
         self.out.activity.from_executors.count(conn.is_some());
         if let Some(conn) = conn {
             let mut event = event_of(event::Type::Message);
             event.message = Some(Box::new(event::Message {
                 agent_id: agent.into(),
-                executor_id: said.executor_id,
-                data: said.data,
+                executor_id: incoming.executor_id,
+                data: incoming.data,
             }));
             self.out.send_framework(conn, event);
         }
@@ -270,9 +279,9 @@ impl Core {
     pub(in super::super) fn on_message_call(
         &mut self,
         id: &FrameworkId,
-        said: call::Message,
+        incoming: call::Message,
     ) -> Result<(), SchedulerCallError> {
-        let forwarded = self.forward_to_executor(id, said);
+        let forwarded = self.forward_to_executor(id, incoming);
         self.out
             .activity
             .to_executors
@@ -284,21 +293,21 @@ impl Core {
     fn forward_to_executor(
         &mut self,
         id: &FrameworkId,
-        said: call::Message,
+        incoming: call::Message,
     ) -> Result<bool, SchedulerCallError> {
-        if said.data.len() > MESSAGE_DATA_MAX {
+        if incoming.data.len() > MESSAGE_DATA_MAX {
             return Err(SchedulerCallError::MessageTooLarge {
-                len: said.data.len(),
+                len: incoming.data.len(),
                 limit: MESSAGE_DATA_MAX,
             });
         }
-        let agent = self.agent_of_executor(id, &said.agent_id, &said.executor_id)?;
-        let session = self.agents.get(&agent).and_then(Agent::session);
+        let agent = self.agent_of_executor(id, &incoming.agent_id, &incoming.executor_id)?;
+        let session = self.agents.get(&agent).and_then(MasterAgent::session);
         if let Some(session) = session {
             let message = allot::ExecutorMessage {
                 framework_id: id.into(),
-                executor_id: said.executor_id,
-                data: said.data,
+                executor_id: incoming.executor_id,
+                data: incoming.data,
             };
             self.out
                 .send_agent(session, Message::ExecutorMessage(message));
@@ -337,8 +346,8 @@ impl Core {
         })
     }
 
-    fn shut_down_executor(&mut self, agent: &AgentId, key: &ExecutorKey) {
-        let session = self.agents.get(agent).and_then(Agent::session);
+    fn shut_down_executor(&mut self, agent: &AgentId, key: &MasterExecutorKey) {
+        let session = self.agents.get(agent).and_then(MasterAgent::session);
         if let Some(session) = session {
             let shutdown = allot::ShutdownExecutor {
                 framework_id: (&key.0).into(),
@@ -352,13 +361,13 @@ impl Core {
     /// Shuts down the executors of a removed framework on all connected agents.
     pub(in super::super) fn shut_down_executors_of(&mut self, id: &FrameworkId) {
         let agents = self.agents.iter();
-        let theirs: Vec<(AgentId, ExecutorKey)> = agents
+        let own_executors: Vec<(AgentId, MasterExecutorKey)> = agents
             .flat_map(|(agent, held)| {
                 let keys = held.executors.keys().filter(|key| key.0 == *id);
                 keys.map(|key| (agent.clone(), key.clone()))
             })
             .collect();
-        for (agent, key) in theirs {
+        for (agent, key) in own_executors {
             self.shut_down_executor(&agent, &key);
         }
     }
@@ -367,10 +376,10 @@ impl Core {
     pub(super) fn reconcile_executors(
         &mut self,
         id: &AgentId,
-        reported: BTreeMap<ExecutorKey, Executor>,
+        reported: BTreeMap<MasterExecutorKey, MasterExecutor>,
     ) {
         let known = self.agents.get(id).map(|a| &a.executors);
-        let known: Vec<ExecutorKey> = known
+        let known: Vec<MasterExecutorKey> = known
             .into_iter()
             .flatten()
             .map(|(k, _)| k.clone())
@@ -379,7 +388,7 @@ impl Core {
             // Executors that still exist are added again below, as the agent reports them.
             self.release_executor(id, &key);
             if !reported.contains_key(&key) {
-                self.finish_if_over(&key.0);
+                self.finish_removal_if_done(&key.0);
             }
         }
         let mut unwanted = Vec::new();
@@ -398,7 +407,7 @@ impl Core {
             } else {
                 framework.roles.first().cloned().unwrap_or(role)
             };
-            let executor = Executor {
+            let executor = MasterExecutor {
                 grant: Grant {
                     role,
                     ..executor.grant
@@ -406,7 +415,7 @@ impl Core {
                 ..executor
             };
             agent.idle_since = self.out.now;
-            enter(agent, framework, key.1, executor);
+            track_executor(agent, framework, key.1, executor);
         }
         for key in unwanted {
             self.shut_down_executor(id, &key);

@@ -10,22 +10,22 @@ use allotment_proto::mesos::TaskState;
 use allotment_proto::mesos::task_status::Reason;
 use allotment_types::{AgentId, Timestamp};
 
-use super::super::Core;
-use super::super::io::Refusal;
-use super::super::out::About;
-use super::super::registry::Record;
-use super::super::tasks::task::PendingKill;
-use super::super::timers::Timer;
-use super::agent::Agent;
+use super::super::MasterCore;
+use super::super::io::MasterRequestError;
+use super::super::out::EventSubject;
+use super::super::registry::RegistryRecord;
+use super::super::tasks::task::PendingTaskKill;
+use super::super::timers::MasterTimer;
+use super::agent::MasterAgent;
 
 /// How many removed agents are remembered.
-const KEPT: usize = 1000;
+const GONE_AGENTS_MAX: usize = 1000;
 
 /// The removed agents, each with its removal time and whether it is banned.
 #[derive(Debug, Default)]
-pub(in super::super) struct Gone(BTreeMap<AgentId, (Timestamp, bool)>);
+pub(in super::super) struct GoneAgents(BTreeMap<AgentId, (Timestamp, bool)>);
 
-impl Gone {
+impl GoneAgents {
     pub(in super::super) fn add(&mut self, id: AgentId, since: Timestamp, is_banned: bool) {
         self.0.insert(id, (since, is_banned));
     }
@@ -39,12 +39,12 @@ impl Gone {
     }
 
     /// Removes an entry. Returns whether it existed.
-    pub(in super::super) fn take(&mut self, id: &AgentId) -> bool {
+    pub(in super::super) fn remove(&mut self, id: &AgentId) -> bool {
         self.0.remove(id).is_some()
     }
 
     /// Removes and returns the oldest entry if there are more than `max`.
-    fn oldest_above(&mut self, max: usize) -> Option<AgentId> {
+    fn evict_oldest(&mut self, max: usize) -> Option<AgentId> {
         if self.0.len() <= max {
             return None;
         }
@@ -55,17 +55,17 @@ impl Gone {
     }
 }
 
-impl Core {
+impl MasterCore {
     pub(in super::super) fn operator_remove_agent(
         &mut self,
         request: &allot::RemoveAgentRequest,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), MasterRequestError> {
         let id = self.find_agent(&request.agent)?;
         let Some(agent) = self.agents.get(&id) else {
             return Ok(());
         };
-        if agent.session().is_some() && !agent.silent {
-            return Err(Refusal::Precondition(format!(
+        if agent.session().is_some() && !agent.unresponsive {
+            return Err(MasterRequestError::Precondition(format!(
                 "agent {} is registered and responding; use `allot node drain` to stop its \
                  tasks, or send it SIGUSR1 to make it leave the cluster",
                 agent.hostname
@@ -76,8 +76,11 @@ impl Core {
     }
 
     /// MARK_AGENT_GONE. The agent may be connected, and is told to leave when it registers again.
-    pub(in super::super) fn mark_agent_gone(&mut self, id: &AgentId) -> Result<(), Refusal> {
-        if !self.gone.contains(id) {
+    pub(in super::super) fn mark_agent_gone(
+        &mut self,
+        id: &AgentId,
+    ) -> Result<(), MasterRequestError> {
+        if !self.gone_agents.contains(id) {
             self.agent_by_id(id)?;
             self.remove_as_gone(id, Some(true));
         }
@@ -85,13 +88,17 @@ impl Core {
     }
 
     pub(in super::super) fn on_drained(&mut self, id: &AgentId) {
-        if self.agents.get(id).is_some_and(Agent::is_due_to_be_gone) {
+        if self
+            .agents
+            .get(id)
+            .is_some_and(MasterAgent::is_due_to_be_gone)
+        {
             self.remove_as_gone(id, Some(true));
         }
     }
 
     fn remove_as_gone(&mut self, id: &AgentId, is_banned: Option<bool>) {
-        if let Some(conn) = self.agents.get(id).and_then(Agent::session) {
+        if let Some(conn) = self.agents.get(id).and_then(MasterAgent::session) {
             self.agent_conns.remove(&conn);
             self.out
                 .close_agent(conn, "an operator removed the agent".to_owned());
@@ -108,36 +115,41 @@ impl Core {
         let Some(agent) = self.agents.remove(id) else {
             return;
         };
-        if let Some(at) = agent.maintenance.back_at() {
-            self.timers.cancel(at, Timer::MaintenanceOver(id.clone()));
+        if let Some(at) = agent.maintenance.window_end() {
+            self.timers
+                .cancel(at, MasterTimer::MaintenanceOver(id.clone()));
         }
         // This also deletes its maintenance settings.
-        self.out.persist(Record::AgentRemoved(id.to_string()));
-        if let Record::Agent(mut record) = agent.record() {
+        self.out
+            .persist(RegistryRecord::AgentRemoved(id.to_string()));
+        if let RegistryRecord::Agent(mut record) = agent.record() {
             let now = self.out.now.as_nanos();
             // Masters of earlier versions read this record as an unreachable agent.
             record.unreachable_since = Some(now);
             record.gone_since = Some(now);
             record.operations.clear();
             record.is_banned = is_banned;
-            self.out.persist(Record::Agent(record));
+            self.out.persist(RegistryRecord::Agent(record));
         }
-        self.gone.add(id.clone(), self.out.now, is_banned.is_some());
-        if let Some(oldest) = self.gone.oldest_above(KEPT) {
-            self.out.persist(Record::AgentRemoved(oldest.to_string()));
+        self.gone_agents
+            .add(id.clone(), self.out.now, is_banned.is_some());
+        if let Some(oldest) = self.gone_agents.evict_oldest(GONE_AGENTS_MAX) {
+            self.out
+                .persist(RegistryRecord::AgentRemoved(oldest.to_string()));
         }
         let message = format!("agent {} was removed by an operator", agent.hostname);
-        self.out.publish("agent-removed", About::agent(id), message);
-        self.announce_lost(id);
+        self.out
+            .publish("agent-removed", EventSubject::agent(id), message);
+        self.announce_agent_lost(id);
     }
 
     /// Marks all tasks of a previously removed agent to be killed.
-    pub(super) fn doom_tasks(&mut self, id: &AgentId) {
+    pub(super) fn mark_tasks_for_kill(&mut self, id: &AgentId) {
         let tasks = self.agents.get(id).map(|agent| agent.tasks.clone());
         for (framework, task) in tasks.unwrap_or_default() {
             let framework = self.frameworks.get_mut(&framework);
             if let Some(task) = framework.and_then(|f| f.tasks.get_mut(&task)) {
-                task.kill.get_or_insert_with(PendingKill::default);
+                task.kill.get_or_insert_with(PendingTaskKill::default);
             }
         }
     }

@@ -4,21 +4,21 @@ use allotment_proto::allot::HostReport;
 use allotment_types::AgentId;
 use prost::Message as _;
 
-use super::super::Core;
-use super::super::out::About;
-use super::agent::Agent;
+use super::super::MasterCore;
+use super::super::out::EventSubject;
+use super::agent::MasterAgent;
 
 /// Larger reports are ignored, because every listing of agents includes them.
 const REPORT_LEN_MAX: usize = 4096;
 
-impl Agent {
+impl MasterAgent {
     /// The agent's message about its disk, while the disk is full.
     pub(in super::super) fn disk_full(&self) -> Option<&str> {
         self.host.as_ref()?.disk_full.as_deref()
     }
 }
 
-impl Core {
+impl MasterCore {
     /// Stores a report, and returns whether the disk has become full or has room again.
     pub(super) fn store_host_report(
         &mut self,
@@ -42,7 +42,7 @@ impl Core {
             ),
             (false, None) | (true, Some(_)) => return false,
         };
-        self.out.publish(kind, About::agent(id), message);
+        self.out.publish(kind, EventSubject::agent(id), message);
         true
     }
 
@@ -50,10 +50,10 @@ impl Core {
         if !self.store_host_report(id, Some(report)) {
             return;
         }
-        let offerable = self.agents.get(id).is_some_and(Agent::is_offerable);
+        let offerable = self.agents.get(id).is_some_and(MasterAgent::is_offerable);
         self.allocator.set_agent_active(id, offerable);
         if offerable {
-            self.offers.want_round();
+            self.offers.request_round();
         } else {
             self.rescind_offers_of_agent(id);
         }

@@ -8,11 +8,11 @@ use std::time::Duration;
 use allotment_proto::policy::{RunTime, TaskPolicy};
 use allotment_types::AgentId;
 
-use super::super::Core;
-use super::super::text::span;
+use super::super::MasterCore;
+use super::super::text::format_span;
 
 /// How long before the end frameworks are asked to leave.
-const NOTICE: Duration = Duration::from_secs(600);
+const INVERSE_OFFER_NOTICE: Duration = Duration::from_secs(600);
 
 /// Why a task cannot finish before its agent leaves.
 #[derive(Debug, thiserror::Error)]
@@ -24,7 +24,7 @@ pub(in crate::core) enum AgentLifetimeError {
     RunTimeTooLong { run_time: String, remaining: String },
 }
 
-impl Core {
+impl MasterCore {
     /// Records the lifetime that a registering agent states, before the allocator gets the agent.
     pub(super) fn set_lifetime(&mut self, id: &AgentId, remaining: Option<Duration>) {
         let Some(agent) = self.agents.get_mut(id) else {
@@ -33,9 +33,10 @@ impl Core {
         let before = agent.maintenance;
         let ends_at = remaining.map(|remaining| self.out.now + remaining);
         agent.maintenance.plan(before.window, ends_at);
-        agent.maintenance.is_ending = remaining.is_some_and(|remaining| remaining <= NOTICE);
-        if agent.maintenance.absence() != before.absence() {
-            agent.answers.clear();
+        agent.maintenance.is_ending =
+            remaining.is_some_and(|remaining| remaining <= INVERSE_OFFER_NOTICE);
+        if agent.maintenance.announced_unavailability() != before.announced_unavailability() {
+            agent.inverse_responses.clear();
             self.rescind_inverse_offers_of_agent(id);
         }
     }
@@ -46,16 +47,20 @@ impl Core {
             return;
         };
         let before = agent.maintenance;
-        if before.is_ending || before.ends_at.is_none_or(|at| at > self.out.now + NOTICE) {
+        if before.is_ending
+            || before
+                .ends_at
+                .is_none_or(|at| at > self.out.now + INVERSE_OFFER_NOTICE)
+        {
             return;
         }
         agent.maintenance.is_ending = true;
-        let absence = agent.maintenance.absence();
-        if absence != before.absence() {
-            agent.answers.clear();
+        let absence = agent.maintenance.announced_unavailability();
+        if absence != before.announced_unavailability() {
+            agent.inverse_responses.clear();
             self.rescind_inverse_offers_of_agent(id);
             self.allocator.set_unavailability(id, absence);
-            self.offers.want_round();
+            self.offers.request_round();
         }
     }
 
@@ -75,8 +80,8 @@ impl Core {
             .and_then(|agent| agent.maintenance.ends_at)
         {
             Some(end) if now + time > end => Err(AgentLifetimeError::RunTimeTooLong {
-                run_time: span(now, now + time),
-                remaining: span(now, end.max(now)),
+                run_time: format_span(now, now + time),
+                remaining: format_span(now, end.max(now)),
             }),
             Some(_) | None => Ok(()),
         }

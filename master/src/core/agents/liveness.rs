@@ -8,30 +8,30 @@ use allotment_proto::scheduler;
 use allotment_types::{AgentId, FrameworkId, TaskId, Timestamp};
 
 use super::super::io::ConnId;
-use super::super::out::{About, event_of};
-use super::super::registry::Record;
-use super::super::state::Change;
+use super::super::out::{EventSubject, event_of};
+use super::super::registry::RegistryRecord;
+use super::super::state::MasterStateChange;
 use super::super::tasks::reconcile::time_info;
 use super::super::tasks::task::master_status;
-use super::super::text::span;
-use super::super::timers::Timer;
-use super::super::{Core, FIRST_WORD};
+use super::super::text::format_span;
+use super::super::timers::MasterTimer;
+use super::super::{HANDSHAKE_TIMEOUT, MasterCore};
 use super::agent::AgentState;
 
 /// How long an unreachable agent is remembered while it may still have tasks (Mesos: two weeks).
-const UNREACHABLE_KEPT: Duration = Duration::from_secs(14 * 24 * 3600);
+const UNREACHABLE_RETENTION: Duration = Duration::from_secs(14 * 24 * 3600);
 /// How long an unreachable agent without known tasks is remembered. This is shorter because
 /// machines are often replaced.
-pub(in super::super) const EMPTY_KEPT: Duration = Duration::from_secs(24 * 3600);
+pub(in super::super) const EMPTY_AGENT_RETENTION: Duration = Duration::from_secs(24 * 3600);
 
-impl Core {
+impl MasterCore {
     pub(in super::super) fn on_agent_opened(&mut self, conn: ConnId) {
         self.agent_conns.insert(conn, None);
-        let at = self.out.now + FIRST_WORD;
-        self.timers.set(at, Timer::AgentMute(conn));
+        let at = self.out.now + HANDSHAKE_TIMEOUT;
+        self.timers.set(at, MasterTimer::RegisterTimeout(conn));
     }
 
-    pub(in super::super) fn on_agent_mute(&mut self, conn: ConnId) {
+    pub(in super::super) fn on_register_timeout(&mut self, conn: ConnId) {
         if self.agent_conns.get(&conn) == Some(&None) {
             self.agent_conns.remove(&conn);
             self.out.close_agent(
@@ -61,7 +61,7 @@ impl Core {
         self.announce_end(&agent);
         self.ping(conn);
         let at = now + interval;
-        self.timers.set(at, Timer::Ping(conn));
+        self.timers.set(at, MasterTimer::Ping(conn));
     }
 
     pub(in super::super) fn on_agent_closed(&mut self, conn: ConnId) {
@@ -76,13 +76,13 @@ impl Core {
         self.disconnect_agent(agent, self.out.now);
     }
 
-    /// Handles a lost session. `heard` is the last time that the agent was known to be alive.
-    fn disconnect_agent(&mut self, id: &AgentId, heard: Timestamp) {
+    /// Handles a lost session. `last_heard` is the last time that the agent was known to be alive.
+    fn disconnect_agent(&mut self, id: &AgentId, last_heard: Timestamp) {
         let Some(agent) = self.agents.get_mut(id) else {
             return;
         };
         self.out.activity.agent_timeouts_started += 1;
-        let until = (heard + self.config.agent_timeout).max(self.out.now);
+        let until = (last_heard + self.config.agent_timeout).max(self.out.now);
         agent.state = AgentState::Disconnected {
             since: self.out.now,
             until,
@@ -93,23 +93,24 @@ impl Core {
             until.since(self.out.now)
         );
         self.out
-            .publish("agent-disconnected", About::agent(id), message);
-        self.timers.set(until, Timer::AgentSilent(id.clone()));
+            .publish("agent-disconnected", EventSubject::agent(id), message);
+        self.timers
+            .set(until, MasterTimer::AgentTimeout(id.clone()));
         self.allocator.set_agent_active(id, false);
         self.rescind_offers_of_agent(id);
         self.update_network(|network, cluster| network.unsubscribe_peer(cluster, id));
         self.review_agents_soon();
     }
 
-    pub(in super::super) fn on_agent_silent(&mut self, id: &AgentId) {
+    pub(in super::super) fn on_agent_timeout(&mut self, id: &AgentId) {
         // Fast detection decides for all agents together.
         if !self.config.detection.is_fast {
-            self.give_up_agent(id);
+            self.mark_unreachable_if_due(id);
         }
     }
 
     /// Marks an agent unreachable, if its timeout has passed.
-    pub(super) fn give_up_agent(&mut self, id: &AgentId) {
+    pub(super) fn mark_unreachable_if_due(&mut self, id: &AgentId) {
         let Some(agent) = self.agents.get_mut(id) else {
             return;
         };
@@ -130,13 +131,13 @@ impl Core {
         self.out.persist(agent.record());
         self.out.publish(
             "agent-unreachable",
-            About::agent(id),
+            EventSubject::agent(id),
             format!("agent {hostname} is unreachable: it did not respond within the timeout"),
         );
-        let at = since + EMPTY_KEPT;
-        self.timers.set(at, Timer::AgentForgotten(id.clone()));
+        let at = since + EMPTY_AGENT_RETENTION;
+        self.timers.set(at, MasterTimer::ForgetAgent(id.clone()));
         for (framework, task) in self.tasks_of(id) {
-            self.lose_sight(id, &framework, &task);
+            self.mark_task_unreachable(id, &framework, &task);
         }
         self.release_executors(id);
         self.rescind_inverse_offers_of_agent(id);
@@ -145,7 +146,7 @@ impl Core {
         if let Some(agent) = self.agents.get_mut(id) {
             agent.reset_revocable();
         }
-        self.announce_lost(id);
+        self.announce_agent_lost(id);
     }
 
     fn tasks_of(&self, id: &AgentId) -> Vec<(FrameworkId, TaskId)> {
@@ -154,7 +155,12 @@ impl Core {
     }
 
     /// Marks a task on an unreachable agent. It may still be running, and may be reported again.
-    fn lose_sight(&mut self, agent: &AgentId, framework_id: &FrameworkId, task_id: &TaskId) {
+    fn mark_task_unreachable(
+        &mut self,
+        agent: &AgentId,
+        framework_id: &FrameworkId,
+        task_id: &TaskId,
+    ) {
         self.release_task(framework_id, task_id);
         let now = self.out.now;
         let Some(framework) = self.frameworks.get_mut(framework_id) else {
@@ -166,13 +172,13 @@ impl Core {
         };
         if removed {
             // It is killed when the agent re-registers.
-            return self.forget_task(framework_id, task_id);
+            return self.archive_task(framework_id, task_id);
         }
-        if task.end_is_told() {
+        if task.is_terminal_update_sent() {
             // The agent would have resent this until it was acknowledged.
             let last = task.status.as_deref().filter(|_| task.unacknowledged);
             if let Some(status) = last.cloned() {
-                framework.tell(&mut self.out, status);
+                framework.send_update(&mut self.out, status);
             }
             return;
         }
@@ -197,18 +203,18 @@ impl Core {
         let message = format!("task {task_id} of {} is unreachable", framework.info.name);
         self.out.publish(
             "task-unreachable",
-            About {
+            EventSubject {
                 agent: Some(agent),
                 framework: Some(framework_id),
                 task: Some(task_id),
             },
             message,
         );
-        framework.tell(&mut self.out, status);
-        self.task_changed(Change::TaskUpdated, framework_id, task_id);
+        framework.send_update(&mut self.out, status);
+        self.task_changed(MasterStateChange::TaskUpdated, framework_id, task_id);
     }
 
-    pub(super) fn announce_lost(&mut self, agent: &AgentId) {
+    pub(super) fn announce_agent_lost(&mut self, agent: &AgentId) {
         self.agent_removed(agent);
         self.send_agent_failure(agent);
     }
@@ -240,10 +246,11 @@ impl Core {
         if let Some(agent) = self.agents.remove(id) {
             let message = format!("agent {} left the cluster", agent.hostname);
             self.out
-                .publish("agent-unregistered", About::agent(id), message);
+                .publish("agent-unregistered", EventSubject::agent(id), message);
         }
-        self.out.persist(Record::AgentRemoved(id.to_string()));
-        self.announce_lost(id);
+        self.out
+            .persist(RegistryRecord::AgentRemoved(id.to_string()));
+        self.announce_agent_lost(id);
     }
 
     /// An agent reports on every task that it took before it unregisters. So the others never
@@ -269,7 +276,7 @@ impl Core {
     ) {
         self.out.counters.agents_removed += 1;
         // A new leader does not wait for it any longer.
-        self.note_return(id);
+        self.note_agent_reregistered(id);
         self.rescind_offers_of_agent(id);
         for (framework_id, task_id) in self.tasks_of(id) {
             let task = self
@@ -277,8 +284,8 @@ impl Core {
                 .get(&framework_id)
                 .and_then(|f| f.tasks.get(&task_id));
             let (state, message) = match task {
-                Some(task) if task.end_is_told() => {
-                    self.forget_task(&framework_id, &task_id);
+                Some(task) if task.is_terminal_update_sent() => {
+                    self.archive_task(&framework_id, &task_id);
                     continue;
                 }
                 Some(task) if task.is_terminal() => (
@@ -296,32 +303,38 @@ impl Core {
         self.allocator.remove_agent(id);
     }
 
-    pub(in super::super) fn on_agent_forgotten(&mut self, id: &AgentId) {
+    pub(in super::super) fn on_forget_agent_due(&mut self, id: &AgentId) {
         let Some(AgentState::Unreachable { since }) = self.agents.get(id).map(|a| a.state) else {
             return;
         };
         let now = self.out.now;
-        let over = since + UNREACHABLE_KEPT;
-        let awaited = self.agents.get(id).is_some_and(|a| !a.tasks.is_empty());
-        let at = if awaited { over } else { since + EMPTY_KEPT };
+        let retention_end = since + UNREACHABLE_RETENTION;
+        let has_tasks = self.agents.get(id).is_some_and(|a| !a.tasks.is_empty());
+        let at = if has_tasks {
+            retention_end
+        } else {
+            since + EMPTY_AGENT_RETENTION
+        };
         if at > now {
             // Its tasks may be dropped much earlier, so check again periodically.
-            let again = at.min(now + EMPTY_KEPT);
-            self.timers.set(again, Timer::AgentForgotten(id.clone()));
+            let recheck_at = at.min(now + EMPTY_AGENT_RETENTION);
+            self.timers
+                .set(recheck_at, MasterTimer::ForgetAgent(id.clone()));
             return;
         }
         for (framework, task) in self.tasks_of(id) {
-            self.forget_task(&framework, &task);
+            self.archive_task(&framework, &task);
         }
         self.agents.remove(id);
         self.update_network(|network, cluster| network.forget_peer(cluster, id));
-        self.out.persist(Record::AgentRemoved(id.to_string()));
+        self.out
+            .persist(RegistryRecord::AgentRemoved(id.to_string()));
         self.out.publish(
             "agent-forgotten",
-            About::agent(id),
+            EventSubject::agent(id),
             format!(
                 "agent {id} was unreachable for {} and was removed from the registry",
-                span(since, now)
+                format_span(since, now)
             ),
         );
     }

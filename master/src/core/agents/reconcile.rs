@@ -10,20 +10,22 @@ use allotment_proto::mesos::task_status::Reason;
 use allotment_proto::{convert, mesos};
 use allotment_types::{AgentId, FrameworkId, Role, TaskId};
 
-use super::super::Core;
-use super::super::frameworks::framework::{Capabilities, Checked, Framework, FrameworkState};
-use super::super::state::Change;
-use super::super::tasks::task::{Task, master_status};
-use super::super::timers::Timer;
-use super::executors::{Executor, ExecutorKey};
-use super::registration::Reported;
+use super::super::MasterCore;
+use super::super::frameworks::framework::{
+    FrameworkCapabilities, FrameworkState, MasterFramework, ValidatedFrameworkInfo,
+};
+use super::super::state::MasterStateChange;
+use super::super::tasks::task::{MasterTask, master_status};
+use super::super::timers::MasterTimer;
+use super::executors::{MasterExecutor, MasterExecutorKey};
+use super::registration::ReportedTask;
 
-impl Core {
+impl MasterCore {
     /// Ends the tasks that the master expected on the agent but that it did not report.
     pub(super) fn end_missing_tasks(
         &mut self,
         id: &AgentId,
-        reported: &BTreeMap<(FrameworkId, TaskId), Reported>,
+        reported: &BTreeMap<(FrameworkId, TaskId), ReportedTask>,
     ) {
         let Some(agent) = self.agents.get(id) else {
             return;
@@ -41,12 +43,12 @@ impl Core {
             let Some(task) = framework.tasks.get(&task_id) else {
                 continue;
             };
-            let told = task.status.as_ref().map(|status| status.state());
-            if told.is_some_and(convert::is_terminal) {
+            let last_state = task.status.as_ref().map(|status| status.state());
+            if last_state.is_some_and(convert::is_terminal) {
                 // The master has the terminal update. Keep the task if its framework is
                 // disconnected and may still need it.
                 if framework.conn().is_some() || framework.is_removed() {
-                    self.forget_task(&framework_id, &task_id);
+                    self.archive_task(&framework_id, &task_id);
                 }
             } else if task.is_terminal() {
                 let state = task.state;
@@ -82,8 +84,8 @@ impl Core {
     pub(super) fn reconcile_frameworks(
         &mut self,
         frameworks: BTreeMap<FrameworkId, mesos::FrameworkInfo>,
-        tasks: &BTreeMap<(FrameworkId, TaskId), Reported>,
-        executors: &BTreeMap<ExecutorKey, Executor>,
+        tasks: &BTreeMap<(FrameworkId, TaskId), ReportedTask>,
+        executors: &BTreeMap<MasterExecutorKey, MasterExecutor>,
     ) {
         let of_tasks = tasks.keys().map(|(framework, _)| framework);
         let of_executors = executors.keys().map(|(framework, _)| framework);
@@ -93,25 +95,29 @@ impl Core {
                 continue;
             }
             let now = self.out.now;
-            let checked = Checked::new(&info).unwrap_or_else(|_| Checked {
-                roles: BTreeSet::from([Role::star()]),
-                min_allocatable: BTreeMap::new(),
-                capabilities: Capabilities::default(),
-                failover_timeout: Duration::ZERO,
-            });
-            let state = if self.barred.contains(&id) {
+            let checked =
+                ValidatedFrameworkInfo::new(&info).unwrap_or_else(|_| ValidatedFrameworkInfo {
+                    roles: BTreeSet::from([Role::star()]),
+                    min_allocatable: BTreeMap::new(),
+                    capabilities: FrameworkCapabilities::default(),
+                    failover_timeout: Duration::ZERO,
+                });
+            let state = if self.barred_frameworks.contains(&id) {
                 FrameworkState::Removed { since: now }
             } else {
-                let until = now + checked.failover_timeout.max(self.return_timeout());
-                self.timers.set(until, Timer::Failover(id.clone()));
+                let until = now
+                    + checked
+                        .failover_timeout
+                        .max(self.framework_reconnect_timeout());
+                self.timers.set(until, MasterTimer::Failover(id.clone()));
                 FrameworkState::Recovered { since: now, until }
             };
-            let framework = Framework::new(id.clone(), info, checked, state);
+            let framework = MasterFramework::new(id.clone(), info, checked, state);
             self.allocator.add_framework(&id, framework.spec());
             self.allocator.deactivate_framework(&id);
             self.frameworks.insert(id.clone(), framework);
             self.update_network(|network, cluster| network.note_framework_names(cluster, &id));
-            self.framework_changed(Change::FrameworkAdded, &id);
+            self.framework_changed(MasterStateChange::FrameworkAdded, &id);
         }
     }
 
@@ -120,7 +126,7 @@ impl Core {
     pub(super) fn reconcile_tasks(
         &mut self,
         id: &AgentId,
-        tasks: BTreeMap<(FrameworkId, TaskId), Reported>,
+        tasks: BTreeMap<(FrameworkId, TaskId), ReportedTask>,
         was_unreachable: bool,
     ) -> Vec<(FrameworkId, TaskId)> {
         let mut unknown = Vec::new();
@@ -132,9 +138,9 @@ impl Core {
                 Some(task) if task.agent != *id => unknown.push((framework_id, task_id)),
                 Some(_) => self.confirm_task(id, &framework_id, &task_id, &reported),
                 None => {
-                    self.reconcile_task(id, &framework_id, task_id.clone(), reported);
+                    self.add_reported_task(id, &framework_id, task_id.clone(), reported);
                     if was_unreachable {
-                        self.tell_returned(id, &framework_id, &task_id);
+                        self.send_task_returned(id, &framework_id, &task_id);
                     }
                 }
             }
@@ -147,10 +153,10 @@ impl Core {
         agent_id: &AgentId,
         framework_id: &FrameworkId,
         task_id: &TaskId,
-        reported: &Reported,
+        reported: &ReportedTask,
     ) {
         let now = self.out.now;
-        let over = convert::is_terminal(reported.state);
+        let is_terminal = convert::is_terminal(reported.state);
         let Some(framework) = self.frameworks.get_mut(framework_id) else {
             return;
         };
@@ -165,7 +171,7 @@ impl Core {
         if task.grant.resources != reported.resources {
             // The agent's record of the task's resources is authoritative.
             let held = framework.held.entry(task.grant.role.clone()).or_default();
-            if task.holds {
+            if task.holds_resources {
                 held.allocated.subtract(&task.grant.resources);
                 held.allocated.add(&reported.resources);
                 if let Some(agent) = self.agents.get_mut(agent_id) {
@@ -179,29 +185,38 @@ impl Core {
             task.state = reported.state;
             task.since = now;
         }
-        if over {
+        if is_terminal {
             return self.release_task(framework_id, task_id);
         }
         if !returned {
             return;
         }
-        task.holds = true;
+        task.holds_resources = true;
         let held = framework.held.entry(task.grant.role.clone()).or_default();
         held.allocated.add(&task.grant.resources);
         if let Some(agent) = self.agents.get_mut(agent_id) {
             agent.allocated.add(&task.grant.resources);
         }
-        self.tell_returned(agent_id, framework_id, task_id);
+        self.send_task_returned(agent_id, framework_id, task_id);
     }
 
     /// Notifies the framework that a task is alive. This or an earlier master reported it as
     /// unreachable, and no other update would correct that.
-    fn tell_returned(&mut self, agent_id: &AgentId, framework_id: &FrameworkId, task_id: &TaskId) {
+    fn send_task_returned(
+        &mut self,
+        agent_id: &AgentId,
+        framework_id: &FrameworkId,
+        task_id: &TaskId,
+    ) {
         let now = self.out.now;
         let Some(framework) = self.frameworks.get_mut(framework_id) else {
             return;
         };
-        let Some(task) = framework.tasks.get_mut(task_id).filter(|t| t.holds) else {
+        let Some(task) = framework
+            .tasks
+            .get_mut(task_id)
+            .filter(|t| t.holds_resources)
+        else {
             return;
         };
         let mut status = master_status(
@@ -216,16 +231,16 @@ impl Core {
         // This also replaces the stored unreachable status.
         task.status = Some(Box::new(status.clone()));
         task.unacknowledged = false;
-        framework.tell(&mut self.out, status);
-        self.task_changed(Change::TaskUpdated, framework_id, task_id);
+        framework.send_update(&mut self.out, status);
+        self.task_changed(MasterStateChange::TaskUpdated, framework_id, task_id);
     }
 
-    fn reconcile_task(
+    fn add_reported_task(
         &mut self,
         agent_id: &AgentId,
         framework_id: &FrameworkId,
         task_id: TaskId,
-        reported: Reported,
+        reported: ReportedTask,
     ) {
         let now = self.out.now;
         let (Some(framework), Some(agent)) = (
@@ -234,12 +249,12 @@ impl Core {
         ) else {
             return;
         };
-        let holds = !convert::is_terminal(reported.state);
+        let holds_resources = !convert::is_terminal(reported.state);
         let role = reported
             .role
             .or_else(|| framework.roles.first().cloned())
             .unwrap_or_else(Role::star);
-        if holds {
+        if holds_resources {
             let held = framework.held.entry(role.clone()).or_default();
             held.allocated.add(&reported.resources);
             agent.allocated.add(&reported.resources);
@@ -247,7 +262,7 @@ impl Core {
         agent.idle_since = now;
         agent.tasks.insert((framework_id.clone(), task_id.clone()));
         let launched_at = reported.launched_at.map_or(now, |at| at.min(now));
-        let mut task = Task {
+        let mut task = MasterTask {
             name: reported.name,
             executor: reported.executor,
             agent: agent_id.clone(),
@@ -257,22 +272,22 @@ impl Core {
                 resources: reported.resources,
             },
             state: reported.state,
-            holds,
+            holds_resources,
             since: now,
             wanted_at: launched_at,
             launched_at,
             running_at: None,
             status: None,
-            newest: None,
+            latest_lifecycle: None,
             unacknowledged: false,
             kill: None,
-            described: 0,
+            description_len: 0,
             policy: reported.policy,
             owner: reported.owner,
             details: reported.details,
         };
         task.note_reported_lifecycle(&task.details.clone());
         framework.tasks.insert(task_id.clone(), task);
-        self.task_changed(Change::TaskAdded, framework_id, &task_id);
+        self.task_changed(MasterStateChange::TaskAdded, framework_id, &task_id);
     }
 }

@@ -7,34 +7,34 @@ use allotment_proto::allot::master_message::Message;
 use allotment_proto::{allot, convert, mesos};
 use allotment_types::{AgentId, FrameworkId, Resources, TaskId, Timestamp};
 
-use super::super::Core;
-use super::super::attempts::Late;
+use super::super::MasterCore;
+use super::super::attempts::StaleAttempt;
 use super::super::io::ConnId;
-use super::super::out::About;
-use super::super::tasks::task::PendingKill;
+use super::super::out::EventSubject;
+use super::super::tasks::task::PendingTaskKill;
 use super::super::text::truncated;
-use super::super::timers::Timer;
-use super::agent::{Agent, AgentState};
-use super::copies::Objection;
-use super::registration::Registration;
+use super::super::timers::MasterTimer;
+use super::agent::{AgentState, MasterAgent};
+use super::copies::CopyVerdict;
+use super::registration::AgentRegistration;
 
 /// The attribute of an agent that runs with `--ephemeral`.
 const EPHEMERAL: &str = "allot.ephemeral";
 
 /// One stream of a registered agent.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in super::super) struct Session {
+pub(in super::super) struct AgentSession {
     pub(in super::super) agent: AgentId,
     pub(super) last_heard: Timestamp,
     pub(super) ping_sequence: u64,
     pub(super) pings_unanswered: u32,
     /// When the outstanding ping was sent.
-    pub(in super::super) asked: Option<Timestamp>,
+    pub(in super::super) awaiting_since: Option<Timestamp>,
     /// Whether the response to a ping is overdue.
-    pub(in super::super) silent: bool,
+    pub(in super::super) unresponsive: bool,
 }
 
-impl Core {
+impl MasterCore {
     pub(in super::super) fn on_agent_message(
         &mut self,
         conn: ConnId,
@@ -56,16 +56,16 @@ impl Core {
             Some(Some(session)) => {
                 session.last_heard = now;
                 session.pings_unanswered = 0;
-                session.asked = None;
+                session.awaiting_since = None;
                 let agent = session.agent.clone();
-                if std::mem::take(&mut session.silent) {
-                    self.on_answers_again(&agent);
+                if std::mem::take(&mut session.unresponsive) {
+                    self.on_responsive_again(&agent);
                 }
                 agent
             }
         };
-        if let Some(said) = message.message {
-            self.on_said(conn, &agent, said);
+        if let Some(body) = message.message {
+            self.on_registered_agent_message(conn, &agent, body);
         }
     }
 
@@ -77,7 +77,7 @@ impl Core {
         self.agent_conns.remove(&conn);
         self.out.publish(
             "agent-rejected",
-            About::default(),
+            EventSubject::default(),
             format!("agent registration rejected: {message}"),
         );
         let rejected = allot::Rejected {
@@ -91,7 +91,7 @@ impl Core {
     fn on_register(&mut self, conn: ConnId, mut register: allot::Register) {
         let host = register.host.take();
         let boot_id = register.boot_id.clone();
-        let registration = match Registration::new(register) {
+        let registration = match AgentRegistration::new(register) {
             Ok(registration) => registration,
             Err(error) => return self.reject_agent(conn, error.to_string()),
         };
@@ -105,46 +105,53 @@ impl Core {
         // Nothing would ever stop an ephemeral agent that re-registered after its removal.
         let mut attributes = registration.info.attributes.iter();
         let is_ephemeral = attributes.any(|attribute| attribute.name == EPHEMERAL);
-        if self.gone.is_banned(&id) || (is_ephemeral && self.gone.contains(&id)) {
+        if self.gone_agents.is_banned(&id) || (is_ephemeral && self.gone_agents.contains(&id)) {
             let message =
                 format!("an operator marked agent {id} as gone; it must register with a new id");
             return self.send_rejection(conn, message, Some(true));
         }
         let mut registration = registration;
-        if let Some(why) = self.comes_late(&id, registration.attempt.as_ref()) {
+        if let Some(reason) = self.stale_registration_reason(&id, registration.attempt.as_ref()) {
             // A replaced process that keeps connecting is alive, on another machine.
             if let Some(agent) = self.agents.get_mut(&id)
                 && agent.is_elsewhere(&registration, &boot_id)
             {
                 let hostname = &registration.info.hostname;
-                let message = format!("{} was rejected, because {why}", truncated(hostname));
+                let message = format!("{} was rejected, because {reason}", truncated(hostname));
                 agent.report_copy(self.out.now, hostname, &message);
             }
             self.agent_conns.remove(&conn);
-            self.out.close_agent(conn, why);
+            self.out.close_agent(conn, reason);
             return;
         }
-        if let Some(why) = self.is_another(&id, registration.info.certificate.as_deref()) {
-            return self.reject_agent(conn, why);
+        if let Some(reason) =
+            self.certificate_mismatch(&id, registration.info.certificate.as_deref())
+        {
+            return self.reject_agent(conn, reason);
         }
         match self.check_for_copy(&id, &registration, &boot_id) {
-            Some(Objection::Undecided) => {
+            Some(CopyVerdict::Undecided) => {
                 self.agent_conns.remove(&conn);
-                let why = format!("agent {id} still has a session, which is being checked");
-                return self.out.close_agent(conn, why);
+                let reason = format!("agent {id} still has a session, which is being checked");
+                return self.out.close_agent(conn, reason);
             }
-            Some(Objection::Suspected(why)) => return self.reject_agent(conn, why),
-            Some(Objection::Proven(why)) => return self.send_rejection(conn, why, Some(false)),
+            Some(CopyVerdict::Suspected(reason)) => return self.reject_agent(conn, reason),
+            Some(CopyVerdict::Proven(reason)) => {
+                return self.send_rejection(conn, reason, Some(false));
+            }
             None => {}
         }
         let is_renamed =
             (self.agents.get(&id)).is_some_and(|it| *it.hostname != *registration.info.hostname);
         let known = self.agents.contains_key(&id);
-        let was_listed = self.agents.get(&id).is_some_and(Agent::is_allocatable);
-        let kept = self.kept_total(&id, &registration);
-        if let Some(kept) = &kept {
-            registration.total = kept.clone();
-            registration.info.resources = convert::resources_to_wire(kept, None);
+        let was_listed = self
+            .agents
+            .get(&id)
+            .is_some_and(MasterAgent::is_allocatable);
+        let master_total = self.total_to_restore(&id, &registration);
+        if let Some(master_total) = &master_total {
+            registration.total = master_total.clone();
+            registration.info.resources = convert::resources_to_wire(master_total, None);
         }
         let mut returned = false;
         if known {
@@ -153,7 +160,7 @@ impl Core {
             self.rescind_offers_of_agent(&id);
             self.end_missing_tasks(&id, &registration.tasks);
         }
-        let Registration {
+        let AgentRegistration {
             info,
             url,
             wire_url,
@@ -166,13 +173,13 @@ impl Core {
             remaining,
             id: _,
         } = registration;
-        let changed = self.admit(&id, conn, info, url, wire_url, version, total);
+        let changed = self.admit_agent(&id, conn, info, url, wire_url, version, total);
         self.store_host_report(&id, host);
         self.set_lifetime(&id, remaining);
         self.reconcile_frameworks(frameworks, &tasks, &executors);
         // Frameworks were told that its tasks are unreachable or gone, and no other update would
         // tell them that one is alive.
-        let removed = self.gone.take(&id);
+        let removed = self.gone_agents.remove(&id);
         let returned = returned || (!known && !removed);
         let details = tasks
             .iter()
@@ -186,11 +193,11 @@ impl Core {
             });
         }
         self.update_network(|network, cluster| network.add_peer(cluster, conn, &id));
-        self.give_to_allocator(&id);
+        self.add_to_allocator(&id);
         let Some(agent) = self.agents.get_mut(&id) else {
             return;
         };
-        agent.attempts.take(attempt);
+        agent.attempts.accept(attempt);
         agent
             .machine
             .on_admitted(boot_id, is_renamed.then_some(&agent.hostname));
@@ -210,7 +217,7 @@ impl Core {
         };
         let (hostname, total, n_tasks) = (&agent.hostname, &agent.total, agent.tasks.len());
         let message = format!("agent {hostname} {verb} with {total} and {n_tasks} tasks");
-        self.out.publish(kind, About::agent(&id), message);
+        self.out.publish(kind, EventSubject::agent(&id), message);
         let silence = self.config.agent_ping_interval * self.config.agent_ping_misses;
         let registered = allot::Registered {
             agent_id: (&id).into(),
@@ -218,37 +225,37 @@ impl Core {
             ping_timeout_seconds: silence.as_secs_f64(),
         };
         self.out.send_agent(conn, Message::Registered(registered));
-        if kept.is_some() {
+        if master_total.is_some() {
             self.apply_resources(&id);
         }
         if removed {
-            self.doom_tasks(&id);
+            self.mark_tasks_for_kill(&id);
         }
         self.kill_unwanted(&id, unknown);
         self.apply_schedule_at_registration(&id);
         self.drain(&id);
-        self.note_return(&id);
+        self.note_agent_reregistered(&id);
         if !was_listed {
             self.agent_added(&id);
         }
-        let session = Session {
+        let session = AgentSession {
             agent: id,
             last_heard: self.out.now,
             ping_sequence: 0,
             pings_unanswered: 0,
-            asked: None,
-            silent: false,
+            awaiting_since: None,
+            unresponsive: false,
         };
         self.agent_conns.insert(conn, Some(session));
         let at = self.out.now + self.config.agent_ping_interval;
-        self.timers.set(at, Timer::Ping(conn));
+        self.timers.set(at, MasterTimer::Ping(conn));
     }
 
     /// Returns an error message if the agent registered earlier with a different certificate.
     ///
     /// An agent without a known certificate is bound to the first one presented, because the
     /// cluster was secured after it registered.
-    fn is_another(&self, id: &AgentId, certificate: Option<&str>) -> Option<String> {
+    fn certificate_mismatch(&self, id: &AgentId, certificate: Option<&str>) -> Option<String> {
         let known = self.agents.get(id)?.info.certificate.as_deref()?;
         if certificate == Some(known) {
             return None;
@@ -263,18 +270,22 @@ impl Core {
 
     /// Returns an error message if the registration is stale: the agent has since opened a newer
     /// stream, so this task list is outdated.
-    fn comes_late(&self, id: &AgentId, attempt: Option<&allot::Attempt>) -> Option<String> {
+    fn stale_registration_reason(
+        &self,
+        id: &AgentId,
+        attempt: Option<&allot::Attempt>,
+    ) -> Option<String> {
         // An agent locks its work directory, so a replaced process has exited. Its report is
         // outdated even while its successor has no stream.
         let taken = true;
         match self.agents.get(id)?.attempts.check(attempt, taken) {
             Ok(()) => None,
-            Err(Late::Older { newest }) => Some(format!(
+            Err(StaleAttempt::Older { newest }) => Some(format!(
                 "stale registration: attempt number {} of agent {id} arrived after attempt \
                  number {newest} from the same process; the newer stream stays in use",
                 attempt.map_or(0, |attempt| attempt.number)
             )),
-            Err(Late::Replaced) => Some(format!(
+            Err(StaleAttempt::Replaced) => Some(format!(
                 "another process has since registered as agent {id}; if both are running, one of \
                  them has a copy of the other's --work-dir: stop both, and give one an empty \
                  directory"
@@ -287,12 +298,18 @@ impl Core {
     ///
     /// `None` if the agent's report wins: its configured resources changed, or its tasks do not fit
     /// into the master's total.
-    fn kept_total(&self, id: &AgentId, registration: &Registration) -> Option<Resources> {
-        let kept = &self.agents.get(id)?.total;
-        if *kept == registration.total || kept.declared() != registration.total.declared() {
+    fn total_to_restore(
+        &self,
+        id: &AgentId,
+        registration: &AgentRegistration,
+    ) -> Option<Resources> {
+        let master_total = &self.agents.get(id)?.total;
+        if *master_total == registration.total
+            || master_total.declared() != registration.total.declared()
+        {
             return None;
         }
-        let mut free = kept.clone();
+        let mut free = master_total.clone();
         for reported in registration.tasks.values() {
             if !convert::is_terminal(reported.state) {
                 if !free.contains(&reported.resources.without_revocable_cpus()) {
@@ -301,7 +318,7 @@ impl Core {
                 free.subtract(&reported.resources.unshared());
             }
         }
-        Some(kept.clone())
+        Some(master_total.clone())
     }
 
     fn new_agent_id(&mut self) -> Result<AgentId, String> {
@@ -322,11 +339,11 @@ impl Core {
             return false;
         };
         let now = self.out.now;
-        let gone = AgentState::Disconnected {
+        let disconnected = AgentState::Disconnected {
             since: now,
             until: now,
         };
-        match std::mem::replace(&mut agent.state, gone) {
+        match std::mem::replace(&mut agent.state, disconnected) {
             AgentState::Registered { session, .. } => {
                 self.agent_conns.remove(&session);
                 self.out.close_agent(
@@ -336,7 +353,8 @@ impl Core {
                 false
             }
             AgentState::Disconnected { until, .. } | AgentState::Recovering { until, .. } => {
-                self.timers.cancel(until, Timer::AgentSilent(id.clone()));
+                self.timers
+                    .cancel(until, MasterTimer::AgentTimeout(id.clone()));
                 false
             }
             // No timer needs cancelling: its handler checks whether the agent is still unreachable.
@@ -350,7 +368,7 @@ impl Core {
         clippy::too_many_arguments,
         reason = "the parts of one checked registration"
     )]
-    fn admit(
+    fn admit_agent(
         &mut self,
         id: &AgentId,
         session: ConnId,
@@ -376,11 +394,11 @@ impl Core {
                 agent.version = version;
                 agent.total = total;
                 agent.state = state;
-                agent.silent = false;
+                agent.unresponsive = false;
                 changed
             }
             None => {
-                let mut agent = Agent::new(id.clone(), info, url, state);
+                let mut agent = MasterAgent::new(id.clone(), info, url, state);
                 agent.wire_url = Some(wire_url);
                 agent.version = version;
                 agent.total = total;
@@ -390,7 +408,7 @@ impl Core {
         }
     }
 
-    fn give_to_allocator(&mut self, id: &AgentId) {
+    fn add_to_allocator(&mut self, id: &AgentId) {
         let Some(agent) = self.agents.get_mut(id) else {
             return;
         };
@@ -400,7 +418,7 @@ impl Core {
             .tasks
             .iter()
             .filter_map(|(framework, task)| self.frameworks.get(framework)?.tasks.get(task))
-            .filter(|task| task.holds)
+            .filter(|task| task.holds_resources)
             .map(|task| task.grant.clone())
             .chain(agent.executors.values().map(|e| e.grant.clone()))
             .filter(|grant| !grant.resources.is_empty())
@@ -414,11 +432,14 @@ impl Core {
             attributes: agent.attributes(),
             domain: agent.domain(),
         };
-        let (offerable, away) = (agent.is_offerable(), agent.maintenance.absence());
+        let (offerable, unavailability) = (
+            agent.is_offerable(),
+            agent.maintenance.announced_unavailability(),
+        );
         self.allocator.add_agent(id, spec);
         self.allocator.set_agent_active(id, offerable);
-        self.allocator.set_unavailability(id, away);
-        self.offers.want_round();
+        self.allocator.set_unavailability(id, unavailability);
+        self.offers.request_round();
     }
 
     /// Kills the tasks that must not run on the agent: those of removed frameworks, those killed
@@ -439,7 +460,7 @@ impl Core {
             self.out.send_agent(session, Message::Kill(kill));
         }
         let mut kills = Vec::new();
-        let mut over = Vec::new();
+        let mut terminal = Vec::new();
         for (framework_id, task_id) in &agent.tasks {
             let Some(framework) = self.frameworks.get(framework_id) else {
                 continue;
@@ -450,19 +471,19 @@ impl Core {
             let key = (framework_id.clone(), task_id.clone());
             if task.is_terminal() {
                 if framework.is_removed() {
-                    over.push(key);
+                    terminal.push(key);
                 }
             } else if let Some(pending) = &task.kill {
                 kills.push((key, pending.clone()));
             } else if framework.is_removed() {
-                kills.push((key, PendingKill::default()));
+                kills.push((key, PendingTaskKill::default()));
             }
         }
         for ((framework_id, task_id), pending) in kills {
             self.kill_task(&framework_id, &task_id, pending);
         }
-        for (framework_id, task_id) in over {
-            self.forget_task(&framework_id, &task_id);
+        for (framework_id, task_id) in terminal {
+            self.archive_task(&framework_id, &task_id);
         }
     }
 }

@@ -15,10 +15,10 @@ use allotment_types::{
 use bytes::Bytes;
 use prost::Message;
 
-use super::super::tasks::updates::is_agents_state;
+use super::super::tasks::updates::is_agent_reportable_state;
 use super::super::text::truncated;
-use super::agent::{attribute_fault, parse_url};
-use super::executors::{Executor, ExecutorKey};
+use super::agent::{attribute_error, parse_url};
+use super::executors::{MasterExecutor, MasterExecutorKey};
 
 /// The most attributes of one agent.
 const ATTRIBUTES_MAX: usize = 1000;
@@ -116,7 +116,7 @@ pub(in crate::core) enum AgentRegistrationError {
 
 /// A task that an agent reports.
 #[derive(Debug)]
-pub(super) struct Reported {
+pub(super) struct ReportedTask {
     pub(in super::super) name: String,
     pub(in super::super) executor: Option<ExecutorId>,
     pub(in super::super) role: Option<Role>,
@@ -130,22 +130,22 @@ pub(super) struct Reported {
 
 /// A registration whose every part was checked on its own.
 #[derive(Debug)]
-pub(super) struct Registration {
+pub(super) struct AgentRegistration {
     pub(in super::super) id: Option<AgentId>,
     pub(in super::super) info: mesos::AgentInfo,
     pub(in super::super) url: String,
     pub(in super::super) wire_url: mesos::Url,
     pub(in super::super) version: String,
     pub(in super::super) total: Resources,
-    pub(in super::super) tasks: BTreeMap<(FrameworkId, TaskId), Reported>,
-    pub(in super::super) executors: BTreeMap<ExecutorKey, Executor>,
+    pub(in super::super) tasks: BTreeMap<(FrameworkId, TaskId), ReportedTask>,
+    pub(in super::super) executors: BTreeMap<MasterExecutorKey, MasterExecutor>,
     pub(in super::super) frameworks: BTreeMap<FrameworkId, mesos::FrameworkInfo>,
     pub(in super::super) attempt: Option<allot::Attempt>,
     /// The agent's remaining lifetime.
     pub(in super::super) remaining: Option<Duration>,
 }
 
-impl Registration {
+impl AgentRegistration {
     pub(in super::super) fn new(register: allot::Register) -> Result<Self, AgentRegistrationError> {
         let info = register.agent;
         let bounded = |what: &'static str, text: &str, max: usize| {
@@ -184,7 +184,7 @@ impl Registration {
             });
         }
         for attribute in &info.attributes {
-            if let Some(fault) = attribute_fault(attribute) {
+            if let Some(fault) = attribute_error(attribute) {
                 let name = truncated(&attribute.name);
                 return Err(AgentRegistrationError::InvalidAttribute {
                     name,
@@ -229,7 +229,7 @@ fn checked_tasks(
     records: Vec<allot::TaskRecord>,
     (total, mut free): (&Resources, Resources),
     frameworks: &BTreeMap<FrameworkId, mesos::FrameworkInfo>,
-) -> Result<BTreeMap<(FrameworkId, TaskId), Reported>, AgentRegistrationError> {
+) -> Result<BTreeMap<(FrameworkId, TaskId), ReportedTask>, AgentRegistrationError> {
     let mut tasks = BTreeMap::new();
     for record in records {
         let state = record.state();
@@ -238,7 +238,7 @@ fn checked_tasks(
         if !frameworks.contains_key(&framework) {
             return Err(AgentRegistrationError::UnknownTaskFramework { task, framework });
         }
-        if !is_agents_state(state) {
+        if !is_agent_reportable_state(state) {
             return Err(AgentRegistrationError::InvalidTaskState {
                 task,
                 state: state.as_str_name(),
@@ -266,7 +266,7 @@ fn checked_tasks(
         let role = role_of(&record.task.resources)?;
         let executor = record.task.executor.as_ref().map(|e| &e.executor_id);
         let executor = executor.map(ExecutorId::try_from).transpose();
-        let reported = Reported {
+        let reported = ReportedTask {
             // An earlier version may have launched it with labels that are invalid now.
             policy: TaskPolicy::read(&record.task).ok().flatten().map(Box::new),
             owner: allotment_proto::policy::owner(&record.task).map(Into::into),
@@ -303,7 +303,7 @@ fn checked_executors(
     records: Vec<allot::ExecutorRecord>,
     (total, free): (&Resources, &mut Resources),
     frameworks: &BTreeMap<FrameworkId, mesos::FrameworkInfo>,
-) -> Result<BTreeMap<ExecutorKey, Executor>, AgentRegistrationError> {
+) -> Result<BTreeMap<MasterExecutorKey, MasterExecutor>, AgentRegistrationError> {
     let mut executors = BTreeMap::new();
     for record in records {
         let info = record.executor;
@@ -335,7 +335,7 @@ fn checked_executors(
             role: role_of(&info.resources)?.unwrap_or_else(Role::star),
             resources,
         };
-        let executor = Executor { info, grant };
+        let executor = MasterExecutor { info, grant };
         if executors
             .insert((framework, id.clone()), executor)
             .is_some()

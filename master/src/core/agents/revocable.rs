@@ -1,25 +1,25 @@
 //! Revocable CPU that agents offer on top of their declared resources.
 //!
-//! This is soft state. It is in neither `Agent::total` nor the registry, and an agent repeats its
-//! estimate after every registration. The master kills nothing when an estimate shrinks: evictions
-//! are the agent's decision.
+//! This is soft state. It is in neither `MasterAgent::total` nor the registry, and an agent repeats
+//! its estimate after every registration. The master kills nothing when an estimate shrinks:
+//! evictions are the agent's decision.
 
 use allotment_proto::allot;
 use allotment_types::{AgentId, Fixed, Resources};
 
-use super::super::Core;
-use super::agent::Agent;
+use super::super::MasterCore;
+use super::agent::MasterAgent;
 
 /// The oversubscribed cores of one agent.
 #[derive(Debug, Default)]
-pub(super) struct Revocable {
+pub(super) struct RevocableCpus {
     /// The agent's latest estimate, which includes the cores that revocable tasks already hold.
     estimate: Fixed,
     /// The amount known to the allocator: the estimate, or what tasks hold if that is more.
     pool: Fixed,
 }
 
-impl Agent {
+impl MasterAgent {
     /// The declared resources plus the oversubscribed cores.
     pub(in super::super) fn capacity(&self) -> Resources {
         if self.revocable.pool.is_zero() {
@@ -31,7 +31,7 @@ impl Agent {
 
     /// Forgets the estimate, when the agent is added to the allocator or removed from it.
     pub(super) fn reset_revocable(&mut self) {
-        self.revocable = Revocable {
+        self.revocable = RevocableCpus {
             estimate: Fixed::ZERO,
             pool: self.oversubscribed_in_use(),
         };
@@ -45,7 +45,7 @@ impl Agent {
     }
 }
 
-impl Core {
+impl MasterCore {
     pub(in super::super) fn on_revocable_estimate(
         &mut self,
         id: &AgentId,
@@ -64,7 +64,7 @@ impl Core {
 
     /// Keeps cores that a task or executor released from being offered beyond the estimate.
     pub(in super::super) fn trim_revocable(&mut self, id: &AgentId) {
-        let exceeds = |agent: &Agent| agent.revocable.pool > agent.revocable.estimate;
+        let exceeds = |agent: &MasterAgent| agent.revocable.pool > agent.revocable.estimate;
         if self.agents.get(id).is_some_and(exceeds) {
             self.resize_revocable(id);
         }
@@ -96,7 +96,7 @@ impl Core {
         // A custom allocator may reject the change. The pool then keeps its size on both sides.
         if self.allocator.convert(id, None, &removed, &added).is_ok() {
             agent.revocable.pool = new;
-            self.offers.want_round();
+            self.offers.request_round();
         }
     }
 }

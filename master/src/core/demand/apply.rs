@@ -7,10 +7,12 @@ use allotment_allocator::{Allocation, Allocator, Grant, Recovery, Restrictions};
 use allotment_types::ExponentialBackoff;
 use allotment_types::{AgentId, Resources, Timestamp};
 
-use super::plan::{self, Plan, Victim};
-use super::{Demand, EntryId, Hold, PlanningView, Stage, is_within, quota_charge};
-use crate::core::offers::{Offers, Outgoing};
-use crate::core::operator::shares::Shares;
+use super::plan::{self, DemandPlan, PreemptionVictim};
+use super::{
+    ClusterDemand, DemandEntryId, DemandHold, HoldStage, PlanningView, is_within, quota_charge,
+};
+use crate::core::offers::{OfferBatches, OfferTracker};
+use crate::core::operator::shares::RoleWeightsAndQuotas;
 use crate::core::tables::ClusterTables;
 
 /// A plan of up to this much work runs before every round. After a larger one the planner pauses
@@ -21,14 +23,14 @@ const PAUSE_PER_WORK: Duration = Duration::from_micros(4);
 /// about to be answered, and rescinding them would drop launches.
 const RESCIND_AFTER: Duration = Duration::from_secs(1);
 /// How long an agent is left out after an unused earmarked offer: at first, and at most.
-const DECLINED_MIN: Duration = Duration::from_secs(1);
-const DECLINED_MAX: Duration = Duration::from_secs(600);
+const DECLINE_BACKOFF_MIN: Duration = Duration::from_secs(1);
+const DECLINE_BACKOFF_MAX: Duration = Duration::from_secs(600);
 
 /// The decisions of one planning pass.
 #[derive(Debug)]
 pub(in crate::core) struct PlanDecisions {
     /// The tasks to preempt.
-    pub(in crate::core) victims: Vec<Victim>,
+    pub(in crate::core) victims: Vec<PreemptionVictim>,
     /// Another pass should follow once they are being killed.
     pub(in crate::core) repeat: bool,
 }
@@ -36,24 +38,24 @@ pub(in crate::core) struct PlanDecisions {
 /// The entry and the holds that an offer is made for.
 #[derive(Debug)]
 pub(in crate::core) struct OfferEarmark {
-    entry: EntryId,
-    /// Indices into the holds, valid until [`Demand::end_offering`].
+    entry: DemandEntryId,
+    /// Indices into the holds, valid until [`ClusterDemand::end_offering`].
     holds: BTreeSet<usize>,
 }
 
 /// The ready holds whose room or quota is still in outstanding offers.
 #[derive(Debug)]
 pub(in crate::core) struct ObstructedHolds {
-    entries: BTreeSet<EntryId>,
+    entries: BTreeSet<DemandEntryId>,
     agents: BTreeSet<AgentId>,
 }
 
-impl Demand {
+impl ClusterDemand {
     /// Prepares a plan. Returns false while planning is paused by its rate limit.
     pub(in crate::core) fn begin_plan(&mut self, view: PlanningView<'_>) -> bool {
         let now = view.cluster.now;
-        self.wake = Some(self.next_plan).filter(|at| *at > now);
-        if self.wake.is_none() {
+        self.wake_at = Some(self.next_plan).filter(|at| *at > now);
+        if self.wake_at.is_none() {
             self.restrictions.unlent =
                 if self.preempt_after.is_some() || self.entries().next().is_some() {
                     self.unlent_roles(view)
@@ -62,7 +64,7 @@ impl Demand {
                 };
             self.drop_declined_holds(view);
         }
-        self.wake.is_none()
+        self.wake_at.is_none()
     }
 
     /// Tells the allocator what the coming round must leave out of its offers.
@@ -77,7 +79,7 @@ impl Demand {
         let holds = std::mem::take(&mut self.holds);
         let plan = self
             .snapshot(view)
-            .map_or_else(Plan::default, |snapshot| plan::plan(snapshot, holds));
+            .map_or_else(DemandPlan::default, |snapshot| plan::plan(snapshot, holds));
         if plan.work > WORK_WITHOUT_PAUSE {
             self.next_plan = self.next_plan.max(now)
                 + PAUSE_PER_WORK * u32::try_from(plan.work).unwrap_or(u32::MAX);
@@ -113,8 +115,8 @@ impl Demand {
                 .starved_since
                 .zip(self.preempt_after)
                 .map(|(since, delay)| since + delay);
-            self.wake = self
-                .wake
+            self.wake_at = self
+                .wake_at
                 .into_iter()
                 .chain(due.filter(|at| *at > now))
                 .min();
@@ -145,14 +147,14 @@ impl Demand {
 
     /// A launch removes its hold, so one that outlives its offers was not used.
     fn drop_declined_holds(&mut self, view: PlanningView<'_>) {
-        let is_declined = |hold: &mut Hold| {
-            matches!(hold.stage, Stage::Offered(_))
+        let is_declined = |hold: &mut DemandHold| {
+            matches!(hold.stage, HoldStage::Offered(_))
                 && hold
                     .offers()
                     .iter()
                     .all(|number| view.offers.get(*number).is_none())
         };
-        let declined: Vec<Hold> = self.holds.extract_if(.., is_declined).collect();
+        let declined: Vec<DemandHold> = self.holds.extract_if(.., is_declined).collect();
         let mut counted = BTreeSet::new();
         for hold in declined {
             let Some(entry) = self.entry_mut(&hold.entry) else {
@@ -161,7 +163,7 @@ impl Demand {
             entry.n_declines += u32::from(counted.insert(hold.entry));
             // Other tasks were preempted for this offer, so it must not repeat quickly.
             let doublings = entry.n_declines - 1 + if hold.preempted { 6 } else { 0 };
-            let backoff = ExponentialBackoff::new(DECLINED_MIN, DECLINED_MAX);
+            let backoff = ExponentialBackoff::new(DECLINE_BACKOFF_MIN, DECLINE_BACKOFF_MAX);
             let until = view.cluster.now + backoff.delay(doublings);
             entry
                 .declined
@@ -174,18 +176,18 @@ impl Demand {
     pub(in crate::core) fn grant_ready_holds(
         &mut self,
         cluster: ClusterTables<'_>,
-        shares: &Shares,
+        shares: &RoleWeightsAndQuotas,
         allocator: &mut dyn Allocator,
     ) -> (Vec<(Allocation, OfferEarmark)>, ObstructedHolds) {
         let mut holds = std::mem::take(&mut self.holds);
-        let mut granted: BTreeMap<(EntryId, AgentId), (Resources, BTreeSet<usize>)> =
+        let mut granted: BTreeMap<(DemandEntryId, AgentId), (Resources, BTreeSet<usize>)> =
             BTreeMap::new();
-        let mut obstructed: BTreeSet<EntryId> = BTreeSet::new();
+        let mut obstructed: BTreeSet<DemandEntryId> = BTreeSet::new();
         let mut agents: BTreeSet<AgentId> = BTreeSet::new();
         for (at, hold) in holds
             .iter_mut()
             .enumerate()
-            .filter(|(_, hold)| matches!(hold.stage, Stage::Ready | Stage::Backfill))
+            .filter(|(_, hold)| matches!(hold.stage, HoldStage::Ready | HoldStage::Backfill))
         {
             let is_silent =
                 cluster
@@ -198,20 +200,21 @@ impl Demand {
                     });
             if is_silent {
                 // It let an offer expire there. The next plan counts this one as declined.
-                hold.stage = Stage::Offered(Vec::new());
+                hold.stage = HoldStage::Offered(Vec::new());
                 continue;
             }
-            let Some(grants) = self.grant(cluster, shares, allocator, hold) else {
-                self.withhold(shares, hold);
+            let Some(grants) = self.grant_hold(cluster, shares, allocator, hold) else {
+                self.withhold_hold(shares, hold);
                 obstructed.insert(hold.entry.clone());
                 agents.extend(hold.claims.iter().map(|claim| claim.agent.clone()));
                 continue;
             };
-            hold.stage = Stage::Offered(Vec::new());
+            hold.stage = HoldStage::Offered(Vec::new());
             for (agent, grant) in grants {
-                let (resources, of) = granted.entry((hold.entry.clone(), agent)).or_default();
+                let (resources, hold_indexes) =
+                    granted.entry((hold.entry.clone(), agent)).or_default();
                 resources.add(&grant.resources);
-                of.insert(at);
+                hold_indexes.insert(at);
             }
         }
         self.holds = holds;
@@ -238,16 +241,16 @@ impl Demand {
     /// Records that the room of `earmark` is in the offer `number`, and tells its framework.
     pub(in crate::core) fn on_offered(
         &mut self,
-        offers: &Offers,
+        offers: &OfferTracker,
         earmark: OfferEarmark,
         number: u64,
-        outgoing: &mut Outgoing,
+        outgoing: &mut OfferBatches,
     ) {
-        let EntryId { framework, key, .. } = earmark.entry;
+        let DemandEntryId { framework, key, .. } = earmark.entry;
         if self
             .frameworks
             .get(&framework)
-            .is_some_and(|stated| stated.listens)
+            .is_some_and(|framework_demand| framework_demand.receives_plans)
         {
             let update = outgoing
                 .entry(framework)
@@ -257,7 +260,7 @@ impl Demand {
             update.earmarks.insert(offers.id(number), key.to_string());
         }
         for at in earmark.holds {
-            if let Stage::Offered(offers) = &mut self.holds[at].stage {
+            if let HoldStage::Offered(offers) = &mut self.holds[at].stage {
                 offers.push(number);
             }
         }
@@ -267,10 +270,10 @@ impl Demand {
     pub(in crate::core) fn end_offering(
         &mut self,
         now: Timestamp,
-        offers: &Offers,
+        offers: &OfferTracker,
         obstructed: &ObstructedHolds,
     ) -> Vec<u64> {
-        self.holds.retain(|hold| hold.stage != Stage::Backfill);
+        self.holds.retain(|hold| hold.stage != HoldStage::Backfill);
         if obstructed.entries.is_empty() {
             return Vec::new();
         }
@@ -288,14 +291,14 @@ impl Demand {
     }
 
     /// Allocates all claims of a hold, or none while offers hold some of its room or quota.
-    fn grant(
+    fn grant_hold(
         &mut self,
         cluster: ClusterTables<'_>,
-        shares: &Shares,
+        shares: &RoleWeightsAndQuotas,
         allocator: &mut dyn Allocator,
-        hold: &Hold,
+        hold: &DemandHold,
     ) -> Option<Vec<(AgentId, Grant)>> {
-        let EntryId {
+        let DemandEntryId {
             framework, role, ..
         } = &hold.entry;
         let wants_volumes = self.entry_mut(&hold.entry)?.waiting.volumes;
@@ -353,7 +356,7 @@ impl Demand {
     }
 
     /// Withholds the room of a ready hold from new offers until the outstanding ones are answered.
-    fn withhold(&mut self, shares: &Shares, hold: &Hold) {
+    fn withhold_hold(&mut self, shares: &RoleWeightsAndQuotas, hold: &DemandHold) {
         let restrictions = &mut self.restrictions;
         for claim in &hold.claims {
             restrictions
@@ -380,7 +383,7 @@ impl Demand {
     pub(in crate::core) fn ordinary_offers(
         &self,
         now: Timestamp,
-        offers: &Offers,
+        offers: &OfferTracker,
         selects: impl Fn(&AgentId, &Grant) -> bool,
         age: Duration,
     ) -> Vec<u64> {

@@ -3,27 +3,27 @@
 use allotment_allocator::{Amounts, Quota};
 use allotment_proto::allot::WaitReason;
 use allotment_types::shell::quote_if_needed;
-use allotment_types::{AgentId, Fixed, FrameworkId, Name, Resources, Role};
+use allotment_types::{AgentId, Fixed, FrameworkId, ResourceName, Resources, Role};
 
-use super::plan::{Blocked, Cause, Remedy};
-use super::statement::Waiting;
-use super::{Demand, Entry, PlanningView, Stage};
+use super::plan::{QuotaBlock, WaitCause, WaitRemedy};
+use super::statement::WaitingUnits;
+use super::{ClusterDemand, DemandEntry, HoldStage, PlanningView};
 use crate::core::text::truncated;
 
 /// The most entries or holds that one answer of `allot why` lists.
-const LISTED: usize = 10;
+const LISTED_MAX: usize = 10;
 
-impl Demand {
+impl ClusterDemand {
     /// Why an entry waits; `None` when it can start.
     pub(super) fn wait_reason(
         &self,
         view: PlanningView<'_>,
         framework: &FrameworkId,
         role: &Role,
-        entry: &Entry,
+        entry: &DemandEntry,
     ) -> Option<WaitReason> {
         let waiting = &entry.waiting;
-        let needs = needs(waiting);
+        let needs = describe_needs(waiting);
         let add_agent = format!("add an agent that it may use, with room for {needs}");
         let (kind, cause, advice) = match entry
             .outcome
@@ -31,7 +31,7 @@ impl Demand {
             .as_ref()
             .filter(|_| waiting.count > 0)?
         {
-            Cause::Reserved {
+            WaitCause::Reserved {
                 agent,
                 n_awaited,
                 by,
@@ -53,7 +53,7 @@ impl Demand {
                     format!("wait: it starts once {n_awaited} of the tasks there have ended{by}"),
                 )
             }
-            Cause::Preempting { agent } => (
+            WaitCause::Preempting { agent } => (
                 "preempting",
                 format!(
                     "tasks on agent {} are being stopped to make room for it",
@@ -61,58 +61,58 @@ impl Demand {
                 ),
                 "wait: it starts once they have exited".to_owned(),
             ),
-            Cause::Queued => (
+            WaitCause::Queued => (
                 "queued",
                 format!(
                     "no agent that it may use has {needs} available, and role {role} gets its fair share of what becomes free"
                 ),
                 format!("wait for its turn, or {add_agent}"),
             ),
-            Cause::Quota(Blocked::Limit { role, needed })
-            | Cause::ExceedsQuota(Blocked::Limit { role, needed }) => {
+            WaitCause::Quota(QuotaBlock::Limit { role, needed })
+            | WaitCause::ExceedsQuota(QuotaBlock::Limit { role, needed }) => {
                 Self::explain_limit(view, role, needed)?
             }
-            Cause::Quota(Blocked::Guarantees { role, name, short })
-            | Cause::ExceedsQuota(Blocked::Guarantees { role, name, short }) => {
+            WaitCause::Quota(QuotaBlock::Guarantees { role, name, short })
+            | WaitCause::ExceedsQuota(QuotaBlock::Guarantees { role, name, short }) => {
                 self.explain_guarantee(role, name, *short)
             }
-            Cause::Occupied => (
+            WaitCause::Occupied => (
                 "occupied",
                 format!(
                     "services and other tasks that run indefinitely leave no room for {needs} on the agents that it may use"
                 ),
                 format!("{add_agent}, or stop some of those tasks"),
             ),
-            Cause::TooLarge => (
+            WaitCause::TooLarge => (
                 "too-large",
                 format!("the agents that it may use have no room for {needs} even when empty"),
                 format!("{add_agent}, or request less"),
             ),
-            Cause::NoAgent if !view.has_connected_agents => (
+            WaitCause::NoAgent if !view.has_connected_agents => (
                 "no-agent",
                 "the cluster has no connected agents".to_owned(),
                 format!("add an agent with room for {needs}"),
             ),
-            Cause::NoAgent => (
+            WaitCause::NoAgent => (
                 "no-agent",
                 "no active agent meets its placement constraints".to_owned(),
                 format!("{add_agent}, or relax the constraints"),
             ),
-            Cause::Declined => (
+            WaitCause::Declined => (
                 "declined",
                 "its framework declined the room that was offered for it".to_owned(),
                 "wait: the room is offered again after a pause".to_owned(),
             ),
         };
         let advice = match &entry.outcome.remedy {
-            Remedy::None => advice,
-            Remedy::EnablePreemption if kind == "guarantees" => {
+            WaitRemedy::None => advice,
+            WaitRemedy::EnablePreemption if kind == "guarantees" => {
                 "lend out unused guarantees with `allot role preemption on`".to_owned()
             }
-            Remedy::EnablePreemption => format!(
+            WaitRemedy::EnablePreemption => format!(
                 "it is within its role's guarantee, so `allot role preemption on` makes room for it; otherwise {advice}"
             ),
-            Remedy::AwaitPreemption => {
+            WaitRemedy::AwaitPreemption => {
                 let at = entry.starved_since.unwrap_or(view.cluster.now)
                     + self.preempt_after.unwrap_or_default();
                 format!(
@@ -120,7 +120,7 @@ impl Demand {
                     at.utc()
                 )
             }
-            Remedy::Weight { role, weight } => format!(
+            WaitRemedy::Weight { role, weight } => format!(
                 "other roles with waiting tasks come first; raise its share with `allot role weight {} {weight}`",
                 quote_if_needed(role.as_str())
             ),
@@ -133,7 +133,7 @@ impl Demand {
                 .unwrap_or(advice),
             None => advice,
         };
-        let kind = if matches!(entry.outcome.cause, Some(Cause::ExceedsQuota(_))) {
+        let kind = if matches!(entry.outcome.cause, Some(WaitCause::ExceedsQuota(_))) {
             "exceeds-quota"
         } else {
             kind
@@ -179,7 +179,7 @@ impl Demand {
     fn explain_guarantee(
         &self,
         role: &Role,
-        name: &Name,
+        name: &ResourceName,
         short: Fixed,
     ) -> (&'static str, String, String) {
         let lending = if self.preempt_after.is_some() && !self.restrictions.unlent.contains(role) {
@@ -218,7 +218,7 @@ impl Demand {
                 entry.waiting.count
             ))
         });
-        lines.take(LISTED).collect()
+        lines.take(LISTED_MAX).collect()
     }
 
     /// Lines for `allot why` about the room that is reserved on an agent.
@@ -226,7 +226,7 @@ impl Demand {
         let holds = self
             .holds
             .iter()
-            .filter(|hold| hold.stage == Stage::Waiting);
+            .filter(|hold| hold.stage == HoldStage::Waiting);
         let lines = holds.filter_map(|hold| {
             let claim = hold
                 .claims
@@ -239,12 +239,12 @@ impl Demand {
                 view.cluster.framework_name(&hold.entry.framework)
             ))
         });
-        lines.take(LISTED).collect()
+        lines.take(LISTED_MAX).collect()
     }
 }
 
 /// Describes the resources that one unit needs.
-pub(super) fn needs(waiting: &Waiting) -> String {
+pub(super) fn describe_needs(waiting: &WaitingUnits) -> String {
     let shapes = waiting.shapes.iter().map(|shape| {
         let copies = if shape.copies > 1 {
             format!("{} × ", shape.copies)

@@ -3,18 +3,18 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use allotment_allocator::{Allocator, Amounts, Pending};
+use allotment_allocator::{Allocator, Amounts, PendingTasks};
 use allotment_proto::allot;
 use allotment_proto::policy::KEY_LEN_MAX;
 use allotment_types::{AgentId, FrameworkId, Role, Timestamp};
 
 use super::DemandStatementError;
-use super::statement::{ENTRIES_MAX, Waiting};
-use super::{Demand, Entry, Hold, Stage};
-use crate::core::offers::Offers;
+use super::statement::{ENTRIES_MAX, WaitingUnits};
+use super::{ClusterDemand, DemandEntry, DemandHold, HoldStage};
+use crate::core::offers::OfferTracker;
 use crate::core::tables::ClusterTables;
 use crate::core::text::truncated;
-use crate::core::views::rows::Size;
+use crate::core::views::rows::CpuMemSize;
 
 /// The most disruption budgets of one framework.
 const BUDGETS_MAX: usize = 100_000;
@@ -23,7 +23,7 @@ const BUDGETS_MAX: usize = 100_000;
 #[derive(Debug)]
 pub(in crate::core) struct ValidStatement {
     role: Role,
-    waiting: Vec<Waiting>,
+    waiting: Vec<WaitingUnits>,
     wire: allot::DemandStatement,
 }
 
@@ -33,13 +33,13 @@ impl ValidStatement {
     }
 
     /// The sizes of the waiting tasks.
-    pub(in crate::core) fn sizes(&self) -> impl Iterator<Item = Size> {
+    pub(in crate::core) fn sizes(&self) -> impl Iterator<Item = CpuMemSize> {
         let shapes = self.waiting.iter().flat_map(|entry| &entry.shapes);
-        shapes.map(|shape| Size::of(&shape.resources))
+        shapes.map(|shape| CpuMemSize::of(&shape.resources))
     }
 }
 
-impl Demand {
+impl ClusterDemand {
     /// Replaces the demand of a framework in one role. The caller must request a round.
     pub(in crate::core) fn on_statement(
         &mut self,
@@ -54,29 +54,29 @@ impl Demand {
             wire: statement,
         } = statement;
 
-        let stated = self.frameworks.entry(id.clone()).or_default();
-        stated.listens = true;
-        stated.protect_unlabelled = statement.protect_unlabelled();
-        if statement.watch_agents() && stated.unreported_agents.is_none() {
+        let framework_demand = self.frameworks.entry(id.clone()).or_default();
+        framework_demand.receives_plans = true;
+        framework_demand.protect_unlabelled = statement.protect_unlabelled();
+        if statement.watch_agents() && framework_demand.unreported_agents.is_none() {
             let mut agents = self.catalog.watch();
             agents.extend(self.pools.models.keys().cloned());
-            stated.unreported_agents = Some(agents);
+            framework_demand.unreported_agents = Some(agents);
         }
         if waiting.is_empty() && !statement.keep_offers() {
-            stated.idle_roles.insert(role.clone());
+            framework_demand.idle_roles.insert(role.clone());
             let nothing = allotment_allocator::Demand {
                 bundle: Amounts::new(),
                 count: 0,
                 hole: false,
             };
             allocator.set_demand(id, &role, Some(nothing));
-        } else if stated.idle_roles.remove(&role) {
+        } else if framework_demand.idle_roles.remove(&role) {
             allocator.set_demand(id, &role, None);
         }
         for name in &statement.removed_budgets {
-            stated.budgets.remove(name);
+            framework_demand.budgets.remove(name);
         }
-        stated.budgets.extend(statement.budgets);
+        framework_demand.budgets.extend(statement.budgets);
 
         if allocator.plan_settings().is_some() {
             // The planner reserves for this role, so the module must not.
@@ -117,8 +117,10 @@ impl Demand {
                 limit: ENTRIES_MAX,
             });
         }
-        let stated = self.frameworks.get(id);
-        let n_budgets = stated.map_or(0, |stated| stated.budgets.len()) + statement.budgets.len();
+        let framework_demand = self.frameworks.get(id);
+        let n_budgets = framework_demand
+            .map_or(0, |framework_demand| framework_demand.budgets.len())
+            + statement.budgets.len();
         if n_budgets > BUDGETS_MAX
             || statement
                 .budgets
@@ -131,7 +133,8 @@ impl Demand {
                 name_limit: KEY_LEN_MAX,
             });
         }
-        let previous = stated.and_then(|stated| stated.roles.get(&role));
+        let previous =
+            framework_demand.and_then(|framework_demand| framework_demand.roles.get(&role));
         let preemption_only = allocator.plan_settings().is_none();
         let (mut keys, mut waiting) = (BTreeSet::new(), Vec::new());
         for wire in &statement.waiting {
@@ -145,9 +148,9 @@ impl Demand {
                 .flatten()
                 .map(|entry| &entry.waiting)
                 .find(|entry| *entry.key == wire.key);
-            waiting.push(Waiting {
+            waiting.push(WaitingUnits {
                 preemption_only,
-                ..Waiting::read(wire, previous)?
+                ..WaitingUnits::read(wire, previous)?
             });
         }
         Ok(ValidStatement {
@@ -157,22 +160,22 @@ impl Demand {
         })
     }
 
-    /// Records a `Pending` or a `Demand`, for preemption.
+    /// Records a `PendingTasks` or a `Demand`, for preemption.
     pub(in crate::core) fn state_bundles(
         &mut self,
         cluster: ClusterTables<'_>,
         id: &FrameworkId,
         role: &Role,
-        tasks: &[Pending],
+        tasks: &[PendingTasks],
         is_demand: bool,
     ) {
         let bundles = tasks
             .iter()
             .filter(|tasks| tasks.count > 0 && !tasks.bundle.is_empty());
-        let mut waiting: Vec<Waiting> = Vec::new();
-        for entry in bundles.map(|tasks| Waiting {
+        let mut waiting: Vec<WaitingUnits> = Vec::new();
+        for entry in bundles.map(|tasks| WaitingUnits {
             is_demand,
-            ..Waiting::of_bundle(&tasks.bundle, tasks.count)
+            ..WaitingUnits::of_bundle(&tasks.bundle, tasks.count)
         }) {
             match waiting.iter_mut().find(|known| known.key == entry.key) {
                 Some(known) => known.count = known.count.saturating_add(entry.count),
@@ -187,40 +190,40 @@ impl Demand {
         cluster: ClusterTables<'_>,
         id: &FrameworkId,
         role: Role,
-        mut waiting: Vec<Waiting>,
+        mut waiting: Vec<WaitingUnits>,
     ) {
         waiting.sort_by_key(|entry| Reverse(entry.priority));
-        let stated = self.frameworks.entry(id.clone()).or_default();
+        let framework_demand = self.frameworks.entry(id.clone()).or_default();
         if let Some(framework) = cluster
             .frameworks
             .get(id)
-            .filter(|_| !stated.roles.contains_key(&role))
+            .filter(|_| !framework_demand.roles.contains_key(&role))
         {
-            stated
+            framework_demand
                 .roles
                 .retain(|role, _| framework.roles.contains(role));
-            stated
+            framework_demand
                 .idle_roles
                 .retain(|role| framework.roles.contains(role));
         }
-        let mut previous = stated.roles.remove(&role).unwrap_or_default();
+        let mut previous = framework_demand.roles.remove(&role).unwrap_or_default();
         let entries = waiting.into_iter().map(|waiting| {
             match previous
                 .iter()
                 .position(|entry| entry.waiting.key == waiting.key)
             {
-                Some(at) => Entry {
+                Some(at) => DemandEntry {
                     waiting,
                     ..previous.swap_remove(at)
                 },
-                None => Entry {
+                None => DemandEntry {
                     waiting,
                     since: cluster.now,
-                    ..Entry::default()
+                    ..DemandEntry::default()
                 },
             }
         });
-        stated.roles.insert(role, entries.collect());
+        framework_demand.roles.insert(role, entries.collect());
     }
 
     /// The framework's connection ended, and its demand with it.
@@ -230,10 +233,10 @@ impl Demand {
         allocator: &mut dyn Allocator,
         id: &FrameworkId,
     ) -> bool {
-        let Some(stated) = self.frameworks.remove(id) else {
+        let Some(framework_demand) = self.frameworks.remove(id) else {
             return false;
         };
-        for role in &stated.idle_roles {
+        for role in &framework_demand.idle_roles {
             allocator.set_demand(id, role, None);
         }
         self.restrictions
@@ -248,14 +251,16 @@ impl Demand {
     pub(in crate::core) fn count_launch(
         &mut self,
         now: Timestamp,
-        offers: &Offers,
+        offers: &OfferTracker,
         id: &FrameworkId,
         role: &Role,
         agent: &AgentId,
         key: Option<&str>,
     ) {
-        let stated = self.frameworks.get_mut(id);
-        let Some(entries) = stated.and_then(|stated| stated.roles.get_mut(role)) else {
+        let framework_demand = self.frameworks.get_mut(id);
+        let Some(entries) =
+            framework_demand.and_then(|framework_demand| framework_demand.roles.get_mut(role))
+        else {
             return;
         };
         if let Some(entry) = entries
@@ -272,17 +277,17 @@ impl Demand {
             }
             (entry.since, entry.fits_since, entry.n_declines) = (now, None, 0);
         }
-        let is_offered = |hold: &Hold| matches!(hold.stage, Stage::Offered(_));
-        let is_here = |hold: &Hold| hold.claims.iter().any(|claim| claim.agent == *agent);
+        let is_offered = |hold: &DemandHold| matches!(hold.stage, HoldStage::Offered(_));
+        let is_here = |hold: &DemandHold| hold.claims.iter().any(|claim| claim.agent == *agent);
         let is_unlabelled = entries.iter().any(|entry| entry.waiting.preemption_only);
         let holds = self.holds.iter().enumerate().filter(|(_, hold)| {
-            let is_its = match key {
+            let matches_launch = match key {
                 Some(key) => *hold.entry.key == *key && (is_offered(hold) || !hold.preempted),
                 None => is_unlabelled && is_offered(hold) && is_here(hold),
             };
-            is_its && hold.entry.framework == *id && hold.entry.role == *role
+            matches_launch && hold.entry.framework == *id && hold.entry.role == *role
         });
-        let is_accepted = |hold: &Hold| {
+        let is_accepted = |hold: &DemandHold| {
             hold.offers()
                 .iter()
                 .any(|number| offers.get(*number).is_none())
@@ -294,12 +299,13 @@ impl Demand {
         }
     }
 
-    /// Handles the withdrawal of a `Demand`. Entries reported with `Pending` since then remain.
+    /// Handles the withdrawal of a `Demand`. Entries reported with `PendingTasks` since then
+    /// remain.
     pub(in crate::core) fn end_bundle_demand(&mut self, id: &FrameworkId, role: &Role) {
         if let Some(entries) = self
             .frameworks
             .get_mut(id)
-            .and_then(|stated| stated.roles.get_mut(role))
+            .and_then(|framework_demand| framework_demand.roles.get_mut(role))
         {
             entries.retain(|entry| !entry.waiting.is_demand);
         }
@@ -310,7 +316,7 @@ impl Demand {
     pub(in crate::core) fn keep_room(&mut self, offer: u64) {
         for hold in &mut self.holds {
             if hold.offers().contains(&offer) {
-                hold.stage = Stage::Waiting;
+                hold.stage = HoldStage::Waiting;
             }
         }
     }

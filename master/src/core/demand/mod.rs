@@ -1,12 +1,15 @@
 //! What frameworks say is waiting, and what the master does about it (`docs/design/demand.md`).
 //!
 //! - `statement`: the wire format. `intake`: statements and launches change the state below.
-//! - `snapshot`: the cluster as the planner sees it. `plan`: the decisions. `apply`: offers and kills.
-//! - `explain`: causes and advice. `report`: what frameworks are told. `operator`: views and settings.
-//! - `pools`: the models of agent pools, and their agents. `shortfall`: the demand that needs more agents.
+//! - `snapshot`: the cluster as the planner sees it. `plan`: the decisions. `apply`: offers and
+//!   kills.
+//! - `explain`: causes and advice. `report`: what frameworks are told. `operator`: views and
+//!   settings.
+//! - `pools`: the models of agent pools, and their agents. `shortfall`: the demand that needs more
+//!   agents.
 //!
-//! [`Demand`] reads the cluster through [`PlanningView`]. It changes only itself and the allocator,
-//! and returns the offers to make or rescind and the tasks to kill.
+//! [`ClusterDemand`] reads the cluster through [`PlanningView`]. It changes only itself and the
+//! allocator, and returns the offers to make or rescind and the tasks to kill.
 
 mod apply;
 mod error;
@@ -30,24 +33,24 @@ use allotment_allocator::{Allocator, Restrictions};
 use allotment_proto::allot;
 use allotment_types::{AgentId, FrameworkId, Resources, Role, Timestamp};
 
-use super::offers::Offers;
-use super::operator::shares::Shares;
+use super::offers::OfferTracker;
+use super::operator::shares::RoleWeightsAndQuotas;
 use super::tables::ClusterTables;
 pub(super) use error::DemandStatementError;
-use plan::Outcome;
-pub(super) use plan::Victim;
+use plan::EntryOutcome;
+pub(super) use plan::PreemptionVictim;
 pub(super) use pools::{agents_to_deactivate, agents_to_remove};
-use report::Catalog;
+use report::AgentCatalog;
 pub(super) use report::first_plan_update;
-use statement::Waiting;
+use statement::WaitingUnits;
 
 /// The read-only inputs of planning, and of the explanations of a plan.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct PlanningView<'a> {
     pub(super) cluster: ClusterTables<'a>,
     pub(super) allocator: &'a dyn Allocator,
-    pub(super) shares: &'a Shares,
-    pub(super) offers: &'a Offers,
+    pub(super) shares: &'a RoleWeightsAndQuotas,
+    pub(super) offers: &'a OfferTracker,
     /// The master is still waiting for agents after a restart.
     pub(super) is_recovering: bool,
     pub(super) has_connected_agents: bool,
@@ -55,10 +58,10 @@ pub(super) struct PlanningView<'a> {
 
 /// The demand of all frameworks. It is soft state: frameworks repeat it to a new leader.
 #[derive(Debug, Default)]
-pub(super) struct Demand {
-    frameworks: BTreeMap<FrameworkId, Stated>,
+pub(super) struct ClusterDemand {
+    frameworks: BTreeMap<FrameworkId, FrameworkDemand>,
     /// Oldest first.
-    holds: Vec<Hold>,
+    holds: Vec<DemandHold>,
     /// The restrictions last sent to the allocation module.
     restrictions: Restrictions,
     /// How long a guaranteed task waits before others are preempted; `None`: preemption is off.
@@ -66,32 +69,32 @@ pub(super) struct Demand {
     /// Planning is rate-limited on large clusters.
     next_plan: Timestamp,
     /// When the planner next needs a round.
-    wake: Option<Timestamp>,
-    catalog: Catalog,
-    pools: pools::Pools,
+    wake_at: Option<Timestamp>,
+    catalog: AgentCatalog,
+    pools: pools::AgentPools,
 }
 
 /// The demand that one framework stated on its current connection.
 #[derive(Debug, Default)]
-struct Stated {
-    roles: BTreeMap<Role, Vec<Entry>>,
+struct FrameworkDemand {
+    roles: BTreeMap<Role, Vec<DemandEntry>>,
     /// Roles that get no offers because nothing waits in them.
     idle_roles: BTreeSet<Role>,
     budgets: BTreeMap<String, u32>,
     protect_unlabelled: bool,
     /// It sent a statement, so it understands plan updates.
-    listens: bool,
+    receives_plans: bool,
     /// The agents with changes not yet sent to it. `None` if it does not watch agents.
     unreported_agents: Option<BTreeSet<AgentId>>,
-    knows_roles: bool,
+    has_current_roles: bool,
     reasons: Vec<allot::WaitReason>,
     next_reasons: Timestamp,
 }
 
 /// An entry of a statement, with its history.
 #[derive(Debug, Default)]
-struct Entry {
-    waiting: Waiting,
+struct DemandEntry {
+    waiting: WaitingUnits,
     /// The start of its current wait without a launch.
     since: Timestamp,
     /// When a unit within a guarantee first failed to start.
@@ -104,11 +107,11 @@ struct Entry {
     n_declines: u32,
     /// Agents (`None`: quota) that are not reserved until then, because a hold timed out.
     timed_out: BTreeMap<Option<AgentId>, Timestamp>,
-    outcome: Outcome,
+    outcome: EntryOutcome,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct EntryId {
+struct DemandEntryId {
     framework: FrameworkId,
     role: Role,
     key: Arc<str>,
@@ -117,13 +120,13 @@ struct EntryId {
 /// Room that is reserved for one waiting unit. "Reservation" in the code means Mesos' resource
 /// reservations, hence the other word.
 #[derive(Debug, Clone)]
-struct Hold {
-    entry: EntryId,
+struct DemandHold {
+    entry: DemandEntryId,
     /// The room of each task; empty while only quota is reserved.
-    claims: Vec<Claim>,
+    claims: Vec<HoldClaim>,
     /// Further agents that are kept free in case they empty first.
     alternates: Vec<AgentId>,
-    stage: Stage,
+    stage: HoldStage,
     guaranteed: bool,
     /// Tasks were preempted for it, so it stays on its agents.
     preempted: bool,
@@ -134,14 +137,14 @@ struct Hold {
 }
 
 #[derive(Debug, Clone)]
-struct Claim {
+struct HoldClaim {
     shape: usize,
     agent: AgentId,
     resources: Resources,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Stage {
+enum HoldStage {
     /// Tasks have to end first.
     Waiting,
     /// No task uses the room; outstanding offers may still hold it.
@@ -152,31 +155,31 @@ enum Stage {
     Offered(Vec<u64>),
 }
 
-impl Hold {
+impl DemandHold {
     fn offers(&self) -> &[u64] {
         match &self.stage {
-            Stage::Offered(offers) => offers,
-            Stage::Waiting | Stage::Ready | Stage::Backfill => &[],
+            HoldStage::Offered(offers) => offers,
+            HoldStage::Waiting | HoldStage::Ready | HoldStage::Backfill => &[],
         }
     }
 }
 
-impl Demand {
+impl ClusterDemand {
     /// When the planner needs the next allocation round.
     pub(super) const fn wake(&self) -> Option<Timestamp> {
-        self.wake
+        self.wake_at
     }
 
-    fn entries(&self) -> impl Iterator<Item = (&FrameworkId, &Role, &Entry)> {
-        self.frameworks.iter().flat_map(|(id, stated)| {
-            stated
+    fn entries(&self) -> impl Iterator<Item = (&FrameworkId, &Role, &DemandEntry)> {
+        self.frameworks.iter().flat_map(|(id, framework_demand)| {
+            framework_demand
                 .roles
                 .iter()
                 .flat_map(move |(role, entries)| entries.iter().map(move |entry| (id, role, entry)))
         })
     }
 
-    fn entry_mut(&mut self, id: &EntryId) -> Option<&mut Entry> {
+    fn entry_mut(&mut self, id: &DemandEntryId) -> Option<&mut DemandEntry> {
         let entries = self
             .frameworks
             .get_mut(&id.framework)?

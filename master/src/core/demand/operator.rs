@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use allotment_proto::allot;
 
-use super::explain::needs;
-use super::{Demand, PlanningView};
-use crate::core::io::Refusal;
+use super::explain::describe_needs;
+use super::{ClusterDemand, PlanningView};
+use crate::core::io::MasterRequestError;
 use crate::core::registry::PreemptionRecord;
 
 /// The longest preemption delay: a year.
 const DELAY_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 
-impl Demand {
+impl ClusterDemand {
     /// A stored setting takes precedence over the master's flag.
     pub(in crate::core) fn new(stored: Option<&PreemptionRecord>, flag: Option<Duration>) -> Self {
         Self {
@@ -22,7 +22,7 @@ impl Demand {
     }
 }
 
-impl Demand {
+impl ClusterDemand {
     pub(in crate::core) fn demand_view(&self, view: PlanningView<'_>) -> allot::DemandView {
         let waiting = self.active_entries(view).map(|(id, role, entry)| {
             let reason = self.wait_reason(view, id, role, entry);
@@ -31,7 +31,7 @@ impl Demand {
                 framework_name: view.cluster.framework_name(id),
                 role: role.to_string(),
                 key: entry.waiting.key.to_string(),
-                needs: needs(&entry.waiting),
+                needs: describe_needs(&entry.waiting),
                 count: entry.waiting.count,
                 priority: entry.waiting.priority,
                 run_time: entry.waiting.run_time.text(),
@@ -51,13 +51,13 @@ impl Demand {
     pub(in crate::core) fn operator_set_preemption(
         &mut self,
         request: allot::SetPreemptionRequest,
-    ) -> Result<(PreemptionRecord, String), Refusal> {
+    ) -> Result<(PreemptionRecord, String), MasterRequestError> {
         let delay = request.after_seconds.map(|seconds| {
             let delay = Duration::try_from_secs_f64(seconds)
                 .ok()
                 .filter(|delay| *delay <= DELAY_MAX);
             delay.ok_or_else(|| {
-                Refusal::Invalid(format!(
+                MasterRequestError::Invalid(format!(
                     "the preemption delay of {seconds} s is out of range; use 0 s to 365 days"
                 ))
             })

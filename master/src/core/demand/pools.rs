@@ -8,38 +8,38 @@ use allotment_proto::pools::{CERTIFICATE_PREFIX, MACHINE, MODEL_PREFIX, POOL, PO
 use allotment_proto::{allot, convert, mesos};
 use allotment_types::{AgentId, FrameworkId, Role, Timestamp};
 
-use super::{Demand, PlanningView};
-use crate::core::agents::agent::{Agent, AgentState};
-use crate::core::io::Refusal;
+use super::{ClusterDemand, PlanningView};
+use crate::core::agents::agent::{AgentState, MasterAgent};
+use crate::core::io::MasterRequestError;
 use crate::core::operator::maintenance::Activity;
 use crate::core::tables::ClusterTables;
 
 /// How long the pools outlast their controller. This covers its failover.
-const KEPT: Duration = Duration::from_secs(60);
+const POOL_RETENTION: Duration = Duration::from_secs(60);
 /// The time that frameworks get to evaluate a changed model. One that has not seen a model yet may
 /// state that any agent will do.
-const JUDGING: Duration = Duration::from_millis(400);
+const MODEL_EVALUATION_TIME: Duration = Duration::from_millis(400);
 const NOTE_LEN_MAX: usize = 1024;
 
 #[derive(Debug, Default)]
-pub(super) struct Pools {
-    pub(super) models: BTreeMap<AgentId, Model>,
+pub(super) struct AgentPools {
+    pub(super) models: BTreeMap<AgentId, PoolAgentModel>,
     /// By framework id, role and key.
     notes: BTreeMap<(String, String, String), allot::DemandNote>,
     synced_at: Option<Timestamp>,
     /// When frameworks will have evaluated the latest change of a model.
-    judged_at: Timestamp,
+    evaluated_at: Timestamp,
 }
 
 /// The agent that a pool would start.
 #[derive(Debug)]
-pub(super) struct Model {
+pub(super) struct PoolAgentModel {
     pub(super) wire: allot::PoolModel,
-    pub(super) agent: Agent,
+    pub(super) agent: MasterAgent,
     pub(super) roles: Vec<Role>,
 }
 
-impl Pools {
+impl AgentPools {
     pub(super) fn note(
         &self,
         framework: &FrameworkId,
@@ -54,14 +54,14 @@ impl Pools {
     }
 }
 
-impl Demand {
+impl ClusterDemand {
     /// Whether frameworks need plans even while there are no agents.
     pub(in crate::core) const fn has_had_pools(&self) -> bool {
         self.pools.synced_at.is_some()
     }
 }
 
-impl Model {
+impl PoolAgentModel {
     fn read(wire: allot::PoolModel, now: Timestamp) -> Result<Self, String> {
         let name = format!("{MODEL_PREFIX}{}", wire.name);
         let id = AgentId::parse(&name).map_err(|error| error.to_string())?;
@@ -80,7 +80,7 @@ impl Model {
         // Frameworks reject an offer without an address.
         let url = "http://pool.invalid:1".to_owned();
         Ok(Self {
-            agent: Agent::new(id, info, url, AgentState::Unreachable { since: now }),
+            agent: MasterAgent::new(id, info, url, AgentState::Unreachable { since: now }),
             roles: roles.map_err(|error| error.to_string())?,
             wire,
         })
@@ -88,7 +88,7 @@ impl Model {
 }
 
 /// The pool and the machine of an agent. With a certificate, only its own machine counts.
-pub(super) fn membership(agent: &Agent) -> Option<(&str, &str)> {
+pub(super) fn membership(agent: &MasterAgent) -> Option<(&str, &str)> {
     let text = |name: &str| {
         let attribute = agent.info.attributes.iter().find(|it| it.name == name)?;
         Some(attribute.text.as_ref()?.value.as_str())
@@ -100,31 +100,32 @@ pub(super) fn membership(agent: &Agent) -> Option<(&str, &str)> {
         .then_some((pool, machine))
 }
 
-pub(super) fn is_empty(agent: &Agent) -> bool {
+pub(super) fn is_empty(agent: &MasterAgent) -> bool {
     agent.tasks.is_empty() && agent.executors.is_empty()
 }
 
-impl Demand {
+impl ClusterDemand {
     /// Takes the pools and notes out of a request. Returns whether a round is needed.
     pub(in crate::core) fn sync_pools(
         &mut self,
         now: Timestamp,
         request: &mut allot::SyncPoolsRequest,
-    ) -> Result<bool, Refusal> {
+    ) -> Result<bool, MasterRequestError> {
         if request.pools.len() > POOLS_MAX {
-            return Err(Refusal::Invalid(format!(
+            return Err(MasterRequestError::Invalid(format!(
                 "the request has {} pools; send at most {POOLS_MAX}",
                 request.pools.len()
             )));
         }
         if request.notes.iter().any(|it| it.text.len() > NOTE_LEN_MAX) {
             let why = format!("a note is too long; use at most {NOTE_LEN_MAX} bytes");
-            return Err(Refusal::Invalid(why));
+            return Err(MasterRequestError::Invalid(why));
         }
         let models = request.pools.drain(..).map(|wire| {
             let pool = format!("{:.100}", wire.name);
-            Model::read(wire, now)
-                .map_err(|why| Refusal::Invalid(format!("pool {pool:?} is invalid: {why}")))
+            PoolAgentModel::read(wire, now).map_err(|why| {
+                MasterRequestError::Invalid(format!("pool {pool:?} is invalid: {why}"))
+            })
         });
         let models = models.collect::<Result<_, _>>()?;
         Ok(self.set_pools(now, models, std::mem::take(&mut request.notes)))
@@ -135,7 +136,7 @@ impl Demand {
         &self,
         view: PlanningView<'_>,
     ) -> allot::SyncPoolsResponse {
-        let is_known = !view.is_recovering && view.cluster.now >= self.pools.judged_at;
+        let is_known = !view.is_recovering && view.cluster.now >= self.pools.evaluated_at;
         allot::SyncPoolsResponse {
             demand: if is_known {
                 self.shortfall(view)
@@ -153,7 +154,7 @@ impl Demand {
     pub(super) fn expire_pools(&mut self, now: Timestamp) -> bool {
         let pools = &self.pools;
         let is_expired =
-            !pools.models.is_empty() && pools.synced_at.is_some_and(|at| now > at + KEPT);
+            !pools.models.is_empty() && pools.synced_at.is_some_and(|at| now > at + POOL_RETENTION);
         is_expired && self.set_pools(now, Vec::new(), Vec::new())
     }
 
@@ -161,7 +162,7 @@ impl Demand {
     fn set_pools(
         &mut self,
         now: Timestamp,
-        models: Vec<Model>,
+        models: Vec<PoolAgentModel>,
         notes: Vec<allot::DemandNote>,
     ) -> bool {
         let models = models.into_iter().map(|it| (it.agent.id.clone(), it));
@@ -169,11 +170,11 @@ impl Demand {
             let key = (it.framework_id.clone(), it.role.clone(), it.key.clone());
             (key, it)
         });
-        let pools = Pools {
+        let pools = AgentPools {
             models: models.collect(),
             notes: notes.collect(),
             synced_at: Some(now),
-            judged_at: self.pools.judged_at,
+            evaluated_at: self.pools.evaluated_at,
         };
         let before = std::mem::replace(&mut self.pools, pools);
         let after = &self.pools;
@@ -184,12 +185,14 @@ impl Demand {
             })
             .collect();
         let watchers = self.frameworks.values_mut();
-        for unreported in watchers.filter_map(|stated| stated.unreported_agents.as_mut()) {
+        for unreported in
+            watchers.filter_map(|framework_demand| framework_demand.unreported_agents.as_mut())
+        {
             unreported.extend(changed.iter().copied().cloned());
         }
         let has_changed = !changed.is_empty() || before.notes != after.notes;
         if !changed.is_empty() {
-            self.pools.judged_at = now + JUDGING;
+            self.pools.evaluated_at = now + MODEL_EVALUATION_TIME;
         }
         has_changed
     }
@@ -200,7 +203,7 @@ pub(in crate::core) fn agents_to_deactivate(
     cluster: ClusterTables<'_>,
     request: &allot::SyncPoolsRequest,
 ) -> BTreeSet<AgentId> {
-    let is_unused = |agent: &Agent| {
+    let is_unused = |agent: &MasterAgent| {
         agent.is_offerable() && is_empty(agent) && agent.total.volumes().next().is_none()
     };
     let mut deactivated = pool_members(cluster, &request.deactivate, |_| true);
@@ -218,7 +221,7 @@ pub(in crate::core) fn agents_to_remove(
     request: &allot::SyncPoolsRequest,
 ) -> BTreeSet<AgentId> {
     pool_members(cluster, &request.remove, |it| {
-        it.session().is_none() || it.silent
+        it.session().is_none() || it.unresponsive
     })
 }
 
@@ -226,7 +229,7 @@ pub(in crate::core) fn agents_to_remove(
 fn pool_members(
     cluster: ClusterTables<'_>,
     ids: &[String],
-    selects: impl Fn(&Agent) -> bool,
+    selects: impl Fn(&MasterAgent) -> bool,
 ) -> BTreeSet<AgentId> {
     let agents = ids
         .iter()
@@ -240,7 +243,7 @@ fn pool_members(
 fn pool_agents(cluster: ClusterTables<'_>) -> Vec<allot::PoolAgent> {
     let now = cluster.now;
     let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
-    let mut newest: BTreeMap<&str, (usize, &Agent)> = BTreeMap::new();
+    let mut newest: BTreeMap<&str, (usize, &MasterAgent)> = BTreeMap::new();
     let mut views = Vec::new();
     for agent in cluster.agents.values() {
         let Some((pool, machine)) = membership(agent) else {
@@ -257,7 +260,7 @@ fn pool_agents(cluster: ClusterTables<'_>) -> Vec<allot::PoolAgent> {
             pool: pool.to_owned(),
             machine: machine.to_owned(),
             hostname: agent.hostname.to_string(),
-            connected: agent.session().is_some() && !agent.silent,
+            connected: agent.session().is_some() && !agent.unresponsive,
             unreachable: matches!(agent.state, AgentState::Unreachable { .. }),
             active: agent.maintenance.activity == Activity::Active,
             tasks: count(agent.tasks.len() + agent.executors.len()),

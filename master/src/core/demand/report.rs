@@ -8,13 +8,13 @@ use allotment_proto::allot::{PlanUpdate, plan_update};
 use allotment_types::{AgentId, FrameworkId, Resources, Timestamp};
 use prost::Message;
 
-use super::{Demand, PlanningView};
+use super::{ClusterDemand, PlanningView};
 use crate::core::io::ConnId;
-use crate::core::offers::{Outgoing, offer_to_wire};
-use crate::core::operator::shares::Shares;
+use crate::core::offers::{OfferBatches, offer_to_wire};
+use crate::core::operator::shares::RoleWeightsAndQuotas;
 
 /// The minimum time between two lists of reasons for one framework.
-const REASONS_EVERY: Duration = Duration::from_millis(200);
+const REASONS_INTERVAL: Duration = Duration::from_millis(200);
 /// The pause between two comparisons of the catalog with the agents, for each agent.
 const COMPARE_PAUSE: Duration = Duration::from_micros(100);
 /// One update describes agents up to about this many bytes; the next round continues.
@@ -22,41 +22,41 @@ const AGENTS_LEN_MAX: usize = 512 * 1024;
 
 /// The agents that take tasks, as frameworks know them. Attributes change only with the session.
 #[derive(Debug, Default)]
-pub(super) struct Catalog {
+pub(super) struct AgentCatalog {
     agents: BTreeMap<AgentId, (Option<ConnId>, Resources, Option<Unavailability>)>,
     next_comparison: Timestamp,
 }
 
-impl Catalog {
+impl AgentCatalog {
     /// The agents to report to a new watcher.
     pub(super) fn watch(&self) -> BTreeSet<AgentId> {
         self.agents.keys().cloned().collect()
     }
 }
 
-impl Demand {
+impl ClusterDemand {
     /// A weight or a quota changed.
     pub(in crate::core) fn on_roles_changed(&mut self) {
         self.frameworks
             .values_mut()
-            .for_each(|stated| stated.knows_roles = false);
+            .for_each(|framework_demand| framework_demand.has_current_roles = false);
     }
 }
 
-impl Demand {
+impl ClusterDemand {
     /// Adds what changed to the events of this round.
     /// `teams` lists the teams' names. Returns whether another round is needed.
     pub(in crate::core) fn report_plan(
         &mut self,
         view: PlanningView<'_>,
         teams: impl Fn() -> Vec<String>,
-        outgoing: &mut Outgoing,
+        outgoing: &mut OfferBatches,
     ) -> bool {
         let mut wants_round = self.expire_pools(view.cluster.now);
         let listeners: Vec<FrameworkId> = self
             .frameworks
             .iter()
-            .filter(|(_, stated)| stated.listens)
+            .filter(|(_, framework_demand)| framework_demand.receives_plans)
             .map(|(id, _)| id.clone())
             .collect();
         if !listeners.is_empty() {
@@ -112,7 +112,7 @@ impl Demand {
         for unreported in self
             .frameworks
             .values_mut()
-            .filter_map(|stated| stated.unreported_agents.as_mut())
+            .filter_map(|framework_demand| framework_demand.unreported_agents.as_mut())
         {
             unreported.extend(changed.iter().copied().cloned());
         }
@@ -126,34 +126,35 @@ impl Demand {
         teams: impl Fn() -> Vec<String>,
     ) -> Option<(PlanUpdate, bool)> {
         let (now, framework) = (view.cluster.now, view.cluster.frameworks.get(id)?);
-        let stated = self.frameworks.get(id)?;
+        let framework_demand = self.frameworks.get(id)?;
         let mut update = PlanUpdate {
-            configured_roles: (!stated.knows_roles).then(|| configured_roles(view.shares, teams())),
+            configured_roles: (!framework_demand.has_current_roles)
+                .then(|| configured_roles(view.shares, teams())),
             ..PlanUpdate::default()
         };
-        let entries = stated
+        let entries = framework_demand
             .roles
             .iter()
             .flat_map(|(role, entries)| entries.iter().map(move |entry| (role, entry)));
-        let reasons: Option<Vec<_>> = (stated.next_reasons <= now).then(|| {
+        let reasons: Option<Vec<_>> = (framework_demand.next_reasons <= now).then(|| {
             entries
                 .filter_map(|(role, entry)| self.wait_reason(view, id, role, entry))
                 .collect()
         });
 
-        let stated = self.frameworks.get_mut(id)?;
-        stated.knows_roles = true;
+        let framework_demand = self.frameworks.get_mut(id)?;
+        framework_demand.has_current_roles = true;
         if let Some(reasons) = reasons {
             if !reasons.is_empty() {
-                stated.next_reasons = now + REASONS_EVERY;
+                framework_demand.next_reasons = now + REASONS_INTERVAL;
             }
-            if reasons != stated.reasons {
-                stated.reasons.clone_from(&reasons);
+            if reasons != framework_demand.reasons {
+                framework_demand.reasons.clone_from(&reasons);
                 update.reasons = Some(plan_update::Reasons { reasons });
             }
         }
         let mut len = 0;
-        while let Some(agent_id) = stated
+        while let Some(agent_id) = framework_demand
             .unreported_agents
             .as_mut()
             .and_then(BTreeSet::pop_first)
@@ -188,7 +189,7 @@ impl Demand {
 /// The plan update sent with SUBSCRIBED. `None` if the allocation module does not support planning.
 pub(in crate::core) fn first_plan_update(
     allocator: &dyn Allocator,
-    shares: &Shares,
+    shares: &RoleWeightsAndQuotas,
     teams: impl Fn() -> Vec<String>,
 ) -> Option<Box<PlanUpdate>> {
     allocator.plan_settings()?;
@@ -198,7 +199,7 @@ pub(in crate::core) fn first_plan_update(
     }))
 }
 
-fn configured_roles(shares: &Shares, teams: Vec<String>) -> plan_update::Roles {
+fn configured_roles(shares: &RoleWeightsAndQuotas, teams: Vec<String>) -> plan_update::Roles {
     let roles = shares.weights.keys().chain(shares.quotas.keys());
     plan_update::Roles {
         names: roles.map(ToString::to_string).chain(teams).collect(),

@@ -12,11 +12,11 @@ use allotment_proto::allot::pool_fit::Verdict;
 use allotment_proto::{allot, convert};
 use allotment_types::{Fixed, FrameworkId, Resources, Role};
 
-use super::plan::{Blocked, Ledger};
-use super::pools::{Model, is_empty, membership};
-use super::statement::{Shape, Waiting};
-use super::{Demand, Entry, PlanningView, quota_charge};
-use crate::core::agents::agent::Agent;
+use super::plan::{QuotaBlock, QuotaLedger};
+use super::pools::{PoolAgentModel, is_empty, membership};
+use super::statement::{WaitingShape, WaitingUnits};
+use super::{ClusterDemand, DemandEntry, PlanningView, quota_charge};
+use crate::core::agents::agent::MasterAgent;
 
 /// After this many tries of a task on an agent, further entries wait for a later call.
 const WORK_MAX: usize = 500_000;
@@ -26,14 +26,14 @@ const ENTRIES_MAX: usize = 1000;
 const DECISION_TIME: Duration = Duration::from_secs(3);
 
 /// The agents with idle resources, and what is left of these.
-struct Room<'a> {
-    hosts: Vec<(&'a Agent, Resources)>,
+struct IdleCapacity<'a> {
+    hosts: Vec<(&'a MasterAgent, Resources)>,
     work: usize,
 }
 
-/// The part of the [`Room`] that one entry has taken.
+/// The part of the [`IdleCapacity`] that one entry has taken.
 #[derive(Default)]
-struct Taken {
+struct TakenCapacity {
     hosts: BTreeSet<usize>,
     /// Tasks by shape and agent group.
     in_group: BTreeMap<(usize, usize), u32>,
@@ -41,15 +41,15 @@ struct Taken {
     claims: Vec<(usize, Resources)>,
 }
 
-impl Room<'_> {
+impl IdleCapacity<'_> {
     /// Places up to `wanted` tasks of a shape, and returns how many found no room.
     fn place(
         &mut self,
-        (index, shape): (usize, &Shape),
+        (index, shape): (usize, &WaitingShape),
         role: &Role,
         mut wanted: u32,
-        is_open: impl Fn(&Agent) -> bool,
-        taken: &mut Taken,
+        is_open: impl Fn(&MasterAgent) -> bool,
+        taken: &mut TakenCapacity,
     ) -> u32 {
         for (at, (agent, idle)) in self.hosts.iter_mut().enumerate() {
             if wanted == 0 || self.work >= WORK_MAX {
@@ -76,7 +76,7 @@ impl Room<'_> {
 }
 
 /// An eligible agent's group, and how many more tasks that takes.
-fn group_of(shape: &Shape, agent: &Agent) -> Option<(usize, u32)> {
+fn group_of(shape: &WaitingShape, agent: &MasterAgent) -> Option<(usize, u32)> {
     let Some(eligible) = &shape.eligible else {
         return Some((0, u32::MAX));
     };
@@ -84,8 +84,13 @@ fn group_of(shape: &Shape, agent: &Agent) -> Option<(usize, u32)> {
     Some((group, eligible.groups[group].0))
 }
 
-fn verdict(model: &Model, role: &Role, waiting: &Waiting, shape: &Shape) -> Verdict {
-    let times = model.wire.lifetime_seconds.zip(waiting.needs_time());
+fn verdict(
+    model: &PoolAgentModel,
+    role: &Role,
+    waiting: &WaitingUnits,
+    shape: &WaitingShape,
+) -> Verdict {
+    let times = model.wire.lifetime_seconds.zip(waiting.required_lifetime());
     if !model.roles.is_empty() && !model.roles.iter().any(|it| super::is_within(role, it)) {
         Verdict::Role
     } else if shape.take(&model.agent.total, role).is_none() {
@@ -99,7 +104,7 @@ fn verdict(model: &Model, role: &Role, waiting: &Waiting, shape: &Shape) -> Verd
     }
 }
 
-fn times(resources: &Resources, n: u32) -> Resources {
+fn scaled(resources: &Resources, n: u32) -> Resources {
     let scalars = resources.scalars();
     scalars.fold(Resources::EMPTY, |sum, (name, amount)| {
         let product = amount.thousandths().saturating_mul(n.into());
@@ -108,7 +113,7 @@ fn times(resources: &Resources, n: u32) -> Resources {
 }
 
 /// How many units the limits of `role` and its ancestors allow.
-fn within_limits(ledger: &Ledger<'_>, role: &Role, charge: &Resources) -> u32 {
+fn within_limits(ledger: &QuotaLedger<'_>, role: &Role, charge: &Resources) -> u32 {
     let counts = ledger.path(role).flat_map(|(_, quota, used)| {
         charge.scalars().filter_map(move |(name, amount)| {
             let left = quota.limits.get(name)?.saturating_sub(used.scalar(name));
@@ -120,19 +125,19 @@ fn within_limits(ledger: &Ledger<'_>, role: &Role, charge: &Resources) -> u32 {
 }
 
 /// The quota charge of one unit.
-fn charge_of(waiting: &Waiting) -> Resources {
+fn charge_of(waiting: &WaitingUnits) -> Resources {
     waiting.shapes.iter().fold(Resources::EMPTY, |sum, shape| {
-        sum.plus(&times(&quota_charge(&shape.resources), shape.copies))
+        sum.plus(&scaled(&quota_charge(&shape.resources), shape.copies))
     })
 }
 
-impl Demand {
+impl ClusterDemand {
     /// Advice for an entry that needs another agent but has no note from the pools.
     pub(super) fn advice_without_note(
         &self,
         view: PlanningView<'_>,
         role: &Role,
-        entry: &Entry,
+        entry: &DemandEntry,
     ) -> Option<String> {
         if self.pools.models.is_empty() {
             None
@@ -159,7 +164,7 @@ impl Demand {
             .values()
             .filter(|agent| agent.is_offerable());
         let hosts = offerable.map(|agent| (agent, agent.total.minus(&agent.allocated).unshared()));
-        let mut room = Room {
+        let mut room = IdleCapacity {
             hosts: hosts.collect(),
             work: 0,
         };
@@ -170,19 +175,24 @@ impl Demand {
         let mut rows = Vec::new();
         for (framework, role, entry) in entries {
             if rows.len() < ENTRIES_MAX && room.work < WORK_MAX {
-                rows.extend(self.rows(view, (framework, role, entry), &mut room, &mut ledger));
+                rows.extend(self.pool_demand_rows(
+                    view,
+                    (framework, role, entry),
+                    &mut room,
+                    &mut ledger,
+                ));
             }
         }
         rows
     }
 
     /// One row, or two if guarantees must be covered before the entry's first unit can start.
-    fn rows(
+    fn pool_demand_rows(
         &self,
         view: PlanningView<'_>,
-        (framework, role, entry): (&FrameworkId, &Role, &Entry),
-        room: &mut Room<'_>,
-        ledger: &mut Ledger<'_>,
+        (framework, role, entry): (&FrameworkId, &Role, &DemandEntry),
+        room: &mut IdleCapacity<'_>,
+        ledger: &mut QuotaLedger<'_>,
     ) -> Vec<allot::PoolDemand> {
         let waiting = &entry.waiting;
         let charge = charge_of(waiting);
@@ -191,7 +201,7 @@ impl Demand {
         if units == 0 {
             return Vec::new();
         }
-        let mut row = self.row(view, framework, role, entry);
+        let mut row = self.pool_demand_row(view, framework, role, entry);
         let has_pool = |shape: &allot::PoolShape| {
             let mut pools = shape.pools.iter();
             pools.any(|fit| fit.verdict() == Verdict::Fits)
@@ -200,7 +210,7 @@ impl Demand {
             return vec![with_missing(row, waiting, units)];
         }
         let headroom = self.headroom_units(ledger, role, waiting, &charge);
-        ledger.change_used(role, &times(&charge, units), Resources::add);
+        ledger.change_used(role, &scaled(&charge, units), Resources::add);
         if let Some(needed) = headroom {
             let idle = room.hosts.iter().map(|(agent, _)| *agent);
             let idle = idle.filter(|agent| is_empty(agent) && membership(agent).is_some());
@@ -211,16 +221,16 @@ impl Demand {
                 .then(|| with_missing(row, waiting, units - 1));
             return std::iter::once(first).chain(rest).collect();
         }
-        let is_open = |agent: &Agent| {
+        let is_open = |agent: &MasterAgent| {
             let leaves = agent.maintenance.unavailability.map(|window| window.start);
-            (leaves.zip(waiting.needs_time()))
+            (leaves.zip(waiting.required_lifetime()))
                 .is_none_or(|(at, time)| view.cluster.now + time <= at)
                 && view.allocator.may_offer(framework, role, &agent.id)
         };
         // A unit of several tasks is placed at a time, and the first incomplete one is reported.
         let is_gang = waiting.n_tasks() > 1;
         let (rounds, per_round) = if is_gang { (units, 1) } else { (1, units) };
-        let mut taken = Taken::default();
+        let mut taken = TakenCapacity::default();
         for _ in 0..rounds {
             taken.claims.clear();
             for (index, shape) in waiting.hardest_first() {
@@ -255,9 +265,9 @@ impl Demand {
     /// If guarantees that are not lent out block the next unit: the shortage, in such units.
     fn headroom_units(
         &self,
-        ledger: &Ledger<'_>,
+        ledger: &QuotaLedger<'_>,
         role: &Role,
-        waiting: &Waiting,
+        waiting: &WaitingUnits,
         charge: &Resources,
     ) -> Option<u32> {
         let is_kept = |owner: &Role| {
@@ -266,7 +276,7 @@ impl Demand {
                 || self.restrictions.unlent.contains(owner)
         };
         let checked = ledger.check_headroom(role, charge, &Resources::EMPTY, is_kept);
-        let Err(Blocked::Guarantees { name, short, .. }) = checked else {
+        let Err(QuotaBlock::Guarantees { name, short, .. }) = checked else {
             return None;
         };
         let each = charge.scalar(&name).thousandths().max(1);
@@ -274,12 +284,12 @@ impl Demand {
     }
 
     /// An entry's row, with nothing missing yet.
-    fn row(
+    fn pool_demand_row(
         &self,
         view: PlanningView<'_>,
         framework: &FrameworkId,
         role: &Role,
-        entry: &Entry,
+        entry: &DemandEntry,
     ) -> allot::PoolDemand {
         let waiting = &entry.waiting;
         let shapes = waiting.shapes.iter().map(|shape| {
@@ -303,13 +313,17 @@ impl Demand {
             key: waiting.key.to_string(),
             waited_seconds: view.cluster.now.since(entry.since).as_secs_f64(),
             shapes: shapes.collect(),
-            needs_seconds: waiting.needs_time().map(|time| time.as_secs_f64()),
+            needs_seconds: waiting.required_lifetime().map(|time| time.as_secs_f64()),
             ..allot::PoolDemand::default()
         }
     }
 }
 
-fn with_missing(mut row: allot::PoolDemand, waiting: &Waiting, units: u32) -> allot::PoolDemand {
+fn with_missing(
+    mut row: allot::PoolDemand,
+    waiting: &WaitingUnits,
+    units: u32,
+) -> allot::PoolDemand {
     for (wire, shape) in row.shapes.iter_mut().zip(&waiting.shapes) {
         wire.missing = shape.copies.saturating_mul(units);
     }

@@ -6,10 +6,10 @@ use allotment_proto::mesos::TaskState;
 use allotment_proto::policy::{RunTime, TaskPolicy};
 use allotment_types::{ExecutorId, FrameworkId, Resources, Role};
 
-use super::plan::{Host, Ledger, Occupant, Shares, Snapshot};
-use super::{Demand, Entry, PlanningView, quota_charge};
-use crate::core::agents::agent::Agent;
-use crate::core::tally::Tally;
+use super::plan::{HostOccupant, PlannerShares, PlannerSnapshot, PlanningHost, QuotaLedger};
+use super::{ClusterDemand, DemandEntry, PlanningView, quota_charge};
+use crate::core::agents::agent::MasterAgent;
+use crate::core::tally::ScalarTotals;
 
 /// The policy of a task without labels.
 static UNLABELLED: TaskPolicy = TaskPolicy {
@@ -27,12 +27,12 @@ static PROTECTED: TaskPolicy = TaskPolicy {
     budget: Some(String::new()),
 };
 
-impl Demand {
+impl ClusterDemand {
     /// The entries that wait in roles that take offers.
     pub(super) fn active_entries(
         &self,
         view: PlanningView<'_>,
-    ) -> impl Iterator<Item = (&FrameworkId, &Role, &Entry)> {
+    ) -> impl Iterator<Item = (&FrameworkId, &Role, &DemandEntry)> {
         self.entries().filter(move |(id, role, entry)| {
             entry.waiting.count > 0
                 && view.cluster.frameworks.get(*id).is_some_and(|framework| {
@@ -42,11 +42,14 @@ impl Demand {
     }
 
     /// `None` when there is nothing to plan.
-    pub(super) fn snapshot<'a>(&'a self, view: PlanningView<'a>) -> Option<Snapshot<'a>> {
+    pub(super) fn snapshot<'a>(&'a self, view: PlanningView<'a>) -> Option<PlannerSnapshot<'a>> {
         let (now, preempt_after) = (view.cluster.now, self.preempt_after);
         let frameworks = &self.frameworks;
         if view.is_recovering
-            || (preempt_after.is_none() && !frameworks.values().any(|stated| stated.listens))
+            || (preempt_after.is_none()
+                && !frameworks
+                    .values()
+                    .any(|framework_demand| framework_demand.receives_plans))
         {
             return None;
         }
@@ -57,7 +60,8 @@ impl Demand {
         if entries.is_empty() {
             return None;
         }
-        let (mut hosts, mut total, mut ledger) = (Vec::new(), Tally::default(), Self::ledger(view));
+        let (mut hosts, mut total, mut ledger) =
+            (Vec::new(), ScalarTotals::default(), Self::ledger(view));
         let mut disruptions: BTreeMap<(&FrameworkId, &str), u32> = BTreeMap::new();
         for agent in view
             .cluster
@@ -75,14 +79,14 @@ impl Demand {
             }
             for occupant in occupants
                 .iter()
-                .filter(|occupant| occupant.running && !occupant.dying)
+                .filter(|occupant| occupant.running && !occupant.stopping)
             {
                 if let Some(budget) = &occupant.policy.budget {
                     *disruptions.entry((occupant.framework, budget)).or_default() += 1;
                 }
             }
             let leaves_at = agent.maintenance.unavailability.map(|window| window.start);
-            hosts.push(Host::new(
+            hosts.push(PlanningHost::new(
                 now,
                 &agent.id,
                 &agent.total,
@@ -94,7 +98,7 @@ impl Demand {
         for ((framework, budget), running) in &mut disruptions {
             let minimum = frameworks
                 .get(*framework)
-                .and_then(|stated| stated.budgets.get(*budget));
+                .and_then(|framework_demand| framework_demand.budgets.get(*budget));
             *running = minimum.map_or(0, |minimum| running.saturating_sub(*minimum));
         }
         let excluded = view
@@ -102,7 +106,7 @@ impl Demand {
             .plan_settings()
             .unwrap_or_default()
             .share_excluded;
-        let mut shares = Shares::new(
+        let mut shares = PlannerShares::new(
             total
                 .to_resources()
                 .filter(|name, _| !excluded.contains(name)),
@@ -114,7 +118,9 @@ impl Demand {
                 shares.add(id, role, &held.allocated.to_resources());
             }
             if framework.conn().is_some()
-                && !frameworks.get(id).is_some_and(|stated| stated.listens)
+                && !frameworks
+                    .get(id)
+                    .is_some_and(|framework_demand| framework_demand.receives_plans)
             {
                 unstated.extend(
                     framework
@@ -124,7 +130,7 @@ impl Demand {
                 );
             }
         }
-        Some(Snapshot {
+        Some(PlannerSnapshot {
             now,
             allocator: view.allocator,
             preempt_after,
@@ -159,7 +165,7 @@ impl Demand {
     }
 
     /// Consumption without outstanding offers.
-    pub(super) fn ledger(view: PlanningView<'_>) -> Ledger<'_> {
+    pub(super) fn ledger(view: PlanningView<'_>) -> QuotaLedger<'_> {
         let quotas = &view.shares.quotas;
         let consumed = |role: &Role| {
             view.allocator
@@ -173,7 +179,7 @@ impl Demand {
             .keys()
             .map(|role| (role.clone(), consumed(role)))
             .collect();
-        let mut ledger = Ledger {
+        let mut ledger = QuotaLedger {
             quotas,
             used,
             free: Resources::EMPTY,
@@ -189,8 +195,12 @@ impl Demand {
         ledger
     }
 
-    fn occupants<'a>(&'a self, view: PlanningView<'a>, agent: &'a Agent) -> Vec<Occupant<'a>> {
-        let mut occupants: Vec<Occupant<'a>> = Vec::with_capacity(agent.tasks.len());
+    fn occupants<'a>(
+        &'a self,
+        view: PlanningView<'a>,
+        agent: &'a MasterAgent,
+    ) -> Vec<HostOccupant<'a>> {
+        let mut occupants: Vec<HostOccupant<'a>> = Vec::with_capacity(agent.tasks.len());
         let mut groups: BTreeMap<&(FrameworkId, ExecutorId), usize> = BTreeMap::new();
         for (framework, id) in &agent.tasks {
             let task = view
@@ -198,7 +208,7 @@ impl Demand {
                 .frameworks
                 .get(framework)
                 .and_then(|framework| framework.tasks.get(id));
-            let Some(task) = task.filter(|task| task.holds) else {
+            let Some(task) = task.filter(|task| task.holds_resources) else {
                 continue;
             };
             let mut resources = task.grant.resources.clone();
@@ -227,14 +237,14 @@ impl Demand {
                 if self
                     .frameworks
                     .get(framework)
-                    .is_some_and(|stated| stated.protect_unlabelled)
+                    .is_some_and(|framework_demand| framework_demand.protect_unlabelled)
                 {
                     &PROTECTED
                 } else {
                     &UNLABELLED
                 }
             });
-            occupants.push(Occupant {
+            occupants.push(HostOccupant {
                 framework,
                 role: &task.grant.role,
                 tasks: vec![id],
@@ -242,7 +252,7 @@ impl Demand {
                 policy,
                 launched_at: task.launched_at,
                 running: task.state == TaskState::TaskRunning,
-                dying: task.kill.is_some() || task.state == TaskState::TaskKilling,
+                stopping: task.kill.is_some() || task.state == TaskState::TaskKilling,
             });
         }
         occupants

@@ -9,7 +9,7 @@ use allotment_allocator::Amounts;
 use allotment_proto::policy::{KEY_LEN_MAX, RunTime};
 use allotment_proto::{allot, convert};
 use allotment_types::resources::carve;
-use allotment_types::{AgentId, Name, Ranges, Resources, Role, TaskId};
+use allotment_types::{AgentId, Ranges, ResourceName, Resources, Role, TaskId};
 
 use super::error::{DemandEntryError, DemandStatementError};
 use crate::core::text::truncated;
@@ -24,9 +24,9 @@ const MAINTENANCE_MARGIN: Duration = Duration::from_secs(180);
 
 /// A group of identical waiting units; `plan.proto` describes the fields.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Waiting {
+pub(super) struct WaitingUnits {
     pub(super) key: Arc<str>,
-    pub(super) shapes: Vec<Shape>,
+    pub(super) shapes: Vec<WaitingShape>,
     pub(super) count: u32,
     pub(super) ahead: u32,
     pub(super) startable: u32,
@@ -38,30 +38,30 @@ pub(super) struct Waiting {
     pub(super) replaces: BTreeSet<TaskId>,
     /// The allocation module reserves for it, and the planner only preempts.
     pub(super) preemption_only: bool,
-    /// It comes from a `Demand`.
+    /// It comes from a `ClusterDemand`.
     pub(super) is_demand: bool,
 }
 
 /// One kind of task in a unit.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Shape {
+pub(super) struct WaitingShape {
     pub(super) resources: Resources,
     pub(super) any_ports: usize,
     pub(super) copies: u32,
-    pub(super) eligible: Option<Arc<Eligible>>,
+    pub(super) eligible: Option<Arc<EligibleAgentGroups>>,
     pub(super) reserved: Option<bool>,
 }
 
 /// The agents that a task may use.
 #[derive(Debug, Default)]
-pub(super) struct Eligible {
+pub(super) struct EligibleAgentGroups {
     /// The index into `groups` of each agent.
     pub(super) group_of: BTreeMap<AgentId, usize>,
     /// How many more tasks each group takes, and how many it runs.
     pub(super) groups: Vec<(u32, u32)>,
 }
 
-impl Waiting {
+impl WaitingUnits {
     /// Reads an entry; `previous` is the one with the same key in the last statement.
     pub(super) fn read(
         wire: &allot::WaitingTasks,
@@ -88,7 +88,7 @@ impl Waiting {
             }));
         }
         let shapes = wire.tasks.iter().enumerate().map(|(at, shape)| {
-            Shape::read(shape, previous.and_then(|previous| previous.shapes.get(at)))
+            WaitingShape::read(shape, previous.and_then(|previous| previous.shapes.get(at)))
         });
         let replaces = wire
             .replaces
@@ -114,14 +114,14 @@ impl Waiting {
         })
     }
 
-    /// The entry for a `Pending` or `Demand`, which state only a size and a count.
+    /// The entry for a `Pending` or `ClusterDemand`, which state only a size and a count.
     pub(super) fn of_bundle(bundle: &Amounts, count: u32) -> Self {
-        let mut shape = Shape {
+        let mut shape = WaitingShape {
             copies: 1,
-            ..Shape::default()
+            ..WaitingShape::default()
         };
         for (name, amount) in bundle {
-            if *name == Name::PORTS {
+            if *name == ResourceName::PORTS {
                 shape.any_ports = usize::try_from(amount.whole()).unwrap_or(usize::MAX);
             } else {
                 shape.resources = shape.resources.with_scalar(name.clone(), *amount);
@@ -139,7 +139,7 @@ impl Waiting {
     }
 
     /// The remaining lifetime that an agent needs for one of these tasks. `None` if any is enough.
-    pub(super) const fn needs_time(&self) -> Option<Duration> {
+    pub(super) const fn required_lifetime(&self) -> Option<Duration> {
         match self.run_time {
             RunTime::AtMost(time) => Some(time),
             RunTime::Finite => None,
@@ -153,7 +153,7 @@ impl Waiting {
     }
 
     /// The shapes with their indexes, hardest to place first.
-    pub(super) fn hardest_first(&self) -> Vec<(usize, &Shape)> {
+    pub(super) fn hardest_first(&self) -> Vec<(usize, &WaitingShape)> {
         let mut shapes: Vec<_> = self.shapes.iter().enumerate().collect();
         shapes.sort_by_key(|(_, shape)| {
             let choice = shape
@@ -169,7 +169,7 @@ impl Waiting {
     }
 }
 
-impl Shape {
+impl WaitingShape {
     fn read(wire: &allot::TaskShape, previous: Option<&Self>) -> Result<Self, DemandEntryError> {
         let resources = convert::resources_from_wire(&wire.resources)?;
         if resources.is_empty() || resources != resources.plain() {
@@ -184,7 +184,7 @@ impl Shape {
                 // A statement made for an earlier connection; a complete one follows it.
                 Some(previous.unwrap_or_default())
             }
-            Some(eligible) => Some(Arc::new(Eligible::read(eligible)?)),
+            Some(eligible) => Some(Arc::new(EligibleAgentGroups::read(eligible)?)),
         };
         Ok(Self {
             resources,
@@ -218,7 +218,7 @@ impl Shape {
                 return None;
             }
             let chosen = Ranges::new(free.numbers().take(self.any_ports).map(|port| (port, port)));
-            needed.add(&Resources::EMPTY.with_ranges(Name::PORTS, chosen));
+            needed.add(&Resources::EMPTY.with_ranges(ResourceName::PORTS, chosen));
         }
         if open.iter().all(|(_, lot, _)| lot.is_plain()) {
             return open.contains(&needed).then_some(needed);
@@ -227,7 +227,7 @@ impl Shape {
     }
 }
 
-impl Eligible {
+impl EligibleAgentGroups {
     fn read(wire: &allot::EligibleAgents) -> Result<Self, DemandEntryError> {
         let mut eligible = Self::default();
         for (at, group) in wire.groups.iter().enumerate() {

@@ -1,4 +1,4 @@
-//! Tests of [`Demand`] with a real allocator and without a `Core`.
+//! Tests of [`ClusterDemand`] with a real allocator and without a `MasterCore`.
 
 use allotment_proto::{convert, mesos};
 
@@ -8,17 +8,17 @@ use crate::core::tables::fixture::{ClusterFixture, cpus};
 
 /// The demand component and its inputs.
 struct DemandFixture {
-    demand: Demand,
+    demand: ClusterDemand,
     cluster: ClusterFixture,
     allocator: Box<dyn Allocator>,
-    offers: Offers,
+    offers: OfferTracker,
 }
 
 impl DemandFixture {
     fn new() -> Self {
         let cluster = ClusterFixture::new();
         Self {
-            demand: Demand::new(None, None),
+            demand: ClusterDemand::new(None, None),
             allocator: cluster.allocator(),
             offers: ClusterFixture::offers(),
             cluster,
@@ -56,7 +56,7 @@ impl DemandFixture {
         let view = PlanningView {
             cluster: self.cluster.tables(),
             allocator: &*self.allocator,
-            shares: &Shares::default(),
+            shares: &RoleWeightsAndQuotas::default(),
             offers: &self.offers,
             is_recovering: false,
             has_connected_agents: true,

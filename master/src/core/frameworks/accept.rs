@@ -11,22 +11,22 @@ use allotment_proto::mesos::{OperationState, TaskState};
 use allotment_proto::{allot, convert, mesos, scheduler};
 use allotment_types::{AgentId, FrameworkId, Resources, Role};
 
-use super::super::Core;
+use super::super::MasterCore;
 use super::super::io::ConnId;
-use super::super::offers::events::Fate;
-use super::super::offers::operations::{Asker, Conversion, OperationFault};
+use super::super::offers::events::OfferOutcome;
+use super::super::offers::operations::{Conversion, OperationFault, OperationRequester};
 use super::super::offers::{operations, refuse_for};
-use super::super::out::About;
+use super::super::out::EventSubject;
 use super::super::tasks::task::master_status;
 use super::super::text::truncated;
-use super::screen::{Rejected, Screened, unsupported};
+use super::screen::{OperationPrecheck, RejectedTaskIndex, unsupported};
 
 /// The combined resources of the accepted offers, and the part that is still unused.
 #[derive(Debug)]
-pub(in super::super) struct Pool {
+pub(in super::super) struct AcceptedResources {
     pub(in super::super) agent: AgentId,
     pub(in super::super) role: Role,
-    pub(in super::super) rest: Resources,
+    pub(in super::super) remaining: Resources,
     /// The shared volumes in the offers. Any number of tasks may have a copy.
     pub(in super::super) shared: Resources,
     n_offers: usize,
@@ -36,10 +36,10 @@ pub(in super::super) struct Pool {
     /// Whether an operation converted resources.
     converted: bool,
     /// Whether the converted resources still have to be sent to the agent.
-    unsaid: bool,
+    needs_agent_update: bool,
 }
 
-impl Core {
+impl MasterCore {
     pub(in super::super) fn on_accept(
         &mut self,
         conn: ConnId,
@@ -55,42 +55,42 @@ impl Core {
             let message = format!("{message}; the offers remain valid");
             return self.reject_call(conn, scheduler::call::Type::Accept, message);
         }
-        let mut pool = match self.pool_offers(id, &accept.offer_ids) {
+        let mut pool = match self.combine_offers(id, &accept.offer_ids) {
             Ok(pool) => pool,
             Err(message) => return self.drop_operations(id, accept, &message),
         };
-        self.framework_answers(id);
-        let rejected = Rejected::new(rejected);
+        self.on_offer_response(id);
+        let rejected = RejectedTaskIndex::new(rejected);
         for (at, mut operation) in accept.operations.into_iter().enumerate() {
-            match self.screen(id, &pool, &mut operation, &rejected) {
-                Screened::Valid => {}
-                Screened::Skipped => continue,
-                Screened::Invalid(message) => {
+            match self.precheck_operation(id, &pool, &mut operation, &rejected) {
+                OperationPrecheck::Valid => {}
+                OperationPrecheck::Skipped => continue,
+                OperationPrecheck::Invalid(message) => {
                     self.report_operation(conn, (id, &pool), at, operation, Err(message));
                     continue;
                 }
             }
             if operation.r#type() == operation::Type::Launch {
-                self.tell_resources(&mut pool);
+                self.flush_agent_resources(&mut pool);
                 let tasks = operation.launch.unwrap_or_default().task_infos;
                 self.launch(id, &mut pool, tasks);
             } else if operation.r#type() == operation::Type::LaunchGroup
                 && let Some(group) = operation.launch_group.take()
             {
-                self.tell_resources(&mut pool);
+                self.flush_agent_resources(&mut pool);
                 if let Err(fault) = self.launch_group(id, &mut pool, group) {
                     self.report_operation(conn, (id, &pool), at, operation, Err(fault));
                 }
             } else {
-                let outcome = self.operate(id, &mut pool, &operation);
+                let outcome = self.apply_offer_operation(id, &mut pool, &operation);
                 // Otherwise a new volume with the same id would keep the files.
                 if operation.r#type() == operation::Type::Destroy {
-                    self.tell_resources(&mut pool);
+                    self.flush_agent_resources(&mut pool);
                 }
                 self.report_operation(conn, (id, &pool), at, operation, outcome);
             }
         }
-        self.tell_resources(&mut pool);
+        self.flush_agent_resources(&mut pool);
         if pool.converted {
             for number in accept
                 .offer_ids
@@ -104,14 +104,14 @@ impl Core {
             refuse_for: refuse_for(accept.filters.as_ref()),
             used_some: pool.converted || pool.n_launched > 0,
         };
-        let fate = Fate::Accepted {
+        let fate = OfferOutcome::Accepted {
             n_tasks: pool.n_launched,
         };
         self.note_offers(id, &pool.agent, fate, pool.n_offers, &pool.used);
         let rest = Grant {
             framework: id.clone(),
             role: pool.role,
-            resources: pool.rest,
+            resources: pool.remaining,
         };
         self.recover(&pool.agent, &rest, left_over);
     }
@@ -135,7 +135,7 @@ impl Core {
             let tasks = operation.launch.unwrap_or_default().task_infos;
             for task in tasks.into_iter().chain(group.unwrap_or_default()) {
                 // This ACCEPT may be a duplicate.
-                if self.refuse_namesake(id, &task.task_id, message) {
+                if self.reject_duplicate_task(id, &task.task_id, message) {
                     continue;
                 }
                 let Some(framework) = self.frameworks.get(id) else {
@@ -152,7 +152,7 @@ impl Core {
                     format!("the task was not launched: {message}"),
                 );
                 self.out.activity.count_end(&status);
-                framework.tell(&mut self.out, status);
+                framework.send_update(&mut self.out, status);
             }
             if let Some(operation_id) = operation.id {
                 let state = match self
@@ -169,33 +169,33 @@ impl Core {
                     message: Some(format!("the operation was not applied: {message}")),
                     ..Default::default()
                 };
-                self.tell_operation(id, status);
+                self.send_operation_status(id, status);
             }
         }
     }
 
     /// Applies an operation to the accepted resources, and returns the converted resources.
-    fn operate(
+    fn apply_offer_operation(
         &mut self,
         id: &FrameworkId,
-        pool: &mut Pool,
+        pool: &mut AcceptedResources,
         operation: &Operation,
     ) -> Result<Resources, OperationFault> {
         let gone =
             || OperationFault::Allocator("the agent or framework no longer exists".to_owned());
         let framework = self.frameworks.get(id).ok_or_else(gone)?;
         let agent = self.agents.get(&pool.agent).ok_or_else(gone)?;
-        let asker = Asker {
+        let requester = OperationRequester {
             role: Some(&pool.role),
             principal: framework.info.principal.as_deref(),
             refinement: framework.capabilities.offers.reservation_refinement,
             shared: framework.capabilities.offers.shared,
         };
         operations::check_agent(operation, agent.can_resize_volumes())?;
-        let change = operations::conversion(operation, asker, &agent.total)?;
-        let lacking = pool.rest.shortfalls(&change.from);
-        if !lacking.is_empty() {
-            return Err(OperationFault::lacking(&lacking));
+        let change = operations::conversion(operation, requester, &agent.total)?;
+        let shortfalls = pool.remaining.shortfalls(&change.from);
+        if !shortfalls.is_empty() {
+            return Err(OperationFault::insufficient(&shortfalls));
         }
         if !change.from.shared().is_empty() {
             self.claim_shared(id, pool, &change.from)?;
@@ -205,12 +205,12 @@ impl Core {
             .convert(&pool.agent, holder, &change.from, &change.to)
             .map_err(|error| OperationFault::Allocator(error.to_string()))?;
         let Conversion { from, to } = change;
-        pool.rest.subtract(&from);
-        pool.rest.add(&to);
+        pool.remaining.subtract(&from);
+        pool.remaining.add(&to);
         pool.shared.subtract(&from.shared());
         pool.shared.add(&to.shared());
         pool.converted = true;
-        pool.unsaid = true;
+        pool.needs_agent_update = true;
         self.convert_agent(&pool.agent, &from, &to, Some(id));
         Ok(to)
     }
@@ -220,7 +220,7 @@ impl Core {
     fn claim_shared(
         &mut self,
         id: &FrameworkId,
-        pool: &mut Pool,
+        pool: &mut AcceptedResources,
         from: &Resources,
     ) -> Result<(), OperationFault> {
         let destroyed = from.shared();
@@ -244,14 +244,14 @@ impl Core {
         }
         // Each of several offers may have contained a copy.
         let copies = pool
-            .rest
+            .remaining
             .filter(|name, lot| destroyed.get(name, lot).is_some());
         let spare = Grant {
             framework: id.clone(),
             role: pool.role.clone(),
             resources: copies.minus(&destroyed),
         };
-        pool.rest.subtract(&spare.resources);
+        pool.remaining.subtract(&spare.resources);
         self.recover(&pool.agent, &spare, Recovery::Rescinded);
         Ok(())
     }
@@ -270,7 +270,7 @@ impl Core {
         agent.convert(from, to);
         self.out.persist(agent.record());
         let message = format!("converted {from} on agent {} to {to}", agent.hostname);
-        let about = About {
+        let about = EventSubject {
             agent: Some(id),
             framework: by,
             task: None,
@@ -278,8 +278,8 @@ impl Core {
         self.out.publish("resources-converted", about, message);
     }
 
-    fn tell_resources(&mut self, pool: &mut Pool) {
-        if std::mem::take(&mut pool.unsaid) {
+    fn flush_agent_resources(&mut self, pool: &mut AcceptedResources) {
+        if std::mem::take(&mut pool.needs_agent_update) {
             self.apply_resources(&pool.agent);
         }
     }
@@ -313,8 +313,8 @@ impl Core {
                     resources,
                     ..
                 } = &offer.grant;
-                self.framework_answers(id);
-                let fate = Fate::Declined { refuse_for: refuse };
+                self.on_offer_response(id);
+                let fate = OfferOutcome::Declined { refuse_for: refuse };
                 self.note_offers(framework, &offer.agent, fate, 1, resources);
                 let declined = Recovery::Declined {
                     refuse_for: refuse,
@@ -332,7 +332,11 @@ impl Core {
     }
 
     /// Removes the offers and sums their resources, if all are valid.
-    fn pool_offers(&mut self, id: &FrameworkId, ids: &[mesos::OfferId]) -> Result<Pool, String> {
+    fn combine_offers(
+        &mut self,
+        id: &FrameworkId,
+        ids: &[mesos::OfferId],
+    ) -> Result<AcceptedResources, String> {
         let mut numbers = Vec::with_capacity(ids.len());
         let mut first: Option<(&AgentId, &Role)> = None;
         for offer_id in ids {
@@ -372,22 +376,22 @@ impl Core {
             return Err("the call lists no offers; specify at least one".to_owned());
         };
         let (agent, role) = (agent.clone(), role.clone());
-        let mut rest = Resources::EMPTY;
+        let mut remaining = Resources::EMPTY;
         for number in numbers {
             if let Some(offer) = self.take_offer(number) {
-                rest.add(&offer.grant.resources);
+                remaining.add(&offer.grant.resources);
             }
         }
-        Ok(Pool {
+        Ok(AcceptedResources {
             agent,
             role,
-            shared: rest.shared(),
-            rest,
+            shared: remaining.shared(),
+            remaining,
             n_offers: ids.len(),
             n_launched: 0,
             used: Resources::EMPTY,
             converted: false,
-            unsaid: false,
+            needs_agent_update: false,
         })
     }
 }

@@ -5,19 +5,19 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use allotment_types::{Role, Timestamp};
 
-use super::super::views::rows::Size;
+use super::super::views::rows::CpuMemSize;
 
 /// The waiting task sizes of each role, with the start of each wait.
 #[derive(Debug, Default)]
-pub(in super::super) struct Backlog(BTreeMap<Role, Vec<(Size, Timestamp)>>);
+pub(in super::super) struct FrameworkBacklog(BTreeMap<Role, Vec<(CpuMemSize, Timestamp)>>);
 
-impl Backlog {
+impl FrameworkBacklog {
     /// Replaces the role's waiting sizes. Sizes that were already waiting keep their start time.
-    pub(in super::super) fn state(
+    pub(in super::super) fn set_waiting(
         &mut self,
         now: Timestamp,
         role: &Role,
-        sizes: impl Iterator<Item = Size>,
+        sizes: impl Iterator<Item = CpuMemSize>,
     ) {
         let dated = sizes.map(|size| (size, self.since(role, size).unwrap_or(now)));
         let dated = dated.collect();
@@ -40,13 +40,13 @@ impl Backlog {
     }
 
     /// The start of the uninterrupted wait of tasks of this size.
-    pub(in super::super) fn since(&self, role: &Role, size: Size) -> Option<Timestamp> {
+    pub(in super::super) fn since(&self, role: &Role, size: CpuMemSize) -> Option<Timestamp> {
         let found = self.0.get(role)?.iter().find(|(known, _)| *known == size);
         found.map(|(_, since)| *since)
     }
 
     /// The size that has waited longest in a role.
-    pub(in super::super) fn oldest(&self, role: &Role) -> Option<(Size, Timestamp)> {
+    pub(in super::super) fn oldest(&self, role: &Role) -> Option<(CpuMemSize, Timestamp)> {
         let sizes = self.0.get(role)?.iter();
         sizes.min_by_key(|(_, since)| *since).copied()
     }

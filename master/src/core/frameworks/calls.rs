@@ -1,21 +1,21 @@
 //! Receives the calls of frameworks, and handles the simple ones.
 
-use allotment_allocator::{Demand, Pending};
+use allotment_allocator::{Demand, PendingTasks};
 use allotment_proto::allot::master_message::Message;
 use allotment_proto::scheduler::call::{self, Type};
 use allotment_proto::{allot, mesos, scheduler};
 use allotment_types::{AgentId, FrameworkId, Role, TaskId};
 use std::collections::BTreeSet;
 
-use super::super::Core;
-use super::super::io::{ConnId, Refusal};
-use super::super::tasks::task::PendingKill;
+use super::super::MasterCore;
+use super::super::io::{ConnId, MasterRequestError};
+use super::super::tasks::task::PendingTaskKill;
 use super::super::text::truncated;
-use super::super::views::rows::Size;
+use super::super::views::rows::CpuMemSize;
 use super::error::SchedulerCallError;
 use super::framework::own_roles;
 
-impl Core {
+impl MasterCore {
     pub(in super::super) fn on_framework_call(&mut self, conn: ConnId, mut call: scheduler::Call) {
         let kind = self.count_call(&call);
         if let Some(denied) = call.denied.take() {
@@ -59,15 +59,15 @@ impl Core {
         &mut self,
         conn: ConnId,
         call: scheduler::Call,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), MasterRequestError> {
         let kind = self.count_call(&call);
         let Some(Some(id)) = self.framework_conns.get(&conn).cloned() else {
             let message = "the framework's subscription has ended; subscribe again";
-            return Err(Refusal::Precondition(message.to_owned()));
+            return Err(MasterRequestError::Precondition(message.to_owned()));
         };
         self.on_call(conn, &id, kind, call).map_err(|error| {
             self.out.counters.calls_rejected += 1;
-            Refusal::Invalid(error.to_string())
+            MasterRequestError::Invalid(error.to_string())
         })
     }
 
@@ -77,8 +77,8 @@ impl Core {
             let mut ids = info.id.iter().chain(&call.framework_id);
             ids.any(|id| !id.value.is_empty())
         };
-        let returns = call.r#type() == Type::Subscribe && subscriber.is_some_and(has_id);
-        self.out.activity.resubscriptions += u64::from(returns);
+        let is_resubscription = call.r#type() == Type::Subscribe && subscriber.is_some_and(has_id);
+        self.out.activity.resubscriptions += u64::from(is_resubscription);
         let counters = &mut self.out.counters;
         counters.calls += 1;
         if let Some(count) = counters.calls_by_type.get_mut(call.r#type() as usize) {
@@ -121,8 +121,8 @@ impl Core {
             framework.ok_or_else(|| SchedulerCallError::FrameworkGone { id: id.clone() })?;
         let mut demands = Vec::new();
         for request in requests {
-            let says = request.demand.is_some() || request.pending.is_some();
-            if says && request.agent_id.is_some() {
+            let has_demand = request.demand.is_some() || request.pending.is_some();
+            if has_demand && request.agent_id.is_some() {
                 return Err(SchedulerCallError::DemandWithAgent);
             }
             if let Some(demand) = &request.demand {
@@ -135,25 +135,25 @@ impl Core {
         for (role, tasks) in pending? {
             bundles.push((role.clone(), tasks.clone().unwrap_or_default()));
             let waiting = tasks.iter().flatten().filter(|tasks| tasks.count > 0);
-            let sizes = waiting.map(|tasks| Size::of_bundle(&tasks.bundle));
-            framework.backlog.state(self.out.now, &role, sizes);
+            let sizes = waiting.map(|tasks| CpuMemSize::of_bundle(&tasks.bundle));
+            framework.backlog.set_waiting(self.out.now, &role, sizes);
             self.allocator.set_pending(id, &role, tasks);
-            self.offers.want_round();
+            self.offers.request_round();
         }
         for (role, demand) in demands {
             let waiting = demand.iter().filter(|demand| demand.count > 0);
-            let sizes = waiting.map(|demand| Size::of_bundle(&demand.bundle));
-            framework.backlog.state(self.out.now, &role, sizes);
+            let sizes = waiting.map(|demand| CpuMemSize::of_bundle(&demand.bundle));
+            framework.backlog.set_waiting(self.out.now, &role, sizes);
             if let Some(Demand { bundle, count, .. }) = demand.clone() {
-                bundles.push((role.clone(), vec![Pending { bundle, count }]));
+                bundles.push((role.clone(), vec![PendingTasks { bundle, count }]));
             } else {
                 self.demand.end_bundle_demand(id, &role);
             }
             self.allocator.set_demand(id, &role, demand);
-            self.offers.want_round();
+            self.offers.request_round();
         }
         for (role, tasks) in bundles.iter().filter(|_| !has_statement) {
-            self.state_bundles(
+            self.record_bundles(
                 id,
                 role,
                 tasks,
@@ -177,7 +177,7 @@ impl Core {
         framework.suppressed.retain(|role| !roles.contains(role));
         framework.silences.lift(now);
         self.allocator.revive(id, &roles);
-        self.offers.want_round();
+        self.offers.request_round();
         Ok(())
     }
 
@@ -200,7 +200,7 @@ impl Core {
         &mut self,
         id: &FrameworkId,
         names: &[String],
-    ) -> Result<(&mut super::super::Framework, BTreeSet<Role>), SchedulerCallError> {
+    ) -> Result<(&mut super::super::MasterFramework, BTreeSet<Role>), SchedulerCallError> {
         let framework = self
             .frameworks
             .get_mut(id)
@@ -215,20 +215,20 @@ impl Core {
         kill: call::Kill,
     ) -> Result<(), SchedulerCallError> {
         let task_id = TaskId::try_from(&kill.task_id)?;
-        let named = kill.agent_id.as_ref().map(AgentId::try_from).transpose();
-        let named = named?;
+        let named_agent = kill.agent_id.as_ref().map(AgentId::try_from).transpose();
+        let named_agent = named_agent?;
         let task = self.frameworks.get(id).and_then(|f| f.tasks.get(&task_id));
         let Some(task) = task else {
-            self.reconcile_one(id, kill.task_id, named.as_ref());
+            self.reconcile_one(id, kill.task_id, named_agent.as_ref());
             return Ok(());
         };
-        if let Some(named) = named
-            && named != task.agent
+        if let Some(named_agent) = named_agent
+            && named_agent != task.agent
         {
             return Err(SchedulerCallError::WrongAgent {
                 task: task_id,
                 actual: task.agent.clone(),
-                named,
+                named: named_agent,
             });
         }
         if task.is_terminal() {
@@ -236,9 +236,9 @@ impl Core {
             return Ok(());
         }
         let was_pending = task.kill.is_some();
-        let pending = PendingKill {
+        let pending = PendingTaskKill {
             policy: kill.kill_policy,
-            why: None,
+            preemption_reason: None,
         };
         if !self.kill_task(id, &task_id, pending) && !was_pending {
             // The agent is disconnected, so the kill is queued and the current status is reported.
@@ -257,7 +257,7 @@ impl Core {
         &mut self,
         id: &FrameworkId,
         task_id: &TaskId,
-        pending: PendingKill,
+        pending: PendingTaskKill,
     ) -> bool {
         let Some(task) = self
             .frameworks
@@ -329,9 +329,9 @@ impl Core {
         let awaited = task.status.as_ref().and_then(|s| s.uuid.as_ref());
         if task.agent == agent_id && awaited == Some(&ack.uuid) {
             task.unacknowledged = false;
-            let told = task.status.as_ref().map(|s| s.state());
-            if told.is_some_and(allotment_proto::convert::is_terminal) {
-                self.forget_task(id, &task_id);
+            let last_state = task.status.as_ref().map(|s| s.state());
+            if last_state.is_some_and(allotment_proto::convert::is_terminal) {
+                self.archive_task(id, &task_id);
             }
         }
         Ok(())
@@ -340,14 +340,14 @@ impl Core {
     pub(in super::super) fn operator_kill(
         &mut self,
         request: &allot::KillTaskRequest,
-    ) -> Result<(), Refusal> {
-        let nothing = || {
-            Refusal::NotFound(format!(
+    ) -> Result<(), MasterRequestError> {
+        let not_found = || {
+            MasterRequestError::NotFound(format!(
                 "active task {} not found; see `allot task list`",
                 truncated(&request.task_id)
             ))
         };
-        let task_id = TaskId::parse(&request.task_id).map_err(|_| nothing())?;
+        let task_id = TaskId::parse(&request.task_id).map_err(|_| not_found())?;
         let wanted = |id: &FrameworkId| {
             request
                 .framework_id
@@ -362,12 +362,12 @@ impl Core {
             .map(|f| f.id.clone())
             .collect();
         match owners.as_slice() {
-            [] => Err(nothing()),
+            [] => Err(not_found()),
             [owner] => {
-                self.kill_task(owner, &task_id, PendingKill::default());
+                self.kill_task(owner, &task_id, PendingTaskKill::default());
                 Ok(())
             }
-            [first, second, ..] => Err(Refusal::Invalid(format!(
+            [first, second, ..] => Err(MasterRequestError::Invalid(format!(
                 "{} frameworks have an active task {task_id}, for example {first} and {second}; \
                  specify the framework",
                 owners.len()

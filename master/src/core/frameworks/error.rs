@@ -2,8 +2,8 @@
 
 use allotment_types::{AgentId, ExecutorId, FrameworkId, IdError, TaskId};
 
-use super::framework::InfoError;
-use super::wants::WantError;
+use super::framework::FrameworkInfoError;
+use super::wants::OfferRequirementError;
 use crate::core::demand::DemandStatementError;
 use crate::core::network::error::{ReadinessReportError, ZoneDeclarationError};
 
@@ -56,9 +56,9 @@ pub(in crate::core) enum SchedulerCallError {
     #[error(transparent)]
     Id(#[from] IdError),
     #[error(transparent)]
-    Info(#[from] InfoError),
+    Info(#[from] FrameworkInfoError),
     #[error(transparent)]
-    Request(#[from] WantError),
+    Request(#[from] OfferRequirementError),
     #[error(transparent)]
     Statement(#[from] DemandStatementError),
     #[error(transparent)]

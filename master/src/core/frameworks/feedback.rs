@@ -15,13 +15,13 @@ use allotment_types::{AgentId, FrameworkId, Resources};
 use bytes::Bytes;
 use prost::Message as _;
 
-use super::super::Core;
+use super::super::MasterCore;
 use super::super::agents::agent::AgentState;
 use super::super::io::ConnId;
 use super::super::out::event_of;
 use super::super::text::truncated;
-use super::super::timers::Timer;
-use super::accept::Pool;
+use super::super::timers::MasterTimer;
+use super::accept::AcceptedResources;
 use super::error::SchedulerCallError;
 
 /// The interval at which an unacknowledged status is resent (Mesos: initially 10 s).
@@ -34,12 +34,12 @@ const PENDING_BYTES_MAX: usize = 256 * 1024;
 
 /// An index of unacknowledged operations. An entry may outlive its operation.
 #[derive(Debug, Default)]
-pub(in super::super) struct Feedback {
+pub(in super::super) struct OperationFeedbackIndex {
     agents: BTreeMap<FrameworkId, BTreeMap<String, AgentId>>,
     is_timer_set: bool,
 }
 
-fn is_of(operation: &mesos::Operation, framework: &FrameworkId) -> bool {
+fn belongs_to(operation: &mesos::Operation, framework: &FrameworkId) -> bool {
     let owner = operation.framework_id.as_ref();
     owner.is_some_and(|owner| owner.value == framework.as_str())
 }
@@ -48,13 +48,13 @@ fn id_of(operation: &mesos::Operation) -> &str {
     operation.info.id.as_ref().map_or("", |id| &id.value)
 }
 
-impl Core {
+impl MasterCore {
     /// Reports how the operation at position `at` of an ACCEPT ended. Without an id, only a failure
     /// is reported.
     pub(super) fn report_operation(
         &mut self,
         conn: ConnId,
-        (id, pool): (&FrameworkId, &Pool),
+        (id, pool): (&FrameworkId, &AcceptedResources),
         at: usize,
         operation: Operation,
         outcome: Result<Resources, impl std::fmt::Display>,
@@ -71,10 +71,10 @@ impl Core {
             Ok(_) if operation.id.is_none() => return,
             Ok(converted) => {
                 status.set_state(OperationState::OperationFinished);
-                status.converted_resources = framework.write(&converted, &pool.role);
+                status.converted_resources = framework.resources_to_wire(&converted, &pool.role);
                 if framework.has_mesos_semantics {
                     status.uuid = Some(self.new_uuid());
-                    self.keep_operation(id, &pool.agent, operation, status.clone());
+                    self.persist_operation(id, &pool.agent, operation, status.clone());
                 }
             }
             Err(fault) => {
@@ -90,10 +90,14 @@ impl Core {
                 status.message = Some(message);
             }
         }
-        self.tell_operation(id, status);
+        self.send_operation_status(id, status);
     }
 
-    pub(super) fn tell_operation(&mut self, id: &FrameworkId, status: mesos::OperationStatus) {
+    pub(super) fn send_operation_status(
+        &mut self,
+        id: &FrameworkId,
+        status: mesos::OperationStatus,
+    ) {
         if let Some(conn) = self.frameworks.get(id).and_then(|f| f.conn()) {
             let mut event = event_of(scheduler::event::Type::UpdateOperationStatus);
             event.update_operation_status =
@@ -112,7 +116,7 @@ impl Core {
         }
     }
 
-    fn keep_operation(
+    fn persist_operation(
         &mut self,
         id: &FrameworkId,
         agent_id: &AgentId,
@@ -131,12 +135,16 @@ impl Core {
             statuses: Vec::new(),
             uuid,
         };
-        let own = agent.operations.iter().filter(|o| is_of(o, id));
+        let own = agent.operations.iter().filter(|o| belongs_to(o, id));
         let len = own.chain([&operation]).map(|o| o.encoded_len());
         let mut excess = len.sum::<usize>().saturating_sub(PENDING_BYTES_MAX);
-        let index = self.feedback.agents.entry(id.clone()).or_default();
+        let index = self
+            .operation_feedback
+            .agents
+            .entry(id.clone())
+            .or_default();
         agent.operations.retain(|older| {
-            if excess == 0 || !is_of(older, id) {
+            if excess == 0 || !belongs_to(older, id) {
                 return true;
             }
             excess = excess.saturating_sub(older.encoded_len());
@@ -153,7 +161,7 @@ impl Core {
     pub(in super::super) fn recover_operations(&mut self, agent: &AgentId) {
         for operation in self.agents.get(agent).iter().flat_map(|a| &a.operations) {
             if let Some(Ok(owner)) = operation.framework_id.as_ref().map(FrameworkId::try_from) {
-                let index = self.feedback.agents.entry(owner).or_default();
+                let index = self.operation_feedback.agents.entry(owner).or_default();
                 index.insert(id_of(operation).to_owned(), agent.clone());
             }
         }
@@ -165,13 +173,18 @@ impl Core {
         framework: &FrameworkId,
         id: &str,
     ) -> Option<&mesos::Operation> {
-        let agent = self.feedback.agents.get(framework)?.get(id)?;
+        let agent = self.operation_feedback.agents.get(framework)?.get(id)?;
         let mut operations = self.agents.get(agent)?.operations.iter();
-        operations.find(|operation| is_of(operation, framework) && id_of(operation) == id)
+        operations.find(|operation| belongs_to(operation, framework) && id_of(operation) == id)
     }
 
     fn pending_statuses(&self, framework: &FrameworkId) -> Vec<mesos::OperationStatus> {
-        let ids = self.feedback.agents.get(framework).into_iter().flatten();
+        let ids = self
+            .operation_feedback
+            .agents
+            .get(framework)
+            .into_iter()
+            .flatten();
         let pending = ids.filter_map(|(id, _)| self.pending_operation(framework, id));
         pending.map(|o| o.latest_status.clone()).collect()
     }
@@ -179,25 +192,25 @@ impl Core {
     /// Sends a framework its unacknowledged statuses again.
     pub(in super::super) fn repeat_operations(&mut self, framework: &FrameworkId) {
         for status in self.pending_statuses(framework) {
-            self.tell_operation(framework, status);
+            self.send_operation_status(framework, status);
         }
     }
 
     fn repeat_operations_later(&mut self) {
-        if !self.feedback.agents.is_empty() && !self.feedback.is_timer_set {
-            self.feedback.is_timer_set = true;
+        if !self.operation_feedback.agents.is_empty() && !self.operation_feedback.is_timer_set {
+            self.operation_feedback.is_timer_set = true;
             let at = self.out.now + REPEAT_INTERVAL;
-            self.timers.set(at, Timer::RepeatOperations);
+            self.timers.set(at, MasterTimer::ResendOperationStatuses);
         }
     }
 
     pub(in super::super) fn on_repeat_operations(&mut self) {
-        self.feedback.is_timer_set = false;
-        self.feedback.agents.retain(|_, index| {
+        self.operation_feedback.is_timer_set = false;
+        self.operation_feedback.agents.retain(|_, index| {
             index.retain(|_, agent| self.agents.contains_key(agent));
             !index.is_empty()
         });
-        for framework in Vec::from_iter(self.feedback.agents.keys().cloned()) {
+        for framework in Vec::from_iter(self.operation_feedback.agents.keys().cloned()) {
             self.repeat_operations(&framework);
         }
         self.repeat_operations_later();
@@ -221,18 +234,22 @@ impl Core {
                 operation: truncated(id),
             });
         }
-        let index = self.feedback.agents.get_mut(framework);
+        let index = self.operation_feedback.agents.get_mut(framework);
         if let Some(agent) = index.and_then(|index| index.remove(id)) {
-            self.remove_operations(&agent, |o| is_of(o, framework) && id_of(o) == id);
+            self.remove_operations(&agent, |o| belongs_to(o, framework) && id_of(o) == id);
         }
         Ok(())
     }
 
     /// Drops the operations of a removed framework.
     pub(in super::super) fn forget_operations(&mut self, framework: &FrameworkId) {
-        let index = self.feedback.agents.remove(framework).unwrap_or_default();
+        let index = self
+            .operation_feedback
+            .agents
+            .remove(framework)
+            .unwrap_or_default();
         for agent in index.into_values() {
-            self.remove_operations(&agent, |operation| is_of(operation, framework));
+            self.remove_operations(&agent, |operation| belongs_to(operation, framework));
         }
     }
 
@@ -249,16 +266,16 @@ impl Core {
     pub(in super::super) fn on_reconcile_operations(
         &mut self,
         framework: &FrameworkId,
-        asked: Vec<reconcile_operations::Operation>,
+        requested: Vec<reconcile_operations::Operation>,
     ) {
-        let statuses = if asked.is_empty() {
+        let statuses = if requested.is_empty() {
             self.pending_statuses(framework)
         } else {
-            let answer = |asked| self.reconciled_status(framework, asked);
-            asked.into_iter().map(answer).collect()
+            let answer = |requested| self.reconciled_status(framework, requested);
+            requested.into_iter().map(answer).collect()
         };
         for status in statuses {
-            self.tell_operation(
+            self.send_operation_status(
                 framework,
                 mesos::OperationStatus {
                     uuid: None,
@@ -271,12 +288,12 @@ impl Core {
     fn reconciled_status(
         &self,
         framework: &FrameworkId,
-        asked: reconcile_operations::Operation,
+        requested: reconcile_operations::Operation,
     ) -> mesos::OperationStatus {
-        if let Some(pending) = self.pending_operation(framework, &asked.operation_id.value) {
+        if let Some(pending) = self.pending_operation(framework, &requested.operation_id.value) {
             return pending.latest_status.clone();
         }
-        let agent = asked
+        let agent = requested
             .agent_id
             .as_ref()
             .and_then(|a| AgentId::try_from(a).ok());
@@ -290,7 +307,7 @@ impl Core {
                 OperationState::OperationUnreachable,
                 "the agent is unreachable",
             ),
-            None if agent.is_some_and(|agent| self.gone.contains(&agent)) => (
+            None if agent.is_some_and(|agent| self.gone_agents.contains(&agent)) => (
                 OperationState::OperationGoneByOperator,
                 "an operator marked the agent as gone",
             ),
@@ -300,11 +317,11 @@ impl Core {
             ),
         };
         mesos::OperationStatus {
-            operation_id: Some(asked.operation_id),
+            operation_id: Some(requested.operation_id),
             state: state.into(),
             message: Some(message.to_owned()),
-            agent_id: asked.agent_id,
-            resource_provider_id: asked.resource_provider_id,
+            agent_id: requested.agent_id,
+            resource_provider_id: requested.resource_provider_id,
             ..Default::default()
         }
     }

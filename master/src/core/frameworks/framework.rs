@@ -9,27 +9,27 @@ use allotment_proto::{MESSAGE_LEN_MAX, convert, mesos};
 use allotment_types::{FrameworkId, Resources, Role, TaskId, Timestamp};
 use prost::Message;
 
-use super::super::attempts::Attempts;
+use super::super::attempts::ConnectionAttempts;
 use super::super::io::ConnId;
-use super::super::offers::events::OfferNews;
-use super::super::offers::silence::Silences;
-use super::super::out::Out;
-use super::super::registry::{FrameworkRecord, Record};
-use super::super::tally::Tally;
-use super::super::tasks::task::{EndedTask, Task, state_for};
-use super::backlog::Backlog;
+use super::super::offers::events::PendingOfferEvents;
+use super::super::offers::silence::OfferExpiryBackoffs;
+use super::super::out::StepOutput;
+use super::super::registry::{FrameworkRecord, RegistryRecord};
+use super::super::tally::ScalarTotals;
+use super::super::tasks::task::{EndedTask, MasterTask, state_for};
+use super::backlog::FrameworkBacklog;
 use super::wants;
-use super::wants::WantError;
+use super::wants::OfferRequirementError;
 
 /// How many ended tasks of one framework are remembered (Mesos: 1,000).
-const ENDED_KEPT: usize = 1000;
+const ENDED_TASKS_MAX: usize = 1000;
 
 /// The most roles one framework may have; more is a mistake.
 const ROLES_MAX: usize = 1000;
 
 /// A framework's declared capabilities.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(in super::super) struct Capabilities {
+pub(in super::super) struct FrameworkCapabilities {
     pub(in super::super) partition_aware: bool,
     pub(in super::super) task_killing_state: bool,
     pub(in super::super) multi_role: bool,
@@ -54,13 +54,13 @@ pub(in super::super) enum FrameworkState {
 
 /// A framework's allocated and offered resources in one role, over all agents.
 #[derive(Debug, Default)]
-pub(in super::super) struct Held {
-    pub(in super::super) allocated: Tally,
-    pub(in super::super) offered: Tally,
+pub(in super::super) struct RoleAllocation {
+    pub(in super::super) allocated: ScalarTotals,
+    pub(in super::super) offered: ScalarTotals,
 }
 
 #[derive(Debug)]
-pub(in super::super) struct Framework {
+pub(in super::super) struct MasterFramework {
     pub(in super::super) id: FrameworkId,
     /// With the id set.
     pub(in super::super) info: mesos::FrameworkInfo,
@@ -68,10 +68,10 @@ pub(in super::super) struct Framework {
     pub(in super::super) suppressed: BTreeSet<Role>,
     pub(super) constraints: BTreeMap<Role, Constraints>,
     pub(in super::super) min_allocatable: BTreeMap<Role, MinAllocatable>,
-    pub(in super::super) capabilities: Capabilities,
+    pub(in super::super) capabilities: FrameworkCapabilities,
     pub(in super::super) failover_timeout: Duration,
     pub(in super::super) state: FrameworkState,
-    pub(in super::super) attempts: Attempts,
+    pub(in super::super) attempts: ConnectionAttempts,
     /// Its subscription set `Call.mesos_semantics`.
     pub(in super::super) has_mesos_semantics: bool,
     /// Mesos' API cannot report a call that was accepted and then dropped, so `allot why` does.
@@ -83,24 +83,24 @@ pub(in super::super) struct Framework {
     /// Whether it is in the registry. A framework known only from an agent's report may still
     /// change its principal.
     pub(in super::super) registered: bool,
-    pub(in super::super) tasks: BTreeMap<TaskId, Task>,
+    pub(in super::super) tasks: BTreeMap<TaskId, MasterTask>,
     /// How many executors it has on all agents.
     pub(in super::super) n_executors: usize,
     /// Numbers of its outstanding offers.
     pub(in super::super) offers: BTreeSet<u64>,
-    pub(in super::super) offer_news: OfferNews,
-    pub(in super::super) silences: Silences,
-    pub(in super::super) backlog: Backlog,
+    pub(in super::super) offer_summary: PendingOfferEvents,
+    pub(in super::super) silences: OfferExpiryBackoffs,
+    pub(in super::super) backlog: FrameworkBacklog,
     /// Its last answer to an offer launched a task, so it probably wants more.
     pub(in super::super) used_last_offer: bool,
-    pub(in super::super) held: BTreeMap<Role, Held>,
+    pub(in super::super) held: BTreeMap<Role, RoleAllocation>,
     /// Oldest first.
     pub(in super::super) ended: VecDeque<EndedTask>,
 }
 
 /// The reason why a `FrameworkInfo` is invalid.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
-pub(in super::super) enum InfoError {
+pub(in super::super) enum FrameworkInfoError {
     #[error("the framework has no role; set `roles` (with MULTI_ROLE) or `role`")]
     NoRoles,
     #[error("`failover_timeout` is {0:e} seconds; use at most 9e9, which is 285 years")]
@@ -118,7 +118,7 @@ pub(in super::super) enum InfoError {
     #[error("role {0} appears twice in `roles`; remove the duplicate")]
     RoleTwice(Role),
     #[error(transparent)]
-    Want(#[from] WantError),
+    Preferences(#[from] OfferRequirementError),
     #[error("suppressed role {0} is not among the framework's roles; suppress only its own roles")]
     SuppressedNotOwn(Role),
     #[error(
@@ -136,15 +136,15 @@ pub(in super::super) enum InfoError {
 
 /// The validated contents of a `FrameworkInfo`.
 #[derive(Debug)]
-pub(in super::super) struct Checked {
+pub(in super::super) struct ValidatedFrameworkInfo {
     pub(in super::super) roles: BTreeSet<Role>,
     pub(in super::super) min_allocatable: BTreeMap<Role, MinAllocatable>,
-    pub(in super::super) capabilities: Capabilities,
+    pub(in super::super) capabilities: FrameworkCapabilities,
     pub(in super::super) failover_timeout: Duration,
 }
 
-impl Checked {
-    pub(in super::super) fn new(info: &mesos::FrameworkInfo) -> Result<Self, InfoError> {
+impl ValidatedFrameworkInfo {
+    pub(in super::super) fn new(info: &mesos::FrameworkInfo) -> Result<Self, FrameworkInfoError> {
         for (field, text) in [
             ("name", Some(&info.name)),
             ("user", Some(&info.user)),
@@ -155,12 +155,12 @@ impl Checked {
             let len = text.map_or(0, String::len);
             if len > 1024 {
                 let max = 1024;
-                return Err(InfoError::TooLong { field, len, max });
+                return Err(FrameworkInfoError::TooLong { field, len, max });
             }
         }
         let len = info.encoded_len();
         if len > MESSAGE_LEN_MAX {
-            return Err(InfoError::TooLong {
+            return Err(FrameworkInfoError::TooLong {
                 field: "framework_info",
                 len,
                 max: MESSAGE_LEN_MAX,
@@ -169,28 +169,28 @@ impl Checked {
         let capabilities = capabilities(info);
         let names: Vec<&str> = if capabilities.multi_role {
             if info.role.is_some() {
-                return Err(InfoError::RoleWithMultiRole);
+                return Err(FrameworkInfoError::RoleWithMultiRole);
             }
             info.roles.iter().map(String::as_str).collect()
         } else {
             if !info.roles.is_empty() {
-                return Err(InfoError::RolesWithoutMultiRole);
+                return Err(FrameworkInfoError::RolesWithoutMultiRole);
             }
             vec![info.role.as_deref().unwrap_or("*")]
         };
         if names.len() > ROLES_MAX {
-            return Err(InfoError::TooManyRoles(names.len()));
+            return Err(FrameworkInfoError::TooManyRoles(names.len()));
         }
         let mut roles = BTreeSet::new();
         for name in names {
             let role = Role::parse(name)?;
             if !roles.insert(role.clone()) {
-                return Err(InfoError::RoleTwice(role));
+                return Err(FrameworkInfoError::RoleTwice(role));
             }
         }
         let seconds = info.failover_timeout();
         if seconds.is_nan() || seconds < 0.0 {
-            return Err(InfoError::FailoverTimeout(seconds.to_string()));
+            return Err(FrameworkInfoError::FailoverTimeout(seconds.to_string()));
         }
         // A value too large for a duration means no timeout.
         let failover_timeout = Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX);
@@ -207,13 +207,15 @@ impl Checked {
     pub(super) fn of_call(
         info: &mesos::FrameworkInfo,
         has_mesos_semantics: bool,
-    ) -> Result<Self, InfoError> {
+    ) -> Result<Self, FrameworkInfoError> {
         let checked = Self::new(info)?;
         if !has_mesos_semantics && checked.roles.is_empty() {
-            return Err(InfoError::NoRoles);
+            return Err(FrameworkInfoError::NoRoles);
         }
         if has_mesos_semantics && i64::try_from(checked.failover_timeout.as_nanos()).is_err() {
-            return Err(InfoError::FailoverTimeoutTooLong(info.failover_timeout()));
+            return Err(FrameworkInfoError::FailoverTimeoutTooLong(
+                info.failover_timeout(),
+            ));
         }
         Ok(checked)
     }
@@ -221,7 +223,7 @@ impl Checked {
     pub(in super::super) fn suppressed(
         &self,
         names: &[String],
-    ) -> Result<BTreeSet<Role>, InfoError> {
+    ) -> Result<BTreeSet<Role>, FrameworkInfoError> {
         own_roles(&self.roles, names)
     }
 }
@@ -230,7 +232,7 @@ impl Checked {
 pub(super) fn own_roles(
     roles: &BTreeSet<Role>,
     names: &[String],
-) -> Result<BTreeSet<Role>, InfoError> {
+) -> Result<BTreeSet<Role>, FrameworkInfoError> {
     names
         .iter()
         .map(|name| {
@@ -238,15 +240,15 @@ pub(super) fn own_roles(
             if roles.contains(&role) {
                 Ok(role)
             } else {
-                Err(InfoError::SuppressedNotOwn(role))
+                Err(FrameworkInfoError::SuppressedNotOwn(role))
             }
         })
         .collect()
 }
 
-fn capabilities(info: &mesos::FrameworkInfo) -> Capabilities {
+fn capabilities(info: &mesos::FrameworkInfo) -> FrameworkCapabilities {
     let has = |wanted| info.capabilities.iter().any(|c| c.r#type() == wanted);
-    Capabilities {
+    FrameworkCapabilities {
         partition_aware: has(capability::Type::PartitionAware),
         task_killing_state: has(capability::Type::TaskKillingState),
         multi_role: has(capability::Type::MultiRole),
@@ -260,11 +262,11 @@ fn capabilities(info: &mesos::FrameworkInfo) -> Capabilities {
     }
 }
 
-impl Framework {
+impl MasterFramework {
     pub(in super::super) fn new(
         id: FrameworkId,
         mut info: mesos::FrameworkInfo,
-        checked: Checked,
+        checked: ValidatedFrameworkInfo,
         state: FrameworkState,
     ) -> Self {
         info.id = Some((&id).into());
@@ -278,7 +280,7 @@ impl Framework {
             capabilities: checked.capabilities,
             failover_timeout: checked.failover_timeout,
             state,
-            attempts: Attempts::default(),
+            attempts: ConnectionAttempts::default(),
             has_mesos_semantics: false,
             last_dropped_call: None,
             subscribed_at: None,
@@ -287,9 +289,9 @@ impl Framework {
             tasks: BTreeMap::new(),
             n_executors: 0,
             offers: BTreeSet::new(),
-            offer_news: OfferNews::default(),
-            silences: Silences::default(),
-            backlog: Backlog::default(),
+            offer_summary: PendingOfferEvents::default(),
+            silences: OfferExpiryBackoffs::default(),
+            backlog: FrameworkBacklog::default(),
             used_last_offer: false,
             held: BTreeMap::new(),
             ended: VecDeque::new(),
@@ -309,7 +311,7 @@ impl Framework {
     }
 
     /// Converts resources allocated to `role` to the wire format that this framework understands.
-    pub(in super::super) fn write(
+    pub(in super::super) fn resources_to_wire(
         &self,
         resources: &Resources,
         role: &Role,
@@ -343,35 +345,39 @@ impl Framework {
     }
 
     /// Whether it is removed and has no tasks or executors left.
-    pub(in super::super) fn is_over(&self) -> bool {
+    pub(in super::super) fn is_fully_removed(&self) -> bool {
         self.is_removed() && self.tasks.is_empty() && self.n_executors == 0
     }
 
     /// Sends a status update if the framework is connected, mapping the state to one that its
     /// capabilities allow.
-    pub(in super::super) fn tell(&self, out: &mut Out, mut status: mesos::TaskStatus) {
+    pub(in super::super) fn send_update(
+        &self,
+        out: &mut StepOutput,
+        mut status: mesos::TaskStatus,
+    ) {
         if let Some(conn) = self.conn() {
             let state = state_for(self.capabilities, status.state());
             status.set_state(state);
-            out.update(conn, status);
+            out.send_update(conn, status);
         }
     }
 
-    pub(in super::super) fn remember(&mut self, task: EndedTask) {
-        if self.ended.len() >= ENDED_KEPT {
+    pub(in super::super) fn push_ended_task(&mut self, task: EndedTask) {
+        if self.ended.len() >= ENDED_TASKS_MAX {
             self.ended.pop_front();
         }
         self.ended.push_back(task);
     }
 
-    pub(in super::super) fn record(&self) -> Record {
+    pub(in super::super) fn record(&self) -> RegistryRecord {
         let (disconnected_since, removed_at) = match self.state {
             FrameworkState::Connected { .. } => (None, None),
             FrameworkState::Disconnected { since, .. }
             | FrameworkState::Recovered { since, .. } => (Some(since.as_nanos()), None),
             FrameworkState::Removed { since } => (None, Some(since.as_nanos())),
         };
-        Record::Framework(FrameworkRecord {
+        RegistryRecord::Framework(FrameworkRecord {
             info: self.info.clone(),
             disconnected_since,
             removed_at,
@@ -379,8 +385,8 @@ impl Framework {
     }
 
     /// Its sums over all roles: allocated, offered.
-    pub(in super::super) fn held_sums(&self) -> (Tally, Tally) {
-        let (mut allocated, mut offered) = (Tally::default(), Tally::default());
+    pub(in super::super) fn held_sums(&self) -> (ScalarTotals, ScalarTotals) {
+        let (mut allocated, mut offered) = (ScalarTotals::default(), ScalarTotals::default());
         for held in self.held.values() {
             allocated.merge(&held.allocated);
             offered.merge(&held.offered);

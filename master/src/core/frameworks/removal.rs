@@ -5,16 +5,16 @@ use allotment_proto::allot;
 use allotment_proto::session::REMOVED;
 use allotment_types::{FrameworkId, TaskId};
 
-use super::super::io::{ConnId, Refusal};
-use super::super::out::About;
-use super::super::registry::Record;
-use super::super::state::{self, Change};
-use super::super::tasks::task::PendingKill;
-use super::super::timers::Timer;
-use super::super::{COMPLETED_KEPT, Completed, Core, TOMBSTONES_KEPT};
+use super::super::io::{ConnId, MasterRequestError};
+use super::super::out::EventSubject;
+use super::super::registry::RegistryRecord;
+use super::super::state::{self, MasterStateChange};
+use super::super::tasks::task::PendingTaskKill;
+use super::super::timers::MasterTimer;
+use super::super::{COMPLETED_FRAMEWORKS_MAX, CompletedFramework, MasterCore, TOMBSTONES_MAX};
 use super::framework::FrameworkState;
 
-impl Core {
+impl MasterCore {
     pub(in super::super) fn on_framework_closed(&mut self, conn: ConnId) {
         let Some(Some(id)) = self.framework_conns.remove(&conn) else {
             return;
@@ -36,18 +36,18 @@ impl Core {
         self.out.persist(framework.record());
         self.out.publish(
             "framework-disconnected",
-            About::framework(&id),
+            EventSubject::framework(&id),
             format!(
                 "framework {name} disconnected; it may reconnect within {:?}",
                 framework.failover_timeout
             ),
         );
-        self.timers.set(until, Timer::Failover(id.clone()));
+        self.timers.set(until, MasterTimer::Failover(id.clone()));
         self.forget_demand(&id);
         self.allocator.deactivate_framework(&id);
         self.withdraw_offers_of_framework(&id);
         self.withdraw_inverse_offers_of_framework(&id);
-        self.framework_changed(Change::FrameworkUpdated, &id);
+        self.framework_changed(MasterStateChange::FrameworkUpdated, &id);
     }
 
     pub(in super::super) fn on_failover_timeout(&mut self, id: &FrameworkId) {
@@ -84,7 +84,7 @@ impl Core {
         let name = framework.info.name.clone();
         self.out.publish(
             "framework-removed",
-            About::framework(id),
+            EventSubject::framework(id),
             format!("framework {name} was removed: {why}"),
         );
         match previous {
@@ -95,11 +95,11 @@ impl Core {
             }
             FrameworkState::Disconnected { until, .. }
             | FrameworkState::Recovered { until, .. } => {
-                self.timers.cancel(until, Timer::Failover(id.clone()));
+                self.timers.cancel(until, MasterTimer::Failover(id.clone()));
             }
             FrameworkState::Removed { .. } => {}
         }
-        self.bar(id);
+        self.bar_framework(id);
         self.forget_demand(id);
         self.allocator.deactivate_framework(id);
         self.withdraw_offers_of_framework(id);
@@ -111,17 +111,17 @@ impl Core {
         self.kill_all_tasks(id);
     }
 
-    fn bar(&mut self, id: &FrameworkId) {
-        if !self.barred.insert(id.clone()) {
+    fn bar_framework(&mut self, id: &FrameworkId) {
+        if !self.barred_frameworks.insert(id.clone()) {
             return;
         }
         self.tombstones.push_back(id.clone());
-        if self.tombstones.len() > TOMBSTONES_KEPT
+        if self.tombstones.len() > TOMBSTONES_MAX
             && let Some(oldest) = self.tombstones.pop_front()
         {
-            self.barred.remove(&oldest);
+            self.barred_frameworks.remove(&oldest);
             self.out
-                .persist(Record::FrameworkForgotten(oldest.to_string()));
+                .persist(RegistryRecord::FrameworkForgotten(oldest.to_string()));
         }
     }
 
@@ -135,15 +135,19 @@ impl Core {
             let Some(task) = task else {
                 continue;
             };
-            if task.holds {
-                self.kill_task(id, task_id, PendingKill::default());
+            if task.holds_resources {
+                self.kill_task(id, task_id, PendingTaskKill::default());
             } else {
                 // The task is terminal and only awaits an acknowledgement, or its agent is
                 // unreachable and will be sent a kill when it re-registers.
-                self.forget_task(id, task_id);
+                self.archive_task(id, task_id);
             }
         }
-        if self.frameworks.get(id).is_some_and(|f| f.is_over()) {
+        if self
+            .frameworks
+            .get(id)
+            .is_some_and(|f| f.is_fully_removed())
+        {
             self.finish_removal(id);
         }
     }
@@ -155,25 +159,25 @@ impl Core {
         };
         self.allocator.remove_framework(id);
         self.update_network(|network, cluster| network.note_framework_names(cluster, id));
-        self.completed.push_back(Completed {
+        self.completed_frameworks.push_back(CompletedFramework {
             id: id.clone(),
             row: state::framework_row(&framework),
             name: framework.info.name,
             ended: framework.ended,
         });
-        if self.completed.len() > COMPLETED_KEPT {
-            self.completed.pop_front();
+        if self.completed_frameworks.len() > COMPLETED_FRAMEWORKS_MAX {
+            self.completed_frameworks.pop_front();
         }
     }
 
-    pub(in super::super) fn operator_remove(
+    pub(in super::super) fn operator_remove_framework(
         &mut self,
         request: &allot::RemoveFrameworkRequest,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), MasterRequestError> {
         let id = FrameworkId::parse(&request.framework_id).ok();
         let framework = id.and_then(|id| self.frameworks.get(&id));
         let Some(framework) = framework.filter(|f| !f.is_removed()) else {
-            return Err(Refusal::NotFound(format!(
+            return Err(MasterRequestError::NotFound(format!(
                 "framework {} not found; see `allot framework list`",
                 super::super::text::truncated(&request.framework_id)
             )));
@@ -184,7 +188,7 @@ impl Core {
                 "{REMOVED} by an operator; subscribe without an id to register as a new \
                      framework"
             );
-            self.out.error(conn, message);
+            self.out.send_error(conn, message);
         }
         self.remove_framework(&id, "requested by an operator");
         Ok(())

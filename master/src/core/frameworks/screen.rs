@@ -9,18 +9,18 @@ use allotment_proto::mesos::{TaskInfo, TaskState};
 use allotment_proto::scheduler::call::RejectedTask;
 use allotment_types::FrameworkId;
 
-use super::super::Core;
+use super::super::MasterCore;
 use super::super::text::truncated;
-use super::accept::Pool;
+use super::accept::AcceptedResources;
 
 /// The longest operation id, in bytes.
 const ID_LEN_MAX: usize = 255;
 
 /// The tasks of an ACCEPT that the I/O edge rejected, by id.
 #[derive(Debug)]
-pub(super) struct Rejected(BTreeMap<String, RejectedTask>);
+pub(super) struct RejectedTaskIndex(BTreeMap<String, RejectedTask>);
 
-impl Rejected {
+impl RejectedTaskIndex {
     pub(super) fn new(tasks: Vec<RejectedTask>) -> Self {
         Self(tasks.into_iter().map(|t| (t.task_id.clone(), t)).collect())
     }
@@ -31,7 +31,7 @@ impl Rejected {
 }
 
 #[derive(Debug)]
-pub(super) enum Screened {
+pub(super) enum OperationPrecheck {
     /// The remainder of the operation can be applied.
     Valid,
     /// Its tasks got TASK_ERROR, and there is nothing else to report.
@@ -72,22 +72,22 @@ pub(super) fn unsupported(operation: &Operation) -> Option<String> {
     }
 }
 
-impl Core {
+impl MasterCore {
     /// Removes the rejected tasks from an operation, and reports them.
-    pub(super) fn screen(
+    pub(super) fn precheck_operation(
         &mut self,
         id: &FrameworkId,
-        pool: &Pool,
+        pool: &AcceptedResources,
         operation: &mut Operation,
-        rejected: &Rejected,
-    ) -> Screened {
+        rejected: &RejectedTaskIndex,
+    ) -> OperationPrecheck {
         if let Some(message) = unsupported(operation) {
-            return Screened::Invalid(message);
+            return OperationPrecheck::Invalid(message);
         }
         let id_fault = self.operation_id_fault(id, operation);
         let mut fail = |task: &TaskInfo, reason, message: &str| {
             let end = (TaskState::TaskError, reason);
-            self.refuse_task(id, &pool.agent, task.task_id.clone(), end, message);
+            self.reject_task(id, &pool.agent, task.task_id.clone(), end, message);
         };
         if let Some(message) = id_fault {
             let single = operation.launch.iter().flat_map(|l| &l.task_infos);
@@ -97,7 +97,7 @@ impl Core {
                 .iter()
                 .flat_map(|g| &g.task_group.tasks);
             grouped.for_each(|task| fail(task, Reason::TaskGroupInvalid, &message));
-            return Screened::Invalid(message);
+            return OperationPrecheck::Invalid(message);
         }
         if let Some(launch) = &mut operation.launch {
             launch.task_infos.retain(|task| {
@@ -115,14 +115,14 @@ impl Core {
         let group = operation.launch_group.as_ref().map(|g| &g.task_group.tasks);
         let grouped = || group.into_iter().flatten();
         let Some(rejection) = grouped().find_map(|task| rejected.get(task)) else {
-            return Screened::Valid;
+            return OperationPrecheck::Valid;
         };
         let reason = match rejection.unauthorized {
             true => Reason::TaskGroupUnauthorized,
             false => Reason::TaskGroupInvalid,
         };
         grouped().for_each(|task| fail(task, reason, &rejection.message));
-        Screened::Skipped
+        OperationPrecheck::Skipped
     }
 
     /// Without Mesos' semantics an id is only echoed, so any is valid.

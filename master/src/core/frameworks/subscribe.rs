@@ -5,48 +5,48 @@ use allotment_proto::session::{FAILED_OVER, REMOVED};
 use allotment_proto::{mesos, scheduler};
 use allotment_types::FrameworkId;
 
-use super::super::attempts::Late;
+use super::super::attempts::StaleAttempt;
 use super::super::io::ConnId;
-use super::super::offers::silence::Silences;
-use super::super::out::{About, event_of};
-use super::super::state::Change;
-use super::super::timers::Timer;
-use super::super::{Core, FIRST_WORD};
+use super::super::offers::silence::OfferExpiryBackoffs;
+use super::super::out::{EventSubject, event_of};
+use super::super::state::MasterStateChange;
+use super::super::timers::MasterTimer;
+use super::super::{HANDSHAKE_TIMEOUT, MasterCore};
 use super::error::SchedulerCallError;
-use super::framework::{Checked, Framework, FrameworkState};
+use super::framework::{FrameworkState, MasterFramework, ValidatedFrameworkInfo};
 
 /// Agents run standalone containers under this framework id.
 const STANDALONE_ID: &str = "allot.standalone";
 
 /// Why a SUBSCRIBE is rejected.
-enum Refused {
+enum SubscribeRejection {
     /// The subscriber receives an ERROR, after which it should not retry.
-    ForGood(String),
+    Permanent(String),
     /// The attempt is stale: the subscriber no longer waits for a response on this stream.
-    Late(String),
+    Stale(String),
 }
 
-impl From<String> for Refused {
+impl From<String> for SubscribeRejection {
     fn from(message: String) -> Self {
-        Self::ForGood(message)
+        Self::Permanent(message)
     }
 }
 
-impl Core {
+impl MasterCore {
     pub(super) fn on_subscribe(&mut self, conn: ConnId, call: scheduler::Call) {
-        let Err(refused) = self.subscribe(conn, call) else {
+        let Err(rejection) = self.subscribe(conn, call) else {
             return;
         };
         self.framework_conns.remove(&conn);
-        match refused {
-            Refused::ForGood(message) => self.out.fail_framework(conn, message),
+        match rejection {
+            SubscribeRejection::Permanent(message) => self.out.fail_framework(conn, message),
             // An ERROR would tell the subscriber to stop, but it is still running on a newer
             // stream.
-            Refused::Late(reason) => self.out.close_framework(conn, reason),
+            SubscribeRejection::Stale(reason) => self.out.close_framework(conn, reason),
         }
     }
 
-    fn subscribe(&mut self, conn: ConnId, call: scheduler::Call) -> Result<(), Refused> {
+    fn subscribe(&mut self, conn: ConnId, call: scheduler::Call) -> Result<(), SubscribeRejection> {
         let has_mesos_semantics = call.mesos_semantics();
         let subscribe = call
             .subscribe
@@ -56,7 +56,7 @@ impl Core {
         if let (Some(outer), Some(inner)) = (&call.framework_id, &wire_id)
             && outer != inner
         {
-            return Err(Refused::ForGood(format!(
+            return Err(SubscribeRejection::Permanent(format!(
                 "the call specifies framework {}, but its framework_info specifies {}; use the \
                  same id in both",
                 super::super::text::truncated(&outer.value),
@@ -69,8 +69,9 @@ impl Core {
             .filter(|id| !id.value.is_empty())
             .map(|id| FrameworkId::try_from(&id).map_err(|e| e.to_string()))
             .transpose()?
-            .or_else(|| self.given_before(attempt.as_ref()?));
-        let checked = Checked::of_call(&info, has_mesos_semantics).map_err(|e| e.to_string())?;
+            .or_else(|| self.previously_assigned_id(attempt.as_ref()?));
+        let checked = ValidatedFrameworkInfo::of_call(&info, has_mesos_semantics)
+            .map_err(|e| e.to_string())?;
         let suppressed = checked
             .suppressed(&subscribe.suppressed_roles)
             .map_err(|e| e.to_string())?;
@@ -84,13 +85,13 @@ impl Core {
             .is_some_and(|id| self.frameworks.contains_key(id));
         let id = match id {
             Some(id) if id.as_str() == STANDALONE_ID => {
-                return Err(Refused::ForGood(format!(
+                return Err(SubscribeRejection::Permanent(format!(
                     "framework id {id} is reserved for standalone containers; subscribe with \
                      another id, or without one"
                 )));
             }
-            Some(id) if self.barred.contains(&id) => {
-                return Err(Refused::ForGood(format!(
+            Some(id) if self.barred_frameworks.contains(&id) => {
+                return Err(SubscribeRejection::Permanent(format!(
                     "{REMOVED}: {id} was torn down or did not reconnect within its \
                      failover_timeout; subscribe without an id to register as a new framework"
                 )));
@@ -105,12 +106,15 @@ impl Core {
                     Some(id) => id,
                     None => self.new_framework_id()?,
                 };
-                let framework = Framework::new(id.clone(), info, checked, connected);
+                let framework = MasterFramework::new(id.clone(), info, checked, connected);
                 let name = framework.info.name.clone();
                 let roles: Vec<&str> = framework.roles.iter().map(|r| r.as_str()).collect();
                 let message = format!("framework {name} subscribed for role {}", roles.join(", "));
-                self.out
-                    .publish("framework-subscribed", About::framework(&id), message);
+                self.out.publish(
+                    "framework-subscribed",
+                    EventSubject::framework(&id),
+                    message,
+                );
                 self.frameworks.insert(id.clone(), framework);
                 id
             }
@@ -124,7 +128,7 @@ impl Core {
         framework.offer_constraints = subscribe.offer_constraints;
         framework.has_mesos_semantics = has_mesos_semantics;
         framework.subscribed_at.get_or_insert(since);
-        framework.attempts.take(attempt);
+        framework.attempts.accept(attempt);
         framework.registered = true;
         self.allocator.add_framework(&id, framework.spec());
         self.out.persist(framework.record());
@@ -137,24 +141,25 @@ impl Core {
         }));
         self.out.send_framework(conn, event);
         let at = self.out.now + self.config.heartbeat_interval;
-        self.timers.set(at, Timer::Heartbeat(conn));
-        self.repeat_unacknowledged(&id);
+        self.timers.set(at, MasterTimer::Heartbeat(conn));
+        self.resend_unacknowledged(&id);
         self.repeat_operations(&id);
         let change = match is_known {
-            true => Change::FrameworkUpdated,
-            false => Change::FrameworkAdded,
+            true => MasterStateChange::FrameworkUpdated,
+            false => MasterStateChange::FrameworkAdded,
         };
         self.update_network(|network, cluster| network.note_framework_names(cluster, &id));
         self.framework_changed(change, &id);
-        self.offers.want_round();
+        self.offers.request_round();
         Ok(())
     }
 
     /// The id already assigned to this process, if it subscribed without an id and is retrying
     /// before it received the assigned one.
-    fn given_before(&self, attempt: &Attempt) -> Option<FrameworkId> {
-        let mut there = self.frameworks.values().filter(|f| !f.is_removed());
-        let framework = there.find(|framework| framework.attempts.is_of(attempt.process))?;
+    fn previously_assigned_id(&self, attempt: &Attempt) -> Option<FrameworkId> {
+        let mut active = self.frameworks.values().filter(|f| !f.is_removed());
+        let framework =
+            active.find(|framework| framework.attempts.is_from_process(attempt.process))?;
         Some(framework.id.clone())
     }
 
@@ -165,9 +170,9 @@ impl Core {
         conn: ConnId,
         id: &FrameworkId,
         mut info: mesos::FrameworkInfo,
-        checked: Checked,
+        checked: ValidatedFrameworkInfo,
         attempt: Option<&Attempt>,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), SubscribeRejection> {
         let framework = self
             .frameworks
             .get_mut(id)
@@ -176,7 +181,7 @@ impl Core {
         // principal to resubscribe becomes its owner.
         let owner = framework.info.principal.as_ref();
         if framework.registered && owner.is_some() && owner != info.principal.as_ref() {
-            return Err(Refused::ForGood(format!(
+            return Err(SubscribeRejection::Permanent(format!(
                 "framework {id} belongs to principal {} and cannot be taken over by {}; subscribe \
                  with its principal",
                 principal(framework.info.principal.as_deref()),
@@ -185,17 +190,19 @@ impl Core {
         }
         // A replaced process may resume while no other is connected: that is better than having no
         // scheduler.
-        let taken = framework.conn().is_some();
-        match framework.attempts.check(attempt, taken) {
+        let is_connected = framework.conn().is_some();
+        match framework.attempts.check(attempt, is_connected) {
             Ok(()) => {}
-            Err(Late::Older { newest }) => {
+            Err(StaleAttempt::Older { newest }) => {
                 let number = attempt.map_or(0, |attempt| attempt.number);
-                return Err(Refused::Late(format!(
+                return Err(SubscribeRejection::Stale(format!(
                     "stale SUBSCRIBE: attempt number {number} arrived after attempt number \
                      {newest} from the same process; the newer stream stays in use"
                 )));
             }
-            Err(Late::Replaced) => return Err(Refused::ForGood(FAILED_OVER.to_owned())),
+            Err(StaleAttempt::Replaced) => {
+                return Err(SubscribeRejection::Permanent(FAILED_OVER.to_owned()));
+            }
         }
         let previous = framework.state;
         if framework.registered {
@@ -209,7 +216,7 @@ impl Core {
         framework.min_allocatable = checked.min_allocatable;
         framework.capabilities = checked.capabilities;
         framework.failover_timeout = checked.failover_timeout;
-        framework.silences = Silences::default();
+        framework.silences = OfferExpiryBackoffs::default();
         framework.state = FrameworkState::Connected {
             conn,
             since: self.out.now,
@@ -217,7 +224,7 @@ impl Core {
         let name = framework.info.name.clone();
         self.out.publish(
             "framework-reconnected",
-            About::framework(id),
+            EventSubject::framework(id),
             format!(
                 "framework {name} resubscribed with {} tasks",
                 framework.tasks.len()
@@ -230,7 +237,7 @@ impl Core {
             }
             FrameworkState::Disconnected { until, .. }
             | FrameworkState::Recovered { until, .. } => {
-                self.timers.cancel(until, Timer::Failover(id.clone()));
+                self.timers.cancel(until, MasterTimer::Failover(id.clone()));
             }
             // Unreachable: the id of a removed framework is barred.
             FrameworkState::Removed { .. } => {}
@@ -253,7 +260,7 @@ impl Core {
             .frameworks
             .get(id)
             .is_some_and(|f| f.has_mesos_semantics);
-        let checked = Checked::of_call(&info, has_mesos_semantics)?;
+        let checked = ValidatedFrameworkInfo::of_call(&info, has_mesos_semantics)?;
         let suppressed = checked.suppressed(&update.suppressed_roles)?;
         let constraints =
             super::wants::constraints(&checked.roles, update.offer_constraints.as_ref())?;
@@ -295,8 +302,8 @@ impl Core {
             roles.join(", ")
         );
         self.out
-            .publish("framework-updated", About::framework(id), message);
-        let gone: Vec<u64> = framework
+            .publish("framework-updated", EventSubject::framework(id), message);
+        let stale_offers: Vec<u64> = framework
             .offers
             .iter()
             .filter(|number| {
@@ -305,12 +312,12 @@ impl Core {
             })
             .copied()
             .collect();
-        for number in gone {
+        for number in stale_offers {
             self.rescind_offer(number);
         }
         self.update_network(|network, cluster| network.note_framework_names(cluster, id));
-        self.framework_changed(Change::FrameworkUpdated, id);
-        self.offers.want_round();
+        self.framework_changed(MasterStateChange::FrameworkUpdated, id);
+        self.offers.request_round();
         Ok(())
     }
 
@@ -321,7 +328,7 @@ impl Core {
             let id = FrameworkId::parse(&id).map_err(|e| e.to_string())?;
             // A framework may have subscribed with its own id in the format that this master
             // generates.
-            if !self.frameworks.contains_key(&id) && !self.barred.contains(&id) {
+            if !self.frameworks.contains_key(&id) && !self.barred_frameworks.contains(&id) {
                 return Ok(id);
             }
         }
@@ -329,11 +336,11 @@ impl Core {
 
     pub(in super::super) fn on_framework_opened(&mut self, conn: ConnId) {
         self.framework_conns.insert(conn, None);
-        let at = self.out.now + FIRST_WORD;
-        self.timers.set(at, Timer::FrameworkMute(conn));
+        let at = self.out.now + HANDSHAKE_TIMEOUT;
+        self.timers.set(at, MasterTimer::SubscribeTimeout(conn));
     }
 
-    pub(in super::super) fn on_framework_mute(&mut self, conn: ConnId) {
+    pub(in super::super) fn on_subscribe_timeout(&mut self, conn: ConnId) {
         if self.framework_conns.get(&conn) == Some(&None) {
             self.framework_conns.remove(&conn);
             self.out
@@ -346,7 +353,7 @@ impl Core {
             self.out
                 .send_framework(conn, event_of(scheduler::event::Type::Heartbeat));
             let at = self.out.now + self.config.heartbeat_interval;
-            self.timers.set(at, Timer::Heartbeat(conn));
+            self.timers.set(at, MasterTimer::Heartbeat(conn));
         }
     }
 }

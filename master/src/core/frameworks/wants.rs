@@ -4,13 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use allotment_allocator::constraint::{Constraint, PatternError, Predicate, Selector, pattern};
-use allotment_allocator::{Amounts, Constraints, Demand, MinAllocatable, Pending};
+use allotment_allocator::{Amounts, Constraints, Demand, MinAllocatable, PendingTasks};
 use allotment_proto::convert::{self, ResourceError};
 use allotment_proto::scheduler::attribute_constraint::{self as wire, predicate, selector};
 use allotment_proto::{mesos, scheduler};
 use allotment_types::resources::AmountError;
 use allotment_types::role::RoleError;
-use allotment_types::{Fixed, Name, Role};
+use allotment_types::{Fixed, ResourceName, Role};
 
 use super::super::text::truncated;
 
@@ -28,11 +28,11 @@ const PENDING_MAX: usize = 100;
 
 /// Why a framework's offer requirements are invalid.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
-pub(in super::super) enum WantError {
+pub(in super::super) enum OfferRequirementError {
     #[error(transparent)]
     Role(#[from] RoleError),
     #[error("{what} refer to role {role}, which is not among the framework's roles; add the role")]
-    NotOwn { what: &'static str, role: Role },
+    RoleNotSubscribed { what: &'static str, role: Role },
     #[error(
         "the offer constraints of role {0} have no group, or a group without constraints; omit \
          the role to accept every agent"
@@ -68,12 +68,16 @@ pub(in super::super) enum WantError {
     TooManyPending(Role),
 }
 
-fn own(roles: &BTreeSet<Role>, name: &str, what: &'static str) -> Result<Role, WantError> {
+fn subscribed_role(
+    roles: &BTreeSet<Role>,
+    name: &str,
+    what: &'static str,
+) -> Result<Role, OfferRequirementError> {
     let role = Role::parse(name)?;
     if roles.contains(&role) {
         Ok(role)
     } else {
-        Err(WantError::NotOwn { what, role })
+        Err(OfferRequirementError::RoleNotSubscribed { what, role })
     }
 }
 
@@ -81,18 +85,21 @@ fn own(roles: &BTreeSet<Role>, name: &str, what: &'static str) -> Result<Role, W
 pub(in super::super) fn min_allocatable(
     roles: &BTreeSet<Role>,
     filters: &BTreeMap<String, mesos::OfferFilters>,
-) -> Result<BTreeMap<Role, MinAllocatable>, WantError> {
-    let mut read = BTreeMap::new();
+) -> Result<BTreeMap<Role, MinAllocatable>, OfferRequirementError> {
+    let mut parsed = BTreeMap::new();
     for (name, filters) in filters {
-        let role = own(roles, name, "the offer filters")?;
+        let role = subscribed_role(roles, name, "the offer filters")?;
         let Some(min) = &filters.min_allocatable_resources else {
             continue;
         };
-        let crowded = |n: usize| n > QUANTITIES_MAX;
-        if crowded(min.quantities.len())
-            || min.quantities.iter().any(|q| crowded(q.quantities.len()))
+        let exceeds_limit = |n: usize| n > QUANTITIES_MAX;
+        if exceeds_limit(min.quantities.len())
+            || min
+                .quantities
+                .iter()
+                .any(|q| exceeds_limit(q.quantities.len()))
         {
-            return Err(WantError::TooManyQuantities(role));
+            return Err(OfferRequirementError::TooManyQuantities(role));
         }
         let mut bundles = MinAllocatable::new();
         for quantities in &min.quantities {
@@ -100,51 +107,54 @@ pub(in super::super) fn min_allocatable(
             for (name, scalar) in &quantities.quantities {
                 let amount = Fixed::from_f64(scalar.value).map_err(|source| {
                     let (role, name) = (role.clone(), truncated(name));
-                    WantError::Quantity { role, name, source }
+                    OfferRequirementError::Quantity { role, name, source }
                 })?;
-                amounts.insert(Name::from(name.as_str()), amount);
+                amounts.insert(ResourceName::from(name.as_str()), amount);
             }
             bundles.push(amounts);
         }
-        read.insert(role, bundles);
+        parsed.insert(role, bundles);
     }
-    Ok(read)
+    Ok(parsed)
 }
 
 /// Reads `offer_constraints` of SUBSCRIBE and UPDATE_FRAMEWORK.
 pub(super) fn constraints(
     roles: &BTreeSet<Role>,
     offered: Option<&scheduler::OfferConstraints>,
-) -> Result<BTreeMap<Role, Constraints>, WantError> {
+) -> Result<BTreeMap<Role, Constraints>, OfferRequirementError> {
     let Some(offered) = offered else {
         return Ok(BTreeMap::new());
     };
     let groups = offered.role_constraints.values().flat_map(|r| &r.groups);
     let n: usize = groups.map(|g| g.attribute_constraints.len()).sum();
     if n > CONSTRAINTS_MAX {
-        return Err(WantError::TooMany(n));
+        return Err(OfferRequirementError::TooMany(n));
     }
-    let mut read = BTreeMap::new();
+    let mut parsed = BTreeMap::new();
     for (name, wanted) in &offered.role_constraints {
-        let role = own(roles, name, "the offer constraints")?;
+        let role = subscribed_role(roles, name, "the offer constraints")?;
         let empty = |g: &scheduler::offer_constraints::role_constraints::Group| {
             g.attribute_constraints.is_empty()
         };
         if wanted.groups.is_empty() || wanted.groups.iter().any(empty) {
-            return Err(WantError::Empty(role));
+            return Err(OfferRequirementError::Empty(role));
         }
         let groups = wanted.groups.iter().map(|group| {
             let constraints = group.attribute_constraints.iter();
             constraints.map(|c| constraint(&role, c)).collect()
         });
-        let groups: Result<Vec<Vec<Constraint>>, WantError> = groups.collect();
-        read.insert(role.clone(), Constraints { groups: groups? });
+        let groups: Result<Vec<Vec<Constraint>>, OfferRequirementError> = groups.collect();
+        parsed.insert(role.clone(), Constraints { groups: groups? });
     }
-    Ok(read)
+    Ok(parsed)
 }
 
-fn constraint(role: &Role, wire: &scheduler::AttributeConstraint) -> Result<Constraint, WantError> {
-    let refuse = |problem| WantError::Constraint {
+fn constraint(
+    role: &Role,
+    wire: &scheduler::AttributeConstraint,
+) -> Result<Constraint, OfferRequirementError> {
+    let refuse = |problem| OfferRequirementError::Constraint {
         role: role.clone(),
         problem,
     };
@@ -168,7 +178,7 @@ fn constraint(role: &Role, wire: &scheduler::AttributeConstraint) -> Result<Cons
         Ok(text.clone())
     };
     let compiled = |regex: &String| {
-        pattern(&bounded(regex)?).map_err(|source| WantError::Pattern {
+        pattern(&bounded(regex)?).map_err(|source| OfferRequirementError::Pattern {
             role: role.clone(),
             source,
         })
@@ -203,14 +213,14 @@ pub(in super::super) fn demand(
     roles: &BTreeSet<Role>,
     request: &mesos::Request,
     demand: &allotment_proto::allot::Demand,
-) -> Result<(Role, Option<Demand>), WantError> {
-    let role = own(roles, &demand.role, "the demands")?;
+) -> Result<(Role, Option<Demand>), OfferRequirementError> {
+    let role = subscribed_role(roles, &demand.role, "the demands")?;
     let Some(count) = demand.count else {
         return Ok((role, None));
     };
     let bundle = convert::amounts_from_wire(&request.resources)?;
     if bundle.is_empty() && count > 0 {
-        return Err(WantError::EmptyDemand(role));
+        return Err(OfferRequirementError::EmptyDemand(role));
     }
     let hole = demand.hole();
     Ok((
@@ -228,27 +238,27 @@ pub(in super::super) fn demand(
 pub(in super::super) fn pending(
     roles: &BTreeSet<Role>,
     requests: &[mesos::Request],
-) -> Result<BTreeMap<Role, Option<Vec<Pending>>>, WantError> {
-    let mut said: BTreeMap<Role, Option<Vec<Pending>>> = BTreeMap::new();
+) -> Result<BTreeMap<Role, Option<Vec<PendingTasks>>>, OfferRequirementError> {
+    let mut by_role: BTreeMap<Role, Option<Vec<PendingTasks>>> = BTreeMap::new();
     for request in requests {
         let Some(pending) = &request.pending else {
             continue;
         };
-        let role = own(roles, &pending.role, "the pending tasks")?;
-        let tasks = said.entry(role.clone()).or_default();
+        let role = subscribed_role(roles, &pending.role, "the pending tasks")?;
+        let tasks = by_role.entry(role.clone()).or_default();
         let Some(count) = pending.count else {
             continue;
         };
         let bundle = convert::amounts_from_wire(&request.resources);
-        let bundle = bundle.map_err(|source| WantError::Pending {
+        let bundle = bundle.map_err(|source| OfferRequirementError::Pending {
             role: role.clone(),
             source,
         })?;
         let tasks = tasks.get_or_insert_default();
         if tasks.len() == PENDING_MAX {
-            return Err(WantError::TooManyPending(role));
+            return Err(OfferRequirementError::TooManyPending(role));
         }
-        tasks.push(Pending { bundle, count });
+        tasks.push(PendingTasks { bundle, count });
     }
-    Ok(said)
+    Ok(by_role)
 }

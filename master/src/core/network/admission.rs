@@ -6,14 +6,14 @@ use allotment_proto::mesos;
 use allotment_proto::network::PUBLISH;
 use allotment_types::FrameworkId;
 
-use super::super::agents::agent::Agent;
+use super::super::agents::agent::MasterAgent;
 use super::super::tables::ClusterTables;
-use super::Network;
+use super::MasterNetworkState;
 use super::error::{PortClashError, PublishPortsError};
-use super::labels::{self, Frontend};
+use super::labels::{self, FrontendPort};
 use super::member::service_membership;
 
-impl Network {
+impl MasterNetworkState {
     pub(in super::super) fn check_published_ports(
         &self,
         cluster: ClusterTables<'_>,
@@ -28,13 +28,13 @@ impl Network {
             return Ok(());
         };
         let unpublishable = |cause| PublishPortsError::Domain { cause };
-        let domain = self.domains.own(id).map_err(unpublishable)?;
-        let asked = service_membership(&service, domain).map_err(unpublishable)?;
+        let domain = self.domains.primary_domain(id).map_err(unpublishable)?;
+        let requested = service_membership(&service, domain).map_err(unpublishable)?;
         let services = &self.services;
-        for port in asked.ports {
-            services.may_publish(port, &asked.service, domain)?;
+        for port in requested.ports {
+            services.may_publish(port, &requested.service, domain)?;
             // An agent that joins later must not stop a running service from replacing its tasks.
-            if services.publisher(port) != Some(&asked.service)
+            if services.publisher(port) != Some(&requested.service)
                 && let Some(clash) = self.port_clash(cluster, port)
             {
                 return Err(clash.into());
@@ -47,7 +47,7 @@ impl Network {
     pub(super) fn port_clash(
         &self,
         cluster: ClusterTables<'_>,
-        port: Frontend,
+        port: FrontendPort,
     ) -> Option<PortClashError> {
         let taken = |by: &str| PortClashError::InUse {
             port,
@@ -62,7 +62,7 @@ impl Network {
         if let Some(clash) = self.domains.component_clash(port) {
             return Some(clash);
         }
-        let clash = |agent: &Agent| {
+        let clash = |agent: &MasterAgent| {
             let own = agent.wire_url.as_ref().map(|url| url.address.port);
             if !port.is_udp && own.is_some_and(|own| i64::from(own) == i64::from(port.port)) {
                 return Some(taken(&format!("agent {}", agent.hostname)));

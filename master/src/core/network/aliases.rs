@@ -4,38 +4,38 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The services that request each name.
 #[derive(Debug, Default)]
-pub(super) struct Names(BTreeMap<String, BTreeSet<(Rank, String)>>);
+pub(super) struct ServiceNameIndex(BTreeMap<String, BTreeSet<(ServiceNameRank, String)>>);
 
 /// The services with the lowest rank share a name. A deleted service keeps its virtual IP for a day,
 /// and must not hide a live service's alias meanwhile.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Rank {
+pub(super) struct ServiceNameRank {
     pub(super) is_unused: bool,
     pub(super) is_alias: bool,
 }
 
-impl Names {
+impl ServiceNameIndex {
     /// Replaces a service's requested names, and returns the other services that gain or lose a
     /// name.
     pub(super) fn replace(
         &mut self,
         service: &str,
-        old: &BTreeMap<String, Rank>,
-        new: &BTreeMap<String, Rank>,
+        old: &BTreeMap<String, ServiceNameRank>,
+        new: &BTreeMap<String, ServiceNameRank>,
     ) -> BTreeSet<String> {
         let mut affected = BTreeSet::new();
         for name in BTreeSet::from_iter(old.keys().chain(new.keys())) {
             let before = self.best(name);
-            let wanting = self.0.entry(name.clone()).or_default();
+            let candidates = self.0.entry(name.clone()).or_default();
             if let Some(rank) = old.get(name) {
-                wanting.remove(&(*rank, service.to_owned()));
+                candidates.remove(&(*rank, service.to_owned()));
             }
-            wanting.extend(new.get(name).map(|rank| (*rank, service.to_owned())));
-            match wanting.first() {
+            candidates.extend(new.get(name).map(|rank| (*rank, service.to_owned())));
+            match candidates.first() {
                 None => drop(self.0.remove(name)),
                 Some((best, _)) if Some(*best) == before => {}
                 Some(_) => {
-                    let others = wanting.iter().filter(|(_, other)| other != service);
+                    let others = candidates.iter().filter(|(_, other)| other != service);
                     affected.extend(others.map(|(_, other)| other.clone()));
                 }
             }
@@ -44,14 +44,14 @@ impl Names {
     }
 
     /// The requested names that a service is granted.
-    pub(super) fn won(&self, wanted: &BTreeMap<String, Rank>) -> Vec<String> {
-        let won = wanted
+    pub(super) fn granted(&self, requested: &BTreeMap<String, ServiceNameRank>) -> Vec<String> {
+        let granted = requested
             .iter()
             .filter(|(name, rank)| self.best(name) == Some(**rank));
-        won.map(|(name, _)| name.clone()).collect()
+        granted.map(|(name, _)| name.clone()).collect()
     }
 
-    fn best(&self, name: &str) -> Option<Rank> {
+    fn best(&self, name: &str) -> Option<ServiceNameRank> {
         self.0.get(name)?.first().map(|(rank, _)| *rank)
     }
 }

@@ -7,11 +7,11 @@ use allotment_proto::mesos::FrameworkInfo;
 use allotment_proto::network::dns_label;
 use allotment_types::FrameworkId;
 
-use super::super::registry::Namespace;
-use super::durable::{self, DomainClaim, Writes};
+use super::super::registry::StoreNamespace;
+use super::durable::{self, DomainClaim, PendingNetworkWrites};
 use super::error::{FrameworkDomainError, PortClashError};
-use super::labels::{Frontend, is_dns_name};
-use super::table::Table;
+use super::labels::{FrontendPort, is_dns_name};
+use super::table::MasterEndpointTable;
 
 /// Labels below `mesos` that have a meaning of their own.
 const RESERVED: [&str; 4] = ["", "leader", "master", "slave"];
@@ -33,18 +33,18 @@ type Principal = Option<String>;
 
 #[derive(Debug, Default)]
 pub(super) struct Domains {
-    frameworks: BTreeMap<FrameworkId, Entry>,
+    frameworks: BTreeMap<FrameworkId, FrameworkDomainRequest>,
     domains: BTreeMap<String, Domain>,
-    touched: BTreeSet<String>,
+    dirty: BTreeSet<String>,
     /// Frameworks whose domains may have changed.
     renamed: BTreeSet<FrameworkId>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-struct Entry {
+struct FrameworkDomainRequest {
     principal: Principal,
     /// The requested domains, with the framework's primary domain first.
-    wanted: Vec<String>,
+    domains: Vec<String>,
     host: Option<String>,
     port: Option<u32>,
 }
@@ -56,7 +56,7 @@ struct Domain {
     saved: Option<DomainClaim>,
 }
 
-impl Entry {
+impl FrameworkDomainRequest {
     fn new(info: &FrameworkInfo) -> Self {
         let own = dns_label(&info.name);
         let also = (own == "services").then(|| "marathon".to_owned());
@@ -64,7 +64,7 @@ impl Entry {
         let hosts = [&info.hostname, &info.webui_url].into_iter().flatten();
         Self {
             principal: info.principal.clone(),
-            wanted: own.into_iter().chain(also).collect(),
+            domains: own.into_iter().chain(also).collect(),
             host: hosts.filter_map(|text| host_of(text)).next(),
             port: (info.webui_url().rsplit_once(':'))
                 .and_then(|(_, rest)| rest.split('/').next()?.parse().ok()),
@@ -81,7 +81,7 @@ pub(super) fn host_of(text: &str) -> Option<String> {
 
 impl Domains {
     /// Why a port cannot be published, if a bundled framework listens on it.
-    pub(super) fn component_clash(&self, port: Frontend) -> Option<PortClashError> {
+    pub(super) fn component_clash(&self, port: FrontendPort) -> Option<PortClashError> {
         let is_user = |(name, n_below): &&(&str, u32)| {
             let domain = self.domains.get(*name);
             let ids = domain
@@ -101,7 +101,7 @@ impl Domains {
         Some(PortClashError::Component { port, name })
     }
 
-    pub(super) fn load(stored: &Namespace) -> Self {
+    pub(super) fn load(stored: &StoreNamespace) -> Self {
         let mut all = Self::default();
         for (name, claim) in durable::load::<DomainClaim>(stored) {
             let domain = Domain {
@@ -110,7 +110,7 @@ impl Domains {
                 saved: Some(claim),
             };
             all.domains.insert(name.to_owned(), domain);
-            all.touched.insert(name.to_owned());
+            all.dirty.insert(name.to_owned());
         }
         all
     }
@@ -122,7 +122,7 @@ impl Domains {
         frameworks: impl Iterator<Item = (&'a FrameworkId, &'a FrameworkInfo)>,
     ) {
         let mut frameworks: Vec<_> = frameworks.collect();
-        frameworks.sort_by_cached_key(|(_, info)| Entry::new(info).wanted.len());
+        frameworks.sort_by_cached_key(|(_, info)| FrameworkDomainRequest::new(info).domains.len());
         for (id, info) in frameworks {
             self.set(id, Some(info));
         }
@@ -130,24 +130,24 @@ impl Domains {
 
     /// Adds, changes or removes a framework.
     pub(super) fn set(&mut self, id: &FrameworkId, info: Option<&FrameworkInfo>) {
-        let new = info.map(Entry::new);
+        let new = info.map(FrameworkDomainRequest::new);
         if self.frameworks.get(id) == new.as_ref() {
             return;
         }
         let owned = Vec::from_iter(self.owned_by(id).into_iter().map(str::to_owned));
         if let Some(old) = self.frameworks.remove(id) {
-            for name in old.wanted {
+            for name in old.domains {
                 let domain = self.domains.get_mut(&name);
                 if let Some(ids) = domain.and_then(|d| d.frameworks.get_mut(&old.principal)) {
                     ids.remove(id);
                 }
-                self.touched.insert(name);
+                self.dirty.insert(name);
             }
         }
         let Some(new) = new else {
             return;
         };
-        for name in &new.wanted {
+        for name in &new.domains {
             // A framework gets a principal when its cluster is secured, and keeps its domain.
             let takes = owned.contains(name) || !self.domains.contains_key(name);
             let domain = self.domains.entry(name.clone()).or_default();
@@ -160,7 +160,7 @@ impl Domains {
             }
             let ids = domain.frameworks.entry(new.principal.clone()).or_default();
             ids.insert(id.clone());
-            self.touched.insert(name.clone());
+            self.dirty.insert(name.clone());
         }
         self.renamed.insert(id.clone());
         self.frameworks.insert(id.clone(), new);
@@ -174,7 +174,7 @@ impl Domains {
         let is_owned =
             |name: &&str| (self.domains.get(*name)).is_some_and(|d| d.owner == entry.principal);
         entry
-            .wanted
+            .domains
             .iter()
             .map(String::as_str)
             .filter(is_owned)
@@ -182,9 +182,9 @@ impl Domains {
     }
 
     /// A framework's primary domain, or the reason why it has none.
-    pub(super) fn own(&self, id: &FrameworkId) -> Result<&str, FrameworkDomainError> {
+    pub(super) fn primary_domain(&self, id: &FrameworkId) -> Result<&str, FrameworkDomainError> {
         let entry = self.frameworks.get(id);
-        let Some((entry, name)) = entry.and_then(|e| Some((e, e.wanted.first()?))) else {
+        let Some((entry, name)) = entry.and_then(|e| Some((e, e.domains.first()?))) else {
             return Err(FrameworkDomainError::UnusableFrameworkName);
         };
         match self
@@ -204,18 +204,18 @@ impl Domains {
     /// Updates owners and records, and returns the frameworks whose tasks need new names.
     pub(super) fn settle(
         &mut self,
-        table: &mut Table,
-        writes: &mut Writes,
+        table: &mut MasterEndpointTable,
+        writes: &mut PendingNetworkWrites,
     ) -> BTreeSet<FrameworkId> {
-        while let Some(name) = self.touched.pop_first() {
+        while let Some(name) = self.dirty.pop_first() {
             let Some(domain) = self.domains.get_mut(&name) else {
                 continue;
             };
             domain.frameworks.retain(|_, ids| !ids.is_empty());
             if !domain.frameworks.contains_key(&domain.owner)
-                && let Some((heir, ids)) = domain.frameworks.first_key_value()
+                && let Some((next_owner, ids)) = domain.frameworks.first_key_value()
             {
-                domain.owner.clone_from(heir);
+                domain.owner.clone_from(next_owner);
                 self.renamed.extend(ids.iter().cloned());
             }
             // An uncontested domain needs no stored claim: its owner follows from the registry's

@@ -9,8 +9,8 @@ use allotment_proto::allot;
 use bytes::Bytes;
 use prost::Message;
 
-use super::super::registry::Namespace;
-use super::labels::Frontend;
+use super::super::registry::StoreNamespace;
+use super::labels::FrontendPort;
 
 /// The store namespace of subnets, virtual IPs and published ports.
 pub const NAMESPACE: &str = "allotment/network";
@@ -21,7 +21,7 @@ const BATCH_MAX: usize = 100;
 const BATCH_BYTES: usize = 512 * 1024;
 
 /// A stored value, whose key is `PREFIX` followed by a name.
-pub(super) trait Stored: Message + Default {
+pub(super) trait StoredNetworkValue: Message + Default {
     const PREFIX: &'static str;
 }
 
@@ -70,7 +70,7 @@ pub(super) struct ServiceClaim {
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct PortClaim {
     #[prost(message, required, tag = "1")]
-    pub(super) frontend: Frontend,
+    pub(super) frontend: FrontendPort,
     /// The domain of its framework.
     #[prost(string, required, tag = "2")]
     pub(super) domain: String,
@@ -103,31 +103,33 @@ pub(super) struct DeclaredClaim {
     #[prost(fixed32, optional, tag = "2")]
     pub(super) vip: Option<u32>,
     #[prost(message, repeated, tag = "3")]
-    pub(super) published: Vec<Frontend>,
+    pub(super) published: Vec<FrontendPort>,
 }
 
-impl Stored for ZoneClaim {
+impl StoredNetworkValue for ZoneClaim {
     const PREFIX: &'static str = "zone/";
 }
 
-impl Stored for DeclaredClaim {
+impl StoredNetworkValue for DeclaredClaim {
     const PREFIX: &'static str = "declared/";
 }
 
-impl Stored for AgentClaim {
+impl StoredNetworkValue for AgentClaim {
     const PREFIX: &'static str = "agent/";
 }
 
-impl Stored for DomainClaim {
+impl StoredNetworkValue for DomainClaim {
     const PREFIX: &'static str = "domain/";
 }
 
-impl Stored for ServiceClaim {
+impl StoredNetworkValue for ServiceClaim {
     const PREFIX: &'static str = "service/";
 }
 
 /// All readable values of one kind, with their names.
-pub(super) fn load<T: Stored>(stored: &Namespace) -> impl Iterator<Item = (&str, T)> {
+pub(super) fn load<T: StoredNetworkValue>(
+    stored: &StoreNamespace,
+) -> impl Iterator<Item = (&str, T)> {
     stored.iter().filter_map(|(key, entry)| {
         Some((key.strip_prefix(T::PREFIX)?, T::decode(&*entry.value).ok()?))
     })
@@ -135,11 +137,11 @@ pub(super) fn load<T: Stored>(stored: &Namespace) -> impl Iterator<Item = (&str,
 
 /// Changes that are not committed yet.
 #[derive(Debug, Default)]
-pub(super) struct Writes(BTreeMap<String, Option<Bytes>>);
+pub(super) struct PendingNetworkWrites(BTreeMap<String, Option<Bytes>>);
 
-impl Writes {
+impl PendingNetworkWrites {
     /// `None` deletes the value.
-    pub(super) fn put<T: Stored>(&mut self, name: &str, value: Option<&T>) {
+    pub(super) fn put<T: StoredNetworkValue>(&mut self, name: &str, value: Option<&T>) {
         let value = value.map(|value| value.encode_to_vec().into());
         self.0.insert(format!("{}{name}", T::PREFIX), value);
     }

@@ -2,22 +2,22 @@
 
 use allotment_proto::allot::{NetworkBackend, NetworkEndpoint, NetworkSrv};
 
-use super::super::tasks::task::Task;
-use super::labels::{self, Frontend, NAME_LEN_MAX, TASKS};
-use super::member::{Member, Unready, vip_service};
+use super::super::tasks::task::MasterTask;
+use super::labels::{self, FrontendPort, NAME_LEN_MAX, TASKS};
+use super::member::{NetworkMember, NotReadyReason, vip_service};
 use super::service::{Membership, team};
-use super::services::Services;
-use super::spec::Port;
+use super::services::NetworkServiceRegistry;
+use super::spec::TaskNetworkPort;
 
 /// Leaves room for the hash in a DNS label.
 const TARGET_STEM_MAX: usize = 40;
 
 /// `domains` are those of the task's framework.
 pub(super) fn row(
-    task: &Task,
-    member: &Member,
+    task: &MasterTask,
+    member: &NetworkMember,
     domains: &[&str],
-    services: &Services,
+    services: &NetworkServiceRegistry,
 ) -> NetworkEndpoint {
     let mut row = NetworkEndpoint {
         id: member.id.clone(),
@@ -26,7 +26,7 @@ pub(super) fn row(
         team: Some(team(task.grant.role.as_str()).to_owned()),
         ready: match member.readiness(task.kill.is_some()) {
             Ok(()) => Some(true),
-            Err(Unready::Unknown) => None,
+            Err(NotReadyReason::Unknown) => None,
             Err(_) => Some(false),
         },
         ..Default::default()
@@ -34,9 +34,10 @@ pub(super) fn row(
     let mut bases = Vec::new();
     for domain in domains {
         for stem in &member.spec.stems {
-            row.names.extend(fitting(format!("{stem}.{domain}.mesos")));
+            row.names
+                .extend(valid_dns_name(format!("{stem}.{domain}.mesos")));
             row.agent_names
-                .extend(fitting(format!("{stem}.{domain}.slave.mesos")));
+                .extend(valid_dns_name(format!("{stem}.{domain}.slave.mesos")));
             bases.push((stem.as_str(), *domain));
         }
     }
@@ -80,22 +81,22 @@ pub(super) fn row(
 }
 
 /// A frontend, the port on the container's address, and the port on the agent's.
-type Route = (Frontend, Option<u32>, Option<u32>);
+type Route = (FrontendPort, Option<u32>, Option<u32>);
 
 /// The routes from the virtual IP and the published ports of the task's own service.
-fn service_routes(member: &Member, membership: &Membership) -> Vec<Route> {
+fn service_routes(member: &NetworkMember, membership: &Membership) -> Vec<Route> {
     let spec = &member.spec;
     let mut routes = Vec::new();
     if member.address.is_some() {
-        routes.push((Frontend::on_vip(0, false), None, None));
+        routes.push((FrontendPort::on_vip(0, false), None, None));
     }
     for port in &spec.ports {
-        let number = port.declared.or(port.inside).or(port.host);
-        let is_passed_on = member.address.is_some() && number == port.inside;
-        if let Some(number) = number.filter(|_| !is_passed_on) {
+        let number = port.declared.or(port.container).or(port.host);
+        let is_forwarded = member.address.is_some() && number == port.container;
+        if let Some(number) = number.filter(|_| !is_forwarded) {
             routes.push((
-                Frontend::on_vip(number, port.is_udp),
-                port.inside,
+                FrontendPort::on_vip(number, port.is_udp),
+                port.container,
                 port.host,
             ));
         }
@@ -106,11 +107,11 @@ fn service_routes(member: &Member, membership: &Membership) -> Vec<Route> {
         routes.push(if spec.has_own_network {
             (frontend, Some(target), spec.mapped(target, frontend.is_udp))
         } else {
-            let with = |is_it: fn(&Port) -> Option<u32>| {
+            let find_port = |number_of: fn(&TaskNetworkPort) -> Option<u32>| {
                 let mut ports = spec.ports.iter();
-                ports.find(|port| is_it(port) == Some(target) && port.is_udp == frontend.is_udp)
+                ports.find(|port| number_of(port) == Some(target) && port.is_udp == frontend.is_udp)
             };
-            let port = with(|port| port.host).or_else(|| with(|port| port.declared));
+            let port = find_port(|port| port.host).or_else(|| find_port(|port| port.declared));
             (frontend, None, port.map_or(Some(target), |port| port.host))
         });
     }
@@ -118,15 +119,15 @@ fn service_routes(member: &Member, membership: &Membership) -> Vec<Route> {
 }
 
 /// The routes from the `VIP_` labels that name this service.
-fn vip_routes(member: &Member, membership: &Membership, domain: &str) -> Vec<Route> {
+fn vip_routes(member: &NetworkMember, membership: &Membership, domain: &str) -> Vec<Route> {
     let mut routes = Vec::new();
     for port in &member.spec.ports {
         for (vip, number) in &port.vips {
-            let frontend = Frontend::on_vip(*number, port.is_udp);
+            let frontend = FrontendPort::on_vip(*number, port.is_udp);
             if membership.ports.contains(&frontend)
                 && vip_service(vip, domain) == membership.service
             {
-                routes.push((frontend, port.inside, port.host));
+                routes.push((frontend, port.container, port.host));
             }
         }
     }
@@ -134,7 +135,7 @@ fn vip_routes(member: &Member, membership: &Membership, domain: &str) -> Vec<Rou
 }
 
 /// `bases` has each pair of a stem and a domain.
-fn add_srv(row: &mut NetworkEndpoint, port: &Port, bases: &[(&str, &str)]) {
+fn add_srv(row: &mut NetworkEndpoint, port: &TaskNetworkPort, bases: &[(&str, &str)]) {
     let Some((stem, domain)) = bases.first() else {
         return;
     };
@@ -144,14 +145,18 @@ fn add_srv(row: &mut NetworkEndpoint, port: &Port, bases: &[(&str, &str)]) {
         for (stem, domain) in bases {
             let name = format!("_{stem}._{protocol}.{domain}.{zone}");
             let named = port.name.as_ref().map(|port| format!("_{port}.{name}"));
-            names.extend(std::iter::once(name).chain(named).filter_map(fitting));
+            names.extend(
+                std::iter::once(name)
+                    .chain(named)
+                    .filter_map(valid_dns_name),
+            );
         }
         names
     };
     // A target has one address, so ports that are reached in different ways need different ones.
     let label = format!("{stem:.TARGET_STEM_MAX$}-{:016x}", hash(&row.id));
     let mut on_agent = names("slave.mesos");
-    match port.inside.filter(|_| row.address.is_some()) {
+    match port.container.filter(|_| row.address.is_some()) {
         None => on_agent.extend(names("mesos")),
         Some(inside) => {
             let mark = if port.host.is_some() { "" } else { "-c" };
@@ -174,7 +179,7 @@ fn add_srv(row: &mut NetworkEndpoint, port: &Port, bases: &[(&str, &str)]) {
 }
 
 /// The name, unless it is too long for DNS.
-pub(super) fn fitting(name: String) -> Option<String> {
+pub(super) fn valid_dns_name(name: String) -> Option<String> {
     (name.len() <= NAME_LEN_MAX && labels::is_dns_name(&name)).then_some(name)
 }
 

@@ -6,7 +6,7 @@ use allotment_proto::network::{PUBLISH, SERVICE};
 use allotment_types::IdError;
 use ipnet::Ipv4Net;
 
-use super::labels::{Frontend, TASKS};
+use super::labels::{FrontendPort, TASKS};
 
 /// Why a task's service or VIP label is invalid.
 #[derive(Debug, thiserror::Error)]
@@ -20,7 +20,7 @@ pub(in crate::core) enum ServiceLabelError {
     )]
     InvalidPublishEntry { entry: String },
     #[error("label {PUBLISH} has port {port} twice; remove one")]
-    DuplicatePort { port: Frontend },
+    DuplicatePort { port: FrontendPort },
     #[error("alias {alias} starts with \"{TASKS}\", which is reserved for instances; rename it")]
     ReservedAlias { alias: String },
     #[error("label {key} has too many entries; use at most {max}")]
@@ -66,13 +66,13 @@ pub(in crate::core) enum ServiceClaimError {
         "port {port} is already published by the declared service {holder}; choose another \
          port, or remove it from that service"
     )]
-    PortDeclared { port: Frontend, holder: String },
+    PortDeclared { port: FrontendPort, holder: String },
     #[error(
         "port {port} is already published by service {holder} of framework {owner}; choose \
          another port, or {fix}"
     )]
     PortPublished {
-        port: Frontend,
+        port: FrontendPort,
         holder: String,
         owner: String,
         fix: &'static str,
@@ -82,7 +82,7 @@ pub(in crate::core) enum ServiceClaimError {
          an hour after its last task; choose another name or port in the VIP label"
     )]
     PortOfOtherTeam {
-        port: Frontend,
+        port: FrontendPort,
         name: String,
         team: String,
         domain: String,
@@ -133,15 +133,18 @@ pub(in crate::core) enum ReadinessReportError {
 #[derive(Debug, thiserror::Error)]
 pub(in crate::core) enum PortClashError {
     #[error("port {port} is used by the {name} framework; publish another port")]
-    Component { port: Frontend, name: &'static str },
+    Component {
+        port: FrontendPort,
+        name: &'static str,
+    },
     #[error("port {port} is used by {user}; publish another port")]
-    InUse { port: Frontend, user: String },
+    InUse { port: FrontendPort, user: String },
     #[error(
         "port {port} is in the range {first}-{last} that agent {hostname} offers to tasks; \
          publish a port outside that range"
     )]
     Offered {
-        port: Frontend,
+        port: FrontendPort,
         first: u64,
         last: u64,
         hostname: String,

@@ -9,9 +9,9 @@ use prost::Message as _;
 
 use super::super::io::ConnId;
 use super::super::tables::ClusterTables;
-use super::Network;
-use super::table::Table;
-use super::{NetworkAction, TaskKey, range_to_wire};
+use super::MasterNetworkState;
+use super::table::MasterEndpointTable;
+use super::{NetworkAction, NetworkTaskKey, range_to_wire};
 
 /// The minimum interval between two batches. A change after an idle period is sent immediately.
 const BATCH_INTERVAL: Duration = Duration::from_millis(10);
@@ -21,18 +21,18 @@ const KILL_DELAY_MAX: Duration = Duration::from_secs(1);
 const SNAPSHOT_BUDGET: usize = 4 * 1024 * 1024;
 
 #[derive(Debug, Default)]
-pub(super) struct Feed {
+pub(super) struct NetworkTableFeed {
     revision: u64,
     flushed_at: Timestamp,
     subscribers: BTreeMap<AgentId, Subscriber>,
     /// The subscribers by their applied revision.
     progress: BTreeSet<(u64, AgentId)>,
     /// Subscribers that wait for their snapshot.
-    newcomers: BTreeSet<AgentId>,
+    awaiting_snapshot: BTreeSet<AgentId>,
     /// Subscribers whose settings have changed.
     reconfigured: BTreeSet<AgentId>,
     /// Delayed kills by revision and time limit, which grow together.
-    kills: BTreeSet<(u64, Timestamp, TaskKey)>,
+    kills: BTreeSet<(u64, Timestamp, NetworkTaskKey)>,
 }
 
 #[derive(Debug)]
@@ -42,7 +42,7 @@ struct Subscriber {
     applied: u64,
 }
 
-impl Feed {
+impl NetworkTableFeed {
     /// Returns whether the agent is new.
     pub(super) fn subscribe(&mut self, id: &AgentId, conn: ConnId) -> bool {
         if self.subscribers.contains_key(id) {
@@ -58,13 +58,13 @@ impl Feed {
             },
         );
         self.progress.insert((applied, id.clone()));
-        self.newcomers.insert(id.clone())
+        self.awaiting_snapshot.insert(id.clone())
     }
 
     pub(super) fn unsubscribe(&mut self, id: &AgentId) {
         if let Some(subscriber) = self.subscribers.remove(id) {
             self.progress.remove(&(subscriber.applied, id.clone()));
-            self.newcomers.remove(id);
+            self.awaiting_snapshot.remove(id);
             self.reconfigured.remove(id);
         }
     }
@@ -102,9 +102,10 @@ impl Feed {
                 .is_some_and(|(applied, _)| *applied < revision)
     }
 
-    pub(super) fn next_flush(&self, table: &Table) -> Option<Timestamp> {
-        let has_work =
-            table.has_changes() || !self.newcomers.is_empty() || !self.reconfigured.is_empty();
+    pub(super) fn next_flush(&self, table: &MasterEndpointTable) -> Option<Timestamp> {
+        let has_work = table.has_changes()
+            || !self.awaiting_snapshot.is_empty()
+            || !self.reconfigured.is_empty();
         has_work.then(|| self.flushed_at + BATCH_INTERVAL)
     }
 
@@ -113,7 +114,7 @@ impl Feed {
     }
 }
 
-impl Network {
+impl MasterNetworkState {
     /// Sends a batch of changes and the waiting snapshots, if that is due.
     pub(in super::super) fn flush_network(&mut self, cluster: ClusterTables<'_>) {
         let now = cluster.now;
@@ -155,12 +156,12 @@ impl Network {
                 send(id, subscriber, &changes, configure);
             }
         }
-        if feed.newcomers.is_empty() {
+        if feed.awaiting_snapshot.is_empty() {
             return;
         }
         let snapshot = table.snapshot(revision);
         let len: usize = snapshot.iter().map(|update| update.encoded_len()).sum();
-        let served = std::iter::from_fn(|| feed.newcomers.pop_first());
+        let served = std::iter::from_fn(|| feed.awaiting_snapshot.pop_first());
         for id in served.take(1 + SNAPSHOT_BUDGET / len.max(1)) {
             if let Some(subscriber) = feed.subscribers.get_mut(&id) {
                 send(&id, subscriber, &snapshot, true);

@@ -18,7 +18,7 @@ const PUBLISHED_MAX: usize = 64;
 
 /// A port that clients connect to.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, prost::Message)]
-pub(in crate::core) struct Frontend {
+pub(in crate::core) struct FrontendPort {
     /// Whether the port is open on every agent. Otherwise it is on its service's virtual IP.
     #[prost(bool, required, tag = "1")]
     pub(super) is_published: bool,
@@ -31,7 +31,7 @@ pub(in crate::core) struct Frontend {
     pub(super) address: u32,
 }
 
-impl Frontend {
+impl FrontendPort {
     pub(super) const fn on_vip(port: u32, is_udp: bool) -> Self {
         Self {
             is_published: false,
@@ -56,7 +56,7 @@ impl Frontend {
     }
 }
 
-impl fmt::Display for Frontend {
+impl fmt::Display for FrontendPort {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.address != 0 {
             write!(f, "{}:", Ipv4Addr::from(self.address))?;
@@ -71,8 +71,8 @@ pub(super) const fn protocol(is_udp: bool) -> &'static str {
 
 /// One entry of the publish label.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Publish {
-    pub(super) frontend: Frontend,
+pub(super) struct PublishLabelEntry {
+    pub(super) frontend: FrontendPort,
     /// The port on which the task listens.
     pub(super) target: u32,
 }
@@ -89,7 +89,7 @@ pub(super) enum Vip {
 pub(super) struct ServiceLabels {
     pub(super) name: String,
     pub(super) aliases: Vec<String>,
-    pub(super) published: Vec<Publish>,
+    pub(super) published: Vec<PublishLabelEntry>,
 }
 
 /// The value of the last label with this key.
@@ -110,7 +110,7 @@ pub(super) fn service(
         }
         return Err(ServiceLabelError::MissingService);
     };
-    let mut published: Vec<Publish> = Vec::new();
+    let mut published: Vec<PublishLabelEntry> = Vec::new();
     for entry in entries {
         let publish = publish(entry).ok_or_else(|| ServiceLabelError::InvalidPublishEntry {
             entry: truncated(entry),
@@ -177,7 +177,7 @@ pub(super) fn is_dns_name(name: &str) -> bool {
     name.len() <= NAME_LEN_MAX && name.split('.').all(is_label)
 }
 
-fn publish(entry: &str) -> Option<Publish> {
+fn publish(entry: &str) -> Option<PublishLabelEntry> {
     let (ports, is_udp) = match entry.split_once('/') {
         None => (entry, false),
         Some((ports, "tcp")) => (ports, false),
@@ -188,13 +188,13 @@ fn publish(entry: &str) -> Option<Publish> {
     let (target, published) = (port(parts.next()?)?, port(parts.next()?)?);
     let address = parts.next().map_or(Ok(Ipv4Addr::UNSPECIFIED), str::parse);
     let address = (address.ok()).filter(|ip| ip.is_loopback() || ip.is_unspecified())?;
-    let frontend = Frontend {
+    let frontend = FrontendPort {
         is_published: true,
         port: published,
         is_udp,
         address: address.into(),
     };
-    Some(Publish { frontend, target })
+    Some(PublishLabelEntry { frontend, target })
 }
 
 pub(super) fn port(text: &str) -> Option<u32> {

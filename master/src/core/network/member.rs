@@ -10,18 +10,18 @@ use allotment_types::{FrameworkId, TaskId, Timestamp};
 
 use super::domains::Domains;
 use super::error::FrameworkDomainError;
-use super::labels::{Frontend, ServiceLabels, Vip};
-use super::service::{Applicant, Membership};
-use super::services::Services;
-use super::spec::Spec;
-use super::{Problem, TaskKey};
+use super::labels::{FrontendPort, ServiceLabels, Vip};
+use super::service::{JoiningTask, Membership};
+use super::services::NetworkServiceRegistry;
+use super::spec::TaskNetworkSpec;
+use super::{NetworkDiagnostic, NetworkTaskKey};
 
 /// The parent domain of the names from `VIP_` labels, as in DC/OS.
 const L4LB: &str = "l4lb.thisdcos.directory";
 
 /// A task's lifecycle stage. Updates may arrive late, so the stage never moves backwards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Stage {
+pub(super) enum NetworkMemberStage {
     Starting,
     Running,
     Killing,
@@ -29,24 +29,24 @@ pub(super) enum Stage {
 }
 
 #[derive(Debug)]
-pub(super) struct Member {
+pub(super) struct NetworkMember {
     /// The key of its endpoint.
     pub(super) id: String,
-    pub(super) spec: Spec,
-    pub(super) stage: Stage,
+    pub(super) spec: TaskNetworkSpec,
+    pub(super) stage: NetworkMemberStage,
     /// Its container's own address.
     pub(super) address: Option<Ipv4Addr>,
     healthy: Option<bool>,
     /// `ready` in the newest status of its lifecycle, if it has one.
     pub(super) is_probed_ready: Option<bool>,
     /// Whether its framework considers it ready.
-    pub(super) verdict: Option<bool>,
+    pub(super) framework_readiness: Option<bool>,
     /// Whether an earlier leader launched the task, and so may have received its framework's
     /// readiness decision.
     pub(super) is_recovered: bool,
     /// `None` while it holds no resources.
     pub(super) memberships: Option<Vec<Membership>>,
-    pub(super) problems: Vec<Problem>,
+    pub(super) problems: Vec<NetworkDiagnostic>,
     /// The revision that withdraws the task as a backend, and the deadline until which a kill waits
     /// for it.
     pub(super) withdrawal: Option<(u64, Timestamp)>,
@@ -54,10 +54,10 @@ pub(super) struct Member {
 
 /// The members, by framework and task. An entry is removed together with its task.
 #[derive(Debug, Default)]
-pub(super) struct MemberTable(BTreeMap<FrameworkId, BTreeMap<TaskId, Box<Member>>>);
+pub(super) struct MemberTable(BTreeMap<FrameworkId, BTreeMap<TaskId, Box<NetworkMember>>>);
 
 impl MemberTable {
-    pub(super) fn get(&self, framework: &FrameworkId, task: &TaskId) -> Option<&Member> {
+    pub(super) fn get(&self, framework: &FrameworkId, task: &TaskId) -> Option<&NetworkMember> {
         Some(self.0.get(framework)?.get(task)?)
     }
 
@@ -65,11 +65,11 @@ impl MemberTable {
         &mut self,
         framework: &FrameworkId,
         task: &TaskId,
-    ) -> Option<&mut Member> {
+    ) -> Option<&mut NetworkMember> {
         Some(self.0.get_mut(framework)?.get_mut(task)?)
     }
 
-    pub(super) fn insert(&mut self, (framework, task): TaskKey, member: Box<Member>) {
+    pub(super) fn insert(&mut self, (framework, task): NetworkTaskKey, member: Box<NetworkMember>) {
         self.0.entry(framework).or_default().insert(task, member);
     }
 
@@ -90,7 +90,7 @@ impl MemberTable {
 
 /// Why an endpoint is not known to be ready.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Unready {
+pub(super) enum NotReadyReason {
     Starting,
     Stopping,
     Unchecked,
@@ -101,7 +101,7 @@ pub(super) enum Unready {
     Unknown,
 }
 
-impl Unready {
+impl NotReadyReason {
     pub(super) const fn as_str(self) -> &'static str {
         match self {
             Self::Starting => "starting",
@@ -115,16 +115,16 @@ impl Unready {
     }
 }
 
-impl Member {
-    pub(super) fn new((framework, task): &TaskKey, spec: Spec) -> Self {
+impl NetworkMember {
+    pub(super) fn new((framework, task): &NetworkTaskKey, spec: TaskNetworkSpec) -> Self {
         Self {
             id: format!("{framework}/{task}"),
             spec,
-            stage: Stage::Starting,
+            stage: NetworkMemberStage::Starting,
             address: None,
             healthy: None,
             is_probed_ready: None,
-            verdict: None,
+            framework_readiness: None,
             is_recovered: false,
             memberships: None,
             problems: Vec::new(),
@@ -134,15 +134,19 @@ impl Member {
 
     pub(super) fn advance(&mut self, state: TaskState) {
         self.stage = self.stage.max(match state {
-            TaskState::TaskRunning => Stage::Running,
-            TaskState::TaskKilling => Stage::Killing,
-            _ if convert::is_terminal(state) => Stage::Ended,
-            _ => Stage::Starting,
+            TaskState::TaskRunning => NetworkMemberStage::Running,
+            TaskState::TaskKilling => NetworkMemberStage::Killing,
+            _ if convert::is_terminal(state) => NetworkMemberStage::Ended,
+            _ => NetworkMemberStage::Starting,
         });
     }
 
     /// Reads a status. An agent reports its own address for a container that has none yet.
-    pub(super) fn observe(&mut self, status: &mesos::TaskStatus, of_agent: [Option<Ipv4Addr>; 2]) {
+    pub(super) fn observe(
+        &mut self,
+        status: &mesos::TaskStatus,
+        agent_addresses: [Option<Ipv4Addr>; 2],
+    ) {
         self.advance(status.state());
         self.healthy = status.healthy.or(self.healthy);
         if !self.spec.has_own_network {
@@ -155,37 +159,39 @@ impl Member {
         let mut addresses = networks.flat_map(|network| &network.ip_addresses);
         let address = addresses.find_map(|address| address.ip_address().parse::<Ipv4Addr>().ok());
         let is_own = |ip: &Ipv4Addr| {
-            !ip.is_loopback() && !ip.is_unspecified() && !of_agent.contains(&Some(*ip))
+            !ip.is_loopback() && !ip.is_unspecified() && !agent_addresses.contains(&Some(*ip))
         };
         self.address = address.filter(is_own).or(self.address);
     }
 
-    pub(super) fn readiness(&self, is_being_killed: bool) -> Result<(), Unready> {
-        Err(match (self.healthy, self.verdict) {
-            _ if is_being_killed || self.stage > Stage::Running => Unready::Stopping,
-            _ if self.stage == Stage::Starting => Unready::Starting,
-            _ if self.is_probed_ready == Some(false) => Unready::NotReady,
-            (Some(false), _) => Unready::Unhealthy,
-            (None, _) if self.spec.has_health_check => Unready::Unchecked,
+    pub(super) fn readiness(&self, is_being_killed: bool) -> Result<(), NotReadyReason> {
+        Err(match (self.healthy, self.framework_readiness) {
+            _ if is_being_killed || self.stage > NetworkMemberStage::Running => {
+                NotReadyReason::Stopping
+            }
+            _ if self.stage == NetworkMemberStage::Starting => NotReadyReason::Starting,
+            _ if self.is_probed_ready == Some(false) => NotReadyReason::NotReady,
+            (Some(false), _) => NotReadyReason::Unhealthy,
+            (None, _) if self.spec.has_health_check => NotReadyReason::Unchecked,
             (_, Some(true)) => return Ok(()),
-            (_, None) if !self.spec.needs_verdict => return Ok(()),
-            (_, None) if self.is_recovered => Unready::Unknown,
-            (_, None | Some(false)) => Unready::Denied,
+            (_, None) if !self.spec.needs_framework_readiness => return Ok(()),
+            (_, None) if self.is_recovered => NotReadyReason::Unknown,
+            (_, None | Some(false)) => NotReadyReason::Denied,
         })
     }
 
     /// Joins the services named in the task's labels, and returns any problems.
     pub(super) fn join(
         &mut self,
-        (key, role): (&TaskKey, &str),
+        (key, role): (&NetworkTaskKey, &str),
         domains: &Domains,
-        services: &mut Services,
-    ) -> Vec<Problem> {
+        services: &mut NetworkServiceRegistry,
+    ) -> Vec<NetworkDiagnostic> {
         let mut problems = self.spec.problems.clone();
         let mut memberships = Vec::new();
-        match domains.own(&key.0) {
+        match domains.primary_domain(&key.0) {
             Ok(domain) => {
-                let mut asked = self.vip_memberships(&domains.owned_by(&key.0));
+                let mut requested = self.vip_memberships(&domains.owned_by(&key.0));
                 match self
                     .spec
                     .service
@@ -197,21 +203,25 @@ impl Member {
                         membership.ports.retain(|port| {
                             let clash = domains.component_clash(*port);
                             clash
-                                .map(|why| problems.push(Problem::new("port", why.to_string())))
+                                .map(|why| {
+                                    problems.push(NetworkDiagnostic::new("port", why.to_string()))
+                                })
                                 .is_none()
                         });
-                        asked.push(membership);
+                        requested.push(membership);
                     }
-                    Some(Err(why)) => problems.push(Problem::new("label", why.to_string())),
+                    Some(Err(why)) => {
+                        problems.push(NetworkDiagnostic::new("label", why.to_string()))
+                    }
                     None => {}
                 }
-                let task = Applicant { key, domain, role };
-                for asked in asked {
-                    memberships.extend(services.join(task, asked, &mut problems));
+                let task = JoiningTask { key, domain, role };
+                for requested in requested {
+                    memberships.extend(services.join(task, requested, &mut problems));
                 }
             }
             Err(why) if self.spec.has_discovery || self.spec.service.is_some() => {
-                problems.push(Problem::new("domain", why.to_string()));
+                problems.push(NetworkDiagnostic::new("domain", why.to_string()));
             }
             // Many users run a framework of the same name, and never look up its tasks.
             Err(_) => {}
@@ -220,7 +230,7 @@ impl Member {
         problems
     }
 
-    pub(super) fn leave(&mut self, key: &TaskKey, services: &mut Services) {
+    pub(super) fn leave(&mut self, key: &NetworkTaskKey, services: &mut NetworkServiceRegistry) {
         for membership in self.memberships.take().into_iter().flatten() {
             services.leave(key, membership);
         }
@@ -244,7 +254,7 @@ impl Member {
                     });
                 membership
                     .ports
-                    .insert(Frontend::on_vip(*number, port.is_udp));
+                    .insert(FrontendPort::on_vip(*number, port.is_udp));
             }
         }
         by_service.into_values().collect()

@@ -1,4 +1,5 @@
-//! The cluster network: derives the endpoint table from all tasks, and keeps agents' copies current.
+//! The cluster network: derives the endpoint table from all tasks, and keeps agents' copies
+//! current.
 //!
 //! - `labels`, `spec`: what a task asks for. `member`: its state. `endpoint`: its row.
 //! - `tasks`: the handlers that keep members current. `admission`: the check of a launch.
@@ -9,11 +10,11 @@
 //! - `table`: the rows and their changes. `feed`: subscribers, batches and delayed kills.
 //! - `durable`: the format in the store. `view`: the operator's view, and problems.
 //!
-//! [`Network`] reads agents, frameworks and tasks through [`ClusterTables`], and queues a
-//! [`NetworkAction`] for everything that must happen outside it.
+//! [`MasterNetworkState`] reads agents, frameworks and tasks through [`ClusterTables`], and queues
+//! a [`NetworkAction`] for everything that must happen outside it.
 //!
-//! Handlers only mark what they changed, and `Core::settle_network` derives the rest at the end of
-//! each step. See `docs/design/service-network.md`.
+//! Handlers only mark what they changed, and `MasterCore::settle_network` derives the rest at the
+//! end of each step. See `docs/design/service-network.md`.
 
 mod admission;
 mod aliases;
@@ -45,21 +46,21 @@ use allotment_types::{AgentId, FrameworkId, TaskId, Timestamp};
 use ipnet::Ipv4Net;
 
 use super::agents::agent::AgentState;
-use super::io::{ConnId, Refusal};
-use super::registry::Namespace;
+use super::io::{ConnId, MasterRequestError};
+use super::registry::StoreNamespace;
 use super::tables::ClusterTables;
-use super::timers::Timer;
+use super::timers::MasterTimer;
 use declared::Declarations;
 use domains::Domains;
 pub use durable::NAMESPACE;
-use durable::Writes;
-use feed::Feed;
+use durable::PendingNetworkWrites;
+use feed::NetworkTableFeed;
 pub(super) use labels::value as label_value;
 use member::MemberTable;
-use services::Services;
+use services::NetworkServiceRegistry;
 use subnets::Subnets;
-use table::Table;
-use tasks::SlowLane;
+use table::MasterEndpointTable;
+use tasks::PlainTaskQueue;
 
 /// The settings of the cluster network. They should be equal on all masters.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -89,18 +90,18 @@ impl NetworkConfig {
     }
 }
 
-type TaskKey = (FrameworkId, TaskId);
+type NetworkTaskKey = (FrameworkId, TaskId);
 
 /// A network problem to report to the operator.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Problem {
+struct NetworkDiagnostic {
     /// As in `NetworkProblem.kind`.
     kind: &'static str,
     /// The cause, a semicolon, and the fix.
     message: String,
 }
 
-impl Problem {
+impl NetworkDiagnostic {
     const fn new(kind: &'static str, message: String) -> Self {
         Self { kind, message }
     }
@@ -116,18 +117,18 @@ pub(super) enum NetworkAction {
     /// Publish a cluster event of the kind [`PROBLEM_EVENT`].
     PublishProblem {
         agent: Option<AgentId>,
-        task: Option<TaskKey>,
+        task: Option<NetworkTaskKey>,
         message: String,
     },
     /// Send the kill that waited for the withdrawal of this task.
     SendKill(FrameworkId, TaskId),
-    SetTimer(Timestamp, Timer),
-    CancelTimer(Timestamp, Timer),
+    SetTimer(Timestamp, MasterTimer),
+    CancelTimer(Timestamp, MasterTimer),
 }
 
 /// The endpoint table, and the state from which it is derived.
 #[derive(Debug)]
-pub(super) struct Network {
+pub(super) struct MasterNetworkState {
     config: NetworkConfig,
     /// The TCP port of the masters, which no service may publish.
     master_port: u32,
@@ -135,26 +136,26 @@ pub(super) struct Network {
     /// Decisions that the caller has not collected yet, oldest first.
     actions: VecDeque<NetworkAction>,
     domains: Domains,
-    services: Services,
+    services: NetworkServiceRegistry,
     declared: Declarations,
     subnets: Subnets,
-    table: Table,
-    feed: Feed,
-    slow_lane: SlowLane,
+    table: MasterEndpointTable,
+    feed: NetworkTableFeed,
+    plain_task_queue: PlainTaskQueue,
     /// Agents of the registry whose tasks this leader does not know yet.
-    awaited: BTreeSet<AgentId>,
+    awaited_agents: BTreeSet<AgentId>,
     /// Frameworks' readiness decisions about tasks on such agents.
-    early_verdicts: BTreeMap<TaskKey, bool>,
+    early_readiness: BTreeMap<NetworkTaskKey, bool>,
     /// Tasks with problems. They retry when a port or virtual IP is released.
-    troubled: BTreeSet<TaskKey>,
-    writes: Writes,
+    tasks_with_problems: BTreeSet<NetworkTaskKey>,
+    writes: PendingNetworkWrites,
     /// Why the last commit failed.
     store_failure: Option<String>,
 }
 
-impl Network {
-    pub(super) fn new(config: &NetworkConfig, master_port: u32, stored: &Namespace) -> Self {
-        let mut services = Services::load(config, stored);
+impl MasterNetworkState {
+    pub(super) fn new(config: &NetworkConfig, master_port: u32, stored: &StoreNamespace) -> Self {
+        let mut services = NetworkServiceRegistry::load(config, stored);
         Self {
             config: config.clone(),
             master_port,
@@ -164,13 +165,13 @@ impl Network {
             declared: Declarations::load(stored, &mut services),
             services,
             subnets: Subnets::load(config, stored),
-            table: Table::default(),
-            feed: Feed::default(),
-            slow_lane: SlowLane::default(),
-            awaited: BTreeSet::new(),
-            early_verdicts: BTreeMap::new(),
-            troubled: BTreeSet::new(),
-            writes: Writes::default(),
+            table: MasterEndpointTable::default(),
+            feed: NetworkTableFeed::default(),
+            plain_task_queue: PlainTaskQueue::default(),
+            awaited_agents: BTreeSet::new(),
+            early_readiness: BTreeMap::new(),
+            tasks_with_problems: BTreeSet::new(),
+            writes: PendingNetworkWrites::default(),
             store_failure: None,
         }
     }
@@ -180,19 +181,19 @@ impl Network {
         self.actions.pop_front()
     }
 
-    /// When `Core::on_network_time` next has work.
+    /// When `MasterCore::on_network_time` next has work.
     pub(super) fn next_deadline(&self) -> Option<Timestamp> {
         let due = [
             self.feed.next_flush(&self.table),
             self.feed.next_kill(),
-            self.slow_lane.next_run(),
+            self.plain_task_queue.next_run(),
             self.services.next_expiry(),
         ];
         due.into_iter().flatten().min()
     }
 }
 
-impl Network {
+impl MasterNetworkState {
     /// Builds the table from the registry, once frameworks and agents are recovered.
     pub(super) fn recover_network(
         &mut self,
@@ -201,12 +202,12 @@ impl Network {
     ) {
         for agent in cluster.agents.values() {
             if matches!(agent.state, AgentState::Recovering { .. }) {
-                self.awaited.insert(agent.id.clone());
+                self.awaited_agents.insert(agent.id.clone());
             } else {
                 self.table.remove_peer(&agent.id);
             }
         }
-        if self.awaited.is_empty() {
+        if self.awaited_agents.is_empty() {
             self.table.complete();
             self.services.on_complete();
         }
@@ -237,7 +238,7 @@ impl Network {
 
     /// Names the plain tasks that are due, and releases expired services.
     pub(super) fn on_network_time(&mut self, cluster: ClusterTables<'_>) {
-        self.run_slow_lane(cluster);
+        self.run_plain_task_queue(cluster);
         self.services.expire(cluster.now);
     }
 
@@ -271,7 +272,7 @@ impl Network {
     /// Retries declarations and tasks with problems after a port or virtual IP is released.
     fn retry_after_release(&mut self, cluster: ClusterTables<'_>) {
         self.retry_declared(cluster);
-        for (framework, task) in self.troubled.clone() {
+        for (framework, task) in self.tasks_with_problems.clone() {
             self.rejoin(cluster, &framework, &task);
         }
     }
@@ -286,7 +287,7 @@ impl Network {
     }
 
     /// The store rejected a batch. Only the first failure is announced.
-    pub(super) fn on_commit_refused(&mut self, refusal: &Refusal) {
+    pub(super) fn on_commit_refused(&mut self, refusal: &MasterRequestError) {
         let message = format!(
             "virtual IPs and subnets may change at the next failover, because the registry \
              rejected them ({refusal}); remove services, and restart the leading master"
@@ -301,7 +302,7 @@ impl Network {
     }
 }
 
-/// The kind of the cluster event that announces a [`Problem`].
+/// The kind of the cluster event that announces a [`NetworkDiagnostic`].
 pub(super) const PROBLEM_EVENT: &str = "network-problem";
 
 fn range_to_wire(range: Ipv4Net) -> allot::Ipv4Range {

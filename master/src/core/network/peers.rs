@@ -6,12 +6,12 @@ use std::time::Duration;
 use allotment_proto::allot;
 use allotment_types::AgentId;
 
-use super::super::agents::agent::{Agent, AgentState};
+use super::super::agents::agent::{AgentState, MasterAgent};
 use super::super::io::ConnId;
 use super::super::tables::ClusterTables;
-use super::super::timers::Timer;
-use super::Network;
-use super::subnets::{Fault, Subnets};
+use super::super::timers::MasterTimer;
+use super::MasterNetworkState;
+use super::subnets::{SubnetFault, Subnets};
 use super::{NetworkAction, range_to_wire};
 
 /// How long a report of an earlier session stays valid. An agent repeats it right after registering,
@@ -19,7 +19,7 @@ use super::{NetworkAction, range_to_wire};
 const REPORT_WAIT: Duration = Duration::from_secs(60);
 
 /// The addresses of an agent: from its report, and from its URL.
-pub(super) fn addresses(agent: &Agent, subnets: &Subnets) -> [Option<Ipv4Addr>; 2] {
+pub(super) fn addresses(agent: &MasterAgent, subnets: &Subnets) -> [Option<Ipv4Addr>; 2] {
     let reported = subnets
         .get(&agent.id)
         .and_then(|entry| entry.report.address);
@@ -27,7 +27,7 @@ pub(super) fn addresses(agent: &Agent, subnets: &Subnets) -> [Option<Ipv4Addr>; 
     [reported.map(Ipv4Addr::from), in_url]
 }
 
-impl Network {
+impl MasterNetworkState {
     /// An agent has registered, and its tasks are known. Its last report stays in its row, so that
     /// other agents keep their routes to it.
     pub(in super::super) fn add_peer(
@@ -40,8 +40,10 @@ impl Network {
         self.stop_awaiting(cluster, id);
         if self.subnets.get(id).is_some() {
             let at = cluster.now + REPORT_WAIT;
-            self.actions
-                .push_back(NetworkAction::SetTimer(at, Timer::NetworkReport(conn)));
+            self.actions.push_back(NetworkAction::SetTimer(
+                at,
+                MasterTimer::NetworkReport(conn),
+            ));
         }
     }
 
@@ -67,11 +69,11 @@ impl Network {
     }
 
     fn stop_awaiting(&mut self, cluster: ClusterTables<'_>, id: &AgentId) {
-        if self.awaited.remove(id) && self.awaited.is_empty() {
+        if self.awaited_agents.remove(id) && self.awaited_agents.is_empty() {
             self.table.complete();
             self.services.on_complete();
-            if cluster.agents.values().all(Agent::is_allocatable) {
-                self.early_verdicts.clear();
+            if cluster.agents.values().all(MasterAgent::is_allocatable) {
+                self.early_readiness.clear();
             }
         }
     }
@@ -103,8 +105,10 @@ impl Network {
         if let Some(AgentState::Registered { since, .. }) = cluster.agents.get(id).map(|a| a.state)
         {
             let at = since + REPORT_WAIT;
-            self.actions
-                .push_back(NetworkAction::CancelTimer(at, Timer::NetworkReport(conn)));
+            self.actions.push_back(NetworkAction::CancelTimer(
+                at,
+                MasterTimer::NetworkReport(conn),
+            ));
         }
         if !self.table.is_watched() {
             self.add_plain_tasks(cluster);
@@ -157,17 +161,17 @@ impl Network {
         id: &AgentId,
     ) -> Option<String> {
         Some(match self.subnets.get(id)?.fault.as_ref()? {
-            Fault::Exhausted { pool } => format!(
+            SubnetFault::Exhausted { pool } => format!(
                 "its address pool {pool} is exhausted: no /24 is free for its containers; start \
                  it with a larger --network-pool, or remove unused agents with `allot node remove`"
             ),
-            Fault::Overlap { subnet, with } => format!(
+            SubnetFault::Overlap { subnet, with } => format!(
                 "its subnet {subnet} overlaps that of agent {} ({with}), so other agents cannot \
                  reach its containers; drain and restart it to move it to a free subnet, or \
                  remove the other agent if it is gone",
                 cluster.agents.get(with).map_or("", |agent| &agent.hostname)
             ),
-            Fault::InVipRange { subnet, range } => format!(
+            SubnetFault::InVipRange { subnet, range } => format!(
                 "its subnet {subnet} overlaps the virtual IP range {range}; change the masters' \
                  range, or the agent's --network-pool"
             ),

@@ -7,19 +7,19 @@ use std::time::Duration;
 use allotment_proto::allot;
 use allotment_types::Timestamp;
 
-use super::TaskKey;
-use super::aliases::Rank;
+use super::NetworkTaskKey;
+use super::aliases::ServiceNameRank;
 use super::durable::{PortClaim, ServiceClaim};
-use super::labels::Frontend;
+use super::labels::FrontendPort;
 
 /// How long a service without tasks keeps its virtual IP. Proxies resolve a name once, at startup.
-pub(super) const VIP_KEPT: Duration = Duration::from_secs(24 * 3600);
+pub(super) const VIP_RETENTION: Duration = Duration::from_secs(24 * 3600);
 /// How long an unused port of a `VIP_` label stays reserved for its team: longer than any restart
 /// backoff.
-const VIP_PORT_KEPT: Duration = Duration::from_secs(3600);
+const VIP_PORT_RETENTION: Duration = Duration::from_secs(3600);
 /// How long an unused published port stays reserved for its framework. Every agent keeps it bound
 /// meanwhile.
-const PUBLISHED_KEPT: Duration = Duration::from_secs(60);
+const PUBLISHED_PORT_RETENTION: Duration = Duration::from_secs(60);
 
 /// The aliases and ports that one task requests from one service, or was granted.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -27,27 +27,27 @@ pub(super) struct Membership {
     /// A DNS name, or the address of a literal virtual IP.
     pub(super) service: String,
     pub(super) aliases: Vec<String>,
-    pub(super) ports: BTreeSet<Frontend>,
+    pub(super) ports: BTreeSet<FrontendPort>,
 }
 
 /// The task that joins a service.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Applicant<'a> {
-    pub(super) key: &'a TaskKey,
+pub(super) struct JoiningTask<'a> {
+    pub(super) key: &'a NetworkTaskKey,
     pub(super) domain: &'a str,
     pub(super) role: &'a str,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Service {
+pub(super) struct NetworkServiceState {
     pub(super) claim: ServiceClaim,
-    pub(super) members: BTreeSet<TaskKey>,
+    pub(super) members: BTreeSet<NetworkTaskKey>,
     /// The names that resolve to the service.
     pub(super) names: Vec<String>,
-    pub(super) wanted: BTreeMap<String, Rank>,
+    pub(super) requested_names: BTreeMap<String, ServiceNameRank>,
     /// How many members request each alias.
     pub(super) alias_uses: BTreeMap<String, usize>,
-    pub(super) port_uses: BTreeMap<Frontend, usize>,
+    pub(super) port_uses: BTreeMap<FrontendPort, usize>,
     pub(super) saved: Option<ServiceClaim>,
     pub(super) expiry: Option<Timestamp>,
 }
@@ -56,8 +56,8 @@ pub(super) fn team(role: &str) -> &str {
     role.split_once('/').map_or(role, |(team, _)| team)
 }
 
-impl Service {
-    pub(super) fn add(&mut self, task: Applicant<'_>, membership: &Membership) {
+impl NetworkServiceState {
+    pub(super) fn add(&mut self, task: JoiningTask<'_>, membership: &Membership) {
         let claim = &mut self.claim;
         if claim.domain != task.domain || claim.role != task.role {
             task.domain.clone_into(&mut claim.domain);
@@ -85,7 +85,7 @@ impl Service {
     }
 
     /// Starts or stops the expiry timers of the service and its ports.
-    pub(super) fn note_use(&mut self, now: Timestamp, is_complete: bool) {
+    pub(super) fn update_unused_since(&mut self, now: Timestamp, is_complete: bool) {
         let note = |since: &mut Option<u64>, is_used: bool| {
             let unused = since.or_else(|| is_complete.then(|| now.as_nanos()));
             *since = unused.filter(|_| !is_used);
@@ -105,9 +105,9 @@ impl Service {
         }
     }
 
-    pub(super) fn wants(&self, name: &str) -> BTreeMap<String, Rank> {
+    pub(super) fn ranked_names(&self, name: &str) -> BTreeMap<String, ServiceNameRank> {
         let is_unused = self.claim.unused_since.is_some();
-        let rank = |is_alias| Rank {
+        let rank = |is_alias| ServiceNameRank {
             is_unused,
             is_alias,
         };
@@ -123,7 +123,7 @@ impl Service {
         aliases.chain(own).collect()
     }
 
-    pub(super) fn published(&self) -> impl Iterator<Item = Frontend> + '_ {
+    pub(super) fn published(&self) -> impl Iterator<Item = FrontendPort> + '_ {
         let frontends = self.claim.ports.iter().map(|port| port.frontend);
         frontends.filter(|frontend| frontend.is_published)
     }
@@ -141,27 +141,27 @@ impl Service {
     }
 }
 
-pub(super) const fn slot(port: Frontend) -> (u32, bool) {
+pub(super) const fn slot(port: FrontendPort) -> (u32, bool) {
     (port.port, port.is_udp)
 }
 
-pub(super) fn after(since: Option<u64>, kept: Duration) -> Option<Timestamp> {
-    since.map(|since| Timestamp::from_nanos(since) + kept)
+pub(super) fn expiry_after(since: Option<u64>, retention: Duration) -> Option<Timestamp> {
+    since.map(|since| Timestamp::from_nanos(since) + retention)
 }
 
 pub(super) fn port_expiry(port: &PortClaim) -> Option<Timestamp> {
     let is_published = port.frontend.is_published;
-    after(
+    expiry_after(
         port.unused_since,
         if is_published {
-            PUBLISHED_KEPT
+            PUBLISHED_PORT_RETENTION
         } else {
-            VIP_PORT_KEPT
+            VIP_PORT_RETENTION
         },
     )
 }
 
-pub(super) fn count_down<'a, K: Ord + 'a>(
+pub(super) fn decrement_uses<'a, K: Ord + 'a>(
     uses: &mut BTreeMap<K, usize>,
     keys: impl IntoIterator<Item = &'a K>,
 ) {

@@ -5,17 +5,18 @@ use std::net::Ipv4Addr;
 
 use allotment_types::Timestamp;
 
-use super::super::registry::Namespace;
-use super::aliases::Names;
-use super::durable::{self, PortClaim, ServiceClaim, Writes};
+use super::super::registry::StoreNamespace;
+use super::aliases::ServiceNameIndex;
+use super::durable::{self, PendingNetworkWrites, PortClaim, ServiceClaim};
 use super::error::ServiceClaimError;
-use super::labels::Frontend;
+use super::labels::FrontendPort;
 use super::service::{
-    Applicant, Membership, Service, VIP_KEPT, after, count_down, port_expiry, slot, team,
+    JoiningTask, Membership, NetworkServiceState, VIP_RETENTION, decrement_uses, expiry_after,
+    port_expiry, slot, team,
 };
-use super::table::Table;
-use super::vips::Vips;
-use super::{NetworkConfig, Problem, TaskKey};
+use super::table::MasterEndpointTable;
+use super::vips::VirtualIpAllocator;
+use super::{NetworkConfig, NetworkDiagnostic, NetworkTaskKey};
 
 /// These bound the registry and the table.
 const SERVICES_MAX: usize = 65_536;
@@ -23,37 +24,37 @@ const ALIASES_MAX: usize = 128;
 const PORTS_MAX: usize = 256;
 
 #[derive(Debug)]
-pub(super) struct Services {
-    all: BTreeMap<String, Service>,
-    vips: Vips,
-    names: Names,
+pub(super) struct NetworkServiceRegistry {
+    all: BTreeMap<String, NetworkServiceState>,
+    vips: VirtualIpAllocator,
+    names: ServiceNameIndex,
     /// The service of each published port and protocol, whatever its address.
     publishers: BTreeMap<(u32, bool), String>,
     /// The same for declared services.
     declared: BTreeMap<(u32, bool), String>,
     expiries: BTreeSet<(Timestamp, String)>,
-    touched: BTreeSet<String>,
+    dirty: BTreeSet<String>,
     /// All tasks are known, so a service without members really has none.
     is_complete: bool,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Settled {
+pub(super) struct SettledServices {
     /// Tasks whose service's names or virtual IP have changed.
-    pub(super) outdated: Vec<TaskKey>,
+    pub(super) outdated: Vec<NetworkTaskKey>,
     pub(super) has_released: bool,
 }
 
-impl Services {
-    pub(super) fn load(config: &NetworkConfig, stored: &Namespace) -> Self {
+impl NetworkServiceRegistry {
+    pub(super) fn load(config: &NetworkConfig, stored: &StoreNamespace) -> Self {
         let mut services = Self {
             all: BTreeMap::new(),
-            vips: Vips::new(config),
-            names: Names::default(),
+            vips: VirtualIpAllocator::new(config),
+            names: ServiceNameIndex::default(),
             publishers: BTreeMap::new(),
             declared: BTreeMap::new(),
             expiries: BTreeSet::new(),
-            touched: BTreeSet::new(),
+            dirty: BTreeSet::new(),
             is_complete: false,
         };
         for (name, mut claim) in durable::load::<ServiceClaim>(stored) {
@@ -65,34 +66,34 @@ impl Services {
                     .publishers
                     .insert(slot(port.frontend), name.to_owned());
             }
-            let service = Service {
+            let service = NetworkServiceState {
                 claim,
                 saved,
-                ..Service::default()
+                ..NetworkServiceState::default()
             };
             services.all.insert(name.to_owned(), service);
-            services.touched.insert(name.to_owned());
+            services.dirty.insert(name.to_owned());
         }
         services
     }
 
-    pub(super) fn get(&self, name: &str) -> Option<&Service> {
+    pub(super) fn get(&self, name: &str) -> Option<&NetworkServiceState> {
         self.all.get(name)
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = (&String, &Service)> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&String, &NetworkServiceState)> {
         self.all.iter()
     }
 
     /// The service that publishes this port.
-    pub(super) fn publisher(&self, port: Frontend) -> Option<&str> {
+    pub(super) fn publisher(&self, port: FrontendPort) -> Option<&str> {
         self.publishers.get(&slot(port)).map(String::as_str)
     }
 
     /// Whether a service of a framework's domain may publish a port.
     pub(super) fn may_publish(
         &self,
-        port: Frontend,
+        port: FrontendPort,
         name: &str,
         domain: &str,
     ) -> Result<(), ServiceClaimError> {
@@ -131,23 +132,24 @@ impl Services {
     /// part that was denied.
     pub(super) fn join(
         &mut self,
-        task: Applicant<'_>,
-        mut asked: Membership,
-        problems: &mut Vec<Problem>,
+        task: JoiningTask<'_>,
+        mut requested: Membership,
+        problems: &mut Vec<NetworkDiagnostic>,
     ) -> Option<Membership> {
-        let name = asked.service.clone();
-        let needs_port = !asked.ports.is_empty() && !asked.ports.iter().any(|p| p.is_published);
-        asked.ports.retain(|port| {
+        let name = requested.service.clone();
+        let needs_port =
+            !requested.ports.is_empty() && !requested.ports.iter().any(|p| p.is_published);
+        requested.ports.retain(|port| {
             let checked = self.may_serve(*port, &name, task);
             checked
-                .map_err(|why| problems.push(Problem::new("port", why.to_string())))
+                .map_err(|why| problems.push(NetworkDiagnostic::new("port", why.to_string())))
                 .is_ok()
         });
-        if needs_port && asked.ports.is_empty() {
+        if needs_port && requested.ports.is_empty() {
             return None;
         }
-        if let Err(why) = self.check_limits(&asked) {
-            problems.push(Problem::new("label", why.to_string()));
+        if let Err(why) = self.check_limits(&requested) {
+            problems.push(NetworkDiagnostic::new("label", why.to_string()));
             return None;
         }
         let mut vip = self.all.get(&name).and_then(|service| service.claim.vip);
@@ -158,27 +160,27 @@ impl Services {
                 None => self.vips.allocate(&name),
             };
             vip = taken
-                .map_err(|why| problems.push(Problem::new("vip", why.to_string())))
+                .map_err(|why| problems.push(NetworkDiagnostic::new("vip", why.to_string())))
                 .ok();
             if vip.is_none() && literal.is_some() {
                 return None;
             }
         }
-        for port in asked.ports.iter().filter(|port| port.is_published) {
+        for port in requested.ports.iter().filter(|port| port.is_published) {
             self.take_published(*port, &name);
         }
         let service = self.all.entry(name.clone()).or_default();
         service.claim.vip = vip;
-        service.add(task, &asked);
-        self.touched.insert(name);
-        Some(asked)
+        service.add(task, &requested);
+        self.dirty.insert(name);
+        Some(requested)
     }
 
     fn may_serve(
         &self,
-        port: Frontend,
+        port: FrontendPort,
         name: &str,
-        task: Applicant<'_>,
+        task: JoiningTask<'_>,
     ) -> Result<(), ServiceClaimError> {
         if port.is_published {
             return self.may_publish(port, name, task.domain);
@@ -197,9 +199,9 @@ impl Services {
         }
     }
 
-    fn check_limits(&self, asked: &Membership) -> Result<(), ServiceClaimError> {
-        let name = &asked.service;
-        let Some(Service { claim, .. }) = self.all.get(name) else {
+    fn check_limits(&self, requested: &Membership) -> Result<(), ServiceClaimError> {
+        let name = &requested.service;
+        let Some(NetworkServiceState { claim, .. }) = self.all.get(name) else {
             if self.all.len() < SERVICES_MAX {
                 return Ok(());
             }
@@ -208,12 +210,12 @@ impl Services {
                 limit: SERVICES_MAX,
             });
         };
-        let aliases = asked
+        let aliases = requested
             .aliases
             .iter()
             .filter(|alias| !claim.aliases.contains(alias));
-        let ports =
-            (asked.ports.iter()).filter(|port| claim.ports.iter().all(|c| c.frontend != **port));
+        let ports = (requested.ports.iter())
+            .filter(|port| claim.ports.iter().all(|c| c.frontend != **port));
         if claim.aliases.len() + aliases.count() > ALIASES_MAX
             || claim.ports.len() + ports.count() > PORTS_MAX
         {
@@ -227,39 +229,39 @@ impl Services {
     }
 
     /// Moves a port to a service, after [`Self::may_publish`].
-    fn take_published(&mut self, port: Frontend, name: &str) {
+    fn take_published(&mut self, port: FrontendPort, name: &str) {
         let previous = self.publishers.insert(slot(port), name.to_owned());
         if let Some(previous) = previous.filter(|previous| previous != name)
             && let Some(service) = self.all.get_mut(&previous)
         {
             (service.claim.ports).retain(|claim| slot(claim.frontend) != slot(port));
-            self.touched.insert(previous);
+            self.dirty.insert(previous);
         }
     }
 
     /// Gives a port to a declared service, after [`Self::may_publish`].
-    pub(super) fn hold_declared(&mut self, port: Frontend, key: &str) {
+    pub(super) fn hold_declared(&mut self, port: FrontendPort, key: &str) {
         self.take_published(port, key);
         self.publishers.remove(&slot(port));
         self.declared.insert(slot(port), key.to_owned());
     }
 
-    pub(super) fn release_declared(&mut self, port: Frontend) {
+    pub(super) fn release_declared(&mut self, port: FrontendPort) {
         self.declared.remove(&slot(port));
     }
 
-    pub(super) fn leave(&mut self, key: &TaskKey, membership: Membership) {
+    pub(super) fn leave(&mut self, key: &NetworkTaskKey, membership: Membership) {
         if let Some(service) = self.all.get_mut(&membership.service) {
             service.members.remove(key);
-            count_down(&mut service.alias_uses, &membership.aliases);
-            count_down(&mut service.port_uses, &membership.ports);
-            self.touched.insert(membership.service);
+            decrement_uses(&mut service.alias_uses, &membership.aliases);
+            decrement_uses(&mut service.port_uses, &membership.ports);
+            self.dirty.insert(membership.service);
         }
     }
 
     pub(super) fn on_complete(&mut self) {
         self.is_complete = true;
-        self.touched.extend(self.all.keys().cloned());
+        self.dirty.extend(self.all.keys().cloned());
     }
 
     pub(super) fn next_expiry(&self) -> Option<Timestamp> {
@@ -268,13 +270,13 @@ impl Services {
 
     pub(super) fn expire(&mut self, now: Timestamp) {
         while self.next_expiry().is_some_and(|at| at <= now) {
-            self.touched
+            self.dirty
                 .extend(self.expiries.pop_first().map(|(_, name)| name));
         }
     }
 
     pub(super) fn is_unsettled(&self) -> bool {
-        !self.touched.is_empty()
+        !self.dirty.is_empty()
     }
 
     /// Releases expired ports and services, and writes the changed services to the table and the
@@ -282,40 +284,40 @@ impl Services {
     pub(super) fn settle(
         &mut self,
         now: Timestamp,
-        table: &mut Table,
-        writes: &mut Writes,
-    ) -> Settled {
-        let mut settled = Settled::default();
-        while let Some(name) = self.touched.pop_first() {
+        table: &mut MasterEndpointTable,
+        writes: &mut PendingNetworkWrites,
+    ) -> SettledServices {
+        let mut settled = SettledServices::default();
+        while let Some(name) = self.dirty.pop_first() {
             let Some(service) = self.all.get_mut(&name) else {
                 continue;
             };
             if let Some(at) = service.expiry.take() {
                 self.expiries.remove(&(at, name.clone()));
             }
-            service.note_use(now, self.is_complete);
+            service.update_unused_since(now, self.is_complete);
             let ports = &mut service.claim.ports;
-            let is_over = |port: &mut PortClaim| port_expiry(port).is_some_and(|at| at <= now);
-            for port in Vec::from_iter(ports.extract_if(.., is_over)) {
+            let is_expired = |port: &mut PortClaim| port_expiry(port).is_some_and(|at| at <= now);
+            for port in Vec::from_iter(ports.extract_if(.., is_expired)) {
                 settled.has_released = true;
                 let port = port.frontend;
                 if port.is_published && !ports.iter().any(|c| slot(c.frontend) == slot(port)) {
                     self.publishers.remove(&slot(port));
                 }
             }
-            let end = after(service.claim.unused_since, VIP_KEPT);
-            let is_over = end.is_some_and(|at| at <= now) && ports.is_empty();
-            let wanted = if is_over {
+            let end = expiry_after(service.claim.unused_since, VIP_RETENTION);
+            let is_expired = end.is_some_and(|at| at <= now) && ports.is_empty();
+            let wanted = if is_expired {
                 BTreeMap::new()
             } else {
-                service.wants(&name)
+                service.ranked_names(&name)
             };
-            if wanted != service.wanted {
-                self.touched
-                    .extend(self.names.replace(&name, &service.wanted, &wanted));
-                service.wanted = wanted;
+            if wanted != service.requested_names {
+                self.dirty
+                    .extend(self.names.replace(&name, &service.requested_names, &wanted));
+                service.requested_names = wanted;
             }
-            if is_over {
+            if is_expired {
                 if let Some(vip) = service.claim.vip {
                     self.vips.release(vip);
                 }
@@ -329,7 +331,7 @@ impl Services {
             service.expiry = port_expiries.chain(end.filter(|at| *at > now)).min();
             self.expiries
                 .extend(service.expiry.map(|at| (at, name.clone())));
-            service.names = self.names.won(&service.wanted);
+            service.names = self.names.granted(&service.requested_names);
             if table.set_service(&name, Some(service.row(&name))) {
                 settled.outdated.extend(service.members.iter().cloned());
             }

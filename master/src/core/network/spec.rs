@@ -5,7 +5,7 @@ use allotment_proto::mesos::container_info::docker_info::Network as DockerNetwor
 use allotment_proto::network::{self, READINESS, SERVICE_PORT, dns_label};
 use allotment_types::Resources;
 
-use super::Problem;
+use super::NetworkDiagnostic;
 use super::labels::{self, ServiceLabels, Vip};
 
 /// The most ports of one task that get SRV records and backends. Each protocol counts.
@@ -16,7 +16,7 @@ const VIPS_MAX: usize = 64;
 /// The network-related parts of a task's description, from a launch or from an agent's
 /// registration.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Described<'a> {
+pub(super) struct TaskNetworkDescription<'a> {
     pub(super) name: &'a str,
     pub(super) labels: Option<&'a mesos::Labels>,
     pub(super) discovery: Option<&'a mesos::DiscoveryInfo>,
@@ -26,7 +26,7 @@ pub(super) struct Described<'a> {
     pub(super) resources: &'a Resources,
 }
 
-impl<'a> Described<'a> {
+impl<'a> TaskNetworkDescription<'a> {
     /// Whether it has nothing but a name, like most batch jobs.
     pub(super) fn is_plain(&self) -> bool {
         let mut labels = self.labels.iter().flat_map(|all| &all.labels);
@@ -59,12 +59,12 @@ impl<'a> Described<'a> {
 
 /// One port of a task, with one protocol.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Port {
+pub(super) struct TaskNetworkPort {
     /// As a DNS label.
     pub(super) name: Option<String>,
     pub(super) is_udp: bool,
     /// The port on the container's own address.
-    pub(super) inside: Option<u32>,
+    pub(super) container: Option<u32>,
     /// The port on the agent's address.
     pub(super) host: Option<u32>,
     /// The port on the virtual IP of the task's service, if a label sets it.
@@ -74,31 +74,31 @@ pub(super) struct Port {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Spec {
+pub(super) struct TaskNetworkSpec {
     /// Its name as one DNS label, and with its dots if it has any.
     pub(super) stems: Vec<String>,
-    pub(super) ports: Vec<Port>,
-    pub(super) mappings: Vec<Mapping>,
+    pub(super) ports: Vec<TaskNetworkPort>,
+    pub(super) mappings: Vec<TaskPortMapping>,
     pub(super) service: Option<ServiceLabels>,
     pub(super) has_own_network: bool,
     pub(super) has_health_check: bool,
     pub(super) has_discovery: bool,
     /// Its framework decides when it is ready.
-    pub(super) needs_verdict: bool,
+    pub(super) needs_framework_readiness: bool,
     pub(super) is_plain: bool,
     /// The labels that are ignored, and why.
-    pub(super) problems: Vec<Problem>,
+    pub(super) problems: Vec<NetworkDiagnostic>,
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Mapping {
+pub(super) struct TaskPortMapping {
     host: u32,
-    inside: u32,
+    container: u32,
     is_udp: bool,
 }
 
-impl Spec {
-    pub(super) fn new(task: &Described<'_>) -> Self {
+impl TaskNetworkSpec {
+    pub(super) fn new(task: &TaskNetworkDescription<'_>) -> Self {
         let discovered = task.discovery.and_then(|d| d.name.as_deref());
         let name = discovered
             .filter(|name| !name.is_empty())
@@ -118,12 +118,12 @@ impl Spec {
         };
         match labels::service(task.labels) {
             Ok(service) => spec.service = service,
-            Err(error) => spec.note(error.to_string()),
+            Err(error) => spec.add_problem(error.to_string()),
         }
         match labels::value(task.labels, READINESS) {
             None => {}
-            Some("framework") => spec.needs_verdict = true,
-            Some(_) => spec.note(format!(
+            Some("framework") => spec.needs_framework_readiness = true,
+            Some(_) => spec.add_problem(format!(
                 "label {READINESS} has an unknown value; use `framework`, or remove the label"
             )),
         }
@@ -134,19 +134,19 @@ impl Spec {
     /// The host port that is mapped to this container port.
     pub(super) fn mapped(&self, inside: u32, is_udp: bool) -> Option<u32> {
         let mut mappings = self.mappings.iter();
-        let found = mappings.find(|m| m.inside == inside && m.is_udp == is_udp);
+        let found = mappings.find(|m| m.container == inside && m.is_udp == is_udp);
         found.map(|mapping| mapping.host)
     }
 
-    fn note(&mut self, message: String) {
-        let problem = Problem::new("label", message);
+    fn add_problem(&mut self, message: String) {
+        let problem = NetworkDiagnostic::new("label", message);
         if self.problems.len() < 8 && !self.problems.contains(&problem) {
             self.problems.push(problem);
         }
     }
 
     /// The ports of its discovery info, or else its port mappings, or else its port resources.
-    fn read_ports(&mut self, task: &Described<'_>) {
+    fn read_ports(&mut self, task: &TaskNetworkDescription<'_>) {
         let discovered = task.discovery.and_then(|d| d.ports.as_ref());
         let discovered = discovered.map_or(&[][..], |all| &all.ports);
         for port in discovered.iter().take(PORTS_MAX + 1) {
@@ -160,27 +160,29 @@ impl Spec {
             }
         }
         if self.ports.len() > PORTS_MAX {
-            self.note(format!(
+            self.add_problem(format!(
                 "only the first {PORTS_MAX} ports of its discovery info are used; list fewer"
             ));
         }
         if discovered.is_empty() && self.has_own_network {
-            self.ports.extend(self.mappings.iter().map(|mapping| Port {
-                is_udp: mapping.is_udp,
-                inside: Some(mapping.inside),
-                host: Some(mapping.host),
-                ..Port::default()
-            }));
+            self.ports
+                .extend(self.mappings.iter().map(|mapping| TaskNetworkPort {
+                    is_udp: mapping.is_udp,
+                    container: Some(mapping.container),
+                    host: Some(mapping.host),
+                    ..TaskNetworkPort::default()
+                }));
         } else if discovered.is_empty() {
             let held = task.resources.ports();
             let numbers = held.numbers().take(PORTS_MAX);
             let numbers = numbers.filter_map(|number| u32::try_from(number).ok());
             for host in numbers.filter(|number| is_port(*number)) {
-                self.ports.extend([false, true].map(|is_udp| Port {
-                    is_udp,
-                    host: Some(host),
-                    ..Port::default()
-                }));
+                self.ports
+                    .extend([false, true].map(|is_udp| TaskNetworkPort {
+                        is_udp,
+                        host: Some(host),
+                        ..TaskNetworkPort::default()
+                    }));
             }
         }
         self.ports.truncate(PORTS_MAX);
@@ -195,10 +197,10 @@ impl Spec {
         let scope = labels::value(port_labels, "network-scope");
         let mut to_host = self.mappings.iter().filter(|m| m.host == number);
         let mapping = to_host.clone().find(|m| m.is_udp == is_udp);
-        let (inside, host) = match (scope, mapping) {
+        let (container, host) = match (scope, mapping) {
             _ if !self.has_own_network => (None, Some(number)),
             (Some("container"), _) => (Some(number), self.mapped(number, is_udp)),
-            (_, Some(mapping)) => (Some(mapping.inside), Some(number)),
+            (_, Some(mapping)) => (Some(mapping.container), Some(number)),
             // It is mapped for the other protocol only.
             (_, None) if to_host.next().is_some() => return,
             (Some("host"), None) => (None, Some(number)),
@@ -206,26 +208,26 @@ impl Spec {
         };
         let declared = labels::value(port_labels, SERVICE_PORT).map(labels::port);
         if declared == Some(None) {
-            self.note(format!(
+            self.add_problem(format!(
                 "label {SERVICE_PORT} of port {number} is invalid; use a number from 1 to 65535"
             ));
         }
-        let room = VIPS_MAX - self.ports.iter().map(|port| port.vips.len()).sum::<usize>();
+        let n_vips_left = VIPS_MAX - self.ports.iter().map(|port| port.vips.len()).sum::<usize>();
         let mut vips = Vec::new();
         let all = port_labels.iter().flat_map(|all| &all.labels);
         for label in all.filter(|label| labels::is_vip(label)) {
             match labels::vip(label) {
-                Ok(vip) if vips.len() < room => vips.push(vip),
-                Ok(_) => self.note(format!(
+                Ok(vip) if vips.len() < n_vips_left => vips.push(vip),
+                Ok(_) => self.add_problem(format!(
                     "only its first {VIPS_MAX} VIP labels are used; set fewer"
                 )),
-                Err(error) => self.note(error.to_string()),
+                Err(error) => self.add_problem(error.to_string()),
             }
         }
-        self.ports.push(Port {
+        self.ports.push(TaskNetworkPort {
             name: Some(dns_label(port.name())).filter(|name| !name.is_empty()),
             is_udp,
-            inside,
+            container,
             host,
             declared: declared.flatten(),
             vips,
@@ -237,7 +239,7 @@ fn is_port(number: u32) -> bool {
     (1..=u32::from(u16::MAX)).contains(&number)
 }
 
-fn mappings(container: &mesos::ContainerInfo) -> Vec<Mapping> {
+fn mappings(container: &mesos::ContainerInfo) -> Vec<TaskPortMapping> {
     let of_docker = container.docker.iter().flat_map(|d| &d.port_mappings);
     let of_docker = of_docker.map(|m| (m.host_port, m.container_port, m.protocol()));
     let of_mesos = container
@@ -246,9 +248,9 @@ fn mappings(container: &mesos::ContainerInfo) -> Vec<Mapping> {
         .flat_map(|n| &n.port_mappings);
     let of_mesos = of_mesos.map(|m| (m.host_port, m.container_port, m.protocol()));
     let valid = (of_docker.chain(of_mesos)).filter(|m| is_port(m.0) && is_port(m.1));
-    let mapping = |(host, inside, protocol): (u32, u32, &str)| Mapping {
+    let mapping = |(host, inside, protocol): (u32, u32, &str)| TaskPortMapping {
         host,
-        inside,
+        container: inside,
         is_udp: protocol.eq_ignore_ascii_case("udp"),
     };
     valid.map(mapping).take(8 * PORTS_MAX).collect()

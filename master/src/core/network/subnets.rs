@@ -6,9 +6,9 @@ use allotment_proto::allot::NetworkReport;
 use allotment_types::AgentId;
 use ipnet::Ipv4Net;
 
-use super::super::registry::Namespace;
+use super::super::registry::StoreNamespace;
 use super::super::text::shortened;
-use super::durable::{self, AgentClaim, Writes};
+use super::durable::{self, AgentClaim, PendingNetworkWrites};
 use super::{NetworkConfig, overlap, range_from_wire};
 
 const PREFIX_LEN: u8 = 24;
@@ -19,31 +19,31 @@ const PROBLEMS_MAX: usize = 64;
 #[derive(Debug)]
 pub(super) struct Subnets {
     vip_ranges: Vec<Ipv4Net>,
-    agents: BTreeMap<AgentId, Entry>,
+    agents: BTreeMap<AgentId, AgentSubnetState>,
     /// Agents that cannot reach each other may have the same subnet.
     holders: BTreeMap<Ipv4Net, BTreeSet<AgentId>>,
-    /// Agents with a [`Fault`]. They are reviewed when a subnet is released.
+    /// Agents with a [`SubnetFault`]. They are reviewed when a subnet is released.
     faulty: BTreeSet<AgentId>,
-    touched: BTreeSet<AgentId>,
+    dirty: BTreeSet<AgentId>,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Entry {
+pub(super) struct AgentSubnetState {
     pub(super) report: NetworkReport,
-    pub(super) fault: Option<Fault>,
+    pub(super) fault: Option<SubnetFault>,
     assigned: Option<Ipv4Net>,
     saved: Option<AgentClaim>,
 }
 
 /// Why an agent has no usable subnet.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Fault {
+pub(super) enum SubnetFault {
     Exhausted { pool: Ipv4Net },
     Overlap { subnet: Ipv4Net, with: AgentId },
     InVipRange { subnet: Ipv4Net, range: Ipv4Net },
 }
 
-impl Entry {
+impl AgentSubnetState {
     fn configured(&self) -> Option<Ipv4Net> {
         let subnet = self.report.subnet.as_ref().and_then(range_from_wire);
         subnet.filter(|subnet| subnet.prefix_len() == PREFIX_LEN)
@@ -62,13 +62,13 @@ impl Entry {
 }
 
 impl Subnets {
-    pub(super) fn load(config: &NetworkConfig, stored: &Namespace) -> Self {
+    pub(super) fn load(config: &NetworkConfig, stored: &StoreNamespace) -> Self {
         let mut subnets = Self {
             vip_ranges: config.vip_ranges().collect(),
             agents: BTreeMap::new(),
             holders: BTreeMap::new(),
             faulty: BTreeSet::new(),
-            touched: BTreeSet::new(),
+            dirty: BTreeSet::new(),
         };
         for (id, claim) in durable::load::<AgentClaim>(stored) {
             let Ok(id) = AgentId::parse(id) else {
@@ -77,10 +77,10 @@ impl Subnets {
             let subnet = claim
                 .subnet
                 .map(|first| Ipv4Net::new_assert(first.into(), PREFIX_LEN));
-            let entry = Entry {
+            let entry = AgentSubnetState {
                 report: claim.report.clone(),
                 saved: Some(claim),
-                ..Entry::default()
+                ..AgentSubnetState::default()
             };
             subnets.agents.insert(id.clone(), entry);
             subnets.assign(&id, subnet);
@@ -88,7 +88,7 @@ impl Subnets {
         subnets
     }
 
-    pub(super) fn get(&self, id: &AgentId) -> Option<&Entry> {
+    pub(super) fn get(&self, id: &AgentId) -> Option<&AgentSubnetState> {
         self.agents.get(id)
     }
 
@@ -102,9 +102,9 @@ impl Subnets {
     }
 
     /// Sets the ranges of virtual IPs, in which no new subnet may lie.
-    pub(super) fn avoid(&mut self, vip_ranges: Vec<Ipv4Net>) {
+    pub(super) fn set_vip_ranges(&mut self, vip_ranges: Vec<Ipv4Net>) {
         self.vip_ranges = vip_ranges;
-        self.touched.extend(self.faulty.iter().cloned());
+        self.dirty.extend(self.faulty.iter().cloned());
     }
 
     pub(super) fn on_report(&mut self, id: &AgentId, mut report: NetworkReport) {
@@ -115,14 +115,14 @@ impl Subnets {
             *problem = shortened(problem, 1000);
         }
         self.agents.entry(id.clone()).or_default().report = report;
-        self.touched.insert(id.clone());
+        self.dirty.insert(id.clone());
     }
 
     pub(super) fn remove(&mut self, id: &AgentId) {
         self.assign(id, None);
         self.faulty.remove(id);
         if self.agents.remove(id).is_some() {
-            self.touched.insert(id.clone());
+            self.dirty.insert(id.clone());
         }
     }
 
@@ -134,8 +134,11 @@ impl Subnets {
 
     /// Re-evaluates one changed agent. Returns its id, and whether its assigned subnet and its
     /// fault changed.
-    pub(super) fn settle_next(&mut self, writes: &mut Writes) -> Option<(AgentId, bool, bool)> {
-        let id = self.touched.pop_first()?;
+    pub(super) fn settle_next(
+        &mut self,
+        writes: &mut PendingNetworkWrites,
+    ) -> Option<(AgentId, bool, bool)> {
+        let id = self.dirty.pop_first()?;
         let Some(entry) = self.agents.get(&id) else {
             writes.put::<AgentClaim>(id.as_str(), None);
             return Some((id, false, false));
@@ -145,11 +148,11 @@ impl Subnets {
         for rival in Vec::from_iter(
             subnet
                 .into_iter()
-                .flat_map(|s| self.rivals(&id, entry, s))
+                .flat_map(|s| self.conflicting_holders(&id, entry, s))
                 .map(|(id, _)| id.clone()),
         ) {
             self.assign(&rival, None);
-            self.touched.insert(rival);
+            self.dirty.insert(rival);
         }
         self.assign(&id, subnet);
         match fault {
@@ -177,7 +180,11 @@ impl Subnets {
 
     /// Keeps the configured subnet if no other agent has configured it, and otherwise the assigned
     /// one.
-    fn choose(&self, id: &AgentId, entry: &Entry) -> (Option<Ipv4Net>, Option<Fault>) {
+    fn choose(
+        &self,
+        id: &AgentId,
+        entry: &AgentSubnetState,
+    ) -> (Option<Ipv4Net>, Option<SubnetFault>) {
         let in_vips = |subnet| {
             self.vip_ranges
                 .iter()
@@ -186,15 +193,15 @@ impl Subnets {
         };
         let mut fault = None;
         if let Some(subnet) = entry.configured() {
-            let mut rivals = self.rivals(id, entry, subnet);
+            let mut rivals = self.conflicting_holders(id, entry, subnet);
             let Some((with, _)) = rivals.find(|(_, rival)| rival.subnet().is_some()) else {
                 return (
                     Some(subnet),
-                    in_vips(subnet).map(|range| Fault::InVipRange { subnet, range }),
+                    in_vips(subnet).map(|range| SubnetFault::InVipRange { subnet, range }),
                 );
             };
             let with = with.clone();
-            fault = Some(Fault::Overlap { subnet, with });
+            fault = Some(SubnetFault::Overlap { subnet, with });
         }
         let Some(pool) = entry.report.pool.as_ref().and_then(range_from_wire) else {
             return (None, fault);
@@ -202,24 +209,27 @@ impl Subnets {
         let routed = Vec::from_iter(entry.report.routed.iter().filter_map(range_from_wire));
         let is_usable = |subnet: &Ipv4Net| {
             pool.contains(subnet)
-                && self.rivals(id, entry, *subnet).next().is_none()
+                && self
+                    .conflicting_holders(id, entry, *subnet)
+                    .next()
+                    .is_none()
                 && in_vips(*subnet).is_none()
                 && !routed.iter().any(|range| overlap(*range, *subnet))
         };
         let all = pool.subnets(PREFIX_LEN).into_iter().flatten().take(1 << 16);
         match entry.assigned.into_iter().chain(all).find(is_usable) {
             Some(subnet) => (Some(subnet), fault),
-            None => (None, fault.or(Some(Fault::Exhausted { pool }))),
+            None => (None, fault.or(Some(SubnetFault::Exhausted { pool }))),
         }
     }
 
     /// The other agents that hold a subnet and cannot share it with this agent.
-    fn rivals<'a>(
+    fn conflicting_holders<'a>(
         &'a self,
         id: &'a AgentId,
-        entry: &'a Entry,
+        entry: &'a AgentSubnetState,
         subnet: Ipv4Net,
-    ) -> impl Iterator<Item = (&'a AgentId, &'a Entry)> {
+    ) -> impl Iterator<Item = (&'a AgentId, &'a AgentSubnetState)> {
         let others = self
             .holders
             .get(&subnet)
@@ -244,7 +254,7 @@ impl Subnets {
             if holders.is_empty() {
                 self.holders.remove(&old);
             }
-            self.touched
+            self.dirty
                 .extend(self.faulty.iter().filter(|other| *other != id).cloned());
         }
         if let Some(subnet) = subnet {

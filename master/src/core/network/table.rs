@@ -13,13 +13,13 @@ use prost::Message;
 const CHUNK_LEN: usize = 256 * 1024;
 
 #[derive(Debug, Default)]
-struct Rows<T> {
+struct TrackedRows<T> {
     rows: BTreeMap<String, T>,
     /// Keys that were set or removed since the last batch.
     dirty: BTreeSet<String>,
 }
 
-impl<T: PartialEq> Rows<T> {
+impl<T: PartialEq> TrackedRows<T> {
     /// Returns whether the row changed. Changes are tracked only if `is_watched`.
     fn set(&mut self, key: &str, row: Option<T>, is_watched: bool) -> bool {
         if self.rows.get(key) == row.as_ref() {
@@ -47,13 +47,13 @@ impl<T: PartialEq> Rows<T> {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Table {
-    peers: Rows<NetworkPeer>,
-    endpoints: Rows<NetworkEndpoint>,
-    services: Rows<NetworkService>,
-    records: Rows<NetworkRecord>,
+pub(super) struct MasterEndpointTable {
+    peers: TrackedRows<NetworkPeer>,
+    endpoints: TrackedRows<NetworkEndpoint>,
+    services: TrackedRows<NetworkService>,
+    records: TrackedRows<NetworkRecord>,
     /// Removed endpoints that wait for the next batch of plain tasks.
-    late: BTreeSet<String>,
+    lazy_removals: BTreeSet<String>,
     /// Until the table is complete: the agents whose stale rows a subscriber can drop.
     departed: BTreeSet<String>,
     is_complete: bool,
@@ -61,13 +61,13 @@ pub(super) struct Table {
     is_watched: bool,
 }
 
-impl Table {
+impl MasterEndpointTable {
     /// Starts or stops tracking changes.
     pub(super) fn watch(&mut self, is_watched: bool) {
         self.is_watched = is_watched;
         if !is_watched {
-            self.late.clear();
-            self.clean();
+            self.lazy_removals.clear();
+            self.clear_changes();
         }
     }
 
@@ -114,14 +114,19 @@ impl Table {
         self.endpoints.set(id, row, self.is_watched);
     }
 
-    /// Removes an endpoint without a batch of its own. Returns whether [`Self::catch_up`] is needed.
+    /// Removes an endpoint without a batch of its own. Returns whether
+    /// [`Self::flush_lazy_removals`] is needed.
     pub(super) fn remove_endpoint_lazily(&mut self, id: &str) -> bool {
-        self.endpoints.set(id, None, false) && self.is_watched && self.late.insert(id.to_owned())
+        self.endpoints.set(id, None, false)
+            && self.is_watched
+            && self.lazy_removals.insert(id.to_owned())
     }
 
     /// Adds the lazy removals to the next batch.
-    pub(super) fn catch_up(&mut self) {
-        self.endpoints.dirty.extend(std::mem::take(&mut self.late));
+    pub(super) fn flush_lazy_removals(&mut self) {
+        self.endpoints
+            .dirty
+            .extend(std::mem::take(&mut self.lazy_removals));
     }
 
     /// Returns whether the row changed.
@@ -159,7 +164,7 @@ impl Table {
 
     /// The changes since the last call, in at least one message.
     pub(super) fn take_changes(&mut self, revision: u64) -> Vec<NetworkUpdate> {
-        let mut chunks = Chunks::new(revision);
+        let mut chunks = NetworkUpdateChunker::new(revision);
         chunks.add(self.peers.removed(), |u| &mut u.removed_peers);
         chunks.add(self.endpoints.removed(), |u| &mut u.removed_endpoints);
         chunks.add(self.services.removed(), |u| &mut u.removed_services);
@@ -169,13 +174,13 @@ impl Table {
         chunks.add(self.services.changed(), |u| &mut u.services);
         chunks.add(self.records.changed(), |u| &mut u.records);
         let updates = chunks.finish(self.has_become_complete);
-        self.clean();
+        self.clear_changes();
         updates
     }
 
     /// The whole table, in at least one message.
     pub(super) fn snapshot(&self, revision: u64) -> Vec<NetworkUpdate> {
-        let mut chunks = Chunks::new(revision);
+        let mut chunks = NetworkUpdateChunker::new(revision);
         chunks.open.reset = Some(true);
         chunks.add(self.departed.iter(), |u| &mut u.removed_peers);
         chunks.add(self.peers.rows.values(), |u| &mut u.peers);
@@ -185,7 +190,7 @@ impl Table {
         chunks.finish(self.is_complete)
     }
 
-    fn clean(&mut self) {
+    fn clear_changes(&mut self) {
         self.has_become_complete = false;
         self.peers.dirty.clear();
         self.endpoints.dirty.clear();
@@ -195,13 +200,13 @@ impl Table {
 }
 
 /// Splits one update into several messages.
-struct Chunks {
+struct NetworkUpdateChunker {
     full: Vec<NetworkUpdate>,
     open: NetworkUpdate,
     len: usize,
 }
 
-impl Chunks {
+impl NetworkUpdateChunker {
     fn new(revision: u64) -> Self {
         Self {
             full: Vec::new(),

@@ -1,7 +1,7 @@
 //! Keeps tasks' endpoints current.
 //!
-//! A plain task becomes a [`Member`] only after it has run for a second, and only while an agent is
-//! subscribed. Until then it costs one entry in a queue.
+//! A plain task becomes a [`NetworkMember`] only after it has run for a second, and only while an
+//! agent is subscribed. Until then it costs one entry in a queue.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -10,48 +10,52 @@ use allotment_proto::mesos::TaskState;
 use allotment_proto::{allot, details, mesos};
 use allotment_types::{AgentId, FrameworkId, TaskId, Timestamp};
 
-use super::super::agents::agent::Agent;
+use super::super::agents::agent::MasterAgent;
 use super::super::tables::ClusterTables;
-use super::super::tasks::task::Task;
-use super::Network;
+use super::super::tasks::task::MasterTask;
+use super::MasterNetworkState;
 use super::error::ReadinessReportError;
-use super::member::{Member, Stage};
-use super::spec::{Described, Spec};
-use super::{NetworkAction, TaskKey, endpoint, peers};
+use super::member::{NetworkMember, NetworkMemberStage};
+use super::spec::{TaskNetworkDescription, TaskNetworkSpec};
+use super::{NetworkAction, NetworkTaskKey, endpoint, peers};
 
 /// How long a plain task runs before it gets a name.
-const SLOW_DELAY: Duration = Duration::from_secs(1);
+const PLAIN_TASK_DELAY: Duration = Duration::from_secs(1);
 /// The minimum interval between two batches of plain tasks.
-const SLOW_INTERVAL: Duration = Duration::from_millis(500);
+const PLAIN_TASK_INTERVAL: Duration = Duration::from_millis(500);
 /// A table of this size takes no more plain tasks, so that a snapshot fits an agent's outbox.
 pub(super) const PLAIN_ENDPOINTS_MAX: usize = 100_000;
 /// The maximum number of task ids in one readiness call, and of readiness decisions kept for
 /// unknown tasks.
-const VERDICTS_MAX: usize = 100_000;
+const READINESS_IDS_MAX: usize = 100_000;
 
 /// Plain tasks that have started or ended, oldest first.
 #[derive(Debug, Default)]
-pub(super) struct SlowLane {
-    queue: VecDeque<(Timestamp, TaskKey)>,
+pub(super) struct PlainTaskQueue {
+    queue: VecDeque<(Timestamp, NetworkTaskKey)>,
     ran_at: Timestamp,
 }
 
-impl SlowLane {
-    fn push(&mut self, now: Timestamp, key: TaskKey) {
-        self.queue.push_back((now + SLOW_DELAY, key));
+impl PlainTaskQueue {
+    fn push(&mut self, now: Timestamp, key: NetworkTaskKey) {
+        self.queue.push_back((now + PLAIN_TASK_DELAY, key));
     }
 
     pub(super) fn next_run(&self) -> Option<Timestamp> {
         let (due, _) = self.queue.front()?;
-        Some((self.ran_at + SLOW_INTERVAL).max(*due))
+        Some((self.ran_at + PLAIN_TASK_INTERVAL).max(*due))
     }
 }
 
 /// Describes a task from its agent's report, or from the master's stored details.
-fn described<'a>(task: &'a Task, details: &'a mesos::Task, agent: &'a Agent) -> Described<'a> {
+fn describe_task<'a>(
+    task: &'a MasterTask,
+    details: &'a mesos::Task,
+    agent: &'a MasterAgent,
+) -> TaskNetworkDescription<'a> {
     let executor = (task.executor.clone())
         .and_then(|id| agent.executors.get(&(task.grant.framework.clone(), id)));
-    Described {
+    TaskNetworkDescription {
         name: &task.name,
         labels: details.labels.as_ref(),
         discovery: details.discovery.as_deref(),
@@ -64,11 +68,11 @@ fn described<'a>(task: &'a Task, details: &'a mesos::Task, agent: &'a Agent) -> 
     }
 }
 
-impl Member {
+impl NetworkMember {
     /// The member for a task that is being launched. `None` if the task is plain.
-    fn of_launch(id: &TaskId, task: &Task, info: &mesos::TaskInfo) -> Option<Box<Self>> {
+    fn of_launch(id: &TaskId, task: &MasterTask, info: &mesos::TaskInfo) -> Option<Box<Self>> {
         let executor = info.executor.as_ref().and_then(|e| e.container.as_ref());
-        let described = Described {
+        let described = TaskNetworkDescription {
             name: &info.name,
             labels: info.labels.as_ref(),
             discovery: info.discovery.as_deref(),
@@ -78,13 +82,13 @@ impl Member {
         };
         (!described.is_plain()).then(|| {
             let key = (task.grant.framework.clone(), id.clone());
-            Box::new(Self::new(&key, Spec::new(&described)))
+            Box::new(Self::new(&key, TaskNetworkSpec::new(&described)))
         })
     }
 }
 
-impl Network {
-    /// Whether a task has a [`Member`]. A plain task has none at first.
+impl MasterNetworkState {
+    /// Whether a task has a [`NetworkMember`]. A plain task has none at first.
     pub(in super::super) fn is_member(&self, id: &FrameworkId, task_id: &TaskId) -> bool {
         self.members.get(id, task_id).is_some()
     }
@@ -98,7 +102,7 @@ impl Network {
         info: &mesos::TaskInfo,
     ) {
         let task = cluster.task(id, task_id);
-        if let Some(member) = task.and_then(|task| Member::of_launch(task_id, task, info)) {
+        if let Some(member) = task.and_then(|task| NetworkMember::of_launch(task_id, task, info)) {
             self.members.insert((id.clone(), task_id.clone()), member);
             self.refresh_endpoint(cluster, id, task_id);
         }
@@ -128,7 +132,7 @@ impl Network {
 
     /// Adds a running task that is not yet a member: immediately if it is a declared endpoint,
     /// otherwise after a delay if an agent is subscribed.
-    pub(in super::super) fn name_later(
+    pub(in super::super) fn schedule_task_naming(
         &mut self,
         cluster: ClusterTables<'_>,
         id: &FrameworkId,
@@ -137,7 +141,7 @@ impl Network {
         if self.declared.has_task(id, task_id) {
             self.require_member(cluster, &(id.clone(), task_id.clone()));
         } else if self.table.is_watched() {
-            self.slow_lane
+            self.plain_task_queue
                 .push(cluster.now, (id.clone(), task_id.clone()));
         }
     }
@@ -147,21 +151,21 @@ impl Network {
         &mut self,
         cluster: ClusterTables<'_>,
         agent: &AgentId,
-        key: &TaskKey,
+        key: &NetworkTaskKey,
         details: &[u8],
     ) {
         let task = cluster.task(&key.0, &key.1);
-        if !task.is_some_and(|task| task.agent == *agent && task.holds) {
+        if !task.is_some_and(|task| task.agent == *agent && task.holds_resources) {
             return;
         }
         let details = details::decode(details);
-        let verdict = self.early_verdicts.remove(key);
+        let verdict = self.early_readiness.remove(key);
         // Subscribers drop the agent's stale endpoints with this batch, so plain tasks cannot wait.
         let is_needed = verdict.is_some()
             || self.declared.has_task(&key.0, &key.1)
             || self.has_room_for_plain() && self.table.is_watched();
         if let Some(member) = self.member(cluster, key, Some(&details), is_needed) {
-            member.verdict = verdict.or(member.verdict);
+            member.framework_readiness = verdict.or(member.framework_readiness);
             match details.statuses.last() {
                 Some(status) => self.observe_status(cluster, &key.0, &key.1, status),
                 None => self.refresh_endpoint(cluster, &key.0, &key.1),
@@ -173,23 +177,23 @@ impl Network {
     fn member(
         &mut self,
         cluster: ClusterTables<'_>,
-        key: &TaskKey,
+        key: &NetworkTaskKey,
         details: Option<&mesos::Task>,
         is_needed: bool,
-    ) -> Option<&mut Member> {
+    ) -> Option<&mut NetworkMember> {
         let task = cluster.task(&key.0, &key.1)?;
         if !self.is_member(&key.0, &key.1) {
-            let kept;
+            let stored;
             let details = match details {
                 Some(details) => details,
                 None => {
-                    kept = details::decode(&task.details);
-                    &kept
+                    stored = details::decode(&task.details);
+                    &stored
                 }
             };
-            let described = described(task, details, cluster.agents.get(&task.agent)?);
+            let described = describe_task(task, details, cluster.agents.get(&task.agent)?);
             if is_needed || !described.is_plain() {
-                let mut member = Member::new(key, Spec::new(&described));
+                let mut member = NetworkMember::new(key, TaskNetworkSpec::new(&described));
                 member.is_recovered = true;
                 self.members.insert(key.clone(), Box::new(member));
             }
@@ -198,9 +202,9 @@ impl Network {
     }
 
     /// Makes a plain task a member at once, because it is a declared endpoint.
-    pub(super) fn require_member(&mut self, cluster: ClusterTables<'_>, key: &TaskKey) {
+    pub(super) fn require_member(&mut self, cluster: ClusterTables<'_>, key: &NetworkTaskKey) {
         let task = cluster.task(&key.0, &key.1);
-        if task.is_some_and(|task| task.holds) && !self.is_member(&key.0, &key.1) {
+        if task.is_some_and(|task| task.holds_resources) && !self.is_member(&key.0, &key.1) {
             self.member(cluster, key, None, true);
             self.refresh_endpoint(cluster, &key.0, &key.1);
         }
@@ -210,10 +214,11 @@ impl Network {
         self.table.n_endpoints() < PLAIN_ENDPOINTS_MAX
     }
 
-    fn add_plain_task(&mut self, cluster: ClusterTables<'_>, key: &TaskKey) {
+    fn add_plain_task(&mut self, cluster: ClusterTables<'_>, key: &NetworkTaskKey) {
         let task = cluster.task(&key.0, &key.1);
-        let is_waiting =
-            |task: &Task| task.state == TaskState::TaskRunning && !self.is_member(&key.0, &key.1);
+        let is_waiting = |task: &MasterTask| {
+            task.state == TaskState::TaskRunning && !self.is_member(&key.0, &key.1)
+        };
         if task.is_some_and(is_waiting) && self.has_room_for_plain() {
             self.member(cluster, key, None, true);
             self.refresh_endpoint(cluster, &key.0, &key.1);
@@ -228,17 +233,17 @@ impl Network {
         }
     }
 
-    pub(super) fn run_slow_lane(&mut self, cluster: ClusterTables<'_>) {
-        let (lane, now) = (&mut self.slow_lane, cluster.now);
-        if lane.next_run().is_none_or(|at| at > now) {
+    pub(super) fn run_plain_task_queue(&mut self, cluster: ClusterTables<'_>) {
+        let (plain_tasks, now) = (&mut self.plain_task_queue, cluster.now);
+        if plain_tasks.next_run().is_none_or(|at| at > now) {
             return;
         }
-        lane.ran_at = now;
-        let n_due = lane.queue.partition_point(|(due, _)| *due <= now);
-        for (_, key) in Vec::from_iter(lane.queue.drain(..n_due)) {
+        plain_tasks.ran_at = now;
+        let n_due = plain_tasks.queue.partition_point(|(due, _)| *due <= now);
+        for (_, key) in Vec::from_iter(plain_tasks.queue.drain(..n_due)) {
             self.add_plain_task(cluster, &key);
         }
-        self.table.catch_up();
+        self.table.flush_lazy_removals();
     }
 
     /// `Call.readiness`. A task may have ended meanwhile, so unknown ids are no error.
@@ -249,10 +254,10 @@ impl Network {
         readiness: &allot::Readiness,
     ) -> Result<(), ReadinessReportError> {
         let count = readiness.ready.len() + readiness.not_ready.len();
-        if count > VERDICTS_MAX {
+        if count > READINESS_IDS_MAX {
             return Err(ReadinessReportError::TooManyTasks {
                 count,
-                limit: VERDICTS_MAX,
+                limit: READINESS_IDS_MAX,
             });
         }
         let mut verdicts = Vec::with_capacity(count);
@@ -265,12 +270,14 @@ impl Network {
         }
         for (key, is_ready) in verdicts {
             if let Some(member) = self.member(cluster, &key, None, true) {
-                member.verdict = Some(is_ready);
+                member.framework_readiness = Some(is_ready);
                 self.refresh_endpoint(cluster, &key.0, &key.1);
                 continue;
             }
-            let early = &mut self.early_verdicts;
-            if early.contains_key(&key) || !self.awaited.is_empty() && early.len() < VERDICTS_MAX {
+            let early = &mut self.early_readiness;
+            if early.contains_key(&key)
+                || !self.awaited_agents.is_empty() && early.len() < READINESS_IDS_MAX
+            {
                 early.insert(key, is_ready);
             }
         }
@@ -306,11 +313,14 @@ impl Network {
         let now = cluster.now;
         let key = (id.clone(), task_id.clone());
         member.advance(task.state);
-        member.is_probed_ready = task.newest.as_ref().map(|own| own.lifecycle.ready());
-        let is_live = task.holds && member.stage != Stage::Ended;
+        member.is_probed_ready = task
+            .latest_lifecycle
+            .as_ref()
+            .map(|own| own.lifecycle.ready());
+        let is_live = task.holds_resources && member.stage != NetworkMemberStage::Ended;
         if !is_live {
             member.leave(&key, &mut self.services);
-            self.troubled.remove(&key);
+            self.tasks_with_problems.remove(&key);
         } else if member.memberships.is_none() {
             let role = task.grant.role.as_str();
             let problems = member.join((&key, role), &self.domains, &mut self.services);
@@ -322,12 +332,12 @@ impl Network {
                 });
             }
             match problems.is_empty() {
-                true => self.troubled.remove(&key),
-                false => self.troubled.insert(key.clone()),
+                true => self.tasks_with_problems.remove(&key),
+                false => self.tasks_with_problems.insert(key.clone()),
             };
             member.problems = problems;
         }
-        let row = (is_live && member.stage >= Stage::Running)
+        let row = (is_live && member.stage >= NetworkMemberStage::Running)
             .then(|| endpoint::row(task, member, &self.domains.owned_by(id), &self.services));
         let serves =
             |row: &allot::NetworkEndpoint| row.ready != Some(false) && !row.backends.is_empty();
@@ -339,7 +349,7 @@ impl Network {
         if row.is_some() || !member.spec.is_plain {
             self.table.set_endpoint(&member.id, row);
         } else if self.table.remove_endpoint_lazily(&member.id) {
-            self.slow_lane.push(now, key.clone());
+            self.plain_task_queue.push(now, key.clone());
         }
 
         self.refresh_declared(cluster, &key);

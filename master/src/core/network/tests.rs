@@ -1,4 +1,4 @@
-//! Tests of [`Network`] through its inputs and actions.
+//! Tests of [`MasterNetworkState`] through its inputs and actions.
 
 use std::time::Duration;
 
@@ -10,8 +10,12 @@ use crate::core::tables::fixture::ClusterFixture;
 const MASTER_PORT: u32 = 5050;
 
 /// A network to which the agent has subscribed.
-fn subscribed(cluster: &ClusterFixture) -> Network {
-    let mut network = Network::new(&NetworkConfig::default(), MASTER_PORT, &Namespace::new());
+fn subscribed(cluster: &ClusterFixture) -> MasterNetworkState {
+    let mut network = MasterNetworkState::new(
+        &NetworkConfig::default(),
+        MASTER_PORT,
+        &StoreNamespace::new(),
+    );
     network.recover_network(cluster.tables(), Some("master"));
     let (conn, report) = (ClusterFixture::AGENT_CONN, allot::NetworkReport::default());
     network.on_network_report(cluster.tables(), conn, &cluster.agent, report);
@@ -19,7 +23,7 @@ fn subscribed(cluster: &ClusterFixture) -> Network {
     network
 }
 
-fn actions(network: &mut Network) -> Vec<NetworkAction> {
+fn actions(network: &mut MasterNetworkState) -> Vec<NetworkAction> {
     std::iter::from_fn(|| network.poll_action()).collect()
 }
 
@@ -55,7 +59,7 @@ fn a_plain_task_is_a_member_from_its_first_second_until_it_is_forgotten() {
     let (id, info) = (cluster.framework.clone(), plain_task());
     let task = cluster.run(&info);
     network.on_task_launched(cluster.tables(), &id, &task, &info);
-    network.name_later(cluster.tables(), &id, &task);
+    network.schedule_task_naming(cluster.tables(), &id, &task);
     network.on_network_time(cluster.tables());
     assert!(!network.is_member(&id, &task));
 
@@ -72,7 +76,7 @@ fn a_plain_task_is_a_member_from_its_first_second_until_it_is_forgotten() {
 fn only_the_first_refused_commit_is_announced() {
     let mut network = subscribed(&ClusterFixture::new());
     actions(&mut network);
-    let refusal = Refusal::Exhausted("the store is full".to_owned());
+    let refusal = MasterRequestError::Exhausted("the store is full".to_owned());
     network.on_commit_refused(&refusal);
     network.on_commit_refused(&refusal);
     assert!(matches!(

@@ -8,18 +8,18 @@ use allotment_proto::allot::{
 };
 use allotment_types::Timestamp;
 
-use super::super::agents::agent::Agent;
+use super::super::agents::agent::MasterAgent;
 use super::super::tables::ClusterTables;
-use super::super::tasks::task::Task;
+use super::super::tasks::task::MasterTask;
 use super::super::views::count;
 use super::super::views::metrics::NetworkMetrics;
-use super::Network;
-use super::member::{Member, Unready};
-use super::service::Service;
+use super::MasterNetworkState;
+use super::member::{NetworkMember, NotReadyReason};
+use super::service::NetworkServiceState;
 use super::tasks::PLAIN_ENDPOINTS_MAX;
-use super::{TaskKey, labels, range_from_wire};
+use super::{NetworkTaskKey, labels, range_from_wire};
 
-impl Network {
+impl MasterNetworkState {
     pub(in super::super) fn network_view(
         &self,
         cluster: ClusterTables<'_>,
@@ -31,31 +31,32 @@ impl Network {
             tunnel_port: config.tunnel_port.into(),
             ..Default::default()
         };
-        let asked = request.service.as_deref().map(str::to_ascii_lowercase);
-        let asked = asked.as_deref().map(|asked| asked.trim_end_matches('.'));
-        let mut troubled = match asked {
-            None => self.troubled.iter().collect(),
+        let query = request.service.as_deref().map(str::to_ascii_lowercase);
+        let query = query.as_deref().map(|query| query.trim_end_matches('.'));
+        let mut tasks_with_problems = match query {
+            None => self.tasks_with_problems.iter().collect(),
             Some(_) => BTreeSet::new(),
         };
         for (name, service) in self.services.iter() {
             let mut shown = self.service_view(cluster, name, service);
-            if let Some(asked) = asked {
-                if !is_meant(&shown, asked) {
+            if let Some(query) = query {
+                if !matches_query(&shown, query) {
                     continue;
                 }
                 let members = self.members(cluster, service);
                 shown.endpoints = members
                     .map(|found| self.endpoint_view(cluster, service, found))
                     .collect();
-                troubled.extend(&service.members);
+                tasks_with_problems.extend(&service.members);
             }
             view.problems
-                .extend(self.service_problems(cluster, &shown, service, asked.is_some()));
+                .extend(self.service_problems(cluster, &shown, service, query.is_some()));
             view.services.push(shown);
         }
-        view.problems.extend(self.task_problems(cluster, troubled));
-        self.add_declared(cluster, &mut view, asked);
-        if asked.is_none() {
+        view.problems
+            .extend(self.task_problems(cluster, tasks_with_problems));
+        self.add_declared(cluster, &mut view, query);
+        if query.is_none() {
             view.agents = cluster
                 .agents
                 .values()
@@ -68,7 +69,7 @@ impl Network {
 
     pub(in super::super) fn network_metrics(&self, cluster: ClusterTables<'_>) -> NetworkMetrics {
         let used = || self.services.iter().filter(|(_, s)| !s.members.is_empty());
-        let is_down = |service: &Service| {
+        let is_down = |service: &NetworkServiceState| {
             self.members(cluster, service)
                 .all(|(_, task, member)| !may_serve(task, member))
         };
@@ -83,8 +84,8 @@ impl Network {
     fn find_member<'a>(
         &'a self,
         cluster: ClusterTables<'a>,
-        key: &'a TaskKey,
-    ) -> Option<Found<'a>> {
+        key: &'a NetworkTaskKey,
+    ) -> Option<NetworkMemberRef<'a>> {
         let task = cluster.task(&key.0, &key.1)?;
         Some((key, task, self.members.get(&key.0, &key.1)?))
     }
@@ -92,15 +93,15 @@ impl Network {
     fn members<'a>(
         &'a self,
         cluster: ClusterTables<'a>,
-        service: &'a Service,
-    ) -> impl Iterator<Item = Found<'a>> {
+        service: &'a NetworkServiceState,
+    ) -> impl Iterator<Item = NetworkMemberRef<'a>> {
         service
             .members
             .iter()
             .filter_map(move |key| self.find_member(cluster, key))
     }
 
-    fn peer_view(&self, agent: &Agent) -> NetworkAgentView {
+    fn peer_view(&self, agent: &MasterAgent) -> NetworkAgentView {
         let row = self.table.peer(&agent.id);
         let subnet = row.and_then(|row| range_from_wire(row.subnet.as_ref()?));
         let table = match self.feed.is_current(&agent.id) {
@@ -125,7 +126,7 @@ impl Network {
         &self,
         cluster: ClusterTables<'_>,
         name: &str,
-        service: &Service,
+        service: &NetworkServiceState,
     ) -> NetworkServiceView {
         let claim = &service.claim;
         let ready = self
@@ -151,8 +152,8 @@ impl Network {
     fn endpoint_view(
         &self,
         cluster: ClusterTables<'_>,
-        service: &Service,
-        (key, task, member): Found<'_>,
+        service: &NetworkServiceState,
+        (key, task, member): NetworkMemberRef<'_>,
     ) -> NetworkEndpointView {
         let row = self.table.endpoint(&member.id);
         let is_own = |frontend: &allot::NetworkFrontend| match frontend.is_published() {
@@ -185,8 +186,8 @@ impl Network {
         &self,
         cluster: ClusterTables<'_>,
         shown: &NetworkServiceView,
-        service: &Service,
-        is_asked_for: bool,
+        service: &NetworkServiceState,
+        is_queried: bool,
     ) -> Vec<NetworkProblem> {
         let problem = |kind: &str, message| NetworkProblem {
             role: Some(shown.role.clone()),
@@ -221,7 +222,7 @@ impl Network {
             }
             // The service was most likely removed on purpose, so it is listed as a problem only
             // when it is queried.
-            (None, Some(_)) if is_asked_for => {
+            (None, Some(_)) if is_queried => {
                 "no ready backends, so connections are refused (it has no tasks); start an \
                  instance, unless you removed the service"
                     .to_owned()
@@ -237,7 +238,7 @@ impl Network {
     fn task_problems(
         &self,
         cluster: ClusterTables<'_>,
-        keys: BTreeSet<&TaskKey>,
+        keys: BTreeSet<&NetworkTaskKey>,
     ) -> Vec<NetworkProblem> {
         let (mut seen, mut problems) = (BTreeSet::new(), Vec::new());
         for (key, task, member) in keys
@@ -286,12 +287,12 @@ impl Network {
     }
 }
 
-type Found<'a> = (&'a TaskKey, &'a Task, &'a Member);
+type NetworkMemberRef<'a> = (&'a NetworkTaskKey, &'a MasterTask, &'a NetworkMember);
 
-fn may_serve(task: &Task, member: &Member) -> bool {
+fn may_serve(task: &MasterTask, member: &NetworkMember) -> bool {
     matches!(
         member.readiness(task.kill.is_some()),
-        Ok(()) | Err(Unready::Unknown)
+        Ok(()) | Err(NotReadyReason::Unknown)
     )
 }
 
@@ -305,11 +306,11 @@ fn public_problem(kind: &str, subject: &str, message: String) -> NetworkProblem 
     }
 }
 
-pub(super) fn is_meant(service: &NetworkServiceView, asked: &str) -> bool {
+pub(super) fn matches_query(service: &NetworkServiceView, query: &str) -> bool {
     let mut names = service.names.iter().chain([&service.name]);
     let is_start = |rest: &str| rest.is_empty() || rest.starts_with('.');
-    service.vip.as_deref() == Some(asked)
-        || names.any(|name| name.strip_prefix(asked).is_some_and(is_start))
+    service.vip.as_deref() == Some(query)
+        || names.any(|name| name.strip_prefix(query).is_some_and(is_start))
 }
 
 pub(super) fn dotted(address: u32) -> String {

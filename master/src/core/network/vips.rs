@@ -9,7 +9,7 @@ use super::NetworkConfig;
 use super::error::VipAssignmentError;
 
 #[derive(Debug)]
-pub(super) struct Vips {
+pub(super) struct VirtualIpAllocator {
     /// Every range that may hold a virtual IP.
     ranges: Vec<Ipv4Net>,
     /// The range to allocate from.
@@ -22,7 +22,7 @@ pub(super) struct Vips {
     next: u32,
 }
 
-impl Vips {
+impl VirtualIpAllocator {
     pub(super) fn new(config: &NetworkConfig) -> Self {
         let pool = config.vip_range;
         let (first, end) = bounds(pool);

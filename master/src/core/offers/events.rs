@@ -2,22 +2,22 @@
 //!
 //! A busy framework responds to thousands of offers a second. The first is published immediately,
 //! together with any others from the same turn. After that, each framework and outcome gets at most
-//! one summary event every [`QUIET`]. The summaries count every offer. The events sent to
-//! frameworks themselves are not affected.
+//! one summary event every [`OFFER_EVENT_INTERVAL`]. The summaries count every offer. The events
+//! sent to frameworks themselves are not affected.
 
 use std::time::Duration;
 
 use allotment_types::{AgentId, Fixed, Resources, Timestamp};
 
-use crate::core::text::brief;
+use crate::core::text::format_resources_brief;
 
 /// The minimum interval between two events of one framework and outcome: frequent enough to follow
 /// by eye, and at most fifty events a second.
-const QUIET: Duration = Duration::from_millis(100);
+const OFFER_EVENT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The outcome of an offer, in Mesos terms.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in super::super) enum Fate {
+pub(in super::super) enum OfferOutcome {
     /// The offer was sent.
     Sent,
     /// The offer was accepted and used for this many tasks, possibly none.
@@ -32,79 +32,79 @@ pub(in super::super) enum Fate {
 
 /// The outcomes of one framework's offers since its last published events.
 #[derive(Debug, Default)]
-pub(in super::super) struct OfferNews {
+pub(in super::super) struct PendingOfferEvents {
     /// One entry for each kind of outcome, in order of first occurrence.
-    fates: Vec<OneFate>,
+    outcomes: Vec<OfferOutcomeSlot>,
 }
 
 #[derive(Debug)]
-struct OneFate {
+struct OfferOutcomeSlot {
     kind: &'static str,
-    quiet_until: Timestamp,
-    sum: Option<Sum>,
+    next_event_at: Timestamp,
+    summary: Option<OfferEventSummary>,
 }
 
 #[derive(Debug)]
-struct Sum {
+struct OfferEventSummary {
     /// The first outcome, with the total number of tasks and the longest filter duration.
-    fate: Fate,
+    outcome: OfferOutcome,
     n_offers: usize,
-    amount: Amount,
+    amount: SummarizedResources,
     /// The agent's id and hostname, if all offers were for one agent.
     agent: Option<(AgentId, String)>,
 }
 
-impl OfferNews {
+impl PendingOfferEvents {
     /// Adds offers for one agent, whose display name is `hostname`. Returns when the event is due,
     /// unless it is already scheduled.
     pub(in super::super) fn add(
         &mut self,
         now: Timestamp,
-        fate: Fate,
+        outcome: OfferOutcome,
         n_offers: usize,
         resources: &Resources,
         agent: &AgentId,
         hostname: impl FnOnce() -> String,
     ) -> Option<Timestamp> {
-        let kind = fate.kind();
-        let at = self.fates.iter().position(|one| one.kind == kind);
+        let kind = outcome.kind();
+        let at = self.outcomes.iter().position(|one| one.kind == kind);
         let at = at.unwrap_or_else(|| {
-            self.fates.push(OneFate {
+            self.outcomes.push(OfferOutcomeSlot {
                 kind,
-                quiet_until: Timestamp::ZERO,
-                sum: None,
+                next_event_at: Timestamp::ZERO,
+                summary: None,
             });
-            self.fates.len() - 1
+            self.outcomes.len() - 1
         });
-        let one = self.fates.get_mut(at)?;
-        if let Some(sum) = &mut one.sum {
-            sum.add(fate, n_offers, resources, agent);
+        let one = self.outcomes.get_mut(at)?;
+        if let Some(sum) = &mut one.summary {
+            sum.add(outcome, n_offers, resources, agent);
             return None;
         }
-        one.sum = Some(Sum {
-            fate,
+        one.summary = Some(OfferEventSummary {
+            outcome,
             n_offers,
-            amount: Amount::One(resources.clone()),
+            amount: SummarizedResources::One(resources.clone()),
             agent: Some((agent.clone(), hostname())),
         });
-        Some(one.quiet_until.max(now))
+        Some(one.next_event_at.max(now))
     }
 
     /// Removes the sums whose quiet period is over, and describes them for the framework `name`.
     pub(in super::super) fn take_due(&mut self, now: Timestamp, name: &str) -> Vec<OfferSummary> {
         let mut due = Vec::new();
-        for one in &mut self.fates {
+        for one in &mut self.outcomes {
             // Outcomes that are not due yet have their own timers.
-            if one.quiet_until > now {
+            if one.next_event_at > now {
                 continue;
             }
-            let Some(sum) = one.sum.take() else {
+            let Some(sum) = one.summary.take() else {
                 continue;
             };
-            one.quiet_until = now + QUIET;
+            one.next_event_at = now + OFFER_EVENT_INTERVAL;
             due.push(OfferSummary {
                 kind: one.kind,
-                message: sum.sentence(name),
+                message: sum.message(name),
                 agent: sum.agent.map(|(id, _)| id),
             });
         }
@@ -123,7 +123,7 @@ pub(in super::super) struct OfferSummary {
 
 /// The resources of the offers in a summary.
 #[derive(Debug)]
-enum Amount {
+enum SummarizedResources {
     /// All resources of a single offer.
     One(Resources),
     /// The CPUs and memory of several offers, as plain numbers: a bundle for each of ten thousand
@@ -131,7 +131,7 @@ enum Amount {
     Several { cpus: Fixed, mem: Fixed },
 }
 
-impl Amount {
+impl SummarizedResources {
     fn and(&self, more: &Resources) -> Self {
         let (cpus, mem) = match self {
             Self::One(first) => (first.cpus(), first.mem()),
@@ -151,7 +151,7 @@ impl Amount {
     }
 }
 
-impl Fate {
+impl OfferOutcome {
     fn and(self, other: Self) -> Self {
         match (self, other) {
             (Self::Accepted { n_tasks }, Self::Accepted { n_tasks: more }) => Self::Accepted {
@@ -180,9 +180,15 @@ impl Fate {
     }
 }
 
-impl Sum {
-    fn add(&mut self, fate: Fate, n_offers: usize, resources: &Resources, agent: &AgentId) {
-        self.fate = self.fate.and(fate);
+impl OfferEventSummary {
+    fn add(
+        &mut self,
+        outcome: OfferOutcome,
+        n_offers: usize,
+        resources: &Resources,
+        agent: &AgentId,
+    ) {
+        self.outcome = self.outcome.and(outcome);
         self.n_offers += n_offers;
         self.amount = self.amount.and(resources);
         if self.agent.as_ref().is_some_and(|(known, _)| known != agent) {
@@ -191,8 +197,11 @@ impl Sum {
     }
 
     /// The human-readable event message for the framework called `name`.
-    fn sentence(&self, name: &str) -> String {
-        let (n_offers, resources) = (&self.n_offers, brief(&self.amount.resources()));
+    fn message(&self, name: &str) -> String {
+        let (n_offers, resources) = (
+            &self.n_offers,
+            format_resources_brief(&self.amount.resources()),
+        );
         let place = match &self.agent {
             Some((_, hostname)) => format!(" on {hostname}"),
             None => String::new(),
@@ -201,24 +210,28 @@ impl Sum {
             1 => "an offer".to_owned(),
             n => format!("{n} offers"),
         };
-        match self.fate {
-            Fate::Sent if *n_offers == 1 => format!("{name} is offered {resources}{place}"),
-            Fate::Sent => format!("{name} gets {offers}{place} with a total of {resources}"),
-            Fate::Accepted { n_tasks: 0 } => {
+        match self.outcome {
+            OfferOutcome::Sent if *n_offers == 1 => format!("{name} is offered {resources}{place}"),
+            OfferOutcome::Sent => {
+                format!("{name} gets {offers}{place} with a total of {resources}")
+            }
+            OfferOutcome::Accepted { n_tasks: 0 } => {
                 format!("{name} accepts {offers}{place} and launches nothing")
             }
-            Fate::Accepted { n_tasks } => {
+            OfferOutcome::Accepted { n_tasks } => {
                 let tasks = if n_tasks == 1 { "task" } else { "tasks" };
                 format!(
                     "{name} accepts {offers}{place} and launches {n_tasks} {tasks} with {resources}"
                 )
             }
-            Fate::Declined { refuse_for } => format!(
+            OfferOutcome::Declined { refuse_for } => format!(
                 "{name} declines {offers}{place} with {resources} for {} s",
                 refuse_for.as_secs_f64()
             ),
-            Fate::Rescinded => format!("rescinded {offers}{place} with {resources} from {name}"),
-            Fate::Expired { refuse_for } => format!(
+            OfferOutcome::Rescinded => {
+                format!("rescinded {offers}{place} with {resources} from {name}")
+            }
+            OfferOutcome::Expired { refuse_for } => format!(
                 "{name} did not respond in time to {offers}{place} with {resources}; the \
                  resources are rescinded and withheld from it for {} s",
                 refuse_for.as_secs_f64()

@@ -10,14 +10,14 @@ use allotment_proto::mesos::maintenance::{InverseOfferStatus, inverse_offer_stat
 use allotment_proto::{allot, mesos, scheduler};
 use allotment_types::{AgentId, FrameworkId, Timestamp};
 
-use super::Offers;
-use crate::core::agents::agent::Agent;
+use super::OfferTracker;
+use crate::core::agents::agent::MasterAgent;
 use crate::core::out::event_of;
 use crate::core::tables::ClusterTables;
 
 /// A framework's decision on an inverse offer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in super::super) enum Said {
+pub(in super::super) enum InverseOfferDecision {
     /// The framework has not responded yet.
     Asked,
     /// The framework will vacate the agent in time.
@@ -28,8 +28,8 @@ pub(in super::super) enum Said {
 
 /// A framework's decision on an inverse offer, with its time.
 #[derive(Debug, Clone, Copy)]
-pub(in super::super) struct Answer {
-    said: Said,
+pub(in super::super) struct InverseOfferResponse {
+    decision: InverseOfferDecision,
     since: Timestamp,
 }
 
@@ -37,20 +37,20 @@ pub(in super::super) struct Answer {
 #[derive(Debug, Default)]
 pub(super) struct InverseOffers(BTreeMap<u64, (FrameworkId, AgentId)>);
 
-impl Answer {
-    pub(in super::super) const fn new(said: Said, since: Timestamp) -> Self {
-        Self { said, since }
+impl InverseOfferResponse {
+    pub(in super::super) const fn new(decision: InverseOfferDecision, since: Timestamp) -> Self {
+        Self { decision, since }
     }
 
-    pub(in super::super) const fn said(self) -> Said {
-        self.said
+    pub(in super::super) const fn said(self) -> InverseOfferDecision {
+        self.decision
     }
 
     pub(in super::super) fn status(self, framework: &FrameworkId) -> InverseOfferStatus {
-        let status = match self.said {
-            Said::Asked => inverse_offer_status::Status::Unknown,
-            Said::Accepted => inverse_offer_status::Status::Accept,
-            Said::Declined => inverse_offer_status::Status::Decline,
+        let status = match self.decision {
+            InverseOfferDecision::Asked => inverse_offer_status::Status::Unknown,
+            InverseOfferDecision::Accepted => inverse_offer_status::Status::Accept,
+            InverseOfferDecision::Declined => inverse_offer_status::Status::Decline,
         };
         InverseOfferStatus {
             status: status.into(),
@@ -60,14 +60,14 @@ impl Answer {
     }
 }
 
-impl Offers {
+impl OfferTracker {
     /// Records an inverse offer. Returns its wire form, and the answer to keep until one arrives.
     pub(in super::super) fn make_inverse(
         &mut self,
         now: Timestamp,
         asked: InverseAllocation,
-        agent: &Agent,
-    ) -> (mesos::InverseOffer, Answer) {
+        agent: &MasterAgent,
+    ) -> (mesos::InverseOffer, InverseOfferResponse) {
         let number = self.next_number();
         let wire = mesos::InverseOffer {
             id: self.wire_id(number),
@@ -80,7 +80,10 @@ impl Offers {
         self.inverse
             .0
             .insert(number, (asked.framework, asked.agent));
-        (wire, Answer::new(Said::Asked, now))
+        (
+            wire,
+            InverseOfferResponse::new(InverseOfferDecision::Asked, now),
+        )
     }
 
     /// Removes an inverse offer if it was made to `framework`, and returns its agent.
@@ -133,7 +136,9 @@ impl Offers {
                 url: agent.wire_url.clone(),
                 framework_id: framework.into(),
                 agent_id: Some(id.into()),
-                unavailability: unavailability_to_wire(agent.maintenance.absence()?),
+                unavailability: unavailability_to_wire(
+                    agent.maintenance.announced_unavailability()?,
+                ),
                 resources: Vec::new(),
             })
         };
@@ -143,20 +148,20 @@ impl Offers {
 
 pub(in super::super) fn answer_views(
     cluster: ClusterTables<'_>,
-    agent: &Agent,
+    agent: &MasterAgent,
 ) -> Vec<allot::InverseAnswer> {
-    let view = |(id, answer): (&FrameworkId, &Answer)| allot::InverseAnswer {
+    let view = |(id, answer): (&FrameworkId, &InverseOfferResponse)| allot::InverseAnswer {
         framework_id: id.to_string(),
         framework_name: cluster.framework_name(id),
-        answer: match answer.said {
-            Said::Asked => "asked",
-            Said::Accepted => "accepted",
-            Said::Declined => "declined",
+        answer: match answer.decision {
+            InverseOfferDecision::Asked => "asked",
+            InverseOfferDecision::Accepted => "accepted",
+            InverseOfferDecision::Declined => "declined",
         }
         .to_owned(),
         since: answer.since.as_secs_f64(),
     };
-    agent.answers.iter().map(view).collect()
+    agent.inverse_responses.iter().map(view).collect()
 }
 
 /// Converts an unavailability to its wire format.

@@ -4,8 +4,9 @@
 //! - `silence`: nobody answers. `inverse`: offers to leave an agent.
 //! - `events`: what people hear of offers.
 //!
-//! [`Offers`] owns the outstanding offers and the schedule of allocation rounds. It reads agents and
-//! frameworks and returns events; `routing/offers.rs` sends them and calls the allocator.
+//! [`OfferTracker`] owns the outstanding offers and the schedule of allocation rounds. It reads
+//! agents and frameworks and returns events; `routing/offers.rs` sends them and calls the
+//! allocator.
 
 pub(super) mod events;
 pub(super) mod inverse;
@@ -23,8 +24,8 @@ use allotment_proto::{allot, features, mesos, scheduler};
 use allotment_types::{AgentId, FrameworkId, Timestamp};
 use prost::Message;
 
-use super::agents::agent::Agent;
-use super::frameworks::framework::Framework;
+use super::agents::agent::MasterAgent;
+use super::frameworks::framework::MasterFramework;
 
 use super::out::event_of;
 use inverse::{InverseOffers, unavailability_to_wire};
@@ -42,17 +43,17 @@ const REFUSE_DEFAULT: Duration = Duration::from_secs(5);
 const REFUSE_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// The offers and plan updates that a round sends to each framework.
-pub(super) type Outgoing = BTreeMap<FrameworkId, RoundNews>;
+pub(super) type OfferBatches = BTreeMap<FrameworkId, FrameworkOfferBatch>;
 
 #[derive(Debug, Default)]
-pub(super) struct RoundNews {
+pub(super) struct FrameworkOfferBatch {
     offers: Vec<mesos::Offer>,
     pub(super) plan: Option<Box<allot::PlanUpdate>>,
 }
 
 /// Resources that a framework may use until `expires_at`.
 #[derive(Debug)]
-pub(super) struct Offer {
+pub(super) struct OutstandingOffer {
     pub(super) grant: Grant,
     pub(super) agent: AgentId,
     pub(super) expires_at: Timestamp,
@@ -70,29 +71,29 @@ pub(super) struct OfferTiming {
 
 /// The outstanding offers, and when the next round is due.
 #[derive(Debug)]
-pub(super) struct Offers {
+pub(super) struct OfferTracker {
     /// Offers are numbered; on the wire `<masterId>-O<number>`.
     prefix: String,
     next: u64,
     /// The first offer number that the current step may assign.
     first_fresh: u64,
     /// All offers have the same timeout, so the first one expires first.
-    outstanding: BTreeMap<u64, Offer>,
+    outstanding: BTreeMap<u64, OutstandingOffer>,
     inverse: InverseOffers,
     timeout: Duration,
     coalesce: Duration,
     interval: Duration,
     /// Whether a change requires an allocation round.
-    wanted: bool,
+    round_requested: bool,
     /// When the round was first requested, measured at the end of the requesting step.
-    wanted_since: Option<Timestamp>,
+    round_requested_since: Option<Timestamp>,
     /// Whether the last round is unfinished. It continues as soon as the queued inputs are
     /// processed.
     unfinished: bool,
     last_round: Option<Timestamp>,
 }
 
-impl Offers {
+impl OfferTracker {
     pub(super) fn new(master_id: &str, timing: OfferTiming) -> Self {
         Self {
             prefix: format!("{master_id}-O"),
@@ -103,8 +104,8 @@ impl Offers {
             timeout: timing.timeout,
             coalesce: timing.coalesce,
             interval: timing.interval,
-            wanted: false,
-            wanted_since: None,
+            round_requested: false,
+            round_requested_since: None,
             unfinished: false,
             last_round: None,
         }
@@ -114,18 +115,21 @@ impl Offers {
         self.outstanding.len()
     }
 
-    pub(super) fn get(&self, number: u64) -> Option<&Offer> {
+    pub(super) fn get(&self, number: u64) -> Option<&OutstandingOffer> {
         self.outstanding.get(&number)
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = (u64, &Offer)> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (u64, &OutstandingOffer)> {
         self.outstanding
             .iter()
             .map(|(number, offer)| (*number, offer))
     }
 
     /// The offers with higher numbers than `after`.
-    pub(super) fn after(&self, after: Option<u64>) -> impl Iterator<Item = (u64, &Offer)> {
+    pub(super) fn after(
+        &self,
+        after: Option<u64>,
+    ) -> impl Iterator<Item = (u64, &OutstandingOffer)> {
         let later = self
             .outstanding
             .range(after.map_or(0, |number| number + 1)..);
@@ -137,7 +141,7 @@ impl Offers {
         &self,
         now: Timestamp,
         age: Duration,
-    ) -> impl Iterator<Item = (u64, &Offer)> {
+    ) -> impl Iterator<Item = (u64, &OutstandingOffer)> {
         self.iter()
             .take_while(move |(_, offer)| offer.expires_at + age <= now + self.timeout)
     }
@@ -168,13 +172,13 @@ impl Offers {
     }
 
     pub(super) fn end_step(&mut self, now: Timestamp) {
-        if self.wanted {
-            self.wanted_since.get_or_insert(now);
+        if self.round_requested {
+            self.round_requested_since.get_or_insert(now);
         }
     }
 
     /// The offers made in the latest step.
-    pub(super) fn fresh(&self) -> impl Iterator<Item = (u64, &Offer)> {
+    pub(super) fn fresh(&self) -> impl Iterator<Item = (u64, &OutstandingOffer)> {
         let fresh = self.outstanding.range(self.first_fresh..);
         fresh.map(|(number, offer)| (*number, offer))
     }
@@ -199,8 +203,8 @@ impl Offers {
     }
 
     /// Requests an allocation round. Changes in quick succession share one round.
-    pub(super) fn want_round(&mut self) {
-        self.wanted = true;
+    pub(super) fn request_round(&mut self) {
+        self.round_requested = true;
     }
 
     /// The time of the next round. `wake` gives the earliest deadline of the allocator and the planner.
@@ -216,7 +220,7 @@ impl Offers {
             return last;
         }
         let soonest = last + self.coalesce;
-        if self.wanted {
+        if self.round_requested {
             return soonest;
         }
         let regular = last + self.interval;
@@ -225,9 +229,9 @@ impl Offers {
 
     /// Starts the round that was scheduled for `due`. Returns how long ago it was requested or due.
     pub(super) fn begin_round(&mut self, now: Timestamp, due: Option<Timestamp>) -> Duration {
-        let due = due.filter(|_| !self.wanted);
-        let since = self.wanted_since.take().or(due);
-        self.wanted = false;
+        let due = due.filter(|_| !self.round_requested);
+        let since = self.round_requested_since.take().or(due);
+        self.round_requested = false;
         self.last_round = Some(now);
         now.since(since.unwrap_or(now))
     }
@@ -241,10 +245,10 @@ impl Offers {
         &mut self,
         now: Timestamp,
         allocation: Allocation,
-        agent: &Agent,
-        framework: &Framework,
-        outgoing: &mut Outgoing,
-    ) -> (u64, &Offer) {
+        agent: &MasterAgent,
+        framework: &MasterFramework,
+        outgoing: &mut OfferBatches,
+    ) -> (u64, &OutstandingOffer) {
         let number = self.next_number();
         let wire = offer_to_wire(self.id(number), &allocation, agent, framework);
         let Allocation {
@@ -258,7 +262,7 @@ impl Offers {
             .or_default()
             .offers
             .push(wire);
-        let offer = Offer {
+        let offer = OutstandingOffer {
             grant: Grant {
                 framework,
                 role,
@@ -271,7 +275,7 @@ impl Offers {
     }
 
     /// Removes an outstanding offer.
-    pub(super) fn take(&mut self, number: u64) -> Option<Offer> {
+    pub(super) fn take(&mut self, number: u64) -> Option<OutstandingOffer> {
         self.outstanding.remove(&number)
     }
 
@@ -290,7 +294,7 @@ impl Offers {
     }
 }
 
-impl RoundNews {
+impl FrameworkOfferBatch {
     pub(super) fn n_offers(&self) -> u64 {
         self.offers.len() as u64
     }
@@ -336,8 +340,8 @@ pub(super) fn offers_event(
 pub(super) fn offer_to_wire(
     id: String,
     allocation: &Allocation,
-    agent: &Agent,
-    framework: &Framework,
+    agent: &MasterAgent,
+    framework: &MasterFramework,
 ) -> mesos::Offer {
     let role = &allocation.role;
     mesos::Offer {
@@ -347,7 +351,7 @@ pub(super) fn offer_to_wire(
         hostname: agent.info.hostname.clone(),
         url: agent.wire_url.clone(),
         domain: agent.info.domain.clone(),
-        resources: framework.write(&allocation.resources, role),
+        resources: framework.resources_to_wire(&allocation.resources, role),
         attributes: (agent.info.attributes.iter().cloned())
             .chain(features::attribute(&agent.info))
             .collect(),

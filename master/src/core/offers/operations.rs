@@ -8,7 +8,7 @@ mod resize;
 use allotment_proto::convert::{self, ResourceError};
 use allotment_proto::mesos::offer::{Operation, operation};
 use allotment_types::resources::{Reservation, ReservationKind};
-use allotment_types::{Lot, Resources, Role, Shortfall, Value};
+use allotment_types::{Lot, ResourceValue, Resources, Role, Shortfall};
 use prost::Message;
 
 /// The maximum size of an operation. Its result is stored in the registry and included in every
@@ -24,7 +24,7 @@ pub(in super::super) struct Conversion {
 
 /// The framework or operator that requests an operation.
 #[derive(Debug, Clone, Copy)]
-pub(in super::super) struct Asker<'a> {
+pub(in super::super) struct OperationRequester<'a> {
     /// The role that the resources are allocated to; `None`: an operator.
     pub(in super::super) role: Option<&'a Role>,
     pub(in super::super) principal: Option<&'a str>,
@@ -32,7 +32,7 @@ pub(in super::super) struct Asker<'a> {
     pub(in super::super) shared: bool,
 }
 
-impl Asker<'_> {
+impl OperationRequester<'_> {
     /// The cluster operator.
     pub(in super::super) const OPERATOR: Self = Self {
         role: None,
@@ -101,7 +101,7 @@ pub(in super::super) enum OperationFault {
     #[error("volume {0} uses part of a disk that cannot be split; use the whole disk")]
     Part(String),
     #[error(transparent)]
-    Partial(#[from] Partial),
+    Partial(#[from] PartialDiskError),
     #[error(transparent)]
     Resize(#[from] resize::ResizeFault),
     #[error("the source and the result differ in more than their reservations")]
@@ -120,17 +120,20 @@ pub(in super::super) enum OperationFault {
     "disk{lot} has {size} MiB and cannot be split, but {named} MiB are specified; specify it \
      exactly as offered"
 )]
-pub(in super::super) struct Partial {
+pub(in super::super) struct PartialDiskError {
     lot: Lot,
-    size: Value,
-    named: Value,
+    size: ResourceValue,
+    named: ResourceValue,
 }
 
 /// Checks that volumes and MOUNT disks have the size that they have in an agent's `total`.
-pub(in super::super) fn whole(named: &Resources, total: &Resources) -> Result<(), Partial> {
+pub(in super::super) fn check_whole_disks(
+    named: &Resources,
+    total: &Resources,
+) -> Result<(), PartialDiskError> {
     for (name, lot, named) in named.iter().filter(|(_, lot, _)| lot.is_unchoppable()) {
         if let Some(size) = total.get(name, lot).filter(|size| *size != named) {
-            return Err(Partial {
+            return Err(PartialDiskError {
                 lot: lot.clone(),
                 size: size.clone(),
                 named: named.clone(),
@@ -154,7 +157,7 @@ pub(in super::super) fn check_agent(
 }
 
 impl OperationFault {
-    pub(in super::super) fn lacking(shortfalls: &[Shortfall]) -> Self {
+    pub(in super::super) fn insufficient(shortfalls: &[Shortfall]) -> Self {
         let lacking: Vec<String> = shortfalls.iter().map(Shortfall::to_string).collect();
         Self::Lacking(lacking.join(", "))
     }
@@ -164,7 +167,7 @@ impl OperationFault {
 /// available. `total` is the agent's total resources.
 pub(in super::super) fn conversion(
     operation: &Operation,
-    asker: Asker<'_>,
+    requester: OperationRequester<'_>,
     total: &Resources,
 ) -> Result<Conversion, OperationFault> {
     use OperationFault as Fault;
@@ -177,27 +180,27 @@ pub(in super::super) fn conversion(
             let body = operation.reserve.as_ref().ok_or(Fault::NoBody("reserve"))?;
             let to = read(&body.resources)?;
             let from = match body.source.as_slice() {
-                [] => popped(&to),
+                [] => without_innermost_reservation(&to),
                 source => read(source)?,
             };
-            whole(&from, total)?;
-            reserve(asker, from, to)
+            check_whole_disks(&from, total)?;
+            reserve(requester, from, to)
         }
         operation::Type::Unreserve => {
             let body = operation.unreserve.as_ref();
             let from = read(&body.ok_or(Fault::NoBody("unreserve"))?.resources)?;
-            whole(&from, total)?;
+            check_whole_disks(&from, total)?;
             unreserve(from)
         }
         operation::Type::Create => {
             let body = operation.create.as_ref().ok_or(Fault::NoBody("create"))?;
-            create(asker, read(&body.volumes)?, total)
+            create(requester, read(&body.volumes)?, total)
         }
         operation::Type::Destroy => {
             let body = operation.destroy.as_ref();
             let from = read(&body.ok_or(Fault::NoBody("destroy"))?.volumes)?;
             let from = from.naming_volumes_of(total);
-            whole(&from, total)?;
+            check_whole_disks(&from, total)?;
             destroy(&from, total)
         }
         operation::Type::GrowVolume => {
@@ -225,7 +228,7 @@ fn read(wire: &[allotment_proto::mesos::Resource]) -> Result<Resources, Operatio
 }
 
 /// The same resources, each without its innermost reservation.
-fn popped(resources: &Resources) -> Resources {
+fn without_innermost_reservation(resources: &Resources) -> Resources {
     resources.relotted(|lot| {
         lot.with(|info| {
             info.reservations.pop();
@@ -235,7 +238,7 @@ fn popped(resources: &Resources) -> Resources {
 
 /// The innermost reservation, which must be a dynamic one.
 fn innermost<'a>(
-    name: &allotment_types::Name,
+    name: &allotment_types::ResourceName,
     lot: &'a Lot,
     hint: &'static str,
 ) -> Result<&'a Reservation, OperationFault> {
@@ -249,7 +252,11 @@ fn innermost<'a>(
         })
 }
 
-fn reserve(asker: Asker<'_>, from: Resources, to: Resources) -> Result<Conversion, OperationFault> {
+fn reserve(
+    requester: OperationRequester<'_>,
+    from: Resources,
+    to: Resources,
+) -> Result<Conversion, OperationFault> {
     use OperationFault as Fault;
     let bare = |resources: &Resources| {
         resources.relotted(|lot| lot.with(|info| info.reservations.clear()))
@@ -270,10 +277,10 @@ fn reserve(asker: Asker<'_>, from: Resources, to: Resources) -> Result<Conversio
         let resource = format!("{name}{lot}");
         let hint = "set its reservation type to DYNAMIC";
         let reservation = innermost(name, lot, hint)?;
-        if lot.reservations().len() > 1 && !asker.refinement {
+        if lot.reservations().len() > 1 && !requester.refinement {
             return Err(Fault::Refinement(resource));
         }
-        if let Some(offered) = asker.role
+        if let Some(offered) = requester.role
             && *offered != reservation.role
             && !offered.is_ancestor_of(&reservation.role)
         {
@@ -283,7 +290,7 @@ fn reserve(asker: Asker<'_>, from: Resources, to: Resources) -> Result<Conversio
                 offered: offered.clone(),
             });
         }
-        principal(asker, resource, reservation.principal.as_deref())?;
+        check_principal(requester, resource, reservation.principal.as_deref())?;
     }
     Ok(Conversion { from, to })
 }
@@ -292,12 +299,12 @@ fn reserve(asker: Asker<'_>, from: Resources, to: Resources) -> Result<Conversio
 ///
 /// Unlike in Mesos it may omit the principal, because on a secured cluster it has one without
 /// having set it.
-fn principal(
-    asker: Asker<'_>,
+fn check_principal(
+    requester: OperationRequester<'_>,
     resource: String,
     named: Option<&str>,
 ) -> Result<(), OperationFault> {
-    match asker.principal {
+    match requester.principal {
         Some(own) if named.is_some_and(|named| named != own) => Err(OperationFault::Principal {
             resource,
             named: named.map(super::super::text::truncated),
@@ -314,12 +321,12 @@ fn unreserve(from: Resources) -> Result<Conversion, OperationFault> {
             return Err(OperationFault::Volume(format!("{name}{lot}")));
         }
     }
-    let to = popped(&from);
+    let to = without_innermost_reservation(&from);
     Ok(Conversion { from, to })
 }
 
 fn create(
-    asker: Asker<'_>,
+    requester: OperationRequester<'_>,
     to: Resources,
     total: &Resources,
 ) -> Result<Conversion, OperationFault> {
@@ -331,7 +338,7 @@ fn create(
             return Err(Fault::NoVolume(resource));
         };
         let id = volume.id.clone();
-        if lot.is_shared() && !asker.shared {
+        if lot.is_shared() && !requester.shared {
             return Err(Fault::Shared(id));
         }
         if volume.read_only {
@@ -352,7 +359,7 @@ fn create(
         if plain.is_unchoppable() && total.get(name, &plain).is_some_and(|all| all != value) {
             return Err(Fault::Part(id));
         }
-        principal(asker, resource, volume.principal.as_deref())?;
+        check_principal(requester, resource, volume.principal.as_deref())?;
     }
     let from = to.relotted(Lot::without_volume);
     Ok(Conversion { from, to })
@@ -399,9 +406,9 @@ mod tests {
         }
     }
 
-    fn told(operation: &Operation, asker: Asker<'_>) -> String {
+    fn error_message(operation: &Operation, requester: OperationRequester<'_>) -> String {
         let total = Resources::EMPTY;
-        conversion(operation, asker, &total)
+        conversion(operation, requester, &total)
             .unwrap_err()
             .to_string()
     }
@@ -409,30 +416,30 @@ mod tests {
     #[test]
     fn a_framework_reserves_for_its_role_or_below() {
         let eng = role("eng");
-        let asker = Asker {
+        let requester = OperationRequester {
             role: Some(&eng),
-            ..Asker::OPERATOR
+            ..OperationRequester::OPERATOR
         };
         for own in ["eng", "eng/web"] {
             let to = reserved("cpus:1", &[own], None);
-            let made = conversion(&reserve_operation(&to), asker, &Resources::EMPTY).unwrap();
+            let made = conversion(&reserve_operation(&to), requester, &Resources::EMPTY).unwrap();
             assert_eq!(made.from, "cpus:1".parse().unwrap());
         }
         let foreign = reserve_operation(&reserved("cpus:1", &["ops"], None));
-        assert!(told(&foreign, asker).contains("reserve for that role or one below"));
+        assert!(error_message(&foreign, requester).contains("reserve for that role or one below"));
     }
 
     #[test]
     fn refinements_need_their_capability() {
         let eng = role("eng");
-        let plain = Asker {
+        let plain = OperationRequester {
             role: Some(&eng),
             refinement: false,
-            ..Asker::OPERATOR
+            ..OperationRequester::OPERATOR
         };
         let refined = reserve_operation(&reserved("cpus:1", &["eng", "eng/web"], None));
-        assert!(told(&refined, plain).contains("RESERVATION_REFINEMENT"));
-        let able = Asker {
+        assert!(error_message(&refined, plain).contains("RESERVATION_REFINEMENT"));
+        let able = OperationRequester {
             refinement: true,
             ..plain
         };
@@ -442,19 +449,21 @@ mod tests {
 
     #[test]
     fn a_reservation_cannot_name_another_principal() {
-        let asker = Asker {
+        let requester = OperationRequester {
             principal: Some("alice"),
-            ..Asker::OPERATOR
+            ..OperationRequester::OPERATOR
         };
         let by = |principal| reserve_operation(&reserved("cpus:1", &["eng"], principal));
-        assert!(told(&by(Some("bob")), asker).contains("the framework's is \"alice\""));
+        assert!(
+            error_message(&by(Some("bob")), requester).contains("the framework's is \"alice\"")
+        );
         for principal in [Some("alice"), None] {
-            assert!(conversion(&by(principal), asker, &Resources::EMPTY).is_ok());
+            assert!(conversion(&by(principal), requester, &Resources::EMPTY).is_ok());
         }
     }
 
     #[test]
-    fn what_the_agent_declares_cannot_be_unreserved() {
+    fn static_reservations_cannot_be_unreserved() {
         let fixed: Resources = "cpus(eng):1".parse().unwrap();
         let operation = Operation {
             r#type: Some(operation::Type::Unreserve.into()),
@@ -463,7 +472,10 @@ mod tests {
             }),
             ..Default::default()
         };
-        assert!(told(&operation, Asker::OPERATOR).contains("not dynamically reserved"));
+        assert!(
+            error_message(&operation, OperationRequester::OPERATOR)
+                .contains("not dynamically reserved")
+        );
     }
 
     fn volumes(kind: operation::Type, wire: Vec<mesos::Resource>) -> Operation {
@@ -494,8 +506,9 @@ mod tests {
             volumes(kind, convert::resources_to_wire(&volume, None))
         };
         let check = |total: Resources, operation: &dyn Fn(&str) -> Operation| {
-            conversion(&operation("disk:64"), Asker::OPERATOR, &total).unwrap();
-            let error = conversion(&operation("disk:63"), Asker::OPERATOR, &total).unwrap_err();
+            conversion(&operation("disk:64"), OperationRequester::OPERATOR, &total).unwrap();
+            let error = conversion(&operation("disk:63"), OperationRequester::OPERATOR, &total)
+                .unwrap_err();
             assert!(error.to_string().contains("cannot be split"), "{error}");
         };
         check(disk("disk:64").declared(), &|size| {
@@ -514,16 +527,16 @@ mod tests {
             operation::Type::Create,
             convert::resources_to_wire(&one, None),
         );
-        let made = conversion(&create, Asker::OPERATOR, &Resources::EMPTY).unwrap();
+        let made = conversion(&create, OperationRequester::OPERATOR, &Resources::EMPTY).unwrap();
         assert_eq!(made.from, reserved("disk:64", &["eng"], None));
         assert_eq!(made.to, one);
-        let again = conversion(&create, Asker::OPERATOR, &one).unwrap_err();
+        let again = conversion(&create, OperationRequester::OPERATOR, &one).unwrap_err();
         assert!(again.to_string().contains("already exists for role eng"));
         let destroy = volumes(
             operation::Type::Destroy,
             convert::resources_to_wire(&one, None),
         );
-        let gone = conversion(&destroy, Asker::OPERATOR, &one).unwrap();
+        let gone = conversion(&destroy, OperationRequester::OPERATOR, &one).unwrap();
         assert_eq!((gone.from, gone.to), (made.to, made.from));
     }
 }

@@ -1,14 +1,18 @@
-//! Tests of [`Offers`] without a `Core`.
+//! Tests of [`OfferTracker`] without a `MasterCore`.
 
 use allotment_allocator::{InverseAllocation, Unavailability};
 use allotment_types::Role;
 
-use super::events::{Fate, OfferNews};
+use super::events::{OfferOutcome, PendingOfferEvents};
 use super::*;
 use crate::core::tables::fixture::{ClusterFixture, cpus};
 
 /// Offers one CPU at the cluster's current time, and returns the offer's number.
-fn offer_one_cpu(offers: &mut Offers, cluster: &ClusterFixture, outgoing: &mut Outgoing) -> u64 {
+fn offer_one_cpu(
+    offers: &mut OfferTracker,
+    cluster: &ClusterFixture,
+    outgoing: &mut OfferBatches,
+) -> u64 {
     let allocation = Allocation {
         framework: cluster.framework.clone(),
         role: Role::star(),
@@ -27,9 +31,9 @@ fn offer_one_cpu(offers: &mut Offers, cluster: &ClusterFixture, outgoing: &mut O
 fn offers_expire_oldest_first() {
     let (mut cluster, mut offers) = (ClusterFixture::new(), ClusterFixture::offers());
     let expiry = cluster.now + Duration::from_secs(300);
-    let first = offer_one_cpu(&mut offers, &cluster, &mut Outgoing::new());
+    let first = offer_one_cpu(&mut offers, &cluster, &mut OfferBatches::new());
     cluster.now = cluster.now + Duration::from_secs(1);
-    offer_one_cpu(&mut offers, &cluster, &mut Outgoing::new());
+    offer_one_cpu(&mut offers, &cluster, &mut OfferBatches::new());
 
     assert_eq!(offers.first_expired(cluster.now), None);
     assert_eq!(offers.first_expired(expiry), Some(first));
@@ -57,7 +61,7 @@ fn requested_rounds_are_coalesced_and_regular_rounds_continue() {
     assert_eq!(offers.next_round(now, || Some(after(500))), after(500));
     assert_eq!(offers.next_round(now, || Some(after(1))), after(10));
 
-    offers.want_round();
+    offers.request_round();
     offers.end_step(after(4));
     assert_eq!(offers.next_round(after(4), || None), after(10));
     let waited = offers.begin_round(after(10), Some(after(10)));
@@ -70,7 +74,7 @@ fn a_large_round_is_split_and_the_first_event_carries_the_plan() {
         hostname: "h".repeat(EVENT_BYTES_MAX / 3),
         ..Default::default()
     };
-    let news = RoundNews {
+    let news = FrameworkOfferBatch {
         offers: vec![offer; 3],
         plan: Some(Box::default()),
     };
@@ -106,9 +110,12 @@ fn only_its_framework_answers_an_inverse_offer_and_only_once() {
 #[test]
 fn offers_within_the_quiet_period_share_one_event() {
     let ClusterFixture { now, agent, .. } = ClusterFixture::new();
-    let send =
-        |news: &mut OfferNews| news.add(now, Fate::Sent, 1, &cpus(1), &agent, || "one".to_owned());
-    let mut news = OfferNews::default();
+    let send = |news: &mut PendingOfferEvents| {
+        news.add(now, OfferOutcome::Sent, 1, &cpus(1), &agent, || {
+            "one".to_owned()
+        })
+    };
+    let mut news = PendingOfferEvents::default();
     assert_eq!(send(&mut news), Some(now));
     assert_eq!(news.take_due(now, "web").len(), 1);
 

@@ -5,14 +5,14 @@ use std::time::Duration;
 use allotment_proto::{allot, mesos};
 use allotment_types::AgentId;
 
-use super::super::Core;
-use super::super::agents::agent::Agent;
-use super::super::io::Refusal;
+use super::super::MasterCore;
+use super::super::agents::agent::MasterAgent;
+use super::super::io::MasterRequestError;
 use super::maintenance::{Activity, DURATION_MAX, DrainOptions};
 
 /// A change by an operator. It is applied completely or not at all.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Command {
+pub enum MesosOperatorCommand {
     /// Sets several weights.
     SetWeights(Vec<allot::SetWeightRequest>),
     /// Sets several quotas. Guarantees beyond the cluster's size need `force`.
@@ -42,33 +42,39 @@ pub enum Command {
     StopMaintenance(Vec<mesos::MachineId>),
 }
 
-impl Core {
-    pub(in super::super) fn on_command(&mut self, command: Command) -> Result<(), Refusal> {
+impl MasterCore {
+    pub(in super::super) fn on_command(
+        &mut self,
+        command: MesosOperatorCommand,
+    ) -> Result<(), MasterRequestError> {
         match command {
-            Command::SetWeights(weights) => self.operator_set_weights(&weights),
-            Command::SetQuotas(quotas) => self.operator_set_quotas(&quotas),
-            Command::Convert(agent, operation) => {
+            MesosOperatorCommand::SetWeights(weights) => self.operator_set_weights(&weights),
+            MesosOperatorCommand::SetQuotas(quotas) => self.operator_set_quotas(&quotas),
+            MesosOperatorCommand::Convert(agent, operation) => {
                 self.agent_by_id(&agent)?;
                 self.convert_by_operator(agent.as_str(), &operation)
                     .map(drop)
             }
-            Command::Drain {
+            MesosOperatorCommand::Drain {
                 agent,
                 grace_max,
                 mark_gone,
             } => self.drain_agent(&agent, grace_max, mark_gone),
-            Command::Deactivate(agent) => self.deactivate_agent(&agent),
-            Command::Reactivate(agent) => self.reactivate_agent(&agent),
-            Command::MarkGone(agent) => self.mark_agent_gone(&agent),
-            Command::SetSchedule(windows) => self.set_schedule(windows),
-            Command::StartMaintenance(machines) => self.start_maintenance(machines),
-            Command::StopMaintenance(machines) => self.stop_maintenance(machines),
+            MesosOperatorCommand::Deactivate(agent) => self.deactivate_agent(&agent),
+            MesosOperatorCommand::Reactivate(agent) => self.reactivate_agent(&agent),
+            MesosOperatorCommand::MarkGone(agent) => self.mark_agent_gone(&agent),
+            MesosOperatorCommand::SetSchedule(windows) => self.set_schedule(windows),
+            MesosOperatorCommand::StartMaintenance(machines) => self.start_maintenance(machines),
+            MesosOperatorCommand::StopMaintenance(machines) => self.stop_maintenance(machines),
         }
     }
 
-    pub(in super::super) fn agent_by_id(&self, id: &AgentId) -> Result<&Agent, Refusal> {
+    pub(in super::super) fn agent_by_id(
+        &self,
+        id: &AgentId,
+    ) -> Result<&MasterAgent, MasterRequestError> {
         self.agents.get(id).ok_or_else(|| {
-            Refusal::NotFound(format!(
+            MasterRequestError::NotFound(format!(
                 "field `agent_id`: agent {id} not found; see GET_AGENTS"
             ))
         })
@@ -79,9 +85,9 @@ impl Core {
         id: &AgentId,
         grace_max: Option<Duration>,
         mark_gone: bool,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), MasterRequestError> {
         if self.machines.window_of(self.agent_by_id(id)?).is_some() {
-            return Err(Refusal::Invalid(format!(
+            return Err(MasterRequestError::Invalid(format!(
                 "agent {id} is in the maintenance schedule; use START_MAINTENANCE, or remove it \
                  from the schedule"
             )));
@@ -96,21 +102,23 @@ impl Core {
         Ok(())
     }
 
-    fn deactivate_agent(&mut self, id: &AgentId) -> Result<(), Refusal> {
+    fn deactivate_agent(&mut self, id: &AgentId) -> Result<(), MasterRequestError> {
         if self.agent_by_id(id)?.maintenance.activity == Activity::Active {
             self.set_activity(id, Activity::Deactivated, DrainOptions::default());
         }
         Ok(())
     }
 
-    fn reactivate_agent(&mut self, id: &AgentId) -> Result<(), Refusal> {
+    fn reactivate_agent(&mut self, id: &AgentId) -> Result<(), MasterRequestError> {
         let agent = self.agent_by_id(id)?;
         match agent.maintenance.activity {
             Activity::Active => {
-                return Err(Refusal::Invalid(format!("agent {id} is not deactivated")));
+                return Err(MasterRequestError::Invalid(format!(
+                    "agent {id} is not deactivated"
+                )));
             }
             Activity::Draining { .. } if !agent.tasks.is_empty() => {
-                return Err(Refusal::Invalid(format!(
+                return Err(MasterRequestError::Invalid(format!(
                     "agent {id} is still DRAINING; wait until it is DRAINED"
                 )));
             }

@@ -7,14 +7,14 @@ use allotment_proto::mesos::task_status::Reason;
 use allotment_proto::{convert, details, mesos, network};
 use allotment_types::{AgentId, FrameworkId};
 
-use super::super::Core;
-use super::super::agents::agent::Agent;
+use super::super::MasterCore;
+use super::super::agents::agent::MasterAgent;
 use super::super::network::label_value;
-use super::super::tasks::task::{PendingKill, Task};
-use super::super::timers::Timer;
+use super::super::tasks::task::{MasterTask, PendingTaskKill};
+use super::super::timers::MasterTimer;
 use super::maintenance::{Activity, DrainOptions};
 
-impl Agent {
+impl MasterAgent {
     /// Whether the agent's drain is complete and requested that it be marked as gone.
     pub(in super::super) fn is_due_to_be_gone(&self) -> bool {
         self.maintenance.drain.mark_gone && self.tasks.is_empty() && self.session().is_some()
@@ -22,7 +22,11 @@ impl Agent {
 }
 
 /// The kill policy that replaces the task's own, if any.
-fn policy(task: &Task, grace: Option<Duration>, drain: DrainOptions) -> Option<mesos::KillPolicy> {
+fn policy(
+    task: &MasterTask,
+    grace: Option<Duration>,
+    drain: DrainOptions,
+) -> Option<mesos::KillPolicy> {
     let grace = convert::duration_to_wire(grace?);
     let is_shorter = |own: mesos::KillPolicy| {
         own.grace_period
@@ -41,13 +45,13 @@ fn policy(task: &Task, grace: Option<Duration>, drain: DrainOptions) -> Option<m
 }
 
 /// Whether a drain leaves the task to its framework until the deadline.
-fn migrates(task: &Task, framework: &mesos::FrameworkInfo) -> bool {
+fn migrates(task: &MasterTask, framework: &mesos::FrameworkInfo) -> bool {
     let labels = details::decode(&task.details).labels;
     let own = label_value(labels.as_ref(), network::DRAIN);
     own.or_else(|| label_value(framework.labels.as_ref(), network::DRAIN)) == Some("migrate")
 }
 
-impl Core {
+impl MasterCore {
     /// Kills the live tasks of an agent if it is draining. Those that migrate have until the deadline.
     pub(in super::super) fn drain(&mut self, id: &AgentId) {
         let Some(agent) = self.agents.get(id) else {
@@ -57,7 +61,8 @@ impl Core {
             return;
         };
         if agent.is_due_to_be_gone() {
-            self.timers.set(self.out.now, Timer::Drained(id.clone()));
+            self.timers
+                .set(self.out.now, MasterTimer::Drained(id.clone()));
         }
         let has_time = agent
             .maintenance
@@ -74,7 +79,14 @@ impl Core {
             (!task.is_terminal()).then(kill)
         });
         for ((framework, task), policy) in Vec::from_iter(kills) {
-            self.kill_task(&framework, &task, PendingKill { policy, why: None });
+            self.kill_task(
+                &framework,
+                &task,
+                PendingTaskKill {
+                    policy,
+                    preemption_reason: None,
+                },
+            );
         }
     }
 
@@ -90,7 +102,8 @@ impl Core {
         if !matches!(latest, TaskState::TaskKilling | TaskState::TaskKilled) {
             return;
         }
-        let is_draining = |a: &&Agent| matches!(a.maintenance.activity, Activity::Draining { .. });
+        let is_draining =
+            |a: &&MasterAgent| matches!(a.maintenance.activity, Activity::Draining { .. });
         let Some(agent) = self.agents.get(agent).filter(is_draining) else {
             return;
         };

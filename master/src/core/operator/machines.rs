@@ -14,11 +14,11 @@ use allotment_proto::mesos::{self, MachineId};
 use allotment_types::{AgentId, Timestamp};
 use prost::Message as _;
 
-use super::super::Core;
-use super::super::agents::agent::Agent;
-use super::super::io::{Refusal, Reply};
+use super::super::MasterCore;
+use super::super::agents::agent::MasterAgent;
+use super::super::io::{MasterReply, MasterRequestError};
 use super::super::offers::inverse::unavailability_to_wire;
-use super::super::registry::{MachinesRecord, Record};
+use super::super::registry::{MachinesRecord, RegistryRecord};
 use super::super::text::truncated;
 use super::maintenance::{Activity, DURATION_MAX, DrainOptions};
 
@@ -28,24 +28,24 @@ const SCHEDULE_LEN_MAX: usize = 1024 * 1024;
 const DOWN_GRACE: Duration = Duration::from_secs(5);
 
 /// A host name in lower case and an IP address. One may be empty.
-type Key = (String, String);
+type MaintenanceMachineKey = (String, String);
 
 #[derive(Debug, Default)]
-pub(in super::super) struct Machines {
+pub(in super::super) struct MachineMaintenanceSchedule {
     record: MachinesRecord,
-    windows: BTreeMap<Key, mesos::Unavailability>,
-    down: BTreeSet<Key>,
+    windows: BTreeMap<MaintenanceMachineKey, mesos::Unavailability>,
+    down: BTreeSet<MaintenanceMachineKey>,
 }
 
-fn key(machine: &MachineId) -> Key {
+fn key(machine: &MachineId) -> MaintenanceMachineKey {
     (machine.hostname().to_lowercase(), machine.ip().to_owned())
 }
 
-fn shown((hostname, ip): &Key) -> String {
+fn display_key((hostname, ip): &MaintenanceMachineKey) -> String {
     truncated(format!("{hostname} {ip}").trim())
 }
 
-fn machine_of(agent: &Agent) -> MachineId {
+fn machine_of(agent: &MasterAgent) -> MachineId {
     // The URL of a relayed agent has the master's address.
     let mut attributes = agent.info.attributes.iter();
     let is_relayed = attributes.any(|attribute| attribute.name == allotment_proto::pools::RELAY);
@@ -56,7 +56,7 @@ fn machine_of(agent: &Agent) -> MachineId {
     }
 }
 
-impl Machines {
+impl MachineMaintenanceSchedule {
     pub(in super::super) fn new(record: MachinesRecord) -> Self {
         let windows = record.windows.iter().flat_map(|window| {
             let machines = window.machine_ids.iter();
@@ -71,7 +71,10 @@ impl Machines {
 
     /// The scheduled machine that an agent runs on. A field that is empty on either side is not
     /// compared.
-    fn find(&self, agent: &Agent) -> Option<(&Key, &mesos::Unavailability)> {
+    fn find(
+        &self,
+        agent: &MasterAgent,
+    ) -> Option<(&MaintenanceMachineKey, &mesos::Unavailability)> {
         if self.windows.is_empty() {
             return None;
         }
@@ -82,7 +85,7 @@ impl Machines {
         found.or_else(|| self.windows.get_key_value(&(String::new(), ip)))
     }
 
-    pub(super) fn window_of(&self, agent: &Agent) -> Option<Unavailability> {
+    pub(super) fn window_of(&self, agent: &MasterAgent) -> Option<Unavailability> {
         let (_, window) = self.find(agent)?;
         let nanos = |nanos: i64| u64::try_from(nanos).unwrap_or_default();
         let length = |length: mesos::DurationInfo| Duration::from_nanos(nanos(length.nanoseconds));
@@ -92,15 +95,23 @@ impl Machines {
         })
     }
 
-    pub(super) fn is_down(&self, agent: &Agent) -> bool {
+    pub(super) fn is_down(&self, agent: &MasterAgent) -> bool {
         self.find(agent)
             .is_some_and(|(key, _)| self.down.contains(key))
     }
 }
 
 /// Checks a list of machines, and adds them to `seen`.
-fn check(machines: &[MachineId], field: &str, seen: &mut BTreeSet<Key>) -> Result<(), Refusal> {
-    let invalid = |problem: String| Err(Refusal::Invalid(format!("field `{field}` {problem}")));
+fn check(
+    machines: &[MachineId],
+    field: &str,
+    seen: &mut BTreeSet<MaintenanceMachineKey>,
+) -> Result<(), MasterRequestError> {
+    let invalid = |problem: String| {
+        Err(MasterRequestError::Invalid(format!(
+            "field `{field}` {problem}"
+        )))
+    };
     if machines.is_empty() {
         return invalid("is empty; list at least one machine".to_owned());
     }
@@ -116,13 +127,16 @@ fn check(machines: &[MachineId], field: &str, seen: &mut BTreeSet<Key>) -> Resul
             ));
         }
         if let Some(twice) = seen.replace((hostname, ip)) {
-            return invalid(format!("repeats machine {}; list it once", shown(&twice)));
+            return invalid(format!(
+                "repeats machine {}; list it once",
+                display_key(&twice)
+            ));
         }
     }
     Ok(())
 }
 
-impl Core {
+impl MasterCore {
     /// The stored windows, and one for each agent whose window was set by id.
     fn whole_schedule(&self) -> Vec<Window> {
         let mut windows = self.machines.record.windows.clone();
@@ -141,13 +155,20 @@ impl Core {
         windows
     }
 
-    pub(in super::super) fn get_maintenance(&self) -> Reply {
+    pub(in super::super) fn get_maintenance(&self) -> MasterReply {
         let windows = self.whole_schedule();
-        let mut answers: BTreeMap<Key, Vec<_>> = BTreeMap::new();
-        for agent in self.agents.values().filter(|a| !a.answers.is_empty()) {
+        let mut answers: BTreeMap<MaintenanceMachineKey, Vec<_>> = BTreeMap::new();
+        for agent in self
+            .agents
+            .values()
+            .filter(|a| !a.inverse_responses.is_empty())
+        {
             let scheduled = self.machines.find(agent).map(|(key, _)| key.clone());
             let machine = scheduled.unwrap_or_else(|| key(&machine_of(agent)));
-            let statuses = agent.answers.iter().map(|(id, answer)| answer.status(id));
+            let statuses = agent
+                .inverse_responses
+                .iter()
+                .map(|(id, answer)| answer.status(id));
             answers.entry(machine).or_default().extend(statuses);
         }
         let scheduled = windows.iter().flat_map(|window| &window.machine_ids);
@@ -160,10 +181,10 @@ impl Core {
             draining_machines: draining.collect(),
             down_machines: self.machines.record.down.clone(),
         };
-        Reply::Maintenance(Schedule { windows }, status)
+        MasterReply::Maintenance(Schedule { windows }, status)
     }
 
-    pub(super) fn set_schedule(&mut self, windows: Vec<Window>) -> Result<(), Refusal> {
+    pub(super) fn set_schedule(&mut self, windows: Vec<Window>) -> Result<(), MasterRequestError> {
         let mut scheduled = BTreeSet::new();
         for window in &windows {
             check(&window.machine_ids, "windows.machine_ids", &mut scheduled)?;
@@ -173,49 +194,55 @@ impl Core {
                 .is_some_and(|d| d.nanoseconds < 0)
             {
                 let message = "field `windows.unavailability.duration` must not be negative";
-                return Err(Refusal::Invalid(message.to_owned()));
+                return Err(MasterRequestError::Invalid(message.to_owned()));
             }
         }
         if let Some(missing) = self.machines.down.difference(&scheduled).next() {
-            return Err(Refusal::Invalid(format!(
+            return Err(MasterRequestError::Invalid(format!(
                 "machine {} is down and must stay in the schedule; use STOP_MAINTENANCE first",
-                shown(missing)
+                display_key(missing)
             )));
         }
         let down = self.machines.record.down.clone();
         self.change_machines(MachinesRecord { windows, down })
     }
 
-    pub(super) fn start_maintenance(&mut self, machines: Vec<MachineId>) -> Result<(), Refusal> {
-        let mut asked = BTreeSet::new();
-        check(&machines, "machines", &mut asked)?;
+    pub(super) fn start_maintenance(
+        &mut self,
+        machines: Vec<MachineId>,
+    ) -> Result<(), MasterRequestError> {
+        let mut requested = BTreeSet::new();
+        check(&machines, "machines", &mut requested)?;
         let windows = self.whole_schedule();
         let scheduled = windows.iter().flat_map(|window| &window.machine_ids);
-        let scheduled: BTreeSet<Key> = scheduled.map(key).collect();
-        if let Some(unscheduled) = asked.difference(&scheduled).next() {
-            return Err(Refusal::Invalid(format!(
+        let scheduled: BTreeSet<MaintenanceMachineKey> = scheduled.map(key).collect();
+        if let Some(unscheduled) = requested.difference(&scheduled).next() {
+            return Err(MasterRequestError::Invalid(format!(
                 "machine {} is not in the maintenance schedule; add it first",
-                shown(unscheduled)
+                display_key(unscheduled)
             )));
         }
-        if let Some(down) = asked.intersection(&self.machines.down).next() {
-            let message = format!("machine {} is already down", shown(down));
-            return Err(Refusal::Invalid(message));
+        if let Some(down) = requested.intersection(&self.machines.down).next() {
+            let message = format!("machine {} is already down", display_key(down));
+            return Err(MasterRequestError::Invalid(message));
         }
         let down = [self.machines.record.down.clone(), machines].concat();
         self.change_machines(MachinesRecord { windows, down })
     }
 
-    pub(super) fn stop_maintenance(&mut self, machines: Vec<MachineId>) -> Result<(), Refusal> {
-        let mut asked = BTreeSet::new();
-        check(&machines, "machines", &mut asked)?;
-        if let Some(up) = asked.difference(&self.machines.down).next() {
-            return Err(Refusal::Invalid(format!(
+    pub(super) fn stop_maintenance(
+        &mut self,
+        machines: Vec<MachineId>,
+    ) -> Result<(), MasterRequestError> {
+        let mut requested = BTreeSet::new();
+        check(&machines, "machines", &mut requested)?;
+        if let Some(up) = requested.difference(&self.machines.down).next() {
+            return Err(MasterRequestError::Invalid(format!(
                 "machine {} is not down; see GET_MAINTENANCE_STATUS",
-                shown(up)
+                display_key(up)
             )));
         }
-        let stays = |machine: &MachineId| !asked.contains(&key(machine));
+        let stays = |machine: &MachineId| !requested.contains(&key(machine));
         let mut windows = self.whole_schedule();
         windows.retain_mut(|window| {
             window.machine_ids.retain(stays);
@@ -226,16 +253,16 @@ impl Core {
         self.change_machines(MachinesRecord { windows, down })
     }
 
-    fn change_machines(&mut self, record: MachinesRecord) -> Result<(), Refusal> {
+    fn change_machines(&mut self, record: MachinesRecord) -> Result<(), MasterRequestError> {
         let len: usize = record.windows.iter().map(Window::encoded_len).sum();
         if len > SCHEDULE_LEN_MAX {
-            return Err(Refusal::Invalid(format!(
+            return Err(MasterRequestError::Invalid(format!(
                 "field `schedule` has {len} bytes, and the limit is {SCHEDULE_LEN_MAX}; schedule \
                  fewer machines at once"
             )));
         }
-        self.out.persist(Record::Machines(record.clone()));
-        let before = std::mem::replace(&mut self.machines, Machines::new(record));
+        self.out.persist(RegistryRecord::Machines(record.clone()));
+        let before = std::mem::replace(&mut self.machines, MachineMaintenanceSchedule::new(record));
         let modes = self.agents.values().map(|agent| {
             let mode = (before.is_down(agent), self.machines.is_down(agent));
             (agent.id.clone(), mode)
@@ -278,7 +305,7 @@ impl Core {
         };
         let window = self.machines.window_of(agent).filter(is_ahead);
         if window != agent.maintenance.window {
-            self.plan_absence(id, window);
+            self.set_maintenance_window(id, window);
         }
     }
 
@@ -291,13 +318,15 @@ impl Core {
         self.set_activity(id, Activity::Draining { grace }, options);
     }
 
-    pub(super) fn check_machine_is_up(&self, id: &AgentId) -> Result<(), Refusal> {
+    pub(super) fn check_machine_is_up(&self, id: &AgentId) -> Result<(), MasterRequestError> {
         match self.agents.get(id) {
-            Some(agent) if self.machines.is_down(agent) => Err(Refusal::Precondition(format!(
-                "the machine of agent {} is down for maintenance; bring it up with \
+            Some(agent) if self.machines.is_down(agent) => {
+                Err(MasterRequestError::Precondition(format!(
+                    "the machine of agent {} is down for maintenance; bring it up with \
                  STOP_MAINTENANCE or POST /machine/up",
-                agent.hostname
-            ))),
+                    agent.hostname
+                )))
+            }
             Some(_) | None => Ok(()),
         }
     }

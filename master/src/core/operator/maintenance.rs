@@ -7,13 +7,13 @@ use allotment_proto::allot;
 use allotment_proto::allot::set_agent_request::Activity as Asked;
 use allotment_types::{AgentId, Timestamp};
 
-use super::super::Core;
-use super::super::agents::agent::Agent;
-use super::super::io::Refusal;
-use super::super::out::About;
-use super::super::registry::{MaintenanceRecord, Record};
-use super::super::text::{span, truncated};
-use super::super::timers::Timer;
+use super::super::MasterCore;
+use super::super::agents::agent::MasterAgent;
+use super::super::io::MasterRequestError;
+use super::super::out::EventSubject;
+use super::super::registry::{MaintenanceRecord, RegistryRecord};
+use super::super::text::{format_span, truncated};
+use super::super::timers::MasterTimer;
 
 /// The maximum grace period and unavailability. A permanent unavailability has no duration.
 pub(super) const DURATION_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
@@ -89,13 +89,13 @@ impl MaintenanceState {
         }
     }
 
-    fn record(&self, agent: &AgentId) -> Record {
+    fn record(&self, agent: &AgentId) -> RegistryRecord {
         let nanos = |duration: Duration| u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
         let (draining, grace) = match self.activity {
             Activity::Draining { grace } => (true, grace),
             Activity::Active | Activity::Deactivated => (false, None),
         };
-        Record::Maintenance(MaintenanceRecord {
+        RegistryRecord::Maintenance(MaintenanceRecord {
             agent: agent.to_string(),
             deactivated: self.activity != Activity::Active,
             draining,
@@ -125,7 +125,7 @@ impl MaintenanceState {
 
     /// The unavailability that inverse offers announce: a drain with a deadline, or else the
     /// maintenance window or the approaching end of the lifetime.
-    pub(in super::super) fn absence(&self) -> Option<Unavailability> {
+    pub(in super::super) fn announced_unavailability(&self) -> Option<Unavailability> {
         let start = self.drain.deadline.and(self.drain.since);
         let drain = start.map(|start| Unavailability {
             start,
@@ -139,13 +139,13 @@ impl MaintenanceState {
     }
 
     /// When the maintenance window ends.
-    pub(in super::super) fn back_at(&self) -> Option<Timestamp> {
+    pub(in super::super) fn window_end(&self) -> Option<Timestamp> {
         let unavailability = self.window?;
         Some(unavailability.start + unavailability.duration?)
     }
 }
 
-impl Agent {
+impl MasterAgent {
     /// The value of `AgentView.activity`. `n_live` is the number of the agent's live tasks.
     pub(in super::super) fn activity(&self, n_live: usize) -> &'static str {
         match self.maintenance.activity {
@@ -159,14 +159,18 @@ impl Agent {
 
     /// Whether its resources may be offered.
     pub(in super::super) fn is_offerable(&self) -> bool {
-        let is_usable = self.session().is_some() && !self.silent && self.disk_full().is_none();
+        let is_usable =
+            self.session().is_some() && !self.unresponsive && self.disk_full().is_none();
         is_usable && self.maintenance.activity == Activity::Active
     }
 }
 
-impl Core {
+impl MasterCore {
     /// Finds an agent by id, or else by host name if that is unique.
-    pub(in super::super) fn find_agent(&self, subject: &str) -> Result<AgentId, Refusal> {
+    pub(in super::super) fn find_agent(
+        &self,
+        subject: &str,
+    ) -> Result<AgentId, MasterRequestError> {
         if let Ok(id) = AgentId::parse(subject)
             && self.agents.contains_key(&id)
         {
@@ -179,12 +183,12 @@ impl Core {
             .map(|agent| &agent.id)
             .collect();
         match named.as_slice() {
-            [] => Err(Refusal::NotFound(format!(
+            [] => Err(MasterRequestError::NotFound(format!(
                 "agent {:?} not found; see `allot node list`",
                 truncated(subject)
             ))),
             [only] => Ok((*only).clone()),
-            [first, second, ..] => Err(Refusal::Invalid(format!(
+            [first, second, ..] => Err(MasterRequestError::Invalid(format!(
                 "{} agents are named {}, for example {first} and {second}; specify the id",
                 named.len(),
                 truncated(subject)
@@ -195,7 +199,7 @@ impl Core {
     pub(in super::super) fn operator_set_agent(
         &mut self,
         request: &allot::SetAgentRequest,
-    ) -> Result<allot::AgentView, Refusal> {
+    ) -> Result<allot::AgentView, MasterRequestError> {
         let id = self.find_agent(&request.agent)?;
         let grace = request.grace_seconds.map(seconds).transpose()?;
         let activity = match request.activity() {
@@ -203,19 +207,19 @@ impl Core {
             Asked::Deactivated => Activity::Deactivated,
             Asked::Drained => Activity::Draining { grace },
             Asked::Unknown => {
-                return Err(Refusal::Invalid(
+                return Err(MasterRequestError::Invalid(
                     "unknown activity; use ACTIVE, DEACTIVATED or DRAINED".to_owned(),
                 ));
             }
         };
         if grace.is_some() && !matches!(activity, Activity::Draining { .. }) {
-            return Err(Refusal::Invalid(
+            return Err(MasterRequestError::Invalid(
                 "a grace period applies only to a drain; omit it".to_owned(),
             ));
         }
         let deadline = request.deadline_seconds.map(seconds).transpose()?;
         if deadline.is_some() && !matches!(activity, Activity::Draining { .. }) {
-            return Err(Refusal::Invalid(
+            return Err(MasterRequestError::Invalid(
                 "a deadline applies only to a drain; omit it".to_owned(),
             ));
         }
@@ -242,10 +246,11 @@ impl Core {
             .and(before.drain.since)
             .or(since);
         if let Some(at) = before.drain.deadline {
-            self.timers.cancel(at, Timer::DrainDeadline(id.clone()));
+            self.timers
+                .cancel(at, MasterTimer::DrainDeadline(id.clone()));
         }
         if let Some(at) = drain.deadline {
-            self.timers.set(at, Timer::DrainDeadline(id.clone()));
+            self.timers.set(at, MasterTimer::DrainDeadline(id.clone()));
         }
         agent.maintenance.activity = activity;
         agent.maintenance.drain = DrainOptions { since, ..drain };
@@ -265,18 +270,21 @@ impl Core {
             }
         };
         let message = format!("agent {} {doing}", agent.hostname);
-        let (offerable, absence) = (agent.is_offerable(), agent.maintenance.absence());
-        if absence != before.absence() {
-            agent.answers.clear();
+        let (offerable, announced) = (
+            agent.is_offerable(),
+            agent.maintenance.announced_unavailability(),
+        );
+        if announced != before.announced_unavailability() {
+            agent.inverse_responses.clear();
             self.rescind_inverse_offers_of_agent(id);
-            self.allocator.set_unavailability(id, absence);
-            self.offers.want_round();
+            self.allocator.set_unavailability(id, announced);
+            self.offers.request_round();
         }
         self.out.persist(record);
-        self.out.publish(kind, About::agent(id), message);
+        self.out.publish(kind, EventSubject::agent(id), message);
         self.allocator.set_agent_active(id, offerable);
         if activity == Activity::Active {
-            self.offers.want_round();
+            self.offers.request_round();
         } else {
             self.rescind_offers_of_agent(id);
         }
@@ -286,7 +294,7 @@ impl Core {
     pub(in super::super) fn operator_set_maintenance(
         &mut self,
         request: &allot::SetMaintenanceRequest,
-    ) -> Result<allot::AgentView, Refusal> {
+    ) -> Result<allot::AgentView, MasterRequestError> {
         let id = self.find_agent(&request.agent)?;
         let duration = request.duration_seconds.map(seconds).transpose()?;
         let unavailability = match (request.start, duration) {
@@ -298,7 +306,7 @@ impl Core {
             }),
             (None, None) => None,
             (None, Some(_)) => {
-                return Err(Refusal::Invalid(
+                return Err(MasterRequestError::Invalid(
                     "the maintenance window has a duration but no start time; specify one"
                         .to_owned(),
                 ));
@@ -310,29 +318,35 @@ impl Core {
                 .duration
                 .is_some_and(|duration| planned.start + duration <= now)
         {
-            return Err(Refusal::Invalid(
+            return Err(MasterRequestError::Invalid(
                 "the maintenance window is in the past; use a later start or a longer duration"
                     .to_owned(),
             ));
         }
-        self.plan_absence(&id, unavailability);
+        self.set_maintenance_window(&id, unavailability);
         self.agent_view_of(&id)
     }
 
-    pub(super) fn plan_absence(&mut self, id: &AgentId, unavailability: Option<Unavailability>) {
+    pub(super) fn set_maintenance_window(
+        &mut self,
+        id: &AgentId,
+        unavailability: Option<Unavailability>,
+    ) {
         let Some(agent) = self.agents.get_mut(id) else {
             return;
         };
-        if let Some(at) = agent.maintenance.back_at() {
-            self.timers.cancel(at, Timer::MaintenanceOver(id.clone()));
+        if let Some(at) = agent.maintenance.window_end() {
+            self.timers
+                .cancel(at, MasterTimer::MaintenanceOver(id.clone()));
         }
         let ends_at = agent.maintenance.ends_at;
         agent.maintenance.plan(unavailability, ends_at);
-        agent.answers.clear();
-        let absence = agent.maintenance.absence();
+        agent.inverse_responses.clear();
+        let announced = agent.maintenance.announced_unavailability();
         let record = agent.maintenance.record(id);
-        if let Some(at) = agent.maintenance.back_at() {
-            self.timers.set(at, Timer::MaintenanceOver(id.clone()));
+        if let Some(at) = agent.maintenance.window_end() {
+            self.timers
+                .set(at, MasterTimer::MaintenanceOver(id.clone()));
         }
         let (kind, message) = match unavailability {
             Some(planned) => (
@@ -341,7 +355,7 @@ impl Core {
                     "agent {} has a maintenance window that starts at {} and lasts {}",
                     agent.hostname,
                     planned.start.utc(),
-                    lasts(planned.duration)
+                    describe_duration(planned.duration)
                 ),
             ),
             None => (
@@ -353,39 +367,44 @@ impl Core {
             ),
         };
         self.out.persist(record);
-        self.out.publish(kind, About::agent(id), message);
+        self.out.publish(kind, EventSubject::agent(id), message);
         self.rescind_inverse_offers_of_agent(id);
-        self.allocator.set_unavailability(id, absence);
+        self.allocator.set_unavailability(id, announced);
         // Outstanding offers were made with the previous unavailability, so they are out of date.
         self.rescind_offers_of_agent(id);
-        self.offers.want_round();
+        self.offers.request_round();
     }
 
-    pub(in super::super) fn on_maintenance_over(&mut self, id: &AgentId) {
-        let back = self
+    pub(in super::super) fn on_maintenance_ended(&mut self, id: &AgentId) {
+        let window_end = self
             .agents
             .get(id)
-            .and_then(|agent| agent.maintenance.back_at());
-        if back.is_some_and(|at| at <= self.out.now) {
-            self.plan_absence(id, None);
+            .and_then(|agent| agent.maintenance.window_end());
+        if window_end.is_some_and(|at| at <= self.out.now) {
+            self.set_maintenance_window(id, None);
         }
     }
 }
 
 /// Formats a duration: `for 2 h`, or `indefinitely`.
-pub(in super::super) fn lasts(duration: Option<Duration>) -> String {
+pub(in super::super) fn describe_duration(duration: Option<Duration>) -> String {
     duration.map_or_else(
         || "indefinitely".to_owned(),
-        |duration| format!("for {}", span(Timestamp::ZERO, Timestamp::ZERO + duration)),
+        |duration| {
+            format!(
+                "for {}",
+                format_span(Timestamp::ZERO, Timestamp::ZERO + duration)
+            )
+        },
     )
 }
 
-fn seconds(seconds: f64) -> Result<Duration, Refusal> {
+fn seconds(seconds: f64) -> Result<Duration, MasterRequestError> {
     let duration = Duration::try_from_secs_f64(seconds).ok();
     duration
         .filter(|duration| *duration <= DURATION_MAX)
         .ok_or_else(|| {
-            Refusal::Invalid(format!(
+            MasterRequestError::Invalid(format!(
                 "{seconds} is not a valid number of seconds; use a number between 0 and {}",
                 DURATION_MAX.as_secs()
             ))

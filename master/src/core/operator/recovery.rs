@@ -9,33 +9,33 @@ use std::time::Duration;
 
 use allotment_types::{AgentId, Timestamp};
 
-use super::super::Core;
+use super::super::MasterCore;
 use super::super::agents::agent::AgentState;
-use super::super::out::About;
-use super::super::timers::Timer;
+use super::super::out::EventSubject;
+use super::super::timers::MasterTimer;
 
 /// The longest wait.
 const WAIT_MAX: Duration = Duration::from_secs(600);
 
 /// The agents that allocation is waiting for after a restart.
 #[derive(Debug)]
-pub(in super::super) struct Recovery {
+pub(in super::super) struct AllocationRecoveryWait {
     missing: BTreeSet<AgentId>,
     /// How many of them may still be missing when allocation resumes.
     tolerated: usize,
     pub(in super::super) until: Timestamp,
 }
 
-impl Recovery {
+impl AllocationRecoveryWait {
     /// How many more agents must re-register.
     pub(in super::super) fn awaited(&self) -> usize {
         self.missing.len().saturating_sub(self.tolerated)
     }
 }
 
-impl Core {
+impl MasterCore {
     /// Pauses allocation if a quota is set and agents are still recovering.
-    pub(in super::super) fn hold_off(&mut self) {
+    pub(in super::super) fn pause_for_recovery(&mut self) {
         let recovering = self
             .agents
             .values()
@@ -46,16 +46,16 @@ impl Core {
         }
         let until = self.out.now + WAIT_MAX;
         let tolerated = missing.len() / 5;
-        self.timers.set(until, Timer::RecoveryOver);
+        self.timers.set(until, MasterTimer::RecoveryOver);
         self.allocator.pause();
-        let recovery = Recovery {
+        let recovery = AllocationRecoveryWait {
             missing,
             tolerated,
             until,
         };
         self.out.publish(
             "allocation-paused",
-            About::default(),
+            EventSubject::default(),
             format!(
                 "offers are paused until {} agents have re-registered, because quotas are set",
                 recovery.awaited()
@@ -65,7 +65,7 @@ impl Core {
     }
 
     /// Records an agent's registration, and resumes allocation once enough agents have registered.
-    pub(in super::super) fn note_return(&mut self, id: &AgentId) {
+    pub(in super::super) fn note_agent_reregistered(&mut self, id: &AgentId) {
         if let Some(recovery) = &mut self.recovery {
             recovery.missing.remove(id);
             if recovery.awaited() == 0 {
@@ -74,7 +74,7 @@ impl Core {
         }
     }
 
-    pub(in super::super) fn on_recovery_over(&mut self) {
+    pub(in super::super) fn on_recovery_timeout(&mut self) {
         if self
             .recovery
             .as_ref()
@@ -86,12 +86,13 @@ impl Core {
 
     fn end_recovery(&mut self, why: &str) {
         if let Some(recovery) = self.recovery.take() {
-            self.timers.cancel(recovery.until, Timer::RecoveryOver);
+            self.timers
+                .cancel(recovery.until, MasterTimer::RecoveryOver);
             self.allocator.resume();
-            self.offers.want_round();
+            self.offers.request_round();
             let message = format!("offers resumed: {why}");
             self.out
-                .publish("allocation-resumed", About::default(), message);
+                .publish("allocation-resumed", EventSubject::default(), message);
         }
     }
 }

@@ -7,16 +7,16 @@ use allotment_proto::allot;
 use allotment_proto::mesos::offer::{Operation, operation};
 use allotment_types::AgentId;
 
-use super::super::Core;
-use super::super::io::Refusal;
+use super::super::MasterCore;
+use super::super::io::MasterRequestError;
 use super::super::offers::operations;
-use super::super::offers::operations::{Asker, Conversion, OperationFault};
+use super::super::offers::operations::{Conversion, OperationFault, OperationRequester};
 
-impl Core {
+impl MasterCore {
     pub(in super::super) fn operator_reserve(
         &mut self,
         request: allot::ReserveRequest,
-    ) -> Result<allot::AgentView, Refusal> {
+    ) -> Result<allot::AgentView, MasterRequestError> {
         let operation = Operation {
             r#type: Some(operation::Type::Reserve.into()),
             reserve: Some(operation::Reserve {
@@ -31,7 +31,7 @@ impl Core {
     pub(in super::super) fn operator_unreserve(
         &mut self,
         request: allot::ReserveRequest,
-    ) -> Result<allot::AgentView, Refusal> {
+    ) -> Result<allot::AgentView, MasterRequestError> {
         let operation = Operation {
             r#type: Some(operation::Type::Unreserve.into()),
             unreserve: Some(operation::Unreserve {
@@ -46,28 +46,30 @@ impl Core {
         &mut self,
         subject: &str,
         operation: &Operation,
-    ) -> Result<allot::AgentView, Refusal> {
+    ) -> Result<allot::AgentView, MasterRequestError> {
         let id = self.find_agent(subject)?;
         let agent = self.agents.get(&id).filter(|a| a.session().is_some());
         let Some(agent) = agent else {
-            return Err(Refusal::Precondition(format!(
+            return Err(MasterRequestError::Precondition(format!(
                 "agent {id} is disconnected; try again after it reconnects"
             )));
         };
         let change = operations::check_agent(operation, agent.can_resize_volumes())
-            .and_then(|()| operations::conversion(operation, Asker::OPERATOR, &agent.total))
-            .map_err(|fault| Refusal::Invalid(fault.to_string()))?;
+            .and_then(|()| {
+                operations::conversion(operation, OperationRequester::OPERATOR, &agent.total)
+            })
+            .map_err(|fault| MasterRequestError::Invalid(fault.to_string()))?;
         if operation.r#type() == operation::Type::Destroy && !agent.total.contains(&change.from) {
-            return Err(Refusal::Invalid(format!(
+            return Err(MasterRequestError::Invalid(format!(
                 "field `volumes`: agent {} has no {}; specify volumes as GET_AGENTS lists them",
                 agent.hostname, change.from
             )));
         }
         let unused = agent.total.minus(&agent.allocated.unshared());
-        let lacking = unused.shortfalls(&change.from);
-        if !lacking.is_empty() {
-            let fault = OperationFault::lacking(&lacking);
-            return Err(Refusal::Precondition(format!(
+        let shortfalls = unused.shortfalls(&change.from);
+        if !shortfalls.is_empty() {
+            let fault = OperationFault::insufficient(&shortfalls);
+            return Err(MasterRequestError::Precondition(format!(
                 "too much of agent {} is in use by tasks: {fault}",
                 agent.hostname
             )));
@@ -75,21 +77,21 @@ impl Core {
         let is_changed = |lot: &_| change.from.iter().any(|(_, changed, _)| changed == lot);
         if let Some((_, volume)) = agent.allocated.volumes().find(|(lot, _)| is_changed(*lot)) {
             let fault = OperationFault::InUse(volume.id.clone());
-            return Err(Refusal::Precondition(fault.to_string()));
+            return Err(MasterRequestError::Precondition(fault.to_string()));
         }
-        self.take_back_for(&id, &change);
+        self.rescind_for_conversion(&id, &change);
         let Conversion { from, to } = change;
         self.allocator
             .convert(&id, None, &from, &to)
-            .map_err(|error| Refusal::Precondition(error.to_string()))?;
+            .map_err(|error| MasterRequestError::Precondition(error.to_string()))?;
         self.convert_agent(&id, &from, &to, None);
         self.apply_resources(&id);
-        self.offers.want_round();
+        self.offers.request_round();
         self.agent_view_of(&id)
     }
 
     /// Rescinds offers, oldest first, until the resources to convert are free.
-    fn take_back_for(&mut self, id: &AgentId, change: &Conversion) {
+    fn rescind_for_conversion(&mut self, id: &AgentId, change: &Conversion) {
         let Some(agent) = self.agents.get(id) else {
             return;
         };

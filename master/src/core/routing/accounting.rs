@@ -4,12 +4,12 @@ use allotment_proto::allot;
 use allotment_proto::allot::master_message::Message;
 use allotment_types::AgentId;
 
-use crate::core::accounting::{NAMESPACE, ReportingAgent, Selection};
-use crate::core::out::About;
-use crate::core::timers::Timer;
-use crate::core::{ConnId, Core, Refusal};
+use crate::core::accounting::{NAMESPACE, ReportingAgent, UsageSelection};
+use crate::core::out::EventSubject;
+use crate::core::timers::MasterTimer;
+use crate::core::{ConnId, MasterCore, MasterRequestError};
 
-impl Core {
+impl MasterCore {
     pub(in crate::core) fn on_usage_report(
         &mut self,
         conn: ConnId,
@@ -21,7 +21,7 @@ impl Core {
             .accounting
             .on_usage_report(now, stored, conn, agent, report);
         if let Some(at) = schedule.commit_at {
-            self.timers.set(at, Timer::UsageCommit);
+            self.timers.set(at, MasterTimer::UsageCommit);
         }
         if schedule.is_batch_full {
             self.commit_usage();
@@ -36,7 +36,7 @@ impl Core {
         if let Err(refusal) = self.on_store_commit(commit) {
             if let Some(message) = self.accounting.on_commit_refused(&refusal) {
                 self.out
-                    .publish("usage-not-recorded", About::default(), message);
+                    .publish("usage-not-recorded", EventSubject::default(), message);
             }
             return;
         }
@@ -51,7 +51,7 @@ impl Core {
     pub(in crate::core) fn select_usage(
         &self,
         request: allot::GetUsageRequest,
-    ) -> Result<Selection, Refusal> {
+    ) -> Result<UsageSelection, MasterRequestError> {
         let agents = self.agents.values().map(|agent| ReportingAgent {
             id: &agent.id,
             hostname: &agent.hostname,

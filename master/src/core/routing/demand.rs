@@ -2,18 +2,18 @@
 
 use std::time::Duration;
 
-use allotment_allocator::{Grant, Pending};
+use allotment_allocator::{Grant, PendingTasks};
 use allotment_proto::allot;
 use allotment_types::{AgentId, FrameworkId, Role};
 
 use crate::core::demand::DemandStatementError;
-use crate::core::demand::{self, PlanningView, Victim};
-use crate::core::offers::Outgoing;
-use crate::core::out::About;
-use crate::core::registry::Record;
+use crate::core::demand::{self, PlanningView, PreemptionVictim};
+use crate::core::offers::OfferBatches;
+use crate::core::out::EventSubject;
+use crate::core::registry::RegistryRecord;
 use crate::core::tables::ClusterTables;
-use crate::core::tasks::task::PendingKill;
-use crate::core::{Command, Core, Refusal};
+use crate::core::tasks::task::PendingTaskKill;
+use crate::core::{MasterCore, MasterRequestError, MesosOperatorCommand};
 
 /// Builds a [`PlanningView`]. Unlike a method, a macro leaves `demand` free to be borrowed mutably.
 macro_rules! planning_view {
@@ -29,7 +29,7 @@ macro_rules! planning_view {
     };
 }
 
-impl Core {
+impl MasterCore {
     pub(in crate::core) fn planning_view(&self) -> PlanningView<'_> {
         planning_view!(self)
     }
@@ -46,36 +46,36 @@ impl Core {
         if let Some(framework) = self.frameworks.get_mut(id) {
             framework
                 .backlog
-                .state(self.out.now, statement.role(), statement.sizes());
+                .set_waiting(self.out.now, statement.role(), statement.sizes());
         }
         let cluster = ClusterTables::new(self.out.now, &self.agents, &self.frameworks);
         self.demand
             .on_statement(cluster, &mut *self.allocator, id, statement);
-        self.offers.want_round();
+        self.offers.request_round();
         Ok(())
     }
 
-    pub(in crate::core) fn state_bundles(
+    pub(in crate::core) fn record_bundles(
         &mut self,
         id: &FrameworkId,
         role: &Role,
-        tasks: &[Pending],
+        tasks: &[PendingTasks],
         is_demand: bool,
     ) {
         let cluster = ClusterTables::new(self.out.now, &self.agents, &self.frameworks);
         self.demand
             .state_bundles(cluster, id, role, tasks, is_demand);
-        self.offers.want_round();
+        self.offers.request_round();
     }
 
     pub(in crate::core) fn forget_demand(&mut self, id: &FrameworkId) {
         if self.demand.forget_demand(&mut *self.allocator, id) {
-            self.offers.want_round();
+            self.offers.request_round();
         }
     }
 
     /// Plans ahead of an allocation round.
-    pub(in crate::core) fn plan_round(&mut self, outgoing: &mut Outgoing) {
+    pub(in crate::core) fn plan_round(&mut self, outgoing: &mut OfferBatches) {
         if self.demand.begin_plan(planning_view!(self)) {
             if self.plan_once() {
                 self.plan_once();
@@ -94,8 +94,8 @@ impl Core {
         decisions.repeat
     }
 
-    fn kill_victim(&mut self, victim: &Victim) {
-        let Victim {
+    fn kill_victim(&mut self, victim: &PreemptionVictim) {
+        let PreemptionVictim {
             agent,
             framework,
             task,
@@ -112,7 +112,7 @@ impl Core {
         }
         let why =
             format!("preempted for role {for_role}, which needs {for_size} within its guarantee");
-        let about = About {
+        let about = EventSubject {
             agent: Some(agent),
             framework: Some(framework),
             task: Some(task),
@@ -122,15 +122,15 @@ impl Core {
         self.kill_task(
             framework,
             task,
-            PendingKill {
-                why: Some(why.into()),
-                ..PendingKill::default()
+            PendingTaskKill {
+                preemption_reason: Some(why.into()),
+                ..PendingTaskKill::default()
             },
         );
     }
 
     /// Offers the room of ready holds, with one offer for each entry and agent.
-    fn offer_ready_holds(&mut self, outgoing: &mut Outgoing) {
+    fn offer_ready_holds(&mut self, outgoing: &mut OfferBatches) {
         let now = self.out.now;
         let cluster = ClusterTables::new(now, &self.agents, &self.frameworks);
         let (earmarked, obstructed) =
@@ -151,25 +151,25 @@ impl Core {
         demand::first_plan_update(&*self.allocator, &self.shares, || self.store.teams())
     }
 
-    pub(in crate::core) fn report_plan(&mut self, outgoing: &mut Outgoing) {
+    pub(in crate::core) fn report_plan(&mut self, outgoing: &mut OfferBatches) {
         let teams = || self.store.teams();
         if self
             .demand
             .report_plan(planning_view!(self), teams, outgoing)
         {
-            self.offers.want_round();
+            self.offers.request_round();
         }
     }
 
     pub(in crate::core) fn sync_pools(
         &mut self,
         mut request: allot::SyncPoolsRequest,
-    ) -> Result<allot::SyncPoolsResponse, Refusal> {
+    ) -> Result<allot::SyncPoolsResponse, MasterRequestError> {
         if self.demand.sync_pools(self.out.now, &mut request)? {
-            self.offers.want_round();
+            self.offers.request_round();
         }
         for id in demand::agents_to_deactivate(self.tables(), &request) {
-            self.on_command(Command::Deactivate(id))?;
+            self.on_command(MesosOperatorCommand::Deactivate(id))?;
         }
         for id in demand::agents_to_remove(self.tables(), &request) {
             let agent = id.to_string();
@@ -181,12 +181,12 @@ impl Core {
     pub(in crate::core) fn operator_set_preemption(
         &mut self,
         request: allot::SetPreemptionRequest,
-    ) -> Result<allot::DemandView, Refusal> {
+    ) -> Result<allot::DemandView, MasterRequestError> {
         let (record, message) = self.demand.operator_set_preemption(request)?;
-        self.out.persist(Record::Preemption(record));
+        self.out.persist(RegistryRecord::Preemption(record));
         self.out
-            .publish("preemption-changed", About::default(), message);
-        self.offers.want_round();
+            .publish("preemption-changed", EventSubject::default(), message);
+        self.offers.request_round();
         Ok(self.demand.demand_view(self.planning_view()))
     }
 }

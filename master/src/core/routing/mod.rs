@@ -1,4 +1,5 @@
-//! Connects the components to each other and to the agents, frameworks and tasks that `Core` owns.
+//! Connects the components to each other and to the agents, frameworks and tasks that `MasterCore`
+//! owns.
 //!
 //! Each file builds the inputs of one component, calls it, and carries out its decisions.
 

@@ -2,16 +2,16 @@
 
 use allotment_proto::allot::master_message::Message;
 
-use crate::core::network::{Network, NetworkAction, PROBLEM_EVENT};
-use crate::core::out::About;
+use crate::core::network::{MasterNetworkState, NetworkAction, PROBLEM_EVENT};
+use crate::core::out::EventSubject;
 use crate::core::tables::ClusterTables;
-use crate::core::{ConnId, Core};
+use crate::core::{ConnId, MasterCore};
 
-impl Core {
+impl MasterCore {
     /// Runs `update` on the network, then carries out the actions that it queued.
     pub(in crate::core) fn update_network<T>(
         &mut self,
-        update: impl FnOnce(&mut Network, ClusterTables<'_>) -> T,
+        update: impl FnOnce(&mut MasterNetworkState, ClusterTables<'_>) -> T,
     ) -> T {
         let cluster = ClusterTables::new(self.out.now, &self.agents, &self.frameworks);
         let result = update(&mut self.network, cluster);
@@ -32,7 +32,7 @@ impl Core {
                 task,
                 message,
             } => {
-                let about = About {
+                let about = EventSubject {
                     agent: agent.as_ref(),
                     framework: task.as_ref().map(|(framework, _)| framework),
                     task: task.as_ref().map(|(_, task)| task),
@@ -54,10 +54,10 @@ impl Core {
     }
 
     pub(in crate::core) fn on_network_time(&mut self) {
-        self.update_network(Network::on_network_time);
+        self.update_network(MasterNetworkState::on_network_time);
         self.settle_network();
-        self.update_network(Network::flush_network);
-        self.update_network(Network::send_due_kills);
+        self.update_network(MasterNetworkState::flush_network);
+        self.update_network(MasterNetworkState::send_due_kills);
     }
 
     pub(in crate::core) fn on_network_report_overdue(&mut self, conn: ConnId) {
@@ -68,9 +68,9 @@ impl Core {
 
     /// Updates the state derived from this step's changes, and persists it.
     pub(in crate::core) fn settle_network(&mut self) {
-        self.update_network(Network::settle_network);
+        self.update_network(MasterNetworkState::settle_network);
         self.commit_network();
-        self.update_network(Network::report_declared);
+        self.update_network(MasterNetworkState::report_declared);
     }
 
     fn commit_network(&mut self) {

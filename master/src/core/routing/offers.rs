@@ -6,14 +6,14 @@ use allotment_allocator::{Allocation, Grant, InverseAllocation, Recovery};
 use allotment_proto::{mesos, scheduler};
 use allotment_types::{AgentId, FrameworkId, Resources, Timestamp};
 
-use crate::core::Core;
-use crate::core::offers::events::Fate;
-use crate::core::offers::inverse::{Answer, Said};
-use crate::core::offers::{Offer, Outgoing, RoundNews, refuse_for};
-use crate::core::out::{About, event_of};
-use crate::core::timers::Timer;
+use crate::core::MasterCore;
+use crate::core::offers::events::OfferOutcome;
+use crate::core::offers::inverse::{InverseOfferDecision, InverseOfferResponse};
+use crate::core::offers::{FrameworkOfferBatch, OfferBatches, OutstandingOffer, refuse_for};
+use crate::core::out::{EventSubject, event_of};
+use crate::core::timers::MasterTimer;
 
-impl Core {
+impl MasterCore {
     /// Rounds run only while there are agents and frameworks.
     pub(in crate::core) fn can_offer(&self) -> bool {
         let has_supply = !self.agent_conns.is_empty() || self.demand.has_had_pools();
@@ -42,11 +42,11 @@ impl Core {
         self.out.activity.round_wait = self.offers.begin_round(now, due);
         self.out.activity.rounds += 1;
         self.out.counters.allocation_runs += 1;
-        let mut outgoing = Outgoing::new();
+        let mut outgoing = OfferBatches::new();
         self.plan_round(&mut outgoing);
         let round = self.allocator.allocate(now);
         self.offers.end_round(&round);
-        self.out.counters.allocation_looks += round.looks;
+        self.out.counters.allocation_evaluations += round.looks;
         self.out.counters.allocation_runs_unfinished += u64::from(round.unfinished);
         for allocation in round.allocations {
             self.make_offer(allocation, &mut outgoing);
@@ -62,7 +62,7 @@ impl Core {
     pub(in crate::core) fn make_offer(
         &mut self,
         allocation: Allocation,
-        outgoing: &mut Outgoing,
+        outgoing: &mut OfferBatches,
     ) -> Option<u64> {
         let now = self.out.now;
         let framework = self.frameworks.get_mut(&allocation.framework)?;
@@ -81,14 +81,21 @@ impl Core {
         let held = framework.held.entry(role.clone()).or_default();
         held.offered.add(resources);
         let hostname = || agent.hostname.to_string();
-        let news = &mut framework.offer_news;
-        if let Some(due) = news.add(now, Fate::Sent, 1, resources, &offer.agent, hostname) {
-            self.timers.set(due, Timer::OfferNews(id.clone()));
+        let news = &mut framework.offer_summary;
+        if let Some(due) = news.add(
+            now,
+            OfferOutcome::Sent,
+            1,
+            resources,
+            &offer.agent,
+            hostname,
+        ) {
+            self.timers.set(due, MasterTimer::OfferSummary(id.clone()));
         }
         Some(number)
     }
 
-    fn send_offers(&mut self, framework: &FrameworkId, news: RoundNews) {
+    fn send_offers(&mut self, framework: &FrameworkId, news: FrameworkOfferBatch) {
         let Some(conn) = self.frameworks.get(framework).and_then(|f| f.conn()) else {
             return;
         };
@@ -100,7 +107,7 @@ impl Core {
 
     /// Removes an outstanding offer. The caller must recover or use its resources, which now have
     /// no holder.
-    pub(in crate::core) fn take_offer(&mut self, number: u64) -> Option<Offer> {
+    pub(in crate::core) fn take_offer(&mut self, number: u64) -> Option<OutstandingOffer> {
         let offer = self.offers.take(number)?;
         if let Some(agent) = self.agents.get_mut(&offer.agent) {
             agent.offers.remove(&number);
@@ -121,7 +128,7 @@ impl Core {
             return;
         }
         self.allocator.recover(self.out.now, agent, grant, recovery);
-        self.offers.want_round();
+        self.offers.request_round();
     }
 
     /// Withdraws an offer without notifying its framework.
@@ -143,12 +150,18 @@ impl Core {
             resources,
             ..
         } = &offer.grant;
-        self.note_offers(framework, &offer.agent, Fate::Rescinded, 1, resources);
-        self.tell_rescinded(framework, number);
+        self.note_offers(
+            framework,
+            &offer.agent,
+            OfferOutcome::Rescinded,
+            1,
+            resources,
+        );
+        self.send_rescind(framework, number);
     }
 
     /// Sends a framework the RESCIND event for an offer.
-    pub(in crate::core) fn tell_rescinded(&mut self, framework: &FrameworkId, number: u64) {
+    pub(in crate::core) fn send_rescind(&mut self, framework: &FrameworkId, number: u64) {
         let framework = self.frameworks.get(framework);
         if let Some(conn) = framework.and_then(|f| f.conn()) {
             self.out
@@ -182,21 +195,21 @@ impl Core {
                 continue;
             };
             let timeout = self.config.offer_timeout;
-            let refuse_for = framework.silences.note(now, &offer.agent, timeout);
+            let refuse_for = framework.silences.record_expiry(now, &offer.agent, timeout);
             let declined = Recovery::Declined {
                 refuse_for,
                 used_some: false,
             };
             self.recover(&offer.agent, &offer.grant, declined);
-            let fate = Fate::Expired { refuse_for };
+            let fate = OfferOutcome::Expired { refuse_for };
             self.note_offers(id, &offer.agent, fate, 1, &offer.grant.resources);
-            self.tell_rescinded(id, number);
+            self.send_rescind(id, number);
         }
     }
 
-    pub(in crate::core) fn framework_answers(&mut self, id: &FrameworkId) {
+    pub(in crate::core) fn on_offer_response(&mut self, id: &FrameworkId) {
         if let Some(framework) = self.frameworks.get_mut(id) {
-            framework.silences.end();
+            framework.silences.reset();
             framework.used_last_offer = false;
         }
     }
@@ -206,29 +219,30 @@ impl Core {
         &mut self,
         framework: &FrameworkId,
         agent: &AgentId,
-        fate: Fate,
+        fate: OfferOutcome,
         n_offers: usize,
         resources: &Resources,
     ) {
         let Some(known) = self.frameworks.get_mut(framework) else {
             return;
         };
-        let news = &mut known.offer_news;
+        let news = &mut known.offer_summary;
         if let Some(due) = news.add(self.out.now, fate, n_offers, resources, agent, || {
             let known = self.agents.get(agent);
             known.map_or_else(|| agent.to_string(), |known| known.hostname.to_string())
         }) {
-            self.timers.set(due, Timer::OfferNews(framework.clone()));
+            self.timers
+                .set(due, MasterTimer::OfferSummary(framework.clone()));
         }
     }
 
-    pub(in crate::core) fn on_offer_news_due(&mut self, id: &FrameworkId) {
+    pub(in crate::core) fn on_offer_events_due(&mut self, id: &FrameworkId) {
         let now = self.out.now;
         let Some(framework) = self.frameworks.get_mut(id) else {
             return;
         };
-        for summary in framework.offer_news.take_due(now, &framework.info.name) {
-            let about = About {
+        for summary in framework.offer_summary.take_due(now, &framework.info.name) {
+            let about = EventSubject {
                 agent: summary.agent.as_ref(),
                 framework: Some(id),
                 task: None,
@@ -248,7 +262,7 @@ impl Core {
             };
             let framework = asked.framework.clone();
             let (wire, answer) = self.offers.make_inverse(since, asked, agent);
-            agent.answers.insert(framework.clone(), answer);
+            agent.inverse_responses.insert(framework.clone(), answer);
             by_framework.entry(framework).or_default().push(wire);
         }
         for (id, inverse_offers) in by_framework {
@@ -267,7 +281,7 @@ impl Core {
         id: &FrameworkId,
         offers: &[mesos::OfferId],
         filters: Option<&mesos::Filters>,
-        said: Said,
+        said: InverseOfferDecision,
     ) {
         let since = self.out.now;
         let again = since + refuse_for(filters);
@@ -278,17 +292,17 @@ impl Core {
             let Some(agent) = self.agents.get_mut(&agent_id) else {
                 continue;
             };
-            let answer = Answer::new(said, since);
-            let before = agent.answers.insert(id.clone(), answer);
+            let answer = InverseOfferResponse::new(said, since);
+            let before = agent.inverse_responses.insert(id.clone(), answer);
             self.allocator.answer_inverse(&agent_id, id, Some(again));
             if before.is_none_or(|before| before.said() != said) {
                 let verb = match said {
-                    Said::Accepted => "agreed to vacate",
-                    Said::Declined => "declined to vacate",
-                    Said::Asked => "was asked to vacate",
+                    InverseOfferDecision::Accepted => "agreed to vacate",
+                    InverseOfferDecision::Declined => "declined to vacate",
+                    InverseOfferDecision::Asked => "was asked to vacate",
                 };
                 let name = self.frameworks.get(id).map_or("", |f| &f.info.name);
-                let about = About {
+                let about = EventSubject {
                     agent: Some(&agent_id),
                     framework: Some(id),
                     task: None,

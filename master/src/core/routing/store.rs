@@ -3,15 +3,15 @@
 use allotment_proto::allot;
 
 use crate::access;
-use crate::core::registry::{Record, StoreRecord};
-use crate::core::{Core, Refusal};
+use crate::core::registry::{RegistryRecord, StoreRecord};
+use crate::core::{MasterCore, MasterRequestError};
 
-impl Core {
+impl MasterCore {
     /// Commits and notifies watchers. Returns the version of the written keys.
     pub(in crate::core) fn on_store_commit(
         &mut self,
         request: allot::StoreCommitRequest,
-    ) -> Result<u64, Refusal> {
+    ) -> Result<u64, MasterRequestError> {
         let (version, record) = self.store.commit(self.out.now, request)?;
         if let Some(record) = record {
             self.on_store_changed(record);
@@ -31,9 +31,9 @@ impl Core {
             && change.changes.iter().any(|c| c.key == access::KEY)
         {
             self.demand.on_roles_changed();
-            self.offers.want_round();
+            self.offers.request_round();
         }
         self.out.store_changed(change.clone());
-        self.out.persist(Record::Store(change));
+        self.out.persist(RegistryRecord::Store(change));
     }
 }

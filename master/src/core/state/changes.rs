@@ -2,14 +2,14 @@
 
 use allotment_types::{AgentId, FrameworkId, TaskId};
 
-use super::super::Core;
+use super::super::MasterCore;
 use super::rows::{agent_row, framework_row, task_row};
-use super::{Change, FrameworkRow, TaskRow};
+use super::{MasterFrameworkRow, MasterStateChange, MasterTaskRow};
 
-impl Core {
+impl MasterCore {
     pub(in super::super) fn task_changed(
         &mut self,
-        change: fn(TaskRow) -> Change,
+        change: fn(MasterTaskRow) -> MasterStateChange,
         framework: &FrameworkId,
         id: &TaskId,
     ) {
@@ -30,15 +30,15 @@ impl Core {
         {
             for (task_id, task) in framework.tasks.iter().filter(|(_, t)| !t.is_terminal()) {
                 let row = task_row(framework, task_id, task);
-                self.out.changed(Change::TaskUpdated(row));
+                self.out.changed(MasterStateChange::TaskUpdated(row));
             }
         }
-        self.framework_changed(Change::FrameworkRemoved, id);
+        self.framework_changed(MasterStateChange::FrameworkRemoved, id);
     }
 
     pub(in super::super) fn framework_changed(
         &mut self,
-        change: fn(Box<FrameworkRow>) -> Change,
+        change: fn(Box<MasterFrameworkRow>) -> MasterStateChange,
         id: &FrameworkId,
     ) {
         if self.n_observers > 0
@@ -53,13 +53,14 @@ impl Core {
             && let Some(agent) = self.agents.get(id)
         {
             self.out
-                .changed(Change::AgentAdded(Box::new(agent_row(agent))));
+                .changed(MasterStateChange::AgentAdded(Box::new(agent_row(agent))));
         }
     }
 
     pub(in super::super) fn agent_removed(&mut self, id: &AgentId) {
         if self.n_observers > 0 {
-            self.out.changed(Change::AgentRemoved(id.clone()));
+            self.out
+                .changed(MasterStateChange::AgentRemoved(id.clone()));
         }
     }
 }

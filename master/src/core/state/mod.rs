@@ -11,20 +11,23 @@ use allotment_proto::mesos;
 use allotment_types::{AgentId, FrameworkId, TaskId, Timestamp};
 
 pub(super) use rows::framework_row;
-pub use rows::{AgentRow, ExecutorRow, FrameworkRow, Link, OfferRow, TaskList, TaskRow};
+pub use rows::{
+    ExecutorRow, LeaderConnectionState, MasterAgentRow, MasterFrameworkRow, MasterTaskRow,
+    OfferRow, TaskList,
+};
 
 /// A request for one page of the state.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct StateQuery {
     /// The kinds of rows to include.
-    pub parts: Parts,
-    /// [`State::next`] of the previous page.
-    pub cursor: Cursor,
+    pub parts: MasterStateParts,
+    /// [`MasterStatePage::next`] of the previous page.
+    pub cursor: MasterStateCursor,
 }
 
-/// Which rows a [`State`] has.
+/// Which rows a [`MasterStatePage`] has.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Parts {
+pub struct MasterStateParts {
     /// Live and retained completed tasks.
     pub tasks: bool,
     /// Agents, with their executors and operations.
@@ -33,7 +36,7 @@ pub struct Parts {
     pub frameworks: bool,
 }
 
-impl Parts {
+impl MasterStateParts {
     /// Only the master's own description.
     pub const NONE: Self = Self::of(false, false, false);
     /// Tasks.
@@ -57,7 +60,7 @@ impl Parts {
 /// A position in the state: a list, and the last key that was read from it. Lists that others refer
 /// to come last, so that the agent and framework of every task are known.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub enum Cursor {
+pub enum MasterStateCursor {
     /// Before everything.
     #[default]
     Start,
@@ -75,30 +78,30 @@ pub enum Cursor {
 
 /// One page of the state, or several that were appended.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct State {
+pub struct MasterStatePage {
     /// The leader.
     pub master: mesos::MasterInfo,
     /// When it became the leader.
     pub elected_at: Timestamp,
     /// Retained completed tasks, then live ones.
-    pub tasks: Vec<TaskRow>,
+    pub tasks: Vec<MasterTaskRow>,
     /// Outstanding offers.
     pub offers: Vec<OfferRow>,
     /// Outstanding inverse offers.
     pub inverse_offers: Vec<mesos::InverseOffer>,
     /// Agents in the registry, including unreachable ones.
-    pub agents: Vec<AgentRow>,
+    pub agents: Vec<MasterAgentRow>,
     /// Custom and default executors.
     pub executors: Vec<ExecutorRow>,
     /// Operations whose status is not acknowledged.
     pub operations: Vec<mesos::Operation>,
     /// Frameworks, including completed ones.
-    pub frameworks: Vec<FrameworkRow>,
+    pub frameworks: Vec<MasterFrameworkRow>,
     /// Where the next page starts; `None` after the last.
-    pub next: Option<Cursor>,
+    pub next: Option<MasterStateCursor>,
 }
 
-impl State {
+impl MasterStatePage {
     /// Adds the next page.
     pub fn append(&mut self, page: Self) {
         self.tasks.extend(page.tasks);
@@ -114,19 +117,19 @@ impl State {
 
 /// A state change, with the updated row.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Change {
+pub enum MasterStateChange {
     /// A task was launched, or its agent reported it to this leader.
-    TaskAdded(TaskRow),
+    TaskAdded(MasterTaskRow),
     /// A task has a new state.
-    TaskUpdated(TaskRow),
+    TaskUpdated(MasterTaskRow),
     /// An agent registered with this leader, or is reachable again.
-    AgentAdded(Box<AgentRow>),
+    AgentAdded(Box<MasterAgentRow>),
     /// An agent left, was removed or is unreachable.
     AgentRemoved(AgentId),
     /// A framework is new to this leader.
-    FrameworkAdded(Box<FrameworkRow>),
+    FrameworkAdded(Box<MasterFrameworkRow>),
     /// A framework connected, disconnected or changed its description.
-    FrameworkUpdated(Box<FrameworkRow>),
+    FrameworkUpdated(Box<MasterFrameworkRow>),
     /// A framework was torn down or timed out.
-    FrameworkRemoved(Box<FrameworkRow>),
+    FrameworkRemoved(Box<MasterFrameworkRow>),
 }

@@ -10,10 +10,10 @@ use allotment_proto::{convert, details, mesos};
 use allotment_types::{AgentId, ExecutorId, FrameworkId, Resources, Role, TaskId, Timestamp};
 use bytes::Bytes;
 
-use super::super::agents::agent::{Agent, AgentState};
-use super::super::frameworks::framework::{Framework, FrameworkState};
+use super::super::agents::agent::{AgentState, MasterAgent};
+use super::super::frameworks::framework::{FrameworkState, MasterFramework};
 use super::super::operator::maintenance::Activity;
-use super::super::tasks::task::{EndedTask, Task, master_status, state_for};
+use super::super::tasks::task::{EndedTask, MasterTask, master_status, state_for};
 
 /// The list that Mesos shows a task in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,7 +28,7 @@ pub enum TaskList {
 
 /// A task.
 #[derive(Debug, Clone, PartialEq)]
-pub struct TaskRow {
+pub struct MasterTaskRow {
     /// Its id.
     pub id: TaskId,
     /// Its framework.
@@ -55,7 +55,7 @@ pub struct TaskRow {
     details: Bytes,
 }
 
-impl TaskRow {
+impl MasterTaskRow {
     /// The task without its `resources`. Its `statuses` are the latest one, and before it the start
     /// of TASK_RUNNING if that was earlier.
     pub fn to_task(&self) -> mesos::Task {
@@ -111,7 +111,11 @@ fn bare_status(id: &TaskId, agent: &AgentId, state: TaskState, at: Timestamp) ->
     }
 }
 
-pub(super) fn task_row(framework: &Framework, id: &TaskId, task: &Task) -> TaskRow {
+pub(super) fn task_row(
+    framework: &MasterFramework,
+    id: &TaskId,
+    task: &MasterTask,
+) -> MasterTaskRow {
     // Mesos counts a removed framework's tasks as killed at once, while they are still stopping.
     let (list, state, status) = if let FrameworkState::Removed { since } = framework.state
         && !task.is_terminal()
@@ -137,7 +141,7 @@ pub(super) fn task_row(framework: &Framework, id: &TaskId, task: &Task) -> TaskR
         let status = task.status.as_deref().map(details::status);
         (TaskList::Active, task.state, status)
     };
-    TaskRow {
+    MasterTaskRow {
         id: id.clone(),
         framework: framework.id.clone(),
         agent: task.agent.clone(),
@@ -156,13 +160,13 @@ pub(super) fn task_row(framework: &Framework, id: &TaskId, task: &Task) -> TaskR
     }
 }
 
-pub(super) fn ended_row(task: &EndedTask) -> TaskRow {
+pub(super) fn ended_row(task: &EndedTask) -> MasterTaskRow {
     let status = mesos::TaskStatus {
         message: task.message.clone(),
         reason: task.reason.map(Into::into),
         ..bare_status(&task.id, &task.agent, task.state, task.since)
     };
-    TaskRow {
+    MasterTaskRow {
         id: task.id.clone(),
         framework: task.grant.framework.clone(),
         agent: task.agent.clone(),
@@ -183,7 +187,7 @@ pub(super) fn ended_row(task: &EndedTask) -> TaskRow {
 
 /// How an agent or a framework is connected to this leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Link {
+pub enum LeaderConnectionState {
     /// It has a stream.
     Connected,
     /// It had one, and may reconnect.
@@ -196,7 +200,7 @@ pub enum Link {
 
 /// An agent.
 #[derive(Debug, Clone, PartialEq)]
-pub struct AgentRow {
+pub struct MasterAgentRow {
     /// Its id.
     pub id: AgentId,
     /// Without `resources` and Allotment's own fields.
@@ -204,7 +208,7 @@ pub struct AgentRow {
     /// Its `http://host:port`.
     pub url: Arc<str>,
     /// Its connection.
-    pub link: Link,
+    pub link: LeaderConnectionState,
     /// Its first registration with this leader.
     pub registered_at: Timestamp,
     /// The start of its stream, if that is not its first.
@@ -223,15 +227,15 @@ pub struct AgentRow {
     pub draining_since: Option<Timestamp>,
 }
 
-pub(super) fn agent_row(agent: &Agent) -> AgentRow {
+pub(super) fn agent_row(agent: &MasterAgent) -> MasterAgentRow {
     let (link, since) = match agent.state {
-        AgentState::Registered { since, .. } => (Link::Connected, since),
-        AgentState::Disconnected { since, .. } => (Link::Disconnected, since),
-        AgentState::Recovering { since, .. } => (Link::Recovered, since),
-        AgentState::Unreachable { since } => (Link::Ended, since),
+        AgentState::Registered { since, .. } => (LeaderConnectionState::Connected, since),
+        AgentState::Disconnected { since, .. } => (LeaderConnectionState::Disconnected, since),
+        AgentState::Recovering { since, .. } => (LeaderConnectionState::Recovered, since),
+        AgentState::Unreachable { since } => (LeaderConnectionState::Ended, since),
     };
     let registered_at = agent.registered_at.unwrap_or(since);
-    AgentRow {
+    MasterAgentRow {
         id: agent.id.clone(),
         info: mesos::AgentInfo {
             hostname: agent.info.hostname.clone(),
@@ -244,10 +248,11 @@ pub(super) fn agent_row(agent: &Agent) -> AgentRow {
         url: Arc::clone(&agent.url),
         link,
         registered_at,
-        reregistered_at: (link == Link::Connected && since != registered_at).then_some(since),
+        reregistered_at: (link == LeaderConnectionState::Connected && since != registered_at)
+            .then_some(since),
         total: agent.capacity(),
-        used: agent.once(&agent.allocated),
-        offered: agent.once(&agent.offered),
+        used: agent.dedup_shared(&agent.allocated),
+        offered: agent.dedup_shared(&agent.offered),
         is_deactivated: agent.maintenance.activity != Activity::Active,
         drain: match agent.maintenance.activity {
             Activity::Draining { grace } => Some(drain_info(agent, grace)),
@@ -257,7 +262,7 @@ pub(super) fn agent_row(agent: &Agent) -> AgentRow {
     }
 }
 
-fn drain_info(agent: &Agent, grace: Option<Duration>) -> mesos::DrainInfo {
+fn drain_info(agent: &MasterAgent, grace: Option<Duration>) -> mesos::DrainInfo {
     let state = match agent.tasks.is_empty() && agent.session().is_some() {
         true => DrainState::Drained,
         false => DrainState::Draining,
@@ -305,7 +310,7 @@ pub struct OfferRow {
 
 /// A framework.
 #[derive(Debug, Clone, PartialEq)]
-pub struct FrameworkRow {
+pub struct MasterFrameworkRow {
     /// Its id.
     pub id: FrameworkId,
     /// The description that it subscribed with, including its id.
@@ -313,7 +318,7 @@ pub struct FrameworkRow {
     /// Its roles.
     pub roles: Vec<Role>,
     /// Its connection.
-    pub link: Link,
+    pub link: LeaderConnectionState,
     /// When `link` last changed.
     pub since: Timestamp,
     /// Its first subscription with this leader.
@@ -324,18 +329,18 @@ pub struct FrameworkRow {
     pub offer_constraints: Option<mesos::scheduler::OfferConstraints>,
 }
 
-pub(in super::super) fn framework_row(framework: &Framework) -> FrameworkRow {
+pub(in super::super) fn framework_row(framework: &MasterFramework) -> MasterFrameworkRow {
     let (link, since) = match framework.state {
-        FrameworkState::Connected { since, .. } => (Link::Connected, since),
-        FrameworkState::Disconnected { since, .. } => (Link::Disconnected, since),
-        FrameworkState::Recovered { since, .. } => (Link::Recovered, since),
-        FrameworkState::Removed { since } => (Link::Ended, since),
+        FrameworkState::Connected { since, .. } => (LeaderConnectionState::Connected, since),
+        FrameworkState::Disconnected { since, .. } => (LeaderConnectionState::Disconnected, since),
+        FrameworkState::Recovered { since, .. } => (LeaderConnectionState::Recovered, since),
+        FrameworkState::Removed { since } => (LeaderConnectionState::Ended, since),
     };
     let held = framework.held.iter().map(|(role, held)| {
         let (used, offered) = (held.allocated.to_resources(), held.offered.to_resources());
         (role.clone(), used, offered)
     });
-    FrameworkRow {
+    MasterFrameworkRow {
         id: framework.id.clone(),
         info: framework.info.clone(),
         roles: framework.roles.iter().cloned().collect(),

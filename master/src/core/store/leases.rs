@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use allotment_types::Timestamp;
 
-type Name = (Arc<str>, Arc<str>);
+type NamespacedLeaseKey = (Arc<str>, Arc<str>);
 
 /// The deadlines of leased keys, by namespace and key and by time.
 #[derive(Debug, Default)]
 pub(super) struct Leases {
-    until: BTreeMap<Name, Timestamp>,
-    due: BTreeSet<(Timestamp, Name)>,
+    until: BTreeMap<NamespacedLeaseKey, Timestamp>,
+    due: BTreeSet<(Timestamp, NamespacedLeaseKey)>,
 }
 
 impl Leases {
@@ -38,21 +38,24 @@ impl Leases {
         }
     }
 
-    pub(super) fn next(&self) -> Option<Timestamp> {
+    pub(super) fn next_expiry(&self) -> Option<Timestamp> {
         self.due.first().map(|(at, _)| *at)
     }
 
     /// Removes and returns the keys whose leases have expired at `now`, grouped by namespace.
-    pub(super) fn over(&mut self, now: Timestamp) -> BTreeMap<Arc<str>, BTreeSet<Arc<str>>> {
-        let mut over: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
-        while self.next().is_some_and(|at| at <= now) {
+    pub(super) fn take_expired(
+        &mut self,
+        now: Timestamp,
+    ) -> BTreeMap<Arc<str>, BTreeSet<Arc<str>>> {
+        let mut expired: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
+        while self.next_expiry().is_some_and(|at| at <= now) {
             let Some((_, (namespace, key))) = self.due.pop_first() else {
                 break;
             };
             self.until
                 .remove(&(Arc::clone(&namespace), Arc::clone(&key)));
-            over.entry(namespace).or_default().insert(key);
+            expired.entry(namespace).or_default().insert(key);
         }
-        over
+        expired
     }
 }

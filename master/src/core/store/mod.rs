@@ -13,8 +13,8 @@ use allotment_proto::allot;
 use allotment_types::Timestamp;
 use prost::Message as _;
 
-use super::io::Refusal;
-use super::registry::{Namespace, StoreChange, StoreRecord, StoredEntry};
+use super::io::MasterRequestError;
+use super::registry::{StoreChange, StoreNamespace, StoreRecord, StoredEntry};
 use crate::access;
 use leases::Leases;
 
@@ -33,17 +33,17 @@ const LEASE_MS_MIN: u64 = 100;
 const LEASE_MS_MAX: u64 = 24 * 3600 * 1000;
 
 /// Entries in key order.
-type Present = Vec<(Arc<str>, StoredEntry)>;
+type SortedStoreEntries = Vec<(Arc<str>, StoredEntry)>;
 
 #[derive(Debug, Default)]
-struct Space {
-    entries: Namespace,
+struct StoreNamespaceState {
+    entries: StoreNamespace,
     bytes: usize,
 }
 
 #[derive(Debug)]
-pub(super) struct Store {
-    spaces: BTreeMap<Arc<str>, Space>,
+pub(super) struct RegistryKvStore {
+    namespaces: BTreeMap<Arc<str>, StoreNamespaceState>,
     leases: Leases,
     version: u64,
 }
@@ -52,11 +52,11 @@ fn size(key: &str, value: &[u8]) -> usize {
     key.len() + value.len()
 }
 
-impl Store {
+impl RegistryKvStore {
     /// Recovers the store of an earlier leader. Every lease restarts in full at `now`, because its
     /// holder could not renew it while there was no leader.
     pub(super) fn new(
-        namespaces: BTreeMap<Arc<str>, Namespace>,
+        namespaces: BTreeMap<Arc<str>, StoreNamespace>,
         version: u64,
         now: Timestamp,
     ) -> Self {
@@ -70,11 +70,11 @@ impl Store {
             .into_iter()
             .map(|(name, entries)| {
                 let bytes = entries.iter().map(|(k, e)| size(k, &e.value)).sum();
-                (name, Space { entries, bytes })
+                (name, StoreNamespaceState { entries, bytes })
             })
             .collect();
         Self {
-            spaces,
+            namespaces: spaces,
             leases,
             version,
         }
@@ -86,36 +86,36 @@ impl Store {
         &mut self,
         now: Timestamp,
         request: allot::StoreCommitRequest,
-    ) -> Result<(u64, Option<StoreRecord>), Refusal> {
+    ) -> Result<(u64, Option<StoreRecord>), MasterRequestError> {
         let namespace = request.namespace;
         check_name("namespace", &namespace)?;
-        let space = self.spaces.get(namespace.as_str());
+        let space = self.namespaces.get(namespace.as_str());
         let mut keys = BTreeSet::new();
         let mut bytes = space.map_or(0, |space| space.bytes);
         for operation in &request.operations {
             let key = operation.key.as_str();
             check_name("key", key)?;
             if !keys.insert(key) {
-                return Err(Refusal::Invalid(format!(
+                return Err(MasterRequestError::Invalid(format!(
                     "key {key:?} appears twice in one commit; remove the duplicate"
                 )));
             }
-            let held = space.and_then(|space| space.entries.get(key));
-            let version = held.map_or(0, |entry| entry.version);
+            let existing = space.and_then(|space| space.entries.get(key));
+            let version = existing.map_or(0, |entry| entry.version);
             if let Some(expected) = operation.expected_version
                 && expected != version
             {
-                return Err(Refusal::Conflict(allot::StoreConflict {
+                return Err(MasterRequestError::Conflict(allot::StoreConflict {
                     key: key.to_owned(),
                     expected_version: expected,
                     found_version: version,
                 }));
             }
             check_lease(operation)?;
-            bytes -= held.map_or(0, |entry| size(key, &entry.value));
+            bytes -= existing.map_or(0, |entry| size(key, &entry.value));
             if let Some(value) = &operation.value {
                 if value.len() > VALUE_MAX {
-                    return Err(Refusal::Exhausted(format!(
+                    return Err(MasterRequestError::Exhausted(format!(
                         "the value of key {key:?} has {} bytes; the limit is {VALUE_MAX}",
                         value.len()
                     )));
@@ -124,15 +124,15 @@ impl Store {
             }
         }
         if bytes > NAMESPACE_MAX {
-            return Err(Refusal::Exhausted(format!(
+            return Err(MasterRequestError::Exhausted(format!(
                 "namespace {namespace:?} would hold {bytes} bytes, and the limit is \
                  {NAMESPACE_MAX}; delete keys first"
             )));
         }
-        let is_masters =
+        let is_internal =
             [access::SECRETS_NAMESPACE, super::network::NAMESPACE].contains(&namespace.as_str());
-        if space.is_none() && self.spaces.len() >= NAMESPACES_MAX && !is_masters {
-            return Err(Refusal::Exhausted(format!(
+        if space.is_none() && self.namespaces.len() >= NAMESPACES_MAX && !is_internal {
+            return Err(MasterRequestError::Exhausted(format!(
                 "the limit of {NAMESPACES_MAX} namespaces is reached; empty one before creating \
                  {namespace:?}"
             )));
@@ -158,12 +158,15 @@ impl Store {
     /// Deletes the keys whose leases have expired, and returns one record for each namespace.
     pub(super) fn expire(&mut self, now: Timestamp) -> Vec<StoreRecord> {
         let mut records = Vec::new();
-        for (namespace, keys) in self.leases.over(now) {
+        for (namespace, keys) in self.leases.take_expired(now) {
             self.version += 1;
-            let mut bytes = self.spaces.get(&namespace).map_or(0, |space| space.bytes);
+            let mut bytes = self
+                .namespaces
+                .get(&namespace)
+                .map_or(0, |space| space.bytes);
             let mut changes = Vec::with_capacity(keys.len());
             for key in keys {
-                let space = self.spaces.get(&namespace);
+                let space = self.namespaces.get(&namespace);
                 let entry = space.and_then(|space| space.entries.get(&key));
                 bytes -= entry.map_or(0, |entry| size(&key, &entry.value));
                 changes.push(StoreChange {
@@ -185,17 +188,17 @@ impl Store {
 
     /// When [`Self::expire`] next has work.
     pub(super) fn next_expiry(&self) -> Option<Timestamp> {
-        self.leases.next()
+        self.leases.next_expiry()
     }
 
     /// Applies a validated record, after which the namespace holds `bytes`.
     fn apply(&mut self, now: Timestamp, record: &StoreRecord, bytes: usize) {
         let namespace = record.namespace.as_str();
-        let name = match self.spaces.get_key_value(namespace) {
+        let name = match self.namespaces.get_key_value(namespace) {
             Some((name, _)) => Arc::clone(name),
             None => namespace.into(),
         };
-        let space = self.spaces.entry(Arc::clone(&name)).or_default();
+        let space = self.namespaces.entry(Arc::clone(&name)).or_default();
         space.bytes = bytes;
         for change in &record.changes {
             let key: Arc<str> = change.key.as_str().into();
@@ -215,7 +218,7 @@ impl Store {
             }
         }
         if space.entries.is_empty() {
-            self.spaces.remove(&name);
+            self.namespaces.remove(&name);
         }
     }
 
@@ -223,7 +226,7 @@ impl Store {
     pub(super) fn watch(
         &self,
         request: allot::StoreWatchRequest,
-    ) -> Result<(Present, u64), Refusal> {
+    ) -> Result<(SortedStoreEntries, u64), MasterRequestError> {
         check_name("namespace", &request.namespace)?;
         let entries = self.list(&allot::StoreListRequest {
             namespace: request.namespace,
@@ -233,9 +236,9 @@ impl Store {
     }
 
     /// All entries of a namespace.
-    pub(super) fn entries(&self, namespace: &str) -> &Namespace {
-        static EMPTY: Namespace = Namespace::new();
-        self.spaces
+    pub(super) fn entries(&self, namespace: &str) -> &StoreNamespace {
+        static EMPTY: StoreNamespace = StoreNamespace::new();
+        self.namespaces
             .get(namespace)
             .map_or(&EMPTY, |space| &space.entries)
     }
@@ -248,20 +251,20 @@ impl Store {
     }
 
     /// The empty namespace has one entry without a value for each other namespace.
-    pub(super) fn list(&self, request: &allot::StoreListRequest) -> Present {
+    pub(super) fn list(&self, request: &allot::StoreListRequest) -> SortedStoreEntries {
         if request.namespace.is_empty() {
             let entry = StoredEntry {
                 version: self.version,
                 value: bytes::Bytes::new(),
                 lease_ms: None,
             };
-            let names = self.spaces.keys();
+            let names = self.namespaces.keys();
             let names = names.filter(|name| name.starts_with(&request.prefix));
             return names
                 .map(|name| (Arc::clone(name), entry.clone()))
                 .collect();
         }
-        let Some(space) = self.spaces.get(request.namespace.as_str()) else {
+        let Some(space) = self.namespaces.get(request.namespace.as_str()) else {
             return Vec::new();
         };
         let from = Bound::Included(request.prefix.as_str());
@@ -274,18 +277,18 @@ impl Store {
     }
 }
 
-fn check_lease(operation: &allot::StoreOperation) -> Result<(), Refusal> {
+fn check_lease(operation: &allot::StoreOperation) -> Result<(), MasterRequestError> {
     let Some(lease_ms) = operation.lease_ms else {
         return Ok(());
     };
     let key = &operation.key;
     if operation.value.is_none() {
-        return Err(Refusal::Invalid(format!(
+        return Err(MasterRequestError::Invalid(format!(
             "the deletion of key {key:?} cannot have a lease; omit the lease"
         )));
     }
     if !(LEASE_MS_MIN..=LEASE_MS_MAX).contains(&lease_ms) {
-        return Err(Refusal::Invalid(format!(
+        return Err(MasterRequestError::Invalid(format!(
             "the lease of key {key:?} is {lease_ms} ms but must be between {LEASE_MS_MIN} and \
              {LEASE_MS_MAX} ms (a day)"
         )));
@@ -293,20 +296,20 @@ fn check_lease(operation: &allot::StoreOperation) -> Result<(), Refusal> {
     Ok(())
 }
 
-fn check_name(what: &str, name: &str) -> Result<(), Refusal> {
+fn check_name(what: &str, name: &str) -> Result<(), MasterRequestError> {
     if name.is_empty() {
-        return Err(Refusal::Invalid(format!(
+        return Err(MasterRequestError::Invalid(format!(
             "the {what} is empty; use at least one character"
         )));
     }
     if name.len() > KEY_MAX {
-        return Err(Refusal::Invalid(format!(
+        return Err(MasterRequestError::Invalid(format!(
             "the {what} has {} bytes; the limit is {KEY_MAX}",
             name.len()
         )));
     }
     if name.contains('\0') {
-        return Err(Refusal::Invalid(format!(
+        return Err(MasterRequestError::Invalid(format!(
             "the {what} {name:?} contains a NUL character; remove it"
         )));
     }
@@ -326,7 +329,10 @@ mod tests {
         }
     }
 
-    fn commit(store: &mut Store, operations: Vec<allot::StoreOperation>) -> Result<u64, Refusal> {
+    fn commit(
+        store: &mut RegistryKvStore,
+        operations: Vec<allot::StoreOperation>,
+    ) -> Result<u64, MasterRequestError> {
         let namespace = "services".to_owned();
         store
             .commit(
@@ -339,7 +345,7 @@ mod tests {
             .map(|(version, _)| version)
     }
 
-    fn list(store: &Store, prefix: &str) -> Vec<(String, u64)> {
+    fn list(store: &RegistryKvStore, prefix: &str) -> Vec<(String, u64)> {
         store
             .list(&allot::StoreListRequest {
                 namespace: "services".to_owned(),
@@ -351,8 +357,8 @@ mod tests {
     }
 
     #[test]
-    fn a_commit_happens_whole_or_not_at_all() {
-        let mut store = Store::new(BTreeMap::new(), 0, Timestamp::ZERO);
+    fn commits_are_atomic() {
+        let mut store = RegistryKvStore::new(BTreeMap::new(), 0, Timestamp::ZERO);
         assert_eq!(commit(&mut store, vec![put("a", b"1", Some(0))]), Ok(1));
         let refused = commit(
             &mut store,
@@ -375,7 +381,7 @@ mod tests {
 
     #[test]
     fn a_deleted_key_never_returns_to_an_old_version() {
-        let mut store = Store::new(BTreeMap::new(), 0, Timestamp::ZERO);
+        let mut store = RegistryKvStore::new(BTreeMap::new(), 0, Timestamp::ZERO);
         commit(&mut store, vec![put("a", b"1", None)]).unwrap();
         let delete = allot::StoreOperation {
             key: "a".to_owned(),
@@ -390,7 +396,7 @@ mod tests {
 
     #[test]
     fn sizes_and_names_are_bounded() {
-        let mut store = Store::new(BTreeMap::new(), 0, Timestamp::ZERO);
+        let mut store = RegistryKvStore::new(BTreeMap::new(), 0, Timestamp::ZERO);
         let huge = allot::StoreOperation {
             key: "a".to_owned(),
             value: Some(vec![0; VALUE_MAX + 1].into()),
@@ -399,7 +405,7 @@ mod tests {
         };
         assert!(matches!(
             commit(&mut store, vec![huge]),
-            Err(Refusal::Exhausted(_))
+            Err(MasterRequestError::Exhausted(_))
         ));
         let megabyte = bytes::Bytes::from(vec![0; VALUE_MAX]);
         let many = (0..65).map(|i| allot::StoreOperation {
@@ -410,17 +416,20 @@ mod tests {
         });
         assert!(matches!(
             commit(&mut store, many.collect()),
-            Err(Refusal::Exhausted(_))
+            Err(MasterRequestError::Exhausted(_))
         ));
         for key in ["", "a\0b", &"k".repeat(KEY_MAX + 1)] {
             let refused = commit(&mut store, vec![put(key, b"1", None)]);
-            assert!(matches!(refused, Err(Refusal::Invalid(_))), "{key:?}");
+            assert!(
+                matches!(refused, Err(MasterRequestError::Invalid(_))),
+                "{key:?}"
+            );
         }
     }
 
     #[test]
     fn a_leased_key_expires_with_a_deletion_record() {
-        let mut store = Store::new(BTreeMap::new(), 0, Timestamp::ZERO);
+        let mut store = RegistryKvStore::new(BTreeMap::new(), 0, Timestamp::ZERO);
         let leased = allot::StoreOperation {
             lease_ms: Some(2000),
             ..put("a", b"1", None)

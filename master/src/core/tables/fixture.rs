@@ -9,11 +9,11 @@ use allotment_proto::{convert, details, mesos};
 use allotment_types::{AgentId, FrameworkId, Resources, Role, TaskId, Timestamp};
 
 use super::ClusterTables;
-use crate::core::agents::agent::{Agent, AgentState};
-use crate::core::frameworks::framework::{Checked, Framework, FrameworkState};
+use crate::core::agents::agent::{AgentState, MasterAgent};
+use crate::core::frameworks::framework::{FrameworkState, MasterFramework, ValidatedFrameworkInfo};
 use crate::core::io::ConnId;
-use crate::core::offers::{OfferTiming, Offers};
-use crate::core::tasks::task::Task;
+use crate::core::offers::{OfferTiming, OfferTracker};
+use crate::core::tasks::task::MasterTask;
 
 /// One registered agent with 4 CPUs, and one connected framework in the role `*`.
 #[derive(Debug)]
@@ -21,8 +21,8 @@ pub(in crate::core) struct ClusterFixture {
     pub(in crate::core) now: Timestamp,
     pub(in crate::core) agent: AgentId,
     pub(in crate::core) framework: FrameworkId,
-    agents: BTreeMap<AgentId, Agent>,
-    frameworks: BTreeMap<FrameworkId, Framework>,
+    agents: BTreeMap<AgentId, MasterAgent>,
+    frameworks: BTreeMap<FrameworkId, MasterFramework>,
 }
 
 impl ClusterFixture {
@@ -40,19 +40,19 @@ impl ClusterFixture {
             session: Self::AGENT_CONN,
             since,
         };
-        let agent = Agent::new(agent_id.clone(), info, "http://one:5051".to_owned(), state);
+        let agent = MasterAgent::new(agent_id.clone(), info, "http://one:5051".to_owned(), state);
 
         let framework_id = FrameworkId::parse("f1").unwrap();
         let info = mesos::FrameworkInfo {
             name: "web".to_owned(),
             ..Default::default()
         };
-        let checked = Checked::new(&info).unwrap();
+        let checked = ValidatedFrameworkInfo::new(&info).unwrap();
         let state = FrameworkState::Connected {
             conn: ConnId(2),
             since,
         };
-        let framework = Framework::new(framework_id.clone(), info, checked, state);
+        let framework = MasterFramework::new(framework_id.clone(), info, checked, state);
         Self {
             now: since,
             agents: BTreeMap::from([(agent_id.clone(), agent)]),
@@ -85,13 +85,13 @@ impl ClusterFixture {
 
     /// An empty offers component of the master `m`. Offers expire after 300 s, and rounds are
     /// between 10 ms and 1 s apart.
-    pub(in crate::core) fn offers() -> Offers {
+    pub(in crate::core) fn offers() -> OfferTracker {
         let timing = OfferTiming {
             timeout: Duration::from_secs(300),
             coalesce: Duration::from_millis(10),
             interval: Duration::from_secs(1),
         };
-        Offers::new("m", timing)
+        OfferTracker::new("m", timing)
     }
 
     /// A grant to the framework.
@@ -106,22 +106,22 @@ impl ClusterFixture {
     /// Adds a running task with one CPU.
     pub(in crate::core) fn run(&mut self, info: &mesos::TaskInfo) -> TaskId {
         let id = TaskId::try_from(&info.task_id).unwrap();
-        let task = Task {
+        let task = MasterTask {
             name: info.name.clone(),
             executor: None,
             agent: self.agent.clone(),
             grant: self.grant(cpus(1)),
             state: TaskState::TaskRunning,
-            holds: true,
+            holds_resources: true,
             since: self.now,
             wanted_at: self.now,
             launched_at: self.now,
             running_at: Some(self.now),
             status: None,
-            newest: None,
+            latest_lifecycle: None,
             unacknowledged: false,
             kill: None,
-            described: 0,
+            description_len: 0,
             policy: None,
             owner: None,
             details: details::encode(details::task(info)),

@@ -7,25 +7,28 @@ use allotment_proto::allot::LifecycleStatus;
 use allotment_proto::allot::lifecycle_status::Phase;
 use allotment_proto::{convert, details, mesos};
 
-use super::task::Task;
+use super::task::MasterTask;
 
 /// The parts of a status that a restart changes.
 #[derive(Debug)]
-pub(in super::super) struct Newest {
+pub(in super::super) struct LatestTaskLifecycle {
     pub(in super::super) lifecycle: LifecycleStatus,
     container: Option<mesos::ContainerStatus>,
 }
 
-impl Task {
+impl MasterTask {
     /// Keeps the lifecycle of a status, unless a newer one is known. Only the terminal update
     /// itself reports the end.
     pub(in super::super) fn note_lifecycle(&mut self, status: &mesos::TaskStatus) {
         let Some(lifecycle) = status.lifecycle.as_deref() else {
             return;
         };
-        let known = self.newest.as_ref().map(|own| own.lifecycle.sequence);
+        let known = self
+            .latest_lifecycle
+            .as_ref()
+            .map(|own| own.lifecycle.sequence);
         if lifecycle.phase() != Phase::Ended && known <= Some(lifecycle.sequence) {
-            self.newest = Some(Box::new(Newest {
+            self.latest_lifecycle = Some(Box::new(LatestTaskLifecycle {
                 lifecycle: lifecycle.clone(),
                 container: status.container_status.clone(),
             }));
@@ -44,7 +47,7 @@ impl Task {
     /// terminal.
     pub(in super::super) fn add_lifecycle(&self, status: &mut mesos::TaskStatus) {
         let is_live = !convert::is_terminal(status.state());
-        let Some(newest) = self.newest.as_deref().filter(|_| is_live) else {
+        let Some(newest) = self.latest_lifecycle.as_deref().filter(|_| is_live) else {
             return;
         };
         status.lifecycle = Some(Box::new(newest.lifecycle.clone()));

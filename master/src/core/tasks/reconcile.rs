@@ -5,23 +5,23 @@ use allotment_proto::mesos::task_status::{Reason, Source};
 use allotment_proto::{details, mesos, scheduler};
 use allotment_types::{AgentId, FrameworkId, TaskId};
 
-use super::super::Core;
+use super::super::MasterCore;
 use super::super::agents::agent::AgentState;
-use super::super::frameworks::framework::Framework;
-use super::task::{Task, master_status};
+use super::super::frameworks::framework::MasterFramework;
+use super::task::{MasterTask, master_status};
 
-impl Core {
+impl MasterCore {
     pub(in super::super) fn on_reconcile(
         &mut self,
         id: &FrameworkId,
         reconcile: &scheduler::call::Reconcile,
     ) {
         if !reconcile.tasks.is_empty() {
-            for asked in &reconcile.tasks {
-                let agent = asked.agent_id.as_ref().map(AgentId::try_from);
+            for requested in &reconcile.tasks {
+                let agent = requested.agent_id.as_ref().map(AgentId::try_from);
                 self.reconcile_one(
                     id,
-                    asked.task_id.clone(),
+                    requested.task_id.clone(),
                     agent.and_then(Result::ok).as_ref(),
                 );
             }
@@ -31,7 +31,7 @@ impl Core {
             return;
         };
         // Mesos reports an unreachable task only in explicit reconciliation, by task id.
-        let is_listed = |task: &Task| {
+        let is_listed = |task: &MasterTask| {
             !framework.has_mesos_semantics || task.state != TaskState::TaskUnreachable
         };
         let statuses: Vec<mesos::TaskStatus> = framework
@@ -41,7 +41,7 @@ impl Core {
             .filter_map(|(task_id, task)| self.latest_status(task_id.into(), task))
             .collect();
         for status in statuses {
-            framework.tell(&mut self.out, status);
+            framework.send_update(&mut self.out, status);
         }
     }
 
@@ -63,14 +63,18 @@ impl Core {
             None => self.unknown_status(wire_id, agent),
         };
         if let Some(status) = status {
-            framework.tell(&mut self.out, status);
+            framework.send_update(&mut self.out, status);
         }
     }
 
     /// Returns `None` if the agent reported the task as terminal and the task's own update is still
     /// in flight: a reply now would omit how the task ended.
-    fn latest_status(&self, wire_id: mesos::TaskId, task: &Task) -> Option<mesos::TaskStatus> {
-        let state = task.told_state();
+    fn latest_status(
+        &self,
+        wire_id: mesos::TaskId,
+        task: &MasterTask,
+    ) -> Option<mesos::TaskStatus> {
+        let state = task.reported_state();
         let Some(latest) = &task.status else {
             if task.is_terminal() {
                 return None;
@@ -134,7 +138,7 @@ impl Core {
                     TaskState::TaskUnreachable,
                     format!("agent {agent_id} is unreachable"),
                 ),
-                None if self.gone.contains(agent_id) => (
+                None if self.gone_agents.contains(agent_id) => (
                     TaskState::TaskGoneByOperator,
                     format!("an operator marked agent {agent_id} as gone"),
                 ),
@@ -161,18 +165,18 @@ impl Core {
     }
 
     /// Resends every known status update that the framework has not acknowledged.
-    pub(in super::super) fn repeat_unacknowledged(&mut self, framework: &FrameworkId) {
+    pub(in super::super) fn resend_unacknowledged(&mut self, framework: &FrameworkId) {
         let Some(framework) = self.frameworks.get(framework) else {
             return;
         };
-        repeat(framework, &mut self.out);
+        resend_unacknowledged_updates(framework, &mut self.out);
     }
 }
 
-fn repeat(framework: &Framework, out: &mut super::super::Out) {
+fn resend_unacknowledged_updates(framework: &MasterFramework, out: &mut super::super::StepOutput) {
     for task in framework.tasks.values().filter(|t| t.unacknowledged) {
         if let Some(status) = &task.status {
-            framework.tell(out, (**status).clone());
+            framework.send_update(out, (**status).clone());
         }
     }
 }

@@ -9,8 +9,8 @@ use allotment_proto::{allot, convert, mesos};
 use allotment_types::{AgentId, ExecutorId, TaskId, Timestamp};
 use bytes::Bytes;
 
-use super::super::frameworks::framework::Capabilities;
-use super::super::views::rows::{Run, Size};
+use super::super::frameworks::framework::FrameworkCapabilities;
+use super::super::views::rows::{CpuMemSize, TaskRunRecord};
 
 /// The size limit, in bytes, for the details of a completed task. The master retains tens of
 /// thousands of completed tasks.
@@ -18,32 +18,33 @@ const ENDED_DETAILS_MAX: usize = 4096;
 
 /// A task that is active, or terminal with an update that its framework has not acknowledged.
 #[derive(Debug)]
-pub(in super::super) struct Task {
+pub(in super::super) struct MasterTask {
     pub(in super::super) name: String,
     /// The executor that the task shares, or may share, with other tasks.
     pub(in super::super) executor: Option<ExecutorId>,
     pub(in super::super) agent: AgentId,
-    /// The task's framework, role and resources. The resources are allocated while `holds` is true.
+    /// The task's framework, role and resources. The resources are allocated while
+    /// `holds_resources` is true.
     pub(in super::super) grant: Grant,
     /// The latest known state, which may be ahead of the last update sent to the framework.
     pub(in super::super) state: TaskState,
     /// Whether the task's resources count as allocated.
-    pub(in super::super) holds: bool,
+    pub(in super::super) holds_resources: bool,
     pub(in super::super) since: Timestamp,
-    /// When the framework started waiting to launch the task; see [`Run`].
+    /// When the framework started waiting to launch the task; see [`TaskRunRecord`].
     pub(in super::super) wanted_at: Timestamp,
     pub(in super::super) launched_at: Timestamp,
     pub(in super::super) running_at: Option<Timestamp>,
     /// The latest status for the framework, as the agent reported it.
     pub(in super::super) status: Option<Box<mesos::TaskStatus>>,
     /// The latest lifecycle state, for a task that has a lifecycle.
-    pub(in super::super) newest: Option<Box<super::lifecycle::Newest>>,
+    pub(in super::super) latest_lifecycle: Option<Box<super::lifecycle::LatestTaskLifecycle>>,
     /// Whether `status` still awaits its acknowledgement.
     pub(in super::super) unacknowledged: bool,
     /// A requested kill. It is sent again when the agent reregisters.
-    pub(in super::super) kill: Option<PendingKill>,
+    pub(in super::super) kill: Option<PendingTaskKill>,
     /// The length of the task's description. The description itself is not stored here.
-    pub(in super::super) described: usize,
+    pub(in super::super) description_len: usize,
     /// The task policy, parsed from the task's labels.
     pub(in super::super) policy: Option<Box<allotment_proto::policy::TaskPolicy>>,
     /// The user who submitted the task, from its labels.
@@ -54,10 +55,10 @@ pub(in super::super) struct Task {
 
 /// A kill request that must be delivered to the agent.
 #[derive(Debug, Clone, Default)]
-pub(in super::super) struct PendingKill {
+pub(in super::super) struct PendingTaskKill {
     pub(in super::super) policy: Option<KillPolicy>,
     /// The reason for the preemption, which is reported to the framework.
-    pub(in super::super) why: Option<Arc<str>>,
+    pub(in super::super) preemption_reason: Option<Arc<str>>,
 }
 
 /// The record that is retained for a completed task.
@@ -81,19 +82,19 @@ pub(in super::super) struct EndedTask {
     pub(in super::super) owner: Option<Arc<str>>,
 }
 
-impl Task {
+impl MasterTask {
     pub(in super::super) fn is_terminal(&self) -> bool {
         convert::is_terminal(self.state)
     }
 
     /// Whether the task is terminal and its terminal update was sent to the framework. An
     /// unacknowledged update may still have to be resent.
-    pub(in super::super) fn end_is_told(&self) -> bool {
-        self.is_terminal() && convert::is_terminal(self.told_state())
+    pub(in super::super) fn is_terminal_update_sent(&self) -> bool {
+        self.is_terminal() && convert::is_terminal(self.reported_state())
     }
 
     /// The state last reported to the framework, before translation for its capabilities.
-    pub(super) fn told_state(&self) -> TaskState {
+    pub(super) fn reported_state(&self) -> TaskState {
         if self.state == TaskState::TaskUnreachable {
             return self.state;
         }
@@ -107,11 +108,11 @@ impl Task {
         }
     }
 
-    pub(in super::super) fn run(&self) -> Run {
-        Run {
+    pub(in super::super) fn to_run(&self) -> TaskRunRecord {
+        TaskRunRecord {
             framework: self.grant.framework.clone(),
             role: self.grant.role.clone(),
-            size: Size::of(&self.grant.resources),
+            size: CpuMemSize::of(&self.grant.resources),
             wanted_at: self.wanted_at,
             launched_at: self.launched_at,
             changed_at: self.since,
@@ -158,7 +159,10 @@ impl Task {
 ///
 /// As in Mesos, without PARTITION_AWARE the finer kinds of loss become TASK_LOST, and without
 /// TASK_KILLING_STATE a task being killed is running.
-pub(in super::super) fn state_for(capabilities: Capabilities, state: TaskState) -> TaskState {
+pub(in super::super) fn state_for(
+    capabilities: FrameworkCapabilities,
+    state: TaskState,
+) -> TaskState {
     match state {
         TaskState::TaskDropped
         | TaskState::TaskUnreachable

@@ -8,17 +8,17 @@ use allotment_proto::{allot, convert};
 use allotment_types::{AgentId, FrameworkId, TaskId};
 use bytes::Bytes;
 
-use super::super::Core;
+use super::super::MasterCore;
 use super::super::io::ConnId;
-use super::super::out::{About, Out};
-use super::super::state::Change;
-use super::super::timers::Timer;
-use super::super::views::rows::RUNS_KEPT;
+use super::super::out::{EventSubject, StepOutput};
+use super::super::state::MasterStateChange;
+use super::super::timers::MasterTimer;
+use super::super::views::rows::RUN_HISTORY_MAX;
 use super::task::{event_kind, master_status};
 
 /// Whether an agent may report this state. The other states are set only by the master, so an agent
 /// that reports one is in error.
-pub(in super::super) fn is_agents_state(state: TaskState) -> bool {
+pub(in super::super) fn is_agent_reportable_state(state: TaskState) -> bool {
     match state {
         TaskState::TaskUnreachable | TaskState::TaskUnknown | TaskState::TaskGoneByOperator => {
             false
@@ -37,7 +37,7 @@ pub(in super::super) fn is_agents_state(state: TaskState) -> bool {
     }
 }
 
-impl Core {
+impl MasterCore {
     pub(in super::super) fn on_status_update(
         &mut self,
         session: ConnId,
@@ -54,19 +54,19 @@ impl Core {
             FrameworkId::try_from(&update.framework_id),
             TaskId::try_from(&status.task_id),
         );
-        let named = status.agent_id.as_ref().map(|a| a.value.as_str());
+        let reported_agent = status.agent_id.as_ref().map(|a| a.value.as_str());
         let uuid = status.uuid.clone().filter(|uuid| uuid.len() == 16);
         let (true, true, (Ok(framework_id), Ok(task_id)), true, Some(uuid)) = (
-            is_agents_state(latest),
-            is_agents_state(status.state()),
+            is_agent_reportable_state(latest),
+            is_agent_reportable_state(status.state()),
             ids,
-            named == Some(agent_id.as_str()),
+            reported_agent == Some(agent_id.as_str()),
             uuid,
         ) else {
             self.out.counters.updates_invalid += 1;
             return;
         };
-        let acknowledge = |out: &mut Out| {
+        let acknowledge = |out: &mut StepOutput| {
             let ack = allot::Acknowledge {
                 framework_id: (&framework_id).into(),
                 task_id: (&task_id).into(),
@@ -87,7 +87,7 @@ impl Core {
         };
         let removed = framework.is_removed();
         let conn = framework.conn();
-        let told = status.state();
+        let reported_state = status.state();
         let Some(task) = framework
             .tasks
             .get_mut(&task_id)
@@ -96,8 +96,8 @@ impl Core {
             // Either the last acknowledgement was lost and the framework will send it again, or the
             // task does not belong to this agent: it is an old run of an id that was abandoned and
             // reused.
-            let elsewhere = framework.tasks.contains_key(&task_id);
-            if removed || elsewhere || !convert::is_terminal(told) {
+            let is_on_other_agent = framework.tasks.contains_key(&task_id);
+            if removed || is_on_other_agent || !convert::is_terminal(reported_state) {
                 acknowledge(&mut self.out);
                 if !convert::is_terminal(latest) {
                     let kill = allot::Kill {
@@ -108,12 +108,18 @@ impl Core {
                     self.out.send_agent(session, Message::Kill(kill));
                 }
             } else if conn.is_some() {
-                framework.tell(&mut self.out, status);
+                framework.send_update(&mut self.out, status);
             }
             return;
         };
-        if let Some(why) = task.kill.as_ref().and_then(|kill| kill.why.as_ref())
-            && matches!(told, TaskState::TaskKilling | TaskState::TaskKilled)
+        if let Some(why) = task
+            .kill
+            .as_ref()
+            .and_then(|kill| kill.preemption_reason.as_ref())
+            && matches!(
+                reported_state,
+                TaskState::TaskKilling | TaskState::TaskKilled
+            )
         {
             status.set_reason(Reason::ContainerPreempted);
             status.message = Some(why.to_string());
@@ -123,18 +129,21 @@ impl Core {
             task.state = latest;
             task.since = self.out.now;
         }
-        if told == TaskState::TaskRunning {
+        if reported_state == TaskState::TaskRunning {
             task.running_at.get_or_insert(task.since);
         }
         let ended = task.is_terminal();
-        let news = task.status.as_ref().is_none_or(|s| s.state() != told);
-        if news {
-            count(&mut self.out, &status);
+        let is_new_state = task
+            .status
+            .as_ref()
+            .is_none_or(|s| s.state() != reported_state);
+        if is_new_state {
+            count_status(&mut self.out, &status);
             let hostname = self.agents.get(agent_id).map(|a| &*a.hostname);
-            let message = sentence(&task_id, &framework.info.name, hostname, &status);
+            let message = status_event_message(&task_id, &framework.info.name, hostname, &status);
             self.out.publish(
-                event_kind(told),
-                About {
+                event_kind(reported_state),
+                EventSubject {
                     agent: Some(agent_id),
                     framework: Some(&framework_id),
                     task: Some(&task_id),
@@ -152,25 +161,25 @@ impl Core {
         if removed {
             acknowledge(&mut self.out);
         } else {
-            framework.tell(&mut self.out, status);
+            framework.send_update(&mut self.out, status);
         }
-        if news {
-            self.task_changed(Change::TaskUpdated, &framework_id, &task_id);
+        if is_new_state {
+            self.task_changed(MasterStateChange::TaskUpdated, &framework_id, &task_id);
         }
         match observed {
             Some(status) => self.update_network(|network, cluster| {
                 network.observe_status(cluster, &framework_id, &task_id, &status)
             }),
             None if latest == TaskState::TaskRunning => self.update_network(|network, cluster| {
-                network.name_later(cluster, &framework_id, &task_id)
+                network.schedule_task_naming(cluster, &framework_id, &task_id)
             }),
             None => {}
         }
         if ended {
             self.release_task(&framework_id, &task_id);
         }
-        if removed && convert::is_terminal(told) {
-            self.forget_task(&framework_id, &task_id);
+        if removed && convert::is_terminal(reported_state) {
+            self.archive_task(&framework_id, &task_id);
         }
     }
 
@@ -197,10 +206,14 @@ impl Core {
         let Some(framework) = self.frameworks.get_mut(framework_id) else {
             return;
         };
-        let Some(task) = framework.tasks.get_mut(task_id).filter(|task| task.holds) else {
+        let Some(task) = framework
+            .tasks
+            .get_mut(task_id)
+            .filter(|task| task.holds_resources)
+        else {
             return;
         };
-        task.holds = false;
+        task.holds_resources = false;
 
         let grant = &task.grant;
         if let Some(held) = framework.held.get_mut(&grant.role) {
@@ -208,7 +221,7 @@ impl Core {
         }
         if let Some(agent) = self.agents.get_mut(&task.agent) {
             agent.allocated.subtract(&grant.resources);
-            let resources = agent.settle(framework_id, &grant.role, &grant.resources);
+            let resources = agent.release_unbacked(framework_id, &grant.role, &grant.resources);
             if agent.is_allocatable() {
                 let released = Grant {
                     resources,
@@ -217,7 +230,7 @@ impl Core {
                 let (agent, now) = (&task.agent, self.out.now);
                 self.allocator
                     .recover(now, agent, &released, Recovery::Ended);
-                self.offers.want_round();
+                self.offers.request_round();
                 if released.resources.has_revocable_cpus() {
                     let agent = agent.clone();
                     self.trim_revocable(&agent);
@@ -230,7 +243,7 @@ impl Core {
     }
 
     /// Moves a task from the active tasks to the completed tasks.
-    pub(in super::super) fn forget_task(&mut self, framework_id: &FrameworkId, task_id: &TaskId) {
+    pub(in super::super) fn archive_task(&mut self, framework_id: &FrameworkId, task_id: &TaskId) {
         self.release_task(framework_id, task_id);
         let Some(framework) = self.frameworks.get_mut(framework_id) else {
             return;
@@ -246,7 +259,7 @@ impl Core {
             agent.tasks.remove(&key);
             agent.idle_since = self.out.now;
             if agent.is_due_to_be_gone() {
-                let drained = Timer::Drained(agent.id.clone());
+                let drained = MasterTimer::Drained(agent.id.clone());
                 self.timers.set(self.out.now, drained);
             }
             hostname = agent.hostname.clone();
@@ -267,12 +280,12 @@ impl Core {
                     .send_agent(session, Message::ShutdownFramework(shutdown));
             }
         }
-        if self.runs.len() >= RUNS_KEPT {
-            self.runs.pop_front();
+        if self.recent_runs.len() >= RUN_HISTORY_MAX {
+            self.recent_runs.pop_front();
         }
-        self.runs.push_back(task.run());
-        framework.remember(task.into_ended(task_id.clone(), hostname, url));
-        if framework.is_over() {
+        self.recent_runs.push_back(task.to_run());
+        framework.push_ended_task(task.into_ended(task_id.clone(), hostname, url));
+        if framework.is_fully_removed() {
             self.finish_removal(framework_id);
         }
     }
@@ -305,21 +318,21 @@ impl Core {
         task.since = self.out.now;
         task.status = Some(Box::new(status.clone()));
         task.unacknowledged = false;
-        count(&mut self.out, &status);
+        count_status(&mut self.out, &status);
         let hostname = self.agents.get(&agent_id).map(|a| &*a.hostname);
-        let message = sentence(task_id, &framework.info.name, hostname, &status);
+        let message = status_event_message(task_id, &framework.info.name, hostname, &status);
         self.out.publish(
             event_kind(state),
-            About {
+            EventSubject {
                 agent: Some(&agent_id),
                 framework: Some(framework_id),
                 task: Some(task_id),
             },
             message,
         );
-        framework.tell(&mut self.out, status);
-        self.task_changed(Change::TaskUpdated, framework_id, task_id);
-        self.forget_task(framework_id, task_id);
+        framework.send_update(&mut self.out, status);
+        self.task_changed(MasterStateChange::TaskUpdated, framework_id, task_id);
+        self.archive_task(framework_id, task_id);
     }
 }
 
@@ -329,7 +342,7 @@ fn first_task_id(fallback: &TaskId) -> TaskId {
     TaskId::parse(" ").unwrap_or_else(|_| fallback.clone())
 }
 
-fn count(out: &mut Out, status: &TaskStatus) {
+fn count_status(out: &mut StepOutput, status: &TaskStatus) {
     out.activity.count_end(status);
     let state = status.state();
     let counters = &mut out.counters;
@@ -352,7 +365,7 @@ fn count(out: &mut Out, status: &TaskStatus) {
     *counter += 1;
 }
 
-fn sentence(
+fn status_event_message(
     task: &TaskId,
     framework: &str,
     hostname: Option<&str>,

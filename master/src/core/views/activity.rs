@@ -6,16 +6,16 @@ use std::time::Duration;
 use allotment_proto::mesos::task_status::{Reason, Source};
 use allotment_proto::mesos::{TaskState, TaskStatus};
 
-use super::super::Core;
+use super::super::MasterCore;
 
 /// Counts of forwarded and dropped messages.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Forwarded {
+pub(crate) struct ForwardedMessageCounts {
     pub(crate) valid: u64,
     pub(crate) invalid: u64,
 }
 
-impl Forwarded {
+impl ForwardedMessageCounts {
     pub(in super::super) const fn count(&mut self, is_valid: bool) {
         if is_valid {
             self.valid += 1;
@@ -30,8 +30,8 @@ impl Forwarded {
 pub(crate) struct ActivityCounts {
     /// SUBSCRIBE calls with a framework id.
     pub(crate) resubscriptions: u64,
-    pub(crate) to_executors: Forwarded,
-    pub(crate) from_executors: Forwarded,
+    pub(crate) to_executors: ForwardedMessageCounts,
+    pub(crate) from_executors: ForwardedMessageCounts,
     pub(crate) executor_exits: u64,
     pub(crate) agent_unregistrations: u64,
     /// Estimates of revocable resources.
@@ -59,14 +59,14 @@ impl ActivityCounts {
     }
 }
 
-impl Core {
+impl MasterCore {
     pub(crate) const fn activity(&self) -> &ActivityCounts {
         &self.out.activity
     }
 
     /// The amount of each scalar resource in outstanding offers.
     pub(crate) fn offered_scalars(&self) -> BTreeMap<String, f64> {
-        let (_, _, offered) = self.sums();
+        let (_, _, offered) = self.resource_totals();
         let offered = offered.to_resources();
         let named = offered.scalars();
         named

@@ -2,7 +2,7 @@
 
 /// Counters that increase monotonically within one run of the master.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Counters {
+pub struct MasterCounters {
     /// Tasks launched.
     pub tasks_launched: u64,
     /// Tasks that ended TASK_FINISHED.
@@ -42,7 +42,7 @@ pub struct Counters {
     /// Allocation runs that returned before the round was complete, and were resumed immediately.
     pub allocation_runs_unfinished: u64,
     /// The number of (framework, agent) pairs that allocation rounds evaluated.
-    pub allocation_looks: u64,
+    pub allocation_evaluations: u64,
     /// Agents that registered for the first time.
     pub agent_registrations: u64,
     /// Agents that reregistered.
@@ -59,11 +59,11 @@ pub struct Counters {
 
 /// A snapshot of all values that `/metrics` exposes.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub struct Metrics {
+pub struct MasterMetrics {
     /// Seconds since the master started.
     pub uptime_secs: f64,
     /// The monotonic counters.
-    pub counters: Counters,
+    pub counters: MasterCounters,
     /// Agents with a session.
     pub agents_active: u64,
     /// Agents without a session that are not yet marked unreachable.

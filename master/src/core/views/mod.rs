@@ -18,15 +18,15 @@ use allotment_proto::mesos::TaskState;
 use allotment_proto::{VERSION, allot};
 use allotment_types::{AgentId, FrameworkId, Resources, Role, TaskId, Timestamp};
 
-use super::agents::agent::{Agent, AgentState, print_attribute};
-use super::frameworks::framework::{Framework, FrameworkState};
-use super::io::Refusal;
+use super::agents::agent::{AgentState, MasterAgent, print_attribute};
+use super::frameworks::framework::{FrameworkState, MasterFramework};
+use super::io::MasterRequestError;
 use super::offers::inverse::answer_views;
 use super::operator::maintenance::Activity;
-use super::tally::Tally;
-use super::tasks::task::{EndedTask, Task};
-use super::{Completed, Core};
-use metrics::Metrics;
+use super::tally::ScalarTotals;
+use super::tasks::task::{EndedTask, MasterTask};
+use super::{CompletedFramework, MasterCore};
+use metrics::MasterMetrics;
 
 /// The maximum number of rows in a reply, so that it fits in one message.
 const ROWS_MAX: usize = 30_000;
@@ -35,9 +35,9 @@ pub(super) fn count(n: usize) -> u32 {
     u32::try_from(n).unwrap_or(u32::MAX)
 }
 
-pub(super) fn agent_state(agent: &Agent) -> (&'static str, Timestamp) {
+pub(super) fn agent_state(agent: &MasterAgent) -> (&'static str, Timestamp) {
     match agent.state {
-        AgentState::Registered { since, .. } if agent.silent => ("silent", since),
+        AgentState::Registered { since, .. } if agent.unresponsive => ("silent", since),
         AgentState::Registered { since, .. } => ("registered", since),
         AgentState::Disconnected { since, .. } => ("disconnected", since),
         AgentState::Recovering { since, .. } => ("recovering", since),
@@ -45,7 +45,7 @@ pub(super) fn agent_state(agent: &Agent) -> (&'static str, Timestamp) {
     }
 }
 
-pub(super) fn framework_state(framework: &Framework) -> (&'static str, Timestamp) {
+pub(super) fn framework_state(framework: &MasterFramework) -> (&'static str, Timestamp) {
     match framework.state {
         FrameworkState::Connected { since, .. } => ("connected", since),
         FrameworkState::Disconnected { since, .. } => ("disconnected", since),
@@ -54,21 +54,25 @@ pub(super) fn framework_state(framework: &Framework) -> (&'static str, Timestamp
     }
 }
 
-impl Core {
+impl MasterCore {
     /// The total, allocated and offered resources, summed over the agents that the allocation
     /// module counts.
-    fn sums(&self) -> (Tally, Tally, Tally) {
-        let mut sums = (Tally::default(), Tally::default(), Tally::default());
+    fn resource_totals(&self) -> (ScalarTotals, ScalarTotals, ScalarTotals) {
+        let mut sums = (
+            ScalarTotals::default(),
+            ScalarTotals::default(),
+            ScalarTotals::default(),
+        );
         for agent in self.agents.values().filter(|a| a.is_allocatable()) {
             sums.0.add(&agent.total);
-            sums.1.add(&agent.once(&agent.allocated));
-            sums.2.add(&agent.once(&agent.offered));
+            sums.1.add(&agent.dedup_shared(&agent.allocated));
+            sums.2.add(&agent.dedup_shared(&agent.offered));
         }
         sums
     }
 
     pub(super) fn cluster_view(&self) -> allot::ClusterView {
-        let (total, allocated, offered) = self.sums();
+        let (total, allocated, offered) = self.resource_totals();
         let registered = self.agents.values().filter(|a| a.session().is_some());
         let frameworks = self.frameworks.values().filter(|f| !f.is_removed());
         allot::ClusterView {
@@ -77,7 +81,12 @@ impl Core {
             started_at: self.started_at.as_secs_f64(),
             agents: count(registered.count()),
             frameworks: count(frameworks.count()),
-            tasks_live: count(self.frameworks.values().map(Framework::tasks_live).sum()),
+            tasks_live: count(
+                self.frameworks
+                    .values()
+                    .map(MasterFramework::tasks_live)
+                    .sum(),
+            ),
             offers_outstanding: count(self.offers.len()),
             total: resources_view(&total.to_resources()),
             allocated: resources_view(&allocated.to_resources()),
@@ -91,7 +100,7 @@ impl Core {
         self.agents.values().map(|a| self.agent_view(a)).collect()
     }
 
-    fn agent_view(&self, agent: &Agent) -> allot::AgentView {
+    fn agent_view(&self, agent: &MasterAgent) -> allot::AgentView {
         let (state, since) = agent_state(agent);
         let n_live = agent
             .tasks
@@ -99,7 +108,7 @@ impl Core {
             .filter_map(|(framework, task)| self.frameworks.get(framework)?.tasks.get(task))
             .filter(|task| !task.is_terminal())
             .count();
-        let away = agent.maintenance.window;
+        let window = agent.maintenance.window;
         allot::AgentView {
             id: agent.id.to_string(),
             hostname: agent.hostname.to_string(),
@@ -107,15 +116,15 @@ impl Core {
             state: state.to_owned(),
             since: since.as_secs_f64(),
             total: resources_view(&agent.total),
-            allocated: resources_view(&agent.once(&agent.allocated)),
-            offered: resources_view(&agent.once(&agent.offered)),
+            allocated: resources_view(&agent.dedup_shared(&agent.allocated)),
+            offered: resources_view(&agent.dedup_shared(&agent.offered)),
             free: resources_view(&agent.free()),
             attributes: agent.info.attributes.iter().map(print_attribute).collect(),
             tasks_live: count(n_live),
             version: agent.version.clone(),
             activity: Some(agent.activity(n_live).to_owned()),
-            unavailable_from: away.map(|a| a.start.as_secs_f64()),
-            unavailable_seconds: away.and_then(|a| a.duration).map(|d| d.as_secs_f64()),
+            unavailable_from: window.map(|a| a.start.as_secs_f64()),
+            unavailable_seconds: window.and_then(|a| a.duration).map(|d| d.as_secs_f64()),
             answers: answer_views(self.tables(), agent),
             domain: agent.domain().map(|domain| domain.to_string()),
             executors: self.executor_views(agent),
@@ -131,11 +140,14 @@ impl Core {
         }
     }
 
-    pub(super) fn agent_view_of(&self, id: &AgentId) -> Result<allot::AgentView, Refusal> {
+    pub(super) fn agent_view_of(
+        &self,
+        id: &AgentId,
+    ) -> Result<allot::AgentView, MasterRequestError> {
         let agent = self.agents.get(id);
         agent
             .map(|agent| self.agent_view(agent))
-            .ok_or_else(|| Refusal::NotFound(format!("agent {id} no longer exists")))
+            .ok_or_else(|| MasterRequestError::NotFound(format!("agent {id} no longer exists")))
     }
 
     pub(super) fn framework_views(&self) -> Vec<allot::FrameworkView> {
@@ -143,7 +155,7 @@ impl Core {
         present.map(|f| self.framework_view(f)).collect()
     }
 
-    fn framework_view(&self, framework: &Framework) -> allot::FrameworkView {
+    fn framework_view(&self, framework: &MasterFramework) -> allot::FrameworkView {
         let (state, since) = framework_state(framework);
         let (allocated, offered) = framework.held_sums();
         allot::FrameworkView {
@@ -172,12 +184,12 @@ impl Core {
 
     pub(super) fn role_views(&self) -> Vec<allot::RoleView> {
         #[derive(Default)]
-        struct Row {
+        struct RoleTotals {
             frameworks: Vec<String>,
-            allocated: Tally,
-            offered: Tally,
+            allocated: ScalarTotals,
+            offered: ScalarTotals,
         }
-        let mut rows: BTreeMap<&Role, Row> = BTreeMap::new();
+        let mut rows: BTreeMap<&Role, RoleTotals> = BTreeMap::new();
         for role in self.shares.weights.keys().chain(self.shares.quotas.keys()) {
             rows.entry(role).or_default();
         }
@@ -233,16 +245,16 @@ impl Core {
     pub(super) fn task_views(
         &self,
         request: &allot::ListTasksRequest,
-    ) -> Result<Vec<allot::TaskView>, Refusal> {
-        let wanted = Wanted::new(self, request)?;
+    ) -> Result<Vec<allot::TaskView>, MasterRequestError> {
+        let filter = TaskListFilter::new(self, request)?;
         let mut rows = Vec::new();
         let mut ended = Vec::new();
         for framework in self.frameworks.values() {
-            if !wanted.framework(&framework.id) {
+            if !filter.framework(&framework.id) {
                 continue;
             }
             for (id, task) in &framework.tasks {
-                if !wanted.task(id, task.agent.as_str()) {
+                if !filter.task(id, task.agent.as_str()) {
                     continue;
                 }
                 let view = self.task_view(framework, id, task);
@@ -253,24 +265,24 @@ impl Core {
                 }
             }
             if request.ended {
-                ended.extend(wanted.ended(&framework.id, &framework.info.name, &framework.ended));
+                ended.extend(filter.ended(&framework.id, &framework.info.name, &framework.ended));
             }
             if rows.len() + ended.len() > ROWS_MAX {
-                return Err(Refusal::Exhausted(format!(
+                return Err(MasterRequestError::Exhausted(format!(
                     "more than {ROWS_MAX} tasks match; filter by framework, agent or task"
                 )));
             }
         }
         if request.ended {
-            for Completed {
+            for CompletedFramework {
                 id,
                 name,
                 ended: tasks,
                 ..
-            } in &self.completed
+            } in &self.completed_frameworks
             {
-                if wanted.framework(id) {
-                    ended.extend(wanted.ended(id, name, tasks));
+                if filter.framework(id) {
+                    ended.extend(filter.ended(id, name, tasks));
                 }
             }
         }
@@ -282,9 +294,9 @@ impl Core {
 
     pub(super) fn task_view(
         &self,
-        framework: &Framework,
+        framework: &MasterFramework,
         id: &TaskId,
-        task: &Task,
+        task: &MasterTask,
     ) -> allot::TaskView {
         let agent = self.agents.get(&task.agent);
         let status = task.status.as_deref();
@@ -314,33 +326,33 @@ impl Core {
     }
 
     /// The ids of the active and completed tasks that start with a prefix.
-    fn ids_beginning(&self, beginning: &str) -> Vec<TaskId> {
+    fn task_ids_with_prefix(&self, prefix: &str) -> Vec<TaskId> {
         let mut ids = std::collections::BTreeSet::new();
-        let Ok(from) = TaskId::parse(beginning) else {
+        let Ok(from) = TaskId::parse(prefix) else {
             return Vec::new();
         };
         for framework in self.frameworks.values() {
             let live = framework.tasks.range(from.clone()..).map(|(id, _)| id);
             ids.extend(
-                live.take_while(|id| id.as_str().starts_with(beginning))
+                live.take_while(|id| id.as_str().starts_with(prefix))
                     .cloned(),
             );
-            ids.extend(ended_beginning(&framework.ended, beginning));
+            ids.extend(ended_ids_with_prefix(&framework.ended, prefix));
         }
-        for completed in &self.completed {
-            ids.extend(ended_beginning(&completed.ended, beginning));
+        for completed in &self.completed_frameworks {
+            ids.extend(ended_ids_with_prefix(&completed.ended, prefix));
         }
         ids.into_iter().collect()
     }
 
-    pub(super) fn metrics(&self) -> Metrics {
-        let (total, allocated, _) = self.sums();
-        let mut metrics = Metrics {
+    pub(super) fn metrics(&self) -> MasterMetrics {
+        let (total, allocated, _) = self.resource_totals();
+        let mut metrics = MasterMetrics {
             uptime_secs: self.out.now.since(self.started_at).as_secs_f64(),
             counters: self.out.counters,
             outstanding_offers: u64::try_from(self.offers.len()).unwrap_or(u64::MAX),
             network: self.network.network_metrics(self.tables()),
-            ..Metrics::default()
+            ..MasterMetrics::default()
         };
         for agent in self.agents.values() {
             let counter = match agent.state {
@@ -397,40 +409,43 @@ fn thousandths(amount: u64) -> f64 {
     allotment_types::Fixed::from_thousandths(amount).as_f64()
 }
 
-fn ended_beginning<'a>(
+fn ended_ids_with_prefix<'a>(
     ended: impl IntoIterator<Item = &'a EndedTask>,
-    beginning: &str,
+    prefix: &str,
 ) -> impl Iterator<Item = TaskId> {
     ended
         .into_iter()
-        .filter(move |task| task.id.as_str().starts_with(beginning))
+        .filter(move |task| task.id.as_str().starts_with(prefix))
         .map(|task| task.id.clone())
 }
 
 /// The filter of a task listing.
-struct Wanted<'a> {
+struct TaskListFilter<'a> {
     framework: Option<&'a str>,
     agent: Option<&'a str>,
     task: Option<String>,
 }
 
-impl<'a> Wanted<'a> {
-    fn new(core: &Core, request: &'a allot::ListTasksRequest) -> Result<Self, Refusal> {
+impl<'a> TaskListFilter<'a> {
+    fn new(
+        core: &MasterCore,
+        request: &'a allot::ListTasksRequest,
+    ) -> Result<Self, MasterRequestError> {
         let task = match request.task_id.as_deref() {
             None => None,
-            Some(asked) => {
-                let ids = core.ids_beginning(asked);
+            Some(requested) => {
+                let ids = core.task_ids_with_prefix(requested);
                 match ids.as_slice() {
                     [only] => Some(only.to_string()),
-                    [first, second, ..] if first.as_str() != asked => {
-                        return Err(Refusal::Invalid(format!(
-                            "{} task ids start with {asked:?}, for example {first} and {second}; \
+                    [first, second, ..] if first.as_str() != requested => {
+                        return Err(MasterRequestError::Invalid(format!(
+                            "{} task ids start with {requested:?}, for example {first} and {second}; \
                              use a longer prefix",
                             ids.len()
                         )));
                     }
                     // An exact match sorts before the longer ids that start with it.
-                    _ => Some(asked.to_owned()),
+                    _ => Some(requested.to_owned()),
                 }
             }
         };
@@ -496,7 +511,7 @@ pub(super) fn ended_view(
 
 /// Keeps only the scalar resources, as sums over agents do.
 pub(super) fn scalars_of(resources: &Resources) -> Resources {
-    let mut tally = Tally::default();
+    let mut tally = ScalarTotals::default();
     tally.add(resources);
     tally.to_resources()
 }

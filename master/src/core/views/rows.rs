@@ -8,11 +8,13 @@ use std::sync::Arc;
 use allotment_allocator::Amounts;
 use allotment_proto::allot;
 use allotment_proto::mesos::TaskState;
-use allotment_types::{AgentId, Fixed, FrameworkId, Name, Resources, Role, TaskId, Timestamp};
+use allotment_types::{
+    AgentId, Fixed, FrameworkId, ResourceName, Resources, Role, TaskId, Timestamp,
+};
 
 /// A web UI query. A page starts after the given key, and an empty page is the last.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Survey {
+pub enum UiQuery {
     /// Resource usage of the cluster, by framework and role.
     Summary,
     /// Agents, by id.
@@ -27,34 +29,34 @@ pub enum Survey {
     Runs,
 }
 
-/// The reply to a [`Survey`].
+/// The reply to a [`UiQuery`].
 #[derive(Debug, Clone, PartialEq)]
-pub enum Surveyed {
-    /// The reply to [`Survey::Summary`].
-    Summary(Box<Summary>),
-    /// The reply to [`Survey::Agents`].
-    Agents(Vec<AgentRow>),
-    /// The reply to [`Survey::Tasks`] and [`Survey::Ended`].
-    Tasks(Vec<TaskRow>),
-    /// The reply to [`Survey::Task`].
+pub enum UiQueryReply {
+    /// The reply to [`UiQuery::Summary`].
+    Summary(Box<ClusterSummary>),
+    /// The reply to [`UiQuery::Agents`].
+    Agents(Vec<UiAgentRow>),
+    /// The reply to [`UiQuery::Tasks`] and [`UiQuery::Ended`].
+    Tasks(Vec<UiTaskRow>),
+    /// The reply to [`UiQuery::Task`].
     Task(Box<TaskDetail>),
-    /// The reply to [`Survey::Runs`].
-    Runs(Vec<Run>),
+    /// The reply to [`UiQuery::Runs`].
+    Runs(Vec<TaskRunRecord>),
 }
 
 /// How many completed runs are retained. They take 6 MiB, and a replay processes them in seconds.
-pub const RUNS_KEPT: usize = 100_000;
+pub const RUN_HISTORY_MAX: usize = 100_000;
 
 /// Cores and memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub struct Size {
+pub struct CpuMemSize {
     /// In cores.
     pub cpus: Fixed,
     /// In MiB.
     pub mem: Fixed,
 }
 
-impl Size {
+impl CpuMemSize {
     pub(in super::super) fn of(resources: &Resources) -> Self {
         Self {
             cpus: resources.cpus(),
@@ -65,15 +67,15 @@ impl Size {
     pub(in super::super) fn of_bundle(bundle: &Amounts) -> Self {
         let amount = |name| bundle.get(name).copied().unwrap_or_default();
         Self {
-            cpus: amount(&Name::CPUS),
-            mem: amount(&Name::MEM),
+            cpus: amount(&ResourceName::CPUS),
+            mem: amount(&ResourceName::MEM),
         }
     }
 }
 
 /// Cluster-wide totals.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub struct Summary {
+pub struct ClusterSummary {
     /// The master's current time.
     pub now: Timestamp,
     /// When this master became the leader.
@@ -81,7 +83,7 @@ pub struct Summary {
     /// The number of known agents.
     pub n_agents: usize,
     /// The number of agents that are connected and responding.
-    pub n_answering: usize,
+    pub n_responding: usize,
     /// The number of agents that must still reregister before offers are made.
     pub n_awaited: usize,
     /// The total resources of the agents.
@@ -91,14 +93,14 @@ pub struct Summary {
     /// The resources in outstanding offers.
     pub offered: Resources,
     /// Every framework.
-    pub frameworks: Vec<FrameworkRow>,
+    pub frameworks: Vec<UiFrameworkRow>,
     /// Every role.
     pub roles: Vec<allot::RoleView>,
 }
 
 /// One framework.
 #[derive(Debug, Clone, PartialEq)]
-pub struct FrameworkRow {
+pub struct UiFrameworkRow {
     /// The framework id.
     pub id: FrameworkId,
     /// The framework name.
@@ -117,7 +119,7 @@ pub struct FrameworkRow {
     pub competes_in: Vec<Role>,
     /// The size of the longest-waiting tasks that the framework reports, and when they started
     /// waiting.
-    pub waits: Option<(Size, Timestamp)>,
+    pub oldest_waiting: Option<(CpuMemSize, Timestamp)>,
     /// The number of tasks.
     pub n_tasks: usize,
     /// The resources allocated to the framework's tasks.
@@ -128,7 +130,7 @@ pub struct FrameworkRow {
 
 /// One agent.
 #[derive(Debug, Clone, PartialEq)]
-pub struct AgentRow {
+pub struct UiAgentRow {
     /// The agent id.
     pub id: AgentId,
     /// The agent's hostname.
@@ -144,16 +146,16 @@ pub struct AgentRow {
     /// The attributes, each as `name:value`.
     pub attributes: Vec<String>,
     /// The agent's total resources.
-    pub total: Size,
+    pub total: CpuMemSize,
     /// The resources allocated to tasks.
-    pub allocated: Size,
+    pub allocated: CpuMemSize,
     /// The number of tasks.
     pub n_tasks: usize,
 }
 
 /// One task.
 #[derive(Debug, Clone, PartialEq)]
-pub struct TaskRow {
+pub struct UiTaskRow {
     /// The task id.
     pub id: TaskId,
     /// The task name.
@@ -169,20 +171,20 @@ pub struct TaskRow {
     /// The message of the latest status.
     pub message: Option<String>,
     /// The task's resources and timestamps.
-    pub run: Run,
+    pub run: TaskRunRecord,
     /// The user who submitted the task.
     pub owner: Option<Arc<str>>,
 }
 
 /// The resource usage and timestamps of one task.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Run {
+pub struct TaskRunRecord {
     /// The task's framework.
     pub framework: FrameworkId,
     /// The role that the resources are allocated to.
     pub role: Role,
     /// The allocated cores and memory.
-    pub size: Size,
+    pub size: CpuMemSize,
     /// When such tasks started waiting, as reported by the framework. Defaults to the launch time.
     pub wanted_at: Timestamp,
     /// When the task was launched.

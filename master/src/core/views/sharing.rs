@@ -2,18 +2,20 @@
 
 use std::collections::BTreeMap;
 
-use allotment_allocator::{Accumulation, ClientReport, Kept, OfferEligibility, Share, Unoffered};
+use allotment_allocator::{
+    Accumulation, AccumulationProgress, ClientReport, OfferEligibility, Share, Unoffered,
+};
 use allotment_types::{AgentId, FrameworkId, Role};
 
-use super::super::Core;
+use super::super::MasterCore;
 use super::super::offers::inverse::answer_views;
-use super::super::operator::maintenance::{Activity, lasts};
-use super::super::operator::shares::printed;
-use super::super::text::{NAMED, brief, span};
+use super::super::operator::maintenance::{Activity, describe_duration};
+use super::super::operator::shares::format_amounts;
+use super::super::text::{LISTED_NAMES_MAX, format_resources_brief, format_span};
 
-impl Core {
+impl MasterCore {
     /// Explains a role's guarantees and the limits on its allocation.
-    pub(super) fn why_sharing_of_role(&self, role: &Role) -> Vec<String> {
+    pub(super) fn explain_role_allocation(&self, role: &Role) -> Vec<String> {
         let Some(report) = self.allocator.explain_role(role) else {
             return Vec::new();
         };
@@ -22,19 +24,19 @@ impl Core {
             lines.push(if report.unsatisfied.values().all(|a| a.is_zero()) {
                 format!(
                     "its guarantee of {} is met",
-                    printed(&report.quota.guarantees)
+                    format_amounts(&report.quota.guarantees)
                 )
             } else {
                 format!(
                     "its guarantee of {} is not met; it still needs {}",
-                    printed(&report.quota.guarantees),
-                    printed(&report.unsatisfied)
+                    format_amounts(&report.quota.guarantees),
+                    format_amounts(&report.unsatisfied)
                 )
             });
         }
         for room in &report.rooms {
             let unit = room.name.unit();
-            let whose = if room.role == *role {
+            let quota_name = if room.role == *role {
                 "its quota".to_owned()
             } else {
                 format!("the quota of role {}", room.role)
@@ -45,7 +47,7 @@ impl Core {
                 ""
             };
             lines.push(format!(
-                "{whose} limits {} to {}{unit}, and {}{unit} are consumed{state}",
+                "{quota_name} limits {} to {}{unit}, and {}{unit} are consumed{state}",
                 room.name, room.limit, room.consumed
             ));
         }
@@ -58,38 +60,41 @@ impl Core {
             ));
         }
         for client in &report.clients {
-            lines.extend(self.standing(client));
+            lines.extend(self.describe_eligibility(client));
         }
-        lines.extend(self.why_kept(|kept| kept.role == *role));
-        lines.extend(self.why_undecided());
+        lines.extend(self.explain_accumulations(|kept| kept.role == *role));
+        lines.extend(self.explain_round_in_progress());
         lines
     }
 
     /// Describes the resources that are being accumulated until a task fits, one line per
     /// framework. The oldest accumulation is listed first.
-    pub(super) fn why_kept(&self, of: impl Fn(&Accumulation) -> bool) -> Vec<String> {
-        let mut by_framework: BTreeMap<FrameworkId, Vec<Kept>> = BTreeMap::new();
+    pub(super) fn explain_accumulations(
+        &self,
+        include: impl Fn(&Accumulation) -> bool,
+    ) -> Vec<String> {
+        let mut by_framework: BTreeMap<FrameworkId, Vec<AccumulationProgress>> = BTreeMap::new();
         for kept in self.allocator.kept() {
-            if of(&kept.accumulation) {
+            if include(&kept.accumulation) {
                 let framework = kept.accumulation.framework.clone();
                 by_framework.entry(framework).or_default().push(kept);
             }
         }
         let lines = by_framework.iter_mut().map(|(framework, kept)| {
             kept.sort_by_key(|kept| kept.since);
-            let named = kept.iter().take(NAMED).map(|kept| {
+            let named = kept.iter().take(LISTED_NAMES_MAX).map(|kept| {
                 let bundle = kept.accumulation.bundle.iter();
                 let parts = bundle.filter_map(|(name, amount)| {
-                    let there = kept.gathered.get(name).copied().unwrap_or_default();
+                    let gathered = kept.gathered.get(name).copied().unwrap_or_default();
                     let unit = name.unit();
-                    (there < *amount).then(|| format!("{there} of {amount}{unit} {name}"))
+                    (gathered < *amount).then(|| format!("{gathered} of {amount}{unit} {name}"))
                 });
                 let parts: Vec<String> = parts.collect();
                 format!(
                     "{} on {}, held for {}",
                     parts.join(", "),
                     self.hostname(&kept.accumulation.agent),
-                    span(kept.since, self.out.now)
+                    format_span(kept.since, self.out.now)
                 )
             });
             let named: Vec<String> = named.collect();
@@ -97,7 +102,11 @@ impl Core {
                 1 => "1 agent".to_owned(),
                 n => format!("{n} agents"),
             };
-            let more = if kept.len() > NAMED { "; …" } else { "" };
+            let more = if kept.len() > LISTED_NAMES_MAX {
+                "; …"
+            } else {
+                ""
+            };
             format!(
                 "resources that become free on {agents} are held for {} until its tasks fit: \
                  {}{more}",
@@ -109,13 +118,13 @@ impl Core {
     }
 
     /// Describes a framework's offer eligibility in a role, if it is unusual.
-    fn standing(&self, client: &ClientReport) -> Option<String> {
+    fn describe_eligibility(&self, client: &ClientReport) -> Option<String> {
         let name = self.framework_name(&client.framework);
         match client.standing {
             OfferEligibility::Aside { until } => Some(format!(
                 "{name} declined offers repeatedly, and comes last for offers of that size or \
                  smaller for another {}",
-                span(self.out.now, until)
+                format_span(self.out.now, until)
             )),
             OfferEligibility::DemandMet => Some(format!(
                 "the demand of {name} has been met; it must send a new demand"
@@ -131,25 +140,25 @@ impl Core {
     }
 
     /// Formats a reason, with names in place of ids and remaining durations in place of deadlines.
-    pub(in super::super) fn reason(&self, reason: &Unoffered) -> String {
+    pub(in super::super) fn describe_unoffered(&self, reason: &Unoffered) -> String {
         let now = self.out.now;
         match reason {
-            Unoffered::AgentInactive { agent } => self.inactive(agent).to_owned(),
+            Unoffered::AgentInactive { agent } => self.inactive_reason(agent).to_owned(),
             Unoffered::HoleKept {
                 framework, until, ..
             } => format!(
                 "resources that become free are held for {}, which has a lower share, until its \
                  task fits, for at most {}",
                 self.framework_name(framework),
-                span(now, *until)
+                format_span(now, *until)
             ),
             Unoffered::Filtered {
                 role, free, until, ..
             } => format!(
                 "{} is free, but the framework declined it in role {role}; the filter expires in \
                  {}",
-                brief(free),
-                span(now, *until)
+                format_resources_brief(free),
+                format_span(now, *until)
             ),
             Unoffered::Aside {
                 role,
@@ -160,14 +169,14 @@ impl Core {
                 "the framework repeatedly declined offers of this size in role {role}, so {} \
                  comes first for another {}",
                 self.framework_name(against),
-                span(now, *until)
+                format_span(now, *until)
             ),
             other => other.sentence(),
         }
     }
 
     /// The reason that an agent is excluded from all offers.
-    pub(super) fn inactive(&self, id: &AgentId) -> &'static str {
+    pub(super) fn inactive_reason(&self, id: &AgentId) -> &'static str {
         let Some(agent) = self.agents.get(id) else {
             return "gone";
         };
@@ -175,7 +184,7 @@ impl Core {
             _ if agent.session().is_none() => "disconnected",
             Activity::Deactivated => "deactivated by an operator, until `allot node activate`",
             Activity::Draining { .. } => "drained by an operator, until `allot node activate`",
-            Activity::Active if agent.silent => "not responding",
+            Activity::Active if agent.unresponsive => "not responding",
             Activity::Active if agent.disk_full().is_some() => "out of disk space",
             Activity::Active => "not active",
         }
@@ -183,7 +192,7 @@ impl Core {
 
     /// Explains an agent's planned maintenance and why its free resources were not offered. The
     /// output is a few lines, however many frameworks there are.
-    pub(super) fn why_sharing_of_agent(&self, id: &AgentId) -> Vec<String> {
+    pub(super) fn explain_agent_allocation(&self, id: &AgentId) -> Vec<String> {
         let now = self.out.now;
         let mut lines = Vec::new();
         if let Some(agent) = self.agents.get(id) {
@@ -199,46 +208,46 @@ impl Core {
                 lines.push(format!(
                     "its tasks stay until their frameworks have replaced them, or the drain's \
                      deadline in {}",
-                    span(now, deadline)
+                    format_span(now, deadline)
                 ));
             }
             if let Some(end) = agent.maintenance.ends_at {
                 lines.push(format!(
                     "its lifetime ends in {}; it takes no task with a longer declared run time",
-                    span(now, end.max(now))
+                    format_span(now, end.max(now))
                 ));
             }
-            if let Some(away) = agent.maintenance.window {
-                let lasts = lasts(away.duration);
-                lines.push(if away.start > now {
+            if let Some(window) = agent.maintenance.window {
+                let lasts = describe_duration(window.duration);
+                lines.push(if window.start > now {
                     format!(
                         "its maintenance window starts in {} and lasts {lasts}",
-                        span(now, away.start)
+                        format_span(now, window.start)
                     )
                 } else {
                     format!("it is in a maintenance window that lasts {lasts}")
                 });
             }
             for answer in answer_views(self.tables(), agent) {
-                let said = match answer.answer.as_str() {
+                let response = match answer.answer.as_str() {
                     "accepted" => "agreed to vacate it",
                     "declined" => "declined to vacate it",
                     _ => "was asked to vacate it and has not responded",
                 };
-                lines.push(format!("{} {said}", answer.framework_name));
+                lines.push(format!("{} {response}", answer.framework_name));
             }
         }
         let Some(report) = self.allocator.explain_agent(now, id) else {
             return lines;
         };
-        lines.extend(self.why_kept(|kept| kept.agent == *id));
+        lines.extend(self.explain_accumulations(|kept| kept.agent == *id));
         let mut reasons: Vec<(String, Vec<String>)> = Vec::new();
         for (framework, _, reason) in &report.unoffered {
             // An earlier line already reports that nothing is free.
             if matches!(reason, Unoffered::NothingFree { .. }) {
                 continue;
             }
-            let sentence = self.reason(reason);
+            let sentence = self.describe_unoffered(reason);
             let name = self.framework_name(framework);
             match reasons.iter_mut().find(|(known, _)| *known == sentence) {
                 Some((_, names)) => names.push(name),
@@ -246,14 +255,22 @@ impl Core {
             }
         }
         for (sentence, names) in reasons {
-            let shown: Vec<&str> = names.iter().take(NAMED).map(String::as_str).collect();
-            let more = if names.len() > NAMED { ", …" } else { "" };
+            let shown: Vec<&str> = names
+                .iter()
+                .take(LISTED_NAMES_MAX)
+                .map(String::as_str)
+                .collect();
+            let more = if names.len() > LISTED_NAMES_MAX {
+                ", …"
+            } else {
+                ""
+            };
             lines.push(format!(
                 "not offered to {}{more}: {sentence}",
                 shown.join(", ")
             ));
         }
-        lines.extend(self.why_undecided());
+        lines.extend(self.explain_round_in_progress());
         lines
     }
 }

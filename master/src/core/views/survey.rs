@@ -1,4 +1,4 @@
-//! Handles the web UI's queries ([`Survey`]).
+//! Handles the web UI's queries ([`UiQuery`]).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
@@ -6,54 +6,58 @@ use std::sync::Arc;
 
 use allotment_types::{AgentId, FrameworkId, Role, TaskId};
 
-use super::super::Core;
-use super::super::agents::agent::{Agent, print_attribute};
-use super::super::frameworks::framework::Framework;
-use super::super::io::Refusal;
+use super::super::MasterCore;
+use super::super::agents::agent::{MasterAgent, print_attribute};
+use super::super::frameworks::framework::MasterFramework;
+use super::super::io::MasterRequestError;
 use super::super::tasks::task::EndedTask;
 use super::rows::{
-    AgentRow, FrameworkRow, Run, Size, Summary, Survey, Surveyed, TaskDetail, TaskRow,
+    ClusterSummary, CpuMemSize, TaskDetail, TaskRunRecord, UiAgentRow, UiFrameworkRow, UiQuery,
+    UiQueryReply, UiTaskRow,
 };
 use super::{agent_state, ended_view, framework_state};
 
 /// The number of rows in a page, which takes about a millisecond of the event loop.
-const SLICE: usize = 2000;
+const PAGE_SIZE: usize = 2000;
 
-pub(in super::super) fn past<T>(after: Option<&T>) -> (Bound<&T>, Bound<&T>) {
+pub(in super::super) fn range_after<T>(after: Option<&T>) -> (Bound<&T>, Bound<&T>) {
     (after.map_or(Unbounded, Excluded), Unbounded)
 }
 
-impl Core {
-    pub(in super::super) fn survey(&self, survey: &Survey) -> Result<Surveyed, Refusal> {
-        Ok(match survey {
-            Survey::Summary => Surveyed::Summary(Box::new(self.summary())),
-            Survey::Agents(after) => {
-                let agents = self.agents.range::<AgentId, _>(past(after.as_ref()));
-                Surveyed::Agents(
+impl MasterCore {
+    pub(in super::super) fn handle_ui_query(
+        &self,
+        query: &UiQuery,
+    ) -> Result<UiQueryReply, MasterRequestError> {
+        Ok(match query {
+            UiQuery::Summary => UiQueryReply::Summary(Box::new(self.summary())),
+            UiQuery::Agents(after) => {
+                let agents = self.agents.range::<AgentId, _>(range_after(after.as_ref()));
+                UiQueryReply::Agents(
                     agents
-                        .take(SLICE)
+                        .take(PAGE_SIZE)
                         .map(|(_, a)| agent_row(a, self.is_suspect(a)))
                         .collect(),
                 )
             }
-            Survey::Tasks(after) => Surveyed::Tasks(self.task_rows(after.as_ref())),
-            Survey::Ended(after) => Surveyed::Tasks(self.ended_rows(after.as_ref())),
-            Survey::Task(framework, task) => {
-                Surveyed::Task(Box::new(self.task_detail(framework.as_ref(), task)?))
+            UiQuery::Tasks(after) => UiQueryReply::Tasks(self.task_rows(after.as_ref())),
+            UiQuery::Ended(after) => UiQueryReply::Tasks(self.ended_rows(after.as_ref())),
+            UiQuery::Task(framework, task) => {
+                UiQueryReply::Task(Box::new(self.task_detail(framework.as_ref(), task)?))
             }
-            Survey::Runs => Surveyed::Runs(self.runs.iter().cloned().collect()),
+            UiQuery::Runs => UiQueryReply::Runs(self.recent_runs.iter().cloned().collect()),
         })
     }
 
-    fn summary(&self) -> Summary {
-        let (total, allocated, offered) = self.sums();
-        let answers = |agent: &&Agent| agent.session().is_some() && !agent.silent;
+    fn summary(&self) -> ClusterSummary {
+        let (total, allocated, offered) = self.resource_totals();
+        let is_responding = |agent: &&MasterAgent| agent.session().is_some() && !agent.unresponsive;
         let frameworks = self.frameworks.values().filter(|f| !f.is_removed());
-        Summary {
+        ClusterSummary {
             now: self.out.now,
             started_at: self.started_at,
             n_agents: self.agents.len(),
-            n_answering: self.agents.values().filter(answers).count(),
+            n_responding: self.agents.values().filter(is_responding).count(),
             n_awaited: self.recovery.as_ref().map_or(0, |r| r.awaited()),
             total: total.to_resources(),
             allocated: allocated.to_resources(),
@@ -63,7 +67,7 @@ impl Core {
         }
     }
 
-    fn framework_row(&self, framework: &Framework) -> FrameworkRow {
+    fn framework_row(&self, framework: &MasterFramework) -> UiFrameworkRow {
         let (state, since) = framework_state(framework);
         let waits = |role: &Role| {
             let wants = framework.conn().is_some() && !framework.suppressed.contains(role);
@@ -74,7 +78,7 @@ impl Core {
             waits(role).is_some() || held.is_some_and(|held| !held.allocated.is_empty())
         };
         let roles = || framework.roles.iter();
-        FrameworkRow {
+        UiFrameworkRow {
             id: framework.id.clone(),
             name: framework.info.name.clone(),
             state,
@@ -83,23 +87,23 @@ impl Core {
             principal: framework.info.principal.clone(),
             roles: roles().cloned().collect(),
             competes_in: roles().filter(competes).cloned().collect(),
-            waits: roles().filter_map(waits).min_by_key(|(_, since)| *since),
+            oldest_waiting: roles().filter_map(waits).min_by_key(|(_, since)| *since),
             n_tasks: framework.tasks.len(),
             allocated: framework.held_sums().0.to_resources(),
             share: self.allocator.framework_share(&framework.id).as_f64(),
         }
     }
 
-    fn task_rows(&self, after: Option<&(FrameworkId, TaskId)>) -> Vec<TaskRow> {
+    fn task_rows(&self, after: Option<&(FrameworkId, TaskId)>) -> Vec<UiTaskRow> {
         let from = after.map_or(Unbounded, |(framework, _)| Included(framework));
         let frameworks = self.frameworks.range::<FrameworkId, _>((from, Unbounded));
         let rows = frameworks.flat_map(|(id, framework)| {
             let name: Arc<str> = framework.info.name.as_str().into();
             let after = after.filter(|(of, _)| of == id).map(|(_, task)| task);
-            let tasks = framework.tasks.range::<TaskId, _>(past(after));
+            let tasks = framework.tasks.range::<TaskId, _>(range_after(after));
             tasks.map(move |(id, task)| {
                 let agent = self.agents.get(&task.agent);
-                TaskRow {
+                UiTaskRow {
                     id: id.clone(),
                     name: task.name.clone(),
                     framework_name: Arc::clone(&name),
@@ -107,29 +111,29 @@ impl Core {
                     hostname: agent.map(|a| Arc::clone(&a.hostname)).unwrap_or_default(),
                     state: task.state,
                     message: task.status.as_ref().and_then(|s| s.message.clone()),
-                    run: task.run(),
+                    run: task.to_run(),
                     owner: task.owner.clone(),
                 }
             })
         });
-        rows.take(SLICE).collect()
+        rows.take(PAGE_SIZE).collect()
     }
 
     /// The name and completed tasks of each framework, including removed frameworks.
-    pub(in super::super) fn remembered(
+    pub(in super::super) fn ended_tasks_by_framework(
         &self,
     ) -> BTreeMap<&FrameworkId, (&str, &VecDeque<EndedTask>)> {
-        let here = self.frameworks.values();
-        let here = here.map(|f| (&f.id, (f.info.name.as_str(), &f.ended)));
-        let gone = self.completed.iter();
-        let gone = gone.map(|f| (&f.id, (f.name.as_str(), &f.ended)));
-        gone.chain(here).collect()
+        let current = self.frameworks.values();
+        let current = current.map(|f| (&f.id, (f.info.name.as_str(), &f.ended)));
+        let removed = self.completed_frameworks.iter();
+        let removed = removed.map(|f| (&f.id, (f.name.as_str(), &f.ended)));
+        removed.chain(current).collect()
     }
 
-    fn ended_rows(&self, after: Option<&FrameworkId>) -> Vec<TaskRow> {
+    fn ended_rows(&self, after: Option<&FrameworkId>) -> Vec<UiTaskRow> {
         let mut rows = Vec::new();
-        for (id, (name, ended)) in self.remembered() {
-            if Some(id) > after && rows.len() < SLICE {
+        for (id, (name, ended)) in self.ended_tasks_by_framework() {
+            if Some(id) > after && rows.len() < PAGE_SIZE {
                 let name = name.into();
                 rows.extend(ended.iter().map(|task| ended_row(&name, task)));
             }
@@ -137,16 +141,25 @@ impl Core {
         rows
     }
 
-    fn task_detail(&self, of: Option<&FrameworkId>, id: &TaskId) -> Result<TaskDetail, Refusal> {
-        let is_meant = |framework: &FrameworkId| of.is_none_or(|of| of == framework);
-        let mut frameworks = self.frameworks.values().filter(|f| is_meant(&f.id));
+    fn task_detail(
+        &self,
+        framework_filter: Option<&FrameworkId>,
+        id: &TaskId,
+    ) -> Result<TaskDetail, MasterRequestError> {
+        let is_selected = |framework: &FrameworkId| {
+            framework_filter.is_none_or(|framework_filter| framework_filter == framework)
+        };
+        let mut frameworks = self.frameworks.values().filter(|f| is_selected(&f.id));
         let live = frameworks.find_map(|framework| {
             let task = framework.tasks.get(id)?;
             let view = self.task_view(framework, id, task);
             Some((view, task.running_at, &task.agent))
         });
         let found = live.or_else(|| {
-            let mut all = self.remembered().into_iter().filter(|(f, _)| is_meant(f));
+            let mut all = self
+                .ended_tasks_by_framework()
+                .into_iter()
+                .filter(|(f, _)| is_selected(f));
             all.find_map(|(framework, (name, ended))| {
                 let task = ended.iter().rev().find(|task| task.id == *id)?;
                 let view = ended_view(framework, name, task);
@@ -154,7 +167,7 @@ impl Core {
             })
         });
         let (view, running_at, agent) = found.ok_or_else(|| {
-            Refusal::NotFound(format!(
+            MasterRequestError::NotFound(format!(
                 "task {id} not found, or it finished too long ago; see `allot task list --all`"
             ))
         })?;
@@ -168,9 +181,9 @@ impl Core {
     }
 }
 
-fn agent_row(agent: &Agent, is_suspect: bool) -> AgentRow {
+fn agent_row(agent: &MasterAgent, is_suspect: bool) -> UiAgentRow {
     let (state, since) = agent_state(agent);
-    AgentRow {
+    UiAgentRow {
         id: agent.id.clone(),
         hostname: Arc::clone(&agent.hostname),
         state,
@@ -180,14 +193,14 @@ fn agent_row(agent: &Agent, is_suspect: bool) -> AgentRow {
             .or_else(|| agent.disk_full().map(|_| "disk-full")),
         since,
         attributes: agent.info.attributes.iter().map(print_attribute).collect(),
-        total: Size::of(&agent.total),
-        allocated: Size::of(&agent.allocated),
+        total: CpuMemSize::of(&agent.total),
+        allocated: CpuMemSize::of(&agent.allocated),
         n_tasks: agent.tasks.len(),
     }
 }
 
-fn ended_row(framework_name: &Arc<str>, task: &EndedTask) -> TaskRow {
-    TaskRow {
+fn ended_row(framework_name: &Arc<str>, task: &EndedTask) -> UiTaskRow {
+    UiTaskRow {
         id: task.id.clone(),
         name: task.name.clone(),
         framework_name: Arc::clone(framework_name),
@@ -196,10 +209,10 @@ fn ended_row(framework_name: &Arc<str>, task: &EndedTask) -> TaskRow {
         state: task.state,
         message: task.message.clone(),
         owner: task.owner.clone(),
-        run: Run {
+        run: TaskRunRecord {
             framework: task.grant.framework.clone(),
             role: task.grant.role.clone(),
-            size: Size::of(&task.grant.resources),
+            size: CpuMemSize::of(&task.grant.resources),
             wanted_at: task.launched_at,
             launched_at: task.launched_at,
             changed_at: task.since,

@@ -6,32 +6,34 @@ use allotment_allocator::Unoffered;
 use allotment_proto::allot;
 use allotment_types::{AgentId, FrameworkId, Resources, Role};
 
-use super::super::Core;
-use super::super::agents::agent::{Agent, AgentState};
-use super::super::frameworks::framework::{Framework, FrameworkState};
-use super::super::io::Refusal;
-use super::super::text::{NAMED, brief, holders, span, truncated};
+use super::super::MasterCore;
+use super::super::agents::agent::{AgentState, MasterAgent};
+use super::super::frameworks::framework::{FrameworkState, MasterFramework};
+use super::super::io::MasterRequestError;
+use super::super::text::{
+    LISTED_NAMES_MAX, format_holders, format_resources_brief, format_span, truncated,
+};
 use super::{agent_state, ended_view, scalars_of};
 
 /// The kinds of subject. Subjects of different kinds can share a name.
-const KINDS: [&str; 4] = ["framework", "agent", "task", "role"];
+const SUBJECT_KINDS: [&str; 4] = ["framework", "agent", "task", "role"];
 
-impl Core {
+impl MasterCore {
     pub(in super::super) fn why(
         &self,
         request: &allot::WhyRequest,
-    ) -> Result<allot::WhyResponse, Refusal> {
+    ) -> Result<allot::WhyResponse, MasterRequestError> {
         let subject = request.subject.as_str();
         let kind = request.kind.as_deref();
-        if let Some(kind) = kind.filter(|kind| !KINDS.contains(kind)) {
-            return Err(Refusal::Invalid(format!(
+        if let Some(kind) = kind.filter(|kind| !SUBJECT_KINDS.contains(kind)) {
+            return Err(MasterRequestError::Invalid(format!(
                 "unknown kind {:?}; use one of {}",
                 truncated(kind),
-                KINDS.join(", ")
+                SUBJECT_KINDS.join(", ")
             )));
         }
-        let asked = |wanted: &str| kind.is_none_or(|kind| kind == wanted);
-        if asked("framework")
+        let matches_kind = |wanted: &str| kind.is_none_or(|kind| kind == wanted);
+        if matches_kind("framework")
             && let Some(framework) = self.find_framework(subject)
         {
             let lines = self.why_framework(framework);
@@ -40,25 +42,25 @@ impl Core {
         let mut by_host = self.agents.values().filter(|a| &*a.hostname == subject);
         let by_id = AgentId::parse(subject).ok();
         let by_id = by_id.and_then(|id| self.agents.get(&id));
-        if asked("agent")
+        if matches_kind("agent")
             && let Some(agent) = by_id.or_else(|| by_host.next())
         {
             return Ok(respond("agent", &agent.id, self.why_agent(agent)));
         }
         let role = Role::parse(subject).ok();
         let mut views = self.role_views().into_iter();
-        if asked("role")
+        if matches_kind("role")
             && let Some(view) =
                 views.find(|view| role.as_ref().is_some_and(|r| r.as_str() == view.name))
         {
             return Ok(respond("role", &view.name, self.why_role(&view)));
         }
-        if asked("task")
+        if matches_kind("task")
             && let Some(response) = self.why_task(subject)?
         {
             return Ok(response);
         }
-        Err(Refusal::NotFound(format!(
+        Err(MasterRequestError::NotFound(format!(
             "{} {:?} not found; see `allot framework list`, `allot node list`, `allot task list` \
              and `allot role list`",
             kind.unwrap_or("framework, agent, task or role"),
@@ -67,7 +69,7 @@ impl Core {
     }
 
     /// Finds a framework by id, then by name. If several have the name, prefers a connected one.
-    fn find_framework(&self, subject: &str) -> Option<&Framework> {
+    fn find_framework(&self, subject: &str) -> Option<&MasterFramework> {
         let by_id = FrameworkId::parse(subject).ok();
         if let Some(framework) = by_id.and_then(|id| self.frameworks.get(&id)) {
             return Some(framework);
@@ -82,7 +84,7 @@ impl Core {
         self.tables().hostname(id)
     }
 
-    fn why_framework(&self, framework: &Framework) -> Vec<String> {
+    fn why_framework(&self, framework: &MasterFramework) -> Vec<String> {
         let now = self.out.now;
         let (allocated, offered) = framework.held_sums();
         let share = self.allocator.framework_share(&framework.id).as_f64() * 100.0;
@@ -91,34 +93,34 @@ impl Core {
             FrameworkState::Connected { .. } => format!("{name} is connected"),
             FrameworkState::Disconnected { since, until } => format!(
                 "{name} disconnected {} ago; it will be removed unless it reconnects within {}",
-                span(since, now),
-                span(now, until)
+                format_span(since, now),
+                format_span(now, until)
             ),
             FrameworkState::Recovered { until, .. } => format!(
                 "{name} has not connected since this master started; it will be removed unless \
                  it reconnects within {}",
-                span(now, until)
+                format_span(now, until)
             ),
             FrameworkState::Removed { since } => format!(
                 "{name} was removed {} ago; its remaining tasks ({}) are being killed",
-                span(since, now),
+                format_span(since, now),
                 framework.tasks.len()
             ),
         }];
         lines.push(format!(
             "its {} {}; including offers, its dominant share is {share:.1} %",
-            holders(framework.tasks_live(), "active task"),
-            brief(&allocated.to_resources())
+            format_holders(framework.tasks_live(), "active task"),
+            format_resources_brief(&allocated.to_resources())
         ));
         lines.extend(self.why_executors(framework));
         if let Some((at, what)) = &framework.last_dropped_call {
-            lines.push(format!("{} ago, {what}", span(*at, now)));
+            lines.push(format!("{} ago, {what}", format_span(*at, now)));
         }
         if !framework.offers.is_empty() {
             lines.push(format!(
                 "its {} {}, still unanswered{}",
-                holders(framework.offers.len(), "offer"),
-                brief(&offered.to_resources()),
+                format_holders(framework.offers.len(), "offer"),
+                format_resources_brief(&offered.to_resources()),
                 self.oldest_offer(framework)
             ));
         }
@@ -127,30 +129,30 @@ impl Core {
             self.demand
                 .why_waiting(self.planning_view(), |id, _| *id == framework.id),
         );
-        lines.extend(self.why_kept(|kept| kept.framework == framework.id));
-        lines.extend(self.grouped(self.allocator.explain(now, &framework.id)));
-        lines.extend(self.why_undecided());
+        lines.extend(self.explain_accumulations(|kept| kept.framework == framework.id));
+        lines.extend(self.describe_grouped_reasons(self.allocator.explain(now, &framework.id)));
+        lines.extend(self.explain_round_in_progress());
         lines
     }
 
     /// A note that allocation is not final, if a round is in progress.
-    pub(super) fn why_undecided(&self) -> Option<String> {
+    pub(super) fn explain_round_in_progress(&self) -> Option<String> {
         self.allocator.under_way().map(|round| round.to_string())
     }
 
-    fn oldest_offer(&self, framework: &Framework) -> String {
+    fn oldest_offer(&self, framework: &MasterFramework) -> String {
         let oldest = framework.offers.first();
         let oldest = oldest.and_then(|number| self.offers.get(*number));
         oldest.map_or_else(String::new, |offer| {
             format!(
                 "; the oldest expires in {}",
-                span(self.out.now, offer.expires_at)
+                format_span(self.out.now, offer.expires_at)
             )
         })
     }
 
     /// One sentence per kind of reason, however many agents share it.
-    fn grouped(&self, reasons: Vec<Unoffered>) -> Vec<String> {
+    fn describe_grouped_reasons(&self, reasons: Vec<Unoffered>) -> Vec<String> {
         let mut groups: BTreeMap<String, Vec<Unoffered>> = BTreeMap::new();
         for reason in reasons {
             let key = match &reason {
@@ -161,9 +163,9 @@ impl Core {
                 Unoffered::Behind { role, against, .. } => format!("4 {role} {against}"),
                 Unoffered::TooSmall { .. } => "5".to_owned(),
                 Unoffered::NothingFree { .. } => "6".to_owned(),
-                Unoffered::AgentInactive { agent } => format!("7 {}", self.inactive(agent)),
+                Unoffered::AgentInactive { agent } => format!("7 {}", self.inactive_reason(agent)),
                 Unoffered::Demand { role, .. } => format!("8 {role}"),
-                other => format!("9 {}", self.reason(other)),
+                other => format!("9 {}", self.describe_unoffered(other)),
             };
             groups.entry(key).or_default().push(reason);
         }
@@ -176,7 +178,7 @@ impl Core {
     fn group_sentence(&self, group: &[Unoffered]) -> Option<String> {
         let agents: Vec<&AgentId> = group.iter().filter_map(Unoffered::agent).collect();
         let several = agents.len() != 1;
-        let who = self.named_agents(&agents);
+        let subject = self.named_agents(&agents);
         let (have, are, go) = if several {
             ("have", "are", "go")
         } else {
@@ -186,14 +188,16 @@ impl Core {
             reason if reason.agent().is_none() => reason.to_string(),
             // The agents with the smallest shortfall come first.
             reason @ Unoffered::Demand { .. } => format!(
-                "{who} {have} no room for the demand; the closest fit: {}",
+                "{subject} {have} no room for the demand; the closest fit: {}",
                 reason.sentence()
             ),
-            Unoffered::AgentInactive { agent } => format!("{who} {are} {}", self.inactive(agent)),
-            Unoffered::NothingFree { .. } => format!("{who} {have} nothing free"),
+            Unoffered::AgentInactive { agent } => {
+                format!("{subject} {are} {}", self.inactive_reason(agent))
+            }
+            Unoffered::NothingFree { .. } => format!("{subject} {have} nothing free"),
             Unoffered::TooSmall { .. } => format!(
-                "{who} {have} less free than the minimum offer size; the most is {}",
-                brief(&largest_free(group))
+                "{subject} {have} less free than the minimum offer size; the most is {}",
+                format_resources_brief(&largest_free(group))
             ),
             Unoffered::Filtered { role, .. } => {
                 let untils = group.iter().filter_map(|reason| match reason {
@@ -202,10 +206,10 @@ impl Core {
                 });
                 let next = untils.min().unwrap_or(self.out.now);
                 format!(
-                    "{who} {have} free resources (up to {}) that the framework declined in role \
+                    "{subject} {have} free resources (up to {}) that the framework declined in role \
                      {role}; the next filter expires in {}",
-                    brief(&largest_free(group)),
-                    span(self.out.now, next)
+                    format_resources_brief(&largest_free(group)),
+                    format_span(self.out.now, next)
                 )
             }
             Unoffered::Behind {
@@ -220,25 +224,25 @@ impl Core {
                     .get(against)
                     .map_or_else(|| against.to_string(), |f| f.info.name.clone());
                 format!(
-                    "{who} {go} to {other} first, whose dominant share is {:.1} % compared with \
+                    "{subject} {go} to {other} first, whose dominant share is {:.1} % compared with \
                      {:.1} % in role {role}",
                     their_share.as_f64() * 100.0,
                     share.as_f64() * 100.0
                 )
             }
-            other => format!("{who}: {}", self.reason(other)),
+            other => format!("{subject}: {}", self.describe_unoffered(other)),
         })
     }
 
     fn named_agents(&self, agents: &[&AgentId]) -> String {
         let mut names: Vec<String> = agents
             .iter()
-            .take(NAMED)
+            .take(LISTED_NAMES_MAX)
             .map(|id| self.hostname(id))
             .collect();
         match agents.len() {
             1 => format!("agent {}", names.join("")),
-            n if n <= NAMED => format!("{n} agents ({})", names.join(", ")),
+            n if n <= LISTED_NAMES_MAX => format!("{n} agents ({})", names.join(", ")),
             n => {
                 names.push("…".to_owned());
                 format!("{n} agents ({})", names.join(", "))
@@ -246,13 +250,13 @@ impl Core {
         }
     }
 
-    fn why_agent(&self, agent: &Agent) -> Vec<String> {
+    fn why_agent(&self, agent: &MasterAgent) -> Vec<String> {
         let now = self.out.now;
         let (state, since) = agent_state(agent);
         let mut first = format!(
             "agent {} has been {state} for {} and has {}",
             agent.hostname,
-            span(since, now),
+            format_span(since, now),
             agent.total
         );
         if let Some(why) = self.why_suspect(agent) {
@@ -260,19 +264,22 @@ impl Core {
         } else if let AgentState::Recovering { until, .. } = agent.state {
             first.push_str(&format!(
                 "; it will be marked unreachable in {}",
-                span(now, until)
+                format_span(now, until)
             ));
         } else if let Some(why) = agent.disk_full() {
             first.push_str(&format!("; it is excluded from offers: {why}"));
         }
-        let mut lines = vec![first, format!("{} is free", brief(&agent.free()))];
+        let mut lines = vec![
+            first,
+            format!("{} is free", format_resources_brief(&agent.free())),
+        ];
         let mut by_framework: BTreeMap<&FrameworkId, (usize, Resources)> = BTreeMap::new();
         for (framework, task) in &agent.tasks {
             let found = self.frameworks.get(framework);
             let Some(task) = found.and_then(|f| f.tasks.get(task)) else {
                 continue;
             };
-            if task.holds {
+            if task.holds_resources {
                 let sum = by_framework.entry(framework).or_default();
                 sum.0 += 1;
                 sum.1.add(&task.grant.resources);
@@ -293,22 +300,22 @@ impl Core {
             let name = self.framework_name(framework);
             lines.push(format!(
                 "{name}: {} {}",
-                holders(tasks, "task"),
-                brief(&held)
+                format_holders(tasks, "task"),
+                format_resources_brief(&held)
             ));
         }
         for number in &agent.offers {
             if let Some(offer) = self.offers.get(*number) {
                 lines.push(format!(
                     "{} is offered to {}, which has not responded; the offer expires in {}",
-                    brief(&offer.grant.resources),
+                    format_resources_brief(&offer.grant.resources),
                     self.framework_name(&offer.grant.framework),
-                    span(now, offer.expires_at)
+                    format_span(now, offer.expires_at)
                 ));
             }
         }
         lines.extend(self.demand.why_held(self.planning_view(), &agent.id));
-        lines.extend(self.why_sharing_of_agent(&agent.id));
+        lines.extend(self.explain_agent_allocation(&agent.id));
         lines
     }
 
@@ -316,7 +323,7 @@ impl Core {
         self.tables().framework_name(id)
     }
 
-    fn why_task(&self, subject: &str) -> Result<Option<allot::WhyResponse>, Refusal> {
+    fn why_task(&self, subject: &str) -> Result<Option<allot::WhyResponse>, MasterRequestError> {
         let request = allot::ListTasksRequest {
             task_id: Some(subject.to_owned()),
             ended: true,
@@ -379,7 +386,7 @@ impl Core {
             view.dominant_share * 100.0
         )];
         if let Ok(role) = Role::parse(&view.name) {
-            lines.extend(self.why_sharing_of_role(&role));
+            lines.extend(self.explain_role_allocation(&role));
             lines.extend(
                 self.demand
                     .why_waiting(self.planning_view(), |_, waits_in| *waits_in == role),
@@ -393,13 +400,13 @@ impl Core {
             let (allocated, offered) = held
                 .map(|h| (h.allocated.to_resources(), h.offered.to_resources()))
                 .unwrap_or_default();
-            let quiet = if framework.suppressed.contains(role) {
+            let suppressed_note = if framework.suppressed.contains(role) {
                 "; it has suppressed offers"
             } else {
                 ""
             };
             lines.push(format!(
-                "{} holds {} and is offered {}{quiet}",
+                "{} holds {} and is offered {}{suppressed_note}",
                 framework.info.name,
                 scalars_of(&allocated),
                 scalars_of(&offered)
@@ -413,7 +420,10 @@ impl Core {
     pub fn ended_tasks(&self, framework: &FrameworkId) -> Vec<allot::TaskView> {
         let live = self.frameworks.get(framework);
         let live = live.map(|f| (&f.info.name, &f.ended));
-        let done = self.completed.iter().find(|c| c.id == *framework);
+        let done = self
+            .completed_frameworks
+            .iter()
+            .find(|c| c.id == *framework);
         let found = live.or_else(|| done.map(|c| (&c.name, &c.ended)));
         found.map_or_else(Vec::new, |(name, ended)| {
             let view = |task| ended_view(framework, name, task);

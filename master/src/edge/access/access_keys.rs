@@ -5,15 +5,15 @@
 use allotment_proto::allot::{AccessKeyRecord, AccessKeyView, CreatedAccessKey, SigningScope};
 use allotment_security::authority::random_hex;
 use allotment_security::sigv4::{self, MISMATCH, SERVICES, Scope, UNKNOWN_KEY};
-use allotment_security::{Caller, Certified, Kind, Object, Right};
+use allotment_security::{Caller, Object, PeerCertificate, PrincipalKind, Right};
 use bytes::Bytes;
 use tonic::Status;
 
 use super::super::clock::now;
 use super::AccessService;
 use super::failed_precondition;
-use super::gate::{Call, denied};
-use crate::access::{Access, oidc};
+use super::gate::{AuthenticatedCall, denied};
+use crate::access::{AccessControl, oidc};
 
 fn sealed_name(id: &str) -> String {
     format!("access-key/{id}")
@@ -23,9 +23,9 @@ fn sealed_name(id: &str) -> String {
 ///
 /// A key never expires, so it must not be obtainable with a login that does. Administrators can
 /// create lasting credentials anyway.
-fn owner_of_new(
+fn new_key_owner(
     caller: &Caller,
-    shown: &Certified,
+    certificate: &PeerCertificate,
     named: Option<String>,
 ) -> Result<String, Status> {
     let administers = caller.may(Right::Administer, Object::Cluster);
@@ -34,8 +34,8 @@ fn owner_of_new(
         Some(name) if caller.name() != Some(&name) => administers.map_err(denied)?,
         _ => {}
     }
-    match shown {
-        Certified::Somebody(identity) if !identity.name.starts_with(oidc::SESSION) => {
+    match certificate {
+        PeerCertificate::Somebody(identity) if !identity.name.starts_with(oidc::SESSION) => {
             Ok(identity.principal().to_owned())
         }
         _ => Err(Status::permission_denied(
@@ -49,22 +49,22 @@ fn owner_of_new(
 impl AccessService {
     pub(super) async fn create_key(
         &self,
-        call: &Call,
-        shown: &Certified,
+        call: &AuthenticatedCall,
+        certificate: &PeerCertificate,
         owner: Option<String>,
     ) -> Result<CreatedAccessKey, Status> {
-        self.core.open()?;
+        self.core.ensure_leader()?;
         if !self.security.published().access.is_secured() {
             return Err(Status::failed_precondition(
                 "this cluster is not secured, so it accepts any access key; see `allot secure begin`",
             ));
         }
-        let owner = owner_of_new(&call.caller, shown, owner)?;
+        let owner = new_key_owner(&call.caller, certificate, owner)?;
         let internal = |error| Status::internal(format!("cannot create an access key: {error}"));
         // 20 and 40 characters, like the keys of AWS.
         let id = format!("AL{}", random_hex(9).map_err(internal)?.to_uppercase());
         let secret = random_hex(20).map_err(internal)?;
-        call.about(format!("access key {id} of {owner:.128}"));
+        call.set_audit_object(format!("access key {id} of {owner:.128}"));
         let seal = self.keys.seal().map_err(failed_precondition)?;
         let sealed = seal.close(&sealed_name(&id), secret.as_bytes());
         let record = AccessKeyRecord {
@@ -76,10 +76,10 @@ impl AccessService {
             },
             secret: sealed.map_err(internal)?.into(),
         };
-        let add = |access: &mut Access| {
+        let add = |access: &mut AccessControl| {
             // Since authentication, the caller may have been removed and the name reassigned.
-            if let Certified::Somebody(identity) = shown {
-                access.certified(identity).map_err(denied)?;
+            if let PeerCertificate::Somebody(identity) = certificate {
+                access.by_certificate(identity).map_err(denied)?;
             }
             let added = access.add_access_key(record.clone());
             Ok((added.map_err(failed_precondition)?, true))
@@ -88,9 +88,13 @@ impl AccessService {
         Ok(CreatedAccessKey { id, secret, owner })
     }
 
-    pub(super) async fn delete_key(&self, call: &Call, id: &str) -> Result<AccessKeyView, Status> {
-        call.about(format!("access key {id:.40}"));
-        let remove = |access: &mut Access| match access.remove_access_key(&call.caller, id) {
+    pub(super) async fn delete_key(
+        &self,
+        call: &AuthenticatedCall,
+        id: &str,
+    ) -> Result<AccessKeyView, Status> {
+        call.set_audit_object(format!("access key {id:.40}"));
+        let remove = |access: &mut AccessControl| match access.remove_access_key(&call.caller, id) {
             Some(removed) => Ok((removed, true)),
             None => Err(Status::not_found(format!(
                 "access key \"{id:.40}\" not found; see `allot access-key list`"
@@ -103,17 +107,21 @@ impl AccessService {
     /// is current.
     pub(super) fn signer(
         &self,
-        access: &Access,
-        asker: &Certified,
-        asked: &SigningScope,
+        access: &AccessControl,
+        requester: &PeerCertificate,
+        requested: &SigningScope,
     ) -> Result<(Caller, Option<Bytes>), Status> {
-        let asker = match asker {
-            Certified::Somebody(identity) => access.certified(identity).map_err(denied)?,
-            Certified::Nobody | Certified::Worthless(_) => access.anonymous(),
+        let requester = match requester {
+            PeerCertificate::Somebody(identity) => {
+                access.by_certificate(identity).map_err(denied)?
+            }
+            PeerCertificate::Nobody | PeerCertificate::Worthless(_) => access.anonymous(),
         };
-        if asker.kind() != Some(Kind::Program) || !asker.can(Right::Run, Object::Cluster) {
+        if requester.kind() != Some(PrincipalKind::Program)
+            || !requester.can(Right::Run, Object::Cluster)
+        {
             return Err(Status::permission_denied(format!(
-                "{asker} may not verify access keys; run the framework as a service account with \
+                "{requester} may not verify access keys; run the framework as a service account with \
                  the permission `run` on the whole cluster"
             )));
         }
@@ -122,7 +130,7 @@ impl AccessService {
             date,
             region,
             service,
-        } = asked;
+        } = requested;
         if !SERVICES.contains(&service.as_str()) {
             return Err(Status::unauthenticated(format!(
                 "{MISMATCH} the signature you provided: it is for the service \"{service:.40}\"; \
@@ -166,12 +174,12 @@ mod tests {
     #[test]
     fn only_a_lasting_login_or_an_administrator_creates_a_key() {
         let owner = |right: &str, certificate: Option<&str>, named: Option<&str>| {
-            let caller = Caller::new(Kind::User, "alice", vec![right.parse().unwrap()]);
+            let caller = Caller::new(PrincipalKind::User, "alice", vec![right.parse().unwrap()]);
             let identity = |name| Identity::parse(&format!("allot://c/user/{name}")).map(Arc::new);
             let shown = certificate
                 .and_then(identity)
-                .map_or(Certified::Nobody, Certified::Somebody);
-            owner_of_new(&caller, &shown, named.map(str::to_owned)).ok()
+                .map_or(PeerCertificate::Nobody, PeerCertificate::Somebody);
+            new_key_owner(&caller, &shown, named.map(str::to_owned)).ok()
         };
         let (lasting, session) = (Some("alice+gen2"), Some("session+1"));
         assert_eq!(owner("run", lasting, None).unwrap(), "alice");

@@ -25,19 +25,19 @@ const ANONYMOUS_PER_MINUTE: u32 = 600;
 
 /// A handle to the audit log. Clones write to the same file.
 #[derive(Debug, Clone)]
-pub(in super::super) struct Audit {
+pub(in super::super) struct MasterAuditLog {
     path: Arc<PathBuf>,
-    writer: Arc<Mutex<Writer>>,
+    writer: Arc<Mutex<AuditLogWriter>>,
 }
 
 #[derive(Debug)]
-struct Writer {
+struct AuditLogWriter {
     file: Option<File>,
     /// The current minute, and the unauthenticated denials in it.
     anonymous: (u64, u32),
 }
 
-impl Writer {
+impl AuditLogWriter {
     fn append(&mut self, record: &AuditRecord) {
         let line = format!("{}\n", json!(record));
         if let Some(file) = &mut self.file
@@ -66,17 +66,17 @@ impl Writer {
     }
 }
 
-impl Audit {
+impl MasterAuditLog {
     /// Opens the log in a directory. If the file cannot be opened, a warning is logged and calls
     /// are still served.
-    pub(in super::super) fn open(folder: &Path) -> Self {
-        let path = folder.join(FILE);
+    pub(in super::super) fn open(directory: &Path) -> Self {
+        let path = directory.join(FILE);
         let mut options = OpenOptions::new();
         let opened = options.create(true).append(true).mode(0o600).open(&path);
         let opened = opened.inspect_err(|error| {
             warn!(file = %path.display(), %error, "cannot open the audit log");
         });
-        let writer = Writer {
+        let writer = AuditLogWriter {
             file: opened.ok(),
             anonymous: (0, 0),
         };
@@ -117,14 +117,14 @@ impl Audit {
     }
 
     /// The newest records that match, oldest first. Blocks.
-    pub(super) fn read(&self, asked: &ReadAuditRequest) -> io::Result<Vec<AuditRecord>> {
-        let since = Timestamp::from_secs(asked.since().min(u64::from(u32::MAX))).utc();
+    pub(super) fn read(&self, request: &ReadAuditRequest) -> io::Result<Vec<AuditRecord>> {
+        let since = Timestamp::from_secs(request.since().min(u64::from(u32::MAX))).utc();
         let is_by = |who: &str, user: &str| who.split_once(' ').map_or(who, |who| who.1) == user;
         let matches = |record: &AuditRecord| {
             record.time >= since
-                && record.object.contains(asked.object())
-                && (!asked.denied() || record.outcome.starts_with("denied"))
-                && asked
+                && record.object.contains(request.object())
+                && (!request.denied() || record.outcome.starts_with("denied"))
+                && request
                     .user
                     .as_ref()
                     .is_none_or(|user| is_by(&record.who, user))
@@ -132,7 +132,7 @@ impl Audit {
         let mut newest = VecDeque::new();
         for line in BufReader::new(File::open(&*self.path)?).split(b'\n') {
             newest.extend(parse(&line?).filter(matches));
-            if newest.len() > asked.limit as usize {
+            if newest.len() > request.limit as usize {
                 newest.pop_front();
             }
         }
@@ -161,8 +161,8 @@ mod tests {
 
     #[test]
     fn unauthenticated_denials_are_bounded_and_displace_nothing() {
-        let folder = tempfile::tempdir().unwrap();
-        let audit = Audit::open(folder.path());
+        let directory = tempfile::tempdir().unwrap();
+        let audit = MasterAuditLog::open(directory.path());
         let denied = |who: &str| AuditRecord {
             who: who.to_owned(),
             outcome: "denied: no".to_owned(),

@@ -24,13 +24,13 @@ pub(super) async fn expiry_check(authorization: Option<&str>) {
 }
 
 /// How a caller authenticated.
-pub(super) struct Proof {
+pub(super) struct CallerCredentials {
     pub(super) security: Security,
     pub(super) peer: Option<Peer>,
     pub(super) authorization: Option<String>,
 }
 
-impl std::fmt::Debug for Proof {
+impl std::fmt::Debug for CallerCredentials {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Proof({:?})", self.peer)
     }
@@ -38,22 +38,22 @@ impl std::fmt::Debug for Proof {
 
 /// A request that the gate admitted.
 #[derive(Debug)]
-pub(in super::super) struct Call {
+pub(in super::super) struct AuthenticatedCall {
     /// The caller when the request arrived.
     pub(in super::super) caller: Caller,
-    /// The caller after a later change, while [`Self::until`] runs.
+    /// The caller after a later change, while [`Self::until_revoked`] runs.
     latest: Mutex<Option<Arc<Caller>>>,
-    proof: Option<Proof>,
+    credentials: Option<CallerCredentials>,
     object: OnceLock<String>,
     is_audited: AtomicBool,
 }
 
-impl Call {
-    pub(super) fn new(caller: Caller, proof: Option<Proof>) -> Arc<Self> {
+impl AuthenticatedCall {
+    pub(super) fn new(caller: Caller, credentials: Option<CallerCredentials>) -> Arc<Self> {
         Arc::new(Self {
             caller,
             latest: Mutex::default(),
-            proof,
+            credentials,
             object: OnceLock::new(),
             is_audited: AtomicBool::new(false),
         })
@@ -70,7 +70,7 @@ impl Call {
 
     /// Checks a permission, and notes its object for the audit log.
     pub(in super::super) fn may(&self, right: Right, object: Object<'_>) -> Result<(), Status> {
-        self.about(match object {
+        self.set_audit_object(match object {
             Object::Cluster | Object::Something => "cluster".to_owned(),
             Object::Role(role) => format!("role {role}"),
             Object::App(app) => format!("app {app}"),
@@ -79,7 +79,7 @@ impl Call {
     }
 
     /// Names the object for the audit log. The first call counts.
-    pub(in super::super) fn about(&self, object: String) {
+    pub(in super::super) fn set_audit_object(&self, object: String) {
         let _ = self.object.set(object);
     }
 
@@ -98,7 +98,7 @@ impl Call {
 
     /// Writes an audit record, for example of one message on this call's stream.
     pub(super) fn record(&self, call: String, object: String, outcome: String) {
-        let Some(proof) = &self.proof else {
+        let Some(proof) = &self.credentials else {
             return;
         };
         let from = proof.peer.as_ref().map(|peer| peer.address.to_string());
@@ -123,18 +123,18 @@ impl Call {
     }
 
     /// Returns when the caller's credentials are revoked or expired, or `allows` no longer holds.
-    pub(in super::super) async fn until(
+    pub(in super::super) async fn until_revoked(
         &self,
         allows: impl Fn(&Caller) -> Result<(), Denied>,
     ) -> Status {
-        let Some(proof) = &self.proof else {
+        let Some(proof) = &self.credentials else {
             return std::future::pending().await;
         };
         let (peer, authorization) = (proof.peer.as_ref(), proof.authorization.as_deref());
         let mut table = proof.security.table.clone();
         loop {
             if table.borrow_and_update().access.is_secured() {
-                let caller = match proof.security.caller(peer, authorization).await {
+                let caller = match proof.security.authenticate(peer, authorization).await {
                     Ok(caller) => caller,
                     Err(why) => return Status::unauthenticated(why.to_string()),
                 };

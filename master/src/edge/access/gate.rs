@@ -2,26 +2,26 @@
 //!
 //! One table maps each path to its requirement. A gRPC method that is not in the table requires
 //! full administrator permission. Only the handler knows the object of a permission, such as a role
-//! or a task: it checks that through the [`Call`] attached to the request.
+//! or a task: it checks that through the [`AuthenticatedCall`] attached to the request.
 
 use std::sync::Arc;
 
 use allotment_client::audit;
 use allotment_client::guard::lost_permission;
-use allotment_security::{Caller, Denied, Kind, Object, Peer, Right, cutoff, origin};
+use allotment_security::{Caller, Denied, Object, Peer, PrincipalKind, Right, cutoff, origin};
 use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use http::{HeaderMap, StatusCode, header};
 use tonic::{Code, Status};
 
-use super::super::mesos::Endpoint;
-pub(in super::super) use super::call::Call;
-use super::call::Proof;
+use super::super::mesos::MesosEndpoint;
+pub(in super::super) use super::call::AuthenticatedCall;
+use super::call::CallerCredentials;
 use super::{Security, sign_in};
 
 /// The path under which the web UI is mounted.
-const PAGE: &str = "/ui/";
+const WEB_UI_PATH: &str = "/ui/";
 
 pub(in super::super) fn denied(why: Denied) -> Status {
     Status::permission_denied(why.to_string())
@@ -29,81 +29,96 @@ pub(in super::super) fn denied(why: Denied) -> Status {
 
 /// The access requirement of a path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Needs {
+enum PathRequirement {
     /// No requirement, so that any client can discover the cluster.
     Nothing,
     /// A secret or token in the request itself, over an encrypted connection.
     Secret,
     /// The caller must be this kind of principal.
-    Kind(Kind),
+    Kind(PrincipalKind),
     /// This permission on at least one object. The handler checks the specific object.
-    Somewhere(Right),
+    AnyObject(Right),
     /// This permission on the whole cluster.
-    Everywhere(Right),
+    WholeCluster(Right),
     /// A client certificate, which may have expired.
-    Known,
+    Certificate,
 }
 
 /// Returns a path's requirement, and whether allowed requests are audited too.
-fn needs(path: &str) -> (Needs, bool) {
+fn path_requirement(path: &str) -> (PathRequirement, bool) {
     let Some((service, method)) = path
         .strip_prefix("/allot.v1.")
         .and_then(|p| p.split_once('/'))
     else {
         // Their handlers check each call's object, and mark changes for the audit log.
-        if let Some(endpoint) = Endpoint::of(path) {
+        if let Some(endpoint) = MesosEndpoint::from_path(path) {
             return (
-                endpoint.right().map_or(Needs::Nothing, Needs::Somewhere),
+                endpoint
+                    .required_permission()
+                    .map_or(PathRequirement::Nothing, PathRequirement::AnyObject),
                 false,
             );
         }
         return match path {
-            "/metrics" => (Needs::Somewhere(Right::View), false),
-            _ if sign_in::OPEN.contains(&path) => (Needs::Secret, false),
-            _ if path.starts_with(PAGE) => (Needs::Somewhere(Right::View), false),
+            "/metrics" => (PathRequirement::AnyObject(Right::View), false),
+            _ if sign_in::PUBLIC_ROUTES.contains(&path) => (PathRequirement::Secret, false),
+            _ if path.starts_with(WEB_UI_PATH) => (PathRequirement::AnyObject(Right::View), false),
             // Answered with 404.
-            _ => (Needs::Nothing, false),
+            _ => (PathRequirement::Nothing, false),
         };
     };
     match (service, method) {
         // Masters of other clusters request the status to find out which cluster a master belongs
         // to.
-        ("Masters", "GetLeader" | "GetStatus") | ("Access", "WhoAmI") => (Needs::Nothing, false),
-        ("Masters", "Deliver") | ("Access", "Login") => (Needs::Secret, false),
-        ("Masters", "Join") | ("Access", "Enroll") => (Needs::Secret, true),
-        ("Access", "Renew") => (Needs::Known, false),
-        ("Access", "Identify" | "RecordAudit") => (Needs::Known, false),
-        ("Access", "List" | "ReadAudit") => (Needs::Everywhere(Right::Administer), false),
-        ("Access", "ListAccessKeys") => (Needs::Somewhere(Right::View), false),
-        ("Access", "CreateAccessKey" | "DeleteAccessKey") => (Needs::Somewhere(Right::View), true),
-        ("Secrets", "List") => (Needs::Somewhere(Right::View), false),
-        ("Secrets", "Get") => (Needs::Somewhere(Right::Run), false),
-        ("Secrets", "Put" | "Delete") => (Needs::Somewhere(Right::Run), true),
-        ("Agent", "Connect") | ("Relay", _) => (Needs::Kind(Kind::Agent), false),
-        ("Provisioning", method) => (Needs::Somewhere(Right::Administer), method != "SyncPools"),
-        ("Scheduler", "Connect") => (Needs::Somewhere(Right::Run), false),
-        ("Store", _) => (Needs::Somewhere(Right::Run), false),
-        ("Operator", "KillTask" | "RemoveFramework") => (Needs::Somewhere(Right::Run), true),
+        ("Masters", "GetLeader" | "GetStatus") | ("Access", "WhoAmI") => {
+            (PathRequirement::Nothing, false)
+        }
+        ("Masters", "Deliver") | ("Access", "Login") => (PathRequirement::Secret, false),
+        ("Masters", "Join") | ("Access", "Enroll") => (PathRequirement::Secret, true),
+        ("Access", "Renew") => (PathRequirement::Certificate, false),
+        ("Access", "Identify" | "RecordAudit") => (PathRequirement::Certificate, false),
+        ("Access", "List" | "ReadAudit") => {
+            (PathRequirement::WholeCluster(Right::Administer), false)
+        }
+        ("Access", "ListAccessKeys") => (PathRequirement::AnyObject(Right::View), false),
+        ("Access", "CreateAccessKey" | "DeleteAccessKey") => {
+            (PathRequirement::AnyObject(Right::View), true)
+        }
+        ("Secrets", "List") => (PathRequirement::AnyObject(Right::View), false),
+        ("Secrets", "Get") => (PathRequirement::AnyObject(Right::Run), false),
+        ("Secrets", "Put" | "Delete") => (PathRequirement::AnyObject(Right::Run), true),
+        ("Agent", "Connect") | ("Relay", _) => (PathRequirement::Kind(PrincipalKind::Agent), false),
+        ("Provisioning", method) => (
+            PathRequirement::AnyObject(Right::Administer),
+            method != "SyncPools",
+        ),
+        ("Scheduler", "Connect") => (PathRequirement::AnyObject(Right::Run), false),
+        ("Store", _) => (PathRequirement::AnyObject(Right::Run), false),
+        ("Operator", "KillTask" | "RemoveFramework") => {
+            (PathRequirement::AnyObject(Right::Run), true)
+        }
         ("Operator", "SetWeight" | "SetQuota" | "Reserve" | "Unreserve") => {
-            (Needs::Somewhere(Right::Operate), true)
+            (PathRequirement::AnyObject(Right::Operate), true)
         }
         ("Operator", "SetAgent" | "SetMaintenance" | "RemoveAgent" | "SetPreemption") => {
-            (Needs::Everywhere(Right::Operate), true)
+            (PathRequirement::WholeCluster(Right::Operate), true)
         }
-        ("Operator", _) => (Needs::Somewhere(Right::View), false),
-        ("Masters" | "Access", _) => (Needs::Everywhere(Right::Administer), true),
-        _ => (Needs::Everywhere(Right::Administer), true),
+        ("Operator", _) => (PathRequirement::AnyObject(Right::View), false),
+        ("Masters" | "Access", _) => (PathRequirement::WholeCluster(Right::Administer), true),
+        _ => (PathRequirement::WholeCluster(Right::Administer), true),
     }
 }
 
 /// The kind of an unauthenticated caller, as `allot secure status` shows it. `None` if the path
 /// never rejects such callers.
-fn kind_of(needs: Needs) -> Option<&'static str> {
-    match needs {
-        Needs::Nothing | Needs::Secret => None,
-        Needs::Kind(kind) => Some(kind.as_str()),
-        Needs::Somewhere(Right::Run) => Some("program"),
-        Needs::Somewhere(_) | Needs::Everywhere(_) | Needs::Known => Some("client"),
+fn unauthenticated_kind(requirement: PathRequirement) -> Option<&'static str> {
+    match requirement {
+        PathRequirement::Nothing | PathRequirement::Secret => None,
+        PathRequirement::Kind(kind) => Some(kind.as_str()),
+        PathRequirement::AnyObject(Right::Run) => Some("program"),
+        PathRequirement::AnyObject(_)
+        | PathRequirement::WholeCluster(_)
+        | PathRequirement::Certificate => Some("client"),
     }
 }
 
@@ -115,67 +130,74 @@ impl Security {
     /// Authenticates the caller and checks the path's requirement.
     async fn admit(
         &self,
-        needs: Needs,
+        requirement: PathRequirement,
         peer: Option<&Peer>,
         authorization: Option<&str>,
-    ) -> Result<Caller, Refused> {
-        let takes_anybody = self.published().access.takes_anybody();
-        let in_the_clear = peer.is_none_or(|peer| !peer.is_encrypted);
-        if in_the_clear && !takes_anybody && needs == Needs::Secret {
-            return Err(Refused::Unknown(
+    ) -> Result<Caller, AccessRejection> {
+        let allows_anonymous = self.published().access.allows_anonymous_admin();
+        let is_plaintext = peer.is_none_or(|peer| !peer.is_encrypted);
+        if is_plaintext && !allows_anonymous && requirement == PathRequirement::Secret {
+            return Err(AccessRejection::Unauthenticated(
                 "this cluster rejects plaintext requests; use TLS, and start new components with \
                  --join and a token from `allot token add`"
                     .to_owned(),
             ));
         }
-        if matches!(needs, Needs::Nothing | Needs::Secret) {
-            let caller = self.caller(peer, authorization).await;
+        if matches!(
+            requirement,
+            PathRequirement::Nothing | PathRequirement::Secret
+        ) {
+            let caller = self.authenticate(peer, authorization).await;
             // Invalid credentials are harmless here.
             return Ok(caller.unwrap_or_else(|_| Caller::anonymous(Vec::new())));
         }
-        if needs == Needs::Known && peer.and_then(super::known).is_some() {
+        if requirement == PathRequirement::Certificate
+            && peer.and_then(super::certificate_identity).is_some()
+        {
             // The handler checks the caller again, against the contents of the request.
             return Ok(Caller::anonymous(Vec::new()));
         }
-        let caller = self.caller(peer, authorization).await;
-        let caller = caller.map_err(|why| Refused::Unknown(why.to_string()))?;
+        let caller = self.authenticate(peer, authorization).await;
+        let caller = caller.map_err(|why| AccessRejection::Unauthenticated(why.to_string()))?;
         if caller.name().is_none()
-            && let (Some(kind), Some(peer)) = (kind_of(needs), peer)
+            && let (Some(kind), Some(peer)) = (unauthenticated_kind(requirement), peer)
         {
-            self.note_clear(kind, peer);
+            self.record_unauthenticated(kind, peer);
         }
-        let checked = match needs {
-            Needs::Nothing | Needs::Secret => Ok(()),
-            Needs::Known => caller.may(Right::Administer, Object::Cluster),
-            Needs::Somewhere(right) => caller.may(right, Object::Something),
-            Needs::Everywhere(right) => caller.may(right, Object::Cluster),
-            Needs::Kind(kind) if caller.kind() == Some(kind) => Ok(()),
-            Needs::Kind(_) if takes_anybody && caller.kind().is_none() => Ok(()),
-            Needs::Kind(kind) => Err(Denied::because(format!(
+        let checked = match requirement {
+            PathRequirement::Nothing | PathRequirement::Secret => Ok(()),
+            PathRequirement::Certificate => caller.may(Right::Administer, Object::Cluster),
+            PathRequirement::AnyObject(right) => caller.may(right, Object::Something),
+            PathRequirement::WholeCluster(right) => caller.may(right, Object::Cluster),
+            PathRequirement::Kind(kind) if caller.kind() == Some(kind) => Ok(()),
+            PathRequirement::Kind(_) if allows_anonymous && caller.kind().is_none() => Ok(()),
+            PathRequirement::Kind(kind) => Err(Denied::because(format!(
                 "only an {kind} may make this call, but the caller is {caller}; start it with \
                  --join and a token from `allot token add {kind}`"
             ))),
         };
         match checked {
             Ok(()) => Ok(caller),
-            Err(why) if caller.name().is_none() => Err(Refused::Unknown(why.to_string())),
-            Err(why) => Err(Refused::Denied(caller, why.to_string())),
+            Err(why) if caller.name().is_none() => {
+                Err(AccessRejection::Unauthenticated(why.to_string()))
+            }
+            Err(why) => Err(AccessRejection::Denied(caller, why.to_string())),
         }
     }
 }
 
 /// The reason that a request is rejected.
-enum Refused {
+enum AccessRejection {
     /// The caller is not authenticated.
-    Unknown(String),
+    Unauthenticated(String),
     /// The caller does not have the permission.
     Denied(Caller, String),
 }
 
-impl Refused {
+impl AccessRejection {
     fn into_response(self, is_grpc: bool) -> Response {
         let (code, status, why) = match self {
-            Self::Unknown(why) => (Code::Unauthenticated, StatusCode::UNAUTHORIZED, why),
+            Self::Unauthenticated(why) => (Code::Unauthenticated, StatusCode::UNAUTHORIZED, why),
             Self::Denied(_, why) => (Code::PermissionDenied, StatusCode::FORBIDDEN, why),
         };
         if is_grpc {
@@ -199,36 +221,39 @@ pub(in super::super) async fn gate(
     next: Next,
 ) -> Response {
     // The web UI knows additional hostnames of its own, and checks the origin itself.
-    if origin::is_foreign(&request, &[]) && !request.uri().path().starts_with(PAGE) {
+    if origin::is_foreign(&request, &[]) && !request.uri().path().starts_with(WEB_UI_PATH) {
         return origin::refusal();
     }
     let path = request.uri().path().to_owned();
     let published = security.published();
     let mut peer = request.extensions().get::<Peer>().cloned();
     if let Some(peer) = peer.as_mut().filter(|p| security.allows_plaintext_from(p)) {
-        peer.is_encrypted |= Endpoint::of(&path).is_some();
+        peer.is_encrypted |= MesosEndpoint::from_path(&path).is_some();
     }
     let is_encrypted = peer.as_ref().is_none_or(|peer| peer.is_encrypted);
-    if path.starts_with(PAGE) && is_encrypted {
+    if path.starts_with(WEB_UI_PATH) && is_encrypted {
         sign_in::use_cookie(&published.access, request.headers_mut());
     }
-    let proof = Proof {
+    let proof = CallerCredentials {
         authorization: authorization(request.headers()).map(ToOwned::to_owned),
         security,
         peer,
     };
     if !published.access.is_secured() {
-        let call = Call::new(Caller::anybody(), Some(proof));
+        let call = AuthenticatedCall::new(Caller::anybody(), Some(proof));
         request.extensions_mut().insert(call);
         return next.run(request).await;
     }
-    let (needs, is_change) = needs(&path);
+    let (requirement, is_change) = path_requirement(&path);
     let name = path.rsplit("allot.v1.").next().unwrap_or(&path).to_owned();
-    let admitted =
-        (proof.security).admit(needs, proof.peer.as_ref(), proof.authorization.as_deref());
+    let admitted = (proof.security).admit(
+        requirement,
+        proof.peer.as_ref(),
+        proof.authorization.as_deref(),
+    );
     let refused = match admitted.await {
         Ok(caller) => {
-            let call = Call::new(caller, Some(proof));
+            let call = AuthenticatedCall::new(caller, Some(proof));
             request.extensions_mut().insert(Arc::clone(&call));
             let (outcome, response) = audit::outcome(next.run(request).await).await;
             if is_change || call.is_audited() || outcome.starts_with("denied") {
@@ -241,21 +266,25 @@ pub(in super::super) async fn gate(
             };
         }
         // The browser would prompt for a password and send it in plaintext.
-        Err(_) if path.starts_with(PAGE) && !is_encrypted => return to_https(&request),
+        Err(_) if path.starts_with(WEB_UI_PATH) && !is_encrypted => return to_https(&request),
         Err(refused) => refused,
     };
     let (caller, why) = match &refused {
-        Refused::Unknown(why) => (Caller::anonymous(Vec::new()), why),
-        Refused::Denied(caller, why) => (caller.clone(), why),
+        AccessRejection::Unauthenticated(why) => (Caller::anonymous(Vec::new()), why),
+        AccessRejection::Denied(caller, why) => (caller.clone(), why),
     };
     // A revoked certificate still identifies its owner.
-    let revoked = proof.peer.as_ref().and_then(super::known);
+    let revoked = proof.peer.as_ref().and_then(super::certificate_identity);
     let revoked = revoked.filter(|_| caller.name().is_none());
     let caller = revoked.map_or(caller, |identity| Caller::of(identity, Vec::new()));
-    let is_unknown = matches!(refused, Refused::Unknown(_));
-    Call::new(caller, Some(proof)).record(name, String::new(), format!("denied: {why}"));
+    let is_unknown = matches!(refused, AccessRejection::Unauthenticated(_));
+    AuthenticatedCall::new(caller, Some(proof)).record(
+        name,
+        String::new(),
+        format!("denied: {why}"),
+    );
     if let Some(choices) =
-        sign_in::choices(&published.access).filter(|_| is_unknown && path == PAGE)
+        sign_in::sign_in_page(&published.access).filter(|_| is_unknown && path == WEB_UI_PATH)
     {
         return choices;
     }
@@ -272,7 +301,7 @@ pub(in super::super) async fn gate(
 fn is_stream(path: &str) -> bool {
     let method = path.strip_prefix("/allot.v1.").unwrap_or_default();
     path.starts_with("/ui/api/")
-        || Endpoint::of(path) == Some(Endpoint::Operator)
+        || MesosEndpoint::from_path(path) == Some(MesosEndpoint::Operator)
         || [
             "Operator/Events",
             "Store/Watch",
@@ -282,7 +311,7 @@ fn is_stream(path: &str) -> bool {
         .contains(&method)
 }
 
-async fn revoked(call: Arc<Call>) -> Status {
+async fn revoked(call: Arc<AuthenticatedCall>) -> Status {
     let keeps_all = |now: &Caller| {
         if now.has_less_than(&call.caller) {
             return Err(Denied::because(lost_permission(now).message()));
@@ -293,16 +322,16 @@ async fn revoked(call: Arc<Call>) -> Status {
             false => now.may(Right::View, Object::Cluster),
         }
     };
-    call.until(keeps_all).await
+    call.until_revoked(keeps_all).await
 }
 
 fn to_https(request: &Request) -> Response {
     let why =
         "this cluster requires TLS and authentication: use https or run `allot login TOKEN`\n";
     match origin::addressed(request) {
-        Some(here) => {
-            let there = [(header::LOCATION, format!("https://{here}{PAGE}"))];
-            (StatusCode::TEMPORARY_REDIRECT, there, why).into_response()
+        Some(host) => {
+            let location = [(header::LOCATION, format!("https://{host}{WEB_UI_PATH}"))];
+            (StatusCode::TEMPORARY_REDIRECT, location, why).into_response()
         }
         None => (StatusCode::BAD_REQUEST, why).into_response(),
     }
@@ -313,12 +342,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_that_nobody_thought_of_needs_everything() {
-        let all = Needs::Everywhere(Right::Administer);
-        assert_eq!(needs("/allot.v1.Masters/Backup").0, all);
-        assert_eq!(needs("/allot.v1.Access/Change").0, all);
-        assert_eq!(needs("/allot.v1.New/Thing").0, all);
-        assert_eq!(needs("/allot.v1.Masters/GetLeader").0, Needs::Nothing);
-        assert_eq!(needs("/allot.v1.Agent/Connect").0, Needs::Kind(Kind::Agent));
+    fn unlisted_method_requires_administrator() {
+        let all = PathRequirement::WholeCluster(Right::Administer);
+        assert_eq!(path_requirement("/allot.v1.Masters/Backup").0, all);
+        assert_eq!(path_requirement("/allot.v1.Access/Change").0, all);
+        assert_eq!(path_requirement("/allot.v1.New/Thing").0, all);
+        assert_eq!(
+            path_requirement("/allot.v1.Masters/GetLeader").0,
+            PathRequirement::Nothing
+        );
+        assert_eq!(
+            path_requirement("/allot.v1.Agent/Connect").0,
+            PathRequirement::Kind(PrincipalKind::Agent)
+        );
     }
 }

@@ -14,22 +14,22 @@ use allotment_security::authority::AuthorityError;
 use allotment_security::authority::LEAF_LIFE;
 use allotment_security::credentials::{Key, Material};
 use allotment_security::sealed::Seal;
-use allotment_security::{Authority, Credentials, Identity, Kind, Leaf};
+use allotment_security::{Authority, Credentials, Identity, Leaf, PrincipalKind};
 use tokio::sync::watch;
 use tonic::Status;
 use tracing::{info, warn};
 
 use super::super::clock::now;
-use super::super::replica::View;
+use super::super::replica::LeadershipView;
 use super::failed_precondition;
 use super::{AccessService, service};
-use crate::access::{ADMIN, Access};
+use crate::access::{ADMIN, AccessControl};
 use crate::edge::RegistryError;
 
 /// The administrator's credentials file, in the data directory.
 pub(in super::super) const ADMIN_FILE: &str = "admin.pem";
 /// How often the certificates are checked.
-const LOOK_INTERVAL: Duration = Duration::from_secs(60);
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Why the cluster's sealing key or CA is unavailable.
 #[derive(Debug, thiserror::Error)]
@@ -53,25 +53,25 @@ pub(in crate::edge) enum ClusterKeyError {
 
 /// The key material that decrypts the CA's key.
 #[derive(Debug, Clone)]
-pub(in super::super) struct Keys {
+pub(in super::super) struct MasterSealingKeys {
     pub(in super::super) cluster: String,
     /// The masters' shared secret.
     pub(in super::super) secret: Option<String>,
     /// For a master that started without a secret: the directory in which to create one, and the
     /// secret once created.
-    pub(in super::super) made: Arc<(PathBuf, tokio::sync::OnceCell<String>)>,
+    pub(in super::super) generated_secret: Arc<(PathBuf, tokio::sync::OnceCell<String>)>,
 }
 
 fn sealed_name(id: &str) -> String {
     format!("authority/{id}")
 }
 
-impl Keys {
+impl MasterSealingKeys {
     /// As [`Self::seal`], but a master without a secret creates one.
-    pub(super) async fn seal_or_make(&self) -> Result<Seal, ClusterKeyError> {
+    pub(super) async fn seal_or_create_secret(&self) -> Result<Seal, ClusterKeyError> {
         if self.secret.is_none() {
-            let (folder, made) = &*self.made;
-            let make = async || super::super::folder::create_secret(folder);
+            let (directory, made) = &*self.generated_secret;
+            let make = async || super::super::folder::create_secret(directory);
             let made = made.get_or_try_init(make).await;
             made.map_err(|error| ClusterKeyError::CreateSecret {
                 error: Box::new(error),
@@ -84,13 +84,16 @@ impl Keys {
         let secret = self
             .secret
             .as_ref()
-            .or_else(|| self.made.1.get())
+            .or_else(|| self.generated_secret.1.get())
             .ok_or(ClusterKeyError::NoSecret)?;
         Seal::of(secret).ok_or(ClusterKeyError::KeyDerivation)
     }
 
     /// Decrypts and returns the signing CA.
-    pub(super) fn open(&self, access: &Access) -> Result<Authority, ClusterKeyError> {
+    pub(super) fn signing_authority(
+        &self,
+        access: &AccessControl,
+    ) -> Result<Authority, ClusterKeyError> {
         let record = access.authorities().first();
         let record = record.ok_or(ClusterKeyError::NoCa)?;
         let key = self.seal()?.open(&sealed_name(&record.id), &record.key);
@@ -99,23 +102,26 @@ impl Keys {
     }
 
     /// Creates a new CA, cross-signed by the current signing CA.
-    pub(super) fn make(&self, access: &Access) -> Result<AuthorityRecord, ClusterKeyError> {
+    pub(super) fn create_authority(
+        &self,
+        access: &AccessControl,
+    ) -> Result<AuthorityRecord, ClusterKeyError> {
         let next = Authority::make(now())?;
-        let vouched = if access.is_secured() {
-            let signs = self.open(access)?;
-            let vouched = signs.vouch_for(&next, now());
-            Some(vouched?.to_vec().into())
+        let cross_signed = if access.is_secured() {
+            let signer = self.signing_authority(access)?;
+            let cross_signed = signer.vouch_for(&next, now());
+            Some(cross_signed?.to_vec().into())
         } else {
             None
         };
-        seal_authority(self, &next, vouched)
+        seal_authority(self, &next, cross_signed)
     }
 }
 
 pub(super) fn seal_authority(
-    keys: &Keys,
+    keys: &MasterSealingKeys,
     authority: &Authority,
-    vouched: Option<bytes::Bytes>,
+    cross_signed: Option<bytes::Bytes>,
 ) -> Result<AuthorityRecord, ClusterKeyError> {
     let sealed = keys
         .seal()?
@@ -124,7 +130,7 @@ pub(super) fn seal_authority(
         id: authority.id().to_owned(),
         certificate: authority.certificate().to_vec().into(),
         key: sealed?.into(),
-        vouched,
+        vouched: cross_signed,
         made_at: now().as_millis() / 1000,
         certified: Vec::new(),
         tracked: Some(true),
@@ -132,20 +138,20 @@ pub(super) fn seal_authority(
 }
 
 /// The background task that keeps the certificates current.
-pub(in super::super) struct Keeper {
+pub(in super::super) struct MasterCertificateRenewer {
     pub(in super::super) service: AccessService,
-    pub(in super::super) view: watch::Receiver<View>,
-    pub(in super::super) folder: PathBuf,
+    pub(in super::super) view: watch::Receiver<LeadershipView>,
+    pub(in super::super) directory: PathBuf,
     /// The hostnames and addresses under which this master serves.
     pub(in super::super) hosts: Vec<String>,
     pub(in super::super) name: String,
     /// Whether to create a CA if there is none.
-    pub(in super::super) secures: bool,
+    pub(in super::super) should_create_ca: bool,
     /// Whether plaintext connections to other masters are allowed.
-    pub(in super::super) speaks_clear: Arc<AtomicBool>,
+    pub(in super::super) allows_plaintext: Arc<AtomicBool>,
 }
 
-impl Keeper {
+impl MasterCertificateRenewer {
     /// Runs for the lifetime of the master.
     pub(in super::super) async fn run(mut self) {
         let mut table = self.service.security.table.clone();
@@ -154,19 +160,21 @@ impl Keeper {
             let published = Arc::clone(&table.borrow_and_update());
             let leads = view.borrow_and_update().leading;
             if published.access.is_secured() {
-                if let Err(reason) = self.look_after(&published.access).await {
+                if let Err(reason) = self.renew_if_needed(&published.access).await {
                     warn!(%reason, "this master has no certificate");
                 }
                 if leads {
-                    let expire = |access: &mut Access| Ok(((), access.end_sessions(None, now())));
+                    let expire =
+                        |access: &mut AccessControl| Ok(((), access.end_sessions(None, now())));
                     // The next check retries.
                     let _ = self.service.core.update(expire).await;
                 }
-                let clear = published.access.takes_anybody();
-                self.speaks_clear.store(clear, Ordering::Relaxed);
-            } else if self.secures && leads {
-                match self.begin().await {
-                    Ok(()) => self.secures = false,
+                let allows_plaintext = published.access.allows_anonymous_admin();
+                self.allows_plaintext
+                    .store(allows_plaintext, Ordering::Relaxed);
+            } else if self.should_create_ca && leads {
+                match self.secure_cluster().await {
+                    Ok(()) => self.should_create_ca = false,
                     Err(status) => {
                         warn!(reason = status.message(), "the cluster is not secured yet")
                     }
@@ -175,7 +183,7 @@ impl Keeper {
             let changed = tokio::select! {
                 changed = table.changed() => changed,
                 changed = view.changed() => changed,
-                () = tokio::time::sleep(LOOK_INTERVAL) => Ok(()),
+                () = tokio::time::sleep(CHECK_INTERVAL) => Ok(()),
             };
             if changed.is_err() {
                 return;
@@ -185,14 +193,14 @@ impl Keeper {
 
     /// Creates the initial access table. A cluster that has no agents yet requires authentication
     /// from the start.
-    async fn begin(&self) -> Result<(), Status> {
-        let is_young = self.view.borrow().n_agents == 0;
+    async fn secure_cluster(&self) -> Result<(), Status> {
+        let is_new_cluster = self.view.borrow().n_agents == 0;
         let keys = &self.service.keys;
         let begun = self.service.core.update(|access| {
             if access.is_secured() {
                 return Ok(((), false));
             }
-            *access = service::first(keys, !is_young).map_err(failed_precondition)?;
+            *access = service::initial_table(keys, !is_new_cluster).map_err(failed_precondition)?;
             Ok(((), true))
         });
         begun.await?;
@@ -200,7 +208,7 @@ impl Keeper {
         Ok(())
     }
 
-    async fn look_after(&self, access: &Access) -> Result<(), String> {
+    async fn renew_if_needed(&self, access: &AccessControl) -> Result<(), String> {
         let security = &self.service.security;
         let roots: Vec<_> = access
             .authorities()
@@ -209,52 +217,53 @@ impl Keeper {
             .collect();
         let masters = self.view.borrow().masters.clone();
         let intermediates = access.intermediates();
-        let is_of_today = |credentials: &Credentials| {
+        let is_up_to_date = |credentials: &Credentials| {
             let held = credentials.material();
-            let knows = held.is_some_and(|held| {
+            let matches_cluster = held.is_some_and(|held| {
                 // A holder that has lost all other state uses these addresses to find the cluster.
-                let knows_all = masters.iter().all(|master| held.masters.contains(master));
-                let behind = held.chain.iter().skip(1).map(|c| c.as_ref());
-                knows_all
+                let lists_all_masters = masters.iter().all(|master| held.masters.contains(master));
+                let held_intermediates = held.chain.iter().skip(1).map(|c| c.as_ref());
+                lists_all_masters
                     && held.identity().is_some()
-                    && behind.eq(intermediates.iter().map(AsRef::as_ref))
+                    && held_intermediates.eq(intermediates.iter().map(AsRef::as_ref))
                     && held
                         .roots
                         .iter()
                         .map(|root| root.to_vec())
                         .eq(roots.clone())
             });
-            knows && !credentials.are_due()
+            matches_cluster && !credentials.are_due()
         };
-        if !is_of_today(&security.certificates) {
-            let material = self.material(access, Kind::Master, &self.name, &self.hosts)?;
+        if !is_up_to_date(&security.certificates) {
+            let material =
+                self.issue_certificate(access, PrincipalKind::Master, &self.name, &self.hosts)?;
             write(security.certificates.clone(), material).await?;
         }
-        let file = self.folder.join(ADMIN_FILE);
+        let file = self.directory.join(ADMIN_FILE);
         let held = read(&file).await;
         let admin = access.certificate_name(ADMIN);
         let is_admin = |held: &Credentials| {
             let identity = held.material().and_then(|held| held.identity());
             identity.is_some_and(|identity| identity.name == admin)
         };
-        if !held.is_some_and(|held| is_of_today(&held) && is_admin(&held)) {
-            let material = self.material(access, Kind::User, &admin, &[])?;
+        if !held.is_some_and(|held| is_up_to_date(&held) && is_admin(&held)) {
+            let material = self.issue_certificate(access, PrincipalKind::User, &admin, &[])?;
             write(Credentials::kept_in(&file), material).await?;
         }
         Ok(())
     }
 
-    fn material(
+    fn issue_certificate(
         &self,
-        access: &Access,
-        kind: Kind,
+        access: &AccessControl,
+        kind: PrincipalKind,
         name: &str,
         hosts: &[String],
     ) -> Result<Material, String> {
         let authority = self
             .service
             .keys
-            .open(access)
+            .signing_authority(access)
             .map_err(|error| error.to_string())?;
         let key = Key::make().map_err(|error| error.to_string())?;
         let identity = Identity {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use allotment_client::channel::innermost;
 use allotment_proto::allot::{AuditRecord, IssuerRecord, LoginRequest, LoginStep, TrustIssuer};
-use allotment_security::Kind;
+use allotment_security::PrincipalKind;
 use allotment_security::authority::AuthorityError;
 use allotment_security::authority::random_hex;
 use bytes::Bytes;
@@ -30,8 +30,8 @@ use super::AccessService;
 use super::failed_precondition;
 use super::gate::denied;
 use super::keeper::ClusterKeyError;
-use super::providers::{ProviderRequestError, Web};
-use crate::access::jwt::{self, Purpose};
+use super::providers::{ProviderHttpClient, ProviderRequestError};
+use crate::access::jwt::{self, OidcTokenPurpose};
 use crate::access::oidc::SESSION;
 
 /// Logins need no credentials, and each one makes requests to the provider.
@@ -59,10 +59,10 @@ struct IdToken {
 
 impl ExtraTokenFields for IdToken {}
 
-type Tokens = StandardTokenResponse<IdToken, BasicTokenType>;
-type Client = oauth2::Client<
+type OidcTokenResponse = StandardTokenResponse<IdToken, BasicTokenType>;
+type OidcClient = oauth2::Client<
     BasicErrorResponse,
-    Tokens,
+    OidcTokenResponse,
     BasicTokenIntrospectionResponse,
     StandardRevocableToken,
     BasicRevocationErrorResponse,
@@ -75,7 +75,7 @@ type Client = oauth2::Client<
 
 /// The login state that a browser stores between the redirect to the provider and the callback.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Attempt {
+pub(super) struct BrowserLoginAttempt {
     issuer: String,
     /// Also the nonce.
     pub(super) state: String,
@@ -83,14 +83,14 @@ pub(super) struct Attempt {
     redirect: String,
 }
 
-struct Provider {
+struct LoginProvider {
     record: IssuerRecord,
-    client: Client,
-    web: Web,
+    client: OidcClient,
+    http: ProviderHttpClient,
     _permit: tokio::sync::SemaphorePermit<'static>,
 }
 
-impl Provider {
+impl LoginProvider {
     fn scopes(&self) -> Vec<Scope> {
         let more = jwt::options(&self.record).scopes.iter().map(String::as_str);
         let all = std::iter::once("openid").chain(more.filter(|scope| *scope != "openid"));
@@ -98,7 +98,7 @@ impl Provider {
     }
 }
 
-fn failed(error: &(dyn std::error::Error + 'static)) -> Status {
+fn login_error(error: &(dyn std::error::Error + 'static)) -> Status {
     Status::failed_precondition(format!(
         "the login at the OpenID provider failed: {}; try again, or ask an administrator to check \
          the cluster's client there",
@@ -123,7 +123,7 @@ impl AccessService {
         let options = trust.options.get_or_insert_default();
         options.discovery = Some(trust.keys.is_empty());
         if options.discovery() {
-            let keys = Web::new(options)?.keys(&trust.issuer).await;
+            let keys = ProviderHttpClient::new(options)?.keys(&trust.issuer).await;
             trust.keys = keys.map_err(|cause| TrustProviderError::FetchKeys { cause })?;
         }
         let Some(secret) = trust.client_secret.take() else {
@@ -157,21 +157,21 @@ impl AccessService {
         })
     }
 
-    async fn provider(&self, named: Option<&str>) -> Result<Provider, Status> {
-        self.core.open()?;
+    async fn provider(&self, named: Option<&str>) -> Result<LoginProvider, Status> {
+        self.core.ensure_leader()?;
         let record = self.login_issuer(named)?;
         let permit = PENDING.try_acquire().map_err(|_| {
             Status::resource_exhausted("too many logins are in progress; try again in a minute")
         })?;
         let options = jwt::options(&record);
-        let web = Web::new(options).map_err(failed_precondition)?;
-        let found = web.discover(&record.issuer).await;
+        let http = ProviderHttpClient::new(options).map_err(failed_precondition)?;
+        let found = http.discover(&record.issuer).await;
         let found = found.map_err(failed_precondition)?;
         let token = TokenUrl::new(found.token_endpoint.unwrap_or_default());
         let browser = found.authorization_endpoint.map(AuthUrl::new);
         let device = (found.device_authorization_endpoint).map(DeviceAuthorizationUrl::new);
         let mut client = oauth2::Client::new(ClientId::new(options.client_id().to_owned()))
-            .set_token_uri(token.map_err(|error| failed(&error))?)
+            .set_token_uri(token.map_err(|error| login_error(&error))?)
             .set_auth_uri_option(browser.and_then(Result::ok))
             .set_device_authorization_url_option(device.and_then(Result::ok));
         if let Some(sealed) = &record.client_secret {
@@ -185,10 +185,10 @@ impl AccessService {
             let secret = String::from_utf8_lossy(&secret).into_owned();
             client = client.set_client_secret(ClientSecret::new(secret));
         }
-        Ok(Provider {
+        Ok(LoginProvider {
             record,
             client,
-            web,
+            http,
             _permit: permit,
         })
     }
@@ -196,7 +196,7 @@ impl AccessService {
     /// Validates the ID token and starts a session. Returns its id, user and expiry time.
     async fn start_session(
         &self,
-        (issuer, tokens): (&IssuerRecord, &Tokens),
+        (issuer, tokens): (&IssuerRecord, &OidcTokenResponse),
         (nonce, cookie): (Option<&str>, Option<&str>),
         from: &str,
     ) -> Result<(String, String, u64), Status> {
@@ -207,7 +207,7 @@ impl AccessService {
         })?;
         let providers = &self.security.providers;
         let claims = providers
-            .validate(token, issuer, Purpose::Login(nonce))
+            .validate(token, issuer, OidcTokenPurpose::Login(nonce))
             .await;
         let claims = claims.map_err(|why| Status::unauthenticated(why.to_string()))?;
         let id = random(8)?;
@@ -234,10 +234,10 @@ impl AccessService {
     /// The steps of a CLI login: the code to enter, and then a certificate for the session.
     pub(super) async fn device_login(
         &self,
-        asked: LoginRequest,
+        login_request: LoginRequest,
         from: String,
     ) -> Result<ReceiverStream<Result<LoginStep, Status>>, Status> {
-        let provider = self.provider(asked.issuer.as_deref()).await?;
+        let provider = self.provider(login_request.issuer.as_deref()).await?;
         let request = provider.client.exchange_device_code().map_err(|_| {
             Status::failed_precondition(format!(
                 "{} does not offer the device flow; enable it there, or log in with a token from \
@@ -246,8 +246,8 @@ impl AccessService {
             ))
         })?;
         let request = request.add_scopes(provider.scopes());
-        let started = request.request_async(&provider.web).await;
-        let started: StandardDeviceAuthorizationResponse = started.map_err(|e| failed(&e))?;
+        let started = request.request_async(&provider.http).await;
+        let started: StandardDeviceAuthorizationResponse = started.map_err(|e| login_error(&e))?;
         let complete = started.verification_uri_complete().map(|url| url.secret());
         let prompt = LoginStep {
             url: Some(
@@ -264,14 +264,14 @@ impl AccessService {
         let complete = async move {
             let timeout = Some(started.expires_in().min(LOGIN_TIMEOUT));
             let polling = provider.client.exchange_device_access_token(&started);
-            let tokens = polling.request_async(&provider.web, tokio::time::sleep, timeout);
-            let tokens = tokens.await.map_err(|error| failed(&error))?;
+            let tokens = polling.request_async(&provider.http, tokio::time::sleep, timeout);
+            let tokens = tokens.await.map_err(|error| login_error(&error))?;
             let session = service.start_session((&provider.record, &tokens), (None, None), &from);
             let (id, name, ends_at) = session.await?;
-            let who = (Kind::User, format!("{SESSION}{id}"));
+            let who = (PrincipalKind::User, format!("{SESSION}{id}"));
             let access = &service.security.published().access;
             Ok(LoginStep {
-                enrolled: Some(service.sign(access, who, &asked.public_key, &[])?),
+                enrolled: Some(service.sign(access, who, &login_request.public_key, &[])?),
                 name: Some(name),
                 ends_at: Some(ends_at),
                 ..LoginStep::default()
@@ -291,22 +291,23 @@ impl AccessService {
         &self,
         issuer: Option<&str>,
         redirect: String,
-    ) -> Result<(String, Attempt), Status> {
+    ) -> Result<(String, BrowserLoginAttempt), Status> {
         let provider = self.provider(issuer).await?;
         let (challenge, verifier) = PkceCodeChallenge::new_random_sha256();
         let state = random(16)?;
-        let back = RedirectUrl::new(redirect.clone()).map_err(|error| failed(&error))?;
+        let redirect_url =
+            RedirectUrl::new(redirect.clone()).map_err(|error| login_error(&error))?;
         let request = provider
             .client
             .authorize_url(|| CsrfToken::new(state.clone()));
         let (url, _) = request
-            .map_err(|error| failed(&error))?
+            .map_err(|error| login_error(&error))?
             .add_scopes(provider.scopes())
             .add_extra_param("nonce", &state)
             .set_pkce_challenge(challenge)
-            .set_redirect_uri(std::borrow::Cow::Owned(back))
+            .set_redirect_uri(std::borrow::Cow::Owned(redirect_url))
             .url();
-        let attempt = Attempt {
+        let attempt = BrowserLoginAttempt {
             issuer: provider.record.issuer.clone(),
             state,
             verifier: verifier.into_secret(),
@@ -318,19 +319,20 @@ impl AccessService {
     /// Exchanges the code that a browser brought back for a session. Returns its cookie.
     pub(super) async fn finish_browser_login(
         &self,
-        attempt: Attempt,
+        attempt: BrowserLoginAttempt,
         code: String,
         from: &str,
     ) -> Result<String, Status> {
         let provider = self.provider(Some(&attempt.issuer)).await?;
-        let back = RedirectUrl::new(attempt.redirect).map_err(|error| failed(&error))?;
+        let redirect_url =
+            RedirectUrl::new(attempt.redirect).map_err(|error| login_error(&error))?;
         let tokens = provider
             .client
             .exchange_code(AuthorizationCode::new(code))
             .set_pkce_verifier(PkceCodeVerifier::new(attempt.verifier))
-            .set_redirect_uri(std::borrow::Cow::Owned(back))
-            .request_async(&provider.web);
-        let tokens = tokens.await.map_err(|error| failed(&error))?;
+            .set_redirect_uri(std::borrow::Cow::Owned(redirect_url))
+            .request_async(&provider.http);
+        let tokens = tokens.await.map_err(|error| login_error(&error))?;
         let cookie = random(32)?;
         let proof = (Some(attempt.state.as_str()), Some(cookie.as_str()));
         self.start_session((&provider.record, &tokens), proof, from)

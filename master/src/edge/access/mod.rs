@@ -34,27 +34,27 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use allotment_proto::allot;
-use allotment_security::{Caller, Certified, Credentials, Denied, Identity, Peer};
+use allotment_security::{Caller, Credentials, Denied, Identity, Peer, PeerCertificate};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ipnet::IpNet;
 use tokio::sync::watch;
 
 use super::clock::now;
-use crate::access::Access;
-use crate::access::jwt::{self, Purpose};
-use passwords::{Claim, Passwords, Tried};
+use crate::access::AccessControl;
+use crate::access::jwt::{self, OidcTokenPurpose};
+use passwords::{PasswordAttempt, PasswordVerdict, PasswordVerifier};
 pub(super) use service::AccessService;
 
 /// The maximum number of unauthenticated callers that are recorded.
-const CLEAR_MAX: usize = 1000;
+const UNAUTHENTICATED_CALLERS_MAX: usize = 1000;
 /// How long an unauthenticated caller stays recorded, in seconds.
-const CLEAR_KEPT: f64 = 24.0 * 3600.0;
+const UNAUTHENTICATED_RETENTION_SECS: f64 = 24.0 * 3600.0;
 
 /// The access table as of the last commit that this master applied.
 #[derive(Debug, Default)]
-pub(super) struct Published {
-    pub(super) access: Access,
+pub(super) struct PublishedAccessTable {
+    pub(super) access: AccessControl,
     /// The version of the table's key in the store.
     pub(super) version: u64,
     /// The fingerprints of the trusted CAs, sent to every client that looks up the leader.
@@ -64,31 +64,31 @@ pub(super) struct Published {
 /// The state shared by all code that authenticates callers.
 #[derive(Debug, Clone)]
 pub(super) struct Security {
-    pub(super) table: watch::Receiver<Arc<Published>>,
+    pub(super) table: watch::Receiver<Arc<PublishedAccessTable>>,
     pub(super) certificates: Credentials,
-    pub(super) audit: audit::Audit,
+    pub(super) audit: audit::MasterAuditLog,
     pub(super) vouchers: Arc<vouchers::Vouchers>,
-    passwords: Arc<Passwords>,
-    providers: Arc<providers::Providers>,
-    clear: Arc<Mutex<BTreeMap<(String, String), allot::ClearView>>>,
+    passwords: Arc<PasswordVerifier>,
+    providers: Arc<providers::ProviderKeyCache>,
+    unauthenticated: Arc<Mutex<BTreeMap<(String, String), allot::ClearView>>>,
     /// Networks whose connections to the Mesos APIs count as encrypted.
     plaintext_from: Arc<[IpNet]>,
 }
 
 impl Security {
     pub(super) fn new(
-        table: watch::Receiver<Arc<Published>>,
+        table: watch::Receiver<Arc<PublishedAccessTable>>,
         certificates: Credentials,
-        audit: audit::Audit,
+        audit: audit::MasterAuditLog,
     ) -> Self {
         Self {
             table,
             certificates,
             audit,
             vouchers: Arc::new(vouchers::Vouchers::new()),
-            passwords: Arc::new(Passwords::new()),
+            passwords: Arc::new(PasswordVerifier::new()),
             providers: Arc::default(),
-            clear: Arc::default(),
+            unauthenticated: Arc::default(),
             plaintext_from: Arc::default(),
         }
     }
@@ -105,7 +105,7 @@ impl Security {
             .any(|network| network.contains(&address))
     }
 
-    pub(super) fn published(&self) -> Arc<Published> {
+    pub(super) fn published(&self) -> Arc<PublishedAccessTable> {
         Arc::clone(&self.table.borrow())
     }
 
@@ -113,7 +113,7 @@ impl Security {
     ///
     /// # Errors
     /// The credentials are invalid.
-    pub(super) async fn caller(
+    pub(super) async fn authenticate(
         &self,
         peer: Option<&Peer>,
         authorization: Option<&str>,
@@ -121,32 +121,34 @@ impl Security {
         let published = self.published();
         let access = &published.access;
         match peer.map(|peer| &peer.certified) {
-            Some(Certified::Somebody(identity)) => return access.certified(identity),
-            Some(Certified::Worthless(why)) => return Err(Denied::because(why.to_string())),
-            Some(Certified::Nobody) | None => {}
+            Some(PeerCertificate::Somebody(identity)) => return access.by_certificate(identity),
+            Some(PeerCertificate::Worthless(why)) => return Err(Denied::because(why.to_string())),
+            Some(PeerCertificate::Nobody) | None => {}
         }
-        let Some(said) = authorization else {
+        let Some(header_value) = authorization else {
             return Ok(access.anonymous());
         };
-        let on_the_way = peer.is_some_and(|p| !p.is_encrypted && !p.address.ip().is_loopback());
-        if on_the_way && !access.takes_anybody() {
+        let is_remote_plaintext =
+            peer.is_some_and(|p| !p.is_encrypted && !p.address.ip().is_loopback());
+        if is_remote_plaintext && !access.allows_anonymous_admin() {
             return Err(Denied::because(
                 "a password was sent in plaintext, and others may have read it: change it, and \
                  use https",
             ));
         }
         let from = peer.map(|peer| peer.address.ip().to_string());
-        self.said(access, said, &from.unwrap_or_default()).await
+        self.authenticate_header(access, header_value, &from.unwrap_or_default())
+            .await
     }
 
     /// Authenticates a caller by an `Authorization` header that was sent from the address `from`.
     ///
     /// # Errors
     /// The credentials are invalid.
-    pub(super) async fn said(
+    pub(super) async fn authenticate_header(
         &self,
-        access: &Access,
-        said: &str,
+        access: &AccessControl,
+        header_value: &str,
         from: &str,
     ) -> Result<Caller, Denied> {
         let wrong = || {
@@ -155,18 +157,18 @@ impl Security {
                  user password`",
             )
         };
-        let (scheme, value) = said.trim().split_once(' ').ok_or_else(wrong)?;
+        let (scheme, value) = header_value.trim().split_once(' ').ok_or_else(wrong)?;
         let value = value.trim();
         if scheme.eq_ignore_ascii_case("bearer") {
             if !value.contains('.') {
                 let caller = access.by_token(None, value);
                 return caller.or_else(|| access.by_cookie(value)).ok_or_else(wrong);
             }
-            let invalid = |why: jwt::Invalid| Denied::because(why.to_string());
+            let invalid = |why: jwt::OidcTokenError| Denied::because(why.to_string());
             let issuer = jwt::issuer_of(value, access.issuers()).map_err(invalid)?;
             let claims = self
                 .providers
-                .validate(value, issuer, Purpose::Bearer)
+                .validate(value, issuer, OidcTokenPurpose::Bearer)
                 .await;
             return access.by_claims(issuer, &claims.map_err(invalid)?);
         }
@@ -182,53 +184,61 @@ impl Security {
             return Ok(caller);
         }
         let hash = access.password_of(name).map(ToOwned::to_owned);
-        let claim = Claim {
+        let claim = PasswordAttempt {
             name,
             password,
             from,
         };
-        match self.passwords.try_out(claim, hash).await {
-            Tried::Right => access.named(name).ok_or_else(wrong),
-            Tried::Wrong => Err(wrong()),
-            Tried::TooOften => Err(Denied::because(
+        match self.passwords.verify(claim, hash).await {
+            PasswordVerdict::Correct => access.by_name(name).ok_or_else(wrong),
+            PasswordVerdict::Incorrect => Err(wrong()),
+            PasswordVerdict::RateLimited => Err(Denied::because(
                 "too many failed password attempts; wait a minute and try again",
             )),
         }
     }
 
     /// Records a caller that would be rejected once authentication is required.
-    fn note_clear(&self, kind: &str, peer: &Peer) {
+    fn record_unauthenticated(&self, kind: &str, peer: &Peer) {
         let address = peer.address.ip().to_string();
         let last = now().as_secs_f64();
-        let mut clear = self.clear.lock().unwrap_or_else(PoisonError::into_inner);
-        clear.retain(|_, seen| last - seen.last < CLEAR_KEPT);
-        if clear.len() < CLEAR_MAX {
+        let mut callers = self
+            .unauthenticated
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        callers.retain(|_, seen| last - seen.last < UNAUTHENTICATED_RETENTION_SECS);
+        if callers.len() < UNAUTHENTICATED_CALLERS_MAX {
             let seen = allot::ClearView {
                 kind: kind.to_owned(),
                 name: String::new(),
                 address: address.clone(),
                 last,
             };
-            clear.insert((kind.to_owned(), address), seen);
+            callers.insert((kind.to_owned(), address), seen);
         }
     }
 
-    pub(super) fn seen_in_the_clear(&self) -> Vec<allot::ClearView> {
-        let clear = self.clear.lock().unwrap_or_else(PoisonError::into_inner);
-        clear.values().cloned().collect()
+    pub(super) fn unauthenticated_callers(&self) -> Vec<allot::ClearView> {
+        let callers = self
+            .unauthenticated
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        callers.values().cloned().collect()
     }
 }
 
 /// The identity in a peer's certificate. An expired certificate counts too, so that its holder can
 /// renew it.
-pub(super) fn known(peer: &Peer) -> Option<&Identity> {
+pub(super) fn certificate_identity(peer: &Peer) -> Option<&Identity> {
     match &peer.certified {
-        Certified::Somebody(identity) => Some(identity),
-        Certified::Worthless(why) => match &**why {
-            allotment_security::verify::Worthless::Expired { identity, .. } => Some(identity),
+        PeerCertificate::Somebody(identity) => Some(identity),
+        PeerCertificate::Worthless(why) => match &**why {
+            allotment_security::verify::InvalidCertificate::Expired { identity, .. } => {
+                Some(identity)
+            }
             _ => None,
         },
-        Certified::Nobody => None,
+        PeerCertificate::Nobody => None,
     }
 }
 

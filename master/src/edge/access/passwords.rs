@@ -13,72 +13,72 @@ use tokio::time::Instant;
 use tracing::warn;
 
 /// The maximum number of concurrent verifications: each takes a core for a tenth of a second.
-const TRIED_AT_ONCE: usize = 2;
+const CONCURRENT_VERIFICATIONS_MAX: usize = 2;
 /// How long a successful verification is cached.
-const REMEMBERED: Duration = Duration::from_secs(60);
+const CACHE_TTL: Duration = Duration::from_secs(60);
 /// The number of failed attempts for one name from one address after which that address is blocked.
-const WRONG_MAX: u32 = 10;
+const FAILURES_MAX: u32 = 10;
 /// How long the block lasts after the last failed attempt.
-const WAIT: Duration = Duration::from_secs(60);
+const LOCKOUT_DURATION: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
-pub(super) struct Passwords {
-    tries: Semaphore,
+pub(super) struct PasswordVerifier {
+    permits: Semaphore,
     /// Successful verifications, keyed by the hash of name and password.
-    right: Mutex<BTreeMap<Vec<u8>, Instant>>,
+    verified: Mutex<BTreeMap<Vec<u8>, Instant>>,
     /// Failed attempts, keyed by address and name. Attempts in progress count as failed.
-    wrong: Mutex<BTreeMap<(String, String), Wrong>>,
+    failures: Mutex<BTreeMap<(String, String), FailedAttempts>>,
 }
 
 #[derive(Debug)]
-struct Wrong {
+struct FailedAttempts {
     n: u32,
     last: Instant,
 }
 
 /// The result of verifying a password.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Tried {
-    Right,
-    Wrong,
+pub(super) enum PasswordVerdict {
+    Correct,
+    Incorrect,
     /// The password was not verified, because too many attempts failed.
-    TooOften,
+    RateLimited,
 }
 
 /// A name and a password, with the address of the client that presented them.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Claim<'a> {
+pub(super) struct PasswordAttempt<'a> {
     pub(super) name: &'a str,
     pub(super) password: &'a str,
     pub(super) from: &'a str,
 }
 
-impl Passwords {
+impl PasswordVerifier {
     pub(super) fn new() -> Self {
         Self {
-            tries: Semaphore::new(TRIED_AT_ONCE),
-            right: Mutex::default(),
-            wrong: Mutex::default(),
+            permits: Semaphore::new(CONCURRENT_VERIFICATIONS_MAX),
+            verified: Mutex::default(),
+            failures: Mutex::default(),
         }
     }
 
     /// Counts an attempt as failed until it succeeds. Returns false if too many have failed.
-    fn begin(&self, claim: &Claim<'_>) -> bool {
-        let mut wrong = self.wrong.lock().unwrap_or_else(PoisonError::into_inner);
-        wrong.retain(|_, wrong| wrong.last.elapsed() < WAIT);
-        let key = (claim.from.to_owned(), claim.name.to_owned());
+    fn begin_attempt(&self, attempt: &PasswordAttempt<'_>) -> bool {
+        let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
+        failures.retain(|_, failures| failures.last.elapsed() < LOCKOUT_DURATION);
+        let key = (attempt.from.to_owned(), attempt.name.to_owned());
         let last = Instant::now();
-        let counted = wrong.entry(key).or_insert(Wrong { n: 0, last });
-        if counted.n >= WRONG_MAX {
+        let counted = failures.entry(key).or_insert(FailedAttempts { n: 0, last });
+        if counted.n >= FAILURES_MAX {
             return false;
         }
         counted.n += 1;
         counted.last = last;
-        if counted.n == WRONG_MAX {
+        if counted.n == FAILURES_MAX {
             warn!(
-                name = claim.name,
-                from = claim.from,
-                "{WRONG_MAX} failed password attempts; further attempts from this address are \
+                name = attempt.name,
+                from = attempt.from,
+                "{FAILURES_MAX} failed password attempts; further attempts from this address are \
                  blocked for a minute"
             );
         }
@@ -86,39 +86,43 @@ impl Passwords {
     }
 
     /// Verifies a password. Takes the same time for an unknown name.
-    pub(super) async fn try_out(&self, claim: Claim<'_>, hash: Option<String>) -> Tried {
-        let Claim { name, password, .. } = claim;
+    pub(super) async fn verify(
+        &self,
+        attempt: PasswordAttempt<'_>,
+        hash: Option<String>,
+    ) -> PasswordVerdict {
+        let PasswordAttempt { name, password, .. } = attempt;
         let of = hash.as_deref().unwrap_or_default();
-        let known = sealed::hash(&[name, password, of].join("\0"));
+        let cache_key = sealed::hash(&[name, password, of].join("\0"));
         {
-            let mut right = self.right.lock().unwrap_or_else(PoisonError::into_inner);
-            right.retain(|_, since| since.elapsed() < REMEMBERED);
-            if right.contains_key(&known) {
-                return Tried::Right;
+            let mut cache = self.verified.lock().unwrap_or_else(PoisonError::into_inner);
+            cache.retain(|_, since| since.elapsed() < CACHE_TTL);
+            if cache.contains_key(&cache_key) {
+                return PasswordVerdict::Correct;
             }
         }
-        if !self.begin(&claim) {
-            return Tried::TooOften;
+        if !self.begin_attempt(&attempt) {
+            return PasswordVerdict::RateLimited;
         }
-        let Ok(_turn) = self.tries.acquire().await else {
-            return Tried::Wrong;
+        let Ok(_permit) = self.permits.acquire().await else {
+            return PasswordVerdict::Incorrect;
         };
         let password = password.to_owned();
-        let verified = tokio::task::spawn_blocking(move || is_right(&password, hash));
+        let verified = tokio::task::spawn_blocking(move || matches_hash(&password, hash));
         if !verified.await.unwrap_or_default() {
-            return Tried::Wrong;
+            return PasswordVerdict::Incorrect;
         }
-        let mut right = self.right.lock().unwrap_or_else(PoisonError::into_inner);
-        right.insert(known, Instant::now());
-        let mut wrong = self.wrong.lock().unwrap_or_else(PoisonError::into_inner);
-        wrong.remove(&(claim.from.to_owned(), name.to_owned()));
-        Tried::Right
+        let mut cache = self.verified.lock().unwrap_or_else(PoisonError::into_inner);
+        cache.insert(cache_key, Instant::now());
+        let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
+        failures.remove(&(attempt.from.to_owned(), name.to_owned()));
+        PasswordVerdict::Correct
     }
 }
 
-fn is_right(password: &str, hash: Option<String>) -> bool {
-    let nobody = || hash_password("nobody has this one").unwrap_or_default();
-    let (hash, exists) = hash.map_or_else(|| (nobody(), false), |hash| (hash, true));
+fn matches_hash(password: &str, hash: Option<String>) -> bool {
+    let dummy_hash = || hash_password("nobody has this one").unwrap_or_default();
+    let (hash, exists) = hash.map_or_else(|| (dummy_hash(), false), |hash| (hash, true));
     let parsed = PasswordHash::new(&hash);
     let verified = parsed.and_then(|h| Argon2::default().verify_password(password.as_bytes(), &h));
     exists && verified.is_ok()
@@ -137,29 +141,41 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_thousand_guesses_are_not_tried_and_lock_out_nobody_else() {
-        let passwords = Passwords::new();
+    async fn guesses_are_rate_limited_without_locking_out_others() {
+        let passwords = PasswordVerifier::new();
         let hash = hash_password("correct horse");
         let tries = async |password: &str, from: &str| {
             let name = "alice";
-            let claim = Claim {
+            let attempt = PasswordAttempt {
                 name,
                 password,
                 from,
             };
-            passwords.try_out(claim, hash.clone()).await
+            passwords.verify(attempt, hash.clone()).await
         };
-        assert_eq!(tries("correct horse", "10.0.0.2").await, Tried::Right);
+        assert_eq!(
+            tries("correct horse", "10.0.0.2").await,
+            PasswordVerdict::Correct
+        );
         let mut worth = BTreeMap::new();
         for n in 0..1000 {
             let tried = tries(&n.to_string(), "10.0.0.9").await;
             *worth.entry(format!("{tried:?}")).or_insert(0) += 1;
         }
-        assert_eq!(worth["Wrong"], WRONG_MAX);
-        assert_eq!(worth["TooOften"], 1000 - WRONG_MAX);
-        assert_eq!(tries("correct horse", "10.0.0.2").await, Tried::Right);
-        tokio::time::advance(REMEMBERED).await;
-        assert_eq!(tries("correct horse", "10.0.0.2").await, Tried::Right);
-        assert_eq!(tries("correct horse", "10.0.0.9").await, Tried::Right);
+        assert_eq!(worth["Wrong"], FAILURES_MAX);
+        assert_eq!(worth["TooOften"], 1000 - FAILURES_MAX);
+        assert_eq!(
+            tries("correct horse", "10.0.0.2").await,
+            PasswordVerdict::Correct
+        );
+        tokio::time::advance(CACHE_TTL).await;
+        assert_eq!(
+            tries("correct horse", "10.0.0.2").await,
+            PasswordVerdict::Correct
+        );
+        assert_eq!(
+            tries("correct horse", "10.0.0.9").await,
+            PasswordVerdict::Correct
+        );
     }
 }

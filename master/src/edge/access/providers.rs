@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use tracing::warn;
 
 use super::super::clock::now;
-use crate::access::jwt::{self, Claims, Invalid, Purpose};
+use crate::access::jwt::{self, OidcClaims, OidcTokenError, OidcTokenPurpose};
 use crate::access::oidc::{ProviderUrlError, check_url};
 
 const TIMEOUT: Duration = Duration::from_secs(4);
@@ -55,9 +55,9 @@ pub(super) enum ProviderRequestError {
 
 /// An HTTP client that follows no redirects and bounds its responses.
 #[derive(Debug, Clone)]
-pub(super) struct Web(Pool);
+pub(super) struct ProviderHttpClient(Pool);
 
-impl Web {
+impl ProviderHttpClient {
     pub(super) fn new(options: &IssuerOptions) -> Result<Self, ProviderRequestError> {
         let mut roots = rustls::RootCertStore::empty();
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
@@ -106,10 +106,13 @@ impl Web {
     }
 
     /// Reads a provider's discovery document.
-    pub(super) async fn discover(&self, issuer: &str) -> Result<Metadata, ProviderRequestError> {
+    pub(super) async fn discover(
+        &self,
+        issuer: &str,
+    ) -> Result<DiscoveryDocument, ProviderRequestError> {
         let base = issuer.trim_end_matches('/');
         let url = format!("{base}/.well-known/openid-configuration");
-        let metadata: Metadata = serde_json::from_str(&self.get(&url).await?)
+        let metadata: DiscoveryDocument = serde_json::from_str(&self.get(&url).await?)
             .map_err(|error| ProviderRequestError::InvalidDiscovery { url, error })?;
         if metadata.issuer != issuer {
             return Err(ProviderRequestError::WrongIssuer {
@@ -128,7 +131,7 @@ impl Web {
     }
 }
 
-impl<'c> AsyncHttpClient<'c> for Web {
+impl<'c> AsyncHttpClient<'c> for ProviderHttpClient {
     type Error = io::Error;
     type Future = BoxFuture<'c, io::Result<HttpResponse>>;
 
@@ -139,7 +142,7 @@ impl<'c> AsyncHttpClient<'c> for Web {
 
 /// The parts of a discovery document that are used.
 #[derive(Debug, Deserialize)]
-pub(super) struct Metadata {
+pub(super) struct DiscoveryDocument {
     issuer: String,
     jwks_uri: String,
     pub(super) authorization_endpoint: Option<String>,
@@ -148,7 +151,7 @@ pub(super) struct Metadata {
 }
 
 #[derive(Debug)]
-struct Cached {
+struct CachedProviderKeys {
     /// The provider as it was trusted when these keys were fetched.
     record: IssuerRecord,
     keys: Arc<str>,
@@ -158,19 +161,21 @@ struct Cached {
 
 /// The current keys of each provider.
 #[derive(Debug, Default)]
-pub(super) struct Providers(Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<Option<Cached>>>>>);
+pub(super) struct ProviderKeyCache(
+    Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<Option<CachedProviderKeys>>>>>,
+);
 
-impl Providers {
+impl ProviderKeyCache {
     /// Validates a token, and fetches the provider's keys if it was signed with an unknown one.
     pub(super) async fn validate(
         &self,
         token: &str,
         issuer: &IssuerRecord,
-        purpose: Purpose<'_>,
-    ) -> Result<Claims, Invalid> {
+        purpose: OidcTokenPurpose<'_>,
+    ) -> Result<OidcClaims, OidcTokenError> {
         let keys = self.keys(issuer, KEYS_MAX_AGE).await;
         match jwt::validate(token, (issuer, &keys), purpose, now()) {
-            Err(Invalid::Signature) => {
+            Err(OidcTokenError::Signature) => {
                 let keys = self.keys(issuer, FETCH_INTERVAL).await;
                 jwt::validate(token, (issuer, &keys), purpose, now())
             }
@@ -190,13 +195,13 @@ impl Providers {
         };
         let mut slot = slot.lock().await;
         slot.take_if(|cached| cached.record != *issuer);
-        let cached = slot.get_or_insert_with(|| Cached {
+        let cached = slot.get_or_insert_with(|| CachedProviderKeys {
             record: issuer.clone(),
             keys: issuer.keys.as_str().into(),
             fetched: None,
         });
         if cached.fetched.is_none_or(|at| at.elapsed() >= max_age) {
-            match async { Web::new(options)?.keys(&issuer.issuer).await }.await {
+            match async { ProviderHttpClient::new(options)?.keys(&issuer.issuer).await }.await {
                 Ok(keys) => cached.keys = keys.into(),
                 Err(reason) => warn!(%reason, "cannot refresh the keys of an OpenID provider"),
             }

@@ -4,17 +4,17 @@ use allotment_proto::allot;
 use allotment_proto::allot::change_access_request::Change;
 use allotment_proto::allot::provisioning_server::Provisioning;
 use allotment_proto::pools::{CERTIFICATE_PREFIX, SCOPE};
-use allotment_security::{Kind, Object, Right};
+use allotment_security::{Object, PrincipalKind, Right};
 use tonic::{Request, Response, Status};
 
 use super::super::clock::now;
-use super::super::grpc::mismatch;
+use super::super::grpc::reply_mismatch;
 use super::AccessService;
 use super::failed_precondition;
-use super::gate::Call;
+use super::gate::AuthenticatedCall;
 use crate::access::NAMESPACE;
-use crate::access::rotation::Issued;
-use crate::core::{Reply, Request as Asked};
+use crate::access::rotation::IssuedCertificate;
+use crate::core::{MasterReply, MasterRequest as Asked};
 
 #[tonic::async_trait]
 impl Provisioning for AccessService {
@@ -22,10 +22,10 @@ impl Provisioning for AccessService {
         &self,
         request: Request<allot::SyncPoolsRequest>,
     ) -> Result<Response<allot::SyncPoolsResponse>, Status> {
-        Call::of(&request).may(Right::Administer, Object::App(SCOPE))?;
+        AuthenticatedCall::of(&request).may(Right::Administer, Object::App(SCOPE))?;
         let asked = Asked::SyncPools(Box::new(request.into_inner()));
-        let Reply::Pools(mut view) = self.core.ask(asked).await? else {
-            return Err(mismatch());
+        let MasterReply::Pools(mut view) = self.core.request(asked).await? else {
+            return Err(reply_mismatch());
         };
         view.masters.clone_from(&self.view.borrow().masters);
         Ok(Response::new(view))
@@ -35,16 +35,16 @@ impl Provisioning for AccessService {
         &self,
         request: Request<allot::AdmitMachineRequest>,
     ) -> Result<Response<allot::AdmitMachineResponse>, Status> {
-        let call = Call::of(&request);
+        let call = AuthenticatedCall::of(&request);
         let allot::AdmitMachineRequest { machine, seconds } = request.into_inner();
-        call.about(format!("machine {machine:.100}"));
+        call.set_audit_object(format!("machine {machine:.100}"));
         call.may(Right::Administer, Object::App(SCOPE))?;
-        self.core.open()?;
+        self.core.ensure_leader()?;
         if !self.security.published().access.is_secured() {
             return Ok(Response::new(allot::AdmitMachineResponse { token: None }));
         }
         let change = Change::MakeToken(allot::MakeToken::default());
-        let (fresh, by) = (self.fresh(&change).await?, call.caller.to_string());
+        let (fresh, by) = (self.change_inputs(&change).await?, call.caller.to_string());
         let admitted = self.core.update(|access| {
             let admitted = access.admit_machine(&machine, seconds, &by, now(), fresh.clone());
             Ok((admitted.map_err(failed_precondition)?, true))
@@ -58,9 +58,9 @@ impl Provisioning for AccessService {
         &self,
         request: Request<allot::ReleaseMachinesRequest>,
     ) -> Result<Response<allot::ReleaseMachinesResponse>, Status> {
-        let call = Call::of(&request);
+        let call = AuthenticatedCall::of(&request);
         let machines = request.into_inner().machines;
-        call.about(format!("machines {:.500}", machines.join(", ")));
+        call.set_audit_object(format!("machines {:.500}", machines.join(", ")));
         call.may(Right::Administer, Object::App(SCOPE))?;
         let released = self
             .core
@@ -70,7 +70,7 @@ impl Provisioning for AccessService {
             let forget = |machine: &String| {
                 let name = format!("{CERTIFICATE_PREFIX}{machine}");
                 allot::StoreOperation {
-                    key: Issued::new(Kind::Agent, &name, None, "").key(),
+                    key: IssuedCertificate::new(PrincipalKind::Agent, &name, None, "").key(),
                     ..allot::StoreOperation::default()
                 }
             };
@@ -78,7 +78,7 @@ impl Provisioning for AccessService {
                 namespace: NAMESPACE.to_owned(),
                 operations: machines.iter().map(forget).collect(),
             };
-            self.core.ask(Asked::StoreCommit(commit)).await?;
+            self.core.request(Asked::StoreCommit(commit)).await?;
         }
         Ok(Response::new(allot::ReleaseMachinesResponse {}))
     }

@@ -6,25 +6,25 @@ use std::collections::BTreeMap;
 use allotment_client::audit;
 use allotment_proto::mesos::{self, Secret, secret};
 use allotment_proto::scheduler::{self, call::RejectedTask};
-use allotment_security::{Kind, Object, Right};
+use allotment_security::{Object, PrincipalKind, Right};
 use bytes::Bytes;
 use tonic::{Code, Status};
 
 use super::AccessService;
-use super::gate::{Call, denied};
+use super::gate::{AuthenticatedCall, denied};
 use super::secrets::normalized;
 
 /// The values that one call has looked up, by name and key.
-type Values = BTreeMap<(String, Option<String>), Result<Bytes, Status>>;
+type ResolvedSecrets = BTreeMap<(String, Option<String>), Result<Bytes, Status>>;
 
 impl AccessService {
     /// A task with a reference that cannot be resolved is added to `call.rejected_tasks`.
     pub(in super::super) async fn resolve_references(
         &self,
-        request: &Call,
+        request: &AuthenticatedCall,
         call: &mut scheduler::Call,
     ) {
-        let mut values = Values::new();
+        let mut values = ResolvedSecrets::new();
         for (task_id, secret) in references(call.accept.as_mut()) {
             let Some(reference) = secret.reference.clone() else {
                 continue;
@@ -53,7 +53,7 @@ impl AccessService {
 
     async fn look_up(
         &self,
-        request: &Call,
+        request: &AuthenticatedCall,
         name: &str,
         key: Option<&str>,
     ) -> Result<Bytes, Status> {
@@ -64,7 +64,8 @@ impl AccessService {
             Err(why) => Err(denied(why)),
         };
         let caller = &request.caller;
-        if caller.is_limited() && (value.is_err() || caller.kind() != Some(Kind::Program)) {
+        if caller.is_limited() && (value.is_err() || caller.kind() != Some(PrincipalKind::Program))
+        {
             let outcome = value
                 .as_ref()
                 .map_or_else(audit::of_status, |_| "ok".to_owned());
@@ -112,7 +113,7 @@ fn references(accept: Option<&mut scheduler::call::Accept>) -> Vec<(&str, &mut S
             let variables = commands.into_iter().filter_map(|c| c.environment.as_mut());
             let variables = variables.flat_map(|environment| &mut environment.variables);
             let secrets = variables.filter_map(|variable| variable.secret.as_deref_mut());
-            let secrets = secrets.chain(containers.into_iter().flat_map(of_container));
+            let secrets = secrets.chain(containers.into_iter().flat_map(container_secrets));
             let id = task.task_id.value.as_str();
             let is_reference =
                 |s: &&mut Secret| s.r#type() == secret::Type::Reference && s.value.is_none();
@@ -122,7 +123,7 @@ fn references(accept: Option<&mut scheduler::call::Accept>) -> Vec<(&str, &mut S
     found
 }
 
-fn of_container(container: &mut mesos::ContainerInfo) -> Vec<&mut Secret> {
+fn container_secrets(container: &mut mesos::ContainerInfo) -> Vec<&mut Secret> {
     let mut images = Vec::from_iter(container.mesos.as_mut().and_then(|m| m.image.as_mut()));
     let mut secrets = Vec::new();
     for volume in &mut container.volumes {

@@ -6,17 +6,17 @@ use allotment_client::channel::endpoint;
 use allotment_proto::allot;
 use allotment_proto::allot::change_access_request::Change;
 use allotment_proto::allot::masters_client::MastersClient;
-use allotment_security::Kind;
+use allotment_security::PrincipalKind;
 use futures_util::future::join_all;
 use tonic::Status;
 
-use super::super::grpc::mismatch;
+use super::super::grpc::reply_mismatch;
 use super::AccessService;
 use super::failed_precondition;
 use crate::access::oidc::SESSION;
-use crate::access::rotation::{Census, Issued, PREFIX};
-use crate::access::{Access, NAMESPACE};
-use crate::core::{Reply, Request as Asked};
+use crate::access::rotation::{CertificateCensus, IssuedCertificate, PREFIX};
+use crate::access::{AccessControl, NAMESPACE};
+use crate::core::{MasterReply, MasterRequest as Asked};
 
 /// How long another master has to confirm the current CA.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
@@ -25,19 +25,19 @@ impl AccessService {
     /// Records a certificate that the signing CA of `access` has just issued.
     pub(super) async fn record_issued(
         &self,
-        access: &Access,
-        (kind, name): &(Kind, String),
+        access: &AccessControl,
+        (kind, name): &(PrincipalKind, String),
         machine: Option<&str>,
     ) {
         // Masters need no record: they are queried directly.
         let Some(authority) = access
             .authorities()
             .first()
-            .filter(|_| *kind != Kind::Master && !name.starts_with(SESSION))
+            .filter(|_| *kind != PrincipalKind::Master && !name.starts_with(SESSION))
         else {
             return;
         };
-        let issued = Issued::new(*kind, name, machine, &authority.id);
+        let issued = IssuedCertificate::new(*kind, name, machine, &authority.id);
         let mut recorded = self.store_record(access, issued.clone()).await;
         if !access.locked_out().is_empty() {
             let readmitted = self.core.update(|access| Ok(((), access.readmit(&issued))));
@@ -55,11 +55,18 @@ impl AccessService {
 
     /// Also deletes the principal's obsolete records: those of retired CAs, and the one from before
     /// its client sent a machine.
-    async fn store_record(&self, access: &Access, issued: Issued) -> Result<(), Status> {
-        let is_current = |old: &Issued| {
+    async fn store_record(
+        &self,
+        access: &AccessControl,
+        issued: IssuedCertificate,
+    ) -> Result<(), Status> {
+        let is_current = |old: &IssuedCertificate| {
             !old.machine.is_empty() && access.authorities().iter().any(|ca| ca.id == old.authority)
         };
-        let existing = self.records(issued.unplaced().key()).await?.into_iter();
+        let existing = self
+            .records(issued.without_machine().key())
+            .await?
+            .into_iter();
         let (current, obsolete): (Vec<_>, Vec<_>) = existing.partition(is_current);
         let issued = issued.bounded(&current);
         let operation = |key, value| allot::StoreOperation {
@@ -69,7 +76,7 @@ impl AccessService {
         };
         let obsolete = obsolete
             .iter()
-            .map(Issued::key)
+            .map(IssuedCertificate::key)
             .filter(|key| *key != issued.key());
         let mut operations: Vec<_> = obsolete.map(|key| operation(key, None)).collect();
         operations.push(operation(issued.key(), Some(issued.authority.into())));
@@ -77,31 +84,37 @@ impl AccessService {
             namespace: NAMESPACE.to_owned(),
             operations,
         };
-        self.core.ask(Asked::StoreCommit(commit)).await.map(drop)
+        self.core
+            .request(Asked::StoreCommit(commit))
+            .await
+            .map(drop)
     }
 
-    async fn records(&self, prefix: String) -> Result<Vec<Issued>, Status> {
+    async fn records(&self, prefix: String) -> Result<Vec<IssuedCertificate>, Status> {
         let namespace = NAMESPACE.to_owned();
         let list = allot::StoreListRequest { namespace, prefix };
-        let Reply::Entries(entries) = self.core.ask(Asked::StoreList(list)).await? else {
-            return Err(mismatch());
+        let MasterReply::Entries(entries) = self.core.request(Asked::StoreList(list)).await? else {
+            return Err(reply_mismatch());
         };
         let entries = entries.iter();
         Ok(entries
-            .filter_map(|(key, entry)| Issued::parse(key, &entry.value))
+            .filter_map(|(key, entry)| IssuedCertificate::parse(key, &entry.value))
             .collect())
     }
 
     /// The certificate data that a change needs: none, unless it retires a CA.
-    pub(super) async fn census_for(&self, change: &Change) -> Result<Census, Status> {
+    pub(super) async fn census_for(&self, change: &Change) -> Result<CertificateCensus, Status> {
         match change {
             Change::Retire(_) | Change::ForceRetire(_) => self.census().await,
-            _ => Ok(Census::default()),
+            _ => Ok(CertificateCensus::default()),
         }
     }
 
     /// The holders of old certificates, followed by the components that are locked out.
-    pub(super) async fn holders(&self, access: &Access) -> Result<Vec<allot::HolderView>, Status> {
+    pub(super) async fn holders(
+        &self,
+        access: &AccessControl,
+    ) -> Result<Vec<allot::HolderView>, Status> {
         let mut holders = match access.authorities() {
             [] | [_] => Vec::new(),
             _ => access.holders(&self.census().await?),
@@ -110,12 +123,12 @@ impl AccessService {
         Ok(holders)
     }
 
-    async fn census(&self) -> Result<Census, Status> {
-        let Reply::Agents(agents) = self.core.ask(Asked::ListAgents).await? else {
-            return Err(mismatch());
+    async fn census(&self) -> Result<CertificateCensus, Status> {
+        let MasterReply::Agents(agents) = self.core.request(Asked::ListAgents).await? else {
+            return Err(reply_mismatch());
         };
         let agents = agents.into_iter();
-        Ok(Census {
+        Ok(CertificateCensus {
             issued: self.records(PREFIX.to_owned()).await?,
             agents: agents
                 .filter_map(|agent| Some((agent.certificate?, agent.hostname)))
@@ -135,14 +148,14 @@ impl AccessService {
             .get(1..)
             .unwrap_or_default()
             .to_vec();
-        let mut asked = Vec::new();
+        let mut queries = Vec::new();
         for master in &others {
-            asked.push(tokio::time::timeout(
+            queries.push(tokio::time::timeout(
                 CONFIRM_TIMEOUT,
                 self.signing_ca_of(master),
             ));
         }
-        let answers = others.iter().zip(join_all(asked).await);
+        let answers = others.iter().zip(join_all(queries).await);
         let stale =
             answers.filter(|(_, ca)| ca.as_ref().ok().and_then(Option::as_ref) != current.first());
         stale.map(|(master, _)| master.clone()).collect()
@@ -151,7 +164,10 @@ impl AccessService {
     async fn signing_ca_of(&self, master: &str) -> Option<String> {
         let url = format!("http://{master}");
         let endpoint = endpoint(&url, CONFIRM_TIMEOUT, CONFIRM_TIMEOUT).ok()?;
-        let channel = self.security.certificates.connect(&endpoint, Kind::Master);
+        let channel = self
+            .security
+            .certificates
+            .connect(&endpoint, PrincipalKind::Master);
         let mut client = MastersClient::new(channel.await.ok()?);
         let answer = client.get_leader(allot::GetLeaderRequest::default()).await;
         answer.ok()?.into_inner().authorities.into_iter().next()
@@ -159,7 +175,11 @@ impl AccessService {
 }
 
 /// Applies the part of a change that concerns the holders of certificates.
-pub(super) fn prepare(access: &mut Access, change: &Change, census: &Census) -> Result<(), Status> {
+pub(super) fn prepare(
+    access: &mut AccessControl,
+    change: &Change,
+    census: &CertificateCensus,
+) -> Result<(), Status> {
     let prepared = match change {
         Change::Retire(id) => access.prepare_retirement(id, false, census),
         Change::ForceRetire(id) => access.prepare_retirement(id, true, census),

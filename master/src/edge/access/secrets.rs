@@ -6,18 +6,18 @@ use allotment_proto::allot::{
     DeleteSecretResponse, ListSecretsResponse, PutSecretRequest, SecretPath, SecretRecord,
     SecretValue, SecretView, StoreCommitRequest, StoreListRequest, StoreOperation,
 };
-use allotment_security::{Kind, Object, Right};
+use allotment_security::{Object, PrincipalKind, Right};
 use bytes::Bytes;
 use prost::Message as _;
 use tonic::{Request, Response, Status};
 
 use super::super::clock::now;
-use super::super::grpc::mismatch;
+use super::super::grpc::reply_mismatch;
 use super::AccessService;
 use super::failed_precondition;
-use super::gate::Call;
+use super::gate::AuthenticatedCall;
 use crate::access::SECRETS_NAMESPACE;
-use crate::core::{Reply, Request as Asked};
+use crate::core::{MasterReply, MasterRequest as Asked};
 
 /// The largest secret: it travels with each task that uses it.
 const VALUE_MAX: usize = 64 * 1024;
@@ -40,9 +40,9 @@ pub(super) fn normalized(path: &str) -> Result<String, Status> {
 }
 
 /// The normalized path, if the caller may use the secret there.
-fn permitted(call: &Call, path: &str) -> Result<String, Status> {
+fn permitted(call: &AuthenticatedCall, path: &str) -> Result<String, Status> {
     let path = normalized(path)?;
-    call.about(format!("secret {path}"));
+    call.set_audit_object(format!("secret {path}"));
     call.may(Right::Run, Object::App(&path))?;
     Ok(path)
 }
@@ -54,12 +54,14 @@ fn sealed_name(path: &str) -> String {
 impl AccessService {
     /// The secrets whose paths start with `prefix`, with their stored sizes.
     async fn secrets(&self, prefix: &str) -> Result<Vec<(SecretRecord, usize)>, Status> {
-        let asked = StoreListRequest {
+        let list_request = StoreListRequest {
             namespace: SECRETS_NAMESPACE.to_owned(),
             prefix: prefix.to_owned(),
         };
-        let Reply::Entries(entries) = self.core.ask(Asked::StoreList(asked)).await? else {
-            return Err(mismatch());
+        let MasterReply::Entries(entries) =
+            self.core.request(Asked::StoreList(list_request)).await?
+        else {
+            return Err(reply_mismatch());
         };
         let records = entries.into_iter().map(|(path, entry)| {
             let size = path.len() + entry.value.len();
@@ -102,10 +104,13 @@ impl AccessService {
             namespace: SECRETS_NAMESPACE.to_owned(),
             operations: vec![operation],
         };
-        self.core.ask(Asked::StoreCommit(commit)).await.map(drop)
+        self.core
+            .request(Asked::StoreCommit(commit))
+            .await
+            .map(drop)
     }
 
-    async fn check_room(&self, path: &str, size: usize) -> Result<(), Status> {
+    async fn check_size_limit(&self, path: &str, size: usize) -> Result<(), Status> {
         let top = format!("/{}/", path.split('/').nth(1).unwrap_or_default());
         let others = self.secrets(&top).await?.into_iter();
         let others = others.filter(|(record, _)| record.view.path != path);
@@ -126,7 +131,7 @@ impl Secrets for AccessService {
         &self,
         request: Request<PutSecretRequest>,
     ) -> Result<Response<SecretView>, Status> {
-        let call = Call::of(&request);
+        let call = AuthenticatedCall::of(&request);
         let PutSecretRequest { path, value } = request.into_inner();
         let path = permitted(&call, &path)?;
         if value.len() > VALUE_MAX {
@@ -136,8 +141,8 @@ impl Secrets for AccessService {
                 value.len()
             )));
         }
-        self.check_room(&path, value.len()).await?;
-        let seal = self.keys.seal_or_make().await;
+        self.check_size_limit(&path, value.len()).await?;
+        let seal = self.keys.seal_or_create_secret().await;
         let seal = seal.map_err(failed_precondition)?;
         let sealed = seal.close(&sealed_name(&path), &value);
         let view = SecretView {
@@ -158,9 +163,9 @@ impl Secrets for AccessService {
     }
 
     async fn get(&self, request: Request<SecretPath>) -> Result<Response<SecretValue>, Status> {
-        let call = Call::of(&request);
+        let call = AuthenticatedCall::of(&request);
         // Frameworks read a secret at every launch, which follows from an audited deployment.
-        if call.caller.kind() != Some(Kind::Program) {
+        if call.caller.kind() != Some(PrincipalKind::Program) {
             call.audit();
         }
         let path = permitted(&call, &request.into_inner().path)?;
@@ -172,14 +177,14 @@ impl Secrets for AccessService {
         &self,
         request: Request<SecretPath>,
     ) -> Result<Response<ListSecretsResponse>, Status> {
-        let call = Call::of(&request);
-        let above = match request.get_ref().path.trim_end_matches('/') {
+        let call = AuthenticatedCall::of(&request);
+        let prefix = match request.get_ref().path.trim_end_matches('/') {
             "" => String::new(),
             path => normalized(path)?,
         };
-        let all = self.secrets(&above).await?.into_iter();
+        let all = self.secrets(&prefix).await?.into_iter();
         let secrets = all.map(|(record, _)| record.view).filter(|secret| {
-            let rest = &secret.path[above.len()..];
+            let rest = &secret.path[prefix.len()..];
             (rest.is_empty() || rest.starts_with('/'))
                 && call.caller.can(Right::View, Object::App(&secret.path))
         });
@@ -191,7 +196,7 @@ impl Secrets for AccessService {
         &self,
         request: Request<SecretPath>,
     ) -> Result<Response<DeleteSecretResponse>, Status> {
-        let path = permitted(&Call::of(&request), &request.get_ref().path)?;
+        let path = permitted(&AuthenticatedCall::of(&request), &request.get_ref().path)?;
         self.secret(&path).await?;
         self.store_secret(path, None).await?;
         Ok(Response::new(DeleteSecretResponse {}))

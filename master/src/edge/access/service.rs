@@ -7,40 +7,41 @@ use allotment_proto::allot::access_server::{Access as AccessApi, AccessServer};
 use allotment_proto::allot::change_access_request::Change;
 use allotment_security::authority::{LEAF_LIFE, random_hex};
 use allotment_security::{
-    Authority, Caller, Certified, Identity, Invitation, Kind, Leaf, Object, Peer, Right,
+    Authority, Caller, Identity, Invitation, Leaf, Object, Peer, PeerCertificate, PrincipalKind,
+    Right,
 };
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use super::super::clock::now;
-use super::super::grpc::{CoreService, mismatch, stopping};
-use super::super::replica::View;
+use super::super::grpc::{CoreService, reply_mismatch, stopping};
+use super::super::replica::LeadershipView;
 use super::audit::READ_MAX;
 use super::call::expiry_check;
 use super::failed_precondition;
-use super::gate::{Call, denied};
-use super::keeper::{ClusterKeyError, Keys, seal_authority};
+use super::gate::{AuthenticatedCall, denied};
+use super::keeper::{ClusterKeyError, MasterSealingKeys, seal_authority};
 use super::passwords::hash_password;
-use super::{Security, known};
-use crate::access::change::{Done, Fresh};
-use crate::access::{self, Access};
-use crate::core::{Reply, Request as Asked};
+use super::{Security, certificate_identity};
+use crate::access::change::{AccessChangeInputs, AccessChangeOutcome};
+use crate::access::{self, AccessControl};
+use crate::core::{MasterReply, MasterRequest as Asked};
 
 /// The maximum number of host names and addresses in one certificate.
 const HOSTS_MAX: usize = 16;
 /// The maximum number of certificates between the cluster's CA and an externally trusted root.
 const CHAIN_MAX: usize = 5;
 /// The number of updates buffered for an `Identify` stream. Each update is a complete view.
-const NEWS_MAX: usize = 4;
+const IDENTIFY_UPDATES_MAX: usize = 4;
 
 /// Implements the Access service.
 #[derive(Debug, Clone)]
 pub(in super::super) struct AccessService {
     pub(in super::super) core: CoreService,
     pub(in super::super) security: Security,
-    pub(in super::super) keys: Keys,
-    pub(in super::super) view: tokio::sync::watch::Receiver<View>,
+    pub(in super::super) keys: MasterSealingKeys,
+    pub(in super::super) view: tokio::sync::watch::Receiver<LeadershipView>,
 }
 
 impl AccessService {
@@ -51,24 +52,29 @@ impl AccessService {
     /// The signing CA, with its private key.
     fn authority(&self) -> Result<Authority, Status> {
         let access = &self.security.published().access;
-        self.keys.open(access).map_err(failed_precondition)
+        self.keys
+            .signing_authority(access)
+            .map_err(failed_precondition)
     }
 
     /// Issues a certificate with the signing CA.
     pub(super) fn sign(
         &self,
-        access: &Access,
-        (kind, name): (Kind, String),
+        access: &AccessControl,
+        (kind, name): (PrincipalKind, String),
         public_key: &[u8],
         hosts: &[String],
     ) -> Result<allot::Enrolled, Status> {
-        let authority = self.keys.open(access).map_err(failed_precondition)?;
+        let authority = self
+            .keys
+            .signing_authority(access)
+            .map_err(failed_precondition)?;
         let identity = Identity {
             cluster: self.keys.cluster.clone(),
             kind,
             name,
         };
-        let hosts = self.hosts_of(kind, hosts);
+        let hosts = self.permitted_hosts(kind, hosts);
         let leaf = Leaf {
             public_key,
             identity: &identity,
@@ -90,7 +96,7 @@ impl AccessService {
     }
 
     /// Filters the hosts that a certificate may name. Only a master may name a master's host.
-    fn hosts_of(&self, kind: Kind, hosts: &[String]) -> Vec<String> {
+    fn permitted_hosts(&self, kind: PrincipalKind, hosts: &[String]) -> Vec<String> {
         let masters = self.view.borrow().masters.clone();
         let of_a_master = |host: &String| {
             let mut places = masters.iter().filter_map(|m| m.rsplit_once(':'));
@@ -98,7 +104,7 @@ impl AccessService {
         };
         let own = |host: &&String| {
             let is_local = matches!(host.as_str(), "localhost" | "127.0.0.1" | "::1");
-            kind == Kind::Master || is_local || !of_a_master(host)
+            kind == PrincipalKind::Master || is_local || !of_a_master(host)
         };
         let plain = |host: &&String| {
             let is_plain = |c: char| c.is_ascii_alphanumeric() || ".-:[]".contains(c);
@@ -109,11 +115,14 @@ impl AccessService {
     }
 
     /// Computes the inputs of a change that are random or slow to produce.
-    pub(super) async fn fresh(&self, change: &Change) -> Result<Fresh, Status> {
+    pub(super) async fn change_inputs(
+        &self,
+        change: &Change,
+    ) -> Result<AccessChangeInputs, Status> {
         let random = |bytes| random_hex(bytes).map_err(|e| Status::internal(e.to_string()));
-        let mut fresh = Fresh {
+        let mut fresh = AccessChangeInputs {
             token: (random(4)?, random(16)?),
-            ..Fresh::default()
+            ..AccessChangeInputs::default()
         };
         match change {
             Change::SetPassword(set) => {
@@ -130,14 +139,17 @@ impl AccessService {
             }
             Change::Secure(_) | Change::Rotate(_) => {
                 let access = &self.security.published().access;
-                let made = self.keys.make(access).map_err(failed_precondition)?;
+                let made = self
+                    .keys
+                    .create_authority(access)
+                    .map_err(failed_precondition)?;
                 fresh.authority = Some(made);
             }
             Change::Require(_) => {
-                let seen = self.in_the_clear().await?.into_iter();
+                let seen = self.plaintext_peers().await?.into_iter();
                 let seen = seen.filter(|seen| seen.kind != "client");
                 let seen = seen.map(|s| format!("{} {} at {}", s.kind, s.name, s.address));
-                fresh.clear = seen.collect();
+                fresh.plaintext_clients = seen.collect();
             }
             _ => {}
         }
@@ -146,11 +158,11 @@ impl AccessService {
 
     /// Lists recent plaintext clients, and the agents and frameworks connected in plaintext. Agents
     /// and frameworks stay in plaintext for as long as they run.
-    async fn in_the_clear(&self) -> Result<Vec<allot::ClearView>, Status> {
-        let mut seen = self.security.seen_in_the_clear();
+    async fn plaintext_peers(&self) -> Result<Vec<allot::ClearView>, Status> {
+        let mut seen = self.security.unauthenticated_callers();
         seen.retain(|seen| seen.kind == "client");
         let last = now().as_secs_f64();
-        let mut add = |kind: Kind, name: String, url: Option<String>| {
+        let mut add = |kind: PrincipalKind, name: String, url: Option<String>| {
             seen.push(allot::ClearView {
                 kind: kind.to_string(),
                 name,
@@ -158,27 +170,27 @@ impl AccessService {
                 last,
             });
         };
-        match self.core.ask(Asked::ListAgents).await? {
-            Reply::Agents(agents) => {
+        match self.core.request(Asked::ListAgents).await? {
+            MasterReply::Agents(agents) => {
                 let agents = agents
                     .into_iter()
                     .filter(|agent| agent.certificate.is_none());
                 for agent in agents.filter(|agent| agent.state == "registered") {
-                    add(Kind::Agent, agent.hostname, Some(agent.url));
+                    add(PrincipalKind::Agent, agent.hostname, Some(agent.url));
                 }
             }
-            _ => return Err(mismatch()),
+            _ => return Err(reply_mismatch()),
         }
-        match self.core.ask(Asked::ListFrameworks).await? {
-            Reply::Frameworks(all) => {
+        match self.core.request(Asked::ListFrameworks).await? {
+            MasterReply::Frameworks(all) => {
                 let all = all
                     .into_iter()
                     .filter(|framework| framework.principal.is_none());
                 for framework in all.filter(|framework| framework.state == "connected") {
-                    add(Kind::Program, framework.name, framework.webui_url);
+                    add(PrincipalKind::Program, framework.name, framework.webui_url);
                 }
             }
-            _ => return Err(mismatch()),
+            _ => return Err(reply_mismatch()),
         }
         Ok(seen)
     }
@@ -201,15 +213,15 @@ impl AccessService {
 
     /// Identifies a caller for the component that serves it, and describes the task that the
     /// request concerns.
-    async fn identified(
+    async fn identify_caller(
         &self,
-        asker: &Certified,
+        requester: &PeerCertificate,
         request: &allot::IdentifyRequest,
     ) -> Result<allot::CallerView, Status> {
         let published = self.security.published();
         let access = &published.access;
         let signer = request.signing.as_ref();
-        let signer = signer.map(|scope| self.signer(access, asker, scope));
+        let signer = signer.map(|scope| self.signer(access, requester, scope));
         let (signer, signing_key) = signer.transpose()?.unzip();
         let caller = match (signer, &request.kind, &request.name, &request.authorization) {
             (Some(owner), ..) => Ok(owner),
@@ -219,19 +231,23 @@ impl AccessService {
                     kind: kind.parse().map_err(Status::invalid_argument)?,
                     name: name.clone(),
                 };
-                access.certified(&identity)
+                access.by_certificate(&identity)
             }
-            (.., Some(said)) => {
+            (.., Some(authorization)) => {
                 let from = request.address.as_deref().unwrap_or_default();
-                self.security.said(access, said, from).await
+                self.security
+                    .authenticate_header(access, authorization, from)
+                    .await
             }
             _ => Ok(access.anonymous()),
         };
         let caller = caller.map_err(|why| Status::unauthenticated(why.to_string()))?;
-        let mut view = shown(&caller);
+        let mut view = caller_view(&caller);
         view.signing_key = signing_key.flatten();
         if let Some(framework) = &request.framework_id {
-            let (task, principal) = self.task(framework, request.task_id.as_deref()).await?;
+            let (task, principal) = self
+                .task_ownership(framework, request.task_id.as_deref())
+                .await?;
             view.own = Some(principal.is_some() && principal.as_deref() == caller.name());
             (view.role, view.app, view.owner) = (task.role, task.app, task.owner);
         }
@@ -240,30 +256,32 @@ impl AccessService {
 
     /// Returns a task's role, app and owner, and the principal of its framework, as far as they are
     /// still known.
-    async fn task(
+    async fn task_ownership(
         &self,
         framework: &str,
         task: Option<&str>,
-    ) -> Result<(TaskFacts, Option<String>), Status> {
-        let found = match self.core.ask(Asked::ListFrameworks).await? {
-            Reply::Frameworks(all) => all.into_iter().find(|f| f.id == framework),
-            _ => return Err(mismatch()),
+    ) -> Result<(TaskOwnership, Option<String>), Status> {
+        let found = match self.core.request(Asked::ListFrameworks).await? {
+            MasterReply::Frameworks(all) => all.into_iter().find(|f| f.id == framework),
+            _ => return Err(reply_mismatch()),
         };
-        let asked = allot::ListTasksRequest {
+        let query = allot::ListTasksRequest {
             framework_id: Some(framework.to_owned()),
             task_id: task.map(ToOwned::to_owned),
             ended: true,
             ..allot::ListTasksRequest::default()
         };
         let listed = if task.is_some() {
-            self.core.ask(Asked::ListTasks(asked)).await
+            self.core.request(Asked::ListTasks(query)).await
         } else {
-            Ok(Reply::Tasks(Vec::new()))
+            Ok(MasterReply::Tasks(Vec::new()))
         };
         let known = match listed {
             // The list also has tasks whose ids only start with this one.
-            Ok(Reply::Tasks(tasks)) => tasks.into_iter().find(|known| Some(&*known.id) == task),
-            Ok(_) => return Err(mismatch()),
+            Ok(MasterReply::Tasks(tasks)) => {
+                tasks.into_iter().find(|known| Some(&*known.id) == task)
+            }
+            Ok(_) => return Err(reply_mismatch()),
             // The task is no longer retained, or never existed.
             Err(_) => None,
         };
@@ -271,7 +289,7 @@ impl AccessService {
         let named = task.filter(|id| known.is_some() || !id.starts_with("marathon-"));
         let (role, owner) = known.map(|known| (known.role, known.owner)).unzip();
         let one = |roles: &Vec<String>| (roles.len() == 1).then(|| roles[0].clone());
-        let facts = TaskFacts {
+        let facts = TaskOwnership {
             role: role.or_else(|| one(&found.as_ref()?.roles)),
             app: named.and_then(allotment_security::teams::app_of_task),
             owner: owner.flatten(),
@@ -282,16 +300,16 @@ impl AccessService {
     /// The agent or framework that sent a request, if it has a certificate.
     fn component<T>(&self, request: &Request<T>) -> Result<Option<Caller>, Status> {
         let published = self.security.published();
-        let Certified::Somebody(identity) = &peer(request)?.certified else {
-            return match published.access.takes_anybody() {
+        let PeerCertificate::Somebody(identity) = &peer(request)?.certified else {
+            return match published.access.allows_anonymous_admin() {
                 true => Ok(None),
                 false => Err(Status::unauthenticated(
                     "only agents and frameworks of this cluster may make this call",
                 )),
             };
         };
-        let caller = published.access.certified(identity).map_err(denied)?;
-        if identity.kind == Kind::User && !published.access.takes_anybody() {
+        let caller = published.access.by_certificate(identity).map_err(denied)?;
+        if identity.kind == PrincipalKind::User && !published.access.allows_anonymous_admin() {
             let may = caller.may(Right::Administer, Object::Cluster);
             may.map_err(denied)?;
         }
@@ -299,13 +317,13 @@ impl AccessService {
     }
 }
 
-struct TaskFacts {
+struct TaskOwnership {
     role: Option<String>,
     app: Option<String>,
     owner: Option<String>,
 }
 
-fn shown(caller: &Caller) -> allot::CallerView {
+fn caller_view(caller: &Caller) -> allot::CallerView {
     allot::CallerView {
         kind: caller.kind().map(|kind| kind.to_string()),
         name: caller.name().map(ToOwned::to_owned),
@@ -321,7 +339,7 @@ fn peer<T>(request: &Request<T>) -> Result<&Peer, Status> {
 }
 
 /// Returns a name with a random suffix, which distinguishes machines that have the same name.
-fn name_of(wanted: Option<&str>, kind: Kind) -> Result<String, Status> {
+fn unique_name(wanted: Option<&str>, kind: PrincipalKind) -> Result<String, Status> {
     let plain = |c: &char| c.is_ascii_alphanumeric() || *c == '-' || *c == '.';
     let wanted: String = wanted
         .unwrap_or_default()
@@ -330,13 +348,13 @@ fn name_of(wanted: Option<&str>, kind: Kind) -> Result<String, Status> {
         .take(60)
         .collect();
     let wanted = wanted.trim_start_matches(['-', '.']);
-    let begin = if wanted.is_empty() {
+    let prefix = if wanted.is_empty() {
         kind.as_str()
     } else {
         wanted
     };
     let random = random_hex(3).map_err(|error| Status::internal(error.to_string()))?;
-    Ok(format!("{begin}-{random}"))
+    Ok(format!("{prefix}-{random}"))
 }
 
 #[tonic::async_trait]
@@ -345,40 +363,40 @@ impl AccessApi for AccessService {
         &self,
         request: Request<allot::EnrollRequest>,
     ) -> Result<Response<allot::Enrolled>, Status> {
-        let call = Call::of(&request);
-        let asked = request.into_inner();
-        call.about(format!(
+        let call = AuthenticatedCall::of(&request);
+        let enrollment = request.into_inner();
+        call.set_audit_object(format!(
             "token {}",
-            asked.id.chars().take(20).collect::<String>()
+            enrollment.id.chars().take(20).collect::<String>()
         ));
-        let wanted = asked.kind.as_deref().map(str::parse).transpose();
-        let wanted: Option<Kind> = wanted.map_err(Status::invalid_argument)?;
-        let redeem = |access: &mut Access| {
-            let redeemed = access.redeem(&asked.id, &asked.secret, now());
-            let (made, name, mut changed) = redeemed.map_err(denied)?;
-            let kind = wanted.unwrap_or(made);
-            if kind == made {
+        let wanted = enrollment.kind.as_deref().map(str::parse).transpose();
+        let wanted: Option<PrincipalKind> = wanted.map_err(Status::invalid_argument)?;
+        let redeem = |access: &mut AccessControl| {
+            let redeemed = access.redeem(&enrollment.id, &enrollment.secret, now());
+            let (token_kind, name, mut changed) = redeemed.map_err(denied)?;
+            let kind = wanted.unwrap_or(token_kind);
+            if kind == token_kind {
                 return Ok(((kind, name), changed));
             }
-            let name = asked.name.as_deref();
-            let let_in = access.with_master(made, kind, name, now());
-            changed |= let_in.map_err(|error| Status::permission_denied(error.to_string()))?;
-            let name = name.filter(|_| kind == Kind::Program);
+            let name = enrollment.name.as_deref();
+            let admitted = access.enroll_with_master_token(token_kind, kind, name, now());
+            changed |= admitted.map_err(|error| Status::permission_denied(error.to_string()))?;
+            let name = name.filter(|_| kind == PrincipalKind::Program);
             Ok(((kind, name.map(ToOwned::to_owned)), changed))
         };
         let (kind, name) = self.core.update(redeem).await?;
-        let name = name.map_or_else(|| name_of(asked.name.as_deref(), kind), Ok)?;
+        let name = name.map_or_else(|| unique_name(enrollment.name.as_deref(), kind), Ok)?;
         let published = self.security.published();
         let who = (kind, published.access.certificate_name(&name));
         let mut enrolled = self.sign(
             &published.access,
             who.clone(),
-            &asked.public_key,
-            &asked.hosts,
+            &enrollment.public_key,
+            &enrollment.hosts,
         )?;
-        self.record_issued(&published.access, &who, asked.machine.as_deref())
+        self.record_issued(&published.access, &who, enrollment.machine.as_deref())
             .await;
-        if kind == Kind::Master {
+        if kind == PrincipalKind::Master {
             enrolled.secret = self.keys.secret.clone();
         }
         Ok(Response::new(enrolled))
@@ -388,8 +406,8 @@ impl AccessApi for AccessService {
         &self,
         request: Request<allot::RenewRequest>,
     ) -> Result<Response<allot::Enrolled>, Status> {
-        self.core.open()?;
-        let identity = known(peer(&request)?).cloned();
+        self.core.ensure_leader()?;
+        let identity = certificate_identity(peer(&request)?).cloned();
         let identity = identity.ok_or_else(|| {
             Status::unauthenticated(
                 "renewal requires the current certificate; \
@@ -397,16 +415,16 @@ impl AccessApi for AccessService {
             )
         })?;
         let published = self.security.published();
-        published.access.certified(&identity).map_err(denied)?;
-        let asked = request.into_inner();
+        published.access.by_certificate(&identity).map_err(denied)?;
+        let renewal = request.into_inner();
         let who = (identity.kind, identity.name);
         let enrolled = self.sign(
             &published.access,
             who.clone(),
-            &asked.public_key,
-            &asked.hosts,
+            &renewal.public_key,
+            &renewal.hosts,
         )?;
-        self.record_issued(&published.access, &who, asked.machine.as_deref())
+        self.record_issued(&published.access, &who, renewal.machine.as_deref())
             .await;
         Ok(Response::new(enrolled))
     }
@@ -415,10 +433,10 @@ impl AccessApi for AccessService {
         &self,
         _: Request<allot::ListAccessRequest>,
     ) -> Result<Response<allot::AccessView>, Status> {
-        self.core.open()?;
+        self.core.ensure_leader()?;
         let published = self.security.published();
         let clear = if published.access.is_secured() {
-            self.in_the_clear().await?
+            self.plaintext_peers().await?
         } else {
             Vec::new()
         };
@@ -432,17 +450,17 @@ impl AccessApi for AccessService {
         &self,
         request: Request<allot::ChangeAccessRequest>,
     ) -> Result<Response<allot::ChangeAccessResponse>, Status> {
-        let call = Call::of(&request);
+        let call = AuthenticatedCall::of(&request);
         let change = request.into_inner().change;
         let mut change =
             change.ok_or_else(|| Status::invalid_argument("the request specifies no change"))?;
-        call.about(about(&change));
-        self.core.open()?;
+        call.set_audit_object(describe_change(&change));
+        self.core.ensure_leader()?;
         if let Change::RequestCertificate(_) = &change {
-            let asked = self.authority()?.request();
+            let signing_request = self.authority()?.request();
             return Ok(Response::new(allot::ChangeAccessResponse {
                 message: "created a certificate signing request for the active CA".to_owned(),
-                token: Some(asked.map_err(|error| Status::internal(error.to_string()))?),
+                token: Some(signing_request.map_err(|error| Status::internal(error.to_string()))?),
             }));
         }
         if let Change::Certify(certify) = &change {
@@ -451,7 +469,7 @@ impl AccessApi for AccessService {
             let certified = self.authority()?.is_certified_by(&chain, now());
             certified.map_err(|error| Status::invalid_argument(error.to_string()))?;
         }
-        let mut fresh = self.fresh(&change).await?;
+        let mut fresh = self.change_inputs(&change).await?;
         if let Change::TrustIssuer(trust) = &mut change {
             let sealed = self.prepare_trust(trust).await;
             fresh.client_secret = sealed.map_err(failed_precondition)?;
@@ -459,7 +477,7 @@ impl AccessApi for AccessService {
         let census = self.census_for(&change).await?;
         let by = call.caller.to_string();
         let token = fresh.token.clone();
-        let done: Done = self
+        let done: AccessChangeOutcome = self
             .core
             .update(|access| {
                 super::rotation::prepare(access, &change, &census)?;
@@ -479,45 +497,45 @@ impl AccessApi for AccessService {
         &self,
         request: Request<allot::IdentifyRequest>,
     ) -> Result<Response<Self::IdentifyStream>, Status> {
-        self.core.open()?;
+        self.core.ensure_leader()?;
         self.component(&request)?;
-        let asker = peer(&request)?.certified.clone();
+        let requester = peer(&request)?.certified.clone();
         let mut request = request.into_inner();
-        if let Certified::Somebody(asker) = &asker {
+        if let PeerCertificate::Somebody(requester) = &requester {
             request = self
                 .security
                 .vouchers
-                .redeem(now(), asker.principal(), request);
+                .redeem(now(), requester.principal(), request);
         }
         // Marked before the first response, so that a concurrent change is not missed.
-        let mut sees = self.security.table.clone();
-        sees.mark_unchanged();
-        let first = self.identified(&asker, &request).await?;
-        let (news, stream) = mpsc::channel(NEWS_MAX);
+        let mut table_watch = self.security.table.clone();
+        table_watch.mark_unchanged();
+        let first = self.identify_caller(&requester, &request).await?;
+        let (updates, stream) = mpsc::channel(IDENTIFY_UPDATES_MAX);
         let service = self.clone();
         tokio::spawn(async move {
             let mut last = first.clone();
-            if news.send(Ok(first)).await.is_err() {
+            if updates.send(Ok(first)).await.is_err() {
                 return;
             }
             loop {
                 tokio::select! {
-                    () = news.closed() => return,
+                    () = updates.closed() => return,
                     () = expiry_check(request.authorization.as_deref()) => {}
-                    changed = sees.changed() => if changed.is_err() {
-                        let _ = news.send(Err(stopping())).await;
+                    changed = table_watch.changed() => if changed.is_err() {
+                        let _ = updates.send(Err(stopping())).await;
                         return;
                     },
                 }
-                let now = service.identified(&asker, &request).await;
-                let is_over = now.is_err();
+                let now = service.identify_caller(&requester, &request).await;
+                let is_final = now.is_err();
                 if now.as_ref().is_ok_and(|now| *now == last) {
                     continue;
                 }
                 if let Ok(now) = &now {
                     last = now.clone();
                 }
-                if news.send(now).await.is_err() || is_over {
+                if updates.send(now).await.is_err() || is_final {
                     return;
                 }
             }
@@ -561,19 +579,19 @@ impl AccessApi for AccessService {
         &self,
         request: Request<allot::ReadAuditRequest>,
     ) -> Result<Response<allot::AuditRecords>, Status> {
-        let (asked, audit) = (request.into_inner(), self.security.audit.clone());
+        let (query, audit) = (request.into_inner(), self.security.audit.clone());
         if !self.security.published().access.is_secured() {
             return Err(Status::failed_precondition(
                 "only a secured cluster keeps an audit log; see `allot secure begin`",
             ));
         }
-        if asked.limit > READ_MAX {
+        if query.limit > READ_MAX {
             return Err(Status::invalid_argument(format!(
                 "the limit is {}; use at most {READ_MAX}, or read audit.log on the masters",
-                asked.limit
+                query.limit
             )));
         }
-        let read = tokio::task::spawn_blocking(move || audit.read(&asked)).await;
+        let read = tokio::task::spawn_blocking(move || audit.read(&query)).await;
         let records = read.unwrap_or_else(|died| Err(died.into()));
         let records =
             records.map_err(|error| Status::internal(format!("cannot read audit.log: {error}")))?;
@@ -584,8 +602,11 @@ impl AccessApi for AccessService {
         &self,
         request: Request<allot::CreateAccessKeyRequest>,
     ) -> Result<Response<allot::CreatedAccessKey>, Status> {
-        let (call, shown) = (Call::of(&request), peer(&request)?.certified.clone());
-        let created = self.create_key(&call, &shown, request.into_inner().owner);
+        let (call, certified) = (
+            AuthenticatedCall::of(&request),
+            peer(&request)?.certified.clone(),
+        );
+        let created = self.create_key(&call, &certified, request.into_inner().owner);
         created.await.map(Response::new)
     }
 
@@ -593,9 +614,9 @@ impl AccessApi for AccessService {
         &self,
         request: Request<allot::ListAccessKeysRequest>,
     ) -> Result<Response<allot::ListAccessKeysResponse>, Status> {
-        self.core.open()?;
+        self.core.ensure_leader()?;
         let access = &self.security.published().access;
-        let keys = access.access_keys(&Call::of(&request).caller);
+        let keys = access.access_keys(&AuthenticatedCall::of(&request).caller);
         Ok(Response::new(allot::ListAccessKeysResponse { keys }))
     }
 
@@ -603,7 +624,7 @@ impl AccessApi for AccessService {
         &self,
         request: Request<allot::DeleteAccessKeyRequest>,
     ) -> Result<Response<allot::AccessKeyView>, Status> {
-        let call = Call::of(&request);
+        let call = AuthenticatedCall::of(&request);
         let deleted = self.delete_key(&call, &request.get_ref().id);
         deleted.await.map(Response::new)
     }
@@ -612,12 +633,14 @@ impl AccessApi for AccessService {
         &self,
         request: Request<allot::WhoAmIRequest>,
     ) -> Result<Response<allot::CallerView>, Status> {
-        Ok(Response::new(shown(&Call::of(&request).caller)))
+        Ok(Response::new(caller_view(
+            &AuthenticatedCall::of(&request).caller,
+        )))
     }
 }
 
 /// Describes the object of a change for the audit log. Never includes a secret.
-fn about(change: &Change) -> String {
+fn describe_change(change: &Change) -> String {
     let named = |what: &str, name: &str| {
         let name: String = name.chars().take(200).collect();
         format!("{what} {name}")
@@ -651,7 +674,7 @@ fn about(change: &Change) -> String {
 }
 
 /// The access table as shown to users, without secrets or hashes.
-fn view(access: &Access, clear: Vec<allot::ClearView>, masters: &str) -> allot::AccessView {
+fn view(access: &AccessControl, clear: Vec<allot::ClearView>, masters: &str) -> allot::AccessView {
     #[expect(clippy::cast_precision_loss, reason = "seconds stay far below 2^53")]
     let seconds = |seconds: u64| seconds as f64;
     let authorities = access.authorities();
@@ -710,8 +733,11 @@ fn view(access: &Access, clear: Vec<allot::ClearView>, masters: &str) -> allot::
 }
 
 /// Creates the initial access table, with a new CA.
-pub(super) fn first(keys: &Keys, takes_anybody: bool) -> Result<Access, ClusterKeyError> {
+pub(super) fn initial_table(
+    keys: &MasterSealingKeys,
+    allows_unauthenticated: bool,
+) -> Result<AccessControl, ClusterKeyError> {
     let authority = Authority::make(now())?;
     let record = seal_authority(keys, &authority, None)?;
-    Ok(Access::begin(record, takes_anybody))
+    Ok(AccessControl::with_first_ca(record, allows_unauthenticated))
 }

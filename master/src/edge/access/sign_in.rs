@@ -15,15 +15,15 @@ use tonic::{Code, Status};
 
 use super::super::clock::now;
 use super::AccessService;
-use super::login::{Attempt, LOGIN_TIMEOUT};
-use crate::access::{Access, jwt};
+use super::login::{BrowserLoginAttempt, LOGIN_TIMEOUT};
+use crate::access::{AccessControl, jwt};
 
 /// The routes that need no credentials.
-pub(super) const OPEN: [&str; 3] = ["/ui/login", "/ui/login/callback", "/ui/logout"];
+pub(super) const PUBLIC_ROUTES: [&str; 3] = ["/ui/login", "/ui/login/callback", "/ui/logout"];
 const SESSION_COOKIE: &str = "__Secure-allot-session";
 const ATTEMPT_COOKIE: &str = "__Secure-allot-login";
 
-type Parameters = Query<BTreeMap<String, String>>;
+type SignInQuery = Query<BTreeMap<String, String>>;
 
 pub(in super::super) fn router(service: AccessService) -> Router {
     Router::new()
@@ -51,7 +51,7 @@ fn set_cookie(name: &str, value: &str, seconds: Option<u64>) -> (header::HeaderN
 }
 
 /// Turns the cookie of a live session into a bearer token, which all later checks understand.
-pub(super) fn use_cookie(access: &Access, headers: &mut HeaderMap) {
+pub(super) fn use_cookie(access: &AccessControl, headers: &mut HeaderMap) {
     let live = cookie(headers, SESSION_COOKIE).filter(|value| access.by_cookie(value).is_some());
     if let Some(Ok(bearer)) = live.map(|value| format!("Bearer {value}").parse()) {
         headers.insert(header::AUTHORIZATION, bearer);
@@ -87,7 +87,7 @@ fn page(status: StatusCode, body: &str) -> Response {
 }
 
 /// The page that lists the sign-in methods, if a provider allows logins.
-pub(super) fn choices(access: &Access) -> Option<Response> {
+pub(super) fn sign_in_page(access: &AccessControl) -> Option<Response> {
     let issuers = access.issuers().iter();
     let links: String = issuers
         .filter(|issuer| jwt::options(issuer).client_id.is_some())
@@ -116,7 +116,7 @@ fn failure(status: &Status) -> Response {
 
 async fn login(
     State(service): State<AccessService>,
-    Query(query): Parameters,
+    Query(query): SignInQuery,
     request: Request,
 ) -> Response {
     if let Some(Some(leader)) = service.core.leader_elsewhere() {
@@ -138,12 +138,12 @@ async fn login(
 
 async fn callback(
     State(service): State<AccessService>,
-    Query(mut query): Parameters,
+    Query(mut query): SignInQuery,
     request: Request,
 ) -> Response {
     let attempt = cookie(request.headers(), ATTEMPT_COOKIE)
         .and_then(|value| URL_SAFE_NO_PAD.decode(value).ok())
-        .and_then(|json| serde_json::from_slice::<Attempt>(&json).ok())
+        .and_then(|json| serde_json::from_slice::<BrowserLoginAttempt>(&json).ok())
         .filter(|attempt| query.get("state") == Some(&attempt.state));
     let Some(attempt) = attempt else {
         let why = "this browser did not start the login, or it took too long; try again";

@@ -11,9 +11,9 @@ use allotment_proto::mesos::offer::operation::Type as Operation;
 use allotment_proto::mesos::{ExecutorInfo, FrameworkInfo, TaskInfo};
 use allotment_proto::scheduler;
 use allotment_proto::scheduler::call::RejectedTask;
-use allotment_security::{Caller, Denied, Kind, Object, Right};
+use allotment_security::{Caller, Denied, Object, PrincipalKind, Right};
 
-use super::gate::Call;
+use super::gate::AuthenticatedCall;
 
 /// Checks a call against the caller's current permissions, and returns it as the core should
 /// receive it.
@@ -21,26 +21,26 @@ use super::gate::Call;
 /// Changes and denials go to the audit log. With `per_task`, a task that is denied does not affect
 /// the others of its call.
 pub(in super::super) fn admit(
-    stream: &Call,
+    stream: &AuthenticatedCall,
     call: scheduler::Call,
     per_task: bool,
 ) -> scheduler::Call {
     stream.with_current(|caller| {
-        let mut call = checked(caller, call);
+        let mut call = with_denials(caller, call);
         let is_denied = call.denied.is_some();
         if per_task && !call.rejected_tasks.is_empty() {
             call.denied = None;
         }
         // The launches of a shared framework follow from requests that it has audited itself.
         let is_shared =
-            caller.kind() != Some(Kind::User) && caller.can(Right::Run, Object::Cluster);
+            caller.kind() != Some(PrincipalKind::User) && caller.can(Right::Run, Object::Cluster);
         let is_audited = is_denied || !is_shared || call.subscribe.is_some();
         if caller.is_limited() && is_audited {
             let rejected = call.rejected_tasks.iter();
             let rejected: BTreeMap<String, &String> = rejected
                 .map(|task| (format!("task {}", task.task_id), &task.message))
                 .collect();
-            for object in objects(&call) {
+            for object in audited_objects(&call) {
                 let why = call
                     .denied
                     .as_ref()
@@ -55,7 +55,7 @@ pub(in super::super) fn admit(
 }
 
 /// The objects that a call changes. Empty if it only declines offers or acknowledges.
-fn objects(call: &scheduler::Call) -> Vec<String> {
+fn audited_objects(call: &scheduler::Call) -> Vec<String> {
     let subscribe = call.subscribe.iter().map(|call| &call.framework_info);
     let described = subscribe.chain(
         call.update_framework
@@ -124,7 +124,7 @@ fn roles(info: &FrameworkInfo) -> Vec<&str> {
     info.roles.iter().map(String::as_str).chain(old).collect()
 }
 
-fn checked(caller: &Caller, mut call: scheduler::Call) -> scheduler::Call {
+fn with_denials(caller: &Caller, mut call: scheduler::Call) -> scheduler::Call {
     call.denied = None;
     call.rejected_tasks.clear();
     if caller.is_limited() {
@@ -136,10 +136,10 @@ fn checked(caller: &Caller, mut call: scheduler::Call) -> scheduler::Call {
 
 fn check(caller: &Caller, call: &mut scheduler::Call) -> Result<(), Denied> {
     if let Some(subscribe) = &mut call.subscribe {
-        describes(caller, &mut subscribe.framework_info)?;
+        authorize_framework_info(caller, &mut subscribe.framework_info)?;
     }
     if let Some(update) = &mut call.update_framework {
-        describes(caller, &mut update.framework_info)?;
+        authorize_framework_info(caller, &mut update.framework_info)?;
     }
     if call.declaration.is_some() {
         caller.may(Right::Run, Object::Cluster)?;
@@ -186,7 +186,7 @@ fn may_launch(
 
 /// Authorizes the principal, roles and user in a `FrameworkInfo`, and sets its principal to the
 /// caller.
-fn describes(caller: &Caller, info: &mut FrameworkInfo) -> Result<(), Denied> {
+fn authorize_framework_info(caller: &Caller, info: &mut FrameworkInfo) -> Result<(), Denied> {
     if let Some(name) = caller.name() {
         let named = info.principal.as_deref().filter(|named| !named.is_empty());
         if let Some(other) = named.filter(|named| *named != name) {
@@ -207,15 +207,15 @@ fn describes(caller: &Caller, info: &mut FrameworkInfo) -> Result<(), Denied> {
 /// The `FrameworkInfo` that was authorized at subscription. It must stay authorized while the
 /// framework is connected.
 #[derive(Debug, Default)]
-pub(in super::super) struct Subscription {
+pub(in super::super) struct AuthorizedSubscription {
     info: Mutex<Option<FrameworkInfo>>,
     /// Taken from the first call. The core rejects a second SUBSCRIBE.
     has_mesos_semantics: OnceLock<bool>,
 }
 
-impl Subscription {
+impl AuthorizedSubscription {
     /// Records the `FrameworkInfo` of a call that was admitted.
-    pub(in super::super) fn note(&self, call: &scheduler::Call) {
+    pub(in super::super) fn record(&self, call: &scheduler::Call) {
         self.has_mesos_semantics
             .get_or_init(|| call.mesos_semantics());
         let subscribe = call.subscribe.as_ref().map(|call| &call.framework_info);
@@ -241,7 +241,9 @@ impl Subscription {
     pub(in super::super) fn allows(&self, caller: &Caller) -> Result<(), Denied> {
         caller.may(Right::Run, Object::Something)?;
         let noted = self.info.lock().ok().and_then(|noted| noted.clone());
-        noted.map_or(Ok(()), |mut info| describes(caller, &mut info))
+        noted.map_or(Ok(()), |mut info| {
+            authorize_framework_info(caller, &mut info)
+        })
     }
 }
 
@@ -254,7 +256,7 @@ mod tests {
 
     fn caller(rights: &[&str]) -> Caller {
         let rights = rights.iter().map(|right| right.parse().unwrap());
-        Caller::new(Kind::User, "alice", rights.collect())
+        Caller::new(PrincipalKind::User, "alice", rights.collect())
     }
 
     fn subscribe(role: &str, user: &str, principal: Option<&str>) -> scheduler::Call {
@@ -274,9 +276,9 @@ mod tests {
     }
 
     #[test]
-    fn a_framework_is_its_callers_and_runs_in_his_roles_and_as_his_users() {
+    fn a_framework_is_limited_to_its_callers_principal_roles_and_users() {
         let alice = caller(&["run:eng", "as:hadoop"]);
-        let good = checked(&alice, subscribe("eng/web", "hadoop", None));
+        let good = with_denials(&alice, subscribe("eng/web", "hadoop", None));
         assert_eq!(good.denied, None);
         let info = &good.subscribe.as_ref().unwrap().framework_info;
         assert_eq!(info.principal.as_deref(), Some("alice"));
@@ -285,10 +287,10 @@ mod tests {
             (subscribe("eng", "root", None), "as:root"),
             (subscribe("eng", "alice", Some("bob")), "bob"),
         ] {
-            let denied = checked(&alice, call).denied.unwrap();
+            let denied = with_denials(&alice, call).denied.unwrap();
             assert!(denied.contains(missing), "{denied}");
         }
-        let anybody = checked(&Caller::anybody(), subscribe("ops", "root", Some("bob")));
+        let anybody = with_denials(&Caller::anybody(), subscribe("ops", "root", Some("bob")));
         assert_eq!(anybody.denied, None);
     }
 
@@ -299,11 +301,11 @@ mod tests {
             ..scheduler::Call::default()
         };
         assert!(
-            checked(&caller(&["run:eng"]), call.clone())
+            with_denials(&caller(&["run:eng"]), call.clone())
                 .denied
                 .is_some()
         );
-        assert_eq!(checked(&caller(&["run"]), call).denied, None);
+        assert_eq!(with_denials(&caller(&["run"]), call).denied, None);
     }
 
     #[test]
@@ -329,8 +331,10 @@ mod tests {
             }),
             ..scheduler::Call::default()
         };
-        let denied = checked(&caller(&["run"]), accept.clone()).denied.unwrap();
+        let denied = with_denials(&caller(&["run"]), accept.clone())
+            .denied
+            .unwrap();
         assert!(denied.contains("as:root"), "{denied}");
-        assert_eq!(checked(&caller(&["run", "as:*"]), accept).denied, None);
+        assert_eq!(with_denials(&caller(&["run", "as:*"]), accept).denied, None);
     }
 }

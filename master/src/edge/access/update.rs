@@ -6,28 +6,28 @@ use std::time::Duration;
 use allotment_proto::allot;
 use tonic::{Code, Status};
 
-use super::super::grpc::{CoreService, mismatch};
-use super::Published;
-use crate::access::{Access, KEY, NAMESPACE};
-use crate::core::{Reply, Request as Asked};
+use super::super::grpc::{CoreService, reply_mismatch};
+use super::PublishedAccessTable;
+use crate::access::{AccessControl, KEY, NAMESPACE};
+use crate::core::{MasterReply, MasterRequest as Asked};
 
 /// The maximum number of attempts for a change that conflicts with concurrent changes.
-const TRIES: usize = 20;
+const ATTEMPTS_MAX: usize = 20;
 /// How long to wait for a committed change to become visible on this master.
-const SEEN_TIMEOUT: Duration = Duration::from_secs(5);
+const VISIBLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The result of a change to the table, and whether the table must be written.
-type Changed<T> = Result<(T, bool), Status>;
+type TableChangeResult<T> = Result<(T, bool), Status>;
 
 impl CoreService {
     /// Commits a change to the access table, and returns when it is visible on this master.
     pub(in super::super) async fn update<T>(
         &self,
-        change: impl Fn(&mut Access) -> Changed<T>,
+        change: impl Fn(&mut AccessControl) -> TableChangeResult<T>,
     ) -> Result<T, Status> {
-        self.open()?;
-        let mut sees = self.table.clone();
-        for _ in 0..TRIES {
+        self.ensure_leader()?;
+        let mut table_watch = self.table.clone();
+        for _ in 0..ATTEMPTS_MAX {
             let before = Arc::clone(&self.table.borrow());
             let mut access = before.access.clone();
             let (done, is_changed) = change(&mut access)?;
@@ -44,18 +44,18 @@ impl CoreService {
                 namespace: NAMESPACE.to_owned(),
                 operations: vec![operation],
             };
-            let newer = |published: &Arc<Published>| published.version != before.version;
-            match self.ask(Asked::StoreCommit(commit)).await {
-                Ok(Reply::Committed(_)) => {
+            let newer = |published: &Arc<PublishedAccessTable>| published.version != before.version;
+            match self.request(Asked::StoreCommit(commit)).await {
+                Ok(MasterReply::Committed(_)) => {
                     // The caller may rely on the change immediately.
-                    let seen = sees.wait_for(newer);
-                    let _ = tokio::time::timeout(SEEN_TIMEOUT, seen).await;
+                    let visible = table_watch.wait_for(newer);
+                    let _ = tokio::time::timeout(VISIBLE_TIMEOUT, visible).await;
                     return Ok(done);
                 }
-                Ok(_) => return Err(mismatch()),
+                Ok(_) => return Err(reply_mismatch()),
                 Err(status) if status.code() == Code::Aborted => {
-                    let seen = sees.wait_for(newer);
-                    let _ = tokio::time::timeout(SEEN_TIMEOUT, seen).await;
+                    let visible = table_watch.wait_for(newer);
+                    let _ = tokio::time::timeout(VISIBLE_TIMEOUT, visible).await;
                 }
                 Err(status) => return Err(status),
             }

@@ -16,22 +16,22 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
 /// How long a voucher stays valid after the web UI last used it.
-const VALID: Duration = Duration::from_secs(120);
+const VOUCHER_TTL: Duration = Duration::from_secs(120);
 
 /// The valid vouchers, keyed by the value of `Authorization`.
 #[derive(Debug)]
 pub(in super::super) struct Vouchers {
     salt: uuid::Uuid,
-    given: Mutex<BTreeMap<String, Given>>,
+    issued: Mutex<BTreeMap<String, IssuedVoucher>>,
 }
 
-struct Given {
-    visitor: IdentifyRequest,
+struct IssuedVoucher {
+    user: IdentifyRequest,
     audience: String,
-    until: Timestamp,
+    expires_at: Timestamp,
 }
 
-impl std::fmt::Debug for Given {
+impl std::fmt::Debug for IssuedVoucher {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Given(for {})", self.audience)
     }
@@ -41,28 +41,28 @@ impl Vouchers {
     pub(super) fn new() -> Self {
         Self {
             salt: uuid::Uuid::new_v4(),
-            given: Mutex::default(),
+            issued: Mutex::default(),
         }
     }
 
     /// Issues a voucher. The same user and audience always get the same one, so the recipient can
     /// cache its identity.
-    pub(in super::super) fn give(
+    pub(in super::super) fn issue(
         &self,
         now: Timestamp,
-        visitor: IdentifyRequest,
+        user: IdentifyRequest,
         audience: &str,
     ) -> String {
-        let hash = sealed::hash(&format!("{visitor:?} {audience:?} {}", self.salt));
+        let hash = sealed::hash(&format!("{user:?} {audience:?} {}", self.salt));
         let voucher = format!("Bearer {}", URL_SAFE_NO_PAD.encode(hash));
-        let mut given = self.given.lock().unwrap_or_else(PoisonError::into_inner);
-        given.retain(|_, given| given.until > now);
-        let new = Given {
-            visitor,
+        let mut issued = self.issued.lock().unwrap_or_else(PoisonError::into_inner);
+        issued.retain(|_, issued| issued.expires_at > now);
+        let new = IssuedVoucher {
+            user,
             audience: audience.to_owned(),
-            until: now + VALID,
+            expires_at: now + VOUCHER_TTL,
         };
-        given.insert(voucher.clone(), new);
+        issued.insert(voucher.clone(), new);
         voucher
     }
 
@@ -71,18 +71,18 @@ impl Vouchers {
     pub(super) fn redeem(
         &self,
         now: Timestamp,
-        asker: &str,
-        asked: IdentifyRequest,
+        requester: &str,
+        request: IdentifyRequest,
     ) -> IdentifyRequest {
-        let given = self.given.lock().unwrap_or_else(PoisonError::into_inner);
-        let found = asked.authorization.as_ref().and_then(|v| given.get(v));
-        match found.filter(|given| given.audience == asker && given.until > now) {
-            Some(given) => IdentifyRequest {
-                framework_id: asked.framework_id,
-                task_id: asked.task_id,
-                ..given.visitor.clone()
+        let issued = self.issued.lock().unwrap_or_else(PoisonError::into_inner);
+        let found = request.authorization.as_ref().and_then(|v| issued.get(v));
+        match found.filter(|issued| issued.audience == requester && issued.expires_at > now) {
+            Some(issued) => IdentifyRequest {
+                framework_id: request.framework_id,
+                task_id: request.task_id,
+                ..issued.user.clone()
             },
-            None => asked,
+            None => request,
         }
     }
 }
@@ -92,18 +92,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_voucher_is_good_with_the_one_that_it_was_made_for_and_for_a_while() {
+    fn a_voucher_is_valid_only_for_its_audience_and_expires() {
         let showing = |said: &str| IdentifyRequest {
             authorization: Some(said.to_owned()),
             ..IdentifyRequest::default()
         };
         let (vouchers, now) = (Vouchers::new(), Timestamp::ZERO);
         let alice = showing("Basic alice");
-        let shown = showing(&vouchers.give(now, alice.clone(), "services"));
+        let shown = showing(&vouchers.issue(now, alice.clone(), "services"));
         assert_eq!(vouchers.redeem(now, "services", shown.clone()), alice);
         assert_eq!(vouchers.redeem(now, "batch", shown.clone()), shown);
         assert_eq!(
-            vouchers.redeem(now + VALID, "services", shown.clone()),
+            vouchers.redeem(now + VOUCHER_TTL, "services", shown.clone()),
             shown
         );
     }

@@ -15,30 +15,30 @@ use allotment_types::AgentId;
 use http::StatusCode;
 use tonic::{Code, Status};
 
-use super::super::access::gate::Call;
-use super::super::operator::{above, reserved_for};
-use super::{Api, failure, messages};
-use crate::core::{Command, Request};
+use super::super::access::gate::AuthenticatedCall;
+use super::super::operator::{parent_scope, reserved_for};
+use super::{MesosApi, failure, messages};
+use crate::core::{MasterRequest, MesosOperatorCommand};
 
 /// Applies a change, and returns Mesos' status code for its success.
 pub(super) async fn apply(
-    api: &Api,
-    caller: &Arc<Call>,
+    api: &MesosApi,
+    caller: &Arc<AuthenticatedCall>,
     call: master::Call,
 ) -> Result<StatusCode, Failure> {
     let kind = call.r#type();
     let missing = || Failure::missing(&kind.as_str_name().to_ascii_lowercase());
-    let audit = Audit { caller, kind };
+    let audit = OperatorCallAudit { caller, kind };
     caller.audit();
     let command = match kind {
         Type::SetLoggingLevel => {
             let set = call.set_logging_level.ok_or_else(missing)?;
-            audit.of_cluster(format!("level {}", set.level))?;
+            audit.authorize_cluster(format!("level {}", set.level))?;
             return process::set_logging_level(set.level, set.duration).map(|()| StatusCode::OK);
         }
         Type::Teardown => {
             let framework_id = call.teardown.ok_or_else(missing)?.framework_id.value;
-            audit.about(format!("framework {framework_id}"));
+            audit.set_object(format!("framework {framework_id}"));
             let mut request = tonic::Request::new(allot::RemoveFrameworkRequest { framework_id });
             request.extensions_mut().insert(Arc::clone(caller));
             api.core()
@@ -71,57 +71,57 @@ pub(super) async fn apply(
         | Type::ShrinkVolume => {
             let (agent, operation) = operation_of(call).ok_or_else(missing)?;
             let agent = agent.ok_or_else(|| Failure::missing("agent_id"))?;
-            audit.about(format!("agent {}", agent.value));
+            audit.set_object(format!("agent {}", agent.value));
             may_convert(caller, &operation)?;
-            Command::Convert(agent_id(&agent)?, Box::new(operation))
+            MesosOperatorCommand::Convert(agent_id(&agent)?, Box::new(operation))
         }
         Type::UpdateMaintenanceSchedule => {
             let schedule = call
                 .update_maintenance_schedule
                 .ok_or_else(missing)?
                 .schedule;
-            audit.of_cluster(machines(
+            audit.authorize_cluster(machines(
                 schedule.windows.iter().flat_map(|w| &w.machine_ids),
             ))?;
-            Command::SetSchedule(schedule.windows)
+            MesosOperatorCommand::SetSchedule(schedule.windows)
         }
         Type::StartMaintenance => {
             let down = call.start_maintenance.ok_or_else(missing)?.machines;
-            audit.of_cluster(machines(down.iter()))?;
-            Command::StartMaintenance(down)
+            audit.authorize_cluster(machines(down.iter()))?;
+            MesosOperatorCommand::StartMaintenance(down)
         }
         Type::StopMaintenance => {
             let up = call.stop_maintenance.ok_or_else(missing)?.machines;
-            audit.of_cluster(machines(up.iter()))?;
-            Command::StopMaintenance(up)
+            audit.authorize_cluster(machines(up.iter()))?;
+            MesosOperatorCommand::StopMaintenance(up)
         }
         Type::DrainAgent => {
             let drain = call.drain_agent.ok_or_else(missing)?;
-            Command::Drain {
-                agent: audit.of_agent(&drain.agent_id)?,
+            MesosOperatorCommand::Drain {
+                agent: audit.authorize_agent(&drain.agent_id)?,
                 grace_max: drain.max_grace_period.map(duration).transpose()?,
                 mark_gone: drain.mark_gone(),
             }
         }
-        Type::DeactivateAgent => Command::Deactivate(
-            audit.of_agent(&call.deactivate_agent.ok_or_else(missing)?.agent_id)?,
+        Type::DeactivateAgent => MesosOperatorCommand::Deactivate(
+            audit.authorize_agent(&call.deactivate_agent.ok_or_else(missing)?.agent_id)?,
         ),
-        Type::ReactivateAgent => Command::Reactivate(
-            audit.of_agent(&call.reactivate_agent.ok_or_else(missing)?.agent_id)?,
+        Type::ReactivateAgent => MesosOperatorCommand::Reactivate(
+            audit.authorize_agent(&call.reactivate_agent.ok_or_else(missing)?.agent_id)?,
         ),
-        Type::MarkAgentGone => {
-            Command::MarkGone(audit.of_agent(&call.mark_agent_gone.ok_or_else(missing)?.agent_id)?)
-        }
+        Type::MarkAgentGone => MesosOperatorCommand::MarkGone(
+            audit.authorize_agent(&call.mark_agent_gone.ok_or_else(missing)?.agent_id)?,
+        ),
         _ => {
             let message = "field `type` is not a call of Mesos 1.11";
             return Err(Failure::new(StatusCode::NOT_IMPLEMENTED, message));
         }
     };
     let success = match command {
-        Command::Convert(..) => StatusCode::ACCEPTED,
+        MesosOperatorCommand::Convert(..) => StatusCode::ACCEPTED,
         _ => StatusCode::OK,
     };
-    let applied = api.core().ask(Request::Command(command)).await;
+    let applied = api.core().request(MasterRequest::Command(command)).await;
     applied
         .map(|_| success)
         .map_err(|status| rejection(kind, status))
@@ -145,33 +145,33 @@ fn rejection(kind: Type, status: Status) -> Failure {
 
 /// Records a call's object for the audit log, which otherwise has only the path.
 #[derive(Clone, Copy)]
-struct Audit<'a> {
-    caller: &'a Call,
+struct OperatorCallAudit<'a> {
+    caller: &'a AuthenticatedCall,
     kind: Type,
 }
 
-impl Audit<'_> {
-    fn about(self, object: String) {
+impl OperatorCallAudit<'_> {
+    fn set_object(self, object: String) {
         self.caller
-            .about(format!("{} {object}", self.kind.as_str_name()));
+            .set_audit_object(format!("{} {object}", self.kind.as_str_name()));
     }
 
-    fn of_cluster(self, object: String) -> Result<(), Failure> {
-        self.about(object);
+    fn authorize_cluster(self, object: String) -> Result<(), Failure> {
+        self.set_object(object);
         Ok(self.caller.may(Right::Operate, Object::Cluster)?)
     }
 
-    fn of_agent(self, id: &mesos::AgentId) -> Result<AgentId, Failure> {
-        self.of_cluster(format!("agent {}", id.value))?;
+    fn authorize_agent(self, id: &mesos::AgentId) -> Result<AgentId, Failure> {
+        self.authorize_cluster(format!("agent {}", id.value))?;
         agent_id(id)
     }
 
     /// A role's share is set in its parent role, so the permission is checked there.
-    fn of_roles<'a>(self, roles: impl Iterator<Item = &'a str>) -> Result<(), Failure> {
+    fn authorize_roles<'a>(self, roles: impl Iterator<Item = &'a str>) -> Result<(), Failure> {
         let roles: Vec<&str> = roles.collect();
-        self.about(format!("role {}", roles.join(",")));
+        self.set_object(format!("role {}", roles.join(",")));
         self.caller.may(Right::Operate, Object::Something)?;
-        let may = |role| self.caller.may(Right::Operate, above(role));
+        let may = |role| self.caller.may(Right::Operate, parent_scope(role));
         Ok(roles.into_iter().try_for_each(may)?)
     }
 }
@@ -199,22 +199,25 @@ fn duration(wire: master::Duration) -> Result<Duration, Failure> {
     }
 }
 
-fn weights(audit: Audit<'_>, update: call::UpdateWeights) -> Result<Command, Failure> {
+fn weights(
+    audit: OperatorCallAudit<'_>,
+    update: call::UpdateWeights,
+) -> Result<MesosOperatorCommand, Failure> {
     let request = |info: mesos::WeightInfo| allot::SetWeightRequest {
         role: info.role().trim().to_owned(),
         weight: info.weight,
     };
     let requests: Vec<_> = update.weight_infos.into_iter().map(request).collect();
-    audit.of_roles(requests.iter().map(|request| request.role.as_str()))?;
-    Ok(Command::SetWeights(requests))
+    audit.authorize_roles(requests.iter().map(|request| request.role.as_str()))?;
+    Ok(MesosOperatorCommand::SetWeights(requests))
 }
 
 fn quotas(
-    audit: Audit<'_>,
+    audit: OperatorCallAudit<'_>,
     force: Option<bool>,
     configs: Vec<quota::QuotaConfig>,
-) -> Result<Command, Failure> {
-    audit.of_roles(configs.iter().map(|config| config.role.as_str()))?;
+) -> Result<MesosOperatorCommand, Failure> {
+    audit.authorize_roles(configs.iter().map(|config| config.role.as_str()))?;
     let views = |amounts: BTreeMap<String, value::Scalar>| {
         let view = |(name, amount): (String, value::Scalar)| allot::ScalarView {
             name,
@@ -229,12 +232,16 @@ fn quotas(
         limits: views(config.limits),
         force,
     };
-    Ok(Command::SetQuotas(
+    Ok(MesosOperatorCommand::SetQuotas(
         configs.into_iter().map(request).collect(),
     ))
 }
 
-async fn has_quota(api: &Api, caller: &Call, role: &str) -> Result<bool, Failure> {
+async fn has_quota(
+    api: &MesosApi,
+    caller: &AuthenticatedCall,
+    role: &str,
+) -> Result<bool, Failure> {
     let roles = api.roles(caller).await?;
     Ok(roles
         .iter()
@@ -243,10 +250,10 @@ async fn has_quota(api: &Api, caller: &Call, role: &str) -> Result<bool, Failure
 
 /// SET_QUOTA: the guarantee is also the limit, and an existing quota is not replaced.
 async fn set_quota(
-    api: &Api,
-    audit: Audit<'_>,
+    api: &MesosApi,
+    audit: OperatorCallAudit<'_>,
     request: quota::QuotaRequest,
-) -> Result<Command, Failure> {
+) -> Result<MesosOperatorCommand, Failure> {
     let role = request
         .role
         .ok_or_else(|| Failure::missing("quota_request.role"))?;
@@ -282,7 +289,11 @@ async fn set_quota(
     Ok(command)
 }
 
-async fn remove_quota(api: &Api, audit: Audit<'_>, role: String) -> Result<Command, Failure> {
+async fn remove_quota(
+    api: &MesosApi,
+    audit: OperatorCallAudit<'_>,
+    role: String,
+) -> Result<MesosOperatorCommand, Failure> {
     let config = quota::QuotaConfig {
         role: role.clone(),
         ..Default::default()
@@ -352,7 +363,7 @@ fn operation_of(call: master::Call) -> Option<(Option<mesos::AgentId>, Operation
 
 /// A reservation enlarges a role's share, and so needs `operate` in its parent role. A volume needs
 /// it in the role itself.
-fn may_convert(caller: &Call, operation: &Operation) -> Result<(), Status> {
+fn may_convert(caller: &AuthenticatedCall, operation: &Operation) -> Result<(), Status> {
     caller.may(Right::Operate, Object::Something)?;
     let reserved = operation
         .reserve
@@ -360,7 +371,7 @@ fn may_convert(caller: &Call, operation: &Operation) -> Result<(), Status> {
         .flat_map(|r| r.resources.iter().chain(&r.source));
     let reserved = reserved.chain(operation.unreserve.iter().flat_map(|u| &u.resources));
     for resource in reserved {
-        caller.may(Right::Operate, above(reserved_for(resource)))?;
+        caller.may(Right::Operate, parent_scope(reserved_for(resource)))?;
     }
     let volumes = (operation.create.iter().flat_map(|create| &create.volumes))
         .chain(

@@ -16,34 +16,34 @@ use prost::Message as _;
 use tokio::time::MissedTickBehavior;
 use tokio_stream::wrappers::IntervalStream;
 
-use super::super::access::gate::Call;
-use super::super::driver::Event;
-use super::super::outbox::{Bound, outbox};
-use super::state::{sees_framework, sees_task};
-use super::{Api, messages};
-use crate::core::state::{Change, Parts};
+use super::super::access::gate::AuthenticatedCall;
+use super::super::driver::CoreLoopEvent;
+use super::super::outbox::{OutboxLimits, outbox};
+use super::state::{can_view_framework, can_view_task};
+use super::{MesosApi, messages};
+use crate::core::state::{MasterStateChange, MasterStateParts};
 
 /// About how many bytes a change keeps in memory while it waits for a subscriber.
-pub(in super::super) fn size_of_change(change: &Change) -> usize {
-    size_of::<Change>()
+pub(in super::super) fn size_of_change(change: &MasterStateChange) -> usize {
+    size_of::<MasterStateChange>()
         + match change {
-            Change::TaskAdded(row) | Change::TaskUpdated(row) => row.size(),
-            Change::AgentAdded(row) => row.info.encoded_len(),
-            Change::AgentRemoved(_) => 0,
-            Change::FrameworkAdded(row)
-            | Change::FrameworkUpdated(row)
-            | Change::FrameworkRemoved(row) => row.info.encoded_len(),
+            MasterStateChange::TaskAdded(row) | MasterStateChange::TaskUpdated(row) => row.size(),
+            MasterStateChange::AgentAdded(row) => row.info.encoded_len(),
+            MasterStateChange::AgentRemoved(_) => 0,
+            MasterStateChange::FrameworkAdded(row)
+            | MasterStateChange::FrameworkUpdated(row)
+            | MasterStateChange::FrameworkRemoved(row) => row.info.encoded_len(),
         }
 }
 
 pub(super) async fn subscribe(
-    api: &Api,
-    caller: Arc<Call>,
+    api: &MesosApi,
+    caller: Arc<AuthenticatedCall>,
     codec: Codec,
 ) -> Result<Response, Failure> {
-    let (outbox, changes, _) = outbox(Bound::PEER);
+    let (outbox, changes, _) = outbox(OutboxLimits::PEER);
     let observe = |query| {
-        api.core().exchange(|answer| Event::Observe {
+        api.core().exchange(|answer| CoreLoopEvent::Observe {
             query,
             outbox,
             answer,
@@ -61,7 +61,10 @@ pub(super) async fn subscribe(
         let head = event_of(event::Type::Subscribed);
         recordio::frame(&messages::encode_with(codec, &head, 2, subscribed))
     };
-    let first = first_record(api.read_with(&caller, Parts::ALL, observe, encode).await?)?;
+    let first = first_record(
+        api.read_with(&caller, MasterStateParts::ALL, observe, encode)
+            .await?,
+    )?;
 
     let changes = changes
         .filter_map(move |change| ready(change.ok().and_then(|c| event(&caller.caller, &c))));
@@ -86,25 +89,27 @@ fn event_of(kind: event::Type) -> master::Event {
 }
 
 /// The event for a change, if the caller may see it.
-fn event(caller: &Caller, change: &Change) -> Option<master::Event> {
+fn event(caller: &Caller, change: &MasterStateChange) -> Option<master::Event> {
     let mut out = master::Event::default();
     let kind = match change {
-        Change::TaskAdded(row) | Change::TaskUpdated(row) if !sees_task(caller, row) => {
-            return None;
-        }
-        Change::FrameworkAdded(row)
-        | Change::FrameworkUpdated(row)
-        | Change::FrameworkRemoved(row)
-            if !sees_framework(caller, row) =>
+        MasterStateChange::TaskAdded(row) | MasterStateChange::TaskUpdated(row)
+            if !can_view_task(caller, row) =>
         {
             return None;
         }
-        Change::TaskAdded(row) => {
+        MasterStateChange::FrameworkAdded(row)
+        | MasterStateChange::FrameworkUpdated(row)
+        | MasterStateChange::FrameworkRemoved(row)
+            if !can_view_framework(caller, row) =>
+        {
+            return None;
+        }
+        MasterStateChange::TaskAdded(row) => {
             let task = messages::task(row);
             out.task_added = Some(event::TaskAdded { task });
             event::Type::TaskAdded
         }
-        Change::TaskUpdated(row) => {
+        MasterStateChange::TaskUpdated(row) => {
             let mut task = row.to_task();
             out.task_updated = Some(event::TaskUpdated {
                 status: task.statuses.pop()?,
@@ -113,27 +118,27 @@ fn event(caller: &Caller, change: &Change) -> Option<master::Event> {
             });
             event::Type::TaskUpdated
         }
-        Change::AgentAdded(row) => {
+        MasterStateChange::AgentAdded(row) => {
             let agent = messages::agent(row);
             out.agent_added = Some(event::AgentAdded { agent });
             event::Type::AgentAdded
         }
-        Change::AgentRemoved(id) => {
+        MasterStateChange::AgentRemoved(id) => {
             let agent_id = id.into();
             out.agent_removed = Some(event::AgentRemoved { agent_id });
             event::Type::AgentRemoved
         }
-        Change::FrameworkAdded(row) => {
+        MasterStateChange::FrameworkAdded(row) => {
             let framework = messages::framework(row);
             out.framework_added = Some(event::FrameworkAdded { framework });
             event::Type::FrameworkAdded
         }
-        Change::FrameworkUpdated(row) => {
+        MasterStateChange::FrameworkUpdated(row) => {
             let framework = messages::framework(row);
             out.framework_updated = Some(event::FrameworkUpdated { framework });
             event::Type::FrameworkUpdated
         }
-        Change::FrameworkRemoved(row) => {
+        MasterStateChange::FrameworkRemoved(row) => {
             let framework_info = row.info.clone();
             out.framework_removed = Some(event::FrameworkRemoved { framework_info });
             event::Type::FrameworkRemoved

@@ -5,9 +5,12 @@ use std::net::SocketAddr;
 use allotment_client::mesos::process::{duration_text, flag};
 use allotment_proto::mesos::Flag;
 
-use crate::{Config, FailureDetection, RateLimits};
+use crate::{FailureDetection, MasterConfig, RateLimits};
 
-pub(super) fn of(config: &Config, (hostname, bound): (&str, SocketAddr)) -> Vec<Flag> {
+pub(super) fn from_config(
+    config: &MasterConfig,
+    (hostname, bound): (&str, SocketAddr),
+) -> Vec<Flag> {
     let mut flags = vec![
         flag("hostname", hostname),
         flag("ip", bound.ip()),

@@ -12,14 +12,14 @@ use axum::response::{IntoResponse as _, Redirect, Response};
 use bytes::Bytes;
 use http::{Method, Uri};
 
-use super::super::access::gate::Call;
-use super::super::http::elsewhere;
+use super::super::access::gate::AuthenticatedCall;
+use super::super::http::leader_redirect;
 use super::legacy_state::{self as render, TaskQuery};
-use super::{Api, changes, messages, metrics, operator};
-use crate::core::state::{Parts, State};
+use super::{MesosApi, changes, messages, metrics, operator};
+use crate::core::state::{MasterStatePage, MasterStateParts};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in super::super) enum Legacy {
+pub(in super::super) enum LegacyEndpoint {
     Health,
     Version,
     Redirect,
@@ -48,8 +48,8 @@ pub(in super::super) enum Legacy {
     DestroyVolumes,
 }
 
-impl Legacy {
-    pub(super) fn of(path: &str) -> Option<Self> {
+impl LegacyEndpoint {
+    pub(super) fn from_path(path: &str) -> Option<Self> {
         Some(match path {
             "/health" => Self::Health,
             "/version" => Self::Version,
@@ -99,9 +99,9 @@ impl Legacy {
 }
 
 pub(super) async fn serve(
-    api: &Api,
-    caller: Arc<Call>,
-    endpoint: Legacy,
+    api: &MesosApi,
+    caller: Arc<AuthenticatedCall>,
+    endpoint: LegacyEndpoint,
     request: Request,
 ) -> Result<Response, Failure> {
     let (head, body) = request.into_parts();
@@ -118,7 +118,10 @@ pub(super) async fn serve(
         return Err(Failure::method(&method, endpoint.methods()));
     }
     let query = Parameters::parse(head.uri.query().unwrap_or_default().as_bytes())?;
-    let has_both = matches!(endpoint, Legacy::Weights | Legacy::Quota | Legacy::Schedule);
+    let has_both = matches!(
+        endpoint,
+        LegacyEndpoint::Weights | LegacyEndpoint::Quota | LegacyEndpoint::Schedule
+    );
     if (method == Method::GET || !has_both)
         && let Some(response) = read(api, &caller, endpoint, &query).await?
     {
@@ -130,79 +133,81 @@ pub(super) async fn serve(
 
 /// `None` for an endpoint that only changes something.
 async fn read(
-    api: &Api,
-    caller: &Arc<Call>,
-    endpoint: Legacy,
+    api: &MesosApi,
+    caller: &Arc<AuthenticatedCall>,
+    endpoint: LegacyEndpoint,
     query: &Parameters,
 ) -> Result<Option<Response>, Failure> {
     let only = |name| query.get(name).map(str::to_owned);
     let response = match endpoint {
-        Legacy::Health => process::respond_object(|object| {
+        LegacyEndpoint::Health => process::respond_object(|object| {
             object.field("healthy", true);
         }),
-        Legacy::Version => process::respond_object(|object| {
+        LegacyEndpoint::Version => process::respond_object(|object| {
             process::write_version(object.field("name", "allotment-master"));
         }),
-        Legacy::Redirect => {
+        LegacyEndpoint::Redirect => {
             let here = || Some(api.core().address.to_string());
             match api.core().leader_elsewhere().unwrap_or_else(here) {
                 // Without a path, because clients treat everything after `//` as the address.
                 Some(leader) => Redirect::temporary(&format!("//{leader}")).into_response(),
-                None => elsewhere(None, &Uri::from_static("/")),
+                None => leader_redirect(None, &Uri::from_static("/")),
             }
         }
-        Legacy::Flags => {
+        LegacyEndpoint::Flags => {
             caller.may(Right::View, Object::Cluster)?;
             process::respond_object(|object| process::write_flags(object, &api.flags))
         }
-        Legacy::Metrics => process::metrics_snapshot(&metrics::read(api, caller).await?),
-        Legacy::Logging => {
+        LegacyEndpoint::Metrics => process::metrics_snapshot(&metrics::read(api, caller).await?),
+        LegacyEndpoint::Logging => {
             if let Some(level) = query.get("level") {
                 caller.audit();
-                caller.about(format!("level {level}"));
+                caller.set_audit_object(format!("level {level}"));
                 caller.may(Right::Operate, Object::Cluster)?;
             }
             process::toggle_logging(query)?
         }
-        Legacy::Files => return Err(operator::no_file(only("path").as_ref(), "path")),
-        Legacy::State => {
+        LegacyEndpoint::Files => return Err(operator::no_file(only("path").as_ref(), "path")),
+        LegacyEndpoint::State => {
             let may_see_flags = caller.caller.can(Right::View, Object::Cluster);
             let (flags, started_at) = (may_see_flags.then(|| api.flags.clone()), api.started_at);
-            let write = move |o: &mut json::Object<'_>, s: &State| {
+            let write = move |o: &mut json::Object<'_>, s: &MasterStatePage| {
                 render::state(o, s, flags.as_deref(), started_at)
             };
-            page(api, caller, Parts::ALL, write).await?
+            page(api, caller, MasterStateParts::ALL, write).await?
         }
-        Legacy::StateSummary => page(api, caller, Parts::ALL, render::summary).await?,
-        Legacy::Agents => {
+        LegacyEndpoint::StateSummary => {
+            page(api, caller, MasterStateParts::ALL, render::summary).await?
+        }
+        LegacyEndpoint::Agents => {
             let id = only("slave_id");
-            page(api, caller, Parts::AGENTS, move |o, s| {
+            page(api, caller, MasterStateParts::AGENTS, move |o, s| {
                 render::agents(o, s, id.as_deref())
             })
             .await?
         }
-        Legacy::Frameworks => {
+        LegacyEndpoint::Frameworks => {
             let id = only("framework_id");
-            page(api, caller, Parts::ALL, move |o, s| {
+            page(api, caller, MasterStateParts::ALL, move |o, s| {
                 render::frameworks(o, s, id.as_deref())
             })
             .await?
         }
-        Legacy::Tasks => {
+        LegacyEndpoint::Tasks => {
             let wanted = TaskQuery::parse(query)?;
-            page(api, caller, Parts::TASKS, move |o, s| {
+            page(api, caller, MasterStateParts::TASKS, move |o, s| {
                 render::tasks(o, s, &wanted)
             })
             .await?
         }
-        Legacy::Roles => {
+        LegacyEndpoint::Roles => {
             let roles = api.roles(caller).await?;
-            page(api, caller, Parts::AGENTS, move |o, s| {
+            page(api, caller, MasterStateParts::AGENTS, move |o, s| {
                 render::roles(o, s, &roles)
             })
             .await?
         }
-        Legacy::Weights => {
+        LegacyEndpoint::Weights => {
             let weights = messages::weights(&api.roles(caller).await?);
             let weights: Vec<Vec<u8>> = weights.iter().map(json::encode).collect();
             respond(
@@ -210,9 +215,13 @@ async fn read(
                 [b"[", weights.join(&b',').as_slice(), b"]"].concat(),
             )
         }
-        Legacy::Quota => Codec::Json.respond(&messages::quota_status(&api.roles(caller).await?)),
-        Legacy::Schedule => Codec::Json.respond(&operator::maintenance(api).await?.0),
-        Legacy::MaintenanceStatus => Codec::Json.respond(&operator::maintenance(api).await?.1),
+        LegacyEndpoint::Quota => {
+            Codec::Json.respond(&messages::quota_status(&api.roles(caller).await?))
+        }
+        LegacyEndpoint::Schedule => Codec::Json.respond(&operator::maintenance(api).await?.0),
+        LegacyEndpoint::MaintenanceStatus => {
+            Codec::Json.respond(&operator::maintenance(api).await?.1)
+        }
         _ => return Ok(None),
     };
     Ok(Some(response))
@@ -220,12 +229,12 @@ async fn read(
 
 /// A JSON object made from parts of the state.
 async fn page(
-    api: &Api,
-    caller: &Arc<Call>,
-    parts: Parts,
-    write: impl FnOnce(&mut json::Object<'_>, &State) + Send + 'static,
+    api: &MesosApi,
+    caller: &Arc<AuthenticatedCall>,
+    parts: MasterStateParts,
+    write: impl FnOnce(&mut json::Object<'_>, &MasterStatePage) + Send + 'static,
 ) -> Result<Response, Failure> {
-    let encode = |state: State| {
+    let encode = |state: MasterStatePage| {
         let mut body = Vec::new();
         json::object(&mut body, |object| write(object, &state));
         body
@@ -234,18 +243,22 @@ async fn page(
 }
 
 /// The v1 call for a request that changes something.
-async fn change(endpoint: Legacy, path: &str, body: Bytes) -> Result<master::Call, Failure> {
+async fn change(
+    endpoint: LegacyEndpoint,
+    path: &str,
+    body: Bytes,
+) -> Result<master::Call, Failure> {
     let (kind, field) = match endpoint {
-        Legacy::Weights => (call::Type::UpdateWeights, "weight_infos"),
-        Legacy::Quota => (call::Type::SetQuota, "quota_request"),
-        Legacy::Schedule => (call::Type::UpdateMaintenanceSchedule, "schedule"),
-        Legacy::MachineDown => (call::Type::StartMaintenance, "machines"),
-        Legacy::MachineUp => (call::Type::StopMaintenance, "machines"),
-        Legacy::Reserve => (call::Type::ReserveResources, "resources"),
-        Legacy::Unreserve => (call::Type::UnreserveResources, "resources"),
-        Legacy::CreateVolumes => (call::Type::CreateVolumes, "volumes"),
-        Legacy::DestroyVolumes => (call::Type::DestroyVolumes, "volumes"),
-        Legacy::Teardown => {
+        LegacyEndpoint::Weights => (call::Type::UpdateWeights, "weight_infos"),
+        LegacyEndpoint::Quota => (call::Type::SetQuota, "quota_request"),
+        LegacyEndpoint::Schedule => (call::Type::UpdateMaintenanceSchedule, "schedule"),
+        LegacyEndpoint::MachineDown => (call::Type::StartMaintenance, "machines"),
+        LegacyEndpoint::MachineUp => (call::Type::StopMaintenance, "machines"),
+        LegacyEndpoint::Reserve => (call::Type::ReserveResources, "resources"),
+        LegacyEndpoint::Unreserve => (call::Type::UnreserveResources, "resources"),
+        LegacyEndpoint::CreateVolumes => (call::Type::CreateVolumes, "volumes"),
+        LegacyEndpoint::DestroyVolumes => (call::Type::DestroyVolumes, "volumes"),
+        LegacyEndpoint::Teardown => {
             let value = Parameters::parse(&body)?
                 .required("frameworkId")?
                 .to_owned();

@@ -9,9 +9,10 @@ use allotment_proto::json::{Object, legacy};
 use allotment_proto::mesos::{Flag, MasterInfo, TaskState};
 use allotment_types::{Resources, Timestamp};
 
-use super::messages::{self, AGENT_CAPABILITIES, grouped, is_active, is_registered, of};
+use super::messages::{self, AGENT_CAPABILITIES, grouped, is_active, is_registered, items_of};
 use crate::core::state::{
-    AgentRow, ExecutorRow, FrameworkRow, Link, OfferRow, State, TaskList, TaskRow,
+    ExecutorRow, LeaderConnectionState, MasterAgentRow, MasterFrameworkRow, MasterStatePage,
+    MasterTaskRow, OfferRow, TaskList,
 };
 
 /// The states that `/state-summary` counts.
@@ -31,12 +32,12 @@ const STATES: [TaskState; 10] = [
 /// `/state`. `flags` is absent if the caller may not see them.
 pub(super) fn state(
     object: &mut Object<'_>,
-    state: &State,
+    state: &MasterStatePage,
     flags: Option<&[Flag]>,
     started_at: Timestamp,
 ) {
     let master = &state.master;
-    let count = |is: fn(&AgentRow) -> bool| state.agents.iter().filter(|row| is(row)).count();
+    let count = |is: fn(&MasterAgentRow) -> bool| state.agents.iter().filter(|row| is(row)).count();
     process::write_version(object);
     object
         .field("start_time", started_at.as_secs_f64())
@@ -53,7 +54,10 @@ pub(super) fn state(
             "deactivated_slaves",
             count(|row| is_registered(row) && !is_active(row)),
         )
-        .field("unreachable_slaves", count(|row| row.link == Link::Ended))
+        .field(
+            "unreachable_slaves",
+            count(|row| row.link == LeaderConnectionState::Ended),
+        )
         .message("domain", master.domain.as_ref())
         .field("leader", master.pid())
         .object("leader_info", |object| leader_info(object, master));
@@ -75,7 +79,7 @@ fn leader_info(object: &mut Object<'_>, master: &MasterInfo) {
 }
 
 /// `/slaves`, or only the agent `id`.
-pub(super) fn agents(object: &mut Object<'_>, state: &State, id: Option<&str>) {
+pub(super) fn agents(object: &mut Object<'_>, state: &MasterStatePage, id: Option<&str>) {
     agent_lists(object, state, id, |object, row| {
         agent(object, row);
         let unreserved = row.total.filter(|_, lot| lot.reserved_for().is_none());
@@ -100,9 +104,9 @@ pub(super) fn agents(object: &mut Object<'_>, state: &State, id: Option<&str>) {
 
 fn agent_lists(
     object: &mut Object<'_>,
-    state: &State,
+    state: &MasterStatePage,
     id: Option<&str>,
-    write: fn(&mut Object<'_>, &AgentRow),
+    write: fn(&mut Object<'_>, &MasterAgentRow),
 ) {
     let wanted = || {
         state
@@ -114,12 +118,12 @@ fn agent_lists(
         .objects("slaves", wanted().filter(|row| is_registered(row)), write)
         .objects(
             "recovered_slaves",
-            wanted().filter(|row| row.link == Link::Recovered),
+            wanted().filter(|row| row.link == LeaderConnectionState::Recovered),
             agent_info,
         );
 }
 
-fn agent_info(object: &mut Object<'_>, row: &AgentRow) {
+fn agent_info(object: &mut Object<'_>, row: &MasterAgentRow) {
     object
         .field("id", row.id.as_str())
         .field("hostname", &row.info.hostname)
@@ -130,7 +134,7 @@ fn agent_info(object: &mut Object<'_>, row: &AgentRow) {
         .message("domain", row.info.domain.as_ref());
 }
 
-fn agent(object: &mut Object<'_>, row: &AgentRow) {
+fn agent(object: &mut Object<'_>, row: &MasterAgentRow) {
     agent_info(object, row);
     let drain_start = row.draining_since.map(Timestamp::as_secs_f64);
     object
@@ -165,38 +169,39 @@ fn agent(object: &mut Object<'_>, row: &AgentRow) {
 }
 
 /// `/frameworks`, or only the framework `id`.
-pub(super) fn frameworks(object: &mut Object<'_>, state: &State, id: Option<&str>) {
+pub(super) fn frameworks(object: &mut Object<'_>, state: &MasterStatePage, id: Option<&str>) {
     let tasks = grouped(&state.tasks, |row| row.framework.as_str());
     let offers = grouped(&state.offers, |row| row.framework.as_str());
     let executors = grouped(&state.executors, |row| row.framework.as_str());
     for (name, is_completed) in [("frameworks", false), ("completed_frameworks", true)] {
         let listed = state.frameworks.iter().filter(|row| {
-            (row.link == Link::Ended) == is_completed && id.is_none_or(|id| id == row.id.as_str())
+            (row.link == LeaderConnectionState::Ended) == is_completed
+                && id.is_none_or(|id| id == row.id.as_str())
         });
         object.objects(name, listed, |object, row| {
             let id = row.id.as_str();
-            let listed = |list| of(&tasks, id).filter(move |task| task.list == list);
+            let listed = |list| items_of(&tasks, id).filter(move |task| task.list == list);
             framework(object, row);
             object
                 .objects("tasks", listed(TaskList::Active), task)
                 .objects("unreachable_tasks", listed(TaskList::Unreachable), task)
                 .objects("completed_tasks", listed(TaskList::Completed), task)
-                .objects("offers", of(&offers, id), offer)
-                .objects("executors", of(&executors, id), executor)
+                .objects("offers", items_of(&offers, id), offer)
+                .objects("executors", items_of(&executors, id), executor)
                 .message("offer_constraints", row.offer_constraints.as_ref());
         });
     }
     object.values("unregistered_frameworks", [""; 0]);
 }
 
-fn framework(object: &mut Object<'_>, row: &FrameworkRow) {
+fn framework(object: &mut Object<'_>, row: &MasterFrameworkRow) {
     let (mut used, mut offered) = (Resources::EMPTY, Resources::EMPTY);
     for (_, used_in_role, offered_in_role) in &row.held {
         used.add(used_in_role);
         offered.add(offered_in_role);
     }
-    let is_connected = row.link == Link::Connected;
-    let is_again = is_connected && row.subscribed_at != Some(row.since);
+    let is_connected = row.link == LeaderConnectionState::Connected;
+    let is_reregistered = is_connected && row.subscribed_at != Some(row.since);
     let since = row.since.as_secs_f64();
     legacy::framework(object, &row.info);
     legacy::labels(object, row.info.labels.as_ref());
@@ -211,15 +216,19 @@ fn framework(object: &mut Object<'_>, row: &FrameworkRow) {
         )
         .field("active", is_connected)
         .field("connected", is_connected)
-        .field("recovered", row.link == Link::Recovered)
+        .field("recovered", row.link == LeaderConnectionState::Recovered)
         .field(
             "registered_time",
             row.subscribed_at.map_or(0.0, Timestamp::as_secs_f64),
         )
-        .optional("reregistered_time", is_again.then_some(since))
+        .optional("reregistered_time", is_reregistered.then_some(since))
         .field(
             "unregistered_time",
-            if row.link == Link::Ended { since } else { 0.0 },
+            if row.link == LeaderConnectionState::Ended {
+                since
+            } else {
+                0.0
+            },
         )
         .object("resources", |object| {
             legacy::resources(object, &used.plus(&offered))
@@ -230,7 +239,7 @@ fn framework(object: &mut Object<'_>, row: &FrameworkRow) {
         });
 }
 
-fn task(object: &mut Object<'_>, row: &TaskRow) {
+fn task(object: &mut Object<'_>, row: &MasterTaskRow) {
     legacy::task(object, &row.to_task(), &row.resources, row.role.as_str());
 }
 
@@ -253,14 +262,14 @@ fn executor(object: &mut Object<'_>, row: &ExecutorRow) {
 }
 
 /// `/state-summary`.
-pub(super) fn summary(object: &mut Object<'_>, state: &State) {
+pub(super) fn summary(object: &mut Object<'_>, state: &MasterStatePage) {
     let by_agent = grouped(&state.tasks, |row| row.agent.as_str());
     let by_framework = grouped(&state.tasks, |row| row.framework.as_str());
     object.field("hostname", state.master.hostname());
     let agents = state.agents.iter().filter(|row| is_registered(row));
     object.objects("slaves", agents, |object, row| {
         agent(object, row);
-        let tasks = of(&by_agent, row.id.as_str());
+        let tasks = items_of(&by_agent, row.id.as_str());
         tally(object, tasks, "framework_ids", |task| {
             task.framework.as_str()
         });
@@ -268,10 +277,10 @@ pub(super) fn summary(object: &mut Object<'_>, state: &State) {
     let frameworks = state
         .frameworks
         .iter()
-        .filter(|row| row.link != Link::Ended);
+        .filter(|row| row.link != LeaderConnectionState::Ended);
     object.objects("frameworks", frameworks, |object, row| {
         framework(object, row);
-        let tasks = of(&by_framework, row.id.as_str());
+        let tasks = items_of(&by_framework, row.id.as_str());
         tally(object, tasks, "slave_ids", |task| task.agent.as_str());
     });
 }
@@ -280,9 +289,9 @@ pub(super) fn summary(object: &mut Object<'_>, state: &State) {
 /// `name`.
 fn tally<'a>(
     object: &mut Object<'_>,
-    tasks: impl Iterator<Item = &'a TaskRow>,
+    tasks: impl Iterator<Item = &'a MasterTaskRow>,
     name: &str,
-    id_of: fn(&TaskRow) -> &str,
+    id_of: fn(&MasterTaskRow) -> &str,
 ) {
     let (mut counts, mut ids) = ([0_usize; STATES.len()], BTreeSet::new());
     for task in tasks {
@@ -330,7 +339,7 @@ impl TaskQuery {
 }
 
 /// `/tasks`, sorted by the time of the launch.
-pub(super) fn tasks(object: &mut Object<'_>, state: &State, query: &TaskQuery) {
+pub(super) fn tasks(object: &mut Object<'_>, state: &MasterStatePage, query: &TaskQuery) {
     let is = |wanted: &Option<String>, id: &str| wanted.as_ref().is_none_or(|wanted| wanted == id);
     let mut rows = Vec::from_iter(&state.tasks);
     rows.retain(|row| {
@@ -348,11 +357,11 @@ pub(super) fn tasks(object: &mut Object<'_>, state: &State, query: &TaskQuery) {
 }
 
 /// `/roles`.
-pub(super) fn roles(object: &mut Object<'_>, state: &State, roles: &[RoleView]) {
+pub(super) fn roles(object: &mut Object<'_>, state: &MasterStatePage, roles: &[RoleView]) {
     let mut reserved: BTreeMap<&str, Vec<ScalarView>> = BTreeMap::new();
     for row in state.agents.iter().filter(|row| is_registered(row)) {
         for (name, lot, value) in row.total.iter() {
-            if let (Some(role), allotment_types::Value::Scalar(amount)) =
+            if let (Some(role), allotment_types::ResourceValue::Scalar(amount)) =
                 (lot.reserved_for(), value)
             {
                 reserved.entry(role.as_str()).or_default().push(ScalarView {

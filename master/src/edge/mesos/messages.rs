@@ -16,7 +16,10 @@ use allotment_proto::{MESOS_VERSION, json, mesos};
 use prost::encoding::{WireType, encode_key, encode_varint, message};
 use prost::{Message, Name};
 
-use crate::core::state::{AgentRow, FrameworkRow, Link, OfferRow, State, TaskList, TaskRow};
+use crate::core::state::{
+    LeaderConnectionState, MasterAgentRow, MasterFrameworkRow, MasterStatePage, MasterTaskRow,
+    OfferRow, TaskList,
+};
 
 /// What every agent supports. There are no resource providers.
 pub(super) const AGENT_CAPABILITIES: [capability::Type; 7] = [
@@ -55,7 +58,7 @@ pub(super) fn encode_with<M: Message + Name>(
 }
 
 /// An encoded `Response.GetState`.
-pub(super) fn get_state(state: &State) -> Vec<u8> {
+pub(super) fn get_state(state: &MasterStatePage) -> Vec<u8> {
     let mut out = Vec::new();
     embed(1, &get_tasks(state), &mut out);
     embed(2, &get_executors(state), &mut out);
@@ -65,7 +68,7 @@ pub(super) fn get_state(state: &State) -> Vec<u8> {
 }
 
 /// An encoded `Response.GetTasks`.
-pub(super) fn get_tasks(state: &State) -> Vec<u8> {
+pub(super) fn get_tasks(state: &MasterStatePage) -> Vec<u8> {
     let mut out = Vec::new();
     for (number, list) in [
         (2, TaskList::Active),
@@ -80,7 +83,7 @@ pub(super) fn get_tasks(state: &State) -> Vec<u8> {
 }
 
 /// An encoded `Response.GetExecutors`.
-pub(super) fn get_executors(state: &State) -> Vec<u8> {
+pub(super) fn get_executors(state: &MasterStatePage) -> Vec<u8> {
     let executors = state.executors.iter().map(|row| get_executors::Executor {
         executor_info: mesos::ExecutorInfo {
             resources: in_both_forms(&row.resources, Some(row.role.as_str())),
@@ -93,7 +96,7 @@ pub(super) fn get_executors(state: &State) -> Vec<u8> {
 }
 
 /// An encoded `Response.GetFrameworks`.
-pub(super) fn get_frameworks(state: &State) -> Vec<u8> {
+pub(super) fn get_frameworks(state: &MasterStatePage) -> Vec<u8> {
     let offers = grouped(&state.offers, |offer| offer.framework.as_str());
     let inverse = grouped(&state.inverse_offers, |offer| {
         offer.framework_id.value.as_str()
@@ -103,11 +106,11 @@ pub(super) fn get_frameworks(state: &State) -> Vec<u8> {
         for row in state
             .frameworks
             .iter()
-            .filter(|f| (f.link == Link::Ended) == is_completed)
+            .filter(|f| (f.link == LeaderConnectionState::Ended) == is_completed)
         {
             let mut listed = framework(row);
-            listed.offers = of(&offers, row.id.as_str()).map(offer).collect();
-            listed.inverse_offers = of(&inverse, row.id.as_str()).cloned().collect();
+            listed.offers = items_of(&offers, row.id.as_str()).map(offer).collect();
+            listed.inverse_offers = items_of(&inverse, row.id.as_str()).cloned().collect();
             listed.offer_constraints.clone_from(&row.offer_constraints);
             for (role, used, offered) in &row.held {
                 listed
@@ -124,7 +127,7 @@ pub(super) fn get_frameworks(state: &State) -> Vec<u8> {
 }
 
 /// An encoded `Response.GetAgents`.
-pub(super) fn get_agents(state: &State) -> Vec<u8> {
+pub(super) fn get_agents(state: &MasterStatePage) -> Vec<u8> {
     let mut out = Vec::new();
     for row in state.agents.iter().filter(|row| is_registered(row)) {
         message::encode(1, &agent(row), &mut out);
@@ -132,7 +135,7 @@ pub(super) fn get_agents(state: &State) -> Vec<u8> {
     for row in state
         .agents
         .iter()
-        .filter(|row| row.link == Link::Recovered)
+        .filter(|row| row.link == LeaderConnectionState::Recovered)
     {
         message::encode(2, &agent_info(row), &mut out);
     }
@@ -140,10 +143,10 @@ pub(super) fn get_agents(state: &State) -> Vec<u8> {
 }
 
 /// Items grouped by a key.
-pub(super) type Groups<'a, T> = BTreeMap<&'a str, Vec<&'a T>>;
+pub(super) type ItemsByKey<'a, T> = BTreeMap<&'a str, Vec<&'a T>>;
 
-pub(super) fn grouped<'a, T>(items: &'a [T], key: impl Fn(&'a T) -> &'a str) -> Groups<'a, T> {
-    let mut groups = Groups::new();
+pub(super) fn grouped<'a, T>(items: &'a [T], key: impl Fn(&'a T) -> &'a str) -> ItemsByKey<'a, T> {
+    let mut groups = ItemsByKey::new();
     for item in items {
         groups.entry(key(item)).or_default().push(item);
     }
@@ -151,14 +154,14 @@ pub(super) fn grouped<'a, T>(items: &'a [T], key: impl Fn(&'a T) -> &'a str) -> 
 }
 
 /// The items of one group.
-pub(super) fn of<'a, T>(
-    groups: &'a Groups<'a, T>,
+pub(super) fn items_of<'a, T>(
+    groups: &'a ItemsByKey<'a, T>,
     key: &str,
 ) -> impl Iterator<Item = &'a T> + use<'a, T> {
     groups.get(key).into_iter().flatten().copied()
 }
 
-pub(super) fn task(row: &TaskRow) -> mesos::Task {
+pub(super) fn task(row: &MasterTaskRow) -> mesos::Task {
     mesos::Task {
         resources: in_both_forms(&row.resources, Some(row.role.as_str())),
         ..row.to_task()
@@ -182,44 +185,48 @@ fn offer(row: &OfferRow) -> mesos::Offer {
 }
 
 /// A framework as events describe it, without offers and resources.
-pub(super) fn framework(row: &FrameworkRow) -> get_frameworks::Framework {
-    let is_connected = row.link == Link::Connected;
-    let is_again = is_connected && row.subscribed_at != Some(row.since);
+pub(super) fn framework(row: &MasterFrameworkRow) -> get_frameworks::Framework {
+    let is_connected = row.link == LeaderConnectionState::Connected;
+    let is_reregistered = is_connected && row.subscribed_at != Some(row.since);
     get_frameworks::Framework {
         framework_info: row.info.clone(),
         active: is_connected,
         connected: is_connected,
-        recovered: row.link == Link::Recovered,
+        recovered: row.link == LeaderConnectionState::Recovered,
         registered_time: row.subscribed_at.map(time_to_wire),
-        reregistered_time: is_again.then(|| time_to_wire(row.since)),
-        unregistered_time: (row.link == Link::Ended).then(|| time_to_wire(row.since)),
+        reregistered_time: is_reregistered.then(|| time_to_wire(row.since)),
+        unregistered_time: (row.link == LeaderConnectionState::Ended)
+            .then(|| time_to_wire(row.since)),
         ..Default::default()
     }
 }
 
 /// Whether Mesos lists an agent among its agents.
-pub(super) fn is_registered(row: &AgentRow) -> bool {
-    matches!(row.link, Link::Connected | Link::Disconnected)
+pub(super) fn is_registered(row: &MasterAgentRow) -> bool {
+    matches!(
+        row.link,
+        LeaderConnectionState::Connected | LeaderConnectionState::Disconnected
+    )
 }
 
-pub(super) fn is_active(row: &AgentRow) -> bool {
-    row.link == Link::Connected && !row.is_deactivated
+pub(super) fn is_active(row: &MasterAgentRow) -> bool {
+    row.link == LeaderConnectionState::Connected && !row.is_deactivated
 }
 
 /// Tools take the agent's address from this.
-pub(super) fn pid(row: &AgentRow) -> String {
+pub(super) fn pid(row: &MasterAgentRow) -> String {
     let address = row.url.trim_start_matches("http://").trim_end_matches('/');
     format!("slave(1)@{address}")
 }
 
-fn agent_info(row: &AgentRow) -> mesos::AgentInfo {
+fn agent_info(row: &MasterAgentRow) -> mesos::AgentInfo {
     mesos::AgentInfo {
         resources: resources_to_wire(&row.total.without_revocable_cpus().declared(), None),
         ..row.info.clone()
     }
 }
 
-pub(super) fn agent(row: &AgentRow) -> get_agents::Agent {
+pub(super) fn agent(row: &MasterAgentRow) -> get_agents::Agent {
     let capability = |kind: capability::Type| Capability {
         r#type: Some(kind.into()),
     };

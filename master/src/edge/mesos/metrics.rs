@@ -8,16 +8,16 @@ use allotment_proto::allot::RoleView;
 use allotment_proto::scheduler::call::Type;
 use tokio::sync::{mpsc, oneshot};
 
-use super::super::access::gate::Call;
-use super::super::driver::Event;
-use super::super::grpc::mismatch;
+use super::super::access::gate::AuthenticatedCall;
+use super::super::driver::CoreLoopEvent;
+use super::super::grpc::reply_mismatch;
 use super::super::http::number;
 use super::super::masters::not_leading;
 use super::super::replica::ToReplica;
 use super::super::timings::Statistics;
 use super::super::{clock, folder};
-use super::{Api, failure, messages};
-use crate::core::{self, ActivityCounts, Reply, Request};
+use super::{MesosApi, failure, messages};
+use crate::core::{self, ActivityCounts, MasterReply, MasterRequest};
 
 /// Mesos' names for the counts of calls.
 const CALLS: [(&str, Type); 12] = [
@@ -39,7 +39,7 @@ const CALLS: [(&str, Type); 12] = [
 ];
 
 /// As in Mesos, a follower reports zero for everything that only the leader knows.
-pub(super) async fn read(api: &Api, caller: &Call) -> Result<Metrics, Failure> {
+pub(super) async fn read(api: &MesosApi, caller: &AuthenticatedCall) -> Result<Metrics, Failure> {
     let is_leader = api.core().leader_elsewhere().is_none();
     let uptime = clock::now().since(api.started_at).as_secs_f64();
     let mut metrics = process::system_metrics();
@@ -50,15 +50,20 @@ pub(super) async fn read(api: &Api, caller: &Call) -> Result<Metrics, Failure> {
     metrics.push(("master/event_queue_messages".to_owned(), number(queued)));
     let (mut reading, mut statistics) = (Box::default(), Statistics::default());
     if is_leader {
-        reading = match api.core().ask(Request::Metrics).await.map_err(failure)? {
-            Reply::Metrics(reading) => reading,
-            _ => return Err(mismatch().into()),
+        reading = match api
+            .core()
+            .request(MasterRequest::Metrics)
+            .await
+            .map_err(failure)?
+        {
+            MasterReply::Metrics(reading) => reading,
+            _ => return Err(reply_mismatch().into()),
         };
-        let asked = ask(events, Event::Statistics).await;
+        let asked = ask(events, CoreLoopEvent::Statistics).await;
         statistics = asked.ok_or_else(|| failure(not_leading(None)))?;
         let roles = api.roles(caller).await?;
         for role in &roles {
-            of_role(role, &roles, &mut metrics);
+            role_metrics(role, &roles, &mut metrics);
         }
     }
     counts(&reading, &mut metrics);
@@ -75,19 +80,19 @@ pub(super) async fn read(api: &Api, caller: &Call) -> Result<Metrics, Failure> {
 /// Sends a query to a loop. Returns `None` if the loop drops it.
 async fn ask<E, T>(
     queue: &mpsc::Sender<E>,
-    question: impl FnOnce(oneshot::Sender<T>) -> E,
+    query: impl FnOnce(oneshot::Sender<T>) -> E,
 ) -> Option<T> {
     let (answer, answered) = oneshot::channel();
-    queue.send(question(answer)).await.ok()?;
+    queue.send(query(answer)).await.ok()?;
     answered.await.ok()
 }
 
 /// The Raft log is reported as Mesos' registrar.
-async fn registrar(api: &Api, statistics: &Statistics, out: &mut Metrics) {
+async fn registrar(api: &MesosApi, statistics: &Statistics, out: &mut Metrics) {
     let data_dir = api.data_dir.clone();
     let bytes = tokio::task::spawn_blocking(move || folder::registry_bytes(&data_dir));
     let members = ask(&api.replica, ToReplica::Inspect).await;
-    let voters = members.map(|it| it.standing.peers.iter().filter(|peer| peer.voter).count());
+    let voters = members.map(|it| it.status.peers.iter().filter(|peer| peer.voter).count());
     let recovery = statistics.timings.recovery.as_secs_f64() * 1e3;
     let all = [
         // A master serves only after it has read its log.
@@ -111,7 +116,7 @@ async fn registrar(api: &Api, statistics: &Statistics, out: &mut Metrics) {
     );
 }
 
-fn activity(reading: &core::Metrics, counts: &ActivityCounts, out: &mut Metrics) {
+fn activity(reading: &core::MasterMetrics, counts: &ActivityCounts, out: &mut Metrics) {
     let calls = |kind: Type| reading.counters.calls_by_type[kind as usize];
     let (to, from) = (counts.to_executors, counts.from_executors);
     // The two readings are not taken at the same instant.
@@ -148,7 +153,7 @@ fn activity(reading: &core::Metrics, counts: &ActivityCounts, out: &mut Metrics)
     }
 }
 
-fn counts(reading: &core::Metrics, out: &mut Metrics) {
+fn counts(reading: &core::MasterMetrics, out: &mut Metrics) {
     let counters = &reading.counters;
     let active = reading.agents_active - reading.agents_deactivated;
     let valid_updates = counters.updates_received - counters.updates_invalid;
@@ -218,7 +223,7 @@ fn counts(reading: &core::Metrics, out: &mut Metrics) {
     out.push(("allocator/mesos/allocation_runs".to_owned(), runs));
 }
 
-fn resources(reading: &core::Metrics, statistics: &Statistics, out: &mut Metrics) {
+fn resources(reading: &core::MasterMetrics, statistics: &Statistics, out: &mut Metrics) {
     let mut add = |name: &str, (total, used): (f64, f64)| {
         let fraction = if total > 0.0 { used / total } else { 0.0 };
         for (suffix, value) in [("total", total), ("used", used), ("percent", fraction)] {
@@ -251,7 +256,7 @@ fn resources(reading: &core::Metrics, statistics: &Statistics, out: &mut Metrics
     }
 }
 
-fn of_role(role: &RoleView, roles: &[RoleView], out: &mut Metrics) {
+fn role_metrics(role: &RoleView, roles: &[RoleView], out: &mut Metrics) {
     let name = &role.name;
     out.push((
         format!("allocator/mesos/roles/{name}/shares/dominant"),

@@ -35,26 +35,26 @@ use axum::response::{IntoResponse as _, Response};
 use http::StatusCode;
 use tokio::sync::{Semaphore, mpsc};
 
-use super::access::gate::Call;
+use super::access::gate::AuthenticatedCall;
 use super::clock;
 use super::grpc::CoreService;
-use super::http::elsewhere;
+use super::http::leader_redirect;
 use super::replica::ToReplica;
 use super::schedulers::Schedulers;
-use crate::Config;
+use crate::MasterConfig;
 pub(super) use events::size_of_change;
-use legacy::Legacy;
+use legacy::LegacyEndpoint;
 
 /// How many requests may hold a copy of the state. Others wait.
 const READERS_MAX: usize = 2;
 
 /// Shared by all requests.
 #[derive(Debug)]
-pub(super) struct Api {
+pub(super) struct MesosApi {
     schedulers: Schedulers,
     replica: mpsc::Sender<ToReplica>,
     data_dir: PathBuf,
-    streams: scheduler::Streams,
+    streams: scheduler::SchedulerStreams,
     readers: Arc<Semaphore>,
     flags: Vec<Flag>,
     heartbeat_interval: Duration,
@@ -63,26 +63,28 @@ pub(super) struct Api {
 
 /// The endpoint that a path is routed to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Endpoint {
+pub(super) enum MesosEndpoint {
     Scheduler,
     Operator,
-    Legacy(Legacy),
+    Legacy(LegacyEndpoint),
 }
 
-impl Endpoint {
-    pub(super) fn of(path: &str) -> Option<Self> {
+impl MesosEndpoint {
+    pub(super) fn from_path(path: &str) -> Option<Self> {
         match api::endpoint(path, &["/master"]) {
             "/api/v1/scheduler" => Some(Self::Scheduler),
             "/api/v1" => Some(Self::Operator),
-            path => Legacy::of(path).map(Self::Legacy),
+            path => LegacyEndpoint::from_path(path).map(Self::Legacy),
         }
     }
 
     /// The permission that a caller needs in some role to reach the handler.
-    pub(super) const fn right(self) -> Option<Right> {
+    pub(super) const fn required_permission(self) -> Option<Right> {
         match self {
             Self::Scheduler => Some(Right::Run),
-            Self::Legacy(Legacy::Health | Legacy::Version | Legacy::Redirect) => None,
+            Self::Legacy(
+                LegacyEndpoint::Health | LegacyEndpoint::Version | LegacyEndpoint::Redirect,
+            ) => None,
             Self::Operator | Self::Legacy(_) => Some(Right::View),
         }
     }
@@ -91,31 +93,31 @@ impl Endpoint {
         !matches!(
             self,
             Self::Legacy(
-                Legacy::Health
-                    | Legacy::Version
-                    | Legacy::Redirect
-                    | Legacy::Flags
-                    | Legacy::Metrics
-                    | Legacy::Logging
+                LegacyEndpoint::Health
+                    | LegacyEndpoint::Version
+                    | LegacyEndpoint::Redirect
+                    | LegacyEndpoint::Flags
+                    | LegacyEndpoint::Metrics
+                    | LegacyEndpoint::Logging
             )
         )
     }
 }
 
-impl Api {
+impl MesosApi {
     pub(super) fn new(
         schedulers: Schedulers,
         replica: mpsc::Sender<ToReplica>,
-        config: &Config,
+        config: &MasterConfig,
         address: (&str, SocketAddr),
     ) -> Self {
         Self {
             schedulers,
             replica,
             data_dir: config.data_dir.clone(),
-            streams: scheduler::Streams::default(),
+            streams: scheduler::SchedulerStreams::default(),
             readers: Arc::new(Semaphore::new(READERS_MAX)),
-            flags: flags::of(config, address),
+            flags: flags::from_config(config, address),
             heartbeat_interval: config.heartbeat_interval,
             started_at: clock::now(),
         }
@@ -127,25 +129,32 @@ impl Api {
 }
 
 /// Serves a request for one of Mesos' paths, and forwards any other to the next handler.
-pub(super) async fn serve(State(api): State<Arc<Api>>, request: Request, next: Next) -> Response {
-    let endpoint = Endpoint::of(request.uri().path());
-    let call = request.extensions().get::<Arc<Call>>().cloned();
+pub(super) async fn serve(
+    State(api): State<Arc<MesosApi>>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let endpoint = MesosEndpoint::from_path(request.uri().path());
+    let call = request
+        .extensions()
+        .get::<Arc<AuthenticatedCall>>()
+        .cloned();
     let (Some(endpoint), Some(call)) = (endpoint, call) else {
         return next.run(request).await;
     };
     if endpoint.needs_leader() {
         if let Some(leader) = api.core().leader_elsewhere() {
-            return elsewhere(leader.as_deref(), request.uri());
+            return leader_redirect(leader.as_deref(), request.uri());
         }
         if api.core().handover.has_begun() {
             return unavailable("the master is stopping; try again").into_response();
         }
     }
     let answer = match endpoint {
-        Endpoint::Scheduler => scheduler::serve(&api, call, request).await,
+        MesosEndpoint::Scheduler => scheduler::serve(&api, call, request).await,
         // Boxed, so that the frequent calls above do not copy their large futures.
-        Endpoint::Operator => Box::pin(operator::serve(&api, call, request)).await,
-        Endpoint::Legacy(legacy) => Box::pin(legacy::serve(&api, call, legacy, request)).await,
+        MesosEndpoint::Operator => Box::pin(operator::serve(&api, call, request)).await,
+        MesosEndpoint::Legacy(legacy) => Box::pin(legacy::serve(&api, call, legacy, request)).await,
     };
     answer.unwrap_or_else(Failure::into_response)
 }
@@ -167,7 +176,7 @@ fn failure(status: tonic::Status) -> Failure {
 }
 
 /// Sets the version and capabilities that Mesos' clients expect of a master.
-fn present(info: &mut MasterInfo) {
+fn set_mesos_version(info: &mut MasterInfo) {
     use master_info::capability::Type;
     info.version = Some(MESOS_VERSION.to_owned());
     let capability = |kind: Type| mesos::master_info::Capability {

@@ -11,15 +11,15 @@ use axum::extract::Request;
 use axum::response::{IntoResponse as _, Response};
 use http::{Method, StatusCode};
 
-use super::super::access::gate::Call;
-use super::super::grpc::mismatch;
-use super::{Api, changes, events, failure, messages, metrics};
-use crate::core::state::{Parts, State};
-use crate::core::{Reply, Request as Asked};
+use super::super::access::gate::AuthenticatedCall;
+use super::super::grpc::reply_mismatch;
+use super::{MesosApi, changes, events, failure, messages, metrics};
+use crate::core::state::{MasterStatePage, MasterStateParts};
+use crate::core::{MasterReply, MasterRequest as Asked};
 
 pub(super) async fn serve(
-    api: &Api,
-    caller: Arc<Call>,
+    api: &MesosApi,
+    caller: Arc<AuthenticatedCall>,
     request: Request,
 ) -> Result<Response, Failure> {
     let (head, body) = request.into_parts();
@@ -34,12 +34,12 @@ pub(super) async fn serve(
     }
     let codec = Codec::of_response(&head.headers)?;
     // With the number of the field in `Response`.
-    let (parts, number, encode): (_, _, fn(&State) -> Vec<u8>) = match call.r#type() {
-        Type::GetState => (Parts::ALL, 9, messages::get_state),
-        Type::GetAgents => (Parts::AGENTS, 10, messages::get_agents),
-        Type::GetFrameworks => (Parts::FRAMEWORKS, 11, messages::get_frameworks),
-        Type::GetExecutors => (Parts::AGENTS, 12, messages::get_executors),
-        Type::GetTasks => (Parts::TASKS, 13, messages::get_tasks),
+    let (parts, number, encode): (_, _, fn(&MasterStatePage) -> Vec<u8>) = match call.r#type() {
+        Type::GetState => (MasterStateParts::ALL, 9, messages::get_state),
+        Type::GetAgents => (MasterStateParts::AGENTS, 10, messages::get_agents),
+        Type::GetFrameworks => (MasterStateParts::FRAMEWORKS, 11, messages::get_frameworks),
+        Type::GetExecutors => (MasterStateParts::AGENTS, 12, messages::get_executors),
+        Type::GetTasks => (MasterStateParts::TASKS, 13, messages::get_tasks),
         Type::GetQuota => {
             let quota = messages::get_quota(&api.roles(&caller).await?);
             let body = messages::encode_with(codec, &response_to(&call), 19, quota);
@@ -68,8 +68,8 @@ fn response_to(call: &master::Call) -> master::Response {
 
 /// The response to a read that is small. `None` for any other call.
 async fn read(
-    api: &Api,
-    caller: &Arc<Call>,
+    api: &MesosApi,
+    caller: &Arc<AuthenticatedCall>,
     call: &master::Call,
 ) -> Result<Option<master::Response>, Failure> {
     let mut out = response_to(call);
@@ -105,9 +105,9 @@ async fn read(
             ));
         }
         Type::GetOperations => {
-            let parts = Parts {
+            let parts = MasterStateParts {
                 tasks: false,
-                ..Parts::ALL
+                ..MasterStateParts::ALL
             };
             let mut operations = api.read(caller, parts, |state| state.operations).await?;
             for operation in &mut operations {
@@ -129,7 +129,9 @@ async fn read(
             out.get_weights = Some(response::GetWeights { weight_infos });
         }
         Type::GetMaster => {
-            let state = api.read(caller, Parts::NONE, |state| state).await?;
+            let state = api
+                .read(caller, MasterStateParts::NONE, |state| state)
+                .await?;
             out.get_master = Some(response::GetMaster {
                 master_info: Some(state.master),
                 start_time: Some(api.started_at.as_secs_f64()),
@@ -159,14 +161,14 @@ pub(super) fn no_file(path: Option<&String>, field: &str) -> Failure {
     Failure::new(StatusCode::NOT_FOUND, message)
 }
 
-pub(super) async fn maintenance(api: &Api) -> Result<(Schedule, ClusterStatus), Failure> {
+pub(super) async fn maintenance(api: &MesosApi) -> Result<(Schedule, ClusterStatus), Failure> {
     match api
         .core()
-        .ask(Asked::GetMaintenance)
+        .request(Asked::GetMaintenance)
         .await
         .map_err(failure)?
     {
-        Reply::Maintenance(schedule, status) => Ok((schedule, status)),
-        _ => Err(mismatch().into()),
+        MasterReply::Maintenance(schedule, status) => Ok((schedule, status)),
+        _ => Err(reply_mismatch().into()),
     }
 }

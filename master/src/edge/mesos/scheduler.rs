@@ -16,44 +16,44 @@ use futures_util::{StreamExt as _, stream};
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use tracing::warn;
 
-use super::super::access::gate::Call;
-use super::super::driver::Event;
-use super::super::grpc::{mismatch, stopping};
-use super::super::outbox::Probe;
-use super::super::schedulers::Connection;
-use super::{Api, calls, failure, present, unavailable};
-use crate::core::state::Link;
-use crate::core::{Input, Reply, Request as Asked};
+use super::super::access::gate::AuthenticatedCall;
+use super::super::driver::CoreLoopEvent;
+use super::super::grpc::{reply_mismatch, stopping};
+use super::super::outbox::OutboxProbe;
+use super::super::schedulers::SchedulerConnection;
+use super::{MesosApi, calls, failure, set_mesos_version, unavailable};
+use crate::core::state::LeaderConnectionState;
+use crate::core::{MasterInput, MasterReply, MasterRequest as Asked};
 
 const STREAM_ID: &str = "mesos-stream-id";
 
 /// The open subscriptions, by stream id.
 #[derive(Debug, Default)]
-pub(super) struct Streams(Mutex<BTreeMap<String, Arc<Stream>>>);
+pub(super) struct SchedulerStreams(Mutex<BTreeMap<String, Arc<SchedulerStream>>>);
 
-impl Streams {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Arc<Stream>>> {
+impl SchedulerStreams {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Arc<SchedulerStream>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 #[derive(Debug)]
-struct Stream {
-    connection: Arc<Connection>,
+struct SchedulerStream {
+    connection: Arc<SchedulerConnection>,
     /// Set before SUBSCRIBED is sent.
     framework: OnceLock<String>,
-    events: Probe<scheduler::Event>,
+    events: OutboxProbe<scheduler::Event>,
 }
 
-impl Stream {
+impl SchedulerStream {
     fn belongs_to(&self, framework: &str) -> bool {
         self.framework.get().is_some_and(|own| own == framework) && self.events.is_open()
     }
 }
 
 pub(super) async fn serve(
-    api: &Arc<Api>,
-    caller: Arc<Call>,
+    api: &Arc<MesosApi>,
+    caller: Arc<AuthenticatedCall>,
     request: Request,
 ) -> Result<Response, Failure> {
     let (head, body) = request.into_parts();
@@ -88,9 +88,9 @@ pub(super) async fn serve(
     // These two calls are persisted before the response is sent.
     if matches!(kind, call::Type::UpdateFramework | call::Type::Teardown) {
         let asked = Asked::FrameworkCall(conn, Box::new(call));
-        api.core().ask(asked).await.map_err(failure)?;
+        api.core().request(asked).await.map_err(failure)?;
     } else {
-        send(api, Input::FrameworkCall { conn, call }).await?;
+        send(api, MasterInput::FrameworkCall { conn, call }).await?;
     }
     Ok(match kind {
         call::Type::UpdateFramework => StatusCode::OK,
@@ -99,18 +99,22 @@ pub(super) async fn serve(
     .into_response())
 }
 
-async fn send(api: &Api, input: Input) -> Result<(), Failure> {
-    let sent = api.core().events.send(Event::Input(Box::new(input))).await;
+async fn send(api: &MesosApi, input: MasterInput) -> Result<(), Failure> {
+    let sent = api
+        .core()
+        .events
+        .send(CoreLoopEvent::Input(Box::new(input)))
+        .await;
     sent.map_err(|_| stopping().into())
 }
 
 /// The subscription that a call belongs to.
 async fn connection_of(
-    api: &Api,
-    caller: &Call,
+    api: &MesosApi,
+    caller: &AuthenticatedCall,
     headers: &HeaderMap,
     call: &scheduler::Call,
-) -> Result<Arc<Connection>, Failure> {
+) -> Result<Arc<SchedulerConnection>, Failure> {
     let framework = call.framework_id.as_ref().map_or("", |id| &id.value);
     let named = headers
         .get(STREAM_ID)
@@ -125,7 +129,7 @@ async fn connection_of(
     Ok(Arc::clone(&stream.connection))
 }
 
-fn other_principal(caller: &Call, framework: &str) -> Failure {
+fn other_principal(caller: &AuthenticatedCall, framework: &str) -> Failure {
     Failure::bad_request(format!(
         "field `framework_id`: framework {framework} was subscribed by another principal than {}; \
          use the credentials of the subscription",
@@ -134,7 +138,12 @@ fn other_principal(caller: &Call, framework: &str) -> Failure {
 }
 
 /// Explains why a call has no subscription, in the order of Mesos' checks and with Mesos' messages.
-async fn diagnose(api: &Api, caller: &Call, framework: &str, stream_id: Option<&str>) -> Failure {
+async fn diagnose(
+    api: &MesosApi,
+    caller: &AuthenticatedCall,
+    framework: &str,
+    stream_id: Option<&str>,
+) -> Failure {
     let unknown = || {
         Failure::bad_request(format!(
             "Framework cannot be found: field `framework_id` is \"{framework:.100}\"; subscribe first"
@@ -143,9 +152,9 @@ async fn diagnose(api: &Api, caller: &Call, framework: &str, stream_id: Option<&
     let Ok(id) = FrameworkId::parse(framework) else {
         return unknown();
     };
-    let row = match api.core().ask(Asked::GetFramework(id)).await {
-        Ok(Reply::Framework(row)) => row,
-        Ok(_) => return mismatch().into(),
+    let row = match api.core().request(Asked::GetFramework(id)).await {
+        Ok(MasterReply::Framework(row)) => row,
+        Ok(_) => return reply_mismatch().into(),
         Err(status) if status.code() == tonic::Code::NotFound => return unknown(),
         Err(status) => return failure(status),
     };
@@ -153,7 +162,7 @@ async fn diagnose(api: &Api, caller: &Call, framework: &str, stream_id: Option<&
     if name.is_some() && name != row.info.principal.as_deref() {
         return other_principal(caller, framework);
     }
-    if row.link != Link::Connected {
+    if row.link != LeaderConnectionState::Connected {
         let message = format!("Framework is not subscribed: send SUBSCRIBE for {framework} first");
         return Failure::new(StatusCode::FORBIDDEN, message);
     }
@@ -179,8 +188,8 @@ async fn diagnose(api: &Api, caller: &Call, framework: &str, stream_id: Option<&
 }
 
 async fn subscribe(
-    api: &Arc<Api>,
-    caller: Arc<Call>,
+    api: &Arc<MesosApi>,
+    caller: Arc<AuthenticatedCall>,
     headers: &HeaderMap,
     mut call: scheduler::Call,
 ) -> Result<Response, Failure> {
@@ -191,7 +200,7 @@ async fn subscribe(
     }
     let (connection, mut events, dropped) = api.schedulers.open(Arc::clone(&caller)).await?;
     let (id, conn) = (uuid::Uuid::new_v4().to_string(), connection.conn);
-    let stream = Arc::new(Stream {
+    let stream = Arc::new(SchedulerStream {
         connection: Arc::clone(&connection),
         framework: OnceLock::new(),
         events: events.probe(),
@@ -208,12 +217,12 @@ async fn subscribe(
             _ = revoked => {}
         }
         // If the loop has stopped, the connection no longer exists.
-        let _ = send(&shared, Input::FrameworkClosed { conn }).await;
+        let _ = send(&shared, MasterInput::FrameworkClosed { conn }).await;
         shared.streams.lock().remove(&key);
     });
     call.mesos_semantics = Some(true);
     let call = api.schedulers.prepare(&connection, &caller, call).await;
-    send(api, Input::FrameworkCall { conn, call }).await?;
+    send(api, MasterInput::FrameworkCall { conn, call }).await?;
     // SUBSCRIBED or ERROR, unless the master lost its leadership meanwhile.
     let first = match events.next().await {
         Some(Ok(event)) => event,
@@ -230,7 +239,7 @@ async fn subscribe(
         }
     });
     let later = events.filter_map(|event| std::future::ready(event.ok()));
-    let mut writer = Writer {
+    let mut writer = EventRecordWriter {
         codec,
         stream,
         n_dropped_calls: 0,
@@ -244,13 +253,13 @@ async fn subscribe(
 }
 
 /// Turns the core's events into Mesos' records.
-struct Writer {
+struct EventRecordWriter {
     codec: Codec,
-    stream: Arc<Stream>,
+    stream: Arc<SchedulerStream>,
     n_dropped_calls: u64,
 }
 
-impl Writer {
+impl EventRecordWriter {
     /// `None` for an event that Mesos does not have. Strict clients fail on unknown fields, so
     /// Allotment's own are removed.
     fn record(&mut self, mut event: scheduler::Event) -> Option<Bytes> {
@@ -275,7 +284,7 @@ impl Writer {
             .as_mut()
             .and_then(|s| s.master_info.as_mut())
         {
-            present(info);
+            set_mesos_version(info);
         }
         if let Some(offers) = &mut event.offers {
             if offers.offers.is_empty() {

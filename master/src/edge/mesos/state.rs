@@ -10,35 +10,39 @@ use allotment_security::{Caller, Object, Right};
 use http::StatusCode;
 use tonic::Status;
 
-use super::super::access::gate::Call;
-use super::super::grpc::mismatch;
-use super::{Api, failure, present, unavailable};
-use crate::core::state::{Cursor, FrameworkRow, Parts, State, StateQuery, TaskRow};
-use crate::core::{Reply, Request};
+use super::super::access::gate::AuthenticatedCall;
+use super::super::grpc::reply_mismatch;
+use super::{MesosApi, failure, set_mesos_version, unavailable};
+use crate::core::state::{
+    MasterFrameworkRow, MasterStateCursor, MasterStatePage, MasterStateParts, MasterTaskRow,
+    StateQuery,
+};
+use crate::core::{MasterReply, MasterRequest};
 
-pub(super) fn sees_role(caller: &Caller, role: &str) -> bool {
+pub(super) fn can_view_role(caller: &Caller, role: &str) -> bool {
     caller.can(Right::View, Object::Role(role))
 }
 
-pub(super) fn sees_task(caller: &Caller, task: &TaskRow) -> bool {
+pub(super) fn can_view_task(caller: &Caller, task: &MasterTaskRow) -> bool {
     let owner = task.owner.as_deref();
     caller.can_access_task(Right::View, task.id.as_str(), task.role.as_str(), owner)
 }
 
-pub(super) fn sees_framework(caller: &Caller, framework: &FrameworkRow) -> bool {
+pub(super) fn can_view_framework(caller: &Caller, framework: &MasterFrameworkRow) -> bool {
     let mut roles = framework.roles.iter();
-    caller.can(Right::View, Object::Cluster) || roles.any(|role| sees_role(caller, role.as_str()))
+    caller.can(Right::View, Object::Cluster)
+        || roles.any(|role| can_view_role(caller, role.as_str()))
 }
 
 /// Removes other teams' data from a visible framework.
-pub(super) fn restrict_framework(caller: &Caller, framework: &mut FrameworkRow) {
+pub(super) fn restrict_framework(caller: &Caller, framework: &mut MasterFrameworkRow) {
     framework
         .held
-        .retain(|(role, ..)| sees_role(caller, role.as_str()));
+        .retain(|(role, ..)| can_view_role(caller, role.as_str()));
     if !framework
         .roles
         .iter()
-        .all(|role| sees_role(caller, role.as_str()))
+        .all(|role| can_view_role(caller, role.as_str()))
     {
         framework.offer_constraints = None;
     }
@@ -46,26 +50,29 @@ pub(super) fn restrict_framework(caller: &Caller, framework: &mut FrameworkRow) 
 
 /// Agents are visible to everyone who may view anything, as in the native API. A shared framework is
 /// visible to those who have tasks in it.
-fn restrict(caller: &Caller, state: &mut State) {
+fn restrict(caller: &Caller, state: &mut MasterStatePage) {
     if caller.can(Right::View, Object::Cluster) {
         return;
     }
-    state.tasks.retain(|task| sees_task(caller, task));
+    state.tasks.retain(|task| can_view_task(caller, task));
     state
         .offers
-        .retain(|offer| sees_role(caller, offer.role.as_str()));
+        .retain(|offer| can_view_role(caller, offer.role.as_str()));
     state
         .executors
-        .retain(|executor| sees_role(caller, executor.role.as_str()));
+        .retain(|executor| can_view_role(caller, executor.role.as_str()));
     let with_tasks: BTreeSet<_> = state.tasks.iter().map(|task| &task.framework).collect();
     state
         .frameworks
-        .retain(|f| with_tasks.contains(&f.id) || sees_framework(caller, f));
+        .retain(|f| with_tasks.contains(&f.id) || can_view_framework(caller, f));
     for framework in &mut state.frameworks {
         restrict_framework(caller, framework);
     }
-    let is_own = |f: &&FrameworkRow| {
-        !f.roles.is_empty() && f.roles.iter().all(|role| sees_role(caller, role.as_str()))
+    let is_own = |f: &&MasterFrameworkRow| {
+        !f.roles.is_empty()
+            && f.roles
+                .iter()
+                .all(|role| can_view_role(caller, role.as_str()))
     };
     let own = state.frameworks.iter().filter(is_own);
     let own: BTreeSet<&str> = own.map(|framework| framework.id.as_str()).collect();
@@ -92,39 +99,42 @@ fn add_ancestors(roles: &mut Vec<RoleView>) {
     roles.sort_by(|a, b| a.name.cmp(&b.name));
 }
 
-fn page_of(reply: Result<Reply, Status>) -> Result<State, Failure> {
+fn page_of(reply: Result<MasterReply, Status>) -> Result<MasterStatePage, Failure> {
     match reply.map_err(failure)? {
-        Reply::State(page) => Ok(*page),
-        _ => Err(mismatch().into()),
+        MasterReply::State(page) => Ok(*page),
+        _ => Err(reply_mismatch().into()),
     }
 }
 
-impl Api {
+impl MesosApi {
     /// Reads parts of the state, and calls `encode` with what the caller may see.
     pub(super) async fn read<T: Send + 'static>(
         &self,
-        call: &Arc<Call>,
-        parts: Parts,
-        encode: impl FnOnce(State) -> T + Send + 'static,
+        call: &Arc<AuthenticatedCall>,
+        parts: MasterStateParts,
+        encode: impl FnOnce(MasterStatePage) -> T + Send + 'static,
     ) -> Result<T, Failure> {
-        let first = |query| self.core().ask(Request::State(query));
+        let first = |query| self.core().request(MasterRequest::State(query));
         self.read_with(call, parts, first, encode).await
     }
 
     /// Like [`Self::read`], with another request for the first page.
-    pub(super) async fn read_with<T: Send + 'static, F: Future<Output = Result<Reply, Status>>>(
+    pub(super) async fn read_with<
+        T: Send + 'static,
+        F: Future<Output = Result<MasterReply, Status>>,
+    >(
         &self,
-        call: &Arc<Call>,
-        parts: Parts,
+        call: &Arc<AuthenticatedCall>,
+        parts: MasterStateParts,
         first: impl FnOnce(StateQuery) -> F,
-        encode: impl FnOnce(State) -> T + Send + 'static,
+        encode: impl FnOnce(MasterStatePage) -> T + Send + 'static,
     ) -> Result<T, Failure> {
-        let turn = Arc::clone(&self.readers).acquire_owned().await;
-        let cursor = Cursor::Start;
+        let permit = Arc::clone(&self.readers).acquire_owned().await;
+        let cursor = MasterStateCursor::Start;
         let mut state = page_of(first(StateQuery { parts, cursor }).await)?;
         while let Some(cursor) = state.next.take() {
-            let next = Request::State(StateQuery { parts, cursor });
-            let page = page_of(self.core().ask(next).await)?;
+            let next = MasterRequest::State(StateQuery { parts, cursor });
+            let page = page_of(self.core().request(next).await)?;
             if page.master.id != state.master.id {
                 return Err(unavailable(
                     "the leader changed during the request; try again",
@@ -132,10 +142,10 @@ impl Api {
             }
             state.append(page);
         }
-        present(&mut state.master);
+        set_mesos_version(&mut state.master);
         let call = Arc::clone(call);
         let encoded = tokio::task::spawn_blocking(move || {
-            let _turn = turn;
+            let _permit = permit;
             restrict(&call.caller, &mut state);
             encode(state)
         });
@@ -146,13 +156,17 @@ impl Api {
     }
 
     /// The roles that the caller may see, including the ancestors of those in use.
-    pub(super) async fn roles(&self, call: &Call) -> Result<Vec<RoleView>, Failure> {
-        let Reply::Roles(mut roles) = self.core().ask(Request::ListRoles).await.map_err(failure)?
+    pub(super) async fn roles(&self, call: &AuthenticatedCall) -> Result<Vec<RoleView>, Failure> {
+        let MasterReply::Roles(mut roles) = self
+            .core()
+            .request(MasterRequest::ListRoles)
+            .await
+            .map_err(failure)?
         else {
-            return Err(mismatch().into());
+            return Err(reply_mismatch().into());
         };
         add_ancestors(&mut roles);
-        roles.retain(|role| sees_role(&call.caller, &role.name));
+        roles.retain(|role| can_view_role(&call.caller, &role.name));
         Ok(roles)
     }
 }

@@ -15,7 +15,7 @@ use std::time::Duration;
 use allotment_proto::allot::relay_event::Event;
 use allotment_proto::allot::relay_server::{Relay, RelayServer};
 use allotment_proto::allot::{RelayData, RelayEvent, RelayRequest};
-use allotment_security::{Caller, Kind, Object, Right};
+use allotment_security::{Caller, Object, PrincipalKind, Right};
 use bytes::BytesMut;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
@@ -23,10 +23,10 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::access::gate::Call;
+use super::access::gate::AuthenticatedCall;
 use super::grpc::CoreService;
-pub(super) use ports::Ports;
-use probe::Probe;
+pub(super) use ports::RelayPorts;
+use probe::ReachabilityProbe;
 
 /// The route of the service.
 pub(super) const PATH: &str = "/allot.v1.Relay/{*method}";
@@ -43,33 +43,33 @@ const MESSAGE_LEN_MAX: usize = 2 * CHUNK_LEN;
 /// After a failure to accept, such as too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-type Outgoing<T> = mpsc::Sender<Result<T, Status>>;
+type RelaySender<T> = mpsc::Sender<Result<T, Status>>;
 
 /// An agent's `Carry` call.
 #[derive(Debug)]
-struct Carrier {
+struct RelayCarrier {
     incoming: Streaming<RelayData>,
-    outgoing: Outgoing<RelayData>,
-    call: Arc<Call>,
+    outgoing: RelaySender<RelayData>,
+    call: Arc<AuthenticatedCall>,
 }
 
 #[derive(Debug, Clone)]
-pub(super) struct RelayService(Arc<Shared>);
+pub(super) struct RelayService(Arc<RelayState>);
 
 #[derive(Debug)]
-struct Shared {
+struct RelayState {
     core: CoreService,
-    ports: Ports,
+    ports: RelayPorts,
     /// Clients that wait for their agent, by connection id.
-    waiting: Mutex<BTreeMap<String, oneshot::Sender<Carrier>>>,
+    waiting: Mutex<BTreeMap<String, oneshot::Sender<RelayCarrier>>>,
     agents: Arc<Semaphore>,
     connections: Arc<Semaphore>,
     probes: Semaphore,
 }
 
 impl RelayService {
-    pub(super) fn server(core: CoreService, ports: Ports) -> RelayServer<Self> {
-        let service = Self(Arc::new(Shared {
+    pub(super) fn server(core: CoreService, ports: RelayPorts) -> RelayServer<Self> {
+        let service = Self(Arc::new(RelayState {
             core,
             ports,
             waiting: Mutex::default(),
@@ -80,7 +80,7 @@ impl RelayService {
         RelayServer::new(service).max_decoding_message_size(MESSAGE_LEN_MAX)
     }
 
-    fn waiting(&self) -> MutexGuard<'_, BTreeMap<String, oneshot::Sender<Carrier>>> {
+    fn waiting(&self) -> MutexGuard<'_, BTreeMap<String, oneshot::Sender<RelayCarrier>>> {
         self.0
             .waiting
             .lock()
@@ -88,7 +88,7 @@ impl RelayService {
     }
 
     /// Accepts clients forever. Those beyond the limits are disconnected.
-    async fn accept(&self, listener: TcpListener, events: &Outgoing<RelayEvent>) {
+    async fn accept(&self, listener: TcpListener, events: &RelaySender<RelayEvent>) {
         let own = Arc::new(Semaphore::new(CONNECTIONS_PER_AGENT_MAX));
         loop {
             let Ok((client, _)) = listener.accept().await else {
@@ -127,15 +127,15 @@ const fn event(event: Event) -> RelayEvent {
 }
 
 /// Returns when the caller may no longer be an agent, by the rule for an agent's session.
-async fn revoked(call: &Call) {
+async fn revoked(call: &AuthenticatedCall) {
     let is_admitted = |now: &Caller| match now.kind() {
-        Some(Kind::Agent) => Ok(()),
+        Some(PrincipalKind::Agent) => Ok(()),
         _ => now.may(Right::Run, Object::Something),
     };
-    call.until(is_admitted).await;
+    call.until_revoked(is_admitted).await;
 }
 
-impl Carrier {
+impl RelayCarrier {
     /// Copies bytes until the agent closes its side, or either side fails.
     async fn carry(mut self, client: TcpStream) {
         let _ = client.set_nodelay(true);
@@ -182,10 +182,10 @@ impl Relay for RelayService {
         &self,
         request: Request<RelayRequest>,
     ) -> Result<Response<Self::ListenStream>, Status> {
-        self.0.core.open_soon(request.metadata()).await?;
-        let call = Call::of(&request);
+        self.0.core.wait_for_leadership(request.metadata()).await?;
+        let call = AuthenticatedCall::of(&request);
         let request = request.into_inner();
-        let probe = Probe::of(&request)?;
+        let probe = ReachabilityProbe::from_request(&request)?;
         let (events, stream) = mpsc::channel(16);
         let response = Response::new(ReceiverStream::new(stream));
         // A probe that times out would delay every failover of an agent that was relayed before.
@@ -207,13 +207,13 @@ impl Relay for RelayService {
         let (url, listener) = self.0.ports.open(request.preferred_port)?;
         let _ = events.try_send(Ok(RelayEvent {
             event: Some(Event::Url(url)),
-            reason: probe.as_ref().map(Probe::failure),
+            reason: probe.as_ref().map(ReachabilityProbe::failure),
         }));
         let service = self.clone();
         tokio::spawn(async move {
             let becomes_reachable = async {
                 match &probe {
-                    Some(probe) => probe.repeat(&service.0.probes).await,
+                    Some(probe) => probe.retry_until_reachable(&service.0.probes).await,
                     None => std::future::pending().await,
                 }
             };
@@ -233,13 +233,13 @@ impl Relay for RelayService {
         &self,
         request: Request<Streaming<RelayData>>,
     ) -> Result<Response<Self::CarryStream>, Status> {
-        let call = Call::of(&request);
+        let call = AuthenticatedCall::of(&request);
         let mut incoming = request.into_inner();
         let first = tokio::time::timeout(PICKUP_TIMEOUT, incoming.message()).await;
         let first = first.unwrap_or(Ok(None))?.unwrap_or_default();
         let client = self.waiting().remove(first.connection());
         let (outgoing, stream) = mpsc::channel(2);
-        let carrier = Carrier {
+        let carrier = RelayCarrier {
             incoming,
             outgoing,
             call,

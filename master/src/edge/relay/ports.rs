@@ -7,12 +7,12 @@ use std::ops::RangeInclusive;
 use tokio::net::{TcpListener, TcpSocket};
 use tonic::Status;
 
-use crate::config::Config;
+use crate::config::MasterConfig;
 
 const BACKLOG: u32 = 128;
 
 #[derive(Debug)]
-pub(in super::super) struct Ports {
+pub(in super::super) struct RelayPorts {
     ip: IpAddr,
     /// The host in the URLs of relayed agents.
     host: String,
@@ -21,18 +21,21 @@ pub(in super::super) struct Ports {
     preferable: RangeInclusive<u16>,
 }
 
-impl Ports {
+impl RelayPorts {
     /// For a master that advertises `host`.
-    pub(in super::super) fn new(config: &Config, host: &str) -> Self {
+    pub(in super::super) fn new(config: &MasterConfig, host: &str) -> Self {
         let ip = config.listen.ip();
         // Such a master advertises 127.0.0.1, which clients on other machines cannot use.
         let is_nameless = ip.is_unspecified() && config.hostname.is_none();
-        let machine = kernel("kernel/hostname").filter(|_| is_nameless);
+        let machine = read_sysctl("kernel/hostname").filter(|_| is_nameless);
         let range = config.relay_ports.clone();
         Self {
             ip,
             host: machine.unwrap_or_else(|| host.to_owned()),
-            preferable: range.clone().or_else(ephemeral).unwrap_or(32_768..=60_999),
+            preferable: range
+                .clone()
+                .or_else(ephemeral_port_range)
+                .unwrap_or(32_768..=60_999),
             range,
         }
     }
@@ -74,14 +77,14 @@ impl Ports {
     }
 }
 
-fn kernel(setting: &str) -> Option<String> {
+fn read_sysctl(setting: &str) -> Option<String> {
     let text = std::fs::read_to_string(format!("/proc/sys/{setting}")).ok()?;
     Some(text.trim().to_owned())
 }
 
 /// The range from which the kernel picks free ports.
-fn ephemeral() -> Option<RangeInclusive<u16>> {
-    let text = kernel("net/ipv4/ip_local_port_range")?;
+fn ephemeral_port_range() -> Option<RangeInclusive<u16>> {
+    let text = read_sysctl("net/ipv4/ip_local_port_range")?;
     let mut ends = text.split_whitespace().map(str::parse);
     Some(ends.next()?.ok()?..=ends.next()?.ok()?)
 }
@@ -92,15 +95,15 @@ mod tests {
 
     #[tokio::test]
     async fn an_agent_gets_its_port_again_and_none_outside_the_range() {
-        let any = Ports::new(&Config::default(), "master");
+        let any = RelayPorts::new(&MasterConfig::default(), "master");
         let (url, listener) = any.open(Some(5050)).unwrap();
         let port = listener.local_addr().unwrap().port();
         assert_ne!(port, 5050);
-        let config = Config {
+        let config = MasterConfig {
             relay_ports: Some(port..=port),
-            ..Config::default()
+            ..MasterConfig::default()
         };
-        let full = Ports::new(&config, "master").open(None).unwrap_err();
+        let full = RelayPorts::new(&config, "master").open(None).unwrap_err();
         assert!(full.message().contains("--relay-ports"), "{full}");
         drop(listener);
         assert_eq!(any.open(Some(port.into())).unwrap().0, url);

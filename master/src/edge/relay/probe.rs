@@ -22,15 +22,15 @@ const RETRY: ExponentialBackoff =
     ExponentialBackoff::new(Duration::from_secs(10), Duration::from_secs(600));
 
 #[derive(Debug)]
-pub(super) struct Probe {
+pub(super) struct ReachabilityProbe {
     /// `host:port`.
     address: String,
     value: String,
 }
 
-impl Probe {
+impl ReachabilityProbe {
     /// `None` for an agent that always wants a relay.
-    pub(super) fn of(request: &RelayRequest) -> Result<Option<Self>, Status> {
+    pub(super) fn from_request(request: &RelayRequest) -> Result<Option<Self>, Status> {
         let Some(url) = &request.direct_url else {
             return Ok(None);
         };
@@ -58,7 +58,7 @@ impl Probe {
     }
 
     /// Returns once a probe succeeds, so that one failure does not keep an agent on the relay.
-    pub(super) async fn repeat(&self, slots: &Semaphore) {
+    pub(super) async fn retry_until_reachable(&self, slots: &Semaphore) {
         let mut pause = RETRY.first;
         loop {
             tokio::time::sleep(pause).await;
@@ -85,8 +85,8 @@ mod tests {
 
     use super::*;
 
-    fn probe(url: &str, value: &str) -> Result<Option<Probe>, Status> {
-        Probe::of(&RelayRequest {
+    fn probe(url: &str, value: &str) -> Result<Option<ReachabilityProbe>, Status> {
+        ReachabilityProbe::from_request(&RelayRequest {
             direct_url: Some(url.to_owned()),
             probe: Some(value.to_owned()),
             preferred_port: None,

@@ -9,7 +9,7 @@ use tonic::Status;
 const FRAME_LEN: usize = 256 * 1024;
 
 /// Splits a message into frames.
-pub(super) fn cut(message: &allot::RaftMessage) -> Vec<allot::RaftFrame> {
+pub(super) fn split_into_frames(message: &allot::RaftMessage) -> Vec<allot::RaftFrame> {
     let mut rest = Bytes::from(message.encode_to_vec());
     let mut frames = Vec::new();
     while rest.len() > FRAME_LEN {
@@ -32,9 +32,9 @@ pub(in super::super) fn end() -> allot::RaftFrame {
 
 /// The frames of a message received so far.
 #[derive(Debug, Default)]
-pub(in super::super) struct Pieces(BytesMut);
+pub(in super::super) struct FrameAssembler(BytesMut);
 
-impl Pieces {
+impl FrameAssembler {
     /// Adds a frame, and returns the message if it was the last one.
     ///
     /// # Errors
@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pieces_make_the_message_that_was_cut() {
+    fn frames_reassemble_into_the_original_message() {
         let message = allot::RaftMessage {
             kind: 3,
             to: 1,
@@ -76,9 +76,9 @@ mod tests {
             context: Some(vec![5; 2 * FRAME_LEN + 1].into()),
             ..Default::default()
         };
-        let frames = cut(&message);
+        let frames = split_into_frames(&message);
         assert_eq!(frames.len(), 3);
-        let mut pieces = Pieces::default();
+        let mut pieces = FrameAssembler::default();
         for _ in 0..2 {
             let mut made = Vec::new();
             for frame in frames.clone() {

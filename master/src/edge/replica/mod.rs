@@ -15,31 +15,33 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use allotment_raft::store::StoreError;
-use allotment_raft::{Change, ChangeError, Input as RaftInput, MemberError};
+use allotment_raft::store::RaftStoreError;
+use allotment_raft::{ChangeError, MemberError, MembershipChange, RaftMemberInput as RaftInput};
 use allotment_types::Timestamp;
 use tokio::sync::{mpsc, oneshot, watch};
 use tracing::{info, warn};
 
-use super::RunError;
-use super::access::Published;
-use super::claims::Claim;
-use super::clock::Clock;
-use super::folder::{Folder, Home, RegistryError};
-use crate::access::{Access, KEY, NAMESPACE};
-use crate::core::registry::{Record, Registry};
-use crate::replica::{Effect, Input, Replica, entry};
-pub(super) use peers::{ADDRESS, ANSWERS, CLUSTER, Credentials, FROM, Line, SECRET, TO, connect};
-use peers::{Answers, Peers};
-use requests::Goal;
-pub(super) use requests::{Joined, Overview};
+use super::MasterRunError;
+use super::access::PublishedAccessTable;
+use super::claims::MembershipClaim;
+use super::clock::MasterClock;
+use super::folder::{MasterDataDir, MemberDiskState, RegistryError};
+use crate::access::{AccessControl, KEY, NAMESPACE};
+use crate::core::registry::{MasterRegistry, RegistryRecord};
+use crate::replica::{RegistryReplica, ReplicaEffect, ReplicaInput, entry};
+pub(super) use peers::{
+    ADDRESS, ANSWERS, CLUSTER, FROM, MasterCredentials, MasterTransport, SECRET, TO, connect,
+};
+use peers::{RaftPeers, RaftResponseSender};
+use requests::PendingMembershipRequest;
+pub(super) use requests::{JoinOutcome, ReplicaOverview};
 pub(super) use thread::RaftThread;
-use writer::Writer;
+use writer::RaftLogWriter;
 
 /// The capacity of the input queue. Senders wait when it is full.
 const QUEUE_MAX: usize = 4096;
 /// The maximum number of inputs processed in one batch.
-const BATCH: usize = 256;
+const BATCH_MAX: usize = 256;
 /// The election timeout in ticks. A tick is the finest useful timer resolution.
 pub(crate) const ELECTION_TICKS: u32 = 12;
 /// A log longer than this is replaced by a snapshot.
@@ -48,12 +50,12 @@ const COMPACT_BYTES: usize = 16 * 1024 * 1024;
 const KEEP_BYTES: usize = 4 * 1024 * 1024;
 /// The number of agents that can reregister per second after a leader change without delaying each
 /// other.
-pub(super) const RETURNS_PER_SEC: u32 = 10_000;
+pub(super) const REREGISTRATIONS_PER_SEC: u32 = 10_000;
 /// How long a removed master keeps running, so that the others learn of its removal.
-const FAREWELL: Duration = Duration::from_secs(1);
+const REMOVAL_GRACE: Duration = Duration::from_secs(1);
 /// How long a new, empty cluster waits before serving, in case another cluster claims this master
 /// as its member. Such claims arrive at least every half second.
-const QUIET: Duration = Duration::from_millis(1500);
+const BOOTSTRAP_QUIET_PERIOD: Duration = Duration::from_millis(1500);
 
 /// An input of the replica loop.
 #[derive(Debug)]
@@ -64,32 +66,32 @@ pub(super) enum ToReplica {
     Propose {
         epoch: u64,
         sequence: u64,
-        records: Vec<Record>,
+        records: Vec<RegistryRecord>,
     },
     /// The log cannot be written.
-    DiskFailed(StoreError),
+    DiskFailed(RaftStoreError),
     /// Another master reports that this one was removed.
-    Expelled,
+    Removed,
     /// Another cluster counts this master as its member.
-    Claimed(Claim),
+    Claimed(MembershipClaim),
     /// A member opened a stream.
-    Heard {
+    PeerConnected {
         from: u64,
         /// The address that the member advertises.
         address: Option<String>,
         /// The channel for responses to the messages of this stream.
-        answers: Option<Answers>,
+        answers: Option<RaftResponseSender>,
     },
     /// A master requests membership, or has a new address.
     Join {
         id: u64,
         address: String,
-        answer: oneshot::Sender<Result<Joined, ChangeError>>,
+        answer: oneshot::Sender<Result<JoinOutcome, ChangeError>>,
     },
     /// An operator changes the membership.
-    Change(Change, oneshot::Sender<Result<(), ChangeError>>),
+    Change(MembershipChange, oneshot::Sender<Result<(), ChangeError>>),
     /// Requests the replica's status.
-    Inspect(oneshot::Sender<Overview>),
+    Inspect(oneshot::Sender<ReplicaOverview>),
     /// Requests a backup of the registry.
     Backup(oneshot::Sender<Vec<u8>>),
     /// Transfers leadership to another master, if one can take it.
@@ -100,12 +102,12 @@ pub(super) enum ToReplica {
 
 /// An event that the replica loop sends to the core's loop.
 #[derive(Debug)]
-pub(super) enum News {
+pub(super) enum ReplicaEvent {
     /// This master became the leader: create a core.
     Lead {
         epoch: u64,
         term: u64,
-        registry: Box<Registry>,
+        registry: Box<MasterRegistry>,
         /// The Raft group's time, and the local time at the same moment.
         time: (Timestamp, Timestamp),
     },
@@ -116,18 +118,18 @@ pub(super) enum News {
     /// The `host:port` of each master. Sent only on the leader.
     Masters(Vec<String>),
     /// The lease had expired and is valid again.
-    Lease,
+    LeaseRenewed,
 }
 
 /// The time until which this master is certain to be the leader, and the epoch of that leadership.
 /// Shared with all code that must check it at any moment.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Lease {
+pub(super) struct LeaderLease {
     epoch: Arc<AtomicU64>,
     until: Arc<AtomicU64>,
 }
 
-impl Lease {
+impl LeaderLease {
     /// Whether the leadership with this epoch may act now. A past epoch may not, even if the master
     /// is the leader again.
     pub(super) fn is_valid(&self, epoch: u64, now: Timestamp) -> bool {
@@ -135,11 +137,11 @@ impl Lease {
             && now.as_nanos() < self.until.load(Ordering::Acquire)
     }
 
-    fn is_over(&self, now: Timestamp) -> bool {
+    fn is_expired(&self, now: Timestamp) -> bool {
         now.as_nanos() >= self.until.load(Ordering::Acquire)
     }
 
-    fn begin(&self, epoch: u64) {
+    fn start_epoch(&self, epoch: u64) {
         self.epoch.store(epoch, Ordering::Release);
     }
 
@@ -150,11 +152,11 @@ impl Lease {
 
 /// The published state of the cluster: its leader and its size.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct View {
+pub(super) struct LeadershipView {
     /// This master is the leader, and its core accepts calls.
     pub(super) leading: bool,
     /// This master is the only voter.
-    pub(super) alone: bool,
+    pub(super) is_sole_voter: bool,
     /// The leader's `host:port`.
     pub(super) leader: Option<String>,
     /// The `host:port` of the master that is next in line for leadership.
@@ -168,7 +170,7 @@ pub(super) struct View {
     pub(super) masters: Vec<String>,
 }
 
-impl View {
+impl LeadershipView {
     /// The leader as reported to clients of the master at `me`. If that master was just elected, it
     /// counts as the leader only once it has caught up.
     pub(super) fn leader_seen_from<'a>(&'a self, me: &'a str) -> Option<&'a str> {
@@ -182,88 +184,95 @@ impl View {
     pub(super) fn spread_seconds(&self) -> f64 {
         #[expect(clippy::cast_precision_loss, reason = "agents stay far below 2^53")]
         let n_agents = self.n_agents as f64;
-        n_agents / f64::from(RETURNS_PER_SEC)
+        n_agents / f64::from(REREGISTRATIONS_PER_SEC)
     }
 }
 
 /// The inputs for creating the replica loop.
 #[derive(Debug)]
-pub(super) struct Parts {
-    pub(super) clock: Clock,
-    pub(super) folder: Folder,
-    pub(super) home: Home,
-    pub(super) credentials: Credentials,
+pub(super) struct ReplicaLoopParts {
+    pub(super) clock: MasterClock,
+    pub(super) directory: MasterDataDir,
+    pub(super) home: MemberDiskState,
+    pub(super) credentials: MasterCredentials,
     pub(super) election_timeout: Duration,
     /// This master may have been a member of another cluster.
-    pub(super) beside_others: bool,
+    pub(super) may_have_other_cluster: bool,
 }
 
 /// The channels through which other tasks use the replica loop.
 #[derive(Debug, Clone)]
-pub(super) struct Handle {
+pub(super) struct ReplicaHandle {
     pub(super) inbox: mpsc::Sender<ToReplica>,
-    pub(super) view: watch::Receiver<View>,
+    pub(super) view: watch::Receiver<LeadershipView>,
     /// The access table.
-    pub(super) table: watch::Receiver<Arc<Published>>,
-    pub(super) lease: Lease,
+    pub(super) table: watch::Receiver<Arc<PublishedAccessTable>>,
+    pub(super) lease: LeaderLease,
 }
 
 /// The state of the replica loop.
 #[derive(Debug)]
 pub(super) struct ReplicaLoop {
-    clock: Clock,
-    replica: Replica,
-    credentials: Credentials,
+    clock: MasterClock,
+    replica: RegistryReplica,
+    credentials: MasterCredentials,
     /// Peers from the data directory, which the log may not list yet.
     seeds: BTreeMap<u64, String>,
     /// The peers' addresses according to the log.
-    known: BTreeMap<u64, String>,
+    logged_addresses: BTreeMap<u64, String>,
     /// Addresses that peers have advertised since. The log may be unable to advance until a peer
     /// that moved is reached.
-    heard: BTreeMap<u64, String>,
+    advertised_addresses: BTreeMap<u64, String>,
     inbox: mpsc::Receiver<ToReplica>,
     sender: mpsc::Sender<ToReplica>,
-    news: mpsc::UnboundedSender<News>,
-    view: watch::Sender<View>,
-    table: watch::Sender<Arc<Published>>,
+    events: mpsc::UnboundedSender<ReplicaEvent>,
+    view: watch::Sender<LeadershipView>,
+    table: watch::Sender<Arc<PublishedAccessTable>>,
     /// The core's loop has been instructed to lead. Leadership is not published before that,
     /// because the first call would find no core.
-    leads: bool,
-    lease: Lease,
-    writer: Option<Writer>,
-    peers: Peers,
-    goals: Vec<Goal>,
+    is_core_leading: bool,
+    lease: LeaderLease,
+    writer: Option<RaftLogWriter>,
+    peers: RaftPeers,
+    goals: Vec<PendingMembershipRequest>,
     /// The time at which this master exits, if it was removed.
-    farewell: Option<Timestamp>,
+    exit_at: Option<Timestamp>,
     /// This master's leadership is not published before this time.
     quiet_until: Option<Timestamp>,
     /// The clusters whose claims on this master were ignored.
     claimed_by: Vec<String>,
     /// The leader that was asked to record this master's new address.
     announced_to: Option<String>,
-    failed: Option<RunError>,
+    failed: Option<MasterRunError>,
 }
 
 /// Creates the loop and performs its initial effects.
 pub(super) fn prepare(
-    parts: Parts,
-) -> Result<(ReplicaLoop, Handle, mpsc::UnboundedReceiver<News>), RegistryError> {
-    let Parts {
+    parts: ReplicaLoopParts,
+) -> Result<
+    (
+        ReplicaLoop,
+        ReplicaHandle,
+        mpsc::UnboundedReceiver<ReplicaEvent>,
+    ),
+    RegistryError,
+> {
+    let ReplicaLoopParts {
         clock,
-        folder,
+        directory,
         home,
         credentials,
         election_timeout,
-        beside_others,
+        may_have_other_cluster,
     } = parts;
     let (sender, inbox) = mpsc::channel(QUEUE_MAX);
     // Unbounded, but never longer than the number of proposals that the core's loop has in flight.
-    let (news, hears) = mpsc::unbounded_channel();
-    let (view, watcher) = watch::channel(View::default());
+    let (events, event_receiver) = mpsc::unbounded_channel();
+    let (view, watcher) = watch::channel(LeadershipView::default());
     let (table, table_watcher) = watch::channel(Arc::default());
     let id = home.identity.id();
     let (low, high) = uuid::Uuid::new_v4().as_u64_pair();
-    let config = allotment_raft::Config {
+    let config = allotment_raft::RaftMemberConfig {
         id,
         tick: election_timeout / ELECTION_TICKS,
         election_ticks: ELECTION_TICKS,
@@ -272,57 +281,57 @@ pub(super) fn prepare(
         keep_bytes: KEEP_BYTES,
     };
     let seeds = home.identity.others();
-    let made = Replica::new(config, clock.now(), home.recovered);
+    let made = RegistryReplica::new(config, clock.now(), home.recovered);
     let (replica, effects) = made.map_err(|error| RegistryError::Member { source: error })?;
-    let writer = Writer::start(folder, home.store, sender.clone())
+    let writer = RaftLogWriter::start(directory, home.store, sender.clone())
         .map_err(|source| RegistryError::Thread { source })?;
-    let lease = Lease::default();
+    let lease = LeaderLease::default();
     let mut made = ReplicaLoop {
         clock,
         replica,
         seeds,
-        known: BTreeMap::new(),
-        heard: BTreeMap::new(),
-        peers: Peers::new(credentials.clone(), sender.clone()),
+        logged_addresses: BTreeMap::new(),
+        advertised_addresses: BTreeMap::new(),
+        peers: RaftPeers::new(credentials.clone(), sender.clone()),
         credentials,
         inbox,
         sender: sender.clone(),
-        news,
+        events,
         view,
         table,
-        leads: false,
+        is_core_leading: false,
         lease: lease.clone(),
         writer: Some(writer),
         goals: Vec::new(),
-        farewell: None,
+        exit_at: None,
         quiet_until: None,
         claimed_by: Vec::new(),
         announced_to: None,
         failed: None,
     };
-    if beside_others && made.is_young() {
-        made.quiet_until = Some(made.clock.now() + QUIET);
+    if may_have_other_cluster && made.is_empty_cluster() {
+        made.quiet_until = Some(made.clock.now() + BOOTSTRAP_QUIET_PERIOD);
     }
     made.on_changed();
     made.perform(effects);
     made.publish_table();
-    let handle = Handle {
+    let handle = ReplicaHandle {
         inbox: sender,
         view: watcher,
         table: table_watcher,
         lease,
     };
-    Ok((made, handle, hears))
+    Ok((made, handle, event_receiver))
 }
 
 impl ReplicaLoop {
     /// Runs until it is stopped, or until the master cannot continue.
-    pub(super) async fn run(mut self) -> Result<(), RunError> {
-        let mut batch = Vec::with_capacity(BATCH);
+    pub(super) async fn run(mut self) -> Result<(), MasterRunError> {
+        let mut batch = Vec::with_capacity(BATCH_MAX);
         loop {
             let due = self.replica.next_deadline().since(self.clock.now());
             tokio::select! {
-                n = self.inbox.recv_many(&mut batch, BATCH) => {
+                n = self.inbox.recv_many(&mut batch, BATCH_MAX) => {
                     if n == 0 {
                         return Ok(());
                     }
@@ -334,23 +343,23 @@ impl ReplicaLoop {
                     self.stop(done).await;
                     return Ok(());
                 }
-                self.take_in(message);
+                self.on_message(message);
             }
             let now = self.clock.now();
             if self.replica.next_deadline() <= now {
-                self.step(Input::Raft(RaftInput::Tick));
+                self.step(ReplicaInput::Raft(RaftInput::Tick));
             }
             self.publish_table();
             if self.quiet_until.is_some_and(|at| at <= now) {
                 self.quiet_until = None;
                 self.on_changed();
             }
-            if self.farewell.is_some_and(|at| at <= now) {
-                return Err(RunError::Removed);
+            if self.exit_at.is_some_and(|at| at <= now) {
+                return Err(MasterRunError::Removed);
             }
             if let Some(error) = self.failed.take() {
-                if matches!(error, RunError::Claimed { .. }) {
-                    self.unbegin().await;
+                if matches!(error, MasterRunError::Claimed { .. }) {
+                    self.undo_bootstrap().await;
                 }
                 return Err(error);
             }
@@ -365,12 +374,12 @@ impl ReplicaLoop {
         if self.table.borrow().version == version {
             return;
         }
-        let read = entry.map(|entry| Access::decode(entry.value.clone()));
+        let read = entry.map(|entry| AccessControl::decode(entry.value.clone()));
         match read.transpose() {
             Ok(access) => {
                 let access = access.unwrap_or_default();
                 let fingerprints = access.fingerprints();
-                self.table.send_replace(Arc::new(Published {
+                self.table.send_replace(Arc::new(PublishedAccessTable {
                     access,
                     version,
                     fingerprints,
@@ -382,25 +391,29 @@ impl ReplicaLoop {
     }
 
     /// Whether this master is the only voter.
-    fn is_alone(&self) -> bool {
-        let standing = self.replica.member().standing();
-        let mut voters = standing.peers.iter().filter(|peer| peer.voter);
+    fn is_sole_voter(&self) -> bool {
+        let status = self.replica.member().status();
+        let mut voters = status.peers.iter().filter(|peer| peer.voter);
         voters.next().is_some_and(|v| v.id == self.credentials.id) && voters.next().is_none()
     }
 
     /// Whether no agent and no other master has joined this master's cluster, so that it holds
     /// nothing of value.
-    fn is_young(&self) -> bool {
-        self.is_alone() && self.replica.registry().agents.is_empty()
+    fn is_empty_cluster(&self) -> bool {
+        self.is_sole_voter() && self.replica.registry().agents.is_empty()
     }
 
     /// Removes a log that was bootstrapped by mistake, so that the next start does not use it.
-    async fn unbegin(&mut self) {
+    async fn undo_bootstrap(&mut self) {
         let Some(writer) = self.writer.take() else {
             return;
         };
-        let folder = tokio::task::spawn_blocking(|| writer.finish()).await;
-        if let Some(Err(error)) = folder.ok().flatten().map(|folder| folder.unbegin()) {
+        let directory = tokio::task::spawn_blocking(|| writer.finish()).await;
+        if let Some(Err(error)) = directory
+            .ok()
+            .flatten()
+            .map(|directory| directory.discard_bootstrap())
+        {
             warn!(%error, "cannot remove the log that was bootstrapped by mistake");
         }
     }
@@ -409,12 +422,12 @@ impl ReplicaLoop {
     /// data directory and bootstrapped a new cluster.
     ///
     /// Once agents have registered here, an operator must decide which cluster is the right one.
-    fn on_claimed(&mut self, claim: Claim) {
+    fn on_claimed(&mut self, claim: MembershipClaim) {
         let ours = self.credentials.cluster_id.clone();
-        if self.is_young() {
-            self.failed = Some(RunError::Claimed {
+        if self.is_empty_cluster() {
+            self.failed = Some(MasterRunError::Claimed {
                 ours,
-                here: claim.here,
+                here: claim.address,
                 theirs: claim.cluster,
                 leader: claim.leader,
                 masters: claim.masters,
@@ -440,40 +453,40 @@ impl ReplicaLoop {
         let _ = done.send(());
     }
 
-    fn take_in(&mut self, message: ToReplica) {
+    fn on_message(&mut self, message: ToReplica) {
         match message {
-            ToReplica::Raft(input) => self.step(Input::Raft(input)),
+            ToReplica::Raft(input) => self.step(ReplicaInput::Raft(input)),
             ToReplica::Propose {
                 epoch,
                 sequence,
                 records,
-            } => self.step(Input::Propose {
+            } => self.step(ReplicaInput::Propose {
                 epoch,
                 sequence,
                 records,
             }),
             ToReplica::DiskFailed(source) => {
-                self.failed = Some(RunError::Log(source));
+                self.failed = Some(MasterRunError::Log(source));
             }
-            ToReplica::Heard {
+            ToReplica::PeerConnected {
                 from,
                 address,
                 answers,
             } => {
                 if let Some(answers) = answers {
-                    self.peers.answer_by(from, answers);
+                    self.peers.set_response_sender(from, answers);
                 }
                 let Some(address) = address else {
                     return;
                 };
-                let news = self.heard.insert(from, address.clone());
-                if news.as_ref() != Some(&address) {
+                let previous = self.advertised_addresses.insert(from, address.clone());
+                if previous.as_ref() != Some(&address) {
                     self.on_changed();
                 }
             }
-            ToReplica::Expelled => self.failed = Some(RunError::Removed),
+            ToReplica::Removed => self.failed = Some(MasterRunError::Removed),
             ToReplica::Claimed(claim) => self.on_claimed(claim),
-            ToReplica::Resign => self.step(Input::Raft(RaftInput::Resign)),
+            ToReplica::Resign => self.step(ReplicaInput::Raft(RaftInput::Resign)),
             ToReplica::Join {
                 id,
                 address,
@@ -490,73 +503,75 @@ impl ReplicaLoop {
         }
     }
 
-    fn step(&mut self, input: Input) {
+    fn step(&mut self, input: ReplicaInput) {
         let effects = self.replica.step(self.clock.now(), input);
         self.perform(effects);
     }
 
-    fn perform(&mut self, effects: Vec<Effect>) {
+    fn perform(&mut self, effects: Vec<ReplicaEffect>) {
         for effect in effects {
             match effect {
-                Effect::Send(message) => self.peers.send(*message),
-                Effect::Write(write) => {
+                ReplicaEffect::Send(message) => self.peers.send(*message),
+                ReplicaEffect::Write(write) => {
                     if let Some(writer) = &self.writer {
                         writer.write(write);
                     }
                 }
-                Effect::Encode(registry, time) => self.encode(*registry, time),
-                Effect::Lead {
+                ReplicaEffect::Encode(registry, time) => self.encode(*registry, time),
+                ReplicaEffect::Lead {
                     epoch,
                     term,
                     registry,
                     time,
                 } => {
                     info!(term, "this master is now the leader");
-                    self.lease.begin(epoch);
-                    self.tell(News::Lead {
+                    self.lease.start_epoch(epoch);
+                    self.send_event(ReplicaEvent::Lead {
                         epoch,
                         term,
                         registry,
                         time: (time, self.clock.now()),
                     });
-                    self.leads = true;
+                    self.is_core_leading = true;
                     self.on_changed();
                 }
-                Effect::Follow => {
+                ReplicaEffect::Follow => {
                     info!("this master is no longer the leader");
                     self.lease.set(Timestamp::ZERO);
-                    self.tell(News::Follow);
-                    self.leads = false;
+                    self.send_event(ReplicaEvent::Follow);
+                    self.is_core_leading = false;
                     self.on_changed();
                 }
-                Effect::Committed { epoch, sequence } => {
-                    self.tell(News::Committed { epoch, sequence });
+                ReplicaEffect::Committed { epoch, sequence } => {
+                    self.send_event(ReplicaEvent::Committed { epoch, sequence });
                 }
-                Effect::Lease(until) => {
-                    let was_over = self.lease.is_over(self.clock.now());
+                ReplicaEffect::Lease(until) => {
+                    let was_expired = self.lease.is_expired(self.clock.now());
                     self.lease.set(until);
-                    if was_over {
-                        self.tell(News::Lease);
+                    if was_expired {
+                        self.send_event(ReplicaEvent::LeaseRenewed);
                     }
                 }
-                Effect::Changed => self.on_changed(),
-                Effect::Refused(reason) => warn!(%reason, "rejected a message from another master"),
-                Effect::Failed(error) => self.on_failed(error),
+                ReplicaEffect::Changed => self.on_changed(),
+                ReplicaEffect::MessageRejected(reason) => {
+                    warn!(%reason, "rejected a message from another master")
+                }
+                ReplicaEffect::Failed(error) => self.on_failed(error),
             }
         }
     }
 
-    fn tell(&self, news: News) {
+    fn send_event(&self, event: ReplicaEvent) {
         // The core's loop ends only when the master stops.
-        let _ = self.news.send(news);
+        let _ = self.events.send(event);
     }
 
     fn on_failed(&mut self, error: MemberError) {
-        self.failed = Some(RunError::Member(error));
+        self.failed = Some(MasterRunError::Member(error));
     }
 
     /// Encodes a snapshot outside the loop.
-    fn encode(&self, registry: Registry, time: Timestamp) {
+    fn encode(&self, registry: MasterRegistry, time: Timestamp) {
         let sender = self.sender.clone();
         tokio::task::spawn_blocking(move || {
             let state = entry::encode_registry(registry, time);
@@ -568,7 +583,7 @@ impl ReplicaLoop {
 
     /// Publishes the current leader and membership.
     fn on_changed(&mut self) {
-        let standing = self.replica.member().standing();
+        let status = self.replica.member().status();
         let members = self.replica.member().members();
         let me = self.credentials.id;
         let mut others: BTreeMap<u64, String> = members
@@ -581,12 +596,12 @@ impl ReplicaLoop {
             others.clone_from(&self.seeds);
         }
         // Drops advertised addresses that the log has changed since.
-        self.heard
-            .retain(|id, _| self.known.get(id) == others.get(id));
-        self.known.clone_from(&others);
+        self.advertised_addresses
+            .retain(|id, _| self.logged_addresses.get(id) == others.get(id));
+        self.logged_addresses.clone_from(&others);
         for (id, address) in &mut others {
-            if let Some(heard) = self.heard.get(id) {
-                address.clone_from(heard);
+            if let Some(advertised) = self.advertised_addresses.get(id) {
+                address.clone_from(advertised);
             }
         }
         self.peers.set(&others);
@@ -597,14 +612,14 @@ impl ReplicaLoop {
                 others.get(&id).cloned()
             }
         };
-        let leader = standing.leader.and_then(address_of);
+        let leader = status.leader.and_then(address_of);
         let quiet = self.quiet_until.is_some();
-        let view = View {
-            leading: self.leads && self.replica.is_leading() && !quiet,
-            alone: self.is_alone(),
+        let view = LeadershipView {
+            leading: self.is_core_leading && self.replica.is_leading() && !quiet,
+            is_sole_voter: self.is_sole_voter(),
             leader: leader.clone().filter(|_| !quiet),
-            successor: standing.successor().and_then(address_of),
-            term: standing.term,
+            successor: status.successor().and_then(address_of),
+            term: status.term,
             n_agents: self.replica.registry().agents.len(),
             removed: members.removed.clone(),
             masters: std::iter::once(&self.credentials.address)
@@ -612,12 +627,12 @@ impl ReplicaLoop {
                 .cloned()
                 .collect(),
         };
-        if self.leads {
-            self.tell(News::Masters(view.masters.clone()));
+        if self.is_core_leading {
+            self.send_event(ReplicaEvent::Masters(view.masters.clone()));
         }
-        if members.removed.contains(&me) && self.farewell.is_none() {
+        if members.removed.contains(&me) && self.exit_at.is_none() {
             info!("this master was removed from the cluster");
-            self.farewell = Some(self.clock.now() + FAREWELL);
+            self.exit_at = Some(self.clock.now() + REMOVAL_GRACE);
         }
         self.view.send_if_modified(|old| {
             let changed = *old != view;
@@ -625,6 +640,6 @@ impl ReplicaLoop {
             changed
         });
         self.announce_address(leader);
-        self.settle_goals();
+        self.resolve_membership_requests();
     }
 }

@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use allotment_proto::allot;
 use allotment_proto::allot::masters_client::MastersClient;
-use allotment_raft::{Input, wire};
-use allotment_security::{Credentials as Certificates, Kind};
+use allotment_raft::{RaftMemberInput, wire};
+use allotment_security::{Credentials as Certificates, PrincipalKind};
 use allotment_types::ExponentialBackoff;
 use futures_util::stream;
 use tokio::sync::mpsc;
@@ -29,7 +29,7 @@ use tonic::{Code, Request, Status};
 use tracing::{debug, info};
 
 use super::ToReplica;
-use super::frames::{Pieces, cut};
+use super::frames::{FrameAssembler, split_into_frames};
 
 /// Messages beyond this limit are dropped, as a network would drop them.
 const QUEUE_MAX: usize = 1024;
@@ -55,25 +55,25 @@ pub(in super::super) enum MasterConnectError {
 
 /// The identity that a master sends with every stream.
 #[derive(Debug, Clone)]
-pub(in super::super) struct Credentials {
+pub(in super::super) struct MasterCredentials {
     pub(in super::super) cluster_id: String,
     pub(in super::super) secret: Option<String>,
     pub(in super::super) id: u64,
     /// The `host:port` at which other masters reach it.
     pub(in super::super) address: String,
     /// Clusters whose registry this one took over.
-    pub(in super::super) succeeds: Vec<String>,
+    pub(in super::super) predecessor_clusters: Vec<String>,
     /// How it connects to other masters.
-    pub(in super::super) line: Line,
+    pub(in super::super) transport: MasterTransport,
 }
 
 /// The transport between masters: TLS once they have certificates.
 #[derive(Debug, Clone, Default)]
-pub(in super::super) struct Line {
+pub(in super::super) struct MasterTransport {
     pub(in super::super) certificates: Certificates,
     /// Allows plaintext connections to a master that has no certificate yet. Until the cluster
     /// rejects plaintext, that master needs a way to learn of the CA.
-    pub(in super::super) speaks_clear: Arc<AtomicBool>,
+    pub(in super::super) allows_plaintext: Arc<AtomicBool>,
 }
 
 pub(in super::super) const CLUSTER: &str = "allot-cluster";
@@ -85,9 +85,9 @@ pub(in super::super) const ADDRESS: &str = "allot-address";
 pub(in super::super) const ANSWERS: &str = "allot-answers";
 
 /// The response direction of another master's stream. It closes with the stream.
-pub(in super::super) type Answers = mpsc::WeakSender<Result<allot::RaftFrame, Status>>;
+pub(in super::super) type RaftResponseSender = mpsc::WeakSender<Result<allot::RaftFrame, Status>>;
 
-impl Credentials {
+impl MasterCredentials {
     /// Marks a request as coming from this master. `to` is the member that it is addressed to.
     pub(in super::super) fn sign<T>(&self, request: &mut Request<T>, to: Option<u64>) {
         let mut put = |name: &'static str, value: &str| {
@@ -111,7 +111,7 @@ impl Credentials {
 /// Connects to a master at `host:port`.
 pub(in super::super) async fn connect(
     address: &str,
-    line: &Line,
+    transport: &MasterTransport,
 ) -> Result<MastersClient<Channel>, MasterConnectError> {
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
         .map_err(|error| MasterConnectError::InvalidAddress {
@@ -122,10 +122,13 @@ pub(in super::super) async fn connect(
         .http2_keep_alive_interval(KEEPALIVE)
         .keep_alive_timeout(KEEPALIVE)
         .tcp_nodelay(true);
-    let mut connected = line.certificates.connect(&endpoint, Kind::Master).await;
+    let mut connected = transport
+        .certificates
+        .connect(&endpoint, PrincipalKind::Master)
+        .await;
     if connected.is_err()
-        && line.certificates.are_there()
-        && line.speaks_clear.load(Ordering::Relaxed)
+        && transport.certificates.are_there()
+        && transport.allows_plaintext.load(Ordering::Relaxed)
     {
         connected = allotment_security::dial::connect_clear(&endpoint).await;
     }
@@ -140,13 +143,13 @@ pub(in super::super) async fn connect(
 }
 
 #[derive(Debug)]
-struct Peer {
+struct RaftPeer {
     address: String,
     queue: mpsc::Sender<allot::RaftMessage>,
     task: JoinHandle<()>,
 }
 
-impl Drop for Peer {
+impl Drop for RaftPeer {
     fn drop(&mut self) {
         self.task.abort();
     }
@@ -154,33 +157,34 @@ impl Drop for Peer {
 
 /// All other masters.
 #[derive(Debug)]
-pub(super) struct Peers {
-    credentials: Credentials,
+pub(super) struct RaftPeers {
+    credentials: MasterCredentials,
     replica: mpsc::Sender<ToReplica>,
-    peers: BTreeMap<u64, Peer>,
-    answers: BTreeMap<u64, Answers>,
+    peers: BTreeMap<u64, RaftPeer>,
+    response_senders: BTreeMap<u64, RaftResponseSender>,
 }
 
-impl Peers {
-    pub(super) fn new(credentials: Credentials, replica: mpsc::Sender<ToReplica>) -> Self {
+impl RaftPeers {
+    pub(super) fn new(credentials: MasterCredentials, replica: mpsc::Sender<ToReplica>) -> Self {
         Self {
             credentials,
             replica,
             peers: BTreeMap::new(),
-            answers: BTreeMap::new(),
+            response_senders: BTreeMap::new(),
         }
     }
 
     /// Records that master's latest stream that can carry responses.
-    pub(super) fn answer_by(&mut self, from: u64, answers: Answers) {
-        self.answers.insert(from, answers);
+    pub(super) fn set_response_sender(&mut self, from: u64, answers: RaftResponseSender) {
+        self.response_senders.insert(from, answers);
     }
 
     /// Replaces the set of peers.
     pub(super) fn set(&mut self, others: &BTreeMap<u64, String>) {
         self.peers
             .retain(|id, peer| others.get(id) == Some(&peer.address));
-        self.answers.retain(|id, _| others.contains_key(id));
+        self.response_senders
+            .retain(|id, _| others.contains_key(id));
         for (id, address) in others {
             if !self.peers.contains_key(id) {
                 let peer = self.start(*id, address.clone());
@@ -189,7 +193,7 @@ impl Peers {
         }
     }
 
-    fn start(&self, id: u64, address: String) -> Peer {
+    fn start(&self, id: u64, address: String) -> RaftPeer {
         let (queue, messages) = mpsc::channel(QUEUE_MAX);
         let task = PeerTask {
             id,
@@ -197,7 +201,7 @@ impl Peers {
             credentials: self.credentials.clone(),
             replica: self.replica.clone(),
         };
-        Peer {
+        RaftPeer {
             address,
             queue,
             task: tokio::spawn(task.run(messages)),
@@ -205,7 +209,7 @@ impl Peers {
     }
 
     pub(super) fn send(&self, message: allot::RaftMessage) {
-        if wire::is_answer(&message) && self.answer(&message) {
+        if wire::is_response(&message) && self.send_response(&message) {
             return;
         }
         let Some(peer) = self.peers.get(&message.to) else {
@@ -226,12 +230,12 @@ impl Peers {
     }
 
     /// Sends a response on the requester's stream. Returns whether that stream is open.
-    fn answer(&self, message: &allot::RaftMessage) -> bool {
-        let answers = self.answers.get(&message.to);
+    fn send_response(&self, message: &allot::RaftMessage) -> bool {
+        let answers = self.response_senders.get(&message.to);
         let Some(answers) = answers.and_then(mpsc::WeakSender::upgrade) else {
             return false;
         };
-        for frame in cut(message) {
+        for frame in split_into_frames(message) {
             // Here too, a full queue drops the message.
             let sent = answers.try_send(Ok(frame));
             if matches!(sent, Err(TrySendError::Closed(_))) {
@@ -245,7 +249,7 @@ impl Peers {
 struct PeerTask {
     id: u64,
     address: String,
-    credentials: Credentials,
+    credentials: MasterCredentials,
     replica: mpsc::Sender<ToReplica>,
 }
 
@@ -267,7 +271,7 @@ impl PeerTask {
                     }
                 }
             }
-            self.tell(Input::Unreachable(self.id)).await;
+            self.send_input(RaftMemberInput::Unreachable(self.id)).await;
             tokio::time::sleep(pause).await;
             pause = RETRY.after(pause);
             // The queued messages are stale.
@@ -275,7 +279,7 @@ impl PeerTask {
         }
     }
 
-    async fn tell(&self, input: Input) {
+    async fn send_input(&self, input: RaftMemberInput) {
         // The replica loop ends only when the master stops.
         let _ = self.replica.send(ToReplica::Raft(input)).await;
     }
@@ -287,7 +291,7 @@ impl PeerTask {
         first: allot::RaftMessage,
         messages: &mut mpsc::Receiver<allot::RaftMessage>,
     ) -> Result<(), (bool, String)> {
-        let client = connect(&self.address, &self.credentials.line)
+        let client = connect(&self.address, &self.credentials.transport)
             .await
             .map_err(|e| (false, e.to_string()))?;
         let (frames, outgoing) = mpsc::channel(64);
@@ -298,13 +302,13 @@ impl PeerTask {
             .insert(ANSWERS, MetadataValue::from_static("1"));
         let mut worked = false;
         tokio::select! {
-            reason = self.hear_answers(client, request) => Err((worked, reason)),
-            () = pass_on(first, messages, frames, &mut worked) => Ok(()),
+            reason = self.receive_responses(client, request) => Err((worked, reason)),
+            () = forward_messages(first, messages, frames, &mut worked) => Ok(()),
         }
     }
 
     /// Receives responses until the stream ends, and returns the reason.
-    async fn hear_answers(
+    async fn receive_responses(
         &self,
         mut client: MastersClient<Channel>,
         request: Request<ReceiverStream<allot::RaftFrame>>,
@@ -312,19 +316,20 @@ impl PeerTask {
         // An earlier version sends nothing before the stream ends.
         let mut answers = match client.deliver(request).await {
             Ok(response) => response.into_inner(),
-            Err(status) => return self.ended(&status).await,
+            Err(status) => return self.end_reason(&status).await,
         };
-        let mut pieces = Pieces::default();
+        let mut assembler = FrameAssembler::default();
         loop {
             let added = match answers.message().await {
-                Ok(Some(frame)) => pieces.add(frame),
+                Ok(Some(frame)) => assembler.add(frame),
                 Ok(None) => return "it closed the stream".to_owned(),
-                Err(status) => return self.ended(&status).await,
+                Err(status) => return self.end_reason(&status).await,
             };
             match added {
                 Ok(None) => {}
-                Ok(Some(answer)) if answer.from == self.id && wire::is_answer(&answer) => {
-                    self.tell(Input::Message(Box::new(answer))).await;
+                Ok(Some(answer)) if answer.from == self.id && wire::is_response(&answer) => {
+                    self.send_input(RaftMemberInput::Message(Box::new(answer)))
+                        .await;
                 }
                 Ok(Some(_)) => return "it sent an unexpected response".to_owned(),
                 Err(status) => return status.message().to_owned(),
@@ -333,24 +338,24 @@ impl PeerTask {
     }
 
     /// The reason why the peer ended the stream.
-    async fn ended(&self, status: &Status) -> String {
+    async fn end_reason(&self, status: &Status) -> String {
         if status.code() == Code::NotFound {
             // The peer knows that this master was removed.
-            let _ = self.replica.send(ToReplica::Expelled).await;
+            let _ = self.replica.send(ToReplica::Removed).await;
         }
         status.message().to_owned()
     }
 
     async fn send_snapshot(self, message: allot::RaftMessage) {
         let sent = async {
-            let mut client = connect(&self.address, &self.credentials.line)
+            let mut client = connect(&self.address, &self.credentials.transport)
                 .await
                 .map_err(|error| error.to_string())?;
-            let mut request = Request::new(stream::iter(cut(&message)));
+            let mut request = Request::new(stream::iter(split_into_frames(&message)));
             self.credentials.sign(&mut request, Some(self.id));
             let refused = |status: Status| status.message().to_owned();
-            let taken_in = client.deliver(request).await.map_err(refused)?;
-            match taken_in.into_inner().message().await.map_err(refused)? {
+            let response = client.deliver(request).await.map_err(refused)?;
+            match response.into_inner().message().await.map_err(refused)? {
                 Some(_) => Ok(()),
                 None => Err("it closed the stream".to_owned()),
             }
@@ -361,13 +366,14 @@ impl PeerTask {
         }
         let delivered = result.is_ok();
         let to = self.id;
-        self.tell(Input::SnapshotSent { to, delivered }).await;
+        self.send_input(RaftMemberInput::SnapshotSent { to, delivered })
+            .await;
     }
 }
 
 /// Forwards messages until the queue closes. The response side reports why the peer ends the
 /// stream.
-async fn pass_on(
+async fn forward_messages(
     first: allot::RaftMessage,
     messages: &mut mpsc::Receiver<allot::RaftMessage>,
     frames: mpsc::Sender<allot::RaftFrame>,
@@ -375,7 +381,7 @@ async fn pass_on(
 ) {
     let mut next = Some(first);
     while let Some(message) = next {
-        for frame in cut(&message) {
+        for frame in split_into_frames(&message) {
             if frames.send(frame).await.is_err() {
                 std::future::pending::<()>().await;
             }

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use allotment_raft::members::{MemberInfo, Members};
-use allotment_raft::{Change, ChangeError, Standing};
+use allotment_raft::members::{MemberInfo, RaftMembers};
+use allotment_raft::{ChangeError, MemberStatus, MembershipChange};
 use tokio::sync::oneshot;
 use tracing::{info, warn};
 
@@ -12,41 +12,41 @@ use crate::replica::entry;
 
 /// The response to a master that joined.
 #[derive(Debug, Clone)]
-pub(in super::super) struct Joined {
+pub(in super::super) struct JoinOutcome {
     /// Its member id.
     pub(in super::super) id: u64,
     /// All members.
-    pub(in super::super) members: Members,
+    pub(in super::super) members: RaftMembers,
     /// The id that it presented belongs to a removed member.
     pub(in super::super) removed: bool,
 }
 
 /// The status of this Raft member.
 #[derive(Debug, Clone)]
-pub(in super::super) struct Overview {
-    pub(in super::super) standing: Standing,
+pub(in super::super) struct ReplicaOverview {
+    pub(in super::super) status: MemberStatus,
     /// The address of every member, including this master's own.
     pub(in super::super) addresses: BTreeMap<u64, String>,
 }
 
 /// A request that waits for a membership change to take effect.
 #[derive(Debug)]
-pub(super) enum Goal {
+pub(super) enum PendingMembershipRequest {
     Join {
         id: u64,
-        answer: oneshot::Sender<Result<Joined, ChangeError>>,
+        answer: oneshot::Sender<Result<JoinOutcome, ChangeError>>,
     },
-    Change(Change, oneshot::Sender<Result<(), ChangeError>>),
+    Change(MembershipChange, oneshot::Sender<Result<(), ChangeError>>),
 }
 
 impl ReplicaLoop {
-    pub(super) fn overview(&self) -> Overview {
+    pub(super) fn overview(&self) -> ReplicaOverview {
         let members = &self.replica.member().members().members;
         let addresses = members.iter().map(|(id, m)| (*id, m.address.clone()));
         let mut addresses: BTreeMap<u64, String> = addresses.collect();
         addresses.insert(self.credentials.id, self.credentials.address.clone());
-        Overview {
-            standing: self.replica.member().standing(),
+        ReplicaOverview {
+            status: self.replica.member().status(),
             addresses,
         }
     }
@@ -56,10 +56,10 @@ impl ReplicaLoop {
         &mut self,
         id: u64,
         address: String,
-        answer: oneshot::Sender<Result<Joined, ChangeError>>,
+        answer: oneshot::Sender<Result<JoinOutcome, ChangeError>>,
     ) {
         let members = self.replica.member().members().clone();
-        let joined = |id, removed| Joined {
+        let joined = |id, removed| JoinOutcome {
             id,
             members: members.clone(),
             removed,
@@ -78,10 +78,10 @@ impl ReplicaLoop {
                 let _ = answer.send(Ok(joined(id, false)));
                 return;
             }
-            Some(_) => Change::Move { id, address },
-            None => match members.at(&address) {
+            Some(_) => MembershipChange::Move { id, address },
+            None => match members.id_at(&address) {
                 // An operator added the address, and no master has connected from it yet.
-                Some(waiting) if self.never_spoke(waiting) => {
+                Some(waiting) if self.has_never_responded(waiting) => {
                     let _ = answer.send(Ok(joined(waiting, false)));
                     return;
                 }
@@ -90,7 +90,7 @@ impl ReplicaLoop {
                     info!(%address, "a master rejoined with an empty data directory");
                     return self.replace(old, answer);
                 }
-                None => Change::Add {
+                None => MembershipChange::Add {
                     id,
                     info: MemberInfo {
                         address,
@@ -101,7 +101,8 @@ impl ReplicaLoop {
         };
         match self.replica.change(self.clock.now(), &change) {
             Ok(effects) => {
-                self.goals.push(Goal::Join { id, answer });
+                self.goals
+                    .push(PendingMembershipRequest::Join { id, answer });
                 self.perform(effects);
             }
             Err(error) => {
@@ -112,8 +113,11 @@ impl ReplicaLoop {
 
     /// Removes the former member of a master that lost its disk. The master retries and is then
     /// added.
-    fn replace(&mut self, old: u64, answer: oneshot::Sender<Result<Joined, ChangeError>>) {
-        let error = match self.replica.change(self.clock.now(), &Change::Remove(old)) {
+    fn replace(&mut self, old: u64, answer: oneshot::Sender<Result<JoinOutcome, ChangeError>>) {
+        let error = match self
+            .replica
+            .change(self.clock.now(), &MembershipChange::Remove(old))
+        {
             Ok(effects) => {
                 self.perform(effects);
                 ChangeError::Busy
@@ -124,20 +128,21 @@ impl ReplicaLoop {
         let _ = answer.send(Err(error));
     }
 
-    fn never_spoke(&self, id: u64) -> bool {
-        let peers = self.replica.member().standing().peers;
+    fn has_never_responded(&self, id: u64) -> bool {
+        let peers = self.replica.member().status().peers;
         let mut found = peers.iter().filter(|peer| peer.id == id);
         found.any(|peer| !peer.voter && peer.progress.is_some_and(|(matched, _)| matched == 0))
     }
 
     pub(super) fn on_change(
         &mut self,
-        change: Change,
+        change: MembershipChange,
         answer: oneshot::Sender<Result<(), ChangeError>>,
     ) {
         match self.replica.change(self.clock.now(), &change) {
             Ok(effects) => {
-                self.goals.push(Goal::Change(change, answer));
+                self.goals
+                    .push(PendingMembershipRequest::Change(change, answer));
                 self.perform(effects);
             }
             Err(error) => {
@@ -149,37 +154,41 @@ impl ReplicaLoop {
 
     /// Responds to the requests whose change has taken effect, or to all of them if this master is
     /// no longer the leader.
-    pub(super) fn settle_goals(&mut self) {
+    pub(super) fn resolve_membership_requests(&mut self) {
         let leading = self.replica.is_leading();
         let members = self.replica.member().members();
-        let standing = self.replica.member().standing();
-        let votes = |id: u64| standing.peers.iter().any(|p| p.id == id && p.voter);
+        let status = self.replica.member().status();
+        let votes = |id: u64| status.peers.iter().any(|p| p.id == id && p.voter);
         let mut open = Vec::new();
-        for goal in std::mem::take(&mut self.goals) {
-            match goal {
-                Goal::Join { id, answer } if members.members.contains_key(&id) => {
+        for request in std::mem::take(&mut self.goals) {
+            match request {
+                PendingMembershipRequest::Join { id, answer }
+                    if members.members.contains_key(&id) =>
+                {
                     // Here and below, the requester may have disconnected.
-                    let _ = answer.send(Ok(Joined {
+                    let _ = answer.send(Ok(JoinOutcome {
                         id,
                         members: members.clone(),
                         removed: false,
                     }));
                 }
-                Goal::Change(change, answer)
+                PendingMembershipRequest::Change(change, answer)
                     if match &change {
-                        Change::Add { id, .. } => members.members.contains_key(id),
-                        Change::Promote(id) => votes(*id),
-                        Change::Remove(id) => !members.members.contains_key(id),
-                        Change::Move { id, address } => members.at(address) == Some(*id),
+                        MembershipChange::Add { id, .. } => members.members.contains_key(id),
+                        MembershipChange::Promote(id) => votes(*id),
+                        MembershipChange::Remove(id) => !members.members.contains_key(id),
+                        MembershipChange::Move { id, address } => {
+                            members.id_at(address) == Some(*id)
+                        }
                     } =>
                 {
                     let _ = answer.send(Ok(()));
                 }
-                goal if leading => open.push(goal),
-                Goal::Join { answer, .. } => {
+                request if leading => open.push(request),
+                PendingMembershipRequest::Join { answer, .. } => {
                     let _ = answer.send(Err(ChangeError::NotLeader));
                 }
-                Goal::Change(_, answer) => {
+                PendingMembershipRequest::Change(_, answer) => {
                     let _ = answer.send(Err(ChangeError::NotLeader));
                 }
             }
@@ -192,18 +201,18 @@ impl ReplicaLoop {
     pub(super) fn announce_address(&mut self, leader: Option<String>) {
         let me = self.credentials.id;
         let members = &self.replica.member().members().members;
-        let noted = members.get(&me).map(|member| &member.address);
-        if noted.is_none_or(|noted| *noted == self.credentials.address) {
+        let logged = members.get(&me).map(|member| &member.address);
+        if logged.is_none_or(|logged| *logged == self.credentials.address) {
             self.announced_to = None;
             return;
         }
         // A leader at this master's old or new address is this master itself, whose leadership is
         // about to begin.
         let ours = &self.credentials.address;
-        let leader = leader.filter(|leader| Some(leader) != noted && leader != ours);
+        let leader = leader.filter(|leader| Some(leader) != logged && leader != ours);
         if self.replica.is_leading() {
             let (id, address) = (me, self.credentials.address.clone());
-            let change = Change::Move { id, address };
+            let change = MembershipChange::Move { id, address };
             // Rejected while another change is in progress. This function runs again when that
             // change ends.
             if self.announced_to.as_ref() != Some(&self.credentials.address)
@@ -226,11 +235,11 @@ impl ReplicaLoop {
                 };
                 let mut request = tonic::Request::new(request);
                 credentials.sign(&mut request, None);
-                let told = match connect(&leader, &credentials.line).await {
+                let result = match connect(&leader, &credentials.transport).await {
                     Ok(mut client) => client.join(request).await.map_err(|s| s.to_string()),
                     Err(error) => Err(error.to_string()),
                 };
-                if let Err(reason) = told {
+                if let Err(reason) = result {
                     warn!(%leader, %reason, "the leader did not accept this master's new address");
                 }
             });
@@ -242,11 +251,11 @@ impl ReplicaLoop {
         let (registry, time) = self.replica.for_backup(self.clock.now());
         let frame = self.replica.member().backup_frame();
         let mut clusters = vec![self.credentials.cluster_id.clone()];
-        clusters.extend_from_slice(&self.credentials.succeeds);
+        clusters.extend_from_slice(&self.credentials.predecessor_clusters);
         tokio::task::spawn_blocking(move || {
             let state = entry::encode_registry(registry, time);
             // The requester may have disconnected.
-            let _ = answer.send(frame.seal(state, clusters));
+            let _ = answer.send(frame.encode(state, clusters));
         });
     }
 }

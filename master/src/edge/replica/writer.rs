@@ -3,10 +3,10 @@
 use std::sync::mpsc;
 use std::thread::JoinHandle;
 
-use allotment_raft::store::Store;
-use allotment_raft::{Input, Write};
+use allotment_raft::store::RaftStore;
+use allotment_raft::{RaftMemberInput, RaftWrite};
 
-use super::super::folder::Folder;
+use super::super::folder::MasterDataDir;
 use super::ToReplica;
 
 /// The maximum number of writes that share one sync. More would only delay the first ones.
@@ -15,16 +15,16 @@ const GROUP_MAX: usize = 1024;
 /// A handle to the writer thread. When it is dropped, the thread finishes the queued writes and
 /// exits.
 #[derive(Debug)]
-pub(super) struct Writer {
-    queue: mpsc::Sender<Write>,
-    thread: JoinHandle<Folder>,
+pub(super) struct RaftLogWriter {
+    queue: mpsc::Sender<RaftWrite>,
+    thread: JoinHandle<MasterDataDir>,
 }
 
-impl Writer {
+impl RaftLogWriter {
     /// The directory stays locked until the thread has exited.
     pub(super) fn start(
-        folder: Folder,
-        store: Store,
+        directory: MasterDataDir,
+        store: RaftStore,
         replica: tokio::sync::mpsc::Sender<ToReplica>,
     ) -> std::io::Result<Self> {
         // Unbounded, because Raft limits the number of entries in flight.
@@ -33,18 +33,18 @@ impl Writer {
             .name("registry-log".to_owned())
             .spawn(move || {
                 write_all(store, &writes, &replica);
-                folder
+                directory
             })?;
         Ok(Self { queue, thread })
     }
 
-    pub(super) fn write(&self, write: Write) {
+    pub(super) fn write(&self, write: RaftWrite) {
         // The thread exits only after it has reported the reason.
         let _ = self.queue.send(write);
     }
 
     /// Blocks until everything is written, and returns the directory.
-    pub(super) fn finish(self) -> Option<Folder> {
+    pub(super) fn finish(self) -> Option<MasterDataDir> {
         drop(self.queue);
         // A panic in the thread has already shown up as writes that were never confirmed.
         self.thread.join().ok()
@@ -52,23 +52,23 @@ impl Writer {
 }
 
 fn write_all(
-    mut store: Store,
-    writes: &mpsc::Receiver<Write>,
+    mut store: RaftStore,
+    writes: &mpsc::Receiver<RaftWrite>,
     replica: &tokio::sync::mpsc::Sender<ToReplica>,
 ) {
-    let mut group: Vec<Write> = Vec::new();
+    let mut group: Vec<RaftWrite> = Vec::new();
     while let Ok(first) = writes.recv() {
         group.clear();
         group.push(first);
         group.extend(writes.try_iter().take(GROUP_MAX - 1));
         let number = group.last().map_or(0, |write| write.number);
-        let said = match store.write(&group) {
-            Ok(()) => ToReplica::Raft(Input::Persisted(number)),
+        let message = match store.write(&group) {
+            Ok(()) => ToReplica::Raft(RaftMemberInput::Persisted(number)),
             // Never retried: a failed sync may have lost earlier writes.
             Err(error) => ToReplica::DiskFailed(error),
         };
-        let failed = matches!(said, ToReplica::DiskFailed(_));
-        if replica.blocking_send(said).is_err() || failed {
+        let failed = matches!(message, ToReplica::DiskFailed(_));
+        if replica.blocking_send(message).is_err() || failed {
             return;
         }
     }

@@ -1,7 +1,7 @@
 //! Usage reports are recorded exactly once, summed by period and expired.
 
 use allotment_master::core::accounting::NAMESPACE;
-use allotment_master::core::{Refusal, Reply, Request};
+use allotment_master::core::{MasterReply, MasterRequest, MasterRequestError};
 use allotment_proto::allot::agent_message::Message as Says;
 use allotment_proto::allot::master_message::Message;
 use allotment_proto::allot::{
@@ -10,14 +10,14 @@ use allotment_proto::allot::{
 use allotment_proto::mesos::TaskState;
 use allotment_types::Timestamp;
 
-use crate::core::cluster::{Ag, Cluster, SECOND, record, task};
+use crate::core::cluster::{CoreTestCluster, SECOND, TestAgentHandle, record, task};
 
 const HOUR: u64 = 3600;
 const DAY: u64 = 24 * HOUR;
 
-struct Story {
-    c: Cluster,
-    agent: Ag,
+struct UsageScenario {
+    c: CoreTestCluster,
+    agent: TestAgentHandle,
     sequence: u64,
 }
 
@@ -38,9 +38,9 @@ fn line(hour: u64, role: &str, user: &str) -> UsageLine {
     }
 }
 
-impl Story {
+impl UsageScenario {
     fn on_day(day: u64) -> Self {
-        let mut c = Cluster::new();
+        let mut c = CoreTestCluster::new();
         let agent = c.agent("a1", "cpus:4;mem:1024");
         let mut story = Self {
             c,
@@ -54,7 +54,7 @@ impl Story {
     fn fails_over_on_day(&mut self, day: u64) {
         self.c.now = self.c.now.max(Timestamp::from_secs(day * DAY));
         self.c.master_restarts();
-        self.agent = self.c.returns(&self.agent, Vec::new(), &[]);
+        self.agent = self.c.reregisters(&self.agent, Vec::new(), &[]);
     }
 
     fn report(&mut self, lines: Vec<UsageLine>) -> UsageReport {
@@ -69,10 +69,10 @@ impl Story {
 
     fn delivers(&mut self, report: UsageReport) {
         let sequence = report.sequence;
-        self.c.says(&self.agent, Says::Usage(report));
+        self.c.agent_sends(&self.agent, Says::Usage(report));
         self.c.pass(SECOND, &[&self.agent]);
         assert_eq!(
-            self.c.agent_hears(&self.agent),
+            self.c.agent_receives(&self.agent),
             Message::UsageRecorded(UsageRecorded { sequence })
         );
     }
@@ -83,8 +83,8 @@ impl Story {
     }
 
     fn query(&mut self, request: GetUsageRequest) -> UsageView {
-        match self.c.ask(Request::GetUsage(request)) {
-            Ok(Reply::Usage(selection)) => selection.summarize(|role| role != "hidden"),
+        match self.c.ask(MasterRequest::GetUsage(request)) {
+            Ok(MasterReply::Usage(selection)) => selection.summarize(|role| role != "hidden"),
             other => panic!("{other:?}"),
         }
     }
@@ -104,14 +104,14 @@ impl Story {
 
 #[test]
 fn a_report_counts_once_whether_the_leader_fails_before_or_after_the_commit() {
-    let mut s = Story::on_day(20);
+    let mut s = UsageScenario::on_day(20);
     let report = s.report(vec![line(20 * DAY, "eng", "alice")]);
-    s.c.says(&s.agent, Says::Usage(report.clone()));
-    s.c.nothing_else();
+    s.c.agent_sends(&s.agent, Says::Usage(report.clone()));
+    s.c.assert_no_messages_left();
     s.fails_over_on_day(20);
     assert_eq!(s.n_tasks(), 0);
     for _ in 0..2 {
-        s.c.says(&s.agent, Says::Usage(report.clone()));
+        s.c.agent_sends(&s.agent, Says::Usage(report.clone()));
         s.delivers(report.clone());
         s.fails_over_on_day(20);
         assert_eq!(s.n_tasks(), 1);
@@ -125,7 +125,7 @@ fn a_report_counts_once_whether_the_leader_fails_before_or_after_the_commit() {
 
 #[test]
 fn rows_are_grouped_filtered_and_limited_to_visible_roles() {
-    let mut s = Story::on_day(20);
+    let mut s = UsageScenario::on_day(20);
     let accounts = [
         ("eng", "alice"),
         ("eng", "bob"),
@@ -162,7 +162,7 @@ fn rows_are_grouped_filtered_and_limited_to_visible_roles() {
 
 #[test]
 fn every_period_sums_exactly_the_hours_it_states_while_hourly_data_expires() {
-    let mut s = Story::on_day(23);
+    let mut s = UsageScenario::on_day(23);
     s.records((0..72).map(|hour| line(20 * DAY + hour * HOUR, "eng", "alice")));
     s.fails_over_on_day(100);
     for n_expired in 0..30 {
@@ -190,7 +190,7 @@ fn every_period_sums_exactly_the_hours_it_states_while_hourly_data_expires() {
 
 #[test]
 fn a_flood_of_names_keeps_the_total_and_bounds_the_storage() {
-    let mut s = Story::on_day(23);
+    let mut s = UsageScenario::on_day(23);
     for hour in 0..40 {
         let name = |i| format!("{i:0250}");
         s.records((0..1000).map(|i| line(20 * DAY + hour * HOUR, &name(i), &name(hour))));
@@ -207,7 +207,7 @@ fn a_flood_of_names_keeps_the_total_and_bounds_the_storage() {
 
 #[test]
 fn a_wrong_agent_clock_is_corrected_and_invalid_amounts_are_dropped() {
-    let mut s = Story::on_day(20);
+    let mut s = UsageScenario::on_day(20);
     let mut lines = vec![line(0, "eng", "alice"); 2];
     lines[0].account.user = "a\t\0".repeat(1000);
     lines[1].amounts.used_core_seconds = Some(f64::NAN);
@@ -224,8 +224,8 @@ fn a_wrong_agent_clock_is_corrected_and_invalid_amounts_are_dropped() {
 
 #[test]
 fn an_agent_with_tasks_that_does_not_report_is_named() {
-    let mut s = Story::on_day(20);
-    let mut framework = crate::core::cluster::Fw {
+    let mut s = UsageScenario::on_day(20);
+    let mut framework = crate::core::cluster::TestFrameworkHandle {
         conn: s.c.conn(),
         id: "f".to_owned(),
         info: crate::core::cluster::info("eng"),
@@ -234,7 +234,7 @@ fn an_agent_with_tasks_that_does_not_report_is_named() {
     let mut info = task("t", &Default::default(), "cpus:1;mem:32");
     info.agent_id.value = s.agent.id.clone();
     s.c.master_restarts();
-    s.agent = s.c.returns(
+    s.agent = s.c.reregisters(
         &s.agent,
         vec![record(&framework, &info, TaskState::TaskRunning)],
         &[&framework],
@@ -255,7 +255,10 @@ fn invalid_queries_are_rejected() {
             by: vec![by.to_owned()],
             ..Default::default()
         };
-        let reply = Cluster::new().ask(Request::GetUsage(request));
-        assert!(matches!(reply, Err(Refusal::Invalid(_))), "{reply:?}");
+        let reply = CoreTestCluster::new().ask(MasterRequest::GetUsage(request));
+        assert!(
+            matches!(reply, Err(MasterRequestError::Invalid(_))),
+            "{reply:?}"
+        );
     }
 }

@@ -9,11 +9,11 @@ mod frameworks;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use allotment_allocator::{Drf, Settings};
-use allotment_master::core::registry::{Registry, StoreRecord};
+use allotment_allocator::{AllocatorSettings, Drf};
+use allotment_master::core::registry::{MasterRegistry, StoreRecord};
 use allotment_master::core::{
-    ConnId, Core, CoreConfig, Detection, Effect, Input, NetworkConfig, Refusal, Reply, Request,
-    RequestId,
+    ConnId, CoreConfig, CoreRequestId, DetectionConfig, MasterCore, MasterEffect, MasterInput,
+    MasterReply, MasterRequest, MasterRequestError, NetworkConfig,
 };
 use allotment_proto::allot::agent_message::Message as Says;
 use allotment_proto::allot::master_message::Message;
@@ -27,19 +27,19 @@ pub(crate) use agents::record;
 
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
 
-pub(crate) struct Cluster {
-    detection: Detection,
-    module: Settings,
+pub(crate) struct CoreTestCluster {
+    detection: DetectionConfig,
+    module: AllocatorSettings,
     /// Takes effect when the master restarts.
     pub(crate) network: NetworkConfig,
-    pub(crate) core: Core,
+    pub(crate) core: MasterCore,
     pub(crate) now: Timestamp,
-    pub(crate) registry: Registry,
+    pub(crate) registry: MasterRegistry,
     /// Whether the invariants are checked after every step. A test of a large cluster may instead
     /// check them occasionally.
     pub(crate) checked: bool,
     /// Whether agents respond to the ping that accompanies a launch after a silence.
-    pub(crate) answering: bool,
+    pub(crate) agents_answer_pings: bool,
     run: u32,
     next: u64,
     framework_inbox: BTreeMap<ConnId, VecDeque<Event>>,
@@ -47,13 +47,13 @@ pub(crate) struct Cluster {
     closed: BTreeMap<ConnId, String>,
     pub(crate) events: Vec<allot::ClusterEvent>,
     /// The changes that watchers of the store would receive.
-    pub(crate) store_news: Vec<StoreRecord>,
-    replies: BTreeMap<RequestId, Result<Reply, Refusal>>,
+    pub(crate) store_changes: Vec<StoreRecord>,
+    replies: BTreeMap<CoreRequestId, Result<MasterReply, MasterRequestError>>,
 }
 
 /// A framework instance, with its info and its current connection.
 #[derive(Clone, Debug)]
-pub(crate) struct Fw {
+pub(crate) struct TestFrameworkHandle {
     pub(crate) conn: ConnId,
     pub(crate) id: String,
     pub(crate) info: mesos::FrameworkInfo,
@@ -61,7 +61,7 @@ pub(crate) struct Fw {
 
 /// An agent and its current connection.
 #[derive(Clone, Debug)]
-pub(crate) struct Ag {
+pub(crate) struct TestAgentHandle {
     pub(crate) conn: ConnId,
     pub(crate) id: String,
     pub(crate) register: allot::Register,
@@ -87,7 +87,7 @@ pub(crate) fn task(id: &str, offer: &mesos::Offer, needs: &str) -> mesos::TaskIn
     }
 }
 
-pub(crate) fn held(offer: &mesos::Offer) -> Resources {
+pub(crate) fn offered_resources(offer: &mesos::Offer) -> Resources {
     convert::resources_from_wire(&offer.resources).unwrap()
 }
 
@@ -140,12 +140,12 @@ pub(crate) fn register(hostname: &str, has: &str) -> allot::Register {
 fn core(
     run: u32,
     now: Timestamp,
-    registry: Registry,
-    module: Settings,
+    registry: MasterRegistry,
+    module: AllocatorSettings,
     preempt_after: Option<Duration>,
-    (detection, network): (Detection, NetworkConfig),
-) -> Core {
-    let mut timeouts = allotment_master::Config::default();
+    (detection, network): (DetectionConfig, NetworkConfig),
+) -> MasterCore {
+    let mut timeouts = allotment_master::MasterConfig::default();
     if detection.is_fast {
         timeouts.detect_fast();
     }
@@ -166,22 +166,22 @@ fn core(
         preempt_after,
         network,
     };
-    Core::new(config, now, registry, Box::new(Drf::new(module)))
+    MasterCore::new(config, now, registry, Box::new(Drf::new(module)))
 }
 
-impl Cluster {
+impl CoreTestCluster {
     pub(crate) fn new() -> Self {
-        Self::with_module(Settings::default())
+        Self::with_module(AllocatorSettings::default())
     }
 
     /// A master that preempts tasks to meet quota guarantees.
-    pub(crate) fn that_preempts(after: Duration) -> Self {
+    pub(crate) fn with_preemption(after: Duration) -> Self {
         let mut cluster = Self::new();
-        let module = Settings::default();
+        let module = AllocatorSettings::default();
         cluster.core = core(
             1,
             cluster.now,
-            Registry::default(),
+            MasterRegistry::default(),
             module,
             Some(after),
             (cluster.detection, NetworkConfig::default()),
@@ -190,9 +190,9 @@ impl Cluster {
     }
 
     /// A master with fast failure detection.
-    pub(crate) fn that_detects_fast() -> Self {
+    pub(crate) fn with_fast_detection() -> Self {
         let mut cluster = Self::new();
-        cluster.detection = Detection {
+        cluster.detection = DetectionConfig {
             announces: true,
             is_fast: true,
         };
@@ -201,31 +201,31 @@ impl Cluster {
     }
 
     /// A master with these allocation module settings.
-    pub(crate) fn with_module(module: Settings) -> Self {
+    pub(crate) fn with_module(module: AllocatorSettings) -> Self {
         let now = Timestamp::from_secs(1_000_000);
         Self {
             core: core(
                 1,
                 now,
-                Registry::default(),
+                MasterRegistry::default(),
                 module.clone(),
                 None,
                 Default::default(),
             ),
             network: NetworkConfig::default(),
-            detection: Detection::default(),
+            detection: DetectionConfig::default(),
             module,
             now,
-            registry: Registry::default(),
+            registry: MasterRegistry::default(),
             checked: true,
-            answering: true,
+            agents_answer_pings: true,
             run: 1,
             next: 0,
             framework_inbox: BTreeMap::new(),
             agent_inbox: BTreeMap::new(),
             closed: BTreeMap::new(),
             events: Vec::new(),
-            store_news: Vec::new(),
+            store_changes: Vec::new(),
             replies: BTreeMap::new(),
         }
     }
@@ -248,13 +248,13 @@ impl Cluster {
 
     // ---- time and steps ----
 
-    pub(crate) fn step(&mut self, input: Input) {
+    pub(crate) fn step(&mut self, input: MasterInput) {
         let Effects { persist, then } = self.core.step(self.now, input);
         for record in persist {
             self.registry.apply(record);
         }
         for effect in then {
-            self.take(effect);
+            self.on_effect(effect);
         }
         if self.checked {
             self.check();
@@ -267,52 +267,53 @@ impl Cluster {
         }
     }
 
-    fn take(&mut self, effect: Effect) {
+    fn on_effect(&mut self, effect: MasterEffect) {
         match effect {
-            Effect::ToFramework { conn, event } => {
+            MasterEffect::ToFramework { conn, event } => {
                 self.framework_inbox
                     .entry(conn)
                     .or_default()
                     .push_back(*event);
             }
-            Effect::ToAgent { conn, message } => {
+            MasterEffect::ToAgent { conn, message } => {
                 let message = message.message.unwrap();
                 self.agent_inbox.entry(conn).or_default().push_back(message);
             }
-            Effect::CloseFramework { conn, reason } | Effect::CloseAgent { conn, reason } => {
+            MasterEffect::CloseFramework { conn, reason }
+            | MasterEffect::CloseAgent { conn, reason } => {
                 assert_eq!(self.closed.insert(conn, reason), None, "closed twice");
             }
-            Effect::Reply { to, reply } => {
+            MasterEffect::Reply { to, reply } => {
                 assert!(self.replies.insert(to, reply).is_none(), "replied twice");
             }
-            Effect::Publish(event) => self.events.push((*event).clone()),
-            Effect::Changed(change) => panic!("{change:?} without an observer"),
-            Effect::StoreChanged(change) => self.store_news.push((*change).clone()),
+            MasterEffect::Publish(event) => self.events.push((*event).clone()),
+            MasterEffect::Changed(change) => panic!("{change:?} without an observer"),
+            MasterEffect::StoreChanged(change) => self.store_changes.push((*change).clone()),
         }
     }
 
     /// Runs the master's next turn, after the coalescing delay.
     pub(crate) fn turn(&mut self) {
         self.now = self.now + Duration::from_millis(1);
-        self.step(Input::Tick);
+        self.step(MasterInput::Tick);
     }
 
     /// Advances time, and runs every deadline on the way. The `alive` agents respond to pings.
     /// Heartbeats and pings are discarded.
-    pub(crate) fn pass(&mut self, time: Duration, alive: &[&Ag]) {
+    pub(crate) fn pass(&mut self, time: Duration, alive: &[&TestAgentHandle]) {
         let end = self.now + time;
         while let Some(at) = self.core.next_deadline().filter(|at| *at <= end) {
             self.now = self.now.max(at);
-            self.step(Input::Tick);
+            self.step(MasterInput::Tick);
             for ag in alive {
                 self.answer_pings(ag);
             }
-            self.skip_beats();
+            self.discard_heartbeats();
         }
         self.now = end;
     }
 
-    fn answer_pings(&mut self, ag: &Ag) {
+    fn answer_pings(&mut self, ag: &TestAgentHandle) {
         let inbox = self.agent_inbox.entry(ag.conn).or_default();
         let pings: Vec<u64> = inbox
             .iter()
@@ -322,11 +323,11 @@ impl Cluster {
             })
             .collect();
         for sequence in pings {
-            self.says(ag, Says::Pong(allot::Pong { sequence }));
+            self.agent_sends(ag, Says::Pong(allot::Pong { sequence }));
         }
     }
 
-    fn skip_beats(&mut self) {
+    fn discard_heartbeats(&mut self) {
         for inbox in self.framework_inbox.values_mut() {
             inbox.retain(|event| event.r#type() != event::Type::Heartbeat);
         }
@@ -360,20 +361,23 @@ impl Cluster {
 
     // ---- operators ----
 
-    pub(crate) fn ask(&mut self, request: Request) -> Result<Reply, Refusal> {
+    pub(crate) fn ask(
+        &mut self,
+        request: MasterRequest,
+    ) -> Result<MasterReply, MasterRequestError> {
         self.next += 1;
-        let id = RequestId(self.next);
-        self.step(Input::Request { id, request });
+        let id = CoreRequestId(self.next);
+        self.step(MasterInput::Request { id, request });
         self.replies.remove(&id).expect("a reply")
     }
 
     pub(crate) fn why(&mut self, subject: &str) -> allot::WhyResponse {
         let subject = subject.to_owned();
-        match self.ask(Request::Why(allot::WhyRequest {
+        match self.ask(MasterRequest::Why(allot::WhyRequest {
             subject,
             kind: None,
         })) {
-            Ok(Reply::Why(why)) => why,
+            Ok(MasterReply::Why(why)) => why,
             other => panic!("{other:?}"),
         }
     }
@@ -383,15 +387,15 @@ impl Cluster {
             ended,
             ..Default::default()
         };
-        match self.ask(Request::ListTasks(request)) {
-            Ok(Reply::Tasks(tasks)) => tasks.into_iter().map(|t| (t.id, t.state)).collect(),
+        match self.ask(MasterRequest::ListTasks(request)) {
+            Ok(MasterReply::Tasks(tasks)) => tasks.into_iter().map(|t| (t.id, t.state)).collect(),
             other => panic!("{other:?}"),
         }
     }
 
     /// The total, allocated and offered CPUs of an agent.
-    pub(crate) fn cpus(&mut self, ag: &Ag) -> [f64; 3] {
-        let Ok(Reply::Agents(agents)) = self.ask(Request::ListAgents) else {
+    pub(crate) fn cpus(&mut self, ag: &TestAgentHandle) -> [f64; 3] {
+        let Ok(MasterReply::Agents(agents)) = self.ask(MasterRequest::ListAgents) else {
             panic!("no agents");
         };
         let view = agents.into_iter().find(|a| a.id == ag.id).unwrap();
@@ -404,7 +408,7 @@ impl Cluster {
     // ---- final checks ----
 
     /// Asserts that the test has consumed every message.
-    pub(crate) fn nothing_else(&self) {
+    pub(crate) fn assert_no_messages_left(&self) {
         for (conn, inbox) in &self.framework_inbox {
             assert!(
                 inbox.is_empty(),
@@ -418,10 +422,10 @@ impl Cluster {
     }
 }
 
-impl Drop for Cluster {
+impl Drop for CoreTestCluster {
     fn drop(&mut self) {
         if !std::thread::panicking() {
-            self.nothing_else();
+            self.assert_no_messages_left();
         }
     }
 }

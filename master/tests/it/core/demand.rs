@@ -1,12 +1,15 @@
 //! Demand statements on the wire. The shipped frameworks are tested against the planner in the
 //! simulator.
 
-use allotment_master::core::{Reply, Request};
+use allotment_master::core::{MasterReply, MasterRequest};
 use allotment_proto::mesos::{self, TaskState};
 use allotment_proto::scheduler::call::Type;
 use allotment_proto::{allot, convert};
 
-use crate::core::cluster::{Cluster, Fw, SECOND, call_of, held, record, resources, task};
+use crate::core::cluster::{
+    CoreTestCluster, SECOND, TestFrameworkHandle, call_of, offered_resources, record, resources,
+    task,
+};
 use crate::core::preemption::guarantees;
 
 fn entry(needs: &str) -> allot::WaitingTasks {
@@ -22,7 +25,11 @@ fn entry(needs: &str) -> allot::WaitingTasks {
     }
 }
 
-fn states(c: &mut Cluster, fw: &Fw, waiting: Vec<allot::WaitingTasks>) {
+fn send_demand(
+    c: &mut CoreTestCluster,
+    fw: &TestFrameworkHandle,
+    waiting: Vec<allot::WaitingTasks>,
+) {
     let mut call = call_of(Type::Request);
     call.statement = Some(Box::new(allot::DemandStatement {
         role: fw.info.roles[0].clone(),
@@ -43,9 +50,9 @@ fn labelled(mut task: mesos::TaskInfo, key: &str, value: &str) -> mesos::TaskInf
     task
 }
 
-fn offers(c: &mut Cluster, fw: &Fw) -> Vec<mesos::Offer> {
+fn offers(c: &mut CoreTestCluster, fw: &TestFrameworkHandle) -> Vec<mesos::Offer> {
     c.turn();
-    c.all_heard_by(fw)
+    c.drain_framework_inbox(fw)
         .into_iter()
         .filter_map(|event| event.offers)
         .flat_map(|all| all.offers)
@@ -54,7 +61,7 @@ fn offers(c: &mut Cluster, fw: &Fw) -> Vec<mesos::Offer> {
 
 #[test]
 fn invalid_statements_and_labels_are_rejected_with_their_cause() {
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     let fw = c.framework("dev");
     let good = entry("cpus:1");
     for (waiting, cause) in [
@@ -76,13 +83,13 @@ fn invalid_statements_and_labels_are_rejected_with_their_cause() {
             "\"soon\"",
         ),
     ] {
-        states(&mut c, &fw, waiting);
+        send_demand(&mut c, &fw, waiting);
         let message = c.rejected(&fw);
         assert!(message.contains(cause), "{message}");
     }
     assert_eq!(
-        c.ask(Request::GetDemand),
-        Ok(Reply::Demand(Default::default()))
+        c.ask(MasterRequest::GetDemand),
+        Ok(MasterReply::Demand(Default::default()))
     );
     c.agent("a", "cpus:4; mem:4096");
     let offer = offers(&mut c, &fw).remove(0);
@@ -104,26 +111,32 @@ fn invalid_statements_and_labels_are_rejected_with_their_cause() {
 
 #[test]
 fn a_guarantee_is_lent_only_where_its_frameworks_can_reclaim_it() {
-    let mut c = Cluster::that_preempts(SECOND);
+    let mut c = CoreTestCluster::with_preemption(SECOND);
     guarantees(&mut c, "prod", 3.0);
     let (dev, prod) = (c.framework("dev"), c.framework("prod"));
     c.suppresses(&prod);
     c.agent("a", "cpus:4; mem:4096");
-    assert_eq!(held(&offers(&mut c, &dev)[0]).cpus().whole(), 1);
-    states(&mut c, &prod, Vec::new());
-    assert_eq!(held(&offers(&mut c, &dev)[0]).cpus().whole(), 3);
-    c.all_heard_by(&prod);
+    assert_eq!(
+        offered_resources(&offers(&mut c, &dev)[0]).cpus().whole(),
+        1
+    );
+    send_demand(&mut c, &prod, Vec::new());
+    assert_eq!(
+        offered_resources(&offers(&mut c, &dev)[0]).cpus().whole(),
+        3
+    );
+    c.drain_framework_inbox(&prod);
 }
 
 #[test]
 fn a_reservation_behind_a_task_that_may_never_end_times_out() {
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     let (dev, agent) = (c.framework("dev"), c.agent("a", "cpus:4; mem:4096"));
     let offer = offers(&mut c, &dev).remove(0);
     c.accepts(&dev, &offer, vec![task("t", &offer, "cpus:1; mem:32")]);
     c.launched(&agent);
     let wide = c.framework("wide");
-    states(&mut c, &wide, vec![entry("cpus:4; mem:64")]);
+    send_demand(&mut c, &wide, vec![entry("cpus:4; mem:64")]);
     for (seconds, is_reserved) in [(590, true), (20, false)] {
         c.pass(seconds * SECOND, &[&agent]);
         assert_eq!(
@@ -131,14 +144,14 @@ fn a_reservation_behind_a_task_that_may_never_end_times_out() {
             is_reserved
         );
     }
-    c.all_heard_by(&dev);
-    c.all_heard_by(&wide);
+    c.drain_framework_inbox(&dev);
+    c.drain_framework_inbox(&wide);
 }
 
 #[test]
 fn a_new_leader_knows_the_preemption_setting_and_the_policies_of_tasks() {
-    let mut c = Cluster::new();
-    c.ask(Request::SetPreemption(allot::SetPreemptionRequest {
+    let mut c = CoreTestCluster::new();
+    c.ask(MasterRequest::SetPreemption(allot::SetPreemptionRequest {
         after_seconds: Some(1.0),
     }))
     .unwrap();
@@ -153,7 +166,7 @@ fn a_new_leader_knows_the_preemption_setting_and_the_policies_of_tasks() {
     c.accepts(&dev, &offer, tasks.to_vec());
     c.launched(&agent);
     c.master_restarts();
-    let agent = c.returns(
+    let agent = c.reregisters(
         &agent,
         tasks
             .iter()
@@ -163,8 +176,8 @@ fn a_new_leader_knows_the_preemption_setting_and_the_policies_of_tasks() {
     );
     guarantees(&mut c, "prod", 1.0);
     let prod = c.framework("prod");
-    states(&mut c, &prod, vec![entry("cpus:1; mem:32")]);
+    send_demand(&mut c, &prod, vec![entry("cpus:1; mem:32")]);
     c.pass(3 * SECOND, &[&agent]);
     assert_eq!(c.killed(&agent), "c");
-    c.all_heard_by(&prod);
+    c.drain_framework_inbox(&prod);
 }

@@ -1,25 +1,25 @@
 //! Fast failure detection, partitions, and agents with a full disk.
 
-use allotment_master::core::{Input, Reply, Request};
+use allotment_master::core::{MasterInput, MasterReply, MasterRequest};
 use allotment_proto::allot::agent_message::Message as Says;
 use allotment_proto::allot::{self, HostReport};
 use allotment_proto::mesos::TaskState;
 
-use crate::core::cluster::{Ag, Cluster, SECOND, register, task};
+use crate::core::cluster::{CoreTestCluster, SECOND, TestAgentHandle, register, task};
 
-fn agents(c: &mut Cluster, n: usize) -> Vec<Ag> {
+fn agents(c: &mut CoreTestCluster, n: usize) -> Vec<TestAgentHandle> {
     (0..n)
         .map(|i| c.agent(&format!("a{i}"), "cpus:4; mem:1024"))
         .collect()
 }
 
-fn pass(c: &mut Cluster, seconds: u32, alive: &[Ag]) {
+fn pass(c: &mut CoreTestCluster, seconds: u32, alive: &[TestAgentHandle]) {
     c.pass(seconds * SECOND, &alive.iter().collect::<Vec<_>>());
 }
 
 /// How many agents are suspect, and how many are unreachable.
-fn missing(c: &mut Cluster) -> (usize, usize) {
-    let Ok(Reply::Agents(agents)) = c.ask(Request::ListAgents) else {
+fn missing(c: &mut CoreTestCluster) -> (usize, usize) {
+    let Ok(MasterReply::Agents(agents)) = c.ask(MasterRequest::ListAgents) else {
         panic!("no agents");
     };
     let suspect = agents.iter().filter(|agent| agent.suspect()).count();
@@ -34,7 +34,7 @@ fn missing(c: &mut Cluster) -> (usize, usize) {
 
 #[test]
 fn a_hung_agent_is_suspect_within_5_s_and_unreachable_within_16_s() {
-    let mut c = Cluster::that_detects_fast();
+    let mut c = CoreTestCluster::with_fast_detection();
     let all = agents(&mut c, 3);
     pass(&mut c, 30, &all);
     pass(&mut c, 5, &all[1..]);
@@ -52,7 +52,7 @@ fn a_hung_agent_is_suspect_within_5_s_and_unreachable_within_16_s() {
 
 #[test]
 fn a_partition_replaces_nothing_even_while_it_heals() {
-    let mut c = Cluster::that_detects_fast();
+    let mut c = CoreTestCluster::with_fast_detection();
     let mut alive = agents(&mut c, 10);
     let cut_off = alive.split_off(5);
     pass(&mut c, 290, &alive);
@@ -61,15 +61,15 @@ fn a_partition_replaces_nothing_even_while_it_heals() {
     // Agents reconnect one by one, with backoff.
     for agent in &cut_off {
         c.closed(agent.conn);
-        alive.push(c.returns(agent, Vec::new(), &[]));
+        alive.push(c.reregisters(agent, Vec::new(), &[]));
         pass(&mut c, 3, &alive);
         assert_eq!(missing(&mut c).1, 0);
     }
 }
 
 #[test]
-fn agents_that_stay_lost_together_are_given_up_one_at_a_time() {
-    let mut c = Cluster::that_detects_fast();
+fn agents_that_stay_lost_together_become_unreachable_one_at_a_time() {
+    let mut c = CoreTestCluster::with_fast_detection();
     let mut alive = agents(&mut c, 10);
     for agent in alive.split_off(4) {
         c.loses_session(&agent);
@@ -84,11 +84,11 @@ fn agents_that_stay_lost_together_are_given_up_one_at_a_time() {
 
 #[test]
 fn a_new_leader_counts_from_the_return_of_most_agents() {
-    let mut c = Cluster::that_detects_fast();
+    let mut c = CoreTestCluster::with_fast_detection();
     let all = agents(&mut c, 3);
     c.master_restarts();
     pass(&mut c, 60, &[]);
-    let back = [1, 2].map(|i| c.returns(&all[i], Vec::new(), &[]));
+    let back = [1, 2].map(|i| c.reregisters(&all[i], Vec::new(), &[]));
     pass(&mut c, 14, &back);
     assert_eq!(missing(&mut c), (1, 0));
     pass(&mut c, 2, &back);
@@ -97,36 +97,36 @@ fn a_new_leader_counts_from_the_return_of_most_agents() {
 
 #[test]
 fn a_master_that_was_stalled_reads_its_messages_before_it_gives_up() {
-    let mut c = Cluster::that_detects_fast();
+    let mut c = CoreTestCluster::with_fast_detection();
     let mut all = agents(&mut c, 3);
     c.loses_session(&all[0]);
     c.now = c.now + 60 * SECOND;
-    c.step(Input::Tick);
+    c.step(MasterInput::Tick);
     assert_eq!(missing(&mut c), (1, 0));
-    all[0] = c.returns(&all[0], Vec::new(), &[]);
+    all[0] = c.reregisters(&all[0], Vec::new(), &[]);
     pass(&mut c, 30, &all);
     assert_eq!(missing(&mut c), (0, 0));
 }
 
 #[test]
-fn a_framework_hears_when_its_agent_becomes_suspect_and_when_it_returns() {
-    let mut c = Cluster::that_detects_fast();
+fn a_framework_is_notified_when_its_agent_becomes_suspect_and_when_it_returns() {
+    let mut c = CoreTestCluster::with_fast_detection();
     let agent = c.agent("a", "cpus:1; mem:32");
     let fw = c.framework("web");
     let offer = c.only_offer_to(&fw);
     let info = task("t", &offer, "cpus:1; mem:32");
     c.accepts(&fw, &offer, vec![info.clone()]);
     c.launched(&agent);
-    c.goes(&agent, &fw, "t", TaskState::TaskRunning);
-    let suspects = |c: &mut Cluster| {
+    c.transitions(&agent, &fw, "t", TaskState::TaskRunning);
+    let suspects = |c: &mut CoreTestCluster| {
         c.now = c.now + SECOND / 2;
-        c.step(Input::Tick);
-        c.hears(&fw).suspect_agents.unwrap().agent_ids.len()
+        c.step(MasterInput::Tick);
+        c.receives(&fw).suspect_agents.unwrap().agent_ids.len()
     };
     c.loses_session(&agent);
     assert_eq!(suspects(&mut c), 1);
     let running = crate::core::cluster::record(&fw, &info, TaskState::TaskRunning);
-    c.returns(&agent, vec![running], &[&fw]);
+    c.reregisters(&agent, vec![running], &[&fw]);
     assert_eq!(suspects(&mut c), 0);
 }
 
@@ -138,7 +138,7 @@ fn an_agent_is_not_offered_while_its_disk_is_full() {
             ..HostReport::default()
         })
     };
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     let full = allot::Register {
         host: Some(report(Some("disk full"))),
         ..register("a", "cpus:4; mem:1024")
@@ -146,10 +146,10 @@ fn an_agent_is_not_offered_while_its_disk_is_full() {
     let agent = c.registers(full).unwrap();
     let fw = c.framework("web");
     c.pass(2 * SECOND, &[&agent]);
-    c.hears_nothing(&fw);
-    c.says(&agent, Says::Host(report(None)));
+    c.receives_nothing(&fw);
+    c.agent_sends(&agent, Says::Host(report(None)));
     c.only_offer_to(&fw);
-    c.says(&agent, Says::Host(report(Some("disk full"))));
+    c.agent_sends(&agent, Says::Host(report(Some("disk full"))));
     c.rescinded(&fw);
     assert!(c.why("a").lines[0].ends_with("it is excluded from offers: disk full"));
 }

@@ -1,7 +1,7 @@
 //! Executors that tasks share: they start with the first task and hold resources until they exit.
 //! Also messages and task groups.
 
-use allotment_master::core::{Reply, Request};
+use allotment_master::core::{MasterReply, MasterRequest};
 use allotment_proto::allot::agent_message::Message as Says;
 use allotment_proto::allot::master_message::Message;
 use allotment_proto::mesos::executor_info::Type;
@@ -11,7 +11,10 @@ use allotment_proto::mesos::{self, TaskState};
 use allotment_proto::scheduler::{call, event};
 use allotment_proto::{allot, convert};
 
-use crate::core::cluster::{Ag, Cluster, Fw, SECOND, call_of, launch, record, resources, task};
+use crate::core::cluster::{
+    CoreTestCluster, SECOND, TestAgentHandle, TestFrameworkHandle, call_of, launch, record,
+    resources, task,
+};
 
 fn id(executor: &str) -> mesos::ExecutorId {
     mesos::ExecutorId {
@@ -56,42 +59,53 @@ fn group(executor: &mesos::ExecutorInfo, tasks: Vec<mesos::TaskInfo>) -> Operati
     }
 }
 
-impl Cluster {
-    fn launches(&mut self, ag: &Ag) -> allot::Launch {
-        match self.agent_hears(ag) {
+impl CoreTestCluster {
+    fn launches(&mut self, ag: &TestAgentHandle) -> allot::Launch {
+        match self.agent_receives(ag) {
             Message::Launch(launch) => launch,
             other => panic!("{other:?}"),
         }
     }
 
-    fn ends(&mut self, ag: &Ag, fw: &Fw, executor: &str, status: i32) {
+    fn ends(
+        &mut self,
+        ag: &TestAgentHandle,
+        fw: &TestFrameworkHandle,
+        executor: &str,
+        status: i32,
+    ) {
         let ended = allot::ExecutorEnded {
             framework_id: fw.info.id.clone().unwrap(),
             executor_id: id(executor),
             status: Some(status),
         };
-        self.says(ag, Says::ExecutorEnded(ended));
+        self.agent_sends(ag, Says::ExecutorEnded(ended));
     }
 
-    fn group(&mut self, fw: &Fw, offer: &mesos::Offer, operations: Vec<Operation>) {
+    fn group(
+        &mut self,
+        fw: &TestFrameworkHandle,
+        offer: &mesos::Offer,
+        operations: Vec<Operation>,
+    ) {
         self.accepts_all(fw, std::slice::from_ref(offer), operations, None);
     }
 
     fn task_rows(&mut self) -> Vec<allot::TaskView> {
-        let request = Request::ListTasks(allot::ListTasksRequest::default());
+        let request = MasterRequest::ListTasks(allot::ListTasksRequest::default());
         match self.ask(request) {
-            Ok(Reply::Tasks(rows)) => rows,
+            Ok(MasterReply::Tasks(rows)) => rows,
             other => panic!("{other:?}"),
         }
     }
 
-    fn failure(&mut self, fw: &Fw) -> event::Failure {
-        *self.hears(fw).failure.expect("a FAILURE")
+    fn failure(&mut self, fw: &TestFrameworkHandle) -> event::Failure {
+        *self.receives(fw).failure.expect("a FAILURE")
     }
 }
 
 /// The executor as its agent reports it.
-fn recorded(fw: &Fw) -> allot::ExecutorRecord {
+fn recorded(fw: &TestFrameworkHandle) -> allot::ExecutorRecord {
     let mut executor = custom("e");
     for resource in &mut executor.resources {
         resource.allocation_info = Some(mesos::resource::AllocationInfo {
@@ -105,7 +119,9 @@ fn recorded(fw: &Fw) -> allot::ExecutorRecord {
 }
 
 /// An executor with one task.
-fn one(c: &mut Cluster) -> (Ag, Fw, mesos::TaskInfo) {
+fn executor_with_task(
+    c: &mut CoreTestCluster,
+) -> (TestAgentHandle, TestFrameworkHandle, mesos::TaskInfo) {
     let agent = c.agent("a", "cpus:4; mem:1024");
     let fw = c.framework("web");
     let offer = c.only_offer_to(&fw);
@@ -120,11 +136,11 @@ fn one(c: &mut Cluster) -> (Ag, Fw, mesos::TaskInfo) {
 }
 
 #[test]
-fn an_executor_holds_its_own_from_its_first_task_to_its_end() {
-    let mut c = Cluster::new();
-    let (agent, fw, _) = one(&mut c);
+fn an_executor_holds_its_resources_from_its_first_task_until_it_exits() {
+    let mut c = CoreTestCluster::new();
+    let (agent, fw, _) = executor_with_task(&mut c);
     assert_eq!(c.cpus(&agent), [4.0, 1.5, 0.0]);
-    c.goes(&agent, &fw, "t", TaskState::TaskFinished);
+    c.transitions(&agent, &fw, "t", TaskState::TaskFinished);
     assert_eq!(c.cpus(&agent), [4.0, 0.5, 0.0]);
     // A second task allocates nothing more for the executor, and the agent is informed that it
     // should already exist.
@@ -133,7 +149,7 @@ fn an_executor_holds_its_own_from_its_first_task_to_its_end() {
     c.accepts(&fw, &offer, vec![hosted("u", &offer, &custom("e"))]);
     assert_eq!(c.launches(&agent).running_executors, [id("e")]);
     assert_eq!(c.cpus(&agent), [4.0, 1.5, 0.0]);
-    c.goes(&agent, &fw, "u", TaskState::TaskFailed);
+    c.transitions(&agent, &fw, "u", TaskState::TaskFailed);
     c.ends(&agent, &fw, "e", 256);
     assert_eq!(c.cpus(&agent), [4.0, 0.0, 0.0]);
     let failure = c.failure(&fw);
@@ -142,12 +158,12 @@ fn an_executor_holds_its_own_from_its_first_task_to_its_end() {
     assert_eq!(failure.agent_id.unwrap().value, agent.id);
     // A duplicate report frees nothing twice.
     c.ends(&agent, &fw, "e", 256);
-    c.hears_nothing(&fw);
+    c.receives_nothing(&fw);
 }
 
 #[test]
-fn two_tasks_of_one_accept_share_the_executor_that_the_first_began() {
-    let mut c = Cluster::new();
+fn two_tasks_of_one_accept_share_one_executor() {
+    let mut c = CoreTestCluster::new();
     let agent = c.agent("a", "cpus:4; mem:1024");
     let fw = c.framework("web");
     let offer = c.only_offer_to(&fw);
@@ -164,7 +180,7 @@ fn two_tasks_of_one_accept_share_the_executor_that_the_first_began() {
 
 #[test]
 fn tasks_share_an_executor_whose_variables_and_resources_are_in_another_order() {
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     let agent = c.agent("a", "cpus:4; mem:1024");
     let fw = c.framework("web");
     let offer = c.only_offer_to(&fw);
@@ -200,9 +216,9 @@ fn tasks_share_an_executor_whose_variables_and_resources_are_in_another_order() 
 }
 
 #[test]
-fn tasks_with_executors_that_make_no_sense_are_errors() {
-    let mut c = Cluster::new();
-    let (agent, fw, _) = one(&mut c);
+fn tasks_with_invalid_executors_are_errors() {
+    let mut c = CoreTestCluster::new();
+    let (agent, fw, _) = executor_with_task(&mut c);
     c.pass(6 * SECOND, &[&agent]);
     let offer = c.only_offer_to(&fw);
     let both = mesos::TaskInfo {
@@ -255,7 +271,7 @@ fn tasks_with_executors_that_make_no_sense_are_errors() {
 
 #[test]
 fn a_group_starts_as_one_with_its_executor() {
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     let agent = c.agent("a", "cpus:4; mem:1024");
     let fw = c.framework("web");
     let offer = c.only_offer_to(&fw);
@@ -276,8 +292,8 @@ fn a_group_starts_as_one_with_its_executor() {
 }
 
 #[test]
-fn a_group_with_one_wrong_task_starts_none() {
-    let mut c = Cluster::new();
+fn a_group_with_one_invalid_task_starts_none() {
+    let mut c = CoreTestCluster::new();
     let agent = c.agent("a", "cpus:4; mem:1024");
     let fw = c.framework("web");
     let pod = executor("pod", Type::Default, "cpus:0.1; mem:32");
@@ -291,8 +307,8 @@ fn a_group_with_one_wrong_task_starts_none() {
         );
         info
     };
-    type Wrong = Box<dyn Fn(&mesos::Offer) -> Operation>;
-    let wrong: Vec<(Wrong, &str)> = vec![
+    type InvalidGroupBuilder = Box<dyn Fn(&mesos::Offer) -> Operation>;
+    let wrong: Vec<(InvalidGroupBuilder, &str)> = vec![
         (
             Box::new({
                 let pod = pod.clone();
@@ -366,8 +382,8 @@ fn a_group_with_one_wrong_task_starts_none() {
 
 #[test]
 fn messages_and_shutdown_go_to_the_executors_agent() {
-    let mut c = Cluster::new();
-    let (agent, fw, _) = one(&mut c);
+    let mut c = CoreTestCluster::new();
+    let (agent, fw, _) = executor_with_task(&mut c);
     let agent_id = mesos::AgentId {
         value: agent.id.clone(),
     };
@@ -378,8 +394,8 @@ fn messages_and_shutdown_go_to_the_executors_agent() {
         data: vec![1, 2].into(),
     }));
     c.calls(&fw, message.clone());
-    match c.agent_hears(&agent) {
-        Message::ExecutorMessage(said) => assert_eq!(said.data, vec![1, 2]),
+    match c.agent_receives(&agent) {
+        Message::ExecutorMessage(payload) => assert_eq!(payload.data, vec![1, 2]),
         other => panic!("{other:?}"),
     }
     let mut shutdown = call_of(call::Type::Shutdown);
@@ -389,25 +405,25 @@ fn messages_and_shutdown_go_to_the_executors_agent() {
     }));
     c.calls(&fw, shutdown);
     assert!(matches!(
-        c.agent_hears(&agent),
+        c.agent_receives(&agent),
         Message::ShutdownExecutor(_)
     ));
-    let said = allot::ExecutorMessage {
+    let payload = allot::ExecutorMessage {
         framework_id: fw.info.id.clone().unwrap(),
         executor_id: id("e"),
         data: vec![3].into(),
     };
-    c.says(&agent, Says::ExecutorMessage(said));
-    assert_eq!(c.hears(&fw).message.unwrap().data, vec![3]);
+    c.agent_sends(&agent, Says::ExecutorMessage(payload));
+    assert_eq!(c.receives(&fw).message.unwrap().data, vec![3]);
     // An undeliverable message is rejected.
-    if let Some(said) = &mut message.message {
-        said.executor_id = id("nobody");
+    if let Some(payload) = &mut message.message {
+        payload.executor_id = id("nobody");
     }
     c.calls(&fw, message.clone());
     assert!(c.rejected(&fw).contains("no executor nobody"));
-    if let Some(said) = &mut message.message {
-        said.executor_id = id("e");
-        said.data = vec![0; 5 << 20].into();
+    if let Some(payload) = &mut message.message {
+        payload.executor_id = id("e");
+        payload.data = vec![0; 5 << 20].into();
     }
     c.calls(&fw, message);
     assert!(c.rejected(&fw).contains("the limit is"));
@@ -415,9 +431,9 @@ fn messages_and_shutdown_go_to_the_executors_agent() {
 
 #[test]
 fn executors_come_back_with_their_agent_and_those_that_ended_meanwhile_are_free() {
-    let mut c = Cluster::new();
-    let (agent, fw, t) = one(&mut c);
-    c.goes(&agent, &fw, "t", TaskState::TaskRunning);
+    let mut c = CoreTestCluster::new();
+    let (agent, fw, t) = executor_with_task(&mut c);
+    c.transitions(&agent, &fw, "t", TaskState::TaskRunning);
     c.loses_session(&agent);
     let mut back = agent.register.clone();
     back.tasks = vec![record(&fw, &t, TaskState::TaskRunning)];
@@ -434,9 +450,9 @@ fn executors_come_back_with_their_agent_and_those_that_ended_meanwhile_are_free(
 
 #[test]
 fn a_new_master_learns_of_executors_from_their_agents() {
-    let mut c = Cluster::new();
-    let (agent, fw, t) = one(&mut c);
-    c.goes(&agent, &fw, "t", TaskState::TaskRunning);
+    let mut c = CoreTestCluster::new();
+    let (agent, fw, t) = executor_with_task(&mut c);
+    c.transitions(&agent, &fw, "t", TaskState::TaskRunning);
     c.master_restarts();
     let mut back = agent.register.clone();
     back.tasks = vec![record(&fw, &t, TaskState::TaskRunning)];
@@ -449,10 +465,10 @@ fn a_new_master_learns_of_executors_from_their_agents() {
 }
 
 #[test]
-fn an_agent_out_of_sight_holds_nothing_for_executors() {
-    let mut c = Cluster::new();
-    let (agent, fw, _) = one(&mut c);
-    c.goes(&agent, &fw, "t", TaskState::TaskRunning);
+fn an_unreachable_agent_holds_no_executor_resources() {
+    let mut c = CoreTestCluster::new();
+    let (agent, fw, _) = executor_with_task(&mut c);
+    c.transitions(&agent, &fw, "t", TaskState::TaskRunning);
     c.loses_session(&agent);
     c.pass(80 * SECOND, &[]);
     assert_eq!(c.update(&fw).1, TaskState::TaskUnreachable);
@@ -460,13 +476,13 @@ fn an_agent_out_of_sight_holds_nothing_for_executors() {
 }
 
 #[test]
-fn a_framework_that_is_torn_down_is_there_until_its_executors_have_ended() {
-    let mut c = Cluster::new();
-    let (agent, fw, _) = one(&mut c);
-    c.goes(&agent, &fw, "t", TaskState::TaskFinished);
+fn a_torn_down_framework_remains_until_its_executors_exit() {
+    let mut c = CoreTestCluster::new();
+    let (agent, fw, _) = executor_with_task(&mut c);
+    c.transitions(&agent, &fw, "t", TaskState::TaskFinished);
     c.calls(&fw, call_of(call::Type::Teardown));
     assert!(matches!(
-        c.agent_hears(&agent),
+        c.agent_receives(&agent),
         Message::ShutdownExecutor(_)
     ));
     c.closed(fw.conn);
@@ -476,8 +492,8 @@ fn a_framework_that_is_torn_down_is_there_until_its_executors_have_ended() {
 }
 
 #[test]
-fn a_launch_for_an_executor_in_void_offers_is_dropped() {
-    let mut c = Cluster::new();
+fn a_launch_for_an_executor_on_invalid_offers_is_dropped() {
+    let mut c = CoreTestCluster::new();
     let agent = c.agent("a", "cpus:4; mem:1024");
     let fw = c.framework("web");
     let offer = c.only_offer_to(&fw);

@@ -4,11 +4,13 @@ use allotment_proto::allot::agent_message::Message as Says;
 use allotment_proto::mesos::{self, TaskState};
 use allotment_proto::{allot, convert};
 
-use crate::core::cluster::{Ag, Cluster, Fw, info, record, register, resources, task};
+use crate::core::cluster::{
+    CoreTestCluster, TestAgentHandle, TestFrameworkHandle, info, record, register, resources, task,
+};
 
 #[test]
-fn agents_with_absurd_registrations_are_turned_away_by_name() {
-    let mut c = Cluster::new();
+fn invalid_agent_registrations_are_rejected_with_the_reason() {
+    let mut c = CoreTestCluster::new();
     let with = |change: &dyn Fn(&mut allot::Register)| {
         let mut r = register("a", "cpus:4; mem:1024");
         change(&mut r);
@@ -50,8 +52,8 @@ fn agents_with_absurd_registrations_are_turned_away_by_name() {
 }
 
 #[test]
-fn an_agent_whose_tasks_do_not_fit_into_it_is_turned_away() {
-    let mut c = Cluster::new();
+fn an_agent_whose_tasks_exceed_its_resources_is_rejected() {
+    let mut c = CoreTestCluster::new();
     let fw = c.framework("web");
     let offer = mesos::Offer {
         id: mesos::OfferId {
@@ -86,13 +88,13 @@ fn an_agent_whose_tasks_do_not_fit_into_it_is_turned_away() {
     );
 }
 
-fn two_agents(c: &mut Cluster) -> (Ag, Ag, Fw) {
+fn two_agents(c: &mut CoreTestCluster) -> (TestAgentHandle, TestAgentHandle, TestFrameworkHandle) {
     let honest = c.agent("honest", "cpus:4; mem:1024");
     let fw = c.framework("web");
     let offer = c.only_offer_to(&fw);
     c.accepts(&fw, &offer, vec![task("t", &offer, "cpus:4; mem:1024")]);
     c.launched(&honest);
-    c.goes(&honest, &fw, "t", TaskState::TaskRunning);
+    c.transitions(&honest, &fw, "t", TaskState::TaskRunning);
     let liar = c.agent("liar", "cpus:1; mem:32");
     c.turn();
     c.offers(&fw);
@@ -101,23 +103,23 @@ fn two_agents(c: &mut Cluster) -> (Ag, Ag, Fw) {
 
 #[test]
 fn an_agent_cannot_end_a_task_of_another_agent() {
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     let (honest, liar, fw) = two_agents(&mut c);
     c.reports(&liar, &fw, "t", TaskState::TaskFailed);
     c.acknowledged(&liar);
     // Nor can it do so under the other agent's id.
-    let forged = Ag {
+    let forged = TestAgentHandle {
         conn: liar.conn,
         ..honest.clone()
     };
     c.reports(&forged, &fw, "t", TaskState::TaskFailed);
-    c.hears_nothing(&fw);
+    c.receives_nothing(&fw);
     assert_eq!(c.cpus(&honest), [4.0, 4.0, 0.0]);
 }
 
 #[test]
 fn an_agent_that_claims_a_task_of_another_agent_is_told_to_kill_it() {
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     let (honest, liar, fw) = two_agents(&mut c);
     c.loses_session(&liar);
     c.rescinded(&fw);
@@ -129,7 +131,7 @@ fn an_agent_that_claims_a_task_of_another_agent_is_told_to_kill_it() {
     };
     let stolen = task("t", &offer, "cpus:1; mem:32");
     let claims = vec![record(&fw, &stolen, TaskState::TaskRunning)];
-    let liar = c.returns(&liar, claims, &[&fw]);
+    let liar = c.reregisters(&liar, claims, &[&fw]);
     assert_eq!(c.killed(&liar), "t");
     assert_eq!(c.cpus(&honest), [4.0, 4.0, 0.0]);
     c.turn();
@@ -137,10 +139,10 @@ fn an_agent_that_claims_a_task_of_another_agent_is_told_to_kill_it() {
 }
 
 #[test]
-fn updates_for_unknown_tasks_and_frameworks_reach_nobody() {
-    let mut c = Cluster::new();
+fn updates_for_unknown_tasks_and_frameworks_are_not_forwarded() {
+    let mut c = CoreTestCluster::new();
     let (_, liar, fw) = two_agents(&mut c);
-    let stranger = Fw {
+    let stranger = TestFrameworkHandle {
         info: mesos::FrameworkInfo {
             id: Some(mesos::FrameworkId {
                 value: "nobody".to_owned(),
@@ -155,12 +157,12 @@ fn updates_for_unknown_tasks_and_frameworks_reach_nobody() {
     c.reports(&liar, &fw, "t9", TaskState::TaskRunning);
     c.acknowledged(&liar);
     assert_eq!(c.killed(&liar), "t9");
-    c.hears_nothing(&fw);
+    c.receives_nothing(&fw);
 }
 
 #[test]
 fn malformed_updates_are_ignored() {
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     let (honest, _, fw) = two_agents(&mut c);
     let good = allot::StatusUpdate {
         framework_id: fw.info.id.clone().unwrap(),
@@ -188,18 +190,18 @@ fn malformed_updates_are_ignored() {
     for change in changes {
         let mut bad = good.clone();
         change(&mut bad);
-        c.says(&honest, Says::Update(bad));
-        c.hears_nothing(&fw);
+        c.agent_sends(&honest, Says::Update(bad));
+        c.receives_nothing(&fw);
     }
-    c.says(&honest, Says::Update(good));
+    c.agent_sends(&honest, Says::Update(good));
     c.status(&fw);
     c.turn();
     c.offers(&fw);
 }
 
 #[test]
-fn a_task_is_not_raised_from_the_dead_by_a_late_update() {
-    let mut c = Cluster::new();
+fn a_late_update_does_not_revive_a_terminal_task() {
+    let mut c = CoreTestCluster::new();
     let (honest, _, fw) = two_agents(&mut c);
     c.reports(&honest, &fw, "t", TaskState::TaskFinished);
     c.reports(&honest, &fw, "t", TaskState::TaskRunning);
@@ -212,7 +214,7 @@ fn a_task_is_not_raised_from_the_dead_by_a_late_update() {
 
 #[test]
 fn hostile_framework_ids_are_refused() {
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     for id in ["a/b", "..", "a b", &"x".repeat(300)] {
         let mut hostile = info("web");
         hostile.id = Some(mesos::FrameworkId {
@@ -224,7 +226,7 @@ fn hostile_framework_ids_are_refused() {
 
 #[test]
 fn an_id_taken_in_advance_is_not_given_out_twice() {
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     let mut squatter = info("squatter");
     squatter.id = Some(mesos::FrameworkId {
         value: "m1-0000".to_owned(),
@@ -235,7 +237,7 @@ fn an_id_taken_in_advance_is_not_given_out_twice() {
 
 #[test]
 fn attributes_and_ports_reach_the_offer_unchanged() {
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     let mut r = register("a", "cpus:1; mem:64; ports:[31000-31009]; tags:{x,y}");
     r.agent.attributes.push(mesos::Attribute {
         name: "rack".to_owned(),

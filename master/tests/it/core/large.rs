@@ -7,7 +7,7 @@ use allotment_proto::mesos::{self, TaskState};
 use allotment_proto::{MESSAGE_LEN_MAX, TASK_LEN_MAX, allot};
 use prost::Message as _;
 
-use crate::core::cluster::{Cluster, launch, task};
+use crate::core::cluster::{CoreTestCluster, launch, task};
 
 const MIB: usize = 1024 * 1024;
 
@@ -18,18 +18,21 @@ fn large(id: &str, offer: &mesos::Offer, len: usize) -> mesos::TaskInfo {
     }
 }
 
-fn launches(c: &mut Cluster, agent: &crate::core::cluster::Ag) -> Vec<allot::Launch> {
-    let heard = c.all_heard_by_agent(agent).into_iter();
+fn launches(
+    c: &mut CoreTestCluster,
+    agent: &crate::core::cluster::TestAgentHandle,
+) -> Vec<allot::Launch> {
+    let messages = c.drain_agent_inbox(agent).into_iter();
     let launch = |message| match message {
         Message::Launch(launch) => launch,
         other => panic!("{other:?}"),
     };
-    heard.map(launch).collect()
+    messages.map(launch).collect()
 }
 
 #[test]
 fn many_large_tasks_go_in_several_messages_that_every_agent_can_read() {
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     let agent = c.agent("a", "cpus:8; mem:8192");
     let fw = c.framework("web");
     let offer = c.only_offer_to(&fw);
@@ -44,12 +47,12 @@ fn many_large_tasks_go_in_several_messages_that_every_agent_can_read() {
     let sent = sent.into_iter().flat_map(|launch| launch.tasks);
     let sent: Vec<String> = sent.map(|task| task.task_id.value).collect();
     assert_eq!(sent, ids);
-    c.hears_nothing(&fw);
+    c.receives_nothing(&fw);
 }
 
 #[test]
 fn a_task_that_no_message_can_carry_is_refused_with_its_size_and_the_limit() {
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     let agent = c.agent("a", "cpus:8; mem:8192");
     let fw = c.framework("web");
     let offer = c.only_offer_to(&fw);
@@ -69,8 +72,8 @@ fn a_task_that_no_message_can_carry_is_refused_with_its_size_and_the_limit() {
 }
 
 #[test]
-fn what_is_on_its_way_to_an_agent_is_bounded_and_the_rest_may_come_later() {
-    let mut c = Cluster::new();
+fn launch_bytes_in_flight_to_an_agent_are_bounded() {
+    let mut c = CoreTestCluster::new();
     let agent = c.agent("a", "cpus:8; mem:8192");
     let fw = c.framework("web");
     let offer = c.only_offer_to(&fw);
@@ -88,7 +91,7 @@ fn what_is_on_its_way_to_an_agent_is_bounded_and_the_rest_may_come_later() {
         Some(Reason::InvalidOffers),
     );
     assert_eq!(c.update(&fw), dropped);
-    c.goes(&agent, &fw, "t0", TaskState::TaskRunning);
+    c.transitions(&agent, &fw, "t0", TaskState::TaskRunning);
     let offer = c.only_offer_to(&fw);
     c.accepts(&fw, &offer, vec![large("t6", &offer, 10 * MIB)]);
     assert_eq!(c.launched(&agent), ["t6"]);

@@ -3,23 +3,23 @@
 use allotment_proto::mesos::TaskState;
 use allotment_proto::mesos::task_status::Reason;
 
-use allotment_allocator::Settings;
-use allotment_master::core::{Input, Reply, Request};
+use allotment_allocator::AllocatorSettings;
+use allotment_master::core::{MasterInput, MasterReply, MasterRequest};
 
-use crate::core::cluster::{Cluster, SECOND, held, launch, resources, task};
+use crate::core::cluster::{CoreTestCluster, SECOND, launch, offered_resources, resources, task};
 
 /// The worked example of the Mesos architecture page.
 #[test]
 fn what_the_first_framework_leaves_is_offered_to_the_second() {
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     let agent = c.agent("agent1", "cpus:4; mem:4096");
     let first = c.framework("first");
     let offer = c.only_offer_to(&first);
-    assert_eq!(held(&offer), resources("cpus:4; mem:4096"));
+    assert_eq!(offered_resources(&offer), resources("cpus:4; mem:4096"));
 
     let second = c.framework("second");
     c.turn();
-    c.hears_nothing(&second);
+    c.receives_nothing(&second);
 
     c.accepts(
         &first,
@@ -31,14 +31,14 @@ fn what_the_first_framework_leaves_is_offered_to_the_second() {
     );
     assert_eq!(c.launched(&agent), ["t1", "t2"]);
     let rest = c.only_offer_to(&second);
-    assert_eq!(held(&rest), resources("cpus:1; mem:1024"));
+    assert_eq!(offered_resources(&rest), resources("cpus:1; mem:1024"));
 }
 
 #[test]
-fn a_round_that_reached_its_bound_goes_on_before_any_time_passes() {
-    let mut c = Cluster::with_module(Settings {
+fn a_round_that_reached_its_limit_continues_immediately() {
+    let mut c = CoreTestCluster::with_module(AllocatorSettings {
         round_looks: 1,
-        ..Settings::default()
+        ..AllocatorSettings::default()
     });
     let framework = c.framework("web");
     for n in 0..5 {
@@ -59,38 +59,38 @@ fn a_round_that_reached_its_bound_goes_on_before_any_time_passes() {
     let late = c.framework("late");
     let now = c.now;
     while c.core.next_deadline().is_some_and(|at| at <= now) {
-        c.step(Input::Tick);
+        c.step(MasterInput::Tick);
     }
     for framework in [framework, late] {
-        while c.has_heard(&framework) {
+        while c.has_events(&framework) {
             offers += c.offers(&framework).len();
         }
     }
     assert_eq!(offers, 5, "every agent is offered, to either of them");
-    let Ok(Reply::Metrics(metrics)) = c.ask(Request::Metrics) else {
+    let Ok(MasterReply::Metrics(metrics)) = c.ask(MasterRequest::Metrics) else {
         panic!("the metrics are told");
     };
     let counters = metrics.counters;
     assert!(counters.allocation_runs_unfinished >= 4, "{counters:?}");
-    assert!(counters.allocation_looks >= 5, "{counters:?}");
+    assert!(counters.allocation_evaluations >= 5, "{counters:?}");
 }
 
 /// DRF, section 4.1: 9 CPUs and 18 GB; A's tasks need <1, 4>, B's <3, 1>. Each launches one task
 /// per offer and leaves the rest, as the paper's progressive filling does.
 #[test]
 fn the_example_of_the_drf_paper_ends_with_three_and_two_tasks() {
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     let agent = c.agent("a", "cpus:9; mem:18432");
     let fws = [c.framework("a"), c.framework("b")];
     let needs = ["cpus:1; mem:4096", "cpus:3; mem:1024"];
     let mut launches = Vec::new();
     loop {
         c.turn();
-        let Some(i) = (0..2).find(|i| c.has_heard(&fws[*i])) else {
+        let Some(i) = (0..2).find(|i| c.has_events(&fws[*i])) else {
             break;
         };
         let offer = c.offers(&fws[i]).remove(0);
-        if held(&offer).contains(&resources(needs[i])) {
+        if offered_resources(&offer).contains(&resources(needs[i])) {
             let id = format!("{}{}", fws[i].info.name, launches.len());
             let tasks = vec![launch(vec![task(&id, &offer, needs[i])])];
             c.accepts_all(&fws[i], &[offer], tasks, Some(0.0));
@@ -105,26 +105,26 @@ fn the_example_of_the_drf_paper_ends_with_three_and_two_tasks() {
 
 #[test]
 fn a_declined_offer_comes_back_after_five_seconds_and_not_before() {
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     let agent = c.agent("a", "cpus:4; mem:1024");
     let fw = c.framework("web");
     let offer = c.only_offer_to(&fw);
     c.declines(&fw, &offer, None);
     c.pass(4 * SECOND, &[&agent]);
-    c.hears_nothing(&fw);
+    c.receives_nothing(&fw);
     c.pass(2 * SECOND, &[&agent]);
     assert_eq!(c.offers(&fw).len(), 1);
 }
 
 #[test]
 fn a_negative_filter_means_the_default_and_zero_means_none() {
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     let agent = c.agent("a", "cpus:4; mem:1024");
     let fw = c.framework("web");
     let offer = c.only_offer_to(&fw);
     c.declines(&fw, &offer, Some(-1.0));
     c.pass(4 * SECOND, &[&agent]);
-    c.hears_nothing(&fw);
+    c.receives_nothing(&fw);
     c.pass(2 * SECOND, &[&agent]);
     let offer = c.offers(&fw).remove(0);
     c.declines(&fw, &offer, Some(0.0));
@@ -133,44 +133,44 @@ fn a_negative_filter_means_the_default_and_zero_means_none() {
 
 #[test]
 fn reviving_clears_even_the_longest_filter() {
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     let agent = c.agent("a", "cpus:4; mem:1024");
     let fw = c.framework("web");
     let offer = c.only_offer_to(&fw);
     c.declines(&fw, &offer, Some(4_294_967_295.0));
     c.pass(60 * SECOND, &[&agent]);
-    c.hears_nothing(&fw);
+    c.receives_nothing(&fw);
     c.revives(&fw);
     c.only_offer_to(&fw);
 }
 
 #[test]
 fn a_suppressed_framework_is_offered_nothing_until_it_revives() {
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     let fw = c.framework("web");
     c.suppresses(&fw);
     c.agent("a", "cpus:4; mem:1024");
     c.turn();
-    c.hears_nothing(&fw);
+    c.receives_nothing(&fw);
     c.revives(&fw);
     c.only_offer_to(&fw);
 }
 
 #[test]
 fn an_offer_that_is_not_answered_is_rescinded_after_its_time() {
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     let agent = c.agent("a", "cpus:4; mem:1024");
     let hoarder = c.framework("hoarder");
     let offer = c.only_offer_to(&hoarder);
     c.pass(299 * SECOND, &[&agent]);
-    c.hears_nothing(&hoarder);
+    c.receives_nothing(&hoarder);
     c.pass(SECOND, &[&agent]);
     assert_eq!(c.rescinded(&hoarder), offer.id);
 }
 
 #[test]
 fn accepting_an_offer_that_is_gone_drops_every_task_by_name() {
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     c.agent("a", "cpus:4; mem:1024");
     let fw = c.framework("web");
     let offer = c.only_offer_to(&fw);
@@ -191,8 +191,8 @@ fn accepting_an_offer_that_is_gone_drops_every_task_by_name() {
 }
 
 #[test]
-fn a_framework_that_is_not_partition_aware_hears_of_lost_tasks() {
-    let mut c = Cluster::new();
+fn a_framework_that_is_not_partition_aware_gets_task_lost() {
+    let mut c = CoreTestCluster::new();
     c.agent("a", "cpus:4; mem:1024");
     let fw = c.framework_with("old", |info| {
         info.capabilities.clear();
@@ -209,8 +209,8 @@ fn a_framework_that_is_not_partition_aware_hears_of_lost_tasks() {
 }
 
 #[test]
-fn somebody_elses_offer_cannot_be_accepted_or_declined() {
-    let mut c = Cluster::new();
+fn another_frameworks_offer_cannot_be_accepted_or_declined() {
+    let mut c = CoreTestCluster::new();
     let agent = c.agent("a", "cpus:4; mem:1024");
     let owner = c.framework("owner");
     let offer = c.only_offer_to(&owner);
@@ -225,7 +225,7 @@ fn somebody_elses_offer_cannot_be_accepted_or_declined() {
 
 #[test]
 fn offers_of_two_agents_cannot_be_accepted_together_and_go_back() {
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     c.agent("a", "cpus:4; mem:1024");
     c.agent("b", "cpus:4; mem:1024");
     let fw = c.framework("web");
@@ -244,7 +244,7 @@ fn offers_of_two_agents_cannot_be_accepted_together_and_go_back() {
 
 #[test]
 fn offers_of_one_agent_are_pooled() {
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     let agent = c.agent("a", "cpus:4; mem:1024");
     let fw = c.framework("web");
     let offer = c.only_offer_to(&fw);
@@ -256,7 +256,7 @@ fn offers_of_one_agent_are_pooled() {
     );
     assert_eq!(c.launched(&agent), ["t1"]);
     let second = c.only_offer_to(&fw);
-    c.goes(&agent, &fw, "t1", TaskState::TaskFinished);
+    c.transitions(&agent, &fw, "t1", TaskState::TaskFinished);
     let third = c.only_offer_to(&fw);
     let big = vec![task("t2", &second, "cpus:4; mem:1024")];
     c.accepts_all(&fw, &[second, third], vec![launch(big)], None);
@@ -264,8 +264,8 @@ fn offers_of_one_agent_are_pooled() {
 }
 
 #[test]
-fn news_in_quick_succession_share_one_round_and_one_event() {
-    let mut c = Cluster::new();
+fn changes_in_quick_succession_share_one_round_and_one_event() {
+    let mut c = CoreTestCluster::new();
     let fw = c.framework("web");
     c.turn();
     for host in ["a", "b", "c"] {
@@ -278,7 +278,7 @@ fn news_in_quick_succession_share_one_round_and_one_event() {
 #[test]
 fn a_large_round_is_cut_into_events_below_a_mebibyte() {
     use prost::Message as _;
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     for i in 0..30 {
         let mut register = crate::core::cluster::register(&format!("a{i}"), "cpus:1; mem:1024");
         register.agent.attributes = (0..20)
@@ -297,8 +297,8 @@ fn a_large_round_is_cut_into_events_below_a_mebibyte() {
     c.turn();
     let mut n_offers = 0;
     let mut n_events = 0;
-    while c.has_heard(&fw) {
-        let event = c.hears(&fw);
+    while c.has_events(&fw) {
+        let event = c.receives(&fw);
         assert!(event.encoded_len() < 1_100_000);
         n_offers += event.offers.unwrap().offers.len();
         n_events += 1;
@@ -308,12 +308,12 @@ fn a_large_round_is_cut_into_events_below_a_mebibyte() {
 }
 
 #[test]
-fn people_hear_of_an_offer_with_the_turn_and_of_what_follows_in_sums() {
-    let mut c = Cluster::new();
+fn the_first_offer_event_is_immediate_and_later_ones_are_aggregated() {
+    let mut c = CoreTestCluster::new();
     let agent = c.agent("a1", "cpus:2; mem:1024");
     let fw = c.framework("web");
     c.events.clear();
-    let told = |c: &mut Cluster| -> Vec<String> {
+    let told = |c: &mut CoreTestCluster| -> Vec<String> {
         let events = std::mem::take(&mut c.events).into_iter();
         let offers = events.filter(|e| e.kind.starts_with("offer-"));
         offers
@@ -364,29 +364,29 @@ fn people_hear_of_an_offer_with_the_turn_and_of_what_follows_in_sums() {
 }
 
 #[test]
-fn who_does_not_answer_makes_others_wait_once_and_then_waits_itself() {
-    let mut c = Cluster::new();
+fn an_unresponsive_framework_delays_others_once_and_is_then_backed_off() {
+    let mut c = CoreTestCluster::new();
     let agent = c.agent("a1", "cpus:2; mem:1024");
     let (silent, other) = (c.framework("mute"), c.framework("other"));
     c.turn();
-    assert_eq!((c.offers(&silent).len(), c.has_heard(&other)), (1, false));
+    assert_eq!((c.offers(&silent).len(), c.has_events(&other)), (1, false));
     c.pass(300 * SECOND, &[&agent]);
     c.rescinded(&silent);
     c.pass(SECOND, &[&agent]);
     let offer = c.offers(&other).remove(0);
     c.declines(&other, &offer, Some(100_000.0));
     c.pass(290 * SECOND, &[&agent]);
-    c.hears_nothing(&silent);
+    c.receives_nothing(&silent);
     let why = c.why("mute").lines.join("\n");
     assert!(
         why.contains("let offers expire without a response on a1"),
         "{why}"
     );
-    let stays_silent = |c: &mut Cluster, pause: u32| {
+    let stays_silent = |c: &mut CoreTestCluster, pause: u32| {
         c.pass(300 * SECOND, &[&agent]);
         c.rescinded(&silent);
         c.pass((pause - 15) * SECOND, &[&agent]);
-        c.hears_nothing(&silent);
+        c.receives_nothing(&silent);
         c.pass(20 * SECOND, &[&agent]);
         c.offers(&silent).remove(0)
     };
@@ -401,16 +401,17 @@ fn who_does_not_answer_makes_others_wait_once_and_then_waits_itself() {
 }
 
 #[test]
-fn people_hear_that_offers_were_taken_back_and_why() {
-    let mut c = Cluster::new();
+fn rescinded_offers_are_reported_with_the_reason() {
+    let mut c = CoreTestCluster::new();
     let agent = c.agent("a1", "cpus:2; mem:1024");
     let fw = c.framework("web");
     c.only_offer_to(&fw);
     c.pass(700 * SECOND, &[&agent]);
-    let kinds = |c: &Cluster, kind: &str| c.events.iter().filter(|e| e.kind == kind).count();
+    let kinds =
+        |c: &CoreTestCluster, kind: &str| c.events.iter().filter(|e| e.kind == kind).count();
     assert_eq!(kinds(&c, "offer-expired"), 1);
     c.loses_session(&agent);
     c.pass(100 * SECOND, &[]);
     assert_eq!(kinds(&c, "offer-rescinded"), 1);
-    c.all_heard_by(&fw);
+    c.drain_framework_inbox(&fw);
 }

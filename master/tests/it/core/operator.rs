@@ -1,14 +1,14 @@
 //! Operators' views and commands.
 
-use allotment_master::core::{Refusal, Reply, Request};
+use allotment_master::core::{MasterReply, MasterRequest, MasterRequestError};
 use allotment_proto::allot;
 use allotment_proto::mesos::TaskState;
 
-use crate::core::cluster::{Cluster, SECOND, task};
+use crate::core::cluster::{CoreTestCluster, SECOND, task};
 
 #[test]
 fn a_thousand_agents_make_few_lines() {
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     c.checked = false;
     for i in 0..1000 {
         c.agent(&format!("node{i}"), "cpus:4; mem:1024");
@@ -25,14 +25,14 @@ fn a_thousand_agents_make_few_lines() {
 }
 
 #[test]
-fn why_tells_of_agents_tasks_and_roles() {
-    let mut c = Cluster::new();
+fn why_explains_agents_tasks_and_roles() {
+    let mut c = CoreTestCluster::new();
     let agent = c.agent("node1", "cpus:4; mem:1024");
     let fw = c.framework("web");
     let offer = c.only_offer_to(&fw);
     c.accepts(&fw, &offer, vec![task("web.1", &offer, "cpus:1; mem:32")]);
     c.launched(&agent);
-    c.goes(&agent, &fw, "web.1", TaskState::TaskRunning);
+    c.transitions(&agent, &fw, "web.1", TaskState::TaskRunning);
     let other = c.framework("other");
     c.only_offer_to(&other);
     c.kills(&fw, "web.1");
@@ -48,16 +48,16 @@ fn why_tells_of_agents_tasks_and_roles() {
     }
     insta::assert_snapshot!(text);
     let subject = "nobody".to_owned();
-    let refused = c.ask(Request::Why(allot::WhyRequest {
+    let refused = c.ask(MasterRequest::Why(allot::WhyRequest {
         subject,
         kind: None,
     }));
-    assert!(matches!(refused, Err(Refusal::NotFound(_))));
+    assert!(matches!(refused, Err(MasterRequestError::NotFound(_))));
 }
 
 #[test]
-fn tasks_are_found_by_a_unique_beginning_of_their_id() {
-    let mut c = Cluster::new();
+fn tasks_are_found_by_a_unique_id_prefix() {
+    let mut c = CoreTestCluster::new();
     let agent = c.agent("node1", "cpus:4; mem:1024");
     let fw = c.framework("web");
     let offer = c.only_offer_to(&fw);
@@ -70,8 +70,10 @@ fn tasks_are_found_by_a_unique_beginning_of_their_id() {
             task_id: Some(id.to_owned()),
             ..Default::default()
         };
-        match c.ask(Request::ListTasks(request)) {
-            Ok(Reply::Tasks(tasks)) => Ok(tasks.into_iter().map(|t| t.id).collect::<Vec<_>>()),
+        match c.ask(MasterRequest::ListTasks(request)) {
+            Ok(MasterReply::Tasks(tasks)) => {
+                Ok(tasks.into_iter().map(|t| t.id).collect::<Vec<_>>())
+            }
             Err(refusal) => Err(refusal.to_string()),
             other => panic!("{other:?}"),
         }
@@ -85,29 +87,35 @@ fn tasks_are_found_by_a_unique_beginning_of_their_id() {
 
 #[test]
 fn an_operator_kills_tasks_and_removes_frameworks() {
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     let agent = c.agent("node1", "cpus:4; mem:1024");
     let fw = c.framework("web");
     let offer = c.only_offer_to(&fw);
     c.accepts(&fw, &offer, vec![task("t", &offer, "cpus:1; mem:32")]);
     c.launched(&agent);
     let kill = |id: &str| {
-        Request::KillTask(allot::KillTaskRequest {
+        MasterRequest::KillTask(allot::KillTaskRequest {
             task_id: id.to_owned(),
             framework_id: None,
         })
     };
-    assert!(matches!(c.ask(kill("x")), Err(Refusal::NotFound(_))));
-    assert_eq!(c.ask(kill("t")), Ok(Reply::Done));
+    assert!(matches!(
+        c.ask(kill("x")),
+        Err(MasterRequestError::NotFound(_))
+    ));
+    assert_eq!(c.ask(kill("t")), Ok(MasterReply::Done));
     assert_eq!(c.killed(&agent), "t");
-    let remove = Request::RemoveFramework(allot::RemoveFrameworkRequest {
+    let remove = MasterRequest::RemoveFramework(allot::RemoveFrameworkRequest {
         framework_id: fw.id.clone(),
     });
-    assert_eq!(c.ask(remove.clone()), Ok(Reply::Done));
+    assert_eq!(c.ask(remove.clone()), Ok(MasterReply::Done));
     assert!(c.error(&fw).contains("removed by an operator"));
     c.closed(fw.conn);
     assert_eq!(c.killed(&agent), "t");
-    assert!(matches!(c.ask(remove), Err(Refusal::NotFound(_))));
+    assert!(matches!(
+        c.ask(remove),
+        Err(MasterRequestError::NotFound(_))
+    ));
     c.reports(&agent, &fw, "t", TaskState::TaskKilled);
     c.acknowledged(&agent);
     c.shut_down(&agent);
@@ -115,7 +123,7 @@ fn an_operator_kills_tasks_and_removes_frameworks() {
 
 #[test]
 fn views_add_up() {
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     let agent = c.agent("node1", "cpus:4; mem:1024; ports:[31000-31009]");
     c.agent("node2", "cpus:4; mem:1024");
     let fw = c.framework("web");
@@ -129,11 +137,11 @@ fn views_add_up() {
     c.accepts(&fw, mine, vec![t]);
     c.launched(&agent);
     let views = [
-        Request::GetCluster,
-        Request::ListAgents,
-        Request::ListFrameworks,
-        Request::ListRoles,
-        Request::ListTasks(allot::ListTasksRequest::default()),
+        MasterRequest::GetCluster,
+        MasterRequest::ListAgents,
+        MasterRequest::ListFrameworks,
+        MasterRequest::ListRoles,
+        MasterRequest::ListTasks(allot::ListTasksRequest::default()),
     ]
     .map(|request| format!("{:#?}", c.ask(request).unwrap()));
     insta::assert_snapshot!(views.join("\n"));
@@ -141,21 +149,21 @@ fn views_add_up() {
 
 #[test]
 fn events_are_replayed_in_order() {
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     c.agent("node1", "cpus:4; mem:1024");
-    let replay = Request::Events(allot::EventsRequest {
+    let replay = MasterRequest::Events(allot::EventsRequest {
         replay: true,
         follow: None,
     });
-    let Ok(Reply::Events(past)) = c.ask(replay) else {
+    let Ok(MasterReply::Events(past)) = c.ask(replay) else {
         panic!("no events");
     };
     let kinds: Vec<&str> = past.iter().map(|e| e.kind.as_str()).collect();
     assert_eq!(kinds, ["master-started", "agent-registered"]);
     assert!(past[0].sequence < past[1].sequence);
-    let fresh = Request::Events(allot::EventsRequest {
+    let fresh = MasterRequest::Events(allot::EventsRequest {
         replay: false,
         follow: None,
     });
-    assert_eq!(c.ask(fresh), Ok(Reply::Events(Vec::new())));
+    assert_eq!(c.ask(fresh), Ok(MasterReply::Events(Vec::new())));
 }

@@ -2,18 +2,21 @@
 
 use std::time::Duration;
 
-use allotment_master::core::{Reply, Request};
+use allotment_master::core::{MasterReply, MasterRequest};
 use allotment_proto::allot::set_agent_request::Activity;
 use allotment_proto::mesos::task_status::Reason;
 use allotment_proto::mesos::{self, TaskState};
 use allotment_proto::scheduler::call::{Request as Requests, Type};
 use allotment_proto::{allot, convert};
 
-use crate::core::cluster::{Ag, Cluster, Fw, SECOND, call_of, held, launch, task};
+use crate::core::cluster::{
+    CoreTestCluster, SECOND, TestAgentHandle, TestFrameworkHandle, call_of, launch,
+    offered_resources, task,
+};
 
 const AFTER: Duration = Duration::from_secs(60);
 
-pub(crate) fn guarantees(c: &mut Cluster, role: &str, cpus: f64) {
+pub(crate) fn guarantees(c: &mut CoreTestCluster, role: &str, cpus: f64) {
     let guarantee = allot::ScalarView {
         name: "cpus".to_owned(),
         value: cpus,
@@ -25,11 +28,11 @@ pub(crate) fn guarantees(c: &mut Cluster, role: &str, cpus: f64) {
         limits: Vec::new(),
         force: None,
     };
-    let reply = c.ask(Request::SetQuota(request));
-    assert!(matches!(reply, Ok(Reply::Quota(_))), "{reply:?}");
+    let reply = c.ask(MasterRequest::SetQuota(request));
+    assert!(matches!(reply, Ok(MasterReply::Quota(_))), "{reply:?}");
 }
 
-fn waits_for(c: &mut Cluster, fw: &Fw, needs: &str) {
+fn waits_for(c: &mut CoreTestCluster, fw: &TestFrameworkHandle, needs: &str) {
     let mut call = call_of(Type::Request);
     let request = mesos::Request {
         resources: convert::resources_to_wire(&needs.parse().unwrap(), None),
@@ -46,7 +49,13 @@ fn waits_for(c: &mut Cluster, fw: &Fw, needs: &str) {
 }
 
 /// `dev` runs two tasks on each of two agents, the last one launched later. Then `prod` subscribes.
-fn full(c: &mut Cluster) -> (Fw, Fw, [Ag; 2]) {
+fn full(
+    c: &mut CoreTestCluster,
+) -> (
+    TestFrameworkHandle,
+    TestFrameworkHandle,
+    [TestAgentHandle; 2],
+) {
     let dev = c.framework("dev");
     let agents = ["a", "b"].map(|host| c.agent(host, "cpus:4; mem:4096; ports:[1-9]"));
     c.turn();
@@ -65,16 +74,16 @@ fn full(c: &mut Cluster) -> (Fw, Fw, [Ag; 2]) {
 }
 
 #[test]
-fn a_role_gets_back_what_it_is_guaranteed_and_no_more() {
-    let mut c = Cluster::that_preempts(AFTER);
+fn preemption_restores_a_guarantee_and_no_more() {
+    let mut c = CoreTestCluster::with_preemption(AFTER);
     let (dev, prod, agents) = full(&mut c);
-    let alive: Vec<&Ag> = agents.iter().collect();
+    let alive: Vec<&TestAgentHandle> = agents.iter().collect();
     guarantees(&mut c, "prod", 2.0);
     c.pass(2 * AFTER, &alive);
     assert!(
         agents
             .iter()
-            .all(|agent| c.all_heard_by_agent(agent).is_empty()),
+            .all(|agent| c.drain_agent_inbox(agent).is_empty()),
         "nobody waits"
     );
     waits_for(&mut c, &prod, "cpus:2; mem:1024; ports:[1-2]");
@@ -82,11 +91,11 @@ fn a_role_gets_back_what_it_is_guaranteed_and_no_more() {
     assert!(
         agents
             .iter()
-            .all(|agent| c.all_heard_by_agent(agent).is_empty()),
+            .all(|agent| c.drain_agent_inbox(agent).is_empty()),
         "it is too early"
     );
     c.pass(4 * SECOND, &alive);
-    let told = |c: &mut Cluster, agent: &Ag| c.all_heard_by_agent(agent).len();
+    let told = |c: &mut CoreTestCluster, agent: &TestAgentHandle| c.drain_agent_inbox(agent).len();
     assert_eq!(told(&mut c, &agents[0]), 0, "older tasks stay");
     let killed = c.killed(&agents[1]);
     c.pass(3 * AFTER, &alive);
@@ -95,7 +104,7 @@ fn a_role_gets_back_what_it_is_guaranteed_and_no_more() {
         0,
         "one is enough, however long it takes"
     );
-    c.all_heard_by(&dev);
+    c.drain_framework_inbox(&dev);
     c.reports(&agents[1], &dev, &killed, TaskState::TaskKilled);
     let status = c.status(&dev);
     assert_eq!(status.reason(), Reason::ContainerPreempted);
@@ -106,7 +115,7 @@ fn a_role_gets_back_what_it_is_guaranteed_and_no_more() {
     );
     let offer = c.only_offer_to(&prod);
     assert_eq!(
-        held(&offer).cpus(),
+        offered_resources(&offer).cpus(),
         "cpus:2"
             .parse::<allotment_types::Resources>()
             .unwrap()
@@ -122,13 +131,13 @@ fn a_role_gets_back_what_it_is_guaranteed_and_no_more() {
         "it has its guarantee"
     );
     // Discards the offers of resources that neither framework needs.
-    c.all_heard_by(&dev);
-    c.all_heard_by(&prod);
+    c.drain_framework_inbox(&dev);
+    c.drain_framework_inbox(&prod);
 }
 
 #[test]
-fn room_on_an_agent_that_is_not_offered_helps_nobody() {
-    let mut c = Cluster::that_preempts(AFTER);
+fn free_resources_on_an_agent_that_is_not_offered_do_not_count() {
+    let mut c = CoreTestCluster::with_preemption(AFTER);
     let (dev, prod, agents) = full(&mut c);
     let closed = c.agent("c", "cpus:4; mem:4096; ports:[1-9]");
     let request = allot::SetAgentRequest {
@@ -137,20 +146,20 @@ fn room_on_an_agent_that_is_not_offered_helps_nobody() {
         grace_seconds: None,
         deadline_seconds: None,
     };
-    let reply = c.ask(Request::SetAgent(request));
-    assert!(matches!(reply, Ok(Reply::Agent(_))), "{reply:?}");
+    let reply = c.ask(MasterRequest::SetAgent(request));
+    assert!(matches!(reply, Ok(MasterReply::Agent(_))), "{reply:?}");
     guarantees(&mut c, "prod", 2.0);
     waits_for(&mut c, &prod, "cpus:2; mem:1024; ports:[1-2]");
     c.pass(AFTER + 2 * SECOND, &[&agents[0], &agents[1], &closed]);
-    let told = agents.iter().map(|agent| c.all_heard_by_agent(agent).len());
+    let told = agents.iter().map(|agent| c.drain_agent_inbox(agent).len());
     assert_eq!(told.sum::<usize>(), 1, "one task gives way");
-    c.all_heard_by(&dev);
-    c.all_heard_by(&prod);
+    c.drain_framework_inbox(&dev);
+    c.drain_framework_inbox(&prod);
 }
 
 #[test]
-fn nobody_is_preempted_where_the_operator_does_not_allow_it() {
-    let mut c = Cluster::new();
+fn nothing_is_preempted_unless_the_operator_enables_it() {
+    let mut c = CoreTestCluster::new();
     let (_, prod, agents) = full(&mut c);
     guarantees(&mut c, "prod", 2.0);
     waits_for(&mut c, &prod, "cpus:2; mem:1024; ports:[1-2]");
@@ -158,6 +167,6 @@ fn nobody_is_preempted_where_the_operator_does_not_allow_it() {
     assert!(
         agents
             .iter()
-            .all(|agent| c.all_heard_by_agent(agent).is_empty())
+            .all(|agent| c.drain_agent_inbox(agent).is_empty())
     );
 }

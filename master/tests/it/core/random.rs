@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use allotment_master::core::Request;
+use allotment_master::core::MasterRequest;
 use allotment_proto::allot::agent_message::Message as Says;
 use allotment_proto::allot::master_message::Message;
 use allotment_proto::mesos::{self, TaskState};
@@ -15,9 +15,12 @@ use allotment_proto::{allot, convert};
 use allotment_types::Resources;
 use proptest::prelude::*;
 
-use crate::core::cluster::{Ag, Cluster, Fw, SECOND, call_of, info, launch, resources, task};
+use crate::core::cluster::{
+    CoreTestCluster, SECOND, TestAgentHandle, TestFrameworkHandle, call_of, info, launch,
+    resources, task,
+};
 
-type Key = (String, String);
+type ModelTaskKey = (String, String);
 
 struct RealTask {
     info: mesos::TaskInfo,
@@ -27,15 +30,15 @@ struct RealTask {
 }
 
 struct ModelAgent {
-    ag: Ag,
+    ag: TestAgentHandle,
     connected: bool,
     total: Resources,
-    tasks: BTreeMap<Key, RealTask>,
+    tasks: BTreeMap<ModelTaskKey, RealTask>,
     frameworks: BTreeMap<String, mesos::FrameworkInfo>,
 }
 
 struct ModelFramework {
-    fw: Fw,
+    fw: TestFrameworkHandle,
     connected: bool,
     gone: bool,
     /// The faults have stopped and every agent has reregistered.
@@ -47,29 +50,29 @@ struct ModelFramework {
     tasks: BTreeMap<String, bool>,
 }
 
-struct World {
-    c: Cluster,
+struct RandomHistoryWorld {
+    c: CoreTestCluster,
     agents: Vec<ModelAgent>,
     frameworks: Vec<ModelFramework>,
     launches: u32,
 }
 
-const HAS: [&str; 3] = [
+const AGENT_RESOURCES: [&str; 3] = [
     "cpus:4; mem:1024; ports:[31000-31003]",
     "cpus:2; mem:4096",
     "cpus:9; mem:512; ports:[31000-31009]",
 ];
-const NEEDS: [&str; 4] = [
+const TASK_RESOURCES: [&str; 4] = [
     "cpus:1; mem:64",
     "cpus:0.5; mem:512; ports:[31001-31001]",
     "cpus:4; mem:1024",
     "cpus:0.001",
 ];
 
-impl World {
+impl RandomHistoryWorld {
     fn new() -> Self {
-        let mut c = Cluster::new();
-        let agents = HAS
+        let mut c = CoreTestCluster::new();
+        let agents = AGENT_RESOURCES
             .iter()
             .enumerate()
             .map(|(i, has)| ModelAgent {
@@ -124,11 +127,11 @@ impl World {
             9 => self.acknowledge(f),
             10 => self.kill(f, y),
             11 if y.is_multiple_of(8) => self.agent_reboots(a),
-            11 => self.agent_flips(a),
-            12 => self.framework_flips(f),
+            11 => self.toggle_agent_connection(a),
+            12 => self.toggle_framework_connection(f),
             13 => {
-                let alive: Vec<Ag> = self.connected_agents();
-                let alive: Vec<&Ag> = alive.iter().collect();
+                let alive: Vec<TestAgentHandle> = self.connected_agents();
+                let alive: Vec<&TestAgentHandle> = alive.iter().collect();
                 self.c.pass(u32::from(y % 40) * SECOND, &alive);
             }
             14 if y.is_multiple_of(4) => self.restart_master(),
@@ -147,7 +150,7 @@ impl World {
         }
     }
 
-    fn connected_agents(&self) -> Vec<Ag> {
+    fn connected_agents(&self) -> Vec<TestAgentHandle> {
         let connected = self.agents.iter().filter(|a| a.connected);
         connected.map(|a| a.ag.clone()).collect()
     }
@@ -170,7 +173,11 @@ impl World {
                 self.launches += 1;
                 let id = format!("t{}", self.launches);
                 fw.tasks.insert(id.clone(), false);
-                task(&id, &offer, NEEDS[usize::from(y / 4 + i) % NEEDS.len()])
+                task(
+                    &id,
+                    &offer,
+                    TASK_RESOURCES[usize::from(y / 4 + i) % TASK_RESOURCES.len()],
+                )
             })
             .collect();
         let refuse = [None, Some(0.0), Some(3.0)][usize::from(y) % 3];
@@ -197,7 +204,7 @@ impl World {
             return;
         }
         let agent = &mut self.agents[a];
-        let keys: Vec<Key> = agent.tasks.keys().cloned().collect();
+        let keys: Vec<ModelTaskKey> = agent.tasks.keys().cloned().collect();
         let key = keys[usize::from(y) % n].clone();
         let Some(real) = agent.tasks.get_mut(&key) else {
             return;
@@ -217,7 +224,7 @@ impl World {
         }
     }
 
-    fn send_update(&mut self, a: usize, key: &Key, salt: u64) {
+    fn send_update(&mut self, a: usize, key: &ModelTaskKey, salt: u64) {
         self.launches += 1;
         let agent = &mut self.agents[a];
         let Some(real) = agent.tasks.get_mut(key) else {
@@ -257,7 +264,7 @@ impl World {
             .collect();
         let ag = agent.ag.clone();
         for update in updates {
-            self.c.says(&ag, Says::Update(update));
+            self.c.agent_sends(&ag, Says::Update(update));
         }
     }
 
@@ -291,12 +298,12 @@ impl World {
         }
     }
 
-    fn agent_flips(&mut self, a: usize) {
+    fn toggle_agent_connection(&mut self, a: usize) {
         if self.agents[a].connected {
             self.agents[a].connected = false;
             let ag = self.agents[a].ag.clone();
             // Messages in flight are lost.
-            self.c.all_heard_by_agent(&ag);
+            self.c.drain_agent_inbox(&ag);
             self.c.was_closed(ag.conn);
             self.c.loses_session(&ag);
         } else {
@@ -309,7 +316,7 @@ impl World {
     fn operate(&mut self, a: usize, y: u16) {
         let role = ["a", "b", "c"][usize::from(y / 4 % 3)];
         let request = match y % 4 {
-            0 => Request::SetQuota(allot::SetQuotaRequest {
+            0 => MasterRequest::SetQuota(allot::SetQuotaRequest {
                 role: role.to_owned(),
                 guarantees: Vec::new(),
                 limits: vec![allot::ScalarView {
@@ -319,7 +326,7 @@ impl World {
                 }],
                 force: Some(true),
             }),
-            1 => Request::SetQuota(allot::SetQuotaRequest {
+            1 => MasterRequest::SetQuota(allot::SetQuotaRequest {
                 role: role.to_owned(),
                 ..Default::default()
             }),
@@ -331,9 +338,9 @@ impl World {
                     resources: convert::resources_to_wire(&reserved, None),
                 };
                 if kind == 2 {
-                    Request::Reserve(request)
+                    MasterRequest::Reserve(request)
                 } else {
-                    Request::Unreserve(request)
+                    MasterRequest::Unreserve(request)
                 }
             }
         };
@@ -343,7 +350,7 @@ impl World {
     /// Reboots the agent: its tasks stop, and it has no record of them.
     fn agent_reboots(&mut self, a: usize) {
         if self.agents[a].connected {
-            self.agent_flips(a);
+            self.toggle_agent_connection(a);
         }
         self.agents[a].tasks.clear();
         self.agent_returns(a);
@@ -377,23 +384,23 @@ impl World {
 
     /// The agent hangs without its session ending.
     fn silence(&mut self, a: usize) {
-        let others: Vec<Ag> = self
+        let others: Vec<TestAgentHandle> = self
             .agents
             .iter()
             .enumerate()
             .filter(|(i, agent)| *i != a && agent.connected)
             .map(|(_, agent)| agent.ag.clone())
             .collect();
-        let others: Vec<&Ag> = others.iter().collect();
+        let others: Vec<&TestAgentHandle> = others.iter().collect();
         self.c.pass(95 * SECOND, &others);
     }
 
-    fn framework_flips(&mut self, f: usize) {
+    fn toggle_framework_connection(&mut self, f: usize) {
         let fw = &mut self.frameworks[f];
         if fw.connected {
             fw.connected = false;
             let fw_now = fw.fw.clone();
-            self.c.all_heard_by(&fw_now);
+            self.c.drain_framework_inbox(&fw_now);
             self.c.disconnects(&fw_now);
         } else {
             self.framework_returns(f);
@@ -446,22 +453,22 @@ impl World {
     fn settle(&mut self) {
         for agent in &mut self.agents {
             if agent.connected && self.c.was_closed(agent.ag.conn) {
-                self.c.all_heard_by_agent(&agent.ag);
+                self.c.drain_agent_inbox(&agent.ag);
                 agent.connected = false;
             }
         }
         let mut dead = Vec::new();
         for (a, agent) in self.agents.iter_mut().enumerate() {
-            for message in self.c.all_heard_by_agent(&agent.ag) {
-                agent.takes(message, a, &mut dead);
+            for message in self.c.drain_agent_inbox(&agent.ag) {
+                agent.on_message(message, a, &mut dead);
             }
         }
         for (a, key) in dead {
             self.send_update(a, &key, 0);
         }
         for fw in &mut self.frameworks {
-            for event in self.c.all_heard_by(&fw.fw) {
-                fw.takes(event);
+            for event in self.c.drain_framework_inbox(&fw.fw) {
+                fw.on_event(event);
             }
         }
     }
@@ -519,7 +526,7 @@ impl ModelAgent {
         })
     }
 
-    fn takes(&mut self, message: Message, a: usize, dead: &mut Vec<(usize, Key)>) {
+    fn on_message(&mut self, message: Message, a: usize, dead: &mut Vec<(usize, ModelTaskKey)>) {
         match message {
             Message::Launch(launch) => {
                 let framework = launch.framework.id.clone().unwrap().value;
@@ -585,15 +592,15 @@ impl ModelAgent {
 }
 
 impl ModelFramework {
-    fn takes(&mut self, heard: Event) {
-        match heard.r#type() {
-            event::Type::Offers => self.offers.extend(heard.offers.unwrap().offers),
+    fn on_event(&mut self, event: Event) {
+        match event.r#type() {
+            event::Type::Offers => self.offers.extend(event.offers.unwrap().offers),
             event::Type::Rescind => {
-                let gone = heard.rescind.unwrap().offer_id;
+                let gone = event.rescind.unwrap().offer_id;
                 self.offers.retain(|offer| offer.id != gone);
             }
             event::Type::Update => {
-                let status = heard.update.unwrap().status;
+                let status = event.update.unwrap().status;
                 let id = status.task_id.value.clone();
                 // An unknown task may still return with a disconnected agent.
                 let unknown = status.state() == TaskState::TaskUnknown && self.agents_back;
@@ -604,7 +611,7 @@ impl ModelFramework {
                     self.unacknowledged.push(status);
                 }
             }
-            event::Type::Error => panic!("{:?}", heard.error),
+            event::Type::Error => panic!("{:?}", event.error),
             _ => {}
         }
     }
@@ -621,7 +628,7 @@ proptest! {
     fn whatever_happens_the_books_are_right_and_every_task_ends(
         history in prop::collection::vec((any::<u8>(), any::<u16>(), any::<u16>()), 1..120)
     ) {
-        let mut world = World::new();
+        let mut world = RandomHistoryWorld::new();
         for (kind, x, y) in history {
             world.act(kind, x, y);
         }

@@ -1,6 +1,6 @@
 //! Reservations and volumes: their creation by frameworks and operators, and their persistence.
 
-use allotment_master::core::{Refusal, Reply, Request};
+use allotment_master::core::{MasterReply, MasterRequest, MasterRequestError};
 use allotment_proto::allot::master_message::Message;
 use allotment_proto::mesos::framework_info::{Capability, capability};
 use allotment_proto::mesos::offer::{Operation, operation};
@@ -8,7 +8,9 @@ use allotment_proto::mesos::{OperationState, TaskState};
 use allotment_proto::{allot, convert, mesos};
 use allotment_types::{Resources, Role};
 
-use crate::core::cluster::{Ag, Cluster, Fw, held, launch, record, task};
+use crate::core::cluster::{
+    CoreTestCluster, TestAgentHandle, TestFrameworkHandle, launch, offered_resources, record, task,
+};
 
 fn resources(text: &str) -> Resources {
     text.parse().unwrap()
@@ -45,7 +47,11 @@ fn operation(kind: operation::Type, what: &Resources) -> Operation {
     operation
 }
 
-fn able(c: &mut Cluster, name: &str, more: &[capability::Type]) -> Fw {
+fn framework_with_capabilities(
+    c: &mut CoreTestCluster,
+    name: &str,
+    more: &[capability::Type],
+) -> TestFrameworkHandle {
     c.framework_with(name, |info| {
         let kinds = [capability::Type::ReservationRefinement];
         info.capabilities
@@ -56,8 +62,8 @@ fn able(c: &mut Cluster, name: &str, more: &[capability::Type]) -> Fw {
 }
 
 /// The total resources that the master sent to the agent, which it will report from now on.
-fn told(c: &mut Cluster, agent: &mut Ag) -> Resources {
-    match c.agent_hears(agent) {
+fn received_total(c: &mut CoreTestCluster, agent: &mut TestAgentHandle) -> Resources {
+    match c.agent_receives(agent) {
         Message::ApplyResources(apply) => {
             let total = convert::resources_from_wire(&apply.total).unwrap();
             agent.register.agent.resources = apply.total;
@@ -73,10 +79,10 @@ fn with(mut info: mesos::TaskInfo, what: &Resources) -> mesos::TaskInfo {
 }
 
 #[test]
-fn operations_happen_in_order_and_the_agent_hears_of_them_before_the_task() {
-    let mut c = Cluster::new();
+fn operations_apply_in_order_and_reach_the_agent_before_the_task() {
+    let mut c = CoreTestCluster::new();
     let mut agent = c.agent("a", "cpus:4; mem:1024; disk:100");
-    let fw = able(&mut c, "web", &[]);
+    let fw = framework_with_capabilities(&mut c, "web", &[]);
     let offer = c.only_offer_to(&fw);
     let needs = volume().plus(&resources("cpus:1; mem:32"));
     let tasks = vec![with(task("t", &offer, "cpus:1"), &needs)];
@@ -93,7 +99,7 @@ fn operations_happen_in_order_and_the_agent_hears_of_them_before_the_task() {
         ],
         Some(0.0),
     );
-    let total = told(&mut c, &mut agent);
+    let total = received_total(&mut c, &mut agent);
     let expected = volume().plus(&reserved("cpus:1", "web"));
     assert_eq!(
         total,
@@ -102,33 +108,36 @@ fn operations_happen_in_order_and_the_agent_hears_of_them_before_the_task() {
     assert_eq!(c.launched(&agent), ["t"]);
     let rest = c.only_offer_to(&fw);
     let left = reserved("cpus:1", "web").plus(&resources("cpus:2; mem:992; disk:36"));
-    assert_eq!(held(&rest), left);
+    assert_eq!(offered_resources(&rest), left);
 }
 
 #[test]
 fn a_reservation_is_offered_to_its_role_alone_and_in_the_form_it_knows() {
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     let mut agent = c.agent("a", "cpus:4; mem:1024");
     let request = allot::ReserveRequest {
         agent: "a".to_owned(),
         resources: convert::resources_to_wire(&reserved("cpus:4; mem:1024", "web"), None),
     };
-    c.ask(Request::Reserve(request)).unwrap();
-    told(&mut c, &mut agent);
+    c.ask(MasterRequest::Reserve(request)).unwrap();
+    received_total(&mut c, &mut agent);
     let other = c.framework("other");
     c.turn();
-    c.hears_nothing(&other);
+    c.receives_nothing(&other);
     let old = c.framework("web");
     let offer = c.only_offer_to(&old);
     let cpus = &offer.resources[0];
     assert_eq!(cpus.role(), "web");
     assert!(cpus.reservation.is_some() && cpus.reservations.is_empty());
-    assert_eq!(held(&offer), reserved("cpus:4; mem:1024", "web"));
+    assert_eq!(
+        offered_resources(&offer),
+        reserved("cpus:4; mem:1024", "web")
+    );
 }
 
 #[test]
-fn an_operator_takes_offers_back_for_a_reservation_but_never_what_tasks_use() {
-    let mut c = Cluster::new();
+fn an_operator_reservation_rescinds_offers_but_never_takes_used_resources() {
+    let mut c = CoreTestCluster::new();
     let mut agent = c.agent("a", "cpus:4; mem:1024");
     let fw = c.framework("web");
     let offer = c.only_offer_to(&fw);
@@ -137,92 +146,98 @@ fn an_operator_takes_offers_back_for_a_reservation_but_never_what_tasks_use() {
     c.launched(&agent);
     let offer = c.only_offer_to(&fw);
     let ask = |cpus: &str| {
-        Request::Reserve(allot::ReserveRequest {
+        MasterRequest::Reserve(allot::ReserveRequest {
             agent: "a".to_owned(),
             resources: convert::resources_to_wire(&reserved(cpus, "ops"), None),
         })
     };
     let refused = c.ask(ask("cpus:4")).unwrap_err();
     assert!(
-        matches!(&refused, Refusal::Precondition(m) if m.contains("cpus: requested 4, available 3")),
+        matches!(&refused, MasterRequestError::Precondition(m) if m.contains("cpus: requested 4, available 3")),
         "{refused:?}"
     );
-    c.hears_nothing(&fw);
+    c.receives_nothing(&fw);
     c.ask(ask("cpus:3")).unwrap();
     assert_eq!(c.rescinded(&fw), offer.id);
-    let total = told(&mut c, &mut agent);
+    let total = received_total(&mut c, &mut agent);
     assert_eq!(
         total,
         reserved("cpus:3", "ops").plus(&resources("cpus:1; mem:1024"))
     );
-    let undo = Request::Unreserve(allot::ReserveRequest {
+    let undo = MasterRequest::Unreserve(allot::ReserveRequest {
         agent: agent.id.clone(),
         resources: convert::resources_to_wire(&reserved("cpus:3", "ops"), None),
     });
     c.ask(undo).unwrap();
-    assert_eq!(told(&mut c, &mut agent), resources("cpus:4; mem:1024"));
+    assert_eq!(
+        received_total(&mut c, &mut agent),
+        resources("cpus:4; mem:1024")
+    );
     c.only_offer_to(&fw);
 }
 
 #[test]
 fn a_reservation_survives_a_restart_of_the_master_and_one_of_the_agent() {
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     let mut agent = c.agent("a", "cpus:4; mem:1024");
-    let request = Request::Reserve(allot::ReserveRequest {
+    let request = MasterRequest::Reserve(allot::ReserveRequest {
         agent: "a".to_owned(),
         resources: convert::resources_to_wire(&reserved("cpus:2", "web"), None),
     });
     c.ask(request).unwrap();
     let unaware = agent.clone();
-    let total = told(&mut c, &mut agent);
+    let total = received_total(&mut c, &mut agent);
     // The agent never received the reservation: its session broke, and the master failed too.
     c.master_restarts();
-    let mut back = c.returns(&unaware, Vec::new(), &[]);
-    assert_eq!(told(&mut c, &mut back), total);
+    let mut back = c.reregisters(&unaware, Vec::new(), &[]);
+    assert_eq!(received_total(&mut c, &mut back), total);
     // The agent restarts and reports it.
     c.loses_session(&back);
-    let back = c.returns(&back, Vec::new(), &[]);
-    let fw = able(&mut c, "web", &[]);
-    assert_eq!(held(&c.only_offer_to(&fw)), total);
+    let back = c.reregisters(&back, Vec::new(), &[]);
+    let fw = framework_with_capabilities(&mut c, "web", &[]);
+    assert_eq!(offered_resources(&c.only_offer_to(&fw)), total);
     c.loses_session(&back);
     c.rescinded(&fw);
 }
 
 #[test]
-fn an_agent_whose_own_settings_changed_knows_better() {
-    let mut c = Cluster::new();
+fn an_agents_changed_settings_override_the_registry() {
+    let mut c = CoreTestCluster::new();
     let mut agent = c.agent("a", "cpus:4; mem:1024");
-    let request = Request::Reserve(allot::ReserveRequest {
+    let request = MasterRequest::Reserve(allot::ReserveRequest {
         agent: "a".to_owned(),
         resources: convert::resources_to_wire(&reserved("cpus:2", "web"), None),
     });
     c.ask(request).unwrap();
-    told(&mut c, &mut agent);
+    received_total(&mut c, &mut agent);
     c.loses_session(&agent);
     let grown = resources("cpus:6; mem:1024").plus(&reserved("cpus:2", "web"));
     agent.register.agent.resources = convert::resources_to_wire(&grown, None);
-    c.returns(&agent, Vec::new(), &[]);
-    let fw = able(&mut c, "web", &[]);
-    assert_eq!(held(&c.only_offer_to(&fw)), grown);
+    c.reregisters(&agent, Vec::new(), &[]);
+    let fw = framework_with_capabilities(&mut c, "web", &[]);
+    assert_eq!(offered_resources(&c.only_offer_to(&fw)), grown);
 }
 
 #[test]
-fn what_the_agent_declares_reserved_goes_to_that_role_and_below() {
-    let mut c = Cluster::new();
+fn a_static_reservation_is_offered_to_its_role_and_subroles() {
+    let mut c = CoreTestCluster::new();
     c.agent("a", "cpus(eng):4; mem(eng):1024");
     let other = c.framework("ops");
     c.turn();
-    c.hears_nothing(&other);
+    c.receives_nothing(&other);
     let below = c.framework("eng/web");
     let offer = c.only_offer_to(&below);
-    assert_eq!(held(&offer), resources("cpus(eng):4; mem(eng):1024"));
+    assert_eq!(
+        offered_resources(&offer),
+        resources("cpus(eng):4; mem(eng):1024")
+    );
 }
 
 #[test]
-fn a_refused_operation_is_told_of_and_the_others_are_done() {
-    let mut c = Cluster::new();
+fn a_rejected_operation_is_reported_and_the_others_are_applied() {
+    let mut c = CoreTestCluster::new();
     let mut agent = c.agent("a", "cpus:4; mem:1024");
-    let fw = able(&mut c, "web", &[]);
+    let fw = framework_with_capabilities(&mut c, "web", &[]);
     let offer = c.only_offer_to(&fw);
     let mut named = operation(operation::Type::Reserve, &reserved("cpus:1", "ops"));
     named.id = Some(mesos::OperationId {
@@ -237,7 +252,7 @@ fn a_refused_operation_is_told_of_and_the_others_are_done() {
     c.accepts_all(&fw, &[offer], vec![named, good, nameless, tasks], None);
     let mut states = Vec::new();
     for _ in 0..2 {
-        let status = c.hears(&fw).update_operation_status.unwrap().status;
+        let status = c.receives(&fw).update_operation_status.unwrap().status;
         let id = status.operation_id.clone().unwrap().value;
         states.push((id, status.state(), status.message().to_owned()));
     }
@@ -257,15 +272,15 @@ fn a_refused_operation_is_told_of_and_the_others_are_done() {
         refused.contains("cpus(web): requested 2, available 1"),
         "{refused}"
     );
-    told(&mut c, &mut agent);
+    received_total(&mut c, &mut agent);
     assert_eq!(c.launched(&agent), ["t"]);
 }
 
 #[test]
 fn a_volume_is_used_under_another_path_and_destroyed_only_when_unused() {
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     let mut agent = c.agent("a", "cpus:4; mem:1024; disk:64");
-    let fw = able(&mut c, "web", &[]);
+    let fw = framework_with_capabilities(&mut c, "web", &[]);
     let offer = c.only_offer_to(&fw);
     let elsewhere = reserved("disk:64", "web").as_volume("data", "my/data", None);
     let needs = elsewhere.plus(&resources("cpus:1; mem:32"));
@@ -285,25 +300,28 @@ fn a_volume_is_used_under_another_path_and_destroyed_only_when_unused() {
         c.rejected(&fw)
             .contains("disk(web)[data:data]: requested 64 MiB, none available")
     );
-    told(&mut c, &mut agent);
+    received_total(&mut c, &mut agent);
     assert_eq!(c.launched(&agent), ["t"]);
-    c.goes(&agent, &fw, "t", TaskState::TaskRunning);
+    c.transitions(&agent, &fw, "t", TaskState::TaskRunning);
     let offer = c.only_offer_to(&fw);
     // The agent reregisters with the volume and its own form of the path.
     c.loses_session(&agent);
     c.rescinded(&fw);
-    let mut agent = c.returns(
+    let mut agent = c.reregisters(
         &agent,
         vec![record(&fw, &info, TaskState::TaskRunning)],
         &[&fw],
     );
     assert_ne!(c.only_offer_to(&fw).id, offer.id);
-    c.goes(&agent, &fw, "t", TaskState::TaskFinished);
+    c.transitions(&agent, &fw, "t", TaskState::TaskFinished);
     let offer = c.only_offer_to(&fw);
-    assert_eq!(held(&offer), volume().plus(&resources("cpus:1; mem:32")));
+    assert_eq!(
+        offered_resources(&offer),
+        volume().plus(&resources("cpus:1; mem:32"))
+    );
     let destroy = operation(operation::Type::Destroy, &volume());
     c.accepts_all(&fw, &[offer], vec![destroy], Some(0.0));
-    let total = told(&mut c, &mut agent);
+    let total = received_total(&mut c, &mut agent);
     assert_eq!(
         total,
         reserved("disk:64", "web").plus(&resources("cpus:4; mem:1024"))
@@ -313,9 +331,9 @@ fn a_volume_is_used_under_another_path_and_destroyed_only_when_unused() {
 
 #[test]
 fn a_shared_volume_is_used_by_several_tasks_and_offered_while_it_is() {
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     let mut agent = c.agent("a", "cpus:4; mem:1024; disk:64");
-    let fw = able(&mut c, "web", &[capability::Type::SharedResources]);
+    let fw = framework_with_capabilities(&mut c, "web", &[capability::Type::SharedResources]);
     let offer = c.only_offer_to(&fw);
     let shared = volume().relotted(|lot| lot.with(|info| info.shared = true));
     let needs = shared.plus(&resources("cpus:1; mem:32"));
@@ -330,10 +348,13 @@ fn a_shared_volume_is_used_by_several_tasks_and_offered_while_it_is() {
         ],
         Some(0.0),
     );
-    told(&mut c, &mut agent);
+    received_total(&mut c, &mut agent);
     assert_eq!(c.launched(&agent), ["one", "two"]);
     let offer = c.only_offer_to(&fw);
-    assert_eq!(held(&offer), shared.plus(&resources("cpus:2; mem:960")));
+    assert_eq!(
+        offered_resources(&offer),
+        shared.plus(&resources("cpus:2; mem:960"))
+    );
     let destroy = operation(operation::Type::Destroy, &shared);
     let third = with(task("three", &offer, "cpus:1"), &needs);
     c.accepts_all(
@@ -345,27 +366,27 @@ fn a_shared_volume_is_used_by_several_tasks_and_offered_while_it_is() {
     assert!(c.rejected(&fw).contains("volume data is used by a task"));
     assert_eq!(c.launched(&agent), ["three"]);
     for id in ["one", "two", "three"] {
-        c.goes(&agent, &fw, id, TaskState::TaskFinished);
+        c.transitions(&agent, &fw, id, TaskState::TaskFinished);
     }
     c.turn();
     let offers = c.offers(&fw);
     let all = offers
         .iter()
-        .fold(Resources::EMPTY, |sum, o| sum.plus(&held(o)));
+        .fold(Resources::EMPTY, |sum, o| sum.plus(&offered_resources(o)));
     assert_eq!(all.unshared(), resources("cpus:4; mem:1024"));
     c.accepts_all(&fw, &offers, vec![destroy], Some(0.0));
-    told(&mut c, &mut agent);
+    received_total(&mut c, &mut agent);
     assert_eq!(
-        held(&c.only_offer_to(&fw)),
+        offered_resources(&c.only_offer_to(&fw)),
         reserved("disk:64", "web").plus(&resources("cpus:4; mem:1024"))
     );
 }
 
 #[test]
 fn default_executors_share_a_volume_until_the_last_has_ended() {
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     let mut agent = c.agent("a", "cpus:4; mem:1024; disk:64");
-    let fw = able(&mut c, "web", &[capability::Type::SharedResources]);
+    let fw = framework_with_capabilities(&mut c, "web", &[capability::Type::SharedResources]);
     let offer = c.only_offer_to(&fw);
     let shared = volume().relotted(|lot| lot.with(|info| info.shared = true));
     let executor_id = |id: &str| mesos::ExecutorId {
@@ -395,7 +416,7 @@ fn default_executors_share_a_volume_until_the_last_has_ended() {
     ];
     c.accepts_all(&fw, std::slice::from_ref(&offer), operations, Some(0.0));
     assert!(c.status(&fw).message().contains("does not fit"));
-    told(&mut c, &mut agent);
+    received_total(&mut c, &mut agent);
     let destroy = operation(operation::Type::Destroy, &shared);
     for id in ["one", "two"] {
         assert_eq!(c.launched(&agent), [id]);
@@ -405,27 +426,32 @@ fn default_executors_share_a_volume_until_the_last_has_ended() {
         let offers = c.offers(&fw);
         c.accepts_all(&fw, &offers, vec![destroy.clone()], Some(0.0));
         assert!(c.rejected(&fw).contains("volume data is used"));
-        c.goes(&agent, &fw, id, TaskState::TaskFinished);
+        c.transitions(&agent, &fw, id, TaskState::TaskFinished);
         let ended = allot::ExecutorEnded {
             framework_id: fw.info.id.clone().unwrap(),
             executor_id: executor_id(id),
             status: Some(0),
         };
-        c.says(&agent, allot::agent_message::Message::ExecutorEnded(ended));
-        assert!(c.hears(&fw).failure.is_some());
+        c.agent_sends(&agent, allot::agent_message::Message::ExecutorEnded(ended));
+        assert!(c.receives(&fw).failure.is_some());
         c.check();
     }
     c.turn();
     let offers = c.offers(&fw);
     c.accepts_all(&fw, &offers, vec![destroy], Some(0.0));
-    assert!(told(&mut c, &mut agent).volumes().next().is_none());
+    assert!(
+        received_total(&mut c, &mut agent)
+            .volumes()
+            .next()
+            .is_none()
+    );
 }
 
 #[test]
-fn operations_on_offers_that_are_gone_are_dropped_by_name() {
-    let mut c = Cluster::new();
+fn operations_on_stale_offers_are_each_reported_as_dropped() {
+    let mut c = CoreTestCluster::new();
     c.agent("a", "cpus:4; mem:1024");
-    let fw = able(&mut c, "web", &[]);
+    let fw = framework_with_capabilities(&mut c, "web", &[]);
     let offer = c.only_offer_to(&fw);
     c.declines(&fw, &offer, Some(3600.0));
     let mut reserve = operation(operation::Type::Reserve, &reserved("cpus:1", "web"));
@@ -433,27 +459,27 @@ fn operations_on_offers_that_are_gone_are_dropped_by_name() {
         value: "r1".to_owned(),
     });
     c.accepts_all(&fw, &[offer], vec![reserve], None);
-    let status = c.hears(&fw).update_operation_status.unwrap().status;
+    let status = c.receives(&fw).update_operation_status.unwrap().status;
     assert_eq!(status.state(), OperationState::OperationDropped);
     assert!(status.message().contains("no longer outstanding"));
 }
 
 #[test]
 fn lots_are_shown_to_operators() {
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     let mut agent = c.agent("a", "cpus:4; mem:1024");
-    let request = Request::Reserve(allot::ReserveRequest {
+    let request = MasterRequest::Reserve(allot::ReserveRequest {
         agent: "a".to_owned(),
         resources: convert::resources_to_wire(&reserved("cpus:1", "web"), None),
     });
-    let Ok(Reply::Agent(view)) = c.ask(request) else {
+    let Ok(MasterReply::Agent(view)) = c.ask(request) else {
         panic!("no view");
     };
-    told(&mut c, &mut agent);
+    received_total(&mut c, &mut agent);
     let cpus = view.free.scalars.iter().filter(|s| s.name == "cpus");
     let cpus: Vec<_> = cpus.map(|s| (s.lot.as_deref(), s.value)).collect();
     assert_eq!(cpus, [(None, 3.0), (Some("(web)"), 1.0)]);
-    let Ok(Reply::Roles(roles)) = c.ask(Request::ListRoles) else {
+    let Ok(MasterReply::Roles(roles)) = c.ask(MasterRequest::ListRoles) else {
         panic!("no roles");
     };
     assert_eq!(roles.len(), 1);

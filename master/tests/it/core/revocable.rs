@@ -6,20 +6,22 @@ use allotment_proto::mesos::{self, TaskState};
 use allotment_proto::{allot, convert};
 use allotment_types::{Fixed, Resources};
 
-use crate::core::cluster::{Ag, Cluster, Fw, SECOND, held, record, task};
+use crate::core::cluster::{
+    CoreTestCluster, SECOND, TestAgentHandle, TestFrameworkHandle, offered_resources, record, task,
+};
 
 fn cores(n: u64) -> Resources {
     Resources::from_revocable_cpus(Fixed::units(n))
 }
 
-fn estimates(c: &mut Cluster, agent: &Ag, cpus_milli: u64) {
-    c.says(
+fn estimates(c: &mut CoreTestCluster, agent: &TestAgentHandle, cpus_milli: u64) {
+    c.agent_sends(
         agent,
         Says::RevocableEstimate(allot::RevocableEstimate { cpus_milli }),
     );
 }
 
-fn capable(c: &mut Cluster) -> Fw {
+fn capable(c: &mut CoreTestCluster) -> TestFrameworkHandle {
     c.framework_with("guest", |info| {
         let r#type = Some(capability::Type::RevocableResources.into());
         info.capabilities.push(Capability { r#type });
@@ -27,7 +29,7 @@ fn capable(c: &mut Cluster) -> Fw {
 }
 
 /// Task `t` holds both revocable cores of an agent, and ordinary memory.
-fn running(c: &mut Cluster) -> (Ag, Fw, mesos::TaskInfo) {
+fn running(c: &mut CoreTestCluster) -> (TestAgentHandle, TestFrameworkHandle, mesos::TaskInfo) {
     let agent = c.agent("a", "cpus:4; mem:1024");
     estimates(c, &agent, 2000);
     let fw = capable(c);
@@ -37,77 +39,77 @@ fn running(c: &mut Cluster) -> (Ag, Fw, mesos::TaskInfo) {
         .extend(convert::resources_to_wire(&cores(2), None));
     c.accepts(&fw, &offer, vec![info.clone()]);
     assert_eq!(c.launched(&agent), ["t"]);
-    c.goes(&agent, &fw, "t", TaskState::TaskRunning);
+    c.transitions(&agent, &fw, "t", TaskState::TaskRunning);
     (agent, fw, info)
 }
 
 #[test]
 fn a_smaller_estimate_rescinds_only_revocable_offers() {
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     let agent = c.agent("a", "cpus:4; mem:1024");
     estimates(&mut c, &agent, 3000);
     let ordinary = c.framework("web");
-    assert!(!held(&c.only_offer_to(&ordinary)).has_revocable_cpus());
+    assert!(!offered_resources(&c.only_offer_to(&ordinary)).has_revocable_cpus());
     let fw = capable(&mut c);
     let offer = c.only_offer_to(&fw);
-    assert_eq!(held(&offer), cores(3));
+    assert_eq!(offered_resources(&offer), cores(3));
     estimates(&mut c, &agent, 1000);
     assert_eq!(c.rescinded(&fw), offer.id);
-    assert_eq!(held(&c.only_offer_to(&fw)), cores(1));
-    c.nothing_else();
+    assert_eq!(offered_resources(&c.only_offer_to(&fw)), cores(1));
+    c.assert_no_messages_left();
 }
 
 #[test]
 fn an_estimate_is_limited_to_the_agents_cores() {
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     let agent = c.agent("a", "cpus:4; mem:1024");
     estimates(&mut c, &agent, u64::MAX);
     let fw = capable(&mut c);
     assert_eq!(
-        held(&c.only_offer_to(&fw)).revocable_cpus(),
+        offered_resources(&c.only_offer_to(&fw)).revocable_cpus(),
         Fixed::units(4)
     );
 }
 
 #[test]
 fn a_task_outlives_the_estimate_and_its_cores_are_not_offered_again() {
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     let (agent, fw, _) = running(&mut c);
     estimates(&mut c, &agent, 1000);
-    c.nothing_else();
-    c.goes(&agent, &fw, "t", TaskState::TaskFinished);
+    c.assert_no_messages_left();
+    c.transitions(&agent, &fw, "t", TaskState::TaskFinished);
     assert_eq!(
-        held(&c.only_offer_to(&fw)).revocable_cpus(),
+        offered_resources(&c.only_offer_to(&fw)).revocable_cpus(),
         Fixed::units(1)
     );
 }
 
 #[test]
 fn a_new_master_counts_running_tasks_against_the_next_estimate() {
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     let (agent, fw, info) = running(&mut c);
     c.master_restarts();
-    let agent = c.returns(
+    let agent = c.reregisters(
         &agent,
         vec![record(&fw, &info, TaskState::TaskRunning)],
         &[&fw],
     );
-    let fw = c.comes_back(&fw);
-    assert!(!held(&c.only_offer_to(&fw)).has_revocable_cpus());
+    let fw = c.resubscribes(&fw);
+    assert!(!offered_resources(&c.only_offer_to(&fw)).has_revocable_cpus());
     estimates(&mut c, &agent, 3000);
-    assert_eq!(held(&c.only_offer_to(&fw)), cores(1));
+    assert_eq!(offered_resources(&c.only_offer_to(&fw)), cores(1));
 }
 
 #[test]
 fn an_agent_that_returns_without_its_task_offers_no_stale_estimate() {
     for absence in [SECOND, 80 * SECOND] {
-        let mut c = Cluster::new();
+        let mut c = CoreTestCluster::new();
         let (agent, fw, _) = running(&mut c);
         estimates(&mut c, &agent, 1000);
         c.loses_session(&agent);
         c.pass(absence, &[]);
-        c.returns(&agent, Vec::new(), &[]);
-        c.all_heard_by(&fw);
-        assert!(!held(&c.only_offer_to(&fw)).has_revocable_cpus());
+        c.reregisters(&agent, Vec::new(), &[]);
+        c.drain_framework_inbox(&fw);
+        assert!(!offered_resources(&c.only_offer_to(&fw)).has_revocable_cpus());
     }
 }

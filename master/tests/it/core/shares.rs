@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use allotment_master::core::{Refusal, Reply, Request};
+use allotment_master::core::{MasterReply, MasterRequest, MasterRequestError};
 use allotment_proto::allot::set_agent_request::Activity;
 use allotment_proto::mesos::TaskState;
 use allotment_proto::scheduler::attribute_constraint::{Predicate, Selector, predicate, selector};
@@ -10,7 +10,10 @@ use allotment_proto::scheduler::offer_constraints::{RoleConstraints, role_constr
 use allotment_proto::scheduler::{AttributeConstraint, OfferConstraints, call, event};
 use allotment_proto::{allot, convert, mesos};
 
-use crate::core::cluster::{Cluster, Fw, SECOND, call_of, held, launch, register, task};
+use crate::core::cluster::{
+    CoreTestCluster, SECOND, TestFrameworkHandle, call_of, launch, offered_resources, register,
+    task,
+};
 
 fn amounts(cpus: f64) -> Vec<allot::ScalarView> {
     vec![allot::ScalarView {
@@ -30,48 +33,56 @@ fn quota(role: &str, guarantee: Option<f64>, limit: Option<f64>) -> allot::SetQu
 }
 
 fn set(
-    c: &mut Cluster,
+    c: &mut CoreTestCluster,
     request: allot::SetQuotaRequest,
 ) -> Result<allot::SetQuotaResponse, String> {
-    match c.ask(Request::SetQuota(request)) {
-        Ok(Reply::Quota(set)) => Ok(*set),
-        Err(Refusal::Precondition(message) | Refusal::Invalid(message)) => Err(message),
+    match c.ask(MasterRequest::SetQuota(request)) {
+        Ok(MasterReply::Quota(set)) => Ok(*set),
+        Err(MasterRequestError::Precondition(message) | MasterRequestError::Invalid(message)) => {
+            Err(message)
+        }
         other => panic!("{other:?}"),
     }
 }
 
-fn activity(c: &mut Cluster, agent: &str, activity: Activity) -> allot::AgentView {
+fn activity(c: &mut CoreTestCluster, agent: &str, activity: Activity) -> allot::AgentView {
     let request = allot::SetAgentRequest {
         agent: agent.to_owned(),
         activity: activity.into(),
         grace_seconds: None,
         deadline_seconds: None,
     };
-    match c.ask(Request::SetAgent(request)) {
-        Ok(Reply::Agent(view)) => *view,
+    match c.ask(MasterRequest::SetAgent(request)) {
+        Ok(MasterReply::Agent(view)) => *view,
         other => panic!("{other:?}"),
     }
 }
 
-fn all_offered(c: &mut Cluster, fw: &Fw) -> f64 {
+fn all_offered(c: &mut CoreTestCluster, fw: &TestFrameworkHandle) -> f64 {
     c.turn();
     let mut cpus = 0.0;
-    for event in c.all_heard_by(fw) {
+    for event in c.drain_framework_inbox(fw) {
         assert_eq!(event.r#type(), event::Type::Offers, "{event:?}");
         let offers = event.offers.unwrap().offers;
-        cpus += offers.iter().map(|o| held(o).cpus().as_f64()).sum::<f64>();
+        cpus += offers
+            .iter()
+            .map(|o| offered_resources(o).cpus().as_f64())
+            .sum::<f64>();
     }
     cpus
 }
 
 #[test]
-fn a_quota_limit_holds_a_role_back_and_its_removal_lets_it_go() {
-    let mut c = Cluster::new();
+fn a_quota_limit_caps_a_role_until_it_is_removed() {
+    let mut c = CoreTestCluster::new();
     let agent = c.agent("a", "cpus:4; mem:1024");
     set(&mut c, quota("web", None, Some(1.0))).unwrap();
     let fw = c.framework("web");
     let offer = c.only_offer_to(&fw);
-    assert_eq!(held(&offer), "cpus:1; mem:1024".parse().unwrap());
+    assert_eq!(
+        offered_resources(&offer),
+        "cpus:1; mem:1024".parse().unwrap()
+    );
     c.accepts_all(
         &fw,
         std::slice::from_ref(&offer),
@@ -80,16 +91,16 @@ fn a_quota_limit_holds_a_role_back_and_its_removal_lets_it_go() {
     );
     c.launched(&agent);
     let rest = c.only_offer_to(&fw);
-    assert_eq!(held(&rest), "mem:992".parse().unwrap());
+    assert_eq!(offered_resources(&rest), "mem:992".parse().unwrap());
     let view = set(&mut c, quota("web", None, None)).unwrap().role;
     assert!(view.limits.is_empty());
     let offer = c.only_offer_to(&fw);
-    assert_eq!(held(&offer), "cpus:3".parse().unwrap());
+    assert_eq!(offered_resources(&offer), "cpus:3".parse().unwrap());
 }
 
 #[test]
 fn a_limit_below_what_is_used_is_refused_with_numbers_unless_forced() {
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     let agent = c.agent("a", "cpus:4; mem:1024");
     let fw = c.framework("web");
     let offer = c.only_offer_to(&fw);
@@ -106,7 +117,7 @@ fn a_limit_below_what_is_used_is_refused_with_numbers_unless_forced() {
     set(&mut c, quota("web", None, Some(2.0))).unwrap();
     assert_eq!(c.rescinded(&fw), rest.id);
     let rest = c.only_offer_to(&fw);
-    assert_eq!(held(&rest), "mem:992".parse().unwrap());
+    assert_eq!(offered_resources(&rest), "mem:992".parse().unwrap());
     let forced = allot::SetQuotaRequest {
         force: Some(true),
         ..quota("web", None, Some(1.0))
@@ -117,19 +128,19 @@ fn a_limit_below_what_is_used_is_refused_with_numbers_unless_forced() {
 }
 
 #[test]
-fn a_guarantee_takes_back_from_others_what_it_needs_and_no_more() {
-    let mut c = Cluster::new();
+fn a_guarantee_rescinds_only_the_offers_it_needs() {
+    let mut c = CoreTestCluster::new();
     c.agent("a", "cpus:4; mem:1024");
     c.agent("b", "cpus:4; mem:1024");
     let greedy = c.framework("other");
     assert!((all_offered(&mut c, &greedy) - 8.0).abs() < 1e-9);
     let fw = c.framework("web");
     c.turn();
-    c.hears_nothing(&fw);
+    c.receives_nothing(&fw);
     let answer = set(&mut c, quota("web", Some(4.0), None)).unwrap();
     assert_eq!(answer.warnings, Vec::<String>::new());
     c.rescinded(&greedy);
-    c.hears_nothing(&greedy);
+    c.receives_nothing(&greedy);
     assert!((all_offered(&mut c, &fw) - 4.0).abs() < 1e-9);
     let warned = set(&mut c, quota("web", Some(40.0), Some(50.0)))
         .unwrap()
@@ -137,12 +148,12 @@ fn a_guarantee_takes_back_from_others_what_it_needs_and_no_more() {
     assert_eq!(warned.len(), 2, "{warned:?}");
     assert!(warned[0].contains("add up to cpus 40 but the cluster has 8"));
     c.rescinded(&greedy);
-    c.all_heard_by(&fw);
+    c.drain_framework_inbox(&fw);
 }
 
 #[test]
 fn quotas_that_contradict_each_other_are_refused() {
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     set(&mut c, quota("eng", Some(4.0), Some(8.0))).unwrap();
     let refused = set(&mut c, quota("eng/web", Some(5.0), None)).unwrap_err();
     assert!(
@@ -165,13 +176,16 @@ fn quotas_that_contradict_each_other_are_refused() {
 
 #[test]
 fn weights_and_quotas_survive_the_master() {
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     set(&mut c, quota("web", Some(1.0), Some(2.0))).unwrap();
     let (role, weight) = ("batch".to_owned(), 2.5);
-    c.ask(Request::SetWeight(allot::SetWeightRequest { role, weight }))
-        .unwrap();
+    c.ask(MasterRequest::SetWeight(allot::SetWeightRequest {
+        role,
+        weight,
+    }))
+    .unwrap();
     c.master_restarts();
-    let Ok(Reply::Roles(roles)) = c.ask(Request::ListRoles) else {
+    let Ok(MasterReply::Roles(roles)) = c.ask(MasterRequest::ListRoles) else {
         panic!("no roles");
     };
     let batch = roles.iter().find(|r| r.name == "batch").unwrap();
@@ -181,54 +195,69 @@ fn weights_and_quotas_survive_the_master() {
     assert!((web.guarantees[0].value - 1.0).abs() < 1e-9);
     set(&mut c, quota("web", None, None)).unwrap();
     let (role, weight) = ("batch".to_owned(), 1.0);
-    c.ask(Request::SetWeight(allot::SetWeightRequest { role, weight }))
-        .unwrap();
+    c.ask(MasterRequest::SetWeight(allot::SetWeightRequest {
+        role,
+        weight,
+    }))
+    .unwrap();
     c.master_restarts();
-    let Ok(Reply::Roles(roles)) = c.ask(Request::ListRoles) else {
+    let Ok(MasterReply::Roles(roles)) = c.ask(MasterRequest::ListRoles) else {
         panic!("no roles");
     };
     assert_eq!(roles, Vec::new());
 }
 
 #[test]
-fn absurd_weights_are_refused() {
-    let mut c = Cluster::new();
+fn invalid_weights_are_rejected() {
+    let mut c = CoreTestCluster::new();
     for weight in [0.0, -1.0, f64::NAN, f64::INFINITY, 1e300, 0.0001] {
         let role = "web".to_owned();
-        let refused = c.ask(Request::SetWeight(allot::SetWeightRequest { role, weight }));
-        assert!(matches!(refused, Err(Refusal::Invalid(_))), "{weight}");
+        let refused = c.ask(MasterRequest::SetWeight(allot::SetWeightRequest {
+            role,
+            weight,
+        }));
+        assert!(
+            matches!(refused, Err(MasterRequestError::Invalid(_))),
+            "{weight}"
+        );
     }
     let (role, weight) = ("*".to_owned(), 2.0);
-    let refused = c.ask(Request::SetWeight(allot::SetWeightRequest { role, weight }));
-    assert!(matches!(refused, Err(Refusal::Invalid(_))));
+    let refused = c.ask(MasterRequest::SetWeight(allot::SetWeightRequest {
+        role,
+        weight,
+    }));
+    assert!(matches!(refused, Err(MasterRequestError::Invalid(_))));
 }
 
 #[test]
 fn a_weight_counts_at_once_among_the_roles_that_compete() {
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     c.agent("a", "cpus:4; mem:1024");
     let ops = c.framework("ops");
     let offer = c.only_offer_to(&ops);
-    let weigh = |c: &mut Cluster, role: &str| {
+    let weigh = |c: &mut CoreTestCluster, role: &str| {
         let (role, weight) = (role.to_owned(), 3.0);
-        c.ask(Request::SetWeight(allot::SetWeightRequest { role, weight }))
-            .unwrap();
+        c.ask(MasterRequest::SetWeight(allot::SetWeightRequest {
+            role,
+            weight,
+        }))
+        .unwrap();
     };
     // The first role has no framework, and the second does not compete with `ops`.
     weigh(&mut c, "nobody");
     let web = c.framework("eng/web");
     weigh(&mut c, "eng/web");
-    c.hears_nothing(&ops);
+    c.receives_nothing(&ops);
     weigh(&mut c, "eng");
     assert_eq!(c.rescinded(&ops), offer.id);
     c.turn();
-    let heard = c.all_heard_by(&ops).len() + c.all_heard_by(&web).len();
+    let heard = c.drain_framework_inbox(&ops).len() + c.drain_framework_inbox(&web).len();
     assert_eq!(heard, 1, "one of them is offered the agent");
 }
 
 #[test]
 fn after_a_restart_with_quotas_nothing_is_offered_until_enough_agents_are_back() {
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     let agents: Vec<_> = (0..5)
         .map(|i| c.agent(&format!("a{i}"), "cpus:4; mem:1024"))
         .collect();
@@ -236,41 +265,41 @@ fn after_a_restart_with_quotas_nothing_is_offered_until_enough_agents_are_back()
     c.master_restarts();
     let fw = c.framework("web");
     for agent in &agents[..3] {
-        c.returns(agent, Vec::new(), &[]);
+        c.reregisters(agent, Vec::new(), &[]);
     }
     c.turn();
-    c.hears_nothing(&fw);
-    let Ok(Reply::Cluster(view)) = c.ask(Request::GetCluster) else {
+    c.receives_nothing(&fw);
+    let Ok(MasterReply::Cluster(view)) = c.ask(MasterRequest::GetCluster) else {
         panic!("no cluster");
     };
     assert_eq!(view.recovering_agents, Some(1));
-    c.returns(&agents[3], Vec::new(), &[]);
+    c.reregisters(&agents[3], Vec::new(), &[]);
     assert!((all_offered(&mut c, &fw) - 16.0).abs() < 1e-9);
 }
 
 #[test]
 fn ten_minutes_after_a_restart_the_wait_is_over() {
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     let agents: Vec<_> = (0..2)
         .map(|i| c.agent(&format!("a{i}"), "cpus:4; mem:1024"))
         .collect();
     set(&mut c, quota("web", None, Some(100.0))).unwrap();
     c.master_restarts();
     let fw = c.framework("web");
-    let back = c.returns(&agents[0], Vec::new(), &[]);
+    let back = c.reregisters(&agents[0], Vec::new(), &[]);
     c.pass(599 * SECOND, &[&back]);
-    let heard = c.all_heard_by(&fw);
+    let heard = c.drain_framework_inbox(&fw);
     assert!(
         heard.iter().all(|e| e.r#type() == event::Type::Failure),
         "{heard:?}"
     );
     c.pass(2 * SECOND, &[&back]);
-    assert!((held(&c.offers(&fw)[0]).cpus().as_f64() - 4.0).abs() < 1e-9);
+    assert!((offered_resources(&c.offers(&fw)[0]).cpus().as_f64() - 4.0).abs() < 1e-9);
 }
 
 #[test]
 fn a_deactivated_agent_is_not_offered_and_keeps_its_tasks() {
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     let agent = c.agent("a", "cpus:4; mem:1024");
     let fw = c.framework("web");
     let offer = c.only_offer_to(&fw);
@@ -281,16 +310,16 @@ fn a_deactivated_agent_is_not_offered_and_keeps_its_tasks() {
     let view = activity(&mut c, "a", Activity::Deactivated);
     assert_eq!((view.activity(), view.tasks_live), ("deactivated", 1));
     assert_eq!(c.rescinded(&fw), offer.id);
-    c.goes(&agent, &fw, "t", TaskState::TaskRunning);
+    c.transitions(&agent, &fw, "t", TaskState::TaskRunning);
     c.turn();
-    c.hears_nothing(&fw);
+    c.receives_nothing(&fw);
     assert_eq!(activity(&mut c, "a", Activity::Active).activity(), "active");
     c.only_offer_to(&fw);
 }
 
 #[test]
 fn a_drain_kills_what_runs_lasts_over_restarts_and_ends_drained() {
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     let agent = c.agent("a", "cpus:4; mem:1024");
     let fw = c.framework("web");
     let offer = c.only_offer_to(&fw);
@@ -302,13 +331,13 @@ fn a_drain_kills_what_runs_lasts_over_restarts_and_ends_drained() {
         Some(3600.0),
     );
     c.launched(&agent);
-    c.goes(&agent, &fw, "t", TaskState::TaskRunning);
+    c.transitions(&agent, &fw, "t", TaskState::TaskRunning);
     let view = activity(&mut c, &agent.id, Activity::Drained);
     assert_eq!(view.activity(), "draining");
     assert_eq!(c.killed(&agent), "t");
     c.master_restarts();
-    let fw = c.comes_back(&fw);
-    let agent = c.returns(
+    let fw = c.resubscribes(&fw);
+    let agent = c.reregisters(
         &agent,
         vec![crate::core::cluster::record(
             &fw,
@@ -318,10 +347,10 @@ fn a_drain_kills_what_runs_lasts_over_restarts_and_ends_drained() {
         &[&fw],
     );
     assert_eq!(c.killed(&agent), "t");
-    c.goes(&agent, &fw, "t", TaskState::TaskKilled);
+    c.transitions(&agent, &fw, "t", TaskState::TaskKilled);
     c.turn();
-    c.hears_nothing(&fw);
-    let Ok(Reply::Agents(views)) = c.ask(Request::ListAgents) else {
+    c.receives_nothing(&fw);
+    let Ok(MasterReply::Agents(views)) = c.ask(MasterRequest::ListAgents) else {
         panic!("no agents");
     };
     assert_eq!(views[0].activity(), "drained");
@@ -330,27 +359,29 @@ fn a_drain_kills_what_runs_lasts_over_restarts_and_ends_drained() {
 }
 
 fn maintenance(
-    c: &mut Cluster,
+    c: &mut CoreTestCluster,
     after: Option<Duration>,
     lasts: Option<f64>,
-) -> Result<Reply, Refusal> {
+) -> Result<MasterReply, MasterRequestError> {
     let start = after.map(|after| (c.now + after).as_secs_f64());
-    c.ask(Request::SetMaintenance(allot::SetMaintenanceRequest {
-        agent: "a".to_owned(),
-        start,
-        duration_seconds: lasts,
-    }))
+    c.ask(MasterRequest::SetMaintenance(
+        allot::SetMaintenanceRequest {
+            agent: "a".to_owned(),
+            start,
+            duration_seconds: lasts,
+        },
+    ))
 }
 
-fn asked_to_leave(c: &mut Cluster, fw: &Fw) -> mesos::InverseOffer {
-    let event = c.hears(fw);
+fn expect_inverse_offer(c: &mut CoreTestCluster, fw: &TestFrameworkHandle) -> mesos::InverseOffer {
+    let event = c.receives(fw);
     assert_eq!(event.r#type(), event::Type::InverseOffers, "{event:?}");
     event.inverse_offers.unwrap().inverse_offers.remove(0)
 }
 
 #[test]
-fn frameworks_are_asked_to_leave_an_agent_and_what_they_answer_is_shown() {
-    let mut c = Cluster::new();
+fn frameworks_get_inverse_offers_and_their_responses_are_shown() {
+    let mut c = CoreTestCluster::new();
     let agent = c.agent("a", "cpus:4; mem:1024");
     let fw = c.framework("web");
     let offer = c.only_offer_to(&fw);
@@ -359,7 +390,7 @@ fn frameworks_are_asked_to_leave_an_agent_and_what_they_answer_is_shown() {
     c.launched(&agent);
     maintenance(&mut c, Some(60 * SECOND), Some(600.0)).unwrap();
     c.turn();
-    let asked = asked_to_leave(&mut c, &fw);
+    let asked = expect_inverse_offer(&mut c, &fw);
     assert_eq!(asked.agent_id.as_ref().unwrap().value, agent.id);
     assert_eq!(
         asked.unavailability.duration.unwrap().nanoseconds,
@@ -373,7 +404,7 @@ fn frameworks_are_asked_to_leave_an_agent_and_what_they_answer_is_shown() {
         }),
     }));
     c.calls(&fw, answer);
-    let Ok(Reply::Agents(views)) = c.ask(Request::ListAgents) else {
+    let Ok(MasterReply::Agents(views)) = c.ask(MasterRequest::ListAgents) else {
         panic!("no agents");
     };
     assert_eq!(views[0].answers[0].answer, "accepted");
@@ -381,7 +412,7 @@ fn frameworks_are_asked_to_leave_an_agent_and_what_they_answer_is_shown() {
     assert_eq!(views[0].unavailable_seconds, Some(600.0));
     // The window ends by itself.
     c.pass(700 * SECOND, &[&agent]);
-    let Ok(Reply::Agents(views)) = c.ask(Request::ListAgents) else {
+    let Ok(MasterReply::Agents(views)) = c.ask(MasterRequest::ListAgents) else {
         panic!("no agents");
     };
     assert_eq!(views[0].unavailable_from, None);
@@ -389,8 +420,8 @@ fn frameworks_are_asked_to_leave_an_agent_and_what_they_answer_is_shown() {
 }
 
 #[test]
-fn offers_say_when_their_agent_will_be_away_and_a_cancelled_absence_is_unasked() {
-    let mut c = Cluster::new();
+fn offers_state_unavailability_and_a_cancelled_window_rescinds_inverse_offers() {
+    let mut c = CoreTestCluster::new();
     c.agent("a", "cpus:4; mem:1024");
     let fw = c.framework("web");
     let before = c.only_offer_to(&fw);
@@ -400,9 +431,9 @@ fn offers_say_when_their_agent_will_be_away_and_a_cancelled_absence_is_unasked()
     let offer = c.offers(&fw).remove(0);
     assert!(offer.unavailability.is_some());
     c.turn();
-    let asked = asked_to_leave(&mut c, &fw);
+    let asked = expect_inverse_offer(&mut c, &fw);
     maintenance(&mut c, None, None).unwrap();
-    let event = c.hears(&fw);
+    let event = c.receives(&fw);
     assert_eq!(
         event.rescind_inverse_offer.unwrap().inverse_offer_id,
         asked.id
@@ -436,7 +467,7 @@ fn rack(value: &str) -> OfferConstraints {
 
 #[test]
 fn a_framework_changes_which_agents_and_roles_it_wants_while_it_is_connected() {
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     let mut racked = register("a", "cpus:4; mem:1024");
     racked.agent.attributes.push(mesos::Attribute {
         name: "rack".to_owned(),
@@ -461,7 +492,7 @@ fn a_framework_changes_which_agents_and_roles_it_wants_while_it_is_connected() {
     };
     c.calls(&fw, update(Some(rack("r1")), &["web"]));
     c.turn();
-    c.hears_nothing(&fw);
+    c.receives_nothing(&fw);
     c.calls(&fw, update(Some(rack("r7")), &["web"]));
     let offer = c.only_offer_to(&fw);
     c.calls(&fw, update(None, &["db"]));
@@ -482,8 +513,8 @@ fn a_framework_changes_which_agents_and_roles_it_wants_while_it_is_connected() {
 }
 
 #[test]
-fn a_stated_demand_is_offered_several_agents_worth_and_no_crumbs() {
-    let mut c = Cluster::new();
+fn a_stated_demand_is_offered_several_agents_and_no_fragments() {
+    let mut c = CoreTestCluster::new();
     for i in 0..3 {
         c.agent(&format!("a{i}"), "cpus:4; mem:1024");
     }
@@ -507,10 +538,13 @@ fn a_stated_demand_is_offered_several_agents_worth_and_no_crumbs() {
     c.calls(&fw, request(demand("web", Some(2))));
     c.turn();
     let offers = c.offers(&fw);
-    let bundles: Vec<String> = offers.iter().map(|o| held(o).to_string()).collect();
+    let bundles: Vec<String> = offers
+        .iter()
+        .map(|o| offered_resources(o).to_string())
+        .collect();
     assert_eq!(bundles, ["cpus:3; mem:64", "cpus:3; mem:64"]);
     c.turn();
-    c.hears_nothing(&fw);
+    c.receives_nothing(&fw);
     c.calls(&fw, request(demand("other", Some(1))));
     assert!(
         c.rejected(&fw)
@@ -522,7 +556,7 @@ fn a_stated_demand_is_offered_several_agents_worth_and_no_crumbs() {
 
 #[test]
 fn a_plain_request_means_nothing_as_in_mesos() {
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     let fw = c.framework("web");
     let mut call = call_of(call::Type::Request);
     call.request = Some(Box::new(call::Request {
@@ -533,12 +567,12 @@ fn a_plain_request_means_nothing_as_in_mesos() {
     }));
     c.calls(&fw, call);
     c.calls(&fw, call_of(call::Type::Request));
-    c.hears_nothing(&fw);
+    c.receives_nothing(&fw);
 }
 
 #[test]
 fn offers_below_what_the_framework_finds_useful_are_not_made() {
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     c.agent("small", "cpus:1; mem:1024");
     c.agent("large", "cpus:8; mem:1024");
     let fw = c.framework_with("web", |info| {

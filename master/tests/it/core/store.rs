@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use allotment_master::core::{Refusal, Reply, Request};
+use allotment_master::core::{MasterReply, MasterRequest, MasterRequestError};
 use allotment_proto::allot;
 
-use crate::core::cluster::{Cluster, SECOND};
+use crate::core::cluster::{CoreTestCluster, SECOND};
 
 fn put(key: &str, lease: Option<Duration>) -> allot::StoreOperation {
     allot::StoreOperation {
@@ -23,31 +23,36 @@ fn delete(key: &str) -> allot::StoreOperation {
     }
 }
 
-fn commit(c: &mut Cluster, operations: Vec<allot::StoreOperation>) -> Result<u64, Refusal> {
+fn commit(
+    c: &mut CoreTestCluster,
+    operations: Vec<allot::StoreOperation>,
+) -> Result<u64, MasterRequestError> {
     let request = allot::StoreCommitRequest {
         namespace: "web".to_owned(),
         operations,
     };
-    match c.ask(Request::StoreCommit(request))? {
-        Reply::Committed(version) => Ok(version),
+    match c.ask(MasterRequest::StoreCommit(request))? {
+        MasterReply::Committed(version) => Ok(version),
         other => panic!("{other:?}"),
     }
 }
 
-fn keys(c: &mut Cluster) -> Vec<String> {
+fn keys(c: &mut CoreTestCluster) -> Vec<String> {
     let request = allot::StoreListRequest {
         namespace: "web".to_owned(),
         prefix: String::new(),
     };
-    match c.ask(Request::StoreList(request)) {
-        Ok(Reply::Entries(entries)) => entries.iter().map(|(key, _)| key.to_string()).collect(),
+    match c.ask(MasterRequest::StoreList(request)) {
+        Ok(MasterReply::Entries(entries)) => {
+            entries.iter().map(|(key, _)| key.to_string()).collect()
+        }
         other => panic!("{other:?}"),
     }
 }
 
 /// The keys that changed since the last call. Deleted keys have a minus sign.
-fn news(c: &mut Cluster) -> Vec<(u64, Vec<String>)> {
-    let news = std::mem::take(&mut c.store_news).into_iter();
+fn take_changes(c: &mut CoreTestCluster) -> Vec<(u64, Vec<String>)> {
+    let news = std::mem::take(&mut c.store_changes).into_iter();
     news.map(|record| {
         let changes = record.changes.iter().map(|change| match change.value {
             Some(_) => change.key.clone(),
@@ -59,8 +64,8 @@ fn news(c: &mut Cluster) -> Vec<(u64, Vec<String>)> {
 }
 
 #[test]
-fn a_key_whose_lease_is_over_is_deleted_for_good() {
-    let mut c = Cluster::new();
+fn a_key_whose_lease_expires_is_deleted_permanently() {
+    let mut c = CoreTestCluster::new();
     commit(&mut c, vec![put("stays", None)]).unwrap();
     commit(&mut c, vec![put("leader", Some(5 * SECOND))]).unwrap();
     c.pass(4 * SECOND, &[]);
@@ -75,7 +80,7 @@ fn a_key_whose_lease_is_over_is_deleted_for_good() {
 
 #[test]
 fn writing_a_key_again_renews_its_lease_or_ends_it() {
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     commit(&mut c, vec![put("leader", Some(5 * SECOND))]).unwrap();
     for _ in 0..5 {
         c.pass(4 * SECOND, &[]);
@@ -94,8 +99,8 @@ fn writing_a_key_again_renews_its_lease_or_ends_it() {
 }
 
 #[test]
-fn under_another_leading_master_a_lease_has_its_whole_time_again() {
-    let mut c = Cluster::new();
+fn a_new_leader_restarts_every_lease() {
+    let mut c = CoreTestCluster::new();
     commit(&mut c, vec![put("leader", Some(5 * SECOND))]).unwrap();
     c.pass(4 * SECOND, &[]);
     c.master_restarts();
@@ -106,11 +111,11 @@ fn under_another_leading_master_a_lease_has_its_whole_time_again() {
 }
 
 #[test]
-fn a_lease_that_makes_no_sense_is_refused_and_changes_nothing() {
-    let mut c = Cluster::new();
+fn an_invalid_lease_is_rejected_and_changes_nothing() {
+    let mut c = CoreTestCluster::new();
     for lease in [Duration::ZERO, Duration::from_millis(99), 86_401 * SECOND] {
         let refused = commit(&mut c, vec![put("a", None), put("leader", Some(lease))]);
-        let Err(Refusal::Invalid(sentence)) = refused else {
+        let Err(MasterRequestError::Invalid(sentence)) = refused else {
             panic!("{refused:?}");
         };
         assert!(
@@ -123,20 +128,23 @@ fn a_lease_that_makes_no_sense_is_refused_and_changes_nothing() {
         ..delete("leader")
     };
     let refused = commit(&mut c, vec![leased]);
-    assert!(matches!(refused, Err(Refusal::Invalid(_))), "{refused:?}");
+    assert!(
+        matches!(refused, Err(MasterRequestError::Invalid(_))),
+        "{refused:?}"
+    );
     assert_eq!(keys(&mut c), [""; 0]);
-    assert_eq!(news(&mut c), []);
+    assert_eq!(take_changes(&mut c), []);
 }
 
 #[test]
-fn watchers_hear_commits_and_ended_leases_in_the_order_of_versions() {
-    let mut c = Cluster::new();
+fn watchers_get_commits_and_expiries_in_version_order() {
+    let mut c = CoreTestCluster::new();
     commit(&mut c, vec![put("a", None), put("b", Some(SECOND))]).unwrap();
-    let watch = Request::StoreWatch(allot::StoreWatchRequest {
+    let watch = MasterRequest::StoreWatch(allot::StoreWatchRequest {
         namespace: "web".to_owned(),
         prefix: "b".to_owned(),
     });
-    let Ok(Reply::Watched { entries, version }) = c.ask(watch) else {
+    let Ok(MasterReply::Watched { entries, version }) = c.ask(watch) else {
         panic!("not watched");
     };
     assert_eq!((entries.len(), version), (1, 1));
@@ -149,14 +157,14 @@ fn watchers_hear_commits_and_ended_leases_in_the_order_of_versions() {
         (3, vec!["-b".to_owned()]),
         (4, vec!["c".to_owned()]),
     ];
-    assert_eq!(news(&mut c), heard);
+    assert_eq!(take_changes(&mut c), heard);
 }
 
 #[test]
 fn the_store_survives_a_restart() {
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     let commit = |key: &str, value: Option<&'static [u8]>, expected| {
-        Request::StoreCommit(allot::StoreCommitRequest {
+        MasterRequest::StoreCommit(allot::StoreCommitRequest {
             namespace: "services".to_owned(),
             operations: vec![allot::StoreOperation {
                 key: key.to_owned(),
@@ -168,19 +176,22 @@ fn the_store_survives_a_restart() {
     };
     assert_eq!(
         c.ask(commit("a", Some(b"1"), Some(0))),
-        Ok(Reply::Committed(1))
+        Ok(MasterReply::Committed(1))
     );
     assert_eq!(
         c.ask(commit("b", Some(b"2"), None)),
-        Ok(Reply::Committed(2))
+        Ok(MasterReply::Committed(2))
     );
-    assert_eq!(c.ask(commit("b", None, Some(2))), Ok(Reply::Committed(3)));
+    assert_eq!(
+        c.ask(commit("b", None, Some(2))),
+        Ok(MasterReply::Committed(3))
+    );
     c.master_restarts();
-    let list = Request::StoreList(allot::StoreListRequest {
+    let list = MasterRequest::StoreList(allot::StoreListRequest {
         namespace: "services".to_owned(),
         prefix: String::new(),
     });
-    let Ok(Reply::Entries(entries)) = c.ask(list) else {
+    let Ok(MasterReply::Entries(entries)) = c.ask(list) else {
         panic!("no entries");
     };
     assert_eq!(entries.len(), 1);
@@ -189,6 +200,6 @@ fn the_store_survives_a_restart() {
     assert!(conflict.to_string().contains("at version 1"), "{conflict}");
     assert_eq!(
         c.ask(commit("a", Some(b"3"), Some(1))),
-        Ok(Reply::Committed(4))
+        Ok(MasterReply::Committed(4))
     );
 }

@@ -5,9 +5,14 @@ use allotment_proto::mesos::task_status::Reason;
 use allotment_proto::mesos::{self, TaskState};
 use allotment_proto::scheduler::call;
 
-use crate::core::cluster::{Ag, Cluster, Fw, SECOND, call_of, launch, record, task};
+use crate::core::cluster::{
+    CoreTestCluster, SECOND, TestAgentHandle, TestFrameworkHandle, call_of, launch, record, task,
+};
 
-fn one_task(c: &mut Cluster, id: &str) -> (Ag, Fw, mesos::TaskInfo) {
+fn one_task(
+    c: &mut CoreTestCluster,
+    id: &str,
+) -> (TestAgentHandle, TestFrameworkHandle, mesos::TaskInfo) {
     let agent = c.agent("a", "cpus:4; mem:1024");
     let fw = c.framework("web");
     let offer = c.only_offer_to(&fw);
@@ -19,12 +24,12 @@ fn one_task(c: &mut Cluster, id: &str) -> (Ag, Fw, mesos::TaskInfo) {
 
 #[test]
 fn a_task_runs_ends_and_is_remembered() {
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     let (agent, fw, _) = one_task(&mut c, "t");
-    c.goes(&agent, &fw, "t", TaskState::TaskStarting);
-    c.goes(&agent, &fw, "t", TaskState::TaskRunning);
+    c.transitions(&agent, &fw, "t", TaskState::TaskStarting);
+    c.transitions(&agent, &fw, "t", TaskState::TaskRunning);
     assert_eq!(c.cpus(&agent), [4.0, 1.0, 0.0]);
-    c.goes(&agent, &fw, "t", TaskState::TaskFinished);
+    c.transitions(&agent, &fw, "t", TaskState::TaskFinished);
     assert_eq!(c.cpus(&agent), [4.0, 0.0, 0.0]);
     assert_eq!(c.tasks(false), []);
     assert_eq!(
@@ -49,8 +54,8 @@ fn a_task_runs_ends_and_is_remembered() {
 }
 
 #[test]
-fn resources_are_free_when_the_task_is_over_though_updates_still_wait() {
-    let mut c = Cluster::new();
+fn a_terminal_task_frees_its_resources_while_updates_are_pending() {
+    let mut c = CoreTestCluster::new();
     let (agent, fw, _) = one_task(&mut c, "t");
     let running = c.reports_late(
         &agent,
@@ -66,12 +71,12 @@ fn resources_are_free_when_the_task_is_over_though_updates_still_wait() {
     assert_eq!(c.update(&fw).1, TaskState::TaskRunning);
     c.acknowledges(&fw, &running);
     c.acknowledged(&agent);
-    c.goes(&agent, &fw, "t", TaskState::TaskFinished);
+    c.transitions(&agent, &fw, "t", TaskState::TaskFinished);
 }
 
 #[test]
 fn repeated_updates_are_forwarded_and_free_nothing_twice() {
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     let (agent, fw, _) = one_task(&mut c, "t");
     let sent = c.reports(&agent, &fw, "t", TaskState::TaskFinished);
     let again = allotment_proto::allot::StatusUpdate {
@@ -79,13 +84,13 @@ fn repeated_updates_are_forwarded_and_free_nothing_twice() {
         status: sent.clone(),
         latest_state: TaskState::TaskFinished.into(),
     };
-    c.says(&agent, Says::Update(again.clone()));
+    c.agent_sends(&agent, Says::Update(again.clone()));
     assert_eq!(c.status(&fw), sent);
     assert_eq!(c.status(&fw), sent);
     c.acknowledges(&fw, &sent);
     c.acknowledged(&agent);
     // The acknowledgement was lost on its way to the agent, which retries the update.
-    c.says(&agent, Says::Update(again));
+    c.agent_sends(&agent, Says::Update(again));
     assert_eq!(c.status(&fw), sent);
     c.acknowledges(&fw, &sent);
     c.acknowledged(&agent);
@@ -93,8 +98,8 @@ fn repeated_updates_are_forwarded_and_free_nothing_twice() {
 }
 
 #[test]
-fn killing_is_only_told_to_frameworks_that_know_the_state() {
-    let mut c = Cluster::new();
+fn task_killing_is_sent_only_to_frameworks_with_the_capability() {
+    let mut c = CoreTestCluster::new();
     let agent = c.agent("a", "cpus:4; mem:1024");
     let fw = c.framework_with("plain", |info| {
         info.capabilities
@@ -111,7 +116,7 @@ fn killing_is_only_told_to_frameworks_that_know_the_state() {
 
 #[test]
 fn killing_an_unknown_task_is_answered_like_a_reconciliation() {
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     let fw = c.framework("web");
     c.kills(&fw, "nobody");
     assert_eq!(
@@ -125,29 +130,29 @@ fn killing_an_unknown_task_is_answered_like_a_reconciliation() {
 }
 
 #[test]
-fn a_kill_while_the_agent_is_away_reaches_it_when_it_is_back() {
-    let mut c = Cluster::new();
+fn a_kill_for_a_disconnected_agent_is_sent_when_it_reregisters() {
+    let mut c = CoreTestCluster::new();
     let (agent, fw, t) = one_task(&mut c, "t");
     c.loses_session(&agent);
     c.kills(&fw, "t");
     assert_eq!(c.update(&fw).1, TaskState::TaskStaging);
     // A framework that reacts to the response with another KILL gets no further response.
     c.kills(&fw, "t");
-    c.hears_nothing(&fw);
-    let agent = c.returns(
+    c.receives_nothing(&fw);
+    let agent = c.reregisters(
         &agent,
         vec![record(&fw, &t, TaskState::TaskRunning)],
         &[&fw],
     );
     assert_eq!(c.killed(&agent), "t");
-    c.goes(&agent, &fw, "t", TaskState::TaskKilled);
+    c.transitions(&agent, &fw, "t", TaskState::TaskKilled);
     c.turn();
     c.offers(&fw);
 }
 
 #[test]
-fn a_kill_with_the_wrong_agent_is_refused_by_name() {
-    let mut c = Cluster::new();
+fn a_kill_with_the_wrong_agent_is_rejected_with_the_reason() {
+    let mut c = CoreTestCluster::new();
     let (agent, fw, _) = one_task(&mut c, "t");
     let mut call = call_of(call::Type::Kill);
     call.kill = Some(Box::new(call::Kill {
@@ -165,9 +170,9 @@ fn a_kill_with_the_wrong_agent_is_refused_by_name() {
 
 #[test]
 fn reconciliation_answers_by_what_is_known_of_the_agent() {
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     let (agent, fw, _) = one_task(&mut c, "t");
-    c.goes(&agent, &fw, "t", TaskState::TaskRunning);
+    c.transitions(&agent, &fw, "t", TaskState::TaskRunning);
     let away = c.agent("b", "cpus:1; mem:1024");
     c.loses_session(&away);
     c.pass(76 * SECOND, &[&agent]);
@@ -193,7 +198,7 @@ fn reconciliation_answers_by_what_is_known_of_the_agent() {
 
 #[test]
 fn a_reconciled_end_says_how_the_task_ended() {
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     let (agent, fw, _) = one_task(&mut c, "t");
     let mut status = c.reports(&agent, &fw, "t", TaskState::TaskRunning);
     c.status(&fw);
@@ -208,7 +213,7 @@ fn a_reconciled_end_says_how_the_task_ended() {
         status,
         latest_state: TaskState::TaskFailed.into(),
     };
-    c.says(&agent, Says::Update(update));
+    c.agent_sends(&agent, Says::Update(update));
     c.status(&fw);
     c.reconciles(&fw, &[]);
     assert_eq!(c.status(&fw).exit.unwrap().code, Some(3));
@@ -218,7 +223,7 @@ fn a_reconciled_end_says_how_the_task_ended() {
 
 #[test]
 fn a_bad_task_is_refused_and_the_good_ones_beside_it_run() {
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     let agent = c.agent("a", "cpus:4; mem:1024");
     let fw = c.framework("web");
     let offer = c.only_offer_to(&fw);
@@ -266,7 +271,7 @@ fn a_bad_task_is_refused_and_the_good_ones_beside_it_run() {
     c.accepts(&fw, &offer, tasks);
     assert_eq!(c.launched(&agent), ["good1", "good2"]);
     let mut faults = Vec::new();
-    while c.has_heard(&fw) {
+    while c.has_events(&fw) {
         let status = c.status(&fw);
         assert_eq!(status.state(), TaskState::TaskError);
         assert_eq!(status.reason(), Reason::TaskInvalid);
@@ -277,8 +282,8 @@ fn a_bad_task_is_refused_and_the_good_ones_beside_it_run() {
 
 /// The framework must receive nothing that it could mistake for the end of the running task.
 #[test]
-fn a_second_task_of_one_id_is_refused_and_the_living_one_is_not_spoken_of() {
-    let mut c = Cluster::new();
+fn a_duplicate_task_id_is_rejected_without_an_update_for_the_running_task() {
+    let mut c = CoreTestCluster::new();
     let agent = c.agent("a", "cpus:4; mem:1024");
     let fw = c.framework("web");
     let offer = c.only_offer_to(&fw);
@@ -303,12 +308,15 @@ fn a_second_task_of_one_id_is_refused_and_the_living_one_is_not_spoken_of() {
         Some(Reason::InvalidOffers),
     );
     assert_eq!(c.update(&fw), dropped);
-    c.goes(&agent, &fw, "t", TaskState::TaskRunning);
+    c.transitions(&agent, &fw, "t", TaskState::TaskRunning);
 }
 
 #[test]
-fn a_group_with_a_living_tasks_id_is_refused_and_that_task_is_not_spoken_of() {
-    let (mut c, operation) = (Cluster::new(), mesos::offer::operation::Type::LaunchGroup);
+fn a_group_with_a_duplicate_task_id_is_rejected_without_an_update_for_the_running_task() {
+    let (mut c, operation) = (
+        CoreTestCluster::new(),
+        mesos::offer::operation::Type::LaunchGroup,
+    );
     let agent = c.agent("a", "cpus:4; mem:1024");
     let fw = c.framework("web");
     let offer = c.only_offer_to(&fw);
@@ -349,8 +357,8 @@ fn a_group_with_a_living_tasks_id_is_refused_and_that_task_is_not_spoken_of() {
 }
 
 #[test]
-fn operations_that_are_not_supported_are_refused_whole_and_the_offer_stands() {
-    let mut c = Cluster::new();
+fn unsupported_operations_are_rejected_and_the_offer_stays_valid() {
+    let mut c = CoreTestCluster::new();
     let agent = c.agent("a", "cpus:4; mem:1024");
     let fw = c.framework("web");
     let offer = c.only_offer_to(&fw);
@@ -375,7 +383,7 @@ fn operations_that_are_not_supported_are_refused_whole_and_the_offer_stands() {
 
 #[test]
 fn an_id_can_be_used_again_once_its_end_is_acknowledged() {
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     let (agent, fw, _) = one_task(&mut c, "t");
     let sent = c.reports(&agent, &fw, "t", TaskState::TaskFailed);
     c.status(&fw);
@@ -393,8 +401,8 @@ fn an_id_can_be_used_again_once_its_end_is_acknowledged() {
 }
 
 #[test]
-fn calls_that_are_not_built_are_refused_with_a_sentence() {
-    let mut c = Cluster::new();
+fn unimplemented_calls_are_rejected_with_an_error() {
+    let mut c = CoreTestCluster::new();
     let fw = c.framework("web");
     for kind in [
         call::Type::Message,
@@ -408,12 +416,12 @@ fn calls_that_are_not_built_are_refused_with_a_sentence() {
         assert!(message.len() > 20, "{kind:?}: {message}");
     }
     c.calls(&fw, call_of(call::Type::Request));
-    c.hears_nothing(&fw);
+    c.receives_nothing(&fw);
 }
 
 #[test]
 fn an_acknowledgement_without_sixteen_bytes_is_refused() {
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     let (agent, fw, _) = one_task(&mut c, "t");
     let mut sent = c.reports(&agent, &fw, "t", TaskState::TaskRunning);
     c.status(&fw);
@@ -424,7 +432,7 @@ fn an_acknowledgement_without_sixteen_bytes_is_refused() {
 
 #[test]
 fn a_wrapper_is_rejected_for_an_agent_that_would_ignore_it() {
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     c.agent("a", "cpus:4; mem:1024");
     let fw = c.framework("web");
     let offer = c.only_offer_to(&fw);

@@ -5,7 +5,7 @@ use super::harness::*;
 
 /// The offer of a new framework with one more capability. A framework without it gets `plain`.
 #[track_caller]
-fn offer_with(c: &Cluster, capability: &str, plain: Option<&str>) -> String {
+fn offer_with(c: &MesosTestCluster, capability: &str, plain: Option<&str>) -> String {
     let mut without = c.framework(info());
     match plain {
         Some(expected) => {

@@ -2,7 +2,7 @@
 
 use super::harness::*;
 
-fn of(agent: &Agent) -> Value {
+fn of(agent: &MesosTestAgent) -> Value {
     json!({"agent_id": agent.id})
 }
 
@@ -11,7 +11,7 @@ fn drain_state(state: &str) -> Value {
 }
 
 #[track_caller]
-fn assert_must_leave(c: &Cluster, agent_id: &Value) {
+fn assert_must_leave(c: &MesosTestCluster, agent_id: &Value) {
     let mut agent = c.try_to_register(registration(json!({"id": agent_id})));
     assert_eq!(agent.next("rejected")["leave"], true);
 }

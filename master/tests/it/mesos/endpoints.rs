@@ -25,7 +25,7 @@ fn web_task(agent_id: &Value) -> Value {
 }
 
 #[track_caller]
-fn assert_discoverable(c: &Cluster, agent_id: &Value, framework_id: &Value) {
+fn assert_discoverable(c: &MesosTestCluster, agent_id: &Value, framework_id: &Value) {
     let (slave, framework) = (&agent_id["value"], &framework_id["value"]);
     assert_like(
         &c.endpoint("/master/state.json"),
@@ -43,7 +43,7 @@ fn assert_discoverable(c: &Cluster, agent_id: &Value, framework_id: &Value) {
 
 #[test]
 fn state_has_what_mesos_dns_reads() {
-    let c = Cluster::json();
+    let c = MesosTestCluster::json();
     let mut agent = c.agent_with(json!({"resources": resources(WITH_PORTS)}));
     let mut f = c.framework(info());
     f.apply(&[launch(web_task(&agent.id))]);
@@ -55,7 +55,7 @@ fn state_has_what_mesos_dns_reads() {
 
 #[test]
 fn state_has_the_details_that_an_agent_reports_after_a_master_restart() {
-    let mut c = Cluster::json();
+    let mut c = MesosTestCluster::json();
     let size = json!({"resources": resources(WITH_PORTS)});
     let (mut agent, f) = (c.agent_with(size.clone()), c.framework(info()));
     c.restart();
@@ -78,7 +78,7 @@ fn state_has_the_details_that_an_agent_reports_after_a_master_restart() {
 
 #[test]
 fn state_describes_the_master_and_has_every_list_even_if_it_is_empty() {
-    let c = Cluster::json();
+    let c = MesosTestCluster::json();
     let master = &c.get("GET_MASTER")["master_info"];
     let expected = json!({"version": "1.11.0", "id": master["id"], "pid": master["pid"],
         "hostname": "127.0.0.1", "start_time": ANY, "elected_time": ANY, "flags": {},
@@ -93,7 +93,7 @@ fn state_describes_the_master_and_has_every_list_even_if_it_is_empty() {
 
 #[test]
 fn slaves_has_what_mesos_exporter_reads() {
-    let c = Cluster::json();
+    let c = MesosTestCluster::json();
     let mut agent = c.agent_with(json!({
         "resources": resources("cpus:4 mem:1024 disk(db):10 ports:31000-31009"),
         "attributes": [{"name": "rack", "type": "TEXT", "text": {"value": "r1"}}]}));
@@ -117,7 +117,7 @@ fn slaves_has_what_mesos_exporter_reads() {
 
 #[test]
 fn frameworks_lists_tasks_executors_and_offers() {
-    let c = Cluster::json();
+    let c = MesosTestCluster::json();
     let (mut agent, mut f) = c.running();
     let task = executor_task("u", &agent.id);
     f.run_task(&mut agent, task);
@@ -145,7 +145,7 @@ fn frameworks_lists_tasks_executors_and_offers() {
 
 #[test]
 fn state_summary_counts_tasks_by_agent_and_by_framework() {
-    let c = Cluster::json();
+    let c = MesosTestCluster::json();
     let (mut agent, mut f) = c.running();
     f.run(&mut agent, "u");
     f.advance(&mut agent, "u", "TASK_FAILED");
@@ -161,7 +161,7 @@ fn state_summary_counts_tasks_by_agent_and_by_framework() {
 
 #[test]
 fn tasks_are_ordered_by_their_first_status_and_can_be_selected() {
-    let c = Cluster::json();
+    let c = MesosTestCluster::json();
     let (mut agent, mut f) = c.pair();
     for name in ["b", "c", "a"] {
         f.run(&mut agent, name);
@@ -187,7 +187,7 @@ fn tasks_are_ordered_by_their_first_status_and_can_be_selected() {
 
 #[test]
 fn roles_shows_quota_and_consumption() {
-    let c = Cluster::json();
+    let c = MesosTestCluster::json();
     let (_agent, f) = c.running();
     c.ok(
         "UPDATE_QUOTA",
@@ -204,7 +204,7 @@ fn roles_shows_quota_and_consumption() {
 
 #[test]
 fn the_metrics_snapshot_has_mesos_names() {
-    let c = Cluster::json();
+    let c = MesosTestCluster::json();
     let (mut agent, mut f) = c.running();
     f.run(&mut agent, "u");
     f.advance(&mut agent, "u", "TASK_FAILED");
@@ -234,7 +234,7 @@ fn the_metrics_snapshot_has_mesos_names() {
 
 #[test]
 fn the_metrics_snapshot_has_what_mesos_exporter_reads() {
-    let c = Cluster::json();
+    let c = MesosTestCluster::json();
     let (mut agent, mut f) = c.running();
     let limit = json!({"role": "web", "limits": {"cpus": {"value": 8}}});
     c.ok("UPDATE_QUOTA", json!({"quota_configs": [limit]}));
@@ -298,7 +298,7 @@ fn the_metrics_snapshot_has_what_mesos_exporter_reads() {
 
 #[test]
 fn version_flags_and_health_answer_as_in_mesos() {
-    let c = Cluster::json();
+    let c = MesosTestCluster::json();
     let version = json!({"version": "1.11.0", "allotment_version": allotment_proto::VERSION});
     assert_like(&c.endpoint("/version"), version);
     assert_like(
@@ -311,7 +311,7 @@ fn version_flags_and_health_answer_as_in_mesos() {
 
 #[test]
 fn teardown_takes_a_form() {
-    let c = Cluster::json();
+    let c = MesosTestCluster::json();
     let mut f = c.framework(info());
     c.http("POST /teardown", &[], b"").is(400, "frameworkId");
     c.http("GET /teardown", &[], b"").is(405, "POST");
@@ -327,7 +327,7 @@ fn teardown_takes_a_form() {
 #[test]
 fn a_large_state_lists_every_task_once() {
     const N_TASKS: usize = 4500;
-    let mut c = Cluster::json();
+    let mut c = MesosTestCluster::json();
     let owners = [id("f0"), id("f1")];
     let small = patched(
         &task("t", &id("a")),
@@ -364,6 +364,6 @@ fn a_large_state_lists_every_task_once() {
     );
     let state = &c.watch().next("SUBSCRIBED")["get_state"];
     assert_complete(&[&state["get_tasks"]["tasks"]], "/task_id/value");
-    c.via = Via::Protobuf;
+    c.via = TestTransport::Protobuf;
     assert_complete(&[&c.get("GET_TASKS")["tasks"]], "/task_id/value");
 }

@@ -8,7 +8,7 @@ use super::harness::*;
 const AS_JSON: (&str, &str) = ("Content-Type", JSON);
 
 /// Sends the head of a request, and the first bytes of its body.
-fn stalled(c: &Cluster, path: &str, len: usize) -> TcpStream {
+fn stalled(c: &MesosTestCluster, path: &str, len: usize) -> TcpStream {
     let mut socket = TcpStream::connect(&c.address).unwrap();
     let head = format!("Host: x\r\nContent-Type: {JSON}\r\nContent-Length: {len}");
     write!(socket, "POST {path} HTTP/1.1\r\n{head}\r\n\r\n{{\"type\"").unwrap();
@@ -17,7 +17,7 @@ fn stalled(c: &Cluster, path: &str, len: usize) -> TcpStream {
 
 /// Another framework can run a task, and an operator can see it.
 #[track_caller]
-fn assert_serves(c: &Cluster) {
+fn assert_serves(c: &MesosTestCluster) {
     let _peers = c.running();
     assert_like(
         &c.get("GET_TASKS"),
@@ -27,21 +27,21 @@ fn assert_serves(c: &Cluster) {
 
 #[test]
 fn an_oversized_body_gets_413_before_it_is_sent() {
-    let c = Cluster::json();
+    let c = MesosTestCluster::json();
     for path in [
         "/api/v1/scheduler",
         "/api/v1",
         "/reserve",
         "/maintenance/schedule",
     ] {
-        Response::read(stalled(&c, path, (16 << 20) + 1)).is(413, "16777216");
+        PendingHttpResponse::read(stalled(&c, path, (16 << 20) + 1)).is(413, "16777216");
     }
     assert_serves(&c);
 }
 
 #[test]
 fn an_oversized_list_gets_413_with_the_name_of_the_field() {
-    let c = Cluster::json();
+    let c = MesosTestCluster::json();
     let f = c.framework(patched(&info(), json!({"roles": null})));
     let error = f.post(413, "REVIVE", json!({"roles": vec![""; 100_001]}));
     assert!(error.contains("revive.roles"), "{error}");
@@ -50,7 +50,7 @@ fn an_oversized_list_gets_413_with_the_name_of_the_field() {
 
 #[test]
 fn a_deeply_nested_body_gets_400() {
-    let c = Cluster::json();
+    let c = MesosTestCluster::json();
     let json = format!(r#"{{"type":"GET_HEALTH","unknown":{}"#, "[".repeat(100_000));
     // Each pair of bytes starts a group in an unknown field.
     let protobuf = [[0xa3, 0x06]; 50_000].concat();
@@ -64,7 +64,7 @@ fn a_deeply_nested_body_gets_400() {
 
 #[test]
 fn stalled_requests_do_not_delay_other_clients() {
-    let c = Cluster::json();
+    let c = MesosTestCluster::json();
     let paths = ["/api/v1/scheduler", "/api/v1"]
         .into_iter()
         .cycle()
@@ -76,15 +76,15 @@ fn stalled_requests_do_not_delay_other_clients() {
 #[test]
 #[ignore = "slow"]
 fn a_stalled_request_gets_408() {
-    let c = Cluster::json();
+    let c = MesosTestCluster::json();
     let socket = stalled(&c, "/api/v1/scheduler", 100);
     socket.peek(&mut [0]).unwrap();
-    Response::read(socket).is(408, "body");
+    PendingHttpResponse::read(socket).is(408, "body");
 }
 
 #[test]
 fn a_subscriber_that_never_reads_is_disconnected() {
-    let c = Cluster::start(Via::Protobuf, |_| {});
+    let c = MesosTestCluster::start(TestTransport::Protobuf, |_| {});
     let f = c.framework(patched(&info(), json!({"roles": null})));
     let tasks = vec![json!({"task_id": id(&"x".repeat(200))}); 10_000];
     let call = f.message("RECONCILE", json!({"tasks": tasks}));
@@ -104,7 +104,7 @@ fn a_subscriber_that_never_reads_is_disconnected() {
 }
 
 /// The sorted status codes of eight simultaneous calls of a new framework.
-fn burst(c: &Cluster, principal: &str) -> Vec<u16> {
+fn burst(c: &MesosTestCluster, principal: &str) -> Vec<u16> {
     let f = c.framework(patched(&info(), json!({"principal": principal})));
     let body = f.message("REVIVE", NONE).to_string();
     let head = format!(
@@ -119,13 +119,13 @@ fn burst(c: &Cluster, principal: &str) -> Vec<u16> {
     for mut socket in &sockets {
         socket.write_all(call.as_bytes()).unwrap();
     }
-    let mut statuses = sockets.map(|socket| Response::read(socket).status);
+    let mut statuses = sockets.map(|socket| PendingHttpResponse::read(socket).status);
     statuses.sort_unstable();
     statuses.into()
 }
 
-fn limited(limits: Value) -> Cluster {
-    Cluster::start(Via::Json, |config| {
+fn limited(limits: Value) -> MesosTestCluster {
+    MesosTestCluster::start(TestTransport::Json, |config| {
         config.rate_limits = limits.to_string().parse().unwrap()
     })
 }

@@ -17,17 +17,17 @@ fn subscribe() -> Value {
     typed("SUBSCRIBE", json!({"framework_info": info()}))
 }
 
-fn post_json(c: &Cluster, line: &str, body: &Value) -> Response {
+fn post_json(c: &MesosTestCluster, line: &str, body: &Value) -> PendingHttpResponse {
     c.http(line, &[AS_JSON], body.to_string().as_bytes())
 }
 
-fn event(stream: &mut Response) -> Value {
+fn event(stream: &mut PendingHttpResponse) -> Value {
     serde_json::from_slice(&stream.record().unwrap()).unwrap()
 }
 
 #[test]
 fn other_methods_than_post_get_405() {
-    let c = Cluster::json();
+    let c = MesosTestCluster::json();
     for line in [
         "GET /api/v1/scheduler",
         "PUT /api/v1/scheduler",
@@ -41,7 +41,7 @@ fn other_methods_than_post_get_405() {
 
 #[test]
 fn a_missing_content_type_gets_400_and_an_unsupported_one_415() {
-    let c = Cluster::json();
+    let c = MesosTestCluster::json();
     let body = subscribe().to_string().into_bytes();
     for api in APIS {
         c.http(api, &[], &body).is(400, "Content-Type");
@@ -54,7 +54,7 @@ fn a_missing_content_type_gets_400_and_an_unsupported_one_415() {
 
 #[test]
 fn accept_is_checked_only_where_the_response_has_a_body() {
-    let c = Cluster::json();
+    let c = MesosTestCluster::json();
     let f = c.framework(info());
     let headers = [
         AS_JSON,
@@ -75,11 +75,11 @@ fn accept_is_checked_only_where_the_response_has_a_body() {
 
 #[test]
 fn the_encoding_of_the_stream_follows_accept_and_defaults_to_json() {
-    let c = Cluster::json();
+    let c = MesosTestCluster::json();
     for (via, accept, expected) in [
-        (Via::Protobuf, None, JSON),
-        (Via::Protobuf, Some("*/*"), JSON),
-        (Via::Json, Some(PROTOBUF), PROTOBUF),
+        (TestTransport::Protobuf, None, JSON),
+        (TestTransport::Protobuf, Some("*/*"), JSON),
+        (TestTransport::Json, Some(PROTOBUF), PROTOBUF),
     ] {
         let mut headers = vec![("Content-Type", via.media_type())];
         headers.extend(accept.map(|value| ("Accept", value)));
@@ -91,7 +91,7 @@ fn the_encoding_of_the_stream_follows_accept_and_defaults_to_json() {
 
 #[test]
 fn a_malformed_body_gets_400() {
-    let c = Cluster::json();
+    let c = MesosTestCluster::json();
     for api in APIS {
         c.http(api, &[AS_JSON], b"{\"type\":").is(400, "JSON");
         c.http(api, &[AS_JSON], b"[]").is(400, "object");
@@ -104,7 +104,7 @@ fn a_malformed_body_gets_400() {
 
 #[test]
 fn an_invalid_call_gets_400_with_the_name_of_the_field() {
-    let c = Cluster::json();
+    let c = MesosTestCluster::json();
     let f = c.framework(info());
     let subscribing = |patch| {
         patched(
@@ -146,7 +146,7 @@ fn a_scheduler_call_without_its_body_names_the_field() {
             UPDATE_FRAMEWORK";
         for kind in kinds.split(' ') {
             // gRPC names the type of the call.
-            let name = if c.via == Via::Grpc {
+            let name = if c.via == TestTransport::Grpc {
                 kind.to_owned()
             } else {
                 kind.to_lowercase()
@@ -212,7 +212,7 @@ fn a_call_of_an_unknown_or_removed_framework_gets_400() {
 #[test]
 fn closing_the_stream_disconnects_the_framework_and_its_calls_get_403() {
     // No heartbeat reveals the closed connection.
-    let c = Cluster::start(Via::Json, |config| {
+    let c = MesosTestCluster::start(TestTransport::Json, |config| {
         config.heartbeat_interval = Duration::from_secs(3600)
     });
     let f = c.framework(info());
@@ -228,7 +228,7 @@ fn closing_the_stream_disconnects_the_framework_and_its_calls_get_403() {
 
 #[test]
 fn a_framework_that_is_connected_through_grpc_cannot_be_called_over_http() {
-    let c = Cluster::start(Via::Grpc, |_| {});
+    let c = MesosTestCluster::start(TestTransport::Grpc, |_| {});
     let mut f = c.framework(info());
     c.post(Some("any"), &f.message("TEARDOWN", NONE))
         .is(403, "HTTP");
@@ -237,7 +237,7 @@ fn a_framework_that_is_connected_through_grpc_cannot_be_called_over_http() {
 
 #[test]
 fn the_stream_is_chunked_and_a_heartbeat_follows_subscribed_at_once() {
-    let c = Cluster::start(Via::Json, |config| {
+    let c = MesosTestCluster::start(TestTransport::Json, |config| {
         config.heartbeat_interval = Duration::from_secs(3600)
     });
     let mut stream = c.post(None, &subscribe());
@@ -252,7 +252,7 @@ fn the_stream_is_chunked_and_a_heartbeat_follows_subscribed_at_once() {
 
 #[test]
 fn each_record_is_one_chunk_with_one_line_of_ascii() {
-    let c = Cluster::json();
+    let c = MesosTestCluster::json();
     let mut stream = c.post(None, &subscribe());
     let framework_id = event(&mut stream)["subscribed"]["framework_id"].take();
     let names = (0..500).map(|n| format!("\u{e9}\u{1f600}\n{n}"));
@@ -272,7 +272,7 @@ fn each_record_is_one_chunk_with_one_line_of_ascii() {
 
 #[test]
 fn a_subscription_with_connection_close_stays_open() {
-    let c = Cluster::json();
+    let c = MesosTestCluster::json();
     let body = subscribe().to_string();
     let mut stream = c.http(
         SCHEDULER,
@@ -286,7 +286,7 @@ fn a_subscription_with_connection_close_stays_open() {
 
 #[test]
 fn a_request_may_be_chunked_and_its_connection_reused() {
-    let c = Cluster::json();
+    let c = MesosTestCluster::json();
     let mut socket = TcpStream::connect(&c.address).unwrap();
     for (api, call) in [
         (APIS[1], typed("GET_HEALTH", NONE)),
@@ -298,7 +298,7 @@ fn a_request_may_be_chunked_and_its_connection_reused() {
             let chunk = str::from_utf8(chunk).unwrap();
             write!(socket, "{:x}\r\n{chunk}\r\n", chunk.len()).unwrap();
         }
-        let mut response = Response::read(socket.try_clone().unwrap());
+        let mut response = PendingHttpResponse::read(socket.try_clone().unwrap());
         if api == SCHEDULER {
             assert_eq!(event(&mut response)["type"], "SUBSCRIBED");
         } else {
@@ -309,7 +309,7 @@ fn a_request_may_be_chunked_and_its_connection_reused() {
 
 #[test]
 fn json_is_read_as_leniently_as_in_mesos() {
-    let c = Cluster::json();
+    let c = MesosTestCluster::json();
     let _framework = c.framework(
         json!({"user": "u", "name": "n", "roles": "web", "hostname": null,
         "failover_timeout": "7.5", "checkpoint": "true", "unknown": {"field": []},
@@ -324,7 +324,7 @@ fn json_is_read_as_leniently_as_in_mesos() {
 
 #[test]
 fn paths_have_an_optional_prefix_and_fall_back_to_the_longest_known_one() {
-    let c = Cluster::json();
+    let c = MesosTestCluster::json();
     for path in ["/master/api/v1", "/api/v1/", "/api/v1/operator"] {
         post_json(&c, &format!("POST {path}"), &typed("GET_HEALTH", NONE)).is(200, "healthy");
     }
@@ -335,8 +335,8 @@ fn paths_have_an_optional_prefix_and_fall_back_to_the_longest_known_one() {
 
 #[test]
 fn a_follower_redirects_to_the_leader_and_answers_503_without_one() {
-    let member = |leader: Option<&Cluster>| {
-        Cluster::start(Via::Json, |config| {
+    let member = |leader: Option<&MesosTestCluster>| {
+        MesosTestCluster::start(TestTransport::Json, |config| {
             config.listen = SocketAddr::from(([127, 0, 0, 1], free_port()));
             config.secret = Some("a-secret-that-tests-share".to_owned());
             config.bootstrap = leader.is_none();

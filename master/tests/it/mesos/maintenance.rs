@@ -6,11 +6,11 @@ fn host(name: &str) -> Value {
     json!({"hostname": name})
 }
 
-fn windows(c: &Cluster) -> Value {
+fn windows(c: &MesosTestCluster) -> Value {
     c.get("GET_MAINTENANCE_SCHEDULE")["schedule"]["windows"].clone()
 }
 
-fn status(c: &Cluster) -> Value {
+fn status(c: &MesosTestCluster) -> Value {
     c.get("GET_MAINTENANCE_STATUS")["status"].clone()
 }
 
@@ -188,7 +188,7 @@ fn the_schedule_and_the_machines_that_are_down_survive_a_master_restart() {
 
 #[test]
 fn the_older_maintenance_endpoints_take_and_return_bare_messages() {
-    let c = Cluster::json();
+    let c = MesosTestCluster::json();
     let post = |path: &str, body: &Value| {
         c.http(&format!("POST {path}"), &[], body.to_string().as_bytes())
     };

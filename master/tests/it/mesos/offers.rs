@@ -6,7 +6,7 @@ use super::harness::*;
 
 /// Accepts `offers` with a task, which must be dropped.
 #[track_caller]
-fn assert_dropped(f: &mut Framework, agent: &mut Agent, offers: &[&Value]) {
+fn assert_dropped(f: &mut ScriptedFramework, agent: &mut MesosTestAgent, offers: &[&Value]) {
     f.accept_all(offers, &[launch(task("late", &agent.id))]);
     let status = f.master_update("late", "TASK_DROPPED", "REASON_INVALID_OFFERS");
     assert_eq!(status["agent_id"], agent.id);
@@ -22,7 +22,7 @@ fn an_offer_describes_its_agent() {
             "resources": resources("cpus:2.5 mem:64 ports:31000-31009")}));
         let mut f = c.framework(info_with("MULTI_ROLE REGION_AWARE"));
         let offer = f.offer();
-        let path = (c.via != Via::Grpc).then_some("/slave(1)");
+        let path = (c.via != TestTransport::Grpc).then_some("/slave(1)");
         assert_like(
             &offer,
             json!({"framework_id": f.id, "agent_id": agent.id, "hostname": "node1",

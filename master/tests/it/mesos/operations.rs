@@ -15,14 +15,14 @@ fn acknowledgement(status: &Value) -> Value {
 
 /// Reconciles one operation, and asserts its state.
 #[track_caller]
-fn reconciled(f: &mut Framework, name: &str, agent_id: &Value, state: &str) {
+fn reconciled(f: &mut ScriptedFramework, name: &str, agent_id: &Value, state: &str) {
     let operations = json!([{"operation_id": id(name), "agent_id": agent_id}]);
     f.call("RECONCILE_OPERATIONS", json!({"operations": operations}));
     assert_eq!(f.feedback(name, state)["uuid"], NONE);
 }
 
 #[track_caller]
-fn assert_error(f: &mut Framework, name: &str) {
+fn assert_error(f: &mut ScriptedFramework, name: &str) {
     assert_like(
         &f.feedback(name, "OPERATION_ERROR"),
         json!({"uuid": null, "message": ANY}),
@@ -31,7 +31,7 @@ fn assert_error(f: &mut Framework, name: &str) {
 
 /// Applies operations, and asserts the resources of the next offer.
 #[track_caller]
-fn assert_result(f: &mut Framework, operations: &[Value], expected: &str) {
+fn assert_result(f: &mut ScriptedFramework, operations: &[Value], expected: &str) {
     f.apply(operations);
     let offer = f.revived_offer();
     assert_eq!(amounts(&offer["resources"]), expected);
@@ -39,7 +39,7 @@ fn assert_result(f: &mut Framework, operations: &[Value], expected: &str) {
 }
 
 /// An agent with 64 MB of volume `v` and 64 MB of other reserved disk.
-fn with_volume(c: &Cluster) -> (Agent, Framework) {
+fn with_volume(c: &MesosTestCluster) -> (MesosTestAgent, ScriptedFramework) {
     let (agent, mut f) = c.pair();
     f.apply(&[
         operation("RESERVE", "disk(web):128"),

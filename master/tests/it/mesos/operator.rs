@@ -26,8 +26,8 @@ fn the_master_describes_itself() {
 /// The level belongs to the process, so this is one test.
 #[test]
 fn a_logging_level_returns_to_zero_after_its_duration() {
-    for via in [Via::Json, Via::Protobuf] {
-        let c = Cluster::start(via, |_| {});
+    for via in [TestTransport::Json, TestTransport::Protobuf] {
+        let c = MesosTestCluster::start(via, |_| {});
         c.ok(
             "SET_LOGGING_LEVEL",
             json!({"level": 1, "duration": {"nanoseconds": i64::MAX}}),
@@ -220,7 +220,7 @@ fn the_event_stream_reports_agents() {
 
 #[test]
 fn the_event_stream_removes_an_unreachable_agent_and_adds_it_when_it_returns() {
-    let c = Cluster::start(Via::Json, short_agent_timeout);
+    let c = MesosTestCluster::start(TestTransport::Json, short_agent_timeout);
     let (agent, mut events) = (c.agent(), c.watch());
     events.next("SUBSCRIBED");
     let agent_id = agent.disconnect();

@@ -6,7 +6,7 @@ const RECONCILIATION: &str = "REASON_RECONCILIATION";
 
 /// Reconciles an unknown task for a framework with PARTITION_AWARE and for one without.
 #[track_caller]
-fn unknown_task_is(c: &Cluster, agent_id: &Value, state: &str) {
+fn unknown_task_is(c: &MesosTestCluster, agent_id: &Value, state: &str) {
     for (capability, state) in [("PARTITION_AWARE", state), ("", "TASK_LOST")] {
         let mut f = c.framework(info_with(capability));
         f.reconcile("x", agent_id);
@@ -139,7 +139,7 @@ fn a_task_that_a_recovered_agent_may_have_gets_no_answer() {
 }
 
 /// Runs task `t`, and disconnects its agent until the task has this state.
-fn partitioned(c: &Cluster, capability: &str, state: &str) -> (Value, Framework) {
+fn partitioned(c: &MesosTestCluster, capability: &str, state: &str) -> (Value, ScriptedFramework) {
     let mut agent = c.agent();
     let mut f = c.framework(info_with(&format!("MULTI_ROLE {capability}")));
     f.run(&mut agent, "t");
@@ -156,7 +156,7 @@ fn partitioned(c: &Cluster, capability: &str, state: &str) -> (Value, Framework)
     (agent_id, f)
 }
 
-fn survives_a_partition(c: &Cluster, capability: &str, state: &str) {
+fn survives_a_partition(c: &MesosTestCluster, capability: &str, state: &str) {
     let (agent_id, mut f) = partitioned(c, capability, state);
     let mut agent = c.agent_returns(&agent_id, &f.id, &["t"]);
     let status = f.master_update("t", "TASK_RUNNING", "REASON_AGENT_REREGISTERED");

@@ -2,7 +2,7 @@
 
 use super::harness::*;
 
-fn weights(c: &Cluster, infos: Value) -> Response {
+fn weights(c: &MesosTestCluster, infos: Value) -> PendingHttpResponse {
     c.call("UPDATE_WEIGHTS", json!({"weight_infos": infos}))
 }
 
@@ -10,23 +10,23 @@ fn cpus(role: &str, kind: &str, value: f64) -> Value {
     json!({"role": role, kind: {"cpus": {"value": value}}})
 }
 
-fn update_quota(c: &Cluster, force: bool, configs: &[Value]) -> Response {
+fn update_quota(c: &MesosTestCluster, force: bool, configs: &[Value]) -> PendingHttpResponse {
     c.call(
         "UPDATE_QUOTA",
         json!({"force": force, "quota_configs": configs}),
     )
 }
 
-fn quotas(c: &Cluster) -> Value {
+fn quotas(c: &MesosTestCluster) -> Value {
     c.get("GET_QUOTA")["status"]["configs"].clone()
 }
 
-fn total(c: &Cluster) -> String {
+fn total(c: &MesosTestCluster) -> String {
     amounts(&c.get("GET_AGENTS")["agents"][0]["total_resources"])
 }
 
 /// One of the four calls that take a list of resources.
-fn convert(c: &Cluster, kind: &str, agent_id: &Value, list: &str) -> Response {
+fn convert(c: &MesosTestCluster, kind: &str, agent_id: &Value, list: &str) -> PendingHttpResponse {
     let field = kind.split_once('_').unwrap().1.to_lowercase();
     c.call(kind, json!({"agent_id": agent_id, field: resources(list)}))
 }
@@ -245,7 +245,7 @@ fn an_invalid_conversion_is_400_and_one_of_unavailable_resources_409() {
 
 #[test]
 fn the_older_endpoints_for_reservations_and_volumes_take_forms() {
-    let c = Cluster::json();
+    let c = MesosTestCluster::json();
     let agent = c.agent();
     let form = [("Content-Type", "application/x-www-form-urlencoded")];
     let slave = format!("slaveId={}", text(&agent.id["value"]));
@@ -282,7 +282,7 @@ fn the_older_endpoints_for_reservations_and_volumes_take_forms() {
 
 #[test]
 fn the_older_endpoints_for_weights_and_quotas_take_json() {
-    let c = Cluster::json();
+    let c = MesosTestCluster::json();
     let send = |line, body: &Value| c.http(line, &[], body.to_string().as_bytes());
     let weights = json!([{"role": "web", "weight": 2.0}]);
     send("PUT /weights", &weights).is(200, "");

@@ -4,7 +4,7 @@ use super::harness::*;
 
 const REMOVED: &str = "Framework has been removed";
 
-fn assert_removed(c: &Cluster, framework_id: &Value) {
+fn assert_removed(c: &MesosTestCluster, framework_id: &Value) {
     let info = patched(&info(), json!({"id": framework_id}));
     let error = c.subscription_error(json!({"framework_info": info}));
     assert!(error.starts_with(REMOVED), "{error}");
@@ -94,7 +94,7 @@ fn tasks_and_their_updates_survive_a_disconnection_within_the_failover_timeout()
     });
 }
 
-fn is_removed_after(c: &Cluster, failover_timeout: Value) {
+fn is_removed_after(c: &MesosTestCluster, failover_timeout: Value) {
     let mut agent = c.agent();
     let mut f = c.framework(patched(
         &info(),

@@ -13,7 +13,7 @@ fn group(executor: Value, tasks: &[Value]) -> Value {
     )
 }
 
-fn with_secret(agent: &Agent, name: &str, reference: Value) -> Value {
+fn with_secret(agent: &MesosTestAgent, name: &str, reference: Value) -> Value {
     let secret = json!({"type": "REFERENCE", "reference": reference});
     let variables = json!([{"name": "KEY", "type": "SECRET", "secret": secret}]);
     patched(
@@ -61,7 +61,7 @@ fn allotments_own_status_fields_are_sent_only_over_grpc() {
             json!({"code": 1, "user_cpu_ns": 1, "system_cpu_ns": 1, "max_rss_bytes": 1});
         agent.post("update", update);
         let status = f.update("t", "TASK_FAILED");
-        assert_eq!(status.get("exit").is_some(), c.via == Via::Grpc);
+        assert_eq!(status.get("exit").is_some(), c.via == TestTransport::Grpc);
     });
 }
 
@@ -344,7 +344,7 @@ fn a_kill_is_delivered_when_the_agent_reconnects() {
     });
 }
 
-fn with_executor(c: &Cluster) -> (Agent, Framework) {
+fn with_executor(c: &MesosTestCluster) -> (MesosTestAgent, ScriptedFramework) {
     let (mut agent, mut f) = c.pair();
     let task = executor_task("t", &agent.id);
     f.run_task(&mut agent, task);

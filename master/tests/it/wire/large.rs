@@ -6,7 +6,7 @@ use allotment_proto::mesos::{self, TaskState};
 use allotment_proto::scheduler::{Call, call};
 use allotment_proto::{allot, convert};
 
-use super::{Agent, agent, channel, config, framework, registration, tasks};
+use super::{RawAgentStream, agent, channel, config, framework, registration, tasks};
 use allotment_master::start;
 
 /// A task on an agent, with `len` bytes of environment.
@@ -36,9 +36,9 @@ fn task(id: usize, agent: &str, len: usize) -> mesos::TaskInfo {
     }
 }
 
-async fn hears_of(agent: &mut Agent, mut n_tasks: usize) {
+async fn receive_launches(agent: &mut RawAgentStream, mut n_tasks: usize) {
     while n_tasks > 0 {
-        match agent.hears_message().await {
+        match agent.receive_message().await {
             Message::Launch(launch) => n_tasks -= launch.tasks.len(),
             Message::Ping(_) => {}
             other => panic!("{other:?}"),
@@ -48,8 +48,8 @@ async fn hears_of(agent: &mut Agent, mut n_tasks: usize) {
 
 #[tokio::test]
 async fn hundreds_of_large_tasks_start_at_once_and_survive_their_agents_return() {
-    let folder = tempfile::tempdir().unwrap();
-    let master = start(config(folder.path())).await.unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let master = start(config(directory.path())).await.unwrap();
     let channel = channel(master.url()).await;
     let (mut first, agent_id) = agent(&channel, registration()).await;
     let (mut fw, fw_id) = framework(&channel, None).await;
@@ -62,7 +62,7 @@ async fn hundreds_of_large_tasks_start_at_once_and_survive_their_agents_return()
         }),
         ..Default::default()
     };
-    fw.says(Call {
+    fw.send(Call {
         r#type: Some(call::Type::Accept.into()),
         accept: Some(call::Accept {
             offer_ids: vec![offer.id],
@@ -72,7 +72,7 @@ async fn hundreds_of_large_tasks_start_at_once_and_survive_their_agents_return()
         ..Default::default()
     })
     .await;
-    hears_of(&mut first, large.len()).await;
+    receive_launches(&mut first, large.len()).await;
     // An agent of an earlier version sends the full descriptions of its tasks.
     let framework_id = mesos::FrameworkId { value: fw_id };
     let records = large.into_iter().map(|task| allot::TaskRecord {

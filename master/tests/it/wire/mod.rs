@@ -11,7 +11,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use allotment_master::{Config, Running, StartError, start};
+use allotment_master::{MasterConfig, MasterStartError, RunningMaster, start};
 use allotment_proto::allot::agent_message::Message as Says;
 use allotment_proto::allot::master_message::Message;
 use allotment_proto::mesos::{self, TaskState};
@@ -26,13 +26,13 @@ use tonic::{Code, Status, Streaming};
 use tonic_prost::ProstCodec;
 
 /// Long enough for a slow machine; only a failing test waits for it.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-fn config(folder: &Path) -> Config {
-    Config {
+fn config(directory: &Path) -> MasterConfig {
+    MasterConfig {
         listen: SocketAddr::from(([127, 0, 0, 1], 0)),
-        data_dir: folder.to_owned(),
-        ..Config::default()
+        data_dir: directory.to_owned(),
+        ..MasterConfig::default()
     }
 }
 
@@ -71,12 +71,12 @@ where
 }
 
 /// Both directions of one stream.
-struct Duplex<Q, A> {
+struct GrpcDuplex<Q, A> {
     to: mpsc::Sender<Q>,
     from: Streaming<A>,
 }
 
-impl<Q, A> Duplex<Q, A>
+impl<Q, A> GrpcDuplex<Q, A>
 where
     Q: prost::Message + Default + 'static,
     A: prost::Message + Default + 'static,
@@ -93,18 +93,18 @@ where
         Self { to, from }
     }
 
-    async fn says(&self, message: Q) {
+    async fn send(&self, message: Q) {
         self.to.send(message).await.unwrap();
     }
 
-    async fn hears(&mut self) -> Result<Option<A>, Status> {
-        let heard = tokio::time::timeout(PATIENCE, self.from.message()).await;
-        heard.expect("the master says something in time")
+    async fn receive(&mut self) -> Result<Option<A>, Status> {
+        let received = tokio::time::timeout(TEST_TIMEOUT, self.from.message()).await;
+        received.expect("the master says something in time")
     }
 
-    async fn hears_the_end(&mut self) -> Status {
+    async fn receive_end(&mut self) -> Status {
         loop {
-            match self.hears().await {
+            match self.receive().await {
                 Ok(Some(_)) => {}
                 Ok(None) => panic!("the stream ended without a reason"),
                 Err(status) => return status,
@@ -113,11 +113,11 @@ where
     }
 }
 
-type Framework = Duplex<Call, Event>;
-type Agent = Duplex<allot::AgentMessage, allot::MasterMessage>;
+type RawFrameworkStream = GrpcDuplex<Call, Event>;
+type RawAgentStream = GrpcDuplex<allot::AgentMessage, allot::MasterMessage>;
 
-async fn framework(channel: &Channel, id: Option<&str>) -> (Framework, String) {
-    let mut stream = Framework::open(channel, "/allot.v1.Scheduler/Connect").await;
+async fn framework(channel: &Channel, id: Option<&str>) -> (RawFrameworkStream, String) {
+    let mut stream = RawFrameworkStream::open(channel, "/allot.v1.Scheduler/Connect").await;
     let id = id.map(|value| mesos::FrameworkId {
         value: value.to_owned(),
     });
@@ -137,16 +137,16 @@ async fn framework(channel: &Channel, id: Option<&str>) -> (Framework, String) {
         subscribe: Some(Box::new(subscribe)),
         ..Default::default()
     };
-    stream.says(call).await;
-    let first = stream.hears().await.unwrap().unwrap();
+    stream.send(call).await;
+    let first = stream.receive().await.unwrap().unwrap();
     let id = first.subscribed.unwrap().framework_id.value;
     (stream, id)
 }
 
-impl Framework {
-    async fn hears_a(&mut self, kind: event::Type) -> Event {
+impl RawFrameworkStream {
+    async fn receive_type(&mut self, kind: event::Type) -> Event {
         loop {
-            let event = self.hears().await.unwrap().unwrap();
+            let event = self.receive().await.unwrap().unwrap();
             if event.r#type() == kind {
                 return event;
             }
@@ -154,12 +154,12 @@ impl Framework {
     }
 
     async fn offer(&mut self) -> mesos::Offer {
-        let event = self.hears_a(event::Type::Offers).await;
+        let event = self.receive_type(event::Type::Offers).await;
         event.offers.unwrap().offers.remove(0)
     }
 
     async fn update(&mut self) -> mesos::TaskStatus {
-        self.hears_a(event::Type::Update)
+        self.receive_type(event::Type::Update)
             .await
             .update
             .unwrap()
@@ -167,7 +167,7 @@ impl Framework {
     }
 
     async fn acknowledges(&self, status: &mesos::TaskStatus) {
-        self.says(Call {
+        self.send(Call {
             r#type: Some(call::Type::Acknowledge.into()),
             acknowledge: Some(call::Acknowledge {
                 agent_id: status.agent_id.clone().unwrap(),
@@ -196,7 +196,7 @@ impl Framework {
         let launch = mesos::offer::operation::Launch {
             task_infos: vec![task.clone()],
         };
-        self.says(Call {
+        self.send(Call {
             r#type: Some(call::Type::Accept.into()),
             accept: Some(call::Accept {
                 offer_ids: vec![offer.id.clone()],
@@ -228,23 +228,23 @@ fn registration() -> allot::Register {
     }
 }
 
-async fn agent(channel: &Channel, register: allot::Register) -> (Agent, String) {
-    let mut stream = Agent::open(channel, "/allot.v1.Agent/Connect").await;
+async fn agent(channel: &Channel, register: allot::Register) -> (RawAgentStream, String) {
+    let mut stream = RawAgentStream::open(channel, "/allot.v1.Agent/Connect").await;
     stream
-        .says(allot::AgentMessage {
+        .send(allot::AgentMessage {
             message: Some(Says::Register(register)),
         })
         .await;
-    let first = stream.hears().await.unwrap().unwrap().message.unwrap();
+    let first = stream.receive().await.unwrap().unwrap().message.unwrap();
     let Message::Registered(registered) = first else {
         panic!("{first:?}");
     };
     (stream, registered.agent_id.value)
 }
 
-impl Agent {
-    async fn hears_message(&mut self) -> Message {
-        self.hears().await.unwrap().unwrap().message.unwrap()
+impl RawAgentStream {
+    async fn receive_message(&mut self) -> Message {
+        self.receive().await.unwrap().unwrap().message.unwrap()
     }
 
     async fn reports(&self, framework: &str, agent: &str, task: &str, state: TaskState) {
@@ -266,7 +266,7 @@ impl Agent {
             status,
             latest_state: state.into(),
         };
-        self.says(allot::AgentMessage {
+        self.send(allot::AgentMessage {
             message: Some(Says::Update(update)),
         })
         .await;
@@ -286,8 +286,8 @@ async fn tasks(channel: &Channel, ended: bool) -> Vec<(String, String)> {
 
 #[tokio::test]
 async fn a_task_goes_from_offer_to_acknowledged_end_over_the_wire() {
-    let folder = tempfile::tempdir().unwrap();
-    let master = start(config(folder.path())).await.unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let master = start(config(directory.path())).await.unwrap();
     let channel = channel(master.url()).await;
     let mut watch: Streaming<allot::ClusterEvent> = server_stream(
         &channel,
@@ -303,7 +303,7 @@ async fn a_task_goes_from_offer_to_acknowledged_end_over_the_wire() {
     let offer = fw.offer().await;
     assert_eq!(offer.agent_id.value, agent_id);
     fw.launches("t", &offer).await;
-    let Message::Launch(launch) = agent.hears_message().await else {
+    let Message::Launch(launch) = agent.receive_message().await else {
         panic!("no launch");
     };
     assert_eq!(launch.framework.id.unwrap().value, fw_id);
@@ -312,7 +312,7 @@ async fn a_task_goes_from_offer_to_acknowledged_end_over_the_wire() {
         let status = fw.update().await;
         assert_eq!(status.state(), state);
         fw.acknowledges(&status).await;
-        let Message::Acknowledge(ack) = agent.hears_message().await else {
+        let Message::Acknowledge(ack) = agent.receive_message().await else {
             panic!("no acknowledgement");
         };
         assert_eq!(ack.uuid, status.uuid.unwrap());
@@ -341,16 +341,16 @@ async fn a_task_goes_from_offer_to_acknowledged_end_over_the_wire() {
     );
     master.stop().await;
     // A clean stop ends every stream with a reason.
-    assert_eq!(fw.hears_the_end().await.code(), Code::Unavailable);
-    assert_eq!(agent.hears_the_end().await.code(), Code::Unavailable);
+    assert_eq!(fw.receive_end().await.code(), Code::Unavailable);
+    assert_eq!(agent.receive_end().await.code(), Code::Unavailable);
 }
 
 /// Set in the master's process, which is this binary running the test that kills it.
-const MASTER_FOLDER: &str = "ALLOT_TEST_MASTER";
+const MASTER_DIRECTORY: &str = "ALLOT_TEST_MASTER";
 
 #[expect(clippy::print_stdout, reason = "the parent reads the address")]
-async fn serve_until_killed(folder: &Path) -> ! {
-    let mut master = start(config(folder)).await.unwrap();
+async fn serve_until_killed(directory: &Path) -> ! {
+    let mut master = start(config(directory)).await.unwrap();
     println!("\nserving {}", master.url());
     panic!("{}", master.wait().await);
 }
@@ -361,11 +361,11 @@ struct MasterProcess {
 }
 
 impl MasterProcess {
-    fn start(folder: &Path) -> Self {
+    fn start(directory: &Path) -> Self {
         let mut child = Command::new(std::env::current_exe().unwrap())
             .args(["--exact", "--nocapture"])
-            .arg("wire::after_sigkill_another_master_on_the_same_folder_goes_on")
-            .env(MASTER_FOLDER, folder)
+            .arg("wire::after_sigkill_another_master_recovers_from_the_same_directory")
+            .env(MASTER_DIRECTORY, directory)
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
@@ -393,18 +393,18 @@ impl Drop for MasterProcess {
 }
 
 #[tokio::test]
-async fn after_sigkill_another_master_on_the_same_folder_goes_on() {
-    if let Some(folder) = std::env::var_os(MASTER_FOLDER) {
-        serve_until_killed(Path::new(&folder)).await;
+async fn after_sigkill_another_master_recovers_from_the_same_directory() {
+    if let Some(directory) = std::env::var_os(MASTER_DIRECTORY) {
+        serve_until_killed(Path::new(&directory)).await;
     }
-    let folder = tempfile::tempdir().unwrap();
-    let mut first = MasterProcess::start(folder.path());
+    let directory = tempfile::tempdir().unwrap();
+    let mut first = MasterProcess::start(directory.path());
     let old = channel(&first.url).await;
     let (mut agent_stream, agent_id) = agent(&old, registration()).await;
     let (mut fw, fw_id) = framework(&old, None).await;
     let offer = fw.offer().await;
     let mut task = fw.launches("t", &offer).await;
-    agent_stream.hears_message().await;
+    agent_stream.receive_message().await;
     let commit = |expected| allot::StoreCommitRequest {
         namespace: "web".to_owned(),
         operations: vec![allot::StoreOperation {
@@ -418,7 +418,7 @@ async fn after_sigkill_another_master_on_the_same_folder_goes_on() {
     let answer: allot::StoreCommitResponse = unary(&old, method, commit(0)).await.unwrap();
     first.kill();
 
-    let second = MasterProcess::start(folder.path());
+    let second = MasterProcess::start(directory.path());
     let channel = channel(&second.url).await;
     let conflict = unary::<_, allot::StoreCommitResponse>(&channel, method, commit(0)).await;
     assert_eq!(conflict.unwrap_err().code(), Code::Aborted);
@@ -471,36 +471,36 @@ async fn after_sigkill_another_master_on_the_same_folder_goes_on() {
     assert_eq!(fw.update().await.state(), TaskState::TaskFinished);
 }
 
-async fn refused(config: Config) -> StartError {
+async fn start_error(config: MasterConfig) -> MasterStartError {
     match start(config).await {
-        Ok(Running { .. }) => panic!("the master started"),
+        Ok(RunningMaster { .. }) => panic!("the master started"),
         Err(error) => error,
     }
 }
 
 #[tokio::test]
-async fn a_second_master_on_the_same_folder_is_refused_and_the_first_goes_on() {
-    let folder = tempfile::tempdir().unwrap();
-    let master = start(config(folder.path())).await.unwrap();
-    let error = refused(config(folder.path())).await.to_string();
-    let name = folder.path().to_string_lossy().into_owned();
+async fn a_second_master_on_the_same_directory_is_refused_and_the_first_continues() {
+    let directory = tempfile::tempdir().unwrap();
+    let master = start(config(directory.path())).await.unwrap();
+    let error = start_error(config(directory.path())).await.to_string();
+    let name = directory.path().to_string_lossy().into_owned();
     assert!(
         error.contains(&name) && error.contains("another master"),
         "{error}"
     );
     framework(&channel(master.url()).await, None).await;
     master.stop().await;
-    start(config(folder.path())).await.unwrap().stop().await;
+    start(config(directory.path())).await.unwrap().stop().await;
 }
 
 #[tokio::test]
-async fn a_taken_port_is_refused_by_name() {
-    let folder = tempfile::tempdir().unwrap();
+async fn a_port_in_use_is_named_in_the_error() {
+    let directory = tempfile::tempdir().unwrap();
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let listen = taken.local_addr().unwrap();
-    let error = refused(Config {
+    let error = start_error(MasterConfig {
         listen,
-        ..config(folder.path())
+        ..config(directory.path())
     })
     .await
     .to_string();
@@ -508,8 +508,8 @@ async fn a_taken_port_is_refused_by_name() {
 }
 
 /// The registry's files whose names have this prefix.
-fn files_of_the_log(folder: &Path, kind: &str) -> Vec<std::path::PathBuf> {
-    let all = std::fs::read_dir(folder.join("raft")).unwrap();
+fn log_files(directory: &Path, kind: &str) -> Vec<std::path::PathBuf> {
+    let all = std::fs::read_dir(directory.join("raft")).unwrap();
     let all = all.map(|entry| entry.unwrap().path());
     all.filter(|path| {
         path.file_name()
@@ -521,40 +521,40 @@ fn files_of_the_log(folder: &Path, kind: &str) -> Vec<std::path::PathBuf> {
 }
 
 #[tokio::test]
-async fn a_damaged_registry_is_refused_by_name_and_left_as_it_is() {
-    let folder = tempfile::tempdir().unwrap();
-    let master = start(config(folder.path())).await.unwrap();
+async fn a_damaged_registry_is_reported_and_left_unchanged() {
+    let directory = tempfile::tempdir().unwrap();
+    let master = start(config(directory.path())).await.unwrap();
     framework(&channel(master.url()).await, None).await;
     master.stop().await;
     for kind in ["log-", "snapshot-"] {
-        let file = &files_of_the_log(folder.path(), kind)[0];
+        let file = &log_files(directory.path(), kind)[0];
         let whole = std::fs::read(file).unwrap();
         let mut flipped = whole.clone();
         flipped[whole.len() / 2] ^= 1;
         let garbage = b"not a registry".repeat(1000);
         for bytes in [flipped, garbage, whole[..10].to_vec()] {
             std::fs::write(file, &bytes).unwrap();
-            let error = anyhow::Error::from(refused(config(folder.path())).await);
+            let error = anyhow::Error::from(start_error(config(directory.path())).await);
             let error = format!("{error:#}");
             assert!(error.contains(kind) && error.contains("damaged"), "{error}");
             assert_eq!(std::fs::read(file).unwrap(), bytes);
         }
         std::fs::write(file, whole).unwrap();
     }
-    start(config(folder.path())).await.unwrap().stop().await;
+    start(config(directory.path())).await.unwrap().stop().await;
 }
 
 #[tokio::test]
-async fn a_tail_that_a_crash_tore_is_cut_and_the_rest_is_there() {
-    let folder = tempfile::tempdir().unwrap();
-    let master = start(config(folder.path())).await.unwrap();
+async fn a_torn_tail_is_truncated_and_the_rest_is_recovered() {
+    let directory = tempfile::tempdir().unwrap();
+    let master = start(config(directory.path())).await.unwrap();
     let (_, id) = framework(&channel(master.url()).await, None).await;
     master.stop().await;
-    let file = &files_of_the_log(folder.path(), "log-")[0];
+    let file = &log_files(directory.path(), "log-")[0];
     let mut torn = std::fs::read(file).unwrap();
     torn.extend_from_slice(b"aBlk\x00\x10\x00\x00 what was being written");
     std::fs::write(file, torn).unwrap();
-    let master = start(config(folder.path())).await.unwrap();
+    let master = start(config(directory.path())).await.unwrap();
     // The framework is known, so it may resubscribe with its id.
     let (_, again) = framework(&channel(master.url()).await, Some(&id)).await;
     assert_eq!(again, id);
@@ -562,11 +562,11 @@ async fn a_tail_that_a_crash_tore_is_cut_and_the_rest_is_there() {
 }
 
 #[tokio::test]
-async fn an_unusable_folder_is_refused_by_name() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("file");
+async fn an_unusable_directory_is_named_in_the_error() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("file");
     std::fs::write(&file, "").unwrap();
-    let error = refused(config(&file)).await.to_string();
+    let error = start_error(config(&file)).await.to_string();
     assert!(error.contains("file"), "{error}");
 }
 
@@ -584,8 +584,8 @@ async fn get(url: &str, path: &str) -> (u16, String) {
 
 #[tokio::test]
 async fn the_same_port_speaks_http_one() {
-    let folder = tempfile::tempdir().unwrap();
-    let master = start(config(folder.path())).await.unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let master = start(config(directory.path())).await.unwrap();
     let _session = agent(&channel(master.url()).await, registration()).await;
     let (code, metrics) = get(master.url(), "/metrics").await;
     assert_eq!(code, 200);

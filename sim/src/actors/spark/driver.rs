@@ -8,14 +8,14 @@ use allotment_types::Timestamp;
 use serde_json::Value;
 
 /// The time from process start until an executor accepts tasks.
-const START: Duration = Duration::from_secs(4);
+const EXECUTOR_START_TIME: Duration = Duration::from_secs(4);
 /// The value that `allot spark conf` sets.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_EVERY: Duration = Duration::from_secs(30);
 
 /// An application with a single stage.
 #[derive(Debug, Clone)]
-pub(crate) struct Job {
+pub(crate) struct SimSparkJob {
     pub(crate) at: Timestamp,
     pub(crate) tasks: Vec<Duration>,
     pub(crate) executors_max: usize,
@@ -26,7 +26,7 @@ pub(crate) struct Job {
 
 /// A driver's request to the framework. Executors are identified by number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Ask {
+pub(super) enum SparkDriverRequest {
     Watch,
     List,
     Create { executor: u64, mem_mib: u64 },
@@ -35,9 +35,9 @@ pub(super) enum Ask {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Executor {
+enum SimExecutorState {
     /// Requested, but its pod has not been observed yet.
-    Asked,
+    Requested,
     Pending,
     /// Running, and free from the given time. Until then it is starting, or running a task of the
     /// given length.
@@ -45,11 +45,11 @@ enum Executor {
 }
 
 #[derive(Debug)]
-pub(super) struct Driver {
+pub(super) struct SparkDriverModel {
     /// The job, whose `tasks` are those still waiting.
-    pub(super) job: Job,
-    executors: BTreeMap<u64, Executor>,
-    n_asked: u64,
+    pub(super) job: SimSparkJob,
+    executors: BTreeMap<u64, SimExecutorState>,
+    n_requested: u64,
     step: usize,
     polled: Timestamp,
 }
@@ -64,23 +64,23 @@ fn number(pod: &Value) -> Option<u64> {
         .ok()
 }
 
-impl Driver {
-    pub(super) fn new(job: Job) -> Self {
+impl SparkDriverModel {
+    pub(super) fn new(job: SimSparkJob) -> Self {
         Self {
             polled: job.at,
             job,
             executors: BTreeMap::new(),
-            n_asked: 0,
+            n_requested: 0,
             step: 1,
         }
     }
 
     /// Returns the driver's requests for this second, or `None` when its job is done.
-    pub(super) fn on_second(&mut self, now: Timestamp) -> Option<Vec<Ask>> {
-        let mut asks = Vec::new();
+    pub(super) fn on_second(&mut self, now: Timestamp) -> Option<Vec<SparkDriverRequest>> {
+        let mut requests = Vec::new();
         let mut n_busy = 0;
         self.executors.retain(|number, executor| {
-            if let Executor::Up(free, task) = executor {
+            if let SimExecutorState::Up(free, task) = executor {
                 if *free <= now {
                     *task = self.job.tasks.pop();
                     *free = task.map_or(*free, |length| now + length);
@@ -88,28 +88,31 @@ impl Driver {
                 n_busy += usize::from(task.is_some());
             }
             let is_needed = match executor {
-                Executor::Up(free, _) => now.since(*free) < IDLE_TIMEOUT,
-                Executor::Asked | Executor::Pending => !self.job.tasks.is_empty(),
+                SimExecutorState::Up(free, _) => now.since(*free) < IDLE_TIMEOUT,
+                SimExecutorState::Requested | SimExecutorState::Pending => {
+                    !self.job.tasks.is_empty()
+                }
             };
-            asks.extend((!is_needed).then_some(Ask::Delete(*number)));
+            requests.extend((!is_needed).then_some(SparkDriverRequest::Delete(*number)));
             is_needed
         });
         let wanted = (n_busy + self.job.tasks.len()).min(self.job.executors_max);
         let more = wanted.saturating_sub(self.executors.len()).min(self.step);
         self.step = (more * 2).max(1);
         for _ in 0..more {
-            self.n_asked += 1;
-            self.executors.insert(self.n_asked, Executor::Asked);
-            asks.push(Ask::Create {
-                executor: self.n_asked,
+            self.n_requested += 1;
+            self.executors
+                .insert(self.n_requested, SimExecutorState::Requested);
+            requests.push(SparkDriverRequest::Create {
+                executor: self.n_requested,
                 mem_mib: self.job.mem_mib,
             });
         }
         if now.since(self.polled) >= POLL_EVERY {
             self.polled = now;
-            asks.push(Ask::List);
+            requests.push(SparkDriverRequest::List);
         }
-        (wanted > 0).then_some(asks)
+        (wanted > 0).then_some(requests)
     }
 
     pub(super) fn on_pod(&mut self, now: Timestamp, pod: &Value, is_deleted: bool) {
@@ -121,26 +124,27 @@ impl Driver {
             pod["status"]["phase"].as_str().filter(|_| !is_deleted),
             *executor,
         ) {
-            (Some("Pending" | "Running"), Executor::Up(..)) => {}
-            (Some("Pending"), _) => *executor = Executor::Pending,
-            (Some("Running"), _) => *executor = Executor::Up(now + START, None),
+            (Some("Pending" | "Running"), SimExecutorState::Up(..)) => {}
+            (Some("Pending"), _) => *executor = SimExecutorState::Pending,
+            (Some("Running"), _) => {
+                *executor = SimExecutorState::Up(now + EXECUTOR_START_TIME, None)
+            }
             _ => self.lose(number),
         }
     }
 
     pub(super) fn on_list(&mut self, pods: &[Value]) {
-        let there: BTreeSet<u64> = pods.iter().filter_map(number).collect();
-        let missing = self
-            .executors
-            .iter()
-            .filter(|(n, executor)| **executor != Executor::Asked && !there.contains(n));
+        let listed: BTreeSet<u64> = pods.iter().filter_map(number).collect();
+        let missing = self.executors.iter().filter(|(n, executor)| {
+            **executor != SimExecutorState::Requested && !listed.contains(n)
+        });
         for number in missing.map(|(n, _)| *n).collect::<Vec<_>>() {
             self.lose(number);
         }
     }
 
     fn lose(&mut self, number: u64) {
-        if let Some(Executor::Up(_, task)) = self.executors.remove(&number) {
+        if let Some(SimExecutorState::Up(_, task)) = self.executors.remove(&number) {
             self.job.tasks.extend(task);
         }
     }

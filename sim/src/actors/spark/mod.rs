@@ -8,18 +8,20 @@ use std::time::Duration;
 
 use allotment_framework_sdk::runtime::{Framework, Input, InputOf, Start};
 use allotment_framework_sdk::{Event, Task, TaskState};
-use allotment_master::core::registry::Registry;
+use allotment_master::core::registry::MasterRegistry;
 use allotment_proto::allot::{StoreCommitRequest, StoreOperation};
-use allotment_spark::core::{Answer, Core, Effect, Record, Request, RequestId, request};
+use allotment_spark::core::{
+    SparkCore, SparkEffect, SparkRecord, SparkRequest, SparkRequestId, SparkResponse, request,
+};
 use allotment_types::{Effects, FrameworkId, Role, Timestamp};
 use fastrand::Rng;
 use serde_json::{Value, json};
 
-pub(crate) use self::driver::Job;
-use self::driver::{Ask, Driver};
-use super::framework::Deed;
+pub(crate) use self::driver::SimSparkJob;
+use self::driver::{SparkDriverModel, SparkDriverRequest};
+use super::framework::FrameworkAction;
 use crate::error::{BrokenInvariant, broken};
-use crate::faults::CrashPoint;
+use crate::faults::SimCrashPoint;
 use crate::faults::injected_bug::InjectedBug;
 use crate::rng;
 
@@ -29,36 +31,36 @@ const SECOND: Duration = Duration::from_secs(1);
 
 /// The framework and its Spark drivers, which are identified by number.
 #[derive(Debug)]
-pub(crate) struct Spark {
-    core: Core,
+pub(crate) struct SparkActor {
+    core: SparkCore,
     role: Role,
     rng: Rng,
-    script: VecDeque<Job>,
-    drivers: BTreeMap<usize, Driver>,
+    script: VecDeque<SimSparkJob>,
+    drivers: BTreeMap<usize, SparkDriverModel>,
     next_second: Timestamp,
     /// The submission and completion times of the finished jobs.
     pub(crate) done: Vec<(Timestamp, Timestamp)>,
     /// The requests to send, the unanswered requests and the open watches.
-    outbox: Vec<(usize, Ask)>,
-    asked: BTreeMap<RequestId, (usize, Ask)>,
-    watches: BTreeMap<RequestId, usize>,
-    last_request: RequestId,
+    outbox: Vec<(usize, SparkDriverRequest)>,
+    pending_requests: BTreeMap<SparkRequestId, (usize, SparkDriverRequest)>,
+    watches: BTreeMap<SparkRequestId, usize>,
+    last_request: SparkRequestId,
     /// The pods whose tasks failed by themselves.
     failed: BTreeSet<String>,
-    queued: Effects<Record, Effect>,
-    writing: Option<Vec<Effect>>,
+    queued: Effects<SparkRecord, SparkEffect>,
+    writing: Option<Vec<SparkEffect>>,
     /// The point at which the process crashes in its next step that writes.
-    pub(crate) die_at: Option<CrashPoint>,
+    pub(crate) die_at: Option<SimCrashPoint>,
     bug: InjectedBug,
 }
 
-impl Spark {
-    pub(crate) fn new(seed: u64, mut script: Vec<Job>, bug: InjectedBug) -> Self {
+impl SparkActor {
+    pub(crate) fn new(seed: u64, mut script: Vec<SimSparkJob>, bug: InjectedBug) -> Self {
         script.sort_by_key(|job| job.at);
         let mut rng = rng::stream(seed, NAME);
         let role = Role::parse(NAME).unwrap_or_else(|_| Role::star());
         Self {
-            core: Core::new(role.clone(), rng.u64(..), Timestamp::ZERO),
+            core: SparkCore::new(role.clone(), rng.u64(..), Timestamp::ZERO),
             role,
             rng,
             script: script.into(),
@@ -66,7 +68,7 @@ impl Spark {
             next_second: Timestamp::ZERO,
             done: Vec::new(),
             outbox: Vec::new(),
-            asked: BTreeMap::new(),
+            pending_requests: BTreeMap::new(),
             watches: BTreeMap::new(),
             last_request: 0,
             failed: BTreeSet::new(),
@@ -99,13 +101,16 @@ impl Spark {
         .min()
     }
 
-    pub(crate) fn on_tick(&mut self, now: Timestamp) -> Result<Vec<Deed>, BrokenInvariant> {
+    pub(crate) fn on_tick(
+        &mut self,
+        now: Timestamp,
+    ) -> Result<Vec<FrameworkAction>, BrokenInvariant> {
         while self.script.front().is_some_and(|job| job.at <= now)
             && let Some(job) = self.script.pop_front()
         {
             let number = self.done.len() + self.drivers.len();
-            self.drivers.insert(number, Driver::new(job));
-            self.outbox.push((number, Ask::Watch));
+            self.drivers.insert(number, SparkDriverModel::new(job));
+            self.outbox.push((number, SparkDriverRequest::Watch));
         }
         if self.next_second <= now {
             self.on_second(now);
@@ -122,7 +127,7 @@ impl Spark {
             let Some(asks) = driver.on_second(now) else {
                 self.done.push((driver.job.at, now));
                 self.outbox
-                    .extend((!driver.job.dies).then_some((*number, Ask::Stop)));
+                    .extend((!driver.job.dies).then_some((*number, SparkDriverRequest::Stop)));
                 return false;
             };
             self.outbox
@@ -147,7 +152,7 @@ impl Spark {
         &mut self,
         now: Timestamp,
         event: &Event,
-    ) -> Result<Vec<Deed>, BrokenInvariant> {
+    ) -> Result<Vec<FrameworkAction>, BrokenInvariant> {
         let mut event = event.clone();
         if let Event::Update(update) = &mut event {
             match update.state {
@@ -166,9 +171,12 @@ impl Spark {
         self.flush(now)
     }
 
-    pub(crate) fn on_stored(&mut self, now: Timestamp) -> Result<Vec<Deed>, BrokenInvariant> {
-        if self.die_at == Some(CrashPoint::AfterSync) {
-            return Ok(vec![Deed::Die]);
+    pub(crate) fn on_stored(
+        &mut self,
+        now: Timestamp,
+    ) -> Result<Vec<FrameworkAction>, BrokenInvariant> {
+        if self.die_at == Some(SimCrashPoint::AfterSync) {
+            return Ok(vec![FrameworkAction::Die]);
         }
         let written = self.writing.take().unwrap_or_default();
         Ok([self.perform(now, written)?, self.flush(now)?]
@@ -177,69 +185,76 @@ impl Spark {
             .collect())
     }
 
-    fn step(&mut self, now: Timestamp, input: InputOf<Core>) {
+    fn step(&mut self, now: Timestamp, input: InputOf<SparkCore>) {
         self.queued
             .append(Framework::step(&mut self.core, now, input));
     }
 
     /// Submits the drivers' requests, then writes the resulting records or performs the effects.
-    fn flush(&mut self, now: Timestamp) -> Result<Vec<Deed>, BrokenInvariant> {
+    fn flush(&mut self, now: Timestamp) -> Result<Vec<FrameworkAction>, BrokenInvariant> {
         for (driver, ask) in std::mem::take(&mut self.outbox) {
             self.last_request += 1;
-            if ask == Ask::Watch {
+            if ask == SparkDriverRequest::Watch {
                 self.watches.insert(self.last_request, driver);
             } else {
-                self.asked.insert(self.last_request, (driver, ask));
+                self.pending_requests
+                    .insert(self.last_request, (driver, ask));
             }
             self.step(
                 now,
                 Input::Request(self.last_request, request(driver, ask, &self.role)?),
             );
         }
-        let mut deeds = Vec::new();
+        let mut actions = Vec::new();
         if self.writing.is_none() {
             let Effects { persist, mut then } = std::mem::take(&mut self.queued);
             if persist.is_empty() || self.bug == InjectedBug::SparkActsEarly {
-                deeds = self.perform(now, std::mem::take(&mut then))?;
+                actions = self.perform(now, std::mem::take(&mut then))?;
             }
             if !persist.is_empty() {
                 self.writing = Some(then);
-                deeds.push(if self.die_at == Some(CrashPoint::BeforeSync) {
-                    Deed::Die
+                actions.push(if self.die_at == Some(SimCrashPoint::BeforeSync) {
+                    FrameworkAction::Die
                 } else {
                     commit(persist)
                 });
             }
         }
-        Ok(deeds)
+        Ok(actions)
     }
 
     fn perform(
         &mut self,
         now: Timestamp,
-        effects: Vec<Effect>,
-    ) -> Result<Vec<Deed>, BrokenInvariant> {
-        let mut deeds = Vec::new();
+        effects: Vec<SparkEffect>,
+    ) -> Result<Vec<FrameworkAction>, BrokenInvariant> {
+        let mut actions = Vec::new();
         for effect in effects {
             match effect {
-                Effect::CallWith(call, extras) => deeds.push(Deed::CallWith(call, extras)),
-                Effect::Call(call) => deeds.push(Deed::Call(call)),
-                Effect::Answer(id, answer) => self.on_answer(id, &answer)?,
-                Effect::Tell(id, lines) => {
+                SparkEffect::CallWith(call, extras) => {
+                    actions.push(FrameworkAction::CallWith(call, extras))
+                }
+                SparkEffect::Call(call) => actions.push(FrameworkAction::Call(call)),
+                SparkEffect::Answer(id, answer) => self.on_answer(id, &answer)?,
+                SparkEffect::SendWatchEvents(id, lines) => {
                     for event in serde_json::Deserializer::from_slice(&lines).into_iter() {
-                        self.on_told(now, id, &event.map_err(|error| broken!("{error}"))?)?;
+                        self.on_watch_event(now, id, &event.map_err(|error| broken!("{error}"))?)?;
                     }
                 }
                 // The simulation sends no `why` requests.
-                Effect::Survey => {}
+                SparkEffect::Survey => {}
             }
         }
-        Ok(deeds)
+        Ok(actions)
     }
 
-    fn on_answer(&mut self, id: RequestId, answer: &Answer) -> Result<(), BrokenInvariant> {
-        match (self.asked.remove(&id), answer.status) {
-            (Some((driver, Ask::List)), 200) => {
+    fn on_answer(
+        &mut self,
+        id: SparkRequestId,
+        answer: &SparkResponse,
+    ) -> Result<(), BrokenInvariant> {
+        match (self.pending_requests.remove(&id), answer.status) {
+            (Some((driver, SparkDriverRequest::List)), 200) => {
                 if let Some((driver, pods)) = self
                     .drivers
                     .get_mut(&driver)
@@ -249,7 +264,7 @@ impl Spark {
                 }
                 Ok(())
             }
-            (_, 200 | 201) | (Some((_, Ask::Delete(_))), 404) => Ok(()),
+            (_, 200 | 201) | (Some((_, SparkDriverRequest::Delete(_))), 404) => Ok(()),
             (asked, _) => Err(broken!(
                 "Spark's requests succeed: {asked:?} got the response {}",
                 answer.body
@@ -257,10 +272,10 @@ impl Spark {
         }
     }
 
-    fn on_told(
+    fn on_watch_event(
         &mut self,
         now: Timestamp,
-        watch: RequestId,
+        watch: SparkRequestId,
         event: &Value,
     ) -> Result<(), BrokenInvariant> {
         let pod = &event["object"];
@@ -287,7 +302,7 @@ impl Spark {
     pub(crate) fn restart(
         &mut self,
         now: Timestamp,
-        registry: &Registry,
+        registry: &MasterRegistry,
     ) -> Result<Option<FrameworkId>, BrokenInvariant> {
         let entries = registry.store.get(NAME).into_iter().flatten();
         let entries = entries.map(|(key, entry)| (key.to_string(), entry.value.to_vec()));
@@ -298,10 +313,10 @@ impl Spark {
         self.outbox.extend(
             std::mem::take(&mut self.watches)
                 .into_values()
-                .map(|driver| (driver, Ask::Watch)),
+                .map(|driver| (driver, SparkDriverRequest::Watch)),
         );
         self.outbox
-            .extend(std::mem::take(&mut self.asked).into_values());
+            .extend(std::mem::take(&mut self.pending_requests).into_values());
         Ok(self.core.framework().cloned())
     }
 
@@ -318,7 +333,7 @@ impl Spark {
     }
 }
 
-fn commit(records: Vec<Record>) -> Deed {
+fn commit(records: Vec<SparkRecord>) -> FrameworkAction {
     let mut last = BTreeMap::new();
     last.extend(records);
     let operations = last.into_iter().map(|(key, value)| StoreOperation {
@@ -326,7 +341,7 @@ fn commit(records: Vec<Record>) -> Deed {
         value: value.map(Into::into),
         ..StoreOperation::default()
     });
-    Deed::Commit(StoreCommitRequest {
+    FrameworkAction::Commit(StoreCommitRequest {
         namespace: NAME.to_owned(),
         operations: operations.collect(),
     })
@@ -334,14 +349,19 @@ fn commit(records: Vec<Record>) -> Deed {
 
 /// Checks that every launch is persisted. Otherwise a restarted process would consider the pod
 /// waiting and launch it again.
-pub(crate) fn check_kept(launched: &[Task], registry: &Registry) -> Result<(), BrokenInvariant> {
+pub(crate) fn check_persisted(
+    launched: &[Task],
+    registry: &MasterRegistry,
+) -> Result<(), BrokenInvariant> {
     for task in launched {
         let key = format!("pod/default/{}", task.name);
-        let kept = registry
+        let persisted = registry
             .store
             .get(NAME)
             .and_then(|entries| entries.get(key.as_str()));
-        if !kept.is_some_and(|pod| String::from_utf8_lossy(&pod.value).contains(task.id.as_str())) {
+        if !persisted
+            .is_some_and(|pod| String::from_utf8_lossy(&pod.value).contains(task.id.as_str()))
+        {
             return Err(broken!(
                 "nothing is sent before it is durable: spark launches task {}, which is not in \
                  the store",
@@ -352,18 +372,22 @@ pub(crate) fn check_kept(launched: &[Task], registry: &Registry) -> Result<(), B
     Ok(())
 }
 
-fn request(driver: usize, ask: Ask, role: &Role) -> Result<Request, BrokenInvariant> {
+fn request(
+    driver: usize,
+    ask: SparkDriverRequest,
+    role: &Role,
+) -> Result<SparkRequest, BrokenInvariant> {
     let app = format!("app{driver}");
     let mut path = "/api/v1/namespaces/default/pods".to_owned();
     let mut body = Value::Null;
     let method = match ask {
-        Ask::Watch | Ask::List => "GET",
-        Ask::Stop => "DELETE",
-        Ask::Delete(executor) => {
+        SparkDriverRequest::Watch | SparkDriverRequest::List => "GET",
+        SparkDriverRequest::Stop => "DELETE",
+        SparkDriverRequest::Delete(executor) => {
             path = format!("{path}/{app}-{executor}");
             "DELETE"
         }
-        Ask::Create { executor, mem_mib } => {
+        SparkDriverRequest::Create { executor, mem_mib } => {
             body = json!({
                 "metadata": {"name": format!("{app}-{executor}"), "labels": {"spark-app-selector": app, "spark-role": "executor"}},
                 // Like real executors, these exit by themselves after losing their driver.
@@ -380,7 +404,10 @@ fn request(driver: usize, ask: Ask, role: &Role) -> Result<Request, BrokenInvari
             "labelSelector".to_owned(),
             format!("spark-app-selector={app},spark-role=executor"),
         ),
-        ("watch".to_owned(), (ask == Ask::Watch).to_string()),
+        (
+            "watch".to_owned(),
+            (ask == SparkDriverRequest::Watch).to_string(),
+        ),
     ];
     let read = request::read(
         (method, &path),
@@ -388,6 +415,6 @@ fn request(driver: usize, ask: Ask, role: &Role) -> Result<Request, BrokenInvari
         body.to_string().as_bytes(),
         role,
     );
-    read.map(|(scope, action)| Request::Spark(scope, action))
+    read.map(|(scope, action)| SparkRequest::Spark(scope, action))
         .map_err(|refused| broken!("{}", refused.body))
 }

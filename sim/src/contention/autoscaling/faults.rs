@@ -1,22 +1,25 @@
 //! Generated work on a provider that fails in every way, with a controller that keeps crashing.
 
-use allotment_pools::core::{Removal, Request, Spec};
+use allotment_pools::core::{PoolChangeRequest, PoolSpec, Removal};
 use fastrand::Rng;
 
-use super::provider::Behaviour;
-use super::site::{Site, spec};
-use crate::contention::users::Kind;
+use super::provider::SimProviderBehaviour;
+use super::site::{AutoscalingSite, spec};
+use crate::contention::users::UserWorkKind;
 
 const POOLS: [(&str, u64, u32); 2] = [("small", 2, 4), ("wide", 8, 2)];
 /// The duration in seconds of a controller turn, and of a call to the provider.
 const SLICE: f64 = 1.0;
 
 fn run(seed: u64) {
-    let (mut rng, mut site) = (Rng::with_seed(seed), Site::with(seed, &[], SLICE));
+    let (mut rng, mut site) = (
+        Rng::with_seed(seed),
+        AutoscalingSite::with(seed, &[], SLICE),
+    );
     for (name, cores, max) in POOLS {
         site.pool(
             name,
-            Spec {
+            PoolSpec {
                 idle_secs: 10,
                 ..spec(cores, max)
             },
@@ -28,7 +31,7 @@ fn run(seed: u64) {
             0 | 1 => {
                 let (count, cpus) = (rng.u32(1..12), *rng.choice(&[1, 1, 2, 6]).unwrap());
                 site.cluster.submit(
-                    &Kind::Job
+                    &UserWorkKind::Job
                         .of("a", count, cpus)
                         .lasting(rng.u64(1..20), false),
                 );
@@ -47,14 +50,14 @@ fn run(seed: u64) {
                 }
             }
             9..13 => {
-                *site.behaviour(rng.choice(POOLS).unwrap().0) = Behaviour {
+                *site.behaviour(rng.choice(POOLS).unwrap().0) = SimProviderBehaviour {
                     queue_seconds: rng.f64() * 20.0,
                     boot_seconds: rng.f64() * 10.0,
                     rejects_starts: rng.u8(0..8) == 0,
                     loses_responses: rng.u8(0..8) == 0,
                     fails_listings: rng.u8(0..8) == 0,
                     fails_stops: rng.u8(0..8) == 0,
-                    ..Behaviour::default()
+                    ..SimProviderBehaviour::default()
                 };
             }
             _ => {}
@@ -69,7 +72,7 @@ fn run(seed: u64) {
         }
     }
     for (name, ..) in POOLS {
-        *site.behaviour(name) = Behaviour::default();
+        *site.behaviour(name) = SimProviderBehaviour::default();
     }
     site.until(2000.0, |site| {
         site.cluster.demand().is_empty() && site.cluster.live().count() == 0
@@ -95,7 +98,7 @@ fn run(seed: u64) {
     let lost = cut.find(|run| !reclaimed.contains(&run.agent));
     assert!(lost.is_none(), "seed {seed}: {lost:?}");
     for (name, ..) in POOLS {
-        site.request(Request::Remove {
+        site.request(PoolChangeRequest::Remove {
             name: name.to_owned(),
             removal: Removal::Graceful,
         });

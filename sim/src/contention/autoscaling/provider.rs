@@ -2,16 +2,18 @@
 
 use std::collections::BTreeMap;
 
-use allotment_pools::core::{ProviderCallError, ProviderMachineId, Target};
+use allotment_pools::core::{ProviderCallError, ProviderMachineId, ProviderTarget};
 use allotment_proto::attributes::Attributes;
 use allotment_proto::pools::{EPHEMERAL, MACHINE, POOL};
-use allotment_providers::contract::{Listed, Machine, State, Verb};
+use allotment_providers::contract::{
+    ListedMachine, ListedMachineState, ProviderMachine, ProviderVerb,
+};
 
-use crate::contention::cluster::Cluster;
+use crate::contention::cluster::ContentionCluster;
 
 /// How the provider treats one pool.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Behaviour {
+pub(super) struct SimProviderBehaviour {
     pub(super) queue_seconds: f64,
     pub(super) boot_seconds: f64,
     pub(super) rejects_starts: bool,
@@ -28,9 +30,9 @@ pub(super) struct Behaviour {
 
 /// A machine at the provider. Times are in seconds.
 #[derive(Debug)]
-pub(super) struct Instance {
+pub(super) struct SimProviderInstance {
     pub(super) pool: String,
-    pub(super) machine: Machine,
+    pub(super) machine: ProviderMachine,
     pub(super) requested: f64,
     /// When its agent started, and that agent's index.
     pub(super) agent: Option<(f64, usize)>,
@@ -39,19 +41,19 @@ pub(super) struct Instance {
 
 /// The simulated provider. An instance's ID is its index.
 #[derive(Debug, Default)]
-pub(super) struct Provider {
-    pub(super) behaviours: BTreeMap<String, Behaviour>,
-    pub(super) instances: Vec<Instance>,
+pub(super) struct SimProvider {
+    pub(super) behaviours: BTreeMap<String, SimProviderBehaviour>,
+    pub(super) instances: Vec<SimProviderInstance>,
     /// The time, the pool and the machine's name of each `start`.
     pub(super) starts: Vec<(f64, String, String)>,
 }
 
-impl Provider {
+impl SimProvider {
     pub(super) fn start(
         &mut self,
         now: f64,
-        target: &Target,
-        machine: &Machine,
+        target: &ProviderTarget,
+        machine: &ProviderMachine,
     ) -> Result<ProviderMachineId, ProviderCallError> {
         assert!(
             self.starts.iter().all(|(.., name)| *name != machine.name),
@@ -62,10 +64,10 @@ impl Provider {
             .push((now, target.pool.clone(), machine.name.clone()));
         let behaviour = &self.behaviours[&target.pool];
         if behaviour.rejects_starts {
-            return Err(failed(Verb::Start, "out of capacity"));
+            return Err(failed(ProviderVerb::Start, "out of capacity"));
         }
         for _ in 0..=usize::from(behaviour.duplicates) {
-            self.instances.push(Instance {
+            self.instances.push(SimProviderInstance {
                 pool: target.pool.clone(),
                 machine: machine.clone(),
                 requested: now,
@@ -74,25 +76,29 @@ impl Provider {
             });
         }
         match behaviour.loses_responses {
-            true => Err(failed(Verb::Start, "timed out")),
+            true => Err(failed(ProviderVerb::Start, "timed out")),
             false => Ok(ProviderMachineId((self.instances.len() - 1).to_string())),
         }
     }
 
-    pub(super) fn list(&self, now: f64, target: &Target) -> Result<Vec<Listed>, ProviderCallError> {
+    pub(super) fn list(
+        &self,
+        now: f64,
+        target: &ProviderTarget,
+    ) -> Result<Vec<ListedMachine>, ProviderCallError> {
         let behaviour = &self.behaviours[&target.pool];
         if behaviour.fails_listings {
-            return Err(failed(Verb::List, "rate limit exceeded"));
+            return Err(failed(ProviderVerb::List, "rate limit exceeded"));
         }
         let listed = self.alive(&target.pool).map(|(id, instance)| {
             let is_queued = now < instance.requested + behaviour.queue_seconds;
-            Listed {
+            ListedMachine {
                 id: id.to_string(),
                 name: instance.machine.name.clone(),
                 state: if is_queued {
-                    State::Queued
+                    ListedMachineState::Queued
                 } else {
-                    State::Running
+                    ListedMachineState::Running
                 },
                 reason: is_queued.then(|| "Priority".to_owned()),
             }
@@ -102,18 +108,18 @@ impl Provider {
 
     pub(super) fn stop(
         &mut self,
-        cluster: &mut Cluster,
-        target: &Target,
+        cluster: &mut ContentionCluster,
+        target: &ProviderTarget,
         id: &str,
     ) -> Result<(), ProviderCallError> {
         if self.behaviours[&target.pool].fails_stops {
-            return Err(failed(Verb::Stop, "internal error"));
+            return Err(failed(ProviderVerb::Stop, "internal error"));
         }
         self.end(cluster, id.parse().unwrap(), true);
         Ok(())
     }
 
-    pub(super) fn end(&mut self, cluster: &mut Cluster, id: usize, is_clean: bool) {
+    pub(super) fn end(&mut self, cluster: &mut ContentionCluster, id: usize, is_clean: bool) {
         let instance = &mut self.instances[id];
         if instance.ended.is_none() {
             instance.ended = Some(cluster.now());
@@ -127,13 +133,13 @@ impl Provider {
     pub(super) fn alive<'a>(
         &'a self,
         pool: &'a str,
-    ) -> impl Iterator<Item = (usize, &'a Instance)> {
+    ) -> impl Iterator<Item = (usize, &'a SimProviderInstance)> {
         let all = self.instances.iter().enumerate();
         all.filter(move |(_, it)| it.ended.is_none() && it.pool.starts_with(pool))
     }
 
     /// Starts the agents of machines that have booted, and ends those whose lifetime has expired.
-    pub(super) fn tick(&mut self, cluster: &mut Cluster) {
+    pub(super) fn tick(&mut self, cluster: &mut ContentionCluster) {
         let now = cluster.now();
         for id in Vec::from_iter(self.alive("").map(|(id, _)| id)) {
             let instance = &mut self.instances[id];
@@ -168,7 +174,7 @@ impl Provider {
     }
 }
 
-fn failed(verb: Verb, message: &str) -> ProviderCallError {
+fn failed(verb: ProviderVerb, message: &str) -> ProviderCallError {
     ProviderCallError::CommandFailed {
         provider: "simulated".to_owned(),
         verb,

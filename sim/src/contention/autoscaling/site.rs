@@ -5,21 +5,23 @@ use std::time::Duration;
 
 use allotment_framework_sdk::runtime::{Framework as _, Input, InputOf, Start};
 use allotment_framework_sdk::security::Caller;
-use allotment_master::core::{Reply, Request};
+use allotment_master::core::{MasterReply, MasterRequest};
 use allotment_pools::core::view::PoolView;
-use allotment_pools::core::{self as pools, Core, Effect, Notice, Settings, Spec};
+use allotment_pools::core::{
+    self as pools, PoolSpec, PoolsCore, PoolsEffect, PoolsNotice, PoolsSettings,
+};
 use allotment_proto::allot;
 
-use super::provider::{Behaviour, Provider};
-use crate::contention::cluster::Cluster;
+use super::provider::{SimProvider, SimProviderBehaviour};
+use crate::contention::cluster::ContentionCluster;
 
-pub(super) struct Site {
-    pub(super) cluster: Cluster,
-    pub(super) provider: Provider,
-    controller: Core,
+pub(super) struct AutoscalingSite {
+    pub(super) cluster: ContentionCluster,
+    pub(super) provider: SimProvider,
+    controller: PoolsCore,
     pub(super) store: BTreeMap<String, Vec<u8>>,
     /// The effects of the last slice. A crash loses them, or only their results.
-    effects: VecDeque<Effect>,
+    effects: VecDeque<PoolsEffect>,
     /// Seconds between two turns of the controller.
     slice: f64,
     /// Whether the controller's calls to the master fail.
@@ -27,41 +29,41 @@ pub(super) struct Site {
 }
 
 /// Agents of `cores` cores with 2 GiB each, which idle for a minute.
-pub(super) fn spec(cores: u64, max: u32) -> Spec {
-    Spec {
+pub(super) fn spec(cores: u64, max: u32) -> PoolSpec {
+    PoolSpec {
         provider: "cloud".to_owned(),
         resources: format!("cpus:{cores};mem:{}", cores * 2048),
         max,
         idle_secs: 60,
-        ..Spec::default()
+        ..PoolSpec::default()
     }
 }
 
-fn load(cluster: &Cluster, store: &BTreeMap<String, Vec<u8>>, slice: f64) -> Core {
-    let settings = Settings {
+fn load(cluster: &ContentionCluster, store: &BTreeMap<String, Vec<u8>>, slice: f64) -> PoolsCore {
+    let settings = PoolsSettings {
         poll_interval: Duration::from_secs_f64(slice),
-        ..Settings::default()
+        ..PoolsSettings::default()
     };
     let start = Start {
         role: "pools".parse().unwrap(),
         seed: cluster.timestamp().as_nanos(),
         now: cluster.timestamp(),
     };
-    Core::load(settings, start, store.clone().into_iter().collect()).unwrap()
+    PoolsCore::load(settings, start, store.clone().into_iter().collect()).unwrap()
 }
 
-impl Site {
+impl AutoscalingSite {
     /// A cluster without agents.
     pub(super) fn new() -> Self {
         Self::with(0, &[], 0.5)
     }
 
     pub(super) fn with(seed: u64, cores: &[u64], slice: f64) -> Self {
-        let (cluster, store) = (Cluster::new(seed, cores), BTreeMap::new());
+        let (cluster, store) = (ContentionCluster::new(seed, cores), BTreeMap::new());
         Self {
             controller: load(&cluster, &store, slice),
             cluster,
-            provider: Provider::default(),
+            provider: SimProvider::default(),
             store,
             effects: VecDeque::new(),
             slice,
@@ -70,27 +72,27 @@ impl Site {
     }
 
     /// Adds or replaces a pool, whose machines boot in 10 s unless the test changes that.
-    pub(super) fn pool(&mut self, name: &str, spec: Spec) -> &mut Behaviour {
-        self.request(pools::Request::Replace {
+    pub(super) fn pool(&mut self, name: &str, spec: PoolSpec) -> &mut SimProviderBehaviour {
+        self.request(pools::PoolChangeRequest::Replace {
             name: name.to_owned(),
             spec: Box::new(spec),
         });
         let behaviour = self.provider.behaviours.entry(name.to_owned());
-        behaviour.or_insert_with(|| Behaviour {
+        behaviour.or_insert_with(|| SimProviderBehaviour {
             boot_seconds: 10.0,
-            ..Behaviour::default()
+            ..SimProviderBehaviour::default()
         })
     }
 
-    pub(super) fn behaviour(&mut self, pool: &str) -> &mut Behaviour {
+    pub(super) fn behaviour(&mut self, pool: &str) -> &mut SimProviderBehaviour {
         self.provider.behaviours.get_mut(pool).unwrap()
     }
 
-    pub(super) fn request(&mut self, request: pools::Request) {
+    pub(super) fn request(&mut self, request: pools::PoolChangeRequest) {
         self.step(Input::Request(0, request));
     }
 
-    fn step(&mut self, input: InputOf<Core>) {
+    fn step(&mut self, input: InputOf<PoolsCore>) {
         let step = self.controller.step(self.cluster.timestamp(), input);
         for (key, value) in step.persist {
             match value {
@@ -101,52 +103,55 @@ impl Site {
         self.effects.extend(step.then);
     }
 
-    fn perform(&mut self, effect: Effect) -> Option<Notice> {
+    fn perform(&mut self, effect: PoolsEffect) -> Option<PoolsNotice> {
         let now = self.cluster.now();
         Some(match effect {
-            Effect::Sync(_) if self.is_cut_off => {
-                Notice::Synced(Err(pools::ProvisioningCallError {
+            PoolsEffect::Sync(_) if self.is_cut_off => {
+                PoolsNotice::Synced(Err(pools::ProvisioningCallError {
                     message: "no route".to_owned(),
                 }))
             }
-            Effect::Sync(request) => match self.cluster.ask(Request::SyncPools(request.into())) {
-                Reply::Pools(view) => Notice::Synced(Ok(view)),
+            PoolsEffect::Sync(request) => match self
+                .cluster
+                .request(MasterRequest::SyncPools(request.into()))
+            {
+                MasterReply::Pools(view) => PoolsNotice::Synced(Ok(view)),
                 other => panic!("{other:?}"),
             },
-            Effect::Start {
+            PoolsEffect::Start {
                 target,
                 number,
                 machine,
                 ..
             } => {
                 let result = self.provider.start(now, &target, &machine);
-                Notice::Started {
+                PoolsNotice::Started {
                     owner: target.owner,
                     number,
                     result,
                 }
             }
-            Effect::List(target) => {
+            PoolsEffect::List(target) => {
                 let result = self.provider.list(now, &target);
-                Notice::Listed {
+                PoolsNotice::Listed {
                     owner: target.owner,
                     result,
                 }
             }
-            Effect::Stop { target, id } => {
+            PoolsEffect::Stop { target, id } => {
                 let result = self.provider.stop(&mut self.cluster, &target, &id.0);
-                Notice::Stopped {
+                PoolsNotice::Stopped {
                     owner: target.owner,
                     id,
                     result,
                 }
             }
-            Effect::Release(machines) => Notice::Released {
+            PoolsEffect::Release(machines) => PoolsNotice::Released {
                 machines,
                 result: Ok(()),
             },
-            Effect::Respond(_, outcome) => return outcome.map(|()| None).unwrap(),
-            Effect::Clean(_) => return None,
+            PoolsEffect::Respond(_, outcome) => return outcome.map(|()| None).unwrap(),
+            PoolsEffect::Clean(_) => return None,
         })
     }
 
@@ -163,7 +168,7 @@ impl Site {
 
     /// One slice. A call to the master is immediate, and any other takes until the next slice.
     pub(super) fn turn(&mut self) {
-        self.cluster.pass(self.slice);
+        self.cluster.advance(self.slice);
         self.provider.tick(&mut self.cluster);
         self.step(Input::Tick);
         for effect in std::mem::take(&mut self.effects) {
@@ -173,7 +178,7 @@ impl Site {
         }
     }
 
-    pub(super) fn pass(&mut self, seconds: f64) {
+    pub(super) fn advance(&mut self, seconds: f64) {
         let end = self.cluster.now() + seconds;
         while self.cluster.now() < end {
             self.turn();
@@ -220,8 +225,8 @@ impl Site {
     }
 
     pub(super) fn agents(&mut self) -> Vec<allot::AgentView> {
-        match self.cluster.ask(Request::ListAgents) {
-            Reply::Agents(agents) => agents,
+        match self.cluster.request(MasterRequest::ListAgents) {
+            MasterReply::Agents(agents) => agents,
             other => panic!("{other:?}"),
         }
     }

@@ -5,11 +5,11 @@
 
 use std::fmt::Write as _;
 
-use allotment_pools::core::Spec;
+use allotment_pools::core::PoolSpec;
 use fastrand::Rng;
 
-use super::site::{Site, spec};
-use crate::contention::users::Kind;
+use super::site::{AutoscalingSite, spec};
+use crate::contention::users::UserWorkKind;
 
 const HOUR: f64 = 3600.0;
 const DAY: f64 = 24.0 * HOUR;
@@ -45,7 +45,7 @@ fn bursts(days: u32) -> Vec<(f64, Vec<u64>)> {
 }
 
 /// Core hours, and spans of (start, end, cores) for the plot.
-struct Outcome {
+struct WeekOutcome {
     work: f64,
     machines: f64,
     mean_wait_seconds: f64,
@@ -54,17 +54,17 @@ struct Outcome {
 }
 
 /// Without an idle time, the cluster is fixed.
-fn run(days: u32, cores: u32, idle_secs: Option<u64>) -> Outcome {
+fn run(days: u32, cores: u32, idle_secs: Option<u64>) -> WeekOutcome {
     let n_fixed = if idle_secs.is_some() {
         0
     } else {
         CORES / cores
     };
-    let mut site = Site::with(0, &vec![cores.into(); n_fixed as usize], 2.0);
+    let mut site = AutoscalingSite::with(0, &vec![cores.into(); n_fixed as usize], 2.0);
     if let Some(idle_secs) = idle_secs {
         site.pool(
             "std",
-            Spec {
+            PoolSpec {
                 idle_secs,
                 ..spec(cores.into(), CORES / cores)
             },
@@ -73,10 +73,10 @@ fn run(days: u32, cores: u32, idle_secs: Option<u64>) -> Outcome {
     }
     let mut submitted = Vec::new();
     for (at, jobs) in bursts(days) {
-        site.pass(at - site.cluster.now());
+        site.advance(at - site.cluster.now());
         for seconds in jobs {
             site.cluster
-                .submit(&Kind::Job.of("job", 1, 1).lasting(seconds, false));
+                .submit(&UserWorkKind::Job.of("job", 1, 1).lasting(seconds, false));
             submitted.push(site.cluster.now());
         }
     }
@@ -85,7 +85,7 @@ fn run(days: u32, cores: u32, idle_secs: Option<u64>) -> Outcome {
             site.cluster.now() < f64::from(days + 1) * DAY,
             "the work does not end"
         );
-        site.pass(600.0);
+        site.advance(600.0);
     }
     assert_eq!(site.outcomes(), (submitted.len(), 0));
     let runs = site.cluster.runs.values();
@@ -103,7 +103,7 @@ fn run(days: u32, cores: u32, idle_secs: Option<u64>) -> Outcome {
             .sum()
     };
     let waited = used.iter().map(|span| span.0).sum::<f64>() - submitted.iter().sum::<f64>();
-    Outcome {
+    WeekOutcome {
         work: hours(&used),
         machines: hours(&held),
         mean_wait_seconds: waited / submitted.len() as f64,
@@ -131,7 +131,7 @@ fn area(spans: &[(f64, f64, f64)], bottom: f64, colour: &str) -> String {
     format!("<polygon fill=\"{colour}\" points=\"{points} 750,{bottom}\"/>\n")
 }
 
-fn plot(panels: [(&str, &Outcome); 2]) -> String {
+fn plot(panels: [(&str, &WeekOutcome); 2]) -> String {
     let mut svg = "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 770 400\" \
                    font-family=\"sans-serif\" font-size=\"12\">\n\
                    <rect width=\"770\" height=\"400\" fill=\"white\"/>\n"
@@ -182,7 +182,7 @@ fn a_pool_costs_little_more_than_its_work() {
         );
         week
     });
-    let outcomes: Vec<Outcome> = outcomes.collect();
+    let outcomes: Vec<WeekOutcome> = outcomes.collect();
     let panels = [
         ("Fixed cluster", &outcomes[0]),
         ("Pool of 8-core agents", &outcomes[1]),

@@ -17,7 +17,7 @@ const BURST: Duration = Duration::from_secs(300);
 const BURST_TASKS: u32 = 120;
 
 /// The demand, in tasks, of a framework that always wants more.
-const ENDLESS: u32 = 100_000;
+const UNBOUNDED_DEMAND: u32 = 100_000;
 
 /// The attributes of a machine.
 pub(super) fn attributes(on_rack: bool) -> Vec<Attribute> {
@@ -33,7 +33,7 @@ pub(super) fn machine() -> Resources {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum BehaviourKind {
     Greedy,
     Picky,
     Bursty,
@@ -42,10 +42,10 @@ pub(super) enum Kind {
 
 /// One framework's behaviour.
 #[derive(Debug)]
-pub(super) struct Manner {
-    kind: Kind,
+pub(super) struct FrameworkBehaviour {
+    kind: BehaviourKind,
     pub(super) task: Resources,
-    lasts_mean: Duration,
+    mean_duration: Duration,
     /// When it subscribes.
     pub(super) arrives: Duration,
     /// The weight of its role.
@@ -54,13 +54,13 @@ pub(super) struct Manner {
     rng: Rng,
 }
 
-impl Manner {
+impl FrameworkBehaviour {
     /// A framework whose tasks have this size and run for `secs` seconds on average.
-    pub(super) fn new(rng: Rng, kind: Kind, (cpus, mem): (u64, u64), secs: u64) -> Self {
+    pub(super) fn new(rng: Rng, kind: BehaviourKind, (cpus, mem): (u64, u64), secs: u64) -> Self {
         Self {
             kind,
             task: Resources::cpus_mem(Fixed::units(cpus), Fixed::units(mem)),
-            lasts_mean: Duration::from_secs(secs),
+            mean_duration: Duration::from_secs(secs),
             arrives: Duration::ZERO,
             weight: 1,
             running: 0,
@@ -70,29 +70,29 @@ impl Manner {
 
     /// All frameworks of the experiment, by name.
     pub(super) fn all(seed: u64) -> Vec<(&'static str, Self)> {
-        let manner = |name: &'static str, kind, cpus, mem, secs| {
+        let behaviour = |name: &'static str, kind, cpus, mem, secs| {
             let rng = rng::stream(seed, name);
             (name, Self::new(rng, kind, (cpus, mem), secs))
         };
         vec![
-            manner("bursty-1", Kind::Bursty, 1, 2048, 60),
-            manner("bursty-2", Kind::Bursty, 2, 1024, 40),
-            manner("greedy-1", Kind::Greedy, 1, 4096, 300),
-            manner("greedy-2", Kind::Greedy, 2, 2048, 200),
-            manner("idle-1", Kind::Idle, 1, 1, 1),
-            manner("idle-2", Kind::Idle, 1, 1, 1),
-            manner("picky", Kind::Picky, 8, 16_384, 120),
+            behaviour("bursty-1", BehaviourKind::Bursty, 1, 2048, 60),
+            behaviour("bursty-2", BehaviourKind::Bursty, 2, 1024, 40),
+            behaviour("greedy-1", BehaviourKind::Greedy, 1, 4096, 300),
+            behaviour("greedy-2", BehaviourKind::Greedy, 2, 2048, 200),
+            behaviour("idle-1", BehaviourKind::Idle, 1, 1, 1),
+            behaviour("idle-2", BehaviourKind::Idle, 1, 1, 1),
+            behaviour("picky", BehaviourKind::Picky, 8, 16_384, 120),
         ]
     }
 
     /// How many tasks it would start now, if it could.
     pub(super) fn tasks_wanted(&self, now: Timestamp) -> u32 {
         match self.kind {
-            Kind::Greedy | Kind::Picky => ENDLESS,
-            Kind::Bursty if now.as_nanos() % nanos(PERIOD) < nanos(BURST) => {
+            BehaviourKind::Greedy | BehaviourKind::Picky => UNBOUNDED_DEMAND,
+            BehaviourKind::Bursty if now.as_nanos() % nanos(PERIOD) < nanos(BURST) => {
                 BURST_TASKS.saturating_sub(self.running)
             }
-            Kind::Bursty | Kind::Idle => 0,
+            BehaviourKind::Bursty | BehaviourKind::Idle => 0,
         }
     }
 
@@ -112,7 +112,7 @@ impl Manner {
 
     /// The framework's agent constraints, used if it reports its demand.
     pub(super) fn constraints(&self) -> Option<Constraints> {
-        matches!(self.kind, Kind::Picky).then(|| Constraints {
+        matches!(self.kind, BehaviourKind::Picky).then(|| Constraints {
             groups: vec![vec![Constraint {
                 selector: Selector::Attribute("rack".to_owned()),
                 predicate: Predicate::Equals("wanted".to_owned()),
@@ -122,15 +122,15 @@ impl Manner {
 
     /// Whether it would run a task there now, if it had these resources.
     pub(super) fn wants(&self, now: Timestamp, on_rack: bool, resources: &Resources) -> bool {
-        let there = on_rack || !matches!(self.kind, Kind::Picky);
+        let there = on_rack || !matches!(self.kind, BehaviourKind::Picky);
         there && self.tasks_wanted(now) > 0 && resources.contains(&self.task)
     }
 
     /// Starts a task, and returns its resources and duration.
     pub(super) fn launch(&mut self) -> (Resources, Duration) {
         self.running += 1;
-        let lasts = rng::exponential(&mut self.rng, self.lasts_mean);
-        (self.task.clone(), lasts.max(Duration::from_secs(1)))
+        let duration = rng::exponential(&mut self.rng, self.mean_duration);
+        (self.task.clone(), duration.max(Duration::from_secs(1)))
     }
 
     /// A task ended.

@@ -6,12 +6,12 @@
 
 use std::time::Duration;
 
-use allotment_allocator::Settings;
+use allotment_allocator::AllocatorSettings;
 use allotment_types::Timestamp;
 
-use super::manners::{Kind, Manner};
-use super::play::Play;
-use super::{SAMPLE, Speech};
+use super::manners::{BehaviourKind, FrameworkBehaviour};
+use super::play::FairnessSimulation;
+use super::{DemandReporting, SAMPLE_INTERVAL};
 use crate::error::SimulationError;
 use crate::rng;
 
@@ -20,11 +20,11 @@ const ARRIVAL: Duration = Duration::from_secs(60);
 /// The time after the arrival by which shares should be fair.
 const SETTLED: Duration = Duration::from_secs(600);
 /// How long the experiment continues after the arrival.
-const LASTS: Duration = Duration::from_secs(3600);
+const DURATION: Duration = Duration::from_secs(3600);
 
 /// One framework of a mix.
 #[derive(Debug, Clone, Copy)]
-struct Member {
+struct MixMember {
     name: &'static str,
     /// Cores and MiB of memory of one task.
     task: (u64, u64),
@@ -32,17 +32,17 @@ struct Member {
     weight: u64,
     /// Its fair share of the cluster, in percent.
     fair: f64,
-    kind: Kind,
+    kind: BehaviourKind,
 }
 
-const fn member(name: &'static str, cpus: u64, fair: f64) -> Member {
-    Member {
+const fn member(name: &'static str, cpus: u64, fair: f64) -> MixMember {
+    MixMember {
         name,
         task: (cpus, cpus * 2048),
         secs: 240,
         weight: 1,
         fair,
-        kind: Kind::Greedy,
+        kind: BehaviourKind::Greedy,
     }
 }
 
@@ -51,7 +51,7 @@ const fn member(name: &'static str, cpus: u64, fair: f64) -> Member {
 pub struct Mix {
     /// The name of the mix.
     pub name: &'static str,
-    members: &'static [Member],
+    members: &'static [MixMember],
 }
 
 /// All mixes. Machines have 16 cores.
@@ -84,7 +84,7 @@ pub const MIXES: &[Mix] = &[
         name: "1, 4, weights 1 : 3",
         members: &[
             member("a", 1, 25.0),
-            Member {
+            MixMember {
                 weight: 3,
                 ..member("b", 4, 75.0)
             },
@@ -93,11 +93,11 @@ pub const MIXES: &[Mix] = &[
     Mix {
         name: "cores against memory",
         members: &[
-            Member {
+            MixMember {
                 task: (2, 2048),
                 ..member("a", 2, 66.7)
             },
-            Member {
+            MixMember {
                 task: (1, 8192),
                 ..member("b", 1, 66.7)
             },
@@ -107,8 +107,8 @@ pub const MIXES: &[Mix] = &[
         name: "1, and 8 on a fifth",
         members: &[
             member("a", 1, 80.0),
-            Member {
-                kind: Kind::Picky,
+            MixMember {
+                kind: BehaviourKind::Picky,
                 ..member("b", 8, 20.0)
             },
         ],
@@ -124,12 +124,12 @@ pub struct MixReport {
     /// arrival, in percent.
     pub shares: Vec<(f64, f64)>,
     /// The largest deviation from a fair share in the eleventh minute, in percentage points.
-    pub off: f64,
+    pub max_deviation: f64,
     /// The utilization of the most used resource while frameworks waited, in percent: over the
     /// hour, and in its first ten minutes.
     pub used: (f64, f64),
     /// The longest wait of a framework whose next task would have fitted.
-    pub waited_most: Duration,
+    pub longest_wait: Duration,
 }
 
 /// Simulates a mix for an hour after the last arrival, on machines of 16 cores and 64 GiB. The same
@@ -141,25 +141,29 @@ pub fn mix_experiment(
     seed: u64,
     n_agents: usize,
     mix: &Mix,
-    speech: Speech,
-    settings: Settings,
+    reporting: DemandReporting,
+    settings: AllocatorSettings,
 ) -> Result<MixReport, SimulationError> {
     let members = mix.members.iter().enumerate();
-    let cast = members.map(|(n, member)| {
+    let behaviours = members.map(|(n, member)| {
         let rng = rng::stream(seed, member.name);
-        let mut manner = Manner::new(rng, member.kind, member.task, member.secs);
-        manner.weight = member.weight;
-        manner.arrives = if n == 0 { Duration::ZERO } else { ARRIVAL };
-        (member.name, manner)
+        let mut behaviour = FrameworkBehaviour::new(rng, member.kind, member.task, member.secs);
+        behaviour.weight = member.weight;
+        behaviour.arrives = if n == 0 { Duration::ZERO } else { ARRIVAL };
+        (member.name, behaviour)
     });
-    let play = Play::new(cast.collect(), n_agents, speech, settings);
-    let mut play = play?;
+    let simulation = FairnessSimulation::new(behaviours.collect(), n_agents, reporting, settings);
+    let mut simulation = simulation?;
     let begin = Timestamp::ZERO + ARRIVAL;
-    play.run_until(begin);
+    simulation.run_until(begin);
     let mut samples = Vec::new();
-    while play.now < begin + LASTS {
-        play.run_until(play.now + SAMPLE);
-        samples.push((play.now.since(begin), play.shares(), play.used()));
+    while simulation.now < begin + DURATION {
+        simulation.run_until(simulation.now + SAMPLE_INTERVAL);
+        samples.push((
+            simulation.now.since(begin),
+            simulation.shares(),
+            simulation.used(),
+        ));
     }
     let settled = samples.iter().filter(|(at, _, _)| *at >= SETTLED);
     let minute = settled.clone().take(6);
@@ -170,10 +174,13 @@ pub fn mix_experiment(
         (now - member.fair).abs()
     });
     let early = samples.iter().filter(|(at, _, _)| *at < SETTLED);
-    let waited = play.frameworks.values().map(|f| f.fared.waited_most);
+    let waited = simulation
+        .frameworks
+        .values()
+        .map(|f| f.result.longest_wait);
     Ok(MixReport {
         name: mix.name,
-        off: off.fold(0.0, f64::max),
+        max_deviation: off.fold(0.0, f64::max),
         shares: shares
             .map(|(n, member)| {
                 let of_it = settled.clone().map(|(_, shares, _)| share(n, shares));
@@ -184,7 +191,7 @@ pub fn mix_experiment(
             mean(samples.iter().map(|(_, _, used)| used * 100.0)),
             mean(early.map(|(_, _, used)| used * 100.0)),
         ),
-        waited_most: waited.max().unwrap_or_default(),
+        longest_wait: waited.max().unwrap_or_default(),
     })
 }
 
@@ -201,33 +208,37 @@ fn mean(values: impl Iterator<Item = f64>) -> f64 {
 mod tests {
     use super::*;
 
-    fn played(name: &str, speech: Speech, settings: Settings) -> MixReport {
+    fn played(name: &str, reporting: DemandReporting, settings: AllocatorSettings) -> MixReport {
         let mix = MIXES.iter().find(|mix| mix.name == name);
         let mix = mix.expect("there is such a mix");
-        mix_experiment(1, 20, mix, speech, settings).expect("ids are valid")
+        mix_experiment(1, 20, mix, reporting, settings).expect("ids are valid")
     }
 
     #[test]
     #[ignore = "slow"]
-    fn whoever_always_wants_more_comes_to_a_fair_share_whatever_the_size_of_its_tasks() {
+    fn greedy_frameworks_reach_a_fair_share_for_any_task_size() {
         for name in ["1, 2 cores", "1, 4", "1, 8", "1, 4, weights 1 : 3"] {
-            for speech in [Speech::Pending, Speech::Demands] {
-                let report = played(name, speech, Settings::default());
-                assert!(report.off <= 3.0, "{speech:?} {report:?}");
-                assert!(report.used.0 >= 97.0, "{speech:?} {report:?}");
+            for reporting in [DemandReporting::Pending, DemandReporting::Demands] {
+                let report = played(name, reporting, AllocatorSettings::default());
+                assert!(report.max_deviation <= 3.0, "{reporting:?} {report:?}");
+                assert!(report.used.0 >= 97.0, "{reporting:?} {report:?}");
             }
         }
     }
 
     #[test]
-    fn whoever_only_declines_comes_close_and_without_what_is_kept_nobody_with_larger_tasks_does() {
-        let report = played("1, 4", Speech::Declines, Settings::default());
-        assert!(report.off <= 5.0, "{report:?}");
-        let nothing_kept = Settings {
+    fn declining_frameworks_approach_a_fair_share_only_if_resources_are_held() {
+        let report = played(
+            "1, 4",
+            DemandReporting::Declines,
+            AllocatorSettings::default(),
+        );
+        assert!(report.max_deviation <= 5.0, "{report:?}");
+        let nothing_kept = AllocatorSettings {
             kept_percent: 0,
-            ..Settings::default()
+            ..AllocatorSettings::default()
         };
-        let report = played("1, 4", Speech::Declines, nothing_kept);
-        assert!(report.off >= 40.0, "{report:?}");
+        let report = played("1, 4", DemandReporting::Declines, nothing_kept);
+        assert!(report.max_deviation >= 40.0, "{report:?}");
     }
 }

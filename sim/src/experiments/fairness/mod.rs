@@ -18,26 +18,26 @@ mod plot;
 
 use std::time::Duration;
 
-use allotment_allocator::Settings;
+use allotment_allocator::AllocatorSettings;
 use allotment_types::Timestamp;
 
-use manners::Manner;
-use play::Play;
+use manners::FrameworkBehaviour;
+use play::FairnessSimulation;
 
 use crate::error::SimulationError;
 
 pub use mixes::{MIXES, Mix, MixReport, mix_experiment};
 
 /// The interval at which shares are sampled.
-const SAMPLE: Duration = Duration::from_secs(10);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
 /// The time that a framework takes to answer an offer.
-const ANSWER: Duration = Duration::from_millis(100);
+const ANSWER_DELAY: Duration = Duration::from_millis(100);
 /// Mesos' default filter duration for declined resources.
-const REFUSE: Duration = Duration::from_secs(5);
+const REFUSE_DURATION: Duration = Duration::from_secs(5);
 
 /// How frameworks report their demand.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Speech {
+pub enum DemandReporting {
     /// They only decline what they do not want.
     Declines,
     /// They state a demand whenever it changes, and picky ones also a constraint. They are offered
@@ -50,11 +50,11 @@ pub enum Speech {
 
 /// The results of one framework.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Fared {
+pub struct FrameworkFairnessResult {
     /// The framework's name, which indicates its behaviour.
     pub name: String,
     /// The longest wait.
-    pub waited_most: Duration,
+    pub longest_wait: Duration,
     /// The mean dominant share over time.
     pub share_mean: f64,
     /// The number of offers received.
@@ -73,11 +73,11 @@ pub struct FairnessReport {
     /// The number of machines.
     pub agents: usize,
     /// The simulated duration.
-    pub lasted: Duration,
+    pub duration: Duration,
     /// The sample times, each with the dominant share of every framework.
     pub shares: Vec<(Timestamp, Vec<f64>)>,
     /// The results of each framework.
-    pub fared: Vec<Fared>,
+    pub frameworks: Vec<FrameworkFairnessResult>,
     /// The number of allocation rounds.
     pub rounds: u64,
 }
@@ -89,7 +89,7 @@ impl FairnessReport {
             "{:10} {:>10} {:>8} {:>8} {:>9} {:>12}\n",
             "framework", "mean share", "offers", "declined", "tasks", "longest wait"
         );
-        for f in &self.fared {
+        for f in &self.frameworks {
             table += &format!(
                 "{:10} {:>8.1} % {:>8} {:>8} {:>9} {:>10.1} s\n",
                 f.name,
@@ -97,7 +97,7 @@ impl FairnessReport {
                 f.offers,
                 f.declined,
                 f.tasks,
-                f.waited_most.as_secs_f64()
+                f.longest_wait.as_secs_f64()
             );
         }
         table
@@ -118,31 +118,36 @@ pub fn fairness_experiment(
     seed: u64,
     n_agents: usize,
     lasting: Duration,
-    speech: Speech,
-    settings: Settings,
+    reporting: DemandReporting,
+    settings: AllocatorSettings,
 ) -> Result<FairnessReport, SimulationError> {
-    let play = Play::new(Manner::all(seed), n_agents, speech, settings);
-    let mut play = play?;
+    let simulation =
+        FairnessSimulation::new(FrameworkBehaviour::all(seed), n_agents, reporting, settings);
+    let mut simulation = simulation?;
     let mut shares = Vec::new();
-    let mut look = Timestamp::ZERO;
-    while look < Timestamp::ZERO + lasting {
-        look = look + SAMPLE;
-        play.run_until(look);
-        shares.push((look, play.shares()));
+    let mut sample_at = Timestamp::ZERO;
+    while sample_at < Timestamp::ZERO + lasting {
+        sample_at = sample_at + SAMPLE_INTERVAL;
+        simulation.run_until(sample_at);
+        shares.push((sample_at, simulation.shares()));
     }
     let samples = u32::try_from(shares.len()).map_or(1.0, f64::from).max(1.0);
-    let mut fared: Vec<Fared> = play.frameworks.into_values().map(|f| f.fared).collect();
-    for (n, fared) in fared.iter_mut().enumerate() {
+    let mut results: Vec<FrameworkFairnessResult> = simulation
+        .frameworks
+        .into_values()
+        .map(|f| f.result)
+        .collect();
+    for (n, results) in results.iter_mut().enumerate() {
         let of_it = shares.iter().filter_map(|(_, all)| all.get(n));
-        fared.share_mean = of_it.sum::<f64>() / samples;
+        results.share_mean = of_it.sum::<f64>() / samples;
     }
     Ok(FairnessReport {
         seed,
         agents: n_agents,
-        lasted: lasting,
+        duration: lasting,
         shares,
-        fared,
-        rounds: play.rounds,
+        frameworks: results,
+        rounds: simulation.rounds,
     })
 }
 
@@ -150,51 +155,64 @@ pub fn fairness_experiment(
 mod tests {
     use super::*;
 
-    fn two_hours(speech: Speech) -> FairnessReport {
+    fn two_hours(reporting: DemandReporting) -> FairnessReport {
         let lasting = Duration::from_secs(2 * 3600);
-        fairness_experiment(1, 20, lasting, speech, Settings::default()).expect("ids are valid")
+        fairness_experiment(1, 20, lasting, reporting, AllocatorSettings::default())
+            .expect("ids are valid")
     }
 
     #[test]
     #[ignore = "slow"]
-    fn nobody_whose_task_fits_waits_longer_than_something_is_kept_for_others() {
-        let bound = Settings::default().hole_timeout;
-        for speech in [Speech::Declines, Speech::Demands, Speech::Pending] {
-            let report = two_hours(speech);
-            for fared in &report.fared {
-                assert!(fared.waited_most <= bound, "{}", report.table());
-                let idle = fared.name.starts_with("idle");
-                assert_eq!(fared.tasks == 0, idle, "{}", report.table());
+    fn a_fitting_task_waits_no_longer_than_resources_are_held_for_others() {
+        let bound = AllocatorSettings::default().hole_timeout;
+        for reporting in [
+            DemandReporting::Declines,
+            DemandReporting::Demands,
+            DemandReporting::Pending,
+        ] {
+            let report = two_hours(reporting);
+            for results in &report.frameworks {
+                assert!(results.longest_wait <= bound, "{}", report.table());
+                let idle = results.name.starts_with("idle");
+                assert_eq!(results.tasks == 0, idle, "{}", report.table());
             }
         }
     }
 
     #[test]
-    fn who_states_a_demand_declines_only_what_came_too_late() {
-        let report = two_hours(Speech::Demands);
-        let sum = |of: fn(&Fared) -> u64| report.fared.iter().map(of).sum::<u64>();
-        let (offers, declined) = (sum(|fared| fared.offers), sum(|fared| fared.declined));
+    fn a_framework_with_stated_demand_declines_only_late_offers() {
+        let report = two_hours(DemandReporting::Demands);
+        let sum =
+            |of: fn(&FrameworkFairnessResult) -> u64| report.frameworks.iter().map(of).sum::<u64>();
+        let (offers, declined) = (
+            sum(|results| results.offers),
+            sum(|results| results.declined),
+        );
         assert!(declined * 100 <= offers, "{}", report.table());
-        let plain = two_hours(Speech::Declines);
-        let declined: u64 = plain.fared.iter().map(|fared| fared.declined).sum();
+        let plain = two_hours(DemandReporting::Declines);
+        let declined: u64 = plain
+            .frameworks
+            .iter()
+            .map(|results| results.declined)
+            .sum();
         assert!(declined > offers, "{}", plain.table());
     }
 
     #[test]
     #[ignore = "slow"]
-    fn stepping_aside_from_fragments_costs_large_tasks_little() {
-        let never_aside = Settings {
+    fn skipping_fragments_costs_large_tasks_little() {
+        let never_aside = AllocatorSettings {
             decline_patience: u32::MAX,
-            ..Settings::default()
+            ..AllocatorSettings::default()
         };
         let lasting = Duration::from_secs(2 * 3600);
-        let without = fairness_experiment(1, 20, lasting, Speech::Declines, never_aside)
+        let without = fairness_experiment(1, 20, lasting, DemandReporting::Declines, never_aside)
             .expect("ids are valid");
-        let with = two_hours(Speech::Declines);
+        let with = two_hours(DemandReporting::Declines);
         let share = |report: &FairnessReport| {
-            let mut fared = report.fared.iter();
-            let large = fared.find(|fared| fared.name == "greedy-2");
-            large.map_or(0.0, |fared| fared.share_mean)
+            let mut results = report.frameworks.iter();
+            let large = results.find(|results| results.name == "greedy-2");
+            large.map_or(0.0, |results| results.share_mean)
         };
         let (with, without) = (share(&with), share(&without));
         assert!(with > 0.8 * without, "{with} with, {without} without");
@@ -202,6 +220,9 @@ mod tests {
 
     #[test]
     fn the_same_seed_gives_the_same_report() {
-        assert_eq!(two_hours(Speech::Demands), two_hours(Speech::Demands));
+        assert_eq!(
+            two_hours(DemandReporting::Demands),
+            two_hours(DemandReporting::Demands)
+        );
     }
 }

@@ -4,40 +4,40 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use allotment_allocator::{
-    AgentSpec, Allocation, Allocator, Drf, FrameworkSpec, Grant, Pending, Recovery, RoleSpec,
-    Settings,
+    AgentSpec, Allocation, Allocator, AllocatorSettings, Drf, FrameworkSpec, Grant, PendingTasks,
+    Recovery, RoleSpec,
 };
 use allotment_types::{AgentId, FrameworkId, IdError, Resources, Role, Timestamp};
 
-use super::manners::{self, Manner};
-use super::{ANSWER, Fared, REFUSE, Speech};
+use super::manners::{self, FrameworkBehaviour};
+use super::{ANSWER_DELAY, DemandReporting, FrameworkFairnessResult, REFUSE_DURATION};
 
 #[derive(Debug)]
-enum Event {
+enum FairnessEvent {
     Joins(FrameworkId),
     Answer(Allocation),
     Ends(AgentId, Grant),
     Wake,
 }
 
-pub(super) struct Framework {
-    pub(super) manner: Manner,
+pub(super) struct FairnessFramework {
+    pub(super) behaviour: FrameworkBehaviour,
     role: Role,
     /// How many tasks its stated demand is for.
     stated: Option<u32>,
     waits_since: Option<Timestamp>,
     /// Fitting offers that it has not answered yet.
-    in_hand: usize,
-    pub(super) fared: Fared,
+    n_unanswered_offers: usize,
+    pub(super) result: FrameworkFairnessResult,
 }
 
-pub(super) struct Play {
-    speech: Speech,
+pub(super) struct FairnessSimulation {
+    reporting: DemandReporting,
     module: Drf,
     pub(super) now: Timestamp,
-    events: BTreeMap<(Timestamp, u64), Event>,
+    events: BTreeMap<(Timestamp, u64), FairnessEvent>,
     n_events: u64,
-    pub(super) frameworks: BTreeMap<FrameworkId, Framework>,
+    pub(super) frameworks: BTreeMap<FrameworkId, FairnessFramework>,
     /// The resources on each agent that no task uses: free or offered.
     pub(super) unused: BTreeMap<AgentId, Resources>,
     /// The agents of the rack that picky frameworks want.
@@ -45,16 +45,16 @@ pub(super) struct Play {
     pub(super) rounds: u64,
 }
 
-impl Play {
+impl FairnessSimulation {
     /// Creates idle machines, and a role for each framework.
     pub(super) fn new(
-        cast: Vec<(&str, Manner)>,
+        behaviours: Vec<(&str, FrameworkBehaviour)>,
         n_agents: usize,
-        speech: Speech,
-        settings: Settings,
+        reporting: DemandReporting,
+        settings: AllocatorSettings,
     ) -> Result<Self, IdError> {
-        let mut play = Self {
-            speech,
+        let mut simulation = Self {
+            reporting,
             module: Drf::new(settings),
             now: Timestamp::ZERO,
             events: BTreeMap::new(),
@@ -64,27 +64,27 @@ impl Play {
             rack: BTreeSet::new(),
             rounds: 0,
         };
-        for (name, manner) in cast {
+        for (name, behaviour) in behaviours {
             let id = FrameworkId::parse(name)?;
             let role = Role::parse(name).unwrap_or_else(|_| Role::star());
-            play.module.set_weight(&role, manner.weight * 1000);
-            play.at(manner.arrives, Event::Joins(id.clone()));
-            let framework = Framework {
-                manner,
+            simulation.module.set_weight(&role, behaviour.weight * 1000);
+            simulation.schedule(behaviour.arrives, FairnessEvent::Joins(id.clone()));
+            let framework = FairnessFramework {
+                behaviour,
                 role,
                 stated: None,
                 waits_since: None,
-                in_hand: 0,
-                fared: Fared {
+                n_unanswered_offers: 0,
+                result: FrameworkFairnessResult {
                     name: name.to_owned(),
-                    waited_most: Duration::ZERO,
+                    longest_wait: Duration::ZERO,
                     share_mean: 0.0,
                     offers: 0,
                     declined: 0,
                     tasks: 0,
                 },
             };
-            play.frameworks.insert(id, framework);
+            simulation.frameworks.insert(id, framework);
         }
         for n in 0..n_agents {
             let id = AgentId::parse(&format!("a{n}"))?;
@@ -94,28 +94,28 @@ impl Play {
                 attributes: manners::attributes(on_rack),
                 ..AgentSpec::default()
             };
-            play.module.add_agent(&id, spec);
-            play.unused.insert(id.clone(), total);
+            simulation.module.add_agent(&id, spec);
+            simulation.unused.insert(id.clone(), total);
             if on_rack {
-                play.rack.insert(id);
+                simulation.rack.insert(id);
             }
         }
-        play.at(Duration::ZERO, Event::Wake);
-        Ok(play)
+        simulation.schedule(Duration::ZERO, FairnessEvent::Wake);
+        Ok(simulation)
     }
 
-    fn at(&mut self, after: Duration, event: Event) {
+    fn schedule(&mut self, after: Duration, event: FairnessEvent) {
         self.n_events += 1;
         self.events.insert((self.now + after, self.n_events), event);
     }
 
-    fn joins(&mut self, id: &FrameworkId) {
+    fn on_join(&mut self, id: &FrameworkId) {
         let Some(framework) = self.frameworks.get(id) else {
             return;
         };
-        let says = self.speech != Speech::Declines;
+        let reports_demand = self.reporting != DemandReporting::Declines;
         let wanted = RoleSpec {
-            constraints: framework.manner.constraints().filter(|_| says),
+            constraints: framework.behaviour.constraints().filter(|_| reports_demand),
             ..RoleSpec::default()
         };
         let spec = FrameworkSpec {
@@ -140,51 +140,51 @@ impl Play {
                 && entry.key().0 <= self.now
             {
                 let event = entry.remove();
-                self.happens(event);
+                self.on_event(event);
             }
             self.state_demands();
             self.round();
-            self.note_waits();
+            self.record_waits();
         }
         self.now = end;
-        self.note_waits();
+        self.record_waits();
     }
 
-    fn happens(&mut self, event: Event) {
+    fn on_event(&mut self, event: FairnessEvent) {
         match event {
-            Event::Joins(id) => self.joins(&id),
+            FairnessEvent::Joins(id) => self.on_join(&id),
             // Demand also changes with time alone, so wake up every second.
-            Event::Wake => self.at(Duration::from_secs(1), Event::Wake),
-            Event::Ends(agent, grant) => {
+            FairnessEvent::Wake => self.schedule(Duration::from_secs(1), FairnessEvent::Wake),
+            FairnessEvent::Ends(agent, grant) => {
                 if let Some(unused) = self.unused.get_mut(&agent) {
                     unused.add(&grant.resources);
                 }
                 self.module
                     .recover(self.now, &agent, &grant, Recovery::Ended);
                 if let Some(framework) = self.frameworks.get_mut(&grant.framework) {
-                    framework.manner.ended();
+                    framework.behaviour.ended();
                 }
             }
-            Event::Answer(offer) => self.answer(&offer),
+            FairnessEvent::Answer(offer) => self.answer(&offer),
         }
     }
 
     fn state_demands(&mut self) {
-        if self.speech == Speech::Declines {
+        if self.reporting == DemandReporting::Declines {
             return;
         }
         for (id, framework) in &mut self.frameworks {
-            let wanted = framework.manner.tasks_wanted(self.now);
+            let wanted = framework.behaviour.tasks_wanted(self.now);
             // Outstanding offers already count towards the stated demand.
-            let here = framework.manner.arrives.as_nanos() <= self.now.as_nanos().into();
-            if here && framework.stated != Some(wanted) && framework.in_hand == 0 {
+            let here = framework.behaviour.arrives.as_nanos() <= self.now.as_nanos().into();
+            if here && framework.stated != Some(wanted) && framework.n_unanswered_offers == 0 {
                 framework.stated = Some(wanted);
-                let demand = framework.manner.demand(wanted);
-                if self.speech == Speech::Demands {
+                let demand = framework.behaviour.demand(wanted);
+                if self.reporting == DemandReporting::Demands {
                     self.module.set_demand(id, &framework.role, Some(demand));
                 } else {
                     let (bundle, count) = (demand.bundle, demand.count);
-                    let pending = vec![Pending { bundle, count }];
+                    let pending = vec![PendingTasks { bundle, count }];
                     self.module.set_pending(id, &framework.role, Some(pending));
                 }
             }
@@ -195,13 +195,16 @@ impl Play {
         self.rounds += 1;
         for offer in self.module.allocate(self.now).allocations {
             if let Some(framework) = self.frameworks.get_mut(&offer.framework) {
-                framework.fared.offers += 1;
+                framework.result.offers += 1;
                 let on_rack = self.rack.contains(&offer.agent);
-                if framework.manner.wants(self.now, on_rack, &offer.resources) {
-                    framework.in_hand += 1;
+                if framework
+                    .behaviour
+                    .wants(self.now, on_rack, &offer.resources)
+                {
+                    framework.n_unanswered_offers += 1;
                 }
             }
-            self.at(ANSWER, Event::Answer(offer));
+            self.schedule(ANSWER_DELAY, FairnessEvent::Answer(offer));
         }
     }
 
@@ -209,49 +212,52 @@ impl Play {
         let Some(framework) = self.frameworks.get_mut(&offer.framework) else {
             return;
         };
-        framework.in_hand = framework.in_hand.saturating_sub(1);
+        framework.n_unanswered_offers = framework.n_unanswered_offers.saturating_sub(1);
         // The offer consumed part of the demand, so it must be stated again.
         framework.stated = None;
         let on_rack = self.rack.contains(&offer.agent);
         let mut left = offer.resources.clone();
         let mut launched = Vec::new();
-        while framework.manner.wants(self.now, on_rack, &left) {
-            let (task, lasts) = framework.manner.launch();
+        while framework.behaviour.wants(self.now, on_rack, &left) {
+            let (task, duration) = framework.behaviour.launch();
             left.subtract(&task);
-            launched.push((task, lasts));
+            launched.push((task, duration));
         }
-        framework.fared.tasks += launched.len() as u64;
-        framework.fared.declined += u64::from(launched.is_empty());
+        framework.result.tasks += launched.len() as u64;
+        framework.result.declined += u64::from(launched.is_empty());
         let grant = |resources| Grant {
             framework: offer.framework.clone(),
             role: offer.role.clone(),
             resources,
         };
         let recovery = Recovery::Declined {
-            refuse_for: REFUSE,
+            refuse_for: REFUSE_DURATION,
             used_some: !launched.is_empty(),
         };
         self.module
             .recover(self.now, &offer.agent, &grant(left), recovery);
-        for (task, lasts) in launched {
+        for (task, duration) in launched {
             if let Some(unused) = self.unused.get_mut(&offer.agent) {
                 unused.subtract(&task);
             }
-            self.at(lasts, Event::Ends(offer.agent.clone(), grant(task)));
+            self.schedule(
+                duration,
+                FairnessEvent::Ends(offer.agent.clone(), grant(task)),
+            );
         }
     }
 
     /// Updates each framework's longest wait. A wait that has ended lasted until now.
-    fn note_waits(&mut self) {
+    fn record_waits(&mut self) {
         let (unused, rack, now) = (&self.unused, &self.rack, self.now);
         for framework in self.frameworks.values_mut() {
-            let manner = &framework.manner;
+            let behaviour = &framework.behaviour;
             let mut machines = unused.iter();
-            let fits = framework.in_hand == 0
-                && machines.any(|(id, unused)| manner.wants(now, rack.contains(id), unused));
+            let fits = framework.n_unanswered_offers == 0
+                && machines.any(|(id, unused)| behaviour.wants(now, rack.contains(id), unused));
             let since = framework.waits_since.unwrap_or(now);
             let waited = now.since(since);
-            framework.fared.waited_most = framework.fared.waited_most.max(waited);
+            framework.result.longest_wait = framework.result.longest_wait.max(waited);
             framework.waits_since = fits.then_some(since);
         }
     }

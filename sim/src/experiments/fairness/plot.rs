@@ -24,8 +24,8 @@ pub(super) fn svg(report: &FairnessReport) -> String {
         report.agents,
         report.seed
     );
-    let lasted = report.lasted.as_secs_f64().max(1.0);
-    let x = |secs: f64| LEFT + secs / lasted * WIDTH;
+    let duration = report.duration.as_secs_f64().max(1.0);
+    let x = |secs: f64| LEFT + secs / duration * WIDTH;
     let y = |share: f64| TOP + HEIGHT * (1.0 - share.clamp(0.0, 1.0));
     for part in 0..=4u8 {
         let share = f64::from(part) / 4.0;
@@ -39,12 +39,12 @@ pub(super) fn svg(report: &FairnessReport) -> String {
             LEFT - 6.0,
             y(share) + 4.0,
             share * 100.0,
-            x(share * lasted),
+            x(share * duration),
             TOP + HEIGHT + 18.0,
-            share * lasted / 60.0
+            share * duration / 60.0
         );
     }
-    for (n, (fared, colour)) in report.fared.iter().zip(COLOURS).enumerate() {
+    for (n, (result, colour)) in report.frameworks.iter().zip(COLOURS).enumerate() {
         let mut points = String::new();
         for (at, shares) in &report.shares {
             let share = shares.get(n).copied().unwrap_or(0.0);
@@ -59,7 +59,7 @@ pub(super) fn svg(report: &FairnessReport) -> String {
              <text x=\"{}\" y=\"42\">{}</text>",
             points.trim_end(),
             left + 18.0,
-            fared.name
+            result.name
         );
     }
     svg.push_str("</svg>\n");

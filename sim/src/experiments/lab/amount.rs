@@ -35,12 +35,12 @@ pub(super) enum DistributionError {
 
 /// A time with its unit: `"500ms"`, `"10s"`, `"5m"`, `"2h"`, `"1.5d"`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Span(pub Duration);
+pub struct ScenarioDuration(pub Duration);
 
 /// The longest time a scenario may name: ten years.
 const SPAN_MAX_SECONDS: f64 = 10.0 * 365.0 * 86_400.0;
 
-impl Span {
+impl ScenarioDuration {
     fn parse(text: &str) -> Result<Self, String> {
         let trimmed = text.trim();
         let digits = trimmed
@@ -73,7 +73,7 @@ impl Span {
     }
 }
 
-impl fmt::Display for Span {
+impl fmt::Display for ScenarioDuration {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let seconds = self.0.as_secs_f64();
         for (unit, scale) in [("d", 86_400.0), ("h", 3600.0), ("m", 60.0)] {
@@ -85,14 +85,14 @@ impl fmt::Display for Span {
     }
 }
 
-impl<'de> Deserialize<'de> for Span {
+impl<'de> Deserialize<'de> for ScenarioDuration {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = String::deserialize(deserializer)?;
         Self::parse(&text).map_err(de::Error::custom)
     }
 }
 
-impl Serialize for Span {
+impl Serialize for ScenarioDuration {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(self)
     }
@@ -101,27 +101,27 @@ impl Serialize for Span {
 /// A plain number, such as tasks per job.
 #[derive(Debug, Clone, Copy, PartialEq, PartialOrd, Deserialize)]
 #[serde(transparent)]
-pub struct Number(pub f64);
+pub struct ScenarioNumber(pub f64);
 
-impl fmt::Display for Number {
+impl fmt::Display for ScenarioNumber {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
     }
 }
 
 /// A quantity that a [`Distribution`] can sample.
-pub trait Amount: Copy + PartialOrd + fmt::Display {
+pub trait DistributionValue: Copy + PartialOrd + fmt::Display {
     /// The value in seconds for a duration, otherwise the number itself.
     fn value(self) -> f64;
 }
 
-impl Amount for Span {
+impl DistributionValue for ScenarioDuration {
     fn value(self) -> f64 {
         self.0.as_secs_f64()
     }
 }
 
-impl Amount for Number {
+impl DistributionValue for ScenarioNumber {
     fn value(self) -> f64 {
         self.0
     }
@@ -156,7 +156,7 @@ pub enum Distribution<T> {
     Quantiles(Vec<(f64, T)>),
 }
 
-impl<T: Amount> Distribution<T> {
+impl<T: DistributionValue> Distribution<T> {
     /// Draws one amount.
     pub(super) fn draw(&self, rng: &mut Rng) -> f64 {
         match self {
@@ -217,7 +217,7 @@ impl<T: Amount> Distribution<T> {
     }
 }
 
-fn check_table<T: Amount>(table: &[(f64, T)]) -> Result<(), DistributionError> {
+fn check_table<T: DistributionValue>(table: &[(f64, T)]) -> Result<(), DistributionError> {
     let Some((_, last)) = table.last() else {
         return Err(DistributionError::EmptyTable);
     };
@@ -244,7 +244,7 @@ fn check_table<T: Amount>(table: &[(f64, T)]) -> Result<(), DistributionError> {
     Ok(())
 }
 
-fn quantile<T: Amount>(table: &[(f64, T)], part: f64) -> f64 {
+fn quantile<T: DistributionValue>(table: &[(f64, T)], part: f64) -> f64 {
     let mut before: Option<(f64, f64)> = None;
     for (upper, value) in table {
         let value = value.value();
@@ -273,7 +273,7 @@ mod tests {
     use super::*;
     use crate::rng;
 
-    fn sorted(distribution: &Distribution<Number>) -> Vec<f64> {
+    fn sorted(distribution: &Distribution<ScenarioNumber>) -> Vec<f64> {
         let mut rng = rng::stream(1, "amounts");
         let mut drawn: Vec<f64> = (0..20_001).map(|_| distribution.draw(&mut rng)).collect();
         drawn.sort_by(f64::total_cmp);
@@ -286,32 +286,38 @@ mod tests {
 
     #[test]
     fn times_are_numbers_with_a_unit() {
-        let parse = |text| Span::parse(text).map(|span| span.0);
+        let parse = |text| ScenarioDuration::parse(text).map(|span| span.0);
         assert_eq!(parse("500ms"), Ok(Duration::from_millis(500)));
         assert_eq!(parse("1.5h"), Ok(Duration::from_secs(5400)));
         for wrong in ["", "10", "s", "-3s", "1e3s", "10 weeks", "9999999d"] {
             assert!(parse(wrong).is_err(), "{wrong}");
         }
-        assert_eq!(Span(Duration::from_secs(7200)).to_string(), "2h");
-        assert_eq!(Span(Duration::from_millis(1500)).to_string(), "1.5s");
+        assert_eq!(
+            ScenarioDuration(Duration::from_secs(7200)).to_string(),
+            "2h"
+        );
+        assert_eq!(
+            ScenarioDuration(Duration::from_millis(1500)).to_string(),
+            "1.5s"
+        );
     }
 
     #[test]
-    fn what_is_drawn_has_the_shape_that_was_asked_for() {
-        let exponential = sorted(&Distribution::Exponential(Number(100.0)));
+    fn samples_follow_the_distribution() {
+        let exponential = sorted(&Distribution::Exponential(ScenarioNumber(100.0)));
         close(exponential.iter().sum::<f64>() / 20_001.0, 100.0);
         close(exponential[10_000], 100.0 * std::f64::consts::LN_2);
 
         let pareto = sorted(&Distribution::Pareto {
-            minimum: Number(2.0),
+            minimum: ScenarioNumber(2.0),
             index: 1.5,
-            maximum: Some(Number(50.0)),
+            maximum: Some(ScenarioNumber(50.0)),
         });
         close(pareto[10_000], 2.0 * 2.0_f64.powf(1.0 / 1.5));
         assert!(pareto[0] >= 2.0 && pareto[20_000] <= 50.0);
 
         let lognormal = sorted(&Distribution::Lognormal {
-            median: Number(60.0),
+            median: ScenarioNumber(60.0),
             sigma: 1.0,
         });
         close(lognormal[10_000], 60.0);
@@ -321,9 +327,9 @@ mod tests {
     #[test]
     fn a_quantile_table_keeps_its_spike_and_its_tail() {
         let table = vec![
-            (0.876, Number(1.0)),
-            (0.95, Number(61.0)),
-            (0.99, Number(646.0)),
+            (0.876, ScenarioNumber(1.0)),
+            (0.95, ScenarioNumber(61.0)),
+            (0.99, ScenarioNumber(646.0)),
         ];
         let drawn = sorted(&Distribution::Quantiles(table));
         close(drawn[17_500], 1.0);
@@ -332,21 +338,26 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_refused_with_both_values() {
+    fn invalid_parameters_are_rejected_with_both_values() {
         let pareto = Distribution::Pareto {
-            minimum: Number(5.0),
+            minimum: ScenarioNumber(5.0),
             index: 1.0,
-            maximum: Some(Number(2.0)),
+            maximum: Some(ScenarioNumber(2.0)),
         };
         let error = pareto.check().unwrap_err().to_string();
         assert!(error.contains("maximum 2") && error.contains("minimum 5"));
-        let table = Distribution::Quantiles(vec![(0.5, Number(9.0)), (0.9, Number(3.0))]);
+        let table =
+            Distribution::Quantiles(vec![(0.5, ScenarioNumber(9.0)), (0.9, ScenarioNumber(3.0))]);
         let error = table.check().unwrap_err().to_string();
         assert!(
             error.contains("[0.5, 9]") && error.contains("[0.9, 3]"),
             "{error}"
         );
-        assert!(Distribution::Fixed(Number(0.0)).check().is_err());
-        assert!(Distribution::Exponential(Number(f64::NAN)).check().is_err());
+        assert!(Distribution::Fixed(ScenarioNumber(0.0)).check().is_err());
+        assert!(
+            Distribution::Exponential(ScenarioNumber(f64::NAN))
+                .check()
+                .is_err()
+        );
     }
 }

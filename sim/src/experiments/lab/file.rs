@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use allotment_types::{Resources, Role};
 use serde::Deserialize;
 
-use super::amount::{Distribution, Number, Span};
+use super::amount::{Distribution, ScenarioDuration, ScenarioNumber};
 use super::workload;
 use super::workload::{Preset, TracedJob};
 
@@ -22,14 +22,14 @@ pub struct LabScenario {
     #[serde(default = "one")]
     pub seed: u64,
     /// How long jobs arrive.
-    pub time: Span,
+    pub time: ScenarioDuration,
     /// How long the run may continue afterwards for jobs to finish. Defaults to twice `time`.
-    pub patience: Option<Span>,
+    pub patience: Option<ScenarioDuration>,
     /// The interval at which the cluster is sampled. Defaults to a 200th of `time`.
-    pub sample: Option<Span>,
+    pub sample: Option<ScenarioDuration>,
     /// The interval at which frameworks are checked for waiting although there is room. Disabled by
     /// default.
-    pub starvation_sample: Option<Span>,
+    pub starvation_sample: Option<ScenarioDuration>,
     /// The name of the allocation module.
     #[serde(default = "drf")]
     pub allocator: String,
@@ -37,9 +37,9 @@ pub struct LabScenario {
     #[serde(default)]
     pub allocator_config: serde_json::Value,
     /// The offer timeout. Defaults to the master's default.
-    pub offer_timeout: Option<Span>,
+    pub offer_timeout: Option<ScenarioDuration>,
     /// The machines.
-    pub agents: Vec<AgentGroup>,
+    pub agents: Vec<ScenarioAgentGroup>,
     /// Roles with non-default settings.
     #[serde(default)]
     pub roles: Vec<RoleSettings>,
@@ -50,7 +50,7 @@ pub struct LabScenario {
 /// Machines of one kind.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct AgentGroup {
+pub struct ScenarioAgentGroup {
     /// The number of machines.
     #[serde(default = "one_machine")]
     pub count: usize,
@@ -79,7 +79,7 @@ pub struct RoleSettings {
 /// How a framework responds to offers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Policy {
+pub enum OfferPolicy {
     /// Uses what fits its tasks and declines the rest.
     Greedy,
     /// Accepts only offers of a minimum size.
@@ -106,19 +106,19 @@ pub struct FrameworkGroup {
     pub role: Option<String>,
     /// How the frameworks respond to offers.
     #[serde(default = "greedy")]
-    pub policy: Policy,
+    pub policy: OfferPolicy,
     /// Picky: the minimum resources that an offer must contain.
     #[serde(default, deserialize_with = "some_resources")]
     pub at_least: Option<Resources>,
     /// Bursty: the duration of a burst.
-    pub burst: Option<Span>,
+    pub burst: Option<ScenarioDuration>,
     /// Bursty: the duration of the pause after a burst.
-    pub pause: Option<Span>,
+    pub pause: Option<ScenarioDuration>,
     /// Idle: holds offers until the master rescinds them, instead of declining them.
     #[serde(default)]
     pub holds_offers: bool,
     /// How long declined resources are filtered. Defaults to Mesos' 5 s.
-    pub refuse_for: Option<Span>,
+    pub refuse_for: Option<ScenarioDuration>,
     /// A predefined workload.
     pub workload: Option<Preset>,
     /// A file of jobs: CSV with the columns `submit_s,tasks,duration_s,cpus,mem_mib`.
@@ -127,11 +127,11 @@ pub struct FrameworkGroup {
     #[serde(default, deserialize_with = "some_resources")]
     pub task: Option<Resources>,
     /// The time between two jobs of one framework.
-    pub arrivals: Option<Distribution<Span>>,
+    pub arrivals: Option<Distribution<ScenarioDuration>>,
     /// Tasks per job.
-    pub tasks: Option<Distribution<Number>>,
+    pub tasks: Option<Distribution<ScenarioNumber>>,
     /// How long a task runs.
-    pub duration: Option<Distribution<Span>>,
+    pub duration: Option<Distribution<ScenarioDuration>>,
     /// The jobs of `trace`, once it has been read.
     #[serde(skip)]
     pub traced: Vec<TracedJob>,
@@ -144,18 +144,18 @@ pub enum ScenarioError {
     #[error("{0}")]
     Syntax(String),
     /// The file parses but is inconsistent.
-    #[error("{place}: {problem}")]
-    Nonsense {
+    #[error("{location}: {problem}")]
+    Invalid {
         /// The part of the scenario that is invalid.
-        place: String,
+        location: String,
         /// The problem, with both sides of the comparison.
         problem: String,
     },
 }
 
-fn nonsense(place: impl Into<String>, problem: impl Into<String>) -> ScenarioError {
-    ScenarioError::Nonsense {
-        place: place.into(),
+fn invalid(location: impl Into<String>, problem: impl Into<String>) -> ScenarioError {
+    ScenarioError::Invalid {
+        location: location.into(),
         problem: problem.into(),
     }
 }
@@ -173,10 +173,10 @@ impl LabScenario {
             toml::from_str(text).map_err(|error| ScenarioError::Syntax(error.to_string()))?;
         for group in &mut scenario.frameworks {
             if let Some(path) = &group.trace {
-                let place = format!("trace {path:?} of framework {:?}", group.name);
-                let text = read(path).map_err(|error| nonsense(&place, error.to_string()))?;
+                let location = format!("trace {path:?} of framework {:?}", group.name);
+                let text = read(path).map_err(|error| invalid(&location, error.to_string()))?;
                 group.traced = workload::parse_trace(&text)
-                    .map_err(|error| nonsense(&place, error.to_string()))?;
+                    .map_err(|error| invalid(&location, error.to_string()))?;
             }
         }
         scenario.validate()?;
@@ -200,16 +200,16 @@ impl LabScenario {
 
     fn validate(&self) -> Result<(), ScenarioError> {
         if self.time.0.is_zero() {
-            return Err(nonsense("time", "0s leaves no time for a job to arrive"));
+            return Err(invalid("time", "0s leaves no time for a job to arrive"));
         }
         if let Some(sample) = self.sample {
             if sample > self.time {
                 let problem = format!("{sample} must not exceed time {}", self.time);
-                return Err(nonsense("sample", problem));
+                return Err(invalid("sample", problem));
             }
             if sample.0 < self.time.0 / 100_000 {
                 let problem = format!("{sample} is less than a 100,000th of time {}", self.time);
-                return Err(nonsense("sample", problem));
+                return Err(invalid("sample", problem));
             }
         }
         bounded("agents", self.n_agents(), AGENTS_MAX)?;
@@ -217,17 +217,17 @@ impl LabScenario {
         for (i, group) in self.agents.iter().enumerate() {
             if group.resources.cpus().is_zero() && group.resources.mem().is_zero() {
                 let problem = format!("{} has neither cpus nor mem", group.resources);
-                return Err(nonsense(format!("agents group {}", i + 1), problem));
+                return Err(invalid(format!("agents group {}", i + 1), problem));
             }
         }
         self.validate_roles()?;
         let mut names = BTreeSet::new();
         for group in &self.frameworks {
-            let place = format!("framework {:?}", group.name);
+            let location = format!("framework {:?}", group.name);
             if !names.insert(&group.name) {
-                return Err(nonsense(place, "two groups have this name"));
+                return Err(invalid(location, "two groups have this name"));
             }
-            group.validate(self).map_err(|p| nonsense(place, p))?;
+            group.validate(self).map_err(|p| invalid(location, p))?;
         }
         Ok(())
     }
@@ -235,23 +235,23 @@ impl LabScenario {
     fn validate_roles(&self) -> Result<(), ScenarioError> {
         let mut names = BTreeSet::new();
         for role in &self.roles {
-            let place = format!("role {:?}", role.name);
-            Role::parse(&role.name).map_err(|error| nonsense(&place, error.to_string()))?;
+            let location = format!("role {:?}", role.name);
+            Role::parse(&role.name).map_err(|error| invalid(&location, error.to_string()))?;
             if !names.insert(&role.name) {
-                return Err(nonsense(place, "is set twice"));
+                return Err(invalid(location, "is set twice"));
             }
             if !(0.001..=1_000_000.0).contains(&role.weight) {
                 let problem = format!("weight {} must be between 0.001 and 1000000", role.weight);
-                return Err(nonsense(place, problem));
+                return Err(invalid(location, problem));
             }
             if let (Some(limit), Some(guarantee)) = (&role.limit, &role.guarantee) {
-                for (name, promised) in guarantee.scalars() {
-                    let most = limit.scalar(name);
-                    if limit.scalars().any(|(n, _)| n == name) && promised > most {
+                for (name, guaranteed) in guarantee.scalars() {
+                    let max = limit.scalar(name);
+                    if limit.scalars().any(|(n, _)| n == name) && guaranteed > max {
                         let problem = format!(
-                            "guarantee {name}:{promised} must not exceed limit {name}:{most}"
+                            "guarantee {name}:{guaranteed} must not exceed limit {name}:{max}"
                         );
-                        return Err(nonsense(place, problem));
+                        return Err(invalid(location, problem));
                     }
                 }
             }
@@ -260,15 +260,12 @@ impl LabScenario {
     }
 }
 
-fn bounded(what: &str, count: usize, most: usize) -> Result<(), ScenarioError> {
+fn bounded(what: &str, count: usize, max: usize) -> Result<(), ScenarioError> {
     if count == 0 {
-        return Err(nonsense(what, "there must be at least one"));
+        return Err(invalid(what, "there must be at least one"));
     }
-    if count > most {
-        return Err(nonsense(
-            what,
-            format!("{count} exceeds the limit of {most}"),
-        ));
+    if count > max {
+        return Err(invalid(what, format!("{count} exceeds the limit of {max}")));
     }
     Ok(())
 }
@@ -289,12 +286,12 @@ impl FrameworkGroup {
         ];
         let named: Vec<_> = sources
             .iter()
-            .filter(|(_, there)| *there)
+            .filter(|(_, is_set)| *is_set)
             .map(|(name, _)| *name)
             .collect();
         match (self.policy, named.as_slice()) {
-            (Policy::Idle, []) | (_, [_]) => {}
-            (Policy::Idle, [..]) => {
+            (OfferPolicy::Idle, []) | (_, [_]) => {}
+            (OfferPolicy::Idle, [..]) => {
                 return Err(format!(
                     "policy \"idle\" takes no load, but {} is set",
                     named.join(" and ")
@@ -324,8 +321,8 @@ impl FrameworkGroup {
     }
 
     fn validate_policy(&self) -> Result<(), String> {
-        let only = |key: &str, there: bool, policy: Policy, name: &str| {
-            if there && self.policy != policy {
+        let only = |key: &str, is_set: bool, policy: OfferPolicy, name: &str| {
+            if is_set && self.policy != policy {
                 Err(format!(
                     "{key} belongs to policy {name:?}, but the policy is {:?}",
                     format!("{:?}", self.policy).to_lowercase()
@@ -334,19 +331,24 @@ impl FrameworkGroup {
                 Ok(())
             }
         };
-        only("at_least", self.at_least.is_some(), Policy::Picky, "picky")?;
-        only("burst", self.burst.is_some(), Policy::Bursty, "bursty")?;
-        only("pause", self.pause.is_some(), Policy::Bursty, "bursty")?;
-        only("holds_offers", self.holds_offers, Policy::Idle, "idle")?;
+        only(
+            "at_least",
+            self.at_least.is_some(),
+            OfferPolicy::Picky,
+            "picky",
+        )?;
+        only("burst", self.burst.is_some(), OfferPolicy::Bursty, "bursty")?;
+        only("pause", self.pause.is_some(), OfferPolicy::Bursty, "bursty")?;
+        only("holds_offers", self.holds_offers, OfferPolicy::Idle, "idle")?;
         match self.policy {
-            Policy::Picky if self.at_least.is_none() => {
+            OfferPolicy::Picky if self.at_least.is_none() => {
                 Err("policy \"picky\" requires at_least, as in \"cpus:4;mem:8192\"".to_owned())
             }
-            Policy::Bursty => match (self.burst, self.pause) {
+            OfferPolicy::Bursty => match (self.burst, self.pause) {
                 (Some(burst), Some(_)) if !burst.0.is_zero() => Ok(()),
                 _ => Err("policy \"bursty\" requires burst (above 0s) and pause".to_owned()),
             },
-            Policy::Greedy | Policy::Picky | Policy::Idle => Ok(()),
+            OfferPolicy::Greedy | OfferPolicy::Picky | OfferPolicy::Idle => Ok(()),
         }
     }
 
@@ -357,7 +359,7 @@ impl FrameworkGroup {
                 ("duration", self.duration.is_some()),
                 ("task", self.task.is_some()),
             ];
-            return match parts.iter().find(|(_, there)| *there) {
+            return match parts.iter().find(|(_, is_set)| *is_set) {
                 Some((key, _)) => Err(format!("{key} requires arrivals, which is not set")),
                 None => Ok(()),
             };
@@ -420,6 +422,6 @@ fn drf() -> String {
     "drf".to_owned()
 }
 
-fn greedy() -> Policy {
-    Policy::Greedy
+fn greedy() -> OfferPolicy {
+    OfferPolicy::Greedy
 }

@@ -7,15 +7,15 @@ use allotment_types::Timestamp;
 use serde_json::{Value, json};
 
 use super::file::LabScenario;
-use super::tenant::Tenant;
+use super::tenant::ScenarioTenant;
 use super::workload;
-use super::workload::Workload;
-use crate::actors::batch::Batch;
+use super::workload::ScenarioWorkload;
+use crate::actors::batch::BatchActor;
 use crate::actors::framework::FrameworkActor;
 use crate::faults::injected_bug::InjectedBug;
-use crate::module::Module;
+use crate::module::AllocatorSetup;
 use crate::trace::TraceDepth;
-use crate::world::{Seat, Setup, World};
+use crate::world::{FrameworkSlot, SimWorld, WorldSetup};
 
 /// Demand that exceeds the capacity, in tasks of one core and one minute.
 const CROWD: &str = r#"
@@ -37,22 +37,23 @@ fn jobs_launched(after: Duration, settings: &Value) -> u64 {
     let scenario = scenario.expect("it is a scenario");
     let group = &scenario.frameworks[0];
     let end = Timestamp::ZERO + scenario.time.0;
-    let load = Workload::new(group, workload::stream(1, "crowd", 1), end);
-    let crowd = Tenant::new("crowd".to_owned(), group, load);
-    let batch = Batch::with_one_job(1, Timestamp::from_secs(300), 8000);
-    let seats = [
+    let load = ScenarioWorkload::new(group, workload::stream(1, "crowd", 1), end);
+    let crowd = ScenarioTenant::new("crowd".to_owned(), group, load);
+    let batch = BatchActor::with_one_job(1, Timestamp::from_secs(300), 8000);
+    let slots = [
         ("crowd", FrameworkActor::Tenant(Box::new(crowd))),
         ("batch", FrameworkActor::Batch(Box::new(batch))),
     ];
-    let seats = seats.map(|(name, actor)| Seat::own_role(name, actor).expect("it is a role"));
+    let slots =
+        slots.map(|(name, actor)| FrameworkSlot::own_role(name, actor).expect("it is a role"));
     let agents = &scenario.agents[0];
-    let mut world = World::new(Setup {
+    let mut world = SimWorld::new(WorldSetup {
         seed: 1,
         masters: 1,
         election_timeout: Duration::from_secs(12),
         machines: vec![agents.resources.clone(); agents.count],
-        frameworks: seats.into(),
-        module: Module::new("drf", settings, Vec::new()).expect("it is a module"),
+        frameworks: slots.into(),
+        module: AllocatorSetup::new("drf", settings, Vec::new()).expect("it is a module"),
         offer_timeout: None,
         delay: (Duration::from_micros(200), Duration::from_millis(2)),
         trace: TraceDepth::None,

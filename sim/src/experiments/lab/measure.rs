@@ -5,58 +5,59 @@ use allotment_types::{Resources, Role, Timestamp};
 
 use super::file::LabScenario;
 use super::report::{
-    Fairness, GroupReport, LabReport, Moment, Percentiles, ResourceReport, RoleReport,
+    ClusterSample, Fairness, GroupReport, LabReport, Percentiles, ResourceReport,
+    ScenarioRoleReport,
 };
-use super::starved::Starved;
-use super::tenant::Tenant;
-use crate::world::World;
+use super::starved::StarvationTracker;
+use super::tenant::ScenarioTenant;
+use crate::world::SimWorld;
 
 /// The accumulated statistics of one role.
 #[derive(Debug)]
-struct RoleSum {
+struct RoleStats {
     role: Role,
     weight: f64,
-    share: Mean,
-    share_while_waiting: Mean,
-    offered_unused: Mean,
+    share: RunningStats,
+    share_while_waiting: RunningStats,
+    offered_unused: RunningStats,
 }
 
 /// The statistics accumulated so far.
 #[derive(Debug)]
-pub(super) struct Measure<'a> {
+pub(super) struct ExperimentStats<'a> {
     scenario: &'a LabScenario,
     /// The group index of each framework.
     groups: Vec<usize>,
     /// The role index of each group.
     group_roles: Vec<usize>,
-    roles: Vec<RoleSum>,
+    roles: Vec<RoleStats>,
     total: Resources,
-    cpus: Use,
-    mem: Use,
-    roles_jain: Mean,
-    frameworks_jain: Mean,
-    moments: Vec<Moment>,
+    cpus: UtilizationStats,
+    mem: UtilizationStats,
+    roles_jain: RunningStats,
+    frameworks_jain: RunningStats,
+    moments: Vec<ClusterSample>,
 }
 
-impl<'a> Measure<'a> {
+impl<'a> ExperimentStats<'a> {
     /// `groups` holds the group index of each of the world's frameworks, in order.
     pub(super) fn new(scenario: &'a LabScenario, groups: Vec<usize>) -> Self {
-        let mut roles: Vec<RoleSum> = Vec::new();
+        let mut roles: Vec<RoleStats> = Vec::new();
         let mut group_roles = Vec::new();
         for group in &scenario.frameworks {
             let Ok(role) = Role::parse(group.role()) else {
                 continue;
             };
-            let place = roles.iter().position(|sum| sum.role == role);
-            group_roles.push(place.unwrap_or(roles.len()));
-            if place.is_none() {
+            let index = roles.iter().position(|sum| sum.role == role);
+            group_roles.push(index.unwrap_or(roles.len()));
+            if index.is_none() {
                 let settings = scenario.roles.iter().find(|r| r.name == role.as_str());
-                roles.push(RoleSum {
+                roles.push(RoleStats {
                     role,
                     weight: settings.map_or(1.0, |settings| settings.weight),
-                    share: Mean::default(),
-                    share_while_waiting: Mean::default(),
-                    offered_unused: Mean::default(),
+                    share: RunningStats::default(),
+                    share_while_waiting: RunningStats::default(),
+                    offered_unused: RunningStats::default(),
                 });
             }
         }
@@ -72,10 +73,10 @@ impl<'a> Measure<'a> {
             group_roles,
             roles,
             total,
-            cpus: Use::default(),
-            mem: Use::default(),
-            roles_jain: Mean::default(),
-            frameworks_jain: Mean::default(),
+            cpus: UtilizationStats::default(),
+            mem: UtilizationStats::default(),
+            roles_jain: RunningStats::default(),
+            frameworks_jain: RunningStats::default(),
             moments: Vec::new(),
         }
     }
@@ -85,7 +86,7 @@ impl<'a> Measure<'a> {
     }
 
     /// Samples the current state of the cluster.
-    pub(super) fn look(&mut self, world: &World) {
+    pub(super) fn sample(&mut self, world: &SimWorld) {
         let mut used = vec![Resources::EMPTY; self.roles.len()];
         let mut waiting = vec![0; self.roles.len()];
         // Per role, the shares of its waiting frameworks.
@@ -102,7 +103,7 @@ impl<'a> Measure<'a> {
         }
         let all: Resources = used.iter().fold(Resources::EMPTY, |sum, r| sum.plus(r));
         let waiting_all = waiting.iter().sum();
-        let moment = Moment {
+        let moment = ClusterSample {
             at: world.now().as_secs_f64(),
             cpus: part(all.cpus().as_f64(), self.total.cpus().as_f64()),
             mem: part(all.mem().as_f64(), self.total.mem().as_f64()),
@@ -115,9 +116,9 @@ impl<'a> Measure<'a> {
                 .collect(),
         };
         if world.now() <= Timestamp::ZERO + self.scenario.time.0 {
-            self.cpus.look(moment.cpus, waiting_all > 0);
-            self.mem.look(moment.mem, waiting_all > 0);
-            self.look_at_roles(world.allocator(), &used, &waiting);
+            self.cpus.sample(moment.cpus, waiting_all > 0);
+            self.mem.sample(moment.mem, waiting_all > 0);
+            self.sample_roles(world.allocator(), &used, &waiting);
             let several = shares.iter().filter(|shares| shares.len() > 1);
             for index in several.filter_map(|shares| jain(shares)) {
                 self.frameworks_jain.add(index);
@@ -126,8 +127,8 @@ impl<'a> Measure<'a> {
         self.moments.push(moment);
     }
 
-    fn look_at_roles(&mut self, allocator: &dyn Allocator, used: &[Resources], waiting: &[usize]) {
-        let mut rivals = Vec::new();
+    fn sample_roles(&mut self, allocator: &dyn Allocator, used: &[Resources], waiting: &[usize]) {
+        let mut contending_shares = Vec::new();
         for ((sum, used), waiting) in self.roles.iter_mut().zip(used).zip(waiting) {
             let share = dominant(used, &self.total);
             sum.share.add(share);
@@ -135,23 +136,28 @@ impl<'a> Measure<'a> {
             sum.offered_unused.add((held - share).max(0.0));
             if *waiting > 0 {
                 sum.share_while_waiting.add(share);
-                rivals.push(share / sum.weight);
+                contending_shares.push(share / sum.weight);
             }
         }
-        if rivals.len() > 1
-            && let Some(index) = jain(&rivals)
+        if contending_shares.len() > 1
+            && let Some(index) = jain(&contending_shares)
         {
             self.roles_jain.add(index);
         }
     }
 
     /// Builds the final report.
-    pub(super) fn report(self, seed: u64, world: &World, starved: &Starved) -> LabReport {
+    pub(super) fn report(
+        self,
+        seed: u64,
+        world: &SimWorld,
+        starved: &StarvationTracker,
+    ) -> LabReport {
         let now = world.now();
         let groups = self.scenario.frameworks.iter().enumerate();
         let groups = groups.map(|(g, group)| {
             let tenants = world.tenants().zip(&self.groups);
-            let tenants: Vec<&Tenant> = tenants
+            let tenants: Vec<&ScenarioTenant> = tenants
                 .filter(|(_, of)| **of == g)
                 .map(|(tenant, _)| tenant)
                 .collect();
@@ -182,12 +188,12 @@ impl<'a> Measure<'a> {
                 longest_starved: longest_starved.map(|longest| longest.as_secs_f64()),
             }
         });
-        let roles = self.roles.iter().map(|sum| RoleReport {
+        let roles = self.roles.iter().map(|sum| ScenarioRoleReport {
             name: sum.role.to_string(),
             weight: sum.weight,
             share_mean: sum.share.mean().unwrap_or(0.0),
             share_while_waiting: sum.share_while_waiting.mean(),
-            share_peak: sum.share.most,
+            share_peak: sum.share.max,
             offered_unused: sum.offered_unused.mean().unwrap_or(0.0),
         });
         LabReport {
@@ -203,9 +209,9 @@ impl<'a> Measure<'a> {
             roles: roles.collect(),
             fairness: Fairness {
                 roles_mean: self.roles_jain.mean(),
-                roles_least: self.roles_jain.least,
+                roles_least: self.roles_jain.min,
                 frameworks_mean: self.frameworks_jain.mean(),
-                frameworks_least: self.frameworks_jain.least,
+                frameworks_least: self.frameworks_jain.min,
             },
             moments: self.moments,
         }
@@ -214,15 +220,15 @@ impl<'a> Measure<'a> {
 
 /// The utilization statistics of one resource.
 #[derive(Debug, Default)]
-struct Use {
-    all: Mean,
-    while_waiting: Mean,
+struct UtilizationStats {
+    all: RunningStats,
+    while_waiting: RunningStats,
 }
 
-impl Use {
-    fn look(&mut self, part: f64, somebody_waits: bool) {
+impl UtilizationStats {
+    fn sample(&mut self, part: f64, has_waiting_tasks: bool) {
         self.all.add(part);
-        if somebody_waits {
+        if has_waiting_tasks {
             self.while_waiting.add(part);
         }
     }
@@ -232,25 +238,25 @@ impl Use {
             resource: resource.to_owned(),
             mean: self.all.mean().unwrap_or(0.0),
             mean_while_waiting: self.while_waiting.mean().unwrap_or(0.0),
-            peak: self.all.most,
+            peak: self.all.max,
         }
     }
 }
 
 #[derive(Debug, Default)]
-struct Mean {
+struct RunningStats {
     sum: f64,
     n: f64,
-    least: Option<f64>,
-    most: f64,
+    min: Option<f64>,
+    max: f64,
 }
 
-impl Mean {
+impl RunningStats {
     fn add(&mut self, value: f64) {
         self.sum += value;
         self.n += 1.0;
-        self.least = Some(self.least.map_or(value, |least| least.min(value)));
-        self.most = self.most.max(value);
+        self.min = Some(self.min.map_or(value, |least| least.min(value)));
+        self.max = self.max.max(value);
     }
 
     fn mean(&self) -> Option<f64> {

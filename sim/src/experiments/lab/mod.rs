@@ -29,26 +29,29 @@ use allotment_types::{Role, Timestamp};
 use crate::actors::framework::FrameworkActor;
 use crate::error::SimulationError;
 use crate::faults::injected_bug::InjectedBug;
-use crate::module::{Module, RoleSetting, amounts};
+use crate::module::{AllocatorSetup, RoleSetting, amounts};
 use crate::trace::TraceDepth;
-use crate::world::{FAILOVER_TIMEOUT, Seat, Setup, World};
+use crate::world::{FAILOVER_TIMEOUT, FrameworkSlot, SimWorld, WorldSetup};
 
-pub use amount::{Distribution, Number, Span};
-pub use file::{AgentGroup, FrameworkGroup, LabScenario, Policy, RoleSettings, ScenarioError};
-pub use parts::{SizeReport, compare_with_parts};
-pub use report::{
-    Fairness, GroupReport, LabReport, Moment, Percentiles, ResourceReport, RoleReport,
+pub use amount::{Distribution, ScenarioDuration, ScenarioNumber};
+pub use file::{
+    FrameworkGroup, LabScenario, OfferPolicy, RoleSettings, ScenarioAgentGroup, ScenarioError,
 };
-pub(crate) use tenant::Tenant;
+pub use parts::{SizeReport, compare_with_partitions};
+pub use report::{
+    ClusterSample, Fairness, GroupReport, LabReport, Percentiles, ResourceReport,
+    ScenarioRoleReport,
+};
+pub(crate) use tenant::ScenarioTenant;
 pub use workload::{Preset, TracedJob};
 
-use measure::Measure;
-use starved::Starved;
-use workload::Workload;
+use measure::ExperimentStats;
+use starved::StarvationTracker;
+use workload::ScenarioWorkload;
 
 /// The progress of an experiment.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Progress {
+pub struct ScenarioProgress {
     /// The virtual time.
     pub now: Timestamp,
     /// When jobs stop arriving.
@@ -63,9 +66,9 @@ pub struct Progress {
 pub fn run(
     scenario: &LabScenario,
     seed: u64,
-    told: impl FnMut(Progress),
+    on_progress: impl FnMut(ScenarioProgress),
 ) -> Result<LabReport, SimulationError> {
-    let (world, measure, starved) = play(scenario, seed, told)?;
+    let (world, measure, starved) = run_to_end(scenario, seed, on_progress)?;
     Ok(measure.report(seed, &world, &starved))
 }
 
@@ -94,23 +97,24 @@ pub fn run_in_memory(
 }
 
 /// Runs a scenario to its end.
-fn play(
+fn run_to_end(
     scenario: &LabScenario,
     seed: u64,
-    mut told: impl FnMut(Progress),
-) -> Result<(World, Measure<'_>, Starved), SimulationError> {
+    mut on_progress: impl FnMut(ScenarioProgress),
+) -> Result<(SimWorld, ExperimentStats<'_>, StarvationTracker), SimulationError> {
     let module = module(scenario)?;
     let end = Timestamp::ZERO + scenario.time.0;
-    let mut seats = Vec::new();
+    let mut slots = Vec::new();
     let mut groups = Vec::new();
     for (g, group) in scenario.frameworks.iter().enumerate() {
         let role = Role::parse(group.role())?;
         for number in group.first..group.first + group.count {
             let name = format!("{}-{number}", group.name);
-            let load = Workload::new(group, workload::stream(seed, &group.name, number), end);
-            let tenant = Tenant::new(name.clone(), group, load);
+            let load =
+                ScenarioWorkload::new(group, workload::stream(seed, &group.name, number), end);
+            let tenant = ScenarioTenant::new(name.clone(), group, load);
             groups.push(g);
-            seats.push(Seat {
+            slots.push(FrameworkSlot {
                 name,
                 role: role.clone(),
                 suppressed: tenant.starts_suppressed(),
@@ -124,12 +128,12 @@ fn play(
         .agents
         .iter()
         .flat_map(|group| std::iter::repeat_n(group.resources.clone(), group.count));
-    let mut world = World::new(Setup {
+    let mut world = SimWorld::new(WorldSetup {
         masters: 1,
         election_timeout: Duration::from_secs(12),
         seed,
         machines: machines.collect(),
-        frameworks: seats,
+        frameworks: slots,
         module,
         offer_timeout: scenario.offer_timeout.map(|span| span.0),
         delay: (Duration::from_micros(200), Duration::from_millis(2)),
@@ -138,34 +142,34 @@ fn play(
         checked: false,
         real_agents: false,
     })?;
-    let mut measure = Measure::new(scenario, groups);
-    let mut starved = Starved::default();
-    let patience = scenario.patience.map_or(scenario.time.0 * 2, |span| span.0);
+    let mut measure = ExperimentStats::new(scenario, groups);
+    let mut starved = StarvationTracker::default();
+    let drain_timeout = scenario.patience.map_or(scenario.time.0 * 2, |span| span.0);
     let mut at = Timestamp::ZERO;
     loop {
         at = at + scenario.sample();
         if let Some(step) = scenario.starvation_sample {
-            let mut look = world.now() + step.0;
-            while look < at {
-                world.run_until(look)?;
-                starved.look(&world);
-                look = look + step.0;
+            let mut sample_at = world.now() + step.0;
+            while sample_at < at {
+                world.run_until(sample_at)?;
+                starved.sample(&world);
+                sample_at = sample_at + step.0;
             }
         }
         world.run_until(at)?;
-        measure.look(&world);
-        told(Progress {
+        measure.sample(&world);
+        on_progress(ScenarioProgress {
             now: at,
             time: scenario.time.0,
         });
-        let over = at >= end && world.tenants().all(Tenant::is_done);
-        if over || at >= end + patience {
+        let over = at >= end && world.tenants().all(ScenarioTenant::is_done);
+        if over || at >= end + drain_timeout {
             return Ok((world, measure, starved));
         }
     }
 }
 
-fn module(scenario: &LabScenario) -> Result<Module, SimulationError> {
+fn module(scenario: &LabScenario) -> Result<AllocatorSetup, SimulationError> {
     let mut roles = Vec::new();
     for settings in &scenario.roles {
         roles.push(RoleSetting {
@@ -177,7 +181,7 @@ fn module(scenario: &LabScenario) -> Result<Module, SimulationError> {
             },
         });
     }
-    let module = Module::new(
+    let module = AllocatorSetup::new(
         &scenario.allocator,
         &scenario.allocator_config,
         roles.clone(),

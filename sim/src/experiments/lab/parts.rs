@@ -4,8 +4,8 @@
 //! The result is compared with running beside the others on all machines (Mesos, NSDI 2011, section
 //! 6.1).
 
-use super::tenant::JobTimes;
-use super::{LabScenario, Tenant, play};
+use super::tenant::TenantJobTimes;
+use super::{LabScenario, ScenarioTenant, run_to_end};
 use crate::error::SimulationError;
 
 /// The paper's job size classes, by maximum number of tasks.
@@ -29,7 +29,7 @@ pub struct SizeReport {
 ///
 /// # Errors
 /// Fails with a message if the machines cannot be divided evenly, or if the simulation fails.
-pub fn compare_with_parts(
+pub fn compare_with_partitions(
     scenario: &LabScenario,
     seed: u64,
 ) -> Result<Vec<SizeReport>, SimulationError> {
@@ -44,8 +44,8 @@ pub fn compare_with_parts(
     {
         return Err(SimulationError::IndivisibleMachines { parts });
     }
-    let (world, _, _) = play(scenario, seed, |_| {})?;
-    let shared: Vec<Vec<JobTimes>> = world.tenants().map(|t| t.jobs().to_vec()).collect();
+    let (world, _, _) = run_to_end(scenario, seed, |_| {})?;
+    let shared: Vec<Vec<TenantJobTimes>> = world.tenants().map(|t| t.jobs().to_vec()).collect();
     let mut alone = Vec::new();
     for part in 0..parts {
         let mut own = scenario.clone();
@@ -56,24 +56,29 @@ pub fn compare_with_parts(
             group.count = 1;
             group.first = part + 1;
         }
-        let (world, _, _) = play(&own, seed, |_| {})?;
-        alone.extend(world.tenants().map(Tenant::jobs).map(<[JobTimes]>::to_vec));
+        let (world, _, _) = run_to_end(&own, seed, |_| {})?;
+        alone.extend(
+            world
+                .tenants()
+                .map(ScenarioTenant::jobs)
+                .map(<[TenantJobTimes]>::to_vec),
+        );
     }
     let pairs: Vec<(usize, f64, f64)> = alone
         .iter()
         .flatten()
         .zip(shared.iter().flatten())
         .filter_map(|(alone, shared)| {
-            let secs = |job: &JobTimes| Some(job.done?.since(job.submitted).as_secs_f64());
+            let secs = |job: &TenantJobTimes| Some(job.done?.since(job.submitted).as_secs_f64());
             Some((alone.tasks, secs(alone)?, secs(shared)?))
         })
         .collect();
-    let mut least = 0;
+    let mut tasks_min = 0;
     let mut reports = Vec::new();
     for tasks_max in SIZES {
         let of_size = pairs
             .iter()
-            .filter(|(tasks, _, _)| (least..=tasks_max).contains(tasks));
+            .filter(|(tasks, _, _)| (tasks_min..=tasks_max).contains(tasks));
         let (jobs, alone, shared) = of_size.fold((0_usize, 0.0, 0.0), |sum, (_, alone, shared)| {
             (sum.0 + 1, sum.1 + alone, sum.2 + shared)
         });
@@ -84,7 +89,7 @@ pub fn compare_with_parts(
             alone: alone / n,
             shared: shared / n,
         });
-        least = tasks_max.saturating_add(1);
+        tasks_min = tasks_max.saturating_add(1);
     }
     Ok(reports)
 }
@@ -94,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whoever_shares_is_not_worse_off() {
+    fn sharing_is_no_worse_than_partitioning() {
         let scenario = r#"
             time = "10m"
             [[agents]]
@@ -110,7 +115,7 @@ mod tests {
         "#;
         let scenario = LabScenario::parse(scenario, |_| Err("no file".to_owned()));
         let scenario = scenario.expect("it is a scenario");
-        let reports = compare_with_parts(&scenario, 1).expect("it can be divided");
+        let reports = compare_with_partitions(&scenario, 1).expect("it can be divided");
         let (jobs, alone, shared) = reports.iter().fold((0, 0.0, 0.0), |sum, report| {
             let n = u32::try_from(report.jobs).map_or(0.0, f64::from);
             (

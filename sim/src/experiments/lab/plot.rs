@@ -1,7 +1,7 @@
 //! Plots the report: utilisation above, dominant shares per role below.
 
-use super::super::chart::{GAP, LEFT, PANEL, Panel, TOP, WIDTH, heading, key, open};
-use super::report::{LabReport, Moment};
+use super::super::chart::{ChartPanel, GAP, LEFT, PANEL, TOP, WIDTH, heading, legend_entry, open};
+use super::report::{ClusterSample, LabReport};
 
 /// One colour per role. Any further roles share the last colour.
 const COLOURS: [&str; 8] = [
@@ -29,15 +29,15 @@ pub(super) fn svg(report: &LabReport) -> String {
     let x_max = (report.ended_at / scale).max(1e-3);
     let x_step = step(x_max);
 
-    let panel = Panel {
+    let panel = ChartPanel {
         y: TOP,
         x_max,
         y_max: 100.0,
     };
     panel.axes(&mut svg, "in use", unit, (x_step, 25.0));
-    key(&mut svg, WIDTH - 200.0, TOP - 22.0, CPUS, "cpus");
-    key(&mut svg, WIDTH - 110.0, TOP - 22.0, MEM, "mem");
-    let mut line = |colour, of: fn(&Moment) -> f64| {
+    legend_entry(&mut svg, WIDTH - 200.0, TOP - 22.0, CPUS, "cpus");
+    legend_entry(&mut svg, WIDTH - 110.0, TOP - 22.0, MEM, "mem");
+    let mut line = |colour, of: fn(&ClusterSample) -> f64| {
         let points = report.moments.iter();
         panel.line(
             &mut svg,
@@ -59,7 +59,7 @@ fn shares(svg: &mut String, report: &LabReport, (unit, scale): (&str, f64), x: (
     // Twenty roles have a twentieth each: on a scale up to 100 they would all lie on the axis.
     let y_max = SCALES.into_iter().find(|scale| *scale >= peak);
     let y_max = y_max.unwrap_or(100.0);
-    let panel = Panel {
+    let panel = ChartPanel {
         y: TOP + PANEL + GAP,
         x_max: x.0,
         y_max,
@@ -83,7 +83,7 @@ fn shares(svg: &mut String, report: &LabReport, (unit, scale): (&str, f64), x: (
         if left > WIDTH - 90.0 {
             break;
         }
-        key(svg, left, TOP + PANEL + GAP - 22.0, colour, name);
+        legend_entry(svg, left, TOP + PANEL + GAP - 22.0, colour, name);
         left += 90.0;
     }
 }

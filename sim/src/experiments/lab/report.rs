@@ -26,11 +26,11 @@ pub struct LabReport {
     /// The results of each framework group.
     pub groups: Vec<GroupReport>,
     /// The results of each role.
-    pub roles: Vec<RoleReport>,
+    pub roles: Vec<ScenarioRoleReport>,
     /// Fairness among the roles and frameworks with waiting tasks.
     pub fairness: Fairness,
     /// The cluster over time.
-    pub moments: Vec<Moment>,
+    pub moments: Vec<ClusterSample>,
 }
 
 /// The utilisation of one resource while jobs arrived.
@@ -90,7 +90,7 @@ pub struct GroupReport {
 
 /// The results of one role while jobs arrived.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub struct RoleReport {
+pub struct ScenarioRoleReport {
     /// The role's name.
     pub name: String,
     /// The role's weight.
@@ -124,7 +124,7 @@ pub struct Fairness {
 
 /// One sample of the cluster.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub struct Moment {
+pub struct ClusterSample {
     /// The time since the start.
     pub at: f64,
     /// The fraction of all cpus in use.

@@ -9,23 +9,23 @@ use std::time::Duration;
 
 use allotment_types::{AgentId, Resources, Timestamp};
 
-use crate::world::World;
+use crate::world::SimWorld;
 
 /// The starvation observed so far, per framework.
 #[derive(Debug, Default)]
-pub(super) struct Starved {
-    frameworks: Vec<Starving>,
+pub(super) struct StarvationTracker {
+    frameworks: Vec<FrameworkStarvation>,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
-struct Starving {
+struct FrameworkStarvation {
     since: Option<Timestamp>,
     longest: Duration,
 }
 
-impl Starved {
+impl StarvationTracker {
     /// Samples the current state of all frameworks.
-    pub(super) fn look(&mut self, world: &World) {
+    pub(super) fn sample(&mut self, world: &SimWorld) {
         let now = world.now();
         let mut unused: BTreeMap<AgentId, Resources> = world.machines().collect();
         for tenant in world.tenants() {
@@ -36,7 +36,7 @@ impl Starved {
             }
         }
         self.frameworks
-            .resize(world.tenants().count(), Starving::default());
+            .resize(world.tenants().count(), FrameworkStarvation::default());
         for (starving, tenant) in self.frameworks.iter_mut().zip(world.tenants()) {
             let fits = unused.values().any(|left| tenant.would_use(left));
             let since = starving.since.unwrap_or(now);

@@ -10,8 +10,8 @@ use allotment_framework_sdk::{Call, Command, Event, Offer, Task, Update};
 use allotment_proto::mesos::TaskState;
 use allotment_types::{AgentId, OfferId, Resources, TaskId, Timestamp};
 
-use super::file::{FrameworkGroup, Policy};
-use super::workload::Workload;
+use super::file::{FrameworkGroup, OfferPolicy};
+use super::workload::ScenarioWorkload;
 
 /// How many waiting jobs are tried against an offer: enough that a large task at the head does not
 /// block small ones, and few enough to keep offers cheap.
@@ -19,18 +19,18 @@ const JOBS_TRIED: usize = 32;
 
 /// Tasks of one job that wait for an offer.
 #[derive(Debug)]
-struct Waiting {
+struct TenantPendingJob {
     needs: Resources,
     job: usize,
     since: Timestamp,
-    lasts: VecDeque<Duration>,
+    durations: VecDeque<Duration>,
 }
 
 #[derive(Debug)]
-struct Running {
+struct TenantTask {
     agent: AgentId,
     needs: Resources,
-    lasts: Duration,
+    duration: Duration,
     job: usize,
     since: Timestamp,
     up: bool,
@@ -38,7 +38,7 @@ struct Running {
 
 /// The submission and completion times of one job.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct JobTimes {
+pub(super) struct TenantJobTimes {
     pub(super) submitted: Timestamp,
     pub(super) done: Option<Timestamp>,
     pub(super) tasks: usize,
@@ -47,28 +47,28 @@ pub(super) struct JobTimes {
 
 /// One framework.
 #[derive(Debug)]
-pub(crate) struct Tenant {
+pub(crate) struct ScenarioTenant {
     name: String,
-    policy: Policy,
+    policy: OfferPolicy,
     at_least: Resources,
     holds_offers: bool,
     refuse_for: Option<Duration>,
-    workload: Workload,
-    waiting: VecDeque<Waiting>,
+    workload: ScenarioWorkload,
+    waiting: VecDeque<TenantPendingJob>,
     n_waiting: usize,
-    running: BTreeMap<TaskId, Running>,
+    running: BTreeMap<TaskId, TenantTask>,
     /// The resources held by its tasks, from launch to end.
     used: Resources,
     used_on: BTreeMap<AgentId, Resources>,
-    jobs: Vec<JobTimes>,
+    jobs: Vec<TenantJobTimes>,
     /// Seconds from submission to running, one entry per task that ran.
     waits: Vec<f64>,
     suppressed: bool,
     launched: u64,
 }
 
-impl Tenant {
-    pub(super) fn new(name: String, group: &FrameworkGroup, workload: Workload) -> Self {
+impl ScenarioTenant {
+    pub(super) fn new(name: String, group: &FrameworkGroup, workload: ScenarioWorkload) -> Self {
         Self {
             name,
             policy: group.policy,
@@ -83,7 +83,7 @@ impl Tenant {
             used_on: BTreeMap::new(),
             jobs: Vec::new(),
             waits: Vec::new(),
-            suppressed: group.policy != Policy::Idle,
+            suppressed: group.policy != OfferPolicy::Idle,
             launched: 0,
         }
     }
@@ -115,7 +115,7 @@ impl Tenant {
     }
 
     /// The jobs submitted so far.
-    pub(super) fn jobs(&self) -> &[JobTimes] {
+    pub(super) fn jobs(&self) -> &[TenantJobTimes] {
         &self.jobs
     }
 
@@ -141,29 +141,29 @@ impl Tenant {
 
     pub(crate) fn on_tick(&mut self, now: Timestamp) -> Vec<Call> {
         while let Some(job) = self.workload.take_due(now) {
-            self.n_waiting += job.lasts.len();
-            self.waiting.push_back(Waiting {
+            self.n_waiting += job.durations.len();
+            self.waiting.push_back(TenantPendingJob {
                 needs: job.needs,
                 job: self.jobs.len(),
                 since: now,
-                lasts: job.lasts.iter().copied().collect(),
+                durations: job.durations.iter().copied().collect(),
             });
-            self.jobs.push(JobTimes {
+            self.jobs.push(TenantJobTimes {
                 submitted: now,
                 done: None,
-                tasks: job.lasts.len(),
-                left: job.lasts.len(),
+                tasks: job.durations.len(),
+                left: job.durations.len(),
             });
         }
         let mut calls = Vec::new();
-        self.ask(&mut calls);
+        self.revive_or_suppress(&mut calls);
         calls
     }
 
     pub(crate) fn on_event(&mut self, now: Timestamp, event: &Event) -> Vec<Call> {
         let mut calls = Vec::new();
         match event {
-            Event::Offers(offers) if self.policy == Policy::Idle => {
+            Event::Offers(offers) if self.policy == OfferPolicy::Idle => {
                 if !self.holds_offers {
                     let all = offers.iter().map(|offer| offer.id.clone());
                     calls.extend(self.decline(all.collect()));
@@ -178,13 +178,13 @@ impl Tenant {
                     }
                 }
                 // Suppress before declining, so that the declined resources are not offered again.
-                self.ask(&mut calls);
+                self.revive_or_suppress(&mut calls);
                 calls.extend(self.decline(useless));
             }
             Event::Update(update) => {
                 self.on_update(now, update);
                 calls.extend(update.acknowledgement());
-                self.ask(&mut calls);
+                self.revive_or_suppress(&mut calls);
             }
             Event::Subscribed { .. }
             | Event::Disconnected { .. }
@@ -235,7 +235,7 @@ impl Tenant {
         }
         for waiting in self.waiting.iter_mut().take(JOBS_TRIED) {
             while rest.contains(&waiting.needs)
-                && let Some(lasts) = waiting.lasts.pop_front()
+                && let Some(duration) = waiting.durations.pop_front()
             {
                 self.launched += 1;
                 let Ok(id) = TaskId::parse(&format!("{}-{}", self.name, self.launched)) else {
@@ -246,13 +246,13 @@ impl Tenant {
                 let here = self.used_on.entry(offer.agent.clone()).or_default();
                 here.add(&waiting.needs);
                 self.n_waiting -= 1;
-                let line = format!("sleep {}", lasts.as_secs_f64());
+                let line = format!("sleep {}", duration.as_secs_f64());
                 let command = Command::Shell(line);
                 tasks.push(Task::new(id.clone(), waiting.needs.clone(), command));
-                let running = Running {
+                let running = TenantTask {
                     agent: offer.agent.clone(),
                     needs: waiting.needs.clone(),
-                    lasts,
+                    duration,
                     job: waiting.job,
                     since: waiting.since,
                     up: false,
@@ -260,7 +260,7 @@ impl Tenant {
                 self.running.insert(id, running);
             }
         }
-        self.waiting.retain(|waiting| !waiting.lasts.is_empty());
+        self.waiting.retain(|waiting| !waiting.durations.is_empty());
         tasks
     }
 
@@ -283,11 +283,11 @@ impl Tenant {
         }
         if update.state != TaskState::TaskFinished {
             self.n_waiting += 1;
-            self.waiting.push_front(Waiting {
+            self.waiting.push_front(TenantPendingJob {
                 needs: ended.needs,
                 job: ended.job,
                 since: ended.since,
-                lasts: VecDeque::from([ended.lasts]),
+                durations: VecDeque::from([ended.duration]),
             });
         } else if let Some(job) = self.jobs.get_mut(ended.job) {
             job.left -= 1;
@@ -298,8 +298,8 @@ impl Tenant {
     }
 
     /// Revives offers when tasks are waiting, and suppresses them otherwise.
-    fn ask(&mut self, calls: &mut Vec<Call>) {
-        let idle = self.waiting.is_empty() && self.policy != Policy::Idle;
+    fn revive_or_suppress(&mut self, calls: &mut Vec<Call>) {
+        let idle = self.waiting.is_empty() && self.policy != OfferPolicy::Idle;
         if idle != self.suppressed {
             self.suppressed = idle;
             calls.push(if idle { Call::Suppress } else { Call::Revive });

@@ -7,8 +7,8 @@ use allotment_types::{Fixed, Resources, Timestamp};
 use fastrand::Rng;
 use serde::Deserialize;
 
-use super::amount::{Distribution, Number, Span};
-use super::file::{FrameworkGroup, Policy};
+use super::amount::{Distribution, ScenarioDuration, ScenarioNumber};
+use super::file::{FrameworkGroup, OfferPolicy};
 use crate::rng;
 
 /// The maximum number of tasks in a job. Larger samples are clamped.
@@ -77,18 +77,18 @@ impl Preset {
         Resources::cpus_mem(Fixed::units(1), Fixed::units(2048))
     }
 
-    fn load(self) -> Load {
-        let seconds = |s| Span(Duration::from_secs(s));
-        let exponential = |gap, tasks, lasts| Load::Drawn {
+    fn load(self) -> WorkloadSource {
+        let seconds = |s| ScenarioDuration(Duration::from_secs(s));
+        let exponential = |gap, tasks, lasts| WorkloadSource::Drawn {
             gap: Distribution::Exponential(seconds(gap)),
-            tasks: Distribution::Exponential(Number(tasks)),
-            lasts: Distribution::Exponential(seconds(lasts)),
+            tasks: Distribution::Exponential(ScenarioNumber(tasks)),
+            duration: Distribution::Exponential(seconds(lasts)),
             needs: self.needs(),
         };
         match self {
             Self::OmegaBatch => exponential(10, 100.0, 100),
             Self::OmegaService => exponential(20, 10.0, 500),
-            Self::Facebook2009 => Load::Drawn {
+            Self::Facebook2009 => WorkloadSource::Drawn {
                 gap: Distribution::Quantiles(vec![
                     (0.0, seconds(0)),
                     (0.5, seconds(7)),
@@ -97,12 +97,12 @@ impl Preset {
                     (1.0, seconds(300)),
                 ]),
                 tasks: Distribution::Quantiles(vec![
-                    (0.876, Number(1.0)),
-                    (0.95, Number(61.0)),
-                    (0.99, Number(646.0)),
-                    (1.0, Number(58_995.0)),
+                    (0.876, ScenarioNumber(1.0)),
+                    (0.95, ScenarioNumber(61.0)),
+                    (0.99, ScenarioNumber(646.0)),
+                    (1.0, ScenarioNumber(58_995.0)),
                 ]),
-                lasts: Distribution::Exponential(seconds(30)),
+                duration: Distribution::Exponential(seconds(30)),
                 needs: self.needs(),
             },
         }
@@ -117,7 +117,7 @@ pub struct TracedJob {
     /// The number of tasks.
     pub tasks: usize,
     /// The duration of each task.
-    pub lasts: Duration,
+    pub duration: Duration,
     /// The resources of each task.
     pub needs: Resources,
 }
@@ -199,26 +199,26 @@ fn parse_job(line: &str) -> Result<TracedJob, TraceRowError> {
     Ok(TracedJob {
         at: time("submit_s", at)?,
         tasks: count,
-        lasts: time("duration_s", lasts)?,
+        duration: time("duration_s", lasts)?,
         needs,
     })
 }
 
 /// One job, as submitted to a framework.
 #[derive(Debug, Clone)]
-pub(super) struct Job {
+pub(super) struct WorkloadJob {
     pub(super) needs: Resources,
     /// How long each task runs.
-    pub(super) lasts: Vec<Duration>,
+    pub(super) durations: Vec<Duration>,
 }
 
 #[derive(Debug, Clone)]
-enum Load {
+enum WorkloadSource {
     None,
     Drawn {
-        gap: Distribution<Span>,
-        tasks: Distribution<Number>,
-        lasts: Distribution<Span>,
+        gap: Distribution<ScenarioDuration>,
+        tasks: Distribution<ScenarioNumber>,
+        duration: Distribution<ScenarioDuration>,
         needs: Resources,
     },
     Traced(std::vec::IntoIter<TracedJob>),
@@ -226,44 +226,44 @@ enum Load {
 
 /// The sequence of jobs of one framework.
 #[derive(Debug, Clone)]
-pub(super) struct Workload {
-    load: Load,
+pub(super) struct ScenarioWorkload {
+    load: WorkloadSource,
     rng: Rng,
     /// The burst and pause durations. The arrival clock is stopped during pauses.
-    rhythm: Option<(Duration, Duration)>,
+    burst_cycle: Option<(Duration, Duration)>,
     /// The current time of the arrival clock.
     clock: Duration,
-    next: Option<(Timestamp, Job)>,
+    next: Option<(Timestamp, WorkloadJob)>,
     /// The time from which no more jobs arrive.
     end: Timestamp,
 }
 
-impl Workload {
+impl ScenarioWorkload {
     /// The load of one framework of the group.
     pub(super) fn new(group: &FrameworkGroup, rng: Rng, end: Timestamp) -> Self {
         let drawn = (&group.arrivals, &group.tasks, &group.duration, &group.task);
         let load = if let Some(preset) = group.workload {
             preset.load()
         } else if let (Some(gap), Some(tasks), Some(lasts), Some(needs)) = drawn {
-            Load::Drawn {
+            WorkloadSource::Drawn {
                 gap: gap.clone(),
                 tasks: tasks.clone(),
-                lasts: lasts.clone(),
+                duration: lasts.clone(),
                 needs: needs.clone(),
             }
         } else if group.traced.is_empty() {
-            Load::None
+            WorkloadSource::None
         } else {
-            Load::Traced(group.traced.clone().into_iter())
+            WorkloadSource::Traced(group.traced.clone().into_iter())
         };
-        let rhythm = match (group.policy, group.burst, group.pause) {
-            (Policy::Bursty, Some(burst), Some(pause)) => Some((burst.0, pause.0)),
+        let burst_cycle = match (group.policy, group.burst, group.pause) {
+            (OfferPolicy::Bursty, Some(burst), Some(pause)) => Some((burst.0, pause.0)),
             _ => None,
         };
         let mut workload = Self {
             load,
             rng,
-            rhythm,
+            burst_cycle,
             clock: Duration::ZERO,
             next: None,
             end,
@@ -278,7 +278,7 @@ impl Workload {
     }
 
     /// The next job, when it is due.
-    pub(super) fn take_due(&mut self, now: Timestamp) -> Option<Job> {
+    pub(super) fn take_due(&mut self, now: Timestamp) -> Option<WorkloadJob> {
         if self.next_at()? > now {
             return None;
         }
@@ -290,26 +290,26 @@ impl Workload {
     fn prepare(&mut self) {
         let rng = &mut self.rng;
         let job = match &mut self.load {
-            Load::None => None,
-            Load::Drawn {
+            WorkloadSource::None => None,
+            WorkloadSource::Drawn {
                 gap,
                 tasks,
-                lasts,
+                duration: durations,
                 needs,
             } => {
                 self.clock += milliseconds(gap.draw(rng)).max(Duration::from_millis(1));
                 let n_tasks = count(tasks.draw(rng));
-                let lasts = (0..n_tasks)
-                    .map(|_| milliseconds(lasts.draw(rng)))
+                let durations = (0..n_tasks)
+                    .map(|_| milliseconds(durations.draw(rng)))
                     .collect();
                 let needs = needs.clone();
-                Some(Job { needs, lasts })
+                Some(WorkloadJob { needs, durations })
             }
-            Load::Traced(jobs) => jobs.next().map(|job| {
+            WorkloadSource::Traced(jobs) => jobs.next().map(|job| {
                 self.clock = job.at;
-                Job {
+                WorkloadJob {
                     needs: job.needs,
-                    lasts: vec![job.lasts; job.tasks],
+                    durations: vec![job.duration; job.tasks],
                 }
             }),
         };
@@ -318,7 +318,7 @@ impl Workload {
     }
 
     fn pauses(&self) -> Duration {
-        let Some((burst, pause)) = self.rhythm else {
+        let Some((burst, pause)) = self.burst_cycle else {
             return Duration::ZERO;
         };
         let bursts = self.clock.as_nanos() / burst.as_nanos().max(1);

@@ -16,15 +16,15 @@ use std::time::Duration;
 
 use allotment_types::{Fixed, Resources, Timestamp};
 
-use crate::actors::elastic::{Demand, Elastic};
+use crate::actors::elastic::{DemandChange, ElasticFramework};
 use crate::actors::framework::FrameworkActor;
-use crate::actors::spark::{self, Spark};
+use crate::actors::spark::{self, SparkActor};
 use crate::error::SimulationError;
 use crate::faults::injected_bug::InjectedBug;
-use crate::module::Module;
+use crate::module::AllocatorSetup;
 use crate::rng;
 use crate::trace::TraceDepth;
-use crate::world::{Seat, Setup, World};
+use crate::world::{FrameworkSlot, SimWorld, WorldSetup};
 
 /// Load arrives during this time: six bursts.
 const LOAD: Duration = Duration::from_secs(2 * 3600);
@@ -49,17 +49,17 @@ const SPARK_SIZE: (f64, f64) = (1000.0, 250.0);
 /// The length of a compressed day.
 const DAY: Duration = Duration::from_secs(4800);
 /// The interval at which the service rescales.
-const SCALING: Duration = Duration::from_secs(60);
+const SCALING_INTERVAL: Duration = Duration::from_secs(60);
 /// The interval at which the cluster is sampled.
-const SAMPLE: Duration = Duration::from_secs(10);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
 /// After this time the experiment ends even if jobs are left.
-const PATIENCE: Duration = Duration::from_secs(6 * 3600);
+const TIME_LIMIT: Duration = Duration::from_secs(6 * 3600);
 const MACHINE_CPUS: u64 = 4;
 const MACHINE_MEM: u64 = 16 * 1024;
 
 /// The results of one configuration: shared or partitioned.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Outcome {
+pub struct SharingOutcome {
     /// The sample times, each with the fraction of all cores in use.
     pub utilisation: Vec<(Timestamp, f64)>,
     /// The mean utilisation while load arrived.
@@ -96,9 +96,9 @@ pub struct SharingReport {
     /// Spark applications submitted.
     pub applications: usize,
     /// All frameworks on all machines.
-    pub shared: Outcome,
+    pub shared: SharingOutcome,
     /// Each framework on its own third.
-    pub split: Outcome,
+    pub split: SharingOutcome,
 }
 
 impl SharingReport {
@@ -126,8 +126,8 @@ pub fn sharing_experiment(seed: u64, n_agents: usize) -> Result<SharingReport, S
     let tasks = batch
         .iter()
         .map(|(_, demand)| match demand {
-            Demand::Job(tasks) => tasks.len(),
-            Demand::Instances(_) => 0,
+            DemandChange::Job(tasks) => tasks.len(),
+            DemandChange::Instances(_) => 0,
         })
         .sum();
     let applications = spark_script(seed, scale);
@@ -135,17 +135,21 @@ pub fn sharing_experiment(seed: u64, n_agents: usize) -> Result<SharingReport, S
         let elastic = |name, script: &[_]| {
             (
                 name,
-                FrameworkActor::Elastic(Box::new(Elastic::new(name, needs(), script.to_vec()))),
+                FrameworkActor::Elastic(Box::new(ElasticFramework::new(
+                    name,
+                    needs(),
+                    script.to_vec(),
+                ))),
             )
         };
-        let spark = Spark::new(seed, applications.clone(), InjectedBug::None);
+        let spark = SparkActor::new(seed, applications.clone(), InjectedBug::None);
         [
             elastic("batch", &batch),
             elastic("web", &service),
             (spark::NAME, FrameworkActor::Spark(Box::new(spark))),
         ]
     };
-    let shared = Outcome::of(&[run(seed, agents, tenants().into())?], agents);
+    let shared = SharingOutcome::of(&[run(seed, agents, tenants().into())?], agents);
     let parts = tenants()
         .into_iter()
         .enumerate()
@@ -158,7 +162,7 @@ pub fn sharing_experiment(seed: u64, n_agents: usize) -> Result<SharingReport, S
         tasks,
         applications: applications.len(),
         shared,
-        split: Outcome::of(&split, agents),
+        split: SharingOutcome::of(&split, agents),
     })
 }
 
@@ -180,7 +184,7 @@ fn count(n: f64) -> usize {
     n.round().max(0.0) as usize
 }
 
-fn batch_script(seed: u64, scale: f64) -> Vec<(Timestamp, Demand)> {
+fn batch_script(seed: u64, scale: f64) -> Vec<(Timestamp, DemandChange)> {
     let mut rng = rng::stream(seed, "sharing-batch");
     let mut script = Vec::new();
     let mut at = Duration::ZERO;
@@ -194,12 +198,12 @@ fn batch_script(seed: u64, scale: f64) -> Vec<(Timestamp, Demand)> {
         let lengths = (0..tasks)
             .map(|_| rng::exponential(&mut rng, TASK_MEAN))
             .collect();
-        script.push((Timestamp::ZERO + at + pauses, Demand::Job(lengths)));
+        script.push((Timestamp::ZERO + at + pauses, DemandChange::Job(lengths)));
     }
     script
 }
 
-fn spark_script(seed: u64, scale: f64) -> Vec<spark::Job> {
+fn spark_script(seed: u64, scale: f64) -> Vec<spark::SimSparkJob> {
     let mut rng = rng::stream(seed, "sharing-spark");
     let mut script = Vec::new();
     let mut at = Duration::ZERO;
@@ -207,7 +211,7 @@ fn spark_script(seed: u64, scale: f64) -> Vec<spark::Job> {
         if at.as_secs() / SPARK_BURST.as_secs() % 2 == 1 {
             let share = rng::exponential(&mut rng, Duration::from_secs(1)).as_secs_f64();
             let tasks = 0..count(share * SPARK_SIZE.0 * scale).max(1);
-            script.push(spark::Job {
+            script.push(spark::SimSparkJob {
                 at: Timestamp::ZERO + at,
                 tasks: tasks
                     .map(|_| rng::exponential(&mut rng, SPARK_TASK_MEAN))
@@ -222,16 +226,16 @@ fn spark_script(seed: u64, scale: f64) -> Vec<spark::Job> {
     script
 }
 
-fn service_script(scale: f64) -> Vec<(Timestamp, Demand)> {
-    let steps = LOAD.as_secs() / SCALING.as_secs();
+fn service_script(scale: f64) -> Vec<(Timestamp, DemandChange)> {
+    let steps = LOAD.as_secs() / SCALING_INTERVAL.as_secs();
     (0..steps)
         .map(|step| {
-            let at = Duration::from_secs(step * SCALING.as_secs());
+            let at = Duration::from_secs(step * SCALING_INTERVAL.as_secs());
             let angle = at.as_secs_f64() / DAY.as_secs_f64() * std::f64::consts::TAU;
             let wanted = (INSTANCES.0 + INSTANCES.1 * angle.sin()) * scale;
             (
                 Timestamp::ZERO + at,
-                Demand::Instances(count(wanted).max(1)),
+                DemandChange::Instances(count(wanted).max(1)),
             )
         })
         .collect()
@@ -241,18 +245,18 @@ fn run(
     seed: u64,
     agents: usize,
     frameworks: Vec<(&str, FrameworkActor)>,
-) -> Result<World, SimulationError> {
+) -> Result<SimWorld, SimulationError> {
     let machine = Resources::cpus_mem(Fixed::units(MACHINE_CPUS), Fixed::units(MACHINE_MEM));
-    let mut world = World::new(Setup {
+    let mut world = SimWorld::new(WorldSetup {
         masters: 1,
         election_timeout: Duration::from_secs(12),
         seed,
         machines: vec![machine; agents],
         frameworks: frameworks
             .into_iter()
-            .map(|(name, actor)| Seat::own_role(name, actor))
+            .map(|(name, actor)| FrameworkSlot::own_role(name, actor))
             .collect::<Result<_, _>>()?,
-        module: Module::default(),
+        module: AllocatorSetup::default(),
         offer_timeout: None,
         delay: (Duration::from_micros(200), Duration::from_millis(2)),
         trace: TraceDepth::None,
@@ -260,19 +264,19 @@ fn run(
         checked: false,
         real_agents: false,
     })?;
-    world.sample_every(SAMPLE);
+    world.sample_every(SAMPLE_INTERVAL);
     let mut end = Timestamp::ZERO + LOAD;
     world.run_until(end)?;
-    while !world.batch_is_done() && end < Timestamp::ZERO + PATIENCE {
-        end = end + SCALING;
+    while !world.batch_is_done() && end < Timestamp::ZERO + TIME_LIMIT {
+        end = end + SCALING_INTERVAL;
         world.run_until(end)?;
     }
     Ok(world)
 }
 
-impl Outcome {
+impl SharingOutcome {
     /// Combines the results of the partitions of one configuration.
-    fn of(worlds: &[World], agents: usize) -> Self {
+    fn of(worlds: &[SimWorld], agents: usize) -> Self {
         let cores = size(agents) * size(usize::try_from(MACHINE_CPUS).unwrap_or(1));
         let mut outcome = Self {
             utilisation: Vec::new(),
@@ -294,9 +298,9 @@ impl Outcome {
                 *utilisation.entry(sample.at).or_default() += sample.in_use.cpus().as_f64() / cores;
                 *waiting.entry(sample.at).or_default() += sample.waiting;
                 if sample.at <= Timestamp::ZERO + LOAD {
-                    for (should, does) in &sample.instances {
-                        wanted += should;
-                        missing += should.saturating_sub(*does);
+                    for (desired, running) in &sample.instances {
+                        wanted += desired;
+                        missing += desired.saturating_sub(*running);
                     }
                 }
             }
@@ -315,7 +319,7 @@ impl Outcome {
                 outcome.scale_up_seconds.extend(waits);
             }
         }
-        for spark in worlds.iter().filter_map(World::spark) {
+        for spark in worlds.iter().filter_map(SimWorld::spark) {
             outcome.jobs_unfinished += spark.n_unfinished();
             for (submitted, done) in &spark.done {
                 outcome
@@ -381,8 +385,8 @@ mod tests {
         let work: f64 = script
             .iter()
             .map(|(_, demand)| match demand {
-                Demand::Job(tasks) => tasks.iter().map(Duration::as_secs_f64).sum(),
-                Demand::Instances(_) => 0.0,
+                DemandChange::Job(tasks) => tasks.iter().map(Duration::as_secs_f64).sum(),
+                DemandChange::Instances(_) => 0.0,
             })
             .sum();
         let batch = work / LOAD.as_secs_f64();

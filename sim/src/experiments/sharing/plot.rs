@@ -1,6 +1,6 @@
 //! Plots the experiment.
 
-use super::super::chart::{GAP, PANEL, Panel, TOP, WIDTH, heading, key, open};
+use super::super::chart::{ChartPanel, GAP, PANEL, TOP, WIDTH, heading, legend_entry, open};
 use super::{SharingReport, size};
 
 const SHARED: &str = "#1b6ca8";
@@ -11,18 +11,18 @@ pub(super) fn svg(report: &SharingReport) -> String {
     let mut svg = open(height);
     legend(&mut svg, report);
 
-    let ways = [(&report.shared, SHARED), (&report.split, SPLIT)];
-    let end = ways
+    let configurations = [(&report.shared, SHARED), (&report.split, SPLIT)];
+    let end = configurations
         .iter()
         .filter_map(|(o, _)| Some(o.utilisation.last()?.0.as_secs_f64() / 60.0))
         .fold(1.0, f64::max);
-    let panel = Panel {
+    let panel = ChartPanel {
         y: TOP,
         x_max: end,
         y_max: 100.0,
     };
     panel.axes(&mut svg, "CPU in use", "min", (20.0, 25.0));
-    for (outcome, colour) in ways {
+    for (outcome, colour) in configurations {
         let points = outcome.utilisation.iter();
         let points = points.map(|(at, part)| (at.as_secs_f64() / 60.0, part * 100.0));
         panel.line(&mut svg, colour, points);
@@ -32,33 +32,33 @@ pub(super) fn svg(report: &SharingReport) -> String {
         &mut svg,
         1.0,
         "batch jobs",
-        ways.map(|(o, colour)| (&o.job_seconds[..], colour)),
+        configurations.map(|(o, colour)| (&o.job_seconds[..], colour)),
     );
     durations(
         &mut svg,
         2.0,
         "Spark applications",
-        ways.map(|(o, colour)| (&o.spark_seconds[..], colour)),
+        configurations.map(|(o, colour)| (&o.spark_seconds[..], colour)),
     );
     svg.push_str("</svg>\n");
     svg
 }
 
 /// The distribution of ascending times, in the panel of this row.
-fn durations(svg: &mut String, row: f64, what: &str, ways: [(&[f64], &str); 2]) {
-    let longest = ways
+fn durations(svg: &mut String, row: f64, what: &str, configurations: [(&[f64], &str); 2]) {
+    let longest = configurations
         .iter()
         .filter_map(|(times, _)| times.last().copied())
         .fold(60.0, f64::max);
     let step = (longest / 8.0 / 60.0).ceil() * 60.0;
-    let panel = Panel {
+    let panel = ChartPanel {
         y: TOP + row * (PANEL + GAP),
         x_max: (longest / step).ceil() * step,
         y_max: 100.0,
     };
     let title = format!("{what} done within this time after submission");
     panel.axes(svg, &title, "s", (step, 25.0));
-    for (times, colour) in ways {
+    for (times, colour) in configurations {
         let n = size(times.len()).max(1.0);
         let points = times.iter().enumerate();
         let points = points.map(|(i, seconds)| (*seconds, size(i + 1) / n * 100.0));
@@ -74,6 +74,6 @@ fn legend(svg: &mut String, report: &SharingReport) {
             report.agents, report.jobs, report.seed
         ),
     );
-    key(svg, WIDTH - 330.0, 12.0, SHARED, "one shared cluster");
-    key(svg, WIDTH - 170.0, 12.0, SPLIT, "three static partitions");
+    legend_entry(svg, WIDTH - 330.0, 12.0, SHARED, "one shared cluster");
+    legend_entry(svg, WIDTH - 170.0, 12.0, SPLIT, "three static partitions");
 }

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use super::{Outcome, SharingReport, mean, quantile};
+use super::{SharingOutcome, SharingReport, mean, quantile};
 
 pub(super) fn table(report: &SharingReport) -> String {
     let mut text = String::new();
@@ -17,7 +17,7 @@ pub(super) fn table(report: &SharingReport) -> String {
         "{:<44} {:>10} {:>10} {:>9}",
         "", "shared", "thirds", "ratio"
     );
-    let mut row = |name: &str, of: &dyn Fn(&Outcome) -> f64, unit: &str| {
+    let mut row = |name: &str, of: &dyn Fn(&SharingOutcome) -> f64, unit: &str| {
         let (shared, split) = (of(&report.shared), of(&report.split));
         let ratio = if split.abs() < f64::EPSILON {
             "-".to_owned()

@@ -8,7 +8,7 @@ use hickory_proto::rr::rdata::{A, CNAME, SRV};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 
 use crate::cluster::names::{is_below, is_built_in};
-use crate::cluster::table::Table;
+use crate::cluster::table::LocalEndpointTable;
 use crate::request::Protocol;
 
 /// The longest chain of aliases that is followed.
@@ -21,7 +21,7 @@ const DATAGRAM_MAX: u16 = 1232;
 
 /// The client of a query, and its transport.
 #[derive(Debug)]
-pub(in crate::cluster) struct Client<'a> {
+pub(in crate::cluster) struct DnsQueryClient<'a> {
     pub(in crate::cluster) protocol: Protocol,
     /// The domains of its short names, its own group's first.
     pub(in crate::cluster) search: &'a [String],
@@ -31,7 +31,7 @@ pub(in crate::cluster) struct Client<'a> {
 
 /// How to handle a query.
 #[derive(Debug)]
-pub(in crate::cluster) enum Decision {
+pub(in crate::cluster) enum DnsQueryDecision {
     Respond(Vec<u8>),
     /// Resolve these host names, and pass their addresses to [`with_addresses`].
     Resolve(Message, Lookup),
@@ -49,7 +49,7 @@ pub(in crate::cluster) struct Lookup {
 
 /// The records of a name that exists.
 #[derive(Debug, Default)]
-struct Found<'a> {
+struct FoundDnsRecords<'a> {
     addresses: BTreeSet<Ipv4Addr>,
     /// The target, its port and its address.
     services: BTreeSet<(&'a str, u16, Ipv4Addr)>,
@@ -58,15 +58,19 @@ struct Found<'a> {
     aliases: Vec<String>,
 }
 
-pub(in crate::cluster) fn decide(table: &Table, bytes: &[u8], client: &Client<'_>) -> Decision {
+pub(in crate::cluster) fn decide(
+    table: &LocalEndpointTable,
+    bytes: &[u8],
+    client: &DnsQueryClient<'_>,
+) -> DnsQueryDecision {
     let Ok(query) = Message::from_vec(bytes) else {
-        return Decision::Ignore;
+        return DnsQueryDecision::Ignore;
     };
     if query.metadata.message_type != MessageType::Query {
-        return Decision::Ignore;
+        return DnsQueryDecision::Ignore;
     }
     let ([question], OpCode::Query) = (&query.queries[..], query.metadata.op_code) else {
-        return Decision::Forward(query);
+        return DnsQueryDecision::Forward(query);
     };
     let name = question.name.to_ascii().to_ascii_lowercase();
     let name = name.trim_end_matches('.');
@@ -75,28 +79,31 @@ pub(in crate::cluster) fn decide(table: &Table, bytes: &[u8], client: &Client<'_
     } else {
         let mut names = expansions(name, client.search);
         match names.find_map(|name| find(table, &name)) {
-            None => return Decision::Forward(query),
+            None => return DnsQueryDecision::Forward(query),
             found => found,
         }
     };
     let Some(found) = found else {
-        return Decision::Respond(encode(response(&query, ResponseCode::NXDomain), usize::MAX));
+        return DnsQueryDecision::Respond(encode(
+            response(&query, ResponseCode::NXDomain),
+            usize::MAX,
+        ));
     };
     if !found.hosts.is_empty() && question.query_type == RecordType::A {
         let (hosts, aliases) = (found.hosts.to_vec(), found.aliases);
-        return Decision::Resolve(query, Lookup { hosts, aliases });
+        return DnsQueryDecision::Resolve(query, Lookup { hosts, aliases });
     }
-    Decision::Respond(respond(&query, &found, client))
+    DnsQueryDecision::Respond(respond(&query, &found, client))
 }
 
 /// Whether a name is never forwarded.
-fn is_own(table: &Table, name: &str) -> bool {
+fn is_own(table: &LocalEndpointTable, name: &str) -> bool {
     let mut zones = table.zones().iter();
     is_built_in(name) || zones.any(|zone| name == zone || is_below(name, zone))
 }
 
 /// As [`find`], through aliases. The host's resolver is asked for a target outside the cluster.
-fn follow<'a>(table: &'a Table, name: &str) -> Option<Found<'a>> {
+fn follow<'a>(table: &'a LocalEndpointTable, name: &str) -> Option<FoundDnsRecords<'a>> {
     let target_of = |name: &str| table.records.get(name)?.alias_of.as_ref();
     let Some(mut target) = target_of(name) else {
         return find(table, name);
@@ -110,12 +117,12 @@ fn follow<'a>(table: &'a Table, name: &str) -> Option<Found<'a>> {
     }
     let found = match is_own(table, target) {
         true => find(table, target).unwrap_or_default(),
-        false => Found {
+        false => FoundDnsRecords {
             hosts: std::slice::from_ref(target),
-            ..Found::default()
+            ..FoundDnsRecords::default()
         },
     };
-    Some(Found { aliases, ..found })
+    Some(FoundDnsRecords { aliases, ..found })
 }
 
 /// The full names that a short one may stand for. A name with dots is looked up in the client's
@@ -131,9 +138,9 @@ fn expansions(name: &str, search: &[String]) -> impl Iterator<Item = String> {
     domains.map(move |domain| format!("{name}.{domain}"))
 }
 
-fn find<'a>(table: &'a Table, name: &str) -> Option<Found<'a>> {
+fn find<'a>(table: &'a LocalEndpointTable, name: &str) -> Option<FoundDnsRecords<'a>> {
     let name = name.to_owned();
-    let mut found = Found::default();
+    let mut found = FoundDnsRecords::default();
     let services = table.services_by_name.keys(&name);
     let vips = services.filter_map(|service| table.services.get(service)?.vip);
     found.addresses.extend(vips.map(Ipv4Addr::from));
@@ -180,12 +187,12 @@ fn find<'a>(table: &'a Table, name: &str) -> Option<Found<'a>> {
 pub(in crate::cluster) fn with_addresses(
     query: &Message,
     (lookup, addresses): (&Lookup, BTreeSet<Ipv4Addr>),
-    client: &Client<'_>,
+    client: &DnsQueryClient<'_>,
 ) -> Vec<u8> {
-    let found = Found {
+    let found = FoundDnsRecords {
         addresses,
         aliases: lookup.aliases.clone(),
-        ..Found::default()
+        ..FoundDnsRecords::default()
     };
     respond(query, &found, client)
 }
@@ -196,7 +203,7 @@ pub(super) fn failure(query: &Message) -> Vec<u8> {
 
 /// A name without records of the type gets an empty success, because NXDOMAIN for AAAA would make
 /// clients discard its A records.
-fn respond(query: &Message, found: &Found<'_>, client: &Client<'_>) -> Vec<u8> {
+fn respond(query: &Message, found: &FoundDnsRecords<'_>, client: &DnsQueryClient<'_>) -> Vec<u8> {
     let mut response = response(query, ResponseCode::NoError);
     let record = |name: &Name, data| Record::from_rdata(name.clone(), TTL_SECONDS, data);
     let a = |name: &Name, address: Ipv4Addr| {

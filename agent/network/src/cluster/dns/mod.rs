@@ -8,5 +8,5 @@ pub(super) mod answer;
 mod server;
 mod standby;
 
-pub(super) use server::{Server, Source};
+pub(super) use server::{ClusterDnsServer, DnsDataSource};
 pub use standby::standby_main;

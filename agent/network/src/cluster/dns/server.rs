@@ -16,10 +16,10 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::answer::{self, Client, Decision};
-use super::standby::Standby;
-use crate::cluster::table::Table;
-use crate::ports::Served;
+use super::answer::{self, DnsQueryClient, DnsQueryDecision};
+use super::standby::StandbyDnsProcess;
+use crate::cluster::table::LocalEndpointTable;
+use crate::ports::AbortOnDropTask;
 use crate::request::Protocol;
 use crate::resolver::Resolver;
 
@@ -27,14 +27,16 @@ use crate::resolver::Resolver;
 /// get SERVFAIL, so the cluster's own names are answered however slow that server is.
 const WAITING_MAX: usize = 512;
 /// How long a query waits for name servers, and a TCP connection for its next query.
-const PATIENCE: Duration = Duration::from_secs(4);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(4);
 /// After this long, the next name server is asked as well.
 const HEAD_START: Duration = Duration::from_secs(1);
 const DATAGRAM_MAX: usize = 4096;
 
 /// The data from which answers are built.
-pub(in crate::cluster) trait Source: Debug + Send + Sync + 'static {
-    fn with_table(&self, read: &mut dyn FnMut(&Table));
+pub(in crate::cluster) trait DnsDataSource:
+    Debug + Send + Sync + 'static
+{
+    fn with_table(&self, read: &mut dyn FnMut(&LocalEndpointTable));
     /// The search domains of the container with this address.
     fn search_of(&self, client: IpAddr) -> Vec<String>;
 }
@@ -42,17 +44,17 @@ pub(in crate::cluster) trait Source: Debug + Send + Sync + 'static {
 /// The agent's DNS server. Its ports are arbitrary, and nftables redirects port 53 to them, because
 /// another server may have port 53 on all addresses.
 #[derive(Debug)]
-pub(in crate::cluster) struct Server {
+pub(in crate::cluster) struct ClusterDnsServer {
     pub(in crate::cluster) ports: Vec<(Protocol, u16)>,
-    pub(in crate::cluster) standby: Standby,
-    _task: Served,
+    pub(in crate::cluster) standby: StandbyDnsProcess,
+    _task: AbortOnDropTask,
 }
 
-impl Server {
+impl ClusterDnsServer {
     pub(in crate::cluster) fn start(
         gateway: Ipv4Addr,
-        source: Arc<dyn Source>,
-        folder: &Path,
+        source: Arc<dyn DnsDataSource>,
+        directory: &Path,
     ) -> io::Result<Self> {
         let udp = std::net::UdpSocket::bind((gateway, 0))?;
         let tcp = std::net::TcpListener::bind((gateway, 0))?;
@@ -60,7 +62,7 @@ impl Server {
             (Protocol::Udp, udp.local_addr()?.port()),
             (Protocol::Tcp, tcp.local_addr()?.port()),
         ];
-        let standby = Standby::new(folder, udp.try_clone()?, tcp.try_clone()?);
+        let standby = StandbyDnsProcess::new(directory, udp.try_clone()?, tcp.try_clone()?);
         Ok(Self {
             ports,
             standby,
@@ -73,8 +75,8 @@ impl Server {
 pub(super) fn serve(
     udp: std::net::UdpSocket,
     tcp: std::net::TcpListener,
-    source: Arc<dyn Source>,
-) -> io::Result<Served> {
+    source: Arc<dyn DnsDataSource>,
+) -> io::Result<AbortOnDropTask> {
     udp.set_nonblocking(true)?;
     tcp.set_nonblocking(true)?;
     let IpAddr::V4(gateway) = udp.local_addr()?.ip() else {
@@ -86,14 +88,14 @@ pub(super) fn serve(
         gateway,
         waiting: Semaphore::new(WAITING_MAX),
     });
-    Ok(Served::new(tokio::spawn(async move {
+    Ok(AbortOnDropTask::new(tokio::spawn(async move {
         tokio::join!(responder.serve_udp(&udp), responder.serve_tcp(&tcp));
     })))
 }
 
 #[derive(Debug)]
 struct Responder {
-    source: Arc<dyn Source>,
+    source: Arc<dyn DnsDataSource>,
     gateway: Ipv4Addr,
     waiting: Semaphore,
 }
@@ -127,7 +129,7 @@ impl Responder {
             tokio::select! {
                 accepted = listener.accept(), if connections.len() < WAITING_MAX => match accepted {
                     Ok((stream, client)) => {
-                        connections.spawn(self.clone().converse(stream, client));
+                        connections.spawn(self.clone().serve_connection(stream, client));
                     }
                     // The process has no descriptor left.
                     Err(_) => sleep(HEAD_START).await,
@@ -137,11 +139,15 @@ impl Responder {
         }
     }
 
-    async fn converse(self: Arc<Self>, mut stream: TcpStream, client: SocketAddr) -> Option<()> {
+    async fn serve_connection(
+        self: Arc<Self>,
+        mut stream: TcpStream,
+        client: SocketAddr,
+    ) -> Option<()> {
         loop {
-            let query = timeout(PATIENCE, read(&mut stream)).await.ok()?.ok()?;
+            let query = timeout(QUERY_TIMEOUT, read(&mut stream)).await.ok()?.ok()?;
             let response = self.respond(&query, client, Protocol::Tcp).await?;
-            timeout(PATIENCE, write(&mut stream, &response))
+            timeout(QUERY_TIMEOUT, write(&mut stream, &response))
                 .await
                 .ok()?
                 .ok()?;
@@ -149,19 +155,19 @@ impl Responder {
     }
 
     async fn respond(&self, bytes: &[u8], from: SocketAddr, protocol: Protocol) -> Option<Vec<u8>> {
-        let client = Client {
+        let client = DnsQueryClient {
             protocol,
             search: &self.source.search_of(from.ip()),
             gateway: self.gateway,
         };
-        let mut decision = Decision::Ignore;
+        let mut decision = DnsQueryDecision::Ignore;
         self.source
             .with_table(&mut |table| decision = answer::decide(table, bytes, &client));
         let (query, lookup) = match decision {
-            Decision::Ignore => return None,
-            Decision::Respond(response) => return Some(response),
-            Decision::Resolve(query, lookup) => (query, Some(lookup)),
-            Decision::Forward(query) => (query, None),
+            DnsQueryDecision::Ignore => return None,
+            DnsQueryDecision::Respond(response) => return Some(response),
+            DnsQueryDecision::Resolve(query, lookup) => (query, Some(lookup)),
+            DnsQueryDecision::Forward(query) => (query, None),
         };
         let ask = async {
             let _permit = self.waiting.try_acquire().ok()?;
@@ -174,7 +180,7 @@ impl Responder {
                 None => forward(bytes, protocol).await,
             }
         };
-        let response = timeout(PATIENCE, ask).await.ok().flatten();
+        let response = timeout(QUERY_TIMEOUT, ask).await.ok().flatten();
         Some(response.unwrap_or_else(|| answer::failure(&query)))
     }
 }

@@ -14,13 +14,13 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::server::{Source, serve};
-use crate::books::Books;
+use super::server::{DnsDataSource, serve};
+use crate::books::NetworkAssignments;
 use crate::cluster::journal;
-use crate::cluster::table::Table;
+use crate::cluster::table::LocalEndpointTable;
 use crate::kernel::{self, Netfilter};
-use crate::names::Names;
-use crate::store::Store;
+use crate::names::AgentNetworkNames;
+use crate::store::NetworkStateStore;
 
 /// Names the UDP socket to which port 53 is redirected.
 const FILE: &str = "dns";
@@ -28,17 +28,17 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The agent's side of the process. Dropping it makes the process take over.
 #[derive(Debug)]
-pub(in crate::cluster) struct Standby {
-    folder: PathBuf,
+pub(in crate::cluster) struct StandbyDnsProcess {
+    directory: PathBuf,
     udp: UdpSocket,
     tcp: TcpListener,
     child: Option<Child>,
 }
 
-impl Standby {
-    pub(super) fn new(folder: &Path, udp: UdpSocket, tcp: TcpListener) -> Self {
+impl StandbyDnsProcess {
+    pub(super) fn new(directory: &Path, udp: UdpSocket, tcp: TcpListener) -> Self {
         Self {
-            folder: folder.to_owned(),
+            directory: directory.to_owned(),
             udp,
             tcp,
             child: None,
@@ -56,10 +56,13 @@ impl Standby {
         {
             return Ok(());
         }
-        std::fs::write(self.folder.join(FILE), self.udp.local_addr()?.to_string())?;
+        std::fs::write(
+            self.directory.join(FILE),
+            self.udp.local_addr()?.to_string(),
+        )?;
         let child = Command::new(program)
             .args(arguments)
-            .arg(&self.folder)
+            .arg(&self.directory)
             .stdin(Stdio::piped())
             .stdout(OwnedFd::from(self.udp.try_clone()?))
             .stderr(OwnedFd::from(self.tcp.try_clone()?))
@@ -72,7 +75,7 @@ impl Standby {
 
     pub(in crate::cluster) fn stop(mut self) {
         // The file and the process may both be missing.
-        let _ = std::fs::remove_file(self.folder.join(FILE));
+        let _ = std::fs::remove_file(self.directory.join(FILE));
         if let Some(mut child) = self.child.take() {
             let _ = child.kill();
             let _ = child.wait();
@@ -81,10 +84,10 @@ impl Standby {
 }
 
 #[derive(Debug)]
-struct Saved(Table, Books);
+struct PersistedDnsSource(LocalEndpointTable, NetworkAssignments);
 
-impl Source for Saved {
-    fn with_table(&self, read: &mut dyn FnMut(&Table)) {
+impl DnsDataSource for PersistedDnsSource {
+    fn with_table(&self, read: &mut dyn FnMut(&LocalEndpointTable)) {
         read(&self.0);
     }
 
@@ -97,17 +100,20 @@ impl Source for Saved {
 ///
 /// # Errors
 /// An I/O error, for example if the standard streams are not the server's sockets.
-pub fn standby_main(folder: &Path) -> io::Result<()> {
+pub fn standby_main(directory: &Path) -> io::Result<()> {
     let udp = UdpSocket::from(io::stdout().as_fd().try_clone_to_owned()?);
     let tcp = TcpListener::from(io::stderr().as_fd().try_clone_to_owned()?);
     let SocketAddr::V4(own) = udp.local_addr()? else {
         return Err(io::ErrorKind::InvalidInput.into());
     };
     io::copy(&mut io::stdin(), &mut io::sink())?;
-    let saved = Saved(journal::read(folder), Books::new(Store::peek(folder), 0));
-    let names = Names::of(folder);
+    let saved = PersistedDnsSource(
+        journal::read(directory),
+        NetworkAssignments::new(NetworkStateStore::peek(directory), 0),
+    );
+    let names = AgentNetworkNames::of(directory);
     let is_needed = || {
-        let named = std::fs::read_to_string(folder.join(FILE));
+        let named = std::fs::read_to_string(directory.join(FILE));
         named.is_ok_and(|named| named == own.to_string()) && kernel::has_link(names.agent())
     };
     let mut runtime = tokio::runtime::Builder::new_current_thread();

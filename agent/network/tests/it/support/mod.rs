@@ -21,7 +21,10 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use allotment_network::{Attached, Network, Networks, PortMapping, Protocol, Request, Settings};
+use allotment_network::{
+    AgentNetworkSettings, AttachedNetwork, HostPortMapping, NetworkAttachRequest, Networks,
+    Protocol, RequestedNetwork,
+};
 use nix::sched::{CloneFlags, setns, unshare};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
@@ -35,9 +38,9 @@ pub(crate) fn needs_root() {
 }
 
 /// A network namespace.
-pub(crate) struct Namespace(pub(crate) OwnedFd);
+pub(crate) struct TestNetworkNamespace(pub(crate) OwnedFd);
 
-impl Namespace {
+impl TestNetworkNamespace {
     pub(crate) fn new() -> Self {
         let make = || {
             unshare(CloneFlags::CLONE_NEWNET).unwrap();
@@ -106,14 +109,14 @@ impl Namespace {
         to: impl Into<IpAddr>,
         port: u16,
     ) -> Option<IpAddr> {
-        const PATIENCE: Duration = Duration::from_millis(900);
+        const RESPONSE_TIMEOUT: Duration = Duration::from_millis(900);
         let to = SocketAddr::new(to.into(), port);
         let ask = || -> std::io::Result<String> {
             let mut answer = String::new();
             match protocol {
                 Protocol::Tcp => {
-                    let mut server = TcpStream::connect_timeout(&to, PATIENCE)?;
-                    server.set_read_timeout(Some(PATIENCE))?;
+                    let mut server = TcpStream::connect_timeout(&to, RESPONSE_TIMEOUT)?;
+                    server.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
                     server.read_to_string(&mut answer)?;
                 }
                 Protocol::Udp => {
@@ -123,7 +126,7 @@ impl Namespace {
                     };
                     let socket = UdpSocket::bind((any, 0))?;
                     socket.connect(to)?;
-                    socket.set_read_timeout(Some(PATIENCE))?;
+                    socket.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
                     socket.send(b"?")?;
                     let mut bytes = [0; 100];
                     let length = socket.recv(&mut bytes)?;
@@ -137,18 +140,18 @@ impl Namespace {
 }
 
 /// A host that runs agents, with a neighbour on the same link.
-pub(crate) struct Site {
-    pub(crate) machine: Namespace,
-    pub(crate) client: Namespace,
-    pub(crate) folder: TempDir,
+pub(crate) struct NetworkTestSite {
+    pub(crate) machine: TestNetworkNamespace,
+    pub(crate) client: TestNetworkNamespace,
+    pub(crate) directory: TempDir,
     runtime: Option<Runtime>,
 }
 
-impl Site {
+impl NetworkTestSite {
     /// The host filters addresses as strictly as real hosts do.
     pub(crate) fn new() -> Self {
-        let machine = Namespace::new();
-        let client = Namespace::new();
+        let machine = TestNetworkNamespace::new();
+        let client = TestNetworkNamespace::new();
         machine.sh(&format!(
             "echo 0 > /proc/sys/net/ipv4/ip_forward
              echo 1 > /proc/sys/net/ipv4/conf/all/rp_filter
@@ -169,7 +172,7 @@ impl Site {
         Self {
             machine,
             client,
-            folder: tempfile::tempdir().unwrap(),
+            directory: tempfile::tempdir().unwrap(),
             runtime: Some(runtime),
         }
     }
@@ -182,20 +185,24 @@ impl Site {
 
     pub(crate) fn open(&self, live: &[&str]) -> Networks {
         let live: BTreeSet<String> = live.iter().map(|name| (*name).to_owned()).collect();
-        self.wait(Networks::open(settings(self.folder.path()), &live))
+        self.wait(Networks::open(settings(self.directory.path()), &live))
             .unwrap()
     }
 
     /// A container with a `greet` server on port 80.
-    pub(crate) fn container(&self, networks: &Networks, request: Request) -> Container {
-        let Attached {
+    pub(crate) fn container(
+        &self,
+        networks: &Networks,
+        request: NetworkAttachRequest,
+    ) -> NetworkTestContainer {
+        let AttachedNetwork {
             namespace,
             addresses,
             ..
         } = self.wait(networks.attach(request)).unwrap();
-        let namespace = Namespace(namespace);
+        let namespace = TestNetworkNamespace(namespace);
         namespace.greet(80);
-        Container {
+        NetworkTestContainer {
             namespace,
             address: addresses[0],
         }
@@ -224,17 +231,17 @@ impl Site {
 }
 
 /// The settings of an agent with this state directory.
-pub(crate) fn settings(folder: &Path) -> Settings {
-    Settings {
-        folder: folder.join("network"),
-        pool: Settings::POOL.parse().unwrap(),
-        cni_config_dir: Some(folder.join("net.d")),
-        cni_plugin_dirs: vec![folder.join("plugins"), "/usr/lib/cni".into()],
+pub(crate) fn settings(directory: &Path) -> AgentNetworkSettings {
+    AgentNetworkSettings {
+        directory: directory.join("network"),
+        pool: AgentNetworkSettings::POOL.parse().unwrap(),
+        cni_config_dir: Some(directory.join("net.d")),
+        cni_plugin_dirs: vec![directory.join("plugins"), "/usr/lib/cni".into()],
         cluster: None,
     }
 }
 
-impl Drop for Site {
+impl Drop for NetworkTestSite {
     fn drop(&mut self) {
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
@@ -242,21 +249,25 @@ impl Drop for Site {
     }
 }
 
-pub(crate) struct Container {
-    pub(crate) namespace: Namespace,
+pub(crate) struct NetworkTestContainer {
+    pub(crate) namespace: TestNetworkNamespace,
     pub(crate) address: IpAddr,
 }
 
-pub(crate) fn request(container: &str, network: Network, ports: &[(u16, u16)]) -> Request {
+pub(crate) fn request(
+    container: &str,
+    network: RequestedNetwork,
+    ports: &[(u16, u16)],
+) -> NetworkAttachRequest {
     let both = |&(host_port, container_port): &(u16, u16)| {
-        [Protocol::Tcp, Protocol::Udp].map(|protocol| PortMapping {
+        [Protocol::Tcp, Protocol::Udp].map(|protocol| HostPortMapping {
             host_port,
             container_port,
             protocol,
             host_ip: None,
         })
     };
-    Request {
+    NetworkAttachRequest {
         container: container.to_owned(),
         network,
         ports: ports.iter().flat_map(both).collect(),

@@ -8,26 +8,26 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{Gid, Mode, OFlags, ResolveFlags, Uid, fchmod, fchown, mkdirat, openat, openat2};
 use rustix::io::Errno;
 
-use super::Owner;
+use super::VolumeFileOwner;
 
 /// The kernel gives up on a link with `..` if anything on the host is renamed or mounted meanwhile.
 const ATTEMPTS: usize = 64;
 
 /// How to create a path that is missing.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Missing {
+pub(super) struct CreateOptions {
     /// Whether the last component is a directory. Otherwise it is an empty file.
     pub(super) is_directory: bool,
     /// The mode of new directories.
     pub(super) mode: u32,
-    pub(super) owner: Owner,
+    pub(super) owner: VolumeFileOwner,
 }
 
 /// Returns an `O_PATH` descriptor.
 pub(super) fn open_or_create(
     volume: BorrowedFd<'_>,
     path: &Path,
-    missing: Missing,
+    missing: CreateOptions,
 ) -> io::Result<OwnedFd> {
     let mut opened = open(volume, Path::new("."))?;
     let mut so_far = PathBuf::new();
@@ -66,7 +66,7 @@ fn create(
     above: BorrowedFd<'_>,
     name: &Path,
     is_directory: bool,
-    missing: Missing,
+    missing: CreateOptions,
 ) -> Result<(), Errno> {
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let (flags, mode) = if is_directory {
@@ -76,7 +76,7 @@ fn create(
         (flags | OFlags::CREATE | OFlags::EXCL, 0o644)
     };
     let new = openat(above, name, flags, Mode::empty())?;
-    let Owner { uid, gid, .. } = missing.owner;
+    let VolumeFileOwner { uid, gid, .. } = missing.owner;
     fchown(&new, Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid)))?;
     fchmod(&new, Mode::from_raw_mode(mode))
 }

@@ -8,22 +8,22 @@ use std::path::{Path, PathBuf};
 
 use nix::unistd::{getegid, geteuid};
 
-use super::super::super::protocol::id_map::{IdMap, Mapping};
+use super::super::super::protocol::id_map::{IdMap, IdMapping};
 use super::super::super::sys;
 use super::super::error::VolumeProvisionError;
 use super::super::rootless::is_rootless;
-use super::super::user::User;
+use super::super::user::ContainerUser;
 use super::super::volume_owner::VolumeOwners;
-use super::beneath::{Missing, open_or_create};
+use super::beneath::{CreateOptions, open_or_create};
 use super::persistent::{self, Claimant};
-use super::{Group, Owner, State, lock, projection};
-use crate::core::Launch;
-use crate::core::confinement::{Source, Volume};
-use crate::core::shared::{Contents, Shared, SharedPart};
+use super::{ExecutorVolumes, ExecutorVolumesState, VolumeFileOwner, lock, projection};
+use crate::core::ContainerLaunch;
+use crate::core::confinement::{ContainerVolume, MountSource};
+use crate::core::shared::{SharedPart, SharedVolumeContents, SharedVolumeSet};
 
 /// The descriptors that are sent to the launcher with a container's launch request.
 #[derive(Debug, Default)]
-pub(in super::super) struct Opened {
+pub(in super::super) struct OpenedSharedVolumes {
     /// One for each shared mount, in the order of the container's volumes. Each is a detached
     /// mount, or on an agent without root the file or directory itself.
     pub(in super::super) trees: Vec<OwnedFd>,
@@ -32,17 +32,17 @@ pub(in super::super) struct Opened {
 }
 
 /// The state for opening one container's volumes while its group is locked.
-struct Opening<'a> {
-    group: &'a Group,
-    state: &'a mut State,
+struct SharedVolumeOpener<'a> {
+    group: &'a ExecutorVolumes,
+    state: &'a mut ExecutorVolumesState,
     owners: &'a VolumeOwners,
-    by: Claimant<'a>,
+    claimant: Claimant<'a>,
     task: &'a str,
     /// The directory of its snapshots, once it has one.
     snapshots: Option<PathBuf>,
 }
 
-impl Group {
+impl ExecutorVolumes {
     /// Opens a container's shared volumes. `user` is its main user, and `working_dir` its working
     /// directory in its image.
     ///
@@ -50,12 +50,12 @@ impl Group {
     /// A message with the cause.
     pub(in super::super) fn open(
         &self,
-        launch: &Launch,
-        (user, working_dir): (&User, Option<&str>),
+        launch: &ContainerLaunch,
+        (user, working_dir): (&ContainerUser, Option<&str>),
         owners: &VolumeOwners,
-    ) -> Result<Opened, VolumeProvisionError> {
+    ) -> Result<OpenedSharedVolumes, VolumeProvisionError> {
         let Some(shared) = launch.shared.as_deref() else {
-            return Ok(Opened::default());
+            return Ok(OpenedSharedVolumes::default());
         };
         let state = &mut *lock(&self.state);
         if state.is_removed {
@@ -71,11 +71,11 @@ impl Group {
                 task_uid: owner.uid,
             });
         }
-        let mut opening = Opening {
+        let mut opening = SharedVolumeOpener {
             group: self,
             state,
             owners,
-            by: Claimant {
+            claimant: Claimant {
                 container: &launch.container,
                 root: &root,
                 owner,
@@ -85,9 +85,9 @@ impl Group {
             snapshots: None,
         };
         let volumes = &launch.confinement.volumes;
-        let mut opened = Opened::default();
+        let mut opened = OpenedSharedVolumes::default();
         for (index, volume) in volumes.iter().enumerate() {
-            if let Some(Source::Shared(part)) = &volume.source {
+            if let Some(MountSource::Shared(part)) = &volume.source {
                 let source = opening.source(part, index, shared).map_err(|error| {
                     VolumeProvisionError::MountShared {
                         name: part.volume.clone(),
@@ -112,21 +112,26 @@ impl Group {
     }
 }
 
-impl Opening<'_> {
+impl SharedVolumeOpener<'_> {
     /// The file or directory to mount as the container's volume number `index`.
-    fn source(&mut self, part: &SharedPart, index: usize, shared: &Shared) -> io::Result<OwnedFd> {
-        let (storage, owner, name) = (&self.group.storage, self.by.owner, &part.volume);
+    fn source(
+        &mut self,
+        part: &SharedPart,
+        index: usize,
+        shared: &SharedVolumeSet,
+    ) -> io::Result<OwnedFd> {
+        let (storage, owner, name) = (&self.group.storage, self.claimant.owner, &part.volume);
         let volume = match shared.volumes.get(name).ok_or(io::ErrorKind::NotFound)? {
-            Contents::Disk => storage.directory(name, owner)?,
-            Contents::Memory(bytes) => storage.tmpfs(name, *bytes, owner)?,
-            Contents::Persistent(path) => {
+            SharedVolumeContents::Disk => storage.directory(name, owner)?,
+            SharedVolumeContents::Memory(bytes) => storage.tmpfs(name, *bytes, owner)?,
+            SharedVolumeContents::Persistent(path) => {
                 if !self.state.claimed.contains(path) {
-                    persistent::claim(path.as_ref(), self.owners, self.by)?;
+                    persistent::claim(path.as_ref(), self.owners, self.claimant)?;
                     self.state.claimed.insert(path.clone());
                 }
                 path.into()
             }
-            Contents::Files(files) => {
+            SharedVolumeContents::Files(files) => {
                 let _files = lock(&self.group.replaced);
                 let volume = storage.files()?.join(name);
                 projection::ensure(&volume, files, owner)?;
@@ -142,7 +147,7 @@ impl Opening<'_> {
                 return open_path(&copy);
             }
         };
-        let missing = Missing {
+        let missing = CreateOptions {
             is_directory: true,
             mode: fs::metadata(&volume)?.mode() & 0o3777,
             owner,
@@ -153,7 +158,7 @@ impl Opening<'_> {
     /// `None` on an agent without root, where a single task uses its own namespace.
     fn ipc(&mut self) -> io::Result<Option<[OwnedFd; 2]>> {
         if !is_rootless() {
-            let shm = open_path(&self.group.storage.shm(self.by.owner)?)?;
+            let shm = open_path(&self.group.storage.shm(self.claimant.owner)?)?;
             return Ok(Some([self.group.storage.ipc()?, detach(&shm)?]));
         }
         let only = (self.state.ipc_task).get_or_insert_with(|| self.task.to_owned());
@@ -180,24 +185,24 @@ fn detach(source: &OwnedFd) -> io::Result<OwnedFd> {
 }
 
 /// The root of a container whose main user is `user`. It is the same for all tasks of a group.
-fn root_of(user: &User) -> User {
+fn root_of(user: &ContainerUser) -> ContainerUser {
     if !user.has_image {
         return user.clone();
     }
-    let of_root = |mapping| Mapping { main: 0, ..mapping };
+    let of_root = |mapping| IdMapping { main: 0, ..mapping };
     let id_map = user.id_map.clone().map(|id_map| IdMap {
         uids: of_root(id_map.uids),
         gids: of_root(id_map.gids),
         ..id_map
     });
-    User::in_image(String::new(), (0, 0, Vec::new()), id_map)
+    ContainerUser::in_image(String::new(), (0, 0, Vec::new()), id_map)
 }
 
 fn owner_of(
-    user: &User,
-    root: &User,
+    user: &ContainerUser,
+    root: &ContainerUser,
     fs_group: Option<u32>,
-) -> Result<Owner, VolumeProvisionError> {
+) -> Result<VolumeFileOwner, VolumeProvisionError> {
     let (uid, gid) = match root.on_host() {
         Some((uid, gid, _)) => (uid, gid),
         None => (geteuid().as_raw(), getegid().as_raw()),
@@ -210,7 +215,7 @@ fn owner_of(
         }
         (on_host, _) => on_host,
     };
-    Ok(Owner {
+    Ok(VolumeFileOwner {
         uid,
         gid: fs_gid.unwrap_or(gid),
         is_fs_group: fs_gid.is_some(),
@@ -220,22 +225,22 @@ fn owner_of(
 /// Creates the mount points and the working directory that lie in shared volumes. The container's
 /// init could not, in a volume that is read-only or in a directory of another user.
 fn make_mount_points(
-    volumes: &[Volume],
+    volumes: &[ContainerVolume],
     sources: &[OwnedFd],
     working_dir: Option<&str>,
-    owner: Owner,
+    owner: VolumeFileOwner,
 ) {
     let is_directory = |source: &OwnedFd| {
         rustix::fs::fstat(source).is_ok_and(|found| found.st_mode & libc::S_IFMT == libc::S_IFDIR)
     };
     let mut sources = sources.iter();
-    let mount = |volume: &Volume| match &volume.source {
-        Some(Source::Shared(_)) => {
+    let mount = |volume: &ContainerVolume| match &volume.source {
+        Some(MountSource::Shared(_)) => {
             let source = sources.next();
             (source, source.is_none_or(is_directory))
         }
-        Some(Source::Secret(_)) => (None, false),
-        Some(Source::Host(path) | Source::Driver(path)) => {
+        Some(MountSource::Secret(_)) => (None, false),
+        Some(MountSource::Host(path) | MountSource::Driver(path)) => {
             (None, fs::metadata(path).ok().is_none_or(|it| it.is_dir()))
         }
         _ => (None, true),
@@ -252,7 +257,7 @@ fn make_mount_points(
         });
         let nearest = around.min_by_key(|(inside, _)| inside.components().count());
         if let Some((inside, Some(source))) = nearest {
-            let missing = Missing {
+            let missing = CreateOptions {
                 is_directory,
                 mode: 0o755,
                 owner,

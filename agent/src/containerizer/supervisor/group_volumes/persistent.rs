@@ -12,9 +12,9 @@ use rustix::fs::{FileType, XattrFlags, getxattr, setxattr};
 use rustix::io::Errno;
 
 use super::super::permissions::set_mode;
-use super::super::user::User;
+use super::super::user::ContainerUser;
 use super::super::volume_owner::{VolumeOwners, is_unused, walk};
-use super::Owner;
+use super::VolumeFileOwner;
 use crate::core::ContainerId;
 
 /// On the volume's directory: the last `fs_group` that got its files. Containers cannot change it.
@@ -25,27 +25,35 @@ const APPLIED: &str = "trusted.allot.fs_group";
 pub(super) struct Claimant<'a> {
     pub(super) container: &'a ContainerId,
     /// The root of the group's containers.
-    pub(super) root: &'a User,
-    pub(super) owner: Owner,
+    pub(super) root: &'a ContainerUser,
+    pub(super) owner: VolumeFileOwner,
     pub(super) fs_group: Option<u32>,
 }
 
 /// Gives the volume to the group's host user, opens a new one to all users, and applies `fs_group`.
-pub(super) fn claim(volume: &Path, owners: &VolumeOwners, by: Claimant<'_>) -> io::Result<()> {
+pub(super) fn claim(
+    volume: &Path,
+    owners: &VolumeOwners,
+    claimant: Claimant<'_>,
+) -> io::Result<()> {
     let is_new = !volume.exists() || is_unused(volume);
-    let open = || set_mode(volume, by.owner.open_mode());
+    let open = || set_mode(volume, claimant.owner.open_mode());
     if is_new && volume.exists() {
         // Once it has its owner it no longer counts as new, even if the agent exits right then.
         open()?;
     }
-    let claimed = owners.claim(&owners.use_by_group(volume), by.container, by.root);
+    let claimed = owners.claim(
+        &owners.use_by_group(volume),
+        claimant.container,
+        claimant.root,
+    );
     claimed.map_err(io::Error::other)?;
     if is_new {
         open()?;
     }
-    match by.fs_group.filter(|_| by.owner.is_fs_group) {
-        Some(fs_group) if is_new || !has_group(volume, fs_group, by.owner.gid)? => {
-            give_to_group(volume, by.owner.gid)?;
+    match claimant.fs_group.filter(|_| claimant.owner.is_fs_group) {
+        Some(fs_group) if is_new || !has_group(volume, fs_group, claimant.owner.gid)? => {
+            give_to_group(volume, claimant.owner.gid)?;
             match setxattr(
                 volume,
                 APPLIED,

@@ -20,15 +20,19 @@ use allotment_images::remove::remove_all;
 use super::super::error::VolumeFilesReplaceError;
 use super::super::permissions::{directories_in, set_mode};
 use super::super::volume_owner::chown_tree;
-use super::Owner;
-use crate::core::shared::{Files, Size};
+use super::VolumeFileOwner;
+use crate::core::shared::{VolumeFileSet, VolumeFilesSize};
 
 const DATA: &str = "..data";
 const DRAFT: &str = "..data_tmp";
 
 /// Creates a volume unless it exists, and gives it to `owner`. A replacement that came before the
 /// first task has created it for the agent's user.
-pub(super) fn ensure(volume: &Path, files: &Files, owner: Owner) -> io::Result<()> {
+pub(super) fn ensure(
+    volume: &Path,
+    files: &VolumeFileSet,
+    owner: VolumeFileOwner,
+) -> io::Result<()> {
     if !volume.exists() {
         write(volume, files, owner.is_fs_group)?;
     }
@@ -44,7 +48,7 @@ pub(super) fn ensure(volume: &Path, files: &Files, owner: Owner) -> io::Result<(
 }
 
 /// Creates a volume, or replaces all of its files at once.
-pub(super) fn write(volume: &Path, files: &Files, group_reads: bool) -> io::Result<()> {
+pub(super) fn write(volume: &Path, files: &VolumeFileSet, group_reads: bool) -> io::Result<()> {
     if volume.exists() {
         return replace(volume, files, group_reads);
     }
@@ -57,7 +61,7 @@ pub(super) fn write(volume: &Path, files: &Files, group_reads: bool) -> io::Resu
     fs::rename(draft, volume)
 }
 
-fn replace(volume: &Path, files: &Files, group_reads: bool) -> io::Result<()> {
+fn replace(volume: &Path, files: &VolumeFileSet, group_reads: bool) -> io::Result<()> {
     let current = fs::read_link(volume.join(DATA)).ok();
     let number = current.and_then(|name| name.to_str()?.strip_prefix("..")?.parse::<u64>().ok());
     let generation = format!("..{}", number.unwrap_or(0) + 1);
@@ -111,7 +115,12 @@ fn make_directory(path: &Path, owner: (u32, u32)) -> io::Result<()> {
 
 /// Makes `copy` a file or directory with the volume's current contents at `sub_path`. Hard links
 /// preserve them when the files are replaced.
-pub(super) fn snapshot(volume: &Path, sub_path: &str, copy: &Path, owner: Owner) -> io::Result<()> {
+pub(super) fn snapshot(
+    volume: &Path,
+    sub_path: &str,
+    copy: &Path,
+    owner: VolumeFileOwner,
+) -> io::Result<()> {
     let owner = (owner.uid, owner.gid);
     let sub_path = Path::new(sub_path);
     let from = volume.join(DATA);
@@ -128,8 +137,11 @@ pub(super) fn snapshot(volume: &Path, sub_path: &str, copy: &Path, owner: Owner)
 }
 
 /// The total size of all volumes in a directory, except for one.
-pub(super) fn size_of_others(all: &Path, except: &str) -> Result<Size, VolumeFilesReplaceError> {
-    let mut size = Size::default();
+pub(super) fn size_of_others(
+    all: &Path,
+    except: &str,
+) -> Result<VolumeFilesSize, VolumeFilesReplaceError> {
+    let mut size = VolumeFilesSize::default();
     for volume in directories_in(all) {
         if volume.ends_with(except) || volume.extension().is_some() {
             continue;

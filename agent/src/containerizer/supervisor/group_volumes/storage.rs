@@ -14,7 +14,7 @@ use nix::unistd::geteuid;
 
 use super::super::permissions::{self, PRIVATE};
 use super::super::rootless::is_rootless;
-use super::Owner;
+use super::VolumeFileOwner;
 
 /// Room for two generations of the most files, and for snapshots of earlier ones.
 const FILES_BYTES: u64 = 256 << 20;
@@ -22,13 +22,13 @@ const FILES_BYTES: u64 = 256 << 20;
 const SHM_BYTES: u64 = 64 << 20;
 
 #[derive(Debug)]
-pub(super) struct Storage {
+pub(super) struct GroupVolumeStorage {
     top: PathBuf,
     /// A tmpfs, or on an agent without root a directory in the host's.
     memory: PathBuf,
 }
 
-impl Storage {
+impl GroupVolumeStorage {
     pub(super) fn new(groups: &Path, run: &str) -> Self {
         let top = groups.join(run);
         let memory = match is_rootless() {
@@ -76,7 +76,7 @@ impl Storage {
     }
 
     /// An empty volume on disk.
-    pub(super) fn directory(&self, name: &str, owner: Owner) -> io::Result<PathBuf> {
+    pub(super) fn directory(&self, name: &str, owner: VolumeFileOwner) -> io::Result<PathBuf> {
         let volume = self.top.join("empty").join(name);
         if !volume.exists() {
             // No volume's name has a dot.
@@ -90,7 +90,12 @@ impl Storage {
     }
 
     /// An empty volume in memory.
-    pub(super) fn tmpfs(&self, name: &str, bytes: u64, owner: Owner) -> io::Result<PathBuf> {
+    pub(super) fn tmpfs(
+        &self,
+        name: &str,
+        bytes: u64,
+        owner: VolumeFileOwner,
+    ) -> io::Result<PathBuf> {
         if is_rootless() {
             return Err(io::Error::other(
                 "a volume with `memory_bytes` requires an agent that runs as root; omit that, or \
@@ -102,7 +107,7 @@ impl Storage {
     }
 
     /// The `/dev/shm` of the tasks.
-    pub(super) fn shm(&self, owner: Owner) -> io::Result<PathBuf> {
+    pub(super) fn shm(&self, owner: VolumeFileOwner) -> io::Result<PathBuf> {
         let shm = self.top.join("shm");
         open_tmpfs(&shm, SHM_BYTES, owner).map(|()| shm)
     }
@@ -164,10 +169,10 @@ fn is_mount_point(path: &Path) -> io::Result<bool> {
 }
 
 /// Mounts a tmpfs that every user can write to.
-fn open_tmpfs(path: &Path, bytes: u64, owner: Owner) -> io::Result<()> {
+fn open_tmpfs(path: &Path, bytes: u64, owner: VolumeFileOwner) -> io::Result<()> {
     const STICKY: u32 = 0o1000;
     make_private(path)?;
-    let (Owner { uid, gid, .. }, mode) = (owner, owner.open_mode() | STICKY);
+    let (VolumeFileOwner { uid, gid, .. }, mode) = (owner, owner.open_mode() | STICKY);
     mount_tmpfs(path, bytes, &format!("mode={mode:o},uid={uid},gid={gid}"))
 }
 

@@ -19,10 +19,10 @@ pub(in super::super) const LOST_AND_FOUND: &str = "lost+found";
 
 /// Creates an empty directory for a volume. Any files there were left by a destroyed volume and are
 /// deleted.
-pub(crate) fn make_volume(work_dir: &Path, folder: &str) -> io::Result<()> {
+pub(crate) fn make_volume(work_dir: &Path, directory: &str) -> io::Result<()> {
     // A move seals its destination before the volume is created.
-    delete_files(work_dir, folder)?;
-    prepare(work_dir, &work_dir.join(folder))
+    delete_files(work_dir, directory)?;
+    prepare(work_dir, &work_dir.join(directory))
 }
 
 /// Ensures that a volume's directory and marker exist, even after a crash.
@@ -41,13 +41,13 @@ pub(in super::super) fn prepare(work_dir: &Path, volume: &Path) -> io::Result<()
 
 /// Destroys a volume. Unless it is a MOUNT disk, it is renamed first, so that a later volume of
 /// that name never sees its files even if the deletion fails.
-pub(crate) fn destroy_volume(work_dir: &Path, folder: &str) -> io::Result<()> {
-    delete_files(work_dir, folder)?;
-    volume_seal::forget(work_dir, &work_dir.join(folder))
+pub(crate) fn destroy_volume(work_dir: &Path, directory: &str) -> io::Result<()> {
+    delete_files(work_dir, directory)?;
+    volume_seal::forget(work_dir, &work_dir.join(directory))
 }
 
-fn delete_files(work_dir: &Path, folder: &str) -> io::Result<()> {
-    let volume = work_dir.join(folder);
+fn delete_files(work_dir: &Path, directory: &str) -> io::Result<()> {
+    let volume = work_dir.join(directory);
     volume_owner::forget(work_dir, &volume)?;
     if is_mount_root(&volume) {
         reset(&volume)?;
@@ -85,12 +85,12 @@ fn marker(work_dir: &Path, root: &Path) -> PathBuf {
 /// Resets the owner and permissions of a MOUNT disk's root, and empties it.
 fn reset(root: &Path) -> io::Result<()> {
     let (uid, gid) = (geteuid(), getegid());
-    let take = |directory: &Path| {
+    let take_ownership = |directory: &Path| {
         std::os::unix::fs::chown(directory, Some(uid.as_raw()), Some(gid.as_raw()))?;
         permissions::remove_acls(directory)?;
         permissions::set_mode(directory, permissions::PRIVATE)
     };
-    match take(root) {
+    match take_ownership(root) {
         // An agent without root may have only write access.
         Err(error) if error.kind() == ErrorKind::PermissionDenied && !uid.is_root() => {}
         other => other?,
@@ -99,7 +99,7 @@ fn reset(root: &Path) -> io::Result<()> {
         let entry = entry?;
         if entry.file_name() != LOST_AND_FOUND || !entry.file_type()?.is_dir() {
             remove(&entry)?;
-        } else if take(&entry.path()).is_ok() {
+        } else if take_ownership(&entry.path()).is_ok() {
             fs::read_dir(entry.path())?.try_for_each(|found| remove(&found?))?;
         }
     }

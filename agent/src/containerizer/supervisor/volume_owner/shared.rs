@@ -19,13 +19,13 @@ use serde::{Deserialize, Serialize};
 use super::super::permissions::{
     self, ACL, ACL_LEN_MAX, AclEntry, DEFAULT_ACL, GROUP, MASK, OTHER, OWNER, USER,
 };
-use super::super::user::User;
-use super::{Use, is_unused, read, record_path, walk, write};
+use super::super::user::ContainerUser;
+use super::{VolumeUse, is_unused, read, record_path, walk, write};
 use crate::core::ContainerId;
 
 /// The record of a shared volume. It takes the place of an unshared volume's.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Members {
+struct SharedVolumeMembers {
     /// The host uids that have used it, and whether each may write.
     users: BTreeMap<u32, bool>,
     /// The uids and gids of the users that reach it through a symlink.
@@ -35,9 +35,9 @@ struct Members {
 /// Gives a user access. Returns `false` if the file system has no ACLs.
 pub(super) fn join(
     work_dir: &Path,
-    used: &Use,
+    used: &VolumeUse,
     container: &ContainerId,
-    user: &User,
+    user: &ContainerUser,
 ) -> io::Result<bool> {
     let volume = &used.volume;
     if getxattr(volume, ACL, &mut [0; ACL_LEN_MAX][..]) == Err(Errno::NOTSUP) {
@@ -52,14 +52,14 @@ pub(super) fn join(
         return Ok(true);
     };
     let path = record_path(work_dir, volume);
-    let before: Option<Members> = read(&path);
+    let before: Option<SharedVolumeMembers> = read(&path);
     let mut members = match before.clone() {
         Some(members) => members,
         None => {
             if is_unused(volume) && !used.read_only {
                 std::os::unix::fs::chown(volume, Some(uid), Some(gid))?;
             }
-            Members {
+            SharedVolumeMembers {
                 users: [(fs::metadata(volume)?.uid(), true)].into(),
                 linked: BTreeSet::new(),
             }
@@ -80,7 +80,7 @@ pub(super) fn join(
 /// Closes a volume to all but its users, if it is a shared one with several. Mode 0700 would
 /// disable their ACL entries.
 pub(super) fn close(work_dir: &Path, volume: &Path) -> io::Result<bool> {
-    let members: Option<Members> = read(&record_path(work_dir, volume));
+    let members: Option<SharedVolumeMembers> = read(&record_path(work_dir, volume));
     if members.is_none_or(|members| members.users.len() < 2) {
         return Ok(false);
     }
@@ -100,7 +100,7 @@ pub(in super::super) fn linked_users(
     work_dir: &Path,
     volume: &Path,
 ) -> Option<BTreeSet<(u32, u32)>> {
-    read::<Members>(&record_path(work_dir, volume)).map(|members| members.linked)
+    read::<SharedVolumeMembers>(&record_path(work_dir, volume)).map(|members| members.linked)
 }
 
 fn grant(file: &OwnedFd, found: &Stat, users: &BTreeMap<u32, bool>) -> io::Result<()> {

@@ -1,8 +1,8 @@
-//! The state of a task with a `Lifecycle`, and its place in its group.
+//! The state of a task with a `AgentLifecycle`, and its place in its group.
 //!
-//! Between containers such a task is *idle*: its [`Phase`] is `Starting`, and it keeps the id of
-//! its latest container. `runs` starts and ends attempts, `probing` runs probes and hooks, `stop`
-//! handles kills, and `reports` turns changes into status updates and checkpoint records.
+//! Between containers such a task is *idle*: its [`AgentTaskPhase`] is `Starting`, and it keeps the
+//! id of its latest container. `runs` starts and ends attempts, `probing` runs probes and hooks,
+//! `stop` handles kills, and `reports` turns changes into status updates and checkpoint records.
 
 mod probing;
 mod reports;
@@ -18,18 +18,18 @@ use allotment_proto::allot::lifecycle_status::Phase as Shown;
 use allotment_types::Timestamp;
 
 use super::super::docker;
-use super::super::lifecycle::{GroupKey, Spec, lifecycle_of};
-use super::super::network::Network;
+use super::super::lifecycle::{GroupKey, LifecycleSpec, lifecycle_of};
+use super::super::network::ContainerNetworkSpec;
 use super::super::sandbox::ContainerId;
-use super::{Host, Phase, Task};
-use probing::Hook;
+use super::{AgentTask, AgentTaskPhase, TaskHost};
+use probing::PendingHook;
 
 /// The first update waits this long for the program to start, which makes it unnecessary.
 const FIRST_UPDATE_DELAY: Duration = Duration::from_millis(200);
 
 #[derive(Debug)]
-pub(super) struct Supervised {
-    spec: Spec,
+pub(super) struct LifecycleState {
+    spec: LifecycleSpec,
     /// The task's index in its group.
     position: u32,
     /// The task's first container, which names its sandbox.
@@ -41,28 +41,28 @@ pub(super) struct Supervised {
     restart_at: Option<Timestamp>,
     /// Restarts since the backoff was last reset.
     n_attempts: u32,
-    hook: Option<Hook>,
+    hook: Option<PendingHook>,
     /// The task is being stopped, but its signal waits for `pre_stop` or for other tasks.
-    owes_signal: bool,
+    is_signal_pending: bool,
     /// The step that the launch is waiting for, such as a pull.
     waits_for: Option<String>,
     is_unreported: bool,
-    quiet_until: Option<Timestamp>,
+    first_update_at: Option<Timestamp>,
     /// The task died with the machine or with an earlier agent, as did the rest of its group.
     is_lost: bool,
 }
 
-impl Task {
+impl AgentTask {
     /// Starts supervising the task if it has a lifecycle. It then waits for its turn to start.
     pub(in super::super) fn supervise(&mut self, now: Timestamp, position: u32) {
-        let Some(Ok(spec)) = lifecycle_of(&self.info).map(Spec::of) else {
+        let Some(Ok(spec)) = lifecycle_of(&self.info).map(LifecycleSpec::from_wire) else {
             return;
         };
         let has_network = self.info.container.as_deref().is_some_and(|container| {
             let options = docker::options(container).unwrap_or_default();
-            Network::of(container, &options).is_ok_and(|network| network.own.is_some())
+            ContainerNetworkSpec::of(container, &options).is_ok_and(|network| network.own.is_some())
         });
-        self.lifecycle = Some(Box::new(Supervised {
+        self.lifecycle = Some(Box::new(LifecycleState {
             spec,
             position,
             sandbox: self.container.clone(),
@@ -71,10 +71,10 @@ impl Task {
             restart_at: None,
             n_attempts: 0,
             hook: None,
-            owes_signal: false,
+            is_signal_pending: false,
             waits_for: None,
             is_unreported: true,
-            quiet_until: Some(now + FIRST_UPDATE_DELAY),
+            first_update_at: Some(now + FIRST_UPDATE_DELAY),
             is_lost: false,
         }));
     }
@@ -84,80 +84,91 @@ impl Task {
     }
 
     pub(in super::super) fn supervised_group(&self) -> Option<GroupKey> {
-        let (number, _) = self.place_in_group()?;
+        let (number, _) = self.group_position()?;
         Some(((self.framework.clone(), self.executor()?.clone()), number))
     }
 
     /// The number of the task's group, and its index there.
-    pub(in super::super) fn place_in_group(&self) -> Option<(u64, u32)> {
+    pub(in super::super) fn group_position(&self) -> Option<(u64, u32)> {
         match (&self.host, &self.lifecycle) {
-            (Host::Group { group, .. }, Some(own)) => Some((*group, own.position)),
+            (TaskHost::Group { group, .. }, Some(lifecycle)) => Some((*group, lifecycle.position)),
             _ => None,
         }
     }
 
     /// The container that names its sandbox.
     pub(in super::super) fn sandbox_container(&self) -> &ContainerId {
-        (self.lifecycle.as_ref()).map_or(&self.container, |own| &own.sandbox)
+        (self.lifecycle.as_ref()).map_or(&self.container, |lifecycle| &lifecycle.sandbox)
     }
 
     pub(in super::super) fn stage(&self) -> Stage {
-        (self.lifecycle.as_ref()).map_or(Stage::Main, |own| own.spec.stage)
+        (self.lifecycle.as_ref()).map_or(Stage::Main, |lifecycle| lifecycle.spec.stage)
     }
 
-    fn shown_phase(&self) -> Option<Shown> {
+    fn lifecycle_phase(&self) -> Option<Shown> {
         Some(self.lifecycle.as_ref()?.status.phase())
     }
 
     /// Whether the task currently has no container.
     pub(super) fn is_idle(&self) -> bool {
-        matches!(self.shown_phase(), Some(Shown::Waiting | Shown::Backoff))
+        matches!(
+            self.lifecycle_phase(),
+            Some(Shown::Waiting | Shown::Backoff)
+        )
     }
 
     /// Whether the task has ever had a container.
     pub(super) fn was_attempted(&self) -> bool {
-        self.shown_phase()
+        self.lifecycle_phase()
             .is_some_and(|phase| phase != Shown::Waiting)
     }
 
     pub(super) fn has_reported(&self) -> bool {
-        (self.lifecycle.as_ref()).is_some_and(|own| own.status.sequence > 0)
+        (self.lifecycle.as_ref()).is_some_and(|lifecycle| lifecycle.status.sequence > 0)
     }
 
     /// Whether the task will start as soon as the earlier tasks of its group allow.
     pub(in super::super) fn is_waiting(&self) -> bool {
-        self.shown_phase() == Some(Shown::Waiting) && !self.is_leaving()
+        self.lifecycle_phase() == Some(Shown::Waiting) && !self.is_terminating()
     }
 
     pub(in super::super) fn is_due_to_restart(&self) -> bool {
-        let is_due =
-            |own: &Supervised| own.status.phase() == Shown::Backoff && own.restart_at.is_none();
-        self.lifecycle.as_deref().is_some_and(is_due) && !self.is_leaving()
+        let is_due = |lifecycle: &LifecycleState| {
+            lifecycle.status.phase() == Shown::Backoff && lifecycle.restart_at.is_none()
+        };
+        self.lifecycle.as_deref().is_some_and(is_due) && !self.is_terminating()
     }
 
     /// Whether the task will never be started again, regardless of its restart policy.
-    pub(in super::super) fn is_leaving(&self) -> bool {
+    pub(in super::super) fn is_terminating(&self) -> bool {
         let is_killed = match self.phase {
-            Phase::Starting { killed } => killed.is_some(),
-            Phase::Killing { why, .. } => why != super::Why::ProbeFailed,
-            Phase::Running { .. } | Phase::Hosted => false,
-            Phase::Ended => true,
+            AgentTaskPhase::Starting { killed } => killed.is_some(),
+            AgentTaskPhase::Killing { why, .. } => why != super::TaskKillReason::ProbeFailed,
+            AgentTaskPhase::Running { .. } | AgentTaskPhase::Hosted => false,
+            AgentTaskPhase::Ended => true,
         };
-        is_killed || self.forgotten || self.lifecycle.as_ref().is_some_and(|own| own.is_lost)
+        is_killed
+            || self.forgotten
+            || self
+                .lifecycle
+                .as_ref()
+                .is_some_and(|lifecycle| lifecycle.is_lost)
     }
 
     pub(in super::super) fn blocks_later_tasks(&self) -> bool {
-        let has_started = (self.lifecycle.as_ref()).is_some_and(|own| own.status.started());
+        let has_started =
+            (self.lifecycle.as_ref()).is_some_and(|lifecycle| lifecycle.status.started());
         match self.stage() {
             Stage::Main => false,
             Stage::Init => true,
-            Stage::Sidecar => !has_started || self.is_leaving(),
+            Stage::Sidecar => !has_started || self.is_terminating(),
         }
     }
 
     /// Whether the task's failure or kill also ends the rest of its group.
     pub(in super::super) fn ends_its_group(&self) -> bool {
-        (self.lifecycle.as_ref()).is_none_or(|own| !own.spec.is_independent && !own.is_lost)
+        (self.lifecycle.as_ref())
+            .is_none_or(|lifecycle| !lifecycle.spec.is_independent && !lifecycle.is_lost)
     }
 
     pub(in super::super) const fn address(&self) -> Option<IpAddr> {
@@ -171,20 +182,20 @@ impl Task {
     }
 
     pub(in super::super) fn learn_group_address(&mut self, address: IpAddr) {
-        if let Some(own) = &mut self.lifecycle
-            && own.is_in_group_network
+        if let Some(lifecycle) = &mut self.lifecycle
+            && lifecycle.is_in_group_network
             && self.address != Some(address)
-            && matches!(self.phase, Phase::Starting { .. })
+            && matches!(self.phase, AgentTaskPhase::Starting { .. })
         {
             self.address = Some(address);
-            own.is_unreported = true;
+            lifecycle.is_unreported = true;
         }
     }
 
     /// Records the image id, which the next update carries.
     pub(in super::super) fn set_image_id(&mut self, image_id: String) {
-        if let Some(own) = &mut self.lifecycle {
-            own.status.image_id = Some(image_id);
+        if let Some(lifecycle) = &mut self.lifecycle {
+            lifecycle.status.image_id = Some(image_id);
         }
     }
 }

@@ -6,43 +6,45 @@ use allotment_proto::mesos::TaskState;
 use allotment_proto::mesos::task_status::Reason;
 use allotment_types::Timestamp;
 
-use super::super::super::random::Random;
+use super::super::super::random::AgentRandom;
 use super::super::super::sandbox::ContainerId;
-use super::super::{Task, Verdict};
-use super::Supervised;
-use super::probing::Hook;
+use super::super::{AgentTask, TaskVerdict};
+use super::LifecycleState;
+use super::probing::PendingHook;
 
 /// The longest text in a `LifecycleStatus`, in bytes.
 const TEXT_LEN_MAX: usize = 1024;
 
-pub(super) fn shortened(mut text: String) -> String {
+pub(super) fn truncated(mut text: String) -> String {
     while text.len() > TEXT_LEN_MAX {
         text.pop();
     }
     text
 }
 
-impl Task {
+impl AgentTask {
     /// Queues one update for all changes since the last. Returns whether there were any.
     pub(in super::super::super) fn report(
         &mut self,
         now: Timestamp,
-        tells_killing: bool,
-        random: &mut Random,
+        reports_killing: bool,
+        random: &mut AgentRandom,
     ) -> bool {
-        let is_killing = tells_killing && self.is_killing() && self.is_leaving();
-        let own = self.lifecycle.as_mut();
-        let Some(own) = own.filter(|own| own.is_unreported && own.quiet_until.is_none()) else {
+        let is_killing = reports_killing && self.is_killing() && self.is_terminating();
+        let lifecycle = self.lifecycle.as_mut();
+        let Some(lifecycle) = lifecycle
+            .filter(|lifecycle| lifecycle.is_unreported && lifecycle.first_update_at.is_none())
+        else {
             return false;
         };
-        own.is_unreported = false;
-        own.status.sequence += 1;
-        let state = match own.status.run {
+        lifecycle.is_unreported = false;
+        lifecycle.status.sequence += 1;
+        let state = match lifecycle.status.run {
             _ if is_killing || self.state == TaskState::TaskKilling => TaskState::TaskKilling,
             Some(_) => TaskState::TaskRunning,
             None => TaskState::TaskStarting,
         };
-        let message = own.summary();
+        let message = lifecycle.summary();
         let mut status = self.status(now, state, random);
         status.message = message;
         // Each status is complete, so it replaces those that have not been sent yet.
@@ -56,11 +58,11 @@ impl Task {
     /// Records that the launch is waiting for something. This is reported once all earlier updates
     /// are acknowledged.
     pub(in super::super) fn note_waiting(&mut self, message: String) {
-        if let Some(own) = &mut self.lifecycle
-            && own.status.phase() == Shown::Creating
+        if let Some(lifecycle) = &mut self.lifecycle
+            && lifecycle.status.phase() == Shown::Creating
         {
-            own.waits_for = Some(message);
-            own.is_unreported |= self.pending.is_empty();
+            lifecycle.waits_for = Some(message);
+            lifecycle.is_unreported |= self.pending.is_empty();
         }
     }
 
@@ -69,11 +71,11 @@ impl Task {
     }
 
     /// Prepares the task's terminal update.
-    pub(in super::super) fn end_lifecycle(&mut self, verdict: &mut Verdict) {
-        let Some(own) = &mut self.lifecycle else {
+    pub(in super::super) fn end_lifecycle(&mut self, verdict: &mut TaskVerdict) {
+        let Some(lifecycle) = &mut self.lifecycle else {
             return;
         };
-        let status = &mut own.status;
+        let status = &mut lifecycle.status;
         let run = status.run.as_ref();
         match (verdict.state, verdict.reason) {
             (TaskState::TaskFailed, Some(Reason::TaskHealthCheckStatusUpdated)) => {
@@ -88,22 +90,22 @@ impl Task {
         status.set_phase(Shown::Ended);
         status.backoff_seconds = None;
         status.sequence += 1;
-        (own.hook, own.is_unreported) = (None, false);
+        (lifecycle.hook, lifecycle.is_unreported) = (None, false);
     }
 
     /// The lifecycle's fields of a progress record.
     pub(in super::super) fn lifecycle_progress(&self) -> TaskProgress {
-        let Some(own) = &self.lifecycle else {
+        let Some(lifecycle) = &self.lifecycle else {
             return TaskProgress::default();
         };
         TaskProgress {
-            lifecycle: Some(own.status.clone()),
-            restart_at_ns: own.restart_at.map(Timestamp::as_nanos),
-            attempts: Some(own.n_attempts),
+            lifecycle: Some(lifecycle.status.clone()),
+            restart_at_ns: lifecycle.restart_at.map(Timestamp::as_nanos),
+            attempts: Some(lifecycle.n_attempts),
             container_id: Some(self.container.as_str().to_owned()),
             address: self.address.map(|address| address.to_string()),
-            hook: own.hook.map(|hook| hook.kind.into()),
-            owes_signal: own.owes_signal.then_some(true),
+            hook: lifecycle.hook.map(|hook| hook.kind.into()),
+            owes_signal: lifecycle.is_signal_pending.then_some(true),
             ..Default::default()
         }
     }
@@ -116,16 +118,18 @@ impl Task {
     ) {
         let long_ago = Timestamp::from_secs(0);
         self.supervise(long_ago, position);
-        let Some(own) = &mut self.lifecycle else {
+        let Some(lifecycle) = &mut self.lifecycle else {
             return;
         };
-        own.status = progress.lifecycle.clone().unwrap_or_default();
-        own.restart_at = progress.restart_at_ns.map(Timestamp::from_nanos);
-        own.n_attempts = progress.attempts();
-        own.hook = progress.hook.map(|_| Hook::due(progress.hook(), long_ago));
-        own.owes_signal = progress.owes_signal();
-        own.is_unreported = self.state == TaskState::TaskStaging;
-        own.is_lost = is_lost;
+        lifecycle.status = progress.lifecycle.clone().unwrap_or_default();
+        lifecycle.restart_at = progress.restart_at_ns.map(Timestamp::from_nanos);
+        lifecycle.n_attempts = progress.attempts();
+        lifecycle.hook = progress
+            .hook
+            .map(|_| PendingHook::due(progress.hook(), long_ago));
+        lifecycle.is_signal_pending = progress.owes_signal();
+        lifecycle.is_unreported = self.state == TaskState::TaskStaging;
+        lifecycle.is_lost = is_lost;
         if let Some(container) = ContainerId::parse(progress.container_id()) {
             self.container = container;
         }
@@ -134,7 +138,7 @@ impl Task {
     }
 }
 
-impl Supervised {
+impl LifecycleState {
     /// The `message` of its status, which `allot task show` and `allot why` print.
     fn summary(&self) -> Option<String> {
         let status = &self.status;
@@ -149,7 +153,7 @@ impl Supervised {
             Shown::Running => status.probe_failure.clone().filter(|_| !status.ready()),
             Shown::Backoff => {
                 let cause = status.launch_error.clone();
-                let cause = cause.or_else(|| status.run.as_ref().map(how_it_ended));
+                let cause = cause.or_else(|| status.run.as_ref().map(run_end_message));
                 Some(format!(
                     "Backing off for {} s before the next attempt: {}",
                     status.backoff_seconds(),
@@ -163,7 +167,7 @@ impl Supervised {
     }
 }
 
-fn how_it_ended(run: &Run) -> String {
+fn run_end_message(run: &Run) -> String {
     let exit = || super::super::verdict::exit_message("Command", &run.exit.unwrap_or_default());
     run.message.clone().unwrap_or_else(exit)
 }

@@ -8,55 +8,55 @@ use allotment_proto::allot::lifecycle_status::{Phase as Shown, Run};
 use allotment_proto::mesos::TaskState;
 use allotment_types::Timestamp;
 
-use super::super::super::random::Random;
-use super::super::super::{ContainerId, Launch, Outcome, check};
-use super::super::{Phase, RELAUNCHES_MAX, Task, Verdict, Why};
-use super::Supervised;
-use super::reports::shortened;
+use super::super::super::random::AgentRandom;
+use super::super::super::{ContainerId, ContainerLaunch, ContainerOutcome, check};
+use super::super::{AgentTask, AgentTaskPhase, RELAUNCHES_MAX, TaskKillReason, TaskVerdict};
+use super::LifecycleState;
+use super::reports::truncated;
 
-impl Task {
+impl AgentTask {
     /// Starts an attempt, leaving WAITING or BACKOFF.
-    pub(in super::super::super) fn begin_attempt(&mut self, random: &mut Random) {
-        let Some(own) = &mut self.lifecycle else {
+    pub(in super::super::super) fn begin_attempt(&mut self, random: &mut AgentRandom) {
+        let Some(lifecycle) = &mut self.lifecycle else {
             return;
         };
-        if own.status.phase() == Shown::Backoff {
+        if lifecycle.status.phase() == Shown::Backoff {
             self.container = ContainerId::from_random(random);
         }
-        own.status.set_phase(Shown::Creating);
-        own.status.backoff_seconds = None;
-        own.is_unreported = true;
+        lifecycle.status.set_phase(Shown::Creating);
+        lifecycle.status.backoff_seconds = None;
+        lifecycle.is_unreported = true;
         self.changed = true;
     }
 
     /// Redirects a launch that was planned for the task's sandbox to its current container.
-    pub(in super::super::super) fn adapt(&self, launch: &mut Launch) {
-        if let (Some(own), Some(attempt)) = (&self.lifecycle, &mut launch.attempt) {
+    pub(in super::super::super) fn adapt_launch(&self, launch: &mut ContainerLaunch) {
+        if let (Some(lifecycle), Some(attempt)) = (&self.lifecycle, &mut launch.attempt) {
             launch.container = self.container.clone();
             attempt.container = self.container.clone();
-            attempt.is_restart = own.status.run.is_some();
-            attempt.rotates_logs = attempt.is_restart && own.status.launch_error.is_none();
+            attempt.is_restart = lifecycle.status.run.is_some();
+            attempt.rotates_logs = attempt.is_restart && lifecycle.status.launch_error.is_none();
         }
     }
 
     /// Records that the task's program has started.
     pub(in super::super) fn begin_run(&mut self, now: Timestamp) {
-        if let Some(own) = &mut self.lifecycle {
-            own.begin_run(now);
-            own.begin_probing(now);
+        if let Some(lifecycle) = &mut self.lifecycle {
+            lifecycle.begin_run(now);
+            lifecycle.start_probing(now);
             self.n_relaunches = 0;
             self.changed = true;
         }
     }
 
     /// The outcome of an idle task that must terminate.
-    pub(in super::super::super) fn idle_outcome(&self) -> Option<Outcome> {
-        let own = self.lifecycle.as_ref()?;
-        (self.is_idle() && self.is_leaving()).then(|| match own.is_lost {
-            true => Outcome::Restarted {
+    pub(in super::super::super) fn idle_outcome(&self) -> Option<ContainerOutcome> {
+        let lifecycle = self.lifecycle.as_ref()?;
+        (self.is_idle() && self.is_terminating()).then(|| match lifecycle.is_lost {
+            true => ContainerOutcome::Restarted {
                 message: "The agent restarted, and the task's group was lost".to_owned(),
             },
-            false => Outcome::NotStarted {
+            false => ContainerOutcome::NotStarted {
                 step: LaunchStep::Other,
                 message: "Stopped while it waited".to_owned(),
             },
@@ -67,51 +67,55 @@ impl Task {
     pub(in super::super::super) fn end_attempt(
         &mut self,
         now: Timestamp,
-        outcome: &Outcome,
+        outcome: &ContainerOutcome,
     ) -> bool {
         if self.is_idle() {
             return false;
         }
-        let is_leaving = self.is_leaving();
+        let is_terminating = self.is_terminating();
         let why = match self.phase {
-            Phase::Killing { why, .. } => Some((why, false)),
+            AgentTaskPhase::Killing { why, .. } => Some((why, false)),
             _ => None,
         };
-        let Some(own) = &mut self.lifecycle else {
+        let Some(lifecycle) = &mut self.lifecycle else {
             return false;
         };
-        let verdict = Verdict::of("Command", why, outcome, TaskState::TaskGone);
-        let is_killed_early = matches!(self.phase, Phase::Starting { killed: Some(_) });
-        let has_exited = matches!(outcome, Outcome::Exited { .. });
-        if own.status.phase() == Shown::Creating && has_exited && !is_killed_early {
+        let verdict = TaskVerdict::of("Command", why, outcome, TaskState::TaskGone);
+        let is_killed_early = matches!(self.phase, AgentTaskPhase::Starting { killed: Some(_) });
+        let has_exited = matches!(outcome, ContainerOutcome::Exited { .. });
+        if lifecycle.status.phase() == Shown::Creating && has_exited && !is_killed_early {
             // The program started and exited while no agent was running.
-            own.begin_run(now);
+            lifecycle.begin_run(now);
         }
-        let has_run = own.status.phase() == Shown::Running;
-        let is_interrupted =
-            !has_run && *outcome == Outcome::NeverBegun && self.n_relaunches < RELAUNCHES_MAX;
+        let has_run = lifecycle.status.phase() == Shown::Running;
+        let is_interrupted = !has_run
+            && *outcome == ContainerOutcome::NeverStarted
+            && self.n_relaunches < RELAUNCHES_MAX;
         if has_run {
-            own.end_run(now, outcome, (why.map(|(why, _)| why), &verdict));
+            lifecycle.end_run(now, outcome, (why.map(|(why, _)| why), &verdict));
         } else if is_interrupted {
             self.n_relaunches += 1;
-        } else if !is_leaving {
-            own.fail_launch(outcome, &verdict);
+        } else if !is_terminating {
+            lifecycle.fail_launch(outcome, &verdict);
         }
         // The sandbox stays, so another run would exceed its disk limit again.
         let is_final = matches!(
             outcome,
-            Outcome::Restarted { .. } | Outcome::Exited { disk: Some(_), .. }
+            ContainerOutcome::Restarted { .. } | ContainerOutcome::Exited { disk: Some(_), .. }
         );
-        let restarts = match (own.spec.restart, verdict.state == TaskState::TaskFinished) {
-            _ if is_leaving || is_final => false,
-            _ if is_interrupted || !has_run && own.spec.retries_launch => true,
+        let restarts = match (
+            lifecycle.spec.restart,
+            verdict.state == TaskState::TaskFinished,
+        ) {
+            _ if is_terminating || is_final => false,
+            _ if is_interrupted || !has_run && lifecycle.spec.retries_launch => true,
             (Restart::Never, _) | (Restart::OnFailure, true) => false,
-            (Restart::Always, true) => own.spec.stage != Stage::Init,
+            (Restart::Always, true) => lifecycle.spec.stage != Stage::Init,
             (Restart::OnFailure | Restart::Always, false) => true,
         };
         if restarts {
-            own.back_off(now, is_interrupted);
-            self.phase = Phase::Starting { killed: None };
+            lifecycle.back_off(now, is_interrupted);
+            self.phase = AgentTaskPhase::Starting { killed: None };
             self.checks = check::checks(&self.info).unwrap_or_default();
             (self.healthy, self.recovering, self.changed) = (None, false, true);
         }
@@ -119,7 +123,7 @@ impl Task {
     }
 }
 
-impl Supervised {
+impl LifecycleState {
     fn begin_run(&mut self, now: Timestamp) {
         let status = &mut self.status;
         let run = Run {
@@ -137,39 +141,39 @@ impl Supervised {
         status.set_phase(Shown::Running);
         (status.launch_error, status.failed_step) = (None, None);
         status.probe_failure = None;
-        (self.waits_for, self.quiet_until, self.is_unreported) = (None, None, true);
+        (self.waits_for, self.first_update_at, self.is_unreported) = (None, None, true);
     }
 
     fn end_run(
         &mut self,
         now: Timestamp,
-        outcome: &Outcome,
-        (why, verdict): (Option<Why>, &Verdict),
+        outcome: &ContainerOutcome,
+        (why, verdict): (Option<TaskKillReason>, &TaskVerdict),
     ) {
         let status = &mut self.status;
         (status.started, status.ready) = (None, None);
-        (self.hook, self.owes_signal) = (None, false);
+        (self.hook, self.is_signal_pending) = (None, false);
         let run = status.run.get_or_insert_default();
         run.finished_at = Some(now.as_secs_f64());
-        if let Outcome::Exited { exit, memory, .. } = outcome {
+        if let ContainerOutcome::Exited { exit, memory, .. } = outcome {
             run.exit = Some(*exit);
             let has_failed = verdict.state != TaskState::TaskFinished;
             run.out_of_memory = (memory.is_some() && has_failed).then_some(true);
         }
         run.message = match why {
-            Some(Why::ProbeFailed) => status.probe_failure.clone(),
+            Some(TaskKillReason::ProbeFailed) => status.probe_failure.clone(),
             None if verdict.reason.is_none() => None,
-            _ => Some(shortened(verdict.message.clone())),
+            _ => Some(truncated(verdict.message.clone())),
         };
         if self.spec.is_stable(now.as_secs_f64() - run.started_at) {
             self.n_attempts = 0;
         }
     }
 
-    fn fail_launch(&mut self, outcome: &Outcome, verdict: &Verdict) {
-        self.status.launch_error = Some(shortened(verdict.message.clone()));
+    fn fail_launch(&mut self, outcome: &ContainerOutcome, verdict: &TaskVerdict) {
+        self.status.launch_error = Some(truncated(verdict.message.clone()));
         self.status.set_failed_step(match outcome {
-            Outcome::NotStarted { step, .. } => *step,
+            ContainerOutcome::NotStarted { step, .. } => *step,
             _ => LaunchStep::Other,
         });
         // An immediate retry would fail in the same way.
@@ -187,6 +191,6 @@ impl Supervised {
         self.restart_at = (!delay.is_zero()).then(|| now + delay);
         self.status.set_phase(Shown::Backoff);
         self.status.backoff_seconds = Some(delay.as_secs_f64());
-        (self.waits_for, self.quiet_until, self.is_unreported) = (None, None, true);
+        (self.waits_for, self.first_update_at, self.is_unreported) = (None, None, true);
     }
 }

@@ -6,50 +6,52 @@ use allotment_proto::allot::lifecycle::Stage;
 use allotment_proto::allot::task_progress::Hook as Kind;
 use allotment_types::Timestamp;
 
-use super::super::super::Effect;
-use super::super::{Kill, Phase, Task, Why};
-use super::probing::Hook;
+use super::super::super::AgentEffect;
+use super::super::{AgentTask, AgentTaskPhase, TaskKillReason, TaskKillRequest};
+use super::probing::PendingHook;
 
 /// A program whose signal was delayed has at least this long to exit, as in Kubernetes.
 const GRACE_MIN: Duration = Duration::from_secs(2);
 
-impl Task {
+impl AgentTask {
     pub(in super::super) fn kill_supervised(
         &mut self,
         now: Timestamp,
-        order: &Kill,
-        effects: &mut Vec<Effect>,
+        order: &TaskKillRequest,
+        effects: &mut Vec<AgentEffect>,
     ) {
         let is_idle = self.is_idle();
-        let Some(own) = self.lifecycle.as_deref_mut() else {
+        let Some(lifecycle) = self.lifecycle.as_deref_mut() else {
             return;
         };
         let deadline = now + order.grace;
         match &mut self.phase {
-            Phase::Starting { killed: Some(_) } | Phase::Hosted | Phase::Ended => return,
-            Phase::Starting { killed } => {
-                *killed = Some(order.why);
-                effects.extend((!is_idle).then(|| Effect::Destroy(self.container.clone())));
+            AgentTaskPhase::Starting { killed: Some(_) }
+            | AgentTaskPhase::Hosted
+            | AgentTaskPhase::Ended => return,
+            AgentTaskPhase::Starting { killed } => {
+                *killed = Some(order.reason);
+                effects.extend((!is_idle).then(|| AgentEffect::Destroy(self.container.clone())));
             }
-            Phase::Running { pid, .. } => {
-                self.phase = Phase::Killing {
+            AgentTaskPhase::Running { pid, .. } => {
+                self.phase = AgentTaskPhase::Killing {
                     pid: *pid,
                     destroy_at: Some(deadline),
-                    why: order.why,
+                    why: order.reason,
                 };
-                let has_hook = own.spec.pre_stop.is_some();
-                own.hook = has_hook.then(|| Hook::due(Kind::PreStop, now));
-                own.owes_signal = true;
-                own.set_ready(false);
-                own.is_unreported |= order.tells_killing;
+                let has_hook = lifecycle.spec.pre_stop.is_some();
+                lifecycle.hook = has_hook.then(|| PendingHook::due(Kind::PreStop, now));
+                lifecycle.is_signal_pending = true;
+                lifecycle.set_ready(false);
+                lifecycle.is_unreported |= order.reports_killing;
             }
-            Phase::Killing {
+            AgentTaskPhase::Killing {
                 destroy_at, why, ..
             } => {
                 // A framework kills a group task by task. The first kill may end the group before
                 // the others arrive with their own grace periods.
-                let overrules =
-                    order.why == Why::Asked && matches!(why, Why::Group | Why::MainTasksEnded);
+                let overrules = order.reason == TaskKillReason::Requested
+                    && matches!(why, TaskKillReason::Group | TaskKillReason::MainTasksEnded);
                 if let Some(at) = destroy_at {
                     *at = if overrules {
                         deadline
@@ -57,26 +59,30 @@ impl Task {
                         deadline.min(*at)
                     };
                 }
-                if overrules || *why == Why::ProbeFailed {
-                    own.is_unreported |= order.tells_killing && *why == Why::ProbeFailed;
-                    *why = order.why;
+                if overrules || *why == TaskKillReason::ProbeFailed {
+                    lifecycle.is_unreported |=
+                        order.reports_killing && *why == TaskKillReason::ProbeFailed;
+                    *why = order.reason;
                 }
             }
         }
         self.changed = true;
-        if order.grace.is_zero() || own.hook.is_none() && !self.waits_for_turn() {
+        if order.grace.is_zero() || lifecycle.hook.is_none() && !self.waits_for_turn() {
             self.signal(now, effects);
         }
     }
 
     /// A sidecar keeps serving until the tasks that started after it have ended.
     fn waits_for_turn(&self) -> bool {
-        let Phase::Killing { why, .. } = self.phase else {
+        let AgentTaskPhase::Killing { why, .. } = self.phase else {
             return false;
         };
         let is_with_group = matches!(
             why,
-            Why::Asked | Why::Group | Why::ExecutorShutdown | Why::MainTasksEnded
+            TaskKillReason::Requested
+                | TaskKillReason::Group
+                | TaskKillReason::ExecutorShutdown
+                | TaskKillReason::MainTasksEnded
         );
         is_with_group && self.stage() == Stage::Sidecar
     }
@@ -86,10 +92,11 @@ impl Task {
         &mut self,
         now: Timestamp,
         is_next_sidecar: bool,
-        effects: &mut Vec<Effect>,
+        effects: &mut Vec<AgentEffect>,
     ) -> bool {
-        let own = self.lifecycle.as_ref();
-        let is_due = own.is_some_and(|own| own.owes_signal && own.hook.is_none())
+        let lifecycle = self.lifecycle.as_ref();
+        let is_due = lifecycle
+            .is_some_and(|lifecycle| lifecycle.is_signal_pending && lifecycle.hook.is_none())
             && (is_next_sidecar || !self.waits_for_turn());
         if is_due {
             self.signal(now + GRACE_MIN, effects);
@@ -98,19 +105,23 @@ impl Task {
     }
 
     /// Stops waiting for the hook and for other tasks when the grace period has expired.
-    pub(super) fn signal_if_overdue(&mut self, now: Timestamp, effects: &mut Vec<Effect>) {
-        if matches!(self.phase, Phase::Killing { destroy_at: Some(at), .. } if at <= now) {
+    pub(super) fn signal_if_overdue(&mut self, now: Timestamp, effects: &mut Vec<AgentEffect>) {
+        if matches!(self.phase, AgentTaskPhase::Killing { destroy_at: Some(at), .. } if at <= now) {
             self.signal(now + GRACE_MIN, effects);
         }
     }
 
     /// Sends the stop signal if it is pending. SIGKILL follows no sooner than `not_before`.
-    fn signal(&mut self, not_before: Timestamp, effects: &mut Vec<Effect>) {
-        let Some(own) = self.lifecycle.as_mut().filter(|own| own.owes_signal) else {
+    fn signal(&mut self, not_before: Timestamp, effects: &mut Vec<AgentEffect>) {
+        let Some(lifecycle) = self
+            .lifecycle
+            .as_mut()
+            .filter(|lifecycle| lifecycle.is_signal_pending)
+        else {
             return;
         };
-        (own.hook, own.owes_signal) = (None, false);
-        if let Phase::Killing {
+        (lifecycle.hook, lifecycle.is_signal_pending) = (None, false);
+        if let AgentTaskPhase::Killing {
             destroy_at: Some(at),
             ..
         } = &mut self.phase
@@ -118,10 +129,12 @@ impl Task {
             *at = not_before.max(*at);
         }
         self.changed = true;
-        effects.push(Effect::Terminate(self.container.clone()));
+        effects.push(AgentEffect::Terminate(self.container.clone()));
     }
 
-    pub(in super::super) fn owes_signal(&self) -> bool {
-        self.lifecycle.as_ref().is_some_and(|own| own.owes_signal)
+    pub(in super::super) fn is_signal_pending(&self) -> bool {
+        self.lifecycle
+            .as_ref()
+            .is_some_and(|lifecycle| lifecycle.is_signal_pending)
     }
 }

@@ -6,11 +6,11 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-use super::super::{OTHER, OWNER, Site};
-use crate::common::{Ended, Process, curl, eventually, finish, text};
+use super::super::{OTHER, OWNER, TeamsTestCluster};
+use crate::common::{ComponentProcess, FinishedCommand, curl, eventually, finish, text};
 
 #[track_caller]
-fn rejected(ended: &Ended, reason: &str) {
+fn rejected(ended: &FinishedCommand, reason: &str) {
     assert!(
         ended.code != 0 && ended.stderr.contains(reason),
         "{ended:?}"
@@ -22,7 +22,7 @@ fn rejected(ended: &Ended, reason: &str) {
 
 /// The output of a task, once it has printed `done`.
 #[track_caller]
-fn output(site: &Site, user: &str, task: &Value) -> String {
+fn output(site: &TeamsTestCluster, user: &str, task: &Value) -> String {
     eventually("the task has printed everything", || {
         let log = site
             .by(user, &["task", "logs", task["id"].as_str().unwrap()])
@@ -43,7 +43,7 @@ fn app_with_secret(id: &str, source: &str) -> Value {
 #[test]
 #[ignore = "needs root and curl"]
 fn a_teams_app_keeps_its_persistent_volume() {
-    let site = Site::start();
+    let site = TeamsTestCluster::start();
     let volume = json!({"containerPath": "data", "mode": "RW", "persistent": {"size": 1}});
     let app = json!({
         "id": "/alpha/db",
@@ -62,7 +62,7 @@ fn a_teams_app_keeps_its_persistent_volume() {
 #[test]
 #[ignore = "needs root and curl"]
 fn secrets_are_encrypted_and_belong_to_their_team() {
-    let site = Site::start();
+    let site = TeamsTestCluster::start();
     site.set_secret(OWNER, "/alpha/key", "stored-value\n").ok();
     assert_eq!(
         site.by(OWNER, &["secret", "get", "alpha/key"]).ok(),
@@ -102,7 +102,7 @@ fn secrets_are_encrypted_and_belong_to_their_team() {
             "environment": {"KEY": {"secret": "key"}},
         }],
     });
-    assert_eq!(site.ask(OTHER, "POST", "/v2/pods", &pod).0, 403);
+    assert_eq!(site.request(OTHER, "POST", "/v2/pods", &pod).0, 403);
 
     let backup = site.cluster.path("backup");
     site.cluster
@@ -136,7 +136,7 @@ fn secrets_are_encrypted_and_belong_to_their_team() {
 #[test]
 #[ignore = "needs root and curl"]
 fn apps_keep_to_their_teams_user_and_role() {
-    let site = Site::start();
+    let site = TeamsTestCluster::start();
     let sleeper = |id: &str| json!({"id": id, "cmd": "pwd -P; echo done; sleep 1000"});
     site.add_app(OWNER, sleeper("/alpha/web")).ok();
     let task = site.running(OWNER, "alpha_web");
@@ -152,7 +152,7 @@ fn apps_keep_to_their_teams_user_and_role() {
 
     // Deleting the group that enforces the role does not lift the quota.
     assert_eq!(
-        site.ask(OTHER, "DELETE", "/v2/groups/beta?force=true", &json!({}))
+        site.request(OTHER, "DELETE", "/v2/groups/beta?force=true", &json!({}))
             .0,
         200
     );
@@ -179,7 +179,7 @@ fn apps_keep_to_their_teams_user_and_role() {
     output(&site, OWNER, &privileged);
     rejected(&exec(OWNER, privileged["id"].as_str().unwrap()), "as:root");
     let update = |body| {
-        site.ask(OWNER, "PUT", "/v2/apps/alpha/root?force=true", &body)
+        site.request(OWNER, "PUT", "/v2/apps/alpha/root?force=true", &body)
             .0
     };
     assert_eq!(update(json!({"cmd": "cat /etc/shadow"})), 403);
@@ -188,7 +188,7 @@ fn apps_keep_to_their_teams_user_and_role() {
     rejected(&site.add_app(OWNER, app), "as:root");
 
     // A path alone is enough for an app's tasks, whatever their role.
-    let third = site.cluster.person("user3", &["run:/gamma"]);
+    let third = site.cluster.add_user("user3", &["run:/gamma"]);
     let mut app = sleeper("/gamma/web");
     app["cpus"] = json!(0.1);
     fs::write(&file, app.to_string()).unwrap();
@@ -211,7 +211,7 @@ fn apps_keep_to_their_teams_user_and_role() {
 #[test]
 #[ignore = "needs root and curl"]
 fn root_in_an_image_is_not_root_on_the_host() {
-    let (site, image) = (Site::start(), crate::images::served());
+    let (site, image) = (TeamsTestCluster::start(), crate::images::served());
     let private = site.cluster.path("root-only");
     fs::write(&private, "for root").unwrap();
     fs::set_permissions(&private, fs::Permissions::from_mode(0o600)).unwrap();
@@ -239,7 +239,7 @@ fn root_in_an_image_is_not_root_on_the_host() {
     site.add_app(OWNER, app("/alpha/thief", json!([{"uri": text(&private)}])))
         .ok();
     eventually("the fetch is denied", || {
-        let (_, app) = site.ask(
+        let (_, app) = site.request(
             OWNER,
             "GET",
             "/v2/apps/alpha/thief?embed=app.lastTaskFailure",
@@ -254,7 +254,7 @@ fn root_in_an_image_is_not_root_on_the_host() {
 #[test]
 #[ignore = "needs root and curl"]
 fn jobs_and_runs_are_their_owners_and_count_for_the_team() {
-    let site = Site::start();
+    let site = TeamsTestCluster::start();
     let script = "id -un; echo done; sleep 1000";
     site.by(OWNER, &["job", "run", "--", "/bin/sh", "-c", script])
         .ok();
@@ -282,7 +282,7 @@ fn jobs_and_runs_are_their_owners_and_count_for_the_team() {
         });
         rejected(&site.by(OTHER, &["job", "submit", text(&file)]), reason);
     }
-    let stranger = site.cluster.person("user3", &["run:/batch"]);
+    let stranger = site.cluster.add_user("user3", &["run:/batch"]);
     let submitted = site
         .cluster
         .by(&stranger, &["job", "run", "--", "/bin/true"]);
@@ -296,8 +296,8 @@ fn jobs_and_runs_are_their_owners_and_count_for_the_team() {
 
 #[test]
 #[ignore = "needs root and curl"]
-fn removing_a_user_ends_every_stream_for_good_and_all_of_it_is_audited() {
-    let site = Site::start();
+fn removing_a_user_permanently_ends_every_stream_and_is_audited() {
+    let site = TeamsTestCluster::start();
     let chatter = "while :; do echo tick; sleep 0.1; done";
     site.add_app(OWNER, json!({"id": "/alpha/web", "cmd": chatter}))
         .ok();
@@ -322,7 +322,7 @@ fn removing_a_user_ends_every_stream_for_good_and_all_of_it_is_audited() {
         &["task", "exec", id, "--", "sh", "-c", chatter],
         &["run", "--cpus=0.1", "--mem=32", "--", "sh", "-c", chatter],
     ] {
-        streams.push(Process::start_command(site.command(OWNER, args)));
+        streams.push(ComponentProcess::start_command(site.command(OWNER, args)));
         streams.last_mut().unwrap().line("tick");
     }
     let events = site.services.replace("http:", "https:") + "/v2/events";
@@ -331,7 +331,7 @@ fn removing_a_user_ends_every_stream_for_good_and_all_of_it_is_audited() {
         let mut curl = Command::new("curl");
         curl.args(["-sN", "--cacert", text(&old), &events])
             .args(proof);
-        streams.push(Process::start_command(curl));
+        streams.push(ComponentProcess::start_command(curl));
         streams.last_mut().unwrap().line("event_stream_attached");
     }
     site.cluster.by_admin(&["user", "rm", OWNER]).ok();

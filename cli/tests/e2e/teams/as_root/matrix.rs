@@ -6,19 +6,19 @@ use std::time::Duration;
 
 use allotment_proto::{agent, master};
 use allotment_security::credentials::Material;
-use allotment_security::{Credentials, Kind};
+use allotment_security::{Credentials, PrincipalKind};
 use http_body_util::{BodyExt as _, Full};
 use serde_json::json;
 use tonic::codegen::Service as _;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
-use super::super::{OTHER, OWNER, Site};
+use super::super::{OTHER, OWNER, TeamsTestCluster};
 use crate::common::{DEADLINE, eventually};
 
 const CALLERS: [&str; 4] = ["anonymous", "owner", "other team", "operator"];
 
-struct Row {
+struct PermissionMatrixRow {
     component: &'static str,
     expected: [&'static str; 4],
     /// An HTTP method, or `RPC`.
@@ -27,7 +27,7 @@ struct Row {
     body: &'static str,
 }
 
-fn rows() -> Vec<Row> {
+fn rows() -> Vec<PermissionMatrixRow> {
     let (mut rows, mut component) = (Vec::new(), "");
     for line in include_str!("matrix.txt").lines() {
         if let Some(name) = line.strip_prefix('[') {
@@ -39,7 +39,7 @@ fn rows() -> Vec<Row> {
                 rest = after.trim_start();
                 word
             });
-            rows.push(Row {
+            rows.push(PermissionMatrixRow {
                 component,
                 expected: [anonymous, owner, other, operator],
                 method,
@@ -83,7 +83,7 @@ fn every_route_and_rpc_has_a_row() {
     let rows = rows();
     let routes = |component: &str| -> BTreeSet<(String, &str)> {
         let own = rows.iter().filter(|row| row.component == component);
-        let path = |row: &Row| expand(row.target.split('?').next().unwrap(), false);
+        let path = |row: &PermissionMatrixRow| expand(row.target.split('?').next().unwrap(), false);
         own.map(|row| (path(row), row.method)).collect()
     };
     let mut missing = allotment_proto::json::methods();
@@ -185,9 +185,9 @@ fn every_route_and_rpc_has_a_row() {
 }
 
 /// What a request came to, in the words of `matrix.txt`, and details for a failure.
-async fn ask(
+async fn send_request(
     mut channel: Channel,
-    row: &Row,
+    row: &PermissionMatrixRow,
     fill: &impl Fn(&str) -> String,
     reads: bool,
 ) -> (&'static str, String) {
@@ -243,15 +243,17 @@ async fn ask(
 #[test]
 #[ignore = "needs root and curl"]
 fn every_row_holds_on_a_secured_cluster() {
-    let mut site = Site::start();
+    let mut site = TeamsTestCluster::start();
     let token = site.cluster.token(&["token", "add", "program", "spark"]);
-    let spark = site.cluster.start_role("spark", &["--join", &token]);
+    let spark = site.cluster.start_component("spark", &["--join", &token]);
     let token = site.cluster.token(&["token", "add", "program", "pools"]);
-    let pools = site.cluster.start_role("pools", &["--join", &token]);
+    let pools = site.cluster.start_component("pools", &["--join", &token]);
     let token = site
         .cluster
         .token(&["token", "add", "program", "functions"]);
-    let functions = site.cluster.start_role("functions", &["--join", &token]);
+    let functions = site
+        .cluster
+        .start_component("functions", &["--join", &token]);
     let widget = [
         "function",
         "deploy",
@@ -263,7 +265,7 @@ fn every_row_holds_on_a_secured_cluster() {
     eventually("a function is deployed", || {
         (site.by(OWNER, &widget).code == 0).then_some(())
     });
-    let operator = site.cluster.person("user3", &["operate"]);
+    let operator = site.cluster.add_user("user3", &["operate"]);
     site.set_secret(OWNER, "/alpha/widget", "value").ok();
     site.add_app(OWNER, json!({"id": "/alpha/widget", "cmd": "sleep 1000"}))
         .ok();
@@ -283,7 +285,7 @@ fn every_row_holds_on_a_secured_cluster() {
     let deployment = eventually("the frameworks serve, and one deployment is left", || {
         (site.cluster.by_admin(&["pool", "list"]).code == 0).then_some(())?;
         (site.cluster.by_admin(&["spark", "list"]).code == 0).then_some(())?;
-        let (_, open) = site.ask(OWNER, "GET", "/v2/deployments", &json!({}));
+        let (_, open) = site.request(OWNER, "GET", "/v2/deployments", &json!({}));
         let open: serde_json::Value = serde_json::from_str(&open).unwrap();
         (open.as_array().unwrap().len() == 1).then(|| open[0]["id"].clone())
     });
@@ -321,16 +323,19 @@ fn every_row_holds_on_a_secured_cluster() {
         read(&operator),
     ];
     let servers = BTreeMap::from([
-        ("master", (site.cluster.url(), Kind::Master)),
+        ("master", (site.cluster.url(), PrincipalKind::Master)),
         (
             "agent",
-            (task["agent_url"].as_str().unwrap().to_owned(), Kind::Agent),
+            (
+                task["agent_url"].as_str().unwrap().to_owned(),
+                PrincipalKind::Agent,
+            ),
         ),
-        ("services", (site.services.clone(), Kind::Program)),
-        ("batch", (site.batch.clone(), Kind::Program)),
-        ("spark", (spark, Kind::Program)),
-        ("functions", (functions, Kind::Program)),
-        ("pools", (pools, Kind::Program)),
+        ("services", (site.services.clone(), PrincipalKind::Program)),
+        ("batch", (site.batch.clone(), PrincipalKind::Program)),
+        ("spark", (spark, PrincipalKind::Program)),
+        ("functions", (functions, PrincipalKind::Program)),
+        ("pools", (pools, PrincipalKind::Program)),
     ]);
     let mut wrong = Vec::new();
     tokio::runtime::Runtime::new().unwrap().block_on(async {
@@ -343,9 +348,9 @@ fn every_row_holds_on_a_secured_cluster() {
                 let channel = callers[at].connect(&endpoint, *kind).await.unwrap();
                 let expected = row.expected[at];
                 let reads = ["sees", "hidden"].contains(&expected);
-                let (outcome, details) = ask(channel, &row, &fill, reads).await;
+                let (outcome, details) = send_request(channel, &row, &fill, reads).await;
                 if outcome != expected {
-                    let Row { component, method, target, .. } = row;
+                    let PermissionMatrixRow { component, method, target, .. } = row;
                     let caller = CALLERS[at];
                     wrong.push(format!(
                         "{component} {method} {target} by {caller}: {outcome}, not {expected}: {details:.200}"

@@ -5,15 +5,15 @@ use std::collections::BTreeSet;
 use allotment_benches::local_machines::RECORDING;
 use serde_json::json;
 
-use super::super::{OTHER, OWNER, Site};
+use super::super::{OTHER, OWNER, TeamsTestCluster};
 use crate::common::{allot, eventually, text};
-use crate::pools::{ONE_CORE, Pools};
+use crate::pools::{ONE_CORE, TestPools};
 
 #[test]
 #[ignore = "needs root"]
 fn a_pool_grows_within_a_teams_quota_and_each_machine_has_its_own_credentials() {
-    let mut site = Site::start();
-    let pools = Pools::secured(&mut site.cluster);
+    let mut site = TeamsTestCluster::start();
+    let pools = TestPools::secured(&mut site.cluster);
     let submit = |user, flag| {
         site.by(user, &["job", "run", flag, "--", "/bin/sleep", "1000"])
             .ok();

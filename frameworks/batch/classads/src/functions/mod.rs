@@ -14,36 +14,39 @@ mod text;
 mod times;
 mod versions;
 
-use crate::evaluate::{Evaluation, Scope};
-use crate::expression::Expression;
-use crate::value::Value;
+use crate::evaluate::{AdEvaluation, AdScope};
+use crate::expression::AdExpression;
+use crate::value::AdValue;
 
 /// The value that a strict function propagates: an error if any argument is one, otherwise
 /// undefined if any argument is.
-fn nothing(arguments: &[Value]) -> Option<Value> {
-    if arguments.iter().any(|value| matches!(value, Value::Error)) {
-        return Some(Value::Error);
+fn propagated(arguments: &[AdValue]) -> Option<AdValue> {
+    if arguments
+        .iter()
+        .any(|value| matches!(value, AdValue::Error))
+    {
+        return Some(AdValue::Error);
     }
     let undefined = arguments
         .iter()
-        .any(|value| matches!(value, Value::Undefined));
-    undefined.then_some(Value::Undefined)
+        .any(|value| matches!(value, AdValue::Undefined));
+    undefined.then_some(AdValue::Undefined)
 }
 
-impl Evaluation<'_> {
+impl AdEvaluation<'_> {
     pub(crate) fn call(
         &mut self,
         name: &str,
-        arguments: &[Expression],
-        scope: Option<&Scope>,
-    ) -> Value {
+        arguments: &[AdExpression],
+        scope: Option<&AdScope>,
+    ) -> AdValue {
         let name = name.to_ascii_lowercase();
         let called = self.call_lazy(&name, arguments, scope);
         if let Some(value) = called {
             return value;
         }
-        let values: Vec<Value> = arguments.iter().map(|a| self.worth(a, scope)).collect();
-        self.call_strict(&name, &values).unwrap_or(Value::Error)
+        let values: Vec<AdValue> = arguments.iter().map(|a| self.evaluate(a, scope)).collect();
+        self.call_strict(&name, &values).unwrap_or(AdValue::Error)
     }
 
     /// Calls the functions that do not evaluate all of their arguments, or that need more than
@@ -51,69 +54,71 @@ impl Evaluation<'_> {
     fn call_lazy(
         &mut self,
         name: &str,
-        arguments: &[Expression],
-        scope: Option<&Scope>,
-    ) -> Option<Value> {
+        arguments: &[AdExpression],
+        scope: Option<&AdScope>,
+    ) -> Option<AdValue> {
         Some(match (name, arguments) {
             ("ifthenelse", [condition, then, other]) => {
-                let condition = self.worth(condition, scope);
+                let condition = self.evaluate(condition, scope);
                 self.choose(&condition, then, other, scope)
             }
-            ("debug", [inside]) => self.worth(inside, scope),
-            ("eval", [inside]) => match self.worth(inside, scope) {
-                Value::Text(text) => match text.parse::<Expression>() {
-                    Ok(expression) => self.worth(&expression, scope),
-                    Err(_) => Value::Error,
+            ("debug", [inside]) => self.evaluate(inside, scope),
+            ("eval", [inside]) => match self.evaluate(inside, scope) {
+                AdValue::Text(text) => match text.parse::<AdExpression>() {
+                    Ok(expression) => self.evaluate(&expression, scope),
+                    Err(_) => AdValue::Error,
                 },
-                Value::Undefined => Value::Error,
+                AdValue::Undefined => AdValue::Error,
                 other => other,
             },
-            ("unparse", [Expression::Name(attribute)]) => {
+            ("unparse", [AdExpression::Name(attribute)]) => {
                 let found = scope.and_then(|scope| scope.find(attribute));
-                Value::text(found.map_or_else(String::new, |found| found.to_string()))
+                AdValue::text(found.map_or_else(String::new, |found| found.to_string()))
             }
             ("unresolved", [attribute, pattern @ ..]) if pattern.len() < 2 => {
-                let pattern = pattern.first().map(|pattern| self.worth(pattern, scope));
+                let pattern = pattern.first().map(|pattern| self.evaluate(pattern, scope));
                 references::unresolved(attribute, pattern, scope)
             }
             ("evalineachcontext" | "countmatches", [inside, contexts]) => {
                 let counts = name == "countmatches";
-                let contexts = match self.worth(contexts, scope) {
-                    Value::List(list) => self.items(&list),
-                    Value::Ad(record) => vec![Value::Ad(record)],
-                    Value::Undefined if counts => Vec::new(),
-                    Value::Undefined => return Some(Value::Undefined),
-                    _ => return Some(Value::Error),
+                let contexts = match self.evaluate(contexts, scope) {
+                    AdValue::List(list) => self.items(&list),
+                    AdValue::Ad(record) => vec![AdValue::Ad(record)],
+                    AdValue::Undefined if counts => Vec::new(),
+                    AdValue::Undefined => return Some(AdValue::Undefined),
+                    _ => return Some(AdValue::Error),
                 };
-                let looked = contexts.iter().map(|context| match context {
-                    Value::Ad(record) => self.worth(inside, Some(&Scope::of(record))),
-                    _ => Value::Error,
+                let results = contexts.iter().map(|context| match context {
+                    AdValue::Ad(record) => self.evaluate(inside, Some(&AdScope::of(record))),
+                    _ => AdValue::Error,
                 });
                 if counts {
-                    let held = looked.filter(|value| value.as_bool() == Some(true)).count();
-                    Value::Int(i64::try_from(held).unwrap_or(i64::MAX))
+                    let n_matches = results
+                        .filter(|value| value.as_bool() == Some(true))
+                        .count();
+                    AdValue::Int(i64::try_from(n_matches).unwrap_or(i64::MAX))
                 } else {
-                    Value::list(looked.collect::<Vec<_>>())
+                    AdValue::list(results.collect::<Vec<_>>())
                 }
             }
             _ => return None,
         })
     }
 
-    fn call_strict(&mut self, name: &str, arguments: &[Value]) -> Option<Value> {
-        let is = |is: bool| Some(Value::Bool(is));
+    fn call_strict(&mut self, name: &str, arguments: &[AdValue]) -> Option<AdValue> {
+        let is = |is: bool| Some(AdValue::Bool(is));
         match (name, arguments) {
-            ("usermap", _) => return Some(self.surroundings.maps.call(arguments)),
-            ("isundefined", [value]) => return is(matches!(value, Value::Undefined)),
-            ("iserror", [value]) => return is(matches!(value, Value::Error)),
-            ("isstring", [value]) => return is(matches!(value, Value::Text(_))),
-            ("isinteger", [value]) => return is(matches!(value, Value::Int(_))),
-            ("isreal", [value]) => return is(matches!(value, Value::Real(_))),
-            ("isboolean", [value]) => return is(matches!(value, Value::Bool(_))),
-            ("islist", [value]) => return is(matches!(value, Value::List(_))),
-            ("isclassad", [value]) => return is(matches!(value, Value::Ad(_))),
-            ("isabstime", [value]) => return is(matches!(value, Value::Time(_))),
-            ("isreltime", [value]) => return is(matches!(value, Value::Span(_))),
+            ("usermap", _) => return Some(self.environment.maps.call(arguments)),
+            ("isundefined", [value]) => return is(matches!(value, AdValue::Undefined)),
+            ("iserror", [value]) => return is(matches!(value, AdValue::Error)),
+            ("isstring", [value]) => return is(matches!(value, AdValue::Text(_))),
+            ("isinteger", [value]) => return is(matches!(value, AdValue::Int(_))),
+            ("isreal", [value]) => return is(matches!(value, AdValue::Real(_))),
+            ("isboolean", [value]) => return is(matches!(value, AdValue::Bool(_))),
+            ("islist", [value]) => return is(matches!(value, AdValue::List(_))),
+            ("isclassad", [value]) => return is(matches!(value, AdValue::Ad(_))),
+            ("isabstime", [value]) => return is(matches!(value, AdValue::Time(_))),
+            ("isreltime", [value]) => return is(matches!(value, AdValue::Span(_))),
             _ => {}
         }
         numbers::call(self, name, arguments)

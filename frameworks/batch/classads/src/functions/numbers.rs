@@ -1,13 +1,13 @@
 //! Numeric functions and conversions.
 
-use crate::evaluate::Evaluation;
-use crate::value::Value;
+use crate::evaluate::AdEvaluation;
+use crate::value::AdValue;
 
-use super::nothing;
+use super::propagated;
 
 /// Truncates towards zero. A value that does not fit in 64 bits becomes `i64::MIN`.
 #[expect(clippy::cast_possible_truncation, reason = "checked")]
-pub(super) fn whole(x: f64) -> i64 {
+pub(super) fn truncate(x: f64) -> i64 {
     if x.abs() < 9.223_372_036_854_775e18 {
         x as i64
     } else {
@@ -16,7 +16,7 @@ pub(super) fn whole(x: f64) -> i64 {
 }
 
 /// The number at the start of a string.
-pub(super) fn leading(text: &str) -> Option<f64> {
+pub(super) fn leading_number(text: &str) -> Option<f64> {
     let text = text.trim_start();
     let sign = usize::from(text.starts_with(['+', '-']));
     let unsigned = &text[sign..];
@@ -53,48 +53,48 @@ pub(super) fn leading(text: &str) -> Option<f64> {
     text[..sign + end].parse().ok()
 }
 
-pub(super) fn real(value: &Value) -> Option<f64> {
+pub(super) fn real(value: &AdValue) -> Option<f64> {
     match value {
-        Value::Text(text) => leading(text),
-        Value::Span(seconds) => Some(*seconds),
+        AdValue::Text(text) => leading_number(text),
+        AdValue::Span(seconds) => Some(*seconds),
         #[expect(clippy::cast_precision_loss, reason = "as ClassAds do")]
-        Value::Time(moment) => Some(moment.seconds as f64),
+        AdValue::Time(moment) => Some(moment.seconds as f64),
         other => other.as_f64(),
     }
 }
 
-fn int(value: &Value) -> Option<i64> {
+fn int(value: &AdValue) -> Option<i64> {
     match value {
-        Value::Text(text) => {
+        AdValue::Text(text) => {
             let number = text.trim().parse().ok();
-            number.or_else(|| leading(text).map(whole))
+            number.or_else(|| leading_number(text).map(truncate))
         }
-        Value::Time(moment) => Some(moment.seconds),
-        Value::Real(x) | Value::Span(x) => Some(whole(*x)),
+        AdValue::Time(moment) => Some(moment.seconds),
+        AdValue::Real(x) | AdValue::Span(x) => Some(truncate(*x)),
         other => other.as_i64(),
     }
 }
 
 pub(super) fn call(
-    evaluation: &mut Evaluation<'_>,
+    evaluation: &mut AdEvaluation<'_>,
     name: &str,
-    arguments: &[Value],
-) -> Option<Value> {
+    arguments: &[AdValue],
+) -> Option<AdValue> {
     match (name, arguments) {
-        ("int", [value]) => Some(match nothing(arguments) {
+        ("int", [value]) => Some(match propagated(arguments) {
             Some(nothing) => nothing,
-            None => Value::Int(int(value)?),
+            None => AdValue::Int(int(value)?),
         }),
-        ("real", [value]) => Some(match nothing(arguments) {
+        ("real", [value]) => Some(match propagated(arguments) {
             Some(nothing) => nothing,
-            None => Value::Real(real(value)?),
+            None => AdValue::Real(real(value)?),
         }),
         ("bool", [value]) => Some(match value {
-            Value::Error => Value::Error,
-            Value::Text(text) if text.eq_ignore_ascii_case("true") => Value::Bool(true),
-            Value::Text(text) if text.eq_ignore_ascii_case("false") => Value::Bool(false),
-            Value::Text(_) | Value::Undefined => Value::Undefined,
-            other => Value::Bool(other.as_bool()?),
+            AdValue::Error => AdValue::Error,
+            AdValue::Text(text) if text.eq_ignore_ascii_case("true") => AdValue::Bool(true),
+            AdValue::Text(text) if text.eq_ignore_ascii_case("false") => AdValue::Bool(false),
+            AdValue::Text(_) | AdValue::Undefined => AdValue::Undefined,
+            other => AdValue::Bool(other.as_bool()?),
         }),
         ("floor", [value]) => Some(rounded(value, f64::floor)?),
         ("ceiling", [value]) => Some(rounded(value, f64::ceil)?),
@@ -106,26 +106,26 @@ pub(super) fn call(
     }
 }
 
-fn rounded(value: &Value, how: fn(f64) -> f64) -> Option<Value> {
+fn rounded(value: &AdValue, how: fn(f64) -> f64) -> Option<AdValue> {
     match value {
-        Value::Int(n) => Some(Value::Int(*n)),
-        other => Some(Value::Int(whole(how(real(other)?)))),
+        AdValue::Int(n) => Some(AdValue::Int(*n)),
+        other => Some(AdValue::Int(truncate(how(real(other)?)))),
     }
 }
 
-fn power(base: &Value, exponent: &Value) -> Option<Value> {
+fn power(base: &AdValue, exponent: &AdValue) -> Option<AdValue> {
     let raised = real(base)?.powf(real(exponent)?);
     Some(match (base, exponent) {
-        (Value::Int(_), Value::Int(0..)) => Value::Int(whole(raised)),
-        _ => Value::Real(raised),
+        (AdValue::Int(_), AdValue::Int(0..)) => AdValue::Int(truncate(raised)),
+        _ => AdValue::Real(raised),
     })
 }
 
 /// Rounds up to the next multiple of `to`, or to the next item if it is a list.
-fn quantize(evaluation: &mut Evaluation<'_>, value: &Value, to: &Value) -> Option<Value> {
+fn quantize(evaluation: &mut AdEvaluation<'_>, value: &AdValue, to: &AdValue) -> Option<AdValue> {
     let least = real(value)?;
     let step = match to {
-        Value::List(list) => {
+        AdValue::List(list) => {
             let steps = evaluation.items(list);
             let next = steps
                 .iter()
@@ -140,24 +140,24 @@ fn quantize(evaluation: &mut Evaluation<'_>, value: &Value, to: &Value) -> Optio
     if real(&step)? == 0.0 {
         return Some(value.clone());
     }
-    if let (Value::Int(n), Value::Int(step)) = (value, &step) {
+    if let (AdValue::Int(n), AdValue::Int(step)) = (value, &step) {
         let steps = n.checked_add(*step)?.checked_sub(1)?.checked_div(*step)?;
-        return Some(Value::Int(steps.wrapping_mul(*step)));
+        return Some(AdValue::Int(steps.wrapping_mul(*step)));
     }
     let step = real(&step)?;
-    Some(Value::Real((least / step).ceil() * step))
+    Some(AdValue::Real((least / step).ceil() * step))
 }
 
-fn random(evaluation: &mut Evaluation<'_>, below: Option<&Value>) -> Option<Value> {
+fn random(evaluation: &mut AdEvaluation<'_>, below: Option<&AdValue>) -> Option<AdValue> {
     let random = evaluation.random();
     #[expect(clippy::cast_precision_loss, reason = "53 bits are exact")]
     let part = (random >> 11) as f64 / (1_u64 << 53) as f64;
     Some(match below {
-        None => Value::Real(part),
-        Some(Value::Int(below)) => {
+        None => AdValue::Real(part),
+        Some(AdValue::Int(below)) => {
             let below = u64::try_from(*below).ok().filter(|below| *below > 0)?;
-            Value::Int(i64::try_from(random % below).ok()?)
+            AdValue::Int(i64::try_from(random % below).ok()?)
         }
-        Some(below) => Value::Real(part * below.as_f64()?),
+        Some(below) => AdValue::Real(part * below.as_f64()?),
     })
 }

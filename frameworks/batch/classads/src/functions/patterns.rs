@@ -6,21 +6,21 @@ use std::rc::Rc;
 
 use regex::{Regex, RegexBuilder};
 
-use crate::evaluate::Evaluation;
-use crate::value::Value;
+use crate::evaluate::AdEvaluation;
+use crate::value::AdValue;
 
 use super::string_lists;
 
 /// The size limit of one compiled pattern.
 const SIZE_MAX: usize = 256 * 1024;
 
-fn pattern(text: &Value, options: Option<&Value>) -> Option<Rc<Regex>> {
-    let Value::Text(text) = text else {
+fn pattern(text: &AdValue, options: Option<&AdValue>) -> Option<Rc<Regex>> {
+    let AdValue::Text(text) = text else {
         return None;
     };
     let options = match options {
         None => "",
-        Some(Value::Text(options)) => options,
+        Some(AdValue::Text(options)) => options,
         Some(_) => return None,
     };
     compiled(text, options)
@@ -29,12 +29,12 @@ fn pattern(text: &Value, options: Option<&Value>) -> Option<Rc<Regex>> {
 /// Compiles a pattern, with a cache. Compiling takes a hundred times as long as matching, and one
 /// pattern is matched against every machine.
 pub(crate) fn compiled(text: &str, options: &str) -> Option<Rc<Regex>> {
-    const KEPT: usize = 64;
+    const CACHE_SIZE: usize = 64;
     thread_local! {
         static MADE: RefCell<BTreeMap<[String; 2], Option<Rc<Regex>>>> = RefCell::default();
     }
     MADE.with_borrow_mut(|made| {
-        if made.len() > KEPT {
+        if made.len() > CACHE_SIZE {
             made.clear();
         }
         let known = made.entry([text, options].map(str::to_owned));
@@ -57,7 +57,7 @@ fn compile(text: &str, options: &str) -> Option<Regex> {
 }
 
 /// Expands a replacement string, in which `\1` is the first capture group.
-pub(crate) fn filled(captures: &regex::Captures<'_>, with: &str) -> String {
+pub(crate) fn expand_captures(captures: &regex::Captures<'_>, with: &str) -> String {
     let mut text = String::new();
     let mut chars = with.chars().peekable();
     while let Some(c) = chars.next() {
@@ -79,17 +79,17 @@ pub(crate) fn filled(captures: &regex::Captures<'_>, with: &str) -> String {
 }
 
 pub(super) fn call(
-    evaluation: &mut Evaluation<'_>,
+    evaluation: &mut AdEvaluation<'_>,
     name: &str,
-    arguments: &[Value],
-) -> Option<Value> {
+    arguments: &[AdValue],
+) -> Option<AdValue> {
     let takes = match name {
         "regexp" | "regexpmember" | "stringlist_regexpmember" => 2,
         "regexps" | "replace" | "replaceall" => 3,
         _ => return None,
     };
     let (own, options) = arguments.split_at_checked(takes)?;
-    if let Some(nothing) = super::nothing(own) {
+    if let Some(nothing) = super::propagated(own) {
         return Some(nothing);
     }
     let options = match (name, options) {
@@ -102,44 +102,44 @@ pub(super) fn call(
     };
     let pattern = pattern(own.first()?, options)?;
     let text = own.get(1)?;
-    if let ("regexpmember", Value::List(list)) = (name, text) {
+    if let ("regexpmember", AdValue::List(list)) = (name, text) {
         let mut found = false;
         for item in evaluation.items(list) {
-            let Value::Text(item) = item else {
+            let AdValue::Text(item) = item else {
                 return None;
             };
             found |= pattern.is_match(&item);
         }
-        return Some(Value::Bool(found));
+        return Some(AdValue::Bool(found));
     }
-    let Value::Text(text) = text else {
+    let AdValue::Text(text) = text else {
         return None;
     };
     let with = match own.get(2) {
         None => "",
-        Some(Value::Text(with)) => with,
+        Some(AdValue::Text(with)) => with,
         Some(_) => return None,
     };
     Some(match name {
-        "regexp" => Value::Bool(pattern.is_match(text)),
+        "regexp" => AdValue::Bool(pattern.is_match(text)),
         "stringlist_regexpmember" => {
             let delimiters = match arguments.get(2) {
-                Some(Value::Text(delimiters)) => delimiters,
+                Some(AdValue::Text(delimiters)) => delimiters,
                 _ => " ,",
             };
             let items = string_lists::items(text, delimiters);
-            Value::Bool(items.iter().any(|item| pattern.is_match(item)))
+            AdValue::Bool(items.iter().any(|item| pattern.is_match(item)))
         }
         "regexps" => {
             let found = pattern.captures(text);
-            Value::text(found.map_or_else(String::new, |found| filled(&found, with)))
+            AdValue::text(found.map_or_else(String::new, |found| expand_captures(&found, with)))
         }
-        "replace" => {
-            Value::text(pattern.replace(text, |found: &regex::Captures<'_>| filled(found, with)))
-        }
+        "replace" => AdValue::text(pattern.replace(text, |found: &regex::Captures<'_>| {
+            expand_captures(found, with)
+        })),
         "replaceall" => {
-            let by = |found: &regex::Captures<'_>| filled(found, with);
-            Value::text(pattern.replace_all(text, by))
+            let by = |found: &regex::Captures<'_>| expand_captures(found, with);
+            AdValue::text(pattern.replace_all(text, by))
         }
         _ => return None,
     })

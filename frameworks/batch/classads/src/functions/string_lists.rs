@@ -1,9 +1,9 @@
 //! Functions on lists that are written as one string: `"a, b, c"`.
 
-use crate::value::Value;
+use crate::value::AdValue;
 
 use super::lists::summary;
-use super::numbers::leading;
+use super::numbers::leading_number;
 
 /// The items between spaces and commas, or other delimiters.
 pub(super) fn items<'a>(text: &'a str, delimiters: &'a str) -> Vec<&'a str> {
@@ -15,7 +15,7 @@ fn same(a: &str, b: &str, any_case: bool) -> bool {
     a == b || (any_case && a.eq_ignore_ascii_case(b))
 }
 
-pub(super) fn call(name: &str, arguments: &[Value]) -> Option<Value> {
+pub(super) fn call(name: &str, arguments: &[AdValue]) -> Option<AdValue> {
     let name = name.strip_prefix("stringlist")?;
     let takes = match name {
         "size" | "sum" | "avg" | "min" | "max" => 1,
@@ -25,57 +25,61 @@ pub(super) fn call(name: &str, arguments: &[Value]) -> Option<Value> {
     let (lists, delimiters) = arguments.split_at_checked(takes)?;
     let delimiters = match delimiters {
         [] => " ,",
-        [Value::Text(delimiters)] => delimiters,
+        [AdValue::Text(delimiters)] => delimiters,
         _ => return None,
     };
     let texts = lists.iter().map(|value| match value {
-        Value::Text(text) => Some(&**text),
+        AdValue::Text(text) => Some(&**text),
         _ => None,
     });
     let Some(texts) = texts.collect::<Option<Vec<&str>>>() else {
         return match lists {
-            [Value::Text(_), Value::Undefined] | [Value::Undefined, Value::Text(_)]
+            [AdValue::Text(_), AdValue::Undefined] | [AdValue::Undefined, AdValue::Text(_)]
                 if name.ends_with("member") =>
             {
-                Some(Value::Bool(false))
+                Some(AdValue::Bool(false))
             }
-            [Value::Undefined] | [Value::Undefined, Value::Undefined] => Some(Value::Undefined),
+            [AdValue::Undefined] | [AdValue::Undefined, AdValue::Undefined] => {
+                Some(AdValue::Undefined)
+            }
             _ => None,
         };
     };
     let any_case = name.starts_with('i') || name == "siintersect";
     match (name, texts.as_slice()) {
-        ("size", [list]) => Some(Value::Int(
+        ("size", [list]) => Some(AdValue::Int(
             i64::try_from(items(list, delimiters).len()).ok()?,
         )),
         (_, [list]) => {
             let list = items(list, delimiters);
             let is_whole = list.iter().all(|item| !item.contains(['.', 'e', 'E']));
-            let numbers = list.iter().map(|item| leading(item).map(Value::Real));
-            let numbers: Vec<Value> = numbers.collect::<Option<_>>()?;
+            let numbers = list
+                .iter()
+                .map(|item| leading_number(item).map(AdValue::Real));
+            let numbers: Vec<AdValue> = numbers.collect::<Option<_>>()?;
             if numbers.is_empty() {
                 let none = matches!(name, "min" | "max");
                 return Some(if none {
-                    Value::Undefined
+                    AdValue::Undefined
                 } else {
-                    Value::Real(0.0)
+                    AdValue::Real(0.0)
                 });
             }
             let found = summary(name, &numbers)?;
             Some(match found {
-                Value::Real(x) if is_whole => Value::Int(super::numbers::whole(x)),
+                AdValue::Real(x) if is_whole => AdValue::Int(super::numbers::truncate(x)),
                 other => other,
             })
         }
         ("member" | "imember", [item, list]) => {
             let mut list = items(list, delimiters).into_iter();
-            Some(Value::Bool(list.any(|known| same(known, item, any_case))))
+            Some(AdValue::Bool(list.any(|known| same(known, item, any_case))))
         }
         (_, [some, all]) => {
             let (some, all) = (items(some, delimiters), items(all, delimiters));
             let is_there = |item: &&str| all.iter().any(|known| same(known, item, any_case));
             let mut some = some.iter();
-            Some(Value::Bool(if name.ends_with("subsetmatch") {
+            Some(AdValue::Bool(if name.ends_with("subsetmatch") {
                 some.all(is_there)
             } else {
                 some.any(is_there)

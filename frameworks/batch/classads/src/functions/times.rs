@@ -4,16 +4,16 @@ use jiff::civil::DateTime;
 use jiff::fmt::temporal::Pieces;
 use jiff::{Timestamp, Zoned};
 
-use crate::ad::Ad;
-use crate::evaluate::Evaluation;
-use crate::expression::Expression;
-use crate::value::{Moment, Record, Value, span};
+use crate::ad::ClassAd;
+use crate::evaluate::AdEvaluation;
+use crate::expression::AdExpression;
+use crate::value::{AdAbsoluteTime, AdRecord, AdValue, span};
 
-use super::nothing;
-use super::numbers::{real, whole};
+use super::numbers::{real, truncate};
+use super::propagated;
 
 /// Parses `[-][days+]hours:minutes:seconds`, where leading fields are optional, or `1d2h3m4s`.
-fn relative(text: &str) -> Option<f64> {
+fn parse_relative(text: &str) -> Option<f64> {
     let text = text.trim();
     let (sign, text) = match text.strip_prefix('-') {
         Some(rest) => (-1.0, rest),
@@ -23,7 +23,7 @@ fn relative(text: &str) -> Option<f64> {
         let mut total = 0.0;
         let mut number = String::new();
         for c in text.chars() {
-            let worth = match c.to_ascii_lowercase() {
+            let factor = match c.to_ascii_lowercase() {
                 'd' => 86_400.0,
                 'h' => 3600.0,
                 'm' => 60.0,
@@ -33,7 +33,7 @@ fn relative(text: &str) -> Option<f64> {
                     continue;
                 }
             };
-            total += worth * std::mem::take(&mut number).trim().parse::<f64>().ok()?;
+            total += factor * std::mem::take(&mut number).trim().parse::<f64>().ok()?;
         }
         return number.is_empty().then_some(sign * total);
     }
@@ -42,56 +42,58 @@ fn relative(text: &str) -> Option<f64> {
     let missing = 3_usize.checked_sub(parts.len())?;
     let all = std::iter::repeat_n("0", missing).chain(parts);
     let mut total: f64 = days.parse::<u32>().ok()?.into();
-    for (part, worth) in all.zip([24.0, 60.0, 60.0]) {
+    for (part, factor) in all.zip([24.0, 60.0, 60.0]) {
         let part: f64 = part.parse().ok().filter(|part| *part >= 0.0)?;
-        total = total * worth + part;
+        total = total * factor + part;
     }
     Some(sign * total)
 }
 
 /// Parses ISO 8601, with or without separators. A time without an offset is interpreted in `zone`.
-fn absolute(text: &str, evaluation: &Evaluation<'_>) -> Option<Moment> {
+fn parse_absolute(text: &str, evaluation: &AdEvaluation<'_>) -> Option<AdAbsoluteTime> {
     let text = text.trim();
     if let Ok(moment) = text.parse::<Timestamp>() {
         let written = Pieces::parse(text).ok()?;
         let offset = written
             .to_numeric_offset()
             .map_or(0, jiff::tz::Offset::seconds);
-        return Some(Moment {
+        return Some(AdAbsoluteTime {
             seconds: moment.as_second(),
             offset,
         });
     }
-    let told: DateTime = text.parse().ok()?;
-    let told = told.to_zoned(evaluation.surroundings.zone.clone()).ok()?;
-    Some(Moment {
-        seconds: told.timestamp().as_second(),
-        offset: told.offset().seconds(),
+    let datetime: DateTime = text.parse().ok()?;
+    let datetime = datetime
+        .to_zoned(evaluation.environment.zone.clone())
+        .ok()?;
+    Some(AdAbsoluteTime {
+        seconds: datetime.timestamp().as_second(),
+        offset: datetime.offset().seconds(),
     })
 }
 
-fn told(moment: &Moment) -> Option<DateTime> {
+fn to_civil_datetime(moment: &AdAbsoluteTime) -> Option<DateTime> {
     let seconds = moment.seconds.checked_add(moment.offset.into())?;
     let moment = Timestamp::from_second(seconds).ok()?;
     Some(moment.to_zoned(jiff::tz::TimeZone::UTC).datetime())
 }
 
-fn zoned(evaluation: &Evaluation<'_>, seconds: i64) -> Option<Zoned> {
+fn zoned(evaluation: &AdEvaluation<'_>, seconds: i64) -> Option<Zoned> {
     let moment = Timestamp::from_second(seconds).ok()?;
-    Some(moment.to_zoned(evaluation.surroundings.zone.clone()))
+    Some(moment.to_zoned(evaluation.environment.zone.clone()))
 }
 
 pub(super) fn call(
-    evaluation: &mut Evaluation<'_>,
+    evaluation: &mut AdEvaluation<'_>,
     name: &str,
-    arguments: &[Value],
-) -> Option<Value> {
-    let now = evaluation.surroundings.now;
+    arguments: &[AdValue],
+) -> Option<AdValue> {
+    let now = evaluation.environment.now;
     match (name, arguments) {
-        ("time", []) => return Some(Value::Int(now)),
+        ("time", []) => return Some(AdValue::Int(now)),
         ("abstime", []) => {
             let offset = zoned(evaluation, now)?.offset().seconds();
-            return Some(Value::Time(Moment {
+            return Some(AdValue::Time(AdAbsoluteTime {
                 seconds: now,
                 offset,
             }));
@@ -107,68 +109,72 @@ pub(super) fn call(
         let [value] = arguments else {
             return None;
         };
-        return Some(Value::text(span(real(value)?, true)));
+        return Some(AdValue::text(span(real(value)?, true)));
     }
-    if let Some(nothing) = nothing(arguments) {
+    if let Some(nothing) = propagated(arguments) {
         return Some(nothing);
     }
     match (name, arguments) {
-        ("abstime", [Value::Text(text)]) => Some(Value::Time(absolute(text, evaluation)?)),
+        ("abstime", [AdValue::Text(text)]) => {
+            Some(AdValue::Time(parse_absolute(text, evaluation)?))
+        }
         ("abstime", [at]) => {
             let seconds = seconds(at)?;
             let offset = zoned(evaluation, seconds)?.offset().seconds();
-            Some(Value::Time(Moment { seconds, offset }))
+            Some(AdValue::Time(AdAbsoluteTime { seconds, offset }))
         }
-        ("abstime", [at, Value::Int(offset)]) => {
+        ("abstime", [at, AdValue::Int(offset)]) => {
             let (seconds, offset) = (seconds(at)?, i32::try_from(*offset).ok()?);
-            Some(Value::Time(Moment { seconds, offset }))
+            Some(AdValue::Time(AdAbsoluteTime { seconds, offset }))
         }
-        ("reltime", [Value::Text(text)]) => Some(Value::Span(relative(text)?)),
-        ("reltime", [Value::Span(x) | Value::Real(x)]) => Some(Value::Span(*x)),
-        ("reltime", [value @ Value::Int(_)]) => Some(Value::Span(value.as_f64()?)),
+        ("reltime", [AdValue::Text(text)]) => Some(AdValue::Span(parse_relative(text)?)),
+        ("reltime", [AdValue::Span(x) | AdValue::Real(x)]) => Some(AdValue::Span(*x)),
+        ("reltime", [value @ AdValue::Int(_)]) => Some(AdValue::Span(value.as_f64()?)),
         ("formattime", [at]) => format(evaluation, seconds(at)?, None),
-        ("formattime", [at, Value::Text(how)]) => format(evaluation, seconds(at)?, Some(how)),
+        ("formattime", [at, AdValue::Text(pattern)]) => {
+            format(evaluation, seconds(at)?, Some(pattern))
+        }
         ("splittime", [value]) => split(value),
-        (_, [value]) => part(name, value),
+        (_, [value]) => time_field(name, value),
         _ => None,
     }
 }
 
-fn seconds(value: &Value) -> Option<i64> {
+fn seconds(value: &AdValue) -> Option<i64> {
     match value {
-        Value::Time(moment) => Some(moment.seconds),
-        Value::Int(n) => Some(*n),
-        Value::Real(x) => Some(whole(*x)),
+        AdValue::Time(moment) => Some(moment.seconds),
+        AdValue::Int(n) => Some(*n),
+        AdValue::Real(x) => Some(truncate(*x)),
         _ => None,
     }
 }
 
-fn format(evaluation: &Evaluation<'_>, seconds: i64, how: Option<&str>) -> Option<Value> {
-    let told = zoned(evaluation, seconds)?;
-    let how = how.unwrap_or("%a %b %e %H:%M:%S %Y");
-    let text = jiff::fmt::strtime::format(how, &told).ok()?;
-    Some(Value::text(text))
+fn format(evaluation: &AdEvaluation<'_>, seconds: i64, pattern: Option<&str>) -> Option<AdValue> {
+    let datetime = zoned(evaluation, seconds)?;
+    let pattern = pattern.unwrap_or("%a %b %e %H:%M:%S %Y");
+    let text = jiff::fmt::strtime::format(pattern, &datetime).ok()?;
+    Some(AdValue::text(text))
 }
 
 /// Implements `getYear` and the related accessors.
-fn part(name: &str, value: &Value) -> Option<Value> {
+fn time_field(name: &str, value: &AdValue) -> Option<AdValue> {
     let found = match value {
-        Value::Time(moment) => {
-            let told = told(moment)?;
+        AdValue::Time(moment) => {
+            let datetime = to_civil_datetime(moment)?;
             match name {
-                "getyear" => told.year().into(),
-                "getmonth" => told.month().into(),
-                "getdayofyear" => i64::from(told.day_of_year()) - 1,
-                "getdayofmonth" => told.day().into(),
-                "getdayofweek" => told.weekday().to_sunday_zero_offset().into(),
-                "gethours" => told.hour().into(),
-                "getminutes" => told.minute().into(),
-                "getseconds" => told.second().into(),
+                "getyear" => datetime.year().into(),
+                "getmonth" => datetime.month().into(),
+                "getdayofyear" => i64::from(datetime.day_of_year()) - 1,
+                "getdayofmonth" => datetime.day().into(),
+                "getdayofweek" => datetime.weekday().to_sunday_zero_offset().into(),
+                "gethours" => datetime.hour().into(),
+                "getminutes" => datetime.minute().into(),
+                "getseconds" => datetime.second().into(),
                 _ => return None,
             }
         }
-        Value::Span(seconds) => {
-            let whole = whole(*seconds);
+        AdValue::Span(seconds) => {
+            let whole = truncate(*seconds);
             match name {
                 "getdays" => whole / 86_400,
                 "gethours" => whole / 3600 % 24,
@@ -179,38 +185,38 @@ fn part(name: &str, value: &Value) -> Option<Value> {
         }
         _ => return None,
     };
-    Some(Value::Int(found))
+    Some(AdValue::Int(found))
 }
 
-fn split(value: &Value) -> Option<Value> {
-    let mut ad = Ad::default();
-    let mut put = |name: &str, value: Value| ad.insert(name, Expression::Literal(value));
+fn split(value: &AdValue) -> Option<AdValue> {
+    let mut ad = ClassAd::default();
+    let mut put = |name: &str, value: AdValue| ad.insert(name, AdExpression::Literal(value));
     match value {
-        Value::Time(moment) => {
-            let told = told(moment)?;
-            put("Type", Value::text("AbsoluteTime"));
-            put("Year", Value::Int(told.year().into()));
-            put("Month", Value::Int(told.month().into()));
-            put("Day", Value::Int(told.day().into()));
-            put("Hours", Value::Int(told.hour().into()));
-            put("Minutes", Value::Int(told.minute().into()));
-            put("Seconds", Value::Int(told.second().into()));
-            put("Offset", Value::Int(moment.offset.into()));
+        AdValue::Time(moment) => {
+            let datetime = to_civil_datetime(moment)?;
+            put("Type", AdValue::text("AbsoluteTime"));
+            put("Year", AdValue::Int(datetime.year().into()));
+            put("Month", AdValue::Int(datetime.month().into()));
+            put("Day", AdValue::Int(datetime.day().into()));
+            put("Hours", AdValue::Int(datetime.hour().into()));
+            put("Minutes", AdValue::Int(datetime.minute().into()));
+            put("Seconds", AdValue::Int(datetime.second().into()));
+            put("Offset", AdValue::Int(moment.offset.into()));
         }
-        Value::Span(seconds) => {
-            let days = whole(*seconds) / 86_400;
-            let rest = whole(*seconds) % 86_400;
-            put("Type", Value::text("RelativeTime"));
-            put("Days", Value::Int(days));
-            put("Hours", Value::Int(rest / 3600));
-            put("Minutes", Value::Int(rest / 60 % 60));
-            put("Seconds", Value::Real(seconds % 60.0));
+        AdValue::Span(seconds) => {
+            let days = truncate(*seconds) / 86_400;
+            let rest = truncate(*seconds) % 86_400;
+            put("Type", AdValue::text("RelativeTime"));
+            put("Days", AdValue::Int(days));
+            put("Hours", AdValue::Int(rest / 3600));
+            put("Minutes", AdValue::Int(rest / 60 % 60));
+            put("Seconds", AdValue::Real(seconds % 60.0));
         }
         _ => return None,
     }
-    Some(Value::Ad(Record {
+    Some(AdValue::Ad(AdRecord {
         ad,
-        around: None,
-        other: None,
+        parent: None,
+        target: None,
     }))
 }

@@ -1,6 +1,6 @@
 //! Version comparison: `8.10` sorts after `8.9`.
 
-use crate::value::Value;
+use crate::value::AdValue;
 
 /// Compares like the C library's `strverscmp`: digit runs by numeric value, except that those with
 /// a leading 0 compare as fractions. A negative result means that `a` sorts first.
@@ -32,36 +32,39 @@ fn compare(a: &str, b: &str) -> i64 {
     byte(next_a) - byte(next_b)
 }
 
-pub(super) fn call(name: &str, arguments: &[Value]) -> Option<Value> {
+pub(super) fn call(name: &str, arguments: &[AdValue]) -> Option<AdValue> {
     let is_known = name.starts_with("version") && arguments.len() >= 2;
     if !is_known {
         return None;
     }
     if arguments
         .iter()
-        .any(|value| matches!(value, Value::Undefined))
+        .any(|value| matches!(value, AdValue::Undefined))
     {
-        return Some(Value::Undefined);
+        return Some(AdValue::Undefined);
     }
-    if arguments.iter().any(|value| matches!(value, Value::Error)) {
+    if arguments
+        .iter()
+        .any(|value| matches!(value, AdValue::Error))
+    {
         return None;
     }
-    let texts: Vec<String> = arguments.iter().map(Value::to_text).collect();
+    let texts: Vec<String> = arguments.iter().map(AdValue::to_text).collect();
     if let ("version_in_range", [version, low, high]) = (name, texts.as_slice()) {
         let is_in = compare(low, version) <= 0 && compare(version, high) <= 0;
-        return Some(Value::Bool(is_in));
+        return Some(AdValue::Bool(is_in));
     }
     let [a, b] = texts.as_slice() else {
         return None;
     };
     let order = compare(a, b);
     Some(match name {
-        "versioncmp" => Value::Int(order),
-        "versiongt" => Value::Bool(order > 0),
-        "versionge" => Value::Bool(order >= 0),
-        "versionlt" => Value::Bool(order < 0),
-        "versionle" => Value::Bool(order <= 0),
-        "versioneq" => Value::Bool(order == 0),
+        "versioncmp" => AdValue::Int(order),
+        "versiongt" => AdValue::Bool(order > 0),
+        "versionge" => AdValue::Bool(order >= 0),
+        "versionlt" => AdValue::Bool(order < 0),
+        "versionle" => AdValue::Bool(order <= 0),
+        "versioneq" => AdValue::Bool(order == 0),
         _ => return None,
     })
 }

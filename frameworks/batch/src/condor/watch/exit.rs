@@ -2,8 +2,8 @@
 
 use std::str::FromStr;
 
-use crate::client::Failure;
-use crate::condor::log_state::{Counts, Status};
+use crate::client::BatchClientError;
+use crate::condor::log_state::{JobStatusCounts, LoggedJobStatus};
 
 #[derive(Debug, Clone, Copy)]
 enum Quantifier {
@@ -14,20 +14,20 @@ enum Quantifier {
 
 /// A condition such as `all,done,0`.
 #[derive(Debug)]
-pub(super) struct Condition {
+pub(super) struct WatchExitCondition {
     pub(super) name: String,
     pub(super) code: u8,
     quantifier: Quantifier,
     /// `None`: any status of a job that is in the queue.
-    status: Option<Status>,
+    status: Option<LoggedJobStatus>,
 }
 
-impl FromStr for Condition {
-    type Err = Failure;
+impl FromStr for WatchExitCondition {
+    type Err = BatchClientError;
 
-    fn from_str(text: &str) -> Result<Self, Failure> {
+    fn from_str(text: &str) -> Result<Self, BatchClientError> {
         let invalid = || {
-            Failure::Usage(format!(
+            BatchClientError::Usage(format!(
                 "invalid -exit {text:?}; write all|any|none,active|done|idle|held[,EXIT_CODE]"
             ))
         };
@@ -48,19 +48,19 @@ impl FromStr for Condition {
             },
             status: match status {
                 "active" => None,
-                "done" => Some(Status::Completed),
-                "idle" => Some(Status::Idle),
-                "held" => Some(Status::Held),
+                "done" => Some(LoggedJobStatus::Completed),
+                "idle" => Some(LoggedJobStatus::Idle),
+                "held" => Some(LoggedJobStatus::Held),
                 _ => return Err(invalid()),
             },
         })
     }
 }
 
-impl Condition {
+impl WatchExitCondition {
     /// Jobs that a DAG or late materialization has yet to submit count as active and not done.
-    pub(super) fn is_met(&self, counts: &Counts, expects_jobs: bool) -> bool {
-        let is_relevant = matches!(self.status, None | Some(Status::Completed));
+    pub(super) fn is_met(&self, counts: &JobStatusCounts, expects_jobs: bool) -> bool {
+        let is_relevant = matches!(self.status, None | Some(LoggedJobStatus::Completed));
         let n_expected = usize::from(expects_jobs && (is_relevant || counts.total() == 0));
         let n_matching = match self.status {
             Some(status) => counts.of(status),
@@ -87,12 +87,13 @@ mod tests {
             ("all,held", false, true),
             ("any,idle", false, false),
         ] {
-            let condition: Condition = text.parse().unwrap();
-            let met = [true, false].map(|expects| condition.is_met(&Counts::default(), expects));
+            let condition: WatchExitCondition = text.parse().unwrap();
+            let met =
+                [true, false].map(|expects| condition.is_met(&JobStatusCounts::default(), expects));
             assert_eq!(met, [if_expected, otherwise], "{text}");
         }
         for text in ["all", "some,done", "all,gone", "all,done,x"] {
-            assert!(text.parse::<Condition>().is_err(), "{text}");
+            assert!(text.parse::<WatchExitCondition>().is_err(), "{text}");
         }
     }
 }

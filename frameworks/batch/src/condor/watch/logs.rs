@@ -5,16 +5,16 @@ use std::path::{Path, PathBuf};
 
 use allotment_proto::allot::{JobSelection, JobView};
 
-use crate::client::{Failure, Output, user};
-use crate::condor::Pool;
-use crate::condor::chosen::{Chosen, pages};
+use crate::client::{BatchClientError, CommandOutput, user};
+use crate::condor::CondorPool;
+use crate::condor::chosen::{JobFilter, for_each_page};
 use crate::condor::dags;
-use crate::condor::event_log::Reader;
+use crate::condor::event_log::EventLogReader;
 use crate::condor::log_state::LogState;
-use crate::condor::words::Words;
+use crate::condor::words::CondorArgs;
 
 #[derive(Debug, Default)]
-enum Kind {
+enum WatchedLogKind {
     #[default]
     Jobs,
     /// The log of the job that runs a DAG. It only tells whether more nodes may follow.
@@ -24,21 +24,21 @@ enum Kind {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Log {
+pub(super) struct WatchedLog {
     pub(super) path: PathBuf,
     pub(super) state: LogState,
-    kind: Kind,
+    kind: WatchedLogKind,
     /// By cluster.
     batch_names: BTreeMap<u32, String>,
     /// Opened when the file exists.
-    reader: Option<Reader>,
+    reader: Option<EventLogReader>,
 }
 
-impl Log {
+impl WatchedLog {
     /// Applies the new events.
     pub(super) fn read(&mut self) -> anyhow::Result<()> {
         if self.reader.is_none() && self.path.exists() {
-            self.reader = Some(Reader::open(&self.path)?);
+            self.reader = Some(EventLogReader::open(&self.path)?);
         }
         while let Some(reader) = &mut self.reader
             && let Some(event) = reader.read()?
@@ -49,40 +49,40 @@ impl Log {
     }
 
     pub(super) const fn is_shown(&self) -> bool {
-        !matches!(self.kind, Kind::Dag)
+        !matches!(self.kind, WatchedLogKind::Dag)
     }
 
     /// Whether jobs are still to be submitted.
     pub(super) fn expects_jobs(&self) -> bool {
         match self.kind {
-            Kind::Dag => self.state.counts.active() > 0,
-            Kind::Jobs => self.reader.is_none() || self.state.is_materializing(),
-            Kind::Nodes(_) => self.state.is_materializing(),
+            WatchedLogKind::Dag => self.state.counts.active() > 0,
+            WatchedLogKind::Jobs => self.reader.is_none() || self.state.is_materializing(),
+            WatchedLogKind::Nodes(_) => self.state.is_materializing(),
         }
     }
 
-    pub(super) fn batch_name(&self, cluster: u32, output: &dyn Output) -> String {
+    pub(super) fn batch_name(&self, cluster: u32, output: &dyn CommandOutput) -> String {
         match (self.batch_names.get(&cluster), &self.kind) {
-            (Some(name), _) | (None, Kind::Nodes(name)) => output.readable(name),
-            (None, Kind::Jobs | Kind::Dag) => format!("ID: {cluster}"),
+            (Some(name), _) | (None, WatchedLogKind::Nodes(name)) => output.sanitize(name),
+            (None, WatchedLogKind::Jobs | WatchedLogKind::Dag) => format!("ID: {cluster}"),
         }
     }
 }
 
 /// Collects the logs of jobs, which arrive in the order of their ids.
 #[derive(Debug, Default)]
-struct Found {
-    logs: BTreeMap<PathBuf, Log>,
+struct WatchedLogCollector {
+    logs: BTreeMap<PathBuf, WatchedLog>,
     dags: BTreeSet<u32>,
     without_log: BTreeSet<u32>,
 }
 
-impl Found {
-    fn log(&mut self, path: &Path) -> &mut Log {
+impl WatchedLogCollector {
+    fn log(&mut self, path: &Path) -> &mut WatchedLog {
         let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-        self.logs.entry(path.clone()).or_insert_with(|| Log {
+        self.logs.entry(path.clone()).or_insert_with(|| WatchedLog {
             path,
-            ..Log::default()
+            ..WatchedLog::default()
         })
     }
 
@@ -93,9 +93,9 @@ impl Found {
     fn add(&mut self, job: &JobView) {
         if let Some(dag) = job.log.strip_suffix(".dagman.log") {
             self.dags.insert(job.cluster);
-            self.log(Path::new(&job.log)).kind = Kind::Dag;
+            self.log(Path::new(&job.log)).kind = WatchedLogKind::Dag;
             self.log(Path::new(&format!("{dag}.nodes.log"))).kind =
-                Kind::Nodes(job.batch_name.clone());
+                WatchedLogKind::Nodes(job.batch_name.clone());
         } else if self.is_node(job) {
             // Its events are in the log of its DAG's nodes.
         } else if job.log.is_empty() {
@@ -111,15 +111,15 @@ impl Found {
 
 /// The logs that the options name; without any, those of the user's jobs.
 pub(super) async fn find(
-    ctx: &dyn Pool,
-    output: &dyn Output,
-    words: &Words,
-) -> anyhow::Result<Vec<Log>> {
-    if let Some(word) = words.rest.first() {
+    ctx: &dyn CondorPool,
+    output: &dyn CommandOutput,
+    words: &CondorArgs,
+) -> anyhow::Result<Vec<WatchedLog>> {
+    if let Some(word) = words.positional.first() {
         let text = format!("unexpected argument {word:?}; use -clusters, -users or -files");
-        return Err(Failure::Usage(text).into());
+        return Err(BatchClientError::Usage(text).into());
     }
-    let mut found = Found::default();
+    let mut found = WatchedLogCollector::default();
     for file in words.values("files") {
         if !found.log(Path::new(file)).path.exists() {
             let warning = format!("WARNING: waiting for the event log {file} to be created\n");
@@ -128,7 +128,7 @@ pub(super) async fn find(
     }
     let clusters = words.values("clusters").map(|id| {
         id.parse()
-            .map_err(|_| Failure::Usage(format!("-clusters takes numbers, not {id:?}")))
+            .map_err(|_| BatchClientError::Usage(format!("-clusters takes numbers, not {id:?}")))
     });
     let clusters: Vec<u32> = clusters.collect::<Result<_, _>>()?;
     let batches: Vec<&str> = words.values("batches").collect();
@@ -141,15 +141,15 @@ pub(super) async fn find(
         }
         users.push(&me);
     }
-    let mut chosen = Chosen::of(words, false)?;
-    chosen.narrow(None);
+    let mut chosen = JobFilter::from_args(words, false)?;
+    chosen.limit_attributes(None);
     if users.is_empty() && batches.is_empty() && lowest.is_none() {
         chosen.selection = Some(JobSelection {
             clusters: clusters.clone(),
             ..JobSelection::default()
         });
     }
-    pages(&mut ctx.connect().await?, &chosen, |jobs| {
+    for_each_page(&mut ctx.connect().await?, &chosen, |jobs| {
         for (job, _) in jobs {
             if users.contains(&job.owner.as_str())
                 || clusters.contains(&job.cluster)
@@ -169,7 +169,7 @@ pub(super) async fn find(
         output.error_bytes(warning.as_bytes());
     }
     // A DAG's end is read before its nodes' events, so that the last of them are not missed.
-    let mut logs: Vec<Log> = found.logs.into_values().collect();
-    logs.sort_by_key(Log::is_shown);
+    let mut logs: Vec<WatchedLog> = found.logs.into_values().collect();
+    logs.sort_by_key(WatchedLog::is_shown);
     Ok(logs)
 }

@@ -12,46 +12,46 @@ use std::time::Duration;
 use jiff::Zoned;
 use tokio::time::Instant;
 
-use super::log_state::Counts;
-use super::words::{Takes, Words};
-use crate::client::Output;
-use crate::condor::Pool;
-use exit::Condition;
-use screen::Screen;
+use super::log_state::JobStatusCounts;
+use super::words::{CondorArgs, OptionArity};
+use crate::client::CommandOutput;
+use crate::condor::CondorPool;
+use exit::WatchExitCondition;
+use screen::WatchScreen;
 
 /// The options of `condor_watch_q`.
-pub(super) const OPTIONS: &[(&str, Takes)] = &[
-    ("users", Takes::Several),
-    ("clusters", Takes::Several),
-    ("larger-than", Takes::Words(1)),
-    ("files", Takes::Several),
-    ("batches", Takes::Several),
-    ("collector", Takes::Words(1)),
-    ("schedd", Takes::Words(1)),
-    ("exit", Takes::Words(1)),
-    ("groupby", Takes::Words(1)),
-    ("summary-type", Takes::Words(1)),
-    ("table", Takes::Nothing),
-    ("no-table", Takes::Nothing),
-    ("progress", Takes::Nothing),
-    ("no-progress", Takes::Nothing),
-    ("row-progress", Takes::Nothing),
-    ("no-row-progress", Takes::Nothing),
-    ("summary", Takes::Nothing),
-    ("no-summary", Takes::Nothing),
-    ("updated-at", Takes::Nothing),
-    ("no-updated-at", Takes::Nothing),
-    ("color", Takes::Nothing),
-    ("no-color", Takes::Nothing),
-    ("refresh", Takes::Nothing),
-    ("no-refresh", Takes::Nothing),
+pub(super) const OPTIONS: &[(&str, OptionArity)] = &[
+    ("users", OptionArity::Several),
+    ("clusters", OptionArity::Several),
+    ("larger-than", OptionArity::Words(1)),
+    ("files", OptionArity::Several),
+    ("batches", OptionArity::Several),
+    ("collector", OptionArity::Words(1)),
+    ("schedd", OptionArity::Words(1)),
+    ("exit", OptionArity::Words(1)),
+    ("groupby", OptionArity::Words(1)),
+    ("summary-type", OptionArity::Words(1)),
+    ("table", OptionArity::Nothing),
+    ("no-table", OptionArity::Nothing),
+    ("progress", OptionArity::Nothing),
+    ("no-progress", OptionArity::Nothing),
+    ("row-progress", OptionArity::Nothing),
+    ("no-row-progress", OptionArity::Nothing),
+    ("summary", OptionArity::Nothing),
+    ("no-summary", OptionArity::Nothing),
+    ("updated-at", OptionArity::Nothing),
+    ("no-updated-at", OptionArity::Nothing),
+    ("color", OptionArity::Nothing),
+    ("no-color", OptionArity::Nothing),
+    ("refresh", OptionArity::Nothing),
+    ("no-refresh", OptionArity::Nothing),
 ];
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const PRINT_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The value of an option that also has a `-no-` form.
-fn switch(words: &Words, name: &str, default: bool) -> bool {
+fn switch(words: &CondorArgs, name: &str, default: bool) -> bool {
     !words.has(&format!("no-{name}")) && (default || words.has(name))
 }
 
@@ -60,13 +60,13 @@ fn now() -> String {
 }
 
 pub(super) async fn run(
-    ctx: &dyn Pool,
-    output: &dyn Output,
-    words: &Words,
+    ctx: &dyn CondorPool,
+    output: &dyn CommandOutput,
+    words: &CondorArgs,
 ) -> anyhow::Result<ExitCode> {
     let conditions = words.values("exit").map(str::parse);
-    let conditions: Vec<Condition> = conditions.collect::<Result<_, _>>()?;
-    let screen = Screen::of(output, words)?;
+    let conditions: Vec<WatchExitCondition> = conditions.collect::<Result<_, _>>()?;
+    let screen = WatchScreen::of(output, words)?;
     let refreshes = switch(words, "refresh", output.is_terminal());
     let mut logs = logs::find(ctx, output, words).await?;
     if logs.is_empty() {
@@ -75,7 +75,7 @@ pub(super) async fn run(
     }
     let (mut printed_at, mut n_lines) = (None::<Instant>, 0);
     loop {
-        let (mut counts, mut expects_jobs) = (Counts::default(), false);
+        let (mut counts, mut expects_jobs) = (JobStatusCounts::default(), false);
         for log in &mut logs {
             log.read()?;
             expects_jobs |= log.expects_jobs();
@@ -96,7 +96,7 @@ pub(super) async fn run(
             }
             (printed_at, n_lines) = (Some(Instant::now()), text.lines().count());
         }
-        if let Some(Condition { name, code, .. }) = met {
+        if let Some(WatchExitCondition { name, code, .. }) = met {
             output.line(&format!(
                 "Exiting with code {code} because of condition \"{name}\" at {}",
                 now()

@@ -2,60 +2,63 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::logs::Log;
+use super::logs::WatchedLog;
 use super::{now, switch};
-use crate::client::{Failure, Output, Tone};
-use crate::condor::log_state::{Counts, Status};
-use crate::condor::words::Words;
+use crate::client::{BatchClientError, CommandOutput, OutputTone};
+use crate::condor::log_state::{JobStatusCounts, LoggedJobStatus};
+use crate::condor::words::CondorArgs;
 
 const WIDTH: usize = 79;
 /// The narrowest progress bar that a row gets.
 const BAR_WIDTH_MIN: usize = 10;
 /// The count columns, and whether each is shown when it is empty.
-const COLUMNS: [(&str, Status, bool); 6] = [
-    ("REMOVED", Status::Removed, false),
-    ("HELD", Status::Held, false),
-    ("IDLE", Status::Idle, true),
-    ("RUN", Status::Running, true),
-    ("SUSPENDED", Status::Suspended, false),
-    ("DONE", Status::Completed, true),
+const COLUMNS: [(&str, LoggedJobStatus, bool); 6] = [
+    ("REMOVED", LoggedJobStatus::Removed, false),
+    ("HELD", LoggedJobStatus::Held, false),
+    ("IDLE", LoggedJobStatus::Idle, true),
+    ("RUN", LoggedJobStatus::Running, true),
+    ("SUSPENDED", LoggedJobStatus::Suspended, false),
+    ("DONE", LoggedJobStatus::Completed, true),
 ];
 
 #[derive(Debug, Clone, Copy)]
-enum Grouping {
+enum WatchGrouping {
     Batch,
     Log,
     Cluster,
 }
 
 #[derive(Debug, Default)]
-struct Row {
+struct WatchRow {
     first_cluster: u32,
-    counts: Counts,
+    counts: JobStatusCounts,
     /// The first and the last active job of each cluster.
     active: BTreeSet<(u32, u32)>,
 }
 
-pub(super) struct Screen<'a> {
-    output: &'a dyn Output,
-    words: &'a Words,
-    grouping: Grouping,
+pub(super) struct WatchScreen<'a> {
+    output: &'a dyn CommandOutput,
+    words: &'a CondorArgs,
+    grouping: WatchGrouping,
     has_percentages: bool,
     has_color: bool,
 }
 
-impl<'a> Screen<'a> {
-    pub(super) fn of(output: &'a dyn Output, words: &'a Words) -> Result<Self, Failure> {
+impl<'a> WatchScreen<'a> {
+    pub(super) fn of(
+        output: &'a dyn CommandOutput,
+        words: &'a CondorArgs,
+    ) -> Result<Self, BatchClientError> {
         let invalid = |option: &str, value: &str, valid: &str| {
-            Failure::Usage(format!("invalid -{option} {value:?}; use {valid}"))
+            BatchClientError::Usage(format!("invalid -{option} {value:?}; use {valid}"))
         };
         Ok(Self {
             output,
             words,
             grouping: match words.value("groupby").unwrap_or("batch") {
-                "batch" => Grouping::Batch,
-                "log" => Grouping::Log,
-                "cluster" => Grouping::Cluster,
+                "batch" => WatchGrouping::Batch,
+                "log" => WatchGrouping::Log,
+                "cluster" => WatchGrouping::Cluster,
                 other => return Err(invalid("groupby", other, "batch, log or cluster")),
             },
             has_percentages: match words.value("summary-type").unwrap_or("totals") {
@@ -71,7 +74,7 @@ impl<'a> Screen<'a> {
         switch(self.words, part, true)
     }
 
-    pub(super) fn text(&self, logs: &[Log], counts: &Counts) -> String {
+    pub(super) fn text(&self, logs: &[WatchedLog], counts: &JobStatusCounts) -> String {
         let parts = [
             self.shows("table").then(|| self.table(logs, counts)),
             self.shows("progress").then(|| bar(counts, WIDTH) + "\n"),
@@ -82,20 +85,20 @@ impl<'a> Screen<'a> {
         parts.into_iter().flatten().collect::<Vec<_>>().join("\n")
     }
 
-    fn rows(&self, logs: &[Log]) -> Vec<(String, Row)> {
+    fn rows(&self, logs: &[WatchedLog]) -> Vec<(String, WatchRow)> {
         let here = std::env::current_dir().unwrap_or_default();
-        let mut rows: BTreeMap<String, Row> = BTreeMap::new();
+        let mut rows: BTreeMap<String, WatchRow> = BTreeMap::new();
         for log in logs.iter().filter(|log| log.is_shown()) {
             for (id, cluster) in &log.state.clusters {
                 let name = match (self.grouping, log.path.strip_prefix(&here)) {
-                    (Grouping::Batch, _) => log.batch_name(*id, self.output),
-                    (Grouping::Cluster, _) => id.to_string(),
-                    (Grouping::Log, Ok(relative)) => format!("./{}", relative.display()),
-                    (Grouping::Log, Err(_)) => log.path.display().to_string(),
+                    (WatchGrouping::Batch, _) => log.batch_name(*id, self.output),
+                    (WatchGrouping::Cluster, _) => id.to_string(),
+                    (WatchGrouping::Log, Ok(relative)) => format!("./{}", relative.display()),
+                    (WatchGrouping::Log, Err(_)) => log.path.display().to_string(),
                 };
-                let row = rows.entry(name).or_insert_with(|| Row {
+                let row = rows.entry(name).or_insert_with(|| WatchRow {
                     first_cluster: *id,
-                    ..Row::default()
+                    ..WatchRow::default()
                 });
                 row.counts.add(&cluster.counts);
                 let mut active = cluster.jobs.iter().filter(|(_, status)| status.is_active());
@@ -108,15 +111,15 @@ impl<'a> Screen<'a> {
         rows
     }
 
-    fn table(&self, logs: &[Log], all: &Counts) -> String {
+    fn table(&self, logs: &[WatchedLog], all: &JobStatusCounts) -> String {
         let rows = self.rows(logs);
         let columns = COLUMNS
             .iter()
             .filter(|(_, status, always)| *always || all.of(*status) > 0);
         let key = match self.grouping {
-            Grouping::Batch => "BATCH",
-            Grouping::Log => "LOG",
-            Grouping::Cluster => "CLUSTER",
+            WatchGrouping::Batch => "BATCH",
+            WatchGrouping::Log => "LOG",
+            WatchGrouping::Cluster => "CLUSTER",
         };
         let header = columns.clone().map(|(name, ..)| *name);
         let header = [key].into_iter().chain(header).chain(["TOTAL", "JOB_IDS"]);
@@ -143,15 +146,15 @@ impl<'a> Screen<'a> {
         text
     }
 
-    fn summary(&self, counts: &Counts) -> String {
+    fn summary(&self, counts: &JobStatusCounts) -> String {
         let total = counts.total();
         let parts = [
-            ("completed", Status::Completed),
-            ("removed", Status::Removed),
-            ("idle", Status::Idle),
-            ("running", Status::Running),
-            ("held", Status::Held),
-            ("suspended", Status::Suspended),
+            ("completed", LoggedJobStatus::Completed),
+            ("removed", LoggedJobStatus::Removed),
+            ("idle", LoggedJobStatus::Idle),
+            ("running", LoggedJobStatus::Running),
+            ("held", LoggedJobStatus::Held),
+            ("suspended", LoggedJobStatus::Suspended),
         ];
         let parts = parts.into_iter().filter_map(|(name, status)| {
             let n = counts.of(status);
@@ -166,7 +169,7 @@ impl<'a> Screen<'a> {
     }
 }
 
-fn job_ids(row: &Row) -> String {
+fn job_ids(row: &WatchRow) -> String {
     let id = |(cluster, proc): &(u32, u32)| format!("{cluster}.{proc}");
     let Some((first, last)) = row.active.first().zip(row.active.last()) else {
         return String::new();
@@ -198,16 +201,16 @@ fn aligned(lines: &[Vec<String>]) -> Vec<String> {
 }
 
 /// `#` is completed, `=` running, `-` idle and `!` anything else.
-fn bar(counts: &Counts, width: usize) -> String {
+fn bar(counts: &JobStatusCounts, width: usize) -> String {
     let (inner, total) = (width.saturating_sub(2), counts.total().max(1));
     let (mut bar, mut n_jobs) = (String::new(), 0);
     for (mark, status) in [
-        ("#", Status::Completed),
-        ("=", Status::Running),
-        ("-", Status::Idle),
-        ("!", Status::Held),
-        ("!", Status::Suspended),
-        ("!", Status::Removed),
+        ("#", LoggedJobStatus::Completed),
+        ("=", LoggedJobStatus::Running),
+        ("-", LoggedJobStatus::Idle),
+        ("!", LoggedJobStatus::Held),
+        ("!", LoggedJobStatus::Suspended),
+        ("!", LoggedJobStatus::Removed),
     ] {
         n_jobs += counts.of(status);
         bar += &mark.repeat(n_jobs * inner / total - bar.len());
@@ -215,14 +218,14 @@ fn bar(counts: &Counts, width: usize) -> String {
     format!("[{bar:<inner$}]")
 }
 
-fn tone(counts: &Counts) -> Tone {
-    if counts.of(Status::Held) > 0 {
-        Tone::Bad
-    } else if counts.of(Status::Completed) == counts.total() {
-        Tone::Good
-    } else if counts.of(Status::Running) > 0 {
-        Tone::Busy
+fn tone(counts: &JobStatusCounts) -> OutputTone {
+    if counts.of(LoggedJobStatus::Held) > 0 {
+        OutputTone::Bad
+    } else if counts.of(LoggedJobStatus::Completed) == counts.total() {
+        OutputTone::Good
+    } else if counts.of(LoggedJobStatus::Running) > 0 {
+        OutputTone::Busy
     } else {
-        Tone::Plain
+        OutputTone::Plain
     }
 }

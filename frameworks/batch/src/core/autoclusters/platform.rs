@@ -1,6 +1,6 @@
 //! HTCondor's machine attributes, derived from the attributes of an agent.
 
-use allotment_classads::{Ad, Expression, Value};
+use allotment_classads::{AdExpression, AdValue, ClassAd};
 use allotment_proto::features;
 
 /// The agent's description of its host: comma-separated `key=value` pairs.
@@ -23,14 +23,14 @@ const DISTRIBUTIONS: [(&str, &str); 11] = [
 
 /// Adds what an agent detected, and then the operator's attributes, which override it.
 pub(in crate::core) fn describe(
-    ad: &mut Ad,
+    ad: &mut ClassAd,
     hostname: &str,
-    attributes: impl IntoIterator<Item = (String, Value)>,
+    attributes: impl IntoIterator<Item = (String, AdValue)>,
 ) {
-    let attributes: Vec<(String, Value)> = attributes.into_iter().collect();
+    let attributes: Vec<(String, AdValue)> = attributes.into_iter().collect();
     let reported = |wanted: &str| {
         attributes.iter().find_map(|(name, value)| match value {
-            Value::Text(text) if name == wanted => Some(&**text),
+            AdValue::Text(text) if name == wanted => Some(&**text),
             _ => None,
         })
     };
@@ -55,14 +55,14 @@ pub(in crate::core) fn describe(
     }
 }
 
-fn add_fact(ad: &mut Ad, key: &str, value: &str) {
+fn add_fact(ad: &mut ClassAd, key: &str, value: &str) {
     match key {
         "arch" => set_text(ad, "Arch", arch(value)),
         "os" => add_distribution(ad, value),
         "level" => set_text(ad, "Microarch", &format!("x86_64-v{value}")),
         "flags" => {
             for flag in value.split_whitespace() {
-                set(ad, &format!("has_{flag}"), Value::Bool(true));
+                set(ad, &format!("has_{flag}"), AdValue::Bool(true));
             }
         }
         "java" => add_java(ad, value),
@@ -75,7 +75,7 @@ fn add_fact(ad: &mut Ad, key: &str, value: &str) {
                 ("HasSIF", "sif"),
             ] {
                 let has = value.split(' ').any(|one| one == kind);
-                set(ad, name, Value::Bool(has));
+                set(ad, name, AdValue::Bool(has));
             }
         }
         // From a newer agent.
@@ -83,9 +83,9 @@ fn add_fact(ad: &mut Ad, key: &str, value: &str) {
     }
 }
 
-fn add_registry_images(ad: &mut Ad, runs_images: bool) {
+fn add_registry_images(ad: &mut ClassAd, runs_images: bool) {
     for name in ["HasDocker", "HasContainer", "HasDockerURL"] {
-        set(ad, name, Value::Bool(runs_images));
+        set(ad, name, AdValue::Bool(runs_images));
     }
 }
 
@@ -97,7 +97,7 @@ fn arch(name: &str) -> &str {
     }
 }
 
-fn add_distribution(ad: &mut Ad, long_name: &str) {
+fn add_distribution(ad: &mut ClassAd, long_name: &str) {
     let lower = long_name.to_ascii_lowercase();
     let known = DISTRIBUTIONS.iter().find(|(part, _)| lower.contains(part));
     let name = known.map_or("LINUX", |(_, name)| name);
@@ -110,12 +110,12 @@ fn add_distribution(ad: &mut Ad, long_name: &str) {
     set_text(ad, "OpSysName", name);
     set_text(ad, "OpSysShortName", name);
     set_text(ad, "OpSysAndVer", &format!("{name}{major}"));
-    set(ad, "OpSysMajorVer", Value::Int(major));
-    set(ad, "OpSysVer", Value::Int(major * 100 + minor));
+    set(ad, "OpSysMajorVer", AdValue::Int(major));
+    set(ad, "OpSysVer", AdValue::Int(major * 100 + minor));
 }
 
-fn add_java(ad: &mut Ad, version: &str) {
-    set(ad, "HasJava", Value::Bool(true));
+fn add_java(ad: &mut ClassAd, version: &str) {
+    set(ad, "HasJava", AdValue::Bool(true));
     if version.is_empty() {
         return;
     }
@@ -132,12 +132,12 @@ fn digits(text: &str) -> (&str, &str) {
     text.split_at(text.bytes().take_while(u8::is_ascii_digit).count())
 }
 
-fn set(ad: &mut Ad, name: &str, value: Value) {
-    ad.insert(name, Expression::Literal(value));
+fn set(ad: &mut ClassAd, name: &str, value: AdValue) {
+    ad.insert(name, AdExpression::Literal(value));
 }
 
-fn set_text(ad: &mut Ad, name: &str, text: &str) {
-    set(ad, name, Value::Text(text.into()));
+fn set_text(ad: &mut ClassAd, name: &str, text: &str) {
+    set(ad, name, AdValue::Text(text.into()));
 }
 
 #[cfg(test)]
@@ -145,8 +145,9 @@ mod tests {
     use super::*;
 
     fn values(attributes: &[(&str, &str)], names: &str) -> String {
-        let mut ad = Ad::default();
-        let owned = |(name, text): &(&str, &str)| ((*name).to_owned(), Value::Text((*text).into()));
+        let mut ad = ClassAd::default();
+        let owned =
+            |(name, text): &(&str, &str)| ((*name).to_owned(), AdValue::Text((*text).into()));
         describe(&mut ad, "n1", attributes.iter().map(owned));
         let value = |name| {
             ad.get(name)

@@ -6,20 +6,20 @@ use std::io::{self, Read as _, Write as _};
 
 use jiff::Timestamp;
 
-use crate::dag::Graph;
-use crate::dag::manager::Input;
+use crate::dag::Dag;
+use crate::dag::manager::DagInput;
 
 #[derive(Debug, Default)]
-pub(super) struct Jobstate {
+pub(super) struct JobstateLog {
     file: Option<File>,
     /// The sequence number of the latest attempt of any node, including earlier runs.
     last: u64,
     /// For each node: the sequence number of its attempt, and its cluster.
-    tries: BTreeMap<usize, (u64, Option<u32>)>,
+    attempts: BTreeMap<usize, (u64, Option<u32>)>,
 }
 
-impl Jobstate {
-    pub(super) fn open(graph: &Graph) -> io::Result<Self> {
+impl JobstateLog {
+    pub(super) fn open(graph: &Dag) -> io::Result<Self> {
         let Some(name) = &graph.jobstate_log else {
             return Ok(Self::default());
         };
@@ -37,7 +37,7 @@ impl Jobstate {
         Ok(Self {
             file: Some(file),
             last: last.unwrap_or(0),
-            tries: BTreeMap::new(),
+            attempts: BTreeMap::new(),
         })
     }
 
@@ -55,26 +55,26 @@ impl Jobstate {
     }
 
     /// Starts a new attempt for the node's next event.
-    pub(super) fn begins(&mut self, at: usize) {
-        self.tries.remove(&at);
+    pub(super) fn start_attempt(&mut self, at: usize) {
+        self.attempts.remove(&at);
     }
 
-    fn of(&mut self, at: usize) -> &mut (u64, Option<u32>) {
-        self.tries.entry(at).or_insert_with(|| {
+    fn attempt(&mut self, at: usize) -> &mut (u64, Option<u32>) {
+        self.attempts.entry(at).or_insert_with(|| {
             self.last += 1;
             (self.last, None)
         })
     }
 
-    pub(super) fn belongs(&mut self, at: usize, cluster: u32) {
-        self.of(at).1 = Some(cluster);
+    pub(super) fn set_cluster(&mut self, at: usize, cluster: u32) {
+        self.attempt(at).1 = Some(cluster);
     }
 
-    fn event(&mut self, graph: &Graph, at: usize, event: &str, value: Option<i32>) {
+    fn event(&mut self, graph: &Dag, at: usize, event: &str, value: Option<i32>) {
         if self.file.is_none() {
             return;
         }
-        let (number, cluster) = *self.of(at);
+        let (number, cluster) = *self.attempt(at);
         let job = || cluster.map_or_else(|| "-".to_owned(), |cluster| format!("{cluster}.0"));
         let about = value.map_or_else(job, |value| value.to_string());
         self.line(&format!(
@@ -84,25 +84,28 @@ impl Jobstate {
     }
 
     /// Logs an event of a node, with its job id if it has one.
-    pub(super) fn job(&mut self, graph: &Graph, at: usize, event: &str) {
+    pub(super) fn job(&mut self, graph: &Dag, at: usize, event: &str) {
         self.event(graph, at, event, None);
     }
 
-    pub(super) fn happened(&mut self, graph: &Graph, input: Input) {
+    pub(super) fn log_input(&mut self, graph: &Dag, input: DagInput) {
         let how =
             |what: &str, code| format!("{what}_{}", if code == 0 { "SUCCESS" } else { "FAILURE" });
         match input {
-            Input::Pre(at, code) => self.job(graph, at, &how("PRE_SCRIPT", code)),
-            Input::Jobs(at, code) => {
+            DagInput::Pre(at, code) => self.job(graph, at, &how("PRE_SCRIPT", code)),
+            DagInput::Jobs(at, code) => {
                 self.job(graph, at, "JOB_TERMINATED");
                 self.event(graph, at, &how("JOB", code), Some(code));
             }
-            Input::Post(at, code) => {
+            DagInput::Post(at, code) => {
                 self.job(graph, at, "POST_SCRIPT_TERMINATED");
                 self.job(graph, at, &how("POST_SCRIPT", code));
             }
-            Input::Provisioned | Input::Stop | Input::Halt | Input::Resume | Input::Deferred(_) => {
-            }
+            DagInput::Provisioned
+            | DagInput::Stop
+            | DagInput::Halt
+            | DagInput::Resume
+            | DagInput::Deferred(_) => {}
         }
     }
 }

@@ -7,24 +7,24 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 use nix::fcntl::{Flock, FlockArg};
 
-use super::Submitted;
-use crate::client::Failure;
-use crate::dag::Graph;
-use crate::dag::manager::Input;
+use super::NodeSubmission;
+use crate::client::BatchClientError;
+use crate::dag::Dag;
+use crate::dag::manager::DagInput;
 
 /// One line of the journal.
-pub(crate) enum Entry {
+pub(crate) enum DagJournalEntry {
     /// A node's name, and a function that builds the input from the node's index.
-    Input(String, Box<dyn Fn(usize) -> Input>),
+    Input(String, Box<dyn Fn(usize) -> DagInput>),
     /// A node is about to be submitted as this cluster.
-    Submitted(String, Submitted),
+    Submitted(String, NodeSubmission),
     /// The jobs of a node have ended, so a later submission is a new attempt.
     Ended(String),
     /// This run writes the rescue file with this number.
     Rescue(u32),
 }
 
-impl Entry {
+impl DagJournalEntry {
     pub(crate) const fn rescue(&self) -> Option<u32> {
         match self {
             Self::Rescue(number) => Some(*number),
@@ -35,14 +35,14 @@ impl Entry {
 
 /// The journal file. It is locked, so that only one process runs a DAG.
 #[derive(Debug)]
-pub(crate) struct Journal {
+pub(crate) struct DagJournal {
     file: Flock<File>,
     path: PathBuf,
     /// Lines that are not yet written.
-    text: String,
+    buffer: String,
 }
 
-fn entries(text: &str) -> Vec<Entry> {
+fn entries(text: &str) -> Vec<DagJournalEntry> {
     let mut entries = Vec::new();
     // A crash may have left the last line incomplete.
     let whole = text
@@ -56,42 +56,46 @@ fn entries(text: &str) -> Vec<Entry> {
         let number: Option<i64> = words.next().and_then(|word| word.parse().ok());
         let code = number.and_then(|n| i32::try_from(n).ok()).unwrap_or(0);
         let name = name.to_owned();
-        let input: Box<dyn Fn(usize) -> Input> = match kind {
-            "pre" => Box::new(move |at| Input::Pre(at, code)),
+        let input: Box<dyn Fn(usize) -> DagInput> = match kind {
+            "pre" => Box::new(move |at| DagInput::Pre(at, code)),
             "jobs" => {
-                entries.push(Entry::Ended(name.clone()));
-                Box::new(move |at| Input::Jobs(at, code))
+                entries.push(DagJournalEntry::Ended(name.clone()));
+                Box::new(move |at| DagInput::Jobs(at, code))
             }
-            "post" => Box::new(move |at| Input::Post(at, code)),
-            "provisioned" => Box::new(|_| Input::Provisioned),
-            "stop" => Box::new(|_| Input::Stop),
-            "halt" => Box::new(|_| Input::Halt),
-            "resume" => Box::new(|_| Input::Resume),
-            "deferred" => Box::new(Input::Deferred),
+            "post" => Box::new(move |at| DagInput::Post(at, code)),
+            "provisioned" => Box::new(|_| DagInput::Provisioned),
+            "stop" => Box::new(|_| DagInput::Stop),
+            "halt" => Box::new(|_| DagInput::Halt),
+            "resume" => Box::new(|_| DagInput::Resume),
+            "deferred" => Box::new(DagInput::Deferred),
             "rescue" => {
-                entries.extend(name.parse().ok().map(Entry::Rescue));
+                entries.extend(name.parse().ok().map(DagJournalEntry::Rescue));
                 continue;
             }
             "submit" => {
                 let cluster = number.and_then(|n| u32::try_from(n).ok());
                 let factory_jobs = words.next().and_then(|word| word.parse().ok());
-                let submitted = cluster.map(|cluster| Submitted {
+                let submitted = cluster.map(|cluster| NodeSubmission {
                     cluster,
                     factory_jobs,
                 });
-                entries.extend(submitted.map(|submitted| Entry::Submitted(name, submitted)));
+                entries
+                    .extend(submitted.map(|submitted| DagJournalEntry::Submitted(name, submitted)));
                 continue;
             }
             _ => continue,
         };
-        entries.push(Entry::Input(name, input));
+        entries.push(DagJournalEntry::Input(name, input));
     }
     entries
 }
 
-impl Journal {
+impl DagJournal {
     /// Opens the journal and returns the entries of an interrupted run.
-    pub(crate) fn open(graph: &Path, anew: bool) -> anyhow::Result<(Self, Vec<Entry>)> {
+    pub(crate) fn open(
+        graph: &Path,
+        truncate: bool,
+    ) -> anyhow::Result<(Self, Vec<DagJournalEntry>)> {
         let mut path = graph.as_os_str().to_owned();
         path.push(".journal");
         let path = PathBuf::from(path);
@@ -99,13 +103,13 @@ impl Journal {
         let file = options.create(true).read(true).append(true).open(&path);
         let file = file.with_context(|| format!("cannot write {}", path.display()))?;
         let mut file = Flock::lock(file, FlockArg::LockExclusiveNonblock).map_err(|_| {
-            Failure::Usage(format!(
+            BatchClientError::Usage(format!(
                 "{} is already running; `condor_q -nobatch` shows its jobs",
                 graph.display()
             ))
         })?;
         let mut text = String::new();
-        if anew {
+        if truncate {
             file.set_len(0)?;
         } else {
             file.read_to_string(&mut text)?;
@@ -115,42 +119,42 @@ impl Journal {
         let journal = Self {
             file,
             path,
-            text: String::new(),
+            buffer: String::new(),
         };
         Ok((journal, entries(&text)))
     }
 
-    pub(super) fn note(&mut self, graph: &Graph, input: Input) {
+    pub(super) fn record_input(&mut self, graph: &Dag, input: DagInput) {
         let (kind, at, code) = match input {
-            Input::Pre(at, code) => ("pre", at, code),
-            Input::Jobs(at, code) => ("jobs", at, code),
-            Input::Post(at, code) => ("post", at, code),
-            Input::Provisioned => ("provisioned", 0, 0),
-            Input::Stop => ("stop", 0, 0),
-            Input::Halt => ("halt", 0, 0),
-            Input::Resume => ("resume", 0, 0),
-            Input::Deferred(at) => ("deferred", at, 0),
+            DagInput::Pre(at, code) => ("pre", at, code),
+            DagInput::Jobs(at, code) => ("jobs", at, code),
+            DagInput::Post(at, code) => ("post", at, code),
+            DagInput::Provisioned => ("provisioned", 0, 0),
+            DagInput::Stop => ("stop", 0, 0),
+            DagInput::Halt => ("halt", 0, 0),
+            DagInput::Resume => ("resume", 0, 0),
+            DagInput::Deferred(at) => ("deferred", at, 0),
         };
         let name = graph.nodes.get(at).map_or("", |node| node.name.as_str());
-        self.text.push_str(&format!("{kind} {name} {code}\n"));
+        self.buffer.push_str(&format!("{kind} {name} {code}\n"));
     }
 
-    pub(super) fn submits(&mut self, graph: &Graph, at: usize, submitted: Submitted) {
+    pub(super) fn record_submission(&mut self, graph: &Dag, at: usize, submitted: NodeSubmission) {
         let name = graph.nodes.get(at).map_or("", |node| node.name.as_str());
         let cluster = submitted.cluster;
-        self.text.push_str(&match submitted.factory_jobs {
+        self.buffer.push_str(&match submitted.factory_jobs {
             Some(n_jobs) => format!("submit {name} {cluster} {n_jobs}\n"),
             None => format!("submit {name} {cluster}\n"),
         });
     }
 
-    pub(super) fn rescues(&mut self, number: u32) {
-        self.text.push_str(&format!("rescue {number}\n"));
+    pub(super) fn record_rescue(&mut self, number: u32) {
+        self.buffer.push_str(&format!("rescue {number}\n"));
     }
 
     /// Writes and syncs the buffered lines.
-    pub(super) fn keep(&mut self) -> anyhow::Result<()> {
-        let text = std::mem::take(&mut self.text);
+    pub(super) fn sync(&mut self) -> anyhow::Result<()> {
+        let text = std::mem::take(&mut self.buffer);
         self.file.write_all(text.as_bytes())?;
         Ok(self.file.sync_data()?)
     }
@@ -170,8 +174,10 @@ mod tests {
         let submitted: Vec<_> = entries("submit a 7\nsubmit b 8 100\nsubmit c 9")
             .into_iter()
             .filter_map(|entry| match entry {
-                Entry::Submitted(_, one) => Some((one.cluster, one.factory_jobs)),
-                Entry::Input(..) | Entry::Ended(_) | Entry::Rescue(_) => None,
+                DagJournalEntry::Submitted(_, one) => Some((one.cluster, one.factory_jobs)),
+                DagJournalEntry::Input(..)
+                | DagJournalEntry::Ended(_)
+                | DagJournalEntry::Rescue(_) => None,
             })
             .collect();
         assert_eq!(submitted, [(7, None), (8, Some(100))]);

@@ -1,6 +1,6 @@
 //! Runs a DAG, as DAGMan does.
 //!
-//! - this file: the loop around [`Manager`], which makes the decisions. `journal`: its inputs,
+//! - this file: the loop around [`DagManager`], which makes the decisions. `journal`: its inputs,
 //!   persisted before they take effect.
 //! - `nodes`: submits a node's jobs. `scripts`: PRE and POST scripts, which run locally.
 //! - `start`: recovery from earlier runs. `queue`: calls to the queue. `watch`: polls the jobs.
@@ -33,21 +33,21 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
 
-use crate::client::{Connect, Output, user};
-use crate::dag::manager::{Input, Manager, Order, Stage};
-use crate::dag::{Part, Script, rescue};
-pub(crate) use journal::{Entry, Journal};
-use queue::Queue;
-use reports::Reports;
-use shown::Shown;
-use start::Start;
+use crate::client::{CommandOutput, Connect, user};
+use crate::dag::manager::{DagAction, DagInput, DagManager, DagNodeStage};
+use crate::dag::{DagNodeKind, DagScript, rescue};
+pub(crate) use journal::{DagJournal, DagJournalEntry};
+use queue::DagQueueClient;
+use reports::DagReports;
+use shown::ReportedDagState;
+use start::DagStartState;
 pub(crate) use start::{SCRIPTS_MAX, check};
-pub(crate) use submission::graph_submission;
-use watch::{Active, Outcome, Submitted};
+pub(crate) use submission::dag_submit_file;
+use watch::{ActiveDagNode, NodeJobsOutcome, NodeSubmission};
 
 /// The DAG to run and its options. Where a limit is `None`, the DAGMan settings apply.
 #[derive(Debug, Clone)]
-pub struct Args {
+pub struct DagRunOptions {
     /// The DAG file.
     pub file: PathBuf,
     /// The maximum number of nodes with jobs in the queue; 0 means no limit.
@@ -78,10 +78,10 @@ pub struct Args {
     pub dont_always_run_post: bool,
 }
 
-impl Args {
+impl DagRunOptions {
     /// The path of the DAG file with a suffix, such as `.halt`.
     pub(crate) fn path(&self, suffix: &str) -> PathBuf {
-        reports::beside(&self.file, suffix)
+        reports::with_suffix(&self.file, suffix)
     }
 
     /// The path of `.dagman.out`.
@@ -111,34 +111,34 @@ pub(crate) fn remove_if_present(path: &Path) -> anyhow::Result<()> {
 }
 
 /// The minimum and maximum intervals between polls of the queue.
-const LOOK: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(250));
+const POLL_INTERVALS: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(250));
 /// The interval between progress reports.
-const TELL: Duration = Duration::from_secs(1);
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// The exit code that makes the DAG's job run again.
 const INTERRUPTED: u8 = 143;
 
-struct Driver<'a> {
-    queue: Queue<'a>,
-    output: Arc<dyn Output>,
+struct DagRunner<'a> {
+    queue: DagQueueClient<'a>,
+    output: Arc<dyn CommandOutput>,
     owner: String,
     /// The job that runs the DAG. Nodes inherit its batch name, priority and accounting group.
     own_job: Option<JobView>,
-    manager: Manager,
-    journal: Journal,
-    reports: Reports,
-    args: Args,
-    active: BTreeMap<u32, Active>,
+    manager: DagManager,
+    journal: DagJournal,
+    reports: DagReports,
+    args: DagRunOptions,
+    active: BTreeMap<u32, ActiveDagNode>,
     /// The cluster of each node's latest submission.
     clusters: BTreeMap<usize, u32>,
     /// By node with a POST script: how its latest jobs ended.
-    outcomes: BTreeMap<usize, Outcome>,
+    outcomes: BTreeMap<usize, NodeJobsOutcome>,
     to_submit: VecDeque<usize>,
-    scripts: JoinSet<Option<Input>>,
+    scripts: JoinSet<Option<DagInput>>,
     /// The history position at which the next poll starts.
     since: u64,
     /// The last known number of the DAG's idle jobs.
     n_idle: usize,
-    shown: Shown,
+    reported: ReportedDagState,
     /// The number of the rescue file that this run writes.
     rescue: Option<u32>,
 }
@@ -146,32 +146,32 @@ struct Driver<'a> {
 /// Runs the DAG to its end and returns its exit code.
 pub fn run(
     ctx: &dyn Connect,
-    output: Arc<dyn Output>,
-    args: Args,
+    output: Arc<dyn CommandOutput>,
+    args: DagRunOptions,
 ) -> LocalBoxFuture<'_, anyhow::Result<ExitCode>> {
     Box::pin(run_dag(ctx, output, args))
 }
 
 async fn run_dag(
     ctx: &dyn Connect,
-    output: Arc<dyn Output>,
-    mut args: Args,
+    output: Arc<dyn CommandOutput>,
+    mut args: DagRunOptions,
 ) -> anyhow::Result<ExitCode> {
     let is_job = args.id != 0;
-    let (journal, entries) = Journal::open(&args.file, args.force)?;
+    let (journal, entries) = DagJournal::open(&args.file, args.force)?;
     let is_replay = !entries.is_empty();
-    let rescue = entries.iter().find_map(Entry::rescue);
-    let Start {
+    let rescue = entries.iter().find_map(DagJournalEntry::rescue);
+    let DagStartState {
         manager,
-        orders,
+        actions,
         clusters,
-        under_way,
+        in_flight,
         rescue_read,
-    } = start::replayed(&args, entries)?;
+    } = start::replay(&args, entries)?;
     for warning in &manager.graph.warnings {
         output.note(warning);
     }
-    let mut queue = Queue::connect(ctx, &*output, is_job).await?;
+    let mut queue = DagQueueClient::connect(ctx, &*output, is_job).await?;
     let own_job = if is_job {
         queue.job(args.id).await?
     } else {
@@ -187,11 +187,11 @@ async fn run_dag(
             remove_if_present(&args.path(".halt"))?;
         }
     }
-    let mut reports = Reports::begin(&args, &manager, rescue_read)?;
+    let mut reports = DagReports::begin(&args, &manager, rescue_read)?;
     if is_replay {
         reports.log("Running in RECOVERY mode...");
     }
-    let mut driver = Driver {
+    let mut driver = DagRunner {
         queue,
         output: Arc::clone(&output),
         manager,
@@ -207,41 +207,41 @@ async fn run_dag(
         scripts: JoinSet::new(),
         since: 0,
         n_idle: 0,
-        shown: Shown::default(),
+        reported: ReportedDagState::default(),
         rescue,
     };
-    driver.mark().await?;
-    driver.recover_outcomes(&orders).await?;
-    driver.act(orders).await?;
-    driver.find(under_way).await?;
-    let Some(code) = driver.until_ended(is_job).await? else {
+    driver.skip_history().await?;
+    driver.recover_outcomes(&actions).await?;
+    driver.execute(actions).await?;
+    driver.recover_submissions(in_flight).await?;
+    let Some(code) = driver.run_until_ended(is_job).await? else {
         return Ok(ExitCode::from(INTERRUPTED));
     };
-    driver.show().await;
+    driver.report_progress().await;
     driver.finish(code)?;
     Ok(ExitCode::from(u8::try_from(code).unwrap_or(1)))
 }
 
-impl Driver<'_> {
+impl DagRunner<'_> {
     /// Runs until the DAG ends and returns its exit code, or `None` if the DAG's job was
     /// interrupted and will resume later.
-    async fn until_ended(&mut self, is_job: bool) -> anyhow::Result<Option<i32>> {
+    async fn run_until_ended(&mut self, is_job: bool) -> anyhow::Result<Option<i32>> {
         let mut terminate = signal(SignalKind::terminate())?;
         let mut interrupt = signal(SignalKind::interrupt())?;
-        let mut telling = tokio::time::interval(TELL);
-        telling.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut pause = LOOK.0;
+        let mut report_timer = tokio::time::interval(REPORT_INTERVAL);
+        report_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut pause = POLL_INTERVALS.0;
         // Applies a halt file before the first submission.
-        self.take(Vec::new()).await?;
+        self.handle_inputs(Vec::new()).await?;
         loop {
             self.submit().await?;
-            if let Some(code) = self.manager.ended() {
+            if let Some(code) = self.manager.exit_code() {
                 return Ok(Some(code));
             }
             tokio::select! {
                 Some(ended) = self.scripts.join_next(), if !self.scripts.is_empty() => {
-                    pause = LOOK.0;
-                    self.take(ended?.into_iter().collect()).await?;
+                    pause = POLL_INTERVALS.0;
+                    self.handle_inputs(ended?.into_iter().collect()).await?;
                 }
                 _ = terminate.recv() => {
                     // The DAG's job was held or vacated, or its machine is shutting down. Its nodes
@@ -250,38 +250,38 @@ impl Driver<'_> {
                     if is_job && own.is_none_or(|job| job.state != "removed") {
                         return Ok(None);
                     }
-                    self.take(vec![Input::Stop]).await?;
+                    self.handle_inputs(vec![DagInput::Stop]).await?;
                 }
-                _ = interrupt.recv() => self.take(vec![Input::Stop]).await?,
-                _ = telling.tick() => {
+                _ = interrupt.recv() => self.handle_inputs(vec![DagInput::Stop]).await?,
+                _ = report_timer.tick() => {
                     self.reports.status(&self.manager, &self.active, false)?;
-                    self.show().await;
+                    self.report_progress().await;
                 }
                 () = tokio::time::sleep(pause) => {
-                    let news = self.look().await?;
-                    pause = if news.is_empty() { (pause * 5 / 4).min(LOOK.1) } else { LOOK.0 };
-                    self.take(news).await?;
+                    let new_inputs = self.poll().await?;
+                    pause = if new_inputs.is_empty() { (pause * 5 / 4).min(POLL_INTERVALS.1) } else { POLL_INTERVALS.0 };
+                    self.handle_inputs(new_inputs).await?;
                 }
             }
         }
     }
 
     /// The inputs that follow from the creation or removal of the halt file.
-    fn halt_inputs(&mut self) -> Vec<Input> {
+    fn halt_inputs(&mut self) -> Vec<DagInput> {
         let is_halted = self.args.path(".halt").exists();
         let mut inputs = Vec::new();
         if is_halted != self.manager.is_halted() {
             inputs.push(if is_halted {
-                Input::Halt
+                DagInput::Halt
             } else {
-                Input::Resume
+                DagInput::Resume
             });
         }
         if is_halted {
             let nodes = &self.manager.graph.nodes;
             self.to_submit.retain(|at| {
-                let is_deferred = nodes[*at].part == Part::Job;
-                inputs.extend(is_deferred.then_some(Input::Deferred(*at)));
+                let is_deferred = nodes[*at].kind == DagNodeKind::Job;
+                inputs.extend(is_deferred.then_some(DagInput::Deferred(*at)));
                 !is_deferred
             });
         }
@@ -289,32 +289,35 @@ impl Driver<'_> {
     }
 
     /// Journals the inputs and executes the resulting actions.
-    async fn take(&mut self, news: Vec<Input>) -> anyhow::Result<()> {
+    async fn handle_inputs(&mut self, new_inputs: Vec<DagInput>) -> anyhow::Result<()> {
         // The halt comes first: the job or script that just ended may have created the file.
-        let inputs = [self.halt_inputs(), news].concat();
+        let inputs = [self.halt_inputs(), new_inputs].concat();
         if inputs.is_empty() {
             return Ok(());
         }
         for input in &inputs {
-            self.journal.note(&self.manager.graph, *input);
-            self.reports.happened(&self.manager.graph, *input);
-            if let Input::Post(at, code) = *input
+            self.journal.record_input(&self.manager.graph, *input);
+            self.reports.on_input(&self.manager.graph, *input);
+            if let DagInput::Post(at, code) = *input
                 && let Some(cluster) = self.clusters.get(&at)
             {
                 self.reports
                     .post_script_ended(&self.manager.graph, at, *cluster, code);
             }
         }
-        self.journal.keep()?;
-        let mut orders = Vec::new();
+        self.journal.sync()?;
+        let mut actions = Vec::new();
         for input in inputs {
-            orders.extend(self.manager.take(input));
+            actions.extend(self.manager.step(input));
         }
         // Before the FINAL node, which may read the file or be killed.
-        if self.rescue.is_none() && self.manager.needs_rescue() && self.manager.ended().is_none() {
+        if self.rescue.is_none()
+            && self.manager.needs_rescue()
+            && self.manager.exit_code().is_none()
+        {
             self.write_rescue()?;
         }
-        self.act(orders).await
+        self.execute(actions).await
     }
 
     fn write_rescue(&mut self) -> anyhow::Result<()> {
@@ -322,8 +325,8 @@ impl Driver<'_> {
         let number = self.rescue.unwrap_or_else(|| rescue::next(&file));
         let name = rescue::name(&file, number);
         if self.rescue.replace(number).is_none() {
-            self.journal.rescues(number);
-            self.journal.keep()?;
+            self.journal.record_rescue(number);
+            self.journal.sync()?;
             self.reports
                 .log(&format!("Writing Rescue DAG to {name}..."));
             self.output.note(&format!(
@@ -335,18 +338,22 @@ impl Driver<'_> {
         Ok(std::fs::rename(draft, name)?)
     }
 
-    async fn act(&mut self, orders: Vec<Order>) -> anyhow::Result<()> {
-        for order in orders {
-            self.reports.ordered(&self.manager, order)?;
+    async fn execute(&mut self, actions: Vec<DagAction>) -> anyhow::Result<()> {
+        for action in actions {
+            self.reports.on_action(&self.manager, action)?;
             let nodes = &self.manager.graph.nodes;
-            match order {
-                Order::Jobs(at) => {
+            match action {
+                DagAction::Jobs(at) => {
                     self.outcomes.remove(&at);
                     self.to_submit.push_back(at);
                 }
-                Order::Pre(at) => self.script(at, nodes[at].pre.clone(), Some(Input::Pre)),
-                Order::Post(at) => self.script(at, nodes[at].post.clone(), Some(Input::Post)),
-                Order::Remove(at) => {
+                DagAction::Pre(at) => {
+                    self.start_script(at, nodes[at].pre.clone(), Some(DagInput::Pre))
+                }
+                DagAction::Post(at) => {
+                    self.start_script(at, nodes[at].post.clone(), Some(DagInput::Post))
+                }
+                DagAction::Remove(at) => {
                     if let Some(cluster) = self.clusters.get(&at) {
                         self.active.remove(cluster);
                         self.queue.remove(*cluster).await?;
@@ -358,33 +365,34 @@ impl Driver<'_> {
     }
 
     /// Starts a node's script. `input` builds the input that reports its exit code.
-    fn script(
+    fn start_script(
         &mut self,
         at: usize,
-        script: Option<Script>,
-        input: Option<fn(usize, i32) -> Input>,
+        script: Option<DagScript>,
+        input: Option<fn(usize, i32) -> DagInput>,
     ) {
         let Some(mut script) = script else {
             return;
         };
-        script.line = scripts::filled(&script.line, &self.facts(at));
+        script.line = scripts::expand_macros(&script.line, &self.script_context(at));
         let graph = &self.manager.graph;
         let (dir, variables) = (graph.nodes[at].dir.clone(), graph.environment.clone());
         let output = Arc::clone(&self.output);
         self.scripts.spawn(async move {
-            let code = scripts::run(&script, &dir, &variables, |what| output.complain(what)).await;
+            let code =
+                scripts::run(&script, &dir, &variables, |what| output.print_error(what)).await;
             input.map(|input| input(at, code))
         });
     }
 
-    fn facts(&self, at: usize) -> scripts::Facts {
+    fn script_context(&self, at: usize) -> scripts::DagScriptContext {
         let graph = &self.manager.graph;
         let progress = self.manager.progress().get(at).cloned().unwrap_or_default();
         let node = graph.nodes.get(at);
         let parents = node.into_iter().flat_map(|node| &node.parents);
         let parents = parents.filter_map(|parent| graph.nodes.get(*parent));
         let (status, failed) = self.manager.status();
-        scripts::Facts {
+        scripts::DagScriptContext {
             name: node.map(|node| node.name.clone()).unwrap_or_default(),
             retry: progress.retry,
             retries: node.map_or(0, |node| node.retries.0),
@@ -395,15 +403,15 @@ impl Driver<'_> {
                 .get(&at)
                 .copied()
                 .filter(|_| progress.value != Some(nodes::NOT_SUBMITTED)),
-            is_pre: progress.stage == Stage::Pre,
+            is_pre: progress.stage == DagNodeStage::Pre,
             parents: parents.map(|node| node.name.clone()).collect(),
             status,
             failed,
             dag: self.args.id,
             nodes: graph.nodes.len(),
-            queued: self.manager.count(&[Stage::Jobs]),
-            done: self.manager.count(&[Stage::Done]),
-            futile: self.manager.count(&[Stage::Futile]),
+            queued: self.manager.count(&[DagNodeStage::Jobs]),
+            done: self.manager.count(&[DagNodeStage::Done]),
+            futile: self.manager.count(&[DagNodeStage::Futile]),
             outcome: self.outcomes.get(&at).cloned().unwrap_or_default(),
         }
     }

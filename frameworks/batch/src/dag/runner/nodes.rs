@@ -1,20 +1,20 @@
 //! Turns a node's submit description into a cluster and submits it.
 
-use allotment_classads::Value;
+use allotment_classads::AdValue;
 use allotment_proto::allot::{ClusterSubmission, SubmitJobsRequest};
 use anyhow::Context as _;
 use tonic::Code;
 
-use super::{Active, Args, Driver, Submitted, graph_submission};
-use crate::client::Failure;
-use crate::client::submit::{assembled, let_grow};
-use crate::dag::manager::{Input, Stage};
-use crate::dag::{Description, Variable};
-use crate::submit::{self, Machine};
+use super::{ActiveDagNode, DagRunOptions, DagRunner, NodeSubmission, dag_submit_file};
+use crate::client::BatchClientError;
+use crate::client::submit::{assemble_submit_text, enable_memory_retry};
+use crate::dag::manager::{DagInput, DagNodeStage};
+use crate::dag::{DagNodeDescription, DagVariable};
+use crate::submit::{self, LocalSubmitEnvironment};
 
 /// The maximum number of nodes, and of bytes, in one submission.
-const AT_ONCE: usize = 500;
-const BYTES_AT_ONCE: usize = allotment_proto::MESSAGE_LEN_MAX / 4;
+const NODES_PER_SUBMISSION_MAX: usize = 500;
+const BYTES_PER_SUBMISSION_MAX: usize = allotment_proto::MESSAGE_LEN_MAX / 4;
 /// The exit value of a node whose jobs could not be submitted.
 pub(super) const NOT_SUBMITTED: i32 = -1001;
 /// A longer list of parents is left out of a node's ad.
@@ -30,34 +30,42 @@ fn n_materialized(cluster: &ClusterSubmission) -> u32 {
     limits.into_iter().flatten().fold(n_jobs(cluster), u32::min)
 }
 
-impl Driver<'_> {
+impl DagRunner<'_> {
     /// How many more jobs may wait in the queue.
-    fn room(&self) -> usize {
+    fn idle_capacity(&self) -> usize {
         match self.manager.limits.idle {
             0 => usize::MAX,
-            most => most.saturating_sub(self.n_idle),
+            max => max.saturating_sub(self.n_idle),
         }
     }
 
     /// Submits the nodes that may be submitted. Each is first journaled with its cluster id, which
     /// shows after a crash whether the submission reached the queue.
     pub(super) async fn submit(&mut self) -> anyhow::Result<()> {
-        while let n @ 1.. = self.to_submit.len().min(AT_ONCE).min(self.room()) {
+        while let n @ 1.. = self
+            .to_submit
+            .len()
+            .min(NODES_PER_SUBMISSION_MAX)
+            .min(self.idle_capacity())
+        {
             let mut ids = (self.queue.reserve(n).await?..).take(n);
             let (mut nodes, mut failed, mut bytes) = (Vec::new(), Vec::new(), 0);
-            while self.room() > 0
-                && bytes < BYTES_AT_ONCE
+            while self.idle_capacity() > 0
+                && bytes < BYTES_PER_SUBMISSION_MAX
                 && let Some(id) = ids.next()
                 && let Some(at) = self.to_submit.pop_front()
             {
                 // The DAG was stopped in the meantime.
-                if self.manager.progress()[at].stage != Stage::Jobs {
+                if self.manager.progress()[at].stage != DagNodeStage::Jobs {
                     continue;
                 }
-                match described(self, at, id) {
+                match node_submission(self, at, id) {
                     Ok(cluster) => {
-                        self.journal
-                            .submits(&self.manager.graph, at, Submitted::of(&cluster));
+                        self.journal.record_submission(
+                            &self.manager.graph,
+                            at,
+                            NodeSubmission::of(&cluster),
+                        );
                         self.clusters.insert(at, id);
                         self.n_idle += n_materialized(&cluster) as usize;
                         bytes += prost::Message::encoded_len(&cluster);
@@ -66,7 +74,7 @@ impl Driver<'_> {
                     Err(problem) => failed.push((at, format!("{problem:#}"))),
                 }
             }
-            self.journal.keep()?;
+            self.journal.sync()?;
             let mut unsure = Vec::new();
             // If the batch is rejected, submit each node separately so that only the invalid ones
             // fail.
@@ -75,22 +83,22 @@ impl Driver<'_> {
                     match self.send(std::slice::from_ref(node)).await? {
                         // An earlier attempt succeeded, or the queue was restarted.
                         Some(status) if SubmitRejection::of(&status) != SubmitRejection::Other => {
-                            unsure.push((*at, Submitted::of(cluster)))
+                            unsure.push((*at, NodeSubmission::of(cluster)))
                         }
                         Some(status) => failed.push((*at, status.message().to_owned())),
                         None => {}
                     }
                 }
             }
-            self.find(unsure).await?;
+            self.recover_submissions(unsure).await?;
             for (at, problem) in &failed {
                 self.reports
-                    .refused(&self.manager.graph, *at, problem, &*self.output);
+                    .submission_failed(&self.manager.graph, *at, problem, &*self.output);
             }
-            self.take(
+            self.handle_inputs(
                 failed
                     .iter()
-                    .map(|(at, _)| Input::Jobs(*at, NOT_SUBMITTED))
+                    .map(|(at, _)| DagInput::Jobs(*at, NOT_SUBMITTED))
                     .collect(),
             )
             .await?;
@@ -118,7 +126,7 @@ impl Driver<'_> {
                 .submitted(&self.manager.graph, *at, cluster.cluster());
             self.active.insert(
                 cluster.cluster(),
-                Active::new(*at, n_jobs(cluster), Submitted::of(cluster)),
+                ActiveDagNode::new(*at, n_jobs(cluster), NodeSubmission::of(cluster)),
             );
         }
         Ok(None)
@@ -126,7 +134,11 @@ impl Driver<'_> {
 }
 
 /// Builds the submission of a node's jobs as cluster `id`.
-fn described(driver: &Driver<'_>, at: usize, id: u32) -> anyhow::Result<ClusterSubmission> {
+fn node_submission(
+    driver: &DagRunner<'_>,
+    at: usize,
+    id: u32,
+) -> anyhow::Result<ClusterSubmission> {
     let (manager, args, own_job) = (&driver.manager, &driver.args, driver.own_job.as_ref());
     let graph = &manager.graph;
     let node = graph.nodes.get(at).context("node not found")?;
@@ -134,15 +146,15 @@ fn described(driver: &Driver<'_>, at: usize, id: u32) -> anyhow::Result<ClusterS
     let batch_name = own_job.map(|job| job.batch_name.clone());
     let batch_name = batch_name.unwrap_or_else(|| format!("{base}+{}", args.id));
     let batch_name = format!("batch_name = {batch_name}");
-    let folder = std::env::current_dir()?.join(&node.dir);
+    let directory = std::env::current_dir()?.join(&node.dir);
     let (name, text) = match &node.description {
-        Description::Text(text) => (node.name.clone(), text.clone()),
-        Description::File(name) => {
-            let text = crate::client::files::text("the submit file", &folder.join(name))?;
+        DagNodeDescription::Text(text) => (node.name.clone(), text.clone()),
+        DagNodeDescription::File(name) => {
+            let text = crate::client::files::read_text("the submit file", &directory.join(name))?;
             (name.clone(), text)
         }
-        Description::Graph(name) => {
-            let inner = Args {
+        DagNodeDescription::SubDag(name) => {
+            let inner = DagRunOptions {
                 file: name.into(),
                 rescue: None,
                 load_save: None,
@@ -150,9 +162,9 @@ fn described(driver: &Driver<'_>, at: usize, id: u32) -> anyhow::Result<ClusterS
                 also: Vec::new(),
                 ..args.clone()
             };
-            let text = graph_submission(&inner, &folder, &["*".to_owned()])?;
-            let text = assembled(&[], &text, std::slice::from_ref(&batch_name), false);
-            std::fs::write(folder.join(inner.path(".condor.sub")), &text)?;
+            let text = dag_submit_file(&inner, &directory, &["*".to_owned()])?;
+            let text = assemble_submit_text(&[], &text, std::slice::from_ref(&batch_name), false);
+            std::fs::write(directory.join(inner.path(".condor.sub")), &text)?;
             (name.clone(), text)
         }
     };
@@ -170,11 +182,14 @@ fn described(driver: &Driver<'_>, at: usize, id: u32) -> anyhow::Result<ClusterS
         batch_name,
         format!("NODE_NAME = {}", node.name),
         format!("DAGManJobId = {}", args.id),
-        format!("+DAGNodeName = {}", Value::Text(node.name.as_str().into())),
+        format!(
+            "+DAGNodeName = {}",
+            AdValue::Text(node.name.as_str().into())
+        ),
         format!("+DAGManJobId = {}", args.id),
     ];
     if parents.len() <= PARENT_NAMES_LEN_MAX {
-        let names = Value::Text(parents.into());
+        let names = AdValue::Text(parents.into());
         before.push(format!("+DAGParentNodeNames = {names}"));
     }
     let priority = node
@@ -183,21 +198,26 @@ fn described(driver: &Driver<'_>, at: usize, id: u32) -> anyhow::Result<ClusterS
     if priority != 0 {
         before.push(format!("priority = {priority}"));
     }
-    let line = |variable: &Variable| format!("{} = {}", variable.name, variable.value);
-    let (last, first): (Vec<&Variable>, Vec<&Variable>) = node
-        .variables
-        .iter()
-        .partition(|variable| variable.last.unwrap_or(manager.limits.appends_variables));
+    let line = |variable: &DagVariable| format!("{} = {}", variable.name, variable.value);
+    let (last, first): (Vec<&DagVariable>, Vec<&DagVariable>) =
+        node.variables.iter().partition(|variable| {
+            variable
+                .is_appended
+                .unwrap_or(manager.limits.appends_variables)
+        });
     before.extend(first.into_iter().map(line));
     let last: Vec<String> = last.into_iter().map(line).collect();
-    let text = assembled(&before, &text, &last, true);
-    let machine = Machine::new(folder, jiff::Timestamp::now()).with_variables(&graph.environment);
+    let text = assemble_submit_text(&before, &text, &last, true);
+    let machine = LocalSubmitEnvironment::new(directory, jiff::Timestamp::now())
+        .with_variables(&graph.environment);
     let submission = submit::expand(&text, &name, &driver.owner, id, &machine);
     let mut clusters = submission
-        .map_err(|error| Failure::Usage(format!("{name}, {error}")))?
+        .map_err(|error| BatchClientError::Usage(format!("{name}, {error}")))?
         .clusters;
     match (clusters.pop(), clusters.is_empty()) {
-        (Some(mut cluster), true) if prost::Message::encoded_len(&cluster) <= 2 * BYTES_AT_ONCE => {
+        (Some(mut cluster), true)
+            if prost::Message::encoded_len(&cluster) <= 2 * BYTES_PER_SUBMISSION_MAX =>
+        {
             let log = std::path::absolute(args.path(".nodes.log"))?;
             let template = &mut cluster.template;
             template.dag_log = Some(log.display().to_string());
@@ -205,13 +225,13 @@ fn described(driver: &Driver<'_>, at: usize, id: u32) -> anyhow::Result<ClusterS
                 template.accounting_group =
                     own_job.and_then(|job| job.spec.as_ref()?.accounting_group.clone());
             }
-            let_grow(template);
+            enable_memory_retry(template);
             Ok(cluster)
         }
         (Some(_), true) => {
             anyhow::bail!("the submission of {name} is too large; split the node")
         }
-        _ => Err(Failure::Usage(format!(
+        _ => Err(BatchClientError::Usage(format!(
             "{name} creates several clusters, but a node can have only one; give each executable \
              its own node"
         ))

@@ -9,40 +9,40 @@ use allotment_proto::allot::{
 };
 use tonic::{Code, Response, Status};
 
-use crate::client::{Batch, Client, Connect, Output};
+use crate::client::{BatchConnection, BatchGrpcClient, CommandOutput, Connect};
 
-const AGAIN: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-pub(super) struct Queue<'a> {
+pub(super) struct DagQueueClient<'a> {
     ctx: &'a dyn Connect,
-    output: &'a dyn Output,
-    pub(super) batch: Batch,
+    output: &'a dyn CommandOutput,
+    pub(super) batch: BatchConnection,
 }
 
 /// A selection of one whole cluster.
-pub(super) fn all_of(cluster: u32) -> JobSelection {
+pub(super) fn whole_cluster(cluster: u32) -> JobSelection {
     JobSelection {
         clusters: vec![cluster],
         ..JobSelection::default()
     }
 }
 
-impl<'a> Queue<'a> {
+impl<'a> DagQueueClient<'a> {
     /// Connects to the queue. A DAG that runs as a job retries until it succeeds. In the foreground
     /// the error is returned.
     pub(super) async fn connect(
         ctx: &'a dyn Connect,
-        output: &'a dyn Output,
+        output: &'a dyn CommandOutput,
         is_job: bool,
     ) -> anyhow::Result<Self> {
-        let mut is_said = false;
+        let mut has_warned = false;
         loop {
             match ctx.connect().await {
                 Err(error) if is_job => {
-                    if !std::mem::replace(&mut is_said, true) {
+                    if !std::mem::replace(&mut has_warned, true) {
                         output.note(&format!("{error:#}"));
                     }
-                    tokio::time::sleep(AGAIN).await;
+                    tokio::time::sleep(RETRY_INTERVAL).await;
                 }
                 connected => return connected.map(|batch| Self { ctx, output, batch }),
             }
@@ -52,9 +52,9 @@ impl<'a> Queue<'a> {
     /// Retries a call until the queue responds, with either success or an error.
     pub(super) async fn call<T>(
         &mut self,
-        call: impl AsyncFn(&mut Client) -> Result<Response<T>, Status>,
+        call: impl AsyncFn(&mut BatchGrpcClient) -> Result<Response<T>, Status>,
     ) -> anyhow::Result<Result<T, Status>> {
-        let mut is_said = false;
+        let mut has_warned = false;
         loop {
             match call(&mut self.batch.client).await {
                 // A status from the queue itself has no source, unlike a transport error.
@@ -63,12 +63,12 @@ impl<'a> Queue<'a> {
                         || std::error::Error::source(&status).is_some() => {}
                 answer => return Ok(answer.map(Response::into_inner)),
             }
-            if !std::mem::replace(&mut is_said, true) {
+            if !std::mem::replace(&mut has_warned, true) {
                 self.output.note(
                     "the queue is not responding; the DAG resumes when it is available again",
                 );
             }
-            if tokio::time::timeout(AGAIN, tokio::signal::ctrl_c())
+            if tokio::time::timeout(RETRY_INTERVAL, tokio::signal::ctrl_c())
                 .await
                 .is_ok()
             {
@@ -80,13 +80,13 @@ impl<'a> Queue<'a> {
         }
     }
 
-    async fn ask<T>(
+    async fn call_or_fail<T>(
         &mut self,
-        call: impl AsyncFn(&mut Client) -> Result<Response<T>, Status>,
+        call: impl AsyncFn(&mut BatchGrpcClient) -> Result<Response<T>, Status>,
     ) -> anyhow::Result<T> {
         self.call(call)
             .await?
-            .map_err(|status| self.batch.refused(&status))
+            .map_err(|status| self.batch.call_error(&status))
     }
 
     /// Reserves `n` cluster ids and returns the first.
@@ -95,14 +95,14 @@ impl<'a> Queue<'a> {
             count: u32::try_from(n)?,
         };
         Ok(self
-            .ask(async |client| client.reserve_clusters(request).await)
+            .call_or_fail(async |client| client.reserve_clusters(request).await)
             .await?
             .first)
     }
 
     pub(super) async fn clusters(&mut self) -> anyhow::Result<Vec<JobClusterView>> {
         Ok(self
-            .ask(async |client| client.list_clusters(ListClustersRequest {}).await)
+            .call_or_fail(async |client| client.list_clusters(ListClustersRequest {}).await)
             .await?
             .clusters)
     }
@@ -115,7 +115,7 @@ impl<'a> Queue<'a> {
         let mut all = ListHistoryResponse::default();
         loop {
             let page = self
-                .ask(async |client| client.list_history(request.clone()).await)
+                .call_or_fail(async |client| client.list_history(request.clone()).await)
                 .await?;
             all.next_since = all.next_since.or(page.next_since);
             all.jobs.extend(page.jobs);
@@ -129,13 +129,13 @@ impl<'a> Queue<'a> {
     /// The first unfinished job of a cluster, with its description. Waits for the queue.
     pub(super) async fn job(&mut self, cluster: u32) -> anyhow::Result<Option<JobView>> {
         let request = ListJobsRequest {
-            selection: Some(all_of(cluster)),
+            selection: Some(whole_cluster(cluster)),
             whole: Some(true),
             limit: Some(1),
             ..ListJobsRequest::default()
         };
         let mut page = self
-            .ask(async |client| client.list_jobs(request.clone()).await)
+            .call_or_fail(async |client| client.list_jobs(request.clone()).await)
             .await?;
         Ok(page.jobs.pop())
     }
@@ -154,7 +154,7 @@ impl<'a> Queue<'a> {
     /// Removes the remaining jobs of a cluster. Errors are ignored because it may have just ended.
     pub(super) async fn remove(&mut self, cluster: u32) -> anyhow::Result<()> {
         let request = JobActionRequest {
-            selection: all_of(cluster),
+            selection: whole_cluster(cluster),
             reason: Some("removed by its DAG".to_owned()),
             ..JobActionRequest::default()
         };

@@ -12,38 +12,42 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use tokio::time::Instant;
 
-use super::jobstate::Jobstate;
-use super::{Active, Args, status_file};
-use crate::client::Output;
-use crate::dag::manager::{Input, Manager, Order, Stage};
-use crate::dag::{Description, Graph, rescue};
+use super::jobstate::JobstateLog;
+use super::{ActiveDagNode, DagRunOptions, status_file};
+use crate::client::CommandOutput;
+use crate::dag::manager::{DagAction, DagInput, DagManager, DagNodeStage};
+use crate::dag::{Dag, DagNodeDescription, rescue};
 
 /// The minimum interval between writes of the status file.
 const STATUS_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
-pub(super) struct Reports {
+pub(super) struct DagReports {
     file: PathBuf,
     id: u32,
     rescue_read: u32,
     log: File,
-    pub(super) jobstate: Jobstate,
-    began: Timestamp,
-    told: Option<Instant>,
+    pub(super) jobstate: JobstateLog,
+    started_at: Timestamp,
+    status_written_at: Option<Instant>,
 }
 
-pub(super) fn beside(file: &Path, ending: &str) -> PathBuf {
+pub(super) fn with_suffix(file: &Path, ending: &str) -> PathBuf {
     let mut name = file.as_os_str().to_owned();
     name.push(ending);
     name.into()
 }
 
-fn name(graph: &Graph, at: usize) -> &str {
+fn name(graph: &Dag, at: usize) -> &str {
     graph.nodes.get(at).map_or("?", |node| node.name.as_str())
 }
 
-impl Reports {
-    pub(super) fn begin(args: &Args, manager: &Manager, rescue_read: u32) -> anyhow::Result<Self> {
+impl DagReports {
+    pub(super) fn begin(
+        args: &DagRunOptions,
+        manager: &DagManager,
+        rescue_read: u32,
+    ) -> anyhow::Result<Self> {
         let (graph, id, path) = (&manager.graph, args.id, args.debug_log());
         let log = OpenOptions::new().create(true).append(true).open(&path);
         let log = log.with_context(|| format!("cannot write {}", path.display()))?;
@@ -52,9 +56,9 @@ impl Reports {
             id,
             rescue_read,
             log,
-            began: Timestamp::now(),
-            told: None,
-            jobstate: Jobstate::open(graph)?,
+            started_at: Timestamp::now(),
+            status_written_at: None,
+            jobstate: JobstateLog::open(graph)?,
         };
         reports.jobstate.internal(&format!("DAGMAN_STARTED {id}.0"));
         let (pid, n) = (std::process::id(), graph.nodes.len());
@@ -62,8 +66,8 @@ impl Reports {
             "** condor_dagman (CONDOR_DAGMAN) STARTING UP, PID = {pid}"
         ));
         reports.log(&format!("Dag contains {n} total nodes"));
-        if let Some(drawing) = &graph.drawing {
-            std::fs::write(drawing, drawn(manager))?;
+        if let Some(dot_file) = &graph.dot_file {
+            std::fs::write(dot_file, dot_text(manager))?;
         }
         Ok(reports)
     }
@@ -77,19 +81,23 @@ impl Reports {
 
     /// Records an action that is about to be executed. If it starts a node, writes the node's
     /// `SAVE_POINT_FILE`.
-    pub(super) fn ordered(&mut self, manager: &Manager, order: Order) -> anyhow::Result<()> {
+    pub(super) fn on_action(
+        &mut self,
+        manager: &DagManager,
+        action: DagAction,
+    ) -> anyhow::Result<()> {
         let graph = &manager.graph;
-        let at = match order {
-            Order::Pre(at) => at,
-            Order::Jobs(at) if graph.nodes[at].pre.is_none() => at,
-            Order::Post(at) => {
+        let at = match action {
+            DagAction::Pre(at) => at,
+            DagAction::Jobs(at) if graph.nodes[at].pre.is_none() => at,
+            DagAction::Post(at) => {
                 self.jobstate.job(graph, at, "POST_SCRIPT_STARTED");
                 return Ok(());
             }
-            Order::Jobs(_) | Order::Remove(_) => return Ok(()),
+            DagAction::Jobs(_) | DagAction::Remove(_) => return Ok(()),
         };
-        self.jobstate.begins(at);
-        if order == Order::Pre(at) {
+        self.jobstate.start_attempt(at);
+        if action == DagAction::Pre(at) {
             self.jobstate.job(graph, at, "PRE_SCRIPT_STARTED");
         }
         if let Some(name) = &graph.nodes[at].save_point
@@ -100,14 +108,14 @@ impl Reports {
                 rescue::text(&self.file.to_string_lossy(), manager),
             );
             path.parent().map(std::fs::create_dir_all).transpose()?;
-            std::fs::write(beside(&path, ".tmp"), text)?;
-            std::fs::rename(beside(&path, ".tmp"), path)?;
+            std::fs::write(with_suffix(&path, ".tmp"), text)?;
+            std::fs::rename(with_suffix(&path, ".tmp"), path)?;
         }
         Ok(())
     }
 
-    pub(super) fn submitted(&mut self, graph: &Graph, at: usize, cluster: u32) {
-        self.jobstate.belongs(at, cluster);
+    pub(super) fn submitted(&mut self, graph: &Dag, at: usize, cluster: u32) {
+        self.jobstate.set_cluster(at, cluster);
         self.jobstate.job(graph, at, "SUBMIT");
         let name = name(graph, at);
         self.log(&format!(
@@ -115,40 +123,48 @@ impl Reports {
         ));
     }
 
-    pub(super) fn refused(&mut self, graph: &Graph, at: usize, problem: &str, output: &dyn Output) {
+    pub(super) fn submission_failed(
+        &mut self,
+        graph: &Dag,
+        at: usize,
+        problem: &str,
+        output: &dyn CommandOutput,
+    ) {
         let name = name(graph, at);
         let text = format!("ERROR: node {name} cannot be submitted: {problem}");
         self.log(&text.replace('\n', "; "));
-        output.complain(&text);
+        output.print_error(&text);
     }
 
-    pub(super) fn happened(&mut self, graph: &Graph, input: Input) {
-        self.jobstate.happened(graph, input);
+    pub(super) fn on_input(&mut self, graph: &Dag, input: DagInput) {
+        self.jobstate.log_input(graph, input);
         let text = match input {
-            Input::Provisioned => "The provisioner is ready".to_owned(),
-            Input::Pre(at, code) => {
+            DagInput::Provisioned => "The provisioner is ready".to_owned(),
+            DagInput::Pre(at, code) => {
                 format!("PRE Script of node {} returned {code}", name(graph, at))
             }
-            Input::Post(at, code) => {
+            DagInput::Post(at, code) => {
                 format!("POST Script of node {} returned {code}", name(graph, at))
             }
-            Input::Jobs(at, 0) => format!("Node {} job(s) completed successfully", name(graph, at)),
-            Input::Jobs(at, code) => {
+            DagInput::Jobs(at, 0) => {
+                format!("Node {} job(s) completed successfully", name(graph, at))
+            }
+            DagInput::Jobs(at, code) => {
                 format!("Node {} job(s) failed with status {code}", name(graph, at))
             }
-            Input::Stop => "Received SIGTERM, removing the jobs of this DAG".to_owned(),
-            Input::Halt => format!(
+            DagInput::Stop => "Received SIGTERM, removing the jobs of this DAG".to_owned(),
+            DagInput::Halt => format!(
                 "DAG is halted because halt file {}.halt exists",
                 self.file.display()
             ),
-            Input::Resume => "DAG going from halted to not halted".to_owned(),
-            Input::Deferred(_) => return,
+            DagInput::Resume => "DAG going from halted to not halted".to_owned(),
+            DagInput::Deferred(_) => return,
         };
         self.log(&text);
     }
 
     /// Adds event 016 to the log of the nodes.
-    pub(super) fn post_script_ended(&self, graph: &Graph, at: usize, cluster: u32, code: i32) {
+    pub(super) fn post_script_ended(&self, graph: &Dag, at: usize, cluster: u32, code: i32) {
         let now = Timestamp::now().to_zoned(TimeZone::system());
         let how = match code {
             0.. => format!("(1) Normal termination (return value {code})"),
@@ -162,28 +178,28 @@ impl Reports {
         let log = OpenOptions::new()
             .create(true)
             .append(true)
-            .open(beside(&self.file, ".nodes.log"));
+            .open(with_suffix(&self.file, ".nodes.log"));
         let _unwritable = log.and_then(|mut log| log.write_all(text.as_bytes()));
     }
 
     /// Updates `NODE_STATUS_FILE` and `DOT … UPDATE`.
     pub(super) fn status(
         &mut self,
-        manager: &Manager,
-        active: &BTreeMap<u32, Active>,
+        manager: &DagManager,
+        active: &BTreeMap<u32, ActiveDagNode>,
         is_last: bool,
     ) -> anyhow::Result<()> {
         if !is_last
             && self
-                .told
-                .is_some_and(|told| told.elapsed() < STATUS_INTERVAL)
+                .status_written_at
+                .is_some_and(|written_at| written_at.elapsed() < STATUS_INTERVAL)
         {
             return Ok(());
         }
-        self.told = Some(Instant::now());
+        self.status_written_at = Some(Instant::now());
         let graph = &manager.graph;
-        if let Some(drawing) = graph.drawing.as_ref().filter(|_| graph.updates_drawing) {
-            std::fs::write(drawing, drawn(manager))?;
+        if let Some(dot_file) = graph.dot_file.as_ref().filter(|_| graph.updates_dot_file) {
+            std::fs::write(dot_file, dot_text(manager))?;
         }
         let Some(file) = &graph.status_file else {
             return Ok(());
@@ -196,23 +212,23 @@ impl Reports {
     }
 
     /// Writes the last line of the log and the metrics file of the whole run.
-    pub(super) fn end(&mut self, manager: &Manager, code: i32) -> anyhow::Result<()> {
+    pub(super) fn end(&mut self, manager: &DagManager, code: i32) -> anyhow::Result<()> {
         // By whether the node is a sub-DAG: how many there are, succeeded and failed.
         let mut counts = [[0_usize; 3]; 2];
         for (node, progress) in manager.graph.nodes.iter().zip(manager.progress()) {
-            let is_dag = matches!(node.description, Description::Graph(_));
+            let is_dag = matches!(node.description, DagNodeDescription::SubDag(_));
             let [all, succeeded, failed] = &mut counts[usize::from(is_dag)];
             *all += 1;
-            *succeeded += usize::from(progress.stage == Stage::Done);
-            *failed += usize::from(progress.stage == Stage::Failed);
+            *succeeded += usize::from(progress.stage == DagNodeStage::Done);
+            *failed += usize::from(progress.stage == DagNodeStage::Failed);
         }
         let ([jobs, dags], now) = (counts, Timestamp::now());
         let metrics = serde_json::json!({
             "client": "condor_dagman",
             "type": "metrics",
-            "start_time": self.began.as_second(),
+            "start_time": self.started_at.as_second(),
             "end_time": now.as_second(),
-            "duration": now.duration_since(self.began).as_secs_f64(),
+            "duration": now.duration_since(self.started_at).as_secs_f64(),
             "exitcode": code,
             "dagman_id": self.id.to_string(),
             "rescue_dag_number": self.rescue_read,
@@ -223,11 +239,14 @@ impl Reports {
             "dag_jobs_succeeded": dags[1],
             "dag_jobs_failed": dags[2],
             "total_jobs": manager.graph.nodes.len(),
-            "total_jobs_run": manager.count(&[Stage::Done, Stage::Failed]),
+            "total_jobs_run": manager.count(&[DagNodeStage::Done, DagNodeStage::Failed]),
             "DagStatus": manager.status().0,
             "dag_status": manager.status().0,
         });
-        std::fs::write(beside(&self.file, ".metrics"), format!("{metrics:#}\n"))?;
+        std::fs::write(
+            with_suffix(&self.file, ".metrics"),
+            format!("{metrics:#}\n"),
+        )?;
         self.jobstate.internal(&format!("DAGMAN_FINISHED {code}"));
         let pid = std::process::id();
         self.log(&format!(
@@ -238,18 +257,18 @@ impl Reports {
 }
 
 /// The DAG in Graphviz `dot` format.
-fn drawn(manager: &Manager) -> String {
+fn dot_text(manager: &DagManager) -> String {
     let graph = &manager.graph;
     let quoted = |name: &str| format!("\"{}\"", name.replace('"', "\\\""));
     let mut text = "digraph DAG {\n".to_owned();
     for (node, progress) in graph.nodes.iter().zip(manager.progress()) {
         let (state, style) = match progress.stage {
-            Stage::Waits | Stage::Ready | Stage::Submittable => ("I", ""),
-            Stage::Pre => ("Pre", " style=dotted"),
-            Stage::Jobs => ("R", " peripheries=2"),
-            Stage::Postable | Stage::Post => ("Post", " style=dotted"),
-            Stage::Done => ("Done", " style=bold"),
-            Stage::Failed | Stage::Futile => ("E", ""),
+            DagNodeStage::Waiting | DagNodeStage::Ready | DagNodeStage::Submittable => ("I", ""),
+            DagNodeStage::Pre => ("Pre", " style=dotted"),
+            DagNodeStage::Jobs => ("R", " peripheries=2"),
+            DagNodeStage::Postable | DagNodeStage::Post => ("Post", " style=dotted"),
+            DagNodeStage::Done => ("Done", " style=bold"),
+            DagNodeStage::Failed | DagNodeStage::Futile => ("E", ""),
         };
         let (name, label) = (
             quoted(&node.name),

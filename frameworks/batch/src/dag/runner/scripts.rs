@@ -3,12 +3,12 @@
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
-use super::Outcome;
-use crate::dag::Script;
+use super::NodeJobsOutcome;
+use crate::dag::DagScript;
 
 /// The values of the macros in a script's arguments.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Facts {
+pub(super) struct DagScriptContext {
     pub(super) name: String,
     pub(super) retry: u32,
     pub(super) retries: u32,
@@ -26,38 +26,38 @@ pub(super) struct Facts {
     pub(super) queued: usize,
     pub(super) done: usize,
     pub(super) futile: usize,
-    pub(super) outcome: Outcome,
+    pub(super) outcome: NodeJobsOutcome,
 }
 
 /// Replaces the arguments that are macros, such as `$JOB`. As in DAGMan, a macro is a whole argument.
-pub(super) fn filled(line: &str, facts: &Facts) -> String {
+pub(super) fn expand_macros(line: &str, context: &DagScriptContext) -> String {
     let words = line.split_whitespace();
-    let words = words.map(|word| value(word, facts).unwrap_or_else(|| word.to_owned()));
+    let words = words.map(|word| value(word, context).unwrap_or_else(|| word.to_owned()));
     words.collect::<Vec<_>>().join(" ")
 }
 
-fn value(word: &str, facts: &Facts) -> Option<String> {
-    let Facts {
+fn value(word: &str, context: &DagScriptContext) -> Option<String> {
+    let DagScriptContext {
         cluster, outcome, ..
-    } = facts;
+    } = context;
     let codes = |format: fn((&i32, &u32)) -> String| {
         let codes: Vec<String> = outcome.codes.iter().map(format).collect();
         codes.join(",")
     };
     Some(
         match word.strip_prefix('$')?.to_ascii_uppercase().as_str() {
-            "JOB" | "NODE" => facts.name.clone(),
-            "RETRY" => facts.retry.to_string(),
-            "MAX_RETRIES" => facts.retries.to_string(),
-            "DAG_PARENT_NAMES" => facts.parents.join(","),
-            "DAGID" => facts.dag.to_string(),
-            "DAG_STATUS" => facts.status.to_string(),
-            "NODE_COUNT" => facts.nodes.to_string(),
-            "QUEUED_COUNT" => facts.queued.to_string(),
-            "DONE_COUNT" => facts.done.to_string(),
-            "FAILED_COUNT" => facts.failed.to_string(),
-            "FUTILE_COUNT" => facts.futile.to_string(),
-            _ if facts.is_pre => return None,
+            "JOB" | "NODE" => context.name.clone(),
+            "RETRY" => context.retry.to_string(),
+            "MAX_RETRIES" => context.retries.to_string(),
+            "DAG_PARENT_NAMES" => context.parents.join(","),
+            "DAGID" => context.dag.to_string(),
+            "DAG_STATUS" => context.status.to_string(),
+            "NODE_COUNT" => context.nodes.to_string(),
+            "QUEUED_COUNT" => context.queued.to_string(),
+            "DONE_COUNT" => context.done.to_string(),
+            "FAILED_COUNT" => context.failed.to_string(),
+            "FUTILE_COUNT" => context.futile.to_string(),
+            _ if context.is_pre => return None,
             "CLUSTERID" => cluster.map_or(-1, i64::from).to_string(),
             "JOBID" => match cluster {
                 Some(cluster) => format!("{cluster}.{}", outcome.n_jobs.saturating_sub(1)),
@@ -67,9 +67,9 @@ fn value(word: &str, facts: &Facts) -> Option<String> {
             "JOB_ABORT_COUNT" => outcome.n_aborted.to_string(),
             "EXIT_CODES" => codes(|(code, _)| code.to_string()),
             "EXIT_CODE_COUNTS" => codes(|(code, n)| format!("{code}:{n}")),
-            "RETURN" => facts.value.to_string(),
-            "PRE_SCRIPT_RETURN" => facts.pre.to_string(),
-            "SUCCESS" => if facts.value == 0 { "True" } else { "False" }.to_owned(),
+            "RETURN" => context.value.to_string(),
+            "PRE_SCRIPT_RETURN" => context.pre.to_string(),
+            "SUCCESS" => if context.value == 0 { "True" } else { "False" }.to_owned(),
             _ => return None,
         },
     )
@@ -77,25 +77,25 @@ fn value(word: &str, facts: &Facts) -> Option<String> {
 
 /// Runs a script to completion. Returns its exit code, or its negated signal.
 pub(super) async fn run(
-    script: &Script,
+    script: &DagScript,
     dir: &str,
     variables: &[(String, String)],
-    complain: impl Fn(&str),
+    report_error: impl Fn(&str),
 ) -> i32 {
     use std::os::unix::process::ExitStatusExt as _;
     loop {
-        let code = match once(script, dir, variables).await {
+        let code = match run_once(script, dir, variables).await {
             Ok(status) => status
                 .code()
                 .unwrap_or_else(|| -status.signal().unwrap_or(1)),
             // The exit code that a shell uses for a program that cannot be started.
             Err(error) => {
-                complain(&format!("cannot run `{}`: {error}", script.line));
+                report_error(&format!("cannot run `{}`: {error}", script.line));
                 127
             }
         };
         match script.defer {
-            Some((again, seconds)) if again == code => {
+            Some((defer_code, seconds)) if defer_code == code => {
                 tokio::time::sleep(Duration::from_secs(seconds)).await;
             }
             _ => return code,
@@ -103,8 +103,8 @@ pub(super) async fn run(
     }
 }
 
-async fn once(
-    script: &Script,
+async fn run_once(
+    script: &DagScript,
     dir: &str,
     variables: &[(String, String)],
 ) -> std::io::Result<ExitStatus> {
@@ -114,8 +114,8 @@ async fn once(
         std::env::current_dir()?.join(dir),
     );
     // DAGMan looks in the node's directory, not in `PATH`.
-    let there = Some(dir.join(program)).filter(|path| path.is_file());
-    let mut command = tokio::process::Command::new(there.unwrap_or_else(|| program.into()));
+    let local_path = Some(dir.join(program)).filter(|path| path.is_file());
+    let mut command = tokio::process::Command::new(local_path.unwrap_or_else(|| program.into()));
     let open = |name: &String| {
         std::fs::File::options()
             .append(true)
@@ -143,17 +143,17 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_script_is_told_about_its_node() {
-        let facts = Facts {
+    async fn script_macros_expand_to_node_values() {
+        let context = DagScriptContext {
             name: "a".to_owned(),
             cluster: Some(7),
             value: 3,
             parents: vec!["x".to_owned(), "y".to_owned()],
-            ..Facts::default()
+            ..DagScriptContext::default()
         };
         let line = "p $JOB $JOBID $RETURN $DAG_PARENT_NAMES $OTHER $node $JOB.out $SUCCESS";
         assert_eq!(
-            filled(line, &facts),
+            expand_macros(line, &context),
             "p a 7.0 3 x,y $OTHER a $JOB.out False"
         );
         for (line, dir, code) in [
@@ -161,7 +161,7 @@ mod tests {
             ("bin/ls /nowhere", "/", 2),
             ("/nowhere", "", 127),
         ] {
-            let script = Script {
+            let script = DagScript {
                 line: line.to_owned(),
                 defer: None,
                 stdout: None,

@@ -4,54 +4,60 @@ use allotment_proto::allot::{
     DagNodeView, DagView, EditJobsRequest, JobSpec, JobVariable, JobVariables, ReportDagRequest,
 };
 
-use super::Driver;
-use super::queue::all_of;
-use crate::dag::manager::Stage;
+use super::DagRunner;
+use super::queue::whole_cluster;
+use crate::dag::manager::DagNodeStage;
 
 /// The state that was last reported to the queue.
 #[derive(Debug, Default)]
-pub(super) struct Shown {
+pub(super) struct ReportedDagState {
     /// Each node's stage, cluster and retries. Empty if the queue knows nothing.
-    nodes: Vec<(Stage, Option<u32>, u32)>,
+    nodes: Vec<(DagNodeStage, Option<u32>, u32)>,
     /// The DAG is too large for one message.
-    is_hopeless: bool,
+    is_too_large: bool,
     /// The `DAG_` attributes in the ad of the DAG's job.
     attributes: Vec<JobVariable>,
 }
 
 /// DAGMan's node counts, and the stages that each includes.
-const NODE_COUNTS: [(&str, &[Stage]); 8] = [
-    ("NodesDone", &[Stage::Done]),
-    ("NodesFailed", &[Stage::Failed]),
-    ("NodesFutile", &[Stage::Futile]),
-    ("NodesPostrun", &[Stage::Postable, Stage::Post]),
-    ("NodesPrerun", &[Stage::Pre]),
-    ("NodesQueued", &[Stage::Jobs]),
-    ("NodesReady", &[Stage::Ready, Stage::Submittable]),
-    ("NodesUnready", &[Stage::Waits]),
+const NODE_COUNTS: [(&str, &[DagNodeStage]); 8] = [
+    ("NodesDone", &[DagNodeStage::Done]),
+    ("NodesFailed", &[DagNodeStage::Failed]),
+    ("NodesFutile", &[DagNodeStage::Futile]),
+    (
+        "NodesPostrun",
+        &[DagNodeStage::Postable, DagNodeStage::Post],
+    ),
+    ("NodesPrerun", &[DagNodeStage::Pre]),
+    ("NodesQueued", &[DagNodeStage::Jobs]),
+    (
+        "NodesReady",
+        &[DagNodeStage::Ready, DagNodeStage::Submittable],
+    ),
+    ("NodesUnready", &[DagNodeStage::Waiting]),
 ];
 
-const fn word(stage: Stage) -> &'static str {
+const fn stage_name(stage: DagNodeStage) -> &'static str {
     match stage {
-        Stage::Waits => "waiting",
-        Stage::Ready | Stage::Submittable => "ready",
-        Stage::Pre => "pre",
-        Stage::Jobs => "submitted",
-        Stage::Postable | Stage::Post => "post",
-        Stage::Done => "done",
-        Stage::Failed => "failed",
-        Stage::Futile => "futile",
+        DagNodeStage::Waiting => "waiting",
+        DagNodeStage::Ready | DagNodeStage::Submittable => "ready",
+        DagNodeStage::Pre => "pre",
+        DagNodeStage::Jobs => "submitted",
+        DagNodeStage::Postable | DagNodeStage::Post => "post",
+        DagNodeStage::Done => "done",
+        DagNodeStage::Failed => "failed",
+        DagNodeStage::Futile => "futile",
     }
 }
 
-impl Driver<'_> {
+impl DagRunner<'_> {
     /// Reports the changes. The DAG continues even if this fails.
-    pub(super) async fn show(&mut self) {
+    pub(super) async fn report_progress(&mut self) {
         self.update_ad().await;
         self.report().await;
         // A restarted queue accepts only a full report. Send it now, because this may be the last
         // report.
-        if self.shown.nodes.is_empty() {
+        if self.reported.nodes.is_empty() {
             self.report().await;
         }
     }
@@ -74,11 +80,11 @@ impl Driver<'_> {
             value: value.to_string(),
         });
         let items: Vec<JobVariable> = items.collect();
-        if items == self.shown.attributes {
+        if items == self.reported.attributes {
             return;
         }
         let request = EditJobsRequest {
-            selection: all_of(self.args.id),
+            selection: whole_cluster(self.args.id),
             changes: JobSpec {
                 attributes: Some(JobVariables {
                     items: items.clone(),
@@ -87,15 +93,15 @@ impl Driver<'_> {
             },
         };
         if self.queue.batch.client.edit_jobs(request).await.is_ok() {
-            self.shown.attributes = items;
+            self.reported.attributes = items;
         }
     }
 
     async fn report(&mut self) {
-        if self.shown.is_hopeless {
+        if self.reported.is_too_large {
             return;
         }
-        let before = std::mem::take(&mut self.shown.nodes);
+        let before = std::mem::take(&mut self.reported.nodes);
         let (whole, mut now, mut nodes) = (before.is_empty(), Vec::new(), Vec::new());
         for ((at, progress), index) in self.manager.progress().iter().enumerate().zip(0..) {
             let cluster = self.clusters.get(&at).copied();
@@ -105,7 +111,7 @@ impl Driver<'_> {
             }
             let mut view = DagNodeView {
                 index,
-                state: word(progress.stage).to_owned(),
+                state: stage_name(progress.stage).to_owned(),
                 cluster,
                 retries: progress.retry,
                 ..DagNodeView::default()
@@ -125,12 +131,12 @@ impl Driver<'_> {
             cluster: self.args.id,
             owner: self.owner.clone(),
             file: self.args.file.display().to_string(),
-            exit_code: self.manager.ended(),
+            exit_code: self.manager.exit_code(),
             nodes,
         };
-        self.shown.is_hopeless =
+        self.reported.is_too_large =
             prost::Message::encoded_len(&dag) > allotment_proto::MESSAGE_LEN_MAX / 2;
-        if !self.shown.is_hopeless
+        if !self.reported.is_too_large
             && self
                 .queue
                 .batch
@@ -139,7 +145,7 @@ impl Driver<'_> {
                 .await
                 .is_ok()
         {
-            self.shown.nodes = now;
+            self.reported.nodes = now;
         }
     }
 }

@@ -5,36 +5,36 @@ use std::fmt::Write as _;
 use std::path::Path;
 use std::time::Duration;
 
-use allotment_classads::Value;
+use allotment_classads::AdValue;
 use jiff::Timestamp;
 
-use super::Active;
-use crate::dag::manager::{Manager, Stage};
+use super::ActiveDagNode;
+use crate::dag::manager::{DagManager, DagNodeStage};
 
 /// DAGMan's number for a stage, followed by its name in a comment.
-const fn status(stage: Stage) -> &'static str {
+const fn status(stage: DagNodeStage) -> &'static str {
     match stage {
-        Stage::Waits => "0; /* \"STATUS_NOT_READY\" */",
-        Stage::Ready | Stage::Submittable => "1; /* \"STATUS_READY\" */",
-        Stage::Pre => "2; /* \"STATUS_PRERUN\" */",
-        Stage::Jobs => "3; /* \"STATUS_SUBMITTED\" */",
-        Stage::Postable | Stage::Post => "4; /* \"STATUS_POSTRUN\" */",
-        Stage::Done => "5; /* \"STATUS_DONE\" */",
-        Stage::Failed => "6; /* \"STATUS_ERROR\" */",
-        Stage::Futile => "7; /* \"STATUS_FUTILE\" */",
+        DagNodeStage::Waiting => "0; /* \"STATUS_NOT_READY\" */",
+        DagNodeStage::Ready | DagNodeStage::Submittable => "1; /* \"STATUS_READY\" */",
+        DagNodeStage::Pre => "2; /* \"STATUS_PRERUN\" */",
+        DagNodeStage::Jobs => "3; /* \"STATUS_SUBMITTED\" */",
+        DagNodeStage::Postable | DagNodeStage::Post => "4; /* \"STATUS_POSTRUN\" */",
+        DagNodeStage::Done => "5; /* \"STATUS_DONE\" */",
+        DagNodeStage::Failed => "6; /* \"STATUS_ERROR\" */",
+        DagNodeStage::Futile => "7; /* \"STATUS_FUTILE\" */",
     }
 }
 
 /// `next` is the time until the next update, if there is one.
 pub(super) fn text(
     file: &Path,
-    manager: &Manager,
-    active: &BTreeMap<u32, Active>,
+    manager: &DagManager,
+    active: &BTreeMap<u32, ActiveDagNode>,
     next: Option<Duration>,
 ) -> String {
-    let quoted = |text: &str| Value::Text(text.into());
+    let quoted = |text: &str| AdValue::Text(text.into());
     let now = Timestamp::now().as_second();
-    let dag_status = match manager.ended() {
+    let dag_status = match manager.exit_code() {
         None => "3; /* \"STATUS_SUBMITTED ()\" */",
         Some(0) => "5; /* \"STATUS_DONE (success)\" */",
         Some(_) => "6; /* \"STATUS_ERROR (failed)\" */",
@@ -46,14 +46,14 @@ pub(super) fn text(
         manager.graph.nodes.len(),
     );
     for (name, stages) in [
-        ("Done", &[Stage::Done][..]),
-        ("Pre", &[Stage::Pre]),
-        ("Queued", &[Stage::Jobs]),
-        ("Post", &[Stage::Postable, Stage::Post]),
-        ("Ready", &[Stage::Ready, Stage::Submittable]),
-        ("Unready", &[Stage::Waits]),
-        ("Futile", &[Stage::Futile]),
-        ("Failed", &[Stage::Failed]),
+        ("Done", &[DagNodeStage::Done][..]),
+        ("Pre", &[DagNodeStage::Pre]),
+        ("Queued", &[DagNodeStage::Jobs]),
+        ("Post", &[DagNodeStage::Postable, DagNodeStage::Post]),
+        ("Ready", &[DagNodeStage::Ready, DagNodeStage::Submittable]),
+        ("Unready", &[DagNodeStage::Waiting]),
+        ("Futile", &[DagNodeStage::Futile]),
+        ("Failed", &[DagNodeStage::Failed]),
     ] {
         let _infallible = writeln!(text, "  Nodes{name} = {};", manager.count(stages));
     }
@@ -63,17 +63,18 @@ pub(super) fn text(
         text,
         "  JobProcsHeld = {held};\n  JobProcsIdle = {idle}; /* includes held */\n]"
     );
-    let by_node: BTreeMap<usize, &Active> = active.values().map(|jobs| (jobs.at, jobs)).collect();
+    let by_node: BTreeMap<usize, &ActiveDagNode> =
+        active.values().map(|jobs| (jobs.at, jobs)).collect();
     let nodes = manager.graph.nodes.iter().zip(manager.progress());
     for (at, (node, progress)) in nodes.enumerate() {
         let jobs = by_node.get(&at);
         let details = match (progress.stage, progress.pre, progress.value) {
-            (Stage::Futile, ..) => "Had an ancestor node fail".to_owned(),
-            (Stage::Failed, Some(code), _) if code != 0 => {
+            (DagNodeStage::Futile, ..) => "Had an ancestor node fail".to_owned(),
+            (DagNodeStage::Failed, Some(code), _) if code != 0 => {
                 format!("PRE Script failed with status {code}")
             }
-            (Stage::Failed, ..) if node.post.is_some() => "POST Script failed".to_owned(),
-            (Stage::Failed, _, Some(code)) => format!("Job failed with status {code}"),
+            (DagNodeStage::Failed, ..) if node.post.is_some() => "POST Script failed".to_owned(),
+            (DagNodeStage::Failed, _, Some(code)) => format!("Job failed with status {code}"),
             _ => String::new(),
         };
         let _infallible = writeln!(

@@ -2,15 +2,15 @@
 
 use std::path::Path;
 
-use super::{Args, INTERRUPTED};
-use crate::client::Failure;
+use super::{DagRunOptions, INTERRUPTED};
+use crate::client::BatchClientError;
 use crate::client::files::base_name;
 
-/// The submit file of a job that runs a DAG in `folder`. The job runs where that directory is
+/// The submit file of a job that runs a DAG in `directory`. The job runs where that directory is
 /// available. If it is interrupted, it runs again and recovers its progress.
-pub(crate) fn graph_submission(
-    args: &Args,
-    folder: &Path,
+pub(crate) fn dag_submit_file(
+    args: &DagRunOptions,
+    directory: &Path,
     inherited: &[String],
 ) -> anyhow::Result<String> {
     const VARIABLES: &str = "ALLOT_BATCH, ALLOT_MASTER, ALLOT_CREDENTIALS, XDG_CONFIG_HOME, PATH, HOME, USER, \
@@ -27,7 +27,7 @@ pub(crate) fn graph_submission(
     .chain(args.also.iter().map(String::as_str))
     {
         if name.contains(['\'', '"']) || name.contains(char::is_whitespace) {
-            return Err(Failure::Usage(format!(
+            return Err(BatchClientError::Usage(format!(
                 "{name:?} has spaces or quotes in its name; rename it"
             ))
             .into());
@@ -74,7 +74,7 @@ pub(crate) fn graph_submission(
          +DAGManJob = true\n\
          queue\n",
         program.display(),
-        folder.display(),
+        directory.display(),
         inherited
             .iter()
             .fold(VARIABLES.to_owned(), |all, name| format!("{all}, {name}")),

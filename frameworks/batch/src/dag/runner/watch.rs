@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use allotment_proto::allot::{ClusterSubmission, JobSelection, JobView, ListHistoryRequest};
 
-use super::Driver;
-use crate::dag::manager::{Input, Order};
-use crate::submit::spec::is_late;
+use super::DagRunner;
+use crate::dag::manager::{DagAction, DagInput};
+use crate::submit::spec::is_late_materialized;
 
 /// The exit value of a node whose jobs were removed.
 const REMOVED: i32 = -1002;
@@ -15,46 +15,47 @@ const PROVISIONED: (&str, &str) = ("ProvisionerState", "2");
 
 /// The cluster that a node is submitted as.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Submitted {
+pub(crate) struct NodeSubmission {
     pub(super) cluster: u32,
     /// With late materialization, the number of its jobs. The history cannot tell it, because jobs
     /// that are removed before they materialize never appear there.
     pub(super) factory_jobs: Option<u32>,
 }
 
-impl Submitted {
+impl NodeSubmission {
     pub(super) fn of(cluster: &ClusterSubmission) -> Self {
         Self {
             cluster: cluster.cluster(),
-            factory_jobs: is_late(&cluster.template).then(|| super::nodes::n_jobs(cluster)),
+            factory_jobs: is_late_materialized(&cluster.template)
+                .then(|| super::nodes::n_jobs(cluster)),
         }
     }
 }
 
 /// How the jobs of a node ended, for its POST script.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Outcome {
+pub(super) struct NodeJobsOutcome {
     pub(super) n_jobs: u32,
     pub(super) n_aborted: u32,
     /// The number of jobs by exit code.
     pub(super) codes: BTreeMap<i32, u32>,
 }
 
-impl Outcome {
+impl NodeJobsOutcome {
     fn add(&mut self, job: &JobView) {
         if job.state == "removed" {
             self.n_aborted += 1;
         } else {
-            *self.codes.entry(worth(job)).or_default() += 1;
+            *self.codes.entry(exit_value(job)).or_default() += 1;
         }
     }
 }
 
 /// A node's jobs in the queue.
 #[derive(Debug, Default)]
-pub(super) struct Active {
+pub(super) struct ActiveDagNode {
     pub(super) at: usize,
-    outcome: Outcome,
+    outcome: NodeJobsOutcome,
     is_factory: bool,
     /// The proc numbers of the jobs that have ended. It is a set because an end may be seen twice
     /// after a crash.
@@ -64,13 +65,13 @@ pub(super) struct Active {
     has_run: bool,
 }
 
-impl Active {
-    pub(super) fn new(at: usize, n_jobs: u32, submitted: Submitted) -> Self {
+impl ActiveDagNode {
+    pub(super) fn new(at: usize, n_jobs: u32, submitted: NodeSubmission) -> Self {
         Self {
             at,
-            outcome: Outcome {
+            outcome: NodeJobsOutcome {
                 n_jobs: submitted.factory_jobs.unwrap_or(n_jobs),
-                ..Outcome::default()
+                ..NodeJobsOutcome::default()
             },
             is_factory: submitted.factory_jobs.is_some(),
             ..Self::default()
@@ -83,9 +84,9 @@ impl Active {
     }
 }
 
-impl Driver<'_> {
+impl DagRunner<'_> {
     /// Moves the history cursor past all jobs that have already ended.
-    pub(super) async fn mark(&mut self) -> anyhow::Result<()> {
+    pub(super) async fn skip_history(&mut self) -> anyhow::Result<()> {
         let request = ListHistoryRequest {
             limit: Some(1),
             ..ListHistoryRequest::default()
@@ -95,24 +96,27 @@ impl Driver<'_> {
     }
 
     /// Polls the queue and returns the inputs since the last poll.
-    pub(super) async fn look(&mut self) -> anyhow::Result<Vec<Input>> {
+    pub(super) async fn poll(&mut self) -> anyhow::Result<Vec<DagInput>> {
         let mut inputs = Vec::new();
-        if let Some(cluster) = self.manager.awaited().and_then(|at| self.clusters.get(&at))
+        if let Some(cluster) = self
+            .manager
+            .pending_provisioner()
+            .and_then(|at| self.clusters.get(&at))
             && let Some(job) = self.queue.first_job(*cluster).await
             && job.attributes.iter().any(|one| {
                 one.name.eq_ignore_ascii_case(PROVISIONED.0) && one.value == PROVISIONED.1
             })
         {
-            inputs.push(Input::Provisioned);
+            inputs.push(DagInput::Provisioned);
         }
-        let gone = self.survey().await?;
+        let gone = self.poll_job_counts().await?;
         let request = ListHistoryRequest {
             since: Some(self.since),
             ..ListHistoryRequest::default()
         };
         let ends = self.queue.history(request).await?;
         self.since = ends.next_since.unwrap_or(self.since);
-        inputs.extend(self.ended(&ends.jobs).await?);
+        inputs.extend(self.on_jobs_ended(&ends.jobs).await?);
         // Their materialized jobs succeeded, and the others were removed.
         inputs.extend(gone.into_iter().filter_map(|id| self.close(id, REMOVED)));
         Ok(inputs)
@@ -120,7 +124,7 @@ impl Driver<'_> {
 
     /// Updates the counts of idle, running and held jobs, if a limit, script or report needs them.
     /// Returns the clusters with late materialization that have left the queue.
-    async fn survey(&mut self) -> anyhow::Result<BTreeSet<u32>> {
+    async fn poll_job_counts(&mut self) -> anyhow::Result<BTreeSet<u32>> {
         let graph = &self.manager.graph;
         let factories = self.active.iter().filter(|(_, active)| active.is_factory);
         let mut gone: BTreeSet<u32> = factories.map(|(cluster, _)| *cluster).collect();
@@ -150,24 +154,24 @@ impl Driver<'_> {
                 self.reports.jobstate.job(graph, at, "JOB_RELEASED");
             } else if cluster.held > before {
                 self.reports.jobstate.job(graph, at, "JOB_HELD");
-                self.script(at, graph.nodes[at].hold.clone(), None);
+                self.start_script(at, graph.nodes[at].hold.clone(), None);
             }
         }
         Ok(gone)
     }
 
     /// Stops watching a cluster. Returns the input that ends its node's jobs with `value`.
-    fn close(&mut self, cluster: u32, value: i32) -> Option<Input> {
+    fn close(&mut self, cluster: u32, value: i32) -> Option<DagInput> {
         let mut active = self.active.remove(&cluster)?;
         if self.manager.graph.nodes[active.at].post.is_some() {
             active.outcome.n_aborted += u32::try_from(active.n_queued()).unwrap_or(0);
             self.outcomes.insert(active.at, active.outcome);
         }
-        Some(Input::Jobs(active.at, value))
+        Some(DagInput::Jobs(active.at, value))
     }
 
     /// The jobs of these clusters that have ended, the newest first.
-    async fn past(&mut self, clusters: Vec<u32>) -> anyhow::Result<Vec<JobView>> {
+    async fn finished_jobs(&mut self, clusters: Vec<u32>) -> anyhow::Result<Vec<JobView>> {
         let request = ListHistoryRequest {
             selection: Some(JobSelection {
                 clusters,
@@ -179,16 +183,16 @@ impl Driver<'_> {
     }
 
     /// Reads the outcomes for POST scripts that an interrupted run had started.
-    pub(super) async fn recover_outcomes(&mut self, orders: &[Order]) -> anyhow::Result<()> {
-        let nodes = orders.iter().filter_map(|order| match order {
-            Order::Post(at) => Some((*self.clusters.get(at)?, *at)),
-            Order::Pre(_) | Order::Jobs(_) | Order::Remove(_) => None,
+    pub(super) async fn recover_outcomes(&mut self, actions: &[DagAction]) -> anyhow::Result<()> {
+        let nodes = actions.iter().filter_map(|order| match order {
+            DagAction::Post(at) => Some((*self.clusters.get(at)?, *at)),
+            DagAction::Pre(_) | DagAction::Jobs(_) | DagAction::Remove(_) => None,
         });
         let nodes: BTreeMap<u32, usize> = nodes.collect();
         if nodes.is_empty() {
             return Ok(());
         }
-        for job in self.past(nodes.keys().copied().collect()).await? {
+        for job in self.finished_jobs(nodes.keys().copied().collect()).await? {
             if let Some(at) = nodes.get(&job.cluster) {
                 let outcome = self.outcomes.entry(*at).or_default();
                 outcome.n_jobs += 1;
@@ -200,7 +204,7 @@ impl Driver<'_> {
 
     /// Applies finished jobs, given newest first. Returns an input for each node whose last job
     /// ended or that had a failed job.
-    async fn ended(&mut self, jobs: &[JobView]) -> anyhow::Result<Vec<Input>> {
+    async fn on_jobs_ended(&mut self, jobs: &[JobView]) -> anyhow::Result<Vec<DagInput>> {
         let mut inputs = Vec::new();
         for job in jobs.iter().rev() {
             let Some(active) = self.active.get_mut(&job.cluster) else {
@@ -209,7 +213,7 @@ impl Driver<'_> {
             if active.ended.insert(job.proc) {
                 active.outcome.add(job);
             }
-            let (at, value, is_last) = (active.at, worth(job), active.n_queued() == 0);
+            let (at, value, is_last) = (active.at, exit_value(job), active.n_queued() == 0);
             if job.starts > 0 && !std::mem::replace(&mut active.has_run, true) {
                 self.reports
                     .jobstate
@@ -227,14 +231,17 @@ impl Driver<'_> {
 
     /// Recovers nodes that may have been submitted as these clusters. Those that never reached the
     /// queue are submitted again.
-    pub(super) async fn find(&mut self, nodes: Vec<(usize, Submitted)>) -> anyhow::Result<()> {
+    pub(super) async fn recover_submissions(
+        &mut self,
+        nodes: Vec<(usize, NodeSubmission)>,
+    ) -> anyhow::Result<()> {
         if nodes.is_empty() {
             return Ok(());
         }
         // In this order a cluster that ends meanwhile is seen at least once.
         let unfinished = self.queue.clusters().await?;
         let clusters = nodes.iter().map(|(_, submitted)| submitted.cluster);
-        let past = self.past(clusters.collect()).await?;
+        let past = self.finished_jobs(clusters.collect()).await?;
         let mut totals: BTreeMap<u32, u32> = BTreeMap::new();
         for job in &past {
             *totals.entry(job.cluster).or_default() += 1;
@@ -248,21 +255,21 @@ impl Driver<'_> {
             let cluster = submitted.cluster;
             match totals.get(&cluster) {
                 Some(total) => {
-                    self.reports.jobstate.belongs(at, cluster);
+                    self.reports.jobstate.set_cluster(at, cluster);
                     self.active
-                        .insert(cluster, Active::new(at, *total, submitted));
+                        .insert(cluster, ActiveDagNode::new(at, *total, submitted));
                 }
                 None => self.to_submit.push_back(at),
             }
         }
-        let inputs = self.ended(&past).await?;
-        self.take(inputs).await
+        let inputs = self.on_jobs_ended(&past).await?;
+        self.handle_inputs(inputs).await
     }
 }
 
 /// A job's exit value for its node, where 0 is success. As in DAGMan, `success_exit_code` does not
 /// change that.
-fn worth(job: &JobView) -> i32 {
+fn exit_value(job: &JobView) -> i32 {
     if job.state == "removed" {
         REMOVED
     } else {

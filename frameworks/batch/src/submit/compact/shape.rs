@@ -59,7 +59,7 @@ impl Affixes {
 
 /// A word with the punctuation before it.
 #[derive(Debug)]
-struct Part {
+struct ShapeWord {
     /// The punctuation, and then the prefix.
     head: String,
     /// The length of the punctuation.
@@ -69,18 +69,18 @@ struct Part {
 
 /// The punctuation and the affixes of a job's values.
 #[derive(Debug, Default)]
-pub(super) struct Shape {
+pub(super) struct RowShape {
     /// For each value, its words and the punctuation after the last one.
-    values: Vec<(Vec<Part>, String)>,
+    values: Vec<(Vec<ShapeWord>, String)>,
     /// The words of a value that is being added.
-    open: Vec<Part>,
+    open: Vec<ShapeWord>,
 }
 
-impl Shape {
+impl RowShape {
     /// Adds a word to the current value, or ends the value if there is none.
     pub(super) fn push(&mut self, punctuation: &str, word: Option<&Affixes>) {
         match word.map(Affixes::split) {
-            Some((prefix, suffix)) => self.open.push(Part {
+            Some((prefix, suffix)) => self.open.push(ShapeWord {
                 head: [punctuation, prefix].concat(),
                 start: punctuation.len(),
                 suffix: suffix.to_owned(),
@@ -97,7 +97,7 @@ impl Shape {
         let mut length = 0;
         for ((parts, tail), value) in self.values.iter().zip(values) {
             let mut rest: &str = value;
-            for Part {
+            for ShapeWord {
                 head,
                 start,
                 suffix,

@@ -2,30 +2,30 @@
 
 use std::path::{Path, PathBuf};
 
-use allotment_classads::{Expression, Value};
-use allotment_images::Name;
+use allotment_classads::{AdExpression, AdValue};
+use allotment_images::ImageReference;
 use allotment_images::apptainer::{self, is_path};
 use allotment_proto::allot::{FileTransfer, JobContainer, JobService, JobSpec};
 
-use super::super::SubmitError;
-use super::super::commands::Command;
+use super::super::SubmitFileError;
+use super::super::commands::SubmitCommand;
 use super::super::error::{SubmitImageError, SubmitValueError};
 use super::super::lines::shorten;
 use super::super::values::{boolean, integer, list, unquoted};
-use super::super::world::Kind;
+use super::super::world::SubmitPathKind;
 use super::parallel::PARALLEL;
-use super::{Builder, Reader, require, text};
-use crate::core::container::{JobContainerError, check_network, check_place, check_service};
+use super::{JobSpecBuilder, SubmitCommandReader, require, text};
+use crate::core::container::{JobContainerError, check_mount_point, check_network, check_service};
 use crate::core::outcome::is_inside;
 
 /// The commands that only apply to containers.
-const OF_CONTAINERS: [Command; 6] = [
-    Command::ContainerServiceNames,
-    Command::ContainerTargetDir,
-    Command::DockerNetworkType,
-    Command::DockerOverrideEntrypoint,
-    Command::DockerPullPolicy,
-    Command::MountUnderScratch,
+const CONTAINER_COMMANDS: [SubmitCommand; 6] = [
+    SubmitCommand::ContainerServiceNames,
+    SubmitCommand::ContainerTargetDir,
+    SubmitCommand::DockerNetworkType,
+    SubmitCommand::DockerOverrideEntrypoint,
+    SubmitCommand::DockerPullPolicy,
+    SubmitCommand::MountUnderScratch,
 ];
 
 /// The attribute that specifies an image in pools with Apptainer: as users write it, and as a
@@ -42,19 +42,22 @@ enum Universe {
     Container,
 }
 
-impl Builder<'_> {
+impl JobSpecBuilder<'_> {
     /// The container that a job runs in. `None` if it runs directly on the agent's host.
-    pub(super) fn read_container(&mut self, reader: &mut Reader<'_, '_>) -> Option<JobContainer> {
-        let universe = match reader.text(Command::Universe) {
-            Some(_) => reader.value(Command::Universe, universe)?,
+    pub(super) fn read_container(
+        &mut self,
+        reader: &mut SubmitCommandReader<'_, '_>,
+    ) -> Option<JobContainer> {
+        let universe = match reader.text(SubmitCommand::Universe) {
+            Some(_) => reader.value(SubmitCommand::Universe, universe)?,
             None => Universe::Vanilla,
         };
         let image = self.read_image(reader, universe)?;
         let always_pull = reader
-            .value(Command::DockerPullPolicy, always_pull)
+            .value(SubmitCommand::DockerPullPolicy, always_pull)
             .flatten();
-        let network = reader.value(Command::DockerNetworkType, network);
-        let override_entrypoint = reader.value(Command::DockerOverrideEntrypoint, boolean);
+        let network = reader.value(SubmitCommand::DockerNetworkType, network);
+        let override_entrypoint = reader.value(SubmitCommand::DockerOverrideEntrypoint, boolean);
         let services = read_services(reader);
         let is_apptainer = is_path(&image) || !names_by_command(reader);
         let shares_network = is_apptainer && services.is_empty();
@@ -64,27 +67,31 @@ impl Builder<'_> {
             network: network.unwrap_or_else(|| shares_network.then(|| "host".to_owned())),
             override_entrypoint: override_entrypoint.or_else(|| is_apptainer.then_some(true)),
             services,
-            target_dir: reader.value(Command::ContainerTargetDir, place),
+            target_dir: reader.value(SubmitCommand::ContainerTargetDir, mount_point),
             scratch_dirs: reader
-                .value(Command::MountUnderScratch, |value| {
-                    list(unquoted(value)).map(place).collect()
+                .value(SubmitCommand::MountUnderScratch, |value| {
+                    list(unquoted(value)).map(mount_point).collect()
                 })
                 .unwrap_or_default(),
         })
     }
 
     /// Whether the job names an image, valid or not.
-    pub(super) fn names_image(reader: &mut Reader<'_, '_>) -> bool {
+    pub(super) fn names_image(reader: &mut SubmitCommandReader<'_, '_>) -> bool {
         names_by_command(reader) || singularity_image(reader).is_some()
     }
 
     /// Decides whether an image file is transferred, and requires agents that can run it.
-    pub(super) fn place_image(&mut self, reader: &mut Reader<'_, '_>, spec: &mut JobSpec) {
+    pub(super) fn place_image(
+        &mut self,
+        reader: &mut SubmitCommandReader<'_, '_>,
+        spec: &mut JobSpec,
+    ) {
         let Some(container) = &spec.container else {
             return;
         };
         let transfer = reader.macros.command(&TRANSFER_CONTAINER);
-        let transfer = reader.keep(transfer).flatten().and_then(|value| {
+        let transfer = reader.record_error(transfer).flatten().and_then(|value| {
             let parsed = boolean(&value);
             parsed
                 .map_err(|problem| reader.refuse_as(&TRANSFER_CONTAINER, &problem))
@@ -95,16 +102,16 @@ impl Builder<'_> {
         }
         let path = container.image.clone();
         let kind = self.world.kind(Path::new(&path));
-        let is_file = kind.map_or_else(|| is_sif(&path), |kind| kind == Kind::File);
+        let is_file = kind.map_or_else(|| is_sif(&path), |kind| kind == SubmitPathKind::File);
         require(spec, if is_file { "HasSIF" } else { "HasSandboxImage" });
         if spec.executable.is_none() {
             reader.refuse(
-                Command::Executable,
+                SubmitCommand::Executable,
                 "a SIF or directory image has no entrypoint; specify the program",
             );
         }
         let names = if names_by_command(reader) {
-            Command::ContainerImage.names()
+            SubmitCommand::ContainerImage.names()
         } else {
             &SINGULARITY_IMAGE
         };
@@ -112,7 +119,10 @@ impl Builder<'_> {
         let is_on_agent = !names_by_command(reader)
             && singularity_image(reader).is_some_and(|value| value.starts_with("\"/"));
         let stays = is_on_agent || path.starts_with("/cvmfs/");
-        if stays || spec.file_transfer() == FileTransfer::No || kind == Some(Kind::Directory) {
+        if stays
+            || spec.file_transfer() == FileTransfer::No
+            || kind == Some(SubmitPathKind::Directory)
+        {
             return;
         }
         let name = apptainer::name(&path);
@@ -141,17 +151,17 @@ impl Builder<'_> {
     /// The name of an image in a registry, or the absolute path of a file or directory.
     fn image_or_path(
         &self,
-        reader: &mut Reader<'_, '_>,
+        reader: &mut SubmitCommandReader<'_, '_>,
         value: &str,
     ) -> Result<String, SubmitImageError> {
         let value = value.strip_prefix("file://").unwrap_or(value);
         if value.contains("://") {
             return image(value);
         }
-        let directory = reader.text(Command::InitialDir).unwrap_or_default();
+        let directory = reader.text(SubmitCommand::InitialDir).unwrap_or_default();
         let path: PathBuf = self
             .world
-            .folder()
+            .working_dir()
             .join(directory)
             .join(value)
             .components()
@@ -165,9 +175,13 @@ impl Builder<'_> {
     }
 
     /// The image in `+SingularityImage`, whose value is `expression`.
-    fn read_attribute(&self, reader: &mut Reader<'_, '_>, expression: &str) -> Option<String> {
+    fn read_attribute(
+        &self,
+        reader: &mut SubmitCommandReader<'_, '_>,
+        expression: &str,
+    ) -> Option<String> {
         let image = match expression.parse() {
-            Ok(Expression::Literal(Value::Text(value))) => self.image_or_path(reader, &value),
+            Ok(AdExpression::Literal(AdValue::Text(value))) => self.image_or_path(reader, &value),
             _ => Err(SubmitImageError::NotString {
                 value: shorten(expression),
             }),
@@ -177,28 +191,34 @@ impl Builder<'_> {
             .ok()
     }
 
-    fn read_image(&mut self, reader: &mut Reader<'_, '_>, universe: Universe) -> Option<String> {
-        let general = reader.text(Command::ContainerImage);
-        let docker = reader.text(Command::DockerImage);
+    fn read_image(
+        &mut self,
+        reader: &mut SubmitCommandReader<'_, '_>,
+        universe: Universe,
+    ) -> Option<String> {
+        let general = reader.text(SubmitCommand::ContainerImage);
+        let docker = reader.text(SubmitCommand::DockerImage);
         match (general, docker) {
             (Some(_), Some(_)) => {
                 let problem = "`container_image` also specifies an image; remove one of the two";
-                reader.refuse(Command::DockerImage, problem);
+                reader.refuse(SubmitCommand::DockerImage, problem);
                 None
             }
             (Some(_), None) if universe == Universe::Docker => {
                 let problem = "universe docker takes `docker_image`; write that, or `universe = \
                                container`";
-                reader.refuse(Command::ContainerImage, problem);
+                reader.refuse(SubmitCommand::ContainerImage, problem);
                 None
             }
             (Some(value), None) => {
                 let image = self.image_or_path(reader, unquoted(&value));
                 image
-                    .map_err(|problem| reader.refuse(Command::ContainerImage, &problem))
+                    .map_err(|problem| reader.refuse(SubmitCommand::ContainerImage, &problem))
                     .ok()
             }
-            (None, Some(_)) => reader.value(Command::DockerImage, |value| image(unquoted(value))),
+            (None, Some(_)) => {
+                reader.value(SubmitCommand::DockerImage, |value| image(unquoted(value)))
+            }
             (None, None) => {
                 if let Some(expression) = singularity_image(reader) {
                     return self.read_attribute(reader, &expression);
@@ -210,41 +230,41 @@ impl Builder<'_> {
     }
 
     /// Reports the errors and warnings for a job that names no image.
-    fn without_image(&mut self, reader: &mut Reader<'_, '_>, universe: Universe) {
+    fn without_image(&mut self, reader: &mut SubmitCommandReader<'_, '_>, universe: Universe) {
         let example = match universe {
             Universe::Docker => "docker_image = debian:12",
             Universe::Container => "container_image = docker://debian:12",
             Universe::Vanilla => {
-                for command in OF_CONTAINERS {
+                for command in CONTAINER_COMMANDS {
                     if reader.text(command).is_some() {
                         let name = command.names().first().unwrap_or(&"");
                         self.warn(&format!("`{name}` has no effect on jobs without an image"));
                     }
                 }
-                return refuse_wants(reader);
+                return reject_want_attributes(reader);
             }
         };
         let problem = format!("an image is required; specify one, for example `{example}`");
-        reader.refuse(Command::Universe, &problem);
+        reader.refuse(SubmitCommand::Universe, &problem);
     }
 }
 
 /// Whether an executable is by default looked up in the job's SIF or directory image.
-pub(super) fn holds(spec: &JobSpec, executable: &str) -> bool {
+pub(super) fn is_in_image(spec: &JobSpec, executable: &str) -> bool {
     let container = spec.container.as_ref();
     container.is_some_and(|container| is_path(&container.image))
         && unquoted(executable).starts_with('/')
 }
 
-fn names_by_command(reader: &mut Reader<'_, '_>) -> bool {
-    let images = [Command::ContainerImage, Command::DockerImage];
+fn names_by_command(reader: &mut SubmitCommandReader<'_, '_>) -> bool {
+    let images = [SubmitCommand::ContainerImage, SubmitCommand::DockerImage];
     images.into_iter().any(|image| reader.text(image).is_some())
 }
 
 /// The expression of `+SingularityImage`, unless it is empty or undefined.
-fn singularity_image(reader: &mut Reader<'_, '_>) -> Option<String> {
+fn singularity_image(reader: &mut SubmitCommandReader<'_, '_>) -> Option<String> {
     let value = reader.macros.command(&SINGULARITY_IMAGE[1..]);
-    let value = reader.keep(value).flatten();
+    let value = reader.record_error(value).flatten();
     value.filter(|value| value != "\"\"" && !value.eq_ignore_ascii_case("undefined"))
 }
 
@@ -275,24 +295,24 @@ fn use_transferred(spec: &mut JobSpec, path: &str) {
 }
 
 /// Rejects `+WantDocker = true` and similar attributes without an image.
-fn refuse_wants(reader: &mut Reader<'_, '_>) {
+fn reject_want_attributes(reader: &mut SubmitCommandReader<'_, '_>) {
     for name in ["WantDocker", "WantContainer", "WantDockerImage"] {
         let key = format!("my.{}", name.to_ascii_lowercase());
         let value = reader.macros.command(&[&key]);
-        let value = reader.keep(value).flatten();
+        let value = reader.record_error(value).flatten();
         if value.is_some_and(|value| boolean(&value) == Ok(true)) {
             let line = reader.macros.line_of(&[&key], reader.line);
             let problem = format!(
                 "`+{name}`: the job has no image; specify one, for example `docker_image = \
                  debian:12`"
             );
-            reader.wrong.push(SubmitError::new(line, problem));
+            reader.errors.push(SubmitFileError::new(line, problem));
         }
     }
 }
 
 /// HTCondor's number for a universe other than vanilla.
-pub(super) fn number(universe: &str) -> Option<u32> {
+pub(super) fn universe_number(universe: &str) -> Option<u32> {
     match universe.to_ascii_lowercase().as_str() {
         "scheduler" | "7" => Some(7),
         "java" | "10" => Some(crate::core::java::UNIVERSE),
@@ -305,7 +325,7 @@ pub(super) fn number(universe: &str) -> Option<u32> {
 fn universe(value: &str) -> Result<Universe, SubmitValueError> {
     match value.to_ascii_lowercase().as_str() {
         "vanilla" | "5" => Ok(Universe::Vanilla),
-        _ if number(value).is_some() => Ok(Universe::Vanilla),
+        _ if universe_number(value).is_some() => Ok(Universe::Vanilla),
         "docker" => Ok(Universe::Docker),
         "container" => Ok(Universe::Container),
         _ => Err(SubmitValueError::UnsupportedUniverse {
@@ -330,7 +350,7 @@ fn image(value: &str) -> Result<String, SubmitImageError> {
             path: bare.to_owned(),
         });
     }
-    let known: Result<Name, _> = bare.parse();
+    let known: Result<ImageReference, _> = bare.parse();
     known?;
     Ok(bare.to_owned())
 }
@@ -355,15 +375,15 @@ fn network(value: &str) -> Result<Option<String>, JobContainerError> {
     }
 }
 
-fn place(value: &str) -> Result<String, JobContainerError> {
+fn mount_point(value: &str) -> Result<String, JobContainerError> {
     let path = unquoted(value).trim();
-    check_place(path)?;
+    check_mount_point(path)?;
     Ok(path.to_owned())
 }
 
 /// `container_service_names = web` and `web_container_port = 80`.
-fn read_services(reader: &mut Reader<'_, '_>) -> Vec<JobService> {
-    let named = reader.text(Command::ContainerServiceNames);
+fn read_services(reader: &mut SubmitCommandReader<'_, '_>) -> Vec<JobService> {
+    let named = reader.text(SubmitCommand::ContainerServiceNames);
     let named = named.as_deref().map(unquoted).unwrap_or_default();
     let mut services: Vec<JobService> = Vec::new();
     let names = named.split(|c: char| c == ',' || c.is_whitespace());
@@ -372,14 +392,14 @@ fn read_services(reader: &mut Reader<'_, '_>) -> Vec<JobService> {
             continue;
         }
         if let Err(problem) = check_service(name) {
-            reader.refuse(Command::ContainerServiceNames, &problem);
+            reader.refuse(SubmitCommand::ContainerServiceNames, &problem);
             continue;
         }
         let key = format!("{}_container_port", name.to_ascii_lowercase());
         let port = reader.macros.command(&[&key]);
-        let Some(port) = reader.keep(port).flatten() else {
+        let Some(port) = reader.record_error(port).flatten() else {
             let problem = format!("service {name} has no port; add `{name}_container_port = 80`");
-            reader.refuse(Command::ContainerServiceNames, &problem);
+            reader.refuse(SubmitCommand::ContainerServiceNames, &problem);
             continue;
         };
         match integer(&port, 1, 65535) {
@@ -390,18 +410,18 @@ fn read_services(reader: &mut Reader<'_, '_>) -> Vec<JobService> {
             Err(problem) => {
                 let line = reader.macros.line_of(&[&key], reader.line);
                 let problem = format!("`{name}_container_port`: {problem}");
-                reader.wrong.push(SubmitError::new(line, problem));
+                reader.errors.push(SubmitFileError::new(line, problem));
             }
         }
     }
-    let network = reader.text(Command::DockerNetworkType);
+    let network = reader.text(SubmitCommand::DockerNetworkType);
     let network = network
         .as_deref()
         .map(|name| unquoted(name).to_ascii_lowercase());
     if !services.is_empty() && matches!(network.as_deref(), Some("host" | "none")) {
         let problem = "ports can be forwarded only to a job with its own network; remove \
              docker_network_type";
-        reader.refuse(Command::ContainerServiceNames, problem);
+        reader.refuse(SubmitCommand::ContainerServiceNames, problem);
     }
     services
 }

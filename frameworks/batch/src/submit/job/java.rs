@@ -4,26 +4,30 @@ use std::path::Path;
 
 use allotment_proto::allot::{JobJava, JobSpec};
 
-use super::super::commands::Command;
+use super::super::commands::SubmitCommand;
 use super::super::quote;
 use super::super::values::unquoted;
-use super::{Builder, Reader, require, text};
+use super::{JobSpecBuilder, SubmitCommandReader, require, text};
 use crate::core::java::UNIVERSE;
 
-impl Builder<'_> {
-    pub(super) fn read_java(&mut self, reader: &mut Reader<'_, '_>, spec: &mut JobSpec) {
+impl JobSpecBuilder<'_> {
+    pub(super) fn read_java(
+        &mut self,
+        reader: &mut SubmitCommandReader<'_, '_>,
+        spec: &mut JobSpec,
+    ) {
         if spec.universe != Some(UNIVERSE) {
             return;
         }
         if spec.arguments.is_none() {
             let problem = "the first argument of a Java job must be its main class";
-            reader.refuse(Command::Arguments, problem);
+            reader.refuse(SubmitCommand::Arguments, problem);
         }
         let jar_files = reader.named(&["jar_files", "jarfiles"], |value| {
             let names = unquoted(value).split(|c: char| c == ',' || c.is_whitespace());
             let file = |name| {
                 let path = text(&Path::new(spec.initial_dir()).join(name));
-                self.files.file(&path).map(|()| path)
+                self.files.check_file(&path).map(|()| path)
             };
             names.filter(|name| !name.is_empty()).map(file).collect()
         });

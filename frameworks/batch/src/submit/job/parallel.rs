@@ -3,20 +3,24 @@
 
 use allotment_proto::allot::{ClusterSubmission, JobParallel, JobSpec, ProcRun};
 
-use super::super::commands::Command;
+use super::super::commands::SubmitCommand;
 use super::super::spec;
 use super::super::values::unquoted;
-use super::{Builder, Reader};
+use super::{JobSpecBuilder, SubmitCommandReader};
 use crate::core::NODES_MAX;
 
 /// HTCondor's number for the parallel universe.
 pub(super) const PARALLEL: u32 = 11;
 
-impl Builder<'_> {
-    pub(super) fn read_nodes(&mut self, reader: &mut Reader<'_, '_>, spec: &mut JobSpec) {
+impl JobSpecBuilder<'_> {
+    pub(super) fn read_nodes(
+        &mut self,
+        reader: &mut SubmitCommandReader<'_, '_>,
+        spec: &mut JobSpec,
+    ) {
         let is_parallel = spec.universe == Some(PARALLEL);
         reader.macros.is_parallel.set(is_parallel);
-        let count = reader.number(Command::MachineCount, 1, NODES_MAX.cast_signed());
+        let count = reader.number(SubmitCommand::MachineCount, 1, NODES_MAX.cast_signed());
         let count = count.map_or(1, i32::cast_unsigned);
         if !is_parallel {
             if count > 1 {
@@ -25,7 +29,7 @@ impl Builder<'_> {
             return;
         }
         let policy = reader.macros.command(&["my.parallelshutdownpolicy"]);
-        let policy = reader.keep(policy).flatten();
+        let policy = reader.record_error(policy).flatten();
         spec.parallel = Some(JobParallel {
             nodes: vec![ProcRun {
                 count,
@@ -46,7 +50,7 @@ pub(in crate::submit) struct MixedParallelCluster;
 ///
 /// # Errors
 /// The cluster also contains jobs that are not parallel.
-pub(in crate::submit) fn unite(
+pub(in crate::submit) fn merge_nodes(
     cluster: &mut ClusterSubmission,
 ) -> Result<(), MixedParallelCluster> {
     if cluster.template.parallel.is_none() {

@@ -2,33 +2,33 @@
 
 use std::path::Path;
 
-use allotment_classads::{Ad, Expression, Surroundings, Value};
+use allotment_classads::{AdEnvironment, AdExpression, AdValue, ClassAd};
 use allotment_proto::allot::{JobSpec, JobVariable, JobVariables};
 
-use super::super::commands::{Command, POLICIES, Verdict, judge};
+use super::super::commands::{POLICIES, SubmitCommand, SubmitCommandSupport, classify};
 use super::super::error::SubmitValueError;
 use super::super::lines::shorten;
 use super::super::values::{
-    boolean, cpus, disk_kib, expression, integer, list, memory_mib, unquoted, whole,
+    boolean, cpus, disk_kib, expression, integer, list, memory_mib, positive_amount, unquoted,
 };
-use super::{Builder, Reader, require, text, transfers, variables};
+use super::{JobSpecBuilder, SubmitCommandReader, require, text, transfers, variables};
 use crate::core::outcome::is_inside;
 
 /// A resource request: its command, its attribute and its parser.
-type Asks = (
-    Command,
+type ResourceRequestCommand = (
+    SubmitCommand,
     &'static str,
     fn(&str) -> Result<u64, SubmitValueError>,
 );
 
-const ASKS: [Asks; 3] = [
-    (Command::RequestCpus, "RequestCpus", cpus),
-    (Command::RequestMemory, "RequestMemory", memory_mib),
-    (Command::RequestDisk, "RequestDisk", disk_kib),
+const REQUEST_COMMANDS: [ResourceRequestCommand; 3] = [
+    (SubmitCommand::RequestCpus, "RequestCpus", cpus),
+    (SubmitCommand::RequestMemory, "RequestMemory", memory_mib),
+    (SubmitCommand::RequestDisk, "RequestDisk", disk_kib),
 ];
 
 /// The attributes of earlier runs that a request expression for the next run can reference.
-const OF_RUNS: [&str; 14] = [
+const RUN_ATTRIBUTES: [&str; 14] = [
     "DiskUsage",
     "NumHolds",
     "ExitCode",
@@ -45,58 +45,73 @@ const OF_RUNS: [&str; 14] = [
     "RequestCpus",
 ];
 
-impl Builder<'_> {
-    pub(super) fn read_policies(&mut self, reader: &mut Reader<'_, '_>, spec: &mut JobSpec) {
+impl JobSpecBuilder<'_> {
+    pub(super) fn read_policies(
+        &mut self,
+        reader: &mut SubmitCommandReader<'_, '_>,
+        spec: &mut JobSpec,
+    ) {
         let mut policies = Vec::new();
         for policy in POLICIES {
             let attribute = policy.attribute.to_ascii_lowercase();
             let names = [policy.command, &*attribute];
-            let said = reader.macros.command(&names);
-            let Some(said) = reader.keep(said).flatten() else {
+            let written = reader.macros.command(&names);
+            let Some(written) = reader.record_error(written).flatten() else {
                 continue;
             };
-            match expression(&said, &[policy.nothing, "undefined", "\"\""]) {
-                Ok(said) => policies.extend(said.map(|said| (policy.attribute.to_owned(), said))),
+            match expression(&written, &[policy.neutral_value, "undefined", "\"\""]) {
+                Ok(written) => {
+                    policies.extend(written.map(|written| (policy.attribute.to_owned(), written)))
+                }
                 Err(problem) => reader.refuse_as(&names, &problem),
             }
         }
         for (command, attribute) in [
-            (Command::RetryRequestMemory, "RetryRequestMemory"),
+            (SubmitCommand::RetryRequestMemory, "RetryRequestMemory"),
             (
-                Command::RetryRequestMemoryIncrease,
+                SubmitCommand::RetryRequestMemoryIncrease,
                 "RetryRequestMemoryIncrease",
             ),
-            (Command::RetryRequestMemoryMax, "RetryRequestMemoryMax"),
+            (
+                SubmitCommand::RetryRequestMemoryMax,
+                "RetryRequestMemoryMax",
+            ),
         ] {
             let mib = reader.value(command, memory_mib);
             policies.extend(mib.map(|mib| (attribute.to_owned(), mib.to_string())));
         }
         // `retry_until = EXPRESSION` ends the retries as `on_exit_remove` does.
-        if let Some(until) = reader.text(Command::RetryUntil)
+        if let Some(until) = reader.text(SubmitCommand::RetryUntil)
             && integer(&until, 0, 255).is_err()
         {
             match expression(&until, &[]) {
-                Ok(until) => also(&mut policies, "OnExitRemove", until.unwrap_or_default()),
-                Err(problem) => reader.refuse(Command::RetryUntil, &problem),
+                Ok(until) => {
+                    add_alternative(&mut policies, "OnExitRemove", until.unwrap_or_default())
+                }
+                Err(problem) => reader.refuse(SubmitCommand::RetryUntil, &problem),
             }
         }
         spec.policies = variables(policies);
         spec.max_running = reader
-            .number(Command::MaxMaterialize, 1, i32::MAX)
-            .and_then(|most| u32::try_from(most).ok());
+            .number(SubmitCommand::MaxMaterialize, 1, i32::MAX)
+            .and_then(|max| u32::try_from(max).ok());
         spec.max_idle = reader
-            .number(Command::MaxIdle, 1, i32::MAX)
+            .number(SubmitCommand::MaxIdle, 1, i32::MAX)
             .map(i32::cast_unsigned);
-        spec.limits = reader.value(Command::ConcurrencyLimits, limits).flatten();
+        spec.limits = reader
+            .value(SubmitCommand::ConcurrencyLimits, limits)
+            .flatten();
         self.read_remaps(reader, spec);
         self.read_proxy(reader, spec);
-        let nice = reader.value(Command::NiceUser, boolean).filter(|is| *is);
+        let nice = reader
+            .value(SubmitCommand::NiceUser, boolean)
+            .filter(|is| *is);
         let group = reader
-            .text(Command::AccountingGroup)
+            .text(SubmitCommand::AccountingGroup)
             .or_else(|| nice.map(|_| "nice-user".to_owned()));
-        let user = reader.text(Command::AccountingGroupUser);
+        let user = reader.text(SubmitCommand::AccountingGroupUser);
         let whole = reader.macros.command(&["my.accountinggroup"]);
-        spec.accounting_group = match (reader.keep(whole).flatten(), group) {
+        spec.accounting_group = match (reader.record_error(whole).flatten(), group) {
             (None, Some(group)) => Some(format!(
                 "{}.{}",
                 unquoted(&group),
@@ -107,84 +122,93 @@ impl Builder<'_> {
     }
 
     /// Reads the resource requests: numbers, or expressions that are evaluated for each run.
-    pub(super) fn read_asks(reader: &mut Reader<'_, '_>, spec: &mut JobSpec) {
-        let mut own = Ad::default();
+    pub(super) fn read_requests(reader: &mut SubmitCommandReader<'_, '_>, spec: &mut JobSpec) {
+        let mut own = ClassAd::default();
         for attribute in spec.attributes.iter().flat_map(|list| &list.items) {
             if let Ok(expression) = attribute.value.parse() {
                 own.insert(&attribute.name, expression);
             }
         }
-        let reckoned = |said: &str, own: &Ad| {
-            let value =
-                said.parse::<Expression>()
-                    .ok()?
-                    .evaluate(own, None, &Surroundings::default());
+        let evaluate = |written: &str, own: &ClassAd| {
+            let value = written.parse::<AdExpression>().ok()?.evaluate(
+                own,
+                None,
+                &AdEnvironment::default(),
+            );
             value.as_f64().map(|number| number.to_string())
         };
         // Memory is often computed from the number of cores.
         let cores = reader
-            .text(Command::RequestCpus)
-            .and_then(|said| said.parse().ok());
+            .text(SubmitCommand::RequestCpus)
+            .and_then(|written| written.parse().ok());
         own.insert(
             "RequestCpus",
-            cores.unwrap_or(Expression::Literal(Value::Int(1))),
+            cores.unwrap_or(AdExpression::Literal(AdValue::Int(1))),
         );
         let mut requests = Vec::new();
-        let mut asked = ASKS.map(|(command, attribute, read)| {
-            let said = reader.text(command)?;
-            let problem = match read(&said) {
+        let mut amounts = REQUEST_COMMANDS.map(|(command, attribute, read)| {
+            let written = reader.text(command)?;
+            let problem = match read(&written) {
                 Ok(amount) => return Some(amount),
                 Err(problem) => problem,
             };
-            let expression = said.parse::<Expression>().ok();
+            let expression = written.parse::<AdExpression>().ok();
             let is_known = |name: &&str| {
-                let of_runs = OF_RUNS.iter().any(|known| known.eq_ignore_ascii_case(name));
+                let of_runs = RUN_ATTRIBUTES
+                    .iter()
+                    .any(|known| known.eq_ignore_ascii_case(name));
                 of_runs || own.get(name).is_some()
             };
-            let says = |e: &Expression| e.names().iter().any(is_known);
-            let Some(expression) = expression.filter(says) else {
-                let amount = reckoned(&said, &own).and_then(|number| read(&number).ok());
+            let uses_known_attribute = |e: &AdExpression| e.names().iter().any(is_known);
+            let Some(expression) = expression.filter(uses_known_attribute) else {
+                let amount = evaluate(&written, &own).and_then(|number| read(&number).ok());
                 if amount.is_none() {
                     reader.refuse(command, &problem);
                 }
                 return amount;
             };
-            let value = expression.evaluate(&own, None, &Surroundings::default());
-            requests.push((attribute.to_owned(), said));
+            let value = expression.evaluate(&own, None, &AdEnvironment::default());
+            requests.push((attribute.to_owned(), written));
             value.as_f64().and_then(|n| read(&n.to_string()).ok())
         });
-        spec.cpus_milli = asked[0].take();
-        spec.memory_mib = asked[1].take();
-        spec.disk_kib = asked[2].take().filter(|kib| *kib > 0);
+        spec.cpus_milli = amounts[0].take();
+        spec.memory_mib = amounts[1].take();
+        spec.disk_kib = amounts[2].take().filter(|kib| *kib > 0);
         spec.requests = variables(requests);
         let mut others = Vec::new();
         for name in reader
             .macros
-            .names_from("request_")
-            .filter(|name| judge(name) == Verdict::Custom)
+            .names_with_prefix("request_")
+            .filter(|name| classify(name) == SubmitCommandSupport::Custom)
         {
-            let said = reader.macros.command(&[name]);
-            let Some(said) = reader.keep(said).flatten() else {
+            let written = reader.macros.command(&[name]);
+            let Some(written) = reader.record_error(written).flatten() else {
                 continue;
             };
-            match (name.trim_start_matches("request_"), reckoned(&said, &own)) {
+            match (
+                name.trim_start_matches("request_"),
+                evaluate(&written, &own),
+            ) {
                 ("cpu" | "gpu" | "mem", _) => reader.refuse_as(
                     &[name],
                     "write request_cpus, request_gpus or request_memory",
                 ),
                 (_, Some(amount)) if amount == "0" => {}
-                (resource, Some(amount)) if whole(&amount, 1000.0).is_some() => {
+                (resource, Some(amount)) if positive_amount(&amount, 1000.0).is_some() => {
                     others.push((resource.to_owned(), amount))
                 }
                 _ => reader.refuse_as(
                     &[name],
-                    &format!("{:?} is not a valid amount; use a number", shorten(&said)),
+                    &format!(
+                        "{:?} is not a valid amount; use a number",
+                        shorten(&written)
+                    ),
                 ),
             }
         }
         spec.resources = variables(others);
-        let gpus = reader.value(Command::RequestGpus, |value| {
-            integer(reckoned(value, &own).as_deref().unwrap_or(value), 0, 10_000)
+        let gpus = reader.value(SubmitCommand::RequestGpus, |value| {
+            integer(evaluate(value, &own).as_deref().unwrap_or(value), 0, 10_000)
         });
         spec.gpus = gpus
             .and_then(|gpus| u32::try_from(gpus).ok())
@@ -193,23 +217,29 @@ impl Builder<'_> {
 
     /// Adds the GPU requirements, which are matched against agent attributes. An agent without
     /// these attributes is not excluded.
-    pub(super) fn read_gpus(reader: &mut Reader<'_, '_>, spec: &mut JobSpec) {
+    pub(super) fn read_gpus(reader: &mut SubmitCommandReader<'_, '_>, spec: &mut JobSpec) {
         for (name, before) in [
             ("require_gpus", ""),
             ("gpus_minimum_capability", "Capability >= "),
             ("gpus_maximum_capability", "Capability <= "),
             ("gpus_minimum_memory", "GlobalMemoryMb >= "),
         ] {
-            let said = reader.macros.command(&[name]);
-            let Some(said) = reader.keep(said).flatten().filter(|_| spec.gpus.is_some()) else {
+            let written = reader.macros.command(&[name]);
+            let Some(written) = reader
+                .record_error(written)
+                .flatten()
+                .filter(|_| spec.gpus.is_some())
+            else {
                 continue;
             };
-            let said = if name.ends_with("memory") {
-                memory_mib(&said).map(|mib| mib.to_string())
+            let written = if name.ends_with("memory") {
+                memory_mib(&written).map(|mib| mib.to_string())
             } else {
-                Ok(said)
+                Ok(written)
             };
-            match said.and_then(|said| expression(&format!("({before}{said}) =!= false"), &[])) {
+            match written
+                .and_then(|written| expression(&format!("({before}{written}) =!= false"), &[]))
+            {
                 Ok(condition) => require(spec, &condition.unwrap_or_default()),
                 Err(problem) => reader.refuse_as(&[name], &problem),
             }
@@ -217,64 +247,64 @@ impl Builder<'_> {
     }
 
     /// `transfer_output_remaps = "result.txt = out/7.txt; log = logs/7"`.
-    fn read_remaps(&mut self, reader: &mut Reader<'_, '_>, spec: &mut JobSpec) {
-        let Some(said) = reader.text(Command::TransferOutputRemaps) else {
+    fn read_remaps(&mut self, reader: &mut SubmitCommandReader<'_, '_>, spec: &mut JobSpec) {
+        let Some(written) = reader.text(SubmitCommand::TransferOutputRemaps) else {
             return;
         };
-        let folder = spec.initial_dir.clone().unwrap_or_default();
+        let directory = spec.initial_dir.clone().unwrap_or_default();
         let mut items = Vec::new();
-        for pair in unquoted(&said).split(';').map(str::trim) {
-            let (name, place) = pair.split_once('=').unwrap_or((pair, ""));
-            let (name, place) = (name.trim(), place.trim());
-            let problem = match (name, place) {
+        for pair in unquoted(&written).split(';').map(str::trim) {
+            let (name, destination) = pair.split_once('=').unwrap_or((pair, ""));
+            let (name, destination) = (name.trim(), destination.trim());
+            let problem = match (name, destination) {
                 ("", "") => continue,
-                _ if !is_inside(name) || place.is_empty() => Some(format!(
+                _ if !is_inside(name) || destination.is_empty() => Some(format!(
                     "{:?} is not of the form `name = destination`; specify a file in the sandbox \
                      and its destination",
                     shorten(pair)
                 )),
                 _ => {
-                    let place = transfers::place(&folder, place);
-                    let file = text(&Path::new(&folder).join(name));
+                    let destination = transfers::resolve_location(&directory, destination);
+                    let file = text(&Path::new(&directory).join(name));
                     let is_standard = matches!(name, "_condor_stdout" | "_condor_stderr")
                         || [spec.output(), spec.error()].contains(&file.as_str());
-                    if is_standard && !place.starts_with('/') {
+                    if is_standard && !destination.starts_with('/') {
                         let problem = format!(
                             "{name} is the job's `output` or `error`, which cannot go to a URL; \
                              remap it to a path"
                         );
-                        reader.refuse(Command::TransferOutputRemaps, &problem);
+                        reader.refuse(SubmitCommand::TransferOutputRemaps, &problem);
                     }
                     items.push(JobVariable {
                         name: name.to_owned(),
-                        value: place,
+                        value: destination,
                     });
                     None
                 }
             };
             if let Some(problem) = problem {
-                reader.refuse(Command::TransferOutputRemaps, &problem);
+                reader.refuse(SubmitCommand::TransferOutputRemaps, &problem);
             }
         }
         spec.output_remaps = (!items.is_empty()).then_some(JobVariables { items });
     }
 
     /// Transfers an X.509 proxy like any input, and sets the job's `X509_USER_PROXY` to its path.
-    fn read_proxy(&mut self, reader: &mut Reader<'_, '_>, spec: &mut JobSpec) {
-        let named = reader.text(Command::X509UserProxy);
-        let wanted = reader.value(Command::UseX509UserProxy, boolean) == Some(true);
+    fn read_proxy(&mut self, reader: &mut SubmitCommandReader<'_, '_>, spec: &mut JobSpec) {
+        let named = reader.text(SubmitCommand::X509UserProxy);
+        let wanted = reader.value(SubmitCommand::UseX509UserProxy, boolean) == Some(true);
         let default = || {
-            let said = self.world.variable("X509_USER_PROXY");
-            said.unwrap_or_else(|| format!("/tmp/x509up_u{}", nix::unistd::getuid()))
+            let written = self.world.variable("X509_USER_PROXY");
+            written.unwrap_or_else(|| format!("/tmp/x509up_u{}", nix::unistd::getuid()))
         };
         let Some(proxy) = named.or_else(|| wanted.then(default)) else {
             return;
         };
-        let folder = spec.initial_dir.clone().unwrap_or_default();
-        let path = text(&Path::new(&folder).join(unquoted(&proxy)));
-        if let Err(problem) = self.files.file(&path) {
+        let directory = spec.initial_dir.clone().unwrap_or_default();
+        let path = text(&Path::new(&directory).join(unquoted(&proxy)));
+        if let Err(problem) = self.files.check_file(&path) {
             let problem = format!("{problem}; create a proxy, for example with voms-proxy-init");
-            return reader.refuse(Command::X509UserProxy, &problem);
+            return reader.refuse(SubmitCommand::X509UserProxy, &problem);
         }
         let name = path.rsplit('/').next().unwrap_or_default();
         let container = spec.container.as_ref();
@@ -294,9 +324,9 @@ impl Builder<'_> {
 }
 
 /// Adds `condition` to a policy with `||`.
-fn also(policies: &mut Vec<(String, String)>, attribute: &str, condition: String) {
+fn add_alternative(policies: &mut Vec<(String, String)>, attribute: &str, condition: String) {
     match policies.iter_mut().find(|(known, _)| known == attribute) {
-        Some((_, said)) => *said = format!("({said}) || ({condition})"),
+        Some((_, written)) => *written = format!("({written}) || ({condition})"),
         None => policies.push((attribute.to_owned(), condition)),
     }
 }
@@ -306,18 +336,18 @@ fn also(policies: &mut Vec<(String, String)>, attribute: &str, condition: String
 pub(in crate::submit) fn limits(value: &str) -> Result<Option<JobVariables>, SubmitValueError> {
     let mut items: Vec<JobVariable> = Vec::new();
     for item in list(unquoted(value)) {
-        let (name, much) = item.split_once(':').unwrap_or((item, "1"));
-        let (name, much) = (name.trim().to_ascii_lowercase(), much.trim());
+        let (name, amount) = item.split_once(':').unwrap_or((item, "1"));
+        let (name, amount) = (name.trim().to_ascii_lowercase(), amount.trim());
         let proper = |c: char| c.is_ascii_alphanumeric() || "_.-".contains(c);
         let is_name = !name.is_empty() && name.chars().all(proper);
-        if !is_name || whole(much, 1000.0).is_none() {
+        if !is_name || positive_amount(amount, 1000.0).is_none() {
             return Err(SubmitValueError::InvalidConcurrencyLimit {
                 value: shorten(item),
             });
         }
         items.push(JobVariable {
             name,
-            value: much.to_owned(),
+            value: amount.to_owned(),
         });
     }
     Ok((!items.is_empty()).then_some(JobVariables { items }))

@@ -4,41 +4,48 @@ use std::path::Path;
 
 use allotment_proto::allot::{FileTransfer, JobSpec};
 
-use super::super::commands::Command;
-use super::super::error::SubmitFileError;
+use super::super::commands::SubmitCommand;
+use super::super::error::SubmitPathError;
 use super::super::lines::shorten;
 use super::super::values::{boolean, list, unquoted};
-use super::{Builder, Reader, in_sandbox, require, text, variables};
+use super::{JobSpecBuilder, SubmitCommandReader, in_sandbox, require, text, variables};
 use crate::core::plugins::{CURL, scheme};
 
 /// Keeps a URL as it is, and converts a path or a `file://` URL to an absolute path.
-pub(super) fn place(folder: &str, said: &str) -> String {
-    let said = said.strip_prefix("file://").unwrap_or(said);
-    scheme(said).map_or_else(|| text(&Path::new(folder).join(said)), |_| said.to_owned())
+pub(super) fn resolve_location(directory: &str, written: &str) -> String {
+    let written = written.strip_prefix("file://").unwrap_or(written);
+    scheme(written).map_or_else(
+        || text(&Path::new(directory).join(written)),
+        |_| written.to_owned(),
+    )
 }
 
-impl Builder<'_> {
-    pub(super) fn read_transfers(&mut self, reader: &mut Reader<'_, '_>, spec: &mut JobSpec) {
-        spec.checkpoint_exit_code = reader.number(Command::CheckpointExitCode, 0, 255);
-        spec.checkpoint_files = reader.value(Command::TransferCheckpointFiles, in_sandbox);
+impl JobSpecBuilder<'_> {
+    pub(super) fn read_transfers(
+        &mut self,
+        reader: &mut SubmitCommandReader<'_, '_>,
+        spec: &mut JobSpec,
+    ) {
+        spec.checkpoint_exit_code = reader.number(SubmitCommand::CheckpointExitCode, 0, 255);
+        spec.checkpoint_files = reader.value(SubmitCommand::TransferCheckpointFiles, in_sandbox);
         if spec.checkpoint_exit_code.is_some() && spec.parallel.is_some() {
             reader.refuse(
-                Command::CheckpointExitCode,
+                SubmitCommand::CheckpointExitCode,
                 "parallel jobs do not support checkpoints; remove it",
             );
         }
         spec.preserve_paths = reader
-            .value(Command::PreserveRelativePaths, boolean)
+            .value(SubmitCommand::PreserveRelativePaths, boolean)
             .filter(|is| *is);
-        spec.output_destination = reader.value(Command::OutputDestination, |said| {
-            let to = place(spec.initial_dir(), unquoted(said));
+        spec.output_destination = reader.value(SubmitCommand::OutputDestination, |written| {
+            let to = resolve_location(spec.initial_dir(), unquoted(written));
             if scheme(&to).is_none() {
-                self.files.folder(&to)?;
+                self.files.check_directory(&to)?;
             }
-            Ok::<_, SubmitFileError>(to)
+            Ok::<_, SubmitPathError>(to)
         });
-        let own = reader.value(Command::TransferPlugins, |said| {
-            self.own_plugins(said, spec)
+        let own = reader.value(SubmitCommand::TransferPlugins, |written| {
+            self.own_plugins(written, spec)
         });
         let mut plugins = own.unwrap_or_default();
         if spec.file_transfer() == FileTransfer::No {
@@ -76,7 +83,7 @@ impl Builder<'_> {
         spec.plugins = variables(plugins);
         if spec.plugins.is_some() && spec.container.is_some() && spec.executable.is_none() {
             reader.refuse(
-                Command::Executable,
+                SubmitCommand::Executable,
                 "transfer plugins wrap the job's program, so you must specify it",
             );
         }
@@ -85,21 +92,21 @@ impl Builder<'_> {
     /// Parses `a,b = one.py; c = other`. The plugins are transferred with the job's inputs.
     fn own_plugins(
         &mut self,
-        said: &str,
+        written: &str,
         spec: &mut JobSpec,
-    ) -> Result<Vec<(String, String)>, SubmitFileError> {
+    ) -> Result<Vec<(String, String)>, SubmitPathError> {
         let mut plugins = Vec::new();
-        for pair in unquoted(said)
+        for pair in unquoted(written)
             .split(';')
             .filter(|pair| !pair.trim().is_empty())
         {
             let (schemes, program) =
                 pair.split_once('=')
-                    .ok_or_else(|| SubmitFileError::InvalidPlugin {
+                    .ok_or_else(|| SubmitPathError::InvalidPlugin {
                         value: shorten(pair),
                     })?;
-            let path = place(spec.initial_dir(), program.trim());
-            self.files.file(&path)?;
+            let path = resolve_location(spec.initial_dir(), program.trim());
+            self.files.check_file(&path)?;
             let name = format!("./{}", path.rsplit('/').next().unwrap_or_default());
             plugins.extend(list(schemes).map(|scheme| (scheme.to_ascii_lowercase(), name.clone())));
             let inputs = &mut spec.transfer_input.get_or_insert_default().items;

@@ -9,7 +9,7 @@ use super::error::MacroExpansionError;
 
 /// A reference that differs between jobs.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::submit) struct Column {
+pub(in crate::submit) struct MacroColumn {
     /// As it is written.
     pub(in crate::submit) reference: String,
     /// It occurs only where the value is copied, never where it is interpreted.
@@ -23,7 +23,7 @@ pub(super) struct Tracking {
     pub(super) in_text: Cell<bool>,
     /// How many random values were drawn.
     pub(super) draws: Cell<usize>,
-    columns: RefCell<Vec<Column>>,
+    columns: RefCell<Vec<MacroColumn>>,
     values: RefCell<Vec<String>>,
 }
 
@@ -32,10 +32,10 @@ impl Macros<'_> {
     /// `build` updated them, and the number of random values that it drew.
     pub(in crate::submit) fn with_columns<T>(
         &self,
-        columns: &[Column],
+        columns: &[MacroColumn],
         values: Vec<String>,
         build: impl FnOnce() -> T,
-    ) -> (T, Vec<Column>, usize) {
+    ) -> (T, Vec<MacroColumn>, usize) {
         let tracking = &self.tracking;
         tracking.columns.replace(columns.to_vec());
         tracking.values.replace(values);
@@ -76,7 +76,7 @@ impl Macros<'_> {
         let value = expand();
         if self.live_used.get() && known.is_none() {
             let reference = reference.to_owned();
-            columns.push(Column { reference, is_text });
+            columns.push(MacroColumn { reference, is_text });
         }
         self.live_used.update(|used| used || used_before);
         tracking.is_on.set(true);

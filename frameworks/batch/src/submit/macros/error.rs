@@ -1,6 +1,6 @@
 //! The errors of macro expansion.
 
-use allotment_classads::ParseError;
+use allotment_classads::AdParseError;
 
 use super::EXPANSION_MAX;
 
@@ -43,5 +43,5 @@ pub(super) enum MacroFunctionError {
     #[error("needs a start index")]
     MissingStart,
     #[error(transparent)]
-    Expression(#[from] ParseError),
+    Expression(#[from] AdParseError),
 }

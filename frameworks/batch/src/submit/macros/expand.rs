@@ -1,13 +1,13 @@
 //! How `$(name)` and `$FUNCTION(...)` expand.
 
-use allotment_classads::{Ad, Expression, Surroundings, Value};
+use allotment_classads::{AdEnvironment, AdExpression, AdValue, ClassAd};
 
-use super::arith::{self, Number};
+use super::arith::{self, ArithNumber};
 use super::error::{MacroExpansionError, MacroFunctionError};
 use super::format::{format_int, format_real, format_text};
-use super::text::{Path, substr, unquote};
+use super::text::{PathParts, substr, unquote};
 use super::{DEPTH_MAX, Macros, is_name, shorten};
-use crate::submit::spec::{NODE, PROC};
+use crate::submit::spec::{NODE_PLACEHOLDER, PROC_PLACEHOLDER};
 
 impl Macros<'_> {
     pub(super) fn expand_at(
@@ -87,8 +87,9 @@ impl Macros<'_> {
             .strip_prefix('[')
             .and_then(|sum| sum.strip_suffix(']'));
         if let Some(sum) = sum.filter(|sum| !sum.contains(char::is_alphabetic))
-            && let Ok(sum) = sum.parse::<Expression>()
-            && let Value::Int(number) = sum.evaluate(&Ad::default(), None, &Surroundings::default())
+            && let Ok(sum) = sum.parse::<AdExpression>()
+            && let AdValue::Int(number) =
+                sum.evaluate(&ClassAd::default(), None, &AdEnvironment::default())
         {
             return number.to_string();
         }
@@ -121,7 +122,7 @@ impl Macros<'_> {
         let key = name.to_ascii_lowercase();
         if let (Some(marks), "process" | "procid") = (self.marks.get(), key.as_str()) {
             self.marks.set(Some(marks + 1));
-            return Ok(Some(PROC.to_owned()));
+            return Ok(Some(PROC_PLACEHOLDER.to_owned()));
         }
         if let Some(value) = self.live.get(&key) {
             self.live_used.set(true);
@@ -152,7 +153,7 @@ impl Macros<'_> {
             "islinux" => Some("1".to_owned()),
             "iswindows" => Some("0".to_owned()),
             "cluster" | "clusterid" => Some(self.cluster.to_string()),
-            "node" if self.is_parallel.get() => Some(NODE.to_owned()),
+            "node" if self.is_parallel.get() => Some(NODE_PLACEHOLDER.to_owned()),
             "dollar" => Some("$".to_owned()),
             "submit_file" => Some(self.submit_file.clone()),
             "submit_time" => Some(self.world.time().to_string()),
@@ -217,7 +218,7 @@ impl Macros<'_> {
             "STRING" => {
                 let text = self.value_or_text(first, depth)?;
                 let text = match arith::constant(&text) {
-                    Some(Value::Text(value)) => value.to_string(),
+                    Some(AdValue::Text(value)) => value.to_string(),
                     _ => unquote(&text).to_owned(),
                 };
                 format_text(&text, format.unwrap_or("%s"))
@@ -226,7 +227,7 @@ impl Macros<'_> {
             "CHOICE" => {
                 let index = self.value_or_text(first, depth)?;
                 let index = arith::evaluate_any(&index)
-                    .and_then(Number::as_i64)
+                    .and_then(ArithNumber::as_i64)
                     .ok_or_else(|| {
                         bad(MacroFunctionError::InvalidIndex {
                             index: shorten(&index),
@@ -255,7 +256,7 @@ impl Macros<'_> {
                 let mut numbers = Vec::new();
                 for part in &parts {
                     let text = self.value_or_text(part, depth)?;
-                    numbers.extend(arith::evaluate(&text).and_then(Number::as_i64));
+                    numbers.extend(arith::evaluate(&text).and_then(ArithNumber::as_i64));
                 }
                 let (low, high, step) = match numbers.as_slice() {
                     [low, high] => (*low, *high, 1),
@@ -282,7 +283,7 @@ impl Macros<'_> {
                         return Ok(None);
                     };
                     let text = self.value_or_text(part, depth)?;
-                    let number = arith::evaluate(&text).and_then(Number::as_i64);
+                    let number = arith::evaluate(&text).and_then(ArithNumber::as_i64);
                     number
                         .map(Some)
                         .ok_or_else(|| bad(MacroFunctionError::InvalidSubstring))
@@ -292,11 +293,11 @@ impl Macros<'_> {
             }
             "BASENAME" | "DIRNAME" => {
                 let text = self.value_or_text(first, depth)?;
-                let path = Path::of(&text);
+                let path = PathParts::of(&text);
                 if name == "BASENAME" {
                     format!("{}{}", path.name, path.extension)
                 } else {
-                    path.folder.to_owned()
+                    path.directory.to_owned()
                 }
             }
             _ if name.starts_with('F')
@@ -310,11 +311,11 @@ impl Macros<'_> {
             }
             "EVAL" => {
                 let text = self.value_or_text(inside, depth)?;
-                let expression = text.parse::<Expression>();
+                let expression = text.parse::<AdExpression>();
                 let expression =
                     expression.map_err(|error| bad(MacroFunctionError::Expression(error)))?;
-                match expression.evaluate(&Ad::default(), None, &Surroundings::default()) {
-                    Value::Text(text) => text.to_string(),
+                match expression.evaluate(&ClassAd::default(), None, &AdEnvironment::default()) {
+                    AdValue::Text(text) => text.to_string(),
                     value => value.to_string(),
                 }
             }
@@ -348,27 +349,27 @@ impl Macros<'_> {
         if letters.contains('f') && !text.starts_with('/') && !text.is_empty() {
             text = self
                 .world
-                .folder()
+                .working_dir()
                 .join(&text)
                 .to_string_lossy()
                 .into_owned();
         }
-        let path = Path::of(&text);
+        let path = PathParts::of(&text);
         let mut out = String::new();
         let any = letters.contains(['p', 'd', 'n', 'x']);
         if !any {
             out.push_str(&text);
         } else {
-            let has_folder = letters.contains(['p', 'd']);
+            let has_directory = letters.contains(['p', 'd']);
             match letters.matches('d').count() {
-                0 if has_folder => out.push_str(path.folder),
+                0 if has_directory => out.push_str(path.directory),
                 0 => {}
                 n => {
-                    let slash = path.folder.rmatch_indices('/').nth(n);
-                    out.push_str(&path.folder[slash.map_or(0, |(at, _)| at + 1)..]);
+                    let slash = path.directory.rmatch_indices('/').nth(n);
+                    out.push_str(&path.directory[slash.map_or(0, |(at, _)| at + 1)..]);
                 }
             }
-            let has_name = letters.contains('n') || (has_folder && letters.contains('x'));
+            let has_name = letters.contains('n') || (has_directory && letters.contains('x'));
             if has_name {
                 out.push_str(path.name);
             }

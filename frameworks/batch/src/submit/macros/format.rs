@@ -1,9 +1,9 @@
 //! C `printf` formatting, for `$INT`, `$REAL` and `$STRING`.
 
-use super::arith::Number;
+use super::arith::ArithNumber;
 
 /// The parts of `%[flags][width][.precision]letter`.
-struct Format<'a> {
+struct PrintfSpec<'a> {
     before: &'a str,
     minus: bool,
     zero: bool,
@@ -16,7 +16,7 @@ struct Format<'a> {
     after: &'a str,
 }
 
-impl<'a> Format<'a> {
+impl<'a> PrintfSpec<'a> {
     fn parse(text: &'a str) -> Option<Self> {
         const WIDTH_MAX: usize = 200;
         let (before, rest) = text.split_once('%')?;
@@ -84,7 +84,7 @@ impl<'a> Format<'a> {
 }
 
 pub(super) fn format_int(number: i64, format: &str) -> Option<String> {
-    let format = Format::parse(format)?;
+    let format = PrintfSpec::parse(format)?;
     let size = number.unsigned_abs();
     let (negative, mut digits) = match format.letter {
         'd' | 'i' => (number < 0, size.to_string()),
@@ -107,8 +107,11 @@ pub(super) fn format_int(number: i64, format: &str) -> Option<String> {
     Some(format.pad(negative, &digits))
 }
 
-pub(super) fn format_real(number: Number, format: Option<&str>) -> Option<String> {
-    let (value, format) = (number.as_f64(), Format::parse(format.unwrap_or("%.16G"))?);
+pub(super) fn format_real(number: ArithNumber, format: Option<&str>) -> Option<String> {
+    let (value, format) = (
+        number.as_f64(),
+        PrintfSpec::parse(format.unwrap_or("%.16G"))?,
+    );
     let (size, precision) = (value.abs(), format.precision.unwrap_or(6));
     let mut digits = match format.letter.to_ascii_lowercase() {
         'f' => format!("{size:.precision$}"),
@@ -126,7 +129,7 @@ pub(super) fn format_real(number: Number, format: Option<&str>) -> Option<String
 }
 
 pub(super) fn format_text(text: &str, format: &str) -> Option<String> {
-    let format = Format::parse(format).filter(|format| format.letter == 's')?;
+    let format = PrintfSpec::parse(format).filter(|format| format.letter == 's')?;
     let shown: String = text
         .chars()
         .take(format.precision.unwrap_or(usize::MAX))

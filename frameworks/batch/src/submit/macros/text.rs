@@ -1,23 +1,23 @@
 //! String and path helpers for `$SUBSTR`, `$BASENAME` and `$F`.
 
 /// The components of a path.
-pub(super) struct Path<'a> {
+pub(super) struct PathParts<'a> {
     /// The directory with its trailing slash, or empty.
-    pub(super) folder: &'a str,
+    pub(super) directory: &'a str,
     pub(super) name: &'a str,
     /// With its dot, or empty.
     pub(super) extension: &'a str,
 }
 
-impl<'a> Path<'a> {
+impl<'a> PathParts<'a> {
     pub(super) fn of(text: &'a str) -> Self {
         let text = unquote(text);
         let cut = text.rfind('/').map_or(0, |at| at + 1);
-        let (folder, file) = text.split_at(cut);
+        let (directory, file) = text.split_at(cut);
         let dot = file.rfind('.').unwrap_or(file.len());
         let (name, extension) = file.split_at(dot);
         Self {
-            folder,
+            directory,
             name,
             extension,
         }

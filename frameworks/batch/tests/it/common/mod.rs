@@ -2,9 +2,10 @@
 
 use allotment_batch::core::job::JobKey;
 use allotment_batch::core::{
-    Action, Answer, Core, Durable, Effect, Effects, Ended, Input, Record, Settings, Transfer,
+    FinishedJob, JobAction, OutputTransfer, QueueCore, QueueEffect, QueueEffects, QueueInput,
+    QueueRecord, QueueReply, QueueSettings, StoredQueue,
 };
-use allotment_batch::store::Store;
+use allotment_batch::store::QueueStore;
 use allotment_framework_sdk::api::{Reason, Source, TaskState};
 use allotment_framework_sdk::{Call, Offer, Task, Update};
 use allotment_proto::allot::{
@@ -14,20 +15,20 @@ use allotment_proto::allot::{
 use allotment_types::{AgentId, FrameworkId, OfferId, Role, TaskId, Timestamp};
 use bytes::Bytes;
 
-pub(crate) fn settings() -> Settings {
-    Settings {
+pub(crate) fn settings() -> QueueSettings {
+    QueueSettings {
         hostname: "here".to_owned(),
         default_memory_mib: 128,
         queue_max: 10_000,
         zone: jiff::tz::TimeZone::UTC,
         seed: 7,
-        kept: "/kept".to_owned(),
+        spool_dir: "/kept".to_owned(),
         maps: allotment_classads::UserMaps::default(),
         role: Role::star(),
         container_user: Some("1000:1000".to_owned()),
         limits: [("db".to_owned(), 2000)].into(),
         unreachable_grace: std::time::Duration::from_secs(60),
-        sharing: allotment_batch::core::sharing::Sharing::default(),
+        sharing: allotment_batch::core::sharing::FileSharing::default(),
     }
 }
 
@@ -126,42 +127,42 @@ pub(crate) fn files(names: &[(&str, u64)]) -> SandboxSummary {
 }
 
 /// The queue under test.
-pub(crate) struct Queue {
-    pub(crate) core: Core,
+pub(crate) struct TestQueue {
+    pub(crate) core: QueueCore,
     pub(crate) now: Timestamp,
-    pub(crate) effects: Effects,
+    pub(crate) effects: QueueEffects,
     offers: u32,
 }
 
-impl Queue {
+impl TestQueue {
     pub(crate) fn new() -> Self {
-        let mut queue = Self::with(settings(), Durable::default());
-        queue.effects = Effects::none();
+        let mut queue = Self::with(settings(), StoredQueue::default());
+        queue.effects = QueueEffects::none();
         queue
     }
 
     /// A queue that recovers from `durable`, with the effects of its subscription.
-    pub(crate) fn with(settings: Settings, durable: Durable) -> Self {
+    pub(crate) fn with(settings: QueueSettings, durable: StoredQueue) -> Self {
         let now = Timestamp::from_secs(1_000_000_000);
         let mut queue = Self {
-            core: Core::recover(settings, durable, now),
+            core: QueueCore::recover(settings, durable, now),
             now,
-            effects: Effects::none(),
+            effects: QueueEffects::none(),
             offers: 0,
         };
-        queue.step(Input::Subscribed(framework()));
+        queue.step(QueueInput::Subscribed(framework()));
         queue
     }
 
-    /// Stores all records so far in `folder`, and restarts the queue from it.
-    pub(crate) fn restart(&mut self, folder: &std::path::Path, settings: Settings) {
-        let (mut store, _) = Store::open(folder, 100).unwrap();
+    /// Stores all records so far in `directory`, and restarts the queue from it.
+    pub(crate) fn restart(&mut self, directory: &std::path::Path, settings: QueueSettings) {
+        let (mut store, _) = QueueStore::open(directory, 100).unwrap();
         let mut records = std::mem::take(&mut self.effects.persist);
-        records.retain(|record| !matches!(record, Record::Log { .. }));
-        records.push(Record::Framework(Some(framework())));
+        records.retain(|record| !matches!(record, QueueRecord::Log { .. }));
+        records.push(QueueRecord::Framework(Some(framework())));
         store.commit(records).unwrap();
         drop(store);
-        *self = Self::with(settings, Store::open(folder, 100).unwrap().1);
+        *self = Self::with(settings, QueueStore::open(directory, 100).unwrap().1);
     }
 
     /// The numbers of the events that were logged so far. The records are not consumed.
@@ -171,7 +172,7 @@ impl Queue {
             .persist
             .iter()
             .filter_map(|record| match record {
-                Record::Log { text, .. } => Some(text),
+                QueueRecord::Log { text, .. } => Some(text),
                 _ => None,
             });
         let events = texts.flat_map(|text| text.split_terminator("...\n"));
@@ -181,7 +182,7 @@ impl Queue {
             .join(" ")
     }
 
-    pub(crate) fn step(&mut self, input: Input) -> &mut Self {
+    pub(crate) fn step(&mut self, input: QueueInput) -> &mut Self {
         self.now = self.now + std::time::Duration::from_secs(1);
         let effects = self.core.step(self.now, input);
         self.effects.append(effects);
@@ -189,7 +190,7 @@ impl Queue {
     }
 
     pub(crate) fn submit(&mut self, template: JobSpec, count: u32) -> &mut Self {
-        self.step(Input::Submit {
+        self.step(QueueInput::Submit {
             ticket: 0,
             request: cluster(template, count),
         })
@@ -198,16 +199,20 @@ impl Queue {
     /// Makes an offer and returns the tasks that are launched on it.
     pub(crate) fn offer(&mut self, resources: &str) -> Vec<Task> {
         self.offers += 1;
-        self.step(Input::Offers(vec![offer(self.offers, "A1", resources)]));
+        self.step(QueueInput::Offers(vec![offer(
+            self.offers,
+            "A1",
+            resources,
+        )]));
         self.launched()
     }
 
     pub(crate) fn update(&mut self, update: Update) -> &mut Self {
-        self.step(Input::Update(update))
+        self.step(QueueInput::Update(update))
     }
 
-    pub(crate) fn act(&mut self, action: Action, clusters: &[u32]) -> &mut Self {
-        self.step(Input::Act {
+    pub(crate) fn act(&mut self, action: JobAction, clusters: &[u32]) -> &mut Self {
+        self.step(QueueInput::Act {
             ticket: 1,
             action,
             selection: JobSelection {
@@ -222,7 +227,7 @@ impl Queue {
     pub(crate) fn calls(&mut self) -> Vec<Call> {
         let mut calls = Vec::new();
         self.effects.then.retain(|effect| match effect {
-            Effect::Call(call) | Effect::CallWith(call, _) => {
+            QueueEffect::Call(call) | QueueEffect::CallWith(call, _) => {
                 calls.push(call.clone());
                 false
             }
@@ -240,10 +245,10 @@ impl Queue {
         accepted.flatten().collect()
     }
 
-    pub(crate) fn transfers(&mut self) -> Vec<Transfer> {
+    pub(crate) fn transfers(&mut self) -> Vec<OutputTransfer> {
         let mut found = Vec::new();
         self.effects.then.retain(|effect| match effect {
-            Effect::Transfer(transfer) => {
+            QueueEffect::Transfer(transfer) => {
                 found.push((**transfer).clone());
                 false
             }
@@ -252,10 +257,10 @@ impl Queue {
         found
     }
 
-    pub(crate) fn ended(&mut self) -> Vec<Ended> {
+    pub(crate) fn ended(&mut self) -> Vec<FinishedJob> {
         let mut found = Vec::new();
         self.effects.then.retain(|effect| match effect {
-            Effect::Ended(ended) => {
+            QueueEffect::Ended(ended) => {
                 found.push(*ended);
                 false
             }
@@ -264,10 +269,10 @@ impl Queue {
         found
     }
 
-    pub(crate) fn answers(&mut self) -> Vec<Answer> {
+    pub(crate) fn answers(&mut self) -> Vec<QueueReply> {
         let mut found = Vec::new();
         self.effects.then.retain(|effect| match effect {
-            Effect::Reply(_, answer) => {
+            QueueEffect::Reply(_, answer) => {
                 found.push(answer.clone());
                 false
             }
@@ -280,7 +285,7 @@ impl Queue {
     pub(crate) fn logged(&mut self) -> String {
         let mut text = String::new();
         for record in std::mem::take(&mut self.effects.persist) {
-            if let Record::Log { text: more, .. } = record {
+            if let QueueRecord::Log { text: more, .. } = record {
                 text.push_str(&more);
             }
         }

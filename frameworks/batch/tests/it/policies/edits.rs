@@ -2,20 +2,20 @@
 
 use std::time::Duration;
 
-use allotment_batch::core::usage::Sample;
-use allotment_batch::core::{Action, Answer, Input};
+use allotment_batch::core::usage::RunUsageSample;
+use allotment_batch::core::{JobAction, QueueInput, QueueReply};
 use allotment_proto::allot::{JobSelection, JobSpec, JobVariable, JobVariables};
 
 use super::submitted;
-use crate::common::{Queue, exited, key, settings};
+use crate::common::{TestQueue, exited, key, settings};
 
 /// Sets attributes of cluster 1.
-pub(super) fn edit(queue: &mut Queue, attributes: &[(&str, &str)]) -> Answer {
+pub(super) fn edit(queue: &mut TestQueue, attributes: &[(&str, &str)]) -> QueueReply {
     let items = attributes.iter().map(|(name, value)| JobVariable {
         name: (*name).to_owned(),
         value: (*value).to_owned(),
     });
-    queue.step(Input::Edit {
+    queue.step(QueueInput::Edit {
         ticket: 0,
         selection: JobSelection {
             clusters: vec![1],
@@ -33,7 +33,7 @@ pub(super) fn edit(queue: &mut Queue, attributes: &[(&str, &str)]) -> Answer {
 
 #[test]
 fn the_next_run_gets_the_new_arguments_variables_and_files() {
-    let mut queue = Queue::new();
+    let mut queue = TestQueue::new();
     submitted(
         &mut queue,
         "arguments = old\nerror = e\nenvironment = B=1\nqueue",
@@ -52,7 +52,7 @@ fn the_next_run_gets_the_new_arguments_variables_and_files() {
     let task = queue.offer("cpus:1; mem:128").remove(0);
     assert_eq!((&*task.env["A"], task.env.get("B")), ("x y", None));
     queue.update(exited(&task.id, 3));
-    queue.step(Input::Transferred {
+    queue.step(QueueInput::Transferred {
         task: task.id,
         outcome: Ok(()),
     });
@@ -61,17 +61,17 @@ fn the_next_run_gets_the_new_arguments_variables_and_files() {
 
 #[test]
 fn an_edited_periodic_policy_applies_after_a_restart() {
-    let (mut queue, folder) = (Queue::new(), tempfile::tempdir().unwrap());
+    let (mut queue, directory) = (TestQueue::new(), tempfile::tempdir().unwrap());
     submitted(&mut queue, "hold = true\nqueue");
     edit(&mut queue, &[("PeriodicRemove", "JobStatus == 5")]);
-    queue.restart(folder.path(), settings());
-    queue.step(Input::Tick);
+    queue.restart(directory.path(), settings());
+    queue.step(QueueInput::Tick);
     assert_eq!(queue.state(1, 0), "gone");
 }
 
 #[test]
-fn what_would_have_no_effect_is_rejected() {
-    let mut queue = Queue::new();
+fn edits_without_effect_are_rejected() {
+    let mut queue = TestQueue::new();
     submitted(&mut queue, "queue");
     for (name, value, part) in [
         ("Owner", "\"root\"", "cannot be changed"),
@@ -86,7 +86,7 @@ fn what_would_have_no_effect_is_rejected() {
             "not a path inside the sandbox",
         ),
     ] {
-        let Answer::Refused(refusal) = edit(&mut queue, &[(name, value)]) else {
+        let QueueReply::Refused(refusal) = edit(&mut queue, &[(name, value)]) else {
             panic!("{name} was accepted");
         };
         assert!(refusal.to_string().contains(part), "{refusal}");
@@ -95,7 +95,7 @@ fn what_would_have_no_effect_is_rejected() {
 
 #[test]
 fn measured_memory_decides_policies_and_the_next_request() {
-    let mut queue = Queue::new();
+    let mut queue = TestQueue::new();
     let lines = "periodic_hold = MemoryUsage > 100\nlog = l\n\
                  request_memory = ifThenElse(MemoryUsage =?= undefined, 400, 3 * MemoryUsage)\nqueue";
     submitted(&mut queue, lines);
@@ -109,14 +109,14 @@ fn measured_memory_decides_policies_and_the_next_request() {
         1
     );
     for (mib, state) in [(50, "running"), (40, "running"), (200, "held")] {
-        queue.step(Input::Measured(vec![Sample {
+        queue.step(QueueInput::Measured(vec![RunUsageSample {
             task: task.clone(),
             cpu: Duration::ZERO,
             memory_bytes: mib << 20,
         }]));
         assert_eq!(queue.state(1, 0), state);
     }
-    queue.act(Action::Release, &[1]);
+    queue.act(JobAction::Release, &[1]);
     assert_eq!(queue.core.show(key(1, 0)).unwrap().memory_mib, 600);
     assert_eq!(queue.events(), "000 006 006 012 013");
 }

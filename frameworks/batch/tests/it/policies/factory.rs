@@ -1,22 +1,22 @@
 //! Late materialization.
 
-use allotment_batch::core::{Action, Effect, Input, Settings};
+use allotment_batch::core::{JobAction, QueueEffect, QueueInput, QueueSettings};
 use allotment_proto::allot::JobSelection;
 
 use super::edits::edit;
 use super::submitted;
-use crate::common::{Queue, exited, key, settings};
+use crate::common::{TestQueue, exited, key, settings};
 
 const ROOM: &str = "cpus:100; mem:100000";
 
-fn procs(queue: &Queue) -> Vec<u32> {
+fn procs(queue: &TestQueue) -> Vec<u32> {
     queue.core.jobs_of(1).map(|key| key.proc).collect()
 }
 
-fn remove(queue: &mut Queue, proc: u32) {
-    queue.step(Input::Act {
+fn remove(queue: &mut TestQueue, proc: u32) {
+    queue.step(QueueInput::Act {
         ticket: 0,
-        action: Action::Remove,
+        action: JobAction::Remove,
         selection: JobSelection {
             jobs: vec![key(1, proc).into()],
             ..JobSelection::default()
@@ -27,7 +27,7 @@ fn remove(queue: &mut Queue, proc: u32) {
 
 #[test]
 fn held_jobs_keep_their_places() {
-    let mut queue = Queue::new();
+    let mut queue = TestQueue::new();
     submitted(
         &mut queue,
         "max_materialize = 2\non_exit_hold = true\nlog = l\nqueue 12",
@@ -40,9 +40,9 @@ fn held_jobs_keep_their_places() {
     assert!(reason.contains("max_materialize allows 2"), "{reason}");
     remove(&mut queue, 0);
     assert_eq!(procs(&queue), [1, 2]);
-    queue.act(Action::Remove, &[1]);
+    queue.act(JobAction::Remove, &[1]);
     assert!(queue.core.is_empty());
-    assert!(queue.effects.then.contains(&Effect::Dropped(1, 3..12)));
+    assert!(queue.effects.then.contains(&QueueEffect::Dropped(1, 3..12)));
     assert_eq!(
         queue.events(),
         "035 000 000 001 012 001 012 009 000 009 009 036"
@@ -52,7 +52,7 @@ fn held_jobs_keep_their_places() {
 
 #[test]
 fn max_idle_ignores_jobs_that_run() {
-    let mut queue = Queue::new();
+    let mut queue = TestQueue::new();
     submitted(&mut queue, "max_idle = 2\nqueue 5");
     let launched = [(); 4].map(|()| queue.offer(ROOM).len());
     assert_eq!(launched, [2, 2, 1, 0]);
@@ -60,19 +60,19 @@ fn max_idle_ignores_jobs_that_run() {
 
 #[test]
 fn a_factory_survives_a_restart_with_its_hold_and_its_edits() {
-    let (mut queue, folder) = (Queue::new(), tempfile::tempdir().unwrap());
+    let (mut queue, directory) = (TestQueue::new(), tempfile::tempdir().unwrap());
     submitted(&mut queue, "max_materialize = 1\nqueue 4");
     edit(&mut queue, &[("Args", "\"new\"")]);
-    queue.act(Action::Hold, &[1]);
+    queue.act(JobAction::Hold, &[1]);
     remove(&mut queue, 0);
-    queue.restart(folder.path(), settings());
+    queue.restart(directory.path(), settings());
     assert_eq!(
         (procs(&queue), queue.core.unmaterialized(1)),
         (vec![], 1..4)
     );
-    queue.act(Action::Release, &[1]);
+    queue.act(JobAction::Release, &[1]);
     edit(&mut queue, &[("JobMaterializeLimit", "2")]);
-    queue.restart(folder.path(), settings());
+    queue.restart(directory.path(), settings());
     assert_eq!(procs(&queue), [1, 2]);
     assert_eq!(queue.core.show(key(1, 2)).unwrap().arguments, ["new"]);
     for expected in [2, 1] {
@@ -82,17 +82,17 @@ fn a_factory_survives_a_restart_with_its_hold_and_its_edits() {
             queue.update(exited(&task.id, 0));
         }
     }
-    queue.restart(folder.path(), settings());
+    queue.restart(directory.path(), settings());
     assert!(queue.core.is_empty());
 }
 
 #[test]
 fn a_factory_waits_for_room_in_the_queue() {
-    let small = Settings {
+    let small = QueueSettings {
         queue_max: 3,
         ..settings()
     };
-    let mut queue = Queue::with(small, Default::default());
+    let mut queue = TestQueue::with(small, Default::default());
     submitted(&mut queue, "max_materialize = 5\nqueue 100");
     assert_eq!(procs(&queue), [0, 1, 2]);
     remove(&mut queue, 1);

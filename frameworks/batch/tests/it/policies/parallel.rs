@@ -1,23 +1,23 @@
 //! Parallel jobs: all nodes or none.
 
-use allotment_batch::core::{Action, Core, Input};
-use allotment_batch::store::Store;
+use allotment_batch::core::{JobAction, QueueCore, QueueInput};
+use allotment_batch::store::QueueStore;
 use allotment_framework_sdk::api::Reason;
 use allotment_framework_sdk::{Call, Task};
 
 use super::submitted;
-use crate::common::{Queue, exited, framework, lost, offer, settings};
+use crate::common::{TestQueue, exited, framework, lost, offer, settings};
 
 const THREE: &str = "universe = parallel\nmachine_count = 3\n";
 
-fn offered(queue: &mut Queue, n: u32, cores: u32) -> &mut Queue {
+fn offered(queue: &mut TestQueue, n: u32, cores: u32) -> &mut TestQueue {
     let mut offer = offer(n, &format!("A{n}"), &format!("cpus:{cores};mem:1000"));
     offer.hostname = format!("h{n}");
-    queue.step(Input::Offers(vec![offer]))
+    queue.step(QueueInput::Offers(vec![offer]))
 }
 
-fn started(more: &str) -> (Queue, Vec<Task>) {
-    let mut queue = Queue::new();
+fn started(more: &str) -> (TestQueue, Vec<Task>) {
+    let mut queue = TestQueue::new();
     submitted(&mut queue, &format!("{THREE}{more}\nqueue"));
     assert!(offered(&mut queue, 1, 2).launched().is_empty());
     let mut tasks = offered(&mut queue, 2, 2).launched();
@@ -25,7 +25,7 @@ fn started(more: &str) -> (Queue, Vec<Task>) {
     (queue, tasks)
 }
 
-fn declines(queue: &mut Queue) -> bool {
+fn declines(queue: &mut TestQueue) -> bool {
     queue
         .calls()
         .iter()
@@ -33,7 +33,7 @@ fn declines(queue: &mut Queue) -> bool {
 }
 
 #[test]
-fn a_lost_node_takes_the_others_with_it() {
+fn a_lost_node_stops_the_other_nodes() {
     let (mut queue, tasks) = started("");
     assert_eq!(tasks[2].env["_CONDOR_PARALLEL_HOSTS"], "h1,h2,h1");
     let calls = queue
@@ -50,22 +50,22 @@ fn a_lost_node_takes_the_others_with_it() {
 }
 
 #[test]
-fn nodes_are_taken_up_after_a_restart_and_all_are_waited_for() {
+fn nodes_are_recovered_after_a_restart_and_all_are_awaited() {
     let (mut queue, tasks) = started("+ParallelShutdownPolicy = \"WAIT_FOR_ALL\"");
     queue.update(exited(&tasks[1].id, 0));
-    let folder = tempfile::tempdir().unwrap();
-    let open = || Store::open(folder.path(), 10).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let open = || QueueStore::open(directory.path(), 10).unwrap();
     open()
         .0
         .commit(std::mem::take(&mut queue.effects.persist))
         .unwrap();
-    queue.core = Core::recover(settings(), open().1, queue.now);
+    queue.core = QueueCore::recover(settings(), open().1, queue.now);
     assert_eq!(queue.core.running(), 2);
     queue
-        .step(Input::Subscribed(framework()))
+        .step(QueueInput::Subscribed(framework()))
         .update(exited(&tasks[0].id, 7));
     for _ in 0..10 {
-        queue.step(Input::Tick);
+        queue.step(QueueInput::Tick);
     }
     assert!(
         !queue
@@ -81,11 +81,11 @@ fn nodes_are_taken_up_after_a_restart_and_all_are_waited_for() {
 }
 
 #[test]
-fn offers_are_held_only_while_that_can_lead_somewhere() {
+fn offers_are_held_only_while_the_job_could_fit() {
     let (mut queue, _) = started("");
     submitted(&mut queue, &format!("{THREE}queue"));
     submitted(&mut queue, "queue");
-    let calls = offered(&mut queue, 2, 1).step(Input::Tick).calls();
+    let calls = offered(&mut queue, 2, 1).step(QueueInput::Tick).calls();
     assert!(
         !calls
             .iter()
@@ -94,8 +94,8 @@ fn offers_are_held_only_while_that_can_lead_somewhere() {
     );
     assert_eq!(
         queue
-            .act(Action::Remove, &[2])
-            .step(Input::Tick)
+            .act(JobAction::Remove, &[2])
+            .step(QueueInput::Tick)
             .launched()
             .len(),
         1
@@ -103,5 +103,5 @@ fn offers_are_held_only_while_that_can_lead_somewhere() {
     queue.answers();
     submitted(&mut queue, "universe = parallel\nmachine_count = 9\nqueue");
     assert!(!declines(offered(&mut queue, 3, 1)));
-    assert!(declines(queue.step(Input::Tick)));
+    assert!(declines(queue.step(QueueInput::Tick)));
 }

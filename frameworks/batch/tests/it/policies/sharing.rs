@@ -1,20 +1,20 @@
 //! Initial directory or sandbox, and what an eviction means for each.
 
-use allotment_batch::core::sharing::Sharing;
-use allotment_batch::core::{Action, Input, Settings};
+use allotment_batch::core::sharing::FileSharing;
+use allotment_batch::core::{JobAction, QueueInput, QueueSettings};
 use allotment_framework_sdk::api::TaskState;
 use allotment_framework_sdk::{Call, Update};
 use allotment_types::{Attribute, AttributeValue, TaskId};
 
 use super::submitted;
-use crate::common::{Queue, exited, files, key, offer, settings, update};
+use crate::common::{TestQueue, exited, files, key, offer, settings, update};
 
 const ROOM: &str = "cpus:1; mem:128";
 
-fn sharing(domain: Option<&str>, runs_as_queue: bool) -> Settings {
+fn sharing(domain: Option<&str>, runs_as_queue: bool) -> QueueSettings {
     let domain = domain.map(str::to_owned);
-    Settings {
-        sharing: Sharing {
+    QueueSettings {
+        sharing: FileSharing {
             domain,
             runs_as_queue,
         },
@@ -22,15 +22,15 @@ fn sharing(domain: Option<&str>, runs_as_queue: bool) -> Settings {
     }
 }
 
-fn started(lines: &str) -> (Queue, TaskId) {
-    let mut queue = Queue::with(sharing(None, true), Default::default());
+fn started(lines: &str) -> (TestQueue, TaskId) {
+    let mut queue = TestQueue::with(sharing(None, true), Default::default());
     submitted(&mut queue, &format!("log = l\noutput = o\n{lines}\nqueue"));
     let task = queue.offer(ROOM).remove(0).id;
     queue.update(update(&task, TaskState::TaskRunning));
     (queue, task)
 }
 
-fn is_killed(queue: &mut Queue) -> bool {
+fn is_killed(queue: &mut TestQueue) -> bool {
     let calls = queue.calls();
     calls.iter().any(|call| matches!(call, Call::Kill { .. }))
 }
@@ -58,7 +58,7 @@ fn a_job_starts_in_its_initial_directory_where_files_are_shared() {
         (Some("site"), "here", Some("other"), true, "", false),
         (Some("site"), "here", None, true, LIST, false),
     ] {
-        let mut queue = Queue::with(sharing(own, runs_as_queue), Default::default());
+        let mut queue = TestQueue::with(sharing(own, runs_as_queue), Default::default());
         submitted(&mut queue, &format!("output = o\n{lines}\nqueue"));
         let mut offer = offer(1, "A1", ROOM);
         offer.hostname = host.to_owned();
@@ -66,7 +66,10 @@ fn a_job_starts_in_its_initial_directory_where_files_are_shared() {
             name: "FileSystemDomain".into(),
             value: AttributeValue::Text(name.to_owned()),
         }));
-        let task = queue.step(Input::Offers(vec![offer])).launched().remove(0);
+        let task = queue
+            .step(QueueInput::Offers(vec![offer]))
+            .launched()
+            .remove(0);
         let case = format!("{own:?} {host} {other:?} {runs_as_queue} {lines}");
         assert_eq!(task.env["_CONDOR_JOB_IWD"] == "/tmp", expected, "{case}");
         queue.update(exited(&task.id, 0));
@@ -76,15 +79,15 @@ fn a_job_starts_in_its_initial_directory_where_files_are_shared() {
 
 #[test]
 fn a_job_of_an_earlier_client_keeps_its_sandbox() {
-    let mut queue = Queue::with(sharing(None, true), Default::default());
+    let mut queue = TestQueue::with(sharing(None, true), Default::default());
     let task = queue.submit(crate::common::spec(), 1).offer(ROOM).remove(0);
     assert_eq!(task.env["_CONDOR_JOB_IWD"], "${MESOS_SANDBOX}");
 }
 
 #[test]
 fn a_restarted_queue_does_not_overwrite_what_a_run_wrote_itself() {
-    let ((mut queue, task), folder) = (started(""), tempfile::tempdir().unwrap());
-    queue.restart(folder.path(), settings());
+    let ((mut queue, task), directory) = (started(""), tempfile::tempdir().unwrap());
+    queue.restart(directory.path(), settings());
     queue.update(exited(&task, 0));
     assert_eq!((queue.transfers().len(), queue.ended().len()), (0, 1));
 }
@@ -104,10 +107,10 @@ fn a_run_that_cannot_open_its_files_is_held() {
 #[test]
 fn a_job_in_place_does_not_run_twice_at_once() {
     let (mut queue, task) = started("");
-    queue.act(Action::Hold, &[1]);
+    queue.act(JobAction::Hold, &[1]);
     assert!(is_killed(&mut queue));
     assert_eq!(queue.state(1, 0), "held");
-    queue.act(Action::Release, &[1]);
+    queue.act(JobAction::Release, &[1]);
     assert!(queue.offer(ROOM).is_empty());
     queue.update(update(&task, TaskState::TaskKilled));
     assert_eq!(queue.offer(ROOM).len(), 1);
@@ -116,11 +119,13 @@ fn a_job_in_place_does_not_run_twice_at_once() {
 
 #[test]
 fn the_files_of_an_evicted_run_reach_the_next_one() {
-    for action in [Some(Action::Vacate), Some(Action::Hold), None] {
+    for action in [Some(JobAction::Vacate), Some(JobAction::Hold), None] {
         let (mut queue, task) = started("when_to_transfer_output = ON_EXIT_OR_EVICT");
         if let Some(action) = action {
-            let folder = tempfile::tempdir().unwrap();
-            queue.act(action, &[1]).restart(folder.path(), settings());
+            let directory = tempfile::tempdir().unwrap();
+            queue
+                .act(action, &[1])
+                .restart(directory.path(), settings());
             assert!(is_killed(&mut queue), "the kill may have been lost");
         }
         queue.update(Update {
@@ -134,9 +139,9 @@ fn the_files_of_an_evicted_run_reach_the_next_one() {
         );
         assert!(transfer.files.is_empty() && queue.offer(ROOM).is_empty());
         let outcome = Ok(());
-        queue.step(Input::Transferred { task, outcome });
-        assert_eq!(queue.state(1, 0) == "held", action == Some(Action::Hold));
-        let next = queue.act(Action::Release, &[1]).offer(ROOM).remove(0);
+        queue.step(QueueInput::Transferred { task, outcome });
+        assert_eq!(queue.state(1, 0) == "held", action == Some(JobAction::Hold));
+        let next = queue.act(JobAction::Release, &[1]).offer(ROOM).remove(0);
         let mut inputs = next.uris.iter();
         assert!(
             inputs.any(|uri| uri.value.ends_with("/1.0/1/files/")),

@@ -9,25 +9,25 @@ use base64::prelude::BASE64_STANDARD;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 
-use super::{Error, unsupported};
+use super::{LambdaApiError, unsupported};
 use crate::archive::hash;
 use crate::definition::{Code, Definition, FunctionView, arn};
 use crate::edge::Functions;
 
 /// A JSON object whose fields are taken one by one. [`Self::finish`] rejects the rest by name.
 #[derive(Debug)]
-pub(super) struct Fields(Map<String, Value>);
+pub(super) struct LambdaRequestFields(Map<String, Value>);
 
-impl<S: Sync> FromRequest<S> for Fields {
-    type Rejection = Error;
+impl<S: Sync> FromRequest<S> for LambdaRequestFields {
+    type Rejection = LambdaApiError;
 
-    async fn from_request(request: Request, _: &S) -> Result<Self, Error> {
+    async fn from_request(request: Request, _: &S) -> Result<Self, LambdaApiError> {
         let (head, body) = request.into_parts();
         let body = read_body(&head.headers, body, Functions::BODY_LEN_MAX).await?;
         let parsed = serde_json::from_slice(if body.is_empty() { b"{}" } else { &body });
-        parsed
-            .map(Self)
-            .map_err(|error| Error::content(format!("the body is not a JSON object: {error}")))
+        parsed.map(Self).map_err(|error| {
+            LambdaApiError::content(format!("the body is not a JSON object: {error}"))
+        })
     }
 }
 
@@ -61,7 +61,7 @@ fn is_default(name: &str, value: &Value) -> bool {
         }
 }
 
-impl Fields {
+impl LambdaRequestFields {
     pub(super) fn take<T: DeserializeOwned>(&mut self, name: &str) -> Result<Option<T>, Failure> {
         let value = self.0.remove(name).unwrap_or_default();
         serde_json::from_value(value)

@@ -12,19 +12,22 @@ use base64::prelude::BASE64_STANDARD;
 use http::StatusCode;
 use serde_json::{Value, json};
 
-use super::fields::{self, Fields};
-use super::{Error, Named, plain_name};
+use super::fields::{self, LambdaRequestFields};
+use super::{LambdaApiError, LambdaFunctionName, plain_name};
 use crate::archive::ARCHIVE_LEN_MAX;
-use crate::core::{Action, Stored};
+use crate::core::{FunctionAction, StoredFunction};
 use crate::definition::{Code, Definition};
-use crate::edge::access::{Visit, exists};
+use crate::edge::access::{FunctionsApiCall, exists};
 
 /// The tag that chooses the role of a new function.
 pub(super) const ROLE_TAG: &str = "allot:role";
 
-pub(super) type Reply = Result<Json<Value>, Error>;
+pub(super) type LambdaReply = Result<Json<Value>, LambdaApiError>;
 
-pub(super) async fn list(visit: Visit, Query(query): Query<BTreeMap<String, String>>) -> Reply {
+pub(super) async fn list(
+    visit: FunctionsApiCall,
+    Query(query): Query<BTreeMap<String, String>>,
+) -> LambdaReply {
     let limit = query
         .get("MaxItems")
         .and_then(|it| it.parse().ok())
@@ -41,11 +44,17 @@ pub(super) async fn list(visit: Visit, Query(query): Query<BTreeMap<String, Stri
     Ok(Json(json!({ "Functions": page, "NextMarker": marker })))
 }
 
-pub(super) async fn configuration(visit: Visit, Named(name): Named) -> Reply {
+pub(super) async fn configuration(
+    visit: FunctionsApiCall,
+    LambdaFunctionName(name): LambdaFunctionName,
+) -> LambdaReply {
     Ok(Json(fields::configuration(&visit.view(&name).await?)))
 }
 
-pub(super) async fn show(visit: Visit, Named(name): Named) -> Reply {
+pub(super) async fn show(
+    visit: FunctionsApiCall,
+    LambdaFunctionName(name): LambdaFunctionName,
+) -> LambdaReply {
     let view = visit.view(&name).await?;
     let code = match (&view.definition.code, visit.find(&name, Right::Run).await) {
         (Code::Image { name, .. }, _) => json!({ "RepositoryType": "ECR", "ImageUri": name }),
@@ -65,7 +74,10 @@ pub(super) async fn show(visit: Visit, Named(name): Named) -> Reply {
 }
 
 /// Sets the code from `ZipFile` or `ImageUri`, and returns the archive to upload.
-fn read_code(fields: &mut Fields, code: &mut Code) -> Result<Option<Vec<u8>>, Failure> {
+fn read_code(
+    fields: &mut LambdaRequestFields,
+    code: &mut Code,
+) -> Result<Option<Vec<u8>>, Failure> {
     match (
         fields.take::<String>("ZipFile")?,
         fields.take::<String>("ImageUri")?,
@@ -97,9 +109,9 @@ fn read_code(fields: &mut Fields, code: &mut Code) -> Result<Option<Vec<u8>>, Fa
 }
 
 pub(super) async fn create(
-    visit: Visit,
-    mut fields: Fields,
-) -> Result<(StatusCode, Json<Value>), Error> {
+    visit: FunctionsApiCall,
+    mut fields: LambdaRequestFields,
+) -> Result<(StatusCode, Json<Value>), LambdaApiError> {
     let name = plain_name(&fields.take::<String>("FunctionName")?.unwrap_or_default())?;
     let mut definition = Definition::default();
     match fields.take::<String>("PackageType")?.as_deref() {
@@ -141,7 +153,11 @@ pub(super) async fn create(
 }
 
 /// The function to change, unless the request is for another revision.
-async fn current(visit: &Visit, name: &str, fields: &mut Fields) -> Result<Arc<Stored>, Failure> {
+async fn current(
+    visit: &FunctionsApiCall,
+    name: &str,
+    fields: &mut LambdaRequestFields,
+) -> Result<Arc<StoredFunction>, Failure> {
     let function = visit.find(name, Right::Run).await?;
     match fields.take::<String>("RevisionId")? {
         Some(given) if given != function.revision.to_string() => Err(Failure::new(
@@ -155,7 +171,11 @@ async fn current(visit: &Visit, name: &str, fields: &mut Fields) -> Result<Arc<S
     }
 }
 
-pub(super) async fn update_code(visit: Visit, Named(name): Named, mut fields: Fields) -> Reply {
+pub(super) async fn update_code(
+    visit: FunctionsApiCall,
+    LambdaFunctionName(name): LambdaFunctionName,
+    mut fields: LambdaRequestFields,
+) -> LambdaReply {
     let function = current(&visit, &name, &mut fields).await?;
     let mut definition = function.definition.clone();
     let archive = read_code(&mut fields, &mut definition.code)?;
@@ -169,10 +189,10 @@ pub(super) async fn update_code(visit: Visit, Named(name): Named, mut fields: Fi
 }
 
 pub(super) async fn update_configuration(
-    visit: Visit,
-    Named(name): Named,
-    mut fields: Fields,
-) -> Reply {
+    visit: FunctionsApiCall,
+    LambdaFunctionName(name): LambdaFunctionName,
+    mut fields: LambdaRequestFields,
+) -> LambdaReply {
     let function = current(&visit, &name, &mut fields).await?;
     let mut definition = function.definition.clone();
     fields.configure(&mut definition)?;
@@ -183,18 +203,18 @@ pub(super) async fn update_configuration(
 }
 
 pub(super) async fn delete(
-    visit: Visit,
-    Named(name): Named,
+    visit: FunctionsApiCall,
+    LambdaFunctionName(name): LambdaFunctionName,
     Path(given): Path<String>,
     Query(query): Query<BTreeMap<String, String>>,
-) -> Result<StatusCode, Error> {
-    // `Named` has rejected all other qualifiers. The message is AWS's.
+) -> Result<StatusCode, LambdaApiError> {
+    // `LambdaFunctionName` has rejected all other qualifiers. The message is AWS's.
     if given.ends_with(":$LATEST") || query.contains_key("Qualifier") {
         return Err(Failure::invalid(
             "$LATEST version cannot be deleted without deleting the function.",
         )
         .into());
     }
-    visit.act(&name, Action::Remove).await?;
+    visit.act(&name, FunctionAction::Remove).await?;
     Ok(StatusCode::NO_CONTENT)
 }

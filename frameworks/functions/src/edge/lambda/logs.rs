@@ -6,14 +6,18 @@ use axum::Json;
 use http::HeaderMap;
 use serde_json::json;
 
-use super::fields::Fields;
-use super::functions::Reply;
+use super::fields::LambdaRequestFields;
+use super::functions::LambdaReply;
 use super::unsupported;
-use crate::edge::access::Visit;
+use crate::edge::access::FunctionsApiCall;
 
 const NANOS_PER_MILLI: u64 = 1_000_000;
 
-pub(super) async fn filter(visit: Visit, headers: HeaderMap, mut fields: Fields) -> Reply {
+pub(super) async fn filter(
+    visit: FunctionsApiCall,
+    headers: HeaderMap,
+    mut fields: LambdaRequestFields,
+) -> LambdaReply {
     let target = headers
         .get("x-amz-target")
         .and_then(|it| it.to_str().ok())

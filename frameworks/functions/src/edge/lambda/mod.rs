@@ -102,14 +102,14 @@ pub(super) fn routes(routes: Routes<Functions>) -> Routes<Functions> {
         .fallback(Access::Public, any(unknown))
 }
 
-async fn unknown(method: Method, uri: Uri) -> Error {
+async fn unknown(method: Method, uri: Uri) -> LambdaApiError {
     let path = uri.path();
     let is_in_path = |word: &str| path.split('/').any(|segment| segment == word);
     let is_layer = is_in_path("layers");
     let feature = UNSUPPORTED
         .iter()
         .find(|(word, _)| is_in_path(word) && (!is_layer || *word == "layers"));
-    Error::from(match feature {
+    LambdaApiError::from(match feature {
         Some((_, feature)) => unsupported(feature),
         None => Failure::new(
             StatusCode::NOT_FOUND,
@@ -126,12 +126,12 @@ fn unsupported(feature: &str) -> Failure {
 
 /// An error in the form that AWS's clients read.
 #[derive(Debug)]
-pub(super) struct Error {
+pub(super) struct LambdaApiError {
     failure: Failure,
     kind: &'static str,
 }
 
-impl Error {
+impl LambdaApiError {
     pub(super) fn content(message: String) -> Self {
         Self {
             failure: Failure::invalid(message),
@@ -160,7 +160,7 @@ impl SignatureRejection {
     }
 }
 
-impl From<Failure> for Error {
+impl From<Failure> for LambdaApiError {
     fn from(failure: Failure) -> Self {
         let kind = match failure.status.as_u16() {
             403 => match SignatureRejection::parse(&failure.message) {
@@ -183,7 +183,7 @@ impl From<Failure> for Error {
     }
 }
 
-impl IntoResponse for Error {
+impl IntoResponse for LambdaApiError {
     fn into_response(self) -> Response {
         let Self {
             failure: Failure { status, message },
@@ -200,11 +200,11 @@ impl IntoResponse for Error {
 }
 
 pub(super) fn render(failure: &Failure) -> Response {
-    Error::from(failure.clone()).into_response()
+    LambdaApiError::from(failure.clone()).into_response()
 }
 
 /// The function that a request's path names.
-pub(super) struct Named(pub(super) String);
+pub(super) struct LambdaFunctionName(pub(super) String);
 
 /// The name in `NAME`, `ACCOUNT:function:NAME` or an ARN, each with an optional `:$LATEST`.
 fn plain_name(given: &str) -> Result<String, Failure> {
@@ -220,10 +220,10 @@ fn plain_name(given: &str) -> Result<String, Failure> {
     }
 }
 
-impl<S: Send + Sync> FromRequestParts<S> for Named {
-    type Rejection = Error;
+impl<S: Send + Sync> FromRequestParts<S> for LambdaFunctionName {
+    type Rejection = LambdaApiError;
 
-    async fn from_request_parts(request: &mut Parts, state: &S) -> Result<Self, Error> {
+    async fn from_request_parts(request: &mut Parts, state: &S) -> Result<Self, LambdaApiError> {
         let path = Path::<String>::from_request_parts(request, state).await;
         let Path(given) = path.map_err(|error| Failure::invalid(error.body_text()))?;
         let mut query = form_urlencoded::parse(request.uri.query().unwrap_or_default().as_bytes());

@@ -9,17 +9,17 @@ use axum::extract::Query;
 use http::StatusCode;
 use serde_json::{Value, json};
 
-use super::fields::{Fields, time};
-use super::functions::{ROLE_TAG, Reply};
-use super::{Error, Named};
+use super::fields::{LambdaRequestFields, time};
+use super::functions::{LambdaReply, ROLE_TAG};
+use super::{LambdaApiError, LambdaFunctionName};
 use crate::definition::{Definition, FunctionView, arn};
-use crate::edge::access::Visit;
+use crate::edge::access::FunctionsApiCall;
 use crate::trigger::{Http, Trigger};
 
-type Done = Result<StatusCode, Error>;
+type LambdaStatusResult = Result<StatusCode, LambdaApiError>;
 
 async fn change(
-    visit: &Visit,
+    visit: &FunctionsApiCall,
     name: &str,
     edit: impl FnOnce(&mut Definition) -> Result<(), Failure>,
 ) -> Result<FunctionView, Failure> {
@@ -30,7 +30,11 @@ async fn change(
 }
 
 /// Applies a change that cannot fail and has no response body.
-async fn clear(visit: &Visit, name: &str, edit: impl FnOnce(&mut Definition)) -> Done {
+async fn clear(
+    visit: &FunctionsApiCall,
+    name: &str,
+    edit: impl FnOnce(&mut Definition),
+) -> LambdaStatusResult {
     let edit = |definition: &mut Definition| {
         edit(definition);
         Ok(())
@@ -39,13 +43,20 @@ async fn clear(visit: &Visit, name: &str, edit: impl FnOnce(&mut Definition)) ->
     Ok(StatusCode::NO_CONTENT)
 }
 
-pub(super) async fn concurrency(visit: Visit, Named(name): Named) -> Reply {
+pub(super) async fn concurrency(
+    visit: FunctionsApiCall,
+    LambdaFunctionName(name): LambdaFunctionName,
+) -> LambdaReply {
     Ok(Json(
         json!({ "ReservedConcurrentExecutions": visit.view(&name).await?.definition.workers_max }),
     ))
 }
 
-pub(super) async fn put_concurrency(visit: Visit, Named(name): Named, mut fields: Fields) -> Reply {
+pub(super) async fn put_concurrency(
+    visit: FunctionsApiCall,
+    LambdaFunctionName(name): LambdaFunctionName,
+    mut fields: LambdaRequestFields,
+) -> LambdaReply {
     let edit = |definition: &mut Definition| {
         definition.workers_max = fields.take("ReservedConcurrentExecutions")?;
         fields.finish()
@@ -56,7 +67,10 @@ pub(super) async fn put_concurrency(visit: Visit, Named(name): Named, mut fields
     ))
 }
 
-pub(super) async fn delete_concurrency(visit: Visit, Named(name): Named) -> Done {
+pub(super) async fn delete_concurrency(
+    visit: FunctionsApiCall,
+    LambdaFunctionName(name): LambdaFunctionName,
+) -> LambdaStatusResult {
     clear(&visit, &name, |definition| definition.workers_max = None).await
 }
 
@@ -75,7 +89,10 @@ fn reset_retries(definition: &mut Definition) {
         (default.retries, default.event_age_max_secs);
 }
 
-fn set_retries(definition: &mut Definition, mut fields: Fields) -> Result<(), Failure> {
+fn set_retries(
+    definition: &mut Definition,
+    mut fields: LambdaRequestFields,
+) -> Result<(), Failure> {
     fields.set("MaximumRetryAttempts", &mut definition.retries)?;
     fields.set(
         "MaximumEventAgeInSeconds",
@@ -84,11 +101,18 @@ fn set_retries(definition: &mut Definition, mut fields: Fields) -> Result<(), Fa
     fields.finish()
 }
 
-pub(super) async fn retries(visit: Visit, Named(name): Named) -> Reply {
+pub(super) async fn retries(
+    visit: FunctionsApiCall,
+    LambdaFunctionName(name): LambdaFunctionName,
+) -> LambdaReply {
     Ok(retries_of(&visit.view(&name).await?))
 }
 
-pub(super) async fn put_retries(visit: Visit, Named(name): Named, fields: Fields) -> Reply {
+pub(super) async fn put_retries(
+    visit: FunctionsApiCall,
+    LambdaFunctionName(name): LambdaFunctionName,
+    fields: LambdaRequestFields,
+) -> LambdaReply {
     let edit = |definition: &mut Definition| {
         reset_retries(definition);
         set_retries(definition, fields)
@@ -96,13 +120,20 @@ pub(super) async fn put_retries(visit: Visit, Named(name): Named, fields: Fields
     Ok(retries_of(&change(&visit, &name, edit).await?))
 }
 
-pub(super) async fn update_retries(visit: Visit, Named(name): Named, fields: Fields) -> Reply {
+pub(super) async fn update_retries(
+    visit: FunctionsApiCall,
+    LambdaFunctionName(name): LambdaFunctionName,
+    fields: LambdaRequestFields,
+) -> LambdaReply {
     Ok(retries_of(
         &change(&visit, &name, |definition| set_retries(definition, fields)).await?,
     ))
 }
 
-pub(super) async fn delete_retries(visit: Visit, Named(name): Named) -> Done {
+pub(super) async fn delete_retries(
+    visit: FunctionsApiCall,
+    LambdaFunctionName(name): LambdaFunctionName,
+) -> LambdaStatusResult {
     clear(&visit, &name, reset_retries).await
 }
 
@@ -130,7 +161,7 @@ fn find_url(definition: &Definition) -> Result<(usize, bool), Failure> {
     })
 }
 
-fn url_of(view: &FunctionView) -> Reply {
+fn url_of(view: &FunctionView) -> LambdaReply {
     let (_, is_public) = find_url(&view.definition)?;
     Ok(Json(json!({
         "FunctionUrl": view.urls.get(&view.name), "FunctionArn": arn(&view.name),
@@ -139,7 +170,7 @@ fn url_of(view: &FunctionView) -> Reply {
     })))
 }
 
-fn url_trigger(mut fields: Fields, was_public: bool) -> Result<Trigger, Failure> {
+fn url_trigger(mut fields: LambdaRequestFields, was_public: bool) -> Result<Trigger, Failure> {
     let public = match fields.take::<String>("AuthType")?.as_deref() {
         None => was_public,
         Some("NONE") => true,
@@ -157,15 +188,18 @@ fn url_trigger(mut fields: Fields, was_public: bool) -> Result<Trigger, Failure>
     }))
 }
 
-pub(super) async fn url(visit: Visit, Named(name): Named) -> Reply {
+pub(super) async fn url(
+    visit: FunctionsApiCall,
+    LambdaFunctionName(name): LambdaFunctionName,
+) -> LambdaReply {
     url_of(&visit.view(&name).await?)
 }
 
 pub(super) async fn create_url(
-    visit: Visit,
-    Named(name): Named,
-    fields: Fields,
-) -> Result<(StatusCode, Json<Value>), Error> {
+    visit: FunctionsApiCall,
+    LambdaFunctionName(name): LambdaFunctionName,
+    fields: LambdaRequestFields,
+) -> Result<(StatusCode, Json<Value>), LambdaApiError> {
     let edit = |definition: &mut Definition| {
         if find_url(definition).is_ok() {
             return Err(Failure::new(
@@ -182,7 +216,11 @@ pub(super) async fn create_url(
     ))
 }
 
-pub(super) async fn update_url(visit: Visit, Named(name): Named, fields: Fields) -> Reply {
+pub(super) async fn update_url(
+    visit: FunctionsApiCall,
+    LambdaFunctionName(name): LambdaFunctionName,
+    fields: LambdaRequestFields,
+) -> LambdaReply {
     let edit = |definition: &mut Definition| {
         let (at, was_public) = find_url(definition)?;
         definition.triggers[at] = url_trigger(fields, was_public)?;
@@ -191,7 +229,10 @@ pub(super) async fn update_url(visit: Visit, Named(name): Named, fields: Fields)
     url_of(&change(&visit, &name, edit).await?)
 }
 
-pub(super) async fn delete_url(visit: Visit, Named(name): Named) -> Done {
+pub(super) async fn delete_url(
+    visit: FunctionsApiCall,
+    LambdaFunctionName(name): LambdaFunctionName,
+) -> LambdaStatusResult {
     let edit = |definition: &mut Definition| {
         definition.triggers.remove(find_url(definition)?.0);
         Ok(())
@@ -200,13 +241,20 @@ pub(super) async fn delete_url(visit: Visit, Named(name): Named) -> Done {
     Ok(StatusCode::NO_CONTENT)
 }
 
-pub(super) async fn tags(visit: Visit, Named(name): Named) -> Reply {
+pub(super) async fn tags(
+    visit: FunctionsApiCall,
+    LambdaFunctionName(name): LambdaFunctionName,
+) -> LambdaReply {
     Ok(Json(
         json!({ "Tags": visit.view(&name).await?.definition.tags }),
     ))
 }
 
-pub(super) async fn tag(visit: Visit, Named(name): Named, mut fields: Fields) -> Done {
+pub(super) async fn tag(
+    visit: FunctionsApiCall,
+    LambdaFunctionName(name): LambdaFunctionName,
+    mut fields: LambdaRequestFields,
+) -> LambdaStatusResult {
     let tags: BTreeMap<String, String> = fields.take("Tags")?.unwrap_or_default();
     fields.finish()?;
     clear(&visit, &name, |definition| {
@@ -217,10 +265,10 @@ pub(super) async fn tag(visit: Visit, Named(name): Named, mut fields: Fields) ->
 }
 
 pub(super) async fn untag(
-    visit: Visit,
-    Named(name): Named,
+    visit: FunctionsApiCall,
+    LambdaFunctionName(name): LambdaFunctionName,
     Query(query): Query<Vec<(String, String)>>,
-) -> Done {
+) -> LambdaStatusResult {
     let is_named = |tag: &String| {
         query
             .iter()

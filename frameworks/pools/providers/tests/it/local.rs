@@ -4,17 +4,19 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use allotment_providers::contract::{Listed, Request, State, Verb};
+use allotment_providers::contract::{
+    ListedMachine, ListedMachineState, ProviderRequest, ProviderVerb,
+};
 use allotment_providers::run;
 
 use crate::{MACHINE, request};
 
-struct Pool {
-    request: Request,
+struct LocalTestPool {
+    request: ProviderRequest,
     directory: tempfile::TempDir,
 }
 
-impl Pool {
+impl LocalTestPool {
     /// Starts one machine. The script gets the work directory as `$2` and the token's file as `$4`.
     fn start(script: &str) -> Self {
         let directory = tempfile::tempdir().unwrap();
@@ -22,14 +24,14 @@ impl Pool {
         fs::create_dir(&work).unwrap();
         let mut request = request(directory.path(), &[("work-dir", work.to_str().unwrap())]);
         request.machine.as_mut().unwrap().arguments = ["-c", script, "sh"].map(Into::into).into();
-        run("local", Verb::Check, &request).unwrap();
-        let started = run("local", Verb::Start, &request).unwrap();
+        run("local", ProviderVerb::Check, &request).unwrap();
+        let started = run("local", ProviderVerb::Start, &request).unwrap();
         assert_eq!(started.id.unwrap(), MACHINE);
         Self { request, directory }
     }
 
-    fn list(&self) -> Vec<Listed> {
-        let listed = run("local", Verb::List, &self.request);
+    fn list(&self) -> Vec<ListedMachine> {
+        let listed = run("local", ProviderVerb::List, &self.request);
         listed.unwrap().machines.unwrap()
     }
 
@@ -47,16 +49,16 @@ impl Pool {
     }
 
     fn stop(&self) {
-        run("local", Verb::Stop, &self.request).unwrap();
+        run("local", ProviderVerb::Stop, &self.request).unwrap();
         assert_eq!(self.list(), []);
         let work = self.directory.path().join("work");
         assert_eq!(fs::read_dir(work).unwrap().count(), 0);
     }
 }
 
-impl Drop for Pool {
+impl Drop for LocalTestPool {
     fn drop(&mut self) {
-        let _ = run("local", Verb::Stop, &self.request);
+        let _ = run("local", ProviderVerb::Stop, &self.request);
     }
 }
 
@@ -75,8 +77,8 @@ fn has_command_line(pid: &str) -> bool {
 
 #[test]
 fn a_machine_is_listed_at_once_and_stopping_it_twice_succeeds() {
-    let pool = Pool::start("echo $$; exec sleep 600");
-    assert_eq!(pool.list()[0].state, State::Running);
+    let pool = LocalTestPool::start("echo $$; exec sleep 600");
+    assert_eq!(pool.list()[0].state, ListedMachineState::Running);
     let pid = pool.wait_for_log();
     pool.stop();
     assert!(!has_command_line(&pid));
@@ -85,11 +87,15 @@ fn a_machine_is_listed_at_once_and_stopping_it_twice_succeeds() {
 
 #[test]
 fn an_agent_that_exits_is_listed_with_its_log_and_its_files_are_deleted() {
-    let pool = Pool::start(
+    let pool = LocalTestPool::start(
         r#"mkdir -p "$2/a/b"; chmod 500 "$2/a"; stat -c %a "$4"; cat "$4"
            echo " ${CARGO_MANIFEST_DIR:-is not inherited}" >&2; exit 1"#,
     );
-    let ended = eventually(|| pool.list().pop().filter(|m| m.state == State::Ended));
+    let ended = eventually(|| {
+        pool.list()
+            .pop()
+            .filter(|m| m.state == ListedMachineState::Ended)
+    });
     let reason = ended.reason.unwrap();
     assert_eq!(reason, "the agent exited: 600 | the-token is not inherited");
     pool.stop();
@@ -97,14 +103,14 @@ fn an_agent_that_exits_is_listed_with_its_log_and_its_files_are_deleted() {
 
 #[test]
 fn another_process_with_the_agents_pid_is_not_signalled() {
-    let pool = Pool::start("echo $$; exec sleep 600");
+    let pool = LocalTestPool::start("echo $$; exec sleep 600");
     let pid = pool.wait_for_log();
     let recorded = fs::read_to_string(pool.file("process")).unwrap();
     let mut earlier: Vec<_> = recorded.split(' ').collect();
     // The boot id is followed by the fields of `/proc/PID/stat`.
     earlier[22] = "1";
     fs::write(pool.file("process"), earlier.join(" ")).unwrap();
-    assert_eq!(pool.list()[0].state, State::Ended);
+    assert_eq!(pool.list()[0].state, ListedMachineState::Ended);
     pool.stop();
     eventually(|| has_command_line(&pid).then_some(()));
     let pid = nix::unistd::Pid::from_raw(pid.trim().parse().unwrap());

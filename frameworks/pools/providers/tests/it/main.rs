@@ -7,24 +7,24 @@ mod options;
 
 use std::path::Path;
 
-use allotment_providers::contract::{Machine, Request, VERSION};
+use allotment_providers::contract::{ProviderMachine, ProviderRequest, VERSION};
 
 const MACHINE: &str = "p-abcdef-1";
 
-fn request(directory: &Path, options: &[(&str, &str)]) -> Request {
-    Request {
+fn request(directory: &Path, options: &[(&str, &str)]) -> ProviderRequest {
+    ProviderRequest {
         version: VERSION,
         pool: "p".into(),
         owner: "p-abcdef".into(),
         options: options.iter().map(|&(k, v)| (k.into(), v.into())).collect(),
         directory: directory.to_owned(),
         allot: "/bin/sh".into(),
-        machine: Some(Machine {
+        machine: Some(ProviderMachine {
             name: MACHINE.into(),
             cpus: 1,
             mem_mib: 128,
             token: Some("the-token".into()),
-            ..Machine::default()
+            ..ProviderMachine::default()
         }),
         id: Some(MACHINE.into()),
     }

@@ -1,6 +1,6 @@
 //! Invalid options are rejected before a site's client runs.
 
-use allotment_providers::contract::Verb;
+use allotment_providers::contract::ProviderVerb;
 use allotment_providers::{BUILT_IN, run};
 
 use crate::request;
@@ -9,7 +9,10 @@ fn error(provider: &str, options: &str) -> String {
     let directory = tempfile::tempdir().unwrap();
     let options = options.split(';').filter_map(|pair| pair.split_once('='));
     let request = request(directory.path(), &options.collect::<Vec<_>>());
-    format!("{:#}", run(provider, Verb::Check, &request).unwrap_err())
+    format!(
+        "{:#}",
+        run(provider, ProviderVerb::Check, &request).unwrap_err()
+    )
 }
 
 #[test]

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 /// A response to a REST request.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Answer {
+pub struct ServicesResponse {
     /// The HTTP status.
     pub status: u16,
     /// The JSON body, if any.
@@ -16,7 +16,7 @@ pub struct Answer {
     pub location: Option<String>,
 }
 
-impl Answer {
+impl ServicesResponse {
     /// JSON with a status.
     pub fn json(status: u16, body: Value) -> Self {
         Self {
@@ -48,19 +48,19 @@ impl Answer {
     }
 
     /// An error in Marathon's form: `{"message": …}`.
-    pub fn refuse(status: u16, message: impl Into<String>) -> Self {
+    pub fn error(status: u16, message: impl Into<String>) -> Self {
         Self::json(status, json!({ "message": message.into() }))
     }
 
     /// 404 for an app.
     pub fn no_app(app: &str) -> Self {
-        Self::refuse(404, format!("App '{app}' does not exist"))
+        Self::error(404, format!("App '{app}' does not exist"))
     }
 
     /// Adds the ignored fields as `warnings`, if there are any. Marathon has no such field, so only
     /// clients that sent something unusual receive it.
     #[must_use]
-    pub fn warning(mut self, warnings: &[Warning]) -> Self {
+    pub fn with_warnings(mut self, warnings: &[Warning]) -> Self {
         if let (Some(Value::Object(body)), false) = (&mut self.body, warnings.is_empty()) {
             body.insert("warnings".to_owned(), json!(warnings));
         }
@@ -69,7 +69,11 @@ impl Answer {
 
     /// Adds the validation errors of one item in a list to `all`, with paths below `item`. Any
     /// other response is returned as the error.
-    pub(in crate::core) fn problems_at(self, item: &str, all: &mut Problems) -> Result<(), Self> {
+    pub(in crate::core) fn problems_at(
+        self,
+        item: &str,
+        all: &mut ValidationProblems,
+    ) -> Result<(), Self> {
         let body = self.body.as_ref().filter(|_| self.status == 422);
         let details = body.and_then(|body| body.get("details")?.as_array());
         let Some(details) = details else {
@@ -82,9 +86,9 @@ impl Answer {
             let errors = detail.get("errors").and_then(Value::as_array);
             for error in errors.into_iter().flatten().filter_map(Value::as_str) {
                 if is_shape {
-                    all.shape(at.clone(), error);
+                    all.type_error(at.clone(), error);
                 } else {
-                    all.rule(at.clone(), error);
+                    all.rule_error(at.clone(), error);
                 }
             }
         }
@@ -93,9 +97,9 @@ impl Answer {
 
     /// 422 for one field.
     pub fn invalid(path: &str, error: impl Into<String>) -> Self {
-        let mut problems = Problems::default();
-        problems.rule(path, error);
-        problems.answer()
+        let mut problems = ValidationProblems::default();
+        problems.rule_error(path, error);
+        problems.into_response()
     }
 }
 
@@ -110,9 +114,9 @@ pub struct Warning {
 
 /// All errors and warnings for a request body, by path.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Problems {
-    shapes: Vec<(String, String)>,
-    rules: Vec<(String, String)>,
+pub struct ValidationProblems {
+    type_errors: Vec<(String, String)>,
+    rule_errors: Vec<(String, String)>,
     warnings: Vec<Warning>,
 }
 
@@ -122,18 +126,18 @@ const INVALID_JSON: &str = "Invalid JSON";
 /// The maximum number of reported problems. More would not help the user.
 const PROBLEMS_MAX: usize = 50;
 
-impl Problems {
+impl ValidationProblems {
     /// Records a value of the wrong type.
-    pub fn shape(&mut self, path: impl Into<String>, error: impl Into<String>) {
-        if self.shapes.len() < PROBLEMS_MAX {
-            self.shapes.push((path.into(), error.into()));
+    pub fn type_error(&mut self, path: impl Into<String>, error: impl Into<String>) {
+        if self.type_errors.len() < PROBLEMS_MAX {
+            self.type_errors.push((path.into(), error.into()));
         }
     }
 
     /// Records a value that breaks a rule or is not supported.
-    pub fn rule(&mut self, path: impl Into<String>, error: impl Into<String>) {
-        if self.rules.len() < PROBLEMS_MAX {
-            self.rules.push((path.into(), error.into()));
+    pub fn rule_error(&mut self, path: impl Into<String>, error: impl Into<String>) {
+        if self.rule_errors.len() < PROBLEMS_MAX {
+            self.rule_errors.push((path.into(), error.into()));
         }
     }
 
@@ -154,19 +158,19 @@ impl Problems {
 
     /// Whether there are no errors.
     pub fn is_empty(&self) -> bool {
-        self.shapes.is_empty() && self.rules.is_empty()
+        self.type_errors.is_empty() && self.rule_errors.is_empty()
     }
 
     /// 422 with all details, type errors first. Marathon reports only type errors if there are any,
     /// and rule violations otherwise, so the message is chosen the same way.
-    pub fn answer(self) -> Answer {
-        let message = if self.shapes.is_empty() {
+    pub fn into_response(self) -> ServicesResponse {
+        let message = if self.type_errors.is_empty() {
             "Object is not valid"
         } else {
             INVALID_JSON
         };
         let mut details: Vec<(String, Vec<String>)> = Vec::new();
-        for (path, error) in self.shapes.into_iter().chain(self.rules) {
+        for (path, error) in self.type_errors.into_iter().chain(self.rule_errors) {
             match details.iter_mut().find(|(p, _)| *p == path) {
                 Some((_, errors)) => errors.push(error),
                 None => details.push((path, vec![error])),
@@ -176,6 +180,6 @@ impl Problems {
             .into_iter()
             .map(|(path, errors)| json!({ "path": path, "errors": errors }))
             .collect();
-        Answer::json(422, json!({ "message": message, "details": details }))
+        ServicesResponse::json(422, json!({ "message": message, "details": details }))
     }
 }

@@ -5,17 +5,17 @@
 
 use allotment_framework_sdk::security::{Caller, Denied, Object, Right, teams};
 
-use crate::core::answer::Answer;
-use crate::core::app::App;
-use crate::core::{Core, names, secret};
+use crate::core::answer::ServicesResponse;
+use crate::core::app::AppDefinition;
+use crate::core::{ServicesCore, names, secret};
 
-fn refuse(caller: &Caller, why: &Denied) -> Answer {
+fn refuse(caller: &Caller, why: &Denied) -> ServicesResponse {
     let status = if caller.name().is_some() { 403 } else { 401 };
-    Answer::refuse(status, why.to_string())
+    ServicesResponse::error(status, why.to_string())
 }
 
 /// The user of each of an app's tasks, and whether that task has an image.
-fn users(app: &App) -> Vec<(Option<&str>, bool)> {
+fn users(app: &AppDefinition) -> Vec<(Option<&str>, bool)> {
     let named = |user: &&str| !user.is_empty();
     let own = app.user.as_deref().filter(named);
     let Some(pod) = &app.pod else {
@@ -27,7 +27,7 @@ fn users(app: &App) -> Vec<(Option<&str>, bool)> {
         .collect()
 }
 
-fn check_secrets(caller: &Caller, app: &App) -> Result<(), Denied> {
+fn check_secrets(caller: &Caller, app: &AppDefinition) -> Result<(), Denied> {
     let used = match &app.pod {
         Some(pod) => pod.secrets(&app.env),
         None => secret::used(app.container.as_ref(), &app.env).collect(),
@@ -40,7 +40,7 @@ fn check_secrets(caller: &Caller, app: &App) -> Result<(), Denied> {
 }
 
 /// An alias requires the permission to create an app with that name.
-fn check_aliases(caller: &Caller, app: &App) -> Result<(), Denied> {
+fn check_aliases(caller: &Caller, app: &AppDefinition) -> Result<(), Denied> {
     app.aliases().iter().try_for_each(|alias| {
         let may = caller.may(
             Right::Run,
@@ -50,10 +50,10 @@ fn check_aliases(caller: &Caller, app: &App) -> Result<(), Denied> {
     })
 }
 
-impl Core {
+impl ServicesCore {
     /// Whether the caller must run this app in the role of its top-level group. This holds a team
     /// to its quota even if the group is deleted or does not enforce its role.
-    pub(in crate::core) fn is_held_to_group_role(&self, app: &App) -> bool {
+    pub(in crate::core) fn is_held_to_group_role(&self, app: &AppDefinition) -> bool {
         let (Some(caller), Some(group)) = (&self.caller, app.id.top_group()) else {
             return false;
         };
@@ -65,9 +65,9 @@ impl Core {
     /// account where the caller may not use the one that it would otherwise have.
     pub(in crate::core) fn authorize(
         &self,
-        app: &mut App,
-        present: Option<&App>,
-    ) -> Result<(), Answer> {
+        app: &mut AppDefinition,
+        present: Option<&AppDefinition>,
+    ) -> Result<(), ServicesResponse> {
         app.host_user = present.and_then(|present| present.host_user.clone());
         let Some(caller) = &self.caller else {
             return Ok(());
@@ -94,7 +94,7 @@ impl Core {
 
 /// The rule that, together with the app, decides the host account of its tasks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::core) enum Accounts {
+pub(in crate::core) enum HostAccountPolicy {
     /// The task's user, or else the framework's.
     Named,
     /// The cluster is secured, and the app's group enforces its role.
@@ -106,21 +106,24 @@ pub(in crate::core) enum Accounts {
 
 /// The host account of a task of `app`, if it is not the task's user or the framework's.
 fn host_user(
-    app: &App,
+    app: &AppDefinition,
     (user, has_image): (Option<&str>, bool),
-    accounts: Accounts,
+    accounts: HostAccountPolicy,
 ) -> Option<String> {
     let is_named = user.is_some_and(|user| !user.is_empty());
     match (&app.host_user, accounts) {
         (Some(account), _) => (has_image || !is_named).then(|| account.clone()),
-        (None, Accounts::Named) => None,
-        (None, Accounts::Team) => (!is_named).then(|| teams::account(app.id.as_str())),
-        (None, Accounts::Root) => (has_image && is_named).then(|| "root".to_owned()),
+        (None, HostAccountPolicy::Named) => None,
+        (None, HostAccountPolicy::Team) => (!is_named).then(|| teams::account(app.id.as_str())),
+        (None, HostAccountPolicy::Root) => (has_image && is_named).then(|| "root".to_owned()),
     }
 }
 
 /// [`host_user`] for each of an app's tasks.
-pub(in crate::core) fn host_users(app: &App, accounts: Accounts) -> Vec<Option<String>> {
+pub(in crate::core) fn host_users(
+    app: &AppDefinition,
+    accounts: HostAccountPolicy,
+) -> Vec<Option<String>> {
     let users = users(app).into_iter();
     users.map(|user| host_user(app, user, accounts)).collect()
 }

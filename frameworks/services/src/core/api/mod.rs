@@ -3,7 +3,7 @@
 //! - [`request`], [`answer`]: requests and responses. `authorize`: permissions that depend on
 //!   state.
 //! - `reads`, `writes`: the handlers. `view`, `task_stats`: Marathon's JSON.
-//! - [`why`]: explanations. [`told`]: the events of the event stream.
+//! - [`why`]: explanations. [`event`]: the events of the event stream.
 
 pub mod answer;
 pub(super) mod authorize;

@@ -1,4 +1,4 @@
-//! Parses the method, path, query and body of a REST request into a [`Request`].
+//! Parses the method, path, query and body of a REST request into a [`ServicesRequest`].
 //!
 //! Pure, so that any path can be tested without HTTP. The quirks of Marathon's clients are
 //! tolerated: doubled and trailing slashes, booleans in any case, bodies without a content type,
@@ -13,16 +13,16 @@ use std::collections::BTreeSet;
 use allotment_types::text::percent_decode;
 use serde_json::{Map, Value};
 
-use crate::core::answer::{Answer, Problems};
+use crate::core::answer::{ServicesResponse, ValidationProblems};
 use crate::core::id::AppId;
 use crate::core::json::{self, kind};
 pub use groups::GroupRequest;
 pub use pods::PodRequest;
-pub use query::{Embed, GroupEmbed, Query};
+pub use query::{Embed, GroupEmbed, RestQuery};
 
 /// A parsed REST request.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Request {
+pub enum ServicesRequest {
     /// `GET /v2/apps`
     ListApps {
         /// A substring of the command line.
@@ -105,7 +105,7 @@ pub enum Request {
         /// Kill only the tasks on this host.
         host: Option<String>,
         /// The kill options.
-        how: KillHow,
+        how: KillOptions,
     },
     /// `DELETE /v2/apps/{id}/tasks/{task}`
     KillTask {
@@ -114,7 +114,7 @@ pub enum Request {
         /// The task or instance id.
         task: String,
         /// The kill options.
-        how: KillHow,
+        how: KillOptions,
     },
     /// `GET /v2/apps/{id}/versions`
     Versions {
@@ -145,7 +145,7 @@ pub enum Request {
         /// The task or instance ids.
         ids: Vec<String>,
         /// The kill options.
-        how: KillHow,
+        how: KillOptions,
     },
     /// `GET /v2/deployments`
     Deployments,
@@ -173,19 +173,19 @@ pub enum Request {
         /// The pod's id, or `/` for all pods.
         id: String,
         /// The operation.
-        asked: PodRequest,
+        operation: PodRequest,
     },
     /// A change with `dryRun`, which only reports what it would do.
     DryRun {
         /// The change.
-        request: Box<Request>,
+        request: Box<ServicesRequest>,
         /// Report the changes in addition to the deployment's steps.
         changes: bool,
     },
     /// A change on a secured cluster.
-    By {
+    Authenticated {
         /// The change.
-        request: Box<Request>,
+        request: Box<ServicesRequest>,
         /// The authenticated caller.
         caller: allotment_framework_sdk::security::Caller,
     },
@@ -193,7 +193,7 @@ pub enum Request {
 
 /// Options for killing tasks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct KillHow {
+pub struct KillOptions {
     /// Lower the number of instances.
     pub scale: bool,
     /// Forget the instances, so that new ones replace them.
@@ -202,7 +202,7 @@ pub struct KillHow {
     pub force: bool,
 }
 
-impl Request {
+impl ServicesRequest {
     /// Whether the request changes state.
     pub fn is_write(&self) -> bool {
         match self {
@@ -216,9 +216,11 @@ impl Request {
             | Self::DeleteTasks { .. }
             | Self::CancelDeployment { .. }
             | Self::ResetDelay { .. } => true,
-            Self::Pod { asked, .. } => asked.is_write(),
+            Self::Pod { operation, .. } => operation.is_write(),
             Self::Group(request) => request.is_write(),
-            Self::DryRun { request, .. } | Self::By { request, .. } => request.is_write(),
+            Self::DryRun { request, .. } | Self::Authenticated { request, .. } => {
+                request.is_write()
+            }
             Self::ListApps { .. }
             | Self::GroupApps { .. }
             | Self::GetApp { .. }
@@ -238,41 +240,51 @@ impl Request {
 ///
 /// # Errors
 /// The response for an invalid path, method, query or body.
-pub fn read(method: &str, path: &str, query: &str, body: &[u8]) -> Result<Request, Answer> {
+pub fn read(
+    method: &str,
+    path: &str,
+    query: &str,
+    body: &[u8],
+) -> Result<ServicesRequest, ServicesResponse> {
     let request = read_whole(method, path, query, body)?;
-    let query = Query::parse(query);
-    let is_of_groups = matches!(request, Request::Group(_));
+    let query = RestQuery::parse(query);
+    let is_of_groups = matches!(request, ServicesRequest::Group(_));
     let changes_apps = matches!(
         request,
-        Request::CreateApp { .. }
-            | Request::PutApp { .. }
-            | Request::PutApps { .. }
-            | Request::DeleteApp { .. }
-            | Request::Restart { .. }
-    ) || matches!(&request, Request::Pod { asked, .. } if asked.deploys());
+        ServicesRequest::CreateApp { .. }
+            | ServicesRequest::PutApp { .. }
+            | ServicesRequest::PutApps { .. }
+            | ServicesRequest::DeleteApp { .. }
+            | ServicesRequest::Restart { .. }
+    ) || matches!(&request, ServicesRequest::Pod { operation, .. } if operation.deploys());
     if !(is_of_groups && request.is_write() || changes_apps) || !query.flag("dryRun", false)? {
         return Ok(request);
     }
     // Marathon supports dry runs for groups, and responds with the steps only.
     let changes = !is_of_groups || query.all("embed").any(|part| part == "changes");
     let request = Box::new(request);
-    Ok(Request::DryRun { request, changes })
+    Ok(ServicesRequest::DryRun { request, changes })
 }
 
-fn read_whole(method: &str, path: &str, query: &str, body: &[u8]) -> Result<Request, Answer> {
+fn read_whole(
+    method: &str,
+    path: &str,
+    query: &str,
+    body: &[u8],
+) -> Result<ServicesRequest, ServicesResponse> {
     let no_route = || {
         let shown: String = path.chars().take(200).collect();
-        Answer::refuse(
+        ServicesResponse::error(
             404,
             format!("route {shown} not found; see docs/services.md for the API routes"),
         )
     };
     let decoded = percent_decode(path).ok_or_else(no_route)?;
     let parts: Vec<&str> = decoded.split('/').filter(|part| !part.is_empty()).collect();
-    let query = Query::parse(query);
+    let query = RestQuery::parse(query);
     let force = || query.flag("force", false);
     let not_allowed = || {
-        Answer::refuse(
+        ServicesResponse::error(
             405,
             format!("method {method} is not allowed for {path}; see docs/services.md"),
         )
@@ -282,17 +294,17 @@ fn read_whole(method: &str, path: &str, query: &str, body: &[u8]) -> Result<Requ
         _ => return Err(no_route()),
     };
     match (area, rest, method) {
-        ("apps", [], "GET") => Ok(Request::ListApps {
+        ("apps", [], "GET") => Ok(ServicesRequest::ListApps {
             cmd: query.get("cmd"),
             id: query.get("id"),
             label: query.get("label"),
             embed: query.embed(),
         }),
-        ("apps", [], "POST") => Ok(Request::CreateApp {
+        ("apps", [], "POST") => Ok(ServicesRequest::CreateApp {
             body: json::read(body)?,
             force: force()?,
         }),
-        ("apps", [], "PUT" | "PATCH") => Ok(Request::PutApps {
+        ("apps", [], "PUT" | "PATCH") => Ok(ServicesRequest::PutApps {
             body: json::read(body)?,
             force: force()?,
             partial: method == "PATCH" || query.flag("partialUpdate", true)?,
@@ -300,42 +312,42 @@ fn read_whole(method: &str, path: &str, query: &str, body: &[u8]) -> Result<Requ
         }),
         ("apps", [], _) => Err(not_allowed()),
         ("apps", rest, _) => read_app(method, rest, &query, body)?.ok_or_else(not_allowed),
-        ("tasks", [], "GET") => Ok(Request::Tasks {
+        ("tasks", [], "GET") => Ok(ServicesRequest::Tasks {
             status: query
                 .all("status")
                 .chain(query.all("status[]"))
                 .map(str::to_owned)
                 .collect(),
         }),
-        ("tasks", ["delete"], "POST") => Ok(Request::DeleteTasks {
+        ("tasks", ["delete"], "POST") => Ok(ServicesRequest::DeleteTasks {
             ids: read_ids(&json::read(body)?)?,
-            how: query.how()?,
+            how: query.kill_options()?,
         }),
-        ("why", [], "GET") => Ok(Request::Attention),
-        ("deployments", [], "GET") => Ok(Request::Deployments),
-        ("deployments", [id], "DELETE") => Ok(Request::CancelDeployment {
+        ("why", [], "GET") => Ok(ServicesRequest::Attention),
+        ("deployments", [], "GET") => Ok(ServicesRequest::Deployments),
+        ("deployments", [id], "DELETE") => Ok(ServicesRequest::CancelDeployment {
             id: (*id).to_owned(),
             force: force()?,
         }),
-        ("queue", [], "GET") => Ok(Request::Queue {
+        ("queue", [], "GET") => Ok(ServicesRequest::Queue {
             unused_offers: query.all("embed").any(|part| part == "lastUnusedOffers"),
         }),
         ("queue", [app @ .., "delay"], "DELETE") if !app.is_empty() => {
-            Ok(Request::ResetDelay { id: path_of(app) })
+            Ok(ServicesRequest::ResetDelay { id: path_of(app) })
         }
         ("tasks" | "deployments" | "queue" | "why", [], _)
         | ("tasks", ["delete"], _)
         | ("deployments", [_], _) => Err(not_allowed()),
         ("groups", rest, _) => groups::read(method, rest, &query, body)?
-            .map(Request::Group)
+            .map(ServicesRequest::Group)
             .ok_or_else(not_allowed),
         ("pods", rest, _) => pods::read(method, rest, &query, body)?.ok_or_else(not_allowed),
         ("events" | "plugins", [], _) => Err(not_allowed()),
-        ("plugins", ..) => Err(Answer::refuse(
+        ("plugins", ..) => Err(ServicesResponse::error(
             404,
             "No plugin with this pluginId: plugins are not supported",
         )),
-        ("artifacts" | "eventSubscriptions", ..) => Err(Answer::refuse(
+        ("artifacts" | "eventSubscriptions", ..) => Err(ServicesResponse::error(
             404,
             format!("/v2/{area} was removed in Marathon 1.5; use fetch and /v2/events"),
         )),
@@ -351,44 +363,48 @@ fn path_of(parts: &[&str]) -> String {
 fn read_app(
     method: &str,
     rest: &[&str],
-    query: &Query,
+    query: &RestQuery,
     body: &[u8],
-) -> Result<Option<Request>, Answer> {
+) -> Result<Option<ServicesRequest>, ServicesResponse> {
     let force = || query.flag("force", false);
     Ok(Some(match (method, rest) {
-        ("GET", [app @ .., "tasks"]) if !app.is_empty() => Request::AppTasks { id: path_of(app) },
-        ("DELETE", [app @ .., "tasks"]) if !app.is_empty() => Request::KillAppTasks {
+        ("GET", [app @ .., "tasks"]) if !app.is_empty() => {
+            ServicesRequest::AppTasks { id: path_of(app) }
+        }
+        ("DELETE", [app @ .., "tasks"]) if !app.is_empty() => ServicesRequest::KillAppTasks {
             id: path_of(app),
             host: query.get("host"),
-            how: query.how()?,
+            how: query.kill_options()?,
         },
-        ("DELETE", [app @ .., "tasks", task]) if !app.is_empty() => Request::KillTask {
+        ("DELETE", [app @ .., "tasks", task]) if !app.is_empty() => ServicesRequest::KillTask {
             id: path_of(app),
             task: (*task).to_owned(),
-            how: query.how()?,
+            how: query.kill_options()?,
         },
         ("GET", [app @ .., "versions"]) if !app.is_empty() => {
-            Request::Versions { id: path_of(app) }
+            ServicesRequest::Versions { id: path_of(app) }
         }
-        ("GET", [app @ .., "versions", version]) if !app.is_empty() => Request::GetVersion {
-            id: path_of(app),
-            version: (*version).to_owned(),
-        },
-        ("GET", [app @ .., "why"]) if !app.is_empty() => Request::Why { id: path_of(app) },
-        ("POST", [app @ .., "restart"]) if !app.is_empty() => Request::Restart {
+        ("GET", [app @ .., "versions", version]) if !app.is_empty() => {
+            ServicesRequest::GetVersion {
+                id: path_of(app),
+                version: (*version).to_owned(),
+            }
+        }
+        ("GET", [app @ .., "why"]) if !app.is_empty() => ServicesRequest::Why { id: path_of(app) },
+        ("POST", [app @ .., "restart"]) if !app.is_empty() => ServicesRequest::Restart {
             id: path_of(app),
             force: force()?,
         },
         (_, [app @ .., "tasks" | "versions" | "restart"]) if !app.is_empty() => return Ok(None),
-        ("GET", [group @ .., "*"]) => Request::GroupApps {
+        ("GET", [group @ .., "*"]) => ServicesRequest::GroupApps {
             group: path_of(group),
             embed: query.embed(),
         },
-        ("GET", app) => Request::GetApp {
+        ("GET", app) => ServicesRequest::GetApp {
             id: path_of(app),
             embed: query.embed(),
         },
-        ("PUT" | "PATCH", app) => Request::PutApp {
+        ("PUT" | "PATCH", app) => ServicesRequest::PutApp {
             id: path_of(app),
             body: json::read(body)?,
             force: force()?,
@@ -397,7 +413,7 @@ fn read_app(
         },
         // Marathon's default here is true: deleting an app overrides any deployment that is
         // changing it.
-        ("DELETE", app) => Request::DeleteApp {
+        ("DELETE", app) => ServicesRequest::DeleteApp {
             id: path_of(app),
             force: query.flag("force", true)?,
         },
@@ -405,25 +421,25 @@ fn read_app(
     }))
 }
 
-fn read_ids(body: &Value) -> Result<Vec<String>, Answer> {
-    let mut problems = Problems::default();
-    let ids = json::Fields::of("", body, &mut problems).and_then(|mut fields| {
+fn read_ids(body: &Value) -> Result<Vec<String>, ServicesResponse> {
+    let mut problems = ValidationProblems::default();
+    let ids = json::JsonFieldReader::of("", body, &mut problems).and_then(|mut fields| {
         let ids = fields.texts("ids", &mut problems);
         fields.finish(&mut problems);
         ids
     });
     if !problems.is_empty() {
-        return Err(problems.answer());
+        return Err(problems.into_response());
     }
     let ids = ids.unwrap_or_default();
-    let strange = |id: &&String| {
+    let is_foreign = |id: &&String| {
         crate::core::id::InstanceId::of_task(id).is_none()
             && crate::core::id::InstanceId::parse(id).is_none()
     };
-    match ids.iter().find(strange) {
+    match ids.iter().find(is_foreign) {
         Some(id) => {
             let shown: String = id.chars().take(100).collect();
-            Err(Answer::refuse(
+            Err(ServicesResponse::error(
                 400,
                 format!("{shown:?} is not a valid task id of this framework"),
             ))
@@ -433,28 +449,28 @@ fn read_ids(body: &Value) -> Result<Vec<String>, Answer> {
 }
 
 /// The app id in a path. A malformed id gives 404.
-pub(in crate::core) fn app_id(text: &str) -> Result<AppId, Answer> {
-    AppId::parse(text).map_err(|_| Answer::no_app(text))
+pub(in crate::core) fn app_id(text: &str) -> Result<AppId, ServicesResponse> {
+    AppId::parse(text).map_err(|_| ServicesResponse::no_app(text))
 }
 
 /// The objects of a body that must be an array of objects.
-pub(in crate::core) fn objects(body: &Value) -> Result<Vec<&Map<String, Value>>, Answer> {
-    let mut problems = Problems::default();
+pub(in crate::core) fn objects(body: &Value) -> Result<Vec<&Map<String, Value>>, ServicesResponse> {
+    let mut problems = ValidationProblems::default();
     let items = match body {
         Value::Array(items) => items.as_slice(),
         other => {
-            problems.shape(
+            problems.type_error(
                 "/",
                 format!("expected an array of apps, got {}", kind(other)),
             );
-            return Err(problems.answer());
+            return Err(problems.into_response());
         }
     };
     let mut maps = Vec::new();
     for (i, item) in items.iter().enumerate() {
         match item {
             Value::Object(map) => maps.push(map),
-            other => problems.shape(
+            other => problems.type_error(
                 format!("/({i})"),
                 format!("expected an object, got {}", kind(other)),
             ),
@@ -463,7 +479,7 @@ pub(in crate::core) fn objects(body: &Value) -> Result<Vec<&Map<String, Value>>,
     if problems.is_empty() {
         Ok(maps)
     } else {
-        Err(problems.answer())
+        Err(problems.into_response())
     }
 }
 
@@ -471,7 +487,7 @@ pub(in crate::core) fn objects(body: &Value) -> Result<Vec<&Map<String, Value>>,
 mod tests {
     use super::*;
 
-    fn get(path: &str, query: &str) -> Result<Request, Answer> {
+    fn get(path: &str, query: &str) -> Result<ServicesRequest, ServicesResponse> {
         read("GET", path, query, b"")
     }
 
@@ -481,7 +497,7 @@ mod tests {
         assert_eq!(get("/v2/apps//shop/web/", "").unwrap(), plain);
         assert_eq!(get("//v2//apps//shop%2Fweb", "").unwrap(), plain);
         assert!(
-            matches!(get("/v2/apps/", "embed=apps.tasks"), Ok(Request::ListApps { embed, .. }) if embed.tasks)
+            matches!(get("/v2/apps/", "embed=apps.tasks"), Ok(ServicesRequest::ListApps { embed, .. }) if embed.tasks)
         );
     }
 
@@ -489,7 +505,7 @@ mod tests {
     fn booleans_are_read_in_any_case() {
         let kill = |query: &str| read("DELETE", "/v2/apps/a/tasks", query, b"");
         let how = |query: &str| match kill(query) {
-            Ok(Request::KillAppTasks { how, .. }) => how,
+            Ok(ServicesRequest::KillAppTasks { how, .. }) => how,
             other => panic!("{other:?}"),
         };
         assert!(how("scale=True&wipe=False").scale);
@@ -499,7 +515,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_there_is_404_and_a_wrong_method_405() {
+    fn an_unknown_route_is_404_and_a_wrong_method_405() {
         for path in [
             "/",
             "/v1/apps",
@@ -528,7 +544,7 @@ mod tests {
     #[test]
     fn deleting_an_app_overrides_locks_unless_told_otherwise() {
         let force = |query: &str| match read("DELETE", "/v2/apps/a", query, b"") {
-            Ok(Request::DeleteApp { force, .. }) => force,
+            Ok(ServicesRequest::DeleteApp { force, .. }) => force,
             other => panic!("{other:?}"),
         };
         assert!(force(""));
@@ -536,7 +552,7 @@ mod tests {
     }
 
     #[test]
-    fn task_ids_that_nobody_made_are_refused() {
+    fn foreign_task_ids_are_rejected() {
         let body = br#"{"ids":["x y"]}"#;
         assert_eq!(
             read("POST", "/v2/tasks/delete", "", body)

@@ -4,21 +4,21 @@ use allotment_framework_sdk::api::TaskState;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::core::Core;
-use crate::core::app::App;
-use crate::core::instance::{Instance, Task};
+use crate::core::ServicesCore;
+use crate::core::app::AppDefinition;
+use crate::core::instance::{AppInstance, InstanceTask};
 
 /// Task counts by state and health.
 #[derive(Debug, Default, Serialize)]
-pub(in crate::core) struct Counts {
+pub(in crate::core) struct AppTaskCounts {
     pub(in crate::core) staged: u32,
     pub(in crate::core) running: u32,
     pub(in crate::core) healthy: u32,
     pub(in crate::core) unhealthy: u32,
 }
 
-impl Counts {
-    pub(in crate::core) fn of<'a>(tasks: impl Iterator<Item = &'a Task>) -> Self {
+impl AppTaskCounts {
+    pub(in crate::core) fn of<'a>(tasks: impl Iterator<Item = &'a InstanceTask>) -> Self {
         let mut counts = Self::default();
         for task in tasks {
             match task.shown_state() {
@@ -35,17 +35,17 @@ impl Counts {
     }
 }
 
-impl Core {
-    pub(in crate::core) fn task_stats(&self, app: &App) -> Value {
+impl ServicesCore {
+    pub(in crate::core) fn task_stats(&self, app: &AppDefinition) -> Value {
         let info = app.version_info;
-        let of = |which: &dyn Fn(&Instance) -> bool| {
+        let of = |which: &dyn Fn(&AppInstance) -> bool| {
             let tasks = || {
-                self.fleet(&app.id)
+                self.instances_of(&app.id)
                     .filter(|i| which(i))
                     .filter_map(|i| i.task.as_ref())
             };
             tasks().next()?;
-            let mut stats = json!({ "counts": Counts::of(tasks()) });
+            let mut stats = json!({ "counts": AppTaskCounts::of(tasks()) });
             let mut ages: Vec<f64> = tasks()
                 .filter_map(|task| Some(self.now.since(task.started_at?).as_secs_f64()))
                 .collect();

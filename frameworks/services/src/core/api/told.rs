@@ -5,16 +5,16 @@ use allotment_types::{AgentId, ExecutorId, TaskId};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
 
-use crate::core::answer::Answer;
-use crate::core::deployment::{Change, Deployment};
-use crate::core::id::{AppId, GroupId, InstanceId, Version};
-use crate::core::instance::{Instance, Task};
+use crate::core::answer::ServicesResponse;
+use crate::core::deployment::{Deployment, DeploymentAppChange};
+use crate::core::id::{AppId, AppVersion, GroupId, InstanceId};
+use crate::core::instance::{AppInstance, InstanceTask};
 use crate::core::view::steps_view;
-use crate::core::{Core, Effect};
+use crate::core::{ServicesCore, ServicesEffect};
 
 /// One event, without its timestamp.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Told {
+pub struct MarathonEvent {
     /// Marathon's name for it, such as `status_update_event`.
     pub kind: &'static str,
     /// The apps that the event concerns. Empty if it concerns the framework.
@@ -42,20 +42,26 @@ pub(in crate::core) fn condition(state: TaskState) -> &'static str {
 }
 
 /// Whether an update changes the known state. Repeats from reconciliation do not.
-fn is_news(heard: bool, known: TaskState, said: TaskState) -> bool {
+fn is_state_change(has_update: bool, known: TaskState, reported: TaskState) -> bool {
     use TaskState as S;
-    let is_late = known == S::TaskRunning && matches!(said, S::TaskStaging | S::TaskStarting);
-    !(is_late || (heard && known == said))
+    let is_late = known == S::TaskRunning && matches!(reported, S::TaskStaging | S::TaskStarting);
+    !(is_late || (has_update && known == reported))
 }
 
-/// Whether [`Core::tell_shown_state`] publishes this state instead, earlier or later than the
-/// master reports it.
-fn is_told_separately(task: &Task, state: TaskState) -> bool {
+/// Whether [`ServicesCore::publish_shown_state`] publishes this state instead, earlier or later
+/// than the master reports it.
+fn is_published_separately(task: &InstanceTask, state: TaskState) -> bool {
     (state == TaskState::TaskRunning && task.traffic.is_hidden)
         || (state == TaskState::TaskKilling && task.traffic.is_withdrawn)
 }
 
-fn status(instance: &Instance, task: &Task, id: &TaskId, state: TaskState, message: &str) -> Value {
+fn status(
+    instance: &AppInstance,
+    task: &InstanceTask,
+    id: &TaskId,
+    state: TaskState,
+    message: &str,
+) -> Value {
     json!({
         "slaveId": task.agent.as_str(),
         "taskId": id.as_str(),
@@ -69,7 +75,7 @@ fn status(instance: &Instance, task: &Task, id: &TaskId, state: TaskState, messa
     })
 }
 
-fn instance_changed(instance: &Instance, task: &Task, state: TaskState) -> Value {
+fn instance_changed(instance: &AppInstance, task: &InstanceTask, state: TaskState) -> Value {
     json!({
         "instanceId": instance.id.as_str(),
         "condition": condition(state),
@@ -80,38 +86,56 @@ fn instance_changed(instance: &Instance, task: &Task, state: TaskState) -> Value
     })
 }
 
-impl Core {
-    pub(in crate::core) fn tell(&mut self, kind: &'static str, apps: Vec<AppId>, body: Value) {
-        let told = Told { kind, apps, body };
-        self.out.then.push(Effect::Tell(told));
+impl ServicesCore {
+    pub(in crate::core) fn publish_event(
+        &mut self,
+        kind: &'static str,
+        apps: Vec<AppId>,
+        body: Value,
+    ) {
+        let event = MarathonEvent { kind, apps, body };
+        self.out.then.push(ServicesEffect::Publish(event));
     }
 
     /// Publishes a task's new state, before the update is applied.
-    pub(in crate::core) fn tell_status(&mut self, app: &AppId, id: &InstanceId, update: &Update) {
-        let instance = self.fleets.get(app).and_then(|fleet| fleet.get(id));
+    pub(in crate::core) fn publish_status(
+        &mut self,
+        app: &AppId,
+        id: &InstanceId,
+        update: &Update,
+    ) {
+        let instance = self
+            .instances
+            .get(app)
+            .and_then(|instances| instances.get(id));
         let known = instance.and_then(|i| Some((i, i.task.as_ref()?)));
         let Some((instance, task)) = known else {
             return;
         };
-        let part = task.parts.iter().find(|part| part.id == update.task);
+        let part = task.containers.iter().find(|part| part.id == update.task);
         let known = part.map_or(task.state, |part| part.state);
-        if !is_news(task.heard, known, update.state) || is_told_separately(task, update.state) {
+        if !is_state_change(task.has_update, known, update.state)
+            || is_published_separately(task, update.state)
+        {
             return;
         }
         let message = update.message.as_deref().unwrap_or_default();
         let body = status(instance, task, &update.task, update.state, message);
-        self.tell("status_update_event", vec![app.clone()], body);
+        self.publish_event("status_update_event", vec![app.clone()], body);
     }
 
     /// Publishes a state that this framework has given a task: it was withdrawn, or has become
     /// ready.
-    pub(in crate::core) fn tell_shown_state(
+    pub(in crate::core) fn publish_shown_state(
         &mut self,
         app: &AppId,
         id: &InstanceId,
         message: &str,
     ) {
-        let instance = self.fleets.get(app).and_then(|fleet| fleet.get(id));
+        let instance = self
+            .instances
+            .get(app)
+            .and_then(|instances| instances.get(id));
         let Some((instance, task)) = instance.and_then(|i| Some((i, i.task.as_ref()?))) else {
             return;
         };
@@ -122,31 +146,35 @@ impl Core {
             .collect();
         let changed = instance_changed(instance, task, state);
         for body in statuses {
-            self.tell("status_update_event", vec![app.clone()], body);
+            self.publish_event("status_update_event", vec![app.clone()], body);
         }
-        self.tell("instance_changed_event", vec![app.clone()], changed);
+        self.publish_event("instance_changed_event", vec![app.clone()], changed);
     }
 
     /// Publishes the new state of an instance as a whole.
-    pub(in crate::core) fn tell_condition(
+    pub(in crate::core) fn publish_condition(
         &mut self,
         app: &AppId,
         id: &InstanceId,
         state: TaskState,
     ) {
-        let instance = self.fleets.get(app).and_then(|fleet| fleet.get(id));
+        let instance = self
+            .instances
+            .get(app)
+            .and_then(|instances| instances.get(id));
         let known = instance.and_then(|i| Some((i, i.task.as_ref()?)));
         let Some((instance, task)) = known.filter(|(_, task)| {
-            is_news(task.heard, task.state, state) && !is_told_separately(task, state)
+            is_state_change(task.has_update, task.state, state)
+                && !is_published_separately(task, state)
         }) else {
             return;
         };
         let changed = instance_changed(instance, task, state);
-        self.tell("instance_changed_event", vec![app.clone()], changed);
+        self.publish_event("instance_changed_event", vec![app.clone()], changed);
     }
 
     /// Publishes the termination of a task whose instance is no longer known.
-    pub(in crate::core) fn tell_stranger(&mut self, update: &Update) {
+    pub(in crate::core) fn publish_unknown_termination(&mut self, update: &Update) {
         let named = InstanceId::of_task(update.task.as_str()).filter(|_| update.is_terminal());
         if let Some((app, id, _)) = named
             && self.instance_mut(&app, &id).is_none()
@@ -156,33 +184,33 @@ impl Core {
                 "runSpecId": app,
                 "condition": condition(update.state),
             });
-            self.tell("unknown_instance_terminated_event", vec![app], body);
+            self.publish_event("unknown_instance_terminated_event", vec![app], body);
         }
     }
 
     /// Publishes a message from an app's custom executor.
-    pub(in crate::core) fn tell_executor(
+    pub(in crate::core) fn publish_executor_message(
         &mut self,
         agent: &AgentId,
         executor: &ExecutorId,
-        news: &ExecutorEvent,
+        event: &ExecutorEvent,
     ) {
         let task = executor
             .as_str()
             .strip_prefix("marathon-")
             .and_then(InstanceId::of_task);
-        if let (ExecutorEvent::Message(data), Some((app, ..))) = (news, task) {
+        if let (ExecutorEvent::Message(data), Some((app, ..))) = (event, task) {
             let body = json!({
                 "executorId": executor.as_str(),
                 "slaveId": agent.as_str(),
                 "message": BASE64_STANDARD.encode(data),
             });
-            self.tell("framework_message_event", vec![app], body);
+            self.publish_event("framework_message_event", vec![app], body);
         }
     }
 
     /// Publishes the health checks that a change removes from an app and adds to it.
-    pub(in crate::core) fn tell_checks(&mut self, change: &Change) {
+    pub(in crate::core) fn publish_check_changes(&mut self, change: &DeploymentAppChange) {
         let [before, after] = [&change.from, &change.to]
             .map(|app| app.as_ref().map_or(&[][..], |app| &app.health_checks));
         if before == after || change.is_pod() {
@@ -190,7 +218,7 @@ impl Core {
         }
         let (app, version) = (&change.app, change.to.as_ref().map(|app| app.version));
         for _ in before {
-            self.tell(
+            self.publish_event(
                 "remove_health_check_event",
                 vec![app.clone()],
                 json!({ "appId": app }),
@@ -198,13 +226,16 @@ impl Core {
         }
         for check in after {
             let body = json!({ "appId": app, "version": version, "healthCheck": check });
-            self.tell("add_health_check_event", vec![app.clone()], body);
+            self.publish_event("add_health_check_event", vec![app.clone()], body);
         }
     }
 
     /// Publishes that an instance became healthy or unhealthy.
-    pub(in crate::core) fn tell_health(&mut self, app: &AppId, id: &InstanceId, alive: bool) {
-        let instance = self.fleets.get(app).and_then(|fleet| fleet.get(id));
+    pub(in crate::core) fn publish_health(&mut self, app: &AppId, id: &InstanceId, alive: bool) {
+        let instance = self
+            .instances
+            .get(app)
+            .and_then(|instances| instances.get(id));
         let task = instance.and_then(|instance| instance.task.as_ref());
         let is_healthy = task.map_or(alive, |task| task.all_alive());
         let version = instance.map(|instance| instance.app.version);
@@ -215,13 +246,16 @@ impl Core {
             "instanceId": id.as_str(), "runSpecId": app, "runSpecVersion": version,
             "healthy": is_healthy,
         });
-        self.tell("health_status_changed_event", vec![app.clone()], body);
-        self.tell("instance_health_changed_event", vec![app.clone()], changed);
+        self.publish_event("health_status_changed_event", vec![app.clone()], body);
+        self.publish_event("instance_health_changed_event", vec![app.clone()], changed);
     }
 
     /// Publishes that an instance is killed because it is unhealthy.
-    pub(in crate::core) fn tell_unhealthy_kill(&mut self, app: &AppId, id: &InstanceId) {
-        let instance = self.fleets.get(app).and_then(|fleet| fleet.get(id));
+    pub(in crate::core) fn publish_unhealthy_kill(&mut self, app: &AppId, id: &InstanceId) {
+        let instance = self
+            .instances
+            .get(app)
+            .and_then(|instances| instances.get(id));
         let Some((instance, task)) = instance.and_then(|i| Some((i, i.task.as_ref()?))) else {
             return;
         };
@@ -236,11 +270,15 @@ impl Core {
             "host": task.host,
             "slaveId": task.agent.as_str(),
         });
-        self.tell("unhealthy_instance_kill_event", vec![app.clone()], body);
+        self.publish_event("unhealthy_instance_kill_event", vec![app.clone()], body);
     }
 
     /// Publishes that a deployment has started a step, completed one, or ended.
-    pub(in crate::core) fn tell_deployment(&mut self, kind: &'static str, deployment: &Deployment) {
+    pub(in crate::core) fn publish_deployment(
+        &mut self,
+        kind: &'static str,
+        deployment: &Deployment,
+    ) {
         // Old clients require both fields, although Marathon has sent neither since 1.8.
         let plan = json!({
             "original": {},
@@ -260,16 +298,16 @@ impl Core {
             }
         };
         let apps = deployment.changes.iter().map(|change| change.app.clone());
-        self.tell(kind, apps.collect(), body);
+        self.publish_event(kind, apps.collect(), body);
     }
 
     /// Publishes that apps were changed, or why the change failed. The event names their common
     /// group, or else the root.
-    pub(in crate::core) fn tell_groups(
+    pub(in crate::core) fn publish_group_change(
         &mut self,
         apps: Vec<AppId>,
-        version: Version,
-        refusal: Option<&Answer>,
+        version: AppVersion,
+        refusal: Option<&ServicesResponse>,
     ) {
         let mut groups = apps.iter().map(AppId::group);
         let first = groups.next().unwrap_or_else(GroupId::root);
@@ -280,11 +318,11 @@ impl Core {
         };
         let mut body = json!({ "groupId": group.as_str(), "version": version });
         match refusal.and_then(|refusal| refusal.body.as_ref()) {
-            Some(said) => {
-                body["reason"] = said["message"].clone();
-                self.tell("group_change_failed", apps, body);
+            Some(error) => {
+                body["reason"] = error["message"].clone();
+                self.publish_event("group_change_failed", apps, body);
             }
-            None => self.tell("group_change_success", apps, body),
+            None => self.publish_event("group_change_success", apps, body),
         }
     }
 }

@@ -2,21 +2,21 @@
 
 use std::net::IpAddr;
 
-use allotment_types::{Timestamp, Value as Amount};
+use allotment_types::{ResourceValue as Amount, Timestamp};
 use serde_json::{Map, Value, json};
 
-use crate::core::app::App;
-use crate::core::deployment::{Action, Change, Deployment};
+use crate::core::app::AppDefinition;
+use crate::core::deployment::{Deployment, DeploymentAction, DeploymentAppChange};
 use crate::core::health::CheckState;
 use crate::core::id::{AppId, InstanceId, iso};
-use crate::core::instance::{Instance, Task};
+use crate::core::instance::{AppInstance, InstanceTask};
 use crate::core::request::Embed;
-use crate::core::task_stats::Counts;
-use crate::core::{AppState, Core};
+use crate::core::task_stats::AppTaskCounts;
+use crate::core::{AppState, ServicesCore};
 
 /// A definition, with the legacy `ports` that old clients read. An app with its own network has
 /// neither `ports` nor `portDefinitions`.
-pub(in crate::core) fn definition(app: &App) -> Map<String, Value> {
+pub(in crate::core) fn definition(app: &AppDefinition) -> Map<String, Value> {
     if let Some(pod) = &app.pod {
         return pod.definition(app);
     }
@@ -36,18 +36,18 @@ pub(in crate::core) fn definition(app: &App) -> Map<String, Value> {
     map
 }
 
-impl Core {
+impl ServicesCore {
     /// An app as list and single-app responses show it.
     pub(in crate::core) fn app_view(&self, state: &AppState, embed: Embed) -> Value {
         let app = &state.spec;
         let mut map = definition(app);
-        let Counts {
+        let AppTaskCounts {
             staged,
             running,
             healthy,
             unhealthy,
-        } = Counts::of(
-            self.fleet(&app.id)
+        } = AppTaskCounts::of(
+            self.instances_of(&app.id)
                 .filter_map(|i| i.task.as_ref())
                 .filter(|task| !self.is_suspect(task)),
         );
@@ -67,7 +67,7 @@ impl Core {
             .map(|d| json!({ "id": d.id }))
             .collect();
         set("deployments", json!(deployments));
-        let starts = self.starts(&app.id);
+        let starts = self.readiness_results(&app.id);
         if embed.readiness && !starts.is_empty() {
             set("readinessCheckResults", json!(starts));
         }
@@ -87,32 +87,43 @@ impl Core {
 
     /// The results of readiness checks. The reasons why starting tasks wait are added in the same
     /// form, because clients already understand it.
-    fn starts(&self, app: &AppId) -> Vec<Value> {
-        let result = |name: &str, task: &str, ready: bool, said: Option<(u16, &String)>| {
+    fn readiness_results(&self, app: &AppId) -> Vec<Value> {
+        let result = |name: &str, task: &str, ready: bool, message: Option<(u16, &String)>| {
             let mut result = json!({ "name": name, "taskId": task, "ready": ready });
-            if let Some((status, said)) = said {
-                let answer = json!({ "status": status, "contentType": "text/plain", "body": said });
+            if let Some((status, message)) = message {
+                let answer =
+                    json!({ "status": status, "contentType": "text/plain", "body": message });
                 result["lastResponse"] = answer;
             }
             result
         };
         let mut results = Vec::new();
-        for instance in self.fleet(app) {
+        for instance in self.instances_of(app) {
             let Some(task) = &instance.task else {
                 continue;
             };
-            if let Some(said) = &task.waits_for {
-                results.push(result("start", task.id.as_str(), false, Some((102, said))));
+            if let Some(message) = &task.waits_for {
+                results.push(result(
+                    "start",
+                    task.id.as_str(),
+                    false,
+                    Some((102, message)),
+                ));
             }
             let wait = task.traffic.port_wait.as_ref();
             if let Some(cause) = wait.and_then(|wait| wait.cause.as_ref()) {
-                let said = format!("waiting until it listens ({cause})");
-                results.push(result("port", task.id.as_str(), false, Some((102, &said))));
+                let message = format!("waiting until it listens ({cause})");
+                results.push(result(
+                    "port",
+                    task.id.as_str(),
+                    false,
+                    Some((102, &message)),
+                ));
             }
             for (check, state) in instance.app.readiness_checks.iter().zip(&task.readiness) {
-                let said = state.last_status.zip(state.last_failure_cause.as_ref());
-                let said = said.filter(|_| !state.alive);
-                results.push(result(&check.name, task.id.as_str(), state.alive, said));
+                let message = state.last_status.zip(state.last_failure_cause.as_ref());
+                let message = message.filter(|_| !state.alive);
+                results.push(result(&check.name, task.id.as_str(), state.alive, message));
             }
         }
         if let Some(state) = self
@@ -153,7 +164,7 @@ impl Core {
 
     /// The launched tasks of an app.
     pub(in crate::core) fn tasks_of(&self, app: &AppId) -> Vec<Value> {
-        let launched = self.fleet(app).filter(|i| i.app.pod.is_none());
+        let launched = self.instances_of(app).filter(|i| i.app.pod.is_none());
         launched
             .filter_map(|i| Some(task_view(&self.settings.name, i, i.task.as_ref()?)))
             .collect()
@@ -161,9 +172,9 @@ impl Core {
 
     /// The tasks of some instances of an app.
     pub(in crate::core) fn task_views(&self, app: &AppId, ids: &[InstanceId]) -> Vec<Value> {
-        let fleet = self.fleets.get(app);
+        let instances = self.instances.get(app);
         ids.iter()
-            .filter_map(|id| fleet?.get(id))
+            .filter_map(|id| instances?.get(id))
             .filter_map(|i| Some(task_view(&self.settings.name, i, i.task.as_ref()?)))
             .collect()
     }
@@ -176,7 +187,7 @@ impl Core {
         });
         let current = deployment.current().iter().map(|a| {
             let mut shown = action_view(a, &deployment.changes);
-            shown["readinessCheckResults"] = json!(self.starts(&a.app));
+            shown["readinessCheckResults"] = json!(self.readiness_results(&a.app));
             shown
         });
         json!({
@@ -200,7 +211,7 @@ impl Core {
     ) -> Option<Value> {
         let since = state.funnel.since?;
         let count = self
-            .fleet(&state.spec.id)
+            .instances_of(&state.spec.id)
             .filter(|i| i.task.is_none())
             .count();
         let until = state.backoff.until(now);
@@ -223,7 +234,7 @@ impl Core {
     fn unused_offers(&self, state: &AppState) -> Vec<Value> {
         let offers = state.funnel.unused().filter_map(|(agent, reason)| {
             let known = self.agents.get(agent)?;
-            let resources = known.left.iter().map(|(name, lot, amount)| {
+            let resources = known.unused.iter().map(|(name, lot, amount)| {
                 let role = lot.reserved_for().map_or("*", |role| role.as_str());
                 let mut shown =
                     json!({ "name": name.as_str(), "role": role, "ranges": [], "set": [] });
@@ -242,14 +253,14 @@ impl Core {
                 shown
             });
             let attributes = known
-                .place
+                .fields
                 .fields()
                 .filter(|(name, _)| *name != "hostname" && !name.starts_with('@'));
             let attributes = attributes.map(|(name, text)| json!({ "name": name, "text": text }));
             let offer = json!({
                 "id": known.offer.as_str(),
                 "agentId": agent.as_str(),
-                "hostname": known.place.get("hostname"),
+                "hostname": known.fields.get("hostname"),
                 "resources": resources.collect::<Value>(),
                 "attributes": attributes.collect::<Value>(),
             });
@@ -259,8 +270,8 @@ impl Core {
     }
 }
 
-fn action_view(action: &Action, changes: &[Change]) -> Value {
-    if Change::find(changes, &action.app).is_some_and(Change::is_pod) {
+fn action_view(action: &DeploymentAction, changes: &[DeploymentAppChange]) -> Value {
+    if DeploymentAppChange::find(changes, &action.app).is_some_and(DeploymentAppChange::is_pod) {
         let name = action.kind.name().replace("Application", "Pod");
         return json!({ "action": name, "pod": action.app });
     }
@@ -268,8 +279,11 @@ fn action_view(action: &Action, changes: &[Change]) -> Value {
 }
 
 /// The steps of a deployment.
-pub(in crate::core) fn steps_view(steps: &[Vec<Action>], changes: &[Change]) -> Vec<Value> {
-    let actions = |step: &Vec<Action>| {
+pub(in crate::core) fn steps_view(
+    steps: &[Vec<DeploymentAction>],
+    changes: &[DeploymentAppChange],
+) -> Vec<Value> {
+    let actions = |step: &Vec<DeploymentAction>| {
         step.iter()
             .map(|action| action_view(action, changes))
             .collect::<Vec<_>>()
@@ -279,7 +293,11 @@ pub(in crate::core) fn steps_view(steps: &[Vec<Action>], changes: &[Change]) -> 
 }
 
 /// A task as Marathon prints it.
-pub(in crate::core) fn task_view(framework: &str, instance: &Instance, task: &Task) -> Value {
+pub(in crate::core) fn task_view(
+    framework: &str,
+    instance: &AppInstance,
+    task: &InstanceTask,
+) -> Value {
     let app = &instance.app;
     let mut map = Map::new();
     let mut set = |key: &str, value: Value| map.insert(key.to_owned(), value);
@@ -290,15 +308,15 @@ pub(in crate::core) fn task_view(framework: &str, instance: &Instance, task: &Ta
     set("servicePorts", json!(app.service_ports()));
     set("ipAddresses", addresses_view(instance, task));
     for (key, value) in [
-        ("region", task.place.get("@region")),
-        ("zone", task.place.get("@zone")),
+        ("region", task.agent_fields.get("@region")),
+        ("zone", task.agent_fields.get("@zone")),
         ("role", app.role.as_deref()),
     ] {
         if let Some(value) = value {
             set(key, json!(value));
         }
     }
-    if let Some(found) = task.found {
+    if let Some(found) = task.check_result {
         set("checkResult", json!(found));
     }
     set("slaveId", json!(task.agent.as_str()));
@@ -320,7 +338,7 @@ pub(in crate::core) fn task_view(framework: &str, instance: &Instance, task: &Ta
     Value::Object(map)
 }
 
-fn check_view(instance: &Instance, check: &CheckState) -> Value {
+fn check_view(instance: &AppInstance, check: &CheckState) -> Value {
     let at = |ms: Option<u64>| ms.map(|ms| iso(Timestamp::from_millis(ms)));
     json!({
         "alive": check.alive,
@@ -334,8 +352,8 @@ fn check_view(instance: &Instance, check: &CheckState) -> Value {
 }
 
 /// The persistent volumes of an instance.
-pub(in crate::core) fn volumes_view(framework: &str, instance: &Instance) -> Value {
-    let volumes = instance.app.kept_volumes().map(|(path, _)| {
+pub(in crate::core) fn volumes_view(framework: &str, instance: &AppInstance) -> Value {
+    let volumes = instance.app.persistent_volumes().map(|(path, _)| {
         let id = crate::core::resident::volume_id(framework, &instance.id, path);
         json!({ "containerPath": path, "persistenceId": id })
     });
@@ -343,7 +361,7 @@ pub(in crate::core) fn volumes_view(framework: &str, instance: &Instance) -> Val
 }
 
 /// A task's addresses: its own, or its agent's.
-pub(in crate::core) fn addresses(instance: &Instance, task: &Task) -> Vec<IpAddr> {
+pub(in crate::core) fn addresses(instance: &AppInstance, task: &InstanceTask) -> Vec<IpAddr> {
     if instance.app.has_own_network() {
         task.own_addresses.clone()
     } else {
@@ -351,7 +369,7 @@ pub(in crate::core) fn addresses(instance: &Instance, task: &Task) -> Vec<IpAddr
     }
 }
 
-pub(in crate::core) fn addresses_view(instance: &Instance, task: &Task) -> Value {
+pub(in crate::core) fn addresses_view(instance: &AppInstance, task: &InstanceTask) -> Value {
     let view = |ip: IpAddr| {
         let protocol = if ip.is_ipv4() { "IPv4" } else { "IPv6" };
         json!({ "ipAddress": ip, "protocol": protocol })

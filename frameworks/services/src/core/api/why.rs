@@ -13,25 +13,27 @@ mod drain;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-use allotment_types::{Fixed, Lot, Name, Resources, Shortfall, Timestamp, Value as Amount};
+use allotment_types::{
+    Fixed, Lot, ResourceName, ResourceValue as Amount, Resources, Shortfall, Timestamp,
+};
 use serde_json::{Value, json};
 
-use crate::core::answer::Answer;
-use crate::core::app::App;
-use crate::core::constraint::{Peers, Place};
+use crate::core::answer::ServicesResponse;
+use crate::core::app::AppDefinition;
+use crate::core::constraint::{ConstraintFields, PeerInstances};
 use crate::core::id::{AppId, iso};
-use crate::core::instance::{Goal, Instance, Task};
+use crate::core::instance::{AppInstance, InstanceGoal, InstanceTask};
 use crate::core::place::{self, usable_ports};
 use crate::core::ports;
 use crate::core::record::LAUNCH_STORED_MAX;
 use crate::core::spread::Spread;
-use crate::core::{Core, Link};
-pub(in crate::core) use attention::{Crashes, how};
-pub(in crate::core) use brief::Brief;
+use crate::core::{MasterConnectionState, ServicesCore};
+pub(in crate::core) use attention::{CrashStreak, describe_termination};
+pub(in crate::core) use brief::BriefExplanation;
 
 /// An agent's total and free resources.
 #[derive(Debug, Clone, PartialEq)]
-pub struct AgentRoom {
+pub struct AgentCapacity {
     /// The agent's id.
     pub id: String,
     /// The agent's host name.
@@ -39,7 +41,7 @@ pub struct AgentRoom {
     /// Whether the agent takes part in allocation.
     pub active: bool,
     /// The agent's attributes, as constraints see them.
-    pub place: Place,
+    pub attributes: ConstraintFields,
     /// The total resources.
     pub total: Resources,
     /// The resources that are unused or only offered.
@@ -48,13 +50,18 @@ pub struct AgentRoom {
 
 /// The resources and the constraint that keep one more instance off an agent.
 #[derive(Debug, Clone, PartialEq)]
-struct Lack {
+struct PlacementShortfall {
     shortfalls: Vec<Shortfall>,
     constraint: Option<String>,
 }
 
-impl Lack {
-    fn of(app: &App, room: &AgentRoom, held: &Resources, peers: &Peers<'_>) -> Self {
+impl PlacementShortfall {
+    fn of(
+        app: &AppDefinition,
+        capacity: &AgentCapacity,
+        held: &Resources,
+        peers: &PeerInstances<'_>,
+    ) -> Self {
         let mut shortfalls = held.flattened().shortfalls(&app.scalars());
         let usable = usable_ports(&held.ports());
         let wanted = ports::count(app);
@@ -62,7 +69,7 @@ impl Lack {
         if !usable.contains(&required) {
             shortfalls.push(Shortfall {
                 lot: Lot::PLAIN,
-                name: Name::PORTS,
+                name: ResourceName::PORTS,
                 asked: Amount::Ranges(required),
                 held: Some(Amount::Ranges(usable))
                     .filter(|p| *p != Amount::Ranges(Default::default())),
@@ -70,12 +77,15 @@ impl Lack {
         } else if usable.count() < wanted {
             shortfalls.push(Shortfall {
                 lot: Lot::PLAIN,
-                name: Name::from("number of ports"),
+                name: ResourceName::from("number of ports"),
                 asked: Amount::Scalar(Fixed::units(wanted)),
                 held: Some(Amount::Scalar(Fixed::units(usable.count()))),
             });
         }
-        let judged = app.constraints.iter().map(|c| c.judge(&room.place, peers));
+        let judged = app
+            .constraints
+            .iter()
+            .map(|c| c.evaluate(&capacity.attributes, peers));
         Self {
             shortfalls,
             constraint: judged
@@ -90,7 +100,7 @@ impl Lack {
     }
 
     fn is_ports_alone(&self) -> bool {
-        let ports = |lack: &Shortfall| matches!(lack.asked, Amount::Ranges(_));
+        let ports = |shortfall: &Shortfall| matches!(shortfall.asked, Amount::Ranges(_));
         !self.shortfalls.is_empty() && self.shortfalls.iter().all(ports)
     }
 
@@ -117,7 +127,7 @@ impl Lack {
         parts.join("; ")
     }
 
-    fn json(&self, room: &AgentRoom) -> Value {
+    fn json(&self, capacity: &AgentCapacity) -> Value {
         let lacks: Vec<Value> = self
             .shortfalls
             .iter()
@@ -131,12 +141,12 @@ impl Lack {
             })
             .collect();
         json!({
-            "agent": room.id,
-            "hostname": room.hostname,
+            "agent": capacity.id,
+            "hostname": capacity.hostname,
             "lacks": lacks,
             "constraint": self.constraint,
-            "free": room.free.to_string(),
-            "total": room.total.to_string(),
+            "free": capacity.free.to_string(),
+            "total": capacity.total.to_string(),
         })
     }
 }
@@ -148,28 +158,34 @@ fn amount(value: &Amount) -> Value {
     }
 }
 
-impl Core {
+impl ServicesCore {
     /// Explains an app's state.
     ///
     /// # Errors
     /// 404 if the app does not exist.
-    pub(in crate::core) fn explain(&self, now: Timestamp, id: &AppId) -> Result<Answer, Answer> {
+    pub(in crate::core) fn explain(
+        &self,
+        now: Timestamp,
+        id: &AppId,
+    ) -> Result<ServicesResponse, ServicesResponse> {
         let state = self
             .apps
             .get(id)
-            .ok_or_else(|| Answer::no_app(id.as_str()))?;
+            .ok_or_else(|| ServicesResponse::no_app(id.as_str()))?;
         let app = &state.spec;
-        let count = |test: &dyn Fn(&Instance) -> bool| self.fleet(id).filter(|i| test(i)).count();
+        let count =
+            |test: &dyn Fn(&AppInstance) -> bool| self.instances_of(id).filter(|i| test(i)).count();
         let ready = count(&|i| self.is_known_ready(i));
         let n_suspect = self.suspect_tasks(id).len();
         let waiting = count(&|i| i.task.is_none());
-        let dying =
-            count(&|i| i.goal == Goal::Stop && !i.task.as_ref().is_some_and(Task::is_lingering));
+        let dying = count(&|i| {
+            i.goal == InstanceGoal::Stop && !i.task.as_ref().is_some_and(InstanceTask::is_lingering)
+        });
         let mut lines = vec![format!(
             "{id} wants {} instances: {ready} ready, {waiting} waiting for an offer, {} in \
              progress",
             app.instances,
-            self.fleet(id)
+            self.instances_of(id)
                 .count()
                 .saturating_sub(ready + waiting + n_suspect)
         )];
@@ -182,7 +198,7 @@ impl Core {
             verdict = "suspended";
             lines.push("it is scaled to 0; scale it up to run it".to_owned());
         } else if waiting > 0 {
-            lines.push(format!("each instance requests {}", asked(app)));
+            lines.push(format!("each instance requests {}", describe_request(app)));
             if let Some(until) = state.backoff.until(now) {
                 verdict = "delayed";
                 lines.push(format!(
@@ -198,20 +214,20 @@ impl Core {
                         .to_owned(),
                 );
             }
-            if let Link::Away { reason } = &self.link {
+            if let MasterConnectionState::Disconnected { reason } = &self.link {
                 verdict = "disconnected";
                 lines.push(format!(
                     "no master is reachable at {}: {reason}",
                     self.settings.master
                 ));
-            } else if state.asks_tag.is_some() {
+            } else if state.resolving_tag.is_some() {
                 verdict = "starting";
                 let image = app.image().unwrap_or_default();
                 lines.push(format!(
                     "resolving the digest of image {image} at its registry"
                 ));
             } else if verdict == "waiting" {
-                (verdict, nearest, no_room) = self.explain_room(app, &mut lines);
+                (verdict, nearest, no_room) = self.explain_fit(app, &mut lines);
                 let mut agents = self.scheduler.plan().agents.values();
                 if place::avoids_ephemeral(app)
                     && agents.any(|agent| {
@@ -234,7 +250,9 @@ impl Core {
                     .agents
                     .values()
                     .filter(|it| it.is_single_user());
-                if let Some(agent) = single.find(|it| !place::accepts_user(app, &Place::of(it))) {
+                if let Some(agent) =
+                    single.find(|it| !place::accepts_user(app, &ConstraintFields::of(it)))
+                {
                     lines.push(format!(
                         "{} runs without root as another user, and refuses its tasks",
                         agent.hostname
@@ -244,7 +262,7 @@ impl Core {
                     if !lines.iter().any(|line| line == advice) {
                         lines.push(advice.to_owned());
                     }
-                    no_room = no_room.map(|brief| Brief::new(brief.headline, advice));
+                    no_room = no_room.map(|brief| BriefExplanation::new(brief.headline, advice));
                 }
             }
         }
@@ -266,13 +284,13 @@ impl Core {
                 failure.message
             ));
         }
-        self.explain_homes(id, &mut lines);
+        self.explain_volume_agents(id, &mut lines);
         if self.explain_starts(id, &mut lines) && verdict == "running" {
             verdict = "starting";
         }
         self.explain_health(id, &mut lines);
         lines.extend(self.explain_drain(app));
-        let lingering = count(&|i| i.task.as_ref().is_some_and(Task::is_lingering));
+        let lingering = count(&|i| i.task.as_ref().is_some_and(InstanceTask::is_lingering));
         if lingering > 0 {
             lines.push(format!(
                 "{lingering} instances are withdrawn from load balancers, and are killed after the shutdown delay"
@@ -291,7 +309,7 @@ impl Core {
             ));
         }
         let brief = self.brief(now, state, no_room);
-        Ok(Answer::ok(json!({
+        Ok(ServicesResponse::ok(json!({
             "app": id,
             "headline": brief.headline,
             "next": brief.next,
@@ -300,7 +318,7 @@ impl Core {
             "instances": app.instances,
             "ready": ready,
             "waiting": waiting,
-            "asked": asked(app),
+            "asked": describe_request(app),
             "nearest": nearest,
             "network": self.network_view(app),
             "lastRollback": state.rollback,
@@ -323,18 +341,21 @@ impl Core {
 
     /// Compares a waiting app with every agent. Returns the verdict, the nearest agent, and the
     /// obstacle if there is one.
-    fn explain_room(
+    fn explain_fit(
         &self,
-        app: &App,
+        app: &AppDefinition,
         lines: &mut Vec<String>,
-    ) -> (&'static str, Value, Option<Brief>) {
-        let Some(rooms) = &self.rooms else {
+    ) -> (&'static str, Value, Option<BriefExplanation>) {
+        let Some(capacities) = &self.agent_capacities else {
             lines.push("the master did not report its agents' resources; try again".to_owned());
             return ("waiting", Value::Null, None);
         };
-        let active: Vec<&AgentRoom> = rooms.iter().filter(|room| room.active).collect();
+        let active: Vec<&AgentCapacity> = capacities
+            .iter()
+            .filter(|capacity| capacity.active)
+            .collect();
         if active.is_empty() {
-            lines.push(match rooms.len() {
+            lines.push(match capacities.len() {
                 0 if self.pool_advice(app).is_some() => {
                     "no agent is registered with the master".to_owned()
                 }
@@ -345,7 +366,7 @@ impl Core {
                      deactivated, drained or out of disk space; see `allot node list`"
                 ),
             });
-            let brief = Brief::new(
+            let brief = BriefExplanation::new(
                 "no agent is available for tasks",
                 "start one with `allot agent`, or restore an unavailable one",
             );
@@ -355,21 +376,25 @@ impl Core {
             Ok(active) => active,
             Err(brief) => return ("fits-no-agent", Value::Null, Some(brief)),
         };
-        let open = match self.open_to(app, &active) {
+        let open = match self.usable_capacities(app, &active) {
             Ok(open) => open,
             Err((cause, next)) => {
                 lines.push(format!("it {cause}; {next}"));
-                return ("fits-no-agent", Value::Null, Some(Brief::new(cause, next)));
+                return (
+                    "fits-no-agent",
+                    Value::Null,
+                    Some(BriefExplanation::new(cause, next)),
+                );
             }
         };
-        let active: Vec<&AgentRoom> = open.iter().map(AsRef::as_ref).collect();
-        let lonely = Peers::default();
-        let suits = |room: &&AgentRoom| place::suits(app, &room.place, &lonely);
-        let suited: Vec<&AgentRoom> = active.iter().copied().filter(suits).collect();
-        let is_only_cut_off = |room: &&AgentRoom| {
+        let active: Vec<&AgentCapacity> = open.iter().map(AsRef::as_ref).collect();
+        let no_peers = PeerInstances::default();
+        let suits = |capacity: &&AgentCapacity| place::suits(app, &capacity.attributes, &no_peers);
+        let suited: Vec<&AgentCapacity> = active.iter().copied().filter(suits).collect();
+        let is_only_cut_off = |capacity: &&AgentCapacity| {
             let mut constraints = app.constraints.iter();
-            place::is_cut_off(app, &room.place)
-                && constraints.all(|c| c.judge(&room.place, &lonely).is_ok())
+            place::is_cut_off(app, &capacity.attributes)
+                && constraints.all(|c| c.evaluate(&capacity.attributes, &no_peers).is_ok())
         };
         if suited.is_empty() && active.iter().any(is_only_cut_off) {
             let cause =
@@ -377,20 +402,28 @@ impl Core {
             let next = "add a reachable agent, remove its ports and network health checks, or \
                         allow relayed agents with the constraint allot.relay UNLIKE false";
             lines.extend([format!("it {cause}"), next.to_owned()]);
-            return ("fits-no-agent", Value::Null, Some(Brief::new(cause, next)));
+            return (
+                "fits-no-agent",
+                Value::Null,
+                Some(BriefExplanation::new(cause, next)),
+            );
         }
         if suited.is_empty() {
-            lines.extend(unsuited(app, &active));
+            lines.extend(unmet_constraints(app, &active));
             lines.push(
                 "change the constraint, or add an agent with matching attributes (`--attributes`)"
                     .to_owned(),
             );
-            let nearest = closest(&active, |room| Lack::of(app, room, &room.total, &lonely));
-            let nearest = nearest.map_or(Value::Null, |(lack, room)| lack.json(room));
+            let nearest = closest(&active, |capacity| {
+                PlacementShortfall::of(app, capacity, &capacity.total, &no_peers)
+            });
+            let nearest = nearest.map_or(Value::Null, |(shortfall, capacity)| {
+                shortfall.json(capacity)
+            });
             return (
                 "fits-no-agent",
                 nearest,
-                Some(Brief::unsuited(app, &active)),
+                Some(BriefExplanation::unsuited(app, &active)),
             );
         }
         let agents = match (suited.len(), active.len()) {
@@ -398,44 +431,44 @@ impl Core {
             (n, all) if n == all => format!("all {n} agents"),
             (n, all) => format!("the {n} of {all} agents that its constraints allow"),
         };
-        if let Some((lack, room)) =
-            closest(&suited, |room| Lack::of(app, room, &room.total, &lonely))
-            && !lack.is_none()
+        if let Some((shortfall, capacity)) = closest(&suited, |capacity| {
+            PlacementShortfall::of(app, capacity, &capacity.total, &no_peers)
+        }) && !shortfall.is_none()
         {
             lines.push(format!(
                 "it fits no agent, not even an empty one (checked {agents}); the closest match \
                  is {} ({}), whose total resources fall short: {}",
-                room.hostname,
-                room.id,
-                lack.text()
+                capacity.hostname,
+                capacity.id,
+                shortfall.text()
             ));
-            let next = if lack.is_ports_alone() {
+            let next = if shortfall.is_ports_alone() {
                 "request ports that agents offer (any port works without requirePorts), or add \
                  an agent with these ports (`--resources`)"
                     .to_owned()
             } else {
                 "reduce the app's resource requests, or add a larger agent".to_owned()
             };
-            let brief = Brief::too_large(&lack, &next);
+            let brief = BriefExplanation::too_large(&shortfall, &next);
             lines.push(next);
-            return ("fits-no-agent", lack.json(room), Some(brief));
+            return ("fits-no-agent", shortfall.json(capacity), Some(brief));
         }
         let peers = self.peers_now(app, &suited);
-        let found = closest(&suited, |room| {
-            let mut lack = Lack::of(app, room, &room.free, &peers);
-            lack.constraint = self.absence_of(room).or(lack.constraint);
-            lack
+        let found = closest(&suited, |capacity| {
+            let mut shortfall = PlacementShortfall::of(app, capacity, &capacity.free, &peers);
+            shortfall.constraint = self.maintenance_reason(capacity).or(shortfall.constraint);
+            shortfall
         });
         // The master also knows about quotas, reservations, preemption and the location of volumes.
         let reason = self
             .wait_reason(app.id.as_str())
             .filter(|reason| reason.kind != "no-agent" || app.is_resident());
-        if let Some((reason, (lack, room))) = reason.zip(found.as_ref())
-            && (lack.is_none() || app.is_resident() || reason.kind != "occupied")
+        if let Some((reason, (shortfall, capacity))) = reason.zip(found.as_ref())
+            && (shortfall.is_none() || app.is_resident() || reason.kind != "occupied")
         {
             let has_data = self
-                .fleet(&app.id)
-                .any(|i| i.task.is_none() && i.home.is_some());
+                .instances_of(&app.id)
+                .any(|i| i.task.is_none() && i.volume_location.is_some());
             let (cause, advice) = match reason.kind.as_str() {
                 "no-agent" if has_data => (
                     "the agent with its persistent volumes is unavailable or excluded by its constraints",
@@ -453,29 +486,33 @@ impl Core {
             } else {
                 "fits-not-now"
             };
-            return (verdict, lack.json(room), Some(Brief::new(cause, advice)));
+            return (
+                verdict,
+                shortfall.json(capacity),
+                Some(BriefExplanation::new(cause, advice)),
+            );
         }
         match found {
-            Some((lack, room)) if !lack.is_none() => {
+            Some((shortfall, capacity)) if !shortfall.is_none() => {
                 lines.push(format!(
                     "it would fit an empty agent but fits none now (checked {agents}); the \
                      closest match is {} ({}), which is blocked by: {}",
-                    room.hostname,
-                    room.id,
-                    lack.text()
+                    capacity.hostname,
+                    capacity.id,
+                    shortfall.text()
                 ));
-                let next = self.way_out(app, &lack);
-                let brief = Brief::no_room(&lack, &next);
+                let next = self.wait_advice(app, &shortfall);
+                let brief = BriefExplanation::no_room(&shortfall, &next);
                 lines.push(next);
-                ("fits-not-now", lack.json(room), Some(brief))
+                ("fits-not-now", shortfall.json(capacity), Some(brief))
             }
-            Some((lack, room)) => {
+            Some((shortfall, capacity)) => {
                 lines.push(format!(
                     "it fits {} ({}) now and is waiting for an offer from the master; if this \
                      persists, run `allot why {}`",
-                    room.hostname, room.id, self.settings.name
+                    capacity.hostname, capacity.id, self.settings.name
                 ));
-                ("waiting-for-offer", lack.json(room), None)
+                ("waiting-for-offer", shortfall.json(capacity), None)
             }
             None => ("waiting", Value::Null, None),
         }
@@ -483,33 +520,37 @@ impl Core {
 
     /// The agents' resources that an app's role and region can use. If there are none, the error
     /// has the cause and the advice.
-    fn open_to<'a>(
+    fn usable_capacities<'a>(
         &self,
-        app: &App,
-        rooms: &[&'a AgentRoom],
-    ) -> Result<Vec<Cow<'a, AgentRoom>>, (String, &'static str)> {
+        app: &AppDefinition,
+        capacities: &[&'a AgentCapacity],
+    ) -> Result<Vec<Cow<'a, AgentCapacity>>, (String, &'static str)> {
         let role = self.role_of(app);
-        if let Some(said) = self.scheduler.role_refusal(&role) {
+        if let Some(message) = self.scheduler.role_refusal(&role) {
             return Err((
-                format!("gets no offers in role {role}: {said}"),
+                format!("gets no offers in role {role}: {message}"),
                 "grant the framework permission to run in that role, and restart the app",
             ));
         }
         let part = |all: &Resources| {
             place::accepted(app, all).filter(|_, lot| lot.is_open_to(&role) && lot.disk().is_none())
         };
-        let near = rooms
+        let near = capacities
             .iter()
-            .filter(|room| !self.is_abroad(app, &room.place));
+            .filter(|capacity| !self.is_in_remote_region(app, &capacity.attributes));
         let open: Vec<_> = near
-            .map(|&room| match (part(&room.total), part(&room.free)) {
-                (total, free) if total == room.total && free == room.free => Cow::Borrowed(room),
-                (total, free) => Cow::Owned(AgentRoom {
-                    total,
-                    free,
-                    ..room.clone()
-                }),
-            })
+            .map(
+                |&capacity| match (part(&capacity.total), part(&capacity.free)) {
+                    (total, free) if total == capacity.total && free == capacity.free => {
+                        Cow::Borrowed(capacity)
+                    }
+                    (total, free) => Cow::Owned(AgentCapacity {
+                        total,
+                        free,
+                        ..capacity.clone()
+                    }),
+                },
+            )
             .collect();
         if open.is_empty() {
             let home = self.region.as_deref().unwrap_or_default();
@@ -520,7 +561,7 @@ impl Core {
         }
         let accepted = app.accepted_resource_roles.as_ref();
         if accepted.is_some_and(|roles| roles.iter().all(|role| role != "*"))
-            && open.iter().all(|room| room.total.is_empty())
+            && open.iter().all(|capacity| capacity.total.is_empty())
         {
             return Err((
                 format!("accepts only resources reserved for role {role}, and there are none"),
@@ -531,19 +572,19 @@ impl Core {
     }
 
     /// The app's other instances, for an app that could be placed on any of these agents.
-    fn peers_now(&self, app: &App, rooms: &[&AgentRoom]) -> Peers<'_> {
+    fn peers_now(&self, app: &AppDefinition, capacities: &[&AgentCapacity]) -> PeerInstances<'_> {
         let mut peers = self.peers(app);
-        let could = rooms.iter().filter(|room| {
-            place::fits(app, &room.free, &room.place, &peers).is_ok()
-                && self.absence_of(room).is_none()
+        let could = capacities.iter().filter(|capacity| {
+            place::fits(app, &capacity.free, &capacity.attributes, &peers).is_ok()
+                && self.maintenance_reason(capacity).is_none()
         });
-        let rivals = could.map(|room| &room.place).collect();
-        peers.spread = Spread::new(&app.constraints, &peers.places, rivals, false);
+        let candidates = could.map(|capacity| &capacity.attributes).collect();
+        peers.spread = Spread::new(&app.constraints, &peers.places, candidates, false);
         peers
     }
 
-    fn absence_of(&self, room: &AgentRoom) -> Option<String> {
-        let agent = room.id.parse().ok()?;
+    fn maintenance_reason(&self, capacity: &AgentCapacity) -> Option<String> {
+        let agent = capacity.id.parse().ok()?;
         if self.is_draining(&agent) {
             return Some("the agent is being drained or in maintenance".to_owned());
         }
@@ -555,9 +596,9 @@ impl Core {
     }
 
     /// The advice for an app that currently fits no agent.
-    fn way_out(&self, app: &App, lack: &Lack) -> String {
+    fn wait_advice(&self, app: &AppDefinition, shortfall: &PlacementShortfall) -> String {
         let strategy = &app.upgrade_strategy;
-        if lack.shortfalls.is_empty() {
+        if shortfall.shortfalls.is_empty() {
             "it starts when a new or vacated agent satisfies its constraints; otherwise change \
              the constraints, or reduce the number of instances"
                 .to_owned()
@@ -575,10 +616,10 @@ impl Core {
     }
 
     /// Adds the agents that resident instances wait for.
-    fn explain_homes(&self, id: &AppId, lines: &mut Vec<String>) {
-        let waiting = self.fleet(id).filter(|i| i.task.is_none());
+    fn explain_volume_agents(&self, id: &AppId, lines: &mut Vec<String>) {
+        let waiting = self.instances_of(id).filter(|i| i.task.is_none());
         let homes = waiting.filter_map(|i| {
-            let agent = &i.home.as_ref()?.agent;
+            let agent = &i.volume_location.as_ref()?.agent;
             Some(format!(
                 "{} has its persistent volumes on {agent} and can start only there; see `allot volume list`",
                 i.id
@@ -589,10 +630,13 @@ impl Core {
 
     /// Adds what starting tasks wait for. Returns whether any task reported that.
     fn explain_starts(&self, id: &AppId, lines: &mut Vec<String>) -> bool {
-        let tasks = self.fleet(id).filter_map(|i| i.task.as_ref());
+        let tasks = self.instances_of(id).filter_map(|i| i.task.as_ref());
         let starts = tasks.filter_map(|task| {
-            let said = task.waits_for.as_ref()?;
-            Some(format!("{} on {} is starting: {said}", task.id, task.host))
+            let message = task.waits_for.as_ref()?;
+            Some(format!(
+                "{} on {} is starting: {message}",
+                task.id, task.host
+            ))
         });
         let before = lines.len();
         lines.extend(starts.take(5));
@@ -600,7 +644,7 @@ impl Core {
     }
 
     fn explain_health(&self, id: &AppId, lines: &mut Vec<String>) {
-        let sick = self.fleet(id).filter_map(|instance| {
+        let unhealthy = self.instances_of(id).filter_map(|instance| {
             let task = instance.task.as_ref()?;
             let cause = task.unready_cause()?;
             Some(format!(
@@ -608,16 +652,18 @@ impl Core {
                 task.id, task.host
             ))
         });
-        lines.extend(sick.take(5));
+        lines.extend(unhealthy.take(5));
     }
 }
 
 /// The agent with the smallest shortfall, and that shortfall.
 fn closest<'a>(
-    rooms: &[&'a AgentRoom],
-    lack: impl Fn(&AgentRoom) -> Lack,
-) -> Option<(Lack, &'a AgentRoom)> {
-    let judged = rooms.iter().map(|room| (lack(room), *room));
+    capacities: &[&'a AgentCapacity],
+    shortfall: impl Fn(&AgentCapacity) -> PlacementShortfall,
+) -> Option<(PlacementShortfall, &'a AgentCapacity)> {
+    let judged = capacities
+        .iter()
+        .map(|capacity| (shortfall(capacity), *capacity));
     judged.min_by(|(a, x), (b, y)| a.distance().cmp(&b.distance()).then(x.id.cmp(&y.id)))
 }
 
@@ -628,31 +674,36 @@ const NAMES_MAX: usize = 5;
 const VALUES_MAX: usize = 10;
 
 /// Lists the constraints that no agent satisfies, with the values that agents do have.
-fn unsuited(app: &App, rooms: &[&AgentRoom]) -> Vec<String> {
-    let lonely = Peers::default();
+fn unmet_constraints(app: &AppDefinition, capacities: &[&AgentCapacity]) -> Vec<String> {
+    let no_peers = PeerInstances::default();
     let unmet = app.constraints.iter().filter(|constraint| {
-        let mut rooms = rooms.iter();
-        !rooms.any(|room| constraint.judge(&room.place, &lonely).is_ok())
+        let mut capacities = capacities.iter();
+        !capacities.any(|capacity| constraint.evaluate(&capacity.attributes, &no_peers).is_ok())
     });
     let mut lines: Vec<String> = unmet
         .map(|constraint| {
             let field = &constraint.field;
             let mut values: BTreeMap<&str, u32> = BTreeMap::new();
-            for value in rooms.iter().filter_map(|room| room.place.get(field)) {
+            for value in capacities
+                .iter()
+                .filter_map(|capacity| capacity.attributes.get(field))
+            {
                 *values.entry(value).or_insert(0) += 1;
             }
             let n_more = values.len().saturating_sub(VALUES_MAX);
-            let mut there: Vec<String> = values
+            let mut available: Vec<String> = values
                 .iter()
                 .take(VALUES_MAX)
                 .map(|(value, n)| format!("{value} ({n})"))
                 .collect();
             if n_more > 0 {
-                there.push(format!("{n_more} more"));
+                available.push(format!("{n_more} more"));
             }
-            let there = match there.as_slice() {
+            let available = match available.as_slice() {
                 [] => {
-                    let fields = rooms.iter().flat_map(|room| room.place.fields());
+                    let fields = capacities
+                        .iter()
+                        .flat_map(|capacity| capacity.attributes.fields());
                     let fields: BTreeSet<&str> = fields.map(|(field, _)| field).collect();
                     let fields: Vec<&str> = fields.into_iter().take(VALUES_MAX).collect();
                     format!(
@@ -660,10 +711,10 @@ fn unsuited(app: &App, rooms: &[&AgentRoom]) -> Vec<String> {
                         fields.join(", ")
                     )
                 }
-                there => format!("agents have {field} {}", there.join(", ")),
+                available => format!("agents have {field} {}", available.join(", ")),
             };
             let asked = constraint.parts().join(" ");
-            format!("no agent satisfies the constraint {asked}: {there}")
+            format!("no agent satisfies the constraint {asked}: {available}")
         })
         .collect();
     if lines.is_empty() {
@@ -681,7 +732,7 @@ fn unsuited(app: &App, rooms: &[&AgentRoom]) -> Vec<String> {
 }
 
 /// One instance's request, for display.
-fn asked(app: &App) -> String {
+fn describe_request(app: &AppDefinition) -> String {
     let mut text = app.scalars().to_string();
     let required = ports::required(app);
     if !required.is_empty() {

@@ -3,20 +3,24 @@
 use allotment_types::Timestamp;
 use serde_json::{Map, Value, json};
 
-use crate::core::answer::{Answer, Problems, Warning};
-use crate::core::app::App;
-use crate::core::change::Target;
-use crate::core::id::{AppId, GroupId, InstanceId, Version};
-use crate::core::instance::Goal;
-use crate::core::request::{KillHow, Request, app_id, objects};
-use crate::core::{Core, Link, group, parse};
+use crate::core::answer::{ServicesResponse, ValidationProblems, Warning};
+use crate::core::app::AppDefinition;
+use crate::core::change::AppTarget;
+use crate::core::id::{AppId, AppVersion, GroupId, InstanceId};
+use crate::core::instance::InstanceGoal;
+use crate::core::request::{KillOptions, ServicesRequest, app_id, objects};
+use crate::core::{MasterConnectionState, ServicesCore, group, parse};
 
-impl Core {
-    pub(in crate::core) fn on_request(&mut self, now: Timestamp, request: Request) -> Answer {
+impl ServicesCore {
+    pub(in crate::core) fn on_request(
+        &mut self,
+        now: Timestamp,
+        request: ServicesRequest,
+    ) -> ServicesResponse {
         if request.is_write()
-            && let Link::Away { reason } = &self.link
+            && let MasterConnectionState::Disconnected { reason } = &self.link
         {
-            return Answer::refuse(
+            return ServicesResponse::error(
                 503,
                 format!(
                     "no master is reachable at {} ({reason}), so changes are rejected; try again \
@@ -26,38 +30,40 @@ impl Core {
             );
         }
         let answer = match request {
-            Request::CreateApp { body, force } => self.create(now, &body, force),
-            Request::PutApps {
+            ServicesRequest::CreateApp { body, force } => self.create(now, &body, force),
+            ServicesRequest::PutApps {
                 body,
                 force,
                 partial,
                 must_exist,
             } => self.put_all(now, &body, force, partial, must_exist),
-            Request::PutApp {
+            ServicesRequest::PutApp {
                 id,
                 body,
                 force,
                 partial,
                 must_exist,
             } => self.put_one(now, &id, &body, force, partial, must_exist),
-            Request::DeleteApp { id, force } => self.remove(now, &id, force),
-            Request::Restart { id, force } => self.restart(now, &id, force),
-            Request::KillAppTasks { id, host, how } => {
+            ServicesRequest::DeleteApp { id, force } => self.remove(now, &id, force),
+            ServicesRequest::Restart { id, force } => self.restart(now, &id, force),
+            ServicesRequest::KillAppTasks { id, host, how } => {
                 self.kill_app_tasks(now, &id, host.as_deref(), how)
             }
-            Request::KillTask { id, task, how } => self.kill_one(now, &id, &task, how),
-            Request::DeleteTasks { ids, how } => self.kill_listed(now, &ids, how),
-            Request::CancelDeployment { id, force } => self.cancel_deployment(now, &id, force),
-            Request::ResetDelay { id } => self.reset_delay(&id),
-            Request::Pod { id, asked } => self.on_pod(now, &id, asked),
-            Request::Group(request) => self.on_group(now, request),
-            Request::DryRun { request, changes } => {
-                self.rehearses = Some(changes);
+            ServicesRequest::KillTask { id, task, how } => self.kill_one(now, &id, &task, how),
+            ServicesRequest::DeleteTasks { ids, how } => self.kill_listed(now, &ids, how),
+            ServicesRequest::CancelDeployment { id, force } => {
+                self.cancel_deployment(now, &id, force)
+            }
+            ServicesRequest::ResetDelay { id } => self.reset_delay(&id),
+            ServicesRequest::Pod { id, operation } => self.on_pod(now, &id, operation),
+            ServicesRequest::Group(request) => self.on_group(now, request),
+            ServicesRequest::DryRun { request, changes } => {
+                self.dry_run = Some(changes);
                 let answer = self.on_request(now, *request);
-                self.rehearses = None;
+                self.dry_run = None;
                 Ok(answer)
             }
-            Request::By { request, caller } => {
+            ServicesRequest::Authenticated { request, caller } => {
                 self.caller = Some(caller);
                 let answer = self.on_request(now, *request);
                 self.caller = None;
@@ -68,29 +74,34 @@ impl Core {
         answer.unwrap_or_else(|refusal| refusal)
     }
 
-    fn create(&mut self, now: Timestamp, body: &Value, force: bool) -> Result<Answer, Answer> {
+    fn create(
+        &mut self,
+        now: Timestamp,
+        body: &Value,
+        force: bool,
+    ) -> Result<ServicesResponse, ServicesResponse> {
         let (mut app, mut warnings) = parse::app(body, None, &self.settings.role)?;
         let id = app.id.clone();
         self.check_kind(&id, "app")?;
         if self.apps.contains_key(&id) {
-            return Err(Answer::refuse(
+            return Err(ServicesResponse::error(
                 409,
                 format!("An app with id [{id}] already exists."),
             ));
         }
         self.check_path(&id)?;
         self.admit(&mut app, self.enforces_role(&id))?;
-        let begun = self.change(now, vec![(id.clone(), Target::be(app))], force)?;
-        let mut answer = Answer::json(201, self.created_view(&id, &begun.id));
-        answer.deployment = Some(begun.id);
+        let started = self.change(now, vec![(id.clone(), AppTarget::defined(app))], force)?;
+        let mut answer = ServicesResponse::json(201, self.created_view(&id, &started.id));
+        answer.deployment = Some(started.id);
         answer.location = Some(format!("/v2/apps{id}"));
         warnings.extend(self.warnings_about([&id].into_iter()));
-        Ok(answer.warning(&warnings))
+        Ok(answer.with_warnings(&warnings))
     }
 
     /// Apps and groups share one tree: an app may not be below another app, or have a group's path.
-    pub(in crate::core) fn check_path(&self, id: &AppId) -> Result<(), Answer> {
-        let mut above = id.group().and_above();
+    pub(in crate::core) fn check_path(&self, id: &AppId) -> Result<(), ServicesResponse> {
+        let mut above = id.group().ancestors();
         let above = above.find(|path| self.apps.contains_key(path.as_str()));
         let here = GroupId::parse(id.as_str()).ok();
         let here = here.filter(|path| self.has_group(path));
@@ -99,7 +110,10 @@ impl Core {
         };
         let below = self.apps_below(&other).next();
         let other = below.map_or(other.as_str(), AppId::as_str);
-        Err(Answer::invalid("/id", group::clash(id.as_str(), other)))
+        Err(ServicesResponse::invalid(
+            "/id",
+            group::path_conflict_message(id.as_str(), other),
+        ))
     }
 
     fn put_all(
@@ -109,17 +123,20 @@ impl Core {
         force: bool,
         partial: bool,
         must_exist: bool,
-    ) -> Result<Answer, Answer> {
-        let mut targets: Vec<(AppId, Target)> = Vec::new();
+    ) -> Result<ServicesResponse, ServicesResponse> {
+        let mut targets: Vec<(AppId, AppTarget)> = Vec::new();
         let mut named = std::collections::BTreeSet::new();
-        let (mut problems, mut warnings) = (Problems::default(), Vec::new());
+        let (mut problems, mut warnings) = (ValidationProblems::default(), Vec::new());
         for (i, map) in objects(body)?.into_iter().enumerate() {
             let text = map.get("id").and_then(Value::as_str).unwrap_or_default();
             let read = AppId::parse(text)
-                .map_err(|e| Answer::invalid("/id", e.to_string()))
+                .map_err(|e| ServicesResponse::invalid("/id", e.to_string()))
                 .and_then(|id| {
                     if !named.insert(id.clone()) {
-                        return Err(Answer::invalid("/id", format!("{id} is listed twice")));
+                        return Err(ServicesResponse::invalid(
+                            "/id",
+                            format!("{id} is listed twice"),
+                        ));
                     }
                     Ok((self.target(&id, map, partial, must_exist)?, id))
                 });
@@ -135,12 +152,12 @@ impl Core {
             }
         }
         if !problems.is_empty() {
-            return Err(problems.answer());
+            return Err(problems.into_response());
         }
         let apps: Vec<AppId> = targets.iter().map(|(id, _)| id.clone()).collect();
-        let begun = self.change(now, targets, force)?;
+        let started = self.change(now, targets, force)?;
         warnings.extend(self.warnings_about(apps.iter()));
-        Ok(begun.answer(200).warning(&warnings))
+        Ok(started.response(200).with_warnings(&warnings))
     }
 
     fn put_one(
@@ -151,11 +168,11 @@ impl Core {
         force: bool,
         partial: bool,
         must_exist: bool,
-    ) -> Result<Answer, Answer> {
+    ) -> Result<ServicesResponse, ServicesResponse> {
         let id = match AppId::parse(id) {
             Ok(id) => id,
-            Err(_) if must_exist => return Err(Answer::no_app(id)),
-            Err(error) => return Err(Answer::invalid("/id", error.to_string())),
+            Err(_) if must_exist => return Err(ServicesResponse::no_app(id)),
+            Err(error) => return Err(ServicesResponse::invalid("/id", error.to_string())),
         };
         let existed = self.apps.contains_key(&id);
         let empty = Map::new();
@@ -167,13 +184,13 @@ impl Core {
                 self.target(&id, &empty, partial, must_exist)?
             }
         };
-        let begun = self.change(now, vec![(id.clone(), target)], force)?;
-        let mut answer = begun.answer(if existed { 200 } else { 201 });
+        let started = self.change(now, vec![(id.clone(), target)], force)?;
+        let mut answer = started.response(if existed { 200 } else { 201 });
         if !existed {
             answer.location = Some(format!("/v2/apps{id}"));
         }
         warnings.extend(self.warnings_about([&id].into_iter()));
-        Ok(answer.warning(&warnings))
+        Ok(answer.with_warnings(&warnings))
     }
 
     /// The target state that a complete or partial definition gives an app, with warnings about
@@ -184,12 +201,12 @@ impl Core {
         map: &Map<String, Value>,
         partial: bool,
         must_exist: bool,
-    ) -> Result<(Target, Vec<Warning>), Answer> {
+    ) -> Result<(AppTarget, Vec<Warning>), ServicesResponse> {
         let present = self.apps.get(id).map(|state| &state.spec);
         self.check_kind(id, "app")?;
         if present.is_none() {
             if must_exist {
-                return Err(Answer::no_app(id.as_str()));
+                return Err(ServicesResponse::no_app(id.as_str()));
             }
             self.check_path(id)?;
         }
@@ -198,7 +215,7 @@ impl Core {
                 .iter()
                 .all(|(key, value)| matches!(key.as_str(), "version" | "id") || value.is_null());
             if !alone {
-                return Err(Answer::invalid(
+                return Err(ServicesResponse::invalid(
                     "/version",
                     "The 'version' field may only be combined with the 'id' field.",
                 ));
@@ -211,13 +228,13 @@ impl Core {
         };
         let (mut app, warnings) = parse::app(&whole, Some(id), &self.settings.role)?;
         self.admit(&mut app, self.enforces_role(id))?;
-        Ok((Target::be(app), warnings))
+        Ok((AppTarget::defined(app), warnings))
     }
 
-    fn rollback(&self, id: &AppId, version: &Value) -> Result<Target, Answer> {
+    fn rollback(&self, id: &AppId, version: &Value) -> Result<AppTarget, ServicesResponse> {
         let text = version.as_str().unwrap_or_default();
-        let Some(wanted) = Version::parse(text) else {
-            return Err(Answer::invalid(
+        let Some(wanted) = AppVersion::parse(text) else {
+            return Err(ServicesResponse::invalid(
                 "/version",
                 format!(
                     "{version} is not a valid ISO-8601 timestamp, such as \
@@ -227,36 +244,46 @@ impl Core {
         };
         let found = self.history.get(id).and_then(|all| all.get(&wanted));
         match found.filter(|_| self.apps.contains_key(id)) {
-            Some(app) => Ok(Target::be(App::clone(app))),
-            None if self.apps.contains_key(id) => Err(Answer::invalid(
+            Some(app) => Ok(AppTarget::defined(AppDefinition::clone(app))),
+            None if self.apps.contains_key(id) => Err(ServicesResponse::invalid(
                 "/version",
                 format!("App '{id}' does not exist in version {wanted}"),
             )),
-            None => Err(Answer::no_app(id.as_str())),
+            None => Err(ServicesResponse::no_app(id.as_str())),
         }
     }
 
-    fn remove(&mut self, now: Timestamp, id: &str, force: bool) -> Result<Answer, Answer> {
+    fn remove(
+        &mut self,
+        now: Timestamp,
+        id: &str,
+        force: bool,
+    ) -> Result<ServicesResponse, ServicesResponse> {
         let id = self.existing(id)?;
         Ok(self
-            .change(now, vec![(id, Target::Gone)], force)?
-            .answer(200))
+            .change(now, vec![(id, AppTarget::Deleted)], force)?
+            .response(200))
     }
 
-    fn restart(&mut self, now: Timestamp, id: &str, force: bool) -> Result<Answer, Answer> {
+    fn restart(
+        &mut self,
+        now: Timestamp,
+        id: &str,
+        force: bool,
+    ) -> Result<ServicesResponse, ServicesResponse> {
         let id = self.existing(id)?;
         let Some(state) = self.apps.get(&id) else {
-            return Err(Answer::no_app(id.as_str()));
+            return Err(ServicesResponse::no_app(id.as_str()));
         };
-        let target = Target::Be {
-            app: Box::new(App::clone(&state.spec)),
+        let target = AppTarget::Defined {
+            app: Box::new(AppDefinition::clone(&state.spec)),
             restart: true,
         };
-        Ok(self.change(now, vec![(id, target)], force)?.answer(200))
+        Ok(self.change(now, vec![(id, target)], force)?.response(200))
     }
 
     /// The id of an app that exists.
-    pub(in crate::core) fn existing(&self, text: &str) -> Result<AppId, Answer> {
+    pub(in crate::core) fn existing(&self, text: &str) -> Result<AppId, ServicesResponse> {
         let id = app_id(text)?;
         if self
             .apps
@@ -265,7 +292,7 @@ impl Core {
         {
             Ok(id)
         } else {
-            Err(Answer::no_app(id.as_str()))
+            Err(ServicesResponse::no_app(id.as_str()))
         }
     }
 
@@ -274,12 +301,12 @@ impl Core {
         now: Timestamp,
         id: &str,
         host: Option<&str>,
-        how: KillHow,
-    ) -> Result<Answer, Answer> {
+        how: KillOptions,
+    ) -> Result<ServicesResponse, ServicesResponse> {
         let app = self.existing(id)?;
         let to_kill: Vec<InstanceId> = self
-            .fleet(&app)
-            .filter(|i| i.goal == Goal::Run)
+            .instances_of(&app)
+            .filter(|i| i.goal == InstanceGoal::Run)
             .filter(|i| {
                 let on = i.task.as_ref().map(|task| task.host.as_str());
                 on.is_some() && host.is_none_or(|host| host == "*" || on == Some(host))
@@ -290,7 +317,7 @@ impl Core {
         let to_kill = to_kill.into_iter().map(|id| (app.clone(), id)).collect();
         match self.kill(now, to_kill, how)? {
             Some(answer) => Ok(answer),
-            None => Ok(Answer::ok(json!({ "tasks": shown }))),
+            None => Ok(ServicesResponse::ok(json!({ "tasks": shown }))),
         }
     }
 
@@ -299,20 +326,22 @@ impl Core {
         now: Timestamp,
         id: &str,
         task: &str,
-        how: KillHow,
-    ) -> Result<Answer, Answer> {
+        how: KillOptions,
+    ) -> Result<ServicesResponse, ServicesResponse> {
         let app = self.existing(id)?;
         let found = self
             .find_task(task)
             .filter(|(of, _)| *of == app)
             .ok_or_else(|| {
                 let shown: String = task.chars().take(300).collect();
-                Answer::refuse(404, format!("Task '{shown}' does not exist"))
+                ServicesResponse::error(404, format!("Task '{shown}' does not exist"))
             })?;
         let shown = self.task_views(&app, std::slice::from_ref(&found.1));
         match self.kill(now, vec![found], how)? {
             Some(answer) => Ok(answer),
-            None => Ok(Answer::ok(json!({ "task": shown.into_iter().next() }))),
+            None => Ok(ServicesResponse::ok(
+                json!({ "task": shown.into_iter().next() }),
+            )),
         }
     }
 
@@ -320,8 +349,8 @@ impl Core {
         &mut self,
         now: Timestamp,
         ids: &[String],
-        how: KillHow,
-    ) -> Result<Answer, Answer> {
+        how: KillOptions,
+    ) -> Result<ServicesResponse, ServicesResponse> {
         let mut to_kill: Vec<(AppId, InstanceId)> =
             ids.iter().filter_map(|id| self.find_task(id)).collect();
         to_kill.sort();
@@ -332,7 +361,7 @@ impl Core {
         }
         match self.kill(now, to_kill, how)? {
             Some(answer) => Ok(answer),
-            None => Ok(Answer::ok(json!({ "tasks": shown }))),
+            None => Ok(ServicesResponse::ok(json!({ "tasks": shown }))),
         }
     }
 
@@ -342,13 +371,13 @@ impl Core {
         let id = by_task.as_ref().map(|(_, id, _)| id.clone());
         let id = id.or_else(|| InstanceId::parse(text))?;
         let (app, instance) = self
-            .fleets
+            .instances
             .iter()
-            .find_map(|(app, fleet)| Some((app, fleet.get(&id)?)))?;
+            .find_map(|(app, instances)| Some((app, instances.get(&id)?)))?;
         let task = instance
             .task
             .as_ref()
-            .filter(|task| task.parts.is_empty())?;
+            .filter(|task| task.containers.is_empty())?;
         let right = by_task.is_none() || task.id.as_str() == text;
         right.then(|| (app.clone(), id))
     }
@@ -358,10 +387,10 @@ impl Core {
         &mut self,
         now: Timestamp,
         to_kill: Vec<(AppId, InstanceId)>,
-        how: KillHow,
-    ) -> Result<Option<Answer>, Answer> {
+        how: KillOptions,
+    ) -> Result<Option<ServicesResponse>, ServicesResponse> {
         if how.scale {
-            let mut targets: Vec<(AppId, Target)> = Vec::new();
+            let mut targets: Vec<(AppId, AppTarget)> = Vec::new();
             for (app, _) in &to_kill {
                 if targets.iter().any(|(id, _)| id == app) {
                     continue;
@@ -371,19 +400,19 @@ impl Core {
                 };
                 let n = to_kill.iter().filter(|(id, _)| id == app).count();
                 let n = u32::try_from(n).unwrap_or(u32::MAX);
-                let mut spec = App::clone(&state.spec);
+                let mut spec = AppDefinition::clone(&state.spec);
                 spec.instances = spec.instances.saturating_sub(n);
-                targets.push((app.clone(), Target::be(spec)));
+                targets.push((app.clone(), AppTarget::defined(spec)));
             }
-            let begun = self.change(now, targets, how.force)?;
+            let started = self.change(now, targets, how.force)?;
             for (app, id) in to_kill {
                 self.stop_instance(now, &app, &id);
             }
-            return Ok(Some(begun.answer(200)));
+            return Ok(Some(started.response(200)));
         }
         for (app, id) in to_kill {
             if how.wipe {
-                self.leave_home(&app, &id);
+                self.abandon_volumes(&app, &id);
                 self.stop_instance(now, &app, &id);
             } else {
                 self.retire(now, &app, &id);
@@ -398,7 +427,7 @@ impl Core {
         now: Timestamp,
         id: &str,
         force: bool,
-    ) -> Result<Answer, Answer> {
+    ) -> Result<ServicesResponse, ServicesResponse> {
         let number = self
             .deployments
             .iter()
@@ -406,44 +435,44 @@ impl Core {
             .map(|(number, _)| *number);
         let Some(number) = number else {
             let shown: String = id.chars().take(100).collect();
-            return Err(Answer::refuse(
+            return Err(ServicesResponse::error(
                 404,
                 format!("DeploymentPlan {shown} does not exist"),
             ));
         };
         if force {
             self.cancel(number);
-            return Ok(Answer::empty(202));
+            return Ok(ServicesResponse::empty(202));
         }
-        let undoing = self.undoing(number);
+        let undoing = self.undo_targets(number);
         let apps: Vec<AppId> = undoing.iter().map(|(app, _)| app.clone()).collect();
         let groups = self.groups_before(number);
-        let mut begun = self.change_all(now, undoing, groups, true)?;
+        let mut started = self.change_all(now, undoing, groups, true)?;
         // Undoing a deployment that changed nothing starts no deployment that would replace it.
         self.cancel(number);
-        if begun.id == id {
-            begun = self.new_deployment(now);
-            self.complete_at_once(&begun);
+        if started.id == id {
+            started = self.new_deployment(now);
+            self.complete_at_once(&started);
         }
         for app in apps {
-            self.count_as_present(&app);
+            self.mark_as_current(&app);
         }
-        Ok(begun.answer(200))
+        Ok(started.response(200))
     }
 
-    fn reset_delay(&mut self, id: &str) -> Result<Answer, Answer> {
+    fn reset_delay(&mut self, id: &str) -> Result<ServicesResponse, ServicesResponse> {
         let known = app_id(id)
             .ok()
-            .filter(|app| self.fleet(app).any(|i| i.task.is_none()));
+            .filter(|app| self.instances_of(app).any(|i| i.task.is_none()));
         let state = known.as_ref().and_then(|app| self.apps.get_mut(app));
         let Some(state) = state else {
-            return Err(Answer::refuse(
+            return Err(ServicesResponse::error(
                 404,
                 format!("Application {id} not found in tasks queue."),
             ));
         };
         state.backoff.reset();
         self.scheduler.wake();
-        Ok(Answer::empty(204))
+        Ok(ServicesResponse::empty(204))
     }
 }

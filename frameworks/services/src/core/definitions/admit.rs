@@ -6,16 +6,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use allotment_proto::policy::PRIORITY;
 use allotment_types::Role;
 
-use crate::core::answer::{Answer, Warning};
-use crate::core::app::App;
-use crate::core::change::Target;
-use crate::core::container::Persistent;
+use crate::core::answer::{ServicesResponse, Warning};
+use crate::core::app::AppDefinition;
+use crate::core::change::AppTarget;
+use crate::core::container::PersistentVolumeSpec;
 use crate::core::id::AppId;
-use crate::core::{Core, group};
+use crate::core::{ServicesCore, group};
 
-impl Core {
+impl ServicesCore {
     /// Rejects an app that could not run here, and otherwise determines its role.
-    pub(in crate::core) fn admit(&self, app: &mut App, enforces_role: bool) -> Result<(), Answer> {
+    pub(in crate::core) fn admit(
+        &self,
+        app: &mut AppDefinition,
+        enforces_role: bool,
+    ) -> Result<(), ServicesResponse> {
         let present = self.apps.get(&app.id).map(|state| &*state.spec);
         self.check_kind(&app.id, app.kind())?;
         let is_enforced = enforces_role || self.is_held_to_group_role(app);
@@ -28,12 +32,12 @@ impl Core {
             .get(PRIORITY)
             .filter(|text| text.parse::<i32>().is_err())
         {
-            return Err(Answer::invalid(
+            return Err(ServicesResponse::invalid(
                 "/labels",
                 format!("{PRIORITY} is \"{text:.100}\"; use an integer"),
             ));
         }
-        self.check_kept_volumes(app, present)
+        self.check_persistent_volumes(app, present)
     }
 
     /// Warnings about accepted settings that may keep these apps from running.
@@ -54,9 +58,13 @@ impl Core {
     }
 
     /// Rejects turning an app into a pod or a pod into an app.
-    pub(in crate::core) fn check_kind(&self, id: &AppId, kind: &str) -> Result<(), Answer> {
+    pub(in crate::core) fn check_kind(
+        &self,
+        id: &AppId,
+        kind: &str,
+    ) -> Result<(), ServicesResponse> {
         match self.apps.get(id).map(|state| state.spec.kind()) {
-            Some(other) if other != kind => Err(Answer::invalid(
+            Some(other) if other != kind => Err(ServicesResponse::invalid(
                 "/id",
                 format!(
                     "apps and pods may not have the same identifier; {id} is at /v2/{other}s{id}"
@@ -68,11 +76,15 @@ impl Core {
 
     /// Rejects persistent volumes if there is no role to reserve them for, and any change of an
     /// app's existing ones.
-    fn check_kept_volumes(&self, app: &App, present: Option<&App>) -> Result<(), Answer> {
-        fn kept(app: &App) -> BTreeMap<&str, &Persistent> {
-            app.kept_volumes().collect()
+    fn check_persistent_volumes(
+        &self,
+        app: &AppDefinition,
+        present: Option<&AppDefinition>,
+    ) -> Result<(), ServicesResponse> {
+        fn kept(app: &AppDefinition) -> BTreeMap<&str, &PersistentVolumeSpec> {
+            app.persistent_volumes().collect()
         }
-        let sentence = if app.is_resident() && self.role_of(app) == Role::star() {
+        let message = if app.is_resident() && self.role_of(app) == Role::star() {
             "persistent volumes are reserved for a role, and this framework has none; start \
              allot services with --role NAME (allot local --services-role NAME), or set role to \
              the name of the top-level group"
@@ -87,29 +99,35 @@ impl Core {
         } else {
             "/container/volumes"
         };
-        Err(Answer::invalid(at, sentence))
+        Err(ServicesResponse::invalid(at, message))
     }
 
     /// Rejects changes that are valid individually but conflict: an app below another, or two users
     /// of one exclusive volume.
-    pub(in crate::core) fn check_together(&self, real: &[(AppId, Target)]) -> Result<(), Answer> {
-        let changed: BTreeSet<&AppId> = real.iter().map(|(id, _)| id).collect();
-        let new: BTreeMap<&str, &App> = real
+    pub(in crate::core) fn check_together(
+        &self,
+        changes: &[(AppId, AppTarget)],
+    ) -> Result<(), ServicesResponse> {
+        let changed: BTreeSet<&AppId> = changes.iter().map(|(id, _)| id).collect();
+        let new: BTreeMap<&str, &AppDefinition> = changes
             .iter()
             .filter_map(|(id, target)| match target {
-                Target::Be { app, .. } => Some((id.as_str(), &**app)),
-                Target::Gone => None,
+                AppTarget::Defined { app, .. } => Some((id.as_str(), &**app)),
+                AppTarget::Deleted => None,
             })
             .collect();
         for (id, app) in &new {
             if let Some(above) = app
                 .id
                 .group()
-                .and_above()
+                .ancestors()
                 .find(|path| new.contains_key(path.as_str()))
                 && !self.apps.contains_key(*id)
             {
-                return Err(Answer::invalid("/id", group::clash(id, above.as_str())));
+                return Err(ServicesResponse::invalid(
+                    "/id",
+                    group::path_conflict_message(id, above.as_str()),
+                ));
             }
         }
         let others = self
@@ -127,12 +145,12 @@ impl Core {
                     }
                     None => continue,
                 };
-                let said = format!(
+                let message = format!(
                     "the external volume {name:?} of {} is exclusive to one instance, but \
                      {other}; if its storage supports concurrent access, set \"shared\": true",
                     app.id
                 );
-                return Err(Answer::invalid("/container/volumes", said));
+                return Err(ServicesResponse::invalid("/container/volumes", message));
             }
         }
         Ok(())

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use allotment_types::{Fixed, Name, Resources};
+use allotment_types::{Fixed, ResourceName, Resources};
 use serde::{Deserialize, Serialize};
 
 use crate::core::app::amount;
 
 /// A resource request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Amounts {
+pub struct RequestedAmounts {
     /// Cores.
     #[serde(with = "amount")]
     pub cpus: Fixed,
@@ -24,7 +24,7 @@ pub struct Amounts {
     pub gpus: Option<u32>,
 }
 
-impl Amounts {
+impl RequestedAmounts {
     /// Marathon's default for a container.
     pub const CONTAINER: Self = Self {
         cpus: Fixed::units(1),
@@ -58,21 +58,22 @@ impl Amounts {
 
     /// The request as offer resources.
     pub fn resources(self) -> Resources {
-        let scalars = Resources::cpus_mem(self.cpus, self.mem).with_scalar(Name::DISK, self.disk);
+        let scalars =
+            Resources::cpus_mem(self.cpus, self.mem).with_scalar(ResourceName::DISK, self.disk);
         match self.gpus {
             None | Some(0) => scalars,
-            Some(gpus) => scalars.with_scalar(Name::GPUS, Fixed::units(gpus.into())),
+            Some(gpus) => scalars.with_scalar(ResourceName::GPUS, Fixed::units(gpus.into())),
         }
     }
 }
 
 /// `resourceLimits`, by the resource's name.
-pub type Limits = BTreeMap<String, Limit>;
+pub type AppResourceLimits = BTreeMap<String, AppResourceLimit>;
 
 /// How much a container may use while the agent has spare capacity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Limit {
+pub enum AppResourceLimit {
     /// No limit.
     Unlimited,
     /// Cores or MiB.
@@ -80,7 +81,7 @@ pub enum Limit {
     Of(#[serde(with = "amount")] Fixed),
 }
 
-impl Limit {
+impl AppResourceLimit {
     /// The limit as Mesos encodes it.
     pub fn as_f64(self) -> f64 {
         match self {

@@ -9,18 +9,18 @@ use std::time::Duration;
 use allotment_types::{Fixed, Resources};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::core::amounts::{Amounts, Limits};
-use crate::core::check::Check;
-use crate::core::constraint::Constraint;
-use crate::core::container::{Container, Network, NetworkMode, PortMapping, Residency};
-use crate::core::id::{AppId, Version};
-use crate::core::pod::Pod;
-use crate::core::secret::{Secret, Variable};
+use crate::core::amounts::{AppResourceLimits, RequestedAmounts};
+use crate::core::check::MarathonCheck;
+use crate::core::constraint::AppConstraint;
+use crate::core::container::{AppContainer, AppNetwork, AppPortMapping, NetworkMode, Residency};
+use crate::core::id::{AppId, AppVersion};
+use crate::core::pod::PodDefinition;
+use crate::core::secret::{AppEnvValue, Secret};
 
 /// An app at one version.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct App {
+pub struct AppDefinition {
     /// The app's absolute path.
     pub id: AppId,
     /// The roles whose resources the app accepts. All if absent.
@@ -36,7 +36,7 @@ pub struct App {
     pub backoff_seconds: u64,
     /// A check that the agent runs and reports, without acting on the result.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub check: Option<Check>,
+    pub check: Option<MarathonCheck>,
     /// The app's group is closed to other teams' containers. Not part of the API.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub closed: bool,
@@ -44,10 +44,10 @@ pub struct App {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cmd: Option<String>,
     /// Placement constraints.
-    pub constraints: Vec<Constraint>,
+    pub constraints: Vec<AppConstraint>,
     /// The container. Absent for a command that runs on the host's file system.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub container: Option<Container>,
+    pub container: Option<AppContainer>,
     /// Cores of one instance.
     #[serde(with = "amount")]
     pub cpus: Fixed,
@@ -58,14 +58,14 @@ pub struct App {
     #[serde(with = "amount")]
     pub disk: Fixed,
     /// Environment variables, which override generated ones.
-    pub env: BTreeMap<String, Variable>,
+    pub env: BTreeMap<String, AppEnvValue>,
     /// The path of a custom executor. If empty, the agent runs the tasks itself.
     pub executor: String,
     /// Additional resources for an instance's executor.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub executor_resources: Option<Amounts>,
+    pub executor_resources: Option<RequestedAmounts>,
     /// Files to fetch into the sandbox before the start.
-    pub fetch: Vec<Fetch>,
+    pub fetch: Vec<AppFetchFile>,
     /// GPUs of one instance. The agent chooses the devices.
     pub gpus: u32,
     /// The health checks.
@@ -90,11 +90,11 @@ pub struct App {
     #[serde(with = "amount")]
     pub mem: Fixed,
     /// The network of an instance. There is exactly one.
-    pub networks: Vec<Network>,
+    pub networks: Vec<AppNetwork>,
     /// Present if this is a pod. Resources, ports and health checks are then those of all its
     /// containers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub pod: Option<Pod>,
+    pub pod: Option<PodDefinition>,
     /// The host ports of one instance on the host's network. Empty on other networks.
     pub port_definitions: Vec<PortDefinition>,
     /// When a new instance counts as ready.
@@ -107,7 +107,7 @@ pub struct App {
     pub require_ports: bool,
     /// The limits up to which an instance may exceed its request.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub resource_limits: Limits,
+    pub resource_limits: AppResourceLimits,
     /// The role that the app runs in.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub role: Option<String>,
@@ -121,14 +121,14 @@ pub struct App {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub tty: bool,
     /// The policy for instances on unreachable agents.
-    pub unreachable_strategy: Unreachable,
+    pub unreachable_strategy: UnreachableStrategy,
     /// How a new configuration replaces the old one.
     pub upgrade_strategy: UpgradeStrategy,
     /// The Unix user. The framework's if absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
     /// When this definition was created.
-    pub version: Version,
+    pub version: AppVersion,
     /// When the app was last scaled and last reconfigured.
     pub version_info: VersionInfo,
 }
@@ -138,15 +138,15 @@ pub struct App {
 #[serde(rename_all = "camelCase")]
 pub struct VersionInfo {
     /// The last change of the number of instances.
-    pub last_scaling_at: Version,
+    pub last_scaling_at: AppVersion,
     /// The last change of anything else. Instances launched earlier are outdated.
-    pub last_config_change_at: Version,
+    pub last_config_change_at: AppVersion,
 }
 
 /// A file to fetch into the sandbox.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Fetch {
+pub struct AppFetchFile {
     /// `file:///path`, `/path` or `http://…`.
     pub uri: String,
     /// Whether an archive is extracted.
@@ -265,7 +265,7 @@ pub enum CheckProtocol {
 
 impl CheckProtocol {
     /// Whether the agent performs the check, instead of this framework.
-    pub const fn is_asked_by_agent(self) -> bool {
+    pub const fn is_run_by_agent(self) -> bool {
         !matches!(self, Self::Http | Self::Https | Self::Tcp)
     }
 
@@ -291,7 +291,7 @@ pub enum KillSelection {
 
 /// The policy for instances on unreachable agents.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Unreachable {
+pub enum UnreachableStrategy {
     /// Wait indefinitely.
     Disabled,
     /// Replace the instance, and later forget it.
@@ -317,7 +317,7 @@ enum UnreachableForm {
     Times(UnreachableTimes),
 }
 
-impl Serialize for Unreachable {
+impl Serialize for UnreachableStrategy {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match *self {
             Self::Disabled => serializer.serialize_str("disabled"),
@@ -330,7 +330,7 @@ impl Serialize for Unreachable {
     }
 }
 
-impl<'de> Deserialize<'de> for Unreachable {
+impl<'de> Deserialize<'de> for UnreachableStrategy {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         Ok(match UnreachableForm::deserialize(deserializer)? {
             UnreachableForm::Word(_) => Self::Disabled,
@@ -375,7 +375,7 @@ impl UpgradeStrategy {
     }
 }
 
-impl App {
+impl AppDefinition {
     /// Its image, if it names one.
     pub fn image(&self) -> Option<&str> {
         let docker = self.container.as_ref()?.docker.as_ref()?;
@@ -398,7 +398,7 @@ impl App {
     }
 
     /// The port mappings of an app with its own network.
-    pub fn port_mappings(&self) -> &[PortMapping] {
+    pub fn port_mappings(&self) -> &[AppPortMapping] {
         let container = self.container.as_ref();
         let mappings = container.and_then(|c| c.port_mappings.as_deref());
         mappings.unwrap_or_default()
@@ -428,16 +428,16 @@ impl App {
     ///
     /// This is the first check with an agent protocol. Otherwise it is the first whose port is not
     /// published, because that may be unreachable from outside.
-    pub fn agents_check(&self) -> Option<usize> {
+    pub fn agent_check_index(&self) -> Option<usize> {
         let checks = &self.health_checks;
-        let meant = checks.iter().position(|c| c.protocol.is_asked_by_agent());
+        let meant = checks.iter().position(|c| c.protocol.is_run_by_agent());
         meant.or_else(|| checks.iter().position(|c| !self.publishes_port_of(c)))
     }
 
     /// Whether the agent performs the health check with this index. For a pod it performs all of
     /// them.
-    pub fn is_agents_check(&self, number: usize) -> bool {
-        self.pod.is_some() || self.agents_check() == Some(number)
+    pub fn is_agent_check(&self, number: usize) -> bool {
+        self.pod.is_some() || self.agent_check_index() == Some(number)
     }
 
     fn publishes_port_of(&self, check: &HealthCheck) -> bool {
@@ -456,8 +456,8 @@ impl App {
     }
 
     /// The same, as separate amounts.
-    pub fn amounts(&self) -> Amounts {
-        let own = Amounts {
+    pub fn amounts(&self) -> RequestedAmounts {
+        let own = RequestedAmounts {
             cpus: self.cpus,
             mem: self.mem,
             disk: self.disk,

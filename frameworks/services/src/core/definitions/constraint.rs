@@ -17,7 +17,7 @@ pub use error::{ConstraintParseError, ConstraintViolation};
 
 /// A constraint's operator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Operator {
+pub enum ConstraintOperator {
     /// No two instances share a value.
     Unique,
     /// All instances share one value.
@@ -34,7 +34,7 @@ pub enum Operator {
     Is,
 }
 
-impl Operator {
+impl ConstraintOperator {
     /// Reads the operator's name in any case.
     pub fn parse(text: &str) -> Option<Self> {
         Some(match text.to_ascii_uppercase().as_str() {
@@ -64,31 +64,31 @@ impl Operator {
 
 /// A placement constraint, such as `["hostname", "UNIQUE"]`.
 #[derive(Debug, Clone)]
-pub struct Constraint {
+pub struct AppConstraint {
     /// `hostname`, `@hostname`, `@region`, `@zone` or an agent attribute.
     pub field: String,
     /// The operator.
-    pub operator: Operator,
+    pub operator: ConstraintOperator,
     /// The operator's argument.
     pub value: Option<String>,
     regex: Option<Regex>,
 }
 
-impl PartialEq for Constraint {
+impl PartialEq for AppConstraint {
     fn eq(&self, other: &Self) -> bool {
         (&self.field, self.operator, &self.value) == (&other.field, other.operator, &other.value)
     }
 }
 
-impl Eq for Constraint {}
+impl Eq for AppConstraint {}
 
 /// The GROUP_BY argument that means as many values as there are instances.
-const EACH_ITS_OWN: &str = "inf";
+const GROUP_BY_UNBOUNDED: &str = "inf";
 
 /// The size limit of a compiled expression in bytes, so that no definition can exhaust memory.
 const REGEX_LEN_MAX: usize = 256 * 1024;
 
-impl Constraint {
+impl AppConstraint {
     /// Parses and validates a constraint.
     ///
     /// # Errors
@@ -110,24 +110,29 @@ impl Constraint {
         if field.is_empty() {
             return Err(ConstraintParseError::EmptyField);
         }
-        let operator =
-            Operator::parse(operator).ok_or_else(|| ConstraintParseError::UnknownOperator {
+        let operator = ConstraintOperator::parse(operator).ok_or_else(|| {
+            ConstraintParseError::UnknownOperator {
                 operator: operator.clone(),
-            })?;
+            }
+        })?;
         let mut regex = None;
         match (operator, &value) {
-            (Operator::Unique, Some(_)) => return Err(ConstraintParseError::UniqueWithValue),
-            (Operator::Unique, None) | (Operator::Cluster, _) | (Operator::GroupBy, None) => {}
-            (Operator::GroupBy, Some(text)) => {
-                if text.parse::<u32>().is_err() && text != EACH_ITS_OWN {
+            (ConstraintOperator::Unique, Some(_)) => {
+                return Err(ConstraintParseError::UniqueWithValue);
+            }
+            (ConstraintOperator::Unique, None)
+            | (ConstraintOperator::Cluster, _)
+            | (ConstraintOperator::GroupBy, None) => {}
+            (ConstraintOperator::GroupBy, Some(text)) => {
+                if text.parse::<u32>().is_err() && text != GROUP_BY_UNBOUNDED {
                     return Err(ConstraintParseError::GroupByNotNumber {
                         value: text.clone(),
                     });
                 }
             }
-            (Operator::MaxPer, Some(text)) if text.parse::<u32>().is_ok() => {}
-            (Operator::MaxPer, _) => return Err(ConstraintParseError::MaxPerNotNumber),
-            (Operator::Like | Operator::Unlike, Some(text)) => {
+            (ConstraintOperator::MaxPer, Some(text)) if text.parse::<u32>().is_ok() => {}
+            (ConstraintOperator::MaxPer, _) => return Err(ConstraintParseError::MaxPerNotNumber),
+            (ConstraintOperator::Like | ConstraintOperator::Unlike, Some(text)) => {
                 let built = regex::RegexBuilder::new(&format!("^(?:{text})$"))
                     .size_limit(REGEX_LEN_MAX)
                     .build()
@@ -137,12 +142,12 @@ impl Constraint {
                     })?;
                 regex = Some(built);
             }
-            (Operator::Like | Operator::Unlike, None) => {
+            (ConstraintOperator::Like | ConstraintOperator::Unlike, None) => {
                 return Err(ConstraintParseError::MissingRegex {
                     operator: operator.name(),
                 });
             }
-            (Operator::Is, Some(text)) => {
+            (ConstraintOperator::Is, Some(text)) => {
                 let plain = |c: char| c.is_ascii_alphanumeric() || "_/.-".contains(c);
                 if !text.chars().all(plain) {
                     return Err(ConstraintParseError::InvalidIsValue {
@@ -150,7 +155,7 @@ impl Constraint {
                     });
                 }
             }
-            (Operator::Is, None) => return Err(ConstraintParseError::MissingIsValue),
+            (ConstraintOperator::Is, None) => return Err(ConstraintParseError::MissingIsValue),
         }
         Ok(Self {
             field: field.clone(),
@@ -170,32 +175,34 @@ impl Constraint {
     /// Whether LIKE or UNLIKE accepts a value.
     pub(in crate::core) fn allows(&self, value: &str) -> bool {
         let matches = self.regex.as_ref().is_some_and(|own| own.is_match(value));
-        matches == (self.operator == Operator::Like)
+        matches == (self.operator == ConstraintOperator::Like)
     }
 
     /// GROUP_BY with or without a number.
     pub fn is_spread(&self) -> bool {
-        self.operator == Operator::GroupBy && self.value.as_deref() != Some(EACH_ITS_OWN)
+        self.operator == ConstraintOperator::GroupBy
+            && self.value.as_deref() != Some(GROUP_BY_UNBOUNDED)
     }
 
     /// CLUSTER without a value: the first instance chooses for all.
     pub fn is_chosen_by_first(&self) -> bool {
-        self.operator == Operator::Cluster && self.value.as_deref().is_none_or(str::is_empty)
+        self.operator == ConstraintOperator::Cluster
+            && self.value.as_deref().is_none_or(str::is_empty)
     }
 
     /// Evaluates the constraint for an agent, given where the other instances are.
     ///
     /// # Errors
     /// The reason why the agent is rejected.
-    pub fn judge<'a>(
+    pub fn evaluate<'a>(
         &'a self,
-        place: &'a Place,
-        peers: &'a Peers<'_>,
+        place: &'a ConstraintFields,
+        peers: &'a PeerInstances<'_>,
     ) -> Result<(), ConstraintViolation<'a>> {
         let value = place.get(&self.field);
         let Some(value) = value else {
             return match self.operator {
-                Operator::Unlike => Ok(()),
+                ConstraintOperator::Unlike => Ok(()),
                 _ => Err(ConstraintViolation::MissingAttribute { field: &self.field }),
             };
         };
@@ -203,9 +210,11 @@ impl Constraint {
         let here = groups.get(value).copied().unwrap_or(0);
         let field = &self.field;
         match self.operator {
-            Operator::Unique if here > 0 => Err(ConstraintViolation::NotUnique { field, value }),
-            Operator::Unique => Ok(()),
-            Operator::Cluster => {
+            ConstraintOperator::Unique if here > 0 => {
+                Err(ConstraintViolation::NotUnique { field, value })
+            }
+            ConstraintOperator::Unique => Ok(()),
+            ConstraintOperator::Cluster => {
                 let wanted = self.value.as_deref().filter(|v| !v.is_empty());
                 let wanted = wanted.or_else(|| groups.keys().next().copied());
                 match wanted {
@@ -217,7 +226,7 @@ impl Constraint {
                     _ => Ok(()),
                 }
             }
-            Operator::MaxPer => {
+            ConstraintOperator::MaxPer => {
                 let most = self.number().unwrap_or(0);
                 if here < most {
                     Ok(())
@@ -230,10 +239,12 @@ impl Constraint {
                     })
                 }
             }
-            Operator::GroupBy if self.is_spread() => peers.spread.judge(field, value, here),
-            Operator::GroupBy if here == 0 => Ok(()),
-            Operator::GroupBy => Err(ConstraintViolation::ValueInUse { field, value }),
-            Operator::Like => match &self.regex {
+            ConstraintOperator::GroupBy if self.is_spread() => {
+                peers.spread.evaluate(field, value, here)
+            }
+            ConstraintOperator::GroupBy if here == 0 => Ok(()),
+            ConstraintOperator::GroupBy => Err(ConstraintViolation::ValueInUse { field, value }),
+            ConstraintOperator::Like => match &self.regex {
                 Some(regex) if regex.is_match(value) => Ok(()),
                 _ => Err(ConstraintViolation::NotLike {
                     field,
@@ -241,7 +252,7 @@ impl Constraint {
                     pattern: self.value.as_deref().unwrap_or_default(),
                 }),
             },
-            Operator::Unlike => match &self.regex {
+            ConstraintOperator::Unlike => match &self.regex {
                 Some(regex) if regex.is_match(value) => Err(ConstraintViolation::NotUnlike {
                     field,
                     value,
@@ -249,7 +260,7 @@ impl Constraint {
                 }),
                 _ => Ok(()),
             },
-            Operator::Is => {
+            ConstraintOperator::Is => {
                 let wanted = self.value.as_deref().unwrap_or_default();
                 if same_text_or_number(wanted, value) {
                     Ok(())
@@ -265,11 +276,16 @@ impl Constraint {
     }
 
     /// The maximum number of instances that may share a value of the field.
-    pub(in crate::core) fn most_per_value(&self) -> Option<u32> {
+    pub(in crate::core) fn max_per_value(&self) -> Option<u32> {
         match self.operator {
-            Operator::MaxPer => self.number(),
-            Operator::Unique | Operator::GroupBy => (!self.is_spread()).then_some(1),
-            Operator::Cluster | Operator::Like | Operator::Unlike | Operator::Is => None,
+            ConstraintOperator::MaxPer => self.number(),
+            ConstraintOperator::Unique | ConstraintOperator::GroupBy => {
+                (!self.is_spread()).then_some(1)
+            }
+            ConstraintOperator::Cluster
+            | ConstraintOperator::Like
+            | ConstraintOperator::Unlike
+            | ConstraintOperator::Is => None,
         }
     }
 
@@ -287,13 +303,13 @@ fn same_text_or_number(a: &str, b: &str) -> bool {
     a == b || number(a).is_some_and(|x| number(b) == Some(x))
 }
 
-impl Serialize for Constraint {
+impl Serialize for AppConstraint {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         self.parts().serialize(serializer)
     }
 }
 
-impl<'de> Deserialize<'de> for Constraint {
+impl<'de> Deserialize<'de> for AppConstraint {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let parts = Vec::<String>::deserialize(deserializer)?;
         Self::new(&parts).map_err(serde::de::Error::custom)
@@ -302,9 +318,9 @@ impl<'de> Deserialize<'de> for Constraint {
 
 /// The fields of an agent that constraints can refer to, including `hostname`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Place(BTreeMap<String, String>);
+pub struct ConstraintFields(BTreeMap<String, String>);
 
-impl Place {
+impl ConstraintFields {
     /// The fields of an offer's agent.
     pub fn of(offer: &allotment_framework_sdk::Offer) -> Self {
         Self::new(&offer.hostname, &offer.attributes).within(offer.domain.as_ref())
@@ -405,9 +421,9 @@ fn attribute_text(value: &AttributeValue) -> String {
 
 /// The other instances of an app, as constraints see them.
 #[derive(Debug, Default)]
-pub struct Peers<'a> {
+pub struct PeerInstances<'a> {
     /// The agents that they run on.
-    pub places: Vec<&'a Place>,
+    pub places: Vec<&'a ConstraintFields>,
     /// The instance counts per value of the GROUP_BY fields. If empty, GROUP_BY is ignored.
     pub spread: Spread,
 }
@@ -416,25 +432,25 @@ pub struct Peers<'a> {
 mod tests {
     use super::*;
 
-    fn constraint(parts: &[&str]) -> Result<Constraint, ConstraintParseError> {
+    fn constraint(parts: &[&str]) -> Result<AppConstraint, ConstraintParseError> {
         let parts: Vec<String> = parts.iter().map(|p| (*p).to_owned()).collect();
-        Constraint::new(&parts)
+        AppConstraint::new(&parts)
     }
 
-    fn place(text: &str) -> Place {
+    fn place(text: &str) -> ConstraintFields {
         let mut words = text.split(' ');
         let host = words.next().unwrap_or_default();
-        Place::from_texts(host, &words.map(str::to_owned).collect::<Vec<_>>())
+        ConstraintFields::from_texts(host, &words.map(str::to_owned).collect::<Vec<_>>())
     }
 
     fn judged(parts: &[&str], peers: &[&str], here: &str) -> bool {
-        let places: Vec<Place> = peers.iter().map(|p| place(p)).collect();
-        let peers = Peers {
+        let places: Vec<ConstraintFields> = peers.iter().map(|p| place(p)).collect();
+        let peers = PeerInstances {
             places: places.iter().collect(),
             spread: Spread::default(),
         };
         let (constraint, here) = (constraint(parts).unwrap(), place(here));
-        constraint.judge(&here, &peers).is_ok()
+        constraint.evaluate(&here, &peers).is_ok()
     }
 
     #[test]
@@ -476,7 +492,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_constraints_are_refused_with_a_sentence() {
+    fn malformed_constraints_are_rejected_with_a_message() {
         for parts in [
             &["hostname"][..],
             &["hostname", "NEAR"],

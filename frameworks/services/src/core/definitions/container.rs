@@ -7,23 +7,23 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::core::constraint::Constraint;
+use crate::core::constraint::AppConstraint;
 
 /// The container in which an instance runs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Container {
+pub struct AppContainer {
     /// The containerizer whose conventions the other fields follow.
     #[serde(rename = "type")]
-    pub engine: Engine,
+    pub engine: AppContainerType,
     /// The image. If absent, the container uses the host's file system.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub docker: Option<Docker>,
+    pub docker: Option<AppDockerInfo>,
     /// The files and directories mounted in the container.
-    pub volumes: Vec<Volume>,
+    pub volumes: Vec<AppVolume>,
     /// The port mappings. Present if and only if the container has its own network.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub port_mappings: Option<Vec<PortMapping>>,
+    pub port_mappings: Option<Vec<AppPortMapping>>,
     /// Linux isolation settings.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub linux_info: Option<LinuxInfo>,
@@ -35,7 +35,7 @@ pub struct Container {
 pub struct LinuxInfo {
     /// The system call filter.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub seccomp: Option<Seccomp>,
+    pub seccomp: Option<AppSeccomp>,
     /// The IPC and shared memory settings.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ipc_info: Option<IpcInfo>,
@@ -43,7 +43,7 @@ pub struct LinuxInfo {
 
 /// Which system calls a container may make.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Seccomp {
+pub struct AppSeccomp {
     /// Allow all system calls, if the agent permits that.
     pub unconfined: bool,
 }
@@ -61,7 +61,7 @@ pub struct IpcInfo {
 
 /// Storage that a Docker volume plugin can attach to any agent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct External {
+pub struct AppExternalVolume {
     /// The volume's name in the plugin.
     pub name: String,
     /// Always `dvdi`.
@@ -79,7 +79,7 @@ pub struct External {
 /// The containerizer that Marathon would use. Here one agent runs both kinds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
-pub enum Engine {
+pub enum AppContainerType {
     /// The Docker containerizer, with Docker's options.
     Docker,
     /// The Mesos containerizer.
@@ -89,7 +89,7 @@ pub enum Engine {
 /// An image and how it is run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Docker {
+pub struct AppDockerInfo {
     /// Its name, as for `docker run`.
     pub image: String,
     /// Ask the registry again, even for an image that the agent has.
@@ -122,7 +122,7 @@ pub struct PullConfig {
 /// A file or directory mounted in the container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged, rename_all_fields = "camelCase")]
-pub enum Volume {
+pub enum AppVolume {
     /// A host path, or a sandbox path if it is relative.
     Host {
         /// The path in the container.
@@ -130,25 +130,25 @@ pub enum Volume {
         /// The source path.
         host_path: String,
         /// Whether it may be written.
-        mode: Mode,
+        mode: AppVolumeMode,
     },
     /// A directory in the sandbox that outlives the instance's tasks.
     Persistent {
         /// The directory's name in the sandbox.
         container_path: String,
         /// Always writable.
-        mode: Mode,
+        mode: AppVolumeMode,
         /// The size and disk requirements.
-        persistent: Persistent,
+        persistent: PersistentVolumeSpec,
     },
     /// A volume that follows the instance from agent to agent.
     External {
         /// The path in the container.
         container_path: String,
         /// Whether it may be written.
-        mode: Mode,
+        mode: AppVolumeMode,
         /// The plugin's volume.
-        external: External,
+        external: AppExternalVolume,
     },
     /// A file with a secret.
     Secret {
@@ -161,7 +161,7 @@ pub enum Volume {
 
 /// The size and disk requirements of a persistent volume.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Persistent {
+pub struct PersistentVolumeSpec {
     /// The size in MiB.
     pub size: u64,
     /// Which kind of disk holds it.
@@ -172,7 +172,7 @@ pub struct Persistent {
     pub max_size: Option<u64>,
     /// Constraints on the disk's root. Their field is always `path`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub constraints: Vec<Constraint>,
+    pub constraints: Vec<AppConstraint>,
 }
 
 /// The kinds of an agent's disks.
@@ -201,7 +201,7 @@ pub struct Residency {
 /// Whether a volume may be written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
-pub enum Mode {
+pub enum AppVolumeMode {
     /// Read-write.
     Rw,
     /// Read-only.
@@ -211,7 +211,7 @@ pub enum Mode {
 /// One port of a container with a network of its own.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct PortMapping {
+pub struct AppPortMapping {
     /// The port on which the container listens. 0 means the same number as the host port.
     pub container_port: u16,
     /// The host port, or 0 for any port of the offer. If absent, the port is not published.
@@ -233,7 +233,7 @@ pub struct PortMapping {
 
 /// The network that an instance is connected to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Network {
+pub struct AppNetwork {
     /// The network mode.
     pub mode: NetworkMode,
     /// The network's name, for [`NetworkMode::Container`].
@@ -258,7 +258,7 @@ pub enum NetworkMode {
     Container,
 }
 
-impl Network {
+impl AppNetwork {
     /// A network without labels.
     pub fn of(mode: NetworkMode, name: Option<&str>) -> Self {
         Self {
@@ -269,9 +269,9 @@ impl Network {
     }
 }
 
-impl Container {
+impl AppContainer {
     /// A container without an image, volumes or ports.
-    pub fn empty(engine: Engine) -> Self {
+    pub fn empty(engine: AppContainerType) -> Self {
         Self {
             engine,
             docker: None,
@@ -284,7 +284,9 @@ impl Container {
     /// The names of the external volumes that only one instance may mount at a time.
     pub fn exclusive_volumes(&self) -> impl Iterator<Item = &str> {
         self.volumes.iter().filter_map(|volume| match volume {
-            Volume::External { external, .. } if !external.shared => Some(external.name.as_str()),
+            AppVolume::External { external, .. } if !external.shared => {
+                Some(external.name.as_str())
+            }
             _ => None,
         })
     }
@@ -293,10 +295,12 @@ impl Container {
     pub fn secrets(&self) -> impl Iterator<Item = (String, &str)> {
         let volumes = self.volumes.iter().enumerate();
         let volumes = volumes.filter_map(|(i, volume)| match volume {
-            Volume::Secret { secret, .. } => {
+            AppVolume::Secret { secret, .. } => {
                 Some((format!("/container/volumes({i})/secret"), secret.as_str()))
             }
-            Volume::Host { .. } | Volume::Persistent { .. } | Volume::External { .. } => None,
+            AppVolume::Host { .. } | AppVolume::Persistent { .. } | AppVolume::External { .. } => {
+                None
+            }
         });
         let pull = self.docker.iter().filter_map(|d| d.pull_config.as_ref());
         let pull = pull.map(|pull| {

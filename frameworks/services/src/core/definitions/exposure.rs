@@ -6,26 +6,29 @@ use allotment_framework_sdk::security::{Object, Right};
 use allotment_types::Ranges;
 use serde_json::{Value, json};
 
-use crate::core::answer::{Answer, Warning};
-use crate::core::app::App;
-use crate::core::change::Target;
-use crate::core::group::Groups;
+use crate::core::answer::{ServicesResponse, Warning};
+use crate::core::app::AppDefinition;
+use crate::core::change::AppTarget;
+use crate::core::group::GroupChanges;
 use crate::core::id::{AppId, GroupId};
-use crate::core::options::{PUBLISH, Published};
-use crate::core::{Core, names};
+use crate::core::options::{AppPublishedPort, PUBLISH};
+use crate::core::{ServicesCore, names};
 
-impl Core {
+impl ServicesCore {
     /// Rejects a newly published port that another app has, or that an agent offers to tasks. The
     /// master gives a port to one service on all addresses.
-    pub(in crate::core) fn check_published(&self, real: &[(AppId, Target)]) -> Result<(), Answer> {
-        let new = real.iter().filter_map(|(_, target)| match target {
-            Target::Be { app, .. } => Some(&**app),
-            Target::Gone => None,
+    pub(in crate::core) fn check_published(
+        &self,
+        changes: &[(AppId, AppTarget)],
+    ) -> Result<(), ServicesResponse> {
+        let new = changes.iter().filter_map(|(_, target)| match target {
+            AppTarget::Defined { app, .. } => Some(&**app),
+            AppTarget::Deleted => None,
         });
         let mut added = Vec::new();
         for app in new.clone() {
             let present = self.apps.get(&app.id).map(|state| state.spec.published());
-            let present: Vec<Published> = present.into_iter().flatten().collect();
+            let present: Vec<AppPublishedPort> = present.into_iter().flatten().collect();
             added.extend(
                 app.published()
                     .filter(|port| !present.contains(port))
@@ -35,13 +38,13 @@ impl Core {
         if added.is_empty() {
             return Ok(());
         }
-        let changed: BTreeSet<&AppId> = real.iter().map(|(id, _)| id).collect();
+        let changed: BTreeSet<&AppId> = changes.iter().map(|(id, _)| id).collect();
         let kept = self
             .apps
             .values()
             .map(|state| &*state.spec)
             .filter(|app| !changed.contains(&app.id));
-        let mut users: BTreeMap<u16, Vec<(&AppId, Published)>> = BTreeMap::new();
+        let mut users: BTreeMap<u16, Vec<(&AppId, AppPublishedPort)>> = BTreeMap::new();
         for app in kept.chain(new) {
             for port in app.published() {
                 users.entry(port.port).or_default().push((&app.id, port));
@@ -77,18 +80,21 @@ impl Core {
             } else {
                 continue;
             };
-            let said = format!(
+            let message = format!(
                 "port {}/{} {problem}; choose another port for {app}",
                 port.port, port.protocol
             );
-            return Err(Answer::invalid(&format!("/labels/{PUBLISH}"), said));
+            return Err(ServicesResponse::invalid(
+                &format!("/labels/{PUBLISH}"),
+                message,
+            ));
         }
         Ok(())
     }
 
     /// The innermost closed group around an app, once the groups are `changed`.
-    fn closed_group(&self, app: &AppId, changed: &Groups) -> Option<GroupId> {
-        app.group().and_above().find(|id| {
+    fn closed_group(&self, app: &AppId, changed: &GroupChanges) -> Option<GroupId> {
+        app.group().ancestors().find(|id| {
             let group = changed
                 .get(id)
                 .map_or_else(|| self.groups.get(id), Option::as_ref);
@@ -100,20 +106,21 @@ impl Core {
     /// `groups`. It is a part of their definition, so a rolling update applies it.
     pub(in crate::core) fn with_closed(
         &self,
-        mut targets: Vec<(AppId, Target)>,
-        groups: &Groups,
-    ) -> Vec<(AppId, Target)> {
-        let is_closed =
-            |app: &App| app.has_own_network() && self.closed_group(&app.id, groups).is_some();
+        mut targets: Vec<(AppId, AppTarget)>,
+        groups: &GroupChanges,
+    ) -> Vec<(AppId, AppTarget)> {
+        let is_closed = |app: &AppDefinition| {
+            app.has_own_network() && self.closed_group(&app.id, groups).is_some()
+        };
         if !groups.is_empty() {
             let named: BTreeSet<AppId> = targets.iter().map(|(id, _)| id.clone()).collect();
             let others = self.apps.values().map(|state| &*state.spec);
             let outdated =
                 others.filter(|app| !named.contains(&app.id) && app.closed != is_closed(app));
-            targets.extend(outdated.map(|app| (app.id.clone(), Target::be(app.clone()))));
+            targets.extend(outdated.map(|app| (app.id.clone(), AppTarget::defined(app.clone()))));
         }
         for (_, target) in &mut targets {
-            if let Target::Be { app, .. } = target {
+            if let AppTarget::Defined { app, .. } = target {
                 app.closed = is_closed(app);
             }
         }
@@ -121,8 +128,8 @@ impl Core {
     }
 
     /// A warning if a closed group protects this app less than its owner may expect.
-    pub(in crate::core) fn closed_warning(&self, app: &App) -> Option<Warning> {
-        let group = self.closed_group(&app.id, &Groups::new())?;
+    pub(in crate::core) fn closed_warning(&self, app: &AppDefinition) -> Option<Warning> {
+        let group = self.closed_group(&app.id, &GroupChanges::new())?;
         let message = if !app.has_own_network() {
             format!(
                 "uses the host network, so the closed group {group} does not protect it; set \
@@ -144,7 +151,7 @@ impl Core {
     }
 
     /// How an app is reached, for `/v2/apps/ID/why`.
-    pub(in crate::core) fn network_view(&self, app: &App) -> Value {
+    pub(in crate::core) fn network_view(&self, app: &AppDefinition) -> Value {
         json!({
             "names": app.names(&names::domain(&self.settings.name)),
             "published": app.published().map(|port| port.to_string()).collect::<Value>(),

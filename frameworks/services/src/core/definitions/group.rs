@@ -1,9 +1,9 @@
 //! Groups: the directories that app paths form, and the settings of a group as a whole.
 //!
 //! A group exists while an app is below it, or because it was created explicitly. Only the state
-//! that cannot be derived from its apps is stored: [`Group`].
+//! that cannot be derived from its apps is stored: [`AppGroup`].
 //!
-//! - `read`: parses a user's JSON into an `Update`.
+//! - `read`: parses a user's JSON into an `GroupUpdate`.
 //! - `write`, `versions`: changes of groups. `view`: their JSON.
 
 mod read;
@@ -11,19 +11,19 @@ mod versions;
 mod view;
 mod write;
 
-pub(in crate::core) use write::clash;
+pub(in crate::core) use write::path_conflict_message;
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use serde::{Deserialize, Serialize};
 
-use crate::core::Core;
-use crate::core::id::{AppId, GroupId, Version};
+use crate::core::ServicesCore;
+use crate::core::id::{AppId, AppVersion, GroupId};
 
 /// The state of a group other than its apps.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Group {
+pub struct AppGroup {
     /// Paths of apps and groups that must run before everything in this group.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub dependencies: Vec<String>,
@@ -36,15 +36,15 @@ pub struct Group {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub closed: bool,
     /// When it was last changed as a group.
-    pub version: Version,
+    pub version: AppVersion,
     /// The oldest complete version. Earlier ones had apps whose definitions were deleted.
-    pub since: Version,
+    pub since: AppVersion,
 }
 
 /// The new states of groups. `None` deletes a group.
-pub type Groups = BTreeMap<GroupId, Option<Group>>;
+pub type GroupChanges = BTreeMap<GroupId, Option<AppGroup>>;
 
-impl Core {
+impl ServicesCore {
     /// Whether a group with this path exists.
     pub(in crate::core) fn has_group(&self, id: &GroupId) -> bool {
         let is_made = self.groups.get(id).is_some_and(|group| group.is_made);
@@ -67,9 +67,9 @@ impl Core {
 
     /// The states of a deployment's groups before it, except for those that were changed again
     /// since.
-    pub(in crate::core) fn groups_before(&self, number: u64) -> Groups {
+    pub(in crate::core) fn groups_before(&self, number: u64) -> GroupChanges {
         let Some(deployment) = self.deployments.get(&number) else {
-            return Groups::new();
+            return GroupChanges::new();
         };
         let mut groups = deployment.groups.clone();
         groups.retain(|id, _| {
@@ -82,7 +82,12 @@ impl Core {
 
     /// Applies the groups' new states. For the groups around deleted apps, records that earlier
     /// versions are incomplete.
-    pub(in crate::core) fn put_groups(&mut self, groups: Groups, gone: &[AppId], version: Version) {
+    pub(in crate::core) fn put_groups(
+        &mut self,
+        groups: GroupChanges,
+        gone: &[AppId],
+        version: AppVersion,
+    ) {
         let mut changed: Vec<GroupId> = Vec::new();
         for (id, group) in groups {
             let now = self.groups.get(&id);
@@ -101,14 +106,15 @@ impl Core {
                     continue;
                 }
                 Some(group) => {
-                    self.groups.insert(id.clone(), Group { version, ..group });
+                    self.groups
+                        .insert(id.clone(), AppGroup { version, ..group });
                 }
             }
             changed.push(id);
         }
         for id in gone
             .iter()
-            .flat_map(|app| app.group().and_above().collect::<Vec<_>>())
+            .flat_map(|app| app.group().ancestors().collect::<Vec<_>>())
         {
             let is_made = self.groups.get(&id).is_some_and(|group| group.is_made);
             if is_made || self.apps_below(&id).next().is_some() {
@@ -126,8 +132,8 @@ impl Core {
     }
 
     /// Records that the definitions of an existing app before this version were deleted.
-    pub(in crate::core) fn forget_groups_before(&mut self, app: &AppId, version: Version) {
-        for id in app.group().and_above() {
+    pub(in crate::core) fn forget_groups_before(&mut self, app: &AppId, version: AppVersion) {
+        for id in app.group().ancestors() {
             let group = self.groups.entry(id.clone()).or_default();
             if group.since < version {
                 group.since = version;

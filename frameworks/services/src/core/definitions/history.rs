@@ -1,8 +1,8 @@
 //! The version history of apps, and its garbage collection.
 
-use crate::core::Core;
-use crate::core::deployment::Change;
-use crate::core::id::{AppId, Version};
+use crate::core::ServicesCore;
+use crate::core::deployment::DeploymentAppChange;
+use crate::core::id::{AppId, AppVersion};
 use crate::core::record::version_key;
 
 /// Versions kept per app, as Marathon's `zk_max_versions`.
@@ -15,14 +15,14 @@ pub const VERSIONS_MAX: usize = 50;
 /// others.
 const HISTORY_LEN_MAX: usize = 2 * 1024 * 1024;
 
-impl Core {
+impl ServicesCore {
     /// Deletes the definitions of `app` that are not among the newest, and that no instance and no
     /// deployment that may be rolled back needs.
     pub(in crate::core) fn collect_versions(&mut self, app: &AppId) {
-        let mut needed: std::collections::BTreeSet<Version> =
-            self.fleet(app).map(|i| i.app.version).collect();
+        let mut needed: std::collections::BTreeSet<AppVersion> =
+            self.instances_of(app).map(|i| i.app.version).collect();
         for deployment in self.deployments.values() {
-            if let Some(change) = Change::find(&deployment.changes, app) {
+            if let Some(change) = DeploymentAppChange::find(&deployment.changes, app) {
                 needed.extend(
                     [&change.from, &change.to, &change.meanwhile]
                         .into_iter()
@@ -36,7 +36,7 @@ impl Core {
             return;
         };
         let mut len = 0;
-        let newest: Vec<Version> = versions
+        let newest: Vec<AppVersion> = versions
             .keys()
             .rev()
             .take(VERSIONS_MAX)
@@ -48,7 +48,7 @@ impl Core {
             })
             .map(|(_, version)| *version)
             .collect();
-        let unneeded: Vec<Version> = versions
+        let unneeded: Vec<AppVersion> = versions
             .keys()
             .filter(|v| !(needed.contains(v) || (exists && newest.contains(v))))
             .copied()

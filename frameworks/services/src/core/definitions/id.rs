@@ -62,7 +62,7 @@ impl AppId {
     }
 
     /// A placeholder for a missing or invalid id in a definition that is being rejected.
-    pub(in crate::core) fn nameless() -> Self {
+    pub(in crate::core) fn placeholder() -> Self {
         Self("/".into())
     }
 
@@ -139,7 +139,7 @@ impl GroupId {
     }
 
     /// This group and all its ancestors, the root last.
-    pub fn and_above(&self) -> impl Iterator<Item = Self> + use<> {
+    pub fn ancestors(&self) -> impl Iterator<Item = Self> + use<> {
         std::iter::successors(Some(self.clone()), Self::group)
     }
 }
@@ -302,9 +302,9 @@ impl fmt::Debug for InstanceId {
 
 /// A version of an app: its creation time in milliseconds, unique by construction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
-pub struct Version(pub u64);
+pub struct AppVersion(pub u64);
 
-impl Version {
+impl AppVersion {
     /// Reads an ISO-8601 instant.
     pub fn parse(text: &str) -> Option<Self> {
         let at: jiff::Timestamp = text.parse().ok()?;
@@ -312,19 +312,19 @@ impl Version {
     }
 }
 
-impl fmt::Display for Version {
+impl fmt::Display for AppVersion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&iso(Timestamp::from_millis(self.0)))
     }
 }
 
-impl Serialize for Version {
+impl Serialize for AppVersion {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(self)
     }
 }
 
-impl<'de> Deserialize<'de> for Version {
+impl<'de> Deserialize<'de> for AppVersion {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = String::deserialize(deserializer)?;
         Self::parse(&text).ok_or_else(|| {
@@ -402,10 +402,10 @@ mod tests {
 
     #[test]
     fn versions_print_with_three_decimals_and_read_back() {
-        let version = Version(1_700_000_000_120);
+        let version = AppVersion(1_700_000_000_120);
         assert_eq!(version.to_string(), "2023-11-14T22:13:20.120Z");
-        assert_eq!(Version::parse("2023-11-14T22:13:20.120Z"), Some(version));
-        assert_eq!(Version::parse("2023-11-14T22:13:20.12Z"), Some(version));
-        assert_eq!(Version::parse("yesterday"), None);
+        assert_eq!(AppVersion::parse("2023-11-14T22:13:20.120Z"), Some(version));
+        assert_eq!(AppVersion::parse("2023-11-14T22:13:20.12Z"), Some(version));
+        assert_eq!(AppVersion::parse("yesterday"), None);
     }
 }

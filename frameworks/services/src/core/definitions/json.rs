@@ -5,7 +5,7 @@ use serde_json::{Map, Value};
 
 use allotment_types::text;
 
-use crate::core::answer::{Answer, Problems};
+use crate::core::answer::{ServicesResponse, ValidationProblems};
 
 /// The largest body that is read, in bytes.
 pub const BODY_LEN_MAX: usize = 1024 * 1024;
@@ -37,10 +37,10 @@ pub enum JsonBodyError {
 ///
 /// # Errors
 /// 400 in Marathon's form if [`parse`] rejects it.
-pub fn read(body: &[u8]) -> Result<Value, Answer> {
+pub fn read(body: &[u8]) -> Result<Value, ServicesResponse> {
     parse(body).map_err(|error| {
         let body = serde_json::json!({ "message": "Invalid JSON", "details": error.to_string() });
-        Answer::json(400, body)
+        ServicesResponse::json(400, body)
     })
 }
 
@@ -104,15 +104,19 @@ pub fn kind(value: &Value) -> &'static str {
 
 /// A reader for the fields of one object.
 #[derive(Debug)]
-pub struct Fields<'a> {
+pub struct JsonFieldReader<'a> {
     path: String,
     map: &'a Map<String, Value>,
     read: Vec<&'static str>,
 }
 
-impl<'a> Fields<'a> {
+impl<'a> JsonFieldReader<'a> {
     /// The fields of `value`, which must be an object.
-    pub fn of(path: impl Into<String>, value: &'a Value, problems: &mut Problems) -> Option<Self> {
+    pub fn of(
+        path: impl Into<String>,
+        value: &'a Value,
+        problems: &mut ValidationProblems,
+    ) -> Option<Self> {
         let path = path.into();
         match value {
             Value::Object(map) => Some(Self {
@@ -122,7 +126,7 @@ impl<'a> Fields<'a> {
             }),
             other => {
                 let at = if path.is_empty() { "/" } else { &path };
-                problems.shape(at, format!("expected an object, got {}", kind(other)));
+                problems.type_error(at, format!("expected an object, got {}", kind(other)));
                 None
             }
         }
@@ -143,13 +147,13 @@ impl<'a> Fields<'a> {
         &mut self,
         key: &'static str,
         wanted: &str,
-        problems: &mut Problems,
+        problems: &mut ValidationProblems,
         read: impl Fn(&'a Value) -> Option<T>,
     ) -> Option<T> {
         let value = self.any(key)?;
         let found = read(value);
         if found.is_none() {
-            problems.shape(
+            problems.type_error(
                 self.at(key),
                 format!("expected {wanted}, got {}", kind(value)),
             );
@@ -158,22 +162,22 @@ impl<'a> Fields<'a> {
     }
 
     /// A string.
-    pub fn text(&mut self, key: &'static str, problems: &mut Problems) -> Option<String> {
+    pub fn text(&mut self, key: &'static str, problems: &mut ValidationProblems) -> Option<String> {
         self.typed(key, "a string", problems, |v| v.as_str().map(str::to_owned))
     }
 
     /// A boolean.
-    pub fn flag(&mut self, key: &'static str, problems: &mut Problems) -> Option<bool> {
+    pub fn flag(&mut self, key: &'static str, problems: &mut ValidationProblems) -> Option<bool> {
         self.typed(key, "a boolean", problems, Value::as_bool)
     }
 
     /// A number.
-    pub fn number(&mut self, key: &'static str, problems: &mut Problems) -> Option<f64> {
+    pub fn number(&mut self, key: &'static str, problems: &mut ValidationProblems) -> Option<f64> {
         if let Some(Value::String(text)) = self.any(key)
             && text.parse::<f64>().is_ok()
         {
-            let said = format!("expected a number, got a string; write {text} without quotes");
-            problems.shape(self.at(key), said);
+            let message = format!("expected a number, got a string; write {text} without quotes");
+            problems.type_error(self.at(key), message);
             return None;
         }
         self.typed(key, "a number", problems, Value::as_f64)
@@ -190,18 +194,18 @@ impl<'a> Fields<'a> {
         &mut self,
         key: &'static str,
         (min, max): (u64, u64),
-        problems: &mut Problems,
+        problems: &mut ValidationProblems,
     ) -> Option<u64> {
         let number = self.number(key, problems)?;
         if number.fract() != 0.0 {
-            problems.shape(
+            problems.type_error(
                 self.at(key),
                 format!("expected a whole number, got {number}"),
             );
             return None;
         }
         if number < min as f64 || number > max as f64 {
-            problems.rule(
+            problems.rule_error(
                 self.at(key),
                 format!("must be between {min} and {max}, got {number}"),
             );
@@ -215,7 +219,7 @@ impl<'a> Fields<'a> {
         &mut self,
         key: &'static str,
         range: (u64, u64),
-        problems: &mut Problems,
+        problems: &mut ValidationProblems,
     ) -> Option<T> {
         T::try_from(self.whole(key, range, problems)?).ok()
     }
@@ -224,12 +228,14 @@ impl<'a> Fields<'a> {
     pub fn each<T>(
         &mut self,
         key: &'static str,
-        problems: &mut Problems,
-        read: impl Fn(&mut Fields<'_>, &mut Problems) -> T,
+        problems: &mut ValidationProblems,
+        read: impl Fn(&mut JsonFieldReader<'_>, &mut ValidationProblems) -> T,
     ) -> Vec<T> {
         let mut all = Vec::new();
         for (i, value) in self.list(key, problems).into_iter().flatten().enumerate() {
-            if let Some(mut inner) = Fields::of(format!("{}({i})", self.at(key)), value, problems) {
+            if let Some(mut inner) =
+                JsonFieldReader::of(format!("{}({i})", self.at(key)), value, problems)
+            {
                 all.push(read(&mut inner, problems));
                 inner.finish(problems);
             }
@@ -238,18 +244,26 @@ impl<'a> Fields<'a> {
     }
 
     /// An array.
-    pub fn list(&mut self, key: &'static str, problems: &mut Problems) -> Option<&'a Vec<Value>> {
+    pub fn list(
+        &mut self,
+        key: &'static str,
+        problems: &mut ValidationProblems,
+    ) -> Option<&'a Vec<Value>> {
         self.typed(key, "an array", problems, Value::as_array)
     }
 
     /// An array of strings.
-    pub fn texts(&mut self, key: &'static str, problems: &mut Problems) -> Option<Vec<String>> {
+    pub fn texts(
+        &mut self,
+        key: &'static str,
+        problems: &mut ValidationProblems,
+    ) -> Option<Vec<String>> {
         let list = self.list(key, problems)?;
         let mut texts = Vec::with_capacity(list.len());
         for (i, item) in list.iter().enumerate() {
             match item.as_str() {
                 Some(text) => texts.push(text.to_owned()),
-                None => problems.shape(
+                None => problems.type_error(
                     format!("{}({i})", self.at(key)),
                     format!("expected a string, got {}", kind(item)),
                 ),
@@ -262,15 +276,19 @@ impl<'a> Fields<'a> {
     pub fn object(
         &mut self,
         key: &'static str,
-        problems: &mut Problems,
+        problems: &mut ValidationProblems,
     ) -> Option<&'a Map<String, Value>> {
         self.typed(key, "an object", problems, Value::as_object)
     }
 
     /// A reader for a nested object.
-    pub fn inner(&mut self, key: &'static str, problems: &mut Problems) -> Option<Fields<'a>> {
+    pub fn inner(
+        &mut self,
+        key: &'static str,
+        problems: &mut ValidationProblems,
+    ) -> Option<JsonFieldReader<'a>> {
         let value = self.any(key)?;
-        Fields::of(self.at(key), value, problems)
+        JsonFieldReader::of(self.at(key), value, problems)
     }
 
     /// Rejects `key` unless it is absent or `harmless`.
@@ -278,30 +296,30 @@ impl<'a> Fields<'a> {
         &mut self,
         key: &'static str,
         harmless: impl Fn(&Value) -> bool,
-        sentence: &str,
-        problems: &mut Problems,
+        message: &str,
+        problems: &mut ValidationProblems,
     ) {
         if let Some(value) = self.any(key)
             && !harmless(value)
         {
-            problems.rule(self.at(key), sentence);
+            problems.rule_error(self.at(key), message);
         }
     }
 
     /// Warns about every unread field, instead of rejecting it, because users keep comments and
     /// notes for other tools in their definitions. `null` counts as absent here too.
-    pub fn finish(self, problems: &mut Problems) {
+    pub fn finish(self, problems: &mut ValidationProblems) {
         for (key, value) in self.map {
             if value.is_null() || self.read.contains(&key.as_str()) {
                 continue;
             }
             let shown: String = key.chars().take(80).collect();
-            let meant = self.read.iter().find(|known| is_slip(&shown, known));
-            let meant =
-                meant.map_or_else(String::new, |known| format!("; did you mean {known:?}?"));
+            let suggestion = self.read.iter().find(|known| is_typo(&shown, known));
+            let suggestion =
+                suggestion.map_or_else(String::new, |known| format!("; did you mean {known:?}?"));
             problems.ignored(
                 format!("{}/{shown}", self.path),
-                format!("{shown:?} is not a known field and is ignored{meant}"),
+                format!("{shown:?} is not a known field and is ignored{suggestion}"),
             );
         }
     }
@@ -309,7 +327,7 @@ impl<'a> Fields<'a> {
 
 /// Whether `typed` equals `known` except for case and one typo: an extra, missing or wrong
 /// character, or two transposed ones.
-fn is_slip(typed: &str, known: &str) -> bool {
+fn is_typo(typed: &str, known: &str) -> bool {
     let [typed, known] = [typed, known].map(|text| text.to_ascii_lowercase().into_bytes());
     let same = typed.iter().zip(&known).take_while(|(a, b)| a == b).count();
     let (a, b) = (typed.split_at(same).1, known.split_at(same).1);
@@ -333,11 +351,11 @@ pub fn is_empty(value: &Value) -> bool {
 }
 
 /// Whether a value holds nothing but empty arrays and objects, `null` and `false`.
-pub fn says_nothing(value: &Value) -> bool {
+pub fn is_blank(value: &Value) -> bool {
     match value {
         Value::Null | Value::Bool(false) => true,
-        Value::Array(items) => items.iter().all(says_nothing),
-        Value::Object(map) => map.values().all(says_nothing),
+        Value::Array(items) => items.iter().all(is_blank),
+        Value::Object(map) => map.values().all(is_blank),
         Value::Bool(true) | Value::Number(_) | Value::String(_) => false,
     }
 }
@@ -390,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn comments_are_told_from_other_errors() {
+    fn comments_get_their_own_error() {
         let error = parse(b"{\n  // the shop\n  \"id\": \"/x\"\n}")
             .unwrap_err()
             .to_string();
@@ -407,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn one_slip_is_recognized_and_two_are_not() {
+    fn one_typo_is_recognized_and_two_are_not() {
         for typed in [
             "instnaces",
             "instance",
@@ -415,10 +433,10 @@ mod tests {
             "inztances",
             "Instances",
         ] {
-            assert!(is_slip(typed, "instances"), "{typed}");
+            assert!(is_typo(typed, "instances"), "{typed}");
         }
         for typed in ["_comment", "stances", "instnacse", ""] {
-            assert!(!is_slip(typed, "instances"), "{typed}");
+            assert!(!is_typo(typed, "instances"), "{typed}");
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-enum Test {
+enum LabelCondition {
     Exists,
     Is(String),
     IsNot(String),
@@ -11,17 +11,17 @@ enum Test {
 }
 
 /// Selectors that must all hold.
-pub struct Selector(Vec<(String, Test)>);
+pub struct AppLabelSelector(Vec<(String, LabelCondition)>);
 
-impl std::fmt::Debug for Selector {
+impl std::fmt::Debug for AppLabelSelector {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_tuple("Selector").field(&self.0.len()).finish()
     }
 }
 
-struct Reader<'a>(std::iter::Peekable<std::str::Chars<'a>>);
+struct LabelSelectorParser<'a>(std::iter::Peekable<std::str::Chars<'a>>);
 
-impl Reader<'_> {
+impl LabelSelectorParser<'_> {
     fn space(&mut self) {
         while self.0.next_if(|c| c.is_whitespace()).is_some() {}
     }
@@ -58,24 +58,24 @@ impl Reader<'_> {
         Some(terms)
     }
 
-    fn one(&mut self) -> Option<(String, Test)> {
+    fn one(&mut self) -> Option<(String, LabelCondition)> {
         let name = self.term()?;
         self.space();
         let test = match self.0.peek() {
             Some('=') => {
                 self.0.next();
                 self.0.next_if_eq(&'=')?;
-                Test::Is(self.term()?)
+                LabelCondition::Is(self.term()?)
             }
             Some('!') => {
                 self.0.next();
                 self.0.next_if_eq(&'=')?;
-                Test::IsNot(self.term()?)
+                LabelCondition::IsNot(self.term()?)
             }
-            Some(',') | None => Test::Exists,
+            Some(',') | None => LabelCondition::Exists,
             Some(_) => match self.term()?.as_str() {
-                "in" => Test::In(self.list()?),
-                "notin" => Test::NotIn(self.list()?),
+                "in" => LabelCondition::In(self.list()?),
+                "notin" => LabelCondition::NotIn(self.list()?),
                 _ => return None,
             },
         };
@@ -90,7 +90,7 @@ pub struct LabelSelectorError {
     text: String,
 }
 
-impl Selector {
+impl AppLabelSelector {
     /// Parses comma-separated selectors.
     ///
     /// # Errors
@@ -99,7 +99,7 @@ impl Selector {
         let refuse = || LabelSelectorError {
             text: text.to_owned(),
         };
-        let mut reader = Reader(text.chars().peekable());
+        let mut reader = LabelSelectorParser(text.chars().peekable());
         let mut all = vec![reader.one().ok_or_else(refuse)?];
         while reader.eat(',').is_some() {
             all.push(reader.one().ok_or_else(refuse)?);
@@ -115,11 +115,11 @@ impl Selector {
     pub fn matches(&self, labels: &BTreeMap<String, String>) -> bool {
         self.0.iter().all(|(name, test)| {
             labels.get(name).is_some_and(|value| match test {
-                Test::Exists => true,
-                Test::Is(wanted) => value == wanted,
-                Test::IsNot(other) => value != other,
-                Test::In(some) => some.contains(value),
-                Test::NotIn(some) => !some.contains(value),
+                LabelCondition::Exists => true,
+                LabelCondition::Is(wanted) => value == wanted,
+                LabelCondition::IsNot(other) => value != other,
+                LabelCondition::In(some) => some.contains(value),
+                LabelCondition::NotIn(some) => !some.contains(value),
             })
         })
     }
@@ -146,7 +146,7 @@ mod tests {
             ("a\\ b==x", true),
         ] {
             assert_eq!(
-                Selector::parse(text).unwrap().matches(&labels),
+                AppLabelSelector::parse(text).unwrap().matches(&labels),
                 wanted,
                 "{text}"
             );
@@ -154,7 +154,10 @@ mod tests {
         for text in [
             "", "==x", "env=", "env=prod", "env in", "env in (", "env x", "env,,",
         ] {
-            assert!(Selector::parse(text).is_err(), "{text:?} was accepted");
+            assert!(
+                AppLabelSelector::parse(text).is_err(),
+                "{text:?} was accepted"
+            );
         }
     }
 }

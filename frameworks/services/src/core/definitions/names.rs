@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use allotment_proto::network::{DOMAIN, LABEL_LEN_MAX, dns_label};
 
-use crate::core::app::App;
+use crate::core::app::AppDefinition;
 use crate::core::id::AppId;
 use crate::core::options::ALIASES;
 
@@ -62,7 +62,7 @@ pub(in crate::core) fn path_of_alias(app: &AppId, alias: &str) -> String {
     )
 }
 
-impl App {
+impl AppDefinition {
     /// The app's additional names, relative to its group.
     pub(in crate::core) fn aliases(&self) -> BTreeSet<String> {
         let docker = self.container.iter().filter_map(|c| c.docker.as_ref());

@@ -8,9 +8,9 @@ use std::net::Ipv4Addr;
 use std::str::FromStr;
 use std::time::Duration;
 
-use crate::core::app::App;
+use crate::core::app::AppDefinition;
 
-/// Ports on which every agent accepts connections for the app: a list of [`Published`].
+/// Ports on which every agent accepts connections for the app: a list of [`AppPublishedPort`].
 pub const PUBLISH: &str = "ALLOT_PUBLISH";
 /// Additional names in the app's group.
 pub const ALIASES: &str = "ALLOT_ALIASES";
@@ -34,7 +34,7 @@ const PROGRESS_DEADLINE_DEFAULT: Duration = Duration::from_secs(600);
 
 /// A port that every agent forwards to the app: `[ADDRESS:]PUBLISHED:TARGET[/PROTOCOL]`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Published {
+pub struct AppPublishedPort {
     /// A loopback address, or `None` for every address of the agents.
     pub address: Option<Ipv4Addr>,
     /// The port that clients connect to.
@@ -45,7 +45,7 @@ pub struct Published {
     pub protocol: &'static str,
 }
 
-impl Published {
+impl AppPublishedPort {
     /// Whether an agent cannot listen for both.
     pub fn overlaps(&self, other: &Self) -> bool {
         let addresses = self.address.zip(other.address);
@@ -54,7 +54,7 @@ impl Published {
     }
 }
 
-/// Why a text is not a [`Published`] port.
+/// Why a text is not a [`AppPublishedPort`] port.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PublishedPortError {
@@ -72,7 +72,7 @@ pub enum PublishedPortError {
     Address { text: String },
 }
 
-impl FromStr for Published {
+impl FromStr for AppPublishedPort {
     type Err = PublishedPortError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
@@ -114,7 +114,7 @@ impl FromStr for Published {
     }
 }
 
-impl fmt::Display for Published {
+impl fmt::Display for AppPublishedPort {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let Some(address) = self.address {
             write!(f, "{address}:")?;
@@ -131,7 +131,7 @@ pub fn duration(text: &str) -> Option<Duration> {
     text.parse::<jiff::SignedDuration>().ok()?.try_into().ok()
 }
 
-impl App {
+impl AppDefinition {
     /// The items of a label with a comma-separated list.
     pub(in crate::core) fn items(&self, label: &str) -> impl Iterator<Item = &str> + use<'_> {
         let items = self
@@ -147,7 +147,7 @@ impl App {
     }
 
     /// The ports that every agent forwards to it.
-    pub fn published(&self) -> impl Iterator<Item = Published> {
+    pub fn published(&self) -> impl Iterator<Item = AppPublishedPort> {
         self.items(PUBLISH).filter_map(|item| item.parse().ok())
     }
 

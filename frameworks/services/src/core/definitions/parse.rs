@@ -1,5 +1,5 @@
-//! Parses a user's JSON into an [`App`]: defaults, validation, and a message for everything that is
-//! rejected.
+//! Parses a user's JSON into an [`AppDefinition`]: defaults, validation, and a message for
+//! everything that is rejected.
 //!
 //! Every known field of Marathon is read here. An unsupported field is rejected unless its value
 //! has no effect (an empty list, `gpus: 0`), and unknown fields are ignored with a warning. Only
@@ -24,13 +24,15 @@ mod start;
 use allotment_types::{Fixed, Role};
 use serde_json::{Map, Value};
 
-use crate::core::amounts::Amounts;
-use crate::core::answer::{Answer, Problems, Warning};
-use crate::core::app::{App, KillSelection, Unreachable, UpgradeStrategy, VersionInfo};
-use crate::core::constraint::Constraint;
-use crate::core::container::{NetworkMode, Volume};
-use crate::core::id::{AppId, GroupId, Version, resolve};
-use crate::core::json::{Fields, is_empty, says_nothing};
+use crate::core::amounts::RequestedAmounts;
+use crate::core::answer::{ServicesResponse, ValidationProblems, Warning};
+use crate::core::app::{
+    AppDefinition, KillSelection, UnreachableStrategy, UpgradeStrategy, VersionInfo,
+};
+use crate::core::constraint::AppConstraint;
+use crate::core::container::{AppVolume, NetworkMode};
+use crate::core::id::{AppId, AppVersion, GroupId, resolve};
+use crate::core::json::{JsonFieldReader, is_blank, is_empty};
 
 /// The maximum number of instances of one app. Each costs some memory even while it waits.
 pub const INSTANCES_MAX: u64 = 100_000;
@@ -60,11 +62,15 @@ const READ_ONLY: [&str; 10] = [
 ///
 /// # Errors
 /// 422 with every problem and its path.
-pub fn app(value: &Value, id: Option<&AppId>, role: &Role) -> Result<(App, Vec<Warning>), Answer> {
-    if let Some((key, sentence)) = other_document(value) {
-        return Err(Answer::invalid(&format!("/{key}"), sentence));
+pub fn app(
+    value: &Value,
+    id: Option<&AppId>,
+    role: &Role,
+) -> Result<(AppDefinition, Vec<Warning>), ServicesResponse> {
+    if let Some((key, message)) = other_document(value) {
+        return Err(ServicesResponse::invalid(&format!("/{key}"), message));
     }
-    whole(value, |fields, problems| {
+    parse_definition(value, |fields, problems| {
         read_app(fields, id, role, problems)
     })
 }
@@ -73,24 +79,28 @@ pub fn app(value: &Value, id: Option<&AppId>, role: &Role) -> Result<(App, Vec<W
 ///
 /// # Errors
 /// 422 with every problem and its path.
-pub fn pod(value: &Value, id: Option<&AppId>, role: &Role) -> Result<(App, Vec<Warning>), Answer> {
-    whole(value, |fields, problems| {
+pub fn pod(
+    value: &Value,
+    id: Option<&AppId>,
+    role: &Role,
+) -> Result<(AppDefinition, Vec<Warning>), ServicesResponse> {
+    parse_definition(value, |fields, problems| {
         pods::read(fields, id, role, problems)
     })
 }
 
-fn whole(
+fn parse_definition(
     value: &Value,
-    read: impl FnOnce(Fields<'_>, &mut Problems) -> Option<App>,
-) -> Result<(App, Vec<Warning>), Answer> {
-    let mut problems = Problems::default();
-    let parsed =
-        Fields::of("", value, &mut problems).and_then(|fields| read(fields, &mut problems));
+    read: impl FnOnce(JsonFieldReader<'_>, &mut ValidationProblems) -> Option<AppDefinition>,
+) -> Result<(AppDefinition, Vec<Warning>), ServicesResponse> {
+    let mut problems = ValidationProblems::default();
+    let parsed = JsonFieldReader::of("", value, &mut problems)
+        .and_then(|fields| read(fields, &mut problems));
     match parsed {
         Some(app) if problems.is_empty() => {
             let len = serde_json::to_vec(&app).map_or(0, |bytes| bytes.len());
             if len > DEFINITION_LEN_MAX {
-                return Err(Answer::invalid(
+                return Err(ServicesResponse::invalid(
                     "/",
                     format!(
                         "the definition has {len} bytes, and the limit is {DEFINITION_LEN_MAX}; \
@@ -100,7 +110,7 @@ fn whole(
             }
             Ok((app, problems.into_warnings()))
         }
-        _ => Err(problems.answer()),
+        _ => Err(problems.into_response()),
     }
 }
 
@@ -121,12 +131,12 @@ fn other_document(value: &Value) -> Option<(&'static str, &'static str)> {
             "this is a REST API response, not a definition; send the value of its \"app\" field",
         ),
     ];
-    let says = |key: &str| value.get(key).is_some_and(|value| !says_nothing(value));
-    known.into_iter().find(|(key, _)| says(key))
+    let has_value = |key: &str| value.get(key).is_some_and(|value| !is_blank(value));
+    known.into_iter().find(|(key, _)| has_value(key))
 }
 
 /// The JSON of `current`, overridden by the fields of `patch`.
-pub fn patched(current: &App, patch: &Map<String, Value>) -> Value {
+pub fn patched(current: &AppDefinition, patch: &Map<String, Value>) -> Value {
     let mut whole = match serde_json::to_value(current) {
         Ok(Value::Object(map)) => map,
         _ => Map::new(),
@@ -169,7 +179,12 @@ pub fn patched(current: &App, patch: &Map<String, Value>) -> Value {
     Value::Object(whole)
 }
 
-fn read_app(mut f: Fields<'_>, id: Option<&AppId>, role: &Role, p: &mut Problems) -> Option<App> {
+fn read_app(
+    mut f: JsonFieldReader<'_>,
+    id: Option<&AppId>,
+    role: &Role,
+    p: &mut ValidationProblems,
+) -> Option<AppDefinition> {
     for key in READ_ONLY {
         f.any(key);
     }
@@ -179,7 +194,7 @@ fn read_app(mut f: Fields<'_>, id: Option<&AppId>, role: &Role, p: &mut Problems
     let instances = f.whole("instances", (0, INSTANCES_MAX), p).unwrap_or(1);
     let cpus = read_amount(&mut f, "cpus", 1.0, p);
     if cpus < Fixed::from_thousandths(1) {
-        p.rule("/cpus", "must be at least 0.001");
+        p.rule_error("/cpus", "must be at least 0.001");
     }
     let mem = read_amount(&mut f, "mem", 128.0, p);
     let disk = read_amount(&mut f, "disk", 0.0, p);
@@ -191,8 +206,9 @@ fn read_app(mut f: Fields<'_>, id: Option<&AppId>, role: &Role, p: &mut Problems
             "is ignored, as in Marathon 1.5 and later; use fetch",
         );
     }
-    let executor_resources = amounts::read(&mut f, "executorResources", Amounts::EXECUTOR, p);
-    let all = Amounts {
+    let executor_resources =
+        amounts::read(&mut f, "executorResources", RequestedAmounts::EXECUTOR, p);
+    let all = RequestedAmounts {
         cpus,
         mem,
         disk,
@@ -205,7 +221,7 @@ fn read_app(mut f: Fields<'_>, id: Option<&AppId>, role: &Role, p: &mut Problems
     let volumes = container.iter().flat_map(|c| &c.volumes);
     let is_resident = volumes
         .clone()
-        .any(|volume| matches!(volume, Volume::Persistent { .. }));
+        .any(|volume| matches!(volume, AppVolume::Persistent { .. }));
     let residency = container::residency(&mut f, is_resident, p);
     let env = start::env(&mut f, "env", p);
     let secrets = container::secrets(&mut f, container.as_ref(), &env, p);
@@ -222,13 +238,13 @@ fn read_app(mut f: Fields<'_>, id: Option<&AppId>, role: &Role, p: &mut Problems
         == Some("true")
     {
         if instances > 1 {
-            p.rule(
+            p.rule_error(
                 "/instances",
                 "must be 0 or 1 with the label MARATHON_SINGLE_INSTANCE_APP",
             );
         }
         if strategy.minimum_health_capacity > 0.0 || strategy.maximum_over_capacity > 0.0 {
-            p.rule(
+            p.rule_error(
                 "/upgradeStrategy",
                 "both capacities must be 0 with the label MARATHON_SINGLE_INSTANCE_APP",
             );
@@ -252,15 +268,20 @@ fn read_app(mut f: Fields<'_>, id: Option<&AppId>, role: &Role, p: &mut Problems
         "must not be empty; omit it to accept all roles",
         p,
     );
-    let mut app = App {
+    let mut app = AppDefinition {
         // Continue with a placeholder, so that all other problems are reported too.
-        id: id.clone().unwrap_or_else(AppId::nameless),
+        id: id.clone().unwrap_or_else(AppId::placeholder),
         accepted_resource_roles: read_accepted_roles(&mut f, id.as_ref(), role, p),
         args,
         backoff_factor: read_backoff_factor(&mut f, p),
         host_user: None,
         closed: false,
-        check: question::read(&mut f, "check", question::Ports::Counted(n_ports), p),
+        check: question::read(
+            &mut f,
+            "check",
+            question::CheckablePorts::Counted(n_ports),
+            p,
+        ),
         backoff_seconds: f.whole("backoffSeconds", (0, SECONDS_MAX), p).unwrap_or(1),
         cmd,
         constraints: read_constraints(&mut f, p),
@@ -296,7 +317,7 @@ fn read_app(mut f: Fields<'_>, id: Option<&AppId>, role: &Role, p: &mut Problems
         unreachable_strategy: read_unreachable(&mut f, is_resident, p),
         upgrade_strategy: strategy,
         user: start::user(&mut f, p),
-        version: Version::default(),
+        version: AppVersion::default(),
         version_info: VersionInfo::default(),
     };
     options::read(&mut app, p);
@@ -304,19 +325,23 @@ fn read_app(mut f: Fields<'_>, id: Option<&AppId>, role: &Role, p: &mut Problems
     id.map(|_| app)
 }
 
-fn read_id(f: &mut Fields<'_>, from_path: Option<&AppId>, p: &mut Problems) -> Option<AppId> {
+fn read_id(
+    f: &mut JsonFieldReader<'_>,
+    from_path: Option<&AppId>,
+    p: &mut ValidationProblems,
+) -> Option<AppId> {
     let given = f.text("id", p);
     let given = match given.map(|text| AppId::parse(&text)) {
         Some(Ok(id)) => Some(id),
         Some(Err(error)) => {
-            p.rule("/id", error.to_string());
+            p.rule_error("/id", error.to_string());
             return None;
         }
         None => None,
     };
     match (given, from_path) {
         (Some(given), Some(path)) if given != *path => {
-            p.rule(
+            p.rule_error(
                 "/id",
                 format!(
                     "the id in the body is {given}, but the id in the URL is {path}; make them \
@@ -330,7 +355,7 @@ fn read_id(f: &mut Fields<'_>, from_path: Option<&AppId>, p: &mut Problems) -> O
         // An id of the wrong type was already reported.
         (None, None) if f.any("id").is_some() => None,
         (None, None) => {
-            p.rule(
+            p.rule_error(
                 "/id",
                 "is undefined; set the app's id to a path such as /web",
             );
@@ -341,9 +366,13 @@ fn read_id(f: &mut Fields<'_>, from_path: Option<&AppId>, p: &mut Problems) -> O
 
 /// Relative paths are resolved from the app itself, so `../db` is its sibling. A bare name is also
 /// a sibling, because nothing can be below an app.
-fn read_dependencies(f: &mut Fields<'_>, id: Option<&AppId>, p: &mut Problems) -> Vec<String> {
+fn read_dependencies(
+    f: &mut JsonFieldReader<'_>,
+    id: Option<&AppId>,
+    p: &mut ValidationProblems,
+) -> Vec<String> {
     let given = f.texts("dependencies", p).unwrap_or_default();
-    let (own, beside) = match id {
+    let (own, parent) = match id {
         Some(id) => (id.as_str(), id.group()),
         None => ("/", GroupId::root()),
     };
@@ -352,11 +381,11 @@ fn read_dependencies(f: &mut Fields<'_>, id: Option<&AppId>, p: &mut Problems) -
         let base = if text.starts_with('.') {
             own
         } else {
-            beside.as_str()
+            parent.as_str()
         };
         match GroupId::parse(&resolve(base, text)) {
             Ok(path) => dependencies.push(path.as_str().to_owned()),
-            Err(error) => p.rule(format!("/dependencies({i})"), error.to_string()),
+            Err(error) => p.rule_error(format!("/dependencies({i})"), error.to_string()),
         }
     }
     dependencies.sort();
@@ -364,10 +393,15 @@ fn read_dependencies(f: &mut Fields<'_>, id: Option<&AppId>, p: &mut Problems) -
     dependencies
 }
 
-fn read_amount(f: &mut Fields<'_>, key: &'static str, default: f64, p: &mut Problems) -> Fixed {
+fn read_amount(
+    f: &mut JsonFieldReader<'_>,
+    key: &'static str,
+    default: f64,
+    p: &mut ValidationProblems,
+) -> Fixed {
     let number = f.number(key, p).unwrap_or(default);
     Fixed::from_f64(number).unwrap_or_else(|_| {
-        p.rule(
+        p.rule_error(
             f.at(key),
             format!("must be between 0 and {}, got {number}", Fixed::MAX_UNITS),
         );
@@ -375,10 +409,10 @@ fn read_amount(f: &mut Fields<'_>, key: &'static str, default: f64, p: &mut Prob
     })
 }
 
-fn read_backoff_factor(f: &mut Fields<'_>, p: &mut Problems) -> f64 {
+fn read_backoff_factor(f: &mut JsonFieldReader<'_>, p: &mut ValidationProblems) -> f64 {
     let factor = f.number("backoffFactor", p).unwrap_or(1.15);
     if !(1.0..=1e6).contains(&factor) {
-        p.rule(
+        p.rule_error(
             f.at("backoffFactor"),
             "must be at least 1 and at most 1000000",
         );
@@ -392,10 +426,10 @@ fn is_served(given: &str, id: Option<&AppId>, role: &Role) -> bool {
 }
 
 fn read_role(
-    f: &mut Fields<'_>,
+    f: &mut JsonFieldReader<'_>,
     id: Option<&AppId>,
     role: &Role,
-    p: &mut Problems,
+    p: &mut ValidationProblems,
 ) -> Option<String> {
     let given = f.text("role", p)?;
     // Marathon's default role stands for the framework's.
@@ -403,7 +437,7 @@ fn read_role(
         return Some(role.to_string());
     }
     if !is_served(&given, id, role) {
-        p.rule(
+        p.rule_error(
             "/role",
             format!(
                 "role {given:?} is not available in this framework: apps run in {role} or in the \
@@ -416,10 +450,10 @@ fn read_role(
 }
 
 fn read_upgrade(
-    f: &mut Fields<'_>,
+    f: &mut JsonFieldReader<'_>,
     key: &'static str,
     is_resident: bool,
-    p: &mut Problems,
+    p: &mut ValidationProblems,
 ) -> UpgradeStrategy {
     let (minimum, over) = if is_resident { (0.5, 0.0) } else { (1.0, 1.0) };
     let mut strategy = UpgradeStrategy {
@@ -438,7 +472,7 @@ fn read_upgrade(
     ] {
         if let Some(share) = inner.number(key, p) {
             if !(0.0..=1.0).contains(&share) {
-                p.rule(
+                p.rule_error(
                     inner.at(key),
                     format!("must be between 0.0 and 1.0, got {share}"),
                 );
@@ -447,7 +481,7 @@ fn read_upgrade(
         }
     }
     if is_resident && strategy.maximum_over_capacity > 0.0 {
-        p.rule(
+        p.rule_error(
             inner.at("maximumOverCapacity"),
             "must be 0 with persistent or external volumes, because a second instance cannot \
              mount them",
@@ -457,12 +491,12 @@ fn read_upgrade(
     strategy
 }
 
-fn read_kill_selection(f: &mut Fields<'_>, p: &mut Problems) -> KillSelection {
+fn read_kill_selection(f: &mut JsonFieldReader<'_>, p: &mut ValidationProblems) -> KillSelection {
     match f.text("killSelection", p).as_deref() {
         None | Some("YOUNGEST_FIRST" | "YoungestFirst") => KillSelection::YoungestFirst,
         Some("OLDEST_FIRST" | "OldestFirst") => KillSelection::OldestFirst,
         Some(other) => {
-            p.rule(
+            p.rule_error(
                 f.at("killSelection"),
                 format!("must be YOUNGEST_FIRST or OLDEST_FIRST, got {other:?}"),
             );
@@ -471,25 +505,29 @@ fn read_kill_selection(f: &mut Fields<'_>, p: &mut Problems) -> KillSelection {
     }
 }
 
-fn read_unreachable(f: &mut Fields<'_>, is_resident: bool, p: &mut Problems) -> Unreachable {
-    let immediate = Unreachable::After {
+fn read_unreachable(
+    f: &mut JsonFieldReader<'_>,
+    is_resident: bool,
+    p: &mut ValidationProblems,
+) -> UnreachableStrategy {
+    let immediate = UnreachableStrategy::After {
         inactive: 0,
         expunge: 0,
     };
     match f.any("unreachableStrategy") {
-        None if is_resident => Unreachable::Disabled,
+        None if is_resident => UnreachableStrategy::Disabled,
         None => immediate,
         Some(Value::String(word)) => {
             if word != "disabled" {
-                p.rule(
+                p.rule_error(
                     f.at("unreachableStrategy"),
                     format!("must be \"disabled\" or an object, got {word:?}"),
                 );
             }
-            Unreachable::Disabled
+            UnreachableStrategy::Disabled
         }
         Some(value) => {
-            let Some(mut inner) = Fields::of(f.at("unreachableStrategy"), value, p) else {
+            let Some(mut inner) = JsonFieldReader::of(f.at("unreachableStrategy"), value, p) else {
                 return immediate;
             };
             let inactive = inner
@@ -499,7 +537,7 @@ fn read_unreachable(f: &mut Fields<'_>, is_resident: bool, p: &mut Problems) -> 
                 .whole("expungeAfterSeconds", (0, SECONDS_MAX), p)
                 .unwrap_or(0);
             if inactive > expunge {
-                p.rule(
+                p.rule_error(
                     f.at("unreachableStrategy"),
                     format!(
                         "inactiveAfterSeconds ({inactive}) must not exceed expungeAfterSeconds ({expunge})"
@@ -507,12 +545,12 @@ fn read_unreachable(f: &mut Fields<'_>, is_resident: bool, p: &mut Problems) -> 
                 );
             }
             inner.finish(p);
-            Unreachable::After { inactive, expunge }
+            UnreachableStrategy::After { inactive, expunge }
         }
     }
 }
 
-fn read_constraints(f: &mut Fields<'_>, p: &mut Problems) -> Vec<Constraint> {
+fn read_constraints(f: &mut JsonFieldReader<'_>, p: &mut ValidationProblems) -> Vec<AppConstraint> {
     let mut constraints = Vec::new();
     for (i, item) in f.list("constraints", p).into_iter().flatten().enumerate() {
         let at = format!("{}({i})", f.at("constraints"));
@@ -530,10 +568,10 @@ fn read_constraints(f: &mut Fields<'_>, p: &mut Problems) -> Vec<Constraint> {
                 })
                 .collect()
         });
-        match parts.map(|parts| Constraint::new(&parts)) {
+        match parts.map(|parts| AppConstraint::new(&parts)) {
             Some(Ok(constraint)) => constraints.push(constraint),
-            Some(Err(error)) => p.rule(at, error.to_string()),
-            None => p.shape(
+            Some(Err(error)) => p.rule_error(at, error.to_string()),
+            None => p.type_error(
                 at,
                 "expected an array of strings, such as [\"hostname\", \"UNIQUE\"]",
             ),
@@ -544,10 +582,10 @@ fn read_constraints(f: &mut Fields<'_>, p: &mut Problems) -> Vec<Constraint> {
 
 /// As in Marathon, roles that this framework does not serve are dropped, as long as one remains.
 fn read_accepted_roles(
-    f: &mut Fields<'_>,
+    f: &mut JsonFieldReader<'_>,
     id: Option<&AppId>,
     role: &Role,
-    p: &mut Problems,
+    p: &mut ValidationProblems,
 ) -> Option<Vec<String>> {
     let mut roles = f
         .texts("acceptedResourceRoles", p)
@@ -560,19 +598,19 @@ fn read_accepted_roles(
         .filter(|(_, given)| !is_known(given))
     {
         let at = f.at(&format!("acceptedResourceRoles({i})"));
-        let way = format!(
+        let advice = format!(
             "to use {given:?}, start it with allot services --role {given} or allot local \
              --services-role {given}; it then still accepts unreserved resources"
         );
         if has_known {
             p.ignored(
                 at,
-                format!("is ignored, since this framework has the role {role}; {way}"),
+                format!("is ignored, since this framework has the role {role}; {advice}"),
             );
         } else {
-            p.rule(
+            p.rule_error(
                 at,
-                format!("must be \"*\" or the role of this framework, {role}; {way}"),
+                format!("must be \"*\" or the role of this framework, {role}; {advice}"),
             );
         }
     }

@@ -1,7 +1,7 @@
 //! Pods: several containers that start and stop together on one agent, with one network.
 //!
-//! For deployments, offers, groups and the store, a pod is an [`App`] whose resources, ports and
-//! health checks are those of all its containers. This module has the rest.
+//! For deployments, offers, groups and the store, a pod is an [`AppDefinition`] whose resources,
+//! ports and health checks are those of all its containers. This module has the rest.
 //!
 //! - `tasks`: the tasks to launch. `parts`: derives an instance's state from its containers'
 //!   updates.
@@ -17,18 +17,18 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use crate::core::amounts::{Amounts, Limits};
-use crate::core::app::{App, Fetch};
-use crate::core::check::{Check, Exec};
-use crate::core::container::{LinuxInfo, Persistent, PullConfig};
-use crate::core::secret::Variable;
-pub use parts::Part;
+use crate::core::amounts::{AppResourceLimits, RequestedAmounts};
+use crate::core::app::{AppDefinition, AppFetchFile};
+use crate::core::check::{Exec, MarathonCheck};
+use crate::core::container::{LinuxInfo, PersistentVolumeSpec, PullConfig};
+use crate::core::secret::AppEnvValue;
+pub use parts::PodContainerTask;
 pub(in crate::core) use tasks::group;
 
 /// The fields that only pods have.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Pod {
+pub struct PodDefinition {
     /// The containers, at least one.
     pub containers: Vec<PodContainer>,
     /// The volumes that the containers may mount.
@@ -45,40 +45,40 @@ pub struct PodContainer {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exec: Option<Exec>,
     /// The resource request.
-    pub resources: Amounts,
+    pub resources: RequestedAmounts,
     /// The limits up to which the container may exceed its request.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub resource_limits: Limits,
+    pub resource_limits: AppResourceLimits,
     /// Its ports.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub endpoints: Vec<Endpoint>,
+    pub endpoints: Vec<PodEndpoint>,
     /// The image. If absent, the container uses the host's file system.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub image: Option<Image>,
+    pub image: Option<PodImage>,
     /// Environment variables, which override the pod's.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub environment: BTreeMap<String, Variable>,
+    pub environment: BTreeMap<String, AppEnvValue>,
     /// The Unix user, which overrides the pod's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
     /// The health check.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub health_check: Option<Check>,
+    pub health_check: Option<MarathonCheck>,
     /// A check that is reported without acting on the result.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub check: Option<Check>,
+    pub check: Option<MarathonCheck>,
     /// Where the pod's volumes are mounted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub volume_mounts: Vec<Mount>,
+    pub volume_mounts: Vec<PodVolumeMount>,
     /// Files to fetch into the sandbox.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub artifacts: Vec<Fetch>,
+    pub artifacts: Vec<AppFetchFile>,
     /// Labels in addition to the pod's.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
     /// How the container is stopped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub lifecycle: Option<Lifecycle>,
+    pub lifecycle: Option<PodContainerLifecycle>,
     /// Whether it has a terminal.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tty: Option<bool>,
@@ -90,7 +90,7 @@ pub struct PodContainer {
 /// A port of a container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Endpoint {
+pub struct PodEndpoint {
     /// Unique in the pod.
     pub name: String,
     /// The container port, if the pod has its own network.
@@ -112,7 +112,7 @@ pub struct Endpoint {
 /// The image of a container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Image {
+pub struct PodImage {
     /// Always `DOCKER`.
     pub kind: String,
     /// Its name, as for `docker run`.
@@ -139,13 +139,13 @@ pub struct PodVolume {
     pub secret: Option<String>,
     /// A part of the agent's disk that outlives the tasks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub persistent: Option<Persistent>,
+    pub persistent: Option<PersistentVolumeSpec>,
 }
 
 /// A container's mount of a pod volume.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Mount {
+pub struct PodVolumeMount {
     /// The volume's name.
     pub name: String,
     /// An absolute path, or one relative to the sandbox.
@@ -157,28 +157,28 @@ pub struct Mount {
 /// How a container is stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Lifecycle {
+pub struct PodContainerLifecycle {
     /// The time from SIGTERM to SIGKILL.
     pub kill_grace_period_seconds: f64,
 }
 
-impl App {
+impl AppDefinition {
     /// The containers of a pod. Empty for an app.
     pub fn containers(&self) -> &[PodContainer] {
         self.pod.as_ref().map_or(&[], |pod| &pod.containers)
     }
 }
 
-impl Pod {
+impl PodDefinition {
     /// The secrets in use, each with the path of the field that uses it. `env` is the pod's
     /// environment.
-    pub fn secrets<'a>(&'a self, env: &'a BTreeMap<String, Variable>) -> Vec<(String, &'a str)> {
-        let of_env = |at: String, env: &'a BTreeMap<String, Variable>| {
+    pub fn secrets<'a>(&'a self, env: &'a BTreeMap<String, AppEnvValue>) -> Vec<(String, &'a str)> {
+        let of_env = |at: String, env: &'a BTreeMap<String, AppEnvValue>| {
             env.iter().filter_map(move |(name, value)| match value {
-                Variable::Secret { secret } => {
+                AppEnvValue::Secret { secret } => {
                     Some((format!("{at}/environment/{name}/secret"), secret.as_str()))
                 }
-                Variable::Text(_) => None,
+                AppEnvValue::Text(_) => None,
             })
         };
         let mut used: Vec<_> = of_env(String::new(), env).collect();
@@ -207,7 +207,7 @@ impl Pod {
     }
 
     /// The definition as Marathon prints it. `whole` is the app that represents this pod.
-    pub(in crate::core) fn definition(&self, whole: &App) -> Map<String, Value> {
+    pub(in crate::core) fn definition(&self, whole: &AppDefinition) -> Map<String, Value> {
         let constraints = whole.constraints.iter().map(|c| {
             Value::from_iter(
                 ["fieldName", "operator", "value"]
@@ -244,12 +244,12 @@ impl Pod {
                 "unreachableStrategy": whole.unreachable_strategy,
             },
         });
-        present(shown)
+        without_nulls(shown)
     }
 }
 
 /// The fields of an object that are not `null`.
-fn present(object: Value) -> Map<String, Value> {
+fn without_nulls(object: Value) -> Map<String, Value> {
     let Value::Object(mut fields) = object else {
         return Map::new();
     };

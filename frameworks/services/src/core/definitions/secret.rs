@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::core::container::Container;
+use crate::core::container::AppContainer;
 
 /// The maximum size of a secret, which is sent with each task that uses it.
 pub const LEN_MAX: usize = 64 * 1024;
@@ -20,7 +20,7 @@ pub struct Secret {
 /// The value of an environment variable.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
-pub enum Variable {
+pub enum AppEnvValue {
     /// A literal value.
     Text(String),
     /// The value of a secret.
@@ -32,14 +32,14 @@ pub enum Variable {
 
 /// The names of the secrets in use, each with the path of the field that uses it.
 pub fn used<'a>(
-    container: Option<&'a Container>,
-    env: &'a BTreeMap<String, Variable>,
+    container: Option<&'a AppContainer>,
+    env: &'a BTreeMap<String, AppEnvValue>,
 ) -> impl Iterator<Item = (String, &'a str)> {
     let variables = env.iter().filter_map(|(name, value)| match value {
-        Variable::Secret { secret } => Some((format!("/env/{name}/secret"), secret.as_str())),
-        Variable::Text(_) => None,
+        AppEnvValue::Secret { secret } => Some((format!("/env/{name}/secret"), secret.as_str())),
+        AppEnvValue::Text(_) => None,
     });
-    let container = container.into_iter().flat_map(Container::secrets);
+    let container = container.into_iter().flat_map(AppContainer::secrets);
     container.chain(variables)
 }
 
@@ -50,6 +50,6 @@ pub fn placeholder(source: &str) -> String {
 }
 
 /// The source of the secret for which `value` is a placeholder, or `None` for a literal value.
-pub fn awaited(value: &str) -> Option<&str> {
+pub fn placeholder_source(value: &str) -> Option<&str> {
     value.strip_prefix('\0')
 }

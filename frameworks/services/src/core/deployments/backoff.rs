@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use allotment_types::Timestamp;
 
-use crate::core::app::App;
+use crate::core::app::AppDefinition;
 
 /// How long an app waits before its next launch. Not persisted: a new services process retries
 /// immediately, as Marathon does.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub struct Backoff {
+pub struct LaunchBackoff {
     delay: Duration,
     until: Option<Timestamp>,
     failures: u32,
@@ -17,11 +17,11 @@ pub struct Backoff {
     pending: bool,
 }
 
-impl Backoff {
+impl LaunchBackoff {
     /// Records that a task of the current configuration failed or finished.
-    pub fn on_failure(&mut self, now: Timestamp, app: &App) {
-        let calm = self.delay + app.backoff_max();
-        let first = self.until.is_none_or(|until| now > until + calm);
+    pub fn on_failure(&mut self, now: Timestamp, app: &AppDefinition) {
+        let reset_after = self.delay + app.backoff_max();
+        let first = self.until.is_none_or(|until| now > until + reset_after);
         let next = if first {
             self.failures = 0;
             app.backoff()
@@ -73,7 +73,7 @@ mod tests {
         let app = app(
             r#"{"id":"/a","cmd":"sleep 1","backoffSeconds":10,"backoffFactor":2,"maxLaunchDelaySeconds":60}"#,
         );
-        let mut backoff = Backoff::default();
+        let mut backoff = LaunchBackoff::default();
         let mut now = Timestamp::from_secs(1000);
         let mut delays = Vec::new();
         for _ in 0..5 {
@@ -91,7 +91,7 @@ mod tests {
         let app = app(
             r#"{"id":"/a","cmd":"sleep 1","backoffSeconds":10,"backoffFactor":2,"maxLaunchDelaySeconds":60}"#,
         );
-        let mut backoff = Backoff::default();
+        let mut backoff = LaunchBackoff::default();
         backoff.on_failure(Timestamp::from_secs(0), &app);
         backoff.on_failure(Timestamp::from_secs(10), &app);
         assert_eq!(backoff.failures(), 2);

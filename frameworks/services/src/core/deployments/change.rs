@@ -7,29 +7,32 @@ use allotment_types::Timestamp;
 use serde_json::{Value, json};
 
 use super::supersede::Inherited;
-use crate::core::answer::{Answer, Warning};
-use crate::core::app::App;
+use crate::core::answer::{ServicesResponse, Warning};
+use crate::core::app::AppDefinition;
 use crate::core::dependencies::{Dependencies, Layers};
-use crate::core::deployment::{self, Change, Deployment};
-use crate::core::group::Groups;
-use crate::core::id::{self, AppId, GroupId, Version};
-use crate::core::instance::Goal;
+use crate::core::deployment::{self, Deployment, DeploymentAppChange};
+use crate::core::group::GroupChanges;
+use crate::core::id::{self, AppId, AppVersion, GroupId};
+use crate::core::instance::InstanceGoal;
 use crate::core::record::{STORED_MAX, instance_len};
-use crate::core::{AppState, Core};
+use crate::core::{AppState, ServicesCore};
 
 /// The desired state of one app.
 #[derive(Debug, Clone)]
-pub(in crate::core) enum Target {
+pub(in crate::core) enum AppTarget {
     /// The app has this definition. With `restart`, all instances are replaced even if it is the
     /// current one.
-    Be { app: Box<App>, restart: bool },
+    Defined {
+        app: Box<AppDefinition>,
+        restart: bool,
+    },
     /// The app is deleted.
-    Gone,
+    Deleted,
 }
 
-impl Target {
-    pub(in crate::core) fn be(app: App) -> Self {
-        Self::Be {
+impl AppTarget {
+    pub(in crate::core) fn defined(app: AppDefinition) -> Self {
+        Self::Defined {
             app: Box::new(app),
             restart: false,
         }
@@ -38,16 +41,16 @@ impl Target {
 
 /// A deployment that was started, or had nothing to do.
 #[derive(Debug, Clone)]
-pub(in crate::core) struct Begun {
+pub(in crate::core) struct StartedDeployment {
     pub(in crate::core) id: String,
-    pub(in crate::core) version: Version,
+    pub(in crate::core) version: AppVersion,
 }
 
-impl Begun {
+impl StartedDeployment {
     /// The response `{"version": …, "deploymentId": …}`, with the deployment header.
-    pub(in crate::core) fn answer(&self, status: u16) -> Answer {
+    pub(in crate::core) fn response(&self, status: u16) -> ServicesResponse {
         let body = json!({ "version": self.version, "deploymentId": self.id });
-        let mut answer = Answer::json(status, body);
+        let mut answer = ServicesResponse::json(status, body);
         answer.deployment = Some(self.id.clone());
         answer
     }
@@ -70,61 +73,68 @@ impl ServicePorts {
     }
 }
 
-impl Core {
-    /// Changes apps to their targets, as [`Core::change_all`] does.
+impl ServicesCore {
+    /// Changes apps to their targets, as [`ServicesCore::change_all`] does.
     ///
     /// # Errors
     /// The same.
     pub(in crate::core) fn change(
         &mut self,
         now: Timestamp,
-        targets: Vec<(AppId, Target)>,
+        targets: Vec<(AppId, AppTarget)>,
         force: bool,
-    ) -> Result<Begun, Answer> {
-        self.change_all(now, targets, Groups::new(), force)
+    ) -> Result<StartedDeployment, ServicesResponse> {
+        self.change_all(now, targets, GroupChanges::new(), force)
     }
 
     /// The targets that differ from the current state, with their service ports assigned.
-    fn real(&self, targets: Vec<(AppId, Target)>) -> Result<Vec<(AppId, Target)>, Answer> {
-        let mut real = Vec::new();
+    fn effective_changes(
+        &self,
+        targets: Vec<(AppId, AppTarget)>,
+    ) -> Result<Vec<(AppId, AppTarget)>, ServicesResponse> {
+        let mut effective = Vec::new();
         let mut ports = ServicePorts::default();
         let present = self.apps.values().map(|state| &*state.spec);
         present.for_each(|app| ports.count(app.service_ports()));
         for (_, target) in &targets {
-            if let Target::Be { app, .. } = target {
+            if let AppTarget::Defined { app, .. } = target {
                 ports.count(app.service_ports());
             }
         }
         for (id, target) in targets {
             let present = self.apps.get(&id).map(|state| &state.spec);
             let target = match target {
-                Target::Gone if present.is_none() => continue,
-                Target::Gone => Target::Gone,
-                Target::Be { mut app, restart } => {
+                AppTarget::Deleted if present.is_none() => continue,
+                AppTarget::Deleted => AppTarget::Deleted,
+                AppTarget::Defined { mut app, restart } => {
                     self.assign_ports(&mut app, &mut ports)?;
                     let same = present.is_some_and(|present| app.same_as(present));
                     if same && !restart {
                         continue;
                     }
-                    Target::Be { app, restart }
+                    AppTarget::Defined { app, restart }
                 }
             };
-            real.push((id, target));
+            effective.push((id, target));
         }
-        real.sort_by(|(a, _), (b, _)| a.cmp(b));
-        Ok(real)
+        effective.sort_by(|(a, _), (b, _)| a.cmp(b));
+        Ok(effective)
     }
 
     /// The dependency layers of the apps once these changes are applied.
-    fn layers(&self, real: &[(AppId, Target)], groups: &Groups) -> Result<Layers, Answer> {
+    fn layers(
+        &self,
+        effective: &[(AppId, AppTarget)],
+        groups: &GroupChanges,
+    ) -> Result<Layers, ServicesResponse> {
         let mut all = Dependencies::default();
         for (id, state) in &self.apps {
             all.apps.insert(id, &state.spec.dependencies);
         }
-        for (id, target) in real {
+        for (id, target) in effective {
             match target {
-                Target::Gone => all.apps.remove(id),
-                Target::Be { app, .. } => all.apps.insert(id, &app.dependencies),
+                AppTarget::Deleted => all.apps.remove(id),
+                AppTarget::Defined { app, .. } => all.apps.insert(id, &app.dependencies),
             };
         }
         let kept = self
@@ -140,14 +150,14 @@ impl Core {
         all.groups = depend
             .map(|(id, group)| (id, group.dependencies.as_slice()))
             .collect();
-        all.layers().map_err(|circle| {
-            let first = circle.first().cloned().unwrap_or_default();
-            Answer::invalid(
+        all.layers().map_err(|cycle| {
+            let first = cycle.first().cloned().unwrap_or_default();
+            ServicesResponse::invalid(
                 "/dependencies",
                 format!(
                     "Dependency graph has cyclic dependencies: {} needs {first} again; remove \
                      one of these dependencies from an app or an enclosing group",
-                    circle.join(" needs ")
+                    cycle.join(" needs ")
                 ),
             )
         })
@@ -185,46 +195,46 @@ impl Core {
     pub(in crate::core) fn change_all(
         &mut self,
         now: Timestamp,
-        targets: Vec<(AppId, Target)>,
-        groups: Groups,
+        targets: Vec<(AppId, AppTarget)>,
+        groups: GroupChanges,
         force: bool,
-    ) -> Result<Begun, Answer> {
+    ) -> Result<StartedDeployment, ServicesResponse> {
         let targets = self.with_closed(targets, &groups);
         let named: BTreeSet<AppId> = targets.iter().map(|(id, _)| id.clone()).collect();
-        let real = self.real(targets)?;
-        self.check_together(&real)?;
-        self.check_published(&real)?;
-        let layers = self.layers(&real, &groups)?;
+        let effective = self.effective_changes(targets)?;
+        self.check_together(&effective)?;
+        self.check_published(&effective)?;
+        let layers = self.layers(&effective, &groups)?;
         let Inherited {
             conflicts,
             joined,
             separate,
-        } = self.inherited(&named, &real, &layers, force);
-        if let Some(changes) = self.rehearses {
-            return Err(self.rehearsal(now, real, joined, &layers, changes));
+        } = self.inherited(&named, &effective, &layers, force);
+        if let Some(changes) = self.dry_run {
+            return Err(self.dry_run_response(now, effective, joined, &layers, changes));
         }
-        let mut begun = self.new_deployment(now);
-        if real.is_empty() && joined.is_empty() {
-            self.put_groups(groups, &[], begun.version);
+        let mut started = self.new_deployment(now);
+        if effective.is_empty() && joined.is_empty() {
+            self.put_groups(groups, &[], started.version);
             // A repeated request is complete when the original is.
             let open = self.deployments_on(named.iter()).pop();
             match open.and_then(|number| self.deployments.get(&number)) {
-                Some(open) => begun.id.clone_from(&open.id),
-                None => self.complete_at_once(&begun),
+                Some(open) => started.id.clone_from(&open.id),
+                None => self.complete_at_once(&started),
             }
-            return Ok(begun);
+            return Ok(started);
         }
-        let way = self
-            .check_way(&conflicts, force)
-            .and_then(|()| self.check_space(&real));
-        let apps = real.iter().map(|(id, _)| id.clone()).collect();
-        self.tell_groups(apps, begun.version, way.as_ref().err());
-        way?;
+        let admission = self
+            .check_conflicts(&conflicts, force)
+            .and_then(|()| self.check_space(&effective));
+        let apps = effective.iter().map(|(id, _)| id.clone()).collect();
+        self.publish_group_change(apps, started.version, admission.as_ref().err());
+        admission?;
         let superseded = conflicts.into_iter().flat_map(|number| self.fail(number));
         let superseded: Vec<AppId> = superseded.collect();
-        let mut changes: Vec<Change> = real
+        let mut changes: Vec<DeploymentAppChange> = effective
             .into_iter()
-            .map(|(id, target)| self.put_target(id, target, begun.version))
+            .map(|(id, target)| self.put_target(id, target, started.version))
             .collect();
         let gone = changes.iter().filter(|change| change.to.is_none());
         let gone: Vec<AppId> = gone.map(|change| change.app.clone()).collect();
@@ -232,42 +242,49 @@ impl Core {
             .keys()
             .map(|id| (id.clone(), self.groups.get(id).cloned()))
             .collect();
-        self.put_groups(groups, &gone, begun.version);
-        changes.iter().for_each(|change| self.tell_checks(change));
+        self.put_groups(groups, &gone, started.version);
+        changes
+            .iter()
+            .for_each(|change| self.publish_check_changes(change));
         changes.extend(joined);
         changes.sort_by(|a, b| a.app.cmp(&b.app));
         for (version, changes) in separate {
             let id = id::uuid(&mut self.random);
-            self.begin(&Begun { id, version }, changes, Groups::new(), &layers);
+            self.begin(
+                &StartedDeployment { id, version },
+                changes,
+                GroupChanges::new(),
+                &layers,
+            );
         }
-        self.begin(&begun, changes, before, &layers);
+        self.begin(&started, changes, before, &layers);
         self.release(superseded);
-        Ok(begun)
+        Ok(started)
     }
 
     /// The id and the version of the next deployment.
-    pub(in crate::core) fn new_deployment(&mut self, now: Timestamp) -> Begun {
-        Begun {
+    pub(in crate::core) fn new_deployment(&mut self, now: Timestamp) -> StartedDeployment {
+        StartedDeployment {
             id: id::uuid(&mut self.random),
             version: self.next_version(now),
         }
     }
 
     /// Reports success for a deployment without steps, because clients wait for the id they got.
-    pub(in crate::core) fn complete_at_once(&mut self, begun: &Begun) {
+    pub(in crate::core) fn complete_at_once(&mut self, started: &StartedDeployment) {
         let nothing = Deployment {
-            id: begun.id.clone(),
-            version: begun.version,
+            id: started.id.clone(),
+            version: started.version,
             changes: Vec::new(),
             steps: Vec::new(),
             step: 0,
-            groups: Groups::new(),
+            groups: GroupChanges::new(),
         };
-        self.tell_deployment("deployment_success", &nothing);
+        self.publish_deployment("deployment_success", &nothing);
     }
 
     /// Rejects a deployment that conflicts with others, or exceeds the limit on concurrent ones.
-    fn check_way(&self, conflicts: &[u64], force: bool) -> Result<(), Answer> {
+    fn check_conflicts(&self, conflicts: &[u64], force: bool) -> Result<(), ServicesResponse> {
         if !conflicts.is_empty() && !force {
             return Err(self.locked(conflicts));
         }
@@ -275,7 +292,7 @@ impl Core {
         if n - conflicts.len() < most {
             return Ok(());
         }
-        Err(Answer::refuse(
+        Err(ServicesResponse::error(
             403,
             format!(
                 "{n} deployments are running, and the limit is {most}; wait for one to finish, \
@@ -286,11 +303,11 @@ impl Core {
 
     /// Rejects a change that would overfill the store and thereby block all others. It counts the
     /// definitions and the peak number of instances.
-    fn check_space(&self, real: &[(AppId, Target)]) -> Result<(), Answer> {
+    fn check_space(&self, effective: &[(AppId, AppTarget)]) -> Result<(), ServicesResponse> {
         let (mut definitions, mut instances, mut before) = (0, 0, 0);
-        for (id, target) in real {
+        for (id, target) in effective {
             before += self.stored_instances(id);
-            let Target::Be { app, restart } = target else {
+            let AppTarget::Defined { app, restart } = target else {
                 continue;
             };
             definitions += serde_json::to_vec(app).map_or(0, |bytes| bytes.len());
@@ -309,7 +326,7 @@ impl Core {
         if !grows || others + definitions + instances <= STORED_MAX {
             return Ok(());
         }
-        Err(Answer::refuse(
+        Err(ServicesResponse::error(
             507,
             format!(
                 "this change needs {definitions} bytes for definitions and {instances} for the \
@@ -320,15 +337,20 @@ impl Core {
         ))
     }
 
-    fn put_target(&mut self, id: AppId, target: Target, version: Version) -> Change {
+    fn put_target(
+        &mut self,
+        id: AppId,
+        target: AppTarget,
+        version: AppVersion,
+    ) -> DeploymentAppChange {
         let from = self.apps.get(&id).map(|state| Arc::clone(&state.spec));
         let meanwhile = self.current(&id);
-        let Target::Be { mut app, restart } = target else {
+        let AppTarget::Defined { mut app, restart } = target else {
             self.apps.remove(&id);
             self.delete_app(&id);
             self.forget_parked(&id);
             self.dirty.insert(id.clone());
-            return Change {
+            return DeploymentAppChange {
                 app: id,
                 from,
                 to: None,
@@ -336,10 +358,10 @@ impl Core {
             };
         };
         self.keep_digest(&mut app, from.as_deref(), restart);
-        let goes_back = self.date(&mut app, from.as_deref(), restart, version);
+        let reverts = self.assign_version(&mut app, from.as_deref(), restart, version);
         self.save_app(&app);
         if let Some(role) = self.own_role(&app) {
-            self.take_on_role(role);
+            self.subscribe_to_role(role);
         }
         let app = Arc::new(*app);
         let versions = self.history.entry(id.clone()).or_default();
@@ -360,7 +382,7 @@ impl Core {
                     .insert(id.clone(), AppState::new(Arc::clone(&app)));
             }
         }
-        let config = |app: &App| app.version_info.last_config_change_at;
+        let config = |app: &AppDefinition| app.version_info.last_config_change_at;
         if from
             .as_ref()
             .is_some_and(|from| config(from) != config(&app))
@@ -368,10 +390,10 @@ impl Core {
             self.save_rollback(&id, None);
         }
         self.untagged.insert(id.clone());
-        if goes_back {
-            self.count_as_present(&id);
+        if reverts {
+            self.mark_as_current(&id);
         }
-        Change {
+        DeploymentAppChange {
             app: id,
             from,
             to: Some(app),
@@ -381,12 +403,12 @@ impl Core {
 
     /// Sets a definition's version and `versionInfo`. Returns whether it reverts to a configuration
     /// that some instances still run.
-    pub(in crate::core) fn date(
+    pub(in crate::core) fn assign_version(
         &self,
-        app: &mut App,
-        from: Option<&App>,
+        app: &mut AppDefinition,
+        from: Option<&AppDefinition>,
         restart: bool,
-        version: Version,
+        version: AppVersion,
     ) -> bool {
         app.version = version;
         app.version_info.last_config_change_at = version;
@@ -395,25 +417,25 @@ impl Core {
             return false;
         };
         let info = present.version_info;
-        let mut goes_back = false;
+        let mut reverts = false;
         if !restart && app.same_config(present) {
             app.version_info.last_config_change_at = info.last_config_change_at;
         } else if !restart && let Some(config) = self.running_config(app) {
             // Reverting to a configuration that some instances still run keeps those instances.
             app.version_info.last_config_change_at = config;
-            goes_back = true;
+            reverts = true;
         }
         if app.instances == present.instances {
             app.version_info.last_scaling_at = info.last_scaling_at;
         }
-        goes_back
+        reverts
     }
 
     /// Among the running configurations that equal `app`'s, the one with the most instances.
-    fn running_config(&self, app: &App) -> Option<Version> {
-        let mut configs: BTreeMap<Version, (bool, usize)> = BTreeMap::new();
-        let launched = self.fleet(&app.id);
-        for instance in launched.filter(|i| i.goal == Goal::Run && i.task.is_some()) {
+    fn running_config(&self, app: &AppDefinition) -> Option<AppVersion> {
+        let mut configs: BTreeMap<AppVersion, (bool, usize)> = BTreeMap::new();
+        let launched = self.instances_of(&app.id);
+        for instance in launched.filter(|i| i.goal == InstanceGoal::Run && i.task.is_some()) {
             let of = configs.entry(instance.config());
             let (_, count) = of.or_insert_with(|| (instance.app.same_config(app), 0));
             *count += 1;
@@ -424,15 +446,15 @@ impl Core {
 
     /// Marks instances as current if they differ from the definition only by a cancelled restart,
     /// so that no later change continues that restart.
-    pub(in crate::core) fn count_as_present(&mut self, id: &AppId) {
+    pub(in crate::core) fn mark_as_current(&mut self, id: &AppId) {
         let Some(spec) = self.apps.get(id).map(|state| Arc::clone(&state.spec)) else {
             return;
         };
-        let mut judged: BTreeMap<Version, bool> = BTreeMap::new();
+        let mut judged: BTreeMap<AppVersion, bool> = BTreeMap::new();
         judged.insert(spec.version_info.last_config_change_at, false);
         let mut present = Vec::new();
         for instance in self
-            .fleets
+            .instances
             .get_mut(id)
             .into_iter()
             .flat_map(BTreeMap::values_mut)
@@ -448,7 +470,13 @@ impl Core {
         }
     }
 
-    fn begin(&mut self, begun: &Begun, changes: Vec<Change>, groups: Groups, layers: &Layers) {
+    fn begin(
+        &mut self,
+        started: &StartedDeployment,
+        changes: Vec<DeploymentAppChange>,
+        groups: GroupChanges,
+        layers: &Layers,
+    ) {
         let steps = deployment::plan(&changes, |app| self.has_stale(app), layers);
         let number = self.next_deployment;
         self.next_deployment += 1;
@@ -456,8 +484,8 @@ impl Core {
         self.deployments.insert(
             number,
             Deployment {
-                id: begun.id.clone(),
-                version: begun.version,
+                id: started.id.clone(),
+                version: started.version,
                 changes,
                 steps,
                 step: 0,
@@ -465,9 +493,9 @@ impl Core {
             },
         );
         self.save_deployment(number);
-        self.hold();
+        self.update_held_apps();
         if let Some(deployment) = self.deployments.get(&number).cloned() {
-            self.tell_deployment("deployment_info", &deployment);
+            self.publish_deployment("deployment_info", &deployment);
         }
         for app in apps {
             self.collect_versions(&app);
@@ -488,13 +516,13 @@ impl Core {
             .collect()
     }
 
-    fn locked(&self, numbers: &[u64]) -> Answer {
+    fn locked(&self, numbers: &[u64]) -> ServicesResponse {
         let ids: Vec<Value> = numbers
             .iter()
             .filter_map(|number| self.deployments.get(number))
             .map(|deployment| json!({ "id": deployment.id }))
             .collect();
-        Answer::json(
+        ServicesResponse::json(
             409,
             json!({
                 "message": "App is locked by one or more deployments. Override with the option \
@@ -511,19 +539,19 @@ impl Core {
     }
 
     /// Removes a deployment and returns its apps. They stay held and keep their versions until
-    /// [`Core::release`], because a successor may need both.
+    /// [`ServicesCore::release`], because a successor may need both.
     fn fail(&mut self, number: u64) -> Vec<AppId> {
         let Some(deployment) = self.deployments.remove(&number) else {
             return Vec::new();
         };
         self.save_deployment(number);
-        self.tell_deployment("deployment_step_failure", &deployment);
-        self.tell_deployment("deployment_failed", &deployment);
+        self.publish_deployment("deployment_step_failure", &deployment);
+        self.publish_deployment("deployment_failed", &deployment);
         deployment.changes.into_iter().map(|c| c.app).collect()
     }
 
     fn release(&mut self, apps: Vec<AppId>) {
-        self.hold();
+        self.update_held_apps();
         for app in apps {
             self.collect_versions(&app);
             self.dirty.insert(app);
@@ -531,15 +559,15 @@ impl Core {
     }
 
     /// The targets that undo a deployment: each app as it was before.
-    pub(in crate::core) fn undoing(&self, number: u64) -> Vec<(AppId, Target)> {
+    pub(in crate::core) fn undo_targets(&self, number: u64) -> Vec<(AppId, AppTarget)> {
         let changes = self.deployments.get(&number).map(|d| d.changes.as_slice());
         changes
             .unwrap_or_default()
             .iter()
             .map(|change| {
                 let target = match &change.from {
-                    None => Target::Gone,
-                    Some(app) => Target::be(App::clone(app)),
+                    None => AppTarget::Deleted,
+                    Some(app) => AppTarget::defined(AppDefinition::clone(app)),
                 };
                 (change.app.clone(), target)
             })
@@ -549,7 +577,11 @@ impl Core {
     /// Replaces each service port 0 with a port that no other app has, preferring the one
     /// previously at that index. With `requirePorts` the ports are host ports, and 0 still means
     /// any.
-    fn assign_ports(&self, app: &mut App, taken: &mut ServicePorts) -> Result<(), Answer> {
+    fn assign_ports(
+        &self,
+        app: &mut AppDefinition,
+        taken: &mut ServicePorts,
+    ) -> Result<(), ServicesResponse> {
         if app.require_ports || !app.service_ports().contains(&0) {
             return Ok(());
         }
@@ -576,7 +608,7 @@ impl Core {
                     Some(taken.lowest)
                 });
             let Some(port) = port else {
-                return Err(Answer::invalid(
+                return Err(ServicesResponse::invalid(
                     &format!("{list}({i})"),
                     format!(
                         "no service port between {min} and {max} is free; specify a port or \

@@ -11,15 +11,15 @@ use allotment_framework_sdk::api::TaskState;
 use allotment_framework_sdk::scheduling::Workload as _;
 use allotment_types::Timestamp;
 
-use crate::core::app::App;
-use crate::core::deployment::{Deployment, Kind};
-use crate::core::id::{self, AppId, InstanceId, Version};
-use crate::core::instance::{Goal, Instance};
-use crate::core::rolling::{self, Census};
+use crate::core::app::AppDefinition;
+use crate::core::deployment::{Deployment, DeploymentActionKind};
+use crate::core::id::{self, AppId, AppVersion, InstanceId};
+use crate::core::instance::{AppInstance, InstanceGoal};
+use crate::core::rolling::{self, RestartCounts};
 use crate::core::spread;
-use crate::core::{Core, Link};
+use crate::core::{MasterConnectionState, ServicesCore};
 
-impl Core {
+impl ServicesCore {
     /// Converges all changed apps, and tells the master whether offers are needed.
     pub(in crate::core) fn settle(&mut self, now: Timestamp) {
         self.advance_time(now);
@@ -36,7 +36,7 @@ impl Core {
                 break;
             }
         }
-        self.ask_about_tags();
+        self.resolve_tags();
         self.report_to_master(now);
     }
 
@@ -45,7 +45,7 @@ impl Core {
             return;
         }
         let Some(spec) = self.current(app) else {
-            let to_stop: Vec<_> = self.fleet(app).map(|i| i.id.clone()).collect();
+            let to_stop: Vec<_> = self.instances_of(app).map(|i| i.id.clone()).collect();
             for id in to_stop {
                 self.stop_instance(now, app, &id);
             }
@@ -53,13 +53,13 @@ impl Core {
         };
         if spec.has_exclusive_data() {
             self.converge_resident(now, &spec);
-        } else if self.is_restarting(app) || self.is_leaving(app) {
+        } else if self.is_restarting(app) || self.has_vacating_instances(app) {
             self.converge_rolling(now, &spec);
         } else {
             self.converge_steady(now, &spec);
         }
         self.refresh_waiting(&spec);
-        let waits = self.fleet(app).any(|i| i.task.is_none());
+        let waits = self.instances_of(app).any(|i| i.task.is_none());
         if let Some(state) = self.apps.get_mut(app) {
             if waits {
                 state.funnel.begin(now);
@@ -73,42 +73,47 @@ impl Core {
     pub(in crate::core) fn is_restarting(&self, app: &AppId) -> bool {
         self.deployments
             .values()
-            .any(|deployment| deployment.doing(app) == Some(Kind::Restart))
+            .any(|deployment| deployment.current_action(app) == Some(DeploymentActionKind::Restart))
     }
 
     /// Whether any instance is on an agent that is being vacated.
-    fn is_leaving(&self, app: &AppId) -> bool {
-        self.scheduler.is_vacating_any() && self.fleet(app).any(|i| self.is_on_its_way(i))
+    fn has_vacating_instances(&self, app: &AppId) -> bool {
+        self.scheduler.is_vacating_any()
+            && self.instances_of(app).any(|i| self.is_on_vacating_agent(i))
     }
 
     /// Whether an instance is on an agent that is being vacated.
-    fn is_on_its_way(&self, instance: &Instance) -> bool {
+    fn is_on_vacating_agent(&self, instance: &AppInstance) -> bool {
         let task = instance.task.as_ref();
         task.is_some_and(|task| self.scheduler.vacating(&task.agent).is_some())
     }
 
     /// The target configuration, while an app is being restarted.
-    pub(in crate::core) fn kept_config(&self, spec: &App) -> Option<Version> {
+    pub(in crate::core) fn restart_config(&self, spec: &AppDefinition) -> Option<AppVersion> {
         let config = spec.version_info.last_config_change_at;
         self.is_restarting(&spec.id).then_some(config)
     }
 
     /// Whether an instance must be replaced: in a restart if its configuration is not `kept`, and
     /// always if its agent is being vacated.
-    pub(in crate::core) fn is_outgoing(&self, instance: &Instance, kept: Option<Version>) -> bool {
-        kept.is_some_and(|kept| instance.config() != kept) || self.is_on_its_way(instance)
+    pub(in crate::core) fn is_outgoing(
+        &self,
+        instance: &AppInstance,
+        kept: Option<AppVersion>,
+    ) -> bool {
+        kept.is_some_and(|kept| instance.config() != kept) || self.is_on_vacating_agent(instance)
     }
 
     /// Scales to the desired number of instances, regardless of their configuration.
-    pub(in crate::core) fn converge_steady(&mut self, now: Timestamp, spec: &Arc<App>) {
-        let active: Vec<&Instance> = self
-            .fleet(&spec.id)
-            .filter(|i| i.goal == Goal::Run && !i.is_inactive())
+    pub(in crate::core) fn converge_steady(&mut self, now: Timestamp, spec: &Arc<AppDefinition>) {
+        let active: Vec<&AppInstance> = self
+            .instances_of(&spec.id)
+            .filter(|i| i.goal == InstanceGoal::Run && !i.is_inactive())
             .collect();
         let wanted = usize::try_from(spec.instances).unwrap_or(usize::MAX);
         if active.len() < wanted {
             let missing = wanted - active.len();
-            self.want_more(spec, missing);
+            self.add_instances(spec, missing);
             return;
         }
         let surplus = active.len() - wanted;
@@ -121,13 +126,13 @@ impl Core {
         }
     }
 
-    fn converge_rolling(&mut self, now: Timestamp, spec: &Arc<App>) {
-        let kept = self.kept_config(spec);
-        let mut census = Census::default();
+    fn converge_rolling(&mut self, now: Timestamp, spec: &Arc<AppDefinition>) {
+        let kept = self.restart_config(spec);
+        let mut census = RestartCounts::default();
         let (mut unready, mut ready, mut fresh) = (Vec::new(), Vec::new(), Vec::new());
         let mut never_launched = Vec::new();
-        for instance in self.fleet(&spec.id) {
-            let dying = instance.goal == Goal::Stop;
+        for instance in self.instances_of(&spec.id) {
+            let dying = instance.goal == InstanceGoal::Stop;
             let old = self.is_outgoing(instance, kept);
             if dying {
                 census.dying += 1;
@@ -167,10 +172,10 @@ impl Core {
             self.stop_instance(now, &spec.id, &id);
         }
         let launch = usize::try_from(moves.launch).unwrap_or(usize::MAX);
-        self.want_more(spec, launch);
+        self.add_instances(spec, launch);
     }
 
-    fn want_more(&mut self, spec: &Arc<App>, count: usize) {
+    fn add_instances(&mut self, spec: &Arc<AppDefinition>, count: usize) {
         for _ in 0..count {
             let (id, parked) = match self.unpark(&spec.id) {
                 Some((id, parked)) => (id, Some(parked)),
@@ -179,18 +184,18 @@ impl Core {
                     (InstanceId::new(&spec.id, &uuid), None)
                 }
             };
-            let instance = Instance {
+            let instance = AppInstance {
                 id: id.clone(),
                 app: Arc::clone(spec),
                 incarnation: parked.as_ref().map_or(1, |parked| parked.incarnation),
-                goal: Goal::Run,
+                goal: InstanceGoal::Run,
                 task: None,
-                home: parked.map(|parked| parked.home),
+                volume_location: parked.map(|parked| parked.home),
             };
-            let is_kept = instance.home.is_some();
-            let fleet = self.fleets.entry(spec.id.clone()).or_default();
-            fleet.insert(id.clone(), instance);
-            if is_kept {
+            let has_volumes = instance.volume_location.is_some();
+            let instances = self.instances.entry(spec.id.clone()).or_default();
+            instances.insert(id.clone(), instance);
+            if has_volumes {
                 self.save_instance(&spec.id, &id);
             }
             self.scheduler.wake();
@@ -198,12 +203,12 @@ impl Core {
     }
 
     /// Updates waiting instances to the current definition.
-    fn refresh_waiting(&mut self, spec: &Arc<App>) {
+    fn refresh_waiting(&mut self, spec: &Arc<AppDefinition>) {
         for instance in self
-            .fleets
+            .instances
             .get_mut(&spec.id)
             .into_iter()
-            .flat_map(|fleet| fleet.values_mut())
+            .flat_map(|instances| instances.values_mut())
         {
             if instance.task.is_none() && instance.app.version != spec.version {
                 instance.app = Arc::clone(spec);
@@ -222,8 +227,8 @@ impl Core {
         };
         match &instance.task {
             Some(task) if task.state != TaskState::TaskUnreachable => {
-                if instance.goal == Goal::Run {
-                    instance.goal = Goal::Stop;
+                if instance.goal == InstanceGoal::Run {
+                    instance.goal = InstanceGoal::Stop;
                     self.retire(now, app, id);
                     self.dirty.insert(app.clone());
                     self.save_instance(app, id);
@@ -234,13 +239,13 @@ impl Core {
     }
 
     pub(in crate::core) fn remove_instance(&mut self, app: &AppId, id: &InstanceId) {
-        if let Some(fleet) = self.fleets.get_mut(app) {
-            let removed = fleet.remove(id);
-            if fleet.is_empty() {
-                self.fleets.remove(app);
+        if let Some(instances) = self.instances.get_mut(app) {
+            let removed = instances.remove(id);
+            if instances.is_empty() {
+                self.instances.remove(app);
                 if !self.apps.contains_key(app) {
                     let body = serde_json::json!({ "appId": app });
-                    self.tell("app_terminated_event", vec![app.clone()], body);
+                    self.publish_event("app_terminated_event", vec![app.clone()], body);
                 }
             }
             if let Some(instance) = removed {
@@ -250,13 +255,13 @@ impl Core {
         self.save_instance(app, id);
         self.dirty.insert(app.clone());
         self.scheduler.wake();
-        self.may_have_left = true;
+        self.may_have_vacated = true;
     }
 
     /// Asks the master to kill an instance's task, and schedules retries until it is terminal.
     pub(in crate::core) fn kill_task(&mut self, now: Timestamp, app: &AppId, id: &InstanceId) {
         let retry = self.settings.kill_retry;
-        let up = self.link == Link::Up;
+        let up = self.link == MasterConnectionState::Connected;
         let Some(instance) = self.instance_mut(app, id) else {
             return;
         };
@@ -304,52 +309,52 @@ impl Core {
                 self.deployments.remove(number);
             }
             self.save_deployment(*number);
-            self.tell_deployment("deployment_step_success", &before);
+            self.publish_deployment("deployment_step_success", &before);
             let next = if after.step < after.steps.len() {
                 "deployment_info"
             } else {
                 "deployment_success"
             };
-            self.tell_deployment(next, &after);
+            self.publish_deployment(next, &after);
             for app in apps {
                 self.collect_versions(&app);
                 self.dirty.insert(app);
             }
         }
         if !done.is_empty() {
-            self.hold();
+            self.update_held_apps();
         }
         !done.is_empty()
     }
 
     /// Recomputes which apps wait for their dependencies.
-    pub(in crate::core) fn hold(&mut self) {
+    pub(in crate::core) fn update_held_apps(&mut self) {
         let held = self.deployments.values().flat_map(Deployment::held);
         self.held = held
             .map(|change| (change.app.clone(), change.meanwhile.clone()))
             .collect();
     }
 
-    fn is_done(&self, kind: Kind, app: &AppId) -> bool {
-        if kind == Kind::Start {
+    fn is_done(&self, kind: DeploymentActionKind, app: &AppId) -> bool {
+        if kind == DeploymentActionKind::Start {
             return true;
         }
-        if kind == Kind::Stop {
-            return self.fleet(app).next().is_none();
+        if kind == DeploymentActionKind::Stop {
+            return self.instances_of(app).next().is_none();
         }
         let Some(state) = self.apps.get(app) else {
-            return self.fleet(app).next().is_none();
+            return self.instances_of(app).next().is_none();
         };
         let config = state.spec.version_info.last_config_change_at;
         // The replacement of an instance on an agent that is being vacated may wait for a long
         // time.
-        let leaving = self.is_leaving(app);
+        let leaving = self.has_vacating_instances(app);
         let mut ready = 0;
-        for instance in self.fleet(app) {
+        for instance in self.instances_of(app) {
             if instance.is_inactive() || (leaving && instance.task.is_none()) {
                 continue;
             }
-            let right = kind != Kind::Restart || instance.config() == config;
+            let right = kind != DeploymentActionKind::Restart || instance.config() == config;
             if !right || !self.is_stable(instance) {
                 return false;
             }
@@ -362,8 +367,8 @@ impl Core {
     pub(in crate::core) fn has_stale(&self, app: &AppId) -> bool {
         self.apps.get(app).is_some_and(|state| {
             let config = state.spec.version_info.last_config_change_at;
-            self.fleet(app)
-                .any(|i| i.goal == Goal::Run && i.task.is_some() && i.config() != config)
+            self.instances_of(app)
+                .any(|i| i.goal == InstanceGoal::Run && i.task.is_some() && i.config() != config)
         })
     }
 }

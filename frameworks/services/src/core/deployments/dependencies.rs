@@ -22,15 +22,15 @@ pub struct Dependencies<'a> {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Point {
+enum DependencyNodeKind {
     App,
     Begin,
     End,
 }
 
 #[derive(Debug)]
-struct Node<'a> {
-    point: Point,
+struct DependencyNode<'a> {
+    point: DependencyNodeKind,
     path: &'a str,
     /// The node's successors.
     next: Vec<usize>,
@@ -40,14 +40,14 @@ struct Node<'a> {
 }
 
 #[derive(Debug, Default)]
-struct Graph<'a> {
-    nodes: Vec<Node<'a>>,
+struct DependencyGraph<'a> {
+    nodes: Vec<DependencyNode<'a>>,
     groups: BTreeMap<GroupId, (usize, usize)>,
 }
 
-impl<'a> Graph<'a> {
-    fn add(&mut self, point: Point, path: &'a str) -> usize {
-        self.nodes.push(Node {
+impl<'a> DependencyGraph<'a> {
+    fn add(&mut self, point: DependencyNodeKind, path: &'a str) -> usize {
+        self.nodes.push(DependencyNode {
             point,
             path,
             next: Vec::new(),
@@ -71,19 +71,22 @@ impl<'a> Graph<'a> {
         if let Some(known) = self.groups.get(id) {
             return *known;
         }
-        let (begin, end) = (self.add(Point::Begin, ""), self.add(Point::End, ""));
+        let (begin, end) = (
+            self.add(DependencyNodeKind::Begin, ""),
+            self.add(DependencyNodeKind::End, ""),
+        );
         self.groups.insert(id.clone(), (begin, end));
-        if let Some(around) = id.group() {
-            let around = self.group(&around);
-            self.order(around.0, begin);
-            self.order(end, around.1);
+        if let Some(parent) = id.group() {
+            let parent = self.group(&parent);
+            self.order(parent.0, begin);
+            self.order(end, parent.1);
         }
         (begin, end)
     }
 
     /// Assigns each node its layer. Returns whether all nodes got one.
-    fn place(&mut self) -> bool {
-        let free = |(i, node): (usize, &Node<'_>)| (node.waits_for == 0).then_some(i);
+    fn assign_layers(&mut self) -> bool {
+        let free = |(i, node): (usize, &DependencyNode<'_>)| (node.waits_for == 0).then_some(i);
         let mut ready: VecDeque<usize> = self.nodes.iter().enumerate().filter_map(free).collect();
         let mut n_placed = 0;
         while let Some(i) = ready.pop_front() {
@@ -91,7 +94,7 @@ impl<'a> Graph<'a> {
             let Some(node) = self.nodes.get_mut(i) else {
                 continue;
             };
-            node.layer += usize::from(node.point == Point::App);
+            node.layer += usize::from(node.point == DependencyNodeKind::App);
             let layer = node.layer;
             for after in std::mem::take(&mut node.next) {
                 if let Some(node) = self.nodes.get_mut(after) {
@@ -108,7 +111,7 @@ impl<'a> Graph<'a> {
 
     /// The apps of one cycle among the nodes without a layer, each followed by one that it depends
     /// on.
-    fn circle(&self) -> Vec<String> {
+    fn cycle(&self) -> Vec<String> {
         let is_left = |i: &usize| self.nodes.get(*i).is_some_and(|node| node.waits_for > 0);
         // Every remaining node has a remaining predecessor, so walking backwards must reach a
         // cycle.
@@ -120,18 +123,21 @@ impl<'a> Graph<'a> {
             return Vec::new();
         };
         let mut seen: BTreeMap<usize, usize> = BTreeMap::new();
-        let mut way = Vec::new();
+        let mut visited = Vec::new();
         while !seen.contains_key(&at) {
-            seen.insert(at, way.len());
-            way.push(at);
+            seen.insert(at, visited.len());
+            visited.push(at);
             let Some(earlier) = before.get(&at) else {
                 break;
             };
             at = *earlier;
         }
         let first = seen.get(&at).copied().unwrap_or(0);
-        let circle = way.iter().skip(first).filter_map(|i| self.nodes.get(*i));
-        let apps = circle.filter(|node| node.point == Point::App);
+        let cycle = visited
+            .iter()
+            .skip(first)
+            .filter_map(|i| self.nodes.get(*i));
+        let apps = cycle.filter(|node| node.point == DependencyNodeKind::App);
         apps.map(|node| node.path.to_owned()).collect()
     }
 }
@@ -145,11 +151,11 @@ impl Dependencies<'_> {
         if self.groups.is_empty() && self.apps.values().all(|on| on.is_empty()) {
             return Ok(Layers::new());
         }
-        let mut graph = Graph::default();
+        let mut graph = DependencyGraph::default();
         let mut apps: BTreeMap<&str, usize> = BTreeMap::new();
         for id in self.apps.keys() {
             let (begin, end) = graph.group(&id.group());
-            let app = graph.add(Point::App, id.as_str());
+            let app = graph.add(DependencyNodeKind::App, id.as_str());
             graph.order(begin, app);
             graph.order(app, end);
             apps.insert(id.as_str(), app);
@@ -169,8 +175,8 @@ impl Dependencies<'_> {
         for (before, after) in edges {
             graph.order(before, after);
         }
-        if !graph.place() {
-            return Err(graph.circle());
+        if !graph.assign_layers() {
+            return Err(graph.cycle());
         }
         let placed = self.apps.keys().filter_map(|id| {
             let node = graph.nodes.get(*apps.get(id.as_str())?)?;
@@ -211,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_way_counts() {
+    fn the_longest_path_decides_the_layer() {
         let found = layers("/db:; /cache: /db; /web: /cache /db; /alone:").unwrap();
         let numbers: Vec<usize> = ["/db", "/cache", "/web", "/alone"]
             .iter()
@@ -233,10 +239,10 @@ mod tests {
     }
 
     #[test]
-    fn a_circle_is_named_and_what_is_not_there_is_not_waited_for() {
-        let circle = layers("/a: /b; /b: /c; /c: /a; /d: /a").unwrap_err();
-        assert_eq!(circle.len(), 3, "{circle:?}");
-        assert!(!circle.contains(&"/d".to_owned()));
+    fn a_cycle_is_named_and_missing_dependencies_are_ignored() {
+        let cycle = layers("/a: /b; /b: /c; /c: /a; /d: /a").unwrap_err();
+        assert_eq!(cycle.len(), 3, "{cycle:?}");
+        assert!(!cycle.contains(&"/d".to_owned()));
         assert!(layers("/x/a: /x").is_err(), "its own group");
         assert!(layers("/x/a:; /y/b:; /x/: /y; /y/: /x").is_err());
         assert!(layers("/a: /nobody").is_ok());

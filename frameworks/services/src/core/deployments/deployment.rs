@@ -6,14 +6,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::core::app::App;
+use crate::core::app::AppDefinition;
 use crate::core::dependencies::Layers;
-use crate::core::group::Groups;
-use crate::core::id::{AppId, Version};
+use crate::core::group::GroupChanges;
+use crate::core::id::{AppId, AppVersion};
 
 /// The kind of action on one app.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum DeploymentActionKind {
     /// The app is created.
     Start,
     /// The app is deleted with all its instances.
@@ -24,7 +24,7 @@ pub enum Kind {
     Restart,
 }
 
-impl Kind {
+impl DeploymentActionKind {
     /// The name that Marathon gives it.
     pub fn name(self) -> &'static str {
         match self {
@@ -45,28 +45,28 @@ impl Kind {
 
 /// One action of a step.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Action {
+pub struct DeploymentAction {
     /// The kind of action.
-    pub kind: Kind,
+    pub kind: DeploymentActionKind,
     /// The app.
     pub app: AppId,
 }
 
 /// How one app changes.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Change {
+pub struct DeploymentAppChange {
     /// The app.
     pub app: AppId,
     /// The previous definition, or `None` for a new app.
-    pub from: Option<Arc<App>>,
+    pub from: Option<Arc<AppDefinition>>,
     /// The new definition, or `None` if the app is deleted.
-    pub to: Option<Arc<App>>,
+    pub to: Option<Arc<AppDefinition>>,
     /// The definition that the app runs while it waits for its dependencies, if any. This differs
     /// from `from` when a superseded deployment never reached the app.
-    pub meanwhile: Option<Arc<App>>,
+    pub meanwhile: Option<Arc<AppDefinition>>,
 }
 
-impl Change {
+impl DeploymentAppChange {
     /// Finds an app's change in a list that is sorted by app id.
     pub fn find<'a>(changes: &'a [Self], app: &AppId) -> Option<&'a Self> {
         changes.get(
@@ -91,25 +91,25 @@ pub struct Deployment {
     /// Its uuid.
     pub id: String,
     /// The version that it deploys.
-    pub version: Version,
+    pub version: AppVersion,
     /// The changes, sorted by app id like the actions of each step. These apps are locked.
-    pub changes: Vec<Change>,
+    pub changes: Vec<DeploymentAppChange>,
     /// The steps. The actions of one step run in parallel.
-    pub steps: Vec<Vec<Action>>,
+    pub steps: Vec<Vec<DeploymentAction>>,
     /// The index of the current step.
     pub step: usize,
     /// The previous states of the groups that it changes.
-    pub groups: Groups,
+    pub groups: GroupChanges,
 }
 
 impl Deployment {
     /// Whether it locks this app.
     pub fn locks(&self, app: &AppId) -> bool {
-        Change::find(&self.changes, app).is_some()
+        DeploymentAppChange::find(&self.changes, app).is_some()
     }
 
     /// The current action on this app.
-    pub fn doing(&self, app: &AppId) -> Option<Kind> {
+    pub fn current_action(&self, app: &AppId) -> Option<DeploymentActionKind> {
         let at = self
             .current()
             .binary_search_by(|action| action.app.cmp(app))
@@ -118,12 +118,12 @@ impl Deployment {
     }
 
     /// The actions of the current step.
-    pub fn current(&self) -> &[Action] {
+    pub fn current(&self) -> &[DeploymentAction] {
         self.steps.get(self.step).map_or(&[], Vec::as_slice)
     }
 
     /// The changes of the current and the later steps.
-    pub fn unfinished(&self) -> Vec<&Change> {
+    pub fn unfinished(&self) -> Vec<&DeploymentAppChange> {
         let actions = self.steps.iter().skip(self.step).flatten();
         let apps: BTreeSet<&AppId> = actions.map(|action| &action.app).collect();
         let all = self.changes.iter();
@@ -131,8 +131,13 @@ impl Deployment {
     }
 
     /// The changes that still wait for changes of their dependencies.
-    pub fn held(&self) -> Vec<&Change> {
-        let works = |action: &&Action| matches!(action.kind, Kind::Scale | Kind::Restart);
+    pub fn held(&self) -> Vec<&DeploymentAppChange> {
+        let works = |action: &&DeploymentAction| {
+            matches!(
+                action.kind,
+                DeploymentActionKind::Scale | DeploymentActionKind::Restart
+            )
+        };
         let left = self.steps.iter().skip(self.step);
         let steps = left.map(|step| step.iter().filter(works).map(|a| &a.app).collect());
         let mut steps = steps.skip_while(BTreeSet::<&AppId>::is_empty).skip(1);
@@ -151,33 +156,33 @@ impl Deployment {
 /// `stale` tells whether an app has instances of an outdated configuration, which scaling alone
 /// would not replace.
 pub fn plan(
-    changes: &[Change],
+    changes: &[DeploymentAppChange],
     stale: impl Fn(&AppId) -> bool,
     layers: &Layers,
-) -> Vec<Vec<Action>> {
+) -> Vec<Vec<DeploymentAction>> {
     let (mut stop, mut start) = (Vec::new(), Vec::new());
-    let mut layered: BTreeMap<usize, Vec<Action>> = BTreeMap::new();
+    let mut layered: BTreeMap<usize, Vec<DeploymentAction>> = BTreeMap::new();
     for change in changes {
         let layer = layers.get(&change.app).copied().unwrap_or(0);
         let rest = layered.entry(layer).or_default();
-        let action = |kind| Action {
+        let action = |kind| DeploymentAction {
             kind,
             app: change.app.clone(),
         };
         match (&change.from, &change.to) {
             (None, None) => {}
-            (Some(_), None) => stop.push(action(Kind::Stop)),
+            (Some(_), None) => stop.push(action(DeploymentActionKind::Stop)),
             (from, Some(to)) => {
                 if from.is_none() {
-                    start.push(action(Kind::Start));
+                    start.push(action(DeploymentActionKind::Start));
                 }
-                let config = |app: &Arc<App>| app.version_info.last_config_change_at;
+                let config = |app: &Arc<AppDefinition>| app.version_info.last_config_change_at;
                 let mut earlier = from.iter().chain(&change.meanwhile);
                 let renewed = earlier.any(|app| config(app) != config(to));
                 let kind = if (renewed || stale(&change.app)) && to.instances > 0 {
-                    Kind::Restart
+                    DeploymentActionKind::Restart
                 } else {
-                    Kind::Scale
+                    DeploymentActionKind::Scale
                 };
                 rest.push(action(kind));
             }

@@ -7,24 +7,24 @@ use allotment_types::{AgentId, FrameworkId, TaskId, Timestamp};
 use serde_json::json;
 
 use crate::core::id::{AppId, InstanceId, iso};
-use crate::core::instance::{Goal, Instance};
-use crate::core::record::Failure;
-use crate::core::{Core, Effect, Link, probes};
+use crate::core::instance::{AppInstance, InstanceGoal};
+use crate::core::record::LastTaskFailure;
+use crate::core::{MasterConnectionState, ServicesCore, ServicesEffect, probes};
 
-impl Core {
+impl ServicesCore {
     pub(in crate::core) fn on_subscribed(&mut self, now: Timestamp, framework: FrameworkId) {
-        self.link = Link::Up;
+        self.link = MasterConnectionState::Connected;
         let body = json!({ "frameworkId": framework.as_str(), "master": self.settings.master });
         if self.framework.as_ref() == Some(&framework) {
-            self.tell("scheduler_reregistered_event", Vec::new(), body);
+            self.publish_event("scheduler_reregistered_event", Vec::new(), body);
         } else {
             self.framework = Some(framework);
             self.save_framework();
-            self.tell("scheduler_registered_event", Vec::new(), body);
+            self.publish_event("scheduler_registered_event", Vec::new(), body);
         }
-        let (timeout, fleets) = (self.settings.launch_timeout, self.fleets.values_mut());
-        for instance in fleets.flat_map(|fleet| fleet.values_mut()) {
-            if let Some(task) = instance.task.as_mut().filter(|task| !task.heard) {
+        let (timeout, fleets) = (self.settings.launch_timeout, self.instances.values_mut());
+        for instance in fleets.flat_map(|instances| instances.values_mut()) {
+            if let Some(task) = instance.task.as_mut().filter(|task| !task.has_update) {
                 // The master gets time to answer the reconciliation.
                 task.give_up_at = Some((task.staged_at + timeout).max(now + timeout / 10));
             }
@@ -32,7 +32,7 @@ impl Core {
         let dying = self.tasks_where(|i| {
             i.task
                 .as_ref()
-                .is_some_and(crate::core::instance::Task::is_dying)
+                .is_some_and(crate::core::instance::InstanceTask::is_dying)
         });
         for (app, id) in dying {
             self.resume_kill(now, &app, &id);
@@ -41,12 +41,16 @@ impl Core {
     }
 
     /// Handles an agent that starts or stops being vacated.
-    pub(in crate::core) fn on_absence(&mut self, agent: &AgentId) {
-        let there = |i: &Instance| i.task.as_ref().is_some_and(|task| task.agent == *agent);
-        let apps = self.tasks_where(there).into_iter().map(|(app, _)| app);
+    pub(in crate::core) fn on_vacating_change(&mut self, agent: &AgentId) {
+        let is_on_agent =
+            |i: &AppInstance| i.task.as_ref().is_some_and(|task| task.agent == *agent);
+        let apps = self
+            .tasks_where(is_on_agent)
+            .into_iter()
+            .map(|(app, _)| app);
         self.dirty.extend(apps);
         self.app_demands.clear();
-        self.save_absence(agent);
+        self.save_maintenance_window(agent);
     }
 
     pub(in crate::core) fn on_removed(&mut self) {
@@ -59,7 +63,7 @@ impl Core {
             };
             instance.task = None;
             instance.incarnation = instance.incarnation.saturating_add(1);
-            if instance.goal == Goal::Stop {
+            if instance.goal == InstanceGoal::Stop {
                 self.remove_instance(&app, &id);
             } else {
                 self.save_instance(&app, &id);
@@ -68,9 +72,9 @@ impl Core {
         }
     }
 
-    fn tasks_where(&self, which: impl Fn(&Instance) -> bool) -> Vec<(AppId, InstanceId)> {
-        let all = self.fleets.iter();
-        all.flat_map(|(app, fleet)| fleet.values().map(move |i| (app, i)))
+    fn tasks_where(&self, which: impl Fn(&AppInstance) -> bool) -> Vec<(AppId, InstanceId)> {
+        let all = self.instances.iter();
+        all.flat_map(|(app, instances)| instances.values().map(move |i| (app, i)))
             .filter(|(_, instance)| which(instance))
             .map(|(app, instance)| (app.clone(), instance.id.clone()))
             .collect()
@@ -78,36 +82,39 @@ impl Core {
 
     pub(in crate::core) fn on_update(&mut self, now: Timestamp, update: &Update) {
         let known = InstanceId::of_task(update.task.as_str()).filter(|(app, id, _)| {
-            let instance = self.fleets.get(app).and_then(|fleet| fleet.get(id));
+            let instance = self
+                .instances
+                .get(app)
+                .and_then(|instances| instances.get(id));
             let task = instance.and_then(|i| i.task.as_ref());
-            task.is_some_and(|task| task.is_called(&update.task))
+            task.is_some_and(|task| task.has_id(&update.task))
         });
         let Some((app, id, _)) = known else {
             // The task was expunged while it was unreachable, or has been replaced.
             self.scheduler.discard_orphan(update, None);
-            self.tell_stranger(update);
+            self.publish_unknown_termination(update);
             return;
         };
         self.scheduler.acknowledge(update);
-        self.tell_status(&app, &id, update);
-        let said = update;
-        let Some(update) = &self.as_a_whole(now, &app, &id, said) else {
+        self.publish_status(&app, &id, update);
+        let task_update = update;
+        let Some(update) = &self.instance_update(now, &app, &id, task_update) else {
             return;
         };
-        self.tell_condition(&app, &id, update.state);
+        self.publish_condition(&app, &id, update.state);
         use TaskState as S;
         match update.state {
             S::TaskStaging | S::TaskStarting | S::TaskRunning | S::TaskKilling => {
                 self.on_alive(now, &app, &id, update.state);
                 self.on_waiting(&app, &id, update);
-                self.on_health_found(now, &app, &id, said);
+                self.on_agent_health_result(now, &app, &id, task_update);
             }
             S::TaskUnreachable => self.on_unreachable(now, &app, &id),
             // The master does not know the task. If it never had an update, it is not running.
             // Otherwise it may run on an agent that has not reregistered yet.
             S::TaskUnknown => {
                 let heard = self.instance_mut(&app, &id).and_then(|i| i.task.as_ref());
-                if heard.is_some_and(|task| task.heard) {
+                if heard.is_some_and(|task| task.has_update) {
                     self.on_unreachable(now, &app, &id);
                 } else {
                     self.on_ended(now, &app, &id, update);
@@ -132,21 +139,21 @@ impl Core {
         let Some(task) = instance.task.as_mut() else {
             return;
         };
-        let was = (task.state, task.heard, task.unreachable_since);
-        task.heard = true;
+        let was = (task.state, task.has_update, task.unreachable_since);
+        task.has_update = true;
         task.give_up_at = None;
         task.unreachable_since = None;
         task.inactive = false;
         // A late STAGING after RUNNING comes from reconciliation and is ignored.
-        let back = was.0 == TaskState::TaskRunning && state != TaskState::TaskKilling;
-        if !back {
+        let was_running = was.0 == TaskState::TaskRunning && state != TaskState::TaskKilling;
+        if !was_running {
             task.state = state;
         }
-        if task.state == TaskState::TaskRunning && (!back || task.started_at.is_none()) {
+        if task.state == TaskState::TaskRunning && (!was_running || task.started_at.is_none()) {
             task.started_at.get_or_insert(now);
 
             for (i, check) in task.health.iter_mut().enumerate() {
-                if !spec.is_agents_check(i) {
+                if !spec.is_agent_check(i) {
                     check.begin(now);
                 }
             }
@@ -173,8 +180,8 @@ impl Core {
         };
         task.waits_for = None;
         if task.state == TaskState::TaskStarting {
-            let said = update.message.as_ref();
-            task.waits_for = said.filter(|said| !said.is_empty()).cloned();
+            let message = update.message.as_ref();
+            task.waits_for = message.filter(|message| !message.is_empty()).cloned();
         }
     }
 
@@ -186,7 +193,7 @@ impl Core {
         let instance = self.instance_mut(&app, &id);
         let instance = instance.filter(|instance| instance.app.has_own_network());
         let task = instance.and_then(|instance| instance.task.as_mut());
-        let Some(task) = task.filter(|task| task.is_called(task_id)) else {
+        let Some(task) = task.filter(|task| task.has_id(task_id)) else {
             return;
         };
         if task.own_addresses != addresses {
@@ -199,13 +206,13 @@ impl Core {
         let Some(instance) = self.instance_mut(app, id) else {
             return;
         };
-        if instance.goal == Goal::Stop {
+        if instance.goal == InstanceGoal::Stop {
             self.remove_instance(app, id);
             return;
         }
         if let Some(task) = &mut instance.task {
             task.state = TaskState::TaskUnreachable;
-            task.heard = true;
+            task.has_update = true;
             task.give_up_at = None;
             task.kill_again_at = None;
             (task.traffic.is_withdrawn, task.traffic.is_signalled) = (false, false);
@@ -235,11 +242,11 @@ impl Core {
         let failed = matches!(
             update.state,
             S::TaskFailed | S::TaskFinished | S::TaskError | S::TaskDropped
-        ) && goal == Goal::Run
+        ) && goal == InstanceGoal::Run
             && !task.is_dying();
         instance.incarnation = instance.incarnation.saturating_add(1);
-        self.may_have_left = true;
-        if goal == Goal::Stop {
+        self.may_have_vacated = true;
+        if goal == InstanceGoal::Stop {
             self.remove_instance(app, id);
         } else {
             self.save_instance(app, id);
@@ -265,14 +272,17 @@ impl Core {
             let present = std::sync::Arc::clone(&state.spec);
             state.backoff.on_failure(now, &present);
         }
-        let was_sick = goal == Goal::Run
+        let was_unhealthy = goal == InstanceGoal::Run
             && update.state == S::TaskKilled
             && (task.failed_check().is_some() || update.healthy == Some(false));
-        if (failed || was_sick) && !by_offer && spec.version_info.last_config_change_at == config {
+        if (failed || was_unhealthy)
+            && !by_offer
+            && spec.version_info.last_config_change_at == config
+        {
             state.on_crash(now, &task, update);
             self.on_new_instance_failed(app, &task, update);
         }
-        let tell = goal == Goal::Run
+        let is_reportable_failure = goal == InstanceGoal::Run
             && matches!(
                 update.state,
                 S::TaskFailed
@@ -282,8 +292,8 @@ impl Core {
                     | S::TaskGone
                     | S::TaskGoneByOperator
             );
-        if tell {
-            let failure = Failure {
+        if is_reportable_failure {
+            let failure = LastTaskFailure {
                 app_id: app.clone(),
                 host: task.host,
                 message: update.message.clone().unwrap_or_default(),
@@ -302,7 +312,7 @@ impl Core {
 
     pub(in crate::core) fn on_tick(&mut self, now: Timestamp) {
         let due = |at: Option<Timestamp>| at.is_some_and(|at| at <= now);
-        let up = self.link == Link::Up;
+        let up = self.link == MasterConnectionState::Connected;
         if due(self.revive_at) {
             self.revive_at = None;
             self.scheduler.wake();
@@ -311,8 +321,8 @@ impl Core {
         self.dirty.extend(watched.map(|(app, _)| app.clone()));
         let mut probes = Vec::new();
         let (mut kills, mut gone) = (Vec::new(), Vec::new());
-        for (app, fleet) in &mut self.fleets {
-            for instance in fleet.values_mut() {
+        for (app, instances) in &mut self.instances {
+            for instance in instances.values_mut() {
                 let at = || (app.clone(), instance.id.clone());
                 if due(instance.expunge_at()) {
                     gone.push(at());
@@ -339,7 +349,9 @@ impl Core {
                 probes.extend(probes::due(spec, task, now));
             }
         }
-        self.out.then.extend(probes.into_iter().map(Effect::Probe));
+        self.out
+            .then
+            .extend(probes.into_iter().map(ServicesEffect::Probe));
         for (app, id) in kills {
             self.kill_task(now, &app, &id);
         }
@@ -361,15 +373,15 @@ impl Core {
         ended
     }
 
-    /// When [`crate::core::Input::Tick`] is due next.
+    /// When [`crate::core::ServicesInput::Tick`] is due next.
     pub fn next_deadline(&self) -> Option<Timestamp> {
-        let up = self.link == Link::Up;
+        let up = self.link == MasterConnectionState::Connected;
         let mut next = self.scheduler.next_deadline();
         let mut at = |deadline: Option<Timestamp>| {
             next = [next, deadline].into_iter().flatten().min();
         };
         at(self.revive_at.filter(|_| up));
-        at(self.clears_until.filter(|_| up));
+        at(self.cleanup_offers_until.filter(|_| up));
         for watch in self.watches.values() {
             at(watch.wake_at);
         }
@@ -378,7 +390,11 @@ impl Core {
                 at(state.backoff.pending_end());
             }
         }
-        for instance in self.fleets.values().flat_map(|fleet| fleet.values()) {
+        for instance in self
+            .instances
+            .values()
+            .flat_map(|instances| instances.values())
+        {
             let Some(task) = &instance.task else {
                 continue;
             };

@@ -7,18 +7,18 @@ use std::sync::Arc;
 use allotment_framework_sdk::api::TaskState;
 use allotment_types::{AgentId, TaskId, Timestamp};
 
-use crate::core::app::{App, KillSelection, Unreachable};
-use crate::core::check::Found;
-use crate::core::constraint::Place;
+use crate::core::app::{AppDefinition, KillSelection, UnreachableStrategy};
+use crate::core::check::MarathonCheckResult;
+use crate::core::constraint::ConstraintFields;
 use crate::core::health::CheckState;
-use crate::core::id::{InstanceId, Version};
-use crate::core::pod::Part;
-use crate::core::resident::Home;
-use crate::core::traffic::Traffic;
+use crate::core::id::{AppVersion, InstanceId};
+use crate::core::pod::PodContainerTask;
+use crate::core::resident::InstanceVolumeLocation;
+use crate::core::traffic::TaskTrafficState;
 
 /// The desired state of an instance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Goal {
+pub enum InstanceGoal {
     /// The instance should run. When its task ends, another is launched.
     Run,
     /// The instance should stop permanently.
@@ -27,30 +27,30 @@ pub enum Goal {
 
 /// One desired copy of an app.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Instance {
+pub struct AppInstance {
     /// The instance's id, which stays the same from task to task.
     pub id: InstanceId,
     /// The definition its task was, or will be, launched with.
-    pub app: Arc<App>,
+    pub app: Arc<AppDefinition>,
     /// The number of its current or next task, from 1.
     pub incarnation: u32,
     /// The desired state.
-    pub goal: Goal,
+    pub goal: InstanceGoal,
     /// Its task, or `None` while it waits for an offer.
-    pub task: Option<Task>,
+    pub task: Option<InstanceTask>,
     /// Where its persistent volumes are, once it has some.
-    pub home: Option<Home>,
+    pub volume_location: Option<InstanceVolumeLocation>,
 }
 
 /// A launched task. For a pod, all its tasks as one.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Task {
+pub struct InstanceTask {
     /// The task's id. For a pod, that of its first container.
     pub id: TaskId,
     /// For a pod, one task for each container.
-    pub parts: Vec<Part>,
+    pub containers: Vec<PodContainerTask>,
     /// The latest result of its check.
-    pub found: Option<Found>,
+    pub check_result: Option<MarathonCheckResult>,
     /// The agent that it runs on.
     pub agent: AgentId,
     /// That agent's host name.
@@ -58,7 +58,7 @@ pub struct Task {
     /// The address of that agent, where its ports can be reached.
     pub address: String,
     /// That agent's fields, as constraints see them.
-    pub place: Place,
+    pub agent_fields: ConstraintFields,
     /// Its host ports, in the order of the definitions.
     pub ports: Vec<u16>,
     /// The addresses on its own network, once they are reported.
@@ -72,7 +72,7 @@ pub struct Task {
     /// When it was first reported as running.
     pub started_at: Option<Timestamp>,
     /// Whether any update was received for it.
-    pub heard: bool,
+    pub has_update: bool,
     /// When the task is killed if no update has arrived.
     pub give_up_at: Option<Timestamp>,
     /// When the pending kill is retried.
@@ -86,23 +86,23 @@ pub struct Task {
     /// One per readiness check. Each is alive once the task is ready.
     pub readiness: Vec<CheckState>,
     /// The task's state for load balancers.
-    pub traffic: Traffic,
+    pub traffic: TaskTrafficState,
 }
 
-impl Task {
+impl InstanceTask {
     /// Whether `id` is that of this task or of one of its containers.
-    pub fn is_called(&self, id: &TaskId) -> bool {
-        self.id == *id || self.parts.iter().any(|part| part.id == *id)
+    pub fn has_id(&self, id: &TaskId) -> bool {
+        self.id == *id || self.containers.iter().any(|part| part.id == *id)
     }
 
     /// The non-terminal tasks with their agent, for reconciliation and kills.
     pub fn live(&self) -> impl Iterator<Item = (TaskId, Option<AgentId>)> {
         let parts = self
-            .parts
+            .containers
             .iter()
-            .filter(|part| !part.is_over())
+            .filter(|part| !part.is_terminal())
             .map(|part| &part.id);
-        let whole = self.parts.is_empty().then_some(&self.id);
+        let whole = self.containers.is_empty().then_some(&self.id);
         parts
             .chain(whole)
             .map(|id| (id.clone(), Some(self.agent.clone())))
@@ -135,16 +135,16 @@ impl Task {
     }
 }
 
-impl Instance {
+impl AppInstance {
     /// The version of the instance's configuration.
-    pub fn config(&self) -> Version {
+    pub fn config(&self) -> AppVersion {
         self.app.version_info.last_config_change_at
     }
 
     /// Whether the instance is serving: it is running and healthy, has passed its readiness checks,
     /// and is not being killed.
     pub fn is_ready(&self) -> bool {
-        self.goal == Goal::Run
+        self.goal == InstanceGoal::Run
             && self.task.as_ref().is_some_and(|task| {
                 let was_ready = task.readiness.iter().all(|check| check.alive);
                 let runs = task.state == TaskState::TaskRunning && !task.is_dying();
@@ -153,7 +153,7 @@ impl Instance {
     }
 
     /// Whether the instance is launched and not unreachable.
-    pub fn does_something(&self) -> bool {
+    pub fn is_launched_and_reachable(&self) -> bool {
         let task = self.task.as_ref();
         task.is_some_and(|task| task.state != TaskState::TaskUnreachable)
     }
@@ -168,8 +168,8 @@ impl Instance {
         let task = self.task.as_ref().filter(|task| !task.inactive)?;
         let since = task.unreachable_since?;
         match self.app.unreachable_strategy {
-            Unreachable::Disabled => None,
-            Unreachable::After { inactive, .. } => {
+            UnreachableStrategy::Disabled => None,
+            UnreachableStrategy::After { inactive, .. } => {
                 Some(since + std::time::Duration::from_secs(inactive))
             }
         }
@@ -179,8 +179,8 @@ impl Instance {
     pub fn expunge_at(&self) -> Option<Timestamp> {
         let since = self.task.as_ref()?.unreachable_since?;
         match self.app.unreachable_strategy {
-            Unreachable::Disabled => None,
-            Unreachable::After { expunge, .. } => {
+            UnreachableStrategy::Disabled => None,
+            UnreachableStrategy::After { expunge, .. } => {
                 Some(since + std::time::Duration::from_secs(expunge))
             }
         }

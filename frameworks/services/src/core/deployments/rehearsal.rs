@@ -5,68 +5,72 @@ use std::sync::Arc;
 use allotment_types::Timestamp;
 use serde_json::{Map, Value, json};
 
-use crate::core::answer::Answer;
-use crate::core::app::App;
-use crate::core::change::Target;
+use crate::core::answer::ServicesResponse;
+use crate::core::app::AppDefinition;
+use crate::core::change::AppTarget;
 use crate::core::dependencies::Layers;
-use crate::core::deployment::{self, Change, Kind};
-use crate::core::id::{AppId, InstanceId, Version};
-use crate::core::instance::Goal;
+use crate::core::deployment::{self, DeploymentActionKind, DeploymentAppChange};
+use crate::core::id::{AppId, AppVersion, InstanceId};
+use crate::core::instance::InstanceGoal;
 use crate::core::view::{definition, steps_view};
-use crate::core::{Core, spread};
+use crate::core::{ServicesCore, spread};
 
 /// Version fields, which are not reported as differences.
-const DATES: [&str; 2] = ["version", "versionInfo"];
+const VERSION_FIELDS: [&str; 2] = ["version", "versionInfo"];
 
-impl Core {
+impl ServicesCore {
     /// The steps of a change, and with `changes` also their effects.
-    pub(in crate::core) fn rehearsal(
+    pub(in crate::core) fn dry_run_response(
         &self,
         now: Timestamp,
-        real: Vec<(AppId, Target)>,
-        joined: Vec<Change>,
+        effective: Vec<(AppId, AppTarget)>,
+        joined: Vec<DeploymentAppChange>,
         layers: &Layers,
         changes: bool,
-    ) -> Answer {
-        let version = Version(now.as_millis().max(self.last_version.0 + 1));
-        let real = real.into_iter().map(|(app, target)| {
+    ) -> ServicesResponse {
+        let version = AppVersion(now.as_millis().max(self.last_version.0 + 1));
+        let effective = effective.into_iter().map(|(app, target)| {
             let from = self.apps.get(&app).map(|state| Arc::clone(&state.spec));
             let to = match target {
-                Target::Gone => None,
-                Target::Be { mut app, restart } => {
-                    self.date(&mut app, from.as_deref(), restart, version);
+                AppTarget::Deleted => None,
+                AppTarget::Defined { mut app, restart } => {
+                    self.assign_version(&mut app, from.as_deref(), restart, version);
                     Some(Arc::new(*app))
                 }
             };
-            Change {
+            DeploymentAppChange {
                 meanwhile: self.current(&app),
                 app,
                 from,
                 to,
             }
         });
-        let mut real: Vec<Change> = real.chain(joined).collect();
-        real.sort_by(|a, b| a.app.cmp(&b.app));
-        let steps = deployment::plan(&real, |app| self.has_stale(app), layers);
-        let mut body = json!({ "steps": steps_view(&steps, &real) });
+        let mut effective: Vec<DeploymentAppChange> = effective.chain(joined).collect();
+        effective.sort_by(|a, b| a.app.cmp(&b.app));
+        let steps = deployment::plan(&effective, |app| self.has_stale(app), layers);
+        let mut body = json!({ "steps": steps_view(&steps, &effective) });
         if changes {
             let last: std::collections::BTreeMap<_, _> =
                 steps.iter().flatten().map(|a| (&a.app, a.kind)).collect();
-            let views = real
+            let views = effective
                 .iter()
                 .map(|change| self.change_view(change, last.get(&change.app).copied()));
             body["changes"] = Value::Array(views.collect());
         }
-        let warnings: Vec<_> = real
+        let warnings: Vec<_> = effective
             .iter()
             .filter_map(|change| self.size_warning(change.to.as_ref()?))
             .collect();
-        Answer::ok(body).warning(&warnings)
+        ServicesResponse::ok(body).with_warnings(&warnings)
     }
 
-    fn change_view(&self, change: &Change, kind: Option<Kind>) -> Value {
-        let ending = self.ending(change, kind);
-        let launched = self.fleet(&change.app);
+    fn change_view(
+        &self,
+        change: &DeploymentAppChange,
+        kind: Option<DeploymentActionKind>,
+    ) -> Value {
+        let ending = self.instances_to_stop(change, kind);
+        let launched = self.instances_of(&change.app);
         let launched = launched.filter_map(|i| Some((i, i.task.as_ref()?)));
         let instances = launched.map(|(instance, task)| {
             let ends = ending.contains(&instance.id);
@@ -91,13 +95,17 @@ impl Core {
     }
 
     /// The instances that this change would stop.
-    fn ending(&self, change: &Change, kind: Option<Kind>) -> Vec<InstanceId> {
-        let all = self.fleet(&change.app);
+    fn instances_to_stop(
+        &self,
+        change: &DeploymentAppChange,
+        kind: Option<DeploymentActionKind>,
+    ) -> Vec<InstanceId> {
+        let all = self.instances_of(&change.app);
         let Some(to) = &change.to else {
             return all.map(|instance| instance.id.clone()).collect();
         };
-        let dying = |goal: Goal| goal == Goal::Stop;
-        if kind == Some(Kind::Restart) {
+        let dying = |goal: InstanceGoal| goal == InstanceGoal::Stop;
+        if kind == Some(DeploymentActionKind::Restart) {
             let config = to.version_info.last_config_change_at;
             let old = all.filter(|i| dying(i.goal) || i.config() != config);
             return old.map(|instance| instance.id.clone()).collect();
@@ -112,7 +120,7 @@ impl Core {
 }
 
 /// The fields in which two definitions of an app differ.
-fn fields(from: Option<&App>, to: Option<&App>) -> Vec<Value> {
+fn fields(from: Option<&AppDefinition>, to: Option<&AppDefinition>) -> Vec<Value> {
     let (Some(from), Some(to)) = (from.map(definition), to.map(definition)) else {
         return Vec::new();
     };
@@ -122,7 +130,7 @@ fn fields(from: Option<&App>, to: Option<&App>) -> Vec<Value> {
     let value = |of: &Map<String, Value>, key: &str| of.get(key).cloned().unwrap_or_default();
     let differ = keys
         .into_iter()
-        .filter(|key| !DATES.contains(&key.as_str()) && from.get(*key) != to.get(*key));
+        .filter(|key| !VERSION_FIELDS.contains(&key.as_str()) && from.get(*key) != to.get(*key));
     differ
         .map(|key| json!({ "field": key, "from": value(&from, key), "to": value(&to, key) }))
         .collect()

@@ -10,25 +10,25 @@ use std::time::Duration;
 
 use allotment_framework_sdk::api::Operation;
 use allotment_types::resources::ReservationKind;
-use allotment_types::{AgentId, Fixed, Lot, Name, Resources, Role, Timestamp};
+use allotment_types::{AgentId, Fixed, Lot, ResourceName, Resources, Role, Timestamp};
 
-use crate::core::Core;
-use crate::core::app::App;
-use crate::core::container::{DiskKind, Persistent, Volume};
+use crate::core::ServicesCore;
+use crate::core::app::AppDefinition;
+use crate::core::container::{AppVolume, DiskKind, PersistentVolumeSpec};
 use crate::core::id::{AppId, InstanceId};
-use crate::core::instance::{Goal, Instance};
-use crate::core::place::{Reason, Room};
+use crate::core::instance::{AppInstance, InstanceGoal};
+use crate::core::place::{CandidateOffer, OfferDeclineReason};
 use crate::core::{disks, spread};
 
 /// If volumes are not offered within this time after their creation was requested, the request was
 /// rejected.
-const MADE_WITHIN: Duration = Duration::from_secs(10);
+const CREATE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long offers are requested after volumes were abandoned. Their tasks have ended by then.
-const CLEARED_WITHIN: Duration = Duration::from_secs(60);
+const CLEANUP_PERIOD: Duration = Duration::from_secs(60);
 
 /// The location of an instance's volumes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Home {
+pub struct InstanceVolumeLocation {
     /// The agent.
     pub agent: AgentId,
     /// When their creation was requested.
@@ -39,35 +39,35 @@ pub struct Home {
     pub role: Option<Role>,
 }
 
-/// The location of abandoned volumes: agent and role, as in [`Home`].
-pub(in crate::core) type Left = (AgentId, Option<Role>);
+/// The location of abandoned volumes: agent and role, as in [`InstanceVolumeLocation`].
+pub(in crate::core) type AbandonedVolumeLocation = (AgentId, Option<Role>);
 
 /// An instance that is scaled away but keeps its data.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Parked {
+pub struct ParkedInstance {
     /// The number of its next task.
     pub incarnation: u32,
     /// Where its data is.
-    pub home: Home,
+    pub home: InstanceVolumeLocation,
 }
 
-impl App {
+impl AppDefinition {
     /// The app's persistent volumes, each with its path and specification.
-    pub fn kept_volumes(&self) -> impl Iterator<Item = (&str, &Persistent)> {
+    pub fn persistent_volumes(&self) -> impl Iterator<Item = (&str, &PersistentVolumeSpec)> {
         let volumes = self.container.iter().flat_map(|c| &c.volumes);
         volumes.filter_map(|volume| match volume {
-            Volume::Persistent {
+            AppVolume::Persistent {
                 container_path,
                 persistent,
                 ..
             } => Some((container_path.as_str(), persistent)),
-            Volume::Host { .. } | Volume::Secret { .. } | Volume::External { .. } => None,
+            AppVolume::Host { .. } | AppVolume::Secret { .. } | AppVolume::External { .. } => None,
         })
     }
 
     /// Whether its instances have data that outlives their tasks.
     pub fn is_resident(&self) -> bool {
-        self.kept_volumes().next().is_some()
+        self.persistent_volumes().next().is_some()
     }
 }
 
@@ -90,15 +90,20 @@ fn reserved_for(volumes: &Resources) -> Option<Resources> {
     (!reserved.is_empty()).then_some(reserved)
 }
 
-impl Core {
+impl ServicesCore {
     /// The volumes of an instance, if an offer has them all. Their ids identify them: a MOUNT disk
     /// has its own size, and an operator may have resized the others.
-    fn volumes_in(&self, room: &Room, app: &App, instance: &InstanceId) -> Option<Resources> {
+    fn volumes_in(
+        &self,
+        room: &CandidateOffer,
+        app: &AppDefinition,
+        instance: &InstanceId,
+    ) -> Option<Resources> {
         if room.volumes.is_empty() {
             return None;
         }
         let (role, mut volumes) = (self.role_of(app), Resources::EMPTY);
-        for (path, _) in app.kept_volumes() {
+        for (path, _) in app.persistent_volumes() {
             let id = volume_id(&self.settings.name, instance, path);
             let found = room.volumes.filter(|_, lot| {
                 lot.reserved_for() == Some(&role) && lot.volume().is_some_and(|own| own.id == id)
@@ -112,19 +117,24 @@ impl Core {
     }
 
     /// The volumes that a new instance would get from an offer, if its disks suffice.
-    fn new_volumes(&self, room: &Room, app: &App, instance: &InstanceId) -> Option<Resources> {
+    fn new_volumes(
+        &self,
+        room: &CandidateOffer,
+        app: &AppDefinition,
+        instance: &InstanceId,
+    ) -> Option<Resources> {
         let wanted = app.root_volume_size().saturating_add(app.amounts().disk);
-        if room.left.plain().disk() < wanted {
+        if room.remaining.plain().disk() < wanted {
             return None;
         }
         let role = self.role_of(app);
         let dedicated = disks::choose(app, &role, &room.offer.resources).ok()?;
         let on_root = app
-            .kept_volumes()
+            .persistent_volumes()
             .filter(|(_, own)| own.kind == DiskKind::Root)
             .map(|(path, own)| {
                 let size = Fixed::units(own.size);
-                (path, Resources::EMPTY.with_scalar(Name::DISK, size))
+                (path, Resources::EMPTY.with_scalar(ResourceName::DISK, size))
             });
         let mut volumes = Resources::EMPTY;
         for (path, mut disk) in on_root.chain(dedicated) {
@@ -139,39 +149,43 @@ impl Core {
 
     /// Restricts a resident instance's suitable offers to the one with its volumes. If it has no
     /// volumes yet, creates them in one of those offers.
-    pub(in crate::core) fn find_home(
+    pub(in crate::core) fn restrict_to_volume_offer(
         &mut self,
         now: Timestamp,
-        spec: &App,
+        spec: &AppDefinition,
         id: &InstanceId,
-        rooms: &mut [Room],
-        verdicts: &mut [Result<(), Reason>],
+        rooms: &mut [CandidateOffer],
+        verdicts: &mut [Result<(), OfferDeclineReason>],
     ) {
         self.app_demands.remove(&spec.id);
-        let home = self.instance_mut(&spec.id, id).and_then(|i| i.home.clone());
-        let Some(home) = home else {
-            self.make_home(now, spec, id, rooms, verdicts);
+        let location = self
+            .instance_mut(&spec.id, id)
+            .and_then(|i| i.volume_location.clone());
+        let Some(location) = location else {
+            self.create_volumes(now, spec, id, rooms, verdicts);
             for verdict in verdicts.iter_mut().filter(|verdict| verdict.is_ok()) {
-                *verdict = Err(Reason::InsufficientDisk);
+                *verdict = Err(OfferDeclineReason::InsufficientDisk);
             }
             return;
         };
         let (mut is_here, mut is_missing) = (false, false);
         for (room, verdict) in rooms.iter().zip(&mut *verdicts) {
             // A volume with the same id on another agent is a copy, and may be stale.
-            if room.offer.agent == home.agent && self.volumes_in(room, spec, id).is_some() {
+            if room.offer.agent == location.agent && self.volumes_in(room, spec, id).is_some() {
                 is_here = true;
                 continue;
             }
-            is_missing |= room.offer.agent == home.agent && room.offer.role == self.role_of(spec);
+            is_missing |=
+                room.offer.agent == location.agent && room.offer.role == self.role_of(spec);
             if verdict.is_ok() {
-                *verdict = Err(Reason::UnfulfilledConstraint);
+                *verdict = Err(OfferDeclineReason::UnfulfilledConstraint);
             }
         }
-        let is_refused = is_missing && !is_here && !home.exists && now > home.since + MADE_WITHIN;
+        let is_refused =
+            is_missing && !is_here && !location.exists && now > location.since + CREATE_TIMEOUT;
         if is_refused {
             // If the volumes were created after all, they will be destroyed.
-            self.leave_home(&spec.id, id);
+            self.abandon_volumes(&spec.id, id);
             self.save_instance(&spec.id, id);
             self.scheduler.wake();
         }
@@ -191,21 +205,22 @@ impl Core {
         let Some(spec) = self.current(app).filter(|spec| spec.is_resident()) else {
             return false;
         };
-        let home = |id: &InstanceId| self.fleets.get(app)?.get(id)?.home.as_ref();
-        if !(spec.constraints.is_empty() && home(stuck).is_some_and(|home| home.exists)) {
-            others.retain(|id| home(id).is_some());
+        let location = |id: &InstanceId| self.instances.get(app)?.get(id)?.volume_location.as_ref();
+        if !(spec.constraints.is_empty() && location(stuck).is_some_and(|location| location.exists))
+        {
+            others.retain(|id| location(id).is_some());
         }
         !others.is_empty()
     }
 
     /// Creates the volumes in the first suitable offer that is unused in this round.
-    fn make_home(
+    fn create_volumes(
         &mut self,
         now: Timestamp,
-        spec: &App,
+        spec: &AppDefinition,
         id: &InstanceId,
-        rooms: &mut [Room],
-        verdicts: &[Result<(), Reason>],
+        rooms: &mut [CandidateOffer],
+        verdicts: &[Result<(), OfferDeclineReason>],
     ) {
         let mut could = (rooms.iter_mut().zip(verdicts))
             .filter(|(_, verdict)| verdict.is_ok())
@@ -225,15 +240,19 @@ impl Core {
         }
         room.offer.operate(Operation::Create(volumes));
         // The remaining resources are offered again with the volumes.
-        room.left = Resources::EMPTY;
+        room.remaining = Resources::EMPTY;
         let agent = room.offer.agent.clone();
         let role = self.own_role(spec);
-        if self.left.get(id).is_some_and(|(there, _)| *there == agent) {
-            self.left.remove(id);
-            self.save_left(id);
+        if self
+            .volumes_to_destroy
+            .get(id)
+            .is_some_and(|(recorded_agent, _)| *recorded_agent == agent)
+        {
+            self.volumes_to_destroy.remove(id);
+            self.save_volume_cleanup(id);
         }
         if let Some(instance) = self.instance_mut(&spec.id, id) {
-            instance.home = Some(Home {
+            instance.volume_location = Some(InstanceVolumeLocation {
                 agent,
                 since: now,
                 exists: false,
@@ -244,11 +263,11 @@ impl Core {
     }
 
     /// Takes an instance's volumes out of its offer, and returns them as resources for its task.
-    pub(in crate::core) fn take_home(
+    pub(in crate::core) fn take_volumes(
         &mut self,
-        spec: &App,
+        spec: &AppDefinition,
         id: &InstanceId,
-        room: &mut Room,
+        room: &mut CandidateOffer,
     ) -> Resources {
         if !spec.is_resident() {
             return Resources::EMPTY;
@@ -256,20 +275,20 @@ impl Core {
         let volumes = self.volumes_in(room, spec, id).unwrap_or_default();
         room.volumes.subtract(&volumes);
         if let Some(instance) = self.instance_mut(&spec.id, id)
-            && let Some(home) = &mut instance.home
+            && let Some(location) = &mut instance.volume_location
         {
-            home.exists = true;
+            location.exists = true;
         }
         volumes
     }
 
     /// Destroys abandoned volumes, and forgets those that no longer exist.
-    pub(in crate::core) fn clear_out(&mut self, rooms: &mut [Room]) {
-        for (id, (agent, role)) in self.left.clone() {
+    pub(in crate::core) fn destroy_abandoned_volumes(&mut self, rooms: &mut [CandidateOffer]) {
+        for (id, (agent, role)) in self.volumes_to_destroy.clone() {
             let role = role.unwrap_or_else(|| self.settings.role.clone());
             let ends = volume_id("", &id, "");
             let uuid = ends.trim_start_matches('#');
-            let is_its = |_: &Name, lot: &Lot| {
+            let is_own_volume = |_: &ResourceName, lot: &Lot| {
                 let volume = lot.volume().map(|volume| volume.id.as_str());
                 volume.is_some_and(|volume| volume.ends_with(uuid))
             };
@@ -280,11 +299,11 @@ impl Core {
             let Some(first) = here.next() else {
                 continue;
             };
-            let holds = |room: &&mut Room| !room.volumes.filter(is_its).is_empty();
+            let holds = |room: &&mut CandidateOffer| !room.volumes.filter(is_own_volume).is_empty();
             let found = std::iter::once(first).chain(here).find(holds);
             match found {
                 Some(room) if !room.offer.is_used() => {
-                    let volumes = room.volumes.filter(is_its);
+                    let volumes = room.volumes.filter(is_own_volume);
                     let unreserve = reserved_for(&volumes).map(Operation::Unreserve);
                     room.offer.operate(Operation::Destroy(volumes));
                     if let Some(unreserve) = unreserve {
@@ -293,56 +312,64 @@ impl Core {
                 }
                 // The offer is already used, so retry with the next one.
                 Some(_) => {
-                    self.littered = true;
+                    self.has_new_volumes_to_destroy = true;
                     self.scheduler.wake();
                 }
-                None if self.fleets.values().any(|fleet| fleet.contains_key(&id)) => {}
+                None if self
+                    .instances
+                    .values()
+                    .any(|instances| instances.contains_key(&id)) => {}
                 None => {
-                    self.left.remove(&id);
-                    self.save_left(&id);
+                    self.volumes_to_destroy.remove(&id);
+                    self.save_volume_cleanup(&id);
                 }
             }
         }
     }
 
     /// Marks an instance's volumes at this location for destruction.
-    pub(super) fn leave(&mut self, id: &InstanceId, home: Home) {
-        if let Some(role) = &home.role {
-            self.take_on_role(role.clone());
+    pub(super) fn mark_for_destruction(
+        &mut self,
+        id: &InstanceId,
+        location: InstanceVolumeLocation,
+    ) {
+        if let Some(role) = &location.role {
+            self.subscribe_to_role(role.clone());
         }
-        self.left.insert(id.clone(), (home.agent, home.role));
-        self.littered = true;
-        self.save_left(id);
+        self.volumes_to_destroy
+            .insert(id.clone(), (location.agent, location.role));
+        self.has_new_volumes_to_destroy = true;
+        self.save_volume_cleanup(id);
     }
 
     /// Whether offers are needed to destroy abandoned volumes.
-    pub(in crate::core) fn clears_out(&mut self, now: Timestamp) -> bool {
-        if std::mem::take(&mut self.littered) {
-            self.clears_until = Some(now + CLEARED_WITHIN);
+    pub(in crate::core) fn needs_cleanup_offers(&mut self, now: Timestamp) -> bool {
+        if std::mem::take(&mut self.has_new_volumes_to_destroy) {
+            self.cleanup_offers_until = Some(now + CLEANUP_PERIOD);
         }
-        self.clears_until = self.clears_until.filter(|until| *until > now);
-        self.clears_until.is_some()
+        self.cleanup_offers_until = self.cleanup_offers_until.filter(|until| *until > now);
+        self.cleanup_offers_until.is_some()
     }
 
     /// Abandons the instance's volumes.
-    pub(in crate::core) fn leave_home(&mut self, app: &AppId, id: &InstanceId) {
+    pub(in crate::core) fn abandon_volumes(&mut self, app: &AppId, id: &InstanceId) {
         let instance = self.instance_mut(app, id);
-        if let Some(home) = instance.and_then(|instance| instance.home.take()) {
-            self.leave(id, home);
+        if let Some(location) = instance.and_then(|instance| instance.volume_location.take()) {
+            self.mark_for_destruction(id, location);
         }
     }
 
     /// Keeps the volumes of a removed instance for as long as its app exists.
-    pub(in crate::core) fn park(&mut self, app: &AppId, instance: Instance) {
-        let Some(home) = instance.home else {
+    pub(in crate::core) fn park(&mut self, app: &AppId, instance: AppInstance) {
+        let Some(location) = instance.volume_location else {
             return;
         };
         if !self.apps.contains_key(app) {
-            return self.leave(&instance.id, home);
+            return self.mark_for_destruction(&instance.id, location);
         }
-        let parked = Parked {
+        let parked = ParkedInstance {
             incarnation: instance.incarnation,
-            home,
+            home: location,
         };
         let of_app = self.parked.entry(app.clone()).or_default();
         of_app.insert(instance.id.clone(), parked);
@@ -353,12 +380,12 @@ impl Core {
     pub(in crate::core) fn forget_parked(&mut self, app: &AppId) {
         for (id, parked) in self.parked.remove(app).into_iter().flatten() {
             self.save_parked(app, &id);
-            self.leave(&id, parked.home);
+            self.mark_for_destruction(&id, parked.home);
         }
     }
 
     /// Takes the parked instance that returns first.
-    pub(in crate::core) fn unpark(&mut self, app: &AppId) -> Option<(InstanceId, Parked)> {
+    pub(in crate::core) fn unpark(&mut self, app: &AppId) -> Option<(InstanceId, ParkedInstance)> {
         let of_app = self.parked.get_mut(app)?;
         let (id, parked) = of_app.pop_first()?;
         self.save_parked(app, &id);
@@ -370,22 +397,24 @@ impl Core {
     pub(in crate::core) fn converge_resident(
         &mut self,
         now: Timestamp,
-        spec: &std::sync::Arc<App>,
+        spec: &std::sync::Arc<AppDefinition>,
     ) {
         self.converge_steady(now, spec);
-        let Some(kept) = self.kept_config(spec) else {
+        let Some(target_config) = self.restart_config(spec) else {
             return;
         };
-        let wanted = self.fleet(&spec.id).filter(|i| i.goal == Goal::Run);
-        let (ready, away): (Vec<&Instance>, Vec<&Instance>) =
+        let wanted = self
+            .instances_of(&spec.id)
+            .filter(|i| i.goal == InstanceGoal::Run);
+        let (ready, unstable): (Vec<&AppInstance>, Vec<&AppInstance>) =
             wanted.partition(|i| self.is_stable(i));
         let spared = spec.instances - spec.upgrade_strategy.healthy_min(spec.instances);
         let spared = usize::try_from(spared.max(1)).unwrap_or(usize::MAX);
-        let old = |instance: &&Instance| instance.config() != kept;
-        let old_ready: Vec<&Instance> = ready.into_iter().filter(old).collect();
-        let more = spared.saturating_sub(away.len());
+        let old = |instance: &&AppInstance| instance.config() != target_config;
+        let old_ready: Vec<&AppInstance> = ready.into_iter().filter(old).collect();
+        let more = spared.saturating_sub(unstable.len());
         let mut to_kill = spread::surplus(spec, old_ready, more);
-        let idle = away.into_iter().filter(old).filter(|instance| {
+        let idle = unstable.into_iter().filter(old).filter(|instance| {
             let task = instance.task.as_ref();
             task.is_some_and(|task| !task.is_dying())
         });

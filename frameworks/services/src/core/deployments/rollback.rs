@@ -10,12 +10,12 @@ use allotment_framework_sdk::api::{TaskState, Update};
 use allotment_types::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::core::app::App;
-use crate::core::change::Target;
-use crate::core::deployment::{Change, Deployment, Kind};
-use crate::core::id::{AppId, Version, iso};
-use crate::core::instance::{Instance, Task};
-use crate::core::{Core, Effect, Link, why};
+use crate::core::app::AppDefinition;
+use crate::core::change::AppTarget;
+use crate::core::deployment::{Deployment, DeploymentActionKind, DeploymentAppChange};
+use crate::core::id::{AppId, AppVersion, iso};
+use crate::core::instance::{AppInstance, InstanceTask};
+use crate::core::{MasterConnectionState, ServicesCore, ServicesEffect, why};
 
 /// A new instance replaces an old one after it has been ready for this long, as with Docker Swarm's
 /// default `update-monitor`. Otherwise an instance that crashes at once would still get the old one
@@ -30,19 +30,19 @@ const CRASHES_MAX: u32 = 3;
 pub(in crate::core) struct Rollback {
     /// The deployment that failed.
     pub(in crate::core) deployment_id: String,
-    pub(in crate::core) failed_version: Version,
-    pub(in crate::core) restored_version: Version,
+    pub(in crate::core) failed_version: AppVersion,
+    pub(in crate::core) restored_version: AppVersion,
     /// When the rollback started.
-    pub(in crate::core) timestamp: Version,
+    pub(in crate::core) timestamp: AppVersion,
     pub(in crate::core) reason: String,
 }
 
 /// An update that is rolled back if it fails.
 #[derive(Debug)]
-pub(in crate::core) struct Watch {
+pub(in crate::core) struct RollbackWatch {
     /// The new configuration.
-    config: Version,
-    previous: Arc<App>,
+    config: AppVersion,
+    previous: Arc<AppDefinition>,
     progress_at: Timestamp,
     /// The highest number of new instances that were stable at once.
     n_stable: usize,
@@ -55,9 +55,9 @@ pub(in crate::core) struct Watch {
     pub(in crate::core) wake_at: Option<Timestamp>,
 }
 
-impl Core {
+impl ServicesCore {
     /// Whether an instance is ready, and has been for long enough if its update is watched.
-    pub(in crate::core) fn is_stable(&self, instance: &Instance) -> bool {
+    pub(in crate::core) fn is_stable(&self, instance: &AppInstance) -> bool {
         let watch = self.watches.get(&instance.app.id);
         instance.is_ready()
             && (watch.is_none_or(|watch| watch.config != instance.config())
@@ -83,7 +83,7 @@ impl Core {
         if let Some(reason) = watch
             .failure
             .clone()
-            .filter(|_| self.link == Link::Up && watch.rejection.is_none())
+            .filter(|_| self.link == MasterConnectionState::Connected && watch.rejection.is_none())
         {
             match self.roll_back(now, &spec, &watch.previous, reason) {
                 Ok(()) => return,
@@ -93,14 +93,18 @@ impl Core {
         self.watches.insert(app.clone(), watch);
     }
 
-    fn update_of(&self, app: &AppId) -> Option<(&Deployment, &Change)> {
+    fn update_of(&self, app: &AppId) -> Option<(&Deployment, &DeploymentAppChange)> {
         let mut deployments = self.deployments.values();
-        let deployment = deployments.find(|d| d.doing(app) == Some(Kind::Restart))?;
-        Some((deployment, Change::find(&deployment.changes, app)?))
+        let deployment =
+            deployments.find(|d| d.current_action(app) == Some(DeploymentActionKind::Restart))?;
+        Some((
+            deployment,
+            DeploymentAppChange::find(&deployment.changes, app)?,
+        ))
     }
 
     /// `None` if there is nothing to roll back to, or the deployment is itself a rollback.
-    fn new_watch(&self, now: Timestamp, spec: &App) -> Option<Watch> {
+    fn new_watch(&self, now: Timestamp, spec: &AppDefinition) -> Option<RollbackWatch> {
         if self.apps.get(&spec.id)?.rollback.is_some() {
             return None;
         }
@@ -112,18 +116,18 @@ impl Core {
         }
         // After a forced change, `from` may be an update that never worked.
         let serving = || {
-            self.fleet(&spec.id)
+            self.instances_of(&spec.id)
                 .filter(|i| i.is_ready() && i.config() != config)
         };
         let from_serves = serving().any(|i| i.config() == from.version_info.last_config_change_at);
         let previous = serving()
             .find(|_| !from_serves)
             .map_or(from, |instance| &instance.app);
-        let comparable = App {
+        let comparable = AppDefinition {
             closed: spec.closed,
-            ..App::clone(previous)
+            ..AppDefinition::clone(previous)
         };
-        (!comparable.same_config(spec)).then(|| Watch {
+        (!comparable.same_config(spec)).then(|| RollbackWatch {
             config,
             previous: Arc::clone(previous),
             progress_at: now,
@@ -136,16 +140,27 @@ impl Core {
         })
     }
 
-    fn judge_progress(&self, now: Timestamp, spec: &App, deadline: Duration, watch: &mut Watch) {
-        let new = || self.fleet(&spec.id).filter(|i| i.config() == watch.config);
+    fn judge_progress(
+        &self,
+        now: Timestamp,
+        spec: &AppDefinition,
+        deadline: Duration,
+        watch: &mut RollbackWatch,
+    ) {
+        let new = || {
+            self.instances_of(&spec.id)
+                .filter(|i| i.config() == watch.config)
+        };
         let (stable, maturing): (Vec<_>, Vec<_>) =
             new().filter_map(stable_at).partition(|at| *at <= now);
         let cause = new()
             .find_map(|i| i.task.as_ref()?.unready_cause())
             .map(|cause| format!(": {cause}"));
         let n_stopping = self
-            .fleet(&spec.id)
-            .filter(|i| i.task.as_ref().is_some_and(Task::is_dying) && i.config() != watch.config)
+            .instances_of(&spec.id)
+            .filter(|i| {
+                i.task.as_ref().is_some_and(InstanceTask::is_dying) && i.config() != watch.config
+            })
             .count();
         if stable.len() > watch.n_stable || n_stopping < watch.n_stopping {
             watch.progress_at = now;
@@ -154,7 +169,7 @@ impl Core {
         watch.wake_at = maturing.into_iter().min();
         let is_overdue_possible =
             watch.wake_at.is_none() && n_stopping == 0 && stable.len() < spec.instances as usize;
-        if !is_overdue_possible || self.link != Link::Up {
+        if !is_overdue_possible || self.link != MasterConnectionState::Connected {
             return;
         }
         if now < watch.progress_at + deadline {
@@ -182,7 +197,7 @@ impl Core {
     pub(in crate::core) fn on_new_instance_failed(
         &mut self,
         app: &AppId,
-        task: &Task,
+        task: &InstanceTask,
         update: &Update,
     ) {
         let Some(watch) = self.watches.get_mut(app) else {
@@ -199,7 +214,7 @@ impl Core {
             _ if watch.n_crashes < CRASHES_MAX => return,
             _ => format!(
                 "new instances failed {CRASHES_MAX} times; the last one {}",
-                why::how(update)
+                why::describe_termination(update)
             ),
         };
         watch
@@ -211,8 +226,8 @@ impl Core {
     fn roll_back(
         &mut self,
         now: Timestamp,
-        spec: &App,
-        previous: &App,
+        spec: &AppDefinition,
+        previous: &AppDefinition,
         reason: String,
     ) -> Result<(), String> {
         let Some((deployment, change)) = self.update_of(&spec.id) else {
@@ -223,7 +238,7 @@ impl Core {
             .as_ref()
             .filter(|from| !from.same_config(spec))
             .map_or(spec.instances, |from| from.instances);
-        let restored = App {
+        let restored = AppDefinition {
             instances,
             ..previous.clone()
         };
@@ -234,28 +249,28 @@ impl Core {
         let targets = waiting
             .cloned()
             .chain([restored])
-            .map(|app| (app.id.clone(), Target::be(app)));
+            .map(|app| (app.id.clone(), AppTarget::defined(app)));
         let (targets, deployment_id) = (targets.collect(), deployment.id.clone());
-        let begun = self.change(now, targets, true).map_err(|answer| {
+        let started = self.change(now, targets, true).map_err(|answer| {
             let body = answer.body.unwrap_or_default();
-            let said = body
+            let message = body
                 .pointer("/details/0/errors/0")
                 .unwrap_or_else(|| &body["message"]);
-            said.as_str().unwrap_or_default().to_owned()
+            message.as_str().unwrap_or_default().to_owned()
         })?;
         for effect in &mut self.out.then {
-            if let Effect::Tell(told) = effect
-                && told.kind == "deployment_failed"
-                && told.body["id"] == deployment_id.as_str()
+            if let ServicesEffect::Publish(event) = effect
+                && event.kind == "deployment_failed"
+                && event.body["id"] == deployment_id.as_str()
             {
-                told.body["reason"] = format!("{} is rolled back: {reason}", spec.id).into();
+                event.body["reason"] = format!("{} is rolled back: {reason}", spec.id).into();
             }
         }
         let rollback = Rollback {
             deployment_id,
             failed_version: spec.version,
             restored_version: previous.version,
-            timestamp: begun.version,
+            timestamp: started.version,
             reason,
         };
         self.save_rollback(&spec.id, Some(rollback));
@@ -285,6 +300,6 @@ impl Core {
 }
 
 /// When a ready instance counts as stable.
-fn stable_at(instance: &Instance) -> Option<Timestamp> {
+fn stable_at(instance: &AppInstance) -> Option<Timestamp> {
     Some(instance.task.as_ref()?.traffic.ready_since? + STABLE_FOR)
 }

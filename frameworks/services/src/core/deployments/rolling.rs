@@ -8,7 +8,7 @@ use crate::core::app::UpgradeStrategy;
 
 /// The instance counts of an app that is being restarted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Census {
+pub struct RestartCounts {
     /// Running and healthy, of the old configuration.
     pub old_ready: u32,
     /// Launched, neither ready nor being killed, of the old configuration.
@@ -23,7 +23,7 @@ pub struct Census {
 
 /// The next actions of a rolling restart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Moves {
+pub struct RestartActions {
     /// Old instances to kill that are not ready.
     pub kill_unready: u32,
     /// Old instances to kill that are ready.
@@ -37,7 +37,7 @@ pub struct Moves {
 /// Decides the next moves towards `target` instances of the new configuration.
 ///
 /// No kill of a ready instance takes the app below `minimumHealthCapacity`.
-pub fn moves(strategy: &UpgradeStrategy, target: u32, census: Census) -> Moves {
+pub fn moves(strategy: &UpgradeStrategy, target: u32, census: RestartCounts) -> RestartActions {
     let healthy_min = strategy.healthy_min(target);
     let mut capacity = strategy.capacity_max(target);
     let ready = census.old_ready + census.new_ready;
@@ -60,7 +60,7 @@ pub fn moves(strategy: &UpgradeStrategy, target: u32, census: Census) -> Moves {
         let room_wanted = missing.saturating_sub(launch).saturating_sub(census.dying);
         (census.old_unready.min(room_wanted), 0)
     };
-    Moves {
+    RestartActions {
         kill_unready,
         kill_ready,
         launch,
@@ -82,17 +82,17 @@ mod tests {
 
     /// Simulates a restart in which every action succeeds, in random order. Returns the minimum
     /// number of ready instances and the maximum number of launched ones.
-    fn play(
+    fn simulate(
         strategy: UpgradeStrategy,
         before: u32,
         unready: u32,
         target: u32,
         chances: &[u8],
     ) -> Option<(u32, u32)> {
-        let mut c = Census {
+        let mut c = RestartCounts {
             old_ready: before - unready,
             old_unready: unready,
-            ..Census::default()
+            ..RestartCounts::default()
         };
         let (mut fewest, mut most) = (c.old_ready, before);
         let mut chances = chances.iter().copied().cycle();
@@ -132,7 +132,7 @@ mod tests {
             let over = if edges & 2 == 2 { over.round() } else { over };
             let sick = sick.min(before);
             let strategy = strategy(min, over);
-            let played = play(strategy, before, sick, target, &chances);
+            let played = simulate(strategy, before, sick, target, &chances);
             prop_assert!(played.is_some(), "the restart never ends");
             let (fewest, most) = played.unwrap_or_default();
             // The oracle: the required share of the target, or the initial number of healthy
@@ -146,29 +146,29 @@ mod tests {
 
     #[test]
     fn the_default_strategy_launches_all_new_ones_first() {
-        let census = Census {
+        let census = RestartCounts {
             old_ready: 3,
-            ..Census::default()
+            ..RestartCounts::default()
         };
         let m = moves(&strategy(1.0, 1.0), 3, census);
         assert_eq!((m.launch, m.kill_ready), (3, 0));
     }
 
     #[test]
-    fn without_leave_in_either_direction_one_more_may_run() {
-        let census = Census {
+    fn one_extra_instance_may_run_if_the_strategy_has_no_slack() {
+        let census = RestartCounts {
             old_ready: 2,
-            ..Census::default()
+            ..RestartCounts::default()
         };
         let m = moves(&strategy(1.0, 0.0), 2, census);
         assert_eq!((m.launch, m.kill_ready), (1, 0));
     }
 
     #[test]
-    fn sick_instances_are_killed_first_and_make_room() {
-        let census = Census {
+    fn unhealthy_instances_are_killed_first_and_make_room() {
+        let census = RestartCounts {
             old_unready: 4,
-            ..Census::default()
+            ..RestartCounts::default()
         };
         let m = moves(&strategy(0.5, 0.0), 4, census);
         assert_eq!((m.launch, m.kill_unready), (0, 4));

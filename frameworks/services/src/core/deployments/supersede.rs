@@ -7,12 +7,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::core::Core;
-use crate::core::change::Target;
+use crate::core::ServicesCore;
+use crate::core::change::AppTarget;
 use crate::core::dependencies::Layers;
-use crate::core::deployment::Change;
-use crate::core::id::{AppId, Version};
-use crate::core::instance::Goal;
+use crate::core::deployment::DeploymentAppChange;
+use crate::core::id::{AppId, AppVersion};
+use crate::core::instance::InstanceGoal;
 
 /// How a request affects open deployments and outdated instances.
 #[derive(Debug, Default)]
@@ -20,19 +20,19 @@ pub(in crate::core) struct Inherited {
     /// The deployments that lock an app of the request.
     pub(in crate::core) conflicts: Vec<u64>,
     /// Apps that the new deployment brings to their current definition.
-    pub(in crate::core) joined: Vec<Change>,
+    pub(in crate::core) joined: Vec<DeploymentAppChange>,
     /// Unfinished changes that the request has no reason to wait for, with the version of their
     /// deployment. Each list continues as a deployment of its own.
-    pub(in crate::core) separate: Vec<(Version, Vec<Change>)>,
+    pub(in crate::core) separate: Vec<(AppVersion, Vec<DeploymentAppChange>)>,
 }
 
-impl Core {
+impl ServicesCore {
     /// The work that a request inherits. The request names the apps in `named`, and changes those
     /// in `real`.
     pub(in crate::core) fn inherited(
         &self,
         named: &BTreeSet<AppId>,
-        real: &[(AppId, Target)],
+        real: &[(AppId, AppTarget)],
         layers: &Layers,
         force: bool,
     ) -> Inherited {
@@ -46,7 +46,7 @@ impl Core {
         let own: BTreeSet<&AppId> = changed.union(&joined).copied().collect();
         let conflicts = self.deployments_on(own.iter().copied());
         let first_layer = own.iter().filter_map(|app| layers.get(*app)).min();
-        let follows = |change: &&Change| {
+        let follows = |change: &&DeploymentAppChange| {
             let layer = layers.get(&change.app).zip(first_layer);
             named.contains(&change.app) || layer.is_some_and(|(layer, first)| layer > first)
         };
@@ -59,18 +59,18 @@ impl Core {
                 let staying = left.extract_if(.., |change| change.to.is_some());
                 joined.extend(staying.map(|change| &change.app));
             }
-            let left = left.into_iter().map(|change| Change {
+            let left = left.into_iter().map(|change| DeploymentAppChange {
                 meanwhile: self.current(&change.app),
                 ..change.clone()
             });
-            let left: Vec<Change> = left.collect();
+            let left: Vec<DeploymentAppChange> = left.collect();
             if !left.is_empty() {
                 separate.push((deployment.version, left));
             }
         }
         let joined = joined.into_iter().filter_map(|app| {
             let spec = &self.apps.get(app)?.spec;
-            Some(Change {
+            Some(DeploymentAppChange {
                 app: app.clone(),
                 from: Some(Arc::clone(spec)),
                 to: Some(Arc::clone(spec)),
@@ -85,12 +85,12 @@ impl Core {
     }
 
     /// Whether an instance runs a definition that differs from its app's. Unlike
-    /// [`Core::has_stale`], an unfinished restart does not count.
+    /// [`ServicesCore::has_stale`], an unfinished restart does not count.
     fn has_outdated(&self, app: &AppId) -> bool {
         self.apps.get(app).is_some_and(|state| {
             let mut seen = BTreeSet::from([state.spec.version_info.last_config_change_at]);
-            self.fleet(app)
-                .filter(|i| i.goal == Goal::Run && i.task.is_some())
+            self.instances_of(app)
+                .filter(|i| i.goal == InstanceGoal::Run && i.task.is_some())
                 .any(|i| seen.insert(i.config()) && !i.app.same_config(&state.spec))
         })
     }

@@ -6,21 +6,26 @@
 
 use std::sync::Arc;
 
-use crate::core::app::App;
-use crate::core::id::{AppId, Version};
-use crate::core::{Core, Effect};
+use crate::core::app::AppDefinition;
+use crate::core::id::{AppId, AppVersion};
+use crate::core::{ServicesCore, ServicesEffect};
 
-impl Core {
+impl ServicesCore {
     /// Reuses a known digest for `app`, which replaces `present`: that of `present`, of its running
     /// instances, or its own if it is a restored version. With `forcePullImage`, only scaling
     /// reuses a digest.
-    pub(in crate::core) fn keep_digest(&self, app: &mut App, present: Option<&App>, restart: bool) {
+    pub(in crate::core) fn keep_digest(
+        &self,
+        app: &mut AppDefinition,
+        present: Option<&AppDefinition>,
+        restart: bool,
+    ) {
         let scales = !restart && present.is_some_and(|present| app.same_config(present));
         let docker = app.container.as_ref().and_then(|c| c.docker.as_ref());
         if docker.is_some_and(|docker| docker.force_pull_image) && !scales {
             app.image_digest = None;
         } else if docker.is_some() && app.image_digest.is_none() {
-            let running = self.fleet(&app.id).map(|instance| &*instance.app);
+            let running = self.instances_of(&app.id).map(|instance| &*instance.app);
             let mut known = present.into_iter().chain(running);
             let same =
                 known.find(|other| other.image_digest.is_some() && other.image() == app.image());
@@ -29,37 +34,43 @@ impl Core {
     }
 
     /// Requests the digests for the tags of changed apps.
-    pub(in crate::core) fn ask_about_tags(&mut self) {
+    pub(in crate::core) fn resolve_tags(&mut self) {
         for id in std::mem::take(&mut self.untagged) {
             let Some(state) = self.apps.get_mut(&id) else {
                 continue;
             };
-            state.asks_tag = None;
-            let Some(image) = unknown_tag(&state.spec).filter(|_| self.settings.asks_tags) else {
+            state.resolving_tag = None;
+            let Some(image) = unknown_tag(&state.spec).filter(|_| self.settings.resolves_tags)
+            else {
                 continue;
             };
-            let effect = Effect::AskTag {
+            let effect = ServicesEffect::ResolveTag {
                 image: image.to_owned(),
                 version: state.spec.version,
                 app: id,
             };
-            state.asks_tag = Some(state.spec.version);
+            state.resolving_tag = Some(state.spec.version);
             self.out.then.push(effect);
         }
     }
 
     /// Applies the result of resolving a tag, which may have failed.
-    pub(in crate::core) fn on_tag(&mut self, id: &AppId, version: Version, digest: Option<String>) {
+    pub(in crate::core) fn on_tag(
+        &mut self,
+        id: &AppId,
+        version: AppVersion,
+        digest: Option<String>,
+    ) {
         let state = self.apps.get_mut(id);
-        let Some(state) = state.filter(|state| state.asks_tag == Some(version)) else {
+        let Some(state) = state.filter(|state| state.resolving_tag == Some(version)) else {
             return;
         };
-        state.asks_tag = None;
+        state.resolving_tag = None;
         self.scheduler.wake();
         if digest.is_none() {
             return;
         }
-        let mut app = App::clone(&state.spec);
+        let mut app = AppDefinition::clone(&state.spec);
         app.image_digest = digest;
         let app = Arc::new(app);
         state.spec = Arc::clone(&app);
@@ -71,7 +82,7 @@ impl Core {
 
 /// The image whose tag must be resolved. An image that needs the app's own credentials is left to
 /// the agents, which have them.
-fn unknown_tag(app: &App) -> Option<&str> {
+fn unknown_tag(app: &AppDefinition) -> Option<&str> {
     let docker = app.container.as_ref()?.docker.as_ref()?;
     let is_known = app.image_digest.is_some() || docker.image.contains('@');
     (!is_known && docker.pull_config.is_none()).then_some(&docker.image)

@@ -11,16 +11,16 @@ use allotment_framework_sdk::scheduling::SchedulingCall;
 use allotment_types::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::core::Core;
-use crate::core::app::App;
+use crate::core::ServicesCore;
+use crate::core::app::AppDefinition;
 use crate::core::health::listening::PortWait;
 use crate::core::id::{AppId, InstanceId};
-use crate::core::instance::Task;
+use crate::core::instance::InstanceTask;
 
 /// A task's state for load balancers.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Traffic {
+pub struct TaskTrafficState {
     /// The master relies on this framework for its readiness.
     pub(in crate::core) is_reported: bool,
     /// The task is listed as starting until it is ready for the first time.
@@ -40,7 +40,7 @@ pub struct Traffic {
     pub(in crate::core) ready_since: Option<Timestamp>,
 }
 
-impl Traffic {
+impl TaskTrafficState {
     pub(in crate::core) fn is_default(&self) -> bool {
         *self
             == Self {
@@ -60,7 +60,7 @@ impl Traffic {
     }
 }
 
-impl Task {
+impl InstanceTask {
     /// Its state in the REST API.
     pub(in crate::core) fn shown_state(&self) -> TaskState {
         match self.state {
@@ -76,18 +76,18 @@ impl Task {
     }
 }
 
-impl App {
+impl AppDefinition {
     /// Whether the master cannot tell from a task's own updates that the instance is ready.
     fn needs_readiness_calls(&self) -> bool {
         self.containers().len() > 1
             || !self.readiness_checks.is_empty()
-            || (0..self.health_checks.len()).any(|check| !self.is_agents_check(check))
+            || (0..self.health_checks.len()).any(|check| !self.is_agent_check(check))
     }
 }
 
-impl Core {
+impl ServicesCore {
     /// The shutdown delay. It is zero without ports, where no external load balancer can have the app.
-    pub(in crate::core) fn shutdown_delay(&self, app: &App) -> Duration {
+    pub(in crate::core) fn shutdown_delay(&self, app: &AppDefinition) -> Duration {
         if app.n_ports() == 0 && app.published().next().is_none() {
             return app.shutdown_delay(Duration::ZERO);
         }
@@ -95,18 +95,22 @@ impl Core {
     }
 
     /// The state of a task that is launched with these host ports.
-    pub(in crate::core) fn new_traffic(&self, app: &App, ports: &[u16]) -> Traffic {
+    pub(in crate::core) fn new_traffic(
+        &self,
+        app: &AppDefinition,
+        ports: &[u16],
+    ) -> TaskTrafficState {
         let has_peers = self.apps.get(&app.id).is_some_and(|state| state.has_ready)
             && !self.shutdown_delay(app).is_zero();
         let port_wait = PortWait::of(app, ports, has_peers);
         let is_reported = port_wait.is_some() || app.needs_readiness_calls();
-        Traffic {
+        TaskTrafficState {
             is_reported,
             is_hidden: has_peers && app.pod.is_none() && (port_wait.is_some() || app.has_checks()),
             port_wait,
             // The task's label already marks it as not ready.
             told: is_reported.then_some(false),
-            ..Traffic::default()
+            ..TaskTrafficState::default()
         }
     }
 
@@ -114,10 +118,10 @@ impl Core {
     pub(in crate::core) fn report_readiness(&mut self, now: Timestamp, app: &AppId) {
         let (mut changes, mut revealed, mut has_ready) = (Vec::new(), Vec::new(), false);
         for instance in self
-            .fleets
+            .instances
             .get_mut(app)
             .into_iter()
-            .flat_map(|fleet| fleet.values_mut())
+            .flat_map(|instances| instances.values_mut())
         {
             let is_ready = instance.is_ready();
             let Some(task) = &mut instance.task else {
@@ -143,14 +147,17 @@ impl Core {
         }
         for id in revealed {
             self.save_instance(app, &id);
-            self.tell_shown_state(app, &id, "");
+            self.publish_shown_state(app, &id, "");
         }
     }
 
     /// Withdraws an instance and kills it after the shutdown delay, or at once if it gets no traffic.
     /// The caller saves the instance.
     pub(in crate::core) fn retire(&mut self, now: Timestamp, app: &AppId, id: &InstanceId) {
-        let instance = self.fleets.get(app).and_then(|fleet| fleet.get(id));
+        let instance = self
+            .instances
+            .get(app)
+            .and_then(|instances| instances.get(id));
         let Some((instance, task)) = instance.and_then(|i| Some((i, i.task.as_ref()?))) else {
             return;
         };
@@ -173,7 +180,7 @@ impl Core {
             "withdrawn from load balancers; it is killed in {} s",
             delay.as_secs_f64()
         );
-        self.tell_shown_state(app, id, &message);
+        self.publish_shown_state(app, id, &message);
     }
 
     /// Continues a kill after a subscription. The shutdown delay starts again, because the
@@ -186,7 +193,7 @@ impl Core {
         match instance.task.as_mut().filter(|task| task.is_lingering()) {
             Some(task) => {
                 task.kill_again_at = Some(now + instance.app.shutdown_delay(default));
-                self.tell_shown_state(app, id, "withdrawn from load balancers");
+                self.publish_shown_state(app, id, "withdrawn from load balancers");
             }
             None => self.kill_task(now, app, id),
         }

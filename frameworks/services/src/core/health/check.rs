@@ -5,15 +5,15 @@ use allotment_proto::mesos::{self, check_info};
 use allotment_types::shell;
 use serde::{Deserialize, Serialize};
 
-use crate::core::ports::Port;
+use crate::core::ports::InstancePort;
 
 /// A check's action and timing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Check {
+pub struct MarathonCheck {
     /// The action to perform.
     #[serde(flatten)]
-    pub question: Question,
+    pub question: MarathonCheckAction,
     /// The time from the start to the first check.
     pub delay_seconds: u32,
     /// The interval between two checks.
@@ -31,11 +31,11 @@ pub struct Check {
 /// The three kinds of check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Question {
+pub enum MarathonCheckAction {
     /// The status of a GET.
-    Http(Socket),
+    Http(MarathonCheckTarget),
     /// Whether a connection is accepted.
-    Tcp(Socket),
+    Tcp(MarathonCheckTarget),
     /// The exit code of a command.
     Exec(Exec),
 }
@@ -43,7 +43,7 @@ pub enum Question {
 /// The target of a check, given by one of `endpoint`, `port` and `port_index`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Socket {
+pub struct MarathonCheckTarget {
     /// A port by its name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub endpoint: Option<String>,
@@ -66,7 +66,7 @@ pub struct Socket {
 #[serde(rename_all = "camelCase")]
 pub struct Exec {
     /// The command.
-    pub command: Program,
+    pub command: MarathonCommand,
     /// Whether `argv` names a program, instead of arguments for the image's entrypoint.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub override_entrypoint: Option<bool>,
@@ -75,7 +75,7 @@ pub struct Exec {
 /// A command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Program {
+pub enum MarathonCommand {
     /// A line for `/bin/sh -c`.
     Shell(String),
     /// A list of arguments, run without a shell.
@@ -85,7 +85,7 @@ pub enum Program {
 /// The latest result of a check, as `checkResult` prints it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase", rename_all_fields = "camelCase")]
-pub enum Found {
+pub enum MarathonCheckResult {
     /// An HTTP response was received.
     Http {
         /// Its status.
@@ -103,7 +103,7 @@ pub enum Found {
     },
 }
 
-impl Found {
+impl MarathonCheckResult {
     /// `None` before the first check, and after one without a result.
     pub fn of(status: &mesos::CheckStatusInfo) -> Option<Self> {
         Some(match (status.http, status.tcp, status.command) {
@@ -120,7 +120,7 @@ impl Found {
     }
 }
 
-impl Program {
+impl MarathonCommand {
     /// The command as a shell line.
     pub fn line(&self) -> String {
         match self {
@@ -149,8 +149,8 @@ pub(in crate::core) fn quoted(words: &[String]) -> String {
     words.collect::<Vec<_>>().join(" ")
 }
 
-impl Socket {
-    fn number(&self, ports: &[Port<'_>]) -> Option<u32> {
+impl MarathonCheckTarget {
+    fn number(&self, ports: &[InstancePort<'_>]) -> Option<u32> {
         let port = match &self.endpoint {
             Some(name) => ports.iter().find(|port| port.name == Some(name)),
             None => ports.get(self.port_index.unwrap_or(0)),
@@ -159,9 +159,9 @@ impl Socket {
     }
 }
 
-impl Check {
+impl MarathonCheck {
     /// The check in the agent's format, for an instance with these ports.
-    pub(in crate::core) fn to_wire(&self, ports: &[Port<'_>]) -> Option<mesos::CheckInfo> {
+    pub(in crate::core) fn to_wire(&self, ports: &[InstancePort<'_>]) -> Option<mesos::CheckInfo> {
         let mut wire = mesos::CheckInfo {
             delay_seconds: Some(self.delay_seconds.into()),
             interval_seconds: Some(self.interval_seconds.into()),
@@ -169,20 +169,20 @@ impl Check {
             ..Default::default()
         };
         match &self.question {
-            Question::Http(at) => {
+            MarathonCheckAction::Http(at) => {
                 wire.set_type(check_info::Type::Http);
                 wire.http = Some(check_info::Http {
                     port: at.number(ports)?,
                     path: at.path.clone(),
                 });
             }
-            Question::Tcp(at) => {
+            MarathonCheckAction::Tcp(at) => {
                 wire.set_type(check_info::Type::Tcp);
                 wire.tcp = Some(check_info::Tcp {
                     port: at.number(ports)?,
                 });
             }
-            Question::Exec(exec) => {
+            MarathonCheckAction::Exec(exec) => {
                 wire.set_type(check_info::Type::Command);
                 wire.command = Some(check_info::Command {
                     command: exec.command.to_wire(),

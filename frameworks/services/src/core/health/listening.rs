@@ -5,10 +5,10 @@ use std::time::Duration;
 use allotment_types::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::Outcome;
-use crate::core::app::App;
-use crate::core::instance::Task;
-use crate::core::{Probe, ports};
+use super::HealthProbeOutcome;
+use crate::core::app::AppDefinition;
+use crate::core::instance::InstanceTask;
+use crate::core::{InstanceProbe, ports};
 
 /// The longest wait, unless the app explicitly asks to wait, because many apps declare ports on
 /// which they never listen.
@@ -33,7 +33,7 @@ pub struct PortWait {
 impl PortWait {
     /// The wait of a new instance with these host ports, if it has one. `has_peers`: external load
     /// balancers already have other instances to use.
-    pub(in crate::core) fn of(app: &App, given: &[u16], has_peers: bool) -> Option<Self> {
+    pub(in crate::core) fn of(app: &AppDefinition, given: &[u16], has_peers: bool) -> Option<Self> {
         let is_wanted = || {
             app.waits_for_port()
                 .unwrap_or_else(|| has_peers || app.published().next().is_some())
@@ -44,12 +44,16 @@ impl PortWait {
 }
 
 /// The probe of a running task, if it is due. The ports are probed in rotation.
-pub(super) fn due(app: &App, task: &mut Task, now: Timestamp) -> Option<Probe> {
+pub(super) fn due(
+    app: &AppDefinition,
+    task: &mut InstanceTask,
+    now: Timestamp,
+) -> Option<InstanceProbe> {
     let wait = task.traffic.port_wait.as_mut()?;
     wait.due.take_if(|at| *at <= now)?;
     let ports = ports::awaited(app, &task.ports);
     let turn = (wait.attempts as usize).checked_rem(ports.len())?;
-    Some(Probe {
+    Some(InstanceProbe {
         task: task.id.clone(),
         check: 0,
         address: task.address.clone(),
@@ -62,10 +66,15 @@ pub(super) fn due(app: &App, task: &mut Task, now: Timestamp) -> Option<Probe> {
 }
 
 /// Applies the outcome of a probe, and returns whether the wait has ended.
-pub(super) fn on_outcome(app: &App, task: &mut Task, now: Timestamp, outcome: &Outcome) -> bool {
+pub(super) fn on_outcome(
+    app: &AppDefinition,
+    task: &mut InstanceTask,
+    now: Timestamp,
+    outcome: &HealthProbeOutcome,
+) -> bool {
     let started = task.started_at.unwrap_or(task.staged_at);
     let has_time = app.waits_for_port() == Some(true) || now < started + WAIT_MAX;
-    let (Some(wait), Outcome::Failed(cause), true) =
+    let (Some(wait), HealthProbeOutcome::Failed(cause), true) =
         (&mut task.traffic.port_wait, outcome, has_time)
     else {
         return task.traffic.port_wait.take().is_some();
@@ -76,7 +85,7 @@ pub(super) fn on_outcome(app: &App, task: &mut Task, now: Timestamp, outcome: &O
     false
 }
 
-impl App {
+impl AppDefinition {
     /// Whether it has a health check or a readiness check.
     pub(in crate::core) fn has_checks(&self) -> bool {
         !self.health_checks.is_empty() || !self.readiness_checks.is_empty()

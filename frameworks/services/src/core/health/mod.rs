@@ -20,7 +20,7 @@ use super::app::{HealthCheck, ReadinessCheck};
 
 /// The result of one probe.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Outcome {
+pub enum HealthProbeOutcome {
     /// An HTTP response with this status.
     Status(u16),
     /// The TCP connection was made.
@@ -58,7 +58,7 @@ pub struct CheckState {
 
 /// The effect of a probe's outcome.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verdict {
+pub enum HealthVerdict {
     /// No change to report.
     Same,
     /// The check became alive or ceased to be.
@@ -67,13 +67,13 @@ pub enum Verdict {
     Kill,
 }
 
-const QUICK_FIRST: Duration = Duration::from_millis(100);
+const EARLY_PROBE_DELAY: Duration = Duration::from_millis(100);
 
 impl CheckState {
     /// Starts probing immediately, because the task is running.
     pub fn begin(&mut self, now: Timestamp) {
         self.due = Some(now);
-        self.quick = QUICK_FIRST;
+        self.quick = EARLY_PROBE_DELAY;
     }
 
     /// Whether any verdict was reached.
@@ -82,8 +82,13 @@ impl CheckState {
     }
 
     /// Applies the result of a check that the agent runs. The agent also counts failures and kills.
-    /// `is_news` is false if this result was reported before.
-    pub fn on_found(&mut self, now: Timestamp, found: Result<(), &str>, is_news: bool) -> Verdict {
+    /// `is_new` is false if this result was reported before.
+    pub fn on_agent_result(
+        &mut self,
+        now: Timestamp,
+        found: Result<(), &str>,
+        is_new: bool,
+    ) -> HealthVerdict {
         let was = (self.is_known(), self.alive);
         match found {
             Ok(()) => {
@@ -94,7 +99,7 @@ impl CheckState {
             }
             Err(cause) => {
                 self.alive = false;
-                if is_news || self.consecutive_failures == 0 {
+                if is_new || self.consecutive_failures == 0 {
                     self.consecutive_failures = self.consecutive_failures.saturating_add(1);
                 }
                 self.last_failure = Some(now.as_millis());
@@ -102,32 +107,39 @@ impl CheckState {
             }
         }
         if was == (true, self.alive) {
-            Verdict::Same
+            HealthVerdict::Same
         } else {
-            Verdict::Changed
+            HealthVerdict::Changed
         }
     }
 
     /// Applies the outcome of a readiness probe, and returns whether the instance is now ready.
-    pub fn on_asked(&mut self, check: &ReadinessCheck, now: Timestamp, outcome: &Outcome) -> bool {
+    pub fn on_readiness_outcome(
+        &mut self,
+        check: &ReadinessCheck,
+        now: Timestamp,
+        outcome: &HealthProbeOutcome,
+    ) -> bool {
         self.last_status = match outcome {
-            Outcome::Status(status) => Some(*status),
-            Outcome::Connected | Outcome::Failed(_) => None,
+            HealthProbeOutcome::Status(status) => Some(*status),
+            HealthProbeOutcome::Connected | HealthProbeOutcome::Failed(_) => None,
         };
         let cause = match outcome {
-            Outcome::Status(status) if check.http_status_codes_for_ready.contains(status) => {
+            HealthProbeOutcome::Status(status)
+                if check.http_status_codes_for_ready.contains(status) =>
+            {
                 self.alive = true;
                 self.due = None;
                 self.first_success.get_or_insert(now.as_millis());
                 return true;
             }
-            Outcome::Status(status) => format!("the response has status {status}"),
-            Outcome::Connected => "the response is not HTTP".to_owned(),
-            Outcome::Failed(cause) => cause.clone(),
+            HealthProbeOutcome::Status(status) => format!("the response has status {status}"),
+            HealthProbeOutcome::Connected => "the response is not HTTP".to_owned(),
+            HealthProbeOutcome::Failed(cause) => cause.clone(),
         };
         self.last_failure = Some(now.as_millis());
         self.last_failure_cause = Some(cause);
-        self.quick = self.quick.max(QUICK_FIRST);
+        self.quick = self.quick.max(EARLY_PROBE_DELAY);
         let interval = Duration::from_secs(check.interval_seconds);
         self.due = Some(now + self.quick.min(interval));
         self.quick = self.quick.saturating_mul(2);
@@ -140,16 +152,18 @@ impl CheckState {
         check: &HealthCheck,
         started: Timestamp,
         now: Timestamp,
-        outcome: &Outcome,
-    ) -> Verdict {
+        outcome: &HealthProbeOutcome,
+    ) -> HealthVerdict {
         let interval = Duration::from_secs(check.interval_seconds);
         self.due = Some(now + interval);
         let cause = match outcome {
-            Outcome::Connected => None,
-            Outcome::Status(100..=199) if check.ignore_http1xx => return Verdict::Same,
-            Outcome::Status(200..=399) => None,
-            Outcome::Status(status) => Some(format!("the response has status {status}")),
-            Outcome::Failed(cause) => Some(cause.clone()),
+            HealthProbeOutcome::Connected => None,
+            HealthProbeOutcome::Status(100..=199) if check.ignore_http1xx => {
+                return HealthVerdict::Same;
+            }
+            HealthProbeOutcome::Status(200..=399) => None,
+            HealthProbeOutcome::Status(status) => Some(format!("the response has status {status}")),
+            HealthProbeOutcome::Failed(cause) => Some(cause.clone()),
         };
         let Some(cause) = cause else {
             let was = self.alive;
@@ -157,27 +171,31 @@ impl CheckState {
             self.consecutive_failures = 0;
             self.first_success.get_or_insert(now.as_millis());
             self.last_success = Some(now.as_millis());
-            return if was { Verdict::Same } else { Verdict::Changed };
+            return if was {
+                HealthVerdict::Same
+            } else {
+                HealthVerdict::Changed
+            };
         };
         self.last_failure = Some(now.as_millis());
         self.last_failure_cause = Some(cause);
         let grace = Duration::from_secs(check.grace_period_seconds);
         if self.first_success.is_none() && now < started + grace {
-            self.quick = self.quick.max(QUICK_FIRST);
+            self.quick = self.quick.max(EARLY_PROBE_DELAY);
             self.due = Some(now + self.quick.min(interval));
             self.quick = self.quick.saturating_mul(2);
-            return Verdict::Same;
+            return HealthVerdict::Same;
         }
         let was = self.alive;
         self.alive = false;
         self.consecutive_failures = self.consecutive_failures.saturating_add(1);
-        let most = check.max_consecutive_failures;
-        if most > 0 && self.consecutive_failures >= most {
-            Verdict::Kill
+        let failures_max = check.max_consecutive_failures;
+        if failures_max > 0 && self.consecutive_failures >= failures_max {
+            HealthVerdict::Kill
         } else if was || self.consecutive_failures == 1 {
-            Verdict::Changed
+            HealthVerdict::Changed
         } else {
-            Verdict::Same
+            HealthVerdict::Same
         }
     }
 }
@@ -209,14 +227,29 @@ mod tests {
     }
 
     #[test]
-    fn what_the_agent_finds_is_counted_once_for_each_time_it_finds_it() {
+    fn each_agent_result_is_counted_once() {
         let mut state = CheckState::default();
-        assert_eq!(state.on_found(at(1), Err("sick"), true), Verdict::Changed);
-        assert_eq!(state.on_found(at(2), Err("sick"), true), Verdict::Same);
-        assert_eq!(state.on_found(at(3), Err("sick"), false), Verdict::Same);
+        assert_eq!(
+            state.on_agent_result(at(1), Err("sick"), true),
+            HealthVerdict::Changed
+        );
+        assert_eq!(
+            state.on_agent_result(at(2), Err("sick"), true),
+            HealthVerdict::Same
+        );
+        assert_eq!(
+            state.on_agent_result(at(3), Err("sick"), false),
+            HealthVerdict::Same
+        );
         assert_eq!((state.alive, state.consecutive_failures), (false, 2));
-        assert_eq!(state.on_found(at(4), Ok(()), true), Verdict::Changed);
-        assert_eq!(state.on_found(at(5), Ok(()), false), Verdict::Same);
+        assert_eq!(
+            state.on_agent_result(at(4), Ok(()), true),
+            HealthVerdict::Changed
+        );
+        assert_eq!(
+            state.on_agent_result(at(5), Ok(()), false),
+            HealthVerdict::Same
+        );
         assert_eq!((state.alive, state.consecutive_failures), (true, 0));
         assert_eq!(state.last_failure_cause.as_deref(), Some("sick"));
     }
@@ -225,44 +258,44 @@ mod tests {
     fn failures_in_grace_before_any_success_do_not_count() {
         let mut state = CheckState::default();
         state.begin(at(0));
-        let bad = Outcome::Failed("refused".to_owned());
+        let bad = HealthProbeOutcome::Failed("refused".to_owned());
         for second in 0..10 {
             assert_eq!(
                 state.on_outcome(&check(), at(0), at(second), &bad),
-                Verdict::Same
+                HealthVerdict::Same
             );
         }
         assert_eq!(state.consecutive_failures, 0);
         assert_eq!(
             state.on_outcome(&check(), at(0), at(10), &bad),
-            Verdict::Changed
+            HealthVerdict::Changed
         );
         assert_eq!(
             state.on_outcome(&check(), at(0), at(15), &bad),
-            Verdict::Same
+            HealthVerdict::Same
         );
         assert_eq!(
             state.on_outcome(&check(), at(0), at(20), &bad),
-            Verdict::Kill
+            HealthVerdict::Kill
         );
     }
 
     #[test]
-    fn after_a_success_grace_protects_no_more() {
+    fn the_first_success_ends_the_grace_period() {
         let mut state = CheckState::default();
         state.begin(at(0));
         assert_eq!(
-            state.on_outcome(&check(), at(0), at(1), &Outcome::Status(200)),
-            Verdict::Changed
+            state.on_outcome(&check(), at(0), at(1), &HealthProbeOutcome::Status(200)),
+            HealthVerdict::Changed
         );
         assert_eq!(
-            state.on_outcome(&check(), at(0), at(2), &Outcome::Status(500)),
-            Verdict::Changed
+            state.on_outcome(&check(), at(0), at(2), &HealthProbeOutcome::Status(500)),
+            HealthVerdict::Changed
         );
         assert!(!state.alive);
         assert_eq!(
-            state.on_outcome(&check(), at(0), at(3), &Outcome::Status(399)),
-            Verdict::Changed
+            state.on_outcome(&check(), at(0), at(3), &HealthProbeOutcome::Status(399)),
+            HealthVerdict::Changed
         );
         assert_eq!(state.consecutive_failures, 0);
     }
@@ -276,10 +309,10 @@ mod tests {
         };
         let mut state = CheckState::default();
         for second in 0..100 {
-            let bad = Outcome::Failed("refused".to_owned());
+            let bad = HealthProbeOutcome::Failed("refused".to_owned());
             assert_ne!(
                 state.on_outcome(&never, at(0), at(second), &bad),
-                Verdict::Kill
+                HealthVerdict::Kill
             );
         }
     }
@@ -288,7 +321,7 @@ mod tests {
     fn early_probes_come_soon_and_then_at_the_interval() {
         let mut state = CheckState::default();
         state.begin(at(0));
-        let bad = Outcome::Failed("refused".to_owned());
+        let bad = HealthProbeOutcome::Failed("refused".to_owned());
         let mut now = at(0);
         let mut pauses = Vec::new();
         for _ in 0..8 {

@@ -10,22 +10,26 @@ use allotment_framework_sdk::api::{TaskState, Update};
 use allotment_types::{TaskId, Timestamp};
 use serde_json::json;
 
-use crate::core::app::{App, CheckProtocol};
-use crate::core::check::Found;
-use crate::core::health::{Outcome, Verdict, listening};
+use crate::core::app::{AppDefinition, CheckProtocol};
+use crate::core::check::MarathonCheckResult;
+use crate::core::health::{HealthProbeOutcome, HealthVerdict, listening};
 use crate::core::id::{AppId, InstanceId};
-use crate::core::instance::Task;
-use crate::core::ports::{self, Asked};
-use crate::core::{Core, Probe};
+use crate::core::instance::InstanceTask;
+use crate::core::ports::{self, InstanceProbeTarget};
+use crate::core::{InstanceProbe, ServicesCore};
 
 fn is_due(at: Option<Timestamp>, now: Timestamp) -> bool {
     at.is_some_and(|at| at <= now)
 }
 
 /// The probes of a running task that are due.
-pub(in crate::core) fn due(spec: &App, task: &mut Task, now: Timestamp) -> Vec<Probe> {
+pub(in crate::core) fn due(
+    spec: &AppDefinition,
+    task: &mut InstanceTask,
+    now: Timestamp,
+) -> Vec<InstanceProbe> {
     let mut probes = Vec::from_iter(listening::due(spec, task, now));
-    let mut asked = Vec::new();
+    let mut targets = Vec::new();
     for (i, state) in task.health.iter_mut().enumerate() {
         let check = spec.health_checks.get(i).filter(|_| is_due(state.due, now));
         let Some(check) = check else {
@@ -34,9 +38,9 @@ pub(in crate::core) fn due(spec: &App, task: &mut Task, now: Timestamp) -> Vec<P
         state.due = None;
         // After a takeover, the checks that the agent runs also become due here, and must be
         // skipped.
-        let at = ports::asked(spec, check, &task.ports);
-        let at = at.filter(|_| !spec.is_agents_check(i));
-        asked.push((
+        let at = ports::probe_target(spec, check, &task.ports);
+        let at = at.filter(|_| !spec.is_agent_check(i));
+        targets.push((
             i,
             at,
             check.path.clone(),
@@ -55,7 +59,7 @@ pub(in crate::core) fn due(spec: &App, task: &mut Task, now: Timestamp) -> Vec<P
         state.due = None;
         let at = ports::named(spec, &check.port_name, &task.ports);
         let number = spec.health_checks.len() + i;
-        asked.push((
+        targets.push((
             number,
             at,
             Some(check.path.clone()),
@@ -63,16 +67,16 @@ pub(in crate::core) fn due(spec: &App, task: &mut Task, now: Timestamp) -> Vec<P
             check.protocol == "HTTPS",
         ));
     }
-    for (check, at, path, timeout, tls) in asked {
+    for (check, at, path, timeout, tls) in targets {
         let (address, port) = match at {
             None => continue,
-            Some(Asked::Agent(port)) => (task.address.clone(), port),
-            Some(Asked::Instance(port)) => {
+            Some(InstanceProbeTarget::Agent(port)) => (task.address.clone(), port),
+            Some(InstanceProbeTarget::Instance(port)) => {
                 let own = task.own_addresses.first().map(IpAddr::to_string);
                 (own.unwrap_or_else(|| task.address.clone()), port)
             }
         };
-        probes.push(Probe {
+        probes.push(InstanceProbe {
             task: task.id.clone(),
             check,
             address,
@@ -86,9 +90,9 @@ pub(in crate::core) fn due(spec: &App, task: &mut Task, now: Timestamp) -> Vec<P
     probes
 }
 
-impl Core {
+impl ServicesCore {
     /// Applies the latest result of a health check that the agent runs.
-    pub(in crate::core) fn on_health_found(
+    pub(in crate::core) fn on_agent_health_result(
         &mut self,
         now: Timestamp,
         app: &AppId,
@@ -105,24 +109,28 @@ impl Core {
         };
         let cause = update.message.as_deref().unwrap_or("reported by the agent");
         let found = if healthy { Ok(()) } else { Err(cause) };
-        if check.on_found(now, found, update.uuid.is_some()) != Verdict::Same {
+        if check.on_agent_result(now, found, update.uuid.is_some()) != HealthVerdict::Same {
             self.save_instance(app, id);
             self.dirty.insert(app.clone());
-            self.tell_health(app, id, healthy);
+            self.publish_health(app, id, healthy);
         }
     }
 
     /// Applies the result of a task's check, as the agent reported it.
-    pub(in crate::core) fn on_checked(&mut self, task_id: &TaskId, found: Option<Found>) {
+    pub(in crate::core) fn on_checked(
+        &mut self,
+        task_id: &TaskId,
+        found: Option<MarathonCheckResult>,
+    ) {
         let Some((app, id, _)) = InstanceId::of_task(task_id.as_str()) else {
             return;
         };
         let task = self.instance_mut(&app, &id).and_then(|i| i.task.as_mut());
-        let Some(task) = task.filter(|task| task.is_called(task_id)) else {
+        let Some(task) = task.filter(|task| task.has_id(task_id)) else {
             return;
         };
-        let part = task.parts.iter_mut().find(|part| part.id == *task_id);
-        let known = part.map_or(&mut task.found, |part| &mut part.found);
+        let part = task.containers.iter_mut().find(|part| part.id == *task_id);
+        let known = part.map_or(&mut task.check_result, |part| &mut part.found);
         if std::mem::replace(known, found) != found {
             self.save_instance(&app, &id);
         }
@@ -133,7 +141,7 @@ impl Core {
         now: Timestamp,
         task_id: &TaskId,
         check: usize,
-        outcome: &Outcome,
+        outcome: &HealthProbeOutcome,
     ) {
         let Some((app, id, _)) = InstanceId::of_task(task_id.as_str()) else {
             return;
@@ -157,7 +165,7 @@ impl Core {
         }
         if let Some(i) = check.checked_sub(spec.health_checks.len()) {
             let known = task.readiness.get_mut(i).zip(spec.readiness_checks.get(i));
-            if known.is_some_and(|(state, check)| state.on_asked(check, now, outcome)) {
+            if known.is_some_and(|(state, check)| state.on_readiness_outcome(check, now, outcome)) {
                 self.save_instance(&app, &id);
                 self.dirty.insert(app);
             }
@@ -172,23 +180,23 @@ impl Core {
         let failed_before = state.last_failure;
         let verdict = state.on_outcome(definition, started, now, outcome);
         let (alive, failed) = (state.alive, state.last_failure != failed_before);
-        let kill = verdict == Verdict::Kill && !task.is_dying();
+        let kill = verdict == HealthVerdict::Kill && !task.is_dying();
         if failed {
             let body = json!({
                 "appId": app, "taskId": task_id.as_str(), "instanceId": id.as_str(),
                 "healthCheck": definition,
             });
-            self.tell("failed_health_check_event", vec![app.clone()], body);
+            self.publish_event("failed_health_check_event", vec![app.clone()], body);
         }
-        if verdict != Verdict::Same {
+        if verdict != HealthVerdict::Same {
             self.save_instance(&app, &id);
             self.dirty.insert(app.clone());
         }
-        if verdict == Verdict::Changed {
-            self.tell_health(&app, &id, alive);
+        if verdict == HealthVerdict::Changed {
+            self.publish_health(&app, &id, alive);
         }
         if kill {
-            self.tell_unhealthy_kill(&app, &id);
+            self.publish_unhealthy_kill(&app, &id);
             self.kill_task(now, &app, &id);
         }
     }

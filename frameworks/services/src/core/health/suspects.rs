@@ -2,20 +2,20 @@
 
 use std::collections::BTreeSet;
 
-use crate::core::Core;
+use crate::core::ServicesCore;
 use crate::core::id::AppId;
-use crate::core::instance::{Instance, Task};
+use crate::core::instance::{AppInstance, InstanceTask};
 
 /// How many hosts a message names.
 const HOSTS_MAX: usize = 3;
 
-impl Core {
-    pub(in crate::core) fn is_suspect(&self, task: &Task) -> bool {
+impl ServicesCore {
+    pub(in crate::core) fn is_suspect(&self, task: &InstanceTask) -> bool {
         task.unreachable_since.is_none() && self.suspects.contains(&task.agent)
     }
 
     /// Whether an instance is ready, as far as anyone can confirm.
-    pub(in crate::core) fn is_known_ready(&self, instance: &Instance) -> bool {
+    pub(in crate::core) fn is_known_ready(&self, instance: &AppInstance) -> bool {
         instance.is_ready()
             && !instance
                 .task
@@ -23,9 +23,9 @@ impl Core {
                 .is_some_and(|task| self.is_suspect(task))
     }
 
-    pub(in crate::core) fn suspect_tasks(&self, app: &AppId) -> Vec<&Task> {
+    pub(in crate::core) fn suspect_tasks(&self, app: &AppId) -> Vec<&InstanceTask> {
         let tasks = self
-            .fleet(app)
+            .instances_of(app)
             .filter_map(|instance| instance.task.as_ref());
         tasks.filter(|task| self.is_suspect(task)).collect()
     }

@@ -13,12 +13,13 @@ use allotment_proto::mesos::{self, image, linux_info, network_info, secret, volu
 use allotment_proto::mesos::{Image, NetworkInfo, Parameter, Secret, TtyInfo, Volume as Wire};
 use prost::Message as _;
 
-use crate::core::app::App;
+use crate::core::app::AppDefinition;
 use crate::core::container::{
-    Container, Docker, Engine, LinuxInfo, Mode, Network, NetworkMode, Volume,
+    AppContainer, AppContainerType, AppDockerInfo, AppNetwork, AppVolume, AppVolumeMode, LinuxInfo,
+    NetworkMode,
 };
 use crate::core::names::ALIAS_PARAMETERS;
-use crate::core::ports::{Port, labels_of};
+use crate::core::ports::{InstancePort, labels_of};
 
 /// The agents' name for a network with only loopback.
 const NO_NETWORK: &str = "none";
@@ -26,7 +27,7 @@ const NO_NETWORK: &str = "none";
 pub(in crate::core) const BRIDGE: &str = "bridge";
 
 /// The command and container of an instance with these ports.
-pub fn command(app: &App, ports: &[Port<'_>]) -> Command {
+pub fn command(app: &AppDefinition, ports: &[InstancePort<'_>]) -> Command {
     let program = program(app);
     if app.container.is_none() && !app.has_own_network() && !app.tty {
         return program;
@@ -37,7 +38,7 @@ pub fn command(app: &App, ports: &[Port<'_>]) -> Command {
     }
 }
 
-fn program(app: &App) -> Command {
+fn program(app: &AppDefinition) -> Command {
     let args = app.args.as_deref().unwrap_or_default();
     match (&app.cmd, args) {
         (Some(line), _) => Command::Shell(line.clone()),
@@ -51,10 +52,10 @@ fn program(app: &App) -> Command {
     }
 }
 
-pub(in crate::core) fn describe(app: &App, ports: &[Port<'_>]) -> ContainerInfo {
-    let bare = Container::empty(Engine::Mesos);
+pub(in crate::core) fn describe(app: &AppDefinition, ports: &[InstancePort<'_>]) -> ContainerInfo {
+    let bare = AppContainer::empty(AppContainerType::Mesos);
     let container = app.container.as_ref().unwrap_or(&bare);
-    let host = Network::of(NetworkMode::Host, None);
+    let host = AppNetwork::of(NetworkMode::Host, None);
     let network = app.networks.first().unwrap_or(&host);
     let mut info = ContainerInfo {
         volumes: (container.volumes.iter().filter_map(|v| volume(app, v))).collect(),
@@ -63,7 +64,7 @@ pub(in crate::core) fn describe(app: &App, ports: &[Port<'_>]) -> ContainerInfo 
         ..Default::default()
     };
     let docker = container.docker.as_ref().map(|docker| pinned(app, docker));
-    if let (Engine::Docker, Some(docker)) = (container.engine, &docker) {
+    if let (AppContainerType::Docker, Some(docker)) = (container.engine, &docker) {
         info.r#type = Type::Docker.into();
         info.docker = Some(as_docker(docker, network, ports));
         // `DockerInfo` can name every network except user-defined ones.
@@ -82,28 +83,31 @@ pub(in crate::core) fn describe(app: &App, ports: &[Port<'_>]) -> ContainerInfo 
     info
 }
 
-fn linux(asked: &LinuxInfo) -> mesos::LinuxInfo {
-    let mode = asked
+fn linux(requested: &LinuxInfo) -> mesos::LinuxInfo {
+    let mode = requested
         .ipc_info
         .as_ref()
         .and_then(|ipc| linux_info::IpcMode::from_str_name(&ipc.mode));
     mesos::LinuxInfo {
-        seccomp: asked.seccomp.as_ref().map(|seccomp| mesos::SeccompInfo {
-            unconfined: Some(seccomp.unconfined),
-            profile_name: None,
-        }),
+        seccomp: requested
+            .seccomp
+            .as_ref()
+            .map(|seccomp| mesos::SeccompInfo {
+                unconfined: Some(seccomp.unconfined),
+                profile_name: None,
+            }),
         ipc_mode: mode.map(Into::into),
-        shm_size: asked.ipc_info.as_ref().and_then(|ipc| ipc.shm_size),
+        shm_size: requested.ipc_info.as_ref().and_then(|ipc| ipc.shm_size),
         ..Default::default()
     }
 }
 
 /// The environment variables that pass external volumes to the agent.
-pub(in crate::core) fn external_volumes(app: &App) -> Vec<(String, String)> {
+pub(in crate::core) fn external_volumes(app: &AppDefinition) -> Vec<(String, String)> {
     let mut env = Vec::new();
     let mut digits = std::iter::once(String::new()).chain((1..).map(|n: u32| n.to_string()));
     for volume in app.container.iter().flat_map(|c| &c.volumes) {
-        let Volume::External {
+        let AppVolume::External {
             container_path,
             mode,
             external,
@@ -122,25 +126,30 @@ pub(in crate::core) fn external_volumes(app: &App) -> Vec<(String, String)> {
             .iter()
             .filter_map(|(key, value)| Some(format!("{}={value}", key.strip_prefix("dvdi/")?)));
         let digit = digits.next().unwrap_or_default();
-        let said = [
+        let variables = [
             ("NAME", external.name.clone()),
             ("DRIVER", driver),
             ("OPTS", options.collect::<Vec<_>>().join(",")),
             ("CONTAINERPATH", container_path.clone()),
             (
                 "MODE",
-                if *mode == Mode::Ro { "RO" } else { "RW" }.to_owned(),
+                if *mode == AppVolumeMode::Ro {
+                    "RO"
+                } else {
+                    "RW"
+                }
+                .to_owned(),
             ),
         ];
-        env.extend(said.map(|(what, value)| (format!("DVDI_VOLUME_{what}{digit}"), value)));
+        env.extend(variables.map(|(what, value)| (format!("DVDI_VOLUME_{what}{digit}"), value)));
     }
     env
 }
 
 /// Pins the image to its resolved digest, which needs no forced pull.
-fn pinned<'a>(app: &App, docker: &'a Docker) -> Cow<'a, Docker> {
+fn pinned<'a>(app: &AppDefinition, docker: &'a AppDockerInfo) -> Cow<'a, AppDockerInfo> {
     match &app.image_digest {
-        Some(digest) => Cow::Owned(Docker {
+        Some(digest) => Cow::Owned(AppDockerInfo {
             image: format!("{}@{digest}", docker.image),
             force_pull_image: false,
             ..docker.clone()
@@ -149,7 +158,11 @@ fn pinned<'a>(app: &App, docker: &'a Docker) -> Cow<'a, Docker> {
     }
 }
 
-fn as_docker(docker: &Docker, network: &Network, ports: &[Port<'_>]) -> DockerInfo {
+fn as_docker(
+    docker: &AppDockerInfo,
+    network: &AppNetwork,
+    ports: &[InstancePort<'_>],
+) -> DockerInfo {
     let mappings = published(ports).map(|(host, inside, protocol)| docker_info::PortMapping {
         host_port: host.into(),
         container_port: inside.into(),
@@ -176,7 +189,7 @@ fn as_docker(docker: &Docker, network: &Network, ports: &[Port<'_>]) -> DockerIn
     }
 }
 
-fn as_docker_network(network: &Network) -> DockerNetwork {
+fn as_docker_network(network: &AppNetwork) -> DockerNetwork {
     match (network.mode, network.name.as_deref()) {
         (NetworkMode::Host, _) => DockerNetwork::Host,
         (NetworkMode::Bridge, _) | (_, Some(BRIDGE)) => DockerNetwork::Bridge,
@@ -185,7 +198,7 @@ fn as_docker_network(network: &Network) -> DockerNetwork {
     }
 }
 
-fn network_info(network: &Network, ports: &[Port<'_>]) -> NetworkInfo {
+fn network_info(network: &AppNetwork, ports: &[InstancePort<'_>]) -> NetworkInfo {
     let name = match network.mode {
         NetworkMode::Container => network.name.as_deref(),
         NetworkMode::Host | NetworkMode::Bridge => None,
@@ -204,7 +217,7 @@ fn network_info(network: &Network, ports: &[Port<'_>]) -> NetworkInfo {
 }
 
 /// The ports that the agent publishes: host port, container port and protocol.
-fn published<'a>(ports: &'a [Port<'a>]) -> impl Iterator<Item = (u16, u16, &'a str)> {
+fn published<'a>(ports: &'a [InstancePort<'a>]) -> impl Iterator<Item = (u16, u16, &'a str)> {
     ports.iter().flat_map(|port| {
         let host = port.host;
         let each = port.protocols();
@@ -212,7 +225,7 @@ fn published<'a>(ports: &'a [Port<'a>]) -> impl Iterator<Item = (u16, u16, &'a s
     })
 }
 
-fn image(app: &App, docker: &Docker) -> Image {
+fn image(app: &AppDefinition, docker: &AppDockerInfo) -> Image {
     let pull = docker.pull_config.as_ref();
     Image {
         r#type: image::Type::Docker.into(),
@@ -226,23 +239,23 @@ fn image(app: &App, docker: &Docker) -> Image {
 }
 
 /// `None` for a volume that is passed in the task's resources or environment.
-fn volume(app: &App, volume: &Volume) -> Option<Wire> {
+fn volume(app: &AppDefinition, volume: &AppVolume) -> Option<Wire> {
     Some(match volume {
-        Volume::Persistent { .. } | Volume::External { .. } => return None,
-        Volume::Host {
+        AppVolume::Persistent { .. } | AppVolume::External { .. } => return None,
+        AppVolume::Host {
             container_path,
             host_path,
             mode,
         } => Wire {
             mode: match mode {
-                Mode::Rw => volume::Mode::Rw.into(),
-                Mode::Ro => volume::Mode::Ro.into(),
+                AppVolumeMode::Rw => volume::Mode::Rw.into(),
+                AppVolumeMode::Ro => volume::Mode::Ro.into(),
             },
             container_path: container_path.clone(),
             host_path: Some(host_path.clone()),
             ..Default::default()
         },
-        Volume::Secret {
+        AppVolume::Secret {
             container_path,
             secret,
         } => Wire {
@@ -259,7 +272,7 @@ fn volume(app: &App, volume: &Volume) -> Option<Wire> {
 }
 
 /// A reference to a secret by its source.
-fn reference(app: &App, name: &str) -> Secret {
+fn reference(app: &AppDefinition, name: &str) -> Secret {
     Secret {
         r#type: Some(secret::Type::Reference.into()),
         reference: Some(secret::Reference {

@@ -3,22 +3,24 @@
 use std::cmp::Reverse;
 
 use allotment_types::resources::{DiskSource, ReservationKind};
-use allotment_types::{Fixed, Lot, Name, Resources, Role, Value};
+use allotment_types::{Fixed, Lot, ResourceName, ResourceValue, Resources, Role};
 
-use crate::core::app::App;
-use crate::core::container::{DiskKind, Persistent};
+use crate::core::app::AppDefinition;
+use crate::core::container::{DiskKind, PersistentVolumeSpec};
 use crate::core::place;
 
-impl App {
+impl AppDefinition {
     /// Its persistent volumes that need a PATH or MOUNT disk.
-    pub(in crate::core) fn dedicated_volumes(&self) -> impl Iterator<Item = (&str, &Persistent)> {
-        self.kept_volumes()
+    pub(in crate::core) fn dedicated_volumes(
+        &self,
+    ) -> impl Iterator<Item = (&str, &PersistentVolumeSpec)> {
+        self.persistent_volumes()
             .filter(|(_, volume)| volume.kind != DiskKind::Root)
     }
 
     /// The space that an instance's other persistent volumes take on the agent's root disk.
     pub(in crate::core) fn root_volume_size(&self) -> Fixed {
-        let volumes = self.kept_volumes().map(|(_, volume)| volume);
+        let volumes = self.persistent_volumes().map(|(_, volume)| volume);
         let volumes = volumes.filter(|volume| volume.kind == DiskKind::Root);
         Fixed::units(volumes.map(|volume| volume.size).sum())
     }
@@ -26,7 +28,11 @@ impl App {
 
 /// The PATH and MOUNT disks among `resources` on which an app in `role` may create volumes. A
 /// dynamically reserved disk is intended for another use.
-pub(in crate::core) fn unused(app: &App, role: &Role, resources: &Resources) -> Resources {
+pub(in crate::core) fn unused(
+    app: &AppDefinition,
+    role: &Role,
+    resources: &Resources,
+) -> Resources {
     place::accepted(app, resources).filter(|_, lot| {
         let is_open = match lot.reservations() {
             [] => true,
@@ -41,10 +47,10 @@ pub(in crate::core) fn unused(app: &App, role: &Role, resources: &Resources) -> 
 ///
 /// The volume with the fewest suitable disks chooses first, and takes the smallest.
 pub(in crate::core) fn choose<'a>(
-    app: &'a App,
+    app: &'a AppDefinition,
     role: &Role,
     resources: &Resources,
-) -> Result<Vec<(&'a str, Resources)>, &'a Persistent> {
+) -> Result<Vec<(&'a str, Resources)>, &'a PersistentVolumeSpec> {
     let mut left = unused(app, role, resources);
     let mut wanted: Vec<_> = app.dedicated_volumes().collect();
     wanted.sort_by_cached_key(|(_, own)| (suitable(own, &left).count(), Reverse(own.size)));
@@ -56,7 +62,8 @@ pub(in crate::core) fn choose<'a>(
             DiskKind::Mount => size,
             DiskKind::Root | DiskKind::Path => Fixed::units(volume.size),
         };
-        let disk = Resources::EMPTY.with(Name::DISK, lot.clone(), Value::Scalar(size));
+        let disk =
+            Resources::EMPTY.with(ResourceName::DISK, lot.clone(), ResourceValue::Scalar(size));
         left.subtract(&disk);
         chosen.push((path, disk));
     }
@@ -64,11 +71,11 @@ pub(in crate::core) fn choose<'a>(
 }
 
 fn suitable<'a>(
-    volume: &Persistent,
+    volume: &PersistentVolumeSpec,
     disks: &'a Resources,
 ) -> impl Iterator<Item = (&'a Lot, Fixed)> {
     disks.iter().filter_map(move |(_, lot, value)| {
-        let (Some(source), Value::Scalar(size)) = (lot.disk_source(), value) else {
+        let (Some(source), ResourceValue::Scalar(size)) = (lot.disk_source(), value) else {
             return None;
         };
         let kind = match source {
@@ -84,7 +91,7 @@ fn suitable<'a>(
 }
 
 /// The disk that a volume needs: "MOUNT disk of 100 to 200 MiB with path LIKE /mnt/.*".
-pub(in crate::core) fn describe(volume: &Persistent) -> String {
+pub(in crate::core) fn describe(volume: &PersistentVolumeSpec) -> String {
     let size = volume.size;
     let mut text = match (volume.kind, volume.max_size) {
         (DiskKind::Mount, Some(max)) => format!("MOUNT disk of {size} to {max} MiB"),

@@ -6,7 +6,7 @@ use allotment_types::{AgentId, Timestamp};
 use serde_json::{Value, json};
 
 use crate::core::id::iso;
-use crate::core::place::Reason;
+use crate::core::place::OfferDeclineReason;
 
 /// The number of agents remembered per waiting app: enough to explain the wait, and bounded for any
 /// cluster size.
@@ -14,18 +14,18 @@ const AGENTS_MAX: usize = 10_000;
 
 /// Counts since the app began to wait.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub struct Funnel {
+pub struct OfferFunnel {
     /// Since when the app has been waiting, or `None` if it is not.
     pub since: Option<Timestamp>,
     processed: u64,
     unused: u64,
     last_used: Option<Timestamp>,
     last_unused: Option<Timestamp>,
-    attempt: BTreeMap<Reason, u64>,
-    last: BTreeMap<AgentId, Option<Reason>>,
+    attempt: BTreeMap<OfferDeclineReason, u64>,
+    last: BTreeMap<AgentId, Option<OfferDeclineReason>>,
 }
 
-impl Funnel {
+impl OfferFunnel {
     /// Records that the app began to wait.
     pub fn begin(&mut self, now: Timestamp) {
         if self.since.is_none() {
@@ -42,7 +42,12 @@ impl Funnel {
     }
 
     /// Records an offer of `agent` as used, or as declined for `reason`.
-    pub fn on_offer(&mut self, now: Timestamp, agent: &AgentId, reason: Option<Reason>) {
+    pub fn on_offer(
+        &mut self,
+        now: Timestamp,
+        agent: &AgentId,
+        reason: Option<OfferDeclineReason>,
+    ) {
         self.processed += 1;
         match reason {
             Some(reason) => {
@@ -63,7 +68,7 @@ impl Funnel {
     }
 
     /// The agents whose latest offer was not used, and why.
-    pub fn unused(&self) -> impl Iterator<Item = (&AgentId, Reason)> {
+    pub fn unused(&self) -> impl Iterator<Item = (&AgentId, OfferDeclineReason)> {
         self.last
             .iter()
             .filter_map(|(agent, reason)| Some((agent, (*reason)?)))
@@ -95,9 +100,9 @@ impl Funnel {
 }
 
 /// Each reason counts only the offers that passed all earlier ones.
-fn steps(processed: u64, declined: &BTreeMap<Reason, u64>) -> Vec<Value> {
+fn steps(processed: u64, declined: &BTreeMap<OfferDeclineReason, u64>) -> Vec<Value> {
     let mut left = processed;
-    Reason::ALL
+    OfferDeclineReason::ALL
         .into_iter()
         .map(|reason| {
             let here = declined.get(&reason).copied().unwrap_or(0);
@@ -113,13 +118,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_step_of_the_funnel_sees_what_the_earlier_ones_let_pass() {
-        let mut funnel = Funnel::default();
+    fn each_funnel_step_counts_only_offers_that_passed_earlier_steps() {
+        let mut funnel = OfferFunnel::default();
         funnel.begin(Timestamp::ZERO);
         for (agent, reason) in [
-            ("a", Some(Reason::InsufficientCpus)),
-            ("b", Some(Reason::UnfulfilledConstraint)),
-            ("a", Some(Reason::InsufficientPorts)),
+            ("a", Some(OfferDeclineReason::InsufficientCpus)),
+            ("b", Some(OfferDeclineReason::UnfulfilledConstraint)),
+            ("a", Some(OfferDeclineReason::InsufficientPorts)),
             ("c", None),
         ] {
             funnel.on_offer(Timestamp::ZERO, &AgentId::parse(agent).unwrap(), reason);

@@ -3,36 +3,36 @@
 
 use allotment_framework_sdk::api::{Command, Executor, Operation, Task};
 use allotment_framework_sdk::{Extras, carve};
-use allotment_types::{ExecutorId, Name, Resources, TaskId};
+use allotment_types::{ExecutorId, ResourceName, Resources, TaskId};
 
-use crate::core::amounts::Limits;
-use crate::core::app::App;
+use crate::core::amounts::AppResourceLimits;
+use crate::core::app::AppDefinition;
 use crate::core::authorize;
-use crate::core::check::{Check, quoted};
-use crate::core::instance::Instance;
-use crate::core::place::{self, Room};
+use crate::core::check::{MarathonCheck, quoted};
+use crate::core::instance::AppInstance;
+use crate::core::place::{self, CandidateOffer};
 use crate::core::pod;
-use crate::core::ports::{self, Port};
+use crate::core::ports::{self, InstancePort};
 use crate::core::task_labels;
 use crate::core::waiting::policy;
 
 /// The id of a task's own custom executor, named as in Marathon.
-pub(in crate::core) fn executor_of(app: &App, task: &TaskId) -> Option<ExecutorId> {
+pub(in crate::core) fn executor_of(app: &AppDefinition, task: &TaskId) -> Option<ExecutorId> {
     if app.executor.is_empty() {
         return None;
     }
     format!("marathon-{task}").parse().ok()
 }
 
-impl Room<'_> {
+impl CandidateOffer<'_> {
     /// Launches an instance on this offer, with its persistent `volumes`. Its DNS names are in
     /// `domain`.
     pub(in crate::core) fn launch(
         &mut self,
-        instance: &Instance,
+        instance: &AppInstance,
         volumes: &Resources,
         enforces_role: bool,
-        accounts: authorize::Accounts,
+        accounts: authorize::HostAccountPolicy,
         domain: &str,
     ) {
         let (app, Some(launched)) = (&*instance.app, &instance.task) else {
@@ -40,17 +40,17 @@ impl Room<'_> {
         };
         let enforced = if enforces_role { "TRUE" } else { "FALSE" };
         let host_users = authorize::host_users(app, accounts);
-        let finish = |room: &mut Self, task: &mut Task, at: usize| {
+        let finish = |candidate: &mut Self, task: &mut Task, at: usize| {
             if let Some(Some(account)) = host_users.get(at) {
-                room.offer.extras().task(&task.id).host_user = Some(account.clone());
+                candidate.offer.extras().task(&task.id).host_user = Some(account.clone());
             }
             let name = "MARATHON_APP_ENFORCE_GROUP_ROLE".to_owned();
             task.env.entry(name).or_insert_with(|| enforced.to_owned());
             // An app's labels must not charge its usage to another user.
             task.labels.remove(allotment_proto::usage::OWNER_LABEL);
             task_labels::write(app, launched, at, domain, &mut task.labels);
-            task.resources = room.take(app, &task.resources);
-            room.offer.grow_call(place::secrets_len(task));
+            task.resources = candidate.take(app, &task.resources);
+            candidate.offer.grow_call(place::secrets_len(task));
         };
         if let Some((mut executor, mut tasks)) = pod::group(instance, self.offer.extras()) {
             for (at, task) in tasks.iter_mut().enumerate() {
@@ -88,7 +88,7 @@ impl Room<'_> {
             let extras = self.offer.extras().executor(&id);
             extras.user.clone_from(&app.user);
             extras.host_user = host_users.into_iter().next().flatten();
-            hand_over(app, &mut task, id, self.take(app, &executors));
+            move_to_executor(app, &mut task, id, self.take(app, &executors));
         }
         // A plain launch would choose again between reserved and unreserved resources.
         if (self.offer.resources.iter()).all(|(_, lot, _)| lot.is_plain() || lot.volume().is_some())
@@ -101,10 +101,10 @@ impl Room<'_> {
 
     /// Takes plain amounts from the remaining resources, reserved ones first if the app accepts
     /// them.
-    fn take(&mut self, app: &App, asked: &Resources) -> Resources {
-        let mut pool = place::accepted(app, &self.left).into_owned();
-        let taken = carve(&mut pool, asked).unwrap_or_else(|| asked.clone());
-        self.left.subtract(&taken);
+    fn take(&mut self, app: &AppDefinition, requested: &Resources) -> Resources {
+        let mut pool = place::accepted(app, &self.remaining).into_owned();
+        let taken = carve(&mut pool, requested).unwrap_or_else(|| requested.clone());
+        self.remaining.subtract(&taken);
         taken
     }
 }
@@ -113,15 +113,15 @@ impl Room<'_> {
 pub(in crate::core) fn add_extras(
     extras: &mut Extras,
     task: &TaskId,
-    limits: &Limits,
-    check: Option<&Check>,
-    ports: &[Port<'_>],
+    limits: &AppResourceLimits,
+    check: Option<&MarathonCheck>,
+    ports: &[InstancePort<'_>],
 ) {
     for (name, limit) in limits {
         extras
             .task(task)
             .limits
-            .insert(Name::from(name.as_str()), limit.as_f64());
+            .insert(ResourceName::from(name.as_str()), limit.as_f64());
     }
     if let Some(check) = check {
         extras.task(task).check = check.to_wire(ports);
@@ -130,7 +130,7 @@ pub(in crate::core) fn add_extras(
 
 /// Gives a task's container, files and environment to the app's executor, which gets the command as
 /// its arguments.
-fn hand_over(app: &App, task: &mut Task, id: ExecutorId, resources: Resources) {
+fn move_to_executor(app: &AppDefinition, task: &mut Task, id: ExecutorId, resources: Resources) {
     let path = quoted(std::slice::from_ref(&app.executor));
     let arguments = app
         .cmd

@@ -5,17 +5,17 @@ use std::sync::Arc;
 
 use allotment_framework_sdk::api::TaskState;
 use allotment_framework_sdk::scheduling::{OfferSet, Ranking};
-use allotment_types::{AgentId, Name, OfferId, Resources, Role, Timestamp};
+use allotment_types::{AgentId, OfferId, ResourceName, Resources, Role, Timestamp};
 
-use crate::core::Core;
-use crate::core::app::App;
-use crate::core::authorize::Accounts;
-use crate::core::constraint::{Peers, Place};
+use crate::core::ServicesCore;
+use crate::core::app::AppDefinition;
+use crate::core::authorize::HostAccountPolicy;
+use crate::core::constraint::{ConstraintFields, PeerInstances};
 use crate::core::health::CheckState;
 use crate::core::id::{AppId, InstanceId};
-use crate::core::instance::{Goal, Task};
-use crate::core::place::{self, Reason, Room};
-use crate::core::pod::Part;
+use crate::core::instance::{InstanceGoal, InstanceTask};
+use crate::core::place::{self, CandidateOffer, OfferDeclineReason};
+use crate::core::pod::PodContainerTask;
 use crate::core::record::LAUNCH_STORED_MAX;
 use crate::core::spread::Spread;
 
@@ -23,14 +23,14 @@ use crate::core::spread::Spread;
 const LAUNCHES_MAX: usize = 2000;
 /// The maximum total size of one round's tasks in bytes, because they are copied when they are
 /// sent.
-const TURN_LEN_MAX: usize = 32 * 1024 * 1024;
+const ROUND_LEN_MAX: usize = 32 * 1024 * 1024;
 
 /// The state of an agent according to its latest offer.
 #[derive(Debug)]
-pub(in crate::core) struct Known {
-    pub(in crate::core) place: Place,
+pub(in crate::core) struct LastAgentOffer {
+    pub(in crate::core) fields: ConstraintFields,
     /// The resources that this framework did not use.
-    pub(in crate::core) left: Resources,
+    pub(in crate::core) unused: Resources,
     is_leaving: bool,
     pub(in crate::core) at: Timestamp,
     pub(in crate::core) offer: OfferId,
@@ -39,14 +39,15 @@ pub(in crate::core) struct Known {
 /// How many instances of one app each agent has.
 type PerAgent = BTreeMap<AgentId, usize>;
 
-impl Core {
+impl ServicesCore {
     pub(in crate::core) fn on_offers(&mut self, now: Timestamp, offers: &mut OfferSet) {
-        let mut rooms: Vec<Room> = offers.iter_mut().map(Room::new).collect();
-        for room in &rooms {
+        let mut candidates: Vec<CandidateOffer> =
+            offers.iter_mut().map(CandidateOffer::new).collect();
+        for candidate in &candidates {
             // Until the end of this round, `agents` has only the agents without a current offer.
-            self.agents.remove(&room.offer.agent);
+            self.agents.remove(&candidate.offer.agent);
             // The demand was stated before the agent's lead time began.
-            if room.offer.is_leaving() && room.earmark().is_some() {
+            if candidate.offer.is_leaving() && candidate.earmark().is_some() {
                 self.app_demands.clear();
             }
         }
@@ -59,18 +60,18 @@ impl Core {
             let Some(id) = ids.pop() else {
                 continue;
             };
-            let goes_on =
-                launches < LAUNCHES_MAX && len < TURN_LEN_MAX && self.stored < LAUNCH_STORED_MAX;
-            let Some(more) = goes_on
+            let can_launch_more =
+                launches < LAUNCHES_MAX && len < ROUND_LEN_MAX && self.stored < LAUNCH_STORED_MAX;
+            let Some(more) = can_launch_more
                 .then(|| {
                     let per_agent = counts
                         .entry(app.clone())
                         .or_insert_with(|| self.per_agent(&app));
-                    self.place_one(now, &app, &id, &mut rooms, per_agent)
+                    self.place_one(now, &app, &id, &mut candidates, per_agent)
                 })
                 .flatten()
             else {
-                if goes_on && self.may_overtake(&app, &id, &mut ids) {
+                if can_launch_more && self.may_overtake(&app, &id, &mut ids) {
                     turns.push_back((app.clone(), ids));
                 }
                 starved.push(app);
@@ -86,21 +87,21 @@ impl Core {
             state.is_some_and(|state| !state.spec.constraints.is_empty())
         };
         if launches >= LAUNCHES_MAX
-            || len >= TURN_LEN_MAX
+            || len >= ROUND_LEN_MAX
             || (launches > 0 && starved.iter().any(constrained))
         {
             self.scheduler.wake();
         }
-        self.clear_out(&mut rooms);
-        for room in &rooms {
-            let known = Known {
-                place: room.place.clone(),
-                left: room.left.clone(),
-                is_leaving: room.offer.is_leaving(),
+        self.destroy_abandoned_volumes(&mut candidates);
+        for candidate in &candidates {
+            let known = LastAgentOffer {
+                fields: candidate.agent_fields.clone(),
+                unused: candidate.remaining.clone(),
+                is_leaving: candidate.offer.is_leaving(),
                 at: now,
-                offer: room.offer.id.clone(),
+                offer: candidate.offer.id.clone(),
             };
-            self.agents.insert(room.offer.agent.clone(), known);
+            self.agents.insert(candidate.offer.agent.clone(), known);
         }
     }
 
@@ -108,10 +109,10 @@ impl Core {
     fn launchable(&self, now: Timestamp) -> VecDeque<(AppId, Vec<InstanceId>)> {
         self.apps
             .iter()
-            .filter(|(_, state)| state.funnel.since.is_some() && state.asks_tag.is_none())
+            .filter(|(_, state)| state.funnel.since.is_some() && state.resolving_tag.is_none())
             .filter(|(_, state)| state.backoff.until(now).is_none())
             .map(|(app, _)| {
-                let waiting = self.fleet(app).filter(|i| i.task.is_none());
+                let waiting = self.instances_of(app).filter(|i| i.task.is_none());
                 (app.clone(), waiting.map(|i| i.id.clone()).collect())
             })
             .collect()
@@ -120,8 +121,8 @@ impl Core {
     fn per_agent(&self, app: &AppId) -> PerAgent {
         let mut per_agent = PerAgent::new();
         for task in self
-            .fleet(app)
-            .filter(|i| i.goal == Goal::Run)
+            .instances_of(app)
+            .filter(|i| i.goal == InstanceGoal::Run)
             .filter_map(|i| i.task.as_ref())
         {
             *per_agent.entry(task.agent.clone()).or_insert(0) += 1;
@@ -136,28 +137,29 @@ impl Core {
         now: Timestamp,
         app: &AppId,
         id: &InstanceId,
-        rooms: &mut [Room],
+        candidates: &mut [CandidateOffer],
         per_agent: &mut PerAgent,
     ) -> Option<usize> {
         let spec = self.current(app)?;
         let (mut chosen, mut verdicts, mut waits_for_others) = (None, Vec::new(), false);
         // If offers can be evaluated independently, most need not be evaluated at all.
         if spec.constraints.is_empty() && !spec.is_resident() {
-            let (role, peers) = (self.role_of(&spec), Peers::default());
-            chosen = best(&spec, rooms, per_agent, |_, room| {
-                self.fits(&spec, &role, room, &peers).is_ok()
+            let (role, peers) = (self.role_of(&spec), PeerInstances::default());
+            chosen = best(&spec, candidates, per_agent, |_, candidate| {
+                self.fits(&spec, &role, candidate, &peers).is_ok()
             });
         }
         if chosen.is_none() {
-            (verdicts, waits_for_others) = self.judge(now, &spec, self.peers(&spec), rooms);
+            (verdicts, waits_for_others) =
+                self.evaluate_offers(now, &spec, self.peers(&spec), candidates);
             if spec.is_resident() {
-                self.find_home(now, &spec, id, rooms, &mut verdicts);
+                self.restrict_to_volume_offer(now, &spec, id, candidates, &mut verdicts);
             }
-            chosen = best(&spec, rooms, per_agent, |i, _| {
+            chosen = best(&spec, candidates, per_agent, |i, _| {
                 verdicts.get(i) == Some(&Ok(()))
             });
         }
-        let Some(room) = chosen.and_then(|i| rooms.get_mut(i)) else {
+        let Some(candidate) = chosen.and_then(|i| candidates.get_mut(i)) else {
             // A fitting offer was skipped because its ACCEPT is full, or to spread the app.
             if verdicts.contains(&Ok(())) {
                 self.scheduler.wake();
@@ -167,86 +169,99 @@ impl Core {
                 self.revive_at = Some(self.revive_at.map_or(next, |at| at.min(next)));
             }
             if let Some(state) = self.apps.get_mut(app) {
-                for (room, verdict) in rooms.iter().zip(verdicts) {
+                for (candidate, verdict) in candidates.iter().zip(verdicts) {
                     if let Err(reason) = verdict
-                        && (room.earmark().is_none() || room.is_for(&spec))
+                        && (candidate.earmark().is_none() || candidate.is_for(&spec))
                     {
-                        state.funnel.on_offer(now, &room.offer.agent, Some(reason));
+                        state
+                            .funnel
+                            .on_offer(now, &candidate.offer.agent, Some(reason));
                     }
                 }
             }
             return None;
         };
         if let Some(state) = self.apps.get_mut(app) {
-            state.funnel.on_offer(now, &room.offer.agent, None);
+            state.funnel.on_offer(now, &candidate.offer.agent, None);
         }
-        *per_agent.entry(room.offer.agent.clone()).or_insert(0) += 1;
-        let before = room.offer.call_len();
-        self.launch(now, &spec, id, room);
-        Some(room.offer.call_len() - before)
+        *per_agent.entry(candidate.offer.agent.clone()).or_insert(0) += 1;
+        let before = candidate.offer.call_len();
+        self.launch(now, &spec, id, candidate);
+        Some(candidate.offer.call_len() - before)
     }
 
     /// The instances of an app that constrain where another may go. Those that are about to be
     /// replaced do not (MARATHON-8771).
-    pub(in crate::core) fn peers(&self, spec: &App) -> Peers<'_> {
+    pub(in crate::core) fn peers(&self, spec: &AppDefinition) -> PeerInstances<'_> {
         if spec.constraints.is_empty() {
-            return Peers::default();
+            return PeerInstances::default();
         }
-        let kept = self.kept_config(spec);
-        let stays = self
-            .fleet(&spec.id)
-            .filter(|i| i.goal == Goal::Run && !i.is_inactive() && !self.is_outgoing(i, kept));
-        Peers {
+        let kept = self.restart_config(spec);
+        let stays = self.instances_of(&spec.id).filter(|i| {
+            i.goal == InstanceGoal::Run && !i.is_inactive() && !self.is_outgoing(i, kept)
+        });
+        PeerInstances {
             places: stays
-                .filter_map(|i| Some(&i.task.as_ref()?.place))
+                .filter_map(|i| Some(&i.task.as_ref()?.agent_fields))
                 .collect(),
             spread: Spread::default(),
         }
     }
 
     /// Checks one more instance against one offer, regardless of the other offers.
-    fn fits(&self, spec: &App, role: &Role, room: &Room, peers: &Peers<'_>) -> Result<(), Reason> {
-        if room.offer.role != *role || (room.earmark().is_some() && !room.is_for(spec)) {
-            return Err(Reason::UnfulfilledRole);
+    fn fits(
+        &self,
+        spec: &AppDefinition,
+        role: &Role,
+        candidate: &CandidateOffer,
+        peers: &PeerInstances<'_>,
+    ) -> Result<(), OfferDeclineReason> {
+        if candidate.offer.role != *role
+            || (candidate.earmark().is_some() && !candidate.is_for(spec))
+        {
+            return Err(OfferDeclineReason::UnfulfilledRole);
         }
-        if self.is_abroad(spec, &room.place) {
-            return Err(Reason::UnfulfilledConstraint);
+        if self.is_in_remote_region(spec, &candidate.agent_fields) {
+            return Err(OfferDeclineReason::UnfulfilledConstraint);
         }
-        place::fits(spec, &room.left, &room.place, peers)?;
-        if room.offer.is_leaving() {
-            return Err(Reason::AgentMaintenance);
+        place::fits(spec, &candidate.remaining, &candidate.agent_fields, peers)?;
+        if candidate.offer.is_leaving() {
+            return Err(OfferDeclineReason::AgentMaintenance);
         }
         Ok(())
     }
 
     /// Checks one more instance against each offer. Also returns whether the only obstacle is an
     /// agent without a current offer that would spread the app more evenly.
-    fn judge(
+    fn evaluate_offers(
         &self,
         now: Timestamp,
-        spec: &App,
-        mut peers: Peers<'_>,
-        rooms: &[Room],
-    ) -> (Vec<Result<(), Reason>>, bool) {
+        spec: &AppDefinition,
+        mut peers: PeerInstances<'_>,
+        candidates: &[CandidateOffer],
+    ) -> (Vec<Result<(), OfferDeclineReason>>, bool) {
         let role = self.role_of(spec);
-        let fits = |room: &Room| self.fits(spec, &role, room, &peers);
-        let mut verdicts: Vec<Result<(), Reason>> = rooms.iter().map(fits).collect();
-        choose_for_all(spec, &peers, rooms, &mut verdicts);
-        let could = rooms.iter().zip(&verdicts).filter(|(_, v)| v.is_ok());
-        let mut rivals: Vec<&Place> = could.map(|(room, _)| &room.place).collect();
-        if rivals.is_empty() || !spec.constraints.iter().any(|c| c.is_spread()) {
+        let fits = |candidate: &CandidateOffer| self.fits(spec, &role, candidate, &peers);
+        let mut verdicts: Vec<Result<(), OfferDeclineReason>> =
+            candidates.iter().map(fits).collect();
+        choose_for_all(spec, &peers, candidates, &mut verdicts);
+        let could = candidates.iter().zip(&verdicts).filter(|(_, v)| v.is_ok());
+        let mut competing_agents: Vec<&ConstraintFields> = could
+            .map(|(candidate, _)| &candidate.agent_fields)
+            .collect();
+        if competing_agents.is_empty() || !spec.constraints.iter().any(|c| c.is_spread()) {
             return (verdicts, false);
         }
         // With an earmark, the master has already compared all agents.
-        let is_planned = rooms.iter().any(|room| room.is_for(spec));
+        let is_planned = candidates.iter().any(|candidate| candidate.is_for(spec));
         let early = !is_planned && self.revivals.horizon(now).is_none();
         if !is_planned {
-            rivals.extend(self.rivals_elsewhere(now, spec, &peers));
+            competing_agents.extend(self.candidates_without_offer(now, spec, &peers));
         }
-        peers.spread = Spread::new(&spec.constraints, &peers.places, rivals, early);
-        for (room, verdict) in rooms.iter().zip(&mut verdicts) {
-            if verdict.is_ok() && !place::suits(spec, &room.place, &peers) {
-                *verdict = Err(Reason::UnfulfilledConstraint);
+        peers.spread = Spread::new(&spec.constraints, &peers.places, competing_agents, early);
+        for (candidate, verdict) in candidates.iter().zip(&mut verdicts) {
+            if verdict.is_ok() && !place::suits(spec, &candidate.agent_fields, &peers) {
+                *verdict = Err(OfferDeclineReason::UnfulfilledConstraint);
             }
         }
         let nowhere = verdicts.iter().all(Result::is_err);
@@ -254,37 +269,43 @@ impl Core {
     }
 
     /// The agents without a current offer that could take one more instance, as far as is known.
-    fn rivals_elsewhere(
+    fn candidates_without_offer(
         &self,
         now: Timestamp,
-        spec: &App,
-        peers: &Peers<'_>,
-    ) -> impl Iterator<Item = &Place> {
+        spec: &AppDefinition,
+        peers: &PeerInstances<'_>,
+    ) -> impl Iterator<Item = &ConstraintFields> {
         let early = self.revivals.horizon(now).is_none();
         let could = self.agents.iter().filter(move |(agent, known)| {
             let fits = if self.revivals.is_fresh(now, known.at) {
-                place::fits(spec, &known.left, &known.place, peers).is_ok()
+                place::fits(spec, &known.unused, &known.fields, peers).is_ok()
             } else {
-                early && place::suits(spec, &known.place, peers)
+                early && place::suits(spec, &known.fields, peers)
             };
-            fits && !self.is_abroad(spec, &known.place)
+            fits && !self.is_in_remote_region(spec, &known.fields)
                 && !known.is_leaving
                 && self.scheduler.vacating(agent).is_none()
         });
-        could.map(|(_, known)| &known.place)
+        could.map(|(_, known)| &known.fields)
     }
 
-    fn launch(&mut self, now: Timestamp, spec: &Arc<App>, id: &InstanceId, room: &mut Room) {
-        let volumes = self.take_home(spec, id, room);
+    fn launch(
+        &mut self,
+        now: Timestamp,
+        spec: &Arc<AppDefinition>,
+        id: &InstanceId,
+        candidate: &mut CandidateOffer,
+    ) {
+        let volumes = self.take_volumes(spec, id, candidate);
         let enforces_role = self.enforces_role(&spec.id);
         let accounts = match self.settings.is_secured {
-            true if enforces_role => Accounts::Team,
-            false if self.settings.user == "root" => Accounts::Root,
-            true | false => Accounts::Named,
+            true if enforces_role => HostAccountPolicy::Team,
+            false if self.settings.user == "root" => HostAccountPolicy::Root,
+            true | false => HostAccountPolicy::Named,
         };
         let ports = place::choose_ports(
             spec,
-            &place::accepted(spec, &room.left).ports(),
+            &place::accepted(spec, &candidate.remaining).ports(),
             &mut self.random,
         );
         let traffic = self.new_traffic(spec, &ports);
@@ -293,31 +314,36 @@ impl Core {
         let Some(instance) = self.instance_mut(&spec.id, id) else {
             return;
         };
-        let parts = Part::all_of(spec, instance, now);
-        let first = parts.first().map(|part| part.id.clone());
+        let containers = PodContainerTask::all_of(spec, instance, now);
+        let first = containers.first().map(|part| part.id.clone());
         let Some(task_id) = first.or_else(|| instance.id.task(instance.incarnation)) else {
             return;
         };
-        let host = room.offer.hostname.clone();
+        let host = candidate.offer.hostname.clone();
         instance.app = Arc::clone(spec);
-        instance.task = Some(Task {
+        instance.task = Some(InstanceTask {
             id: task_id,
-            parts,
-            found: None,
-            agent: room.offer.agent.clone(),
+            containers,
+            check_result: None,
+            agent: candidate.offer.agent.clone(),
             host: host.clone(),
             // The URL of a relayed agent has the master's address.
-            address: host_of(&room.offer.agent_url)
-                .filter(|_| room.place.get(allotment_proto::pools::RELAY).is_none())
+            address: host_of(&candidate.offer.agent_url)
+                .filter(|_| {
+                    candidate
+                        .agent_fields
+                        .get(allotment_proto::pools::RELAY)
+                        .is_none()
+                })
                 .unwrap_or_else(|| host.clone()),
-            place: constrained_place(spec, &room.place),
+            agent_fields: constrained_place(spec, &candidate.agent_fields),
             ports,
             own_addresses: Vec::new(),
             waits_for: None,
             state: TaskState::TaskStaging,
             staged_at: now,
             started_at: None,
-            heard: false,
+            has_update: false,
             give_up_at,
             kill_again_at: None,
             unreachable_since: None,
@@ -326,7 +352,7 @@ impl Core {
             readiness: vec![CheckState::default(); spec.readiness_checks.len()],
             traffic,
         });
-        room.launch(instance, &volumes, enforces_role, accounts, &domain);
+        candidate.launch(instance, &volumes, enforces_role, accounts, &domain);
         self.counters.launched += 1;
         self.save_instance(&spec.id, id);
         self.dirty.insert(spec.id.clone());
@@ -334,7 +360,7 @@ impl Core {
 
     pub(in crate::core) fn forget_agent(&mut self, agent: &AgentId) {
         self.agents.remove(agent);
-        self.save_absence(agent);
+        self.save_maintenance_window(agent);
         for state in self.apps.values_mut() {
             state.funnel.forget(agent);
         }
@@ -344,30 +370,31 @@ impl Core {
 /// The first fitting offer among those whose agents have the fewest instances of the app. Agents
 /// with GPUs are kept for apps that need them, as long as there are others.
 fn best(
-    spec: &App,
-    rooms: &[Room],
+    spec: &AppDefinition,
+    candidates: &[CandidateOffer],
     per_agent: &PerAgent,
-    fits: impl Fn(usize, &Room) -> bool,
+    fits: impl Fn(usize, &CandidateOffer) -> bool,
 ) -> Option<usize> {
     let mut best = None;
     // Earmarked offers come first. More of them follow for the instances that these do not hold.
-    let has_earmark = rooms
+    let has_earmark = candidates
         .iter()
-        .map_while(|room| room.earmark())
+        .map_while(|candidate| candidate.earmark())
         .any(|app| app == spec.id.as_str());
-    for (i, room) in rooms
+    for (i, candidate) in candidates
         .iter()
         .enumerate()
-        .filter(|(_, room)| !room.offer.is_full())
+        .filter(|(_, candidate)| !candidate.offer.is_full())
     {
-        let wastes_gpus = spec.gpus == 0 && !room.left.scalar(&Name::GPUS).is_zero();
-        let n_peers = per_agent.get(&room.offer.agent).copied().unwrap_or(0);
-        let score = Ranking::Spread.score(room.offer, n_peers);
-        let rank = (!room.is_for(spec), wastes_gpus, score);
+        let wastes_gpus =
+            spec.gpus == 0 && !candidate.remaining.scalar(&ResourceName::GPUS).is_zero();
+        let n_peers = per_agent.get(&candidate.offer.agent).copied().unwrap_or(0);
+        let score = Ranking::Spread.score(candidate.offer, n_peers);
+        let rank = (!candidate.is_for(spec), wastes_gpus, score);
         if has_earmark && rank.0 && n_peers > 0 {
             continue;
         }
-        if best.is_none_or(|(lowest, _)| rank < lowest) && fits(i, room) {
+        if best.is_none_or(|(lowest, _)| rank < lowest) && fits(i, candidate) {
             if matches!(rank, (_, false, 0)) {
                 return Some(i);
             }
@@ -380,10 +407,10 @@ fn best(
 /// If the first instance chooses a value for all, picks the value with the most capacity. On
 /// another, the remaining instances might wait forever.
 fn choose_for_all(
-    spec: &App,
-    peers: &Peers<'_>,
-    rooms: &[Room],
-    verdicts: &mut [Result<(), Reason>],
+    spec: &AppDefinition,
+    peers: &PeerInstances<'_>,
+    candidates: &[CandidateOffer],
+    verdicts: &mut [Result<(), OfferDeclineReason>],
 ) {
     for constraint in spec.constraints.iter().filter(|c| c.is_chosen_by_first()) {
         let field = &constraint.field;
@@ -391,24 +418,24 @@ fn choose_for_all(
             continue;
         }
         let mut capacities: BTreeMap<&str, u64> = BTreeMap::new();
-        for (room, _) in rooms.iter().zip(&*verdicts).filter(|(_, v)| v.is_ok()) {
-            let capacity = capacities.entry(room.place.get(field).unwrap_or_default());
+        for (candidate, _) in candidates.iter().zip(&*verdicts).filter(|(_, v)| v.is_ok()) {
+            let capacity = capacities.entry(candidate.agent_fields.get(field).unwrap_or_default());
             let capacity = capacity.or_insert(0);
-            *capacity = capacity.saturating_add(place::capacity(spec, &room.left));
+            *capacity = capacity.saturating_add(place::capacity(spec, &candidate.remaining));
         }
         let wanted = u64::from(spec.instances);
         let best = capacities.into_iter().max_by_key(|(_, n)| (*n).min(wanted));
         let best = best.map(|(value, _)| value);
-        for (room, verdict) in rooms.iter().zip(&mut *verdicts) {
-            if verdict.is_ok() && room.place.get(field) != best {
-                *verdict = Err(Reason::UnfulfilledConstraint);
+        for (candidate, verdict) in candidates.iter().zip(&mut *verdicts) {
+            if verdict.is_ok() && candidate.agent_fields.get(field) != best {
+                *verdict = Err(OfferDeclineReason::UnfulfilledConstraint);
             }
         }
     }
 }
 
 /// Keeps only the fields that this app's constraints use, plus region and zone.
-fn constrained_place(spec: &App, place: &Place) -> Place {
+fn constrained_place(spec: &AppDefinition, place: &ConstraintFields) -> ConstraintFields {
     place
         .only(spec.constraints.iter().map(|c| c.field.as_str()))
         .and_domain_of(place)

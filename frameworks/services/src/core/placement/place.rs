@@ -8,19 +8,19 @@ use allotment_framework_sdk::api::{self, Command};
 use allotment_framework_sdk::scheduling::OpenOffer;
 use allotment_proto::pools::{EPHEMERAL, RELAY};
 use allotment_proto::single_user;
-use allotment_types::{Fixed, Name, Random, Ranges, Resources, TaskId};
+use allotment_types::{Fixed, Random, Ranges, ResourceName, Resources, TaskId};
 
-use crate::core::app::{App, CheckProtocol, HealthCheck};
-use crate::core::check::Program;
-use crate::core::constraint::{Peers, Place};
+use crate::core::app::{AppDefinition, CheckProtocol, HealthCheck};
+use crate::core::check::MarathonCommand;
+use crate::core::constraint::{ConstraintFields, PeerInstances};
 use crate::core::id::InstanceId;
-use crate::core::ports::Port;
-use crate::core::secret::Variable;
+use crate::core::ports::InstancePort;
+use crate::core::secret::AppEnvValue;
 use crate::core::{container_info, ports, secret};
 
 /// Why an offer was not used, in the order of evaluation and with Marathon's names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Reason {
+pub enum OfferDeclineReason {
     /// The app takes only resources reserved for its role.
     UnfulfilledRole,
     /// A constraint rejects the agent.
@@ -39,7 +39,7 @@ pub enum Reason {
     AgentMaintenance,
 }
 
-impl Reason {
+impl OfferDeclineReason {
     /// Every reason in order.
     pub const ALL: [Self; 8] = [
         Self::UnfulfilledRole,
@@ -69,33 +69,33 @@ impl Reason {
 
 /// An offer and its remaining resources.
 #[derive(Debug)]
-pub struct Room<'a> {
+pub struct CandidateOffer<'a> {
     /// The offer.
     pub offer: &'a mut OpenOffer,
     /// The agent's fields, as constraints see them.
-    pub place: Place,
+    pub agent_fields: ConstraintFields,
     /// The resources that no task of this round took, excluding volumes and dedicated disks.
-    pub left: Resources,
+    pub remaining: Resources,
     /// The persistent volumes that no task of this round took.
     pub volumes: Resources,
 }
 
-impl<'a> Room<'a> {
+impl<'a> CandidateOffer<'a> {
     /// The id of the only app that may use the offer.
     pub fn earmark(&self) -> Option<&str> {
         self.offer.earmark().map(crate::core::waiting::app_of)
     }
 
     /// Whether the offer is earmarked for this app.
-    pub fn is_for(&self, app: &App) -> bool {
+    pub fn is_for(&self, app: &AppDefinition) -> bool {
         self.earmark() == Some(app.id.as_str())
     }
 
     /// Starts with the whole offer unused.
     pub fn new(offer: &'a mut OpenOffer) -> Self {
         Self {
-            place: Place::of(offer),
-            left: (offer.resources).filter(|_, lot| lot.disk().is_none()),
+            agent_fields: ConstraintFields::of(offer),
+            remaining: (offer.resources).filter(|_, lot| lot.disk().is_none()),
             volumes: (offer.resources).filter(|_, lot| lot.volume().is_some()),
             offer,
         }
@@ -103,7 +103,7 @@ impl<'a> Room<'a> {
 }
 
 /// The part of these resources that an app's `acceptedResourceRoles` allow.
-pub fn accepted<'a>(app: &App, all: &'a Resources) -> Cow<'a, Resources> {
+pub fn accepted<'a>(app: &AppDefinition, all: &'a Resources) -> Cow<'a, Resources> {
     let Some(roles) = &app.accepted_resource_roles else {
         return Cow::Borrowed(all);
     };
@@ -119,40 +119,57 @@ pub fn accepted<'a>(app: &App, all: &'a Resources) -> Cow<'a, Resources> {
 /// Whether one more instance of `app` fits into the resources `left` of an agent with these fields.
 ///
 /// # Errors
-/// The first [`Reason`] against it.
-pub fn fits(app: &App, left: &Resources, place: &Place, peers: &Peers<'_>) -> Result<(), Reason> {
-    let (is_used_up, left, asked) = (left.is_empty(), accepted(app, left), app.amounts());
+/// The first [`OfferDeclineReason`] against it.
+pub fn fits(
+    app: &AppDefinition,
+    left: &Resources,
+    place: &ConstraintFields,
+    peers: &PeerInstances<'_>,
+) -> Result<(), OfferDeclineReason> {
+    let (is_used_up, left, requested) = (left.is_empty(), accepted(app, left), app.amounts());
     if left.is_empty() && !is_used_up {
-        return Err(Reason::UnfulfilledRole);
+        return Err(OfferDeclineReason::UnfulfilledRole);
     }
     if !suits(app, place, peers) {
-        return Err(Reason::UnfulfilledConstraint);
+        return Err(OfferDeclineReason::UnfulfilledConstraint);
     }
-    for (name, asked, reason) in [
-        (Name::CPUS, asked.cpus, Reason::InsufficientCpus),
-        (Name::MEM, asked.mem, Reason::InsufficientMemory),
-        (Name::DISK, asked.disk, Reason::InsufficientDisk),
+    for (name, requested, reason) in [
         (
-            Name::GPUS,
+            ResourceName::CPUS,
+            requested.cpus,
+            OfferDeclineReason::InsufficientCpus,
+        ),
+        (
+            ResourceName::MEM,
+            requested.mem,
+            OfferDeclineReason::InsufficientMemory,
+        ),
+        (
+            ResourceName::DISK,
+            requested.disk,
+            OfferDeclineReason::InsufficientDisk,
+        ),
+        (
+            ResourceName::GPUS,
             Fixed::units(app.gpus.into()),
-            Reason::InsufficientGpus,
+            OfferDeclineReason::InsufficientGpus,
         ),
     ] {
-        if left.scalar(&name) < asked {
+        if left.scalar(&name) < requested {
             return Err(reason);
         }
     }
     if ports_fit(app, &left.ports()) {
         Ok(())
     } else {
-        Err(Reason::InsufficientPorts)
+        Err(OfferDeclineReason::InsufficientPorts)
     }
 }
 
 /// Whether all constraints allow one more instance on this agent.
-pub fn suits(app: &App, place: &Place, peers: &Peers<'_>) -> bool {
+pub fn suits(app: &AppDefinition, place: &ConstraintFields, peers: &PeerInstances<'_>) -> bool {
     let mut constraints = app.constraints.iter();
-    constraints.all(|c| c.judge(place, peers).is_ok())
+    constraints.all(|c| c.evaluate(place, peers).is_ok())
         && !is_cut_off(app, place)
         && accepts_user(app, place)
         && (place.get(EPHEMERAL).is_none() || !avoids_ephemeral(app))
@@ -160,7 +177,7 @@ pub fn suits(app: &App, place: &Place, peers: &Peers<'_>) -> bool {
 
 /// Whether a single-user agent accepts the app's user. If the host user depends on the framework's
 /// settings, the agent decides.
-pub(in crate::core) fn accepts_user(app: &App, place: &Place) -> bool {
+pub(in crate::core) fn accepts_user(app: &AppDefinition, place: &ConstraintFields) -> bool {
     place.get(single_user::ATTRIBUTE).is_none_or(|only| {
         let mut users = app.host_user.iter().chain(&app.user).peekable();
         users.peek().is_none() || users.any(|user| single_user::accepts(only, user))
@@ -168,17 +185,17 @@ pub(in crate::core) fn accepts_user(app: &App, place: &Place) -> bool {
 }
 
 /// Whether the app has volumes that an ephemeral agent would delete, and no constraint accepts that.
-pub fn avoids_ephemeral(app: &App) -> bool {
+pub fn avoids_ephemeral(app: &AppDefinition) -> bool {
     app.is_resident() && app.constraints.iter().all(|c| c.field != EPHEMERAL)
 }
 
 /// Whether the agent accepts no connections, the app needs them, and no constraint allows that.
 /// On a permanent agent, a firewall may close only the agent's own port.
-pub fn is_cut_off(app: &App, place: &Place) -> bool {
-    let is_asked_from_here = |check: &HealthCheck| !check.protocol.is_asked_by_agent();
+pub fn is_cut_off(app: &AppDefinition, place: &ConstraintFields) -> bool {
+    let is_probed_by_framework = |check: &HealthCheck| !check.protocol.is_run_by_agent();
     place.get(RELAY).is_some()
         && place.get(EPHEMERAL).is_some()
-        && (app.n_ports() > 0 || app.health_checks.iter().any(is_asked_from_here))
+        && (app.n_ports() > 0 || app.health_checks.iter().any(is_probed_by_framework))
         && app.constraints.iter().all(|c| c.field != RELAY)
 }
 
@@ -188,17 +205,17 @@ pub fn usable_ports(left: &Ranges) -> Ranges {
     left.difference(&impossible)
 }
 
-fn ports_fit(app: &App, left: &Ranges) -> bool {
+fn ports_fit(app: &AppDefinition, left: &Ranges) -> bool {
     let left = &usable_ports(left);
     left.contains(&ports::required(app)) && left.count() >= ports::count(app)
 }
 
 /// How many instances of `app` fit into `left` at once, ignoring constraints.
-pub fn capacity(app: &App, left: &Resources) -> u64 {
+pub fn capacity(app: &AppDefinition, left: &Resources) -> u64 {
     let (scalars, left) = (app.scalars(), accepted(app, left));
-    let fit = scalars.scalars().filter_map(|(name, asked)| {
+    let fit = scalars.scalars().filter_map(|(name, requested)| {
         let held = left.scalar(name).thousandths();
-        held.checked_div(asked.thousandths())
+        held.checked_div(requested.thousandths())
     });
     let n_ports = usable_ports(&left.ports()).count();
     // A required port allows only one instance.
@@ -211,7 +228,7 @@ pub fn capacity(app: &App, left: &Resources) -> u64 {
 
 /// Chooses host ports in the order of the definitions. The starting point is random, so that a port
 /// that was just released is not reused immediately.
-pub fn choose_ports(app: &App, left: &Ranges, random: &mut Random) -> Vec<u16> {
+pub fn choose_ports(app: &AppDefinition, left: &Ranges, random: &mut Random) -> Vec<u16> {
     let free = usable_ports(left).difference(&ports::required(app));
     let start = usize::try_from(random.below(free.count())).unwrap_or(0);
     let mut drawn = free.numbers().skip(start).chain(free.numbers().take(start));
@@ -224,15 +241,22 @@ pub fn choose_ports(app: &App, left: &Ranges, random: &mut Random) -> Vec<u16> {
 }
 
 /// The resources of a task with these ports.
-pub fn resources(app: &App, ports: &[u16]) -> Resources {
+pub fn resources(app: &AppDefinition, ports: &[u16]) -> Resources {
     let ranges = ports
         .iter()
         .map(|port| (u64::from(*port), u64::from(*port)));
-    app.scalars().with_ranges(Name::PORTS, Ranges::new(ranges))
+    app.scalars()
+        .with_ranges(ResourceName::PORTS, Ranges::new(ranges))
 }
 
 /// The task to launch with these host ports.
-pub fn task(app: &App, instance: &InstanceId, id: TaskId, host: &str, given: &[u16]) -> api::Task {
+pub fn task(
+    app: &AppDefinition,
+    instance: &InstanceId,
+    id: TaskId,
+    host: &str,
+    given: &[u16],
+) -> api::Task {
     let ports = ports::of(app, given);
     let uris = app.fetch.iter().map(|file| api::Uri {
         value: file.uri.clone(),
@@ -258,8 +282,8 @@ pub fn task(app: &App, instance: &InstanceId, id: TaskId, host: &str, given: &[u
             .map(std::time::Duration::from_secs),
         labels,
         health_check: app
-            .agents_check()
-            .and_then(|i| agents_check(app.health_checks.get(i)?, &ports)),
+            .agent_check_index()
+            .and_then(|i| agent_health_check(app.health_checks.get(i)?, &ports)),
         ..api::Task::new(
             id,
             resources(app, given),
@@ -270,7 +294,10 @@ pub fn task(app: &App, instance: &InstanceId, id: TaskId, host: &str, given: &[u
 
 /// How many bytes a task may grow by when its secrets are filled in.
 pub fn secrets_len(task: &api::Task) -> usize {
-    let secrets = task.env.values().filter_map(|value| secret::awaited(value));
+    let secrets = task
+        .env
+        .values()
+        .filter_map(|value| secret::placeholder_source(value));
     let in_container = match &task.command {
         Command::InContainer { container, .. } => container_info::len(container),
         _ => 0,
@@ -279,9 +306,9 @@ pub fn secrets_len(task: &api::Task) -> usize {
 }
 
 /// A health check in the agent's format. `None` if the instance does not have its port.
-pub(in crate::core) fn agents_check(
+pub(in crate::core) fn agent_health_check(
     check: &HealthCheck,
-    ports: &[Port<'_>],
+    ports: &[InstancePort<'_>],
 ) -> Option<api::HealthCheck> {
     // The agent probes from inside the instance's network.
     let inside = ports.get(check.port_index.unwrap_or(0));
@@ -311,8 +338,8 @@ pub(in crate::core) fn agents_check(
                 .command
                 .as_ref()
                 .map(|command| match command.argv.as_slice() {
-                    [] => Program::Shell(command.value.clone()).to_wire(),
-                    argv => Program::Argv(argv.to_vec()).to_wire(),
+                    [] => MarathonCommand::Shell(command.value.clone()).to_wire(),
+                    argv => MarathonCommand::Argv(argv.to_vec()).to_wire(),
                 });
         }
         CheckProtocol::Http
@@ -344,7 +371,7 @@ pub(in crate::core) fn agents_check(
 }
 
 /// The parts of the path from last to first, joined by dots, as Marathon names tasks.
-fn task_name(app: &App) -> String {
+fn task_name(app: &AppDefinition) -> String {
     let mut parts: Vec<&str> = app
         .id
         .as_str()
@@ -359,7 +386,12 @@ fn task_name(app: &App) -> String {
 const LABEL_LEN_MAX: usize = 512;
 
 /// The environment of a task. The app's own variables override generated ones.
-pub fn env(app: &App, id: &TaskId, host: &str, ports: &[Port<'_>]) -> BTreeMap<String, String> {
+pub fn env(
+    app: &AppDefinition,
+    id: &TaskId,
+    host: &str,
+    ports: &[InstancePort<'_>],
+) -> BTreeMap<String, String> {
     let mut env = BTreeMap::new();
     let mut set = |key: String, value: String| {
         env.insert(key, value);
@@ -397,8 +429,8 @@ pub fn env(app: &App, id: &TaskId, host: &str, ports: &[Port<'_>]) -> BTreeMap<S
     env.extend(container_info::external_volumes(app));
     env.extend(app.env.iter().map(|(name, value)| {
         let value = match value {
-            Variable::Text(text) => text.clone(),
-            Variable::Secret { secret } => secret::placeholder(app.source_of(secret)),
+            AppEnvValue::Text(text) => text.clone(),
+            AppEnvValue::Secret { secret } => secret::placeholder(app.source_of(secret)),
         };
         (name.clone(), value)
     }));
@@ -468,28 +500,42 @@ mod tests {
     #[test]
     fn required_ports_must_be_in_the_offer() {
         let app = app(r#"{"id":"/a","cmd":"serve","requirePorts":true,"ports":[80,0]}"#);
-        let peers = Peers::default();
+        let peers = PeerInstances::default();
         let fit = |text: &str| {
             let left: Resources = format!("cpus:4; mem:512; {text}").parse().unwrap();
-            fits(&app, &left, &Place::default(), &peers)
+            fits(&app, &left, &ConstraintFields::default(), &peers)
         };
         assert_eq!(fit("ports:[80-80, 90-90]"), Ok(()));
-        assert_eq!(fit("ports:[80-80]"), Err(Reason::InsufficientPorts));
-        assert_eq!(fit("ports:[90-99]"), Err(Reason::InsufficientPorts));
+        assert_eq!(
+            fit("ports:[80-80]"),
+            Err(OfferDeclineReason::InsufficientPorts)
+        );
+        assert_eq!(
+            fit("ports:[90-99]"),
+            Err(OfferDeclineReason::InsufficientPorts)
+        );
         let chosen = choose_ports(&app, &ranges("ports:[80-80, 90-90]"), &mut Random::new(1));
         assert_eq!(chosen, [80, 90]);
     }
 
     #[test]
-    fn ports_that_no_socket_can_have_are_not_there() {
+    fn unbindable_ports_are_ignored() {
         let app = app(r#"{"id":"/a","cmd":"serve","ports":[0,0]}"#);
         let fit = |range: (u64, u64)| {
             let left: Resources = "cpus:4; mem:512".parse().unwrap();
-            let left = left.with_ranges(Name::PORTS, Ranges::new([range]));
-            fits(&app, &left, &Place::default(), &Peers::default())
+            let left = left.with_ranges(ResourceName::PORTS, Ranges::new([range]));
+            fits(
+                &app,
+                &left,
+                &ConstraintFields::default(),
+                &PeerInstances::default(),
+            )
         };
-        assert_eq!(fit((70_000, 70_010)), Err(Reason::InsufficientPorts));
-        assert_eq!(fit((0, 1)), Err(Reason::InsufficientPorts));
+        assert_eq!(
+            fit((70_000, 70_010)),
+            Err(OfferDeclineReason::InsufficientPorts)
+        );
+        assert_eq!(fit((0, 1)), Err(OfferDeclineReason::InsufficientPorts));
         assert_eq!(fit((65_534, 65_540)), Ok(()));
         let edge = Ranges::new([(65_534, 65_540)]);
         let mut chosen = choose_ports(&app, &edge, &mut Random::new(1));
@@ -498,16 +544,29 @@ mod tests {
     }
 
     #[test]
-    fn the_first_reason_in_marathons_order_is_told() {
+    fn the_first_reason_in_marathons_order_is_reported() {
         let app = app(r#"{"id":"/a","cmd":"serve","cpus":2,"mem":256,"disk":10}"#);
-        let peers = Peers::default();
-        let fit = |text: &str| fits(&app, &text.parse().unwrap(), &Place::default(), &peers);
-        assert_eq!(fit("mem:1"), Err(Reason::InsufficientCpus));
-        assert_eq!(fit("cpus:2; mem:1"), Err(Reason::InsufficientMemory));
-        assert_eq!(fit("cpus:2; mem:256"), Err(Reason::InsufficientDisk));
+        let peers = PeerInstances::default();
+        let fit = |text: &str| {
+            fits(
+                &app,
+                &text.parse().unwrap(),
+                &ConstraintFields::default(),
+                &peers,
+            )
+        };
+        assert_eq!(fit("mem:1"), Err(OfferDeclineReason::InsufficientCpus));
+        assert_eq!(
+            fit("cpus:2; mem:1"),
+            Err(OfferDeclineReason::InsufficientMemory)
+        );
+        assert_eq!(
+            fit("cpus:2; mem:256"),
+            Err(OfferDeclineReason::InsufficientDisk)
+        );
         assert_eq!(
             fit("cpus:2; mem:256; disk:10"),
-            Err(Reason::InsufficientPorts)
+            Err(OfferDeclineReason::InsufficientPorts)
         );
     }
 }

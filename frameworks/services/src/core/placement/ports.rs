@@ -8,18 +8,18 @@ use allotment_proto::mesos;
 use allotment_proto::network::SERVICE_PORT;
 use allotment_types::Ranges;
 
-use crate::core::app::{App, HealthCheck};
+use crate::core::app::{AppDefinition, HealthCheck};
 use crate::core::place::variable;
 
 /// One port of a launched instance.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Port<'a> {
+pub struct InstancePort<'a> {
     /// The host port, or `None` if the port is not published.
     pub host: Option<u16>,
     /// The port on which the instance listens. On the host's network this is the host port.
     pub inside: u16,
     /// The port in the definition: a service port or a container port, or 0 for none.
-    asked: u16,
+    declared: u16,
     pub(in crate::core) name: Option<&'a str>,
     /// `tcp`, `udp` or `udp,tcp`.
     protocol: &'a str,
@@ -30,36 +30,36 @@ pub struct Port<'a> {
 const UNNAMED_FIRST: u16 = 10_000;
 
 /// The host ports that an instance requests, in the order of its definition, with 0 for any.
-pub fn wanted(app: &App) -> impl Iterator<Item = u16> {
+pub fn wanted(app: &AppDefinition) -> impl Iterator<Item = u16> {
     let definitions = app.port_definitions.iter();
     let definitions = definitions.map(|d| if app.require_ports { d.port } else { 0 });
     definitions.chain(app.port_mappings().iter().filter_map(|m| m.host_port))
 }
 
 /// The host ports that must have specific numbers.
-pub fn required(app: &App) -> Ranges {
+pub fn required(app: &AppDefinition) -> Ranges {
     let fixed = wanted(app).filter(|port| *port != 0);
     Ranges::new(fixed.map(|port| (u64::from(port), u64::from(port))))
 }
 
 /// How many host ports an instance takes. A port that serves TCP and UDP through two mappings
 /// counts once.
-pub fn count(app: &App) -> u64 {
+pub fn count(app: &AppDefinition) -> u64 {
     let any = wanted(app).filter(|port| *port == 0).count();
     required(app).count() + u64::try_from(any).unwrap_or(u64::MAX)
 }
 
 /// The ports of an instance that got the host ports `given`, in the order in which they are
 /// [`wanted`].
-pub fn of<'a>(app: &'a App, given: &[u16]) -> Vec<Port<'a>> {
+pub fn of<'a>(app: &'a AppDefinition, given: &[u16]) -> Vec<InstancePort<'a>> {
     let mut given = given.iter().copied();
     let mut ports = Vec::with_capacity(app.n_ports());
     for definition in &app.port_definitions {
         if let Some(host) = given.next() {
-            ports.push(Port {
+            ports.push(InstancePort {
                 host: Some(host),
                 inside: host,
-                asked: definition.port,
+                declared: definition.port,
                 name: definition.name.as_deref(),
                 protocol: &definition.protocol,
                 labels: &definition.labels,
@@ -75,10 +75,10 @@ pub fn of<'a>(app: &'a App, given: &[u16]) -> Vec<Port<'a>> {
         let Some(inside) = named.or(host).or_else(|| unnamed.next()) else {
             continue;
         };
-        ports.push(Port {
+        ports.push(InstancePort {
             host,
             inside,
-            asked: mapping.container_port,
+            declared: mapping.container_port,
             name: mapping.name.as_deref(),
             protocol: &mapping.protocol,
             labels: &mapping.labels,
@@ -87,9 +87,9 @@ pub fn of<'a>(app: &'a App, given: &[u16]) -> Vec<Port<'a>> {
     ports
 }
 
-impl<'a> Port<'a> {
+impl<'a> InstancePort<'a> {
     /// The port that clients use: the host port if it is published, otherwise the container port.
-    pub fn reached(&self) -> u16 {
+    pub fn reachable_port(&self) -> u16 {
         self.host.unwrap_or(self.inside)
     }
 
@@ -100,7 +100,7 @@ impl<'a> Port<'a> {
 }
 
 /// Where an instance listens for the `target` of a published port.
-pub fn listening(app: &App, given: &[u16], target: u16) -> u16 {
+pub fn listening(app: &AppDefinition, given: &[u16], target: u16) -> u16 {
     let mut definitions = app.port_definitions.iter().zip(given);
     definitions
         .find(|(definition, _)| definition.port == target)
@@ -109,7 +109,7 @@ pub fn listening(app: &App, given: &[u16], target: u16) -> u16 {
 
 /// The host ports at which a probe can detect that an instance listens: those of its published TCP
 /// ports, or else of all that it declares. An app's default port does not count as declared.
-pub fn awaited(app: &App, given: &[u16]) -> Vec<u16> {
+pub fn awaited(app: &AppDefinition, given: &[u16]) -> Vec<u16> {
     let docker = app.container.iter().filter_map(|c| c.docker.as_ref());
     let mut options = RunOptions::default();
     for parameter in docker
@@ -120,20 +120,20 @@ pub fn awaited(app: &App, given: &[u16]) -> Vec<u16> {
         let _ = options.read(&parameter.key, &parameter.value);
     }
     // A port on only one address of its agent may be unreachable from this process.
-    let is_restricted = |port: &Port<'_>| {
+    let is_restricted = |port: &InstancePort<'_>| {
         options
             .publish
             .iter()
-            .any(|publish| publish.names((port.reached(), port.inside), false))
+            .any(|publish| publish.applies_to((port.reachable_port(), port.inside), false))
     };
     let targets: BTreeSet<u16> = app
         .published()
         .filter(|port| port.protocol == "tcp")
         .map(|port| port.target)
         .collect();
-    let is_declared = |port: &Port<'_>| {
+    let is_declared = |port: &InstancePort<'_>| {
         port.name != Some("default")
-            || (app.has_own_network() && port.asked != 0)
+            || (app.has_own_network() && port.declared != 0)
             || app.waits_for_port() == Some(true)
     };
     let mut ports = of(app, given);
@@ -142,20 +142,24 @@ pub fn awaited(app: &App, given: &[u16]) -> Vec<u16> {
         if targets.is_empty() {
             is_declared(port)
         } else {
-            targets.contains(&port.asked)
+            targets.contains(&port.declared)
         }
     });
     ports.iter().filter_map(|port| port.host).collect()
 }
 
 /// The port variables, as Marathon sets them.
-pub fn env(ports: &[Port<'_>]) -> BTreeMap<String, String> {
+pub fn env(ports: &[InstancePort<'_>]) -> BTreeMap<String, String> {
     let mut env = BTreeMap::new();
     let mut set = |key: String, port: u16| env.insert(key, port.to_string());
     for (i, port) in ports.iter().enumerate() {
-        let reached = port.reached();
+        let reached = port.reachable_port();
         set(format!("PORT{i}"), reached);
-        let number = if port.asked == 0 { reached } else { port.asked };
+        let number = if port.declared == 0 {
+            reached
+        } else {
+            port.declared
+        };
         set(format!("PORT_{number}"), reached);
         if let Some(name) = port.name {
             // Marathon keeps dashes, which shells cannot read, so the sanitized name is set too.
@@ -164,8 +168,8 @@ pub fn env(ports: &[Port<'_>]) -> BTreeMap<String, String> {
         }
     }
     // The program already knows the container ports that the definition specifies.
-    let chosen = ports.iter().filter(|p| p.host.is_some() || p.asked == 0);
-    let chosen: Vec<u16> = chosen.map(Port::reached).collect();
+    let chosen = ports.iter().filter(|p| p.host.is_some() || p.declared == 0);
+    let chosen: Vec<u16> = chosen.map(InstancePort::reachable_port).collect();
     if let Some(first) = chosen.first() {
         set("PORT".to_owned(), *first);
         let all: Vec<String> = chosen.iter().map(u16::to_string).collect();
@@ -175,17 +179,21 @@ pub fn env(ports: &[Port<'_>]) -> BTreeMap<String, String> {
 }
 
 /// The task's discovery info. `name` is the task's name.
-pub fn discovery(app: &App, name: String, ports: &[Port<'_>]) -> Option<mesos::DiscoveryInfo> {
+pub fn discovery(
+    app: &AppDefinition,
+    name: String,
+    ports: &[InstancePort<'_>],
+) -> Option<mesos::DiscoveryInfo> {
     if ports.is_empty() {
         return None;
     }
-    let mut told = Vec::new();
+    let mut entries = Vec::new();
     for port in ports {
         let mut labels = port.labels.clone();
-        if !app.has_own_network() && port.asked != 0 {
+        if !app.has_own_network() && port.declared != 0 {
             labels
                 .entry(SERVICE_PORT.to_owned())
-                .or_insert_with(|| port.asked.to_string());
+                .or_insert_with(|| port.declared.to_string());
         }
         if app.has_own_network() {
             let scope = if port.host.is_some() {
@@ -196,8 +204,8 @@ pub fn discovery(app: &App, name: String, ports: &[Port<'_>]) -> Option<mesos::D
             labels.insert("network-scope".to_owned(), scope.to_owned());
         }
         for protocol in port.protocols() {
-            told.push(mesos::Port {
-                number: port.reached().into(),
+            entries.push(mesos::Port {
+                number: port.reachable_port().into(),
                 name: port.name.map(str::to_owned),
                 protocol: Some(protocol.to_owned()),
                 visibility: None,
@@ -208,7 +216,7 @@ pub fn discovery(app: &App, name: String, ports: &[Port<'_>]) -> Option<mesos::D
     Some(mesos::DiscoveryInfo {
         visibility: mesos::discovery_info::Visibility::Framework.into(),
         name: Some(name),
-        ports: Some(mesos::Ports { ports: told }),
+        ports: Some(mesos::Ports { ports: entries }),
         ..Default::default()
     })
 }
@@ -226,7 +234,7 @@ pub fn labels_of(labels: &BTreeMap<String, String>) -> mesos::Labels {
 
 /// The target of a health probe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Asked {
+pub enum InstanceProbeTarget {
     /// This port of the agent.
     Agent(u16),
     /// This port at the instance's own address.
@@ -235,24 +243,34 @@ pub enum Asked {
 
 /// The target of a check that this framework performs. `None` if the instance does not have its
 /// port.
-pub fn asked(app: &App, check: &HealthCheck, given: &[u16]) -> Option<Asked> {
+pub fn probe_target(
+    app: &AppDefinition,
+    check: &HealthCheck,
+    given: &[u16],
+) -> Option<InstanceProbeTarget> {
     if let Some(port) = check.port {
         return Some(if app.has_own_address() {
-            Asked::Instance(port)
+            InstanceProbeTarget::Instance(port)
         } else {
-            Asked::Agent(port)
+            InstanceProbeTarget::Agent(port)
         });
     }
     let ports = of(app, given);
     let port = ports.get(check.port_index.unwrap_or(0))?;
-    Some(port.host.map_or(Asked::Instance(port.inside), Asked::Agent))
+    Some(port.host.map_or(
+        InstanceProbeTarget::Instance(port.inside),
+        InstanceProbeTarget::Agent,
+    ))
 }
 
 /// The probe target for the port with this name.
-pub fn named(app: &App, name: &str, given: &[u16]) -> Option<Asked> {
+pub fn named(app: &AppDefinition, name: &str, given: &[u16]) -> Option<InstanceProbeTarget> {
     let ports = of(app, given);
     let port = ports.iter().find(|port| port.name == Some(name))?;
-    Some(port.host.map_or(Asked::Instance(port.inside), Asked::Agent))
+    Some(port.host.map_or(
+        InstanceProbeTarget::Instance(port.inside),
+        InstanceProbeTarget::Agent,
+    ))
 }
 
 #[cfg(test)]
@@ -292,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn one_host_port_for_two_protocols_is_asked_for_once() {
+    fn one_host_port_for_two_protocols_is_requested_once() {
         let app = app(
             r#"{"id":"/dns","container":{"docker":{"image":"dns"},"portMappings":[
             {"containerPort":53,"hostPort":53},{"containerPort":53,"hostPort":53,"protocol":"udp"},
@@ -300,7 +318,7 @@ mod tests {
         );
         assert_eq!(count(&app), 2);
         let ports = of(&app, &[53, 53, 31_000]);
-        let reached: Vec<u16> = ports.iter().map(Port::reached).collect();
+        let reached: Vec<u16> = ports.iter().map(InstancePort::reachable_port).collect();
         assert_eq!(reached, [53, 53, 31_000]);
     }
 }

@@ -5,27 +5,27 @@
 
 use allotment_types::Role;
 
-use crate::core::Core;
-use crate::core::answer::Answer;
-use crate::core::app::App;
-use crate::core::constraint::Place;
+use crate::core::ServicesCore;
+use crate::core::answer::ServicesResponse;
+use crate::core::app::AppDefinition;
+use crate::core::constraint::ConstraintFields;
 use crate::core::id::AppId;
 
-impl Core {
+impl ServicesCore {
     /// Subscribes to a role, or retries if the master has rejected it.
-    pub(in crate::core) fn take_on_role(&mut self, role: Role) {
+    pub(in crate::core) fn subscribe_to_role(&mut self, role: Role) {
         self.scheduler.add_role(&role);
         self.roles.insert(role);
     }
 
     /// The role that an app runs in.
-    pub(in crate::core) fn role_of(&self, app: &App) -> Role {
+    pub(in crate::core) fn role_of(&self, app: &AppDefinition) -> Role {
         self.own_role(app)
             .unwrap_or_else(|| self.settings.role.clone())
     }
 
     /// The app's role, unless it is the framework's.
-    pub(in crate::core) fn own_role(&self, app: &App) -> Option<Role> {
+    pub(in crate::core) fn own_role(&self, app: &AppDefinition) -> Option<Role> {
         Role::parse(app.role.as_ref()?)
             .ok()
             .filter(|role| *role != self.settings.role)
@@ -41,10 +41,10 @@ impl Core {
     /// before the role was enforced may keep its role.
     pub(in crate::core) fn settle_role(
         &self,
-        app: &mut App,
-        present: Option<&App>,
+        app: &mut AppDefinition,
+        present: Option<&AppDefinition>,
         is_enforced: bool,
-    ) -> Result<(), Answer> {
+    ) -> Result<(), ServicesResponse> {
         if let Some(group) = app.id.top_group().filter(|_| is_enforced) {
             let name = group.trim_start_matches('/');
             if app.role.is_none() {
@@ -54,7 +54,7 @@ impl Core {
             let role = self.role_of(app);
             if role.as_str() != name && present.is_none_or(|present| self.role_of(present) != role)
             {
-                return Err(Answer::invalid(
+                return Err(ServicesResponse::invalid(
                     "/role",
                     format!("got {role}, but the group {group} enforces {name}; omit the role"),
                 ));
@@ -66,7 +66,7 @@ impl Core {
             .map(|app| self.role_of(app))
             && before != role
         {
-            return Err(Answer::invalid(
+            return Err(ServicesResponse::invalid(
                 "/role",
                 format!(
                     "its persistent volumes are reserved for {before}, so the role cannot be \
@@ -76,7 +76,7 @@ impl Core {
         }
         let mut accepted = app.accepted_resource_roles.iter().flatten();
         match accepted.find(|other| *other != "*" && *other != role.as_str()) {
-            Some(other) => Err(Answer::invalid(
+            Some(other) => Err(ServicesResponse::invalid(
                 "/acceptedResourceRoles",
                 format!("contains {other}, but the app runs in {role}; use that role or \"*\""),
             )),
@@ -86,12 +86,16 @@ impl Core {
 
     /// Whether an agent is in another region than the master, and the app has no constraint on
     /// regions.
-    pub(in crate::core) fn is_abroad(&self, app: &App, place: &Place) -> bool {
+    pub(in crate::core) fn is_in_remote_region(
+        &self,
+        app: &AppDefinition,
+        place: &ConstraintFields,
+    ) -> bool {
         let differs = self
             .region
             .as_deref()
             .zip(place.get("@region"))
-            .is_some_and(|(home, there)| home != there);
+            .is_some_and(|(home, agent_region)| home != agent_region);
         differs && !app.constraints.iter().any(|c| c.field == "@region")
     }
 }

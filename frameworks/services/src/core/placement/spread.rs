@@ -13,63 +13,74 @@ use std::time::Duration;
 
 use allotment_types::Timestamp;
 
-use crate::core::app::App;
-use crate::core::constraint::{Constraint, ConstraintViolation, Operator, Place};
+use crate::core::app::AppDefinition;
+use crate::core::constraint::{
+    AppConstraint, ConstraintFields, ConstraintOperator, ConstraintViolation,
+};
 use crate::core::id::InstanceId;
-use crate::core::instance::Instance;
+use crate::core::instance::AppInstance;
 
 /// How long to wait for an agent's free resources to be offered.
 ///
 /// The master offers immediately, and other frameworks hold an offer only briefly. An agent whose
 /// offer is held for longer is treated as full.
-pub const PATIENCE: Duration = Duration::from_secs(3);
+pub const OFFER_WAIT: Duration = Duration::from_secs(3);
 
 /// The instance count of the emptiest value of each GROUP_BY field.
 #[derive(Debug, Clone, Default)]
-pub struct Spread(BTreeMap<String, Level>);
+pub struct Spread(BTreeMap<String, SpreadLevel>);
 
 #[derive(Debug, Clone)]
-struct Level {
+struct SpreadLevel {
     /// The lowest instance count among the values that could take one more, and that value.
-    least: (u32, Option<String>),
+    emptiest: (u32, Option<String>),
     /// The requested number of values, if that many are already in use and no other may be added.
     closed: Option<u32>,
 }
 
 impl Spread {
-    /// The levels for an app that has instances at `placed` and could add one at any of `rivals`.
+    /// The levels for an app that has instances at `placed` and could add one at any of
+    /// `candidates`.
     ///
     /// Earlier constraints take precedence: a later one only chooses among the agents that they
     /// leave. `more_may_come` means that there may be values that are not known yet.
     pub fn new<'a>(
-        constraints: &[Constraint],
-        placed: &[&Place],
-        mut rivals: Vec<&'a Place>,
+        constraints: &[AppConstraint],
+        placed: &[&ConstraintFields],
+        mut candidates: Vec<&'a ConstraintFields>,
         more_may_come: bool,
     ) -> Self {
         let mut levels = BTreeMap::new();
         for constraint in constraints.iter().filter(|c| c.is_spread()) {
             let field = constraint.field.as_str();
             let groups = groups(placed, field);
-            let here = |place: &'a Place| {
+            let here = |place: &'a ConstraintFields| {
                 let value = place.get(field)?;
                 Some((value, groups.get(value).copied().unwrap_or(0)))
             };
-            let mut values: BTreeMap<&str, u32> = rivals.iter().filter_map(|p| here(p)).collect();
+            let mut values: BTreeMap<&str, u32> =
+                candidates.iter().filter_map(|p| here(p)).collect();
             let wanted = constraint.number().filter(|n| *n > 0);
             let n_used = values.values().filter(|n| **n > 0).count();
             let closed = wanted.filter(|n| n_used >= as_usize(*n));
             if closed.is_some() {
                 values.retain(|_, n| *n > 0);
             }
-            let unheard = more_may_come && wanted.is_some_and(|n| values.len() < as_usize(n));
+            let awaits_unknown_values =
+                more_may_come && wanted.is_some_and(|n| values.len() < as_usize(n));
             let emptiest = values.iter().min_by_key(|(_, n)| **n);
             let least = match emptiest {
-                Some((value, n)) if !unheard => (*n, Some((*value).to_owned())),
+                Some((value, n)) if !awaits_unknown_values => (*n, Some((*value).to_owned())),
                 _ => (0, None),
             };
-            rivals.retain(|place| here(place).is_some_and(|(_, n)| n <= least.0));
-            levels.insert(field.to_owned(), Level { least, closed });
+            candidates.retain(|place| here(place).is_some_and(|(_, n)| n <= least.0));
+            levels.insert(
+                field.to_owned(),
+                SpreadLevel {
+                    emptiest: least,
+                    closed,
+                },
+            );
         }
         Self(levels)
     }
@@ -78,13 +89,13 @@ impl Spread {
     ///
     /// # Errors
     /// The reason why the value is rejected.
-    pub fn judge<'a>(
+    pub fn evaluate<'a>(
         &'a self,
         field: &'a str,
         value: &'a str,
         here: u32,
     ) -> Result<(), ConstraintViolation<'a>> {
-        let Some(Level { least, closed }) = self.0.get(field) else {
+        let Some(SpreadLevel { emptiest, closed }) = self.0.get(field) else {
             return Ok(());
         };
         if let Some(wanted) = closed
@@ -95,16 +106,16 @@ impl Spread {
                 wanted: *wanted,
             });
         }
-        if here <= least.0 {
+        if here <= emptiest.0 {
             return Ok(());
         }
-        Err(match &least.1 {
+        Err(match &emptiest.1 {
             Some(other) => ConstraintViolation::EmptierValue {
                 field,
                 value,
                 n_instances: here,
                 other,
-                n_on_other: least.0,
+                n_on_other: emptiest.0,
             },
             None => ConstraintViolation::ExpectedValues {
                 field,
@@ -120,7 +131,7 @@ fn as_usize(n: u32) -> usize {
 }
 
 /// How many of `placed` each value of `field` has.
-pub fn groups<'a>(placed: &[&'a Place], field: &str) -> BTreeMap<&'a str, u32> {
+pub fn groups<'a>(placed: &[&'a ConstraintFields], field: &str) -> BTreeMap<&'a str, u32> {
     let mut groups = BTreeMap::new();
     for value in placed.iter().filter_map(|place| place.get(field)) {
         *groups.entry(value).or_insert(0) += 1;
@@ -130,7 +141,11 @@ pub fn groups<'a>(placed: &[&'a Place], field: &str) -> BTreeMap<&'a str, u32> {
 
 /// The first `count` instances of an app to stop, so that the rest is spread evenly: waiting and
 /// unreachable ones first, then those on the fullest values, then in the order of `kill_key`.
-pub fn surplus(spec: &App, mut instances: Vec<&Instance>, count: usize) -> Vec<InstanceId> {
+pub fn surplus(
+    spec: &AppDefinition,
+    mut instances: Vec<&AppInstance>,
+    count: usize,
+) -> Vec<InstanceId> {
     if count == 0 {
         return Vec::new();
     }
@@ -138,7 +153,7 @@ pub fn surplus(spec: &App, mut instances: Vec<&Instance>, count: usize) -> Vec<I
     let fields: Vec<&str> = spec
         .constraints
         .iter()
-        .filter(|c| c.operator == Operator::GroupBy)
+        .filter(|c| c.operator == ConstraintOperator::GroupBy)
         .map(|c| c.field.as_str())
         .collect();
     // Rank each instance within its value, starting with the one to keep longest. Higher ranks are
@@ -146,7 +161,7 @@ pub fn surplus(spec: &App, mut instances: Vec<&Instance>, count: usize) -> Vec<I
     let mut before: BTreeMap<(&str, &str), u32> = BTreeMap::new();
     let mut keyed = Vec::with_capacity(instances.len());
     for (kept, instance) in instances.into_iter().enumerate() {
-        let place = instance.task.as_ref().map(|task| &task.place);
+        let place = instance.task.as_ref().map(|task| &task.agent_fields);
         let mut ranks = Vec::with_capacity(fields.len());
         for field in &fields {
             let value = place.and_then(|place| place.get(field)).unwrap_or_default();
@@ -154,7 +169,12 @@ pub fn surplus(spec: &App, mut instances: Vec<&Instance>, count: usize) -> Vec<I
             ranks.push(Reverse(*rank));
             *rank += 1;
         }
-        keyed.push((instance.does_something(), ranks, Reverse(kept), instance));
+        keyed.push((
+            instance.is_launched_and_reachable(),
+            ranks,
+            Reverse(kept),
+            instance,
+        ));
     }
     keyed.sort_by(|a, b| (a.0, &a.1, a.2).cmp(&(b.0, &b.1, b.2)));
     let first = keyed.into_iter().take(count);
@@ -172,14 +192,14 @@ pub struct Revivals {
 }
 
 impl Revivals {
-    /// Records a REVIVE. `anew` means that offers were suppressed before it.
-    pub fn on_revive(&mut self, now: Timestamp, anew: bool) {
-        if anew {
+    /// Records a REVIVE. `was_suppressed` means that offers were suppressed before it.
+    pub fn on_revive(&mut self, now: Timestamp, was_suppressed: bool) {
+        if was_suppressed {
             *self = Self {
                 previous: None,
                 latest: now,
             };
-        } else if now >= self.latest + PATIENCE {
+        } else if now >= self.latest + OFFER_WAIT {
             *self = Self {
                 previous: Some(self.latest),
                 latest: now,
@@ -190,7 +210,7 @@ impl Revivals {
     /// The time since which any agent that could take an instance must have been offered. `None`
     /// while it is too early to tell.
     pub fn horizon(&self, now: Timestamp) -> Option<Timestamp> {
-        if now >= self.latest + PATIENCE {
+        if now >= self.latest + OFFER_WAIT {
             Some(self.latest)
         } else {
             self.previous
@@ -204,8 +224,8 @@ impl Revivals {
 
     /// When to revive again.
     pub fn next(&self, now: Timestamp) -> Timestamp {
-        let due = self.latest + PATIENCE;
-        if due > now { due } else { now + PATIENCE }
+        let due = self.latest + OFFER_WAIT;
+        if due > now { due } else { now + OFFER_WAIT }
     }
 }
 
@@ -213,37 +233,37 @@ impl Revivals {
 mod tests {
     use super::*;
 
-    fn place(text: &str) -> Place {
+    fn place(text: &str) -> ConstraintFields {
         let mut words = text.split(' ');
         let host = words.next().unwrap_or_default();
-        Place::from_texts(host, &words.map(str::to_owned).collect::<Vec<_>>())
+        ConstraintFields::from_texts(host, &words.map(str::to_owned).collect::<Vec<_>>())
     }
 
-    fn group_by(field: &str, value: Option<&str>) -> Constraint {
+    fn group_by(field: &str, value: Option<&str>) -> AppConstraint {
         let parts = [Some(field), Some("GROUP_BY"), value];
         let parts: Vec<String> = parts.into_iter().flatten().map(str::to_owned).collect();
-        Constraint::new(&parts).unwrap()
+        AppConstraint::new(&parts).unwrap()
     }
 
     /// The hosts of the candidates that are accepted.
     fn taken<'a>(
-        constraints: &[Constraint],
+        constraints: &[AppConstraint],
         placed: &[&str],
-        rivals: &[&'a str],
+        candidates: &[&'a str],
         more_may_come: bool,
     ) -> Vec<&'a str> {
-        let placed: Vec<Place> = placed.iter().map(|p| place(p)).collect();
-        let placed: Vec<&Place> = placed.iter().collect();
-        let could: Vec<Place> = rivals.iter().map(|p| place(p)).collect();
+        let placed: Vec<ConstraintFields> = placed.iter().map(|p| place(p)).collect();
+        let placed: Vec<&ConstraintFields> = placed.iter().collect();
+        let could: Vec<ConstraintFields> = candidates.iter().map(|p| place(p)).collect();
         let spread = Spread::new(constraints, &placed, could.iter().collect(), more_may_come);
-        let fits = |at: &Place| {
+        let fits = |at: &ConstraintFields| {
             constraints.iter().all(|c| {
                 let value = at.get(&c.field).unwrap();
                 let here = groups(&placed, &c.field).get(value).copied().unwrap_or(0);
-                spread.judge(&c.field, value, here).is_ok()
+                spread.evaluate(&c.field, value, here).is_ok()
             })
         };
-        let named = rivals.iter().zip(&could).filter(|(_, at)| fits(at));
+        let named = candidates.iter().zip(&could).filter(|(_, at)| fits(at));
         named
             .map(|(text, _)| text.split(' ').next().unwrap_or_default())
             .collect()
@@ -270,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn values_that_nobody_heard_of_yet_are_waited_for() {
+    fn unknown_values_are_waited_for() {
         let racks = [group_by("rack", Some("2"))];
         assert_eq!(taken(&racks, &[], &["a rack:1"], true), ["a"]);
         let one = ["a rack:1"];
@@ -288,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn who_did_not_offer_within_one_round_counts_no_more() {
+    fn an_agent_without_an_offer_for_one_round_is_ignored() {
         let at = Timestamp::from_secs;
         let mut revivals = Revivals::default();
         revivals.on_revive(at(100), true);

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use allotment_proto::network::{ALIASES, CLOSED, DRAIN, PUBLISH, READINESS, SEARCH, SERVICE};
 
-use crate::core::app::App;
-use crate::core::constraint::Operator;
-use crate::core::instance::Task;
-use crate::core::options::Published;
-use crate::core::pod::Endpoint;
+use crate::core::app::AppDefinition;
+use crate::core::constraint::ConstraintOperator;
+use crate::core::instance::InstanceTask;
+use crate::core::options::AppPublishedPort;
+use crate::core::pod::PodEndpoint;
 use crate::core::{names, ports};
 
 /// An app's own labels with these keys never reach its tasks, because they could claim any name.
@@ -18,8 +18,8 @@ pub(in crate::core) const RESERVED: [&str; 6] =
 /// Sets these labels on one task of an instance. In a pod, `at` is the container's index. `domain`
 /// is the framework's.
 pub(in crate::core) fn write(
-    app: &App,
-    launched: &Task,
+    app: &AppDefinition,
+    launched: &InstanceTask,
     at: usize,
     domain: &str,
     labels: &mut BTreeMap<String, String>,
@@ -43,7 +43,7 @@ pub(in crate::core) fn write(
     let container = app.containers().get(at);
     let serves =
         app.n_ports() == 0 || container.is_none_or(|container| !container.endpoints.is_empty());
-    let is_target = |endpoint: &Endpoint, port: &Published| {
+    let is_target = |endpoint: &PodEndpoint, port: &AppPublishedPort| {
         let number = if app.has_own_network() {
             endpoint.container_port
         } else {
@@ -62,7 +62,7 @@ pub(in crate::core) fn write(
             })
         })
         .map(|port| {
-            Published {
+            AppPublishedPort {
                 target: ports::listening(app, &launched.ports, port.target),
                 ..port
             }
@@ -83,7 +83,7 @@ pub(in crate::core) fn write(
     }
 }
 
-impl App {
+impl AppDefinition {
     /// Whether an old and a new instance cannot run at once, because they need the same volume.
     pub(in crate::core) fn has_exclusive_data(&self) -> bool {
         self.is_resident()
@@ -106,8 +106,10 @@ impl App {
         };
         self.has_exclusive_data()
             || hosts.any(|c| match (c.operator, &c.value) {
-                (Operator::Is | Operator::Cluster, Some(host)) => !host.is_empty(),
-                (Operator::Like, Some(pattern)) => is_literal(pattern),
+                (ConstraintOperator::Is | ConstraintOperator::Cluster, Some(host)) => {
+                    !host.is_empty()
+                }
+                (ConstraintOperator::Like, Some(pattern)) => is_literal(pattern),
                 _ => false,
             })
     }

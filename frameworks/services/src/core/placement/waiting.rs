@@ -10,14 +10,14 @@ use allotment_framework_sdk::plan::WaitReason;
 use allotment_framework_sdk::{Offer, TaskState};
 use allotment_proto::policy::PRIORITY;
 use allotment_proto::pools;
-use allotment_types::{Name, Resources, Role, Timestamp};
+use allotment_types::{ResourceName, Resources, Role, Timestamp};
 
 use crate::core::answer::Warning;
-use crate::core::app::App;
-use crate::core::constraint::{Constraint, Peers, Place};
+use crate::core::app::AppDefinition;
+use crate::core::constraint::{AppConstraint, ConstraintFields, PeerInstances};
 use crate::core::id::AppId;
-use crate::core::instance::{Goal, Instance};
-use crate::core::{AppState, Core, disks, place, ports, spread};
+use crate::core::instance::{AppInstance, InstanceGoal};
+use crate::core::{AppState, ServicesCore, disks, place, ports, spread};
 
 /// The maximum number of instances with persistent volumes in one app's demand. Each takes an
 /// entry.
@@ -32,20 +32,20 @@ pub(in crate::core) struct AppDemand {
     entries: Vec<Waiting>,
 }
 
-impl Core {
+impl ServicesCore {
     /// The apps with an instance that could be launched now.
     fn apps_that_wait(&self, now: Timestamp) -> impl Iterator<Item = &AppState> {
         let waits = move |state: &&AppState| {
             state.funnel.since.is_some()
-                && state.asks_tag.is_none()
+                && state.resolving_tag.is_none()
                 && state.backoff.until(now).is_none()
-                && self.fleet(&state.spec.id).any(|i| i.task.is_none())
+                && self.instances_of(&state.spec.id).any(|i| i.task.is_none())
         };
         self.apps.values().filter(waits)
     }
 
     /// The master's advice for a waiting app, if its plan includes agents of pools.
-    pub(in crate::core) fn pool_advice(&self, app: &App) -> Option<&str> {
+    pub(in crate::core) fn pool_advice(&self, app: &AppDefinition) -> Option<&str> {
         let reason = self.wait_reason(app.id.as_str())?;
         let mut agents = self.scheduler.plan().agents.keys();
         agents
@@ -84,15 +84,15 @@ impl Core {
         demand.collect()
     }
 
-    fn entries(&self, app: &App) -> Vec<Waiting> {
+    fn entries(&self, app: &AppDefinition) -> Vec<Waiting> {
         let waiting = || {
-            self.fleet(&app.id)
+            self.instances_of(&app.id)
                 .filter(|instance| instance.task.is_none())
         };
-        let coupled: Vec<&Constraint> = app
+        let coupled: Vec<&AppConstraint> = app
             .constraints
             .iter()
-            .filter(|c| c.most_per_value().is_some() || c.is_spread() || c.is_chosen_by_first())
+            .filter(|c| c.max_per_value().is_some() || c.is_spread() || c.is_chosen_by_first())
             .collect();
         // Agent groups express one constraint between instances. With more, each placement
         // changes where the next instance may go.
@@ -109,9 +109,9 @@ impl Core {
         if !app.is_resident() {
             entry.startable = is_sequential.then_some(1);
             entry.spread = !is_sequential && app.instances > 1;
-            let kept = self.kept_config(app);
+            let kept = self.restart_config(app);
             let outgoing = self
-                .fleet(&app.id)
+                .instances_of(&app.id)
                 .filter(|instance| self.is_outgoing(instance, kept));
             entry.replaces = outgoing
                 .filter_map(|instance| Some(instance.task.as_ref()?.id.clone()))
@@ -119,15 +119,15 @@ impl Core {
                 .collect();
             return vec![entry];
         }
-        let (housed, new): (Vec<&Instance>, Vec<&Instance>) =
-            waiting().partition(|instance| instance.home.is_some());
+        let (with_volumes, new): (Vec<&AppInstance>, Vec<&AppInstance>) =
+            waiting().partition(|instance| instance.volume_location.is_some());
         let n_new = if coupled.is_empty() {
             RESIDENTS_MAX
         } else {
-            usize::from(housed.is_empty())
+            usize::from(with_volumes.is_empty())
         };
         // Offers are matched to the last instance first.
-        let instances = housed
+        let instances = with_volumes
             .into_iter()
             .chain(new.into_iter().rev().take(n_new))
             .take(RESIDENTS_MAX);
@@ -135,9 +135,9 @@ impl Core {
             .map(|instance| {
                 let mut entry = entry.clone();
                 (entry.key, entry.count, entry.volumes) =
-                    (key(instance), 1, instance.home.is_some());
+                    (key(instance), 1, instance.volume_location.is_some());
                 let shape = &mut entry.tasks[0];
-                match &instance.home {
+                match &instance.volume_location {
                     Some(home) => {
                         let suits = shape.eligible.as_ref().is_none_or(|groups| {
                             groups
@@ -158,7 +158,11 @@ impl Core {
     }
 
     /// The agents that may take another instance, grouped by the first of the `coupled` constraints.
-    fn eligible(&self, app: &App, coupled: &[&Constraint]) -> Option<Arc<Vec<AgentGroup>>> {
+    fn eligible(
+        &self,
+        app: &AppDefinition,
+        coupled: &[&AppConstraint],
+    ) -> Option<Arc<Vec<AgentGroup>>> {
         let is_leaving = |agent: &Offer| self.scheduler.is_leaving(self.now, agent);
         let is_unsuited = |agent: &Offer| {
             agent.is_single_user()
@@ -182,9 +186,9 @@ impl Core {
             .collect();
         // One peer decides CLUSTER. `counts` decides the other constraints without a pass over all
         // peers for each agent.
-        let first_peer = Peers {
+        let first_peer = PeerInstances {
             places: places.iter().copied().take(1).collect(),
-            ..Peers::default()
+            ..PeerInstances::default()
         };
         let mut groups: BTreeMap<String, AgentGroup> = BTreeMap::new();
         for agent in self
@@ -194,17 +198,17 @@ impl Core {
             .values()
             .filter(|agent| !is_leaving(agent))
         {
-            let place = Place::of(agent);
+            let place = ConstraintFields::of(agent);
             let mut levels = counts.iter().map(|(c, counts)| {
                 let value = place.get(&c.field).unwrap_or_default();
                 let running = counts.get(value).copied().unwrap_or(0);
                 (
                     value,
                     running,
-                    c.most_per_value().map(|most| most.saturating_sub(running)),
+                    c.max_per_value().map(|most| most.saturating_sub(running)),
                 )
             });
-            if self.is_abroad(app, &place)
+            if self.is_in_remote_region(app, &place)
                 || !place::suits(app, &place, &first_peer)
                 || levels.clone().any(|(.., capacity)| capacity == Some(0))
             {
@@ -232,24 +236,26 @@ impl Core {
             if minimum >= app.instances || (minimum > 0 && self.is_restarting(id)) {
                 return None;
             }
-            let is_unready = |instance: &&Instance| {
+            let is_unready = |instance: &&AppInstance| {
                 minimum > 0
-                    && instance.goal == Goal::Run
+                    && instance.goal == InstanceGoal::Run
                     && !instance.is_ready()
                     && instance
                         .task
                         .as_ref()
                         .is_some_and(|task| task.state != TaskState::TaskUnreachable)
             };
-            Some(minimum + u32::try_from(self.fleet(id).filter(is_unready).count()).ok()?)
+            Some(minimum + u32::try_from(self.instances_of(id).filter(is_unready).count()).ok()?)
         });
         self.scheduler.set_budget(id.as_str(), minimum);
     }
 
     /// A warning when no agent could run an instance even if it were empty.
-    pub(in crate::core) fn size_warning(&self, app: &App) -> Option<Warning> {
+    pub(in crate::core) fn size_warning(&self, app: &AppDefinition) -> Option<Warning> {
         let role = self.role_of(app);
-        let has_volumes = self.fleet(&app.id).any(|instance| instance.home.is_some());
+        let has_volumes = self
+            .instances_of(&app.id)
+            .any(|instance| instance.volume_location.is_some());
         let disk = if has_volumes {
             Resources::EMPTY
         } else {
@@ -262,7 +268,13 @@ impl Core {
                 .filter(|_, lot| lot.is_open_to(&role) && lot.disk().is_none());
             open.disk() >= needs.disk()
                 && (has_volumes || disks::choose(app, &role, &agent.resources).is_ok())
-                && place::fits(app, &open, &Place::of(agent), &Peers::default()).is_ok()
+                && place::fits(
+                    app,
+                    &open,
+                    &ConstraintFields::of(agent),
+                    &PeerInstances::default(),
+                )
+                .is_ok()
         });
         let dedicated = app.dedicated_volumes().filter(|_| !has_volumes);
         let needs = dedicated.fold(needs.to_string(), |needs, (_, volume)| {
@@ -282,7 +294,7 @@ impl Core {
 }
 
 /// The policy of an instance's tasks. Only the first task of a pod counts against the demand.
-pub(in crate::core) fn policy(instance: &Instance, is_first: bool) -> TaskPolicy {
+pub(in crate::core) fn policy(instance: &AppInstance, is_first: bool) -> TaskPolicy {
     TaskPolicy {
         priority: priority(&instance.app),
         run_time: RunTime::Unlimited,
@@ -297,7 +309,7 @@ pub(in crate::core) fn app_of(key: &str) -> &str {
 }
 
 /// An instance with persistent volumes is tied to an agent, so it has an entry of its own.
-fn key(instance: &Instance) -> String {
+fn key(instance: &AppInstance) -> String {
     if instance.app.is_resident() {
         format!("{} {}", instance.app.id, instance.id)
     } else {
@@ -312,17 +324,17 @@ fn has(agent: &Offer, name: &str) -> bool {
         .any(|attribute| attribute.name == name)
 }
 
-fn priority(app: &App) -> i32 {
+fn priority(app: &AppDefinition) -> i32 {
     app.labels
         .get(PRIORITY)
         .and_then(|text| text.parse().ok())
         .unwrap_or(PRIORITY_SERVICE)
 }
 
-fn shape(app: &App) -> Shape {
+fn shape(app: &AppDefinition) -> Shape {
     let required = ports::required(app);
     let any_ports = u32::try_from(ports::count(app) - required.count()).unwrap_or(u32::MAX);
-    let mut shape = Shape::new(app.scalars().with_ranges(Name::PORTS, required));
+    let mut shape = Shape::new(app.scalars().with_ranges(ResourceName::PORTS, required));
     shape.any_ports = any_ports;
     shape.reserved = app.accepted_resource_roles.as_ref().and_then(|roles| {
         let accepts = |reserved: bool| roles.iter().any(|role| (role != "*") == reserved);
@@ -332,6 +344,6 @@ fn shape(app: &App) -> Shape {
 }
 
 /// The disk that the persistent volumes of a new instance take.
-fn volume_disk(app: &App) -> Resources {
-    Resources::EMPTY.with_scalar(Name::DISK, app.root_volume_size())
+fn volume_disk(app: &AppDefinition) -> Resources {
+    Resources::EMPTY.with_scalar(ResourceName::DISK, app.root_volume_size())
 }

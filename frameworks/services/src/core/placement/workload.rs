@@ -15,13 +15,13 @@ use allotment_framework_sdk::scheduling::{
 use allotment_types::{AgentId, Role, TaskId, Timestamp};
 use serde_json::json;
 
-use crate::core::instance::Task;
-use crate::core::{Core, Effect, Link, Settings};
+use crate::core::instance::InstanceTask;
+use crate::core::{MasterConnectionState, ServicesCore, ServicesEffect, ServicesSettings};
 
 /// A drain starts now by the master's clock, which may be ahead of ours.
 const CLOCK_SKEW: Duration = Duration::from_secs(10);
 
-pub(in crate::core) fn scheduler(settings: &Settings) -> OfferScheduler {
+pub(in crate::core) fn scheduler(settings: &ServicesSettings) -> OfferScheduler {
     let mut options = SchedulingOptions::new(settings.role.clone());
     options.refuse_for = settings.decline_for;
     options.leave_ahead = settings.leave_ahead;
@@ -31,7 +31,7 @@ pub(in crate::core) fn scheduler(settings: &Settings) -> OfferScheduler {
     OfferScheduler::new(options)
 }
 
-impl Workload for Core {
+impl Workload for ServicesCore {
     fn scheduler(&mut self) -> &mut OfferScheduler {
         &mut self.scheduler
     }
@@ -45,7 +45,7 @@ impl Workload for Core {
     }
 
     fn tasks(&self) -> Vec<(TaskId, AgentId)> {
-        let live = self.launched_tasks().flat_map(Task::live);
+        let live = self.launched_tasks().flat_map(InstanceTask::live);
         (live.filter_map(|(task, agent)| Some((task, agent?)))).collect()
     }
 
@@ -53,8 +53,8 @@ impl Workload for Core {
         match event {
             SchedulingEvent::Subscribed(framework) => self.on_subscribed(self.now, framework),
             SchedulingEvent::Disconnected(reason) => {
-                self.link = Link::Away { reason };
-                self.tell("scheduler_disconnected_event", Vec::new(), json!({}));
+                self.link = MasterConnectionState::Disconnected { reason };
+                self.publish_event("scheduler_disconnected_event", Vec::new(), json!({}));
             }
             SchedulingEvent::Update(update) => self.on_update(self.now, &update),
             SchedulingEvent::PlanChanged { previous, .. }
@@ -63,13 +63,13 @@ impl Workload for Core {
                 self.app_demands.clear();
             }
             SchedulingEvent::AgentLost(agent) => self.forget_agent(&agent),
-            SchedulingEvent::VacatingChanged(agent) => self.on_absence(&agent),
+            SchedulingEvent::VacatingChanged(agent) => self.on_vacating_change(&agent),
             SchedulingEvent::Executor {
                 agent,
                 executor,
                 event,
                 ..
-            } => self.tell_executor(&agent, &executor, &event),
+            } => self.publish_executor_message(&agent, &executor, &event),
             _ => {}
         }
     }
@@ -79,18 +79,18 @@ impl Workload for Core {
     }
 
     fn needs_offers(&self, _: &Role) -> bool {
-        self.clears_until.is_some()
+        self.cleanup_offers_until.is_some()
     }
 
     fn vacate(&mut self, _: &VacateRequest) -> VacateReply {
-        self.may_have_left = true;
+        self.may_have_vacated = true;
         VacateReply::Later
     }
 }
 
-impl Core {
-    fn launched_tasks(&self) -> impl Iterator<Item = &Task> {
-        let instances = self.fleets.values().flat_map(BTreeMap::values);
+impl ServicesCore {
+    fn launched_tasks(&self) -> impl Iterator<Item = &InstanceTask> {
+        let instances = self.instances.values().flat_map(BTreeMap::values);
         instances.filter_map(|instance| instance.task.as_ref())
     }
 
@@ -103,14 +103,14 @@ impl Core {
     /// Reports the current demand and the vacated agents to the master.
     pub(in crate::core) fn report_to_master(&mut self, now: Timestamp) {
         self.scheduler.all_demand_changed();
-        if self.link == Link::Up && self.clears_out(now) {
+        if self.link == MasterConnectionState::Connected && self.needs_cleanup_offers(now) {
             (self.roles.iter()).for_each(|role| self.scheduler.demand_changed(role));
         }
-        if self.scheduler.has_vacate_requests() && std::mem::take(&mut self.may_have_left) {
+        if self.scheduler.has_vacate_requests() && std::mem::take(&mut self.may_have_vacated) {
             let held: BTreeSet<_> = self.launched_tasks().map(|it| it.agent.clone()).collect();
             for agent in self.scheduler.confirm_vacated(|it| !held.contains(it)) {
                 self.app_demands.clear();
-                self.save_absence(&agent);
+                self.save_maintenance_window(&agent);
             }
         }
         let calls = self.finish_turn(now);
@@ -126,8 +126,8 @@ impl Core {
                 self.revivals.on_revive(self.now, was_suppressed);
             }
             self.out.then.push(match call.into_parts() {
-                (call, extras) if extras.is_empty() => Effect::Call(call),
-                (call, extras) => Effect::CallWith(call, extras),
+                (call, extras) if extras.is_empty() => ServicesEffect::Call(call),
+                (call, extras) => ServicesEffect::CallWith(call, extras),
             });
         }
     }

@@ -11,18 +11,21 @@ use allotment_framework_sdk::api::{
     TaskState, Unavailability, Update,
 };
 use allotment_framework_sdk::{Extras, Pending};
-use allotment_services::Config;
-use allotment_services::core::answer::Answer;
-use allotment_services::core::health::Outcome;
-use allotment_services::core::id::{AppId, Version};
-use allotment_services::core::told::Told;
-use allotment_services::core::why::AgentRoom;
-use allotment_services::core::{Core, Effect, Input, Probe, Settings, constraint, request};
+use allotment_services::ServicesConfig;
+use allotment_services::core::answer::ServicesResponse;
+use allotment_services::core::health::HealthProbeOutcome;
+use allotment_services::core::id::{AppId, AppVersion};
+use allotment_services::core::told::MarathonEvent;
+use allotment_services::core::why::AgentCapacity;
+use allotment_services::core::{
+    InstanceProbe, ServicesCore, ServicesEffect, ServicesInput, ServicesSettings, constraint,
+    request,
+};
 use allotment_types::{AgentId, Lot, OfferId, Resources, Role, TaskId, Timestamp};
 use bytes::Bytes;
 use serde_json::Value;
 
-pub(crate) struct Agent {
+pub(crate) struct ScenarioAgent {
     pub(crate) total: Resources,
     pub(crate) free: Resources,
     pub(crate) attributes: Vec<String>,
@@ -31,39 +34,39 @@ pub(crate) struct Agent {
     /// None of the agent's resources is offered.
     pub(crate) drained: bool,
     /// The agent's maintenance window.
-    pub(crate) away: Option<Unavailability>,
+    pub(crate) maintenance: Option<Unavailability>,
 }
 
-pub(crate) struct Live {
+pub(crate) struct ScenarioTask {
     pub(crate) task: Task,
     pub(crate) agent: AgentId,
     pub(crate) state: TaskState,
     pub(crate) kill_wanted: bool,
 }
 
-pub(crate) struct World {
-    pub(crate) core: Core,
+pub(crate) struct ServicesScenario {
+    pub(crate) core: ServicesCore,
     pub(crate) now: Timestamp,
     pub(crate) store: BTreeMap<String, Vec<u8>>,
-    pub(crate) agents: BTreeMap<AgentId, Agent>,
-    pub(crate) tasks: BTreeMap<TaskId, Live>,
+    pub(crate) agents: BTreeMap<AgentId, ScenarioAgent>,
+    pub(crate) tasks: BTreeMap<TaskId, ScenarioTask>,
     pub(crate) wants_offers: bool,
     /// The instances that the framework reported as waiting.
     pub(crate) pending: Vec<Pending>,
     pub(crate) revives: usize,
-    pub(crate) probes: Vec<Probe>,
+    pub(crate) probes: Vec<InstanceProbe>,
     /// The published events.
-    pub(crate) told: Vec<Told>,
+    pub(crate) events: Vec<MarathonEvent>,
     /// The pending requests to resolve tags.
-    pub(crate) tags: Vec<(AppId, Version, String)>,
+    pub(crate) tags: Vec<(AppId, AppVersion, String)>,
     pub(crate) reconciled: Vec<TaskId>,
     /// The readiness reports that the master received, in order.
     pub(crate) readiness: Vec<(TaskId, bool)>,
-    pub(crate) settings: Settings,
+    pub(crate) settings: ServicesSettings,
     /// The master rejects reservations and volumes.
     pub(crate) refuses_operations: bool,
     /// The accepted requests to vacate an agent.
-    pub(crate) left: Vec<OfferId>,
+    pub(crate) vacated: Vec<OfferId>,
     /// The largest environment size in one ACCEPT, in bytes.
     pub(crate) largest_accept: usize,
     offers: BTreeMap<String, (AgentId, Resources)>,
@@ -76,28 +79,28 @@ pub(crate) struct World {
     unacknowledged: BTreeMap<Bytes, TaskId>,
     n_updates: u64,
     n_operations: usize,
-    answer: Option<Answer>,
+    answer: Option<ServicesResponse>,
     seed: u64,
 }
 
-impl World {
+impl ServicesScenario {
     /// A cluster without agents and a framework that is subscribed.
     pub(crate) fn new() -> Self {
-        Self::with(Config::default())
+        Self::with(ServicesConfig::default())
     }
 
     /// Instances are killed without a shutdown delay.
-    pub(crate) fn with(config: Config) -> Self {
-        Self::with_delay(&Config {
+    pub(crate) fn with(config: ServicesConfig) -> Self {
+        Self::with_delay(&ServicesConfig {
             shutdown_delay: Duration::ZERO,
             ..config
         })
     }
 
-    pub(crate) fn with_delay(config: &Config) -> Self {
-        let settings = Settings::from(config);
+    pub(crate) fn with_delay(config: &ServicesConfig) -> Self {
+        let settings = ServicesSettings::from(config);
         let mut world = Self {
-            core: Core::new(settings.clone(), 7),
+            core: ServicesCore::new(settings.clone(), 7),
             now: Timestamp::from_secs(1_700_000_000),
             store: BTreeMap::new(),
             agents: BTreeMap::new(),
@@ -106,13 +109,13 @@ impl World {
             pending: Vec::new(),
             revives: 0,
             probes: Vec::new(),
-            told: Vec::new(),
+            events: Vec::new(),
             tags: Vec::new(),
             reconciled: Vec::new(),
             readiness: Vec::new(),
             settings,
             refuses_operations: false,
-            left: Vec::new(),
+            vacated: Vec::new(),
             largest_accept: 0,
             offers: BTreeMap::new(),
             n_offers: 0,
@@ -136,13 +139,13 @@ impl World {
 
     pub(crate) fn add_agent(&mut self, name: &str, resources: &str, attributes: &[&str]) {
         let total: Resources = resources.parse().unwrap();
-        let agent = Agent {
+        let agent = ScenarioAgent {
             free: total.clone(),
             total,
             attributes: attributes.iter().map(|a| (*a).to_owned()).collect(),
             domain: None,
             drained: false,
-            away: None,
+            maintenance: None,
         };
         self.agents.insert(name.parse().unwrap(), agent);
     }
@@ -154,10 +157,10 @@ impl World {
     }
 
     pub(crate) fn event(&mut self, event: Event) {
-        self.step(Input::Event(event));
+        self.step(ServicesInput::Event(event));
     }
 
-    pub(crate) fn step(&mut self, input: Input) {
+    pub(crate) fn step(&mut self, input: ServicesInput) {
         let effects = self.core.step(self.now, input);
         for record in effects.persist {
             match record.value {
@@ -167,23 +170,23 @@ impl World {
         }
         for effect in effects.then {
             match effect {
-                Effect::Call(call) => self.on_call(call),
-                Effect::CallWith(_, extras) if !extras.readiness().is_empty() => {
+                ServicesEffect::Call(call) => self.on_call(call),
+                ServicesEffect::CallWith(_, extras) if !extras.readiness().is_empty() => {
                     self.readiness.extend_from_slice(extras.readiness());
                 }
-                Effect::CallWith(call, extras) => {
+                ServicesEffect::CallWith(call, extras) => {
                     if !matches!(call, Call::Pending { .. }) {
                         self.extras = extras;
                     }
                     self.on_call(call);
                 }
-                Effect::Answer { answer, .. } => {
+                ServicesEffect::Respond { answer, .. } => {
                     assert!(self.answer.is_none(), "a request was answered twice");
                     self.answer = Some(answer);
                 }
-                Effect::Probe(probe) => self.probes.push(probe),
-                Effect::Tell(told) => self.told.push(told),
-                Effect::AskTag {
+                ServicesEffect::Probe(probe) => self.probes.push(probe),
+                ServicesEffect::Publish(told) => self.events.push(told),
+                ServicesEffect::ResolveTag {
                     app,
                     version,
                     image,
@@ -220,7 +223,7 @@ impl World {
                     assert!(self.store.contains_key(&key), "{key} is not durable");
                     let free = &mut self.agents.get_mut(&agent).unwrap().free;
                     free.subtract(&task.resources);
-                    let live = Live {
+                    let live = ScenarioTask {
                         agent: agent.clone(),
                         state: TaskState::TaskStaging,
                         kill_wanted: false,
@@ -253,7 +256,7 @@ impl World {
                 self.reconciled
                     .extend(tasks.into_iter().map(|(task, _)| task));
             }
-            Call::AcceptInverse { offers, .. } => self.left.extend(offers),
+            Call::AcceptInverse { offers, .. } => self.vacated.extend(offers),
             Call::Update { roles, .. } => self.roles = roles,
             Call::Operate {
                 agent,
@@ -314,18 +317,18 @@ impl World {
     }
 
     /// Sends a REST request and returns its response.
-    pub(crate) fn ask(&mut self, method: &str, target: &str, body: &str) -> Answer {
+    pub(crate) fn ask(&mut self, method: &str, target: &str, body: &str) -> ServicesResponse {
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         match request::read(method, path, query, body.as_bytes()) {
             Ok(request) => {
                 if matches!(
                     request,
-                    request::Request::Why { .. } | request::Request::Attention
+                    request::ServicesRequest::Why { .. } | request::ServicesRequest::Attention
                 ) {
-                    let rooms = self.rooms();
-                    self.step(Input::Agents(rooms));
+                    let rooms = self.agent_capacities();
+                    self.step(ServicesInput::Agents(rooms));
                 }
-                self.step(Input::Request { id: 1, request });
+                self.step(ServicesInput::Request { id: 1, request });
                 self.answer.take().expect("an answer")
             }
             Err(answer) => answer,
@@ -338,18 +341,18 @@ impl World {
         answer.body.unwrap()
     }
 
-    pub(crate) fn post(&mut self, body: &str) -> Answer {
+    pub(crate) fn post(&mut self, body: &str) -> ServicesResponse {
         self.ask("POST", "/v2/apps", body)
     }
 
-    fn rooms(&self) -> Vec<AgentRoom> {
+    fn agent_capacities(&self) -> Vec<AgentCapacity> {
         self.agents
             .iter()
-            .map(|(id, agent)| AgentRoom {
+            .map(|(id, agent)| AgentCapacity {
                 id: id.to_string(),
                 hostname: host(id),
                 active: true,
-                place: constraint::Place::from_texts(&host(id), &agent.attributes),
+                attributes: constraint::ConstraintFields::from_texts(&host(id), &agent.attributes),
                 total: agent.total.clone(),
                 free: agent.free.clone(),
             })
@@ -394,7 +397,7 @@ impl World {
                     })
                     .collect(),
                 domain: agent.domain.map(|domain| domain.parse().unwrap()),
-                unavailability: agent.away,
+                unavailability: agent.maintenance,
             });
         }
         self.event(Event::Offers(offers));
@@ -405,13 +408,13 @@ impl World {
     }
 
     /// Schedules a one-hour maintenance window for an agent, starting `after` this time.
-    pub(crate) fn plan_absence(&mut self, name: &str, after: Duration) {
+    pub(crate) fn schedule_maintenance(&mut self, name: &str, after: Duration) {
         let id: AgentId = name.parse().unwrap();
         let window = Unavailability {
             start: self.now + after,
             duration: Some(Duration::from_secs(3600)),
         };
-        self.agents.get_mut(&id).unwrap().away = Some(window);
+        self.agents.get_mut(&id).unwrap().maintenance = Some(window);
         self.event(Event::InverseOffers(vec![InverseOffer {
             id: format!("leave-{name}").parse().unwrap(),
             agent: id,
@@ -447,14 +450,17 @@ impl World {
     }
 
     /// Cancels an agent's maintenance window.
-    pub(crate) fn call_absence_off(&mut self, name: &str) {
-        self.agents.get_mut(&name.parse().unwrap()).unwrap().away = None;
+    pub(crate) fn cancel_maintenance(&mut self, name: &str) {
+        self.agents
+            .get_mut(&name.parse().unwrap())
+            .unwrap()
+            .maintenance = None;
         let request = format!("leave-{name}").parse().unwrap();
         self.event(Event::InverseRescinded(request));
     }
 
     /// Runs the cluster for this many seconds.
-    pub(crate) fn live(&mut self, seconds: u64) {
+    pub(crate) fn run_for(&mut self, seconds: u64) {
         for _ in 0..seconds {
             self.pass(Duration::from_secs(1));
             self.settle();
@@ -483,16 +489,16 @@ impl World {
         message: &str,
         reason: Option<Reason>,
     ) {
-        self.say(task, state, message, reason, None);
+        self.send_update(task, state, message, reason, None);
     }
 
     /// Reports the result of an agent's health check for a running task.
-    pub(crate) fn found(&mut self, task: &TaskId, healthy: bool, message: &str) {
+    pub(crate) fn report_health(&mut self, task: &TaskId, healthy: bool, message: &str) {
         let reason = Some(Reason::TaskHealthCheckStatusUpdated);
-        self.say(task, TaskState::TaskRunning, message, reason, Some(healthy));
+        self.send_update(task, TaskState::TaskRunning, message, reason, Some(healthy));
     }
 
-    fn say(
+    fn send_update(
         &mut self,
         task: &TaskId,
         state: TaskState,
@@ -500,7 +506,7 @@ impl World {
         reason: Option<Reason>,
         healthy: Option<bool>,
     ) {
-        let update = self.made(task, state, message, reason, healthy);
+        let update = self.build_update(task, state, message, reason, healthy);
         self.event(Event::Update(update));
         self.all_acknowledged();
     }
@@ -513,7 +519,7 @@ impl World {
     }
 
     /// Builds the master's update for a task in this new state.
-    fn made(
+    fn build_update(
         &mut self,
         task: &TaskId,
         state: TaskState,
@@ -569,9 +575,10 @@ impl World {
     /// Reports all launched tasks as running.
     pub(crate) fn launches_run(&mut self) {
         let tasks = self.staging().into_iter();
-        let updates = tasks.map(|task| self.made(&task, TaskState::TaskRunning, "", None, None));
+        let updates =
+            tasks.map(|task| self.build_update(&task, TaskState::TaskRunning, "", None, None));
         let updates = updates.collect();
-        self.step(Input::Updates(updates));
+        self.step(ServicesInput::Updates(updates));
         self.all_acknowledged();
     }
 
@@ -583,9 +590,9 @@ impl World {
     }
 
     /// Completes all requested probes with this outcome.
-    pub(crate) fn probes_end(&mut self, outcome: &Outcome) {
+    pub(crate) fn probes_end(&mut self, outcome: &HealthProbeOutcome) {
         for probe in std::mem::take(&mut self.probes) {
-            self.step(Input::Probed {
+            self.step(ServicesInput::Probed {
                 task: probe.task,
                 check: probe.check,
                 outcome: outcome.clone(),
@@ -596,7 +603,7 @@ impl World {
     /// Answers the latest request to resolve a tag.
     pub(crate) fn tag_is(&mut self, digest: Option<&str>) {
         let (app, version, _) = self.tags.pop().expect("a question about a tag");
-        self.step(Input::Tag {
+        self.step(ServicesInput::Tag {
             app,
             version,
             digest: digest.map(str::to_owned),
@@ -611,7 +618,7 @@ impl World {
             turns += 1;
             assert!(turns < 10_000, "a deadline is never met");
             self.now = at.max(self.now);
-            self.step(Input::Tick);
+            self.step(ServicesInput::Tick);
         }
         self.now = end;
     }
@@ -620,13 +627,13 @@ impl World {
     pub(crate) fn settle(&mut self) {
         for _ in 0..200 {
             let before = (self.used_ids.len(), self.tasks.len(), self.n_operations);
-            self.step(Input::Tick);
+            self.step(ServicesInput::Tick);
             if self.wants_offers {
                 self.offer();
             }
             self.launches_run();
-            self.step(Input::Tick);
-            self.probes_end(&Outcome::Status(200));
+            self.step(ServicesInput::Tick);
+            self.probes_end(&HealthProbeOutcome::Status(200));
             self.kills_end();
             let after = (self.used_ids.len(), self.tasks.len(), self.n_operations);
             if before == after && self.kills().is_empty() {
@@ -640,7 +647,8 @@ impl World {
     pub(crate) fn restart(&mut self) {
         self.seed += 1;
         let entries = self.store.clone();
-        self.core = Core::load(self.settings.clone(), self.seed, entries).expect("a sound store");
+        self.core =
+            ServicesCore::load(self.settings.clone(), self.seed, entries).expect("a sound store");
         self.probes.clear();
         self.tags.clear();
         self.reconciled.clear();

@@ -1,20 +1,21 @@
 //! Persistent volumes on PATH and MOUNT disks.
 
 use allotment_framework_sdk::api::TaskState;
-use allotment_services::Config;
+use allotment_services::ServicesConfig;
 use allotment_types::Resources;
 use allotment_types::resources::DiskSource;
 use serde_json::{Value, json};
 
-use crate::common::World;
+use crate::common::ServicesScenario;
 
 /// One agent with a root disk of 100 MiB, and these disks, such as `("disk:8", "MOUNT", "/a")`.
-fn world(disks: &[(&str, &str, &str)]) -> World {
-    let config = Config {
+fn world(disks: &[(&str, &str, &str)]) -> ServicesScenario {
+    let config = ServicesConfig {
         role: "db".parse().unwrap(),
-        ..Config::default()
+        ..ServicesConfig::default()
     };
-    let mut w = World::with(config).agent("a1", "cpus:8; mem:4096; disk:100; ports:[1000-1099]");
+    let mut w =
+        ServicesScenario::with(config).agent("a1", "cpus:8; mem:4096; disk:100; ports:[1000-1099]");
     let agent = w.agents.values_mut().next().unwrap();
     for (size, kind, root) in disks {
         let root = (*root).to_owned();
@@ -40,7 +41,7 @@ fn app(instances: u32, volumes: &[Value]) -> String {
 }
 
 /// The volumes that are in use, as `PATH ROOT SIZE`.
-fn used(w: &World) -> Vec<String> {
+fn used(w: &ServicesScenario) -> Vec<String> {
     let all = w.tasks.values().flat_map(|live| live.task.resources.iter());
     let mut used: Vec<String> = all
         .filter_map(|(_, lot, size)| {
@@ -52,9 +53,9 @@ fn used(w: &World) -> Vec<String> {
     used
 }
 
-fn assert_all_is_returned(w: &mut World) {
+fn assert_all_is_returned(w: &mut ServicesScenario) {
     w.ask("DELETE", "/v2/apps/db", "");
-    w.live(5);
+    w.run_for(5);
     assert!(w.agents.values().all(|agent| agent.free == agent.total));
 }
 
@@ -71,10 +72,10 @@ fn each_instance_takes_the_smallest_mount_disk_that_suits() {
         1,
         &[json!({"type": "mount", "size": 100, "maxSize": 500})],
     ));
-    w.live(2);
+    w.run_for(2);
     assert_eq!(used(&w), ["v0 /b 200"]);
     w.ask("PATCH", "/v2/apps/db", r#"{"instances":3}"#);
-    w.live(3);
+    w.run_for(3);
     assert_eq!(used(&w), ["v0 /a 300", "v0 /b 200"]);
     let why = w.why("/db");
     assert_eq!(
@@ -87,7 +88,7 @@ fn each_instance_takes_the_smallest_mount_disk_that_suits() {
         w.update(&task, TaskState::TaskFailed, "");
     }
     w.restart();
-    w.live(10);
+    w.run_for(10);
     assert_eq!(used(&w), ["v0 /a 300", "v0 /b 200"]);
     assert_all_is_returned(&mut w);
 }
@@ -103,7 +104,7 @@ fn constraints_choose_among_path_disks() {
         json!({"size": 5}),
     ];
     assert_eq!(w.post(&app(1, &volumes)).status, 201);
-    w.live(2);
+    w.run_for(2);
     assert_eq!(
         used(&w),
         ["v0 /hdd0 45", "v1 /ssd0 60", "v2 /hdd0 10", "v3 root 5"]
@@ -123,7 +124,7 @@ fn a_pod_gets_a_mount_disk() {
             "exec": {"command": {"shell": "serve"}},
             "volumeMounts": [{"name": "data", "mountPath": "data"}]}]});
     assert_eq!(w.ask("POST", "/v2/pods", &pod.to_string()).status, 201);
-    w.live(2);
+    w.run_for(2);
     assert_eq!(used(&w), ["data /a 300"]);
 }
 
@@ -132,7 +133,7 @@ fn a_dedicated_disk_is_not_sandbox_disk() {
     let mut w = world(&[("disk:500", "PATH", "/a"), ("disk:500", "MOUNT", "/b")]);
     w.post(r#"{"id":"/web","cmd":"serve","disk":200}"#);
     w.post(&app(1, &[json!({"size": 200})]));
-    w.live(2);
+    w.run_for(2);
     assert!(w.tasks.is_empty());
     assert_eq!(w.why("/web")["verdict"], "fits-no-agent");
 }
@@ -141,15 +142,15 @@ fn a_dedicated_disk_is_not_sandbox_disk() {
 fn an_instance_finds_a_volume_that_an_operator_has_grown() {
     let mut w = world(&[]);
     w.post(&app(1, &[json!({"size": 10})]));
-    w.live(2);
+    w.run_for(2);
     w.ask("PATCH", "/v2/apps/db", r#"{"instances":0}"#);
-    w.live(2);
+    w.run_for(2);
     let free = &mut w.agents.values_mut().next().unwrap().free;
     let volume = free.filter(|_, lot| lot.volume().is_some());
     free.subtract(&volume.declared());
     free.add(&volume);
     w.ask("PATCH", "/v2/apps/db", r#"{"instances":1}"#);
-    w.live(2);
+    w.run_for(2);
     assert_eq!(used(&w), ["v0 root 20"]);
 }
 

@@ -5,11 +5,11 @@ mod disks;
 mod networks;
 mod residents;
 
-use crate::common::{AGENT, World};
+use crate::common::{AGENT, ServicesScenario};
 use allotment_framework_sdk::api::{Command, ContainerInfo, Task, TaskState};
 use allotment_proto::mesos::container_info::{Type, docker_info};
 use allotment_proto::mesos::{health_check, image, volume};
-use allotment_services::Config;
+use allotment_services::ServicesConfig;
 use serde_json::{Value, json};
 
 /// A definition for Marathon 0.8, with everything in `docker`.
@@ -48,8 +48,8 @@ const NEW: &str = r#"{
 }"#;
 
 /// A cluster of one agent that runs this app, and the app's task.
-fn launched(definition: &str) -> (World, Task) {
-    let mut w = World::new().agent("a1", AGENT);
+fn launched(definition: &str) -> (ServicesScenario, Task) {
+    let mut w = ServicesScenario::new().agent("a1", AGENT);
     let answer = w.post(definition);
     assert_eq!(answer.status, 201, "{definition}: {:?}", answer.body);
     w.offer();
@@ -66,7 +66,7 @@ fn contained(task: &Task) -> (&Command, &ContainerInfo) {
 }
 
 /// An app as the API shows it, without time-dependent fields.
-fn shown(w: &mut World) -> Value {
+fn shown(w: &mut ServicesScenario) -> Value {
     let mut app = w.get("/v2/apps/web")["app"].clone();
     let fields = app.as_object_mut().unwrap();
     fields.retain(|key, _| {
@@ -83,13 +83,13 @@ fn shown(w: &mut World) -> Value {
 }
 
 #[test]
-fn an_old_definition_is_shown_in_the_new_words() {
+fn an_old_definition_is_shown_in_the_new_format() {
     let (mut w, _) = launched(OLD);
     insta::assert_snapshot!(serde_json::to_string_pretty(&shown(&mut w)).unwrap());
 }
 
 #[test]
-fn dockers_containers_go_to_the_agent_in_dockers_words() {
+fn docker_containers_are_sent_as_docker_info() {
     let (_, task) = launched(OLD);
     let (program, container) = contained(&task);
     assert_eq!(*program, Command::OfImage { arguments: vec![] });
@@ -149,7 +149,7 @@ fn mesos_containers_have_an_image_and_networks_beside_it() {
 }
 
 #[test]
-fn what_was_read_can_be_sent_back() {
+fn a_fetched_definition_can_be_sent_back() {
     for definition in [OLD, NEW] {
         let (mut w, _) = launched(definition);
         let mut app = w.get("/v2/apps/web")["app"].clone();
@@ -164,7 +164,7 @@ fn what_was_read_can_be_sent_back() {
 }
 
 #[test]
-fn what_a_start_waits_for_is_told() {
+fn the_reason_for_a_slow_start_is_reported() {
     let (mut w, task) = launched(NEW);
     let said = "pulling nginx:1.27: 12 of 60 MB";
     w.update(&task.id, TaskState::TaskStarting, said);
@@ -187,7 +187,7 @@ fn what_a_start_waits_for_is_told() {
 }
 
 #[test]
-fn an_image_that_cannot_be_had_delays_the_next_try() {
+fn an_unavailable_image_delays_the_next_launch() {
     let (mut w, task) = launched(NEW);
     let why = "docker.io has no image nginx:1.27, but has the tags 1.26";
     w.update(&task.id, TaskState::TaskFailed, why);
@@ -204,7 +204,7 @@ fn an_image_that_cannot_be_had_delays_the_next_try() {
 }
 
 #[test]
-fn what_cannot_be_had_is_refused_at_its_field() {
+fn unsupported_settings_are_rejected_by_field() {
     let image = |fields: Value| {
         let mut docker = json!({"image": "nginx"});
         docker
@@ -299,7 +299,7 @@ fn what_cannot_be_had_is_refused_at_its_field() {
             "container/bridge",
         ),
     ] {
-        let mut w = World::new();
+        let mut w = ServicesScenario::new();
         let app = json!({"id": "/web", "cmd": "serve it", "container": container});
         let answer = w.post(&app.to_string());
         assert_eq!(answer.status, 422, "{container}");
@@ -318,12 +318,12 @@ const SECRET: &str = r#"{"id":"/web","container":{"type":"MESOS","docker":{"imag
 
 #[test]
 fn secrets_go_by_reference() {
-    assert_eq!(World::new().post(SECRET).status, 201);
-    let config = Config {
+    assert_eq!(ServicesScenario::new().post(SECRET).status, 201);
+    let config = ServicesConfig {
         secrets_dir: Some("/srv/secrets".into()),
-        ..Config::default()
+        ..ServicesConfig::default()
     };
-    let mut w = World::with(config).agent("a1", AGENT);
+    let mut w = ServicesScenario::with(config).agent("a1", AGENT);
     assert_eq!(w.post(SECRET).status, 201);
     w.offer();
     let task = w.tasks.values().next().unwrap().task.clone();
@@ -349,7 +349,7 @@ const STORED: &str = r#"{"id":"/web","backoffFactor":1.15,"backoffSeconds":1,"cm
 
 #[test]
 fn apps_that_were_stored_before_there_were_containers_run_on() {
-    let mut w = World::new().agent("a1", AGENT);
+    let mut w = ServicesScenario::new().agent("a1", AGENT);
     let stored = [
         ("version/web@1767225600000", STORED),
         ("app/web", r#""2026-01-01T00:00:00.000Z""#),
@@ -367,10 +367,10 @@ fn apps_that_were_stored_before_there_were_containers_run_on() {
 }
 
 #[test]
-fn a_tag_is_asked_about_once_and_all_instances_run_what_it_meant() {
+fn a_tag_is_resolved_once_for_all_instances() {
     const DIGEST: &str = "sha256:44136fa355b3678a1146ad16f7e8649e94fb4fc21fe77e8310c060f61caaff8a";
-    let mut w = World::new().agent("a1", AGENT);
-    w.settings.asks_tags = true;
+    let mut w = ServicesScenario::new().agent("a1", AGENT);
+    w.settings.resolves_tags = true;
     w.restart();
     w.post(r#"{"id":"/web","container":{"docker":{"image":"nginx:1.27"}}}"#);
     assert_eq!(w.tags.len(), 1);
@@ -378,7 +378,7 @@ fn a_tag_is_asked_about_once_and_all_instances_run_what_it_meant() {
     assert!(w.tasks.is_empty(), "launched before it was known what");
     w.tag_is(Some(DIGEST));
     w.settle();
-    let images = |w: &World| -> Vec<String> {
+    let images = |w: &ServicesScenario| -> Vec<String> {
         let tasks = w.tasks.values();
         let images = tasks.map(|live| contained(&live.task).1.docker.as_ref().unwrap());
         images.map(|docker| docker.image.clone()).collect()

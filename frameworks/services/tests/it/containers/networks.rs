@@ -3,15 +3,15 @@
 use std::net::IpAddr;
 
 use allotment_framework_sdk::api::TaskState;
-use allotment_services::core::Input;
-use allotment_services::core::health::Outcome;
+use allotment_services::core::ServicesInput;
+use allotment_services::core::health::HealthProbeOutcome;
 use serde_json::{Value, json};
 
-use crate::common::{AGENT, World};
+use crate::common::{AGENT, ServicesScenario};
 use crate::containers::{OLD, launched, shown};
 
 #[test]
-fn every_way_to_name_a_network_means_what_marathon_makes_of_it() {
+fn every_network_notation_is_interpreted_as_in_marathon() {
     let docker = |docker: Value| json!({"container": {"type": "DOCKER", "docker": docker}});
     let bridge = json!({"mode": "container/bridge"});
     let named = |name: &str| json!({"mode": "container", "name": name});
@@ -44,7 +44,7 @@ fn every_way_to_name_a_network_means_what_marathon_makes_of_it() {
         (json!({"networks": [{"mode": "container/bridge"}]}), bridge),
         (json!({"networks": [{"name": "dcos"}]}), named("dcos")),
     ] {
-        let mut w = World::new();
+        let mut w = ServicesScenario::new();
         let mut app = json!({"id": "/web", "cmd": "serve it"});
         app.as_object_mut()
             .unwrap()
@@ -57,9 +57,9 @@ fn every_way_to_name_a_network_means_what_marathon_makes_of_it() {
 
 #[test]
 fn an_app_may_move_from_one_network_to_another() {
-    let mut w = World::new();
+    let mut w = ServicesScenario::new();
     w.post(r#"{"id":"/web","cmd":"serve it","ports":[8080]}"#);
-    let change = |w: &mut World, body: &str| {
+    let change = |w: &mut ServicesScenario, body: &str| {
         let answer = w.ask("PATCH", "/v2/apps/web?force=true", body);
         assert_eq!(answer.status, 200, "{answer:?}");
         shown(w)
@@ -78,13 +78,13 @@ fn an_app_may_move_from_one_network_to_another() {
 }
 
 /// An app that is reached at its own address, without published ports.
-const ALONE: &str = r#"{"id":"/web","networks":[{"mode":"container","name":"blue"}],
+const UNPUBLISHED: &str = r#"{"id":"/web","networks":[{"mode":"container","name":"blue"}],
     "container":{"type":"MESOS","docker":{"image":"nginx"},"portMappings":[{"containerPort":80}]},
     "healthChecks":[{"protocol":"HTTP","path":"/","portIndex":0}]}"#;
 
 #[test]
 fn an_instance_with_an_address_of_its_own_shows_it_and_is_checked_by_its_agent() {
-    let (mut w, task) = launched(ALONE);
+    let (mut w, task) = launched(UNPUBLISHED);
     assert!(task.resources.ports().is_empty());
     assert_eq!(
         task.health_check
@@ -98,7 +98,7 @@ fn an_instance_with_an_address_of_its_own_shows_it_and_is_checked_by_its_agent()
     );
     assert_eq!(task.env["PORT_80"], "80");
     let address: IpAddr = "10.9.0.7".parse().unwrap();
-    w.step(Input::Addresses {
+    w.step(ServicesInput::Addresses {
         task: task.id.clone(),
         addresses: vec![address],
     });
@@ -115,7 +115,7 @@ fn an_instance_with_an_address_of_its_own_shows_it_and_is_checked_by_its_agent()
     );
     assert_eq!(shown["ports"], json!([]));
     assert_eq!(shown["servicePorts"], json!([10_000]));
-    w.found(&task.id, true, "");
+    w.report_health(&task.id, true, "");
     assert_eq!(w.get("/v2/apps/web")["app"]["tasksHealthy"], 1);
 }
 
@@ -123,11 +123,11 @@ fn an_instance_with_an_address_of_its_own_shows_it_and_is_checked_by_its_agent()
 fn a_published_port_is_checked_where_others_reach_it() {
     let (mut w, task) = launched(OLD);
     w.update(&task.id, TaskState::TaskRunning, "");
-    w.step(Input::Tick);
+    w.step(ServicesInput::Tick);
     let probe = w.probes[0].clone();
     assert_eq!(probe.address, "10.0.0.1");
     assert_eq!(probe.port.to_string(), task.env["PORT0"]);
-    w.probes_end(&Outcome::Status(200));
+    w.probes_end(&HealthProbeOutcome::Status(200));
     assert_eq!(w.get("/v2/apps/web")["app"]["tasksHealthy"], 1);
 }
 
@@ -141,14 +141,16 @@ fn a_host_port_that_is_named_is_waited_for() {
                 {{"containerPort":53,"hostPort":{port},"protocol":"udp"}}]}}}}"#
         )
     };
-    let mut w = World::new().agent("a1", AGENT).agent("a2", AGENT);
+    let mut w = ServicesScenario::new()
+        .agent("a1", AGENT)
+        .agent("a2", AGENT);
     w.post(&dns(31_053));
     w.offer();
     assert_eq!(
         w.tasks_per_agent().into_values().collect::<Vec<_>>(),
         [1, 1]
     );
-    let mut w = World::new().agent("a1", AGENT);
+    let mut w = ServicesScenario::new().agent("a1", AGENT);
     w.post(&dns(53));
     w.offer();
     assert!(w.tasks.is_empty());
@@ -184,7 +186,7 @@ fn several_networks_and_both_forms_are_refused() {
         app.as_object_mut()
             .unwrap()
             .extend(fields.as_object().unwrap().clone());
-        let answer = World::new().post(&app.to_string());
+        let answer = ServicesScenario::new().post(&app.to_string());
         assert_eq!(answer.status, 422, "{fields}");
         assert_eq!(answer.body.unwrap()["details"][0]["path"], path, "{fields}");
     }

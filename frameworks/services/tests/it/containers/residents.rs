@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use allotment_framework_sdk::api::TaskState;
-use allotment_services::Config;
+use allotment_services::ServicesConfig;
 use allotment_types::Resources;
 use serde_json::{Value, json};
 
-use crate::common::{AGENT, World};
+use crate::common::{AGENT, ServicesScenario};
 
 const DB: &str = r#"{"id":"/db","instances":2,"cpus":1,"mem":64,
     "container":{"type":"MESOS","docker":{"image":"postgres:16"},"volumes":[
@@ -16,16 +16,18 @@ const DB: &str = r#"{"id":"/db","instances":2,"cpus":1,"mem":64,
         {"containerPath":"/var/lib/postgresql","hostPath":"data","mode":"RW"}]},
     "residency":{"taskLostBehavior":"WAIT_FOREVER"}}"#;
 
-fn world() -> World {
-    let config = Config {
+fn world() -> ServicesScenario {
+    let config = ServicesConfig {
         role: "db".parse().unwrap(),
-        ..Config::default()
+        ..ServicesConfig::default()
     };
-    World::with(config).agent("a1", AGENT).agent("a2", AGENT)
+    ServicesScenario::with(config)
+        .agent("a1", AGENT)
+        .agent("a2", AGENT)
 }
 
 /// The volumes that tasks use, with their agents.
-fn used(w: &World) -> BTreeMap<String, String> {
+fn used(w: &ServicesScenario) -> BTreeMap<String, String> {
     let mut used = BTreeMap::new();
     for live in w.tasks.values() {
         for (_, volume) in live.task.resources.volumes() {
@@ -38,7 +40,7 @@ fn used(w: &World) -> BTreeMap<String, String> {
 }
 
 /// The number of existing volumes.
-fn kept(w: &World) -> usize {
+fn n_volumes(w: &ServicesScenario) -> usize {
     let free = w.agents.values().map(|agent| agent.free.volumes().count());
     free.sum::<usize>() + used(w).len()
 }
@@ -53,7 +55,7 @@ fn an_instance_returns_to_its_data() {
     let task = w.running()[0].clone();
     w.update(&task, TaskState::TaskFailed, "out of memory");
     w.restart();
-    w.live(5);
+    w.run_for(5);
     assert_eq!((w.running().len(), used(&w)), (2, before));
     let app = w.get("/v2/apps/db")["app"].clone();
     let volume = &app["tasks"][0]["localVolumes"][0];
@@ -71,7 +73,7 @@ fn an_instance_whose_agent_is_full_waits_for_it_and_says_so() {
     w.agents.get_mut(&home.parse().unwrap()).unwrap().drained = true;
     let task = w.running()[0].clone();
     w.update(&task, TaskState::TaskFailed, "");
-    w.live(30);
+    w.run_for(30);
     assert!(w.tasks.is_empty());
     let why = w.why("/db")["lines"].to_string();
     assert!(
@@ -79,7 +81,7 @@ fn an_instance_whose_agent_is_full_waits_for_it_and_says_so() {
         "{why}"
     );
     w.agents.get_mut(&home.parse().unwrap()).unwrap().drained = false;
-    w.live(5);
+    w.run_for(5);
     assert_eq!(used(&w).into_values().next(), Some(home));
 }
 
@@ -99,7 +101,7 @@ fn an_update_replaces_instances_where_they_are() {
 }
 
 #[test]
-fn one_alone_is_replaced_too() {
+fn a_single_instance_is_replaced_too() {
     let mut w = world();
     w.post(&DB.replace("\"instances\":2", "\"instances\":1"));
     w.settle();
@@ -117,26 +119,26 @@ fn data_outlives_a_scale_down_and_not_its_app() {
     let before = used(&w);
     w.ask("PATCH", "/v2/apps/db", r#"{"instances":0}"#);
     w.settle();
-    assert_eq!((w.tasks.len(), kept(&w)), (0, 2));
+    assert_eq!((w.tasks.len(), n_volumes(&w)), (0, 2));
     w.restart();
     w.ask("PATCH", "/v2/apps/db", r#"{"instances":2}"#);
     w.settle();
     assert_eq!(used(&w), before);
     let task = w.running()[0].clone();
     w.ask("DELETE", &format!("/v2/apps/db/tasks/{task}?wipe=true"), "");
-    w.live(3);
-    assert_eq!((w.running().len(), kept(&w)), (2, 2));
+    w.run_for(3);
+    assert_eq!((w.running().len(), n_volumes(&w)), (2, 2));
     assert_ne!(used(&w), before);
     w.ask("DELETE", "/v2/apps/db", "");
-    w.live(3);
-    assert_eq!((w.tasks.len(), kept(&w)), (0, 0));
+    w.run_for(3);
+    assert_eq!((w.tasks.len(), n_volumes(&w)), (0, 0));
     assert!(w.agents.values().all(|agent| agent.free == agent.total));
     w.pass(Duration::from_secs(120));
     assert!(!w.wants_offers, "offers are wanted for nothing");
 }
 
 #[test]
-fn data_of_an_earlier_life_is_left_alone() {
+fn unrecorded_volumes_are_not_destroyed() {
     let mut w = world();
     let role = "db".parse().unwrap();
     let disk: Resources = "disk:100".parse().unwrap();
@@ -148,8 +150,8 @@ fn data_of_an_earlier_life_is_left_alone() {
     w.post(DB);
     w.settle();
     w.ask("DELETE", "/v2/apps/db", "");
-    w.live(3);
-    assert_eq!(kept(&w), 1);
+    w.run_for(3);
+    assert_eq!(n_volumes(&w), 1);
 }
 
 #[test]
@@ -157,16 +159,16 @@ fn volumes_that_were_refused_are_asked_for_again() {
     let mut w = world();
     w.refuses_operations = true;
     w.post(DB);
-    w.live(5);
+    w.run_for(5);
     assert!(w.tasks.is_empty());
     w.refuses_operations = false;
-    w.live(30);
-    assert_eq!((w.running().len(), kept(&w)), (2, 2));
+    w.run_for(30);
+    assert_eq!((w.running().len(), n_volumes(&w)), (2, 2));
 }
 
 #[test]
-fn what_cannot_be_kept_is_refused() {
-    let mut w = World::new();
+fn unsupported_persistent_volumes_are_rejected() {
+    let mut w = ServicesScenario::new();
     let answer = w.post(DB);
     assert_eq!(answer.status, 422);
     assert!(answer.body.unwrap().to_string().contains("--role"));
@@ -232,10 +234,10 @@ fn an_instance_whose_task_is_gone_waits_for_its_data() {
         let task = w.running()[0].clone();
         w.update(&task, state, "");
         w.restart();
-        w.live(30);
-        assert_eq!((w.tasks.len(), kept(&w)), (0, 1));
+        w.run_for(30);
+        assert_eq!((w.tasks.len(), n_volumes(&w)), (0, 1));
         w.agents.get_mut(&home).unwrap().drained = false;
-        w.live(5);
+        w.run_for(5);
         assert_eq!(used(&w), before);
     }
 }

@@ -13,21 +13,21 @@ use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-pub(crate) async fn master(folder: &Path, port: u16) -> allotment_master::Running {
-    let config = allotment_master::Config {
+pub(crate) async fn master(directory: &Path, port: u16) -> allotment_master::RunningMaster {
+    let config = allotment_master::MasterConfig {
         listen: ([127, 0, 0, 1], port).into(),
-        data_dir: folder.to_owned(),
-        ..allotment_master::Config::default()
+        data_dir: directory.to_owned(),
+        ..allotment_master::MasterConfig::default()
     };
     allotment_master::start(config).await.unwrap()
 }
 
-pub(crate) fn config(master: &str) -> allotment_services::Config {
-    allotment_services::Config {
+pub(crate) fn config(master: &str) -> allotment_services::ServicesConfig {
+    allotment_services::ServicesConfig {
         master: master.to_owned(),
         port: 0,
         shutdown_delay: std::time::Duration::ZERO,
-        ..allotment_services::Config::default()
+        ..allotment_services::ServicesConfig::default()
     }
 }
 
@@ -38,12 +38,12 @@ pub(crate) async fn services(master: &str) -> allotment_services::Running {
 /// A scripted agent without processes. It stops when its stream ends.
 pub(crate) async fn agent(master: &str, resources: &str) -> tokio::task::JoinHandle<()> {
     let (launched, _) = mpsc::unbounded_channel();
-    telling_agent(master, resources, launched).await
+    reporting_agent(master, resources, launched).await
 }
 
 /// The same, but it sends its tasks to `launched`. Each task has the address [`CONTAINER`], on
 /// every agent.
-pub(crate) async fn telling_agent(
+pub(crate) async fn reporting_agent(
     master: &str,
     resources: &str,
     launched: mpsc::UnboundedSender<mesos::TaskInfo>,
@@ -139,13 +139,13 @@ pub(crate) async fn telling_agent(
 /// The address that scripted agents report for their containers.
 pub(crate) const CONTAINER: &str = "10.1.2.3";
 
-pub(crate) struct Reply {
+pub(crate) struct ServicesHttpReply {
     pub(crate) status: u16,
     pub(crate) headers: String,
     pub(crate) text: String,
 }
 
-impl Reply {
+impl ServicesHttpReply {
     pub(crate) fn json(&self) -> Value {
         serde_json::from_str(&self.text).unwrap_or_else(|e| panic!("{e}: {}", self.text))
     }
@@ -161,7 +161,7 @@ impl Reply {
 
 /// One HTTP/1.1 exchange with exactly these bytes, so that no client library normalizes the
 /// request.
-pub(crate) async fn raw(url: &str, request: &[u8]) -> Reply {
+pub(crate) async fn raw(url: &str, request: &[u8]) -> ServicesHttpReply {
     let address = url.strip_prefix("http://").unwrap();
     let mut stream = TcpStream::connect(address).await.unwrap();
     stream.write_all(request).await.unwrap();
@@ -171,14 +171,14 @@ pub(crate) async fn raw(url: &str, request: &[u8]) -> Reply {
     let text = String::from_utf8(bytes).unwrap();
     let (headers, body) = text.split_once("\r\n\r\n").unwrap_or((&text, ""));
     let status = headers.split(' ').nth(1).unwrap_or("0").parse().unwrap();
-    Reply {
+    ServicesHttpReply {
         status,
         headers: headers.to_owned(),
         text: body.to_owned(),
     }
 }
 
-pub(crate) async fn ask(url: &str, method: &str, target: &str, body: &str) -> Reply {
+pub(crate) async fn ask(url: &str, method: &str, target: &str, body: &str) -> ServicesHttpReply {
     let length = body.len();
     let request = format!(
         "{method} {target} HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n{body}"
@@ -187,7 +187,11 @@ pub(crate) async fn ask(url: &str, method: &str, target: &str, body: &str) -> Re
 }
 
 /// Polls until the response satisfies `wanted`, because the cluster changes asynchronously.
-pub(crate) async fn until(url: &str, target: &str, wanted: impl Fn(&Reply) -> bool) -> Reply {
+pub(crate) async fn until(
+    url: &str,
+    target: &str,
+    wanted: impl Fn(&ServicesHttpReply) -> bool,
+) -> ServicesHttpReply {
     for _ in 0..2000 {
         let reply = ask(url, "GET", target, "").await;
         if wanted(&reply) {

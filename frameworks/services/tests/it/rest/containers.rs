@@ -1,13 +1,13 @@
 //! Apps in containers, through the real process: secrets and digests come from outside the core,
 //! and addresses from the agent.
 
-use allotment_images::web::Body;
-use allotment_images::{Registries, Tags, Web};
+use allotment_images::web::HttpResponseBody;
+use allotment_images::{DownloadClient, RegistrySettings, TagResolver};
 use http_body_util::{BodyExt, Full};
 use serde_json::json;
 use tokio::sync::mpsc;
 
-use crate::rest::cluster::{CONTAINER, ask, config, master, ready, telling_agent, until};
+use crate::rest::cluster::{CONTAINER, ask, config, master, ready, reporting_agent, until};
 use crate::rest::{AGENT, running};
 
 const APP: &str = r#"{"id":"/web","cmd":"serve it","cpus":0.1,"mem":32,
@@ -17,25 +17,25 @@ const APP: &str = r#"{"id":"/web","cmd":"serve it","cpus":0.1,"mem":32,
     "env":{"KEY":{"secret":"key"}},"secrets":{"key":{"source":"web/key"}}}"#;
 
 /// A registry on which every image is `{}`.
-fn registry() -> Tags {
-    let web = Web::new(|_| {
-        let body: Body = Full::new("{}".into())
+fn registry() -> TagResolver {
+    let web = DownloadClient::new(|_| {
+        let body: HttpResponseBody = Full::new("{}".into())
             .map_err(|never| match never {})
             .boxed();
         Box::pin(async { Ok(http::Response::new(body)) })
     });
-    Tags::new(web, Registries::default())
+    TagResolver::new(web, RegistrySettings::default())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_container_gets_its_secrets_and_the_image_that_its_tag_means() {
-    let folder = tempfile::tempdir().unwrap();
-    let secrets = folder.path().join("secrets");
+    let directory = tempfile::tempdir().unwrap();
+    let secrets = directory.path().join("secrets");
     std::fs::create_dir_all(secrets.join("web")).unwrap();
-    let master = master(&folder.path().join("master"), 0).await;
+    let master = master(&directory.path().join("master"), 0).await;
     let (launched, mut launches) = mpsc::unbounded_channel();
-    let _agent = telling_agent(master.url(), AGENT, launched).await;
-    let config = allotment_services::Config {
+    let _agent = reporting_agent(master.url(), AGENT, launched).await;
+    let config = allotment_services::ServicesConfig {
         secrets_dir: Some(secrets.clone()),
         ..config(master.url())
     };
@@ -77,11 +77,11 @@ async fn a_container_gets_its_secrets_and_the_image_that_its_tag_means() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_instance_gets_its_volume_from_the_master_and_returns_to_it() {
-    let folder = tempfile::tempdir().unwrap();
-    let master = master(folder.path(), 0).await;
+    let directory = tempfile::tempdir().unwrap();
+    let master = master(directory.path(), 0).await;
     let (launched, mut launches) = mpsc::unbounded_channel();
-    let _agent = telling_agent(master.url(), AGENT, launched).await;
-    let config = allotment_services::Config {
+    let _agent = reporting_agent(master.url(), AGENT, launched).await;
+    let config = allotment_services::ServicesConfig {
         role: "db".parse().unwrap(),
         ..config(master.url())
     };

@@ -10,10 +10,10 @@ mod stream;
 
 use std::time::Duration;
 
-use cluster::{Reply, agent, ask, config, master, raw, ready, services, until};
+use cluster::{ServicesHttpReply, agent, ask, config, master, raw, ready, services, until};
 use serde_json::{Value, json};
 
-fn running(n: u64) -> impl Fn(&Reply) -> bool {
+fn running(n: u64) -> impl Fn(&ServicesHttpReply) -> bool {
     move |reply| reply.status == 200 && reply.json()["app"]["tasksRunning"] == n
 }
 
@@ -22,8 +22,8 @@ const WEB: &str = r#"{"id":"/web","cmd":"serve","cpus":0.1,"mem":32,"instances":
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_app_lives_and_dies_over_http() {
-    let folder = tempfile::tempdir().unwrap();
-    let master = master(folder.path(), 0).await;
+    let directory = tempfile::tempdir().unwrap();
+    let master = master(directory.path(), 0).await;
     let _agent = agent(master.url(), AGENT).await;
     let services = services(master.url()).await;
     let url = services.url();
@@ -76,9 +76,9 @@ async fn an_app_lives_and_dies_over_http() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bad_requests_get_a_sentence_and_the_service_goes_on() {
-    let folder = tempfile::tempdir().unwrap();
-    let master = master(folder.path(), 0).await;
+async fn bad_requests_get_an_error_and_the_service_keeps_working() {
+    let directory = tempfile::tempdir().unwrap();
+    let master = master(directory.path(), 0).await;
     let services = services(master.url()).await;
     let url = services.url();
     ready(url).await;
@@ -141,8 +141,8 @@ async fn bad_requests_get_a_sentence_and_the_service_goes_on() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn why_compares_with_the_agents_of_the_real_master() {
-    let folder = tempfile::tempdir().unwrap();
-    let master = master(folder.path(), 0).await;
+    let directory = tempfile::tempdir().unwrap();
+    let master = master(directory.path(), 0).await;
     let services = services(master.url()).await;
     let url = services.url();
     ready(url).await;
@@ -174,8 +174,8 @@ async fn why_compares_with_the_agents_of_the_real_master() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_process_takes_over_apps_and_tasks() {
-    let folder = tempfile::tempdir().unwrap();
-    let master = master(folder.path(), 0).await;
+    let directory = tempfile::tempdir().unwrap();
+    let master = master(directory.path(), 0).await;
     let _agent = agent(master.url(), AGENT).await;
     let first = services(master.url()).await;
     ready(first.url()).await;
@@ -201,10 +201,10 @@ async fn a_new_process_takes_over_apps_and_tasks() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn apps_outlive_a_framework_that_the_master_removed_while_it_was_away() {
-    let folder = tempfile::tempdir().unwrap();
-    let master = master(folder.path(), 0).await;
+    let directory = tempfile::tempdir().unwrap();
+    let master = master(directory.path(), 0).await;
     let _agent = agent(master.url(), AGENT).await;
-    let config = allotment_services::Config {
+    let config = allotment_services::ServicesConfig {
         failover_timeout: Duration::ZERO,
         ..config(master.url())
     };
@@ -225,12 +225,12 @@ async fn apps_outlive_a_framework_that_the_master_removed_while_it_was_away() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_a_master_nobody_leads_and_all_goes_on_once_it_is_back() {
-    let folder = tempfile::tempdir().unwrap();
-    let first = master(folder.path(), 0).await;
+async fn no_process_leads_until_the_master_is_back() {
+    let directory = tempfile::tempdir().unwrap();
+    let first = master(directory.path(), 0).await;
     let at = first.url().to_owned();
     let port = at.rsplit_once(':').unwrap().1.parse().unwrap();
-    let config = allotment_services::Config {
+    let config = allotment_services::ServicesConfig {
         leader_lease: Duration::from_secs(1),
         ..config(&at)
     };
@@ -241,7 +241,7 @@ async fn without_a_master_nobody_leads_and_all_goes_on_once_it_is_back() {
         201
     );
     first.stop().await;
-    let waits = |r: &Reply| r.text.contains("\"waiting\"");
+    let waits = |r: &ServicesHttpReply| r.text.contains("\"waiting\"");
     until(services.url(), "/health", waits).await;
     let other = r#"{"id":"/b","cmd":"serve"}"#;
     for (method, target, body) in [("POST", "/v2/apps", other), ("GET", "/v2/apps/web", "")] {
@@ -252,7 +252,7 @@ async fn without_a_master_nobody_leads_and_all_goes_on_once_it_is_back() {
     }
     let nobody = ask(services.url(), "GET", "/v2/leader", "").await;
     assert_eq!(nobody.status, 404);
-    let second = master(folder.path(), port).await;
+    let second = master(directory.path(), port).await;
     ready(services.url()).await;
     let _agent = agent(second.url(), AGENT).await;
     until(services.url(), "/v2/apps/web", running(3)).await;
@@ -261,7 +261,7 @@ async fn without_a_master_nobody_leads_and_all_goes_on_once_it_is_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_dead_master_address_is_told_and_a_taken_port_is_an_error() {
+async fn a_dead_master_address_is_reported_and_a_taken_port_is_an_error() {
     let services = services("http://127.0.0.1:9").await;
     let reply = until(services.url(), "/v2/apps", |r| {
         r.text.contains("127.0.0.1:9")
@@ -270,9 +270,9 @@ async fn a_dead_master_address_is_told_and_a_taken_port_is_an_error() {
     assert_eq!(reply.status, 503);
     assert_eq!(reply.header("retry-after"), Some("1"));
     let port = services.url().rsplit_once(':').unwrap().1.parse().unwrap();
-    let config = allotment_services::Config {
+    let config = allotment_services::ServicesConfig {
         port,
-        ..allotment_services::Config::default()
+        ..allotment_services::ServicesConfig::default()
     };
     let error = allotment_services::start(config)
         .await

@@ -6,22 +6,22 @@ use serde_json::{Value, json};
 use crate::rest::cluster::{agent, ask, master, raw, ready, services, until};
 use crate::rest::{AGENT, WEB, running};
 
-fn place(services: &Running) -> &str {
+fn address(services: &Running) -> &str {
     services.url().strip_prefix("http://").unwrap()
 }
 
-async fn leader(asked: &Running) -> Value {
-    ask(asked.url(), "GET", "/v2/leader", "").await.json()["leader"].clone()
+async fn leader(process: &Running) -> Value {
+    ask(process.url(), "GET", "/v2/leader", "").await.json()["leader"].clone()
 }
 
-async fn elected(asked: &Running) -> Value {
-    ask(asked.url(), "GET", "/v2/info", "").await.json()["elected"].clone()
+async fn elected(process: &Running) -> Value {
+    ask(process.url(), "GET", "/v2/info", "").await.json()["elected"].clone()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_standby_answers_for_the_leader_and_says_so() {
-    let folder = tempfile::tempdir().unwrap();
-    let master = master(folder.path(), 0).await;
+    let directory = tempfile::tempdir().unwrap();
+    let master = master(directory.path(), 0).await;
     let _agent = agent(master.url(), AGENT).await;
     let mut first = services(master.url()).await;
     assert!(first.serves().await);
@@ -31,7 +31,7 @@ async fn a_standby_answers_for_the_leader_and_says_so() {
     let created = ask(second.url(), "POST", "/v2/apps", WEB).await;
     assert_eq!(created.status, 201, "{}", created.text);
     assert_eq!(created.header("x-marathon-leader"), Some(first.url()));
-    let via = format!("1.1 {}", place(&second));
+    let via = format!("1.1 {}", address(&second));
     assert_eq!(created.header("x-marathon-via"), Some(via.as_str()));
     assert!(created.header("marathon-deployment-id").is_some());
     until(second.url(), "/v2/apps/web?embed=app.tasks", running(3)).await;
@@ -40,9 +40,9 @@ async fn a_standby_answers_for_the_leader_and_says_so() {
     assert_eq!(direct.header("x-marathon-via"), None);
 
     // The endpoints that each process answers itself.
-    for asked in [&first, &second] {
-        assert_eq!(leader(asked).await, place(&first));
-        assert_eq!(ask(asked.url(), "GET", "/ping", "").await.text, "pong");
+    for process in [&first, &second] {
+        assert_eq!(leader(process).await, address(&first));
+        assert_eq!(ask(process.url(), "GET", "/ping", "").await.text, "pong");
     }
     assert_eq!(elected(&first).await, true);
     assert_eq!(elected(&second).await, false);
@@ -70,9 +70,9 @@ async fn a_standby_answers_for_the_leader_and_says_so() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leadership_goes_over_and_back_and_the_tasks_stay() {
-    let folder = tempfile::tempdir().unwrap();
-    let master = master(folder.path(), 0).await;
+async fn tasks_survive_leadership_changes() {
+    let directory = tempfile::tempdir().unwrap();
+    let master = master(directory.path(), 0).await;
     let _agent = agent(master.url(), AGENT).await;
     let first = services(master.url()).await;
     ready(first.url()).await;
@@ -90,14 +90,16 @@ async fn leadership_goes_over_and_back_and_the_tasks_stay() {
         "{}",
         gone.status
     );
-    for asked in [&first, &second] {
-        until(asked.url(), "/v2/leader", |reply| {
-            reply.json()["leader"] == place(&second)
+    for process in [&first, &second] {
+        until(process.url(), "/v2/leader", |reply| {
+            reply.json()["leader"] == address(&second)
         })
         .await;
     }
-    for asked in [&first, &second] {
-        let after = until(asked.url(), "/v2/apps/web", running(3)).await.json();
+    for process in [&first, &second] {
+        let after = until(process.url(), "/v2/apps/web", running(3))
+            .await
+            .json();
         assert_eq!(after["app"]["tasks"], before["app"]["tasks"]);
     }
     // A process that stops releases leadership.

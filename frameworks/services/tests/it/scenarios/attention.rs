@@ -3,11 +3,11 @@
 use allotment_framework_sdk::api::TaskState;
 use serde_json::json;
 
-use crate::common::{AGENT, World};
+use crate::common::{AGENT, ServicesScenario};
 
 #[test]
-fn what_waits_is_listed_with_its_cause_and_numbers() {
-    let mut w = World::new().agent("a1", AGENT);
+fn waiting_apps_are_listed_with_cause_and_numbers() {
+    let mut w = ServicesScenario::new().agent("a1", AGENT);
     w.post(r#"{"id":"big","cmd":"serve","cpus":32,"mem":131072}"#);
     w.post(r#"{"id":"far","cmd":"serve","constraints":[["rack","IS","r7"]]}"#);
     w.post(r#"{"id":"fine","cmd":"serve"}"#);
@@ -38,14 +38,14 @@ fn what_waits_is_listed_with_its_cause_and_numbers() {
 }
 
 #[test]
-fn what_crashes_and_comes_back_is_failing_until_it_stays() {
-    let mut w = World::new().agent("a1", AGENT);
+fn a_crashing_app_is_failing_until_it_stays_up() {
+    let mut w = ServicesScenario::new().agent("a1", AGENT);
     w.post(r#"{"id":"web","cmd":"serve"}"#);
     w.settle();
     for _ in 0..3 {
         let task = w.running().remove(0);
         w.update(&task, TaskState::TaskFailed, "no such file");
-        w.live(5);
+        w.run_for(5);
         let web = w.get("/v2/why")["attention"][0].take();
         assert_eq!(
             (&web["state"], &web["running"]),
@@ -57,6 +57,6 @@ fn what_crashes_and_comes_back_is_failing_until_it_stays() {
         w.why("/web")["headline"],
         "Failed: no such file, 3 times in a row."
     );
-    w.live(60);
+    w.run_for(60);
     assert_eq!(w.get("/v2/why")["attention"], json!([]));
 }

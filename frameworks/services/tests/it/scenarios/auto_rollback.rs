@@ -4,11 +4,11 @@ use allotment_framework_sdk::api::{Event, TaskState};
 use allotment_types::TaskId;
 use serde_json::Value;
 
-use crate::common::World;
+use crate::common::ServicesScenario;
 use crate::scenarios::{secs, serving};
 
 /// The old tasks, and a cluster in which an update has begun.
-fn updating(fields: &str) -> (Vec<TaskId>, World) {
+fn updating(fields: &str) -> (Vec<TaskId>, ServicesScenario) {
     let mut w = serving(
         r#"{"id":"/web","cmd":"serve","instances":2,"labels":{"ALLOT_AUTO_ROLLBACK":"true","ALLOT_PROGRESS_DEADLINE":"1m"}}"#,
     );
@@ -23,7 +23,7 @@ fn updating(fields: &str) -> (Vec<TaskId>, World) {
     (old, w)
 }
 
-fn new_task(w: &mut World, old: &[TaskId]) -> TaskId {
+fn new_task(w: &mut ServicesScenario, old: &[TaskId]) -> TaskId {
     w.offer();
     w.launches_run();
     w.running()
@@ -32,15 +32,15 @@ fn new_task(w: &mut World, old: &[TaskId]) -> TaskId {
         .unwrap()
 }
 
-fn command(w: &mut World) -> Value {
+fn command(w: &mut ServicesScenario) -> Value {
     w.get("/v2/apps/web")["app"]["cmd"].clone()
 }
 
 #[track_caller]
-fn assert_rolled_back(mut w: World, old: &[TaskId], reason: &str) {
+fn assert_rolled_back(mut w: ServicesScenario, old: &[TaskId], reason: &str) {
     assert_eq!(command(&mut w), "serve");
     let failed = w
-        .told
+        .events
         .iter()
         .rfind(|told| told.kind == "deployment_failed")
         .unwrap()
@@ -51,7 +51,7 @@ fn assert_rolled_back(mut w: World, old: &[TaskId], reason: &str) {
         "{failed}"
     );
     w.restart();
-    w.live(120);
+    w.run_for(120);
     assert_eq!(
         (w.running(), w.deployments(), command(&mut w)),
         (old.to_vec(), 0, "serve".into())
@@ -88,7 +88,7 @@ fn the_third_crash_rolls_back() {
 fn an_instance_that_is_killed_as_unhealthy_rolls_back() {
     let (old, mut w) = updating(r#","instances":3,"healthChecks":[{"protocol":"MESOS_HTTP"}]"#);
     let task = new_task(&mut w, &old);
-    w.found(&task, false, "status 500");
+    w.report_health(&task, false, "status 500");
     w.update(&task, TaskState::TaskKilled, "");
     assert_rolled_back(w, &old, "failed its health check: status 500");
 }
@@ -104,16 +104,16 @@ fn a_task_that_the_master_rejects_rolls_back() {
 #[test]
 fn the_deadline_starts_again_after_a_failover_and_waits_for_a_master() {
     let (old, mut w) = updating(r#","cpus":99"#);
-    w.live(50);
+    w.run_for(50);
     w.restart();
     w.event(Event::Disconnected {
         reason: "gone".to_owned(),
     });
     w.pass(secs(600));
     w.subscribed();
-    w.live(59);
+    w.run_for(59);
     assert_eq!(command(&mut w), "broken");
-    w.live(1);
+    w.run_for(1);
     assert_rolled_back(w, &old, "no new instance became ready within 60 s");
 }
 
@@ -121,18 +121,18 @@ fn the_deadline_starts_again_after_a_failover_and_waits_for_a_master() {
 fn a_forced_update_goes_back_to_what_still_serves() {
     let (old, mut w) = updating(r#","cpus":99"#);
     w.ask("PUT", "/v2/apps/web?force=true", r#"{"cmd":"also broken"}"#);
-    w.live(61);
+    w.run_for(61);
     assert_rolled_back(w, &old, "within 60 s");
 }
 
 #[test]
 fn a_good_update_completes_and_clears_the_record() {
     let (old, mut w) = updating(r#","cpus":99"#);
-    w.live(61);
+    w.run_for(61);
     w.ask("PUT", "/v2/apps/web", r#"{"cmd":"fixed"}"#);
-    w.live(4);
+    w.run_for(4);
     assert_eq!(w.shown("/web", "TASK_KILLING"), []);
-    w.live(120);
+    w.run_for(120);
     assert_eq!(
         (command(&mut w), w.deployments(), w.tasks.len()),
         ("fixed".into(), 0, 2)
@@ -148,10 +148,10 @@ fn a_rollback_that_fails_too_is_not_rolled_back() {
         w.update(task, TaskState::TaskFailed, "");
     }
     w.agents.values_mut().for_each(|agent| agent.drained = true);
-    w.live(61);
+    w.run_for(61);
     let versions = w.get("/v2/apps/web/versions");
     w.restart();
-    w.live(200);
+    w.run_for(200);
     assert_eq!((command(&mut w), w.deployments()), ("serve".into(), 1));
     assert_eq!(w.get("/v2/apps/web/versions"), versions);
 }

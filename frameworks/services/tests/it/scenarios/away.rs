@@ -2,7 +2,7 @@
 
 use allotment_framework_sdk::api::{Event, Reason, TaskState};
 
-use crate::common::{AGENT, World};
+use crate::common::{AGENT, ServicesScenario};
 use crate::scenarios::{secs, web};
 
 #[test]
@@ -24,7 +24,9 @@ fn an_unreachable_task_is_replaced_at_once_and_killed_should_it_return() {
 
 #[test]
 fn unreachable_timers_replace_and_then_forget_exactly_when_they_say() {
-    let mut w = World::new().agent("a1", AGENT).agent("a2", AGENT);
+    let mut w = ServicesScenario::new()
+        .agent("a1", AGENT)
+        .agent("a2", AGENT);
     w.post(
         r#"{"id":"/u","cmd":"serve","cpus":0.1,
             "unreachableStrategy":{"inactiveAfterSeconds":60,"expungeAfterSeconds":120}}"#,
@@ -51,7 +53,9 @@ fn unreachable_timers_replace_and_then_forget_exactly_when_they_say() {
 
 #[test]
 fn a_task_that_returns_before_it_is_forgotten_leaves_no_surplus() {
-    let mut w = World::new().agent("a1", AGENT).agent("a2", AGENT);
+    let mut w = ServicesScenario::new()
+        .agent("a1", AGENT)
+        .agent("a2", AGENT);
     w.post(
         r#"{"id":"/u","cmd":"serve","cpus":0.1,
             "unreachableStrategy":{"inactiveAfterSeconds":1,"expungeAfterSeconds":1000}}"#,
@@ -69,7 +73,7 @@ fn a_task_that_returns_before_it_is_forgotten_leaves_no_surplus() {
 
 #[test]
 fn a_disabled_unreachable_strategy_waits() {
-    let mut w = World::new().agent("a1", AGENT);
+    let mut w = ServicesScenario::new().agent("a1", AGENT);
     w.post(r#"{"id":"/u","cmd":"serve","cpus":0.1,"unreachableStrategy":"disabled"}"#);
     w.settle();
     let lost = w.running()[0].clone();
@@ -82,7 +86,7 @@ fn a_disabled_unreachable_strategy_waits() {
 
 #[test]
 fn an_unreachable_task_is_not_probed() {
-    let mut w = World::new().agent("a1", AGENT);
+    let mut w = ServicesScenario::new().agent("a1", AGENT);
     w.post(
         r#"{"id":"/h","cmd":"serve","cpus":0.1,"unreachableStrategy":"disabled",
             "healthChecks":[{"protocol":"TCP","intervalSeconds":1,"gracePeriodSeconds":0}]}"#,
@@ -122,8 +126,8 @@ fn a_new_process_finds_everything_in_the_store() {
 }
 
 #[test]
-fn a_process_that_dies_between_store_and_launch_asks_and_launches_again() {
-    let mut w = World::new().agent("a1", AGENT);
+fn a_crash_between_store_and_launch_is_reconciled_and_relaunched() {
+    let mut w = ServicesScenario::new().agent("a1", AGENT);
     w.post(r#"{"id":"/v","cmd":"serve","cpus":0.1}"#);
     w.offer();
     let task = w.staging()[0].clone();
@@ -163,7 +167,7 @@ fn the_reconciliation_comes_back_every_ten_minutes() {
 }
 
 #[test]
-fn tasks_that_a_restarted_master_is_silent_about_are_asked_about_until_it_answers() {
+fn reconciliation_is_retried_until_a_restarted_master_answers() {
     let mut w = web();
     let tasks = w.running();
     w.event(Event::Disconnected {

@@ -3,12 +3,14 @@
 use allotment_framework_sdk::api::TaskState;
 use serde_json::json;
 
-use crate::common::{AGENT, World};
+use crate::common::{AGENT, ServicesScenario};
 use crate::scenarios::{WEB, secs, web};
 
 #[test]
 fn an_app_is_deployed_and_its_deployment_ends_when_all_instances_run() {
-    let mut w = World::new().agent("a1", AGENT).agent("a2", AGENT);
+    let mut w = ServicesScenario::new()
+        .agent("a1", AGENT)
+        .agent("a2", AGENT);
     assert!(!w.wants_offers, "nothing waits, so no offers are wanted");
     let created = w.post(WEB);
     assert_eq!(created.status, 201);
@@ -53,7 +55,7 @@ fn scaling_launches_the_difference_and_kills_the_youngest() {
 
 #[test]
 fn the_oldest_are_killed_first_when_asked() {
-    let mut w = World::new().agent("a1", AGENT);
+    let mut w = ServicesScenario::new().agent("a1", AGENT);
     w.post(r#"{"id":"/a","cmd":"serve","cpus":0.1,"killSelection":"OLDEST_FIRST"}"#);
     w.settle();
     let first = w.running();
@@ -110,7 +112,7 @@ fn an_identical_put_starts_nothing() {
 }
 
 #[test]
-fn a_dry_run_tells_what_becomes_of_each_instance_and_does_nothing() {
+fn a_dry_run_reports_each_instance_and_changes_nothing() {
     let mut w = web();
     let store = w.store.clone();
     let mut tell = |method: &str, target: &str, body: &str| {
@@ -241,7 +243,7 @@ fn cancelling_a_deployment_rolls_back() {
 
 #[test]
 fn cancelling_the_creation_of_an_app_removes_it() {
-    let mut w = World::new().agent("a1", AGENT);
+    let mut w = ServicesScenario::new().agent("a1", AGENT);
     let id = w.post(WEB).deployment.unwrap();
     w.offer();
     w.ask("DELETE", &format!("/v2/deployments/{id}"), "");
@@ -252,7 +254,7 @@ fn cancelling_the_creation_of_an_app_removes_it() {
 }
 
 #[test]
-fn a_forced_cancel_leaves_everything_as_it_stands() {
+fn a_forced_cancel_does_not_roll_back() {
     let mut w = web();
     let id = w
         .ask("PUT", "/v2/apps/web", r#"{"cmd":"serve 2"}"#)

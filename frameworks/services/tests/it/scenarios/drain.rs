@@ -2,10 +2,10 @@
 
 use allotment_types::AgentId;
 
-use crate::common::World;
+use crate::common::ServicesScenario;
 use crate::scenarios::{WEB, secs, serving};
 
-fn set_drained(w: &mut World, name: &str, is_drained: bool) {
+fn set_drained(w: &mut ServicesScenario, name: &str, is_drained: bool) {
     w.agents
         .get_mut(&name.parse::<AgentId>().unwrap())
         .unwrap()
@@ -13,10 +13,10 @@ fn set_drained(w: &mut World, name: &str, is_drained: bool) {
 }
 
 /// Advances by this many seconds, and checks that three instances get traffic in each.
-fn live_at_capacity(w: &mut World, seconds: u64) {
+fn live_at_capacity(w: &mut ServicesScenario, seconds: u64) {
     for _ in 0..seconds {
         assert!(w.shown("/web", "TASK_RUNNING").len() >= 3);
-        w.live(1);
+        w.run_for(1);
     }
 }
 
@@ -36,13 +36,13 @@ fn a_replacement_starts_first_even_if_the_minimum_is_lower() {
         (
             w.shown("/web", "TASK_KILLING").len(),
             w.kills().len(),
-            w.left.len()
+            w.vacated.len()
         ),
         (1, 0, 0)
     );
     live_at_capacity(&mut w, 6);
     assert_eq!(
-        (w.tasks_per_agent()["a1"], w.tasks.len(), w.left.len()),
+        (w.tasks_per_agent()["a1"], w.tasks.len(), w.vacated.len()),
         (0, 3, 1)
     );
     assert!(
@@ -64,8 +64,8 @@ fn a_drain_without_room_waits_says_why_and_can_be_cancelled() {
         why.contains("the drain of host-a1 waits for 1 instance: replacements"),
         "{why}"
     );
-    w.call_absence_off("a1");
-    w.live(10);
+    w.cancel_maintenance("a1");
+    w.run_for(10);
     assert_eq!(
         (w.running(), w.wants_offers, w.readiness.len()),
         (before, false, 0)
@@ -82,7 +82,7 @@ fn a_cancelled_drain_drops_the_replacement_that_is_not_ready() {
     w.drain("a1");
     w.offer();
     w.launches_run();
-    w.call_absence_off("a1");
+    w.cancel_maintenance("a1");
     w.kills_end();
     assert_eq!(w.running(), before);
 }

@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use allotment_framework_sdk::api::{Reason, TaskState};
-use allotment_services::core::health::Outcome;
+use allotment_services::core::health::HealthProbeOutcome;
 use serde_json::json;
 
-use crate::common::{AGENT, World};
+use crate::common::{AGENT, ServicesScenario};
 use crate::scenarios::{secs, web};
 
 #[test]
 fn a_task_that_dies_is_replaced_after_a_growing_delay() {
-    let mut w = World::new().agent("a1", AGENT);
+    let mut w = ServicesScenario::new().agent("a1", AGENT);
     w.post(r#"{"id":"/crash","cmd":"exit 1","backoffSeconds":10,"backoffFactor":2}"#);
     w.settle();
     let instance = |task: &str| task.rsplit_once("._app.").unwrap().0.to_owned();
@@ -52,7 +52,7 @@ fn a_task_that_dies_is_replaced_after_a_growing_delay() {
 
 #[test]
 fn the_end_of_a_delay_asks_again_for_offers_that_were_declined_for_another_app() {
-    let mut w = World::new().agent("a1", AGENT);
+    let mut w = ServicesScenario::new().agent("a1", AGENT);
     w.post(r#"{"id":"/huge","cmd":"serve","cpus":100}"#);
     w.post(r#"{"id":"/crash","cmd":"exit 1","cpus":0.1,"backoffSeconds":10}"#);
     w.settle();
@@ -71,7 +71,7 @@ fn the_end_of_a_delay_asks_again_for_offers_that_were_declined_for_another_app()
 
 #[test]
 fn scaling_does_not_reset_the_delay_and_a_new_configuration_does() {
-    let mut w = World::new().agent("a1", AGENT);
+    let mut w = ServicesScenario::new().agent("a1", AGENT);
     w.post(r#"{"id":"/crash","cmd":"exit 1","backoffSeconds":100}"#);
     w.settle();
     let task = w.running()[0].clone();
@@ -153,8 +153,8 @@ fn an_unconfirmed_kill_is_repeated_until_the_task_is_over() {
 }
 
 #[test]
-fn a_launch_that_vanished_is_asked_about_and_tried_again() {
-    let mut w = World::new().agent("a1", AGENT);
+fn a_vanished_launch_is_reconciled_and_retried() {
+    let mut w = ServicesScenario::new().agent("a1", AGENT);
     w.post(r#"{"id":"/v","cmd":"serve","cpus":0.1}"#);
     w.offer();
     let task = w.staging()[0].clone();
@@ -172,8 +172,8 @@ fn a_launch_that_vanished_is_asked_about_and_tried_again() {
 }
 
 #[test]
-fn a_launch_of_which_nothing_is_ever_heard_is_killed() {
-    let mut w = World::new().agent("a1", AGENT);
+fn a_launch_without_any_update_is_killed() {
+    let mut w = ServicesScenario::new().agent("a1", AGENT);
     w.post(r#"{"id":"/v","cmd":"serve","cpus":0.1}"#);
     w.offer();
     w.pass(secs(299));
@@ -183,8 +183,8 @@ fn a_launch_of_which_nothing_is_ever_heard_is_killed() {
 }
 
 #[test]
-fn a_command_check_is_the_agents_whose_findings_gate_a_deployment() {
-    let mut w = World::new().agent("a1", AGENT);
+fn the_agents_command_check_results_gate_a_deployment() {
+    let mut w = ServicesScenario::new().agent("a1", AGENT);
     w.post(
         r#"{"id":"/h","cmd":"serve","cpus":0.1,"healthChecks":[
             {"protocol":"TCP","gracePeriodSeconds":0,"intervalSeconds":1000},
@@ -207,13 +207,13 @@ fn a_command_check_is_the_agents_whose_findings_gate_a_deployment() {
     w.launches_run();
     w.pass(Duration::ZERO);
     assert_eq!(w.probes.len(), 1, "the command is not ours to run");
-    w.probes_end(&Outcome::Connected);
+    w.probes_end(&HealthProbeOutcome::Connected);
     assert_eq!(w.deployments(), 1, "one of two checks is not enough");
-    w.found(&task, false, "exited with 1");
+    w.report_health(&task, false, "exited with 1");
     assert_eq!(w.deployments(), 1);
-    w.found(&task, true, "");
+    w.report_health(&task, true, "");
     assert_eq!(w.deployments(), 0);
-    w.found(&task, false, "exited with 2");
+    w.report_health(&task, false, "exited with 2");
     let app = w.get("/v2/apps/h")["app"].clone();
     assert_eq!(app["tasksUnhealthy"], 1);
     let result = &app["tasks"][0]["healthCheckResults"][1];
@@ -223,8 +223,8 @@ fn a_command_check_is_the_agents_whose_findings_gate_a_deployment() {
 }
 
 #[test]
-fn health_gates_a_deployment_and_the_sick_are_replaced() {
-    let mut w = World::new().agent("a1", AGENT);
+fn health_gates_a_deployment_and_unhealthy_instances_are_replaced() {
+    let mut w = ServicesScenario::new().agent("a1", AGENT);
     w.post(
         r#"{"id":"/h","cmd":"serve","cpus":0.1,"healthChecks":[
             {"protocol":"HTTP","path":"/ok","gracePeriodSeconds":5,"intervalSeconds":2,"maxConsecutiveFailures":2}]}"#,
@@ -238,13 +238,13 @@ fn health_gates_a_deployment_and_the_sick_are_replaced() {
     let app = w.get("/v2/apps/h")["app"].clone();
     assert_eq!(app["tasks"][0]["ports"][0], w.probes[0].port);
     assert_eq!(w.deployments(), 1, "running is not healthy yet");
-    w.probes_end(&Outcome::Failed("refused".to_owned()));
+    w.probes_end(&HealthProbeOutcome::Failed("refused".to_owned()));
     w.pass(Duration::from_millis(100));
-    w.probes_end(&Outcome::Status(200));
+    w.probes_end(&HealthProbeOutcome::Status(200));
     assert_eq!(w.deployments(), 0);
     assert_eq!(w.get("/v2/apps/h")["app"]["tasksHealthy"], 1);
     w.pass(secs(2));
-    w.probes_end(&Outcome::Status(500));
+    w.probes_end(&HealthProbeOutcome::Status(500));
     let app = w.get("/v2/apps/h")["app"].clone();
     assert_eq!(
         (&app["tasksHealthy"], &app["tasksUnhealthy"]),
@@ -255,7 +255,7 @@ fn health_gates_a_deployment_and_the_sick_are_replaced() {
     assert_eq!(result["consecutiveFailures"], 1);
     assert!(w.kills().is_empty());
     w.pass(secs(2));
-    w.probes_end(&Outcome::Status(500));
+    w.probes_end(&HealthProbeOutcome::Status(500));
     assert_eq!(w.kills().len(), 1);
     w.settle();
     assert_eq!(w.get("/v2/apps/h")["app"]["tasksHealthy"], 1);

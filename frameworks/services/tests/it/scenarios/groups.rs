@@ -3,7 +3,7 @@
 use allotment_framework_sdk::api::TaskState;
 use serde_json::{Value, json};
 
-use crate::common::{AGENT, World};
+use crate::common::{AGENT, ServicesScenario};
 use crate::scenarios::secs;
 
 const SHOP: &str = r#"{
@@ -17,18 +17,20 @@ const SHOP: &str = r#"{
   ]
 }"#;
 
-fn world() -> World {
-    World::new().agent("a1", AGENT).agent("a2", AGENT)
+fn world() -> ServicesScenario {
+    ServicesScenario::new()
+        .agent("a1", AGENT)
+        .agent("a2", AGENT)
 }
 
-fn shop() -> World {
+fn shop() -> ServicesScenario {
     let mut w = world();
     assert_eq!(w.ask("POST", "/v2/groups", SHOP).status, 201);
     w.settle();
     w
 }
 
-fn apps(w: &mut World) -> Vec<String> {
+fn apps(w: &mut ServicesScenario) -> Vec<String> {
     let all = w.get("/v2/apps");
     let all = all["apps"].as_array().unwrap().iter();
     all.map(|app| app["id"].as_str().unwrap().to_owned())
@@ -36,7 +38,7 @@ fn apps(w: &mut World) -> Vec<String> {
 }
 
 /// The apps whose tasks are starting.
-fn starting(w: &World) -> Vec<String> {
+fn starting(w: &ServicesScenario) -> Vec<String> {
     let mut apps: Vec<String> = w
         .staging()
         .iter()
@@ -91,7 +93,7 @@ fn apps_start_after_those_that_they_and_their_groups_depend_on() {
 }
 
 #[test]
-fn what_is_changed_later_runs_on_as_it_was_until_then() {
+fn a_dependent_app_keeps_its_old_version_until_its_turn() {
     let mut w = shop();
     let newer = SHOP.replace("serve", "serve better");
     assert_eq!(w.ask("PUT", "/v2/groups", &newer).status, 200);
@@ -126,7 +128,7 @@ fn what_is_changed_later_runs_on_as_it_was_until_then() {
 }
 
 #[test]
-fn a_circle_is_refused_and_changes_nothing() {
+fn a_dependency_cycle_is_rejected_and_changes_nothing() {
     let mut w = shop();
     let answer = w.ask(
         "PATCH",
@@ -188,7 +190,7 @@ fn a_group_is_shown_as_a_tree_and_in_part() {
 }
 
 #[test]
-fn lists_that_are_given_replace_what_there_was() {
+fn given_lists_replace_the_existing_ones() {
     let mut w = shop();
     let only_front = r#"{"apps":[{"id":"front","cmd":"serve","cpus":0.1,"mem":16}]}"#;
     let steps = w
@@ -223,7 +225,7 @@ fn lists_that_are_given_replace_what_there_was() {
 }
 
 #[test]
-fn a_group_goes_with_all_that_is_in_it() {
+fn deleting_a_group_deletes_its_contents() {
     let mut w = shop();
     w.post(r#"{"id":"/shop-2/web","cmd":"serve","cpus":0.1}"#);
     assert_eq!(w.ask("POST", "/v2/groups", r#"{"id":"empty"}"#).status, 201);
@@ -301,7 +303,7 @@ fn a_group_goes_back_to_a_version_and_scales_as_a_whole() {
 }
 
 #[test]
-fn what_was_read_can_be_changed_and_sent_back() {
+fn a_fetched_group_can_be_edited_and_sent_back() {
     let mut w = shop();
     let mut shop = w.get("/v2/groups/shop");
     shop["groups"][0]["apps"][0]["instances"] = json!(2);
@@ -319,7 +321,7 @@ fn what_was_read_can_be_changed_and_sent_back() {
 }
 
 #[test]
-fn what_is_wrong_in_a_group_is_told_with_its_path_and_changes_nothing() {
+fn an_invalid_group_is_rejected_by_path_and_changes_nothing() {
     let mut w = shop();
     let bad = json!({"id": "/shop", "apps": [
         {"id": "a", "cmd": "serve", "cpus": -1},

@@ -2,11 +2,11 @@
 
 use serde_json::json;
 
-use crate::common::{AGENT, World};
+use crate::common::{AGENT, ServicesScenario};
 
 #[test]
-fn what_marathon_lets_pass_is_taken_and_read_back_the_same() {
-    let mut w = World::new().agent("a1", AGENT);
+fn definitions_that_marathon_accepts_round_trip() {
+    let mut w = ServicesScenario::new().agent("a1", AGENT);
     let app = json!({"id": "/web/", "cmd": "", "user": "",
         "acceptedResourceRoles": ["slave_public", "*"],
         "fetch": [{"uri": "/a.tgz", "outputFile": "b.tgz"}],
@@ -35,15 +35,15 @@ fn what_marathon_lets_pass_is_taken_and_read_back_the_same() {
     );
     w.settle();
     w.restart();
-    w.told.clear();
+    w.events.clear();
     let again = w.ask("PUT", "/v2/apps/web", r#"{"instances":1}"#);
-    assert_eq!(w.told[0].kind, "deployment_success");
-    assert_eq!(w.told[0].body["id"], again.deployment.unwrap());
+    assert_eq!(w.events[0].kind, "deployment_success");
+    assert_eq!(w.events[0].body["id"], again.deployment.unwrap());
 }
 
 #[test]
 fn settings_that_marathon_ignores_are_accepted_with_a_warning() {
-    let mut w = World::new().agent("a1", AGENT);
+    let mut w = ServicesScenario::new().agent("a1", AGENT);
     let command = |line: &str| json!({"protocol": "COMMAND", "command": {"value": line}});
     let app = json!({"id": "/web", "cmd": "serve", "residency": {}, "storeUrls": ["http://a/b"],
         "healthChecks": [command("first"), command("second"), {"port": 80, "portIndex": 0}]});
@@ -73,7 +73,7 @@ fn settings_that_marathon_ignores_are_accepted_with_a_warning() {
 
 #[test]
 fn a_health_check_with_argv_runs_without_a_shell_and_can_be_sent_back() {
-    let mut w = World::new().agent("a1", AGENT);
+    let mut w = ServicesScenario::new().agent("a1", AGENT);
     let check = json!({"protocol": "COMMAND", "command": {"argv": ["probe", "a b"]}});
     w.post(&json!({"id": "/web", "cmd": "serve", "healthChecks": [check]}).to_string());
     let scaled = w.ask("PUT", "/v2/apps/web?force=true", r#"{"instances":2}"#);
@@ -88,7 +88,7 @@ fn a_health_check_with_argv_runs_without_a_shell_and_can_be_sent_back() {
 
 #[test]
 fn an_external_volume_has_one_user_even_in_a_restart() {
-    let mut w = World::new().agent("a1", AGENT);
+    let mut w = ServicesScenario::new().agent("a1", AGENT);
     let app = |id: &str| {
         let external = json!({"name": "pg", "provider": "dvdi", "options": {"dvdi/driver": "x"}});
         let volumes = json!([{"containerPath": "data", "mode": "RW", "external": external}]);
@@ -109,8 +109,8 @@ fn an_external_volume_has_one_user_even_in_a_restart() {
 }
 
 #[test]
-fn a_group_that_is_undone_is_gone_and_listeners_hear_each_turn() {
-    let mut w = World::new().agent("a1", AGENT);
+fn a_rolled_back_group_is_deleted_and_each_step_is_published() {
+    let mut w = ServicesScenario::new().agent("a1", AGENT);
     let group = r#"{"id":"g","apps":[{"id":"a","cmd":"serve","cpus":3,"instances":2,"healthChecks":[{}]}]}"#;
     let id = w.ask("POST", "/v2/groups", group).deployment.unwrap();
     w.settle();
@@ -128,13 +128,13 @@ fn a_group_that_is_undone_is_gone_and_listeners_hear_each_turn() {
         "deployment_step_failure",
         "remove_health_check_event",
     ] {
-        assert!(w.told.iter().any(|told| told.kind == kind), "{kind}");
+        assert!(w.events.iter().any(|told| told.kind == kind), "{kind}");
     }
 }
 
 #[test]
-fn neither_an_app_below_its_sibling_nor_a_label_that_poses_as_a_secret_is_taken() {
-    let mut w = World::new();
+fn nested_apps_and_labels_that_pose_as_secrets_are_rejected() {
+    let mut w = ServicesScenario::new();
     let both = r#"[{"id":"a","cmd":"serve"},{"id":"a/b","cmd":"serve"}]"#;
     assert_eq!(w.ask("PUT", "/v2/apps", both).status, 422);
     assert_eq!(

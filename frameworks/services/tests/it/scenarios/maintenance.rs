@@ -2,18 +2,18 @@
 
 use allotment_framework_sdk::api::Event;
 
-use crate::common::{AGENT, World};
+use crate::common::{AGENT, ServicesScenario};
 use crate::scenarios::{secs, web};
 
 #[test]
-fn an_agent_is_left_before_its_absence_and_never_at_the_cost_of_health() {
+fn an_agent_is_vacated_before_maintenance_without_losing_health() {
     let mut w = web();
     w.add_agent("a3", AGENT, &[]);
     assert_eq!(w.tasks_per_agent()["a1"], 2);
-    w.plan_absence("a1", secs(3600));
-    w.live(3);
+    w.schedule_maintenance("a1", secs(3600));
+    w.run_for(3);
     assert_eq!(
-        (w.tasks_per_agent()["a1"], w.left.len()),
+        (w.tasks_per_agent()["a1"], w.vacated.len()),
         (2, 0),
         "an hour is long"
     );
@@ -23,13 +23,16 @@ fn an_agent_is_left_before_its_absence_and_never_at_the_cost_of_health() {
     w.settle();
     let per_agent = w.tasks_per_agent();
     assert_eq!((per_agent["a1"], per_agent["a2"] + per_agent["a3"]), (0, 3));
-    assert_eq!(w.left.len(), 1, "the operator hears that it is empty");
+    assert_eq!(w.vacated.len(), 1, "the operator hears that it is empty");
     // Nothing new is launched there until the window has ended.
     w.ask("PUT", "/v2/apps/web", r#"{"instances":6}"#);
-    w.live(2);
+    w.run_for(2);
     assert_eq!((w.tasks_per_agent()["a1"], w.running().len()), (0, 6));
     w.pass(secs(900 + 3600));
-    w.agents.get_mut(&"a1".parse().unwrap()).unwrap().away = None;
+    w.agents
+        .get_mut(&"a1".parse().unwrap())
+        .unwrap()
+        .maintenance = None;
     w.ask("PUT", "/v2/apps/web", r#"{"instances":7}"#);
     w.settle();
     assert_eq!(w.tasks_per_agent()["a1"], 1);
@@ -37,11 +40,11 @@ fn an_agent_is_left_before_its_absence_and_never_at_the_cost_of_health() {
 
 #[test]
 fn where_nothing_else_is_free_instances_stay_and_changes_go_on() {
-    let mut w = World::new().agent("a1", AGENT);
+    let mut w = ServicesScenario::new().agent("a1", AGENT);
     w.post(r#"{"id":"/only","cmd":"serve","cpus":0.1,"instances":2}"#);
     w.settle();
-    w.plan_absence("a1", secs(60));
-    w.live(5);
+    w.schedule_maintenance("a1", secs(60));
+    w.run_for(5);
     assert_eq!((w.running().len(), w.kills().len()), (2, 0));
     let why = w.why("/only")["lines"].to_string();
     assert!(
@@ -49,10 +52,10 @@ fn where_nothing_else_is_free_instances_stay_and_changes_go_on() {
         "{why}"
     );
     w.ask("PUT", "/v2/apps/only", r#"{"instances":1}"#);
-    w.live(2);
+    w.run_for(2);
     assert_eq!((w.running().len(), w.deployments()), (1, 0));
-    w.call_absence_off("a1");
-    w.live(2);
+    w.cancel_maintenance("a1");
+    w.run_for(2);
     assert_eq!(
         (w.running().len(), w.queue().as_array().unwrap().len()),
         (1, 0)
@@ -60,9 +63,9 @@ fn where_nothing_else_is_free_instances_stay_and_changes_go_on() {
 }
 
 #[test]
-fn a_process_that_takes_over_goes_on_leaving() {
+fn a_new_process_continues_vacating() {
     let mut w = web();
-    w.plan_absence("a1", secs(60));
+    w.schedule_maintenance("a1", secs(60));
     w.offer();
     w.launches_run();
     let leaving: Vec<_> = w.tasks.values().filter(|live| live.kill_wanted).collect();
@@ -80,24 +83,30 @@ fn a_process_that_takes_over_goes_on_leaving() {
     assert_eq!(launched.count(), 3, "no replacement was replaced");
     let away = w.store.keys().filter(|key| key.starts_with("away/"));
     assert_eq!(away.count(), 1);
-    w.live(40);
-    w.agents.get_mut(&"a1".parse().unwrap()).unwrap().away = None;
+    w.run_for(40);
+    w.agents
+        .get_mut(&"a1".parse().unwrap())
+        .unwrap()
+        .maintenance = None;
     w.offer();
     assert!(!w.store.keys().any(|key| key.starts_with("away/")));
 }
 
 #[test]
-fn a_plan_that_was_given_up_while_the_master_was_away_is_forgotten() {
+fn maintenance_cancelled_during_a_master_outage_is_forgotten() {
     let mut w = web();
     w.agents.get_mut(&"a2".parse().unwrap()).unwrap().drained = true;
-    w.plan_absence("a1", secs(60));
+    w.schedule_maintenance("a1", secs(60));
     w.settle();
     w.event(Event::Disconnected {
         reason: "the master restarts".to_owned(),
     });
-    w.agents.get_mut(&"a1".parse().unwrap()).unwrap().away = None;
+    w.agents
+        .get_mut(&"a1".parse().unwrap())
+        .unwrap()
+        .maintenance = None;
     w.subscribed();
-    w.live(40);
+    w.run_for(40);
     assert_eq!(w.running().len(), 3);
     assert!(w.queue().as_array().unwrap().is_empty());
 }

@@ -23,7 +23,7 @@ mod withdrawal;
 
 use std::time::Duration;
 
-use crate::common::{AGENT, World};
+use crate::common::{AGENT, ServicesScenario};
 
 const WEB: &str = r#"{"id":"/web","cmd":"serve","cpus":0.5,"mem":64,"instances":3}"#;
 
@@ -31,16 +31,18 @@ fn secs(n: u64) -> Duration {
     Duration::from_secs(n)
 }
 
-fn web() -> World {
-    let mut w = World::new().agent("a1", AGENT).agent("a2", AGENT);
+fn web() -> ServicesScenario {
+    let mut w = ServicesScenario::new()
+        .agent("a1", AGENT)
+        .agent("a2", AGENT);
     assert_eq!(w.post(WEB).status, 201);
     w.settle();
     w
 }
 
 /// Three agents and a running app, with the default shutdown delay of 5 s.
-fn serving(app: &str) -> World {
-    let w = World::with_delay(&allotment_services::Config::default());
+fn serving(app: &str) -> ServicesScenario {
+    let w = ServicesScenario::with_delay(&allotment_services::ServicesConfig::default());
     let mut w = w.agent("a1", AGENT).agent("a2", AGENT).agent("a3", AGENT);
     let answer = w.post(app);
     assert_eq!(answer.status, 201, "{answer:?}");

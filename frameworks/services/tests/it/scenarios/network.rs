@@ -1,11 +1,11 @@
 //! Names, published ports and closed groups, as the master receives them.
 
 use allotment_framework_sdk::api::{Command, Task, TaskState};
-use allotment_framework_sdk::security::{Caller, Kind};
-use allotment_services::core::{Effect, Input, Request, request};
+use allotment_framework_sdk::security::{Caller, PrincipalKind};
+use allotment_services::core::{ServicesEffect, ServicesInput, ServicesRequest, request};
 use serde_json::{Value, json};
 
-use crate::common::{AGENT, World};
+use crate::common::{AGENT, ServicesScenario};
 
 fn bridged(id: &str, labels: &Value) -> Value {
     json!({
@@ -14,8 +14,8 @@ fn bridged(id: &str, labels: &Value) -> Value {
     })
 }
 
-fn world() -> World {
-    World::new().agent("a1", AGENT)
+fn world() -> ServicesScenario {
+    ServicesScenario::new().agent("a1", AGENT)
 }
 
 fn launched(app: &Value) -> Task {
@@ -31,20 +31,22 @@ fn label<'a>(task: &'a Task, key: &str) -> &'a str {
 }
 
 /// The status and the body of a POST by a user with these permissions.
-fn post_as(w: &mut World, rights: &str, app: &Value) -> (u16, String) {
+fn post_as(w: &mut ServicesScenario, rights: &str, app: &Value) -> (u16, String) {
     let request = request::read("POST", "/v2/apps", "", app.to_string().as_bytes()).unwrap();
-    let caller = Caller::new(Kind::User, "alice", vec![rights.parse().unwrap()]);
-    let request = Request::By {
+    let caller = Caller::new(PrincipalKind::User, "alice", vec![rights.parse().unwrap()]);
+    let request = ServicesRequest::Authenticated {
         request: Box::new(request),
         caller,
     };
     let mut effects = w
         .core
-        .step(w.now, Input::Request { id: 1, request })
+        .step(w.now, ServicesInput::Request { id: 1, request })
         .then
         .into_iter();
     let answer = effects.find_map(|effect| match effect {
-        Effect::Answer { answer, .. } => Some((answer.status, json!(answer.body).to_string())),
+        ServicesEffect::Respond { answer, .. } => {
+            Some((answer.status, json!(answer.body).to_string()))
+        }
         _ => None,
     });
     answer.unwrap()
@@ -221,7 +223,7 @@ fn closing_a_group_replaces_the_containers_below_it() {
     w.post(r#"{"id":"/shop/host","cmd":"serve"}"#);
     w.settle();
     let before = w.running();
-    let closed = |w: &World| {
+    let closed = |w: &ServicesScenario| {
         let tasks = w
             .tasks
             .values()

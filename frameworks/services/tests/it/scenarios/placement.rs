@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::common::{AGENT, World};
+use crate::common::{AGENT, ServicesScenario};
 use crate::scenarios::{WEB, web};
 
 #[test]
@@ -18,8 +18,8 @@ fn instances_of_one_turn_are_spread_over_agents() {
 }
 
 #[test]
-fn an_app_that_fits_no_agent_says_what_the_nearest_lacks() {
-    let mut w = World::new()
+fn an_app_that_fits_no_agent_reports_the_nearest_shortfall() {
+    let mut w = ServicesScenario::new()
         .agent("a1", "cpus:2; mem:1024; ports:[31000-31099]")
         .agent("a2", "cpus:4; mem:512; ports:[31000-31099]");
     w.post(r#"{"id":"/big","cmd":"serve","cpus":8,"mem":1024}"#);
@@ -55,8 +55,8 @@ fn an_app_that_fits_no_agent_says_what_the_nearest_lacks() {
 }
 
 #[test]
-fn an_app_that_does_not_fit_now_is_told_apart_and_starts_when_room_is_made() {
-    let mut w = World::new().agent("a1", AGENT);
+fn an_app_that_does_not_fit_now_is_distinguished_and_starts_later() {
+    let mut w = ServicesScenario::new().agent("a1", AGENT);
     w.post(r#"{"id":"/full","cmd":"serve","cpus":4}"#);
     w.settle();
     w.post(r#"{"id":"/next","cmd":"serve","cpus":2}"#);
@@ -72,15 +72,15 @@ fn an_app_that_does_not_fit_now_is_told_apart_and_starts_when_room_is_made() {
 
 #[test]
 fn without_agents_why_says_so() {
-    let mut w = World::new();
+    let mut w = ServicesScenario::new();
     w.post(WEB);
     let why = w.why("/web");
     assert_eq!(why["verdict"], "no-agents");
 }
 
 #[test]
-fn why_names_the_constraint_that_stands_against_an_app() {
-    let mut w = World::new().agent("a1", AGENT);
+fn why_names_the_blocking_constraint() {
+    let mut w = ServicesScenario::new().agent("a1", AGENT);
     w.post(r#"{"id":"/one","cmd":"serve","cpus":0.1,"instances":2,"constraints":[["hostname","UNIQUE"]]}"#);
     w.settle();
     assert_eq!(w.running().len(), 1);
@@ -97,8 +97,8 @@ fn why_names_the_constraint_that_stands_against_an_app() {
 }
 
 #[test]
-fn why_names_a_constraint_that_no_agent_satisfies_and_what_there_is() {
-    let mut w = World::new();
+fn why_names_an_unsatisfiable_constraint_and_the_available_values() {
+    let mut w = ServicesScenario::new();
     for (agent, rack) in [("a1", "rack:r1"), ("a2", "rack:r1"), ("a3", "rack:r2")] {
         w.add_agent(agent, AGENT, &[rack]);
     }
@@ -127,7 +127,7 @@ fn why_names_a_constraint_that_no_agent_satisfies_and_what_there_is() {
 
 #[test]
 fn group_by_spreads_over_racks_across_turns() {
-    let mut w = World::new();
+    let mut w = ServicesScenario::new();
     w.add_agent("a1", AGENT, &["rack:r1"]);
     w.add_agent("a2", AGENT, &["rack:r2"]);
     w.post(r#"{"id":"/s","cmd":"serve","cpus":0.1,"instances":6,"constraints":[["rack","GROUP_BY","2"]]}"#);
@@ -143,7 +143,9 @@ fn group_by_spreads_over_racks_across_turns() {
 
 #[test]
 fn zones_are_those_that_offers_name() {
-    let mut w = World::new().agent("a1", AGENT).agent("a2", AGENT);
+    let mut w = ServicesScenario::new()
+        .agent("a1", AGENT)
+        .agent("a2", AGENT);
     for (agent, domain) in w.agents.values_mut().zip(["eu/one", "eu/two"]) {
         agent.domain = Some(domain);
     }
@@ -162,7 +164,7 @@ fn zones_are_those_that_offers_name() {
 
 #[test]
 fn a_large_app_does_not_keep_a_small_one_waiting() {
-    let mut w = World::new().agent("a1", AGENT);
+    let mut w = ServicesScenario::new().agent("a1", AGENT);
     w.post(r#"{"id":"/large","cmd":"serve","cpus":1,"instances":100}"#);
     w.post(r#"{"id":"/small","cmd":"serve","cpus":1}"#);
     w.offer();
@@ -176,10 +178,10 @@ fn a_large_app_does_not_keep_a_small_one_waiting() {
 
 #[test]
 fn only_apps_without_inbound_connections_or_with_a_constraint_use_relayed_agents() {
-    let mut w = World::new();
+    let mut w = ServicesScenario::new();
     w.add_agent("nat", AGENT, &["allot.relay:true", "allot.ephemeral:true"]);
     w.post(r#"{"id":"/web","cmd":"serve","cpus":0.1}"#);
-    w.live(3);
+    w.run_for(3);
     assert_eq!(w.running().len(), 0);
     let why = w.why("/web")["lines"].to_string();
     assert!(why.contains("behind NAT"), "{why}");
@@ -188,10 +190,10 @@ fn only_apps_without_inbound_connections_or_with_a_constraint_use_relayed_agents
         r#"{"id":"/allowed","cmd":"serve","cpus":0.1,
             "constraints":[["allot.relay","UNLIKE","false"]]}"#,
     );
-    w.live(3);
+    w.run_for(3);
     assert_eq!(w.running().len(), 2);
     // Apps ran on such an agent before there was a relay.
     w.add_agent("firewalled", AGENT, &["allot.relay:true"]);
-    w.live(10);
+    w.run_for(10);
     assert_eq!(w.running().len(), 3);
 }

@@ -4,7 +4,7 @@ use allotment_framework_sdk::api::TaskState;
 use allotment_types::TaskId;
 use serde_json::{Value, json};
 
-use crate::common::{AGENT, World};
+use crate::common::{AGENT, ServicesScenario};
 
 fn pod() -> Value {
     let container = |name: &str| {
@@ -15,19 +15,19 @@ fn pod() -> Value {
     json!({"id": "/shop/pair", "containers": [container("web"), container("log")]})
 }
 
-fn started(pod: &Value) -> World {
-    let mut w = World::new().agent("a1", AGENT);
+fn started(pod: &Value) -> ServicesScenario {
+    let mut w = ServicesScenario::new().agent("a1", AGENT);
     let made = w.ask("POST", "/v2/pods", &pod.to_string());
     assert_eq!(made.status, 201, "{made:?}");
     w.settle();
     w
 }
 
-fn status(w: &mut World) -> Value {
+fn status(w: &mut ServicesScenario) -> Value {
     w.get("/v2/pods/shop/pair::status")
 }
 
-fn task(w: &World, container: &str) -> TaskId {
+fn task(w: &ServicesScenario, container: &str) -> TaskId {
     w.tasks
         .values()
         .find(|live| live.task.name == container)
@@ -47,7 +47,7 @@ fn a_pod_is_deployed_when_all_its_containers_are_healthy() {
     assert_eq!(deployment["currentActions"][0]["action"], "ScalePod");
     assert_eq!(status(&mut w)["status"], "DEGRADED");
     let log = task(&w, "log");
-    w.found(&log, true, "");
+    w.report_health(&log, true, "");
     w.restart();
     assert_eq!(w.reconciled.len(), 2);
     assert_eq!(w.deployments(), 0);
@@ -85,7 +85,7 @@ fn an_instance_starts_again_only_when_its_last_container_has_ended() {
     let (web, log) = (task(&w, "web"), task(&w, "log"));
     w.update(&log, TaskState::TaskFailed, "disk full");
     w.restart();
-    w.live(5);
+    w.run_for(5);
     assert_eq!(w.tasks.len(), 1);
     assert_eq!(status(&mut w)["instances"][0]["status"], "TERMINAL");
     w.update(&web, TaskState::TaskKilled, "");
@@ -94,7 +94,7 @@ fn an_instance_starts_again_only_when_its_last_container_has_ended() {
         w.get("/v2/why")["attention"][0]["lastFailedTaskId"],
         log.as_str()
     );
-    w.live(2);
+    w.run_for(2);
     assert!(task(&w, "web").as_str().ends_with(".web.2"));
     assert_eq!(
         status(&mut w)["terminationHistory"][0]["message"],
@@ -123,7 +123,7 @@ fn a_container_may_finish_while_the_others_go_on() {
 }
 
 #[test]
-fn an_instance_out_of_reach_is_replaced_and_killed_when_it_returns() {
+fn an_unreachable_instance_is_replaced_and_killed_when_it_returns() {
     let mut w = started(&pod());
     let old = w.running();
     old.iter()
@@ -135,14 +135,14 @@ fn an_instance_out_of_reach_is_replaced_and_killed_when_it_returns() {
     assert_eq!(w.kills(), old);
     w.kills_end();
     assert!(
-        w.told
+        w.events
             .iter()
             .any(|told| told.kind == "unknown_instance_terminated_event")
     );
 }
 
 #[test]
-fn what_was_read_can_be_sent_back_alone_or_with_its_group() {
+fn a_fetched_pod_can_be_sent_back_alone_or_with_its_group() {
     let mut w = started(&pod());
     let first = w.running();
     let mut read = w.get("/v2/pods/shop/pair");

@@ -1,10 +1,10 @@
 //! Readiness checks of new instances, and the events that apps publish.
 
 use allotment_framework_sdk::api::TaskState;
-use allotment_services::core::health::Outcome;
+use allotment_services::core::health::HealthProbeOutcome;
 use serde_json::json;
 
-use crate::common::{AGENT, World};
+use crate::common::{AGENT, ServicesScenario};
 use crate::scenarios::{WEB, secs, web};
 
 const SLOW: &str = r#"{"id":"/slow","cmd":"serve","cpus":0.1,
@@ -13,14 +13,14 @@ const SLOW: &str = r#"{"id":"/slow","cmd":"serve","cpus":0.1,
 
 #[test]
 fn a_deployment_waits_until_a_new_instance_says_that_it_is_ready() {
-    let mut w = World::new().agent("a1", AGENT);
+    let mut w = ServicesScenario::new().agent("a1", AGENT);
     assert_eq!(w.post(SLOW).status, 201);
     w.offer();
     w.launches_run();
     w.pass(secs(0));
     assert_eq!(w.probes[0].path.as_deref(), Some("/ready"));
     assert_ne!(w.probes[0].port, 0);
-    w.probes_end(&Outcome::Status(200));
+    w.probes_end(&HealthProbeOutcome::Status(200));
     assert_eq!(w.deployments(), 1, "200 is not what was asked for");
     let shown = &w.get("/v2/apps/slow")["app"]["readinessCheckResults"][0];
     assert_eq!(
@@ -36,7 +36,7 @@ fn a_deployment_waits_until_a_new_instance_says_that_it_is_ready() {
     w.pass(secs(1));
     w.restart();
     w.pass(secs(1));
-    w.probes_end(&Outcome::Status(204));
+    w.probes_end(&HealthProbeOutcome::Status(204));
     assert_eq!(w.deployments(), 0);
     w.pass(secs(100));
     assert!(w.probes.is_empty(), "it is not asked again");
@@ -47,7 +47,7 @@ fn a_deployment_waits_until_a_new_instance_says_that_it_is_ready() {
 
 #[test]
 fn a_readiness_check_names_a_port_of_the_app() {
-    let mut w = World::new();
+    let mut w = ServicesScenario::new();
     let answer = w.post(&SLOW.replace("\"portName\":\"api\"", "\"portName\":\"apu\""));
     assert_eq!(answer.status, 422);
     let text = answer.body.unwrap().to_string();
@@ -61,7 +61,7 @@ fn a_readiness_check_names_a_port_of_the_app() {
 
 #[test]
 fn gpus_are_taken_from_agents_that_have_them() {
-    let mut w = World::new()
+    let mut w = ServicesScenario::new()
         .agent("a1", AGENT)
         .agent("a2", &format!("{AGENT}; gpus:2"));
     w.post(r#"{"id":"/learn","cmd":"learn","cpus":0.1,"gpus":1,"instances":3}"#);
@@ -72,10 +72,11 @@ fn gpus_are_taken_from_agents_that_have_them() {
 }
 
 #[test]
-fn listeners_hear_of_tasks_deployments_and_health() {
+fn task_deployment_and_health_events_are_published() {
     let mut w = web();
-    let kinds =
-        |w: &mut World| -> Vec<&'static str> { w.told.drain(..).map(|told| told.kind).collect() };
+    let kinds = |w: &mut ServicesScenario| -> Vec<&'static str> {
+        w.events.drain(..).map(|told| told.kind).collect()
+    };
     let heard = kinds(&mut w);
     for kind in [
         "scheduler_registered_event",
@@ -95,17 +96,17 @@ fn listeners_hear_of_tasks_deployments_and_health() {
     );
     let task = w.running()[0].clone();
     w.update(&task, TaskState::TaskRunning, "");
-    assert!(w.told.is_empty(), "what is repeated is no news");
+    assert!(w.events.is_empty(), "what is repeated is no news");
     w.update(&task, TaskState::TaskFailed, "out of luck");
-    let told = &w.told[0];
+    let told = &w.events[0];
     assert_eq!(told.body["taskStatus"], "TASK_FAILED");
     assert_eq!(
         (&told.body["appId"], &told.body["message"]),
         (&json!("/web"), &json!("out of luck"))
     );
-    assert_eq!(w.told[1].body["condition"], "Failed");
+    assert_eq!(w.events[1].body["condition"], "Failed");
     w.settle();
-    w.told.clear();
+    w.events.clear();
     w.ask("PUT", "/v2/apps/web", &WEB.replace("serve", "new"));
     let id = w.get("/v2/deployments")[0]["id"].clone();
     w.ask(

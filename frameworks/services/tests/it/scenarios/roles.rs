@@ -1,18 +1,19 @@
 //! Roles, reservations and regions.
 
 use allotment_framework_sdk::Event;
-use allotment_services::Config;
-use allotment_services::core::Input;
+use allotment_services::ServicesConfig;
+use allotment_services::core::ServicesInput;
 
-use crate::common::{AGENT, World};
+use crate::common::{AGENT, ServicesScenario};
 
 #[test]
 fn apps_take_what_is_reserved_as_far_as_they_accept_it() {
-    let config = Config {
+    let config = ServicesConfig {
         role: "public".parse().unwrap(),
-        ..Config::default()
+        ..ServicesConfig::default()
     };
-    let mut w = World::with(config).agent("a1", "cpus:3; mem:999; cpus(public):2; mem(public):999");
+    let mut w = ServicesScenario::with(config)
+        .agent("a1", "cpus:3; mem:999; cpus(public):2; mem(public):999");
     w.post(r#"{"id":"a","cmd":"serve","ports":[],"acceptedResourceRoles":["*"]}"#);
     w.post(
         r#"{"id":"b","cmd":"serve","ports":[],"acceptedResourceRoles":["public"],"instances":3}"#,
@@ -27,8 +28,8 @@ fn apps_take_what_is_reserved_as_far_as_they_accept_it() {
 }
 
 #[test]
-fn a_group_enforces_its_role_on_what_is_new() {
-    let mut w = World::new().agent("a1", AGENT);
+fn a_group_enforces_its_role_on_new_apps() {
+    let mut w = ServicesScenario::new().agent("a1", AGENT);
     w.post(r#"{"id":"/eng/x/old","cmd":"serve"}"#);
     w.settle();
     let enforce = r#"{"enforceRole":true}"#;
@@ -59,8 +60,8 @@ fn a_group_enforces_its_role_on_what_is_new() {
 }
 
 #[test]
-fn a_role_that_the_master_refuses_is_given_up_and_told() {
-    let mut w = World::new().agent("a1", AGENT);
+fn a_role_that_the_master_rejects_is_dropped_and_reported() {
+    let mut w = ServicesScenario::new().agent("a1", AGENT);
     w.post(r#"{"id":"/eng/a","cmd":"serve","role":"eng"}"#);
     w.pass(std::time::Duration::from_secs(2));
     w.post(r#"{"id":"/ops/a","cmd":"serve","role":"ops"}"#);
@@ -74,12 +75,12 @@ fn a_role_that_the_master_refuses_is_given_up_and_told() {
 }
 
 #[test]
-fn only_who_names_a_region_leaves_the_masters() {
-    let mut w = World::new().agent("far", AGENT);
+fn only_apps_with_a_region_constraint_leave_the_masters_region() {
+    let mut w = ServicesScenario::new().agent("far", AGENT);
     w.agents
         .values_mut()
         .for_each(|agent| agent.domain = Some("us/b"));
-    w.step(Input::Region(Some("eu".to_owned())));
+    w.step(ServicesInput::Region(Some("eu".to_owned())));
     w.post(r#"{"id":"home","cmd":"serve"}"#);
     w.post(r#"{"id":"away","cmd":"serve","constraints":[["@region","IS","us"]]}"#);
     w.settle();

@@ -5,12 +5,12 @@ use allotment_framework_sdk::Command;
 use allotment_types::TaskId;
 use serde_json::json;
 
-use crate::common::World;
+use crate::common::ServicesScenario;
 use crate::scenarios::web;
 
 /// An update of three instances, of which one is done. Also returns the old tasks that are
 /// untouched.
-fn half_updated() -> (World, String, Vec<TaskId>) {
+fn half_updated() -> (ServicesScenario, String, Vec<TaskId>) {
     let mut w = web();
     let old = w.running();
     let update = w.ask("PUT", "/v2/apps/web", r#"{"cmd":"serve 2"}"#);
@@ -31,9 +31,9 @@ fn half_updated() -> (World, String, Vec<TaskId>) {
 }
 
 /// Rolls back the deployment with this id.
-type GoBack = dyn Fn(&mut World, &str);
+type GoBack = dyn Fn(&mut ServicesScenario, &str);
 
-fn all_serve(w: &World, line: &str) -> bool {
+fn all_serve(w: &ServicesScenario, line: &str) -> bool {
     let wanted = Command::Shell(line.to_owned());
     w.tasks.values().all(|live| live.task.command == wanted)
 }
@@ -76,7 +76,7 @@ fn a_third_change_in_the_middle_of_an_update_replaces_both() {
 }
 
 #[test]
-fn a_restart_that_is_called_off_is_not_taken_up_again() {
+fn a_cancelled_restart_is_not_resumed() {
     let mut w = web();
     let id = w
         .ask("POST", "/v2/apps/web/restart", "")

@@ -3,11 +3,11 @@
 
 use serde_json::json;
 
-use crate::common::World;
+use crate::common::ServicesScenario;
 
 #[test]
 fn many_instances_with_large_environments_are_launched_in_pieces() {
-    let mut w = World::new().agent("a1", "cpus:100; mem:90000; ports:[31000-31999]");
+    let mut w = ServicesScenario::new().agent("a1", "cpus:100; mem:90000; ports:[31000-31999]");
     let env = json!({"A": "x".repeat(64 * 1024)});
     let app = json!({"id": "/large", "cmd": "serve", "cpus": 0.1, "mem": 16, "instances": 280,
                      "env": env});
@@ -26,8 +26,8 @@ fn many_instances_with_large_environments_are_launched_in_pieces() {
 }
 
 #[test]
-fn what_the_store_could_not_keep_is_refused_and_others_go_on() {
-    let mut w = World::new().agent("a1", "cpus:100; mem:90000; ports:[31000-31999]");
+fn a_change_too_large_for_the_store_is_rejected_without_blocking_others() {
+    let mut w = ServicesScenario::new().agent("a1", "cpus:100; mem:90000; ports:[31000-31999]");
     let id = "i".repeat(170);
     let app = json!({"id": id, "cmd": "serve", "instances": 100_000});
     let refused = w.post(&app.to_string());
@@ -39,7 +39,7 @@ fn what_the_store_could_not_keep_is_refused_and_others_go_on() {
 
 #[test]
 fn the_versions_of_a_large_app_do_not_fill_the_store() {
-    let mut w = World::new();
+    let mut w = ServicesScenario::new();
     let env = |i: u32| json!({"env": {"N": i, "A": "x".repeat(100_000), "B": "x".repeat(100_000)}});
     let mut first = env(0);
     for (key, value) in [
@@ -69,7 +69,7 @@ fn the_versions_of_a_large_app_do_not_fill_the_store() {
 
 #[test]
 fn a_deployment_that_no_value_of_the_store_could_hold_is_kept_in_pieces() {
-    let mut w = World::new();
+    let mut w = ServicesScenario::new();
     let apps = (0..2000).map(|i| serde_json::json!({"id": format!("a{i}"), "cmd": "serve"}));
     let group = serde_json::json!({"id": "g".repeat(170), "apps": apps.collect::<Vec<_>>()});
     assert_eq!(w.ask("POST", "/v2/groups", &group.to_string()).status, 201);

@@ -2,11 +2,11 @@
 
 use serde_json::json;
 
-use crate::common::{AGENT, World};
+use crate::common::{AGENT, ServicesScenario};
 
 /// Three racks of one agent each, which have all made an offer.
-fn racks() -> World {
-    let mut w = World::new();
+fn racks() -> ServicesScenario {
+    let mut w = ServicesScenario::new();
     for (agent, rack) in [("a1", "rack:r1"), ("a2", "rack:r2"), ("a3", "rack:r3")] {
         w.add_agent(agent, AGENT, &[rack]);
     }
@@ -15,7 +15,7 @@ fn racks() -> World {
 }
 
 /// Makes a rack unusable.
-type Prepare = dyn Fn(&mut World);
+type DisableRack = dyn Fn(&mut ServicesScenario);
 
 fn spread(instances: u32, constraints: &serde_json::Value) -> String {
     json!({"id": "/s", "cmd": "serve", "cpus": 0.1, "mem": 16, "instances": instances,
@@ -23,7 +23,7 @@ fn spread(instances: u32, constraints: &serde_json::Value) -> String {
     .to_string()
 }
 
-fn per_agent(w: &World) -> Vec<usize> {
+fn per_agent(w: &ServicesScenario) -> Vec<usize> {
     w.tasks_per_agent().into_values().collect()
 }
 
@@ -33,14 +33,14 @@ fn a_value_that_cannot_be_used_does_not_hold_up_the_others() {
         json!(["rack", "GROUP_BY"]),
         json!(["rack", "GROUP_BY", "3"]),
     ] {
-        let drained = |w: &mut World| {
+        let drained = |w: &mut ServicesScenario| {
             w.agents.get_mut(&"a3".parse().unwrap()).unwrap().drained = true;
         };
-        let full = |w: &mut World| {
+        let full = |w: &mut ServicesScenario| {
             let agent = w.agents.get_mut(&"a3".parse().unwrap()).unwrap();
             agent.free = "cpus:0.05; mem:4096; ports:[31000-31099]".parse().unwrap();
         };
-        let cases: [(&str, &Prepare, serde_json::Value); 3] = [
+        let cases: [(&str, &DisableRack, serde_json::Value); 3] = [
             ("drained", &drained, json!([by])),
             ("full", &full, json!([by])),
             ("excluded", &|_| {}, json!([by, ["rack", "UNLIKE", "r3"]])),
@@ -50,7 +50,7 @@ fn a_value_that_cannot_be_used_does_not_hold_up_the_others() {
             prepare(&mut w);
             assert_eq!(w.post(&spread(6, &constraints)).status, 201);
             w.settle();
-            w.live(10);
+            w.run_for(10);
             assert_eq!(per_agent(&w), [3, 3, 0], "{case} {constraints}");
             assert_eq!(w.deployments(), 0);
         }
@@ -61,7 +61,7 @@ fn a_value_that_cannot_be_used_does_not_hold_up_the_others() {
 fn a_value_whose_agent_went_away_is_replaced_by_the_others() {
     let mut w = racks();
     w.post(&spread(6, &json!([["rack", "GROUP_BY", "3"]])));
-    w.live(5);
+    w.run_for(5);
     assert_eq!(per_agent(&w), [2, 2, 2]);
     let gone: allotment_types::AgentId = "a3".parse().unwrap();
     w.agents.get_mut(&gone).unwrap().drained = true;
@@ -69,7 +69,7 @@ fn a_value_whose_agent_went_away_is_replaced_by_the_others() {
     for task in lost.collect::<Vec<_>>() {
         w.update(&task, allotment_framework_sdk::api::TaskState::TaskGone, "");
     }
-    w.live(10);
+    w.run_for(10);
     assert_eq!(per_agent(&w), [3, 3, 0]);
 }
 
@@ -77,7 +77,7 @@ fn a_value_whose_agent_went_away_is_replaced_by_the_others() {
 fn scaling_keeps_the_values_level() {
     let mut w = racks();
     w.post(&spread(9, &json!([["rack", "GROUP_BY"]])));
-    w.live(5);
+    w.run_for(5);
     assert_eq!(per_agent(&w), [3, 3, 3]);
     for instances in [7, 4, 2, 5, 1] {
         w.ask(
@@ -85,7 +85,7 @@ fn scaling_keeps_the_values_level() {
             "/v2/apps/s",
             &json!({"instances": instances}).to_string(),
         );
-        w.live(5);
+        w.run_for(5);
         let now = per_agent(&w);
         assert_eq!(now.iter().sum::<usize>(), instances);
         let (most, least) = (now.iter().max().unwrap(), now.iter().min().unwrap());
@@ -95,7 +95,7 @@ fn scaling_keeps_the_values_level() {
 
 #[test]
 fn instances_that_share_a_value_go_where_all_of_them_fit() {
-    let mut w = World::new();
+    let mut w = ServicesScenario::new();
     w.add_agent("a1", "cpus:1; mem:4096; ports:[31000-31099]", &["rack:r1"]);
     w.add_agent("a2", "cpus:2; mem:4096; ports:[31000-31099]", &["rack:r2"]);
     w.add_agent("a3", "cpus:2; mem:4096; ports:[31000-31099]", &["rack:r2"]);
@@ -114,8 +114,8 @@ fn an_update_is_spread_as_evenly_as_what_it_replaces() {
         6,
         &json!([["rack", "GROUP_BY"], ["hostname", "MAX_PER", "2"]]),
     ));
-    w.live(5);
+    w.run_for(5);
     w.ask("PUT", "/v2/apps/s", r#"{"cmd":"serve 2"}"#);
-    w.live(10);
+    w.run_for(10);
     assert_eq!((per_agent(&w), w.deployments()), (vec![2, 2, 2], 0));
 }

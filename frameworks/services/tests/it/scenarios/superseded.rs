@@ -3,7 +3,7 @@
 use allotment_framework_sdk::Command;
 use serde_json::{Value, json};
 
-use crate::common::{AGENT, World};
+use crate::common::{AGENT, ServicesScenario};
 
 /// More memory than an agent has.
 const TOO_MUCH: u32 = 100_000;
@@ -14,7 +14,7 @@ fn shop(db_mem: u32, version: u32) -> String {
     json!({"apps": [app("db", db_mem, &[]), app("web", 64, &["db"])]}).to_string()
 }
 
-fn commands(w: &World) -> Vec<String> {
+fn commands(w: &ServicesScenario) -> Vec<String> {
     let lines = w.tasks.values().map(|live| match &live.task.command {
         Command::Shell(line) => line.clone(),
         other => panic!("{other:?} is no shell command"),
@@ -23,8 +23,8 @@ fn commands(w: &World) -> Vec<String> {
 }
 
 /// Version 1 runs, and the deployment of version 2 is stuck at the database.
-fn stuck() -> (World, String) {
-    let mut w = World::new().agent("a1", AGENT);
+fn stuck() -> (ServicesScenario, String) {
+    let mut w = ServicesScenario::new().agent("a1", AGENT);
     w.ask("PUT", "/v2/groups/shop", &shop(64, 1));
     w.settle();
     let update = w.ask("PUT", "/v2/groups/shop", &shop(TOO_MUCH, 2));
@@ -34,7 +34,7 @@ fn stuck() -> (World, String) {
     (w, update.deployment.unwrap_or_default())
 }
 
-fn only_deployment(w: &mut World) -> Value {
+fn only_deployment(w: &mut ServicesScenario) -> Value {
     assert_eq!(w.deployments(), 1);
     w.get("/v2/deployments")[0].clone()
 }
@@ -73,7 +73,7 @@ fn a_waiting_app_keeps_its_old_version_through_a_forced_change_and_a_failover() 
 
 #[test]
 fn a_new_app_still_waits_for_its_dependency_after_a_forced_change() {
-    let mut w = World::new().agent("a1", AGENT);
+    let mut w = ServicesScenario::new().agent("a1", AGENT);
     w.ask("PUT", "/v2/groups/shop", &shop(TOO_MUCH, 1));
     w.ask("PUT", "/v2/apps/shop/db?force=true", r#"{"cmd":"db 2"}"#);
     w.restart();
@@ -152,13 +152,13 @@ fn a_pod_of_a_superseded_deployment_is_updated() {
         let front = json!({"id": "front", "dependencies": ["/shop/db"], "pods": pods});
         json!({"apps": [db], "groups": [front]}).to_string()
     };
-    let mut w = World::new().agent("a1", AGENT);
+    let mut w = ServicesScenario::new().agent("a1", AGENT);
     for (db_mem, version) in [(64, 1), (TOO_MUCH, 2)] {
         let answer = w.ask("PUT", "/v2/groups/shop", &group(db_mem, version));
         assert_eq!(answer.status, 200, "{answer:?}");
         w.settle();
     }
-    let runs = |w: &World, line: &str| {
+    let runs = |w: &ServicesScenario, line: &str| {
         let mut all = w.tasks.values();
         all.any(|live| format!("{:?}", live.task.command).contains(line))
     };

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::common::World;
+use crate::common::ServicesScenario;
 use crate::scenarios::web;
 
 #[test]
@@ -57,7 +57,7 @@ fn versions_are_listed_newest_first_and_an_app_can_go_back_to_one() {
 
 #[test]
 fn old_versions_are_collected() {
-    let mut w = World::new();
+    let mut w = ServicesScenario::new();
     w.post(r#"{"id":"/a","cmd":"serve","instances":0}"#);
     for i in 0..60 {
         w.ask(
@@ -83,7 +83,7 @@ fn old_versions_are_collected() {
 
 #[test]
 fn service_ports_are_unique_and_kept() {
-    let mut w = World::new();
+    let mut w = ServicesScenario::new();
     for id in ["/a", "/b"] {
         w.post(&json!({"id": id, "cmd": "serve", "instances": 0, "ports": [0, 0]}).to_string());
     }
@@ -116,7 +116,7 @@ fn several_apps_change_together_or_not_at_all() {
 
 #[test]
 fn an_app_and_a_group_may_not_share_a_path() {
-    let mut w = World::new();
+    let mut w = ServicesScenario::new();
     w.post(r#"{"id":"/shop/web","cmd":"serve"}"#);
     for id in ["/shop", "/shop/web/admin"] {
         let answer = w.post(&json!({"id": id, "cmd": "serve"}).to_string());
@@ -128,7 +128,7 @@ fn an_app_and_a_group_may_not_share_a_path() {
 
 #[test]
 fn an_app_may_be_called_why() {
-    let mut w = World::new();
+    let mut w = ServicesScenario::new();
     w.post(r#"{"id":"/x/why","cmd":"serve"}"#);
     assert_eq!(w.get("/v2/apps/x/why")["app"]["id"], "/x/why");
     assert_eq!(w.get("/v2/apps/x/why/why")["app"], "/x/why");
@@ -136,7 +136,7 @@ fn an_app_may_be_called_why() {
 
 #[test]
 fn too_many_deployments_are_refused() {
-    let mut w = World::with(allotment_services::Config {
+    let mut w = ServicesScenario::with(allotment_services::ServicesConfig {
         deployments_max: 1,
         ..Default::default()
     });

@@ -1,30 +1,30 @@
 //! Instances get traffic once they are ready, and lose it before they are killed.
 
 use allotment_framework_sdk::api::{Event, TaskState};
-use allotment_services::core::Input;
-use allotment_services::core::health::Outcome;
+use allotment_services::core::ServicesInput;
+use allotment_services::core::health::HealthProbeOutcome;
 
-use crate::common::World;
+use crate::common::ServicesScenario;
 use crate::scenarios::{WEB, secs, serving};
 
 const CHECKED: &str =
     r#"{"id":"/web","cmd":"serve","cpus":0.5,"instances":1,"healthChecks":[{"protocol":"HTTP"}]}"#;
 
-fn refused() -> Outcome {
-    Outcome::Failed("refused".to_owned())
+fn refused() -> HealthProbeOutcome {
+    HealthProbeOutcome::Failed("refused".to_owned())
 }
 
-fn statuses(w: &mut World) -> Vec<String> {
-    let told = std::mem::take(&mut w.told).into_iter();
+fn statuses(w: &mut ServicesScenario) -> Vec<String> {
+    let told = std::mem::take(&mut w.events).into_iter();
     let told = told.filter(|told| told.kind == "status_update_event");
     told.map(|told| told.body["taskStatus"].as_str().unwrap().to_owned())
         .collect()
 }
 
-fn launch(w: &mut World) {
+fn launch(w: &mut ServicesScenario) {
     w.offer();
     w.launches_run();
-    w.step(Input::Tick);
+    w.step(ServicesInput::Tick);
 }
 
 #[test]
@@ -43,7 +43,7 @@ fn every_kind_of_stop_withdraws_first_and_kills_after_the_delay() {
         ("DELETE", "/v2/apps/web", "", 3),
     ] {
         let mut w = serving(WEB);
-        w.told.clear();
+        w.events.clear();
         assert_eq!(w.ask(method, target, body).status, 200);
         w.settle();
         let withdrawn: Vec<_> = w
@@ -75,7 +75,7 @@ fn a_replacement_is_listed_once_it_is_healthy_and_before_the_old_one_goes() {
     let old = w.running();
     assert_eq!(w.tasks[&old[0]].task.labels["allot.readiness"], "framework");
     w.ask("PUT", "/v2/apps/web", r#"{"cmd":"serve 2"}"#);
-    (w.told, w.readiness) = Default::default();
+    (w.events, w.readiness) = Default::default();
     launch(&mut w);
     w.probes_end(&refused());
     let new = w.shown("/web", "TASK_STARTING");
@@ -85,7 +85,7 @@ fn a_replacement_is_listed_once_it_is_healthy_and_before_the_old_one_goes() {
     );
     assert!(statuses(&mut w).is_empty() && w.readiness.is_empty());
     w.pass(secs(1));
-    w.probes_end(&Outcome::Status(200));
+    w.probes_end(&HealthProbeOutcome::Status(200));
     assert_eq!(statuses(&mut w), ["TASK_RUNNING", "TASK_KILLING"]);
     assert_eq!(
         w.readiness,
@@ -105,7 +105,7 @@ fn a_replacement_is_listed_once_it_is_healthy_and_before_the_old_one_goes() {
 fn readiness_follows_the_checks_and_is_repeated_after_a_failover() {
     let mut w = serving(CHECKED);
     let task = w.running().remove(0);
-    for (outcome, is_ready) in [(refused(), false), (Outcome::Status(200), true)] {
+    for (outcome, is_ready) in [(refused(), false), (HealthProbeOutcome::Status(200), true)] {
         w.pass(secs(60));
         w.probes_end(&outcome);
         assert_eq!(w.readiness.pop(), Some((task.clone(), is_ready)));
@@ -129,7 +129,7 @@ fn a_withdrawal_survives_a_failover_and_waits_for_a_master() {
         reason: "gone".to_owned(),
     });
     w.pass(secs(60));
-    w.step(Input::Tick);
+    w.step(ServicesInput::Tick);
     w.subscribed();
     assert_eq!(w.kills(), []);
     w.pass(secs(5));
@@ -175,7 +175,7 @@ fn an_instance_without_checks_waits_for_its_port() {
             assert_eq!(w.deployments(), usize::from(waits_for_ever || second <= 15));
             if second == 5 {
                 w.restart();
-                w.step(Input::Tick);
+                w.step(ServicesInput::Tick);
             }
             ports.extend(
                 w.probes
@@ -193,7 +193,7 @@ fn an_instance_without_checks_waits_for_its_port() {
             w.why("/p")["lines"].to_string().contains("refused"),
             waits_for_ever
         );
-        w.probes_end(&Outcome::Connected);
+        w.probes_end(&HealthProbeOutcome::Connected);
         assert_eq!((w.deployments(), w.readiness.pop().unwrap().1), (0, true));
         w.pass(secs(60));
         assert_eq!(w.probes, []);

@@ -1,13 +1,13 @@
 //! API Gateway's resources, which become the HTTP triggers of functions.
 
 use allotment_functions::definition::REGION;
-use allotment_functions::trigger::{Format, Http, Trigger};
+use allotment_functions::trigger::{GatewayPayloadFormat, Http, Trigger};
 
-use super::{Class, NO_AUTHORIZERS, NO_IAM, Reader};
+use super::{CloudFormationClass, CloudFormationReader, NO_AUTHORIZERS, NO_IAM};
 use crate::placeholder;
-use crate::template::fields::Fields;
+use crate::template::fields::TemplateFields;
 use crate::template::native;
-use crate::template::tree::{Map, Node};
+use crate::template::tree::{TemplateMap, TemplateNode};
 
 /// The APIs of events that name none, and their sections of `Globals`.
 pub(super) const IMPLIED: [(&str, &str); 2] = [
@@ -34,19 +34,19 @@ fn route_key(key: Option<&str>) -> (Option<String>, Option<String>) {
     }
 }
 
-fn format(f: &mut Fields<'_>) -> Format {
+fn format(f: &mut TemplateFields<'_>) -> GatewayPayloadFormat {
     match f.one_of("PayloadFormatVersion", &["1.0", "2.0"]) {
-        Some("1.0") => Format::V1,
-        _ => Format::V2,
+        Some("1.0") => GatewayPayloadFormat::V1,
+        _ => GatewayPayloadFormat::V2,
     }
 }
 
-impl Reader<'_> {
+impl CloudFormationReader<'_> {
     pub(super) fn find_apis(&mut self) {
         let evaluated = self.evaluated.iter().map(|(id, (class, _))| (id, class));
         let all = evaluated.chain(self.implied.iter().map(|(id, (class, _))| (id, class)));
         self.apis = all
-            .filter(|(_, class)| **class == Class::Api)
+            .filter(|(_, class)| **class == CloudFormationClass::Api)
             .map(|(id, _)| self.api_name(id))
             .collect();
         let stages = self
@@ -92,7 +92,7 @@ impl Reader<'_> {
     }
 
     /// The API that a property names.
-    fn api_of(&self, f: &mut Fields<'_>, key: &str) -> Option<String> {
+    fn api_of(&self, f: &mut TemplateFields<'_>, key: &str) -> Option<String> {
         let (line, id) = (f.line_of(key), f.required(key)?);
         // SAM also takes the bare name of a resource.
         let found = [self.api_name(&id), id.clone()]
@@ -107,7 +107,7 @@ impl Reader<'_> {
         found
     }
 
-    pub(super) fn is_public(&self, f: &mut Fields<'_>, key: &str) -> bool {
+    pub(super) fn is_public(&self, f: &mut TemplateFields<'_>, key: &str) -> bool {
         let is_private = f.one_of(key, &["NONE", "AWS_IAM"]) == Some("AWS_IAM");
         f.reject(
             &["AuthorizerId", "AuthorizationScopes", "ApiKeyRequired"],
@@ -122,7 +122,7 @@ impl Reader<'_> {
         !is_private
     }
 
-    pub(super) fn api(&self, id: &str, mut f: Fields<'_>) {
+    pub(super) fn api(&self, id: &str, mut f: TemplateFields<'_>) {
         self.cx.note(f.line, format!("the API {} consists of its functions' routes, which are public unless they require AWS_IAM", self.api_name(id)));
         f.reject(
             &["Auth", "Policy", "DisableExecuteApiEndpoint"],
@@ -163,7 +163,7 @@ impl Reader<'_> {
                 method,
                 path,
                 public: true,
-                format: Format::V2,
+                format: GatewayPayloadFormat::V2,
             };
             self.attach(f.line, Some(target), [Trigger::Http(route)]);
         }
@@ -217,12 +217,13 @@ impl Reader<'_> {
         {
             self.cx.enter(id);
             let line = self.globals.get(section).map_or(0, |node| node.line);
-            let properties = self.with_globals(section, &Node::map(line, Map::new()), &[]);
-            self.api(id, Fields::of(self.cx, "", &properties));
+            let properties =
+                self.with_globals(section, &TemplateNode::map(line, TemplateMap::new()), &[]);
+            self.api(id, TemplateFields::of(self.cx, "", &properties));
         }
     }
 
-    pub(super) fn api_event(&self, mut f: Fields<'_>, is_rest: bool) -> Option<Trigger> {
+    pub(super) fn api_event(&self, mut f: TemplateFields<'_>, is_rest: bool) -> Option<Trigger> {
         f.reject(&["Auth"], NO_AUTHORIZERS);
         f.ignore(
             &[
@@ -251,7 +252,11 @@ impl Reader<'_> {
                     // A route matches with and without a slash at the end.
                     format!("/{}", path.trim_matches('/'))
                 }),
-            format: if is_rest { Format::V1 } else { format(&mut f) },
+            format: if is_rest {
+                GatewayPayloadFormat::V1
+            } else {
+                format(&mut f)
+            },
             public: true,
             api: Some(if f.has(key) {
                 self.api_of(&mut f, key)?
@@ -262,7 +267,7 @@ impl Reader<'_> {
         Some(Trigger::Http(route))
     }
 
-    pub(super) fn api_path(&self, mut f: Fields<'_>) {
+    pub(super) fn api_path(&self, mut f: TemplateFields<'_>) {
         self.api_of(&mut f, "RestApiId");
         let _ = (f.required("ParentId"), f.required("PathPart"));
     }
@@ -270,7 +275,7 @@ impl Reader<'_> {
     /// The path of an `AWS::ApiGateway::Resource`, or of an API's root.
     fn path_of(&self, line: usize, id: &str) -> Option<String> {
         let (mut id, mut segments) = (id, Vec::new());
-        while let Some((Class::ApiPath, properties)) = self
+        while let Some((CloudFormationClass::ApiPath, properties)) = self
             .evaluated
             .get(id)
             .filter(|_| segments.len() < SEGMENTS_MAX)
@@ -284,7 +289,7 @@ impl Reader<'_> {
         Some(format!("/{}", segments.join("/")))
     }
 
-    pub(super) fn method(&self, mut f: Fields<'_>) {
+    pub(super) fn method(&self, mut f: TemplateFields<'_>) {
         let (api, line) = (self.api_of(&mut f, "RestApiId"), f.line);
         let path = f
             .required("ResourceId")
@@ -311,7 +316,7 @@ impl Reader<'_> {
             method,
             path,
             public,
-            format: Format::V1,
+            format: GatewayPayloadFormat::V1,
         };
         self.attach(line, integration.required("Uri"), [Trigger::Http(route)]);
         integration.ignore_rest(NO_GATEWAY);
@@ -327,7 +332,7 @@ impl Reader<'_> {
         );
     }
 
-    pub(super) fn integration(&self, mut f: Fields<'_>) {
+    pub(super) fn integration(&self, mut f: TemplateFields<'_>) {
         self.api_of(&mut f, "ApiId");
         f.require("IntegrationType");
         f.one_of("IntegrationType", &["AWS_PROXY"]);
@@ -346,7 +351,7 @@ impl Reader<'_> {
         );
     }
 
-    pub(super) fn route(&self, mut f: Fields<'_>) {
+    pub(super) fn route(&self, mut f: TemplateFields<'_>) {
         let api = self.api_of(&mut f, "ApiId");
         let (method, path) = route_key(f.required("RouteKey").as_deref());
         let public = self.is_public(&mut f, "AuthorizationType");
@@ -361,13 +366,13 @@ impl Reader<'_> {
             .rsplit('/')
             .next()
             .and_then(|id| self.evaluated.get(id));
-        let Some((Class::ApiIntegration, integration)) = found else {
+        let Some((CloudFormationClass::ApiIntegration, integration)) = found else {
             return self.cx.refuse(f.line_of("Target"), format!("Target is \"{target:.100}\"; use integrations/ and an integration of this template"));
         };
         let format = if integration.get_str("PayloadFormatVersion") == Some("1.0") {
-            Format::V1
+            GatewayPayloadFormat::V1
         } else {
-            Format::V2
+            GatewayPayloadFormat::V2
         };
         let function = integration.get_str("IntegrationUri").map(str::to_owned);
         self.attach(

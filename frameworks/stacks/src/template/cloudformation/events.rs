@@ -2,20 +2,20 @@
 
 use allotment_functions::trigger::Trigger;
 
-use super::{NO_IAM, Reader};
-use crate::Kind;
+use super::{CloudFormationReader, NO_IAM};
+use crate::StackResourceKind;
 use crate::placeholder;
-use crate::template::fields::Fields;
+use crate::template::fields::TemplateFields;
 use crate::template::native;
-use crate::template::tree::Node;
+use crate::template::tree::TemplateNode;
 
-impl Reader<'_> {
+impl CloudFormationReader<'_> {
     /// The triggers for one entry of a SAM function's `Events`.
-    pub(super) fn event(&self, name: &str, node: &Node) -> Vec<Trigger> {
+    pub(super) fn event(&self, name: &str, node: &TemplateNode) -> Vec<Trigger> {
         let path = format!("Events.{name:.100}");
-        let mut event = Fields::of(self.cx, &path, node);
+        let mut event = TemplateFields::of(self.cx, &path, node);
         let kind = event.required("Type");
-        let mut f = Fields::of(self.cx, &path, &event.node("Properties"));
+        let mut f = TemplateFields::of(self.cx, &path, &event.node("Properties"));
         match kind.as_deref() {
             Some("Api") => self.api_event(f, true).into_iter().collect(),
             Some("HttpApi") => self.api_event(f, false).into_iter().collect(),
@@ -46,7 +46,7 @@ impl Reader<'_> {
     }
 
     /// The expression of a schedule, unless that is disabled.
-    fn timing(&self, f: &mut Fields<'_>, key: &str) -> Option<String> {
+    fn timing(&self, f: &mut TemplateFields<'_>, key: &str) -> Option<String> {
         let has_pattern = f.has("EventPattern");
         f.reject(&["EventPattern"], "there is no event bus; use a schedule");
         let expression = if has_pattern {
@@ -91,7 +91,7 @@ impl Reader<'_> {
     }
 
     /// The input that a schedule's target gets.
-    fn target(&self, f: &mut Fields<'_>) -> Option<String> {
+    fn target(&self, f: &mut TemplateFields<'_>) -> Option<String> {
         f.ignore(&["RetryPolicy"], "the function's own retries apply");
         f.ignore(&["RoleArn"], NO_IAM);
         f.reject(
@@ -101,7 +101,7 @@ impl Reader<'_> {
         f.text("Input")
     }
 
-    fn scheduled(&self, expression: Option<&String>, mut target: Fields<'_>) {
+    fn scheduled(&self, expression: Option<&String>, mut target: TemplateFields<'_>) {
         let input = self.target(&mut target);
         let trigger = expression
             .cloned()
@@ -109,28 +109,28 @@ impl Reader<'_> {
         self.attach(target.line, target.required("Arn"), trigger);
     }
 
-    pub(super) fn rule(&self, mut f: Fields<'_>) {
+    pub(super) fn rule(&self, mut f: TemplateFields<'_>) {
         let expression = self.timing(&mut f, "ScheduleExpression");
         if !f.has("Targets") {
             self.cx.no_effect(f.line, "the rule has no targets");
         }
         for target in f.node("Targets").items() {
-            let mut target = Fields::of(self.cx, "Targets", target);
+            let mut target = TemplateFields::of(self.cx, "Targets", target);
             // It only tells the targets apart.
             target.node("Id");
             self.scheduled(expression.as_ref(), target);
         }
     }
 
-    pub(super) fn schedule(&self, mut f: Fields<'_>) {
+    pub(super) fn schedule(&self, mut f: TemplateFields<'_>) {
         let expression = self.timing(&mut f, "ScheduleExpression");
         self.scheduled(expression.as_ref(), f.nested("Target"));
     }
 
-    fn notification(&self, bucket: &str, f: &mut Fields<'_>, key: &str) -> Vec<Trigger> {
+    fn notification(&self, bucket: &str, f: &mut TemplateFields<'_>, key: &str) -> Vec<Trigger> {
         let (mut prefix, mut suffix) = (String::new(), String::new());
         for rule in f.nested("Filter").nested("S3Key").node("Rules").items() {
-            let mut rule = Fields::of(self.cx, "Filter.S3Key.Rules", rule);
+            let mut rule = TemplateFields::of(self.cx, "Filter.S3Key.Rules", rule);
             let value = rule.required("Value").unwrap_or_default();
             rule.require("Name");
             match rule.one_of("Name", &["prefix", "suffix"]) {
@@ -166,17 +166,17 @@ impl Reader<'_> {
         f.texts(key).iter().filter_map(trigger).collect()
     }
 
-    pub(super) fn bucket(&self, mut f: Fields<'_>) {
+    pub(super) fn bucket(&self, mut f: TemplateFields<'_>) {
         let cx = self.cx;
         let name = native::name(
             cx,
-            Kind::Bucket,
+            StackResourceKind::Bucket,
             &cx.subject(),
             f.take("BucketName").as_ref(),
         );
         let mut notifications = f.nested("NotificationConfiguration");
         for node in notifications.node("LambdaConfigurations").items() {
-            let mut one = Fields::of(cx, "LambdaConfigurations", node);
+            let mut one = TemplateFields::of(cx, "LambdaConfigurations", node);
             let triggers = self.notification(&name, &mut one, "Event");
             self.attach(node.line, one.required("Function"), triggers);
         }

@@ -3,14 +3,14 @@
 use allotment_functions::definition::{Code, Definition};
 use allotment_functions::trigger::{Http, Trigger, s3_endpoint};
 
-use super::{Class, NO_IAM, Reader};
-use crate::Kind;
+use super::{CloudFormationClass, CloudFormationReader, NO_IAM};
+use crate::StackResourceKind;
 use crate::placeholder;
-use crate::template::code::Part;
+use crate::template::code::CodePart;
 use crate::template::context::is_unknown;
-use crate::template::fields::Fields;
+use crate::template::fields::TemplateFields;
 use crate::template::native;
-use crate::template::tree::Node;
+use crate::template::tree::TemplateNode;
 
 const NO_VERSIONS: &str = "functions have no versions or aliases, so this is the function itself";
 
@@ -34,10 +34,15 @@ pub(super) fn name_in(text: &str) -> &str {
     }
 }
 
-impl Reader<'_> {
-    pub(super) fn function(&self, class: Class, mut f: Fields<'_>) {
+impl CloudFormationReader<'_> {
+    pub(super) fn function(&self, class: CloudFormationClass, mut f: TemplateFields<'_>) {
         let (cx, line, id) = (self.cx, f.line, self.cx.subject().to_string());
-        let name = native::name(cx, Kind::Function, &id, f.take("FunctionName").as_ref());
+        let name = native::name(
+            cx,
+            StackResourceKind::Function,
+            &id,
+            f.take("FunctionName").as_ref(),
+        );
         let defaults = Definition::default();
         let mut definition = Definition {
             memory_mib: f.whole("MemorySize").unwrap_or(defaults.memory_mib),
@@ -57,11 +62,11 @@ impl Reader<'_> {
                 );
             }
         }
-        if class == Class::SamFunction {
+        if class == CloudFormationClass::SamFunction {
             definition.tags = f.pairs("Tags");
         }
         for tag in f.node("Tags").items() {
-            let mut tag = Fields::of(cx, "Tags", tag);
+            let mut tag = TemplateFields::of(cx, "Tags", tag);
             definition.tags.extend(
                 tag.required("Key")
                     .zip(tag.text("Value").or_else(|| Some(String::new()))),
@@ -143,11 +148,18 @@ impl Reader<'_> {
         }
     }
 
-    fn code(&self, class: Class, f: &mut Fields<'_>, definition: &mut Definition) {
+    fn code(
+        &self,
+        class: CloudFormationClass,
+        f: &mut TemplateFields<'_>,
+        definition: &mut Definition,
+    ) {
         let cx = self.cx;
         let is_image = f.one_of("PackageType", &["Zip", "Image"]) == Some("Image");
         let (source, inline, image) = match class {
-            Class::SamFunction => (f.node("CodeUri"), f.take("InlineCode"), f.take("ImageUri")),
+            CloudFormationClass::SamFunction => {
+                (f.node("CodeUri"), f.take("InlineCode"), f.take("ImageUri"))
+            }
             _ => {
                 let code = f.node("Code");
                 (
@@ -160,7 +172,7 @@ impl Reader<'_> {
         if is_image || image.is_some() {
             let name = image
                 .as_ref()
-                .and_then(Node::as_str)
+                .and_then(TemplateNode::as_str)
                 .filter(|name| !name.is_empty());
             if name.is_none() {
                 cx.block(
@@ -168,7 +180,7 @@ impl Reader<'_> {
                     "images are not built here; push the image, and set ImageUri",
                 );
             }
-            if class == Class::SamFunction && !source.is_null() {
+            if class == CloudFormationClass::SamFunction && !source.is_null() {
                 cx.no_effect(source.line, "CodeUri: the image has the code");
             }
             f.ignore(&["Runtime", "Handler", "Layers"], "the image has the code");
@@ -191,13 +203,13 @@ impl Reader<'_> {
             .collect();
         parts.push(match &inline {
             Some(text) => self.inline(text, &definition.runtime),
-            None => self.path(&source).map(Part::Path),
+            None => self.path(&source).map(CodePart::Path),
         });
         let line = inline.map_or(source.line, |text| text.line);
         definition.code = Code::Zip(cx.hash(line, parts.into_iter().collect()));
     }
 
-    fn inline(&self, node: &Node, runtime: &str) -> Option<Part> {
+    fn inline(&self, node: &TemplateNode, runtime: &str) -> Option<CodePart> {
         let name = if runtime.starts_with("nodejs") {
             "index.js"
         } else {
@@ -210,14 +222,14 @@ impl Reader<'_> {
         if text.is_empty() || placeholder::within(text).next().is_some() {
             self.cx.refuse(node.line, "inline code must be text without secrets or values that are known only after apply; pass those in the environment");
         }
-        Some(Part::Inline {
+        Some(CodePart::Inline {
             name: name.to_owned(),
             text: text.to_owned(),
         })
     }
 
     /// The local path in `CodeUri`, `Code`, `ContentUri` or `Content`.
-    fn path(&self, source: &Node) -> Option<std::path::PathBuf> {
+    fn path(&self, source: &TemplateNode) -> Option<std::path::PathBuf> {
         let field = |keys: [&str; 2]| keys.iter().find_map(|key| source.get_str(key));
         let place = match (source.as_str(), field(["Bucket", "S3Bucket"])) {
             (Some(place), _) => place.to_owned(),
@@ -236,9 +248,9 @@ impl Reader<'_> {
         self.cx.local(source.line, &place)
     }
 
-    fn layer_part(&self, layer: &Node) -> Option<Part> {
+    fn layer_part(&self, layer: &TemplateNode) -> Option<CodePart> {
         let id = layer.as_str().unwrap_or_default();
-        let Some((Class::Layer, properties)) = self.evaluated.get(id) else {
+        let Some((CloudFormationClass::Layer, properties)) = self.evaluated.get(id) else {
             if !is_unknown(layer) {
                 self.cx.block(layer.line, format!("the layer {id:.200} is on AWS; put its files into the function's code, or into a layer of this template"));
             }
@@ -250,7 +262,7 @@ impl Reader<'_> {
         let path = self.path(
             &source
                 .cloned()
-                .unwrap_or_else(|| Node::default().at(properties.line)),
+                .unwrap_or_else(|| TemplateNode::default().at(properties.line)),
         )?;
         // `sam build` moves the modules of such a layer into `python/`.
         let method = self
@@ -258,15 +270,16 @@ impl Reader<'_> {
             .get(id)?
             .get("Metadata")
             .and_then(|it| it.get_str("BuildMethod"));
-        let is_flat = method.is_some_and(|it| it.starts_with("python")) && !Part::has_python(&path);
+        let is_flat =
+            method.is_some_and(|it| it.starts_with("python")) && !CodePart::has_python(&path);
         Some(if is_flat {
-            Part::Path(path)
+            CodePart::Path(path)
         } else {
-            Part::Layer(path)
+            CodePart::Layer(path)
         })
     }
 
-    pub(super) fn layer(&self, mut f: Fields<'_>) {
+    pub(super) fn layer(&self, mut f: TemplateFields<'_>) {
         let _ = (f.node("ContentUri"), f.node("Content"));
         self.cx.note(f.line, "the layer's python/ and nodejs/node_modules/ are merged into the code of its functions; nothing is at /opt");
         f.ignore(
@@ -283,13 +296,13 @@ impl Reader<'_> {
         );
     }
 
-    pub(super) fn alias(&self, mut f: Fields<'_>) {
+    pub(super) fn alias(&self, mut f: TemplateFields<'_>) {
         self.change(f.line, f.required("FunctionName"), |_| {});
         self.cx.note(f.line, NO_VERSIONS);
         f.ignore_rest("there is only the latest version");
     }
 
-    fn url_trigger(&self, f: &mut Fields<'_>) -> Trigger {
+    fn url_trigger(&self, f: &mut TemplateFields<'_>) -> Trigger {
         f.require("AuthType");
         let public = self.is_public(f, "AuthType");
         f.one_of("InvokeMode", &["BUFFERED"]);
@@ -300,13 +313,13 @@ impl Reader<'_> {
         })
     }
 
-    pub(super) fn url(&self, mut f: Fields<'_>) {
+    pub(super) fn url(&self, mut f: TemplateFields<'_>) {
         let trigger = self.url_trigger(&mut f);
         f.ignore(&["Qualifier"], NO_VERSIONS);
         self.attach(f.line, f.required("TargetFunctionArn"), [trigger]);
     }
 
-    pub(super) fn invoke_config(&self, mut f: Fields<'_>) {
+    pub(super) fn invoke_config(&self, mut f: TemplateFields<'_>) {
         f.ignore(&["Qualifier"], NO_VERSIONS);
         self.change(f.line, f.required("FunctionName"), |definition| {
             retries(&mut f, definition)
@@ -382,7 +395,7 @@ impl Reader<'_> {
             set("AWS_ENDPOINT_URL_S3", "(none)");
             return;
         };
-        let secret = cx.seal("s3-secret-key", &Node::text(line, &s3.secret));
+        let secret = cx.seal("s3-secret-key", &TemplateNode::text(line, &s3.secret));
         set("AWS_ENDPOINT_URL_S3", &s3.url);
         set("AWS_ACCESS_KEY_ID", &s3.key_id);
         set("AWS_SECRET_ACCESS_KEY", secret.as_str().unwrap_or_default());
@@ -393,7 +406,7 @@ impl Reader<'_> {
     }
 }
 
-fn retries(f: &mut Fields<'_>, definition: &mut Definition) {
+fn retries(f: &mut TemplateFields<'_>, definition: &mut Definition) {
     definition.retries = f
         .whole("MaximumRetryAttempts")
         .unwrap_or(definition.retries);

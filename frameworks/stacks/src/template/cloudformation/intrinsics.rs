@@ -2,14 +2,14 @@
 
 use base64::Engine as _;
 
-use super::Reader;
+use super::CloudFormationReader;
 use crate::placeholder::Placeholder;
 use crate::template::context::{is_unknown, unknown};
-use crate::template::tree::{NODE_WEIGHT, Node};
+use crate::template::tree::{NODE_WEIGHT, TemplateNode};
 
-impl Reader<'_> {
+impl CloudFormationReader<'_> {
     /// With all function calls replaced by their results.
-    pub(super) fn evaluate(&self, node: &Node) -> Node {
+    pub(super) fn evaluate(&self, node: &TemplateNode) -> TemplateNode {
         self.cx.evaluate(node, &|node| {
             let (name, argument) = node.only_entry()?;
             // IAM's policies have a map with this key.
@@ -51,7 +51,7 @@ impl Reader<'_> {
     }
 
     /// `None` for wrong arguments.
-    fn call(&self, name: &str, raw: &Node, line: usize) -> Option<Node> {
+    fn call(&self, name: &str, raw: &TemplateNode, line: usize) -> Option<TemplateNode> {
         let cx = self.cx;
         match (name, raw.items()) {
             // The other branch may refer to resources that do not exist.
@@ -60,26 +60,30 @@ impl Reader<'_> {
                 return Some(self.evaluate(if holds { yes } else { no }));
             }
             ("Condition", _) => {
-                return Some(Node::plain(line, self.condition(raw.as_str()?, line)));
+                return Some(TemplateNode::plain(
+                    line,
+                    self.condition(raw.as_str()?, line),
+                ));
             }
             _ => {}
         }
         let argument = self.evaluate(raw);
-        let flag = |node: &Node| node.as_flag().or_else(|| is_unknown(node).then_some(false));
-        let flags = |nodes: &[Node]| nodes.iter().map(flag).collect::<Option<Vec<_>>>();
+        let flag =
+            |node: &TemplateNode| node.as_flag().or_else(|| is_unknown(node).then_some(false));
+        let flags = |nodes: &[TemplateNode]| nodes.iter().map(flag).collect::<Option<Vec<_>>>();
         Some(match (name, argument.items()) {
-            ("Fn::Sub", [text]) => self.substitute(text.as_str()?, &Node::default(), line),
+            ("Fn::Sub", [text]) => self.substitute(text.as_str()?, &TemplateNode::default(), line),
             ("Fn::Sub", [text, variables]) => self.substitute(text.as_str()?, variables, line),
             ("Fn::Equals", [a, b]) => {
-                let text = |node: &Node| {
+                let text = |node: &TemplateNode| {
                     node.as_str()
                         .map_or_else(|| node.json().to_string(), str::to_owned)
                 };
-                Node::plain(line, cx.reveal(line, &text(a)) == cx.reveal(line, &text(b)))
+                TemplateNode::plain(line, cx.reveal(line, &text(a)) == cx.reveal(line, &text(b)))
             }
-            ("Fn::And", all) => Node::plain(line, !flags(all)?.contains(&false)),
-            ("Fn::Or", all) => Node::plain(line, flags(all)?.contains(&true)),
-            ("Fn::Not", [one]) => Node::plain(line, !flag(one)?),
+            ("Fn::And", all) => TemplateNode::plain(line, !flags(all)?.contains(&false)),
+            ("Fn::Or", all) => TemplateNode::plain(line, flags(all)?.contains(&true)),
+            ("Fn::Not", [one]) => TemplateNode::plain(line, !flag(one)?),
             ("Fn::Join", [separator, parts]) => cx.join(line, parts.items(), separator.as_str()?),
             (_, all) if all.iter().any(is_unknown) && name != "Fn::Length" => unknown(line),
             ("Ref", [target]) => self.reference(target.as_str()?, line),
@@ -108,11 +112,11 @@ impl Reader<'_> {
                     let pieces = text
                         .split(separator)
                         .take_while(|_| cx.afford(line, NODE_WEIGHT));
-                    Node::list(line, pieces.map(|piece| Node::text(line, piece)))
+                    TemplateNode::list(line, pieces.map(|piece| TemplateNode::text(line, piece)))
                 })
             }
             ("Fn::Base64", [text]) => cx.transform(line, text.as_str()?, |text| {
-                Node::text(line, base64::engine::general_purpose::STANDARD.encode(text))
+                TemplateNode::text(line, base64::engine::general_purpose::STANDARD.encode(text))
             }),
             ("Fn::FindInMap", [map, first, second, rest @ ..]) => {
                 let keys = [map.as_str()?, first.as_str()?, second.as_str()?];
@@ -128,7 +132,7 @@ impl Reader<'_> {
                 };
                 found.cloned().unwrap_or_else(missing)
             }
-            ("Fn::Length", all) => Node::plain(line, all.len()),
+            ("Fn::Length", all) => TemplateNode::plain(line, all.len()),
             ("Fn::ToJsonString", _) => self.json_text(&argument, line),
             ("Fn::ImportValue", [export]) => {
                 let export = export.as_str()?;
@@ -139,7 +143,7 @@ impl Reader<'_> {
                             "stacks share no values; pass the import with --input {export}=VALUE"
                         ),
                     );
-                    Node::text(line, Placeholder::Input(export).to_string())
+                    TemplateNode::text(line, Placeholder::Input(export).to_string())
                 })
             }
             (
@@ -155,23 +159,23 @@ impl Reader<'_> {
     }
 
     /// A secret must be escaped too, so the whole text becomes a secret.
-    fn json_text(&self, value: &Node, line: usize) -> Node {
-        fn revealed(reader: &Reader<'_>, node: &Node) -> Node {
+    fn json_text(&self, value: &TemplateNode, line: usize) -> TemplateNode {
+        fn revealed(reader: &CloudFormationReader<'_>, node: &TemplateNode) -> TemplateNode {
             match node
                 .as_str()
                 .filter(|text| crate::placeholder::has_secret(text))
             {
-                Some(text) => Node::text(node.line, reader.cx.reveal(node.line, text)),
+                Some(text) => TemplateNode::text(node.line, reader.cx.reveal(node.line, text)),
                 None => node.with_children(|child| revealed(reader, child)),
             }
         }
         let text = value.json().to_string();
         self.cx.transform(line, &text, |_| {
-            Node::text(line, revealed(self, value).json().to_string())
+            TemplateNode::text(line, revealed(self, value).json().to_string())
         })
     }
 
-    fn substitute(&self, text: &str, variables: &Node, line: usize) -> Node {
+    fn substitute(&self, text: &str, variables: &TemplateNode, line: usize) -> TemplateNode {
         let mut pieces = text.split("${");
         let mut result = pieces.next().unwrap_or_default().to_owned();
         for piece in pieces {
@@ -184,7 +188,7 @@ impl Reader<'_> {
             let own = variables.as_map().and_then(|map| map.get(name)).cloned();
             let value = own.unwrap_or_else(|| self.reference(name, line));
             if !self.cx.afford(line, value.weight) {
-                return Node::default();
+                return TemplateNode::default();
             }
             if value.as_str().is_none() && !value.is_null() {
                 return self
@@ -193,6 +197,6 @@ impl Reader<'_> {
             }
             result.extend([value.as_str().unwrap_or_default(), rest]);
         }
-        Node::text(line, result)
+        TemplateNode::text(line, result)
     }
 }

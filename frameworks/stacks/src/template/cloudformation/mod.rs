@@ -13,19 +13,19 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 
 use self::function::Draft;
-use super::context::Context;
-use super::fields::Fields;
-use super::inputs::{Input, Type};
-use super::tree::{Content, Node};
+use super::context::TemplateContext;
+use super::fields::TemplateFields;
+use super::inputs::{TemplateInput, TemplateInputType};
+use super::tree::{Content, TemplateNode};
 use super::{Front, native};
-use crate::Kind;
+use crate::StackResourceKind;
 
 const TRANSFORMS: [&str; 2] = ["AWS::Serverless-2016-10-31", "AWS::LanguageExtensions"];
 
 /// The resource types that are treated alike.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Class {
-    Native(Kind),
+enum CloudFormationClass {
+    Native(StackResourceKind),
     SamFunction,
     Function,
     /// A version or an alias.
@@ -51,79 +51,88 @@ enum Class {
 const NO_IAM: &str = "there is no IAM; the cluster's own permissions apply";
 const NO_AUTHORIZERS: &str = "without its authorization the API would be public; remove it, or use AuthorizationType AWS_IAM for the cluster's own authentication";
 
-fn class(name: &str) -> Class {
+fn class(name: &str) -> CloudFormationClass {
     if let Some(kind) = name.strip_prefix("Allot::") {
         let known = "Allotment's types are App, Job, Function, Pool, Team, Quota and Bucket";
-        return native::kind(kind).map_or(Class::Unsupported(known), Class::Native);
+        return native::kind(kind).map_or(
+            CloudFormationClass::Unsupported(known),
+            CloudFormationClass::Native,
+        );
     }
     let (service, kind) = name
         .strip_prefix("AWS::")
         .and_then(|rest| rest.split_once("::"))
         .unwrap_or_default();
     match (service, kind) {
-        ("Serverless", "Function") => Class::SamFunction,
-        ("Lambda", "Function") => Class::Function,
-        ("Lambda", "Version" | "Alias") => Class::Alias,
-        ("Serverless" | "Lambda", "LayerVersion") => Class::Layer,
-        ("Lambda", "Url") => Class::Url,
-        ("Lambda", "EventInvokeConfig") => Class::InvokeConfig,
-        ("S3", "Bucket") => Class::Bucket,
-        ("Events", "Rule") => Class::Rule,
-        ("Scheduler", "Schedule") => Class::Schedule,
+        ("Serverless", "Function") => CloudFormationClass::SamFunction,
+        ("Lambda", "Function") => CloudFormationClass::Function,
+        ("Lambda", "Version" | "Alias") => CloudFormationClass::Alias,
+        ("Serverless" | "Lambda", "LayerVersion") => CloudFormationClass::Layer,
+        ("Lambda", "Url") => CloudFormationClass::Url,
+        ("Lambda", "EventInvokeConfig") => CloudFormationClass::InvokeConfig,
+        ("S3", "Bucket") => CloudFormationClass::Bucket,
+        ("Events", "Rule") => CloudFormationClass::Rule,
+        ("Scheduler", "Schedule") => CloudFormationClass::Schedule,
         ("Serverless", "Api" | "HttpApi") | ("ApiGateway", "RestApi") | ("ApiGatewayV2", "Api") => {
-            Class::Api
+            CloudFormationClass::Api
         }
-        ("ApiGateway", "Resource") => Class::ApiPath,
-        ("ApiGateway", "Method") => Class::ApiMethod,
-        ("ApiGatewayV2", "Integration") => Class::ApiIntegration,
-        ("ApiGatewayV2", "Route") => Class::ApiRoute,
-        ("ApiGateway" | "ApiGatewayV2", "Stage" | "Deployment") => Class::ApiStage,
-        ("ApiGateway", "Model" | "RequestValidator") => Class::Inert("requests are not validated"),
+        ("ApiGateway", "Resource") => CloudFormationClass::ApiPath,
+        ("ApiGateway", "Method") => CloudFormationClass::ApiMethod,
+        ("ApiGatewayV2", "Integration") => CloudFormationClass::ApiIntegration,
+        ("ApiGatewayV2", "Route") => CloudFormationClass::ApiRoute,
+        ("ApiGateway" | "ApiGatewayV2", "Stage" | "Deployment") => CloudFormationClass::ApiStage,
+        ("ApiGateway", "Model" | "RequestValidator") => {
+            CloudFormationClass::Inert("requests are not validated")
+        }
         ("IAM", _)
         | ("Lambda", "Permission" | "LayerVersionPermission")
         | ("S3", "BucketPolicy")
-        | ("Serverless", "Connector") => Class::Inert(NO_IAM),
+        | ("Serverless", "Connector") => CloudFormationClass::Inert(NO_IAM),
         ("Logs", "LogGroup" | "LogStream" | "MetricFilter" | "ResourcePolicy")
         | ("ApiGateway", "Account")
         | ("CloudWatch", "Alarm" | "Dashboard")
         | ("ApplicationInsights", "Application") => {
-            Class::Inert("there is no CloudWatch; logs and metrics are the cluster's")
+            CloudFormationClass::Inert("there is no CloudWatch; logs and metrics are the cluster's")
         }
         ("ResourceGroups", "Group") | ("CDK", "Metadata") | ("Scheduler", "ScheduleGroup") => {
-            Class::Inert("it only groups or describes resources")
+            CloudFormationClass::Inert("it only groups or describes resources")
         }
         ("ApiGateway" | "ApiGatewayV2", "Authorizer" | "ApiKey" | "UsagePlan" | "UsagePlanKey") => {
-            Class::Unsupported(NO_AUTHORIZERS)
+            CloudFormationClass::Unsupported(NO_AUTHORIZERS)
         }
-        ("EC2" | "AutoScaling", _) => Class::Unsupported(
+        ("EC2" | "AutoScaling", _) => CloudFormationClass::Unsupported(
             "Allotment provisions no virtual machines or networks; get machines from an Allot::Pool",
         ),
-        ("ECS" | "Batch", _) => Class::Unsupported("run containers as Allot::App or Allot::Job"),
-        ("CloudFormation", _) | ("Serverless", "Application") | ("", _) => {
-            Class::Unsupported("there are no nested stacks, macros or custom resources")
+        ("ECS" | "Batch", _) => {
+            CloudFormationClass::Unsupported("run containers as Allot::App or Allot::Job")
         }
-        _ => Class::Unsupported(
+        ("CloudFormation", _) | ("Serverless", "Application") | ("", _) => {
+            CloudFormationClass::Unsupported(
+                "there are no nested stacks, macros or custom resources",
+            )
+        }
+        _ => CloudFormationClass::Unsupported(
             "Allotment does not have this AWS service; run an equivalent as an Allot::App",
         ),
     }
 }
 
-struct Reader<'a> {
-    cx: &'a Context,
-    parameters: BTreeMap<String, Node>,
-    mappings: Node,
-    conditions: Node,
+struct CloudFormationReader<'a> {
+    cx: &'a TemplateContext,
+    parameters: BTreeMap<String, TemplateNode>,
+    mappings: TemplateNode,
+    conditions: TemplateNode,
     decided: RefCell<BTreeMap<String, bool>>,
-    resources: Node,
-    globals: Node,
+    resources: TemplateNode,
+    globals: TemplateNode,
     /// The resources that SAM implies, each with its class and the resource that implies it.
-    implied: BTreeMap<String, (Class, String)>,
+    implied: BTreeMap<String, (CloudFormationClass, String)>,
     /// Whether a reference makes the current resource wait for its target.
     references_order: Cell<bool>,
     /// The resources that refer to a bucket.
     bucket_users: RefCell<BTreeSet<String>>,
     /// The class and the evaluated properties of each resource whose condition holds.
-    evaluated: BTreeMap<String, (Class, Node)>,
+    evaluated: BTreeMap<String, (CloudFormationClass, TemplateNode)>,
     /// By name in the cluster. Other resources add their triggers.
     functions: RefCell<BTreeMap<String, Draft>>,
     /// The names of the APIs, and of their stages.
@@ -131,8 +140,8 @@ struct Reader<'a> {
     stages: BTreeSet<String>,
 }
 
-pub(super) fn read(cx: &Context, root: &Node) -> Front {
-    let mut f = Fields::of(cx, "", root);
+pub(super) fn read(cx: &TemplateContext, root: &TemplateNode) -> Front {
+    let mut f = TemplateFields::of(cx, "", root);
     f.one_of("AWSTemplateFormatVersion", &["2010-09-09"]);
     let description = f.text("Description");
     for transform in f.node("Transform").items() {
@@ -153,9 +162,9 @@ pub(super) fn read(cx: &Context, root: &Node) -> Front {
     f.ignore(&["Metadata"], "it is for other tools");
     f.ignore(&["Rules"], "they are not checked");
     f.require("Resources");
-    let mut section = |name: &str| Node::map(f.line_of(name), f.nested(name).rest());
+    let mut section = |name: &str| TemplateNode::map(f.line_of(name), f.nested(name).rest());
     let (parameters, outputs) = (section("Parameters"), section("Outputs"));
-    let mut reader = Reader {
+    let mut reader = CloudFormationReader {
         cx,
         mappings: section("Mappings"),
         conditions: section("Conditions"),
@@ -195,14 +204,14 @@ pub(super) fn read(cx: &Context, root: &Node) -> Front {
     )
 }
 
-fn parameter(cx: &Context, name: &str, node: &Node) -> Node {
+fn parameter(cx: &TemplateContext, name: &str, node: &TemplateNode) -> TemplateNode {
     cx.enter(name);
-    let mut f = Fields::of(cx, "", node);
+    let mut f = TemplateFields::of(cx, "", node);
     let declared = f.required("Type").unwrap_or_default();
     let kind = match declared.as_str() {
-        "Number" => Type::Number,
-        list if list.contains("List") => Type::Commas,
-        _ => Type::Text,
+        "Number" => TemplateInputType::Number,
+        list if list.contains("List") => TemplateInputType::Commas,
+        _ => TemplateInputType::Text,
     };
     let names = [
         ("AllowedValues", "valid_values"),
@@ -222,7 +231,7 @@ fn parameter(cx: &Context, name: &str, node: &Node) -> Node {
         f.ignore(&["Default"], "it names an entry of AWS's parameter store");
     }
     let (default, is_secret) = (f.take("Default"), f.flag("NoEcho").unwrap_or(false));
-    Input {
+    TemplateInput {
         name,
         line: node.line,
         kind,
@@ -235,7 +244,7 @@ fn parameter(cx: &Context, name: &str, node: &Node) -> Node {
 }
 
 /// SAM's rule for `Globals`: maps are merged, lists are joined, and other values are replaced.
-fn merged(global: &Node, own: &Node) -> Node {
+fn merged(global: &TemplateNode, own: &TemplateNode) -> TemplateNode {
     match (&global.content, &own.content) {
         (Content::Map(a), Content::Map(b)) => {
             let mut map = (**a).clone();
@@ -246,36 +255,40 @@ fn merged(global: &Node, own: &Node) -> Node {
                         .map_or_else(|| value.clone(), |it| merged(it, value)),
                 )
             }));
-            Node::map(own.line, map)
+            TemplateNode::map(own.line, map)
         }
         (Content::List(a), Content::List(b)) => {
-            Node::list(own.line, a.iter().chain(b.iter()).cloned())
+            TemplateNode::list(own.line, a.iter().chain(b.iter()).cloned())
         }
         _ => own.clone(),
     }
 }
 
-impl Reader<'_> {
+impl CloudFormationReader<'_> {
     /// Whether a resource or an output exists.
-    fn is_enabled(&self, node: &Node) -> bool {
+    fn is_enabled(&self, node: &TemplateNode) -> bool {
         let condition = node.get("Condition");
         condition.is_none_or(|name| self.condition(name.as_str().unwrap_or_default(), name.line))
     }
 
     /// The evaluated `Globals` for a SAM type, with a resource's own properties over them.
-    fn with_globals(&self, section: &str, own: &Node, ignored: &[String]) -> Node {
+    fn with_globals(&self, section: &str, own: &TemplateNode, ignored: &[String]) -> TemplateNode {
         match self.globals.get(section) {
             Some(global) => {
-                let mut global = Fields::of(self.cx, "Globals", global).rest();
+                let mut global = TemplateFields::of(self.cx, "Globals", global).rest();
                 global.retain(|key, _| !ignored.iter().any(|it| it == "*" || **it == **key));
-                merged(&self.evaluate(&Node::map(own.line, global)), own)
+                merged(&self.evaluate(&TemplateNode::map(own.line, global)), own)
             }
             None => own.clone(),
         }
     }
 
     /// Reads what all resources have, and evaluates the properties.
-    fn declare(&self, id: &str, node: &Node) -> Option<(Class, Node)> {
+    fn declare(
+        &self,
+        id: &str,
+        node: &TemplateNode,
+    ) -> Option<(CloudFormationClass, TemplateNode)> {
         let (cx, line) = (self.cx, node.line);
         cx.declare(id, line);
         if id.starts_with("Fn::") {
@@ -285,14 +298,14 @@ impl Reader<'_> {
             );
             return None;
         }
-        let mut f = Fields::of(cx, "", node);
+        let mut f = TemplateFields::of(cx, "", node);
         let name = f.required("Type");
         let class = class(name.as_deref().unwrap_or_default());
         let is_enabled = self.is_enabled(node);
         match (name.as_deref(), class) {
             (None, _) => {}
             _ if !is_enabled => cx.no_effect(line, "its condition is false"),
-            (Some(name), Class::Unsupported(why)) => {
+            (Some(name), CloudFormationClass::Unsupported(why)) => {
                 cx.refuse(line, format!("{name:.100} is not supported: {why}"))
             }
             (Some(name), _) => return Some((class, self.properties(name, class, f))),
@@ -301,13 +314,18 @@ impl Reader<'_> {
         None
     }
 
-    fn properties(&self, name: &str, class: Class, mut f: Fields<'_>) -> Node {
+    fn properties(
+        &self,
+        name: &str,
+        class: CloudFormationClass,
+        mut f: TemplateFields<'_>,
+    ) -> TemplateNode {
         let (cx, line) = (self.cx, f.line);
         // A function waits for its bucket, although the bucket's notification refers to it.
         // SAM moves an API's references into its stage, so the API may refer to itself.
-        let is_sam_api = class == Class::Api && name.starts_with("AWS::Serverless::");
+        let is_sam_api = class == CloudFormationClass::Api && name.starts_with("AWS::Serverless::");
         self.references_order
-            .set(class != Class::Bucket && !is_sam_api);
+            .set(class != CloudFormationClass::Bucket && !is_sam_api);
         for other in f.node("DependsOn").items() {
             self.depend_on(other.as_str().unwrap_or_default(), other.line);
         }
@@ -331,7 +349,7 @@ impl Reader<'_> {
             .map(|key| Some((key.into(), self.evaluate(&own.take(key)?))));
         self.references_order.set(orders);
         let mut properties = self
-            .evaluate(&Node::map(line, own.rest()))
+            .evaluate(&TemplateNode::map(line, own.rest()))
             .as_map()
             .cloned()
             .unwrap_or_default();
@@ -339,7 +357,7 @@ impl Reader<'_> {
         let section = name.strip_prefix("AWS::Serverless::").unwrap_or_default();
         let properties = self.with_globals(
             section,
-            &Node::map(line, properties),
+            &TemplateNode::map(line, properties),
             &f.texts("IgnoreGlobals"),
         );
         self.references_order.set(false);
@@ -348,7 +366,12 @@ impl Reader<'_> {
 
     fn create(&self) {
         let cx = self.cx;
-        let is_function = |class: Class| matches!(class, Class::SamFunction | Class::Function);
+        let is_function = |class: CloudFormationClass| {
+            matches!(
+                class,
+                CloudFormationClass::SamFunction | CloudFormationClass::Function
+            )
+        };
         let (functions, others): (Vec<_>, Vec<_>) = self
             .evaluated
             .iter()
@@ -361,27 +384,29 @@ impl Reader<'_> {
                 .get(id)
                 .and_then(|node| node.get_str("Type"))
                 .unwrap_or_default();
-            let f = || Fields::of(cx, "", properties);
+            let f = || TemplateFields::of(cx, "", properties);
             match class {
-                Class::Native(kind) => native::read(cx, *kind, properties),
-                Class::SamFunction | Class::Function => self.function(*class, f()),
-                Class::Alias => self.alias(f()),
-                Class::Layer => self.layer(f()),
-                Class::Url => self.url(f()),
-                Class::InvokeConfig => self.invoke_config(f()),
-                Class::Bucket => self.bucket(f()),
-                Class::Rule => self.rule(f()),
-                Class::Schedule => self.schedule(f()),
-                Class::Api => self.api(id, f()),
-                Class::ApiPath => self.api_path(f()),
-                Class::ApiMethod => self.method(f()),
-                Class::ApiIntegration => self.integration(f()),
-                Class::ApiRoute => self.route(f()),
-                Class::ApiStage => cx.no_effect(
+                CloudFormationClass::Native(kind) => native::read(cx, *kind, properties),
+                CloudFormationClass::SamFunction | CloudFormationClass::Function => {
+                    self.function(*class, f())
+                }
+                CloudFormationClass::Alias => self.alias(f()),
+                CloudFormationClass::Layer => self.layer(f()),
+                CloudFormationClass::Url => self.url(f()),
+                CloudFormationClass::InvokeConfig => self.invoke_config(f()),
+                CloudFormationClass::Bucket => self.bucket(f()),
+                CloudFormationClass::Rule => self.rule(f()),
+                CloudFormationClass::Schedule => self.schedule(f()),
+                CloudFormationClass::Api => self.api(id, f()),
+                CloudFormationClass::ApiPath => self.api_path(f()),
+                CloudFormationClass::ApiMethod => self.method(f()),
+                CloudFormationClass::ApiIntegration => self.integration(f()),
+                CloudFormationClass::ApiRoute => self.route(f()),
+                CloudFormationClass::ApiStage => cx.no_effect(
                     line,
                     format!("{name}: APIs have no stages, and a change applies at once"),
                 ),
-                Class::Inert(why) | Class::Unsupported(why) => {
+                CloudFormationClass::Inert(why) | CloudFormationClass::Unsupported(why) => {
                     cx.no_effect(line, format!("{name}: {why}"))
                 }
             }
@@ -399,7 +424,7 @@ impl Reader<'_> {
             };
             match policy.as_str() {
                 Some("Retain" | "RetainExceptOnCreate") => resource.retain = true,
-                Some("Delete") if resource.kind == Kind::Bucket => {
+                Some("Delete") if resource.kind == StackResourceKind::Bucket => {
                     cx.no_effect(policy.line, "DeletionPolicy: buckets are never deleted")
                 }
                 Some("Delete") => {}
@@ -425,12 +450,12 @@ impl Reader<'_> {
         }
     }
 
-    fn output(&self, name: &str, node: &Node) -> Option<(String, Node)> {
+    fn output(&self, name: &str, node: &TemplateNode) -> Option<(String, TemplateNode)> {
         self.cx.enter(name);
         if !self.is_enabled(node) {
             return None;
         }
-        let mut f = Fields::of(self.cx, "", node);
+        let mut f = TemplateFields::of(self.cx, "", node);
         let _ = (f.node("Condition"), f.node("Description"));
         f.ignore(
             &["Export"],
@@ -440,7 +465,7 @@ impl Reader<'_> {
         let value = self.evaluate(&f.node("Value"));
         let local = value
             .as_str()
-            .map(|text| Node::text(value.line, self.localized(value.line, text)));
+            .map(|text| TemplateNode::text(value.line, self.localized(value.line, text)));
         Some((name.to_owned(), local.unwrap_or(value)))
     }
 }

@@ -3,13 +3,13 @@
 use allotment_functions::definition::{ACCOUNT, REGION, arn};
 
 use super::function::name_in;
-use super::{Class, NO_IAM, Reader, api, class};
-use crate::Kind;
+use super::{CloudFormationClass, CloudFormationReader, NO_IAM, api, class};
+use crate::StackResourceKind;
 use crate::template::context::unknown;
 use crate::template::native;
-use crate::template::tree::Node;
+use crate::template::tree::TemplateNode;
 
-impl Reader<'_> {
+impl CloudFormationReader<'_> {
     /// Lists the resources that SAM adds, and that templates refer to.
     pub(super) fn imply(&mut self) {
         for (id, node) in self.resources.entries() {
@@ -20,15 +20,23 @@ impl Reader<'_> {
             let stage = properties.get_str("StageName").unwrap_or_default();
             match node.get_str("Type").unwrap_or_default() {
                 "AWS::Serverless::Api" | "AWS::Serverless::HttpApi" => {
-                    add(format!("{id}{stage}Stage"), Class::ApiStage, id);
-                    add(format!("{id}ApiGatewayDefaultStage"), Class::ApiStage, id);
+                    add(
+                        format!("{id}{stage}Stage"),
+                        CloudFormationClass::ApiStage,
+                        id,
+                    );
+                    add(
+                        format!("{id}ApiGatewayDefaultStage"),
+                        CloudFormationClass::ApiStage,
+                        id,
+                    );
                 }
                 "AWS::Serverless::Function" => {
-                    add(format!("{id}Role"), Class::Inert(NO_IAM), id);
+                    add(format!("{id}Role"), CloudFormationClass::Inert(NO_IAM), id);
                     let globals = self.globals.get("Function");
                     let has = |key| properties.get(key).or_else(|| globals?.get(key)).is_some();
                     if has("FunctionUrlConfig") {
-                        add(format!("{id}Url"), Class::Url, id);
+                        add(format!("{id}Url"), CloudFormationClass::Url, id);
                     }
                     if has("DeploymentPreference") {
                         for name in [
@@ -36,18 +44,24 @@ impl Reader<'_> {
                             "CodeDeployServiceRole",
                             &format!("{id}DeploymentGroup"),
                         ] {
-                            add(name.to_owned(), Class::Inert(NO_IAM), id);
+                            add(name.to_owned(), CloudFormationClass::Inert(NO_IAM), id);
                         }
                     }
                     let global = globals.and_then(|it| it.get_str("AutoPublishAlias"));
                     if let Some(alias) = properties.get_str("AutoPublishAlias").or(global) {
-                        add(format!("{id}Alias{alias}"), Class::Alias, id);
+                        add(format!("{id}Alias{alias}"), CloudFormationClass::Alias, id);
                     }
-                    for (name, event) in
-                        properties.get("Events").into_iter().flat_map(Node::entries)
+                    for (name, event) in properties
+                        .get("Events")
+                        .into_iter()
+                        .flat_map(TemplateNode::entries)
                     {
                         for suffix in ["", "Permission", "PermissionProd", "Role"] {
-                            add(format!("{id}{name}{suffix}"), Class::Inert(NO_IAM), id);
+                            add(
+                                format!("{id}{name}{suffix}"),
+                                CloudFormationClass::Inert(NO_IAM),
+                                id,
+                            );
                         }
                         let has_own = |key| {
                             event
@@ -63,8 +77,8 @@ impl Reader<'_> {
                             }
                             _ => continue,
                         };
-                        add(api.to_owned(), Class::Api, api);
-                        add(format!("{api}{stage}"), Class::ApiStage, api);
+                        add(api.to_owned(), CloudFormationClass::Api, api);
+                        add(format!("{api}{stage}"), CloudFormationClass::ApiStage, api);
                     }
                 }
                 _ => {}
@@ -84,11 +98,11 @@ impl Reader<'_> {
     }
 
     /// `NAME` or `NAME.ATTRIBUTE`.
-    pub(super) fn reference(&self, name: &str, line: usize) -> Node {
+    pub(super) fn reference(&self, name: &str, line: usize) -> TemplateNode {
         let stack = self.cx.settings.stack.flat();
         let text = match name {
-            "AWS::NoValue" => return Node::default(),
-            "AWS::NotificationARNs" => return Node::list(line, []),
+            "AWS::NoValue" => return TemplateNode::default(),
+            "AWS::NotificationARNs" => return TemplateNode::list(line, []),
             "AWS::Region" => REGION.to_owned(),
             "AWS::AccountId" => ACCOUNT.to_owned(),
             "AWS::Partition" => "aws".to_owned(),
@@ -108,11 +122,11 @@ impl Reader<'_> {
                 };
             }
         };
-        Node::text(line, text)
+        TemplateNode::text(line, text)
     }
 
     /// One evaluated property of another resource.
-    fn property(&self, id: &str, key: &str) -> Option<Node> {
+    fn property(&self, id: &str, key: &str) -> Option<TemplateNode> {
         let node = self.resources.get(id)?.get("Properties")?.get(key)?;
         // The other resource has these dependencies, and reports these findings.
         let (orders, subject) = (self.references_order.replace(false), self.cx.subject());
@@ -130,7 +144,7 @@ impl Reader<'_> {
     }
 
     /// The value of `Ref`, or of an attribute.
-    pub(super) fn attribute(&self, id: &str, attribute: Option<&str>, line: usize) -> Node {
+    pub(super) fn attribute(&self, id: &str, attribute: Option<&str>, line: usize) -> TemplateNode {
         let cx = self.cx;
         let (class, origin) = match (self.resources.get(id), self.implied.get(id)) {
             (Some(node), _) if !self.is_enabled(node) => {
@@ -157,7 +171,7 @@ impl Reader<'_> {
         let text_of = |key| Some(self.property(origin, key)?.as_str()?.to_owned());
         let target = |key| match id == origin {
             true => name_in(&text_of(key).unwrap_or_default()).to_owned(),
-            false => named(Kind::Function, "FunctionName"),
+            false => named(StackResourceKind::Function, "FunctionName"),
         };
         let stage = || {
             let default = if origin == api::IMPLIED[0].0 {
@@ -167,53 +181,76 @@ impl Reader<'_> {
             };
             text_of("StageName").unwrap_or_else(|| default.to_owned())
         };
-        if matches!(class, Class::Bucket | Class::Native(Kind::Bucket)) {
+        if matches!(
+            class,
+            CloudFormationClass::Bucket | CloudFormationClass::Native(StackResourceKind::Bucket)
+        ) {
             self.bucket_users
                 .borrow_mut()
                 .insert(cx.subject().to_string());
         }
         let value = match (class, attribute) {
-            (Class::Unsupported(_), _) => return unknown(line),
-            (Class::Native(kind), _) => native::attribute(
+            (CloudFormationClass::Unsupported(_), _) => return unknown(line),
+            (CloudFormationClass::Native(kind), _) => native::attribute(
                 kind,
                 &named(kind, native::name_key(kind)),
                 attribute.unwrap_or("name"),
             ),
-            (Class::SamFunction | Class::Function, None) => {
-                Some(named(Kind::Function, "FunctionName"))
+            (CloudFormationClass::SamFunction | CloudFormationClass::Function, None) => {
+                Some(named(StackResourceKind::Function, "FunctionName"))
             }
-            (Class::SamFunction | Class::Function, Some("Arn" | "Alias" | "Version")) => {
-                Some(arn(&named(Kind::Function, "FunctionName")))
-            }
-            (Class::Alias, Some("Version")) | (Class::SamFunction, Some("Version.Version")) => {
+            (
+                CloudFormationClass::SamFunction | CloudFormationClass::Function,
+                Some("Arn" | "Alias" | "Version"),
+            ) => Some(arn(&named(StackResourceKind::Function, "FunctionName"))),
+            (CloudFormationClass::Alias, Some("Version"))
+            | (CloudFormationClass::SamFunction, Some("Version.Version")) => {
                 Some("$LATEST".to_owned())
             }
-            (Class::Alias, _) => Some(arn(&target("FunctionName"))),
-            (Class::Url, Some("FunctionUrl")) => {
+            (CloudFormationClass::Alias, _) => Some(arn(&target("FunctionName"))),
+            (CloudFormationClass::Url, Some("FunctionUrl")) => {
                 Some(format!("{}/", native::url(&target("TargetFunctionArn"))))
             }
-            (Class::Url, _) => Some(arn(&target("TargetFunctionArn"))),
-            (Class::Bucket, Some("DomainName" | "RegionalDomainName")) => {
+            (CloudFormationClass::Url, _) => Some(arn(&target("TargetFunctionArn"))),
+            (CloudFormationClass::Bucket, Some("DomainName" | "RegionalDomainName")) => {
                 let server = cx
                     .settings
                     .s3
                     .as_ref()
                     .map_or("s3", |s3| s3.url.rsplit("://").next().unwrap_or_default());
-                Some(format!("{server}/{}", named(Kind::Bucket, "BucketName")))
+                Some(format!(
+                    "{server}/{}",
+                    named(StackResourceKind::Bucket, "BucketName")
+                ))
             }
-            (Class::Bucket, _) => native::attribute(
-                Kind::Bucket,
-                &named(Kind::Bucket, "BucketName"),
+            (CloudFormationClass::Bucket, _) => native::attribute(
+                StackResourceKind::Bucket,
+                &named(StackResourceKind::Bucket, "BucketName"),
                 attribute.unwrap_or("name"),
             ),
-            (Class::Api, None | Some("ApiId" | "RestApiId" | "RootResourceId" | "Deployment")) => {
-                Some(self.api_name(id))
+            (
+                CloudFormationClass::Api,
+                None | Some("ApiId" | "RestApiId" | "RootResourceId" | "Deployment"),
+            ) => Some(self.api_name(id)),
+            (CloudFormationClass::Api, Some("ApiEndpoint")) => {
+                Some(native::url(&self.api_name(id)))
             }
-            (Class::Api, Some("ApiEndpoint")) => Some(native::url(&self.api_name(id))),
-            (Class::Api, Some("Stage")) | (Class::ApiStage, _) => Some(stage()),
-            (Class::SamFunction | Class::Function | Class::Api, _) => None,
+            (CloudFormationClass::Api, Some("Stage")) | (CloudFormationClass::ApiStage, _) => {
+                Some(stage())
+            }
+            (
+                CloudFormationClass::SamFunction
+                | CloudFormationClass::Function
+                | CloudFormationClass::Api,
+                _,
+            ) => None,
             // Other resources of the template look these up again.
-            (Class::Layer | Class::ApiPath | Class::ApiIntegration, _) => Some(id.to_owned()),
+            (
+                CloudFormationClass::Layer
+                | CloudFormationClass::ApiPath
+                | CloudFormationClass::ApiIntegration,
+                _,
+            ) => Some(id.to_owned()),
             (_, Some("Arn")) => Some(format!(
                 "arn:aws:allot:{REGION}:{ACCOUNT}:{}",
                 self.api_name(id)
@@ -229,6 +266,6 @@ impl Reader<'_> {
                 ),
             )
         };
-        value.map_or_else(missing, |text| Node::text(line, text))
+        value.map_or_else(missing, |text| TemplateNode::text(line, text))
     }
 }

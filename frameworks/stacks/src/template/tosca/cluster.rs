@@ -1,30 +1,30 @@
 //! INDIGO's Mesos clusters. This cluster is the master, and each host of workers becomes a pool.
 
-use allotment_pools::core::Spec;
+use allotment_pools::core::PoolSpec;
 
-use super::{Class, NO_ANSIBLE, Reader, Template};
-use crate::Kind;
-use crate::template::fields::Fields;
-use crate::template::tree::Node;
+use super::{NO_ANSIBLE, ToscaNodeClass, ToscaNodeTemplate, ToscaReader};
+use crate::StackResourceKind;
+use crate::template::fields::TemplateFields;
+use crate::template::tree::TemplateNode;
 use crate::template::{Severity, native};
 
 const OWN_SETTINGS: &str = "the cluster's own settings and credentials apply";
 const PROVIDER_DECIDES: &str = "the pool's provider and its options decide";
 
-impl Reader<'_> {
-    pub(super) fn provided(&self, id: &str, node: &Template) {
+impl ToscaReader<'_> {
+    pub(super) fn provided(&self, id: &str, node: &ToscaNodeTemplate) {
         let (cx, line) = (self.cx, node.line);
         let mut capabilities = self.capabilities(id);
         let class_of = |name| node.required(name).map(|target| self.nodes[target].class);
         let text = match node.class {
-            Class::Master => {
+            ToscaNodeClass::Master => {
                 "the cluster's masters, with services for Marathon and batch for Chronos"
             }
-            Class::Balancer => "every agent balances the published ports",
-            Class::Elastic if class_of("wn") == Some(Class::Worker) => {
+            ToscaNodeClass::Balancer => "every agent balances the published ports",
+            ToscaNodeClass::Elastic if class_of("wn") == Some(ToscaNodeClass::Worker) => {
                 "the pools controller adds and removes workers"
             }
-            Class::Elastic => {
+            ToscaNodeClass::Elastic => {
                 capabilities.rest();
                 return cx.refuse(
                     line,
@@ -32,7 +32,7 @@ impl Reader<'_> {
                 );
             }
             _ => {
-                if !matches!(class_of("host"), Some(Class::Compute(_))) {
+                if !matches!(class_of("host"), Some(ToscaNodeClass::Compute(_))) {
                     cx.refuse(
                         line,
                         "a worker's host must be a Compute node, which becomes its pool",
@@ -48,15 +48,15 @@ impl Reader<'_> {
         self.properties(id).ignore_rest(OWN_SETTINGS);
     }
 
-    pub(super) fn compute(&self, id: &str, node: &Template) {
+    pub(super) fn compute(&self, id: &str, node: &ToscaNodeTemplate) {
         let (cx, line) = (self.cx, node.line);
         let hosted = |class| {
             self.guests(id)
                 .find(|(_, guest)| guest.class == class)
                 .map(|(name, _)| name)
         };
-        let Some(worker) = hosted(Class::Worker) else {
-            match hosted(Class::Master).or_else(|| hosted(Class::Balancer)) {
+        let Some(worker) = hosted(ToscaNodeClass::Worker) else {
+            match hosted(ToscaNodeClass::Master).or_else(|| hosted(ToscaNodeClass::Balancer)) {
                 Some(guest) => cx.report(Severity::Provided, line, format!("{guest} needs no machine, so none of these settings apply")),
                 None => return cx.refuse(line, format!("a virtual machine that hosts no Mesos master, worker or load balancer is not supported: {NO_ANSIBLE}")),
             }
@@ -91,10 +91,10 @@ impl Reader<'_> {
             .capabilities
             .get("wn")
             .and_then(|it| it.get("properties"));
-        let mut elastic = Fields::of(
+        let mut elastic = TemplateFields::of(
             cx,
             "wn",
-            &bounds.map_or_else(Node::default, |it| self.evaluate(worker, it)),
+            &bounds.map_or_else(TemplateNode::default, |it| self.evaluate(worker, it)),
         );
         let mut either = |key| {
             [elastic.whole(key), scalable.whole(key)]
@@ -122,14 +122,19 @@ impl Reader<'_> {
             settings.pool_provider.clone(),
             settings.pool_options.clone(),
         );
-        let spec = Spec {
+        let spec = PoolSpec {
             provider,
             options,
             resources,
             min,
             max,
-            ..Spec::default()
+            ..PoolSpec::default()
         };
-        native::pool(cx, line, native::name(cx, Kind::Pool, id, None), &spec);
+        native::pool(
+            cx,
+            line,
+            native::name(cx, StackResourceKind::Pool, id, None),
+            &spec,
+        );
     }
 }

@@ -3,21 +3,21 @@
 use allotment_functions::archive;
 use serde_json::{Value, json};
 
-use super::{Class, NO_ANSIBLE, Reader, Template};
+use super::{NO_ANSIBLE, ToscaNodeClass, ToscaNodeTemplate, ToscaReader};
 use crate::placeholder::{self, Placeholder};
-use crate::template::fields::Fields;
-use crate::template::tree::Node;
+use crate::template::fields::TemplateFields;
+use crate::template::tree::TemplateNode;
 use crate::template::{Severity, native};
-use crate::{Job, Kind};
+use crate::{StackJob, StackResourceKind};
 
 /// Ports without a `target` are published in this range, below those that agents offer.
 const PORTS_START: u32 = 10_000;
 const PORTS_LEN: u32 = 10_000;
 const TARGET_TRIES_MAX: u32 = 32;
 
-impl Reader<'_> {
+impl ToscaReader<'_> {
     /// `publish_ports` with a `target` in each entry.
-    pub(super) fn with_targets(&self, runtime: &str, ports: &Node) -> Node {
+    pub(super) fn with_targets(&self, runtime: &str, ports: &TemplateNode) -> TemplateNode {
         let ports = ports
             .items()
             .iter()
@@ -26,15 +26,15 @@ impl Reader<'_> {
                 Some(map) if port.get("target").is_none() => {
                     let mut map = map.clone();
                     map.insert("target".into(), self.target(runtime, index, port.line));
-                    Node::map(port.line, map)
+                    TemplateNode::map(port.line, map)
                 }
                 _ => port.clone(),
             });
-        Node::list(0, ports)
+        TemplateNode::list(0, ports)
     }
 
     /// A port that depends on the names alone, so that every plan has the same.
-    fn target(&self, runtime: &str, index: u32, line: usize) -> Node {
+    fn target(&self, runtime: &str, index: u32, line: usize) -> TemplateNode {
         let owner = format!("{}/{runtime}/{index}", self.cx.settings.stack);
         let mut targets = self.targets.borrow_mut();
         let mut candidates = (0..TARGET_TRIES_MAX).map(|n| {
@@ -44,19 +44,24 @@ impl Reader<'_> {
         match candidates
             .find(|port| *targets.entry(*port).or_insert_with(|| owner.clone()) == owner)
         {
-            Some(port) => Node::plain(line, port),
+            Some(port) => TemplateNode::plain(line, port),
             None => self.cx.invalid(line, "no free port was found; set target"),
         }
     }
 
-    pub(super) fn runtime(&self, id: &str, node: &Template) {
+    pub(super) fn runtime(&self, id: &str, node: &ToscaNodeTemplate) {
         let users: Vec<_> = self
             .guests(id)
-            .filter(|(_, guest)| matches!(guest.class, Class::Marathon | Class::Chronos))
+            .filter(|(_, guest)| {
+                matches!(
+                    guest.class,
+                    ToscaNodeClass::Marathon | ToscaNodeClass::Chronos
+                )
+            })
             .collect();
         let n_apps = users
             .iter()
-            .filter(|(_, guest)| guest.class == Class::Marathon)
+            .filter(|(_, guest)| guest.class == ToscaNodeClass::Marathon)
             .count();
         if n_apps > 1
             && self
@@ -86,7 +91,7 @@ impl Reader<'_> {
             .ignore_rest("the agents' runtime is used");
     }
 
-    fn image(&self, id: &str, node: &Template) -> String {
+    fn image(&self, id: &str, node: &ToscaNodeTemplate) -> String {
         let (cx, artifacts) = (self.cx, self.evaluate(id, &node.artifacts));
         let mut image = None;
         for (name, artifact) in artifacts.entries() {
@@ -101,7 +106,7 @@ impl Reader<'_> {
             } else if let Some(file) = artifact.as_str() {
                 image = Some(file.to_owned());
             } else {
-                let mut f = Fields::of(cx, &format!("artifacts.{name}"), artifact);
+                let mut f = TemplateFields::of(cx, &format!("artifacts.{name}"), artifact);
                 let _ = (f.node("type"), f.node("description"));
                 f.ignore(
                     &["repository"],
@@ -119,11 +124,11 @@ impl Reader<'_> {
         })
     }
 
-    pub(super) fn container(&self, id: &str, node: &Template) {
+    pub(super) fn container(&self, id: &str, node: &ToscaNodeTemplate) {
         let (cx, line) = (self.cx, node.line);
         let runtime = node
             .required("host")
-            .filter(|host| self.nodes[*host].class == Class::Runtime);
+            .filter(|host| self.nodes[*host].class == ToscaNodeClass::Runtime);
         if runtime.is_none() && node.required("host").is_some() {
             cx.refuse(
                 line,
@@ -132,13 +137,13 @@ impl Reader<'_> {
         }
         drop(self.capabilities(id));
         let mut capabilities = runtime.map_or_else(
-            || Fields::of(cx, "", &Node::default()),
+            || TemplateFields::of(cx, "", &TemplateNode::default()),
             |id| self.capabilities(id),
         );
         let (mut f, mut host) = (self.properties(id), capabilities.nested("host"));
         let mut env = f.pairs("environment_variables");
         for (name, value) in f.pairs("secrets") {
-            let sealed = cx.seal(&name, &Node::text(line, cx.reveal(line, &value)));
+            let sealed = cx.seal(&name, &TemplateNode::text(line, cx.reveal(line, &value)));
             env.insert(name, sealed.as_str().unwrap_or_default().to_owned());
         }
         for (name, _) in env
@@ -154,7 +159,7 @@ impl Reader<'_> {
         let is_privileged =
             f.flag("priviliged").unwrap_or(false) | f.flag("privileged").unwrap_or(false);
         let command = f.text("command").filter(|command| !command.is_empty());
-        let job = Job {
+        let job = StackJob {
             image: Some(self.image(id, node)),
             force_pull: f.flag("force_pull_image").unwrap_or(true),
             cpus: host.number("num_cpus"),
@@ -166,7 +171,7 @@ impl Reader<'_> {
                 .filter(|uri| !uri.is_empty())
                 .collect(),
             env,
-            ..Job::default()
+            ..StackJob::default()
         };
         host.ignore(
             &[
@@ -180,13 +185,13 @@ impl Reader<'_> {
         );
         f.ignore(&["description"], "it only documents the template");
         let instances = instances(&mut capabilities.nested("scalable"));
-        if node.class == Class::Chronos {
+        if node.class == ToscaNodeClass::Chronos {
             if is_privileged {
                 cx.no_effect(line, "privileged: jobs run without privileges");
             }
             return self.chronos(
                 id,
-                Job {
+                StackJob {
                     command: command.map(native::shell).unwrap_or_default(),
                     count: instances,
                     ..job
@@ -216,10 +221,21 @@ impl Reader<'_> {
         host.texts("volumes")
             .iter()
             .for_each(|volume| self.volume(at, volume, &mut spec["container"]));
-        native::app(cx, line, native::name(cx, Kind::App, id, None), spec);
+        native::app(
+            cx,
+            line,
+            native::name(cx, StackResourceKind::App, id, None),
+            spec,
+        );
     }
 
-    fn chronos(&self, id: &str, job: Job, mut f: Fields<'_>, mut host: Fields<'_>) {
+    fn chronos(
+        &self,
+        id: &str,
+        job: StackJob,
+        mut f: TemplateFields<'_>,
+        mut host: TemplateFields<'_>,
+    ) {
         let (cx, line) = (self.cx, f.line);
         if !job.uris.is_empty() {
             cx.note(
@@ -250,21 +266,25 @@ impl Reader<'_> {
             "jobs have no volumes or ports; remove it",
         );
         host.ignore(&["disk_size"], "the sandbox has no fixed size");
-        let job = Job {
+        let job = StackJob {
             retries: f.whole("retries"),
             ..job
         };
         native::check_job(cx, line, &job);
-        cx.create(Kind::Job, native::name(cx, Kind::Job, id, None), json!(job));
+        cx.create(
+            StackResourceKind::Job,
+            native::name(cx, StackResourceKind::Job, id, None),
+            json!(job),
+        );
     }
 
     /// INDIGO's `source` is the container's port, and `target` the one that clients connect to.
-    fn ports(&self, ports: &Node, spec: &mut Value) {
+    fn ports(&self, ports: &TemplateNode, spec: &mut Value) {
         let (mut mappings, mut published) = (Vec::new(), Vec::new());
         // INDIGO runs apps with GPUs on the host's network, so their templates listen on `$PORT0`.
         let is_on_host = !spec["gpus"].is_null();
         for port in ports.items() {
-            let mut f = Fields::of(self.cx, "publish_ports", port);
+            let mut f = TemplateFields::of(self.cx, "publish_ports", port);
             let protocol = f.one_of("protocol", &["tcp", "udp"]).unwrap_or("tcp");
             if port.as_map().is_some() {
                 f.require("source");
@@ -340,7 +360,7 @@ impl Reader<'_> {
     }
 }
 
-fn instances(scalable: &mut Fields<'_>) -> Option<u32> {
+fn instances(scalable: &mut TemplateFields<'_>) -> Option<u32> {
     let [count, default, least, most] = [
         "count",
         "default_instances",

@@ -1,11 +1,11 @@
 //! TOSCA's functions, and the attributes of nodes.
 
-use super::{Class, Reader};
-use crate::Kind;
+use super::{ToscaNodeClass, ToscaReader};
+use crate::StackResourceKind;
 use crate::placeholder::{self, Placeholder};
 use crate::template::context::{is_unknown, unknown};
 use crate::template::native;
-use crate::template::tree::Node;
+use crate::template::tree::TemplateNode;
 
 const FUNCTIONS: [&str; 9] = [
     "get_input",
@@ -19,9 +19,9 @@ const FUNCTIONS: [&str; 9] = [
     "get_nodes_of_type",
 ];
 
-impl Reader<'_> {
+impl ToscaReader<'_> {
     /// With all function calls replaced by their results. `own` is the node that `SELF` means.
-    pub(super) fn evaluate(&self, own: &str, node: &Node) -> Node {
+    pub(super) fn evaluate(&self, own: &str, node: &TemplateNode) -> TemplateNode {
         self.cx.evaluate(node, &|node| {
             let (name, raw) = node.only_entry()?;
             // A credential has a property `token`.
@@ -47,13 +47,19 @@ impl Reader<'_> {
     }
 
     /// `None` for wrong arguments.
-    fn call(&self, own: &str, name: &str, argument: &Node, line: usize) -> Option<Node> {
+    fn call(
+        &self,
+        own: &str,
+        name: &str,
+        argument: &TemplateNode,
+        line: usize,
+    ) -> Option<TemplateNode> {
         let cx = self.cx;
         let texts = || {
             argument
                 .items()
                 .iter()
-                .map(Node::as_str)
+                .map(TemplateNode::as_str)
                 .collect::<Option<Vec<_>>>()
         };
         Some(match (name, argument.items()) {
@@ -67,7 +73,7 @@ impl Reader<'_> {
                 let index: usize = index.as_str()?.parse().ok()?;
                 cx.transform(line, text.as_str()?, |text| {
                     match text.split(|c| separators.contains(&c)).nth(index) {
-                        Some(token) => Node::text(line, token),
+                        Some(token) => TemplateNode::text(line, token),
                         None => {
                             cx.invalid(line, format!("the text has no token {index}; count from 0"))
                         }
@@ -119,7 +125,7 @@ impl Reader<'_> {
         })
     }
 
-    fn descend(&self, value: Node, path: &[&str], line: usize) -> Node {
+    fn descend(&self, value: TemplateNode, path: &[&str], line: usize) -> TemplateNode {
         path.iter().fold(value, |value, key| {
             let item = || value.as_list()?.get(key.parse::<usize>().ok()?);
             match value.get(key).or_else(item) {
@@ -133,7 +139,12 @@ impl Reader<'_> {
     }
 
     /// The evaluated property of a node, or of one of its capabilities.
-    pub(super) fn lookup(&self, id: &str, capability: Option<&str>, key: &str) -> Option<Node> {
+    pub(super) fn lookup(
+        &self,
+        id: &str,
+        capability: Option<&str>,
+        key: &str,
+    ) -> Option<TemplateNode> {
         let node = self.nodes.get(id)?;
         let raw = match capability {
             Some(name) => node.capabilities.get(name)?.get("properties")?.get(key)?,
@@ -152,7 +163,7 @@ impl Reader<'_> {
         })
     }
 
-    fn find(&self, id: &str, path: &[&str], line: usize) -> Option<Node> {
+    fn find(&self, id: &str, path: &[&str], line: usize) -> Option<TemplateNode> {
         let (value, rest) = match (self.lookup(id, None, path.first()?), path) {
             (Some(value), [_, rest @ ..]) => (value, rest),
             (None, [first, key, rest @ ..]) => {
@@ -168,10 +179,10 @@ impl Reader<'_> {
         Some(self.descend(value, rest, line))
     }
 
-    fn property(&self, id: &str, path: &[&str], line: usize) -> Node {
+    fn property(&self, id: &str, path: &[&str], line: usize) -> TemplateNode {
         self.find(id, path, line)
             .unwrap_or_else(|| match self.nodes[id].class {
-                Class::Unsupported => unknown(line),
+                ToscaNodeClass::Unsupported => unknown(line),
                 _ => self.cx.invalid(
                     line,
                     format!(
@@ -182,43 +193,50 @@ impl Reader<'_> {
             })
     }
 
-    fn attribute(&self, id: &str, path: &[&str], line: usize) -> Node {
+    fn attribute(&self, id: &str, path: &[&str], line: usize) -> TemplateNode {
         let (cx, class) = (self.cx, self.nodes[id].class);
         let name = |kind| {
-            let given = matches!(class, Class::Native(_))
+            let given = matches!(class, ToscaNodeClass::Native(_))
                 .then(|| self.lookup(id, None, native::name_key(kind)));
             native::name(cx, kind, id, given.flatten().as_ref())
         };
         // Every index gives the same address.
         let addresses = |fact: &str, is_list: bool| {
-            let address = Node::text(line, Placeholder::Fact(fact).to_string());
+            let address = TemplateNode::text(line, Placeholder::Fact(fact).to_string());
             if is_list && path.len() == 1 {
-                Node::list(line, [address])
+                TemplateNode::list(line, [address])
             } else {
                 address
             }
         };
         let own = match (class, path[0]) {
             (_, "tosca_name" | "tosca_id") => Some(id.to_owned()),
-            (Class::Marathon | Class::Native(Kind::App), "load_balancer_ips") => {
+            (
+                ToscaNodeClass::Marathon | ToscaNodeClass::Native(StackResourceKind::App),
+                "load_balancer_ips",
+            ) => {
                 return addresses(placeholder::AGENT, true);
             }
-            (Class::Compute(is_list), "public_address" | "private_address") => {
+            (ToscaNodeClass::Compute(is_list), "public_address" | "private_address") => {
                 let hosts = |class| self.guests(id).any(|(_, guest)| guest.class == class);
                 return match () {
-                    () if hosts(Class::Master) => addresses(placeholder::MASTER, is_list),
-                    () if hosts(Class::Worker) => addresses(
-                        &format!("{}{}", placeholder::POOL, name(Kind::Pool)),
+                    () if hosts(ToscaNodeClass::Master) => addresses(placeholder::MASTER, is_list),
+                    () if hosts(ToscaNodeClass::Worker) => addresses(
+                        &format!("{}{}", placeholder::POOL, name(StackResourceKind::Pool)),
                         is_list,
                     ),
                     () => addresses(placeholder::AGENT, is_list),
                 };
             }
-            (Class::Native(kind), attribute) => native::attribute(kind, &name(kind), attribute),
-            (Class::Marathon, attribute) => {
-                native::attribute(Kind::App, &name(Kind::App), attribute)
+            (ToscaNodeClass::Native(kind), attribute) => {
+                native::attribute(kind, &name(kind), attribute)
             }
-            (Class::Compute(_), "endpoint" | "ctxt_log")
+            (ToscaNodeClass::Marathon, attribute) => native::attribute(
+                StackResourceKind::App,
+                &name(StackResourceKind::App),
+                attribute,
+            ),
+            (ToscaNodeClass::Compute(_), "endpoint" | "ctxt_log")
                 if path.get(1).is_none_or(|it| *it == "credential") =>
             {
                 cx.no_effect(
@@ -234,7 +252,7 @@ impl Reader<'_> {
         };
         own.map_or_else(
             || self.property(id, path, line),
-            |text| Node::text(line, text),
+            |text| TemplateNode::text(line, text),
         )
     }
 }

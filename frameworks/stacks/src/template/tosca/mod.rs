@@ -10,12 +10,12 @@ mod functions;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
-use super::context::Context;
-use super::fields::Fields;
-use super::inputs::{Input, Type};
-use super::tree::{Map, Node};
+use super::context::TemplateContext;
+use super::fields::TemplateFields;
+use super::inputs::{TemplateInput, TemplateInputType};
+use super::tree::{TemplateMap, TemplateNode};
 use super::{Front, native};
-use crate::Kind;
+use crate::StackResourceKind;
 
 const NO_ANSIBLE: &str = "Allotment runs containers, and provisions no virtual machines with Ansible or scripts; put the software into an image, and run it as a Marathon app";
 /// The files that define the types which are built in.
@@ -23,8 +23,8 @@ const KNOWN_IMPORTS: [&str; 2] = ["custom_types.yaml", "allot-types.yaml"];
 const DERIVATIONS_MAX: usize = 16;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Class {
-    Native(Kind),
+enum ToscaNodeClass {
+    Native(StackResourceKind),
     Marathon,
     Chronos,
     Runtime,
@@ -37,42 +37,42 @@ enum Class {
     Unsupported,
 }
 
-fn class(name: &str) -> Class {
+fn class(name: &str) -> ToscaNodeClass {
     if let Some(kind) = name.strip_prefix("allot.nodes.").and_then(native::kind) {
-        return Class::Native(kind);
+        return ToscaNodeClass::Native(kind);
     }
     match name.strip_prefix("tosca.nodes.indigo.") {
-        Some("Container.Application.Docker.Marathon") => Class::Marathon,
-        Some("Container.Application.Docker.Chronos") => Class::Chronos,
-        Some("Container.Runtime.Docker") => Class::Runtime,
-        Some("Compute") => Class::Compute(true),
-        Some("MesosSlave" | "LRMS.WorkerNode.Mesos") => Class::Worker,
-        Some("MesosMaster" | "LRMS.FrontEnd.Mesos") => Class::Master,
+        Some("Container.Application.Docker.Marathon") => ToscaNodeClass::Marathon,
+        Some("Container.Application.Docker.Chronos") => ToscaNodeClass::Chronos,
+        Some("Container.Runtime.Docker") => ToscaNodeClass::Runtime,
+        Some("Compute") => ToscaNodeClass::Compute(true),
+        Some("MesosSlave" | "LRMS.WorkerNode.Mesos") => ToscaNodeClass::Worker,
+        Some("MesosMaster" | "LRMS.FrontEnd.Mesos") => ToscaNodeClass::Master,
         Some("MesosLoadBalancer" | "MesosLoadBalancerMaster" | "MesosLoadBalancerSlave") => {
-            Class::Balancer
+            ToscaNodeClass::Balancer
         }
-        Some("ElasticCluster") => Class::Elastic,
+        Some("ElasticCluster") => ToscaNodeClass::Elastic,
         _ if matches!(name, "tosca.nodes.Compute" | "tosca:Compute" | "Compute") => {
-            Class::Compute(false)
+            ToscaNodeClass::Compute(false)
         }
-        _ => Class::Unsupported,
+        _ => ToscaNodeClass::Unsupported,
     }
 }
 
 /// A node template, not yet evaluated.
-struct Template {
+struct ToscaNodeTemplate {
     line: usize,
     type_name: String,
-    class: Class,
+    class: ToscaNodeClass,
     /// With the defaults of the template's own node types.
-    properties: Node,
-    capabilities: Node,
-    artifacts: Node,
+    properties: TemplateNode,
+    capabilities: TemplateNode,
+    artifacts: TemplateNode,
     /// The name and the target of each.
     requirements: Vec<(String, String)>,
 }
 
-impl Template {
+impl ToscaNodeTemplate {
     fn required(&self, name: &str) -> Option<&str> {
         self.requirements
             .iter()
@@ -81,18 +81,18 @@ impl Template {
     }
 }
 
-struct Reader<'a> {
-    cx: &'a Context,
-    inputs: BTreeMap<String, Node>,
-    nodes: BTreeMap<String, Template>,
+struct ToscaReader<'a> {
+    cx: &'a TemplateContext,
+    inputs: BTreeMap<String, TemplateNode>,
+    nodes: BTreeMap<String, ToscaNodeTemplate>,
     /// The nodes that each node hosts.
     guests: BTreeMap<String, Vec<String>>,
     /// The ports that were chosen, each with its entry of `publish_ports`.
     targets: RefCell<BTreeMap<u32, String>>,
 }
 
-pub(super) fn read(cx: &Context, root: &Node) -> Front {
-    let mut f = Fields::of(cx, "", root);
+pub(super) fn read(cx: &TemplateContext, root: &TemplateNode) -> Front {
+    let mut f = TemplateFields::of(cx, "", root);
     let line = f.line_of("tosca_definitions_version");
     if let Some(version) = f
         .required("tosca_definitions_version")
@@ -152,7 +152,7 @@ pub(super) fn read(cx: &Context, root: &Node) -> Front {
         .node("policies")
         .items()
         .iter()
-        .flat_map(Node::entries)
+        .flat_map(TemplateNode::entries)
     {
         cx.enter(name);
         match policy.get_str("type").unwrap_or_default() {
@@ -177,7 +177,7 @@ pub(super) fn read(cx: &Context, root: &Node) -> Front {
     let nodes = templates
         .iter()
         .map(|(id, node)| (id.to_string(), declare(cx, id, node, &templates, &types)));
-    let mut reader = Reader {
+    let mut reader = ToscaReader {
         cx,
         inputs,
         nodes: nodes.collect(),
@@ -200,7 +200,7 @@ pub(super) fn read(cx: &Context, root: &Node) -> Front {
     let outputs = outputs.iter().map(|(name, node)| {
         // No resource has this name, so references add no dependencies.
         cx.enter(&format!("output {name}"));
-        let mut f = Fields::of(cx, "", node);
+        let mut f = TemplateFields::of(cx, "", node);
         let _ = (f.node("description"), f.node("type"), f.require("value"));
         (name.to_string(), reader.evaluate("", &f.node("value")))
     });
@@ -228,27 +228,27 @@ fn looks_secret(name: &str) -> bool {
     endings.iter().any(|ending| name.ends_with(ending))
 }
 
-fn input(cx: &Context, name: &str, node: &Node) -> Node {
+fn input(cx: &TemplateContext, name: &str, node: &TemplateNode) -> TemplateNode {
     cx.enter(name);
-    let mut f = Fields::of(cx, "", node);
+    let mut f = TemplateFields::of(cx, "", node);
     let declared = f.text("type").unwrap_or_default();
     let kind = match declared.as_str() {
-        "string" | "version" | "timestamp" | "password" => Type::Text,
-        "integer" | "PortDef" | "tosca.datatypes.network.PortDef" => Type::Whole,
-        "float" => Type::Number,
-        "boolean" => Type::Flag,
-        "scalar-unit.size" => Type::Size,
-        _ => Type::Structure,
+        "string" | "version" | "timestamp" | "password" => TemplateInputType::Text,
+        "integer" | "PortDef" | "tosca.datatypes.network.PortDef" => TemplateInputType::Whole,
+        "float" => TemplateInputType::Number,
+        "boolean" => TemplateInputType::Flag,
+        "scalar-unit.size" => TemplateInputType::Size,
+        _ => TemplateInputType::Structure,
     };
     let metadata = f.node("metadata");
     let marked = f
         .flag("sensitive")
         .or_else(|| metadata.get("sensitive")?.as_flag());
-    let may_be_secret = matches!(kind, Type::Text | Type::Structure);
+    let may_be_secret = matches!(kind, TemplateInputType::Text | TemplateInputType::Structure);
     let is_secret =
         marked.unwrap_or_else(|| may_be_secret && (looks_secret(name) || looks_secret(&declared)));
     let constraints = f.node("constraints");
-    let rules = constraints.items().iter().flat_map(Node::entries);
+    let rules = constraints.items().iter().flat_map(TemplateNode::entries);
     let rules = rules
         .map(|(rule, argument)| (rule.to_owned(), argument.clone()))
         .collect();
@@ -259,7 +259,7 @@ fn input(cx: &Context, name: &str, node: &Node) -> Node {
         f.node("entry_schema"),
     );
     let (default, is_required) = (f.take("default"), f.flag("required").unwrap_or(true));
-    Input {
+    TemplateInput {
         name,
         line: node.line,
         kind,
@@ -271,23 +271,29 @@ fn input(cx: &Context, name: &str, node: &Node) -> Node {
     .value(cx)
 }
 
-fn declare(cx: &Context, id: &str, node: &Node, all: &Map, types: &Map) -> Template {
+fn declare(
+    cx: &TemplateContext,
+    id: &str,
+    node: &TemplateNode,
+    all: &TemplateMap,
+    types: &TemplateMap,
+) -> ToscaNodeTemplate {
     cx.declare(id, node.line);
-    let mut f = Fields::of(cx, "", node);
+    let mut f = TemplateFields::of(cx, "", node);
     let type_name = f.required("type").unwrap_or_default();
     let mut properties = f.nested("properties").rest();
     let mut base = type_name.clone();
     for _ in 0..DERIVATIONS_MAX {
         let Some(definition) = types
             .get(&*base)
-            .filter(|_| class(&base) == Class::Unsupported)
+            .filter(|_| class(&base) == ToscaNodeClass::Unsupported)
         else {
             break;
         };
         if !cx.afford(node.line, definition.weight) {
             break;
         }
-        let mut definition = Fields::of(cx, &base, definition);
+        let mut definition = TemplateFields::of(cx, &base, definition);
         definition.reject(&["interfaces", "artifacts"], NO_ANSIBLE);
         for (key, property) in definition.nested("properties").rest() {
             if let Some(default) = property.get("default") {
@@ -306,7 +312,7 @@ fn declare(cx: &Context, id: &str, node: &Node, all: &Map, types: &Map) -> Templ
         .node("requirements")
         .items()
         .iter()
-        .flat_map(Node::entries)
+        .flat_map(TemplateNode::entries)
     {
         if value
             .get("relationship")
@@ -325,24 +331,24 @@ fn declare(cx: &Context, id: &str, node: &Node, all: &Map, types: &Map) -> Templ
             target => cx.refuse(value.line, format!("the requirement {name:.100} names the unknown node \"{:.100}\"; name a node template", target.unwrap_or_default())),
         }
     }
-    Template {
+    ToscaNodeTemplate {
         line: node.line,
         type_name,
         class: class(&base),
-        properties: Node::map(node.line, properties),
+        properties: TemplateNode::map(node.line, properties),
         capabilities: f.node("capabilities"),
         artifacts: f.node("artifacts"),
         requirements,
     }
 }
 
-impl Reader<'_> {
-    fn create(&self, id: &str, node: &Template) {
+impl ToscaReader<'_> {
+    fn create(&self, id: &str, node: &ToscaNodeTemplate) {
         let (cx, line, name) = (self.cx, node.line, &node.type_name);
         cx.enter(id);
         if !matches!(
             node.class,
-            Class::Marathon | Class::Chronos | Class::Unsupported
+            ToscaNodeClass::Marathon | ToscaNodeClass::Chronos | ToscaNodeClass::Unsupported
         ) && !node.artifacts.is_null()
         {
             cx.refuse(
@@ -351,18 +357,19 @@ impl Reader<'_> {
             );
         }
         match node.class {
-            Class::Native(kind) => {
+            ToscaNodeClass::Native(kind) => {
                 drop(self.capabilities(id));
                 native::read(cx, kind, &self.evaluate(id, &node.properties));
             }
-            Class::Marathon | Class::Chronos => self.container(id, node),
-            Class::Runtime => self.runtime(id, node),
-            Class::Compute(_) => self.compute(id, node),
-            Class::Worker | Class::Master | Class::Balancer | Class::Elastic => {
-                self.provided(id, node)
-            }
-            Class::Unsupported if name.is_empty() => {}
-            Class::Unsupported => {
+            ToscaNodeClass::Marathon | ToscaNodeClass::Chronos => self.container(id, node),
+            ToscaNodeClass::Runtime => self.runtime(id, node),
+            ToscaNodeClass::Compute(_) => self.compute(id, node),
+            ToscaNodeClass::Worker
+            | ToscaNodeClass::Master
+            | ToscaNodeClass::Balancer
+            | ToscaNodeClass::Elastic => self.provided(id, node),
+            ToscaNodeClass::Unsupported if name.is_empty() => {}
+            ToscaNodeClass::Unsupported => {
                 let why = match name {
                     _ if name.starts_with("allot.") => {
                         "Allotment's types are App, Job, Function, Pool, Team, Quota and Bucket"
@@ -384,19 +391,20 @@ impl Reader<'_> {
     }
 
     /// A node's evaluated properties.
-    fn properties(&self, id: &str) -> Fields<'_> {
-        Fields::of(self.cx, "", &self.evaluate(id, &self.nodes[id].properties))
+    fn properties(&self, id: &str) -> TemplateFields<'_> {
+        TemplateFields::of(self.cx, "", &self.evaluate(id, &self.nodes[id].properties))
     }
 
     /// The evaluated properties of each of a node's capabilities, by its name.
-    fn capabilities(&self, id: &str) -> Fields<'_> {
+    fn capabilities(&self, id: &str) -> TemplateFields<'_> {
         let all = self.evaluate(id, &self.nodes[id].capabilities);
-        let all =
-            all.with_children(|one| Fields::of(self.cx, "capabilities", one).node("properties"));
-        Fields::of(self.cx, "", &all)
+        let all = all.with_children(|one| {
+            TemplateFields::of(self.cx, "capabilities", one).node("properties")
+        });
+        TemplateFields::of(self.cx, "", &all)
     }
 
-    fn guests(&self, id: &str) -> impl Iterator<Item = (&str, &Template)> {
+    fn guests(&self, id: &str) -> impl Iterator<Item = (&str, &ToscaNodeTemplate)> {
         self.guests
             .get(id)
             .into_iter()

@@ -20,9 +20,9 @@ fn a_declined_offer_comes_again_when_its_filter_ends_and_not_before() {
             c.module.next_deadline(),
             Some(c.now + Duration::from_secs(5))
         );
-        c.later(4);
+        c.advance_secs(4);
         assert_eq!(c.offers(), [""; 0]);
-        c.later(1);
+        c.advance_secs(1);
         assert_eq!(c.offers(), ["f1/* a1 cpus:2; mem:1024"]);
     });
 }
@@ -130,7 +130,7 @@ fn a_framework_is_offered_no_less_than_one_of_the_smallest_bundles_of_that_role(
 
 /// `HierarchicalAllocatorTest.MaintenanceInverseOffers`
 #[test]
-fn whoever_holds_something_on_an_agent_that_will_be_away_is_asked_once_to_leave() {
+fn holders_get_one_inverse_offer_before_maintenance() {
     scenario(|c| {
         c.framework("f1", &["*"]);
         c.framework("f2", &["*"]);
@@ -153,14 +153,14 @@ fn whoever_holds_something_on_an_agent_that_will_be_away_is_asked_once_to_leave(
         let until = c.now + Duration::from_secs(5);
         c.module.answer_inverse(&a("a1"), &f("f1"), Some(until));
         assert_eq!(c.module.next_deadline(), Some(until));
-        c.later(4);
+        c.advance_secs(4);
         assert_eq!(c.round().inverse, []);
-        c.later(1);
+        c.advance_secs(1);
         assert_eq!(c.round().inverse, round.inverse);
         // The agent is still offered. A framework that gets resources there receives an inverse
         // offer immediately.
         c.module.suppress(&f("f1"), &BTreeSet::new());
-        c.ends("a1", "f1", "*", "cpus:2; mem:1024");
+        c.end_task("a1", "f1", "*", "cpus:2; mem:1024");
         let round = c.round();
         assert_eq!(round.allocations.len(), 1);
         let taker = &round.allocations[0].framework;

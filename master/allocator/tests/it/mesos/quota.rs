@@ -1,9 +1,9 @@
 //! Quotas: limits, guarantees, headroom and nested roles.
 
 use allotment_types::resources::{Disk, DiskSource};
-use allotment_types::{Fixed, Lot, Name, Value};
+use allotment_types::{Fixed, Lot, ResourceName, ResourceValue};
 
-use crate::support::cluster::{Cluster, scenario};
+use crate::support::cluster::{AllocatorScenario, scenario};
 use crate::support::{a, idle, role};
 
 /// `HierarchicalAllocatorTest.QuotaProvidesLimit`
@@ -17,7 +17,7 @@ fn a_role_is_offered_no_more_than_its_limit() {
         c.agent("a2", "cpus:2; mem:1024");
         assert_eq!(c.offers(), [""; 0]);
         // An ended task frees quota for use on any agent.
-        c.ends("a1", "f1", "role1", "cpus:1; mem:512");
+        c.end_task("a1", "f1", "role1", "cpus:1; mem:512");
         assert_eq!(c.offers(), ["f1/role1 a2 cpus:1; mem:512"]);
         // Raising the limit is enough to trigger new offers.
         c.quota("role1", "cpus:2; mem:1024", "cpus:3; mem:1536");
@@ -28,7 +28,7 @@ fn a_role_is_offered_no_more_than_its_limit() {
 /// `HierarchicalAllocatorTest.QuotaAgainstStarvation`
 #[test]
 fn a_guarantee_is_kept_although_another_role_has_the_smaller_share() {
-    let two_roles = |c: &mut Cluster| {
+    let two_roles = |c: &mut AllocatorScenario| {
         c.framework("f1", &["quota"]);
         c.framework("f2", &["other"]);
         c.agent_in_use(
@@ -84,8 +84,8 @@ fn with_mount(total: &str, mib: u64) -> allotment_allocator::AgentSpec {
             volume: None,
         });
     });
-    let disk = Value::Scalar(Fixed::units(mib));
-    spec.total = spec.total.with(Name::DISK, mount, disk);
+    let disk = ResourceValue::Scalar(Fixed::units(mib));
+    spec.total = spec.total.with(ResourceName::DISK, mount, disk);
     spec
 }
 
@@ -156,7 +156,7 @@ fn much_of_one_resource_does_not_make_up_for_a_guarantee_of_another() {
 
 /// `HierarchicalAllocatorTest.OfferAncestorReservationsToDescendantChild`
 #[test]
-fn what_is_reserved_for_a_role_is_offered_to_the_roles_below_it() {
+fn reservations_are_offered_to_descendant_roles() {
     scenario(|c| {
         c.framework("f1", &["a/b/c"]);
         c.framework("f2", &["ab"]);
@@ -174,7 +174,7 @@ fn what_is_reserved_for_a_role_is_offered_to_the_roles_below_it() {
 
 /// `HierarchicalAllocatorTest.QuotaHeadroomWithNestedRoleAllocation`
 #[test]
-fn what_a_role_below_holds_counts_towards_the_guarantee_above() {
+fn child_allocations_count_towards_the_parent_guarantee() {
     scenario(|c| {
         c.quota("a", "cpus:2; mem:1024", "");
         c.framework("f1", &["a/b"]);
@@ -183,7 +183,7 @@ fn what_a_role_below_holds_counts_towards_the_guarantee_above() {
         c.module
             .suppress(&crate::support::f("f1"), &Default::default());
         let consumed = c.module.consumed(&role("a"));
-        assert_eq!(consumed[&Name::CPUS], Fixed::units(1));
+        assert_eq!(consumed[&ResourceName::CPUS], Fixed::units(1));
         // One core of the guarantee of `a` is unsatisfied, so only one of the two is spare.
         c.agent("a2", "cpus:2; mem:1024");
         assert_eq!(c.offers(), ["f2/other a2 cpus:1; mem:512"]);

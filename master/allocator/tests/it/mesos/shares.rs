@@ -1,14 +1,14 @@
 //! The allocation order: shares, weights and grant counts.
 
 use allotment_types::resources::{Disk, PersistentVolume};
-use allotment_types::{Fixed, Lot, Name, Value};
+use allotment_types::{Fixed, Lot, ResourceName, ResourceValue};
 
-use crate::support::cluster::{Cluster, grant, scenario};
+use crate::support::cluster::{AllocatorScenario, grant, scenario};
 use crate::support::{a, f, lines, role};
 
 /// `HierarchicalAllocatorTest.UnreservedDRF`
 #[test]
-fn each_new_agent_is_offered_whole_to_whoever_has_the_smallest_share() {
+fn each_new_agent_is_offered_whole_to_the_lowest_share() {
     scenario(|c| {
         c.framework("f1", &["role1"]);
         c.agent("a1", "cpus:2; mem:1024");
@@ -87,8 +87,8 @@ fn what_is_free_on_an_agent_goes_whole_to_one_framework() {
                 "f2/* a1 cpus:2; mem:1024; ports:[1-9]",
             ]
         );
-        c.ends("a0", "f1", "*", "cpus:1; ports:[3-4]");
-        c.ends("a1", "f2", "*", "cpus:2; mem:1024; ports:[1-9]");
+        c.end_task("a0", "f1", "*", "cpus:1; ports:[3-4]");
+        c.end_task("a1", "f2", "*", "cpus:2; mem:1024; ports:[1-9]");
         // The next agent is the one after the most recently granted one.
         assert_eq!(
             c.offers(),
@@ -141,7 +141,7 @@ fn equal_shares_are_ordered_by_how_often_they_were_granted_and_then_by_name() {
     });
 }
 
-fn three_roles_of_twelve_agents(c: &mut Cluster) {
+fn three_roles_of_twelve_agents(c: &mut AllocatorScenario) {
     for n in 0..12 {
         c.agent(&format!("a{n}"), "cpus:2; mem:1024");
     }
@@ -196,10 +196,10 @@ fn the_parts_of_a_resource_in_different_lots_count_together() {
                 }),
             });
         });
-        let five = Value::Scalar(Fixed::units(5));
+        let five = ResourceValue::Scalar(Fixed::units(5));
         let used = grant("f1", "role1", "disk:5")
             .resources
-            .with(Name::DISK, volume, five);
+            .with(ResourceName::DISK, volume, five);
         let rest = grant("f1", "role1", "cpus:2; mem:1; disk:90").resources;
         let mut spec = crate::support::idle("cpus:1");
         spec.total = rest.plus(&used);
@@ -210,7 +210,7 @@ fn the_parts_of_a_resource_in_different_lots_count_together() {
         // 10 of 95 MiB of disk, 1 of 2 cores.
         let share = c.module.role_share(&role("role1"));
         assert_eq!((share.numerator, share.denominator), (1000, 2000));
-        c.ends("a1", "f1", "role1", "cpus:1");
+        c.end_task("a1", "f1", "role1", "cpus:1");
         let share = c.module.role_share(&role("role1"));
         let held = u128::from(share.numerator) * 100;
         assert_eq!(held, u128::from(share.denominator) * 10);
@@ -219,7 +219,7 @@ fn the_parts_of_a_resource_in_different_lots_count_together() {
 
 /// `HierarchicalAllocatorTest.NoDoubleAccounting`
 #[test]
-fn what_runs_on_an_agent_counts_once_whoever_registers_first() {
+fn running_tasks_count_once_in_either_registration_order() {
     scenario(|c| {
         let used = [("f1", "*", "cpus:1")];
         c.agent_in_use("a1", "cpus:2", &used);

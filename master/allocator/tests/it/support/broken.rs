@@ -4,25 +4,25 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use allotment_allocator::{
-    AgentSpec, Allocator, Around, Capabilities, Demand, Drf, FrameworkSpec, Grant, Quota, Recovery,
-    Round, Settings,
+    AgentSpec, Allocator, AllocatorSettings, Around, Capabilities, Demand, Drf, FrameworkSpec,
+    Grant, Quota, Recovery, Round,
 };
 use allotment_types::{AgentId, FrameworkId, Resources, Role, Timestamp};
 
-use super::reference::Reference;
+use super::reference::ReferenceAllocator;
 use super::{f, grant_of};
 
 /// The injected fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Fault {
+pub(crate) enum AllocatorFault {
     GrantsTwice,
-    LosesWhatComesBack,
+    LosesRecoveredResources,
     FreesWhatIsHeld,
     ForgetsLimits,
     ForgetsFilters,
     EndsFiltersLate,
     ForgetsConstraints,
-    ForgetsSmallestBundles,
+    ForgetsMinAllocatable,
     ForgetsCapabilities,
     ForgetsReservations,
     ForgetsDemands,
@@ -31,28 +31,28 @@ pub(crate) enum Fault {
     ForgetsToResume,
     OffersInactiveAgents,
     OffersInactiveFrameworks,
-    AsksToLeaveAgain,
+    RepeatsInverseOffers,
     IgnoresOneFramework,
-    DependsOnTheWeather,
-    DecidesAgainWithoutNews,
-    WaitsForThePast,
+    IsNondeterministic,
+    DecidesAgainWithoutChanges,
+    ReportsPastDeadline,
     NeverEndsARound,
     EndsRoundsEarly,
     Panics,
-    /// Not in [`Fault::ALL`], because only the starvation check detects it.
+    /// Not in [`AllocatorFault::ALL`], because only the starvation check detects it.
     ForgetsCountsOfOne,
 }
 
-impl Fault {
+impl AllocatorFault {
     pub(crate) const ALL: [Self; 24] = [
         Self::GrantsTwice,
-        Self::LosesWhatComesBack,
+        Self::LosesRecoveredResources,
         Self::FreesWhatIsHeld,
         Self::ForgetsLimits,
         Self::ForgetsFilters,
         Self::EndsFiltersLate,
         Self::ForgetsConstraints,
-        Self::ForgetsSmallestBundles,
+        Self::ForgetsMinAllocatable,
         Self::ForgetsCapabilities,
         Self::ForgetsReservations,
         Self::ForgetsDemands,
@@ -61,11 +61,11 @@ impl Fault {
         Self::ForgetsToResume,
         Self::OffersInactiveAgents,
         Self::OffersInactiveFrameworks,
-        Self::AsksToLeaveAgain,
+        Self::RepeatsInverseOffers,
         Self::IgnoresOneFramework,
-        Self::DependsOnTheWeather,
-        Self::DecidesAgainWithoutNews,
-        Self::WaitsForThePast,
+        Self::IsNondeterministic,
+        Self::DecidesAgainWithoutChanges,
+        Self::ReportsPastDeadline,
         Self::NeverEndsARound,
         Self::EndsRoundsEarly,
         Self::Panics,
@@ -73,44 +73,44 @@ impl Fault {
 }
 
 /// Differs from module to module, as an address or a random seed would.
-static WEATHER: AtomicU64 = AtomicU64::new(0);
+static NONDETERMINISM: AtomicU64 = AtomicU64::new(0);
 
 #[derive(Debug)]
-pub(crate) struct Broken {
-    fault: Fault,
+pub(crate) struct FaultyAllocator {
+    fault: AllocatorFault,
     inner: Box<dyn Allocator>,
     last: Timestamp,
-    asked: Vec<allotment_allocator::InverseAllocation>,
+    inverse_offers: Vec<allotment_allocator::InverseAllocation>,
     rounds: u64,
     favourite: Option<FrameworkSpec>,
 }
 
-impl Broken {
-    pub(crate) fn new(fault: Fault) -> Self {
-        let mut settings = Settings::default();
-        if fault == Fault::DependsOnTheWeather {
+impl FaultyAllocator {
+    pub(crate) fn new(fault: AllocatorFault) -> Self {
+        let mut settings = AllocatorSettings::default();
+        if fault == AllocatorFault::IsNondeterministic {
             settings.placement = allotment_allocator::Placement::Random;
-            settings.seed = WEATHER.fetch_add(1, Ordering::Relaxed);
+            settings.seed = NONDETERMINISM.fetch_add(1, Ordering::Relaxed);
         }
         let inner: Box<dyn Allocator> = match fault {
             // Only a module that splits rounds over calls can drop the remainder.
-            Fault::EndsRoundsEarly => Box::new(Drf::new(Settings {
+            AllocatorFault::EndsRoundsEarly => Box::new(Drf::new(AllocatorSettings {
                 round_looks: 1,
                 ..settings
             })),
-            _ => Box::new(Reference::new(settings)),
+            _ => Box::new(ReferenceAllocator::new(settings)),
         };
         Self {
             fault,
             inner,
             last: Timestamp::ZERO,
-            asked: Vec::new(),
+            inverse_offers: Vec::new(),
             rounds: 0,
             favourite: None,
         }
     }
 
-    fn has(&self, fault: Fault) -> bool {
+    fn has(&self, fault: AllocatorFault) -> bool {
         self.fault == fault
     }
 
@@ -124,7 +124,7 @@ impl Broken {
     }
 }
 
-impl Around for Broken {
+impl Around for FaultyAllocator {
     fn inner(&self) -> &dyn Allocator {
         &*self.inner
     }
@@ -134,10 +134,10 @@ impl Around for Broken {
     }
 
     fn add_framework(&mut self, framework: &FrameworkId, mut spec: FrameworkSpec) {
-        if self.has(Fault::IgnoresOneFramework) && *framework == f("f1") {
+        if self.has(AllocatorFault::IgnoresOneFramework) && *framework == f("f1") {
             return;
         }
-        if self.has(Fault::ForgetsCapabilities) {
+        if self.has(AllocatorFault::ForgetsCapabilities) {
             spec.capabilities = Capabilities {
                 revocable: true,
                 shared: true,
@@ -147,13 +147,13 @@ impl Around for Broken {
             };
         }
         for spec in spec.roles.values_mut() {
-            if self.has(Fault::ForgetsConstraints) {
+            if self.has(AllocatorFault::ForgetsConstraints) {
                 spec.constraints = None;
             }
-            if self.has(Fault::ForgetsSmallestBundles) {
+            if self.has(AllocatorFault::ForgetsMinAllocatable) {
                 spec.min_allocatable = None;
             }
-            if self.has(Fault::ForgetsSuppression) {
+            if self.has(AllocatorFault::ForgetsSuppression) {
                 spec.suppressed = false;
             }
         }
@@ -164,20 +164,20 @@ impl Around for Broken {
     }
 
     fn deactivate_framework(&mut self, framework: &FrameworkId) {
-        if !self.has(Fault::OffersInactiveFrameworks) {
+        if !self.has(AllocatorFault::OffersInactiveFrameworks) {
             self.inner.deactivate_framework(framework);
         }
     }
 
     fn add_agent(&mut self, agent: &AgentId, mut spec: AgentSpec) {
-        if self.has(Fault::ForgetsReservations) {
+        if self.has(AllocatorFault::ForgetsReservations) {
             spec.total = Self::unreserved(&spec.total);
         }
         self.inner.add_agent(agent, spec);
     }
 
     fn set_agent_active(&mut self, agent: &AgentId, active: bool) {
-        let active = active || self.has(Fault::OffersInactiveAgents);
+        let active = active || self.has(AllocatorFault::OffersInactiveAgents);
         self.inner.set_agent_active(agent, active);
     }
 
@@ -186,18 +186,20 @@ impl Around for Broken {
             Recovery::Declined {
                 refuse_for,
                 used_some,
-            } if self.has(Fault::EndsFiltersLate) => Recovery::Declined {
+            } if self.has(AllocatorFault::EndsFiltersLate) => Recovery::Declined {
                 refuse_for: refuse_for.saturating_mul(2),
                 used_some,
             },
-            Recovery::Declined { .. } if self.has(Fault::ForgetsFilters) => Recovery::Rescinded,
+            Recovery::Declined { .. } if self.has(AllocatorFault::ForgetsFilters) => {
+                Recovery::Rescinded
+            }
             other => other,
         };
         match self.fault {
-            Fault::LosesWhatComesBack if recovery == Recovery::Ended => {}
+            AllocatorFault::LosesRecoveredResources if recovery == Recovery::Ended => {}
             _ => self.inner.recover(now, agent, grant, recovery),
         }
-        if self.has(Fault::ForgetsCountsOfOne)
+        if self.has(AllocatorFault::ForgetsCountsOfOne)
             && grant.framework == f("f0")
             && let Some(spec) = self.favourite.clone()
         {
@@ -208,31 +210,31 @@ impl Around for Broken {
     }
 
     fn suppress(&mut self, framework: &FrameworkId, roles: &BTreeSet<Role>) {
-        if !self.has(Fault::ForgetsSuppression) {
+        if !self.has(AllocatorFault::ForgetsSuppression) {
             self.inner.suppress(framework, roles);
         }
     }
 
     fn set_demand(&mut self, framework: &FrameworkId, role: &Role, demand: Option<Demand>) {
-        if !self.has(Fault::ForgetsDemands) {
+        if !self.has(AllocatorFault::ForgetsDemands) {
             self.inner.set_demand(framework, role, demand);
         }
     }
 
     fn set_quota(&mut self, role: &Role, quota: Quota) {
-        if !self.has(Fault::ForgetsLimits) {
+        if !self.has(AllocatorFault::ForgetsLimits) {
             self.inner.set_quota(role, quota);
         }
     }
 
     fn pause(&mut self) {
-        if !self.has(Fault::ForgetsPause) {
+        if !self.has(AllocatorFault::ForgetsPause) {
             self.inner.pause();
         }
     }
 
     fn resume(&mut self) {
-        if !self.has(Fault::ForgetsToResume) {
+        if !self.has(AllocatorFault::ForgetsToResume) {
             self.inner.resume();
         }
     }
@@ -242,18 +244,18 @@ impl Around for Broken {
         self.rounds += 1;
         let mut round = self.inner.allocate(now);
         match self.fault {
-            Fault::NeverEndsARound => round.unfinished = true,
-            Fault::EndsRoundsEarly => round.unfinished = false,
+            AllocatorFault::NeverEndsARound => round.unfinished = true,
+            AllocatorFault::EndsRoundsEarly => round.unfinished = false,
             _ => {}
         }
-        if self.has(Fault::GrantsTwice) {
+        if self.has(AllocatorFault::GrantsTwice) {
             round.allocations.extend(round.allocations.first().cloned());
         }
-        if self.has(Fault::AsksToLeaveAgain) {
-            self.asked.extend(round.inverse.iter().cloned());
-            round.inverse.clone_from(&self.asked);
+        if self.has(AllocatorFault::RepeatsInverseOffers) {
+            self.inverse_offers.extend(round.inverse.iter().cloned());
+            round.inverse.clone_from(&self.inverse_offers);
         }
-        if self.has(Fault::DecidesAgainWithoutNews)
+        if self.has(AllocatorFault::DecidesAgainWithoutChanges)
             && let Some(first) = round.allocations.first()
         {
             // Behave as if an unanswered offer had expired immediately.
@@ -263,14 +265,14 @@ impl Around for Broken {
             round.allocations.remove(0);
         }
         assert!(
-            !(self.has(Fault::Panics) && self.rounds > 9),
+            !(self.has(AllocatorFault::Panics) && self.rounds > 9),
             "ten rounds are too many"
         );
         round
     }
 
     fn next_deadline(&self) -> Option<Timestamp> {
-        if self.has(Fault::WaitsForThePast) {
+        if self.has(AllocatorFault::ReportsPastDeadline) {
             return Some(self.last);
         }
         self.inner.next_deadline()
@@ -278,7 +280,7 @@ impl Around for Broken {
 
     fn free(&self, agent: &AgentId) -> Resources {
         let free = self.inner.free(agent);
-        if self.has(Fault::FreesWhatIsHeld) {
+        if self.has(AllocatorFault::FreesWhatIsHeld) {
             let held: BTreeMap<_, _> = self
                 .inner
                 .held(agent)

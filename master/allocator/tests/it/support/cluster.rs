@@ -3,37 +3,37 @@
 use std::time::Duration;
 
 use allotment_allocator::{
-    AgentSpec, Allocation, Allocator, Amounts, Drf, FrameworkSpec, Grant, Quota, Recovery, Round,
-    Settings,
+    AgentSpec, Allocation, Allocator, AllocatorSettings, Amounts, Drf, FrameworkSpec, Grant, Quota,
+    Recovery, Round,
 };
-use allotment_types::{Name, Timestamp};
+use allotment_types::{ResourceName, Timestamp};
 
-use super::reference::Reference;
+use super::reference::ReferenceAllocator;
 use super::{a, f, grant_of, idle, in_roles, lines, res, role};
 
-pub(crate) struct Cluster {
+pub(crate) struct AllocatorScenario {
     pub(crate) module: Box<dyn Allocator>,
     pub(crate) now: Timestamp,
 }
 
 /// Runs a scenario with the default settings.
-pub(crate) fn scenario(play: impl Fn(&mut Cluster)) {
-    scenario_with(&Settings::default(), play);
+pub(crate) fn scenario(play: impl Fn(&mut AllocatorScenario)) {
+    scenario_with(&AllocatorSettings::default(), play);
 }
 
 /// Runs a scenario against the reference, which validates the test itself, and against the module.
-pub(crate) fn scenario_with(settings: &Settings, play: impl Fn(&mut Cluster)) {
-    let reference = Box::new(Reference::new(settings.clone()));
+pub(crate) fn scenario_with(settings: &AllocatorSettings, play: impl Fn(&mut AllocatorScenario)) {
+    let reference = Box::new(ReferenceAllocator::new(settings.clone()));
     let module = Box::new(Drf::new(settings.clone()));
     for module in [reference as Box<dyn Allocator>, module] {
-        play(&mut Cluster {
+        play(&mut AllocatorScenario {
             module,
             now: Timestamp::from_secs(1000),
         });
     }
 }
 
-impl Cluster {
+impl AllocatorScenario {
     pub(crate) fn agent(&mut self, id: &str, total: &str) {
         self.module.add_agent(&a(id), idle(total));
     }
@@ -77,7 +77,7 @@ impl Cluster {
         self.module.set_quota(&role(name), quota);
     }
 
-    pub(crate) fn later(&mut self, secs: u64) {
+    pub(crate) fn advance_secs(&mut self, secs: u64) {
         self.now = self.now + Duration::from_secs(secs);
     }
 
@@ -97,7 +97,7 @@ impl Cluster {
         offers.remove(0)
     }
 
-    pub(crate) fn ends(&mut self, agent: &str, framework: &str, in_role: &str, what: &str) {
+    pub(crate) fn end_task(&mut self, agent: &str, framework: &str, in_role: &str, what: &str) {
         let grant = grant(framework, in_role, what);
         let ended = Recovery::Ended;
         self.module.recover(self.now, &a(agent), &grant, ended);
@@ -144,6 +144,6 @@ pub(crate) fn amounts(text: &str) -> Amounts {
     let resources = res(text);
     let scalars = resources.scalars();
     scalars
-        .map(|(name, amount)| (Name::from(name.as_str()), amount))
+        .map(|(name, amount)| (ResourceName::from(name.as_str()), amount))
         .collect()
 }

@@ -3,22 +3,22 @@
 use std::collections::BTreeSet;
 
 use allotment_allocator::conformance::history::{AGENTS, FRAMEWORKS, ROLES, Step};
-use allotment_allocator::conformance::world::{Fact, Told, World};
+use allotment_allocator::conformance::world::{AllocatorCall, AllocatorResponse, ConformanceWorld};
 use allotment_allocator::{
-    Allocator, Amounts, Drf, Hole, InverseAllocation, Round, Settings, Share,
+    Allocator, AllocatorSettings, Amounts, Drf, Hole, InverseAllocation, Round, Share,
 };
 use allotment_types::Timestamp;
 
-use super::reference::Reference;
+use super::reference::ReferenceAllocator;
 use super::{a, f, role};
 
 #[derive(Debug)]
 pub(crate) struct Lockstep {
-    world: World,
+    world: ConformanceWorld,
     module: Box<dyn Allocator>,
-    reference: Reference,
+    reference: ReferenceAllocator,
     /// The number of inputs sent.
-    pub(crate) facts: u64,
+    pub(crate) n_inputs: u64,
     rounds: u64,
     /// The number of calls that continued an unfinished round.
     pub(crate) calls: u64,
@@ -26,12 +26,12 @@ pub(crate) struct Lockstep {
 
 /// Replays the steps and reports the first divergence. An unfinished round of the module is
 /// continued until it completes, and its combined result must equal the reference's.
-pub(crate) fn play(settings: &Settings, steps: &[Step]) -> Result<Lockstep, String> {
+pub(crate) fn play(settings: &AllocatorSettings, steps: &[Step]) -> Result<Lockstep, String> {
     let mut pair = Lockstep {
-        world: World::default(),
+        world: ConformanceWorld::default(),
         module: Box::new(Drf::new(settings.clone())),
-        reference: Reference::new(settings.clone()),
-        facts: 0,
+        reference: ReferenceAllocator::new(settings.clone()),
+        n_inputs: 0,
         rounds: 0,
         calls: 0,
     };
@@ -44,18 +44,18 @@ pub(crate) fn play(settings: &Settings, steps: &[Step]) -> Result<Lockstep, Stri
 impl Lockstep {
     fn step(&mut self, step: &Step) -> Result<(), String> {
         for fact in self.world.facts(step) {
-            let told = self.tell_module(&fact)?;
+            let response = self.call_module(&fact)?;
             let expected = fact.tell(&mut self.reference);
-            if in_order(told.clone()) != in_order(expected.clone()) {
+            if in_order(response.clone()) != in_order(expected.clone()) {
                 return Err(format!(
                     "at {fact:?}\nthe module answers {}\nthe reference {}",
-                    print(&told),
+                    print(&response),
                     print(&expected)
                 ));
             }
-            self.world.note(&fact, &told);
-            self.facts += 1;
-            if let Fact::Allocate(now) = fact {
+            self.world.note(&fact, &response);
+            self.n_inputs += 1;
+            if let AllocatorCall::Allocate(now) = fact {
                 self.rounds += 1;
                 self.compare()
                     .map_err(|at| format!("after the round at {now}: {at}"))?;
@@ -67,9 +67,11 @@ impl Lockstep {
         Ok(())
     }
 
-    fn tell_module(&mut self, fact: &Fact) -> Result<Told, String> {
-        let mut told = fact.tell(&mut *self.module);
-        if let (Fact::Allocate(now), Told::Decided(round)) = (fact, &mut told) {
+    fn call_module(&mut self, fact: &AllocatorCall) -> Result<AllocatorResponse, String> {
+        let mut response = fact.tell(&mut *self.module);
+        if let (AllocatorCall::Allocate(now), AllocatorResponse::Decided(round)) =
+            (fact, &mut response)
+        {
             while std::mem::take(&mut round.unfinished) {
                 let Round {
                     allocations,
@@ -87,7 +89,7 @@ impl Lockstep {
             }
             round.looks = 0;
         }
-        Ok(told)
+        Ok(response)
     }
 
     fn compare(&self) -> Result<(), String> {
@@ -178,17 +180,17 @@ fn holes(mut holes: Vec<Hole>) -> Vec<Hole> {
 }
 
 /// The contract leaves the order of inverse offers open.
-fn in_order(mut told: Told) -> Told {
-    if let Told::Decided(round) = &mut told {
+fn in_order(mut response: AllocatorResponse) -> AllocatorResponse {
+    if let AllocatorResponse::Decided(round) = &mut response {
         let key = |x: &InverseAllocation| (x.agent.clone(), x.framework.clone());
         round.inverse.sort_by_key(key);
     }
-    told
+    response
 }
 
-fn print(told: &Told) -> String {
-    match told {
-        Told::Decided(round) => {
+fn print(response: &AllocatorResponse) -> String {
+    match response {
+        AllocatorResponse::Decided(round) => {
             let lines = super::lines(&round.allocations);
             let inverse: BTreeSet<String> = round
                 .inverse

@@ -4,55 +4,58 @@ use std::collections::BTreeMap;
 
 use allotment_types::{FrameworkId, Resources, Role};
 
-use super::order::WHOLE;
-use super::{Host, Line, Planner};
-use crate::core::demand::statement::Waiting;
+use super::order::SHARE_SCALE;
+use super::{DemandPlanner, PlanningEntry, PlanningHost};
+use crate::core::demand::statement::WaitingUnits;
 
 #[derive(Debug, Default)]
-pub(super) struct Budget<'a> {
+pub(super) struct HoldBudget<'a> {
     /// The size of all holds on agents.
     reserved: Resources,
     /// The entry of each hold, by framework and role.
-    holders: BTreeMap<(&'a FrameworkId, &'a Role), Vec<&'a Waiting>>,
+    holders: BTreeMap<(&'a FrameworkId, &'a Role), Vec<&'a WaitingUnits>>,
     /// Entries that got no hold. Units behind them get none on the agents that they could use.
-    refused: Vec<&'a Waiting>,
+    refused: Vec<&'a WaitingUnits>,
     /// The units that remain are not next in their frameworks' order.
     pub(super) is_closed: bool,
 }
 
-impl<'a> Budget<'a> {
-    pub(super) fn count(&mut self, line: &Line<'a>, is_on_agents: bool) {
+impl<'a> HoldBudget<'a> {
+    pub(super) fn count(&mut self, item: &PlanningEntry<'a>, is_on_agents: bool) {
         if is_on_agents {
-            self.reserved.add(&line.size);
+            self.reserved.add(&item.size);
         }
         self.holders
-            .entry((line.framework, line.role))
+            .entry((item.framework, item.role))
             .or_default()
-            .push(&line.entry.waiting);
+            .push(&item.entry.waiting);
     }
 
-    pub(super) fn refuse(&mut self, line: &Line<'a>) {
-        self.refused.push(&line.entry.waiting);
+    pub(super) fn refuse(&mut self, item: &PlanningEntry<'a>) {
+        self.refused.push(&item.entry.waiting);
     }
 
-    fn holds_of(&self, line: &Line<'a>) -> &[&'a Waiting] {
+    fn holds_of(&self, item: &PlanningEntry<'a>) -> &[&'a WaitingUnits] {
         self.holders
-            .get(&(line.framework, line.role))
+            .get(&(item.framework, item.role))
             .map_or(&[], Vec::as_slice)
     }
 }
 
-impl<'a> Planner<'a> {
+impl<'a> DemandPlanner<'a> {
     /// Selects the agents on which the unit may get a new hold. Beyond the budget, those are the
     /// agents for which its framework and role have no hold yet.
-    pub(super) fn reservable(&self, line: &Line<'a>) -> impl Fn(&Host<'a>) -> bool {
-        let (is_guaranteed, is_allowed) = (line.guarantee.is_some(), self.allows_another(line));
-        let is_in_budget = self.shares.dominant(&self.budget.reserved.plus(&line.size)) * 100
-            <= WHOLE * u128::from(self.settings.reserved_percent);
+    pub(super) fn reservable(
+        &self,
+        item: &PlanningEntry<'a>,
+    ) -> impl Fn(&PlanningHost<'a>) -> bool {
+        let (is_guaranteed, is_allowed) = (item.guarantee.is_some(), self.allows_another(item));
+        let is_in_budget = self.shares.dominant(&self.budget.reserved.plus(&item.size)) * 100
+            <= SHARE_SCALE * u128::from(self.settings.reserved_percent);
         let own = if is_in_budget {
             &[]
         } else {
-            self.budget.holds_of(line)
+            self.budget.holds_of(item)
         };
         move |host| {
             is_guaranteed
@@ -65,18 +68,18 @@ impl<'a> Planner<'a> {
     }
 
     /// Quota is reserved only for the first waiting unit of a framework and role.
-    pub(super) fn may_hold_quota(&self, line: &Line<'a>) -> bool {
-        self.allows_another(line) && self.budget.holds_of(line).is_empty()
+    pub(super) fn may_hold_quota(&self, item: &PlanningEntry<'a>) -> bool {
+        self.allows_another(item) && self.budget.holds_of(item).is_empty()
     }
 
-    fn allows_another(&self, line: &Line<'a>) -> bool {
+    fn allows_another(&self, item: &PlanningEntry<'a>) -> bool {
         !self.budget.is_closed
             && self.settings.reserved_percent > 0
-            && self.budget.holds_of(line).len() < self.settings.holds_per_role as usize
+            && self.budget.holds_of(item).len() < self.settings.holds_per_role as usize
     }
 }
 
-fn could_use(waiting: &Waiting, host: &Host<'_>) -> bool {
+fn could_use(waiting: &WaitingUnits, host: &PlanningHost<'_>) -> bool {
     waiting.shapes.iter().any(|shape| {
         shape
             .eligible

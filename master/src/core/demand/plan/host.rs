@@ -15,7 +15,7 @@ const OVERRUN: Duration = Duration::from_secs(2);
 
 /// The unit of preemption: a task, or all tasks of a default executor.
 #[derive(Debug)]
-pub(in crate::core::demand) struct Occupant<'a> {
+pub(in crate::core::demand) struct HostOccupant<'a> {
     pub(in crate::core::demand) framework: &'a FrameworkId,
     pub(in crate::core::demand) role: &'a Role,
     pub(in crate::core::demand) tasks: Vec<&'a TaskId>,
@@ -23,18 +23,18 @@ pub(in crate::core::demand) struct Occupant<'a> {
     pub(in crate::core::demand) policy: &'a TaskPolicy,
     pub(in crate::core::demand) launched_at: Timestamp,
     pub(in crate::core::demand) running: bool,
-    pub(in crate::core::demand) dying: bool,
+    pub(in crate::core::demand) stopping: bool,
 }
 
-impl Occupant<'_> {
+impl HostOccupant<'_> {
     pub(super) fn is_permanent(&self) -> bool {
-        self.policy.run_time == RunTime::Unlimited && !self.dying
+        self.policy.run_time == RunTime::Unlimited && !self.stopping
     }
 }
 
 /// How far an expected end can be trusted, best first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub(super) enum Certainty {
+pub(super) enum ForecastCertainty {
     #[default]
     Declared,
     Guessed,
@@ -43,20 +43,20 @@ pub(super) enum Certainty {
 
 /// When room is expected; better forecasts sort first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub(super) struct Forecast {
+pub(super) struct RoomForecast {
     pub(super) at: Timestamp,
-    pub(super) certainty: Certainty,
+    pub(super) certainty: ForecastCertainty,
     pub(super) n_awaited: usize,
     latest_launch: Timestamp,
 }
 
 #[derive(Debug)]
-pub(in crate::core::demand) struct Host<'a> {
+pub(in crate::core::demand) struct PlanningHost<'a> {
     pub(super) id: &'a AgentId,
     pub(super) total: &'a Resources,
     /// Not used by a task or by a planned start.
     pub(super) idle: Resources,
-    pub(super) occupants: Vec<Occupant<'a>>,
+    pub(super) occupants: Vec<HostOccupant<'a>>,
     /// The start of its maintenance window.
     pub(super) leaves_at: Option<Timestamp>,
     /// The resources that waiting units will take. The next field is the part withheld from offers.
@@ -65,24 +65,24 @@ pub(in crate::core::demand) struct Host<'a> {
     /// Backfilled tasks must end by then; `None`: a claim has no reliable start time.
     pub(super) backfill_until: Option<Timestamp>,
     /// The expected releases, earliest first.
-    releases: Vec<(Forecast, Resources)>,
+    releases: Vec<(RoomForecast, Resources)>,
 }
 
-impl<'a> Host<'a> {
+impl<'a> PlanningHost<'a> {
     pub(in crate::core::demand) fn new(
         now: Timestamp,
         id: &'a AgentId,
         total: &'a Resources,
         idle: Resources,
-        occupants: Vec<Occupant<'a>>,
+        occupants: Vec<HostOccupant<'a>>,
         leaves_at: Option<Timestamp>,
     ) -> Self {
         let releases = occupants.iter().filter_map(|occupant| {
-            let end = if occupant.dying {
-                Forecast {
+            let end = if occupant.stopping {
+                RoomForecast {
                     at: now,
-                    certainty: Certainty::Guessed,
-                    ..Forecast::default()
+                    certainty: ForecastCertainty::Guessed,
+                    ..RoomForecast::default()
                 }
             } else {
                 expected_end(now, occupant.launched_at, occupant.policy.run_time)?
@@ -117,8 +117,8 @@ impl<'a> Host<'a> {
     pub(super) fn forecast(
         &self,
         take: impl Fn(&Resources) -> Option<Resources>,
-    ) -> Option<(Forecast, Resources)> {
-        let (mut pool, mut forecast) = (self.idle.clone(), Forecast::default());
+    ) -> Option<(RoomForecast, Resources)> {
+        let (mut pool, mut forecast) = (self.idle.clone(), RoomForecast::default());
         let mut releases = self.releases.iter();
         loop {
             if let Some(claim) = take(&pool.minus(&self.claimed)) {
@@ -126,7 +126,7 @@ impl<'a> Host<'a> {
             }
             let (end, resources) = releases.next()?;
             pool.add(resources);
-            forecast = Forecast {
+            forecast = RoomForecast {
                 at: end.at,
                 certainty: forecast.certainty.max(end.certainty),
                 n_awaited: forecast.n_awaited + 1,
@@ -144,7 +144,7 @@ impl<'a> Host<'a> {
         let in_time = self
             .releases
             .iter()
-            .filter(|(end, _)| end.at <= until && end.certainty == Certainty::Declared);
+            .filter(|(end, _)| end.at <= until && end.certainty == ForecastCertainty::Declared);
         let uncovered = in_time.fold(self.claimed.clone(), |rest, (_, resources)| {
             rest.minus(resources)
         });
@@ -161,7 +161,7 @@ impl<'a> Host<'a> {
     }
 
     /// The resources that are idle without the selected occupants.
-    pub(super) fn idle_without(&self, is_gone: impl Fn(&Occupant<'_>) -> bool) -> Resources {
+    pub(super) fn idle_without(&self, is_gone: impl Fn(&HostOccupant<'_>) -> bool) -> Resources {
         let mut pool = self.idle.clone();
         for occupant in self.occupants.iter().filter(|occupant| is_gone(occupant)) {
             pool.add(&occupant.resources);
@@ -170,15 +170,19 @@ impl<'a> Host<'a> {
     }
 }
 
-fn expected_end(now: Timestamp, launched_at: Timestamp, run_time: RunTime) -> Option<Forecast> {
+fn expected_end(now: Timestamp, launched_at: Timestamp, run_time: RunTime) -> Option<RoomForecast> {
     let age = now.since(launched_at);
     let (at, certainty) = match run_time {
         RunTime::Unlimited => return None,
-        RunTime::AtMost(time) if age <= time + OVERRUN => (launched_at + time, Certainty::Declared),
-        RunTime::AtMost(_) | RunTime::Finite => (now + age.max(FINITE_GUESS), Certainty::Guessed),
-        RunTime::Unknown => (now + age.max(UNKNOWN_GUESS), Certainty::MayNeverEnd),
+        RunTime::AtMost(time) if age <= time + OVERRUN => {
+            (launched_at + time, ForecastCertainty::Declared)
+        }
+        RunTime::AtMost(_) | RunTime::Finite => {
+            (now + age.max(FINITE_GUESS), ForecastCertainty::Guessed)
+        }
+        RunTime::Unknown => (now + age.max(UNKNOWN_GUESS), ForecastCertainty::MayNeverEnd),
     };
-    Some(Forecast {
+    Some(RoomForecast {
         at,
         certainty,
         n_awaited: 0,

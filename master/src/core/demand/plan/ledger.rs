@@ -3,26 +3,26 @@
 use std::collections::BTreeMap;
 
 use allotment_allocator::Quota;
-use allotment_types::{Fixed, Name, Resources, Role};
+use allotment_types::{Fixed, ResourceName, Resources, Role};
 
 use crate::core::demand::is_within;
 
 /// Why a quota keeps a unit from starting.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::core::demand) enum Blocked {
+pub(in crate::core::demand) enum QuotaBlock {
     /// With the unit, `role` would consume `needed`, which exceeds its limit.
     Limit { role: Role, needed: Resources },
     /// The cluster is `short` of `name` after the unused guarantees, such as that of `role`.
     Guarantees {
         role: Role,
-        name: Name,
+        name: ResourceName,
         short: Fixed,
     },
 }
 
 /// Consumption of unreserved resources.
 #[derive(Debug, Clone)]
-pub(in crate::core::demand) struct Ledger<'a> {
+pub(in crate::core::demand) struct QuotaLedger<'a> {
     pub(in crate::core::demand) quotas: &'a BTreeMap<Role, Quota>,
     /// The consumption of each role with a quota, including its descendants.
     pub(in crate::core::demand) used: BTreeMap<Role, Resources>,
@@ -31,7 +31,7 @@ pub(in crate::core::demand) struct Ledger<'a> {
     pub(in crate::core::demand) promised: Resources,
 }
 
-impl Ledger<'_> {
+impl QuotaLedger<'_> {
     pub(in crate::core::demand) fn charge(&mut self, role: &Role, amounts: &Resources) {
         self.promised.add(amounts);
         self.change_used(role, amounts, Resources::add);
@@ -91,7 +91,7 @@ impl Ledger<'_> {
         covering.map(|(node, ..)| node).max()
     }
 
-    pub(super) fn check_limits(&self, role: &Role, charge: &Resources) -> Result<(), Blocked> {
+    pub(super) fn check_limits(&self, role: &Role, charge: &Resources) -> Result<(), QuotaBlock> {
         for (role, quota, used) in self.path(role) {
             let needed = used.plus(charge);
             if charge.scalars().any(|(name, _)| {
@@ -100,7 +100,7 @@ impl Ledger<'_> {
                     .get(name)
                     .is_some_and(|limit| needed.scalar(name) > *limit)
             }) {
-                return Err(Blocked::Limit { role, needed });
+                return Err(QuotaBlock::Limit { role, needed });
             }
         }
         Ok(())
@@ -113,7 +113,7 @@ impl Ledger<'_> {
         charge: &Resources,
         credit: &Resources,
         counts: impl Fn(&Role) -> bool,
-    ) -> Result<(), Blocked> {
+    ) -> Result<(), QuotaBlock> {
         for (name, more) in charge.minus(credit).scalars() {
             let (before, _) = self.required(name, role, Fixed::ZERO, &counts);
             let (after, owed) = self.required(name, role, more, &counts);
@@ -122,7 +122,7 @@ impl Ledger<'_> {
                 .saturating_add(self.promised.scalar(name))
                 .saturating_sub(self.free.scalar(name));
             if let Some(owed) = owed.filter(|_| needed > before && !short.is_zero()) {
-                return Err(Blocked::Guarantees {
+                return Err(QuotaBlock::Guarantees {
                     role: owed.clone(),
                     name: name.clone(),
                     short,
@@ -136,7 +136,7 @@ impl Ledger<'_> {
     /// shortfall.
     fn required(
         &self,
-        name: &Name,
+        name: &ResourceName,
         role: &Role,
         more: Fixed,
         counts: impl Fn(&Role) -> bool,
@@ -150,15 +150,15 @@ impl Ledger<'_> {
             } else {
                 Fixed::ZERO
             });
-            let lacks = quota
+            let shortfall = quota
                 .guarantees
                 .get(name)
                 .filter(|_| counts(node))
                 .map_or(Fixed::ZERO, |all| all.saturating_sub(used));
-            if lacks > neediest.0 {
-                neediest = (lacks, Some(node));
+            if shortfall > neediest.0 {
+                neediest = (shortfall, Some(node));
             }
-            let need = lacks.max(below.remove(&Some(node.clone())).unwrap_or_default());
+            let need = shortfall.max(below.remove(&Some(node.clone())).unwrap_or_default());
             if !need.is_zero() {
                 let parent = node
                     .path()

@@ -1,4 +1,4 @@
-//! The planner: a pure function from a snapshot and the current holds to a [`Plan`].
+//! The planner: a pure function from a snapshot and the current holds to a [`DemandPlan`].
 //!
 //! It walks the waiting units in order. Each one starts, gets a hold, or is skipped. A new hold is
 //! tentative, and is kept only if a later unit would otherwise overtake it.
@@ -23,11 +23,11 @@ use std::time::Duration;
 use allotment_allocator::{Allocator, PlanSettings, Restrictions};
 use allotment_types::{AgentId, FrameworkId, Resources, Role, TaskId, Timestamp};
 
-use super::{Entry, EntryId, Hold, Stage, quota_charge};
-pub(super) use host::{Host, Occupant};
-pub(super) use ledger::{Blocked, Ledger};
-pub(super) use order::Shares;
-pub(super) use outcome::{Cause, Outcome, Remedy};
+use super::{DemandEntry, DemandEntryId, DemandHold, HoldStage, quota_charge};
+pub(super) use host::{HostOccupant, PlanningHost};
+pub(super) use ledger::{QuotaBlock, QuotaLedger};
+pub(super) use order::PlannerShares;
+pub(super) use outcome::{EntryOutcome, WaitCause, WaitRemedy};
 
 /// After this many evaluations of a task on an agent, a plan considers no further unit.
 const WORK_MAX: usize = 200_000;
@@ -36,38 +36,38 @@ const UNITS_MAX: u32 = 256;
 
 /// The cluster at one instant.
 #[derive(Debug)]
-pub(super) struct Snapshot<'a> {
+pub(super) struct PlannerSnapshot<'a> {
     pub(super) now: Timestamp,
     pub(super) allocator: &'a dyn Allocator,
     pub(super) preempt_after: Option<Duration>,
     /// Roles whose guarantee is not lent out.
     pub(super) unlent: &'a BTreeSet<Role>,
     /// The agents that take tasks, ordered by id.
-    pub(super) hosts: Vec<Host<'a>>,
-    pub(super) entries: Vec<(&'a FrameworkId, &'a Role, &'a Entry)>,
+    pub(super) hosts: Vec<PlanningHost<'a>>,
+    pub(super) entries: Vec<(&'a FrameworkId, &'a Role, &'a DemandEntry)>,
     /// Frameworks that take offers without a statement, and whether each used its last offer.
     pub(super) unstated: Vec<(&'a FrameworkId, &'a Role, bool)>,
     /// How many more occupants each disruption budget can lose.
     pub(super) disruptions: BTreeMap<(&'a FrameworkId, &'a str), u32>,
-    pub(super) ledger: Ledger<'a>,
-    pub(super) shares: Shares<'a>,
+    pub(super) ledger: QuotaLedger<'a>,
+    pub(super) shares: PlannerShares<'a>,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Plan {
-    pub(super) holds: Vec<Hold>,
-    pub(super) timed_out: Vec<Hold>,
-    pub(super) victims: Vec<Victim>,
+pub(super) struct DemandPlan {
+    pub(super) holds: Vec<DemandHold>,
+    pub(super) timed_out: Vec<DemandHold>,
+    pub(super) victims: Vec<PreemptionVictim>,
     /// The resources that waiting holds withhold from offers.
     pub(super) restrictions: Restrictions,
-    pub(super) outcomes: Vec<(EntryId, Outcome)>,
+    pub(super) outcomes: Vec<(DemandEntryId, EntryOutcome)>,
     /// A new guaranteed hold must be planned ahead of the older holds.
     pub(super) repeat: bool,
     pub(super) work: usize,
 }
 
 #[derive(Debug)]
-pub(in crate::core) struct Victim {
+pub(in crate::core) struct PreemptionVictim {
     pub(in crate::core) agent: AgentId,
     pub(in crate::core) framework: FrameworkId,
     pub(in crate::core) task: TaskId,
@@ -77,10 +77,10 @@ pub(in crate::core) struct Victim {
 
 /// An entry during planning.
 #[derive(Debug)]
-struct Line<'a> {
+struct PlanningEntry<'a> {
     framework: &'a FrameworkId,
     role: &'a Role,
-    entry: &'a Entry,
+    entry: &'a DemandEntry,
     /// The amounts of one unit, and the part that counts against quotas.
     size: Resources,
     charge: Resources,
@@ -97,12 +97,12 @@ struct Line<'a> {
     /// A unit found no room now, so later ones will not either.
     has_no_room: bool,
     is_done: bool,
-    outcome: Outcome,
+    outcome: EntryOutcome,
 }
 
-impl Line<'_> {
-    fn id(&self) -> EntryId {
-        EntryId {
+impl PlanningEntry<'_> {
+    fn id(&self) -> DemandEntryId {
+        DemandEntryId {
             framework: self.framework.clone(),
             role: self.role.clone(),
             key: self.entry.waiting.key.clone(),
@@ -125,21 +125,21 @@ impl Line<'_> {
 }
 
 #[derive(Debug)]
-struct Planner<'a> {
+struct DemandPlanner<'a> {
     now: Timestamp,
     allocator: &'a dyn Allocator,
     settings: PlanSettings,
     unlent: &'a BTreeSet<Role>,
     preempt_after: Option<Duration>,
-    hosts: Vec<Host<'a>>,
+    hosts: Vec<PlanningHost<'a>>,
     disruptions: BTreeMap<(&'a FrameworkId, &'a str), u32>,
-    shares: Shares<'a>,
+    shares: PlannerShares<'a>,
     /// Four ledgers: with all planned units; without the tentative ones; of tasks that are not
     /// stopping; and of tasks that never end.
-    ledger: Ledger<'a>,
-    confirmed: Ledger<'a>,
-    surviving: Ledger<'a>,
-    permanent: Ledger<'a>,
+    ledger: QuotaLedger<'a>,
+    confirmed: QuotaLedger<'a>,
+    surviving: QuotaLedger<'a>,
+    permanent: QuotaLedger<'a>,
     /// Among frameworks without a statement: the last position, and the first position of one that
     /// used its last offer.
     last_unstated: Option<Vec<u128>>,
@@ -147,46 +147,47 @@ struct Planner<'a> {
     accumulating: BTreeSet<AgentId>,
     held_before: BTreeSet<AgentId>,
     /// The units planned so far. The holds among the first `n_confirmed` are kept.
-    units: Vec<serve::Unit>,
+    units: Vec<serve::PlannedUnit>,
     n_confirmed: usize,
     has_tentative: bool,
-    budget: budget::Budget<'a>,
+    budget: budget::HoldBudget<'a>,
     work: Cell<usize>,
-    plan: Plan,
+    plan: DemandPlan,
 }
 
-pub(super) fn plan(mut snapshot: Snapshot<'_>, mut holds: Vec<Hold>) -> Plan {
+pub(super) fn plan(mut snapshot: PlannerSnapshot<'_>, mut holds: Vec<DemandHold>) -> DemandPlan {
     let entries = std::mem::take(&mut snapshot.entries);
     let shares_before = snapshot.shares.clone();
-    let mut planner = Planner::new(snapshot, &holds);
-    let mut lines = planner.lines(entries);
-    let index: BTreeMap<EntryId, usize> = lines.iter().map(Line::id).zip(0..).collect();
+    let mut planner = DemandPlanner::new(snapshot, &holds);
+    let mut items = planner.planning_entries(entries);
+    let index: BTreeMap<DemandEntryId, usize> =
+        items.iter().map(PlanningEntry::id).zip(0..).collect();
 
     holds.retain(|hold| index.contains_key(&hold.entry));
     holds.sort_by_key(|hold| {
-        let is_due = hold.guaranteed && planner.is_due(&lines[index[&hold.entry]]);
+        let is_due = hold.guaranteed && planner.is_preemption_due(&items[index[&hold.entry]]);
         (
-            !matches!(hold.stage, Stage::Offered(_)),
+            !matches!(hold.stage, HoldStage::Offered(_)),
             !hold.preempted,
             !is_due,
             !hold.guaranteed,
         )
     });
     for hold in holds {
-        let line = &mut lines[index[&hold.entry]];
-        if line.has_more() {
-            planner.serve_held(line, hold);
+        let item = &mut items[index[&hold.entry]];
+        if item.has_more() {
+            planner.serve_held(item, hold);
         }
     }
-    planner.walk(&mut lines, |line| line.n_planned < line.entry.waiting.ahead);
+    planner.walk(&mut items, |item| item.n_planned < item.entry.waiting.ahead);
     planner.budget.is_closed = true;
-    planner.walk(&mut lines, |_| true);
-    planner.finish(lines, &shares_before)
+    planner.walk(&mut items, |_| true);
+    planner.finish(items, &shares_before)
 }
 
-impl<'a> Planner<'a> {
-    fn new(snapshot: Snapshot<'a>, holds: &[Hold]) -> Self {
-        let Snapshot {
+impl<'a> DemandPlanner<'a> {
+    fn new(snapshot: PlannerSnapshot<'a>, holds: &[DemandHold]) -> Self {
+        let PlannerSnapshot {
             now,
             allocator,
             preempt_after,
@@ -206,7 +207,7 @@ impl<'a> Planner<'a> {
         {
             let charge = quota_charge(&occupant.resources);
             permanent.release(occupant.role, &charge);
-            if occupant.dying {
+            if occupant.stopping {
                 surviving.release(occupant.role, &charge);
             }
         }
@@ -219,9 +220,9 @@ impl<'a> Planner<'a> {
                 .filter_map(|(position, is_eager)| is_eager.then_some(position))
                 .min(),
             work: Cell::new(0),
-            plan: Plan {
+            plan: DemandPlan {
                 work: 2 * (hosts.len() + occupants.count() + unstated.len() + ledger.quotas.len()),
-                ..Plan::default()
+                ..DemandPlan::default()
             },
             settings: allocator.plan_settings().unwrap_or_default(),
             accumulating: allocator
@@ -231,7 +232,7 @@ impl<'a> Planner<'a> {
                 .collect(),
             held_before: holds
                 .iter()
-                .filter(|hold| hold.stage == Stage::Waiting)
+                .filter(|hold| hold.stage == HoldStage::Waiting)
                 .flat_map(|hold| &hold.claims)
                 .map(|claim| claim.agent.clone())
                 .collect(),
@@ -239,7 +240,7 @@ impl<'a> Planner<'a> {
             units: Vec::new(),
             n_confirmed: 0,
             has_tentative: false,
-            budget: budget::Budget::default(),
+            budget: budget::HoldBudget::default(),
             now,
             allocator,
             preempt_after,
@@ -253,8 +254,11 @@ impl<'a> Planner<'a> {
         }
     }
 
-    fn lines(&self, entries: Vec<(&'a FrameworkId, &'a Role, &'a Entry)>) -> Vec<Line<'a>> {
-        let with_reservations: Vec<&Host<'_>> = self
+    fn planning_entries(
+        &self,
+        entries: Vec<(&'a FrameworkId, &'a Role, &'a DemandEntry)>,
+    ) -> Vec<PlanningEntry<'a>> {
+        let with_reservations: Vec<&PlanningHost<'_>> = self
             .hosts
             .iter()
             .filter(|host| {
@@ -265,7 +269,7 @@ impl<'a> Planner<'a> {
                         .any(|(_, lot, _)| lot.reserved_for().is_some())
             })
             .collect();
-        let (mut lines, mut spread, mut replaced) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
+        let (mut items, mut spread, mut replaced) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
         for (framework, role, entry) in entries {
             let (mut size, mut charge) = (Resources::EMPTY, Resources::EMPTY);
             for shape in &entry.waiting.shapes {
@@ -285,16 +289,16 @@ impl<'a> Planner<'a> {
                 entry
                     .waiting
                     .spread
-                    .then_some(((framework, &*entry.waiting.key), lines.len())),
+                    .then_some(((framework, &*entry.waiting.key), items.len())),
             );
             replaced.extend(
                 entry
                     .waiting
                     .replaces
                     .iter()
-                    .map(|task| ((framework, role, task), lines.len())),
+                    .map(|task| ((framework, role, task), items.len())),
             );
-            lines.push(Line {
+            items.push(PlanningEntry {
                 framework,
                 role,
                 entry,
@@ -309,38 +313,42 @@ impl<'a> Planner<'a> {
                 held: BTreeSet::new(),
                 has_no_room: false,
                 is_done: false,
-                outcome: Outcome::default(),
+                outcome: EntryOutcome::default(),
             });
         }
         for (at, host) in self.hosts.iter().enumerate() {
             for occupant in &host.occupants {
-                if let Some(line) = occupant
+                if let Some(item) = occupant
                     .tasks
                     .iter()
                     .find_map(|task| replaced.get(&(occupant.framework, occupant.role, *task)))
                 {
-                    lines[*line].n_replaced += 1;
-                    lines[*line].credit.add(&quota_charge(&occupant.resources));
-                } else if let Some(line) = occupant
+                    items[*item].n_replaced += 1;
+                    items[*item].credit.add(&quota_charge(&occupant.resources));
+                } else if let Some(item) = occupant
                     .policy
                     .demand
                     .as_deref()
                     .and_then(|key| spread.get(&(occupant.framework, key)))
                 {
-                    *lines[*line].on_host.entry(at).or_default() += 1;
+                    *items[*item].on_host.entry(at).or_default() += 1;
                 }
             }
         }
-        lines
+        items
     }
 
     /// Serves the units that `is_next` selects: replacements, then roles below their guarantee,
     /// then by share. Each framework's own order is kept.
-    fn walk(&mut self, lines: &mut [Line<'a>], is_next: impl Fn(&Line<'a>) -> bool) {
+    fn walk(
+        &mut self,
+        items: &mut [PlanningEntry<'a>],
+        is_next: impl Fn(&PlanningEntry<'a>) -> bool,
+    ) {
         let mut queues: BTreeMap<(&FrameworkId, &Role), VecDeque<usize>> = BTreeMap::new();
-        for (at, line) in lines.iter().enumerate() {
+        for (at, item) in items.iter().enumerate() {
             queues
-                .entry((line.framework, line.role))
+                .entry((item.framework, item.role))
                 .or_default()
                 .push_back(at);
         }
@@ -348,8 +356,8 @@ impl<'a> Planner<'a> {
             queues.retain(|_, queue| {
                 while queue
                     .front()
-                    .map(|at| &lines[*at])
-                    .is_some_and(|line| line.is_done || !line.has_more() || !is_next(line))
+                    .map(|at| &items[*at])
+                    .is_some_and(|item| item.is_done || !item.has_more() || !is_next(item))
                 {
                     queue.pop_front();
                 }
@@ -358,47 +366,51 @@ impl<'a> Planner<'a> {
             self.spend(queues.len());
             let heads = queues.values().filter_map(|queue| queue.front().copied());
             let next = heads.min_by_key(|at| {
-                let line = &lines[*at];
+                let item = &items[*at];
                 (
-                    !line.is_replacement(),
-                    !self.ledger.is_below_guarantee(line.role),
-                    self.shares.position(line.framework, line.role),
-                    line.entry.since,
+                    !item.is_replacement(),
+                    !self.ledger.is_below_guarantee(item.role),
+                    self.shares.position(item.framework, item.role),
+                    item.entry.since,
                 )
             });
-            let Some(line) = next.map(|at| &mut lines[at]) else {
+            let Some(item) = next.map(|at| &mut items[at]) else {
                 return;
             };
-            let before = line.n_planned;
-            self.serve(line, None);
-            line.is_done |= line.n_planned == before;
-            if line.n_planned == UNITS_MAX {
-                self.budget.refuse(line);
+            let before = item.n_planned;
+            self.serve(item, None);
+            item.is_done |= item.n_planned == before;
+            if item.n_planned == UNITS_MAX {
+                self.budget.refuse(item);
             }
         }
     }
 
-    fn finish(mut self, lines: Vec<Line<'a>>, shares_before: &Shares<'a>) -> Plan {
+    fn finish(
+        mut self,
+        items: Vec<PlanningEntry<'a>>,
+        shares_before: &PlannerShares<'a>,
+    ) -> DemandPlan {
         self.keep_confirmed();
-        let roles: BTreeSet<&Role> = lines
+        let roles: BTreeSet<&Role> = items
             .iter()
-            .filter(|line| line.outcome.is_contending())
-            .map(|line| line.role)
+            .filter(|item| item.outcome.is_contending())
+            .map(|item| item.role)
             .collect();
-        for mut line in lines {
-            if line.outcome.cause == Some(Cause::Queued)
-                && line.outcome.remedy == Remedy::None
+        for mut item in items {
+            if item.outcome.cause == Some(WaitCause::Queued)
+                && item.outcome.remedy == WaitRemedy::None
                 && self.work.get() < WORK_MAX
             {
                 self.spend(roles.len());
                 let weights = roles
                     .iter()
-                    .filter_map(|rival| shares_before.weight_to_pass(line.role, rival, &line.size));
+                    .filter_map(|rival| shares_before.weight_to_pass(item.role, rival, &item.size));
                 if let Some((role, weight)) = weights.max_by_key(|(_, weight)| *weight) {
-                    line.outcome.remedy = Remedy::Weight { role, weight };
+                    item.outcome.remedy = WaitRemedy::Weight { role, weight };
                 }
             }
-            self.plan.outcomes.push((line.id(), line.outcome));
+            self.plan.outcomes.push((item.id(), item.outcome));
         }
         self.plan.work += self.work.get();
         self.plan
@@ -413,9 +425,9 @@ impl<'a> Planner<'a> {
     }
 
     /// Whether the entry has waited long enough to preempt.
-    fn is_due(&self, line: &Line<'_>) -> bool {
+    fn is_preemption_due(&self, item: &PlanningEntry<'_>) -> bool {
         self.preempt_after
-            .zip(line.entry.starved_since)
+            .zip(item.entry.starved_since)
             .is_some_and(|(delay, since)| since + delay <= self.now)
     }
 }

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use allotment_types::{FrameworkId, Resources, Role};
 
 /// Shares are integers in this unit, so that they sort.
-pub(super) const WHOLE: u128 = 1_000_000_000;
+pub(super) const SHARE_SCALE: u128 = 1_000_000_000;
 
 #[derive(Debug, Clone)]
-pub(in crate::core::demand) struct Shares<'a> {
+pub(in crate::core::demand) struct PlannerShares<'a> {
     /// The resources that count in shares.
     total: Resources,
     weights: &'a BTreeMap<Role, u64>,
@@ -19,7 +19,7 @@ pub(in crate::core::demand) struct Shares<'a> {
     clients: BTreeMap<(&'a FrameworkId, &'a Role), Resources>,
 }
 
-impl<'a> Shares<'a> {
+impl<'a> PlannerShares<'a> {
     pub(in crate::core::demand) fn new(total: Resources, weights: &'a BTreeMap<Role, u64>) -> Self {
         Self {
             total,
@@ -49,7 +49,7 @@ impl<'a> Shares<'a> {
     /// The dominant share of these amounts.
     pub(super) fn dominant(&self, amounts: &Resources) -> u128 {
         let shares = self.total.scalars().filter_map(|(name, all)| {
-            (u128::from(amounts.scalar(name).thousandths()) * WHOLE)
+            (u128::from(amounts.scalar(name).thousandths()) * SHARE_SCALE)
                 .checked_div(all.thousandths().into())
         });
         shares.max().unwrap_or(0)
@@ -92,11 +92,11 @@ impl<'a> Shares<'a> {
             .path()
             .zip(rival.path())
             .find(|(own, other)| own != other)?;
-        let theirs = self
+        let rival_share = self
             .share(self.subtrees.get(&other))
             .saturating_sub(self.dominant(size));
         let needed =
-            (self.share(self.subtrees.get(&own)) * self.weight(&other)).checked_div(theirs)?;
+            (self.share(self.subtrees.get(&own)) * self.weight(&other)).checked_div(rival_share)?;
         (needed >= self.weight(&own) && own != Role::star()).then_some((own, needed / 1000 + 1))
     }
 }

@@ -2,13 +2,13 @@
 
 use allotment_types::{AgentId, Role, Timestamp};
 
-use super::Blocked;
+use super::QuotaBlock;
 
 #[derive(Debug, Clone, Default)]
-pub(in crate::core::demand) struct Outcome {
+pub(in crate::core::demand) struct EntryOutcome {
     /// The cause for the first unit that cannot start.
-    pub(in crate::core::demand) cause: Option<Cause>,
-    pub(in crate::core::demand) remedy: Remedy,
+    pub(in crate::core::demand) cause: Option<WaitCause>,
+    pub(in crate::core::demand) remedy: WaitRemedy,
     /// Some unit fits now.
     pub(in crate::core::demand) fits: bool,
     /// Some unit within a guarantee cannot start.
@@ -16,7 +16,7 @@ pub(in crate::core::demand) struct Outcome {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::core::demand) enum Cause {
+pub(in crate::core::demand) enum WaitCause {
     /// Room is reserved, with a start time if the awaited tasks declared theirs.
     Reserved {
         agent: AgentId,
@@ -28,9 +28,9 @@ pub(in crate::core::demand) enum Cause {
     },
     /// It gets room in its turn.
     Queued,
-    Quota(Blocked),
+    Quota(QuotaBlock),
     /// The quota would block it even after all finite tasks have ended.
-    ExceedsQuota(Blocked),
+    ExceedsQuota(QuotaBlock),
     /// It would fit only if tasks ended that run indefinitely.
     Occupied,
     TooLarge,
@@ -40,7 +40,7 @@ pub(in crate::core::demand) enum Cause {
 
 /// A change of the sharing settings that would help, in addition to what the cause implies.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(in crate::core::demand) enum Remedy {
+pub(in crate::core::demand) enum WaitRemedy {
     #[default]
     None,
     EnablePreemption,
@@ -51,9 +51,12 @@ pub(in crate::core::demand) enum Remedy {
     },
 }
 
-impl Outcome {
+impl EntryOutcome {
     /// Whether the entry takes resources as they become free.
     pub(super) fn is_contending(&self) -> bool {
-        matches!(self.cause, Some(Cause::Queued | Cause::Reserved { .. }))
+        matches!(
+            self.cause,
+            Some(WaitCause::Queued | WaitCause::Reserved { .. })
+        )
     }
 }

@@ -3,19 +3,19 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
-use allotment_types::{Name, Resources};
+use allotment_types::{ResourceName, Resources};
 
-use super::host::{Forecast, Host};
-use super::{Line, Planner};
-use crate::core::demand::Claim;
+use super::host::{PlanningHost, RoomForecast};
+use super::{DemandPlanner, PlanningEntry};
+use crate::core::demand::HoldClaim;
 
 /// The placement of one task.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Slot {
+pub(super) struct PlannedTask {
     pub(super) host: usize,
     pub(super) shape: usize,
     pub(super) claim: Resources,
-    pub(super) forecast: Forecast,
+    pub(super) forecast: RoomForecast,
     pub(super) is_backfill: bool,
     /// Indexes of the host's occupants.
     pub(super) victims: Vec<usize>,
@@ -23,7 +23,7 @@ pub(super) struct Slot {
     pub(super) had_choice: bool,
 }
 
-impl Slot {
+impl PlannedTask {
     pub(super) fn of(claim: Resources) -> Self {
         Self {
             claim,
@@ -33,27 +33,27 @@ impl Slot {
 }
 
 /// One task considered on one agent.
-pub(super) struct Candidate<'c, 'a> {
+pub(super) struct PlacementCandidate<'c, 'a> {
     pub(super) at: usize,
-    pub(super) host: &'c Host<'a>,
+    pub(super) host: &'c PlanningHost<'a>,
     /// Computes the task's claim on a pool, after the unit's earlier tasks on this agent.
     pub(super) take: &'c dyn Fn(&Resources) -> Option<Resources>,
-    pub(super) earlier: &'c [Slot],
+    pub(super) earlier: &'c [PlannedTask],
     /// With `spread`: the entry's tasks in the agent's group, and on the agent.
     pub(super) crowding: (u32, u32),
 }
 
-impl<'a> Planner<'a> {
-    /// Places every task of a unit where `judge` gives the lowest cost, or none of them. A
+impl<'a> DemandPlanner<'a> {
+    /// Places every task of a unit where `cost_of` gives the lowest cost, or none of them. A
     /// non-empty `pinned` fixes each task's agent.
     pub(super) fn search<C: Ord>(
         &self,
-        line: &Line<'a>,
-        pinned: &[Claim],
-        judge: impl Fn(&Candidate<'_, 'a>) -> Option<(C, Slot)>,
-    ) -> Option<Vec<Slot>> {
-        let waiting = &line.entry.waiting;
-        let mut slots: Vec<Slot> = Vec::new();
+        item: &PlanningEntry<'a>,
+        pinned: &[HoldClaim],
+        cost_of: impl Fn(&PlacementCandidate<'_, 'a>) -> Option<(C, PlannedTask)>,
+    ) -> Option<Vec<PlannedTask>> {
+        let waiting = &item.entry.waiting;
+        let mut slots: Vec<PlannedTask> = Vec::new();
         let mut on_host: BTreeMap<usize, (u32, Resources)> = BTreeMap::new();
         for (index, shape) in waiting.hardest_first() {
             let mut in_group: BTreeMap<usize, u32> = BTreeMap::new();
@@ -70,9 +70,9 @@ impl<'a> Planner<'a> {
                             .map(|group| (*group, eligible.groups[*group]))?,
                         None => (0, (u32::MAX, 0)),
                     };
-                    let planned = line.in_group.get(&(index, group)).unwrap_or(&0)
+                    let planned = item.in_group.get(&(index, group)).unwrap_or(&0)
                         + in_group.get(&group).unwrap_or(&0);
-                    if planned >= capacity || !self.stays(line, host) {
+                    if planned >= capacity || !self.is_usable(item, host) {
                         return None;
                     }
                     let (n_here, taken) = on_host.get(&at).cloned().unwrap_or_default();
@@ -86,20 +86,20 @@ impl<'a> Planner<'a> {
                         } else {
                             0
                         },
-                        n_here + line.on_host.get(&at).unwrap_or(&0),
+                        n_here + item.on_host.get(&at).unwrap_or(&0),
                     );
-                    let (cost, slot) = judge(&Candidate {
+                    let (cost, slot) = cost_of(&PlacementCandidate {
                         at,
                         host,
-                        take: &|pool| shape.take(&pool.minus(&taken), line.role),
+                        take: &|pool| shape.take(&pool.minus(&taken), item.role),
                         earlier: &slots,
                         crowding: if waiting.spread { crowding } else { (0, 0) },
                     })?;
-                    let is_open = self.allocator.may_offer(line.framework, line.role, host.id);
+                    let is_open = self.allocator.may_offer(item.framework, item.role, host.id);
                     is_open.then_some((
                         cost,
                         group,
-                        Slot {
+                        PlannedTask {
                             host: at,
                             shape: index,
                             ..slot
@@ -121,7 +121,7 @@ impl<'a> Planner<'a> {
                         let (is_best, had_choice) = (cost <= stale, !heap.is_empty());
                         heap.push(Reverse((cost, at)));
                         if is_best {
-                            break (group, Slot { had_choice, ..slot });
+                            break (group, PlannedTask { had_choice, ..slot });
                         }
                     }
                 } else {
@@ -139,62 +139,66 @@ impl<'a> Planner<'a> {
     }
 
     /// Whether neither maintenance nor a recent decline rules the agent out.
-    fn stays(&self, line: &Line<'_>, host: &Host<'_>) -> bool {
+    fn is_usable(&self, item: &PlanningEntry<'_>, host: &PlanningHost<'_>) -> bool {
         host.leaves_at
-            .zip(line.entry.waiting.needs_time())
+            .zip(item.entry.waiting.required_lifetime())
             .is_none_or(|(at, needed)| self.now + needed <= at)
-            && !line.entry.declined.contains_key(host.id)
+            && !item.entry.declined.contains_key(host.id)
     }
 
     /// Where the unit can start now. The tightest fit leaves large gaps for large tasks.
-    pub(super) fn search_now(&self, line: &Line<'a>, pinned: &[Claim]) -> Option<Vec<Slot>> {
-        self.search(line, pinned, |candidate| {
+    pub(super) fn search_now(
+        &self,
+        item: &PlanningEntry<'a>,
+        pinned: &[HoldClaim],
+    ) -> Option<Vec<PlannedTask>> {
+        self.search(item, pinned, |candidate| {
             let host = candidate.host;
             (candidate.take)(&host.idle)?;
             let slot = (candidate.take)(&host.idle.minus(&host.claimed))
-                .map(Slot::of)
+                .map(PlannedTask::of)
                 .or_else(|| {
-                    let room = host.backfill_room(self.now, line.entry.waiting.run_time)?;
-                    Some(Slot {
+                    let room = host.backfill_room(self.now, item.entry.waiting.run_time)?;
+                    Some(PlannedTask {
                         is_backfill: true,
-                        ..Slot::of((candidate.take)(&room)?)
+                        ..PlannedTask::of((candidate.take)(&room)?)
                     })
                 })?;
-            let wastes_gpus = slot.claim.scalar(&Name::GPUS).is_zero()
-                && !host.idle.scalar(&Name::GPUS).is_zero();
+            let wastes_gpus = slot.claim.scalar(&ResourceName::GPUS).is_zero()
+                && !host.idle.scalar(&ResourceName::GPUS).is_zero();
             // Reserved agents are the best place for backfill and the worst for anything else.
             let intrudes = !slot.is_backfill
                 && self.held_before.contains(host.id)
-                && !line.held.contains(host.id);
-            let tightness = if line.entry.waiting.spread {
+                && !item.held.contains(host.id);
+            let tightness = if item.entry.waiting.spread {
                 u64::MAX - host.idle.cpus().thousandths()
             } else {
                 host.idle.cpus().thousandths()
             };
             let cost = (
-                !line.held.contains(host.id),
+                !item.held.contains(host.id),
                 wastes_gpus,
                 intrudes,
                 candidate.crowding,
                 !slot.is_backfill,
                 tightness,
             );
-            self.may_claim(line, host).then_some((cost, slot))
+            self.may_claim(item, host).then_some((cost, slot))
         })
     }
 
     /// Where the unit is expected to fit first.
     pub(super) fn search_later(
         &self,
-        line: &Line<'a>,
-        pinned: &[Claim],
-        allows: impl Fn(&Host<'a>) -> bool,
-    ) -> Option<Vec<Slot>> {
-        self.search(line, pinned, |candidate| {
+        item: &PlanningEntry<'a>,
+        pinned: &[HoldClaim],
+        allows: impl Fn(&PlanningHost<'a>) -> bool,
+    ) -> Option<Vec<PlannedTask>> {
+        self.search(item, pinned, |candidate| {
             let host = candidate.host;
-            if !self.may_claim(line, host)
+            if !self.may_claim(item, host)
                 || !allows(host)
-                || line.entry.timed_out.contains_key(&Some(host.id.clone()))
+                || item.entry.timed_out.contains_key(&Some(host.id.clone()))
             {
                 return None;
             }
@@ -203,27 +207,34 @@ impl<'a> Planner<'a> {
             let cost = (forecast.at, candidate.crowding, forecast);
             Some((
                 cost,
-                Slot {
+                PlannedTask {
                     forecast,
-                    ..Slot::of(claim)
+                    ..PlannedTask::of(claim)
                 },
             ))
         })
     }
 
     /// Whether the unit would fit if each agent had `pool` free.
-    pub(super) fn would_fit(&self, line: &Line<'a>, pool: impl Fn(&Host<'a>) -> Resources) -> bool {
-        self.search(line, &[], |candidate| {
-            Some(((), Slot::of((candidate.take)(&pool(candidate.host))?)))
+    pub(super) fn would_fit(
+        &self,
+        item: &PlanningEntry<'a>,
+        pool: impl Fn(&PlanningHost<'a>) -> Resources,
+    ) -> bool {
+        self.search(item, &[], |candidate| {
+            Some((
+                (),
+                PlannedTask::of((candidate.take)(&pool(candidate.host))?),
+            ))
         })
         .is_some()
     }
 
     /// Whether the unit may use this agent. Only guarantees override the allocation module's
     /// accumulations for other frameworks.
-    fn may_claim(&self, line: &Line<'_>, host: &Host<'_>) -> bool {
-        line.guarantee.is_some()
+    fn may_claim(&self, item: &PlanningEntry<'_>, host: &PlanningHost<'_>) -> bool {
+        item.guarantee.is_some()
             || !self.accumulating.contains(host.id)
-            || line.held.contains(host.id)
+            || item.held.contains(host.id)
     }
 }

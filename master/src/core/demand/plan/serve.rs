@@ -5,21 +5,21 @@ use std::time::Duration;
 use allotment_proto::policy::RunTime;
 use allotment_types::{Resources, Timestamp};
 
-use super::host::{Certainty, Forecast};
+use super::host::{ForecastCertainty, RoomForecast};
 
-use super::search::Slot;
-use super::{Blocked, Cause, Ledger, Line, Planner, Remedy};
-use crate::core::demand::{Claim, Hold, Stage, is_within};
+use super::search::PlannedTask;
+use super::{DemandPlanner, PlanningEntry, QuotaBlock, QuotaLedger, WaitCause, WaitRemedy};
+use crate::core::demand::{DemandHold, HoldClaim, HoldStage, is_within};
 
 /// A unit that fits and is not launched on ordinary offers for this long gets an earmarked one.
-const ORDINARY_PATIENCE: Duration = Duration::from_secs(1);
+const ORDINARY_OFFER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The most alternate agents of one hold.
 const ALTERNATES_MAX: usize = 2;
 
 /// A planned unit.
 #[derive(Debug)]
-pub(super) struct Unit {
-    hold: Hold,
+pub(super) struct PlannedUnit {
+    hold: DemandHold,
     charge: Resources,
     /// A start that ordinary offers are expected to bring about.
     is_ordinary: bool,
@@ -27,272 +27,289 @@ pub(super) struct Unit {
     awaits_limit: bool,
 }
 
-impl<'a> Planner<'a> {
+impl<'a> DemandPlanner<'a> {
     /// Continues a hold from the last plan.
-    pub(super) fn serve_held(&mut self, line: &mut Line<'a>, hold: Hold) {
-        if matches!(hold.stage, Stage::Offered(_)) {
+    pub(super) fn serve_held(&mut self, item: &mut PlanningEntry<'a>, hold: DemandHold) {
+        if matches!(hold.stage, HoldStage::Offered(_)) {
             let slots = hold.claims.iter().filter_map(|claim| {
-                Some(Slot {
+                Some(PlannedTask {
                     host: self.host_index(&claim.agent)?,
                     shape: claim.shape,
-                    ..Slot::of(claim.resources.clone())
+                    ..PlannedTask::of(claim.resources.clone())
                 })
             });
-            let slots: Vec<Slot> = slots.collect();
-            return self.start(line, hold, &slots, false);
+            let slots: Vec<PlannedTask> = slots.collect();
+            return self.start(item, hold, &slots, false);
         }
-        line.held = hold
+        item.held = hold
             .claims
             .iter()
             .map(|claim| &claim.agent)
             .chain(&hold.alternates)
             .cloned()
             .collect();
-        self.serve(line, Some(hold));
-        line.held.clear();
+        self.serve(item, Some(hold));
+        item.held.clear();
         self.confirm();
     }
 
-    pub(super) fn serve(&mut self, line: &mut Line<'a>, held: Option<Hold>) {
-        line.guarantee = self.ledger.covering(line.role, &line.charge, &line.credit);
-        if line.entry.waiting.preemption_only && line.guarantee.is_none() {
+    pub(super) fn serve(&mut self, item: &mut PlanningEntry<'a>, held: Option<DemandHold>) {
+        item.guarantee = self.ledger.covering(item.role, &item.charge, &item.credit);
+        if item.entry.waiting.preemption_only && item.guarantee.is_none() {
             return;
         }
         let is_new = held.is_none();
-        let mut hold = held.unwrap_or_else(|| Hold {
-            entry: line.id(),
+        let mut hold = held.unwrap_or_else(|| DemandHold {
+            entry: item.id(),
             claims: Vec::new(),
             alternates: Vec::new(),
-            stage: Stage::Waiting,
+            stage: HoldStage::Waiting,
             guaranteed: false,
             preempted: false,
             since: self.now,
             progress: (Resources::EMPTY, self.now),
         });
-        hold.guaranteed = line.guarantee.is_some();
-        let admitted = self.admit(line, &self.ledger);
+        hold.guaranteed = item.guarantee.is_some();
+        let admitted = self.admit(item, &self.ledger);
         if admitted.is_ok()
-            && let Some(slots) = self.room_now(line, &hold)
+            && let Some(slots) = self.room_now(item, &hold)
         {
             // It overtakes every tentative hold.
             self.confirm();
             let is_backfill = slots.iter().any(|slot| slot.is_backfill);
             hold.stage = if is_backfill && is_new {
-                Stage::Backfill
+                HoldStage::Backfill
             } else {
-                Stage::Ready
+                HoldStage::Ready
             };
             let is_ordinary =
-                line.entry.waiting.preemption_only || (is_new && !self.needs_earmark(line, &slots));
-            line.outcome.fits = true;
-            return self.start(line, hold, &slots, is_ordinary);
+                item.entry.waiting.preemption_only || (is_new && !self.needs_earmark(item, &slots));
+            item.outcome.fits = true;
+            return self.start(item, hold, &slots, is_ordinary);
         }
         if self.has_tentative
-            && line.outcome.cause.is_none()
-            && self.admit(line, &self.confirmed).is_ok()
-            && self.would_fit(line, |host| host.idle.minus(&host.withheld))
+            && item.outcome.cause.is_none()
+            && self.admit(item, &self.confirmed).is_ok()
+            && self.would_fit(item, |host| host.idle.minus(&host.withheld))
         {
             // Only tentative holds block it, and an ordinary offer would ignore them.
             self.confirm();
         }
-        hold.stage = Stage::Waiting;
+        hold.stage = HoldStage::Waiting;
         let cause = match admitted {
-            Ok(()) => self.wait_for_room(line, hold, is_new),
-            Err(blocked) => self.wait_for_quota(line, hold, is_new, blocked),
+            Ok(()) => self.wait_for_room(item, hold, is_new),
+            Err(blocked) => self.wait_for_quota(item, hold, is_new, blocked),
         };
-        line.outcome.cause.get_or_insert(cause);
+        item.outcome.cause.get_or_insert(cause);
     }
 
     /// Whether quotas let the unit start.
-    fn admit(&self, line: &Line<'_>, ledger: &Ledger<'_>) -> Result<(), Blocked> {
+    fn admit(&self, item: &PlanningEntry<'_>, ledger: &QuotaLedger<'_>) -> Result<(), QuotaBlock> {
         if ledger.quotas.is_empty() {
             return Ok(());
         }
         self.spend(ledger.quotas.len());
-        ledger.check_limits(line.role, &line.charge)?;
-        let (role, charge, credit) = (line.role, &line.charge, &line.credit);
+        ledger.check_limits(item.role, &item.charge)?;
+        let (role, charge, credit) = (item.role, &item.charge, &item.credit);
         ledger.check_headroom(role, charge, credit, |owner| {
             self.preempt_after.is_none() || self.unlent.contains(owner)
         })?;
-        if self.preempt_after.is_some() && line.entry.waiting.protected {
+        if self.preempt_after.is_some() && item.entry.waiting.protected {
             self.permanent
                 .check_headroom(role, charge, credit, |_| true)?;
         }
         Ok(())
     }
 
-    fn room_now(&self, line: &mut Line<'a>, hold: &Hold) -> Option<Vec<Slot>> {
+    fn room_now(
+        &self,
+        item: &mut PlanningEntry<'a>,
+        hold: &DemandHold,
+    ) -> Option<Vec<PlannedTask>> {
         let in_place = (!hold.claims.is_empty())
-            .then(|| self.search_now(line, &hold.claims))
+            .then(|| self.search_now(item, &hold.claims))
             .flatten();
         // Starting elsewhere would waste the preemption.
-        if in_place.is_some() || hold.preempted || line.has_no_room {
+        if in_place.is_some() || hold.preempted || item.has_no_room {
             return in_place;
         }
-        let slots = self.search_now(line, &[]);
-        line.has_no_room = slots.is_none();
+        let slots = self.search_now(item, &[]);
+        item.has_no_room = slots.is_none();
         slots
     }
 
     /// Whether ordinary offers would start the unit late, elsewhere or never.
-    fn needs_earmark(&self, line: &Line<'a>, slots: &[Slot]) -> bool {
-        let waiting = &line.entry.waiting;
+    fn needs_earmark(&self, item: &PlanningEntry<'a>, slots: &[PlannedTask]) -> bool {
+        let waiting = &item.entry.waiting;
         let is_its_turn = || {
             self.first_eager
                 .as_ref()
-                .is_none_or(|first| self.shares.position(line.framework, line.role) <= *first)
+                .is_none_or(|first| self.shares.position(item.framework, item.role) <= *first)
         };
         let spreads = waiting.spread && slots.iter().any(|slot| slot.had_choice);
         slots.len() > 1
-            || line.is_replacement()
+            || item.is_replacement()
             || (waiting.protected && self.preempt_after.is_some() && !self.ledger.quotas.is_empty())
-            || line
+            || item
                 .entry
                 .fits_since
-                .is_some_and(|since| since + ORDINARY_PATIENCE <= self.now)
+                .is_some_and(|since| since + ORDINARY_OFFER_TIMEOUT <= self.now)
             || (spreads && is_its_turn())
     }
 
-    fn start(&mut self, line: &mut Line<'a>, hold: Hold, slots: &[Slot], is_ordinary: bool) {
+    fn start(
+        &mut self,
+        item: &mut PlanningEntry<'a>,
+        hold: DemandHold,
+        slots: &[PlannedTask],
+        is_ordinary: bool,
+    ) {
         for slot in slots {
-            self.hosts[slot.host].occupy(self.now, &slot.claim, line.entry.waiting.run_time);
+            self.hosts[slot.host].occupy(self.now, &slot.claim, item.entry.waiting.run_time);
         }
-        self.confirmed.charge(line.role, &line.charge);
+        self.confirmed.charge(item.role, &item.charge);
         self.record(
-            line,
+            item,
             slots,
-            Unit {
+            PlannedUnit {
                 hold,
-                charge: line.charge.clone(),
+                charge: item.charge.clone(),
                 is_ordinary,
                 awaits_limit: false,
             },
         );
     }
 
-    fn wait_for_room(&mut self, line: &mut Line<'a>, mut hold: Hold, is_new: bool) -> Cause {
-        let is_first = line.outcome.cause.is_none();
-        let is_due = !is_new && hold.guaranteed && self.is_due(line);
+    fn wait_for_room(
+        &mut self,
+        item: &mut PlanningEntry<'a>,
+        mut hold: DemandHold,
+        is_new: bool,
+    ) -> WaitCause {
+        let is_first = item.outcome.cause.is_none();
+        let is_due = !is_new && hold.guaranteed && self.is_preemption_due(item);
         if is_due || hold.preempted {
             let in_place = hold
                 .preempted
-                .then(|| self.search_victims(line, &hold.claims))
+                .then(|| self.search_victims(item, &hold.claims))
                 .flatten();
-            let found = in_place.or_else(|| self.search_victims(line, &[]));
+            let found = in_place.or_else(|| self.search_victims(item, &[]));
             if let Some(slots) =
                 found.filter(|slots| is_due || slots.iter().all(|slot| slot.victims.is_empty()))
             {
-                self.preempt(line, &slots);
-                line.outcome.is_starved = true;
+                self.preempt(item, &slots);
+                item.outcome.is_starved = true;
                 hold.preempted |= slots.iter().any(|slot| !slot.victims.is_empty());
-                self.reserve(line, hold, &slots, None);
-                return Cause::Preempting {
+                self.reserve(item, hold, &slots, None);
+                return WaitCause::Preempting {
                     agent: self.hosts[slots[0].host].id.clone(),
                 };
             }
             hold.preempted = false;
         }
         let found = if is_new {
-            self.search_later(line, &[], self.reservable(line))
+            self.search_later(item, &[], self.reservable(item))
         } else {
-            self.room_later(line, &hold)
+            self.room_later(item, &hold)
         };
         let can_preempt = hold.guaranteed
             && !is_due
             && (is_first || found.is_none())
-            && self.search_victims(line, &[]).is_some();
+            && self.search_victims(item, &[]).is_some();
         if can_preempt && is_first {
-            line.outcome.remedy = if self.preempt_after.is_some() {
-                Remedy::AwaitPreemption
+            item.outcome.remedy = if self.preempt_after.is_some() {
+                WaitRemedy::AwaitPreemption
             } else {
-                Remedy::EnablePreemption
+                WaitRemedy::EnablePreemption
             };
         }
         let Some(slots) = found else {
-            let cause = self.diagnose(line);
-            if cause == Cause::Queued
+            let cause = self.diagnose(item);
+            if cause == WaitCause::Queued
                 && is_new
-                && !line.is_replacement()
-                && line.entry.timed_out.is_empty()
+                && !item.is_replacement()
+                && item.entry.timed_out.is_empty()
             {
-                self.budget.refuse(line);
+                self.budget.refuse(item);
             }
             let displaces_holds = is_new
-                && cause == Cause::Queued
+                && cause == WaitCause::Queued
                 && self
                     .units
                     .iter()
                     .any(|unit| !unit.hold.guaranteed && !unit.hold.claims.is_empty());
-            line.outcome.is_starved |=
-                hold.guaranteed && matches!(cause, Cause::Queued | Cause::Occupied);
+            item.outcome.is_starved |=
+                hold.guaranteed && matches!(cause, WaitCause::Queued | WaitCause::Occupied);
             if hold.guaranteed && (displaces_holds || (can_preempt && self.preempt_after.is_some()))
             {
                 self.plan.repeat |= is_new;
-                self.reserve(line, hold, &[], None);
+                self.reserve(item, hold, &[], None);
                 self.confirm();
             }
             return cause;
         };
-        line.outcome.is_starved |= hold.guaranteed;
+        item.outcome.is_starved |= hold.guaranteed;
         let certainty = slots
             .iter()
             .map(|slot| slot.forecast.certainty)
             .max()
             .unwrap_or_default();
-        if certainty == Certainty::MayNeverEnd && self.times_out(&mut hold, &slots) {
-            return Cause::Queued;
+        if certainty == ForecastCertainty::MayNeverEnd && self.times_out(&mut hold, &slots) {
+            return WaitCause::Queued;
         }
         let by = slots
             .iter()
             .map(|slot| slot.forecast.at)
             .max()
-            .filter(|_| certainty == Certainty::Declared);
-        let cause = Cause::Reserved {
+            .filter(|_| certainty == ForecastCertainty::Declared);
+        let cause = WaitCause::Reserved {
             agent: self.hosts[slots[0].host].id.clone(),
             n_awaited: slots.iter().map(|slot| slot.forecast.n_awaited).sum(),
             by,
         };
         let is_kept =
-            !is_new || hold.guaranteed || line.is_replacement() || self.is_threatened(line);
+            !is_new || hold.guaranteed || item.is_replacement() || self.may_be_overtaken(item);
         if let [slot] = slots.as_slice()
             && !is_new
             && is_first
             && by.is_none()
         {
-            self.hedge(line, &mut hold, slot.host);
+            self.reserve_alternates(item, &mut hold, slot.host);
         } else {
             hold.alternates.clear();
         }
         self.plan.repeat |= is_new && hold.guaranteed;
         // A backfilled task would only become another victim.
         let backfill_until = by.filter(|_| !(hold.guaranteed && self.preempt_after.is_some()));
-        self.reserve(line, hold, &slots, backfill_until);
+        self.reserve(item, hold, &slots, backfill_until);
         if !is_kept {
-            return Cause::Queued;
+            return WaitCause::Queued;
         }
         self.confirm();
         cause
     }
 
     /// A hold stays on its agents unless declared run times show that others are free earlier.
-    fn room_later(&self, line: &Line<'a>, hold: &Hold) -> Option<Vec<Slot>> {
-        let declared = |slots: &[Slot]| {
+    fn room_later(&self, item: &PlanningEntry<'a>, hold: &DemandHold) -> Option<Vec<PlannedTask>> {
+        let declared = |slots: &[PlannedTask]| {
             let forecasts = || slots.iter().map(|slot| slot.forecast);
             forecasts()
-                .map(|Forecast { at, .. }| at)
+                .map(|RoomForecast { at, .. }| at)
                 .max()
-                .filter(|_| forecasts().all(|forecast| forecast.certainty == Certainty::Declared))
+                .filter(|_| {
+                    forecasts().all(|forecast| forecast.certainty == ForecastCertainty::Declared)
+                })
         };
         let Some(current) = (!hold.claims.is_empty())
-            .then(|| self.search_later(line, &hold.claims, |_| true))
+            .then(|| self.search_later(item, &hold.claims, |_| true))
             .flatten()
         else {
-            return self.search_later(line, &[], |_| true);
+            return self.search_later(item, &[], |_| true);
         };
         let better = declared(&current)
-            .filter(|_| line.outcome.cause.is_none())
+            .filter(|_| item.outcome.cause.is_none())
             .and_then(|at| {
-                self.search_later(line, &[], |_| true)
+                self.search_later(item, &[], |_| true)
                     .filter(|best| declared(best).is_some_and(|best| best < at))
             });
         better.or(Some(current))
@@ -300,11 +317,16 @@ impl<'a> Planner<'a> {
 
     /// Without declared run times the chosen agent is a guess. An agent that would be free by now
     /// had it been chosen is reserved as well.
-    fn hedge(&mut self, line: &Line<'a>, hold: &mut Hold, chosen: usize) {
+    fn reserve_alternates(
+        &mut self,
+        item: &PlanningEntry<'a>,
+        hold: &mut DemandHold,
+        chosen: usize,
+    ) {
         hold.alternates
             .retain(|agent| agent != self.hosts[chosen].id);
         if hold.alternates.len() < ALTERNATES_MAX {
-            let faster = self.search(line, &[], |candidate| {
+            let faster = self.search(item, &[], |candidate| {
                 let host = candidate.host;
                 if candidate.at == chosen
                     || self.held_before.contains(host.id)
@@ -316,7 +338,7 @@ impl<'a> Planner<'a> {
                     occupant.launched_at >= hold.since && !occupant.is_permanent()
                 }))?;
                 host.forecast(candidate.take)
-                    .map(|(forecast, claim)| (forecast, Slot::of(claim)))
+                    .map(|(forecast, claim)| (forecast, PlannedTask::of(claim)))
             });
             for slot in faster.into_iter().flatten() {
                 hold.alternates.push(self.hosts[slot.host].id.clone());
@@ -324,12 +346,12 @@ impl<'a> Planner<'a> {
             }
         }
         hold.alternates.retain(|agent| {
-            let pinned = [Claim {
+            let pinned = [HoldClaim {
                 shape: 0,
                 agent: agent.clone(),
                 resources: Resources::EMPTY,
             }];
-            self.search_later(line, &pinned, |_| true)
+            self.search_later(item, &pinned, |_| true)
                 .map(|slots| self.claim(&slots, None))
                 .is_some()
         });
@@ -338,30 +360,30 @@ impl<'a> Planner<'a> {
     /// Reserves quota, but no agent: other roles can use the agents meanwhile.
     fn wait_for_quota(
         &mut self,
-        line: &mut Line<'a>,
-        mut hold: Hold,
+        item: &mut PlanningEntry<'a>,
+        mut hold: DemandHold,
         is_new: bool,
-        blocked: Blocked,
-    ) -> Cause {
-        line.is_done = true;
-        let cause = self.diagnose(line);
-        if matches!(cause, Cause::TooLarge | Cause::NoAgent) {
+        blocked: QuotaBlock,
+    ) -> WaitCause {
+        item.is_done = true;
+        let cause = self.diagnose(item);
+        if matches!(cause, WaitCause::TooLarge | WaitCause::NoAgent) {
             return cause;
         }
-        let is_feasible = self.admit(line, &self.permanent).is_ok();
+        let is_feasible = self.admit(item, &self.permanent).is_ok();
         let limited = match &blocked {
-            Blocked::Limit { role, .. } => Some(role),
-            Blocked::Guarantees { .. } => None,
+            QuotaBlock::Limit { role, .. } => Some(role),
+            QuotaBlock::Guarantees { .. } => None,
         };
-        if line.outcome.cause.is_none()
-            && matches!(&blocked, Blocked::Guarantees { role, .. } if !self.unlent.contains(role))
+        if item.outcome.cause.is_none()
+            && matches!(&blocked, QuotaBlock::Guarantees { role, .. } if !self.unlent.contains(role))
             && self.preempt_after.is_none()
-            && (is_feasible || !line.entry.waiting.protected)
+            && (is_feasible || !item.entry.waiting.protected)
         {
-            line.outcome.remedy = Remedy::EnablePreemption;
+            item.outcome.remedy = WaitRemedy::EnablePreemption;
         }
         let may_hold = if is_new {
-            self.may_hold_quota(line) && !line.entry.timed_out.contains_key(&None)
+            self.may_hold_quota(item) && !item.entry.timed_out.contains_key(&None)
         } else {
             let mut awaited = self
                 .hosts
@@ -372,15 +394,15 @@ impl<'a> Planner<'a> {
             !(awaited.any(|occupant| occupant.policy.run_time == RunTime::Unknown)
                 && self.times_out(&mut hold, &[]))
         };
-        if cause == Cause::Queued && is_feasible && may_hold {
-            let is_kept = self.is_threatened(line);
+        if cause == WaitCause::Queued && is_feasible && may_hold {
+            let is_kept = self.may_be_overtaken(item);
             (hold.preempted, hold.alternates) = (false, Vec::new());
             self.record(
-                line,
+                item,
                 &[],
-                Unit {
+                PlannedUnit {
                     hold,
-                    charge: line.charge.clone(),
+                    charge: item.charge.clone(),
                     is_ordinary: false,
                     awaits_limit: limited.is_some(),
                 },
@@ -390,52 +412,52 @@ impl<'a> Planner<'a> {
             }
         }
         if is_feasible {
-            Cause::Quota(blocked)
+            WaitCause::Quota(blocked)
         } else {
-            Cause::ExceedsQuota(blocked)
+            WaitCause::ExceedsQuota(blocked)
         }
     }
 
     /// Why no room can be reserved for the unit.
-    fn diagnose(&self, line: &Line<'a>) -> Cause {
-        if self.would_fit(line, |host| host.lasting_room()) {
-            Cause::Queued
-        } else if !line.entry.declined.is_empty() {
-            Cause::Declined
-        } else if self.would_fit(line, |host| host.total.clone()) {
-            Cause::Occupied
+    fn diagnose(&self, item: &PlanningEntry<'a>) -> WaitCause {
+        if self.would_fit(item, |host| host.lasting_room()) {
+            WaitCause::Queued
+        } else if !item.entry.declined.is_empty() {
+            WaitCause::Declined
+        } else if self.would_fit(item, |host| host.total.clone()) {
+            WaitCause::Occupied
         } else if self
-            .search(line, &[], |_| Some(((), Slot::default())))
+            .search(item, &[], |_| Some(((), PlannedTask::default())))
             .is_some()
         {
-            Cause::TooLarge
+            WaitCause::TooLarge
         } else {
-            Cause::NoAgent
+            WaitCause::NoAgent
         }
     }
 
     /// Whether a framework without a statement comes after the unit. It may take anything.
-    fn is_threatened(&self, line: &Line<'a>) -> bool {
+    fn may_be_overtaken(&self, item: &PlanningEntry<'a>) -> bool {
         self.last_unstated
             .as_ref()
-            .is_some_and(|last| *last > self.shares.position(line.framework, line.role))
+            .is_some_and(|last| *last > self.shares.position(item.framework, item.role))
     }
 
     /// Gives up a hold that has made no progress for the timeout.
-    fn times_out(&mut self, hold: &mut Hold, slots: &[Slot]) -> bool {
+    fn times_out(&mut self, hold: &mut DemandHold, slots: &[PlannedTask]) -> bool {
         let idle = slots.iter().fold(Resources::EMPTY, |sum, slot| {
             sum.plus(&self.hosts[slot.host].idle)
         });
         if idle != hold.progress.0 {
             hold.progress = (idle, self.now);
         }
-        let is_over =
+        let timed_out =
             !hold.guaranteed && self.now.since(hold.progress.1) >= self.settings.hold_timeout;
-        self.plan.timed_out.extend(is_over.then(|| hold.clone()));
-        is_over
+        self.plan.timed_out.extend(timed_out.then(|| hold.clone()));
+        timed_out
     }
 
-    fn claim(&mut self, slots: &[Slot], backfill_until: Option<Timestamp>) {
+    fn claim(&mut self, slots: &[PlannedTask], backfill_until: Option<Timestamp>) {
         for slot in slots {
             let host = &mut self.hosts[slot.host];
             host.claimed.add(&slot.claim);
@@ -445,19 +467,19 @@ impl<'a> Planner<'a> {
 
     fn reserve(
         &mut self,
-        line: &mut Line<'a>,
-        hold: Hold,
-        slots: &[Slot],
+        item: &mut PlanningEntry<'a>,
+        hold: DemandHold,
+        slots: &[PlannedTask],
         backfill_until: Option<Timestamp>,
     ) {
         self.claim(slots, backfill_until);
 
         self.record(
-            line,
+            item,
             slots,
-            Unit {
+            PlannedUnit {
                 hold,
-                charge: line.charge.clone(),
+                charge: item.charge.clone(),
                 is_ordinary: false,
                 awaits_limit: false,
             },
@@ -465,8 +487,13 @@ impl<'a> Planner<'a> {
     }
 
     /// Counts a unit as allocated for the rest of the plan.
-    fn record(&mut self, line: &mut Line<'a>, slots: &[Slot], mut unit: Unit) {
-        let waiting = &line.entry.waiting;
+    fn record(
+        &mut self,
+        item: &mut PlanningEntry<'a>,
+        slots: &[PlannedTask],
+        mut unit: PlannedUnit,
+    ) {
+        let waiting = &item.entry.waiting;
         unit.hold.claims.clear();
         for slot in slots {
             let agent = self.hosts[slot.host].id;
@@ -477,28 +504,28 @@ impl<'a> Planner<'a> {
             let group = eligible
                 .and_then(|eligible| eligible.group_of.get(agent))
                 .unwrap_or(&0);
-            *line.in_group.entry((slot.shape, *group)).or_default() += 1;
-            *line.on_host.entry(slot.host).or_default() += 1;
-            unit.hold.claims.push(Claim {
+            *item.in_group.entry((slot.shape, *group)).or_default() += 1;
+            *item.on_host.entry(slot.host).or_default() += 1;
+            unit.hold.claims.push(HoldClaim {
                 shape: slot.shape,
                 agent: agent.clone(),
                 resources: slot.claim.clone(),
             });
         }
-        line.n_planned += 1;
-        self.shares.add(line.framework, line.role, &line.size);
+        item.n_planned += 1;
+        self.shares.add(item.framework, item.role, &item.size);
         if unit.awaits_limit {
             self.ledger
-                .change_used(line.role, &line.charge, Resources::add);
+                .change_used(item.role, &item.charge, Resources::add);
         } else {
-            self.ledger.charge(line.role, &line.charge);
+            self.ledger.charge(item.role, &item.charge);
         }
         if waiting.run_time == RunTime::Unlimited {
-            self.permanent.charge(line.role, &line.charge);
+            self.permanent.charge(item.role, &item.charge);
         }
-        if unit.hold.stage == Stage::Waiting {
+        if unit.hold.stage == HoldStage::Waiting {
             self.has_tentative = true;
-            self.budget.count(line, !slots.is_empty());
+            self.budget.count(item, !slots.is_empty());
         }
         self.units.push(unit);
     }
@@ -508,7 +535,7 @@ impl<'a> Planner<'a> {
         if !std::mem::take(&mut self.has_tentative) {
             return;
         }
-        for Unit { hold, .. } in &self.units[self.n_confirmed..] {
+        for PlannedUnit { hold, .. } in &self.units[self.n_confirmed..] {
             for agent in hold
                 .claims
                 .iter()
@@ -534,7 +561,7 @@ impl<'a> Planner<'a> {
         let mut holds_quota = false;
         for unit in self.units[..self.n_confirmed]
             .iter()
-            .filter(|unit| unit.hold.stage == Stage::Waiting)
+            .filter(|unit| unit.hold.stage == HoldStage::Waiting)
         {
             holds_quota |= unit.hold.claims.is_empty();
             for (role, ..) in self
@@ -553,7 +580,7 @@ impl<'a> Planner<'a> {
             }
         }
         for (at, unit) in std::mem::take(&mut self.units).into_iter().enumerate() {
-            let is_kept = if unit.hold.stage == Stage::Waiting {
+            let is_kept = if unit.hold.stage == HoldStage::Waiting {
                 at < self.n_confirmed
             } else {
                 // The restrictions would hide its room from ordinary offers.

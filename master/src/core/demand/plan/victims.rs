@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 
 use allotment_types::{FrameworkId, Resources, Role};
 
-use super::host::Occupant;
+use super::host::HostOccupant;
 use super::ledger::covers;
-use super::search::{Candidate, Slot};
-use super::{Line, Planner, Victim};
-use crate::core::demand::{Claim, is_within, quota_charge};
+use super::search::{PlacementCandidate, PlannedTask};
+use super::{DemandPlanner, PlanningEntry, PreemptionVictim};
+use crate::core::demand::{HoldClaim, is_within, quota_charge};
 
 /// The harm of a preemption; less harm sorts first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-struct Harm {
+struct PreemptionHarm {
     /// The victim is partly within its role's guarantee.
     straddles_guarantee: bool,
     /// `None` for a revocable task.
@@ -23,13 +23,13 @@ struct Harm {
 
 /// The losses that the victims chosen so far cause to their roles and disruption budgets.
 #[derive(Debug, Default)]
-struct Losses<'a> {
+struct PreemptionLosses<'a> {
     roles: BTreeMap<Role, Resources>,
     budgets: BTreeMap<(&'a FrameworkId, &'a str), u32>,
 }
 
-impl<'a> Losses<'a> {
-    fn add(&mut self, victim: &Occupant<'a>) {
+impl<'a> PreemptionLosses<'a> {
+    fn add(&mut self, victim: &HostOccupant<'a>) {
         for node in victim.role.path() {
             self.roles
                 .entry(node)
@@ -42,11 +42,15 @@ impl<'a> Losses<'a> {
     }
 }
 
-impl<'a> Planner<'a> {
+impl<'a> DemandPlanner<'a> {
     /// Where the unit fits with the least harm. Tasks that are already stopping count as gone.
-    pub(super) fn search_victims(&self, line: &Line<'a>, pinned: &[Claim]) -> Option<Vec<Slot>> {
-        self.search(line, pinned, |candidate| {
-            let (harm, slot) = self.victims_on(line, candidate)?;
+    pub(super) fn search_victims(
+        &self,
+        item: &PlanningEntry<'a>,
+        pinned: &[HoldClaim],
+    ) -> Option<Vec<PlannedTask>> {
+        self.search(item, pinned, |candidate| {
+            let (harm, slot) = self.victims_on(item, candidate)?;
             Some((
                 (
                     !slot.victims.is_empty(),
@@ -60,13 +64,20 @@ impl<'a> Planner<'a> {
         })
     }
 
-    fn victims_on(&self, line: &Line<'a>, candidate: &Candidate<'_, 'a>) -> Option<(Harm, Slot)> {
+    fn victims_on(
+        &self,
+        item: &PlanningEntry<'a>,
+        candidate: &PlacementCandidate<'_, 'a>,
+    ) -> Option<(PreemptionHarm, PlannedTask)> {
         let host = candidate.host;
         let needs = (candidate.take)(host.total)?;
         self.spend(host.occupants.len() + candidate.earlier.len());
-        let mut pool = host.idle_without(|occupant| occupant.dying);
-        let (mut losses, mut gone, mut demanded) =
-            (Losses::default(), Vec::new(), needs.plus(&host.claimed));
+        let mut pool = host.idle_without(|occupant| occupant.stopping);
+        let (mut losses, mut gone, mut demanded) = (
+            PreemptionLosses::default(),
+            Vec::new(),
+            needs.plus(&host.claimed),
+        );
         for slot in candidate.earlier {
             slot.victims
                 .iter()
@@ -85,11 +96,11 @@ impl<'a> Planner<'a> {
             .enumerate()
             .filter(|(at, _)| !gone.contains(at));
         let mut others: Vec<_> = others
-            .filter_map(|(at, occupant)| Some((self.harm(line, occupant, &losses)?, at)))
+            .filter_map(|(at, occupant)| Some((self.harm(item, occupant, &losses)?, at)))
             .collect();
         others.sort_unstable();
 
-        let mut chosen: Vec<(Harm, usize)> = Vec::new();
+        let mut chosen: Vec<(PreemptionHarm, usize)> = Vec::new();
         for (_, at) in others {
             if take(&pool).is_some() {
                 break;
@@ -99,7 +110,7 @@ impl<'a> Planner<'a> {
                 .minus(&pool)
                 .iter()
                 .any(|(name, ..)| occupant.resources.iter().any(|(held, ..)| held == name));
-            if let Some(harm) = self.harm(line, occupant, &losses).filter(|_| helps) {
+            if let Some(harm) = self.harm(item, occupant, &losses).filter(|_| helps) {
                 losses.add(occupant);
                 pool.add(&occupant.resources);
                 chosen.push((harm, at));
@@ -113,23 +124,31 @@ impl<'a> Planner<'a> {
                 chosen.remove(index);
             }
         }
-        let harm = chosen.iter().fold(Harm::default(), |sum, (harm, _)| Harm {
-            straddles_guarantee: sum.straddles_guarantee || harm.straddles_guarantee,
-            priority: sum.priority.max(harm.priority),
-            lost_work: sum.lost_work + harm.lost_work,
-        });
+        let harm = chosen
+            .iter()
+            .fold(PreemptionHarm::default(), |sum, (harm, _)| PreemptionHarm {
+                straddles_guarantee: sum.straddles_guarantee || harm.straddles_guarantee,
+                priority: sum.priority.max(harm.priority),
+                lost_work: sum.lost_work + harm.lost_work,
+            });
         Some((
             harm,
-            Slot {
+            PlannedTask {
                 victims: chosen.into_iter().map(|(_, at)| at).collect(),
-                ..Slot::of(take(&pool)?)
+                ..PlannedTask::of(take(&pool)?)
             },
         ))
     }
 
     /// The harm of preempting an occupant for this entry; `None`: it must not be preempted.
-    fn harm(&self, line: &Line<'a>, occupant: &Occupant<'a>, losses: &Losses<'a>) -> Option<Harm> {
-        if occupant.dying || is_within(occupant.role, line.guarantee.as_ref().unwrap_or(line.role))
+    fn harm(
+        &self,
+        item: &PlanningEntry<'a>,
+        occupant: &HostOccupant<'a>,
+        losses: &PreemptionLosses<'a>,
+    ) -> Option<PreemptionHarm> {
+        if occupant.stopping
+            || is_within(occupant.role, item.guarantee.as_ref().unwrap_or(item.role))
         {
             return None;
         }
@@ -148,7 +167,7 @@ impl<'a> Planner<'a> {
         for (node, quota, used) in self
             .surviving
             .path(occupant.role)
-            .filter(|(node, ..)| !is_revocable && !is_within(line.role, node))
+            .filter(|(node, ..)| !is_revocable && !is_within(item.role, node))
         {
             let used = losses
                 .roles
@@ -165,7 +184,7 @@ impl<'a> Planner<'a> {
                     .is_some_and(|amount| left.scalar(name) < *amount)
             });
         }
-        Some(Harm {
+        Some(PreemptionHarm {
             straddles_guarantee,
             priority: (!is_revocable).then_some(occupant.policy.priority),
             lost_work: self.shares.dominant(&occupant.resources)
@@ -173,12 +192,12 @@ impl<'a> Planner<'a> {
         })
     }
 
-    pub(super) fn preempt(&mut self, line: &Line<'a>, slots: &[Slot]) {
+    pub(super) fn preempt(&mut self, item: &PlanningEntry<'a>, slots: &[PlannedTask]) {
         for slot in slots {
             let host = &mut self.hosts[slot.host];
             for at in &slot.victims {
                 let occupant = &mut host.occupants[*at];
-                occupant.dying = true;
+                occupant.stopping = true;
                 self.surviving
                     .release(occupant.role, &quota_charge(&occupant.resources));
                 let budget = occupant.policy.budget.as_deref();
@@ -189,12 +208,12 @@ impl<'a> Planner<'a> {
                 }
                 self.plan
                     .victims
-                    .extend(occupant.tasks.iter().map(|task| Victim {
+                    .extend(occupant.tasks.iter().map(|task| PreemptionVictim {
                         agent: host.id.clone(),
                         framework: occupant.framework.clone(),
                         task: (*task).clone(),
-                        for_role: line.role.clone(),
-                        for_size: line.size.clone(),
+                        for_role: item.role.clone(),
+                        for_size: item.size.clone(),
                     }));
             }
         }

@@ -34,7 +34,7 @@ fn is_below(name: &str, zone: &str) -> bool {
 }
 
 /// Whether two zones have names in common.
-pub(super) fn nest(a: &str, b: &str) -> bool {
+pub(super) fn zones_overlap(a: &str, b: &str) -> bool {
     a == b || is_below(a, b) || is_below(b, a)
 }
 
@@ -45,7 +45,7 @@ pub(super) fn zone(name: &str) -> Result<&str, ZoneDeclarationError> {
             name: truncated(name),
         });
     }
-    match BUILT_IN.iter().find(|own| nest(own, name)) {
+    match BUILT_IN.iter().find(|own| zones_overlap(own, name)) {
         Some(own) => Err(ZoneDeclarationError::Overlap {
             name: name.to_owned(),
             built_in: own,

@@ -19,14 +19,14 @@ use allotment_proto::allot;
 use allotment_types::{FrameworkId, TaskId};
 use ipnet::Ipv4Net;
 
-use super::super::registry::Namespace;
+use super::super::registry::StoreNamespace;
 use super::super::tables::ClusterTables;
-use super::Network;
+use super::MasterNetworkState;
 use super::durable::{self, DeclaredClaim, ZoneClaim};
 use super::error::ZoneDeclarationError;
-use super::services::Services;
-use super::{TaskKey, overlap, range_from_wire, range_to_wire};
-use service::Declared;
+use super::services::NetworkServiceRegistry;
+use super::{NetworkTaskKey, overlap, range_from_wire, range_to_wire};
+use service::DeclaredServiceState;
 
 /// A zone keeps the problems of this many services.
 const PROBLEMS_MAX: usize = 1000;
@@ -44,7 +44,7 @@ pub(super) struct Declarations {
 #[derive(Debug, Default)]
 struct Zone {
     claim: ZoneClaim,
-    services: BTreeMap<String, Declared>,
+    services: BTreeMap<String, DeclaredServiceState>,
     /// The service that has each virtual IP.
     vips: BTreeMap<u32, String>,
     /// The services and positions in which each task is an endpoint.
@@ -54,7 +54,7 @@ struct Zone {
     /// Problems by service key. The key is empty for the zone and its range.
     problems: BTreeMap<String, Vec<String>>,
     /// Whether the current problems still have to be sent to the framework.
-    has_news: bool,
+    needs_report: bool,
 }
 
 impl Zone {
@@ -63,13 +63,13 @@ impl Zone {
         range_from_wire(&self.claim.range).filter(|_| self.claim.has_range)
     }
 
-    fn note(&mut self, key: &str, problems: Vec<String>) {
+    fn set_problems(&mut self, key: &str, problems: Vec<String>) {
         let known = self.problems.get(key);
         let is_full = known.is_none() && self.problems.len() >= PROBLEMS_MAX && !key.is_empty();
         if is_full || known.map_or(&[][..], Vec::as_slice) == problems {
             return;
         }
-        self.has_news = true;
+        self.needs_report = true;
         match problems.is_empty() {
             true => self.problems.remove(key),
             false => self.problems.insert(key.to_owned(), problems),
@@ -78,8 +78,9 @@ impl Zone {
 }
 
 impl Declarations {
-    /// Restores what was granted. [`Network::recover_declarations`] then derives the rows.
-    pub(super) fn load(stored: &Namespace, ports: &mut Services) -> Self {
+    /// Restores what was granted. [`MasterNetworkState::recover_declarations`] then derives the
+    /// rows.
+    pub(super) fn load(stored: &StoreNamespace, ports: &mut NetworkServiceRegistry) -> Self {
         let mut all = Self::default();
         for (id, claim) in durable::load::<ZoneClaim>(stored) {
             let zone = Zone {
@@ -99,7 +100,7 @@ impl Declarations {
             for port in &claim.published {
                 ports.hold_declared(*port, &key);
             }
-            let service = Declared::new(claim);
+            let service = DeclaredServiceState::new(claim);
             all.n_bytes += service.size();
             zone.services.insert(key, service);
         }
@@ -123,7 +124,7 @@ impl Declarations {
     }
 }
 
-impl Network {
+impl MasterNetworkState {
     /// `Call.declaration`. Only a malformed zone or range rejects the call.
     pub(in crate::core) fn on_declaration(
         &mut self,
@@ -170,7 +171,7 @@ impl Network {
         self.announce_zones();
         for id in Vec::from_iter(self.declared.zones.keys().cloned()) {
             self.review_declarer(cluster, &id);
-            self.redo_services(cluster, &id, |zone| zone.services.keys().cloned().collect());
+            self.reapply_services(cluster, &id, |zone| zone.services.keys().cloned().collect());
         }
         self.review_zones(cluster);
     }
@@ -184,12 +185,16 @@ impl Network {
         if cluster.frameworks.get(id).is_none_or(|f| f.is_removed()) {
             self.remove_zone(cluster, id);
         } else if let Some(zone) = self.declared.zones.get_mut(id) {
-            zone.has_news = true;
+            zone.needs_report = true;
         }
     }
 
     /// A task's state or address may have changed.
-    pub(super) fn refresh_declared(&mut self, cluster: ClusterTables<'_>, (id, task): &TaskKey) {
+    pub(super) fn refresh_declared(
+        &mut self,
+        cluster: ClusterTables<'_>,
+        (id, task): &NetworkTaskKey,
+    ) {
         let zone = self.declared.zones.get(id);
         let places = zone.and_then(|zone| zone.by_task.get(task)).cloned();
         for (key, index) in places.into_iter().flatten() {
@@ -200,11 +205,11 @@ impl Network {
     /// Retries the waiting services after a release.
     pub(super) fn retry_declared(&mut self, cluster: ClusterTables<'_>) {
         for id in Vec::from_iter(self.declared.zones.keys().cloned()) {
-            self.redo_services(cluster, &id, |zone| zone.waiting.iter().cloned().collect());
+            self.reapply_services(cluster, &id, |zone| zone.waiting.iter().cloned().collect());
         }
     }
 
-    fn redo_services(
+    fn reapply_services(
         &mut self,
         cluster: ClusterTables<'_>,
         id: &FrameworkId,
@@ -255,22 +260,23 @@ impl Network {
         let Some(zone) = self.declared.zones.get_mut(id) else {
             return false;
         };
-        zone.note("", Vec::from_iter(conflict));
+        zone.set_problems("", Vec::from_iter(conflict));
         if zone.claim == wanted {
             return false;
         }
         self.writes.put(id.as_str(), Some(&wanted));
         zone.claim = wanted;
-        zone.has_news = true;
+        zone.needs_report = true;
         self.announce_zones();
-        self.redo_services(cluster, id, |zone| zone.services.keys().cloned().collect());
+        self.reapply_services(cluster, id, |zone| zone.services.keys().cloned().collect());
         true
     }
 
     fn zone_conflict(&self, id: &FrameworkId, wanted: &ZoneClaim) -> Option<String> {
         let zones = self.declared.zones.iter();
         let mut held = zones.filter(|(other, zone)| *other != id && zone.claim.has_name);
-        let (owner, zone) = held.find(|(_, zone)| check::nest(&zone.claim.name, &wanted.name))?;
+        let (owner, zone) =
+            held.find(|(_, zone)| check::zones_overlap(&zone.claim.name, &wanted.name))?;
         Some(format!(
             "the zone {} overlaps the zone {} of framework {owner}, so none of its services \
              exists; choose another zone, or run `allot framework remove {owner}`",
@@ -298,7 +304,7 @@ impl Network {
     fn announce_zones(&mut self) {
         let ranges = self.config.vip_ranges();
         self.subnets
-            .avoid(ranges.chain(self.declared.ranges()).collect());
+            .set_vip_ranges(ranges.chain(self.declared.ranges()).collect());
         self.feed.reconfigure_all();
     }
 }

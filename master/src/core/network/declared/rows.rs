@@ -9,25 +9,29 @@ use allotment_proto::allot::{
 use allotment_types::{FrameworkId, TaskId};
 
 use super::super::super::tables::ClusterTables;
-use super::super::Network;
+use super::super::MasterNetworkState;
 use super::super::durable::DeclaredClaim;
-use super::super::endpoint::{fitting, hash};
-use super::super::labels::Frontend;
-use super::super::member::{Member, Stage};
-use super::super::table::Table;
+use super::super::endpoint::{hash, valid_dns_name};
+use super::super::labels::FrontendPort;
+use super::super::member::{NetworkMember, NetworkMemberStage};
+use super::super::table::MasterEndpointTable;
 use super::check::srv_name;
 use super::service::published;
 
 /// Why an endpoint gets no connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Withheld {
+pub(super) enum EndpointUnavailability {
     /// The endpoint has no row.
     Absent(&'static str),
     NotReady(&'static str),
 }
 
 /// Sets or removes the rows that do not depend on endpoints.
-pub(super) fn set_service(table: &mut Table, key: &str, claim: Option<&DeclaredClaim>) {
+pub(super) fn set_service(
+    table: &mut MasterEndpointTable,
+    key: &str,
+    claim: Option<&DeclaredClaim>,
+) {
     let target = claim.and_then(|claim| claim.service.alias_of.as_deref());
     let normal = |name: &str| name.trim_end_matches('.').to_ascii_lowercase();
     table.set_alias(key, target.map(normal));
@@ -68,7 +72,7 @@ fn vip_row(id: &str, claim: &DeclaredClaim) -> Option<NetworkEndpoint> {
 fn row(
     id: &str,
     (claim, endpoint): (&DeclaredClaim, &DeclaredEndpoint),
-    member: Option<&Member>,
+    member: Option<&NetworkMember>,
     is_ready: bool,
 ) -> NetworkEndpoint {
     let (service, key) = (&claim.service, &claim.service.key);
@@ -88,7 +92,7 @@ fn row(
     let target = own_name.or_else(|| {
         let dashed = address.map(|address| address.to_string().replace('.', "-"));
         let label = dashed.unwrap_or_else(|| format!("{:016x}", hash(id)));
-        fitting(format!("{label}.{key}"))
+        valid_dns_name(format!("{label}.{key}"))
     });
     let ports = service.ports.iter().zip(&endpoint.target_ports);
     for (port, &number) in ports.filter(|(_, number)| **number != 0) {
@@ -97,7 +101,7 @@ fn row(
             None => (None, Some(number)),
         };
         let granted = published(port).filter(|port| claim.published.contains(port));
-        let frontends = granted.chain([Frontend::on_vip(port.port, port.is_udp())]);
+        let frontends = granted.chain([FrontendPort::on_vip(port.port, port.is_udp())]);
         let backends = frontends.filter_map(|frontend| {
             Some(NetworkBackend {
                 frontend: frontend.to_wire(claim.vip)?,
@@ -118,15 +122,15 @@ fn row(
     row
 }
 
-impl Network {
+impl MasterNetworkState {
     /// An endpoint's task, and the reason why it gets no connections, if any.
     pub(super) fn declared_state(
         &self,
         cluster: ClusterTables<'_>,
         id: &FrameworkId,
         endpoint: &DeclaredEndpoint,
-    ) -> (Option<&Member>, Option<Withheld>) {
-        let denied = Withheld::NotReady("not ready according to its framework");
+    ) -> (Option<&NetworkMember>, Option<EndpointUnavailability>) {
+        let denied = EndpointUnavailability::NotReady("not ready according to its framework");
         let denied = (!endpoint.ready()).then_some(denied);
         let Some(task) = &endpoint.task_id else {
             return (None, denied);
@@ -134,16 +138,18 @@ impl Network {
         let found = TaskId::parse(task)
             .ok()
             .and_then(|task| Some((cluster.task(id, &task)?, self.members.get(id, &task)?)));
-        let found =
-            found.filter(|(task, _)| task.holds && task.agent.as_str() == endpoint.agent_id);
-        let Some((task, member)) = found.filter(|(_, member)| member.stage != Stage::Ended) else {
+        let found = found
+            .filter(|(task, _)| task.holds_resources && task.agent.as_str() == endpoint.agent_id);
+        let Some((task, member)) =
+            found.filter(|(_, member)| member.stage != NetworkMemberStage::Ended)
+        else {
             let why = "its task has ended, is unreachable, or is not on this agent";
-            return (None, Some(Withheld::Absent(why)));
+            return (None, Some(EndpointUnavailability::Absent(why)));
         };
         let withheld = if member.spec.has_own_network && member.address.is_none() {
-            Some(Withheld::Absent("waiting for its address"))
-        } else if task.kill.is_some() || member.stage == Stage::Killing {
-            Some(Withheld::NotReady("being killed"))
+            Some(EndpointUnavailability::Absent("waiting for its address"))
+        } else if task.kill.is_some() || member.stage == NetworkMemberStage::Killing {
+            Some(EndpointUnavailability::NotReady("being killed"))
         } else {
             denied
         };
@@ -168,7 +174,7 @@ impl Network {
             return;
         };
         let new = match self.declared_state(cluster, id, endpoint) {
-            (_, Some(Withheld::Absent(_))) => None,
+            (_, Some(EndpointUnavailability::Absent(_))) => None,
             (member, withheld) => Some(row(&row_id, (claim, endpoint), member, withheld.is_none())),
         };
         let task = endpoint.task_id.clone();

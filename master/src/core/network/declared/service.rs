@@ -9,9 +9,9 @@ use prost::Message;
 
 use super::super::super::tables::ClusterTables;
 use super::super::super::text::truncated;
-use super::super::Network;
+use super::super::MasterNetworkState;
 use super::super::durable::DeclaredClaim;
-use super::super::labels::{Frontend, NAME_LEN_MAX};
+use super::super::labels::{FrontendPort, NAME_LEN_MAX};
 use super::{Zone, check, rows};
 use crate::core::network::error::DeclaredServiceError;
 
@@ -24,13 +24,13 @@ const BYTES_MAX: usize = 40 << 20;
 const OVERHEAD: usize = 512;
 
 #[derive(Debug)]
-pub(super) struct Declared {
+pub(super) struct DeclaredServiceState {
     pub(super) claim: DeclaredClaim,
     /// The id of each endpoint's row. Empty while it has no rows.
     pub(super) row_ids: Vec<String>,
 }
 
-impl Declared {
+impl DeclaredServiceState {
     pub(super) const fn new(claim: DeclaredClaim) -> Self {
         Self {
             claim,
@@ -49,7 +49,7 @@ impl Declared {
     }
 
     /// Assigns row ids. An id stays the same when other endpoints are added or removed.
-    fn name_rows(&mut self) {
+    fn assign_row_ids(&mut self) {
         let service = &self.claim.service;
         let mut counts = BTreeMap::new();
         for endpoint in &service.endpoints {
@@ -62,14 +62,14 @@ impl Declared {
 }
 
 /// The published ports, open on every agent, that forward to a port.
-pub(super) fn published(port: &DeclaredPort) -> impl Iterator<Item = Frontend> {
-    port.published.iter().map(|number| Frontend {
+pub(super) fn published(port: &DeclaredPort) -> impl Iterator<Item = FrontendPort> {
+    port.published.iter().map(|number| FrontendPort {
         is_published: true,
-        ..Frontend::on_vip(*number, port.is_udp())
+        ..FrontendPort::on_vip(*number, port.is_udp())
     })
 }
 
-impl Network {
+impl MasterNetworkState {
     /// Replaces the service that has the same key. An invalid service only removes the old one.
     pub(super) fn declare(
         &mut self,
@@ -89,7 +89,7 @@ impl Network {
         if old.is_some_and(|old| old.claim.service == service) && !zone.waiting.contains(&key) {
             return;
         }
-        let n_bytes = all.n_bytes - old.map_or(0, Declared::size);
+        let n_bytes = all.n_bytes - old.map_or(0, DeclaredServiceState::size);
         let checked = check::service(&service, &zone.claim.name).and_then(|()| {
             if old.is_none() && zone.services.len() >= SERVICES_MAX {
                 return Err(DeclaredServiceError::TooManyServices {
@@ -108,7 +108,7 @@ impl Network {
             self.set_declared(cluster, id, &key, None);
         }
         if let Some(zone) = self.declared.zones.get_mut(id) {
-            zone.note(&key, vec![why.to_string()]);
+            zone.set_problems(&key, vec![why.to_string()]);
         }
     }
 
@@ -127,10 +127,15 @@ impl Network {
         let has_name = zone.claim.has_name;
         let mut problems = Vec::new();
         let new = new.map(|service| {
-            let mut new =
-                Declared::new(self.grant_service(cluster, id, zone, service, &mut problems));
+            let mut new = DeclaredServiceState::new(self.grant_service(
+                cluster,
+                id,
+                zone,
+                service,
+                &mut problems,
+            ));
             if has_name {
-                new.name_rows();
+                new.assign_row_ids();
             }
             new
         });
@@ -141,19 +146,21 @@ impl Network {
             true => zone.waiting.remove(key),
             false => zone.waiting.insert(key.to_owned()),
         };
-        zone.note(key, problems);
+        zone.set_problems(key, problems);
         let old = zone.services.remove(key);
-        let [had, has] = [&old, &new].map(|service| service.as_ref().map(|one| &one.claim));
-        if had.is_none() && has.is_none() {
+        let [old_claim, new_claim] =
+            [&old, &new].map(|service| service.as_ref().map(|one| &one.claim));
+        if old_claim.is_none() && new_claim.is_none() {
             return;
         }
-        if had != has {
-            self.writes.put(&format!("{id}/{key}"), has);
+        if old_claim != new_claim {
+            self.writes.put(&format!("{id}/{key}"), new_claim);
         }
         if let Some(old) = &old {
             zone.unindex(old);
             self.declared.n_bytes -= old.size();
-            let (vip, ports) = has.map_or((None, &[][..]), |new| (new.vip, &new.published[..]));
+            let (vip, ports) =
+                new_claim.map_or((None, &[][..]), |new| (new.vip, &new.published[..]));
             let mut has_released = old.claim.vip.is_some() && old.claim.vip != vip;
             for port in old.claim.published.iter().filter(|p| !ports.contains(p)) {
                 self.services.release_declared(*port);
@@ -170,7 +177,7 @@ impl Network {
         }
         // Without the zone, the rows of this key are another framework's.
         if has_name {
-            rows::set_service(&mut self.table, key, has);
+            rows::set_service(&mut self.table, key, new_claim);
         }
         let kept = BTreeSet::from_iter(new.iter().flat_map(|new| &new.row_ids));
         let mut gone = Vec::new();
@@ -179,7 +186,7 @@ impl Network {
             gone.extend(rows.filter(|(row, _)| !kept.contains(row)));
         }
         let n_rows = kept.len();
-        let tasks = Vec::from_iter(new.iter().flat_map(Declared::tasks));
+        let tasks = Vec::from_iter(new.iter().flat_map(DeclaredServiceState::tasks));
         zone.services.extend(new.map(|new| (key.to_owned(), new)));
         for (row, endpoint) in gone {
             self.set_declared_row(cluster, (id, endpoint.task_id.as_deref()), row, None);
@@ -214,8 +221,8 @@ impl Network {
             None
         });
         let had = zone.services.get(key).map(|old| &old.claim.published);
-        let domain = self.domains.own(id).unwrap_or_default();
-        let mut is_granted = |port: &Frontend| {
+        let domain = self.domains.primary_domain(id).unwrap_or_default();
+        let mut is_granted = |port: &FrontendPort| {
             // An agent that joins later must not take a port from a running service.
             if had.is_some_and(|had| had.contains(port)) {
                 return true;
@@ -236,7 +243,7 @@ impl Network {
 }
 
 impl Zone {
-    fn index(&mut self, service: &Declared) {
+    fn index(&mut self, service: &DeclaredServiceState) {
         let key = &service.claim.service.key;
         self.vips
             .extend(service.claim.vip.map(|vip| (vip, key.clone())));
@@ -246,7 +253,7 @@ impl Zone {
         }
     }
 
-    fn unindex(&mut self, service: &Declared) {
+    fn unindex(&mut self, service: &DeclaredServiceState) {
         if let Some(vip) = service.claim.vip {
             self.vips.remove(&vip);
         }

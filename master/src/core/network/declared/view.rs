@@ -9,20 +9,20 @@ use allotment_types::{AgentId, FrameworkId, TaskId};
 
 use super::super::super::offers::offers_event;
 use super::super::super::tables::ClusterTables;
-use super::super::super::tasks::task::Task;
+use super::super::super::tasks::task::MasterTask;
 use super::super::super::views::count;
-use super::super::Network;
+use super::super::MasterNetworkState;
 use super::super::NetworkAction;
-use super::super::view::{dotted, is_meant, route};
+use super::super::view::{dotted, matches_query, route};
 use super::PROBLEMS_MAX;
-use super::rows::Withheld;
-use super::service::Declared;
+use super::rows::EndpointUnavailability;
+use super::service::DeclaredServiceState;
 
-impl Network {
+impl MasterNetworkState {
     /// Sends each framework all of its problems, if they have changed.
     pub(in crate::core) fn report_declared(&mut self, cluster: ClusterTables<'_>) {
         for (id, zone) in &mut self.declared.zones {
-            if !std::mem::take(&mut zone.has_news) {
+            if !std::mem::take(&mut zone.needs_report) {
                 continue;
             }
             let Some(conn) = cluster.frameworks.get(id).and_then(|f| f.conn()) else {
@@ -51,7 +51,7 @@ impl Network {
         &self,
         cluster: ClusterTables<'_>,
         view: &mut NetworkView,
-        asked: Option<&str>,
+        query: Option<&str>,
     ) {
         let ranges = self.declared.ranges();
         view.vip_ranges.extend(ranges.map(|r| r.to_string()));
@@ -59,10 +59,10 @@ impl Network {
             let first = view.services.len();
             for service in zone.services.values().filter(|_| zone.claim.has_name) {
                 let mut shown = self.declared_view(cluster, id, service);
-                if asked.is_some_and(|asked| !is_meant(&shown, asked)) {
+                if query.is_some_and(|query| !matches_query(&shown, query)) {
                     continue;
                 }
-                if asked.is_some() {
+                if query.is_some() {
                     let rows = service.claim.service.endpoints.iter().zip(&service.row_ids);
                     let rows =
                         rows.map(|(one, row)| self.declared_endpoint_view(cluster, id, one, row));
@@ -75,7 +75,7 @@ impl Network {
             for (key, messages) in &zone.problems {
                 let found = shown.binary_search_by(|service| service.name.cmp(key));
                 let service = found.ok().and_then(|at| shown.get(at));
-                if service.is_none() && asked.is_some() {
+                if service.is_none() && query.is_some() {
                     continue;
                 }
                 let subject = if key.is_empty() {
@@ -99,7 +99,7 @@ impl Network {
         cluster: ClusterTables<'a>,
         id: &FrameworkId,
         endpoint: &DeclaredEndpoint,
-    ) -> Option<&'a Task> {
+    ) -> Option<&'a MasterTask> {
         let task = TaskId::parse(endpoint.task_id.as_ref()?).ok()?;
         cluster.task(id, &task)
     }
@@ -109,7 +109,7 @@ impl Network {
         &self,
         cluster: ClusterTables<'_>,
         id: &FrameworkId,
-        service: &Declared,
+        service: &DeclaredServiceState,
     ) -> NetworkServiceView {
         let claim = &service.claim;
         let endpoints = claim.service.endpoints.iter();
@@ -158,8 +158,11 @@ impl Network {
                 .map(route)
                 .collect(),
             ready: withheld.is_none(),
-            reason: withheld
-                .map(|(Withheld::Absent(why) | Withheld::NotReady(why))| why.to_owned()),
+            reason: withheld.map(
+                |(EndpointUnavailability::Absent(why) | EndpointUnavailability::NotReady(why))| {
+                    why.to_owned()
+                },
+            ),
         }
     }
 }

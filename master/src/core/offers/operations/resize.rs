@@ -3,9 +3,9 @@
 use allotment_proto::convert::resources_from_wire;
 use allotment_proto::mesos::{self, offer::operation};
 use allotment_types::resources::DiskSource;
-use allotment_types::{Fixed, Lot, Name, Resources, Value};
+use allotment_types::{Fixed, Lot, ResourceName, ResourceValue, Resources};
 
-use super::{Conversion, OperationFault, read, whole};
+use super::{Conversion, OperationFault, check_whole_disks, read};
 
 /// Why a volume cannot be resized.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
@@ -75,12 +75,12 @@ fn resizable(wire: &mesos::Resource, total: &Resources) -> Result<(Lot, Fixed), 
     if matches!(lot.disk_source(), Some(DiskSource::Mount { .. })) {
         return Err(ResizeFault::Mount(volume.id.clone()).into());
     }
-    whole(&named, total)?;
+    check_whole_disks(&named, total)?;
     Ok((lot.clone(), named.disk()))
 }
 
 fn disk(lot: &Lot, size: Fixed) -> Resources {
-    Resources::EMPTY.with(Name::DISK, lot.clone(), Value::Scalar(size))
+    Resources::EMPTY.with(ResourceName::DISK, lot.clone(), ResourceValue::Scalar(size))
 }
 
 #[cfg(test)]
@@ -89,7 +89,7 @@ mod tests {
     use allotment_proto::mesos::offer::Operation;
 
     use super::super::tests::on_mount;
-    use super::super::{Asker, check_agent, conversion};
+    use super::super::{OperationRequester, check_agent, conversion};
     use super::*;
 
     fn reserved(text: &str, role: &str) -> Resources {
@@ -128,9 +128,14 @@ mod tests {
         let spare = reserved("disk:36", "db");
         let (before, after) = (volume(64).plus(&spare), volume(100));
         let grow = growing(&volume(64), wire(&spare));
-        let grown = conversion(&grow, Asker::OPERATOR, &before).unwrap();
+        let grown = conversion(&grow, OperationRequester::OPERATOR, &before).unwrap();
         assert_eq!((&grown.from, &grown.to), (&before, &after));
-        let shrunk = conversion(&shrinking(&after, 36.0), Asker::OPERATOR, &after).unwrap();
+        let shrunk = conversion(
+            &shrinking(&after, 36.0),
+            OperationRequester::OPERATOR,
+            &after,
+        )
+        .unwrap();
         assert_eq!((shrunk.from, shrunk.to), (after, before));
         assert!(check_agent(&grow, true).is_ok() && check_agent(&grow, false).is_err());
     }
@@ -161,7 +166,7 @@ mod tests {
             (shrinking(&own, f64::NAN), "`subtract`"),
             (shrinking(&own, 64.0), "`subtract`"),
         ] {
-            let error = conversion(&operation, Asker::OPERATOR, &own).unwrap_err();
+            let error = conversion(&operation, OperationRequester::OPERATOR, &own).unwrap_err();
             assert!(error.to_string().contains(expected), "{expected}: {error}");
         }
     }

@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 
 use allotment_allocator::{Amounts, Quota};
 use allotment_proto::allot;
-use allotment_types::{AgentId, Fixed, Name, Resources, Role};
+use allotment_types::{AgentId, Fixed, ResourceName, Resources, Role};
 
-use super::super::Core;
-use super::super::io::Refusal;
-use super::super::out::About;
-use super::super::registry::{QuotaRecord, Record, Registry, WeightRecord};
+use super::super::MasterCore;
+use super::super::io::MasterRequestError;
+use super::super::out::EventSubject;
+use super::super::registry::{MasterRegistry, QuotaRecord, RegistryRecord, WeightRecord};
 
 /// The minimum weight, one thousandth. Shares are divided by the weight.
 const WEIGHT_MIN: f64 = 0.001;
@@ -27,18 +27,21 @@ const NAMES_MAX: usize = 100;
 
 /// The configured weights and quotas, by role.
 #[derive(Debug, Default)]
-pub(in super::super) struct Shares {
+pub(in super::super) struct RoleWeightsAndQuotas {
     pub(in super::super) weights: BTreeMap<Role, u64>,
     pub(in super::super) quotas: BTreeMap<Role, Quota>,
 }
 
-impl Shares {
+impl RoleWeightsAndQuotas {
     /// Recovers the settings from the registry. Invalid role names are skipped: they were validated
     /// when they were written.
-    pub(in super::super) fn from_registry(registry: &Registry) -> Self {
+    pub(in super::super) fn from_registry(registry: &MasterRegistry) -> Self {
         let amounts = |amounts: &BTreeMap<String, u64>| -> Amounts {
             let amount = |(name, t): (&String, &u64)| {
-                (Name::from(name.as_str()), Fixed::from_thousandths(*t))
+                (
+                    ResourceName::from(name.as_str()),
+                    Fixed::from_thousandths(*t),
+                )
             };
             amounts.iter().map(amount).collect()
         };
@@ -65,20 +68,20 @@ impl Shares {
 }
 
 /// A role that can have a weight or quota.
-fn role(name: &str) -> Result<Role, Refusal> {
-    let role = Role::parse(name).map_err(|e| Refusal::Invalid(e.to_string()))?;
+fn role(name: &str) -> Result<Role, MasterRequestError> {
+    let role = Role::parse(name).map_err(|e| MasterRequestError::Invalid(e.to_string()))?;
     if role == Role::star() {
-        return Err(Refusal::Invalid(
+        return Err(MasterRequestError::Invalid(
             "the default role `*` cannot have a quota or weight; specify another role".to_owned(),
         ));
     }
     Ok(role)
 }
 
-fn amounts(views: &[allot::ScalarView], what: &str) -> Result<Amounts, Refusal> {
+fn amounts(views: &[allot::ScalarView], what: &str) -> Result<Amounts, MasterRequestError> {
     let mut amounts = Amounts::new();
     if views.len() > NAMES_MAX {
-        return Err(Refusal::Invalid(format!(
+        return Err(MasterRequestError::Invalid(format!(
             "the {what} lists {} resources; the limit is {NAMES_MAX}",
             views.len()
         )));
@@ -86,17 +89,17 @@ fn amounts(views: &[allot::ScalarView], what: &str) -> Result<Amounts, Refusal> 
     for view in views {
         let name = super::super::text::truncated(&view.name);
         if view.name.is_empty() || view.lot.is_some() {
-            return Err(Refusal::Invalid(format!(
+            return Err(MasterRequestError::Invalid(format!(
                 "the {what} {name:?} is not a plain resource name; use a name such as cpus or mem"
             )));
         }
         let amount = Fixed::from_f64(view.value)
-            .map_err(|e| Refusal::Invalid(format!("the {what} of {name}: {e}")))?;
+            .map_err(|e| MasterRequestError::Invalid(format!("the {what} of {name}: {e}")))?;
         if amounts
-            .insert(Name::from(view.name.as_str()), amount)
+            .insert(ResourceName::from(view.name.as_str()), amount)
             .is_some()
         {
-            return Err(Refusal::Invalid(format!(
+            return Err(MasterRequestError::Invalid(format!(
                 "the {what} of {name} is specified twice; remove the duplicate"
             )));
         }
@@ -105,22 +108,22 @@ fn amounts(views: &[allot::ScalarView], what: &str) -> Result<Amounts, Refusal> 
 }
 
 /// The role and its weight in thousandths.
-fn checked_weight(request: &allot::SetWeightRequest) -> Result<(Role, u64), Refusal> {
+fn checked_weight(request: &allot::SetWeightRequest) -> Result<(Role, u64), MasterRequestError> {
     let role = role(&request.role)?;
     let weight = request.weight;
     if !(WEIGHT_MIN..=WEIGHT_MAX).contains(&weight) {
-        return Err(Refusal::Invalid(format!(
+        return Err(MasterRequestError::Invalid(format!(
             "the weight {weight} is out of range; use a number from {WEIGHT_MIN} to \
                  {WEIGHT_MAX}"
         )));
     }
     let thousandths = Fixed::from_f64(weight)
-        .map_err(|e| Refusal::Invalid(e.to_string()))?
+        .map_err(|e| MasterRequestError::Invalid(e.to_string()))?
         .thousandths();
     Ok((role, thousandths))
 }
 
-fn checked_quota(request: &allot::SetQuotaRequest) -> Result<(Role, Quota), Refusal> {
+fn checked_quota(request: &allot::SetQuotaRequest) -> Result<(Role, Quota), MasterRequestError> {
     let role = role(&request.role)?;
     let quota = Quota {
         guarantees: amounts(&request.guarantees, "guarantee")?,
@@ -130,30 +133,33 @@ fn checked_quota(request: &allot::SetQuotaRequest) -> Result<(Role, Quota), Refu
 }
 
 fn by_role<T>(
-    checked: impl Iterator<Item = Result<(Role, T), Refusal>>,
-) -> Result<BTreeMap<Role, T>, Refusal> {
+    checked: impl Iterator<Item = Result<(Role, T), MasterRequestError>>,
+) -> Result<BTreeMap<Role, T>, MasterRequestError> {
     let mut all = BTreeMap::new();
     for entry in checked {
         let (role, value) = entry?;
         if all.insert(role.clone(), value).is_some() {
             let message = format!("role {role} is listed twice; remove the duplicate");
-            return Err(Refusal::Invalid(message));
+            return Err(MasterRequestError::Invalid(message));
         }
     }
     Ok(all)
 }
 
-fn room_for_all<T>(known: &BTreeMap<Role, T>, changed: &BTreeMap<Role, T>) -> Result<(), Refusal> {
+fn check_role_count<T>(
+    known: &BTreeMap<Role, T>,
+    changed: &BTreeMap<Role, T>,
+) -> Result<(), MasterRequestError> {
     let n = known.len() + changed.keys().filter(|r| !known.contains_key(*r)).count();
     if n > ROLES_MAX {
-        return Err(Refusal::Exhausted(format!(
+        return Err(MasterRequestError::Exhausted(format!(
             "{n} roles would have a weight or quota, and the limit is {ROLES_MAX}; remove some first"
         )));
     }
     Ok(())
 }
 
-impl Core {
+impl MasterCore {
     pub(in super::super) fn apply_shares(&mut self) {
         for (role, weight) in &self.shares.weights {
             self.allocator.set_weight(role, *weight);
@@ -166,9 +172,9 @@ impl Core {
     pub(in super::super) fn operator_set_weight(
         &mut self,
         request: &allot::SetWeightRequest,
-    ) -> Result<allot::RoleView, Refusal> {
+    ) -> Result<allot::RoleView, MasterRequestError> {
         let (role, thousandths) = checked_weight(request)?;
-        self.room_for(&role)?;
+        self.check_room_for_role(&role)?;
         self.apply_weight(&role, thousandths);
         Ok(self.role_view(&role))
     }
@@ -177,9 +183,9 @@ impl Core {
     pub(super) fn operator_set_weights(
         &mut self,
         requests: &[allot::SetWeightRequest],
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), MasterRequestError> {
         let weights = by_role(requests.iter().map(checked_weight))?;
-        room_for_all(&self.shares.weights, &weights)?;
+        check_role_count(&self.shares.weights, &weights)?;
         for (role, thousandths) in weights {
             self.apply_weight(&role, thousandths);
         }
@@ -192,14 +198,14 @@ impl Core {
         } else {
             self.shares.weights.insert(role.clone(), thousandths);
         }
-        self.out.persist(Record::Weight(WeightRecord {
+        self.out.persist(RegistryRecord::Weight(WeightRecord {
             role: role.to_string(),
             thousandths,
         }));
         self.allocator.set_weight(role, thousandths);
         self.out.publish(
             "role-weight",
-            About::default(),
+            EventSubject::default(),
             format!(
                 "role {role} has weight {}",
                 Fixed::from_thousandths(thousandths).as_f64()
@@ -207,7 +213,7 @@ impl Core {
         );
         self.demand.on_roles_changed();
         self.rescind_for_weight(role);
-        self.offers.want_round();
+        self.offers.request_round();
     }
 
     /// Rescinds the offers of the roles that compete with this one: its siblings and their
@@ -240,15 +246,15 @@ impl Core {
     pub(in super::super) fn operator_set_quota(
         &mut self,
         request: &allot::SetQuotaRequest,
-    ) -> Result<allot::SetQuotaResponse, Refusal> {
+    ) -> Result<allot::SetQuotaResponse, MasterRequestError> {
         let (role, quota) = checked_quota(request)?;
-        self.room_for(&role)?;
-        let together = self.quotas_with(&BTreeMap::from([(role.clone(), quota.clone())]))?;
+        self.check_room_for_role(&role)?;
+        let all_quotas = self.quotas_with(&BTreeMap::from([(role.clone(), quota.clone())]))?;
         if !request.force() {
             self.check_limit(&role, &quota)?;
         }
-        let warnings = self.quota_warnings(&together, &quota);
-        self.shares.quotas = together;
+        let warnings = self.quota_warnings(&all_quotas, &quota);
+        self.shares.quotas = all_quotas;
         self.apply_quota(&role, &quota);
         Ok(allot::SetQuotaResponse {
             role: self.role_view(&role),
@@ -260,10 +266,10 @@ impl Core {
     pub(super) fn operator_set_quotas(
         &mut self,
         requests: &[allot::SetQuotaRequest],
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), MasterRequestError> {
         let changed = by_role(requests.iter().map(checked_quota))?;
-        room_for_all(&self.shares.quotas, &changed)?;
-        let together = self.quotas_with(&changed)?;
+        check_role_count(&self.shares.quotas, &changed)?;
+        let all_quotas = self.quotas_with(&changed)?;
         if !requests.iter().all(allot::SetQuotaRequest::force) {
             for (role, quota) in &changed {
                 self.check_limit(role, quota)?;
@@ -273,12 +279,12 @@ impl Core {
                 guarantees: guaranteed.collect(),
                 limits: Amounts::new(),
             };
-            if let Some(warning) = self.quota_warnings(&together, &guarantees).first() {
+            if let Some(warning) = self.quota_warnings(&all_quotas, &guarantees).first() {
                 let message = format!("{warning}; lower them, or set `force`");
-                return Err(Refusal::Precondition(message));
+                return Err(MasterRequestError::Precondition(message));
             }
         }
-        self.shares.quotas = together;
+        self.shares.quotas = all_quotas;
         for (role, quota) in &changed {
             self.apply_quota(role, quota);
         }
@@ -289,22 +295,24 @@ impl Core {
     fn quotas_with(
         &self,
         changed: &BTreeMap<Role, Quota>,
-    ) -> Result<BTreeMap<Role, Quota>, Refusal> {
-        let mut together = self.shares.quotas.clone();
-        together.extend(changed.clone());
-        together.retain(|_, quota| *quota != Quota::default());
-        quotas::check(&together).map_err(|fault| Refusal::Precondition(fault.to_string()))?;
-        Ok(together)
+    ) -> Result<BTreeMap<Role, Quota>, MasterRequestError> {
+        let mut all_quotas = self.shares.quotas.clone();
+        all_quotas.extend(changed.clone());
+        all_quotas.retain(|_, quota| *quota != Quota::default());
+        quotas::check(&all_quotas)
+            .map_err(|fault| MasterRequestError::Precondition(fault.to_string()))?;
+        Ok(all_quotas)
     }
 
     fn apply_quota(&mut self, role: &Role, quota: &Quota) {
         self.demand.on_roles_changed();
         let thousandths = |amounts: &Amounts| {
-            let amount =
-                |(name, amount): (&Name, &Fixed)| (name.as_str().to_owned(), amount.thousandths());
+            let amount = |(name, amount): (&ResourceName, &Fixed)| {
+                (name.as_str().to_owned(), amount.thousandths())
+            };
             amounts.iter().map(amount).collect()
         };
-        self.out.persist(Record::Quota(QuotaRecord {
+        self.out.persist(RegistryRecord::Quota(QuotaRecord {
             role: role.to_string(),
             guarantees: thousandths(&quota.guarantees),
             limits: thousandths(&quota.limits),
@@ -315,22 +323,23 @@ impl Core {
         } else {
             format!(
                 "quota of role {role} set (guarantee: {}; limit: {})",
-                printed(&quota.guarantees),
-                printed(&quota.limits)
+                format_amounts(&quota.guarantees),
+                format_amounts(&quota.limits)
             )
         };
-        self.out.publish("role-quota", About::default(), message);
+        self.out
+            .publish("role-quota", EventSubject::default(), message);
         self.rescind_beyond_limit(role, &quota.limits);
         self.rescind_for_guarantee(role, &quota.guarantees);
-        self.offers.want_round();
+        self.offers.request_round();
     }
 
-    fn room_for(&self, role: &Role) -> Result<(), Refusal> {
+    fn check_room_for_role(&self, role: &Role) -> Result<(), MasterRequestError> {
         let known =
             |role| self.shares.weights.contains_key(role) || self.shares.quotas.contains_key(role);
         let n = self.shares.weights.len().max(self.shares.quotas.len());
         if n >= ROLES_MAX && !known(role) {
-            return Err(Refusal::Exhausted(format!(
+            return Err(MasterRequestError::Exhausted(format!(
                 "the limit of {n} roles with a weight or quota is reached; remove one first"
             )));
         }
@@ -352,7 +361,7 @@ impl Core {
         used
     }
 
-    fn check_limit(&self, role: &Role, quota: &Quota) -> Result<(), Refusal> {
+    fn check_limit(&self, role: &Role, quota: &Quota) -> Result<(), MasterRequestError> {
         let used = self.in_use(role);
         let over = quota.limits.iter().find_map(|(name, limit)| {
             let used = used.get(name)?;
@@ -362,7 +371,7 @@ impl Core {
             return Ok(());
         };
         let unit = name.unit();
-        Err(Refusal::Precondition(format!(
+        Err(MasterRequestError::Precondition(format!(
             "role {role} would be limited to {name} {limit}{unit} but uses {used}{unit}; stop \
              some of its tasks or release reservations first, or force the limit, in which case \
              the role gets nothing more until it is below the limit"
@@ -370,16 +379,16 @@ impl Core {
     }
 
     /// Warnings about guarantees and limits that exceed the cluster's current resources.
-    fn quota_warnings(&self, together: &BTreeMap<Role, Quota>, quota: &Quota) -> Vec<String> {
-        let mut total = super::super::Tally::default();
+    fn quota_warnings(&self, all_quotas: &BTreeMap<Role, Quota>, quota: &Quota) -> Vec<String> {
+        let mut total = super::super::ScalarTotals::default();
         for agent in self.agents.values().filter(|a| a.is_allocatable()) {
             total.add(&agent.total);
         }
-        let promised = quotas::promised(together);
+        let guaranteed = quotas::total_guarantees(all_quotas);
         let mut warnings = Vec::new();
         for name in quota.guarantees.keys() {
             let all = Fixed::from_thousandths(total.get(name));
-            let sum = promised.get(name).copied().unwrap_or_default();
+            let sum = guaranteed.get(name).copied().unwrap_or_default();
             if sum > all {
                 let unit = name.unit();
                 warnings.push(format!(
@@ -412,7 +421,7 @@ impl Core {
             .collect();
         for number in numbers {
             let consumed = self.allocator.consumed(role);
-            let is_over = |(name, limit): (&Name, &Fixed)| {
+            let is_over = |(name, limit): (&ResourceName, &Fixed)| {
                 consumed.get(name).is_some_and(|consumed| consumed > limit)
             };
             if !limits.iter().any(is_over) {
@@ -426,11 +435,11 @@ impl Core {
     /// resources cannot (Mesos: `Master::QuotaHandler::rescindOffers`).
     fn rescind_for_guarantee(&mut self, role: &Role, guarantees: &Amounts) {
         let consumed = self.allocator.consumed(role);
-        let mut lacking: Amounts = guarantees
+        let mut shortfall: Amounts = guarantees
             .iter()
-            .map(|(name, promised)| {
+            .map(|(name, guaranteed)| {
                 let has = consumed.get(name).copied().unwrap_or_default();
-                (name.clone(), promised.saturating_sub(has))
+                (name.clone(), guaranteed.saturating_sub(has))
             })
             .collect();
         let offerable: Vec<&AgentId> = self
@@ -440,7 +449,7 @@ impl Core {
             .map(|agent| &agent.id)
             .collect();
         for id in offerable {
-            take(&mut lacking, &self.allocator.free(id));
+            reduce_shortfall(&mut shortfall, &self.allocator.free(id));
         }
         let others: Vec<u64> = self
             .offers
@@ -452,17 +461,17 @@ impl Core {
             .map(|(number, _)| number)
             .collect();
         for number in others {
-            if lacking.values().all(|amount| amount.is_zero()) {
+            if shortfall.values().all(|amount| amount.is_zero()) {
                 return;
             }
             let Some(offer) = self.offers.get(number) else {
                 continue;
             };
             let helps = unreserved(&offer.grant.resources)
-                .any(|(name, _)| lacking.get(&name).is_some_and(|l| !l.is_zero()));
+                .any(|(name, _)| shortfall.get(&name).is_some_and(|l| !l.is_zero()));
             if helps {
                 let resources = offer.grant.resources.clone();
-                take(&mut lacking, &resources);
+                reduce_shortfall(&mut shortfall, &resources);
                 self.rescind_offer(number);
             }
         }
@@ -470,25 +479,26 @@ impl Core {
 }
 
 /// The unreserved, non-revocable scalars, which count against a quota while they are held.
-fn unreserved(resources: &Resources) -> impl Iterator<Item = (Name, Fixed)> {
+fn unreserved(resources: &Resources) -> impl Iterator<Item = (ResourceName, Fixed)> {
     let plain = resources.filter(|_, lot| lot.reservations().is_empty() && !lot.is_revocable());
-    let amounts: Vec<(Name, Fixed)> = plain.scalars().map(|(n, a)| (n.clone(), a)).collect();
+    let amounts: Vec<(ResourceName, Fixed)> =
+        plain.scalars().map(|(n, a)| (n.clone(), a)).collect();
     amounts.into_iter()
 }
 
-fn take(lacking: &mut Amounts, there: &Resources) {
-    for (name, amount) in unreserved(there) {
-        if let Some(lack) = lacking.get_mut(&name) {
-            *lack = lack.saturating_sub(amount);
+fn reduce_shortfall(shortfall: &mut Amounts, available: &Resources) {
+    for (name, amount) in unreserved(available) {
+        if let Some(missing) = shortfall.get_mut(&name) {
+            *missing = missing.saturating_sub(amount);
         }
     }
 }
 
 /// Formats amounts: `cpus 4, mem 1024 MiB`, or `none`.
-pub(in super::super) fn printed(amounts: &Amounts) -> String {
+pub(in super::super) fn format_amounts(amounts: &Amounts) -> String {
     if amounts.is_empty() {
         return "none".to_owned();
     }
-    let one = |(name, amount): (&Name, &Fixed)| format!("{name} {amount}{}", name.unit());
+    let one = |(name, amount): (&ResourceName, &Fixed)| format!("{name} {amount}{}", name.unit());
     amounts.iter().map(one).collect::<Vec<_>>().join(", ")
 }

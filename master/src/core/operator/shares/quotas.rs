@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use allotment_allocator::{Amounts, Quota};
-use allotment_types::{Fixed, Name, Role};
+use allotment_types::{Fixed, ResourceName, Role};
 
 /// Why quotas contradict each other.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -16,7 +16,7 @@ pub(super) enum QuotaFault {
     )]
     BeyondOwnLimit {
         role: Role,
-        name: Name,
+        name: ResourceName,
         promised: Fixed,
         limit: Fixed,
     },
@@ -27,7 +27,7 @@ pub(super) enum QuotaFault {
     )]
     AboveAncestor {
         role: Role,
-        name: Name,
+        name: ResourceName,
         limit: Fixed,
         ancestor: Role,
         above: Fixed,
@@ -40,7 +40,7 @@ pub(super) enum QuotaFault {
     )]
     BelowPromisedMore {
         role: Role,
-        name: Name,
+        name: ResourceName,
         promised: Fixed,
         own: Fixed,
     },
@@ -48,7 +48,10 @@ pub(super) enum QuotaFault {
 
 /// Each role's effective guarantee of `name`, and the sum of its children's. The effective
 /// guarantee is the larger of its own and that sum.
-fn needs(quotas: &BTreeMap<Role, Quota>, name: &Name) -> BTreeMap<Role, (Fixed, Fixed)> {
+fn effective_guarantees(
+    quotas: &BTreeMap<Role, Quota>,
+    name: &ResourceName,
+) -> BTreeMap<Role, (Fixed, Fixed)> {
     let mut needs: BTreeMap<Role, (Fixed, Fixed)> = BTreeMap::new();
     for role in quotas.keys() {
         for node in role.path() {
@@ -77,7 +80,7 @@ fn needs(quotas: &BTreeMap<Role, Quota>, name: &Name) -> BTreeMap<Role, (Fixed, 
     needs
 }
 
-fn names(quotas: &BTreeMap<Role, Quota>) -> BTreeSet<&Name> {
+fn names(quotas: &BTreeMap<Role, Quota>) -> BTreeSet<&ResourceName> {
     let named = quotas.values();
     named
         .flat_map(|quota| quota.guarantees.keys().chain(quota.limits.keys()))
@@ -87,7 +90,7 @@ fn names(quotas: &BTreeMap<Role, Quota>) -> BTreeSet<&Name> {
 /// Checks that all quotas are consistent.
 pub(super) fn check(quotas: &BTreeMap<Role, Quota>) -> Result<(), QuotaFault> {
     for name in names(quotas) {
-        let needs = needs(quotas, name);
+        let needs = effective_guarantees(quotas, name);
         for (role, quota) in quotas {
             let (need, below) = needs.get(role).copied().unwrap_or_default();
             if let Some(own) = quota.guarantees.get(name)
@@ -129,10 +132,10 @@ pub(super) fn check(quotas: &BTreeMap<Role, Quota>) -> Result<(), QuotaFault> {
 }
 
 /// The total of all guarantees: the sum over the top-level roles.
-pub(super) fn promised(quotas: &BTreeMap<Role, Quota>) -> Amounts {
+pub(super) fn total_guarantees(quotas: &BTreeMap<Role, Quota>) -> Amounts {
     let mut sums = Amounts::new();
     for name in names(quotas) {
-        let needs = needs(quotas, name);
+        let needs = effective_guarantees(quotas, name);
         let top = needs.iter().filter(|(role, _)| role.parent().is_none());
         let sum = top.fold(Fixed::ZERO, |sum, (_, (need, _))| sum.saturating_add(*need));
         sums.insert(name.clone(), sum);
@@ -147,7 +150,7 @@ mod tests {
     fn quotas(set: &[(&str, u64, u64)]) -> BTreeMap<Role, Quota> {
         let amounts = |cpus: u64| match cpus {
             0 => Amounts::new(),
-            cpus => Amounts::from([(Name::CPUS, Fixed::units(cpus))]),
+            cpus => Amounts::from([(ResourceName::CPUS, Fixed::units(cpus))]),
         };
         let quota = |(role, guarantee, limit): &(&str, u64, u64)| {
             let quota = Quota {
@@ -164,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_role_is_not_promised_more_than_it_may_have() {
+    fn guarantee_cannot_exceed_limit() {
         assert_eq!(
             refused(&[("eng", 4, 2)]),
             "role eng would be guaranteed cpus 4, including the guarantees of its child roles, \
@@ -175,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn children_are_promised_no_more_than_their_parent() {
+    fn child_guarantees_cannot_exceed_the_parents() {
         let told = refused(&[("eng", 4, 0), ("eng/a", 3, 0), ("eng/b", 2, 0)]);
         assert!(
             told.contains("guaranteed cpus 5 in total, more than the 4 of eng itself"),
@@ -186,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn no_role_may_have_more_than_its_ancestors() {
+    fn limit_cannot_exceed_an_ancestors_limit() {
         let told = refused(&[("eng", 0, 4), ("eng/web/api", 0, 5)]);
         assert!(told.contains("above the 4 of its ancestor eng"), "{told}");
     }
@@ -194,7 +197,7 @@ mod tests {
     #[test]
     fn guarantees_of_children_count_once() {
         let set = quotas(&[("eng", 4, 0), ("eng/a", 3, 0), ("ops/x", 2, 0)]);
-        let sum = promised(&set).get(&Name::CPUS).copied();
+        let sum = total_guarantees(&set).get(&ResourceName::CPUS).copied();
         assert_eq!(sum, Some(Fixed::units(6)));
     }
 }

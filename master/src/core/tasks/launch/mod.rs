@@ -14,24 +14,24 @@ use allotment_proto::mesos::task_status::Reason;
 use allotment_proto::{allot, details, mesos, scheduler};
 use allotment_types::{AgentId, ExecutorId, FrameworkId, Resources, TaskId};
 
-use super::super::Core;
+use super::super::MasterCore;
 use super::super::agents::executors;
-use super::super::frameworks::accept::Pool;
+use super::super::frameworks::accept::AcceptedResources;
 use super::super::offers::operations::OperationFault;
-use super::super::out::About;
-use super::super::state::Change;
-use super::super::tasks::task::{Task, master_status};
+use super::super::out::EventSubject;
+use super::super::state::MasterStateChange;
+use super::super::tasks::task::{MasterTask, master_status};
 use super::super::text::truncated;
-use super::super::views::rows::Size;
-use size::{Parcel, Way};
-use validate::{Asked, Single, single, together};
+use super::super::views::rows::CpuMemSize;
+use size::{InTransitBytes, TaskLaunchBatch};
+use validate::{ValidatedSingleLaunch, ValidatedTask, validate_group, validate_single};
 
-impl Core {
+impl MasterCore {
     /// Forgets an unreachable task of a framework that is not partition aware.
     ///
     /// The framework received `TASK_LOST` for it, so it may reuse the id. The old instance is
     /// killed when its agent re-registers.
-    fn give_up_lost(&mut self, id: &FrameworkId, task: &mesos::TaskId) {
+    fn forget_lost_task(&mut self, id: &FrameworkId, task: &mesos::TaskId) {
         let Some(framework) = self.frameworks.get(id) else {
             return;
         };
@@ -43,7 +43,7 @@ impl Core {
         };
         let task = framework.tasks.get(&task_id);
         if task.is_some_and(|task| task.state == TaskState::TaskUnreachable) {
-            self.forget_task(id, &task_id);
+            self.archive_task(id, &task_id);
         }
     }
 
@@ -51,16 +51,16 @@ impl Core {
     pub(in crate::core) fn launch(
         &mut self,
         id: &FrameworkId,
-        pool: &mut Pool,
+        pool: &mut AcceptedResources,
         tasks: Vec<mesos::TaskInfo>,
     ) {
-        let mut parcel = Parcel::default();
-        let mut way = Way::default();
+        let mut batch = TaskLaunchBatch::default();
+        let mut in_transit = InTransitBytes::default();
         let mut last = Resources::EMPTY;
         for mut info in tasks {
-            self.give_up_lost(id, &info.task_id);
+            self.forget_lost_task(id, &info.task_id);
             let checked = match (self.frameworks.get(id), self.agents.get(&pool.agent)) {
-                (Some(framework), Some(agent)) => single(framework, agent, pool, &info),
+                (Some(framework), Some(agent)) => validate_single(framework, agent, pool, &info),
                 _ => break,
             };
             let checked = checked.and_then(|checked| {
@@ -68,56 +68,64 @@ impl Core {
                     .check_published_ports(self.tables(), id, &info)?;
                 Ok(checked)
             });
-            let Single {
-                mut asked,
+            let ValidatedSingleLaunch {
+                task: mut validated,
                 executor,
             } = match checked {
                 Ok(checked) => checked,
                 Err(fault) => {
                     let end = (TaskState::TaskError, Reason::TaskInvalid);
-                    self.refuse_task(id, &pool.agent, info.task_id, end, &fault.to_string());
+                    self.reject_task(id, &pool.agent, info.task_id, end, &fault.to_string());
                     continue;
                 }
             };
-            let lasts = self.check_lifetime(&pool.agent, asked.policy.as_deref());
-            let fits = lasts.map_err(|error| error.to_string()).and_then(|()| {
-                let taken = way.take(asked.len, || self.on_the_way(&pool.agent));
-                taken.map_err(|full| full.to_string())
-            });
+            let lifetime_check = self.check_lifetime(&pool.agent, validated.policy.as_deref());
+            let fits = lifetime_check
+                .map_err(|error| error.to_string())
+                .and_then(|()| {
+                    let taken =
+                        in_transit.try_add(validated.len, || self.bytes_in_transit(&pool.agent));
+                    taken.map_err(|full| full.to_string())
+                });
             if let Err(message) = fits {
                 let end = (TaskState::TaskDropped, Reason::InvalidOffers);
-                self.refuse_task(id, &pool.agent, info.task_id, end, &message);
+                self.reject_task(id, &pool.agent, info.task_id, end, &message);
                 continue;
             }
             // Hundreds of tasks in one launch often request the same resources, so they share one
             // bundle.
-            if asked.resources == last {
-                asked.resources = last.clone();
+            if validated.resources == last {
+                validated.resources = last.clone();
             }
-            last = asked.resources.clone();
-            if parcel.is_full(asked.len) {
-                self.send_parcel(id, pool, &mut parcel);
+            last = validated.resources.clone();
+            if batch.is_full(validated.len) {
+                self.send_launch_batch(id, pool, &mut batch);
             }
             if let Some((executor_id, new)) = executor {
                 info.executor = info
                     .executor
-                    .map(|e| Box::new(executors::completed(id, pool, *e)));
-                parcel.runs_in(&executor_id, new.is_some());
+                    .map(|e| Box::new(executors::with_defaults(id, pool, *e)));
+                batch.add_executor(&executor_id, new.is_some());
                 if let Some(executor) = new {
-                    self.begin_executor(pool, executor_id, executor);
+                    self.add_executor(pool, executor_id, executor);
                 }
             }
-            let len = asked.len;
-            if let Some(info) = self.enter_task(id, pool, info, asked) {
-                parcel.add(info, len);
+            let len = validated.len;
+            if let Some(info) = self.record_launched_task(id, pool, info, validated) {
+                batch.add(info, len);
                 pool.n_launched += 1;
             }
         }
-        self.send_parcel(id, pool, &mut parcel);
+        self.send_launch_batch(id, pool, &mut batch);
     }
 
-    fn send_parcel(&mut self, id: &FrameworkId, pool: &Pool, parcel: &mut Parcel) {
-        let launch = std::mem::take(parcel).into_launch();
+    fn send_launch_batch(
+        &mut self,
+        id: &FrameworkId,
+        pool: &AcceptedResources,
+        batch: &mut TaskLaunchBatch,
+    ) {
+        let launch = std::mem::take(batch).into_launch();
         self.send_launch(id, pool, launch);
     }
 
@@ -128,7 +136,7 @@ impl Core {
     pub(in crate::core) fn launch_group(
         &mut self,
         id: &FrameworkId,
-        pool: &mut Pool,
+        pool: &mut AcceptedResources,
         group: operation::LaunchGroup,
     ) -> Result<(), OperationFault> {
         let tasks = group.task_group.tasks;
@@ -136,11 +144,11 @@ impl Core {
             return Err(OperationFault::EmptyGroup);
         }
         for task in &tasks {
-            self.give_up_lost(id, &task.task_id);
+            self.forget_lost_task(id, &task.task_id);
         }
         let checked = match (self.frameworks.get(id), self.agents.get(&pool.agent)) {
             (Some(framework), Some(agent)) => {
-                together(framework, agent, pool, (&group.executor, &tasks))
+                validate_group(framework, agent, pool, (&group.executor, &tasks))
             }
             _ => return Ok(()),
         };
@@ -150,41 +158,47 @@ impl Core {
                 .try_for_each(|task| self.network.check_published_ports(self.tables(), id, task))
         };
         let checked = checked.and_then(|checked| Ok(published().map(|()| checked)?));
-        let (asked, (executor_id, new)) = match checked {
+        let (validated, (executor_id, new)) = match checked {
             Ok(checked) => checked,
             Err(error) => {
                 let message = error.to_string();
                 let end = (TaskState::TaskError, Reason::TaskGroupInvalid);
                 for task in tasks {
-                    self.refuse_task(id, &pool.agent, task.task_id, end, &message);
+                    self.reject_task(id, &pool.agent, task.task_id, end, &message);
                 }
                 return Ok(());
             }
         };
-        let len = asked.iter().map(|asked| asked.len).sum();
-        let mut policies = asked.iter().map(|asked| asked.policy.as_deref());
-        let lasts = policies.try_for_each(|policy| self.check_lifetime(&pool.agent, policy));
-        let fits = lasts.map_err(|error| error.to_string()).and_then(|()| {
-            let taken = Way::default().take(len, || self.on_the_way(&pool.agent));
-            taken.map_err(|full| full.to_string())
-        });
+        let len = validated.iter().map(|validated| validated.len).sum();
+        let mut policies = validated
+            .iter()
+            .map(|validated| validated.policy.as_deref());
+        let lifetime_check =
+            policies.try_for_each(|policy| self.check_lifetime(&pool.agent, policy));
+        let fits = lifetime_check
+            .map_err(|error| error.to_string())
+            .and_then(|()| {
+                let taken =
+                    InTransitBytes::default().try_add(len, || self.bytes_in_transit(&pool.agent));
+                taken.map_err(|full| full.to_string())
+            });
         if let Err(message) = fits {
             let end = (TaskState::TaskDropped, Reason::InvalidOffers);
             for task in tasks {
-                self.refuse_task(id, &pool.agent, task.task_id, end, &message);
+                self.reject_task(id, &pool.agent, task.task_id, end, &message);
             }
             return Ok(());
         }
-        let executor = executors::completed(id, pool, group.executor);
+        let executor = executors::with_defaults(id, pool, group.executor);
         let mut running = Vec::new();
         match new {
-            Some(new) => self.begin_executor(pool, executor_id, new),
+            Some(new) => self.add_executor(pool, executor_id, new),
             None => running.push((&executor_id).into()),
         }
         let mut launched = Vec::with_capacity(tasks.len());
-        for (mut info, asked) in tasks.into_iter().zip(asked) {
+        for (mut info, validated) in tasks.into_iter().zip(validated) {
             info.executor = Some(Box::new(executor.clone()));
-            launched.extend(self.enter_task(id, pool, info, asked));
+            launched.extend(self.record_launched_task(id, pool, info, validated));
         }
         pool.n_launched += launched.len();
         let launch = allot::Launch {
@@ -197,7 +211,7 @@ impl Core {
         Ok(())
     }
 
-    fn send_launch(&mut self, id: &FrameworkId, pool: &Pool, launch: allot::Launch) {
+    fn send_launch(&mut self, id: &FrameworkId, pool: &AcceptedResources, launch: allot::Launch) {
         if !launch.tasks.is_empty()
             && let Some(framework) = self.frameworks.get(id)
             && let Some(session) = self.agents.get(&pool.agent).and_then(|a| a.session())
@@ -210,19 +224,19 @@ impl Core {
                 allotment_client::mesos::semantics::mark(&mut launch.framework);
             }
             self.out.send_agent(session, Message::Launch(launch));
-            self.ask_after_launch(session);
+            self.ping_after_launch(session);
         }
     }
 
     /// Records a task in the master's state, and returns the `TaskInfo` to send to its agent.
-    fn enter_task(
+    fn record_launched_task(
         &mut self,
         id: &FrameworkId,
-        pool: &mut Pool,
+        pool: &mut AcceptedResources,
         mut info: mesos::TaskInfo,
-        asked: Asked,
+        validated: ValidatedTask,
     ) -> Option<mesos::TaskInfo> {
-        let key = asked
+        let key = validated
             .policy
             .as_ref()
             .and_then(|policy| policy.demand.as_deref());
@@ -231,12 +245,12 @@ impl Core {
             .count_launch(now, &self.offers, id, &pool.role, &pool.agent, key);
         let framework = self.frameworks.get_mut(id)?;
         let agent = self.agents.get_mut(&pool.agent)?;
-        let Asked {
+        let ValidatedTask {
             id: task_id,
             resources,
             len,
             policy,
-        } = asked;
+        } = validated;
         framework.used_last_offer = true;
         let details = details::encode(details::task(&info));
         if let Some(all) = info.labels.as_mut().filter(|_| policy.is_some()) {
@@ -266,7 +280,7 @@ impl Core {
         self.out.counters.tasks_launched += 1;
         self.out.publish(
             "task-staging",
-            About {
+            EventSubject {
                 agent: Some(&pool.agent),
                 framework: Some(id),
                 task: Some(&task_id),
@@ -277,8 +291,10 @@ impl Core {
             ),
         );
         let executor = info.executor.as_ref().map(|e| &e.executor_id);
-        let wanted_at = framework.backlog.since(&pool.role, Size::of(&resources));
-        let task = Task {
+        let wanted_at = framework
+            .backlog
+            .since(&pool.role, CpuMemSize::of(&resources));
+        let task = MasterTask {
             name: info.name.clone(),
             executor: executor.and_then(|id| ExecutorId::try_from(id).ok()),
             agent: pool.agent.clone(),
@@ -288,16 +304,16 @@ impl Core {
                 resources,
             },
             state: TaskState::TaskStaging,
-            holds: true,
+            holds_resources: true,
             since: now,
             wanted_at: wanted_at.unwrap_or(now),
             launched_at: now,
             running_at: None,
             status: None,
-            newest: None,
+            latest_lifecycle: None,
             unacknowledged: false,
             kill: None,
-            described: len,
+            description_len: len,
             owner: allotment_proto::policy::owner(&info).map(Into::into),
             policy,
             details,
@@ -306,21 +322,21 @@ impl Core {
         self.update_network(|network, cluster| {
             network.on_task_launched(cluster, id, &task_id, &info)
         });
-        self.task_changed(Change::TaskAdded, id, &task_id);
+        self.task_changed(MasterStateChange::TaskAdded, id, &task_id);
         Some(info)
     }
 
     /// The total size of the task descriptions that an agent has not responded to yet, in bytes.
-    fn on_the_way(&self, agent: &AgentId) -> usize {
+    fn bytes_in_transit(&self, agent: &AgentId) -> usize {
         let tasks = self.agents.get(agent).into_iter().flat_map(|a| &a.tasks);
         tasks
             .filter_map(|(framework, task)| self.frameworks.get(framework)?.tasks.get(task))
             .filter(|task| task.state == TaskState::TaskStaging)
-            .map(|task| task.described)
+            .map(|task| task.description_len)
             .sum()
     }
 
-    pub(in crate::core) fn refuse_task(
+    pub(in crate::core) fn reject_task(
         &mut self,
         id: &FrameworkId,
         agent: &AgentId,
@@ -328,7 +344,7 @@ impl Core {
         (state, reason): (TaskState, Reason),
         message: &str,
     ) {
-        if self.refuse_namesake(id, &task, message) {
+        if self.reject_duplicate_task(id, &task, message) {
             return;
         }
         let Some(framework) = self.frameworks.get(id) else {
@@ -344,7 +360,7 @@ impl Core {
         let about = TaskId::try_from(&task).ok();
         self.out.publish(
             kind,
-            About {
+            EventSubject {
                 agent: Some(agent),
                 framework: Some(id),
                 task: about.as_ref(),
@@ -358,7 +374,7 @@ impl Core {
         let message = message.to_owned();
         let status = master_status(self.out.now, task, Some(agent), state, reason, message);
         self.out.activity.count_end(&status);
-        framework.tell(&mut self.out, status);
+        framework.send_update(&mut self.out, status);
     }
 
     /// Rejects the call if a task that is not launched has the id of a live task, and returns
@@ -366,7 +382,7 @@ impl Core {
     ///
     /// This applies to native semantics only. In Mesos the framework receives `TASK_ERROR` instead,
     /// and assumes that the live task has died.
-    pub(in crate::core) fn refuse_namesake(
+    pub(in crate::core) fn reject_duplicate_task(
         &mut self,
         id: &FrameworkId,
         task: &mesos::TaskId,
@@ -378,11 +394,11 @@ impl Core {
         let Ok(task) = TaskId::try_from(task) else {
             return false;
         };
-        let Some(namesake) = framework.tasks.get(&task).filter(|t| !t.is_terminal()) else {
+        let Some(existing) = framework.tasks.get(&task).filter(|t| !t.is_terminal()) else {
             return false;
         };
-        let about = About {
-            agent: Some(&namesake.agent),
+        let about = EventSubject {
+            agent: Some(&existing.agent),
             framework: Some(id),
             task: Some(&task),
         };
@@ -404,15 +420,15 @@ impl Core {
     }
 }
 
-impl Pool {
+impl AcceptedResources {
     /// Subtracts a task's resources, and returns the part that was available. A task gets a copy of
     /// a shared volume even if none is left.
     pub(in crate::core) fn take(&mut self, resources: &Resources) -> Resources {
         let mut backed = resources.clone();
-        for shortfall in self.rest.shortfalls(resources) {
+        for shortfall in self.remaining.shortfalls(resources) {
             backed = backed.filter(|name, lot| *name != shortfall.name || *lot != shortfall.lot);
         }
-        self.rest.subtract(&backed);
+        self.remaining.subtract(&backed);
         backed
     }
 }

@@ -9,21 +9,21 @@ use allotment_proto::convert::{self, ResourceError};
 use allotment_proto::mesos;
 use allotment_proto::policy::TaskPolicy;
 use allotment_types::{
-    AgentId, ExecutorId, Fixed, FrameworkId, IdError, Name, Resources, Role, Shortfall, TaskId,
-    Value,
+    AgentId, ExecutorId, Fixed, FrameworkId, IdError, ResourceName, ResourceValue, Resources, Role,
+    Shortfall, TaskId,
 };
 use prost::Message;
 
 use self::error::LaunchFieldError;
 use super::size;
-use crate::core::agents::agent::Agent;
-use crate::core::agents::equivalence::{self, Difference};
+use crate::core::agents::agent::MasterAgent;
+use crate::core::agents::equivalence::{self, DifferingField};
 use crate::core::agents::executors;
-use crate::core::agents::executors::Executor;
-use crate::core::frameworks::accept::Pool;
-use crate::core::frameworks::framework::Framework;
+use crate::core::agents::executors::MasterExecutor;
+use crate::core::frameworks::accept::AcceptedResources;
+use crate::core::frameworks::framework::MasterFramework;
 use crate::core::network::error::PublishPortsError;
-use crate::core::offers::operations::{Partial, whole};
+use crate::core::offers::operations::{PartialDiskError, check_whole_disks};
 use crate::core::text::truncated;
 
 /// The longest task name, in bytes.
@@ -79,7 +79,7 @@ pub(super) enum TaskFault {
     #[error("the task mixes revocable and non-revocable {0}; request only one kind")]
     Mixed(String),
     #[error(transparent)]
-    Partial(#[from] Partial),
+    Partial(#[from] PartialDiskError),
     #[error("{0} is not a valid GPU count; request a whole number")]
     Gpus(Fixed),
     #[error(
@@ -98,7 +98,7 @@ pub(super) enum TaskFault {
     #[error("the task has both a command and an executor; set only one")]
     CommandAndExecutor,
     #[error("the task's executor differs from its group's in {0}; omit `executor` from the tasks")]
-    OtherExecutor(Difference),
+    OtherExecutor(DifferingField),
     #[error("resource limits on a task in a group require `share_cgroups` to be false")]
     LimitsInGroup,
     #[error("task {0} appears twice in the group; remove the duplicate")]
@@ -125,7 +125,7 @@ pub(super) enum TaskFault {
         "executor {0} is already running with a different definition of {1}; use the same \
          definition, or choose another id"
     )]
-    ExecutorDiffers(ExecutorId, Difference),
+    ExecutorDiffers(ExecutorId, DifferingField),
     #[error(
         "the task's description has {len} bytes, and the limit is {max}; have the task fetch \
          large data instead, for example with `uris`"
@@ -159,7 +159,7 @@ pub(super) enum TaskGroupError {
 
 /// A task that is valid by itself, with its requested resources.
 #[derive(Debug)]
-pub(super) struct Asked {
+pub(super) struct ValidatedTask {
     pub(super) id: TaskId,
     pub(super) resources: Resources,
     /// The length of its description.
@@ -168,102 +168,112 @@ pub(super) struct Asked {
 }
 
 /// The executor that a task or group specifies, with its new state entry if it is not running yet.
-pub(super) type Named = (ExecutorId, Option<Executor>);
+pub(super) type ResolvedExecutor = (ExecutorId, Option<MasterExecutor>);
 
 /// A validated task of a LAUNCH, with its executor.
 #[derive(Debug)]
-pub(super) struct Single {
-    pub(super) asked: Asked,
-    pub(super) executor: Option<Named>,
+pub(super) struct ValidatedSingleLaunch {
+    pub(super) task: ValidatedTask,
+    pub(super) executor: Option<ResolvedExecutor>,
 }
 
 /// Checks a task of a LAUNCH.
-pub(super) fn single(
-    framework: &Framework,
-    agent: &Agent,
-    pool: &Pool,
+pub(super) fn validate_single(
+    framework: &MasterFramework,
+    agent: &MasterAgent,
+    pool: &AcceptedResources,
     info: &mesos::TaskInfo,
-) -> Result<Single, TaskFault> {
-    let asked = validate(framework, agent, pool, info)?;
-    groups::check(agent, info.container.as_deref(), groups::Owner::Other)
-        .map_err(TaskFault::Field)?;
-    short_enough(framework, asked.len)?;
+) -> Result<ValidatedSingleLaunch, TaskFault> {
+    let validated = validate(framework, agent, pool, info)?;
+    groups::check(
+        agent,
+        info.container.as_deref(),
+        groups::ContainerOwnerKind::Other,
+    )
+    .map_err(TaskFault::Field)?;
+    check_description_len(framework, validated.len)?;
     if info.executor.is_none() && has_own_cgroups(info) {
         return Err(TaskFault::OwnCgroups);
     }
-    let has_command = names_program(info.command.as_ref(), info.container.as_deref());
+    let has_command = specifies_program(info.command.as_ref(), info.container.as_deref());
     let executor = match &info.executor {
         Some(_) if info.command.is_some() => return Err(TaskFault::CommandAndExecutor),
         Some(executor) if is_default(executor) => return Err(TaskFault::DefaultOutsideGroup),
-        Some(executor) => Some(named(framework, agent, pool, executor)?),
+        Some(executor) => Some(resolve_executor(framework, agent, pool, executor)?),
         None if !has_command => return Err(TaskFault::NoCommand),
         None => None,
     };
     let new = executor.as_ref().and_then(|(_, new)| new.as_ref());
-    let mut needed = asked.resources.unshared();
+    let mut needed = validated.resources.unshared();
     if let Some(new) = new {
         add_disjoint(&mut needed, &new.grant.resources)?;
     }
-    if asked.resources.is_empty() && (info.executor.is_none() || needed.is_empty()) {
+    if validated.resources.is_empty() && (info.executor.is_none() || needed.is_empty()) {
         return Err(TaskFault::NoResources);
     }
-    fits(pool, &needed, [&asked])?;
-    Ok(Single { asked, executor })
+    check_fit(pool, &needed, [&validated])?;
+    Ok(ValidatedSingleLaunch {
+        task: validated,
+        executor,
+    })
 }
 
 /// Checks the tasks of a LAUNCH_GROUP. If one is invalid, the error message applies to all of them.
-pub(super) fn together(
-    framework: &Framework,
-    agent: &Agent,
-    pool: &Pool,
+pub(super) fn validate_group(
+    framework: &MasterFramework,
+    agent: &MasterAgent,
+    pool: &AcceptedResources,
     (executor, tasks): (&mesos::ExecutorInfo, &[mesos::TaskInfo]),
-) -> Result<(Vec<Asked>, Named), TaskGroupError> {
-    let group = |cause: TaskFault| TaskGroupError::Group { cause };
+) -> Result<(Vec<ValidatedTask>, ResolvedExecutor), TaskGroupError> {
+    let group_error = |cause: TaskFault| TaskGroupError::Group { cause };
     if executor.r#type() == mesos::executor_info::Type::Unknown {
-        return Err(group(TaskFault::ExecutorType));
+        return Err(group_error(TaskFault::ExecutorType));
     }
-    let named = named(framework, agent, pool, executor).map_err(group)?;
+    let named = resolve_executor(framework, agent, pool, executor).map_err(group_error)?;
     let mut needed = Resources::EMPTY;
     if let Some(new) = &named.1 {
         needed.add(&new.grant.resources.unshared());
     }
-    let mut all: Vec<Asked> = Vec::with_capacity(tasks.len());
+    let mut all: Vec<ValidatedTask> = Vec::with_capacity(tasks.len());
     for info in tasks {
-        let of_this = |cause: TaskFault| {
+        let task_error = |cause: TaskFault| {
             let id = truncated(&info.task_id.value);
             TaskGroupError::Task { id, cause }
         };
-        let asked = validate(framework, agent, pool, info).map_err(of_this)?;
-        if all.iter().any(|other| other.id == asked.id) {
-            return Err(group(TaskFault::Twice(asked.id)));
+        let validated = validate(framework, agent, pool, info).map_err(task_error)?;
+        if all.iter().any(|other| other.id == validated.id) {
+            return Err(group_error(TaskFault::Twice(validated.id)));
         }
         let owner = match is_default(executor) {
-            true => groups::Owner::GroupTask,
-            false => groups::Owner::Other,
+            true => groups::ContainerOwnerKind::GroupTask,
+            false => groups::ContainerOwnerKind::Other,
         };
         let placed = groups::check(agent, info.container.as_deref(), owner);
-        placed.map_err(TaskFault::Field).map_err(of_this)?;
-        in_group(executor, info).map_err(of_this)?;
-        add_disjoint(&mut needed, &asked.resources.unshared()).map_err(group)?;
-        all.push(asked);
+        placed.map_err(TaskFault::Field).map_err(task_error)?;
+        check_group_task(executor, info).map_err(task_error)?;
+        add_disjoint(&mut needed, &validated.resources.unshared()).map_err(group_error)?;
+        all.push(validated);
     }
     // Each task is sent with a copy of the executor's description.
     let own = executor.encoded_len();
-    for asked in &mut all {
-        asked.len += own;
+    for validated in &mut all {
+        validated.len += own;
     }
-    let len = all.iter().map(|asked| asked.len).sum::<usize>() + own;
-    short_enough(framework, len).map_err(group)?;
-    fits(pool, &needed, &all).map_err(group)?;
+    let len = all.iter().map(|validated| validated.len).sum::<usize>() + own;
+    check_description_len(framework, len).map_err(group_error)?;
+    check_fit(pool, &needed, &all).map_err(group_error)?;
     Ok((all, named))
 }
 
 /// The checks that apply only to tasks in a group.
-fn in_group(executor: &mesos::ExecutorInfo, info: &mesos::TaskInfo) -> Result<(), TaskFault> {
+fn check_group_task(
+    executor: &mesos::ExecutorInfo,
+    info: &mesos::TaskInfo,
+) -> Result<(), TaskFault> {
     if let Some(own) = &info.executor {
         equivalence::compare(own, executor).map_err(TaskFault::OtherExecutor)?;
     }
-    let has_command = names_program(info.command.as_ref(), info.container.as_deref());
+    let has_command = specifies_program(info.command.as_ref(), info.container.as_deref());
     if is_default(executor) && !has_command {
         return Err(TaskFault::NoCommand);
     }
@@ -286,7 +296,7 @@ fn has_own_cgroups(info: &mesos::TaskInfo) -> bool {
 /// A sum would count a port that two containers request only once.
 fn add_disjoint(needed: &mut Resources, more: &Resources) -> Result<(), TaskFault> {
     for (name, lot, value) in more.iter() {
-        if matches!(value, Value::Scalar(_)) {
+        if matches!(value, ResourceValue::Scalar(_)) {
             continue;
         }
         let own = Resources::EMPTY.with(name.clone(), lot.clone(), value.clone());
@@ -300,7 +310,7 @@ fn add_disjoint(needed: &mut Resources, more: &Resources) -> Result<(), TaskFaul
 }
 
 /// Whether a program is specified: by the command, or by the image if the command defers to it.
-fn names_program(
+fn specifies_program(
     command: Option<&mesos::CommandInfo>,
     container: Option<&mesos::ContainerInfo>,
 ) -> bool {
@@ -324,12 +334,12 @@ fn is_default(executor: &mesos::ExecutorInfo) -> bool {
 
 /// Validates an executor's description, or compares it with that of the running executor with the
 /// same id.
-fn named(
-    framework: &Framework,
-    agent: &Agent,
-    pool: &Pool,
+fn resolve_executor(
+    framework: &MasterFramework,
+    agent: &MasterAgent,
+    pool: &AcceptedResources,
     info: &mesos::ExecutorInfo,
-) -> Result<Named, TaskFault> {
+) -> Result<ResolvedExecutor, TaskFault> {
     let id = ExecutorId::try_from(&info.executor_id)?;
     let foreign = info
         .framework_id
@@ -345,7 +355,7 @@ fn named(
     if name.len() > NAME_MAX {
         return Err(TaskFault::Name(name.len()));
     }
-    let has_command = names_program(info.command.as_ref(), info.container.as_ref());
+    let has_command = specifies_program(info.command.as_ref(), info.container.as_ref());
     match (is_default(info), has_command) {
         (true, _) if info.command.is_some() => return Err(TaskFault::DefaultWithCommand),
         (false, false) => return Err(TaskFault::ExecutorNoCommand),
@@ -361,11 +371,11 @@ fn named(
     fields::executor(info).map_err(TaskFault::ExecutorField)?;
     fields::wrapper(&agent.info, info.command.as_ref()).map_err(TaskFault::ExecutorField)?;
     let owner = match is_default(info) {
-        true => groups::Owner::DefaultExecutor,
-        false => groups::Owner::Other,
+        true => groups::ContainerOwnerKind::DefaultExecutor,
+        false => groups::ContainerOwnerKind::Other,
     };
     groups::check(agent, info.container.as_ref(), owner).map_err(TaskFault::ExecutorField)?;
-    size::executors(agent, info).map_err(|(len, max)| TaskFault::Executors {
+    size::check_executors_len(agent, info).map_err(|(len, max)| TaskFault::Executors {
         agent: agent.id.clone(),
         len,
         max,
@@ -376,11 +386,11 @@ fn named(
             "shared volumes in a custom executor's resources; assign them to its tasks",
         ));
     }
-    if let Some(lacking) = pool.shared.shortfalls(&resources.shared()).first() {
-        return Err(TaskFault::TooBig(lacking.to_string()));
+    if let Some(shortfalls) = pool.shared.shortfalls(&resources.shared()).first() {
+        return Err(TaskFault::TooBig(shortfalls.to_string()));
     }
-    let executor = Executor {
-        info: executors::completed(&framework.id, pool, info.clone()),
+    let executor = MasterExecutor {
+        info: executors::with_defaults(&framework.id, pool, info.clone()),
         grant: Grant {
             framework: framework.id.clone(),
             role: pool.role.clone(),
@@ -392,11 +402,11 @@ fn named(
 
 /// Validates a task by itself, without checking that it fits into its offers.
 fn validate(
-    framework: &Framework,
-    agent: &Agent,
-    pool: &Pool,
+    framework: &MasterFramework,
+    agent: &MasterAgent,
+    pool: &AcceptedResources,
     info: &mesos::TaskInfo,
-) -> Result<Asked, TaskFault> {
+) -> Result<ValidatedTask, TaskFault> {
     let id = TaskId::try_from(&info.task_id)?;
     if let Some(task) = framework.tasks.get(&id) {
         return Err(if task.is_terminal() {
@@ -424,7 +434,7 @@ fn validate(
     let policy = TaskPolicy::read(info)
         .map_err(TaskFault::Policy)?
         .map(Box::new);
-    Ok(Asked {
+    Ok(ValidatedTask {
         id,
         resources,
         len,
@@ -432,8 +442,8 @@ fn validate(
     })
 }
 
-fn short_enough(framework: &Framework, len: usize) -> Result<(), TaskFault> {
-    let max = size::room(framework);
+fn check_description_len(framework: &MasterFramework, len: usize) -> Result<(), TaskFault> {
+    let max = size::description_len_max(framework);
     if len > max {
         return Err(TaskFault::TooLong { len, max });
     }
@@ -443,12 +453,12 @@ fn short_enough(framework: &Framework, len: usize) -> Result<(), TaskFault> {
 /// Parses resources, which must be allocated to the offers' role and must not mix revocable and
 /// non-revocable amounts of one name.
 fn checked_resources(
-    agent: &Agent,
-    pool: &Pool,
+    agent: &MasterAgent,
+    pool: &AcceptedResources,
     wire: &[mesos::Resource],
 ) -> Result<Resources, TaskFault> {
     let resources = convert::resources_from_wire(wire)?;
-    let resources = resources.naming_volumes_of(&pool.rest.plus(&pool.shared));
+    let resources = resources.naming_volumes_of(&pool.remaining.plus(&pool.shared));
     let named = wire
         .iter()
         .filter_map(|r| r.allocation_info.as_ref()?.role.as_deref())
@@ -467,28 +477,28 @@ fn checked_resources(
             return Err(TaskFault::Mixed(name.as_str().to_owned()));
         }
     }
-    let gpus = resources.scalar(&Name::GPUS);
+    let gpus = resources.scalar(&ResourceName::GPUS);
     if gpus != Fixed::units(gpus.whole()) {
         return Err(TaskFault::Gpus(gpus));
     }
-    whole(&resources, &agent.total)?;
+    check_whole_disks(&resources, &agent.total)?;
     Ok(resources)
 }
 
 /// Checks that the accepted resources cover the sum of the unshared resources, and each task's
 /// shared volumes.
-fn fits<'a>(
-    pool: &Pool,
+fn check_fit<'a>(
+    pool: &AcceptedResources,
     needed: &Resources,
-    tasks: impl IntoIterator<Item = &'a Asked>,
+    tasks: impl IntoIterator<Item = &'a ValidatedTask>,
 ) -> Result<(), TaskFault> {
-    let mut lacking = pool.rest.shortfalls(needed);
-    for asked in tasks {
-        lacking.extend(pool.shared.shortfalls(&asked.resources.shared()));
+    let mut shortfalls = pool.remaining.shortfalls(needed);
+    for validated in tasks {
+        shortfalls.extend(pool.shared.shortfalls(&validated.resources.shared()));
     }
-    if !lacking.is_empty() {
-        let lacking: Vec<String> = lacking.iter().map(Shortfall::to_string).collect();
-        return Err(TaskFault::TooBig(lacking.join(", ")));
+    if !shortfalls.is_empty() {
+        let shortfalls: Vec<String> = shortfalls.iter().map(Shortfall::to_string).collect();
+        return Err(TaskFault::TooBig(shortfalls.join(", ")));
     }
     Ok(())
 }

@@ -2,17 +2,21 @@
 
 use std::collections::VecDeque;
 
-use allotment_master::core::Input;
+use allotment_master::core::MasterInput;
 use allotment_proto::allot;
 use allotment_proto::allot::agent_message::Message as Says;
 use allotment_proto::allot::master_message::Message;
 use allotment_proto::mesos::{self, TaskState};
 use bytes::Bytes;
 
-use super::{Ag, Cluster, Fw, register};
+use super::{CoreTestCluster, TestAgentHandle, TestFrameworkHandle, register};
 
 /// A task as its agent reports it when it registers.
-pub(crate) fn record(fw: &Fw, info: &mesos::TaskInfo, state: TaskState) -> allot::TaskRecord {
+pub(crate) fn record(
+    fw: &TestFrameworkHandle,
+    info: &mesos::TaskInfo,
+    state: TaskState,
+) -> allot::TaskRecord {
     let mut task = info.clone();
     for resource in &mut task.resources {
         resource.allocation_info = Some(mesos::resource::AllocationInfo {
@@ -27,17 +31,20 @@ pub(crate) fn record(fw: &Fw, info: &mesos::TaskInfo, state: TaskState) -> allot
     }
 }
 
-impl Cluster {
-    pub(crate) fn agent(&mut self, hostname: &str, has: &str) -> Ag {
+impl CoreTestCluster {
+    pub(crate) fn agent(&mut self, hostname: &str, has: &str) -> TestAgentHandle {
         self.registers(register(hostname, has)).unwrap()
     }
 
     /// Registers an agent. Returns `Err` with the reason if it is rejected, or if its stream is
     /// closed without a message.
-    pub(crate) fn registers(&mut self, mut register: allot::Register) -> Result<Ag, String> {
+    pub(crate) fn registers(
+        &mut self,
+        mut register: allot::Register,
+    ) -> Result<TestAgentHandle, String> {
         let conn = self.conn();
-        self.step(Input::AgentOpened { conn });
-        self.step(Input::AgentMessage {
+        self.step(MasterInput::AgentOpened { conn });
+        self.step(MasterInput::AgentMessage {
             conn,
             message: allot::AgentMessage {
                 message: Some(Says::Register(register.clone())),
@@ -54,7 +61,7 @@ impl Cluster {
             Message::Registered(registered) => {
                 let id = registered.agent_id.value;
                 register.agent.id = Some(mesos::AgentId { value: id.clone() });
-                Ok(Ag { conn, id, register })
+                Ok(TestAgentHandle { conn, id, register })
             }
             Message::Rejected(rejected) => {
                 assert!(self.closed.remove(&conn).is_some(), "rejected is closed");
@@ -65,7 +72,12 @@ impl Cluster {
     }
 
     /// The agent opens a new session and reports these tasks.
-    pub(crate) fn returns(&mut self, ag: &Ag, tasks: Vec<allot::TaskRecord>, fws: &[&Fw]) -> Ag {
+    pub(crate) fn reregisters(
+        &mut self,
+        ag: &TestAgentHandle,
+        tasks: Vec<allot::TaskRecord>,
+        fws: &[&TestFrameworkHandle],
+    ) -> TestAgentHandle {
         self.registers(allot::Register {
             tasks,
             frameworks: fws.iter().map(|fw| fw.info.clone()).collect(),
@@ -74,12 +86,12 @@ impl Cluster {
         .unwrap()
     }
 
-    pub(crate) fn loses_session(&mut self, ag: &Ag) {
-        self.step(Input::AgentClosed { conn: ag.conn });
+    pub(crate) fn loses_session(&mut self, ag: &TestAgentHandle) {
+        self.step(MasterInput::AgentClosed { conn: ag.conn });
     }
 
-    pub(crate) fn says(&mut self, ag: &Ag, message: Says) {
-        self.step(Input::AgentMessage {
+    pub(crate) fn agent_sends(&mut self, ag: &TestAgentHandle, message: Says) {
+        self.step(MasterInput::AgentMessage {
             conn: ag.conn,
             message: allot::AgentMessage {
                 message: Some(message),
@@ -90,8 +102,8 @@ impl Cluster {
     /// The agent reports a task's state; returns the status it sent.
     pub(crate) fn reports(
         &mut self,
-        ag: &Ag,
-        fw: &Fw,
+        ag: &TestAgentHandle,
+        fw: &TestFrameworkHandle,
         id: &str,
         state: TaskState,
     ) -> mesos::TaskStatus {
@@ -101,8 +113,8 @@ impl Cluster {
     /// Like `reports`, for a task that has already reached `latest`.
     pub(crate) fn reports_late(
         &mut self,
-        ag: &Ag,
-        fw: &Fw,
+        ag: &TestAgentHandle,
+        fw: &TestFrameworkHandle,
         id: &str,
         state: TaskState,
         latest: TaskState,
@@ -127,13 +139,19 @@ impl Cluster {
             status: status.clone(),
             latest_state: latest.into(),
         };
-        self.says(ag, Says::Update(update));
+        self.agent_sends(ag, Says::Update(update));
         status
     }
 
     /// Runs a whole status update: the agent reports it, the framework receives and acknowledges
     /// it, and the agent receives the acknowledgement.
-    pub(crate) fn goes(&mut self, ag: &Ag, fw: &Fw, id: &str, state: TaskState) {
+    pub(crate) fn transitions(
+        &mut self,
+        ag: &TestAgentHandle,
+        fw: &TestFrameworkHandle,
+        id: &str,
+        state: TaskState,
+    ) {
         let sent = self.reports(ag, fw, id, state);
         let heard = self.status(fw);
         assert_eq!(heard, sent);
@@ -141,15 +159,15 @@ impl Cluster {
         assert_eq!(self.acknowledged(ag), (id.to_owned(), sent.uuid.unwrap()));
     }
 
-    pub(crate) fn agent_hears(&mut self, ag: &Ag) -> Message {
+    pub(crate) fn agent_receives(&mut self, ag: &TestAgentHandle) -> Message {
         let inbox = self.agent_inbox.get_mut(&ag.conn);
         inbox
             .and_then(VecDeque::pop_front)
             .unwrap_or_else(|| panic!("agent {} heard nothing", ag.id))
     }
 
-    pub(crate) fn launched(&mut self, ag: &Ag) -> Vec<String> {
-        match self.agent_hears(ag) {
+    pub(crate) fn launched(&mut self, ag: &TestAgentHandle) -> Vec<String> {
+        match self.agent_receives(ag) {
             Message::Launch(launch) => launch
                 .tasks
                 .into_iter()
@@ -159,28 +177,28 @@ impl Cluster {
         }
     }
 
-    pub(crate) fn killed(&mut self, ag: &Ag) -> String {
-        match self.agent_hears(ag) {
+    pub(crate) fn killed(&mut self, ag: &TestAgentHandle) -> String {
+        match self.agent_receives(ag) {
             Message::Kill(kill) => kill.task_id.value,
             other => panic!("{other:?}"),
         }
     }
 
-    pub(crate) fn acknowledged(&mut self, ag: &Ag) -> (String, Bytes) {
-        match self.agent_hears(ag) {
+    pub(crate) fn acknowledged(&mut self, ag: &TestAgentHandle) -> (String, Bytes) {
+        match self.agent_receives(ag) {
             Message::Acknowledge(ack) => (ack.task_id.value, ack.uuid),
             other => panic!("{other:?}"),
         }
     }
 
-    pub(crate) fn shut_down(&mut self, ag: &Ag) -> String {
-        match self.agent_hears(ag) {
+    pub(crate) fn shut_down(&mut self, ag: &TestAgentHandle) -> String {
+        match self.agent_receives(ag) {
             Message::ShutdownFramework(shutdown) => shutdown.framework_id.value,
             other => panic!("{other:?}"),
         }
     }
 
-    pub(crate) fn all_heard_by_agent(&mut self, ag: &Ag) -> Vec<Message> {
+    pub(crate) fn drain_agent_inbox(&mut self, ag: &TestAgentHandle) -> Vec<Message> {
         let inbox = self.agent_inbox.get_mut(&ag.conn);
         inbox.map(std::mem::take).unwrap_or_default().into()
     }

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use allotment_master::core::{ConnId, Input};
+use allotment_master::core::{ConnId, MasterInput};
 use allotment_proto::allot;
 use allotment_proto::allot::agent_message::Message as Says;
 use allotment_proto::allot::master_message::Message;
@@ -10,10 +10,10 @@ use allotment_proto::mesos::task_status::Reason;
 use allotment_proto::mesos::{self, TaskState};
 use allotment_proto::scheduler::{Call, Event, call, event};
 
-use super::{Cluster, Fw, call_of, info, launch};
+use super::{CoreTestCluster, TestFrameworkHandle, call_of, info, launch};
 
-impl Cluster {
-    pub(crate) fn framework(&mut self, name: &str) -> Fw {
+impl CoreTestCluster {
+    pub(crate) fn framework(&mut self, name: &str) -> TestFrameworkHandle {
         self.subscribe(info(name)).unwrap()
     }
 
@@ -21,16 +21,19 @@ impl Cluster {
         &mut self,
         name: &str,
         change: impl FnOnce(&mut mesos::FrameworkInfo),
-    ) -> Fw {
+    ) -> TestFrameworkHandle {
         let mut info = info(name);
         change(&mut info);
         self.subscribe(info).unwrap()
     }
 
     /// Subscribes. Returns `Err` with the message of the ERROR event if it is rejected.
-    pub(crate) fn subscribe(&mut self, info: mesos::FrameworkInfo) -> Result<Fw, String> {
+    pub(crate) fn subscribe(
+        &mut self,
+        info: mesos::FrameworkInfo,
+    ) -> Result<TestFrameworkHandle, String> {
         let conn = self.conn();
-        self.step(Input::FrameworkOpened { conn });
+        self.step(MasterInput::FrameworkOpened { conn });
         self.subscribe_on(conn, info)
     }
 
@@ -38,21 +41,21 @@ impl Cluster {
         &mut self,
         conn: ConnId,
         mut info: mesos::FrameworkInfo,
-    ) -> Result<Fw, String> {
+    ) -> Result<TestFrameworkHandle, String> {
         let mut call = call_of(call::Type::Subscribe);
         call.framework_id = info.id.clone();
         call.subscribe = Some(Box::new(call::Subscribe {
             framework_info: info.clone(),
             ..Default::default()
         }));
-        self.step(Input::FrameworkCall { conn, call });
+        self.step(MasterInput::FrameworkCall { conn, call });
         let first = self.framework_inbox.get_mut(&conn).unwrap().pop_front();
         let first = first.unwrap();
         match first.r#type() {
             event::Type::Subscribed => {
                 let id = first.subscribed.unwrap().framework_id;
                 info.id = Some(id.clone());
-                Ok(Fw {
+                Ok(TestFrameworkHandle {
                     conn,
                     id: id.value,
                     info,
@@ -72,9 +75,9 @@ impl Cluster {
         &mut self,
         info: &mesos::FrameworkInfo,
         (process, number): (u64, u64),
-    ) -> Fw {
+    ) -> TestFrameworkHandle {
         let conn = self.conn();
-        self.step(Input::FrameworkOpened { conn });
+        self.step(MasterInput::FrameworkOpened { conn });
         let mut call = call_of(call::Type::Subscribe);
         call.framework_id = info.id.clone();
         call.subscribe = Some(Box::new(call::Subscribe {
@@ -82,35 +85,35 @@ impl Cluster {
             attempt: Some(allot::Attempt { process, number }),
             ..Default::default()
         }));
-        self.step(Input::FrameworkCall { conn, call });
+        self.step(MasterInput::FrameworkCall { conn, call });
         let (id, info) = (String::new(), info.clone());
-        Fw { conn, id, info }
+        TestFrameworkHandle { conn, id, info }
     }
 
     /// Reads the SUBSCRIBED event, and records the framework's id.
-    pub(crate) fn subscribed(&mut self, fw: &mut Fw) {
-        let event = self.hears_a(fw, event::Type::Subscribed);
+    pub(crate) fn subscribed(&mut self, fw: &mut TestFrameworkHandle) {
+        let event = self.receives_type(fw, event::Type::Subscribed);
         let id = event.subscribed.unwrap().framework_id;
         fw.id.clone_from(&id.value);
         fw.info.id = Some(id);
     }
 
     /// Restarts the framework's process, which subscribes with its id.
-    pub(crate) fn comes_back(&mut self, fw: &Fw) -> Fw {
+    pub(crate) fn resubscribes(&mut self, fw: &TestFrameworkHandle) -> TestFrameworkHandle {
         self.subscribe(fw.info.clone()).unwrap()
     }
 
-    pub(crate) fn disconnects(&mut self, fw: &Fw) {
-        self.step(Input::FrameworkClosed { conn: fw.conn });
+    pub(crate) fn disconnects(&mut self, fw: &TestFrameworkHandle) {
+        self.step(MasterInput::FrameworkClosed { conn: fw.conn });
     }
 
-    pub(crate) fn calls(&mut self, fw: &Fw, mut call: Call) {
+    pub(crate) fn calls(&mut self, fw: &TestFrameworkHandle, mut call: Call) {
         call.framework_id = fw.info.id.clone();
-        self.step(Input::FrameworkCall {
+        self.step(MasterInput::FrameworkCall {
             conn: fw.conn,
             call,
         });
-        if self.answering {
+        if self.agents_answer_pings {
             self.answer_first_pings();
         }
     }
@@ -128,17 +131,22 @@ impl Cluster {
             let message = allot::AgentMessage {
                 message: Some(Says::Pong(allot::Pong { sequence: 0 })),
             };
-            self.step(Input::AgentMessage { conn, message });
+            self.step(MasterInput::AgentMessage { conn, message });
         }
     }
 
-    pub(crate) fn accepts(&mut self, fw: &Fw, offer: &mesos::Offer, tasks: Vec<mesos::TaskInfo>) {
+    pub(crate) fn accepts(
+        &mut self,
+        fw: &TestFrameworkHandle,
+        offer: &mesos::Offer,
+        tasks: Vec<mesos::TaskInfo>,
+    ) {
         self.accepts_all(fw, std::slice::from_ref(offer), vec![launch(tasks)], None);
     }
 
     pub(crate) fn accepts_all(
         &mut self,
-        fw: &Fw,
+        fw: &TestFrameworkHandle,
         offers: &[mesos::Offer],
         operations: Vec<mesos::offer::Operation>,
         refuse_seconds: Option<f64>,
@@ -154,7 +162,12 @@ impl Cluster {
         self.calls(fw, call);
     }
 
-    pub(crate) fn declines(&mut self, fw: &Fw, offer: &mesos::Offer, refuse_seconds: Option<f64>) {
+    pub(crate) fn declines(
+        &mut self,
+        fw: &TestFrameworkHandle,
+        offer: &mesos::Offer,
+        refuse_seconds: Option<f64>,
+    ) {
         let mut call = call_of(call::Type::Decline);
         call.decline = Some(call::Decline {
             offer_ids: vec![offer.id.clone()],
@@ -165,7 +178,7 @@ impl Cluster {
         self.calls(fw, call);
     }
 
-    pub(crate) fn kills(&mut self, fw: &Fw, id: &str) {
+    pub(crate) fn kills(&mut self, fw: &TestFrameworkHandle, id: &str) {
         let mut call = call_of(call::Type::Kill);
         call.kill = Some(Box::new(call::Kill {
             task_id: mesos::TaskId {
@@ -176,7 +189,7 @@ impl Cluster {
         self.calls(fw, call);
     }
 
-    pub(crate) fn reconciles(&mut self, fw: &Fw, tasks: &[(&str, Option<&str>)]) {
+    pub(crate) fn reconciles(&mut self, fw: &TestFrameworkHandle, tasks: &[(&str, Option<&str>)]) {
         let mut call = call_of(call::Type::Reconcile);
         let tasks = tasks.iter().map(|(id, agent)| call::reconcile::Task {
             task_id: mesos::TaskId {
@@ -192,7 +205,7 @@ impl Cluster {
         self.calls(fw, call);
     }
 
-    pub(crate) fn acknowledges(&mut self, fw: &Fw, status: &mesos::TaskStatus) {
+    pub(crate) fn acknowledges(&mut self, fw: &TestFrameworkHandle, status: &mesos::TaskStatus) {
         let mut call = call_of(call::Type::Acknowledge);
         call.acknowledge = Some(call::Acknowledge {
             agent_id: status.agent_id.clone().unwrap(),
@@ -202,33 +215,33 @@ impl Cluster {
         self.calls(fw, call);
     }
 
-    pub(crate) fn suppresses(&mut self, fw: &Fw) {
+    pub(crate) fn suppresses(&mut self, fw: &TestFrameworkHandle) {
         self.calls(fw, call_of(call::Type::Suppress));
     }
 
-    pub(crate) fn revives(&mut self, fw: &Fw) {
+    pub(crate) fn revives(&mut self, fw: &TestFrameworkHandle) {
         self.calls(fw, call_of(call::Type::Revive));
     }
 
-    pub(crate) fn hears(&mut self, fw: &Fw) -> Event {
+    pub(crate) fn receives(&mut self, fw: &TestFrameworkHandle) -> Event {
         let inbox = self.framework_inbox.get_mut(&fw.conn);
         inbox
             .and_then(VecDeque::pop_front)
             .unwrap_or_else(|| panic!("{} heard nothing", fw.info.name))
     }
 
-    fn hears_a(&mut self, fw: &Fw, kind: event::Type) -> Event {
-        let event = self.hears(fw);
+    fn receives_type(&mut self, fw: &TestFrameworkHandle, kind: event::Type) -> Event {
+        let event = self.receives(fw);
         assert_eq!(event.r#type(), kind, "{event:?}");
         event
     }
 
-    pub(crate) fn has_heard(&self, fw: &Fw) -> bool {
+    pub(crate) fn has_events(&self, fw: &TestFrameworkHandle) -> bool {
         let inbox = self.framework_inbox.get(&fw.conn);
         inbox.is_some_and(|inbox| !inbox.is_empty())
     }
 
-    pub(crate) fn hears_nothing(&self, fw: &Fw) {
+    pub(crate) fn receives_nothing(&self, fw: &TestFrameworkHandle) {
         let inbox = self.framework_inbox.get(&fw.conn);
         assert!(
             inbox.is_none_or(VecDeque::is_empty),
@@ -237,12 +250,15 @@ impl Cluster {
         );
     }
 
-    pub(crate) fn offers(&mut self, fw: &Fw) -> Vec<mesos::Offer> {
-        self.hears_a(fw, event::Type::Offers).offers.unwrap().offers
+    pub(crate) fn offers(&mut self, fw: &TestFrameworkHandle) -> Vec<mesos::Offer> {
+        self.receives_type(fw, event::Type::Offers)
+            .offers
+            .unwrap()
+            .offers
     }
 
     /// Runs a round, after which only this framework has a new offer, and exactly one.
-    pub(crate) fn only_offer_to(&mut self, fw: &Fw) -> mesos::Offer {
+    pub(crate) fn only_offer_to(&mut self, fw: &TestFrameworkHandle) -> mesos::Offer {
         self.turn();
         let mut offers = self.offers(fw);
         assert_eq!(offers.len(), 1, "{offers:?}");
@@ -254,40 +270,52 @@ impl Cluster {
     }
 
     /// Receives an update, and returns its task, state and reason.
-    pub(crate) fn update(&mut self, fw: &Fw) -> (String, TaskState, Option<Reason>) {
+    pub(crate) fn update(
+        &mut self,
+        fw: &TestFrameworkHandle,
+    ) -> (String, TaskState, Option<Reason>) {
         let status = self.status(fw);
         let reason = status.reason.is_some().then(|| status.reason());
         (status.task_id.value.clone(), status.state(), reason)
     }
 
-    pub(crate) fn status(&mut self, fw: &Fw) -> mesos::TaskStatus {
-        self.hears_a(fw, event::Type::Update).update.unwrap().status
+    pub(crate) fn status(&mut self, fw: &TestFrameworkHandle) -> mesos::TaskStatus {
+        self.receives_type(fw, event::Type::Update)
+            .update
+            .unwrap()
+            .status
     }
 
-    pub(crate) fn rescinded(&mut self, fw: &Fw) -> mesos::OfferId {
-        self.hears_a(fw, event::Type::Rescind)
+    pub(crate) fn rescinded(&mut self, fw: &TestFrameworkHandle) -> mesos::OfferId {
+        self.receives_type(fw, event::Type::Rescind)
             .rescind
             .unwrap()
             .offer_id
     }
 
-    pub(crate) fn rejected(&mut self, fw: &Fw) -> String {
-        self.hears_a(fw, event::Type::CallRejected)
+    pub(crate) fn rejected(&mut self, fw: &TestFrameworkHandle) -> String {
+        self.receives_type(fw, event::Type::CallRejected)
             .call_rejected
             .unwrap()
             .message
     }
 
-    pub(crate) fn lost_agent(&mut self, fw: &Fw) -> String {
-        let failure = self.hears_a(fw, event::Type::Failure).failure.unwrap();
+    pub(crate) fn lost_agent(&mut self, fw: &TestFrameworkHandle) -> String {
+        let failure = self
+            .receives_type(fw, event::Type::Failure)
+            .failure
+            .unwrap();
         failure.agent_id.unwrap().value
     }
 
-    pub(crate) fn error(&mut self, fw: &Fw) -> String {
-        self.hears_a(fw, event::Type::Error).error.unwrap().message
+    pub(crate) fn error(&mut self, fw: &TestFrameworkHandle) -> String {
+        self.receives_type(fw, event::Type::Error)
+            .error
+            .unwrap()
+            .message
     }
 
-    pub(crate) fn all_heard_by(&mut self, fw: &Fw) -> Vec<Event> {
+    pub(crate) fn drain_framework_inbox(&mut self, fw: &TestFrameworkHandle) -> Vec<Event> {
         let inbox = self.framework_inbox.get_mut(&fw.conn);
         inbox.map(std::mem::take).unwrap_or_default().into()
     }

@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use allotment_master::core::{Reply, Request};
+use allotment_master::core::{MasterReply, MasterRequest};
 use allotment_proto::allot::{
     self, DeclaredEndpoint, DeclaredPort, DeclaredService, NetworkEndpoint, ServiceDeclaration,
 };
@@ -11,7 +11,7 @@ use allotment_proto::scheduler::call;
 use serde_json::json;
 
 use super::super::cluster::call_of;
-use super::site::{BATCH, Site, instance, range};
+use super::site::{BATCH, NetworkTestCluster, instance, range};
 
 fn key(name: &str) -> String {
     format!("{name}.svc.zone")
@@ -46,7 +46,7 @@ fn all(services: Vec<DeclaredService>) -> ServiceDeclaration {
     }
 }
 
-impl Site {
+impl NetworkTestCluster {
     /// A ready endpoint that listens on port 8080.
     fn at(&self, node: usize, task: Option<&str>) -> DeclaredEndpoint {
         DeclaredEndpoint {
@@ -93,7 +93,7 @@ impl Site {
     /// The last problems that a framework was sent.
     fn reported(&self) -> Vec<(String, String)> {
         let mut plans = self
-            .told
+            .framework_events
             .iter()
             .rev()
             .filter_map(|event| event.plan.clone());
@@ -107,7 +107,7 @@ impl Site {
             namespace: "allotment/network".to_owned(),
             prefix: String::new(),
         };
-        let Ok(Reply::Entries(listed)) = self.c.ask(Request::StoreList(list)) else {
+        let Ok(MasterReply::Entries(listed)) = self.c.ask(MasterRequest::StoreList(list)) else {
             panic!("the store lists nothing");
         };
         let entries = listed.iter().map(|(key, e)| (key.to_string(), e.version));
@@ -123,7 +123,7 @@ fn bridged() -> serde_json::Value {
 
 #[test]
 fn declared_services_become_rows_and_a_kill_waits_for_their_withdrawal() {
-    let mut s = Site::new(2);
+    let mut s = NetworkTestCluster::new(2);
     s.start(1, "pod", &bridged());
     s.start(0, "plain", &json!({}));
     let pod = s.at(1, Some("pod"));
@@ -182,7 +182,7 @@ fn declared_services_become_rows_and_a_kill_waits_for_their_withdrawal() {
 
 #[test]
 fn a_failover_changes_no_row_and_repeating_a_declaration_writes_nothing() {
-    let mut s = Site::new(2);
+    let mut s = NetworkTestCluster::new(2);
     s.start(1, "pod", &bridged());
     s.start(1, "plain", &json!({}));
     let endpoints = vec![s.at(1, Some("pod")), s.at(1, Some("plain")), s.at(1, None)];
@@ -194,7 +194,7 @@ fn a_failover_changes_no_row_and_repeating_a_declaration_writes_nothing() {
     s.declares(0, all(services.clone()));
     let (before, stored) = (s.rows().clone(), s.stored());
     assert_eq!((stored.len(), s.reported().len()), (3, 2));
-    s.told.clear();
+    s.framework_events.clear();
     s.fail_over();
     for node in [0, 1] {
         s.reconnect(node);
@@ -202,14 +202,14 @@ fn a_failover_changes_no_row_and_repeating_a_declaration_writes_nothing() {
         assert_eq!(s.rows().services, before.services, "{node}");
     }
     assert_eq!(s.reported().len(), 2);
-    let n_heard = s.nodes[0].replica.heard.len();
+    let n_heard = s.nodes[0].replica.received.len();
     s.declares(0, all(services.clone()));
     assert_eq!(s.stored(), stored);
-    assert_eq!(s.nodes[0].replica.heard.len(), n_heard);
+    assert_eq!(s.nodes[0].replica.received.len(), n_heard);
 
     services[0].endpoints.remove(0);
     s.declares(0, all(services));
-    let last = s.nodes[0].replica.heard.last().unwrap();
+    let last = s.nodes[0].replica.received.last().unwrap();
     assert_eq!((last.removed_endpoints.len(), last.endpoints.len()), (1, 0));
 
     let keys = vec![key("late")];
@@ -228,7 +228,7 @@ fn a_failover_changes_no_row_and_repeating_a_declaration_writes_nothing() {
 
 #[test]
 fn invalid_services_and_taken_ports_are_problems_and_the_rest_is_applied() {
-    let mut s = Site::new(1);
+    let mut s = NetworkTestCluster::new(1);
     let publishes = |port| instance("app", &[("allot.service.publish", port)]);
     s.start(0, "app", &publishes("8082:80"));
     let on_host = s.at(0, None);
@@ -291,7 +291,7 @@ fn invalid_services_and_taken_ports_are_problems_and_the_rest_is_applied() {
         ("a", "127.0.0.0/8"),
     ] {
         let (zone, vip_range) = (zone.to_owned(), range(vips));
-        s.told.clear();
+        s.framework_events.clear();
         s.declares(
             0,
             ServiceDeclaration {
@@ -300,14 +300,18 @@ fn invalid_services_and_taken_ports_are_problems_and_the_rest_is_applied() {
                 ..all(Vec::new())
             },
         );
-        assert!(s.told.iter().any(|event| event.call_rejected.is_some()));
+        assert!(
+            s.framework_events
+                .iter()
+                .any(|event| event.call_rejected.is_some())
+        );
         assert_eq!(s.backends_of("good"), "host:8080");
     }
 }
 
 #[test]
 fn a_zone_passes_to_the_next_framework_when_its_owner_is_removed() {
-    let mut s = Site::new(1);
+    let mut s = NetworkTestCluster::new(1);
     let second = s.add_framework("second", |_| {});
     s.declares(0, all(vec![service("web", Some(1), Vec::new())]));
     let taken = vec![service("web", Some(2), vec![s.at(0, None)])];

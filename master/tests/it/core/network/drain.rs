@@ -1,16 +1,16 @@
 //! Drains with a deadline.
 
-use allotment_master::core::{Refusal, Reply, Request};
+use allotment_master::core::{MasterReply, MasterRequest, MasterRequestError};
 use allotment_proto::allot::set_agent_request::Activity;
 use allotment_proto::{allot, json, mesos};
 use serde_json::json;
 
 use super::super::cluster::SECOND;
-use super::site::{BATCH, Site, labels};
+use super::site::{BATCH, NetworkTestCluster, labels};
 
 /// `app` migrates by its framework's label, and `pinned` and `job` do not.
-fn site() -> Site {
-    let mut s = Site::new(1);
+fn site() -> NetworkTestCluster {
+    let mut s = NetworkTestCluster::new(1);
     let migrate = labels(&[("allot.drain", "migrate")]).to_string();
     let apps = s.add_framework("apps", |info| {
         info.labels = Some(json::decode(migrate.as_bytes()).unwrap())
@@ -27,25 +27,28 @@ fn site() -> Site {
 }
 
 fn set(
-    s: &mut Site,
+    s: &mut NetworkTestCluster,
     activity: Activity,
     deadline_seconds: Option<f64>,
-) -> Result<allot::AgentView, Refusal> {
-    let reply = s.c.ask(Request::SetAgent(allot::SetAgentRequest {
+) -> Result<allot::AgentView, MasterRequestError> {
+    let reply = s.c.ask(MasterRequest::SetAgent(allot::SetAgentRequest {
         agent: "n0".to_owned(),
         activity: activity.into(),
         grace_seconds: None,
         deadline_seconds,
     }))?;
     s.pass(BATCH);
-    let Reply::Agent(view) = reply else {
+    let MasterReply::Agent(view) = reply else {
         panic!("{reply:?}");
     };
     Ok(*view)
 }
 
-fn asked_to_leave(s: &mut Site) -> Vec<mesos::Unavailability> {
-    let offers = s.told.drain(..).filter_map(|event| event.inverse_offers);
+fn take_inverse_offers(s: &mut NetworkTestCluster) -> Vec<mesos::Unavailability> {
+    let offers = s
+        .framework_events
+        .drain(..)
+        .filter_map(|event| event.inverse_offers);
     let offers = offers.flat_map(|event| event.inverse_offers);
     let own = offers.filter(|offer| offer.framework_id.value == s.fws[1].id);
     own.map(|offer| offer.unavailability).collect()
@@ -61,7 +64,7 @@ fn a_task_that_migrates_has_until_the_deadline_even_across_a_failover() {
         Some((start + 600 * SECOND).as_secs_f64())
     );
     assert_eq!(s.nodes[0].kills, ["job", "pinned"]);
-    let asked = asked_to_leave(&mut s);
+    let asked = take_inverse_offers(&mut s);
     let start = allotment_proto::convert::time_to_wire(start);
     assert_eq!(
         asked,
@@ -75,7 +78,7 @@ fn a_task_that_migrates_has_until_the_deadline_even_across_a_failover() {
     s.fail_over();
     s.reconnect(0);
     s.pass(599 * SECOND);
-    assert_eq!(asked_to_leave(&mut s), asked);
+    assert_eq!(take_inverse_offers(&mut s), asked);
     assert_eq!(s.nodes[0].kills, ["job", "pinned"]);
     s.pass(SECOND);
     assert_eq!(s.nodes[0].kills, ["job", "pinned", "app"]);
@@ -92,7 +95,7 @@ fn activation_cancels_a_drain_and_one_without_a_deadline_kills_at_once() {
         None
     );
     assert!(
-        s.told
+        s.framework_events
             .iter()
             .any(|event| event.rescind_inverse_offer.is_some())
     );

@@ -6,18 +6,18 @@ use allotment_types::Random;
 use serde_json::json;
 
 use super::super::cluster::SECOND;
-use super::site::{BATCH, Site, instance};
+use super::site::{BATCH, NetworkTestCluster, instance};
 
 const N_NODES: usize = 3;
 
-struct History {
-    s: Site,
+struct NetworkHistory {
+    s: NetworkTestCluster,
     random: Random,
     /// Tasks that every subscriber must have as ready.
     serving: BTreeSet<String>,
 }
 
-impl History {
+impl NetworkHistory {
     fn pick(&mut self, n: usize) -> usize {
         usize::try_from(self.random.below(n as u64)).unwrap()
     }
@@ -80,15 +80,15 @@ impl History {
 
 /// A backend that a copy had before a step is still there after it, unless the step withdrew it.
 fn play(seed: u64) -> usize {
-    let (s, random) = (Site::new(N_NODES), Random::new(seed));
-    let mut h = History {
+    let (s, random) = (NetworkTestCluster::new(N_NODES), Random::new(seed));
+    let mut h = NetworkHistory {
         s,
         random,
         serving: BTreeSet::new(),
     };
     let mut n_kept = 0;
     for number in 0..80 {
-        let ready = |h: &History, n: usize| {
+        let ready = |h: &NetworkHistory, n: usize| {
             BTreeSet::from_iter(
                 h.s.nodes[n]
                     .replica

@@ -6,7 +6,7 @@ use allotment_proto::mesos::agent_info::Feature;
 use allotment_proto::mesos::offer::{Operation, operation};
 use allotment_proto::{allot, mesos};
 
-use super::site::{BATCH, Site, instance};
+use super::site::{BATCH, NetworkTestCluster, instance};
 
 fn lifecycle(sequence: u64, is_ready: bool) -> Option<Box<allot::LifecycleStatus>> {
     Some(Box::new(allot::LifecycleStatus {
@@ -19,9 +19,9 @@ fn lifecycle(sequence: u64, is_ready: bool) -> Option<Box<allot::LifecycleStatus
 
 /// Asserts that an implicit reconciliation reports the address and this sequence number.
 #[track_caller]
-fn reconciles_to(s: &mut Site, sequence: u64) {
+fn reconciles_to(s: &mut NetworkTestCluster, sequence: u64) {
     let fw = s.fws[0].clone();
-    s.c.all_heard_by(&fw);
+    s.c.drain_framework_inbox(&fw);
     s.c.reconciles(&fw, &[]);
     let status = s.c.status(&fw);
     assert_eq!(status.lifecycle.unwrap().sequence, sequence);
@@ -30,7 +30,7 @@ fn reconciles_to(s: &mut Site, sequence: u64) {
 
 #[test]
 fn the_newest_lifecycle_decides_readiness_and_answers_reconciliation() {
-    let mut s = Site::new(1);
+    let mut s = NetworkTestCluster::new(1);
     s.start(0, "w", &instance("web", &[]));
     s.update("w", |status| status.lifecycle = lifecycle(1, false));
     s.pass(BATCH);
@@ -43,7 +43,7 @@ fn the_newest_lifecycle_decides_readiness_and_answers_reconciliation() {
             ..s.runs["w"].status.clone()
         },
     };
-    s.c.says(&s.nodes[0].ag, Says::LatestStatus(latest));
+    s.c.agent_sends(&s.nodes[0].ag, Says::LatestStatus(latest));
     // The agent repeats the older, unacknowledged update.
     s.update("w", |_| {});
     s.pass(BATCH);
@@ -61,7 +61,7 @@ fn the_newest_lifecycle_decides_readiness_and_answers_reconciliation() {
 fn a_lifecycle_needs_a_group_and_a_capable_agent_and_only_init_tasks_may_lack_resources() {
     use allot::lifecycle::Stage;
     let task = |offer: &mesos::Offer, stage: Stage| {
-        let mut task = Site::describe("t", offer, &instance("web", &[]));
+        let mut task = NetworkTestCluster::describe("t", offer, &instance("web", &[]));
         task.resources.clear();
         let limit = mesos::value::Scalar { value: 64.0 };
         task.limits.insert("mem".to_owned(), limit);
@@ -83,7 +83,7 @@ fn a_lifecycle_needs_a_group_and_a_capable_agent_and_only_init_tasks_may_lack_re
         }),
         ..Default::default()
     };
-    let mut s = Site::new(1);
+    let mut s = NetworkTestCluster::new(1);
     let old = s.accept((0, 0), |offer| group(task(offer, Stage::Init)));
     assert!(old.unwrap_err().contains("upgrade it"));
     s.disconnect(0);

@@ -2,12 +2,12 @@
 
 use std::net::Ipv4Addr;
 
-use allotment_master::core::Input;
+use allotment_master::core::MasterInput;
 use allotment_proto::{allot, convert, json, mesos};
 use serde_json::json;
 
 use super::super::cluster::resources;
-use super::site::{BATCH, Site, instance, labels};
+use super::site::{BATCH, NetworkTestCluster, instance, labels};
 
 fn backends(row: &allot::NetworkEndpoint) -> Vec<String> {
     let shown = |b: &allot::NetworkBackend| {
@@ -28,7 +28,7 @@ fn srv(row: &allot::NetworkEndpoint, name: &str) -> Vec<(Option<u32>, Option<u32
 
 #[test]
 fn an_app_on_a_bridge_has_every_name_and_keeps_them_after_a_failover() {
-    let mut s = Site::new(1);
+    let mut s = NetworkTestCluster::new(1);
     let mut web = instance(
         "web.shop",
         &[
@@ -96,7 +96,7 @@ fn an_app_on_a_bridge_has_every_name_and_keeps_them_after_a_failover() {
 
 #[test]
 fn a_task_on_the_host_network_is_reached_at_its_host_ports() {
-    let mut s = Site::new(1);
+    let mut s = NetworkTestCluster::new(1);
     let port = json!({"number": 31005, "protocol": "tcp", "labels": labels(&[("allot.service.port", "80")])});
     let web = json!({
         "ports": "31005-31005",
@@ -134,7 +134,7 @@ fn a_task_on_the_host_network_is_reached_at_its_host_ports() {
 
 #[test]
 fn a_task_of_a_group_has_the_address_and_port_mappings_of_its_executor() {
-    let mut s = Site::new(1);
+    let mut s = NetworkTestCluster::new(1);
     let mapping = json!({"host_port": 31000, "container_port": 80});
     let executor = json!({"type": "DEFAULT", "executor_id": {"value": "e"}, "container":
         {"type": "MESOS", "network_infos": [{"name": "bridge", "port_mappings": [mapping]}]}});
@@ -143,7 +143,7 @@ fn a_task_of_a_group_has_the_address_and_port_mappings_of_its_executor() {
         convert::resources_to_wire(&resources("cpus:0.1; mem:32; ports:[31000-31000]"), None);
     let mut task = mesos::TaskInfo::default();
     let group = |offer: &mesos::Offer| {
-        task = Site::describe("pod", offer, &json!({}));
+        task = NetworkTestCluster::describe("pod", offer, &json!({}));
         let task_group = mesos::TaskGroupInfo {
             tasks: vec![task.clone()],
         };
@@ -177,9 +177,9 @@ fn a_task_of_a_group_has_the_address_and_port_mappings_of_its_executor() {
 
 #[test]
 fn masters_and_frameworks_have_records() {
-    let mut s = Site::new(1);
+    let mut s = NetworkTestCluster::new(1);
     let addresses = vec!["192.0.2.9:5050".into(), "Two.example:5050".into()];
-    s.c.step(Input::Masters { addresses });
+    s.c.step(MasterInput::Masters { addresses });
     s.add_framework("leader", |info| info.hostname = Some("elsewhere".into()));
     let records = &s.rows().records;
     assert_eq!(records["leader.mesos"], ["master.example"]);
@@ -189,13 +189,13 @@ fn masters_and_frameworks_have_records() {
 
 #[test]
 fn a_service_with_tasks_wins_over_an_alias_and_an_alias_over_a_removed_service() {
-    let mut s = Site::new(1);
+    let mut s = NetworkTestCluster::new(1);
     s.start(
         0,
         "p1",
         &instance("pg", &[("allot.service.aliases", "db.services.allot")]),
     );
-    let has_alias = |s: &Site| {
+    let has_alias = |s: &NetworkTestCluster| {
         s.rows()
             .endpoint("p1")
             .unwrap()

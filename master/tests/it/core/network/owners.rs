@@ -2,12 +2,12 @@
 
 use std::net::Ipv4Addr;
 
-use allotment_master::core::{Request, network};
+use allotment_master::core::{MasterRequest, network};
 use allotment_proto::allot;
 use serde_json::{Value, json};
 
-use super::super::cluster::{Cluster, SECOND};
-use super::site::{BATCH, Site, instance, labels, range};
+use super::super::cluster::{CoreTestCluster, SECOND};
+use super::site::{BATCH, NetworkTestCluster, instance, labels, range};
 
 fn publishing(service: &str, ports: &str) -> Value {
     json!({"labels": labels(&[("allot.service", service), ("allot.service.publish", ports)])})
@@ -20,7 +20,7 @@ fn with_vip(value: &str) -> Value {
 
 #[test]
 fn a_virtual_ip_outlasts_its_tasks_and_the_master_for_a_day() {
-    let mut s = Site::new(1);
+    let mut s = NetworkTestCluster::new(1);
     s.start(0, "a1", &instance("a", &[]));
     s.start(0, "w1", &instance("web", &[]));
     let vip = s.rows().services["web.services.allot"].vip;
@@ -43,7 +43,7 @@ fn a_virtual_ip_outlasts_its_tasks_and_the_master_for_a_day() {
 
 #[test]
 fn a_published_port_passes_to_its_own_framework_at_once_and_to_others_after_a_minute() {
-    let mut s = Site::new(1);
+    let mut s = NetworkTestCluster::new(1);
     let other = s.add_framework("other", |_| {});
     s.start(0, "a1", &publishing("a.services.allot", "8082:80"));
     let (b, c) = (
@@ -72,7 +72,7 @@ fn a_published_port_passes_to_its_own_framework_at_once_and_to_others_after_a_mi
 
 #[test]
 fn a_port_that_cannot_be_published_fails_the_launch() {
-    let mut s = Site::new(1);
+    let mut s = NetworkTestCluster::new(1);
     let many = Vec::from_iter((1..=65).map(|n| format!("{n}:80"))).join(",");
     for (service, ports, expected) in [
         (
@@ -98,7 +98,7 @@ fn a_port_that_cannot_be_published_fails_the_launch() {
 
 #[test]
 fn a_domain_stays_with_its_first_principal_across_a_failover() {
-    let mut s = Site::new(1);
+    let mut s = NetworkTestCluster::new(1);
     let of = |name: &'static str| {
         move |info: &mut allotment_proto::mesos::FrameworkInfo| info.principal = Some(name.into())
     };
@@ -114,7 +114,7 @@ fn a_domain_stays_with_its_first_principal_across_a_failover() {
     s.launch((0, 0), "three", &task).unwrap();
     s.fail_over();
     s.reconnect(0);
-    let has = |s: &Site, id| {
+    let has = |s: &NetworkTestCluster, id| {
         s.rows()
             .endpoint(id)
             .unwrap()
@@ -132,9 +132,9 @@ fn a_domain_stays_with_its_first_principal_across_a_failover() {
             .contains("outside its framework's domain")
     );
     let framework_id = s.fws[first].id.clone();
-    s.c.ask(Request::RemoveFramework(allot::RemoveFrameworkRequest {
-        framework_id,
-    }))
+    s.c.ask(MasterRequest::RemoveFramework(
+        allot::RemoveFrameworkRequest { framework_id },
+    ))
     .unwrap();
     s.c.closed(s.fws[first].conn);
     s.end("one");
@@ -143,10 +143,10 @@ fn a_domain_stays_with_its_first_principal_across_a_failover() {
 
 #[test]
 fn vip_labels_belong_to_a_team_and_never_fail_a_launch() {
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     c.network.literal_vip_ranges = vec!["11.0.0.0/24".parse().unwrap()];
     c.master_restarts();
-    let mut s = Site::on(c, 1);
+    let mut s = NetworkTestCluster::on(c, 1);
     let beta = s.add_framework("services", |info| info.roles = vec!["beta".into()]);
     for (fw, id, value, n_backends) in [
         (0, "named", "/db:5432", 1),
@@ -188,10 +188,10 @@ fn vip_labels_belong_to_a_team_and_never_fail_a_launch() {
 
 #[test]
 fn an_exhausted_vip_range_is_a_problem_until_an_address_is_released() {
-    let mut c = Cluster::new();
+    let mut c = CoreTestCluster::new();
     c.network.vip_range = "10.214.0.0/30".parse().unwrap();
     c.master_restarts();
-    let mut s = Site::on(c, 1);
+    let mut s = NetworkTestCluster::on(c, 1);
     for name in ["a", "b", "c"] {
         s.start(0, name, &instance(name, &[]));
     }
@@ -207,8 +207,8 @@ fn an_exhausted_vip_range_is_a_problem_until_an_address_is_released() {
 
 #[test]
 fn subnets_avoid_routes_and_each_other_and_return_when_an_agent_leaves() {
-    let mut s = Site::new(1);
-    let subnet = |s: &Site, n: usize| s.nodes[n].replica.settings.subnet;
+    let mut s = NetworkTestCluster::new(1);
+    let subnet = |s: &NetworkTestCluster, n: usize| s.nodes[n].replica.settings.subnet;
     let routed = s.add_node(|report| report.routed = vec![range("10.213.1.0/25")]);
     assert_eq!(subnet(&s, routed), Some(range("10.213.2.0/24")));
     let kept = s.add_node(|report| report.subnet = Some(range("10.213.77.0/24")));
@@ -221,7 +221,8 @@ fn subnets_avoid_routes_and_each_other_and_return_when_an_agent_leaves() {
     for n in (0..s.nodes.len()).rev() {
         s.reconnect(n);
     }
-    let routes_to = |s: &Site, n: usize| s.rows().peers[&s.nodes[n].ag.id].subnet.is_some();
+    let routes_to =
+        |s: &NetworkTestCluster, n: usize| s.rows().peers[&s.nodes[n].ag.id].subnet.is_some();
     assert_eq!(
         [kept, clash, apart, small].map(|n| routes_to(&s, n)),
         [true, false, true, false]
@@ -238,8 +239,10 @@ fn subnets_avoid_routes_and_each_other_and_return_when_an_agent_leaves() {
     for n in [routed, kept] {
         s.disconnect(n);
         let agent = s.nodes[n].ag.id.clone();
-        s.c.ask(Request::RemoveAgent(allot::RemoveAgentRequest { agent }))
-            .unwrap();
+        s.c.ask(MasterRequest::RemoveAgent(allot::RemoveAgentRequest {
+            agent,
+        }))
+        .unwrap();
     }
     s.pass(BATCH);
     assert_eq!(s.problems("subnet"), "");

@@ -7,7 +7,7 @@ use allotment_proto::allot::{
 };
 
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(super) struct Rows {
+pub(super) struct EndpointTableRows {
     pub(super) peers: BTreeMap<String, NetworkPeer>,
     pub(super) endpoints: BTreeMap<String, NetworkEndpoint>,
     pub(super) services: BTreeMap<String, NetworkService>,
@@ -15,29 +15,29 @@ pub(super) struct Rows {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Replica {
-    pub(super) rows: Rows,
+pub(super) struct EndpointTableCopy {
+    pub(super) rows: EndpointTableRows,
     pub(super) settings: NetworkSettings,
     /// Every message received so far.
-    pub(super) heard: Vec<NetworkUpdate>,
+    pub(super) received: Vec<NetworkUpdate>,
     n_applied: usize,
     stale_peers: BTreeSet<String>,
     stale_endpoints: BTreeSet<String>,
 }
 
-impl Replica {
+impl EndpointTableCopy {
     /// Returns the revision to acknowledge, unless more follows.
-    pub(super) fn hear(&mut self, update: NetworkUpdate) -> Option<u64> {
+    pub(super) fn on_update(&mut self, update: NetworkUpdate) -> Option<u64> {
         let more = update.more();
-        self.heard.push(update);
+        self.received.push(update);
         if more {
             return None;
         }
         let mut whole = NetworkUpdate::default();
-        for part in &self.heard[self.n_applied..] {
+        for part in &self.received[self.n_applied..] {
             prost::Message::merge(&mut whole, &*prost::Message::encode_to_vec(part)).unwrap();
         }
-        self.n_applied = self.heard.len();
+        self.n_applied = self.received.len();
         let revision = whole.revision;
         self.apply(whole);
         Some(revision)
@@ -89,7 +89,7 @@ impl Replica {
     }
 }
 
-impl Rows {
+impl EndpointTableRows {
     pub(super) fn endpoint(&self, task: &str) -> Option<&NetworkEndpoint> {
         let suffix = format!("/{task}");
         self.endpoints

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use allotment_master::core::{Reply, Request};
+use allotment_master::core::{MasterReply, MasterRequest};
 use allotment_proto::allot::agent_message::Message as Says;
 use allotment_proto::allot::master_message::Message;
 use allotment_proto::mesos::{self, TaskState};
@@ -13,34 +13,36 @@ use allotment_proto::{allot, details, json};
 use bytes::Bytes;
 use serde_json::{Value, json};
 
-use super::super::cluster::{Ag, Cluster, Fw, call_of, record, task};
-use super::replica::{Replica, Rows};
+use super::super::cluster::{
+    CoreTestCluster, TestAgentHandle, TestFrameworkHandle, call_of, record, task,
+};
+use super::replica::{EndpointTableCopy, EndpointTableRows};
 
 pub(super) const BATCH: Duration = Duration::from_millis(10);
 
-pub(super) struct Node {
-    pub(super) ag: Ag,
+pub(super) struct NetworkTestNode {
+    pub(super) ag: TestAgentHandle,
     pub(super) report: allot::NetworkReport,
-    pub(super) replica: Replica,
+    pub(super) replica: EndpointTableCopy,
     pub(super) is_connected: bool,
     pub(super) acknowledges: bool,
     pub(super) kills: Vec<String>,
 }
 
-pub(super) struct Run {
+pub(super) struct NetworkTestTask {
     pub(super) node: usize,
     pub(super) fw: usize,
     info: mesos::TaskInfo,
     pub(super) status: mesos::TaskStatus,
 }
 
-pub(super) struct Site {
-    pub(super) c: Cluster,
-    pub(super) nodes: Vec<Node>,
-    pub(super) fws: Vec<Fw>,
-    pub(super) runs: BTreeMap<String, Run>,
+pub(super) struct NetworkTestCluster {
+    pub(super) c: CoreTestCluster,
+    pub(super) nodes: Vec<NetworkTestNode>,
+    pub(super) fws: Vec<TestFrameworkHandle>,
+    pub(super) runs: BTreeMap<String, NetworkTestTask>,
     /// The events that frameworks received.
-    pub(super) told: Vec<Event>,
+    pub(super) framework_events: Vec<Event>,
     n_launched: u8,
 }
 
@@ -66,19 +68,19 @@ pub(super) fn instance(name: &str, more: &[(&str, &str)]) -> Value {
     })
 }
 
-impl Site {
+impl NetworkTestCluster {
     /// Subscribed agents, and the framework `services`.
     pub(super) fn new(n_nodes: usize) -> Self {
-        Self::on(Cluster::new(), n_nodes)
+        Self::on(CoreTestCluster::new(), n_nodes)
     }
 
-    pub(super) fn on(c: Cluster, n_nodes: usize) -> Self {
+    pub(super) fn on(c: CoreTestCluster, n_nodes: usize) -> Self {
         let mut site = Self {
             c,
             nodes: Vec::new(),
             fws: Vec::new(),
             runs: BTreeMap::new(),
-            told: Vec::new(),
+            framework_events: Vec::new(),
             n_launched: 0,
         };
         for _ in 0..n_nodes {
@@ -98,13 +100,13 @@ impl Site {
             ..Default::default()
         };
         change(&mut report);
-        self.nodes.push(Node {
+        self.nodes.push(NetworkTestNode {
             ag: self.c.agent(
                 &format!("n{n}"),
                 "cpus:1000; mem:100000; ports:[31000-31999]",
             ),
             report,
-            replica: Replica::default(),
+            replica: EndpointTableCopy::default(),
             is_connected: true,
             acknowledges: true,
             kills: Vec::new(),
@@ -118,7 +120,8 @@ impl Site {
 
     pub(super) fn report(&mut self, n: usize) {
         let node = &self.nodes[n];
-        self.c.says(&node.ag, Says::Network(node.report.clone()));
+        self.c
+            .agent_sends(&node.ag, Says::Network(node.report.clone()));
         self.pass(BATCH);
     }
 
@@ -147,18 +150,20 @@ impl Site {
             self.deliver(n);
         }
         for fw in &self.fws {
-            self.told.extend(self.c.all_heard_by(fw));
+            self.framework_events
+                .extend(self.c.drain_framework_inbox(fw));
         }
     }
 
     fn deliver(&mut self, n: usize) {
         let node = &mut self.nodes[n];
-        for message in self.c.all_heard_by_agent(&node.ag) {
+        for message in self.c.drain_agent_inbox(&node.ag) {
             match message {
                 Message::Network(update) => {
-                    if let Some(revision) = node.replica.hear(update).filter(|_| node.acknowledges)
+                    if let Some(revision) =
+                        node.replica.on_update(update).filter(|_| node.acknowledges)
                     {
-                        self.c.says(
+                        self.c.agent_sends(
                             &node.ag,
                             Says::NetworkApplied(allot::NetworkApplied { revision }),
                         );
@@ -171,7 +176,7 @@ impl Site {
     }
 
     /// The first agent's copy.
-    pub(super) fn rows(&self) -> &Rows {
+    pub(super) fn rows(&self) -> &EndpointTableRows {
         &self.nodes[0].replica.rows
     }
 
@@ -186,7 +191,7 @@ impl Site {
         self.c.revives(&fw);
         self.c.turn();
         self.c.suppresses(&fw);
-        let events = self.c.all_heard_by(&fw).into_iter();
+        let events = self.c.drain_framework_inbox(&fw).into_iter();
         let offers = events.flat_map(|event| event.offers.unwrap_or_default().offers);
         let (own, others): (Vec<_>, Vec<_>) =
             offers.partition(|offer| offer.agent_id.value == self.nodes[node].ag.id);
@@ -197,7 +202,7 @@ impl Site {
             .accepts_all(&fw, &own, vec![operation(&own[0])], Some(0.0));
         let refusal = self
             .c
-            .all_heard_by(&fw)
+            .drain_framework_inbox(&fw)
             .into_iter()
             .find_map(|event| event.update);
         refusal.map_or(Ok(()), |update| {
@@ -258,7 +263,7 @@ impl Site {
         let status = json::decode(status.to_string().as_bytes()).unwrap();
         self.runs.insert(
             id.clone(),
-            Run {
+            NetworkTestTask {
                 node,
                 fw,
                 info,
@@ -284,7 +289,8 @@ impl Site {
             status: run.status.clone(),
             latest_state: run.status.state,
         };
-        self.c.says(&self.nodes[run.node].ag, Says::Update(update));
+        self.c
+            .agent_sends(&self.nodes[run.node].ag, Says::Update(update));
     }
 
     pub(super) fn end(&mut self, id: &str) {
@@ -322,7 +328,9 @@ impl Site {
             ..record(&self.fws[run.fw], &run.info, run.status.state())
         });
         let fws = Vec::from_iter(&self.fws);
-        self.nodes[n].ag = self.c.returns(&self.nodes[n].ag, records.collect(), &fws);
+        self.nodes[n].ag = self
+            .c
+            .reregisters(&self.nodes[n].ag, records.collect(), &fws);
         self.nodes[n].is_connected = true;
         self.pass(BATCH);
     }
@@ -339,7 +347,7 @@ impl Site {
             node.is_connected = false;
         }
         for fw in self.fws.iter_mut().rev() {
-            *fw = self.c.comes_back(fw);
+            *fw = self.c.resubscribes(fw);
             self.c.suppresses(fw);
         }
     }
@@ -348,9 +356,10 @@ impl Site {
         let service = service.map(str::to_owned);
         match self
             .c
-            .ask(Request::GetNetwork(allot::GetNetworkRequest { service }))
-        {
-            Ok(Reply::Network(view)) => *view,
+            .ask(MasterRequest::GetNetwork(allot::GetNetworkRequest {
+                service,
+            })) {
+            Ok(MasterReply::Network(view)) => *view,
             other => panic!("{other:?}"),
         }
     }
@@ -366,7 +375,7 @@ impl Site {
     }
 }
 
-impl Drop for Site {
+impl Drop for NetworkTestCluster {
     fn drop(&mut self) {
         if !std::thread::panicking() {
             self.pass(Duration::ZERO);

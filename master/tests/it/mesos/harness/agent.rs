@@ -25,23 +25,23 @@ pub(crate) fn registration(patch: Value) -> Value {
         "version": "0.1.0", "boot_id": "boot"})
 }
 
-pub(crate) struct Agent {
+pub(crate) struct MesosTestAgent {
     pub(crate) id: Value,
-    via: Via,
+    via: TestTransport,
     sender: UnboundedSender<AgentMessage>,
     messages: Receiver<Value>,
     reader: JoinHandle<()>,
-    inbox: Inbox,
+    inbox: InboxByKind,
     transcript: Transcript,
     n_updates: u8,
 }
 
-impl Cluster {
-    pub(crate) fn agent(&self) -> Agent {
+impl MesosTestCluster {
+    pub(crate) fn agent(&self) -> MesosTestAgent {
         self.agent_with(json!({}))
     }
 
-    pub(crate) fn agent_with(&self, patch: Value) -> Agent {
+    pub(crate) fn agent_with(&self, patch: Value) -> MesosTestAgent {
         self.register(registration(patch))
     }
 
@@ -51,7 +51,7 @@ impl Cluster {
         agent_id: &Value,
         framework: &Value,
         tasks: &[&str],
-    ) -> Agent {
+    ) -> MesosTestAgent {
         let record = |name: &&str| {
             let mut task = task(name, agent_id);
             for resource in task["resources"].as_array_mut().unwrap() {
@@ -67,13 +67,13 @@ impl Cluster {
         self.register(register)
     }
 
-    pub(crate) fn register(&self, register: Value) -> Agent {
+    pub(crate) fn register(&self, register: Value) -> MesosTestAgent {
         let mut agent = self.try_to_register(register);
         agent.id = agent.take("registered")["agent_id"].clone();
         agent
     }
 
-    pub(crate) fn try_to_register(&self, register: Value) -> Agent {
+    pub(crate) fn try_to_register(&self, register: Value) -> MesosTestAgent {
         let (sender, mut stream) = socket::duplex(&self.address, "/allot.v1.Agent/Connect");
         let (forward, messages) = channel();
         let pongs = sender.clone();
@@ -87,13 +87,13 @@ impl Cluster {
                 }
             }
         });
-        let agent = Agent {
+        let agent = MesosTestAgent {
             id: NONE,
             via: self.via,
             sender,
             messages,
             reader,
-            inbox: Inbox::default(),
+            inbox: InboxByKind::default(),
             transcript: self.transcript.clone(),
             n_updates: 0,
         };
@@ -102,7 +102,7 @@ impl Cluster {
     }
 }
 
-impl Agent {
+impl MesosTestAgent {
     /// Sends a message without waiting for the master.
     pub(crate) fn post(&self, kind: &str, body: Value) {
         self.sender.send(to_message(&json!({kind: body}))).unwrap();
@@ -154,7 +154,7 @@ impl Agent {
             if let Some(body) = self.inbox.take(kind) {
                 return body;
             }
-            let Ok(Value::Object(message)) = self.messages.recv_timeout(PATIENCE) else {
+            let Ok(Value::Object(message)) = self.messages.recv_timeout(TEST_TIMEOUT) else {
                 panic!("the agent received no {kind}, only {:?}", self.inbox.0);
             };
             let (kind, body) = message.into_iter().find(|(key, _)| key != "term").unwrap();
@@ -170,7 +170,7 @@ impl Agent {
     }
 }
 
-impl Drop for Agent {
+impl Drop for MesosTestAgent {
     fn drop(&mut self) {
         self.reader.abort();
     }

@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use allotment_allocator::{Drf, Settings};
-use allotment_master::{Config, Running, start_with};
+use allotment_allocator::{AllocatorSettings, Drf};
+use allotment_master::{MasterConfig, RunningMaster, start_with};
 use allotment_proto::allot::masters_client::MastersClient;
 use allotment_proto::allot::secrets_client::SecretsClient;
 use allotment_proto::allot::{GetMasterStatusRequest, PutSecretRequest};
@@ -12,30 +12,30 @@ use allotment_proto::master;
 
 use super::*;
 
-pub(crate) struct Cluster {
-    pub(crate) via: Via,
+pub(crate) struct MesosTestCluster {
+    pub(crate) via: TestTransport,
     /// The master's `host:port`.
     pub(crate) address: String,
     pub(super) transcript: Transcript,
-    master: Option<Running>,
-    config: Config,
+    master: Option<RunningMaster>,
+    config: MasterConfig,
     _directory: tempfile::TempDir,
 }
 
-impl Cluster {
+impl MesosTestCluster {
     pub(crate) fn json() -> Self {
-        Self::start(Via::Json, |_| {})
+        Self::start(TestTransport::Json, |_| {})
     }
 
-    pub(crate) fn start(via: Via, configure: impl FnOnce(&mut Config)) -> Self {
+    pub(crate) fn start(via: TestTransport, configure: impl FnOnce(&mut MasterConfig)) -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let mut config = Config {
+        let mut config = MasterConfig {
             listen: SocketAddr::from(([127, 0, 0, 1], 0)),
             data_dir: directory.path().to_owned(),
-            // `Framework::settle` relies on a round between any two heartbeats.
+            // `ScriptedFramework::settle` relies on a round between any two heartbeats.
             heartbeat_interval: Duration::from_millis(50),
             allocation_interval: Duration::from_millis(20),
-            ..Config::default()
+            ..MasterConfig::default()
         };
         configure(&mut config);
         let mut cluster = Self {
@@ -55,7 +55,7 @@ impl Cluster {
         if let Some(master) = self.master.take() {
             RUNTIME.block_on(master.stop());
         }
-        let mut settings = Settings::default();
+        let mut settings = AllocatorSettings::default();
         settings.common.domain.clone_from(&self.config.domain);
         let config = self.config.clone();
         let started = start_with(config, move || Box::new(Drf::new(settings.clone())));
@@ -65,18 +65,23 @@ impl Cluster {
     }
 
     /// The default agent, and a framework that has not read its offer yet.
-    pub(crate) fn pair(&self) -> (Agent, Framework) {
+    pub(crate) fn pair(&self) -> (MesosTestAgent, ScriptedFramework) {
         (self.agent(), self.framework(info()))
     }
 
     /// Like [`Self::pair`], with a running task `t`.
-    pub(crate) fn running(&self) -> (Agent, Framework) {
+    pub(crate) fn running(&self) -> (MesosTestAgent, ScriptedFramework) {
         let (mut agent, mut framework) = self.pair();
         framework.run(&mut agent, "t");
         (agent, framework)
     }
 
-    pub(crate) fn http(&self, line: &str, headers: &[(&str, &str)], body: &[u8]) -> Response {
+    pub(crate) fn http(
+        &self,
+        line: &str,
+        headers: &[(&str, &str)],
+        body: &[u8],
+    ) -> PendingHttpResponse {
         request(&self.address, line, headers, body)
     }
 
@@ -89,7 +94,7 @@ impl Cluster {
     }
 
     /// Sends a call of the operator API.
-    pub(crate) fn call(&self, kind: &str, body: Value) -> Response {
+    pub(crate) fn call(&self, kind: &str, body: Value) -> PendingHttpResponse {
         let media_type = self.via.media_type();
         let headers = [("Content-Type", media_type), ("Accept", media_type)];
         let call = self.via.encode::<master::Call>(&typed(kind, body));
@@ -131,12 +136,12 @@ impl Cluster {
     }
 
     /// Subscribes to the operator API's events.
-    pub(crate) fn watch(&self) -> Watcher {
+    pub(crate) fn watch(&self) -> OperatorEventStream {
         let stream = self.call("SUBSCRIBE", NONE);
         assert_eq!(stream.status, 200);
         assert_eq!(stream.header("content-type"), Some(self.via.media_type()));
         let via = self.via;
-        Watcher { via, stream }
+        OperatorEventStream { via, stream }
     }
 
     pub(crate) fn n_voters(&self) -> usize {
@@ -154,7 +159,7 @@ impl Cluster {
     }
 }
 
-impl Drop for Cluster {
+impl Drop for MesosTestCluster {
     fn drop(&mut self) {
         let _runtime = RUNTIME.enter();
         self.master = None;
@@ -162,12 +167,12 @@ impl Drop for Cluster {
 }
 
 /// The operator API's event stream.
-pub(crate) struct Watcher {
-    via: Via,
-    stream: Response,
+pub(crate) struct OperatorEventStream {
+    via: TestTransport,
+    stream: PendingHttpResponse,
 }
 
-impl Watcher {
+impl OperatorEventStream {
     /// The body of the next event other than a heartbeat, which must be of this type.
     #[track_caller]
     pub(crate) fn next(&mut self, kind: &str) -> Value {

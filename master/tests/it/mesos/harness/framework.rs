@@ -6,36 +6,36 @@ use tonic::Streaming;
 
 use super::*;
 
-pub(crate) struct Framework {
+pub(crate) struct ScriptedFramework {
     pub(crate) id: Value,
     /// Empty with gRPC.
     pub(crate) stream_id: String,
-    via: Via,
+    via: TestTransport,
     address: String,
-    link: Link,
-    inbox: Inbox,
+    link: ScriptedConnection,
+    inbox: InboxByKind,
     transcript: Transcript,
 }
 
-enum Link {
+enum ScriptedConnection {
     Grpc(UnboundedSender<Call>, Box<Streaming<Event>>),
-    Http(Response),
+    Http(PendingHttpResponse),
 }
 
-impl Cluster {
+impl MesosTestCluster {
     #[track_caller]
-    pub(crate) fn framework(&self, info: Value) -> Framework {
+    pub(crate) fn framework(&self, info: Value) -> ScriptedFramework {
         self.subscribed(json!({"framework_info": info}))
     }
 
     /// A framework like [`info`] subscribes with an id.
     #[track_caller]
-    pub(crate) fn framework_returns(&self, id: &Value) -> Framework {
+    pub(crate) fn framework_returns(&self, id: &Value) -> ScriptedFramework {
         self.framework(patched(&info(), json!({"id": id})))
     }
 
     #[track_caller]
-    pub(crate) fn subscribed(&self, subscribe: Value) -> Framework {
+    pub(crate) fn subscribed(&self, subscribe: Value) -> ScriptedFramework {
         let mut framework = self.subscribe(subscribe);
         framework.id = framework.next("SUBSCRIBED")["framework_id"].clone();
         framework
@@ -51,15 +51,15 @@ impl Cluster {
     }
 
     #[track_caller]
-    pub(crate) fn subscribe(&self, subscribe: Value) -> Framework {
+    pub(crate) fn subscribe(&self, subscribe: Value) -> ScriptedFramework {
         let id = subscribe["framework_info"]["id"].clone();
         let mut call = patched(&typed("SUBSCRIBE", subscribe), json!({"framework_id": id}));
         let mut stream_id = String::new();
-        let link = if self.via == Via::Grpc {
+        let link = if self.via == TestTransport::Grpc {
             let (sender, events) = socket::duplex(&self.address, "/allot.v1.Scheduler/Connect");
             call["mesos_semantics"] = true.into();
             sender.send(to_message(&call)).unwrap();
-            Link::Grpc(sender, Box::new(events))
+            ScriptedConnection::Grpc(sender, Box::new(events))
         } else {
             let response = post(&self.address, self.via, None, &call);
             if response.status != 200 {
@@ -67,26 +67,31 @@ impl Cluster {
             }
             assert_eq!(response.header("content-type"), Some(self.via.media_type()));
             stream_id += response.header("mesos-stream-id").unwrap();
-            Link::Http(response)
+            ScriptedConnection::Http(response)
         };
-        Framework {
+        ScriptedFramework {
             id,
             stream_id,
             via: self.via,
             address: self.address.clone(),
             link,
-            inbox: Inbox::default(),
+            inbox: InboxByKind::default(),
             transcript: self.transcript.clone(),
         }
     }
 
     /// Posts a call to the scheduler API.
-    pub(crate) fn post(&self, stream_id: Option<&str>, call: &Value) -> Response {
+    pub(crate) fn post(&self, stream_id: Option<&str>, call: &Value) -> PendingHttpResponse {
         post(&self.address, self.via, stream_id, call)
     }
 }
 
-fn post(address: &str, via: Via, stream_id: Option<&str>, call: &Value) -> Response {
+fn post(
+    address: &str,
+    via: TestTransport,
+    stream_id: Option<&str>,
+    call: &Value,
+) -> PendingHttpResponse {
     let mut headers = vec![
         ("Content-Type", via.media_type()),
         ("Accept", via.media_type()),
@@ -97,7 +102,7 @@ fn post(address: &str, via: Via, stream_id: Option<&str>, call: &Value) -> Respo
 }
 
 /// Calls.
-impl Framework {
+impl ScriptedFramework {
     /// A call with this framework's id.
     pub(crate) fn message(&self, kind: &str, body: Value) -> Value {
         patched(&typed(kind, body), json!({"framework_id": self.id}))
@@ -107,7 +112,7 @@ impl Framework {
     #[track_caller]
     pub(crate) fn post(&self, status: u16, kind: &str, body: Value) -> String {
         let call = self.message(kind, body);
-        if let Link::Grpc(sender, _) = &self.link {
+        if let ScriptedConnection::Grpc(sender, _) = &self.link {
             sender.send(to_message(&call)).unwrap();
             return String::new();
         }
@@ -127,7 +132,7 @@ impl Framework {
     #[track_caller]
     pub(crate) fn dropped(&mut self, kind: &str, body: Value) {
         self.post(202, kind, body);
-        if self.via == Via::Grpc {
+        if self.via == TestTransport::Grpc {
             self.take("CALL_REJECTED");
         }
         self.assert_no("CALL_REJECTED");
@@ -137,7 +142,7 @@ impl Framework {
     #[track_caller]
     pub(crate) fn invalid(&mut self, kind: &str, body: Value, part: &str) {
         let mut error = self.post(400, kind, body);
-        if self.via == Via::Grpc {
+        if self.via == TestTransport::Grpc {
             error = self.take("CALL_REJECTED")["message"].to_string();
         }
         assert!(error.contains(part), "no {part} in {error}");
@@ -197,12 +202,12 @@ impl Framework {
 
     /// Launches a command task, and acknowledges its TASK_RUNNING.
     #[track_caller]
-    pub(crate) fn run(&mut self, agent: &mut Agent, name: &str) {
+    pub(crate) fn run(&mut self, agent: &mut MesosTestAgent, name: &str) {
         self.run_task(agent, task(name, &agent.id));
     }
 
     #[track_caller]
-    pub(crate) fn run_task(&mut self, agent: &mut Agent, task: Value) {
+    pub(crate) fn run_task(&mut self, agent: &mut MesosTestAgent, task: Value) {
         let name = text(&task["task_id"]["value"]).to_owned();
         self.apply(&[launch(task)]);
         agent.next("launch");
@@ -211,7 +216,7 @@ impl Framework {
 
     /// The agent reports a state, and the framework acknowledges it.
     #[track_caller]
-    pub(crate) fn advance(&mut self, agent: &mut Agent, task: &str, state: &str) -> Value {
+    pub(crate) fn advance(&mut self, agent: &mut MesosTestAgent, task: &str, state: &str) -> Value {
         agent.report(&self.id, task, state);
         let status = self.update(task, state);
         self.acknowledge(&status);
@@ -226,7 +231,7 @@ impl Framework {
 }
 
 /// Events.
-impl Framework {
+impl ScriptedFramework {
     /// The body of the next event of a type. `OFFERS` yields one offer at a time.
     #[track_caller]
     pub(crate) fn next(&mut self, kind: &str) -> Value {
@@ -336,9 +341,11 @@ impl Framework {
     /// Reads one event. Returns false at the end of the stream.
     fn receive(&mut self) -> bool {
         let event = match &mut self.link {
-            Link::Http(stream) => stream.record().map(|r| self.via.decode::<Event>(&r)),
-            Link::Grpc(_, events) => {
-                let next = async { tokio::time::timeout(PATIENCE, events.message()).await };
+            ScriptedConnection::Http(stream) => {
+                stream.record().map(|r| self.via.decode::<Event>(&r))
+            }
+            ScriptedConnection::Grpc(_, events) => {
+                let next = async { tokio::time::timeout(TEST_TIMEOUT, events.message()).await };
                 let event = RUNTIME.block_on(next).expect("an event in time");
                 event.ok().flatten().map(|event| to_value(&event))
             }
@@ -348,7 +355,7 @@ impl Framework {
         };
         let kind = text(&event["type"]);
         let name = kind.to_lowercase();
-        if self.via != Via::Grpc {
+        if self.via != TestTransport::Grpc {
             let mut members = event.as_object().unwrap().keys();
             let is_mesos = kind != "CALL_REJECTED" && members.all(|m| m == "type" || *m == name);
             assert!(is_mesos, "Mesos has no such event: {event}");

@@ -14,58 +14,74 @@ use std::rc::Rc;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use allotment_master::Config;
+use allotment_master::MasterConfig;
 use allotment_proto::json;
 use prost::{Message, Name};
 use tokio::runtime::Runtime;
 use tokio::time::Instant;
 
-pub(super) use agent::{Agent, agent_port, registration};
-pub(super) use cluster::Cluster;
-pub(super) use framework::Framework;
+pub(super) use agent::{MesosTestAgent, agent_port, registration};
+pub(super) use cluster::MesosTestCluster;
+pub(super) use framework::ScriptedFramework;
 pub(super) use serde_json::{Value, json};
-pub(super) use socket::{JSON, PROTOBUF, Response, request};
+pub(super) use socket::{JSON, PROTOBUF, PendingHttpResponse, request};
 pub(super) use values::*;
 
 /// Long enough for a slow machine; only a failing test waits for it.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| Runtime::new().unwrap());
 
 /// The transport of a test's frameworks. With `Grpc`, operators use JSON.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Via {
+pub(super) enum TestTransport {
     Grpc,
     Json,
     Protobuf,
 }
 
 /// Runs `test` through gRPC, JSON and protobuf, and asserts that the transcripts are equal.
-pub(super) fn scenario(test: fn(&mut Cluster)) {
+pub(super) fn scenario(test: fn(&mut MesosTestCluster)) {
     scenario_with(|_| {}, test);
 }
 
-pub(super) fn scenario_with(configure: fn(&mut Config), test: fn(&mut Cluster)) {
-    compare(&[Via::Grpc, Via::Json, Via::Protobuf], configure, test);
+pub(super) fn scenario_with(configure: fn(&mut MasterConfig), test: fn(&mut MesosTestCluster)) {
+    compare(
+        &[
+            TestTransport::Grpc,
+            TestTransport::Json,
+            TestTransport::Protobuf,
+        ],
+        configure,
+        test,
+    );
 }
 
 /// Like [`scenario`], for the operator API, which has no gRPC form.
-pub(super) fn in_both_encodings(test: fn(&mut Cluster)) {
-    compare(&[Via::Json, Via::Protobuf], |_| {}, test);
+pub(super) fn in_both_encodings(test: fn(&mut MesosTestCluster)) {
+    compare(
+        &[TestTransport::Json, TestTransport::Protobuf],
+        |_| {},
+        test,
+    );
 }
 
 /// A setting with which a disconnected agent soon becomes unreachable.
-pub(super) fn short_agent_timeout(config: &mut Config) {
+pub(super) fn short_agent_timeout(config: &mut MasterConfig) {
     config.agent_ping_interval = Duration::from_millis(100);
     config.agent_ping_misses = 1000;
     config.agent_timeout = Duration::from_millis(200);
 }
 
-fn compare(transports: &[Via], configure: fn(&mut Config), test: fn(&mut Cluster)) {
-    let spawn = |&via: &Via| {
+fn compare(
+    transports: &[TestTransport],
+    configure: fn(&mut MasterConfig),
+    test: fn(&mut MesosTestCluster),
+) {
+    let spawn = |&via: &TestTransport| {
         let thread = std::thread::Builder::new().name(format!("{via:?}"));
         let run = move || {
-            let mut cluster = Cluster::start(via, configure);
+            let mut cluster = MesosTestCluster::start(via, configure);
             test(&mut cluster);
             cluster.transcript.0.take()
         };
@@ -88,19 +104,19 @@ fn compare(transports: &[Via], configure: fn(&mut Config), test: fn(&mut Cluster
 struct Transcript(Rc<RefCell<Vec<String>>>);
 
 impl Transcript {
-    fn record(&self, via: Via, kind: &str, body: &Value) {
+    fn record(&self, via: TestTransport, kind: &str, body: &Value) {
         let mut body = body.clone();
         normalize(via, &mut body);
         self.0.borrow_mut().push(format!("{kind} {body}"));
     }
 }
 
-fn normalize(via: Via, value: &mut Value) {
+fn normalize(via: TestTransport, value: &mut Value) {
     match value {
         Value::Object(members) => {
             let documented_differences: &[&str] = match via {
-                Via::Grpc => &["exit", "sandbox", "failed_step"],
-                Via::Json | Via::Protobuf => &["path"],
+                TestTransport::Grpc => &["exit", "sandbox", "failed_step"],
+                TestTransport::Json | TestTransport::Protobuf => &["path"],
             };
             members.retain(|key, _| !documented_differences.contains(&key.as_str()));
             for (key, member) in members {
@@ -138,9 +154,9 @@ fn without_id(word: &str) -> &str {
 
 /// Received items by kind. A test takes each kind in order, and ignores the kinds it does not ask for.
 #[derive(Default)]
-struct Inbox(VecDeque<(String, Value)>);
+struct InboxByKind(VecDeque<(String, Value)>);
 
-impl Inbox {
+impl InboxByKind {
     fn take(&mut self, kind: &str) -> Option<Value> {
         let at = self.0.iter().position(|(known, _)| known == kind)?;
         self.0.remove(at).map(|(_, body)| body)
@@ -151,7 +167,7 @@ struct Deadline(Instant);
 
 impl Deadline {
     fn new() -> Self {
-        Self(Instant::now() + PATIENCE)
+        Self(Instant::now() + TEST_TIMEOUT)
     }
 
     fn has_passed(&self) -> bool {
@@ -181,7 +197,7 @@ fn to_value<M: Message + Name>(message: &M) -> Value {
     serde_json::from_slice(&json::encode(message)).unwrap()
 }
 
-impl Via {
+impl TestTransport {
     pub(super) fn media_type(self) -> &'static str {
         if self == Self::Protobuf {
             PROTOBUF

@@ -12,7 +12,7 @@ use tonic::client::Grpc;
 use tonic::transport::Channel;
 use tonic_prost::ProstCodec;
 
-use super::{PATIENCE, RUNTIME};
+use super::{RUNTIME, TEST_TIMEOUT};
 
 pub(crate) const JSON: &str = "application/json";
 pub(crate) const PROTOBUF: &str = "application/x-protobuf";
@@ -23,7 +23,7 @@ pub(crate) fn request(
     line: &str,
     headers: &[(&str, &str)],
     body: &[u8],
-) -> Response {
+) -> PendingHttpResponse {
     let mut head = format!("{line} HTTP/1.1\r\nHost: {address}\r\n");
     for (name, value) in headers {
         head += &format!("{name}: {value}\r\n");
@@ -31,25 +31,25 @@ pub(crate) fn request(
     head += &format!("Content-Length: {}\r\n\r\n", body.len());
     let mut socket = TcpStream::connect(address).unwrap();
     socket.write_all(&[head.as_bytes(), body].concat()).unwrap();
-    Response::read(socket)
+    PendingHttpResponse::read(socket)
 }
 
 /// A response whose body is not read yet.
-pub(crate) struct Response {
+pub(crate) struct PendingHttpResponse {
     pub(crate) status: u16,
     headers: Vec<(String, String)>,
     reader: BufReader<TcpStream>,
 }
 
 /// A complete response.
-pub(crate) struct Reply {
+pub(crate) struct CompleteHttpResponse {
     pub(crate) status: u16,
     pub(crate) body: Vec<u8>,
 }
 
-impl Response {
+impl PendingHttpResponse {
     pub(crate) fn read(socket: TcpStream) -> Self {
-        socket.set_read_timeout(Some(PATIENCE)).unwrap();
+        socket.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
         let mut response = Self {
             status: 0,
             headers: Vec::new(),
@@ -97,18 +97,18 @@ impl Response {
         Some(record.to_vec())
     }
 
-    pub(crate) fn reply(mut self) -> Reply {
+    pub(crate) fn reply(mut self) -> CompleteHttpResponse {
         let body = match self.header("content-length") {
             Some(len) => self.bytes(len.parse().unwrap()),
             None => std::iter::from_fn(|| self.chunk()).flatten().collect(),
         };
         let status = self.status;
-        Reply { status, body }
+        CompleteHttpResponse { status, body }
     }
 
     /// Asserts the status code, and that the body contains `part`.
     #[track_caller]
-    pub(crate) fn is(self, status: u16, part: &str) -> Reply {
+    pub(crate) fn is(self, status: u16, part: &str) -> CompleteHttpResponse {
         let actual = self.status;
         assert_eq!(actual, status, "{:.1000}", self.into_text());
         let reply = self.reply();
@@ -125,7 +125,7 @@ impl Response {
     }
 }
 
-impl Reply {
+impl CompleteHttpResponse {
     pub(crate) fn text(&self) -> String {
         String::from_utf8_lossy(&self.body).into_owned()
     }

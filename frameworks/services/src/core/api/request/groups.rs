@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 
 use super::path_of;
-use super::query::{Embed, GroupEmbed, Query};
-use crate::core::answer::Answer;
+use super::query::{Embed, GroupEmbed, RestQuery};
+use crate::core::answer::ServicesResponse;
 use crate::core::json;
 
 /// A request for a group, which is named by its path.
@@ -91,9 +91,9 @@ impl GroupRequest {
 pub(super) fn read(
     method: &str,
     rest: &[&str],
-    query: &Query,
+    query: &RestQuery,
     body: &[u8],
-) -> Result<Option<GroupRequest>, Answer> {
+) -> Result<Option<GroupRequest>, ServicesResponse> {
     let force = || query.flag("force", false);
     Ok(Some(match (method, rest) {
         ("GET", [group @ .., "apps"]) => GroupRequest::Apps {

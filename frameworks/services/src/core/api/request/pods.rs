@@ -2,8 +2,8 @@
 
 use serde_json::Value;
 
-use super::{KillHow, Query, Request, path_of};
-use crate::core::answer::Answer;
+use super::{KillOptions, RestQuery, ServicesRequest, path_of};
+use crate::core::answer::ServicesResponse;
 use crate::core::json;
 
 /// A request for one pod or for all pods.
@@ -41,9 +41,9 @@ pub enum PodRequest {
         force: bool,
     },
     /// `DELETE /v2/pods/{id}::instances/{instance}`
-    KillOne(String, KillHow),
+    KillOne(String, KillOptions),
     /// `DELETE /v2/pods/{id}::instances`
-    Kill(Vec<String>, KillHow),
+    Kill(Vec<String>, KillOptions),
 }
 
 impl PodRequest {
@@ -65,15 +65,15 @@ impl PodRequest {
 pub(super) fn read(
     method: &str,
     rest: &[&str],
-    query: &Query,
+    query: &RestQuery,
     body: &[u8],
-) -> Result<Option<Request>, Answer> {
+) -> Result<Option<ServicesRequest>, ServicesResponse> {
     let path = path_of(rest);
     let (id, after) = path.split_once("::").unwrap_or((&path, ""));
     let after: Vec<&str> = after.split_terminator('/').collect();
     let (mut id, is_all) = (id.to_owned(), id == "/");
     let force = query.flag("force", false)?;
-    let asked = match (method, is_all, after.as_slice()) {
+    let operation = match (method, is_all, after.as_slice()) {
         ("GET" | "HEAD", true, []) => PodRequest::List,
         ("GET", true, ["status"]) => PodRequest::Statuses,
         ("POST", true, []) | ("PUT", false, []) => {
@@ -94,14 +94,15 @@ pub(super) fn read(
         ("DELETE", false, []) => PodRequest::Delete { force },
         ("POST", false, ["restart"]) => PodRequest::Restart { force },
         ("DELETE", false, ["instances", one]) => {
-            PodRequest::KillOne((*one).to_owned(), query.how()?)
+            PodRequest::KillOne((*one).to_owned(), query.kill_options()?)
         }
         ("DELETE", false, ["instances"]) => {
             let ids = serde_json::from_value(json::read(body)?);
-            let ids = ids.map_err(|_| Answer::invalid("/", "expected an array of instance ids"))?;
-            PodRequest::Kill(ids, query.how()?)
+            let ids = ids
+                .map_err(|_| ServicesResponse::invalid("/", "expected an array of instance ids"))?;
+            PodRequest::Kill(ids, query.kill_options()?)
         }
         _ => return Ok(None),
     };
-    Ok(Some(Request::Pod { id, asked }))
+    Ok(Some(ServicesRequest::Pod { id, operation }))
 }

@@ -2,8 +2,8 @@
 
 use allotment_types::text::percent_decode;
 
-use super::KillHow;
-use crate::core::answer::Answer;
+use super::KillOptions;
+use crate::core::answer::ServicesResponse;
 
 /// The data to embed in app definitions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -44,9 +44,9 @@ impl Default for GroupEmbed {
 
 /// A parsed query string.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Query(Vec<(String, String)>);
+pub struct RestQuery(Vec<(String, String)>);
 
-impl Query {
+impl RestQuery {
     /// Parses `a=b&c=d`. Malformed escapes are kept unchanged.
     pub fn parse(text: &str) -> Self {
         let decode = |part: &str| {
@@ -74,14 +74,14 @@ impl Query {
         self.all(key).next().map(str::to_owned)
     }
 
-    pub(super) fn flag(&self, key: &str, default: bool) -> Result<bool, Answer> {
+    pub(super) fn flag(&self, key: &str, default: bool) -> Result<bool, ServicesResponse> {
         match self.all(key).next().map(str::to_ascii_lowercase).as_deref() {
             None => Ok(default),
             Some("true" | "") => Ok(true),
             Some("false") => Ok(false),
             Some(other) => {
                 let shown: String = other.chars().take(40).collect();
-                Err(Answer::refuse(
+                Err(ServicesResponse::error(
                     400,
                     format!("query parameter {key} is {shown:?}; use true or false"),
                 ))
@@ -124,14 +124,14 @@ impl Query {
         }
     }
 
-    pub(super) fn how(&self) -> Result<KillHow, Answer> {
-        let how = KillHow {
+    pub(super) fn kill_options(&self) -> Result<KillOptions, ServicesResponse> {
+        let how = KillOptions {
             scale: self.flag("scale", false)?,
             wipe: self.flag("wipe", false)?,
             force: self.flag("force", false)?,
         };
         if how.scale && how.wipe {
-            return Err(Answer::refuse(
+            return Err(ServicesResponse::error(
                 400,
                 "You cannot use scale and wipe at the same time.",
             ));

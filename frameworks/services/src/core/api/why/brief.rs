@@ -1,22 +1,22 @@
 //! A short explanation for lists: one sentence for the cause, and one for the next step.
 
-use allotment_types::{Fixed, Name, Value as Amount};
+use allotment_types::{Fixed, ResourceName, ResourceValue as Amount};
 
-use super::{AgentRoom, Lack};
-use crate::core::app::App;
-use crate::core::constraint::{Operator, Peers};
+use super::{AgentCapacity, PlacementShortfall};
+use crate::core::app::AppDefinition;
+use crate::core::constraint::{ConstraintOperator, PeerInstances};
 
 /// The maximum length of a headline in characters: one line in the web UI.
 const HEADLINE_LEN_MAX: usize = 120;
 
 /// A cause and the recommended next step.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::core) struct Brief {
+pub(in crate::core) struct BriefExplanation {
     pub(super) headline: String,
     pub(super) next: String,
 }
 
-impl Brief {
+impl BriefExplanation {
     pub(super) fn new(headline: impl AsRef<str>, next: impl AsRef<str>) -> Self {
         let mut headline = sentence(headline.as_ref());
         if headline.chars().count() > HEADLINE_LEN_MAX {
@@ -38,9 +38,9 @@ impl Brief {
     }
 
     /// No agent is large enough. The shortfall is that of the nearest agent.
-    pub(super) fn too_large(lack: &Lack, next: &str) -> Self {
-        let (asked, held) = lack.amounts();
-        if lack.is_ports_alone() {
+    pub(super) fn too_large(shortfall: &PlacementShortfall, next: &str) -> Self {
+        let (asked, held) = shortfall.amounts();
+        if shortfall.is_ports_alone() {
             return Self::new(format!("requests {asked}, which no agent has"), next);
         }
         Self::new(
@@ -50,13 +50,13 @@ impl Brief {
     }
 
     /// No agent has room now.
-    pub(super) fn no_room(lack: &Lack, next: &str) -> Self {
-        let (asked, held) = lack.amounts();
-        let headline = match &lack.constraint {
-            Some(why) if lack.shortfalls.is_empty() => {
+    pub(super) fn no_room(shortfall: &PlacementShortfall, next: &str) -> Self {
+        let (asked, held) = shortfall.amounts();
+        let headline = match &shortfall.constraint {
+            Some(why) if shortfall.shortfalls.is_empty() => {
                 format!("no agent can take another instance: {why}")
             }
-            _ if lack.is_ports_alone() => {
+            _ if shortfall.is_ports_alone() => {
                 format!("requests {asked}, in use on every agent that has room")
             }
             _ => format!("requests {asked}; the agent with the most room has {held} free"),
@@ -65,15 +65,19 @@ impl Brief {
     }
 
     /// No agent satisfies the constraints.
-    pub(super) fn unsuited(app: &App, rooms: &[&AgentRoom]) -> Self {
-        let lonely = Peers::default();
+    pub(super) fn unsuited(app: &AppDefinition, capacities: &[&AgentCapacity]) -> Self {
+        let no_peers = PeerInstances::default();
         let unmet = app.constraints.iter().find(|c| {
-            rooms
+            capacities
                 .iter()
-                .all(|room| c.judge(&room.place, &lonely).is_err())
+                .all(|capacity| c.evaluate(&capacity.attributes, &no_peers).is_err())
         });
         let headline = match unmet.map(|c| (c, c.operator, &c.value)) {
-            Some((c, Operator::Is | Operator::Cluster | Operator::Like, Some(value))) => {
+            Some((
+                c,
+                ConstraintOperator::Is | ConstraintOperator::Cluster | ConstraintOperator::Like,
+                Some(value),
+            )) => {
                 let field = c.field.trim_start_matches('@');
                 format!("requires {field} {value}, which no agent has")
             }
@@ -87,7 +91,7 @@ impl Brief {
     }
 }
 
-impl Lack {
+impl PlacementShortfall {
     /// The requested and the available amounts of the missing resources.
     fn amounts(&self) -> (String, String) {
         let none = Amount::Scalar(Fixed::ZERO);
@@ -105,7 +109,7 @@ impl Lack {
     }
 }
 
-fn amount(name: &Name, amount: &Amount) -> String {
+fn amount(name: &ResourceName, amount: &Amount) -> String {
     let n = match amount {
         Amount::Scalar(n) => *n,
         Amount::Ranges(ports) if ports.count() == 1 => {

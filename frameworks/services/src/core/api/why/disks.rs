@@ -2,41 +2,44 @@
 
 use allotment_types::AgentId;
 
-use super::{AgentRoom, Brief, VALUES_MAX};
-use crate::core::app::App;
-use crate::core::constraint::Peers;
-use crate::core::{Core, disks, place};
+use super::{AgentCapacity, BriefExplanation, VALUES_MAX};
+use crate::core::app::AppDefinition;
+use crate::core::constraint::PeerInstances;
+use crate::core::{ServicesCore, disks, place};
 
-impl Core {
+impl ServicesCore {
     /// The agents that have disks for the app's next instance, or why there are none.
     pub(super) fn with_disks<'a>(
         &self,
-        app: &App,
-        rooms: Vec<&'a AgentRoom>,
+        app: &AppDefinition,
+        capacities: Vec<&'a AgentCapacity>,
         lines: &mut Vec<String>,
-    ) -> Result<Vec<&'a AgentRoom>, Brief> {
-        let is_new = (self.fleet(&app.id)).any(|i| i.task.is_none() && i.home.is_none());
+    ) -> Result<Vec<&'a AgentCapacity>, BriefExplanation> {
+        let is_new =
+            (self.instances_of(&app.id)).any(|i| i.task.is_none() && i.volume_location.is_none());
         if !is_new || app.dedicated_volumes().next().is_none() {
-            return Ok(rooms);
+            return Ok(capacities);
         }
-        let (role, lonely) = (self.role_of(app), Peers::default());
+        let (role, no_peers) = (self.role_of(app), PeerInstances::default());
         let (mut able, mut unused, mut missing) = (Vec::new(), Vec::new(), None);
-        for room in (rooms.iter()).filter(|room| place::suits(app, &room.place, &lonely)) {
+        for capacity in (capacities.iter())
+            .filter(|capacity| place::suits(app, &capacity.attributes, &no_peers))
+        {
             // Only the plan describes an agent's dedicated disks.
-            let planned = room.id.parse().ok();
+            let planned = capacity.id.parse().ok();
             let planned = planned.and_then(|id: AgentId| self.scheduler.plan().agents.get(&id));
-            let has = planned.map_or(&room.free, |agent| &agent.resources);
+            let has = planned.map_or(&capacity.free, |agent| &agent.resources);
             match disks::choose(app, &role, has) {
-                Ok(_) => able.push(*room),
+                Ok(_) => able.push(*capacity),
                 Err(volume) => missing = Some(volume),
             }
-            let there = disks::unused(app, &role, has);
-            if !there.is_empty() && unused.len() < VALUES_MAX {
-                unused.push(format!("{} has {there}", room.hostname));
+            let spare = disks::unused(app, &role, has);
+            if !spare.is_empty() && unused.len() < VALUES_MAX {
+                unused.push(format!("{} has {spare}", capacity.hostname));
             }
         }
         let Some(missing) = missing else {
-            return Ok(rooms);
+            return Ok(capacities);
         };
         if !able.is_empty() {
             return Ok(able);
@@ -53,6 +56,6 @@ impl Core {
             lines.push(format!("unused disks, in MiB: {}", unused.join(", ")));
         }
         lines.push(next.to_owned());
-        Err(Brief::new(cause, next))
+        Err(BriefExplanation::new(cause, next))
     }
 }

@@ -2,23 +2,23 @@
 
 use std::collections::BTreeSet;
 
-use crate::core::Core;
-use crate::core::app::App;
-use crate::core::instance::Task;
+use crate::core::ServicesCore;
+use crate::core::app::AppDefinition;
+use crate::core::instance::InstanceTask;
 
-impl Core {
+impl ServicesCore {
     /// The tasks of an app that a drain waits for, except those that are already stopping.
     pub(in crate::core) fn draining_tasks<'a>(
         &'a self,
-        app: &'a App,
-    ) -> impl Iterator<Item = &'a Task> {
+        app: &'a AppDefinition,
+    ) -> impl Iterator<Item = &'a InstanceTask> {
         let tasks = self
-            .fleet(&app.id)
+            .instances_of(&app.id)
             .filter_map(|instance| instance.task.as_ref());
         tasks.filter(|task| !task.is_dying() && self.is_draining(&task.agent))
     }
 
-    pub(super) fn explain_drain(&self, app: &App) -> Option<String> {
+    pub(super) fn explain_drain(&self, app: &AppDefinition) -> Option<String> {
         let hosts: BTreeSet<&str> = self
             .draining_tasks(app)
             .map(|task| task.host.as_str())

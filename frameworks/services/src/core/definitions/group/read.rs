@@ -7,20 +7,21 @@ use std::collections::BTreeMap;
 use allotment_types::Role;
 use serde_json::{Map, Value};
 
-use crate::core::answer::{Answer, Problems, Warning};
-use crate::core::app::App;
+use crate::core::answer::{ServicesResponse, ValidationProblems, Warning};
+use crate::core::app::AppDefinition;
 use crate::core::id::{AppId, AppPathError, GroupId, resolve};
-use crate::core::json::Fields;
+use crate::core::json::JsonFieldReader;
 use crate::core::parse;
 
 pub(super) const TOP_LEVEL_ONLY: &str = "enforceRole can only be set for top-level groups";
 
 /// Parses an app or a pod.
-type Reader = fn(&Value, Option<&AppId>, &Role) -> Result<(App, Vec<Warning>), Answer>;
+type DefinitionParser =
+    fn(&Value, Option<&AppId>, &Role) -> Result<(AppDefinition, Vec<Warning>), ServicesResponse>;
 
 /// The fields that a request sets for one group.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Given {
+pub(super) struct GroupUpdateFields {
     pub(super) dependencies: Option<Vec<String>>,
     /// `apps` was given, so the group's unlisted apps are deleted.
     pub(super) has_apps: bool,
@@ -32,20 +33,20 @@ pub(super) struct Given {
 
 /// The desired state of a group and its subgroups.
 #[derive(Debug, Default)]
-pub(super) struct Update {
-    pub(super) groups: BTreeMap<GroupId, Given>,
+pub(super) struct GroupUpdate {
+    pub(super) groups: BTreeMap<GroupId, GroupUpdateFields>,
     /// The apps, each with its path in the request body.
-    pub(super) apps: BTreeMap<AppId, (String, App)>,
+    pub(super) apps: BTreeMap<AppId, (String, AppDefinition)>,
     pub(super) warnings: Vec<Warning>,
 }
 
-impl Update {
+impl GroupUpdate {
     /// Whether an unlisted app below the changed group is kept. A pod is deleted only with its
     /// group, because Marathon's lists do not contain pods.
-    pub(super) fn keeps(&self, app: &App) -> bool {
+    pub(super) fn keeps(&self, app: &AppDefinition) -> bool {
         let group = &app.id.group();
-        let mut around = group.and_above();
-        let nearest = around.find_map(|id| Some((self.groups.get(&id)?, id)));
+        let mut ancestors = group.ancestors();
+        let nearest = ancestors.find_map(|id| Some((self.groups.get(&id)?, id)));
         nearest.is_none_or(|(given, id)| {
             if id == *group {
                 !given.has_apps || app.pod.is_some()
@@ -60,11 +61,15 @@ impl Update {
 ///
 /// # Errors
 /// 422 with every problem and its path.
-pub(super) fn read(body: &Value, id: &GroupId, role: &Role) -> Result<Update, Answer> {
-    let (mut update, mut problems) = (Update::default(), Problems::default());
+pub(super) fn read(
+    body: &Value,
+    id: &GroupId,
+    role: &Role,
+) -> Result<GroupUpdate, ServicesResponse> {
+    let (mut update, mut problems) = (GroupUpdate::default(), ValidationProblems::default());
     read_group(body, id, "", role, &mut update, &mut problems)?;
     if !problems.is_empty() {
-        return Err(problems.answer());
+        return Err(problems.into_response());
     }
     update.warnings.extend(problems.into_warnings());
     Ok(update)
@@ -75,10 +80,10 @@ fn read_group(
     id: &GroupId,
     at: &str,
     role: &Role,
-    update: &mut Update,
-    p: &mut Problems,
-) -> Result<(), Answer> {
-    let Some(mut f) = Fields::of(at, value, p) else {
+    update: &mut GroupUpdate,
+    p: &mut ValidationProblems,
+) -> Result<(), ServicesResponse> {
+    let Some(mut f) = JsonFieldReader::of(at, value, p) else {
         return Ok(());
     };
     f.any("id");
@@ -94,19 +99,21 @@ fn read_group(
     );
     let enforce_role = f.flag("enforceRole", p);
     if enforce_role == Some(true) && id.group() != Some(GroupId::root()) {
-        p.rule(f.at("enforceRole"), TOP_LEVEL_ONLY);
+        p.rule_error(f.at("enforceRole"), TOP_LEVEL_ONLY);
     }
     let given = f.texts("dependencies", p);
     let dependencies = given.map(|given| {
         let read = |(i, text): (usize, &String)| {
             dependency(id.as_str(), text)
-                .map_err(|said| p.rule(format!("{at}/dependencies({i})"), said.to_string()))
+                .map_err(|message| {
+                    p.rule_error(format!("{at}/dependencies({i})"), message.to_string())
+                })
                 .ok()
         };
         given.iter().enumerate().filter_map(read).collect()
     });
     let (apps, groups) = (f.list("apps", p), f.list("groups", p));
-    let here = Given {
+    let here = GroupUpdateFields {
         dependencies,
         has_apps: apps.is_some(),
         enforce_role,
@@ -114,13 +121,13 @@ fn read_group(
         has_groups: groups.is_some(),
     };
     if update.groups.insert(id.clone(), here).is_some() {
-        p.rule(
+        p.rule_error(
             format!("{at}/id"),
             format!("the group {id} is listed twice"),
         );
     }
     let lists = [
-        ("apps", apps, parse::app as Reader),
+        ("apps", apps, parse::app as DefinitionParser),
         ("pods", f.list("pods", p), parse::pod),
     ];
     let members = lists.into_iter().flat_map(|(key, list, reader)| {
@@ -142,7 +149,7 @@ fn read_group(
                     .insert(name.clone(), (at.clone(), app))
                     .is_some()
                 {
-                    p.rule(format!("{at}/id"), format!("{name} is listed twice"));
+                    p.rule_error(format!("{at}/id"), format!("{name} is listed twice"));
                 }
             }
             Err(refusal) => refusal.problems_at(&at, p)?,
@@ -152,7 +159,7 @@ fn read_group(
         let at = format!("{at}/groups({i})");
         match child(value, id) {
             Ok(child) => read_group(value, &child, &at, role, update, p)?,
-            Err(said) => p.rule(format!("{at}/id"), said),
+            Err(message) => p.rule_error(format!("{at}/id"), message),
         }
     }
     f.finish(p);
@@ -173,11 +180,11 @@ fn child(value: &Value, group: &GroupId) -> Result<GroupId, String> {
     if id.is_below(group.as_str()) {
         Ok(id)
     } else {
-        Err(stranger(id.as_str(), group))
+        Err(not_a_child_message(id.as_str(), group))
     }
 }
 
-fn stranger(id: &str, group: &GroupId) -> String {
+fn not_a_child_message(id: &str, group: &GroupId) -> String {
     format!("identifier {id} is not child of {group}; use a relative path, without a leading slash")
 }
 
@@ -185,8 +192,8 @@ fn read_app(
     value: &Value,
     group: &GroupId,
     role: &Role,
-    reader: Reader,
-) -> Result<(App, Vec<Warning>), Answer> {
+    reader: DefinitionParser,
+) -> Result<(AppDefinition, Vec<Warning>), ServicesResponse> {
     // Responses contain a pod's status, with the definition inside it.
     let value = value
         .get("spec")
@@ -198,7 +205,10 @@ fn read_app(
     };
     let path = resolve(group.as_str(), text);
     if GroupId::parse(&path).is_ok_and(|id| id != GroupId::root() && !id.is_below(group.as_str())) {
-        return Err(Answer::invalid("/id", stranger(&path, group)));
+        return Err(ServicesResponse::invalid(
+            "/id",
+            not_a_child_message(&path, group),
+        ));
     }
     let mut fields: Map<String, Value> = fields.clone();
     fields.insert("id".to_owned(), Value::String(path));

@@ -5,17 +5,17 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::write::Plan;
-use crate::core::Core;
-use crate::core::answer::Answer;
-use crate::core::app::App;
-use crate::core::change::Target;
-use crate::core::id::{AppId, GroupId, Version};
+use super::write::GroupChangePlan;
+use crate::core::ServicesCore;
+use crate::core::answer::ServicesResponse;
+use crate::core::app::AppDefinition;
+use crate::core::change::AppTarget;
+use crate::core::id::{AppId, AppVersion, GroupId};
 use crate::core::request::GroupEmbed;
 
-impl Core {
+impl ServicesCore {
     /// The versions at which something in a group changed, starting at the oldest complete one.
-    fn known_versions(&self, id: &GroupId) -> BTreeSet<Version> {
+    fn known_versions(&self, id: &GroupId) -> BTreeSet<AppVersion> {
         let group = self.groups.get(id);
         let since = group.map(|group| group.since).unwrap_or_default();
         let apps = self.apps_below(id);
@@ -23,18 +23,22 @@ impl Core {
         let versions = versions.flat_map(|versions| versions.keys().copied());
         let own = group.map(|group| [group.version, group.since]);
         let all = versions.chain(own.into_iter().flatten());
-        all.filter(|version| *version >= since && *version > Version::default())
+        all.filter(|version| *version >= since && *version > AppVersion::default())
             .collect()
     }
 
-    pub(super) fn versions_of_group(&self, id: &str) -> Result<Answer, Answer> {
+    pub(super) fn versions_of_group(&self, id: &str) -> Result<ServicesResponse, ServicesResponse> {
         let versions = self.known_versions(&self.existing_group(id)?);
-        let newest_first: Vec<&Version> = versions.iter().rev().collect();
-        Ok(Answer::ok(serde_json::json!(newest_first)))
+        let newest_first: Vec<&AppVersion> = versions.iter().rev().collect();
+        Ok(ServicesResponse::ok(serde_json::json!(newest_first)))
     }
 
     /// The definitions of a group's apps at a version.
-    fn apps_at(&self, id: &GroupId, at: Version) -> impl Iterator<Item = (&AppId, Option<&App>)> {
+    fn apps_at(
+        &self,
+        id: &GroupId,
+        at: AppVersion,
+    ) -> impl Iterator<Item = (&AppId, Option<&AppDefinition>)> {
         self.apps_below(id).map(move |app| {
             let versions = self.history.get(app);
             let then = versions.and_then(|versions| versions.range(..=at).next_back());
@@ -42,8 +46,8 @@ impl Core {
         })
     }
 
-    fn known_version(&self, id: &GroupId, text: &str) -> Result<Version, String> {
-        let wanted = Version::parse(text).ok_or_else(|| {
+    fn known_version(&self, id: &GroupId, text: &str) -> Result<AppVersion, String> {
+        let wanted = AppVersion::parse(text).ok_or_else(|| {
             let shown: String = text.chars().take(60).collect();
             format!("{shown:?} is not a valid ISO-8601 timestamp, such as 2026-01-31T12:00:00.000Z")
         })?;
@@ -59,10 +63,14 @@ impl Core {
         ))
     }
 
-    pub(super) fn group_at(&self, id: &str, version: &str) -> Result<Answer, Answer> {
+    pub(super) fn group_at(
+        &self,
+        id: &str,
+        version: &str,
+    ) -> Result<ServicesResponse, ServicesResponse> {
         let id = self.existing_group(id)?;
         let at = self.known_version(&id, version);
-        let at = at.map_err(|said| Answer::refuse(404, said))?;
+        let at = at.map_err(|message| ServicesResponse::error(404, message))?;
         let apps = self.apps_at(&id, at).filter_map(|(_, app)| app);
         let apps = apps.map(|app| {
             (
@@ -72,22 +80,30 @@ impl Core {
             )
         });
         let apps = apps.collect();
-        Ok(Answer::ok(self.tree(&id, apps, GroupEmbed::default())))
+        Ok(ServicesResponse::ok(self.tree(
+            &id,
+            apps,
+            GroupEmbed::default(),
+        )))
     }
 
     /// Restores every app to its definition at that version, and deletes those that were created
     /// later.
-    pub(super) fn plan_rollback(&self, id: &GroupId, version: &Value) -> Result<Plan, Answer> {
+    pub(super) fn plan_rollback(
+        &self,
+        id: &GroupId,
+        version: &Value,
+    ) -> Result<GroupChangePlan, ServicesResponse> {
         let text = version.as_str().unwrap_or_default();
         let at = self.known_version(id, text);
-        let at = at.map_err(|said| Answer::invalid("/version", said))?;
+        let at = at.map_err(|message| ServicesResponse::invalid("/version", message))?;
         let targets = self.apps_at(id, at).map(|(id, then)| {
-            let target = then.map_or(Target::Gone, |app| Target::be(app.clone()));
+            let target = then.map_or(AppTarget::Deleted, |app| AppTarget::defined(app.clone()));
             (id.clone(), target)
         });
-        Ok(Plan {
+        Ok(GroupChangePlan {
             targets: targets.collect(),
-            ..Plan::default()
+            ..GroupChangePlan::default()
         })
     }
 }

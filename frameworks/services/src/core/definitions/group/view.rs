@@ -4,22 +4,26 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
 
-use crate::core::Core;
-use crate::core::answer::Answer;
-use crate::core::id::{AppId, GroupId, Version};
+use crate::core::ServicesCore;
+use crate::core::answer::ServicesResponse;
+use crate::core::id::{AppId, AppVersion, GroupId};
 use crate::core::request::{Embed, GroupEmbed};
 
 /// One group while its tree is being built.
 #[derive(Debug, Default)]
-struct Branch {
+struct GroupTreeNode {
     apps: Vec<Value>,
     pods: Vec<Value>,
     groups: Vec<Value>,
-    version: Version,
+    version: AppVersion,
 }
 
-impl Core {
-    pub(super) fn show_group(&self, id: &str, embed: GroupEmbed) -> Result<Answer, Answer> {
+impl ServicesCore {
+    pub(super) fn show_group(
+        &self,
+        id: &str,
+        embed: GroupEmbed,
+    ) -> Result<ServicesResponse, ServicesResponse> {
         let id = self.existing_group(id)?;
         let apps = self.apps_below(&id).filter_map(|app| {
             let state = self.apps.get(app)?;
@@ -30,28 +34,32 @@ impl Core {
             Some((app.clone(), state.spec.version, view))
         });
         let apps = apps.collect();
-        Ok(Answer::ok(self.tree(&id, apps, embed)))
+        Ok(ServicesResponse::ok(self.tree(&id, apps, embed)))
     }
 
     /// The apps of a group and its subgroups, in one list.
-    pub(super) fn apps_of_group(&self, id: &str, embed: Embed) -> Result<Answer, Answer> {
+    pub(super) fn apps_of_group(
+        &self,
+        id: &str,
+        embed: Embed,
+    ) -> Result<ServicesResponse, ServicesResponse> {
         let id = self.existing_group(id)?;
         let states = self.apps_below(&id).filter_map(|app| self.apps.get(app));
         let apps = states
             .filter(|state| state.spec.pod.is_none())
             .map(|state| self.app_view(state, embed));
-        Ok(Answer::ok(Value::Array(apps.collect())))
+        Ok(ServicesResponse::ok(Value::Array(apps.collect())))
     }
 
     /// A group with its contents.
     pub(super) fn tree(
         &self,
         top: &GroupId,
-        apps: Vec<(AppId, Version, Value)>,
+        apps: Vec<(AppId, AppVersion, Value)>,
         embed: GroupEmbed,
     ) -> Value {
-        let mut branches: BTreeMap<GroupId, Branch> = BTreeMap::new();
-        branches.insert(top.clone(), Branch::default());
+        let mut branches: BTreeMap<GroupId, GroupTreeNode> = BTreeMap::new();
+        branches.insert(top.clone(), GroupTreeNode::default());
         for (app, version, view) in apps {
             let branch = branches.entry(app.group()).or_default();
             if self
@@ -71,7 +79,7 @@ impl Core {
             .chain(branches.keys().cloned())
             .collect();
         for id in known.iter().filter(|id| id.is_below(top.as_str())) {
-            for around in id.and_above().take_while(|id| id != top) {
+            for around in id.ancestors().take_while(|id| id != top) {
                 branches.entry(around).or_default();
             }
         }

@@ -5,45 +5,45 @@ use std::collections::BTreeSet;
 use allotment_types::{Fixed, Timestamp};
 use serde_json::Value;
 
-use super::read::{self, Update};
-use super::{Group, Groups};
-use crate::core::Core;
-use crate::core::answer::{Answer, Problems, Warning};
-use crate::core::app::App;
-use crate::core::change::Target;
-use crate::core::id::{AppId, GroupId, Version, resolve};
+use super::read::{self, GroupUpdate};
+use super::{AppGroup, GroupChanges};
+use crate::core::ServicesCore;
+use crate::core::answer::{ServicesResponse, ValidationProblems, Warning};
+use crate::core::app::AppDefinition;
+use crate::core::change::AppTarget;
+use crate::core::id::{AppId, AppVersion, GroupId, resolve};
 use crate::core::parse::INSTANCES_MAX;
 use crate::core::request::GroupRequest;
 
 /// The app and group changes that a group request results in.
 #[derive(Debug, Default)]
-pub(super) struct Plan {
-    pub(super) targets: Vec<(AppId, Target)>,
-    pub(super) groups: Groups,
+pub(super) struct GroupChangePlan {
+    pub(super) targets: Vec<(AppId, AppTarget)>,
+    pub(super) groups: GroupChanges,
     pub(super) warnings: Vec<Warning>,
 }
 
-impl Core {
+impl ServicesCore {
     pub(in crate::core) fn on_group(
         &mut self,
         now: Timestamp,
         request: GroupRequest,
-    ) -> Result<Answer, Answer> {
+    ) -> Result<ServicesResponse, ServicesResponse> {
         match request {
             GroupRequest::Show { id, embed } => self.show_group(&id, embed),
             GroupRequest::Apps { id, embed } => self.apps_of_group(&id, embed),
             GroupRequest::Versions { id } => self.versions_of_group(&id),
             GroupRequest::GetVersion { id, version } => self.group_at(&id, &version),
             GroupRequest::Create { id, body, force } => {
-                let id = meant(&id, &body)?;
+                let id = addressed_group(&id, &body)?;
                 if self.has_group(&id) {
-                    return Err(Answer::refuse(
+                    return Err(ServicesResponse::error(
                         409,
                         format!("Group {id} is already created. Use PUT to change this group."),
                     ));
                 }
                 if self.apps.contains_key(id.as_str()) {
-                    return Err(Answer::refuse(
+                    return Err(ServicesResponse::error(
                         409,
                         format!("An app with the path {id} already exists."),
                     ));
@@ -54,15 +54,15 @@ impl Core {
                 Ok(answer)
             }
             GroupRequest::Put { id, body, force } => {
-                let plan = self.plan_group(&meant(&id, &body)?, &body)?;
+                let plan = self.plan_group(&addressed_group(&id, &body)?, &body)?;
                 self.change_group(now, plan, force, 200)
             }
             GroupRequest::Patch { id, body, force } => self.patch_group(now, &id, &body, force),
             GroupRequest::Delete { id, force } => {
                 let id = self.existing_group(&id)?;
                 let apps = self.apps_below(&id).cloned();
-                let plan = Plan {
-                    targets: apps.map(|app| (app, Target::Gone)).collect(),
+                let plan = GroupChangePlan {
+                    targets: apps.map(|app| (app, AppTarget::Deleted)).collect(),
                     groups: self.known_at_or_below(&id).map(|id| (id, None)).collect(),
                     warnings: Vec::new(),
                 };
@@ -78,12 +78,12 @@ impl Core {
         id: &str,
         body: &Value,
         force: bool,
-    ) -> Result<Answer, Answer> {
+    ) -> Result<ServicesResponse, ServicesResponse> {
         let id = self.existing_group(id)?;
         let flag = |key: &str, is_required: bool| match &body[key] {
             Value::Bool(flag) => Ok(Some(*flag)),
             Value::Null if !is_required => Ok(None),
-            _ => Err(Answer::invalid(
+            _ => Err(ServicesResponse::invalid(
                 &format!("/{key}"),
                 "must be true or false; use PUT to change other fields",
             )),
@@ -91,28 +91,31 @@ impl Core {
         let closed = flag("closed", false)?;
         let enforce_role = flag("enforceRole", closed.is_none())?;
         if enforce_role.is_some() && id.group() != Some(GroupId::root()) {
-            return Err(Answer::invalid("/enforceRole", read::TOP_LEVEL_ONLY));
+            return Err(ServicesResponse::invalid(
+                "/enforceRole",
+                read::TOP_LEVEL_ONLY,
+            ));
         }
         let before = self.groups.get(&id).cloned().unwrap_or_default();
-        let group = Group {
+        let group = AppGroup {
             enforce_role: enforce_role.unwrap_or(before.enforce_role),
             closed: closed.unwrap_or(before.closed),
             is_made: true,
             ..before
         };
-        let plan = Plan {
-            groups: Groups::from([(id, Some(group))]),
-            ..Plan::default()
+        let plan = GroupChangePlan {
+            groups: GroupChanges::from([(id, Some(group))]),
+            ..GroupChangePlan::default()
         };
         self.change_group(now, plan, force, 200)
     }
 
     /// The id of a group that exists.
-    pub(super) fn existing_group(&self, text: &str) -> Result<GroupId, Answer> {
+    pub(super) fn existing_group(&self, text: &str) -> Result<GroupId, ServicesResponse> {
         let id = GroupId::parse(text).ok().filter(|id| self.has_group(id));
         id.ok_or_else(|| {
             let shown: String = text.chars().take(200).collect();
-            Answer::refuse(404, format!("Group '{shown}' does not exist"))
+            ServicesResponse::error(404, format!("Group '{shown}' does not exist"))
         })
     }
 
@@ -126,10 +129,10 @@ impl Core {
     fn change_group(
         &mut self,
         now: Timestamp,
-        plan: Plan,
+        plan: GroupChangePlan,
         force: bool,
         status: u16,
-    ) -> Result<Answer, Answer> {
+    ) -> Result<ServicesResponse, ServicesResponse> {
         let mut warnings = plan.warnings;
         let targets: Vec<AppId> = plan.targets.iter().map(|(id, _)| id.clone()).collect();
         let was_closed = |id: &GroupId| self.groups.get(id).is_some_and(|group| group.closed);
@@ -155,26 +158,27 @@ impl Core {
             .keys()
             .filter(|id| was_closed(id) && !is_closed(id));
         warnings.extend(opened.filter_map(|id| {
-            let around = id.and_above().find(is_closed)?;
+            let around = id.ancestors().find(is_closed)?;
             let message = format!("stays closed, because {around} is closed");
             Some(Warning {
                 path: id.to_string(),
                 message,
             })
         }));
-        let begun = self.change_all(now, plan.targets, plan.groups, force)?;
+        let started = self.change_all(now, plan.targets, plan.groups, force)?;
         warnings.extend(self.warnings_about(targets.iter()));
         warnings.extend(
             others
                 .iter()
                 .filter_map(|id| self.closed_warning(&self.apps.get(id)?.spec)),
         );
-        Ok(begun.answer(status).warning(&warnings))
+        Ok(started.response(status).with_warnings(&warnings))
     }
 
-    fn plan_group(&self, id: &GroupId, body: &Value) -> Result<Plan, Answer> {
+    fn plan_group(&self, id: &GroupId, body: &Value) -> Result<GroupChangePlan, ServicesResponse> {
         let given = |key: &str| body.get(key).filter(|value| !value.is_null());
-        let plan = if let Some(version) = given("version").filter(|v| !self.is_answer(id, body, v))
+        let plan = if let Some(version) =
+            given("version").filter(|v| !self.is_resubmitted_response(id, body, v))
         {
             self.plan_rollback(id, version)?
         } else if let Some(by) = given("scaleBy") {
@@ -190,7 +194,7 @@ impl Core {
             message: "is ignored when version or scaleBy is set; omit those to change the group"
                 .to_owned(),
         });
-        Ok(Plan {
+        Ok(GroupChangePlan {
             warnings: warnings.collect(),
             ..plan
         })
@@ -198,25 +202,25 @@ impl Core {
 
     /// Whether a body is an edited response that is being sent back, and not a rollback: it has the
     /// group's current version. A new group has no version to roll back to either.
-    fn is_answer(&self, id: &GroupId, body: &Value, version: &Value) -> bool {
+    fn is_resubmitted_response(&self, id: &GroupId, body: &Value, version: &Value) -> bool {
         let states = self.apps_below(id).filter_map(|app| self.apps.get(app));
         let newest = states.map(|state| state.spec.version).max();
-        let version = version.as_str().and_then(Version::parse);
+        let version = version.as_str().and_then(AppVersion::parse);
         let is_present = version.is_some_and(|version| Some(version) >= newest);
-        let says_more = body.get("apps").is_some() || body.get("groups").is_some();
-        !self.has_group(id) || (is_present && says_more)
+        let has_contents = body.get("apps").is_some() || body.get("groups").is_some();
+        !self.has_group(id) || (is_present && has_contents)
     }
 
-    fn plan_scale(&self, id: &GroupId, by: &Value) -> Result<Plan, Answer> {
-        let refuse = |said: &str| Answer::invalid("/scaleBy", said);
+    fn plan_scale(&self, id: &GroupId, by: &Value) -> Result<GroupChangePlan, ServicesResponse> {
+        let refuse = |message: &str| ServicesResponse::invalid("/scaleBy", message);
         let by = by.as_f64().filter(|by| *by > 0.0);
         let by = by.ok_or_else(|| refuse("must be a number greater than 0"))?;
-        let mut plan = Plan::default();
+        let mut plan = GroupChangePlan::default();
         for app in self.apps_below(id) {
             let Some(state) = self.apps.get(app) else {
                 continue;
             };
-            let mut spec = App::clone(&state.spec);
+            let mut spec = AppDefinition::clone(&state.spec);
             // In thousandths, so that 10 times 1.1 is 11 and not 12 through binary rounding.
             let wanted = Fixed::from_f64(f64::from(spec.instances) * by);
             let wanted = wanted.map(|wanted| wanted.thousandths().div_ceil(1000));
@@ -228,16 +232,16 @@ impl Core {
                         "{app} would have more than {INSTANCES_MAX} instances"
                     ))
                 })?;
-            plan.targets.push((app.clone(), Target::be(spec)));
+            plan.targets.push((app.clone(), AppTarget::defined(spec)));
         }
         Ok(plan)
     }
 
-    fn plan_update(&self, id: &GroupId, body: &Value) -> Result<Plan, Answer> {
+    fn plan_update(&self, id: &GroupId, body: &Value) -> Result<GroupChangePlan, ServicesResponse> {
         let update = read::read(body, id, &self.settings.role)?;
         self.check_tree(&update)?;
-        let mut problems = Problems::default();
-        let mut plan = Plan::default();
+        let mut problems = ValidationProblems::default();
+        let mut plan = GroupChangePlan::default();
         let all = self.apps_below(id);
         for app in all.filter(|app| !update.apps.contains_key(*app)) {
             if self
@@ -245,7 +249,7 @@ impl Core {
                 .get(app)
                 .is_some_and(|state| !update.keeps(&state.spec))
             {
-                plan.targets.push((app.clone(), Target::Gone));
+                plan.targets.push((app.clone(), AppTarget::Deleted));
             }
         }
         let known = self
@@ -253,7 +257,7 @@ impl Core {
             .keys()
             .filter(|known| known.is_below(id.as_str()));
         for known in known.filter(|known| !update.groups.contains_key(*known)) {
-            let around = known.and_above().skip(1);
+            let around = known.ancestors().skip(1);
             let nearest = around.filter_map(|id| update.groups.get(&id)).next();
             if nearest.is_some_and(|given| given.has_groups) {
                 plan.groups.insert(known.clone(), None);
@@ -261,7 +265,7 @@ impl Core {
         }
         for (id, given) in update.groups {
             let now = self.groups.get(&id).cloned().unwrap_or_default();
-            let group = Group {
+            let group = AppGroup {
                 dependencies: given.dependencies.unwrap_or(now.dependencies),
                 enforce_role: given.enforce_role.unwrap_or(now.enforce_role),
                 closed: given.closed.unwrap_or(now.closed),
@@ -278,19 +282,19 @@ impl Core {
                 &mut app,
                 top.map_or_else(|| self.enforces_role(&id), |top| top.enforce_role),
             ) {
-                Ok(()) => plan.targets.push((id, Target::be(app))),
+                Ok(()) => plan.targets.push((id, AppTarget::defined(app))),
                 Err(refusal) => refusal.problems_at(&at, &mut problems)?,
             }
         }
         if !problems.is_empty() {
-            return Err(problems.answer());
+            return Err(problems.into_response());
         }
         plan.warnings = update.warnings;
         Ok(plan)
     }
 
     /// Apps and groups share one tree: nothing may be below an app.
-    fn check_tree(&self, update: &Update) -> Result<(), Answer> {
+    fn check_tree(&self, update: &GroupUpdate) -> Result<(), ServicesResponse> {
         let stays = |app: &AppId| {
             self.apps
                 .get(app)
@@ -300,35 +304,44 @@ impl Core {
             let app = AppId::parse(path.as_str()).ok()?;
             (update.apps.contains_key(&app) || stays(&app)).then_some(app)
         };
-        let mut problems = Problems::default();
+        let mut problems = ValidationProblems::default();
         for (id, (at, _)) in &update.apps {
-            if let Some(above) = id.group().and_above().find_map(|path| is_app(&path)) {
-                problems.rule(format!("{at}/id"), clash(id.as_str(), above.as_str()));
+            if let Some(above) = id.group().ancestors().find_map(|path| is_app(&path)) {
+                problems.rule_error(
+                    format!("{at}/id"),
+                    path_conflict_message(id.as_str(), above.as_str()),
+                );
             }
             let path = GroupId::parse(id.as_str()).unwrap_or_else(|_| GroupId::root());
             let is_group = update.groups.contains_key(&path);
             let below = self.apps_below(&path).find(|below| stays(below));
             if let Some(below) = below {
-                problems.rule(format!("{at}/id"), clash(id.as_str(), below.as_str()));
+                problems.rule_error(
+                    format!("{at}/id"),
+                    path_conflict_message(id.as_str(), below.as_str()),
+                );
             } else if is_group {
-                problems.rule(format!("{at}/id"), clash(id.as_str(), id.as_str()));
+                problems.rule_error(
+                    format!("{at}/id"),
+                    path_conflict_message(id.as_str(), id.as_str()),
+                );
             }
         }
         for id in update.groups.keys() {
-            if let Some(app) = id.and_above().find_map(|path| is_app(&path)) {
-                problems.rule("/id", clash(id.as_str(), app.as_str()));
+            if let Some(app) = id.ancestors().find_map(|path| is_app(&path)) {
+                problems.rule_error("/id", path_conflict_message(id.as_str(), app.as_str()));
             }
         }
         if problems.is_empty() {
             Ok(())
         } else {
-            Err(problems.answer())
+            Err(problems.into_response())
         }
     }
 }
 
 /// The error message for a path conflict between an app and a group, or between two apps.
-pub(in crate::core) fn clash(id: &str, other: &str) -> String {
+pub(in crate::core) fn path_conflict_message(id: &str, other: &str) -> String {
     format!(
         "groups and applications may not have the same identifier, and an application cannot \
          have children: {id} and {other}"
@@ -336,7 +349,8 @@ pub(in crate::core) fn clash(id: &str, other: &str) -> String {
 }
 
 /// The group that a request addresses: the body's id, resolved against the URL's path.
-fn meant(path: &str, body: &Value) -> Result<GroupId, Answer> {
+fn addressed_group(path: &str, body: &Value) -> Result<GroupId, ServicesResponse> {
     let id = body.get("id").and_then(Value::as_str).unwrap_or_default();
-    GroupId::parse(&resolve(path, id)).map_err(|error| Answer::invalid("/id", error.to_string()))
+    GroupId::parse(&resolve(path, id))
+        .map_err(|error| ServicesResponse::invalid("/id", error.to_string()))
 }

@@ -3,19 +3,19 @@
 use allotment_types::Fixed;
 
 use super::{GPUS_MAX, read_amount};
-use crate::core::amounts::{Amounts, Limit, Limits};
-use crate::core::answer::Problems;
-use crate::core::json::Fields;
+use crate::core::amounts::{AppResourceLimit, AppResourceLimits, RequestedAmounts};
+use crate::core::answer::ValidationProblems;
+use crate::core::json::JsonFieldReader;
 
 /// The amounts at `key`, if it is present.
 pub(super) fn read(
-    f: &mut Fields<'_>,
+    f: &mut JsonFieldReader<'_>,
     key: &'static str,
-    default: Amounts,
-    p: &mut Problems,
-) -> Option<Amounts> {
+    default: RequestedAmounts,
+    p: &mut ValidationProblems,
+) -> Option<RequestedAmounts> {
     let mut f = f.inner(key, p)?;
-    let amounts = Amounts {
+    let amounts = RequestedAmounts {
         cpus: read_amount(&mut f, "cpus", default.cpus.as_f64(), p),
         mem: read_amount(&mut f, "mem", default.mem.as_f64(), p),
         disk: read_amount(&mut f, "disk", default.disk.as_f64(), p),
@@ -28,21 +28,26 @@ pub(super) fn read(
 }
 
 /// The limits of a container that requests `cpus` and `mem`.
-pub(super) fn limits(f: &mut Fields<'_>, cpus: Fixed, mem: Fixed, p: &mut Problems) -> Limits {
-    let mut limits = Limits::new();
+pub(super) fn limits(
+    f: &mut JsonFieldReader<'_>,
+    cpus: Fixed,
+    mem: Fixed,
+    p: &mut ValidationProblems,
+) -> AppResourceLimits {
+    let mut limits = AppResourceLimits::new();
     let Some(mut f) = f.inner("resourceLimits", p) else {
         return limits;
     };
-    for (name, asked) in [("cpus", cpus), ("mem", mem)] {
+    for (name, requested) in [("cpus", cpus), ("mem", mem)] {
         match f
             .any(name)
             .map(|value| serde_json::from_value(value.clone()))
         {
             None => {}
-            Some(Err(_)) => p.shape(f.at(name), "expected a number above 0 or \"unlimited\""),
-            Some(Ok(Limit::Of(limit))) if limit < asked => p.rule(
+            Some(Err(_)) => p.type_error(f.at(name), "expected a number above 0 or \"unlimited\""),
+            Some(Ok(AppResourceLimit::Of(limit))) if limit < requested => p.rule_error(
                 f.at(name),
-                format!("must be at least the requested {asked}, got {limit}"),
+                format!("must be at least the requested {requested}, got {limit}"),
             ),
             Some(Ok(limit)) => {
                 limits.insert(name.to_owned(), limit);

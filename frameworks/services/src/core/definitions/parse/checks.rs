@@ -5,12 +5,16 @@ use serde_json::Value;
 
 use super::SECONDS_MAX;
 use super::start::check_text;
-use crate::core::answer::Problems;
+use crate::core::answer::ValidationProblems;
 use crate::core::app::{CheckCommand, CheckProtocol, HealthCheck};
-use crate::core::check::Program;
-use crate::core::json::Fields;
+use crate::core::check::MarathonCommand;
+use crate::core::json::JsonFieldReader;
 
-pub(super) fn read(f: &mut Fields<'_>, n_ports: usize, p: &mut Problems) -> Vec<HealthCheck> {
+pub(super) fn read(
+    f: &mut JsonFieldReader<'_>,
+    n_ports: usize,
+    p: &mut ValidationProblems,
+) -> Vec<HealthCheck> {
     let mut checks: Vec<HealthCheck> = Vec::new();
     for (i, value) in f.list("healthChecks", p).into_iter().flatten().enumerate() {
         let Some(check) = read_check(i, value, n_ports, p) else {
@@ -27,9 +31,9 @@ pub(super) fn read(f: &mut Fields<'_>, n_ports: usize, p: &mut Problems) -> Vec<
             checks.push(check);
         }
     }
-    let n_agents = checks.iter().filter(|c| c.protocol.is_asked_by_agent());
+    let n_agents = checks.iter().filter(|c| c.protocol.is_run_by_agent());
     if n_agents.count() > 1 {
-        p.rule(
+        p.rule_error(
             "/healthChecks",
             "at most one COMMAND or MESOS_... check is allowed, because an agent runs one per \
              task",
@@ -38,9 +42,14 @@ pub(super) fn read(f: &mut Fields<'_>, n_ports: usize, p: &mut Problems) -> Vec<
     checks
 }
 
-fn read_check(i: usize, value: &Value, n_ports: usize, p: &mut Problems) -> Option<HealthCheck> {
+fn read_check(
+    i: usize,
+    value: &Value,
+    n_ports: usize,
+    p: &mut ValidationProblems,
+) -> Option<HealthCheck> {
     let at = format!("/healthChecks({i})");
-    let mut c = Fields::of(at.clone(), value, p)?;
+    let mut c = JsonFieldReader::of(at.clone(), value, p)?;
     let protocol = match c.text("protocol", p).as_deref() {
         None | Some("HTTP") => CheckProtocol::Http,
         Some("TCP") => CheckProtocol::Tcp,
@@ -50,7 +59,7 @@ fn read_check(i: usize, value: &Value, n_ports: usize, p: &mut Problems) -> Opti
         Some("MESOS_TCP") => CheckProtocol::MesosTcp,
         Some("HTTPS") => CheckProtocol::Https,
         Some(other) => {
-            p.rule(
+            p.rule_error(
                 c.at("protocol"),
                 format!(
                     "must be HTTP, HTTPS, TCP, COMMAND, MESOS_HTTP, MESOS_HTTPS or MESOS_TCP, got \
@@ -77,7 +86,7 @@ fn read_check(i: usize, value: &Value, n_ports: usize, p: &mut Problems) -> Opti
     if let Some(index) = index
         && index >= n_ports
     {
-        p.rule(
+        p.rule_error(
             c.at("portIndex"),
             format!("refers to port index {index}, but the app has {n_ports} ports"),
         );
@@ -95,9 +104,9 @@ fn read_check(i: usize, value: &Value, n_ports: usize, p: &mut Problems) -> Opti
     let ip_protocol = c.text("ipProtocol", p).filter(|name| name != "IPv4");
     if ip_protocol
         .as_ref()
-        .is_some_and(|name| name != "IPv6" || !protocol.is_asked_by_agent())
+        .is_some_and(|name| name != "IPv6" || !protocol.is_run_by_agent())
     {
-        p.rule(
+        p.rule_error(
             c.at("ipProtocol"),
             "must be IPv4; only MESOS_... checks support IPv6",
         );
@@ -127,12 +136,16 @@ fn read_check(i: usize, value: &Value, n_ports: usize, p: &mut Problems) -> Opti
     Some(check)
 }
 
-fn command(c: &mut Fields<'_>, protocol: CheckProtocol, p: &mut Problems) -> Option<CheckCommand> {
+fn command(
+    c: &mut JsonFieldReader<'_>,
+    protocol: CheckProtocol,
+    p: &mut ValidationProblems,
+) -> Option<CheckCommand> {
     let inner = c.inner("command", p);
     let is_command = protocol == CheckProtocol::Command;
     let Some(mut inner) = inner else {
         if is_command {
-            p.rule(
+            p.rule_error(
                 c.at("command"),
                 "is undefined; set it to {\"value\": COMMAND}",
             );
@@ -140,33 +153,33 @@ fn command(c: &mut Fields<'_>, protocol: CheckProtocol, p: &mut Problems) -> Opt
         return None;
     };
     if !is_command {
-        p.rule(c.at("command"), "is allowed only in a COMMAND health check");
+        p.rule_error(c.at("command"), "is allowed only in a COMMAND health check");
     }
     let argv = inner.texts("argv", p).unwrap_or_default();
-    let line = Program::Argv(argv.clone()).line();
+    let line = MarathonCommand::Argv(argv.clone()).line();
     let value = inner.text("value", p).unwrap_or_else(|| line.clone());
     if !argv.is_empty() && value != line {
-        p.rule(inner.at("value"), "differs from argv; set only one of them");
+        p.rule_error(inner.at("value"), "differs from argv; set only one of them");
     }
     if argv.first().is_some_and(String::is_empty) {
-        p.rule(
+        p.rule_error(
             inner.at("argv(0)"),
             "must not be empty, because it is the program to run",
         );
     }
     check_text(&inner.at("value"), &value, p);
     if value.is_empty() {
-        p.rule(inner.at("value"), "must not be empty");
+        p.rule_error(inner.at("value"), "must not be empty");
     }
     inner.finish(p);
     Some(CheckCommand { value, argv })
 }
 
 /// The path of an HTTP check. As in Marathon, the leading slash is optional.
-pub(super) fn path(f: &mut Fields<'_>, p: &mut Problems) -> Option<String> {
+pub(super) fn path(f: &mut JsonFieldReader<'_>, p: &mut ValidationProblems) -> Option<String> {
     let path = f.text("path", p)?;
     if path.chars().any(|c| c.is_whitespace() || c.is_control()) {
-        p.rule(f.at("path"), "must not contain spaces");
+        p.rule_error(f.at("path"), "must not contain spaces");
     }
     Some(format!("/{}", path.strip_prefix('/').unwrap_or(&path)))
 }

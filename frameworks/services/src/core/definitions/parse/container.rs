@@ -2,31 +2,31 @@
 
 use std::collections::BTreeMap;
 
-use allotment_images::Name;
+use allotment_images::ImageReference;
 
 use super::{SECONDS_MAX, external, mappings, networks, parameters};
-use crate::core::answer::Problems;
-use crate::core::constraint::Operator;
+use crate::core::answer::ValidationProblems;
+use crate::core::constraint::ConstraintOperator;
 use crate::core::container::{
-    Container, DiskKind, Docker, Engine, IpcInfo, LinuxInfo, Mode, Network, Persistent, PullConfig,
-    Residency, Seccomp, Volume,
+    AppContainer, AppContainerType, AppDockerInfo, AppNetwork, AppSeccomp, AppVolume,
+    AppVolumeMode, DiskKind, IpcInfo, LinuxInfo, PersistentVolumeSpec, PullConfig, Residency,
 };
-use crate::core::json::{Fields, is_empty, says_nothing};
-use crate::core::secret::{self, Secret, Variable};
+use crate::core::json::{JsonFieldReader, is_blank, is_empty};
+use crate::core::secret::{self, AppEnvValue, Secret};
 
 /// Parses an instance's container and network. `n_ports` is the number of ports that old
 /// definitions give in `ports`.
 pub(super) fn read(
-    f: &mut Fields<'_>,
+    f: &mut JsonFieldReader<'_>,
     n_ports: usize,
-    p: &mut Problems,
-) -> (Option<Container>, Network) {
+    p: &mut ValidationProblems,
+) -> (Option<AppContainer>, AppNetwork) {
     let mut given = f.inner("container", p);
     let mut docker = given.as_mut().and_then(|c| c.inner("docker", p));
-    let networks::Given { network, ports } = networks::read(f, docker.as_mut(), p);
+    let networks::ParsedNetwork { network, ports } = networks::read(f, docker.as_mut(), p);
     let port_mappings =
         mappings::read(given.as_mut(), docker.as_mut(), &network, ports, n_ports, p);
-    let mut container = Container::empty(Engine::Mesos);
+    let mut container = AppContainer::empty(AppContainerType::Mesos);
     if let Some(mut fields) = given {
         let docker = docker.and_then(|docker| read_docker(docker, p));
         container.engine = engine(&mut fields, docker.is_some(), p);
@@ -41,32 +41,36 @@ pub(super) fn read(
     container.port_mappings = port_mappings;
     parameters::check(&container, &network, p);
     // A container with only a type is equivalent to none.
-    let says = container != Container::empty(container.engine);
-    (says.then_some(container), network)
+    let has_settings = container != AppContainer::empty(container.engine);
+    (has_settings.then_some(container), network)
 }
 
-fn engine(f: &mut Fields<'_>, has_image: bool, p: &mut Problems) -> Engine {
+fn engine(
+    f: &mut JsonFieldReader<'_>,
+    has_image: bool,
+    p: &mut ValidationProblems,
+) -> AppContainerType {
     match f.text("type", p).as_deref() {
-        Some("DOCKER") => Engine::Docker,
-        Some("MESOS") => Engine::Mesos,
-        None if has_image => Engine::Docker,
-        None => Engine::Mesos,
+        Some("DOCKER") => AppContainerType::Docker,
+        Some("MESOS") => AppContainerType::Mesos,
+        None if has_image => AppContainerType::Docker,
+        None => AppContainerType::Mesos,
         Some(other) => {
-            p.rule(
+            p.rule_error(
                 f.at("type"),
                 format!("must be DOCKER or MESOS, got {other:?}"),
             );
-            Engine::Docker
+            AppContainerType::Docker
         }
     }
 }
 
 /// Checks the fields that only one of the two container types supports.
-fn check_engine(container: &mut Container, p: &mut Problems) {
-    let is_mesos = container.engine == Engine::Mesos;
+fn check_engine(container: &mut AppContainer, p: &mut ValidationProblems) {
+    let is_mesos = container.engine == AppContainerType::Mesos;
     let Some(docker) = &mut container.docker else {
         if !is_mesos && !container.volumes.is_empty() {
-            p.rule(
+            p.rule_error(
                 "/container/docker/image",
                 "is undefined; specify an image, or use type MESOS to run on the host's file \
                  system",
@@ -76,9 +80,9 @@ fn check_engine(container: &mut Container, p: &mut Problems) {
     };
     if is_mesos {
         let mut drop = |key: &str| {
-            let said =
+            let message =
                 format!("is ignored, because {key} applies only to containers of type DOCKER");
-            p.ignored(format!("/container/docker/{key}"), said);
+            p.ignored(format!("/container/docker/{key}"), message);
         };
         if std::mem::take(&mut docker.privileged) {
             drop("privileged");
@@ -87,7 +91,7 @@ fn check_engine(container: &mut Container, p: &mut Problems) {
             drop("parameters");
         }
     } else if docker.pull_config.is_some() {
-        p.rule(
+        p.rule_error(
             "/container/docker/pullConfig",
             "is supported only for containers of type MESOS; use that type, or add the \
              credentials to the agents' Docker configuration",
@@ -95,9 +99,9 @@ fn check_engine(container: &mut Container, p: &mut Problems) {
     }
 }
 
-fn read_docker(mut f: Fields<'_>, p: &mut Problems) -> Option<Docker> {
+fn read_docker(mut f: JsonFieldReader<'_>, p: &mut ValidationProblems) -> Option<AppDockerInfo> {
     let image = f.text("image", p);
-    let docker = Docker {
+    let docker = AppDockerInfo {
         force_pull_image: f.flag("forcePullImage", p).unwrap_or(false),
         parameters: parameters::read(&mut f, p),
         privileged: f.flag("privileged", p).unwrap_or(false),
@@ -113,19 +117,22 @@ fn read_docker(mut f: Fields<'_>, p: &mut Problems) -> Option<Docker> {
     let at = f.at("image");
     f.finish(p);
     if docker.image.is_empty() {
-        let says = docker.privileged || docker.pull_config.is_some();
-        if says || !docker.parameters.is_empty() {
-            p.rule(at, "is undefined; specify an image such as nginx:1.27");
+        let has_settings = docker.privileged || docker.pull_config.is_some();
+        if has_settings || !docker.parameters.is_empty() {
+            p.rule_error(at, "is undefined; specify an image such as nginx:1.27");
         }
         return None;
     }
-    if let Err(error) = docker.image.parse::<Name>() {
-        p.rule(at, error.to_string());
+    if let Err(error) = docker.image.parse::<ImageReference>() {
+        p.rule_error(at, error.to_string());
     }
     Some(docker)
 }
 
-pub(super) fn linux_info(f: &mut Fields<'_>, p: &mut Problems) -> Option<LinuxInfo> {
+pub(super) fn linux_info(
+    f: &mut JsonFieldReader<'_>,
+    p: &mut ValidationProblems,
+) -> Option<LinuxInfo> {
     let mut f = f.inner("linuxInfo", p)?;
     let seccomp = f.inner("seccomp", p).map(|mut f| {
         f.unsupported(
@@ -136,7 +143,7 @@ pub(super) fn linux_info(f: &mut Fields<'_>, p: &mut Problems) -> Option<LinuxIn
         );
         let unconfined = f.flag("unconfined", p).unwrap_or(false);
         f.finish(p);
-        Seccomp { unconfined }
+        AppSeccomp { unconfined }
     });
     let ipc_info = f.inner("ipcInfo", p).map(|mut f| {
         let ipc = IpcInfo {
@@ -147,7 +154,7 @@ pub(super) fn linux_info(f: &mut Fields<'_>, p: &mut Problems) -> Option<LinuxIn
             (ipc.mode.as_str(), ipc.shm_size),
             ("PRIVATE", _) | ("SHARE_PARENT", None)
         ) {
-            p.rule(
+            p.rule_error(
                 f.at("mode"),
                 "must be PRIVATE, or SHARE_PARENT without shmSize",
             );
@@ -159,11 +166,14 @@ pub(super) fn linux_info(f: &mut Fields<'_>, p: &mut Problems) -> Option<LinuxIn
     Some(LinuxInfo { seccomp, ipc_info }).filter(|info| *info != LinuxInfo::default())
 }
 
-pub(super) fn pull_config(f: &mut Fields<'_>, p: &mut Problems) -> Option<PullConfig> {
+pub(super) fn pull_config(
+    f: &mut JsonFieldReader<'_>,
+    p: &mut ValidationProblems,
+) -> Option<PullConfig> {
     let mut inner = f.inner("pullConfig", p)?;
     let secret = inner.text("secret", p);
     if secret.is_none() {
-        p.rule(
+        p.rule_error(
             inner.at("secret"),
             "is undefined; specify an app secret that contains a Docker config.json",
         );
@@ -172,10 +182,10 @@ pub(super) fn pull_config(f: &mut Fields<'_>, p: &mut Problems) -> Option<PullCo
     secret.map(|secret| PullConfig { secret })
 }
 
-fn volumes(f: &mut Fields<'_>, p: &mut Problems) -> Vec<Volume> {
+fn volumes(f: &mut JsonFieldReader<'_>, p: &mut ValidationProblems) -> Vec<AppVolume> {
     let mut volumes = Vec::new();
     for (i, value) in f.list("volumes", p).into_iter().flatten().enumerate() {
-        if let Some(inner) = Fields::of(format!("/container/volumes({i})"), value, p) {
+        if let Some(inner) = JsonFieldReader::of(format!("/container/volumes({i})"), value, p) {
             volumes.extend(volume(inner, p));
         }
     }
@@ -187,15 +197,19 @@ fn goes_up(path: &str) -> bool {
 }
 
 /// A volume's path in the container.
-pub(super) fn path_inside(f: &mut Fields<'_>, key: &'static str, p: &mut Problems) -> String {
+pub(super) fn path_inside(
+    f: &mut JsonFieldReader<'_>,
+    key: &'static str,
+    p: &mut ValidationProblems,
+) -> String {
     let path = f.text(key, p).unwrap_or_default();
     if path.trim_matches('/').is_empty() || goes_up(&path) {
-        p.rule(f.at(key), "must be a path in the container, without \"..\"");
+        p.rule_error(f.at(key), "must be a path in the container, without \"..\"");
     }
     path.trim_start_matches("./").to_owned()
 }
 
-fn volume(mut f: Fields<'_>, p: &mut Problems) -> Option<Volume> {
+fn volume(mut f: JsonFieldReader<'_>, p: &mut ValidationProblems) -> Option<AppVolume> {
     let container_path = path_inside(&mut f, "containerPath", p);
     let host_path = f.text("hostPath", p).filter(|path| !path.is_empty());
     let secret = f.text("secret", p);
@@ -206,38 +220,40 @@ fn volume(mut f: Fields<'_>, p: &mut Problems) -> Option<Volume> {
     let at = f.at("hostPath");
     f.finish(p);
     match (host_path, secret) {
-        _ if external.is_some() => Some(Volume::External {
+        _ if external.is_some() => Some(AppVolume::External {
             container_path,
             mode,
             external: external??,
         }),
-        (None, None) if persistent.is_some() => persistent.map(|persistent| Volume::Persistent {
-            container_path,
-            mode,
-            persistent,
-        }),
+        (None, None) if persistent.is_some() => {
+            persistent.map(|persistent| AppVolume::Persistent {
+                container_path,
+                mode,
+                persistent,
+            })
+        }
         (Some(_), Some(_)) => {
-            p.rule(at, "set hostPath or secret, not both");
+            p.rule_error(at, "set hostPath or secret, not both");
             None
         }
-        (None, Some(secret)) => Some(Volume::Secret {
+        (None, Some(secret)) => Some(AppVolume::Secret {
             container_path,
             secret,
         }),
         (Some(host_path), None) => {
             if !host_path.starts_with('/') && goes_up(&host_path) {
-                p.rule(at, "must be absolute, or a path in the sandbox");
+                p.rule_error(at, "must be absolute, or a path in the sandbox");
             }
-            Some(Volume::Host {
+            Some(AppVolume::Host {
                 container_path,
                 host_path,
                 mode,
             })
         }
         (None, None) => {
-            let said = "is undefined; specify a file or directory on the host, or a relative \
+            let message = "is undefined; specify a file or directory on the host, or a relative \
                  path in the sandbox";
-            p.rule(at, said);
+            p.rule_error(at, message);
             None
         }
     }
@@ -245,56 +261,59 @@ fn volume(mut f: Fields<'_>, p: &mut Problems) -> Option<Volume> {
 
 /// The size of a persistent volume, and the disks that may hold it.
 pub(super) fn persistent_of(
-    mut f: Fields<'_>,
+    mut f: JsonFieldReader<'_>,
     path: &str,
-    mode: Mode,
-    p: &mut Problems,
-) -> Persistent {
+    mode: AppVolumeMode,
+    p: &mut ValidationProblems,
+) -> PersistentVolumeSpec {
     let size = f.whole("size", (1, 1 << 40), p);
     if size.is_none() && f.any("size").is_none() {
-        p.rule(f.at("size"), "is undefined; specify the size in MiB");
+        p.rule_error(f.at("size"), "is undefined; specify the size in MiB");
     }
     let kind = match f.text("type", p).as_deref() {
         None | Some("root") => DiskKind::Root,
         Some("path") => DiskKind::Path,
         Some("mount") => DiskKind::Mount,
         Some(other) => {
-            let said = format!("must be root, path or mount, got {other:?}");
-            p.rule(f.at("type"), said);
+            let message = format!("must be root, path or mount, got {other:?}");
+            p.rule_error(f.at("type"), message);
             DiskKind::Mount
         }
     };
     // Some clients send 0 for a number that is not set.
     let max_size = f.whole("maxSize", (0, 1 << 40), p).filter(|max| *max > 0);
     if max_size.is_some() && kind != DiskKind::Mount {
-        p.rule(f.at("maxSize"), "applies only to the type mount; omit it");
+        p.rule_error(f.at("maxSize"), "applies only to the type mount; omit it");
     } else if max_size.is_some() && max_size <= size {
-        p.rule(f.at("maxSize"), "must be larger than size");
+        p.rule_error(f.at("maxSize"), "must be larger than size");
     }
     let constraints = super::read_constraints(&mut f, p);
     if !constraints.is_empty() && kind == DiskKind::Root {
-        let said = "apply only to the types path and mount; set one, or omit them";
-        p.rule(f.at("constraints"), said);
+        let message = "apply only to the types path and mount; set one, or omit them";
+        p.rule_error(f.at("constraints"), message);
     }
     for constraint in &constraints {
-        let is_match = matches!(constraint.operator, Operator::Like | Operator::Unlike);
+        let is_match = matches!(
+            constraint.operator,
+            ConstraintOperator::Like | ConstraintOperator::Unlike
+        );
         if constraint.field != "path" || !is_match {
-            let said = format!(
+            let message = format!(
                 "got {:?}; a disk constraint has the field path and the operator LIKE or UNLIKE",
                 constraint.parts()
             );
-            p.rule(f.at("constraints"), said);
+            p.rule_error(f.at("constraints"), message);
         }
     }
-    let said = "disk profiles need CSI, which is not supported; select a disk with constraints";
-    f.unsupported("profileName", says_nothing, said, p);
-    if path.contains(['/', '#']) || path.len() > 100 || mode != Mode::Rw {
-        let said = "a persistent volume must be a writable directory in the sandbox: use a plain \
+    let message = "disk profiles need CSI, which is not supported; select a disk with constraints";
+    f.unsupported("profileName", is_blank, message, p);
+    if path.contains(['/', '#']) || path.len() > 100 || mode != AppVolumeMode::Rw {
+        let message = "a persistent volume must be a writable directory in the sandbox: use a plain \
              name, and mount it elsewhere with a second volume whose hostPath is that name";
-        p.rule(f.at("").trim_end_matches("/persistent/"), said);
+        p.rule_error(f.at("").trim_end_matches("/persistent/"), message);
     }
     f.finish(p);
-    Persistent {
+    PersistentVolumeSpec {
         size: size.unwrap_or(1),
         kind,
         max_size,
@@ -303,7 +322,11 @@ pub(super) fn persistent_of(
 }
 
 /// `residency`, which comes with persistent volumes.
-pub(super) fn residency(f: &mut Fields<'_>, has: bool, p: &mut Problems) -> Option<Residency> {
+pub(super) fn residency(
+    f: &mut JsonFieldReader<'_>,
+    has: bool,
+    p: &mut ValidationProblems,
+) -> Option<Residency> {
     let mut residency = Residency {
         relaunch_escalation_timeout_seconds: 3600,
         task_lost_behavior: "WAIT_FOREVER".to_owned(),
@@ -318,42 +341,42 @@ pub(super) fn residency(f: &mut Fields<'_>, has: bool, p: &mut Problems) -> Opti
         let timeout = inner.whole("relaunchEscalationTimeoutSeconds", (0, SECONDS_MAX), p);
         residency.relaunch_escalation_timeout_seconds = timeout.unwrap_or(3600);
         if inner.text("taskLostBehavior", p).as_deref() == Some("RELAUNCH_AFTER_TIMEOUT") {
-            let said =
+            let message =
                 "is ignored, because an instance waits for its persistent volumes indefinitely";
-            p.ignored(inner.at("taskLostBehavior"), said);
+            p.ignored(inner.at("taskLostBehavior"), message);
         }
         inner.finish(p);
     }
     has.then_some(residency)
 }
 
-fn mode(f: &mut Fields<'_>, p: &mut Problems) -> Mode {
+fn mode(f: &mut JsonFieldReader<'_>, p: &mut ValidationProblems) -> AppVolumeMode {
     match f.text("mode", p).as_deref() {
-        None | Some("RW") => Mode::Rw,
-        Some("RO") => Mode::Ro,
+        None | Some("RW") => AppVolumeMode::Rw,
+        Some("RO") => AppVolumeMode::Ro,
         Some(other) => {
-            p.rule(f.at("mode"), format!("must be RW or RO, got {other:?}"));
-            Mode::Ro
+            p.rule_error(f.at("mode"), format!("must be RW or RO, got {other:?}"));
+            AppVolumeMode::Ro
         }
     }
 }
 
 /// `secrets`: the sources of the secrets that the container and the environment use.
 pub(super) fn secrets(
-    f: &mut Fields<'_>,
-    container: Option<&Container>,
-    env: &BTreeMap<String, Variable>,
-    p: &mut Problems,
+    f: &mut JsonFieldReader<'_>,
+    container: Option<&AppContainer>,
+    env: &BTreeMap<String, AppEnvValue>,
+    p: &mut ValidationProblems,
 ) -> BTreeMap<String, Secret> {
     let mut secrets = BTreeMap::new();
     for (name, value) in f.object("secrets", p).into_iter().flatten() {
-        let Some(mut inner) = Fields::of(format!("/secrets/{name}"), value, p) else {
+        let Some(mut inner) = JsonFieldReader::of(format!("/secrets/{name}"), value, p) else {
             continue;
         };
         let source = inner.text("source", p).unwrap_or_default();
         let is_path = |part: &str| !matches!(part, "" | "." | "..") && !part.contains('\0');
         if !source.trim_start_matches('/').split('/').all(is_path) {
-            p.rule(
+            p.rule_error(
                 inner.at("source"),
                 "must be a file path inside the secrets directory, such as db/password",
             );
@@ -363,7 +386,7 @@ pub(super) fn secrets(
     }
     for (at, name) in secret::used(container, env) {
         if !secrets.contains_key(name) {
-            p.rule(at, format!("{name:?} is not defined in the app's secrets"));
+            p.rule_error(at, format!("{name:?} is not defined in the app's secrets"));
         }
     }
     secrets

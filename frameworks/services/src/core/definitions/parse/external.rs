@@ -1,25 +1,28 @@
 //! External volumes: those of Docker's volume plugins, which Marathon calls `dvdi`.
 
 use super::start::labels;
-use crate::core::answer::Problems;
-use crate::core::container::{Container, External, Mode, Volume};
-use crate::core::json::Fields;
+use crate::core::answer::ValidationProblems;
+use crate::core::container::{AppContainer, AppExternalVolume, AppVolume, AppVolumeMode};
+use crate::core::json::JsonFieldReader;
 
 /// Agents number external volumes with a single digit.
 const VOLUMES_MAX: usize = 10;
 
 const DRIVER: &str = "dvdi/driver";
 
-pub(super) fn read(mut f: Fields<'_>, p: &mut Problems) -> Option<External> {
+pub(super) fn read(
+    mut f: JsonFieldReader<'_>,
+    p: &mut ValidationProblems,
+) -> Option<AppExternalVolume> {
     let provider = f.text("provider", p).unwrap_or_default();
     if provider != "dvdi" {
-        p.rule(
+        p.rule_error(
             f.at("provider"),
             "must be dvdi, for Docker's volume plugins; CSI is not supported yet",
         );
         return None;
     }
-    let external = External {
+    let external = AppExternalVolume {
         provider,
         name: f.text("name", p).unwrap_or_default(),
         options: labels(&mut f, "options", p),
@@ -31,7 +34,7 @@ pub(super) fn read(mut f: Fields<'_>, p: &mut Problems) -> Option<External> {
         .iter()
         .any(|(key, value)| key.contains([',', '=']) || value.contains(','))
     {
-        p.rule(f.at("options"), "must not contain commas");
+        p.rule_error(f.at("options"), "must not contain commas");
     }
     f.finish(p);
     Some(external)
@@ -39,7 +42,7 @@ pub(super) fn read(mut f: Fields<'_>, p: &mut Problems) -> Option<External> {
 
 /// Converts Docker's notation to external volumes: the parameter `volume-driver`, and volumes with
 /// a name instead of a path.
-pub(super) fn translate(container: &mut Container) {
+pub(super) fn translate(container: &mut AppContainer) {
     let Some(docker) = &mut container.docker else {
         return;
     };
@@ -57,18 +60,18 @@ pub(super) fn translate(container: &mut Container) {
     });
     for parameter in named {
         let mut parts = parameter.value.split(':').map(str::to_owned);
-        container.volumes.push(Volume::Host {
+        container.volumes.push(AppVolume::Host {
             host_path: parts.next().unwrap_or_default(),
             container_path: parts.next().unwrap_or_default(),
             mode: if parts.any(|mode| mode == "ro") {
-                Mode::Ro
+                AppVolumeMode::Ro
             } else {
-                Mode::Rw
+                AppVolumeMode::Rw
             },
         });
     }
     for volume in &mut container.volumes {
-        if let Volume::Host {
+        if let AppVolume::Host {
             container_path,
             host_path,
             mode,
@@ -76,14 +79,14 @@ pub(super) fn translate(container: &mut Container) {
             && !host_path.starts_with('/')
         {
             // Docker does not make such volumes exclusive.
-            let external = External {
+            let external = AppExternalVolume {
                 name: host_path,
                 provider: "dvdi".to_owned(),
                 options: [(DRIVER.to_owned(), driver.value.clone())].into(),
                 size: None,
                 shared: true,
             };
-            *volume = Volume::External {
+            *volume = AppVolume::External {
                 container_path,
                 mode,
                 external,
@@ -93,10 +96,10 @@ pub(super) fn translate(container: &mut Container) {
 }
 
 /// Rejects external volumes that cannot be passed to an agent.
-pub(super) fn check(container: &Container, p: &mut Problems) {
+pub(super) fn check(container: &AppContainer, p: &mut ValidationProblems) {
     let mut n = 0;
     for (i, volume) in container.volumes.iter().enumerate() {
-        let Volume::External {
+        let AppVolume::External {
             external,
             container_path,
             ..
@@ -107,10 +110,10 @@ pub(super) fn check(container: &Container, p: &mut Problems) {
         let at = format!("/container/volumes({i})/external");
         n += 1;
         if n > VOLUMES_MAX {
-            p.rule(&at, format!("the limit is {VOLUMES_MAX} external volumes"));
+            p.rule_error(&at, format!("the limit is {VOLUMES_MAX} external volumes"));
         }
         if external.name.is_empty() {
-            p.rule(
+            p.rule_error(
                 format!("{at}/name"),
                 "is undefined; specify the volume's name in its plugin",
             );
@@ -120,7 +123,7 @@ pub(super) fn check(container: &Container, p: &mut Problems) {
             .get(DRIVER)
             .is_none_or(|name| name.split('/').any(|part| matches!(part, "" | "." | "..")))
         {
-            p.rule(
+            p.rule_error(
                 format!("{at}/options"),
                 format!("must set {DRIVER:?} to a plugin name, such as rexray"),
             );

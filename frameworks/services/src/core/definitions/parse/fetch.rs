@@ -1,10 +1,10 @@
 //! `fetch` and its older equivalent `uris`: files to fetch into the sandbox.
 
-use crate::core::answer::Problems;
-use crate::core::app::Fetch;
-use crate::core::json::Fields;
+use crate::core::answer::ValidationProblems;
+use crate::core::app::AppFetchFile;
+use crate::core::json::JsonFieldReader;
 
-pub(super) fn read(f: &mut Fields<'_>, p: &mut Problems) -> Vec<Fetch> {
+pub(super) fn read(f: &mut JsonFieldReader<'_>, p: &mut ValidationProblems) -> Vec<AppFetchFile> {
     let mut uris = f.texts("uris", p).filter(|uris| !uris.is_empty());
     let list = f
         .any("fetch")
@@ -15,7 +15,7 @@ pub(super) fn read(f: &mut Fields<'_>, p: &mut Problems) -> Vec<Fetch> {
         // responses.
         let fetched = |uri: &String| list.iter().any(|file| file["uri"] == uri.as_str());
         if given.len() != list.len() || !given.iter().all(fetched) {
-            p.rule(
+            p.rule_error(
                 "/uris",
                 "uris and fetch list different files; set only one of them",
             );
@@ -24,7 +24,7 @@ pub(super) fn read(f: &mut Fields<'_>, p: &mut Problems) -> Vec<Fetch> {
     }
     let mut files = Vec::new();
     for (i, uri) in uris.into_iter().flatten().enumerate() {
-        let file = Fetch {
+        let file = AppFetchFile {
             uri,
             extract: true,
             executable: false,
@@ -39,15 +39,19 @@ pub(super) fn read(f: &mut Fields<'_>, p: &mut Problems) -> Vec<Fetch> {
 }
 
 /// A list of files with their fetch options.
-pub(super) fn files(f: &mut Fields<'_>, key: &'static str, p: &mut Problems) -> Vec<Fetch> {
+pub(super) fn files(
+    f: &mut JsonFieldReader<'_>,
+    key: &'static str,
+    p: &mut ValidationProblems,
+) -> Vec<AppFetchFile> {
     let files = f.each(key, p, |f, p| {
         let Some(uri) = f.text("uri", p) else {
-            p.rule(f.at("uri"), "is undefined; specify the file to fetch");
+            p.rule_error(f.at("uri"), "is undefined; specify the file to fetch");
             return None;
         };
         // Until Marathon 1.4 it was `outputFile`.
         let [name, older] = ["destPath", "outputFile"].map(|key| f.text(key, p));
-        let file = Fetch {
+        let file = AppFetchFile {
             uri,
             extract: f.flag("extract", p).unwrap_or(true),
             executable: f.flag("executable", p).unwrap_or(false),
@@ -67,10 +71,10 @@ fn has_host(rest: &str) -> bool {
     host.parse::<http::uri::Authority>().is_ok()
 }
 
-fn check_fetch(at: &str, file: &Fetch, p: &mut Problems) {
+fn check_fetch(at: &str, file: &AppFetchFile, p: &mut ValidationProblems) {
     let known = ["/", "file:///", "http://", "https://"];
     if !known.iter().any(|start| file.uri.starts_with(start)) {
-        p.rule(
+        p.rule_error(
             at,
             format!(
                 "{:?} cannot be fetched yet; use an absolute path, file:///, http:// or https://",
@@ -82,7 +86,7 @@ fn check_fetch(at: &str, file: &Fetch, p: &mut Problems) {
         && !has_host(rest)
     {
         let shown: String = file.uri.chars().take(80).collect();
-        p.rule(
+        p.rule_error(
             at,
             format!("{shown:?} has no valid host; use a URL such as https://HOST/FILE"),
         );
@@ -90,6 +94,6 @@ fn check_fetch(at: &str, file: &Fetch, p: &mut Problems) {
     if let Some(dest) = &file.dest_path
         && (dest.is_empty() || dest.starts_with('/') || dest.split('/').any(|part| part == ".."))
     {
-        p.rule(at, "destPath must be a path inside the sandbox");
+        p.rule_error(at, "destPath must be a path inside the sandbox");
     }
 }

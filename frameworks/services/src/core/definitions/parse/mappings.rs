@@ -6,36 +6,36 @@ use serde_json::Value;
 
 use super::ports::{self, PORTS_MAX};
 use super::start::labels;
-use crate::core::answer::Problems;
-use crate::core::container::{Network, NetworkMode, PortMapping};
-use crate::core::json::Fields;
+use crate::core::answer::ValidationProblems;
+use crate::core::container::{AppNetwork, AppPortMapping, NetworkMode};
+use crate::core::json::JsonFieldReader;
 
 /// The two locations of port mappings in a definition: next to `docker`, or inside it before
 /// Marathon 1.5.
-const PLACES: [&str; 2] = ["/container/portMappings", "/container/docker/portMappings"];
+const LOCATIONS: [&str; 2] = ["/container/portMappings", "/container/docker/portMappings"];
 
 /// The mappings of a container, or `None` on the host's network, where nothing is mapped.
 ///
 /// `discovered` are those that `ipAddress` names. `n_ports` is the minimum number of ports, which
 /// old definitions give in `ports`.
 pub(super) fn read<'a>(
-    container: Option<&mut Fields<'a>>,
-    docker: Option<&mut Fields<'a>>,
-    network: &Network,
-    discovered: Option<Vec<PortMapping>>,
+    container: Option<&mut JsonFieldReader<'a>>,
+    docker: Option<&mut JsonFieldReader<'a>>,
+    network: &AppNetwork,
+    discovered: Option<Vec<AppPortMapping>>,
     n_ports: usize,
-    p: &mut Problems,
-) -> Option<Vec<PortMapping>> {
+    p: &mut ValidationProblems,
+) -> Option<Vec<AppPortMapping>> {
     let lists = [container, docker].map(|fields| fields?.list("portMappings", p));
-    let is_said = |list: &Option<&Vec<Value>>| list.is_some_and(|list| !list.is_empty());
-    if lists.iter().all(is_said) {
-        let [_, old] = PLACES;
-        p.rule(old, "set only container.portMappings, not both");
+    let is_given = |list: &Option<&Vec<Value>>| list.is_some_and(|list| !list.is_empty());
+    if lists.iter().all(is_given) {
+        let [_, old] = LOCATIONS;
+        p.rule_error(old, "set only container.portMappings, not both");
     }
-    let mut found = PLACES.into_iter().zip(lists);
-    let said = found.find(|(_, list)| is_said(list));
+    let mut found = LOCATIONS.into_iter().zip(lists);
+    let given = found.find(|(_, list)| is_given(list));
     if network.mode == NetworkMode::Host {
-        if let Some((at, _)) = said {
+        if let Some((at, _)) = given {
             p.ignored(
                 at,
                 "port mappings are ignored on the host network; to map ports, set \"networks\": \
@@ -45,11 +45,11 @@ pub(super) fn read<'a>(
         return None;
     }
     let is_isolated = network.name.as_deref() == Some("none");
-    let mut mappings = match said {
+    let mut mappings = match given {
         Some((at, Some(list))) => each(at, list, mapping, p),
         _ if lists.iter().any(Option::is_some) || is_isolated => Vec::new(),
         _ => discovered.unwrap_or_else(|| {
-            vec![PortMapping {
+            vec![AppPortMapping {
                 name: Some("default".to_owned()),
                 ..unnamed()
             }]
@@ -64,27 +64,27 @@ pub(super) fn read<'a>(
             mapping.host_port.get_or_insert(0);
         }
     }
-    let at = said.map_or(PLACES[0], |(at, _)| at);
+    let at = given.map_or(LOCATIONS[0], |(at, _)| at);
     check(at, &mappings, network, p);
     Some(mappings)
 }
 
-fn unnamed() -> PortMapping {
-    PortMapping {
+fn unnamed() -> AppPortMapping {
+    AppPortMapping {
         protocol: "tcp".to_owned(),
-        ..PortMapping::default()
+        ..AppPortMapping::default()
     }
 }
 
 fn each(
     at: &str,
     list: &[Value],
-    read: impl Fn(&mut Fields<'_>, &mut Problems) -> PortMapping,
-    p: &mut Problems,
-) -> Vec<PortMapping> {
+    read: impl Fn(&mut JsonFieldReader<'_>, &mut ValidationProblems) -> AppPortMapping,
+    p: &mut ValidationProblems,
+) -> Vec<AppPortMapping> {
     let mut mappings = Vec::new();
     for (i, value) in list.iter().enumerate() {
-        if let Some(mut inner) = Fields::of(format!("{at}({i})"), value, p) {
+        if let Some(mut inner) = JsonFieldReader::of(format!("{at}({i})"), value, p) {
             mappings.push(read(&mut inner, p));
             inner.finish(p);
         }
@@ -92,8 +92,8 @@ fn each(
     mappings
 }
 
-fn mapping(inner: &mut Fields<'_>, p: &mut Problems) -> PortMapping {
-    PortMapping {
+fn mapping(inner: &mut JsonFieldReader<'_>, p: &mut ValidationProblems) -> AppPortMapping {
+    AppPortMapping {
         container_port: port(inner, "containerPort", p).unwrap_or(0),
         host_port: port(inner, "hostPort", p),
         labels: labels(inner, "labels", p),
@@ -105,33 +105,41 @@ fn mapping(inner: &mut Fields<'_>, p: &mut Problems) -> PortMapping {
 }
 
 /// Parses `ipAddress.discovery.ports`: ports on the instance's own address.
-pub(super) fn discovered(at: &str, list: &[Value], p: &mut Problems) -> Vec<PortMapping> {
-    let read = |inner: &mut Fields<'_>, p: &mut Problems| PortMapping {
+pub(super) fn discovered(
+    at: &str,
+    list: &[Value],
+    p: &mut ValidationProblems,
+) -> Vec<AppPortMapping> {
+    let read = |inner: &mut JsonFieldReader<'_>, p: &mut ValidationProblems| AppPortMapping {
         container_port: port(inner, "number", p).unwrap_or(0),
         labels: labels(inner, "labels", p),
         name: ports::name(inner, p),
         protocol: ports::protocol(inner, p),
-        ..PortMapping::default()
+        ..AppPortMapping::default()
     };
     each(at, list, read, p)
 }
 
-fn port(inner: &mut Fields<'_>, key: &'static str, p: &mut Problems) -> Option<u16> {
+fn port(
+    inner: &mut JsonFieldReader<'_>,
+    key: &'static str,
+    p: &mut ValidationProblems,
+) -> Option<u16> {
     let port = inner.whole(key, (0, 65_535), p)?;
     u16::try_from(port).ok()
 }
 
-fn check(at: &str, mappings: &[PortMapping], network: &Network, p: &mut Problems) {
+fn check(at: &str, mappings: &[AppPortMapping], network: &AppNetwork, p: &mut ValidationProblems) {
     if mappings.len() > PORTS_MAX {
         let n = mappings.len();
-        p.rule(at, format!("has {n} ports; the limit is {PORTS_MAX}"));
+        p.rule_error(at, format!("has {n} ports; the limit is {PORTS_MAX}"));
     }
     let (mut names, mut taken) = (BTreeSet::new(), BTreeSet::new());
     for (i, mapping) in mappings.iter().enumerate() {
         if let Some(name) = &mapping.name
             && !names.insert(name)
         {
-            p.rule(
+            p.rule_error(
                 at,
                 format!("port names must be unique, {name:?} is listed twice"),
             );
@@ -141,14 +149,14 @@ fn check(at: &str, mappings: &[PortMapping], network: &Network, p: &mut Problems
             if let Some(port) = fixed
                 && !taken.insert((port, protocol))
             {
-                p.rule(
+                p.rule_error(
                     format!("{at}({i})/hostPort"),
                     format!("{port}/{protocol} is listed twice; a port can be published only once"),
                 );
             }
         }
         if mapping.host_port.is_some() && network.name.as_deref() == Some("none") {
-            p.rule(
+            p.rule_error(
                 format!("{at}({i})/hostPort"),
                 "a container without a network cannot publish ports; use container/bridge, or \
                  omit it",
@@ -156,7 +164,7 @@ fn check(at: &str, mappings: &[PortMapping], network: &Network, p: &mut Problems
         }
         for name in &mapping.network_names {
             if Some(name) != network.name.as_ref() {
-                p.rule(
+                p.rule_error(
                     format!("{at}({i})/networkNames"),
                     format!("{name:?} is not defined in the app's networks"),
                 );

@@ -6,20 +6,20 @@ use serde_json::{Map, Value};
 
 use super::mappings;
 use super::start::labels;
-use crate::core::answer::Problems;
-use crate::core::container::{Network, NetworkMode, PortMapping};
+use crate::core::answer::ValidationProblems;
+use crate::core::container::{AppNetwork, AppPortMapping, NetworkMode};
 use crate::core::container_info::BRIDGE;
-use crate::core::json::{Fields, is_empty};
+use crate::core::json::{JsonFieldReader, is_empty};
 
 /// Mesos' name for the bridge network, which operators had to create there.
 const MESOS_BRIDGE: &str = "mesos-bridge";
 
 /// The network settings of a definition.
-pub(super) struct Given {
+pub(super) struct ParsedNetwork {
     /// One network.
-    pub(super) network: Network,
+    pub(super) network: AppNetwork,
     /// Ports that `ipAddress` names.
-    pub(super) ports: Option<Vec<PortMapping>>,
+    pub(super) ports: Option<Vec<AppPortMapping>>,
 }
 
 /// The contents of `ipAddress`.
@@ -27,32 +27,32 @@ pub(super) struct Given {
 struct IpAddress {
     name: Option<String>,
     labels: BTreeMap<String, String>,
-    ports: Option<Vec<PortMapping>>,
+    ports: Option<Vec<AppPortMapping>>,
 }
 
 /// Reads all forms; `docker` has the fields of the container's `docker`.
 pub(super) fn read(
-    f: &mut Fields<'_>,
-    mut docker: Option<&mut Fields<'_>>,
-    p: &mut Problems,
-) -> Given {
+    f: &mut JsonFieldReader<'_>,
+    mut docker: Option<&mut JsonFieldReader<'_>>,
+    p: &mut ValidationProblems,
+) -> ParsedNetwork {
     let network = read_networks(f, p);
     let ip_address = ip_address(f, p);
     let word = docker.as_mut().and_then(|docker| docker.text("network", p));
     // Docker users named their network with an option.
     let named = docker.as_mut().and_then(|docker| option_net(docker));
-    let older = older(word.as_deref(), ip_address.as_ref(), named, p);
+    let older = from_legacy_fields(word.as_deref(), ip_address.as_ref(), named, p);
     if let (Some(network), Some(older)) = (&network, &older)
         && network != older
     {
-        p.rule(
+        p.rule_error(
             "/networks",
             "set networks or the older ipAddress and container.docker.network, not both",
         );
     }
     let network = network.or(older);
-    Given {
-        network: network.unwrap_or_else(|| Network::of(NetworkMode::Host, None)),
+    ParsedNetwork {
+        network: network.unwrap_or_else(|| AppNetwork::of(NetworkMode::Host, None)),
         ports: ip_address.and_then(|ip| ip.ports),
     }
 }
@@ -61,8 +61,8 @@ pub(super) fn read(
 pub(super) fn is_own(definition: &Map<String, Value>) -> bool {
     let whole = Value::Object(definition.clone());
     // Errors are reported later, when the whole definition is parsed.
-    let p = &mut Problems::default();
-    let Some(mut fields) = Fields::of("", &whole, p) else {
+    let p = &mut ValidationProblems::default();
+    let Some(mut fields) = JsonFieldReader::of("", &whole, p) else {
         return false;
     };
     let mut docker = fields
@@ -71,11 +71,14 @@ pub(super) fn is_own(definition: &Map<String, Value>) -> bool {
     read(&mut fields, docker.as_mut(), p).network.mode != NetworkMode::Host
 }
 
-pub(super) fn read_networks(f: &mut Fields<'_>, p: &mut Problems) -> Option<Network> {
+pub(super) fn read_networks(
+    f: &mut JsonFieldReader<'_>,
+    p: &mut ValidationProblems,
+) -> Option<AppNetwork> {
     let list = f.list("networks", p)?;
     let mut networks = Vec::new();
     for (i, network) in list.iter().enumerate() {
-        let Some(mut inner) = Fields::of(format!("/networks({i})"), network, p) else {
+        let Some(mut inner) = JsonFieldReader::of(format!("/networks({i})"), network, p) else {
             continue;
         };
         let mode = inner.text("mode", p);
@@ -86,7 +89,7 @@ pub(super) fn read_networks(f: &mut Fields<'_>, p: &mut Problems) -> Option<Netw
             Some("container/bridge") => NetworkMode::Bridge,
             None | Some("container") => NetworkMode::Container,
             Some(other) => {
-                p.rule(
+                p.rule_error(
                     inner.at("mode"),
                     format!("must be host, container/bridge or container, got {other:?}"),
                 );
@@ -94,26 +97,26 @@ pub(super) fn read_networks(f: &mut Fields<'_>, p: &mut Problems) -> Option<Netw
             }
         };
         if name.is_some() && mode != NetworkMode::Container {
-            p.rule(
+            p.rule_error(
                 inner.at("name"),
                 "only a network of mode \"container\" has a name",
             );
         }
         inner.finish(p);
         networks.push(match mode {
-            NetworkMode::Container => Network {
+            NetworkMode::Container => AppNetwork {
                 labels,
-                ..called(name)
+                ..named_network(name)
             },
-            mode => Network {
+            mode => AppNetwork {
                 labels,
-                ..Network::of(mode, None)
+                ..AppNetwork::of(mode, None)
             },
         });
     }
     let has_host = networks.iter().any(|n| n.mode == NetworkMode::Host);
     if networks.len() > 1 {
-        p.rule(
+        p.rule_error(
             "/networks",
             if has_host {
                 "host networking cannot be combined with another network"
@@ -128,21 +131,21 @@ pub(super) fn read_networks(f: &mut Fields<'_>, p: &mut Problems) -> Option<Netw
 
 /// The network with this name. Marathon needs a configured default for definitions that name none.
 /// Here that is the bridge that every agent has.
-fn called(name: Option<String>) -> Network {
+fn named_network(name: Option<String>) -> AppNetwork {
     match name.as_deref() {
-        Some("host") => Network::of(NetworkMode::Host, None),
-        Some(MESOS_BRIDGE) => Network::of(NetworkMode::Bridge, None),
-        name => Network::of(NetworkMode::Container, Some(name.unwrap_or(BRIDGE))),
+        Some("host") => AppNetwork::of(NetworkMode::Host, None),
+        Some(MESOS_BRIDGE) => AppNetwork::of(NetworkMode::Bridge, None),
+        name => AppNetwork::of(NetworkMode::Container, Some(name.unwrap_or(BRIDGE))),
     }
 }
 
-fn ip_address(f: &mut Fields<'_>, p: &mut Problems) -> Option<IpAddress> {
+fn ip_address(f: &mut JsonFieldReader<'_>, p: &mut ValidationProblems) -> Option<IpAddress> {
     let mut inner = f.inner("ipAddress", p)?;
     let name = inner.text("networkName", p);
     let labels = labels(&mut inner, "labels", p);
     if inner.any("groups").is_some_and(|groups| !is_empty(groups)) {
-        let said = "network groups are not supported and are ignored";
-        p.ignored(inner.at("groups"), said);
+        let message = "network groups are not supported and are ignored";
+        p.ignored(inner.at("groups"), message);
     }
     let mut ports = None;
     if let Some(mut discovery) = inner.inner("discovery", p) {
@@ -160,7 +163,7 @@ fn ip_address(f: &mut Fields<'_>, p: &mut Problems) -> Option<IpAddress> {
 }
 
 /// The option `net` or `network` of `docker run`.
-fn option_net(docker: &mut Fields<'_>) -> Option<String> {
+fn option_net(docker: &mut JsonFieldReader<'_>) -> Option<String> {
     let parameters = docker.any("parameters")?.as_array()?;
     let mut options = parameters.iter();
     let net = options.find(|o| matches!(o["key"].as_str(), Some("net" | "network")));
@@ -168,30 +171,30 @@ fn option_net(docker: &mut Fields<'_>) -> Option<String> {
 }
 
 /// Translates the older fields to a network, as Marathon does.
-fn older(
+fn from_legacy_fields(
     docker: Option<&str>,
     ip: Option<&IpAddress>,
     named: Option<String>,
-    p: &mut Problems,
-) -> Option<Network> {
+    p: &mut ValidationProblems,
+) -> Option<AppNetwork> {
     if docker.is_none() && ip.is_none() {
         return None;
     }
     let labels = ip.map(|ip| ip.labels.clone()).unwrap_or_default();
     let name = ip.and_then(|ip| ip.name.clone());
     let network = match docker {
-        Some("HOST") => return Some(Network::of(NetworkMode::Host, None)),
-        Some("NONE") => Network::of(NetworkMode::Container, Some("none")),
-        Some("BRIDGE") => Network::of(NetworkMode::Bridge, None),
-        Some("USER") => called(name.or(named)),
-        None => called(name),
+        Some("HOST") => return Some(AppNetwork::of(NetworkMode::Host, None)),
+        Some("NONE") => AppNetwork::of(NetworkMode::Container, Some("none")),
+        Some("BRIDGE") => AppNetwork::of(NetworkMode::Bridge, None),
+        Some("USER") => named_network(name.or(named)),
+        None => named_network(name),
         Some(other) => {
-            p.rule(
+            p.rule_error(
                 "/container/docker/network",
                 format!("must be HOST, BRIDGE, USER or NONE, got {other:?}"),
             );
             return None;
         }
     };
-    Some(Network { labels, ..network })
+    Some(AppNetwork { labels, ..network })
 }

@@ -3,13 +3,13 @@
 use allotment_proto::network;
 
 use super::ports::PORTS_MAX;
-use crate::core::answer::Problems;
-use crate::core::app::App;
-use crate::core::container::{Engine, Parameter, PortMapping};
+use crate::core::answer::ValidationProblems;
+use crate::core::app::AppDefinition;
+use crate::core::container::{AppContainerType, AppPortMapping, Parameter};
 use crate::core::id::APP_ID_LEN_MAX;
 use crate::core::options::{
-    ALIASES, AUTO_ROLLBACK, PROGRESS_DEADLINE, PROGRESS_DEADLINE_MAX, PUBLISH, PUBLISHED_MAX,
-    Published, SHUTDOWN_DELAY, SHUTDOWN_DELAY_MAX, WAIT_FOR_PORT, duration,
+    ALIASES, AUTO_ROLLBACK, AppPublishedPort, PROGRESS_DEADLINE, PROGRESS_DEADLINE_MAX, PUBLISH,
+    PUBLISHED_MAX, SHUTDOWN_DELAY, SHUTDOWN_DELAY_MAX, WAIT_FOR_PORT, duration,
 };
 use crate::core::{names, ports, task_labels};
 
@@ -20,7 +20,7 @@ fn at(label: &str) -> String {
     format!("/labels/{label}")
 }
 
-pub(super) fn read(app: &mut App, p: &mut Problems) {
+pub(super) fn read(app: &mut AppDefinition, p: &mut ValidationProblems) {
     check_aliases(app, p);
     let mut published = published(app, p);
     // A target that is also published on every address needs an unrestricted mapping.
@@ -35,15 +35,15 @@ pub(super) fn read(app: &mut App, p: &mut Problems) {
             .into_iter()
             .filter(|key| labels.contains_key(*key))
         {
-            let said =
+            let message =
                 format!("is ignored, because the framework sets it; use {PUBLISH} and {ALIASES}");
-            p.ignored(at(key), said);
+            p.ignored(at(key), message);
         }
         if let Some(value) = labels
             .get(network::DRAIN)
             .filter(|value| !matches!(value.as_str(), "kill" | "migrate"))
         {
-            p.rule(
+            p.rule_error(
                 at(network::DRAIN),
                 format!("is \"{value:.100}\"; use kill or migrate"),
             );
@@ -51,54 +51,54 @@ pub(super) fn read(app: &mut App, p: &mut Problems) {
     }
 }
 
-fn check_aliases(app: &App, p: &mut Problems) {
+fn check_aliases(app: &AppDefinition, p: &mut ValidationProblems) {
     for alias in app
         .items(ALIASES)
         .filter(|alias| names::alias(alias).is_none())
     {
-        let said = format!(
+        let message = format!(
             "\"{alias:.100}\" is not a valid DNS name; use letters, digits, - and _, at most 63 between dots, and do not start with `tasks`"
         );
-        p.rule(at(ALIASES), said);
+        p.rule_error(at(ALIASES), message);
     }
     let aliases = app.aliases();
     if aliases.len() > ALIASES_MAX {
-        p.rule(
+        p.rule_error(
             at(ALIASES),
             format!("has {} names; the limit is {ALIASES_MAX}", aliases.len()),
         );
     }
     let room = APP_ID_LEN_MAX.saturating_sub(app.id.group().as_str().len());
     if let Some(alias) = aliases.iter().find(|alias| alias.len() > room) {
-        let said = format!(
+        let message = format!(
             "\"{alias:.100}\" has {} bytes; the limit in this group is {room}",
             alias.len()
         );
-        p.rule(at(ALIASES), said);
+        p.rule_error(at(ALIASES), message);
     }
     if !aliases.is_empty() && app.is_isolated() {
         p.ignored(at(ALIASES), "is ignored, because the app has no network");
     }
 }
 
-fn published(app: &App, p: &mut Problems) -> Vec<Published> {
-    let (mut all, n) = (Vec::<Published>::new(), app.items(PUBLISH).count());
+fn published(app: &AppDefinition, p: &mut ValidationProblems) -> Vec<AppPublishedPort> {
+    let (mut all, n) = (Vec::<AppPublishedPort>::new(), app.items(PUBLISH).count());
     if n > PUBLISHED_MAX {
-        p.rule(
+        p.rule_error(
             at(PUBLISH),
             format!("has {n} ports; the limit is {PUBLISHED_MAX}"),
         );
         return all;
     }
     for item in app.items(PUBLISH) {
-        match item.parse::<Published>() {
-            Err(error) => p.rule(at(PUBLISH), error.to_string()),
+        match item.parse::<AppPublishedPort>() {
+            Err(error) => p.rule_error(at(PUBLISH), error.to_string()),
             Ok(port) if all.iter().any(|other| other.overlaps(&port)) => {
-                let said = format!(
+                let message = format!(
                     "port {}/{} is listed twice; remove one",
                     port.port, port.protocol
                 );
-                p.rule(at(PUBLISH), said);
+                p.rule_error(at(PUBLISH), message);
             }
             Ok(port) => all.push(port),
         }
@@ -107,13 +107,13 @@ fn published(app: &App, p: &mut Problems) -> Vec<Published> {
 }
 
 /// Gives a target a host port, through which agents without a route to the container reach it.
-fn map(app: &mut App, port: Published, p: &mut Problems) {
-    let Published {
+fn map(app: &mut AppDefinition, port: AppPublishedPort, p: &mut ValidationProblems) {
+    let AppPublishedPort {
         target, protocol, ..
     } = port;
     let is_target = |number: u16, protocols: &str| number == target && protocols.contains(protocol);
     if app.is_isolated() {
-        return p.rule(
+        return p.rule_error(
             at(PUBLISH),
             "an app without a network cannot publish ports; use container/bridge",
         );
@@ -129,10 +129,10 @@ fn map(app: &mut App, port: Published, p: &mut Problems) {
             } else {
                 "a port definition with this port"
             };
-            let said = format!(
+            let message = format!(
                 "the target {target}/{protocol} is not defined; on the host network, add {field}"
             );
-            p.rule(at(PUBLISH), said);
+            p.rule_error(at(PUBLISH), message);
         }
         return;
     }
@@ -142,10 +142,10 @@ fn map(app: &mut App, port: Published, p: &mut Problems) {
         .filter(|m| is_target(m.container_port, &m.protocol));
     if app.pod.is_some() {
         if mappings.next().is_none() {
-            let said = format!(
+            let message = format!(
                 "the target {target}/{protocol} is not defined; add an endpoint with this containerPort"
             );
-            p.rule(at(PUBLISH), said);
+            p.rule_error(at(PUBLISH), message);
         }
         return;
     }
@@ -158,7 +158,7 @@ fn map(app: &mut App, port: Published, p: &mut Problems) {
         let Some(docker) = container
             .docker
             .as_mut()
-            .filter(|_| container.engine == Engine::Docker)
+            .filter(|_| container.engine == AppContainerType::Docker)
         else {
             return;
         };
@@ -168,43 +168,41 @@ fn map(app: &mut App, port: Published, p: &mut Problems) {
         });
     }
     let mappings = container.port_mappings.get_or_insert_default();
-    mappings.push(PortMapping {
+    mappings.push(AppPortMapping {
         container_port: target,
         host_port: Some(0),
         protocol: protocol.to_owned(),
-        ..PortMapping::default()
+        ..AppPortMapping::default()
     });
     if mappings.len() == PORTS_MAX + 1 {
-        p.rule(
+        p.rule_error(
             at(PUBLISH),
             format!("needs more than {PORTS_MAX} port mappings, which is the limit"),
         );
     }
 }
 
-fn check_values(app: &App, p: &mut Problems) {
+fn check_values(app: &AppDefinition, p: &mut ValidationProblems) {
     for label in [WAIT_FOR_PORT, AUTO_ROLLBACK] {
         if let Some(text) = app
             .labels
             .get(label)
             .filter(|text| text.parse::<bool>().is_err())
         {
-            p.rule(at(label), format!("is \"{text:.100}\"; use true or false"));
+            p.rule_error(at(label), format!("is \"{text:.100}\"; use true or false"));
         }
     }
-    for (label, least, most) in [
+    for (label, min, max) in [
         (SHUTDOWN_DELAY, 0, SHUTDOWN_DELAY_MAX),
         (PROGRESS_DEADLINE, 1, PROGRESS_DEADLINE_MAX),
     ] {
         let is_valid =
-            |text: &str| duration(text).is_some_and(|time| time.as_secs() >= least && time <= most);
+            |text: &str| duration(text).is_some_and(|time| time.as_secs() >= min && time <= max);
         if let Some(text) = app.labels.get(label).filter(|text| !is_valid(text)) {
-            let hours = most.as_secs() / 3600;
-            p.rule(
+            let hours = max.as_secs() / 3600;
+            p.rule_error(
                 at(label),
-                format!(
-                    "is \"{text:.100}\"; use a duration from {least}s to {hours}h, such as 30s"
-                ),
+                format!("is \"{text:.100}\"; use a duration from {min}s to {hours}h, such as 30s"),
             );
         }
     }

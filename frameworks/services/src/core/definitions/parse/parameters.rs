@@ -3,9 +3,9 @@
 
 use allotment_images::run_options::{Ignored, RunOptions, VOLUMES_MAX};
 
-use crate::core::answer::Problems;
-use crate::core::container::{Container, Network, NetworkMode, Parameter, PortMapping};
-use crate::core::json::Fields;
+use crate::core::answer::ValidationProblems;
+use crate::core::container::{AppContainer, AppNetwork, AppPortMapping, NetworkMode, Parameter};
+use crate::core::json::JsonFieldReader;
 use crate::core::names::{self, ALIAS_PARAMETERS};
 
 const AT: &str = "/container/docker/parameters";
@@ -31,7 +31,7 @@ fn advice(ignored: Ignored) -> String {
     .to_owned()
 }
 
-pub(super) fn read(f: &mut Fields<'_>, p: &mut Problems) -> Vec<Parameter> {
+pub(super) fn read(f: &mut JsonFieldReader<'_>, p: &mut ValidationProblems) -> Vec<Parameter> {
     let mut parameters = Vec::new();
     let list = f
         .list("parameters", p)
@@ -42,7 +42,7 @@ pub(super) fn read(f: &mut Fields<'_>, p: &mut Problems) -> Vec<Parameter> {
         key.trim_start_matches('-') == "volume-driver"
     });
     for (i, value) in list.iter().enumerate() {
-        let Some(mut inner) = Fields::of(format!("{AT}({i})"), value, p) else {
+        let Some(mut inner) = JsonFieldReader::of(format!("{AT}({i})"), value, p) else {
             continue;
         };
         let key = inner.text("key", p).unwrap_or_default();
@@ -68,7 +68,7 @@ pub(super) fn read(f: &mut Fields<'_>, p: &mut Problems) -> Vec<Parameter> {
         {
             let shown = |text: &str| text.chars().take(100).collect::<String>();
             let option = shown(&format!("{key}={value}"));
-            p.rule(
+            p.rule_error(
                 inner.at("key"),
                 format!("the Docker option {option:?}: {why}"),
             );
@@ -80,7 +80,7 @@ pub(super) fn read(f: &mut Fields<'_>, p: &mut Problems) -> Vec<Parameter> {
 }
 
 /// Checks the parameters against the rest of the container.
-pub(super) fn check(container: &Container, network: &Network, p: &mut Problems) {
+pub(super) fn check(container: &AppContainer, network: &AppNetwork, p: &mut ValidationProblems) {
     let mut options = RunOptions::default();
     for parameter in container
         .docker
@@ -91,13 +91,13 @@ pub(super) fn check(container: &Container, network: &Network, p: &mut Problems) 
         let _ = options.read(&parameter.key, &parameter.value);
     }
     if let Err(why) = options.check_sysctls(network.mode != NetworkMode::Host) {
-        p.rule(AT, why.to_string());
+        p.rule_error(AT, why.to_string());
     }
     for publish in &options.publish {
-        let is_named = |mapping: &PortMapping| {
+        let is_named = |mapping: &AppPortMapping| {
             let names = |host, protocol: &str| {
                 let inside = Some(mapping.container_port).filter(|port| *port != 0);
-                publish.names((host, inside.unwrap_or(host)), protocol.trim() == "udp")
+                publish.applies_to((host, inside.unwrap_or(host)), protocol.trim() == "udp")
             };
             let mut protocols = mapping.protocol.split(',');
             (mapping.host_port).is_some_and(|host| protocols.any(|protocol| names(host, protocol)))
@@ -105,12 +105,12 @@ pub(super) fn check(container: &Container, network: &Network, p: &mut Problems) 
         if network.mode == NetworkMode::Host
             || !container.port_mappings.iter().flatten().any(is_named)
         {
-            p.rule(AT, publish.unmatched());
+            p.rule_error(AT, publish.unmatched());
         }
     }
     let n_volumes = options.volumes.len() + container.volumes.len();
     if n_volumes > VOLUMES_MAX {
-        p.rule(
+        p.rule_error(
             "/container/volumes",
             format!("has {n_volumes} volumes; the limit is {VOLUMES_MAX}"),
         );

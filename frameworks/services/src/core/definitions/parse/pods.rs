@@ -1,4 +1,4 @@
-//! Parses a pod's definition into the [`App`] that represents all its containers.
+//! Parses a pod's definition into the [`AppDefinition`] that represents all its containers.
 
 mod containers;
 mod rules;
@@ -9,29 +9,32 @@ use allotment_types::Role;
 use serde_json::{Value, json};
 
 use super::{INSTANCES_MAX, SECONDS_MAX, amounts, container, networks, start};
-use crate::core::amounts::Amounts;
-use crate::core::answer::Problems;
+use crate::core::amounts::RequestedAmounts;
+use crate::core::answer::ValidationProblems;
 use crate::core::app::{
-    App, CheckCommand, CheckProtocol, HealthCheck, PortDefinition, VersionInfo,
+    AppDefinition, CheckCommand, CheckProtocol, HealthCheck, PortDefinition, VersionInfo,
 };
-use crate::core::check::{Check, Question};
-use crate::core::constraint::Constraint;
-use crate::core::container::{Container, Engine, Mode, Network, NetworkMode, PortMapping, Volume};
-use crate::core::id::{AppId, Version};
-use crate::core::json::{Fields, says_nothing};
-use crate::core::pod::{Endpoint, Pod, PodVolume};
+use crate::core::check::{MarathonCheck, MarathonCheckAction};
+use crate::core::constraint::AppConstraint;
+use crate::core::container::{
+    AppContainer, AppContainerType, AppNetwork, AppPortMapping, AppVolume, AppVolumeMode,
+    NetworkMode,
+};
+use crate::core::id::{AppId, AppVersion};
+use crate::core::json::{JsonFieldReader, is_blank};
+use crate::core::pod::{PodDefinition, PodEndpoint, PodVolume};
 
 pub(super) fn read(
-    mut f: Fields<'_>,
+    mut f: JsonFieldReader<'_>,
     id: Option<&AppId>,
     role: &Role,
-    p: &mut Problems,
-) -> Option<App> {
+    p: &mut ValidationProblems,
+) -> Option<AppDefinition> {
     f.any("version");
     let id = super::read_id(&mut f, id, p);
-    let network =
-        networks::read_networks(&mut f, p).unwrap_or_else(|| Network::of(NetworkMode::Host, None));
-    let pod = Pod {
+    let network = networks::read_networks(&mut f, p)
+        .unwrap_or_else(|| AppNetwork::of(NetworkMode::Host, None));
+    let pod = PodDefinition {
         containers: f.each("containers", p, |f, p| containers::read(f, network.mode, p)),
         volumes: f.each("volumes", p, volume),
     };
@@ -39,7 +42,7 @@ pub(super) fn read(
         ("linuxInfo", "set it on each container"),
         ("legacySharedCgroups", "each container has its own limits"),
     ] {
-        if f.any(key).is_some_and(|value| !says_nothing(value)) {
+        if f.any(key).is_some_and(|value| !is_blank(value)) {
             p.ignored(f.at(key), format!("is ignored; {why}"));
         }
     }
@@ -48,9 +51,9 @@ pub(super) fn read(
         .containers
         .iter()
         .map(|c| c.resources)
-        .reduce(Amounts::plus)
-        .unwrap_or(Amounts::CONTAINER);
-    let mappings: Vec<PortMapping> = pod
+        .reduce(RequestedAmounts::plus)
+        .unwrap_or(RequestedAmounts::CONTAINER);
+    let mappings: Vec<AppPortMapping> = pod
         .containers
         .iter()
         .flat_map(|c| &c.endpoints)
@@ -65,20 +68,20 @@ pub(super) fn read(
         NetworkMode::Host => (mappings.into_iter().map(definition).collect(), None),
         _ => (Vec::new(), Some(mappings)),
     };
-    let kept = pod.volumes.iter().filter_map(|volume| {
-        Some(Volume::Persistent {
+    let persistent = pod.volumes.iter().filter_map(|volume| {
+        Some(AppVolume::Persistent {
             container_path: volume.name.clone(),
-            mode: Mode::Rw,
+            mode: AppVolumeMode::Rw,
             persistent: volume.persistent.clone()?,
         })
     });
 
-    let nothing = json!({});
-    let mut scheduling = or_empty(&mut f, "scheduling", &nothing, p)?;
-    let mut backoff = or_empty(&mut scheduling, "backoff", &nothing, p)?;
-    let mut placement = or_empty(&mut scheduling, "placement", &nothing, p)?;
-    let mut app = App {
-        id: id.clone().unwrap_or_else(AppId::nameless),
+    let empty = json!({});
+    let mut scheduling = or_empty(&mut f, "scheduling", &empty, p)?;
+    let mut backoff = or_empty(&mut scheduling, "backoff", &empty, p)?;
+    let mut placement = or_empty(&mut scheduling, "placement", &empty, p)?;
+    let mut app = AppDefinition {
+        id: id.clone().unwrap_or_else(AppId::placeholder),
         accepted_resource_roles: super::read_accepted_roles(&mut placement, id.as_ref(), role, p),
         args: None,
         host_user: None,
@@ -92,23 +95,28 @@ pub(super) fn read(
             .into_iter()
             .flatten()
             .collect(),
-        container: Some(Container {
-            volumes: kept.collect(),
+        container: Some(AppContainer {
+            volumes: persistent.collect(),
             port_mappings,
-            ..Container::empty(Engine::Mesos)
+            ..AppContainer::empty(AppContainerType::Mesos)
         }),
         cpus: sum.cpus,
         dependencies: Vec::new(),
         disk: sum.disk,
         env: start::env(&mut f, "environment", p),
         executor: String::new(),
-        executor_resources: amounts::read(&mut f, "executorResources", Amounts::EXECUTOR, p)
-            .or(Some(Amounts::EXECUTOR)),
+        executor_resources: amounts::read(
+            &mut f,
+            "executorResources",
+            RequestedAmounts::EXECUTOR,
+            p,
+        )
+        .or(Some(RequestedAmounts::EXECUTOR)),
         fetch: Vec::new(),
         gpus: sum.gpus.unwrap_or(0),
         health_checks,
         image_digest: None,
-        instances: instances(or_empty(&mut f, "scaling", &nothing, p)?, p),
+        instances: instances(or_empty(&mut f, "scaling", &empty, p)?, p),
         kill_selection: super::read_kill_selection(&mut scheduling, p),
         labels: start::labels(&mut f, "labels", p),
         max_launch_delay_seconds: seconds(&mut backoff, "maxLaunchDelay", 300.0, p),
@@ -128,7 +136,7 @@ pub(super) fn read(
         unreachable_strategy: super::read_unreachable(&mut scheduling, is_resident, p),
         upgrade_strategy: super::read_upgrade(&mut scheduling, "upgrade", is_resident, p),
         user: start::user(&mut f, p),
-        version: Version::default(),
+        version: AppVersion::default(),
         version_info: VersionInfo::default(),
     };
     rules::check(&app, p);
@@ -142,23 +150,28 @@ pub(super) fn read(
 
 /// An object whose fields all have defaults.
 fn or_empty<'a, 'b: 'a>(
-    f: &mut Fields<'b>,
+    f: &mut JsonFieldReader<'b>,
     key: &'static str,
-    nothing: &'a Value,
-    p: &mut Problems,
-) -> Option<Fields<'a>> {
-    Fields::of(f.at(key), f.any(key).unwrap_or(nothing), p)
+    empty: &'a Value,
+    p: &mut ValidationProblems,
+) -> Option<JsonFieldReader<'a>> {
+    JsonFieldReader::of(f.at(key), f.any(key).unwrap_or(empty), p)
 }
 
 /// Seconds with a fraction, rounded up.
-fn seconds(f: &mut Fields<'_>, key: &'static str, default: f64, p: &mut Problems) -> u64 {
+fn seconds(
+    f: &mut JsonFieldReader<'_>,
+    key: &'static str,
+    default: f64,
+    p: &mut ValidationProblems,
+) -> u64 {
     super::read_amount(f, key, default, p)
         .thousandths()
         .div_ceil(1000)
         .min(SECONDS_MAX)
 }
 
-fn instances(mut f: Fields<'_>, p: &mut Problems) -> u32 {
+fn instances(mut f: JsonFieldReader<'_>, p: &mut ValidationProblems) -> u32 {
     f.unsupported("kind", |kind| kind == "fixed", "must be \"fixed\"", p);
     let most = f
         .whole("maxInstances", (0, u64::from(u32::MAX)), p)
@@ -172,18 +185,18 @@ fn instances(mut f: Fields<'_>, p: &mut Problems) -> u32 {
     instances.unwrap_or(1)
 }
 
-fn constraint(f: &mut Fields<'_>, p: &mut Problems) -> Option<Constraint> {
+fn constraint(f: &mut JsonFieldReader<'_>, p: &mut ValidationProblems) -> Option<AppConstraint> {
     let parts = ["fieldName", "operator", "value"].map(|key| f.text(key, p).unwrap_or_default());
-    Constraint::new(&parts)
-        .map_err(|error| p.rule(f.at("").trim_end_matches('/'), error.to_string()))
+    AppConstraint::new(&parts)
+        .map_err(|error| p.rule_error(f.at("").trim_end_matches('/'), error.to_string()))
         .ok()
 }
 
-fn volume(f: &mut Fields<'_>, p: &mut Problems) -> PodVolume {
+fn volume(f: &mut JsonFieldReader<'_>, p: &mut ValidationProblems) -> PodVolume {
     let name = containers::name(f, p);
     let persistent = f
         .inner("persistent", p)
-        .map(|inner| container::persistent_of(inner, &name, Mode::Rw, p));
+        .map(|inner| container::persistent_of(inner, &name, AppVolumeMode::Rw, p));
     let volume = PodVolume {
         name,
         host: f.text("host", p),
@@ -196,21 +209,21 @@ fn volume(f: &mut Fields<'_>, p: &mut Problems) -> PodVolume {
         volume.persistent.is_some(),
     ];
     if kinds.into_iter().filter(|is| *is).count() > 1 {
-        p.rule(
+        p.rule_error(
             f.at("name"),
             "set at most one of host, secret and persistent",
         );
     }
     f.unsupported(
         "external",
-        says_nothing,
+        is_blank,
         "external volumes are supported only for apps",
         p,
     );
     volume
 }
 
-fn mapping(endpoint: &Endpoint) -> PortMapping {
+fn mapping(endpoint: &PodEndpoint) -> AppPortMapping {
     let n_udp = endpoint
         .protocol
         .iter()
@@ -221,7 +234,7 @@ fn mapping(endpoint: &Endpoint) -> PortMapping {
         n if n == endpoint.protocol.len() => "udp",
         _ => "udp,tcp",
     };
-    PortMapping {
+    AppPortMapping {
         container_port: endpoint.container_port.unwrap_or(0),
         host_port: endpoint.host_port,
         labels: endpoint.labels.clone(),
@@ -232,7 +245,7 @@ fn mapping(endpoint: &Endpoint) -> PortMapping {
     }
 }
 
-fn definition(mapping: PortMapping) -> PortDefinition {
+fn definition(mapping: AppPortMapping) -> PortDefinition {
     PortDefinition {
         labels: mapping.labels,
         name: mapping.name,
@@ -242,14 +255,16 @@ fn definition(mapping: PortMapping) -> PortDefinition {
 }
 
 /// Converts a container's health check to an app's. `ports` are those of the whole pod.
-fn health_check(check: &Check, ports: &[PortMapping]) -> HealthCheck {
+fn health_check(check: &MarathonCheck, ports: &[AppPortMapping]) -> HealthCheck {
     let (protocol, at, command) = match &check.question {
-        Question::Http(at) if at.scheme.as_deref() == Some("HTTPS") => {
+        MarathonCheckAction::Http(at) if at.scheme.as_deref() == Some("HTTPS") => {
             (CheckProtocol::MesosHttps, Some(at), None)
         }
-        Question::Http(at) => (CheckProtocol::MesosHttp, Some(at), None),
-        Question::Tcp(at) => (CheckProtocol::MesosTcp, Some(at), None),
-        Question::Exec(exec) => (CheckProtocol::Command, None, Some(exec.command.line())),
+        MarathonCheckAction::Http(at) => (CheckProtocol::MesosHttp, Some(at), None),
+        MarathonCheckAction::Tcp(at) => (CheckProtocol::MesosTcp, Some(at), None),
+        MarathonCheckAction::Exec(exec) => {
+            (CheckProtocol::Command, None, Some(exec.command.line()))
+        }
     };
     HealthCheck {
         grace_period_seconds: check.grace_period_seconds.unwrap_or(0).into(),

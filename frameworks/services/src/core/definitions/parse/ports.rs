@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 
 use super::start::labels;
-use crate::core::answer::Problems;
+use crate::core::answer::ValidationProblems;
 use crate::core::app::PortDefinition;
-use crate::core::json::Fields;
+use crate::core::json::JsonFieldReader;
 
 /// The maximum number of ports of one instance.
 pub(super) const PORTS_MAX: usize = 1000;
@@ -26,13 +26,16 @@ fn plain(port: u16, name: Option<&str>) -> PortDefinition {
     }
 }
 
-pub(super) fn read(f: &mut Fields<'_>, p: &mut Problems) -> Option<Vec<PortDefinition>> {
+pub(super) fn read(
+    f: &mut JsonFieldReader<'_>,
+    p: &mut ValidationProblems,
+) -> Option<Vec<PortDefinition>> {
     let legacy = f.list("ports", p).map(|list| {
         let mut numbers = Vec::new();
         for (i, value) in list.iter().enumerate() {
             match port(value) {
                 Some(port) => numbers.push(port),
-                None => p.rule(format!("/ports({i})"), "must be a port between 0 and 65535"),
+                None => p.rule_error(format!("/ports({i})"), "must be a port between 0 and 65535"),
             }
         }
         numbers
@@ -46,7 +49,7 @@ pub(super) fn read(f: &mut Fields<'_>, p: &mut Problems) -> Option<Vec<PortDefin
         (Some(given), Some(legacy)) => {
             let ports: Vec<u16> = given.iter().map(|d| d.port).collect();
             if ports != legacy {
-                p.rule(
+                p.rule_error(
                     "/ports",
                     "ports and portDefinitions list different ports; set only one of them",
                 );
@@ -58,7 +61,7 @@ pub(super) fn read(f: &mut Fields<'_>, p: &mut Problems) -> Option<Vec<PortDefin
         (None, None) => return None,
     };
     if definitions.len() > PORTS_MAX {
-        p.rule(
+        p.rule_error(
             "/portDefinitions",
             format!("has {} ports; the limit is {PORTS_MAX}", definitions.len()),
         );
@@ -69,13 +72,13 @@ pub(super) fn read(f: &mut Fields<'_>, p: &mut Problems) -> Option<Vec<PortDefin
         if let Some(name) = &definition.name
             && !names.insert(name.clone())
         {
-            p.rule(
+            p.rule_error(
                 "/portDefinitions",
                 format!("port names must be unique, {name:?} is listed twice"),
             );
         }
         if definition.port != 0 && !numbers.insert(definition.port) {
-            p.rule(
+            p.rule_error(
                 "/portDefinitions",
                 format!("ports must be unique, {} is listed twice", definition.port),
             );
@@ -90,8 +93,8 @@ fn port(value: &Value) -> Option<u16> {
     value.as_f64()?.to_string().parse().ok()
 }
 
-fn read_port(i: usize, value: &Value, p: &mut Problems) -> Option<PortDefinition> {
-    let mut inner = Fields::of(format!("/portDefinitions({i})"), value, p)?;
+fn read_port(i: usize, value: &Value, p: &mut ValidationProblems) -> Option<PortDefinition> {
+    let mut inner = JsonFieldReader::of(format!("/portDefinitions({i})"), value, p)?;
     let port = inner.whole("port", (0, 65_535), p).unwrap_or(0);
     let definition = PortDefinition {
         labels: labels(&mut inner, "labels", p),
@@ -104,10 +107,10 @@ fn read_port(i: usize, value: &Value, p: &mut Problems) -> Option<PortDefinition
 }
 
 /// The protocol of a port. The default is TCP.
-pub(super) fn protocol(f: &mut Fields<'_>, p: &mut Problems) -> String {
+pub(super) fn protocol(f: &mut JsonFieldReader<'_>, p: &mut ValidationProblems) -> String {
     let protocol = f.text("protocol", p).unwrap_or_else(|| "tcp".to_owned());
     if !matches!(protocol.as_str(), "tcp" | "udp" | "udp,tcp" | "tcp,udp") {
-        p.rule(
+        p.rule_error(
             f.at("protocol"),
             format!("must be tcp, udp or udp,tcp, got {protocol:?}"),
         );
@@ -116,11 +119,11 @@ pub(super) fn protocol(f: &mut Fields<'_>, p: &mut Problems) -> String {
 }
 
 /// The name of a port.
-pub(super) fn name(f: &mut Fields<'_>, p: &mut Problems) -> Option<String> {
+pub(super) fn name(f: &mut JsonFieldReader<'_>, p: &mut ValidationProblems) -> Option<String> {
     let name = f.text("name", p)?;
     let plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
     if name.is_empty() || name.len() > 63 || !name.chars().all(plain) {
-        p.rule(
+        p.rule_error(
             f.at("name"),
             "must fully match regular expression '^[a-z0-9-]{1,63}$'",
         );

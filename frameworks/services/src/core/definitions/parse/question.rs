@@ -1,13 +1,15 @@
 //! `check`, and the `healthCheck` of a pod's container: one of `http`, `tcp` and `exec`.
 
 use super::{SECONDS_MAX, checks, start};
-use crate::core::answer::Problems;
-use crate::core::check::{Check, Exec, Program, Question, Socket};
-use crate::core::json::Fields;
+use crate::core::answer::ValidationProblems;
+use crate::core::check::{
+    Exec, MarathonCheck, MarathonCheckAction, MarathonCheckTarget, MarathonCommand,
+};
+use crate::core::json::JsonFieldReader;
 
 /// The ports that a check may name.
 #[derive(Clone, Copy)]
-pub(super) enum Ports<'a> {
+pub(super) enum CheckablePorts<'a> {
     /// An app's ports, given by their number.
     Counted(usize),
     /// A container's endpoints.
@@ -16,24 +18,24 @@ pub(super) enum Ports<'a> {
 
 /// Reads `check` or `healthCheck`.
 pub(super) fn read(
-    f: &mut Fields<'_>,
+    f: &mut JsonFieldReader<'_>,
     key: &'static str,
-    ports: Ports<'_>,
-    p: &mut Problems,
-) -> Option<Check> {
-    let (at, judges) = (f.at(key), key == "healthCheck");
+    ports: CheckablePorts<'_>,
+    p: &mut ValidationProblems,
+) -> Option<MarathonCheck> {
+    let (at, is_health_check) = (f.at(key), key == "healthCheck");
     let mut f = f.inner(key, p)?;
     let http = f.inner("http", p).map(|mut f| {
         let (path, scheme) = (checks::path(&mut f, p), f.text("scheme", p));
         match scheme.as_deref() {
             None | Some("HTTP") => {}
-            Some("HTTPS") if judges => {}
-            Some(_) => p.rule(
+            Some("HTTPS") if is_health_check => {}
+            Some(_) => p.rule_error(
                 f.at("scheme"),
                 "must be HTTP; only health checks support HTTPS",
             ),
         }
-        Question::Http(Socket {
+        MarathonCheckAction::Http(MarathonCheckTarget {
             path,
             scheme,
             ..socket(f, ports, p)
@@ -41,29 +43,33 @@ pub(super) fn read(
     });
     let tcp = f
         .inner("tcp", p)
-        .map(|f| Question::Tcp(socket(f, ports, p)));
-    let mut given = [http, tcp, exec(&mut f, p).map(Question::Exec)]
+        .map(|f| MarathonCheckAction::Tcp(socket(f, ports, p)));
+    let mut given = [http, tcp, exec(&mut f, p).map(MarathonCheckAction::Exec)]
         .into_iter()
         .flatten();
     let (Some(question), None) = (given.next(), given.next()) else {
-        p.rule(at, "set exactly one of http, tcp and exec");
+        p.rule_error(at, "set exactly one of http, tcp and exec");
         return None;
     };
     let mut number = |key, default: u32| f.small(key, (0, SECONDS_MAX), p).unwrap_or(default);
-    let check = Check {
+    let check = MarathonCheck {
         question,
         delay_seconds: number("delaySeconds", 15),
         interval_seconds: number("intervalSeconds", 60).max(1),
         timeout_seconds: number("timeoutSeconds", 20),
-        grace_period_seconds: judges.then(|| number("gracePeriodSeconds", 300)),
-        max_consecutive_failures: judges.then(|| number("maxConsecutiveFailures", 3)),
+        grace_period_seconds: is_health_check.then(|| number("gracePeriodSeconds", 300)),
+        max_consecutive_failures: is_health_check.then(|| number("maxConsecutiveFailures", 3)),
     };
     f.finish(p);
     Some(check)
 }
 
-fn socket(mut f: Fields<'_>, ports: Ports<'_>, p: &mut Problems) -> Socket {
-    let mut at = Socket {
+fn socket(
+    mut f: JsonFieldReader<'_>,
+    ports: CheckablePorts<'_>,
+    p: &mut ValidationProblems,
+) -> MarathonCheckTarget {
+    let mut at = MarathonCheckTarget {
         endpoint: None,
         port: None,
         port_index: None,
@@ -71,27 +77,27 @@ fn socket(mut f: Fields<'_>, ports: Ports<'_>, p: &mut Problems) -> Socket {
         scheme: None,
     };
     match ports {
-        Ports::Named(names) => {
+        CheckablePorts::Named(names) => {
             at.endpoint = f.text("endpoint", p);
             if !at
                 .endpoint
                 .as_deref()
                 .is_some_and(|name| names.contains(&name))
             {
-                p.rule(
+                p.rule_error(
                     f.at("endpoint"),
                     format!("must name an endpoint of this container: {names:?}"),
                 );
             }
         }
-        Ports::Counted(n) => {
+        CheckablePorts::Counted(n) => {
             at.port = f.small("port", (1, 65_535), p);
             at.port_index = f.small("portIndex", (0, 65_535), p);
             let index = at.port_index.unwrap_or(0);
             if at.port.is_some() && at.port_index.is_some() {
-                p.rule(f.at("port"), "set port or portIndex, not both");
+                p.rule_error(f.at("port"), "set port or portIndex, not both");
             } else if at.port.is_none() && index >= n {
-                p.rule(
+                p.rule_error(
                     f.at("portIndex"),
                     format!("refers to port index {index}, but the app has {n} ports"),
                 );
@@ -103,7 +109,7 @@ fn socket(mut f: Fields<'_>, ports: Ports<'_>, p: &mut Problems) -> Socket {
 }
 
 /// `"exec": {"command": {"shell": LINE}}`, or with `argv`.
-pub(super) fn exec(f: &mut Fields<'_>, p: &mut Problems) -> Option<Exec> {
+pub(super) fn exec(f: &mut JsonFieldReader<'_>, p: &mut ValidationProblems) -> Option<Exec> {
     let mut f = f.inner("exec", p)?;
     let command = f.inner("command", p).and_then(|mut f| {
         let given = (
@@ -115,13 +121,13 @@ pub(super) fn exec(f: &mut Fields<'_>, p: &mut Problems) -> Option<Exec> {
         }
         f.finish(p);
         match given {
-            (Some(line), None) => Some(Program::Shell(line)),
-            (None, Some(words)) => Some(Program::Argv(words)),
+            (Some(line), None) => Some(MarathonCommand::Shell(line)),
+            (None, Some(words)) => Some(MarathonCommand::Argv(words)),
             _ => None,
         }
     });
     if command.is_none() {
-        p.rule(
+        p.rule_error(
             f.at("command"),
             "set either shell (a command line) or argv (a list of arguments)",
         );

@@ -1,35 +1,39 @@
 //! `readinessChecks`: when a new instance counts in a deployment.
 
 use super::SECONDS_MAX;
-use crate::core::answer::Problems;
+use crate::core::answer::ValidationProblems;
 use crate::core::app::ReadinessCheck;
-use crate::core::json::Fields;
+use crate::core::json::JsonFieldReader;
 
 /// Parses the readiness checks of an app whose ports have these names.
-pub(super) fn read(f: &mut Fields<'_>, names: &[&str], p: &mut Problems) -> Vec<ReadinessCheck> {
+pub(super) fn read(
+    f: &mut JsonFieldReader<'_>,
+    names: &[&str],
+    p: &mut ValidationProblems,
+) -> Vec<ReadinessCheck> {
     let given = f.list("readinessChecks", p).into_iter().flatten();
     let mut checks = Vec::new();
     for (i, value) in given.enumerate() {
-        let Some(mut c) = Fields::of(format!("/readinessChecks({i})"), value, p) else {
+        let Some(mut c) = JsonFieldReader::of(format!("/readinessChecks({i})"), value, p) else {
             continue;
         };
         if i > 0 {
-            p.rule("/readinessChecks", "at most one readiness check is allowed");
+            p.rule_error("/readinessChecks", "at most one readiness check is allowed");
         }
         let protocol = c.text("protocol", p).unwrap_or_else(|| "HTTP".to_owned());
         if !matches!(protocol.as_str(), "HTTP" | "HTTPS") {
-            p.rule(c.at("protocol"), "must be HTTP or HTTPS");
+            p.rule_error(c.at("protocol"), "must be HTTP or HTTPS");
         }
         let port_name = c.text("portName", p);
         let port_name = port_name.unwrap_or_else(|| "http-api".to_owned());
         if !names.contains(&port_name.as_str()) {
-            let there = match names {
+            let available = match names {
                 [] => "it has no named ports".to_owned(),
                 names => format!("its ports are {}", names.join(", ")),
             };
-            p.rule(
+            p.rule_error(
                 c.at("portName"),
-                format!("the app has no port named {port_name:?}; {there}"),
+                format!("the app has no port named {port_name:?}; {available}"),
             );
         }
         let path = super::checks::path(&mut c, p).unwrap_or_else(|| "/".to_owned());
@@ -38,7 +42,7 @@ pub(super) fn read(f: &mut Fields<'_>, names: &[&str], p: &mut Problems) -> Vec<
             .unwrap_or(30);
         let timeout_seconds = c.whole("timeoutSeconds", (1, SECONDS_MAX), p).unwrap_or(10);
         if timeout_seconds >= interval_seconds {
-            p.rule(
+            p.rule_error(
                 c.at("timeoutSeconds"),
                 format!(
                     "must be less than intervalSeconds ({interval_seconds}), got {timeout_seconds}"
@@ -56,7 +60,7 @@ pub(super) fn read(f: &mut Fields<'_>, names: &[&str], p: &mut Problems) -> Vec<
             .as_ref()
             .is_some_and(|codes| codes.as_ref().is_none_or(Vec::is_empty))
         {
-            p.rule(
+            p.rule_error(
                 c.at("httpStatusCodesForReady"),
                 "must be a list of status codes such as [200]",
             );

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use crate::core::answer::Problems;
-use crate::core::json::{Fields, is_empty, kind};
-use crate::core::secret::Variable;
+use crate::core::answer::ValidationProblems;
+use crate::core::json::{JsonFieldReader, is_empty, kind};
+use crate::core::secret::AppEnvValue;
 
 /// Linux' MAX_ARG_STRLEN. A longer argument or variable, including its NUL, cannot be passed to any
 /// program.
@@ -15,9 +15,9 @@ const TEXT_LEN_MAX: usize = 128 * 1024 - 1;
 
 /// `cmd` or `args`. Neither is required with an image, which has its own command.
 pub(super) fn command(
-    f: &mut Fields<'_>,
+    f: &mut JsonFieldReader<'_>,
     has_image: bool,
-    p: &mut Problems,
+    p: &mut ValidationProblems,
 ) -> (Option<String>, Option<Vec<String>>) {
     // Web forms send an empty `cmd` when the image's command should run.
     let cmd = f
@@ -29,13 +29,13 @@ pub(super) fn command(
     let is_wrong = given(f.any("cmd")) || given(f.any("args"));
     match (&cmd, &args) {
         (None, None) if is_wrong || has_image => {}
-        (Some(_), Some(_)) => p.rule("/", "set cmd or args, not both"),
-        (None, None) => p.rule(
+        (Some(_), Some(_)) => p.rule_error("/", "set cmd or args, not both"),
+        (None, None) => p.rule_error(
             "/",
             "a command is required: set cmd (a shell command) or args",
         ),
         (Some(line), None) if line.chars().count() < 2 => {
-            p.rule("/cmd", "must be longer than 1 character");
+            p.rule_error("/cmd", "must be longer than 1 character");
         }
         _ => {}
     }
@@ -43,19 +43,19 @@ pub(super) fn command(
     let each = args.iter().flatten().enumerate();
     for (at, text) in line.chain(each.map(|(i, arg)| (format!("/args({i})"), arg))) {
         if text.len() > TEXT_LEN_MAX {
-            p.rule(at, too_long_text(text.len()));
+            p.rule_error(at, too_long_text(text.len()));
         }
     }
     let nul = |text: &str| text.contains('\0');
     if cmd.as_deref().is_some_and(nul) {
-        p.rule("/cmd", "must not contain a NUL character");
+        p.rule_error("/cmd", "must not contain a NUL character");
     }
     if let Some(args) = &args {
         if args.iter().any(|a| nul(a)) {
-            p.rule("/args", "must not contain a NUL character");
+            p.rule_error("/args", "must not contain a NUL character");
         }
         if !has_image && args.first().is_some_and(String::is_empty) {
-            p.rule(
+            p.rule_error(
                 "/args(0)",
                 "must not be empty, because it is the program to run",
             );
@@ -65,98 +65,98 @@ pub(super) fn command(
 }
 
 /// Rejects a string that cannot be passed to a program.
-pub(super) fn check_text(at: &str, text: &str, p: &mut Problems) {
+pub(super) fn check_text(at: &str, text: &str, p: &mut ValidationProblems) {
     if text.len() > TEXT_LEN_MAX {
-        p.rule(at, too_long_text(text.len()));
+        p.rule_error(at, too_long_text(text.len()));
     } else if text.contains('\0') {
-        p.rule(at, "must not contain a NUL character");
+        p.rule_error(at, "must not contain a NUL character");
     }
 }
 
 /// The path of a custom executor, or empty for the agent's own.
-pub(super) fn executor(f: &mut Fields<'_>, p: &mut Problems) -> String {
+pub(super) fn executor(f: &mut JsonFieldReader<'_>, p: &mut ValidationProblems) -> String {
     let path = f
         .text("executor", p)
         .filter(|path| path != "//cmd")
         .unwrap_or_default();
     check_text("/executor", &path, p);
     if path.contains("//") || path.ends_with('/') {
-        p.rule("/executor", "must be //cmd or the path of a program");
+        p.rule_error("/executor", "must be //cmd or the path of a program");
     }
     path
 }
 
-pub(super) fn user(f: &mut Fields<'_>, p: &mut Problems) -> Option<String> {
+pub(super) fn user(f: &mut JsonFieldReader<'_>, p: &mut ValidationProblems) -> Option<String> {
     let user = f.text("user", p).filter(|user| !user.is_empty())?;
     let plain = |c: char| c.is_ascii_alphanumeric() || "_-.$".contains(c);
     if user.len() > 64 || !user.chars().all(plain) {
-        p.rule(f.at("user"), "must be the name of a Unix user");
+        p.rule_error(f.at("user"), "must be the name of a Unix user");
     }
     Some(user)
 }
 
 pub(super) fn labels(
-    f: &mut Fields<'_>,
+    f: &mut JsonFieldReader<'_>,
     key: &'static str,
-    p: &mut Problems,
+    p: &mut ValidationProblems,
 ) -> BTreeMap<String, String> {
     let mut labels = BTreeMap::new();
     for (name, value) in f.object(key, p).into_iter().flatten() {
         match value {
             // In a task's environment, a NUL marks the placeholder of a secret.
-            Value::String(text) if text.contains('\0') => p.rule(
+            Value::String(text) if text.contains('\0') => p.rule_error(
                 format!("{}/{name}", f.at(key)),
                 "must not contain a NUL character",
             ),
             Value::String(text) => {
                 labels.insert(name.clone(), text.clone());
             }
-            other => p.shape(format!("{}/{name}", f.at(key)), not_quoted(other)),
+            other => p.type_error(format!("{}/{name}", f.at(key)), not_quoted(other)),
         }
     }
     labels
 }
 
 pub(super) fn env(
-    f: &mut Fields<'_>,
+    f: &mut JsonFieldReader<'_>,
     key: &'static str,
-    p: &mut Problems,
-) -> BTreeMap<String, Variable> {
+    p: &mut ValidationProblems,
+) -> BTreeMap<String, AppEnvValue> {
     let mut env = BTreeMap::new();
     for (name, value) in f.object(key, p).into_iter().flatten() {
         let at = format!("{}/{name}", f.at(key));
         if name.trim().is_empty() || name.contains(['=', '\0']) {
-            p.rule(
+            p.rule_error(
                 at.clone(),
                 "a variable name must not be empty or contain `=` or NUL",
             );
         }
         match value {
             Value::String(text) if text.contains('\0') => {
-                p.rule(at, "must not contain a NUL character");
+                p.rule_error(at, "must not contain a NUL character");
             }
             Value::String(text) if name.len() + 1 + text.len() > TEXT_LEN_MAX => {
-                p.rule(at, too_long_text(name.len() + 1 + text.len()));
+                p.rule_error(at, too_long_text(name.len() + 1 + text.len()));
             }
             Value::String(text) => {
-                env.insert(name.clone(), Variable::Text(text.clone()));
+                env.insert(name.clone(), AppEnvValue::Text(text.clone()));
             }
             Value::Object(_) => {
-                let secret = Fields::of(at, value, p).and_then(|inner| secret(inner, p));
-                env.extend(secret.map(|secret| (name.clone(), Variable::Secret { secret })));
+                let secret = JsonFieldReader::of(at, value, p).and_then(|inner| secret(inner, p));
+                env.extend(secret.map(|secret| (name.clone(), AppEnvValue::Secret { secret })));
             }
             Value::Null => {}
-            other => p.shape(at, not_quoted(other)),
+            other => p.type_error(at, not_quoted(other)),
         }
     }
     env
 }
 
 /// Parses `{"secret": NAME}` in place of a string.
-fn secret(mut f: Fields<'_>, p: &mut Problems) -> Option<String> {
+fn secret(mut f: JsonFieldReader<'_>, p: &mut ValidationProblems) -> Option<String> {
     let secret = f.text("secret", p);
     if secret.is_none() {
-        p.rule(
+        p.rule_error(
             f.at("secret"),
             "is undefined; specify one of the app's secrets",
         );

@@ -7,18 +7,18 @@ use allotment_types::{TaskId, Timestamp};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::core::Core;
-use crate::core::app::App;
-use crate::core::check::Found;
+use crate::core::ServicesCore;
+use crate::core::app::AppDefinition;
+use crate::core::check::MarathonCheckResult;
 use crate::core::id::{AppId, InstanceId};
-use crate::core::instance::Instance;
+use crate::core::instance::AppInstance;
 
 /// The maximum stored length of a container's termination message, in characters.
 const MESSAGE_LEN_MAX: usize = 500;
 
 /// The task of one container.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Part {
+pub struct PodContainerTask {
     /// The task's id.
     #[serde(serialize_with = "write_id", deserialize_with = "read_id")]
     pub id: TaskId,
@@ -29,7 +29,7 @@ pub struct Part {
     pub since: u64,
     /// The latest result of the container's check.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub found: Option<Found>,
+    pub found: Option<MarathonCheckResult>,
     /// The termination message.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
@@ -40,9 +40,13 @@ pub struct Part {
     reason: Option<i32>,
 }
 
-impl Part {
+impl PodContainerTask {
     /// The tasks with which a pod's instance is launched. Empty for an app.
-    pub(in crate::core) fn all_of(spec: &App, instance: &Instance, now: Timestamp) -> Vec<Self> {
+    pub(in crate::core) fn all_of(
+        spec: &AppDefinition,
+        instance: &AppInstance,
+        now: Timestamp,
+    ) -> Vec<Self> {
         let ids = spec
             .containers()
             .iter()
@@ -60,7 +64,7 @@ impl Part {
     }
 
     /// Whether the task is terminal.
-    pub fn is_over(&self) -> bool {
+    pub fn is_terminal(&self) -> bool {
         is_terminal(self.state)
     }
 
@@ -70,17 +74,17 @@ impl Part {
         let state = match (self.state, update.state) {
             (S::TaskRunning, S::TaskStaging | S::TaskStarting) => S::TaskRunning,
             (_, S::TaskUnknown) => S::TaskUnreachable,
-            (_, said) => said,
+            (_, reported) => reported,
         };
         if state == self.state {
             return false;
         }
         (self.state, self.since) = (state, now.as_millis());
-        if self.is_over() {
+        if self.is_terminal() {
             self.message = update
                 .message
                 .as_ref()
-                .map(|said| said.chars().take(MESSAGE_LEN_MAX).collect());
+                .map(|reported| reported.chars().take(MESSAGE_LEN_MAX).collect());
             self.exit_code = update.exit.as_ref().and_then(|exit| exit.code);
             self.reason = update.reason.map(Into::into);
         }
@@ -89,13 +93,13 @@ impl Part {
 }
 
 /// The state of an instance that has at least one non-terminal container.
-fn state_of(parts: &[Part]) -> TaskState {
+fn state_of(parts: &[PodContainerTask]) -> TaskState {
     use TaskState as S;
     let any = |state| parts.iter().any(|part| part.state == state);
     // When a container ends other than by finishing, the agent kills the others.
     let is_ending = parts
         .iter()
-        .any(|part| part.is_over() && part.state != S::TaskFinished);
+        .any(|part| part.is_terminal() && part.state != S::TaskFinished);
     let order = [
         S::TaskUnreachable,
         S::TaskKilling,
@@ -109,7 +113,7 @@ fn state_of(parts: &[Part]) -> TaskState {
 }
 
 /// Among containers that are all terminal, the one whose termination caused the others'.
-fn culprit(parts: &[Part]) -> Option<&Part> {
+fn root_cause(parts: &[PodContainerTask]) -> Option<&PodContainerTask> {
     parts.iter().min_by_key(|part| {
         (
             part.state == TaskState::TaskFinished,
@@ -119,22 +123,26 @@ fn culprit(parts: &[Part]) -> Option<&Part> {
     })
 }
 
-impl Instance {
+impl AppInstance {
     /// The index of the health check whose result the agent reports in this task's updates.
     pub(in crate::core) fn health_check_of(&self, task: &TaskId) -> Option<usize> {
         if self.app.pod.is_none() {
-            return self.app.agents_check();
+            return self.app.agent_check_index();
         }
-        let all = self.app.containers().iter().zip(&self.task.as_ref()?.parts);
+        let all = self
+            .app
+            .containers()
+            .iter()
+            .zip(&self.task.as_ref()?.containers);
         all.filter(|(container, _)| container.health_check.is_some())
             .position(|(_, part)| part.id == *task)
     }
 }
 
-impl Core {
+impl ServicesCore {
     /// Converts a task's update to one for the whole instance. For an app it is unchanged. `None`
     /// if the update has no effect.
-    pub(in crate::core) fn as_a_whole(
+    pub(in crate::core) fn instance_update(
         &mut self,
         now: Timestamp,
         app: &AppId,
@@ -145,22 +153,26 @@ impl Core {
         let check = instance.health_check_of(&update.task);
         let task = instance.task.as_mut()?;
         let mut whole = update.clone();
-        let Some(part) = task.parts.iter_mut().find(|part| part.id == update.task) else {
+        let Some(part) = task
+            .containers
+            .iter_mut()
+            .find(|part| part.id == update.task)
+        else {
             return Some(whole);
         };
-        if part.is_over() {
+        if part.is_terminal() {
             return None;
         }
-        let is_news = part.on_update(now, update);
+        let has_changed = part.on_update(now, update);
         if update.state == TaskState::TaskFinished
             && let Some(check) = check.and_then(|check| task.health.get_mut(check))
         {
             // A finished container is no longer checked, and must not keep the instance from being
             // healthy.
-            check.on_found(now, Ok(()), true);
+            check.on_agent_result(now, Ok(()), true);
         }
-        if task.parts.iter().all(Part::is_over) {
-            let part = culprit(&task.parts)?;
+        if task.containers.iter().all(PodContainerTask::is_terminal) {
+            let part = root_cause(&task.containers)?;
             whole = Update {
                 task: part.id.clone(),
                 state: part.state,
@@ -173,9 +185,9 @@ impl Core {
                 ..whole
             };
         } else if update.state != TaskState::TaskUnknown {
-            whole.state = state_of(&task.parts);
+            whole.state = state_of(&task.containers);
         }
-        if is_news {
+        if has_changed {
             self.save_instance(app, id);
             self.dirty.insert(app.clone());
         }

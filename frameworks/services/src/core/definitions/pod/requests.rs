@@ -3,28 +3,28 @@
 use allotment_types::Timestamp;
 use serde_json::{Value, json};
 
-use crate::core::answer::Answer;
-use crate::core::app::App;
-use crate::core::change::Target;
-use crate::core::id::{AppId, InstanceId, Version};
-use crate::core::request::{KillHow, PodRequest};
+use crate::core::answer::ServicesResponse;
+use crate::core::app::AppDefinition;
+use crate::core::change::AppTarget;
+use crate::core::id::{AppId, AppVersion, InstanceId};
+use crate::core::request::{KillOptions, PodRequest};
 use crate::core::view::definition;
-use crate::core::{AppState, Core, parse};
+use crate::core::{AppState, ServicesCore, parse};
 
-fn missing(what: &str, name: &str) -> Answer {
+fn missing(what: &str, name: &str) -> ServicesResponse {
     let shown: String = name.chars().take(300).collect();
-    Answer::refuse(404, format!("{what} '{shown}' does not exist"))
+    ServicesResponse::error(404, format!("{what} '{shown}' does not exist"))
 }
 
-impl Core {
+impl ServicesCore {
     pub(in crate::core) fn on_pod(
         &mut self,
         now: Timestamp,
         id: &str,
-        asked: PodRequest,
-    ) -> Result<Answer, Answer> {
+        operation: PodRequest,
+    ) -> Result<ServicesResponse, ServicesResponse> {
         let all = || self.apps.values().filter(|state| state.spec.pod.is_some());
-        let body = match asked {
+        let body = match operation {
             PodRequest::List => all().map(|state| definition(&state.spec)).collect(),
             PodRequest::Statuses => all().map(|state| self.pod_status(state)).collect(),
             PodRequest::Show => definition(&self.pod(id)?.spec).into(),
@@ -34,13 +34,13 @@ impl Core {
                 .map(|pod| json!(pod.version))
                 .collect(),
             PodRequest::GetVersion(version) => {
-                let wanted = Version::parse(&version);
+                let wanted = AppVersion::parse(&version);
                 let found = self
                     .pod_versions(id)?
                     .find(|pod| Some(pod.version) == wanted);
                 let shown: String = version.chars().take(60).collect();
-                let said = format!("Pod '{id}' does not exist in version {shown}");
-                definition(found.ok_or_else(|| Answer::refuse(404, said))?).into()
+                let message = format!("Pod '{id}' does not exist in version {shown}");
+                definition(found.ok_or_else(|| ServicesResponse::error(404, message))?).into()
             }
             PodRequest::Put {
                 body,
@@ -49,16 +49,16 @@ impl Core {
             } => return self.put_pod(now, id, &body, is_new, force),
             PodRequest::Delete { force } => {
                 let id = self.pod(id)?.spec.id.clone();
-                let begun = self.change(now, vec![(id, Target::Gone)], force)?;
-                return Ok(Answer {
+                let started = self.change(now, vec![(id, AppTarget::Deleted)], force)?;
+                return Ok(ServicesResponse {
                     body: None,
-                    ..begun.answer(202)
+                    ..started.response(202)
                 });
             }
             PodRequest::Restart { force } => {
-                let app = Box::new(App::clone(&self.pod(id)?.spec));
-                let target = (app.id.clone(), Target::Be { app, restart: true });
-                return Ok(self.change(now, vec![target], force)?.answer(200));
+                let app = Box::new(AppDefinition::clone(&self.pod(id)?.spec));
+                let target = (app.id.clone(), AppTarget::Defined { app, restart: true });
+                return Ok(self.change(now, vec![target], force)?.response(200));
             }
             PodRequest::KillOne(one, how) => {
                 let mut killed = self.kill_instances(now, id, std::slice::from_ref(&one), how)?;
@@ -66,10 +66,10 @@ impl Core {
             }
             PodRequest::Kill(names, how) => self.kill_instances(now, id, &names, how)?.into(),
         };
-        Ok(Answer::ok(body))
+        Ok(ServicesResponse::ok(body))
     }
 
-    fn pod(&self, id: &str) -> Result<&AppState, Answer> {
+    fn pod(&self, id: &str) -> Result<&AppState, ServicesResponse> {
         let found = AppId::parse(id).ok().and_then(|id| self.apps.get(&id));
         found
             .filter(|state| state.spec.pod.is_some())
@@ -77,7 +77,10 @@ impl Core {
     }
 
     /// A pod's versions, newest first.
-    fn pod_versions(&self, id: &str) -> Result<impl Iterator<Item = &App>, Answer> {
+    fn pod_versions(
+        &self,
+        id: &str,
+    ) -> Result<impl Iterator<Item = &AppDefinition>, ServicesResponse> {
         let all = self.history.get(&self.pod(id)?.spec.id).into_iter();
         Ok(all.flat_map(|all| all.values().rev()).map(|pod| &**pod))
     }
@@ -89,38 +92,38 @@ impl Core {
         body: &Value,
         is_new: bool,
         force: bool,
-    ) -> Result<Answer, Answer> {
-        let meant = (!is_new)
+    ) -> Result<ServicesResponse, ServicesResponse> {
+        let path_id = (!is_new)
             .then(|| AppId::parse(path))
             .transpose()
-            .map_err(|error| Answer::invalid("/id", error.to_string()))?;
+            .map_err(|error| ServicesResponse::invalid("/id", error.to_string()))?;
         let named = body["id"].as_str().and_then(|id| AppId::parse(id).ok());
-        if let Some((meant, named)) = meant.as_ref().zip(named)
-            && *meant != named
+        if let Some((path_id, named)) = path_id.as_ref().zip(named)
+            && *path_id != named
         {
-            return Err(Answer::refuse(
+            return Err(ServicesResponse::error(
                 400,
-                format!("'{meant}' does not match definition's id ('{named}')"),
+                format!("'{path_id}' does not match definition's id ('{named}')"),
             ));
         }
-        let (mut pod, mut warnings) = parse::pod(body, meant.as_ref(), &self.settings.role)?;
+        let (mut pod, mut warnings) = parse::pod(body, path_id.as_ref(), &self.settings.role)?;
         let id = pod.id.clone();
         if is_new && self.pod(id.as_str()).is_ok() {
-            return Err(Answer::refuse(
+            return Err(ServicesResponse::error(
                 409,
                 format!("A pod with id [{id}] already exists."),
             ));
         }
         self.check_path(&id)?;
         self.admit(&mut pod, self.enforces_role(&id))?;
-        let begun = self.change(now, vec![(id.clone(), Target::be(pod))], force)?;
-        let answer = Answer {
+        let started = self.change(now, vec![(id.clone(), AppTarget::defined(pod))], force)?;
+        let answer = ServicesResponse {
             body: Some(definition(&self.pod(id.as_str())?.spec).into()),
             location: is_new.then(|| format!("/v2/pods{id}")),
-            ..begun.answer(if is_new { 201 } else { 200 })
+            ..started.response(if is_new { 201 } else { 200 })
         };
         warnings.extend(self.warnings_about([&id].into_iter()));
-        Ok(answer.warning(&warnings))
+        Ok(answer.with_warnings(&warnings))
     }
 
     /// Kills those of these instances that are launched, and returns their state before the kill.
@@ -129,12 +132,12 @@ impl Core {
         now: Timestamp,
         id: &str,
         names: &[String],
-        how: KillHow,
-    ) -> Result<Vec<Value>, Answer> {
+        how: KillOptions,
+    ) -> Result<Vec<Value>, ServicesResponse> {
         let pod = self.pod(id)?.spec.id.clone();
         let read = |(i, name): (usize, &String)| {
             InstanceId::parse(name).ok_or_else(|| {
-                Answer::invalid(
+                ServicesResponse::invalid(
                     &format!("/({i})"),
                     "is not a valid instance id; see the pod's status for its instance ids",
                 )
@@ -145,11 +148,16 @@ impl Core {
             .enumerate()
             .map(read)
             .collect::<Result<_, _>>()?;
-        let meant = self
-            .fleet(&pod)
+        let selected = self
+            .instances_of(&pod)
             .filter(|instance| ids.contains(&instance.id));
-        let (to_kill, shown) = meant
-            .filter_map(|i| Some(((pod.clone(), i.id.clone()), super::status::killed(i)?)))
+        let (to_kill, shown) = selected
+            .filter_map(|i| {
+                Some((
+                    (pod.clone(), i.id.clone()),
+                    super::status::kill_response(i)?,
+                ))
+            })
             .unzip();
         self.kill(now, to_kill, how)?;
         Ok(shown)

@@ -4,13 +4,13 @@ use allotment_framework_sdk::api::{TaskState, Update};
 use allotment_types::Timestamp;
 use serde_json::{Value, json};
 
-use super::{Part, PodContainer, present};
-use crate::core::app::App;
-use crate::core::check::Question;
+use super::{PodContainer, PodContainerTask, without_nulls};
+use crate::core::app::AppDefinition;
+use crate::core::check::MarathonCheckAction;
 use crate::core::id::{InstanceId, iso};
-use crate::core::instance::{Goal, Instance, Task};
+use crate::core::instance::{AppInstance, InstanceGoal, InstanceTask};
 use crate::core::told::condition;
-use crate::core::{AppState, Core, ports, view};
+use crate::core::{AppState, ServicesCore, ports, view};
 
 /// The number of terminated instances in a pod's status.
 const TERMINATIONS_MAX: usize = 10;
@@ -21,13 +21,13 @@ impl AppState {
         &mut self,
         now: Timestamp,
         id: &InstanceId,
-        task: &Task,
+        task: &InstanceTask,
         update: &Update,
     ) {
-        if task.parts.is_empty() {
+        if task.containers.is_empty() {
             return;
         }
-        let containers = task.parts.iter().map(|part| {
+        let containers = task.containers.iter().map(|part| {
             json!({
                 "containerId": part.id.as_str(),
                 "lastKnownState": part.state.as_str_name(),
@@ -46,18 +46,18 @@ impl AppState {
     }
 }
 
-impl Core {
+impl ServicesCore {
     pub(in crate::core) fn pod_status(&self, state: &AppState) -> Value {
         let pod = &state.spec;
         let n_stable = self
-            .fleet(&pod.id)
+            .instances_of(&pod.id)
             .filter(|i| self.is_known_ready(i))
             .count();
-        let is_stable =
-            n_stable >= pod.instances as usize && self.fleet(&pod.id).all(Instance::is_ready);
+        let is_stable = n_stable >= pod.instances as usize
+            && self.instances_of(&pod.id).all(AppInstance::is_ready);
         let since = self
-            .fleet(&pod.id)
-            .map(changed)
+            .instances_of(&pod.id)
+            .map(last_changed_at)
             .max()
             .unwrap_or(pod.version.0);
         let status = json!({
@@ -68,13 +68,13 @@ impl Core {
         });
         let mut status = self.dated(status, since);
         status["instances"] = self
-            .fleet(&pod.id)
+            .instances_of(&pod.id)
             .map(|i| self.instance_status(i))
             .collect();
         status
     }
 
-    fn instance_status(&self, instance: &Instance) -> Value {
+    fn instance_status(&self, instance: &AppInstance) -> Value {
         let (pod, task) = (&instance.app, instance.task.as_ref());
         let is_suspect = task.is_some_and(|task| self.is_suspect(task));
         let addresses = task
@@ -83,21 +83,21 @@ impl Core {
         let networks = pod
             .networks
             .iter()
-            .map(|network| present(json!({ "name": network.name, "addresses": addresses })));
+            .map(|network| without_nulls(json!({ "name": network.name, "addresses": addresses })));
         let containers = task.into_iter().flat_map(|task| {
-            let each = pod.containers().iter().zip(&task.parts);
+            let each = pod.containers().iter().zip(&task.containers);
             each.map(|(container, part)| self.container_status(instance, task, container, part))
         });
         let status = json!({
             "id": instance.id.as_str(),
-            "status": if is_suspect { "DEGRADED" } else { word(instance) },
+            "status": if is_suspect { "DEGRADED" } else { status_name(instance) },
             "suspect": is_suspect.then_some(true),
             "message": task.and_then(|task| task.waits_for.as_ref()),
             "conditions": [],
             "agentHostname": task.map(|task| &task.host),
             "agentId": task.map(|task| task.agent.as_str()),
-            "agentRegion": task.and_then(|task| task.place.get("@region")),
-            "agentZone": task.and_then(|task| task.place.get("@zone")),
+            "agentRegion": task.and_then(|task| task.agent_fields.get("@region")),
+            "agentZone": task.and_then(|task| task.agent_fields.get("@zone")),
             "resources": pod.amounts(),
             "networks": networks.collect::<Value>(),
             "containers": containers.collect::<Value>(),
@@ -105,27 +105,29 @@ impl Core {
             "localVolumes": view::volumes_view(&self.settings.name, instance),
             "role": self.role_of(pod).as_str(),
         });
-        self.dated(status, changed(instance))
+        self.dated(status, last_changed_at(instance))
     }
 
     fn container_status(
         &self,
-        instance: &Instance,
-        task: &Task,
+        instance: &AppInstance,
+        task: &InstanceTask,
         container: &PodContainer,
-        part: &Part,
+        part: &PodContainerTask,
     ) -> Value {
         let health = instance
             .health_check_of(&part.id)
             .and_then(|i| task.health.get(i));
         let health = health.filter(|check| check.is_known());
         let checked = match container.health_check.as_ref().map(|check| &check.question) {
-            Some(Question::Http(at) | Question::Tcp(at)) => at.endpoint.as_ref(),
+            Some(MarathonCheckAction::Http(at) | MarathonCheckAction::Tcp(at)) => {
+                at.endpoint.as_ref()
+            }
             _ => None,
         };
         let endpoints = container.endpoints.iter().map(|endpoint| {
             let health = health.filter(|_| checked == Some(&endpoint.name));
-            present(json!({
+            without_nulls(json!({
                 "name": endpoint.name,
                 "allocatedHostPort": host_port(&instance.app, task, &endpoint.name),
                 "healthy": health.map(|check| check.alive),
@@ -153,7 +155,7 @@ impl Core {
             "endpoints": endpoints.collect::<Value>(),
             "resources": container.resources,
             "checkResult": part.found,
-            "termination": part.is_over().then(|| termination(part)),
+            "termination": part.is_terminal().then(|| termination(part)),
         });
         self.dated(status, part.since)
     }
@@ -168,17 +170,17 @@ impl Core {
         ] {
             status[key] = iso(at).into();
         }
-        present(status).into()
+        without_nulls(status).into()
     }
 }
 
-fn word(instance: &Instance) -> &'static str {
+fn status_name(instance: &AppInstance) -> &'static str {
     let Some(task) = &instance.task else {
         return "PENDING";
     };
     match task.state {
         _ if instance.is_ready() => "STABLE",
-        _ if instance.goal == Goal::Stop || task.is_dying() => "TERMINAL",
+        _ if instance.goal == InstanceGoal::Stop || task.is_dying() => "TERMINAL",
         TaskState::TaskKilling => "TERMINAL",
         TaskState::TaskStaging | TaskState::TaskStarting => "STAGING",
         _ => "DEGRADED",
@@ -186,19 +188,19 @@ fn word(instance: &Instance) -> &'static str {
 }
 
 /// When one of the instance's containers last changed its state, in milliseconds.
-fn changed(instance: &Instance) -> u64 {
-    let parts = instance.task.iter().flat_map(|task| &task.parts);
+fn last_changed_at(instance: &AppInstance) -> u64 {
+    let parts = instance.task.iter().flat_map(|task| &task.containers);
     parts
         .map(|part| part.since)
         .max()
         .unwrap_or(instance.app.version.0)
 }
 
-fn termination(part: &Part) -> Value {
-    present(json!({ "exitCode": part.exit_code, "message": part.message })).into()
+fn termination(part: &PodContainerTask) -> Value {
+    without_nulls(json!({ "exitCode": part.exit_code, "message": part.message })).into()
 }
 
-fn host_port(pod: &App, task: &Task, endpoint: &str) -> Option<u16> {
+fn host_port(pod: &AppDefinition, task: &InstanceTask, endpoint: &str) -> Option<u16> {
     ports::of(pod, &task.ports)
         .iter()
         .find(|port| port.name == Some(endpoint))?
@@ -206,12 +208,12 @@ fn host_port(pod: &App, task: &Task, endpoint: &str) -> Option<u16> {
 }
 
 /// A launched instance as the response to its kill shows it.
-pub(super) fn killed(instance: &Instance) -> Option<Value> {
+pub(super) fn kill_response(instance: &AppInstance) -> Option<Value> {
     let (pod, task) = (&instance.app, instance.task.as_ref()?);
     let tasks = pod
         .containers()
         .iter()
-        .zip(&task.parts)
+        .zip(&task.containers)
         .map(|(container, part)| {
             let ports = container
                 .endpoints
@@ -230,7 +232,7 @@ pub(super) fn killed(instance: &Instance) -> Option<Value> {
             let id = part.id.as_str();
             (
                 id,
-                json!({ "taskId": id, "runSpecVersion": pod.version, "status": present(status) }),
+                json!({ "taskId": id, "runSpecVersion": pod.version, "status": without_nulls(status) }),
             )
         });
     // Ids and conditions as objects: clients of all ages read these.
@@ -241,9 +243,9 @@ pub(super) fn killed(instance: &Instance) -> Option<Value> {
         "runSpecVersion": pod.version,
         "state": {
             "condition": { "str": condition(task.state) },
-            "since": iso(Timestamp::from_millis(changed(instance))),
+            "since": iso(Timestamp::from_millis(last_changed_at(instance))),
             "activeSince": iso(task.staged_at),
-            "goal": if instance.goal == Goal::Run { "Running" } else { "Decommissioned" },
+            "goal": if instance.goal == InstanceGoal::Run { "Running" } else { "Decommissioned" },
         },
         "unreachableStrategy": pod.unreachable_strategy,
     }))

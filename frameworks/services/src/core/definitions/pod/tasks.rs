@@ -8,20 +8,22 @@ use allotment_framework_sdk::Extras;
 use allotment_framework_sdk::api::{Command, ContainerInfo, Executor, Task};
 use allotment_proto::mesos::volume::source::{SandboxPath, Type, sandbox_path};
 use allotment_proto::mesos::{self, volume};
-use allotment_types::Name;
+use allotment_types::ResourceName;
 
-use super::{Mount, Pod, PodContainer};
-use crate::core::app::App;
-use crate::core::check::{Program, Question};
-use crate::core::container::{Container, Docker, Engine, Mode, Volume};
-use crate::core::instance::Instance;
+use super::{PodContainer, PodDefinition, PodVolumeMount};
+use crate::core::app::AppDefinition;
+use crate::core::check::{MarathonCheckAction, MarathonCommand};
+use crate::core::container::{
+    AppContainer, AppContainerType, AppDockerInfo, AppVolume, AppVolumeMode,
+};
+use crate::core::instance::AppInstance;
 use crate::core::launch::add_extras;
-use crate::core::ports::{self, Port};
+use crate::core::ports::{self, InstancePort};
 use crate::core::{container_info, place};
 
 /// The executor and the tasks of a launched instance. `None` for an app.
 pub(in crate::core) fn group(
-    instance: &Instance,
+    instance: &AppInstance,
     extras: &mut Extras,
 ) -> Option<(Executor, Vec<Task>)> {
     let whole = &*instance.app;
@@ -30,14 +32,14 @@ pub(in crate::core) fn group(
     let id = format!("{}.{}", instance.id, instance.incarnation);
     let mut executor = Executor::default_one(id.parse().ok()?);
     executor.resources =
-        place::resources(whole, &launched.ports).filter(|name, _| *name == Name::PORTS);
+        place::resources(whole, &launched.ports).filter(|name, _| *name == ResourceName::PORTS);
     executor
         .resources
         .add(&whole.executor_resources?.resources());
     if whole.has_own_network() {
         extras.executor(&executor.id).container = Some(container_info::describe(whole, &ports));
     }
-    let common = App {
+    let common = AppDefinition {
         pod: None,
         executor_resources: None,
         networks: Vec::new(),
@@ -47,8 +49,8 @@ pub(in crate::core) fn group(
     };
     let mut tasks = Vec::new();
     let mut ports_left = ports.as_slice();
-    for (container, part) in pod.containers.iter().zip(&launched.parts) {
-        let app = alone(&common, pod, container);
+    for (container, part) in pod.containers.iter().zip(&launched.containers) {
+        let app = as_app(&common, pod, container);
         let mut task = place::task(&app, &instance.id, part.id.clone(), &launched.host, &[]);
         let own_ports = ports_left.split_off(..container.endpoints.len())?;
         let name = std::mem::replace(&mut task.name, container.name.clone());
@@ -63,8 +65,8 @@ pub(in crate::core) fn group(
         let check = instance
             .health_check_of(&part.id)
             .and_then(|i| whole.health_checks.get(i));
-        task.health_check = check.and_then(|check| place::agents_check(check, &ports));
-        if let (Some(wire), Some(Question::Exec(exec))) = (
+        task.health_check = check.and_then(|check| place::agent_health_check(check, &ports));
+        if let (Some(wire), Some(MarathonCheckAction::Exec(exec))) = (
             &mut task.health_check,
             container.health_check.as_ref().map(|check| &check.question),
         ) {
@@ -87,8 +89,8 @@ pub(in crate::core) fn group(
 }
 
 /// Converts a container to an app without ports.
-fn alone(common: &App, pod: &Pod, container: &PodContainer) -> App {
-    let docker = container.image.as_ref().map(|image| Docker {
+fn as_app(common: &AppDefinition, pod: &PodDefinition, container: &PodContainer) -> AppDefinition {
+    let docker = container.image.as_ref().map(|image| AppDockerInfo {
         image: image.id.clone(),
         force_pull_image: image.force_pull == Some(true),
         parameters: Vec::new(),
@@ -98,19 +100,19 @@ fn alone(common: &App, pod: &Pod, container: &PodContainer) -> App {
     let volumes = container
         .volume_mounts
         .iter()
-        .filter_map(|mount| from_outside(pod, mount));
-    let asked = container.resources;
-    let mut app = App {
-        container: Some(Container {
+        .filter_map(|mount| host_or_secret_volume(pod, mount));
+    let requested = container.resources;
+    let mut app = AppDefinition {
+        container: Some(AppContainer {
             docker,
             volumes: volumes.collect(),
             linux_info: container.linux_info.clone(),
-            ..Container::empty(Engine::Mesos)
+            ..AppContainer::empty(AppContainerType::Mesos)
         }),
-        cpus: asked.cpus,
-        mem: asked.mem,
-        disk: asked.disk,
-        gpus: asked.gpus.unwrap_or(0),
+        cpus: requested.cpus,
+        mem: requested.mem,
+        disk: requested.disk,
+        gpus: requested.gpus.unwrap_or(0),
         fetch: container.artifacts.clone(),
         tty: container.tty == Some(true),
         user: container.user.as_ref().or(common.user.as_ref()).cloned(),
@@ -122,38 +124,42 @@ fn alone(common: &App, pod: &Pod, container: &PodContainer) -> App {
 }
 
 /// The host or secret volume of a mount. `None` if it is a directory of the executor.
-fn from_outside(pod: &Pod, mount: &Mount) -> Option<Volume> {
+fn host_or_secret_volume(pod: &PodDefinition, mount: &PodVolumeMount) -> Option<AppVolume> {
     let volume = pod
         .volumes
         .iter()
         .find(|volume| volume.name == mount.name)?;
     let container_path = mount.mount_path.clone();
-    let mode = if mount.read_only { Mode::Ro } else { Mode::Rw };
+    let mode = if mount.read_only {
+        AppVolumeMode::Ro
+    } else {
+        AppVolumeMode::Rw
+    };
     Some(match volume.host.clone() {
-        Some(host_path) => Volume::Host {
+        Some(host_path) => AppVolume::Host {
             container_path,
             host_path,
             mode,
         },
-        None => Volume::Secret {
+        None => AppVolume::Secret {
             container_path,
             secret: volume.secret.clone()?,
         },
     })
 }
 
-fn describe(app: &App, pod: &Pod, container: &PodContainer) -> ContainerInfo {
+fn describe(app: &AppDefinition, pod: &PodDefinition, container: &PodContainer) -> ContainerInfo {
     let mut info = container_info::describe(app, &[]);
     for mount in container
         .volume_mounts
         .iter()
-        .filter(|mount| from_outside(pod, mount).is_none())
+        .filter(|mount| host_or_secret_volume(pod, mount).is_none())
     {
-        let is_kept = pod
+        let is_persistent = pod
             .volumes
             .iter()
             .any(|v| v.name == mount.name && v.persistent.is_some());
-        let path = if is_kept {
+        let path = if is_persistent {
             mount.name.clone()
         } else {
             format!("volume.{}", mount.name)
@@ -189,8 +195,8 @@ fn program(container: &PodContainer) -> Command {
     };
     let is_whole = container.image.is_none() || exec.override_entrypoint == Some(true);
     match &exec.command {
-        Program::Shell(line) => Command::Shell(line.clone()),
-        Program::Argv(words) => match words.split_first().filter(|_| is_whole) {
+        MarathonCommand::Shell(line) => Command::Shell(line.clone()),
+        MarathonCommand::Argv(words) => match words.split_first().filter(|_| is_whole) {
             Some((program, arguments)) => Command::Exec {
                 program: program.clone(),
                 arguments: arguments.to_vec(),
@@ -203,13 +209,17 @@ fn program(container: &PodContainer) -> Command {
 }
 
 /// The variables that Marathon sets for a container in addition to those for apps.
-fn env(whole: &App, container: &PodContainer, ports: &[Port<'_>]) -> BTreeMap<String, String> {
+fn env(
+    whole: &AppDefinition,
+    container: &PodContainer,
+    ports: &[InstancePort<'_>],
+) -> BTreeMap<String, String> {
     let mut env = BTreeMap::from([("MARATHON_CONTAINER_ID".to_owned(), container.name.clone())]);
-    let asked = container.resources;
+    let requested = container.resources;
     for (name, amount) in [
-        ("CPUS", asked.cpus),
-        ("MEM", asked.mem),
-        ("DISK", asked.disk),
+        ("CPUS", requested.cpus),
+        ("MEM", requested.mem),
+        ("DISK", requested.disk),
     ] {
         env.insert(
             format!("MARATHON_CONTAINER_RESOURCE_{name}"),
@@ -218,7 +228,7 @@ fn env(whole: &App, container: &PodContainer, ports: &[Port<'_>]) -> BTreeMap<St
     }
     env.insert(
         "MARATHON_CONTAINER_RESOURCE_GPUS".to_owned(),
-        asked.gpus.unwrap_or(0).to_string(),
+        requested.gpus.unwrap_or(0).to_string(),
     );
     for port in ports {
         let name = place::variable(port.name.unwrap_or_default());

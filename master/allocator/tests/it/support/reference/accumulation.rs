@@ -4,27 +4,27 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use allotment_allocator::{Accumulation, Amounts};
-use allotment_types::{AgentId, Name, Resources, Timestamp};
+use allotment_types::{AgentId, ResourceName, Resources, Timestamp};
 
 use super::quota::{is_unreserved_amount, sum};
-use super::ratio::Ratio;
-use super::round::{Phase, Progress, amount_for_demand};
+use super::ratio::ReferenceRatio;
+use super::round::{ReferencePhase, ReferenceRoundState, amount_for_demand};
 use super::sizes::measured;
-use super::{Agent, Client, Reference};
+use super::{ReferenceAgent, ReferenceAllocator, ReferenceClient};
 
 /// An accumulation on one agent.
 #[derive(Debug, Clone)]
-pub(super) struct Kept {
+pub(super) struct ReferenceAccumulation {
     pub(super) agent: AgentId,
-    pub(super) client: Client,
+    pub(super) client: ReferenceClient,
     pub(super) bundle: Amounts,
     pub(super) until: Timestamp,
     /// The agent's free resources when this was last decided.
-    seen: Resources,
+    free_when_decided: Resources,
 }
 
-impl Kept {
-    pub(super) fn told(&self) -> Accumulation {
+impl ReferenceAccumulation {
+    pub(super) fn to_accumulation(&self) -> Accumulation {
         Accumulation {
             agent: self.agent.clone(),
             framework: self.client.0.clone(),
@@ -35,18 +35,18 @@ impl Kept {
     }
 }
 
-impl Reference {
+impl ReferenceAllocator {
     /// Ends the accumulations that are no longer needed.
     pub(super) fn end_accumulations(&mut self) {
-        let mut left: BTreeMap<Client, Vec<(Amounts, u32)>> = BTreeMap::new();
+        let mut left: BTreeMap<ReferenceClient, Vec<(Amounts, u32)>> = BTreeMap::new();
         let mut kept = Vec::new();
         for accumulation in &self.accumulations {
             let client = &accumulation.client;
             let mut agents = self.agents.iter().filter(|agent| agent.active);
-            if !self.takes_offers(client) || !agents.any(|agent| agent.id == accumulation.agent) {
+            if !self.accepts_offers(client) || !agents.any(|agent| agent.id == accumulation.agent) {
                 continue;
             }
-            if let Some(said) = self.client(client).and_then(|state| state.said()) {
+            if let Some(said) = self.client(client).and_then(|state| state.reported_sizes()) {
                 let left = left.entry(client.clone()).or_insert(said);
                 let place = left
                     .iter_mut()
@@ -61,13 +61,13 @@ impl Reference {
         self.accumulations = kept;
     }
 
-    pub(super) fn end_accumulations_by_time(&mut self, now: Timestamp) {
+    pub(super) fn expire_accumulations(&mut self, now: Timestamp) {
         let timeout = self.settings.hole_timeout;
         for accumulation in std::mem::take(&mut self.accumulations) {
             if now < accumulation.until {
                 self.accumulations.push(accumulation);
             } else if let Some(agent) = self.agent_mut(&accumulation.agent) {
-                let (paused, in_vain) = &mut agent.paused;
+                let (paused, in_vain) = &mut agent.accumulation_backoff;
                 let times = 1_u32.checked_shl(*in_vain).unwrap_or(u32::MAX);
                 *paused = accumulation.until + timeout.saturating_mul(times);
                 *in_vain += 1;
@@ -77,7 +77,12 @@ impl Reference {
 
     /// Reviews the agent's accumulation if more was freed since the last decision and the task
     /// still does not fit.
-    pub(super) fn begin_review(&mut self, now: Timestamp, at: usize, progress: &Progress) {
+    pub(super) fn begin_review(
+        &mut self,
+        now: Timestamp,
+        at: usize,
+        progress: &ReferenceRoundState,
+    ) {
         let agent = &self.agents[at];
         let free = agent.free();
         let kept = self.accumulations.iter();
@@ -85,22 +90,28 @@ impl Reference {
             return;
         };
         let kept = &self.accumulations[place];
-        if kept.seen.contains(&free) {
+        if kept.free_when_decided.contains(&free) {
             return;
         }
-        let granted = self.bundle(now, Phase::FairShare, agent, &kept.client, progress);
+        let granted = self.bundle(
+            now,
+            ReferencePhase::FairShare,
+            agent,
+            &kept.client,
+            progress,
+        );
         if granted.is_some() {
-            self.accumulations[place].seen = free;
+            self.accumulations[place].free_when_decided = free;
         } else {
-            self.reviewed = Some((place, self.accumulations.remove(place)));
+            self.under_review = Some((place, self.accumulations.remove(place)));
         }
     }
 
     /// Restores the accumulation under review if no other client took the resources.
     pub(super) fn end_review(&mut self, now: Timestamp, at: usize) {
-        if let Some((place, kept)) = self.reviewed.take() {
-            let kept = Kept {
-                seen: self.agents[at].free(),
+        if let Some((place, kept)) = self.under_review.take() {
+            let kept = ReferenceAccumulation {
+                free_when_decided: self.agents[at].free(),
                 until: now + self.settings.hole_timeout,
                 ..kept
             };
@@ -110,11 +121,11 @@ impl Reference {
 
     /// Starts an accumulation instead of a grant to `client` if another client takes precedence.
     /// Returns whether it did.
-    pub(super) fn is_kept_for_another(
+    pub(super) fn try_accumulate_for_other(
         &mut self,
         now: Timestamp,
         at: usize,
-        client: &Client,
+        client: &ReferenceClient,
         bundle: &Resources,
     ) -> bool {
         let agent = &self.agents[at];
@@ -128,84 +139,99 @@ impl Reference {
         }
         let order = self.clients_in_order().into_iter();
         let waiting = order.filter(|other| self.client(other).is_some_and(|s| s.may_wait()));
-        let mut owed: Vec<(Client, Amounts)> = waiting
+        let mut owed: Vec<(ReferenceClient, Amounts)> = waiting
             .take(64)
             .filter(|other| other != client)
             .filter_map(|other| {
-                let size = self.waits_for(now, &other, agent)?;
-                self.has_less(&other, client, &size)
+                let size = self.awaited_size(now, &other, agent)?;
+                self.is_underserved(&other, client, &size)
                     .then_some((other, size))
             })
             .collect();
-        owed.sort_by(|a, b| self.compare_with_promised(&a.0, &b.0));
+        owed.sort_by(|a, b| self.compare_with_accumulating(&a.0, &b.0));
         let mut first = owed.into_iter().take(4);
-        let refuses = |other: &Client| {
+        let refuses = |other: &ReferenceClient| {
             let filters = self.filters.iter();
             let mut ours = filters.filter(|f| f.client == *other && f.agent == agent.id);
             let long = now + self.settings.hole_timeout;
             let free = agent.free().filter(|_, lot| !lot.is_shared());
             ours.any(|f| f.until > long && f.refused.contains(&free))
         };
-        let good = |(other, size): &(Client, Amounts)| {
-            !refuses(other) && self.is_good_place(agent, other, size)
+        let good = |(other, size): &(ReferenceClient, Amounts)| {
+            !refuses(other) && self.is_suitable_for_accumulation(agent, other, size)
         };
-        let Some((other, size)) = first.find(|owed| now >= agent.paused.0 && good(owed)) else {
+        let Some((other, size)) =
+            first.find(|owed| now >= agent.accumulation_backoff.0 && good(owed))
+        else {
             return false;
         };
         let before = self
-            .reviewed
+            .under_review
             .as_ref()
             .filter(|(_, kept)| kept.client == other);
         let place = before.map_or(self.accumulations.len(), |(place, _)| *place);
-        let kept = Kept {
+        let kept = ReferenceAccumulation {
             agent: agent.id.clone(),
             client: other,
             bundle: size,
             until: now + self.settings.hole_timeout,
-            seen: agent.free(),
+            free_when_decided: agent.free(),
         };
         self.accumulations.insert(place, kept);
         true
     }
 
-    fn has_less(&self, client: &Client, other: &Client, size: &Amounts) -> bool {
+    fn is_underserved(
+        &self,
+        client: &ReferenceClient,
+        other: &ReferenceClient,
+        size: &Amounts,
+    ) -> bool {
         let (mine, theirs) = self.sides(client, other);
         let (weight, their_weight) = (self.weight_of(&mine), self.weight_of(&theirs));
         let theirs = self.share_of(|c| theirs.covers(c));
-        let compare = |share: Ratio| share.cmp_weighted(weight, theirs, their_weight);
+        let compare = |share: ReferenceRatio| share.cmp_weighted(weight, theirs, their_weight);
         compare(self.share_of(|c| mine.covers(c))).is_lt()
-            && (compare(self.share_with_promised(client, &mine, size)).is_le()
+            && (compare(self.share_with_accumulating(client, &mine, size)).is_le()
                 || self
-                    .share_with_promised(client, &mine, &Amounts::new())
+                    .share_with_accumulating(client, &mine, &Amounts::new())
                     .numerator
                     == 0)
     }
 
-    fn compare_with_promised(&self, a: &Client, b: &Client) -> Ordering {
+    fn compare_with_accumulating(&self, a: &ReferenceClient, b: &ReferenceClient) -> Ordering {
         let (l, r) = self.sides(a, b);
-        let share = |client, side| self.share_with_promised(client, side, &Amounts::new());
+        let share = |client, side| self.share_with_accumulating(client, side, &Amounts::new());
         share(a, &l)
             .cmp_weighted(self.weight_of(&l), share(b, &r), self.weight_of(&r))
             .then_with(|| self.compare_sides(&l, &r))
     }
 
-    fn is_good_place(&self, agent: &Agent, client: &Client, size: &Amounts) -> bool {
+    fn is_suitable_for_accumulation(
+        &self,
+        agent: &ReferenceAgent,
+        client: &ReferenceClient,
+        size: &Amounts,
+    ) -> bool {
         let of_role = self.accumulations.iter().filter(|k| k.client.1 == client.1);
         let of_role = u32::try_from(of_role.count()).expect("few agents");
         if of_role >= self.settings.holes_per_role || !self.would_fit(agent, client, size) {
             return false;
         }
         let missing = self.missing(agent, client, size);
-        let each = |name: &Name| u128::from(size[name].thousandths());
+        let each = |name: &ResourceName| u128::from(size[name].thousandths());
         if missing.iter().any(|(name, missing)| *missing == each(name)) {
             // There is nothing to accumulate yet.
             return false;
         }
         let mut part = 1;
-        for (name, missing) in missing.iter().filter(|(name, _)| **name != Name::PORTS) {
+        for (name, missing) in missing
+            .iter()
+            .filter(|(name, _)| **name != ResourceName::PORTS)
+        {
             let theirs = agent.held.iter().filter(|(holder, _)| {
                 let (mine, side) = self.sides(client, holder);
-                let share = |side: &super::order::Side| self.share_of(|c| side.covers(c));
+                let share = |side: &super::order::ReferenceSide| self.share_of(|c| side.covers(c));
                 let (weight, their_weight) = (self.weight_of(&mine), self.weight_of(&side));
                 share(&mine)
                     .cmp_weighted(weight, share(&side), their_weight)
@@ -225,7 +251,7 @@ impl Reference {
     }
 
     fn is_within_budget(&self, size: &Amounts, part: u128) -> bool {
-        let promised = |name: &Name| -> u128 {
+        let promised = |name: &ResourceName| -> u128 {
             let kept = self.accumulations.iter();
             let amounts = kept.filter_map(|kept| kept.bundle.get(name));
             amounts.map(|amount| u128::from(amount.thousandths())).sum()
@@ -235,7 +261,7 @@ impl Reference {
         let mut names = measured.iter();
         let mut kept = self.accumulations.iter();
         // Ports are not measured.
-        kept.all(|kept| measured_is_nothing(&kept.bundle))
+        kept.all(|kept| has_no_scalars(&kept.bundle))
             || names.all(|(name, amount)| {
                 let totals = self.agents.iter().map(|agent| &agent.spec.total);
                 let total: u128 = totals.map(|total| sum(total, name, |_, _| true)).sum();
@@ -244,7 +270,12 @@ impl Reference {
     }
 
     /// Whether the bundle would fit if nothing were held there.
-    fn would_fit(&self, agent: &Agent, client: &Client, bundle: &Amounts) -> bool {
+    fn would_fit(
+        &self,
+        agent: &ReferenceAgent,
+        client: &ReferenceClient,
+        bundle: &Amounts,
+    ) -> bool {
         let Some(total) = self.open_to(client, agent, &agent.spec.total) else {
             return false;
         };
@@ -261,7 +292,12 @@ impl Reference {
     }
 
     /// What of the bundle is not free on the agent.
-    fn missing(&self, agent: &Agent, client: &Client, bundle: &Amounts) -> BTreeMap<Name, u128> {
+    fn missing(
+        &self,
+        agent: &ReferenceAgent,
+        client: &ReferenceClient,
+        bundle: &Amounts,
+    ) -> BTreeMap<ResourceName, u128> {
         let free = self
             .open_to(client, agent, &agent.free())
             .unwrap_or_default()
@@ -277,12 +313,12 @@ impl Reference {
     }
 }
 
-fn measured_is_nothing(bundle: &Amounts) -> bool {
+fn has_no_scalars(bundle: &Amounts) -> bool {
     measured(bundle).is_empty()
 }
 
 /// Whether the resources contain one bundle.
-pub(super) fn holds_bundle(resources: &Resources, bundle: &Amounts) -> bool {
+pub(super) fn contains_bundle(resources: &Resources, bundle: &Amounts) -> bool {
     let mut bundle = bundle.iter();
     bundle.all(|(name, each)| amount_for_demand(resources, name) >= u128::from(each.thousandths()))
 }

@@ -21,89 +21,91 @@ mod sizes;
 use std::collections::{BTreeMap, BTreeSet};
 
 use allotment_allocator::{
-    Accumulation, AgentSpec, Allocator, Amounts, Capabilities, ConvertError, Demand, FrameworkSpec,
-    Grant, Pending, Quota, Recovery, RoleSpec, Round, Settings, Share, Unavailability, Unoffered,
+    Accumulation, AgentSpec, Allocator, AllocatorSettings, Amounts, Capabilities, ConvertError,
+    Demand, FrameworkSpec, Grant, PendingTasks, Quota, Recovery, RoleSpec, Round, Share,
+    Unavailability, Unoffered,
 };
-use allotment_types::{AgentId, FrameworkId, Name, Resources, Role, Timestamp};
+use allotment_types::{AgentId, FrameworkId, ResourceName, Resources, Role, Timestamp};
 
-use self::accumulation::Kept;
+use self::accumulation::ReferenceAccumulation;
 
 /// A framework in one of its roles.
-pub(crate) type Client = (FrameworkId, Role);
+pub(crate) type ReferenceClient = (FrameworkId, Role);
 
 /// The maximum number of declined bundles remembered per client.
-const RETURNED_MAX: usize = 16;
+const DECLINED_MAX: usize = 16;
 
 /// The maximum number of filters per client and agent.
 const FILTERS_MAX: usize = 16;
 
 #[derive(Debug, Clone, Default)]
-struct ClientState {
+struct ReferenceSubscription {
     spec: RoleSpec,
     /// Its `count` is the remaining number of bundles.
     demand: Option<Demand>,
-    pending: Option<Vec<Pending>>,
-    learned: sizes::Learned,
+    pending: Option<Vec<PendingTasks>>,
+    inferred_sizes: sizes::ReferenceInferredSizes,
     grants: u64,
     /// The number of consecutive unused offers.
-    fruitless: u32,
+    decline_streak: u32,
     counted_since_round: bool,
     /// The bundles declined in this streak, oldest first, each with the end of its
     /// deprioritization.
-    returned: Vec<(BTreeMap<Name, u128>, Timestamp)>,
-    cooling_until: Option<Timestamp>,
+    declined: Vec<(BTreeMap<ResourceName, u128>, Timestamp)>,
+    cooldown_until: Option<Timestamp>,
 }
 
-impl ClientState {
+impl ReferenceSubscription {
     /// Resets the decline streak, which ends the deprioritization.
-    fn end_row(&mut self) {
-        self.fruitless = 0;
-        self.returned.clear();
+    fn reset_decline_streak(&mut self) {
+        self.decline_streak = 0;
+        self.declined.clear();
     }
 
-    fn remember(&mut self, back: BTreeMap<Name, u128>, until: Timestamp) {
-        let covered = |(bundle, end): &(_, Timestamp)| until <= *end && holds(bundle, &back);
-        if back.is_empty() || self.returned.iter().any(covered) {
+    fn record_declined(&mut self, released: BTreeMap<ResourceName, u128>, until: Timestamp) {
+        let covered =
+            |(bundle, end): &(_, Timestamp)| until <= *end && contains_amounts(bundle, &released);
+        if released.is_empty() || self.declined.iter().any(covered) {
             return;
         }
-        self.returned
-            .retain(|(bundle, end)| until < *end || !holds(&back, bundle));
-        self.returned.push((back, until));
-        if self.returned.len() > RETURNED_MAX {
-            let ends = self.returned.iter().map(|(_, end)| *end);
+        self.declined
+            .retain(|(bundle, end)| until < *end || !contains_amounts(&released, bundle));
+        self.declined.push((released, until));
+        if self.declined.len() > DECLINED_MAX {
+            let ends = self.declined.iter().map(|(_, end)| *end);
             let first = ends.enumerate().min_by_key(|(at, end)| (*end, *at));
-            self.returned.remove(first.expect("there are some").0);
+            self.declined.remove(first.expect("there are some").0);
         }
     }
 }
 
 #[derive(Debug, Clone, Default)]
-struct Framework {
+struct ReferenceFramework {
     active: bool,
     capabilities: Capabilities,
-    clients: BTreeMap<Role, ClientState>,
+    clients: BTreeMap<Role, ReferenceSubscription>,
 }
 
 #[derive(Debug, Clone)]
-struct Agent {
+struct ReferenceAgent {
     id: AgentId,
     registration: u64,
     active: bool,
     /// Its `used` is empty; `held` tracks the allocations.
     spec: AgentSpec,
-    held: BTreeMap<Client, Resources>,
+    held: BTreeMap<ReferenceClient, Resources>,
     /// The earliest time for a new accumulation, and the number of consecutive ones that timed out
     /// here.
-    paused: (Timestamp, u32),
+    accumulation_backoff: (Timestamp, u32),
     /// The client and size of the last granted accumulation, until that client responds.
-    granted_kept: Option<(Client, Amounts)>,
+    granted_accumulation: Option<(ReferenceClient, Amounts)>,
     unavailability: Option<Unavailability>,
     /// The frameworks that were sent an inverse offer, and when each may be sent another. `None`
     /// means unanswered.
-    asked: BTreeMap<FrameworkId, Option<Timestamp>>,
+    inverse_offers: BTreeMap<FrameworkId, Option<Timestamp>>,
 }
 
-impl Agent {
+impl ReferenceAgent {
     fn free(&self) -> Resources {
         let mut free = self.spec.total.clone();
         for held in self.held.values() {
@@ -112,32 +114,35 @@ impl Agent {
         free
     }
 
-    fn hold(&mut self, client: &Client, resources: &Resources) {
+    fn hold(&mut self, client: &ReferenceClient, resources: &Resources) {
         if !resources.is_empty() {
             self.held.entry(client.clone()).or_default().add(resources);
         }
     }
 
     /// Releases the part of `resources` that the client holds, and returns it.
-    fn take_back(&mut self, client: &Client, resources: &Resources) -> Resources {
+    fn release(&mut self, client: &ReferenceClient, resources: &Resources) -> Resources {
         let Some(held) = self.held.get_mut(client) else {
             return Resources::EMPTY;
         };
-        let back = in_both(held, resources);
-        held.subtract(&back);
+        let released = intersection(held, resources);
+        held.subtract(&released);
         self.held.retain(|_, held| !held.is_empty());
-        back
+        released
     }
 }
 
 /// Whether there is as much of everything in `all` as in `some`.
-fn holds(all: &BTreeMap<Name, u128>, some: &BTreeMap<Name, u128>) -> bool {
+fn contains_amounts(
+    all: &BTreeMap<ResourceName, u128>,
+    some: &BTreeMap<ResourceName, u128>,
+) -> bool {
     some.iter()
         .all(|(name, amount)| all.get(name).is_some_and(|most| most >= amount))
 }
 
 /// The scalars by name over all lots that are not shared.
-fn scalars(resources: &Resources) -> BTreeMap<Name, u128> {
+fn scalars(resources: &Resources) -> BTreeMap<ResourceName, u128> {
     let mut sums = BTreeMap::new();
     for (name, amount) in resources.filter(|_, lot| !lot.is_shared()).scalars() {
         *sums.entry(name.clone()).or_default() += u128::from(amount.thousandths());
@@ -145,13 +150,13 @@ fn scalars(resources: &Resources) -> BTreeMap<Name, u128> {
     sums
 }
 
-fn in_both(a: &Resources, b: &Resources) -> Resources {
+fn intersection(a: &Resources, b: &Resources) -> Resources {
     a.minus(&a.minus(b))
 }
 
 #[derive(Debug, Clone)]
-struct Filter {
-    client: Client,
+struct ReferenceFilter {
+    client: ReferenceClient,
     agent: AgentId,
     refused: Resources,
     until: Timestamp,
@@ -159,55 +164,61 @@ struct Filter {
 
 /// The grants that a role has received since its node was created.
 #[derive(Debug, Clone, Copy, Default)]
-struct Node {
+struct ReferenceRoleNode {
     subtree: u64,
     itself: u64,
 }
 
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Reference {
-    settings: Settings,
-    frameworks: BTreeMap<FrameworkId, Framework>,
+pub(crate) struct ReferenceAllocator {
+    settings: AllocatorSettings,
+    frameworks: BTreeMap<FrameworkId, ReferenceFramework>,
     /// By registration.
-    agents: Vec<Agent>,
+    agents: Vec<ReferenceAgent>,
     registrations: u64,
     /// The registration number after that of the most recently granted agent.
-    turn: u64,
+    next_registration: u64,
     rounds: u64,
     paused: bool,
     /// In the order in which they were set.
-    filters: Vec<Filter>,
+    filters: Vec<ReferenceFilter>,
     weights: BTreeMap<Role, u64>,
     quotas: BTreeMap<Role, Quota>,
-    nodes: BTreeMap<Role, Node>,
-    accumulations: Vec<Kept>,
+    nodes: BTreeMap<Role, ReferenceRoleNode>,
+    accumulations: Vec<ReferenceAccumulation>,
     /// The accumulation under review, with its index in `accumulations`.
-    reviewed: Option<(usize, Kept)>,
+    under_review: Option<(usize, ReferenceAccumulation)>,
 }
 
-impl Reference {
-    pub(crate) fn new(settings: Settings) -> Self {
+impl ReferenceAllocator {
+    pub(crate) fn new(settings: AllocatorSettings) -> Self {
         Self {
             settings,
             ..Self::default()
         }
     }
 
-    fn client(&self, (framework, role): &Client) -> Option<&ClientState> {
+    fn client(&self, (framework, role): &ReferenceClient) -> Option<&ReferenceSubscription> {
         self.frameworks.get(framework)?.clients.get(role)
     }
 
-    fn client_mut(&mut self, (framework, role): &Client) -> Option<&mut ClientState> {
+    fn client_mut(
+        &mut self,
+        (framework, role): &ReferenceClient,
+    ) -> Option<&mut ReferenceSubscription> {
         self.frameworks.get_mut(framework)?.clients.get_mut(role)
     }
 
     /// The client, if its framework is active and subscribed to the role.
-    fn active_client_mut(&mut self, client: &Client) -> Option<&mut ClientState> {
+    fn active_client_mut(
+        &mut self,
+        client: &ReferenceClient,
+    ) -> Option<&mut ReferenceSubscription> {
         let active = self.frameworks.get(&client.0).is_some_and(|f| f.active);
         self.client_mut(client).filter(|_| active)
     }
 
-    fn takes_offers(&self, client: &Client) -> bool {
+    fn accepts_offers(&self, client: &ReferenceClient) -> bool {
         let active = self.frameworks.get(&client.0).is_some_and(|f| f.active);
         active
             && self.client(client).is_some_and(|state| {
@@ -216,19 +227,19 @@ impl Reference {
     }
 
     /// All subscribed clients.
-    fn clients(&self) -> Vec<Client> {
+    fn clients(&self) -> Vec<ReferenceClient> {
         let frameworks = self.frameworks.iter();
         frameworks
             .flat_map(|(id, f)| f.clients.keys().map(|role| (id.clone(), role.clone())))
             .collect()
     }
 
-    fn agent_mut(&mut self, id: &AgentId) -> Option<&mut Agent> {
+    fn agent_mut(&mut self, id: &AgentId) -> Option<&mut ReferenceAgent> {
         self.agents.iter_mut().find(|agent| agent.id == *id)
     }
 
     /// Updates the derived state after any input: role tree nodes and accumulations.
-    fn settle(&mut self) {
+    fn update_derived_state(&mut self) {
         let held = self.agents.iter().flat_map(|agent| agent.held.keys());
         let referring: BTreeSet<Role> = self
             .clients()
@@ -247,35 +258,35 @@ impl Reference {
     }
 
     /// `roles`, or all of the framework's when there are none.
-    fn named(&self, framework: &FrameworkId, roles: &BTreeSet<Role>) -> BTreeSet<Role> {
+    fn selected_roles(&self, framework: &FrameworkId, roles: &BTreeSet<Role>) -> BTreeSet<Role> {
         match self.frameworks.get(framework) {
             Some(framework) if roles.is_empty() => framework.clients.keys().cloned().collect(),
             _ => roles.clone(),
         }
     }
 
-    fn fruitless_return(&mut self, now: Timestamp, client: &Client, back: &Resources) {
+    fn on_unused_offer(&mut self, now: Timestamp, client: &ReferenceClient, released: &Resources) {
         let until = now + self.settings.aside_for;
         let Some(state) = self.active_client_mut(client) else {
             return;
         };
-        state.remember(scalars(back), until);
+        state.record_declined(scalars(released), until);
         if !state.counted_since_round {
             state.counted_since_round = true;
-            state.fruitless += 1;
+            state.decline_streak += 1;
         }
     }
 
-    fn fruitful(&mut self, client: &Client) {
+    fn on_used_offer(&mut self, client: &ReferenceClient) {
         if let Some(state) = self.client_mut(client) {
-            state.end_row();
+            state.reset_decline_streak();
         }
     }
 
-    fn set_filter(&mut self, filter: Filter) {
+    fn set_filter(&mut self, filter: ReferenceFilter) {
         let (client, agent) = (filter.client.clone(), filter.agent.clone());
         self.filters.push(filter);
-        let of_pair = |f: &Filter| f.client == client && f.agent == agent;
+        let of_pair = |f: &ReferenceFilter| f.client == client && f.agent == agent;
         let ours = self.filters.iter().filter(|f| of_pair(f));
         if ours.clone().count() > FILTERS_MAX
             && let Some(soonest) = ours.map(|f| f.until).min()
@@ -289,7 +300,7 @@ impl Reference {
     }
 }
 
-impl Allocator for Reference {
+impl Allocator for ReferenceAllocator {
     fn add_framework(&mut self, id: &FrameworkId, spec: FrameworkSpec) {
         let framework = self.frameworks.entry(id.clone()).or_default();
         framework.active = true;
@@ -304,13 +315,13 @@ impl Allocator for Reference {
                 revived.insert(role.clone());
             }
             state.spec = spec.clone();
-            state.end_row();
+            state.reset_decline_streak();
         }
         self.filters.retain(|filter| {
             let (framework, role) = &filter.client;
             framework != id || (spec.roles.contains_key(role) && !revived.contains(role))
         });
-        self.settle();
+        self.update_derived_state();
     }
 
     fn deactivate_framework(&mut self, id: &FrameworkId) {
@@ -321,10 +332,10 @@ impl Allocator for Reference {
         for state in framework.clients.values_mut() {
             state.demand = None;
             state.pending = None;
-            state.end_row();
+            state.reset_decline_streak();
         }
         self.filters.retain(|filter| filter.client.0 != *id);
-        self.settle();
+        self.update_derived_state();
     }
 
     fn remove_framework(&mut self, id: &FrameworkId) {
@@ -332,24 +343,24 @@ impl Allocator for Reference {
         self.filters.retain(|filter| filter.client.0 != *id);
         for agent in &mut self.agents {
             agent.held.retain(|(framework, _), _| framework != id);
-            agent.asked.remove(id);
+            agent.inverse_offers.remove(id);
         }
-        self.settle();
+        self.update_derived_state();
     }
 
     fn add_agent(&mut self, id: &AgentId, mut spec: AgentSpec) {
         self.forget_agent(id);
         let used = std::mem::take(&mut spec.used);
-        let mut agent = Agent {
+        let mut agent = ReferenceAgent {
             id: id.clone(),
             registration: self.registrations,
             active: true,
             spec,
             held: BTreeMap::new(),
-            paused: (Timestamp::ZERO, 0),
-            granted_kept: None,
+            accumulation_backoff: (Timestamp::ZERO, 0),
+            granted_accumulation: None,
             unavailability: None,
-            asked: BTreeMap::new(),
+            inverse_offers: BTreeMap::new(),
         };
         self.registrations += 1;
         for grant in used {
@@ -358,7 +369,7 @@ impl Allocator for Reference {
                 .resources
                 .filter(|name, lot| lot.is_shared() && total.get(name, lot).is_some());
             let own = grant.resources.filter(|_, lot| !lot.is_shared());
-            let mut there = in_both(&agent.free(), &own);
+            let mut there = intersection(&agent.free(), &own);
             there.add(&shared);
             agent.hold(&(grant.framework, grant.role), &there);
         }
@@ -368,16 +379,16 @@ impl Allocator for Reference {
             .values_mut()
             .flat_map(|f| f.clients.values_mut())
         {
-            state.returned.clear();
+            state.declined.clear();
         }
-        self.settle();
+        self.update_derived_state();
     }
 
     fn set_agent_active(&mut self, id: &AgentId, active: bool) {
         if let Some(agent) = self.agent_mut(id) {
             agent.active = active;
         }
-        self.settle();
+        self.update_derived_state();
     }
 
     fn set_unavailability(&mut self, id: &AgentId, unavailability: Option<Unavailability>) {
@@ -385,7 +396,7 @@ impl Allocator for Reference {
             && agent.unavailability != unavailability
         {
             agent.unavailability = unavailability;
-            agent.asked.clear();
+            agent.inverse_offers.clear();
         }
     }
 
@@ -396,10 +407,10 @@ impl Allocator for Reference {
         until: Option<Timestamp>,
     ) {
         if let Some(agent) = self.agent_mut(agent) {
-            match (agent.asked.get_mut(framework), until) {
+            match (agent.inverse_offers.get_mut(framework), until) {
                 (Some(again), Some(until)) => *again = Some(until),
                 (Some(_), None) => {
-                    agent.asked.remove(framework);
+                    agent.inverse_offers.remove(framework);
                 }
                 (None, _) => {}
             }
@@ -408,7 +419,7 @@ impl Allocator for Reference {
 
     fn remove_agent(&mut self, id: &AgentId) {
         self.forget_agent(id);
-        self.settle();
+        self.update_derived_state();
     }
 
     fn recover(&mut self, now: Timestamp, id: &AgentId, grant: &Grant, recovery: Recovery) {
@@ -416,20 +427,22 @@ impl Allocator for Reference {
         let Some(agent) = self.agent_mut(id) else {
             return;
         };
-        let back = agent.take_back(&client, &grant.resources);
+        let released = agent.release(&client, &grant.resources);
         let total = scalars(&agent.spec.total);
         let kept = agent
-            .granted_kept
+            .granted_accumulation
             .as_ref()
             .filter(|(whose, _)| *whose == client);
         let used = matches!(recovery, Recovery::Declined { used_some, .. } if used_some);
         let was_kept = recovery != Recovery::Ended
-            && kept.is_some_and(|(_, size)| used || holds(&scalars(&back), &sizes::measured(size)));
+            && kept.is_some_and(|(_, size)| {
+                used || contains_amounts(&scalars(&released), &sizes::measured(size))
+            });
         if was_kept {
-            agent.granted_kept = None;
+            agent.granted_accumulation = None;
         }
         if recovery == Recovery::Ended {
-            self.learn_ended(&client, scalars(&back));
+            self.learn_ended(&client, scalars(&released));
         }
         if let Recovery::Declined {
             refuse_for,
@@ -437,28 +450,28 @@ impl Allocator for Reference {
         } = recovery
         {
             if used_some {
-                self.fruitful(&client);
+                self.on_used_offer(&client);
                 if let Some(agent) = self.agents.iter().find(|agent| agent.id == *id) {
                     let held = agent.held.get(&client).map(scalars).unwrap_or_default();
                     self.learn_used(&client, held, was_kept);
                 }
             } else {
-                self.fruitless_return(now, &client, &back);
-                self.learn_declined(now, &client, (&scalars(&back), &total), was_kept);
+                self.on_unused_offer(now, &client, &released);
+                self.learn_declined(now, &client, (&scalars(&released), &total), was_kept);
             }
             if !refuse_for.is_zero()
-                && !back.is_empty()
+                && !released.is_empty()
                 && self.active_client_mut(&client).is_some()
             {
-                self.set_filter(Filter {
+                self.set_filter(ReferenceFilter {
                     client: client.clone(),
                     agent: id.clone(),
-                    refused: back,
+                    refused: released,
                     until: now + refuse_for,
                 });
             }
         }
-        self.settle();
+        self.update_derived_state();
     }
 
     fn convert(
@@ -485,34 +498,34 @@ impl Allocator for Reference {
         }
         agent.spec.total = agent.spec.total.minus(from).plus(to);
         if let Some(client) = &holder {
-            agent.take_back(client, from);
+            agent.release(client, from);
             agent.hold(client, to);
         }
-        self.settle();
+        self.update_derived_state();
         Ok(())
     }
 
     fn suppress(&mut self, id: &FrameworkId, roles: &BTreeSet<Role>) {
-        for role in self.named(id, roles) {
+        for role in self.selected_roles(id, roles) {
             if let Some(state) = self.client_mut(&(id.clone(), role)) {
                 state.spec.suppressed = true;
-                state.cooling_until = None;
-                state.learned.vain = 0;
+                state.cooldown_until = None;
+                state.inferred_sizes.n_declined_accumulations = 0;
             }
         }
-        self.settle();
+        self.update_derived_state();
     }
 
     fn revive(&mut self, id: &FrameworkId, roles: &BTreeSet<Role>) {
-        for role in self.named(id, roles) {
+        for role in self.selected_roles(id, roles) {
             let client = (id.clone(), role);
             if let Some(state) = self.client_mut(&client) {
                 state.spec.suppressed = false;
             }
-            self.fruitful(&client);
+            self.on_used_offer(&client);
             self.filters.retain(|filter| filter.client != client);
         }
-        self.settle();
+        self.update_derived_state();
     }
 
     fn set_demand(&mut self, id: &FrameworkId, role: &Role, demand: Option<Demand>) {
@@ -521,19 +534,19 @@ impl Allocator for Reference {
             return;
         };
         state.demand.clone_from(&demand);
-        self.fruitful(&client);
-        self.end_unless_said(&client);
-        self.settle();
+        self.on_used_offer(&client);
+        self.end_unrequested_accumulations(&client);
+        self.update_derived_state();
     }
 
-    fn set_pending(&mut self, id: &FrameworkId, role: &Role, pending: Option<Vec<Pending>>) {
+    fn set_pending(&mut self, id: &FrameworkId, role: &Role, pending: Option<Vec<PendingTasks>>) {
         let client = (id.clone(), role.clone());
         let Some(state) = self.active_client_mut(&client) else {
             return;
         };
         state.pending = pending.map(sizes::merged);
-        self.end_unless_said(&client);
-        self.settle();
+        self.end_unrequested_accumulations(&client);
+        self.update_derived_state();
     }
 
     fn set_weight(&mut self, role: &Role, weight_thousandths: u64) {
@@ -542,7 +555,7 @@ impl Allocator for Reference {
         } else {
             self.weights.insert(role.clone(), weight_thousandths);
         }
-        self.settle();
+        self.update_derived_state();
     }
 
     fn set_quota(&mut self, role: &Role, quota: Quota) {
@@ -551,7 +564,7 @@ impl Allocator for Reference {
         } else {
             self.quotas.insert(role.clone(), quota);
         }
-        self.settle();
+        self.update_derived_state();
     }
 
     fn pause(&mut self) {
@@ -596,12 +609,15 @@ impl Allocator for Reference {
     }
 
     fn holes(&self) -> Vec<Accumulation> {
-        self.accumulations.iter().map(Kept::told).collect()
+        self.accumulations
+            .iter()
+            .map(ReferenceAccumulation::to_accumulation)
+            .collect()
     }
 
     fn free(&self, agent: &AgentId) -> Resources {
         let agent = self.agents.iter().find(|a| a.id == *agent);
-        agent.map(Agent::free).unwrap_or_default()
+        agent.map(ReferenceAgent::free).unwrap_or_default()
     }
 
     fn held(&self, agent: &AgentId) -> Vec<Grant> {
@@ -616,12 +632,12 @@ impl Allocator for Reference {
     }
 }
 
-impl Reference {
+impl ReferenceAllocator {
     /// Ends the client's accumulations if it has neither a demand nor pending tasks any more.
-    fn end_unless_said(&mut self, client: &Client) {
+    fn end_unrequested_accumulations(&mut self, client: &ReferenceClient) {
         if self
             .client(client)
-            .is_some_and(|state| state.said().is_none())
+            .is_some_and(|state| state.reported_sizes().is_none())
         {
             self.accumulations.retain(|kept| kept.client != *client);
         }
@@ -637,14 +653,17 @@ impl Reference {
     /// All expiry times, in ascending order.
     pub(crate) fn deadlines(&self) -> Vec<Timestamp> {
         let clients = self.frameworks.values().flat_map(|f| f.clients.values());
-        let again = self.agents.iter().flat_map(|agent| agent.asked.values());
+        let again = self
+            .agents
+            .iter()
+            .flat_map(|agent| agent.inverse_offers.values());
         let mut deadlines: Vec<Timestamp> = self
             .filters
             .iter()
             .map(|filter| filter.until)
             .chain(clients.flat_map(|c| {
-                let ends = c.returned.iter().map(|(_, until)| *until);
-                ends.chain(c.cooling_until)
+                let ends = c.declined.iter().map(|(_, until)| *until);
+                ends.chain(c.cooldown_until)
             }))
             .chain(again.filter_map(|again| *again))
             .chain(
@@ -658,21 +677,21 @@ impl Reference {
         deadlines
     }
 
-    fn end_by_time(&mut self, now: Timestamp) {
+    fn expire(&mut self, now: Timestamp) {
         self.filters.retain(|filter| now < filter.until);
-        self.end_accumulations_by_time(now);
+        self.expire_accumulations(now);
         let running = |until: &Timestamp| now < *until;
         for agent in &mut self.agents {
             // A framework that may get another inverse offer is treated like one that never got
             // any.
             agent
-                .asked
+                .inverse_offers
                 .retain(|_, again| again.as_ref().is_none_or(running));
         }
         for framework in self.frameworks.values_mut() {
             for state in framework.clients.values_mut() {
-                state.returned.retain(|(_, until)| running(until));
-                state.cooling_until = state.cooling_until.filter(running);
+                state.declined.retain(|(_, until)| running(until));
+                state.cooldown_until = state.cooldown_until.filter(running);
                 state.counted_since_round = false;
             }
         }

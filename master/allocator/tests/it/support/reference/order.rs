@@ -4,23 +4,23 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use allotment_allocator::{Allocator, Amounts};
-use allotment_types::{Name, Resources, Role, Value};
+use allotment_types::{ResourceName, ResourceValue, Resources, Role};
 
-use super::ratio::Ratio;
+use super::ratio::ReferenceRatio;
 use super::sizes::measured;
-use super::{Client, Reference};
+use super::{ReferenceAllocator, ReferenceClient};
 
 /// The entity that competes for a client at the point where two clients' paths in the tree diverge.
 #[derive(Debug, Clone)]
-pub(super) enum Side {
+pub(super) enum ReferenceSide {
     /// One of the clients of a role.
-    Client(Client),
+    Client(ReferenceClient),
     /// A role, or its own clients.
-    Sibling(Sibling),
+    Sibling(ReferenceSibling),
 }
 
-impl Side {
-    pub(super) fn covers(&self, client: &Client) -> bool {
+impl ReferenceSide {
+    pub(super) fn covers(&self, client: &ReferenceClient) -> bool {
         match self {
             Self::Client(one) => one == client,
             Self::Sibling(sibling) => sibling.covers(client),
@@ -30,15 +30,15 @@ impl Side {
 
 /// A competitor below a node of the role tree.
 #[derive(Debug, Clone)]
-pub(super) enum Sibling {
+pub(super) enum ReferenceSibling {
     /// A role with everything below it.
     Child(Role),
     /// The clients of the parent itself, `.`.
     Leaf(Role),
 }
 
-impl Sibling {
-    fn covers(&self, client: &Client) -> bool {
+impl ReferenceSibling {
+    fn covers(&self, client: &ReferenceClient) -> bool {
         match self {
             Self::Child(role) => client.1 == *role || role.is_ancestor_of(&client.1),
             Self::Leaf(role) => client.1 == *role,
@@ -48,14 +48,14 @@ impl Sibling {
 
 /// The sort key of sibling roles, and of the clients of one role.
 #[derive(Debug)]
-struct Standing {
-    share: Ratio,
+struct ReferenceSortKey {
+    share: ReferenceRatio,
     weight: u64,
     count: u64,
     name: String,
 }
 
-impl Standing {
+impl ReferenceSortKey {
     fn cmp(&self, other: &Self) -> Ordering {
         self.share
             .cmp_weighted(self.weight, other.share, other.weight)
@@ -64,60 +64,62 @@ impl Standing {
     }
 }
 
-impl Reference {
+impl ReferenceAllocator {
     /// All clients that take offers, in the order in which an agent is offered to them.
-    pub(super) fn clients_in_order(&self) -> Vec<Client> {
+    pub(super) fn clients_in_order(&self) -> Vec<ReferenceClient> {
         let mut order = Vec::new();
         self.walk(None, &mut order);
         order
     }
 
-    fn walk(&self, parent: Option<&Role>, order: &mut Vec<Client>) {
+    fn walk(&self, parent: Option<&Role>, order: &mut Vec<ReferenceClient>) {
         let children = self
             .nodes
             .keys()
             .filter(|role| role.parent().as_ref() == parent);
-        let mut siblings: Vec<(Standing, Sibling)> = children
-            .map(|role| Sibling::Child(role.clone()))
-            .chain(parent.map(|role| Sibling::Leaf(role.clone())))
-            .map(|sibling| (self.standing_of_sibling(&sibling), sibling))
+        let mut siblings: Vec<(ReferenceSortKey, ReferenceSibling)> = children
+            .map(|role| ReferenceSibling::Child(role.clone()))
+            .chain(parent.map(|role| ReferenceSibling::Leaf(role.clone())))
+            .map(|sibling| (self.sibling_sort_key(&sibling), sibling))
             .collect();
         siblings.sort_by(|a, b| a.0.cmp(&b.0));
         for (_, sibling) in siblings {
             match sibling {
                 // A role without roles below is its clients.
-                Sibling::Child(role) if !self.nodes.keys().any(|r| role.is_ancestor_of(r)) => {
+                ReferenceSibling::Child(role)
+                    if !self.nodes.keys().any(|r| role.is_ancestor_of(r)) =>
+                {
                     self.clients_of(&role, order);
                 }
-                Sibling::Child(role) => self.walk(Some(&role), order),
-                Sibling::Leaf(role) => self.clients_of(&role, order),
+                ReferenceSibling::Child(role) => self.walk(Some(&role), order),
+                ReferenceSibling::Leaf(role) => self.clients_of(&role, order),
             }
         }
     }
 
-    fn clients_of(&self, role: &Role, order: &mut Vec<Client>) {
-        let mut clients: Vec<(Standing, Client)> = self
+    fn clients_of(&self, role: &Role, order: &mut Vec<ReferenceClient>) {
+        let mut clients: Vec<(ReferenceSortKey, ReferenceClient)> = self
             .clients()
             .into_iter()
-            .filter(|client| client.1 == *role && self.takes_offers(client))
-            .map(|client| (self.standing_of_client(&client), client))
+            .filter(|client| client.1 == *role && self.accepts_offers(client))
+            .map(|client| (self.client_sort_key(&client), client))
             .collect();
         clients.sort_by(|a, b| a.0.cmp(&b.0));
         order.extend(clients.into_iter().map(|(_, client)| client));
     }
 
-    fn standing_of_sibling(&self, sibling: &Sibling) -> Standing {
+    fn sibling_sort_key(&self, sibling: &ReferenceSibling) -> ReferenceSortKey {
         let (weight, count, name) = match sibling {
-            Sibling::Child(role) => {
+            ReferenceSibling::Child(role) => {
                 let (_, last) = role
                     .as_str()
                     .rsplit_once('/')
                     .unwrap_or(("", role.as_str()));
                 (self.weight(role), self.nodes[role].subtree, last)
             }
-            Sibling::Leaf(role) => (1000, self.nodes[role].itself, "."),
+            ReferenceSibling::Leaf(role) => (1000, self.nodes[role].itself, "."),
         };
-        Standing {
+        ReferenceSortKey {
             share: self.share_of(|client| sibling.covers(client)),
             weight,
             count,
@@ -125,8 +127,8 @@ impl Reference {
         }
     }
 
-    fn standing_of_client(&self, client: &Client) -> Standing {
-        Standing {
+    fn client_sort_key(&self, client: &ReferenceClient) -> ReferenceSortKey {
+        ReferenceSortKey {
             share: self.share_of(|other| other == client),
             weight: 1000,
             count: self.client(client).map_or(0, |state| state.grants),
@@ -135,62 +137,69 @@ impl Reference {
     }
 
     /// The two competitors at the point where the clients' paths diverge.
-    pub(super) fn sides(&self, a: &Client, b: &Client) -> (Side, Side) {
+    pub(super) fn sides(
+        &self,
+        a: &ReferenceClient,
+        b: &ReferenceClient,
+    ) -> (ReferenceSide, ReferenceSide) {
         if a.1 == b.1 {
-            return (Side::Client(a.clone()), Side::Client(b.clone()));
+            return (
+                ReferenceSide::Client(a.clone()),
+                ReferenceSide::Client(b.clone()),
+            );
         }
         let (left, right): (Vec<Role>, Vec<Role>) = (downwards(&a.1), downwards(&b.1));
         let common = left.iter().zip(&right).take_while(|(a, b)| a == b).count();
         let side = |path: &[Role]| {
-            Side::Sibling(match path.get(common) {
-                Some(role) => Sibling::Child(role.clone()),
-                None => Sibling::Leaf(path[common - 1].clone()),
+            ReferenceSide::Sibling(match path.get(common) {
+                Some(role) => ReferenceSibling::Child(role.clone()),
+                None => ReferenceSibling::Leaf(path[common - 1].clone()),
             })
         };
         (side(&left), side(&right))
     }
 
-    pub(super) fn weight_of(&self, side: &Side) -> u64 {
+    pub(super) fn weight_of(&self, side: &ReferenceSide) -> u64 {
         match side {
-            Side::Sibling(Sibling::Child(role)) => self.weight(role),
-            Side::Client(_) | Side::Sibling(Sibling::Leaf(_)) => 1000,
+            ReferenceSide::Sibling(ReferenceSibling::Child(role)) => self.weight(role),
+            ReferenceSide::Client(_) | ReferenceSide::Sibling(ReferenceSibling::Leaf(_)) => 1000,
         }
     }
 
-    pub(super) fn compare_sides(&self, a: &Side, b: &Side) -> Ordering {
-        let standing = |side: &Side| match side {
-            Side::Client(client) => self.standing_of_client(client),
-            Side::Sibling(sibling) => self.standing_of_sibling(sibling),
+    pub(super) fn compare_sides(&self, a: &ReferenceSide, b: &ReferenceSide) -> Ordering {
+        let standing = |side: &ReferenceSide| match side {
+            ReferenceSide::Client(client) => self.client_sort_key(client),
+            ReferenceSide::Sibling(sibling) => self.sibling_sort_key(sibling),
         };
         standing(a).cmp(&standing(b))
     }
 
     /// The share that the client's side would have with its accumulations and `more` added. The
     /// client's accumulations that are newer than the one under review are excluded.
-    pub(super) fn share_with_promised(
+    pub(super) fn share_with_accumulating(
         &self,
-        client: &Client,
-        side: &Side,
+        client: &ReferenceClient,
+        side: &ReferenceSide,
         more: &Amounts,
-    ) -> Ratio {
-        let mut held: BTreeMap<&Name, u128> = BTreeMap::new();
+    ) -> ReferenceRatio {
+        let mut held: BTreeMap<&ResourceName, u128> = BTreeMap::new();
         for agent in &self.agents {
             for (_, resources) in agent.held.iter().filter(|(client, _)| side.covers(client)) {
                 add_scalars(&mut held, resources, &agent.spec.total);
             }
         }
         let reviewed = self
-            .reviewed
+            .under_review
             .as_ref()
             .filter(|(_, kept)| kept.client == *client);
-        let later = |at: usize, kept: &super::Kept| {
+        let later = |at: usize, kept: &super::ReferenceAccumulation| {
             kept.client == *client && reviewed.is_some_and(|(place, _)| at >= *place)
         };
         let promised = self.accumulations.iter().enumerate();
         let promised = promised
             .filter(|(at, kept)| side.covers(&kept.client) && !later(*at, kept))
             .map(|(_, kept)| kept);
-        let promised: Vec<BTreeMap<Name, u128>> = promised
+        let promised: Vec<BTreeMap<ResourceName, u128>> = promised
             .map(|kept| &kept.bundle)
             .chain([more])
             .map(measured)
@@ -202,8 +211,8 @@ impl Reference {
     }
 
     /// The dominant share of the allocations of the clients that `counts` selects.
-    pub(super) fn share_of(&self, counts: impl Fn(&Client) -> bool) -> Ratio {
-        let mut held: BTreeMap<&Name, u128> = BTreeMap::new();
+    pub(super) fn share_of(&self, counts: impl Fn(&ReferenceClient) -> bool) -> ReferenceRatio {
+        let mut held: BTreeMap<&ResourceName, u128> = BTreeMap::new();
         for agent in &self.agents {
             for (_, resources) in agent.held.iter().filter(|(client, _)| counts(client)) {
                 add_scalars(&mut held, resources, &agent.spec.total);
@@ -213,9 +222,12 @@ impl Reference {
     }
 
     /// The largest fraction of the cluster's total, over the resources that count in shares.
-    pub(super) fn dominant<N: std::borrow::Borrow<Name>>(&self, held: &BTreeMap<N, u128>) -> Ratio {
+    pub(super) fn dominant<N: std::borrow::Borrow<ResourceName>>(
+        &self,
+        held: &BTreeMap<N, u128>,
+    ) -> ReferenceRatio {
         let excluded = &self.settings.common.share_excluded;
-        let mut cluster: BTreeMap<&Name, u128> = BTreeMap::new();
+        let mut cluster: BTreeMap<&ResourceName, u128> = BTreeMap::new();
         for agent in self.agents.iter().filter(|_| !held.is_empty()) {
             add_scalars(&mut cluster, &agent.spec.total, &agent.spec.total);
         }
@@ -223,12 +235,12 @@ impl Reference {
         let counted = counted.filter(|(name, n)| *n > 0 && !excluded.contains(*name));
         let shares = counted.filter_map(|(name, numerator)| {
             let denominator = *cluster.get(name)?;
-            Some(Ratio {
+            Some(ReferenceRatio {
                 numerator,
                 denominator,
             })
         });
-        shares.fold(Ratio::ZERO, |largest, share| {
+        shares.fold(ReferenceRatio::ZERO, |largest, share| {
             if share.cmp(largest).is_gt() {
                 share
             } else {
@@ -246,14 +258,18 @@ fn downwards(role: &Role) -> Vec<Role> {
 }
 
 /// Adds scalars by name; copies of a shared volume count once.
-fn add_scalars<'a>(sum: &mut BTreeMap<&'a Name, u128>, what: &'a Resources, total: &Resources) {
+fn add_scalars<'a>(
+    sum: &mut BTreeMap<&'a ResourceName, u128>,
+    what: &'a Resources,
+    total: &Resources,
+) {
     for (name, lot, value) in what.iter() {
-        let Value::Scalar(amount) = value else {
+        let ResourceValue::Scalar(amount) = value else {
             continue;
         };
         let mut amount = *amount;
         if lot.is_shared()
-            && let Some(Value::Scalar(once)) = total.get(name, lot)
+            && let Some(ResourceValue::Scalar(once)) = total.get(name, lot)
         {
             amount = amount.min(*once);
         }

@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use allotment_allocator::{Amounts, Quota};
-use allotment_types::{Fixed, Lot, Name, Resources, Role, Value};
+use allotment_types::{Fixed, Lot, ResourceName, ResourceValue, Resources, Role};
 
-use super::Reference;
+use super::ReferenceAllocator;
 
 /// A scalar that is neither reserved nor revocable, and no shared volume.
-pub(super) fn is_unreserved_amount(lot: &Lot, value: &Value) -> bool {
-    matches!(value, Value::Scalar(_))
+pub(super) fn is_unreserved_amount(lot: &Lot, value: &ResourceValue) -> bool {
+    matches!(value, ResourceValue::Scalar(_))
         && lot.reservations().is_empty()
         && !lot.is_revocable()
         && !lot.is_shared()
@@ -18,22 +18,22 @@ pub(super) fn is_unreserved_amount(lot: &Lot, value: &Value) -> bool {
 /// How much of `name` there is in `resources` in those of its scalars that `counts` picks.
 pub(super) fn sum(
     resources: &Resources,
-    name: &Name,
-    counts: impl Fn(&Lot, &Value) -> bool,
+    name: &ResourceName,
+    counts: impl Fn(&Lot, &ResourceValue) -> bool,
 ) -> u128 {
     let parts = resources.iter().filter(|(n, _, _)| *n == name);
     parts
         .filter(|(_, lot, value)| counts(lot, value))
         .map(|(_, _, value)| match value {
-            Value::Scalar(amount) => u128::from(amount.thousandths()),
-            Value::Ranges(_) | Value::Set(_) => 0,
+            ResourceValue::Scalar(amount) => u128::from(amount.thousandths()),
+            ResourceValue::Ranges(_) | ResourceValue::Set(_) => 0,
         })
         .sum()
 }
 
-impl Reference {
+impl ReferenceAllocator {
     /// How much of `name` counts against the quota of `role`.
-    fn consumed_of(&self, role: &Role, name: &Name) -> u128 {
+    fn consumed_of(&self, role: &Role, name: &ResourceName) -> u128 {
         let below = |other: &Role| other == role || role.is_ancestor_of(other);
         let agents = self.agents.iter();
         agents
@@ -52,7 +52,7 @@ impl Reference {
 
     pub(super) fn consumed_amounts(&self, role: &Role) -> Amounts {
         let totals = self.agents.iter().flat_map(|a| a.spec.total.scalars());
-        let names: BTreeSet<&Name> = totals.map(|(name, _)| name).collect();
+        let names: BTreeSet<&ResourceName> = totals.map(|(name, _)| name).collect();
         let fixed = |n: u128| Fixed::from_thousandths(u64::try_from(n).unwrap_or(u64::MAX));
         names
             .into_iter()
@@ -62,7 +62,7 @@ impl Reference {
     }
 
     /// How much more of `name` the limits of the role and its ancestors allow; `None`: any.
-    pub(super) fn limit_room(&self, role: &Role, name: &Name) -> Option<u128> {
+    pub(super) fn limit_room(&self, role: &Role, name: &ResourceName) -> Option<u128> {
         let limited = role.path().filter_map(|role| {
             let limit = u128::from(self.quotas.get(&role)?.limits.get(name)?.thousandths());
             Some(limit.saturating_sub(self.consumed_of(&role, name)))
@@ -70,7 +70,7 @@ impl Reference {
         limited.min()
     }
 
-    fn unsatisfied(&self, role: &Role, name: &Name) -> u128 {
+    fn unsatisfied(&self, role: &Role, name: &ResourceName) -> u128 {
         let guarantee = |quota: &Quota| Some(quota.guarantees.get(name)?.thousandths());
         match self.quotas.get(role).and_then(guarantee) {
             Some(guarantee) => u128::from(guarantee).saturating_sub(self.consumed_of(role, name)),
@@ -86,7 +86,7 @@ impl Reference {
     }
 
     /// The largest unsatisfied guarantee of the role and its ancestors.
-    pub(super) fn promised(&self, role: &Role, name: &Name) -> u128 {
+    pub(super) fn unmet_guarantee(&self, role: &Role, name: &ResourceName) -> u128 {
         let path = role.path();
         path.map(|role| self.unsatisfied(&role, name))
             .max()
@@ -94,13 +94,13 @@ impl Reference {
     }
 
     /// What must stay available of `name` for guarantees.
-    fn required(&self, name: &Name) -> u128 {
+    fn required_headroom(&self, name: &ResourceName) -> u128 {
         let with_quota: BTreeSet<Role> = self.quotas.keys().flat_map(Role::path).collect();
         let top = with_quota.iter().filter(|role| role.parent().is_none());
         top.map(|role| self.need(&with_quota, role, name)).sum()
     }
 
-    fn need(&self, with_quota: &BTreeSet<Role>, role: &Role, name: &Name) -> u128 {
+    fn need(&self, with_quota: &BTreeSet<Role>, role: &Role, name: &ResourceName) -> u128 {
         let children = with_quota
             .iter()
             .filter(|child| child.parent().as_ref() == Some(role));
@@ -112,8 +112,8 @@ impl Reference {
 
     /// The available amount of `name` beyond the headroom for guarantees. Unrestricted if no
     /// headroom is required.
-    pub(super) fn spare(&self, name: &Name) -> u128 {
-        let required = self.required(name);
+    pub(super) fn spare(&self, name: &ResourceName) -> u128 {
+        let required = self.required_headroom(name);
         if required == 0 {
             return u128::MAX;
         }

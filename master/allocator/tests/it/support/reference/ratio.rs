@@ -6,12 +6,12 @@ use allotment_allocator::Share;
 
 /// `numerator / denominator`, where 0 / 0 counts as 0.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Ratio {
+pub(crate) struct ReferenceRatio {
     pub(crate) numerator: u128,
     pub(crate) denominator: u128,
 }
 
-impl Ratio {
+impl ReferenceRatio {
     pub(crate) const ZERO: Self = Self {
         numerator: 0,
         denominator: 1,
@@ -60,7 +60,7 @@ fn product(factors: &[u128]) -> [u32; 12] {
 
 #[test]
 fn products_wider_than_any_integer_compare_right() {
-    let ratio = |numerator, denominator| Ratio {
+    let ratio = |numerator, denominator| ReferenceRatio {
         numerator,
         denominator,
     };

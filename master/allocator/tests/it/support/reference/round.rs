@@ -3,52 +3,54 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use allotment_allocator::constraint::Described;
+use allotment_allocator::constraint::AgentProperties;
 use allotment_allocator::{Allocation, Amounts, Demand, InverseAllocation, Placement, Round};
-use allotment_types::{AgentId, Fixed, Lot, Name, Ranges, Resources, Role, Timestamp, Value};
+use allotment_types::{
+    AgentId, Fixed, Lot, Ranges, ResourceName, ResourceValue, Resources, Role, Timestamp,
+};
 
-use super::accumulation::holds_bundle;
+use super::accumulation::contains_bundle;
 use super::quota::{is_unreserved_amount, sum};
-use super::ratio::Ratio;
-use super::{Agent, Client, Reference};
+use super::ratio::ReferenceRatio;
+use super::{ReferenceAgent, ReferenceAllocator, ReferenceClient};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Phase {
+pub(super) enum ReferencePhase {
     Guarantees,
     FairShare,
 }
 
 /// What happened in this round so far.
 #[derive(Debug, Default)]
-pub(super) struct Progress {
+pub(super) struct ReferenceRoundState {
     allocations: Vec<Allocation>,
-    shared: BTreeSet<(AgentId, Name, Lot)>,
+    shared: BTreeSet<(AgentId, ResourceName, Lot)>,
     /// Whether an accumulation ended, which makes its resources available to others.
     accumulation_ended: bool,
 }
 
 /// The resources granted to a client on an agent, and the number of demand bundles in them.
 #[derive(Debug)]
-pub(super) struct Bundle {
+pub(super) struct ReferenceOffer {
     resources: Resources,
     of_demand: u32,
 }
 
-impl Reference {
+impl ReferenceAllocator {
     pub(super) fn round(&mut self, now: Timestamp) -> Round {
         self.rounds += 1;
-        self.end_by_time(now);
+        self.expire(now);
         if self.paused {
             return Round::default();
         }
         let order = self.candidates();
-        let mut progress = Progress::default();
+        let mut progress = ReferenceRoundState::default();
         loop {
             progress.accumulation_ended = false;
             if self.any_guarantee_unsatisfied() {
-                self.phase(now, Phase::Guarantees, &order, &mut progress);
+                self.phase(now, ReferencePhase::Guarantees, &order, &mut progress);
             }
-            self.phase(now, Phase::FairShare, &order, &mut progress);
+            self.phase(now, ReferencePhase::FairShare, &order, &mut progress);
             if !progress.accumulation_ended {
                 break;
             }
@@ -67,9 +69,15 @@ impl Reference {
             .collect();
         let agent = |at: &usize| &self.agents[*at];
         match self.settings.placement {
-            Placement::Rotate => candidates.sort_by_key(|at| agent(at).registration < self.turn),
-            Placement::Spread => candidates.sort_by(|a, b| used(agent(a)).cmp(used(agent(b)))),
-            Placement::Pack => candidates.sort_by(|a, b| used(agent(b)).cmp(used(agent(a)))),
+            Placement::Rotate => {
+                candidates.sort_by_key(|at| agent(at).registration < self.next_registration)
+            }
+            Placement::Spread => {
+                candidates.sort_by(|a, b| utilization(agent(a)).cmp(utilization(agent(b))))
+            }
+            Placement::Pack => {
+                candidates.sort_by(|a, b| utilization(agent(b)).cmp(utilization(agent(a))))
+            }
             Placement::Random => candidates.sort_by_key(|at| {
                 mix(self.settings.seed ^ mix(self.rounds ^ mix(agent(at).registration)))
             }),
@@ -77,23 +85,29 @@ impl Reference {
         candidates
     }
 
-    fn phase(&mut self, now: Timestamp, phase: Phase, order: &[usize], progress: &mut Progress) {
+    fn phase(
+        &mut self,
+        now: Timestamp,
+        phase: ReferencePhase,
+        order: &[usize],
+        progress: &mut ReferenceRoundState,
+    ) {
         let mut clients = self.clients_in_order();
         for at in order {
-            if phase == Phase::FairShare {
+            if phase == ReferencePhase::FairShare {
                 self.begin_review(now, *at, progress);
             }
             while let Some((client, bundle)) = self.next_grant(now, phase, *at, &clients, progress)
             {
-                if phase == Phase::FairShare
-                    && self.is_kept_for_another(now, *at, &client, &bundle.resources)
+                if phase == ReferencePhase::FairShare
+                    && self.try_accumulate_for_other(now, *at, &client, &bundle.resources)
                 {
-                    self.reviewed = None;
+                    self.under_review = None;
                     continue;
                 }
                 let is_kept = |(_, lot, value)| is_unreserved_amount(lot, value);
                 if bundle.resources.iter().any(is_kept) {
-                    self.reviewed = None;
+                    self.under_review = None;
                 }
                 self.grant(*at, &client, bundle, progress);
                 // Only a grant changes the order.
@@ -106,18 +120,18 @@ impl Reference {
     fn next_grant(
         &self,
         now: Timestamp,
-        phase: Phase,
+        phase: ReferencePhase,
         at: usize,
-        clients: &[Client],
-        progress: &Progress,
-    ) -> Option<(Client, Bundle)> {
+        clients: &[ReferenceClient],
+        progress: &ReferenceRoundState,
+    ) -> Option<(ReferenceClient, ReferenceOffer)> {
         let agent = &self.agents[at];
         let mut last = None;
         for client in clients {
             let Some(bundle) = self.bundle(now, phase, agent, client, progress) else {
                 continue;
             };
-            if !self.steps_deprioritised(client, &bundle.resources) {
+            if !self.is_deprioritised(client, &bundle.resources) {
                 return Some((client.clone(), bundle));
             }
             last = last.or_else(|| Some((client.clone(), bundle)));
@@ -126,38 +140,44 @@ impl Reference {
     }
 
     /// Contract: "Deprioritisation".
-    fn steps_deprioritised(&self, client: &Client, bundle: &Resources) -> bool {
+    fn is_deprioritised(&self, client: &ReferenceClient, bundle: &Resources) -> bool {
         let amounts = super::scalars(bundle);
         self.client(client).is_some_and(|state| {
-            let mut returned = state.returned.iter();
-            state.fruitless >= self.settings.decline_patience
-                && returned.any(|(returned, _)| super::holds(returned, &amounts))
+            let mut returned = state.declined.iter();
+            state.decline_streak >= self.settings.decline_patience
+                && returned.any(|(returned, _)| super::contains_amounts(returned, &amounts))
         })
     }
 
-    fn grant(&mut self, at: usize, client: &Client, bundle: Bundle, progress: &mut Progress) {
+    fn grant(
+        &mut self,
+        at: usize,
+        client: &ReferenceClient,
+        bundle: ReferenceOffer,
+        progress: &mut ReferenceRoundState,
+    ) {
         let agent = &mut self.agents[at];
-        let is_granted = |kept: &super::Kept| {
+        let is_granted = |kept: &super::ReferenceAccumulation| {
             kept.client == *client
                 && kept.agent == agent.id
-                && holds_bundle(&bundle.resources, &kept.bundle)
+                && contains_bundle(&bundle.resources, &kept.bundle)
         };
         let before = self.accumulations.len();
         let granted = self.accumulations.iter().find(|kept| is_granted(kept));
         if let Some(size) = granted.map(|kept| kept.bundle.clone()) {
             self.accumulations.retain(|kept| !is_granted(kept));
-            agent.granted_kept = Some((client.clone(), size));
-            agent.paused.1 = 0;
+            agent.granted_accumulation = Some((client.clone(), size));
+            agent.accumulation_backoff.1 = 0;
         } else if agent
-            .granted_kept
+            .granted_accumulation
             .as_ref()
             .is_some_and(|(whose, _)| whose == client)
         {
-            agent.granted_kept = None;
+            agent.granted_accumulation = None;
         }
         agent.hold(client, &bundle.resources);
         let id = agent.id.clone();
-        self.turn = agent.registration + 1;
+        self.next_registration = agent.registration + 1;
         for (name, lot, _) in bundle
             .resources
             .iter()
@@ -191,11 +211,11 @@ impl Reference {
     pub(super) fn bundle(
         &self,
         now: Timestamp,
-        phase: Phase,
-        agent: &Agent,
-        client: &Client,
-        progress: &Progress,
-    ) -> Option<Bundle> {
+        phase: ReferencePhase,
+        agent: &ReferenceAgent,
+        client: &ReferenceClient,
+        progress: &ReferenceRoundState,
+    ) -> Option<ReferenceOffer> {
         let (shared, mut some): (Resources, Resources) = {
             let open = self.open_to(client, agent, &agent.free())?;
             (
@@ -208,15 +228,15 @@ impl Reference {
         let mut kept = self
             .accumulations
             .iter()
-            .chain(self.reviewed.iter().map(|(_, kept)| kept));
+            .chain(self.under_review.iter().map(|(_, kept)| kept));
         let kept = kept.find(|kept| kept.client == *client && kept.agent == agent.id);
-        let kept = kept.filter(|_| phase == Phase::FairShare);
-        if kept.is_some_and(|kept| !holds_bundle(&some, &kept.bundle)) {
+        let kept = kept.filter(|_| phase == ReferencePhase::FairShare);
+        if kept.is_some_and(|kept| !contains_bundle(&some, &kept.bundle)) {
             return None;
         }
-        if phase == Phase::FairShare
+        if phase == ReferencePhase::FairShare
             && kept.is_none()
-            && self.reviewed.is_some()
+            && self.under_review.is_some()
             && self.needs_more(now, state, &some)
         {
             some = without_unreserved(&some);
@@ -226,7 +246,7 @@ impl Reference {
             of_demand = bundles_in(&some, demand);
             some = taken_of(&some, &demand.bundle, of_demand);
         }
-        if phase == Phase::Guarantees && !self.keeps_a_promise(&client.1, &some) {
+        if phase == ReferencePhase::Guarantees && !self.serves_a_guarantee(&client.1, &some) {
             return None;
         }
         let min = &self.settings.common.min_allocatable;
@@ -245,7 +265,7 @@ impl Reference {
                 !progress.shared.contains(&given)
             }));
         }
-        Some(Bundle {
+        Some(ReferenceOffer {
             resources: some,
             of_demand,
         })
@@ -255,13 +275,13 @@ impl Reference {
     /// excluded.
     pub(super) fn open_to(
         &self,
-        client: &Client,
-        agent: &Agent,
+        client: &ReferenceClient,
+        agent: &ReferenceAgent,
         resources: &Resources,
     ) -> Option<Resources> {
         let framework = self.frameworks.get(&client.0)?;
         let can = framework.capabilities;
-        let described = Described {
+        let described = AgentProperties {
             hostname: &agent.spec.hostname,
             attributes: &agent.spec.attributes,
             domain: agent.spec.domain.as_ref(),
@@ -272,7 +292,7 @@ impl Reference {
         {
             return None;
         }
-        let gpus = !agent.spec.total.scalar(&Name::GPUS).is_zero();
+        let gpus = !agent.spec.total.scalar(&ResourceName::GPUS).is_zero();
         if gpus && !can.gpu && self.settings.common.filter_gpus {
             return None;
         }
@@ -291,25 +311,25 @@ impl Reference {
     }
 
     /// Whether the bundle counts towards an unsatisfied guarantee, as phase 1 requires.
-    fn keeps_a_promise(&self, role: &Role, bundle: &Resources) -> bool {
+    fn serves_a_guarantee(&self, role: &Role, bundle: &Resources) -> bool {
         let unreserved = bundle
             .iter()
             .filter(|(_, lot, value)| is_unreserved_amount(lot, value));
         unreserved
-            .map(|(name, _, _)| self.promised(role, name))
+            .map(|(name, _, _)| self.unmet_guarantee(role, name))
             .any(|promised| promised > 0)
     }
 
     /// Rules 3 and 4.
     pub(super) fn cut(
         &self,
-        phase: Phase,
-        agent: &Agent,
-        client: &Client,
+        phase: ReferencePhase,
+        agent: &ReferenceAgent,
+        client: &ReferenceClient,
         some: &Resources,
     ) -> Resources {
-        let kept_for_another = |accumulation: &super::Kept| {
-            phase == Phase::FairShare
+        let kept_for_another = |accumulation: &super::ReferenceAccumulation| {
+            phase == ReferencePhase::FairShare
                 && accumulation.agent == agent.id
                 && accumulation.client != *client
         };
@@ -320,12 +340,12 @@ impl Reference {
             some.iter()
                 .filter(|(_, lot, value)| !is_unreserved_amount(lot, value)),
         );
-        let names: BTreeSet<&Name> = some.iter().map(|(name, _, _)| name).collect();
+        let names: BTreeSet<&ResourceName> = some.iter().map(|(name, _, _)| name).collect();
         for name in names {
             let spare = self.spare(name);
             let permitted = match phase {
-                Phase::Guarantees => spare.max(self.promised(&client.1, name)),
-                Phase::FairShare => spare,
+                ReferencePhase::Guarantees => spare.max(self.unmet_guarantee(&client.1, name)),
+                ReferencePhase::FairShare => spare,
             };
             let room = self.limit_room(&client.1, name).unwrap_or(u128::MAX);
             let unreserved = some
@@ -345,13 +365,13 @@ impl Reference {
             let holders: BTreeSet<_> = agent.held.keys().map(|(f, _)| f.clone()).collect();
             for framework in holders {
                 let active = self.frameworks.get(&framework).is_some_and(|f| f.active);
-                let due = match agent.asked.get(&framework) {
+                let due = match agent.inverse_offers.get(&framework) {
                     None => true,
                     Some(None) => false,
                     Some(Some(again)) => now >= *again,
                 };
                 if active && due {
-                    agent.asked.insert(framework.clone(), None);
+                    agent.inverse_offers.insert(framework.clone(), None);
                     inverse.push(InverseAllocation {
                         framework,
                         agent: agent.id.clone(),
@@ -368,22 +388,27 @@ impl Reference {
 fn without_unreserved(some: &Resources) -> Resources {
     collect(some.iter().filter(|(_, lot, value)| {
         !is_unreserved_amount(lot, value)
-            && (matches!(value, Value::Scalar(_)) || !lot.reservations().is_empty())
+            && (matches!(value, ResourceValue::Scalar(_)) || !lot.reservations().is_empty())
     }))
 }
 
-fn collect<'a>(parts: impl Iterator<Item = (&'a Name, &'a Lot, &'a Value)>) -> Resources {
+fn collect<'a>(
+    parts: impl Iterator<Item = (&'a ResourceName, &'a Lot, &'a ResourceValue)>,
+) -> Resources {
     parts.fold(Resources::EMPTY, |sum, (name, lot, value)| {
         sum.with(name.clone(), lot.clone(), value.clone())
     })
 }
 
 /// Takes scalars in order up to `most`. An indivisible lot is taken whole or skipped.
-fn fill<'a>(parts: impl Iterator<Item = (&'a Name, &'a Lot, &'a Value)>, most: u128) -> Resources {
+fn fill<'a>(
+    parts: impl Iterator<Item = (&'a ResourceName, &'a Lot, &'a ResourceValue)>,
+    most: u128,
+) -> Resources {
     let mut left = most;
     let mut filled = Resources::EMPTY;
     for (name, lot, value) in parts {
-        let Value::Scalar(amount) = value else {
+        let ResourceValue::Scalar(amount) = value else {
             continue;
         };
         let all = u128::from(amount.thousandths());
@@ -393,7 +418,11 @@ fn fill<'a>(parts: impl Iterator<Item = (&'a Name, &'a Lot, &'a Value)>, most: u
             all.min(left)
         };
         left -= taken;
-        filled = filled.with(name.clone(), lot.clone(), Value::Scalar(fixed(taken)));
+        filled = filled.with(
+            name.clone(),
+            lot.clone(),
+            ResourceValue::Scalar(fixed(taken)),
+        );
     }
     filled
 }
@@ -413,10 +442,10 @@ pub(super) fn counts_for_demand(lot: &Lot) -> bool {
 }
 
 /// How much of `name` there is for demands: thousandths of a scalar, or of ports.
-pub(super) fn amount_for_demand(resources: &Resources, name: &Name) -> u128 {
+pub(super) fn amount_for_demand(resources: &Resources, name: &ResourceName) -> u128 {
     let usable = resources.filter(|n, lot| n == name && counts_for_demand(lot));
     let scalars = sum(&usable, name, |_, _| true);
-    let ports = if *name == Name::PORTS {
+    let ports = if *name == ResourceName::PORTS {
         u128::from(usable.ports().count()) * 1000
     } else {
         0
@@ -438,7 +467,7 @@ fn taken_of(resources: &Resources, bundle: &Amounts, count: u32) -> Resources {
     let mut taken = Resources::EMPTY;
     for (name, each) in bundle {
         let mut left = u128::from(each.thousandths()) * u128::from(count);
-        let mut lots: Vec<(&Lot, &Value)> = resources
+        let mut lots: Vec<(&Lot, &ResourceValue)> = resources
             .iter()
             .filter(|(n, lot, _)| *n == name && counts_for_demand(lot))
             .map(|(_, lot, value)| (lot, value))
@@ -446,18 +475,18 @@ fn taken_of(resources: &Resources, bundle: &Amounts, count: u32) -> Resources {
         lots.sort_by_key(|(lot, _)| (lot.is_revocable(), usize::MAX - lot.reservations().len()));
         for (lot, value) in lots {
             let part = match value {
-                Value::Scalar(amount) => {
+                ResourceValue::Scalar(amount) => {
                     let part = left.min(amount.thousandths().into());
                     left -= part;
-                    Value::Scalar(fixed(part))
+                    ResourceValue::Scalar(fixed(part))
                 }
-                Value::Ranges(ranges) => {
+                ResourceValue::Ranges(ranges) => {
                     let wanted = usize::try_from(left.div_ceil(1000)).expect("few ports");
                     let numbers: Vec<u64> = ranges.numbers().take(wanted).collect();
                     left = left.saturating_sub(numbers.len() as u128 * 1000);
-                    Value::Ranges(Ranges::new(numbers.into_iter().map(|n| (n, n))))
+                    ResourceValue::Ranges(Ranges::new(numbers.into_iter().map(|n| (n, n))))
                 }
-                Value::Set(_) => continue,
+                ResourceValue::Set(_) => continue,
             };
             taken = taken.with(name.clone(), lot.clone(), part);
         }
@@ -466,17 +495,17 @@ fn taken_of(resources: &Resources, bundle: &Amounts, count: u32) -> Resources {
 }
 
 /// The agent's utilization: the largest allocated fraction of any scalar.
-fn used(agent: &Agent) -> Ratio {
+fn utilization(agent: &ReferenceAgent) -> ReferenceRatio {
     let free = agent.free();
-    let mut totals: BTreeMap<&Name, u128> = BTreeMap::new();
+    let mut totals: BTreeMap<&ResourceName, u128> = BTreeMap::new();
     for (name, amount) in agent.spec.total.scalars() {
         *totals.entry(name).or_default() += u128::from(amount.thousandths());
     }
-    let parts = totals.into_iter().map(|(name, total)| Ratio {
+    let parts = totals.into_iter().map(|(name, total)| ReferenceRatio {
         numerator: total - sum(&free, name, |_, _| true),
         denominator: total,
     });
-    parts.fold(Ratio::ZERO, |most, part| {
+    parts.fold(ReferenceRatio::ZERO, |most, part| {
         if part.cmp(most).is_gt() { part } else { most }
     })
 }

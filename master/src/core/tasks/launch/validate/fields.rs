@@ -6,7 +6,7 @@
 
 use allotment_proto::convert::variable_from_wire;
 use allotment_proto::mesos::{self, check_info, health_check, volume};
-use allotment_types::{Name, Resources};
+use allotment_types::{ResourceName, Resources};
 
 use super::error::LaunchFieldError;
 use crate::core::text::truncated;
@@ -53,7 +53,10 @@ fn limits(info: &mesos::TaskInfo, resources: &Resources) -> Result<(), LaunchFie
             let name = truncated(name);
             return Err(LaunchFieldError::UnknownLimit { name });
         }
-        let (limit, request) = (limit.value, resources.scalar(&Name::from(name.as_str())));
+        let (limit, request) = (
+            limit.value,
+            resources.scalar(&ResourceName::from(name.as_str())),
+        );
         // The request was rounded to thousandths.
         if limit.is_nan() || limit < request.as_f64() - 0.0005 {
             return Err(LaunchFieldError::LimitBelowRequest {
@@ -165,7 +168,7 @@ fn probe(field: &str, is_complete: bool, times: &[(&str, f64)]) -> Result<(), La
 }
 
 /// Returns an error for the first of these fields that is invalid.
-fn first(
+fn first_error(
     prefix: &str,
     faults: &[(bool, &'static str, &'static str)],
 ) -> Result<(), LaunchFieldError> {
@@ -184,7 +187,7 @@ fn container(info: &mesos::ContainerInfo) -> Result<(), LaunchFieldError> {
     let docker = image.and_then(|image| image.docker.as_ref());
     let networks = || info.network_infos.iter();
     let mut addresses = networks().flat_map(|network| &network.ip_addresses);
-    first(
+    first_error(
         "container",
         &[
             (
@@ -220,7 +223,7 @@ fn container(info: &mesos::ContainerInfo) -> Result<(), LaunchFieldError> {
 
 fn volume((at, info): (usize, &mesos::Volume)) -> Result<(), LaunchFieldError> {
     let kind = info.source.as_ref().map(|source| source.r#type());
-    first(
+    first_error(
         &format!("container.volumes[{at}]"),
         &[
             (
@@ -255,7 +258,7 @@ fn default_container(info: &mesos::ContainerInfo) -> Result<(), LaunchFieldError
         *linux != neutral
     });
     let has_rlimits = (info.rlimit_info.as_ref()).is_some_and(|own| !own.rlimits.is_empty());
-    first(
+    first_error(
         "container",
         &[
             (info.docker.is_some(), "docker", WHY),

@@ -4,11 +4,11 @@ use allotment_proto::allot::lifecycle::Stage;
 use allotment_proto::mesos::{self, agent_info::Feature};
 
 use super::error::LaunchFieldError;
-use crate::core::agents::agent::Agent;
+use crate::core::agents::agent::MasterAgent;
 
 /// The kind of task or executor that a container belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Owner {
+pub(super) enum ContainerOwnerKind {
     /// A task in a group of the default executor.
     GroupTask,
     DefaultExecutor,
@@ -17,16 +17,19 @@ pub(super) enum Owner {
 
 /// An error is a clause that begins with the field's path.
 pub(super) fn check(
-    agent: &Agent,
+    agent: &MasterAgent,
     container: Option<&mesos::ContainerInfo>,
-    owner: Owner,
+    owner: ContainerOwnerKind,
 ) -> Result<(), LaunchFieldError> {
     const TASKS: &str = "the tasks of a LAUNCH_GROUP with an executor of type DEFAULT";
     let Some(own) = container else {
         return Ok(());
     };
-    let of_tasks = (Owner::GroupTask, TASKS);
-    let of_executor = (Owner::DefaultExecutor, "an executor of type DEFAULT");
+    let of_tasks = (ContainerOwnerKind::GroupTask, TASKS);
+    let of_executor = (
+        ContainerOwnerKind::DefaultExecutor,
+        "an executor of type DEFAULT",
+    );
     for (field, is_set, (allowed, place)) in [
         ("lifecycle", own.lifecycle.is_some(), of_tasks),
         ("shared_mounts", !own.shared_mounts.is_empty(), of_tasks),

@@ -1,23 +1,29 @@
 //! One container of a pod.
 
-use allotment_images::Name;
+use allotment_images::ImageReference;
 
-use crate::core::amounts::Amounts;
-use crate::core::answer::Problems;
+use crate::core::amounts::RequestedAmounts;
+use crate::core::answer::ValidationProblems;
 use crate::core::container::NetworkMode;
-use crate::core::json::Fields;
-use crate::core::parse::question::{self, Ports};
+use crate::core::json::JsonFieldReader;
+use crate::core::parse::question::{self, CheckablePorts};
 use crate::core::parse::{amounts, container, fetch, ports, read_amount, start};
-use crate::core::pod::{Endpoint, Image, Lifecycle, Mount, PodContainer};
+use crate::core::pod::{
+    PodContainer, PodContainerLifecycle, PodEndpoint, PodImage, PodVolumeMount,
+};
 
-pub(super) fn read(f: &mut Fields<'_>, network: NetworkMode, p: &mut Problems) -> PodContainer {
-    let resources =
-        amounts::read(f, "resources", Amounts::CONTAINER, p).unwrap_or(Amounts::CONTAINER);
+pub(super) fn read(
+    f: &mut JsonFieldReader<'_>,
+    network: NetworkMode,
+    p: &mut ValidationProblems,
+) -> PodContainer {
+    let resources = amounts::read(f, "resources", RequestedAmounts::CONTAINER, p)
+        .unwrap_or(RequestedAmounts::CONTAINER);
     if resources.cpus.is_zero() {
-        p.rule(f.at("resources/cpus"), "must be at least 0.001");
+        p.rule_error(f.at("resources/cpus"), "must be at least 0.001");
     }
     if f.any("exec").is_none() && f.any("image").is_none() {
-        p.rule(f.at("exec"), "is undefined; specify a command or an image");
+        p.rule_error(f.at("exec"), "is undefined; specify a command or an image");
     }
     let endpoints = f.each("endpoints", p, |f, p| endpoint(f, network, p));
     let names: Vec<&str> = endpoints.iter().map(|e| e.name.as_str()).collect();
@@ -26,7 +32,7 @@ pub(super) fn read(f: &mut Fields<'_>, network: NetworkMode, p: &mut Problems) -
         .as_ref()
         .and_then(|linux| linux.ipc_info.as_ref());
     if ipc.is_some_and(|ipc| ipc.mode != "PRIVATE") {
-        p.rule(
+        p.rule_error(
             f.at("linuxInfo/ipcInfo/mode"),
             "containers in a pod cannot share memory; use PRIVATE and a shared volume",
         );
@@ -39,8 +45,8 @@ pub(super) fn read(f: &mut Fields<'_>, network: NetworkMode, p: &mut Problems) -
         image: f.inner("image", p).map(|f| image(f, p)),
         environment: start::env(f, "environment", p),
         user: start::user(f, p),
-        health_check: question::read(f, "healthCheck", Ports::Named(&names), p),
-        check: question::read(f, "check", Ports::Named(&names), p),
+        health_check: question::read(f, "healthCheck", CheckablePorts::Named(&names), p),
+        check: question::read(f, "check", CheckablePorts::Named(&names), p),
         endpoints,
         volume_mounts: f.each("volumeMounts", p, mount),
         artifacts: fetch::files(f, "artifacts", p),
@@ -52,15 +58,19 @@ pub(super) fn read(f: &mut Fields<'_>, network: NetworkMode, p: &mut Problems) -
 }
 
 /// The name of a container, an endpoint or a volume.
-pub(super) fn name(f: &mut Fields<'_>, p: &mut Problems) -> String {
+pub(super) fn name(f: &mut JsonFieldReader<'_>, p: &mut ValidationProblems) -> String {
     if f.any("name").is_none() {
-        p.rule(f.at("name"), "is undefined; specify a name such as web");
+        p.rule_error(f.at("name"), "is undefined; specify a name such as web");
     }
     ports::name(f, p).unwrap_or_default()
 }
 
-fn endpoint(f: &mut Fields<'_>, network: NetworkMode, p: &mut Problems) -> Endpoint {
-    let mut endpoint = Endpoint {
+fn endpoint(
+    f: &mut JsonFieldReader<'_>,
+    network: NetworkMode,
+    p: &mut ValidationProblems,
+) -> PodEndpoint {
+    let mut endpoint = PodEndpoint {
         name: name(f, p),
         container_port: f.small("containerPort", (0, 65_535), p),
         host_port: f.small("hostPort", (0, 65_535), p),
@@ -84,34 +94,37 @@ fn endpoint(f: &mut Fields<'_>, network: NetworkMode, p: &mut Problems) -> Endpo
     endpoint
 }
 
-fn image(mut f: Fields<'_>, p: &mut Problems) -> Image {
+fn image(mut f: JsonFieldReader<'_>, p: &mut ValidationProblems) -> PodImage {
     f.unsupported("kind", |kind| kind == "DOCKER", "must be DOCKER", p);
-    let image = Image {
+    let image = PodImage {
         kind: "DOCKER".to_owned(),
         id: f.text("id", p).unwrap_or_default(),
         force_pull: f.flag("forcePull", p),
         pull_config: container::pull_config(&mut f, p),
     };
-    if let Err(error) = image.id.parse::<Name>() {
-        p.rule(f.at("id"), error.to_string());
+    if let Err(error) = image.id.parse::<ImageReference>() {
+        p.rule_error(f.at("id"), error.to_string());
     }
     f.finish(p);
     image
 }
 
-fn mount(f: &mut Fields<'_>, p: &mut Problems) -> Mount {
-    Mount {
+fn mount(f: &mut JsonFieldReader<'_>, p: &mut ValidationProblems) -> PodVolumeMount {
+    PodVolumeMount {
         name: name(f, p),
         mount_path: container::path_inside(f, "mountPath", p),
         read_only: f.flag("readOnly", p).unwrap_or(false),
     }
 }
 
-fn lifecycle(mut f: Fields<'_>, p: &mut Problems) -> Option<Lifecycle> {
+fn lifecycle(
+    mut f: JsonFieldReader<'_>,
+    p: &mut ValidationProblems,
+) -> Option<PodContainerLifecycle> {
     const GRACE: &str = "killGracePeriodSeconds";
     let grace = f.any(GRACE).map(|_| read_amount(&mut f, GRACE, 0.0, p));
     f.finish(p);
-    Some(Lifecycle {
+    Some(PodContainerLifecycle {
         kill_grace_period_seconds: grace?.as_f64(),
     })
 }

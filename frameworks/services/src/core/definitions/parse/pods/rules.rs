@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::core::answer::Problems;
-use crate::core::app::App;
+use crate::core::answer::ValidationProblems;
+use crate::core::app::AppDefinition;
 use crate::core::parse::ports::PORTS_MAX;
 
 /// The maximum number of containers, and of volumes. An agent mounts no more volumes into one
@@ -14,20 +14,20 @@ const PARTS_MAX: usize = 64;
 /// 255 bytes.
 const NAMES_LEN_MAX: usize = 198;
 
-pub(super) fn check(whole: &App, p: &mut Problems) {
-    let Some(pod) = &whole.pod else {
+pub(super) fn check(app: &AppDefinition, p: &mut ValidationProblems) {
+    let Some(pod) = &app.pod else {
         return;
     };
     if pod.containers.is_empty() {
-        p.rule("/containers", "must not be empty");
+        p.rule_error("/containers", "must not be empty");
     }
     for (at, what, n, most) in [
         ("/containers", "containers", pod.containers.len(), PARTS_MAX),
         ("/volumes", "volumes", pod.volumes.len(), PARTS_MAX),
-        ("/containers", "endpoints", whole.n_ports(), PORTS_MAX),
+        ("/containers", "endpoints", app.n_ports(), PORTS_MAX),
     ] {
         if n > most {
-            return p.rule(at, format!("has {n} {what}; the limit is {most}"));
+            return p.rule_error(at, format!("has {n} {what}; the limit is {most}"));
         }
     }
     let endpoints = pod.containers.iter().flat_map(|c| &c.endpoints);
@@ -40,33 +40,38 @@ pub(super) fn check(whole: &App, p: &mut Problems) {
     unique("/containers", "endpoint", endpoints.map(|e| &e.name), p);
     unique("/volumes", "volume", pod.volumes.iter().map(|v| &v.name), p);
     for (i, container) in pod.containers.iter().enumerate() {
-        if whole.id.as_str().len() + container.name.len() > NAMES_LEN_MAX {
-            p.rule(
+        if app.id.as_str().len() + container.name.len() > NAMES_LEN_MAX {
+            p.rule_error(
                 format!("/containers({i})/name"),
                 format!("must not exceed {NAMES_LEN_MAX} bytes together with the pod's id"),
             );
         }
         for (j, mount) in container.volume_mounts.iter().enumerate() {
             if pod.volumes.iter().all(|volume| volume.name != mount.name) {
-                p.rule(
+                p.rule_error(
                     format!("/containers({i})/volumeMounts({j})"),
                     format!("{:?} is not defined in the pod's volumes", mount.name),
                 );
             }
         }
     }
-    for (at, name) in pod.secrets(&whole.env) {
-        if !whole.secrets.contains_key(name) {
-            p.rule(at, format!("{name:?} is not defined in the pod's secrets"));
+    for (at, name) in pod.secrets(&app.env) {
+        if !app.secrets.contains_key(name) {
+            p.rule_error(at, format!("{name:?} is not defined in the pod's secrets"));
         }
     }
-    check_ports(whole, p);
+    check_ports(app, p);
 }
 
-fn unique<'a>(at: &str, what: &str, mut names: impl Iterator<Item = &'a String>, p: &mut Problems) {
+fn unique<'a>(
+    at: &str,
+    what: &str,
+    mut names: impl Iterator<Item = &'a String>,
+    p: &mut ValidationProblems,
+) {
     let mut seen = BTreeSet::new();
     if let Some(name) = names.find(|name| !seen.insert(*name)) {
-        p.rule(
+        p.rule_error(
             at,
             format!("{what} names must be unique, {name:?} is listed twice"),
         );
@@ -74,9 +79,9 @@ fn unique<'a>(at: &str, what: &str, mut names: impl Iterator<Item = &'a String>,
 }
 
 /// The containers share one network, so each port can belong to only one of them.
-fn check_ports(whole: &App, p: &mut Problems) {
+fn check_ports(app: &AppDefinition, p: &mut ValidationProblems) {
     let mut taken = BTreeMap::new();
-    for container in whole.containers() {
+    for container in app.containers() {
         for endpoint in &container.endpoints {
             let sides = [
                 ("host", endpoint.host_port),
@@ -89,18 +94,18 @@ fn check_ports(whole: &App, p: &mut Problems) {
                 for protocol in super::mapping(endpoint).protocol.split(',') {
                     let name = &container.name;
                     if let Some(other) = taken.insert((side, port, protocol.to_owned()), name) {
-                        let said = format!(
+                        let message = format!(
                             "{side} ports must be unique across all containers: {other} and \
                              {name} both have {port}/{protocol}"
                         );
-                        p.rule("/containers", said);
+                        p.rule_error("/containers", message);
                     }
                 }
             }
             let is_known =
-                |name: &&String| whole.networks.iter().any(|n| n.name.as_ref() == Some(name));
+                |name: &&String| app.networks.iter().any(|n| n.name.as_ref() == Some(name));
             if let Some(name) = endpoint.network_names.iter().find(|name| !is_known(name)) {
-                p.rule(
+                p.rule_error(
                     "/containers",
                     format!("{name:?} is not defined in the pod's networks"),
                 );
